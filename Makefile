@@ -61,7 +61,7 @@ test-kernel: deps-test-system build ## integration tests in a VM with kernel Wir
 LONG := Bench|Simulations|Exhaustively|Fragmentation|Model|Sleep|OneCommandLine|HandedOn|Targets|DamagedPages|AllSizes|FullLog|Rogue|Replays|NoRoom
 check: ## quick checks for development: no root, no Docker, under a minute
 	$(GO) vet ./...
-	CI= $(GO) test -short -skip '$(LONG)' ./api ./cmd/... ./dns ./ipam ./mesh/... ./router/... ./internal/statedb ./internal/typed ./internal/wait
+	CI= $(GO) test -short -skip '$(LONG)' ./api ./cmd/... ./dns ./ipam ./mesh/... ./router/... ./internal/statedb ./internal/textinput ./internal/wait
 
 unit: ## unit and kernel tests, with the race detector where there are goroutines (root)
 	@$(TEST) unit
@@ -89,15 +89,15 @@ bench-dns-containers: deps-test deps-bench-dns build ## compare the DNS query ra
 	WEFT_BENCH_DNS=$(BENCH_DNS_ROUNDS) WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerDNSBench$$' ./integration
 
 bench-dns: bench-dns-containers ## also compare the DNS server with CoreDNS, dnsmasq, unbound and a UDP echo (root, minutes)
-	$(GO) build -o bin/benchdns ./internal/benchdns
-	cd internal/benchdns/coredns && $(GO) build -o $(CURDIR)/bin/coredns .
+	$(GO) build -o bin/benchdns ./internal/dev/bench/dns
+	cd internal/dev/bench/dns/coredns && $(GO) build -o $(CURDIR)/bin/coredns .
 	./bin/benchdns -coredns ./bin/coredns $(BENCHDNS)
 
 # Later releases need modules that proxies may lack. For offloads: GOTOOLCHAIN=go1.27.3 make bench-data NEBULA=v1.12.0
 NEBULA ?= v1.11.1
 BENCH_ROUNDS ?= 5
 bench-data: deps-bench-data build ## compare weft's data path with wireguard-go, Nebula, OpenVPN, tinc, VXLAN and a Docker bridge (root, 11 minutes; `make bench-data BENCHDATA="-cases same-host"`)
-	$(GO) build -o bin/benchdata ./internal/benchdata
+	$(GO) build -o bin/benchdata ./internal/dev/bench/datapath
 	$(GO) build -o bin/wireguard-go golang.zx2c4.com/wireguard
 	GOBIN=$(CURDIR)/bin $(GO) install github.com/slackhq/nebula/cmd/{nebula,nebula-cert}@$(NEBULA)
 	./bin/benchdata -rounds $(BENCH_ROUNDS) $(BENCHDATA)
@@ -107,7 +107,7 @@ bench-hosts: deps-test build ## compare meshes of 30, 60 and 100 real routers wi
 	rm -rf bin/baseline && mkdir bin/baseline && git archive $(BASELINE) | tar -x -C bin/baseline
 	cd bin/baseline && CGO_ENABLED=0 $(GO) build -trimpath -o ../weft-baseline ./cmd/weft
 	rm -r bin/baseline
-	$(GO) build -o bin/benchhosts ./internal/benchhosts
+	$(GO) build -o bin/benchhosts ./internal/dev/bench/hosts
 	./bin/benchhosts -baseline bin/weft-baseline $(BENCHHOSTS)
 
 bench-timing: deps-test build ## check limits on CPU time and latency; needs an idle machine (root, minutes)

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/kernellab"
+	"weft/internal/dev/kernellab"
 	"weft/internal/netlab"
 )
 
@@ -51,7 +51,7 @@ rmmod tun || failed=1
 // onDebianKernel are the tests that `make test-kernel` runs by default.
 var onDebianKernel = []string{
 	"TestCompose",
-	"TestComeAndGo",
+	"TestHostFailures",
 	"TestNodeMode",
 	// MTU
 	"TestPathMTUDrops", "TestNarrowPath", "TestJumboCards",

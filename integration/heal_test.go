@@ -15,8 +15,8 @@ import (
 // TestHealing is what networks and disks do to a mesh of real hosts that the
 // simulations do to a simulated one: links that carry one way only, loss, addresses
 // that change, a state file put back. Partitions and restarts of all routers are in
-// TestComeAndGo, restarts of all hosts in TestAllHostsKilled, processes that stand still
-// in TestStandstill.
+// TestHostFailures, restarts of all hosts in TestAllHostsKilled, processes that stand still
+// in TestPausedProcesses.
 func TestHealing(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig")
 	lab := newLab(t)

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/kernellab"
+	"weft/internal/dev/kernellab"
 	"weft/internal/netlab"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"weft/internal/browser"
+	"weft/internal/dev/browser"
 	"weft/internal/netlab"
 )
 

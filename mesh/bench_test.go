@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"weft/internal/simnet"
+	"weft/internal/dev/simnet"
 )
 
 // benchLink is the link between any two hosts.

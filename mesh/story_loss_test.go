@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/simnet"
+	"weft/internal/dev/simnet"
 )
 
 // falseFailures watches healthy hosts for that long. It returns how often one saw another as

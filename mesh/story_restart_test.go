@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/simnet"
+	"weft/internal/dev/simnet"
 	"weft/mesh/oplog"
 	"weft/mesh/secret"
 )

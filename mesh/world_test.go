@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"weft/internal/simnet"
+	"weft/internal/dev/simnet"
 	"weft/mesh/secret"
 	"weft/peer"
 )

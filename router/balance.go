@@ -4,11 +4,11 @@ import (
 	"net/netip"
 	"slices"
 
-	"weft/router/internal/balance"
+	"weft/router/internal/vip"
 )
 
-func (r *Router) newBalancer() (*balance.Balancer, error) {
-	return balance.New(balance.Options{
+func (r *Router) newBalancer() (*vip.Balancer, error) {
+	return vip.New(vip.Options{
 		Kernel: r.host,
 		File:   r.db,
 		Log:    r.log,

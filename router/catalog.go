@@ -10,7 +10,7 @@ import (
 
 	"weft/host"
 	"weft/router/internal/catalog"
-	"weft/router/internal/replica"
+	"weft/router/internal/replicated"
 	"weft/router/payload"
 	"weft/router/report"
 )
@@ -20,14 +20,14 @@ var catalogAddr = netip.AddrPortFrom(host.Gateway, catalog.Port)
 
 // catalogPart holds the catalog and the tags that it serves.
 type catalogPart struct {
-	tags     *replica.Set[payload.TagPart]
+	tags     *replicated.Set[payload.TagPart]
 	server   *catalog.Catalog // nil without --catalog
 	listener net.Listener     // set by listenCatalog
 }
 
 // newCatalog registers the tags even without --catalog, so that a host withdraws those of an earlier launch.
 func (r *Router) newCatalog() catalogPart {
-	c := catalogPart{tags: replica.Register(&r.entries, catalog.Kind, r.desiredTags)}
+	c := catalogPart{tags: replicated.Register(&r.entries, catalog.Kind, r.desiredTags)}
 	if r.o.Catalog {
 		c.server = catalog.New(catalog.Options{
 			Node:    r.o.Nickname,

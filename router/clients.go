@@ -12,14 +12,14 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
-	"weft/router/internal/clients"
+	"weft/router/internal/wgclients"
 	"weft/router/payload"
 	"weft/router/report"
 )
 
-func (r *Router) newClients() (*clients.Registry, error) {
+func (r *Router) newClients() (*wgclients.Registry, error) {
 	reserved := func() map[string][]netip.Prefix { return r.clientAddresses(r.space.Foreign().Stray) }
-	return clients.New(clients.Options{
+	return wgclients.New(wgclients.Options{
 		File:      r.db,
 		Addresses: attach.Remote{Containers: r.containers},
 		Reserved:  reserved,
@@ -46,8 +46,8 @@ func (r *Router) servesClientDNS() bool {
 }
 
 // clientGateway describes this host for a new client.
-func (r *Router) clientGateway() clients.Gateway {
-	g := clients.Gateway{
+func (r *Router) clientGateway() wgclients.Gateway {
+	g := wgclients.Gateway{
 		Key:           r.id.WireGuardPublic(),
 		Port:          r.o.Port,
 		Endpoints:     r.endpoints(),
@@ -79,18 +79,18 @@ func (r *Router) clientGateway() clients.Gateway {
 }
 
 // planClients returns the desired state of the clients, and which of the hosts may get a tunnel.
-func (r *Router) planClients(hosts []mesh.Host, stray []ipam.Allocation) clients.Plan {
-	in := clients.Inputs{Clients: r.clients.Active(time.Now()), Hosts: hosts, ServesDNS: r.servesClientDNS()}
+func (r *Router) planClients(hosts []mesh.Host, stray []ipam.Allocation) wgclients.Plan {
+	in := wgclients.Inputs{Clients: r.clients.Active(time.Now()), Hosts: hosts, ServesDNS: r.servesClientDNS()}
 	if len(in.Clients) > 0 {
 		in.Reserved = r.clientAddresses(stray)
 	}
-	return clients.MakePlan(in)
+	return wgclients.MakePlan(in)
 }
 
 // clientRecords returns the oplog entries for the clients, and whether they have changed since the last call. Calls
 // are serialized by package names.
 func (r *Router) clientRecords(others attach.Foreign) (records []payload.NameKey, changed bool) {
-	var p clients.Plan
+	var p wgclients.Plan
 	if v := r.view.Load(); v != nil {
 		p = v.Clients
 	} else { // the router is starting, and must not withdraw the names
@@ -118,7 +118,7 @@ func (r *Router) getClients(_ context.Context, q *api.Request) (any, error) {
 }
 
 func (r *Router) postClient(ctx context.Context, q *api.Request) (any, error) {
-	var req clients.Request
+	var req wgclients.Request
 	if err := q.JSON(&req); err != nil {
 		return nil, err
 	}

@@ -18,7 +18,7 @@ import (
 	"weft/api"
 	"weft/router/statefile"
 
-	"weft/internal/typed"
+	"weft/internal/textinput"
 	"weft/mesh"
 	"weft/mesh/secret"
 )
@@ -304,11 +304,11 @@ func readToken(dir string) (secret.Secret, error) {
 	if err != nil {
 		return secret.Secret{}, fmt.Errorf("read token: %w", err)
 	}
-	text, err := typed.Decode(b)
+	text, err := textinput.Decode(b)
 	if err != nil {
 		return secret.Secret{}, fmt.Errorf("read token %s: %w", path, err)
 	}
-	t, err := secret.ParseToken(typed.Value(text)) // an operator may have written it
+	t, err := secret.ParseToken(textinput.Value(text)) // an operator may have written it
 	if err != nil {
 		return secret.Secret{}, &api.Error{
 			Msg: "the token file " + path + " is corrupt",

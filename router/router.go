@@ -19,12 +19,12 @@ import (
 	"weft/internal/wait"
 	"weft/router/attach"
 	"weft/router/expose"
-	"weft/router/internal/balance"
-	"weft/router/internal/clients"
 	"weft/router/internal/diagnostics"
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/guard"
-	"weft/router/internal/replica"
+	"weft/router/internal/replicated"
+	"weft/router/internal/vip"
+	"weft/router/internal/wgclients"
 	"weft/router/multicast"
 	"weft/router/names"
 	"weft/router/payload"
@@ -71,8 +71,8 @@ type Router struct {
 	view   atomic.Pointer[view] // the state and plan of the last pass
 	passes wait.Broadcast       // woken after every pass
 
-	entries    replica.Registry              // oplog entry kinds that features have registered
-	networkSet *replica.Set[payload.Network] // the Docker networks of all hosts
+	entries    replicated.Registry              // oplog entry kinds that features have registered
+	networkSet *replicated.Set[payload.Network] // the Docker networks of all hosts
 
 	applyMu sync.Mutex // one pass at a time; guards the fields below
 	stopped bool       // the tunnels were taken down, so nothing is applied any more
@@ -85,8 +85,8 @@ type components struct {
 	containers  *attach.Containers
 	names       *names.Names
 	exposer     *expose.Exposer
-	clients     *clients.Registry
-	balancer    *balance.Balancer
+	clients     *wgclients.Registry
+	balancer    *vip.Balancer
 	multicast   *multicast.Multicast
 	tunnels     *tunnel.Tunnels
 	ports       *portmap.Mapper
@@ -126,7 +126,7 @@ type view struct {
 	Ledger  *ipam.Ledger      // nil while the range is not known
 	Stray   []ipam.Allocation // local allocations in ranges that another host now owns
 	Plan    plan
-	Clients clients.Plan
+	Clients wgclients.Plan
 	MTU     int
 	// Servers are the addresses on which the DNS server listens for containers.
 	Servers []netip.Addr

@@ -19,7 +19,7 @@ import (
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/guard"
 	"weft/router/internal/networks"
-	"weft/router/internal/replica"
+	"weft/router/internal/replicated"
 	"weft/router/multicast"
 	"weft/router/names"
 	"weft/router/payload"
@@ -59,7 +59,7 @@ func (r *Router) makeParts(init space.Init) (err error) {
 	}
 	r.guard = r.newGuard()
 	r.network = r.newNetwork()
-	r.networkSet = replica.Register(&r.entries, networks.Kind, r.desiredNetworks)
+	r.networkSet = replicated.Register(&r.entries, networks.Kind, r.desiredNetworks)
 	r.catalog = r.newCatalog()
 	r.tunnels = r.newTunnels(r.openDevice)
 	r.ports = r.newPorts()

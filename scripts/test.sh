@@ -18,13 +18,13 @@ core=(
 	TestPublishAndImport # published ports and imported services
 	TestDoctorOfContainers
 	TestRouterKilled    # no packet loss when a router crashes
-	TestComeAndGo       # hosts that stop, fail and are partitioned
+	TestHostFailures    # hosts that stop, fail and are partitioned
 	TestHostsBehindNATs # NAT traversal and relays
 	TestEvict
 	TestVerbs # the CLI
 )
 long_simulations=(TestBench TestOneCommandLine TestFragmentationStaysBounded TestElectionExhaustively)
-browser=($(grep -l '"weft/internal/browser"' router/page/*_test.go | xargs grep -hoP '^func \KTest\w+'))
+browser=($(grep -l '"weft/internal/dev/browser"' router/page/*_test.go | xargs grep -hoP '^func \KTest\w+'))
 
 any_of() { local IFS='|' && echo "^($*)\$"; }
 go=${GO:-go}
@@ -34,7 +34,7 @@ run() { $go test -json -timeout 60m "$@"; }
 packages() { $go list ./... | grep -vE '/(integration|ipam)$'; }
 packages_with() { printf 'func %s(\n' "$@" | grep -rlFf - --include '*_test.go' --exclude-dir integration . | xargs dirname | sort -u; }
 # Without the race detector, which can crash the Go 1.26 runtime in testing/synctest (golang/go#76691).
-simulations() { RAPID_CHECKS=200 run -short "$@" ./mesh/... ./ipam ./internal/simnet/...; }
+simulations() { RAPID_CHECKS=200 run -short "$@" ./mesh/... ./ipam ./internal/dev/simnet/...; }
 # Never cached, because Go does not know that the results depend on the binary.
 integration() { WEFT_BINARY=$PWD/bin/weft run -count 1 -parallel 6 "$@" ./integration/...; }
 
@@ -54,7 +54,7 @@ stage() {
 for name in "${core[@]}" "${long_simulations[@]}"; do
 	[ -n "$(grep -rl --include '*_test.go' "^func $name(" integration mesh ipam)" ] || { echo "$0 lists $name, which does not exist" >&2; exit 2; }
 done
-$go build -o bin/testlog ./internal/testlog
+$go build -o bin/testlog ./internal/dev/testlog
 timed() {
 	SECONDS=0
 	local result=passed

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"weft/internal/typed"
+	"weft/internal/textinput"
 )
 
 // envName returns the environment variable that sets a flag.
@@ -27,7 +27,7 @@ var emptyDisables = []string{"ipalloc-range", "http-addr", "metrics-addr"}
 // flagValue normalizes a variable's value for a flag, and reports whether it counts as set.
 func flagValue(flag, value string, set bool) (string, bool) {
 	if flag != "password" { // readSecret needs it verbatim
-		value = typed.Value(value)
+		value = textinput.Value(value)
 	}
 	return value, set && flag != "help" && (value != "" || slices.Contains(emptyDisables, flag))
 }
@@ -81,7 +81,7 @@ const peersVariable = "WEFT_PEERS"
 
 // defaultPeers returns the peers from the environment, or else from the settings file.
 func (a *app) defaultPeers() []string {
-	list := cmp.Or(typed.Value(os.Getenv(peersVariable)), typed.Value(a.settings.vars[peersVariable].Value))
+	list := cmp.Or(textinput.Value(os.Getenv(peersVariable)), textinput.Value(a.settings.vars[peersVariable].Value))
 	return strings.FieldsFunc(list, func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
 }
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"weft/internal/typed"
+	"weft/internal/textinput"
 	"weft/mesh/secret"
 	"weft/router/report"
 )
@@ -31,7 +31,7 @@ const tokenPrefix = "weft1-"
 func parsePeers(args []string) (peerArgs, error) {
 	var p peerArgs
 	for _, arg := range args {
-		arg = typed.Value(arg)
+		arg = textinput.Value(arg)
 		if len(arg) >= len(tokenPrefix) && strings.EqualFold(arg[:len(tokenPrefix)], tokenPrefix) {
 			if err := p.addToken(arg); err != nil {
 				return peerArgs{}, err

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/term"
 
-	"weft/internal/typed"
+	"weft/internal/textinput"
 	"weft/mesh/secret"
 	"weft/router"
 )
@@ -107,7 +107,7 @@ func (a *app) readSecret(ctx context.Context, s secretSource, p *peerArgs, o *ro
 		if err != nil {
 			return err
 		}
-		text, err := typed.Decode([]byte(b))
+		text, err := textinput.Decode([]byte(b))
 		if err != nil {
 			return fail("save the output of weft token on a mesh member to the file", "read --token-file: %w", err)
 		}
@@ -129,13 +129,13 @@ func (a *app) readSecret(ctx context.Context, s secretSource, p *peerArgs, o *ro
 // usePassword normalizes the encoding, quotes and whitespace of a password, so that all hosts derive the same
 // secret however their files were saved. literal is the password as release 0.1.0 read it.
 func (a *app) usePassword(text, literal string, o *router.Options) {
-	clean, err := typed.Decode([]byte(text))
+	clean, err := textinput.Decode([]byte(text))
 	if err != nil {
 		fmt.Fprintln(a.stderr, "weft: warning: the password is not valid UTF-8: "+
 			"hosts that store it in another encoding derive a different secret")
 		clean = string([]rune(literal)) // as a background router would decode it from JSON
 	}
-	o.Password = typed.Variable(clean, envName("password"))
+	o.Password = textinput.Variable(clean, envName("password"))
 	if o.Password != literal {
 		o.LiteralPassword = literal
 	}
@@ -146,7 +146,7 @@ func (a *app) usePassword(text, literal string, o *router.Options) {
 }
 
 func (a *app) useToken(text string, p *peerArgs, o *router.Options) error {
-	text = typed.Variable(text, envName("token"))
+	text = textinput.Variable(text, envName("token"))
 	if i := strings.Index(strings.ToLower(text), tokenPrefix); i > 0 { // after a comment or `weft launch`
 		text = text[i:]
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"weft/internal/typed"
+	"weft/internal/textinput"
 )
 
 // settingsFile holds a host's defaults for `weft launch`. weft parses it itself, also under systemd, so
@@ -29,8 +29,8 @@ var pathFlags = append([]string{"password-file", "token-file", "tlscacert", "tls
 
 // settings is the content of the settings file.
 type settings struct {
-	vars    map[string]typed.Assignment // the last assignment of each name
-	ignored []int                       // lines that are not assignments
+	vars    map[string]textinput.Assignment // the last assignment of each name
+	ignored []int                           // lines that are not assignments
 }
 
 // readSettings reads the settings file, which is optional.
@@ -43,15 +43,15 @@ func readSettings() (settings, error) {
 		return settings{}, err
 	}
 	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, typed.MaxEnvFile+1))
+	b, err := io.ReadAll(io.LimitReader(f, textinput.MaxEnvFile+1))
 	if err != nil {
 		return settings{}, err
 	}
-	all, ignored, err := typed.EnvFile(b)
+	all, ignored, err := textinput.EnvFile(b)
 	if err != nil {
 		return settings{}, fmt.Errorf("%s: %w", settingsFile, err)
 	}
-	s := settings{map[string]typed.Assignment{}, ignored}
+	s := settings{map[string]textinput.Assignment{}, ignored}
 	for _, a := range all {
 		s.vars[a.Name] = a
 	}

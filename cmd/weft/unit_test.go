@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/typed"
+	"weft/internal/textinput"
 	"weft/router"
 )
 
@@ -24,7 +24,7 @@ func TestCannotSupervise(t *testing.T) {
 		{old: " --foreground", want: "is not of Type=notify"},
 	} {
 		u, ok := parseUnit(strings.ReplaceAll(shown, c.old, c.replacement))
-		s := settings{vars: map[string]typed.Assignment{"WEFT_STATE_DIR": {Value: c.inFile}}}
+		s := settings{vars: map[string]textinput.Assignment{"WEFT_STATE_DIR": {Value: c.inFile}}}
 		got := u.cannotSupervise("/proc/self/exe", router.Options{RunDir: router.DefaultRunDir, StateDir: c.stateDir}, s)
 		if !ok || !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%+v: %q", c, got)

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"weft/dns"
-	"weft/internal/typed"
+	"weft/internal/textinput"
 	"weft/router/payload"
 )
 
@@ -28,8 +28,8 @@ func balancedNames(labels map[string]string, domain string) (names, warnings []s
 				"use %[1]s=NAME with the DNS name that clients connect to, such as %[1]s=api", labelBalance, entry)}
 		}
 	}
-	for entry := range strings.SplitSeq(typed.Value(value), ",") {
-		name := strings.ToLower(typed.Value(entry))
+	for entry := range strings.SplitSeq(textinput.Value(value), ",") {
+		name := strings.ToLower(textinput.Value(entry))
 		fqdn, err := dns.ValidName(name, domain)
 		switch {
 		case name == "": // a stray comma

@@ -12,7 +12,7 @@ import (
 
 	"weft/internal/overload"
 	"weft/mesh"
-	"weft/router/internal/replica"
+	"weft/router/internal/replicated"
 	"weft/router/payload"
 	"weft/router/report"
 )
@@ -44,7 +44,7 @@ func (nk *Names) followNames(ctx context.Context) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	logged := ""
-	var at replica.Position
+	var at replicated.Position
 	var resume time.Time // of following other hosts' oplogs, after a backoff
 	changed := nk.logsChanged
 	for {
@@ -101,10 +101,10 @@ func (nk *Names) Announce() []error {
 	}
 	nk.syncNames()
 	want := nk.announce()
-	if want == nk.wanted.Load() && nk.synced != (replica.Position{}) && nk.synced == nk.zone.position(nk.o.Self) {
+	if want == nk.wanted.Load() && nk.synced != (replicated.Position{}) && nk.synced == nk.zone.position(nk.o.Self) {
 		return nil
 	}
-	nk.synced = replica.Position{}
+	nk.synced = replicated.Position{}
 	nk.wanted.Store(want)
 	withdrawn, announced := nk.zone.diff(nk.o.Self, want.Names)
 	ds, err := nameDrafts(withdrawn, announced)
@@ -148,7 +148,7 @@ func (nk *Names) Stage() bool {
 	}
 	nk.syncNames()
 	want := nk.announce()
-	nk.synced = replica.Position{}
+	nk.synced = replicated.Position{}
 	nk.wanted.Store(want)
 	withdrawn, announced := nk.zone.diff(nk.o.Self, want.Names)
 	claims := claimDrafts(payload.OwnClaims(nk.mesh.State()), want.Claims)

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"weft/mesh"
-	"weft/router/internal/replica"
+	"weft/router/internal/replicated"
 	"weft/router/payload"
 )
 
@@ -87,7 +87,7 @@ func partition(ks []payload.NameKey, which func(payload.NameKey) bool) (yes, no 
 }
 
 // claimKind describes the entries that claim addresses outside the IPAM range.
-var claimKind = replica.Kind[netip.Prefix]{
+var claimKind = replicated.Kind[netip.Prefix]{
 	ID:      mesh.KindClaim,
 	Encode:  func(o payload.Op, p netip.Prefix) ([]byte, error) { return payload.EncodeClaim(o, p), nil },
 	Compare: netip.Prefix.Compare,

@@ -18,7 +18,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/internal/health"
-	"weft/router/internal/replica"
+	"weft/router/internal/replicated"
 	"weft/router/payload"
 )
 
@@ -77,9 +77,9 @@ type Names struct {
 	// staticChanges counts changes of static and of the verdicts of checks.
 	staticChanges int
 
-	announcing sync.Mutex       // one announcement at a time; guards the fields below
-	silent     bool             // set by Silence
-	synced     replica.Position // where this host's oplog last matched wanted
+	announcing sync.Mutex          // one announcement at a time; guards the fields below
+	silent     bool                // set by Silence
+	synced     replicated.Position // where this host's oplog last matched wanted
 }
 
 // New loads the static records from the state file and creates the DNS server.

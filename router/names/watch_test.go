@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/signer"
+	"weft/internal/dev/oplogtest"
 	"weft/mesh"
 	"weft/mesh/secret"
 	"weft/peer"
@@ -19,7 +19,7 @@ import (
 // answers: as names come and go, hosts are hidden and tables made anew, however slowly it reads.
 func TestWatchedNamesAreTheTables(t *testing.T) {
 	sharedSecret := secret.New()
-	hosts := []*signer.Signer{signer.New(t, sharedSecret), signer.New(t, sharedSecret), signer.New(t, sharedSecret)}
+	hosts := []*oplogtest.Signer{oplogtest.New(t, sharedSecret), oplogtest.New(t, sharedSecret), oplogtest.New(t, sharedSecret)}
 	for seed := range uint64(20) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		r := &Names{zone: newZone("weft.local.", gateway, true)}

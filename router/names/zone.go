@@ -13,7 +13,7 @@ import (
 	"weft/internal/wait"
 	"weft/mesh"
 	"weft/peer"
-	"weft/router/internal/replica"
+	"weft/router/internal/replicated"
 	"weft/router/payload"
 )
 
@@ -47,7 +47,7 @@ type zone struct {
 
 // zoneHost is the state that one host's oplog describes.
 type zoneHost struct {
-	cursor  replica.Cursor
+	cursor  replicated.Cursor
 	names   map[payload.NameKey]bool
 	down    map[string]bool         // containers that are unhealthy
 	subnets map[containerAddr]uint8 // prefix lengths of addresses outside the default subnet
@@ -521,7 +521,7 @@ func (z *zone) override(id peer.ID, without, with []payload.NameKey) {
 }
 
 // position returns how far a host's oplog has been read.
-func (z *zone) position(id peer.ID) (p replica.Position) {
+func (z *zone) position(id peer.ID) (p replicated.Position) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	if h := z.hosts[id]; h != nil {

@@ -17,7 +17,7 @@ import (
 	"pgregory.net/rapid"
 
 	"weft/dns"
-	"weft/internal/signer"
+	"weft/internal/dev/oplogtest"
 	"weft/mesh"
 	"weft/mesh/secret"
 	"weft/peer"
@@ -32,7 +32,7 @@ func stateIs(st *mesh.State) func() *mesh.State { return func() *mesh.State { re
 // reads the last state at once.
 func TestZoneFollowsLogs(t *testing.T) {
 	s := secret.New()
-	hosts := []*signer.Signer{signer.New(t, s), signer.New(t, s)}
+	hosts := []*oplogtest.Signer{oplogtest.New(t, s), oplogtest.New(t, s)}
 	rapid.Check(t, func(rt *rapid.T) {
 		draw := func() payload.NameKey {
 			k := payload.NameKey{Name: rapid.SampledFrom([]string{"a.weft.local.", "b.weft.local.", "*.c.weft.local.", "odd name."}).Draw(rt, "name"),
@@ -108,7 +108,7 @@ func TestZoneFollowsLogs(t *testing.T) {
 // Only what is no name makes a pass.
 func TestZoneTellsWhatElseChanged(t *testing.T) {
 	s := secret.New()
-	a := signer.New(t, s)
+	a := oplogtest.New(t, s)
 	name := func(n string) []byte {
 		b, err := payload.EncodeName(payload.Set, payload.NameKey{Name: n, Addr: netip.MustParseAddr("10.32.0.1")})
 		if err != nil {
@@ -177,7 +177,7 @@ func TestZoneOrder(t *testing.T) {
 	distances := []time.Duration{0, 200 * time.Microsecond, 3 * time.Millisecond, 40 * time.Millisecond, 0} // the first is this host, of the last nothing is known
 	var want []netip.Addr
 	for i, rtt := range distances {
-		h := signer.New(t, s)
+		h := oplogtest.New(t, s)
 		a := netip.AddrFrom4([4]byte{10, 32, 0, byte(9 - i)})
 		b, err := payload.EncodeName(payload.Set, payload.NameKey{Name: "web.weft.local.", Addr: a, Container: "c"})
 		if err != nil {
@@ -238,7 +238,7 @@ func TestZoneHidesHosts(t *testing.T) {
 	s := secret.New()
 	st := &mesh.State{Logs: map[peer.ID][]mesh.Entry{}}
 	for i := range 3 {
-		h := signer.New(t, s)
+		h := oplogtest.New(t, s)
 		b, err := payload.EncodeName(payload.Set, payload.NameKey{Name: "web.weft.local.", Addr: netip.AddrFrom4([4]byte{10, 32, 0, byte(i)})})
 		if err != nil {
 			t.Fatal(err)
@@ -284,7 +284,7 @@ func TestZoneHidesHosts(t *testing.T) {
 // Who asks is answered by what the logs say of subnets.
 func TestZoneKnowsSubnets(t *testing.T) {
 	s := secret.New()
-	a := signer.New(t, s)
+	a := oplogtest.New(t, s)
 	var es []mesh.Entry
 	say := func(o payload.Op, k payload.NameKey) {
 		b, err := payload.EncodeName(o, k)
@@ -342,10 +342,10 @@ func TestZoneKnowsSubnets(t *testing.T) {
 // It is known of all hosts which subnets are in use, and who was in one before.
 func TestZoneKnowsWhatIsInUse(t *testing.T) {
 	s := secret.New()
-	a, b := signer.New(t, s), signer.New(t, s)
+	a, b := oplogtest.New(t, s), oplogtest.New(t, s)
 	st := &mesh.State{Founding: mesh.Founding{Subnet: pfx("10.32.0.0/12")}}
 	logs := map[peer.ID][]mesh.Entry{}
-	say := func(h *signer.Signer, kind mesh.Kind, o payload.Op, k payload.NameKey) {
+	say := func(h *oplogtest.Signer, kind mesh.Kind, o payload.Op, k payload.NameKey) {
 		t.Helper()
 		var p []byte
 		if kind == mesh.KindName {
@@ -392,7 +392,7 @@ func TestZoneKnowsWhatIsInUse(t *testing.T) {
 // Hosts that are no more are forgotten at last, with what the others have kept.
 func TestZoneForgetsHosts(t *testing.T) {
 	s := secret.New()
-	h := signer.New(t, s)
+	h := oplogtest.New(t, s)
 	entry := func(name string) []mesh.Entry {
 		b, err := payload.EncodeName(payload.Set, payload.NameKey{Name: name, Addr: netip.MustParseAddr("10.32.0.1")})
 		if err != nil {
@@ -443,9 +443,9 @@ func benchmarkZone(b *testing.B, hosts, names int) {
 		}
 		return p
 	}
-	var signers []*signer.Signer
+	var signers []*oplogtest.Signer
 	for host := range hosts {
-		h := signer.New(b, s)
+		h := oplogtest.New(b, s)
 		signers = append(signers, h)
 		id := h.ID.ID()
 		st.Hosts = append(st.Hosts, mesh.Host{ID: id, Liveness: mesh.Alive})
@@ -492,7 +492,7 @@ func ownNames(z *zone, id peer.ID) map[payload.NameKey]bool {
 // counted.
 func TestNamesOfALog(t *testing.T) {
 	s := secret.New()
-	a := signer.New(t, s)
+	a := oplogtest.New(t, s)
 	name := func(o payload.Op, n string) []byte {
 		p, err := payload.EncodeName(o, payload.NameKey{Name: n, Addr: netip.MustParseAddr("10.32.0.1"), Container: "c"})
 		if err != nil {
@@ -523,7 +523,7 @@ func TestNamesOfALog(t *testing.T) {
 // read without the departure.
 func TestOwnNamesAfterADeparture(t *testing.T) {
 	s := secret.New()
-	a := signer.New(t, s)
+	a := oplogtest.New(t, s)
 	b, err := payload.EncodeName(payload.Set, payload.NameKey{Name: "x.weft.local.", Addr: netip.MustParseAddr("10.32.0.1")})
 	if err != nil {
 		t.Fatal(err)

@@ -18,7 +18,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"weft/api"
-	"weft/internal/browser"
+	"weft/internal/dev/browser"
 	"weft/router/report"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"weft/internal/browser"
+	"weft/internal/dev/browser"
 	"weft/router/report"
 )
 

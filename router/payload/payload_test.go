@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/signer"
+	"weft/internal/dev/oplogtest"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/secret"
@@ -60,7 +60,7 @@ func TestNameRoundTrip(t *testing.T) {
 
 func TestGrantsAreTakenFromTheirGiverOnly(t *testing.T) {
 	s := secret.New()
-	a, b, c := signer.New(t, s), signer.New(t, s), signer.New(t, s)
+	a, b, c := oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s)
 	A, B, C := ipam.Owner(a.ID.ID()), ipam.Owner(b.ID.ID()), ipam.Owner(c.ID.ID())
 	half := netip.MustParsePrefix("10.40.0.0/13")
 	ab := ipam.Grant{Prefix: half, From: A, To: B, Version: 2}
@@ -99,7 +99,7 @@ func TestGrantsAreTakenFromTheirGiverOnly(t *testing.T) {
 // nothing.
 func TestFoldTakesOnlyTheFoundersSeed(t *testing.T) {
 	s := secret.New()
-	founder, liar := signer.New(t, s), signer.New(t, s)
+	founder, liar := oplogtest.New(t, s), oplogtest.New(t, s)
 	whole := netip.MustParsePrefix("10.32.0.0/12")
 	st := &mesh.State{Self: founder.ID.ID(), Founding: mesh.Founding{Founder: founder.ID.ID(), Nonce: 7, Range: whole, Subnet: whole},
 		Logs: map[peer.ID][]mesh.Entry{
@@ -126,7 +126,7 @@ func TestFoldTakesOnlyTheFoundersSeed(t *testing.T) {
 
 func TestFoldClaimsAndDeparture(t *testing.T) {
 	s := secret.New()
-	a, b := signer.New(t, s), signer.New(t, s)
+	a, b := oplogtest.New(t, s), oplogtest.New(t, s)
 	claim := netip.MustParsePrefix("172.30.5.1/24")
 	st := &mesh.State{Self: a.ID.ID(), Logs: map[peer.ID][]mesh.Entry{
 		b.ID.ID(): {b.Entry(t, mesh.KindClaim, EncodeClaim(Set, claim))},
@@ -143,7 +143,7 @@ func TestFoldClaimsAndDeparture(t *testing.T) {
 
 func TestFactsInOtherForms(t *testing.T) {
 	s := secret.New()
-	a := signer.New(t, s)
+	a := oplogtest.New(t, s)
 	self := ipam.Owner(a.ID.ID())
 	stand, err := EncodeFact(ipam.Fact{By: self, Kind: ipam.FactStand, Count: 1})
 	if err != nil {
@@ -199,7 +199,7 @@ func FuzzParseClaim(f *testing.F) {
 
 func FuzzParseGrant(f *testing.F) {
 	s := secret.New()
-	a, b := signer.New(f, s), signer.New(f, s)
+	a, b := oplogtest.New(f, s), oplogtest.New(f, s)
 	e := a.Grant(f, ipam.Grant{Prefix: netip.MustParsePrefix("10.40.0.0/13"), From: ipam.Owner(a.ID.ID()), To: ipam.Owner(b.ID.ID()), Version: 2})
 	f.Add(e.Payload)
 	f.Add(EncodeCarried(a.ID.Public(), e))
@@ -222,7 +222,7 @@ func FuzzParsePrefix(f *testing.F) {
 
 func FuzzParseFact(f *testing.F) {
 	s := secret.New()
-	a := signer.New(f, s)
+	a := oplogtest.New(f, s)
 	stand, _ := EncodeFact(ipam.Fact{By: ipam.Owner(a.ID.ID()), Kind: ipam.FactStand, Count: 1})
 	f.Add(stand)
 	f.Add(EncodeKept(a.ID.Public(), a.Entry(f, mesh.KindGrant, stand)))
@@ -235,7 +235,7 @@ func FuzzParseFact(f *testing.F) {
 }
 
 func FuzzParseGift(f *testing.F) {
-	a := signer.New(f, secret.New())
+	a := oplogtest.New(f, secret.New())
 	f.Add(Gift{Grants: []mesh.Entry{a.Entry(f, mesh.KindGrant, []byte("x"))}, Proofs: [][]byte{{1, 2}}}.Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if g, err := ParseGift(b); err == nil && string(g.Encode()) != string(b) {

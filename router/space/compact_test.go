@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"weft/internal/signer"
-	"weft/internal/simnet"
+	"weft/internal/dev/oplogtest"
+	"weft/internal/dev/simnet"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/secret"
@@ -23,7 +23,7 @@ func (f *testHost) visit(sp *testSpace, n int) {
 	f.t.Helper()
 	self := ipam.Owner(f.id.ID())
 	for range n {
-		v := signer.New(f.t, f.secret)
+		v := oplogtest.New(f.t, f.secret)
 		g := ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: self, To: ipam.Owner(v.ID.ID()), Version: f.visits + 2}
 		p, err := payload.EncodeGrant(g)
 		sp.says(f.t, p, err)
@@ -90,11 +90,11 @@ func TestLogsOfManyVisitors(t *testing.T) {
 // sees the same by that log alone, also when the others have left and their logs are gone.
 func TestShortLogsProveThemselves(t *testing.T) {
 	s := secret.New()
-	a, b, c := signer.New(t, s), signer.New(t, s), signer.New(t, s)
+	a, b, c := oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s)
 	whole := pfx("10.32.0.0/12")
 	logs := map[peer.ID][]mesh.Entry{}
 	hosts := map[peer.ID]mesh.Host{}
-	for _, x := range []*signer.Signer{a, b, c} {
+	for _, x := range []*oplogtest.Signer{a, b, c} {
 		hosts[x.ID.ID()] = mesh.Host{ID: x.ID.ID(), Record: mesh.Record{Identity: x.ID.Public()}, Liveness: mesh.Alive}
 	}
 	ringOf := func(x peer.ID, logs map[peer.ID][]mesh.Entry) *ringView {
@@ -104,14 +104,14 @@ func TestShortLogsProveThemselves(t *testing.T) {
 		}
 		return viewOf(st, s)
 	}
-	write := func(x *signer.Signer, body []byte, err error) {
+	write := func(x *oplogtest.Signer, body []byte, err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 		logs[x.ID.ID()] = append(logs[x.ID.ID()], x.Entry(t, mesh.KindGrant, body))
 	}
-	talk := func(baseAt int, who ...*signer.Signer) {
+	talk := func(baseAt int, who ...*oplogtest.Signer) {
 		t.Helper()
 		for range 30 {
 			for _, x := range who {
@@ -129,7 +129,7 @@ func TestShortLogsProveThemselves(t *testing.T) {
 	}
 	p, err := payload.EncodeGrant(ipam.Seed(whole, ipam.Owner(a.ID.ID())))
 	write(a, p, err)
-	give := func(from, to *signer.Signer, prefix string, version uint32) {
+	give := func(from, to *oplogtest.Signer, prefix string, version uint32) {
 		t.Helper()
 		g := ipam.Grant{Prefix: pfx(prefix), From: ipam.Owner(from.ID.ID()), To: ipam.Owner(to.ID.ID()), Version: version}
 		p, err := payload.EncodeGrant(g)

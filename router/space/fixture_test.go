@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"weft/internal/simnet"
+	"weft/internal/dev/simnet"
 	"weft/internal/wait"
 	"weft/ipam"
 	"weft/mesh"

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/internal/simnet"
+	"weft/internal/dev/simnet"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"

@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"weft/internal/simnet"
+	"weft/internal/dev/simnet"
 	"weft/ipam"
 	"weft/peer"
 	"weft/router/statefile"

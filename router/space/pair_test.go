@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/internal/simnet"
+	"weft/internal/dev/simnet"
 	"weft/ipam"
 	"weft/peer"
 	"weft/router/payload"

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"weft/internal/signer"
+	"weft/internal/dev/oplogtest"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/secret"
@@ -30,20 +30,20 @@ func sortHosts(hs []mesh.Host) {
 // to a host that has seen nothing else what c owns.
 func TestChainOutlivesItsGivers(t *testing.T) {
 	s := secret.New()
-	a, b, c, d := signer.New(t, s), signer.New(t, s), signer.New(t, s), signer.New(t, s)
+	a, b, c, d := oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s)
 	whole := pfx("10.32.0.0/12")
 	half, quarter := pfx("10.40.0.0/13"), pfx("10.44.0.0/14")
 	founding := mesh.Founding{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}
 	logs := map[peer.ID][]mesh.Entry{}
 	var hosts []mesh.Host
-	for _, x := range []*signer.Signer{a, b, c, d} {
+	for _, x := range []*oplogtest.Signer{a, b, c, d} {
 		hosts = append(hosts, mesh.Host{ID: x.ID.ID(), Record: mesh.Record{Identity: x.ID.Public()}})
 	}
 	sortHosts(hosts)
-	ringOf := func(x *signer.Signer) *ringView {
+	ringOf := func(x *oplogtest.Signer) *ringView {
 		return viewOf(&mesh.State{Self: x.ID.ID(), Founding: founding, Hosts: hosts, Logs: logs}, s)
 	}
-	give := func(from, to *signer.Signer, p netip.Prefix, version uint32) payload.Gift {
+	give := func(from, to *oplogtest.Signer, p netip.Prefix, version uint32) payload.Gift {
 		t.Helper()
 		e := from.Grant(t, ipam.Grant{Prefix: p, From: ipam.Owner(from.ID.ID()), To: ipam.Owner(to.ID.ID()), Version: version})
 		logs[from.ID.ID()] = append(logs[from.ID.ID()], e)
@@ -54,7 +54,7 @@ func TestChainOutlivesItsGivers(t *testing.T) {
 		}
 		return got
 	}
-	take := func(to, from *signer.Signer, g payload.Gift) {
+	take := func(to, from *oplogtest.Signer, g payload.Gift) {
 		t.Helper()
 		ds, err := ringOf(to).acceptance(from.ID.Public(), g, peer.ID{})
 		if err != nil {
@@ -76,7 +76,7 @@ func TestChainOutlivesItsGivers(t *testing.T) {
 	take(c, b, g)
 	delete(logs, a.ID.ID())
 	delete(logs, b.ID.ID())
-	for _, x := range []*signer.Signer{c, d} {
+	for _, x := range []*oplogtest.Signer{c, d} {
 		if owned := ringOf(x).Ledger.Ring().Owned(ipam.Owner(c.ID.ID())); len(owned) != 1 || owned[0] != quarter {
 			t.Errorf("c owns %v, want %v", owned, quarter)
 		}
@@ -91,7 +91,7 @@ func TestChainOutlivesItsGivers(t *testing.T) {
 	}
 	// Nor does anybody fill another's log with what is true and of no use.
 	g = give(c, d, pfx("10.44.0.0/16"), 4)
-	stranger := signer.New(t, s)
+	stranger := oplogtest.New(t, s)
 	strange := stranger.Grant(t, ipam.Grant{Prefix: quarter, From: ipam.Owner(stranger.ID.ID()), To: ipam.Owner(c.ID.ID()), Version: 9})
 	elsewhere := d.Grant(t, ipam.Grant{Prefix: pfx("10.32.0.0/24"), From: ipam.Owner(d.ID.ID()), To: ipam.Owner(b.ID.ID()), Version: 9})
 	junk := g
@@ -121,22 +121,22 @@ func TestChainOutlivesItsGivers(t *testing.T) {
 // later its log goes.
 func TestDecisionsOutliveTheirElectors(t *testing.T) {
 	s := secret.New()
-	a, b, c, d := signer.New(t, s), signer.New(t, s), signer.New(t, s), signer.New(t, s)
-	owner := func(x *signer.Signer) ipam.Owner { return ipam.Owner(x.ID.ID()) }
+	a, b, c, d := oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s)
+	owner := func(x *oplogtest.Signer) ipam.Owner { return ipam.Owner(x.ID.ID()) }
 	whole := pfx("10.32.0.0/12")
 	logs := map[peer.ID][]mesh.Entry{}
 	var hosts []mesh.Host
-	for _, x := range []*signer.Signer{a, b, c, d} {
+	for _, x := range []*oplogtest.Signer{a, b, c, d} {
 		hosts = append(hosts, mesh.Host{ID: x.ID.ID(), Record: mesh.Record{Identity: x.ID.Public()}})
 	}
 	sortHosts(hosts)
-	ringOf := func(x *signer.Signer) *ringView {
+	ringOf := func(x *oplogtest.Signer) *ringView {
 		return viewOf(&mesh.State{Self: x.ID.ID(), Founding: mesh.Founding{Founder: a.ID.ID(), Nonce: 7, Range: whole, Subnet: whole}, Hosts: hosts, Logs: logs}, s)
 	}
-	write := func(x *signer.Signer, kind mesh.Kind, body []byte) {
+	write := func(x *oplogtest.Signer, kind mesh.Kind, body []byte) {
 		logs[x.ID.ID()] = append(logs[x.ID.ID()], x.Entry(t, kind, body))
 	}
-	vote := func(x *signer.Signer, v ipam.Vote) {
+	vote := func(x *oplogtest.Signer, v ipam.Vote) {
 		t.Helper()
 		p, err := payload.EncodeFact(ipam.Fact{By: owner(x), Kind: ipam.FactVote, Vote: v})
 		if err != nil {
@@ -144,7 +144,7 @@ func TestDecisionsOutliveTheirElectors(t *testing.T) {
 		}
 		write(x, mesh.KindGrant, p)
 	}
-	decide := func(instance uint32, v ipam.Value, by ...*signer.Signer) {
+	decide := func(instance uint32, v ipam.Value, by ...*oplogtest.Signer) {
 		t.Helper()
 		ballot := ipam.Ballot{Round: 1, By: owner(by[0])}
 		for _, x := range by {
@@ -166,7 +166,7 @@ func TestDecisionsOutliveTheirElectors(t *testing.T) {
 	if !slices.Equal(want.Electors(), []ipam.Owner{owner(b)}) || len(want.Takeovers()) != 1 {
 		t.Fatalf("electors %v, takeovers %v", want.Electors(), want.Takeovers())
 	}
-	inherited := func(x *signer.Signer) []mesh.Draft {
+	inherited := func(x *oplogtest.Signer) []mesh.Draft {
 		b := ringOf(x)
 		return b.inheritedFacts(ipam.Env{Alive: func(ipam.Owner) bool { return true }, Gone: func(o ipam.Owner) bool { return b.Folded.Gone[peer.ID(o)] }})
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/signer"
+	"weft/internal/dev/oplogtest"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/oplog"
@@ -22,7 +22,7 @@ func (f *testHost) taken(sp *testSpace, dead ipam.Owner) *ringView {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	by := signer.New(f.t, f.secret)
+	by := oplogtest.New(f.t, f.secret)
 	force := ipam.Fact{By: ipam.Owner(by.ID.ID()), Kind: ipam.FactForce, Vote: ipam.Vote{Instance: b.Ledger.Instance(),
 		Value: ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{dead, ipam.Owner(by.ID.ID())}}}}
 	p, err := payload.EncodeFact(force)
@@ -76,7 +76,7 @@ func TestNoOlderRingAfterASpeech(t *testing.T) {
 	sp := f.start()
 	sp.presence.began = time.Now().Add(-2 * deadAfter)
 	sp.seed(t)
-	dead := signer.New(t, f.secret)
+	dead := oplogtest.New(t, f.secret)
 	p, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.Owner(f.id.ID()), To: ipam.Owner(dead.ID.ID()), Version: 2})
 	sp.says(t, p, err)
 	b := f.taken(sp, ipam.Owner(dead.ID.ID()))

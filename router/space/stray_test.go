@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"weft/internal/signer"
+	"weft/internal/dev/oplogtest"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/router/payload"
@@ -17,7 +17,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	sp := f.start()
 	sp.seed(t)
 	self := ipam.Owner(f.id.ID())
-	dead, by := signer.New(t, f.secret), signer.New(t, f.secret)
+	dead, by := oplogtest.New(t, f.secret), oplogtest.New(t, f.secret)
 	d, to := ipam.Owner(dead.ID.ID()), ipam.Owner(by.ID.ID())
 	p, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: self, To: d, Version: 2})
 	sp.says(t, p, err)

@@ -24,7 +24,7 @@ type reach struct {
 	cannot  bool // opening the prober failed
 	listens sync.WaitGroup
 
-	patience patience
+	searchDelay searchDelay
 
 	mu       sync.Mutex // guards the fields below
 	searches map[peer.Key]*peer.Search
@@ -54,7 +54,7 @@ func (r *reach) forget(now time.Time, planned map[peer.Key]peer.ID) {
 	idle := len(r.searches) == 0
 	r.mu.Unlock()
 	if idle {
-		r.deafen()
+		r.closeProber()
 	}
 }
 
@@ -119,8 +119,8 @@ func (t *Tunnels) listen() bool {
 	return true
 }
 
-// deafen closes the prober.
-func (r *reach) deafen() {
+// closeProber closes the prober.
+func (r *reach) closeProber() {
 	if r.prober != nil {
 		r.prober.Close()
 		r.prober = nil

@@ -46,7 +46,7 @@ func (t *Tunnels) reachOthers(now time.Time, planned []Peer) {
 			t.note(k, func(h *heard) { h.held = false })
 			t.reach.endSearch(now, k)
 			if direct && !lost {
-				t.reach.patience.answered(now, k, at)
+				t.reach.searchDelay.answered(now, k, at)
 			}
 			continue
 		}
@@ -54,7 +54,7 @@ func (t *Tunnels) reachOthers(now time.Time, planned []Peer) {
 		if last.IsZero() {
 			grace = graceOf(len(planned))
 		}
-		if !t.reach.patience.exhausted(now, k, at, grace) {
+		if !t.reach.searchDelay.exhausted(now, k, at, grace) {
 			continue
 		}
 		t.o.Relays.Want(p.ID)
@@ -75,7 +75,7 @@ func (t *Tunnels) reachOthers(now time.Time, planned []Peer) {
 	owners := t.owners
 	t.mu.Unlock()
 	t.reach.forget(now, owners)
-	t.reach.patience.forget(owners)
+	t.reach.searchDelay.forget(owners)
 }
 
 // note changes what is known of a peer that the device has.

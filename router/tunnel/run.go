@@ -23,7 +23,7 @@ func (t *Tunnels) Run(ctx context.Context) error {
 		}
 	})
 	measurements.Go(func() { t.followICMP(ctx, &measurements) })
-	defer t.reach.deafen()
+	defer t.reach.closeProber()
 	interval := time.Second
 	tick := time.NewTicker(interval)
 	defer tick.Stop()

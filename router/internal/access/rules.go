@@ -19,7 +19,7 @@ import (
 	"strings"
 
 	"weft/dns"
-	"weft/internal/typed"
+	"weft/internal/textinput"
 )
 
 // Published is the source that stands for the ports that `weft expose` publishes, on any host.
@@ -81,7 +81,7 @@ func Parse(text, domain string) (Rules, error) {
 		return nil, fmt.Errorf("the rules are longer than %d bytes", MaxLength)
 	}
 	var rules Rules
-	for item := range strings.SplitSeq(typed.Value(text), ",") {
+	for item := range strings.SplitSeq(textinput.Value(text), ",") {
 		if item = strings.TrimSpace(item); item == "" {
 			continue
 		}

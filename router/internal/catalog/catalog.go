@@ -27,7 +27,7 @@ import (
 	"weft/internal/limit"
 	"weft/internal/wait"
 	"weft/mesh"
-	"weft/router/internal/replica"
+	"weft/router/internal/replicated"
 	"weft/router/payload"
 	"weft/router/report"
 )
@@ -45,7 +45,7 @@ const (
 )
 
 // Kind describes the oplog entries that carry tags.
-var Kind = replica.Kind[payload.TagPart]{
+var Kind = replicated.Kind[payload.TagPart]{
 	ID:      mesh.KindCatalog,
 	Name:    "Traefik labels",
 	Encode:  payload.EncodeTagPart,

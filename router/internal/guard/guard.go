@@ -21,7 +21,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
-	"weft/router/internal/replica"
+	"weft/router/internal/replicated"
 	"weft/router/payload"
 	"weft/router/report"
 )
@@ -31,7 +31,7 @@ type Options struct {
 	Self    peer.ID
 	Domain  string // the mesh's DNS domain
 	Log     *slog.Logger
-	Entries *replica.Registry
+	Entries *replicated.Registry
 
 	Containers Containers
 	Publisher  func() []netip.Prefix // the source addresses of this host's published ports
@@ -55,7 +55,7 @@ type Containers interface {
 // Guard keeps the firewall's access sets in step with containers and names.
 type Guard struct {
 	o     Options
-	roles *replica.Set[payload.Role]
+	roles *replicated.Set[payload.Role]
 	plan  atomic.Pointer[plan]
 
 	// Only Plan uses these.
@@ -67,7 +67,7 @@ type Guard struct {
 func New(o Options) *Guard {
 	g := &Guard{o: o}
 	g.plan.Store(new(plan))
-	g.roles = replica.Register(o.Entries, replica.Kind[payload.Role]{
+	g.roles = replicated.Register(o.Entries, replicated.Kind[payload.Role]{
 		ID:      mesh.KindRole,
 		Name:    "access roles",
 		Encode:  payload.EncodeRole,

@@ -14,7 +14,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
-	"weft/router/internal/replica"
+	"weft/router/internal/replicated"
 	"weft/router/report"
 )
 
@@ -54,7 +54,7 @@ func (w *world) restart(t *testing.T) {
 		Self:          here,
 		Domain:        "weft.local",
 		Log:           slog.New(slog.NewTextHandler(t.Output(), nil)),
-		Entries:       new(replica.Registry),
+		Entries:       new(replicated.Registry),
 		Containers:    w,
 		Names:         func() (*dns.Table, <-chan struct{}) { return w.table, nil },
 		Enforced:      func() (host.Access, error) { return w.firewall, nil },

@@ -15,7 +15,7 @@ import (
 
 	"weft/mesh"
 	"weft/peer"
-	"weft/router/internal/replica"
+	"weft/router/internal/replicated"
 	"weft/router/payload"
 )
 
@@ -23,7 +23,7 @@ import (
 type Registry map[peer.ID][]payload.Network
 
 // Kind describes the oplog entries that announce networks.
-var Kind = replica.Kind[payload.Network]{
+var Kind = replicated.Kind[payload.Network]{
 	ID:      mesh.KindNetwork,
 	Name:    "Docker networks",
 	Encode:  payload.EncodeNetwork,

@@ -1,0 +1,229 @@
+package repocheck
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"go/parser"
+	"go/token"
+	"io"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// ours says what each package may import of ours, its tests included ("" in
+// front of the slash: without "weft/"). A package that is not here fails.
+var ours = map[string][]string{
+	"cmd/weft":      {"*"},
+	"cmd/weft-kube": {"api", "internal/kube"},
+	"internal/kube": {"api", "mesh/secret", "router/report"},
+	"router": {"api", "dns", "docker", "docker/plugin", "docker/proxy", "host", "ipam", "mesh", "mesh/secret", "peer", "internal/overload", "internal/portmap", "internal/statedb", "internal/textinput", "internal/wait",
+		"router/attach", "router/doctor", "router/expose", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/networks", "router/internal/replicated", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
+	// These do not know each other: the router hands them what they need.
+	"router/attach":    {"api", "dns", "docker", "docker/plugin", "host", "ipam", "internal/statedb", "internal/textinput", "internal/wait", "internal/workload", "router/doctor", "router/internal/access", "router/payload", "router/report", "router/statefile"},
+	"router/expose":    {"api", "dns", "host", "internal/wait", "router/report", "internal/limit"},
+	"router/multicast": {"host", "peer", "router/payload", "internal/limit"},
+	"router/names":     {"router/internal/health", "api", "dns", "mesh", "peer", "internal/overload", "internal/wait", "router/internal/replicated", "router/payload", "router/report"},
+	"router/page":      {"api", "router/report"},
+	"router/relay":     {"peer", "internal/limit"},
+	"router/space":     {"api", "ipam", "mesh", "mesh/secret", "peer", "internal/overload", "internal/wait", "router/payload", "router/report", "router/statefile"},
+	"router/tunnel":    {"mesh", "mesh/secret", "peer", "internal/overload", "router/relay", "router/report"},
+
+	"router/internal/vip":         {"api", "dns", "host", "router/report"},
+	"router/internal/catalog":     {"api", "mesh", "internal/limit", "internal/wait", "router/internal/replicated", "router/payload", "router/report"},
+	"router/internal/wgclients":   {"api", "dns", "host", "mesh", "peer", "internal/wait", "router/payload", "router/report"},
+	"router/internal/access":      {"dns", "host", "internal/textinput"},
+	"router/internal/guard":       {"api", "dns", "host", "mesh", "peer", "router/attach", "router/doctor", "router/internal/access", "router/internal/replicated", "router/payload", "router/report"},
+	"router/internal/diagnostics": {"api", "dns", "docker", "host", "mesh", "peer", "router/attach", "router/doctor", "router/page", "router/report"},
+	"router/internal/dockersetup": {"api", "docker", "docker/plugin", "docker/proxy", "ipam", "internal/wait", "router/attach"},
+	"router/internal/networks":    {"api", "mesh", "peer", "router/internal/replicated", "router/payload"},
+	"router/internal/health":      {},
+	"router/internal/replicated":  {"mesh", "peer", "router/payload"},
+	// What they have in common.
+	"router/statefile":            {"api", "internal/statedb"},
+	"router/payload":              {"ipam", "mesh", "mesh/oplog", "mesh/secret", "peer"},
+	"router/report":               {"api"},
+	"router/doctor":               {"router/report"},
+	"internal/dev/oplogtest":      {"ipam", "mesh", "mesh/oplog", "mesh/secret", "peer"},
+	"mesh":                        {"internal/overload", "mesh/oplog", "mesh/secret", "mesh/session", "mesh/wire", "peer"},
+	"mesh/oplog":                  {"mesh/secret", "mesh/session", "mesh/wire", "peer"},
+	"mesh/secret":                 {"mesh/wire", "peer"},
+	"mesh/session":                {"internal/x25519", "mesh/secret", "mesh/wire", "peer"},
+	"mesh/wire":                   {},
+	"peer":                        {"internal/idle", "peer/internal/udpmsg", "peer/userspace"},
+	"peer/internal/udpmsg":        {},
+	"peer/userspace":              {"internal/x25519", "peer/internal/udpmsg"},
+	"ipam":                        {},
+	"dns":                         {},
+	"docker":                      {},
+	"docker/plugin":               {"internal/limit"},
+	"docker/proxy":                {},
+	"host":                        {},
+	"api":                         {"internal/limit"},
+	"integration":                 {"internal/dev/browser", "internal/dev/kernellab", "internal/netlab"},
+	"internal/dev/bench/datapath": {"internal/netlab"},
+	"internal/dev/bench/hosts":    {"internal/netlab"},
+	"internal/dev/bench/dns":      {"dns"},
+	"internal/dev/browser":        {"internal/netlab"},
+	"internal/cni":                {"api", "host", "internal/workload", "router/doctor"},
+	"internal/netavark":           {"api", "host", "internal/workload"},
+	"internal/workload":           {"api", "host"},
+	"internal/idle":               {"internal/overload"},
+	"internal/overload":           {},
+	"internal/x25519":             {},
+	"internal/dev/kernellab":      {},
+	"internal/limit":              {},
+	"internal/netlab":             {},
+	"internal/portmap":            {},
+	"internal/dev/simnet":         {},
+	"internal/statedb":            {},
+	"internal/textinput":          {},
+	"internal/wait":               {},
+	"internal/dev/repocheck":      {},
+	"internal/dev/testlog":        {},
+}
+
+// inTests adds what test files alone may import.
+var inTests = map[string][]string{
+	"cmd/weft-kube":             {"router"},
+	"mesh":                      {"internal/dev/simnet"},
+	"docker":                    {"internal/netlab"},
+	"router":                    {"internal/netlab", "internal/dev/oplogtest", "internal/dev/simnet", "mesh/wire"},
+	"router/attach":             {"internal/dev/oplogtest", "internal/dev/simnet", "mesh", "mesh/secret", "peer", "router/space"},
+	"router/names":              {"internal/dev/oplogtest", "internal/statedb", "mesh/secret"},
+	"router/page":               {"internal/dev/browser"},
+	"router/payload":            {"internal/dev/oplogtest"},
+	"router/space":              {"mesh/oplog", "internal/dev/oplogtest", "internal/dev/simnet", "internal/statedb"},
+	"router/tunnel":             {"mesh/wire"},
+	"internal/statedb":          {"internal/netlab"}, // what a test needs
+	"router/internal/wgclients": {"mesh/wire"},
+	"internal/dev/kernellab":    {"internal/netlab"},
+}
+
+// doors says who alone may import a dependency (a prefix of the import path),
+// test files excepted: they look at the world from outside.
+var doors = map[string][]string{
+	"github.com/hashicorp/memberlist":     {"mesh"},
+	"github.com/flynn/noise":              {"internal/x25519", "mesh/session", "peer/userspace"},
+	"golang.zx2c4.com/wireguard":          {"peer"}, // and wgctrl below it
+	"filippo.io/edwards25519":             {"peer"},
+	"github.com/huin/goupnp":              {"internal/portmap"},
+	"github.com/jackpal/go-nat-pmp":       {"internal/portmap"},
+	"github.com/containernetworking/cni":  {"internal/cni"},
+	"github.com/pires/go-proxyproto":      {"router/expose"},
+	"github.com/miekg/dns":                {"dns"},
+	"github.com/moby/moby":                {"docker"},
+	"github.com/vishvananda":              {"host", "internal/netlab"}, // tests do not make their hosts with the code that they test
+	"github.com/google/nftables":          {"host", "internal/netlab"},
+	"github.com/prometheus/client_golang": {"api"},
+	"go.etcd.io/bbolt":                    {"internal/statedb"},
+	"github.com/skip2/go-qrcode":          {"cmd/weft"},
+	"github.com/spf13/cobra":              {"cmd/weft"},
+	"github.com/chromedp":                 {"internal/dev/browser"},
+	"github.com/coreos/go-systemd":        {"cmd/weft"},
+	"k8s.io":                              {"cmd/weft-kube"},
+	"os/signal":                           {"cmd/weft", "cmd/weft-kube"},
+	"os/exec":                             {"peer", "cmd/weft", "cmd/weft-kube", "internal/netlab", "internal/dev/kernellab", "internal/dev/bench/dns"}, // the device process, the background router, test hosts and machines, servers to compare with
+}
+
+type pkg struct {
+	ImportPath, Dir, Name              string
+	GoFiles                            []string
+	Imports, TestImports, XTestImports []string
+}
+
+func packages(t *testing.T) []pkg {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-json", "weft/...")
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("go list: %v\n%s", err, stderr.String())
+	}
+	var ps []pkg
+	for d := json.NewDecoder(bytes.NewReader(out)); ; {
+		var p pkg
+		if err := d.Decode(&p); errors.Is(err, io.EOF) {
+			return ps
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		ps = append(ps, p)
+	}
+}
+
+func TestImportRule(t *testing.T) {
+	for _, p := range packages(t) {
+		name := strings.TrimPrefix(p.ImportPath, "weft/")
+		allowed, known := ours[name]
+		if !known {
+			t.Errorf("package %s has no line in the import rule", name)
+			continue
+		}
+		check := func(imports []string, allowed []string, where string) {
+			for _, i := range imports {
+				mine, ok := strings.CutPrefix(i, "weft/")
+				if ok && mine != name && !slices.Contains(allowed, "*") && !slices.Contains(allowed, mine) {
+					t.Errorf("%s%s imports %s, which the import rule forbids", name, where, i)
+				}
+			}
+		}
+		check(p.Imports, allowed, "")
+		check(append(p.TestImports, p.XTestImports...), append(slices.Clone(allowed), inTests[name]...), " (tests)")
+	}
+}
+
+func TestOneDoorPerDependency(t *testing.T) {
+	used := map[string]bool{}
+	for _, p := range packages(t) {
+		name := strings.TrimPrefix(p.ImportPath, "weft/")
+		for _, i := range p.Imports {
+			for dep, who := range doors {
+				if i != dep && !strings.HasPrefix(i, dep+"/") {
+					continue
+				}
+				used[dep] = true
+				if !slices.Contains(who, name) {
+					t.Errorf("%s imports %s, whose door is %v", name, i, who)
+				}
+			}
+		}
+	}
+	for dep := range doors {
+		if !used[dep] {
+			t.Errorf("nobody imports %s: take its line out", dep)
+		}
+	}
+}
+
+// HTTP servers are the API's, and those for the container engine and its users.
+func TestServersAreTheAPIs(t *testing.T) {
+	for _, p := range packages(t) {
+		name := strings.TrimPrefix(p.ImportPath, "weft/")
+		if slices.Contains(p.Imports, "net/http") && !slices.Contains([]string{"api", "cmd/weft", "cmd/weft-kube", "docker", "docker/plugin", "docker/proxy", "internal/portmap", "router/internal/health", "router/internal/catalog"}, name) {
+			t.Errorf("%s imports net/http, whose door is api (docker has a client, docker/plugin what the engine calls, docker/proxy what its users call, internal/portmap asks home routers, router/internal/health probes servers, router/internal/catalog speaks Consul's API, cmd/weft-kube a readiness probe, cmd/weft the tiny responder of the demo)", name)
+		}
+	}
+}
+
+func TestEveryPackageSaysWhatItIs(t *testing.T) {
+	for _, p := range packages(t) {
+		doc := ""
+		for _, f := range p.GoFiles {
+			src, err := parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, f), nil, parser.PackageClauseOnly|parser.ParseComments)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if src.Doc != nil {
+				doc += src.Doc.Text()
+			}
+		}
+		if len(p.GoFiles) > 0 && len(doc) < 60 {
+			t.Errorf("%s has no package comment that says what it is", p.ImportPath)
+		}
+	}
+}

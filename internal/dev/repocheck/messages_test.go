@@ -1,0 +1,39 @@
+package repocheck
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+var pageLink = regexp.MustCompile(`docs/[a-z]+\.md(#[a-z0-9-]+)?`)
+
+// What messages and comments name is there: a page, and a heading of it in the form of a link.
+func TestMessagesNamePages(t *testing.T) {
+	for _, p := range packages(t) {
+		for _, f := range p.GoFiles {
+			src, err := os.ReadFile(filepath.Join(p.Dir, f))
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, link := range pageLink.FindAllString(string(src), -1) {
+				path, anchor, _ := strings.Cut(link, "#")
+				text, err := os.ReadFile(filepath.Join("..", "..", "..", path))
+				title := "# " + strings.ReplaceAll(anchor, "-", " ") + "\n"
+				if err != nil || anchor != "" && !strings.Contains(strings.ToLower(string(text)), title) {
+					t.Errorf("%s/%s names %s, which is not there", p.ImportPath, f, link)
+				}
+			}
+		}
+	}
+}
+
+// A new user reads it to the end; what people look up has a page under docs/.
+func TestREADMEIsShort(t *testing.T) {
+	b, err := os.ReadFile(filepath.Join("..", "..", "..", "README.md"))
+	if n := strings.Count(string(b), "\n"); err != nil || n > 120 {
+		t.Errorf("README.md has %d lines, more than 120: %v", n, err)
+	}
+}

@@ -1,0 +1,122 @@
+package repocheck
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// repository is the text of all Go files and pages, by their paths from the root.
+func repository(t *testing.T) map[string]string {
+	t.Helper()
+	files := map[string]string{}
+	root := os.DirFS(filepath.Join("..", "..", ".."))
+	err := fs.WalkDir(root, ".", func(path string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case d.IsDir() && (path == ".git" || path == "bin" || path == "dist" || path == "shared"):
+			return fs.SkipDir
+		case d.IsDir() || !strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, ".md"):
+			return nil
+		}
+		b, err := fs.ReadFile(root, path)
+		files[path] = string(b)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return files
+}
+
+var (
+	quoted = regexp.MustCompile("`([^`\n]+)`")
+	goFile = regexp.MustCompile(`^[a-z0-9/_]+\.go$`)
+	// goName is a function, method, constant or type as the pages write it: Router.pass, makePlan,
+	// TestModel.
+	goName  = regexp.MustCompile(`^(?:\w+\.)?(\w*[a-z][A-Z]\w*|[A-Z][a-z]+)$|^\w+\.([a-z]\w*)$`)
+	link    = regexp.MustCompile(`\]\(([^):\s]*)\)`)
+	heading = regexp.MustCompile(`(?m)^#+ +(.+)$`)
+	noSlug  = regexp.MustCompile(`[^\p{L}\p{N}_ -]`)
+)
+
+// Whoever renames or moves a function finds out here which page names it.
+func TestPagesNameWhatExists(t *testing.T) {
+	files := repository(t)
+	for _, page := range []string{"ARCHITECTURE.md", "SECURITY.md", "docs/design.md", "docs/wire.md"} {
+		for line := range strings.Lines(files[page]) {
+			var paths, names []string
+			for _, q := range quoted.FindAllStringSubmatch(line, -1) {
+				switch s := q[1]; {
+				case goFile.MatchString(s):
+					if paths = append(paths, s); files[s] == "" {
+						t.Errorf("%s: there is no %s", page, s)
+					}
+				case ours[s] != nil:
+					paths = append(paths, s+"/")
+				case goName.MatchString(s):
+					names = append(names, s)
+				}
+			}
+			for _, n := range names {
+				if !declared(files, n, paths) {
+					t.Errorf("%s: %s is not declared in %v (none: in any file)", page, n, paths)
+				}
+			}
+		}
+	}
+}
+
+// declared looks for a name in the files, or packages, that its line names, or else in all.
+func declared(files map[string]string, name string, in []string) bool {
+	of, name, method := strings.Cut(name, ".")
+	declaration := regexp.MustCompile(`(?m)^(func |\t*(const |var |type )?)` + of + `\b`)
+	if method {
+		declaration = regexp.MustCompile(`(?m)^func \(\w+ \*?` + of + `\) ` + name + `\b`)
+	}
+	for path, text := range files {
+		if !strings.HasSuffix(path, ".go") || !strings.Contains(text, of) {
+			continue
+		}
+		here := len(in) == 0
+		for _, p := range in {
+			here = here || path == p || strings.HasSuffix(p, "/") && filepath.Dir(path)+"/" == p
+		}
+		if here && declaration.MatchString(text) {
+			return true
+		}
+	}
+	return false
+}
+
+func TestLinksLeadSomewhere(t *testing.T) {
+	files := repository(t)
+	for page, text := range files {
+		if !strings.HasSuffix(page, ".md") {
+			continue
+		}
+		for _, l := range link.FindAllStringSubmatch(text, -1) {
+			path, section, _ := strings.Cut(l[1], "#")
+			target := page
+			if path != "" {
+				target = filepath.Join(filepath.Dir(page), path)
+			}
+			if _, err := os.Stat(filepath.Join("..", "..", "..", target)); err != nil {
+				t.Errorf("%s links to %s: %v", page, l[1], err)
+				continue
+			}
+			found := section == ""
+			for _, h := range heading.FindAllStringSubmatch(files[target], -1) {
+				slug := strings.ReplaceAll(noSlug.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-")
+				found = found || slug == section
+			}
+			if !found {
+				t.Errorf("%s links to %s, and %s has no such heading", page, l[1], target)
+			}
+		}
+	}
+}

@@ -1,0 +1,63 @@
+package repocheck
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"os"
+	"strings"
+	"testing"
+)
+
+// What a reader can hold in mind at once. A struct without methods may be longer: options are.
+const (
+	maxFields = 30
+	maxLines  = 80 // of a function
+)
+
+// Types and functions of the product stay small.
+func TestSizes(t *testing.T) {
+	for _, p := range packages(t) {
+		fields, hasMethods := map[string]int{}, map[string]bool{}
+		for _, name := range p.GoFiles {
+			fset := token.NewFileSet()
+			f, err := parser.ParseFile(fset, p.Dir+string(os.PathSeparator)+name, nil, 0)
+			if err != nil {
+				t.Fatal(err)
+			}
+			ast.Inspect(f, func(n ast.Node) bool {
+				switch n := n.(type) {
+				case *ast.TypeSpec:
+					if s, ok := n.Type.(*ast.StructType); ok {
+						fields[n.Name.Name] = s.Fields.NumFields()
+					}
+				case *ast.FuncDecl:
+					if lines := fset.Position(n.End()).Line - fset.Position(n.Pos()).Line + 1; lines > maxLines {
+						t.Errorf("%s/%s: %s has %d lines, at most %d are wanted", p.ImportPath, name, n.Name.Name, lines, maxLines)
+					}
+					if n.Recv != nil {
+						hasMethods[receiver(n.Recv.List[0].Type)] = true
+					}
+				}
+				return true
+			})
+		}
+		for name := range hasMethods {
+			if fields[name] > maxFields && !strings.HasSuffix(name, "Options") {
+				t.Errorf("%s: type %s has %d fields, at most %d are wanted", p.ImportPath, name, fields[name], maxFields)
+			}
+		}
+	}
+}
+
+func receiver(e ast.Expr) string {
+	switch e := e.(type) {
+	case *ast.StarExpr:
+		return receiver(e.X)
+	case *ast.IndexExpr:
+		return receiver(e.X)
+	case *ast.Ident:
+		return e.Name
+	}
+	return ""
+}

@@ -1,3 +1,0 @@
-// Package house tests the repository's conventions, such as which packages may import each other or a given
-// dependency, and that every package is documented. It contains only tests.
-package house

@@ -1,0 +1,108 @@
+package textinput
+
+import (
+	"bytes"
+	"fmt"
+	"regexp"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// MaxEnvFile is the largest environment file that is read, in bytes.
+const MaxEnvFile = 64 << 10
+
+// Assignment is a NAME=VALUE entry of an environment file.
+type Assignment struct {
+	Name, Value string
+	Line        int // where it begins, counted from 1
+}
+
+var assignmentStart = regexp.MustCompile(`^(?:export[\s\pZ]+)?([A-Za-z_][A-Za-z0-9_]*)[\t \pZ]*=`)
+
+// EnvFile parses an environment file with the quoting rules of EnvironmentFile= in systemd.exec(5).
+// It also accepts every encoding that Decode does, "export" before a name, and a comment after a
+// closing quote. Nothing is expanded, and "#" within a value is literal. ignored lists the lines that
+// are neither assignments nor comments.
+func EnvFile(b []byte) (all []Assignment, ignored []int, err error) {
+	if len(b) > MaxEnvFile {
+		return nil, nil, fmt.Errorf("it is larger than %d bytes", MaxEnvFile)
+	}
+	text, err := Decode(b)
+	if err != nil {
+		if bytes.IndexByte(b, 0) >= 0 {
+			return nil, nil, err
+		}
+		// A legacy encoding is harmless in comments.
+		text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimPrefix(string(b), "\uFEFF"))
+	}
+	for line := 1; text != ""; {
+		start := strings.TrimLeftFunc(text, isBlank)
+		first, rest, _ := strings.Cut(start, "\n")
+		if m := assignmentStart.FindStringSubmatch(first); m != nil {
+			a := Assignment{Name: m[1], Line: line}
+			var closed bool
+			if a.Value, rest, closed = envValue(start[len(m[0]):]); !closed {
+				return nil, nil, fmt.Errorf("line %d: the value of %s has no closing quote", line, a.Name)
+			}
+			if !utf8.ValidString(a.Value) {
+				return nil, nil, fmt.Errorf("line %d: %w", line, ErrNotText)
+			}
+			all = append(all, a)
+		} else if trim(first) != "" && first[0] != '#' && first[0] != ';' {
+			ignored = append(ignored, line)
+		}
+		line += strings.Count(text[:len(text)-len(rest)], "\n")
+		text = rest
+	}
+	return all, ignored, nil
+}
+
+// isBlank reports whether r is a space or invisible, other than a newline.
+func isBlank(r rune) bool { return r != '\n' && (unicode.IsSpace(r) || unicode.Is(unicode.Cf, r)) }
+
+// envValue reads a value: any number of quoted parts, then unquoted text up to the end of the line.
+func envValue(s string) (value, rest string, closed bool) {
+	for quoted := false; ; quoted = true {
+		next := strings.TrimLeftFunc(s, isBlank)
+		var part string
+		switch {
+		case strings.HasPrefix(next, "'"):
+			part, s, closed = strings.Cut(next[1:], "'")
+		case strings.HasPrefix(next, `"`):
+			part, s, closed = unescape(next[1:], '"', "\"\\`$")
+		case quoted && next != s && strings.HasPrefix(next, "#"):
+			_, rest, _ = strings.Cut(next, "\n")
+			return value, rest, true
+		default:
+			part, rest, _ = unescape(next, '\n', "")
+			return value + strings.TrimRight(part, " \t"), rest, true
+		}
+		if !closed {
+			return "", "", false
+		}
+		value += part
+	}
+}
+
+// unescape reads up to an unescaped end byte. A backslash joins lines and escapes the given bytes, or
+// any byte if none are given.
+func unescape(s string, end byte, escapable string) (text, rest string, found bool) {
+	var b strings.Builder
+	for i := 0; i < len(s); i++ {
+		switch {
+		case s[i] == end:
+			return b.String(), s[i+1:], true
+		case s[i] != '\\':
+			b.WriteByte(s[i])
+		case i+1 == len(s) || s[i+1] == '\n':
+			i++
+		case escapable == "" || strings.IndexByte(escapable, s[i+1]) >= 0:
+			i++
+			b.WriteByte(s[i])
+		default:
+			b.WriteByte('\\')
+		}
+	}
+	return b.String(), "", false
+}

@@ -1,0 +1,61 @@
+package textinput
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+)
+
+var envFiles = map[string]string{
+	"":                         "[] []",
+	"A=1\n\n# B=2\n ; C=3\nD=": "[{A 1 1} {D  5}] []",
+	"\uFEFFexport A=1\r\n\texport  B = 2 \r\n": "[{A 1 1} {B 2 2}] []",
+	"\xff\xfeA\x00=\x001\x00":                  "[{A 1 1}] []",
+	"A=1\n\uFEFFB=2\rC=3":                      "[{A 1 1} {B 2 2} {C 3 3}] []",
+	"export=1\nexported=2":                     "[{export 1 1} {exported 2 2}] []",
+	"A=a#b\nB=a #b\nC=#c\nD='a #b'":            "[{A a#b 1} {B a #b 2} {C #c 3} {D a #b 4}] []",
+	"A=\"a b\" # it's a comment\nB='b'#c":      "[{A a b 1} {B b#c 2}] []",
+	`A=$HOME it's a=b`:                         "[{A $HOME it's a=b 1}] []",
+	`A=a\b\\c`:                                 `[{A ab\c 1}] []`,
+	`A="a\b\\\"\$"'\n'`:                        `[{A a\b\"$\n 1}] []`,
+	"A=a \\\nb\nB=\"c\nd\"\nC=e":               "[{A a b 1} {B c\nd 3} {C e 5}] []",
+	"[Service]\nA=1\nB: 2":                     "[{A 1 2}] [1 3]",
+	"# caf\xe9\r\nA=1\r\n":                     "[{A 1 2}] []",
+	"A=caf\xe9":                                "line 1: " + ErrNotText.Error(),
+	"\x7fELF\x00\x00":                          ErrNotText.Error(),
+	"A=1\nB=\"secret\nC=2":                     "line 2: the value of B has no closing quote",
+}
+
+func TestEnvFile(t *testing.T) {
+	for text, want := range envFiles {
+		all, ignored, err := EnvFile([]byte(text))
+		got := fmt.Sprint(all, ignored)
+		if err != nil {
+			got = err.Error()
+		}
+		if got != want {
+			t.Errorf("%q: got %q, want %q", text, got, want)
+		}
+	}
+	if _, _, err := EnvFile([]byte(strings.Repeat("\n", MaxEnvFile+1))); err == nil {
+		t.Error("a file beyond the limit was accepted")
+	}
+}
+
+// Whatever was parsed is parsed to the same values after it has been quoted.
+func FuzzEnvFile(f *testing.F) {
+	for text := range envFiles {
+		f.Add([]byte(text))
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		all, _, _ := EnvFile(b)
+		for _, a := range all {
+			quoted := a.Name + `="` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(a.Value) + `"`
+			again, _, err := EnvFile([]byte(quoted))
+			if a.Line = 1; len(quoted) <= MaxEnvFile && !reflect.DeepEqual(again, []Assignment{a}) {
+				t.Errorf("%q: %+v became %+v, %v", b, a, again, err)
+			}
+		}
+	})
+}

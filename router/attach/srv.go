@@ -1,0 +1,185 @@
+package attach
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"weft/dns"
+	"weft/internal/textinput"
+	"weft/router/payload"
+)
+
+// Labels that declare a container's services. SERVICE is an RFC 6335 name such as "http", followed by "/udp"
+// for UDP. Multiple services are separated by commas.
+const (
+	labelService = "weft.service" // SERVICE[/PROTO][=PORT],…
+	labelPort    = "weft.port"    // default PORT; without it, the lowest exposed port
+	labelText    = "weft.txt"     // a TXT record; weft.txt.KEY=VALUE yields KEY=VALUE
+)
+
+// otherLabels are the known labels besides labelText.
+var otherLabels = []string{labelService, labelPort, labelBalance, LabelHostname, LabelWithoutDNS}
+
+// offer is a service, port or TXT string that a container advertises.
+type offer struct {
+	Service string `json:",omitempty"` // "_http._tcp"; empty for a bare port or a TXT string
+	Port    uint16 `json:",omitempty"` // zero for a TXT string
+	Text    string `json:",omitempty"`
+}
+
+func (o offer) compare(p offer) int {
+	return cmp.Or(cmp.Compare(o.Service, p.Service), cmp.Compare(o.Port, p.Port), cmp.Compare(o.Text, p.Text))
+}
+
+// mainName returns the name under which the container's services are published: its default name, or else its
+// first other name.
+func (a *attachment) mainName() (string, bool) {
+	first := ""
+	for _, n := range a.Names {
+		switch {
+		case n.Type != payload.TypeAddr || strings.HasPrefix(n.FQDN, "*"):
+		case n.FQDN == a.Default:
+			return n.FQDN, true
+		case first == "":
+			first = n.FQDN
+		}
+	}
+	return first, first != ""
+}
+
+// offers derives a container's offers from its exposed ports and labels. They are sorted, unique and limited to
+// maxOffers. warnings describes the labels that have no effect.
+func offers(t Spec, domain string) (out []offer, warnings []string) {
+	_, warnings = balancedNames(t.Labels, domain)
+	for _, p := range t.Ports {
+		out = append(out, offer{Port: p.Number})
+	}
+	defaultPort, _, _ := strings.Cut(textinput.Value(t.Labels[labelPort]), "/") // 8080/tcp, as Docker writes it
+	for s := range strings.SplitSeq(textinput.Value(t.Labels[labelService]), ",") {
+		what, port, _ := strings.Cut(s, "=")
+		name, proto, ok := strings.Cut(strings.ToLower(what), "/")
+		name, proto = textinput.Value(name), textinput.Value(proto)
+		if !ok {
+			proto = "tcp"
+		}
+		if textinput.Value(s) == "" {
+			continue
+		}
+		n, err := strconv.ParseUint(cmp.Or(textinput.Value(port), defaultPort, exposedPort(t, proto)), 10, 16)
+		service := "_" + name + "._" + proto
+		if _, bad := dns.ValidName(service+"."+domain, domain); err == nil && bad == nil && n != 0 && name != "" {
+			out = append(out, offer{Service: service, Port: uint16(n)})
+		} else if port == "" && defaultPort != "" && bad == nil {
+			warnings = append(warnings, fmt.Sprintf("label %s has the invalid port %q: use a number, such as 8080",
+				labelPort, defaultPort))
+		} else {
+			warnings = append(warnings, fmt.Sprintf("label %s has the invalid entry %q: "+
+				"use SERVICE=PORT, SERVICE/udp=PORT, or SERVICE with the label %s",
+				labelService, strings.TrimSpace(s), labelPort))
+		}
+	}
+	for k, v := range t.Labels {
+		text := v
+		switch key, isText := strings.CutPrefix(k, labelText); {
+		case isText && key == "":
+		case isText && key[0] == '.':
+			text = key[1:] + "=" + v
+		case strings.HasPrefix(k, "weft.") && !slices.Contains(otherLabels, k) && !isAllowLabel(k):
+			warnings = append(warnings, fmt.Sprintf("unknown label %s: weft supports %s, %s, %s and %s",
+				k, labelBalance, labelService, labelPort, labelText))
+			continue
+		default:
+			continue
+		}
+		if len(text) > 255 {
+			warnings = append(warnings, fmt.Sprintf("label %s exceeds the 255 bytes that a TXT record holds", k))
+		} else if text != "" {
+			out = append(out, offer{Text: text})
+		}
+	}
+	slices.SortFunc(out, offer.compare)
+	out = slices.Compact(out)
+	if len(out) > maxOffers {
+		slices.SortStableFunc(out, func(a, b offer) int { return cmp.Compare(a.rank(), b.rank()) })
+		out = out[:maxOffers]
+		slices.SortFunc(out, offer.compare)
+	}
+	slices.Sort(warnings)
+	return out, warnings
+}
+
+// exposedPort returns the lowest exposed port of a protocol, or "0" if there is none.
+func exposedPort(t Spec, proto string) string {
+	for _, p := range t.Ports {
+		if p.Proto == proto {
+			return strconv.Itoa(int(p.Number))
+		}
+	}
+	return "0"
+}
+
+// maxOffers limits the offers of one container. An image can expose every port, and all containers of a host
+// share its oplog.
+const maxOffers = 256
+
+// rank orders offers for truncation: services, which clients query by name, then TXT strings, then bare ports.
+func (o offer) rank() int {
+	switch {
+	case o.Service != "":
+		return 0
+	case o.Text != "":
+		return 1
+	}
+	return 2
+}
+
+// services calls f for the SRV and TXT records of a container. Its main name, fqdn, gets a record for each port
+// and TXT string. A service gets one at _SERVICE._PROTO under that name, and one under the domain. SRV records
+// point to target.
+func services(os []offer, fqdn, domain, target string, f func(attachedName)) {
+	for _, o := range os {
+		switch {
+		case o.Port == 0:
+			f(attachedName{FQDN: fqdn, Type: payload.TypeTXT, Data: o.Text})
+		case o.Service == "":
+			f(attachedName{FQDN: fqdn, Type: payload.TypeSRV, Port: o.Port, Data: target})
+		default:
+			for _, below := range []string{fqdn, domain} {
+				if at, err := dns.ValidName(o.Service+"."+below, domain); err == nil { // otherwise it is too long
+					f(attachedName{FQDN: at, Type: payload.TypeSRV, Port: o.Port, Data: target})
+				}
+			}
+		}
+	}
+}
+
+// aliasServices calls f for the SRV records at a container's aliases, such as the name of its Compose
+// service. There are at most maxOffers of them in all: services first, then the lowest ports.
+func aliasServices(os []offer, aliases []string, domain, target string, f func(attachedName)) {
+	room := maxOffers
+	byRank := func(a, b offer) int { return cmp.Compare(a.rank(), b.rank()) }
+	for _, o := range slices.SortedStableFunc(slices.Values(os), byRank) {
+		for _, at := range aliases {
+			var err error
+			if o.Service != "" {
+				at, err = dns.ValidName(o.Service+"."+at, domain)
+			}
+			if o.Port != 0 && err == nil && room > 0 {
+				f(attachedName{FQDN: at, Type: payload.TypeSRV, Port: o.Port, Data: target})
+				room--
+			}
+		}
+	}
+}
+
+// sameDetails reports whether a and b agree in everything that applySpec sets.
+func (a *attachment) sameDetails(b *attachment) bool {
+	return a.starting == b.starting && a.Unhealthy == b.Unhealthy && a.HostsFile == b.HostsFile &&
+		slices.Equal(a.Servers, b.Servers) && slices.Equal(a.Offers, b.Offers) &&
+		slices.Equal(a.Aliases, b.Aliases) && a.Docker.equal(b.Docker) && a.WithoutDNS == b.WithoutDNS &&
+		a.Labels.equal(b.Labels) && slices.Equal(a.Balance, b.Balance) && a.Readiness.equal(b.Readiness) &&
+		a.Access == b.Access
+}

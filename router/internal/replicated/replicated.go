@@ -1,0 +1,214 @@
+// Package replicated replicates a feature's state through the oplogs, as one set of values per host.
+//
+// A feature describes its entries with a [Kind] and calls [Register] with a function that returns this
+// host's desired values. The router then publishes every change, writes the values into the snapshot
+// that opens an epoch, and validates the entries of other hosts. [Set.All] returns the values of all hosts.
+//
+// The package starts no goroutine. The router publishes at the start of each reconciliation, and an entry
+// from another host triggers one. DNS records must not wait for that, so package names has its own loop,
+// built from [Cursor] and [Kind.Drafts].
+//
+// A new kind needs a number in package oplog, which must also list it as optional: otherwise snapshots
+// keep its deleted values. Older hosts store and forward kinds that they do not know.
+package replicated
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+// Kind describes oplog entries that each set or delete one value.
+type Kind[T comparable] struct {
+	ID     mesh.Kind
+	Name   string // for error messages, such as "Docker networks"
+	Encode func(payload.Op, T) ([]byte, error)
+	// Parse decodes and validates a payload. It returns payload.ErrNewer for an unknown version.
+	Parse   func([]byte) (payload.Op, T, error)
+	Compare func(a, b T) int
+}
+
+// Drafts returns the entries that turn the published values into the desired ones: the deletions, then the
+// additions, each sorted. A value that cannot be encoded is skipped and reported.
+func (k Kind[T]) Drafts(published, desired map[T]bool) ([]mesh.Draft, error) {
+	var drafts []mesh.Draft
+	var errs []error
+	add := func(op payload.Op, from, except map[T]bool) {
+		for _, v := range slices.SortedFunc(maps.Keys(from), k.Compare) {
+			if except[v] {
+				continue
+			}
+			b, err := k.Encode(op, v)
+			if err != nil {
+				errs = append(errs, err)
+				continue
+			}
+			drafts = append(drafts, mesh.Draft{Kind: k.ID, Payload: b})
+		}
+	}
+	add(payload.Delete, published, desired)
+	add(payload.Set, desired, published)
+	return drafts, errors.Join(errs...)
+}
+
+// Log is the part of [mesh.Mesh] that publishing needs.
+type Log interface {
+	State() *mesh.State
+	Append(...mesh.Draft) ([]mesh.Entry, error)
+}
+
+// Registry holds the registered kinds. The zero value is empty and ready to use.
+type Registry struct {
+	publishing sync.Mutex // each Publish must see what the previous one appended
+	sets       []anySet
+}
+
+// anySet is a Set of any value type.
+type anySet interface {
+	publish(Log) error
+	base() []mesh.Draft
+	check(mesh.Kind, []byte) error
+}
+
+// Register adds a kind. desired returns the values that this host should publish. Call Register before
+// any method of r.
+func Register[T comparable](r *Registry, kind Kind[T], desired func() []T) *Set[T] {
+	s := &Set[T]{kind: kind, desired: desired}
+	r.sets = append(r.sets, s)
+	return s
+}
+
+// Publish brings this host's oplog up to date, in the order of registration. An error in one kind does not
+// stop the others, and the next call retries.
+func (r *Registry) Publish(log Log) error {
+	r.publishing.Lock()
+	defer r.publishing.Unlock()
+	var errs []error
+	for _, s := range r.sets {
+		errs = append(errs, s.publish(log))
+	}
+	return errors.Join(errs...)
+}
+
+// Base returns the snapshot entries for the values that were desired at the last Publish. It takes no lock
+// and calls no feature, so the mesh may call it at any time.
+func (r *Registry) Base() (drafts []mesh.Draft) {
+	for _, s := range r.sets {
+		drafts = append(drafts, s.base()...)
+	}
+	return drafts
+}
+
+// Check returns the error from parsing an entry of a registered kind, and nil for any other kind.
+func (r *Registry) Check(kind mesh.Kind, body []byte) error {
+	for _, s := range r.sets {
+		if err := s.check(kind, body); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Set follows the values of one kind on all hosts. It is safe for concurrent use.
+type Set[T comparable] struct {
+	kind    Kind[T]
+	desired func() []T
+	latest  atomic.Pointer[map[T]bool] // the last result of desired
+
+	mu    sync.Mutex // guards hosts
+	hosts map[peer.ID]*hostValues[T]
+}
+
+// hostValues is the state that one host's oplog describes.
+type hostValues[T comparable] struct {
+	cursor Cursor
+	values map[T]bool
+}
+
+// All returns the sorted values of each host that has any. It parses only entries that are new since the
+// last call. The caller decides whether hosts that were reset or evicted count.
+func (s *Set[T]) All(st *mesh.State) map[peer.ID][]T {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	maps.DeleteFunc(s.hosts, func(id peer.ID, _ *hostValues[T]) bool { return st.Logs[id] == nil })
+	all := map[peer.ID][]T{}
+	for id, log := range st.Logs {
+		if values := s.readLocked(id, log); len(values) > 0 {
+			all[id] = slices.SortedFunc(maps.Keys(values), s.kind.Compare)
+		}
+	}
+	return all
+}
+
+// readLocked applies the new entries of a host's oplog and returns its values.
+func (s *Set[T]) readLocked(id peer.ID, log []mesh.Entry) map[T]bool {
+	if s.hosts == nil {
+		s.hosts = map[peer.ID]*hostValues[T]{}
+	}
+	h := s.hosts[id]
+	if h == nil {
+		h = new(hostValues[T])
+		s.hosts[id] = h
+	}
+	entries, restarted := h.cursor.Advance(log)
+	if restarted {
+		h.values = map[T]bool{}
+	}
+	for _, e := range entries {
+		if e.Kind != s.kind.ID {
+			continue
+		}
+		switch op, v, err := s.kind.Parse(e.Payload); {
+		case err != nil: // a newer version, or malformed and already reported by Check
+		case op == payload.Set:
+			h.values[v] = true
+		default:
+			delete(h.values, v)
+		}
+	}
+	return h.values
+}
+
+func (s *Set[T]) publish(log Log) error {
+	desired := map[T]bool{}
+	for _, v := range s.desired() {
+		desired[v] = true
+	}
+	s.latest.Store(&desired)
+	st := log.State()
+	s.mu.Lock()
+	drafts, err := s.kind.Drafts(s.readLocked(st.Self, st.Logs[st.Self]), desired)
+	s.mu.Unlock()
+	if len(drafts) > 0 {
+		_, appendErr := log.Append(drafts...)
+		err = errors.Join(err, appendErr)
+	}
+	if err != nil {
+		return fmt.Errorf("announce %s: %w", s.kind.Name, err)
+	}
+	return nil
+}
+
+func (s *Set[T]) base() []mesh.Draft {
+	desired := s.latest.Load()
+	if desired == nil {
+		return nil
+	}
+	drafts, _ := s.kind.Drafts(nil, *desired) // publish has reported the error
+	return drafts
+}
+
+func (s *Set[T]) check(kind mesh.Kind, body []byte) error {
+	if kind != s.kind.ID {
+		return nil
+	}
+	_, _, err := s.kind.Parse(body)
+	return err
+}

@@ -1,0 +1,249 @@
+package vip
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"weft/dns"
+	"weft/host"
+)
+
+// fixture is a balancer with a fake kernel and state file.
+type fixture struct {
+	*Balancer
+	t        *testing.T
+	table    *dns.Table
+	stored   map[string][]byte
+	diskErr  error
+	inUse    []netip.Prefix
+	services []host.Service
+	writes   int // to the kernel
+	stale    chan func(virtual, backend netip.Addr) bool
+}
+
+func (f *fixture) Load(string) (map[string][]byte, error) { return maps.Clone(f.stored), nil }
+
+func (f *fixture) Apply(_ string, put map[string][]byte, del []string) error {
+	if f.diskErr == nil {
+		maps.Copy(f.stored, put)
+		maps.DeleteFunc(f.stored, func(k string, _ []byte) bool { return slices.Contains(del, k) })
+	}
+	return f.diskErr
+}
+
+func (f *fixture) SetServices(ss []host.Service) error {
+	f.services, f.writes = ss, f.writes+1
+	for _, s := range ss {
+		if f.stored[s.Addr.String()] == nil {
+			f.t.Errorf("%v is used but not stored", s.Addr)
+		}
+	}
+	if len(ss) != len(f.stored) {
+		f.t.Errorf("%d addresses are stored, but the kernel has %d", len(f.stored), len(ss))
+	}
+	return nil
+}
+
+func (f *fixture) ForgetFlows(stale func(virtual, backend netip.Addr) bool) error {
+	f.stale <- stale
+	return nil
+}
+
+func newFixture(t *testing.T) *fixture {
+	f := &fixture{t: t, table: dns.NewTable("weft.local", nil, nil), stored: map[string][]byte{}}
+	f.restart()
+	return f
+}
+
+func (f *fixture) restart() {
+	var err error
+	f.Balancer, err = New(Options{
+		Kernel: f,
+		File:   f,
+		Log:    slog.New(slog.DiscardHandler),
+		Domain: "weft.local",
+		InUse:  func() []netip.Prefix { return f.inUse },
+	})
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	f.Update(f.table)
+}
+
+func (f *fixture) edit(change func(*dns.Edit)) {
+	e := f.table.Edit()
+	change(e)
+	f.table = e.Done()
+	f.Update(f.table)
+}
+
+func records(name, addr string) []dns.Record {
+	p := netip.MustParsePrefix(addr)
+	return []dns.Record{
+		{Name: name + ".weft.local.", Owner: addr, Host: "h1", Addr: p.Addr(), Subnet: uint8(p.Bits())},
+		{Name: name + ".weft.local.", Owner: addr, Host: "h1", Text: dns.BalanceMark},
+	}
+}
+
+func (f *fixture) start(addr string, names ...string) {
+	f.edit(func(e *dns.Edit) {
+		for _, name := range names {
+			for _, r := range records(name, addr) {
+				e.Add(r)
+			}
+		}
+	})
+}
+
+func (f *fixture) stop(addr, name string) {
+	time.Sleep(time.Second) // of synctest's clock
+	f.edit(func(e *dns.Edit) {
+		for _, r := range records(name, addr) {
+			e.Remove(r)
+		}
+	})
+}
+
+func (f *fixture) address(name string) netip.Addr {
+	for _, v := range f.Report() {
+		if v.Name == name {
+			return v.Address
+		}
+	}
+	return netip.Addr{}
+}
+
+func (f *fixture) expect(when, want string) {
+	f.t.Helper()
+	if got := fmt.Sprint(f.services); got != want {
+		f.t.Errorf("%s, the kernel has %s, want %s", when, got, want)
+	}
+}
+
+func (f *fixture) expectNotice(want string) {
+	f.t.Helper()
+	if got := f.Notices(); want == "" && got != nil || !strings.Contains(fmt.Sprint(got), want) {
+		f.t.Errorf("notices: %v, want %q", got, want)
+	}
+}
+
+func TestAddressOutlivesReplicasAndRouter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.start("10.33.1.1/24", "api")
+		virtual := f.address("api").String()
+		f.expect("at first", "[{"+virtual+" [10.33.1.1] []}]")
+
+		writes := f.writes
+		f.edit(func(e *dns.Edit) {
+			e.Add(records("plain", "10.33.1.9/24")[0])
+			e.SetHost("h1", dns.HostState{Rank: 3})
+		})
+		if f.writes != writes {
+			t.Error("an unrelated change was written to the kernel")
+		}
+		f.edit(func(e *dns.Edit) { e.SetHost("h1", dns.HostState{Hidden: true}) })
+		f.expect("after its host has failed", "[{"+virtual+" [] [10.33.1.1]}]")
+		f.edit(func(e *dns.Edit) { e.SetHost("h1", dns.HostState{}) })
+		f.stop("10.33.1.1/24", "api")
+		f.restart()
+		f.expect("without replicas", "[{"+virtual+" [] []}]")
+		f.start("10.33.1.2/24", "api")
+		f.expect("with a new replica", "[{"+virtual+" [10.33.1.2] []}]")
+	})
+}
+
+func TestManyNamesKeepDistinctAddresses(t *testing.T) {
+	f := newFixture(t)
+	f.inUse = []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12"), netip.MustParsePrefix("10.32.1.0/24")}
+	var names []string
+	for i := range 600 {
+		names = append(names, fmt.Sprint("s", i))
+	}
+	f.start("10.32.0.1/12", names[300:]...)
+	f.start("10.32.0.1/12", names[:300]...) // would get other addresses if they came first
+	before := f.Report()
+	f.restart()
+	if after := f.Report(); len(f.services) != len(names) || fmt.Sprint(after) != fmt.Sprint(before) {
+		t.Errorf("%d addresses for %d names, or a restart has changed them", len(f.services), len(names))
+	}
+	for _, s := range f.services {
+		if !host.Mirror(f.inUse[0]).Contains(s.Addr) || host.Mirror(f.inUse[1]).Contains(s.Addr) {
+			t.Errorf("%v is routed from another subnet", s.Addr)
+		}
+	}
+}
+
+func TestLongestIdleAddressIsReusedWhenFull(t *testing.T) {
+	for replica, notice := range map[string]string{
+		"10.33.1.1/30": "d has no virtual IP and resolves to its replicas: all virtual IPs of subnet 10.33.1.0/30",
+		"10.33.1.1/24": "limit of 3 virtual IPs",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFixture(t)
+			f.addresses.limit = 3
+			f.start(replica, "a", "b", "c")
+			a := f.address("a")
+			f.stop(replica, "b")
+			f.stop(replica, "a")
+			f.restart()
+			f.addresses.limit = 3
+			f.start(replica, "e")
+			if f.start(replica, "a"); f.address("a") != a || !f.address("e").IsValid() {
+				t.Errorf("a had %v; now: %v", a, f.Report())
+			}
+			f.start(replica, "d")
+			f.expectNotice(notice)
+			if f.stop(replica, "c"); !f.address("d").IsValid() {
+				t.Errorf("d has no address, although c is gone: %v", f.Report())
+			}
+			f.expectNotice("")
+		})
+	}
+}
+
+func TestAddressIsNotUsedUntilStored(t *testing.T) {
+	f := newFixture(t)
+	f.diskErr = errors.New("no space left on device")
+	f.start("10.33.1.1/24", "api")
+	f.expect("with a full disk", "[]")
+	f.expectNotice("no space left on device")
+	f.diskErr = nil
+	f.Update(f.table)
+	f.expect("later", "[{"+f.address("api").String()+" [10.33.1.1] []}]")
+	f.expectNotice("")
+}
+
+func TestFlowsLeaveFormerBackends(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.stale = make(chan func(_, _ netip.Addr) bool)
+		f.start("10.33.1.1/24", "api")
+		f.start("10.33.1.2/24", "api")
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		go f.Run(ctx)
+		synctest.Wait()
+		f.edit(func(e *dns.Edit) {
+			r := records("api", "10.33.1.1/24")[0]
+			r.Down = true
+			e.Add(r)
+		})
+		for _, want := range []bool{false, true} { // the first round began before the change
+			stale := <-f.stale
+			virtual := f.address("api")
+			if stale(virtual, netip.MustParseAddr("10.33.1.1")) != want || stale(virtual, netip.MustParseAddr("10.33.1.2")) {
+				t.Errorf("want the draining replica to be stale: %t, and never the other", want)
+			}
+		}
+	})
+}

@@ -1,0 +1,160 @@
+package wgclients
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"time"
+
+	"weft/api"
+)
+
+// maxClients limits the clients of one host. The device's peers are read every second.
+const maxClients = 256
+
+// mtu is the MTU of a client's tunnel, which also bounds the TCP segments sent to it. It is low, because laptops and
+// phones move between networks.
+const mtu = 1280
+
+// keepalive keeps the mapping of a client's NAT open, so that containers can reach the client.
+const keepalive = 25
+
+// Added is the response to POST /clients: all of a client's configuration except its private key.
+type Added struct {
+	Name         string         `json:"name"`
+	Addresses    []netip.Prefix `json:"addresses"`
+	DNS          netip.Addr     `json:"dns,omitzero"`
+	Domain       string         `json:"domain,omitempty"` // the search domain
+	MTU          int            `json:"mtu"`
+	GatewayKey   string         `json:"gatewayKey"`
+	PresharedKey string         `json:"presharedKey"`
+	AllowedIPs   []netip.Prefix `json:"allowedIPs"`
+	Endpoint     string         `json:"endpoint"`
+	Keepalive    int            `json:"keepalive"` // seconds
+	Expires      time.Time      `json:"expires,omitzero"`
+	Warnings     []string       `json:"warnings,omitempty"`
+}
+
+// Add creates a client, and returns once it can connect. A failed call leaves nothing behind.
+func (r *Registry) Add(ctx context.Context, req Request) (Added, error) {
+	g := r.o.Gateway()
+	s, err := g.parse(req)
+	if err != nil {
+		return Added{}, err
+	}
+	unlock, err := r.ops.Lock(ctx, s.name)
+	if err != nil {
+		return Added{}, err
+	}
+	defer unlock()
+	c := Client{Name: s.name, PublicKey: s.key}
+	if err := conflict(*r.all.Load(), c); err != nil {
+		return Added{}, err
+	}
+	if err := r.o.Addresses.Release(ctx, c.Name); err != nil { // a crash may have left some in other subnets
+		return Added{}, err
+	}
+	r.countAddition(1)
+	out, err := r.reserve(ctx, g, s)
+	if err == nil {
+		rand.Read(c.PresharedKey[:]) // never fails (crypto/rand, Go 1.24)
+		c.Created = time.Now().UTC()
+		if s.lifetime > 0 {
+			c.Expires = c.Created.Add(s.lifetime)
+		}
+		err = r.store(c)
+	}
+	r.countAddition(-1)
+	if err != nil {
+		return Added{}, errors.Join(err, r.release(context.WithoutCancel(ctx), c.Name))
+	}
+	r.o.Log.Info("client added", "name", c.Name, "addrs", out.Addresses, "key", c.PublicKey.String())
+	out.PresharedKey, out.Expires = c.PresharedKey.String(), c.Expires
+	out.Warnings = append(s.warnings, r.o.Pass(ctx)...)
+	return out, nil
+}
+
+func (r *Registry) countAddition(n int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.adding += n
+}
+
+// reserve obtains the addresses of a new client.
+func (r *Registry) reserve(ctx context.Context, g Gateway, s spec) (Added, error) {
+	out := Added{
+		Name:       s.name,
+		MTU:        mtu,
+		GatewayKey: g.Key.String(),
+		AllowedIPs: s.subnets,
+		Endpoint:   s.endpoint,
+		Keepalive:  keepalive,
+	}
+	for _, subnet := range s.subnets {
+		addr, err := r.o.Addresses.Reserve(ctx, s.name, subnet)
+		if err != nil {
+			return out, err
+		}
+		out.Addresses = append(out.Addresses, addr)
+	}
+	if !g.ServesDNS {
+		return out, nil
+	}
+	out.Domain = g.searchDomain()
+	if out.DNS = dnsAddress(r.o.Reserved()); !out.DNS.IsValid() {
+		server, err := r.o.Addresses.Reserve(ctx, dnsReservation, g.DefaultSubnet)
+		if err != nil {
+			return out, fmt.Errorf("reserve the clients' DNS address: %w", err)
+		}
+		out.DNS = server.Addr()
+	}
+	if !covers(s.subnets, out.DNS) {
+		out.AllowedIPs = append(out.AllowedIPs, netip.PrefixFrom(out.DNS, 32))
+	}
+	return out, nil
+}
+
+// store persists a new client, unless a concurrent addition conflicts with it.
+func (r *Registry) store(c Client) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all := maps.Clone(*r.all.Load())
+	if err := conflict(all, c); err != nil {
+		return err
+	}
+	b, err := json.Marshal(c)
+	if err != nil {
+		return err
+	}
+	if err := r.o.File.Apply(bucket, map[string][]byte{c.Name: b}, nil); err != nil {
+		return fmt.Errorf("store client %s: %w", c.Name, err)
+	}
+	all[c.Name] = c
+	r.all.Store(&all)
+	return nil
+}
+
+// conflict returns an error if c cannot be added to all.
+func conflict(all map[string]Client, c Client) error {
+	refuse := func(tip, format string, args ...any) error {
+		return &api.Error{Msg: fmt.Sprintf(format, args...), Tip: tip, Code: 409}
+	}
+	if _, exists := all[c.Name]; exists {
+		return refuse("choose another name, or replace it after `weft client rm "+c.Name+"`",
+			"this host already has a client named %s", c.Name)
+	}
+	for _, other := range all {
+		if other.PublicKey == c.PublicKey {
+			return refuse(newKeyTip, "client %s already has this public key", other.Name)
+		}
+	}
+	if len(all) >= maxClients {
+		return refuse("add it on another host, or remove one with `weft client rm`",
+			"this host has %d clients, which is the limit", maxClients)
+	}
+	return nil
+}

@@ -1,0 +1,218 @@
+// Package wgclients manages the standard WireGuard clients, such as laptops and phones, for which this host is the
+// gateway.
+//
+// A client is one more peer of the host's WireGuard device, with a name and an address in each of its networks. To
+// other hosts it is a container of this host. It is not a member of the mesh: its preshared key is random rather than
+// derived from the mesh secret, and it has no control address.
+//
+// [Registry] stores the clients, and [MakePlan] is the pure function that derives their peers, addresses and DNS
+// records. The package applies nothing itself, and never sees a private key.
+//
+// # State
+//
+// Each client is stored as JSON under its name in the bucket "clients". Its addresses are reservations in the
+// attachment store. They are made before the client is stored and released after it is deleted, and [Registry.Run]
+// releases those that a crash has left behind.
+package wgclients
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"weft/api"
+	"weft/internal/wait"
+	"weft/peer"
+)
+
+const (
+	bucket = "clients"
+	// dnsReservation holds the address at which all clients query the DNS server. It is not a valid client name.
+	dnsReservation = ".dns"
+)
+
+// Client is a stored client.
+type Client struct {
+	Name         string `json:"-"`
+	PublicKey    peer.Key
+	PresharedKey peer.Key
+	Created      time.Time
+	Expires      time.Time `json:",omitzero"` // zero: never
+}
+
+// Format prints only the name, for every verb, so that the preshared key cannot reach a log.
+func (c Client) Format(f fmt.State, _ rune) { fmt.Fprint(f, c.Name) }
+
+func (c Client) expired(now time.Time) bool { return !c.Expires.IsZero() && !now.Before(c.Expires) }
+
+// Addresses reserves addresses by client name. See attach.Remote.
+type Addresses interface {
+	// Reserve is idempotent, and waits until address space is available.
+	Reserve(ctx context.Context, name string, subnet netip.Prefix) (netip.Prefix, error)
+	Release(ctx context.Context, name string) error
+}
+
+type store interface {
+	Load(bucket string) (map[string][]byte, error)
+	Apply(bucket string, put map[string][]byte, del []string) error
+}
+
+// Options are the dependencies of a Registry.
+type Options struct {
+	File      store
+	Addresses Addresses
+	Reserved  func() map[string][]netip.Prefix // as Inputs.Reserved
+	Log       *slog.Logger
+	Gateway   func() Gateway                 // describes this host now
+	Pass      func(context.Context) []string // reconciles now, and returns warnings
+}
+
+// Registry holds this host's clients. It is safe for concurrent use.
+type Registry struct {
+	o Options
+	// ops serializes operations by client name. An addition may wait for address space, which must not delay the
+	// removal of another client.
+	ops wait.Keyed
+
+	mu     sync.Mutex // guards adding, and writes to all and to the state file
+	adding int        // additions in progress, which need the DNS address
+	all    atomic.Pointer[map[string]Client]
+}
+
+// New loads the stored clients.
+func New(o Options) (*Registry, error) {
+	stored, err := o.File.Load(bucket)
+	if err != nil {
+		return nil, err
+	}
+	all := map[string]Client{}
+	for name, b := range stored {
+		c := Client{Name: name}
+		if err := json.Unmarshal(b, &c); err != nil {
+			return nil, &api.Error{
+				Msg: fmt.Sprintf("cannot read the WireGuard client %q from the state file", name),
+				Err: err,
+				Tip: "restore STATE-DIR from a backup, " +
+					"or remove this host with `weft reset --force` and launch it again",
+			}
+		}
+		all[name] = c
+	}
+	r := &Registry{o: o}
+	r.all.Store(&all)
+	return r, nil
+}
+
+// Active returns the clients that have not expired, sorted by name.
+func (r *Registry) Active(now time.Time) []Client {
+	all := slices.SortedFunc(maps.Values(*r.all.Load()), func(a, b Client) int {
+		return strings.Compare(a.Name, b.Name)
+	})
+	return slices.DeleteFunc(all, func(c Client) bool { return c.expired(now) })
+}
+
+// Remove deletes a client, and returns once it is disconnected. Its address is released only after that.
+func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, err error) {
+	name = r.o.Gateway().shortName(name)
+	unlock, err := r.ops.Lock(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
+	if _, ok := (*r.all.Load())[name]; !ok {
+		return nil, &api.Error{
+			Msg:  fmt.Sprintf("this host has no client named %q", name),
+			Tip:  "`weft client ls` lists them; run both commands on the host that added the client",
+			Code: 404,
+		}
+	}
+	return r.removeLocked(context.WithoutCancel(ctx), name)
+}
+
+// removeLocked removes a client whose name is locked.
+func (r *Registry) removeLocked(ctx context.Context, name string) (warnings []string, err error) {
+	r.mu.Lock()
+	if err = r.o.File.Apply(bucket, nil, []string{name}); err == nil {
+		all := maps.Clone(*r.all.Load())
+		delete(all, name)
+		r.all.Store(&all)
+	}
+	r.mu.Unlock()
+	if err != nil {
+		return nil, fmt.Errorf("remove client %s: %w", name, err)
+	}
+	warnings = r.o.Pass(ctx)
+	r.o.Log.Info("client removed", "name", name)
+	if err := r.release(ctx, name); err != nil {
+		warnings = append(warnings, "its address stays reserved for now: "+api.Describe(err))
+	}
+	return warnings, nil
+}
+
+// release frees the addresses of a locked name, and the DNS address if no client needs it any more.
+func (r *Registry) release(ctx context.Context, name string) error {
+	var err error
+	if name != dnsReservation {
+		err = r.o.Addresses.Release(ctx, name)
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.adding == 0 && len(*r.all.Load()) == 0 {
+		err = errors.Join(err, r.o.Addresses.Release(ctx, dnsReservation))
+	}
+	return err
+}
+
+// Run removes expired clients and releases leftover addresses until ctx is canceled. It polls, because expiry follows
+// the wall clock, which timers do not.
+func (r *Registry) Run(ctx context.Context) error {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	logged := ""
+	for {
+		problem := api.Describe(r.sweep(ctx, time.Now()))
+		if problem != logged && problem != "" && ctx.Err() == nil {
+			r.o.Log.Warn("cannot clean up WireGuard clients; retrying", "err", problem)
+		}
+		logged = problem
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+		}
+	}
+}
+
+// sweep is one round of Run. It skips the names that another operation has locked.
+func (r *Registry) sweep(ctx context.Context, now time.Time) error {
+	names := slices.AppendSeq(slices.Collect(maps.Keys(r.o.Reserved())), maps.Keys(*r.all.Load()))
+	slices.Sort(names)
+	var errs []error
+	for _, name := range slices.Compact(names) {
+		unlock, ok := r.ops.Try(name)
+		if !ok {
+			continue
+		}
+		switch c, stored := (*r.all.Load())[name]; {
+		case !stored:
+			errs = append(errs, r.release(ctx, name))
+		case c.expired(now):
+			r.o.Log.Info("client expired", "name", name)
+			if _, err := r.removeLocked(ctx, name); err != nil {
+				r.o.Pass(ctx) // an expired client is not in the plan, even while it is stored
+				errs = append(errs, err)
+			}
+		}
+		unlock()
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,356 @@
+package wgclients
+
+import (
+	"context"
+	"crypto/ecdh"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"weft/api"
+	"weft/mesh"
+	"weft/mesh/wire"
+	"weft/peer"
+	"weft/router/report"
+)
+
+var prefix = netip.MustParsePrefix
+
+func keyOf(seed string) peer.Key {
+	sum := sha256.Sum256([]byte(seed))
+	private, _ := ecdh.X25519().NewPrivateKey(sum[:])
+	return peer.Key(private.PublicKey().Bytes())
+}
+
+func testGateway() Gateway {
+	return Gateway{
+		Key:           keyOf("gateway"),
+		Port:          6783,
+		Endpoints:     []netip.AddrPort{netip.MustParseAddrPort("203.0.113.7:6783")},
+		HostKeys:      map[peer.Key]string{keyOf("gateway"): "gateway", keyOf("member"): "member"},
+		Range:         prefix("10.32.0.0/12"),
+		DefaultSubnet: prefix("10.32.0.0/12"),
+		Networks: map[string][]netip.Prefix{
+			"shop":    {prefix("10.33.4.0/22")},
+			"split":   {prefix("10.33.8.0/22"), prefix("10.33.12.0/22")},
+			"outside": {prefix("192.168.7.0/24")},
+		},
+		Domain:    "weft.local",
+		ServesDNS: true,
+		Forwards:  true,
+		Names:     map[string]bool{"db": true},
+	}
+}
+
+// model is a state file and an allocator in memory.
+type model struct {
+	stored   map[string][]byte
+	reserved map[string][]netip.Prefix
+	next     int
+	full     netip.Prefix // a subnet without free addresses
+	diskErr  error
+	planned  []string // the clients that the last pass found
+	*Registry
+}
+
+func newModel(t *testing.T) *model {
+	m := &model{stored: map[string][]byte{}, reserved: map[string][]netip.Prefix{}}
+	m.restart(t)
+	return m
+}
+
+func (m *model) restart(t *testing.T) {
+	t.Helper()
+	var err error
+	m.Registry, err = New(Options{
+		File:      m,
+		Addresses: m,
+		Reserved:  func() map[string][]netip.Prefix { return maps.Clone(m.reserved) },
+		Log:       slog.New(slog.DiscardHandler),
+		Gateway:   testGateway,
+		Pass: func(context.Context) []string {
+			m.planned = strings.Fields(strings.Trim(fmt.Sprint(m.Active(time.Now())), "[]"))
+			return nil
+		},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (m *model) Load(string) (map[string][]byte, error) { return m.stored, nil }
+
+func (m *model) Apply(_ string, put map[string][]byte, del []string) error {
+	if m.diskErr == nil {
+		maps.Copy(m.stored, put)
+		maps.DeleteFunc(m.stored, func(k string, _ []byte) bool { return slices.Contains(del, k) })
+	}
+	return m.diskErr
+}
+
+func (m *model) Reserve(_ context.Context, name string, subnet netip.Prefix) (netip.Prefix, error) {
+	if subnet == m.full {
+		return netip.Prefix{}, errors.New("no space")
+	}
+	m.next++
+	a := subnet.Addr().As4()
+	a[2], a[3] = a[2]+byte(m.next>>8), byte(m.next)
+	p := netip.PrefixFrom(netip.AddrFrom4(a), subnet.Bits())
+	m.reserved[name] = append(m.reserved[name], p)
+	return p, nil
+}
+
+func (m *model) Release(_ context.Context, name string) error {
+	if slices.Contains(m.planned, name) {
+		return errors.New("released the address of a connected client")
+	}
+	delete(m.reserved, name)
+	return nil
+}
+
+func (m *model) add(t *testing.T, name string, networks ...string) Added {
+	t.Helper()
+	out, err := m.Add(t.Context(), Request{Name: name, PublicKey: keyOf(name).String(), Networks: networks})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return out
+}
+
+func (m *model) holds(t *testing.T, stored, reserved string) {
+	t.Helper()
+	got := fmt.Sprint(slices.Sorted(maps.Keys(m.stored)), slices.Sorted(maps.Keys(m.reserved)))
+	if want := "[" + stored + "] [" + reserved + "]"; got != want {
+		t.Errorf("stored and reserved: %s, want %s", got, want)
+	}
+}
+
+func TestAddAndRemove(t *testing.T) {
+	m := newModel(t)
+	laptop, guest := m.add(t, "laptop"), m.add(t, "guest", "shop")
+	got := fmt.Sprint(laptop.Addresses, laptop.AllowedIPs, laptop.DNS, guest.Addresses, guest.AllowedIPs, guest.DNS)
+	if want := "[10.32.0.1/12] [10.32.0.0/12] 10.32.0.2 [10.33.4.3/22] [10.33.4.0/22 10.32.0.2/32] 10.32.0.2"; got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+	if laptop.PresharedKey == guest.PresharedKey || laptop.Domain != "weft.internal" {
+		t.Errorf("%+v and %+v", laptop, guest)
+	}
+	m.restart(t)
+	if c := m.Active(time.Now())[1]; c.PublicKey != keyOf("laptop") || c.PresharedKey.String() != laptop.PresharedKey {
+		t.Error("the keys have changed in a restart")
+	}
+	for _, step := range [][3]string{{"Laptop.weft.internal.", "guest", ".dns guest"}, {"guest", "", ""}} {
+		if warnings, err := m.Remove(t.Context(), step[0]); err != nil || warnings != nil {
+			t.Fatal(warnings, err)
+		}
+		m.holds(t, step[1], step[2])
+	}
+}
+
+func TestFailedAddLeavesNothing(t *testing.T) {
+	for name, breaks := range map[string]func(*model){
+		"a subnet is full": func(m *model) { m.full = prefix("10.33.4.0/22") },
+		"the disk is full": func(m *model) { m.diskErr = errors.New("no space left") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newModel(t)
+			breaks(m)
+			if _, err := m.Add(t.Context(), Request{Name: "a", PublicKey: keyOf("a").String(), Networks: []string{"weft", "shop"}}); err == nil {
+				t.Error("no error")
+			}
+			m.holds(t, "", "")
+		})
+	}
+}
+
+func TestConflictsBetweenClients(t *testing.T) {
+	m := newModel(t)
+	for i := range maxClients {
+		m.add(t, fmt.Sprint("c", i))
+	}
+	for want, req := range map[string]Request{
+		"already has a client named c1":         {Name: "C1", PublicKey: keyOf("new").String()},
+		"client c2 already has this public key": {Name: "new", PublicKey: keyOf("c2").String()},
+		"which is the limit":                    {Name: "new", PublicKey: keyOf("new").String()},
+	} {
+		if _, err := m.Add(t.Context(), req); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%v, want %q", err, want)
+		}
+	}
+	if len(m.reserved) != maxClients+1 {
+		t.Errorf("%d reservations", len(m.reserved))
+	}
+}
+
+func TestLeftoversOfACrash(t *testing.T) {
+	m := newModel(t)
+	m.reserved["laptop"] = []netip.Prefix{prefix("10.33.4.9/22")}
+	m.reserved["gone"] = []netip.Prefix{prefix("10.32.0.9/12")}
+	if m.add(t, "laptop"); len(m.reserved["laptop"]) != 1 {
+		t.Errorf("the new client inherits a network: %v", m.reserved["laptop"])
+	}
+	if err := m.sweep(t.Context(), time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	m.holds(t, "laptop", ".dns laptop")
+}
+
+func TestExpiry(t *testing.T) {
+	m := newModel(t)
+	m.add(t, "laptop")
+	guest, err := m.Add(t.Context(), Request{Name: "guest", PublicKey: keyOf("guest").String(), Expires: "1h"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	m.restart(t)
+	if err := m.sweep(t.Context(), guest.Expires.Add(-time.Second)); err != nil {
+		t.Fatal(err)
+	}
+	m.holds(t, "guest laptop", ".dns guest laptop")
+	m.diskErr = errors.New("no space left")
+	if err := m.sweep(t.Context(), guest.Expires); err == nil || fmt.Sprint(m.Active(guest.Expires)) != "[laptop]" {
+		t.Errorf("with a full disk: %v, active %v", err, m.Active(guest.Expires))
+	}
+	m.diskErr = nil
+	if err := m.sweep(t.Context(), guest.Expires); err != nil {
+		t.Fatal(err)
+	}
+	m.holds(t, "laptop", ".dns laptop")
+}
+
+func TestParse(t *testing.T) {
+	twin := keyOf("member")
+	twin[31] |= 0x80
+	for _, tt := range []struct {
+		req  Request
+		want string // the subnets and the endpoint, or a part of the error
+	}{
+		{Request{}, "[10.32.0.0/12] 203.0.113.7:6783"},
+		{Request{Networks: []string{"shop", " weft", "net:10.33.4.0/22", "default"}}, "[10.33.4.0/22 10.32.0.0/12] 203.0.113.7:6783"},
+		{Request{Networks: []string{"shpo"}}, "one of: outside, shop, split, weft"},
+		{Request{Networks: []string{"split"}}, "has several subnets"},
+		{Request{Networks: []string{"outside"}}, "outside the mesh's range"},
+		{Request{Networks: []string{"0.0.0.0/0"}}, "outside the mesh's range"},
+		{Request{Networks: []string{"10.33.4.7/22"}}, "did you mean 10.33.4.0/22"},
+		{Request{Name: "DB.weft.local"}, "the name db is in use"},
+		{Request{Name: ".dns"}, "contains a dot"},
+		{Request{Name: "my laptop"}, "use only letters"},
+		{Request{PublicKey: keyOf("member").String() + "\n"}, "belongs to the host member"},
+		{Request{PublicKey: keyOf("gateway").String()}, "belongs to the host gateway"},
+		{Request{PublicKey: twin.String()}, "not a WireGuard public key"},
+		{Request{PublicKey: peer.Key{}.String()}, "not a WireGuard public key"},
+		{Request{PublicKey: "c2hvcnQ="}, "not a WireGuard public key"},
+		{Request{Expires: "-1h"}, "not a positive duration"},
+		{Request{Endpoint: "VPN.example.com."}, "] vpn.example.com:6783"},
+		{Request{Endpoint: "vpn.example.com:443"}, "] vpn.example.com:443"},
+		{Request{Endpoint: "2001:db8::7"}, "] [2001:db8::7]:6783"},
+		{Request{Endpoint: "[2001:db8::7]"}, "] [2001:db8::7]:6783"},
+		{Request{Endpoint: "[2001:db8::7]:1"}, "] [2001:db8::7]:1"},
+		{Request{Endpoint: "10.32.0.1"}, "routed through itself"},
+		{Request{Endpoint: "203.0.113"}, "not an endpoint"},
+		{Request{Endpoint: "vpn:0"}, "not an endpoint"},
+		{Request{Endpoint: "udp://vpn"}, "not an endpoint"},
+		{Request{Endpoint: "vpn\nPostUp = id"}, "not an endpoint"},
+	} {
+		if tt.req.Name == "" {
+			tt.req.Name = "laptop"
+		}
+		if tt.req.PublicKey == "" {
+			tt.req.PublicKey = keyOf("laptop").String()
+		}
+		s, err := testGateway().parse(tt.req)
+		got := fmt.Sprint(s.subnets, " ", s.endpoint)
+		if err != nil {
+			got = api.Describe(err)
+		}
+		if !strings.Contains(got, tt.want) {
+			t.Errorf("%+v: got %q, want %q", tt.req, got, tt.want)
+		}
+	}
+}
+
+// What is accepted becomes one word of a configuration file, in which wg-quick would run a further line as root.
+func FuzzEndpoint(f *testing.F) {
+	for _, seed := range []string{"vpn.example.com", "203.0.113.7:1", "[::1]:5", "fe80::1%a\nb", "a\\010b", "a#b"} {
+		f.Add(seed)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		got, err := testGateway().parseEndpoint(text)
+		if err != nil {
+			return
+		}
+		again, err := testGateway().parseEndpoint(got)
+		if again != got || strings.Trim(got, "abcdefghijklmnopqrstuvwxyz0123456789.:[]-_") != "" {
+			t.Errorf("%q becomes %q, and then %q (%v)", text, got, again, err)
+		}
+	})
+}
+
+func TestDefaultEndpoint(t *testing.T) {
+	for addrs, want := range map[string]string{
+		"192.168.1.2 2001:db8::7 203.0.113.7": "203.0.113.7:1 0",
+		"100.64.0.2 2001:db8::7":              "[2001:db8::7]:1 0",
+		"fd00::2 192.168.1.2 10.0.0.2":        "192.168.1.2:1 1",
+	} {
+		var g Gateway
+		for a := range strings.FieldsSeq(addrs) {
+			g.Endpoints = append(g.Endpoints, netip.AddrPortFrom(netip.MustParseAddr(a), 1))
+		}
+		if endpoint, warnings, err := g.defaultEndpoint(); fmt.Sprint(endpoint, " ", len(warnings)) != want {
+			t.Errorf("%s: %s, %q, %v; want %s warnings", addrs, endpoint, warnings, err, want)
+		}
+	}
+}
+
+func TestMakePlan(t *testing.T) {
+	host := func(key string, proven bool) []mesh.Host {
+		h := mesh.Host{ID: peer.ID{1}, Record: mesh.Record{WireGuard: keyOf(key)}}
+		if proven {
+			h.Record.Ext = []wire.TLV{{Type: 4, Value: make([]byte, 64)}}
+		}
+		return []mesh.Host{h}
+	}
+	addrs := []netip.Prefix{prefix("10.32.0.1/12"), prefix("10.33.4.1/22")}
+	for _, tt := range []struct {
+		name      string
+		hosts     []mesh.Host
+		addrs     []netip.Prefix
+		connects  bool
+		hostsLeft int
+		notice    report.NoticeCode
+	}{
+		{"distinct keys", host("member", true), addrs, true, 1, ""},
+		{"a host names the client's key", host("laptop", false), addrs, true, 0, report.NoticeKeyConflict},
+		{"the client has a host's key", host("laptop", true), addrs, false, 1, report.NoticeClientSuspended},
+		{"its address was taken over", host("member", true), nil, false, 1, report.NoticeClientSuspended},
+	} {
+		p := MakePlan(Inputs{
+			Clients:  []Client{{Name: "laptop", PublicKey: keyOf("laptop")}},
+			Reserved: map[string][]netip.Prefix{"laptop": tt.addrs},
+			Hosts:    tt.hosts,
+		})
+		var notice report.NoticeCode
+		if len(p.Notices) > 0 {
+			notice = p.Notices[0].Code
+		}
+		state := p.Report(time.Now(), func(peer.Key) peer.Status { return peer.Status{} })[0].State
+		got := fmt.Sprint(len(p.Peers), len(p.Host.Addrs), len(p.Records("weft.local", addrs[0].Masked(), netip.Prefix{})), " "+state)
+		want := map[bool]string{true: "1 2 3 offline", false: "0 0 0 suspended"}[tt.connects]
+		if got != want || len(p.Hosts) != tt.hostsLeft || notice != tt.notice {
+			t.Errorf("%s: peers, addresses, records and state %q, %d hosts, notices %v", tt.name, got, len(p.Hosts), p.Notices)
+		}
+		if tt.connects && fmt.Sprint(p.Peers[0].AllowedIPs) != "[10.32.0.1/32 10.33.4.1/32]" {
+			t.Errorf("%s: allowed IPs %v", tt.name, p.Peers[0].AllowedIPs)
+		}
+		if records := p.Records("weft.local", addrs[0].Masked(), prefix("10.32.0.0/12")); records != nil {
+			t.Errorf("%s: announces withheld addresses: %v", tt.name, records)
+		}
+	}
+}

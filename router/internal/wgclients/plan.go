@@ -1,0 +1,174 @@
+package wgclients
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"weft/host"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+	"weft/router/report"
+)
+
+// Inputs is everything that the clients' desired state depends on.
+type Inputs struct {
+	Clients   []Client                  // see Registry.Active
+	Reserved  map[string][]netip.Prefix // by name, without addresses that other hosts own
+	Hosts     []mesh.Host               // all that may get a tunnel
+	ServesDNS bool
+}
+
+// Plan is the desired state of the clients.
+type Plan struct {
+	Peers []peer.Config
+	Host  host.Clients
+	// Hosts are the input's, except those that claim a client's key without proof.
+	Hosts   []mesh.Host
+	Notices []report.Notice
+
+	entries []entry
+}
+
+// entry is a client and its addresses. It has none while it is suspended.
+type entry struct {
+	Client
+	addrs []netip.Prefix
+}
+
+// MakePlan computes the desired state.
+//
+// The device has one peer per key, so a client and a host cannot share one. A key belongs to whoever holds its private
+// half: a host that proves this keeps its tunnel, and any other host that names a client's key gets none.
+func MakePlan(in Inputs) Plan {
+	p := Plan{Hosts: in.Hosts}
+	if len(in.Clients) == 0 {
+		return p
+	}
+	p.Hosts = slices.Clone(in.Hosts)
+	for _, c := range in.Clients {
+		e := entry{c, in.Reserved[c.Name]}
+		suspend := func(why string) {
+			e.addrs = nil
+			p.Notices = append(p.Notices, report.Notice{
+				Code:    report.NoticeClientSuspended,
+				Message: fmt.Sprintf("client %s cannot connect, because %s", c.Name, why),
+				Hint:    fmt.Sprintf("weft client rm %[1]s && weft client add %[1]s", c.Name),
+			})
+		}
+		owner := slices.IndexFunc(p.Hosts, func(h mesh.Host) bool {
+			return h.Record.WireGuard == c.PublicKey && h.Record.ProvesKey()
+		})
+		switch {
+		case owner >= 0:
+			suspend("its key is that of the host " + label(p.Hosts[owner]))
+		case len(e.addrs) == 0:
+			suspend("this host no longer owns its address")
+		default:
+			p.refuseClaimants(c)
+			p.admit(e)
+		}
+		p.entries = append(p.entries, e)
+	}
+	if in.ServesDNS {
+		p.Host.DNS = dnsAddress(in.Reserved)
+	}
+	return p
+}
+
+// refuseClaimants removes the hosts that name a client's key. However many there are, it adds one notice.
+func (p *Plan) refuseClaimants(c Client) {
+	claims := func(h mesh.Host) bool { return h.Record.WireGuard == c.PublicKey }
+	i := slices.IndexFunc(p.Hosts, claims)
+	if i < 0 {
+		return
+	}
+	p.Notices = append(p.Notices, report.Notice{
+		Code: report.NoticeKeyConflict,
+		Message: fmt.Sprintf("host %s names the WireGuard key of client %s without proof, so it gets no tunnel",
+			label(p.Hosts[i]), c.Name),
+		Hint: fmt.Sprintf("weft evict %v, or if the key is that host's: weft client rm %s", p.Hosts[i].ID, c.Name),
+	})
+	p.Hosts = slices.DeleteFunc(p.Hosts, claims)
+}
+
+// admit adds a client's peer. Its allowed IPs are its own addresses only, which rules out spoofing. The gateway sends
+// no keepalives, so it stays silent towards the last endpoint of a client that has left.
+func (p *Plan) admit(e entry) {
+	c := peer.Config{PublicKey: e.PublicKey, PresharedKey: e.PresharedKey}
+	for _, a := range e.addrs {
+		c.AllowedIPs = append(c.AllowedIPs, netip.PrefixFrom(a.Addr(), 32))
+	}
+	p.Peers = append(p.Peers, c)
+	p.Host.Addrs = append(p.Host.Addrs, e.addrs...)
+}
+
+func label(h mesh.Host) string { return report.Label(h.ID.String(), h.Record.Nickname) }
+
+// dnsAddress returns the address at which clients query the DNS server. It is invalid if none is reserved.
+func dnsAddress(reserved map[string][]netip.Prefix) netip.Addr {
+	if as := reserved[dnsReservation]; len(as) > 0 {
+		return as[0].Addr()
+	}
+	return netip.Addr{}
+}
+
+// Addrs returns the addresses of each client that can connect.
+func (p Plan) Addrs() (out [][]netip.Prefix) {
+	for _, e := range p.entries {
+		if len(e.addrs) > 0 {
+			out = append(out, e.addrs)
+		}
+	}
+	return out
+}
+
+// Records returns the oplog entries that announce the clients' names in a domain, and their subnets other than the
+// mesh's default one. It omits the addresses in withheld, which may be invalid.
+func (p Plan) Records(domain string, defaultSubnet, withheld netip.Prefix) (out []payload.NameKey) {
+	for _, e := range p.entries {
+		id := report.ClientPrefix + e.Name
+		for _, a := range e.addrs {
+			if withheld.Contains(a.Addr()) {
+				continue
+			}
+			out = append(out, payload.NameKey{Name: e.Name + "." + domain + ".", Addr: a.Addr(), Container: id})
+			if a.Masked() != defaultSubnet {
+				out = append(out, payload.Subnet(id, a))
+			}
+		}
+	}
+	return out
+}
+
+// sessionLifetime is how long a WireGuard session lasts after its handshake (REJECT_AFTER_TIME).
+const sessionLifetime = 3 * time.Minute
+
+// Report describes the clients, sorted by name. status returns the device's state for a key.
+func (p Plan) Report(now time.Time, status func(peer.Key) peer.Status) (out []report.Client) {
+	for _, e := range p.entries {
+		c := report.Client{
+			Name:      e.Name,
+			State:     report.ClientSuspended,
+			Addresses: e.addrs,
+			PublicKey: e.PublicKey.String(),
+			Created:   e.Created,
+			Expires:   e.Expires,
+		}
+		if len(e.addrs) > 0 {
+			s := status(e.PublicKey)
+			c.State, c.RxBytes, c.TxBytes = report.ClientOffline, s.RxBytes, s.TxBytes
+			if s.LastHandshake.Unix() > 0 {
+				c.LastHandshake = s.LastHandshake.UTC()
+				c.Endpoint = netip.AddrPortFrom(s.Endpoint.Addr().Unmap(), s.Endpoint.Port()).String()
+			}
+			if now.Sub(s.LastHandshake) < sessionLifetime {
+				c.State = report.ClientConnected
+			}
+		}
+		out = append(out, c)
+	}
+	return out
+}

@@ -1,0 +1,96 @@
+package tunnel
+
+import (
+	"maps"
+	"math"
+	"net/netip"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"weft/internal/overload"
+	"weft/peer"
+)
+
+const (
+	// Each false alarm adds searchDelayStep to the delay, which halves every searchDelayHalfLife.
+	searchDelayStep     = 500 * time.Millisecond
+	searchDelayHalfLife = 15 * time.Second
+	maxSearchDelay      = 20 * time.Second
+	// freeAlarms is how many recent false alarms add nothing, as when one peer restarts.
+	freeAlarms = 2
+
+	// A peer that was never heard may not know of this host yet. The news takes longer in a large mesh.
+	newPeerSearchDelay    = 50 * time.Millisecond // for each peer of this host
+	maxNewPeerSearchDelay = 5 * time.Second
+
+	// searchesPerSecond and searchBurst limit how many searches for another path begin.
+	searchesPerSecond = 4
+	searchBurst       = 16
+)
+
+// searchDelay is the extra time that a silent peer gets before this host looks for another path to it.
+//
+// On an overloaded host or network, replies are late. Probing and relaying then add load and make more
+// replies late. So, like TCP after a spurious retransmission, the host waits longer for every peer that
+// turned out to be reachable where it was. Peers that need a relay raise no false alarm, and are not delayed.
+//
+// It is used only by the goroutine of Run.
+type searchDelay struct {
+	silent map[peer.Key]silence
+	alarms float64 // false alarms, decayed as of at
+	at     time.Time
+	begin  *rate.Limiter
+}
+
+// silence is a peer that has not answered directly since some time.
+type silence struct {
+	since     time.Time
+	endpoint  netip.AddrPort // where it was expected
+	searching bool
+}
+
+// extra returns the current delay.
+func (p *searchDelay) extra(now time.Time) time.Duration {
+	p.alarms *= math.Exp2(-now.Sub(p.at).Seconds() / searchDelayHalfLife.Seconds())
+	p.at = now
+	return min(time.Duration(max(0, p.alarms-freeAlarms)*float64(searchDelayStep)), maxSearchDelay)
+}
+
+// exhausted notes that a peer is silent at an endpoint, and reports whether to look for another path.
+// grace is added to the delay.
+func (p *searchDelay) exhausted(now time.Time, k peer.Key, at netip.AddrPort, grace time.Duration) bool {
+	if p.silent == nil {
+		p.silent, p.begin = map[peer.Key]silence{}, rate.NewLimiter(searchesPerSecond, searchBurst)
+	}
+	s, known := p.silent[k]
+	if !known {
+		s = silence{since: now, endpoint: at}
+	}
+	// A peer that has moved to a relay needs the search to come back.
+	s.searching = s.searching || at.Addr().IsLoopback() ||
+		now.Sub(s.since) >= grace+p.extra(now) && p.begin.AllowN(now, 1)
+	p.silent[k] = s
+	return s.searching
+}
+
+// graceOf returns the grace of a peer that was never heard, among n peers. In a small mesh there is none, unless this
+// host is overloaded.
+func graceOf(n int) time.Duration {
+	grace := min(time.Duration(n)*newPeerSearchDelay, maxNewPeerSearchDelay) + 2*overload.Backoff(n)
+	return grace.Truncate(time.Second)
+}
+
+// answered notes that a peer answers directly at an endpoint.
+func (p *searchDelay) answered(now time.Time, k peer.Key, at netip.AddrPort) {
+	if s, known := p.silent[k]; known && s.endpoint == at && now.Sub(s.since) < 2*maxSearchDelay {
+		p.extra(now)
+		p.alarms++
+	}
+	delete(p.silent, k)
+}
+
+// forget drops the peers that are not planned.
+func (p *searchDelay) forget(planned map[peer.Key]peer.ID) {
+	maps.DeleteFunc(p.silent, func(k peer.Key, _ silence) bool { _, ok := planned[k]; return !ok })
+}
