@@ -3,10 +3,8 @@ package router
 import (
 	"context"
 	"net/netip"
-	"slices"
 
 	"weft/peer"
-	"weft/router/attach"
 	"weft/router/internal/guard"
 )
 
@@ -32,26 +30,3 @@ func (r *Router) newGuard() *guard.Guard {
 
 // guardedAddrs is for components that are created before the guard.
 func (r *Router) guardedAddrs() map[netip.Addr]bool { return r.guard.Guarded() }
-
-// planAccess adds the access rules to a plan. A name counts only for the addresses from which WireGuard accepts
-// its host's packets.
-func (r *Router) planAccess(v *view, local []attach.Local) {
-	own := slices.Clone(v.Plan.Host.Part)
-	for _, l := range local {
-		for _, p := range l.Addrs {
-			if !slices.ContainsFunc(v.Plan.Host.Part, func(o netip.Prefix) bool { return o.Contains(p.Addr()) }) {
-				own = append(own, netip.PrefixFrom(p.Addr(), p.Addr().BitLen()))
-			}
-		}
-	}
-	owners := map[peer.ID][]netip.Prefix{r.id.ID(): own}
-	for _, p := range v.Plan.Peers {
-		owners[p.ID] = p.Config.AllowedIPs
-	}
-	v.Plan.Host.Access = r.guard.Plan(guard.Inputs{
-		Local:   local,
-		Clients: v.Clients.Addrs(),
-		Owners:  owners,
-		Synced:  v.State.OwnLogConfirmed || !v.State.Founding.IsZero() && len(v.members()) == 0,
-	})
-}

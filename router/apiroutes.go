@@ -18,7 +18,7 @@ import (
 // Routes returns the router's HTTP API.
 func (r *Router) Routes() []api.Route {
 	return slices.Concat(page.Routes(r.Report, r.diagnostics.LinksOf), r.readRoutes(), r.writeRoutes(),
-		r.containers.WorkloadRoutes())
+		r.containers.WorkloadRoutes(), r.clients.Routes())
 }
 
 // readRoutes returns the routes that need only read access.
@@ -38,7 +38,6 @@ func (r *Router) readRoutes() []api.Route {
 		read("/report", func(context.Context, *api.Request) (any, error) { return r.Report(), nil }),
 		read("/dead-peers", r.getDeadPeers),
 		read("/ps", r.getPS),
-		read("/clients", r.getClients),
 		read("/services", r.getServices),
 		read("/domain", func(context.Context, *api.Request) (any, error) { return r.o.Domain + ".\n", nil }),
 		read("/dns-address", func(context.Context, *api.Request) (any, error) {
@@ -73,8 +72,6 @@ func (r *Router) writeRoutes() []api.Route {
 		write("POST", "/detach", r.postDetach),
 		write("POST", "/expose", r.postExpose(r.expose)),
 		write("POST", "/hide", r.postExpose(r.exposer.Hide)),
-		write("POST", "/clients", r.postClient),
-		write("DELETE", "/clients/{name}", r.deleteClient),
 		write("POST", "/dns/add", r.postName(r.nameAdd)),
 		write("POST", "/dns/remove", r.postName(r.nameRemove)),
 		write("PUT", "/name/{container}/{ip}", r.pathName(r.nameAdd)),

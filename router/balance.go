@@ -2,12 +2,13 @@ package router
 
 import (
 	"net/netip"
-	"slices"
 
 	"weft/router/internal/vip"
 )
 
 func (r *Router) newBalancer() (*vip.Balancer, error) {
+	// WireGuard clients are not behind the bridge. Their registry is created later.
+	isClient := func(a netip.Addr) bool { return r.clients.HasAddr(a) }
 	return vip.New(vip.Options{
 		Kernel: r.host,
 		File:   r.db,
@@ -15,10 +16,6 @@ func (r *Router) newBalancer() (*vip.Balancer, error) {
 		Domain: r.o.Domain,
 		InUse:  r.subnetsInUse,
 		Poke:   r.Poke,
-		Remote: func(a netip.Addr) bool { // WireGuard clients are not behind the bridge
-			v := r.view.Load()
-			return v != nil &&
-				slices.ContainsFunc(v.Clients.Host.Addrs, func(p netip.Prefix) bool { return p.Addr() == a })
-		},
+		Remote: isClient,
 	})
 }

@@ -12,6 +12,8 @@ import (
 	"weft/mesh/secret"
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/internal/guard"
+	"weft/router/internal/wgclients"
 	"weft/router/payload"
 	"weft/router/space"
 	"weft/router/tunnel"
@@ -47,12 +49,20 @@ type inputs struct {
 	Catalog int // the catalog's port; 0: disabled
 	Node    bool
 	Reaches func(netip.Addr) bool // an address in the range has a route outside the mesh
+
+	Clients  []wgclients.Client        // those that have not expired
+	Reserved map[string][]netip.Prefix // their addresses by name, without those that other hosts own
+	Access   guard.Observed
 }
 
-// plan is the complete desired state of the host.
+// plan is the desired state of the host, except for DNS records and virtual IPs: the names loop applies those, so that
+// they never wait for the tunnels.
 type plan struct {
 	Peers []tunnel.Peer // sorted by host; no two have one key
 	Host  host.Config
+	// Clients and Access are the features' own plans. Host includes their parts of the firewall.
+	Clients wgclients.Plan
+	Access  guard.Plan
 	// Reverse lists the ranges whose PTR queries are answered here.
 	Reverse []netip.Prefix
 	// ClaimConflicts are addresses that more than one host claims.
@@ -64,6 +74,13 @@ type plan struct {
 // makePlan computes the desired state. Its outputs are sorted, so that equal inputs give equal plans.
 func makePlan(in inputs) plan {
 	var p plan
+	p.Clients = wgclients.MakePlan(wgclients.Inputs{
+		Clients:   in.Clients,
+		Reserved:  in.Reserved,
+		Hosts:     in.Hosts,
+		ServesDNS: wgclients.ServesDNS(in.DNS),
+	})
+	in.Hosts, p.Clients.Hosts = p.Clients.Hosts, nil // unsorted, so they are not part of the plan
 	prefix := peer.ControlPrefix(in.MeshID.Control())
 	// The ring alone decides about addresses of the range: a claim inside it
 	// would let a member take another's address.
@@ -81,7 +98,31 @@ func makePlan(in inputs) plan {
 		planNode(&p.Host, in.Local)
 	}
 	p.Reverse = p.Host.Covered
+	p.Access = guard.MakePlan(guard.Inputs{
+		Observed: in.Access,
+		Local:    in.Local,
+		Clients:  p.Clients.Addrs(),
+		Owners:   sourceOwners(in, p),
+	})
+	p.Host.Clients, p.Host.Access = p.Clients.Host, p.Access.Host()
 	return p
+}
+
+// sourceOwners returns the addresses from which each host may send: for other hosts, those that WireGuard accepts.
+func sourceOwners(in inputs, p plan) map[peer.ID][]netip.Prefix {
+	own := slices.Clone(p.Host.Part)
+	for _, l := range in.Local {
+		for _, a := range l.Addrs {
+			if !slices.ContainsFunc(p.Host.Part, func(o netip.Prefix) bool { return o.Contains(a.Addr()) }) {
+				own = append(own, host128(a.Addr()))
+			}
+		}
+	}
+	owners := map[peer.ID][]netip.Prefix{in.Self: own}
+	for _, x := range p.Peers {
+		owners[x.ID] = x.Config.AllowedIPs
+	}
+	return owners
 }
 
 func (in inputs) evicted(id peer.ID) bool {

@@ -14,6 +14,7 @@ import (
 	"weft/mesh/secret"
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/internal/guard"
 	"weft/router/payload"
 	"weft/router/space"
 )
@@ -145,6 +146,7 @@ func TestPlanIsAFunctionOfTheState(t *testing.T) {
 		slices.Reverse(in.Claims)
 		slices.Reverse(in.Local)
 	})
+	a.Access, b.Access = guard.Plan{}, guard.Plan{} // it holds functions; Host.Access is its result
 	if !reflect.DeepEqual(a, b) {
 		t.Errorf("the order of the inputs shows:\n%+v\n%+v", a, b)
 	}

@@ -135,12 +135,25 @@ func (r *Router) observe() *view {
 			}
 		}
 	}
+	v.Plan = makePlan(r.planInputs(v, largest, released))
+	for _, s := range v.Plan.Host.DNS {
+		v.Servers = append(v.Servers, s.Addr())
+	}
+	r.clients.Adopt(v.Plan.Clients)
+	r.guard.Adopt(v.Plan.Access)
+	r.tunnels.Plan(v.Plan.Peers, v.Plan.KeyDisputes)
+	r.tunnels.PlanClients(v.Plan.Clients.Peers)
+	return v
+}
+
+// planInputs collects what the plan depends on. applyMu must be held.
+func (r *Router) planInputs(v *view, largest mtus, released []netip.Addr) inputs {
 	st, whole := v.State, v.State.Founding.Range
 	known := st.Hosts
 	if !r.tunnels.Admitted() {
 		known = nil
 	}
-	local := r.containers.Local(stray)
+	local := r.containers.Local(v.Stray)
 	listen := r.names.Listening()
 
 	var own []netip.AddrPort
@@ -148,12 +161,16 @@ func (r *Router) observe() *view {
 		own = h.Record.Endpoints
 	}
 	self := r.id.WireGuardPublic()
-	v.Clients = r.planClients(r.tunnels.WithIntroduced(known), stray)
-	v.Plan = makePlan(inputs{
+	clients, reserved := r.clients.Active(time.Now()), map[string][]netip.Prefix(nil)
+	if len(clients) > 0 {
+		reserved = attach.Remote{Containers: r.containers}.Reserved(attach.Foreign{Stray: v.Stray})
+	}
+	synced := st.OwnLogConfirmed || !st.Founding.IsZero() && len(v.members()) == 0
+	return inputs{
 		Self:    r.id.ID(),
 		Key:     self,
 		MeshID:  r.member.Secret.MeshID(),
-		Hosts:   v.Clients.Hosts,
+		Hosts:   r.tunnels.WithIntroduced(known),
 		Gone:    v.Folded.Gone,
 		Ring:    v.Ring,
 		Range:   whole,
@@ -172,17 +189,13 @@ func (r *Router) observe() *view {
 		Reaches: r.host.Reaches,
 		Holds:   r.tunnels.HasKey,
 		Exposed: r.exposer.Exposure(),
-		Catalog: r.o.catalogPort(),
+		Catalog: r.catalog.Port(),
 		Node:    r.o.Node,
-	})
-	v.Plan.Host.Clients = v.Clients.Host
-	r.planAccess(v, local)
-	for _, s := range v.Plan.Host.DNS {
-		v.Servers = append(v.Servers, s.Addr())
+
+		Clients:  clients,
+		Reserved: reserved,
+		Access:   r.guard.Observe(local, synced),
 	}
-	r.tunnels.Plan(v.Plan.Peers, v.Plan.KeyDisputes)
-	r.tunnels.PlanClients(v.Clients.Peers)
-	return v
 }
 
 // hidden reports whether a host's names are left out of DNS answers. After a restart, a host that gossip has not
@@ -234,10 +247,10 @@ func (r *Router) applyLocal(v *view) []error {
 		allowed[p.ID] = p.Config.AllowedIPs
 	}
 	r.multicast.Set(v.Plan.Host.Local, allowed)
-	if len(v.Clients.Peers)+len(v.Clients.Notices) > 0 {
+	if len(v.Plan.Clients.Peers)+len(v.Plan.Clients.Notices) > 0 {
 		r.names.Wake() // a client may have been suspended or resumed
 	}
-	containers := v.Clients.Addrs() // they too prefer answers in their own subnets
+	containers := v.Plan.Clients.Addrs() // they too prefer answers in their own subnets
 	for _, l := range v.Plan.Host.Local {
 		containers = append(containers, l.Addrs)
 	}

@@ -19,6 +19,7 @@ import (
 	"weft/internal/wait"
 	"weft/router/attach"
 	"weft/router/expose"
+	"weft/router/internal/catalog"
 	"weft/router/internal/diagnostics"
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/guard"
@@ -93,9 +94,7 @@ type components struct {
 	network     *dockersetup.Network
 	diagnostics *diagnostics.Service
 	guard       *guard.Guard
-	catalog     catalogPart
-
-	announcedClients []payload.NameKey // see clientRecords
+	catalog     *catalog.Feature
 }
 
 // launchState is what the router knows about its own launch.
@@ -120,14 +119,13 @@ type ending struct {
 
 // view is an immutable snapshot of the state and plan of one pass.
 type view struct {
-	State   *mesh.State
-	Folded  payload.Folded
-	Ring    *ipam.Ring
-	Ledger  *ipam.Ledger      // nil while the range is not known
-	Stray   []ipam.Allocation // local allocations in ranges that another host now owns
-	Plan    plan
-	Clients wgclients.Plan
-	MTU     int
+	State  *mesh.State
+	Folded payload.Folded
+	Ring   *ipam.Ring
+	Ledger *ipam.Ledger      // nil while the range is not known
+	Stray  []ipam.Allocation // local allocations in ranges that another host now owns
+	Plan   plan
+	MTU    int
 	// Servers are the addresses on which the DNS server listens for containers.
 	Servers []netip.Addr
 }
@@ -272,11 +270,10 @@ func (r *Router) Close() error {
 func (r *Router) Run(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, r.Close()) }()
 	defer func() { err = errors.Join(err, r.host.SuspendDNS()) }()
-	closeCatalog, err := r.listenCatalog(ctx)
-	if err != nil {
+	if err := r.catalog.Listen(ctx); err != nil {
 		return err
 	}
-	defer closeCatalog()
+	defer r.catalog.Close()
 	if err := r.start(ctx); err != nil {
 		return err
 	}
@@ -309,7 +306,7 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	g.Go(func() error { return proxy.Serve(ctx, clients) })
 	g.Go(func() error { return r.loop(ctx) })
 	g.Go(func() error { return r.names.Run(ctx) })
-	g.Go(func() error { return r.serveCatalog(ctx) })
+	g.Go(func() error { return r.catalog.Run(ctx) })
 	g.Go(func() error { return r.exposer.Run(ctx) })
 	g.Go(func() error { return r.guard.Run(ctx) })
 	g.Go(func() error { return r.clients.Run(ctx) })

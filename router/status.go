@@ -30,9 +30,9 @@ func (r *Router) Report() report.Report {
 	rep.VirtualIPs = r.balancer.Report()
 	rep.Attachments = r.containers.Report(nil)
 	rep.Exposed = r.exposer.Report()
-	rep.Clients = r.clientReport(v)
+	rep.Clients = r.clients.Report()
 	rep.Node = nodeReport(v)
-	rep.Catalog = r.catalogReport()
+	rep.Catalog = r.catalog.Report()
 	r.addNotices(&rep.Router, v, st)
 	for m, ids := range r.multicast.Groups() {
 		g := report.Group{Subnet: m.Subnet, Group: m.Group}

@@ -167,7 +167,7 @@ func (r *Router) localRecords(must bool) (map[payload.NameKey]bool, map[netip.Pr
 	f := r.mesh.State().Founding
 	members, news := r.multicast.Announced()
 	others := attach.Foreign(r.space.Foreign())
-	ofClients, clientNews := r.clientRecords(others)
+	ofClients, clientNews := r.clients.Announced(r.o.Domain, f.Subnet, others.Doubt)
 	all, claims, changed := r.containers.Announced(f.Range, f.Subnet, others, must || news || clientNews)
 	if changed {
 		for _, k := range ofClients {

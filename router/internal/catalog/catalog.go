@@ -127,9 +127,9 @@ func (c *Catalog) current(subnets []netip.Prefix) (uint64, *view) {
 	return c.index, c.views[key]
 }
 
-// Listen binds an address that the host need not have yet, so that the caller can hold the port before it opens
+// listen binds an address that the host need not have yet, so that the caller can hold the port before it opens
 // the firewall.
-func Listen(ctx context.Context, addr netip.AddrPort) (net.Listener, error) {
+func listen(ctx context.Context, addr netip.AddrPort) (net.Listener, error) {
 	config := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
 		var inner error
 		err := c.Control(func(fd uintptr) {

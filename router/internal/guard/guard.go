@@ -2,8 +2,8 @@
 // rules of the local containers and computes the firewall's sets; package access parses and compiles the rules.
 // It also explains its decisions to `weft doctor`, on any host.
 //
-// [Guard.Plan] publishes an immutable plan, which all other methods only read. [Guard.Run] requests a reconciliation
-// when a name that the plan depends on changes.
+// [MakePlan] is pure. [Guard.Adopt] publishes its immutable result, which all other methods only read. [Guard.Run]
+// requests a reconciliation when a name that the plan depends on changes.
 package guard
 
 import (
@@ -58,7 +58,7 @@ type Guard struct {
 	roles *replicated.Set[payload.Role]
 	plan  atomic.Pointer[plan]
 
-	// Only Plan uses these.
+	// Only Observe uses these.
 	started bool
 	kept    map[netip.Addr]inherited // nil once this router has synced with another host
 }
@@ -87,40 +87,24 @@ func (g *Guard) localRoles() (roles []payload.Role) {
 	return roles
 }
 
-// Inputs is the state of one reconciliation.
-type Inputs struct {
-	Local []attach.Local
-	// Clients lists the addresses of each WireGuard client of this host.
-	Clients [][]netip.Prefix
-	// Owners lists the addresses from which each member may send, including this host.
-	Owners map[peer.ID][]netip.Prefix
-	// Synced means that this router has compared oplogs with another host, or has none to compare with.
-	Synced bool
-}
-
-// Plan returns the restrictions for the firewall. Calls must not be concurrent.
-func (g *Guard) Plan(in Inputs) host.Access {
+// Observe returns what a Guard contributes to the inputs of [MakePlan]. synced means that this router has compared
+// oplogs with another host, or has none to compare with. Calls must not be concurrent.
+func (g *Guard) Observe(local []attach.Local, synced bool) Observed {
 	switch {
-	case in.Synced:
+	case synced:
 		g.kept = nil
 	case !g.started:
-		g.kept = g.inherit(in.Local)
+		g.kept = g.inherit(local)
 	}
 	g.started = true
-	d := directory{owners: map[string][]netip.Prefix{}, roles: map[string][]payload.Role{}}
-	d.table, _ = g.o.Names()
-	for id, owned := range in.Owners {
-		d.owners[id.String()] = owned
-	}
-	for id, roles := range g.roles.All(g.o.State()) {
-		d.roles[id.String()] = roles
-	}
-	p := makePlan(g.o.Self.String(), g.o.Domain, d, in.Local, g.kept)
-	for _, a := range slices.Concat(in.Clients...) {
-		if p.targets[a.Addr()] == nil {
-			p.targets[a.Addr()] = &target{subnet: a.Masked()} // a client has no rules
-		}
-	}
+	o := Observed{Self: g.o.Self, Domain: g.o.Domain, Roles: g.roles.All(g.o.State()), kept: g.kept}
+	o.Names, _ = g.o.Names()
+	return o
+}
+
+// Adopt makes a plan the one that the Guard follows and explains.
+func (g *Guard) Adopt(next Plan) {
+	p := next.plan
 	old := g.plan.Swap(p)
 	for a, t := range p.targets {
 		if was := old.targets[a]; t.problem != nil && (was == nil || was.problem == nil) {
@@ -129,7 +113,6 @@ func (g *Guard) Plan(in Inputs) host.Access {
 		}
 	}
 	g.checkNames() // Run may have compared them with the previous plan
-	return p.access
 }
 
 // inherit reads what the previous router has left in the firewall.
@@ -160,7 +143,7 @@ func (g *Guard) inherit(local []attach.Local) map[netip.Addr]inherited {
 // syncPoll is how often Run looks for the end of the first sync, which causes no event.
 const syncPoll = 100 * time.Millisecond
 
-// Run follows the names until ctx is canceled. Call it after the first Plan.
+// Run follows the names until ctx is canceled. Call it after the first Adopt.
 func (g *Guard) Run(ctx context.Context) error {
 	for {
 		var poll <-chan time.Time

@@ -29,6 +29,7 @@ var (
 type world struct {
 	*Guard
 	in       Inputs
+	synced   bool
 	table    *dns.Table
 	firewall host.Access
 	pokes    int
@@ -39,8 +40,7 @@ func (*world) Report([]string) []report.Attachment { return nil }
 func (*world) Restricted() []netip.Addr            { return nil }
 
 func newWorld(t *testing.T) *world {
-	w := &world{table: dns.NewTable("weft.local.", nil, nil), in: Inputs{
-		Synced: true,
+	w := &world{table: dns.NewTable("weft.local.", nil, nil), synced: true, in: Inputs{
 		Owners: map[peer.ID][]netip.Prefix{here: {prefix("10.32.0.0/16")}, there: {prefix("10.33.0.0/16")}},
 	}}
 	w.restart(t)
@@ -62,6 +62,13 @@ func (w *world) restart(t *testing.T) {
 		Poke:          func() { w.pokes++ },
 		DockerAnswers: func() bool { return false },
 	})
+}
+
+func (w *world) reconcile() host.Access {
+	w.in.Observed = w.Observe(w.in.Local, w.synced)
+	p := MakePlan(w.in)
+	w.Adopt(p)
+	return p.Host()
 }
 
 func named(name, address string, by peer.ID) dns.Record {
@@ -97,7 +104,7 @@ func (w *world) run(key, address string, from attach.AccessOrigin, rules string)
 // allows reconciles, and checks the sources that an address accepts besides itself.
 func (w *world) allows(t *testing.T, to string, want ...string) {
 	t.Helper()
-	w.firewall = w.Plan(w.in)
+	w.firewall = w.reconcile()
 	var got []string
 	for _, g := range w.firewall.Grants {
 		if g.To == addr(to) && g.FirstSource != g.To {
@@ -153,7 +160,7 @@ func TestOnlyNamesInRulesTriggerReconciliation(t *testing.T) {
 	}{
 		{func() { w.add(t, named("web", "10.33.0.2", there)) }, 0},
 		{func() { w.add(t, api) }, 1},
-		{func() { w.Plan(w.in) }, 0},
+		{func() { w.reconcile() }, 0},
 		{func() { w.remove(api) }, 1},
 	} {
 		w.pokes = 0
@@ -177,14 +184,14 @@ func TestRestartKeepsRemoteSourcesUntilSynced(t *testing.T) {
 	w.remove(current)
 	w.remove(exited)
 	w.add(t, named("api", "10.33.0.1", there), named("api", "10.32.0.3", here))
-	w.in.Synced = false
+	w.synced = false
 	w.allows(t, "10.32.0.1", "10.32.0.3", "10.33.0.2")
 	w.in.Local[1].Access.Rules = "web"
 	w.allows(t, "10.32.0.9")
 
-	w.in.Synced = true
+	w.synced = true
 	w.allows(t, "10.32.0.1", "10.32.0.3", "10.33.0.1")
-	w.in.Synced = false // as after a suspension
+	w.synced = false // as after a suspension
 	w.allows(t, "10.32.0.1", "10.32.0.3", "10.33.0.1")
 }
 
@@ -206,7 +213,7 @@ func TestClosedContainersAreReported(t *testing.T) {
 	w.run("unread", "10.32.0.5/12", attach.AccessUnread, "")
 	w.run("small", "10.32.0.6/12", attach.AccessLabel, ports(1))
 	w.run("open", "10.32.0.7/12", attach.AccessOpen, "")
-	got := w.Plan(w.in)
+	got := w.reconcile()
 	if len(got.Guarded) != 6 || slices.ContainsFunc(got.Grants, func(g host.Grant) bool {
 		return g.To != addr("10.32.0.6") && g.FirstSource != g.To
 	}) || len(got.Grants) < 256 {
@@ -236,7 +243,7 @@ func TestExplain(t *testing.T) {
 	w.add(t, named("db", "10.32.0.1", here), named("web", "10.32.0.2", here), named("bad", "10.32.0.3", here),
 		named("api", "10.33.0.1", there), named("api", "10.33.0.2", there), apart)
 	w.in.Clients = [][]netip.Prefix{{prefix("10.32.0.4/12")}}
-	w.Plan(w.in)
+	w.reconcile()
 	for question, want := range map[string][]string{
 		"api db:5432": {"ok api (10.33.0.1, 10.33.0.2) to db (10.32.0.1) port 5432 is allowed by the rule api:5432"},
 		"api DB:53/UDP": {

@@ -6,13 +6,60 @@ import (
 	"net/netip"
 	"slices"
 
+	"weft/dns"
 	"weft/host"
+	"weft/peer"
 	"weft/router/attach"
 	"weft/router/internal/access"
+	"weft/router/payload"
 )
 
 // maxGrants limits the set elements of one host, which must fit into one nftables transaction.
 const maxGrants = 65536
+
+// Observed is the part of the inputs that [Guard.Observe] collects.
+type Observed struct {
+	Self   peer.ID
+	Domain string
+	Names  *dns.Table
+	Roles  map[peer.ID][]payload.Role
+
+	kept map[netip.Addr]inherited
+}
+
+// Inputs is everything that the access rules depend on.
+type Inputs struct {
+	Observed
+	Local []attach.Local
+	// Clients lists the addresses of each WireGuard client of this host.
+	Clients [][]netip.Prefix
+	// Owners lists the addresses from which each member may send, including this host. A name counts only for these.
+	Owners map[peer.ID][]netip.Prefix
+}
+
+// Plan is the compiled access rules of one host.
+type Plan struct{ plan *plan }
+
+// Host returns the restrictions for the firewall.
+func (p Plan) Host() host.Access { return p.plan.access }
+
+// MakePlan resolves and compiles the rules of the local containers. It is a pure function.
+func MakePlan(in Inputs) Plan {
+	d := directory{table: in.Names, owners: map[string][]netip.Prefix{}, roles: map[string][]payload.Role{}}
+	for id, owned := range in.Owners {
+		d.owners[id.String()] = owned
+	}
+	for id, roles := range in.Roles {
+		d.roles[id.String()] = roles
+	}
+	p := makePlan(in.Self.String(), in.Domain, d, in.Local, in.kept)
+	for _, a := range slices.Concat(in.Clients...) {
+		if p.targets[a.Addr()] == nil {
+			p.targets[a.Addr()] = &target{subnet: a.Masked()} // a client has no rules
+		}
+	}
+	return Plan{p}
+}
 
 // plan is the immutable result of one reconciliation.
 type plan struct {

@@ -32,6 +32,7 @@ import (
 	"weft/api"
 	"weft/internal/wait"
 	"weft/peer"
+	"weft/router/payload"
 )
 
 const (
@@ -68,12 +69,13 @@ type store interface {
 
 // Options are the dependencies of a Registry.
 type Options struct {
-	File      store
-	Addresses Addresses
-	Reserved  func() map[string][]netip.Prefix // as Inputs.Reserved
-	Log       *slog.Logger
-	Gateway   func() Gateway                 // describes this host now
-	Pass      func(context.Context) []string // reconciles now, and returns warnings
+	File       store
+	Addresses  Addresses
+	Reserved   func() map[string][]netip.Prefix // as Inputs.Reserved
+	Log        *slog.Logger
+	Gateway    func() Gateway                 // describes this host now
+	Pass       func(context.Context) []string // reconciles now, and returns warnings
+	PeerStatus func(peer.Key) peer.Status     // reads the device
 }
 
 // Registry holds this host's clients. It is safe for concurrent use.
@@ -86,6 +88,9 @@ type Registry struct {
 	mu     sync.Mutex // guards adding, and writes to all and to the state file
 	adding int        // additions in progress, which need the DNS address
 	all    atomic.Pointer[map[string]Client]
+
+	plan      atomic.Pointer[Plan] // nil before the first Adopt
+	announced []payload.NameKey    // the last result of Announced
 }
 
 // New loads the stored clients.

@@ -21,6 +21,11 @@ type Inputs struct {
 	ServesDNS bool
 }
 
+// ServesDNS reports whether a DNS server that listens on these addresses receives the queries of clients.
+func ServesDNS(listening []netip.AddrPort) bool {
+	return slices.Contains(listening, netip.AddrPortFrom(host.Gateway, 53))
+}
+
 // Plan is the desired state of the clients.
 type Plan struct {
 	Peers []peer.Config

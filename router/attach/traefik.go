@@ -1,0 +1,97 @@
+package attach
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"weft/router/payload"
+	"weft/router/report"
+)
+
+const (
+	traefikPrefix       = "traefik."
+	labelTraefik        = "traefik.enable"
+	labelComposeService = "com.docker.compose.service"
+)
+
+// readTraefik sets the fields that describe the Traefik labels of a container with these aliases.
+func (l *labelState) readTraefik(t Spec, aliases []string, domain string) {
+	if l.Tags, l.TagProblem = traefikTags(t.Labels); len(l.Tags) == 0 {
+		return
+	}
+	// Traefik rejects a router that two services define, so only one name carries the tags. It must be one
+	// that all replicas have.
+	qualify := func(name string) string { return strings.ToLower(name) + "." + domain + "." }
+	l.Service = qualify(t.Labels[labelComposeService])
+	if slices.Contains(aliases, l.Service) {
+		return
+	}
+	l.Service = ""
+	if i := slices.IndexFunc(aliases, func(alias string) bool {
+		return alias != qualify(t.Name) && alias != qualify(t.Hostname)
+	}); i >= 0 {
+		l.Service = aliases[i]
+	}
+}
+
+// traefikTags returns all Traefik labels or none, because a subset could expose a route without its
+// authentication.
+func traefikTags(labels map[string]string) (tags []string, problem string) {
+	value, set := labels[labelTraefik]
+	enabled, err := strconv.ParseBool(value) // as Traefik does
+	if set && err != nil {
+		return nil, fmt.Sprintf("label %s has the invalid value %.32q: use true or false", labelTraefik, value)
+	}
+	if !enabled {
+		return nil, ""
+	}
+	for k, v := range labels {
+		if k == labelTraefik {
+			v = "true" // Traefik filters tags by their text
+		}
+		if strings.HasPrefix(k, traefikPrefix) {
+			tags = append(tags, k+"="+v)
+		}
+	}
+	if n := (payload.Tags{List: tags}).Size(); n > payload.MaxTagBytes {
+		return nil, fmt.Sprintf("its %s* labels are not published, because they have %d bytes: use at most %d, "+
+			"and define large middlewares with Traefik's file provider", traefikPrefix, n, payload.MaxTagBytes)
+	}
+	slices.Sort(tags)
+	return tags, ""
+}
+
+// maxHostTagBytes limits the tags of all containers of a host, which share its oplog with their names.
+const maxHostTagBytes = 512 << 10
+
+// Tags returns the Traefik labels to publish for the running containers, and a notice for each container whose
+// labels cannot be published. If the host's limit is reached, older containers take precedence.
+func (cs *Containers) Tags() (all []payload.Tags, notices []report.Notice) {
+	room := maxHostTagBytes
+	for _, a := range cs.runningWith(func(l labelState) bool { return len(l.Tags) > 0 || l.TagProblem != "" }) {
+		main, _ := a.mainName()
+		t := payload.Tags{
+			Container: shortKey(a.Key),
+			Service:   strings.TrimSuffix(cmp.Or(a.Labels.Service, main), "."+cs.o.Domain+"."),
+			List:      a.Labels.Tags,
+		}
+		switch {
+		case a.Labels.TagProblem != "":
+			notices = append(notices, a.labelNotice(a.Labels.TagProblem, recreateHint+"docs/catalog.md"))
+		case t.Service == "":
+			notices = append(notices, a.labelNotice("its Traefik labels are not published, because it has no DNS name",
+				"weft dns-add "+a.Name+" -h NAME"))
+		case t.Size() > room:
+			notices = append(notices, a.labelNotice(
+				fmt.Sprintf("its Traefik labels are not published, because those on this host exceed %d KiB",
+					maxHostTagBytes>>10),
+				"define shared middlewares with Traefik's file provider, or move containers to another host"))
+		default:
+			all, room = append(all, t), room-t.Size()
+		}
+	}
+	return all, notices
+}
