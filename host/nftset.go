@@ -16,6 +16,9 @@ type set struct {
 	types    []nftables.SetDatatype // more than one: a concatenation
 	data     nftables.SetDatatype   // of a map
 	elements map[string]element     // by keyOf
+	// dynamic marks a set that rules fill. Its elements are neither read nor reconciled, and the kernel limits them
+	// to 65,535.
+	dynamic bool
 }
 
 // element is one element, as the kernel has it: an interval of a single field is two there.
@@ -43,6 +46,7 @@ func (s set) kernel(t *nftables.Table) *nftables.Set {
 		KeyType:       s.types[0],
 		Interval:      s.interval,
 		Concatenation: len(s.types) > 1,
+		Dynamic:       s.dynamic,
 	}
 	if k.Concatenation {
 		k.KeyType = nftables.MustConcatSetType(s.types...)

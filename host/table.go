@@ -21,6 +21,8 @@ type table struct {
 	suffix string // the table is named weft-SUFFIX; empty: weft
 	sets   []set
 	chains []chain
+	// objects are stateful objects that rules refer to. They are created with the table, and never compared.
+	objects []nftables.NamedObj
 }
 
 // chain is a chain with its rules; hook nil: only reached by goto or jump.
@@ -125,6 +127,10 @@ func (t table) read(conn *nftables.Conn) (kernelTable, error) {
 		if s.Anonymous {
 			continue // part of a rule that is not ours
 		}
+		if s.Dynamic {
+			k.sets[s.Name] = kernelSet{def: defOf(s)}
+			continue
+		}
 		es, err := conn.GetSetElements(s)
 		if err != nil {
 			return k, fmt.Errorf("list elements of set %s: %w", s.Name, err)
@@ -168,6 +174,10 @@ func (t table) write(conn *nftables.Conn, have kernelTable) (changed bool, err e
 	}
 	if have.isEmpty() && !want.isEmpty() {
 		conn.AddTable(in)
+		for _, o := range t.objects {
+			o.Table = in
+			conn.AddObj(&o)
+		}
 		changed = true
 	}
 	var errs []error
@@ -288,6 +298,10 @@ func ruleKey(family nftables.TableFamily, exprs []expr.Any) string {
 		case *expr.Counter:
 			e = &expr.Counter{}
 		case *expr.Lookup:
+			y := *x
+			y.SetID = 0
+			e = &y
+		case *expr.Dynset:
 			y := *x
 			y.SetID = 0
 			e = &y
