@@ -1,6 +1,11 @@
 package dns
 
-import miekg "github.com/miekg/dns"
+import (
+	"net/netip"
+	"strings"
+
+	miekg "github.com/miekg/dns"
+)
 
 // Registered is like [Table.At], but includes the records of hidden hosts.
 func (t *Table) Registered(name string) (rs []Record) {
@@ -22,4 +27,27 @@ func (t *Table) Registered(name string) (rs []Record) {
 func (t *Table) SameAt(other *Table, name string) bool {
 	wire := []byte(toWire(miekg.CanonicalName(name)))
 	return t.names.get(wire) == other.names.get(wire)
+}
+
+// Domain returns the table's domain, with the trailing dot.
+func (t *Table) Domain() string { return t.domain }
+
+// Subnet returns the default subnet: see [Edit.SetSubnet].
+func (t *Table) Subnet() netip.Prefix { return t.subnet }
+
+// Host returns the state of a host: see [Edit.SetHost].
+func (t *Table) Host(host string) HostState {
+	if i, ok := t.hosts.index[host]; ok {
+		return t.hosts.list[i].HostState
+	}
+	return HostState{}
+}
+
+// Wildcard returns the wildcard name whose records answer a fully qualified name, or "" if there is none.
+func (t *Table) Wildcard(name string) string {
+	wire := toWire(miekg.CanonicalName(name))
+	if n := t.find([]byte(wire)).node; n != nil && n.name != wire && strings.HasPrefix(n.name, "\x01*") {
+		return fromWire(n.name)
+	}
+	return ""
 }

@@ -44,24 +44,72 @@ func Reverses(domain string, p netip.Prefix) bool {
 }
 
 // pointers appends the PTR records of an address in a fixed order, since most clients use only the
-// first: the container's canonical name, then its other names, then names without a container.
+// first: a name that only its container has, the container's canonical name, its other names, and then names
+// without a container.
 func (w *writer) pointers(t *Table, n *node, owner uint16) {
 	es := n.of(miekg.TypePTR)
-	var buf [8]string
-	names := buf[:0]
+	var ordered [8]*entry
+	shown := ordered[:0]
 	for rank := range 3 {
 		for i := range es {
-			e := &es[i]
-			if t.hosts.list[e.host].Hidden || len(es) > 1 && t.pointerRank(e) != rank ||
-				slices.Contains(names, e.data) {
-				continue
+			if e := &es[i]; !t.hosts.list[e.host].Hidden && t.pointerRank(e) == rank {
+				shown = append(shown, e)
 			}
-			if w.record(owner, miekg.TypePTR, e.data) == 0 {
-				return
-			}
+		}
+	}
+	var buf [8]string
+	names := buf[:0]
+	if own := t.ownName(shown); own != "" {
+		names = append(names, own)
+	}
+	for _, e := range shown {
+		if !slices.Contains(names, e.data) {
 			names = append(names, e.data)
 		}
 	}
+	for _, name := range names {
+		if w.record(owner, miekg.TypePTR, name) == 0 {
+			return
+		}
+	}
+}
+
+// ownName returns the first name in a container's PTR records that no other container has, or else ID.NAME. Cluster
+// software names its peers by their reverse names, and replicas on different hosts often share all of theirs.
+func (t *Table) ownName(pointers []*entry) string {
+	for _, e := range pointers {
+		if e.owner != "" && t.onlyOf(e.data, e.owner) {
+			return e.data
+		}
+	}
+	if len(pointers) == 0 || !isShortID(pointers[0].owner) || 1+shortIDLen+len(pointers[0].data) > maxName+2 {
+		return ""
+	}
+	return string([]byte{shortIDLen}) + pointers[0].owner + pointers[0].data
+}
+
+// findReplica resolves a query for ID.NAME to the addresses of that container at NAME. Hosts announce such a name only
+// for containers that have SRV records or several names.
+func (t *Table) findReplica(q *query) (found, bool) {
+	if len(q.lower) <= 1+shortIDLen+1 || q.lower[0] != shortIDLen {
+		return found{}, false
+	}
+	f := t.find(q.lower[1+shortIDLen:])
+	if f.node == nil || f.short {
+		return found{}, false
+	}
+	es := q.view.entries[:0]
+	for _, e := range f.node.entries {
+		if (e.rtype == miekg.TypeA || e.rtype == miekg.TypeAAAA) && e.owner == string(q.lower[1:1+shortIDLen]) &&
+			!t.hosts.list[e.host].Hidden {
+			es = append(es, e)
+		}
+	}
+	q.view.name, q.view.entries = "", es // without a name, it has no virtual IP
+	if f.node = &q.view; f.zone != unknownZone {
+		f.zone += 1 + shortIDLen
+	}
+	return f, len(es) > 0
 }
 
 // pointerRank orders PTR records. A container's canonical name is the NAME of its ID.NAME record.

@@ -18,6 +18,11 @@ func (t *Table) findFor(q *query, n *node) found {
 			return f
 		}
 	}
+	if n == nil {
+		if f, ok := t.findReplica(q); ok {
+			return f
+		}
+	}
 	f := t.findAt(q.lower, n)
 	if len(q.subnets) == 0 || f.zone >= 0 && !f.short {
 		return f

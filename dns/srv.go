@@ -30,25 +30,29 @@ func (t *Table) srvData(e *entry) string {
 	if e.owner == "" || !byID || int(target[0]) != len(e.owner) {
 		return e.data
 	}
+	if !t.onlyOf(name, e.owner) {
+		return e.data
+	}
+	return e.data[:srvFixed] + name
+}
+
+// onlyOf reports whether a name in wire form resolves to one container and nothing else.
+func (t *Table) onlyOf(name, owner string) (found bool) {
 	var buf [maxName + 2]byte
 	n := t.names.get(append(buf[:0], name...))
 	if n == nil {
-		return e.data
+		return false
 	}
-	found := false
 	for _, rtype := range [...]uint16{miekg.TypeA, miekg.TypeAAAA} {
 		for _, a := range n.of(rtype) {
 			if t.hosts.list[a.host].Hidden {
 				continue
 			}
-			if a.owner != e.owner {
-				return e.data
+			if a.owner != owner {
+				return false
 			}
 			found = true
 		}
 	}
-	if !found {
-		return e.data
-	}
-	return e.data[:srvFixed] + name
+	return found
 }

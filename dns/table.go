@@ -176,7 +176,8 @@ func (e *Edit) Remove(r Record) {
 
 // reverse returns the PTR name for a record, if that is in one of the table's zones.
 func (e *Edit) reverse(r Record) (string, bool) {
-	if !r.Addr.IsValid() || r.Name[0] == '*' || e.t.byID(r) {
+	if !r.Addr.IsValid() || r.Name[0] == '*' || e.t.byID(r) ||
+		IsOneOffName(strings.TrimSuffix(r.Name, "."+e.t.domain)) {
 		return "", false
 	}
 	rev := toWire(reverseOf(r.Addr))

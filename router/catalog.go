@@ -24,7 +24,7 @@ func (r *Router) newCatalog() *catalog.Feature {
 // catalogServices returns the services of all hosts.
 func (r *Router) catalogServices() []report.Service {
 	st, v := r.mesh.State(), r.view.Load()
-	rep := report.Report{DNS: r.names.Report()}
+	rep := report.Report{DNS: r.names.Report(), Networks: v.networkReport()}
 	for _, h := range st.Hosts {
 		if !v.Folded.Gone[h.ID] && (h.Self || !r.space.IsRemoved(h.ID)) {
 			rep.Router.Peers = append(rep.Router.Peers, r.peerReport(h, v, ""))

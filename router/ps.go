@@ -29,6 +29,9 @@ func (r *Router) getPS(_ context.Context, q *api.Request) (any, error) {
 		}
 	}
 	if q.WantsJSON() {
+		if v := r.view.Load(); v != nil {
+			report.Report{Networks: v.networkReport()}.SetNetworks(rows)
+		}
 		return append([]report.Attachment{}, rows...), nil
 	}
 	if len(named) > 0 {

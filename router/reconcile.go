@@ -135,6 +135,7 @@ func (r *Router) observe() *view {
 			}
 		}
 	}
+	v.Directory = r.observeDirectory(v)
 	v.Plan = makePlan(r.planInputs(v, largest, released))
 	for _, s := range v.Plan.Host.DNS {
 		v.Servers = append(v.Servers, s.Addr())

@@ -21,6 +21,7 @@ import (
 	"weft/router/expose"
 	"weft/router/internal/catalog"
 	"weft/router/internal/diagnostics"
+	"weft/router/internal/directory"
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/guard"
 	"weft/router/internal/replicated"
@@ -128,6 +129,8 @@ type view struct {
 	MTU    int
 	// Servers are the addresses on which the DNS server listens for containers.
 	Servers []netip.Addr
+	// Directory has the networks and members. Router.directory adds the current names.
+	Directory directory.Directory
 }
 
 // New validates the options, locks the run directory and opens the state. It does not change the host's network or

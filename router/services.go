@@ -3,9 +3,9 @@ package router
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"weft/api"
+	"weft/router/internal/directory"
 	"weft/router/report"
 )
 
@@ -24,8 +24,8 @@ func (r *Router) getServices(_ context.Context, q *api.Request) (any, error) {
 	if names := q.QueryAll("name"); len(names) > 0 {
 		services, render = nil, report.RenderReplicas
 		for _, name := range names {
-			short := strings.TrimSuffix(strings.TrimSuffix(strings.ToLower(name), "."), "."+r.o.Domain)
-			found := slices.DeleteFunc(slices.Clone(all), func(s report.Service) bool { return s.Name != short })
+			meant := r.directory().Find(name)
+			found := slices.DeleteFunc(slices.Clone(all), func(s report.Service) bool { return !means(meant, s) })
 			if len(found) == 0 {
 				return nil, &api.Error{Msg: "no service is named " + name, Tip: "`weft services` lists them", Code: 404}
 			}
@@ -36,6 +36,13 @@ func (r *Router) getServices(_ context.Context, q *api.Request) (any, error) {
 		return services, nil
 	}
 	return render(services), nil
+}
+
+// means reports whether a listed service is part of a match.
+func means(m directory.Match, s report.Service) bool {
+	return slices.ContainsFunc(m.Services, func(d directory.Service) bool {
+		return d.Name == s.Name && d.Subnet == s.Subnet
+	})
 }
 
 // labelNotices describes the labels of local containers that have no effect. Without --catalog, Traefik labels

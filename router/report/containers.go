@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"weft/router/internal/directory"
 )
 
 // Container is a row of `weft ps --all`. Containers on other hosts are known only from their DNS records.
@@ -15,12 +17,34 @@ type Container struct {
 	State     string // "running", "stopped" or "unhealthy"; "unreachable" if its host is
 	Addresses []netip.Addr
 	Names     []string
+	Networks  []string `json:",omitempty"` // of Addresses: their names, or their subnets if they have none
+}
+
+// SetNetworks sets Networks in attachments, from their addresses and r.Networks.
+func (r Report) SetNetworks(attachments []Attachment) {
+	networks := r.networks()
+	for i, a := range attachments {
+		var c Container
+		for _, p := range a.Addresses {
+			c.addNetwork(networks, p)
+		}
+		attachments[i].Networks = c.Networks
+	}
+}
+
+// addNetwork notes the network of one of the container's addresses.
+func (c *Container) addNetwork(networks directory.Networks, subnet netip.Prefix) {
+	name := cmp.Or(networks.Name(subnet), ifValid(subnet.Masked()))
+	if i, known := slices.BinarySearch(c.Networks, name); !known && name != "" {
+		c.Networks = slices.Insert(c.Networks, i, name)
+	}
 }
 
 // Containers returns the local attachments and the containers that other hosts have DNS records for, sorted by host
 // and container.
 func Containers(r Report) []Container {
-	out := []Container{}
+	out, networks := []Container{}, r.networks()
+	named := namedContainers(r, networks)
 	for _, a := range r.Attachments {
 		c := Container{
 			Host:      r.Router.ID,
@@ -31,14 +55,20 @@ func Containers(r Report) []Container {
 		}
 		if a.Running {
 			c.State = "running"
+			if announced := named[containerKey{c.Host, c.Container}]; announced != nil {
+				c.State = announced.State // as the other hosts see it
+			}
 		}
 		for _, p := range a.Addresses {
 			c.Addresses = append(c.Addresses, p.Addr())
+			c.addNetwork(networks, p)
 		}
 		out = append(out, c)
 	}
-	if r.DNS != nil {
-		out = append(out, remoteContainers(r)...)
+	for _, c := range named {
+		if c.Host != r.Router.ID {
+			out = append(out, *c)
+		}
 	}
 	slices.SortFunc(out, func(a, b Container) int {
 		return cmp.Or(cmp.Compare(a.Nickname, b.Nickname), cmp.Compare(a.Host, b.Host),
@@ -47,47 +77,35 @@ func Containers(r Report) []Container {
 	return out
 }
 
-// remoteContainers groups the DNS records of other hosts by container.
-func remoteContainers(r Report) []Container {
+// namedContainers groups the DNS records of all hosts by container.
+func namedContainers(r Report, networks directory.Networks) map[containerKey]*Container {
 	nicknames := map[string]string{}
 	for _, p := range r.Router.Peers {
 		nicknames[p.ID] = p.Nickname
 	}
-	type place struct{ host, container string }
-	at := map[place]*Container{}
-	for _, e := range r.DNS.Entries {
-		if e.Peer == r.Router.ID || e.Container == "" || !e.Address.IsValid() {
+	all := map[containerKey]*Container{}
+	for _, e := range entriesOf(r) {
+		if e.ID == "" {
 			continue
 		}
-		k := place{e.Peer, e.Container}
-		c := at[k]
+		k := containerKey{e.Host, ShortContainer(e.ID)}
+		c := all[k]
 		if c == nil {
-			c = &Container{
-				Host:      e.Peer,
-				Nickname:  nicknames[e.Peer],
-				Container: ShortContainer(e.Container),
-				State:     "running",
-			}
-			at[k] = c
+			c = &Container{Host: e.Host, Nickname: nicknames[e.Host], Container: k.container, State: "running"}
+			all[k] = c
 		}
-		switch {
-		case e.Hidden:
-			c.State = "unreachable"
-		case e.Unhealthy:
-			c.State = "unhealthy"
+		if e.State == directory.Unhealthy || e.State == directory.Unreachable {
+			c.State = string(e.State)
 		}
-		if !slices.Contains(c.Addresses, e.Address) {
-			c.Addresses = append(c.Addresses, e.Address)
+		if !slices.Contains(c.Addresses, e.Addr) {
+			c.Addresses = append(c.Addresses, e.Addr)
+			c.addNetwork(networks, e.Subnet)
 		}
 		if name := qualified(e.Name, r.DNS.Domain); !slices.Contains(c.Names, name) {
 			c.Names = append(c.Names, name)
 		}
 	}
-	var out []Container
-	for _, c := range at {
-		out = append(out, *c)
-	}
-	return out
+	return all
 }
 
 // qualified returns the fully qualified form of a name, since the report omits the mesh domain.
@@ -98,7 +116,7 @@ func qualified(name, domain string) string {
 	return name + "." + strings.TrimSuffix(domain, ".") + "."
 }
 
-// RenderContainers formats one line per container: host, ID, state, addresses and names.
+// RenderContainers formats one line per container: host, ID, state, addresses, names, and networks=NAME,….
 func RenderContainers(cs []Container) string {
 	var b strings.Builder
 	addresses := func(c Container) string {
@@ -114,6 +132,9 @@ func RenderContainers(cs []Container) string {
 	as := widest(12, cs, addresses)
 	for _, c := range cs {
 		names := strings.ReplaceAll(strings.Join(c.Names, " ")+" ", ". ", " ")
+		if len(c.Networks) > 0 {
+			names = strings.TrimLeft(names, " ") + "networks=" + strings.Join(c.Networks, ",")
+		}
 		line := strings.Join([]string{column(cmp.Or(c.Nickname, c.Host), hosts), column(c.Container, containers),
 			column(c.State, states), column(addresses(c), as), names}, " ")
 		b.WriteString(strings.TrimRight(OneLine(line), " ") + "\n")

@@ -22,6 +22,7 @@ type Report struct {
 	Node        *Node       `json:",omitempty"` // nil: not in node mode
 	VirtualIPs  []VirtualIP `json:",omitempty"`
 	Multicast   []Group     `json:",omitempty"`
+	Networks    []Network   `json:",omitempty"` // of all hosts
 }
 
 // Group is a multicast group that containers in a subnet have joined.
@@ -217,6 +218,7 @@ type Attachment struct {
 	Name      string // Docker's name; empty for a bare namespace
 	MAC       string
 	Addresses []netip.Prefix // address with its subnet's length
+	Networks  []string       `json:",omitempty"` // of Addresses: see Container
 	Names     []string
 	Running   bool
 }

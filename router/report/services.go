@@ -8,13 +8,17 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"weft/dns"
+	"weft/router/internal/directory"
 )
 
 // Service is a DNS name in one network, with the replicas that it resolves to.
 type Service struct {
 	Name      string       // within the mesh domain
-	Subnet    netip.Prefix `json:",omitzero"` // invalid for static records, which belong to no network
-	VirtualIP netip.Addr   `json:",omitzero"` // as this host's containers see it
+	Network   string       `json:",omitempty"` // the name of Subnet, if it has one
+	Subnet    netip.Prefix `json:",omitzero"`  // invalid for static records, which belong to no network
+	VirtualIP netip.Addr   `json:",omitzero"`  // as this host's containers see it
 	Replicas  []Replica
 }
 
@@ -90,25 +94,28 @@ func AllServices(r Report) []Service {
 		name   string
 		subnet netip.Prefix
 	}
-	members, details := membersOf(r), detailsOf(r.DNS.Entries)
+	members, details, networks := membersOf(r), detailsOf(r.DNS.Entries), r.networks()
+	entries := slices.DeleteFunc(entriesOf(r), func(e directory.Entry) bool {
+		_, member := members[e.Host]
+		return !member || strings.HasPrefix(e.ID, ClientPrefix)
+	})
 	out, index := []Service{}, map[key]int{}
 	service := func(k key) *Service {
 		if _, ok := index[k]; !ok {
-			index[k], out = len(out), append(out, Service{Name: k.name, Subnet: k.subnet, Replicas: []Replica{}})
+			index[k] = len(out)
+			out = append(out,
+				Service{Name: k.name, Network: networks.Name(k.subnet), Subnet: k.subnet, Replicas: []Replica{}})
 		}
 		return &out[index[k]]
 	}
-	for _, e := range r.DNS.Entries {
-		host, member := members[e.Peer]
-		isTarget := e.Container != "" && strings.HasPrefix(e.Name, e.Container+".") // ID.NAME, for SRV records
-		if !member || !e.Address.IsValid() || isTarget || e.OfClient() || strings.HasPrefix(e.Name, "*") {
-			continue
+	for _, found := range networks.Services(entries) {
+		s := service(key{found.Name, found.Subnet})
+		for _, w := range found.Workloads {
+			replica := details[containerKey{w.Host, w.ID}]
+			replica.Host, replica.Nickname, replica.Container = w.Host, members[w.Host].Nickname, w.ID
+			replica.Address, replica.State = w.Addr, string(w.State)
+			s.Replicas = append(s.Replicas, replica)
 		}
-		replica := details[containerKey{e.Peer, e.Container}]
-		replica.Host, replica.Nickname, replica.Container = e.Peer, host.Nickname, e.Container
-		replica.Address, replica.State = e.Address, replicaState(e, host)
-		s := service(key{e.Name, e.Subnet})
-		s.Replicas = append(s.Replicas, replica)
 	}
 	for _, v := range r.VirtualIPs {
 		service(key{v.Name, v.Subnet}).VirtualIP = v.Address
@@ -188,16 +195,28 @@ func membersOf(r Report) map[string]Peer {
 	return members
 }
 
-func replicaState(e DNSEntry, host Peer) string {
-	switch {
-	case e.Hidden:
-		return ReplicaUnreachable
-	case e.Unhealthy:
-		return ReplicaUnhealthy
-	case host.RouterDown:
-		return ReplicaUnknown
+// entriesOf returns the names that have addresses, as package directory describes them.
+func entriesOf(r Report) (entries []directory.Entry) {
+	if r.DNS == nil {
+		return nil
 	}
-	return ReplicaHealthy
+	routerDown := map[string]bool{}
+	for _, p := range r.Router.Peers {
+		routerDown[p.ID] = p.RouterDown
+	}
+	for _, e := range r.DNS.Entries {
+		if !e.Address.IsValid() {
+			continue
+		}
+		entries = append(entries, directory.Entry{Name: e.Name, Workload: directory.Workload{
+			Host:   e.Peer,
+			ID:     e.Container,
+			Addr:   e.Address,
+			Subnet: e.Subnet,
+			State:  directory.StateOf(e.Unhealthy, dns.HostState{Hidden: e.Hidden, RouterDown: routerDown[e.Peer]}),
+		}})
+	}
+	return entries
 }
 
 // balanceMark is dns.BalanceMark: a TXT record that asks for a virtual IP, and does not describe the container.
@@ -253,7 +272,7 @@ func distinctPorts(ports []Port) (out []Port) {
 
 // RenderServices formats one line per service.
 func RenderServices(services []Service) string {
-	rows := [][]string{{"NAME", "NETWORK", "VIRTUAL IP", "HEALTHY", "PORTS", "HOSTS"}}
+	rows := [][]string{{"NAME", "NETWORK", "VIRTUAL IP", "HEALTHY", "PORTS", "HOSTS", "NETWORK NAME"}}
 	for _, s := range services {
 		var ports []Port
 		hosts := map[string]bool{}
@@ -267,6 +286,7 @@ func RenderServices(services []Service) string {
 			fmt.Sprintf("%d/%d", s.Healthy(), len(s.Replicas)),
 			portList(distinctPorts(ports)),
 			shortList(slices.Sorted(maps.Keys(hosts))),
+			s.Network,
 		})
 	}
 	return renderRows(rows)
@@ -274,11 +294,12 @@ func RenderServices(services []Service) string {
 
 // RenderReplicas formats one line per replica.
 func RenderReplicas(services []Service) string {
-	rows := [][]string{{"NAME", "HOST", "CONTAINER", "ADDRESS", "PORTS", "STATE"}}
+	rows := [][]string{{"NAME", "HOST", "CONTAINER", "ADDRESS", "PORTS", "STATE", "NETWORK"}}
 	for _, s := range services {
 		for _, r := range s.Replicas {
 			rows = append(rows, []string{
 				s.Name, cmp.Or(r.Nickname, r.Host), r.Container, r.Address.String(), portList(r.Ports), r.State,
+				cmp.Or(s.Network, ifValid(s.Subnet)),
 			})
 		}
 	}

@@ -18,6 +18,7 @@ func withServices() Report {
 		{ID: "3", Nickname: "host3"},
 		{ID: "4", Nickname: "evicted", State: "evicted"},
 	}}}
+	r.Networks = []Network{{"weft", netip.MustParsePrefix("10.32.0.0/12")}, {"blog", netip.MustParsePrefix("10.33.0.0/24")}}
 	container := func(host, id, addr string, unhealthy bool, names ...string) {
 		p := netip.MustParsePrefix(addr)
 		for _, name := range names {
@@ -47,15 +48,15 @@ func withServices() Report {
 
 func TestRenderServices(t *testing.T) {
 	services := Services(withServices())
-	want := `NAME     NETWORK       VIRTUAL IP  HEALTHY  PORTS                    HOSTS
-api      10.32.0.0/12  -           1/4      22,dns/udp=53,http=8080  host1,host2,host3
-api      10.33.0.0/24  250.33.0.7  0/1      -                        host1
-printer  -             -           1/1      -                        host1
-NAME  HOST   CONTAINER  ADDRESS    PORTS         STATE
-api   host1  c1         10.32.0.1  22,http=8080  healthy
-api   host1  c2         10.32.0.2  -             unhealthy
-api   host2  c3         10.32.0.3  dns/udp=53    unknown
-api   host3  c4         10.32.0.4  -             unreachable
+	want := `NAME     NETWORK       VIRTUAL IP  HEALTHY  PORTS                    HOSTS              NETWORK NAME
+api      10.32.0.0/12  -           1/4      22,dns/udp=53,http=8080  host1,host2,host3  weft
+api      10.33.0.0/24  250.33.0.7  0/1      -                        host1              blog
+printer  -             -           1/1      -                        host1              -
+NAME  HOST   CONTAINER  ADDRESS    PORTS         STATE        NETWORK
+api   host1  c1         10.32.0.1  22,http=8080  healthy      weft
+api   host1  c2         10.32.0.2  -             unhealthy    weft
+api   host2  c3         10.32.0.3  dns/udp=53    unknown      weft
+api   host3  c4         10.32.0.4  -             unreachable  weft
 `
 	if diff := cmp.Diff(want, RenderServices(services)+RenderReplicas(services[:1])); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
@@ -91,5 +92,18 @@ func TestBalanceMarkIsNotText(t *testing.T) {
 	})[containerKey{"1", "c1"}].Text
 	if len(got) != 1 || got[0] != "blue" {
 		t.Errorf("got %q, want only the container's own text", got)
+	}
+}
+
+func TestOwnHostShowsTheSameHealth(t *testing.T) {
+	own, other := withServices(), withServices()
+	own.Attachments = []Attachment{{Container: "c6", Running: true, Addresses: []netip.Prefix{netip.MustParsePrefix("10.33.0.1/24")}}}
+	other.Router.ID = "2"
+	for _, r := range []Report{own, other} {
+		all := Containers(r)
+		c := all[slices.IndexFunc(all, func(c Container) bool { return c.Container == "c6" })]
+		if c.State != "unhealthy" || !slices.Equal(c.Networks, []string{"blog"}) {
+			t.Errorf("host %s shows %+v", r.Router.ID, c)
+		}
 	}
 }

@@ -1,0 +1,209 @@
+// Package directory answers which workloads a name means on a network, and which of them are ready.
+//
+// A service is a name on a network: web on shop and web on blog are unrelated. Virtual IPs, access rules, the catalog,
+// published ports and the CLI all get their workloads here, so they cannot disagree. The DNS server reads the same
+// table in wire format, and a property test checks that it gives the same answers.
+//
+// The package is pure. A [Directory] is an immutable snapshot, and safe for concurrent use.
+package directory
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/dns"
+)
+
+// Directory is a snapshot of the mesh's names and networks.
+type Directory struct {
+	Table    *dns.Table
+	Networks Networks
+	// Counts selects the workloads to consider, for example those of hosts that are still members. A CNAME record is
+	// passed as a Workload with only Host set. Nil selects all.
+	Counts func(Workload) bool
+}
+
+// Match is what a name means.
+type Match struct {
+	// Services has one element for each network on which the name has workloads, sorted by subnet. Addresses that
+	// belong to no network, such as static records, come first.
+	Services []Service
+	// Qualified is set if the name was read as NAME.NETWORK.
+	Qualified bool
+	// Consulted lists the fully qualified names whose records decide the match: see [dns.Table.SameAt].
+	Consulted []string
+}
+
+// Workloads returns the workloads of all services.
+func (m Match) Workloads() (all []Workload) {
+	for _, s := range m.Services {
+		all = append(all, s.Workloads...)
+	}
+	return all
+}
+
+// Find returns the services that a connection to a name can reach. It follows CNAME records, wildcards and tasks.NAME.
+//
+// A name that ends in the mesh domain or in a dot is literal. Any other is literal if something has that name, and is
+// NAME.NETWORK otherwise. A literal container name takes precedence only in the subnets from, as for a DNS client
+// there, or anywhere if from is empty.
+func (d Directory) Find(name string, from ...netip.Prefix) Match {
+	return (&search{Directory: d}).find(name, from)
+}
+
+// Sources is [Directory.Find] for the origin of a connection. It includes one-off containers, which act as their
+// service, and ignores wildcards, which would let one container act under any name.
+func (d Directory) Sources(name string, from ...netip.Prefix) Match {
+	return (&search{Directory: d, sources: true}).find(name, from)
+}
+
+// Qualify returns the fully qualified form of a mesh name, which may omit the domain or use its mirror.
+func Qualify(name, domain string) (string, error) {
+	domain = strings.TrimSuffix(domain, ".")
+	if !IsLiteral(name, domain) {
+		return dns.ValidName(name+"."+domain, domain)
+	}
+	name = strings.TrimSuffix(strings.ToLower(name), ".") + "."
+	if mirror := dns.SecondDomain(domain); mirror != "" {
+		if short, ok := strings.CutSuffix(name, "."+mirror); ok {
+			name = short + "." + domain
+		}
+	}
+	return dns.ValidName(name, domain)
+}
+
+// IsLiteral reports whether a name cannot be NAME.NETWORK.
+func IsLiteral(name, domain string) bool {
+	full, mirror := strings.ToLower(name)+".", dns.SecondDomain(domain)
+	return !strings.Contains(name, ".") || strings.HasSuffix(name, ".") ||
+		strings.HasSuffix(full, "."+strings.TrimSuffix(domain, ".")+".") ||
+		mirror != "" && strings.HasSuffix(full, "."+mirror)
+}
+
+// search is one call of Find or Sources.
+type search struct {
+	Directory
+	sources   bool // include one-off containers
+	wildcards bool
+	consulted []string
+}
+
+func (s *search) find(name string, from []netip.Prefix) Match {
+	domain := s.Table.Domain()
+	fqdn, err := Qualify(name, domain)
+	if err != nil {
+		return Match{}
+	}
+	literal := s.services(fqdn)
+	visible := func(v Service) bool { return len(from) == 0 || !v.Subnet.IsValid() || slices.Contains(from, v.Subnet) }
+	if !IsLiteral(name, domain) && !slices.ContainsFunc(literal, visible) {
+		if found := s.onNetwork(strings.ToLower(name)); len(found) > 0 {
+			return Match{Services: found, Qualified: true, Consulted: s.consulted}
+		}
+	}
+	if len(literal) == 0 && !s.sources {
+		s.wildcards = true
+		literal = s.services(fqdn)
+	}
+	return Match{Services: literal, Consulted: s.consulted}
+}
+
+// onNetwork reads a name as NAME.NETWORK. Both parts may contain dots, and shorter network names come first.
+func (s *search) onNetwork(name string) []Service {
+	for at := strings.LastIndexByte(name, '.'); at > 0; at = strings.LastIndexByte(name[:at], '.') {
+		subnets := s.Networks.Subnets(name[at+1:])
+		if len(subnets) == 0 {
+			continue
+		}
+		elsewhere := func(v Service) bool { return !slices.Contains(subnets, v.Subnet) }
+		if found := slices.DeleteFunc(s.services(name[:at]+"."+s.Table.Domain()), elsewhere); len(found) > 0 {
+			return found
+		}
+	}
+	return nil
+}
+
+// maxAliases limits the CNAME records that are followed for one name.
+const maxAliases = 8
+
+// services returns the services of a literal, fully qualified name.
+func (s *search) services(fqdn string) []Service {
+	name := strings.TrimSuffix(fqdn, "."+s.Table.Domain())
+	var entries []Entry
+	for hops := 0; len(entries) == 0 && fqdn != "" && hops < maxAliases; hops++ {
+		records := s.records(fqdn)
+		fqdn = ""
+		for _, r := range records {
+			w := s.workload(r)
+			switch {
+			case r.Host == "" || s.Counts != nil && !s.Counts(w): // the DNS server's own record has no host
+			case r.Addr.IsValid():
+				entries = append(entries, Entry{name, w})
+			case r.Type() == "CNAME" && fqdn == "": // DNS takes the first too
+				fqdn = r.Target
+			}
+		}
+	}
+	return s.Networks.group(entries)
+}
+
+// records returns the records that stand for a fully qualified name, including those of unreachable hosts.
+func (s *search) records(fqdn string) []dns.Record {
+	read := func(name string) []dns.Record {
+		s.consulted = append(s.consulted, name)
+		return s.Table.Registered(name)
+	}
+	records := read(fqdn)
+	if service, ok := strings.CutPrefix(fqdn, "tasks."); ok && len(records) == 0 {
+		if replicas := read(service); slices.ContainsFunc(replicas, isBalanceMark) {
+			return replicas
+		}
+	}
+	if s.wildcards && len(records) == 0 {
+		if wildcard := s.Table.Wildcard(fqdn); wildcard != "" {
+			return read(wildcard)
+		}
+	}
+	if s.sources {
+		if oneOff := dns.OneOffName(fqdn, s.Table.Domain()); oneOff != "" {
+			records = append(records, read(oneOff)...)
+		}
+	}
+	return records
+}
+
+func isBalanceMark(r dns.Record) bool { return r.Text == dns.BalanceMark && r.Owner != "" }
+
+// workload describes the owner of a record.
+func (d Directory) workload(r dns.Record) Workload {
+	host := d.Table.Host(r.Host)
+	w := Workload{Host: r.Host, ID: r.Owner, Addr: r.Addr, State: StateOf(r.Down, host), Rank: host.Rank}
+	switch usual := d.Table.Subnet(); {
+	case r.Owner == "" || !r.Addr.IsValid():
+	case r.Subnet != 0:
+		w.Subnet = netip.PrefixFrom(r.Addr, int(r.Subnet)).Masked()
+	case usual.Contains(r.Addr):
+		w.Subnet = usual
+	}
+	return w
+}
+
+// Balanced returns the services of a fully qualified name that ask for a virtual IP: those in which a workload has the
+// mark [dns.BalanceMark].
+func (d Directory) Balanced(fqdn string) []Service {
+	type owner struct{ host, id string }
+	marked := map[owner]bool{}
+	for _, r := range d.Table.Registered(fqdn) {
+		if isBalanceMark(r) {
+			marked[owner{r.Host, r.Owner}] = true
+		}
+	}
+	if len(marked) == 0 {
+		return nil
+	}
+	return slices.DeleteFunc((&search{Directory: d}).services(fqdn), func(s Service) bool {
+		asks := func(w Workload) bool { return marked[owner{w.Host, w.ID}] }
+		return !s.Subnet.Addr().Is4() || s.Subnet.IsSingleIP() || !slices.ContainsFunc(s.Workloads, asks)
+	})
+}

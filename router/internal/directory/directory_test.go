@@ -1,0 +1,160 @@
+package directory
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"weft/dns"
+)
+
+const domain = "weft.local."
+
+var (
+	usual = netip.MustParsePrefix("10.32.0.0/12")
+	shop  = netip.MustParsePrefix("10.33.0.0/24")
+	blog  = netip.MustParsePrefix("10.34.0.0/24")
+
+	networks = NewNetworks(usual, []Network{{"Shop_default", shop}, {"blog.example", blog}, {"legacy", usual}})
+)
+
+// container returns the record of a container on host1.
+func container(name, addr string) dns.Record {
+	r := dns.Record{Name: name + "." + domain, Addr: netip.MustParseAddr(addr), Owner: "c" + addr, Host: "host1"}
+	if shop.Contains(r.Addr) || blog.Contains(r.Addr) {
+		r.Subnet = 24
+	}
+	return r
+}
+
+func newDirectory(records []dns.Record, hosts map[string]dns.HostState) Directory {
+	e := dns.NewTable(domain, nil, records).Edit()
+	e.SetSubnet(usual)
+	for name, state := range hosts {
+		e.SetHost(name, state)
+	}
+	return Directory{Table: e.Done(), Networks: networks}
+}
+
+func describe(services []Service) string {
+	var out []string
+	for _, s := range services {
+		text := s.String()
+		for _, w := range s.Workloads {
+			text += " " + w.Addr.String()
+		}
+		out = append(out, text)
+	}
+	return strings.Join(out, "; ")
+}
+
+func TestFindAndSources(t *testing.T) {
+	d := newDirectory([]dns.Record{
+		container("web", "10.33.0.1"), container("web", "10.34.0.1"), container("web", "10.32.0.1"),
+		container("web._oneoff", "10.33.0.9"),
+		container("db", "10.33.0.2"), container("db.shop_default", "10.34.0.2"),
+		container("*.apps", "10.33.0.3"),
+		{Name: "web." + domain, Text: dns.BalanceMark, Owner: "c10.33.0.1", Host: "host1"},
+		{Name: "www." + domain, Target: "web." + domain, Host: "host1"},
+		{Name: "loop." + domain, Target: "loop." + domain, Host: "host1"},
+		{Name: "printer." + domain, Addr: netip.MustParseAddr("192.0.2.1"), Host: "host1"},
+	}, nil)
+	const everyWeb = "web.weft 10.32.0.1; web.Shop_default 10.33.0.1; web.blog.example 10.34.0.1"
+	for _, c := range []struct {
+		name          string
+		from          []netip.Prefix
+		find, sources string // sources is "=" if it equals find
+	}{
+		{"WEB", nil, everyWeb, strings.Replace(everyWeb, "10.33.0.1", "10.33.0.1 10.33.0.9", 1)},
+		{"web.shop_default", nil, "web.Shop_default 10.33.0.1", "web.Shop_default 10.33.0.1 10.33.0.9"},
+		{"web.blog.example", nil, "web.blog.example 10.34.0.1", "="},
+		{"web.weft", nil, "web.weft 10.32.0.1", "="},
+		{"web.legacy", nil, "web.weft 10.32.0.1", "="},
+		{"www.blog.example", nil, "www.blog.example 10.34.0.1", "="},
+		{"tasks.web.blog.example", nil, "tasks.web.blog.example 10.34.0.1", "="},
+		{"web.shop_default.weft.local", nil, "", "="},
+		{"web.other", nil, "", "="},
+		{"db.blog.example", nil, "", "="},
+		{"db.weft.internal", nil, "db.Shop_default 10.33.0.2", "="},
+		{"db.shop_default", nil, "db.shop_default.blog.example 10.34.0.2", "="},
+		{"db.shop_default", []netip.Prefix{shop, blog}, "db.shop_default.blog.example 10.34.0.2", "="},
+		{"db.shop_default", []netip.Prefix{shop}, "db.Shop_default 10.33.0.2", "="},
+		{"x.apps", nil, "x.apps.Shop_default 10.33.0.3", ""},
+		{"printer", nil, "printer 192.0.2.1", "="},
+		{"printer.weft", nil, "", "="},
+		{"loop", nil, "", "="},
+		{"", nil, "", "="},
+		{"a..b", nil, "", "="},
+		{strings.Repeat("a.", 200) + "weft", nil, "", "="},
+	} {
+		if got := describe(d.Find(c.name, c.from...).Services); got != c.find {
+			t.Errorf("Find(%q, %v) = %q, want %q", c.name, c.from, got, c.find)
+		}
+		if c.sources == "=" {
+			c.sources = c.find
+		}
+		if got := describe(d.Sources(c.name, c.from...).Services); got != c.sources {
+			t.Errorf("Sources(%q, %v) = %q, want %q", c.name, c.from, got, c.sources)
+		}
+	}
+	if got := describe(d.Balanced("web." + domain)); got != "web.Shop_default 10.33.0.1" {
+		t.Errorf("balanced: %s", got)
+	}
+	d.Counts = func(w Workload) bool { return w.Subnet != blog }
+	if got := describe(d.Find("db.shop_default").Services); got != "db.Shop_default 10.33.0.2" {
+		t.Errorf("a workload that does not count hides NAME.NETWORK: %q", got)
+	}
+}
+
+func TestOneOffContainersAreNoServices(t *testing.T) {
+	entry := func(name, id, addr string) Entry {
+		return Entry{name, Workload{Host: "host1", ID: id, Addr: netip.MustParseAddr(addr), Subnet: shop}}
+	}
+	got := describe(networks.Services([]Entry{
+		entry("web", "a", "10.33.0.1"), entry("a.web", "a", "10.33.0.1"), entry("*.web", "a", "10.33.0.1"),
+		entry("shop-web-run-1", "b", "10.33.0.2"), entry("web._oneoff", "b", "10.33.0.2"),
+	}))
+	if got != "web.Shop_default 10.33.0.1" {
+		t.Errorf("services: %s", got)
+	}
+}
+
+// For random replicas and host states, DNS gives a client on a network exactly the ready workloads of that network.
+func TestAgreesWithDNS(t *testing.T) {
+	for seed := range uint64(500) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		hosts := map[string]dns.HostState{}
+		for i := range 3 {
+			hosts[fmt.Sprint("host", i)] = dns.HostState{Hidden: random.IntN(4) == 0, RouterDown: random.IntN(4) == 0}
+		}
+		records := []dns.Record{{Name: "www." + domain, Target: "web." + domain, Host: "host9"}}
+		for i := range random.IntN(9) {
+			r := container("web", fmt.Sprintf("10.%d.0.%d", 32+random.IntN(3), i+1))
+			r.Host, r.Down = fmt.Sprint("host", random.IntN(3)), random.IntN(3) == 0
+			records = append(records, r)
+		}
+		d := newDirectory(records, hosts)
+		for _, n := range networks.All() {
+			for _, name := range []string{"web", "www"} {
+				var want, got []netip.Addr
+				for _, p := range d.Table.LookupFrom([]netip.Prefix{n.Subnet}, name) {
+					if p.Masked() == n.Subnet {
+						want = append(want, p.Addr())
+					}
+				}
+				slices.SortFunc(want, netip.Addr.Compare)
+				for _, s := range d.Find(name + "." + n.Name).Services {
+					for _, w := range s.Ready() {
+						got = append(got, w.Addr)
+					}
+				}
+				if !slices.Equal(got, want) {
+					t.Fatalf("seed %d: %s.%s has the ready workloads %v, but DNS answers %v", seed, name, n.Name, got, want)
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,53 @@
+package directory
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// DefaultNetwork is the name of the mesh's default subnet.
+const DefaultNetwork = "weft"
+
+// Network is a named subnet.
+type Network struct {
+	Name   string
+	Subnet netip.Prefix
+}
+
+// Networks maps the names of the mesh's networks to their subnets and back. It is immutable, and its zero value is
+// empty. Several names may share a subnet, and a name has several subnets while its hosts disagree.
+type Networks struct {
+	all     []Network
+	names   map[netip.Prefix]string
+	subnets map[string][]netip.Prefix // by lower-case name
+}
+
+// NewNetworks indexes the networks of all hosts. It adds DefaultNetwork with the subnet usual, if that is valid.
+func NewNetworks(usual netip.Prefix, all []Network) Networks {
+	n := Networks{all: slices.Clone(all), names: map[netip.Prefix]string{}, subnets: map[string][]netip.Prefix{}}
+	if usual.IsValid() {
+		n.all, n.names[usual] = append(n.all, Network{DefaultNetwork, usual}), DefaultNetwork
+	}
+	slices.SortFunc(n.all, func(a, b Network) int {
+		return cmp.Or(strings.Compare(a.Name, b.Name), a.Subnet.Compare(b.Subnet))
+	})
+	n.all = slices.Compact(n.all)
+	for _, one := range n.all {
+		lower := strings.ToLower(one.Name)
+		n.subnets[lower] = append(n.subnets[lower], one.Subnet)
+		n.names[one.Subnet] = cmp.Or(n.names[one.Subnet], one.Name)
+	}
+	return n
+}
+
+// All returns the networks, sorted by name and subnet. The caller must not modify them.
+func (n Networks) All() []Network { return n.all }
+
+// Name returns the name of a subnet, or "" if it has none. Of several names, it returns DefaultNetwork or else the
+// first in alphabetical order.
+func (n Networks) Name(subnet netip.Prefix) string { return n.names[subnet.Masked()] }
+
+// Subnets returns the subnets of a network, ignoring the case of its name as DNS does. The caller must not modify them.
+func (n Networks) Subnets(name string) []netip.Prefix { return n.subnets[strings.ToLower(name)] }

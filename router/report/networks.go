@@ -1,0 +1,26 @@
+package report
+
+import (
+	"net/netip"
+
+	"weft/router/internal/directory"
+)
+
+// Network is a named subnet on any host. The default subnet is named "weft".
+type Network struct {
+	Name   string
+	Subnet netip.Prefix
+}
+
+// networks returns the index of r.Networks.
+func (r Report) networks() directory.Networks {
+	var usual netip.Prefix
+	if r.IPAM != nil {
+		usual, _ = netip.ParsePrefix(r.IPAM.DefaultSubnet) // empty while it is unknown
+	}
+	all := make([]directory.Network, len(r.Networks))
+	for i, n := range r.Networks {
+		all[i] = directory.Network(n)
+	}
+	return directory.NewNetworks(usual, all)
+}
