@@ -125,6 +125,7 @@ func (d *delegate) NotifyLeave(n *memberlist.Node) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	delete(d.members.nodes, n.Name)
+	d.members.lastDeath = time.Now()
 	poke(d.members.checkLiveness)
 }
 

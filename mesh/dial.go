@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"weft/internal/overload"
 	"weft/peer"
 )
 
@@ -216,7 +217,7 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 			h.dialling = false
 			return
 		}
-		h.nextDial = now.Add(redialEvery + dialDelay(len(d.members.nodes)) + 4*d.members.backoffLocked())
+		h.nextDial = now.Add(redialEvery + dialDelay(len(d.members.nodes)) + d.members.delayLocked(overload.Redial))
 		if h.left && !h.fromDisk {
 			// A stopped host dials its peers when it restarts, so it is dialled rarely. Dialling is still
 			// needed because it cannot find hosts that have moved, or that were down when it started. If this
@@ -265,7 +266,7 @@ func (d *dialler) pickLost() (peer.ID, bool) {
 	defer d.mu.Unlock()
 	// The whole mesh makes about smallMesh such attempts per second.
 	if d.joins.sessions.window.busy() || rand.N(max(1, len(d.members.nodes))) >= smallMesh ||
-		rand.N(redialTick+4*d.members.backoffLocked()) >= redialTick {
+		rand.N(redialTick+d.members.delayLocked(overload.Redial)) >= redialTick {
 		return peer.ID{}, false
 	}
 	for id, h := range d.members.hosts { // in random order
@@ -292,7 +293,7 @@ func (d *dialler) noteSender(id peer.ID) {
 // push/pull is disabled, so a host that misses the announcement would otherwise know it only by its oplog.
 func (d *dialler) seek(now time.Time) (peer.ID, bool) {
 	d.mu.Lock()
-	want, backoff := false, 2*d.members.backoffLocked()
+	want, backoff := false, d.members.delayLocked(overload.Seek)
 	for id, h := range d.members.hosts {
 		switch {
 		case h.gossip || h.left:

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"weft/internal/overload"
 	"weft/mesh/oplog"
 	"weft/mesh/wire"
 	"weft/peer"
@@ -272,7 +273,7 @@ func (x *exchanges) syncLoop(ctx context.Context) {
 		case d := <-x.differs:
 			x.repair(ctx, &wg, d)
 		case <-tick.C:
-			tick.Reset(rootEvery*3/4 + rand.N(rootEvery/2) + 2*x.members.backoff())
+			tick.Reset(rootEvery*3/4 + rand.N(rootEvery/2) + x.delay(overload.AntiEntropy))
 			root := x.logs.root()
 			if root != last {
 				last, changed = root, time.Now()
@@ -291,6 +292,14 @@ func (x *exchanges) syncLoop(ctx context.Context) {
 	}
 }
 
+// delay is the overload delay of anti-entropy, which recovers lost entries.
+func (x *exchanges) delay(d overload.Delay) time.Duration {
+	if x.o.Urgent() {
+		return 0
+	}
+	return x.members.delay(d)
+}
+
 // repair schedules a sync with a host, unless the roots have converged or too many syncs are running.
 func (x *exchanges) repair(ctx context.Context, wg *sync.WaitGroup, d difference) {
 	now := time.Now()
@@ -305,7 +314,7 @@ func (x *exchanges) repair(ctx context.Context, wg *sync.WaitGroup, d difference
 	wg.Go(func() {
 		select {
 		case <-ctx.Done():
-		case <-time.After(rootSettle + x.members.backoff()/2):
+		case <-time.After(rootSettle + x.delay(overload.Repair)):
 			if x.logs.root() != d.root {
 				x.trySync(ctx, d.peer)
 			}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"weft/internal/overload"
 	"weft/peer"
 )
 
@@ -80,10 +81,10 @@ func (g *gossip) start(ctx context.Context) error {
 	// opposite error.
 	c.SuspicionMult, c.SuspicionMaxTimeoutMult = 3, 4
 	// memberlist probes one host at a time, and more slowly while probes fail. With its default of eight times slower,
-	// the survivors of a mass failure would detect only one failed host every 8 s.
+	// it would drop only one host every 8 s after a mass failure. See also rollcall.go.
 	c.AwarenessMaxMultiplier = 3
 	// A probe over TCP takes several more packets, and on an overloaded host would be just as late.
-	c.DisableTcpPingsForNode = func(string) bool { return g.members.backoff() > c.ProbeTimeout }
+	c.DisableTcpPingsForNode = func(string) bool { return g.members.delay(overload.Reply) > c.ProbeTimeout }
 	c.Logger = log.New(debugWriter{g.log}, "", 0)
 	d := &delegate{g.shared, g.members, g.writer}
 	c.Delegate, c.Events, c.Alive, c.Ping = d, d, d, d
@@ -160,11 +161,14 @@ func (g *gossip) addrOf(id peer.ID) netip.AddrPort {
 	return netip.AddrPortFrom(g.controlAddr(id), uint16(g.o.GossipPort))
 }
 
-// ping pings another host's node, and waits for the reply up to memberlist's own timeout.
-func (g *gossip) ping(id peer.ID, name string) {
-	if ml := g.list.Load(); ml != nil {
-		_, _ = ml.Ping(name, net.UDPAddrFromAddrPort(g.addrOf(id)))
+// ping pings another host's node, and reports whether it replies within memberlist's own timeout.
+func (g *gossip) ping(id peer.ID, name string) bool {
+	ml := g.list.Load()
+	if ml == nil {
+		return false
 	}
+	_, err := ml.Ping(name, net.UDPAddrFromAddrPort(g.addrOf(id)))
+	return err == nil
 }
 
 // debugWriter writes memberlist's log as debug lines.

@@ -95,16 +95,24 @@ func (k *keyrings) askForHosts(ctx context.Context, evicted []peer.ID) {
 	}
 }
 
-// changed advertises a keyring change and closes sessions with hosts that are no longer members.
+// changed advertises a keyring change, and marks and disconnects the hosts that are no longer members. It does not
+// leave that to livenessWatch, which pauses while this host is overloaded.
 func (k *keyrings) changed() {
 	poke(k.announce)
 	poke(k.members.checkLiveness)
 	k.mu.Lock()
 	out := make(map[peer.ID]bool)
+	evicted := false
 	for id, h := range k.members.hosts {
-		out[id] = !k.members.belongsLocked(h.rec)
+		if out[id] = !k.members.belongsLocked(h.rec); out[id] && h.live != Evicted {
+			k.members.setLivenessLocked(id, h, Evicted, time.Now())
+			evicted = true
+		}
 	}
-	k.mu.Unlock()
+	k.unlock(evicted)
+	if evicted {
+		k.o.OnEvict()
+	}
 	k.sessions.conns.end(func(c *conn) bool { return out[c.host] })
 }
 

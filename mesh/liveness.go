@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"weft/internal/overload"
 	"weft/peer"
 )
 
@@ -21,6 +22,7 @@ type livenessWatch struct {
 	redial       chan struct{} // wakes the dialler
 	suspectSlots chan struct{} // one per host that is pinged
 	absences     absences
+	rollCall     rollCall
 }
 
 // run updates the liveness of all hosts until ctx is cancelled.
@@ -33,10 +35,11 @@ func (v *livenessWatch) run(ctx context.Context) {
 		for _, h := range v.update() {
 			v.pingSuspect(ctx, &pings, h)
 		}
-		if backoff := v.members.backoff(); backoff > livenessTick { // changes meanwhile share one update
+		v.startRollCall(ctx, &pings)
+		if pause := v.members.delay(overload.LivenessUpdate); pause > livenessTick/2 { // changes share one update
 			select {
 			case <-ctx.Done():
-			case <-time.After(backoff / 2):
+			case <-time.After(pause):
 			}
 		}
 		select {
@@ -56,18 +59,19 @@ func (v *livenessWatch) update() (ask []suspect) {
 	now := time.Now()
 	changed, lost := v.members.stateChanged, false
 	v.members.stateChanged = false
-	backoff := v.members.backoffLocked()
-	late := 3 * backoff // the ping, the reply and the reading of the tunnel's counters may each be delayed
+	delay := v.members.delayLocked
+	late, renewal := delay(overload.Failure), 2*delay(overload.LivenessUpdate)
 	grace, patience := grace+late, suspectPatience+late
 	var absent []peer.ID
+	evicted := false
 	for id, s := range v.evidenceLocked() {
 		h := v.members.hosts[id]
 		if at, ok := heard[id]; ok {
 			s.silent, s.received = max(0, now.Sub(at)-late), true
 		}
 		live := s.liveness()
-		// Updates are up to half a backoff apart, and one of them must see the suspicion expire before it is renewed.
-		if s.dead() && h.live == Alive && now.Sub(h.suspectedAt) >= grace+backoff {
+		// Updates are a pause apart, and one of them must see the suspicion expire before it is renewed.
+		if s.dead() && h.live == Alive && now.Sub(h.suspectedAt) >= grace+renewal {
 			h.suspectedAt = now
 			ask = append(ask, suspect{id, h.rec.Name()})
 		}
@@ -78,7 +82,7 @@ func (v *livenessWatch) update() (ask []suspect) {
 			absent = append(absent, id)
 		}
 		if h.gossip && !s.current && !h.left {
-			h.nextDial, lost = now.Add(dialDelay(len(v.members.nodes))+4*backoff), true
+			h.nextDial, lost = now.Add(dialDelay(len(v.members.nodes))+delay(overload.Redial)), true
 			if s.nodes > 0 { // a new start is probably joining gossip already
 				h.nextDial = h.nextDial.Add(time.Second + rand.N(time.Second))
 			}
@@ -90,14 +94,12 @@ func (v *livenessWatch) update() (ask []suspect) {
 		if live == h.live {
 			continue
 		}
-		v.log.Info("host is "+live.String(), "peer", id, "nickname", h.rec.Nickname, "was", h.live.String())
 		lost = lost || h.live == Alive // some target may have to be dialled
-		if live == Alive {
-			v.notices.clear("host " + id.String())
-		}
-		h.live, h.since, changed = live, now, true
+		v.rollCall.due = v.rollCall.due || live == Failed && h.live == Alive
+		v.members.setLivenessLocked(id, h, live, now)
+		changed, evicted = true, evicted || live == Evicted
 	}
-	absences, verdict := v.absences.next(absent, now, late+backoff)
+	absences, verdict := v.absences.next(absent, now, delay(overload.RouterDown))
 	v.absences, changed = absences, changed || verdict
 	changed = v.logs.tidyLocked(now) || changed
 	changed = v.notices.expire(now) || changed
@@ -105,7 +107,19 @@ func (v *livenessWatch) update() (ask []suspect) {
 	if lost {
 		poke(v.redial)
 	}
+	if evicted {
+		v.o.OnEvict()
+	}
 	return ask
+}
+
+// setLivenessLocked records a new verdict about a host.
+func (m *members) setLivenessLocked(id peer.ID, h *host, live Liveness, now time.Time) {
+	m.log.Info("host is "+live.String(), "peer", id, "nickname", h.rec.Nickname, "was", h.live.String())
+	if live == Alive {
+		m.notices.clear("host " + id.String())
+	}
+	h.live, h.since = live, now
 }
 
 // lastReceived is when this host's tunnel last received something from each host that is not in
@@ -131,9 +145,11 @@ func (v *livenessWatch) evidenceLocked() map[peer.ID]*evidence {
 	for id, h := range v.members.hosts {
 		all[id] = &evidence{evicted: !v.members.belongsLocked(h.rec), left: h.left, met: h.met}
 	}
-	for _, n := range v.members.nodes {
+	for name, n := range v.members.nodes {
 		if s := all[n.id]; s != nil {
-			s.nodes++
+			if !v.rollCall.silent[name] {
+				s.nodes++
+			}
 			s.current = s.current || n.nonce == v.members.hosts[n.id].rec.BootNonce
 		}
 	}
@@ -147,8 +163,8 @@ const grace = 5 * time.Second
 type evidence struct {
 	evicted  bool // it does not belong to the mesh any more
 	left     bool // its newest record announces a stop
-	nodes    int  // how many starts of it are alive in gossip
-	current  bool // one of them is the start of its newest record
+	nodes    int  // how many starts of it are alive in gossip, except those that missed a roll call
+	current  bool // the start of its newest record is alive in gossip
 	met      bool // it was in gossip since this router started
 	received bool // something came through this host's tunnel with it, silent ago
 	silent   time.Duration

@@ -23,16 +23,69 @@ func (w *world) meshOf(n int) []*box {
 // An autoscaler removes most hosts at once.
 func TestMassFailure(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
-		all := w.meshOf(32)
+		all := w.meshOf(52)
 		survivors, workers := all[:2], all[2:]
 		for _, b := range workers {
 			b.crash()
 		}
-		// 3 s for each probe, and then the suspicion of the last host.
-		w.within(150*time.Second, "all failures are detected", func() bool {
-			return !slices.ContainsFunc(workers, func(b *box) bool {
-				return survivors[0].sees(b) != Failed || survivors[1].sees(b) != Failed
-			})
+		detected := func() bool {
+			if survivors[0].sees(survivors[1]) != Alive || survivors[1].sees(survivors[0]) != Alive {
+				t.Fatalf("a survivor counts as failed\n%s", w.picture())
+			}
+			return seeAll(survivors, workers, Failed)
+		}
+		t.Log(w.within(30*time.Second, "all failures are detected", detected))
+		for range 200 { // gossip takes over from the roll call
+			if time.Sleep(time.Second); !detected() {
+				t.Fatalf("a failed host counts as alive again\n%s", w.picture())
+			}
+		}
+		for _, b := range survivors {
+			b.mesh.mu.Lock()
+			if b.mesh.liveness.rollCall.running {
+				t.Errorf("%s still pings all hosts", b.name)
+			}
+			b.mesh.mu.Unlock()
+		}
+	})
+}
+
+// seeAll reports whether each observer sees each of the hosts in the given state.
+func seeAll(observers, hosts []*box, want Liveness) bool {
+	return !slices.ContainsFunc(observers, func(o *box) bool {
+		return slices.ContainsFunc(hosts, func(b *box) bool { return o.sees(b) != want })
+	})
+}
+
+// A partition looks like a mass failure from its smaller side, until it heals.
+func TestRollCallAfterPartition(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		all := w.meshOf(24)
+		few, many := all[:2], all[2:]
+		w.cut(few, many)
+		w.within(30*time.Second, "both sides see the partition", func() bool {
+			if !seeAll(few, few, Alive) || !seeAll(many, many, Alive) {
+				t.Fatalf("a reachable host counts as failed\n%s", w.picture())
+			}
+			return seeAll(few, many, Failed) && seeAll(many, few, Failed)
 		})
+		w.heal(few, many)
+		w.within(time.Minute, "one mesh again", func() bool { return oneMesh(all...) })
+	})
+}
+
+// A single failure must not make every host ping every other.
+func TestNoRollCallAfterOneFailure(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		all := w.meshOf(16)
+		time.Sleep(30 * time.Second) // probes fail while a mesh forms
+		all[0].crash()
+		w.within(30*time.Second, "the failure is detected", func() bool { return seeAll(all[1:], all[:1], Failed) })
+		time.Sleep(30 * time.Second)
+		for _, b := range all[1:] {
+			if n := b.mesh.Counters()["roll_calls"]; n > 0 {
+				t.Errorf("%s has made %d roll calls", b.name, n)
+			}
+		}
 	})
 }

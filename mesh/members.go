@@ -29,6 +29,7 @@ type members struct {
 
 	hosts         map[peer.ID]*host
 	nodes         map[string]node // alive in gossip, by name
+	lastDeath     time.Time       // when a node last left gossip
 	restoring     bool            // hosts come from this host's disk
 	stateChanged  bool            // State has changed since livenessWatch.update ran last
 	checkLiveness chan struct{}   // wakes livenessWatch
@@ -62,7 +63,7 @@ func (m *members) noteRecordLocked(rec Record, raw []byte, itself bool) bool {
 	case h.left && !h.fromDisk:
 		h.nextDial = h.recordSince.Add(backoffMax)
 	case back && !h.left:
-		h.nextDial = h.recordSince.Add(dialDelay(len(m.nodes)) + 4*m.backoffLocked())
+		h.nextDial = h.recordSince.Add(dialDelay(len(m.nodes)) + m.delayLocked(overload.Redial))
 	}
 	m.disk.put(bucketMesh, recordKey(id), h.raw, known)
 	if m.keyring.IsProvisional(m.id) {
@@ -146,14 +147,14 @@ func (m *members) live(n int) []peer.ID {
 	return ids[:min(n, len(ids))]
 }
 
-// backoff is the delay to add to intervals and timeouts while this host is overloaded.
-func (m *members) backoff() time.Duration {
+// delay is the time to add to an interval or timeout while this host is overloaded.
+func (m *members) delay(d overload.Delay) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.backoffLocked()
+	return m.delayLocked(d)
 }
 
-func (m *members) backoffLocked() time.Duration { return overload.Backoff(len(m.hosts)) }
+func (m *members) delayLocked(d overload.Delay) time.Duration { return d.For(len(m.hosts)) }
 
 // inside is the address at which a host serves sessions through the tunnel.
 func (m *members) inside(id peer.ID) netip.AddrPort {

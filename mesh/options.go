@@ -93,6 +93,12 @@ type Options struct {
 
 	// OnChange, if not nil, is called after State changes, with no lock held. It must not block.
 	OnChange func()
+	// OnEvict, if not nil, is called as soon as State shows another host as Evicted, even while this host is
+	// overloaded. No lock is held, and it must not block.
+	OnEvict func()
+	// Urgent, if not nil, reports whether other hosts' entries must not be delayed while this host is overloaded.
+	// It must not block or call the Mesh.
+	Urgent func() bool
 
 	// ConnLimit limits concurrent inbound sessions, separately for the underlay and the tunnel; zero: 128.
 	ConnLimit int
@@ -204,6 +210,12 @@ func (o *Options) check() error {
 	}
 	if o.OnChange == nil {
 		o.OnChange = func() {}
+	}
+	if o.OnEvict == nil {
+		o.OnEvict = func() {}
+	}
+	if o.Urgent == nil {
+		o.Urgent = func() bool { return false }
 	}
 	o.Nickname = cleanNickname(o.Nickname)
 	return errors.Join(errs...)

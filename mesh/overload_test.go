@@ -1,29 +1,26 @@
 package mesh
 
 import (
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"weft/internal/dev/overloadtest"
 	"weft/internal/overload"
+	"weft/peer"
 )
 
 // TestOverloadedHostsArePatient is not parallel, because all meshes of a process share its lag.
 func TestOverloadedHostsArePatient(t *testing.T) {
 	noRace(t)
-	setLag := func(lag time.Duration) {
-		for range 200 {
-			overload.Observe(lag)
-		}
-	}
-	defer setLag(0)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		defer w.end()
 		all := w.meshOf(32)
 		a, b := all[0], all[1]
 
-		setLag(500 * time.Millisecond) // the longest backoff, 15 s
+		overloadtest.Saturate(t)
 		b.crash()
 		for range 40 { // a healthy mesh of this size needs about 9 s
 			if time.Sleep(time.Second); a.sees(b) != Alive {
@@ -41,5 +38,48 @@ func TestOverloadedHostsArePatient(t *testing.T) {
 		w.within(5*time.Minute, "the mesh converges under overload", func() bool { return oneMesh(all...) })
 		b.append("web")
 		w.within(2*time.Minute, "an entry spreads", func() bool { return a.root() == b.root() })
+		for _, x := range all {
+			if n := x.mesh.Counters()["roll_calls"]; n > 0 {
+				t.Errorf("%s has made %d roll calls while overloaded", x.name, n)
+			}
+		}
 	})
+}
+
+func TestEvictionIgnoresOverload(t *testing.T) {
+	noRace(t)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t)
+		defer w.end()
+		var evictions atomic.Int32
+		count := func(o *Options) { o.OnEvict = func() { evictions.Add(1) } }
+		all := w.meshOf(16)
+		all[1].kill()
+		all[1].launch(count)
+		w.within(time.Minute, "one mesh", func() bool { return oneMesh(all...) })
+		overloadtest.Saturate(t)
+		time.Sleep(10 * time.Second) // every host is now pausing between its verdicts
+
+		members, stolen := all[:15], all[15:]
+		all[0].replace(stolen[0])
+		if !seeAll(all[:1], stolen, Evicted) {
+			t.Error("the evicting host still counts the evicted one as a member")
+		}
+		w.within(time.Second, "all hosts have evicted it", func() bool { return seeAll(members, stolen, Evicted) })
+		if synctest.Wait(); evictions.Load() != 1 {
+			t.Errorf("OnEvict was called %d times, want once", evictions.Load())
+		}
+	})
+}
+
+// A lost entry may withdraw a name that an access rule admits.
+func TestUrgentAntiEntropyIgnoresOverload(t *testing.T) {
+	overloadtest.Saturate(t)
+	for _, urgent := range []bool{false, true} {
+		s := &shared{o: Options{Urgent: func() bool { return urgent }}}
+		x := exchanges{shared: s, members: &members{shared: s, hosts: map[peer.ID]*host{{1}: nil}}}
+		if d := x.delay(overload.AntiEntropy); (d == 0) != urgent {
+			t.Errorf("urgent %v: the delay is %v", urgent, d)
+		}
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"weft/internal/overload"
 	"weft/peer"
 )
 
@@ -34,8 +35,8 @@ func (v *livenessWatch) pingSuspect(ctx context.Context, pings *sync.WaitGroup, 
 	pings.Go(func() {
 		defer func() { <-v.suspectSlots }()
 		n, every := suspectPings, suspectPingEvery
-		if backoff := v.members.backoff(); backoff > suspectPatience { // replies are late rather than lost
-			n, every = 2, backoff/2
+		if v.members.delay(overload.Reply) > suspectPatience { // replies are late rather than lost
+			n, every = 2, v.members.delay(overload.SuspectPing)
 		}
 		for range n {
 			pings.Go(func() { v.gossip.ping(h.id, h.name) })

@@ -8,17 +8,10 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/internal/overload"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
 	"weft/router/payload"
-)
-
-const (
-	passPause    = 8 // the pause after a pass, as a multiple of the time that it took
-	maxPassPause = time.Second
-	pauseFrom    = 16 // peers; with fewer, a pass is cheap and a pause would only delay routes
 )
 
 // loop reconciles after each Poke, and every 30 s. Operations that must wait for their change to be applied call
@@ -37,15 +30,7 @@ func (r *Router) loop(ctx context.Context) error {
 		}
 		began := time.Now()
 		_ = r.pass(ctx) // pass logs the error, and status shows it
-		v := r.view.Load()
-		if v == nil || len(v.Plan.Peers) < pauseFrom {
-			continue
-		}
-		// Changes that arrive during the pause share one pass, so a busy host falls no further behind.
-		select {
-		case <-ctx.Done():
-		case <-time.After(min(passPause*time.Since(began), maxPassPause) + overload.Backoff(len(v.Plan.Peers))):
-		}
+		r.pause(ctx, time.Since(began))
 	}
 }
 

@@ -140,6 +140,7 @@ func (r *Router) namesOptions() names.Options {
 		Hidden:     r.hiddenUntilReachable(),
 		Poke:       r.Poke,
 		Silent:     r.tunnelSilent,
+		Urgent:     r.enforcesRules,
 		Members:    r.multicast.SetAnnounced,
 		Clients:    r.dnsClients,
 		Balance:    r.balancer.Update,
@@ -359,6 +360,8 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 
 		Store:      r.db,
 		OnChange:   r.names.LogsChanged,
+		OnEvict:    r.pokeBoth,
+		Urgent:     r.enforcesRules,
 		Check:      r.checkEntry,
 		IsRequired: r.space.IsRequired,
 		Obsolete:   r.space.Obsolete,

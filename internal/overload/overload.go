@@ -2,7 +2,8 @@
 //
 // On an overloaded host, replies are late although no peer has failed. Probing, redialing and reconciling at the
 // usual rate would then add load and make more replies late, so a large mesh would never recover. Loops and
-// timeouts whose cost grows with the mesh therefore add [Backoff] to their usual duration.
+// timeouts whose cost grows with the mesh therefore add a [Delay] to their usual duration. Removing access and
+// evicting a host are exempt.
 package overload
 
 import (
@@ -29,8 +30,8 @@ func Observe(late time.Duration) { process.observe(late) }
 // Lag returns the moving average of how late this process's timers fire.
 func Lag() time.Duration { return process.average() }
 
-// Backoff returns the delay to add to an interval or timeout in a mesh with so many peers. It is zero on a healthy
-// host, and negligible in a small mesh.
+// Backoff returns the unit of every [Delay] in a mesh with so many peers. It is zero on a healthy host, and
+// negligible in a small mesh.
 func Backoff(peers int) time.Duration { return backoff(Lag(), peers) }
 
 func backoff(lag time.Duration, peers int) time.Duration {

@@ -2,6 +2,7 @@ package overload
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -22,6 +23,40 @@ func TestBackoff(t *testing.T) {
 		if got := backoff(c.lag, c.peers); got != c.want {
 			t.Errorf("%s: backoff is %v, want %v", c.name, got, c.want)
 		}
+	}
+}
+
+func TestDelayScalesTheBackoff(t *testing.T) {
+	if d := Redial.For(100); d != 0 {
+		t.Errorf("a healthy host adds %v", d)
+	}
+	process.lag = 60 * time.Millisecond // a backoff of 5 s
+	defer func() { process.lag = 0 }()
+	if half, four := Names.For(100), Redial.For(100); half != 2500*time.Millisecond || four != 20*time.Second {
+		t.Errorf("the delays are %v and %v, want 2.5s and 20s", half, four)
+	}
+}
+
+func TestPause(t *testing.T) {
+	for _, c := range []struct {
+		name            string
+		request, urgent bool
+		want            time.Duration
+	}{
+		{"no request", false, true, time.Minute},
+		{"ordinary request", true, false, time.Minute},
+		{"urgent request", true, true, time.Second},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			requests, began := make(chan struct{}, 1), time.Now()
+			if c.request {
+				time.AfterFunc(time.Second, func() { requests <- struct{}{} })
+			}
+			requested := Pause(t.Context(), time.Minute, requests, func() bool { return c.urgent })
+			if took := time.Since(began); took != c.want || requested != c.request {
+				t.Errorf("%s: paused for %v, requested %v", c.name, took, requested)
+			}
+		})
 	}
 }
 

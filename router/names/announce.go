@@ -52,15 +52,15 @@ func (nk *Names) followNames(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
-			if time.Now().Before(resume) {
+			if time.Now().Before(resume) && !nk.urgent() {
 				continue
 			}
 			changed = nk.logsChanged
 			nk.zone.refreshHosts(nk.mesh.State, nk.o.Hidden)
 		case <-nk.poke:
 		case <-changed:
-			if backoff := overload.Backoff(len(nk.mesh.State().Hosts)); backoff > time.Second {
-				changed, resume = nil, time.Now().Add(backoff/2)
+			if backoff := nk.backoff(len(nk.mesh.State().Hosts)); backoff > 0 {
+				changed, resume = nil, time.Now().Add(backoff)
 			}
 			// Usually another host's oplog has changed, and there is nothing to publish.
 			if nk.syncNames(); nk.zone.position(nk.o.Self) == at {
@@ -82,6 +82,16 @@ func (nk *Names) followNames(ctx context.Context) error {
 		at = nk.zone.position(nk.o.Self)
 	}
 }
+
+// backoff returns how long to ignore other hosts' oplogs after a change, because this host is overloaded.
+func (nk *Names) backoff(hosts int) time.Duration {
+	if d := overload.Names.For(hosts); d > time.Second/2 && !nk.urgent() {
+		return d
+	}
+	return 0
+}
+
+func (nk *Names) urgent() bool { return nk.o.Urgent != nil && nk.o.Urgent() }
 
 // syncNames applies new oplog entries to the DNS table. Any other change triggers a reconciliation.
 func (nk *Names) syncNames() {

@@ -53,6 +53,9 @@ type Options struct {
 	Members func(map[peer.ID][]payload.Membership)
 	Silent  func(peer.ID) bool // the host is reachable only from others, so its addresses come last
 	Poke    func()             // triggers a reconciliation
+	// Urgent reports whether other hosts' records must be applied immediately even while this host is overloaded.
+	// It may be nil.
+	Urgent func() bool
 	// Balance receives every new table, in order, and returns the one to serve. It may be nil.
 	Balance func(*dns.Table) *dns.Table
 }

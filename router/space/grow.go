@@ -25,7 +25,7 @@ func (sp *Space) gatherSpace(ctx context.Context) {
 		pause := askEvery
 		if b, err := sp.currentRing(); hasSpace(b, err) {
 			sp.grow(ctx, refused)
-			pause += 2 * overload.Backoff(len(b.State.Hosts))
+			pause = growInterval(len(b.State.Hosts))
 		} else {
 			sp.askFirst(ctx)
 		}
@@ -36,6 +36,9 @@ func (sp *Space) gatherSpace(ctx context.Context) {
 		}
 	}
 }
+
+// growInterval returns the time between two requests ahead of need. A host without any space never backs off.
+func growInterval(hosts int) time.Duration { return askEvery + overload.Grow.For(hosts) }
 
 // askFirst requests a first grant in the default subnet.
 func (sp *Space) askFirst(ctx context.Context) {

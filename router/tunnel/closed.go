@@ -62,7 +62,7 @@ func (t *Tunnels) closed(now time.Time, h mesh.Host, p Peer) (netip.AddrPort, bo
 	defer t.mu.Unlock()
 	tunnel := t.heard[p.Config.PublicKey]
 	asked, heard := tunnel.path.Unanswered(now)
-	asked -= 2 * graceOf(len(t.planned)) // in a large mesh, the other host may not have added this one yet
+	asked -= 2 * graceOf(len(t.planned), false) // in a large mesh, the other host may not have added this one yet
 	joined := t.observed[p.ID].when
 	switch {
 	case !tunnel.Endpoint.IsValid(), h.Liveness == mesh.Left:

@@ -62,7 +62,7 @@ func (t *Tunnels) expectHandshake(k peer.Key, begin bool) pendingHandshake {
 // apply is held.
 func (t *Tunnels) restartHandshakes() error {
 	var errs []error
-	wait := retryAfter + graceOf(len(t.plan())) // a retry discards a handshake that is merely slow
+	wait := retryAfter + graceOf(len(t.plan()), false) // a retry discards a handshake that is merely slow
 	for k, m := range t.handshakes {
 		if !m.fresh || !m.begin || m.tries >= maxRetries || time.Since(m.since) < wait*time.Duration(m.tries+1) {
 			continue

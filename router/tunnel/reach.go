@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"weft/internal/overload"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/relay"
@@ -50,11 +49,7 @@ func (t *Tunnels) reachOthers(now time.Time, planned []Peer) {
 			}
 			continue
 		}
-		grace := overload.Backoff(len(planned)).Truncate(time.Second)
-		if last.IsZero() {
-			grace = graceOf(len(planned))
-		}
-		if !t.reach.searchDelay.exhausted(now, k, at, grace) {
+		if !t.reach.searchDelay.exhausted(now, k, at, graceOf(len(planned), !last.IsZero())) {
 			continue
 		}
 		t.o.Relays.Want(p.ID)

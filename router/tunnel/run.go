@@ -43,7 +43,7 @@ func (t *Tunnels) Run(ctx context.Context) error {
 			if err = t.poll(ctx, &measurements); err == nil {
 				closed = t.logClosed(closed)
 			}
-			if next := time.Second + overload.Backoff(len(t.plan())); next != interval {
+			if next := pollInterval(len(t.plan())); next != interval {
 				interval = next
 				tick.Reset(interval)
 			}
@@ -56,6 +56,9 @@ func (t *Tunnels) Run(ctx context.Context) error {
 		}
 	}
 }
+
+// pollInterval returns the time between two polls of a device with so many peers.
+func pollInterval(peers int) time.Duration { return time.Second + overload.TunnelPoll.For(peers) }
 
 // poll reads the device's counters, and starts the probes and endpoint changes that they call for.
 func (t *Tunnels) poll(ctx context.Context, measurements *sync.WaitGroup) error {

@@ -74,10 +74,13 @@ func (p *searchDelay) exhausted(now time.Time, k peer.Key, at netip.AddrPort, gr
 	return s.searching
 }
 
-// graceOf returns the grace of a peer that was never heard, among n peers. In a small mesh there is none, unless this
-// host is overloaded.
-func graceOf(n int) time.Duration {
-	grace := min(time.Duration(n)*newPeerSearchDelay, maxNewPeerSearchDelay) + 2*overload.Backoff(n)
+// graceOf returns how long the search for one of n peers is postponed. Unless this host is overloaded, only a peer
+// that was never heard gets a grace, and only in a large mesh.
+func graceOf(n int, heard bool) time.Duration {
+	if heard {
+		return overload.PathSearch.For(n).Truncate(time.Second)
+	}
+	grace := min(time.Duration(n)*newPeerSearchDelay, maxNewPeerSearchDelay) + overload.FirstPathSearch.For(n)
 	return grace.Truncate(time.Second)
 }
 

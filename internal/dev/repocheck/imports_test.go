@@ -79,6 +79,7 @@ var ours = map[string][]string{
 	"internal/limit":              {},
 	"internal/netlab":             {},
 	"internal/portmap":            {},
+	"internal/dev/overloadtest":   {"internal/overload"},
 	"internal/dev/simnet":         {},
 	"internal/statedb":            {},
 	"internal/textinput":          {},
@@ -90,15 +91,15 @@ var ours = map[string][]string{
 // inTests adds what test files alone may import.
 var inTests = map[string][]string{
 	"cmd/weft-kube":             {"router"},
-	"mesh":                      {"internal/dev/simnet"},
+	"mesh":                      {"internal/dev/overloadtest", "internal/dev/simnet"},
 	"docker":                    {"internal/netlab"},
-	"router":                    {"internal/netlab", "internal/dev/oplogtest", "internal/dev/simnet", "mesh/wire"},
+	"router":                    {"internal/dev/overloadtest", "internal/netlab", "internal/dev/oplogtest", "internal/dev/simnet", "mesh/wire"},
 	"router/attach":             {"internal/dev/oplogtest", "internal/dev/simnet", "mesh", "mesh/secret", "peer", "router/space"},
-	"router/names":              {"internal/dev/oplogtest", "internal/statedb", "mesh/secret"},
+	"router/names":              {"internal/dev/overloadtest", "internal/dev/oplogtest", "internal/statedb", "mesh/secret"},
 	"router/page":               {"internal/dev/browser"},
 	"router/payload":            {"internal/dev/oplogtest"},
-	"router/space":              {"mesh/oplog", "internal/dev/oplogtest", "internal/dev/simnet", "internal/statedb"},
-	"router/tunnel":             {"mesh/wire"},
+	"router/space":              {"internal/dev/overloadtest", "mesh/oplog", "internal/dev/oplogtest", "internal/dev/simnet", "internal/statedb"},
+	"router/tunnel":             {"internal/dev/overloadtest", "mesh/wire"},
 	"internal/statedb":          {"internal/netlab"}, // what a test needs
 	"router/internal/wgclients": {"mesh/wire"},
 	"internal/dev/kernellab":    {"internal/netlab"},

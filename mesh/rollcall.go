@@ -1,0 +1,99 @@
+package mesh
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"weft/internal/overload"
+)
+
+// memberlist probes one host at a time, so the survivors of a mass failure would detect one failed host every 3 s.
+// When a host has failed and gossip's probes of others go unanswered too, a survivor therefore pings all hosts. If
+// many are silent, it treats them as if gossip had declared them dead, until they answer or gossip catches up.
+const (
+	minMassFailure = 3   // fewer silent hosts are left to gossip
+	maxRollCall    = 256 // hosts pinged at a time
+	rollCallPings  = 3
+	rollCallPause  = 3 * time.Second
+	// rollCallFor ends a roll call after the last failure that gossip has confirmed. Hosts that are still silent
+	// then are unreachable only from here.
+	rollCallFor = 30 * time.Second
+)
+
+// rollCall is the state of the detection of a mass failure. shared.mu guards it.
+type rollCall struct {
+	running bool
+	due     bool            // a host has failed since startRollCall last ran
+	silent  map[string]bool // by node name
+}
+
+// startRollCall starts a roll call if a mass failure is likely. It does not wait.
+func (v *livenessWatch) startRollCall(ctx context.Context, wg *sync.WaitGroup) {
+	ml := v.gossip.list.Load()
+	// The score rises only if the hosts that are asked to probe indirectly are silent as well.
+	likely := ml != nil && ml.GetHealthScore() > 0
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	due := v.rollCall.due
+	v.rollCall.due = false
+	// On an overloaded host, replies are late rather than lost, and more pings would make that worse.
+	if due && likely && !v.rollCall.running && v.members.delayLocked(overload.Reply) <= suspectPatience {
+		v.rollCall.running = true
+		v.count.add("roll_calls")
+		wg.Go(func() { v.runRollCall(ctx) })
+	}
+}
+
+// runRollCall keeps the set of silent nodes up to date for as long as gossip is behind.
+func (v *livenessWatch) runRollCall(ctx context.Context) {
+	for least := minMassFailure; ctx.Err() == nil; least = 1 {
+		silent := v.silentNodes()
+		v.mu.Lock()
+		if len(silent) < least || time.Since(v.members.lastDeath) > rollCallFor {
+			silent = nil
+		}
+		v.rollCall.silent = silent
+		v.mu.Unlock()
+		poke(v.members.checkLiveness)
+		select {
+		case <-ctx.Done():
+		case <-time.After(rollCallPause + v.members.delay(overload.Failure)):
+		}
+		if silent == nil {
+			break
+		}
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.rollCall.running = false
+}
+
+// silentNodes pings the nodes in gossip whose tunnels are idle, and returns those that do not answer.
+func (v *livenessWatch) silentNodes() map[string]bool {
+	v.mu.Lock()
+	all := make([]suspect, 0, len(v.members.nodes))
+	for name, n := range v.members.nodes {
+		all = append(all, suspect{n.id, name})
+	}
+	v.mu.Unlock()
+	var (
+		mu     sync.Mutex // guards silent
+		silent = map[string]bool{}
+		wg     sync.WaitGroup
+	)
+	for _, h := range all[:min(len(all), maxRollCall)] {
+		wg.Go(func() {
+			for range rollCallPings {
+				if age, ok := v.o.Tunnel.LastReceive(h.id); ok && age < grace || v.gossip.ping(h.id, h.name) {
+					return
+				}
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			silent[h.name] = true
+		})
+	}
+	wg.Wait()
+	return silent
+}

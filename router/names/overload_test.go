@@ -1,0 +1,25 @@
+package names
+
+import (
+	"testing"
+	"time"
+
+	"weft/internal/dev/overloadtest"
+)
+
+func TestOverloadDelaysNamesUnlessUrgent(t *testing.T) {
+	urgent := false
+	nk := &Names{o: Options{Urgent: func() bool { return urgent }}}
+	check := func(when string, hosts int, want time.Duration) {
+		t.Helper()
+		if got := nk.backoff(hosts); got != want {
+			t.Errorf("%s: the backoff is %v, want %v", when, got, want)
+		}
+	}
+	check("healthy", 50, 0)
+	overloadtest.Saturate(t)
+	check("overloaded", 50, 7500*time.Millisecond)
+	check("overloaded in a small mesh", 2, 0)
+	urgent = true
+	check("overloaded with access rules", 50, 0)
+}

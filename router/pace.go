@@ -1,0 +1,48 @@
+package router
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"weft/internal/overload"
+	"weft/mesh"
+)
+
+const (
+	passPause    = 8 // the pause after a pass, as a multiple of the time that it took
+	maxPassPause = time.Second
+	pauseFrom    = 16 // peers; with fewer, a pass is cheap and a pause would only delay routes
+)
+
+// pause follows a pass that took so long. Changes that arrive meanwhile share one pass, so a busy host falls no
+// further behind. A change that may remove access ends the overload backoff.
+func (r *Router) pause(ctx context.Context, took time.Duration) {
+	v := r.view.Load()
+	if v == nil || len(v.Plan.Peers) < pauseFrom {
+		return
+	}
+	select {
+	case <-ctx.Done():
+	case <-time.After(min(passPause*took, maxPassPause)):
+	}
+	if overload.Pause(ctx, overload.Reconcile.For(len(v.Plan.Peers)), r.poke, r.mayRemoveAccess) {
+		r.Poke()
+	}
+}
+
+// mayRemoveAccess reports whether the next pass would evict a host or change what an access rule admits.
+func (r *Router) mayRemoveAccess() bool {
+	return r.guard.Outdated() || newlyEvicted(r.view.Load().State, r.mesh.State())
+}
+
+// newlyEvicted reports whether a host is evicted now that was not before.
+func newlyEvicted(before, now *mesh.State) bool {
+	return slices.ContainsFunc(now.Hosts, func(h mesh.Host) bool {
+		was, known := before.Host(h.ID)
+		return h.Liveness == mesh.Evicted && known && was.Liveness != mesh.Evicted
+	})
+}
+
+// enforcesRules is for components that are created before the guard.
+func (r *Router) enforcesRules() bool { return r.guard.Enforcing() }

@@ -1,0 +1,78 @@
+package router
+
+import (
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"weft/dns"
+	"weft/internal/dev/overloadtest"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/attach"
+	"weft/router/internal/guard"
+	"weft/router/payload"
+	"weft/router/tunnel"
+)
+
+func TestRemovingAccessEndsTheBackoff(t *testing.T) {
+	r := newRouter(t)
+	overloadtest.Saturate(t)
+	r.view.Store(&view{State: r.mesh.State(), Plan: plan{Peers: make([]tunnel.Peer, 50)}})
+	current, _ := r.names.Table()
+	api := dns.Record{Name: "api.weft.local.", Addr: netip.MustParseAddr("10.33.0.1"), Host: peer.ID{2}.String()}
+	withAPI := dns.NewTable("weft.local.", nil, []dns.Record{api})
+	publisher := map[peer.ID][]payload.Role{{2}: {{Kind: payload.RolePublisher, Addr: api.Addr}}}
+	const backoff = 15 * time.Second
+	for _, c := range []struct {
+		name, rules string
+		applied     guard.Observed // what the last pass saw; since then, the name and the role have gone
+		want        time.Duration
+	}{
+		{"nothing has changed", "api:80", guard.Observed{Names: current}, backoff},
+		{"another name has gone", "web:80", guard.Observed{Names: withAPI}, backoff},
+		{"an admitted name has gone", "api:80", guard.Observed{Names: withAPI}, 0},
+		{"a publisher has gone", "published:80", guard.Observed{Names: current, Roles: publisher}, 0},
+	} {
+		c.applied.Self, c.applied.Domain = r.id.ID(), r.o.Domain
+		r.guard.Adopt(guard.MakePlan(guard.Inputs{Observed: c.applied, Local: []attach.Local{{
+			Key:     "db",
+			Addrs:   []netip.Prefix{pfx("10.32.0.1/12")},
+			Running: true,
+			Access:  attach.Access{From: attach.AccessLabel, Rules: c.rules},
+		}}}))
+		if !r.enforcesRules() {
+			t.Fatalf("%s: the names loop would back off", c.name)
+		}
+		synctest.Test(t, func(t *testing.T) {
+			r.poke = make(chan struct{}, 1)
+			defer func() { r.poke = nil }() // it belongs to this bubble
+			r.Poke()
+			began := time.Now()
+			r.pause(t.Context(), 0)
+			if took := time.Since(began); took != c.want || len(r.poke) != 1 {
+				t.Errorf("%s: paused for %v, want %v; %d passes are pending", c.name, took, c.want, len(r.poke))
+			}
+		})
+	}
+}
+
+func TestNewlyEvicted(t *testing.T) {
+	state := func(l mesh.Liveness) *mesh.State {
+		return &mesh.State{Hosts: []mesh.Host{{ID: peer.ID{2}, Liveness: l}}}
+	}
+	for _, c := range []struct {
+		before, now mesh.Liveness
+		want        bool
+	}{
+		{mesh.Alive, mesh.Evicted, true},
+		{mesh.Failed, mesh.Evicted, true},
+		{mesh.Evicted, mesh.Evicted, false},
+		{mesh.Alive, mesh.Failed, false},
+	} {
+		if got := newlyEvicted(state(c.before), state(c.now)); got != c.want {
+			t.Errorf("from %v to %v: got %v", c.before, c.now, got)
+		}
+	}
+}
