@@ -49,7 +49,7 @@ func (r *Router) clientGateway() wgclients.Gateway {
 	for _, h := range r.tunnels.WithIntroduced(r.mesh.State().Hosts) {
 		g.HostKeys[h.Record.WireGuard] = report.Label(h.ID.String(), h.Record.Nickname)
 	}
-	for _, networks := range r.networkRegistry(r.view.Load()) {
+	for _, networks := range r.networks.Registry() {
 		for _, n := range networks {
 			if !slices.Contains(g.Networks[n.Name], n.Subnet) {
 				g.Networks[n.Name] = append(g.Networks[n.Name], n.Subnet)

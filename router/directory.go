@@ -17,10 +17,8 @@ func (r *Router) directory() (d directory.Directory) {
 // observeDirectory returns the networks and members of a view, without the names.
 func (r *Router) observeDirectory(v *view) directory.Directory {
 	var all []directory.Network
-	for _, networks := range r.networkRegistry(v) {
-		for _, n := range networks {
-			all = append(all, directory.Network{Name: n.Name, Subnet: n.Subnet})
-		}
+	for _, n := range r.networks.List() {
+		all = append(all, directory.Network{Name: n.Name, Subnet: n.Subnet})
 	}
 	members := map[string]bool{r.id.ID().String(): true}
 	for _, h := range v.members() {

@@ -34,7 +34,7 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 	rr.AddNotices(r.space.NoticeDetails(r.containers.NameOf)...)
 	rr.AddMessages(report.NoticeSubnetOverlap, "",
 		attach.Mixed(r.containers.Local(nil), r.names.InUse(), r.containers.NameOf)...)
-	rr.AddNotices(r.networkNotices(v)...)
+	rr.AddNotices(r.networkNotices()...)
 	rr.AddNotices(r.labelNotices()...)
 	rr.AddNotices(r.exposer.Notices()...)
 	rr.AddNotices(r.balancer.Notices()...)

@@ -24,6 +24,7 @@ import (
 	"weft/router/internal/directory"
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/guard"
+	"weft/router/internal/networks"
 	"weft/router/internal/replicated"
 	"weft/router/internal/vip"
 	"weft/router/internal/wgclients"
@@ -73,8 +74,7 @@ type Router struct {
 	view   atomic.Pointer[view] // the state and plan of the last pass
 	passes wait.Broadcast       // woken after every pass
 
-	entries    replicated.Registry              // oplog entry kinds that features have registered
-	networkSet *replicated.Set[payload.Network] // the Docker networks of all hosts
+	entries replicated.Registry // oplog entry kinds that features have registered
 
 	applyMu sync.Mutex // one pass at a time; guards the fields below
 	stopped bool       // the tunnels were taken down, so nothing is applied any more
@@ -86,6 +86,7 @@ type components struct {
 	space       *space.Space
 	containers  *attach.Containers
 	names       *names.Names
+	networks    *networks.Tracker
 	exposer     *expose.Exposer
 	clients     *wgclients.Registry
 	balancer    *vip.Balancer

@@ -61,7 +61,7 @@ func (r *Router) conflicts() (overlaps, shared []string) {
 	if v == nil {
 		return nil, nil
 	}
-	for _, c := range r.networkConflicts(v) {
+	for _, c := range r.networks.Conflicts() {
 		if c.Hint == "" { // the others are notices
 			shared = append(shared, c.Text)
 		}

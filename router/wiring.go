@@ -18,8 +18,6 @@ import (
 	"weft/router/internal/diagnostics"
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/guard"
-	"weft/router/internal/networks"
-	"weft/router/internal/replicated"
 	"weft/router/multicast"
 	"weft/router/names"
 	"weft/router/payload"
@@ -38,6 +36,9 @@ func (r *Router) makeParts(init space.Init) (err error) {
 		Signals: true,
 	})
 	if err != nil {
+		return err
+	}
+	if r.networks, err = r.newNetworks(); err != nil {
 		return err
 	}
 	r.space = r.newSpace(init)
@@ -59,7 +60,6 @@ func (r *Router) makeParts(init space.Init) (err error) {
 	}
 	r.guard = r.newGuard()
 	r.network = r.newNetwork()
-	r.networkSet = replicated.Register(&r.entries, networks.Kind, r.desiredNetworks)
 	r.catalog = r.newCatalog()
 	r.tunnels = r.newTunnels(r.openDevice)
 	r.ports = r.newPorts()
@@ -199,8 +199,8 @@ func (r *Router) newContainers() (*attach.Containers, error) {
 		PassLocal: r.passLocal,
 	}
 	if !r.o.NoPlugin {
-		o.AssignSubnet = r.assignSubnet
-		o.CheckStatic = r.checkStatic
+		o.AssignSubnet = r.networks.Assign
+		o.CheckStatic = r.networks.CheckStatic
 		o.EngineConnected = r.dockerChanged
 	}
 	if !r.o.NoDNS {

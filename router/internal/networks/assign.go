@@ -23,6 +23,8 @@ type Space struct {
 	Reachable []netip.Prefix
 	// Legacy is set while a member runs a release that puts such networks into the default subnet.
 	Legacy bool
+	// Reserved are the subnets that were assigned to networks, which may have been removed since.
+	Reserved []payload.Network
 }
 
 // Assign returns the subnet for a network that was created without one.
@@ -38,19 +40,35 @@ func (r Registry) Assign(name string, s Space) (netip.Prefix, error) {
 	if s.Legacy {
 		return s.Default, nil
 	}
-	taken := append(slices.Clone(s.InUse), s.Default)
-	for _, all := range r {
-		for _, n := range all {
-			taken = append(taken, n.Subnet)
+	var own netip.Prefix
+	var ofOthers []netip.Prefix
+	for _, n := range s.Reserved {
+		if n.Name == name {
+			own = n.Subnet
+		} else {
+			ofOthers = append(ofOthers, n.Subnet)
 		}
+	}
+	// What remains in the name's own subnet, such as a client of an older gateway, belongs to this network.
+	taken := append(slices.DeleteFunc(slices.Clone(s.InUse), func(p netip.Prefix) bool { return p == own }), s.Default)
+	for _, n := range r.networks() {
+		taken = append(taken, n.Subnet)
 	}
 	taken = slices.DeleteFunc(taken, func(p netip.Prefix) bool { return p.Bits() <= s.Range.Bits() })
 	// No address can be obtained from an unreachable owner, so its subnets are the last resort.
 	for _, reachable := range []bool{true, false} {
-		for p := range candidates(name, s.Range) {
-			if slices.ContainsFunc(s.Reachable, p.Overlaps) == reachable && !slices.ContainsFunc(taken, p.Overlaps) &&
-				!s.Occupied(p) {
-				return p, nil
+		usable := func(p netip.Prefix) bool {
+			return slices.ContainsFunc(s.Reachable, p.Overlaps) == reachable &&
+				!slices.ContainsFunc(taken, p.Overlaps) && !s.Occupied(p)
+		}
+		if own.IsValid() && usable(own) {
+			return own, nil
+		}
+		for _, reserved := range []bool{false, true} {
+			for p := range candidates(name, s.Range) {
+				if slices.ContainsFunc(ofOthers, p.Overlaps) == reserved && usable(p) {
+					return p, nil
+				}
 			}
 		}
 	}

@@ -5,12 +5,20 @@
 // create the same network concurrently agree without a vote. Hosts that disagree, for example after a
 // partition, keep their subnets, and [Registry.Conflicts] reports them.
 //
-// The package is pure: it has no goroutines, locks or I/O.
+// A network keeps its subnet when it is removed from all hosts and created again, as by `docker compose down` and
+// `up`. Each host stores a history of the networks that it has seen, and applies two rules:
+//
+//   - A host that has an address in a network's subnet, such as a WireGuard client's, announces the network too, until
+//     another network has that name or subnet.
+//   - The subnets of the most recently removed networks are reserved for their names, unless no other is free.
+//
+// [Registry] is pure. [Tracker] connects it to the oplog and the state file, and starts no goroutine.
 package networks
 
 import (
 	"cmp"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"weft/mesh"
@@ -33,6 +41,22 @@ var Kind = replicated.Kind[payload.Network]{
 
 func compare(a, b payload.Network) int {
 	return cmp.Or(strings.Compare(a.Name, b.Name), a.Subnet.Compare(b.Subnet))
+}
+
+// networks returns the networks of all hosts, sorted, with each pair of name and subnet once.
+func (r Registry) networks() (out []payload.Network) {
+	assigned := map[key]bool{}
+	for _, all := range r {
+		for _, n := range all {
+			k := key{n.Name, n.Subnet}
+			assigned[k] = assigned[k] || n.Assigned
+		}
+	}
+	for k := range assigned {
+		out = append(out, payload.Network{Name: k.Name, Subnet: k.Subnet, Assigned: assigned[k]})
+	}
+	slices.SortFunc(out, compare)
+	return out
 }
 
 // subnetOf returns the subnet that a name has in the mesh. If hosts disagree, the lowest one wins.

@@ -1,0 +1,122 @@
+package networks
+
+import (
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"weft/router/payload"
+)
+
+// Limits of the subnets that are reserved for removed networks in which this host has no address.
+const (
+	maxReserved   = 64
+	reservedShare = 8 // they cover at most one part in this many of the range
+)
+
+// key identifies a network in the history.
+type key struct {
+	Name   string
+	Subnet netip.Prefix
+}
+
+// record is what the history holds of a network.
+type record struct {
+	Assigned bool      `json:",omitempty"`
+	Removed  time.Time `json:",omitzero"` // zero while a host announces the network
+	// Superseded is set once the name had another subnet, or the subnet another name. It is cleared only if another
+	// host or Docker has the network again, so that two hosts never take turns in announcing rival ones.
+	Superseded bool `json:",omitempty"`
+}
+
+// history holds the networks that this host has seen in the mesh, including removed ones.
+type history map[key]record
+
+// observation is the input of history.next.
+type observation struct {
+	Space
+	live []payload.Network         // of Docker on this host, and announced by other hosts
+	held map[netip.Prefix][]string // see Options.Holders
+	now  time.Time
+}
+
+// next returns the history after an observation.
+func (h history) next(o observation) history {
+	out := history{}
+	subnets, names := map[string][]netip.Prefix{}, map[netip.Prefix][]string{}
+	for _, n := range o.live {
+		subnets[n.Name], names[n.Subnet] = append(subnets[n.Name], n.Subnet), append(names[n.Subnet], n.Name)
+	}
+	hasRival := func(k key) bool {
+		return slices.ContainsFunc(subnets[k.Name], func(p netip.Prefix) bool { return p != k.Subnet }) ||
+			slices.ContainsFunc(names[k.Subnet], func(name string) bool { return name != k.Name })
+	}
+	for _, n := range o.live {
+		if k := (key{n.Name, n.Subnet}); n.Subnet != o.Default && n.Subnet.Addr().Is4() && n.Valid() {
+			out[k] = record{Assigned: n.Assigned || out[k].Assigned, Superseded: hasRival(k)}
+		}
+	}
+	var removed []key
+	for k, r := range h {
+		if _, live := out[k]; live {
+			continue
+		}
+		r.Superseded = r.Superseded || hasRival(k)
+		switch {
+		case len(o.held[k.Subnet]) > 0:
+			r.Removed = time.Time{}
+			out[k] = r
+		case r.Assigned && !r.Superseded && !o.overlapsOther(k.Subnet):
+			r.Removed = cmp.Or(r.Removed, o.now)
+			out[k], removed = r, append(removed, k)
+		}
+	}
+	slices.SortFunc(removed, func(a, b key) int {
+		return cmp.Or(out[b].Removed.Compare(out[a].Removed), a.Subnet.Compare(b.Subnet))
+	})
+	var size uint64
+	for i, k := range removed {
+		if size += 1 << (32 - k.Subnet.Bits()); i >= maxReserved || size*reservedShare > 1<<(32-o.Range.Bits()) {
+			delete(out, k)
+		}
+	}
+	return out
+}
+
+// overlapsOther reports whether a different subnet in use, narrower than the range, overlaps p.
+func (s Space) overlapsOther(p netip.Prefix) bool {
+	return slices.ContainsFunc(s.InUse, func(o netip.Prefix) bool {
+		return o != p && o.Bits() > s.Range.Bits() && o.Overlaps(p)
+	})
+}
+
+// matching returns the sorted networks that are not superseded and for which keep returns true.
+func (h history) matching(keep func(payload.Network) bool) (out []payload.Network) {
+	for k, r := range h {
+		if n := (payload.Network{Name: k.Name, Subnet: k.Subnet, Assigned: r.Assigned}); !r.Superseded && keep(n) {
+			out = append(out, n)
+		}
+	}
+	slices.SortFunc(out, compare)
+	return out
+}
+
+// stranded returns a conflict for each network that now has another subnet, while addresses remain in the old one.
+func (h history) stranded(r Registry, held map[netip.Prefix][]string) (out []Conflict) {
+	byName := func(a, b key) int { return cmp.Or(cmp.Compare(a.Name, b.Name), a.Subnet.Compare(b.Subnet)) }
+	all := r.networks()
+	for _, k := range slices.SortedFunc(maps.Keys(h), byName) {
+		exists := slices.ContainsFunc(all, func(n payload.Network) bool { return k == key{n.Name, n.Subnet} })
+		if now := r.subnetOf(k.Name); now.IsValid() && !exists && len(held[k.Subnet]) > 0 {
+			out = append(out, Conflict{
+				Text: "the network " + k.Name + " has moved from " + k.Subnet.String() + " to " + now.String() +
+					", so it is unreachable for " + list(slices.Clone(held[k.Subnet])),
+				Hint: "remove them and add them to the network again, or recreate it with --subnet " +
+					k.Subnet.String(),
+			})
+		}
+	}
+	return out
+}

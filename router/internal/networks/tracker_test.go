@@ -1,0 +1,209 @@
+package networks
+
+import (
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/internal/replicated"
+	"weft/router/payload"
+)
+
+// testMesh is a mesh whose hosts see each other's oplogs at once.
+type testMesh struct {
+	t     *testing.T
+	whole netip.Prefix
+	logs  map[peer.ID][]mesh.Entry
+	hosts []*testHost
+}
+
+type testHost struct {
+	*Tracker
+	m       *testMesh
+	id      peer.ID
+	file    map[string][]byte
+	entries *replicated.Registry
+	docker  []payload.Network
+	holders map[netip.Prefix][]string
+	started bool
+}
+
+func newTestMesh(t *testing.T, whole netip.Prefix) *testMesh {
+	return &testMesh{t: t, whole: whole, logs: map[peer.ID][]mesh.Entry{}}
+}
+
+func (m *testMesh) join() *testHost {
+	h := &testHost{m: m, id: peer.ID{byte(len(m.hosts) + 1)}, file: map[string][]byte{}, holders: map[netip.Prefix][]string{}}
+	m.hosts = append(m.hosts, h)
+	h.restart()
+	return h
+}
+
+func (m *testMesh) reconcile() {
+	for range 3 {
+		for _, h := range m.hosts {
+			if err := h.entries.Publish(h); err != nil {
+				m.t.Fatal(err)
+			}
+			h.started = true
+		}
+	}
+}
+
+func (m *testMesh) space() Space {
+	s := empty(m.whole)
+	for _, h := range m.hosts {
+		s.InUse = slices.AppendSeq(s.InUse, maps.Keys(h.holders))
+		for _, n := range h.docker {
+			s.InUse = append(s.InUse, n.Subnet)
+		}
+	}
+	return s
+}
+
+func (h *testHost) restart() {
+	h.entries, h.started = new(replicated.Registry), false
+	var err error
+	h.Tracker, err = NewTracker(h.entries, Options{
+		Self:    h.id,
+		File:    h,
+		Log:     slog.New(slog.NewTextHandler(h.m.t.Output(), nil)),
+		State:   h.State,
+		Members: h.members,
+		Local:   func() []payload.Network { return slices.Clone(h.docker) },
+		Holders: func() map[netip.Prefix][]string { return h.holders },
+		Space:   h.m.space,
+		Owned:   func(peer.ID) []netip.Prefix { return []netip.Prefix{h.m.whole} },
+	})
+	if err != nil {
+		h.m.t.Fatal(err)
+	}
+	h.m.reconcile()
+}
+
+func (h *testHost) members() (out []mesh.Host, known bool) {
+	for _, o := range h.m.hosts {
+		if o != h && h.started {
+			out = append(out, mesh.Host{ID: o.id, Liveness: mesh.Alive})
+		}
+	}
+	return out, h.started
+}
+
+func (h *testHost) State() *mesh.State { return &mesh.State{Self: h.id, Logs: h.m.logs} }
+
+func (h *testHost) Append(drafts ...mesh.Draft) ([]mesh.Entry, error) {
+	for _, d := range drafts {
+		h.m.logs[h.id] = append(h.m.logs[h.id], mesh.Entry{Seq: uint64(len(h.m.logs[h.id])), Kind: d.Kind, Payload: d.Payload})
+	}
+	return nil, nil
+}
+
+func (h *testHost) Load(string) (map[string][]byte, error) { return h.file, nil }
+
+func (h *testHost) Apply(_ string, put map[string][]byte, del []string) error {
+	maps.Copy(h.file, put)
+	for _, k := range del {
+		delete(h.file, k)
+	}
+	return nil
+}
+
+func (h *testHost) up(name string) netip.Prefix {
+	h.m.t.Helper()
+	p, err := h.Assign(name)
+	if err != nil {
+		h.m.t.Fatal(err)
+	}
+	h.docker = append(h.docker, payload.Network{Name: name, Subnet: p, Assigned: true})
+	h.m.reconcile()
+	return p
+}
+
+func (h *testHost) down(name string) {
+	h.docker = slices.DeleteFunc(h.docker, func(n payload.Network) bool { return n.Name == name })
+	h.m.reconcile()
+}
+
+func TestHeldNetworkKeepsSubnet(t *testing.T) {
+	m := newTestMesh(t, whole)
+	worker, gateway := m.join(), m.join()
+	shop := worker.up("shop")
+	gateway.holders[shop] = []string{"client:laptop"}
+	worker.down("shop")
+	for i := range 2 * maxReserved {
+		if name := fmt.Sprint("job", i); worker.up(name) == shop {
+			t.Fatalf("%s gets the client's subnet", name)
+		} else {
+			worker.down(name)
+		}
+	}
+	gateway.restart()
+	late := m.join()
+	if got := late.up("shop"); got != shop {
+		t.Errorf("shop has moved from %v to %v", shop, got)
+	}
+	late.down("shop")
+	if got := worker.List(); len(got) != 1 || got[0].Name != "shop" {
+		t.Errorf("while the client exists, the networks are %v", got)
+	}
+	clear(gateway.holders)
+	if m.reconcile(); len(worker.List()) > 0 {
+		t.Errorf("without the client, the networks are %v", worker.List())
+	}
+}
+
+func TestRemovedNetworkKeepsSubnet(t *testing.T) {
+	m := newTestMesh(t, pfx("10.9.0.0/20"))
+	a, b := m.join(), m.join()
+	first := assign(t, nil, "shop", m.space())
+	a.holders[first] = []string{"unrelated"}
+	shop := a.up("shop")
+	clear(a.holders)
+	a.down("shop")
+	b.restart()
+	if got := b.WithReserved(nil); shop == first || !slices.Equal(got, []netip.Prefix{shop}) {
+		t.Fatalf("shop had %v instead of %v, and %v is reserved", shop, first, got)
+	}
+	if got := b.up("shop"); got != shop {
+		t.Errorf("shop has moved from %v to %v", shop, got)
+	}
+	b.down("shop")
+	// The reservation yields when nothing else is free.
+	for i := range 16 {
+		if got := a.up(fmt.Sprint("net", i)); (got == shop) != (i == 15) {
+			t.Errorf("network %d gets %v, and shop had %v", i, got, shop)
+		}
+	}
+	for i := range 16 {
+		a.down(fmt.Sprint("net", i))
+	}
+	if got := b.WithReserved(nil); len(got) != 16/reservedShare || len(b.file) != len(got) {
+		t.Errorf("%v is reserved, and %d records are stored", got, len(b.file))
+	}
+}
+
+func TestExplicitSubnetSupersedesHeldNetwork(t *testing.T) {
+	m := newTestMesh(t, whole)
+	worker, gateways := m.join(), []*testHost{m.join(), m.join()}
+	shop, explicit := worker.up("shop"), payload.Network{Name: "shop", Subnet: pfx("10.47.0.0/24")}
+	for _, g := range gateways {
+		g.holders[shop] = []string{"client:laptop"}
+	}
+	worker.down("shop")
+	worker.docker = append(worker.docker, explicit)
+	m.reconcile()
+	if got := worker.List(); !slices.Equal(got, []payload.Network{explicit}) || len(worker.Conflicts()) > 0 {
+		t.Errorf("the networks are %v, with the conflicts %v", got, worker.Conflicts())
+	}
+	want := fmt.Sprintf("shop has moved from %v to 10.47.0.0/24, so it is unreachable for client:laptop", shop)
+	if got := gateways[0].Conflicts(); len(got) != 1 || !strings.Contains(got[0].Text, want) {
+		t.Errorf("the gateway reports %v", got)
+	}
+}
