@@ -84,7 +84,7 @@ func (h *Host) remember(c Config, rules uint32) {
 }
 
 // setLocal applies c incrementally if it differs from the last Config only in its containers, their access, the
-// tracked addresses and the backends of services. Otherwise it writes nothing and returns false.
+// policy, the tracked addresses and the backends of services. Otherwise it writes nothing and returns false.
 func (h *Host) setLocal(c Config) (done bool, err error) {
 	if h.cache.config == nil {
 		return false, nil
@@ -101,13 +101,14 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 	sameRules := was.tracksSome() == c.tracksSome() && was.Access.inUse() == c.Access.inUse()
 	sameRules = sameRules && was.balancing.sameRules(c.balancing)
 	previous := was
-	was.balancing = c.balancing
+	was.balancing, was.Policy = c.balancing, c.Policy
 	was.Local, was.Kept, was.Tracked, was.Access = c.Local, c.Kept, c.Tracked, c.Access
 	if !apart || !sameRules || !reflect.DeepEqual(was, c) {
 		return false, nil
 	}
 	if len(before.Local)+len(after.Local)+len(before.Tracked)+len(after.Tracked) == 0 &&
-		slices.Equal(before.Kept, after.Kept) && previous.balancing == c.balancing && !after.Access.inUse() {
+		slices.Equal(before.Kept, after.Kept) && previous.balancing == c.balancing && !after.Access.inUse() &&
+		previous.Policy == c.Policy {
 		return true, nil
 	}
 	rules, err := generation()
@@ -115,6 +116,10 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 		return false, nil
 	}
 	h.cache.config = nil // unless all goes well
+	policies, err := h.changePolicy(previous.Policy, c.Policy)
+	if err != nil {
+		return true, err
+	}
 	written, err := h.changeSets(before, after)
 	if err != nil {
 		return true, err
@@ -135,7 +140,7 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 	); err != nil {
 		return true, err
 	}
-	if now, err := generation(); err == nil && now == rules+written+services {
+	if now, err := generation(); err == nil && now == rules+policies+written+services {
 		h.remember(c, now)
 	}
 	return true, nil

@@ -49,6 +49,8 @@ type Config struct {
 	TrackAll bool
 	// Access restricts what some of the local containers receive.
 	Access Access
+	// Policy filters the connections of Kubernetes pods in node mode; nil: none.
+	Policy *Policy
 
 	own       []netip.Prefix // networks of the host inside Covered, which Set finds out
 	balancing *balancing     // see SetServices

@@ -51,6 +51,7 @@ type Host struct {
 
 	hairpins  map[string]bool // ports that need hairpin mode; nil before the first Set
 	applied   *Config         // of the last Set; nil before it, and after Stop or Remove
+	policy    *Policy         // the last one that was written
 	balancing *balancing      // of the last SetServices
 }
 

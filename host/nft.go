@@ -29,11 +29,11 @@ func growBuffers[C interface {
 
 // tables returns weft's tables in the order in which they are written. That of an unused feature is empty.
 func (c *Config) tables(free []dnsListener) []table {
-	return []table{
+	return append(policyTables(c.Policy),
 		c.withClients(c.inetTable(free), free),
 		c.bridgeTable(),
 		c.serviceTable(),
-	}
+	)
 }
 
 // setTables reconciles weft's tables. Queries to the listeners in free bypass conntrack.
@@ -48,6 +48,9 @@ func (h *Host) setTables(c Config, free []dnsListener) error {
 		}
 		_, err = h.writeTable(conn, t, have)
 		errs = append(errs, err)
+	}
+	if errors.Join(errs...) == nil {
+		h.policy = c.Policy
 	}
 	return errors.Join(errs...)
 }

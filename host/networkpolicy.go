@@ -1,0 +1,144 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"sync"
+)
+
+// Policy is Kubernetes NetworkPolicy, compiled for one node. It filters the new connections that the node forwards
+// from and to its pods. Traffic between a pod and the node itself is exempt. A Policy must not be modified once it
+// is in a Config.
+type Policy struct {
+	Pods []PolicyPod // the isolated pods, sorted by address
+	// Filters and Groups are keyed by names of at most 32 lower-case letters, digits and hyphens. An update rewrites
+	// only what differs under each name.
+	Filters map[string]PolicyFilter
+	Groups  map[string]PolicyGroup
+}
+
+// PolicyPod is an address of a local pod.
+type PolicyPod struct {
+	Addr netip.Addr
+	// Ingress and Egress name its filters. An empty name allows everything in that direction. A pod with an egress
+	// filter sends no multicast or broadcast; see Local.UnicastOnly for the other direction.
+	Ingress, Egress string `json:",omitempty"`
+}
+
+// PolicyFilter allows the connections that match one of its rules. Pods can share a filter.
+type PolicyFilter struct {
+	Egress   bool     `json:",omitempty"` // the peer is the destination, not the source
+	Policies []string // the NetworkPolicies that isolate the pods, for diagnostics
+	Rules    []PolicyRule
+}
+
+// PolicyRule matches a peer and a range of destination ports.
+type PolicyRule struct {
+	Peers               string `json:",omitempty"` // the name of a group; empty: all addresses
+	Proto               uint8  `json:",omitempty"` // IP protocol number; 0: all protocols and ports
+	FirstPort, LastPort uint16 `json:",omitempty"`
+}
+
+// PolicyGroup is a set of IPv4 addresses. It has either Addrs or Ranges.
+type PolicyGroup struct {
+	Addrs  []netip.Addr    `json:",omitempty"` // sorted
+	Ranges [][2]netip.Addr `json:",omitempty"` // first and last address; sorted and disjoint
+}
+
+// The limits keep a Policy within one nftables transaction.
+const (
+	maxPolicyRules = 30_000
+	maxPolicyAddrs = 500_000
+)
+
+var policyName = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`^[a-z0-9-]{1,32}$`) })
+
+// Validate returns an error if p is inconsistent or too large. A Config must have only a valid Policy.
+func (p *Policy) Validate() error {
+	rules, addrs := 0, 0
+	for name, g := range p.Groups {
+		if addrs += len(g.Addrs) + 2*len(g.Ranges); !policyName().MatchString(name) || !g.valid() {
+			return fmt.Errorf("the group %q is malformed", name)
+		}
+	}
+	for name, f := range p.Filters {
+		rules += len(f.Rules)
+		if !policyName().MatchString(name) || slices.ContainsFunc(f.Rules, func(r PolicyRule) bool {
+			_, known := p.Groups[r.Peers]
+			return !known && r.Peers != "" || r.FirstPort > r.LastPort
+		}) {
+			return fmt.Errorf("the filter %q is malformed", name)
+		}
+	}
+	fits := func(name string, egress bool) bool {
+		f, known := p.Filters[name]
+		return name == "" || known && f.Egress == egress
+	}
+	for i, pod := range p.Pods {
+		if !pod.Addr.Is4() || i > 0 && !p.Pods[i-1].Addr.Less(pod.Addr) {
+			return errors.New("the pods' addresses are not sorted IPv4 addresses")
+		}
+		if !fits(pod.Ingress, false) || !fits(pod.Egress, true) {
+			return fmt.Errorf("a filter of the pod %v is missing", pod.Addr)
+		}
+	}
+	if rules > maxPolicyRules || addrs > maxPolicyAddrs {
+		return fmt.Errorf("this node's pods need %d rules with %d addresses, but the limits are %d and %d: "+
+			"merge policies, or narrow their selectors", rules, addrs, maxPolicyRules, maxPolicyAddrs)
+	}
+	return nil
+}
+
+func (g PolicyGroup) valid() bool {
+	var previous netip.Addr
+	for _, a := range g.Addrs {
+		if !a.Is4() || !previous.Less(a) || len(g.Ranges) > 0 {
+			return false
+		}
+		previous = a
+	}
+	for _, r := range g.Ranges {
+		if !r[0].Is4() || !r[1].Is4() || !previous.Less(r[0]) || r[1].Less(r[0]) {
+			return false
+		}
+		previous = r[1]
+	}
+	return true
+}
+
+func (g PolicyGroup) contains(a netip.Addr) bool {
+	_, found := slices.BinarySearchFunc(g.Addrs, a, netip.Addr.Compare)
+	return found || slices.ContainsFunc(g.Ranges, func(r [2]netip.Addr) bool { return !a.Less(r[0]) && !r[1].Less(a) })
+}
+
+// Pod returns the filters of an address, which are empty unless it is that of an isolated pod. p may be nil.
+func (p *Policy) Pod(a netip.Addr) PolicyPod {
+	if p != nil {
+		byAddr := func(pod PolicyPod, a netip.Addr) int { return pod.Addr.Compare(a) }
+		if i, found := slices.BinarySearchFunc(p.Pods, a, byAddr); found {
+			return p.Pods[i]
+		}
+	}
+	return PolicyPod{Addr: a}
+}
+
+// Denies returns the filter that denies a new connection, as the kernel would decide on this node. p may be nil.
+func (p *Policy) Denies(from, to netip.Addr, proto uint8, port uint16) (by PolicyFilter, denied bool) {
+	allows := func(filter string, peer netip.Addr) bool {
+		if filter == "" || from == to {
+			return true
+		}
+		by = p.Filters[filter]
+		return slices.ContainsFunc(by.Rules, func(r PolicyRule) bool {
+			return (r.Proto == 0 || r.Proto == proto && r.FirstPort <= port && port <= r.LastPort) &&
+				(r.Peers == "" || p.Groups[r.Peers].contains(peer))
+		})
+	}
+	if allows(p.Pod(from).Egress, to) && allows(p.Pod(to).Ingress, from) {
+		return PolicyFilter{}, false
+	}
+	return by, true
+}

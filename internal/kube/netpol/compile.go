@@ -1,0 +1,338 @@
+// Package netpol compiles Kubernetes NetworkPolicy (networking.k8s.io/v1) to the firewall rules of one node.
+// [Compile] is a pure function. Only weft-kube links this package: the router applies the result without knowing
+// about labels or selectors.
+//
+// The result covers only the node's own pods. Pods that the same policies select share a filter, and rules with the
+// same peers share a set of addresses. So its size grows with the addresses that the node's policies select, and
+// not with the number of pairs that they allow.
+package netpol
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/host"
+)
+
+// Input is the state of a cluster, as one node sees it. The order of its lists does not matter.
+type Input struct {
+	Node       string
+	Namespaces []*Namespace
+	Pods       []*Pod
+	Policies   []*Policy
+	// Local maps the keys of this node's pods to their addresses. It comes from the router, because a pod's status
+	// has its address only after the pod has started.
+	Local map[string][]netip.Addr
+}
+
+// endpoint is an address of a pod.
+type endpoint struct {
+	*Pod
+	addr netip.Addr
+}
+
+// selection is what the peers of a rule select.
+type selection struct {
+	name   string
+	pods   []endpoint
+	ranges [][2]netip.Addr
+}
+
+type compiler struct {
+	namespaces map[string]*Namespace
+	endpoints  map[string][]endpoint // by namespace
+	selections map[string]*selection // by name
+	compiled   map[*Rule][]host.PolicyRule
+	problems   map[string]bool
+	out        *host.Policy
+}
+
+// Compile returns the rules for the pods of in.Node. problems describes the parts of policies that allow nothing
+// because they are malformed.
+//
+// A local pod that the cluster does not list, such as one that was deleted by force, has unknown labels. Every
+// policy of its namespace isolates it, and none allows it anything.
+func Compile(in Input) (out *host.Policy, problems []string) {
+	c := &compiler{
+		namespaces: map[string]*Namespace{},
+		endpoints:  map[string][]endpoint{},
+		selections: map[string]*selection{},
+		compiled:   map[*Rule][]host.PolicyRule{},
+		problems:   map[string]bool{},
+		out:        &host.Policy{Filters: map[string]host.PolicyFilter{}, Groups: map[string]host.PolicyGroup{}},
+	}
+	for _, n := range in.Namespaces {
+		c.namespaces[n.Name] = n
+	}
+	policies := map[string][]*Policy{}
+	byName := func(a, b *Policy) int { return cmp.Compare(a.Name, b.Name) }
+	for _, p := range slices.SortedFunc(slices.Values(in.Policies), byName) {
+		policies[p.Namespace] = append(policies[p.Namespace], p)
+	}
+	for _, e := range c.index(in) {
+		selecting := slices.DeleteFunc(slices.Clone(policies[e.Namespace]), func(p *Policy) bool {
+			return e.known() && !p.Spec.PodSelector.matcher()(e.Labels)
+		})
+		pod := host.PolicyPod{
+			Addr:    e.addr,
+			Ingress: c.filter(e.Pod, selecting, false),
+			Egress:  c.filter(e.Pod, selecting, true),
+		}
+		if pod.Ingress != "" || pod.Egress != "" {
+			c.out.Pods = append(c.out.Pods, pod)
+		}
+	}
+	return c.out, slices.Sorted(maps.Keys(c.problems))
+}
+
+// known reports whether the cluster lists the pod.
+func (p *Pod) known() bool { return p.Node != "" }
+
+func (p *Pod) newerThan(o *Pod) bool {
+	return cmp.Or(p.CreationTimestamp.Compare(o.CreationTimestamp), cmp.Compare(p.UID, o.UID)) > 0
+}
+
+// index gives each address to one pod, and returns the local ones in the order of their addresses. The object of a
+// dead node's pod keeps an address that has been reclaimed, so of two remote pods the newer one has it.
+func (c *compiler) index(in Input) (local []endpoint) {
+	owners, here := make(map[netip.Addr]*Pod, len(in.Pods)), map[string]*Pod{}
+	for _, p := range in.Pods {
+		switch other := owners[p.Addr]; {
+		case p.Node == in.Node:
+			here[p.Key()] = p
+		case !p.Addr.IsValid():
+		case other == nil || p.newerThan(other):
+			owners[p.Addr] = p
+		}
+	}
+	for key, addrs := range in.Local {
+		p := here[key]
+		if p == nil {
+			p = new(Pod)
+			p.Namespace, p.Name, _ = strings.Cut(key, "/")
+		}
+		for _, a := range addrs {
+			owners[a], local = p, append(local, endpoint{p, a})
+		}
+	}
+	for a, p := range owners {
+		if p.known() {
+			c.endpoints[p.Namespace] = append(c.endpoints[p.Namespace], endpoint{p, a})
+		}
+	}
+	slices.SortFunc(local, func(a, b endpoint) int { return a.addr.Compare(b.addr) })
+	return local
+}
+
+// filter returns the name of a pod's filter for one direction, or "" if everything is allowed.
+func (c *compiler) filter(pod *Pod, selecting []*Policy, egress bool) string {
+	f := host.PolicyFilter{Egress: egress}
+	for _, p := range selecting {
+		if rules, applies := p.rules(egress); applies {
+			f.Policies = append(f.Policies, p.Key())
+			if pod.known() && slices.ContainsFunc(rules, Rule.allowsAll) {
+				return ""
+			}
+		}
+	}
+	if len(f.Policies) == 0 {
+		return ""
+	}
+	name := nameOf(egress, f.Policies, pod.known(), pod.Ports)
+	if _, done := c.out.Filters[name]; done {
+		return name
+	}
+	for _, p := range selecting {
+		if rules, applies := p.rules(egress); applies && pod.known() {
+			for i := range rules {
+				f.Rules = append(f.Rules, c.rules(p, &rules[i], pod, egress)...)
+			}
+		}
+	}
+	slices.SortFunc(f.Rules, func(a, b host.PolicyRule) int {
+		return cmp.Or(cmp.Compare(a.Proto, b.Proto), cmp.Compare(a.FirstPort, b.FirstPort),
+			cmp.Compare(a.LastPort, b.LastPort), cmp.Compare(a.Peers, b.Peers))
+	})
+	f.Rules = slices.Compact(f.Rules)
+	c.out.Filters[name] = f
+	return name
+}
+
+func (r Rule) allowsAll() bool { return len(r.From)+len(r.To)+len(r.Ports) == 0 }
+
+// protocols holds IP protocol numbers.
+var protocols = map[string]uint8{"": 6, "TCP": 6, "UDP": 17, "SCTP": 132}
+
+// rules compiles a rule of a policy for a pod that it selects.
+func (c *compiler) rules(p *Policy, r *Rule, pod *Pod, egress bool) (out []host.PolicyRule) {
+	if out, done := c.compiled[r]; done {
+		return out
+	}
+	peers, sameForAll := c.selection(p, slices.Concat(r.From, r.To)), true
+	allow := func(proto uint8, first, last uint16) {
+		for _, group := range c.groups(peers) {
+			out = append(out, host.PolicyRule{Peers: group, Proto: proto, FirstPort: first, LastPort: last})
+		}
+	}
+	if len(r.Ports) == 0 {
+		allow(0, 0, 0)
+	}
+	for _, port := range r.Ports {
+		proto := protocols[port.Protocol]
+		number, _ := port.Port.(float64)
+		name, named := port.Port.(string)
+		switch {
+		case proto == 0:
+			c.problems[fmt.Sprintf("%s: the protocol %q is not supported", p.Key(), port.Protocol)] = true
+		case port.Port == nil:
+			allow(proto, 0, math.MaxUint16)
+		case !named:
+			allow(proto, uint16(number), max(uint16(number), port.EndPort))
+		case egress:
+			out = append(out, c.namedEgress(peers, proto, name)...)
+		default:
+			sameForAll = false
+			for _, number := range pod.portsNamed(proto, name) {
+				allow(proto, number, number)
+			}
+		}
+	}
+	if sameForAll {
+		c.compiled[r] = out
+	}
+	return out
+}
+
+// portsNamed returns the numbers of a named port. Each container can have its own.
+func (p *Pod) portsNamed(proto uint8, name string) (numbers []uint16) {
+	for _, port := range p.Ports {
+		if port.Name == name && protocols[port.Protocol] == proto {
+			numbers = append(numbers, port.ContainerPort)
+		}
+	}
+	return numbers
+}
+
+// namedEgress returns a rule for each number that a port name has in the selected pods.
+func (c *compiler) namedEgress(s *selection, proto uint8, name string) (out []host.PolicyRule) {
+	byNumber := map[uint16][]endpoint{}
+	add := func(e endpoint) {
+		for _, number := range e.portsNamed(proto, name) {
+			byNumber[number] = append(byNumber[number], e)
+		}
+	}
+	for _, e := range s.pods {
+		add(e)
+	}
+	if s.name == "" || len(s.ranges) > 0 {
+		for _, all := range c.endpoints {
+			for _, e := range all {
+				within := func(r [2]netip.Addr) bool { return !e.addr.Less(r[0]) && !r[1].Less(e.addr) }
+				if s.name == "" || slices.ContainsFunc(s.ranges, within) {
+					add(e)
+				}
+			}
+		}
+	}
+	for number, pods := range byNumber {
+		group := nameOf(s.name, proto, name, number)
+		c.out.Groups[group] = groupOf(pods)
+		out = append(out, host.PolicyRule{Peers: group, Proto: proto, FirstPort: number, LastPort: number})
+	}
+	return out
+}
+
+// selection evaluates the peers of a rule. Without peers, the selection has no name and stands for all addresses.
+func (c *compiler) selection(p *Policy, peers []Peer) *selection {
+	if len(peers) == 0 {
+		return new(selection)
+	}
+	scope := ""
+	if slices.ContainsFunc(peers, func(e Peer) bool { return e.PodSelector != nil && e.NamespaceSelector == nil }) {
+		scope = p.Namespace
+	}
+	s := &selection{name: nameOf(scope, peers)}
+	if done := c.selections[s.name]; done != nil {
+		return done
+	}
+	var spans []span
+	for _, peer := range peers {
+		if peer.IPBlock != nil {
+			more, err := peer.IPBlock.spans()
+			if spans = append(spans, more...); err != nil {
+				c.problems[fmt.Sprintf("%s: ipBlock: %v", p.Key(), err)] = true
+			}
+		}
+		s.pods = append(s.pods, c.selectPods(p.Namespace, peer)...)
+	}
+	s.ranges = union(spans)
+	c.selections[s.name] = s
+	return s
+}
+
+// selectPods returns the pods that a peer of a policy in the namespace own selects.
+func (c *compiler) selectPods(own string, peer Peer) (pods []endpoint) {
+	podMatches, namespaceMatches := peer.PodSelector.matcher(), peer.NamespaceSelector.matcher()
+	addFrom := func(namespace string) {
+		for _, e := range c.endpoints[namespace] {
+			if podMatches(e.Labels) {
+				pods = append(pods, e)
+			}
+		}
+	}
+	switch {
+	case peer.NamespaceSelector != nil:
+		for name, n := range c.namespaces {
+			if namespaceMatches(n.Labels) {
+				addFrom(name)
+			}
+		}
+	case peer.PodSelector != nil:
+		addFrom(own)
+	}
+	return pods
+}
+
+// groups adds the groups of a selection to the result, and returns their names. Ranges are named after their content
+// and so never edited, because the kernel is slow to delete intervals.
+func (c *compiler) groups(s *selection) (names []string) {
+	if s.name == "" {
+		return []string{""}
+	}
+	if len(s.pods) > 0 {
+		if _, done := c.out.Groups[s.name]; !done {
+			c.out.Groups[s.name] = groupOf(s.pods)
+		}
+		names = append(names, s.name)
+	}
+	if len(s.ranges) > 0 {
+		name := nameOf(s.ranges)
+		c.out.Groups[name], names = host.PolicyGroup{Ranges: s.ranges}, append(names, name)
+	}
+	return names
+}
+
+func groupOf(pods []endpoint) host.PolicyGroup {
+	addrs := make([]netip.Addr, len(pods))
+	for i, e := range pods {
+		addrs[i] = e.addr
+	}
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	return host.PolicyGroup{Addrs: slices.Compact(addrs)}
+}
+
+// nameOf returns a name that identifies its arguments. Tenants choose those, so it is long enough to resist a search
+// for collisions.
+func nameOf(parts ...any) string {
+	text, _ := json.Marshal(parts) // they are plain data
+	sum := sha256.Sum256(text)
+	return hex.EncodeToString(sum[:16])
+}
