@@ -39,6 +39,8 @@ type attachment struct {
 	Docker   dockerView `json:",omitzero"` // empty unless it has Networks
 	// Balance holds the fully qualified names in labelBalance.
 	Balance []string `json:",omitempty"`
+	// OneOff holds the fully qualified names that it acts as without having them: see applyOneOff.
+	OneOff []string `json:",omitempty"`
 	// WithoutDNS is set for a container with LabelWithoutDNS.
 	WithoutDNS bool   `json:",omitempty"`
 	Access     Access `json:",omitzero"`
@@ -90,6 +92,7 @@ func (a *attachment) each(domain string, f func(attachedName)) {
 		}
 	}
 	a.balancedRecords(f)
+	a.oneOffRecords(domain, f)
 	// ID.NAME is the target of SRV records, and tells all hosts which of several names is canonical.
 	main, ok := a.mainName()
 	if !ok || len(a.Offers) == 0 && !a.hasNameBesides(main) {

@@ -71,7 +71,11 @@ func (a *attachment) applySpec(t Spec, domain string) {
 	} else if t.Runtime().isWorkload() {
 		a.applyWorkload(t, domain)
 	}
+	a.applyOneOff(t.Labels, domain)
 	a.Labels = readLabels(t, a.Aliases, domain)
+	if len(a.OneOff) > 0 {
+		a.Labels = labelState{Warnings: a.Labels.Warnings}
+	}
 }
 
 // resolve builds the Spec for a Docker name or ID, netns:/path or pid:N. The container must be running.

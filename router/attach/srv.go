@@ -181,5 +181,5 @@ func (a *attachment) sameDetails(b *attachment) bool {
 		slices.Equal(a.Servers, b.Servers) && slices.Equal(a.Offers, b.Offers) &&
 		slices.Equal(a.Aliases, b.Aliases) && a.Docker.equal(b.Docker) && a.WithoutDNS == b.WithoutDNS &&
 		a.Labels.equal(b.Labels) && slices.Equal(a.Balance, b.Balance) && a.Readiness.equal(b.Readiness) &&
-		a.Access == b.Access
+		a.Access == b.Access && slices.Equal(a.OneOff, b.OneOff)
 }

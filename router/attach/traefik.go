@@ -12,9 +12,8 @@ import (
 )
 
 const (
-	traefikPrefix       = "traefik."
-	labelTraefik        = "traefik.enable"
-	labelComposeService = "com.docker.compose.service"
+	traefikPrefix = "traefik."
+	labelTraefik  = "traefik.enable"
 )
 
 // readTraefik sets the fields that describe the Traefik labels of a container with these aliases.

@@ -1,0 +1,67 @@
+package attach
+
+import (
+	"encoding/json"
+	"net/netip"
+	"slices"
+	"testing"
+
+	"weft/docker"
+)
+
+func TestOneOffContainers(t *testing.T) {
+	addr := netip.MustParsePrefix("10.32.0.1/24")
+	for _, c := range []struct {
+		oneOff  string
+		aliases []string
+		want    []string
+	}{
+		{"True", nil, []string{"api._oneoff", "web._oneoff"}},
+		{"True", []string{"web"}, []string{"api", "web"}},
+		{"False", nil, []string{"api"}},
+	} {
+		a := &attachment{Key: dockerID("c1"), Addrs: []netip.Prefix{addr}, Networks: []endpoint{{Network: "n", Addr: addr.Addr()}}}
+		a.applySpec(dockerSpec(docker.Container{
+			ID:       a.Key,
+			Networks: []docker.Network{{ID: "n", Names: c.aliases}},
+			Labels: map[string]string{
+				labelComposeService: "web", labelComposeOneOff: c.oneOff, labelBalance: "api", "traefik.enable": "true",
+			},
+		}), "weft.local")
+		var got []string
+		a.each("weft.local", func(n attachedName) {
+			if n.Addr.IsValid() {
+				got = append(got, n.FQDN[:len(n.FQDN)-len(".weft.local.")])
+			}
+		})
+		slices.Sort(got)
+		if !slices.Equal(got, c.want) {
+			t.Errorf("one-off %s with aliases %v has the names %v, want %v", c.oneOff, c.aliases, got, c.want)
+		}
+		if serves := c.oneOff == "False" || c.aliases != nil; serves != (len(a.Labels.Tags) > 0) {
+			t.Errorf("one-off %s with aliases %v publishes the tags %v", c.oneOff, c.aliases, a.Labels.Tags)
+		}
+	}
+}
+
+// Rules that release 0.3.0 has stored stay literal until they are replaced.
+func TestStoredRulesKeepTheirMeaning(t *testing.T) {
+	reload := func(x Access) (y Access) {
+		b, err := json.Marshal(x)
+		if err != nil || json.Unmarshal(b, &y) != nil {
+			t.Fatalf("cannot store %+v: %v", x, err)
+		}
+		return y
+	}
+	var old Access
+	if err := json.Unmarshal([]byte(`{"From":"label","Rules":"api.shop:80"}`), &old); err != nil {
+		t.Fatal(err)
+	}
+	labels := map[string]string{LabelAllow: "api.shop:80"}
+	if got := reload(old.withLabels(dockerID("c1"), labels)); !got.Literal || got.Rules != "api.shop:80" {
+		t.Errorf("old rules became %+v", got)
+	}
+	if got := reload(Access{}.withLabels(dockerID("c2"), labels)); got.Literal || got.Rules != "api.shop:80" {
+		t.Errorf("new rules became %+v", got)
+	}
+}
