@@ -11,6 +11,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/internal/directory"
 	"weft/router/internal/guard"
 	"weft/router/payload"
 	"weft/router/tunnel"
@@ -30,10 +31,10 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 		applied     guard.Observed // what the last pass saw; since then, the name and the role have gone
 		want        time.Duration
 	}{
-		{"nothing has changed", "api:80", guard.Observed{Names: current}, backoff},
-		{"another name has gone", "web:80", guard.Observed{Names: withAPI}, backoff},
-		{"an admitted name has gone", "api:80", guard.Observed{Names: withAPI}, 0},
-		{"a publisher has gone", "published:80", guard.Observed{Names: current, Roles: publisher}, 0},
+		{"nothing has changed", "api:80", guard.Observed{Names: directory.Directory{Table: current}}, backoff},
+		{"another name has gone", "web:80", guard.Observed{Names: directory.Directory{Table: withAPI}}, backoff},
+		{"an admitted name has gone", "api:80", guard.Observed{Names: directory.Directory{Table: withAPI}}, 0},
+		{"a publisher has gone", "published:80", guard.Observed{Names: directory.Directory{Table: current}, Roles: publisher}, 0},
 	} {
 		c.applied.Self, c.applied.Domain = r.id.ID(), r.o.Domain
 		r.guard.Adopt(guard.MakePlan(guard.Inputs{Observed: c.applied, Local: []attach.Local{{

@@ -54,7 +54,7 @@ func TestPlanClientsAndAccess(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				in.Access.Domain, in.Access.Names = "weft.local", e.Done()
+				in.Access.Domain, in.Access.Names.Table = "weft.local", e.Done()
 				c.change(in)
 			})
 			var sources []netip.Addr

@@ -180,7 +180,7 @@ func (r *Router) planInputs(v *view, largest mtus, released []netip.Addr) inputs
 
 		Clients:  clients,
 		Reserved: reserved,
-		Access:   r.guard.Observe(local, synced),
+		Access:   r.guard.Observe(local, v.Directory.Networks, synced),
 	}
 }
 

@@ -19,6 +19,9 @@ const LabelAllow = "weft.allow"
 type Access struct {
 	From  AccessOrigin
 	Rules string `json:",omitempty"` // as written; possibly malformed
+	// Literal is set for rules that release 0.3.0 has stored. Their names are never read as NAME.NETWORK, which would
+	// admit sources that the user has not asked for.
+	Literal bool `json:"-"`
 }
 
 // AccessOrigin says where a container's access rules came from.
@@ -51,9 +54,9 @@ func (x Access) withLabels(key string, labels map[string]string) Access {
 		}
 	}
 	switch {
-	case x.From == AccessFlag:
+	case x.From == AccessFlag, x.From == AccessLabel && x.Rules == strings.Join(lists, ","):
 	case lists != nil:
-		return Access{AccessLabel, strings.Join(lists, ",")}
+		return Access{From: AccessLabel, Rules: strings.Join(lists, ",")}
 	case x.From == AccessUnread, x.From == "" && runtimeOf(key) == RuntimeDocker:
 		return Access{From: AccessOpen}
 	}

@@ -233,7 +233,7 @@ func attachedTo(before *attachment, t Spec, req Request, got []ipam.Allocation, 
 		}
 	}
 	if req.Allow != nil {
-		a.Access = Access{AccessFlag, *req.Allow}
+		a.Access = Access{From: AccessFlag, Rules: *req.Allow}
 	}
 	a.applySpec(t, domain)
 	a.running = true

@@ -5,7 +5,7 @@
 //
 //	SOURCE[:PORT[-PORT]][/tcp|/udp]
 //
-// SOURCE is a mesh name, an IPv4 address or network, "published" or "*". Letter case and spaces around the parts
+// SOURCE is NAME[.NETWORK], an IPv4 address or network, "published" or "*". Letter case and spaces around the parts
 // are ignored. Ports are TCP unless the rule says otherwise, and a bare source may use every port and protocol.
 package access
 
@@ -18,8 +18,8 @@ import (
 	"strconv"
 	"strings"
 
-	"weft/dns"
 	"weft/internal/textinput"
+	"weft/router/internal/directory"
 )
 
 // Published is the source that stands for the ports that `weft expose` publishes, on any host.
@@ -40,7 +40,7 @@ const (
 // Rule allows a source to use a range of ports.
 type Rule struct {
 	Text string // as written, without spaces and in lower case
-	// Exactly one of Name and Net is set. Name is fully qualified, or Published.
+	// Exactly one of Name and Net is set. Name is Published, or fully qualified unless it may be NAME.NETWORK.
 	Name string
 	Net  netip.Prefix
 	Ports
@@ -173,25 +173,13 @@ func parseSource(text, domain string) (name string, net netip.Prefix, err error)
 	case len(text) > maxName:
 		return "", net, fmt.Errorf("the name is longer than %d characters", maxName)
 	}
-	name, err = Qualify(text, domain)
+	if name, err = directory.Qualify(text, domain); err == nil && !directory.IsLiteral(text, domain) {
+		name = text
+	}
 	return name, net, err
 }
 
 const maxName = 254 // RFC 1035, with the trailing dot
-
-// Qualify returns the fully qualified form of a mesh name, which may omit the domain or use its mirror.
-func Qualify(name, domain string) (string, error) {
-	name = strings.ToLower(name)
-	if mirror := dns.SecondDomain(domain); mirror != "" {
-		if short, ok := strings.CutSuffix(strings.TrimSuffix(name, ".")+".", "."+mirror); ok {
-			name = short + "." + domain
-		}
-	}
-	if !strings.HasSuffix(name, ".") && !strings.HasSuffix(name, "."+domain) && strings.Contains(name, ".") {
-		name += "." + domain
-	}
-	return dns.ValidName(name, domain)
-}
 
 func parseNet(text string) (netip.Prefix, error) {
 	addr, bits, hasBits := strings.Cut(text, "/")

@@ -35,7 +35,7 @@ func TestParse(t *testing.T) {
 		`"api:1/tcp"`:                  "api.weft.local. 6:1-1",
 		"api/udp":                      "api.weft.local. 17:0-65535",
 		"Api.Weft.Local.:65535":        "api.weft.local. 6:65535-65535",
-		"pod.default,my_app-1":         "pod.default.weft.local. 0:0-0; my_app-1.weft.local. 0:0-0",
+		"pod.default,my_app-1":         "pod.default 0:0-0; my_app-1.weft.local. 0:0-0",
 		"10.32.1.0 / 24:53/udp":        "10.32.1.0/24 17:53-53",
 		"10.32.1.0/24/udp,10.32.0.9":   "10.32.1.0/24 17:0-65535; 10.32.0.9/32 0:0-0",
 		"*:80,*":                       "0.0.0.0/0 6:80-80; 0.0.0.0/0 0:0-0",

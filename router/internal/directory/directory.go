@@ -43,6 +43,27 @@ func (m Match) Workloads() (all []Workload) {
 	return all
 }
 
+// Ambiguous returns the match's services as NAME.NETWORK if they are unrelated, and nil otherwise. Services are related
+// if one network has all of their containers, as when the same replicas are on several networks.
+func (m Match) Ambiguous() (services []string) {
+	type container struct{ host, id string }
+	all, most := map[container]bool{}, 0
+	for _, s := range m.Services {
+		if !s.Subnet.IsValid() {
+			continue
+		}
+		own := map[container]bool{}
+		for _, w := range s.Workloads {
+			own[container{w.Host, w.ID}], all[container{w.Host, w.ID}] = true, true
+		}
+		services, most = append(services, s.String()), max(most, len(own))
+	}
+	if most == len(all) {
+		return nil
+	}
+	return services
+}
+
 // Find returns the services that a connection to a name can reach. It follows CNAME records, wildcards and tasks.NAME.
 //
 // A name that ends in the mesh domain or in a dot is literal. Any other is literal if something has that name, and is

@@ -19,6 +19,7 @@ import (
 	"weft/router/attach"
 	"weft/router/doctor"
 	"weft/router/internal/access"
+	"weft/router/internal/directory"
 )
 
 // MethodExplain is the RPC that asks a host how it treats a connection to one of its containers. Its request and
@@ -86,7 +87,8 @@ func shorten(s string) string {
 type end struct {
 	addr   netip.Addr
 	subnet netip.Prefix // invalid if unknown
-	named  bool         // it was given by a name that rules can use
+	// service is set if it was given by a name that rules can use.
+	service directory.Service
 }
 
 // connection is what the operator has asked about.
@@ -114,10 +116,10 @@ func (g *Guard) explain(ctx context.Context, source, target string) ([]doctor.Re
 		return nil, api.BadRequest(example, "target %q: %v", target, err)
 	}
 	p, st := g.plan.Load(), g.o.State()
-	if c.sources, err = g.ends(p, st, c.source); err != nil {
+	if c.sources, err = g.ends(p, c.source, directory.Directory.Sources); err != nil {
 		return nil, err
 	}
-	targets, err := g.ends(p, st, c.target)
+	targets, err := g.ends(p, c.target, directory.Directory.Find)
 	if err != nil {
 		return nil, err
 	}
@@ -126,7 +128,7 @@ func (g *Guard) explain(ctx context.Context, source, target string) ([]doctor.Re
 	if shared := slices.DeleteFunc(slices.Clone(targets), apart); len(shared) > 0 {
 		targets = shared
 	}
-	var out []doctor.Result
+	out := doctor.At(nickname(st, g.o.Self), append(ambiguity(c.source, c.sources), ambiguity(c.target, targets)...))
 	if n := max(len(c.sources), len(targets)); n > maxExplained {
 		text := fmt.Sprintf("only the first %d of %d addresses are checked; give an address to check another",
 			maxExplained, n)
@@ -150,37 +152,42 @@ func (e end) reaches(o end) bool {
 	return (!e.subnet.IsValid() || e.subnet.Contains(o.addr)) && (!o.subnet.IsValid() || o.subnet.Contains(e.addr))
 }
 
+// finder is the method of the directory that resolves a source or a target.
+type finder func(directory.Directory, string, ...netip.Prefix) directory.Match
+
 // ends resolves an address, a mesh name, or a container of this host.
-func (g *Guard) ends(p *plan, st *mesh.State, name string) (found []end, err error) {
-	var holders []holder
+func (g *Guard) ends(p *plan, name string, find finder) (found []end, err error) {
 	if a, err := netip.ParseAddr(name); err == nil {
 		if host.VirtualRange.Contains(a) {
 			return nil, api.BadRequest("use its name, which `weft services` lists",
 				"%v is a virtual IP, and access rules apply to its replicas", a)
 		}
-		holders = []holder{{addr: a, bits: -1}}
-	} else if strings.EqualFold(name, access.Published) {
-		holders, _ = p.holders(access.Published)
-	} else if fqdn, err := access.Qualify(name, g.o.Domain); err == nil {
-		d := p.directory
-		d.table, _ = g.o.Names() // the plan follows only the names in local rules
-		holders, _ = d.holders(fqdn)
-	}
-	if len(holders) == 0 && name != "" {
-		for _, a := range g.o.Containers.Report([]string{name}) {
-			for _, addr := range a.Addresses {
-				holders = append(holders, holder{addr: addr.Addr(), bits: addr.Bits()})
+		found = []end{{addr: a}}
+	} else {
+		d := p.names
+		d.Table, _ = g.o.Names() // the plan follows only the names in local rules
+		d.Counts = p.counts
+		m := find(d, name)
+		if strings.EqualFold(name, access.Published) {
+			m = p.match(access.Published, nil)
+		}
+		for _, s := range m.Services {
+			for _, w := range s.Workloads {
+				found = append(found, end{addr: w.Addr, subnet: w.Subnet, service: s})
 			}
 		}
 	}
-	for _, h := range holders {
-		e := end{addr: h.addr, named: h.host != ""}
-		if t := p.targets[h.addr]; t != nil {
-			e.subnet = t.subnet
-		} else if h.bits >= 0 && (h.bits > 0 || st.Founding.Subnet.Contains(h.addr)) {
-			e.subnet = netip.PrefixFrom(h.addr, cmp.Or(h.bits, st.Founding.Subnet.Bits())).Masked()
+	if len(found) == 0 && name != "" {
+		for _, a := range g.o.Containers.Report([]string{name}) {
+			for _, addr := range a.Addresses {
+				found = append(found, end{addr: addr.Addr(), subnet: addr.Masked()})
+			}
 		}
-		found = append(found, e)
+	}
+	for i, e := range found {
+		if t := p.targets[e.addr]; t != nil {
+			found[i].subnet = t.subnet
+		}
 	}
 	if len(found) == 0 {
 		return nil, &api.Error{
@@ -278,12 +285,36 @@ func (c connection) results(v verdict, open string) (out []doctor.Result) {
 	return out
 }
 
-// ruleSource returns how a rule can refer to a source.
+// ruleSource returns how a rule can refer to a source, and to nothing unrelated.
 func (c connection) ruleSource(s end) string {
-	if s.named {
-		return c.source
+	switch {
+	case s.service.Name == "":
+		return s.addr.String()
+	case s.service.Network != "" && len(unrelated(c.sources)) > 0:
+		return s.service.String()
 	}
-	return s.addr.String()
+	return c.source
+}
+
+// unrelated returns the services of some ends, if they are different ones that share a name.
+func unrelated(ends []end) []string {
+	var services []directory.Service
+	for _, e := range ends {
+		if !slices.ContainsFunc(services, func(s directory.Service) bool { return s.Subnet == e.service.Subnet }) {
+			services = append(services, e.service)
+		}
+	}
+	return directory.Match{Services: services}.Ambiguous()
+}
+
+// ambiguity explains a name that means different services.
+func ambiguity(name string, ends []end) []doctor.Result {
+	services := unrelated(ends)
+	if len(services) == 0 {
+		return nil
+	}
+	text := fmt.Sprintf("%s is ambiguous, so each of these is checked: %s", name, few(services))
+	return []doctor.Result{{Check: "access", OK: true, Text: text}}
 }
 
 func withAddrs(name, addrs string) string {

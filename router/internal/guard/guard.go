@@ -21,6 +21,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/internal/directory"
 	"weft/router/internal/replicated"
 	"weft/router/payload"
 	"weft/router/report"
@@ -89,7 +90,7 @@ func (g *Guard) localRoles() (roles []payload.Role) {
 
 // Observe returns what a Guard contributes to the inputs of [MakePlan]. synced means that this router has compared
 // oplogs with another host, or has none to compare with. Calls must not be concurrent.
-func (g *Guard) Observe(local []attach.Local, synced bool) Observed {
+func (g *Guard) Observe(local []attach.Local, networks directory.Networks, synced bool) Observed {
 	switch {
 	case synced:
 		g.kept = nil
@@ -98,7 +99,8 @@ func (g *Guard) Observe(local []attach.Local, synced bool) Observed {
 	}
 	g.started = true
 	o := Observed{Self: g.o.Self, Domain: g.o.Domain, Roles: g.roles.All(g.o.State()), kept: g.kept}
-	o.Names, _ = g.o.Names()
+	o.Names.Networks = networks
+	o.Names.Table, _ = g.o.Names()
 	return o
 }
 
@@ -167,7 +169,7 @@ func (g *Guard) checkNames() <-chan struct{} {
 	table, changed := g.o.Names()
 	p := g.plan.Load()
 	for name := range p.consulted {
-		if !table.SameAt(p.table, name) {
+		if !table.SameAt(p.names.Table, name) {
 			g.o.Poke()
 			break
 		}
@@ -179,7 +181,7 @@ func (g *Guard) checkNames() <-chan struct{} {
 func (g *Guard) Guarded() map[netip.Addr]bool {
 	guarded := map[netip.Addr]bool{}
 	for _, h := range g.plan.Load().withRole(payload.RoleGuarded) {
-		guarded[h.addr] = true
+		guarded[h.Addr] = true
 	}
 	return guarded
 }

@@ -14,6 +14,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/internal/directory"
 	"weft/router/internal/replicated"
 	"weft/router/report"
 )
@@ -24,6 +25,11 @@ var (
 	addr   = netip.MustParseAddr
 	prefix = netip.MustParsePrefix
 )
+
+var networks = directory.NewNetworks(prefix("10.32.0.0/12"), []directory.Network{
+	{Name: "shop", Subnet: prefix("10.32.1.0/24")},
+	{Name: "blog", Subnet: prefix("10.32.2.0/24")},
+})
 
 // world is a Guard on the host that owns 10.32.0.0/16. Another member owns 10.33.0.0/16.
 type world struct {
@@ -43,6 +49,9 @@ func newWorld(t *testing.T) *world {
 	w := &world{table: dns.NewTable("weft.local.", nil, nil), synced: true, in: Inputs{
 		Owners: map[peer.ID][]netip.Prefix{here: {prefix("10.32.0.0/16")}, there: {prefix("10.33.0.0/16")}},
 	}}
+	e := w.table.Edit()
+	e.SetSubnet(prefix("10.32.0.0/12"))
+	w.table = e.Done()
 	w.restart(t)
 	return w
 }
@@ -65,7 +74,7 @@ func (w *world) restart(t *testing.T) {
 }
 
 func (w *world) reconcile() host.Access {
-	w.in.Observed = w.Observe(w.in.Local, w.synced)
+	w.in.Observed = w.Observe(w.in.Local, networks, w.synced)
 	p := MakePlan(w.in)
 	w.Adopt(p)
 	return p.Host()
@@ -275,4 +284,36 @@ func TestExplain(t *testing.T) {
 			t.Errorf("%s:\n got %q\nwant %q", question, got, want)
 		}
 	}
+}
+
+// onNetwork returns the record of a local container on shop or blog.
+func onNetwork(name, address string) dns.Record {
+	r := named(name, address, here)
+	r.Owner, r.Subnet = address, 24
+	return r
+}
+
+func TestNameOnANetwork(t *testing.T) {
+	w := newWorld(t)
+	w.run("db", "10.32.1.1/24", attach.AccessLabel, "api.shop:80")
+	w.in.Local[0].Addrs = append(w.in.Local[0].Addrs, prefix("10.32.2.1/24"))
+	w.add(t, onNetwork("db", "10.32.2.1"), onNetwork("api", "10.32.1.2"), onNetwork("api", "10.32.2.2"),
+		onNetwork("api._oneoff", "10.32.1.3"))
+	w.allows(t, "10.32.1.1", "10.32.1.2", "10.32.1.3")
+	w.allows(t, "10.32.2.1", "10.32.1.2", "10.32.1.3")
+
+	results, err := w.explain(t.Context(), "api", "db.blog:80")
+	if err != nil || len(results) != 2 || !strings.HasSuffix(results[0].Text, "checked: api.shop, api.blog") ||
+		!strings.HasPrefix(results[1].Try, "add api.blog:80 ") {
+		t.Errorf("doctor: %+v, %v", results, err)
+	}
+
+	w.in.Local[0].Access.Literal = true // stored by release 0.3.0
+	w.allows(t, "10.32.1.1")
+	w.in.Local[0].Access.Literal = false
+
+	w.add(t, onNetwork("api.shop", "10.32.9.9")) // on an unrelated network
+	w.allows(t, "10.32.1.1", "10.32.1.2", "10.32.1.3")
+	w.add(t, onNetwork("api.shop", "10.32.2.9"))
+	w.allows(t, "10.32.2.1", "10.32.2.9", "10.32.9.9")
 }

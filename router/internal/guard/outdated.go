@@ -14,7 +14,7 @@ func (g *Guard) Outdated() bool {
 	p := g.plan.Load()
 	table, _ := g.o.Names()
 	for name := range p.consulted {
-		if !table.SameAt(p.table, name) {
+		if !table.SameAt(p.names.Table, name) {
 			return true
 		}
 	}

@@ -5,12 +5,13 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
-	"weft/dns"
 	"weft/host"
 	"weft/peer"
 	"weft/router/attach"
 	"weft/router/internal/access"
+	"weft/router/internal/directory"
 	"weft/router/payload"
 )
 
@@ -21,7 +22,7 @@ const maxGrants = 65536
 type Observed struct {
 	Self   peer.ID
 	Domain string
-	Names  *dns.Table
+	Names  directory.Directory
 	Roles  map[peer.ID][]payload.Role
 
 	kept map[netip.Addr]inherited
@@ -45,7 +46,7 @@ func (p Plan) Host() host.Access { return p.plan.access }
 
 // MakePlan resolves and compiles the rules of the local containers. It is a pure function.
 func MakePlan(in Inputs) Plan {
-	d := directory{table: in.Names, owners: map[string][]netip.Prefix{}, roles: map[string][]payload.Role{}}
+	d := sources{names: in.Names, owners: map[string][]netip.Prefix{}, roles: map[string][]payload.Role{}}
 	for id, owned := range in.Owners {
 		d.owners[id.String()] = owned
 	}
@@ -63,7 +64,7 @@ func MakePlan(in Inputs) Plan {
 
 // plan is the immutable result of one reconciliation.
 type plan struct {
-	directory
+	sources
 	targets   map[netip.Addr]*target // the running local containers, and this host's WireGuard clients
 	access    host.Access
 	consulted map[string]bool // the DNS names on which access depends
@@ -90,16 +91,16 @@ type inherited struct {
 
 // makePlan compiles the rules of the running containers. A container in kept whose rules are unchanged keeps its
 // grants for addresses on other hosts, instead of following those hosts' names.
-func makePlan(self, domain string, d directory, local []attach.Local, kept map[netip.Addr]inherited) *plan {
-	p := &plan{directory: d, targets: map[netip.Addr]*target{}, consulted: map[string]bool{}}
-	everywhere := p.resolver(func(holder) bool { return true })
-	here := p.resolver(func(h holder) bool { return h.host == self })
+func makePlan(self, domain string, d sources, local []attach.Local, kept map[netip.Addr]inherited) *plan {
+	p := &plan{sources: d, targets: map[netip.Addr]*target{}, consulted: map[string]bool{}}
+	cache := map[lookup][]netip.Addr{}
 	grants := map[netip.Addr][]host.Grant{}
 	for _, l := range local {
 		if !l.Running {
 			continue
 		}
 		rules, problem := access.Parse(l.Access.Rules, domain)
+		everywhere, here := p.resolver(cache, l, ""), p.resolver(cache, l, self)
 		for _, a := range l.Addrs {
 			to := a.Addr()
 			t := &target{key: l.Key, subnet: a.Masked(), Access: l.Access, resolve: everywhere, problem: problem}
@@ -149,27 +150,48 @@ func (p *plan) admit(grants map[netip.Addr][]host.Grant) {
 	}
 }
 
-// resolver returns the addresses of the holders that counts selects. While the plan is made, it notes and caches
-// each name that a rule uses; later calls for those names only read.
-func (p *plan) resolver(counts func(holder) bool) access.Resolver {
-	cache := map[string][]netip.Addr{}
+// lookup is a name in a rule, with all else that its addresses depend on.
+type lookup struct{ name, subnets, host string }
+
+// resolver resolves the names in a container's rules, to the workloads on one host unless host is empty. While the plan
+// is made, it notes and caches each name that a rule uses; later calls for those names only read.
+func (p *plan) resolver(cache map[lookup][]netip.Addr, l attach.Local, host string) access.Resolver {
 	return func(name string) []netip.Addr {
-		addrs, ok := cache[name]
+		key := lookup{name: name, host: host}
+		if !strings.HasSuffix(name, ".") { // it may be NAME.NETWORK
+			key.subnets = fmt.Sprint(subnetsOf(l), l.Access.Literal)
+		}
+		addrs, ok := cache[key]
 		if ok {
 			return addrs
 		}
-		holders, consulted := p.holders(name)
-		for _, h := range holders {
-			if counts(h) {
-				addrs = append(addrs, h.addr)
+		m := p.matchFor(l, name)
+		for _, w := range m.Workloads() {
+			if host == "" || w.Host == host {
+				addrs = append(addrs, w.Addr)
 			}
 		}
-		for _, c := range consulted {
+		for _, c := range m.Consulted {
 			p.consulted[c] = true
 		}
-		cache[name] = addrs
+		cache[key] = addrs
 		return addrs
 	}
+}
+
+// matchFor returns what a name means in the rules of a container.
+func (p *plan) matchFor(l attach.Local, name string) directory.Match {
+	if l.Access.Literal && name != access.Published && !strings.HasSuffix(name, ".") {
+		name += "." + p.names.Table.Domain()
+	}
+	return p.match(name, subnetsOf(l))
+}
+
+func subnetsOf(l attach.Local) (subnets []netip.Prefix) {
+	for _, a := range l.Addrs {
+		subnets = append(subnets, a.Masked())
+	}
+	return subnets
 }
 
 // remoteRules converts the grants for single addresses on other hosts to rules. Those for networks follow from the
