@@ -57,6 +57,35 @@ func TestLoneHostsConnect(t *testing.T) {
 	}
 }
 
+// A lone host with a pending `weft connect` restarts its router when its last workload goes. A stop or reset that
+// arrives at that moment must end the successor too.
+func TestStopAndResetDuringRestart(t *testing.T) {
+	lab := newLab(t)
+	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
+	launchWithWorkload := func(h *netlab.Host) {
+		t.Helper()
+		do(t, h, "launch", "--password-file", "/run/password")
+		do(t, h, "attach", "netns:/run/netns/box")
+	}
+	for _, h := range hs {
+		if err := h.WriteFile("/run/password", []byte(password), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		boxOn(t, h)
+	}
+	launchWithWorkload(hs[1])
+	for _, command := range []string{"reset --force", "stop"} {
+		launchWithWorkload(hs[0])
+		do(t, hs[0], "connect", "host2")
+		script := weft + " detach netns:/run/netns/box; " + weft + " " + command
+		if _, stderr, err := hs[0].Run("sh", "-c", script); err != nil {
+			t.Fatalf("weft %s: %v\n%s", command, err, stderr)
+		}
+		nothingRuns(t, hs[0])
+	}
+	do(t, hs[0], "launch", "--resume")
+}
+
 // boxOn creates a network namespace on a host, and returns its path.
 func boxOn(t *testing.T, h *netlab.Host) string {
 	t.Helper()

@@ -47,17 +47,39 @@ func TestReset(t *testing.T) {
 	if len(r.IPAM.Owners) != 1 || r.IPAM.Owners[0].Nickname != "host1" {
 		t.Errorf("the space was not handed over: %+v", r.IPAM.Owners)
 	}
-	// And without a router.
-	join(t, hs[1], do(t, hs[0], "token"), hs[0].Addr().String())
-	killed(t, routerPID(t, hs[1]))
-	refused(t, hs[1], []string{"reset"}, "no router is running")
-	do(t, hs[1], "reset", "--force")
-	eventually(t, 5*time.Second, "the forced reset leaves nothing", func() error {
+
+	// Without a router, reset starts one to leave the mesh.
+	rejoin := func() {
+		t.Helper()
+		join(t, hs[1], do(t, hs[0], "token"), hs[0].Addr().String())
+		do(t, hs[1], "prime")
+	}
+	leavesNothing := func(args ...string) {
+		t.Helper()
+		do(t, hs[1], args...)
+		nothingRuns(t, hs[1])
 		if left := state(); left != clean {
-			return fmt.Errorf("%s", left)
+			t.Errorf("%v left something:\n%s\nbefore launch it was:\n%s", args, left, clean)
 		}
-		return nil
-	})
+	}
+	for _, args := range [][]string{{"reset"}, {"reset", "--force"}} {
+		rejoin()
+		killed(t, routerPID(t, hs[1]))
+		refused(t, hs[1], []string{"reset", "--no-start"}, "no router is running")
+		leavesNothing(args...)
+		says(t, hs[0], 10*time.Second, []string{"status", "ipam"}, "1048576 IPs (100.0% of total)", "(host1)")
+		if peers := do(t, hs[0], "status", "ipam"); strings.Contains(peers, "host2") {
+			t.Errorf("after %v, the host is still a member:\n%s", args, peers)
+		}
+	}
+
+	// If no peer answers, a stopped host stays stopped, until the reset is forced.
+	rejoin()
+	do(t, hs[1], "stop")
+	do(t, hs[0], "stop")
+	refused(t, hs[1], []string{"reset"}, "address space", "weft reset --force")
+	nothingRuns(t, hs[1])
+	leavesNothing("reset", "--force", "--no-start")
 }
 
 // killed kills a process and waits until it has gone, its sockets with it.

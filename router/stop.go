@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"weft/api"
@@ -23,6 +24,11 @@ import (
 // stop announces that this host is stopping, so that its names are hidden immediately, and takes the tunnels down.
 // The bridge, addresses and local traffic are unaffected.
 func (r *Router) stop(ctx context.Context) error {
+	release, err := r.holdRestart()
+	if err != nil {
+		return err
+	}
+	defer release()
 	defer r.end()
 	return r.takeDown(ctx)
 }
@@ -47,6 +53,12 @@ func (r *Router) takeDown(ctx context.Context) error {
 // Unless force is set, it fails without changes if no host can take the space. After that point it cannot be
 // undone, and problems are returned as warnings.
 func (r *Router) reset(ctx context.Context, force bool) (warn []string, err error) {
+	release, err := r.holdRestart()
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	r.awaitFirstPeer(ctx)
 	space, err := r.space.BeginReset(ctx, force)
 	if err != nil {
 		return nil, err
@@ -91,6 +103,20 @@ func (r *Router) reset(ctx context.Context, force bool) (warn []string, err erro
 	return warn, errors.Join(errs...)
 }
 
+// awaitFirstPeer gives a router that has just started the time to meet a peer, which can then learn of a departure.
+func (r *Router) awaitFirstPeer(ctx context.Context) {
+	ctx, cancel := context.WithDeadline(ctx, r.launch.began.Add(rejoinFor))
+	defer cancel()
+	_ = r.passes.Until(ctx, func() bool {
+		st := r.mesh.State()
+		return !r.hasPeers(st) ||
+			slices.ContainsFunc(st.Hosts, func(h mesh.Host) bool { return !h.Self && h.Liveness == mesh.Alive })
+	})
+}
+
+// ProcessLockFile is the file in the run directory that a router's process locks across its restarts.
+const ProcessLockFile = "process.lock"
+
 // removeFiles deletes weft's files from the state and run directories, and the directories themselves if they are
 // then empty.
 func removeFiles(o Options) error {
@@ -105,7 +131,7 @@ func removeFiles(o Options) error {
 		},
 		o.RunDir: {
 			"identity", "identity.tmp*",
-			"weft.lock", "weft.sock", ".s*", proxySocket,
+			"weft.lock", ProcessLockFile, "weft.sock", ".s*", proxySocket,
 			"router.log*", "device.log*", "device.pid*",
 			dnsArgsFile, statefile.MarkName, attach.ReservedPrefix + "*",
 		},
@@ -141,6 +167,13 @@ func StopOffline(o Options) error {
 	return errors.Join(removeDevice(o, h), h.Stop())
 }
 
+// ErrMember is returned by ResetOffline if the host has a mesh to leave, which requires a router.
+var ErrMember error = &api.Error{
+	Msg:  "no router is running, so this host's address space cannot be handed to another host",
+	Code: 409,
+	Tip:  "run `weft reset` to hand it over, or `weft reset --force --no-start` to abandon it",
+}
+
 // ResetOffline removes everything that weft created on the host when no router is running. The address space cannot
 // be handed over, so force is required unless the host is alone in its mesh.
 func ResetOffline(o Options, force bool) error {
@@ -150,11 +183,7 @@ func ResetOffline(o Options, force bool) error {
 	}
 	if _, err := os.Stat(filepath.Join(o.StateDir, tokenFile)); err == nil && !force &&
 		!alone(filepath.Join(o.StateDir, statefile.Name)) {
-		return &api.Error{
-			Msg:  "no router is running, so this host's address space cannot be handed to another host",
-			Code: 409,
-			Tip:  "run `weft launch --resume` and `weft reset` to hand it over, or `weft reset --force` to abandon it",
-		}
+		return ErrMember
 	}
 	for _, err := range attach.GiveHostsBack(filepath.Join(o.StateDir, statefile.Name)) {
 		o.Log.Warn("a container's hosts file may still contain mesh addresses", "err", err)

@@ -47,13 +47,27 @@ func (r *Router) awaitSwitch(ctx context.Context) error {
 		return nil
 	}
 	r.done.switching.Store(true)
-	r.done.connecting.Lock() // `weft connect` gets its answer first
+	r.done.connecting.Lock() // `weft connect` gets its answer first, and a stop or reset completes
 	defer r.done.connecting.Unlock()
+	if r.done.stopped.Load() {
+		return nil
+	}
 	r.space.Block(errSwitching)
 	if st := r.mesh.State(); r.maySwitch() && st.OtherMesh.Subnet != st.Founding.Subnet {
 		r.network.Remove(ctx) // the next router creates it with the new subnet
 	}
 	return ErrRestart
+}
+
+// holdRestart keeps the router from restarting until release is called, so that no successor outlives a stop or
+// reset. If the restart has begun, the caller must ask the successor instead.
+func (r *Router) holdRestart() (release func(), err error) {
+	r.done.connecting.RLock()
+	if r.done.switching.Load() {
+		r.done.connecting.RUnlock()
+		return nil, &api.Error{Err: ErrRestart, Tip: errSwitching.Tip, Code: errSwitching.Code}
+	}
+	return r.done.connecting.RUnlock, nil
 }
 
 // abandonMesh makes the state that of a host which waits to join its targets. All parts have stopped. If

@@ -59,10 +59,15 @@ func (a *app) serve(
 	log *slog.Logger,
 	started func(greeting []string) error,
 ) error {
+	unlock, err := lockAsRouter(ctx, c.Options.RunDir)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	adapting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go idle.Run(adapting, runtime.GOMAXPROCS(0))
-	err := a.serveMesh(ctx, c, log, started)
+	err = a.serveMesh(ctx, c, log, started)
 	if _, ok := errors.AsType[*router.WrongSecretError](err); !ok || c.Options.LiteralPassword == "" {
 		return err
 	}

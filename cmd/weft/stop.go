@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
 	"weft/api"
 	"weft/router"
@@ -39,39 +40,9 @@ If no router is running, the command cleans up after the last one.`,
 	return a.socketFlags(cmd)
 }
 
-func newResetCmd(a *app) *cobra.Command {
-	var stateDir string
-	var in struct {
-		Force bool `json:"force"`
-	}
-	cmd := &cobra.Command{
-		Use:   "reset [--force]",
-		Short: "Leave the mesh and remove all weft state from this host",
-		Long: `Transfers this host's address ranges to another member, then removes all
-interfaces, rules, routes and files that weft created, including the host's
-identity. It does not ask for confirmation. Run it before you uninstall weft.
-
-With --force, it continues even if no host can take the ranges, or if this host's
-state may be stale. The ranges are then unusable until weft rmpeer reclaims them.`,
-		Example: "  weft reset",
-		Args:    args(0, 0, "no arguments"),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			err := a.shutdown(cmd.Context(), "reset", in, stateDir, func(o router.Options) error {
-				return a.resetOffline(o, in.Force)
-			})
-			if err == nil {
-				fmt.Fprintln(a.stderr, "weft: nothing of weft is left on this host")
-			}
-			return err
-		},
-	}
-	cmd.Flags().BoolVar(&in.Force, "force", false, "reset even if no host can take over the address ranges")
-	cmd.Flags().StringVar(&stateDir, "state-dir", router.DefaultStateDir, "directory of the router's state")
-	return a.socketFlags(cmd)
-}
-
 // shutdown sends a stop or reset request and waits for the router to exit, so that an immediate launch succeeds.
-// If no router is running, it calls offline instead.
+// If no router is running, it calls offline instead. A router that is starting, restarting or exiting counts as
+// neither, and is waited for.
 func (a *app) shutdown(
 	ctx context.Context,
 	command string,
@@ -79,40 +50,67 @@ func (a *app) shutdown(
 	stateDir string,
 	offline func(router.Options) error,
 ) error {
-	c := a.client()
-	p, err := c.Process(ctx)
-	withoutRouter := func() error {
-		if err := a.needRoot(command); err != nil {
+	for deadline := time.Now().Add(endTimeout); ; {
+		err := a.requestAndWait(ctx, command, in)
+		if errors.Is(err, api.ErrNotRunning) {
+			err = a.withoutRouter(ctx, command, stateDir, offline)
+		}
+		restarting := err != nil && err.Error() == router.ErrRestart.Error() // the API carries only the text
+		if !restarting && !errors.Is(err, errLocked) && !errors.Is(err, api.ErrHungUp) {
 			return err
 		}
-		if err := a.endRestarts(ctx); err != nil {
+		if time.Now().After(deadline) {
+			return fail("`weft doctor` shows what it is doing",
+				"a router is running, but has not accepted the %s within %v: %w", command, endTimeout, err)
+		}
+		if err := sleep(ctx, lockPoll); err != nil {
 			return err
 		}
-		o := router.Options{Version: version, RunDir: a.runDir, StateDir: stateDir}
-		if err := offline(o); err != nil {
-			return err
-		}
-		fmt.Fprintln(a.stderr, "weft: no router was running")
-		return nil
 	}
-	if errors.Is(err, api.ErrNotRunning) {
-		return withoutRouter()
+}
+
+// withoutRouter calls offline while no router can start. It returns errLocked if there is one after all.
+func (a *app) withoutRouter(ctx context.Context, command, stateDir string, offline func(router.Options) error) error {
+	if err := a.needRoot(command); err != nil {
+		return err
 	}
+	if err := a.endRestarts(ctx); err != nil {
+		return err
+	}
+	unlock, err := lockProcess(a.runDir, unix.LOCK_EX)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if err := offline(router.Options{Version: version, RunDir: a.runDir, StateDir: stateDir}); err != nil {
+		return err
+	}
+	fmt.Fprintln(a.stderr, "weft: no router was running")
+	return nil
+}
+
+// request sends a stop or reset request, and prints the warnings in the response.
+func (a *app) request(ctx context.Context, command string, in any) error {
+	var raw json.RawMessage
+	if err := a.client().Do(ctx, "POST", "/"+command, in, &raw); err != nil {
+		return err
+	}
+	a.warn(raw)
+	return nil
+}
+
+// requestAndWait is request, followed by the exit of the router's process.
+func (a *app) requestAndWait(ctx context.Context, command string, in any) error {
+	p, err := a.client().Process(ctx)
 	if err != nil {
 		return err
 	}
 	defer p.Close()
-	var raw json.RawMessage
-	err = c.Do(ctx, "POST", "/"+command, in, &raw)
-	wait, cancel := context.WithTimeout(ctx, endTimeout)
-	defer cancel()
-	if (errors.Is(err, api.ErrHungUp) || errors.Is(err, api.ErrNotRunning)) && p.Wait(wait) == nil {
-		return withoutRouter() // it was killed: finish the job offline
-	}
-	if err != nil {
+	if err := a.request(ctx, command, in); err != nil {
 		return err
 	}
-	a.warn(raw)
+	wait, cancel := context.WithTimeout(ctx, endTimeout)
+	defer cancel()
 	gone := p.Wait
 	if inImage() {
 		gone = a.waitGone

@@ -1,0 +1,80 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"weft/router"
+)
+
+// A router has neither its socket nor its own lock while it starts or restarts itself, so their absence does not
+// prove that there is none. Its process therefore holds a shared lock on RUN-DIR/process.lock throughout, and
+// `weft stop` and `weft reset` hold the lock exclusively while they work without a router.
+
+// lockPoll is the interval between attempts to get the process lock or to reach a router that holds it.
+const lockPoll = 50 * time.Millisecond
+
+// errLocked means that another process holds the process lock.
+var errLocked = errors.New("another weft process is using the run directory")
+
+// lockProcess takes the process lock without waiting. how is unix.LOCK_SH or unix.LOCK_EX.
+func lockProcess(runDir string, how int) (unlock func(), err error) {
+	_, err = os.Stat(runDir)
+	created := err != nil
+	if err := os.MkdirAll(runDir, 0o755); err != nil {
+		return nil, fmt.Errorf("create the run directory: %w", err)
+	}
+	path := filepath.Join(runDir, router.ProcessLockFile)
+	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("lock the run directory: %w", err)
+	}
+	take := func(how int) bool { // a lock on a removed file excludes nothing
+		return unix.Flock(int(f.Fd()), how|unix.LOCK_NB) == nil &&
+			sameFile(path, fmt.Sprintf("/proc/self/fd/%d", f.Fd()))
+	}
+	if !take(how) {
+		f.Close()
+		return nil, errLocked
+	}
+	return func() {
+		if take(unix.LOCK_EX) { // this is the last holder
+			os.Remove(path)
+			if created && how == unix.LOCK_EX {
+				os.Remove(runDir) // fails unless it is empty
+			}
+		}
+		f.Close()
+	}, nil
+}
+
+// lockAsRouter takes the process lock for a router. It waits for a stop or reset that is in progress.
+func lockAsRouter(ctx context.Context, runDir string) (unlock func(), err error) {
+	for deadline := time.Now().Add(endTimeout); ; {
+		if unlock, err = lockProcess(runDir, unix.LOCK_SH); !errors.Is(err, errLocked) {
+			return unlock, err
+		}
+		if time.Now().After(deadline) {
+			return nil, fail("launch again when it has finished", "weft stop or weft reset is still running")
+		}
+		if err := sleep(ctx, lockPoll); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// sleep waits for d, or returns the error of ctx.
+func sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(d):
+		return nil
+	}
+}

@@ -1,0 +1,160 @@
+package main
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"weft/router"
+)
+
+// handoverLimit is how long `weft reset` may run a router of its own.
+const handoverLimit = 45 * time.Second
+
+// resetRequest is the body of POST /reset.
+type resetRequest struct {
+	Force bool `json:"force"`
+}
+
+func newResetCmd(a *app) *cobra.Command {
+	var stateDir string
+	var force, noStart bool
+	cmd := &cobra.Command{
+		Use:   "reset [--force]",
+		Short: "Leave the mesh and remove all weft state from this host",
+		Long: `Transfers this host's address ranges to another member, then removes all
+interfaces, rules, routes and files that weft created, including the host's
+identity. It does not ask for confirmation. Run it before you uninstall weft.
+
+If no router is running, it starts one for at most 45 seconds to transfer the
+ranges and announce the departure. On a copy of another host's disk, prevent that
+with --force --no-start: the copy would leave the mesh in the original's name.
+
+With --force, it continues even if no host can take the ranges, or if this host's
+state may be stale. The ranges are then unusable until weft rmpeer reclaims them.`,
+		Example: "  weft reset",
+		Args:    args(0, 0, "no arguments"),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			err := a.reset(cmd.Context(), stateDir, force, noStart)
+			if err == nil {
+				fmt.Fprintln(a.stderr, "weft: nothing of weft is left on this host")
+			}
+			return err
+		},
+	}
+	cmd.Flags().BoolVar(&force, "force", false, "reset even if no host can take over the address ranges")
+	cmd.Flags().BoolVar(&noStart, "no-start", false, "do not start a router to leave the mesh if none is running")
+	cmd.Flags().StringVar(&stateDir, "state-dir", router.DefaultStateDir, "directory of the router's state")
+	return a.socketFlags(cmd)
+}
+
+// reset has the running router reset the host. Without one, it starts a router if there is a mesh to leave, and
+// otherwise removes everything itself.
+func (a *app) reset(ctx context.Context, stateDir string, force, noStart bool) error {
+	attempt := func(mayStart bool) error {
+		return a.shutdown(ctx, "reset", resetRequest{force}, stateDir, func(o router.Options) error {
+			if mayStart { // even with --force, a member tries to leave properly first
+				if err := a.resetOffline(o, false); err == nil || !force || errors.Is(err, router.ErrMember) {
+					return err
+				}
+			}
+			return a.resetOffline(o, force)
+		})
+	}
+	err := attempt(!noStart)
+	if noStart || !errors.Is(err, router.ErrMember) {
+		return err
+	}
+	fmt.Fprintln(a.stderr, "weft: no router is running: starting one to hand over this host's addresses")
+	if err = a.resetWithOwnRouter(ctx, stateDir, force); err == nil || !force || ctx.Err() != nil {
+		return err
+	}
+	fmt.Fprintf(a.stderr, "weft: warning: %v; the other hosts keep this one as a dead member "+
+		"until you run `weft rmpeer` on one of them\n", err)
+	return attempt(false)
+}
+
+// resetWithOwnRouter resumes the last launch in a child process, and has that router reset the host. The child
+// does not outlive this call. If the reset fails, a host that was stopped is stopped again.
+func (a *app) resetWithOwnRouter(parent context.Context, stateDir string, force bool) error {
+	ctx, cancel := context.WithTimeout(parent, handoverLimit)
+	defer cancel()
+	_, noTunnel := net.InterfaceByName(tunnelLink)
+	end, err := a.startOwnRouter(ctx, stateDir)
+	if err == nil {
+		// Only an ordinary reset waits for another host to confirm this host's state, which a handover requires.
+		if err = a.request(ctx, "reset", resetRequest{}); err != nil && force {
+			err = a.request(ctx, "reset", resetRequest{Force: true})
+		}
+		if err != nil && noTunnel != nil {
+			stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), giveUpTimeout)
+			defer cancel()
+			err = errors.Join(err, a.request(stop, "stop", nil))
+		}
+		end()
+	}
+	if err != nil && parent.Err() == nil && ctx.Err() != nil {
+		return fail(abandonHint, "this host could not leave the mesh within %v", handoverLimit)
+	}
+	return err
+}
+
+const abandonHint = "to abandon this host's address space: weft reset --force"
+
+// startOwnRouter returns once the router has met its peers or has found them unreachable. end terminates it.
+func (a *app) startOwnRouter(ctx context.Context, stateDir string) (end func(), err error) {
+	exe, err := os.Executable()
+	if err != nil {
+		return nil, fmt.Errorf("locate the weft executable: %w", err)
+	}
+	var log bytes.Buffer
+	life, kill := context.WithCancel(context.WithoutCancel(ctx))
+	child := exec.CommandContext(life, exe, "launch", "--foreground", "--resume", "--json", "--log-level=error",
+		"--state-dir", stateDir, "--run-dir", a.runDir, "--http-addr=", "--metrics-addr=", "--no-port-mapping")
+	child.Args[0], child.Env, child.Stderr = os.Args[0], childEnviron(os.Environ()), &log
+	child.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
+	child.Cancel = func() error { return child.Process.Signal(syscall.SIGTERM) }
+	child.WaitDelay = giveUpTimeout
+	greeting, err := child.StdoutPipe()
+	if err == nil {
+		err = child.Start()
+	}
+	if err != nil {
+		kill()
+		return nil, fmt.Errorf("start a router: %w", err)
+	}
+	end = func() {
+		kill()
+		_ = child.Wait() // its log has the error
+	}
+	stop := context.AfterFunc(ctx, func() { greeting.Close() })
+	defer stop()
+	if _, err := bufio.NewReader(greeting).ReadByte(); err != nil {
+		end()
+		why := cmp.Or(ctx.Err(), errors.New(errorsIn(log.String())))
+		return nil, fail(abandonHint, "cannot start a router to leave the mesh: %w", why)
+	}
+	return end, nil
+}
+
+// errorsIn extracts the error messages from the output of a weft command.
+func errorsIn(output string) string {
+	var found []string
+	for _, line := range lines(output) {
+		if message, ok := strings.CutPrefix(line, "weft: error: "); ok {
+			found = append(found, message)
+		}
+	}
+	return cmp.Or(strings.Join(found, "; "), "it exited during startup")
+}
