@@ -67,6 +67,8 @@ type Local struct {
 	Veth  string         // VethName of its key; need not exist yet
 	Addrs []netip.Prefix // its addresses, each with its subnet's length
 	MAC   string         // as in Port
+	// NetNS is as in Port. Without it, its open connections may stall or bypass its first access rules.
+	NetNS string
 	// UnicastOnly keeps the multicast and broadcast of other containers from it.
 	UnicastOnly bool
 }

@@ -48,6 +48,7 @@ type Host struct {
 	sysctls       sysctls
 	statefulChain string // another firewall's chain that may need conntrack for DNS
 	oneTable      bool   // the kernel has no policy rules, and so no tables but the main one
+	noTimeouts    bool   // the kernel has no conntrack timeout policies
 
 	hairpins  map[string]bool // ports that need hairpin mode; nil before the first Set
 	applied   *Config         // of the last Set; nil before it, and after Stop or Remove
@@ -74,6 +75,10 @@ func (h *Host) Set(c Config) error {
 
 func (h *Host) setLocked(c Config) error {
 	c.Local, c.balancing = slices.Clone(c.Local), h.balancing
+	if containers := h.newlyGuarded(c); len(containers) > 0 {
+		h.adoptConnections(containers)
+		defer h.adoptConnections(containers) // those that were opened meanwhile
+	}
 	h.applied = &c
 	if done, err := h.setLocal(c); done || err != nil {
 		return err
@@ -96,7 +101,10 @@ func (h *Host) setAll(c Config) error {
 	c.own, h.cache.own = own, own
 	do(h.setHostRoutes(inTables(c.unreachable(), own), c.DNS, onlyUnreachable))
 	free, _, _ := h.untracked(c) // asked again below
+	do(h.setTimeouts(c)) // before any connection is tracked
 	do(h.setTables(c, free))
+	_, err = h.prunePins(c)
+	do(err)
 	do(h.setBridge(c))
 	do(h.setNeighbours(c))
 	do(h.setHairpins(c))
@@ -141,12 +149,13 @@ func (h *Host) Remove() error {
 
 // Stop deletes the tunnel interface and releases the mesh prefixes for the host's own traffic, which follows the
 // host's other routes again. For containers the prefixes stay unreachable, so that their traffic cannot leave
-// unencrypted. Set undoes Stop.
+// unencrypted, and virtual IPs use only local replicas. Set undoes Stop.
 func (h *Host) Stop() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.applied, h.cache.config = nil, nil
-	return errors.Join(deleteLink(Tunnel), deleteLink(hostLink), h.leaveToContainers(), openToHost(), h.hold.remove())
+	return errors.Join(deleteLink(Tunnel), deleteLink(hostLink), h.keepLocalReplicas(), h.leaveToContainers(),
+		openToHost(), h.hold.remove())
 }
 
 // AddWireGuard creates a kernel WireGuard interface. The error matches errors.ErrUnsupported if the kernel lacks

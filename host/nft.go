@@ -40,19 +40,19 @@ func (c *Config) tables(free []dnsListener) []table {
 func (h *Host) setTables(c Config, free []dnsListener) error {
 	var errs []error
 	for _, t := range c.tables(free) {
-		conn := newNft()
-		have, err := t.read(conn)
-		if err != nil {
-			errs = append(errs, fmt.Errorf("read table %s: %w", t.name(), err))
-			continue
-		}
-		_, err = h.writeTable(conn, t, have)
-		errs = append(errs, err)
-	}
-	if errors.Join(errs...) == nil {
-		h.policy = c.Policy
+		errs = append(errs, h.setTable(t))
 	}
 	return errors.Join(errs...)
+}
+
+func (h *Host) setTable(t table) error {
+	conn := newNft()
+	have, err := t.read(conn)
+	if err != nil {
+		return fmt.Errorf("read table %s: %w", t.name(), err)
+	}
+	_, err = h.writeTable(conn, t, have)
+	return err
 }
 
 func (h *Host) writeTable(conn *nftables.Conn, t table, have kernelTable) (changed bool, err error) {

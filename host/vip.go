@@ -2,14 +2,12 @@ package host
 
 import (
 	"encoding/binary"
-	"fmt"
 	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
-	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 )
 
@@ -23,12 +21,27 @@ type Service struct {
 	Backends []netip.Addr
 	// Others are the remaining replicas, such as draining ones. Their open TCP connections continue.
 	Others []netip.Addr
+	// Affinity keeps each client on one replica while that is among Backends or Standby.
+	Affinity bool
+	// Standby are those of Others that are as healthy as Backends, but exceed MaxBackends.
+	Standby []netip.Addr
 }
 
 // balancing is the immutable result of a call of SetServices. Nil means that there are no services.
 type balancing struct {
 	services []Service
 	replicas []netip.Addr // of all services
+}
+
+func newBalancing(services []Service) *balancing {
+	if len(services) == 0 {
+		return nil
+	}
+	b := &balancing{services: services}
+	for _, s := range services {
+		b.replicas = append(append(b.replicas, s.Backends...), s.Others...)
+	}
+	return b
 }
 
 func (b *balancing) tracked() []netip.Addr {
@@ -40,20 +53,15 @@ func (b *balancing) tracked() []netip.Addr {
 
 // sameRules reports whether two states differ only in set elements.
 func (b *balancing) sameRules(o *balancing) bool {
-	return (b == nil) == (o == nil) && (len(b.tracked()) == 0) == (len(o.tracked()) == 0)
+	return (b == nil) == (o == nil) && (len(b.tracked()) == 0) == (len(o.tracked()) == 0) &&
+		b.usesAffinity() == o.usesAffinity()
 }
 
 // SetServices replaces the virtual IPs. They must be sorted by address and not be modified afterwards. It is separate
 // from Set so that a replica need not wait for a reconciliation. Before the first Set and after Stop, it only records
 // them, and after an error the next Set retries.
 func (h *Host) SetServices(services []Service) error {
-	var b *balancing
-	if len(services) > 0 {
-		b = &balancing{services: services}
-		for _, s := range services {
-			b.replicas = append(append(b.replicas, s.Backends...), s.Others...)
-		}
-	}
+	b := newBalancing(services)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.balancing = b
@@ -79,8 +87,12 @@ func (c *Config) serviceTable() table {
 	for n := uint32(MaxBackends); n > 0; n-- {
 		pick = append(pick, newRule("", toRandomBackend(n)))
 	}
-	t := serviceSets(c.balancing.services, c.localReplicas())
-	t.chains = []chain{
+	t := c.serviceSets(c.balancing.services)
+	if c.balancing.usesAffinity() {
+		t.sets, t.chains = append(t.sets, pinMap()), []chain{pinChain()}
+		pick = slices.Insert(pick, 0, newRule("", addrIn(daddr, setAffinity), jump("pin")))
+	}
+	t.chains = slices.Concat(t.chains, invalidSegmentChains(), []chain{
 		{
 			name:     "prerouting",
 			nat:      true,
@@ -97,14 +109,27 @@ func (c *Config) serviceTable() table {
 			// A container would drop a packet from its own address.
 			rules: []rule{newRule("hairpin", pairIn(saddr, daddr, setSelf), natTo(expr.NATTypeSourceNAT, Gateway))},
 		},
-	}
+	})
 	return t
 }
 
 var emptyServiceTable = table{family: nftables.TableFamilyINet, suffix: "services"}
 
-// serviceSets returns the service table without its chains.
-func serviceSets(services []Service, local []netip.Addr) table {
+// serviceSets returns the sets of the service table that weft fills, for some of the services.
+func (c *Config) serviceSets(services []Service) table {
+	self := newSet(setSelf, false, nftables.TypeIPAddr, nftables.TypeIPAddr)
+	for _, a := range c.localReplicas() {
+		self.put(nftables.SetElement{Key: slices.Concat(a.AsSlice(), a.AsSlice())})
+	}
+	t := emptyServiceTable
+	t.sets = []set{backendMap(services), self}
+	if c.balancing.usesAffinity() {
+		t.sets = append(t.sets, affinitySet(services))
+	}
+	return t
+}
+
+func backendMap(services []Service) set {
 	backends := newSet(mapBackends, false, nftables.TypeIPAddr, nftables.TypeMark)
 	backends.data = nftables.TypeIPAddr
 	for _, s := range services {
@@ -113,13 +138,7 @@ func serviceSets(services []Service, local []netip.Addr) table {
 			backends.put(nftables.SetElement{Key: key, Val: b.AsSlice()})
 		}
 	}
-	self := newSet(setSelf, false, nftables.TypeIPAddr, nftables.TypeIPAddr)
-	for _, a := range local {
-		self.put(nftables.SetElement{Key: slices.Concat(a.AsSlice(), a.AsSlice())})
-	}
-	t := emptyServiceTable
-	t.sets = []set{backends, self}
-	return t
+	return backends
 }
 
 // toRandomBackend applies DNAT to the backend with a random index below n, if the destination has one.
@@ -150,18 +169,23 @@ func (h *Host) changeServices(was, c Config) (written uint32, err error) {
 		return 0, nil
 	}
 	old, now := was.balancing.services, c.balancing.services
-	before := serviceSets(changedServices(old, now), was.localReplicas())
-	changed, err := h.writeTable(newNft(), serviceSets(changedServices(now, old), c.localReplicas()), before.kernel())
-	return uint32(boolInt(changed)), err
+	before, after := changedServices(old, now), changedServices(now, old)
+	changed, err := h.writeTable(newNft(), c.serviceSets(after), was.serviceSets(before).kernel())
+	if err != nil || !slices.ContainsFunc(before, hasAffinity) {
+		return uint32(boolInt(changed)), err
+	}
+	pruned, err := h.prunePins(c)
+	return uint32(boolInt(changed) + boolInt(pruned)), err
 }
 
-// changedServices returns the services of a that have other backends in b, or are missing there.
+// changedServices returns the services of a that are balanced differently in b, or are missing there.
 func changedServices(a, b []Service) (out []Service) {
 	for _, s := range a {
 		for len(b) > 0 && b[0].Addr.Less(s.Addr) {
 			b = b[1:]
 		}
-		if len(b) == 0 || b[0].Addr != s.Addr || !slices.Equal(b[0].Backends, s.Backends) {
+		if len(b) == 0 || b[0].Addr != s.Addr || b[0].Affinity != s.Affinity ||
+			!slices.Equal(b[0].Backends, s.Backends) || !slices.Equal(b[0].Standby, s.Standby) {
 			out = append(out, s)
 		}
 	}
@@ -207,25 +231,4 @@ func (h *Host) resetPolicy(local netlink.Rule) []netlink.Rule {
 	}
 	local.Src = ipNet(VirtualRange)
 	return []netlink.Rule{local}
-}
-
-// ForgetFlows deletes the conntrack entries of UDP flows and unanswered TCP connection attempts through a virtual IP
-// whose backend is stale. Their next packet then picks another backend. It may be called concurrently with any method.
-func (h *Host) ForgetFlows(stale func(virtual, backend netip.Addr) bool) error {
-	if _, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, staleFlows(stale)); err != nil {
-		return fmt.Errorf("delete conntrack entries: %w", err)
-	}
-	return nil
-}
-
-type staleFlows func(virtual, backend netip.Addr) bool
-
-// MatchConntrackFlow implements netlink.CustomConntrackFilter.
-func (stale staleFlows) MatchConntrackFlow(f *netlink.ConntrackFlow) bool {
-	tcp, isTCP := f.ProtoInfo.(*netlink.ProtoInfoTCP)
-	if f.Forward.Protocol != unix.IPPROTO_UDP && (!isTCP || tcp.State != nl.TCP_CONNTRACK_SYN_SENT) {
-		return false
-	}
-	virtual, backend := addrOf(f.Forward.DstIP).Unmap(), addrOf(f.Reverse.SrcIP).Unmap()
-	return VirtualRange.Contains(virtual) && stale(virtual, backend)
 }

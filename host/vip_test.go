@@ -88,22 +88,30 @@ func (s *space) replies(network, addr string, n int) map[string]int {
 	return counts
 }
 
-// serve sets one service. If only its replicas change, that must not need a full Set.
 func (h *testHost) serve(backends, others []netip.Addr) {
 	h.t.Helper()
+	h.setService(Service{Addr: netip.MustParseAddr(testVIP), Backends: backends, Others: others})
+}
+
+// setService sets one service. If only its replicas change, that must not need a full Set.
+func (h *testHost) setService(s Service) {
+	h.t.Helper()
 	h.in(func() {
-		was := *h.h.applied
-		was.balancing, h.h.cache.config = h.h.balancing, &was // as while Watch runs
-		h.h.cache.rules, _ = generation()
-		if err := h.h.SetServices([]Service{{netip.MustParseAddr(testVIP), backends, others}}); err != nil {
+		restarted := h.h.applied == nil
+		if !restarted {
+			was := *h.h.applied
+			was.balancing, h.h.cache.config = h.h.balancing, &was // as while Watch runs
+			h.h.cache.rules, _ = generation()
+		}
+		if err := h.h.SetServices([]Service{s}); err != nil {
 			h.t.Error(err)
 		}
 		before, _ := generation()
 		if err := h.h.Set(h.c); err != nil {
 			h.t.Error(err)
 		}
-		if after, _ := generation(); after != before {
-			h.t.Errorf("Set changed the firewall after SetServices with %v and %v", backends, others)
+		if after, _ := generation(); after != before && !restarted {
+			h.t.Errorf("Set changed the firewall after SetServices with %v", s)
 		}
 	})
 }

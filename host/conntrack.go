@@ -1,0 +1,84 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+)
+
+// connection is a TCP connection over IPv4, as its client addresses it.
+type connection struct{ client, server netip.AddrPort }
+
+func (c connection) reversed() connection { return connection{c.server, c.client} }
+
+// connectionOf returns the original direction of a conntrack entry.
+func connectionOf(f *netlink.ConntrackFlow) connection {
+	return connection{
+		client: netip.AddrPortFrom(addrOf(f.Forward.SrcIP).Unmap(), f.Forward.SrcPort),
+		server: netip.AddrPortFrom(addrOf(f.Forward.DstIP).Unmap(), f.Forward.DstPort),
+	}
+}
+
+// idleTimeout is the kernel's default for nf_conntrack_tcp_timeout_established.
+const idleTimeout = 5 * 24 * time.Hour
+
+// track creates a conntrack entry without NAT, unless either direction has one. state is one of nl.TCP_CONNTRACK_*.
+// netlink.ConntrackCreate cannot set the flags that this needs.
+func (c connection) track(state uint8, timeout time.Duration) error {
+	// From linux/netfilter/nf_conntrack_common.h and nf_conntrack_tcp.h.
+	const seenReply, assured, confirmed = 1 << 1, 1 << 2, 1 << 3
+	const closeInit, beLiberal = 1 << 2, 1 << 3
+
+	flags := byte(beLiberal) // the sequence numbers and window scales are unknown
+	if state == nl.TCP_CONNTRACK_CLOSE {
+		flags |= closeInit // a new connection from the same port replaces the entry
+	}
+	info := nl.NewRtAttr(unix.NLA_F_NESTED|nl.CTA_PROTOINFO, nil)
+	tcp := info.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_PROTOINFO_TCP, nil)
+	tcp.AddRtAttr(nl.CTA_PROTOINFO_TCP_STATE, []byte{state})
+	tcp.AddRtAttr(nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, []byte{flags, flags}) // value and mask
+	tcp.AddRtAttr(nl.CTA_PROTOINFO_TCP_FLAGS_REPLY, []byte{flags, flags})
+
+	req := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_CTNETLINK<<8|nl.IPCTNL_MSG_CT_NEW,
+		unix.NLM_F_ACK|unix.NLM_F_CREATE|unix.NLM_F_EXCL)
+	req.AddData(&nl.Nfgenmsg{NfgenFamily: unix.AF_INET})
+	req.AddData(c.tuple(nl.CTA_TUPLE_ORIG))
+	req.AddData(c.reversed().tuple(nl.CTA_TUPLE_REPLY))
+	req.AddData(nl.NewRtAttr(nl.CTA_STATUS, nl.BEUint32Attr(seenReply|assured|confirmed)))
+	req.AddData(nl.NewRtAttr(nl.CTA_TIMEOUT, nl.BEUint32Attr(uint32(timeout/time.Second))))
+	req.AddData(info)
+	if _, err := req.Execute(unix.NETLINK_NETFILTER, 0); err != nil && !errors.Is(err, unix.EEXIST) {
+		return fmt.Errorf("create the conntrack entry from %v to %v: %w", c.client, c.server, err)
+	}
+	return nil
+}
+
+func (c connection) tuple(kind int) *nl.RtAttr {
+	tuple := nl.NewRtAttr(unix.NLA_F_NESTED|kind, nil)
+	ip := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_IP, nil)
+	ip.AddRtAttr(nl.CTA_IP_V4_SRC, c.client.Addr().AsSlice())
+	ip.AddRtAttr(nl.CTA_IP_V4_DST, c.server.Addr().AsSlice())
+	proto := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_PROTO, nil)
+	proto.AddRtAttr(nl.CTA_PROTO_NUM, []byte{unix.IPPROTO_TCP})
+	proto.AddRtAttr(nl.CTA_PROTO_SRC_PORT, portBytes(int(c.client.Port())))
+	proto.AddRtAttr(nl.CTA_PROTO_DST_PORT, portBytes(int(c.server.Port())))
+	return tuple
+}
+
+// deleteFlows deletes the IPv4 conntrack entries that match.
+func deleteFlows(match func(*netlink.ConntrackFlow) bool) error {
+	if _, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, flowFilter(match)); err != nil {
+		return fmt.Errorf("delete conntrack entries: %w", err)
+	}
+	return nil
+}
+
+type flowFilter func(*netlink.ConntrackFlow) bool
+
+// MatchConntrackFlow implements netlink.CustomConntrackFilter.
+func (match flowFilter) MatchConntrackFlow(f *netlink.ConntrackFlow) bool { return match(f) }

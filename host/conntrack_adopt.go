@@ -1,0 +1,135 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+)
+
+// Conntrack takes whichever end of an untracked connection sends next for its client. Access rules depend on that
+// direction, so a container's open TCP connections get their entries from its sockets when it is first guarded.
+
+// newlyGuarded returns the containers that c guards for the first time and that may have connections, each with only
+// those addresses. mu is held.
+func (h *Host) newlyGuarded(c Config) (out []Local) {
+	if !c.Access.inUse() || h.applied != nil && slices.Equal(h.applied.Access.Guarded, c.Access.Guarded) {
+		return nil
+	}
+	var fresh []netip.Addr
+	if h.applied == nil {
+		fresh = without(c.Access.Guarded, guardedInKernel())
+	} else {
+		fresh = slices.DeleteFunc(without(c.Access.Guarded, h.applied.Access.Guarded), func(a netip.Addr) bool {
+			return !hasLocal(h.applied.Local, a) // it is just being attached
+		})
+	}
+	for _, l := range c.Local {
+		l.Addrs = slices.DeleteFunc(slices.Clone(l.Addrs), func(p netip.Prefix) bool {
+			return !slices.Contains(fresh, p.Addr())
+		})
+		if len(l.Addrs) > 0 && l.NetNS != "" {
+			out = append(out, l)
+		}
+	}
+	return out
+}
+
+// guardedInKernel returns the addresses that an earlier process has guarded.
+func guardedInKernel() (out []netip.Addr) {
+	s := addrSet(setGuarded, nil).kernel(table{family: nftables.TableFamilyINet}.id())
+	elements, _ := newNft().GetSetElements(s) // the set exists only while it is in use
+	for _, e := range elements {
+		out = append(out, addrOf(e.Key))
+	}
+	return out
+}
+
+// adoptConnections gives the containers' mesh connections conntrack entries in the direction in which they were
+// opened. It only logs errors, because they must not keep the rules from being applied.
+func (h *Host) adoptConnections(containers []Local) {
+	var errs []error
+	open := map[connection]bool{}
+	for _, l := range containers {
+		if err := RunInside(l.NetNS, func() error { return listConnections(l.Addrs, open) }); !isGone(err) {
+			errs = append(errs, err)
+		}
+	}
+	if len(open) > 0 {
+		errs = append(errs, deleteFlows(func(f *netlink.ConntrackFlow) bool {
+			return f.Forward.Protocol == unix.IPPROTO_TCP && open[connectionOf(f).reversed()]
+		}))
+	}
+	for c := range open {
+		if err := c.track(nl.TCP_CONNTRACK_ESTABLISHED, idleTimeout); err != nil {
+			errs = append(errs, err)
+			break
+		}
+	}
+	if err := errors.Join(errs...); err != nil {
+		h.log.Warn("cannot track the open connections of a container with new access rules; "+
+			"restart the container to apply the rules to them", "err", err)
+	}
+}
+
+// listConnections adds the current network namespace's TCP connections between addrs and their subnets to open.
+func listConnections(addrs []netip.Prefix, open map[connection]bool) error {
+	var sockets []*netlink.InetDiagTCPInfoResp
+	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} { // dual-stack sockets have IPv4-mapped addresses
+		list, err := dump(func() ([]*netlink.InetDiagTCPInfoResp, error) { return netlink.SocketDiagTCPInfo(family) })
+		if err != nil { // not wrapped: ENOENT means that the kernel lacks CONFIG_INET_DIAG, not that the container is gone
+			return fmt.Errorf("list TCP sockets: %v", err)
+		}
+		sockets = append(sockets, list...)
+	}
+	listening := map[uint16]bool{}
+	for _, s := range sockets {
+		if s.InetDiagMsg.State == netlink.TCP_LISTEN {
+			listening[s.InetDiagMsg.ID.SourcePort] = true
+		}
+	}
+	for _, s := range sockets {
+		id := s.InetDiagMsg.ID
+		own, peer := addrOf(id.Source).Unmap(), addrOf(id.Destination).Unmap()
+		inSubnet := func(p netip.Prefix) bool { return p.Addr() == own && p.Contains(peer) }
+		if !carriesData(s) || own == peer || !slices.ContainsFunc(addrs, inSubnet) {
+			continue
+		}
+		c := connection{netip.AddrPortFrom(own, id.SourcePort), netip.AddrPortFrom(peer, id.DestinationPort)}
+		if !isClient(s, listening[id.SourcePort]) {
+			c = c.reversed()
+		}
+		open[c] = true
+	}
+	return nil
+}
+
+func carriesData(s *netlink.InetDiagTCPInfoResp) bool {
+	switch s.InetDiagMsg.State {
+	case netlink.TCP_ESTABLISHED, netlink.TCP_CLOSE_WAIT, netlink.TCP_FIN_WAIT1, netlink.TCP_FIN_WAIT2:
+		return s.TCPInfo != nil
+	}
+	return false
+}
+
+// isClient reports whether a socket was connected rather than accepted. Its port does not tell: a server may have
+// closed its listener, and a client may connect from a port on which it listens. But Linux counts the SYN among the
+// acknowledged bytes only at the client, so the sequence numbers used exceed the data sent by one.
+func isClient(s *netlink.InetDiagTCPInfoResp, portListens bool) bool {
+	info, state := s.TCPInfo, s.InetDiagMsg.State
+	used := info.Bytes_acked + uint64(s.InetDiagMsg.WQueue) - uint64(info.Notsent_bytes)
+	if (state == netlink.TCP_FIN_WAIT1 || state == netlink.TCP_FIN_WAIT2) && info.Notsent_bytes == 0 {
+		used-- // the FIN
+	}
+	if syn := used - (info.Bytes_sent - info.Bytes_retrans); syn <= 1 {
+		return syn == 1
+	}
+	// The counters of a busy socket may be inconsistent, because the kernel does not read them atomically.
+	const firstEphemeralPort = 32768
+	return !portListens && s.InetDiagMsg.ID.SourcePort >= firstEphemeralPort
+}

@@ -1,0 +1,62 @@
+package host
+
+import (
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+)
+
+// Conntrack forgets a half-closed TCP connection after 60 s of silence, although its other direction may stay in use.
+// A timeout policy extends that for tracked mesh connections, and leaves the host's other connections alone.
+
+const objectHalfClosed = "half-closed"
+
+// setPolicyTimeouts replaces the library's default timeouts. It writes all of them into each policy, and overrides
+// one by modifying that global map. The kernel takes the omitted timeouts from the host's sysctls.
+var setPolicyTimeouts = sync.OnceFunc(func() {
+	expr.CtStateTCPTimeoutDefaults = expr.CtStatePolicyTimeout{
+		expr.CtStateTCPCLOSEWAIT: uint32(idleTimeout / time.Second),
+	}
+})
+
+// timeoutTable returns the table that assigns the policy. It is separate because the kernel may not support it.
+func (c *Config) timeoutTable() table {
+	t := table{family: nftables.TableFamilyINet, suffix: "timeouts"}
+	if !c.mayTranslate() {
+		return t
+	}
+	setPolicyTimeouts()
+	t.objects = []nftables.NamedObj{{
+		Name: objectHalfClosed,
+		Type: nftables.ObjTypeCtTimeout,
+		Obj:  &expr.CtTimeout{L3Proto: unix.NFPROTO_IPV4, L4Proto: unix.IPPROTO_TCP},
+	}}
+	assign := match{[]string{"ip", "tcp"}, []expr.Any{
+		&expr.Objref{Type: int(nftables.ObjTypeCtTimeout), Name: objectHalfClosed},
+	}}
+	t.chains = []chain{{
+		name:     "prerouting",
+		hook:     nftables.ChainHookPrerouting,
+		priority: *nftables.ChainPriorityMangle, // after conntrack
+		rules:    []rule{newRule("", ctState(expr.CtStateBitNEW), iifPrefix(namePrefix), assign)},
+	}}
+	return t
+}
+
+// setTimeouts reconciles the timeout table. If the kernel lacks timeout policies, it warns once.
+func (h *Host) setTimeouts(c Config) error {
+	err := h.setTable(c.timeoutTable())
+	unsupported := errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOENT)
+	if unsupported && !h.noTimeouts {
+		h.log.Warn("idle half-closed TCP connections may expire, because the kernel lacks conntrack timeout policies; "+
+			"raise net.netfilter.nf_conntrack_tcp_timeout_close_wait", "err", err)
+	}
+	if h.noTimeouts = unsupported; unsupported {
+		return nil
+	}
+	return err
+}

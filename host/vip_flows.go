@@ -1,0 +1,118 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+)
+
+// ForgetFlows is [Host.EndFlows] without resets.
+func (h *Host) ForgetFlows(stale func(virtual, backend netip.Addr) bool) error {
+	return h.EndFlows(stale, func(_, _ netip.Addr) bool { return false })
+}
+
+// EndFlows ends flows through virtual IPs. UDP flows and unanswered TCP connection attempts whose backend is stale
+// pick another backend with their next packet. Open TCP connections whose backend is gone are reset. It may be called
+// concurrently with any method.
+func (h *Host) EndFlows(stale, gone func(virtual, backend netip.Addr) bool) error {
+	var broken []connection
+	err := deleteFlows(func(f *netlink.ConntrackFlow) bool {
+		c, backend := connectionOf(f), addrOf(f.Reverse.SrcIP).Unmap()
+		virtual := c.server.Addr()
+		if !VirtualRange.Contains(virtual) {
+			return false
+		}
+		tcp, isTCP := f.ProtoInfo.(*netlink.ProtoInfoTCP)
+		switch {
+		case f.Forward.Protocol == unix.IPPROTO_UDP || isTCP && tcp.State == nl.TCP_CONNTRACK_SYN_SENT:
+			return stale(virtual, backend)
+		case isTCP && tcp.State < nl.TCP_CONNTRACK_TIME_WAIT && gone(virtual, backend):
+			broken = append(broken, c)
+			return true
+		}
+		return false
+	})
+	return errors.Join(err, resetClients(broken))
+}
+
+// closedTimeout is the kernel's default for nf_conntrack_tcp_timeout_close.
+const closedTimeout = 10 * time.Second
+
+// resetClients resets the clients' ends of connections whose conntrack entries have been deleted.
+//
+// A reset needs a sequence number that only the client knows. So each connection gets an entry without NAT, which
+// leads the client's next segment to refuseUnserved. A client that is only waiting is made to send one: it must
+// acknowledge a segment outside its window (RFC 9293, 3.10.7.4).
+func resetClients(cs []connection) error {
+	if len(cs) == 0 {
+		return nil
+	}
+	bridge, err := openTap(Bridge, 0)
+	if err != nil {
+		return err
+	}
+	defer bridge.close()
+	neighbours, err := dump(func() ([]netlink.Neigh, error) { return netlink.NeighList(bridge.index, unix.AF_INET) })
+	if err != nil {
+		return fmt.Errorf("list neighbours on %s: %w", Bridge, err)
+	}
+	macs := map[netip.Addr]net.HardwareAddr{}
+	for _, n := range neighbours {
+		macs[addrOf(n.IP).Unmap()] = n.HardwareAddr
+	}
+	var first error
+	for _, c := range cs {
+		mac := macs[c.client.Addr()]
+		if mac == nil { // the client is gone too
+			continue
+		}
+		probe := segment{from: c.server, to: c.client, flags: flagACK}
+		err := errors.Join(c.track(nl.TCP_CONNTRACK_CLOSE, closedTimeout),
+			bridge.send(mac, probe, 0), bridge.send(mac, probe, 1<<31)) // no window contains both
+		if first == nil && err != nil {
+			first = fmt.Errorf("reset the connection from %v to %v: %w", c.client, c.server, err)
+		}
+	}
+	return first
+}
+
+const flagFIN, flagACK = 0x01, 0x10
+
+// invalidSegmentChains keep a segment outside the window from ending a connection through a virtual IP. Its receiver
+// would ignore it, but conntrack marks it invalid and does not translate it, so it provokes a valid reset.
+//
+// Dropping every invalid segment would harm direct connections that were opened before their address was tracked.
+func invalidSegmentChains() []chain {
+	const comment = "invalid TCP segment"
+	return []chain{
+		{name: "segments", hook: nftables.ChainHookPrerouting, priority: *nftables.ChainPriorityMangle, rules: []rule{
+			newRule("", ctState(expr.CtStateBitINVALID), iif(Bridge), goTo("invalid")),
+		}},
+		{name: "invalid", rules: []rule{
+			// A FIN is also invalid if its connection has no entry, and then the client needs the reset.
+			newRule(comment, addrWithin(daddr, VirtualRange), tcpFlags(flagFIN, 0), drop),
+			// The client's answer to a segment that kept the replica's address. An abort would also have ACK set.
+			newRule(comment, tcpFlags(flagRST|flagACK, flagRST), drop),
+			// From a replica that has connected to itself. A node would answer it.
+			newRule(comment, addrIs(daddr, Gateway), pairIn(saddr, saddr, setSelf), l4proto("tcp"), drop),
+		}},
+	}
+}
+
+// tcpFlags matches segments in which, of the flags in mask, exactly those in want are set.
+func tcpFlags(mask, want byte) match {
+	const offset = 13
+	return match{[]string{"tcp"}, []expr.Any{
+		payload(expr.PayloadBaseTransportHeader, offset, 1, reg1),
+		&expr.Bitwise{SourceRegister: reg1, DestRegister: reg1, Len: 1, Mask: []byte{mask}, Xor: []byte{0}},
+		equal(want),
+	}}
+}

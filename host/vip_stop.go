@@ -1,0 +1,67 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+)
+
+// keepLocalReplicas restricts the virtual IPs to the replicas on this host, and ends the flows to all others. It
+// works from the kernel's table, because Stop may run in a process that has never called Set. mu is held.
+func (h *Host) keepLocalReplicas() error {
+	have, err := emptyServiceTable.read(newNft())
+	if err != nil {
+		return fmt.Errorf("read table %s: %w", emptyServiceTable.name(), err)
+	}
+	backends, ok := have.sets[mapBackends]
+	if !ok {
+		return nil
+	}
+	if h.balancing == nil {
+		h.balancing = newBalancing(servicesOf(backends))
+	}
+	local := map[netip.Addr]bool{}
+	for _, e := range have.sets[setSelf].elements {
+		local[addrOf(e[0].Key[:4])] = true
+	}
+	want := emptyServiceTable
+	want.sets = []set{backendMap(h.balancing.onlyLocal(local))}
+	_, err = h.writeTable(newNft(), want, kernelTable{sets: map[string]kernelSet{mapBackends: backends}})
+	if _, ok := have.sets[mapPins]; ok && err == nil {
+		_, err = h.keepPins(func(_, _, backend netip.Addr) bool { return local[backend] })
+	}
+	remote := func(_, backend netip.Addr) bool { return !local[backend] }
+	return errors.Join(err, h.EndFlows(remote, remote))
+}
+
+// servicesOf is the inverse of backendMap.
+func servicesOf(backends kernelSet) (out []Service) {
+	of := map[netip.Addr][]netip.Addr{}
+	for _, e := range backends.elements {
+		virtual := addrOf(e[0].Key[:4])
+		of[virtual] = append(of[virtual], addrOf(e[0].Val))
+	}
+	for _, virtual := range slices.SortedFunc(maps.Keys(of), netip.Addr.Compare) {
+		out = append(out, Service{Addr: virtual, Backends: of[virtual]})
+	}
+	return out
+}
+
+// onlyLocal returns the services with local replicas as their backends. Unhealthy replicas are used only if no local
+// one is healthy.
+func (b *balancing) onlyLocal(local map[netip.Addr]bool) (out []Service) {
+	if b == nil {
+		return nil
+	}
+	isRemote := func(a netip.Addr) bool { return !local[a] }
+	for _, s := range b.services {
+		backends := slices.DeleteFunc(slices.Concat(s.Backends, s.Standby), isRemote)
+		if len(backends) == 0 {
+			backends = slices.DeleteFunc(slices.Clone(s.Others), isRemote)
+		}
+		out = append(out, Service{Addr: s.Addr, Backends: backends[:min(len(backends), MaxBackends)]})
+	}
+	return out
+}
