@@ -16,6 +16,9 @@ import (
 // subnets of its addresses at the name. Older releases treat it as any other TXT record.
 const BalanceMark = "weft.balance"
 
+// AffinityMark is the text of a further TXT record, by which the container asks that each client stay on one replica.
+const AffinityMark = "weft.balance.affinity=client"
+
 const (
 	markData = "\x0c" + BalanceMark // RDATA
 	// tasksLabel precedes a balanced name to get its replicas, as in Docker Swarm.
@@ -53,6 +56,8 @@ func (t *Table) BalancedSince(old *Table) (names []string) {
 }
 
 // Services returns the services of a fully qualified name, sorted by subnet, each with at most that many backends.
+//
+// Deprecated: the router no longer uses it. Group the records of [Table.Registered] instead.
 func (t *Table) Services(name string, most int) (out []Service) {
 	n := t.names.get([]byte(toWire(name)))
 	if n == nil {
@@ -125,8 +130,8 @@ func (t *Table) backends(es []entry, most int) (backends, others []netip.Addr) {
 
 // VirtualIPs holds the addresses of services. The zero value is empty.
 type VirtualIPs struct {
-	// Remote reports whether a client's packets bypass the translation, so that it needs the replicas' own addresses.
-	// It may be nil, and is called from many goroutines.
+	// Remote reports whether a client needs the replicas' own addresses, because its packets bypass the translation or
+	// it may forward the answer to another host. It may be nil, and is called from many goroutines.
 	Remote func(client netip.Addr) bool
 
 	of map[string][]virtualIP // by name in wire form

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"hash/crc32"
-	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -46,120 +45,69 @@ type lease struct {
 	Used time.Time // when it was assigned, or last lost all its replicas
 }
 
-// addresses holds the leases. Those in memory are also on disk.
-type addresses struct {
-	file   Store
-	limit  int
-	of     map[key]*lease
-	at     map[netip.Addr]*lease
-	sorted []*lease // by address
-}
+func (l lease) compare(o lease) int { return l.Addr.Compare(o.Addr) }
 
-func loadAddresses(file Store) (*addresses, error) {
+// loadLeases returns the stored leases, sorted by address.
+func loadLeases(file Store) (leases []lease, err error) {
 	stored, err := file.Load(bucket)
 	if err != nil {
 		return nil, fmt.Errorf("load virtual IPs: %w", err)
 	}
-	as := &addresses{file: file, limit: maxLeases, of: map[key]*lease{}, at: map[netip.Addr]*lease{}}
 	for name, value := range stored {
-		l := new(lease)
-		if err := json.Unmarshal(value, l); err != nil {
+		var l lease
+		if err := json.Unmarshal(value, &l); err != nil {
 			return nil, fmt.Errorf("load virtual IP %s: %w", name, err)
 		}
-		as.add(l)
+		leases = append(leases, l)
 	}
-	as.sort()
-	return as, nil
+	slices.SortFunc(leases, lease.compare)
+	return leases, nil
 }
 
-func (as *addresses) add(l *lease) { as.of[l.key], as.at[l.Addr] = l, l }
-
-func (as *addresses) remove(l *lease) {
-	delete(as.of, l.key)
-	delete(as.at, l.Addr)
-}
-
-func (as *addresses) sort() {
-	as.sorted = slices.SortedFunc(maps.Values(as.at), func(a, b *lease) int { return a.Addr.Compare(b.Addr) })
-}
-
-// change assigns addresses to the services in came that have none, and notes that those in went have lost their
-// replicas, in one write. It returns the services that remain without an address.
-func (as *addresses) change(
-	came, went []key, isLive func(key) bool, inUse []netip.Prefix, now time.Time,
-) (failed map[key]error) {
-	failed = map[key]error{}
-	put := map[string][]byte{}
-	store := func(l *lease) {
-		l.Used = now
-		put[l.Addr.String()], _ = json.Marshal(l) // it has only types that cannot fail
-	}
-	for _, k := range went {
-		if l := as.of[k]; l != nil {
-			store(l)
-		}
-	}
-	s := search{addresses: as, isLive: isLive, inUse: inUse, tried: map[netip.Prefix]uint32{}}
-	var added []*lease
-	slices.SortFunc(came, key.compare)
-	for _, k := range came {
-		if as.of[k] != nil {
-			continue
-		}
-		addr, err := s.find(k)
-		if err != nil {
-			failed[k] = err
-			continue
-		}
-		l := &lease{key: k, Addr: addr}
-		as.add(l)
-		store(l)
-		added = append(added, l)
-	}
-	if len(put) > 0 {
-		for _, k := range s.commit(put, added) {
-			failed[k] = s.err
-		}
-	}
-	if len(added) > 0 {
-		as.sort()
-	}
-	return failed
-}
-
-// search is the state of one change.
-type search struct {
-	*addresses
-	isLive  func(key) bool
-	inUse   []netip.Prefix
-	tried   map[netip.Prefix]uint32 // by subnet: so many of the lowest addresses are taken
-	idle    []*lease                // oldest first; nil until needed
-	evicted []*lease
-	err     error // of commit
-}
-
-// commit writes the change. If that fails, it undoes the change and returns the services that lose their address.
-func (s *search) commit(put map[string][]byte, added []*lease) (lost []key) {
-	var del []string
-	for _, l := range s.evicted {
-		if s.at[l.Addr] == nil {
-			delete(put, l.Addr.String())
-			del = append(del, l.Addr.String())
-		}
-	}
-	err := s.file.Apply(bucket, put, del)
-	if err == nil {
+// storeLeases writes the changes of a plan atomically.
+func storeLeases(file Store, p plan) error {
+	if len(p.put)+len(p.del) == 0 {
 		return nil
 	}
-	s.err = &api.Error{Msg: "cannot store its address", Err: err, Tip: "check the disk of weft's state directory"}
-	for _, l := range added {
-		s.remove(l)
-		lost = append(lost, l.key)
+	put, del := map[string][]byte{}, []string(nil)
+	for _, l := range p.put {
+		put[l.Addr.String()], _ = json.Marshal(l) // it has only types that cannot fail
 	}
-	for _, l := range s.evicted {
-		s.add(l)
+	for _, a := range p.del {
+		del = append(del, a.String())
 	}
-	return lost
+	if err := file.Apply(bucket, put, del); err != nil {
+		return &api.Error{Msg: "cannot store its address", Err: err, Tip: "check the disk of weft's state directory"}
+	}
+	return nil
+}
+
+// search finds addresses for the new services of one plan.
+type search struct {
+	limit int
+	inUse []netip.Prefix
+	at    map[netip.Addr]lease
+	tried map[netip.Prefix]uint32 // by subnet: so many of the lowest addresses are taken
+	idle  []lease                 // those without replicas, oldest first
+}
+
+func newSearch(in inputs, live map[key]service) *search {
+	s := &search{limit: in.limit, inUse: in.inUse, at: map[netip.Addr]lease{}, tried: map[netip.Prefix]uint32{}}
+	went := map[key]bool{}
+	for _, k := range in.went {
+		went[k] = true
+	}
+	for _, l := range in.leases {
+		if went[l.key] {
+			l.Used = in.now
+		}
+		s.at[l.Addr] = l
+		if _, ok := live[l.key]; !ok {
+			s.idle = append(s.idle, l)
+		}
+	}
+	slices.SortStableFunc(s.idle, func(a, b lease) int { return a.Used.Compare(b.Used) })
+	return s
 }
 
 // firstBlock is the number of addresses at the start of a mirror from which a name's hash selects. Most hosts thus
@@ -184,7 +132,7 @@ func (s *search) find(k key) (netip.Addr, error) {
 	case ok && len(s.at) < s.limit:
 		return addr, nil
 	case ok:
-		if s.evict(func(*lease) bool { return true }) == nil {
+		if !s.evict(func(netip.Addr) bool { return true }).IsValid() {
 			return netip.Addr{}, &api.Error{
 				Msg: fmt.Sprintf("this host has reached its limit of %d virtual IPs", s.limit),
 				Tip: "remove the label weft.balance from services that do not need it",
@@ -192,8 +140,8 @@ func (s *search) find(k key) (netip.Addr, error) {
 		}
 		return addr, nil
 	}
-	if l := s.evict(func(l *lease) bool { return mirror.Contains(l.Addr) && visible(l.Addr) }); l != nil {
-		return l.Addr, nil
+	if addr := s.evict(func(a netip.Addr) bool { return mirror.Contains(a) && visible(a) }); addr.IsValid() {
+		return addr, nil
 	}
 	return netip.Addr{}, &api.Error{
 		Msg: fmt.Sprintf("all virtual IPs of subnet %v are in use", k.Subnet),
@@ -209,7 +157,7 @@ func (s *search) free(k key, mirror netip.Prefix, visible func(netip.Addr) bool)
 		binary.BigEndian.PutUint32(b[:], first+i)
 		a := netip.AddrFrom4(b)
 		// Some programs reject addresses that look like those of a network or its broadcast.
-		return a, b[3] != 0 && b[3] != 255 && s.at[a] == nil && visible(a)
+		return a, b[3] != 0 && b[3] != 255 && !s.at[a].Addr.IsValid() && visible(a)
 	}
 	if a, ok := at(crc32.ChecksumIEEE([]byte(k.Name)) % min(size, firstBlock)); ok {
 		return a, true
@@ -224,18 +172,14 @@ func (s *search) free(k key, mirror netip.Prefix, visible func(netip.Addr) bool)
 	return netip.Addr{}, false
 }
 
-// evict removes and returns the suitable lease that has been idle the longest, or nil.
-func (s *search) evict(suitable func(*lease) bool) *lease {
-	if s.idle == nil {
-		s.idle = slices.DeleteFunc(append([]*lease{}, s.sorted...), func(l *lease) bool { return s.isLive(l.key) })
-		slices.SortStableFunc(s.idle, func(a, b *lease) int { return a.Used.Compare(b.Used) })
-	}
-	i := slices.IndexFunc(s.idle, suitable)
+// evict removes the lease with a suitable address that has been idle the longest. It returns that address, if any.
+func (s *search) evict(suitable func(netip.Addr) bool) netip.Addr {
+	i := slices.IndexFunc(s.idle, func(l lease) bool { return suitable(l.Addr) })
 	if i < 0 {
-		return nil
+		return netip.Addr{}
 	}
-	l := s.idle[i]
-	s.idle, s.evicted = slices.Delete(s.idle, i, i+1), append(s.evicted, l)
-	s.remove(l)
-	return l
+	addr := s.idle[i].Addr
+	s.idle = slices.Delete(s.idle, i, i+1)
+	delete(s.at, addr)
+	return addr
 }

@@ -4,7 +4,7 @@
 // no replicated state besides the DNS records, and partitions cannot change an address.
 //
 // [Balancer.Update] sees each DNS table before it is served. An address is therefore on disk and in the kernel before
-// a client can learn it.
+// a client can learn it. The decision itself is the pure function makePlan.
 package vip
 
 import (
@@ -25,7 +25,7 @@ import (
 // Kernel is the part of [host.Host] that translates virtual IPs.
 type Kernel interface {
 	SetServices([]host.Service) error
-	ForgetFlows(stale func(virtual, backend netip.Addr) bool) error
+	EndFlows(stale, gone func(virtual, backend netip.Addr) bool) error
 }
 
 // Options configures a [Balancer].
@@ -44,27 +44,25 @@ type Balancer struct {
 	o     Options
 	moved chan struct{} // capacity 1; backends have changed
 
-	mu        sync.Mutex // guards the fields below
-	table     *dns.Table // of the last Update
-	addresses *addresses
-	live      map[string][]dns.Service // by name
-	failed    map[key]error            // live services without an address
-	services  []host.Service           // one for each stored address, sorted; never modified in place
-	answers   dns.VirtualIPs
+	mu    sync.Mutex           // guards the fields below
+	limit int                  // of leases
+	table *dns.Table           // of the last Update
+	live  map[string][]service // of table, by name
+	plan  plan                 // its leases are on disk
 }
 
 // New loads the stored addresses.
 func New(o Options) (*Balancer, error) {
-	as, err := loadAddresses(o.File)
+	leases, err := loadLeases(o.File)
 	if err != nil {
 		return nil, err
 	}
 	return &Balancer{
-		o:         o,
-		moved:     make(chan struct{}, 1),
-		addresses: as,
-		live:      map[string][]dns.Service{},
-		failed:    map[key]error{},
+		o:     o,
+		moved: make(chan struct{}, 1),
+		limit: maxLeases,
+		live:  map[string][]service{},
+		plan:  plan{leases: leases},
 	}, nil
 }
 
@@ -78,90 +76,59 @@ func (b *Balancer) Update(t *dns.Table) *dns.Table {
 		names = slices.AppendSeq(names, maps.Keys(b.live))
 	}
 	b.table = t
-	came, went, changed := b.readLocked(names)
-	came = slices.AppendSeq(came, maps.Keys(b.failed))
-	if len(came)+len(went) > 0 {
-		changed = b.assignLocked(came, went) || changed
+	went, changed := b.readLocked(names)
+	if unassigned := len(b.plan.failed); first || changed || unassigned > 0 {
+		b.planLocked(went)
+		if first || changed || len(b.plan.failed) != unassigned {
+			b.applyLocked()
+		}
 	}
-	if changed || first {
-		b.applyLocked()
-	}
-	return t.WithVirtualIPs(b.answers)
+	return t.WithVirtualIPs(b.plan.answers)
 }
 
-// readLocked updates the services of some names. It returns those that have appeared or disappeared, and whether
-// anything has changed.
-func (b *Balancer) readLocked(names []string) (came, went []key, changed bool) {
-	same := func(a, b dns.Service) bool {
-		return a.Subnet == b.Subnet && slices.Equal(a.Backends, b.Backends) && slices.Equal(a.Others, b.Others)
-	}
-	onlyIn := func(out []key, a, b []dns.Service) []key {
-		for _, s := range a {
-			if !slices.ContainsFunc(b, func(o dns.Service) bool { return o.Subnet == s.Subnet }) {
-				out = append(out, keyOf(s))
-			}
-		}
-		return out
-	}
+// readLocked updates the services of some names. It returns those that have disappeared, and whether anything has
+// changed.
+func (b *Balancer) readLocked(names []string) (went []key, changed bool) {
 	for _, name := range names {
-		was, is := b.live[name], b.table.Services(name, host.MaxBackends)
-		if slices.EqualFunc(was, is, same) {
+		was, is := b.live[name], servicesOf(b.table, name)
+		if slices.EqualFunc(was, is, service.equal) {
 			continue
 		}
-		came, went, changed = onlyIn(came, is, was), onlyIn(went, was, is), true
+		changed = true
+		for _, old := range was {
+			if !slices.ContainsFunc(is, func(s service) bool { return s.key == old.key }) {
+				went = append(went, old.key)
+			}
+		}
 		if b.live[name] = is; len(is) == 0 {
 			delete(b.live, name)
 		}
 	}
-	return came, went, changed
+	return went, changed
 }
 
-func keyOf(s dns.Service) key { return key{s.Name, s.Subnet} }
-
-// serviceLocked returns a live service.
-func (b *Balancer) serviceLocked(k key) (dns.Service, bool) {
-	for _, s := range b.live[k.Name] {
-		if s.Subnet == k.Subnet {
-			return s, true
-		}
+// planLocked replaces the plan, and stores its leases. If that fails, it plans again with the stored ones.
+func (b *Balancer) planLocked(went []key) {
+	in := inputs{live: b.live, went: went, leases: b.plan.leases, inUse: b.o.InUse(), limit: b.limit, now: time.Now()}
+	p := makePlan(in)
+	if in.readOnly = storeLeases(b.o.File, p); in.readOnly != nil {
+		p = makePlan(in)
 	}
-	return dns.Service{}, false
-}
-
-// assignLocked finds addresses for new services, and reports whether any service has gained or lost one.
-func (b *Balancer) assignLocked(came, went []key) (changed bool) {
-	isLive := func(k key) bool { _, ok := b.serviceLocked(k); return ok }
-	came = slices.DeleteFunc(came, func(k key) bool { return !isLive(k) }) // some of those that had failed
-	failed := b.addresses.change(came, went, isLive, b.o.InUse(), time.Now())
-	for k, err := range failed {
-		if b.failed[k] == nil {
+	for k, err := range p.failed {
+		if b.plan.failed[k] == nil {
 			b.o.Log.Warn("cannot assign a virtual IP; answering with the replicas' addresses",
 				"name", b.shortName(k), "subnet", k.Subnet, "err", err)
 		}
 	}
-	b.failed = failed
-	if len(came) == len(failed) && len(went) == 0 {
-		return false
-	}
-	b.answers = dns.VirtualIPs{Remote: b.o.Remote}
-	for _, l := range b.addresses.sorted {
-		if isLive(l.key) {
-			b.answers.Add(l.Name, l.Subnet, l.Addr)
-		}
-	}
-	return true
+	p.answers.Remote = b.o.Remote
+	b.plan = p
 }
 
 func (b *Balancer) applyLocked() {
-	b.services = make([]host.Service, len(b.addresses.sorted))
-	for i, l := range b.addresses.sorted {
-		s, _ := b.serviceLocked(l.key)
-		b.services[i] = host.Service{Addr: l.Addr, Backends: s.Backends, Others: s.Others}
-	}
-	if err := b.o.Kernel.SetServices(b.services); err != nil {
+	if err := b.o.Kernel.SetServices(b.plan.kernel); err != nil {
 		b.o.Poke()
 	}
-	if len(b.services) > 0 {
+	if len(b.plan.kernel) > 0 {
 		select {
 		case b.moved <- struct{}{}:
 		default:
@@ -173,7 +140,8 @@ func (b *Balancer) applyLocked() {
 // and a client's first TCP retransmission, after a second, finds another backend.
 const forgetDelay = 500 * time.Millisecond
 
-// Run moves UDP flows and unanswered connection attempts away from former backends, until ctx is canceled.
+// Run moves UDP flows and unanswered connection attempts away from former backends, and resets the connections of
+// replicas that have lost their name or their host, until ctx is canceled.
 func (b *Balancer) Run(ctx context.Context) error {
 	for {
 		select {
@@ -187,41 +155,35 @@ func (b *Balancer) Run(ctx context.Context) error {
 			return nil
 		case <-time.After(forgetDelay):
 		}
-		err := b.o.Kernel.ForgetFlows(func(virtual, backend netip.Addr) bool {
-			return !isBackend(before, virtual, backend) && !isBackend(b.current(), virtual, backend)
-		})
-		if err != nil {
-			b.o.Log.Warn("cannot move UDP flows away from former replicas", "err", err)
+		// A replica may return while the kernel lists the flows, so each is judged by the current state.
+		stale := func(virtual, backend netip.Addr) bool {
+			return !before[virtual].accepts(backend) && !b.current()[virtual].accepts(backend)
+		}
+		gone := func(virtual, backend netip.Addr) bool {
+			return !before[virtual].serves(backend) && !b.current()[virtual].serves(backend)
+		}
+		if err := b.o.Kernel.EndFlows(stale, gone); err != nil {
+			b.o.Log.Warn("cannot end the flows to former replicas", "err", err)
 		}
 	}
 }
 
-func (b *Balancer) current() []host.Service {
+func (b *Balancer) current() map[netip.Addr]service {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.services
-}
-
-func isBackend(services []host.Service, virtual, backend netip.Addr) bool {
-	i, ok := slices.BinarySearchFunc(services, virtual, func(s host.Service, a netip.Addr) int {
-		return s.Addr.Compare(a)
-	})
-	return ok && slices.Contains(services[i].Backends, backend)
+	return b.plan.services
 }
 
 func (b *Balancer) shortName(k key) string { return strings.TrimSuffix(k.Name, "."+b.o.Domain+".") }
 
 // Report returns the virtual IPs of the services that have replicas, sorted by name and subnet.
 func (b *Balancer) Report() (out []report.VirtualIP) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(b.live)) {
-		for _, s := range b.live[name] {
-			if l := b.addresses.of[keyOf(s)]; l != nil {
-				out = append(out,
-					report.VirtualIP{Name: b.shortName(l.key), Subnet: s.Subnet, Address: l.Addr, Backends: s.Backends})
-			}
-		}
+	services := b.current()
+	byKey := func(x, y netip.Addr) int { return services[x].compare(services[y].key) }
+	for _, addr := range slices.SortedFunc(maps.Keys(services), byKey) {
+		s := services[addr]
+		out = append(out,
+			report.VirtualIP{Name: b.shortName(s.key), Subnet: s.Subnet, Address: addr, Backends: s.backends})
 	}
 	return out
 }
@@ -231,8 +193,8 @@ func (b *Balancer) Notices() (out []report.Notice) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	seen := map[string]bool{}
-	for _, k := range slices.SortedFunc(maps.Keys(b.failed), key.compare) {
-		if err := b.failed[k]; !seen[err.Error()] {
+	for _, k := range slices.SortedFunc(maps.Keys(b.plan.failed), key.compare) {
+		if err := b.plan.failed[k]; !seen[err.Error()] {
 			seen[err.Error()] = true
 			out = append(out, report.ErrorNotice(report.NoticeNoVirtualIP,
 				b.shortName(k)+" has no virtual IP and resolves to its replicas: ", err))

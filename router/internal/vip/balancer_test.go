@@ -26,8 +26,8 @@ type fixture struct {
 	diskErr  error
 	inUse    []netip.Prefix
 	services []host.Service
-	writes   int // to the kernel
-	stale    chan func(virtual, backend netip.Addr) bool
+	writes   int                                            // to the kernel
+	ended    chan [2]func(virtual, backend netip.Addr) bool // the arguments of EndFlows
 }
 
 func (f *fixture) Load(string) (map[string][]byte, error) { return maps.Clone(f.stored), nil }
@@ -53,8 +53,8 @@ func (f *fixture) SetServices(ss []host.Service) error {
 	return nil
 }
 
-func (f *fixture) ForgetFlows(stale func(virtual, backend netip.Addr) bool) error {
-	f.stale <- stale
+func (f *fixture) EndFlows(stale, gone func(virtual, backend netip.Addr) bool) error {
+	f.ended <- [2]func(_, _ netip.Addr) bool{stale, gone}
 	return nil
 }
 
@@ -124,7 +124,11 @@ func (f *fixture) address(name string) netip.Addr {
 
 func (f *fixture) expect(when, want string) {
 	f.t.Helper()
-	if got := fmt.Sprint(f.services); got != want {
+	var services []string
+	for _, s := range f.services {
+		services = append(services, fmt.Sprintf("{%v %v %v}", s.Addr, s.Backends, s.Others))
+	}
+	if got := fmt.Sprint(services); got != want {
 		f.t.Errorf("%s, the kernel has %s, want %s", when, got, want)
 	}
 }
@@ -190,13 +194,13 @@ func TestLongestIdleAddressIsReusedWhenFull(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			f := newFixture(t)
-			f.addresses.limit = 3
+			f.limit = 3
 			f.start(replica, "a", "b", "c")
 			a := f.address("a")
 			f.stop(replica, "b")
 			f.stop(replica, "a")
 			f.restart()
-			f.addresses.limit = 3
+			f.limit = 3
 			f.start(replica, "e")
 			if f.start(replica, "a"); f.address("a") != a || !f.address("e").IsValid() {
 				t.Errorf("a had %v; now: %v", a, f.Report())
@@ -224,26 +228,40 @@ func TestAddressIsNotUsedUntilStored(t *testing.T) {
 }
 
 func TestFlowsLeaveFormerBackends(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t)
-		f.stale = make(chan func(_, _ netip.Addr) bool)
-		f.start("10.33.1.1/24", "api")
-		f.start("10.33.1.2/24", "api")
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		go f.Run(ctx)
-		synctest.Wait()
-		f.edit(func(e *dns.Edit) {
-			r := records("api", "10.33.1.1/24")[0]
-			r.Down = true
-			e.Add(r)
-		})
-		for _, want := range []bool{false, true} { // the first round began before the change
-			stale := <-f.stale
-			virtual := f.address("api")
-			if stale(virtual, netip.MustParseAddr("10.33.1.1")) != want || stale(virtual, netip.MustParseAddr("10.33.1.2")) {
-				t.Errorf("want the draining replica to be stale: %t, and never the other", want)
+	first := records("api", "10.33.1.1/24")[0]
+	first.Host = "h2"
+	unhealthy := first
+	unhealthy.Down = true
+	for name, test := range map[string]struct {
+		change func(*dns.Edit)
+		reset  bool
+	}{
+		"drains":         {func(e *dns.Edit) { e.Add(unhealthy) }, false},
+		"router is down": {func(e *dns.Edit) { e.SetHost("h2", dns.HostState{RouterDown: true}) }, false},
+		"loses the name": {func(e *dns.Edit) { e.Remove(first) }, true},
+		"host fails":     {func(e *dns.Edit) { e.SetHost("h2", dns.HostState{Hidden: true}) }, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFixture(t)
+			f.ended = make(chan [2]func(_, _ netip.Addr) bool)
+			f.edit(func(e *dns.Edit) { e.Add(first) })
+			f.start("10.33.1.2/24", "api")
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			go f.Run(ctx)
+			synctest.Wait()
+			f.edit(test.change)
+			virtual, other := f.address("api"), netip.MustParseAddr("10.33.1.2")
+			for _, due := range []bool{false, true} { // the first round began before the change
+				ended := <-f.ended
+				stale, gone := ended[0](virtual, first.Addr), ended[1](virtual, first.Addr)
+				if stale != due || gone != (due && test.reset) {
+					t.Errorf("%s, delay over: %t: stale %t, gone %t", name, due, stale, gone)
+				}
+				if ended[0](virtual, other) || ended[1](virtual, other) {
+					t.Errorf("%s: the flows of the other replica end", name)
+				}
 			}
-		}
-	})
+		})
+	}
 }

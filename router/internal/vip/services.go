@@ -1,0 +1,90 @@
+package vip
+
+import (
+	"cmp"
+	"hash/maphash"
+	"net/netip"
+	"slices"
+
+	"weft/dns"
+	"weft/host"
+	"weft/router/internal/directory"
+)
+
+// service is a balanced name on one network. The address lists are sorted.
+type service struct {
+	key
+	backends []netip.Addr // the nearest of the ready replicas
+	others   []netip.Addr // all remaining replicas
+	standby  []netip.Addr // those of others that are ready
+	failed   []netip.Addr // those of others whose host has failed or stopped
+	affinity bool
+}
+
+func (s service) equal(o service) bool {
+	return s.key == o.key && s.affinity == o.affinity &&
+		slices.Equal(s.backends, o.backends) && slices.Equal(s.others, o.others) &&
+		slices.Equal(s.standby, o.standby) && slices.Equal(s.failed, o.failed)
+}
+
+// accepts reports whether a replica may get new flows.
+func (s service) accepts(a netip.Addr) bool {
+	return slices.Contains(s.backends, a) || slices.Contains(s.standby, a)
+}
+
+// serves reports whether a replica's open connections can continue.
+func (s service) serves(a netip.Addr) bool {
+	return slices.Contains(s.backends, a) || slices.Contains(s.others, a) && !slices.Contains(s.failed, a)
+}
+
+// servicesOf returns the services of a fully qualified name that ask for a virtual IP, sorted by subnet.
+func servicesOf(t *dns.Table, name string) (out []service) {
+	type owner struct{ host, id string }
+	sticky := map[owner]bool{}
+	for _, r := range t.Registered(name) {
+		if r.Text == dns.AffinityMark {
+			sticky[owner{r.Host, r.Owner}] = true
+		}
+	}
+	for _, found := range (directory.Directory{Table: t}).Balanced(name) {
+		s := service{key: key{name, found.Subnet}}
+		ready := nearestFirst(found.Ready())
+		n := min(len(ready), host.MaxBackends)
+		s.backends, s.standby = sorted(ready[:n]), sorted(ready[n:])
+		reachable := map[netip.Addr]bool{} // after a takeover, two hosts have records with the same address
+		for _, w := range found.Workloads {
+			s.affinity = s.affinity || sticky[owner{w.Host, w.ID}]
+			reachable[w.Addr] = reachable[w.Addr] || w.State != directory.Unreachable
+			if !slices.Contains(s.backends, w.Addr) {
+				s.others = append(s.others, w.Addr)
+			}
+		}
+		s.others = slices.Compact(s.others)
+		s.failed = slices.DeleteFunc(slices.Clone(s.others), func(a netip.Addr) bool { return reachable[a] })
+		out = append(out, s)
+	}
+	return out
+}
+
+func sorted(addrs []netip.Addr) []netip.Addr {
+	return slices.SortedFunc(slices.Values(addrs), netip.Addr.Compare)
+}
+
+// tieBreak orders equally near replicas. It is fixed, so that backends change only for a reason, but differs between
+// hosts, so that together they use all replicas.
+var tieBreak = maphash.MakeSeed()
+
+// nearestFirst sorts workloads in place, and returns their distinct addresses.
+func nearestFirst(ws []directory.Workload) (addrs []netip.Addr) {
+	slices.SortFunc(ws, func(a, b directory.Workload) int {
+		return cmp.Or(cmp.Compare(a.Rank, b.Rank),
+			cmp.Compare(maphash.Comparable(tieBreak, a.Addr), maphash.Comparable(tieBreak, b.Addr)))
+	})
+	seen := map[netip.Addr]bool{}
+	for _, w := range ws {
+		if !seen[w.Addr] {
+			seen[w.Addr], addrs = true, append(addrs, w.Addr)
+		}
+	}
+	return addrs
+}
