@@ -101,7 +101,7 @@ func (h *Host) setAll(c Config) error {
 	c.own, h.cache.own = own, own
 	do(h.setHostRoutes(inTables(c.unreachable(), own), c.DNS, onlyUnreachable))
 	free, _, _ := h.untracked(c) // asked again below
-	do(h.setTimeouts(c)) // before any connection is tracked
+	do(h.setTimeouts(c))         // before any connection is tracked
 	do(h.setTables(c, free))
 	_, err = h.prunePins(c)
 	do(err)
