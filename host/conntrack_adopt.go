@@ -82,7 +82,7 @@ func listConnections(addrs []netip.Prefix, open map[connection]bool) error {
 	var sockets []*netlink.InetDiagTCPInfoResp
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} { // dual-stack sockets have IPv4-mapped addresses
 		list, err := dump(func() ([]*netlink.InetDiagTCPInfoResp, error) { return netlink.SocketDiagTCPInfo(family) })
-		if err != nil { // not wrapped: ENOENT means that the kernel lacks CONFIG_INET_DIAG, not that the container is gone
+		if err != nil { // not wrapped, so that isGone does not match the ENOENT of a kernel without sock_diag
 			return fmt.Errorf("list TCP sockets: %v", err)
 		}
 		sockets = append(sockets, list...)
