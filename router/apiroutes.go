@@ -124,6 +124,9 @@ func (r *Router) statusHandler(text func(report.Report) string, part func(report
 
 func (r *Router) getLookup(_ context.Context, q *api.Request) (any, error) {
 	addrs, err := r.names.Lookup(q.Query("name"))
+	if m := r.directory().Find(q.Query("name")); m.Qualified && !r.o.NoDNS && len(m.Ready()) > 0 {
+		addrs, err = m.Ready(), nil
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -385,6 +385,7 @@ func (r *Router) newDiagnostics() *diagnostics.Service {
 		Tunnels:        r.tunnels,
 		Mesh:           r.mesh,
 		Report:         r.Report,
+		Directory:      r.directory,
 		Reconcile:      r.pass,
 		Conflicts:      r.conflicts,
 	})

@@ -12,6 +12,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/internal/directory"
 	"weft/router/report"
 )
 
@@ -36,6 +37,8 @@ type Options struct {
 
 	// Report returns the router's current status.
 	Report func() report.Report
+	// Directory returns the current names.
+	Directory func() directory.Directory
 	// Reconcile applies the desired state now, and returns what failed.
 	Reconcile func(context.Context) error
 	// Conflicts describes the host routes that overlap the mesh, and the Docker networks that deliberately share a

@@ -67,6 +67,10 @@ func (s *Service) GetDoctor(ctx context.Context, q *api.Request) (any, error) {
 	f := s.facts(ctx)
 	f.Program, f.Others = q.Query("program"), s.queryPeers(ctx, rep)
 	out := append(doctor.Examine(f), mtus...)
+	if container != nil || there.Container != "" {
+		name := q.Query("name")
+		out = append(out, doctor.At(s.o.Nickname, ambiguity(name, s.o.Directory().Find(name)))...)
+	}
 	if container != nil {
 		out = append(out, doctor.At(s.o.Nickname, doctor.ExamineContainer(*container))...)
 	}
@@ -93,8 +97,13 @@ func (s *Service) subject(
 		if c, found := s.container(ctx, name); found {
 			return &c, there, nil
 		}
+		if w := replicaOf(s.o.Directory().Find(name), rep.Router.ID); w.Host == rep.Router.ID {
+			if c, found := s.container(ctx, w.Addr.String()); found {
+				return &c, there, nil
+			}
+		}
 	}
-	if there, err = pingable(rep, name); err != nil && !isHost {
+	if there, err = pingable(rep, s.o.Directory(), name); err != nil && !isHost {
 		if c, found := s.o.Containers.DiagnoseUnattached(ctx, name, attach.Peers(rep)); found {
 			return &c, there, nil
 		}
@@ -296,6 +305,9 @@ func truncate(s string) string {
 // bothEnds measures the path to a host, and has that host examine itself and the return path.
 func (s *Service) bothEnds(ctx context.Context, to pingTarget) []doctor.Result {
 	out := doctor.At(s.o.Nickname, []doctor.Result{s.path(ctx, to.Peer, to.Nickname)})
+	if to.addr.IsValid() { // its host might pick another replica, or not know NAME.NETWORK
+		to.Container = to.addr.String()
+	}
 	o, rs := s.queryPeer(ctx, to.Peer, to.Nickname, examineRequest{Whole: true, Container: to.Container})
 	switch {
 	case o.Old:

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"weft/api"
 	"weft/peer"
+	"weft/router/internal/directory"
 	"weft/router/report"
 )
 
@@ -31,6 +31,8 @@ type pingTarget struct {
 	Peer      string `json:"peer"`
 	Nickname  string `json:"nickname,omitempty"`
 	Container string `json:"container,omitempty"` // the requested name, if it is a container
+
+	addr netip.Addr // of that container, if the name is in DNS
 }
 
 // pingResult is each subsequent line.
@@ -43,7 +45,7 @@ type pingResult struct {
 
 // GetPing handles GET /ping/{name}. It pings a host, or the host of a container, until the client disconnects.
 func (s *Service) GetPing(_ context.Context, q *api.Request) (any, error) {
-	to, err := pingable(s.o.Report(), q.Path("name"))
+	to, err := pingable(s.o.Report(), s.o.Directory(), q.Path("name"))
 	if err != nil {
 		return nil, err
 	}
@@ -131,7 +133,7 @@ func (s *Service) Measured(ctx context.Context, pings int) report.Report {
 }
 
 // pingable finds a host by its nickname or ID, or by the name or address of a container on it.
-func pingable(rep report.Report, name string) (to pingTarget, err error) {
+func pingable(rep report.Report, names directory.Directory, name string) (to pingTarget, err error) {
 	var found []report.Peer
 	for _, p := range rep.Router.Peers {
 		if p.ID == name || p.Nickname == name && p.State != "evicted" {
@@ -151,6 +153,9 @@ func pingable(rep report.Report, name string) (to pingTarget, err error) {
 	if len(found) == 0 {
 		to.Container = name
 		id := hostOf(rep, name)
+		if w := replicaOf(names.Find(name), rep.Router.ID); id == "" && w.ID != "" {
+			id, to.addr = w.Host, w.Addr
+		}
 		found = slices.DeleteFunc(slices.Clone(rep.Router.Peers), func(p report.Peer) bool { return p.ID != id })
 	}
 	if len(found) == 0 {
@@ -169,20 +174,4 @@ func pingable(rep report.Report, name string) (to pingTarget, err error) {
 	}
 	to.Peer, to.Nickname = found[0].ID, found[0].Nickname
 	return to, nil
-}
-
-// hostOf returns the peer ID of a container's host. If several containers match, it prefers a running one.
-func hostOf(rep report.Report, name string) (id string) {
-	fqdn := strings.ToLower(strings.TrimSuffix(name, ".")) + "."
-	addr, _ := netip.ParseAddr(name)
-	for _, c := range report.Containers(rep) {
-		is := c.Container == name || addr.IsValid() && slices.Contains(c.Addresses, addr) ||
-			slices.ContainsFunc(c.Names, func(n string) bool {
-				return n == fqdn || rep.DNS != nil && n == fqdn+rep.DNS.Domain
-			})
-		if is && (id == "" || c.State == "running") {
-			id = c.Host
-		}
-	}
-	return id
 }

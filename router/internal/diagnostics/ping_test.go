@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"weft/api"
+	"weft/dns"
+	"weft/router/internal/directory"
 	"weft/router/report"
 )
 
@@ -26,14 +28,24 @@ func TestPingable(t *testing.T) {
 		}},
 		Attachments: []report.Attachment{{Container: "netns:/near", Running: true, Names: []string{"near.weft.local."}}},
 	}
+	usual := netip.MustParsePrefix("10.32.0.0/12")
+	table := dns.NewTable("weft.local.", nil, nil).Edit()
+	table.SetSubnet(usual)
+	table.SetHost(three, dns.HostState{Hidden: true})
+	for _, e := range rep.DNS.Entries {
+		if err := table.Add(dns.Record{Name: e.Name + ".weft.local.", Addr: e.Address, Owner: e.Container, Host: e.Peer}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	names := directory.Directory{Table: table.Done(), Networks: directory.NewNetworks(usual, nil)}
 	for name, want := range map[string]struct {
 		host string
 		code int
 	}{
-		"host2": {two, 0}, three: {three, 0}, "db": {two, 0}, "DB.weft.local": {two, 0}, "10.40.0.1": {three, 0}, "aaaaaaaaaaaa": {three, 0},
+		"host2": {two, 0}, three: {three, 0}, "db": {two, 0}, "db.weft": {two, 0}, "db.shop": {"", 404}, "DB.weft.local": {two, 0}, "10.40.0.1": {three, 0}, "aaaaaaaaaaaa": {three, 0},
 		"twin": {"", 409}, "host1": {"", 409}, "near": {"", 409}, "nobody": {"", 404}, "printer": {"", 404}, "": {"", 404},
 	} {
-		got, err := pingable(rep, name)
+		got, err := pingable(rep, names, name)
 		e, _ := errors.AsType[*api.Error](err)
 		if got.Peer != want.host || want.code == 0 && err != nil || want.code != 0 && (e == nil || e.Code != want.code || e.Tip == "") {
 			t.Errorf("%q: %+v, %v", name, got, err)

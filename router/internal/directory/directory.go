@@ -43,6 +43,16 @@ func (m Match) Workloads() (all []Workload) {
 	return all
 }
 
+// Ready returns the addresses of the ready workloads of all services.
+func (m Match) Ready() (addrs []netip.Addr) {
+	for _, s := range m.Services {
+		for _, w := range s.Ready() {
+			addrs = append(addrs, w.Addr)
+		}
+	}
+	return addrs
+}
+
 // Ambiguous returns the match's services as NAME.NETWORK if they are unrelated, and nil otherwise. Services are related
 // if one network has all of their containers, as when the same replicas are on several networks.
 func (m Match) Ambiguous() (services []string) {

@@ -116,13 +116,15 @@ function replicas(service) {
       host: r.Host,
       hostName: r.Nickname || r.Host,
       name: service.Name,
+      network: service.Network ?? service.Subnet ?? "",
       healthy: `${healthy}/${service.Replicas.length}`,
       virtualIP: service.VirtualIP ?? "",
       address: r.Address,
       ports: (r.Ports ?? []).map(port).join(", "),
       state: r.State,
     };
-    row.text = [row.name, row.virtualIP, row.address, row.ports, r.Container, row.hostName].join(" ").toLowerCase();
+    row.text = [row.name, row.network, row.virtualIP, row.address, row.ports, r.Container, row.hostName]
+      .join(" ").toLowerCase();
     return row;
   });
 }

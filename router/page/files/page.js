@@ -24,6 +24,7 @@ const ofName = [
 ];
 const ofReplica = [
   { title: "Service", text: (r) => r.name },
+  { title: "Network", text: (r) => r.network, class: "minor" },
   { title: "Healthy", text: (r) => r.healthy },
   { title: "Virtual IP", text: (r) => r.virtualIP, class: "minor" },
   { title: "Replica", text: (r) => r.address, class: "minor" },
