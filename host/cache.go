@@ -98,7 +98,7 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 	if !was.Access.equal(c.Access) {
 		before.Access, after.Access = was.Access, c.Access
 	}
-	sameRules := was.tracksSome() == c.tracksSome() && was.Access.inUse() == c.Access.inUse()
+	sameRules := was.tracksSome() == c.tracksSome() && was.Access.sameRules(c.Access)
 	sameRules = sameRules && was.balancing.sameRules(c.balancing)
 	previous := was
 	was.balancing, was.Policy = c.balancing, c.Policy

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/google/nftables"
 )
@@ -17,8 +18,10 @@ type set struct {
 	data     nftables.SetDatatype   // of a map
 	elements map[string]element     // by keyOf
 	// dynamic marks a set that rules fill. Its elements are neither read nor reconciled, and the kernel limits them
-	// to 65,535.
+	// to size, or to 65,535 if that is 0.
 	dynamic bool
+	size    uint32
+	timeout time.Duration // after which an element that no rule has updated expires; 0: never
 }
 
 // element is one element, as the kernel has it: an interval of a single field is two there.
@@ -26,9 +29,10 @@ type element []nftables.SetElement
 
 // keyOf is the same for elements of one set that are the same.
 func keyOf(e element) string {
-	var b []byte
+	b := make([]byte, 0, 64)
 	for _, part := range e {
-		b = append(slices.Concat(b, part.Key, part.KeyEnd, part.Val), byte(boolInt(part.IntervalEnd)))
+		b = append(append(append(b, part.Key...), part.KeyEnd...), part.Val...)
+		b = append(b, byte(boolInt(part.IntervalEnd)))
 	}
 	return string(b)
 }
@@ -47,6 +51,9 @@ func (s set) kernel(t *nftables.Table) *nftables.Set {
 		Interval:      s.interval,
 		Concatenation: len(s.types) > 1,
 		Dynamic:       s.dynamic,
+		Size:          s.size,
+		HasTimeout:    s.timeout > 0,
+		Timeout:       s.timeout,
 	}
 	if k.Concatenation {
 		k.KeyType = nftables.MustConcatSetType(s.types...)

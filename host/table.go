@@ -6,7 +6,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -255,10 +254,15 @@ func (want kernelTable) misfits(have kernelTable) bool {
 // missing are the parts of the elements of a that b lacks, in order: nft(8) lists them in the order
 // in which they came.
 func missing(a, b map[string]element) (out []nftables.SetElement) {
-	for _, key := range slices.Sorted(maps.Keys(a)) {
+	var keys []string
+	for key := range a {
 		if _, ok := b[key]; !ok {
-			out = append(out, a[key]...)
+			keys = append(keys, key)
 		}
+	}
+	slices.Sort(keys)
+	for _, key := range keys {
+		out = append(out, a[key]...)
 	}
 	return out
 }

@@ -4,40 +4,24 @@ import (
 	"cmp"
 	"encoding/binary"
 	"maps"
+	"math"
 	"net/netip"
 	"slices"
 
 	"weft/host"
 )
 
-// Compile returns the firewall's grants for the address to. They are sorted and do not overlap, as the kernel
-// requires. A name's address always gets grants of its own, so that a replica that comes or goes changes only
-// those. ok is false, and there are no grants, if more than limit would be needed.
+// Compile returns the firewall's grants for the address to, sorted by source. Each address or network gets at most one
+// grant per rule that names it, whatever other networks contain it, and the grants of one source do not overlap. ok is
+// false, and there are no grants, if more than limit would be needed.
 func (rs Rules) Compile(resolve Resolver, to netip.Addr, limit int) (grants []host.Grant, ok bool) {
 	sources := rs.bySource(resolve)
-	// Between two neighbouring edges, all addresses are in the same networks.
-	edges, lengths := make([]uint64, 0, 2*len(sources)), map[int]bool{}
-	for p := range sources {
-		first := number(p.Addr())
-		edges, lengths[p.Bits()] = append(edges, first, first+1<<(32-p.Bits())), true
-	}
-	slices.Sort(edges)
-	edges = slices.Compact(edges)
-	allBits := slices.Collect(maps.Keys(lengths))
-	var ports []Ports
-	for i := 1; i < len(edges); i++ {
-		first, last := address(edges[i-1]), address(edges[i]-1)
-		ports = ports[:0]
-		for _, bits := range allBits {
-			for _, some := range sources[netip.PrefixFrom(first, bits).Masked()] {
-				ports = append(ports, some...)
-			}
-		}
-		for _, p := range union(ports) {
+	for _, source := range slices.SortedFunc(maps.Keys(sources), netip.Prefix.Compare) {
+		for _, p := range union(slices.Concat(sources[source]...)) {
 			grants = append(grants, host.Grant{
 				To:          to,
-				FirstSource: first,
-				LastSource:  last,
+				FirstSource: source.Addr(),
+				LastSource:  lastAddr(source),
 				Proto:       p.Proto,
 				FirstPort:   p.First,
 				LastPort:    p.Last,
@@ -90,13 +74,9 @@ func union(all []Ports) []Ports {
 	return out
 }
 
-func number(a netip.Addr) uint64 {
-	b := a.As4()
-	return uint64(binary.BigEndian.Uint32(b[:]))
-}
-
-func address(n uint64) netip.Addr {
-	var b [4]byte
-	binary.BigEndian.PutUint32(b[:], uint32(n))
+// lastAddr returns the highest address of an IPv4 network.
+func lastAddr(p netip.Prefix) netip.Addr {
+	b := p.Addr().As4()
+	binary.BigEndian.PutUint32(b[:], binary.BigEndian.Uint32(b[:])|math.MaxUint32>>p.Bits())
 	return netip.AddrFrom4(b)
 }

@@ -114,7 +114,7 @@ func covers(g host.Grant, source netip.Addr, proto uint8, port uint16) bool {
 		Ports{g.Proto, g.FirstPort, g.LastPort}.Contains(proto, port)
 }
 
-// Exactly one grant covers each connection that a rule allows, and none covers any other.
+// The grants cover exactly the connections that a rule allows, and those of one source do not overlap.
 func TestCompileAgreesWithMatch(t *testing.T) {
 	addrs := []netip.Addr{netip.IPv4Unspecified(), netip.MustParseAddr("255.255.255.255")}
 	for i := range 17 {
@@ -142,18 +142,36 @@ func TestCompileAgreesWithMatch(t *testing.T) {
 		for _, source := range addrs {
 			for _, proto := range []uint8{1, TCP, UDP} {
 				for _, port := range ports {
-					n := 0
+					n, sources := 0, map[[2]netip.Addr]bool{}
 					for _, g := range grants {
 						if covers(g, source, proto, port) {
 							n++
+							sources[[2]netip.Addr{g.FirstSource, g.LastSource}] = true
 						}
 					}
-					if _, allowed := rules.Match(resolve, source, proto, port); n > 1 || allowed != (n == 1) {
+					if _, allowed := rules.Match(resolve, source, proto, port); n > len(sources) || allowed != (n > 0) {
 						t.Fatalf("seed %d, %q: %d grants cover %v to %d:%d, allowed: %t", seed, text, n, source, proto, port, allowed)
 					}
 				}
 			}
 		}
+	}
+}
+
+// A network counts once per port range, even if it contains other networks and named addresses.
+func TestCompileCountsNetworksOnce(t *testing.T) {
+	text := []string{"api:5432"}
+	var api []netip.Addr
+	for i := range byte(170) {
+		api = append(api, netip.AddrFrom4([4]byte{10, 40, i, 1}))
+		text = append(text, fmt.Sprintf("*:%d-%d", 100+3*int(i), 101+3*int(i)), fmt.Sprintf("10.40.%d.0/24:99", i))
+	}
+	rules, err := Parse(strings.Join(text, ","), domain)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if grants, _ := rules.Compile(func(string) []netip.Addr { return api }, target, 1<<30); len(grants) != 3*170 {
+		t.Errorf("%d grants, want %d", len(grants), 3*170)
 	}
 }
 

@@ -216,7 +216,7 @@ func TestClosedContainersAreReported(t *testing.T) {
 		return rules
 	}
 	w.run("huge", "10.32.0.1/12", attach.AccessLabel, ports(257))
-	w.run("large", "10.32.0.2/12", attach.AccessLabel, ports(255)) // fits only without "small"
+	w.run("large", "10.32.0.2/12", attach.AccessLabel, ports(256)) // fits only without "small"
 	w.run("lost", "10.32.0.3/12", attach.AccessLost, "")
 	w.run("malformed", "10.32.0.4/12", attach.AccessLabel, "api,web:http")
 	w.run("unread", "10.32.0.5/12", attach.AccessUnread, "")

@@ -118,7 +118,7 @@ func makePlan(self, domain string, d sources, local []attach.Local, kept map[net
 				p.keeping = true
 			}
 			var fits bool
-			if grants[to], fits = t.rules.Compile(t.resolve, to, maxGrants); !fits {
+			if grants[to], fits = t.rules.Compile(t.resolve, to, maxGrants+1); !fits {
 				t.problem = errTooMany
 			}
 		}
@@ -141,11 +141,14 @@ var errTooMany = fmt.Errorf("the rules on this host allow more than %d combinati
 func (p *plan) admit(grants map[netip.Addr][]host.Grant) {
 	bySize := slices.Clone(p.access.Guarded)
 	slices.SortStableFunc(bySize, func(a, b netip.Addr) int { return cmp.Compare(len(grants[a]), len(grants[b])) })
+	used := 0
 	for _, to := range bySize {
-		if len(p.access.Grants)+len(grants[to]) > maxGrants {
+		needed := max(0, len(grants[to])-1) // ruleSelf does not count
+		if used+needed > maxGrants {
 			p.targets[to].problem = errTooMany
 			continue
 		}
+		used += needed
 		p.access.Grants = append(p.access.Grants, grants[to]...)
 	}
 }

@@ -1,0 +1,116 @@
+package host
+
+import (
+	"encoding/binary"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+)
+
+// The kernel records denied packets in bounded sets, so a flood costs the router no CPU. Any of weft's inet tables can
+// have them.
+const (
+	setDenied = "denied" // (source, destination, protocol, port)
+	// Where TCP has its port, ICMP has a checksum, which would create an element for each packet.
+	setDeniedPortless = "denied-portless" // (source, destination, protocol)
+
+	maxDenials      = 4096             // per set; a full set still counts the packets of its elements
+	denialRetention = 10 * time.Minute // after the last packet
+)
+
+// deniedSets returns the sets that recordDenied refers to.
+func deniedSets() []set {
+	return []set{
+		{name: setDenied, types: flowKey, dynamic: true, size: maxDenials, timeout: denialRetention},
+		{name: setDeniedPortless, types: flowKey[:3], dynamic: true, size: maxDenials, timeout: denialRetention},
+	}
+}
+
+// recordDenied returns the rules that record an IPv4 packet. The drop must follow in a separate rule, because the
+// kernel abandons a rule whose set is full.
+func recordDenied() (rs []rule) {
+	update := func(set string, key []expr.Any) match {
+		return match{nil, append(key, &expr.Dynset{
+			SrcRegKey: reg1,
+			SetName:   set,
+			Operation: unix.NFT_DYNSET_OP_UPDATE,
+			Exprs:     []expr.Any{&expr.Counter{}},
+		})}
+	}
+	ipv4 := match{needs: []string{"ip"}}
+	var others match
+	for _, proto := range []byte{unix.IPPROTO_TCP, unix.IPPROTO_UDP, unix.IPPROTO_SCTP} {
+		rs = append(rs, newRule("", ipv4, metaIs(expr.MetaKeyL4PROTO, proto), update(setDenied, loadFlow())))
+		others.exprs = append(others.exprs, meta(expr.MetaKeyL4PROTO, reg1), notEqual(proto))
+	}
+	return append(rs, newRule("", ipv4, others, update(setDeniedPortless, loadFlow()[:3])))
+}
+
+// Denial counts the recently denied packets from one address to one port.
+type Denial struct {
+	Source, Target netip.Addr
+	Proto          uint8  // IP protocol number
+	Port           uint16 // 0 if the protocol has no ports
+	Packets        uint64
+	Age            time.Duration // since the last packet; at most 10 minutes
+	Policy         bool          // denied by a network policy, rather than by Config.Access
+}
+
+// Denied returns the recent denials, in no particular order. full reports that the kernel has no room for further
+// ones, so some may be missing.
+func (h *Host) Denied() (denials []Denial, full bool, err error) {
+	conn, err := nftables.New(nftables.AsLasting())
+	if err != nil {
+		return nil, false, fmt.Errorf("open nftables: %w", err)
+	}
+	defer conn.CloseLasting()
+	h.mu.Lock() // Set may delete a table between two requests
+	defer h.mu.Unlock()
+	tables, err := conn.ListTablesOfFamily(nftables.TableFamilyINet)
+	if err != nil {
+		return nil, false, fmt.Errorf("list tables: %w", err)
+	}
+	for _, t := range slices.DeleteFunc(tables, func(t *nftables.Table) bool { return !isOwnTable(t.Name) }) {
+		sets, err := conn.GetSets(t)
+		if err != nil {
+			return nil, false, fmt.Errorf("list sets of table %s: %w", t.Name, err)
+		}
+		for _, s := range sets {
+			if s.Name != setDenied && s.Name != setDeniedPortless {
+				continue
+			}
+			elements, err := conn.GetSetElements(s)
+			if err != nil {
+				return nil, false, fmt.Errorf("list set %s of table %s: %w", s.Name, t.Name, err)
+			}
+			full = full || len(elements) >= maxDenials
+			for _, e := range elements {
+				if len(e.Key) >= 12 && e.Counter != nil {
+					denials = append(denials, denialOf(e, t.Name != tableName))
+				}
+			}
+		}
+	}
+	return denials, full, nil
+}
+
+// denialOf decodes an element, whose fields are padded to 4 bytes.
+func denialOf(e nftables.SetElement, policy bool) Denial {
+	d := Denial{
+		Source:  addrOf(e.Key[:4]),
+		Target:  addrOf(e.Key[4:8]),
+		Proto:   e.Key[8],
+		Packets: e.Counter.Packets,
+		Age:     max(0, denialRetention-e.Expires),
+		Policy:  policy,
+	}
+	if len(e.Key) >= 14 {
+		d.Port = binary.BigEndian.Uint16(e.Key[12:])
+	}
+	return d
+}

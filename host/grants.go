@@ -1,0 +1,228 @@
+package host
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math"
+	"math/bits"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+)
+
+// Grants for one source go into hash sets where possible, whose lookups take constant time. The others go into
+// interval sets, which reject overlapping elements, so there is one for each prefix length of the sources.
+//
+// Inserting or deleting an element of a set of concatenated ranges takes time linear in the set's size: emptying one
+// of 16,384 took 15 s. A large set is therefore packed: its key is a single number, whose intervals the kernel keeps
+// in a tree. nft(8) lists those numbers as IPv6 addresses and cannot load the listing, so small sets are not packed.
+const (
+	setAllowedHosts  = "allowed-hosts"  // (source, destination)
+	setAllowedPorts  = "allowed-ports"  // (source, destination, protocol, port)
+	setAllowedRanges = "allowed-ranges" // likewise, with ranges; "-BITS" follows
+	setAllowedPacked = "allowed-packed" // likewise, packed
+
+	maxUnpacked = 256 // elements
+)
+
+// flowKey is the type of a key that loadFlow loads.
+var flowKey = []nftables.SetDatatype{
+	nftables.TypeIPAddr, nftables.TypeIPAddr, nftables.TypeInetProto, nftables.TypeInetService,
+}
+
+// loadFlow loads a packet's source, destination, protocol and destination port, with one expression each.
+func loadFlow() []expr.Any {
+	return []expr.Any{
+		network(saddr, 4, reg1),
+		network(daddr, 4, unix.NFT_REG32_01),
+		meta(expr.MetaKeyL4PROTO, unix.NFT_REG32_02),
+		payload(expr.PayloadBaseTransportHeader, 2, 2, unix.NFT_REG32_03),
+	}
+}
+
+// flowIn looks up a packet's addresses, protocol and destination port.
+func flowIn(set string) match { return match{[]string{"ip"}, append(loadFlow(), lookup(set))} }
+
+// isExact reports whether a grant fits a hash set.
+func (g Grant) isExact() bool {
+	return g.FirstSource == g.LastSource && (g.Proto == 0 || g.FirstPort == g.LastPort)
+}
+
+// sources yields the prefixes that make up the grant's source range.
+func (g Grant) sources(yield func(netip.Prefix) bool) {
+	number := func(a netip.Addr) uint64 {
+		b := a.As4()
+		return uint64(binary.BigEndian.Uint32(b[:]))
+	}
+	for at, end := number(g.FirstSource), number(g.LastSource)+1; at < end; {
+		hostBits := min(bits.TrailingZeros64(at), bits.Len64(end-at)-1)
+		var b [4]byte
+		binary.BigEndian.PutUint32(b[:], uint32(at))
+		if !yield(netip.PrefixFrom(netip.AddrFrom4(b), 32-hostBits)) {
+			return
+		}
+		at += 1 << hostBits
+	}
+}
+
+// rangeSet describes the interval set for the sources of one prefix length.
+type rangeSet struct {
+	bits   int
+	packed bool
+}
+
+// rangeSets returns the interval sets that the grants need. They determine the rules.
+func (a Access) rangeSets() (out []rangeSet) {
+	var sizes [33]int
+	for _, g := range a.Grants {
+		if !g.isExact() {
+			for p := range g.sources {
+				sizes[p.Bits()]++
+			}
+		}
+	}
+	for length, size := range slices.Backward(sizes[:]) {
+		if size > 0 {
+			out = append(out, rangeSet{length, size > maxUnpacked})
+		}
+	}
+	return out
+}
+
+func (r rangeSet) name() string {
+	if r.packed {
+		return fmt.Sprintf("%s-%d", setAllowedPacked, r.bits)
+	}
+	return fmt.Sprintf("%s-%d", setAllowedRanges, r.bits)
+}
+
+func (r rangeSet) empty() set {
+	if r.packed {
+		return newSet(r.name(), true, nftables.TypeIP6Addr)
+	}
+	return newSet(r.name(), true, flowKey...)
+}
+
+// element returns the element that allows a grant's ports to one prefix.
+func (r rangeSet) element(g Grant, source netip.Prefix) element {
+	first, last := bounds(source)
+	if !r.packed {
+		low, high := g.keys(first, last)
+		return element{{Key: low, KeyEnd: high}}
+	}
+	low, high := g.keys(first, first)
+	high[len(high)-1] = 1 // the end is exclusive, and this byte is padding
+	return element{{Key: low}, {Key: high, IntervalEnd: true}}
+}
+
+// match looks a packet up. A packed key can have a range only in its last fields, so the source is masked.
+func (r rangeSet) match() match {
+	m := flowIn(r.name())
+	if r.packed && r.bits < 32 {
+		m.exprs = slices.Insert(m.exprs, 1, expr.Any(&expr.Bitwise{
+			SourceRegister: reg1,
+			DestRegister:   reg1,
+			Len:            4,
+			Mask:           net.CIDRMask(r.bits, 32),
+			Xor:            make([]byte, 4),
+		}))
+	}
+	return m
+}
+
+// grantSets returns the sets of the grants. The source comes first in each key, because the kernel narrows an
+// interval lookup field by field, and many grants share a destination.
+func (a Access) grantSets() []set {
+	hosts, ports := newSet(setAllowedHosts, false, flowKey[:2]...), newSet(setAllowedPorts, false, flowKey...)
+	out := []set{hosts, ports}
+	var (
+		kinds  [33]rangeSet
+		ranges [33]set
+	)
+	for _, r := range a.rangeSets() {
+		kinds[r.bits], ranges[r.bits] = r, r.empty()
+		out = append(out, ranges[r.bits])
+	}
+	for _, g := range a.Grants {
+		if !g.isExact() {
+			for p := range g.sources {
+				ranges[p.Bits()].put(kinds[p.Bits()].element(g, p)...)
+			}
+			continue
+		}
+		key, _ := g.keys(g.FirstSource.AsSlice(), nil)
+		if g.Proto == 0 {
+			hosts.put(nftables.SetElement{Key: key[:8]})
+		} else {
+			ports.put(nftables.SetElement{Key: key})
+		}
+	}
+	return out
+}
+
+// allowGranted returns the rules that accept what the sets of grantSets allow.
+func (a Access) allowGranted() []rule {
+	rs := []rule{
+		newRule("", flowIn(setAllowedPorts), accept),
+		newRule("", pairIn(saddr, daddr, setAllowedHosts), accept),
+	}
+	for _, r := range a.rangeSets() {
+		rs = append(rs, newRule("", r.match(), accept))
+	}
+	return rs
+}
+
+// keys returns the lowest and highest key that g covers for a range of sources. Each field is padded to 4 bytes.
+func (g Grant) keys(firstSource, lastSource []byte) (low, high []byte) {
+	key := func(source []byte, proto uint8, port uint16) []byte {
+		return slices.Concat(source, g.To.AsSlice(), []byte{proto, 0, 0, 0, byte(port >> 8), byte(port), 0, 0})
+	}
+	if g.Proto == 0 {
+		return key(firstSource, 0, 0), key(lastSource, math.MaxUint8, math.MaxUint16)
+	}
+	return key(firstSource, g.Proto, g.FirstPort), key(lastSource, g.Proto, g.LastPort)
+}
+
+// grantsIn is the inverse of grantSets for one set. It also reads the single interval set of release 0.3.0, and
+// returns nothing for a set of any other name or type.
+func grantsIn(name string, s kernelSet) (grants []Grant) {
+	var want set
+	suffix, packed := strings.CutPrefix(name, setAllowedPacked+"-")
+	length, err := strconv.Atoi(suffix)
+	switch {
+	case name == setAllowedHosts:
+		want = newSet(name, false, flowKey[:2]...)
+	case name == setAllowedPorts:
+		want = newSet(name, false, flowKey...)
+	case strings.HasPrefix(name, setAllowedRanges), packed && err == nil && length >= 0 && length <= 32:
+		want = rangeSet{packed: packed}.empty()
+	default:
+		return nil
+	}
+	if s.def != defOf(want.kernel(nil)) {
+		return nil
+	}
+	for _, e := range s.elements {
+		low, high := e[0].Key, e[len(e)-1].Key
+		if len(e[0].KeyEnd) > 0 {
+			high = e[0].KeyEnd
+		}
+		g := Grant{To: addrOf(low[4:8]), FirstSource: addrOf(low[:4]), LastSource: addrOf(high[:4])}
+		if packed {
+			_, last := bounds(netip.PrefixFrom(g.FirstSource, length))
+			g.LastSource = addrOf(last)
+		}
+		if len(low) > 8 && low[8] != 0 {
+			g.Proto = low[8]
+			g.FirstPort, g.LastPort = binary.BigEndian.Uint16(low[12:]), binary.BigEndian.Uint16(high[12:])
+		}
+		grants = append(grants, g)
+	}
+	return grants
+}
