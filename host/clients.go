@@ -25,6 +25,8 @@ const (
 	dnsPort       = 53
 )
 
+const outsideNetworks = "client outside its networks"
+
 func (cs Clients) addrs() (out []netip.Addr) {
 	for _, p := range cs.Addrs {
 		out = append(out, p.Addr())
@@ -51,6 +53,12 @@ func (c *Config) withClients(t table, free []dnsListener) table {
 		newRule("", addrIn(saddr, setClients), goTo("from-client")),
 		newRule("to a client", append(slices.Clip(toClient), accept)...),
 	}
+	// The default subnet, whose members a node admits, contains all other subnets. Other hosts filter their own
+	// containers, but nothing filters a client before this host does.
+	first["input"] = c.Node.addrRules(func(own netip.Addr, _ netip.Prefix) []rule {
+		return []rule{newRule(outsideNetworks,
+			iif(Tunnel), addrIs(daddr, own), addrIn(saddr, setClients), pairNotIn(saddr, daddr, setClientNets), drop)}
+	})
 	for i, ch := range t.chains {
 		t.chains[i].rules = slices.Concat(first[ch.name], ch.rules)
 	}
@@ -58,9 +66,15 @@ func (c *Config) withClients(t table, free []dnsListener) table {
 		newRule("", oif(Bridge), pairIn(saddr, daddr, setClientNets), pairIn(daddr, saddr, setLocal), accept),
 		newRule("to a client", append(slices.Clip(toClient), pairIn(saddr, daddr, setClientNets), accept)...),
 		newRule("", oif(Tunnel), pairIn(saddr, daddr, setClientNets), goTo("to-tunnel")),
-		newRule("client outside its networks", drop),
+		newRule(outsideNetworks, drop),
 	}})
 	return t
+}
+
+func pairNotIn(first, second uint32, set string) match {
+	m := pairIn(first, second, set)
+	m.exprs[len(m.exprs)-1] = &expr.Lookup{SourceRegister: reg1, SetName: set, Invert: true}
+	return m
 }
 
 // dnsRules returns, by chain, the rules that let clients query the DNS server. Its address is rewritten statelessly,

@@ -42,3 +42,22 @@ func TestClientsComeAndGo(t *testing.T) {
 		t.Errorf("after the last client:\n%s\nwant:\n%s", state(), before)
 	}
 }
+
+// A client reaches its gateway's node address only from the default subnet, although that contains all others.
+func TestClientsReachNodeOnlyInItsSubnet(t *testing.T) {
+	t.Parallel()
+	h, device := newTestHost(t), newTestHost(t)
+	join(t, h.tunnel(), device.tunnel())
+	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
+	h.c.Part, h.c.Clients.Addrs = prefixes("10.32.1.0/24"), prefixes("10.32.1.7/12", "10.33.4.2/22")
+	h.set()
+	device.sh(`ip addr add 10.32.1.7 dev weftwg; ip addr add 10.33.4.2 dev weftwg
+		ip link set weftwg up; ip route add default dev weftwg`)
+	h.tellsSource()
+	if got, err := device.sourceAt("10.32.1.7", "10.32.1.1:80", patience); got != "10.32.1.7" {
+		t.Errorf("from the default subnet: the node saw %q (%v)", got, err)
+	}
+	if got, err := device.sourceAt("10.33.4.2", "10.32.1.1:80", moment); err == nil {
+		t.Errorf("from another subnet: the node saw %q", got)
+	}
+}

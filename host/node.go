@@ -70,6 +70,16 @@ func (n Node) forward() []rule {
 	)
 }
 
+// fromTunnel returns the rules that let the node translate a connection from one host to a container on another, as
+// for a NodePort at its mesh address. Subnets stay isolated, because each of those hosts checks that the node's
+// address is in its container's subnet.
+func (n Node) fromTunnel() []rule {
+	return n.addrRules(func(_ netip.Addr, subnet netip.Prefix) []rule {
+		return []rule{newRule("NodePort from the mesh",
+			oif(Tunnel), translated(), addrWithin(saddr, subnet), addrWithin(daddr, subnet), goTo("to-tunnel"))}
+	})
+}
+
 // input returns the rules that admit containers to the host's services, subject to the host's own firewall.
 func (n Node) input() []rule {
 	return append(n.rules(
@@ -131,8 +141,12 @@ func (n Node) chains() []chain {
 				newRule("egress",
 					notOif(Bridge), addrNotIn(daddr, setMesh), pairIn(saddr, saddr, setLocal), masquerade),
 			}, n.addrRules(func(own netip.Addr, _ netip.Prefix) []rule {
-				return []rule{newRule("peers accept no other source",
-					oif(Tunnel), addrNotIn(saddr, setMesh), natTo(expr.NATTypeSourceNAT, own))}
+				const comment = "peers accept no other source"
+				asNode := natTo(expr.NATTypeSourceNAT, own)
+				return []rule{
+					newRule(comment, oif(Tunnel), addrNotIn(saddr, setMesh), asNode),
+					newRule(comment, iif(Tunnel), oif(Tunnel), translated(), addrNotIn(saddr, setPart), asNode),
+				}
 			})...),
 		},
 		// Stop removes the host's routes to the mesh, but kube-proxy still translates to its addresses. The output

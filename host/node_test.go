@@ -118,6 +118,7 @@ table ip proxy {
 		ip daddr 10.96.0.5 dnat to 10.40.0.2
 		tcp dport 30081 dnat to 10.32.1.2:80
 		tcp dport 30083 dnat to 10.32.2.2:80
+		tcp dport 30085 dnat to 10.40.0.2:80
 	}
 	chain in { type nat hook prerouting priority dstnat; jump services; }
 	chain out { type nat hook output priority -100; jump services; }
@@ -152,6 +153,9 @@ func TestNodeTraffic(t *testing.T) {
 				nodePath{"hairpin", l.a, "10.96.0.1:80", "10.32.1.1"},
 				nodePath{"NodePort, local pod", l.outside, "192.0.2.1:30081", "192.0.2.9"},
 				nodePath{"NodePort, remote pod", l.outside, "192.0.2.1:30083", "10.32.1.1"},
+				nodePath{"NodePort from the mesh, local pod", l.c, "10.32.1.1:30081", "10.32.2.2"},
+				nodePath{"NodePort from the mesh, remote pod", l.c, "10.32.1.1:30083", "10.32.1.1"},
+				nodePath{"NodePort from another node, remote pod", l.two.space, "10.32.1.1:30083", "10.32.1.1"},
 
 				nodePath{"outside to a pod", l.outside, "10.32.1.2:80", ""},
 				nodePath{"outside to a remote pod", l.outside, "10.32.2.2:80", ""},
@@ -161,6 +165,8 @@ func TestNodeTraffic(t *testing.T) {
 				nodePath{"from another subnet by a service", l.x, "10.96.0.2:80", ""},
 				nodePath{"from another subnet by a remote service", l.x, "10.96.0.3:80", ""},
 				nodePath{"from another subnet by the node's NodePort", l.x, "192.0.2.1:30081", ""},
+				nodePath{"from another subnet by a remote NodePort", l.y, "10.32.1.1:30083", ""},
+				nodePath{"to another subnet by a remote NodePort", l.c, "10.32.1.1:30085", ""},
 				nodePath{"from another subnet to a remote node", l.y, "10.32.1.1:80", ""},
 				nodePath{"node to a remote pod in another subnet", host, "10.40.0.2:80", ""},
 			)

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
 )
 
 // Names of sets.
@@ -114,11 +115,12 @@ func (c *Config) forwardChains() []chain {
 			newRule("", clampMSS()),
 			newRule("", accept),
 		}},
-		{name: "from-tunnel", rules: []rule{
+		{name: "from-tunnel", rules: slices.Concat([]rule{
 			newRule("", oif(Bridge), pairIn(daddr, saddr, setLocal), accept),
+		}, c.Node.fromTunnel(), []rule{
 			newRule("no container has it", oif(Tunnel), addrIn(daddr, setPart), refuse),
 			newRule("not for a container here", drop),
-		}},
+		})},
 	}
 }
 
@@ -164,12 +166,18 @@ func (c *Config) hostChains() []chain {
 			newRule("no container has it",
 				oif(Tunnel), addrIn(daddr, setMesh), icmpIs(unreachable), fromQuoted(), accept),
 			newRule("the host is not in the mesh", oif(Tunnel), drop),
+			// A container accepts its mesh address on any interface, and any user can bind a socket to one of
+			// Docker's bridges, which bypasses the routes.
+			newRule(toMesh, oifKind("bridge"), pairIn(daddr, daddr, setLocal), addrNotIn(daddr, setOwn), drop),
 			newRule(fromMesh, addr6In(saddr6, c.ControlPrefix), drop),
 			newRule(toMesh, addr6In(daddr6, c.ControlPrefix), drop),
 		})},
 		{name: "host-to-container", rules: append(c.catalogOutput(), c.hostToContainer()...)},
 	}
 }
+
+// oifKind is like iifKind, for NFT_META_OIFKIND.
+func oifKind(kind string) match { return metaIs(expr.MetaKey(27), ifname(kind)...) }
 
 // acceptControl accepts traffic from mesh members to a port of the control address.
 func (c *Config) acceptControl(comment, proto string, port int) rule {
