@@ -95,7 +95,7 @@ func (al *Allocator) Restore(as []Allocation) []error {
 }
 
 // Allocate returns the container's address in a subnet of the range; the zero Prefix selects the default subnet.
-// It prefers the address that the container already has there, then one on hold for it, then the lowest free
+// It prefers the address that the container already has there, then one on hold for it, then a free
 // address that this host owns. In the last two cases isNew is true, and the address is outside any more specific
 // subnet in use. The error is ErrNoSpace, ErrNotReady, ErrUnproven, a *RangeError, or describes an invalid subnet.
 func (al *Allocator) Allocate(container string, subnet netip.Prefix) (a Allocation, isNew bool, err error) {
@@ -158,8 +158,24 @@ func (al *Allocator) checkAllocate(container string, subnet netip.Prefix) error 
 	return nil
 }
 
+// fillOrder returns this host's blocks in a subnet, in the order in which it allocates from them: normally lowest
+// first. A minor owner of the default subnet starts with its highest block, which it was granted for that purpose.
+// Its lower blocks are its reserve and the remains of removed networks, where users may still create subnets.
+func (al *Allocator) fillOrder(subnet netip.Prefix) []netip.Prefix {
+	blocks := slices.Collect(room(al.owned, subnet, al.InUse()))
+	var owned float64
+	for _, q := range blocks {
+		owned += countOf(q)
+	}
+	if inRange, _ := intersect(subnet, al.whole); subnet == al.defaultSubnet && owned < countOf(inRange)/4 {
+		slices.Reverse(blocks)
+	}
+	return blocks
+}
+
+// lowestFree returns the lowest free address of the first block that has one.
 func (al *Allocator) lowestFree(subnet netip.Prefix) (netip.Addr, bool) {
-	for q := range room(al.owned, subnet, al.InUse()) {
+	for _, q := range al.fillOrder(subnet) {
 		a, last := q.Addr(), lastAddr(q)
 		if reserved(a, subnet) {
 			if q.IsSingleIP() {

@@ -27,6 +27,14 @@
 //
 // The recipient accepts a grant with a fact of its own, and may then use the space.
 //
+// # Reserves
+//
+// The bootstrap host starts with the whole range, and a dead host grants nothing. So a few hosts, the keepers (see
+// [Ring.Keepers]), request a reserve of free addresses in the range and in each subnet in use, and every host
+// requests a first grant in each of its networks; see [Allocator.Stocks]. Reserves are ordinary grants, so hosts that
+// disagree about who the keepers are can waste space but cannot allocate an address twice. Whichever host fails, a
+// surviving keeper can supply the others.
+//
 // # Consensus
 //
 // Two things require consensus: seeding a ring that several hosts share, and taking over a dead host's space. The

@@ -44,7 +44,11 @@ func Donate(r *Ring, from, to Owner, used func(netip.Prefix) bool, subnet netip.
 	if !subnet.IsSingleIP() {
 		left = min(d.limit, owned/2, left*3/4) // half of what is left would mostly be many small blocks
 	}
-	var out []Grant
+	return d.grants(r, from, to, left)
+}
+
+// grants takes up to left addresses from the best free blocks.
+func (d *donation) grants(r *Ring, from, to Owner, left float64) (out []Grant) {
 	for len(d.free) > 0 && len(out) < maxDonation && left >= 1 {
 		slices.SortFunc(d.free, block.compare)
 		b := d.free[0].prefix

@@ -1,9 +1,6 @@
 package ipam
 
-import (
-	"math"
-	"net/netip"
-)
+import "net/netip"
 
 // A host's first grant in a subnet is 1/firstGrantShare of it, within these bounds: 256 addresses of
 // a /18 or larger, 16 of a /22 and 4 of a /24.
@@ -22,8 +19,7 @@ func (r *Ring) grantLimit(to Owner, subnet netip.Prefix, inUse []netip.Prefix) f
 	for q := range room(r.Owned(to), subnet, inUse) {
 		has += countOf(q)
 	}
-	_, exp := math.Frexp(max(first, has))
-	return math.Ldexp(1, exp-1)
+	return floorPowerOfTwo(max(first, has))
 }
 
 // AmpleFirst reorders donors so that those which can easily spare a full grant for self come first.
@@ -48,12 +44,23 @@ type Usage struct {
 	Used   uint64 // those of them that are allocated or on hold
 }
 
-// Low reports whether the host should request more space: at least half of it is used.
+// Low reports whether at least half of the space is used.
 func (u Usage) Low() bool { return u.Used >= u.Owned/2 }
+
+func (u Usage) free() float64 { return float64(u.Owned - u.Used) }
 
 // Usage returns the usage of the default subnet, followed by that of every other subnet in which the
 // allocator has chosen an address for a container.
-func (al *Allocator) Usage() []Usage {
+func (al *Allocator) Usage() (out []Usage) {
+	inUse := al.InUse()
+	for _, subnet := range al.activeSubnets() {
+		out = append(out, al.usage(subnet, inUse))
+	}
+	return out
+}
+
+// activeSubnets returns the default subnet and those in which the allocator has chosen an address.
+func (al *Allocator) activeSubnets() []netip.Prefix {
 	subnets := []netip.Prefix{al.defaultSubnet}
 	seen := map[netip.Prefix]bool{al.defaultSubnet: true}
 	for _, e := range al.entries {
@@ -61,22 +68,23 @@ func (al *Allocator) Usage() []Usage {
 			seen[p], subnets = true, append(subnets, p)
 		}
 	}
-	inUse := al.InUse()
-	out := make([]Usage, len(subnets))
-	for i, subnet := range subnets {
-		var owned float64
-		for q := range room(al.owned, subnet, inUse) {
-			owned += countOf(q)
-			first, _ := al.find(q.Addr())
-			end, last := al.find(lastAddr(q))
-			if last {
-				end++
-			}
-			out[i].Used += uint64(end - first)
+	return subnets
+}
+
+func (al *Allocator) usage(subnet netip.Prefix, inUse []netip.Prefix) Usage {
+	u := Usage{Subnet: subnet}
+	var owned float64
+	for q := range room(al.owned, subnet, inUse) {
+		owned += countOf(q)
+		first, _ := al.find(q.Addr())
+		end, last := al.find(lastAddr(q))
+		if last {
+			end++
 		}
-		out[i].Subnet, out[i].Owned = subnet, saturated(owned)
+		u.Used += uint64(end - first)
 	}
-	return out
+	u.Owned = saturated(owned)
+	return u
 }
 
 // Fraction returns which fraction of the range's addresses in a subnet belongs to matching owners.

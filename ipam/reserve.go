@@ -1,0 +1,145 @@
+package ipam
+
+import (
+	"math"
+	"net/netip"
+	"slices"
+)
+
+// MaxKeepers is the number of hosts that keep a reserve of free addresses in the range and in each subnet. Two
+// would survive one failure; the third covers a keeper that is dead and has not been removed yet.
+const MaxKeepers = 3
+
+// reserveSize returns how many addresses of a subnet a keeper is granted at once. It is a power of two: 32 of a
+// /24, 128 of a /22, and a sixteenth of a /21 or larger. In the default range, two such grants fill half of the top
+// quarter.
+func (r *Ring) reserveSize(subnet netip.Prefix) float64 {
+	inRange, _ := intersect(subnet, r.Whole())
+	n := countOf(inRange)
+	return max(n/16, min(n/8, 128), minFirstGrant)
+}
+
+// lowWater returns the number of free addresses in a subnet below which a keeper refills its reserve. No host
+// supplies a reserve from below this mark, and no host above it requests space ahead of use, so free space never
+// moves in a circle.
+func (r *Ring) lowWater(subnet netip.Prefix) float64 { return r.reserveSize(subnet) / 2 }
+
+// Keepers returns the hosts that keep reserves: the MaxKeepers largest owners that are willing to. A reserve makes
+// its keeper one of the largest owners, so hosts that join later do not displace it. It also remains a keeper while
+// it is unreachable; otherwise each outage would strand another reserve.
+func (r *Ring) Keepers(willing, reachable func(Owner) bool) (keepers []Owner) {
+	sums, mark := r.sums(r.Whole()), r.lowWater(r.Whole())
+	for _, o := range r.Donors(Owner{}, r.Whole()) {
+		if willing(o) && (reachable(o) || sums[o] >= mark) {
+			if keepers = append(keepers, o); len(keepers) == MaxKeepers {
+				break
+			}
+		}
+	}
+	return keepers
+}
+
+// Purpose is the reason why a host requests space although no container is waiting.
+type Purpose uint8
+
+const (
+	// ForReserve refills a keeper's reserve, from which the other hosts allocate when the owner of a subnet fails.
+	ForReserve Purpose = iota + 1
+	// ForGrowth extends the space in a subnet in which the host allocates.
+	ForGrowth
+	// ForNetwork obtains a first grant in a network that the host has but does not use yet, so that it can start
+	// containers there during a partition.
+	ForNetwork
+)
+
+// Stock is a supply of free addresses that a host maintains in one subnet.
+type Stock struct {
+	Subnet  netip.Prefix
+	Purpose Purpose
+}
+
+// Stocks returns the supplies that this host maintains, reserves first. networks are the subnets of its networks,
+// whether or not they have containers here.
+func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) {
+	add := func(purpose Purpose, subnets []netip.Prefix) {
+		for _, p := range sortedSet(subnets) {
+			// An auxiliary address is in use as a subnet of its own, in which nothing is allocated.
+			if within(p, al.whole) && countOf(p) >= minFirstGrant {
+				out = append(out, Stock{p, purpose})
+			}
+		}
+	}
+	if keeper {
+		add(ForReserve, append(al.excluded(), al.whole))
+	}
+	active := al.activeSubnets()
+	for _, p := range active {
+		out = append(out, Stock{p, ForGrowth})
+	}
+	isActive := func(p netip.Prefix) bool { return slices.Contains(active, p) }
+	add(ForNetwork, slices.DeleteFunc(slices.Clone(networks), isActive))
+	return out
+}
+
+func sortedSet(ps []netip.Prefix) []netip.Prefix {
+	slices.SortFunc(ps, netip.Prefix.Compare)
+	return slices.Compact(ps)
+}
+
+// excluded returns the subnets that do not count towards the reserve of a wider one. The default subnet is among
+// them even without containers, because no network is assigned a subnet inside it.
+func (al *Allocator) excluded() []netip.Prefix { return append(al.InUse(), al.defaultSubnet) }
+
+// Lacks reports whether this host should request space for a stock.
+func (al *Allocator) Lacks(s Stock) bool {
+	if s.Purpose == ForReserve {
+		return al.usage(s.Subnet, al.excluded()).free() < al.ring.lowWater(s.Subnet)
+	}
+	u := al.usage(s.Subnet, al.InUse())
+	if s.Purpose == ForNetwork {
+		return u.Owned == 0
+	}
+	return u.Low() && u.free() < al.ring.lowWater(s.Subnet)
+}
+
+// Suppliers returns the hosts that own enough of a subnet to supply a stock, largest first. In a subnet that is
+// divided among many hosts there are none, so no requests are sent.
+func (al *Allocator) Suppliers(s Stock) []Owner {
+	sums, enough := al.ring.sums(s.Subnet), float64(minFirstGrant)
+	if s.Purpose == ForReserve {
+		enough = al.ring.lowWater(s.Subnet) + al.ring.smallestReserveBlock(s.Subnet)
+	}
+	return slices.DeleteFunc(al.ring.Donors(al.self, s.Subnet), func(o Owner) bool { return sums[o] < enough })
+}
+
+// smallestReserveBlock keeps a crowded subnet from being passed on address by address, each with its own route.
+func (r *Ring) smallestReserveBlock(subnet netip.Prefix) float64 {
+	return max(r.reserveSize(subnet)/16, 1)
+}
+
+// DonateReserve returns what this host, whose allocator is al, grants to a keeper that refills its reserve in a
+// subnet. It chooses blocks as Donate does, and only from the free space that exceeds a keeper's own minimum. The
+// caller's obligations are those of Donate.
+func (l *Ledger) DonateReserve(to Owner, al *Allocator, subnet netip.Prefix) []Grant {
+	subnet = subnet.Masked()
+	if to.IsZero() || to == l.self || !subnet.IsValid() {
+		return nil
+	}
+	r, excluded := l.own, al.excluded()
+	smallest := r.smallestReserveBlock(subnet)
+	surplus := min(al.usage(subnet, excluded).free()-r.lowWater(subnet), r.reserveSize(subnet))
+	if surplus < smallest {
+		return nil
+	}
+	d := donation{subnet: subnet, used: al.Used, theirs: r.Owned(to), limit: floorPowerOfTwo(surplus)}
+	for q := range room(r.Owned(l.self), subnet, excluded) {
+		d.addFree(q)
+	}
+	d.free = slices.DeleteFunc(d.free, func(b block) bool { return countOf(b.prefix) < smallest })
+	return l.lift(d.grants(r, l.self, to, d.limit))
+}
+
+func floorPowerOfTwo(n float64) float64 {
+	_, exp := math.Frexp(n)
+	return math.Ldexp(1, exp-1)
+}
