@@ -10,6 +10,9 @@ const FeatureNetworks Features = 1 << 0
 // FeatureAccess means that the host enforces the access rules of its containers.
 const FeatureAccess Features = 1 << 1
 
+// FeatureReserves means that the host is willing to keep reserves of free addresses for the other hosts.
+const FeatureReserves Features = 1 << 2
+
 // extFeatures is the record extension that holds Features in one byte. It is absent if they are empty.
 const extFeatures uint8 = 16
 

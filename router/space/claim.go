@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
 	"time"
 
 	"weft/api"
@@ -30,7 +31,8 @@ func (sp *Space) claim(ctx context.Context, key string, p netip.Prefix) (ipam.Al
 		return ipam.Allocation{}, false, err
 	}
 	var begun time.Time // when the owner was first asked
-	return sp.await(ctx, func() (ipam.Allocation, bool, error) {
+	single := func() netip.Prefix { return netip.PrefixFrom(p.Addr(), p.Addr().BitLen()) }
+	return sp.await(ctx, single, func() (ipam.Allocation, bool, error) {
 		al, isNew, err := sp.tryClaim(key, p)
 		var foreign *ipam.NotOwnedError
 		if !errors.As(err, &foreign) || foreign.Owner.IsZero() {
@@ -44,7 +46,7 @@ func (sp *Space) claim(ctx context.Context, key string, p netip.Prefix) (ipam.Al
 		}
 		switch {
 		case ctx.Err() != nil:
-			err = context.Cause(ctx)
+			err = sp.explainTimeout(context.Cause(ctx), single())
 		case foreign.Owner != owner: // the owner has changed
 			err = fmt.Errorf("request %v: %w", p.Addr(), ipam.ErrNotReady)
 		default:
@@ -69,6 +71,10 @@ func (sp *Space) askOwner(ctx context.Context, owner peer.ID, addr netip.Addr) e
 	return err
 }
 
+// errMoving is the reply to a request for a single address that this host has granted away, or has not accepted
+// yet. That is common while the keepers take their reserves in a new subnet. Peers match the text, and retry.
+var errMoving = errors.New("the address is moving to another host")
+
 // ownerTimeout is how long a claim waits for the address's owner to become reachable. A host that has just joined
 // learns the ring before it has connected to all peers.
 const ownerTimeout = 10 * time.Second
@@ -84,6 +90,8 @@ func (sp *Space) notGiven(foreign *ipam.NotOwnedError, p netip.Prefix, asked err
 	msg := fmt.Sprintf("address %v belongs to %s", foreign.Addr, show(sp.mesh.State(), foreign.Owner))
 	tip := "let weft choose: net:" + p.Masked().String()
 	switch {
+	case asked != nil && early && strings.Contains(asked.Error(), errMoving.Error()):
+		return fmt.Errorf("%s: %w", msg, ipam.ErrNotReady)
 	case asked != nil:
 		return &api.Error{
 			Msg:  msg + ", and the request for it failed: " + api.Describe(asked),
@@ -99,11 +107,10 @@ func (sp *Space) notGiven(foreign *ipam.NotOwnedError, p netip.Prefix, asked err
 			Code: 409,
 		}
 	case !there:
-		return &api.Error{
-			Msg:  msg + ", which is unreachable",
-			Tip:  "try again when it is back; if it is dead, `weft rmpeer` reclaims its addresses; or " + tip,
-			Code: 409,
+		if b, err := sp.currentRing(); err == nil {
+			tip += "; or " + b.reclaimHint([]ipam.Owner{foreign.Owner})
 		}
+		return &api.Error{Msg: msg + ", which is unreachable", Tip: tip, Code: 409}
 	}
 	return &api.Error{
 		Msg: fmt.Sprintf("%s, which did not release it: a container there uses it or used it within the last %v, "+

@@ -29,12 +29,17 @@ const (
 // Handle serves IPAM RPCs from peers.
 func (sp *Space) Handle(ctx context.Context, from peer.ID, method string, body []byte) ([]byte, error) {
 	switch method {
-	case methodAsk:
+	case methodAsk, methodReserve:
 		subnet, err := payload.ParsePrefix(body)
 		if err != nil {
 			return nil, err
 		}
+		if method == methodReserve {
+			return sp.giveReserve(from, subnet)
+		}
 		return sp.give(from, subnet)
+	case methodPing:
+		return nil, nil
 	case methodTake:
 		return nil, sp.proposeFor(from, body)
 	case methodReady:
@@ -65,7 +70,14 @@ func (sp *Space) give(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 	if countRingEntries(b.State) > fullToGive {
 		return nil, errRingLogFull
 	}
-	gs := b.Ledger.Donate(ipam.Owner(to), sp.alloc.Used, subnet, sp.alloc.InUse()...)
+	if subnet.IsSingleIP() && b.Ledger.Ring().Owner(subnet.Addr()) != ipam.Owner(sp.o.ID) {
+		return nil, errMoving
+	}
+	return sp.grantLocked(b, to, b.Ledger.Donate(ipam.Owner(to), sp.alloc.Used, subnet, sp.alloc.InUse()...))
+}
+
+// grantLocked writes grants to the oplog, and returns the reply that carries them. mu is held.
+func (sp *Space) grantLocked(b *ringView, to peer.ID, gs []ipam.Grant) ([]byte, error) {
 	if len(gs) == 0 {
 		return nil, nil
 	}
@@ -149,9 +161,12 @@ func (sp *Space) donors(w want) ([]peer.ID, error) {
 }
 
 // mayAsk reports whether a host is reachable. The error explains why this host cannot accept space now.
-func (sp *Space) mayAsk(id peer.ID) (bool, error) {
+func (sp *Space) mayAsk(id peer.ID) (bool, error) { return sp.isReachable(id), sp.mayTake() }
+
+// isReachable reports whether another host is alive and responds to this one.
+func (sp *Space) isReachable(id peer.ID) bool {
 	h, ok := sp.mesh.State().Host(id)
-	return ok && !h.Self && h.Liveness == mesh.Alive && !sp.o.Silent(id), sp.mayTake()
+	return ok && !h.Self && h.Liveness == mesh.Alive && !sp.o.Silent(id)
 }
 
 // of returns the prefix to request from a host: the subnet, of which it grants at most half, or its only address
@@ -164,14 +179,22 @@ func (w want) of(id peer.ID, ring *ipam.Ring, inUse []netip.Prefix) netip.Prefix
 	return w.subnet
 }
 
-// askOne requests space from a host, and reports whether this host's ranges have changed.
+// askOne requests ordinary space from a host.
 func (sp *Space) askOne(ctx context.Context, id peer.ID, w want) (bool, error) {
+	ring, err := sp.ringNow()
+	if err != nil {
+		return false, err
+	}
+	return sp.request(ctx, id, methodAsk, w.of(id, ring, sp.o.InUse()))
+}
+
+// request asks a host for space in a subnet, and reports whether this host's ranges have changed.
+func (sp *Space) request(ctx context.Context, id peer.ID, method string, subnet netip.Prefix) (bool, error) {
 	before, err := sp.ringNow()
 	if err != nil {
 		return false, err
 	}
-	subnet := w.of(id, before, sp.o.InUse())
-	answer, err := sp.mesh.Call(ctx, id, methodAsk, payload.EncodePrefix(subnet))
+	answer, err := sp.mesh.Call(ctx, id, method, payload.EncodePrefix(subnet))
 	if err != nil {
 		return false, err
 	}
@@ -252,18 +275,15 @@ func (sp *Space) allocate(ctx context.Context, key string, subnet netip.Prefix) 
 	if err := sp.o.Check(subnet); err != nil && subnet.IsValid() {
 		return ipam.Allocation{}, false, err
 	}
-	return sp.await(ctx, func() (al ipam.Allocation, isNew bool, err error) {
+	wanted := func() netip.Prefix { return cmp.Or(subnet, sp.DefaultSubnet()) } // unknown before the join
+	return sp.await(ctx, wanted, func() (al ipam.Allocation, isNew bool, err error) {
 		for range maxGrantAttempts {
 			seen := sp.asks.given.Load()
 			al, isNew, err = sp.tryAllocate(key, subnet)
 			if !errors.Is(err, ipam.ErrNoSpace) {
 				return al, isNew, err
 			}
-			w := want{subnet, true}
-			if !subnet.IsValid() {
-				w.subnet = sp.DefaultSubnet()
-			}
-			if got, _ := sp.asks.ask(ctx, w, seen); !got {
+			if got, _ := sp.asks.ask(ctx, want{wanted(), true}, seen); !got {
 				return al, isNew, err
 			}
 		}
@@ -272,26 +292,26 @@ func (sp *Space) allocate(ctx context.Context, key string, subnet netip.Prefix) 
 }
 
 // await calls try until it returns an address or a permanent error, or ctx is done. `weft status` counts the call
-// as waiting meanwhile.
+// as waiting for space in subnet meanwhile.
 func (sp *Space) await(
 	ctx context.Context,
+	subnet func() netip.Prefix,
 	try func() (ipam.Allocation, bool, error),
 ) (al ipam.Allocation, isNew bool, err error) {
-	counted := false
+	var done func()
 	defer func() {
-		if counted {
-			sp.waitsForSpace(-1, 0)
+		if done != nil {
+			done()
 		}
 	}()
 	if ended := sp.o.Passes.Until(ctx, func() bool {
 		al, isNew, err = try()
-		if ipam.Waits(err) && !counted {
-			counted = true
-			sp.waitsForSpace(1, 0)
+		if ipam.Waits(err) && done == nil {
+			done = sp.waitsIn(subnet())
 		}
 		return !ipam.Waits(err)
 	}); ended != nil {
-		return ipam.Allocation{}, false, ended
+		return ipam.Allocation{}, false, sp.explainTimeout(ended, subnet())
 	}
 	return al, isNew, err
 }

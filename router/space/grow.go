@@ -3,6 +3,7 @@ package space
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"time"
 
 	"weft/internal/overload"
@@ -12,19 +13,19 @@ import (
 const (
 	askEvery = time.Second
 
-	// regrowAfter is the pause after a request for more space in a subnet has brought none. It is
+	// regrowAfter is the longest pause after requests for more space in a subnet have brought none. It is
 	// long, because in an exhausted subnet all hosts ask.
 	regrowAfter = time.Minute
 )
 
-// gatherSpace keeps this host supplied with addresses, so that it can still allocate during a network
-// partition. It requests a first grant whenever the host has no space, and more ahead of use.
+// gatherSpace keeps this host supplied with addresses, so that it can still allocate when other hosts are
+// unreachable. It requests a first grant whenever the host has no space, and more ahead of use.
 func (sp *Space) gatherSpace(ctx context.Context) {
-	refused := map[netip.Prefix]time.Time{}
+	var g grower
 	for {
 		pause := askEvery
 		if b, err := sp.currentRing(); hasSpace(b, err) {
-			sp.grow(ctx, refused)
+			sp.grow(ctx, b, &g)
 			pause = growInterval(len(b.State.Hosts))
 		} else {
 			sp.askFirst(ctx)
@@ -55,28 +56,107 @@ func (sp *Space) askFirst(ctx context.Context) {
 	}
 }
 
-// grow requests more space in each subnet in which this host runs low. refused records when a request
-// last brought nothing.
-func (sp *Space) grow(ctx context.Context, refused map[netip.Prefix]time.Time) {
-	for subnet, at := range refused {
-		if time.Since(at) >= regrowAfter {
-			delete(refused, subnet)
-		}
+// grower is the state of grow between calls.
+type grower struct {
+	view    *ringView // from which keeper was computed
+	keeper  bool
+	counted stockInputs  // from which low was computed
+	low     []ipam.Stock // the stocks that lack addresses
+	retries map[ipam.Stock]retry
+}
+
+// stockInputs is what the level of a host's stocks depends on. An idle host only compares it.
+type stockInputs struct {
+	ledger  *ipam.Ledger
+	stocks  []ipam.Stock
+	inUse   []netip.Prefix
+	entries int // addresses that are allocated or on hold
+}
+
+func (in stockInputs) equal(o stockInputs) bool {
+	return in.ledger == o.ledger && in.entries == o.entries &&
+		slices.Equal(in.stocks, o.stocks) && slices.Equal(in.inUse, o.inUse)
+}
+
+// retry is the backoff of a stock whose last request brought nothing.
+type retry struct {
+	at    time.Time
+	pause time.Duration
+}
+
+// grow requests space for each stock that lacks addresses; see ipam.Allocator.Stocks.
+func (sp *Space) grow(ctx context.Context, b *ringView, g *grower) {
+	if g.view != b {
+		g.view, g.keeper = b, b.isKeeper(sp.o.ID)
 	}
-	seen := sp.asks.given.Load()
-	for _, u := range sp.usage() {
-		if _, waits := refused[u.Subnet]; waits || !u.Low() || sp.mayTake() != nil {
-			continue
+	sp.countStocks(g)
+	retries := map[ipam.Stock]retry{}
+	for _, s := range g.low {
+		r := g.retries[s]
+		if !time.Now().Before(r.at) && sp.mayTake() == nil && ctx.Err() == nil && sp.refill(ctx, s) {
+			r.pause = min(max(2*r.pause, askEvery), regrowAfter)
+			r.at = time.Now().Add(r.pause)
 		}
-		got, err := sp.asks.ask(ctx, want{subnet: u.Subnet}, seen)
+		retries[s] = r
+	}
+	g.retries = retries
+}
+
+// countStocks updates g.low.
+func (sp *Space) countStocks(g *grower) {
+	var networks []netip.Prefix
+	if sp.o.Networks != nil {
+		networks = sp.o.Networks()
+	}
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	b, err := sp.spaceNowLocked()
+	if err != nil || sp.alloc == nil {
+		return
+	}
+	in := stockInputs{
+		ledger:  b.Ledger,
+		stocks:  sp.alloc.Stocks(g.keeper, networks),
+		inUse:   sp.alloc.InUse(),
+		entries: len(sp.alloc.All()) + len(sp.alloc.Held()),
+	}
+	if !in.equal(g.counted) {
+		g.counted = in
+		g.low = slices.DeleteFunc(slices.Clone(in.stocks), func(s ipam.Stock) bool { return !sp.alloc.Lacks(s) })
+	}
+}
+
+// refill requests space while a stock lacks it, and reports whether the donors have refused.
+func (sp *Space) refill(ctx context.Context, s ipam.Stock) (refused bool) {
+	for range maxGrantAttempts {
+		var got bool
+		var err error
+		seen, asked := sp.asks.given.Load(), true
+		switch {
+		case s.Purpose != ipam.ForGrowth:
+			got, asked, err = sp.spread(ctx, s)
+		case sp.lacks(s): // a reserve may have supplied it
+			got, err = sp.asks.ask(ctx, want{subnet: s.Subnet}, seen)
+		}
 		if err != nil && ctx.Err() == nil {
-			sp.o.Log.Debug("cannot obtain more address space", "subnet", u.Subnet, "err", err)
+			sp.o.Log.Debug("cannot obtain more address space", "subnet", s.Subnet, "err", err)
 		}
-		if got {
-			return // the usage is out of date now
+		if !got {
+			return asked
 		}
-		refused[u.Subnet] = time.Now()
+		if !sp.lacks(s) {
+			break
+		}
 	}
+	return false
+}
+
+// lacks reports whether a stock lacks addresses now. The allocator must exist.
+func (sp *Space) lacks(s ipam.Stock) bool {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	_, err := sp.spaceNowLocked()
+	return err == nil && sp.alloc.Lacks(s)
 }
 
 // usage returns the allocator's usage of its subnets; nil while there is no allocator.

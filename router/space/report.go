@@ -25,6 +25,7 @@ func (sp *Space) reportOf(b *ringView, err error) *report.IPAM {
 	sp.mu.Lock()
 	waiting, priming := sp.need.allocating > 0, sp.need.priming > 0
 	unproven, unadopted := sp.doubtLocked() != "", sp.unadopted
+	waitsIn := slices.Clone(sp.need.subnets)
 	active := 0
 	var kept []netip.Prefix
 	if sp.alloc != nil {
@@ -87,6 +88,7 @@ func (sp *Space) reportOf(b *ringView, err error) *report.IPAM {
 			mine:         mine,
 			otherInReach: anyOther,
 			kept:         kept,
+			blocked:      sp.blockedBy(b, waitsIn),
 		}
 		rep.SetState(needs.status(b, sp.o.Init, reachable))
 	}
@@ -143,11 +145,13 @@ func (n ringNeeds) status(b *ringView, init Init, reachable map[ipam.Owner]bool)
 	case n.waiting && !n.mine && !n.otherInReach:
 		s.Code, s.Message = report.IPAMOwnersUnreachable, "all IP ranges owned by unreachable peers"
 		s.Hint = "use 'rmpeer' if they are dead"
+		n.blocked.explain(&s)
 	case n.waiting:
 		s.Code, s.Message = report.IPAMExhausted, "waiting for IP(s) to become available"
 		if len(n.kept) > 0 {
 			s.Message += " - this host's remaining addresses are reserved for the subnets " + prefixList(n.kept)
 		}
+		n.blocked.explain(&s)
 	case !n.mine && init.Observer && !n.priming:
 		s.Code, s.Message = report.IPAMIdle, "idle"
 	case !n.mine:
@@ -210,7 +214,7 @@ func (sp *Space) NoticeDetails(shown func(container string) string) (out []repor
 	for _, s := range sp.Foreign().Stray {
 		add(report.NoticeAddressLost, b.strayText(shown(s.Container), s.Addr.Addr()), "detach and attach it again")
 	}
-	if n := countRingEntries(st); n > fullToTake*3/4 {
+	if n := countRingEntries(st); n > fullToSpread {
 		add(report.NoticeRingNearlyFull,
 			fmt.Sprintf("this host's oplog holds %d of at most %d IPAM entries; at %d it stops accepting address space",
 				n, mesh.MaxSnapshot, fullToTake),
@@ -290,6 +294,7 @@ type ringNeeds struct {
 	unadopted          error          // see Space
 	mine, otherInReach bool           // this host has usable space; a reachable peer has space
 	kept               []netip.Prefix // the subnets in use that have its only free addresses
+	blocked            blockage       // the unreachable owners that the calls wait for
 }
 
 // conflictText describes a range that two hosts both claim, and how to resolve it.

@@ -84,17 +84,29 @@ func (a *asker) ask(ctx context.Context, w want, seen uint64) (bool, error) {
 	}
 }
 
-// round tries hosts in order until one grants space, for at most roundTimeout.
+// round tries the donors for a want.
 func (a *asker) round(ctx context.Context, w want, seen uint64) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
-	defer cancel()
 	ids, err := a.order(w)
 	if err != nil {
 		return false, err
 	}
+	return a.each(ctx, ids, func() bool { return a.given.Load() == seen }, a.callFor(w))
+}
+
+// rpc requests space from one host, and reports whether it has granted any.
+type rpc func(ctx context.Context, id peer.ID) (got bool, err error)
+
+func (a *asker) callFor(w want) rpc {
+	return func(ctx context.Context, id peer.ID) (bool, error) { return a.call(ctx, id, w) }
+}
+
+// each tries hosts in order until one grants space or it is no longer wanted, for at most roundTimeout.
+func (a *asker) each(ctx context.Context, ids []peer.ID, wanted func() bool, call rpc) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
+	defer cancel()
 	var errs []error
 	for _, id := range ids {
-		got, end, err := a.one(ctx, id, w, func() bool { return a.given.Load() == seen })
+		got, end, err := a.send(ctx, id, wanted, call)
 		if got {
 			return true, nil
 		}
@@ -106,9 +118,14 @@ func (a *asker) round(ctx context.Context, w want, seen uint64) (bool, error) {
 	return false, errors.Join(errs...)
 }
 
-// one sends a request to one host, if it is still wanted when its turn comes. end reports that the round should
-// stop.
+// one is send for an ordinary request.
 func (a *asker) one(ctx context.Context, id peer.ID, w want, wanted func() bool) (got, end bool, err error) {
+	return a.send(ctx, id, wanted, a.callFor(w))
+}
+
+// send sends a request to one host, if it is still wanted when its turn comes. end reports that the round should
+// stop.
+func (a *asker) send(ctx context.Context, id peer.ID, wanted func() bool, call rpc) (got, end bool, err error) {
 	unlock, err := a.turn(ctx)
 	if err != nil {
 		return false, true, err
@@ -128,7 +145,7 @@ func (a *asker) one(ctx context.Context, id peer.ID, w want, wanted func() bool)
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	if got, err = a.call(ctx, id, w); err != nil {
+	if got, err = call(ctx, id); err != nil {
 		return false, false, fmt.Errorf("request address space from %v: %w", id, err)
 	}
 	if got {

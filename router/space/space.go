@@ -44,6 +44,7 @@ type Options struct {
 	Check    func(netip.Prefix) error    // rejects addresses that containers cannot use
 	Overlaps func(netip.Prefix) error    // rejects addresses in the host's own networks
 	InUse    func() []netip.Prefix       // the subnets known to be in use anywhere in the mesh
+	Networks func() []netip.Prefix       // the subnets of this host's networks; nil: it has none
 	Silent   func(peer.ID) bool          // whether a host is unresponsive here, even if others reach it
 }
 
@@ -77,10 +78,11 @@ type Space struct {
 
 // need tracks the callers that are waiting for addresses.
 type need struct {
-	allocating int       // calls that wait for an address
-	priming    int       // calls of Prime that wait
-	since      time.Time // when the first of them began to wait; zero if there are none
-	elsewhere  time.Time // when a peer last requested space before the ring was seeded
+	allocating int            // calls that wait for an address
+	subnets    []netip.Prefix // where they wait, with duplicates
+	priming    int            // calls of Prime that wait
+	since      time.Time      // when the first of them began to wait; zero if there are none
+	elsewhere  time.Time      // when a peer last requested space before the ring was seeded
 }
 
 // New returns a Space. It does not allocate until Start and Restore have been called.
@@ -113,6 +115,14 @@ func (sp *Space) Run(ctx context.Context) error {
 	}
 	sp.awaitConfirmation(ctx)
 	return nil
+}
+
+// Features returns what this host advertises about IPAM.
+func (sp *Space) Features() mesh.Features {
+	if sp.o.Off || sp.o.Init.Observer || sp.o.Ephemeral {
+		return 0
+	}
+	return mesh.FeatureReserves
 }
 
 // IsObserver reports whether this host requests space only when a container needs an address.

@@ -1,0 +1,102 @@
+package space
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"weft/api"
+	"weft/ipam"
+	"weft/peer"
+	"weft/router/report"
+)
+
+// blockage explains why an allocation waits for other hosts. It is zero if all owners are reachable.
+type blockage struct{ why, hint string }
+
+// explain adds the explanation, if there is one, to the status of a host on which allocations wait.
+func (bl blockage) explain(s *report.IPAMState) {
+	if bl != (blockage{}) {
+		s.Code, s.Message, s.Hint = report.IPAMOwnersUnreachable, s.Message+" - "+bl.why, bl.hint
+	}
+}
+
+// blockedBy names the unreachable hosts that own space in the given subnets, and the command that reclaims it.
+func (sp *Space) blockedBy(b *ringView, subnets []netip.Prefix) blockage {
+	var absent, silent []ipam.Owner
+	var affected []netip.Prefix
+	for _, subnet := range sortedPrefixes(subnets) {
+		owners := slices.DeleteFunc(b.Ledger.Ring().Donors(ipam.Owner(sp.o.ID), subnet),
+			func(o ipam.Owner) bool { return b.reachable(o) && !sp.o.Silent(peer.ID(o)) })
+		if len(owners) > 0 && len(affected) < maxHostsShown {
+			affected = append(affected, subnet)
+		}
+		for _, o := range owners {
+			list := &absent
+			if b.reachable(o) {
+				list = &silent
+			}
+			if !slices.Contains(*list, o) {
+				*list = append(*list, o)
+			}
+		}
+	}
+	if len(affected) == 0 {
+		return blockage{}
+	}
+	why := fmt.Sprintf("the remaining addresses in %s belong to %s, which this host cannot reach",
+		prefixList(affected), showAll(b.State, slices.Concat(absent, silent)))
+	if len(absent) == 0 {
+		return blockage{why, "`weft status connections` shows the endpoints that were tried"}
+	}
+	return blockage{why, b.reclaimHint(absent)}
+}
+
+func sortedPrefixes(ps []netip.Prefix) []netip.Prefix {
+	return slices.Compact(slices.SortedFunc(slices.Values(ps), netip.Prefix.Compare))
+}
+
+// reclaimHint tells the operator how to obtain the addresses of unreachable hosts.
+func (b *ringView) reclaimHint(absent []ipam.Owner) string {
+	command := "weft rmpeer"
+	if !majority(b.Ledger.Electors(), b.reachable) {
+		command += " --force"
+	}
+	for _, o := range absent[:min(len(absent), maxHostsShown)] {
+		command += " " + peer.ID(o).String()
+	}
+	if len(absent) > 1 {
+		return "restart or reconnect those hosts; if they are gone for good: " + command
+	}
+	return "restart or reconnect that host; if it is gone for good: " + command
+}
+
+// explainTimeout adds the hosts that an allocation has waited for to the error that ended the wait.
+func (sp *Space) explainTimeout(ended error, subnet netip.Prefix) error {
+	b, err := sp.currentRing()
+	if err != nil || !errors.Is(ended, context.DeadlineExceeded) {
+		return ended
+	}
+	blocked := sp.blockedBy(b, []netip.Prefix{subnet})
+	if blocked == (blockage{}) {
+		return ended
+	}
+	return &api.Error{Msg: blocked.why, Err: ended, Tip: blocked.hint, Code: 503}
+}
+
+// waitsIn records that a call waits for an address in subnet, until done is called.
+func (sp *Space) waitsIn(subnet netip.Prefix) (done func()) {
+	sp.mu.Lock()
+	sp.need.subnets = append(sp.need.subnets, subnet)
+	sp.mu.Unlock()
+	sp.waitsForSpace(1, 0)
+	return func() {
+		sp.waitsForSpace(-1, 0)
+		sp.mu.Lock()
+		defer sp.mu.Unlock()
+		i := slices.Index(sp.need.subnets, subnet)
+		sp.need.subnets = slices.Delete(sp.need.subnets, i, i+1)
+	}
+}
