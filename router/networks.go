@@ -49,16 +49,24 @@ func (r *Router) newNetworks() (*networks.Tracker, error) {
 		}
 	}
 	return networks.NewTracker(&r.entries, networks.Options{
-		Self:    r.id.ID(),
-		File:    r.db,
-		Log:     r.log,
-		State:   r.meshState,
-		Members: members,
-		Local:   local,
-		Holders: func() map[netip.Prefix][]string { return r.containers.Holders() },
-		Space:   addresses,
-		Owned:   func(id peer.ID) []netip.Prefix { return r.view.Load().Ring.Owned(ipam.Owner(id)) },
+		Self:     r.id.ID(),
+		File:     r.db,
+		Log:      r.log,
+		State:    r.meshState,
+		Members:  members,
+		Local:    local,
+		Holders:  func() map[netip.Prefix][]string { return r.containers.Holders() },
+		Space:    addresses,
+		Owned:    func(id peer.ID) []netip.Prefix { return r.view.Load().Ring.Owned(ipam.Owner(id)) },
+		Responds: r.space.Responds,
 	})
+}
+
+// networkSubnets returns the subnets of this host's Docker networks. A network that has had no container here has
+// no subnet yet, and will take the one that its name has in the mesh.
+func (r *Router) networkSubnets() []netip.Prefix {
+	subnets, unassigned := r.containers.Networks().Subnets()
+	return append(subnets, r.networks.SubnetsOf(unassigned)...)
 }
 
 // networkNotices describes failed joins and unintended conflicts between networks.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 
 	"weft/api"
 	"weft/docker/plugin"
@@ -70,30 +71,45 @@ func (n *Networks) AutoSubnet(ctx context.Context, token netip.Addr) (netip.Pref
 			}
 		}
 	}
-	err := n.change(func(made map[string]networkRecord) (err error) {
-		var id string
-		switch id, w = withToken(made, token); {
-		case w.Subnet.IsValid(): // a concurrent call has assigned it
-			return nil
-		case w.Name == "" || n.cs.o.AssignSubnet == nil:
-			return &api.Error{
-				Msg:  fmt.Sprintf("Docker lists no weft network with the gateway %v", token),
-				Tip:  "create the network again",
-				Code: 409,
-			}
-		}
-		if w.Subnet, err = n.cs.o.AssignSubnet(w.Name); err != nil {
-			return err
-		}
-		made[id] = w
-		n.cs.o.Log.Info("assigned a subnet to a network", "network", w.Name, "subnet", w.Subnet)
-		return nil
-	})
+	subnet, err := n.assign(token)
 	if err != nil {
 		return netip.Prefix{}, err
 	}
 	n.cs.o.Pass(ctx) // announce it before another host assigns the same name or subnet
-	return w.Subnet, nil
+	return subnet, nil
+}
+
+// assign chooses and stores the subnet of the network with a token. Choosing may wait for another host, so it must
+// not happen inside change, which reconciliation calls too.
+func (n *Networks) assign(token netip.Addr) (netip.Prefix, error) {
+	n.assigning.Lock()
+	defer n.assigning.Unlock()
+	unlisted := &api.Error{
+		Msg:  fmt.Sprintf("Docker lists no weft network with the gateway %v", token),
+		Tip:  "create the network again",
+		Code: 409,
+	}
+	_, w := withToken(n.store.allNetworks(), token)
+	switch {
+	case w.Subnet.IsValid(): // a concurrent call has assigned it
+		return w.Subnet, nil
+	case w.Name == "" || n.cs.o.AssignSubnet == nil:
+		return netip.Prefix{}, unlisted
+	}
+	subnet, err := n.cs.o.AssignSubnet(w.Name)
+	if err != nil {
+		return netip.Prefix{}, err
+	}
+	return subnet, n.change(func(made map[string]networkRecord) error {
+		id, w := withToken(made, token)
+		if id == "" {
+			return unlisted
+		}
+		w.Subnet = subnet
+		made[id] = w
+		n.cs.o.Log.Info("assigned a subnet to a network", "network", w.Name, "subnet", subnet)
+		return nil
+	})
 }
 
 func withToken(made map[string]networkRecord, token netip.Addr) (id string, _ networkRecord) {
@@ -113,4 +129,19 @@ func (n *Networks) Named() (out []payload.Network) {
 		}
 	}
 	return out
+}
+
+// Subnets returns the sorted subnets of this host's Docker networks, and the names of those that have none yet.
+func (n *Networks) Subnets() (subnets []netip.Prefix, unassigned []string) {
+	for _, w := range n.store.allNetworks() {
+		switch {
+		case !w.live():
+		case w.Subnet.IsValid():
+			subnets = append(subnets, w.Subnet)
+		default:
+			unassigned = append(unassigned, w.Name)
+		}
+	}
+	slices.SortFunc(subnets, netip.Prefix.Compare)
+	return subnets, unassigned
 }

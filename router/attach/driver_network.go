@@ -1,6 +1,7 @@
 package attach
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -26,8 +27,9 @@ type Networks struct {
 	cs    *Containers
 	store *store
 
-	listing  sync.Mutex // serializes sync
-	changing sync.Mutex // serializes changes to store.networks; locked before store.mu
+	listing   sync.Mutex // serializes sync
+	assigning sync.Mutex // serializes assign; locked before changing
+	changing  sync.Mutex // serializes changes to store.networks; locked before store.mu
 
 	mu        sync.Mutex          // guards the fields below; never held together with store.mu
 	endpoints map[string]endpoint // created but not yet joined, by ID
@@ -148,12 +150,8 @@ func (n *Networks) Obtain(
 		}
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = &api.Error{
-			Msg:  "timed out waiting for an address",
-			Err:  err,
-			Tip:  "`weft status` shows what this host is waiting for",
-			Code: 503,
-		}
+		tip := cmp.Or(strings.Join(api.Hints(err), "; "), "`weft status` shows what this host is waiting for")
+		err = &api.Error{Msg: "timed out waiting for an address", Err: err, Tip: tip, Code: 503}
 	}
 	return p, err
 }

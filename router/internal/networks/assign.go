@@ -55,18 +55,19 @@ func (r Registry) Assign(name string, s Space) (netip.Prefix, error) {
 		taken = append(taken, n.Subnet)
 	}
 	taken = slices.DeleteFunc(taken, func(p netip.Prefix) bool { return p.Bits() <= s.Range.Bits() })
-	// No address can be obtained from an unreachable owner, so its subnets are the last resort.
-	for _, reachable := range []bool{true, false} {
-		usable := func(p netip.Prefix) bool {
-			return slices.ContainsFunc(s.Reachable, p.Overlaps) == reachable &&
-				!slices.ContainsFunc(taken, p.Overlaps) && !s.Occupied(p)
-		}
-		if own.IsValid() && usable(own) {
+	free := func(p netip.Prefix) bool { return !slices.ContainsFunc(taken, p.Overlaps) && !s.Occupied(p) }
+	a := newAvailability(s, slices.Concat(taken, ofOthers))
+	if own.IsValid() && a.reserved(own) && free(own) {
+		return own, nil
+	}
+	// A network that waits for an unreachable owner is better than one that leaves the default subnet nothing.
+	for _, fits := range []func(netip.Prefix) bool{a.ample, a.absent, netip.Prefix.IsValid} {
+		if own.IsValid() && fits(own) && free(own) {
 			return own, nil
 		}
 		for _, reserved := range []bool{false, true} {
 			for p := range candidates(name, s.Range) {
-				if slices.ContainsFunc(ofOthers, p.Overlaps) == reserved && usable(p) {
+				if slices.ContainsFunc(ofOthers, p.Overlaps) == reserved && fits(p) && free(p) {
 					return p, nil
 				}
 			}

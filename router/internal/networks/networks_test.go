@@ -137,3 +137,39 @@ func TestCheckStatic(t *testing.T) {
 		}
 	}
 }
+
+// With the first host dead, new networks come from a survivor's reserve, but never take all of it.
+func TestAssignLeavesSpaceForTheDefaultSubnet(t *testing.T) {
+	reserve, leftover := pfx("10.46.0.0/16"), pfx("10.40.183.128/25") // the latter in the first choice of prod
+	r, s := Registry{}, empty(whole)
+	s.Reachable = []netip.Prefix{leftover, reserve, pfx("10.47.255.0/24")}
+	if got := assign(t, r, "prod", s); !reserve.Overlaps(got) {
+		t.Errorf("a new network gets %v, most of which is unreachable", got)
+	}
+	inReserve := 0
+	for i := range 70 {
+		name := fmt.Sprint("net", i)
+		p := assign(t, r, name, s)
+		r[one], s.InUse = append(r[one], payload.Network{Name: name, Subnet: p}), append(s.InUse, p)
+		if reserve.Overlaps(p) {
+			inReserve++
+		} else if slices.ContainsFunc(s.Reachable, p.Overlaps) || i < 62 {
+			t.Fatalf("network %d gets %v", i, p)
+		}
+	}
+	if inReserve != 62 {
+		t.Errorf("networks took %d of the reserve's 64 subnets", inReserve)
+	}
+	s.Reserved = []payload.Network{{Name: "prod", Subnet: pfx("10.40.180.0/22"), Assigned: true}}
+	if got := assign(t, Registry{}, "prod", s); got != s.Reserved[0].Subnet {
+		t.Errorf("a recreated network moves to %v, although a survivor has a reserve in its subnet", got)
+	}
+}
+
+func TestAssignKeepsTheOnlyGrantOfAPartitionedHost(t *testing.T) {
+	s := empty(whole)
+	s.Reachable = []netip.Prefix{pfx("10.47.252.0/22")}
+	if got := assign(t, nil, "prod", s); got.Overlaps(s.Reachable[0]) {
+		t.Errorf("the network takes %v", got)
+	}
+}

@@ -45,6 +45,8 @@ type Options struct {
 	Space func() Space
 	// Owned returns the parts of the range that a host owns.
 	Owned func(peer.ID) []netip.Prefix
+	// Responds reports whether a host answers now, and may block for seconds. If nil, all hosts that are alive do.
+	Responds func(peer.ID) bool
 }
 
 // Tracker announces this host's networks and follows those of the mesh. It is safe for concurrent use.
@@ -171,17 +173,55 @@ func (t *Tracker) Registry() Registry {
 	return all
 }
 
-// Assign returns the subnet for a Docker network that was created without one.
+// Assign returns the subnet for a Docker network that was created without one. A host that has just failed still
+// counts as alive, so Assign checks that the main owner of a new subnet responds, which may take seconds.
 func (t *Tracker) Assign(name string) (netip.Prefix, error) {
 	s := t.o.Space()
-	s.Reserved, s.Reachable = t.current.Load().reserved, slices.Clone(t.o.Owned(t.o.Self))
+	s.Reserved = t.current.Load().reserved
+	owned := map[peer.ID][]netip.Prefix{t.o.Self: t.o.Owned(t.o.Self)}
 	members, _ := t.o.Members()
 	for _, h := range members {
 		if h.Liveness == mesh.Alive {
-			s.Reachable = append(s.Reachable, t.o.Owned(h.ID)...)
+			owned[h.ID] = t.o.Owned(h.ID)
 		}
 	}
-	return t.Registry().Assign(name, s)
+	for probes := 0; ; probes++ {
+		s.Reachable = slices.Concat(slices.Collect(maps.Values(owned))...)
+		all := t.Registry()
+		p, err := all.Assign(name, s)
+		if err != nil || s.Legacy || all.subnetOf(name).IsValid() || t.o.Responds == nil || probes == maxProbes {
+			return p, err
+		}
+		owner := mainOwner(owned, p, t.o.Self)
+		if owner == t.o.Self || t.o.Responds(owner) {
+			return p, nil
+		}
+		delete(owned, owner)
+	}
+}
+
+// maxProbes lets a host that has just been cut off rule out every keeper, within Docker's time limit.
+const maxProbes = 3
+
+// mainOwner returns the host that owns most of a subnet, or self if none owns more.
+func mainOwner(owned map[peer.ID][]netip.Prefix, p netip.Prefix, self peer.ID) peer.ID {
+	owner, most := self, overlap(owned[self], p)
+	for id, blocks := range owned {
+		if n := overlap(blocks, p); n > most {
+			owner, most = id, n
+		}
+	}
+	return owner
+}
+
+// SubnetsOf returns the subnets that networks with these names have in the mesh. It takes no lock.
+func (t *Tracker) SubnetsOf(names []string) (subnets []netip.Prefix) {
+	for _, n := range t.List() {
+		if slices.Contains(names, n.Name) {
+			subnets = append(subnets, n.Subnet)
+		}
+	}
+	return subnets
 }
 
 // CheckStatic rejects a static address that would put a container into another network.

@@ -207,3 +207,17 @@ func TestExplicitSubnetSupersedesHeldNetwork(t *testing.T) {
 		t.Errorf("the gateway reports %v", got)
 	}
 }
+
+// A host that has just died still counts as alive.
+func TestAssignAvoidsAnOwnerThatDoesNotRespond(t *testing.T) {
+	m := newTestMesh(t, whole)
+	first, second := m.join(), m.join()
+	owned := map[peer.ID][]netip.Prefix{first.id: {pfx("10.32.0.0/13"), pfx("10.40.0.0/14")}, second.id: {pfx("10.46.0.0/16")}}
+	second.o.Owned = func(id peer.ID) []netip.Prefix { return owned[id] }
+	for responds, owner := range map[bool]peer.ID{true: first.id, false: second.id} {
+		second.o.Responds = func(peer.ID) bool { return responds }
+		if p, err := second.Assign("prod"); err != nil || !slices.ContainsFunc(owned[owner], p.Overlaps) {
+			t.Errorf("the first host responds: %v; the network gets %v, %v", responds, p, err)
+		}
+	}
+}

@@ -1,0 +1,55 @@
+package networks
+
+import (
+	"net/netip"
+	"slices"
+)
+
+// defaultKeeps is how many subnets' worth of reachable addresses new networks leave to the default subnet.
+const defaultKeeps = 2
+
+// availability judges subnets by who can grant their addresses now.
+type availability struct {
+	reachable []netip.Prefix
+	spare     int64 // how many reachable addresses a new network may take from the default subnet
+}
+
+// newAvailability takes the subnets in which the default subnet cannot allocate.
+func newAvailability(s Space, excluded []netip.Prefix) availability {
+	a := availability{reachable: s.Reachable, spare: size(s.Range)}
+	if s.Default.Bits() > s.Range.Bits() { // no network is assigned a part of it
+		return a
+	}
+	a.spare = overlap(s.Reachable, s.Range) - defaultKeeps<<(32-subnetBits(s.Range))
+	var last netip.Prefix
+	for _, p := range slices.SortedFunc(slices.Values(excluded), netip.Prefix.Compare) {
+		if !last.Overlaps(p) { // a nested subnet follows the one that contains it
+			a.spare, last = a.spare-overlap(s.Reachable, p), p
+		}
+	}
+	return a
+}
+
+// ample reports whether reachable hosts own most of a subnet, and the default subnet can do without it.
+func (a availability) ample(p netip.Prefix) bool {
+	n := overlap(a.reachable, p)
+	return 2*n >= size(p) && n <= a.spare
+}
+
+// reserved reports whether reachable hosts own at least a keeper's minimum in a subnet.
+func (a availability) reserved(p netip.Prefix) bool { return 16*overlap(a.reachable, p) >= size(p) }
+
+// absent reports whether only unreachable hosts own a subnet.
+func (a availability) absent(p netip.Prefix) bool { return overlap(a.reachable, p) == 0 }
+
+func size(p netip.Prefix) int64 { return 1 << (32 - p.Bits()) }
+
+// overlap counts the addresses of disjoint blocks that lie in p.
+func overlap(blocks []netip.Prefix, p netip.Prefix) (n int64) {
+	for _, b := range blocks {
+		if b.Overlaps(p) {
+			n += min(size(b), size(p))
+		}
+	}
+	return n
+}
