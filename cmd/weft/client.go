@@ -139,18 +139,20 @@ func (a *app) printClient(raw json.RawMessage, privateKey string, qr bool) error
 		}{c, text})
 	}
 	var err error
+	out := a.stdout
 	if qr {
+		out = a.rawStdout // for its colors
 		text, err = qrCode(text)
 	}
 	if err == nil {
-		_, err = io.WriteString(a.stdout, text)
+		_, err = io.WriteString(out, text)
 	}
 	return err
 }
 
 // restrictStdout makes the file that the shell has created for the output readable only by its owner.
 func (a *app) restrictStdout() {
-	f, ok := a.stdout.(*os.File)
+	f, ok := a.rawStdout.(*os.File)
 	if !ok {
 		return
 	}

@@ -23,6 +23,7 @@ import (
 
 	"weft/api"
 	"weft/internal/cni"
+	"weft/internal/terminal"
 	"weft/router"
 	"weft/router/doctor"
 	"weft/router/report"
@@ -59,6 +60,7 @@ func untilSignal() context.Context {
 type app struct {
 	stdin          *os.File
 	stdout, stderr io.Writer
+	rawStdout      io.Writer // stdout without the escaping of control characters
 	euid           func() int
 	newDaemon      func(router.Options) (daemon, error)
 	stopOffline    func(router.Options) error
@@ -117,6 +119,8 @@ func withoutReturns(args []string) []string {
 
 // run executes one command line and returns its exit status.
 func (a *app) run(ctx context.Context, args []string) int {
+	// Output includes text from images and other hosts, so every command's is escaped here.
+	a.rawStdout, a.stdout, a.stderr = a.stdout, terminal.Writer{Raw: a.stdout}, terminal.Writer{Raw: a.stderr}
 	root := newRootCmd(a)
 	root.SetArgs(withoutReturns(args))
 	root.SetOut(a.stdout)

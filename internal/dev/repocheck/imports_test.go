@@ -69,8 +69,8 @@ var ours = map[string][]string{
 	"internal/dev/bench/hosts":    {"internal/netlab"},
 	"internal/dev/bench/dns":      {"dns"},
 	"internal/dev/browser":        {"internal/netlab"},
-	"internal/cni":                {"api", "host", "internal/workload", "router/doctor"},
-	"internal/netavark":           {"api", "host", "internal/workload"},
+	"internal/cni":                {"api", "host", "internal/terminal", "internal/textinput", "internal/workload", "router/doctor"},
+	"internal/netavark":           {"api", "host", "internal/terminal", "internal/workload"},
 	"internal/workload":           {"api", "host"},
 	"internal/idle":               {"internal/overload"},
 	"internal/overload":           {},
@@ -82,6 +82,7 @@ var ours = map[string][]string{
 	"internal/dev/overloadtest":   {"internal/overload"},
 	"internal/dev/simnet":         {},
 	"internal/statedb":            {},
+	"internal/terminal":           {},
 	"internal/textinput":          {},
 	"internal/wait":               {},
 	"internal/dev/repocheck":      {},
@@ -128,7 +129,7 @@ var doors = map[string][]string{
 	"github.com/coreos/go-systemd":        {"cmd/weft"},
 	"k8s.io":                              {"cmd/weft-kube"},
 	"os/signal":                           {"cmd/weft", "cmd/weft-kube"},
-	"os/exec":                             {"peer", "cmd/weft", "cmd/weft-kube", "internal/netlab", "internal/dev/kernellab", "internal/dev/bench/dns"}, // the device process, the background router, test hosts and machines, servers to compare with
+	"os/exec":                             {"peer", "cmd/weft", "internal/netavark", "cmd/weft-kube", "internal/netlab", "internal/dev/kernellab", "internal/dev/bench/dns"}, // the device process, the background router, Podman, test hosts and machines, servers to compare with
 }
 
 type pkg struct {

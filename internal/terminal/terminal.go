@@ -1,0 +1,44 @@
+// Package terminal keeps untrusted text, such as an image's labels, from controlling the terminal that shows it.
+package terminal
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+func isUnsafe(r rune) bool {
+	return unicode.IsControl(r) && r != '\n' && r != '\t' || unicode.Is(unicode.Bidi_Control, r)
+}
+
+// Escape writes control characters other than newline and tab, and those that reorder text, as \uXXXX. Inside a JSON
+// string that form has the same meaning.
+func Escape(s string) string {
+	var b strings.Builder
+	for {
+		i := strings.IndexFunc(s, isUnsafe)
+		if i < 0 {
+			break
+		}
+		r, size := utf8.DecodeRuneInString(s[i:])
+		fmt.Fprintf(&b, `%s\u%04x`, s[:i], r)
+		s = s[i+size:]
+	}
+	if b.Len() == 0 {
+		return s
+	}
+	return b.String() + s
+}
+
+// Writer applies [Escape] to each write. Callers write whole characters.
+type Writer struct{ Raw io.Writer }
+
+// Write implements [io.Writer].
+func (w Writer) Write(p []byte) (int, error) {
+	if _, err := io.WriteString(w.Raw, Escape(string(p))); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
