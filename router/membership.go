@@ -18,6 +18,7 @@ import (
 	"weft/api"
 	"weft/router/statefile"
 
+	"weft/internal/statedb"
 	"weft/internal/textinput"
 	"weft/mesh"
 	"weft/mesh/secret"
@@ -330,29 +331,7 @@ func writeToken(dir string, s secret.Secret) error {
 
 // WriteFileDurable atomically replaces path with a file of mode 0600, and syncs it. After a crash, path has either
 // its old or its new contents.
-func WriteFileDurable(path string, b []byte) error {
-	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*") // 0600
-	if err != nil {
-		return fmt.Errorf("write %s: %w", filepath.Base(path), err)
-	}
-	_, err = f.Write(b)
-	if err == nil {
-		err = f.Sync()
-	}
-	err = errors.Join(err, f.Close())
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		return errors.Join(fmt.Errorf("write %s: %w", filepath.Base(path), err), os.Remove(f.Name()))
-	}
-	d, err := os.Open(filepath.Dir(path))
-	if err != nil {
-		return fmt.Errorf("sync %s: %w", filepath.Dir(path), err)
-	}
-	defer d.Close()
-	return d.Sync()
-}
+func WriteFileDurable(path string, b []byte) error { return statedb.WriteFile(path, b) }
 
 // tokenHosts is how many hosts a token lists, so that a joining host is likely to find one that is up.
 const tokenHosts = 4

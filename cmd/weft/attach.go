@@ -20,33 +20,43 @@ import (
 const addrForms = `An addr is ip:CIDR or CIDR (a static IP), net:CIDR (an address allocated from that
 subnet) or net:default. A container is a Docker name or ID, netns:/path or pid:N.`
 
-func newAttachCmd(a *app) *cobra.Command {
-	var in struct {
-		Container        string   `json:"container"`
-		Addrs            []string `json:"addrs"`
-		WithoutDNS       bool     `json:"withoutDNS"`
-		RewriteHosts     bool     `json:"rewriteHosts"`
-		AddHosts         []string `json:"addHosts,omitempty"`
-		NoMulticastRoute bool     `json:"noMulticastRoute"`
-		Allow            *string  `json:"allow,omitempty"`
-	}
-	var allow []string
-	cmd := &cobra.Command{
-		Use:   "attach [flags] [addr…] container",
-		Short: "Attach a running container to the overlay network",
-		Long: `Adds the interface ethwe to a running container, assigns it an IP address,
+const attachHelp = `Adds the interface ethwe to a running container, assigns it an IP address,
 registers its DNS name, and prints its addresses. Without an addr, the address is
 allocated from the default subnet. The command is idempotent, and the attachment
 is restored after each restart until the container is detached or removed.
+
+If the container is already attached, --allow, --remove-allow and --label add no
+address unless you give one. --allow and --remove-allow also work on pods, Nomad
+allocations and Podman containers, by any name or ID that weft ps shows.
 
 A bare network namespace (netns:/path or pid:N) has no DNS name: add one with
 weft dns-add. An attachment by pid:N is removed when that process exits, even if
 other processes remain in its namespace.
 
-` + addrForms,
+` + addrForms
+
+func newAttachCmd(a *app) *cobra.Command {
+	var in struct {
+		Container        string            `json:"container"`
+		Addrs            []string          `json:"addrs"`
+		WithoutDNS       bool              `json:"withoutDNS"`
+		RewriteHosts     bool              `json:"rewriteHosts"`
+		AddHosts         []string          `json:"addHosts,omitempty"`
+		NoMulticastRoute bool              `json:"noMulticastRoute"`
+		Allow            *string           `json:"allow,omitempty"`
+		RemoveAllow      bool              `json:"removeAllow,omitempty"`
+		Labels           map[string]string `json:"labels,omitempty"`
+	}
+	var allow, labels []string
+	cmd := &cobra.Command{
+		Use:   "attach [flags] [addr…] container",
+		Short: "Attach a running container to the overlay network",
+		Long:  attachHelp,
 		Example: `  weft attach web
   weft attach net:10.32.2.0/24 ip:10.32.3.7/24 web
   weft attach --allow api:5432,10.32.1.0/24:53/udp db
+  weft attach --remove-allow db
+  weft attach --label weft.balance=api netns:/run/netns/api1
   weft attach netns:/run/netns/blue && weft dns-add netns:/run/netns/blue -h blue.weft.local`,
 		Args: args(1, -1, "optional addresses followed by a container"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -55,7 +65,13 @@ other processes remain in its namespace.
 				return err
 			}
 			if allow != nil {
+				if in.RemoveAllow {
+					return usage(cmd, "--allow and --remove-allow exclude each other")
+				}
 				in.Allow = new(strings.Join(allow, ","))
+			}
+			if in.Labels, err = parseLabels(labels); err != nil {
+				return usage(cmd, "--label: %w", err)
 			}
 			var raw json.RawMessage
 			if err := a.blocking(cmd.Context(), func(ctx context.Context) error {
@@ -68,12 +84,34 @@ other processes remain in its namespace.
 	}
 	cmd.Flags().StringSliceVar(&allow, "allow", nil,
 		"accept mesh connections only as these `RULES` allow, in the form of the label weft.allow (repeatable)")
+	cmd.Flags().BoolVar(&in.RemoveAllow, "remove-allow", false,
+		"remove the rules of --allow, so that only the label weft.allow applies, if there is one")
+	cmd.Flags().StringArrayVar(&labels, "label", nil,
+		"give a bare namespace the label `KEY=VALUE`, replacing its earlier labels (repeatable)")
 	cmd.Flags().BoolVar(&in.WithoutDNS, "without-dns", false, "do not register a DNS name")
 	cmd.Flags().BoolVar(&in.RewriteHosts, "rewrite-hosts", false, "add the mesh address to the container's /etc/hosts")
 	cmd.Flags().StringSliceVar(&in.AddHosts, "add-host", nil,
 		"add a NAME:IP entry to the container's /etc/hosts (repeatable)")
 	cmd.Flags().BoolVar(&in.NoMulticastRoute, "no-multicast-route", false, "do not route multicast over the mesh")
 	return a.socketFlags(a.jsonFlag(cmd))
+}
+
+// parseLabels parses KEY=VALUE arguments. It returns nil if there are none.
+func parseLabels(pairs []string) (labels map[string]string, err error) {
+	for _, pair := range pairs {
+		key, value, ok := strings.Cut(pair, "=")
+		if !ok {
+			return nil, fmt.Errorf("%q is not KEY=VALUE", pair)
+		}
+		if _, twice := labels[key]; twice {
+			return nil, fmt.Errorf("%q is set twice; separate the items of its value with commas", key)
+		}
+		if labels == nil {
+			labels = map[string]string{}
+		}
+		labels[key] = value
+	}
+	return labels, nil
 }
 
 func newDetachCmd(a *app) *cobra.Command {
@@ -120,6 +158,9 @@ func parseAttach(cmd *cobra.Command, args []string) (addrs []string, container s
 	}
 	if container, err = parseContainer(last); err != nil {
 		return nil, "", usage(cmd, "%w", err)
+	}
+	if strings.HasPrefix(container, "weft:") || strings.HasPrefix(container, "held:") {
+		return nil, "", usage(cmd, "%s is not a container, but an address that weft or another program manages", container)
 	}
 	return addrs, container, nil
 }
@@ -180,6 +221,9 @@ func usualBits(a netip.Addr) int {
 	return 64
 }
 
+// psKey matches the IDs with a colon that `weft ps` shows, besides those of bare namespaces.
+var psKey = regexp.MustCompile(`^(cni|podman|held|weft):[^\s/]+$`)
+
 // parseContainer validates a container argument. It makes a namespace path absolute, because the router has a
 // different working directory.
 func parseContainer(s string) (string, error) {
@@ -199,7 +243,7 @@ func parseContainer(s string) (string, error) {
 		}
 		return s, nil
 	}
-	if s == "" || strings.ContainsAny(s, "/: \t\n") {
+	if !psKey.MatchString(s) && (s == "" || strings.ContainsAny(s, "/: \t\n")) {
 		return "", fmt.Errorf("container %q: expected a Docker name or ID, netns:/path or pid:N", s)
 	}
 	return s, nil

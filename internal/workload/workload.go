@@ -19,6 +19,13 @@ const (
 // Key returns the key of an attachment: RUNTIME:CONTAINER:INTERFACE.
 func Key(runtime, container, iface string) string { return runtime + ":" + container + ":" + iface }
 
+// Container returns the container's ID in a key.
+func Container(key string) string {
+	_, rest, _ := strings.Cut(key, ":")
+	id, _, _ := strings.Cut(rest, ":")
+	return id
+}
+
 // Interface returns the interface name in a key.
 func Interface(key string) string { return key[strings.LastIndexByte(key, ':')+1:] }
 
@@ -37,7 +44,21 @@ type Request struct {
 	IPs      []string `json:"ips,omitempty"`
 	MAC      string   `json:"mac,omitempty"`
 	Internal bool     `json:"internal,omitempty"` // no default route, even in node mode
+	// Labels mean what they mean on a Docker container. See [Request.AddLabels].
+	Labels map[string]string `json:"labels,omitempty"`
+	Ports  []Port            `json:"ports,omitempty"` // exposed ports, in ascending order
+	// UID identifies a workload that outlives its container ID, as a pod outlives its sandbox.
+	UID string `json:"uid,omitempty"`
 }
+
+// Port is a port that a workload exposes.
+type Port struct {
+	Number uint16 `json:"number"`
+	Proto  string `json:"proto"` // "tcp", "udp" or "sctp"
+}
+
+// MaxPorts is the number of exposed ports that a plugin passes on. The router publishes no more.
+const MaxPorts = 256
 
 // Attachment describes the interface of a workload.
 type Attachment struct {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/workload"
 	"weft/router/internal/access"
 )
 
@@ -36,25 +37,30 @@ const (
 	AccessUnread AccessOrigin = "unread"
 	// AccessLost means that the firewall had rules which the state file lacks. All is denied until there are new ones.
 	AccessLost AccessOrigin = "lost"
+	// AccessReset means that `weft reset` has discarded the rules of AccessFlag. All is denied until there are new
+	// ones, even if there is a label, which may allow more than they did.
+	AccessReset AccessOrigin = "reset"
 )
 
 // Restricted reports whether the container accepts only what its rules allow.
 func (x Access) Restricted() bool { return x.From != "" && x.From != AccessOpen }
 
-// isAllowLabel also accepts near misses, because ignoring one would leave the container open.
-func isAllowLabel(key string) bool { return strings.EqualFold(strings.TrimSpace(key), LabelAllow) }
+func (x Access) overridesLabel() bool { return x.From == AccessFlag || x.From == AccessReset }
+
+// needsKeeping reports whether the rules cannot be derived from the container's labels again.
+func (x Access) needsKeeping() bool { return x.overridesLabel() || x.From == AccessLost }
 
 // withLabels returns the rules of a container whose labels have been read. Labels cannot change, so a missing
 // one lifts no rules.
 func (x Access) withLabels(key string, labels map[string]string) Access {
 	var lists []string
 	for _, label := range slices.Sorted(maps.Keys(labels)) {
-		if isAllowLabel(label) {
+		if workload.IsAllowLabel(label) {
 			lists = append(lists, labels[label])
 		}
 	}
 	switch {
-	case x.From == AccessFlag, x.From == AccessLabel && x.Rules == strings.Join(lists, ","):
+	case x.overridesLabel(), x.From == AccessLabel && x.Rules == strings.Join(lists, ","):
 	case lists != nil:
 		return Access{From: AccessLabel, Rules: strings.Join(lists, ",")}
 	case x.From == AccessUnread, x.From == "" && runtimeOf(key) == RuntimeDocker:
@@ -63,13 +69,22 @@ func (x Access) withLabels(key string, labels map[string]string) Access {
 	return x
 }
 
-// checkAllow rejects malformed rules. A label cannot be rejected, so a malformed one denies everything instead.
+// checkAllow rejects malformed rules. Docker's label cannot be rejected, so a malformed one denies everything instead.
 func (req Request) checkAllow(domain string) error {
-	if req.Allow == nil {
+	switch {
+	case req.Allow == nil:
 		return nil
+	case req.RemoveAllow:
+		return api.BadRequest("", "allow and removeAllow exclude each other")
 	}
-	if _, err := access.Parse(*req.Allow, domain); err != nil {
-		return api.BadRequest("for example --allow api:5432,10.32.1.0/24:53/udp", "invalid access rules: %v", err)
+	return checkRules(*req.Allow, "--allow ", domain)
+}
+
+// checkRules rejects malformed rules. setting is how the user has introduced them.
+func checkRules(rules, setting, domain string) error {
+	if _, err := access.Parse(rules, domain); err != nil {
+		return api.BadRequest("for example "+setting+"api:5432,10.32.1.0/24:53/udp",
+			"invalid access rules: %v", err)
 	}
 	return nil
 }

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"strings"
+	"slices"
 	"time"
 
 	"weft/api"
@@ -24,6 +24,10 @@ type Request struct {
 	NoMulticastRoute bool     `json:"noMulticastRoute"`
 	// Allow replaces the access rules, including those of the label. Nil keeps them.
 	Allow *string `json:"allow,omitempty"`
+	// RemoveAllow removes the rules that Allow has set, so that those of the label apply again, or none.
+	RemoveAllow bool `json:"removeAllow,omitempty"`
+	// Labels replaces the labels of a bare namespace. Nil keeps them.
+	Labels map[string]string `json:"labels,omitempty"`
 
 	spec *Spec // set by AttachSpec, instead of Container
 }
@@ -38,6 +42,8 @@ func (req Request) find(ctx context.Context, engine *docker.Client) (Spec, error
 
 // Attach gives a container addresses, an interface and names, and returns once they are applied on this host.
 // It is idempotent: a repeated call returns the same addresses. A failed call releases what it allocated.
+//
+// A request with rules or labels but no addresses adds none to a container that is already attached.
 func (cs *Containers) Attach(ctx context.Context, req Request) (Changed, error) {
 	var none Changed
 	args, err := parseAddrArgs(req.Addrs)
@@ -47,8 +53,24 @@ func (cs *Containers) Attach(ctx context.Context, req Request) (Changed, error) 
 	if req.AddHosts, err = hostLines(req.AddHosts); err != nil {
 		return none, err
 	}
+	if req, err = req.checkLabels(); err != nil {
+		return none, err
+	}
 	if err := req.checkAllow(cs.o.Domain); err != nil {
 		return none, err
+	}
+	if req.amends() {
+		switch a, err := cs.findAttached(ctx, req.Container); {
+		case err != nil:
+			return none, err
+		case a == nil:
+		case req.onlyRules():
+			return cs.setRules(ctx, a, req)
+		case a.isWorkload():
+			return none, managedByRuntime(req.Container)
+		default:
+			args = nil
+		}
 	}
 	t, err := req.find(ctx, cs.o.Docker)
 	if err != nil {
@@ -106,6 +128,7 @@ func (cs *Containers) attachAs(
 		return none, err
 	}
 	warn := cs.o.Subnets.warnings(t.Name, got)
+	isNew := cs.store.get(t.Key) == nil
 	addrs, err := cs.attachLocked(t, req, got)
 	if err != nil {
 		return none, err
@@ -117,6 +140,12 @@ func (cs *Containers) attachAs(
 	}
 	warn = append(warn, pass(ctx)...)
 	a = cs.store.get(t.Key)
+	if a != nil && isNew && req.Allow == nil {
+		warn = append(warn, a.inheritedWarning()...)
+	}
+	if a != nil && !a.isDocker() {
+		warn = append(warn, a.Labels.Warnings...)
+	}
 	if err := cs.rewriteHosts(a); err != nil {
 		warn = append(warn, fmt.Sprintf("the hosts file of %s was not rewritten: %s", req.Container, api.Describe(err)))
 	}
@@ -170,6 +199,18 @@ func (cs *Containers) attachLocked(t Spec, req Request, got []ipam.Allocation) (
 	var addrs []netip.Addr
 	for _, al := range got {
 		addrs = append(addrs, al.Addr.Addr())
+	}
+	switch {
+	case len(got) > 0:
+	case before == nil: // it was detached after the request had found it
+		return nil, notAttached(t.displayName())
+	default:
+		addrs = before.addresses()
+	}
+	if req.RemoveAllow {
+		if err := cs.store.forgetRules(t.Key); err != nil {
+			return nil, err
+		}
 	}
 	fqdn := t.defaultName(cs.o.Domain)
 	if fqdn == "" && t.Name != "" {
@@ -234,6 +275,13 @@ func attachedTo(before *attachment, t Spec, req Request, got []ipam.Allocation, 
 	}
 	if req.Allow != nil {
 		a.Access = Access{From: AccessFlag, Rules: *req.Allow}
+	} else if req.RemoveAllow {
+		a.Access = Access{}
+	}
+	if t.Runtime().isBare() {
+		if t.Labels = req.Labels; t.Labels == nil {
+			t.Labels = a.Workload.Labels
+		}
 	}
 	a.applySpec(t, domain)
 	a.running = true
@@ -282,7 +330,7 @@ func (cs *Containers) KeyOf(ctx context.Context, name string) (string, error) {
 		if a.Name == name && name != "" && !a.isOwn() {
 			named = append(named, k)
 		}
-		if a.isDocker() && len(name) >= 4 && strings.HasPrefix(k, name) || a.isWorkload() && shortKey(k) == name {
+		if a.hasID(name) {
 			begun = append(begun, k)
 		}
 	}
@@ -299,6 +347,8 @@ func (cs *Containers) KeyOf(ctx context.Context, name string) (string, error) {
 	switch {
 	case err == nil:
 		return c.ID, nil
+	case slices.ContainsFunc(named, func(k string) bool { return runtimeOf(k).isWorkload() }):
+		return "", ambiguous(name, named)
 	case len(named) > 0: // one was renamed, and its event has not arrived yet
 		return "", &api.Error{
 			Msg:  fmt.Sprintf("the name %s matches several attached containers, and Docker cannot resolve it", name),

@@ -44,7 +44,7 @@ type attachment struct {
 	// WithoutDNS is set for a container with LabelWithoutDNS.
 	WithoutDNS bool   `json:",omitempty"`
 	Access     Access `json:",omitzero"`
-	// Workload is set if the CNI or netavark plugin attached it.
+	// Workload is what its description had, unless that can be requested from Docker.
 	Workload workloadInfo `json:",omitzero"`
 	// Labels holds its catalog tags, and warnings about its labels.
 	Labels labelState `json:",omitzero"`
@@ -131,17 +131,25 @@ func (a *attachment) removeNames(fqdn string, ips []netip.Addr) (gone []netip.Ad
 		}
 		return hit
 	})
+	if a.isWorkload() { // its aliases are among its names
+		a.Aliases = slices.DeleteFunc(slices.Clone(a.Aliases), func(alias string) bool {
+			return !slices.ContainsFunc(a.Names, func(n attachedName) bool { return n.FQDN == alias })
+		})
+	}
 	return gone
 }
 
 // serviceTarget returns the target of a container's SRV records. It is unique to the container, because others
 // may share its main name and offer different services. While none does, DNS answers with the main name.
 func serviceTarget(key, main string) string {
-	if t := shortKey(key) + "." + main; len(t) <= 254 { // RFC 1035, including the trailing dot
+	if t := shortKey(key) + "." + main; hasLabelID(key) && len(t) <= 254 { // RFC 1035, including the trailing dot
 		return t
 	}
 	return main
 }
+
+// hasLabelID reports whether the short form of a key is a DNS label.
+func hasLabelID(key string) bool { return runtimeOf(key) == RuntimeDocker || shortKey(key) != key }
 
 // clone returns a mutable copy. Storing it replaces the original.
 func (a *attachment) clone() *attachment {

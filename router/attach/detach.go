@@ -100,9 +100,11 @@ func matches(arg ipam.AddrArg, p, def netip.Prefix) bool {
 }
 
 // DetachAll permanently detaches all containers, including those that have an interface but no attachment. gone
-// reports that no container interface remains. warn lists the hosts files that could not be restored.
+// reports that no container interface remains. warn lists the hosts files that could not be restored, and the workloads
+// whose `weft attach --allow` rules are discarded.
 func (cs *Containers) DetachAll(ctx context.Context) (gone bool, warn []string, errs []error) {
-	for _, a := range cs.store.all() {
+	all := cs.store.all()
+	for _, a := range all {
 		a = a.clone()
 		// Let an operation in progress finish and release what it allocated.
 		wait, cancel := context.WithTimeout(ctx, dockerTimeout)
@@ -125,6 +127,7 @@ func (cs *Containers) DetachAll(ctx context.Context) (gone bool, warn []string, 
 		}
 		unlock()
 	}
+	warn = append(warn, cs.store.discardRules(all)...)
 	left, err := cs.o.Host.Attached()
 	for k := range left {
 		errs = append(errs, cs.o.Host.Detach(host.Port{Key: k}))

@@ -44,11 +44,7 @@ func (cs *Containers) Start(ctx context.Context) {
 	}
 	cs.store.mu.Lock()
 	defer cs.store.mu.Unlock()
-	runs := func(a *attachment, is bool) { // others may be reading a
-		b := a.clone()
-		b.running = is
-		cs.store.attached[a.Key] = b
-	}
+	runs := func(a *attachment, is bool) { cs.store.markLocked(a, func(a *attachment) { a.running = is }) }
 	for k, a := range cs.store.attached {
 		if a.isWorkload() {
 			runs(a, !host.VethGone(k))
@@ -77,10 +73,10 @@ func (cs *Containers) foundLocked(a *attachment, c docker.Container) {
 	}
 	b.running = true
 	if b.sameContainer(a) && b.sameDetails(a) {
-		cs.store.attached[a.Key] = b
+		cs.store.setLocked(b)
 	} else if err := cs.store.putLocked(b); err != nil {
 		cs.o.Log.Warn("failed to save a container's network namespace", "container", shortKey(a.Key), "err", err)
-		cs.store.attached[a.Key] = b
+		cs.store.setLocked(b)
 	}
 }
 
@@ -130,9 +126,7 @@ func (cs *Containers) containerDied(key string) {
 }
 
 func (cs *Containers) diedLocked(a *attachment) {
-	c := a.clone()
-	c.running, c.mac = false, ""
-	cs.store.attached[a.Key] = c
+	cs.store.markLocked(a, func(a *attachment) { a.running, a.mac = false, "" })
 	cs.o.Log.Info("container exited; it keeps its addresses",
 		"container", shortKey(a.Key), "name", a.Name, "addrs", a.Addrs)
 }
@@ -146,8 +140,14 @@ func (cs *Containers) containerRemoved(key string) error {
 	cs.store.mu.Lock()
 	defer cs.store.mu.Unlock()
 	a := cs.store.attached[key]
+	forget := func() error {
+		if runtimeOf(key).isWorkload() { // its runtime detaches it in the same way for a restart
+			return nil
+		}
+		return cs.store.kept.forget(key)
+	}
 	if a == nil {
-		return nil
+		return forget()
 	}
 	passOn := cs.networks.passOnLocked(a)
 	if err := cs.store.putLocked(append(passOn, &attachment{Key: key})...); err != nil {
@@ -160,7 +160,7 @@ func (cs *Containers) containerRemoved(key string) error {
 	}
 	cs.o.Space.Free(key)
 	cs.o.Poke()
-	return nil
+	return forget()
 }
 
 // Restore loads the containers' allocations into the address space. Call it once the mesh's range is known.

@@ -46,11 +46,10 @@ func (cs *Containers) AddName(
 ) (string, []netip.Addr, error) {
 	own := fqdn == ""
 	if own { // inspect before locking, because Docker may be waiting for the lock
-		t, err := resolve(ctx, cs.o.Docker, container)
-		if err != nil {
+		var err error
+		if fqdn, err = cs.defaultNameOf(ctx, container); err != nil {
 			return "", nil, err
 		}
-		fqdn = t.defaultName(cs.o.Domain)
 	}
 	key, unlock, err := cs.lockAttached(ctx, container)
 	if err != nil {
@@ -75,6 +74,17 @@ func (cs *Containers) AddName(
 		}
 	})
 	return fqdn, ips, err
+}
+
+// defaultNameOf returns the name that a container gets when it is attached, or "".
+func (cs *Containers) defaultNameOf(ctx context.Context, container string) (string, error) {
+	if key, err := cs.KeyOf(ctx, container); err == nil {
+		if a := cs.store.get(key); a != nil && !a.isDocker() {
+			return Spec{Name: a.Name}.defaultName(cs.o.Domain), nil
+		}
+	}
+	t, err := resolve(ctx, cs.o.Docker, container)
+	return t.defaultName(cs.o.Domain), err
 }
 
 // RemoveName removes a DNS name, or all names if fqdn is empty, from the given addresses of a container, or
@@ -273,8 +283,8 @@ func (cs *Containers) NamesOf(key string, ip netip.Addr) (found []string) {
 
 // hasNameBesides reports whether reverse lookups of the container return more than one name.
 func (a *attachment) hasNameBesides(fqdn string) bool {
-	hasID := a.isDocker() || shortKey(a.Key) != a.Key // other keys are not DNS labels
-	return hasID && (len(a.Aliases)+len(a.Balance) > 0 || slices.ContainsFunc(a.Names, func(n attachedName) bool {
+	other := func(n attachedName) bool {
 		return n.Type == payload.TypeAddr && n.FQDN != fqdn && !strings.HasPrefix(n.FQDN, "*")
-	}))
+	}
+	return hasLabelID(a.Key) && (len(a.Aliases)+len(a.Balance) > 0 || slices.ContainsFunc(a.Names, other))
 }

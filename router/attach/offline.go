@@ -13,15 +13,7 @@ import (
 // RestoreResolvers returns DNS to Docker's resolver in the running containers of the state file at
 // path. It is for stopping weft while no router runs: the last one's rules may still hold queries.
 func RestoreResolvers(path string) error {
-	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) { // Open would create it
-		return nil
-	}
-	db, err := statedb.Open(path)
-	if err != nil {
-		return err
-	}
-	defer db.Close()
-	all, err := loadAttachments(db.Load)
+	all, err := readAttachments(path)
 	errs := []error{err}
 	for _, a := range all {
 		if !a.isDocker() || !sameNamespace(a) {
@@ -32,4 +24,17 @@ func RestoreResolvers(path string) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// readAttachments returns the attachments in the state file at path, if there is one.
+func readAttachments(path string) (map[string]*attachment, error) {
+	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) { // Open would create it
+		return nil, nil
+	}
+	db, err := statedb.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer db.Close()
+	return loadAttachments(db.Load)
 }

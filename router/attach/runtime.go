@@ -58,6 +58,8 @@ func (a *attachment) isDocker() bool { return a.runtime() == RuntimeDocker }
 
 func (r Runtime) isWorkload() bool { return r == RuntimeCNI || r == RuntimePodman }
 
+func (r Runtime) isBare() bool { return r == RuntimeNetNS || r == RuntimeProcess }
+
 func (a *attachment) isWorkload() bool { return a.runtime().isWorkload() }
 
 func (a *attachment) isOwn() bool { return a.runtime() == RuntimeOwn }

@@ -13,7 +13,8 @@ import (
 )
 
 // Spec describes a running container, or a bare network namespace, independently of its runtime.
-// Docker, the netns: and pid: arguments, and [Own] each build one.
+// Docker, the CNI and netavark plugins, the netns: and pid: arguments, and [Own] each build one, and applySpec alone
+// interprets it.
 type Spec struct {
 	// Key identifies the attachment, and determines its [Runtime].
 	Key string
@@ -26,7 +27,7 @@ type Spec struct {
 	// Hostname and Domainname are set if the user chose them. If they form a name in the mesh domain,
 	// that becomes the DNS name.
 	Hostname, Domainname string
-	// Labels and Ports determine the SRV and TXT records.
+	// Labels determine the access rules, balanced names and catalog tags, and with Ports the SRV and TXT records.
 	Labels map[string]string
 	Ports  []Port
 	Health Health
@@ -68,7 +69,7 @@ func (a *attachment) applySpec(t Spec, domain string) {
 	a.Access = a.Access.withLabels(t.Key, t.Labels)
 	if t.Runtime() == RuntimeDocker {
 		a.applyDocker(t.container, domain)
-	} else if t.Runtime().isWorkload() {
+	} else {
 		a.applyWorkload(t, domain)
 	}
 	a.applyOneOff(t.Labels, domain)
@@ -98,6 +99,8 @@ func resolve(ctx context.Context, engine *docker.Client, name string) (Spec, err
 		}
 		t.Key, t.NetNS = name, pidNetNS(pid)
 		return checkNamespace(t)
+	case runtimeOf(name).isWorkload():
+		return t, managedByRuntime(name)
 	}
 	return resolveDocker(ctx, engine, name)
 }

@@ -9,6 +9,7 @@ import (
 
 	"weft/dns"
 	"weft/internal/textinput"
+	"weft/internal/workload"
 	"weft/router/payload"
 )
 
@@ -19,9 +20,6 @@ const (
 	labelPort    = "weft.port"    // default PORT; without it, the lowest exposed port
 	labelText    = "weft.txt"     // a TXT record; weft.txt.KEY=VALUE yields KEY=VALUE
 )
-
-// otherLabels are the known labels besides labelText.
-var otherLabels = []string{labelService, labelPort, labelBalance, LabelHostname, LabelWithoutDNS}
 
 // offer is a service, port or TXT string that a container advertises.
 type offer struct {
@@ -87,15 +85,15 @@ func offers(t Spec, domain string) (out []offer, warnings []string) {
 		case isText && key == "":
 		case isText && key[0] == '.':
 			text = key[1:] + "=" + v
-		case strings.HasPrefix(k, "weft.") && !slices.Contains(otherLabels, k) && !isAllowLabel(k):
-			warnings = append(warnings, fmt.Sprintf("unknown label %s: weft supports %s, %s, %s and %s",
-				k, labelBalance, labelService, labelPort, labelText))
-			continue
 		default:
+			if err := workload.CheckLabel(k); err != nil {
+				warnings = append(warnings, err.Error())
+			}
 			continue
 		}
 		if len(text) > 255 {
-			warnings = append(warnings, fmt.Sprintf("label %s exceeds the 255 bytes that a TXT record holds", k))
+			warnings = append(warnings,
+				fmt.Sprintf("label %s exceeds the 255 bytes that a TXT record holds", workload.ShowKey(k)))
 		} else if text != "" {
 			out = append(out, offer{Text: text})
 		}

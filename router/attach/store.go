@@ -26,6 +26,7 @@ const (
 type store struct {
 	file  *statefile.File
 	files reservationFiles
+	kept  *keptRules // guarded by mu
 
 	// mu guards the fields below, and is held while attachments are written to disk. It also guards
 	// state elsewhere that changes together with them. It is locked after a key in Containers.ops,
@@ -40,6 +41,9 @@ type store struct {
 // openStore loads the store from the state file.
 func openStore(file *statefile.File, files reservationFiles) (_ *store, err error) {
 	s := &store{file: file, files: files}
+	if s.kept, err = openKeptRules(file.Dir(), files.log); err != nil {
+		return nil, err
+	}
 	if s.bridge, err = loadBridge(file.Load); err != nil {
 		return nil, err
 	}
@@ -145,9 +149,32 @@ func (s *store) updateNames(a *attachment) error {
 	return s.putLocked(a)
 }
 
+// setLocked replaces an existing attachment in memory only. It is for changes to the fields that are not persisted.
+func (s *store) setLocked(a *attachment) { s.attached[a.Key] = a }
+
+// markLocked is setLocked for a copy of a that edit has modified.
+func (s *store) markLocked(a *attachment, edit func(*attachment)) {
+	b := a.clone() // others may be reading a
+	edit(b)
+	s.setLocked(b)
+}
+
+// mark is markLocked, unless a has been replaced since the caller got it.
+func (s *store) mark(a *attachment, edit func(*attachment)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.attached[a.Key] == a {
+		s.markLocked(a, edit)
+	}
+}
+
 // putLocked atomically writes attachments to the state file, and then updates them in memory. An attachment
-// without addresses is removed. Unchanged ones are not rewritten.
+// without addresses is removed. Unchanged ones are not rewritten. A new one inherits its workload's earlier access
+// rules: see keptRules.
 func (s *store) putLocked(as ...*attachment) error {
+	if err := s.kept.follow(s.attached, as); err != nil {
+		return err
+	}
 	put, del := map[string][]byte{}, []string(nil)
 	for _, a := range as {
 		if len(a.Addrs) == 0 {

@@ -78,6 +78,11 @@ func (w *watcher) dockerConnected(ctx context.Context) {
 			keys = append(keys, k)
 		}
 	}
+	for k := range w.store.kept.byID {
+		if runtimeOf(k) == RuntimeDocker && w.store.attached[k] == nil {
+			keys = append(keys, k)
+		}
+	}
 	w.store.mu.Unlock()
 	w.networksChanged(ctx)
 	ask, cancel := context.WithTimeout(ctx, dockerTimeout)
@@ -122,9 +127,10 @@ func (w *watcher) inspectSoon(ctx context.Context, key string) {
 func (w *watcher) inspect(ctx context.Context, key string) {
 	w.store.mu.Lock()
 	a := w.store.attached[key]
+	_, hasRules := w.store.kept.byID[key] // until it is removed
 	delete(w.dirty, key)
 	w.store.mu.Unlock()
-	if a == nil {
+	if a == nil && !hasRules {
 		return
 	}
 	if err := w.followContainer(ctx, key); err != nil && ctx.Err() == nil {

@@ -49,13 +49,7 @@ func (cs *Containers) rewire(key string) error {
 	if err != nil || mac == a.mac {
 		return err
 	}
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	if cs.store.attached[key] == a {
-		b := a.clone()
-		b.mac = mac
-		cs.store.attached[key] = b
-	}
+	cs.store.mark(a, func(a *attachment) { a.mac = mac })
 	return nil
 }
 

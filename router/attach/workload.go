@@ -17,11 +17,14 @@ import (
 	"weft/internal/workload"
 )
 
-// workloadInfo is what an attachment stores about a namespace that the CNI or netavark plugin has attached.
+// workloadInfo is what an attachment stores of a description that weft cannot request again: that of the CNI or
+// netavark plugin, or the labels of a bare namespace.
 type workloadInfo struct {
 	Network  string
-	MAC      string `json:",omitempty"` // if the user chose one
-	Internal bool   `json:",omitempty"`
+	UID      string            `json:",omitempty"` // see workload.Request
+	Labels   map[string]string `json:",omitempty"`
+	MAC      string            `json:",omitempty"` // if the user chose one
+	Internal bool              `json:",omitempty"`
 }
 
 // workloadKey matches RUNTIME:CONTAINER:INTERFACE. A key must fit into an interface alias of 255 bytes.
@@ -74,7 +77,7 @@ func (cs *Containers) addWorkload(ctx context.Context, q *api.Request) (any, err
 	if err := cs.vacate(ctx, t); err != nil {
 		return nil, err
 	}
-	changed, err := cs.AttachSpec(ctx, t, Request{Addrs: addrs})
+	changed, err := cs.AttachSpec(ctx, t, Request{Addrs: addrs, WithoutDNS: t.withoutDNS()})
 	if err != nil {
 		return nil, err
 	}
@@ -94,8 +97,14 @@ func (cs *Containers) addWorkload(ctx context.Context, q *api.Request) (any, err
 
 // workloadSpec validates a request.
 func (cs *Containers) workloadSpec(key string, req workload.Request) (Spec, error) {
-	t := Spec{Key: key, Name: req.Name, NetNS: req.NetNS, aliases: req.Aliases}
-	t.workload = workloadInfo{Network: req.Network, Internal: req.Internal}
+	t := Spec{Key: key, Name: req.Name, NetNS: req.NetNS, Labels: req.Labels, aliases: req.Aliases}
+	t.workload = workloadInfo{Network: req.Network, UID: req.UID, Internal: req.Internal}
+	for _, p := range req.Ports {
+		t.Ports = append(t.Ports, Port(p))
+	}
+	if err := checkRules(Access{}.withLabels(key, t.Labels).Rules, LabelAllow+"=", cs.o.Domain); err != nil {
+		return t, err
+	}
 	switch {
 	case !workloadKey().MatchString(key):
 		return t, api.BadRequest("use a container ID of at most 200 characters, and a plain interface name",
@@ -190,13 +199,23 @@ func (cs *Containers) vacate(ctx context.Context, t Spec) error {
 	return cs.containerRemoved(t.Key)
 }
 
-// applyWorkload copies a workload's settings, and adds its aliases to all its addresses.
+// applyWorkload copies the settings of a workload that is not Docker's, and adds its aliases to all its addresses.
 func (a *attachment) applyWorkload(t Spec, domain string) {
-	a.Workload, a.Servers = t.workload, []netip.Addr{host.Gateway}
+	a.Workload = t.workload
+	if len(t.Labels) > 0 {
+		a.Workload.Labels = t.Labels
+	}
+	if !a.isWorkload() {
+		return
+	}
+	a.Servers, a.Aliases = []netip.Addr{host.Gateway}, nil
 	for _, alias := range t.aliases {
 		fqdn, err := dns.ValidName(inDomain(alias, domain), domain)
-		if err != nil || alias == shortKey(a.Key) { // addWorkload returns a warning
+		if err != nil || alias == shortKey(a.Key) || a.WithoutDNS { // addWorkload returns a warning for an error
 			continue
+		}
+		if fqdn != a.Default && !slices.Contains(a.Aliases, fqdn) {
+			a.Aliases = append(a.Aliases, fqdn)
 		}
 		for _, p := range a.Addrs {
 			a.addName(attachedName{FQDN: fqdn, Addr: p.Addr()})
@@ -219,7 +238,7 @@ func (cs *Containers) describeWorkload(a *attachment) workload.Attachment {
 		DefaultRoute: p.DefaultRoute,
 		Domain:       cs.o.Domain,
 	}
-	if cs.o.Server != nil {
+	if cs.o.Server != nil && !a.WithoutDNS {
 		out.DNS = host.Gateway
 	}
 	return out

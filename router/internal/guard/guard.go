@@ -212,6 +212,8 @@ func (t *target) closedBecause() (why, hint string) {
 		return "Docker has not provided its labels", "check that Docker responds: docker ps"
 	case t.From == attach.AccessLost:
 		return "its access rules were lost with the state file", replace
+	case t.From == attach.AccessReset:
+		return "`weft reset` has discarded its access rules", replace + ", or weft attach --remove-allow CONTAINER"
 	case t.problem == errTooMany:
 		return t.problem.Error(), "use port ranges and networks, which count once each; see docs/limits.md"
 	case t.problem != nil:

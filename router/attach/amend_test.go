@@ -1,0 +1,116 @@
+package attach
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"weft/host"
+)
+
+func TestAllowChangesOnlyTheRules(t *testing.T) {
+	h := newRealHost(t)
+	key := dockerID("c1")
+	h.engine.set("", key, h.process())
+	attach := func(req Request, want Access) {
+		t.Helper()
+		req.Container = "c1"
+		out, err := h.Attach(t.Context(), req)
+		if err != nil || fmt.Sprint(out.Addresses) != "[10.32.9.9]" {
+			t.Fatalf("%+v: %+v, %v", req, out, err)
+		}
+		if a := h.store.get(key); a.Access != want || len(a.Addrs) != 1 || !a.NoMulticast {
+			t.Errorf("%+v: %+v", req, a)
+		}
+	}
+	attach(Request{Addrs: []string{"10.32.9.9/24"}, NoMulticastRoute: true}, Access{From: AccessOpen})
+	attach(Request{Allow: new(""), NoMulticastRoute: true}, Access{From: AccessFlag})
+	attach(Request{Allow: &onlyAPI.Rules}, onlyAPI)
+	attach(Request{RemoveAllow: true}, Access{From: AccessOpen})
+}
+
+func TestRulesByAnyName(t *testing.T) {
+	h := newRealHost(t)
+	const alloc = "cni:5d3c1b7e-0000-4000-8000-000000000001:eth0"
+	id, pid := strings.Repeat("0123456789abcdef", 4), h.process()
+	pod := "cni:" + id + ":eth0"
+	nsid, err := host.NetNSID(pidNetNS(pid))
+	if err != nil {
+		t.Fatal(err)
+	}
+	labels := workloadInfo{Labels: map[string]string{LabelAllow: "web"}}
+	h.stored(
+		withAddr(1, attachment{Key: pod, Name: "db.shop", NSID: nsid, running: true, Workload: labels}),
+		withAddr(2, attachment{Key: alloc}),
+		withAddr(3, attachment{Key: "podman:b:eth0", Name: "c1"}),
+	)
+	h.engine.set("", dockerID("c1"), 0)
+	h.engine.set("", dockerID("c2"), pid)
+	for name, key := range map[string]string{
+		"db.shop": pod, id[:12]: pod, pod: pod, fmt.Sprint("pid:", pid): pod, "netns:" + pidNetNS(pid): pod, "c2": pod,
+		alloc: alloc, "5d3c1b7e": alloc,
+	} {
+		rules := fmt.Sprint("*:", len(name))
+		_, err := h.Attach(t.Context(), Request{Container: name, Allow: &rules})
+		if got := h.store.get(key).Access; err != nil || got.Rules != rules {
+			t.Errorf("%s: %+v, %v", name, got, err)
+		}
+		out, err := h.Attach(t.Context(), Request{Container: name, RemoveAllow: true})
+		if got := h.store.get(key).Access; err != nil || (key == pod) != (got.Rules == "web" && len(out.Warnings) == 1) ||
+			key == alloc && got.Restricted() {
+			t.Errorf("%s after the removal: %+v, %+v, %v", name, got, out, err)
+		}
+	}
+	for want, req := range map[string]Request{
+		"matches several containers": {Container: "c1", Allow: new("*")},
+		"only its access rules":      {Container: "db.shop", Allow: new("*"), RewriteHosts: true},
+		"exclude each other":         {Container: "db.shop", Allow: new("*"), RemoveAllow: true},
+		"--label is for":             {Container: "db.shop", Labels: map[string]string{}},
+		"did you mean weft.allow?":   {Container: "pid:1", Labels: map[string]string{"weft.alow": ""}},
+		"would have no effect":       {Container: "pid:1", Labels: map[string]string{"app": ""}},
+	} {
+		if _, err := h.Attach(t.Context(), req); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%v, want %q", err, want)
+		}
+	}
+}
+
+func TestLabelsMeanTheSameInEveryRuntime(t *testing.T) {
+	labels := map[string]string{
+		LabelAllow: "api:80", labelBalance: "web", labelService: "http=80", "traefik.enable": "true", "weft.prot": "1",
+	}
+	describe := func(key string) string {
+		a := withAddr(1, attachment{Key: key})
+		a.applySpec(Spec{Key: key, Labels: labels}, domain)
+		return fmt.Sprint(a.Access.Rules, a.Balance, a.Offers, a.Labels.Warnings, slices.Contains(a.Labels.Tags, "traefik.enable=true"))
+	}
+	const want = "api:80[web.weft.local.] [{_http._tcp 80 }] [unknown label weft.prot: did you mean weft.port?] true"
+	for _, key := range []string{dockerID("c1"), "cni:a:eth0", "podman:a:eth0", "netns:/a"} {
+		if got := describe(key); got != want {
+			t.Errorf("%s: %s, want %s", key, got, want)
+		}
+	}
+}
+
+func TestLabelsOfBareNamespace(t *testing.T) {
+	h := newRealHost(t)
+	key := fmt.Sprint("pid:", h.process())
+	for _, c := range []struct {
+		req  Request
+		want string
+	}{
+		{Request{Addrs: []string{"10.32.9.9/24"}, Labels: map[string]string{LabelAllow: "api", labelBalance: "a"}}, "api[a.weft.local.]"},
+		{Request{Addrs: []string{"10.32.9.9/24"}}, "api[a.weft.local.]"},
+		{Request{Labels: map[string]string{labelBalance: "b"}}, "api[b.weft.local.]"},
+		{Request{RemoveAllow: true}, "[b.weft.local.]"},
+	} {
+		c.req.Container = key
+		if _, err := h.Attach(t.Context(), c.req); err != nil {
+			t.Fatal(err)
+		}
+		if a := h.store.get(key); fmt.Sprint(a.Access.Rules, a.Balance) != c.want || len(a.Addrs) != 1 {
+			t.Errorf("%+v: %+v, want %s", c.req, a, c.want)
+		}
+	}
+}
