@@ -218,7 +218,8 @@ func cniRejects(t *testing.T, h *netlab.Host) {
 	pod := newPod(t, h, "bad")
 	defer pod.Close()
 	call := podCall(pod.Workload)
-	call.with("cniVersion", "0.3.1").expect(t, h, "ADD", 1)
+	call.with("cniVersion", "0.2.0").expect(t, h, "ADD", 1)
+	call.with("cniVersion", "0.2.0").expect(t, h, "DEL", 0)
 	call.with("subnett", "10.32.1.0/24").expect(t, h, "ADD", 2)
 	call.with("subnet", 7).expect(t, h, "DEL", 0)
 	call.with("subnet", "192.0.2.0/24").expect(t, h, "ADD", 7)
@@ -247,6 +248,13 @@ func cniAddresses(t *testing.T, h *netlab.Host) {
 	defer pod.Close()
 	call := podCall(pod.Workload).with("subnet", "10.32.7.0/24")
 	call.ifname = "net1"
+	for _, version := range []string{"0.3.0", "0.3.1"} { // they have no CHECK
+		c := call.with("cniVersion", version)
+		if r := c.expect(t, h, "ADD", 0); r.Version != version || !strings.HasPrefix(r.addr(), "10.32.7.") {
+			t.Errorf("ADD returned %s", r.raw)
+		}
+		c.expect(t, h, "DEL", 0)
+	}
 	for _, version := range []string{"0.4.0", "1.0.0", "1.1.0"} {
 		c := call.with("cniVersion", version)
 		if version != "0.4.0" { // the same address twice: it is not held back from a claim
@@ -275,8 +283,10 @@ func cniCollects(t *testing.T, h *netlab.Host, valid cniCall) {
 	podCall(stale.Workload).expect(t, h, "ADD", 0)
 	podCall(foreign.Workload).with("name", "second").expect(t, h, "ADD", 0)
 	list := []map[string]string{{"containerID": valid.id, "ifname": "eth0"}}
-	cniCall{}.with("cni.dev/valid-attachments", list).expect(t, h, "GC", 0)
-	awaitAttached(t, h, "foreign.default", "web.default")
+	for _, key := range []string{"cni.dev/valid-attachments", "cni.dev/attachments"} {
+		cniCall{}.with(key, list).expect(t, h, "GC", 0)
+		awaitAttached(t, h, "foreign.default", "web.default")
+	}
 	podCall(foreign.Workload).expect(t, h, "DEL", 0)
 	awaitAttached(t, h, "web.default")
 }

@@ -36,7 +36,19 @@ var configs = map[string]uint{
 	`{"subnet":"10.32.1.1/24"}`:                                   types.ErrInvalidNetworkConfig,
 	`{"subnet":"fd00::/64"}`:                                      types.ErrInvalidNetworkConfig,
 	`{"subnet":"169.254.0.0/24"}`:                                 types.ErrInvalidNetworkConfig,
-	`{"runDir":"run"}`:                                            types.ErrInvalidNetworkConfig,
+	`{"ipam":{"type":""},"dns":null,"capabilities":{"ips":true,"bandwidth":false},"args":{"other":{"a":1}}}`: 0,
+	`{"ipam":{"subnet":"10.32.1.0/24"}}`:     types.ErrUnsupportedField,
+	`{"dns":{"nameserver":["10.32.0.1"]}}`:   types.ErrUnsupportedField,
+	`{"capabilities":{"portMappings":true}}`: types.ErrUnsupportedField,
+	`{"runtimeConfig":{"ipRanges":[]}}`:      types.ErrUnsupportedField,
+	`{"args":{"cni":{"ip":"10.32.0.1"}}}`:    types.ErrUnsupportedField,
+	`{"args":{"weft.allow":"api"}}`:          types.ErrUnsupportedField,
+	`{"labels":{"weft.allow":"api"}}`:        types.ErrUnsupportedField,
+	`{"weft.alow":"api"}`:                    types.ErrUnsupportedField,
+	`{"weft.allow":["api"]}`:                 types.ErrDecodingFailure,
+	`{"weft.allow":null}`:                    types.ErrDecodingFailure,
+	`{"subnet":"10.32.1.0/24","subnet":""}`:  types.ErrInvalidNetworkConfig,
+	`{"runDir":"run"}`:                       types.ErrInvalidNetworkConfig,
 }
 
 func TestConfigErrorCodes(t *testing.T) {

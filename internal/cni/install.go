@@ -68,7 +68,7 @@ func (in Installation) Install(ctx context.Context, program string) (warnings []
 	if err != nil {
 		return nil, err
 	}
-	list := confList{Version: "1.0.0", Versions: versions, Name: Type, Plugins: []entry{own}}
+	list := confList{Version: "1.0.0", Versions: offeredVersions, Name: Type, Plugins: []entry{own}}
 	if !in.NoPortmap {
 		if problem := list.chainPortmap(ctx, filepath.Join(in.BinDir, "portmap")); problem != "" {
 			warnings = append(warnings, problem)
@@ -104,7 +104,9 @@ func (l *confList) chainPortmap(ctx context.Context, path string) (problem strin
 	// A dynamically linked plugin runs on the host, but not in weft's image. 1.0.0 has been supported since 2021.
 	common := []string{"1.0.0"}
 	if theirs, err := pluginVersions(ctx, path); err == nil {
-		common = slices.DeleteFunc(slices.Clone(versions), func(v string) bool { return !slices.Contains(theirs, v) })
+		common = slices.DeleteFunc(slices.Clone(offeredVersions), func(v string) bool {
+			return !slices.Contains(theirs, v)
+		})
 	}
 	if len(common) == 0 {
 		return path + " is too old" + consequence

@@ -21,6 +21,7 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/terminal"
 	"weft/internal/workload"
 )
 
@@ -28,7 +29,10 @@ import (
 const Type = "weft"
 
 // versions are the supported versions of the CNI specification, oldest first.
-var versions = []string{"0.4.0", "1.0.0", "1.1.0"}
+var versions = []string{"0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"}
+
+// offeredVersions are those that an installed configuration lists. Earlier ones have no CHECK.
+var offeredVersions = versions[2:]
 
 // Invoked reports whether a container runtime has started this process as a CNI plugin.
 func Invoked() bool { return len(os.Args) == 1 && os.Getenv("CNI_COMMAND") != "" }
@@ -43,11 +47,15 @@ func Main(ctx context.Context) int {
 		}
 	}
 	funcs := skel.CNIFuncs{Add: verb(add), Del: verb(del), Check: verb(check), GC: verb(gc), Status: verb(status)}
-	err := skel.PluginMainFuncsWithError(funcs, version.PluginSupports(versions...), "")
+	err := replaceStdin(os.Getenv("CNI_COMMAND"))
+	if err == nil {
+		err = skel.PluginMainFuncsWithError(funcs, version.PluginSupports(versions...), "")
+	}
 	if err == nil {
 		return 0
 	}
-	_ = json.NewEncoder(os.Stdout).Encode(struct { // the exit status reports the failure anyway
+	err = types.NewError(err.Code, terminal.Escape(err.Msg), terminal.Escape(err.Details)) // runtimes print them
+	_ = json.NewEncoder(os.Stdout).Encode(struct {                                         // the exit status reports the failure anyway
 		Version string `json:"cniVersion"`
 		*types.Error
 	}{spec, err})
@@ -98,7 +106,7 @@ func add(ctx context.Context, args *skel.CmdArgs) error {
 		return err
 	}
 	for _, w := range a.Warnings {
-		fmt.Fprintln(os.Stderr, "weft: warning:", w)
+		fmt.Fprintln(os.Stderr, "weft: warning:", terminal.Escape(w))
 	}
 	extend(result, args, a)
 	if !c.DNS.IsEmpty() {
@@ -147,11 +155,12 @@ func ipNet(p netip.Prefix) net.IPNet {
 	return net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }
 
-// del does not validate the configuration: a runtime calls it after ADD has rejected one, and retries until it
-// succeeds.
+// del does not validate the configuration: see forDel.
 func del(ctx context.Context, args *skel.CmdArgs) error {
 	var c config
-	_ = json.Unmarshal(args.StdinData, &c) // sets the fields that have the right type
+	if err := json.Unmarshal(args.StdinData, &c); err != nil {
+		return undecodable(err)
+	}
 	return c.client().Detach(ctx, keyOf(args))
 }
 
@@ -198,7 +207,7 @@ func gc(ctx context.Context, args *skel.CmdArgs) error {
 	if err != nil {
 		return err
 	}
-	for _, valid := range c.ValidAttachments {
+	for _, valid := range slices.Concat(c.ValidAttachments, c.Attachments) {
 		delete(l.Networks, workload.Key(workload.CNI, valid.ContainerID, valid.IfName))
 	}
 	var errs []error

@@ -1,0 +1,104 @@
+package cni
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/containernetworking/cni/pkg/types"
+
+	"weft/internal/workload"
+)
+
+// capabilities are those that the plugin obeys.
+var capabilities = []string{"aliases", "io.kubernetes.cri.pod-annotations", "ips", "mac"}
+
+// knownFields lists the fields of a configuration and of the objects in it. Others are errors, because a misspelled
+// "subnet" would put containers into the wrong network.
+var knownFields = map[string][]string{
+	"": {
+		"args", "capabilities", "cniVersion", "cniVersions", "dns", "ipam", "name", "prevResult", "runDir",
+		"runtimeConfig", "subnet", "type",
+	},
+	"args.cni.":      {"ips", "labels", "mac"},
+	"capabilities.":  capabilities,
+	"dns.":           {"domain", "nameservers", "options", "search"},
+	"ipam.":          {},
+	"runtimeConfig.": capabilities,
+}
+
+// checkFields returns an error for the first field of an object that the plugin would not obey. path is the object's
+// name followed by a dot, or "" for the configuration, which must be valid JSON.
+func checkFields(path string, object []byte) error {
+	d := json.NewDecoder(bytes.NewReader(object))
+	if open, _ := d.Token(); open != json.Delim('{') { // null; decoding has rejected the rest
+		return nil
+	}
+	seen := map[string]bool{}
+	for d.More() {
+		token, _ := d.Token()
+		key, _ := token.(string)
+		var value json.RawMessage
+		if err := d.Decode(&value); err != nil {
+			return undecodable(err)
+		}
+		if seen[key] {
+			return invalid("the field %.80q is set twice", path+key)
+		}
+		seen[key] = true
+		if hint := refusal(path, key, string(value)); hint != "" {
+			return types.NewError(types.ErrUnsupportedField, fmt.Sprintf("unsupported field %.80q", path+key), hint)
+		}
+		if inner := path + key + "."; knownFields[inner] != nil || inner == "args." {
+			if err := checkFields(inner, value); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// refusal returns what to do about a field that the plugin does not obey, or "" if the field is acceptable.
+func refusal(path, key, value string) string {
+	switch {
+	case slices.Contains(knownFields[path], key):
+	case path == "args.": // each key is the namespace of one program
+		if key != "cni" && (slices.Contains([]string{"cni", "ips", "labels", Type}, strings.ToLower(key)) ||
+			workload.IsLabel(key) || workload.CheckLabel(key) != nil) {
+			return "weft reads args.cni.ips, args.cni.mac and args.cni.labels"
+		}
+	case path == "ipam." && key == "type" && value == `""`: // the library's empty value
+	case path == "ipam.":
+		return "weft allocates addresses itself: remove ipam, and set subnet to choose a subnet"
+	case path == "capabilities." && value == "false":
+	case path == "capabilities." || path == "runtimeConfig.":
+		return "weft has the capabilities " + strings.Join(capabilities, ", ") + ": declare others on a chained plugin"
+	case path != "":
+		return "the supported fields there are " + strings.Join(knownFields[path], ", ")
+	case workload.CheckLabel(key) != nil:
+		return workload.CheckLabel(key).Error()
+	case !strings.Contains(key, "."): // otherwise it is a label, or belongs to another program
+		return "weft's own fields are subnet, runDir, and labels such as weft.allow"
+	}
+	return ""
+}
+
+// labelFields returns the fields of a configuration that are labels.
+func labelFields(fields map[string]json.RawMessage) (map[string]string, error) {
+	labels := map[string]string{}
+	for _, key := range slices.Sorted(maps.Keys(fields)) {
+		if !workload.IsLabel(key) {
+			continue
+		}
+		var value *string
+		if json.Unmarshal(fields[key], &value) != nil || value == nil {
+			return nil, types.NewError(types.ErrDecodingFailure, "the label "+workload.ShowKey(key)+" is not a string",
+				"put its value in quotes, with commas between the items")
+		}
+		labels[key] = *value
+	}
+	return labels, nil
+}

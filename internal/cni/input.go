@@ -1,0 +1,67 @@
+package cni
+
+import (
+	"encoding/json"
+	"io"
+	"os"
+
+	"github.com/containernetworking/cni/pkg/types"
+
+	"weft/internal/textinput"
+)
+
+// maxConfig limits the size of a configuration, in bytes. For GC it lists all attachments of the host.
+const maxConfig = 4 << 20
+
+// readConfig reads a configuration, and removes a byte-order mark.
+func readConfig(r io.Reader) ([]byte, *types.Error) {
+	data, err := io.ReadAll(io.LimitReader(r, maxConfig+1))
+	if err != nil {
+		return nil, types.NewError(types.ErrIOFailure, "cannot read the configuration", err.Error())
+	}
+	if len(data) > maxConfig {
+		return nil, errTooLarge
+	}
+	if text, err := textinput.Decode(data); err == nil { // otherwise the JSON decoder reports what is wrong
+		data = []byte(text)
+	}
+	return data, nil
+}
+
+// forDel reduces any input to a valid configuration with the same run directory. A runtime calls DEL after ADD has
+// rejected a configuration, and retries until it succeeds.
+func forDel(data []byte) []byte {
+	var c struct {
+		Version string `json:"cniVersion"`
+		Name    string `json:"name"`
+		RunDir  string `json:"runDir"`
+	}
+	_ = json.Unmarshal(data, &c) // sets the fields that have the right type
+	c.Version, c.Name = versions[len(versions)-1], Type
+	data, _ = json.Marshal(c) // strings always encode
+	return data
+}
+
+// replaceStdin reads the configuration of a command, and makes it the standard input again. Package skel reads only
+// from there, without a limit.
+func replaceStdin(command string) *types.Error {
+	if command == "VERSION" {
+		return nil
+	}
+	data, failure := readConfig(os.Stdin)
+	if command == "DEL" {
+		data = forDel(data)
+	} else if failure != nil {
+		return failure
+	}
+	r, w, err := os.Pipe()
+	if err != nil {
+		return types.NewError(types.ErrIOFailure, "cannot read the configuration", err.Error())
+	}
+	os.Stdin = r
+	go func() { // ends when skel has read everything, or with the process
+		defer w.Close()
+		_, _ = w.Write(data) // skel reports a truncated configuration
+	}()
+	return nil
+}

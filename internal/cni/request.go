@@ -1,0 +1,80 @@
+package cni
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"github.com/containernetworking/cni/pkg/types"
+
+	"weft/internal/workload"
+)
+
+// request builds the router's request from the configuration and CNI_ARGS, whose other keys belong to other plugins.
+func (c *config) request(netNS, cniArgs string) (workload.Request, error) {
+	req := workload.Request{Network: c.Name, NetNS: netNS, Subnets: c.subnets}
+	args, err := parseArgs(cniArgs)
+	if err != nil {
+		return req, err
+	}
+	req.Name = args["K8S_POD_NAME"] // Podman 4 passes its container's name, without a namespace
+	if ns := args["K8S_POD_NAMESPACE"]; ns != "" && req.Name != "" {
+		req.Name += "." + ns
+	}
+	req.UID = args["K8S_POD_UID"]
+	req.MAC = cmp.Or(c.RuntimeConfig.MAC, c.Args.CNI.MAC, args["MAC"])
+	switch {
+	case len(c.RuntimeConfig.IPs) > 0:
+		req.IPs = c.RuntimeConfig.IPs
+	case len(c.Args.CNI.IPs) > 0:
+		req.IPs = c.Args.CNI.IPs
+	case args["IP"] != "":
+		req.IPs = strings.Split(args["IP"], ",")
+	}
+	if req.Aliases, err = c.aliases(); err != nil {
+		return req, err
+	}
+	listed := map[string]string{}
+	for _, l := range c.Args.CNI.Labels {
+		if _, twice := listed[l.Key]; twice && workload.IsLabel(l.Key) {
+			return req, invalid("args.cni.labels has %s twice", workload.ShowKey(l.Key))
+		}
+		listed[l.Key] = l.Value
+	}
+	for _, labels := range []map[string]string{c.labels, args, listed, c.RuntimeConfig.Annotations} {
+		req.AddLabels(labels)
+	}
+	return req, nil
+}
+
+func parseArgs(cniArgs string) (map[string]string, error) {
+	args := map[string]string{}
+	for pair := range strings.SplitSeq(cniArgs, ";") {
+		k, v, ok := strings.Cut(pair, "=")
+		problem := ""
+		if _, twice := args[k]; twice && workload.IsLabel(k) {
+			problem = workload.ShowKey(k) + " is set twice"
+		} else if !ok && pair != "" {
+			problem = fmt.Sprintf("%.80q is not KEY=VALUE", pair)
+		}
+		if problem != "" {
+			return nil, types.NewError(types.ErrInvalidEnvironmentVariables, "CNI_ARGS: "+problem,
+				"separate arguments with semicolons, and the items of a value with commas")
+		}
+		args[k] = v
+	}
+	return args, nil
+}
+
+// aliases returns the aliases capability. The CNI conventions define a list, and Podman 4 passes one per network.
+func (c *config) aliases() (list []string, err error) {
+	var byNetwork map[string][]string
+	switch raw := c.RuntimeConfig.Aliases; {
+	case raw == nil, json.Unmarshal(raw, &list) == nil:
+		return list, nil
+	case json.Unmarshal(raw, &byNetwork) == nil:
+		return byNetwork[c.Name], nil
+	}
+	return nil, types.NewError(types.ErrDecodingFailure, "runtimeConfig.aliases is not a list of names", "")
+}
