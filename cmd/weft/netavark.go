@@ -20,6 +20,7 @@ func newNetavarkCmd(a *app) *cobra.Command {
 				Stdin:    a.stdin,
 				Stdout:   a.stdout,
 				Stderr:   a.stderr,
+				Describe: netavark.Describe,
 			}.Run(cmd.Context(), args)
 		},
 	}

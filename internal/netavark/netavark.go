@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -19,14 +18,18 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/terminal"
 	"weft/internal/workload"
 )
 
 // maxInput limits the JSON on stdin, in bytes.
 const maxInput = 1 << 20
 
-// optionRunDir is the only driver option: podman network create -o run-dir=DIR.
-const optionRunDir = "run-dir"
+// The options of `podman network create -o`, besides labels for the network's containers.
+const (
+	optionRunDir     = "run-dir"
+	optionReadLabels = "read-labels"
+)
 
 // Plugin is one invocation of the plugin.
 type Plugin struct {
@@ -34,6 +37,8 @@ type Plugin struct {
 	Rootless       bool   // see [Rootless]
 	Stdin          io.Reader
 	Stdout, Stderr io.Writer
+	// Describe is [Describe]. If it is nil, containers' labels are not read.
+	Describe func(ctx context.Context, id string) (*Container, error)
 }
 
 // Rootless reports whether rootless Podman has started this process. Its user namespace may make it look like root.
@@ -69,6 +74,8 @@ type endpoint struct {
 		Interface string   `json:"interface_name"`
 		IPs       []string `json:"static_ips"`
 		MAC       string   `json:"static_mac"`
+		// Driver holds the options of --network NAME:OPTION,… that Podman does not know.
+		Driver map[string]string `json:"options"`
 	} `json:"network_options"`
 }
 
@@ -76,7 +83,7 @@ type endpoint struct {
 func (p Plugin) Run(ctx context.Context, args []string) error {
 	out, err := p.run(ctx, args)
 	if err != nil {
-		out = map[string]string{"error": api.Describe(err)}
+		out = map[string]string{"error": terminal.Escape(api.Describe(err))} // Podman prints it
 	}
 	if out != nil {
 		err = errors.Join(err, json.NewEncoder(p.Stdout).Encode(out))
@@ -147,7 +154,13 @@ func (n network) validate() error {
 	refuse(len(n.DNSServers) > 0, "--dns")
 	refuse(cmp.Or(n.IPAM["driver"], "none") != "none", "--ipam-driver")
 	for _, name := range slices.Sorted(maps.Keys(n.Options)) {
-		refuse(name != optionRunDir, "--opt "+name)
+		if err := workload.CheckLabel(name); err != nil {
+			return err
+		}
+		refuse(name != optionRunDir && name != optionReadLabels && !workload.IsLabel(name), "--opt "+name)
+	}
+	if _, err := n.readsLabels(); err != nil {
+		return err
 	}
 	for _, s := range n.Subnets {
 		if err := host.CheckAddr(s.Subnet); err != nil {
@@ -162,7 +175,7 @@ func (n network) validate() error {
 	if len(refused) > 0 {
 		return &api.Error{
 			Msg: "weft networks do not support " + strings.Join(refused, ", "),
-			Tip: "use only --subnet, --internal and --opt " + optionRunDir + "=DIR",
+			Tip: "use only --subnet, --internal, and --opt with run-dir, read-labels or a label such as weft.allow",
 		}
 	}
 	return nil
@@ -176,26 +189,15 @@ func (e endpoint) client() workload.Client {
 
 // setup attaches a container and returns netavark's status block.
 func (p Plugin) setup(ctx context.Context, e endpoint, netNS string) (any, error) {
-	req := workload.Request{
-		Network:  e.Network.Name,
-		NetNS:    netNS,
-		Name:     e.Name,
-		Aliases:  e.Options.Aliases,
-		IPs:      e.Options.IPs,
-		MAC:      e.Options.MAC,
-		Internal: e.Network.Internal,
-	}
-	for _, s := range e.Network.Subnets {
-		req.Subnets = append(req.Subnets, s.Subnet)
+	req, warnings, err := p.request(ctx, e, netNS)
+	if err != nil {
+		return nil, err
 	}
 	a, err := e.client().Attach(ctx, e.key(), req)
 	if err != nil {
 		return nil, err
 	}
-	if len(e.Ports) > 0 && !hasOtherNetwork(netNS) {
-		a.Warnings = append(a.Warnings, "a weft network does not publish ports: use --network podman,"+e.Network.Name)
-	}
-	for _, w := range a.Warnings {
+	for _, w := range append(warnings, a.Warnings...) {
 		fmt.Fprintln(p.Stderr, "weft: warning:", w)
 	}
 	var subnets []any
@@ -209,14 +211,4 @@ func (p Plugin) setup(ctx context.Context, e endpoint, netNS string) (any, error
 		status["dns_server_ips"], status["dns_search_domains"] = []netip.Addr{a.DNS}, []string{a.Domain}
 	}
 	return status, nil
-}
-
-// hasOtherNetwork reports whether a namespace has an Ethernet interface besides weft's.
-func hasOtherNetwork(netNS string) bool {
-	var links []net.Interface
-	_ = host.RunInside(netNS, func() (err error) { // a failure only causes a warning
-		links, err = net.Interfaces()
-		return err
-	})
-	return len(slices.DeleteFunc(links, func(l net.Interface) bool { return l.Flags&net.FlagBroadcast == 0 })) > 1
 }

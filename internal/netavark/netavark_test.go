@@ -24,6 +24,10 @@ var networks = map[string]string{
 	`{"ipv6_enabled":true,"options":{"mtu":"1"}}`:                        "do not support --ipv6, --opt mtu",
 	`{"ipam_options":{"driver":"dhcp"}}`:                                 "do not support --ipam-driver",
 	`{"options":{"run-dir":"x"}}`:                                        "not an absolute path",
+	`{"options":{"weft.allow":"a,b","read-labels":"false"}}`:             `"weft.allow":"a,b"`,
+	`{"options":{"weft.alow":"a"}}`:                                      "did you mean weft.allow?",
+	`{"options":{"read-labels":"no"}}`:                                   "neither true nor false",
+	`{"options":{"\u001b[2J":""}}`:                                       `--opt \\u001b[2J`,
 	`null`:                                                               "not a network definition",
 }
 

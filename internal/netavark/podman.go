@@ -1,0 +1,116 @@
+package netavark
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Container is what Podman knows about a container beyond what it passes to a plugin.
+type Container struct {
+	Labels   map[string]string `json:"labels"`
+	Expose   map[uint16]string `json:"expose"` // protocols, separated by commas
+	Networks map[string]any    `json:"networks"`
+}
+
+const (
+	describeTimeout = 20 * time.Second
+	maxDescription  = 4 << 20 // bytes
+)
+
+// Describe asks the Podman that has started this plugin about a container. It returns nil if there is no such
+// Podman, or if the container belongs to an image build.
+//
+// Podman holds the container's lock while it runs the plugin, so `podman inspect` and `podman ps` would deadlock.
+// `podman generate spec` takes no lock.
+func Describe(ctx context.Context, id string) (*Container, error) {
+	process := callingPodman()
+	if process == "" || len(id) != 64 || strings.Trim(id, "0123456789abcdef") != "" {
+		return nil, nil
+	}
+	cmdline, err := os.ReadFile(process + "/cmdline")
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	defer cancel()
+	args := append(storageFlags(strings.Split(string(cmdline), "\x00")[1:]), "generate", "spec", "--compact", id)
+	cmd := exec.CommandContext(ctx, process+"/exe", args...) // that link works even if Podman was upgraded meanwhile
+	var out, problem limitedBuffer
+	cmd.Args[0], cmd.Stdout, cmd.Stderr, cmd.WaitDelay = "podman", &out, &problem, time.Second
+	if err := cmd.Run(); err != nil {
+		return nil, fmt.Errorf("podman generate spec: %w: %.300s",
+			errors.Join(err, ctx.Err()), strings.TrimSpace(problem.b.String()))
+	}
+	c := new(Container)
+	if err := json.Unmarshal(out.b.Bytes(), c); err != nil {
+		return nil, fmt.Errorf("decode the output of podman generate spec: %w", err)
+	}
+	return c, nil
+}
+
+// callingPodman returns the /proc directory of the Podman that has started this process through netavark, or "".
+func callingPodman() string {
+	const maxAncestors = 4 // scripts may wrap netavark and the plugin
+	pid, throughNetavark := strconv.Itoa(os.Getppid()), false
+	for range maxAncestors {
+		exe, _ := os.Readlink("/proc/" + pid + "/exe") // without it, the process is neither
+		name := filepath.Base(exe)
+		if throughNetavark && strings.Contains(name, "podman") {
+			return "/proc/" + pid
+		}
+		throughNetavark = throughNetavark || strings.Contains(name, "netavark")
+		stat, _ := os.ReadFile("/proc/" + pid + "/stat") // PID (COMMAND) STATE PARENT …
+		fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+		if len(fields) < 2 {
+			break
+		}
+		pid = fields[1]
+	}
+	return ""
+}
+
+// Podman's global flags that select its database, and those that take no value.
+var (
+	selectStorage = []string{
+		"--root", "--runroot", "--tmpdir", "--storage-driver", "--storage-opt", "--imagestore", "--volumepath",
+		"--db-backend", "--transient-store", "--module", "--network-config-dir", "--network-backend",
+		"--runtime", "--conmon", "--cgroup-manager",
+	}
+	takeNoValue = []string{"--transient-store", "--syslog", "--noout", "--debug", "-D", "--trace", "--remote", "-r"}
+)
+
+// storageFlags returns the flags before Podman's command that another Podman needs to see the same containers.
+func storageFlags(args []string) (flags []string) {
+	for len(args) > 1 && strings.HasPrefix(args[0], "-") {
+		name, _, inline := strings.Cut(args[0], "=")
+		n := 2
+		if inline || slices.Contains(takeNoValue, name) {
+			n = 1
+		}
+		if slices.Contains(selectStorage, name) {
+			flags = append(flags, args[:n]...)
+		}
+		args = args[n:]
+	}
+	return flags
+}
+
+// limitedBuffer fails writes beyond maxDescription.
+type limitedBuffer struct{ b bytes.Buffer }
+
+func (l *limitedBuffer) Write(p []byte) (int, error) {
+	if l.b.Len()+len(p) > maxDescription {
+		return 0, fmt.Errorf("the output is larger than %d bytes", maxDescription)
+	}
+	return l.b.Write(p)
+}

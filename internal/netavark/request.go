@@ -1,0 +1,110 @@
+package netavark
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"weft/api"
+	"weft/internal/workload"
+)
+
+// listLabels are the labels whose value is a list. Podman splits a container's network options at commas, so a plus
+// sign separates the items there.
+var listLabels = []string{"weft.allow", "weft.balance", "weft.service"}
+
+// request builds the router's request. Labels come from the network's options, the container's labels and its own
+// options for this network, in ascending order of precedence.
+func (p Plugin) request(ctx context.Context, e endpoint, netNS string) (_ workload.Request, warnings []string, _ error) {
+	req := workload.Request{
+		Network:  e.Network.Name,
+		NetNS:    netNS,
+		Name:     e.Name,
+		Aliases:  e.Options.Aliases,
+		IPs:      e.Options.IPs,
+		MAC:      e.Options.MAC,
+		Internal: e.Network.Internal,
+	}
+	for _, s := range e.Network.Subnets {
+		req.Subnets = append(req.Subnets, s.Subnet)
+	}
+	own, err := optionLabels(e.Options.Driver)
+	if err != nil {
+		return req, nil, err
+	}
+	c, err := p.describe(ctx, e)
+	if err != nil {
+		return req, nil, err
+	}
+	req.AddLabels(e.Network.Options)
+	if c != nil {
+		req.AddLabels(c.Labels)
+		req.Ports = c.ports()
+		if len(e.Ports) > 0 && len(c.Networks) == 1 {
+			warnings = []string{"a weft network does not publish ports: use --network podman," + e.Network.Name}
+		}
+	}
+	req.AddLabels(own)
+	return req, warnings, nil
+}
+
+// describe returns nil if the container's labels are not available or not wanted. A failure refuses the container,
+// which may have access rules among them.
+func (p Plugin) describe(ctx context.Context, e endpoint) (*Container, error) {
+	if read, err := e.Network.readsLabels(); p.Describe == nil || !read {
+		return nil, err
+	}
+	c, err := p.Describe(ctx, e.ID)
+	if err != nil {
+		return nil, &api.Error{
+			Msg: "cannot read the container's labels, which may hold access rules",
+			Err: err,
+			Tip: "put global flags such as --root before Podman's command, " +
+				"or create the network with --opt " + optionReadLabels + "=false",
+		}
+	}
+	return c, nil
+}
+
+func (n network) readsLabels() (bool, error) {
+	read, err := strconv.ParseBool(cmp.Or(n.Options[optionReadLabels], "true"))
+	if err != nil {
+		return false, fmt.Errorf("%s %.80q is neither true nor false", optionReadLabels, n.Options[optionReadLabels])
+	}
+	return read, nil
+}
+
+// optionLabels returns the labels in a container's options for a network, as in --network weft:weft.allow=api:80.
+func optionLabels(options map[string]string) (map[string]string, error) {
+	labels := map[string]string{}
+	for _, key := range slices.Sorted(maps.Keys(options)) {
+		if err := workload.CheckLabel(key); err != nil {
+			return nil, err
+		}
+		if !workload.IsLabel(key) {
+			return nil, &api.Error{
+				Msg: "weft networks do not support the container option " + workload.ShowKey(key),
+				Tip: "use alias, ip, mac, interface_name or a weft label; " +
+					"separate a label's items with a plus sign, as in weft.allow=api:80+web:80",
+			}
+		}
+		if labels[key] = options[key]; slices.Contains(listLabels, key) {
+			labels[key] = strings.ReplaceAll(options[key], "+", ",")
+		}
+	}
+	return labels, nil
+}
+
+// ports returns the exposed ports in order.
+func (c *Container) ports() (ports []workload.Port) {
+	for _, number := range slices.Sorted(maps.Keys(c.Expose)) {
+		for proto := range strings.SplitSeq(c.Expose[number], ",") {
+			ports = append(ports, workload.Port{Number: number, Proto: cmp.Or(proto, "tcp")})
+		}
+	}
+	return ports[:min(len(ports), workload.MaxPorts)]
+}

@@ -1,0 +1,63 @@
+package netavark
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func TestRequest(t *testing.T) {
+	const (
+		network   = `"network":{"name":"n","options":{"weft.allow":"network"}}`
+		published = network + `,"port_mappings":[{}]`
+	)
+	for _, c := range []struct{ endpoint, podman, want string }{
+		{network, `{}`, "map[weft.allow:network] [] []"},
+		{network, `{"labels":{"weft.allow":"label","app":"x"},"expose":{"80":"tcp","53":"udp,tcp"}}`,
+			"map[weft.allow:label] [{53 udp} {53 tcp} {80 tcp}] []"},
+		{network + `,"network_options":{"options":{"weft.allow":"a:1+b:2","weft.txt":"a+b"}}`, `{"labels":{"weft.allow":"*"}}`,
+			"map[weft.allow:a:1,b:2 weft.txt:a+b] [] []"},
+		{`"network_options":{"options":{"weft.allow":"a:1","b:2":""}}`, `{}`, "do not support the container option b:2"},
+		{`"network_options":{"options":{"weft.alow":"a:1"}}`, `{}`, "did you mean weft.allow?"},
+		{published, `{"Networks":{"n":{}}}`, "[a weft network does not publish ports"},
+		{published, `{"Networks":{"n":{},"podman":{}}}`, "map[weft.allow:network] [] []"},
+		{network, "", "cannot read the container's labels"},
+		{`"network":{"options":{"read-labels":"false"}}`, "", "map[] [] []"},
+	} {
+		var e endpoint
+		if err := json.Unmarshal([]byte("{"+c.endpoint+"}"), &e); err != nil {
+			t.Fatal(err)
+		}
+		p := Plugin{Describe: func(context.Context, string) (described *Container, err error) {
+			if c.podman == "" {
+				return nil, errors.New("no such container")
+			}
+			err = json.Unmarshal([]byte(c.podman), &described)
+			return described, err
+		}}
+		req, warnings, err := p.request(t.Context(), e, "")
+		got := fmt.Sprint(req.Labels, req.Ports, warnings)
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, c.want) {
+			t.Errorf("%s with %s: %s, want %s", c.endpoint, c.podman, got, c.want)
+		}
+	}
+}
+
+func TestStorageFlags(t *testing.T) {
+	for args, want := range map[string]string{
+		"run --root /a image": "",
+		"--root /a --out /b --syslog --transient-store --tmpdir=/c run image --root /d": "--root /a --transient-store --tmpdir=/c",
+		"--log-level warning --storage-opt a=b container cleanup":                       "--storage-opt a=b",
+		"--root": "",
+	} {
+		if got := strings.Join(storageFlags(strings.Fields(args)), " "); got != want {
+			t.Errorf("%s: %q, want %q", args, got, want)
+		}
+	}
+}
