@@ -160,7 +160,7 @@ func parseAttach(cmd *cobra.Command, args []string) (addrs []string, container s
 		return nil, "", usage(cmd, "%w", err)
 	}
 	if strings.HasPrefix(container, "weft:") || strings.HasPrefix(container, "held:") {
-		return nil, "", usage(cmd, "%s is not a container, but an address that weft or another program manages", container)
+		return nil, "", usage(cmd, "%s is an address that weft or another program manages", container)
 	}
 	return addrs, container, nil
 }

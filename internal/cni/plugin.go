@@ -54,8 +54,9 @@ func Main(ctx context.Context) int {
 	if err == nil {
 		return 0
 	}
-	err = types.NewError(err.Code, terminal.Escape(err.Msg), terminal.Escape(err.Details)) // runtimes print them
-	_ = json.NewEncoder(os.Stdout).Encode(struct {                                         // the exit status reports the failure anyway
+	// Runtimes print the error.
+	err = types.NewError(err.Code, terminal.Escape(err.Msg), terminal.Escape(err.Details))
+	_ = json.NewEncoder(os.Stdout).Encode(struct { // the exit status reports the failure anyway
 		Version string `json:"cniVersion"`
 		*types.Error
 	}{spec, err})

@@ -19,8 +19,8 @@ var listLabels = []string{"weft.allow", "weft.balance", "weft.service"}
 
 // request builds the router's request. Labels come from the network's options, the container's labels and its own
 // options for this network, in ascending order of precedence.
-func (p Plugin) request(ctx context.Context, e endpoint, netNS string) (_ workload.Request, warnings []string, _ error) {
-	req := workload.Request{
+func (p Plugin) request(ctx context.Context, e endpoint, netNS string) (req workload.Request, warn []string, _ error) {
+	req = workload.Request{
 		Network:  e.Network.Name,
 		NetNS:    netNS,
 		Name:     e.Name,
@@ -45,11 +45,11 @@ func (p Plugin) request(ctx context.Context, e endpoint, netNS string) (_ worklo
 		req.AddLabels(c.Labels)
 		req.Ports = c.ports()
 		if len(e.Ports) > 0 && len(c.Networks) == 1 {
-			warnings = []string{"a weft network does not publish ports: use --network podman," + e.Network.Name}
+			warn = []string{"a weft network does not publish ports: use --network podman," + e.Network.Name}
 		}
 	}
 	req.AddLabels(own)
-	return req, warnings, nil
+	return req, warn, nil
 }
 
 // describe returns nil if the container's labels are not available or not wanted. A failure refuses the container,

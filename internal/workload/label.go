@@ -39,7 +39,8 @@ func CheckLabel(key string) error {
 		return fmt.Errorf("unknown label %s: did you mean %s?", ShowKey(key), meant)
 	}
 	if strings.HasPrefix(strings.ToLower(strings.TrimSpace(key)), "weft.") {
-		return fmt.Errorf("unknown label %s: weft supports %s", ShowKey(key), strings.Join(labels[:len(labels)-1], ", "))
+		documented := labels[:len(labels)-1]
+		return fmt.Errorf("unknown label %s: weft supports %s", ShowKey(key), strings.Join(documented, ", "))
 	}
 	return nil
 }

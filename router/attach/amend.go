@@ -39,7 +39,7 @@ func (req Request) checkLabels() (Request, error) {
 	}
 	sample := payload.NameKey{Addr: host.Gateway, Container: req.Container}
 	if _, err := payload.EncodeName(payload.Set, sample); err != nil {
-		return req, api.BadRequest("use a shorter namespace path", "a namespace with such a long path cannot have labels")
+		return req, api.BadRequest("use a shorter path", "a namespace with so long a path cannot have labels")
 	}
 	for _, key := range slices.Sorted(maps.Keys(req.Labels)) {
 		if err := workload.CheckLabel(key); err != nil {
