@@ -3,6 +3,7 @@ package host
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"regexp"
 	"slices"
@@ -34,10 +35,6 @@ func (s *sandbox) configure(inner netlink.Link, p Port) error {
 	if err != nil {
 		return err
 	}
-	var want []wantedAddr
-	for _, a := range p.Addrs {
-		want = append(want, wantedAddr{a, netlink.SCOPE_UNIVERSE, unix.IFA_F_NOPREFIXROUTE})
-	}
 	errs := []error{setMTU(s.nl, inner, p.innerMTU())}
 	if mac := p.mac(); inner.Attrs().HardwareAddr.String() != mac.String() {
 		if err := s.nl.LinkSetHardwareAddr(inner, mac); err != nil {
@@ -46,25 +43,40 @@ func (s *sandbox) configure(inner netlink.Link, p Port) error {
 	}
 	// Up before the addresses: a subnet's broadcast route comes with an address only on
 	// an interface that is up, or when that comes up; either way routes need it up.
-	errs = append(errs, setUp(s.nl, inner), s.dropOnLink(inner, p), setAddrs(s.nl, inner, netlink.FAMILY_V4, want))
+	errs = append(errs, setUp(s.nl, inner), s.setAddrs(inner, p))
 	servers, err := s.unroutedServers(p.DNS)
 	errs = append(errs, err, setRoutes(s.nl, p.routes(name, servers)))
 	return errors.Join(errs...)
 }
 
-// dropOnLink removes wanted addresses that have a connected route, as Docker configures them, so that
-// they can be added again without one. The kernel cannot change that flag of an IPv4 address.
-func (s *sandbox) dropOnLink(inner netlink.Link, p Port) error {
+// setAddrs gives the interface the addresses of p, without connected routes.
+//
+// The kernel cannot change that flag of an IPv4 address, so an address that Docker has configured is removed and
+// added again. One that has no connected route anyway is left alone: a program in the container, such as
+// keepalived, may have added it, and would react to its removal by deleting it once more.
+func (s *sandbox) setAddrs(inner netlink.Link, p Port) error {
 	have, err := dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V4) })
+	var want []wantedAddr
+	for _, a := range p.Addrs {
+		want = append(want, wantedAddr{a, netlink.SCOPE_UNIVERSE, unix.IFA_F_NOPREFIXROUTE})
+	}
 	for _, a := range have {
-		if a.Flags&unix.IFA_F_NOPREFIXROUTE == 0 && slices.Contains(p.Addrs, prefixOf(a.IPNet)) {
+		at := prefixOf(a.IPNet)
+		i := slices.IndexFunc(p.Addrs, func(w netip.Prefix) bool { return w.Addr() == at.Addr() })
+		switch {
+		case i < 0 || a.Flags&unix.IFA_F_NOPREFIXROUTE != 0:
+		case at == p.Addrs[i] && (a.Flags&unix.IFA_F_SECONDARY != 0 || at.IsSingleIP()):
+			want[i].flags = 0
+		case at == p.Addrs[i]:
 			err = errors.Join(err, s.nl.AddrDel(inner, &a))
+		case at.IsSingleIP():
+			want = append(want, wantedAddr{at, netlink.Scope(a.Scope), 0})
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("remove the connected route of %s: %w", inner.Attrs().Name, err)
+		err = fmt.Errorf("remove the connected route of %s: %w", inner.Attrs().Name, err)
 	}
-	return nil
+	return errors.Join(err, setAddrs(s.nl, inner, netlink.FAMILY_V4, want))
 }
 
 // interfaceSysctl is Docker's syntax for a per-interface sysctl.

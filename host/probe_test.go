@@ -128,6 +128,17 @@ func TestRemovedAddrs(t *testing.T) {
 	expect("after a restart")
 }
 
+// keepalived deletes its address when it sees that anybody else has, so assigning it must not remove it first.
+func TestAssignedAddressStaysInPlace(t *testing.T) {
+	h := newTestHost(t)
+	h.set()
+	a := h.container("a", "10.32.0.1/12")
+	a.sh("ip addr add 10.32.0.8/12 dev ethwe label ethwe:kept; ip addr add 10.32.0.9/32 dev ethwe label ethwe:host")
+	h.attach(a, "a", "10.32.0.1/12", "10.32.0.8/12", "10.32.0.9/12")
+	a.sh(`ip -o addr | grep 10.32.0.8/12 | grep ethwe:kept && ip -o addr | grep 10.32.0.9/32 | grep ethwe:host &&
+		ip -o addr | grep 10.32.0.9/12 && ! ip route | grep 'proto kernel'`)
+}
+
 func TestMayMasquerade(t *testing.T) {
 	h := newTestHost(t)
 	h.set()

@@ -175,6 +175,10 @@ func (cs Examiner) Removed() (out []doctor.RemovedAddress) {
 	for _, key := range slices.Sorted(maps.Keys(attached)) {
 		if a := attached[key]; a.running {
 			for _, p := range cs.o.Host.RemovedAddrs(key) {
+				// Programs often add a /32, which as an attachment would be a subnet of its own.
+				if i := slices.IndexFunc(a.Addrs, func(in netip.Prefix) bool { return in.Contains(p.Addr()) }); i >= 0 {
+					p = netip.PrefixFrom(p.Addr(), a.Addrs[i].Bits())
+				}
 				out = append(out, doctor.RemovedAddress{Container: cmp.Or(a.Name, key), Addr: p})
 			}
 		}

@@ -151,9 +151,10 @@ func removedAddresses(f Facts) (out []Result) {
 	for _, r := range f.Removed {
 		out = append(out, bad("interface",
 			fmt.Sprintf("weft removed %v from the mesh interface of %s, "+
-				"because the mesh routes only addresses that weft assigns",
+				"because the mesh routes only addresses that weft assigns, and they cannot float between containers",
 				r.Addr, r.Container),
-			fmt.Sprintf("weft attach ip:%v %s; if the address is not needed, restart the container",
+			fmt.Sprintf("weft attach ip:%v %s; that pins it to this container: for failover, or if it is not needed, "+
+				"see docs/troubleshooting.md#floating-addresses",
 				r.Addr, shellQuote(r.Container))))
 	}
 	return limited(out)
