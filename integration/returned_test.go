@@ -45,7 +45,7 @@ func TestReturnedContainers(t *testing.T) {
 		if out, err := h.Docker(how, "web"); err != nil {
 			t.Fatalf("%v\n%s", err, out)
 		}
-		says(t, h, 20*time.Second, []string{"status"}, "web is unreachable: its address "+web.addr+" belongs to ", "host2), which took over while this host was away; try: detach and attach it again")
+		says(t, h, 20*time.Second, []string{"status"}, "web is unreachable: its address "+web.addr+" belongs to ", "host2), which took over while this host was away; try: weft attach net:")
 		for _, x := range hs {
 			resolves(t, x, 20*time.Second, web.fqdn())
 		}

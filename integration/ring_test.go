@@ -222,7 +222,7 @@ func TestTakeover(t *testing.T) {
 	}
 	do(t, hs[0], "attach", "ip:"+c.addr+"/12", "netns:"+rival.NetNSPath())
 	do(t, hs[2], "launch")
-	says(t, hs[2], 30*time.Second, []string{"status"}, "its address "+c.addr+" belongs to ", "(host1)", "; try: detach and attach it again") // whoever took it over
+	says(t, hs[2], 30*time.Second, []string{"status"}, "its address "+c.addr+" belongs to ", "(host1)", "; try: weft attach net:") // whoever took it over
 	for _, h := range hs {
 		resolves(t, h, 20*time.Second, "c.weft.local")
 	}

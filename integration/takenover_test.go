@@ -99,7 +99,7 @@ func TestSuspendedHost(t *testing.T) {
 	}
 	crosses(t, other, w, 20*time.Second)
 	w.pings(t, promised, 2)
-	says(t, h, 20*time.Second, []string{"status"}, "its address "+had.addr+" belongs to ", "took over while this host was away; try: detach and attach it again")
+	says(t, h, 20*time.Second, []string{"status"}, "its address "+had.addr+" belongs to ", "took over while this host was away; try: weft attach net:")
 }
 
 // TestNewcomersAfterATakeover: a host died, was taken over, came back and knows of it. Hosts join

@@ -163,8 +163,7 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 		d.log.Warn("target failed", "target", t.addr, "err", err, "next", next)
 	}
 	if !gone {
-		d.notice("out "+t.addr, text)
-		d.tieToEviction("out "+t.addr, err)
+		d.noticeRefusal("out "+t.addr, text, err)
 	}
 }
 
@@ -352,7 +351,19 @@ func (d *dialler) rejoin(ctx context.Context, id peer.ID, addrs ...netip.AddrPor
 		d.mu.Lock()
 		name := d.members.nameLocked(id)
 		d.mu.Unlock()
-		d.notice("host "+id.String(), fmt.Sprintf("host %s: %v", name, err))
-		d.tieToEviction("host "+id.String(), err)
+		d.noticeRefusal("host "+id.String(), fmt.Sprintf("host %s: %v", name, err), err)
 	}
+}
+
+// noticeRefusal is shared.notice for a failed join. It tells a member's refusal of this host from other failures.
+func (d *dialler) noticeRefusal(cause, text string, err error) {
+	r, refused := errors.AsType[*Refusal](err)
+	_, here := errors.AsType[*localRefusal](err)
+	if text == "" || !refused || here || r.Code != RefusedEvicted && r.Code != RefusedClone {
+		d.notice(cause, text)
+	} else {
+		d.mu.Lock()
+		d.unlock(d.notices.put(cause, Notice{Code: NoticeRefusedByMember, Message: text}, time.Now()))
+	}
+	d.tieToEviction(cause, err)
 }

@@ -46,6 +46,7 @@ const (
 	NoticeMeshFull           NoticeCode = "mesh-full"
 	NoticeOplogForked        NoticeCode = "oplog-forked"
 	NoticeOplogFull          NoticeCode = "oplog-full"
+	NoticeRefusedByMember    NoticeCode = "refused-by-member"
 	NoticeStateRolledBack    NoticeCode = "state-rolled-back"
 	NoticeOther              NoticeCode = "other"
 )

@@ -36,6 +36,7 @@ func (r *Router) Report() report.Report {
 	rep.Node = nodeReport(v)
 	rep.Catalog = r.catalog.Report()
 	r.addNotices(&rep.Router, v, st)
+	rep.Router.OmitSymptoms()
 	for m, ids := range r.multicast.Groups() {
 		g := report.Group{Subnet: m.Subnet, Group: m.Group}
 		for _, id := range ids {

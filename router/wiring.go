@@ -111,6 +111,7 @@ func (r *Router) newSpace(init space.Init) *space.Space {
 		Check:         attach.CheckAddress,
 		Overlaps:      r.refuseUnderlay,
 		Silent:        r.tunnelSilent,
+		Recovery:      r.recoveryHint,
 		InUse:         r.subnetsInUse,
 	})
 }

@@ -27,7 +27,7 @@ the previous state file, under another name. The router must be stopped.`,
 				return err
 			}
 			if whole {
-				fmt.Fprintln(a.stderr, "weft: the state was fully restored; next, run: weft launch")
+				fmt.Fprintln(a.stderr, "weft: the state was fully restored; next, run: weft launch --resume")
 				return nil
 			}
 			fmt.Fprintln(a.stderr, `weft: the state was partially restored; next, run: weft launch

@@ -1,15 +1,32 @@
 package attach
 
 import (
+	"errors"
 	"fmt"
+	"net"
 	"net/netip"
+	"syscall"
 )
 
-// Bridge returns the address of Docker's default bridge. It is invalid if there is none.
+// Bridge returns the address of Docker's default bridge. It is invalid if there is none. While Docker does
+// not respond, the last known address counts only if this host still has it: Docker may have been removed.
 func (cs *Containers) Bridge() netip.Addr {
 	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	return cs.store.bridge
+	bridge, connected := cs.store.bridge, cs.watcher.connected
+	cs.store.mu.Unlock()
+	if bridge.IsValid() && !connected && !isLocal(bridge) {
+		return netip.Addr{}
+	}
+	return bridge
+}
+
+// isLocal reports whether this host has an address. Binding it is cheaper than listing all interfaces.
+func isLocal(a netip.Addr) bool {
+	c, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(a, 0)))
+	if err == nil {
+		c.Close()
+	}
+	return !errors.Is(err, syscall.EADDRNOTAVAIL)
 }
 
 // setBridge stores the address of Docker's bridge.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -110,8 +111,19 @@ func (cs Examiner) diagnose(
 		c.Starting = true
 		return c
 	case !a.running:
-		c.Problem, c.Try = "is not running", "docker start "+c.Name
+		c.Problem, c.Try = "is not running", "start it again"
+		if a.isDocker() {
+			c.Try = "docker start " + c.Name
+		}
 		return c
+	}
+	if p, lost := cs.lostAddr(a); lost {
+		c.Problem = fmt.Sprintf("was not tested, because its address %v now belongs to another host", p.Addr())
+		c.Try = a.recovery(p, cs.o.Domain, cs.o.RunDir)
+		return c
+	}
+	if c.Reattach = a.repairCommand(); !a.isDocker() {
+		c.NetNS = a.NetNS
 	}
 	c.Unhealthy, c.Guarded = a.Unhealthy, a.Access.Restricted()
 	peers = a.probeTargets(cs.unguarded(peers), cs.o.Subnets.InUse())

@@ -234,7 +234,8 @@ func (n *Networks) stoppedIn(subnet netip.Prefix, wanted netip.Addr, container s
 		}
 		runs := sameNamespace(a)
 		for _, e := range a.Networks {
-			if runs && e.ID != "" || n.returned[e.Addr] {
+			// A container that has lost its address to a takeover gets a new one, unless it insists on that.
+			if runs && e.ID != "" || n.returned[e.Addr] || !wanted.IsValid() && n.cs.lostLocked(e.Addr) {
 				continue
 			}
 			inSubnet := slices.Contains(a.Addrs, netip.PrefixFrom(e.Addr, subnet.Bits())) && subnet.Contains(e.Addr)

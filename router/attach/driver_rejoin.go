@@ -41,6 +41,9 @@ type rejoiner struct {
 
 // notices describes the containers that are still disconnected, with the command to run.
 func (r *rejoiner) notices() []report.Notice {
+	if !r.cs.networks.EngineAnswers() { // they cannot be checked, and may be gone with Docker
+		return nil
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Collect(maps.Values(r.problems))

@@ -23,6 +23,31 @@ var ignoredNotices = []report.NoticeCode{
 	report.NoticeAccessUnenforced,
 }
 
+// isSymptom reports whether another check reports the cause of a notice.
+func (f Facts) isSymptom(n report.Notice) bool {
+	switch n.Code {
+	case report.NoticeQuorumAtRisk, report.NoticeSpaceAtRisk:
+		return f.hasDeadHosts()
+	case report.NoticeNamesStale:
+		return f.Disk.Error != ""
+	}
+	return false
+}
+
+// blockExplained reports whether another finding is the reason why this host cannot allocate addresses.
+func (f Facts) blockExplained(code report.IPAMCode) bool {
+	r := f.Report.Router
+	switch code {
+	case report.IPAMAwaitingPeer:
+		return r.Refused() || r.HasNotice(report.NoticeStateStale)
+	case report.IPAMUnknownContainers:
+		return r.HasNotice(report.NoticeIPAMBlocked)
+	case report.IPAMOwnersUnreachable:
+		return r.Refused() || f.hasDeadHosts()
+	}
+	return r.Refused() || len(r.Waiting) > 0
+}
+
 // member checks the host's mesh membership, and reports the notices that no other check covers.
 func member(f Facts) []Result {
 	var out []Result
@@ -31,7 +56,7 @@ func member(f Facts) []Result {
 			bad("mesh", "not in a mesh yet, waiting: "+w, "connect to another host of the mesh: weft connect HOST"))
 	}
 	for _, n := range f.Report.Router.AllNotices() {
-		if !slices.Contains(ignoredNotices, n.Code) {
+		if !slices.Contains(ignoredNotices, n.Code) && !f.isSymptom(n) {
 			out = append(out, bad("mesh", n.Message, n.Hint))
 		}
 	}
@@ -113,7 +138,7 @@ func firewall(f Facts) []Result {
 			out = append(out, e)
 		}
 	}
-	if slices.ContainsFunc(f.Report.Router.Connections, noUDP(f)) {
+	if !f.Report.Router.Refused() && slices.ContainsFunc(f.Report.Router.Connections, noUDP(f)) {
 		out = append(out, f.Closing...)
 	}
 	if len(out) > 0 {
@@ -130,7 +155,7 @@ func routes(f Facts) []Result {
 		out = append(out, bad("routes", o, hint))
 	}
 	for _, e := range f.Errors {
-		if e.Check == "network" {
+		if e.Check == "network" && f.Disk.Error == "" { // nothing can be stored on a failing disk
 			out = append(out, e)
 		}
 	}
@@ -150,10 +175,11 @@ func addresses(f Facts) []Result {
 	for _, c := range i.Conflicts {
 		out = append(out, bad("addresses", c, ""))
 	}
-	if s := i.State(); s.Code.Blocked() {
+	s := i.State()
+	if s.Code.Blocked() && !f.blockExplained(s.Code) {
 		out = append(out, bad("addresses", "cannot allocate addresses: "+s.Message, cmp.Or(s.Hint, "weft status ipam")))
 	}
-	if len(out) > 0 {
+	if len(out) > 0 || s.Code.Blocked() {
 		return out
 	}
 	return []Result{good("addresses", fmt.Sprintf("%s, %s", i.Range, i.Status))}

@@ -15,6 +15,9 @@ type Container struct {
 	Problem, Try string
 	Starting     bool   // Docker is still starting it, so nothing was tested
 	Owner        string // the container whose network namespace it shares; empty: it has its own
+	// Reattach is the command that restores its interface; empty: `weft attach` with its name.
+	Reattach string
+	NetNS    string // the path of its network namespace; empty: Docker knows it
 
 	Interface   string   // name of its mesh interface
 	NoInterface bool     // it has none
@@ -71,6 +74,9 @@ func ExamineContainer(c Container) []Result {
 		return []Result{good("container", c.Name+" is starting, and was not tested")}
 	}
 	out := []Result{c.state(), c.wire()}
+	if c.NoInterface || c.Down || len(c.Missing) > 0 { // every other test fails for that reason
+		return out
+	}
 	if !c.NoNames {
 		out = append(out, c.names())
 	}
@@ -98,7 +104,7 @@ func (c Container) state() Result {
 }
 
 func (c Container) wire() Result {
-	reattach := "weft attach " + c.owner()
+	reattach := cmp.Or(c.Reattach, "weft attach "+c.owner())
 	switch {
 	case c.NoInterface:
 		return bad("interface", "it has no mesh interface", reattach)
@@ -138,7 +144,9 @@ func (c Container) names() Result {
 // listRules is the command that shows the container's firewall.
 func (c Container) listRules() string {
 	enter := fmt.Sprintf(`-n -t "$(docker inspect -f '{{.State.Pid}}' %s)"`, c.owner())
-	if path, ok := strings.CutPrefix(c.Name, "netns:"); ok {
+	if c.NetNS != "" {
+		enter = "--net=" + shellQuote(c.NetNS)
+	} else if path, ok := strings.CutPrefix(c.Name, "netns:"); ok {
 		enter = "--net=" + shellQuote(path)
 	} else if pid, ok := strings.CutPrefix(c.Name, "pid:"); ok {
 		enter = "-n -t " + pid

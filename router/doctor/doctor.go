@@ -71,13 +71,14 @@ func good(check, text string) Result { return Result{Check: check, OK: true, Tex
 // bad returns a problem and its suggested fix.
 func bad(check, text, try string) Result { return Result{Check: check, Text: text, Try: try} }
 
-// Examine runs all checks for a host whose router is running.
+// Examine runs all checks for a host whose router is running. It reports a cause once, and omits its symptoms.
 func Examine(f Facts) []Result {
 	var out []Result
 	checks := []func(Facts) []Result{
 		member, versions, disk, engine, networks, removedAddresses, egress, firewall, routes, addresses, names, links,
 		clock, clients, services, node,
 	}
+	f.Report.Router.OmitSymptoms()
 	for _, check := range checks {
 		out = append(out, check(f)...)
 	}

@@ -25,6 +25,9 @@ func noUDP(f Facts) func(report.Connection) bool {
 
 // links checks the paths to all other hosts.
 func links(f Facts) []Result {
+	if f.Report.Router.Refused() {
+		return nil
+	}
 	var out []Result
 	direct, stopped, removed := 0, 0, 0
 	var relayed []string
@@ -84,14 +87,22 @@ func (f Facts) link(c report.Connection) []Result {
 		}
 		return []Result{bad("udp", fmt.Sprintf("UDP to %s is blocked: %s", host, effect), f.openUDP(c))}
 	case c.Peer == "" && c.Error != "":
+		if slices.ContainsFunc(f.Report.Router.AllNotices(), func(n report.Notice) bool {
+			return strings.Contains(n.Message, c.Endpoint+": "+c.Error)
+		}) {
+			return nil
+		}
 		return []Result{bad("links", fmt.Sprintf("%s: %s", c.Endpoint, c.Error),
 			"run `weft doctor` on that host; if no host should be at that address: weft forget "+c.Endpoint)}
 	case there.State == stoppedHost, there.TakenBy != "", c.State == "connecting" && c.Error == "":
 		return nil
-	case c.State != "established" && (there.State == "failed" || there.State == "unseen"):
+	case f.isDead(c):
 		// by ID: a host chooses its own nickname
-		return []Result{bad("links", host+" is not responding",
-			"start it and run `weft doctor` there; if it is permanently gone: weft rmpeer "+c.Peer)}
+		text, remove := host+" is not responding", "weft rmpeer "+c.Peer
+		if i := f.Report.IPAM; i != nil && len(i.Electors) > 0 && i.ReachableElectors <= len(i.Electors)/2 {
+			text, remove = text+", and the remaining voters have no quorum", "weft rmpeer --force "+c.Peer
+		}
+		return []Result{bad("links", text, "start it and run `weft doctor` there; if it is permanently gone: "+remove)}
 	case c.State != "established":
 		text := fmt.Sprintf("%s is unreachable: %s", host, c.Error)
 		if len(c.Tried) > 0 {
@@ -109,6 +120,15 @@ func (f Facts) link(c report.Connection) []Result {
 	}
 	return nil
 }
+
+// isDead reports whether a connection leads to a host that has failed and has not been removed.
+func (f Facts) isDead(c report.Connection) bool {
+	p := f.peer(c.Peer)
+	connecting := c.State == "connecting" && c.Error == ""
+	return c.State != "established" && !connecting && p.TakenBy == "" && (p.State == "failed" || p.State == "unseen")
+}
+
+func (f Facts) hasDeadHosts() bool { return slices.ContainsFunc(f.Report.Router.Connections, f.isDead) }
 
 // peer returns the member with that ID, or the zero value.
 func (f Facts) peer(id string) report.Peer {

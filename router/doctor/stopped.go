@@ -63,7 +63,7 @@ func (s Stopped) router() Result {
 		return bad("router",
 			fmt.Sprintf("the router (process %d) is running but not responding: it is still starting, or it is hung",
 				s.Process),
-			fmt.Sprintf("weft logs --tail 50; if it makes no progress: kill -9 %d, then %s", s.Process, launch))
+			fmt.Sprintf("weft logs --tail 50; if it makes no progress: kill -9 %d && %s", s.Process, launch))
 	case !s.Launched && (s.Crashed || said != ""):
 		return bad("router", "the first launch on this host failed"+said,
 			"repeat the same weft launch command; the log: weft logs --tail 50")

@@ -190,7 +190,7 @@ func (sp *Space) NoticeDetails(shown func(container string) string) (out []repor
 		add(report.NoticeStateCorrupt,
 			d+": this host recovers its ranges from its peers, and its containers keep their addresses; "+
 				"the readable part can be restored",
-			"weft stop && "+statefile.RestoreTip(sp.o.StateDir)+" && weft launch")
+			"weft stop && "+statefile.RestoreTip(sp.o.StateDir)+" && weft launch --resume")
 	}
 	sp.mu.Lock()
 	if sp.unadopted != nil {
@@ -212,7 +212,13 @@ func (sp *Space) NoticeDetails(shown func(container string) string) (out []repor
 	e := sp.envLocked(b)
 	sp.mu.Unlock()
 	for _, s := range sp.Foreign().Stray {
-		add(report.NoticeAddressLost, b.strayText(shown(s.Container), s.Addr.Addr()), "detach and attach it again")
+		hint := "detach and attach it again"
+		if sp.o.Recovery != nil {
+			hint = sp.o.Recovery(s)
+		}
+		if hint != "" {
+			add(report.NoticeAddressLost, b.strayText(shown(s.Container), s.Addr.Addr()), hint)
+		}
 	}
 	if n := countRingEntries(st); n > fullToSpread {
 		add(report.NoticeRingNearlyFull,
@@ -251,7 +257,7 @@ func (b *ringView) unusualTakeovers() (out []string) {
 				"and one of them has reappeared"
 		}
 		out = append(out, fmt.Sprintf(
-			"this host took over from %s %s; detach and reattach the local containers that use its addresses",
+			"this host took over from %s %s; `weft status` lists the workloads that have lost an address",
 			show(st, t.From), why))
 	}
 	for _, t := range b.Ledger.Takeovers() {

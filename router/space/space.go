@@ -45,7 +45,10 @@ type Options struct {
 	Overlaps func(netip.Prefix) error    // rejects addresses in the host's own networks
 	InUse    func() []netip.Prefix       // the subnets known to be in use anywhere in the mesh
 	Networks func() []netip.Prefix       // the subnets of this host's networks; nil: it has none
-	Silent   func(peer.ID) bool          // whether a host is unresponsive here, even if others reach it
+	// Recovery returns the hint for an address that a takeover has cost a local workload, or "" if the loss needs no
+	// notice. It may be nil.
+	Recovery func(ipam.Allocation) string
+	Silent   func(peer.ID) bool // whether a host is unresponsive here, even if others reach it
 }
 
 // Space manages this host's part of the mesh's address range. Create it with New, then call Start, Restore and

@@ -192,8 +192,10 @@ func (s *Service) dockerFacts(ctx context.Context) doctor.Engine {
 	if _, err := os.Stat(s.o.Docker.Socket()); err == nil {
 		e.Wanted = true
 	}
+	installed := s.o.Containers.Bridge().IsValid() // stopped containers remain on record after Docker is removed
 	for _, a := range s.o.Containers.Report(nil) {
-		e.Wanted = e.Wanted || !strings.Contains(a.Container, ":") // else it is a bare namespace
+		isDocker := !strings.Contains(a.Container, ":")
+		e.Wanted = e.Wanted || isDocker && (a.Running || installed)
 	}
 	return e
 }
