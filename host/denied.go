@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/google/nftables"
@@ -64,13 +65,19 @@ type Denial struct {
 // Denied returns the recent denials, in no particular order. full reports that the kernel has no room for further
 // ones, so some may be missing.
 func (h *Host) Denied() (denials []Denial, full bool, err error) {
-	conn, err := nftables.New(nftables.AsLasting())
+	// Any local user can ask, so this must not hold the lock that Set needs. Set may delete a set meanwhile.
+	if denials, full, err = readDenied(); err != nil {
+		return readDenied()
+	}
+	return denials, full, nil
+}
+
+func readDenied() (denials []Denial, full bool, err error) {
+	conn, err := nftables.New(nftables.AsLasting(), nftables.WithSockOptions(growBuffers))
 	if err != nil {
 		return nil, false, fmt.Errorf("open nftables: %w", err)
 	}
 	defer conn.CloseLasting()
-	h.mu.Lock() // Set may delete a table between two requests
-	defer h.mu.Unlock()
 	tables, err := conn.ListTablesOfFamily(nftables.TableFamilyINet)
 	if err != nil {
 		return nil, false, fmt.Errorf("list tables: %w", err)
@@ -91,7 +98,7 @@ func (h *Host) Denied() (denials []Denial, full bool, err error) {
 			full = full || len(elements) >= maxDenials
 			for _, e := range elements {
 				if len(e.Key) >= 12 && e.Counter != nil {
-					denials = append(denials, denialOf(e, t.Name != tableName))
+					denials = append(denials, denialOf(e, strings.Contains(t.Name, policySuffix)))
 				}
 			}
 		}

@@ -54,10 +54,15 @@ type Host struct {
 	applied   *Config         // of the last Set; nil before it, and after Stop or Remove
 	policy    *Policy         // the last one that was written
 	balancing *balancing      // of the last SetServices
+
+	owner   *owner            // nil: other programs can change the tables
+	written map[string]uint64 // the digest of each table as this Host has left it, by name
 }
 
 // New returns a Host. It does not access the kernel.
-func New(log *slog.Logger) *Host { return &Host{log: log, sysctls: sysctls{}} }
+func New(log *slog.Logger) *Host {
+	return &Host{log: log, sysctls: sysctls{}, written: map[string]uint64{}}
+}
 
 // Set reconciles the host with c, writing only the differences. It continues after errors and returns all of them;
 // [ErrBlocked] means that the configuration was applied, but another firewall drops the traffic. Cached state is
@@ -143,7 +148,7 @@ func (h *Host) Remove() error {
 	}
 	errs = append(errs, deleteLink(Bridge))
 	errs = append(errs, h.setHostRoutes(nil, nil, allRoutes), h.writeAccepts(nil, false),
-		removeTables(), h.hold.remove())
+		h.removeTables(), h.hold.remove())
 	return errors.Join(errs...)
 }
 
@@ -155,7 +160,7 @@ func (h *Host) Stop() error {
 	defer h.mu.Unlock()
 	h.applied, h.cache.config = nil, nil
 	return errors.Join(deleteLink(Tunnel), deleteLink(hostLink), h.keepLocalReplicas(), h.leaveToContainers(),
-		openToHost(), h.hold.remove())
+		h.openToHost(), h.hold.remove())
 }
 
 // AddWireGuard creates a kernel WireGuard interface. The error matches errors.ErrUnsupported if the kernel lacks

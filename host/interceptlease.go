@@ -28,7 +28,8 @@ const (
 	beforeRaw = -301
 )
 
-// leaseTable holds the leased rules, in a container's network namespace or in the host's.
+// leaseTable holds the leased rules, in a container's network namespace or in the host's. It has no owner: on the host
+// it has no effect while the router runs, and release 0.3.0 could not write to a persistent table.
 var leaseTable = &nftables.Table{Family: nftables.TableFamilyIPv4, Name: tableName + "-resolver"}
 
 // dnsLease keeps DNS rules active while this process runs, and for a short time afterwards. The rules
@@ -123,7 +124,9 @@ func (l *dnsLease) tick() {
 	}
 	received, err := l.renew()
 	if err == nil && !received {
-		err = l.installLocked()
+		if err = l.installLocked(); err == nil {
+			l.log.Warn("repaired the DNS rules, which another program removed", "table", "ip "+leaseTable.Name)
+		}
 	}
 	if err != nil && !l.failing {
 		l.log.Warn("cannot renew the lease of the DNS rules; retrying", "err", err)

@@ -176,7 +176,7 @@ func (h *Host) changePolicy(was, is *Policy) (written uint32, err error) {
 	}
 	before := policyTables(was)
 	for i, t := range policyTables(is) {
-		changed, err := h.writeTable(newNft(), t, before[i].kernel())
+		changed, err := h.writeTable(t, before[i].kernel())
 		if err != nil {
 			return 0, err
 		}

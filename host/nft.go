@@ -4,27 +4,37 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 )
 
 // newNft returns an nftables client that opens a socket per request, in the calling thread's network namespace.
 func newNft() *nftables.Conn {
-	// A transaction goes out as one message, which must fit the send buffer;
-	// its answers must fit the other one.
-	var opt nftables.SockOption = growBuffers
-	c, _ := nftables.New(nftables.WithSockOptions(opt)) // only a lasting one can fail
+	c, _ := nftables.New(nftables.WithSockOptions(growBuffers)) // only a lasting one can fail
 	return c
 }
 
-// growBuffers is generic only to leave the library's netlink package unnamed.
-func growBuffers[C interface {
-	SetReadBuffer(int) error
-	SetWriteBuffer(int) error
-}](c C) error {
-	return errors.Join(c.SetReadBuffer(8<<20), c.SetWriteBuffer(8<<20))
+// growBuffers prepares a socket for large tables. A transaction goes out as one message, which must fit the send
+// buffer, and its replies must fit the other one.
+//
+// For each datagram of a dump, the kernel walks a set from its start. It makes them as large as the largest buffer
+// that the socket has received into, up to 32 KiB, and the library's buffer has only 4 KiB.
+func growBuffers(c *netlink.Conn) error {
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return err
+	}
+	noop := netlink.Message{Header: netlink.Header{Type: netlink.Noop, Flags: netlink.Request | netlink.Acknowledge}}
+	if _, err := c.Send(noop); err != nil {
+		return err
+	}
+	ack := make([]byte, 32<<10)
+	control := raw.Control(func(fd uintptr) { _, _, err = unix.Recvfrom(int(fd), ack, unix.MSG_DONTWAIT) })
+	return errors.Join(err, control, c.SetReadBuffer(32<<20), c.SetWriteBuffer(32<<20))
 }
 
 // tables returns weft's tables in the order in which they are written. That of an unused feature is empty.
@@ -42,22 +52,67 @@ func (h *Host) setTables(c Config, free []dnsListener) error {
 	for _, t := range c.tables(free) {
 		errs = append(errs, h.setTable(t))
 	}
-	return errors.Join(errs...)
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
+	return h.deleteTables(func(name string) bool { return strings.HasSuffix(name, standInSuffix) })
 }
 
+// setTable reconciles a whole table, and logs if another program has changed it.
 func (h *Host) setTable(t table) error {
-	conn := newNft()
-	have, err := t.read(conn)
+	want := t.kernel()
+	digest := t.digest(want)
+	written, known := h.written[t.name()]
+	if known && written == digest && h.owner != nil && !want.isEmpty() {
+		return nil // no other program can have changed it
+	}
+	have, err := t.read(newNft())
 	if err != nil {
 		return fmt.Errorf("read table %s: %w", t.name(), err)
 	}
-	_, err = h.writeTable(conn, t, have)
-	return err
+	damaged := known && t.digest(have) != written
+	if !known && t.suffix == "" && have.isEmpty() { // it may have been deleted while no router ran
+		bridge, _ := findLink(hostNL, Bridge) // which is created after the tables
+		damaged = bridge != nil
+	}
+	changed, err := h.applyTable(t, want, have, true)
+	if err != nil {
+		return err
+	}
+	if h.written[t.name()] = digest; damaged && changed {
+		h.log.Warn("repaired a firewall table that another program changed; denied traffic may have passed meanwhile",
+			"table", t.name(), "deleted", have.isEmpty())
+	}
+	return nil
 }
 
-func (h *Host) writeTable(conn *nftables.Conn, t table, have kernelTable) (changed bool, err error) {
-	changed, err = t.write(conn, have)
+// writeTable changes a table, or some of its sets, from have to t without reading the kernel.
+func (h *Host) writeTable(t table, have kernelTable) (changed bool, err error) {
+	want := t.kernel()
+	changed, err = h.applyTable(t, want, have, have.isEmpty())
+	if _, known := h.written[t.name()]; known && changed {
+		h.written[t.name()] += t.digest(want) - t.digest(have)
+	}
+	return changed, err
+}
+
+// applyTable writes a table. unclaimed means that it may not exist or have this process as its owner.
+func (h *Host) applyTable(t table, want, have kernelTable, unclaimed bool) (changed bool, err error) {
+	if h.owner != nil && unclaimed && !want.isEmpty() {
+		err = h.owner.claim(t)
+	}
+	switch {
+	case h.owner == nil || want.isEmpty():
+		changed, err = t.write(h.nftConn(), have)
+	case errors.Is(err, errNotPersistent) || err == nil && want.misfits(have):
+		changed, err = true, h.replaceOwned(t)
+	case err == nil:
+		changed, err = t.update(h.nftConn(), want, have)
+	}
 	if err != nil {
+		if h.owner != nil { // the next Set must read the table
+			delete(h.written, t.name())
+		}
 		return false, fmt.Errorf("write table %s: %w", t.name(), err)
 	}
 	if changed {
@@ -67,21 +122,24 @@ func (h *Host) writeTable(conn *nftables.Conn, t table, have kernelTable) (chang
 }
 
 // openToHost removes the rules that drop the host's own traffic to and from mesh addresses.
-func openToHost() error {
-	conn := newNft()
+func (h *Host) openToHost() error {
+	conn := h.nftConn()
 	t := &nftables.Table{Family: nftables.TableFamilyINet, Name: tableName}
+	delete(h.written, table{family: t.Family}.name())
+	var rules []*nftables.Rule
 	for _, name := range []string{"input", "output"} { // the latter for tables of older releases
-		rules, err := conn.GetRules(t, &nftables.Chain{Name: name, Table: t})
+		more, err := conn.GetRules(t, &nftables.Chain{Name: name, Table: t})
 		if err != nil {
 			return fmt.Errorf("list rules of chain %s: %w", name, err)
 		}
-		for _, r := range rules {
-			if !slices.ContainsFunc(r.Exprs, isOfMesh) {
-				continue
-			}
-			if err := conn.DelRule(r); err != nil {
-				return err
-			}
+		rules = append(rules, more...)
+	}
+	for _, r := range rules {
+		if !slices.ContainsFunc(r.Exprs, isOfMesh) {
+			continue
+		}
+		if err := conn.DelRule(r); err != nil {
+			return err
 		}
 	}
 	if err := conn.Flush(); err != nil {
@@ -96,21 +154,32 @@ func isOfMesh(e expr.Any) bool {
 }
 
 // removeTables deletes weft's tables.
-func removeTables() error {
-	tables, err := newNft().ListTables()
+func (h *Host) removeTables() error {
+	clear(h.written)
+	return h.deleteTables(func(string) bool { return true })
+}
+
+// deleteTables deletes those of weft's tables whose names match.
+func (h *Host) deleteTables(match func(name string) bool) error {
+	tables, err := h.nftConn().ListTables()
 	if err != nil {
 		return fmt.Errorf("list tables: %w", err)
 	}
 	var errs []error
 	for _, t := range tables {
-		if !isOwnTable(t.Name) {
-			continue
-		}
-		conn := newNft()
-		conn.DelTable(t)
-		if err := conn.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
-			errs = append(errs, fmt.Errorf("delete table %s %s: %w", familyNames[t.Family], t.Name, err))
+		if isOwnTable(t.Name) && match(t.Name) {
+			errs = append(errs, h.deleteTable(t))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// deleteTable succeeds if the table does not exist.
+func (h *Host) deleteTable(t *nftables.Table) error {
+	conn := h.nftConn()
+	conn.DelTable(t)
+	if err := conn.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
+		return fmt.Errorf("delete table %s %s: %w", familyNames[t.Family], t.Name, err)
+	}
+	return nil
 }

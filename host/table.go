@@ -6,12 +6,14 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"slices"
 	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
+	"golang.org/x/sys/unix"
 )
 
 // table is a wanted nftables table.
@@ -98,10 +100,36 @@ func (t table) kernel() kernelTable {
 
 func (k kernelTable) isEmpty() bool { return len(k.chains)+len(k.sets) == 0 }
 
+var digestSeed = maphash.MakeSeed()
+
+// digest is a sum over the chains, sets and elements of k, a state of t or of some of its sets. A change to a part
+// therefore changes the digest of the whole by as much. The elements of dynamic sets do not count.
+func (t table) digest(k kernelTable) (sum uint64) {
+	add := func(kind, name, value string) { sum += maphash.Comparable(digestSeed, [3]string{kind, name, value}) }
+	for name, c := range k.chains {
+		add(c.base, name, strings.Join(c.rules, " "))
+	}
+	dynamic := map[string]bool{}
+	for _, s := range t.sets {
+		dynamic[s.name] = s.dynamic
+	}
+	for name, s := range k.sets {
+		if add("set", name, s.def); !dynamic[name] {
+			for key := range s.elements {
+				add("element", name, key)
+			}
+		}
+	}
+	return sum
+}
+
 // read returns what the kernel has in t's place; it is empty if there is no such table.
 func (t table) read(conn *nftables.Conn) (kernelTable, error) {
 	id, family := t.id(), t.family
 	k := kernelTable{map[string]kernelChain{}, map[string]kernelSet{}}
+	if _, err := conn.ListTableOfFamily(id.Name, family); errors.Is(err, unix.ENOENT) {
+		return k, nil
+	}
 	chains, err := readChains(conn, func(c *nftables.Chain) bool {
 		return c.Table.Name == id.Name && c.Table.Family == family
 	})
@@ -114,9 +142,6 @@ func (t table) read(conn *nftables.Conn) (kernelTable, error) {
 			kc.rules = append(kc.rules, ruleKey(family, r.Exprs))
 		}
 		k.chains[c.Name] = kc
-	}
-	if len(k.chains) == 0 {
-		return k, nil
 	}
 	sets, err := conn.GetSets(id)
 	if err != nil {
@@ -160,24 +185,33 @@ func whole(es []nftables.SetElement) map[string]element {
 // netlink attribute can hold. It is even, for intervals.
 const elementsPerMessage = 200
 
-// write reconciles the table in one atomic transaction, and reports whether anything changed. A table without
-// chains and sets is deleted.
+// write reconciles a table without an owner in one atomic transaction, and reports whether anything changed. A table
+// without chains and sets is deleted.
+func (t table) write(conn *nftables.Conn, have kernelTable) (changed bool, err error) {
+	want := t.kernel()
+	if want.misfits(have) {
+		conn.DelTable(t.id())
+		if have = (kernelTable{}); want.isEmpty() {
+			return true, conn.Flush()
+		}
+	}
+	if have.isEmpty() && !want.isEmpty() {
+		conn.AddTable(t.id())
+	}
+	return t.update(conn, want, have)
+}
+
+// update is write for a table that exists, and whose chains and sets are of the right kinds. want is t.kernel().
 //
 // Set elements are updated individually. Recreating a set would drop packets, because the kernel (pipapo) fills it
 // only after switching to the new rules.
-func (t table) write(conn *nftables.Conn, have kernelTable) (changed bool, err error) {
-	want, in := t.kernel(), t.id()
-	if want.misfits(have) {
-		conn.DelTable(in)
-		have, changed = kernelTable{}, true
-	}
-	if have.isEmpty() && !want.isEmpty() {
-		conn.AddTable(in)
+func (t table) update(conn *nftables.Conn, want, have kernelTable) (changed bool, err error) {
+	in := t.id()
+	if have.isEmpty() {
 		for _, o := range t.objects {
 			o.Table = in
 			conn.AddObj(&o)
 		}
-		changed = true
 	}
 	var errs []error
 	for _, s := range t.sets {

@@ -257,6 +257,9 @@ func (r *Router) Close() error {
 	}
 	if r.lock.file != nil {
 		errs = append(errs, r.clearFailure()) // before another launch can begin
+		if r.host != nil {
+			errs = append(errs, r.host.ReleaseTables())
+		}
 		// A leftover lock file tells the next router that this one crashed.
 		if r.lock.orderly {
 			if err := os.Remove(r.lock.file.Name()); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -365,6 +368,11 @@ func emptyState(dir string) bool {
 func (r *Router) start(ctx context.Context) error {
 	if err := r.host.CheckKernel(); err != nil {
 		return err
+	}
+	if err := r.host.OwnTables(); errors.Is(err, errors.ErrUnsupported) {
+		r.log.Info("before Linux 6.9, `nft flush ruleset` disables weft's firewall until the router has repaired it")
+	} else if err != nil {
+		r.log.Warn("cannot protect the firewall tables from other programs", "err", err)
 	}
 	if err := r.member.commit(r.o, r.db); err != nil {
 		return err
