@@ -55,6 +55,8 @@ func TestDriverCalls(t *testing.T) {
 
 		{"NetworkDriver.CreateNetwork", network(shop, `"com.docker.network.driver.mtu":"big"`), "", "is not an MTU"},
 		{"NetworkDriver.CreateNetwork", network(shop, `"com.docker.network.bridge.enable_icc":"false"`), "", "do not support"},
+		{"NetworkDriver.CreateNetwork", network(shop, `"weft.allow":"api"`), "", "would have no effect"},
+		{"NetworkDriver.CreateEndpoint", endpoint(`"weft.allow":"api"`), "", "would have no effect"},
 		{"NetworkDriver.CreateNetwork", network(shop, `"com.docker.network.bridge.host_binding_ipv4":"127.0.0.1"`), "", "specify the address in -p"},
 		{"NetworkDriver.CreateEndpoint", endpoint(`"com.docker.network.endpoint.ifname":"mesh0","com.docker.network.endpoint.sysctls":"a=1,b=2","x":[]`),
 			"endpoint {n e 10.32.4.1/22  mesh0 [a=1 b=2]}", `{}`},

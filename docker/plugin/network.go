@@ -98,7 +98,11 @@ func (s *Server) createNetwork(ctx context.Context, q createNetworkRequest) (any
 		n.Subnet, n.Token = netip.Prefix{}, gateway.Addr()
 	}
 	n.Internal, _ = q.Options[optionInternal].(bool)
-	if n.MTU, err = ParseNetworkOptions(textOptions(q.Options[optionGeneric])); err != nil {
+	options := textOptions(q.Options[optionGeneric])
+	if n.MTU, err = ParseNetworkOptions(options); err != nil {
+		return nil, err
+	}
+	if err := refuseLabels(options); err != nil {
 		return nil, err
 	}
 	if len(data.AuxAddresses) > maxReserved {
@@ -149,7 +153,8 @@ func (s *Server) createEndpoint(ctx context.Context, q createEndpointRequest) (a
 		return nil, fmt.Errorf("invalid endpoint address %q", q.Interface.Address)
 	}
 	e := Endpoint{Network: q.NetworkID, ID: q.EndpointID, Addr: addr, MAC: mac.String()}
-	if err := e.readOptions(textOptions(q.Options)); err != nil {
+	options := textOptions(q.Options)
+	if err := errors.Join(refuseLabels(options), e.readOptions(options)); err != nil {
 		return nil, err
 	}
 	return nil, s.driver().AddEndpoint(ctx, e)

@@ -46,6 +46,17 @@ func ParseNetworkOptions(options map[string]string) (mtu int, err error) {
 	return mtu, nil
 }
 
+// refuseLabels returns an error for a label that is given as a driver option. Ignoring weft.allow there would leave
+// containers open.
+func refuseLabels(options map[string]string) error {
+	for key := range options {
+		if strings.HasPrefix(strings.ToLower(strings.TrimSpace(key)), "weft.") {
+			return fmt.Errorf("the driver option %.80q would have no effect: set it as a label of the container", key)
+		}
+	}
+	return nil
+}
+
 // textOptions returns the options whose values are strings.
 func textOptions(v any) map[string]string {
 	all, _ := v.(map[string]any)
