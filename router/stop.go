@@ -128,6 +128,7 @@ func removeFiles(o Options) error {
 			tokenFile, "." + tokenFile + "-*",
 			keyringFileName, "." + keyringFileName + "-*",
 			statefile.Name, statefile.Name + ".*",
+			"." + attach.KeptRulesFile + "-*", // the file itself keeps workloads closed after a reset
 		},
 		o.RunDir: {
 			"identity", "identity.tmp*",
@@ -189,6 +190,9 @@ func ResetOffline(o Options, force bool) error {
 		o.Log.Warn("a container's hosts file may still contain mesh addresses", "err", err)
 	}
 	restoreResolvers(o)
+	for _, warning := range attach.DiscardRules(o.StateDir) {
+		o.Log.Warn(warning)
+	}
 	return errors.Join(removeDevice(o, h), h.Remove(), removeFiles(o))
 }
 

@@ -43,7 +43,7 @@ func commands(t *testing.T, f func(*app, *cobra.Command)) {
 // TestEveryFlagHasAnEnvironmentDefault sets the variable of every flag of every
 // command and looks whether the flag takes it, and yields to what is typed.
 func TestEveryFlagHasAnEnvironmentDefault(t *testing.T) {
-	values := map[string]string{"string": "x", "bool": "true", "int": "77", "uint32": "77", "duration": "77s", "stringSlice": "x"}
+	values := map[string]string{"string": "x", "bool": "true", "int": "77", "uint32": "77", "duration": "77s", "stringSlice": "x", "stringArray": "x"}
 	commands(t, func(_ *app, probe *cobra.Command) {
 		probe.Flags().VisitAll(func(f *pflag.Flag) {
 			if f.Name == "help" {

@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"time"
@@ -17,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"weft/router"
+	"weft/router/attach"
 )
 
 // handoverLimit is how long `weft reset` may run a router of its own.
@@ -37,6 +39,9 @@ func newResetCmd(a *app) *cobra.Command {
 interfaces, rules, routes and files that weft created, including the host's
 identity. It does not ask for confirmation. Run it before you uninstall weft.
 
+It names the workloads whose weft attach --allow rules it discards, and leaves a
+list of them in the state directory, so that the next launch keeps them closed.
+
 If no router is running, it starts one for at most 45 seconds to transfer the
 ranges and announce the departure. On a copy of another host's disk, prevent that
 with --force --no-start: the copy would leave the mesh in the original's name.
@@ -46,11 +51,15 @@ state may be stale. The ranges are then unusable until weft rmpeer reclaims them
 		Example: "  weft reset",
 		Args:    args(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			err := a.reset(cmd.Context(), stateDir, force, noStart)
-			if err == nil {
-				fmt.Fprintln(a.stderr, "weft: nothing of weft is left on this host")
+			if err := a.reset(cmd.Context(), stateDir, force, noStart); err != nil {
+				return err
 			}
-			return err
+			except, kept := "", filepath.Join(stateDir, attach.KeptRulesFile)
+			if _, err := os.Stat(kept); err == nil {
+				except = ", except " + kept
+			}
+			fmt.Fprintln(a.stderr, "weft: nothing of weft is left on this host"+except)
+			return nil
 		},
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "reset even if no host can take over the address ranges")

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"path/filepath"
 	"time"
 
@@ -82,7 +83,8 @@ func (a *app) withoutRouter(ctx context.Context, command, stateDir string, offli
 		return err
 	}
 	defer unlock()
-	if err := offline(router.Options{Version: version, RunDir: a.runDir, StateDir: stateDir}); err != nil {
+	o := router.Options{Version: version, RunDir: a.runDir, StateDir: stateDir, Log: slog.New(warningLog{a.stderr})}
+	if err := offline(o); err != nil {
 		return err
 	}
 	fmt.Fprintln(a.stderr, "weft: no router was running")

@@ -1,0 +1,26 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+)
+
+// warningLog prints a library's warnings as the CLI's own, for commands that do a router's work themselves.
+type warningLog struct{ w io.Writer }
+
+func (warningLog) Enabled(_ context.Context, level slog.Level) bool { return level >= slog.LevelWarn }
+func (l warningLog) WithAttrs([]slog.Attr) slog.Handler             { return l }
+func (l warningLog) WithGroup(string) slog.Handler                  { return l }
+
+func (l warningLog) Handle(_ context.Context, r slog.Record) error {
+	text := r.Message
+	for attr := range r.Attrs {
+		text += ": " + attr.Value.String()
+	}
+	for _, line := range lines(text) {
+		fmt.Fprintln(l.w, "weft: warning:", line)
+	}
+	return nil
+}
