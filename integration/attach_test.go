@@ -62,6 +62,9 @@ func networkModes(t *testing.T, h *netlab.Host, to *container) {
 // Docker's bridge, as containers of the first release do, and reaches nobody on the mesh.
 func unattached(t *testing.T, h *netlab.Host, local, remote *container) {
 	const own, bridge = "169.254.53.1", "172.17.0.1" // the latter is Docker's default
+	if got := do(t, h, "docker-bridge-ip"); got != bridge {
+		t.Errorf("docker-bridge-ip prints %q, want %s", got, bridge)
+	}
 	args := do(t, h, "dns-args")
 	loner := startContainer(t, h, "loner", strings.Fields(args)...)
 	for _, to := range []*container{local, remote} {

@@ -74,7 +74,7 @@ Every flag can also be set by an environment variable, such as WEFT_RUN_DIR for
 		newClientCmd(a), newPrimeCmd(a), newDemoCmd(a))
 	add(groupContainers,
 		newAttachCmd(a), newDetachCmd(a), newPsCmd(a),
-		newExposeCmd(a), newHideCmd(a), newEnvCmd(a), newConfigCmd(a))
+		newExposeCmd(a), newHideCmd(a), newEnvCmd(a), newConfigCmd(a), newDockerBridgeIPCmd(a))
 	add(groupNames, newDNSArgsCmd(a), newDNSAddCmd(a), newDNSRemoveCmd(a), newDNSLookupCmd(a), newServicesCmd(a))
 	add(groupContainers, newCNICmd(a))
 	add("", newVersionCmd(a), newNetavarkCmd(a))

@@ -8,7 +8,6 @@ import "github.com/spf13/cobra"
 // alternatives maps commands that weft does not have to what to use instead.
 var alternatives = map[string]string{
 	"top":           "weft report shows the traffic of each tunnel; --metrics-addr exports it to Prometheus",
-	"client":        "weft launch joins this machine to the mesh as a host",
 	"explain":       "weft doctor HOST, or weft doctor CONTAINER",
 	"setup":         "there is nothing to set up: weft is a single binary, and weft launch starts it",
 	"launch-router": "weft launch",

@@ -1,0 +1,50 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"weft/docker"
+)
+
+func newDockerBridgeIPCmd(a *app) *cobra.Command {
+	var engine string
+	cmd := &cobra.Command{
+		Use:   "docker-bridge-ip [--json]",
+		Short: "Print the address of Docker's default bridge",
+		Long: `Prints the IPv4 address of Docker's default bridge, for scripts written for Weave Net.
+weft's DNS server answers there too. New scripts should use weft dns-args, whose
+address is the same on every host. This command needs Docker, but no router.`,
+		Example: "  docker run --dns $(weft docker-bridge-ip) -d --name web nginx",
+		Args:    args(0, 0, "no arguments"),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := checkDockerAPI(engine); err != nil {
+				return err
+			}
+			saved, _ := a.settings.value("docker-api")
+			client, err := docker.New(docker.Options{Host: cmp.Or(engine, saved)})
+			if err != nil {
+				return err
+			}
+			defer client.Close()
+			ctx, cancel := context.WithTimeout(cmd.Context(), answerLimit)
+			defer cancel()
+			addr, err := client.BridgeAddr(ctx)
+			switch {
+			case err != nil:
+				return fail("check that Docker runs and that you may use its socket, or set --docker-api", "%v", err)
+			case !addr.IsValid():
+				return fail("weft dns-args prints a DNS server that needs no bridge", "Docker has no default bridge")
+			case a.asJSON:
+				return a.printJSON(map[string]string{"address": addr.String()})
+			}
+			_, err = fmt.Fprintln(a.stdout, addr)
+			return err
+		},
+	}
+	cmd.Flags().StringVar(&engine, "docker-api", "", "`address` of the Docker API (default: DOCKER_HOST)")
+	return a.socketFlags(a.jsonFlag(cmd))
+}
