@@ -16,6 +16,8 @@ const MaxEnvFile = 64 << 10
 type Assignment struct {
 	Name, Value string
 	Line        int // where it begins, counted from 1
+	// LooksCommented is set if the unquoted part of Value has a "#" where a shell would start a comment.
+	LooksCommented bool
 }
 
 var assignmentStart = regexp.MustCompile(`^(?:export[\s\pZ]+)?([A-Za-z_][A-Za-z0-9_]*)[\t \pZ]*=`)
@@ -42,7 +44,7 @@ func EnvFile(b []byte) (all []Assignment, ignored []int, err error) {
 		if m := assignmentStart.FindStringSubmatch(first); m != nil {
 			a := Assignment{Name: m[1], Line: line}
 			var closed bool
-			if a.Value, rest, closed = envValue(start[len(m[0]):]); !closed {
+			if rest, closed = a.readValue(start[len(m[0]):]); !closed {
 				return nil, nil, fmt.Errorf("line %d: the value of %s has no closing quote", line, a.Name)
 			}
 			if !utf8.ValidString(a.Value) {
@@ -61,8 +63,11 @@ func EnvFile(b []byte) (all []Assignment, ignored []int, err error) {
 // isBlank reports whether r is a space or invisible, other than a newline.
 func isBlank(r rune) bool { return r != '\n' && (unicode.IsSpace(r) || unicode.Is(unicode.Cf, r)) }
 
-// envValue reads a value: any number of quoted parts, then unquoted text up to the end of the line.
-func envValue(s string) (value, rest string, closed bool) {
+// shellComment matches unquoted text in which a shell would see a comment.
+var shellComment = regexp.MustCompile(`^(?:[^\n\\]|\\.)*?[\t\pZ]#`)
+
+// readValue reads the value: any number of quoted parts, then unquoted text up to the end of the line.
+func (a *Assignment) readValue(s string) (rest string, closed bool) {
 	for quoted := false; ; quoted = true {
 		next := strings.TrimLeftFunc(s, isBlank)
 		var part string
@@ -73,15 +78,17 @@ func envValue(s string) (value, rest string, closed bool) {
 			part, s, closed = unescape(next[1:], '"', "\"\\`$")
 		case quoted && next != s && strings.HasPrefix(next, "#"):
 			_, rest, _ = strings.Cut(next, "\n")
-			return value, rest, true
+			return rest, true
 		default:
 			part, rest, _ = unescape(next, '\n', "")
-			return value + strings.TrimRight(part, " \t"), rest, true
+			a.Value += strings.TrimRight(part, " \t")
+			a.LooksCommented = shellComment.MatchString(s)
+			return rest, true
 		}
 		if !closed {
-			return "", "", false
+			return "", false
 		}
-		value += part
+		a.Value += part
 	}
 }
 

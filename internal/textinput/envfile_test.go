@@ -29,7 +29,11 @@ var envFiles = map[string]string{
 
 func TestEnvFile(t *testing.T) {
 	for text, want := range envFiles {
-		all, ignored, err := EnvFile([]byte(text))
+		assignments, ignored, err := EnvFile([]byte(text))
+		var all []string
+		for _, a := range assignments {
+			all = append(all, fmt.Sprintf("{%s %s %d}", a.Name, a.Value, a.Line))
+		}
 		got := fmt.Sprint(all, ignored)
 		if err != nil {
 			got = err.Error()
@@ -52,10 +56,30 @@ func FuzzEnvFile(f *testing.F) {
 		all, _, _ := EnvFile(b)
 		for _, a := range all {
 			quoted := a.Name + `="` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(a.Value) + `"`
+			a.LooksCommented = false // it is quoted now
 			again, _, err := EnvFile([]byte(quoted))
 			if a.Line = 1; len(quoted) <= MaxEnvFile && !reflect.DeepEqual(again, []Assignment{a}) {
 				t.Errorf("%q: %+v became %+v, %v", b, a, again, err)
 			}
 		}
 	})
+}
+
+func TestValuesThatLookCommented(t *testing.T) {
+	for text, want := range map[string]bool{
+		"A=alpha # mine":    true,
+		"A=alpha\t#mine":    true,
+		"A= # mine":         true,
+		"A=alpha#1":         false,
+		"A=#1":              false,
+		`A=alpha\ #1`:       false,
+		`A="alpha # mine"`:  false,
+		"A='alpha' # mine":  false,
+		"A=alpha\n # mine":  false,
+		"A=alpha\nB=b # no": false,
+	} {
+		if all, _, err := EnvFile([]byte(text)); err != nil || all[0].LooksCommented != want {
+			t.Errorf("%q: %+v, %v", text, all, err)
+		}
+	}
 }
