@@ -5,8 +5,8 @@ GO ?= go
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 LDFLAGS := -s -w -X main.version=$(VERSION)
 GOLANGCI := v2.12.2
-# Release 0.2.0, whose exported Go API must keep compiling.
-API_BASE := a7a6ca9
+# Releases 0.2.0 and 0.3.0, whose exported Go API must keep compiling.
+API_RELEASES := a7a6ca9 aa8df6f
 FUZZTIME ?= 4000x
 SEEDS ?= 1000
 BENCH_HOSTS ?= 3 10 25 50 200
@@ -139,7 +139,7 @@ lint: ## check formatting, go.mod, the linters in .golangci.yml, and Go API comp
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run gofmt -w on these'; exit 1; }
 	$(GO) mod tidy -diff
 	$$(./scripts/golangci.sh $(GOLANGCI)) run ./...
-	GO='$(GO)' ./scripts/apidiff.sh $(API_BASE)
+	for release in $(API_RELEASES); do GO='$(GO)' ./scripts/apidiff.sh $$release || exit; done
 
 cli-reference: ## regenerate docs/cli.md from the command tree
 	$(GO) test -count 1 -run '^TestReference$$' ./cmd/weft -update-reference

@@ -105,7 +105,7 @@ func TestNetworksByName(t *testing.T) {
 // While a member runs an earlier release, networks without a subnet get the default one, as on that host.
 func TestNetworksByNameInUpgrade(t *testing.T) {
 	netlab.Require(t, "root", "current-docker")
-	old := released(t, releases[len(releases)-1])
+	old := released(t, release020)
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1", "host2")
 	install(t, old, hs[1])

@@ -15,13 +15,15 @@ import (
 const (
 	release010 = "0.1.0"
 	release020 = "0.2.0"
+	release030 = "0.3.0"
 )
 
-var releases = []string{release010, release020}
+var releases = []string{release010, release020, release030}
 
 var releaseCommits = map[string]string{
 	release010: "39c4ce50b058cefcd240f2f02e9c6457741bfca1",
 	release020: "a7a6ca95031a87f1e17110408d558b04c608aa6b",
+	release030: "aa8df6f887bfba7b2ba5cf5ba0596bfc8cc26ff0",
 }
 
 // withOneSecret are the releases that support neither secret rotation nor remote `weft doctor`.

@@ -29,8 +29,8 @@ import (
 	"weft/router/report"
 )
 
-// version is set when a release is built: -ldflags "-X main.version=…".
-var version = "0.1.0"
+// version is set by `make build`: -ldflags "-X main.version=…". The default marks a plain `go build` after 0.3.0.
+var version = "0.3.0+dev"
 
 func main() {
 	if cni.Invoked() {
