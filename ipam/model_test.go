@@ -108,6 +108,7 @@ func TestModel(t *testing.T) {
 			"ask": func(t *rapid.T) {
 				ask(t, pick("host"), subnet(), rapid.Bool().Draw(t, "answered"))
 			},
+			"restock": func(t *rapid.T) { w.restock(pick("host"), rapid.Bool().Draw(t, "answered")) },
 			"hand over": func(t *rapid.T) {
 				o, to := pick("host"), pick("to")
 				if !o.up || !o.proven || o == to || to.replaced || len(o.al.All()) > 0 || o.al.Used(w.whole) {

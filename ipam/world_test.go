@@ -45,17 +45,19 @@ type member struct {
 	unaware  map[Owner]bool // if these die, it does not notice
 	wasDown  bool           // once, or was not proven
 	take     Value
+	networks []netip.Prefix // the subnets of its Docker networks
 	al       *Allocator
 	led      *Ledger
 }
 
 // world is some members and a network.
 type world struct {
-	whole   netip.Prefix
-	members []*member
-	now     time.Time
-	next    int // to name containers and hosts
-	failed  func(string, ...any)
+	whole    netip.Prefix
+	members  []*member
+	networks []netip.Prefix // the subnets of Docker networks that all hosts know of
+	now      time.Time
+	next     int // to name containers and hosts
+	failed   func(string, ...any)
 }
 
 func (w *world) member(id Owner) *member {
@@ -69,7 +71,12 @@ func (w *world) give(giver, o *member, s netip.Prefix, answered bool) (given boo
 		return false
 	}
 	w.hearSubnets(giver)
-	for _, g := range giver.led.Donate(o.id, giver.al.Used, s, giver.al.InUse()...) {
+	return w.transfer(giver, o, giver.led.Donate(o.id, giver.al.Used, s, giver.al.InUse()...), answered)
+}
+
+// transfer writes grants, and reports whether the recipient has accepted any.
+func (w *world) transfer(giver, o *member, gs []Grant, answered bool) (given bool) {
+	for _, g := range gs {
 		w.write(giver, Fact{By: giver.id, Kind: FactGrant, Grant: g})
 		if answered && o.led.MayAccept(g) {
 			w.write(o, Fact{By: o.id, Kind: FactAccept, Grant: g})
@@ -81,16 +88,17 @@ func (w *world) give(giver, o *member, s netip.Prefix, answered bool) (given boo
 
 // hearSubnets has a host know in which subnets those reachable have containers.
 func (w *world) hearSubnets(m *member) {
-	var inUse []netip.Prefix
+	inUse := slices.Clone(w.networks)
 	for _, x := range w.members {
 		if x != m && w.connected(x, m) {
-			for _, a := range x.al.All() {
-				inUse = append(inUse, a.Addr.Masked())
-			}
+			inUse = append(inUse, x.al.subnets()...)
 		}
 	}
 	m.al.SetInUse(inUse)
 }
+
+// subnets returns the subnets of the allocator's containers, possibly with duplicates.
+func (al *Allocator) subnets() []netip.Prefix { return (&Allocator{entries: al.entries}).InUse() }
 
 // allocate gives a new container an address, and checks that it is in nobody else's subnet.
 func (w *world) allocate(m *member, subnet netip.Prefix) error {
@@ -101,8 +109,8 @@ func (w *world) allocate(m *member, subnet netip.Prefix) error {
 		if err != nil || !w.connected(x, m) {
 			continue
 		}
-		for _, o := range x.al.All() {
-			if o.Addr.Bits() > a.Addr.Bits() && o.Addr.Masked().Contains(a.Addr.Addr()) {
+		for _, o := range x.al.entries {
+			if o.heldUntil.IsZero() && o.Addr.Bits() > a.Addr.Bits() && o.Addr.Masked().Contains(a.Addr.Addr()) {
 				w.failed("%s gives %v to a container, and %s has %v", letter(m.id), a.Addr, letter(x.id), o.Addr)
 			}
 		}

@@ -45,6 +45,7 @@ type testHost struct {
 	network          mesh.Network                // nil: the mesh is not run
 	poke             func()                      // called for pokes and changes of the mesh; nil: nothing is
 	ephemeral        time.Duration               // see mesh.Options
+	calls            *atomic.Int64               // counts the RPCs that it serves; nil: nothing does
 	visits           uint32                      // see visit
 }
 
@@ -69,10 +70,20 @@ func newFounder(t testing.TB) *testHost {
 // testSpace is a Space with a real mesh and a real state file. Nothing of it runs by itself.
 type testSpace struct {
 	*Space
-	file   *statefile.File
-	passes *wait.Broadcast
-	slept  atomic.Int64 // a time.Duration: see sleep
-	inUse  atomic.Pointer[[]netip.Prefix]
+	file     *statefile.File
+	passes   *wait.Broadcast
+	slept    atomic.Int64 // a time.Duration: see sleep
+	inUse    atomic.Pointer[[]netip.Prefix]
+	networks atomic.Pointer[[]netip.Prefix]
+}
+
+func loader(p *atomic.Pointer[[]netip.Prefix]) func() []netip.Prefix {
+	return func() []netip.Prefix {
+		if ps := p.Load(); ps != nil {
+			return *ps
+		}
+		return nil
+	}
 }
 
 func (f *testHost) start() *testSpace {
@@ -95,22 +106,23 @@ func (f *testHost) start() *testSpace {
 		Ephemeral: f.ephemeral > 0,
 		Passes:    sp.passes, Poke: poke, Pass: func(context.Context) error { sp.look(); return nil },
 		Check: func(netip.Prefix) error { return nil }, Overlaps: func(netip.Prefix) error { return nil },
-		InUse: func() []netip.Prefix {
-			if ps := sp.inUse.Load(); ps != nil {
-				return *ps
-			}
-			return nil
-		},
+		InUse: loader(&sp.inUse), Networks: loader(&sp.networks),
 		Silent: func(peer.ID) bool { return false },
 	})
 	var store mesh.Store = file
 	if f.store != nil {
 		store = f.store(store)
 	}
+	handle := func(ctx context.Context, from peer.ID, method string, body []byte) ([]byte, error) {
+		if f.calls != nil {
+			f.calls.Add(1)
+		}
+		return sp.Handle(ctx, from, method, body)
+	}
 	m, err := mesh.New(mesh.Options{
 		Identity: f.id, Secret: f.secret, Nickname: "host", Founding: f.founding, Store: store, Tunnel: noTunnel{}, Network: f.network,
-		Endpoints: func() []netip.AddrPort { return nil }, OnChange: poke, Obsolete: sp.Obsolete, Handle: sp.Handle, Log: log,
-		Ephemeral: f.ephemeral, IsRemoved: sp.IsRemoved,
+		Endpoints: func() []netip.AddrPort { return nil }, OnChange: poke, Obsolete: sp.Obsolete, Handle: handle, Log: log,
+		Ephemeral: f.ephemeral, IsRemoved: sp.IsRemoved, Features: sp.Features(),
 	})
 	if err != nil {
 		f.t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -25,6 +26,7 @@ type fleet struct {
 	net   *simnet.Net
 	first *member
 	n     byte
+	calls atomic.Int64 // RPCs between the hosts
 }
 
 type member struct {
@@ -58,6 +60,7 @@ func (f *fleet) join(ephemeral time.Duration) *member {
 // run starts a host's mesh and Space, and makes passes as a router does: only after a change or a poke.
 func (f *fleet) run(h *testHost) *member {
 	f.n++
+	h.calls = &f.calls
 	m := &member{host: h, addr: netip.AddrFrom4([4]byte{192, 168, 1, f.n})}
 	h.network = f.net.Host(m.addr.String(), m.addr, h.controlAddr())
 	poked := make(chan struct{}, 1)
@@ -126,7 +129,7 @@ func (m *member) allocates(t *testing.T, subnet netip.Prefix, from, to int) {
 func TestPartitionedHostAllocatesFromGrownSpace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t)
-		m, network := f.join(0), pfx("10.33.0.0/22")
+		m, network := f.join(time.Hour), pfx("10.33.0.0/22") // ephemeral, so it keeps no reserves
 		m.allocates(t, wholeRange, 0, 128)
 		m.allocates(t, network, 0, 8)
 		f.until("both grants have doubled", func() bool {
@@ -135,17 +138,28 @@ func TestPartitionedHostAllocatesFromGrownSpace(t *testing.T) {
 				{Subnet: network, Owned: 32, Used: 8},
 			})
 		})
+		f.first.kill()
+		f.until("status warns", func() bool {
+			return strings.Contains(m.notice(report.NoticeSpaceAtRisk), "own 99% of 10.32.0.0/12; this host has 384 free")
+		})
+		m.allocates(t, wholeRange, 128, 500)
+		m.allocates(t, network, 8, 30)
+	})
+}
+
+func TestLostQuorumNeedsForce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		m := f.join(0)
 		f.until("both vote", func() bool { return m.voters() == 2 })
 		if n := m.notice(report.NoticeSpaceAtRisk) + m.notice(report.NoticeQuorumAtRisk); n != "" {
 			t.Errorf("a healthy mesh warns: %s", n)
 		}
 		f.first.kill()
 		f.until("status warns", func() bool {
-			return strings.Contains(m.notice(report.NoticeSpaceAtRisk), "own 99% of 10.32.0.0/12; this host has 384 free") &&
+			return strings.Contains(m.notice(report.NoticeSpaceAtRisk), "own 93% of 10.32.0.0/12; this host has 65792 free") &&
 				strings.Contains(m.notice(report.NoticeQuorumAtRisk), "is lost, so")
 		})
-		m.allocates(t, wholeRange, 128, 500)
-		m.allocates(t, network, 8, 30)
 		if _, err := m.RemoveDead(t.Context(), 0, false); !strings.Contains(api.Describe(err), "no majority") {
 			t.Errorf("removal without a quorum: %v", err)
 		}

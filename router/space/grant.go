@@ -134,9 +134,10 @@ func (sp *Space) ringNow() (*ipam.Ring, error) {
 	return b.Ledger.Ring(), nil
 }
 
-// donors returns the hosts to request space from, in random order weighted by how much of the subnet they own. If
-// no container is waiting, it returns only hosts with much more space than this one. Before the ring is seeded it
-// returns the voters, which decide when to seed it.
+// donors returns the hosts to request space from, in random order weighted by how much of the subnet they own. A
+// host that owns most of it comes first, so that the keepers' reserves stay whole. If no container is waiting, it
+// returns only hosts with much more space than this one. Before the ring is seeded it returns the voters, which
+// decide when to seed it.
 func (sp *Space) donors(w want) ([]peer.ID, error) {
 	b, err := sp.currentRing()
 	if err != nil {
@@ -151,6 +152,10 @@ func (sp *Space) donors(w want) ([]peer.ID, error) {
 	}
 	ring, self := b.Ledger.Ring(), ipam.Owner(sp.o.ID)
 	asked := ring.AmpleFirst(ring.Asked(self, w.subnet, rand.Float64), self, w.subnet, sp.o.InUse()...)
+	if all := ring.Donors(self, w.subnet); len(all) > 1 &&
+		ring.Fraction(w.subnet, func(o ipam.Owner) bool { return o == all[0] }) > 0.5 {
+		asked = slices.Insert(slices.DeleteFunc(asked, func(o ipam.Owner) bool { return o == all[0] }), 0, all[0])
+	}
 	if !w.needed && len(b.Ledger.Usable()) > 0 { // after a takeover, a host may own space that it cannot use
 		asked = ring.Spares(asked, self, w.subnet)
 	}

@@ -1,0 +1,145 @@
+package space
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"weft/api"
+	"weft/ipam"
+	"weft/router/report"
+)
+
+// owned returns a host's blocks in the newest ring.
+func (m *member) owned() []netip.Prefix { return m.ring.Load().Ledger.Usable() }
+
+// announce tells the hosts that subnets are in use.
+func announce(hosts []*member, subnets ...netip.Prefix) {
+	for _, m := range hosts {
+		m.inUse.Store(&subnets)
+	}
+}
+
+func TestSurvivorsAllocateWithoutTheFirstHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		second, worker := f.join(0), f.join(time.Hour)
+		shop, small := pfx("10.33.0.0/22"), pfx("10.34.0.0/24")
+		announce([]*member{f.first, second, worker}, shop, small)
+		f.first.allocates(t, shop, 0, 100)
+		time.Sleep(10 * time.Second)
+		f.first.kill()
+		worker.allocates(t, shop, 0, 40)
+		second.allocates(t, shop, 0, 40)
+		worker.allocates(t, small, 0, 25)
+		worker.allocates(t, wholeRange, 0, 1000)
+	})
+}
+
+func TestOnlyKeepersHoldReserves(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		hosts := []*member{f.first, f.join(time.Hour)}
+		for range 4 {
+			hosts = append(hosts, f.join(0))
+			time.Sleep(3 * time.Second)
+		}
+		shop := pfx("10.33.0.0/22")
+		announce(hosts, shop)
+		hosts[5].networks.Store(&[]netip.Prefix{shop})
+		time.Sleep(10 * time.Second)
+		for i, want := range [][]uint64{1: {256}, 2: {128, 256, 65536}, 3: {128, 256, 65536}, 4: {256}, 5: {16, 256}} {
+			var sizes []uint64
+			for _, p := range hosts[i].owned() {
+				if sizes = append(sizes, ipam.Size(p)); i > 0 && !shop.Overlaps(p) && !pfx("10.44.0.0/14").Overlaps(p) {
+					t.Errorf("host %d owns %v, where users choose their subnets", i, p)
+				}
+			}
+			if slices.Sort(sizes); i > 0 && !slices.Equal(sizes, want) {
+				t.Errorf("host %d owns %v, want blocks of %v", i, hosts[i].owned(), want)
+			}
+		}
+
+		// An idle mesh sends no requests, and a keeper's outage moves no space.
+		hosts[2].kill()
+		before := f.calls.Load()
+		time.Sleep(5 * time.Minute)
+		if n := f.calls.Load() - before; n > 0 {
+			t.Errorf("%d requests in an idle mesh", n)
+		}
+
+		if _, err := hosts[4].RemovePeer(t.Context(), hosts[2].o.ID.String(), true); err != nil {
+			t.Fatal(err)
+		}
+		f.until("the new owner is a keeper", func() bool { return f.first.ring.Load().isKeeper(hosts[4].o.ID) })
+		if _, err := f.first.giveReserve(hosts[5].o.ID, wholeRange); !errors.Is(err, errNotKeeper) {
+			t.Errorf("a fourth host requests a reserve: %v", err)
+		}
+	})
+}
+
+func TestWaitNamesTheUnreachableOwner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, subnet := f.join(0), pfx("10.33.0.0/24")
+		f.until("both vote", func() bool { return m.voters() == 2 })
+		f.first.kill()
+		time.Sleep(deadAfter)
+		owner, command := f.first.o.ID.String()+"(host)", "weft rmpeer --force "+f.first.o.ID.String()
+		explains := func(what, text string) {
+			if !strings.Contains(text, owner) || !strings.HasSuffix(text, command) {
+				t.Errorf("%s: %s", what, text)
+			}
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		done := call(func() error { _, _, err := m.allocate(ctx, "c", subnet); return err })
+		synctest.Wait()
+		state := m.Report().State()
+		if explains("status", state.String()); state.Code != report.IPAMOwnersUnreachable {
+			t.Errorf("status code %q", state.Code)
+		}
+		time.Sleep(5 * time.Second)
+		_, err := done()
+		if explains("timeout", api.Describe(err)); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("error %v", err)
+		}
+		_, _, err = m.claim(t.Context(), "c", pfx("10.33.0.7/24"))
+		explains("static IP", api.Describe(err))
+
+		if _, err := m.RemovePeer(t.Context(), f.first.o.ID.String(), true); err != nil {
+			t.Fatal(err)
+		}
+		m.allocates(t, subnet, 0, 1)
+	})
+}
+
+func TestResponds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		m := f.join(0)
+		before := m.Responds(f.first.o.ID)
+		f.first.kill()
+		if after := m.Responds(f.first.o.ID); !before || after {
+			t.Errorf("responds while running: %v; just after its death: %v", before, after)
+		}
+	})
+}
+
+// A static IP can be requested from its former owner just after a keeper has taken it.
+func TestFormerOwnerReportsAMovedAddress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, addr := f.join(0), pfx("10.47.255.9/32")
+		_, asked := m.askOne(t.Context(), f.first.o.ID, want{addr, true})
+		foreign := &ipam.NotOwnedError{Addr: addr.Addr(), Owner: ipam.Owner(f.first.o.ID)}
+		if err := m.notGiven(foreign, addr, asked, true); !ipam.Waits(err) {
+			t.Errorf("the claim fails instead of waiting for the new owner: %v", err)
+		}
+	})
+}
