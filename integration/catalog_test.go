@@ -71,7 +71,7 @@ func TestCatalog(t *testing.T) {
 	endRouter(t, b, syscall.SIGTERM)
 	do(t, b, "launch")
 	eventually(t, 30*time.Second, "the tags are withdrawn", func() error {
-		return hasParts(get("client", "catalog/services"), `"api":[]`)
+		return hasParts(get("client", "catalog/services"), `"api":["traefik.enable=false"]`)
 	})
 	endRouter(t, b, syscall.SIGTERM)
 	var consul net.Listener

@@ -16,6 +16,7 @@ func (r *Router) newCatalog() *catalog.Feature {
 		Containers:   r.containers,
 		Mesh:         r.meshState,
 		Services:     r.catalogServices,
+		Directory:    r.directory,
 		NamesChanged: r.names.Changed,
 		Reconciled:   r.passes.Next,
 	})

@@ -35,7 +35,8 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 	rr.AddMessages(report.NoticeSubnetOverlap, "",
 		attach.Mixed(r.containers.Local(nil), r.names.InUse(), r.containers.NameOf)...)
 	rr.AddNotices(r.networkNotices()...)
-	rr.AddNotices(r.labelNotices()...)
+	rr.AddNotices(r.containers.LabelNotices()...)
+	rr.AddNotices(r.catalog.Notices()...)
 	rr.AddNotices(r.exposer.Notices()...)
 	rr.AddNotices(r.balancer.Notices()...)
 	rr.AddNotices(r.guard.Notices(v.members())...)

@@ -44,14 +44,3 @@ func means(m directory.Match, s report.Service) bool {
 		return d.Name == s.Name && d.Subnet == s.Subnet
 	})
 }
-
-// labelNotices describes the labels of local containers that have no effect. Without --catalog, Traefik labels
-// are not weft's concern.
-func (r *Router) labelNotices() []report.Notice {
-	notices := r.containers.LabelNotices()
-	if r.o.Catalog {
-		_, unpublished := r.containers.Tags()
-		notices = append(notices, unpublished...)
-	}
-	return notices
-}

@@ -27,6 +27,8 @@ type Options struct {
 	RunDir string
 	// KeepHosts disables rewriting /etc/hosts in containers.
 	KeepHosts bool
+	// Sidecars enables following the containers that share another's network, for their Traefik labels.
+	Sidecars bool
 
 	Passes *wait.Broadcast                // signaled after each reconciliation
 	Poke   func()                         // requests a reconciliation
@@ -91,6 +93,7 @@ type Containers struct {
 	reservations *reservations
 	networks     *Networks
 	rejoiner     rejoiner
+	sidecars     sidecars
 	served       servedContainers
 	names        localNames // guarded by store.mu
 }
@@ -103,6 +106,9 @@ func New(o Options) (*Containers, error) {
 	}
 	cs := &Containers{o: o, store: s}
 	cs.o.Subnets.Inside = withLocal(s, o.Subnets.Inside)
+	if err := cs.sidecars.load(o.File); err != nil {
+		return nil, err
+	}
 	cs.watcher = newWatcher(cs)
 	cs.reservations = &reservations{cs: cs, store: s, o: &cs.o}
 	cs.networks = &Networks{

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"weft/router/payload"
 	"weft/router/report"
 )
 
@@ -15,13 +16,16 @@ type labelState struct {
 	// Tags are its Traefik labels as sorted KEY=VALUE, if it enables Traefik. They may hold password hashes.
 	Tags []string `json:",omitempty"`
 	// TagProblem explains why Tags is empty although the container has Traefik labels. It quotes no secret.
-	TagProblem string `json:",omitempty"`
-	Service    string `json:",omitempty"` // the name that carries Tags, fully qualified; empty: the main name
+	TagProblem string            `json:",omitempty"`
+	Service    string            `json:",omitempty"` // the FQDN that carries Tags; empty: the main name
+	Origin     payload.TagOrigin `json:",omitzero"`  // set with Tags
+	// NoTraefik is set once its labels are known, if none of them is for Traefik.
+	NoTraefik bool `json:",omitempty"`
 }
 
 func (l labelState) equal(o labelState) bool {
 	return slices.Equal(l.Warnings, o.Warnings) && slices.Equal(l.Tags, o.Tags) &&
-		l.TagProblem == o.TagProblem && l.Service == o.Service
+		l.TagProblem == o.TagProblem && l.Service == o.Service && l.Origin == o.Origin && l.NoTraefik == o.NoTraefik
 }
 
 // readLabels returns the labelState of a container with these aliases.
@@ -40,10 +44,12 @@ func (cs *Containers) runningWith(which func(labelState) bool) (out []*attachmen
 			out = append(out, a)
 		}
 	}
-	slices.SortFunc(out, func(a, b *attachment) int {
-		return cmp.Or(a.Readiness.StartedAt.Compare(b.Readiness.StartedAt), cmp.Compare(a.Key, b.Key))
-	})
+	slices.SortFunc(out, olderFirst)
 	return out
+}
+
+func olderFirst(a, b *attachment) int {
+	return cmp.Or(a.Readiness.StartedAt.Compare(b.Readiness.StartedAt), cmp.Compare(a.Key, b.Key))
 }
 
 const recreateHint = "correct the label and recreate the container: see "

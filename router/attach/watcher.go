@@ -90,7 +90,7 @@ func (w *watcher) dockerConnected(ctx context.Context) {
 		w.cs.setBridge(bridge)
 	}
 	cancel()
-	for _, k := range keys {
+	for _, k := range append(keys, sidecarsKey) {
 		w.inspectSoon(ctx, k)
 	}
 }
@@ -123,17 +123,18 @@ func (w *watcher) inspectSoon(ctx context.Context, key string) {
 	})
 }
 
-// inspect updates an attachment from its container. If that fails, watchNamespaces retries.
+// inspect updates an attachment or a sidecar from its container. If that fails, watchNamespaces retries.
 func (w *watcher) inspect(ctx context.Context, key string) {
 	w.store.mu.Lock()
 	a := w.store.attached[key]
 	_, hasRules := w.store.kept.byID[key] // until it is removed
 	delete(w.dirty, key)
 	w.store.mu.Unlock()
+	follow := w.followContainer
 	if a == nil && !hasRules {
-		return
+		follow = w.followSidecar
 	}
-	if err := w.followContainer(ctx, key); err != nil && ctx.Err() == nil {
+	if err := follow(ctx, key); err != nil && ctx.Err() == nil {
 		w.store.mu.Lock()
 		// A container that has just exited has no namespace, and a lost Docker is logged once elsewhere.
 		expected := errors.Is(err, errPreempted) || errors.Is(err, fs.ErrNotExist) ||

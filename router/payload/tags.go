@@ -17,6 +17,7 @@ const (
 )
 
 // Tags are the catalog tags of one container, for one of its names. They may hold secrets, so they do not print.
+// An empty list states that the container has no Traefik labels.
 type Tags struct {
 	Container string
 	Service   string // the name, within the mesh domain
@@ -28,10 +29,12 @@ func (t Tags) String() string {
 	return fmt.Sprintf("%d tags of container %s", len(t.List), t.Container)
 }
 
-// Size returns what the tags count towards [MaxTagBytes].
+// Size returns what the tags count towards [MaxTagBytes]. Those of a [TagOrigin] count nothing.
 func (t Tags) Size() (n int) {
 	for _, tag := range t.List {
-		n += 2 + len(tag)
+		if !strings.HasPrefix(tag, originPrefix) {
+			n += 2 + len(tag)
+		}
 	}
 	return n
 }
@@ -72,12 +75,13 @@ func (p TagPart) Compare(o TagPart) int {
 
 // Split returns the parts that carry the tags.
 func (t Tags) Split() ([]TagPart, error) {
-	if t.Size() > MaxTagBytes || len(t.Service) > 255 || len(t.Container) > 255 {
-		return nil, fmt.Errorf("encode %v: too long", t)
-	}
 	data := append([]byte{byte(len(t.Service))}, t.Service...)
 	for _, tag := range t.List {
 		data = append(binary.BigEndian.AppendUint16(data, uint16(len(tag))), tag...)
+	}
+	if t.Size() > MaxTagBytes || len(t.Service) > 255 || len(t.Container) > 255 ||
+		len(data) > maxTagParts*tagPartBytes {
+		return nil, fmt.Errorf("encode %v: too long", t)
 	}
 	chunks, digest := slices.Collect(slices.Chunk(data, tagPartBytes)), tagDigest(data)
 	parts := make([]TagPart, len(chunks))

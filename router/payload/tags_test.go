@@ -64,7 +64,8 @@ func FuzzTagPart(f *testing.F) {
 	}
 	f.Add([]byte("\x03api\x00\x05a"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		parseTags(b)
+		tags, _ := parseTags(b)
+		CutOrigin(tags.List)
 		o, p, err := ParseTagPart(b)
 		if err != nil {
 			return
@@ -74,4 +75,18 @@ func FuzzTagPart(f *testing.F) {
 			t.Errorf("%x is encoded as %x: %v", b, again, err)
 		}
 	})
+}
+
+func TestTagOrigin(t *testing.T) {
+	labels := []string{strings.Repeat("x", MaxTagBytes-2)}
+	for _, origin := range []TagOrigin{{}, {Name: "web_shop", Compose: true}, {Name: "a=b", Owner: "c1", Port: 65535}} {
+		joined := JoinTags(splitTags(t, Tags{"c2", "web", slices.Concat(origin.Tags(), []string{"weft.later=1"}, labels)}))
+		if got, rest := CutOrigin(joined[0].List); got != origin || !slices.Equal(rest, labels) {
+			t.Errorf("%+v became %+v, with %d labels", origin, got, len(rest))
+		}
+	}
+	long := TagOrigin{Name: strings.Repeat("n", 1000)}
+	if _, err := (Tags{"c2", "web", append(long.Tags(), labels...)}).Split(); err == nil {
+		t.Error("more parts than other hosts accept")
+	}
 }

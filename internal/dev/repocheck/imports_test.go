@@ -91,6 +91,7 @@ var ours = map[string][]string{
 
 // inTests adds what test files alone may import.
 var inTests = map[string][]string{
+	"router/internal/catalog":   {"dns"},
 	"cmd/weft-kube":             {"router"},
 	"mesh":                      {"internal/dev/overloadtest", "internal/dev/simnet"},
 	"docker":                    {"internal/netlab"},

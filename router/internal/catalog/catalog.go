@@ -4,6 +4,8 @@
 // A client is a local container, identified by its source address, and sees only the services in its own
 // subnets. Tags may hold secrets, so nothing here logs them.
 //
+// Traefik must route a container as its Docker provider would, or not at all: see traefik.go and newView.
+//
 // Responses are a pure function of a [State]. [Catalog.Invalidate] marks the state as stale, and the next request
 // reads it again, so a catalog without clients costs nothing. One counter, which starts at the clock and advances
 // when the state differs, is the index of all blocking queries.
@@ -27,6 +29,7 @@ import (
 	"weft/internal/limit"
 	"weft/internal/wait"
 	"weft/mesh"
+	"weft/router/internal/directory"
 	"weft/router/internal/replicated"
 	"weft/router/payload"
 	"weft/router/report"
@@ -64,6 +67,8 @@ type State struct {
 type Options struct {
 	Node  string       // this host's nickname
 	State func() State // the catalog keeps the result, which must not change
+	// Directory resolves the names that are not those of catalog entries.
+	Directory func() directory.Directory
 	// Subnets returns the sorted subnets of the local container with that address, or none.
 	Subnets func(netip.Addr) []netip.Prefix
 	Log     *slog.Logger

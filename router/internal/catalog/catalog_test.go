@@ -14,6 +14,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"weft/dns"
+	"weft/router/internal/directory"
 	"weft/router/payload"
 	"weft/router/report"
 )
@@ -41,8 +43,28 @@ func newFixture() *fixture {
 		apiState: report.ReplicaHealthy,
 		subnets:  map[string][]netip.Prefix{inShop: {shop}, inBlog: {blog}, inBoth: {shop, blog}},
 	}
-	f.Catalog = New(Options{Node: "host1", State: f.state, Subnets: f.subnetsOf, Log: slog.New(slog.DiscardHandler)})
+	f.Catalog = New(Options{
+		Node:      "host1",
+		State:     f.state,
+		Directory: testDirectory,
+		Subnets:   f.subnetsOf,
+		Log:       slog.New(slog.DiscardHandler),
+	})
 	return f
+}
+
+// testDirectory has the records of db, which is on both networks.
+func testDirectory() directory.Directory {
+	var records []dns.Record
+	for _, a := range []string{"10.33.1.2", "10.33.2.2"} {
+		records = append(records,
+			dns.Record{Name: "db.weft.local.", Addr: netip.MustParseAddr(a), Subnet: 24, Owner: "c2", Host: "2"})
+	}
+	networks := []directory.Network{{Name: "shop", Subnet: shop}, {Name: "blog", Subnet: blog}}
+	return directory.Directory{
+		Table:    dns.NewTable("weft.local.", nil, records),
+		Networks: directory.NewNetworks(netip.Prefix{}, networks),
+	}
 }
 
 func (f *fixture) change(edit func()) {
@@ -73,7 +95,10 @@ func (f *fixture) state() State {
 	}
 	return State{
 		Range: netip.MustParsePrefix("10.32.0.0/12"),
-		Tags:  map[string][]payload.Tags{"2": {{Container: "c1", Service: "api", List: []string{"traefik.enable=true"}}}},
+		Tags: map[string][]payload.Tags{"2": {
+			{Container: "c1", Service: "api", List: []string{"traefik.enable=true"}},
+			{Container: "c2"},
+		}},
 		Services: []report.Service{
 			one("api", shop, "c1", "10.33.1.1", f.apiState),
 			one("db", shop, "c2", "10.33.1.2", report.ReplicaUnknown),
@@ -118,7 +143,14 @@ func TestResponses(t *testing.T) {
 			`"ServiceAddress":"10.33.1.1","ServicePort":80,"ServiceTags":` + tags + `,"ServiceMeta":` + meta},
 		{inShop, "GET health/service/API?passing=1&tag=traefik.enable%3Dtrue&tag=v%3D1", 200, `[{"Node":{` + node +
 			`},"Service":{"ID":"api-c1","Service":"api","Address":"10.33.1.1","Port":80,"Tags":` + tags},
-		{inShop, "GET health/service/shop-api-1", 200, `"Tags":["v=1"]`},
+		{inShop, "GET health/service/shop-api-1", 200, `"Tags":["traefik.enable=false","v=1"]`},
+		{inBoth, "GET health/service/db.blog", 200, `[{"Node":{"Node":"host2","Address":"10.33.2.2"`},
+		{inBoth, "GET catalog/service/DB.shop", 200, `[{"Node":"host2","Address":"10.33.1.2"`},
+		{inShop, "GET health/service/db.blog", 200, "[]\n"},
+		{inShop, "GET health/service/db.weft.local", 200, `"Address":"10.33.1.2"`},
+		{inBoth, "GET health/service/blog?tag=db", 200, `[{"Node":{"Node":"host2","Address":"10.33.2.2"`}, // consul-template
+		{inBoth, "GET health/service/blog?tag=db&passing", 200, "[]\n"},
+		{inShop, "GET kv/fabio/config?recurse", 404, ""},
 		{inShop, "GET health/service/api?tag=v%3D1&tag=other", 200, "[]\n"},
 		{inBlog, "GET health/service/api", 200, "[]\n"},
 		{inBlog, "GET catalog/service/api", 200, "[]\n"},
@@ -171,6 +203,10 @@ func TestBlockingQueries(t *testing.T) {
 			if w := <-f.watch(t, inShop, "catalog/services?wait="+wait); w.Code != 200 || time.Since(began) != want {
 				t.Errorf("wait=%s: status %d after %v", wait, w.Code, time.Since(began))
 			}
+		}
+
+		if w := <-f.watch(t, inShop, "kv/fabio/config?recurse"); w.Code != 404 || w.Header().Get("X-Consul-Index") == "" {
+			t.Errorf("watching Fabio's keys: status %d, headers %v", w.Code, w.Header())
 		}
 
 		done = f.watch(t, inBoth, "catalog/services?")

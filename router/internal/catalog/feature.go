@@ -2,14 +2,17 @@ package catalog
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"weft/mesh"
+	"weft/router/internal/directory"
 	"weft/router/internal/replicated"
 	"weft/router/payload"
 	"weft/router/report"
@@ -32,6 +35,7 @@ type FeatureOptions struct {
 	Containers Containers
 	Mesh       func() *mesh.State
 	Services   func() []report.Service // see State.Services
+	Directory  func() directory.Directory
 	// NamesChanged and Reconciled return channels that are closed at the next such event.
 	NamesChanged, Reconciled func() <-chan struct{}
 }
@@ -49,7 +53,13 @@ type Feature struct {
 func NewFeature(o FeatureOptions) *Feature {
 	f := &Feature{o: o}
 	f.tags = replicated.Register(o.Entries, Kind, f.localTags)
-	f.server = New(Options{Node: o.Node, State: f.state, Subnets: o.Containers.SubnetsOf, Log: o.Log})
+	f.server = New(Options{
+		Node:      o.Node,
+		State:     f.state,
+		Directory: o.Directory,
+		Subnets:   o.Containers.SubnetsOf,
+		Log:       o.Log,
+	})
 	return f
 }
 
@@ -67,7 +77,7 @@ func (f *Feature) localTags() (parts []payload.TagPart) {
 	}
 	all, _ := f.o.Containers.Tags() // Notices reports the rest
 	for _, t := range all {
-		some, _ := t.Split() // Tags has checked the size
+		some, _ := t.Split() // Tags has tried that
 		parts = append(parts, some...)
 	}
 	return parts
@@ -76,11 +86,15 @@ func (f *Feature) localTags() (parts []payload.TagPart) {
 // state collects the services and tags of all hosts.
 func (f *Feature) state() State {
 	st := f.o.Mesh()
-	s := State{Services: f.o.Services(), Tags: map[string][]payload.Tags{}, Range: st.Founding.Range}
+	return State{Services: f.o.Services(), Tags: f.allTags(st), Range: st.Founding.Range}
+}
+
+func (f *Feature) allTags(st *mesh.State) map[string][]payload.Tags {
+	all := map[string][]payload.Tags{}
 	for id, parts := range f.tags.All(st) {
-		s.Tags[id.String()] = payload.JoinTags(parts)
+		all[id.String()] = payload.JoinTags(parts)
 	}
-	return s
+	return all
 }
 
 // Listen binds the catalog's port. The caller must call Close unless it fails.
@@ -132,8 +146,42 @@ func (f *Feature) Report() *report.Catalog {
 	}
 	c := f.server.Report()
 	c.Address = netip.AddrPortFrom(f.o.Addr, Port)
-	for _, parts := range f.tags.All(f.o.Mesh()) {
-		c.Tagged += len(payload.JoinTags(parts))
-	}
+	labelled, _ := readTags(f.allTags(f.o.Mesh()))
+	c.Tagged = len(labelled)
 	return c
+}
+
+// Notices describes the local containers whose Traefik labels are not published or cannot work. Without --catalog,
+// those labels are not weft's concern.
+func (f *Feature) Notices() []report.Notice {
+	if !f.o.Enabled {
+		return nil
+	}
+	_, notices := f.o.Containers.Tags()
+	st := f.o.Mesh()
+	return append(notices, referenceNotices(st.Self.String(), f.allTags(st))...)
+}
+
+// referenceNotices names the containers of one host that refer to a NAME@docker which no container defines.
+func referenceNotices(host string, tags map[string][]payload.Tags) (notices []report.Notice) {
+	all, _ := readTags(tags)
+	nameServices(all)
+	defined := definedObjects(all)
+	for _, c := range all {
+		if c.host != host {
+			continue
+		}
+		if _, unresolved := c.labels.withoutDockerSuffix(defined); len(unresolved) > 0 {
+			notices = append(notices, report.Notice{
+				Code: report.NoticeLabelInvalid,
+				Message: fmt.Sprintf("container %s (%s): its Traefik labels refer to %.80q, which is not in the "+
+					"catalog, so the route works only if Traefik's Docker provider has it",
+					c.entry, c.id, unresolved[0]),
+				Hint: "define it on a container that has traefik.enable=true and shares a weft network with Traefik, " +
+					"on a host launched with --catalog",
+			})
+		}
+	}
+	slices.SortFunc(notices, report.Notice.Compare)
+	return notices
 }

@@ -68,7 +68,7 @@ func parseQuery(raw string) (q query, err error) {
 	return q, nil
 }
 
-// answer computes the body of a response. name is the last element of the path.
+// answer computes the body of a response, or nil for status 404. name is the last element of the path.
 type answer func(v *view, name string, q query) any
 
 func (c *Catalog) newRoutes() *http.ServeMux {
@@ -77,8 +77,14 @@ func (c *Catalog) newRoutes() *http.ServeMux {
 		mux.HandleFunc("GET /v1/"+path, func(w http.ResponseWriter, r *http.Request) { c.respond(w, r, a) })
 	}
 	route("catalog/services", func(v *view, _ string, _ query) any { return v.listed })
-	route("catalog/service/{name}", func(v *view, name string, q query) any { return catalogEntries(v.find(name, q)) })
-	route("health/service/{name}", func(v *view, name string, q query) any { return healthEntries(v.find(name, q)) })
+	route("catalog/service/{name}", func(v *view, name string, q query) any {
+		return catalogEntries(v.find(c.o.Directory(), name, q))
+	})
+	route("health/service/{name}", func(v *view, name string, q query) any {
+		return healthEntries(v.find(c.o.Directory(), name, q))
+	})
+	// Fabio always watches its keys, and would log an error every second. Other clients that read keys need them.
+	route("kv/fabio/", func(*view, string, query) any { return nil })
 	for _, state := range []string{anyState, passing, warning, critical} {
 		route("health/state/"+state, func(v *view, _ string, _ query) any { return v.checks(state) })
 	}
@@ -127,7 +133,12 @@ func (c *Catalog) respond(w http.ResponseWriter, r *http.Request, a answer) {
 	h.Set("X-Consul-Index", strconv.FormatUint(index, 10))
 	h.Set("X-Consul-KnownLeader", "true")
 	h.Set("X-Consul-LastContact", "0")
-	_ = json.NewEncoder(w).Encode(a(v, r.PathValue("name"), q)) // the client may have disconnected
+	body := a(v, r.PathValue("name"), q)
+	if body == nil {
+		w.WriteHeader(http.StatusNotFound)
+		return
+	}
+	_ = json.NewEncoder(w).Encode(body) // the client may have disconnected
 }
 
 // await returns the client's view, after blocking while the index equals the query's. Waiting for a greater index

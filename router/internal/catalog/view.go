@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"weft/router/internal/directory"
 	"weft/router/report"
 )
 
@@ -20,57 +21,124 @@ const (
 
 // view is the catalog for clients in one set of subnets. It is immutable.
 type view struct {
-	instances map[string][]instance // by every name
-	listed    map[string][]string   // the tags of the main services, and of those with Traefik labels
+	subnets []netip.Prefix
+	// instances has an element for each network of a replica, by every name. The preferred network comes first.
+	instances map[string][]instance
+	listed    map[string][]string // the tags of the main services, and of those with Traefik labels
 }
 
-// instance is a replica of one service.
+// instance is a replica of one service, on one network.
 type instance struct {
 	report.Replica
 	service string
+	network string
+	subnet  netip.Prefix
 	tags    []string
 	status  string
 }
 
+func (i instance) key() containerKey { return containerKey{i.Host, i.ID()} }
+
 func newView(s State, subnets []netip.Prefix) *view {
-	type key struct{ host, id, service string }
-	labels := map[key][]string{}
-	for host, all := range s.Tags {
-		for _, t := range all {
-			labels[key{host, t.Container, t.Service}] = t.List
-		}
-	}
-	v := &view{instances: map[string][]instance{}, listed: map[string][]string{}}
-	visible, seen := visibleServices(s, subnets), map[key]bool{}
+	v := &view{subnets: subnets, instances: map[string][]instance{}, listed: map[string][]string{}}
+	visible := visibleServices(s, subnets)
 	for _, service := range report.MainServices(visible) {
 		v.listed[service.Name] = nil
 	}
+	labelled, unlabelled := readTags(s.Tags)
+	byContainer := map[containerKey][]instance{}
 	for _, service := range visible {
 		for _, r := range service.Replicas {
-			k := key{r.Host, r.ID(), service.Name}
-			if seen[k] { // in another of the client's networks
-				continue
+			i := instance{Replica: r, service: service.Name, network: service.Network, subnet: service.Subnet}
+			// Names arrive before tags, and some hosts publish no tags. Until its host says otherwise, a container
+			// may have labels that protect it.
+			if i.tags = sortedSet(r.Text); r.Container != "" && !unlabelled[i.key()] {
+				i.disableTraefik()
 			}
-			seen[k] = true
-			if len(labels[k]) > 0 {
-				v.listed[service.Name] = nil
-			}
-			v.instances[service.Name] = append(v.instances[service.Name], instance{
-				Replica: r,
-				service: service.Name,
-				tags:    sortedSet(r.Text, labels[k]),
-				status:  statusOf(r, service),
-			})
+			v.instances[i.service] = append(v.instances[i.service], i)
+			byContainer[i.key()] = append(byContainer[i.key()], i)
 		}
 	}
-	for name := range v.listed {
-		var tags [][]string
-		for _, i := range v.instances[name] {
-			tags = append(tags, i.tags)
+	v.addLabels(labelled, byContainer)
+	for name, instances := range v.instances {
+		setStatus(instances)
+		if _, listed := v.listed[name]; listed {
+			v.listed[name] = unifyTags(instances)
 		}
-		v.listed[name] = sortedSet(tags...)
 	}
 	return v
+}
+
+func (i *instance) disableTraefik() {
+	switches := func(tag string) bool { return strings.HasPrefix(strings.ToLower(tag), "traefik.enable=") }
+	i.tags = sortedSet(slices.DeleteFunc(slices.Clone(i.tags), switches), []string{disabled})
+}
+
+// addLabels tags the instances of the visible containers with their Traefik labels.
+func (v *view) addLabels(all []*routed, byContainer map[containerKey][]instance) {
+	places := map[*routed][]instance{}
+	all = slices.DeleteFunc(all, func(c *routed) bool {
+		places[c] = c.places(byContainer)
+		return len(places[c]) == 0
+	})
+	for _, c := range all {
+		hasName := func(i instance) bool { return i.service == c.entry }
+		if !slices.ContainsFunc(byContainer[c.containerKey], hasName) { // a sidecar, or an alias on another network
+			c.entry = cmp.Or(strings.ToLower(c.dockerName), c.entry)
+		}
+	}
+	nameServices(all)
+	defined := definedObjects(all)
+	contested := contestedNames(all)
+	for _, c := range all {
+		c.resolveReferences(defined)
+		for name, tags := range c.entries(places[c][0].port(), contested) {
+			v.listed[name] = nil
+			v.instances[name] = slices.DeleteFunc(v.instances[name], func(i instance) bool {
+				return i.key() == c.containerKey
+			})
+			for _, i := range places[c] {
+				i.service, i.tags = name, sortedSet(i.Text, tags)
+				v.instances[name] = append(v.instances[name], i)
+			}
+		}
+	}
+}
+
+// places returns an instance for each of the container's visible addresses, with traefik.docker.network first.
+func (c *routed) places(byContainer map[containerKey][]instance) (out []instance) {
+	for _, i := range byContainer[containerKey{c.host, cmp.Or(c.origin.Owner, c.id)}] {
+		if slices.ContainsFunc(out, func(o instance) bool { return o.Address == i.Address }) {
+			continue
+		}
+		if c.origin.Owner != "" { // a sidecar has its own health, and is published only while it is healthy
+			i.Container, i.Text, i.Ports = c.id, nil, []report.Port{{Number: c.origin.Port}}
+			if i.State == report.ReplicaUnhealthy {
+				i.State = report.ReplicaHealthy
+			}
+		}
+		if i.network != "" && i.network == c.labels.network() {
+			out = slices.Insert(out, 0, i)
+		} else {
+			out = append(out, i)
+		}
+	}
+	return out
+}
+
+// unifyTags returns the tags of a service. If some instances enable Traefik, it disables the others, which Traefik
+// would otherwise mix with them. The service is then not tagged as disabled, or Traefik would skip all of it.
+func unifyTags(instances []instance) []string {
+	enables := func(i instance) bool { return slices.Contains(i.tags, enabled) }
+	some := slices.ContainsFunc(instances, enables)
+	var tags [][]string
+	for n, i := range instances {
+		if some && !enables(i) {
+			instances[n].disableTraefik()
+		}
+		tags = append(tags, i.tags)
+	}
+	return slices.DeleteFunc(sortedSet(tags...), func(tag string) bool { return some && tag == disabled })
 }
 
 // sortedSet returns the union of lists. It is never nil, so that it is encoded as an array.
@@ -99,33 +167,70 @@ func visibleServices(s State, subnets []netip.Prefix) (out []report.Service) {
 	return out
 }
 
-// statusOf maps a replica's state to Consul's. As in DNS, a replica whose router is down remains in use only while
-// no other is healthy.
-func statusOf(r report.Replica, s report.Service) string {
-	switch {
-	case r.State == report.ReplicaHealthy:
-		return passing
-	case r.State == report.ReplicaUnknown && s.Healthy() == 0:
-		return warning
+// setStatus maps the states of a name's instances to Consul's. As in DNS, a replica whose router is down remains in use
+// only while no other on its network is healthy.
+func setStatus(instances []instance) {
+	healthy := map[netip.Prefix]bool{}
+	for _, i := range instances {
+		healthy[i.subnet] = healthy[i.subnet] || i.State == report.ReplicaHealthy
 	}
-	return critical
+	for n, i := range instances {
+		switch {
+		case i.State == report.ReplicaHealthy:
+			instances[n].status = passing
+		case i.State == report.ReplicaUnknown && !healthy[i.subnet]:
+			instances[n].status = warning
+		default:
+			instances[n].status = critical
+		}
+	}
+}
+
+// distinct returns the first instance of each replica.
+func distinct(instances []instance) (out []instance) {
+	seen := map[containerKey]bool{}
+	for _, i := range instances {
+		if !seen[i.key()] {
+			seen[i.key()], out = true, append(out, i)
+		}
+	}
+	return out
+}
+
+// named returns the instances of a catalog entry, or of what the directory takes the name for, such as NAME.NETWORK.
+func (v *view) named(d directory.Directory, name string) []instance {
+	instances := v.instances[strings.ToLower(name)]
+	if len(instances) > 0 {
+		return distinct(instances)
+	}
+	for _, s := range d.Find(name, v.subnets...).Services {
+		for _, i := range v.instances[s.Name] {
+			if i.subnet == s.Subnet {
+				instances = append(instances, i)
+			}
+		}
+	}
+	return distinct(instances)
 }
 
 // find returns the instances of a service that match a query.
-func (v *view) find(name string, q query) []instance {
-	return slices.DeleteFunc(slices.Clone(v.instances[strings.ToLower(name)]), func(i instance) bool {
-		lacks := func(tag string) bool {
+func (v *view) find(d directory.Directory, name string, q query) []instance {
+	found := slices.DeleteFunc(v.named(d, name), func(i instance) bool {
+		return slices.ContainsFunc(q.tags, func(tag string) bool {
 			return !slices.ContainsFunc(i.tags, func(has string) bool { return strings.EqualFold(has, tag) })
-		}
-		return q.passing && i.status != passing || slices.ContainsFunc(q.tags, lacks)
+		})
 	})
+	if len(found) == 0 && len(q.tags) == 1 { // consul-template reads web.shop as the service shop with the tag web
+		found = v.named(d, q.tags[0]+"."+name)
+	}
+	return slices.DeleteFunc(found, func(i instance) bool { return q.passing && i.status != passing })
 }
 
 // checks returns the checks of the listed services that are in a state.
 func (v *view) checks(state string) []check {
 	out := []check{}
 	for _, name := range slices.Sorted(maps.Keys(v.listed)) {
-		for _, i := range v.instances[name] {
+		for _, i := range distinct(v.instances[name]) {
 			if state == anyState || state == i.status {
 				out = append(out, i.check())
 			}

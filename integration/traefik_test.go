@@ -1,0 +1,141 @@
+package integration
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"weft/internal/netlab"
+)
+
+// traefikProject is started twice. Every server answers with its project and service.
+const traefikProject = `x-server: &server
+  image: busybox
+  stop_grace_period: 0s
+  command: [sh, -c, 'mkdir -p /w; echo $$0 >/w/index.html; exec httpd -f -h /w', '${P}']
+  expose: [80]
+  networks: [weft]
+services:
+  web:
+    <<: *server
+    labels: [traefik.enable=true, 'traefik.http.routers.${P}.rule=Host("${P}.test")']
+  plain:
+    <<: *server
+    labels: [traefik.enable=true]
+networks: {weft: {external: true}}
+`
+
+// Traefik routes the same containers alike through its Docker provider on their host, and through the catalog on
+// another.
+func TestTraefikProviders(t *testing.T) {
+	netlab.Require(t, "root", "docker")
+	bin := condaBin(t, "traefik")
+	hs := catalogHosts(t, newLab(t), "host1", "host2")
+	a, b := hs[0], hs[1]
+	startTraefik(t, a, bin, "--providers.docker.exposedByDefault=false")
+	startTraefik(t, b, bin, "--providers.consulCatalog.endpoint.address=169.254.53.1:8500",
+		"--providers.consulCatalog.refreshInterval=1s", "--providers.consulCatalog.exposedByDefault=true")
+
+	if err := a.WriteFile("/run/compose.yaml", []byte(traefikProject), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	compose := func(project, args string) {
+		sh(t, a, "P="+project+" docker-compose -f /run/compose.yaml -p "+project+" "+args)
+	}
+	compose("shop", "up -d")
+	compose("blog", "up -d")
+	serve := func(name, network string, labels ...string) {
+		args := []string{"run", "-d", "--name", name, "--stop-timeout", "0", "--network", network}
+		if network == "weft" {
+			args = append(args, "--expose", "80")
+		}
+		for _, l := range labels {
+			args = append(args, "--label", "traefik."+l)
+		}
+		docker(t, a, append(args, "busybox", "sh", "-c", "mkdir -p /w; echo "+name+" >/w/index.html; exec httpd -f -h /w")...)
+	}
+	const login = "http.middlewares.login.basicauth.users=ada:{SHA}W6ph5Mm5Pz8GgiULbPgzG37mj9g="
+	serve("admin", "weft", "enable=false")
+	serve("wiki", "weft", `http.routers.wiki.rule=Host("wiki.test")`, "http.routers.wiki.middlewares=login@docker")
+	serve("gate", "weft", "enable=true", login, "http.routers.gate.middlewares=login",
+		`http.routers.mirror.rule=Host("mirror.test")`, "http.routers.mirror.service=web-shop@docker")
+	docker(t, a, "run", "-d", "--name", "vpn", "--stop-timeout", "0", "--network", "weft", "busybox", "sleep", "3600")
+	serve("files", "container:vpn", "enable=true", "http.services.files.loadbalancer.server.port=80",
+		`http.routers.files.rule=Host("files.test")`,
+		`http.routers.locked.rule=Host("locked.test")`, "http.routers.locked.middlewares=login@docker")
+
+	want := map[string]string{
+		"shop.test": "shop", "blog.test": "blog", // routers without a service
+		"plain-shop": "shop", "plain-blog": "blog", "plain": "404", "web": "404", // the default rule
+		"admin": "404", "wiki": "404", "wiki.test": "404", // not enabled
+		"gate": "401", "mirror.test": "shop", // a router without a rule, and a reference to a default service
+		"files.test": "files", "locked.test": "401", // a sidecar, and a reference to a middleware
+	}
+	routesAlike := func(when string, proxies ...*netlab.Host) {
+		t.Helper()
+		for _, h := range proxies {
+			eventually(t, 2*time.Minute, "Traefik on "+h.Name()+" "+when, func() error { return traefikAnswers(h, want) })
+		}
+	}
+	routesAlike("routes all containers", a, b)
+
+	// The router must notice at its start that the sidecar has gone.
+	endRouter(t, a, syscall.SIGTERM)
+	docker(t, a, "stop", "files")
+	do(t, a, "launch", "--catalog")
+	want["files.test"], want["locked.test"] = "404", "404"
+	routesAlike("drops the sidecar", a, b)
+
+	// The Docker provider sends requests to one-off containers, and the catalog must not.
+	compose("shop", "run -d web sleep 3600")
+	docker(t, a, "start", "files")
+	want["files.test"], want["locked.test"] = "files", "401"
+	routesAlike("ignores a one-off container", b)
+	list := docker(t, b, "exec", "traefik", "wget", "-qO-", "http://169.254.53.1:8500/v1/catalog/services")
+	if strings.Contains(list, "run") {
+		t.Errorf("the catalog lists a one-off container: %s", list)
+	}
+	if err := hasParts(docker(t, b, "exec", "traefik", "wget", "-qO-",
+		"http://169.254.53.1:8500/v1/health/service/web.weft"), "shop.test", "blog.test"); err != nil {
+		t.Error(err)
+	}
+}
+
+// startTraefik starts Traefik in a container of that name, with one provider.
+func startTraefik(t *testing.T, h *netlab.Host, bin string, provider ...string) {
+	t.Helper()
+	loader := elfInterpreter(t, bin+"/traefik")
+	docker(t, h, append([]string{
+		"run", "-d", "--name", "traefik", "--network", "weft", "--stop-timeout", "0", "--label", "traefik.enable=false",
+		"-v", bin + ":/opt:ro", "-v", loader + ":" + loader + ":ro", "-v", "/var/run/docker.sock:/var/run/docker.sock",
+		"busybox", "/opt/traefik", "--global.checkNewVersion=false", "--global.sendAnonymousUsage=false",
+		"--entryPoints.web.address=:80", "--providers.providersThrottleDuration=100ms",
+	}, provider...)...)
+	t.Cleanup(func() {
+		if t.Failed() {
+			out, stderr, _ := h.Run("docker", "logs", "--tail", "30", "traefik")
+			t.Logf("Traefik on %s:\n%s%s", h.Name(), out, stderr)
+		}
+	})
+}
+
+// traefikAnswers requests each site four times, and checks that the body or the error status is always the wanted one.
+func traefikAnswers(h *netlab.Host, want map[string]string) error {
+	sites := slices.Sorted(maps.Keys(want))
+	out, stderr, _ := h.Run("docker", "exec", "traefik", "sh", "-c", `for site in `+strings.Join(sites, " ")+`; do
+		echo $site $(for i in 1 2 3 4; do wget -qO- --header "Host: $site" http://127.0.0.1/ 2>&1; done |
+			sed -E 's|.*HTTP/1.1 ([0-9]+).*|\1|' | sort -u)
+	done`)
+	var wanted []string
+	for _, site := range sites {
+		wanted = append(wanted, site+" "+want[site])
+	}
+	if got := strings.Split(strings.TrimSpace(out), "\n"); !slices.Equal(got, wanted) {
+		return fmt.Errorf("got %q, want %q %s", got, wanted, stderr)
+	}
+	return nil
+}

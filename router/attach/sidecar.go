@@ -1,0 +1,183 @@
+package attach
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"weft/docker"
+	"weft/host"
+	"weft/router/report"
+	"weft/router/statefile"
+)
+
+const (
+	bucketSidecars = "sidecars"
+	// sidecarsKey stands for all sidecars in the inspector. No container has this key.
+	sidecarsKey = "sidecars:"
+)
+
+// sidecars holds the running Docker containers that enable Traefik and share the network of another container. They
+// have no addresses, so they are not in the store, but each is described by an attachment. They are saved, so that
+// their routes survive a restart of the router while Docker is not responding.
+type sidecars struct {
+	file *statefile.File
+
+	mu  sync.Mutex // guards all, and writes to the bucket
+	all map[string]*attachment
+}
+
+// load reads the sidecars from the state file. It ignores what it cannot decode, because Docker describes them again.
+func (s *sidecars) load(file *statefile.File) error {
+	stored, err := file.Load(bucketSidecars)
+	if err != nil {
+		return err
+	}
+	s.file, s.all = file, map[string]*attachment{}
+	for key, b := range stored {
+		a := &attachment{stored: b}
+		if json.Unmarshal(b, a) != nil || a.Key != key {
+			a = &attachment{Key: key, stored: b}
+		}
+		s.all[key] = a
+	}
+	return nil
+}
+
+func (s *sidecars) list() []*attachment {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.all))
+}
+
+// get returns a sidecar, or nil.
+func (s *sidecars) get(key string) *attachment {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.all[key]
+}
+
+// set stores a sidecar, or removes it if a is nil.
+func (s *sidecars) set(key string, a *attachment) (err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	had := s.all[key]
+	if a == nil {
+		if had == nil {
+			return nil
+		}
+		if err = s.file.Apply(bucketSidecars, nil, []string{key}); err == nil {
+			delete(s.all, key)
+		}
+		return err
+	}
+	if a.stored, err = json.Marshal(a); err != nil {
+		return fmt.Errorf("encode sidecar %s: %w", shortKey(key), err)
+	}
+	if had != nil && bytes.Equal(had.stored, a.stored) {
+		return nil
+	}
+	if err = s.file.Apply(bucketSidecars, map[string][]byte{key: a.stored}, nil); err == nil {
+		s.all[key] = a
+	}
+	return err
+}
+
+// besides returns the sidecars that are ready and in the namespace of one of these attachments, with that as their
+// owner. The notices name those that should be among them but cannot.
+func (s *sidecars) besides(running []*attachment) (ready []*attachment, notices []report.Notice) {
+	for _, a := range slices.SortedFunc(slices.Values(s.list()), olderFirst) {
+		if a.leftOut() || !sameNamespace(a) {
+			continue
+		}
+		const unpublished = "its Traefik labels are not published, because it shares the network of "
+		i := slices.IndexFunc(running, func(o *attachment) bool { return o.NSID == a.NSID })
+		if i < 0 {
+			shared := a.Labels.Origin.Owner
+			i = slices.IndexFunc(running, func(o *attachment) bool { return o.Key == shared || o.Name == shared })
+			if i >= 0 {
+				notices = append(notices,
+					a.labelNotice(unpublished+"an earlier run of "+running[i].Name, "docker restart "+a.Name))
+			}
+			continue
+		}
+		owner := running[i]
+		if _, named := owner.mainName(); !named {
+			name := cmp.Or(owner.Name, owner.Key)
+			notices = append(notices,
+				a.labelNotice(unpublished+name+", which has no DNS name", "weft dns-add "+name+" -h NAME"))
+			continue
+		}
+		a = a.clone()
+		a.Labels.Service, a.Labels.Origin.Owner = a.Name, shortKey(owner.Key)
+		ready = append(ready, a)
+	}
+	return ready, notices
+}
+
+// describeSidecar returns the description of a sidecar without its NSID, or nil for any other container. had is its
+// previous description, and may be nil.
+func describeSidecar(c docker.Container, had *attachment, domain string) *attachment {
+	if !c.Running || c.SharesWith() == "" {
+		return nil
+	}
+	t := dockerSpec(c)
+	a := &attachment{Key: c.ID, Name: c.Name, NetNS: t.NetNS}
+	if had != nil {
+		a.Unhealthy, a.Readiness = had.Unhealthy, had.Readiness
+	}
+	a.applyOneOff(t.Labels, domain)
+	a.Labels.readTraefik(t, nil, domain)
+	if len(a.OneOff) > 0 || len(a.Labels.Tags) == 0 && a.Labels.TagProblem == "" {
+		return nil
+	}
+	a.readReadiness(t.Health, time.Now())
+	a.Labels.Origin.Owner = c.SharesWith()
+	if len(t.Ports) > 0 {
+		a.Labels.Origin.Port = t.Ports[0].Number
+	}
+	return a
+}
+
+// followSidecar inspects a container that is not attached, which may be a sidecar. For sidecarsKey, it has all
+// sidecars inspected.
+func (w *watcher) followSidecar(ctx context.Context, key string) error {
+	if !w.o.Sidecars {
+		return nil
+	}
+	ask, cancel := context.WithTimeout(ctx, dockerTimeout)
+	defer cancel()
+	if key == sidecarsKey {
+		running, err := w.o.Docker.List(ask)
+		for _, c := range running {
+			if c.SharesWith() != "" {
+				w.inspectSoon(ctx, c.ID)
+			}
+		}
+		for _, a := range w.cs.sidecars.list() {
+			w.inspectSoon(ctx, a.Key)
+		}
+		return err
+	}
+	c, err := w.o.Docker.Inspect(ask, key)
+	if err != nil && !errors.Is(err, docker.ErrNotFound) {
+		return err
+	}
+	a := describeSidecar(c, w.cs.sidecars.get(key), w.o.Domain)
+	if a != nil {
+		if a.NSID, err = host.NetNSID(a.NetNS); err != nil {
+			return err
+		}
+		if by := a.Readiness.StopBy; !by.IsZero() && time.Until(by) < noTimeout/2 { // see expireStop
+			time.AfterFunc(time.Until(by), func() { w.inspectLater(key) })
+		}
+	}
+	return w.cs.sidecars.set(key, a)
+}

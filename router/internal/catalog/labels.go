@@ -1,0 +1,156 @@
+package catalog
+
+import (
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+)
+
+// label is one Traefik label, such as traefik.http.routers.site.tls.options=strict. Traefik ignores the case of
+// keys, but not that of the names in values.
+type label struct {
+	object        // zero for a label such as traefik.enable
+	option string // in lower case: "tls.options"
+	key    string // as written
+	value  string
+}
+
+// object is a router, service, middleware or other named part of Traefik's configuration.
+type object struct {
+	proto, kind string // in lower case: "http" and "routers"
+	name        string
+}
+
+// labels are those of one container.
+type labels []label
+
+var protocols = []string{"http", "tcp", "udp"}
+
+func parseLabels(tags []string) (all labels) {
+	for _, tag := range tags {
+		var l label
+		l.key, l.value, _ = strings.Cut(tag, "=")
+		if parts := strings.SplitN(l.key, ".", 5); len(parts) == 5 {
+			l.object = object{strings.ToLower(parts[1]), strings.ToLower(parts[2]), parts[3]}
+			l.option = strings.ToLower(parts[4])
+		}
+		all = append(all, l)
+	}
+	return all
+}
+
+// newLabel returns the label that sets an option of an object.
+func newLabel(o object, option, value string) label {
+	return label{o, option, strings.Join([]string{"traefik", o.proto, o.kind, o.name, option}, "."), value}
+}
+
+func (ls labels) tags() (tags []string) {
+	for _, l := range ls {
+		tags = append(tags, l.key+"="+l.value)
+	}
+	return tags
+}
+
+// objects returns the objects of one kind that the labels define, sorted by name.
+func (ls labels) objects(proto, kind string) []object {
+	found := map[object]bool{}
+	for _, l := range ls {
+		if l.proto == proto && l.kind == kind {
+			found[l.object] = true
+		}
+	}
+	return slices.SortedFunc(maps.Keys(found), func(a, b object) int { return strings.Compare(a.name, b.name) })
+}
+
+func (ls labels) has(proto, kind string) bool {
+	return slices.ContainsFunc(ls, func(l label) bool { return l.proto == proto && l.kind == kind })
+}
+
+// index returns the position of the label that sets an option of an object, or -1.
+func (ls labels) index(o object, option string) int {
+	return slices.IndexFunc(ls, func(l label) bool { return l.object == o && l.option == option })
+}
+
+// network returns the value of traefik.docker.network.
+func (ls labels) network() string {
+	for _, l := range ls {
+		if strings.EqualFold(l.key, "traefik.docker.network") {
+			return l.value
+		}
+	}
+	return ""
+}
+
+// routers returns the names of all routers.
+func (ls labels) routers() (names []string) {
+	for _, proto := range protocols {
+		for _, r := range ls.objects(proto, "routers") {
+			names = append(names, r.name)
+		}
+	}
+	return names
+}
+
+// usesDefaultService reports whether routers of a protocol rely on a service that Traefik names after the container.
+func (ls labels) usesDefaultService(proto string) bool {
+	return ls.has(proto, "routers") && !ls.has(proto, "services")
+}
+
+// withoutRule returns the HTTP routers that have no rule.
+func (ls labels) withoutRule() []object {
+	return slices.DeleteFunc(ls.objects("http", "routers"), func(r object) bool { return ls.index(r, "rule") >= 0 })
+}
+
+// usesDefaultRule reports whether Traefik derives a rule from the container's name. It adds an HTTP router to every
+// container that has none, unless all of its labels are for TCP or UDP.
+func (ls labels) usesDefaultRule() bool {
+	if ls.has("http", "routers") {
+		return len(ls.withoutRule()) > 0
+	}
+	notHTTP := ls.has("tcp", "routers") || ls.has("tcp", "services") || ls.has("udp", "routers") ||
+		ls.has("udp", "services")
+	return !notHTTP || ls.has("http", "middlewares") || ls.has("http", "services")
+}
+
+// referringOptions match the options whose values name other objects, by the kind of those.
+var referringOptions = map[string]*regexp.Regexp{
+	"middlewares":       regexp.MustCompile(`^(chain\.)?middlewares(\[\d+\])?$`),
+	"services":          regexp.MustCompile(`^(\w+\.)?(service|fallback|(services|mirrors)\[\d+\]\.name)$`),
+	"serverstransports": regexp.MustCompile(`^loadbalancer\.serverstransport$`),
+	"routers":           regexp.MustCompile(`^parentrefs(\[\d+\])?$`),
+}
+
+// withoutDockerSuffix replaces each reference NAME@docker with NAME if the catalog defines that object. The others
+// stay, because Traefik may also run its Docker provider, and are returned.
+func (ls labels) withoutDockerSuffix(defined map[object]bool) (_ labels, unresolved []string) {
+	ls = slices.Clone(ls)
+	for i, l := range ls {
+		if !strings.Contains(l.value, "@docker") {
+			continue
+		}
+		for kind, option := range referringOptions {
+			if !option.MatchString(l.option) {
+				continue
+			}
+			names := strings.Split(l.value, ",")
+			for j, reference := range names {
+				name, ofDocker := strings.CutSuffix(strings.TrimSpace(reference), "@docker")
+				if ofDocker && defined[object{l.proto, kind, name}] {
+					names[j] = name
+				} else if ofDocker {
+					unresolved = append(unresolved, name+"@docker")
+				}
+			}
+			ls[i].value = strings.Join(names, ",")
+		}
+	}
+	return ls, unresolved
+}
+
+// normalize returns a name as Traefik uses it for a service: its letters and digits, with hyphens between the words.
+func normalize(name string) string {
+	separates := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsNumber(r) }
+	return strings.Join(strings.FieldsFunc(name, separates), "-")
+}
