@@ -113,6 +113,7 @@ func (r *Router) newSpace(init space.Init) *space.Space {
 		Silent:        r.tunnelSilent,
 		Recovery:      r.recoveryHint,
 		InUse:         r.subnetsInUse,
+		Networks:      r.networkSubnets,
 	})
 }
 
@@ -337,7 +338,7 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		KeyringStore: keyring,
 		Token:        r.token,
 		Nickname:     o.Nickname,
-		Features:     mesh.FeatureNetworks | mesh.FeatureAccess,
+		Features:     mesh.FeatureNetworks | mesh.FeatureAccess | r.space.Features(),
 		Ephemeral:    o.ephemeralTimeout(),
 		Log:          r.log,
 
