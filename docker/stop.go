@@ -39,8 +39,9 @@ const signalReplay = time.Hour
 // signalLog remembers the signals that Docker has sent to containers, since no inspection shows them.
 // A nil one remembers nothing.
 type signalLog struct {
-	mu   sync.Mutex                   // guards the field below
-	sent map[string]map[int]time.Time // by container ID and signal
+	mu        sync.Mutex                   // guards the fields below
+	sent      map[string]map[int]time.Time // by container ID and signal
+	inspected map[string]Lifecycle         // by container ID, as of its last inspection
 }
 
 // record updates the log from an event.
@@ -58,16 +59,37 @@ func (s *signalLog) record(m events.Message) {
 		s.sent[id][signalNumber(m.Actor.Attributes["signal"])] = time.Unix(0, m.TimeNano)
 	case events.ActionDestroy:
 		delete(s.sent, id)
+		delete(s.inspected, id)
 	}
 }
 
-// apply sets StopSignalled.
+// apply sets StopSignalled in the result of an inspection, and remembers that for [Client.Lifecycle].
 func (s *signalLog) apply(id string, l *Lifecycle) {
 	if s == nil {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.inspected[id] = *l
+	s.applyLocked(id, l)
+}
+
+// Lifecycle returns the result of a container's last inspection, with the signals that Watch has seen since. It sends
+// no request, so it also works while Docker shuts down. ok is false without an inspection or Options.Signals.
+func (c *Client) Lifecycle(id string) (l Lifecycle, ok bool) {
+	s := c.signals
+	if s == nil {
+		return l, false
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if l, ok = s.inspected[id]; ok {
+		s.applyLocked(id, &l)
+	}
+	return l, ok
+}
+
+func (s *signalLog) applyLocked(id string, l *Lifecycle) {
 	for _, signal := range []int{l.StopSignal, int(unix.SIGKILL)} {
 		if at := s.sent[id][signal]; at.After(l.StartedAt) && at.After(l.StopSignalled) {
 			l.StopSignalled = at

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/moby/moby/api/types/container"
+	"github.com/moby/moby/api/types/events"
 )
 
 func TestLifecycle(t *testing.T) {
@@ -71,5 +72,27 @@ func TestStopSignalled(t *testing.T) {
 				t.Errorf("after signal %s: %+v", signal, l)
 			}
 		}
+	}
+}
+
+func TestLifecycleNeedsNoRequest(t *testing.T) {
+	e := newFakeEngine(t)
+	c, err := New(Options{Host: "unix://" + e.socket, Signals: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	actor := events.Actor{ID: e.run(fakeContainer{Name: "web"}).ID, Attributes: map[string]string{"signal": "15"}}
+	if _, err := c.Inspect(t.Context(), "web"); err != nil {
+		t.Fatal(err)
+	}
+	sent := time.Now().Add(time.Second)
+	c.signals.record(events.Message{Action: events.ActionKill, Actor: actor, TimeNano: sent.UnixNano()})
+	if l, ok := c.Lifecycle(actor.ID); !ok || !l.StopSignalled.Equal(sent) || l.StopTimeout != defaultStopTimeout {
+		t.Errorf("after SIGTERM: %+v, %t", l, ok)
+	}
+	c.signals.record(events.Message{Action: events.ActionDestroy, Actor: actor})
+	if _, ok := c.Lifecycle(actor.ID); ok {
+		t.Error("a removed container is remembered")
 	}
 }
