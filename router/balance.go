@@ -3,12 +3,17 @@ package router
 import (
 	"net/netip"
 
+	"weft/router/attach"
 	"weft/router/internal/vip"
 )
 
 func (r *Router) newBalancer() (*vip.Balancer, error) {
-	// WireGuard clients are not behind the bridge. Their registry is created later.
-	isClient := func(a netip.Addr) bool { return r.clients.HasAddr(a) }
+	// WireGuard clients are not behind the bridge; their registry is created later. Any pod may be the cluster's DNS
+	// server, whose answers reach pods on other hosts.
+	needsReplicas := func(a netip.Addr) bool {
+		v := r.view.Load()
+		return r.clients.HasAddr(a) || v != nil && v.Plan.Pods[a]
+	}
 	return vip.New(vip.Options{
 		Kernel: r.host,
 		File:   r.db,
@@ -16,6 +21,20 @@ func (r *Router) newBalancer() (*vip.Balancer, error) {
 		Domain: r.o.Domain,
 		InUse:  r.subnetsInUse,
 		Poke:   r.Poke,
-		Remote: isClient,
+		Remote: needsReplicas,
 	})
+}
+
+// podAddrs returns the addresses of the Kubernetes pods among local.
+func podAddrs(local []attach.Local) map[netip.Addr]bool {
+	pods := map[netip.Addr]bool{}
+	for _, l := range local {
+		if !l.Pod {
+			continue
+		}
+		for _, p := range l.Addrs {
+			pods[p.Addr()] = true
+		}
+	}
+	return pods
 }

@@ -63,6 +63,8 @@ type plan struct {
 	// Clients and Access are the features' own plans. Host includes their parts of the firewall.
 	Clients wgclients.Plan
 	Access  guard.Plan
+	// Pods holds the addresses of local Kubernetes pods.
+	Pods map[netip.Addr]bool
 	// Reverse lists the ranges whose PTR queries are answered here.
 	Reverse []netip.Prefix
 	// ClaimConflicts are addresses that more than one host claims.
@@ -97,7 +99,7 @@ func makePlan(in inputs) plan {
 	if in.Node {
 		planNode(&p.Host, in.Local)
 	}
-	p.Reverse = p.Host.Covered
+	p.Reverse, p.Pods = p.Host.Covered, podAddrs(in.Local)
 	p.Access = guard.MakePlan(guard.Inputs{
 		Observed: in.Access,
 		Local:    in.Local,
@@ -210,6 +212,7 @@ func planHost(in inputs, peers []tunnel.Peer, prefix netip.Prefix) host.Config {
 				Veth:        host.VethName(a.Key),
 				Addrs:       a.Addrs,
 				MAC:         a.MAC,
+				NetNS:       a.NetNS,
 				UnicastOnly: a.Access.Restricted(),
 			})
 			continue

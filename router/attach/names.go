@@ -241,6 +241,8 @@ type Local struct {
 	Running bool
 	MAC     string // empty if it is derived from Key
 	Access  Access
+	NetNS   string // the path of its network namespace, while it runs
+	Pod     bool   // it is a Kubernetes pod
 }
 
 // Local returns the containers that have addresses, omitting the stray addresses that other hosts now own.
@@ -256,7 +258,7 @@ func (cs *Containers) Local(stray []ipam.Allocation) []Local {
 				addrs = slices.DeleteFunc(slices.Clone(addrs), isStray)
 			}
 		}
-		out = append(out, Local{a.Key, addrs, a.running, a.wantedMAC(), a.Access})
+		out = append(out, Local{a.Key, addrs, a.running, a.wantedMAC(), a.Access, a.NetNS, a.isPod()})
 	}
 	return out
 }

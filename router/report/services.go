@@ -219,14 +219,15 @@ func entriesOf(r Report) (entries []directory.Entry) {
 	return entries
 }
 
-// balanceMark is dns.BalanceMark: a TXT record that asks for a virtual IP, and does not describe the container.
-const balanceMark = "weft.balance"
+// balanceMarks are dns.BalanceMark and dns.AffinityMark: TXT records that configure a virtual IP, and do not describe
+// the container.
+var balanceMarks = []string{"weft.balance", "weft.balance.affinity=client"}
 
 // detailsOf returns the Ports and Text of each container, from its SRV and TXT records under any name.
 func detailsOf(entries []DNSEntry) map[containerKey]Replica {
 	details := map[containerKey]Replica{}
 	for _, e := range entries {
-		if e.Container == "" || e.Type != "SRV" && e.Type != "TXT" || e.Data == balanceMark {
+		if e.Container == "" || e.Type != "SRV" && e.Type != "TXT" || slices.Contains(balanceMarks, e.Data) {
 			continue
 		}
 		k := containerKey{e.Peer, e.Container}

@@ -88,6 +88,7 @@ func TestServiceMetrics(t *testing.T) {
 func TestBalanceMarkIsNotText(t *testing.T) {
 	got := detailsOf([]DNSEntry{
 		{Name: "api", Type: "TXT", Data: "weft.balance", Container: "c1", Peer: "1"},
+		{Name: "api", Type: "TXT", Data: "weft.balance.affinity=client", Container: "c1", Peer: "1"},
 		{Name: "api-1", Type: "TXT", Data: "blue", Container: "c1", Peer: "1"},
 	})[containerKey{"1", "c1"}].Text
 	if len(got) != 1 || got[0] != "blue" {
