@@ -17,7 +17,7 @@ import (
 
 // Routes returns the router's HTTP API.
 func (r *Router) Routes() []api.Route {
-	return slices.Concat(page.Routes(r.Report, r.diagnostics.LinksOf), r.readRoutes(), r.writeRoutes(),
+	return slices.Concat(page.Routes(r.pageReport, r.diagnostics.LinksOf), r.readRoutes(), r.writeRoutes(),
 		r.containers.WorkloadRoutes(), r.clients.Routes())
 }
 
@@ -38,6 +38,7 @@ func (r *Router) readRoutes() []api.Route {
 		read("/report", func(context.Context, *api.Request) (any, error) { return r.Report(), nil }),
 		read("/dead-peers", r.getDeadPeers),
 		read("/ps", r.getPS),
+		read("/denied", r.getDenied),
 		read("/services", r.getServices),
 		read("/domain", func(context.Context, *api.Request) (any, error) { return r.o.Domain + ".\n", nil }),
 		read("/dns-address", func(context.Context, *api.Request) (any, error) {

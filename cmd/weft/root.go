@@ -73,7 +73,7 @@ Every flag can also be set by an environment variable, such as WEFT_RUN_DIR for
 		newConnectCmd(a), newForgetCmd(a), newRmpeerCmd(a), newEvictCmd(a), newTokenCmd(a),
 		newClientCmd(a), newPrimeCmd(a), newDemoCmd(a))
 	add(groupContainers,
-		newAttachCmd(a), newDetachCmd(a), newPsCmd(a),
+		newAttachCmd(a), newDetachCmd(a), newPsCmd(a), newDeniedCmd(a),
 		newExposeCmd(a), newHideCmd(a), newEnvCmd(a), newConfigCmd(a), newDockerBridgeIPCmd(a))
 	add(groupNames, newDNSArgsCmd(a), newDNSAddCmd(a), newDNSRemoveCmd(a), newDNSLookupCmd(a), newServicesCmd(a))
 	add(groupContainers, newCNICmd(a))

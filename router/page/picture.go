@@ -1,6 +1,7 @@
 package page
 
 import (
+	"fmt"
 	"slices"
 
 	"weft/router/report"
@@ -22,6 +23,20 @@ type picture struct {
 	Containers map[string][]report.Container // by peer ID
 	Names      map[string][]report.DNSEntry  // by name
 	Services   map[string][]report.Service   // by name
+	Denied     map[string]report.Denial      // by source, target, port and filter
+}
+
+// maxDenials limits the denied connections in a picture, because a port scan changes thousands of them every second.
+const maxDenials = 500
+
+// addDenied adds the most recent denials.
+func (p *picture) addDenied(d report.Denied) {
+	for _, c := range d.Connections[:min(len(d.Connections), maxDenials)] {
+		p.Denied[fmt.Sprintln(c.Source.Address, c.Target.Address, c.Protocol, c.Port, c.DeniedBy)] = c
+	}
+	if d.Incomplete || len(d.Connections) > maxDenials {
+		p.Notices = append(slices.Clip(p.Notices), "the list of denied connections is incomplete; see `weft denied`")
+	}
 }
 
 // host collects what the report contains about one host.
@@ -43,6 +58,10 @@ func pictureOf(r report.Report) picture {
 		Containers: map[string][]report.Container{},
 		Names:      map[string][]report.DNSEntry{},
 		Services:   map[string][]report.Service{},
+		Denied:     map[string]report.Denial{},
+	}
+	if r.Denied != nil {
+		p.addDenied(*r.Denied)
 	}
 	links := map[string]*report.Connection{}
 	for i, c := range r.Router.Connections {

@@ -1,4 +1,4 @@
-// Converts the router's snapshot into searchable lists of hosts, containers, names, services and clients.
+// Converts the router's snapshot into searchable lists of hosts, containers, names, services, clients and denials.
 
 export const ways = {
   direct: "direct",
@@ -83,7 +83,25 @@ export function lists(picture, traffic, now) {
   for (const h of hosts) h.text = text([h.host, h.hostName, h.endpoints]);
   hosts.sort((a, b) => compare(a.hostName, b.hostName));
   const clients = Object.values(picture.Clients).map((c) => client(c, picture.Self));
-  return { hosts, containers, names, clients, services: Object.values(picture.Services).flat().flatMap(replicas) };
+  const denied = Object.entries(picture.Denied).map(([key, d]) => denial(key, d, picture.Self));
+  return { hosts, containers, names, clients, denied, services: Object.values(picture.Services).flat().flatMap(replicas) };
+}
+
+// denial returns the row of a connection that this host has denied.
+function denial(key, d, host) {
+  const end = (e) => (e.Name ? `${e.Name} (${e.Address})` : e.Address + (e.Host ? " on " + e.Host : ""));
+  const row = {
+    key,
+    host,
+    source: end(d.Source),
+    target: end(d.Target),
+    port: d.Port ? `${d.Port}/${d.Protocol}` : d.Protocol,
+    packets: d.Packets,
+    last: Date.parse(d.Last),
+    by: d.DeniedBy,
+  };
+  row.text = [row.source, row.target, row.port, row.by].join(" ").toLowerCase();
+  return row;
 }
 
 // client returns the row of a WireGuard client of this host.

@@ -40,6 +40,14 @@ const ofClient = [
   { title: "Out", text: (c) => bytes(c.sent), value: (c) => c.sent, class: "figure minor" },
   { title: "Expires", text: (c) => c.expires, value: (c) => c.expiresAt, class: "minor" },
 ];
+const ofDenial = [
+  { title: "Source", text: (d) => d.source },
+  { title: "Target", text: (d) => d.target },
+  { title: "Port", text: (d) => d.port },
+  { title: "Packets", text: (d) => d.packets.toLocaleString("en"), value: (d) => d.packets, class: "figure" },
+  { title: "Last", text: (d) => new Date(d.last).toLocaleTimeString(), value: (d) => d.last, class: "figure minor" },
+  { title: "Denied by", text: (d) => d.by, class: "minor" },
+];
 const ofLink = [
   host,
   { title: "Path", text: wayText, class: "way" },
@@ -57,6 +65,7 @@ const tables = {
   names: new Table(at("names"), [...ofName, host], render),
   services: new Table(at("services"), [...ofReplica, host], render),
   clients: new Table(at("clients"), ofClient, render),
+  denied: new Table(at("denied"), ofDenial, render),
 };
 const onCard = {
   containers: new Table(at("card-containers"), ofContainer, render),
@@ -114,9 +123,10 @@ function render() {
   if (!all) return;
   const words = at("find").value.toLowerCase().split(/\s+/).filter(Boolean);
   const hit = Object.fromEntries(Object.keys(tables).map((name) => [name, found(all[name], words)]));
-  if (all.clients.length === 0) { // most hosts are no gateway
-    delete hit.clients;
-    if (list === "clients") list = "hosts";
+  for (const name of ["clients", "denied"]) { // most hosts have neither
+    if (all[name].length > 0) continue;
+    delete hit[name];
+    if (list === name) list = "hosts";
   }
   const chosen = all.hosts.find((h) => h.host === chosenHost());
   ask(chosen);

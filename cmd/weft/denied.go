@@ -1,0 +1,21 @@
+package main
+
+import "github.com/spf13/cobra"
+
+func newDeniedCmd(a *app) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "denied [--json]",
+		Short: "List the connections that this host has recently denied",
+		Long: `Lists the connections that access rules or a NetworkPolicy have denied on this
+host in the last 10 minutes, the most recent first. Each line has the source, the
+target, the port, the number of denied packets and the time of the last one.
+
+Access rules apply on the target's host, so run this command there. To see why a
+connection is denied, run 'weft doctor SOURCE TARGET:PORT'.`,
+		Example: `  weft denied
+  weft denied --json`,
+		Args: args(0, 0, "no arguments"),
+		RunE: func(cmd *cobra.Command, _ []string) error { return a.print(cmd.Context(), "/denied") },
+	}
+	return a.socketFlags(a.jsonFlag(cmd))
+}

@@ -1,0 +1,70 @@
+package router
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"weft/api"
+	"weft/router/report"
+)
+
+var protocolNames = map[uint8]string{
+	unix.IPPROTO_ICMP: "icmp",
+	unix.IPPROTO_TCP:  "tcp",
+	unix.IPPROTO_UDP:  "udp",
+	unix.IPPROTO_SCTP: "sctp",
+}
+
+// denied reads the recent denials from the kernel. It calls names only if there are any.
+func (r *Router) denied(names func() report.Report) (report.Denied, error) {
+	denials, full, err := r.host.Denied()
+	if err != nil {
+		return report.Denied{}, fmt.Errorf("read the denied connections from the firewall: %w", err)
+	}
+	out, now := report.Denied{Connections: []report.Denial{}, Incomplete: full}, time.Now()
+	for _, d := range denials {
+		by := report.DeniedByRules
+		if d.Policy {
+			by = report.DeniedByPolicy
+		}
+		out.Connections = append(out.Connections, report.Denial{
+			Source:   report.DenialEnd{Address: d.Source},
+			Target:   report.DenialEnd{Address: d.Target},
+			Protocol: cmp.Or(protocolNames[d.Proto], fmt.Sprint(d.Proto)),
+			Port:     d.Port,
+			Packets:  d.Packets,
+			Last:     now.Add(-d.Age).UTC().Truncate(time.Second),
+			DeniedBy: by,
+		})
+	}
+	if len(denials) > 0 {
+		names().NameDenials(out.Connections)
+	}
+	return out, nil
+}
+
+func (r *Router) getDenied(_ context.Context, q *api.Request) (any, error) {
+	denied, err := r.denied(r.Report)
+	switch {
+	case err != nil:
+		return nil, err
+	case q.WantsJSON():
+		return denied, nil
+	}
+	return report.RenderDenied(denied, time.Now()), nil
+}
+
+// pageReport is the report for the web UI. Other reports omit the denials, so that a flood cannot slow them down.
+func (r *Router) pageReport() report.Report {
+	rep := r.Report()
+	denied, err := r.denied(func() report.Report { return rep })
+	if err != nil {
+		rep.Router.Notices = append(rep.Router.Notices, "cannot "+err.Error())
+	}
+	rep.Denied = &denied
+	return rep
+}

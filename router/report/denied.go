@@ -1,0 +1,136 @@
+package report
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Denied lists the connections that a host has denied in the last 10 minutes.
+type Denied struct {
+	Connections []Denial // the most recent first
+	// Incomplete means that the kernel has no room for further connections, which it denies without recording them.
+	Incomplete bool
+}
+
+// Denial counts the denied packets from one address to one port.
+type Denial struct {
+	Source, Target DenialEnd
+	Protocol       string // "tcp", "udp", "sctp", "icmp", or an IP protocol number
+	Port           uint16 `json:",omitempty"` // 0 if the protocol has no ports
+	Packets        uint64
+	Last           time.Time // of the last packet, to the second
+	DeniedBy       string    // DeniedByRules or DeniedByPolicy
+}
+
+// Values of Denial.DeniedBy.
+const (
+	DeniedByRules  = "access rules"
+	DeniedByPolicy = "NetworkPolicy"
+)
+
+// DenialEnd is the source or target of a denied connection. It describes the address as it is used now.
+type DenialEnd struct {
+	Address netip.Addr
+	Name    string `json:",omitempty"` // within the mesh domain; a container's ID if it has no name
+	Network string `json:",omitempty"`
+	Host    string `json:",omitempty"` // nickname or peer ID; empty outside the mesh
+}
+
+// String returns the name with the address, or else the address with its host.
+func (e DenialEnd) String() string {
+	switch {
+	case e.Name != "":
+		return fmt.Sprintf("%s (%v)", e.Name, e.Address)
+	case e.Host != "":
+		return fmt.Sprintf("%v on %s", e.Address, e.Host)
+	}
+	return e.Address.String()
+}
+
+// NameDenials completes the ends of denials from their addresses, and sorts the denials.
+func (r Report) NameDenials(denials []Denial) {
+	ends := r.addressUsers()
+	describe := func(a netip.Addr) DenialEnd {
+		end, ok := ends[a]
+		if !ok {
+			end = DenialEnd{Address: a, Host: r.hostOf(a)}
+			ends[a] = end
+		}
+		return end
+	}
+	for i, d := range denials {
+		denials[i].Source, denials[i].Target = describe(d.Source.Address), describe(d.Target.Address)
+	}
+	slices.SortFunc(denials, func(a, b Denial) int {
+		return cmp.Or(b.Last.Compare(a.Last), a.Target.Address.Compare(b.Target.Address),
+			a.Source.Address.Compare(b.Source.Address),
+			cmp.Compare(a.Protocol, b.Protocol), cmp.Compare(a.Port, b.Port))
+	})
+}
+
+// addressUsers names each address as `weft services` does, because rules use those names. One-off and nameless
+// containers are in no service.
+func (r Report) addressUsers() map[netip.Addr]DenialEnd {
+	ends := map[netip.Addr]DenialEnd{}
+	for _, c := range Containers(r) {
+		end := DenialEnd{Name: c.Container, Host: cmp.Or(c.Nickname, c.Host)}
+		if len(c.Names) > 0 && r.DNS != nil {
+			shortest := slices.MinFunc(c.Names, func(a, b string) int { return cmp.Compare(len(a), len(b)) })
+			end.Name = strings.TrimSuffix(strings.TrimSuffix(shortest, "."), "."+strings.TrimSuffix(r.DNS.Domain, "."))
+		}
+		for _, end.Address = range c.Addresses {
+			ends[end.Address] = end
+		}
+	}
+	for _, s := range Services(r) {
+		for _, replica := range s.Replicas {
+			if a := replica.Address; replica.Container != "" {
+				ends[a] = DenialEnd{a, s.Name, s.Network, cmp.Or(replica.Nickname, replica.Host)}
+			} else if _, known := ends[a]; !known { // a static record may name any address
+				ends[a] = DenialEnd{Address: a, Name: s.Name, Host: r.hostOf(a)}
+			}
+		}
+	}
+	return ends
+}
+
+// hostOf returns the host whose tunnel an address belongs to, or "".
+func (r Report) hostOf(a netip.Addr) (host string) {
+	longest := -1
+	for _, p := range r.Router.Peers {
+		for _, text := range p.AllowedIPs {
+			if allowed, err := netip.ParsePrefix(text); err == nil && allowed.Contains(a) && allowed.Bits() > longest {
+				host, longest = cmp.Or(p.Nickname, p.ID), allowed.Bits()
+			}
+		}
+	}
+	return host
+}
+
+// RenderDenied formats the table that `weft denied` prints.
+func RenderDenied(d Denied, now time.Time) string {
+	rows := [][]string{{"SOURCE", "TARGET", "PORT", "PACKETS", "LAST", "NETWORK", "DENIED BY"}}
+	for _, c := range d.Connections {
+		port := c.Protocol
+		if c.Port != 0 {
+			port = fmt.Sprintf("%d/%s", c.Port, c.Protocol)
+		}
+		rows = append(rows, []string{
+			c.Source.String(),
+			c.Target.String(),
+			port,
+			fmt.Sprint(c.Packets),
+			roughDuration(now.Sub(c.Last)) + " ago",
+			cmp.Or(c.Target.Network, c.Source.Network),
+			c.DeniedBy,
+		})
+	}
+	if d.Incomplete {
+		return renderRows(rows) + "The list is full: further connections are denied, but not recorded.\n"
+	}
+	return renderRows(rows)
+}

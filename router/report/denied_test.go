@@ -1,0 +1,55 @@
+package report
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+func TestRenderDenied(t *testing.T) {
+	addr, shop := netip.MustParseAddr, netip.MustParsePrefix("10.33.0.0/22")
+	record := func(name, address, container string) DNSEntry {
+		return DNSEntry{Name: name, Address: addr(address), Container: container, Peer: "b", Subnet: shop}
+	}
+	r := Report{
+		Router: Router{ID: "a", Nickname: "host1", Peers: []Peer{
+			{ID: "a", Nickname: "host1", Self: true},
+			{ID: "b", Nickname: "host2\x1b[2J", AllowedIPs: []string{"10.33.0.0/24"}},
+		}},
+		Networks: []Network{{Name: "shop", Subnet: shop}},
+		DNS: &DNS{Domain: "weft.local.", Entries: []DNSEntry{
+			record("api", "10.33.0.1", "111111111111"),
+			record("api", "10.33.0.2", "222222222222"),
+			record("shop-api-1", "10.33.0.1", "111111111111"),
+			{Name: "zzz", Address: addr("10.33.0.1"), Peer: "b"},
+			{Name: "printer", Address: addr("192.0.2.7"), Peer: "b"},
+		}},
+		Attachments: []Attachment{
+			{Container: "netns:/run/netns/db", Addresses: []netip.Prefix{netip.MustParsePrefix("10.33.1.1/22")}},
+		},
+	}
+	now := time.Unix(1000, 0)
+	denial := func(source, protocol string, port uint16, age time.Duration, by string) Denial {
+		target := DenialEnd{Address: addr("10.33.1.1")}
+		return Denial{DenialEnd{Address: addr(source)}, target, protocol, port, 3, now.Add(-age), by}
+	}
+	d := Denied{Incomplete: true, Connections: []Denial{
+		denial("198.51.100.1", "sctp", 9, 5*time.Minute, DeniedByPolicy),
+		denial("10.33.0.9", "icmp", 0, time.Minute, DeniedByRules),
+		denial("192.0.2.7", "udp", 53, 9*time.Second, DeniedByRules),
+		denial("10.33.0.1", "tcp", 5432, 2*time.Second, DeniedByRules),
+	}}
+	r.NameDenials(d.Connections)
+	want := `SOURCE                  TARGET                           PORT      PACKETS  LAST     NETWORK  DENIED BY
+api (10.33.0.1)         netns:/run/netns/db (10.33.1.1)  5432/tcp  3        2s ago   shop     access rules
+printer (192.0.2.7)     netns:/run/netns/db (10.33.1.1)  53/udp    3        9s ago   -        access rules
+10.33.0.9 on host2[2J  netns:/run/netns/db (10.33.1.1)  icmp      3        60s ago  -        access rules
+198.51.100.1            netns:/run/netns/db (10.33.1.1)  9/sctp    3        5m ago   -        NetworkPolicy
+The list is full: further connections are denied, but not recorded.
+`
+	if diff := cmp.Diff(want, RenderDenied(d, now)); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
