@@ -112,26 +112,22 @@ func (h *Host) Hide() error {
 	return deleteLink(hostLink)
 }
 
-// writeRules replaces the namespace's rules.
+// writeRules reconciles the namespace's rules.
 func (e Exposure) writeRules(s *sandbox) error {
 	conn, err := nftables.New(nftables.WithNetNSFd(int(s.ns)))
 	if err != nil {
 		return err
 	}
-	t := &nftables.Table{Family: nftables.TableFamilyIPv4, Name: tableName}
-	conn.AddTable(t)
-	conn.DelTable(t)
-	conn.AddTable(t)
-	add := func(
-		name string,
-		typ nftables.ChainType,
-		hook *nftables.ChainHook,
-		priority *nftables.ChainPriority,
-		rules []rule,
-	) {
-		conn.AddChain(&nftables.Chain{Table: t, Name: name, Type: typ, Hooknum: hook, Priority: priority})
-		chain{name: name, rules: rules}.fill(conn, t)
+	t := e.table()
+	have, err := t.read(conn)
+	if err == nil {
+		_, err = t.write(conn, have)
 	}
+	return err
+}
+
+// table returns the namespace's rules.
+func (e Exposure) table() table {
 	toHost := natTo(expr.NATTypeDestNAT, hostEnd.Addr())
 	destinations, sources := []rule{newRule("for the host", iif(containerLink), toHost)}, []rule(nil)
 	for _, a := range e.mostSpecificFirst() {
@@ -145,14 +141,27 @@ func (e Exposure) writeRules(s *sandbox) error {
 		sources = append(sources,
 			newRule("from the host for itself", oif(innerLink), natTo(expr.NATTypeSourceNAT, e.Addrs[0].Addr())))
 	}
-	add("prerouting", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest, destinations)
-	add("postrouting", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource, sources)
 	var others []rule
 	if !e.Masquerade {
 		others = []rule{newRule("only the host itself", iif(innerLink), addrIsNot(saddr, hostEnd.Addr()), drop)}
 	}
-	add("forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityFilter, others)
-	return conn.Flush()
+	return table{family: nftables.TableFamilyIPv4, chains: []chain{
+		{
+			name:     "prerouting",
+			nat:      true,
+			hook:     nftables.ChainHookPrerouting,
+			priority: *nftables.ChainPriorityNATDest,
+			rules:    destinations,
+		},
+		{
+			name:     "postrouting",
+			nat:      true,
+			hook:     nftables.ChainHookPostrouting,
+			priority: *nftables.ChainPriorityNATSource,
+			rules:    sources,
+		},
+		{name: "forward", hook: nftables.ChainHookForward, priority: *nftables.ChainPriorityFilter, rules: others},
+	}}
 }
 
 // mostSpecificFirst returns the addresses with the most specific subnet first, since subnets may be nested.

@@ -214,3 +214,25 @@ func TestNamespaceDialsWithoutThreads(t *testing.T) {
 	}
 	t.Errorf("%d threads while %d of %d connections wait", threads, waiting, many)
 }
+
+// The host's ICMP errors for traffic between containers reach them, and so do those for its own closed ports.
+func TestExposedHostSendsICMPErrors(t *testing.T) {
+	h1, h2 := newTestHost(t), newTestHost(t)
+	h1.c.Part, h2.c.Part = prefixes("10.32.0.0/24", "10.32.8.0/25"), prefixes("10.32.1.0/24")
+	h2.c.Control = testControl.Next()
+	join(t, h1.tunnel(), h2.tunnel())
+	h1.set()
+	h2.set()
+	local, nested := h1.container("a", "10.32.0.1/12"), h1.container("b", "10.32.8.1/24")
+	remote := h2.container("c", "10.32.1.1/12")
+	h1.expose(false, "10.32.0.9/12")
+	local.findsNobody("10.32.0.77:80")
+	nested.findsNobody("10.32.8.77:80")
+	remote.findsNobody("10.32.0.77:80")
+	if !local.isRefused("udp", "10.32.0.9:9", patience) {
+		t.Error("a closed port of the host does not refuse")
+	}
+	if out, _ := local.try("ping", "-c", "1", "-t", "1", "-W", "5", "10.32.1.1"); !strings.Contains(out, "From "+Gateway.String()) {
+		t.Errorf("no time exceeded error:\n%s", out)
+	}
+}

@@ -43,6 +43,7 @@ func (e *hintError) Unwrap() error { return e.error }
 type Host struct {
 	log           *slog.Logger
 	hold          dnsHold
+	ports         portHold
 	mu            sync.Mutex // one change at a time; guards the fields below
 	cache         cache
 	sysctls       sysctls
@@ -148,7 +149,7 @@ func (h *Host) Remove() error {
 	}
 	errs = append(errs, deleteLink(Bridge))
 	errs = append(errs, h.setHostRoutes(nil, nil, allRoutes), h.writeAccepts(nil, false),
-		h.removeTables(), h.hold.remove())
+		h.removeTables(), h.hold.remove(), h.ports.remove())
 	return errors.Join(errs...)
 }
 
@@ -160,7 +161,7 @@ func (h *Host) Stop() error {
 	defer h.mu.Unlock()
 	h.applied, h.cache.config = nil, nil
 	return errors.Join(deleteLink(Tunnel), deleteLink(hostLink), h.keepLocalReplicas(), h.leaveToContainers(),
-		h.openToHost(), h.hold.remove())
+		h.openToHost(), h.hold.remove(), h.ports.remove())
 }
 
 // AddWireGuard creates a kernel WireGuard interface. The error matches errors.ErrUnsupported if the kernel lacks

@@ -26,7 +26,7 @@ type Interception struct {
 	udp     *net.UDPConn
 	tcp     *net.TCPListener
 	sandbox *sandbox
-	lease   *dnsLease
+	lease   *ruleLease
 }
 
 // InterceptDNS starts intercepting in the network namespace at path, and takes over from a previous
@@ -57,11 +57,12 @@ func (h *Host) interceptDNS(path string, timeout time.Duration) (_ *Interception
 		return nil, err
 	}
 	rules := &interceptRules{udp: i.udp.LocalAddr().(*net.UDPAddr).Port, tcp: i.tcp.Addr().(*net.TCPAddr).Port}
-	lease := &dnsLease{
-		log:     h.log.With("netns", path),
-		socket:  i.udp,
-		timeout: timeout,
-		write:   rules.write,
+	lease := &ruleLease{
+		leaseScope: dnsScope,
+		log:        h.log.With("netns", path),
+		socket:     i.udp,
+		timeout:    timeout,
+		write:      rules.write,
 	}
 	inside := nftables.WithNetNSFd(int(i.sandbox.ns))
 	if err = lease.start(inside); errors.Is(err, unix.EOPNOTSUPP) {
@@ -87,7 +88,7 @@ func RemoveInterception(path string) error {
 	}
 	defer s.close()
 	conn, _ := nftables.New(nftables.WithNetNSFd(int(s.ns))) // only a lasting one can fail
-	return deleteLeaseTable(conn)
+	return dnsScope.delete(conn)
 }
 
 func (i *Interception) listen() (err error) {

@@ -15,7 +15,7 @@ import (
 type dnsHold struct {
 	mu      sync.Mutex // guards the fields below
 	servers []netip.AddrPort
-	lease   *dnsLease
+	lease   *ruleLease
 }
 
 // HoldDNS arranges that queries to these IPv4 addresses of the host are dropped, rather than refused,
@@ -36,7 +36,7 @@ func (h *Host) HoldDNS(servers []netip.AddrPort) error {
 	if err != nil {
 		return fmt.Errorf("hold DNS queries during restarts: %w", err)
 	}
-	lease := &dnsLease{log: h.log, socket: socket, timeout: leaseTimeout}
+	lease := &ruleLease{leaseScope: dnsScope, log: h.log, socket: socket, timeout: leaseTimeout}
 	var rules []rule
 	for _, s := range servers {
 		rules = append(rules, silenceRules(s.Addr(), int(s.Port()), int(s.Port()))...)
@@ -61,7 +61,7 @@ func (d *dnsHold) remove() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.lease == nil {
-		return deleteLeaseTable(newNft())
+		return dnsScope.delete(newNft())
 	}
 	return d.endLocked(false)
 }

@@ -21,7 +21,7 @@ const (
 	leaseTimeout = 14 * time.Second
 	leaseRenewal = 2 * time.Second
 
-	// leaseSet has one element while the lease lasts: the protocol IPv4, which every packet here matches.
+	// leaseSet has one element while the lease lasts: a property that every packet in question has.
 	// A constant would do as the key, but nft(8) lists that in a form which it cannot read back.
 	leaseSet = "lease"
 	// beforeRaw is ahead of conntrack and of other programs' raw chains.
@@ -32,12 +32,26 @@ const (
 // it has no effect while the router runs, and release 0.3.0 could not write to a persistent table.
 var leaseTable = &nftables.Table{Family: nftables.TableFamilyIPv4, Name: tableName + "-resolver"}
 
-// dnsLease keeps DNS rules active while this process runs, and for a short time afterwards. The rules
+// leaseScope is the table of a lease, and the packet property that is the key of its one element.
+type leaseScope struct {
+	what    string // for log messages
+	table   *nftables.Table
+	key     expr.MetaKey
+	keyType nftables.SetDatatype
+}
+
+var dnsScope = leaseScope{"DNS rules", leaseTable, expr.MetaKeyPROTOCOL, nftables.TypeEtherType}
+
+func (s leaseScope) name() string { return familyNames[s.table.Family] + " " + s.table.Name }
+
+// ruleLease keeps rules active while this process runs, and for a short time afterwards. The rules
 // depend on a set element with a timeout, so the kernel disables them without help from any process.
 //
 // The lease is renewed by a datagram that a rule records and drops. That is much cheaper than an
 // nftables transaction, and reveals a deleted table, because the datagram is then not dropped.
-type dnsLease struct {
+type ruleLease struct {
+	leaseScope
+	sets    []nftables.Set // further ones, which the rules fill
 	log     *slog.Logger
 	socket  *net.UDPConn // on loopback; sends the renewals to itself
 	timeout time.Duration
@@ -53,7 +67,7 @@ type dnsLease struct {
 }
 
 // start replaces a previous router's rules in one transaction, and keeps renewing the lease.
-func (l *dnsLease) start(options ...nftables.ConnOption) (err error) {
+func (l *ruleLease) start(options ...nftables.ConnOption) (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conn, err = nftables.New(append(options, nftables.AsLasting())...); err != nil {
@@ -71,37 +85,34 @@ func untilRenewal() time.Duration {
 	return leaseRenewal - time.Duration(time.Now().UnixNano())%leaseRenewal
 }
 
-func (l *dnsLease) installLocked() error {
-	l.conn.AddTable(leaseTable)
-	set := &nftables.Set{
-		Table:      leaseTable,
-		Name:       leaseSet,
-		KeyType:    nftables.TypeEtherType,
-		HasTimeout: true,
-		Dynamic:    true,
+func (l *ruleLease) installLocked() error {
+	l.conn.AddTable(l.table)
+	var err error
+	for _, set := range append(slices.Clone(l.sets), nftables.Set{Name: leaseSet, KeyType: l.keyType}) {
+		set.Table, set.HasTimeout, set.Dynamic = l.table, true, true
+		err = errors.Join(err, addSet(l.conn, &set))
 	}
-	err := addSet(l.conn, set)
 	if err == nil {
 		l.write(l.conn, l.renewalRule())
 		err = l.conn.Flush()
 	}
 	if err != nil {
-		return fmt.Errorf("write table ip %s: %w", leaseTable.Name, err)
+		return fmt.Errorf("write table %s: %w", l.name(), err)
 	}
 	_, err = l.renew()
 	return err
 }
 
-func (l *dnsLease) renewalRule() rule {
-	update := match{nil, []expr.Any{meta(expr.MetaKeyPROTOCOL, reg1),
+func (l *ruleLease) renewalRule() rule {
+	update := match{nil, []expr.Any{meta(l.key, reg1),
 		&expr.Dynset{SrcRegKey: reg1, SetName: leaseSet, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: l.timeout}}}
 	return newRule("renew the lease", fromRouter, dport("udp", l.self().Port), update, discard)
 }
 
-func (l *dnsLease) self() *net.UDPAddr { return l.socket.LocalAddr().(*net.UDPAddr) }
+func (l *ruleLease) self() *net.UDPAddr { return l.socket.LocalAddr().(*net.UDPAddr) }
 
 // renew sends one renewal, and reports whether the rule was there to receive it.
-func (l *dnsLease) renew() (received bool, err error) {
+func (l *ruleLease) renew() (received bool, err error) {
 	header := unix.Cmsghdr{Level: unix.SOL_SOCKET, Type: unix.SO_MARK}
 	header.SetLen(unix.CmsgLen(4))
 	mark, err := binary.Append(nil, binary.NativeEndian, header)
@@ -116,7 +127,7 @@ func (l *dnsLease) renew() (received bool, err error) {
 }
 
 // tick renews the lease, and restores the rules if another program has flushed them.
-func (l *dnsLease) tick() {
+func (l *ruleLease) tick() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conn == nil {
@@ -125,11 +136,11 @@ func (l *dnsLease) tick() {
 	received, err := l.renew()
 	if err == nil && !received {
 		if err = l.installLocked(); err == nil {
-			l.log.Warn("repaired the DNS rules, which another program removed", "table", "ip "+leaseTable.Name)
+			l.log.Warn("repaired the "+l.what+", which another program removed", "table", l.name())
 		}
 	}
 	if err != nil && !l.failing {
-		l.log.Warn("cannot renew the lease of the DNS rules; retrying", "err", err)
+		l.log.Warn("cannot renew the lease of the "+l.what+"; retrying", "err", err)
 	}
 	l.failing = err != nil
 	l.timer.Reset(untilRenewal())
@@ -137,7 +148,7 @@ func (l *dnsLease) tick() {
 
 // end stops the renewals. With keep, the rules stay active for one more timeout; without it, they are
 // deleted. It is idempotent, and does not close the socket.
-func (l *dnsLease) end(keep bool) (err error) {
+func (l *ruleLease) end(keep bool) (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	conn := l.conn
@@ -149,15 +160,15 @@ func (l *dnsLease) end(keep bool) (err error) {
 	if keep {
 		_, err = l.renew()
 	} else {
-		err = deleteLeaseTable(conn)
+		err = l.delete(conn)
 	}
 	return errors.Join(err, conn.CloseLasting())
 }
 
-func deleteLeaseTable(conn *nftables.Conn) error {
-	conn.DelTable(leaseTable)
+func (s leaseScope) delete(conn *nftables.Conn) error {
+	conn.DelTable(s.table)
 	if err := conn.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
-		return fmt.Errorf("delete table ip %s: %w", leaseTable.Name, err)
+		return fmt.Errorf("delete table %s: %w", s.name(), err)
 	}
 	return nil
 }
@@ -177,15 +188,13 @@ func silenceRules(server netip.Addr, udp, tcp int) []rule {
 	const (
 		portUnreachable = 3
 		quotedPort      = 8 + 20 + 2 // after the ICMP header, the quoted IP header and the source port
-		sequence, flags = 4, 13
-		resetAck        = 0x14
 	)
 	return []rule{
 		newRule("", leased(saddr, server),
 			transportIs(0, []byte{unreachable}, "icmp"), transportIs(1, []byte{portUnreachable}, "icmp"),
 			transportIs(quotedPort, portBytes(udp), "icmp"), discard),
 		newRule("", leased(saddr, server), sport("tcp", tcp),
-			transportIs(flags, []byte{resetAck}, "tcp"), transportIs(sequence, make([]byte, 4), "tcp"), discard),
+			refusal(), discard),
 	}
 }
 

@@ -83,7 +83,7 @@ func (h *Host) policyRules(servers []netip.AddrPort) []netlink.Rule {
 	fromBridge.IifName, fromTunnel.IifName = Bridge, Tunnel
 	mesh.Priority, mesh.Table, mesh.IifName = rulePriority+1, meshTable, Bridge
 	rules := []netlink.Rule{control, fromBridge, fromTunnel, mesh}
-	rules = append(rules, h.resetPolicy(local)...)
+	rules = slices.Concat(rules, h.resetPolicy(local), h.errorPolicy(local))
 	answers := []netip.Addr{Gateway}
 	for _, s := range servers {
 		if a := s.Addr().Unmap(); a.Is4() && !slices.Contains(answers, a) {
@@ -163,7 +163,7 @@ func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope route
 		var lead []netlink.Rule
 		if !h.oneTable && len(want) > 0 {
 			lead = h.policyRules(servers)
-			if servesClients(want) {
+			if servesClients(want) || h.isExposed() { // the exposure would also capture packets for absent containers
 				lead = append(lead, clientRule())
 			}
 		}

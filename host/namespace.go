@@ -84,7 +84,9 @@ func (n *Namespace) Dial(ctx context.Context, to netip.AddrPort) (net.Conn, erro
 // Listen accepts TCP connections on a port, at all of the namespace's addresses.
 func (n *Namespace) Listen(ctx context.Context, port string) (l net.Listener, err error) {
 	err = n.sandbox.run(func() error {
-		l, err = new(net.ListenConfig).Listen(ctx, "tcp4", "0.0.0.0:"+port)
+		var config net.ListenConfig
+		config.SetMultipathTCP(false) // such a socket accepts no socket filter
+		l, err = config.Listen(ctx, "tcp4", "0.0.0.0:"+port)
 		return err
 	})
 	return l, err

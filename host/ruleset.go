@@ -78,7 +78,7 @@ func (c *Config) inetTable(free []dnsListener) table {
 		{name: "answers", hook: nftables.ChainHookOutput, priority: *nftables.ChainPriorityRaw, rules: answers},
 		// Not at postrouting, where every forwarded packet would traverse it.
 		{name: "rewrite", hook: nftables.ChainHookOutput, priority: afterFilters, rules: gossip},
-	}, c.forwardChains(), c.Access.chains(), c.hostChains(), c.Node.chains())
+	}, c.forwardChains(), c.Access.chains(), c.hostChains(), c.exposedErrors(), c.Node.chains())
 	return t
 }
 

@@ -30,6 +30,7 @@ type table struct {
 type chain struct {
 	name     string
 	nat      bool // of type nat: sees only the first packet of each tracked connection
+	route    bool // of type route: a packet whose addresses or mark it changes is routed again
 	hook     *nftables.ChainHook
 	priority nftables.ChainPriority
 	rules    []rule
@@ -42,6 +43,8 @@ func (c chain) kernel(t *nftables.Table) *nftables.Chain {
 		k.Type, k.Hooknum, k.Priority, k.Policy = nftables.ChainTypeFilter, c.hook, &c.priority, &policy
 		if c.nat {
 			k.Type = nftables.ChainTypeNAT
+		} else if c.route {
+			k.Type = nftables.ChainTypeRoute
 		}
 	}
 	return k

@@ -1,0 +1,68 @@
+package host
+
+import (
+	"errors"
+	"net"
+	"net/netip"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// isRefused reports whether a connection or datagram is answered by an error within a time.
+func (s *space) isRefused(proto, to string, wait time.Duration) bool {
+	var err error
+	if proto == "udp" {
+		err = s.ask("", to, wait)
+	} else {
+		s.in(func() { _, err = net.DialTimeout(proto, to, wait) })
+	}
+	return errors.Is(err, syscall.ECONNREFUSED)
+}
+
+func TestHoldPorts(t *testing.T) {
+	h := newTestHost(t)
+	check := func(when string, refused bool, targets ...string) {
+		t.Helper()
+		for _, to := range targets {
+			if wait := map[bool]time.Duration{true: patience, false: moment}[refused]; h.isRefused(to[:3], to[4:], wait) != refused {
+				t.Errorf("%s: %s: want refused=%t", when, to, refused)
+			}
+		}
+	}
+	do := func(f func() error) {
+		t.Helper()
+		var err error
+		if h.in(func() { err = f() }); err != nil {
+			t.Fatal(err)
+		}
+	}
+	hold := func(ports ...HeldPort) { t.Helper(); do(func() error { return h.h.HoldPorts(ports) }) }
+	ports := []HeldPort{
+		{Port: 80}, {Port: 514, UDP: true}, {Addr: netip.IPv4Unspecified(), Port: 81}, {Addr: netip.IPv6Loopback(), Port: 82},
+	}
+	held := []string{"tcp 127.0.0.1:80", "tcp [::1]:80", "udp 127.0.0.1:514", "udp [::1]:514", "tcp 127.0.0.1:81", "tcp [::1]:82"}
+	t.Cleanup(func() { do(h.h.SuspendPorts) })
+	hold(ports...)
+	check("held", false, held...)
+	check("not held", true, "udp 127.0.0.1:80", "tcp 127.0.0.1:514", "tcp [::1]:81", "tcp 127.0.0.1:82")
+	h.sh("nft list ruleset | (echo flush ruleset; cat) | nft -c -f -") // as when an administrator saves the rules
+
+	h.sh(`nft 'table inet filter { chain input { type filter hook input priority 0; ip saddr 127.0.0.9 tcp dport 80 reject with tcp reset; }; }'`)
+	h.in(func() {
+		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 9)}, Timeout: 5 * time.Second}
+		if _, err := d.Dial("tcp", "127.0.0.1:80"); !errors.Is(err, syscall.ECONNREFUSED) {
+			t.Errorf("a client that the firewall rejects gets %v", err)
+		}
+	})
+
+	do(h.h.SuspendPorts)
+	hold(ports...)
+	do(h.h.SuspendPorts)
+	check("after the router has exited", false, held[0])
+	h.sh("nft flush set inet weft-ports lease")
+	check("after the lease has expired", true, held[0]) // by the retransmission at the latest
+	hold(ports...)
+	hold()
+	check("hidden", true, held...)
+}
