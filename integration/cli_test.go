@@ -37,7 +37,7 @@ func TestVerbs(t *testing.T) {
 		return nil
 	})
 	contains("status peers", do(t, hs[0], "status", "peers"), "(host1)", "(host2)")
-	contains("status ipam", do(t, hs[0], "status", "ipam"), "(host1)", "1048320 IPs (100.0% of total)", " 256 IPs")
+	says(t, hs[0], 30*time.Second, []string{"status", "ipam"}, "(host1)", "982784 IPs (93.7% of total)", " 65792 IPs")
 	contains("status dns", do(t, hs[0], "status", "dns"), "a ", a.addr, "b ", b.addr)
 	contains("status targets", do(t, hs[1], "status", "targets"), hs[0].Addr().String())
 	contains("ps", do(t, hs[0], "ps"), a.container, a.addr+"/12")

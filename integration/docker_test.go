@@ -148,7 +148,9 @@ func TestThreeHosts(t *testing.T) {
 		}
 	})
 
-	t.Run("each joining host is granted 256 addresses", func(t *testing.T) {
+	t.Run("each joining host is granted 256 addresses and a reserve", func(t *testing.T) {
+		awaitSpace(t, keeperShare, hs[1:]...)
+		says(t, hs[2], 30*time.Second, []string{"status", "ipam"}, fmt.Sprint(1<<20-2*keeperShare, " IPs"))
 		r, err := reportOf(hs[2])
 		if err != nil {
 			t.Fatal(err)
@@ -158,8 +160,8 @@ func TestThreeHosts(t *testing.T) {
 			parts = append(parts, o.Percent)
 		}
 		slices.Sort(parts)
-		const grant = 100.0 * 256 / (1 << 20) // percent of the default range
-		near := func(got, want float64) bool { return math.Abs(got-want) < grant/100 }
+		const grant = 100.0 * keeperShare / (1 << 20) // percent of the default range
+		near := func(got, want float64) bool { return math.Abs(got-want) < grant/keeperShare }
 		if !slices.EqualFunc(parts, []float64{grant, grant, 100 - 2*grant}, near) {
 			t.Errorf("the owners are %+v", r.IPAM.Owners)
 		}

@@ -21,8 +21,9 @@ func TestLongLogBecomesShorter(t *testing.T) {
 	waitPeers(t, hs[:2]...)
 	says(t, hs[0], 60*time.Second, []string{"report", "-f", "{{range .IPAM.Electors}}{{.}} {{end}}"}, "host1", "host2")
 	call := apiOf(hs[1])
-	const gifts = 300 // each leaves an entry in both logs, which are compacted beyond 256
-	for i := range gifts {
+	const subnets = 150
+	const gifts = 2 * subnets // a first grant and a reserve; each is an entry in both logs, which are compacted beyond 256
+	for i := range subnets {
 		if err := call("POST", fmt.Sprintf("/ip/x%d/10.%d.%d.0/24", i, 32+i/256, i%256), nil); err != nil { // of host1's space
 			t.Fatal(err)
 		}
@@ -33,6 +34,8 @@ func TestLongLogBecomesShorter(t *testing.T) {
 		slices.Sort(has) // each host names itself first
 		return strings.Join(has, " ")
 	}
+	const second = keeperShare + subnets*(4+32)
+	awaitSpace(t, second, hs[1])
 	before := owners(hs[0])
 	entries := func(h *netlab.Host) error {
 		t.Helper()
@@ -40,7 +43,7 @@ func TestLongLogBecomesShorter(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n >= 3*gifts { // one for each subnet in use stays
+		if n >= 2*gifts+subnets { // one for each subnet in use stays
 			return fmt.Errorf("%s holds %d entries", h.Name(), n)
 		}
 		return nil

@@ -126,6 +126,7 @@ func TestResetRefused(t *testing.T) {
 		slices.Sort(each)
 		return strings.Join(each, ", ")
 	}
+	awaitSpace(t, keeperShare, hs[1])
 	before, shares := do(t, hs[1], "ps"), owners(hs[1])
 
 	cut()

@@ -157,6 +157,7 @@ func TestTakeover(t *testing.T) {
 	launchMesh(t, hs)
 	waitPeers(t, hs...)
 	c := attachWorkload(t, hs[2], "c")
+	awaitSpace(t, keeperShare, hs[1:]...)
 	// All three may decide: the founder alone could not without the others.
 	says(t, hs[0], 60*time.Second, []string{"report", "-f", "{{range .IPAM.Electors}}{{.}} {{end}}"}, "host1", "host2", "host3")
 	refused(t, hs[0], []string{"rmpeer", "host3"}, "host3", "is alive")
@@ -195,8 +196,8 @@ func TestTakeover(t *testing.T) {
 		switch {
 		case r.err == nil && strings.Contains(r.out, " IPs taken over from "):
 			won++
-			if !strings.HasPrefix(r.out, "256 IPs") {
-				t.Errorf("not its first grant was taken over: %s", r.out)
+			if !strings.HasPrefix(r.out, fmt.Sprint(keeperShare, " IPs")) {
+				t.Errorf("the takeover is not of its first grant and its reserve: %s", r.out)
 			}
 		case !strings.Contains(r.out, "took over from"):
 			t.Errorf("the second operator was told: %v %s", r.err, r.out)
@@ -241,6 +242,7 @@ func TestTakeoverByForce(t *testing.T) {
 	launchMesh(t, hs)
 	waitPeers(t, hs...)
 	says(t, hs[0], 60*time.Second, []string{"report", "-f", "{{range .IPAM.Electors}}{{.}} {{end}}"}, "host1", "host2")
+	awaitSpace(t, keeperShare, hs[1])
 	if err := hs[0].Kill(); err != nil { // the founder
 		t.Fatal(err)
 	}
@@ -262,7 +264,7 @@ func TestTakeoverByForce(t *testing.T) {
 	})
 	refused(t, hs[1], []string{"rmpeer", "host1"}, "no majority of the voters has confirmed that ", ": 2 of 2 are needed, and 1 are reachable (unreachable: ", "host1)")
 	out, stderr, err := hs[1].Run(weft, "rmpeer", "--force", "host1")
-	if err != nil || !strings.Contains(out, "1048320 IPs taken over from ") || !strings.Contains(stderr, "its addresses are allocated twice") {
+	if err != nil || !strings.Contains(out, "982784 IPs taken over from ") || !strings.Contains(stderr, "its addresses are allocated twice") {
 		t.Fatalf("rmpeer --force: %v\n%s%s", err, out, stderr)
 	}
 	says(t, hs[1], 10*time.Second, []string{"status"}, "by force, without a majority")

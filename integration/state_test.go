@@ -36,6 +36,7 @@ func TestStateFiles(t *testing.T) {
 	launchMesh(t, hs)
 	waitPeers(t, hs...)
 	a := attachWorkload(t, hs[0], "a")
+	awaitSpace(t, keeperShare, hs[1:]...)
 	h := hs[1]
 	w1 := attachWorkload(t, h, "w1")
 
@@ -93,7 +94,7 @@ func TestStateFiles(t *testing.T) {
 		if after := do(t, h, "ps"); after != before {
 			t.Errorf("its containers had\n%s\nand have\n%s", before, after)
 		}
-		if out := do(t, h, "status", "ipam"); strings.Count(out, "host2)") != 1 || strings.Count(out, " 256 IPs") != 2 {
+		if out := do(t, h, "status", "ipam"); strings.Count(out, "host2)") != 1 || strings.Count(out, fmt.Sprint(" ", keeperShare, " IPs")) != 2 {
 			t.Errorf("it has not found its part again:\n%s", out)
 		}
 	})

@@ -113,13 +113,19 @@ func oneMesh(t *testing.T, ws ...*workload) {
 	}
 }
 
-// kept is what a host has from its state directory, and what it knows of the mesh.
+// kept is what a host has from its state directory, and what it knows of the mesh. Of the ring it has the owners and
+// their total, because an upgraded host requests reserves.
 func kept(t *testing.T, h *netlab.Host) string {
 	t.Helper()
 	r, err := reportOf(h)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return fmt.Sprintf("%s of mesh %s\ntargets %+v\nring %+v\nnames %+v\ncontainers %+v",
-		r.Router.ID, r.Router.Mesh, r.Router.Targets, r.IPAM.Owners, r.DNS.Entries, r.Attachments)
+	var owners []string
+	var total float64
+	for _, o := range r.IPAM.Owners {
+		owners, total = append(owners, o.Nickname), total+o.Percent
+	}
+	return fmt.Sprintf("%s of mesh %s\ntargets %+v\nring %v own %.4f%%\nnames %+v\ncontainers %+v",
+		r.Router.ID, r.Router.Mesh, r.Router.Targets, owners, total, r.DNS.Entries, r.Attachments)
 }
