@@ -185,10 +185,12 @@ func TestWireGuardClient(t *testing.T) {
 		{"is a source in access rules", l.isAllowed},
 		{"is confined", l.isConfined},
 		{"survives router restarts and a rotation", l.survivesRestarts},
+		{"is reachable while idle after a stop", l.survivesStop},
 		{"survives a reboot", l.survivesReboot},
 		{"is removed", l.isRemoved},
 		{"with its own key in other networks", l.otherNetworks},
 		{"expires", l.expires},
+		{"is reported when the gateway loses its address", l.losesEndpoint},
 	} {
 		if !t.Run(step.name, step.run) {
 			return
@@ -342,6 +344,38 @@ func (l *clientLab) survivesRestarts(t *testing.T) {
 	}
 	ended(t, "ping", ping)
 	allAnswered(t, ping.Log(), 0)
+}
+
+// The laptop sends only keepalives, which begin no handshake for two minutes.
+func (l *clientLab) survivesStop(t *testing.T) {
+	l.laptop.wgQuick(t, "down", "laptop")
+	l.laptop.wgQuick(t, "up", "laptop")
+	pingsSoon(t, l.near, l.address)
+	sh(t, l.laptop.Host, "nft 'add table ip mute; add chain ip mute out { type filter hook output priority 0; };"+
+		"add rule ip mute out udp dport 6783 udp length 156 drop'") // its handshake initiations
+	do(t, l.gateway, "stop")
+	do(t, l.gateway, append([]string{"launch"}, l.flags...)...)
+	pingsSoon(t, l.near, l.address)
+	sh(t, l.laptop.Host, "nft delete table ip mute")
+}
+
+func (l *clientLab) losesEndpoint(t *testing.T) {
+	const spare = "198.51.100.7"
+	sh(t, l.gateway, "ip address add "+spare+"/32 dev eth0")
+	do(t, l.gateway, "client", "add", "tablet", "--network", apartSubnet, "--endpoint", spare)
+	sh(t, l.gateway, "ip address del "+spare+"/32 dev eth0")
+	out, _, _ := l.gateway.Run(weft, "doctor")
+	hint := regexp.MustCompile(`weft client rm tablet && .* > tablet.conf`).FindString(out)
+	if !strings.Contains(out, "client tablet names the endpoint "+spare+":6783") || hint == "" {
+		t.Fatalf("weft doctor:\n%s", out)
+	}
+	sh(t, l.gateway, "cd /run && "+strings.ReplaceAll(hint, "weft client", weft+" client"))
+	if out, _, _ := l.gateway.Run(weft, "doctor"); strings.Contains(out, spare) {
+		t.Errorf("weft doctor after following its hint:\n%s", out)
+	}
+	if err := hasParts(do(t, l.gateway, "client", "ls"), " weft,"+apartSubnet+"\n", "never    "+apartSubnet); err != nil {
+		t.Error(err)
+	}
 }
 
 func (l *clientLab) survivesReboot(t *testing.T) {

@@ -3,10 +3,10 @@ package router
 import (
 	"context"
 	"net/netip"
-	"slices"
 
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/internal/directory"
 	"weft/router/internal/wgclients"
 	"weft/router/report"
 )
@@ -21,6 +21,17 @@ func (r *Router) newClients() (*wgclients.Registry, error) {
 		return r.passWarnings(ctx)
 	}
 	status := func(k peer.Key) peer.Status { return r.tunnels.PeerStatus(k) } // the tunnels are created later
+
+	// r.endpoints has only those that are advertised.
+	endpoints := func() []netip.AddrPort {
+		all := r.endpoints()
+		addrs, _ := r.host.Endpoints() // r.endpoints logs the error if it matters
+		for _, a := range addrs {
+			all = append(all, netip.AddrPortFrom(a, uint16(r.o.Port)))
+		}
+		return all
+	}
+	networks := func() directory.Networks { return r.directory().Networks }
 	return wgclients.New(wgclients.Options{
 		File:       r.db,
 		Addresses:  remote,
@@ -29,6 +40,8 @@ func (r *Router) newClients() (*wgclients.Registry, error) {
 		Gateway:    r.clientGateway,
 		Pass:       pass,
 		PeerStatus: status,
+		Endpoints:  endpoints,
+		Networks:   networks,
 	})
 }
 
@@ -41,20 +54,13 @@ func (r *Router) clientGateway() wgclients.Gateway {
 		HostKeys:      map[peer.Key]string{r.id.WireGuardPublic(): r.o.Nickname},
 		Range:         r.space.Range(),
 		DefaultSubnet: r.space.DefaultSubnet(),
-		Networks:      map[string][]netip.Prefix{},
+		Networks:      r.directory().Networks,
 		Domain:        r.o.Domain,
 		ServesDNS:     wgclients.ServesDNS(r.names.Listening()),
 		Names:         map[string]bool{},
 	}
 	for _, h := range r.tunnels.WithIntroduced(r.mesh.State().Hosts) {
 		g.HostKeys[h.Record.WireGuard] = report.Label(h.ID.String(), h.Record.Nickname)
-	}
-	for _, networks := range r.networks.Registry() {
-		for _, n := range networks {
-			if !slices.Contains(g.Networks[n.Name], n.Subnet) {
-				g.Networks[n.Name] = append(g.Networks[n.Name], n.Subnet)
-			}
-		}
 	}
 	if d := r.names.Report(); d != nil {
 		g.Forwards = len(d.Upstream) > 0

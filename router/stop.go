@@ -46,6 +46,7 @@ func (r *Router) takeDown(ctx context.Context) error {
 	r.applyMu.Lock()
 	defer r.applyMu.Unlock()
 	r.stopped = true // no pass may recreate the tunnels
+	defer r.clients.RememberEndpoints()
 	return errors.Join(r.tunnels.Remove(ctx), r.host.Stop())
 }
 

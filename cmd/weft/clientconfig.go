@@ -12,6 +12,7 @@ import (
 type clientConfig struct {
 	Name         string    `json:"name"`
 	Addresses    []string  `json:"addresses"`
+	Networks     []string  `json:"networks,omitempty"`
 	DNS          string    `json:"dns,omitempty"`
 	Domain       string    `json:"domain,omitempty"`
 	MTU          int       `json:"mtu"`

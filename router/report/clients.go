@@ -12,6 +12,9 @@ import (
 // NoticeClientSuspended reports a WireGuard client that has lost its address or its key.
 const NoticeClientSuspended NoticeCode = "client-suspended"
 
+// NoticeClientEndpointLost reports a WireGuard client whose configuration names a former address of its gateway.
+const NoticeClientEndpointLost NoticeCode = "client-endpoint-lost"
+
 // States of a Client.
 const (
 	ClientConnected = "connected" // it has completed a handshake in the last three minutes
@@ -30,6 +33,7 @@ type Client struct {
 	Name      string
 	State     string
 	Addresses []netip.Prefix // each with its subnet's length
+	Networks  []string       `json:",omitempty"` // the name of each address's network, or else its subnet
 	PublicKey string
 	Created   time.Time
 	Expires   time.Time `json:",omitzero"` // zero: never
@@ -51,7 +55,7 @@ func CountClients(cs []Client) string {
 func RenderClients(cs []Client, now time.Time) string {
 	var b strings.Builder
 	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAME\tSTATE\tADDRESSES\tENDPOINT\tHANDSHAKE\tRECEIVED\tSENT\tEXPIRES")
+	fmt.Fprintln(w, "NAME\tSTATE\tADDRESSES\tENDPOINT\tHANDSHAKE\tRECEIVED\tSENT\tEXPIRES\tNETWORKS")
 	for _, c := range cs {
 		var addrs []string
 		for _, a := range c.Addresses {
@@ -67,6 +71,7 @@ func RenderClients(cs []Client, now time.Time) string {
 		fmt.Fprintln(w, strings.Join([]string{
 			c.Name, c.State, cmp.Or(strings.Join(addrs, ","), "-"), cmp.Or(c.Endpoint, "-"),
 			handshake, byteCount(c.RxBytes), byteCount(c.TxBytes), expires,
+			cmp.Or(OneLine(strings.Join(c.Networks, ",")), "-"),
 		}, "\t"))
 	}
 	w.Flush()

@@ -3,28 +3,49 @@ package tunnel
 import (
 	"net/netip"
 	"slices"
+	"time"
 
 	"weft/peer"
 )
 
 // PlanClients sets the desired peers that are WireGuard clients rather than hosts. They share the device with the
-// hosts, but are never dialed, probed or relayed.
+// hosts, but are never probed or relayed. A client's Endpoint and Keepalive serve only to begin the first handshake
+// when the device gets that peer.
 func (t *Tunnels) PlanClients(cs []peer.Config) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.clients = cs
 }
 
+// callFor is how long a client is called. WireGuard retries for another 90 s. Afterwards the gateway stays silent
+// towards the endpoint of a client that has left.
+const callFor = time.Minute
+
 // withClients returns the hosts' configurations plus those of the clients. A planned host keeps its key, even between
 // Plan and PlanClients.
 func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	calling := map[peer.Key]time.Time{}
 	for _, c := range t.clients {
-		if _, taken := t.owners[c.PublicKey]; !taken {
-			hosts = append(hosts, c)
+		if _, taken := t.owners[c.PublicKey]; taken {
+			continue
 		}
+		h, exists := t.heard[c.PublicKey]
+		since := t.calling[c.PublicKey]
+		if exists { // it may have roamed
+			c.Endpoint = netip.AddrPort{}
+		} else {
+			since = time.Now()
+		}
+		if h.LastHandshake.Unix() <= 0 && time.Since(since) < callFor {
+			calling[c.PublicKey] = since
+		} else {
+			c.Keepalive = 0
+		}
+		hosts = append(hosts, c)
 	}
+	t.calling = calling
 	return hosts
 }
 

@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"weft/peer"
 )
@@ -83,5 +85,40 @@ func TestClientsDoNotProveAdmission(t *testing.T) {
 	}
 	if !openOn(t, &listDevice{peers: []peer.Config{aClient, aHost}}).Admitted() {
 		t.Error("a device with a host does not admit the host")
+	}
+}
+
+func TestNewDeviceCallsClients(t *testing.T) {
+	remembered, roamed := netip.MustParseAddrPort("192.0.2.1:1"), netip.MustParseAddrPort("192.0.2.2:2")
+	planned := aClient
+	planned.Endpoint, planned.Keepalive = remembered, time.Second
+	for _, c := range []struct {
+		name     string
+		isNew    bool
+		status   peer.Status // after the first Apply
+		after    time.Duration
+		endpoint netip.AddrPort
+		calls    bool
+	}{
+		{"before the peer exists", true, peer.Status{}, 0, remembered, true},
+		{"no answer yet", true, peer.Status{Endpoint: remembered}, 0, netip.AddrPort{}, true},
+		{"answered", true, peer.Status{Endpoint: roamed, LastHandshake: time.Now()}, 0, netip.AddrPort{}, false},
+		{"never answers", true, peer.Status{Endpoint: remembered}, callFor, netip.AddrPort{}, false},
+		{"adopted device", false, peer.Status{Endpoint: roamed}, 0, netip.AddrPort{}, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			tn := openOn(t, new(listDevice))
+			tn.PlanClients([]peer.Config{planned})
+			if c.isNew {
+				tn.withClients(nil)
+			}
+			if c.status.PublicKey = planned.PublicKey; c.status.Endpoint.IsValid() {
+				tn.observe(time.Now(), []peer.Status{c.status})
+			}
+			time.Sleep(c.after)
+			if got := tn.withClients(nil)[0]; got.Endpoint != c.endpoint || (got.Keepalive > 0) != c.calls {
+				t.Errorf("%s: %v", c.name, got)
+			}
+		})
 	}
 }

@@ -103,5 +103,8 @@ func (t *Tunnels) Remove(ctx context.Context) error {
 	t.apply.Lock()
 	defer t.apply.Unlock()
 	t.removed = true
+	if last, err := t.dev.Status(); err == nil { // for PeerStatus; a device that is gone has none
+		t.observe(time.Now(), last)
+	}
 	return t.dev.Remove(ctx)
 }

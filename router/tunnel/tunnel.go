@@ -74,6 +74,7 @@ type Tunnels struct {
 	observed   map[peer.ID]sighting
 	planned    []Peer
 	clients    []peer.Config           // see PlanClients
+	calling    map[peer.Key]time.Time  // since when the clients without a first handshake are called
 	byTag      func() map[[8]byte]Peer // planned peers by probe tag
 	keys       map[peer.ID]peer.Key    // as planned last: a key has one host only, whatever records say
 	owners     map[peer.Key]peer.ID    // inverse of keys

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"slices"
 	"time"
 
 	"weft/api"
@@ -27,6 +28,7 @@ const keepalive = 25
 type Added struct {
 	Name         string         `json:"name"`
 	Addresses    []netip.Prefix `json:"addresses"`
+	Networks     []string       `json:"networks"` // the name of each address's network, or else its subnet
 	DNS          netip.Addr     `json:"dns,omitzero"`
 	Domain       string         `json:"domain,omitempty"` // the search domain
 	MTU          int            `json:"mtu"`
@@ -52,6 +54,9 @@ func (r *Registry) Add(ctx context.Context, req Request) (Added, error) {
 	}
 	defer unlock()
 	c := Client{Name: s.name, PublicKey: s.key}
+	if at, err := netip.ParseAddrPort(s.endpoint); err == nil && slices.Contains(r.o.Endpoints(), at) {
+		c.Dials = at
+	}
 	if err := conflict(*r.all.Load(), c); err != nil {
 		return Added{}, err
 	}
@@ -88,6 +93,7 @@ func (r *Registry) countAddition(n int) {
 func (r *Registry) reserve(ctx context.Context, g Gateway, s spec) (Added, error) {
 	out := Added{
 		Name:       s.name,
+		Networks:   networkNames(g.Networks, s.subnets),
 		MTU:        mtu,
 		GatewayKey: g.Key.String(),
 		AllowedIPs: s.subnets,

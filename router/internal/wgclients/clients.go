@@ -32,6 +32,7 @@ import (
 	"weft/api"
 	"weft/internal/wait"
 	"weft/peer"
+	"weft/router/internal/directory"
 	"weft/router/payload"
 )
 
@@ -48,6 +49,10 @@ type Client struct {
 	PresharedKey peer.Key
 	Created      time.Time
 	Expires      time.Time `json:",omitzero"` // zero: never
+	// Dials is the endpoint in its configuration, if that was one of this host's own.
+	Dials netip.AddrPort `json:",omitzero"`
+	// Seen is its endpoint while it is connected: see [Registry.RememberEndpoints].
+	Seen netip.AddrPort `json:",omitzero"`
 }
 
 // Format prints only the name, for every verb, so that the preshared key cannot reach a log.
@@ -76,11 +81,14 @@ type Options struct {
 	Gateway    func() Gateway                 // describes this host now
 	Pass       func(context.Context) []string // reconciles now, and returns warnings
 	PeerStatus func(peer.Key) peer.Status     // reads the device
+	Endpoints  func() []netip.AddrPort        // all at which this host is reachable now
+	Networks   func() directory.Networks
 }
 
 // Registry holds this host's clients. It is safe for concurrent use.
 type Registry struct {
-	o Options
+	o       Options
+	started time.Time
 	// ops serializes operations by client name. An addition may wait for address space, which must not delay the
 	// removal of another client.
 	ops wait.Keyed
@@ -112,7 +120,7 @@ func New(o Options) (*Registry, error) {
 		}
 		all[name] = c
 	}
-	r := &Registry{o: o}
+	r := &Registry{o: o, started: time.Now()}
 	r.all.Store(&all)
 	return r, nil
 }
@@ -177,16 +185,24 @@ func (r *Registry) release(ctx context.Context, name string) error {
 	return err
 }
 
-// Run removes expired clients and releases leftover addresses until ctx is canceled. It polls, because expiry follows
-// the wall clock, which timers do not.
+// Run removes expired clients, releases leftover addresses and remembers endpoints until ctx is canceled. It polls,
+// because expiry follows the wall clock, which timers do not.
 func (r *Registry) Run(ctx context.Context) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	logged := ""
+	var remembered time.Time
 	for {
-		problem := api.Describe(r.sweep(ctx, time.Now()))
+		err := r.sweep(ctx, time.Now())
+		if time.Since(remembered) >= rememberEvery {
+			wrote, notStored := r.remember(time.Now())
+			if err = errors.Join(err, notStored); wrote {
+				remembered = time.Now()
+			}
+		}
+		problem := api.Describe(err)
 		if problem != logged && problem != "" && ctx.Err() == nil {
-			r.o.Log.Warn("cannot clean up WireGuard clients; retrying", "err", problem)
+			r.o.Log.Warn("cannot update the stored WireGuard clients; retrying", "err", problem)
 		}
 		logged = problem
 		select {

@@ -18,6 +18,7 @@ import (
 	"weft/mesh"
 	"weft/mesh/wire"
 	"weft/peer"
+	"weft/router/internal/directory"
 	"weft/router/report"
 )
 
@@ -37,11 +38,12 @@ func testGateway() Gateway {
 		HostKeys:      map[peer.Key]string{keyOf("gateway"): "gateway", keyOf("member"): "member"},
 		Range:         prefix("10.32.0.0/12"),
 		DefaultSubnet: prefix("10.32.0.0/12"),
-		Networks: map[string][]netip.Prefix{
-			"shop":    {prefix("10.33.4.0/22")},
-			"split":   {prefix("10.33.8.0/22"), prefix("10.33.12.0/22")},
-			"outside": {prefix("192.168.7.0/24")},
-		},
+		Networks: directory.NewNetworks(prefix("10.32.0.0/12"), []directory.Network{
+			{Name: "shop", Subnet: prefix("10.33.4.0/22")},
+			{Name: "split", Subnet: prefix("10.33.8.0/22")},
+			{Name: "split", Subnet: prefix("10.33.12.0/22")},
+			{Name: "outside", Subnet: prefix("192.168.7.0/24")},
+		}),
 		Domain:    "weft.local",
 		ServesDNS: true,
 		Forwards:  true,
@@ -57,11 +59,14 @@ type model struct {
 	full     netip.Prefix // a subnet without free addresses
 	diskErr  error
 	planned  []string // the clients that the last pass found
+
+	status    peer.Status // of every client
+	endpoints []netip.AddrPort
 	*Registry
 }
 
 func newModel(t *testing.T) *model {
-	m := &model{stored: map[string][]byte{}, reserved: map[string][]netip.Prefix{}}
+	m := &model{stored: map[string][]byte{}, reserved: map[string][]netip.Prefix{}, endpoints: testGateway().Endpoints}
 	m.restart(t)
 	return m
 }
@@ -70,11 +75,14 @@ func (m *model) restart(t *testing.T) {
 	t.Helper()
 	var err error
 	m.Registry, err = New(Options{
-		File:      m,
-		Addresses: m,
-		Reserved:  func() map[string][]netip.Prefix { return maps.Clone(m.reserved) },
-		Log:       slog.New(slog.DiscardHandler),
-		Gateway:   testGateway,
+		File:       m,
+		Addresses:  m,
+		Reserved:   func() map[string][]netip.Prefix { return maps.Clone(m.reserved) },
+		Log:        slog.New(slog.DiscardHandler),
+		Gateway:    testGateway,
+		PeerStatus: func(peer.Key) peer.Status { return m.status },
+		Endpoints:  func() []netip.AddrPort { return m.endpoints },
+		Networks:   func() directory.Networks { return testGateway().Networks },
 		Pass: func(context.Context) []string {
 			m.planned = strings.Fields(strings.Trim(fmt.Sprint(m.Active(time.Now())), "[]"))
 			return nil

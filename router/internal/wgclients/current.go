@@ -1,10 +1,12 @@
 package wgclients
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"time"
 
+	"weft/router/internal/directory"
 	"weft/router/payload"
 	"weft/router/report"
 )
@@ -24,7 +26,19 @@ func (r *Registry) Report() []report.Client {
 	if p == nil {
 		return nil
 	}
-	return p.Report(time.Now(), r.o.PeerStatus)
+	all := p.Report(time.Now(), r.o.PeerStatus)
+	for i, c := range all {
+		all[i].Networks = networkNames(r.o.Networks(), c.Addresses)
+	}
+	return all
+}
+
+// networkNames returns the name of each address's network, or else its subnet.
+func networkNames(networks directory.Networks, addrs []netip.Prefix) (names []string) {
+	for _, a := range addrs {
+		names = append(names, cmp.Or(networks.Name(a), a.Masked().String()))
+	}
+	return names
 }
 
 // Announced returns [Plan.Records] for the adopted plan, and whether they have changed since the last call. Calls must

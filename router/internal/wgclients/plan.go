@@ -99,10 +99,12 @@ func (p *Plan) refuseClaimants(c Client) {
 	p.Hosts = slices.DeleteFunc(p.Hosts, claims)
 }
 
-// admit adds a client's peer. Its allowed IPs are its own addresses only, which rules out spoofing. The gateway sends
-// no keepalives, so it stays silent towards the last endpoint of a client that has left.
+// admit adds a client's peer. Its allowed IPs are its own addresses only, which rules out spoofing.
 func (p *Plan) admit(e entry) {
 	c := peer.Config{PublicKey: e.PublicKey, PresharedKey: e.PresharedKey}
+	if e.Seen.IsValid() { // a keepalive begins a handshake; the tunnels turn it off afterwards
+		c.Endpoint, c.Keepalive = e.Seen, keepalive*time.Second
+	}
 	for _, a := range e.addrs {
 		c.AllowedIPs = append(c.AllowedIPs, netip.PrefixFrom(a.Addr(), 32))
 	}

@@ -5,7 +5,6 @@ import (
 	"crypto/ecdh"
 	"encoding/base64"
 	"fmt"
-	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -16,6 +15,7 @@ import (
 	"weft/api"
 	"weft/dns"
 	"weft/peer"
+	"weft/router/internal/directory"
 )
 
 // Request is the body of POST /clients.
@@ -34,8 +34,8 @@ type Gateway struct {
 	Endpoints []netip.AddrPort    // as advertised
 	HostKeys  map[peer.Key]string // the name of each known host, including this one, by its key
 
-	Range, DefaultSubnet netip.Prefix              // invalid while unknown
-	Networks             map[string][]netip.Prefix // the subnets of each named network
+	Range, DefaultSubnet netip.Prefix // invalid while unknown
+	Networks             directory.Networks
 
 	Domain    string          // the mesh's DNS domain, without the trailing dot
 	ServesDNS bool            // clients can query the DNS server
@@ -191,16 +191,21 @@ func (g Gateway) parseNetwork(text string) (netip.Prefix, error) {
 		}
 		return p, nil
 	}
-	switch subnets := g.Networks[text]; {
+	switch subnets := slices.Compact(slices.Clone(g.Networks.Subnets(text))); {
+	case text == directory.DefaultNetwork && len(subnets) != 1:
+		return g.DefaultSubnet, nil
 	case len(subnets) == 1:
 		return subnets[0], nil
 	case len(subnets) > 1:
 		return netip.Prefix{}, api.BadRequest("pass one of the subnets instead of the name",
 			"the network %s has several subnets: %v", text, subnets)
-	case text == "weft" || text == "default" || text == "net:default":
+	case text == "default" || text == "net:default":
 		return g.DefaultSubnet, nil
 	}
-	known := append(slices.Collect(maps.Keys(g.Networks)), "weft")
+	known := []string{directory.DefaultNetwork}
+	for _, n := range g.Networks.All() {
+		known = append(known, n.Name)
+	}
 	slices.Sort(known)
 	return netip.Prefix{}, &api.Error{
 		Msg:  fmt.Sprintf("the mesh has no network named %q", text),

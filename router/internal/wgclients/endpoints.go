@@ -1,0 +1,87 @@
+package wgclients
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"weft/router/report"
+)
+
+// rememberEvery is the least time between two writes of the clients' endpoints, which change as often as they roam.
+const rememberEvery = 10 * time.Second
+
+// RememberEndpoints stores where the connected clients are. After the tunnel device is recreated, an idle client keeps
+// using its old session for up to three minutes, so the gateway must begin the handshake.
+func (r *Registry) RememberEndpoints() {
+	if _, err := r.remember(time.Now()); err != nil {
+		r.o.Log.Warn("cannot store the endpoints of WireGuard clients", "err", err)
+	}
+}
+
+// remember updates Client.Seen, and reports whether it has written anything.
+func (r *Registry) remember(now time.Time) (wrote bool, err error) {
+	changed := map[string]Client{}
+	for name, c := range *r.all.Load() {
+		s, was := r.o.PeerStatus(c.PublicKey), c.Seen
+		switch {
+		case now.Sub(s.LastHandshake) < sessionLifetime:
+			c.Seen = netip.AddrPortFrom(s.Endpoint.Addr().Unmap(), s.Endpoint.Port())
+		case !s.PublicKey.IsZero() && now.Sub(r.started) > sessionLifetime: // it has left
+			c.Seen = netip.AddrPort{}
+		}
+		if c.Seen != was {
+			changed[name] = c
+		}
+	}
+	if len(changed) == 0 {
+		return false, nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all, put := maps.Clone(*r.all.Load()), map[string][]byte{}
+	for name, c := range changed {
+		if all[name].PresharedKey != c.PresharedKey { // removed or replaced in the meantime
+			continue
+		}
+		all[name] = c
+		if put[name], err = json.Marshal(c); err != nil {
+			return false, err
+		}
+	}
+	if err := r.o.File.Apply(bucket, put, nil); err != nil {
+		return false, fmt.Errorf("store the endpoints of clients: %w", err)
+	}
+	r.all.Store(&all)
+	return true, nil
+}
+
+// Notices describes the clients that cannot connect, and those whose file names an endpoint that this host has lost.
+func (r *Registry) Notices() []report.Notice {
+	p := r.plan.Load()
+	if p == nil || len(p.entries) == 0 {
+		return nil
+	}
+	out, own := slices.Clone(p.Notices), r.o.Endpoints()
+	for _, e := range p.entries {
+		// Without any endpoint, the host is between two leases.
+		if !e.Dials.IsValid() || len(e.addrs) == 0 || len(own) == 0 || slices.Contains(own, e.Dials) {
+			continue
+		}
+		add := "weft client add " + e.Name + " --network " + strings.Join(networkNames(r.o.Networks(), e.addrs), ",")
+		if !e.Expires.IsZero() {
+			add += fmt.Sprint(" --expires ", max(time.Until(e.Expires).Round(time.Minute), time.Minute))
+		}
+		out = append(out, report.Notice{
+			Code: report.NoticeClientEndpointLost,
+			Message: fmt.Sprintf("the configuration of client %s names the endpoint %v, which this host no longer has",
+				e.Name, e.Dials),
+			Hint: fmt.Sprintf("weft client rm %[1]s && %[2]s > %[1]s.conf", e.Name, add),
+		})
+	}
+	return out
+}
