@@ -48,7 +48,7 @@ func TestCatalog(t *testing.T) {
 		return errors.Join(
 			hasParts(get("stranger", "catalog/services"), `{"stranger":[]}`),
 			hasParts(output(a, "busybox", "wget", "-qO-", catalog+"catalog/services"), "403 Forbidden"),
-			hasParts(output(a, weft, "services"), "api 10.32.0.0/12 - 1/1 http=8080 host2 client"),
+			hasParts(output(a, weft, "services"), "api 10.32.0.0/12 - 1/1 http=8080 host2 weft client"),
 			hasParts(output(a, weft, "services", "shop-api-1.weft.local"), "shop-api-1 host2", "http=8080 healthy"),
 			hasParts(output(a, weft, "status"), "container stranger: label weft.service", "SERVICE=PORT"),
 			hasParts(output(b, weft, "doctor"), "services container huge: its traefik.* labels"),
