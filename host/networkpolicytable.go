@@ -55,7 +55,7 @@ func (p *Policy) sets() []set {
 	for _, pod := range p.Pods {
 		self.put(nftables.SetElement{Key: slices.Concat(pod.Addr.AsSlice(), pod.Addr.AsSlice())})
 	}
-	sets := []set{self}
+	sets := append(deniedSets(), self)
 	for _, name := range slices.Sorted(maps.Keys(p.Groups)) {
 		g := p.Groups[name]
 		if len(g.Ranges) == 0 {
@@ -92,11 +92,12 @@ func (p *Policy) chains() []chain {
 				newRule("", jump("ingress")),
 			},
 		},
-		{name: "unmatched", rules: []rule{
+		{name: "unmatched", rules: slices.Concat([]rule{
 			newRule("the node, and its health probes", fromThisHost(), accept),
 			newRule("a pod to itself, through a Service", pairIn(saddr, daddr, setSelf), accept),
+		}, recordDenied(), []rule{
 			newRule(deniedByPolicy, drop),
-		}},
+		})},
 	}
 	chains = append(chains, p.dispatch("egress", saddr, func(pod PolicyPod) string { return pod.Egress })...)
 	chains = append(chains, p.dispatch("ingress", daddr, func(pod PolicyPod) string { return pod.Ingress })...)

@@ -52,6 +52,9 @@ func (h *Host) setTables(c Config, free []dnsListener) error {
 	for _, t := range c.tables(free) {
 		errs = append(errs, h.setTable(t))
 	}
+	if errors.Join(errs...) == nil {
+		h.policy = c.Policy
+	}
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}

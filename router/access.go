@@ -21,6 +21,7 @@ func (r *Router) newGuard() *guard.Guard {
 		Publisher:     r.exposer.Publisher,
 		Names:         r.names.Table,
 		Enforced:      r.host.Access,
+		Host:          r.plannedHost,
 		State:         r.meshState,
 		Call:          call,
 		Poke:          r.Poke,

@@ -67,6 +67,7 @@ func (r *Router) writeRoutes() []api.Route {
 	return []api.Route{
 		write("GET", "/doctor", r.diagnostics.GetDoctor),
 		write("GET", "/doctor/access", r.guard.GetAccess),
+		write("POST", "/network-policy", r.postPolicy),
 		write("POST", "/connect", r.postConnect),
 		write("POST", "/forget", r.postForget),
 		write("POST", "/attach", r.postAttach),

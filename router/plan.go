@@ -48,6 +48,7 @@ type inputs struct {
 	Exposed host.Exposure
 	Catalog int // the catalog's port; 0: disabled
 	Node    bool
+	Policy  *host.Policy          // nil: none
 	Reaches func(netip.Addr) bool // an address in the range has a route outside the mesh
 
 	Clients  []wgclients.Client        // those that have not expired
@@ -98,6 +99,7 @@ func makePlan(in inputs) plan {
 	p.Host = planHost(in, p.Peers, prefix)
 	if in.Node {
 		planNode(&p.Host, in.Local)
+		planPolicy(&p.Host, in.Policy)
 	}
 	p.Reverse, p.Pods = p.Host.Covered, podAddrs(in.Local)
 	p.Access = guard.MakePlan(guard.Inputs{

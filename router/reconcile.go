@@ -177,6 +177,7 @@ func (r *Router) planInputs(v *view, largest mtus, released []netip.Addr) inputs
 		Exposed: r.exposer.Exposure(),
 		Catalog: r.catalog.Port(),
 		Node:    r.o.Node,
+		Policy:  r.policy.current.Load(),
 
 		Clients:  clients,
 		Reserved: reserved,

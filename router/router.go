@@ -96,6 +96,7 @@ type components struct {
 	network     *dockersetup.Network
 	diagnostics *diagnostics.Service
 	guard       *guard.Guard
+	policy      networkPolicy
 	catalog     *catalog.Feature
 }
 
@@ -366,7 +367,7 @@ func emptyState(dir string) bool {
 
 // start creates or adopts the WireGuard device and runs the first pass, before any listener opens.
 func (r *Router) start(ctx context.Context) error {
-	if err := r.host.CheckKernel(); err != nil {
+	if err := cmp.Or(r.host.CheckKernel(), r.loadPolicy()); err != nil {
 		return err
 	}
 	if err := r.host.OwnTables(); errors.Is(err, errors.ErrUnsupported) {

@@ -16,8 +16,9 @@ import (
 const (
 	// PolicyFile holds a host.Policy as JSON. The router reads it when it starts, and at POST /network-policy.
 	PolicyFile = "network-policy.json"
-	// PolicySocket serves POST /admit, whose body is a [Pod]. weft-kube creates it before it launches the router.
-	PolicySocket = "network-policy.sock"
+	// KubeSocket serves POST /admit, whose body is a [Pod], and GET /doctor. weft-kube creates it before it launches
+	// the router.
+	KubeSocket = "kube.sock"
 )
 
 // AdmitTimeout is how long weft-kube may take to apply the policies of a new pod.
@@ -33,7 +34,7 @@ type Pod struct {
 // Admit waits until the policies of an attached pod are in force. The runtime starts none of the pod's containers
 // before that. It returns at once on a host without weft-kube.
 func Admit(ctx context.Context, runDir string, pod Pod) error {
-	socket := filepath.Join(runDir, PolicySocket)
+	socket := filepath.Join(runDir, KubeSocket)
 	if _, err := os.Lstat(socket); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

@@ -39,6 +39,8 @@ type verdict struct {
 	Rules   string       // as written, shortened
 	Closed  string       // why everything is denied, whatever the rules say
 	Allowed []string     // the rule that allows each source, or ""
+	// Denied has the sources, by index, that the network policies of this host's pods deny.
+	Denied map[int]policyDenial `json:",omitempty"`
 }
 
 const (
@@ -56,7 +58,7 @@ func (g *Guard) HandleExplain(_ context.Context, _ peer.ID, body []byte) ([]byte
 	if len(q.Sources) > maxExplained {
 		return nil, fmt.Errorf("more than %d sources", maxExplained)
 	}
-	return json.Marshal(g.plan.Load().judge(q))
+	return json.Marshal(g.judge(g.plan.Load(), q))
 }
 
 func (p *plan) judge(q query) verdict {
@@ -96,6 +98,7 @@ type connection struct {
 	source, target string // as typed
 	port           string // PORT[/udp]
 	sources        []end
+	egress         map[int]doctor.Result // see egressProblems
 	query
 }
 
@@ -203,9 +206,10 @@ func (g *Guard) ends(p *plan, name string, find finder) (found []end, err error)
 // explainAt asks the host that owns one of the target's addresses.
 func (g *Guard) explainAt(ctx context.Context, p *plan, st *mesh.State, c connection, t end) []doctor.Result {
 	c.Target = t.addr
+	c.egress = g.egressProblems(ctx, p, st, c.query)
 	i := slices.IndexFunc(st.Hosts, func(h mesh.Host) bool { return p.owns(h.ID.String(), t.addr) })
 	if i < 0 || st.Hosts[i].Self {
-		return doctor.At(nickname(st, g.o.Self), c.results(p.judge(c.query), ""))
+		return doctor.At(nickname(st, g.o.Self), c.results(g.judge(p, c.query), ""))
 	}
 	h := st.Hosts[i]
 	if !h.Record.Has(mesh.FeatureAccess) {
@@ -271,6 +275,9 @@ func (c connection) results(v verdict, open string) (out []doctor.Result) {
 			r.Text = fmt.Sprintf("is denied: no rule matches in %q", shorten(v.Rules))
 			r.Try = fmt.Sprintf("add %s:%s to its label %s, or to its `weft attach --allow`",
 				c.ruleSource(s), c.port, attach.LabelAllow)
+		}
+		if r.OK {
+			r = c.withPolicies(r, v, i)
 		}
 		at := slices.Index(out, r)
 		if at < 0 {

@@ -39,6 +39,7 @@ type Options struct {
 	// Names returns the records of all hosts, and a channel that is closed when they change.
 	Names    func() (*dns.Table, <-chan struct{})
 	Enforced func() (host.Access, error) // reads the firewall
+	Host     func() host.Config          // as last planned, for its network policies; may be nil
 	State    func() *mesh.State
 	Call     func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error)
 	Poke     func() // requests a reconciliation
