@@ -6,12 +6,15 @@ import (
 	"fmt"
 	"io/fs"
 	"net/netip"
+	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/spf13/cobra"
 
 	"weft/api"
 	"weft/internal/cni"
+	"weft/internal/workload"
 	"weft/router/doctor"
 )
 
@@ -25,22 +28,32 @@ func newCNICmd(a *app) *cobra.Command {
 		Short: "Install or remove the CNI plugin for Kubernetes and Nomad",
 		Long: `install copies this executable to the plugin directory and writes 10-weft.conflist,
 which defines the network weft. If the portmap plugin is installed, it is chained
-for host ports. Run it again after an upgrade. The plugin needs a router on the same
-host, usually in node mode.
+for host ports. Plugins that you have added to the file stay in it. Run it again after
+an upgrade. The plugin needs a router on the same host, usually in node mode.
+
+The directories default to those of the running containerd, or else to /opt/cni/bin
+and /etc/cni/net.d.
 
 uninstall removes both files. Stop the containers that use the plugin first.`,
 		Example: `  weft cni install
   weft cni install --conf-dir /opt/cni/config   # for Nomad`,
 		Args:      args(1, 1, "install or uninstall"),
 		ValidArgs: []string{"install", "uninstall"},
-		RunE: func(cmd *cobra.Command, verb []string) (err error) {
-			switch verb[0] {
-			case "install":
-				err = a.installCNI(cmd.Context(), in)
-			case "uninstall":
-				err = in.Uninstall()
-			default:
+		RunE: func(cmd *cobra.Command, verb []string) error {
+			if !slices.Contains(cmd.ValidArgs, verb[0]) {
 				return usage(cmd, "weft cni takes install or uninstall")
+			}
+			runtime, err := cni.FindRuntime(cmd.Context())
+			if err != nil && (in.BinDir == "" || in.ConfDir == "") {
+				return &api.Error{Err: err, Tip: "try again, or give both directories with --bin-dir and --conf-dir"}
+			}
+			if in.BinDir, in.ConfDir = runtime.Dirs(in.BinDir, in.ConfDir); in.ConfDir == runtime.ConfDir {
+				in.OtherBinDirs = runtime.BinDirs
+			}
+			if verb[0] == "install" {
+				err = runtime.Within(func() error { return a.installCNI(cmd.Context(), in) })
+			} else {
+				err = runtime.Within(in.Uninstall)
 			}
 			if errors.Is(err, fs.ErrPermission) {
 				return &api.Error{Err: err, Tip: "sudo weft cni " + verb[0]}
@@ -48,8 +61,9 @@ uninstall removes both files. Stop the containers that use the plugin first.`,
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&in.BinDir, "bin-dir", cni.DefaultBinDir, "directory of CNI plugins")
-	cmd.Flags().StringVar(&in.ConfDir, "conf-dir", cni.DefaultConfDir, "directory of CNI network configurations")
+	cmd.Flags().StringVar(&in.BinDir, "bin-dir", "", "directory of CNI plugins (default: the runtime's)")
+	cmd.Flags().StringVar(&in.ConfDir, "conf-dir", "",
+		"directory of CNI network configurations (default: the runtime's)")
 	cmd.Flags().StringVar(&in.Subnet, "subnet", "", "subnet for the containers, instead of the mesh's default subnet")
 	cmd.Flags().BoolVar(&in.NoPortmap, "no-portmap", false, "do not chain the portmap plugin")
 	return a.socketFlags(a.jsonFlag(cmd))
@@ -75,14 +89,33 @@ func (a *app) installCNI(ctx context.Context, in cni.Installation) (err error) {
 
 // cniDoctorFlags adds the flags that tell `weft doctor` where to look for the CNI plugin.
 func cniDoctorFlags(cmd *cobra.Command, s *cni.Site) {
-	cmd.Flags().StringVar(&s.BinDir, "cni-bin-dir", cni.DefaultBinDir, "directory of CNI plugins")
+	cmd.Flags().StringVar(&s.BinDir, "cni-bin-dir", cni.DefaultBinDir,
+		"directory of CNI plugins, unless containerd reports it")
 	cmd.Flags().StringSliceVar(&s.ConfDirs, "cni-conf-dir", []string{cni.DefaultConfDir, cni.NomadConfDir},
 		"directories of CNI network configurations")
 }
 
-// examineCNI checks the CNI installation against the running router. It returns nothing if there is no router, which
+// examineCNI checks the CNI installation, and adds the problems that weft-kube has found in the cluster.
+func (a *app) examineCNI(ctx context.Context, s cni.Site) (found []doctor.Result) {
+	ask, cancel := context.WithTimeout(ctx, answerLimit)
+	defer cancel()
+	kube := api.NewClient(filepath.Join(a.runDir, workload.KubeSocket))
+	s.DaemonSet = kube.Do(ask, "GET", "/doctor", nil, &found) == nil
+	s.Runtime, _ = cni.FindRuntime(ctx) // without it, the flags say where to look
+	err := s.Runtime.Within(func() error {
+		found = append(found, a.examineCNIFiles(ctx, s)...)
+		return nil
+	})
+	if err != nil {
+		host, _ := os.Hostname()
+		found = append(found, doctor.Result{Host: host, Check: "cni", Text: err.Error(), Try: "run this on the host"})
+	}
+	return found
+}
+
+// examineCNIFiles compares the installation with the running router. It returns nothing if there is no router, which
 // other checks report.
-func (a *app) examineCNI(ctx context.Context, s cni.Site) []doctor.Result {
+func (a *app) examineCNIFiles(ctx context.Context, s cni.Site) []doctor.Result {
 	if !s.InUse() {
 		return nil
 	}

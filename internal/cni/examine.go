@@ -21,13 +21,15 @@ const NomadConfDir = "/opt/cni/config"
 
 // Site is what [Examine] compares the installation with.
 type Site struct {
-	Host     string
-	BinDir   string
-	ConfDirs []string
-	Program  string       // path of the current weft executable
-	RunDir   string       // of the router
-	Range    netip.Prefix // the mesh's address range; invalid if unknown
-	Node     bool         // the router is in node mode
+	Host      string
+	BinDir    string
+	ConfDirs  []string
+	Runtime   Runtime
+	DaemonSet bool         // weft-kube runs here, so the plugin must be installed for Kubernetes
+	Program   string       // path of the current weft executable; empty: do not compare it
+	RunDir    string       // of the router
+	Range     netip.Prefix // the mesh's address range; invalid if unknown
+	Node      bool         // the router is in node mode
 }
 
 const reinstall = "weft cni install"
@@ -37,7 +39,12 @@ func Examine(ctx context.Context, s Site) (results []doctor.Result) {
 	add := func(ok bool, text, try string) {
 		results = append(results, doctor.Result{Host: s.Host, Check: "cni", OK: ok, Text: text, Try: try})
 	}
-	for _, dir := range s.ConfDirs {
+	if dir := s.Runtime.ConfDir; dir != "" && s.DaemonSet && !slices.ContainsFunc(confFiles(dir), usesWeft) {
+		add(false, "no pod can start, because containerd reads "+dir+", which has no configuration for weft",
+			s.reinstallInto("WEFT_CNI_CONF_DIR", "--conf-dir", dir))
+		return results
+	}
+	for _, dir := range s.confDirs() {
 		files := confFiles(dir)
 		for i, path := range files {
 			list, err := readList(path)
@@ -50,7 +57,10 @@ func Examine(ctx context.Context, s Site) (results []doctor.Result) {
 				problem(err.Error(), "correct the file, or replace it: "+reinstall)
 				continue
 			}
-			s.examineList(ctx, list, problem)
+			s.examineList(ctx, list, dir, problem)
+			if i == 0 {
+				s.examinePodPlugins(list, dir, problem)
+			}
 			kubernetes := dir != NomadConfDir // Nomad selects a network by its name
 			switch {
 			case s.Node && i > 0 && kubernetes && before == 0:
@@ -64,19 +74,69 @@ func Examine(ctx context.Context, s Site) (results []doctor.Result) {
 			}
 		}
 	}
-	if bin := filepath.Join(s.BinDir, Type); len(results) == 0 && isExecutable(bin) {
+	if bin := findPlugin(s.binDirs(s.Runtime.ConfDir), Type); len(results) == 0 && isExecutable(bin) {
 		add(false, bin+" is installed, but no network configuration uses it",
 			reinstall+"; if the configuration is in another directory, pass --cni-conf-dir")
 	}
 	return results
 }
 
+// confDirs returns the directories that may hold configurations.
+func (s Site) confDirs() []string {
+	if s.Runtime.ConfDir == "" || slices.Contains(s.ConfDirs, s.Runtime.ConfDir) {
+		return s.ConfDirs
+	}
+	return append([]string{s.Runtime.ConfDir}, s.ConfDirs...)
+}
+
+// binDirs returns where the reader of a configuration directory looks for plugins. What the runtime reports
+// overrides s.BinDir.
+func (s Site) binDirs(confDir string) []string {
+	if confDir != "" && confDir == s.Runtime.ConfDir {
+		return s.Runtime.BinDirs
+	}
+	return []string{s.BinDir}
+}
+
+// reinstallInto returns how to install into another directory.
+func (s Site) reinstallInto(variable, flag, dir string) string {
+	if s.DaemonSet {
+		return "kubectl -n weft-system set env daemonset/weft " + variable + "=" + dir
+	}
+	return reinstall + " " + flag + " " + dir
+}
+
+func usesWeft(path string) bool {
+	l, err := readList(path)
+	return err != nil || slices.ContainsFunc(l.Plugins, isOwn)
+}
+
+// examinePodPlugins checks the reference plugins that pods need although the list does not name them.
+func (s Site) examinePodPlugins(l storedList, confDir string, problem func(text, try string)) {
+	ofRuntime, dirs := confDir == s.Runtime.ConfDir, s.binDirs(confDir)
+	try := "install the CNI reference plugins into " + dirs[0]
+	if ofRuntime && s.Runtime.NeedsLoopback && !isExecutable(findPlugin(dirs, "loopback")) {
+		problem(`no pod can start, because the plugin "loopback" is not in `+dirs[0], try)
+	}
+	if !s.DaemonSet {
+		try += ", then run: " + reinstall
+	}
+	forPods := ofRuntime || s.DaemonSet && s.Runtime.ConfDir == "" && confDir != NomadConfDir
+	if forPods && !slices.ContainsFunc(l.Plugins, isPortmap) && !isExecutable(findPlugin(dirs, "portmap")) {
+		problem(`host ports do not work, because the plugin "portmap" is not in `+dirs[0], try)
+	}
+}
+
 // storedList is a network configuration as found on disk.
 type storedList struct {
 	Version  string            `json:"cniVersion"`
-	Versions []string          `json:"cniVersions"`
+	Versions []string          `json:"cniVersions,omitempty"`
 	Name     string            `json:"name"`
 	Plugins  []json.RawMessage `json:"plugins"`
+
+	DisableCheck json.RawMessage `json:"disableCheck,omitempty"`
+	DisableGC    json.RawMessage `json:"disableGC,omitempty"`
+	OnlyInlined  json.RawMessage `json:"loadOnlyInlinedPlugins,omitempty"`
 }
 
 // readList reads a configuration list, or the configuration of a single plugin. It ignores files that it may not
@@ -111,21 +171,27 @@ func isExecutable(path string) bool {
 	return err == nil && info.Mode().IsRegular() && info.Mode()&0o111 != 0
 }
 
-func (s Site) examineList(ctx context.Context, l storedList, problem func(text, try string)) {
+func (s Site) examineList(ctx context.Context, l storedList, confDir string, problem func(text, try string)) {
 	if l.Name == "" {
 		problem("the network has no name", reinstall)
 	}
 	for _, plugin := range l.Plugins {
 		name := typeOf(plugin)
-		path := filepath.Join(s.BinDir, filepath.Base(name))
+		path := findPlugin(s.binDirs(confDir), name)
 		supported := versions
 		switch {
+		case !isExecutable(path) && name == Type && confDir == s.Runtime.ConfDir:
+			dir := filepath.Dir(path)
+			problem(fmt.Sprintf("no pod can start, because the plugin %q is not in %s, where containerd looks for it",
+				name, dir), s.reinstallInto("WEFT_CNI_BIN_DIR", "--bin-dir", dir))
+			continue
 		case !isExecutable(path):
-			problem(fmt.Sprintf("the plugin %q is not in %s", name, s.BinDir), "install it, or run: "+reinstall)
+			problem(fmt.Sprintf("the plugin %q is not in %s", name, filepath.Dir(path)),
+				"install it, or run: "+reinstall)
 			continue
 		case name == Type:
 			s.examineOwn(path, plugin, problem)
-		case name != "portmap": // run only what `weft cni install` runs
+		case name != "portmap": // diagnostics run no unknown programs
 			continue
 		default:
 			var err error
@@ -154,10 +220,10 @@ func (l storedList) latest() string {
 }
 
 func (s Site) examineOwn(path string, plugin json.RawMessage, problem func(text, try string)) {
-	installed, err := os.ReadFile(path)
-	current, cerr := os.ReadFile(s.Program)
-	if cmp.Or(err, cerr) == nil && !bytes.Equal(installed, current) {
-		problem(path+" is from another build of weft", reinstall)
+	if current, err := os.ReadFile(s.Program); err == nil {
+		if installed, err := os.ReadFile(path); err == nil && !bytes.Equal(installed, current) {
+			problem(path+" is from another build of weft", reinstall)
+		}
 	}
 	c, err := parseConfig(plugin)
 	if err != nil {
@@ -182,6 +248,6 @@ func sameDir(a, b string) bool {
 
 // InUse reports whether the host has anything for [Examine] to look at.
 func (s Site) InUse() bool {
-	return isExecutable(filepath.Join(s.BinDir, Type)) ||
-		slices.ContainsFunc(s.ConfDirs, func(dir string) bool { return len(confFiles(dir)) > 0 })
+	return s.DaemonSet || isExecutable(findPlugin(s.binDirs(s.Runtime.ConfDir), Type)) ||
+		slices.ContainsFunc(s.confDirs(), func(dir string) bool { return len(confFiles(dir)) > 0 })
 }

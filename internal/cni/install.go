@@ -29,8 +29,9 @@ const confFile = "10-weft.conflist"
 // Installation describes where and how the plugin is installed.
 type Installation struct {
 	BinDir, ConfDir string
-	RunDir          string // of the router, as the host sees it
-	Subnet          string // empty: the mesh's default subnet
+	OtherBinDirs    []string // where the runtime also looks for plugins
+	RunDir          string   // of the router, as the host sees it
+	Subnet          string   // empty: the mesh's default subnet
 	NoPortmap       bool
 }
 
@@ -40,13 +41,6 @@ func (in Installation) ConfPath() string { return filepath.Join(in.ConfDir, conf
 // BinPath returns the path of the plugin's executable.
 func (in Installation) BinPath() string { return filepath.Join(in.BinDir, Type) }
 
-type confList struct {
-	Version  string   `json:"cniVersion"`
-	Versions []string `json:"cniVersions,omitempty"`
-	Name     string   `json:"name"`
-	Plugins  []entry  `json:"plugins"`
-}
-
 type entry struct {
 	Type         string          `json:"type"`
 	Subnet       string          `json:"subnet,omitempty"`
@@ -55,7 +49,7 @@ type entry struct {
 }
 
 // Install copies the executable at program and writes the network configuration. It replaces files atomically, and
-// leaves those that are up to date.
+// leaves those that are up to date. Plugins that were added to the configuration stay in it.
 func (in Installation) Install(ctx context.Context, program string) (warnings []string, err error) {
 	own := entry{Type: Type, Subnet: in.Subnet, Capabilities: map[string]bool{"ips": true, "mac": true}}
 	if in.RunDir != workload.DefaultRunDir {
@@ -68,12 +62,7 @@ func (in Installation) Install(ctx context.Context, program string) (warnings []
 	if err != nil {
 		return nil, err
 	}
-	list := confList{Version: "1.0.0", Versions: offeredVersions, Name: Type, Plugins: []entry{own}}
-	if !in.NoPortmap {
-		if problem := list.chainPortmap(ctx, filepath.Join(in.BinDir, "portmap")); problem != "" {
-			warnings = append(warnings, problem)
-		}
-	}
+	list, warnings := in.chain(ctx, text)
 	if text, err = json.MarshalIndent(list, "", "  "); err != nil {
 		return nil, err
 	}
@@ -92,30 +81,6 @@ func (in Installation) Install(ctx context.Context, program string) (warnings []
 		warnings = append(warnings, "Kubernetes will use "+files[0]+" instead, because it sorts first: remove it")
 	}
 	return warnings, nil
-}
-
-// chainPortmap appends the portmap plugin at path, and limits the list to the versions that it supports. It
-// returns why it could not.
-func (l *confList) chainPortmap(ctx context.Context, path string) (problem string) {
-	const consequence = ", so host ports will not work: install the CNI reference plugins and run this command again"
-	if _, err := os.Stat(path); err != nil {
-		return path + " does not exist" + consequence
-	}
-	// A dynamically linked plugin runs on the host, but not in weft's image. 1.0.0 has been supported since 2021.
-	common := []string{"1.0.0"}
-	if theirs, err := pluginVersions(ctx, path); err == nil {
-		common = slices.DeleteFunc(slices.Clone(offeredVersions), func(v string) bool {
-			return !slices.Contains(theirs, v)
-		})
-	}
-	if len(common) == 0 {
-		return path + " is too old" + consequence
-	}
-	if l.Versions = common; !slices.Contains(common, l.Version) {
-		l.Version = common[0]
-	}
-	l.Plugins = append(l.Plugins, entry{Type: "portmap", Capabilities: map[string]bool{"portMappings": true}})
-	return ""
 }
 
 // pluginVersions asks a plugin which versions of the specification it supports.

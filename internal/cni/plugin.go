@@ -106,6 +106,9 @@ func add(ctx context.Context, args *skel.CmdArgs) error {
 	if err != nil {
 		return err
 	}
+	if err := c.admit(ctx, args); err != nil {
+		return err
+	}
 	for _, w := range a.Warnings {
 		fmt.Fprintln(os.Stderr, "weft: warning:", terminal.Escape(w))
 	}

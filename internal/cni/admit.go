@@ -1,0 +1,33 @@
+package cni
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/containernetworking/cni/pkg/skel"
+
+	"weft/internal/workload"
+)
+
+// admit waits until an attached pod's network policies are in force, and otherwise detaches it.
+func (c *config) admit(ctx context.Context, args *skel.CmdArgs) error {
+	var pod workload.Pod
+	fields := map[string]*string{
+		"K8S_POD_NAMESPACE": &pod.Namespace,
+		"K8S_POD_NAME":      &pod.Name,
+		"K8S_POD_UID":       &pod.UID,
+	}
+	for pair := range strings.SplitSeq(args.Args, ";") {
+		if key, value, _ := strings.Cut(pair, "="); fields[key] != nil {
+			*fields[key] = value
+		}
+	}
+	if pod.Namespace == "" || pod.Name == "" {
+		return nil
+	}
+	if err := workload.Admit(ctx, c.runDir(), pod); err != nil {
+		return errors.Join(err, c.client().Detach(ctx, keyOf(args)))
+	}
+	return nil
+}

@@ -1,0 +1,76 @@
+package cni
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"slices"
+)
+
+const portmapEntry = `{"type": "portmap", "capabilities": {"portMappings": true}}`
+
+// chain returns the configuration to install: the present one, with own as weft's entry. Other plugins stay, in
+// their order and with their settings. The list offers only the versions that all of them support.
+func (in Installation) chain(ctx context.Context, own json.RawMessage) (l storedList, warnings []string) {
+	l, err := readList(in.ConfPath())
+	if err != nil {
+		l, warnings = storedList{}, []string{fmt.Sprintf("replacing %s: %v", in.ConfPath(), err)}
+	}
+	l.Version, l.Versions, l.Name = "1.0.0", offeredVersions, Type
+	at := max(0, slices.IndexFunc(l.Plugins, isOwn))
+	l.Plugins = slices.Insert(slices.DeleteFunc(l.Plugins, isOwn), at, own)
+	if !slices.ContainsFunc(l.Plugins, isPortmap) {
+		l.Plugins = slices.Insert(l.Plugins, at+1, json.RawMessage(portmapEntry))
+	}
+	var kept []json.RawMessage
+	for _, plugin := range l.Plugins {
+		problem := ""
+		switch {
+		case isOwn(plugin):
+		case isPortmap(plugin) && in.NoPortmap:
+			continue
+		default:
+			problem = l.limitVersions(ctx, findPlugin(append([]string{in.BinDir}, in.OtherBinDirs...), typeOf(plugin)))
+		}
+		if problem != "" && isPortmap(plugin) {
+			warnings = append(warnings, problem+", so host ports will not work: "+
+				"install the CNI reference plugins and run this command again")
+			continue
+		}
+		if kept = append(kept, plugin); problem != "" {
+			warnings = append(warnings, problem+", so containers will not start: "+
+				"install it, or remove it from "+in.ConfPath())
+		}
+	}
+	l.Plugins = kept
+	return l, warnings
+}
+
+func isPortmap(plugin json.RawMessage) bool { return typeOf(plugin) == "portmap" }
+
+// findPlugin returns the path of a plugin. If no directory has it, that is the path in the first one.
+func findPlugin(dirs []string, name string) string {
+	name = filepath.Base(name)
+	at := slices.IndexFunc(dirs, func(dir string) bool { return isExecutable(filepath.Join(dir, name)) })
+	return filepath.Join(dirs[max(0, at)], name)
+}
+
+// limitVersions limits the list to the versions that the plugin at path supports. It returns why it could not.
+func (l *storedList) limitVersions(ctx context.Context, path string) (problem string) {
+	if !isExecutable(path) {
+		return path + " does not exist"
+	}
+	theirs, err := pluginVersions(ctx, path)
+	if err != nil { // a dynamically linked plugin does not run in weft's image
+		theirs = []string{l.Version}
+	}
+	common := slices.DeleteFunc(slices.Clone(l.Versions), func(v string) bool { return !slices.Contains(theirs, v) })
+	if len(common) == 0 {
+		return path + " is too old"
+	}
+	if l.Versions = common; !slices.Contains(common, l.Version) {
+		l.Version = common[len(common)-1]
+	}
+	return ""
+}

@@ -1,0 +1,206 @@
+package cni
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"runtime"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// runtimeSockets are the CRI sockets of containerd in k3s and RKE2, k0s, MicroK8s, and everywhere else. The last one
+// may belong to an idle installation beside the others.
+var runtimeSockets = []string{
+	"/run/k3s/containerd/containerd.sock",
+	"/run/k0s/containerd.sock",
+	"/var/snap/microk8s/common/run/containerd.sock",
+	"/run/containerd/containerd.sock",
+}
+
+const (
+	statusTimeout = 5 * time.Second
+	maxStatus     = 4 << 20
+)
+
+// Runtime holds the CNI settings of the host's containerd. The zero value means that there is none.
+type Runtime struct {
+	BinDirs []string
+	ConfDir string
+	// NeedsLoopback is set if it runs the loopback plugin for every pod.
+	NeedsLoopback bool
+	root          string // of its file system, as this process sees it; empty if it is the same
+}
+
+// FindRuntime asks the running containerd for its settings, because their defaults differ between distributions.
+// It returns an error only if one is running but does not answer.
+func FindRuntime(ctx context.Context) (Runtime, error) { return findRuntime(ctx, runtimeSockets) }
+
+func findRuntime(ctx context.Context, sockets []string) (Runtime, error) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	for _, socket := range sockets {
+		conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
+		if err != nil {
+			continue
+		}
+		r, err := askRuntime(ctx, conn.(*net.UnixConn))
+		if err != nil {
+			return Runtime{}, fmt.Errorf("ask containerd at %s for its CNI directories: %w", socket, err)
+		}
+		if r.ConfDir != "" {
+			return r, nil
+		}
+	}
+	return Runtime{}, nil
+}
+
+// askRuntime calls Status of the Container Runtime Interface. One gRPC call needs no more than HTTP/2.
+func askRuntime(ctx context.Context, conn *net.UnixConn) (r Runtime, err error) {
+	defer conn.Close()
+	root := rootOfPeer(conn)
+	transport := &http.Transport{
+		DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil },
+		Protocols:   new(http.Protocols),
+	}
+	transport.Protocols.SetUnencryptedHTTP2(true)
+	verbose := []byte{0, 0, 0, 0, 2, 1 << 3, 1} // an uncompressed message of 2 bytes, whose field 1 is true
+	req, err := http.NewRequestWithContext(ctx, "POST", "http://localhost/runtime.v1.RuntimeService/Status",
+		bytes.NewReader(verbose))
+	if err != nil {
+		return r, err
+	}
+	req.Header = http.Header{"Content-Type": {"application/grpc"}, "Te": {"trailers"}}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return r, err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxStatus))
+	const unimplemented = "12" // Docker's containerd has CRI disabled
+	switch status := cmp.Or(resp.Header.Get("Grpc-Status"), resp.Trailer.Get("Grpc-Status")); {
+	case err != nil, status == unimplemented:
+		return r, err
+	case status != "0" || len(body) < 5:
+		message := cmp.Or(resp.Header.Get("Grpc-Message"), resp.Trailer.Get("Grpc-Message"))
+		return r, fmt.Errorf("gRPC status %q: %q", status, message)
+	}
+	r = parseStatus(body[5:])
+	r.root = root
+	return r, nil
+}
+
+// parseStatus reads the map of JSON documents in field 2 of a StatusResponse.
+func parseStatus(message []byte) Runtime {
+	info := map[string][]byte{}
+	for _, entry := range protoFields(message, 2) {
+		if key, value := protoFields(entry, 1), protoFields(entry, 2); len(key) == 1 && len(value) == 1 {
+			info[string(key[0])] = value[0]
+		}
+	}
+	var dirs struct {
+		PluginDirs    []string
+		PluginConfDir string
+	}
+	var config struct {
+		CNI struct{ UseInternalLoopback bool }
+	}
+	if json.Unmarshal(info["cniconfig"], &dirs) != nil || len(dirs.PluginDirs) == 0 || dirs.PluginConfDir == "" {
+		return Runtime{}
+	}
+	_ = json.Unmarshal(info["config"], &config) // the default is right for releases without the setting
+	return Runtime{
+		BinDirs:       dirs.PluginDirs,
+		ConfDir:       filepath.Clean(dirs.PluginConfDir),
+		NeedsLoopback: !config.CNI.UseInternalLoopback,
+	}
+}
+
+// protoFields returns the values of a length-delimited field of a protocol buffer. It stops at malformed data.
+func protoFields(b []byte, field uint64) (values [][]byte) {
+	const varint, delimited = 0, 2
+	for {
+		tag, n := binary.Uvarint(b)
+		if n <= 0 {
+			return values
+		}
+		size, m := binary.Uvarint(b[n:])
+		if m <= 0 {
+			return values
+		}
+		switch b = b[n+m:]; {
+		case tag&7 == varint:
+		case tag&7 != delimited || size > uint64(len(b)):
+			return values
+		case tag>>3 == field:
+			values = append(values, b[:size])
+			fallthrough
+		default:
+			b = b[size:]
+		}
+	}
+}
+
+// rootOfPeer returns the root directory of the process behind a socket, or "" if it is ours or out of sight.
+func rootOfPeer(conn *net.UnixConn) (root string) {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return ""
+	}
+	_ = raw.Control(func(fd uintptr) {
+		if peer, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
+			root = fmt.Sprintf("/proc/%d/root", peer.Pid)
+		}
+	})
+	if _, err := os.Stat(root); err != nil || sameDir(root, "/") {
+		return ""
+	}
+	return root
+}
+
+// Within runs f in the runtime's file system, so that weft's pod needs no mount for each distribution's directories.
+// Absolute symbolic links, which k3s uses for its plugins, resolve as they do on the host. f must not rely on other
+// goroutines to open files.
+func (r Runtime) Within(f func() error) error {
+	if r.root == "" {
+		return f()
+	}
+	done := make(chan error, 1)
+	go func() {
+		runtime.LockOSThread()              // it stays locked, so that the thread exits with the goroutine
+		if unix.Gettid() == unix.Getpid() { // the main thread cannot exit, so occupy it and use another
+			defer runtime.UnlockOSThread()
+			done <- r.Within(f)
+			return
+		}
+		err := unix.Unshare(unix.CLONE_FS)
+		if err == nil {
+			err = errors.Join(unix.Chroot(r.root), unix.Chdir("/"))
+		}
+		if err != nil {
+			done <- fmt.Errorf("enter containerd's file system at %s: %w", r.root, err)
+			return
+		}
+		done <- f()
+	}()
+	return <-done
+}
+
+// Dirs returns the directories to install into: the given ones, or else the runtime's, or else the defaults. Another
+// configuration directory than the runtime's means that the installation is for another program, such as Nomad.
+func (r Runtime) Dirs(binDir, confDir string) (bin, conf string) {
+	if r.ConfDir == "" || confDir != "" && filepath.Clean(confDir) != r.ConfDir {
+		return cmp.Or(binDir, DefaultBinDir), cmp.Or(confDir, DefaultConfDir)
+	}
+	return cmp.Or(binDir, r.BinDirs[0]), r.ConfDir
+}
