@@ -35,6 +35,15 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list]
+  - apiGroups: [""]
+    resources: [namespaces, pods]
+    verbs: [list, watch]
+  - apiGroups: [networking.k8s.io]
+    resources: [networkpolicies]
+    verbs: [list, watch]
+  - apiGroups: [networking.k8s.io]
+    resources: [servicecidrs]
+    verbs: [list]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -102,7 +111,7 @@ spec:
       tolerations:
         - operator: Exists
       hostNetwork: true
-      hostPID: true # some runtimes identify a network namespace by a process ID
+      hostPID: true # for namespaces that a runtime identifies by process ID, and for containerd's directories
       dnsPolicy: Default
       enableServiceLinks: false
       containers:
@@ -111,6 +120,8 @@ spec:
           imagePullPolicy: IfNotPresent
           command: [/weft-kube]
           env: # add any flag of `weft launch` as a variable, such as WEFT_IPALLOC_RANGE
+            - name: WEFT_NO_PORT_MAPPING # "false" asks the LAN's gateway to forward weft's port (NAT-PMP, UPnP)
+              value: "true"
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: POD_NAMESPACE
@@ -146,7 +157,7 @@ spec:
           hostPath: {path: /run}
         - name: netns
           hostPath: {path: /run/netns, type: DirectoryOrCreate}
-        - name: cni-bin
+        - name: cni-bin # these two are for runtimes other than containerd
           hostPath: {path: /opt/cni/bin, type: DirectoryOrCreate}
         - name: cni-conf
           hostPath: {path: /etc/cni/net.d, type: DirectoryOrCreate}

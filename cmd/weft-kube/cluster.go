@@ -1,10 +1,14 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"io"
 	"net/netip"
+	"net/url"
 	"os"
 	"strings"
 	"time"
@@ -30,6 +34,7 @@ const (
 // the generated clientset would double the size of the image.
 type cluster struct {
 	client                 *rest.RESTClient
+	streams                *rest.RESTClient // without a timeout, for watches
 	namespace, pod, podUID string
 }
 
@@ -48,12 +53,14 @@ func newClusterFor(config *rest.Config, getenv func(string) string) (*cluster, e
 	config.APIPath, config.GroupVersion = "/api", &core
 	config.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
 	config.UserAgent = "weft-kube"
+	config.QPS, config.Burst = 50, 100 // each new pod waits for a request
+	streams, streamsErr := rest.RESTClientFor(config)
 	config.Timeout = 15 * time.Second
 	client, err := rest.RESTClientFor(config)
-	if err != nil {
+	if err := cmp.Or(err, streamsErr); err != nil {
 		return nil, fmt.Errorf("create the Kubernetes client: %w", err)
 	}
-	return &cluster{client, getenv("POD_NAMESPACE"), getenv("POD_NAME"), getenv("POD_UID")}, nil
+	return &cluster{client, streams, getenv("POD_NAMESPACE"), getenv("POD_NAME"), getenv("POD_UID")}, nil
 }
 
 // call sends a request, with in as its body and the response decoded into out, unless they are nil.
@@ -75,11 +82,30 @@ func call(ctx context.Context, what string, r *rest.Request, in, out any) error 
 	case apierrors.IsConflict(err):
 		return kube.ErrConflict
 	case apierrors.IsNotFound(err), apierrors.IsForbidden(err):
-		return fmt.Errorf("%s: %w; apply weft's manifest again", what, err)
+		return fmt.Errorf("%s: %w; %w", what, err, kube.ErrForbidden)
 	case err != nil:
 		return fmt.Errorf("%s: %w", what, err)
 	}
 	return nil
+}
+
+// get implements [kube.Getter].
+func (c *cluster) get(ctx context.Context, path string, query url.Values) (io.ReadCloser, error) {
+	r := c.streams.Get().AbsPath(path)
+	for name := range query {
+		r = r.Param(name, query.Get(name))
+	}
+	body, err := r.Stream(ctx)
+	switch failed, isURL := errors.AsType[*url.Error](err); {
+	case apierrors.IsForbidden(err):
+		err = fmt.Errorf("%w; %w", err, kube.ErrForbidden)
+	case apierrors.IsResourceExpired(err), apierrors.IsGone(err),
+		apierrors.HasStatusCause(err, metav1.CauseTypeResourceVersionTooLarge): // after a restore of etcd
+		err = fmt.Errorf("%w: %w", kube.ErrGone, err)
+	case isURL:
+		err = failed.Err // the URL would make each repetition a new message
+	}
+	return body, err
 }
 
 type nodeObject struct {
@@ -183,6 +209,39 @@ func (c *cluster) PatchRoster(ctx context.Context, entries kube.Roster) error {
 	}
 	r := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("configmaps").Name(rosterName)
 	return call(ctx, "update the ConfigMap", r, map[string]any{"data": data}, nil)
+}
+
+// policyAnnotation marks the roster of an installation that enforces network policies by default.
+const policyAnnotation = "weft/network-policy"
+
+func (c *cluster) EnforcesPolicy(ctx context.Context) (bool, error) {
+	var o struct{ Metadata metav1.ObjectMeta }
+	r := c.client.Get().Namespace(c.namespace).Resource("configmaps").Name(rosterName)
+	err := call(ctx, "read the ConfigMap", r, nil, &o)
+	return o.Metadata.Annotations[policyAnnotation] == "enforce", err
+}
+
+func (c *cluster) SetEnforcesPolicy(ctx context.Context) error {
+	patch := map[string]any{"metadata": map[string]any{"annotations": map[string]string{policyAnnotation: "enforce"}}}
+	r := c.client.Patch(types.MergePatchType).Namespace(c.namespace).Resource("configmaps").Name(rosterName)
+	return call(ctx, "update the ConfigMap", r, patch, nil)
+}
+
+func (c *cluster) ServiceRanges(ctx context.Context) ([]netip.Prefix, error) {
+	var list struct {
+		Items []struct {
+			Spec struct{ CIDRs []netip.Prefix }
+		}
+	}
+	r := c.client.Get().AbsPath("/apis/networking.k8s.io/v1/servicecidrs")
+	if err := call(ctx, "list ServiceCIDRs", r, nil, &list); err != nil && !errors.Is(err, kube.ErrForbidden) {
+		return nil, err
+	}
+	ranges := []netip.Prefix{}
+	for _, o := range list.Items {
+		ranges = append(ranges, o.Spec.CIDRs...)
+	}
+	return ranges, nil
 }
 
 func (c *cluster) Warn(ctx context.Context, reason, message string) error {

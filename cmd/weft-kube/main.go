@@ -1,6 +1,7 @@
 // Command weft-kube is the main process of weft's DaemonSet (packaging/kubernetes.yaml). It launches the router with
-// the cluster's token, installs the CNI plugin, serves the readiness probe, and restarts the router after a crash.
-// Package kube makes the decisions. It is a separate binary so that weft does not link client-go.
+// the cluster's token, installs the CNI plugin, compiles network policies, serves the readiness probe, and restarts
+// the router after a crash. Package kube makes the decisions. It is a separate binary so that weft does not link
+// client-go.
 //
 // It takes no arguments. The pod's WEFT_ variables configure the router, as they do for `weft launch`.
 package main
@@ -58,9 +59,11 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if o.Cluster, err = newCluster(); err != nil {
+	c, err := newCluster()
+	if err != nil {
 		return err
 	}
+	o.Cluster, o.Get = c, c.get
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("locate the weft executable: %w", err)
@@ -68,10 +71,23 @@ func run(ctx context.Context) error {
 	s := &supervisor{
 		weft:     filepath.Join(filepath.Dir(self), "weft"),
 		stateDir: cmp.Or(os.Getenv("WEFT_STATE_DIR"), defaultStateDir),
+		runDir:   o.RunDir,
+		binDir:   os.Getenv("WEFT_CNI_BIN_DIR"),
+		confDir:  os.Getenv("WEFT_CNI_CONF_DIR"),
+		prepared: make(chan struct{}),
 	}
-	o.Router = api.NewClient(filepath.Join(cmp.Or(os.Getenv("WEFT_RUN_DIR"), defaultRunDir), "weft.sock")).Do
-	o.InstallCNI = s.installCNI
+	o.Router = api.NewClient(filepath.Join(o.RunDir, "weft.sock")).Do
+	o.InstallCNI, o.ExamineCNI, o.ProxyConfig = s.installCNI, s.examineCNI, proxyConfig
 	o.Log = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("component", "kube")
+	o.Reporter = kube.NewReporter(o.Node, o.Cluster, o.Log)
+	enforcer := kube.NewEnforcer(o)
+	if err := serveSocket(ctx, o, enforcer); err != nil {
+		return err
+	}
+	go func() {
+		<-s.prepared
+		enforcer.Run(ctx)
+	}()
 
 	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", probeAddr)
 	if err != nil {
@@ -85,7 +101,19 @@ func run(ctx context.Context) error {
 
 // readOptions reads the settings that the agent needs from the environment.
 func readOptions(getenv func(string) string) (kube.Options, error) {
-	o := kube.Options{Node: getenv("NODE_NAME")}
+	o := kube.Options{
+		Node:   getenv("NODE_NAME"),
+		Policy: getenv(kube.PolicySetting),
+		RunDir: cmp.Or(getenv("WEFT_RUN_DIR"), defaultRunDir),
+	}
+	if o.Policy != "" && o.Policy != "enforce" && o.Policy != "off" {
+		return o, fmt.Errorf("%s is %q: set it to enforce or off", kube.PolicySetting, o.Policy)
+	}
+	for _, name := range []string{"WEFT_CNI_BIN_DIR", "WEFT_CNI_CONF_DIR"} {
+		if dir := getenv(name); dir != "" && !filepath.IsAbs(dir) {
+			return o, fmt.Errorf("%s is %q: set it to an absolute path on the node", name, dir)
+		}
+	}
 	if o.Node == "" {
 		return o, errors.New("NODE_NAME is not set: weft-kube runs only in weft's DaemonSet, see docs/kubernetes.md")
 	}

@@ -25,11 +25,13 @@ func TestDefaultsMatchTheRouter(t *testing.T) {
 
 func TestRejectedSettings(t *testing.T) {
 	for name, value := range map[string]string{
-		"NODE_NAME":          "",
-		"WEFT_PEERS":         "host1",
-		"WEFT_PASSWORD":      "hunter2",
-		"WEFT_PORT":          "70000",
-		"WEFT_IPALLOC_RANGE": "10.0.0.0",
+		"NODE_NAME":           "",
+		"WEFT_PEERS":          "host1",
+		"WEFT_PASSWORD":       "hunter2",
+		"WEFT_NETWORK_POLICY": "true",
+		"WEFT_CNI_BIN_DIR":    "bin",
+		"WEFT_PORT":           "70000",
+		"WEFT_IPALLOC_RANGE":  "10.0.0.0",
 	} {
 		env := map[string]string{"NODE_NAME": "n1"}
 		env[name] = value

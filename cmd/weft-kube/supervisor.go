@@ -21,9 +21,12 @@ const restartDelay = time.Second
 // supervisor runs the router as a child process. The userspace WireGuard device dies with the container, so a crashed
 // router is restarted here and not by the kubelet.
 type supervisor struct {
-	weft     string // path of the executable
-	stateDir string
-	agent    atomic.Pointer[kube.Agent] // of the running router; nil between launches
+	weft            string // path of the executable
+	stateDir        string
+	runDir          string
+	binDir, confDir string                     // for the CNI plugin; empty: the runtime's
+	prepared        chan struct{}              // closed when the first launch has its token
+	agent           atomic.Pointer[kube.Agent] // of the running router; nil between launches
 }
 
 // run launches the router until ctx is done. A launch that never becomes ready is an error, so that Kubernetes
@@ -59,6 +62,11 @@ func (s *supervisor) launch(ctx context.Context, agent *kube.Agent) error {
 	if err != nil {
 		return err
 	}
+	select {
+	case <-s.prepared:
+	default:
+		close(s.prepared)
+	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	router := s.command(ctx, "launch", "--foreground", "--node")
@@ -80,10 +88,6 @@ func (s *supervisor) launch(ctx context.Context, agent *kube.Agent) error {
 	cancel(agent.Run(ctx))
 	<-exited
 	return context.Cause(ctx)
-}
-
-func (s *supervisor) installCNI(ctx context.Context) error {
-	return s.command(ctx, "cni", "install").Run()
 }
 
 // command prepares a weft command that writes to the pod's log, and gets SIGTERM when ctx is done.

@@ -12,6 +12,7 @@ import (
 
 	"weft/api"
 	"weft/mesh/secret"
+	"weft/router/doctor"
 	"weft/router/report"
 )
 
@@ -29,18 +30,26 @@ var (
 	errNewToken  = errors.New("the token in the Secret has changed: restarting to join with it")
 )
 
-// Options configures an [Agent]. All fields are required.
+// Options configures an [Agent] and an [Enforcer]. All fields are required.
 type Options struct {
 	Node      string       // this node's name
 	Port      uint16       // the routers' port
 	Range     netip.Prefix // the address range of a mesh that this node creates
 	APIServer netip.Addr   // the API server's ClusterIP, which no range may contain; zero if unknown
+	Policy    string       // the value of [PolicySetting], which may be empty
+	RunDir    string       // of the router
 	Cluster   Cluster
+	Get       Getter
+	Reporter  *Reporter
 	// Router calls the local router's API, like api.Client.Do.
 	Router func(ctx context.Context, method, path string, in, out any) error
 	// InstallCNI installs the CNI plugin, after which the kubelet starts pods.
 	InstallCNI func(ctx context.Context) error
-	Log        *slog.Logger
+	// ExamineCNI checks that installation against the container runtime.
+	ExamineCNI func(ctx context.Context, meshRange netip.Prefix) []doctor.Result
+	// ProxyConfig returns the response of the local kube-proxy's /configz.
+	ProxyConfig func(ctx context.Context) ([]byte, error)
+	Log         *slog.Logger
 }
 
 // Agent manages one launch of a node's router: call Prepare, launch the router, then call Run.
@@ -52,12 +61,15 @@ type Agent struct {
 	targets   []string // the addresses of other nodes that the router was given
 	roster    Roster   // as of the last change of targets
 	installed bool
+	marked    bool // SetEnforcesPolicy has succeeded
 	lastError string
-	warned    map[string]time.Time // by message
+
+	cniProblems []doctor.Result // as of the last installation
+	services    []netip.Prefix  // the Service ranges; nil until they have been read
 }
 
 // New returns an agent.
-func New(o Options) *Agent { return &Agent{o: o, warned: map[string]time.Time{}} }
+func New(o Options) *Agent { return &Agent{o: o} }
 
 // Ready reports whether the router is in the cluster's mesh and the CNI plugin is installed. It does not depend on
 // the API server.
@@ -100,11 +112,10 @@ func (a *Agent) reconcile(ctx context.Context) error {
 		a.ready.Store(false)
 		return errors.Join(errNotJoined, a.helpJoin(ctx, r))
 	}
-	if meshRange, err := netip.ParsePrefix(r.IPAM.Range); err == nil {
-		if err := a.checkRange(meshRange); err != nil {
-			a.warn(ctx, "RangeOverlap", err.Error())
-			return nil
-		}
+	meshRange, _ := netip.ParsePrefix(r.IPAM.Range) // an invalid one overlaps nothing
+	if meshRange.Contains(a.o.APIServer) {          // a smaller overlap must not stop a cluster that has worked with it
+		_ = a.checkRange(ctx, meshRange) // it reports the problem
+		return nil
 	}
 	published := a.publishToken(ctx)
 	if other, ok := errors.AsType[*otherMeshError](published); ok {
@@ -112,13 +123,9 @@ func (a *Agent) reconcile(ctx context.Context) error {
 		a.warn(ctx, "OtherMesh", other.Error())
 		return nil
 	}
-	if !a.installed {
-		if err := a.o.InstallCNI(ctx); err != nil {
-			return fmt.Errorf("install the CNI plugin: %w", err)
-		}
-		a.installed = true
+	if err := a.checkCNI(ctx, meshRange); err != nil {
+		return err
 	}
-	a.ready.Store(true)
 	if published != nil {
 		return published
 	}
@@ -126,6 +133,8 @@ func (a *Agent) reconcile(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	_ = a.checkRange(ctx, meshRange) // it reports the problem
+	a.checkProxy(ctx, meshRange)
 	return errors.Join(a.findPeers(ctx, r, roster), a.reclaim(ctx, r, roster))
 }
 
@@ -143,15 +152,6 @@ func (a *Agent) helpJoin(ctx context.Context, r report.Report) error {
 		return err
 	}
 	return a.findPeers(ctx, r, roster)
-}
-
-// checkRange rejects a range that contains Services, whose addresses pods would also get.
-func (a *Agent) checkRange(p netip.Prefix) error {
-	if !p.Contains(a.o.APIServer) {
-		return nil
-	}
-	return fmt.Errorf("the mesh's range %v overlaps the cluster's Service range, which contains %v: "+
-		"create the mesh with another WEFT_IPALLOC_RANGE", p, a.o.APIServer)
 }
 
 // register adds this node's peer ID to the roster, and returns the roster.
@@ -176,25 +176,8 @@ func (a *Agent) logOnce(ctx context.Context, err error) {
 	}
 }
 
-// repeatWarning is shorter than the hour for which Kubernetes keeps an Event.
-const repeatWarning = 30 * time.Minute
-
-// warn reports a problem that needs an operator, in the log and as an Event.
 func (a *Agent) warn(ctx context.Context, reason, message string) {
-	for old, at := range a.warned {
-		if time.Since(at) >= repeatWarning {
-			delete(a.warned, old)
-		}
-	}
-	if _, recent := a.warned[message]; recent {
-		return
-	}
-	a.o.Log.Error(message, "reason", reason)
-	if err := a.o.Cluster.Warn(ctx, reason, message); err != nil {
-		a.logOnce(ctx, err)
-		return
-	}
-	a.warned[message] = time.Now()
+	a.o.Reporter.warn(ctx, reason, message)
 }
 
 func sleep(ctx context.Context, d time.Duration) error {

@@ -61,6 +61,12 @@ func (a *Agent) firstToken(ctx context.Context, waited time.Duration) (string, e
 	if err != nil {
 		return "", err
 	}
+	if !roster.hasMembers() && !a.marked { // a new installation: no pod has relied on policies being ignored
+		if err := a.o.Cluster.SetEnforcesPolicy(ctx); err != nil {
+			return "", err
+		}
+		a.marked = true
+	}
 	if s.Token != "" {
 		return a.joinToken(s, roster, nodes)
 	}
@@ -69,7 +75,7 @@ func (a *Agent) firstToken(ctx context.Context, waited time.Duration) (string, e
 			return "", err
 		}
 	}
-	if err := errors.Join(a.checkRange(a.o.Range), mayCreate(a.o.Node, s, roster, nodes, waited)); err != nil {
+	if err := errors.Join(a.checkRange(ctx, a.o.Range), mayCreate(a.o.Node, s, roster, nodes, waited)); err != nil {
 		return "", err
 	}
 	s.Creator = a.o.Node

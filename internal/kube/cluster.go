@@ -1,13 +1,15 @@
 // Package kube keeps the routers of a Kubernetes cluster in one mesh. On each node, an [Agent] decides how the router
-// is launched, points it at other nodes, and reclaims the addresses of deleted nodes. It does not talk to the API
-// server or start processes itself: cmd/weft-kube does both.
+// is launched, points it at other nodes, and reclaims the addresses of deleted nodes. An [Enforcer] applies the
+// cluster's network policies. The package does not talk to the API server or start processes itself: cmd/weft-kube
+// does both.
 //
 // The agents share two objects:
 //
 //   - A [Secret] with the mesh's join token. While it is empty, a compare-and-swap elects the one node that may
 //     create the mesh. All other nodes are launched with a token and no peer list, so they cannot create one.
 //   - A ConfigMap, the [Roster], which records each node's peer IDs. It tells a deleted node from a host that never
-//     was one, such as a Docker host in the same mesh.
+//     was one, such as a Docker host in the same mesh. An annotation on it marks an installation that enforces
+//     network policies by default.
 //
 // Both formats are stable, because agents of different releases share them during a rollout. An Agent starts no
 // goroutines, and only [Agent.Ready] may be called concurrently with its other methods.
@@ -21,8 +23,14 @@ import (
 	"time"
 )
 
-// ErrConflict means that the Secret has changed since it was read.
-var ErrConflict = errors.New("another node changed the Secret")
+var (
+	// ErrConflict means that the Secret has changed since it was read.
+	ErrConflict = errors.New("another node changed the Secret")
+	// ErrForbidden means that the pod's service account lacks a permission, or that one of weft's objects is missing.
+	ErrForbidden = errors.New("apply weft's manifest again")
+	// ErrGone means that a resource version is too old to watch from.
+	ErrGone = errors.New("the resource version has expired")
+)
 
 // Cluster is the Kubernetes API server. Reads are consistent, not cached.
 type Cluster interface {
@@ -33,6 +41,11 @@ type Cluster interface {
 	Roster(ctx context.Context) (Roster, error)
 	// PatchRoster replaces the given entries, and deletes those that are nil.
 	PatchRoster(ctx context.Context, entries Roster) error
+	// EnforcesPolicy reports whether SetEnforcesPolicy has been called in this installation.
+	EnforcesPolicy(ctx context.Context) (bool, error)
+	SetEnforcesPolicy(ctx context.Context) error
+	// ServiceRanges returns the ranges of ClusterIPs. The result is empty, but not nil, if the cluster has no such API.
+	ServiceRanges(ctx context.Context) ([]netip.Prefix, error)
 	// Warn records a warning Event on this pod.
 	Warn(ctx context.Context, reason, message string) error
 }

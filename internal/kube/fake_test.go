@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"weft/mesh/secret"
+	"weft/router/doctor"
 	"weft/router/report"
 )
 
@@ -31,6 +32,8 @@ type fakeCluster struct {
 	roster    Roster
 	events    []string
 	nodeLists int
+	enforces  bool
+	services  []netip.Prefix
 }
 
 // newFakeCluster returns a cluster with the active nodes n1, n2, … at 192.0.2.1, 192.0.2.2, …
@@ -99,6 +102,20 @@ func (c *fakeCluster) PatchRoster(ctx context.Context, entries Roster) error {
 			}
 		}
 	})
+}
+
+func (c *fakeCluster) EnforcesPolicy(ctx context.Context) (enforces bool, err error) {
+	err = c.request(ctx, func() { enforces = c.enforces })
+	return enforces, err
+}
+
+func (c *fakeCluster) SetEnforcesPolicy(ctx context.Context) error {
+	return c.request(ctx, func() { c.enforces = true })
+}
+
+func (c *fakeCluster) ServiceRanges(ctx context.Context) (ranges []netip.Prefix, err error) {
+	err = c.request(ctx, func() { ranges = append([]netip.Prefix{}, c.services...) })
+	return ranges, err
 }
 
 func (c *fakeCluster) Warn(ctx context.Context, reason, message string) error {
@@ -183,15 +200,19 @@ func (l tokenLeak) Write(b []byte) (int, error) {
 }
 
 func newAgent(t *testing.T, node string, c *fakeCluster, r *fakeRouter) *Agent {
+	log := slog.New(slog.NewTextHandler(tokenLeak{t}, nil))
 	return New(Options{
-		Node:       node,
-		Port:       6783,
-		Range:      netip.MustParsePrefix("10.32.0.0/12"),
-		APIServer:  netip.MustParseAddr("10.96.0.1"),
-		Cluster:    c,
-		Router:     r.do,
-		InstallCNI: func(context.Context) error { r.installed = true; return nil },
-		Log:        slog.New(slog.NewTextHandler(tokenLeak{t}, nil)),
+		Node:        node,
+		Port:        6783,
+		Range:       netip.MustParsePrefix("10.32.0.0/12"),
+		APIServer:   netip.MustParseAddr("10.96.0.1"),
+		Cluster:     c,
+		Router:      r.do,
+		InstallCNI:  func(context.Context) error { r.installed = true; return nil },
+		ExamineCNI:  func(context.Context, netip.Prefix) []doctor.Result { return nil },
+		ProxyConfig: func(context.Context) ([]byte, error) { return nil, errors.New("connection refused") },
+		Reporter:    NewReporter(node, c, log),
+		Log:         log,
 	})
 }
 

@@ -17,9 +17,10 @@ import (
 // ours says what each package may import of ours, its tests included ("" in
 // front of the slash: without "weft/"). A package that is not here fails.
 var ours = map[string][]string{
-	"cmd/weft":      {"*"},
-	"cmd/weft-kube": {"api", "internal/kube"},
-	"internal/kube": {"api", "mesh/secret", "router/report"},
+	"cmd/weft":             {"*"},
+	"cmd/weft-kube":        {"api", "internal/cni", "internal/workload", "router/doctor", "internal/kube"},
+	"internal/kube/netpol": {"host"},
+	"internal/kube":        {"api", "internal/kube/netpol", "internal/workload", "router/doctor", "mesh/secret", "router/report"},
 	"router": {"router/internal/directory", "api", "dns", "docker", "docker/plugin", "docker/proxy", "host", "ipam", "mesh", "mesh/secret", "peer", "internal/overload", "internal/portmap", "internal/statedb", "internal/textinput", "internal/wait",
 		"router/attach", "router/doctor", "router/expose", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/networks", "router/internal/replicated", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
 	// These do not know each other: the router hands them what they need.
@@ -91,6 +92,7 @@ var ours = map[string][]string{
 
 // inTests adds what test files alone may import.
 var inTests = map[string][]string{
+	"internal/kube":             {"host"},
 	"router/internal/catalog":   {"dns"},
 	"cmd/weft-kube":             {"router"},
 	"mesh":                      {"internal/dev/overloadtest", "internal/dev/simnet"},
@@ -208,8 +210,8 @@ func TestOneDoorPerDependency(t *testing.T) {
 func TestServersAreTheAPIs(t *testing.T) {
 	for _, p := range packages(t) {
 		name := strings.TrimPrefix(p.ImportPath, "weft/")
-		if slices.Contains(p.Imports, "net/http") && !slices.Contains([]string{"api", "cmd/weft", "cmd/weft-kube", "docker", "docker/plugin", "docker/proxy", "internal/portmap", "router/internal/health", "router/internal/catalog"}, name) {
-			t.Errorf("%s imports net/http, whose door is api (docker has a client, docker/plugin what the engine calls, docker/proxy what its users call, internal/portmap asks home routers, router/internal/health probes servers, router/internal/catalog speaks Consul's API, cmd/weft-kube a readiness probe, cmd/weft the tiny responder of the demo)", name)
+		if slices.Contains(p.Imports, "net/http") && !slices.Contains([]string{"api", "cmd/weft", "cmd/weft-kube", "docker", "docker/plugin", "docker/proxy", "internal/cni", "internal/portmap", "router/internal/health", "router/internal/catalog"}, name) {
+			t.Errorf("%s imports net/http, whose door is api (docker has a client, docker/plugin what the engine calls, docker/proxy what its users call, internal/cni asks containerd for its directories, internal/portmap asks home routers, router/internal/health probes servers, router/internal/catalog speaks Consul's API, cmd/weft-kube a readiness probe, cmd/weft the tiny responder of the demo)", name)
 		}
 	}
 }

@@ -20,6 +20,9 @@ type Meta struct {
 // Key returns NAMESPACE/NAME, or /NAME for a Namespace.
 func (m Meta) Key() string { return m.Namespace + "/" + m.Name }
 
+// Metadata returns m. It gives access to the metadata of any object.
+func (m *Meta) Metadata() *Meta { return m }
+
 // Namespace is a Kubernetes Namespace.
 type Namespace struct {
 	Meta `json:"metadata"`

@@ -1,0 +1,108 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"weft/api"
+	"weft/internal/cni"
+	"weft/internal/kube"
+	"weft/internal/workload"
+	"weft/router/doctor"
+)
+
+// serveSocket serves the CNI plugin and `weft doctor` until the process exits. The socket is left behind, so that
+// the plugin admits no pod while weft-kube is down.
+func serveSocket(ctx context.Context, o kube.Options, enforcer *kube.Enforcer) error {
+	admit := func(ctx context.Context, r *api.Request) (any, error) {
+		var pod workload.Pod
+		if err := r.JSON(&pod); err != nil {
+			return nil, err
+		}
+		return nil, enforcer.Admit(ctx, pod)
+	}
+	problems := func(context.Context, *api.Request) (any, error) { return o.Reporter.Problems(), nil }
+	server, err := api.New(api.Options{
+		Socket: filepath.Join(o.RunDir, workload.KubeSocket),
+		Routes: []api.Route{
+			{Method: "POST", Path: "/admit", Handle: admit},
+			{Method: "GET", Path: "/doctor", Handle: problems},
+		},
+	})
+	if err := cmp.Or(err, os.MkdirAll(o.RunDir, 0o700)); err != nil {
+		return err
+	}
+	failed := make(chan error, 1)
+	go func() { failed <- server.Run(context.WithoutCancel(ctx)) }()
+	select {
+	case err := <-failed:
+		return err
+	case <-server.Ready():
+		return nil
+	}
+}
+
+func (s *supervisor) installCNI(ctx context.Context) error {
+	cmd := s.command(ctx, "cni", "install")
+	for flag, dir := range map[string]string{"--bin-dir": s.binDir, "--conf-dir": s.confDir} {
+		if dir != "" {
+			cmd.Args = append(cmd.Args, flag, dir)
+		}
+	}
+	var stderr bytes.Buffer
+	cmd.Stderr = io.MultiWriter(os.Stderr, &stderr)
+	if err := cmd.Run(); err != nil {
+		_, message, _ := strings.Cut(stderr.String(), "weft: error: ")
+		return fmt.Errorf("%w: %s", err, strings.Join(strings.Fields(message), " "))
+	}
+	return nil
+}
+
+func (s *supervisor) examineCNI(ctx context.Context, meshRange netip.Prefix) (found []doctor.Result) {
+	runtime, err := cni.FindRuntime(ctx)
+	if err != nil { // containerd is starting or overloaded
+		return nil
+	}
+	bin, conf := runtime.Dirs(s.binDir, s.confDir)
+	site := cni.Site{
+		BinDir:    bin,
+		ConfDirs:  []string{conf},
+		Runtime:   runtime,
+		DaemonSet: true,
+		RunDir:    s.runDir,
+		Range:     meshRange,
+		Node:      true,
+	}
+	_ = runtime.Within(func() error { // if it fails, so does the installation
+		found = cni.Examine(ctx, site)
+		return nil
+	})
+	return found
+}
+
+// proxyConfigURL is where kube-proxy serves its effective configuration.
+const proxyConfigURL = "http://127.0.0.1:10249/configz"
+
+func proxyConfig(ctx context.Context) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, "GET", proxyConfigURL, nil)
+	if err != nil {
+		return nil, err
+	}
+	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	return io.ReadAll(io.LimitReader(resp.Body, 1<<20))
+}

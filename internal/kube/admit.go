@@ -1,0 +1,75 @@
+package kube
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"time"
+
+	"weft/internal/kube/netpol"
+	"weft/internal/workload"
+)
+
+const (
+	admitRetry = 50 * time.Millisecond
+	// confirmTimeout is how long an admission waits for the API server, before it relies on the last known policies.
+	confirmTimeout = 3 * time.Second
+)
+
+var errBehind = errors.New("the latest policies of the pod's namespace have not arrived yet")
+
+// Admit returns once the policies of a pod that the router has just attached are in force. The CNI plugin waits for
+// that, so a pod is never open, and its first connection is already judged by its own policies.
+func (e *Enforcer) Admit(ctx context.Context, pod workload.Pod) error {
+	ctx, cancel := context.WithTimeout(ctx, workload.AdmitTimeout)
+	defer cancel()
+	for retry := admitRetry; e.state.Load() != disabled; retry = min(2*retry, time.Second) {
+		err := e.knows(ctx, pod)
+		if err == nil {
+			_, err = e.update(ctx)
+			return err
+		}
+		if sleep(ctx, retry) != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// knows returns an error unless the mirrors have the pod and the current policies of its namespace.
+func (e *Enforcer) knows(ctx context.Context, pod workload.Pod) error {
+	if e.state.Load() == undecided {
+		return errors.New("the API server has not been reached since weft's pod started")
+	}
+	policies, err := e.policies.snapshot()
+	if _, nsErr := e.namespaces.snapshot(); err != nil || nsErr != nil {
+		return cmp.Or(err, nsErr)
+	}
+	key := netpol.Meta{Namespace: pod.Namespace, Name: pod.Name}.Key()
+	if p := e.pods.lookup(key); p == nil || p.Node != e.o.Node || pod.UID != "" && p.UID != pod.UID {
+		return cmp.Or(e.pods.failure(), fmt.Errorf("the API server does not list the pod %s on this node", key))
+	}
+	// The watch of policies may lag behind that of pods, and miss a policy that was created just before the pod.
+	confirm, cancel := context.WithTimeout(ctx, confirmTimeout)
+	defer cancel()
+	path := "/apis/networking.k8s.io/v1/namespaces/" + url.PathEscape(pod.Namespace) + "/networkpolicies"
+	current, _, err := list[netpol.Policy](confirm, e.o.Get, path)
+	if err != nil && ctx.Err() == nil { // the kubelet can restart a known pod during an outage
+		return nil
+	}
+	for _, p := range policies {
+		if p.Namespace != pod.Namespace {
+			continue
+		}
+		if c := current[p.Key()]; c == nil || c.ResourceVersion != p.ResourceVersion {
+			return errBehind
+		}
+		delete(current, p.Key())
+	}
+	if len(current) > 0 {
+		return errBehind
+	}
+	return err
+}

@@ -1,0 +1,108 @@
+package kube
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/router/doctor"
+)
+
+// checkRange reports whether pods would get addresses of Services, and returns that as an error.
+func (a *Agent) checkRange(ctx context.Context, p netip.Prefix) error {
+	var overlap string
+	if p.Contains(a.o.APIServer) {
+		overlap = fmt.Sprint(", which contains ", a.o.APIServer)
+	} else if i := slices.IndexFunc(a.serviceRanges(ctx), p.Overlaps); i >= 0 {
+		overlap = fmt.Sprint(" ", a.services[i])
+	} else {
+		a.o.Reporter.set(ctx, "RangeOverlap")
+		return nil
+	}
+	problem := doctor.Result{
+		Text: fmt.Sprintf("the mesh's range %v overlaps the cluster's Service range%s", p, overlap),
+		Try:  "create the mesh with another range: " + setEnv("WEFT_IPALLOC_RANGE=CIDR"),
+	}
+	a.o.Reporter.set(ctx, "RangeOverlap", problem)
+	return errors.New(describe(problem))
+}
+
+// setEnv returns the command that changes a setting of the DaemonSet.
+func setEnv(assignment string) string {
+	return "kubectl -n weft-system set env daemonset/weft " + assignment
+}
+
+// serviceRanges returns the cluster's Service ranges, which it reads once. They are empty before Kubernetes 1.33.
+func (a *Agent) serviceRanges(ctx context.Context) []netip.Prefix {
+	if a.services == nil {
+		a.services, _ = a.o.Cluster.ServiceRanges(ctx) // the API server's address is checked anyway
+	}
+	return a.services
+}
+
+// checkCNI installs the CNI plugin and reports the problems of the installation. If they have changed, for example
+// because portmap has been installed, it installs the plugin again.
+func (a *Agent) checkCNI(ctx context.Context, meshRange netip.Prefix) error {
+	examine := func() []doctor.Result {
+		return slices.DeleteFunc(a.o.ExamineCNI(ctx, meshRange), func(r doctor.Result) bool { return r.OK })
+	}
+	if !a.installed || !slices.Equal(examine(), a.cniProblems) {
+		if err := a.o.InstallCNI(ctx); err != nil {
+			err = fmt.Errorf("install the CNI plugin: %w", err)
+			a.warn(ctx, "CNIProblem", err.Error())
+			return err
+		}
+		a.installed, a.cniProblems = true, examine()
+	}
+	a.ready.Store(true)
+	for _, p := range a.cniProblems { // `weft doctor` finds these itself
+		a.warn(ctx, "CNIProblem", describe(p))
+	}
+	return nil
+}
+
+// checkProxy reports a kube-proxy that masquerades pods' connections to Services.
+func (a *Agent) checkProxy(ctx context.Context, meshRange netip.Prefix) {
+	config, _ := a.o.ProxyConfig(ctx) // a cluster need not have kube-proxy
+	a.o.Reporter.set(ctx, "SourceHidden", examineProxy(config, meshRange)...)
+}
+
+// examineProxy checks the response of kube-proxy's /configz. Releases differ in where they have these settings.
+func examineProxy(configz []byte, pods netip.Prefix) []doctor.Result {
+	var response struct {
+		Config struct {
+			DetectLocalMode string
+			ClusterCIDR     string
+			DetectLocal     struct{ ClusterCIDRs []string }
+
+			Linux, IPTables, NFTables struct{ MasqueradeAll bool }
+		} `json:"kubeproxy.config.k8s.io"`
+	}
+	if json.Unmarshal(configz, &response) != nil || !pods.IsValid() {
+		return nil
+	}
+	c, cause := response.Config, ""
+	for _, cidr := range append(c.DetectLocal.ClusterCIDRs, strings.Split(c.ClusterCIDR, ",")...) {
+		p, err := netip.ParsePrefix(strings.TrimSpace(cidr))
+		byCIDR := c.DetectLocalMode == "" || c.DetectLocalMode == "ClusterCIDR"
+		if byCIDR && err == nil && p.Addr().Is4() && (p.Bits() > pods.Bits() || !p.Contains(pods.Addr())) {
+			cause = fmt.Sprintf("its --cluster-cidr %v does not contain the pod range %v", p, pods)
+		}
+	}
+	try := fmt.Sprintf("restart kube-proxy with --cluster-cidr %v", pods)
+	switch {
+	case c.Linux.MasqueradeAll || c.IPTables.MasqueradeAll || c.NFTables.MasqueradeAll:
+		cause, try = "it runs with --masquerade-all", try+" and without --masquerade-all"
+	case c.DetectLocalMode == "NodeCIDR":
+		cause, try = "it expects pods in the node's podCIDR", try+" --detect-local-mode ClusterCIDR"
+	case cause == "":
+		return nil
+	}
+	const effect = "kube-proxy hides the source addresses of pods that connect to Services, " +
+		"so servers and network policies see the node's address: "
+	return []doctor.Result{{Text: effect + cause, Try: try}}
+}

@@ -1,0 +1,246 @@
+package kube
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"weft/api"
+	"weft/internal/kube/netpol"
+	"weft/internal/workload"
+	"weft/router/doctor"
+	"weft/router/report"
+)
+
+// PolicySetting is the variable that enables and disables NetworkPolicy, with the values "enforce" and "off". If it
+// is not set, only clusters that were installed with a release that has it enforce policies.
+const PolicySetting = "WEFT_NETWORK_POLICY"
+
+const (
+	policiesPath = "/apis/networking.k8s.io/v1/networkpolicies"
+	// resyncPolicies is the longest time between compilations. It covers the changes that only the router knows of.
+	resyncPolicies = 10 * time.Second
+	// maxPause limits the pause after a compilation, in which the changes of a busy cluster accumulate.
+	maxPause = 250 * time.Millisecond
+)
+
+// The states of an Enforcer.
+const (
+	undecided = iota
+	enforcing
+	disabled
+)
+
+// Enforcer keeps the node's firewall in step with the cluster's network policies. It follows Pods, Namespaces and
+// NetworkPolicies, compiles them to a file, and has the router apply that. The file stays as it is until all three
+// have been read, so an outage of the API server changes nothing.
+type Enforcer struct {
+	o          Options
+	namespaces mirror[netpol.Namespace, *netpol.Namespace]
+	pods       mirror[netpol.Pod, *netpol.Pod]
+	policies   mirror[netpol.Policy, *netpol.Policy]
+	state      atomic.Int32
+
+	mu      sync.Mutex // one update at a time; guards applied
+	applied bool       // the router has read the file since it last changed
+}
+
+// NewEnforcer returns an enforcer. One serves all launches of the router.
+func NewEnforcer(o Options) *Enforcer {
+	e := &Enforcer{o: o}
+	e.namespaces.get, e.namespaces.path = o.Get, "/api/v1/namespaces"
+	e.pods.get, e.pods.path = o.Get, "/api/v1/pods"
+	e.policies.get, e.policies.path = o.Get, policiesPath
+	return e
+}
+
+func (e *Enforcer) file() string { return filepath.Join(e.o.RunDir, workload.PolicyFile) }
+
+// Run works until ctx is done. Call it after [Agent.Prepare], which recognizes a new installation.
+func (e *Enforcer) Run(ctx context.Context) {
+	enforce, err := e.decide(ctx)
+	for retry := firstRetry; err != nil; retry = min(2*retry, maxJoinRetry) {
+		if sleep(ctx, retry) != nil {
+			return
+		}
+		enforce, err = e.decide(ctx)
+	}
+	if enforce {
+		e.state.Store(enforcing)
+		e.enforce(ctx)
+		return
+	}
+	e.state.Store(disabled)
+	for e.install(ctx, nil) != nil {
+		if sleep(ctx, time.Second) != nil {
+			return
+		}
+	}
+	for e.o.Policy == "" {
+		if e.warnIgnored(ctx); sleep(ctx, syncInterval) != nil {
+			return
+		}
+	}
+}
+
+// decide reports whether policies are to be enforced.
+func (e *Enforcer) decide(ctx context.Context) (bool, error) {
+	if e.o.Policy != "" {
+		return e.o.Policy == "enforce", nil
+	}
+	enforce, err := e.o.Cluster.EnforcesPolicy(ctx)
+	if _, missing := os.Stat(e.file()); err == nil && !enforce && missing == nil {
+		return true, e.o.Cluster.SetEnforcesPolicy(ctx) // the ConfigMap was recreated while this node enforced them
+	}
+	return enforce, err
+}
+
+// warnIgnored reports policies in a cluster that was upgraded from a release that ignored them.
+func (e *Enforcer) warnIgnored(ctx context.Context) {
+	p, err := getPage[netpol.Policy](ctx, e.o.Get, policiesPath, url.Values{"limit": {"1"}})
+	problem := doctor.Result{
+		Text: "the cluster's network policies are not enforced, because it was installed with a release of weft " +
+			"that ignored them",
+		Try: "review them, then run: " + setEnv(PolicySetting+"=enforce") +
+			"; set it to off if another controller enforces them",
+	}
+	switch {
+	case errors.Is(err, ErrForbidden):
+		problem.Try = "apply weft's manifest again, " + problem.Try
+		e.o.Reporter.set(ctx, "PolicyNotEnforced", problem)
+	case len(p.Items) > 0:
+		e.o.Reporter.set(ctx, "PolicyNotEnforced", problem)
+	case err == nil:
+		e.o.Reporter.set(ctx, "PolicyNotEnforced")
+	}
+}
+
+func (e *Enforcer) enforce(ctx context.Context) {
+	var watchers sync.WaitGroup
+	defer watchers.Wait()
+	changed := make(chan struct{}, 1)
+	poke := func() {
+		select {
+		case changed <- struct{}{}:
+		default:
+		}
+	}
+	watchers.Go(func() { e.namespaces.run(ctx, poke) })
+	watchers.Go(func() { e.pods.run(ctx, poke) })
+	watchers.Go(func() { e.policies.run(ctx, poke) })
+	e.o.Log.Info("enforcing network policies")
+	for wait := time.Second; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		case <-time.After(wait):
+		}
+		began := time.Now()
+		malformed, err := e.update(ctx)
+		pause := min(time.Since(began), maxPause)
+		if wait = resyncPolicies; errors.Is(err, api.ErrNotRunning) || errors.Is(err, api.ErrHungUp) {
+			wait = firstRetry
+		} else if !errors.Is(err, errLoading) {
+			e.report(ctx, malformed, cmp.Or(err, e.policies.failure(), e.pods.failure(), e.namespaces.failure()))
+		}
+		_ = sleep(ctx, pause) // the select notices when ctx is done
+	}
+}
+
+func (e *Enforcer) report(ctx context.Context, malformed []string, err error) {
+	var problems []doctor.Result
+	if err != nil {
+		problems = append(problems, doctor.Result{
+			Text: "changes to network policies are not applied, and the last rules stay in force: " + err.Error(),
+			Try:  "resolve that cause; weft keeps retrying",
+		})
+	}
+	for _, text := range malformed {
+		problems = append(problems, doctor.Result{
+			Text: "a part of a network policy allows nothing: " + text,
+			Try:  "correct the policy",
+		})
+	}
+	e.o.Reporter.set(ctx, "PolicyProblem", problems...)
+}
+
+// update compiles the current state and applies it.
+func (e *Enforcer) update(ctx context.Context) (malformed []string, err error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	in := netpol.Input{Node: e.o.Node}
+	var errs [3]error
+	in.Policies, errs[0] = e.policies.snapshot()
+	in.Pods, errs[1] = e.pods.snapshot()
+	in.Namespaces, errs[2] = e.namespaces.snapshot()
+	if err := cmp.Or(errs[:]...); err != nil {
+		return nil, err
+	}
+	var attached []report.Attachment
+	if err := e.o.Router(ctx, "GET", "/ps", nil, &attached); err != nil {
+		return nil, fmt.Errorf("list the router's containers: %w", err)
+	}
+	in.Local = podAddrs(attached)
+	compiled, malformed := netpol.Compile(in)
+	if err := compiled.Validate(); err != nil {
+		return malformed, err
+	}
+	content, err := json.Marshal(compiled)
+	if err != nil {
+		return malformed, err
+	}
+	return malformed, e.install(ctx, content)
+}
+
+// podAddrs returns the addresses of pods by key. The CNI plugin names a pod POD.NAMESPACE, and only POD can have dots.
+func podAddrs(attached []report.Attachment) map[string][]netip.Addr {
+	addrs := map[string][]netip.Addr{}
+	for _, a := range attached {
+		if dot := strings.LastIndexByte(a.Name, '.'); dot > 0 && strings.HasPrefix(a.Container, workload.CNI+":") {
+			key := netpol.Meta{Namespace: a.Name[dot+1:], Name: a.Name[:dot]}.Key()
+			for _, p := range a.Addresses {
+				addrs[key] = append(addrs[key], p.Addr())
+			}
+		}
+	}
+	return addrs
+}
+
+// install replaces the file atomically, or removes it if content is nil, and has the router read it.
+func (e *Enforcer) install(ctx context.Context, content []byte) error {
+	old, err := os.ReadFile(e.file())
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if !bytes.Equal(old, content) {
+		e.applied = false
+		if temporary := e.file() + ".tmp"; content == nil {
+			err = os.Remove(e.file())
+		} else if err = os.WriteFile(temporary, content, 0o600); err == nil {
+			err = os.Rename(temporary, e.file())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if !e.applied {
+		if err := e.o.Router(ctx, "POST", "/network-policy", nil, nil); err != nil {
+			return fmt.Errorf("apply network policies: %w", err)
+		}
+		e.applied = true
+	}
+	return nil
+}

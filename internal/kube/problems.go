@@ -1,0 +1,83 @@
+package kube
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"weft/router/doctor"
+)
+
+// repeatWarning is shorter than the hour for which Kubernetes keeps an Event.
+const repeatWarning = 30 * time.Minute
+
+// Reporter reports the problems that need an operator: in the log, as Events, and to `weft doctor`. It is safe for
+// concurrent use.
+type Reporter struct {
+	node    string
+	cluster Cluster
+	log     *slog.Logger
+
+	mu      sync.Mutex                 // guards the fields below
+	warned  map[string]time.Time       // by message
+	current map[string][]doctor.Result // by reason
+}
+
+// NewReporter returns a reporter for a node.
+func NewReporter(node string, cluster Cluster, log *slog.Logger) *Reporter {
+	return &Reporter{
+		node:    node,
+		cluster: cluster,
+		log:     log,
+		warned:  map[string]time.Time{},
+		current: map[string][]doctor.Result{},
+	}
+}
+
+// Problems returns the current problems.
+func (r *Reporter) Problems() []doctor.Result {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	all := []doctor.Result{}
+	for _, reason := range slices.Sorted(maps.Keys(r.current)) {
+		all = append(all, r.current[reason]...)
+	}
+	return all
+}
+
+// set replaces the problems of one reason, and warns of them.
+func (r *Reporter) set(ctx context.Context, reason string, problems ...doctor.Result) {
+	for i := range problems {
+		problems[i].Host, problems[i].Check = r.node, "kubernetes"
+	}
+	r.mu.Lock()
+	r.current[reason] = problems
+	r.mu.Unlock()
+	for _, p := range problems {
+		r.warn(ctx, reason, describe(p))
+	}
+}
+
+func describe(p doctor.Result) string { return p.Text + "; try: " + p.Try }
+
+// warn logs a message and records it as an Event, unless it has done so recently.
+func (r *Reporter) warn(ctx context.Context, reason, message string) {
+	r.mu.Lock()
+	maps.DeleteFunc(r.warned, func(_ string, at time.Time) bool { return time.Since(at) >= repeatWarning })
+	_, recent := r.warned[message]
+	r.mu.Unlock()
+	if recent || ctx.Err() != nil {
+		return
+	}
+	if err := r.cluster.Warn(ctx, reason, message); err != nil {
+		r.log.Error(message, "reason", reason, "err", err)
+		return
+	}
+	r.log.Error(message, "reason", reason)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.warned[message] = time.Now()
+}
