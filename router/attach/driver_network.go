@@ -149,11 +149,16 @@ func (n *Networks) Obtain(
 			err = errors.Join(err, undo)
 		}
 	}
-	if errors.Is(err, context.DeadlineExceeded) {
-		tip := cmp.Or(strings.Join(api.Hints(err), "; "), "`weft status` shows what this host is waiting for")
-		err = &api.Error{Msg: "timed out waiting for an address", Err: err, Tip: tip, Code: 503}
+	return p, explainTimeout(err)
+}
+
+// explainTimeout describes an allocation that ran out of time, and returns other errors unchanged.
+func explainTimeout(err error) error {
+	if !errors.Is(err, context.DeadlineExceeded) {
+		return err
 	}
-	return p, err
+	tip := cmp.Or(strings.Join(api.Hints(err), "; "), "`weft status` shows what this host is waiting for")
+	return &api.Error{Msg: "timed out waiting for an address", Err: err, Tip: tip, Code: 503}
 }
 
 // startingTimeout is how long to wait for an inspection before concluding that Docker is starting the container.

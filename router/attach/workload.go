@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"weft/api"
 	"weft/dns"
@@ -61,6 +62,9 @@ func (cs *Containers) listWorkloads(context.Context, *api.Request) (any, error) 
 	return l, nil
 }
 
+// workloadTimeout is shorter than the timeout of the plugins, so that the runtime learns what the router waited for.
+const workloadTimeout = 27 * time.Second
+
 func (cs *Containers) addWorkload(ctx context.Context, q *api.Request) (any, error) {
 	var req workload.Request
 	if err := q.JSON(&req); err != nil {
@@ -77,9 +81,11 @@ func (cs *Containers) addWorkload(ctx context.Context, q *api.Request) (any, err
 	if err := cs.vacate(ctx, t); err != nil {
 		return nil, err
 	}
+	ctx, cancel := context.WithTimeout(ctx, workloadTimeout)
+	defer cancel()
 	changed, err := cs.AttachSpec(ctx, t, Request{Addrs: addrs, WithoutDNS: t.withoutDNS()})
 	if err != nil {
-		return nil, err
+		return nil, explainTimeout(err)
 	}
 	a := cs.store.get(t.Key)
 	if a == nil {
