@@ -61,7 +61,7 @@ var onDebianKernel = []string{
 	"TestEvict", "TestEvictWithoutARouter",
 	"TestMulticast",
 	"TestWireGuardClient",
-	"TestAccessProperty", "TestAccessLifecycle",
+	"TestAccessProperty", "TestAccessLifecycle", "TestFirewallReload",
 	"TestVirtualIP",
 	"TestCNI",
 	// NAT traversal
