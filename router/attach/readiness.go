@@ -42,14 +42,35 @@ func (a *attachment) readReadiness(h Health, now time.Time) {
 	if !sameRun || !h.Pending {
 		a.Unhealthy, r.Pending = h.Failing, h.Pending
 	}
+	r.readStop(h.StopSignalled, h.StopTimeout, now)
+}
+
+// readStop updates StopBy. signalled and timeout are as in [Health].
+func (r *readiness) readStop(signalled time.Time, timeout time.Duration, now time.Time) {
 	switch {
-	case h.StopSignalled.IsZero(): // or a previous router saw it
-	case h.StopTimeout < 0:
-		r.StopBy = h.StopSignalled.Add(noTimeout)
+	case signalled.IsZero(): // or a previous router saw it
+	case timeout < 0:
+		r.StopBy = signalled.Add(noTimeout)
 	default:
-		r.StopBy = h.StopSignalled.Add(h.StopTimeout + stopSlack)
+		r.StopBy = signalled.Add(timeout + stopSlack)
 	}
 	if !r.StopBy.After(now) { // it has survived a `docker kill`
 		r.StopBy = time.Time{}
 	}
+}
+
+// applyStopSignal drains a Docker container that has been told to stop, without inspecting it: Docker accepts no
+// requests while it stops its containers at shutdown. The container must be locked.
+func (w *watcher) applyStopSignal(key string) error {
+	l, ok := w.o.Docker.Lifecycle(key)
+	a := w.store.get(key)
+	if !ok || a == nil || !a.running || !a.Readiness.StartedAt.Equal(l.StartedAt) {
+		return nil
+	}
+	b := a.clone()
+	if b.Readiness.readStop(l.StopSignalled, l.StopTimeout, time.Now()); b.Readiness.equal(a.Readiness) {
+		return nil
+	}
+	defer w.o.Poke()
+	return w.store.updateNames(b)
 }

@@ -161,6 +161,9 @@ func (w *watcher) followContainer(ctx context.Context, key string) error {
 		return err
 	}
 	defer unlock()
+	if err := w.applyStopSignal(key); err != nil {
+		return err
+	}
 	ask, answered := w.pending.begin(ctx, key)
 	c, err := w.o.Docker.Inspect(ask, key)
 	if context.Cause(ask) == errPreempted {
