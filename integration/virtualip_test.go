@@ -1,6 +1,8 @@
 package integration
 
 import (
+	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -166,6 +168,18 @@ func TestVirtualIP(t *testing.T) {
 		t.Errorf("weft services lacks %s:\n%s", virtual, out)
 	}
 	resolves(t, hs[0], time.Minute, "api.weft.local", replicas[0].addr, replicas[1].addr, replicas[2].addr)
+	// A Kubernetes pod may be CoreDNS, which answers pods on other hosts. Other CNI workloads resolve for themselves.
+	for name, want := range map[string]string{"coredns": "10.", "task": virtual} {
+		w := newPod(t, hs[0], name)
+		call := podCall(w.Workload)
+		if name == "task" {
+			call.args = ""
+		}
+		call.expect(t, hs[0], "ADD", 0)
+		if got := cniOutput(t, w, "dig", "+short", "api.weft.local"); !strings.HasPrefix(got, want) {
+			t.Errorf("%s resolves api to %q, want %s", name, got, want)
+		}
+	}
 	eventually(t, 30*time.Second, "status reports the malformed label", func() error {
 		if out := do(t, hs[0], "status"); !strings.Contains(out, "client") || !strings.Contains(out, "weft.balance=NAME") {
 			return errText(out)
@@ -239,4 +253,113 @@ func TestVirtualIPBesideOlderHost(t *testing.T) {
 			return nil
 		})
 	})
+}
+
+// echo makes a container write its name to each TCP connection on port 7001, and then echo what it receives.
+func (c *container) echo(t *testing.T) {
+	t.Helper()
+	var l net.Listener
+	c.inside(t, func() (err error) { l, err = net.Listen("tcp4", ":7001"); return err })
+	t.Cleanup(func() { l.Close() })
+	go func() {
+		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+			context.AfterFunc(t.Context(), func() { conn.Close() })
+			fmt.Fprintln(conn, c.name)
+			go io.Copy(conn, struct{ io.Reader }{conn})
+		}
+	}()
+}
+
+// connectTo connects through a virtual IP until it reaches the echo server of the named replica.
+func (c *container) connectTo(t *testing.T, virtual, replica string) (conn net.Conn) {
+	t.Helper()
+	eventually(t, time.Minute, c.name+" reaches "+replica, func() (err error) {
+		c.inside(t, func() error { conn, err = net.DialTimeout("tcp", virtual+":7001", 5*time.Second); return nil })
+		if err != nil {
+			return err
+		}
+		conn.SetDeadline(time.Now().Add(time.Minute))
+		if name, err := bufio.NewReader(conn).ReadString('\n'); name != replica+"\n" {
+			conn.Close()
+			return fmt.Errorf("got %q: %v", name, err)
+		}
+		return nil
+	})
+	t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+// Connections survive router restarts. They are reset when their replica loses the name or its host, even if the
+// client is only waiting.
+func TestVirtualIPConnectionsNeverHang(t *testing.T) {
+	netlab.Require(t, "root", "docker", "dig", "nsenter")
+	hs := networkHosts(t, newLab(t), "host1", "host2")
+	waitPeers(t, hs...)
+	client := onNetwork(t, hs[0], "client")
+	balancedContainer(t, hs[1], "far", "api").echo(t)
+	onNetwork(t, hs[0], "api").echo(t)
+	virtual := client.addresses(t, "api", "250.", 1)[0]
+	renamed, remote := client.connectTo(t, virtual, "api"), client.connectTo(t, virtual, "far")
+	read := func(c net.Conn) error {
+		c.SetDeadline(time.Now().Add(2 * time.Minute))
+		_, err := c.Read(make([]byte, 1))
+		return err
+	}
+
+	restartRouters(t, syscall.SIGKILL, 0, hs[0])
+	docker(t, hs[0], "rename", "api", "old")
+	if err := read(renamed); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("after its replica has lost the name: %v, want a reset", err)
+	}
+	remote.Write([]byte{1})
+	if err := read(remote); err != nil {
+		t.Fatalf("the connection to the other replica: %v", err)
+	}
+
+	if _, stderr, err := hs[1].Run("ip", "link", "set", "eth0", "down"); err != nil {
+		t.Fatal(err, stderr)
+	}
+	if err := read(remote); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("after its replica's host has failed: %v, want a reset", err)
+	}
+}
+
+// A client stays on its replica until that drains, here because Docker shuts down.
+func TestVirtualIPAffinity(t *testing.T) {
+	netlab.Require(t, "root", "docker", "dig", "nsenter")
+	hs := networkHosts(t, newLab(t), "host1", "host2")
+	waitPeers(t, hs...)
+	client := onNetwork(t, hs[0], "client")
+	// Its process ignores SIGWINCH, and so keeps serving.
+	onNetwork(t, hs[1], "first", "--label", "weft.balance=ftp", "--label", "weft.balance.affinity=client",
+		"--stop-signal", "WINCH", "--stop-timeout", "300").greet(t)
+	virtual := client.addresses(t, "ftp", "250.", 1)[0]
+	always := func(replica string) (err error) {
+		client.inside(t, func() error {
+			for i := 0; i < 30 && err == nil; i++ {
+				if name, problem := greeting(virtual); name != replica {
+					err = fmt.Errorf("connection %d reached %q: %v", i+1, name, problem)
+				}
+			}
+			return nil
+		})
+		return err
+	}
+	eventually(t, time.Minute, "the first replica answers", func() error { return always("first") })
+
+	balancedContainer(t, hs[0], "second", "ftp").greet(t)
+	client.addresses(t, "tasks.ftp", "10.", 2)
+	if err := always("first"); err != nil {
+		t.Errorf("with a second replica: %v", err)
+	}
+	restartRouters(t, syscall.SIGKILL, 0, hs[0])
+	if err := always("first"); err != nil {
+		t.Errorf("after a router restart: %v", err)
+	}
+
+	t.Cleanup(func() { hs[1].KillDocker() })
+	if err := hs[1].SignalDocker(syscall.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, time.Minute, "the client leaves the draining replica", func() error { return always("second") })
 }

@@ -39,6 +39,8 @@ type attachment struct {
 	Docker   dockerView `json:",omitzero"` // empty unless it has Networks
 	// Balance holds the fully qualified names in labelBalance.
 	Balance []string `json:",omitempty"`
+	// Affinity is set if labelAffinity applies to them.
+	Affinity bool `json:",omitempty"`
 	// OneOff holds the fully qualified names that it acts as without having them: see applyOneOff.
 	OneOff []string `json:",omitempty"`
 	// WithoutDNS is set for a container with LabelWithoutDNS.

@@ -13,6 +13,25 @@ import (
 // labelBalance makes a container a replica of names that resolve to a virtual IP: NAME[,NAME…].
 const labelBalance = "weft.balance"
 
+// labelAffinity, with the value "client", keeps each client of those names on one replica.
+const labelAffinity = "weft.balance.affinity"
+
+// clientAffinity reports whether labelAffinity applies, and otherwise describes why it has no effect.
+func clientAffinity(labels map[string]string) (on bool, warnings []string) {
+	value, ok := labels[labelAffinity]
+	_, balanced := labels[labelBalance]
+	switch {
+	case !ok:
+		return false, nil
+	case !strings.EqualFold(textinput.Value(value), "client"):
+		return false, []string{fmt.Sprintf("label %s has the invalid value %.80q: use %[1]s=client, or remove it",
+			labelAffinity, value)}
+	case !balanced:
+		return false, []string{fmt.Sprintf("label %s has no effect without %s=NAME", labelAffinity, labelBalance)}
+	}
+	return true, nil
+}
+
 // maxBalanced limits the names in labelBalance, because all containers of a host share its oplog.
 const maxBalanced = 256
 
@@ -51,13 +70,16 @@ func balancedNames(labels map[string]string, domain string) (names, warnings []s
 	return names, warnings
 }
 
-// balancedRecords calls f for the records of the container's balanced names: its addresses, and the mark.
+// balancedRecords calls f for the records of the container's balanced names: its addresses, and the marks.
 func (a *attachment) balancedRecords(f func(attachedName)) {
 	if len(a.Addrs) == 0 {
 		return
 	}
 	for _, fqdn := range a.Balance {
 		f(attachedName{FQDN: fqdn, Type: payload.TypeTXT, Data: dns.BalanceMark})
+		if a.Affinity {
+			f(attachedName{FQDN: fqdn, Type: payload.TypeTXT, Data: dns.AffinityMark})
+		}
 		for _, p := range a.Addrs {
 			f(attachedName{FQDN: fqdn, Addr: p.Addr()})
 		}

@@ -2,6 +2,7 @@ package attach
 
 import (
 	"fmt"
+	"net/netip"
 	"strings"
 	"testing"
 
@@ -32,6 +33,30 @@ func TestBalanceLabel(t *testing.T) {
 		if got != test.names && len(names) != maxBalanced ||
 			len(warnings) != min(1, len(test.warning)) || !strings.Contains(fmt.Sprint(warnings), test.warning) {
 			t.Errorf("%.40q: names %.40q, warnings %q", test.value, got, warnings)
+		}
+	}
+}
+
+func TestAffinityLabel(t *testing.T) {
+	for _, test := range []struct {
+		labels  map[string]string
+		marked  bool
+		warning string
+	}{
+		{map[string]string{labelBalance: "ftp"}, false, ""},
+		{map[string]string{labelBalance: "ftp", labelAffinity: "client"}, true, ""},
+		{map[string]string{labelBalance: "ftp", labelAffinity: ` "Client" `}, true, ""},
+		{map[string]string{labelBalance: "ftp", labelAffinity: ""}, false, "weft.balance.affinity=client"},
+		{map[string]string{labelBalance: "ftp", labelAffinity: "ip\x1b"}, false, `invalid value "ip\x1b"`},
+		{map[string]string{labelAffinity: "client"}, false, "without weft.balance=NAME"},
+	} {
+		a := &attachment{Key: dockerID("c1"), Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}
+		a.applySpec(Spec{Key: a.Key, Labels: test.labels}, domain)
+		marked, warnings := false, a.Labels.Warnings
+		a.each(domain, func(n attachedName) { marked = marked || n.Data == dns.AffinityMark })
+		if marked != test.marked || len(warnings) != min(1, len(test.warning)) ||
+			!strings.Contains(fmt.Sprint(warnings), test.warning) {
+			t.Errorf("%q: marked %t, warnings %q", test.labels, marked, warnings)
 		}
 	}
 }

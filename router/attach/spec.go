@@ -65,6 +65,7 @@ func (a *attachment) applySpec(t Spec, domain string) {
 	a.readReadiness(t.Health, time.Now())
 	a.Offers, _ = offers(t, domain) // Attach returns the warnings
 	a.Balance, _ = balancedNames(t.Labels, domain)
+	a.Affinity, _ = clientAffinity(t.Labels)
 	a.WithoutDNS = t.withoutDNS()
 	a.Access = a.Access.withLabels(t.Key, t.Labels)
 	if t.Runtime() == RuntimeDocker {

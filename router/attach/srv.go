@@ -52,6 +52,8 @@ func (a *attachment) mainName() (string, bool) {
 // maxOffers. warnings describes the labels that have no effect.
 func offers(t Spec, domain string) (out []offer, warnings []string) {
 	_, warnings = balancedNames(t.Labels, domain)
+	_, affinity := clientAffinity(t.Labels)
+	warnings = append(warnings, affinity...)
 	for _, p := range t.Ports {
 		out = append(out, offer{Port: p.Number})
 	}
@@ -179,5 +181,5 @@ func (a *attachment) sameDetails(b *attachment) bool {
 		slices.Equal(a.Servers, b.Servers) && slices.Equal(a.Offers, b.Offers) &&
 		slices.Equal(a.Aliases, b.Aliases) && a.Docker.equal(b.Docker) && a.WithoutDNS == b.WithoutDNS &&
 		a.Labels.equal(b.Labels) && slices.Equal(a.Balance, b.Balance) && a.Readiness.equal(b.Readiness) &&
-		a.Access == b.Access && slices.Equal(a.OneOff, b.OneOff)
+		a.Affinity == b.Affinity && a.Access == b.Access && slices.Equal(a.OneOff, b.OneOff)
 }
