@@ -56,13 +56,13 @@ plugin "docker" {
 }
 `
 
-// nomadJob has the network and service blocks of docs/nomad.md. Its arguments are the name, the task's driver, and
-// the start of that driver's configuration.
+// nomadJob has the network and service blocks of docs/nomad.md. Its arguments are the name, the task's driver, the
+// start of that driver's configuration, and the network.
 const nomadJob = `
 job "%[1]s" {
   group "%[1]s" {
     network {
-      mode = "cni/weft"
+      mode = "cni/%[4]s"
     }
     service {
       name         = "%[1]s"
@@ -104,19 +104,23 @@ func TestNomad(t *testing.T) {
 	client := newHosts(t, lab, netlab.HostOptions{Docker: true}, "client")[0]
 	other := newHosts(t, lab, netlab.HostOptions{}, "other")[0]
 	launchMesh(t, []*netlab.Host{client, other}, "--node")
-	far := attachWorkload(t, other, "far")
+	far, stranger := attachWorkload(t, other, "far"), attachWorkload(t, other, "stranger")
 	do(t, client, "cni", "install", "--bin-dir", "/run/cni/bin", "--conf-dir", "/run/cni/config")
+	const guarded = `{"cniVersion": "1.0.0", "name": "guarded", "plugins": [{"type": "weft", "weft.allow": "far:8080"}]}`
+	if err := client.WriteFile("/run/cni/config/20-guarded.conflist", []byte(guarded), 0o644); err != nil {
+		t.Fatal(err)
+	}
 	startNomad(t, client, nomad)
 	run := func(args string) (string, error) {
 		out, _, err := client.Run("sh", "-c", "CHECKPOINT_DISABLE=1 "+nomad+" "+args)
 		return out, err
 	}
 
-	for name, task := range map[string][2]string{
-		"process":   {"raw_exec", ""},
-		"container": {"docker", `image = "busybox:local"`},
+	for name, task := range map[string][3]string{
+		"process":   {"raw_exec", "", "weft"},
+		"container": {"docker", `image = "busybox:local"`, "guarded"},
 	} {
-		if err := client.WriteFile("/run/job.hcl", fmt.Appendf(nil, nomadJob, name, task[0], task[1]), 0o600); err != nil {
+		if err := client.WriteFile("/run/job.hcl", fmt.Appendf(nil, nomadJob, name, task[0], task[1], task[2]), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		var services []struct{ Address, AllocID string }
@@ -150,6 +154,16 @@ func TestNomad(t *testing.T) {
 		if out := do(t, client, "ps"); !strings.Contains(out, service.Address+"/") {
 			t.Errorf("weft ps lacks %s:\n%s", service.Address, out)
 		}
+		to := service.Address + ":8080"
+		created := []attempt{allowed(far, to), {stranger, "tcp", to, task[2] == "weft"}}
+		holds(t, "the rules of its network", created...)
+		do(t, client, "attach", "--allow", "stranger:8080", service.AllocID[:8])
+		holds(t, "its own rules", allowed(stranger, to), denied(far, to))
+		id := strings.Fields(do(t, client, "ps", "cni:"+service.AllocID+":eth0"))[0]
+		do(t, client, "attach", "--remove-allow", id)
+		holds(t, "the rules of its network again", created...)
+		do(t, client, "dns-add", id, "-h", name+".weft.local")
+		resolves(t, other, 20*time.Second, name+".weft.local", service.Address)
 		if _, err := run("job stop -detach " + name); err != nil {
 			t.Fatal(err)
 		}

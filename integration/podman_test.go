@@ -163,16 +163,65 @@ func TestPodman(t *testing.T) {
 		}
 	}
 	p.refuses("run --rm --network weft,blue BUSYBOX sleep 0", "already attached")
-	if out := p.must("run --rm --network podman,weft -p 18080:80 BUSYBOX ip route"); !strings.Contains(out, "default via 10.88.") ||
-		!strings.Contains(out, "10.32.0.0/12") || strings.Contains(out, "weft: warning") {
-		t.Errorf("beside Podman's own network:\n%s", out)
+	for range 6 { // netavark sets up the networks in varying order
+		if out := p.must("run --rm --network podman,weft -p 18080:80 BUSYBOX ip route"); !strings.Contains(out, "default via 10.88.") ||
+			!strings.Contains(out, "10.32.0.0/12") || strings.Contains(out, "weft: warning") {
+			t.Errorf("beside Podman's own network:\n%s", out)
+		}
 	}
 	if out := p.must("run --rm --network podman,weft BUSYBOX wget -qO- dock"); !strings.HasPrefix(out, "hello") {
 		t.Errorf("beside Podman's own network: %s", out)
 	}
 
+	podmanAccess(t, p, remote)
+
 	killRouter(t, h)
 	p.must("rm -f -t0 web")
 	do(t, h, "launch", "--resume")
 	awaitAttached(t, h)
+}
+
+// podmanAccess checks each source of a Podman container's labels, and rules from `weft attach --allow`.
+func podmanAccess(t *testing.T, p podmanHost, remote *netlab.Host) {
+	api, other := attachWorkload(t, remote, "api"), attachWorkload(t, remote, "other")
+	resolves(t, p.Host, 20*time.Second, "other.weft.local", other.addr)
+	admits := func(name string, in, out *workload) {
+		t.Helper()
+		to := p.addrOf(name) + ":80"
+		holds(t, name, allowed(in, to), denied(out, to))
+	}
+	p.must("network create -d weft -o weft.allow=nobody,api:80 guarded")
+	for name, flags := range map[string]string{
+		"network": "--network guarded",
+		"label":   "--network weft --label weft.allow=api:80 --label weft.balance=db",
+		"option":  "--network weft:weft.allow=nobody+api:80 --label weft.allow=*",
+	} {
+		p.must("run -d --name " + name + " " + flags + " BUSYBOX httpd -f -h /www")
+		admits(name, api, other)
+	}
+	resolves(t, remote, 20*time.Second, "tasks.db.weft.local", p.addrOf("label"))
+
+	do(t, p.Host, "attach", "--allow", "other:80", "label")
+	p.must("restart -t0 label")
+	admits("label", other, api)
+	do(t, p.Host, "attach", "--remove-allow", "label")
+	admits("label", api, other)
+
+	// Podman's cleanup process restarts a container, and has other arguments than the command that has created it.
+	p.must("run -d --name again --restart always --network weft --label weft.allow=api:80 BUSYBOX httpd -f -h /www")
+	cniOutput(t, p.Host, "kill", "-KILL", strings.Fields(p.must("inspect -f {{.State.Pid}} again"))[0])
+	eventually(t, time.Minute, "Podman restarts the container", func() error {
+		if out := p.must("inspect -f {{.State.Running}}{{.RestartCount}} again"); !strings.HasPrefix(out, "true1") {
+			return errText(out)
+		}
+		return nil
+	})
+	admits("again", api, other)
+
+	p.refuses("run --rm --network weft:mtu=1400 BUSYBOX sleep 0", "do not support the container option mtu")
+	p.refuses("run --rm --network weft --label weft.allow=api:http BUSYBOX sleep 0", "invalid access rules")
+	if out := p.must("run --rm --network weft --label weft.alow=api BUSYBOX sleep 0"); !strings.Contains(out, "did you mean weft.allow?") {
+		t.Errorf("a misspelled label: %s", out)
+	}
+	p.must("rm -f -t0 network label option again")
 }

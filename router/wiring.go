@@ -194,7 +194,6 @@ func (r *Router) newContainers() (*attach.Containers, error) {
 		RunDir:    r.o.RunDir,
 		Guarded:   r.guardedAddrs,
 		KeepHosts: r.o.NoRewriteHosts,
-		Sidecars:  r.o.Catalog,
 		Subnets:   attach.Subnets{InUse: r.names.InUse, Inside: r.names.Inside},
 		Passes:    &r.passes,
 		Poke:      r.pokeBoth,

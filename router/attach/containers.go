@@ -27,8 +27,6 @@ type Options struct {
 	RunDir string
 	// KeepHosts disables rewriting /etc/hosts in containers.
 	KeepHosts bool
-	// Sidecars enables following the containers that share another's network, for their Traefik labels.
-	Sidecars bool
 
 	Passes *wait.Broadcast                // signaled after each reconciliation
 	Poke   func()                         // requests a reconciliation

@@ -61,7 +61,7 @@ func (cs *Containers) LabelNotices() (notices []report.Notice) {
 			notices = append(notices, a.labelNotice(w, recreateHint+"docs/names.md"))
 		}
 	}
-	return notices
+	return append(notices, cs.sidecars.labelNotices(cs.store)...)
 }
 
 func (a *attachment) labelNotice(problem, hint string) report.Notice {

@@ -9,11 +9,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"weft/docker"
 	"weft/host"
+	"weft/internal/workload"
 	"weft/router/report"
 	"weft/router/statefile"
 )
@@ -24,9 +26,9 @@ const (
 	sidecarsKey = "sidecars:"
 )
 
-// sidecars holds the running Docker containers that enable Traefik and share the network of another container. They
-// have no addresses, so they are not in the store, but each is described by an attachment. They are saved, so that
-// their routes survive a restart of the router while Docker is not responding.
+// sidecars holds the running Docker containers that share the network of another container, and enable Traefik or have
+// weft's labels. They have no addresses, so they are not in the store, but each is described by an attachment. They are
+// saved, so that their routes survive a restart of the router while Docker is not responding.
 type sidecars struct {
 	file *statefile.File
 
@@ -94,7 +96,7 @@ func (s *sidecars) set(key string, a *attachment) (err error) {
 // owner. The notices name those that should be among them but cannot.
 func (s *sidecars) besides(running []*attachment) (ready []*attachment, notices []report.Notice) {
 	for _, a := range slices.SortedFunc(slices.Values(s.list()), olderFirst) {
-		if a.leftOut() || !sameNamespace(a) {
+		if !a.Labels.hasTraefik() || a.leftOut() || !sameNamespace(a) {
 			continue
 		}
 		const unpublished = "its Traefik labels are not published, because it shares the network of "
@@ -135,7 +137,8 @@ func describeSidecar(c docker.Container, had *attachment, domain string) *attach
 	}
 	a.applyOneOff(t.Labels, domain)
 	a.Labels.readTraefik(t, nil, domain)
-	if len(a.OneOff) > 0 || len(a.Labels.Tags) == 0 && a.Labels.TagProblem == "" {
+	a.Labels.Warnings = sidecarWarnings(t.Labels)
+	if len(a.OneOff) > 0 || !a.Labels.hasTraefik() && a.Labels.Warnings == nil {
 		return nil
 	}
 	a.readReadiness(t.Health, time.Now())
@@ -146,12 +149,38 @@ func describeSidecar(c docker.Container, had *attachment, domain string) *attach
 	return a
 }
 
+func (l labelState) hasTraefik() bool { return len(l.Tags) > 0 || l.TagProblem != "" }
+
+// sidecarWarnings describes weft's own labels on a sidecar, where none has an effect.
+func sidecarWarnings(labels map[string]string) (warnings []string) {
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		if key != LabelHostname && key != LabelWithoutDNS && // the API proxy may have added these
+			(strings.HasPrefix(key, "weft.") || workload.IsAllowLabel(key)) {
+			warnings = append(warnings, "its label "+workload.ShowKey(key)+" has no effect")
+		}
+	}
+	return warnings
+}
+
+// labelNotices describes the labels without effect on the sidecars of attached containers.
+func (s *sidecars) labelNotices(store *store) (notices []report.Notice) {
+	for _, a := range slices.SortedFunc(slices.Values(s.list()), olderFirst) {
+		if len(a.Labels.Warnings) == 0 || !sameNamespace(a) {
+			continue
+		}
+		if owner := inNamespace(store.snapshot(), a.NetNS); owner != nil {
+			for _, w := range a.Labels.Warnings {
+				notices = append(notices, a.labelNotice(w+", because it shares the network of "+owner.displayName(),
+					"move the label to "+owner.displayName()+", and recreate both containers"))
+			}
+		}
+	}
+	return notices
+}
+
 // followSidecar inspects a container that is not attached, which may be a sidecar. For sidecarsKey, it has all
 // sidecars inspected.
 func (w *watcher) followSidecar(ctx context.Context, key string) error {
-	if !w.o.Sidecars {
-		return nil
-	}
 	ask, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
 	if key == sidecarsKey {

@@ -1,0 +1,98 @@
+package integration
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"weft/internal/netlab"
+)
+
+// TestWorkloadLabels gives CNI workloads and a bare namespace the labels that Docker containers have.
+func TestWorkloadLabels(t *testing.T) {
+	netlab.Require(t, "busybox", "dig")
+	lab := newLab(t)
+	h := newHosts(t, lab, netlab.HostOptions{}, "host1")[0]
+	do(t, h, "launch")
+	api, other := attachWorkload(t, h, "api"), attachWorkload(t, h, "other")
+
+	t.Log("rules from the first packet")
+	db := newPod(t, h, "db")
+	db.servesPorts(t, 80)
+	const addr, to = "10.32.0.77", "10.32.0.77:80"
+	call := podCall(db.Workload).with("weft.balance", "data").with("weft.allow", "*")
+	call.args += ";K8S_POD_UID=1;IP=" + addr + ";weft.allow=api:80,other:81;weft.\x1b[2Jport=80"
+	stop := other.keepsSending(t, addr+":9")
+	call.expect(t, h, "ADD", 0)
+	holds(t, "CNI_ARGS", allowed(api, to), denied(other, to))
+	stop()
+	if snmp := cniOutput(t, db, "cat", "/proc/self/net/snmp"); !regexp.MustCompile(`Udp: \d+ 0 `).MatchString(snmp) {
+		t.Errorf("db received denied datagrams:\n%s", snmp)
+	}
+	statusWarns(t, h, `unknown label "weft.\x1b[2Jport"`)
+
+	t.Log("a bare namespace and a workload without a name are replicas too")
+	bare, alloc := newPod(t, h, "bare"), newPod(t, h, "alloc")
+	bareAddr := do(t, h, "attach", "--label", "weft.balance=data", "netns:"+bare.NetNSPath())
+	unnamed := cniCall{id: "5d3c1b7e-0000", netns: alloc.NetNSPath(), args: "weft.balance=data;weft.service=http=80"}
+	allocAddr := unnamed.expect(t, h, "ADD", 0).addr()
+	resolves(t, h, 20*time.Second, "tasks.data.weft.local", bareAddr, allocAddr, addr)
+	do(t, h, "dns-add", "cni:5d3c1b7e-0000:eth0", "-h", "alloc.weft.local")
+	if srv := cniOutput(t, api, "dig", "+short", "SRV", "_http._tcp.weft.local"); !strings.Contains(srv, " 80 alloc.weft.local.") {
+		t.Errorf("SRV records: %s", srv)
+	}
+
+	t.Log("--allow outlives the pod's sandbox")
+	do(t, h, "attach", "--allow", "other:80", "db.default")
+	call.expect(t, h, "DEL", 0)
+	call.id = strings.Repeat("1", 64)
+	call.expect(t, h, "ADD", 0)
+	holds(t, "--allow", allowed(other, to), denied(api, to))
+	do(t, h, "attach", "--remove-allow", "111111111111")
+	holds(t, "--remove-allow", allowed(api, to), denied(other, to))
+
+	cniCall{id: "bad", netns: newPod(t, h, "bad").NetNSPath(), args: "weft.allow=api:http"}.expect(t, h, "ADD", 7)
+}
+
+// TestAllowBelongsToTheContainer follows the rules of `weft attach --allow` through the operations that end a Docker
+// container's attachment.
+func TestAllowBelongsToTheContainer(t *testing.T) {
+	netlab.Require(t, "root", "docker", "busybox")
+	lab := newLab(t)
+	h := withNetwork(t, newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1"))[0]
+	db, open := onNetwork(t, h, "db", "--label", "weft.allow=*"), onNetwork(t, h, "open")
+	api, other := attachWorkload(t, h, "api"), attachWorkload(t, h, "other")
+	docker(t, h, "run", "-d", "--stop-timeout", "0", "--name", "side", "--network", "container:open",
+		"--label", "weft.allow=api", "busybox", "sleep", "1000")
+	statusWarns(t, h, "side: its label weft.allow has no effect, because it shares the network of open")
+
+	do(t, h, "attach", "--allow", "api:80", "db")
+	docker(t, h, "network", "disconnect", "weft", "db")
+	docker(t, h, "network", "connect", "weft", "db")
+	to := db.meshAddr(t) + ":80"
+	holds(t, "reconnected", allowed(api, to), denied(other, to))
+
+	for _, offline := range []bool{false, true} {
+		if offline {
+			killRouter(t, h)
+		}
+		_, stderr, err := h.Run(weft, "reset")
+		if err != nil || !strings.Contains(stderr, "discarded the `weft attach --allow` rules of db\n") ||
+			!strings.Contains(stderr, "is left on this host, except ") {
+			t.Fatalf("weft reset: %v\n%s", err, stderr)
+		}
+		do(t, h, "launch")
+		statusWarns(t, h, "db accepts no mesh connections: `weft reset` has discarded its access rules")
+		open.meshAddr(t)
+		other.addr = do(t, h, "attach", other.container)
+		holds(t, fmt.Sprint("after a reset, offline: ", offline), allowed(other, open.addr+":80"), denied(other, to))
+		do(t, h, "attach", "--allow", other.addr, "db")
+		holds(t, "new rules", allowed(other, to))
+	}
+	do(t, h, "attach", "--remove-allow", "db")
+	if _, stderr, err := h.Run(weft, "reset"); err != nil || strings.Contains(stderr, "rules") {
+		t.Errorf("weft reset without rules: %v\n%s", err, stderr)
+	}
+}
