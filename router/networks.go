@@ -58,7 +58,7 @@ func (r *Router) newNetworks() (*networks.Tracker, error) {
 		Holders:  func() map[netip.Prefix][]string { return r.containers.Holders() },
 		Space:    addresses,
 		Owned:    func(id peer.ID) []netip.Prefix { return r.view.Load().Ring.Owned(ipam.Owner(id)) },
-		Responds: r.space.Responds,
+		Responds: func(id peer.ID) bool { return r.space.Responds(id) }, // r.space is created later
 	})
 }
 
