@@ -6,11 +6,13 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"weft/api"
+	"weft/peer"
 	"weft/router/attach"
 	"weft/router/expose"
+	"weft/router/internal/admission"
+	"weft/router/internal/dnsapi"
 	"weft/router/page"
 	"weft/router/report"
 )
@@ -18,7 +20,8 @@ import (
 // Routes returns the router's HTTP API.
 func (r *Router) Routes() []api.Route {
 	return slices.Concat(page.Routes(r.pageReport, r.diagnostics.LinksOf), r.readRoutes(), r.writeRoutes(),
-		r.containers.WorkloadRoutes(), r.clients.Routes())
+		r.containers.WorkloadRoutes(), r.clients.Routes(), r.admission().Routes(),
+		r.nameRoutes())
 }
 
 // readRoutes returns the routes that need only read access.
@@ -53,7 +56,6 @@ func (r *Router) readRoutes() []api.Route {
 			return api.Stream(r.names.Watch), nil
 		}),
 		read("/ping/{name}", r.diagnostics.GetPing),
-		read("/name/{container}/{ip}", r.getName),
 		read("/ip/{id}", r.containers.GetIP),
 		read("/ip/{id}/{ip}/{plen}", r.containers.GetIP),
 	}
@@ -74,10 +76,6 @@ func (r *Router) writeRoutes() []api.Route {
 		write("POST", "/detach", r.postDetach),
 		write("POST", "/expose", r.postExpose(r.expose)),
 		write("POST", "/hide", r.postExpose(r.exposer.Hide)),
-		write("POST", "/dns/add", r.postName(r.nameAdd)),
-		write("POST", "/dns/remove", r.postName(r.nameRemove)),
-		write("PUT", "/name/{container}/{ip}", r.pathName(r.nameAdd)),
-		write("DELETE", "/name/{container}/{ip}", r.pathName(r.nameRemove)),
 		write("POST", "/ip/{id}", r.containers.AllocateIP),
 		write("POST", "/ip/{id}/{ip}/{plen}", r.containers.AllocateIP),
 		write("PUT", "/ip/{id}/{ip}/{plen}", r.containers.ClaimIP),
@@ -90,19 +88,12 @@ func (r *Router) writeRoutes() []api.Route {
 			}
 			return nil, r.space.Prime(ctx)
 		}),
-		write("GET", "/token", func(context.Context, *api.Request) (any, error) {
-			return map[string]string{"token": r.token()}, nil
-		}),
-		write("POST", "/token", r.postToken),
-		write("POST", "/token/rotate", r.postRotate),
 		write("POST", "/stop", func(ctx context.Context, _ *api.Request) (any, error) { return nil, r.stop(ctx) }),
 		write("POST", "/reset", r.postReset),
 		write("DELETE", "/peer", func(ctx context.Context, _ *api.Request) (any, error) {
 			return r.resetAnswer(ctx, false)
 		}),
 		write("DELETE", "/dead-peers", r.deleteDeadPeers),
-		write("POST", "/peer/{id}/evict", r.postEvict),
-		write("DELETE", "/peer/{id}/evict", r.deleteEvict),
 		write("DELETE", "/peer/{id}", func(ctx context.Context, q *api.Request) (any, error) {
 			out, err := r.space.RemovePeer(ctx, q.Path("id"), q.Query("force") == "true")
 			if err != nil {
@@ -133,32 +124,6 @@ func (r *Router) getLookup(_ context.Context, q *api.Request) (any, error) {
 		return nil, err
 	}
 	return map[string][]netip.Addr{"addresses": addrs}, nil
-}
-
-// noContainer is the path placeholder for a name that belongs to no container, as in Weave Net.
-const noContainer = "-"
-
-// getName returns the names that are registered on this host for an address.
-func (r *Router) getName(ctx context.Context, q *api.Request) (any, error) {
-	ips, fqdn, err := r.parseNames(nameRequest{IPs: []string{q.Path("ip")}, FQDN: q.Query("fqdn")})
-	if err != nil {
-		return nil, err
-	}
-	key := ""
-	if c := q.Path("container"); c != noContainer {
-		if key, err = r.containers.KeyOf(ctx, c); err != nil {
-			return nil, err
-		}
-	}
-	found := r.names.Static(ips[0])
-	if key != "" {
-		found = r.containers.NamesOf(key, ips[0])
-	}
-	found = slices.DeleteFunc(found, func(name string) bool { return fqdn != "" && name != fqdn })
-	if len(found) == 0 {
-		return nil, &api.Error{Msg: "no such name", Code: 404}
-	}
-	return strings.Join(found, "\n") + "\n", nil
 }
 
 type targetsRequest struct {
@@ -235,28 +200,6 @@ func answer[T any](v T, err error) (any, error) {
 	return v, nil
 }
 
-type nameOp func(context.Context, nameRequest) (nameResponse, error)
-
-func (r *Router) postName(do nameOp) api.Handler {
-	return func(ctx context.Context, q *api.Request) (any, error) {
-		var req nameRequest
-		if err := q.JSON(&req); err != nil {
-			return nil, err
-		}
-		return answer(do(ctx, req))
-	}
-}
-
-func (r *Router) pathName(do nameOp) api.Handler {
-	return func(ctx context.Context, q *api.Request) (any, error) {
-		req := nameRequest{Container: q.Path("container"), IPs: []string{q.Path("ip")}, FQDN: q.Query("fqdn")}
-		if req.Container == noContainer {
-			req.Container = ""
-		}
-		return answer(do(ctx, req))
-	}
-}
-
 func (r *Router) postReset(ctx context.Context, q *api.Request) (any, error) {
 	var req struct {
 		Force bool `json:"force"`
@@ -289,4 +232,37 @@ func (r *Router) changeTargets(refused error) error {
 		return err
 	}
 	return errors.Join(refused, r.db.Apply(bucket, map[string][]byte{keyTargets: b}, nil))
+}
+
+func (r *Router) admission() admission.Service {
+	hasLeft := func(id peer.ID) bool {
+		v := r.view.Load()
+		return v != nil && v.Folded.Gone[id]
+	}
+	return admission.Service{
+		Mesh:        r.mesh,
+		Diagnostics: r.diagnostics,
+		Token:       r.token,
+		Endpoints:   r.endpoints,
+		HasLeft:     hasLeft,
+		Pass:        r.pass,
+		Passes:      &r.passes,
+	}
+}
+
+func (r *Router) nameRoutes() []api.Route {
+	inMesh := func() []netip.Prefix {
+		all := []netip.Prefix{r.mesh.State().Founding.Range, peer.ControlPrefix(r.member.Secret.MeshID().Control())}
+		if v := r.view.Load(); v != nil {
+			all = append(all, v.Plan.Host.Covered...)
+		}
+		return all
+	}
+	return dnsapi.Handler{
+		Domain:     r.o.Domain,
+		Names:      r.names,
+		Containers: r.containers,
+		InMesh:     inMesh,
+		Pass:       r.passWarnings,
+	}.Routes()
 }

@@ -78,11 +78,13 @@ func TestNameRemoveSaysWhatIsGone(t *testing.T) {
 	if err := r.names.Change([]payload.NameKey{{Name: "x.weft.local.", Addr: has}, {Name: "y.weft.local.", Addr: has}}, nil); err != nil {
 		t.Fatal(err)
 	}
-	for what, q := range map[string]nameRequest{
-		"static":         {IPs: []string{has.String(), "10.32.0.2"}},
-		"of a container": {Container: "netns:/a"},
+	client := serve(t, r)
+	for what, q := range map[string]map[string]any{
+		"static":         {"ips": []string{has.String(), "10.32.0.2"}},
+		"of a container": {"container": "netns:/a"},
 	} {
-		if got, err := r.nameRemove(t.Context(), q); err != nil || !slices.Equal(got.Addresses, []netip.Addr{has}) {
+		var got struct{ Addresses []netip.Addr }
+		if err := client.Do(t.Context(), "POST", "/dns/remove", q, &got); err != nil || !slices.Equal(got.Addresses, []netip.Addr{has}) {
 			t.Errorf("%s: %+v, %v", what, got, err)
 		}
 	}

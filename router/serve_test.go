@@ -18,6 +18,7 @@ import (
 	"weft/host"
 	"weft/internal/netlab"
 	"weft/router/names"
+	"weft/router/payload"
 )
 
 // newHost makes a host of a test's own, which the test may take for a container, too.
@@ -52,7 +53,7 @@ func newNames(t *testing.T) *names.Names {
 	}
 	n.Start(r.mesh)
 	for name, addr := range map[string]string{"web.weft.local.": "10.40.0.1", "db.weft.local.": "10.40.0.2"} {
-		if err := n.Change(addrKeys([]netip.Addr{netip.MustParseAddr(addr)}, name), nil); err != nil {
+		if err := n.Change([]payload.NameKey{{Name: name, Addr: netip.MustParseAddr(addr)}}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}

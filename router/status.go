@@ -97,7 +97,7 @@ func (r *Router) routerReport(v *view, st *mesh.State, names map[peer.ID]string)
 		rr.Page = "http://" + r.o.HTTPAddr + "/"
 	}
 	if rr.SecretsReplaced = r.mesh.Keyring().Number; rr.SecretsReplaced > 0 {
-		for _, h := range r.withOldSecret() {
+		for _, h := range r.admission().WithOldSecret() {
 			name := report.Label(h.ID.String(), h.Record.Nickname)
 			if h.Liveness == mesh.Alive && !h.Record.FollowsSecrets() {
 				rr.AddMessages(report.NoticeOldRelease, "upgrade it",

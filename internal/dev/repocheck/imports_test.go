@@ -22,7 +22,7 @@ var ours = map[string][]string{
 	"internal/kube/netpol": {"host"},
 	"internal/kube":        {"api", "internal/kube/netpol", "internal/workload", "router/doctor", "mesh/secret", "router/report"},
 	"router": {"router/internal/directory", "api", "dns", "docker", "docker/plugin", "docker/proxy", "host", "ipam", "mesh", "mesh/secret", "peer", "internal/overload", "internal/portmap", "internal/statedb", "internal/textinput", "internal/wait",
-		"router/attach", "router/doctor", "router/expose", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/networks", "router/internal/replicated", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
+		"router/attach", "router/doctor", "router/expose", "router/internal/admission", "router/internal/dnsapi", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/networks", "router/internal/replicated", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
 	// These do not know each other: the router hands them what they need.
 	"router/attach":    {"api", "dns", "docker", "docker/plugin", "host", "ipam", "internal/statedb", "internal/textinput", "internal/wait", "internal/workload", "router/doctor", "router/internal/access", "router/payload", "router/report", "router/statefile"},
 	"router/expose":    {"router/internal/directory", "api", "dns", "host", "internal/wait", "router/report", "internal/limit"},
@@ -42,6 +42,8 @@ var ours = map[string][]string{
 	"router/internal/dockersetup": {"api", "docker", "docker/plugin", "docker/proxy", "ipam", "internal/wait", "router/attach"},
 	"router/internal/networks":    {"router/internal/directory", "api", "mesh", "peer", "router/internal/replicated", "router/payload"},
 	"router/internal/directory":   {"dns"},
+	"router/internal/admission":   {"api", "mesh", "mesh/secret", "peer", "internal/wait", "router/internal/diagnostics", "router/report", "router/space"},
+	"router/internal/dnsapi":      {"api", "dns", "router/attach", "router/names", "router/payload"},
 	"router/internal/health":      {},
 	"router/internal/replicated":  {"mesh", "peer", "router/payload"},
 	// What they have in common.

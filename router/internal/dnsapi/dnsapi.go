@@ -1,4 +1,6 @@
-package router
+// Package dnsapi serves the API routes that add, remove and list the DNS records of this host. It validates requests
+// and has no state: the attachments hold the names of containers, and package names the static records.
+package dnsapi
 
 import (
 	"context"
@@ -8,11 +10,9 @@ import (
 	"strings"
 
 	"weft/api"
-	"weft/peer"
+	"weft/dns"
 	"weft/router/names"
 	"weft/router/payload"
-
-	"weft/dns"
 )
 
 // nameRequest is the body of POST /dns/add and /dns/remove.
@@ -32,19 +32,19 @@ type nameResponse struct {
 	CNAME     string       `json:"cname,omitempty"`
 }
 
-func (r *Router) nameAdd(ctx context.Context, q nameRequest) (nameResponse, error) {
+func (h Handler) nameAdd(ctx context.Context, q nameRequest) (nameResponse, error) {
 	var none nameResponse
-	ips, fqdn, err := r.parseNames(q)
+	ips, fqdn, err := h.parseNames(q)
 	if err != nil {
 		return none, err
 	}
 	if q.Check != "" {
-		if err := r.checkable(q, ips); err != nil {
+		if err := h.checkable(q, ips); err != nil {
 			return none, err
 		}
 	}
 	if q.CNAME != "" {
-		return r.alias(ctx, q, fqdn, true)
+		return h.alias(ctx, q, fqdn, true)
 	}
 	if q.Container == "" {
 		if fqdn == "" || len(ips) == 0 {
@@ -53,24 +53,24 @@ func (r *Router) nameAdd(ctx context.Context, q nameRequest) (nameResponse, erro
 		}
 		var failing []string
 		if q.Check == "" {
-			err = r.names.Change(addrKeys(ips, fqdn), nil)
+			err = h.Names.Change(addrKeys(ips, fqdn), nil)
 		} else {
-			failing, err = r.names.AddChecked(ctx, addrKeys(ips, fqdn), q.Check)
+			failing, err = h.Names.AddChecked(ctx, addrKeys(ips, fqdn), q.Check)
 		}
 		if err != nil {
 			return none, err
 		}
-		return nameResponse{Name: fqdn, Addresses: ips, Warnings: append(failing, r.passWarnings(ctx)...)}, nil
+		return nameResponse{Name: fqdn, Addresses: ips, Warnings: append(failing, h.Pass(ctx)...)}, nil
 	}
-	fqdn, ips, err = r.containers.AddName(ctx, q.Container, fqdn, ips)
+	fqdn, ips, err = h.Containers.AddName(ctx, q.Container, fqdn, ips)
 	if err != nil {
 		return none, err
 	}
-	return nameResponse{Name: fqdn, Addresses: ips, Warnings: r.passWarnings(ctx)}, nil
+	return nameResponse{Name: fqdn, Addresses: ips, Warnings: h.Pass(ctx)}, nil
 }
 
 // checkable reports why this host cannot run a health check for the records of a request, if it cannot.
-func (r *Router) checkable(q nameRequest, ips []netip.Addr) error {
+func (h Handler) checkable(q nameRequest, ips []netip.Addr) error {
 	const useDocker = "give the container a Docker health check (--health-cmd), which applies to all of its names"
 	if q.CNAME != "" {
 		return api.BadRequest("put the check on the addresses of the CNAME's target", "a CNAME cannot have a check")
@@ -78,10 +78,7 @@ func (r *Router) checkable(q nameRequest, ips []netip.Addr) error {
 	if q.Container != "" {
 		return api.BadRequest(useDocker, "--check is for addresses without a container")
 	}
-	inMesh := []netip.Prefix{r.mesh.State().Founding.Range, peer.ControlPrefix(r.member.Secret.MeshID().Control())}
-	if v := r.view.Load(); v != nil {
-		inMesh = append(inMesh, v.Plan.Host.Covered...)
-	}
+	inMesh := h.InMesh()
 	for _, ip := range ips {
 		if slices.ContainsFunc(inMesh, func(p netip.Prefix) bool { return p.Contains(ip) }) {
 			return api.BadRequest(useDocker,
@@ -95,14 +92,14 @@ func (r *Router) checkable(q nameRequest, ips []netip.Addr) error {
 	return nil
 }
 
-func (r *Router) nameRemove(ctx context.Context, q nameRequest) (nameResponse, error) {
+func (h Handler) nameRemove(ctx context.Context, q nameRequest) (nameResponse, error) {
 	var none nameResponse
-	ips, fqdn, err := r.parseNames(q)
+	ips, fqdn, err := h.parseNames(q)
 	if err != nil {
 		return none, err
 	}
 	if q.CNAME != "" {
-		return r.alias(ctx, q, fqdn, false)
+		return h.alias(ctx, q, fqdn, false)
 	}
 	if q.Container == "" {
 		if len(ips) == 0 {
@@ -110,7 +107,7 @@ func (r *Router) nameRemove(ctx context.Context, q nameRequest) (nameResponse, e
 				"specify the addresses or the container whose names to remove")
 		}
 		var gone []netip.Addr
-		err := r.names.Change(nil, func(k payload.NameKey) bool {
+		err := h.Names.Change(nil, func(k payload.NameKey) bool {
 			hit := k.Type == payload.TypeAddr && (fqdn == "" || k.Name == fqdn) && slices.Contains(ips, k.Addr)
 			if hit {
 				gone = append(gone, k.Addr)
@@ -120,16 +117,16 @@ func (r *Router) nameRemove(ctx context.Context, q nameRequest) (nameResponse, e
 		if err != nil {
 			return none, err
 		}
-		return nameResponse{Name: fqdn, Addresses: uniqueAddrs(gone), Warnings: r.passWarnings(ctx)}, nil
+		return nameResponse{Name: fqdn, Addresses: uniqueAddrs(gone), Warnings: h.Pass(ctx)}, nil
 	}
-	gone, err := r.containers.RemoveName(ctx, q.Container, fqdn, ips)
+	gone, err := h.Containers.RemoveName(ctx, q.Container, fqdn, ips)
 	if err == nil && len(gone) == 0 {
 		err = names.ErrNoSuchName
 	}
 	if err != nil {
 		return none, err
 	}
-	return nameResponse{Name: fqdn, Addresses: uniqueAddrs(gone), Warnings: r.passWarnings(ctx)}, nil
+	return nameResponse{Name: fqdn, Addresses: uniqueAddrs(gone), Warnings: h.Pass(ctx)}, nil
 }
 
 // uniqueAddrs sorts addresses and removes duplicates.
@@ -138,7 +135,7 @@ func uniqueAddrs(as []netip.Addr) []netip.Addr {
 	return slices.Compact(as)
 }
 
-func (r *Router) parseNames(q nameRequest) (ips []netip.Addr, fqdn string, err error) {
+func (h Handler) parseNames(q nameRequest) (ips []netip.Addr, fqdn string, err error) {
 	for _, s := range q.IPs {
 		ip, err := netip.ParseAddr(s)
 		if err != nil || ip.Zone() != "" {
@@ -147,11 +144,11 @@ func (r *Router) parseNames(q nameRequest) (ips []netip.Addr, fqdn string, err e
 		ips = append(ips, ip.Unmap())
 	}
 	if q.FQDN != "" {
-		if fqdn, err = dns.ValidPattern(q.FQDN, r.o.Domain); err != nil {
+		if fqdn, err = dns.ValidPattern(q.FQDN, h.Domain); err != nil {
 			return nil, "", &api.Error{
 				Err:  err,
 				Code: 400,
-				Tip:  "names consist of letters, digits and hyphens, within " + r.o.Domain + "; *.NAME is a wildcard",
+				Tip:  "names consist of letters, digits and hyphens, within " + h.Domain + "; *.NAME is a wildcard",
 			}
 		}
 	}
@@ -159,14 +156,14 @@ func (r *Router) parseNames(q nameRequest) (ips []netip.Addr, fqdn string, err e
 }
 
 // alias adds or removes a CNAME record. It belongs to no container.
-func (r *Router) alias(ctx context.Context, q nameRequest, fqdn string, add bool) (nameResponse, error) {
+func (h Handler) alias(ctx context.Context, q nameRequest, fqdn string, add bool) (nameResponse, error) {
 	if fqdn == "" || q.Container != "" || len(q.IPs) > 0 {
 		return nameResponse{}, api.BadRequest("weft dns-add --cname web.weft.local -h www.weft.local",
 			"a CNAME requires -h, and takes neither addresses nor a container")
 	}
 	target := q.CNAME
 	if !strings.Contains(strings.TrimSuffix(target, "."), ".") {
-		target = strings.TrimSuffix(target, ".") + "." + r.o.Domain
+		target = strings.TrimSuffix(target, ".") + "." + h.Domain
 	}
 	target, err := dns.ValidTarget(target)
 	if err == nil && target == fqdn {
@@ -176,21 +173,21 @@ func (r *Router) alias(ctx context.Context, q nameRequest, fqdn string, add bool
 		return nameResponse{}, &api.Error{
 			Err:  err,
 			Code: 400,
-			Tip:  "the target must be a single label within " + r.o.Domain + " or a fully qualified name",
+			Tip:  "the target must be a single label within " + h.Domain + " or a fully qualified name",
 		}
 	}
 	k := payload.NameKey{Name: fqdn, Type: payload.TypeCNAME, Data: target}
 	if add {
-		err = r.names.Change([]payload.NameKey{k}, nil)
+		err = h.Names.Change([]payload.NameKey{k}, nil)
 	} else {
-		err = r.names.Change(nil, func(o payload.NameKey) bool { return o == k })
+		err = h.Names.Change(nil, func(o payload.NameKey) bool { return o == k })
 	}
 	if err != nil {
 		return nameResponse{}, err
 	}
-	warn := r.passWarnings(ctx)
+	warn := h.Pass(ctx)
 	if add {
-		warn = append(warn, r.names.AliasWarnings(fqdn, target)...)
+		warn = append(warn, h.Names.AliasWarnings(fqdn, target)...)
 	}
 	return nameResponse{Name: fqdn, CNAME: target, Warnings: warn}, nil
 }

@@ -1,4 +1,4 @@
-package router
+package admission
 
 import (
 	"context"
@@ -46,17 +46,17 @@ type joined struct {
 	At       time.Time `json:"at,omitzero"` // absent if this host has never seen it
 }
 
-func (r *Router) postRotate(ctx context.Context, _ *api.Request) (any, error) {
-	away, err := r.replaceSecret(ctx)
+func (s Service) postRotate(ctx context.Context, _ *api.Request) (any, error) {
+	away, err := s.replaceSecret(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return replaced{Token: r.token(), Number: r.mesh.Keyring().Number, Away: away}, nil
+	return replaced{Token: s.Token(), Number: s.Mesh.Keyring().Number, Away: away}, nil
 }
 
 // postEvict evicts a host from the mesh. It keeps its address ranges until Space.RemovePeer takes them over.
-func (r *Router) postEvict(ctx context.Context, q *api.Request) (any, error) {
-	h, err := r.findListed(q.Path("id"))
+func (s Service) postEvict(ctx context.Context, q *api.Request) (any, error) {
+	h, err := s.findListed(q.Path("id"))
 	if err != nil {
 		return nil, err
 	}
@@ -68,29 +68,29 @@ func (r *Router) postEvict(ctx context.Context, q *api.Request) (any, error) {
 		}
 	}
 	out := evicted{Peer: h.ID.String(), Nickname: h.Record.Nickname}
-	if !r.mesh.Keyring().IsFinal(h.ID) {
-		if out.Away, err = r.replaceSecret(ctx, h.ID); err != nil {
+	if !s.Mesh.Keyring().IsFinal(h.ID) {
+		if out.Away, err = s.replaceSecret(ctx, h.ID); err != nil {
 			return nil, err
 		}
-		out.Open = r.withoutRouter(ctx)
+		out.Open = s.withoutRouter(ctx)
 	}
-	for _, a := range r.mesh.Arrivals(time.Now().Add(-recentJoins)) {
-		if !r.hasLeft(a.ID) {
+	for _, a := range s.Mesh.Arrivals(time.Now().Add(-recentJoins)) {
+		if !s.HasLeft(a.ID) {
 			out.Joined = append(out.Joined, joined{a.ID.String(), a.Nickname, a.At.UTC()})
 		}
 	}
-	return out, r.pass(ctx) // its tunnel is gone when this returns
+	return out, s.Pass(ctx) // its tunnel is gone when this returns
 }
 
 // deleteEvict undoes, on this host, an eviction that is not final.
-func (r *Router) deleteEvict(_ context.Context, q *api.Request) (any, error) {
-	h, err := r.findListed(q.Path("id"))
+func (s Service) deleteEvict(_ context.Context, q *api.Request) (any, error) {
+	h, err := s.findListed(q.Path("id"))
 	if err != nil {
 		return nil, err
 	}
-	if err := r.mesh.UndoEviction(h.ID); err != nil {
+	if err := s.Mesh.UndoEviction(h.ID); err != nil {
 		e := &api.Error{Err: err, Code: 409}
-		if r.mesh.Keyring().IsFinal(h.ID) {
+		if s.Mesh.Keyring().IsFinal(h.ID) {
 			e.Tip = "run `weft reset --force` on that host and launch it with a new token; " +
 				"or, if the host that evicted it was stolen, evict that one here first"
 		}
@@ -100,10 +100,10 @@ func (r *Router) deleteEvict(_ context.Context, q *api.Request) (any, error) {
 }
 
 // findListed is space.FindPeer, extended to the IDs that only the keyring knows.
-func (r *Router) findListed(name string) (mesh.Host, error) {
-	h, err := space.FindPeer(r.mesh.State(), name)
+func (s Service) findListed(name string) (mesh.Host, error) {
+	h, err := space.FindPeer(s.Mesh.State(), name)
 	if id, invalid := peer.ParseID(name); err != nil && invalid == nil && !id.IsZero() {
-		k := r.mesh.Keyring()
+		k := s.Mesh.Keyring()
 		signedByIt := func(e secret.Eviction) bool { return e.By() == id }
 		if k.IsMember(id) || k.HasEvicted(id) || slices.ContainsFunc(k.Evictions, signedByIt) {
 			return mesh.Host{ID: id}, nil
@@ -114,15 +114,15 @@ func (r *Router) findListed(name string) (mesh.Host, error) {
 
 // withoutRouter returns the members that answer pings through their tunnels and did not take the newest
 // secret: no router runs there, or it disputes an eviction.
-func (r *Router) withoutRouter(ctx context.Context) (out []string) {
-	members := r.withOldSecret()
+func (s Service) withoutRouter(ctx context.Context) (out []string) {
+	members := s.WithOldSecret()
 	var ids []peer.ID
 	for _, h := range members {
 		ids = append(ids, h.ID)
 	}
 	ctx, cancel := context.WithTimeout(ctx, diagnostics.ProbeTimeout)
 	defer cancel()
-	answer := r.diagnostics.RoundTrips(ctx, diagnostics.MetricPings, ids...)
+	answer := s.Diagnostics.RoundTrips(ctx, diagnostics.MetricPings, ids...)
 	for _, h := range members {
 		if answer[h.ID].Answered > 0 {
 			out = append(out, report.Label(h.ID.String(), h.Record.Nickname))
@@ -133,8 +133,8 @@ func (r *Router) withoutRouter(ctx context.Context) (out []string) {
 
 // replaceSecret rotates the secret, excluding the hosts to evict, and waits briefly for the reachable members to
 // adopt it. It returns the members that have not.
-func (r *Router) replaceSecret(ctx context.Context, evict ...peer.ID) (away []string, err error) {
-	st := r.mesh.State()
+func (s Service) replaceSecret(ctx context.Context, evict ...peer.ID) (away []string, err error) {
+	st := s.Mesh.State()
 	if st.Founding.IsZero() {
 		return nil, errNoMesh
 	}
@@ -151,31 +151,25 @@ func (r *Router) replaceSecret(ctx context.Context, evict ...peer.ID) (away []st
 			Tip:  "upgrade first: " + strings.Join(old, ", "),
 		}
 	}
-	if err := r.mesh.ReplaceSecret(ctx, evict...); err != nil {
+	if err := s.Mesh.ReplaceSecret(ctx, evict...); err != nil {
 		return nil, &api.Error{Err: err, Code: 409}
 	}
 	ctx, cancel := context.WithTimeout(ctx, followFor)
 	defer cancel()
-	_ = r.passes.Until(ctx, func() bool {
-		return !slices.ContainsFunc(r.withOldSecret(), func(h mesh.Host) bool { return h.Liveness == mesh.Alive })
+	_ = s.Passes.Until(ctx, func() bool {
+		return !slices.ContainsFunc(s.WithOldSecret(), func(h mesh.Host) bool { return h.Liveness == mesh.Alive })
 	})
-	for _, h := range r.withOldSecret() {
+	for _, h := range s.WithOldSecret() {
 		away = append(away, report.Label(h.ID.String(), h.Record.Nickname))
 	}
 	return away, nil
 }
 
-// withOldSecret returns the members that do not have the newest secret.
-func (r *Router) withOldSecret() []mesh.Host {
-	keyring := r.mesh.Keyring()
-	return slices.DeleteFunc(slices.Clone(r.mesh.State().Hosts), func(h mesh.Host) bool {
+// WithOldSecret returns the members that do not have the newest secret.
+func (s Service) WithOldSecret() []mesh.Host {
+	keyring := s.Mesh.Keyring()
+	return slices.DeleteFunc(slices.Clone(s.Mesh.State().Hosts), func(h mesh.Host) bool {
 		evicted := h.Liveness == mesh.Evicted || keyring.HasEvicted(h.ID) // its liveness lags behind the keyring
-		return h.Self || evicted || h.Record.HasSecret(keyring) || r.hasLeft(h.ID)
+		return h.Self || evicted || h.Record.HasSecret(keyring) || s.HasLeft(h.ID)
 	})
-}
-
-// hasLeft reports whether a host was reset.
-func (r *Router) hasLeft(id peer.ID) bool {
-	v := r.view.Load()
-	return v != nil && v.Folded.Gone[id]
 }

@@ -1,0 +1,80 @@
+// Package admission serves the API routes that decide who may be a member: tokens, invitations, rotation of the secret
+// and eviction. It has no state; package mesh keeps the keyring.
+package admission
+
+import (
+	"context"
+	"net/netip"
+	"time"
+
+	"weft/api"
+	"weft/internal/wait"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/internal/diagnostics"
+)
+
+// Service holds the dependencies of the routes.
+type Service struct {
+	Mesh        *mesh.Mesh
+	Diagnostics *diagnostics.Service
+	Token       func() string           // with which any host admits a new one
+	Endpoints   func() []netip.AddrPort // of this host
+	HasLeft     func(peer.ID) bool      // the host was reset
+	Pass        func(context.Context) error
+	Passes      *wait.Broadcast // signaled after each reconciliation
+}
+
+// Routes returns the routes. All of them reveal a secret or change state, so none is read-only.
+func (s Service) Routes() []api.Route {
+	return []api.Route{
+		{Method: "GET", Path: "/token", Handle: s.getToken},
+		{Method: "POST", Path: "/token", Handle: s.postToken},
+		{Method: "POST", Path: "/token/rotate", Handle: s.postRotate},
+		{Method: "POST", Path: "/peer/{id}/evict", Handle: s.postEvict},
+		{Method: "DELETE", Path: "/peer/{id}/evict", Handle: s.deleteEvict},
+	}
+}
+
+func (s Service) getToken(context.Context, *api.Request) (any, error) {
+	return map[string]string{"token": s.Token()}, nil
+}
+
+// invitation is the request and, with Token set, the response of POST /token.
+type invitation struct {
+	Token   string `json:"token,omitempty"`
+	Expires string `json:"expires"` // a duration such as "24h"; in the response, the expiry time
+	Uses    int    `json:"uses"`    // the usage limit; 0: unlimited
+}
+
+const maxInvitation = 366 * 24 * time.Hour
+
+func (s Service) postToken(_ context.Context, q *api.Request) (any, error) {
+	var in invitation
+	if err := q.JSON(&in); err != nil {
+		return nil, err
+	}
+	lasts, err := time.ParseDuration(in.Expires)
+	switch {
+	case err != nil || lasts <= 0 || lasts > maxInvitation:
+		return nil, api.BadRequest("use a duration such as 24h, up to one year", "invalid expiry %q", in.Expires)
+	case in.Uses < 0:
+		return nil, api.BadRequest("use 1 or more, or 0 for no limit", "invalid usage limit %d", in.Uses)
+	case s.Mesh.State().Founding.IsZero():
+		return nil, errNoMesh
+	}
+	t, err := s.Mesh.Invite(lasts, in.Uses)
+	if err != nil {
+		return nil, &api.Error{Err: err, Code: 409}
+	}
+	for _, e := range s.Endpoints() { // only this host accepts it
+		t.Endpoints = append(t.Endpoints, e.String())
+	}
+	return invitation{t.Encode(), time.Now().Add(lasts).UTC().Format(time.RFC3339), in.Uses}, nil
+}
+
+var errNoMesh = &api.Error{
+	Msg:  "this host has not joined its mesh yet",
+	Code: 503,
+	Tip:  "`weft status` shows what it is waiting for",
+}

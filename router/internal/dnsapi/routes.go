@@ -1,0 +1,89 @@
+package dnsapi
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/api"
+	"weft/router/attach"
+	"weft/router/names"
+)
+
+// Handler holds the settings and dependencies of the routes.
+type Handler struct {
+	Domain     string // the mesh's DNS domain
+	Names      *names.Names
+	Containers *attach.Containers
+	InMesh     func() []netip.Prefix          // the ranges that are routed into the mesh
+	Pass       func(context.Context) []string // reconciles now, and returns warnings
+}
+
+// Routes returns the routes of `weft dns-add` and `weft dns-remove`, and those that Weave Net has for names.
+func (h Handler) Routes() []api.Route {
+	const path = "/name/{container}/{ip}"
+	return []api.Route{
+		{Method: "GET", Path: path, Read: true, Handle: h.getName},
+		{Method: "PUT", Path: path, Handle: fromPath(h.nameAdd)},
+		{Method: "DELETE", Path: path, Handle: fromPath(h.nameRemove)},
+		{Method: "POST", Path: "/dns/add", Handle: fromBody(h.nameAdd)},
+		{Method: "POST", Path: "/dns/remove", Handle: fromBody(h.nameRemove)},
+	}
+}
+
+// noContainer is the path placeholder for a name that belongs to no container, as in Weave Net.
+const noContainer = "-"
+
+// getName returns the names that are registered on this host for an address.
+func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
+	ips, fqdn, err := h.parseNames(nameRequest{IPs: []string{q.Path("ip")}, FQDN: q.Query("fqdn")})
+	if err != nil {
+		return nil, err
+	}
+	key := ""
+	if c := q.Path("container"); c != noContainer {
+		if key, err = h.Containers.KeyOf(ctx, c); err != nil {
+			return nil, err
+		}
+	}
+	found := h.Names.Static(ips[0])
+	if key != "" {
+		found = h.Containers.NamesOf(key, ips[0])
+	}
+	found = slices.DeleteFunc(found, func(name string) bool { return fqdn != "" && name != fqdn })
+	if len(found) == 0 {
+		return nil, &api.Error{Msg: "no such name", Code: 404}
+	}
+	return strings.Join(found, "\n") + "\n", nil
+}
+
+type nameOp func(context.Context, nameRequest) (nameResponse, error)
+
+func (do nameOp) answer(ctx context.Context, req nameRequest) (any, error) {
+	out, err := do(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func fromBody(do nameOp) api.Handler {
+	return func(ctx context.Context, q *api.Request) (any, error) {
+		var req nameRequest
+		if err := q.JSON(&req); err != nil {
+			return nil, err
+		}
+		return do.answer(ctx, req)
+	}
+}
+
+func fromPath(do nameOp) api.Handler {
+	return func(ctx context.Context, q *api.Request) (any, error) {
+		req := nameRequest{Container: q.Path("container"), IPs: []string{q.Path("ip")}, FQDN: q.Query("fqdn")}
+		if req.Container == noContainer {
+			req.Container = ""
+		}
+		return do.answer(ctx, req)
+	}
+}
