@@ -7,7 +7,7 @@
 //   - the addresses, routes and MTU of `weftwg`;
 //   - one veth pair per attached container (`vwe…` on the host, `ethwe` in the container);
 //   - all routes and policy rules with protocol 87, and routing tables 87 and 88;
-//   - the nftables tables `inet weft` and `bridge weft`;
+//   - the nftables tables `inet weft` and `bridge weft`, and `weft-*` for optional features;
 //   - the table `ip weft-resolver`, on the host ([Host.HoldDNS]) and in containers ([Host.InterceptDNS]);
 //   - the rules with the comment `weft` in `ip filter` and `ip6 filter`.
 //
@@ -37,6 +37,8 @@
 // `ip6 filter`, if those chains exist. Firewalls that it cannot open (iptables-legacy, firewalld, other nftables
 // chains) are reported with the command that opens them. DNS queries bypass conntrack unless another firewall
 // might depend on it (notrack.go).
+//
+// After [Host.OwnTables], other programs can neither change nor flush weft's tables. Otherwise Set repairs them.
 //
 // # Routing
 //
