@@ -3,6 +3,7 @@ package router
 import (
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/router/expose"
 
 	"golang.org/x/sys/unix"
 )
@@ -51,7 +53,8 @@ func (r *Router) takeLock() (crashed bool, err error) {
 }
 
 // waitLock opens and locks the file. A router that was just signaled holds its lock a moment longer,
-// so a held lock is retried for a second.
+// so a held lock is retried for a second. One that has closed its API socket may be draining its ports, and gets that
+// much longer.
 func waitLock(path string) (*os.File, error) {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -64,10 +67,22 @@ func waitLock(path string) (*os.File, error) {
 			return f, nil
 		}
 		f.Close()
-		if !errors.Is(err, unix.EWOULDBLOCK) || time.Now().After(give) {
+		late := time.Since(give)
+		if !errors.Is(err, unix.EWOULDBLOCK) || late > exitTime || late > 0 && servesAPI(filepath.Dir(path)) {
 			return nil, err
 		}
 	}
+}
+
+// exitTime is how long a router may take to exit after a signal.
+const exitTime = 2 * expose.DrainTime
+
+func servesAPI(runDir string) bool {
+	c, err := net.Dial("unix", filepath.Join(runDir, "weft.sock"))
+	if err == nil {
+		c.Close()
+	}
+	return err == nil
 }
 
 // tryLock locks f. A router removes its lock file when it exits, and a lock on a removed file excludes

@@ -223,6 +223,7 @@ func (r *Router) applyLocal(v *view) []error {
 	if err := r.host.HoldDNS(v.Plan.Host.DNS); err != nil {
 		errs = append(errs, err)
 	}
+	errs = append(errs, r.host.HoldPorts(r.exposer.Ports()))
 	errs = append(errs, r.containers.Wire(attach.Links{
 		MTU:          v.MTU,
 		Servers:      v.Servers,

@@ -277,7 +277,7 @@ func (r *Router) Close() error {
 // place for the next router to adopt; only `weft stop` takes the tunnels down.
 func (r *Router) Run(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, r.Close()) }()
-	defer func() { err = errors.Join(err, r.host.SuspendDNS()) }()
+	defer func() { err = errors.Join(err, r.host.SuspendDNS(), r.host.SuspendPorts()) }()
 	if err := r.catalog.Listen(ctx); err != nil {
 		return err
 	}
@@ -295,6 +295,8 @@ func (r *Router) Run(ctx context.Context) (err error) {
 		return err
 	}
 	driver := r.network.Listen(ctx)
+	ctx, cancel := r.afterDrain(ctx)
+	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	r.done.run.Store(&ctx)
 	g.Go(func() error {

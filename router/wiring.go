@@ -14,7 +14,6 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
-	"weft/router/expose"
 	"weft/router/internal/diagnostics"
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/guard"
@@ -210,19 +209,6 @@ func (r *Router) newContainers() (*attach.Containers, error) {
 		o.Serve = r.names.Serve
 	}
 	return attach.New(o)
-}
-
-func (r *Router) newExposer() (*expose.Exposer, error) {
-	return expose.New(expose.Options{
-		Host:       r.host,
-		Containers: attach.Own{Containers: r.containers},
-		File:       r.db,
-		Log:        r.log,
-		Domain:     r.o.Domain,
-		Lookup:     r.names.LookupFrom,
-		MTU:        r.plannedMTU,
-		Pass:       r.passWarnings,
-	})
 }
 
 func (r *Router) newNetwork() *dockersetup.Network {

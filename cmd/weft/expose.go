@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"net/netip"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -35,13 +37,18 @@ ports are forwarded and the host itself stays isolated:
   --import NAME:PORT[:HOST:PORT]       let containers reach a service by NAME; it
                                        runs on this host or is reachable from it
 
+NAME may be NAME.NETWORK. A published port with a bare NAME stays with the first
+network on which it finds that name.
+
 Ports are TCP unless the argument ends in /udp. Backends see weft's address; with
 --proxy-protocol, a published TCP port sends them the client's address in a header.
 
 These settings persist across restarts until you run weft hide. An addr is ip:CIDR
-or CIDR (a static IP), net:CIDR (an address from that subnet) or net:default.`,
+or CIDR (a static IP), net:NETWORK or net:CIDR (an address from that network or
+subnet), or net:default.`,
 		Example: `  weft expose -h host1
   weft expose --publish 8080:web:80
+  weft expose --publish 8081:web.shop_default:80
   weft expose --publish 443:ingress:443 --proxy-protocol v2
   weft expose --publish 514:syslog:514/udp
   weft expose --import db:5432
@@ -93,6 +100,11 @@ func exposeRun(a *app, path string, in *exposeRequest) func(*cobra.Command, []st
 	return func(cmd *cobra.Command, args []string) error {
 		in.Addrs = append([]string{}, args...)
 		for _, s := range args {
+			name, isNet := strings.CutPrefix(s, "net:")
+			_, notAddr := netip.ParseAddr(name)
+			if isNet && name != "" && notAddr != nil && !strings.Contains(name, "/") {
+				continue // the router knows the networks
+			}
 			if _, err := ipam.ParseAddrArg(s); err != nil {
 				return usage(cmd, "%w", err)
 			}

@@ -116,14 +116,21 @@ func (a *app) awaitNoRouter(ctx context.Context) error {
 	defer p.Close()
 	wait, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if p.Wait(wait) != nil {
-		return fail(
-			"`weft connect PEER` adds peers to it, `weft stop` stops it",
-			"a router is already running here (pid %d)",
-			p.PID,
-		)
+	if p.Wait(wait) == nil {
+		return nil
 	}
-	return nil
+	again, err := a.client().Process(ctx)
+	if errors.Is(err, api.ErrNotRunning) { // it is draining its ports, and the next router waits for that
+		return nil
+	}
+	if err == nil {
+		again.Close()
+	}
+	return fail(
+		"`weft connect PEER` adds peers to it, `weft stop` stops it",
+		"a router is already running here (pid %d)",
+		p.PID,
+	)
 }
 
 // acceptUnit starts the unit, returns the connection that its process makes to l, and closes l. started

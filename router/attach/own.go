@@ -2,6 +2,7 @@ package attach
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -66,6 +67,37 @@ func (o Own) Addrs(key string) []netip.Prefix {
 		return nil
 	}
 	return slices.Clone(a.sorted())
+}
+
+// Joined returns the addresses of a namespace in the order in which it got them, and those that are static. The caller
+// must not modify them.
+func (o Own) Joined(key string) (addrs []netip.Prefix, static []netip.Addr) {
+	if a := o.Containers.store.get(ownPrefix + key); a != nil {
+		return a.Addrs, a.Claimed
+	}
+	return nil, nil
+}
+
+// NetworkSubnet returns the subnet of one of this host's Docker networks, and assigns it if the network has had no
+// container yet. The result is invalid if there is no such network.
+func (o Own) NetworkSubnet(ctx context.Context, name string) (netip.Prefix, error) {
+	n := o.Containers.networks
+	if n.EngineAnswers() {
+		if err := n.sync(ctx); err != nil {
+			return netip.Prefix{}, fmt.Errorf("list Docker's networks: %w", err)
+		}
+	}
+	for _, w := range n.store.allNetworks() {
+		switch {
+		case !strings.EqualFold(w.Name, name):
+		case w.Token.IsValid():
+			return n.AutoSubnet(ctx, w.Token)
+		default:
+			o.Containers.o.Pass(ctx) // announce it
+			return w.Subnet, nil
+		}
+	}
+	return netip.Prefix{}, nil
 }
 
 // Detach removes addresses from a namespace, or all of them if addrs is nil, and returns the removed ones.

@@ -11,12 +11,13 @@ import (
 
 	"weft/api"
 	"weft/dns"
+	"weft/router/internal/directory"
 )
 
 // Request is the body of POST /expose and POST /hide. If Publish and Import are empty, it applies to the host
 // itself.
 type Request struct {
-	Addrs      []string `json:"addrs"`      // in the syntax of weft attach
+	Addrs      []string `json:"addrs"`      // in the syntax of weft attach, or net:NETWORK
 	Name       string   `json:"name"`       // empty: unchanged
 	Masquerade *bool    `json:"masquerade"` // nil: unchanged
 	Publish    []string `json:"publish"`    // to hide: [ADDRESS:]PORT[/udp] is enough
@@ -42,21 +43,22 @@ func (e *Exposer) Expose(ctx context.Context, req Request) (out Changed, err err
 	defer unlock()
 	before := e.settings()
 	next, members, err := e.added(before, req)
-	if err == nil {
-		err = e.checkLoops(before, next)
-	}
 	if err != nil {
 		return out, err
 	}
+	addrs, err := e.requestedAddrs(ctx, next, members, req)
+	if err != nil {
+		return out, err
+	}
+	next = e.withPins(e.finder(), e.withChosenNetwork(next, req, addrs[keyPublish]))
 	names := next.members()
 	for _, key := range members {
-		addrs := req.Addrs
-		if addrs == nil {
-			addrs = []string{}
-		}
-		if err = e.join(ctx, key, names[key], addrs); err != nil {
+		if err = e.join(ctx, key, names[key], addrs[key]); err != nil {
 			break
 		}
+	}
+	if err == nil {
+		err = e.checkLoops(before, next) // it needs the members' addresses
 	}
 	if err == nil {
 		asked, _, _ := e.added(settings{}, req) // Run retries any other failures
@@ -75,16 +77,84 @@ func (e *Exposer) Expose(ctx context.Context, req Request) (out Changed, err err
 			out.Addresses = append(out.Addresses, addresses(e.o.Containers.Addrs(key))...)
 		}
 	}
+	f := e.finder()
 	for _, p := range next.Published {
 		if !slices.ContainsFunc(req.Publish, p.isMeantBy) {
 			continue
 		}
-		if _, err := e.containers(p.Name); err != nil {
+		if _, err := f.backends(p, e.subnets(keyPublish)); err != nil {
 			out.Warnings = append(out.Warnings,
 				fmt.Sprintf("port %s has no backend yet: %s", p.hostPort(), api.Describe(err)))
 		}
+		if n, found := f.ambiguity(p); found {
+			out.Warnings = append(out.Warnings, n.String())
+		}
 	}
 	return out, nil
+}
+
+// requestedAddrs returns the address arguments of a request for each of its members, with subnets in place of networks.
+func (e *Exposer) requestedAddrs(
+	ctx context.Context, s settings, members []string, req Request,
+) (map[string][]string, error) {
+	given, err := e.bySubnet(ctx, req.Addrs)
+	if err != nil {
+		return nil, err
+	}
+	all := map[string][]string{}
+	for _, key := range members {
+		all[key] = append([]string{}, given...) // an empty list means the default subnet
+	}
+	for _, i := range s.Imported {
+		if i.Network == "" || !slices.Contains(members, i.member()) {
+			continue
+		}
+		subnet, err := e.networkSubnet(ctx, i.Network)
+		if err != nil {
+			return nil, err
+		}
+		for _, arg := range given {
+			if _, cidr, _ := cutLast(arg); !inSubnet(cidr, subnet) {
+				return nil, api.BadRequest("omit the address, or import "+i.Name+" without a network",
+					"%s is not on the network %s", arg, i.Network)
+			}
+		}
+		if len(given) == 0 {
+			all[i.member()] = []string{"net:" + subnet.String()}
+		}
+	}
+	return all, nil
+}
+
+func inSubnet(cidr string, subnet netip.Prefix) bool {
+	p, err := netip.ParsePrefix(cidr)
+	return err == nil && p.Masked() == subnet
+}
+
+// withChosenNetwork pins the ports of a request that has nothing but them and one net: argument. addrs are its
+// arguments from requestedAddrs. A subnet that is given as CIDR yields to the networks on which a name already exists,
+// because it may be meant for another port of the request.
+func (e *Exposer) withChosenNetwork(s settings, req Request, addrs []string) settings {
+	if len(addrs) != 1 || len(req.Import) > 0 || !strings.HasPrefix(addrs[0], "net:") {
+		return s
+	}
+	subnet, err := netip.ParsePrefix(strings.TrimPrefix(addrs[0], "net:"))
+	if addrs[0] == "net:default" {
+		subnet, err = e.o.Containers.DefaultSubnet(), nil
+	}
+	if err != nil {
+		return s // the attachment reports it
+	}
+	_, named := networkArg(req.Addrs[0])
+	f := e.finder()
+	for i, p := range s.Published {
+		p.Pin = pin{}
+		found := f.pinned(p, []netip.Prefix{subnet.Masked()}).Subnet
+		if slices.ContainsFunc(req.Publish, p.isMeantBy) && (named || !found.IsValid() || found == subnet.Masked()) {
+			s.Published[i].Pin = pin{Subnet: subnet.Masked(), Chosen: true}
+		}
+	}
+	return s
 }
 
 // added returns the settings with a request applied, and the keys of the affected members.
@@ -119,12 +189,20 @@ func (e *Exposer) added(s settings, req Request) (settings, []string, error) {
 			errs = append(errs, err)
 			continue
 		}
+		for _, o := range s.Published {
+			if o.hostPort() == p.hostPort() && o.Name == p.Name { // repeating the command must not move the port
+				p.Pin = o.Pin
+			}
+		}
 		s.Published = slices.DeleteFunc(s.Published, func(o publication) bool { return o.hostPort() == p.hostPort() })
 		s.Published = append(s.Published, p)
 		members = append(members, keyPublish)
 	}
 	for _, text := range req.Import {
 		i, err := parseImported(text)
+		if err == nil && !directory.IsLiteral(i.Name, e.o.Domain) {
+			i.Name, i.Network, _ = strings.Cut(i.Name, ".")
+		}
 		if err == nil {
 			i.Name, err = e.shortName(i.Name)
 		}
@@ -133,7 +211,7 @@ func (e *Exposer) added(s settings, req Request) (settings, []string, error) {
 			continue
 		}
 		s.Imported = slices.DeleteFunc(s.Imported, func(o imported) bool {
-			return o.Name == i.Name && o.Port == i.Port && o.UDP == i.UDP
+			return o.member() == i.member() && o.Port == i.Port && o.UDP == i.UDP
 		})
 		s.Imported = append(s.Imported, i)
 		members = append(members, i.member())
@@ -156,10 +234,28 @@ func (e *Exposer) publication(text, proxyVersion string) (p publication, err err
 	if p.UDP && p.Proxy != 0 {
 		return p, fmt.Errorf("cannot publish %q with the PROXY protocol, which weft sends only over TCP", text)
 	}
-	if _, noAddr := netip.ParseAddr(p.Name); noAddr != nil {
+	if _, err := netip.ParseAddr(p.Name); err == nil {
+		return p, nil
+	}
+	if p.Relative = e.mayBeRelative(p.Name); p.Relative {
+		_, err = e.shortName(p.Name + "." + e.o.Domain)
+	} else {
 		p.Name, err = e.shortName(p.Name)
 	}
 	return p, err
+}
+
+// mayBeRelative reports whether a name with dots and without the domain can be a mesh name. NAME.NETWORK is accepted
+// before the network exists. A longer name is more likely one of the Internet, so the mesh must know it or its network.
+func (e *Exposer) mayBeRelative(name string) bool {
+	if directory.IsLiteral(name, e.o.Domain) {
+		return false
+	}
+	f := e.finder()
+	return strings.Count(name, ".") == 1 || len(f.find(name).Services) > 0 ||
+		slices.ContainsFunc(f.networks.All(), func(n directory.Network) bool {
+			return strings.HasSuffix(name, "."+strings.ToLower(n.Name))
+		})
 }
 
 // shortName validates a mesh name, and returns it without the domain.
@@ -183,7 +279,9 @@ func (e *Exposer) Hide(ctx context.Context, req Request) (out Changed, err error
 	defer unlock()
 	before := e.settings()
 	if req.aboutHost() && len(req.Addrs) > 0 && before.Host != nil {
-		out.Addresses, err = e.o.Containers.Detach(ctx, keyHost, req.Addrs)
+		if req.Addrs, err = e.bySubnet(ctx, req.Addrs); err == nil {
+			out.Addresses, err = e.o.Containers.Detach(ctx, keyHost, req.Addrs)
+		}
 		if err != nil {
 			return out, err
 		}
@@ -210,6 +308,7 @@ func (e *Exposer) Hide(ctx context.Context, req Request) (out Changed, err error
 	}
 	slices.SortFunc(out.Addresses, netip.Addr.Compare)
 	failed := e.apply(ctx, next)
+	out.Warnings = e.o.Pass(ctx) // which stops holding the closed ports
 	for _, w := range gone {
 		err = errors.Join(err, failed[w])
 	}

@@ -3,6 +3,9 @@
 //
 // Each of these uses a member: a network namespace that the router owns and attaches like a container, with its own
 // address. Members disappear when the router exits, and are recreated when it starts.
+//
+// A published port forwards to one service of the directory: its name on the network that it is pinned to. The member
+// that published ports share has an address on exactly the networks that they need.
 package expose
 
 import (
@@ -10,8 +13,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -19,6 +24,7 @@ import (
 	"weft/host"
 	"weft/internal/limit"
 	"weft/internal/wait"
+	"weft/router/internal/directory"
 	"weft/router/report"
 )
 
@@ -31,8 +37,17 @@ type Options struct {
 	Domain     string                         // the mesh's DNS domain
 	MTU        func() int                     // of the mesh
 	Pass       func(context.Context) []string // reconciles now, and returns warnings
+	Directory  func() directory.Directory     // returns the current names and networks
+	// Lost returns this host's addresses that other hosts now own. Nil means that there are none.
+	Lost func() []netip.Addr
+	// Changes returns channels that are closed at the next change of the names, and after the next reconciliation. If
+	// it is nil, only the periodic check follows them.
+	Changes func() (names, pass <-chan struct{})
+
 	// Lookup resolves a name as a client in the given subnets would, and returns each address with its prefix
 	// length.
+	//
+	// Deprecated: Set Directory, which takes precedence.
 	Lookup func(subnets []netip.Prefix, name string) ([]netip.Prefix, error)
 }
 
@@ -42,6 +57,8 @@ type containers interface {
 	Reattach(ctx context.Context, key, netns string) (had bool, err error)
 	Detach(ctx context.Context, key string, addrs []string) ([]netip.Addr, error)
 	Addrs(key string) []netip.Prefix
+	Joined(key string) (addrs []netip.Prefix, static []netip.Addr)
+	NetworkSubnet(ctx context.Context, name string) (netip.Prefix, error)
 	Keys() []string
 	DefaultSubnet() netip.Prefix
 }
@@ -63,15 +80,18 @@ type Exposer struct {
 	o   Options
 	ops wait.Keyed // one change at a time; guards the fields below
 
-	members  map[string]*host.Namespace // by key; nil: the last router's, whose namespace has gone
-	forwards map[forwarding]interface{ close() }
-	limit    *limit.Conns // of the connections of all TCP forwards
-	udpLimit *limit.Conns // of the flows of all UDP forwards
+	members  map[string]*host.Namespace          // by key; nil: the last router's, whose namespace has gone
+	forwards map[forwarding]interface{ close() } // mu is also held to change it
+	limit    *limit.Conns                        // of the connections of all TCP forwards
+	udpLimit *limit.Conns                        // of the flows of all UDP forwards
 
 	mu       sync.Mutex // guards the fields below
 	want     settings
+	ports    map[forwarding]publication // as last applied, which precedes storing them
 	exposure host.Exposure
 	problems []report.Notice // failures that are being retried
+
+	applied wait.Broadcast // woken when the publishing member has joined a network
 }
 
 // forwarding specifies a port forward.
@@ -111,25 +131,81 @@ func New(o Options) (*Exposer, error) {
 }
 
 const (
-	checkEvery = 30 * time.Second // the host's interface may have been removed
-	retryAfter = time.Second      // after a failure
-	tryFor     = 10 * time.Second // before releasing the lock to other operations
+	checkEvery = 30 * time.Second      // the host's interface may have been removed
+	retryAfter = time.Second           // after a failure
+	settleTime = 50 * time.Millisecond // changes within it share one check
+	tryFor     = 10 * time.Second      // before releasing the lock to other operations
 )
 
 // Run restores the members and maintains them until ctx is canceled.
 func (e *Exposer) Run(ctx context.Context) error {
 	defer e.close()
-	for {
-		next := checkEvery
-		if !e.restore(ctx) {
-			next = retryAfter
+	for ctx.Err() == nil {
+		if e.restore(ctx) {
+			e.awaitChange(ctx)
+			continue
 		}
 		select {
 		case <-ctx.Done():
-			return nil
-		case <-time.After(next):
+		case <-time.After(retryAfter):
 		}
 	}
+	return nil
+}
+
+// awaitChange returns when a member needs other addresses, a port needs another pin, or the periodic check is due.
+func (e *Exposer) awaitChange(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, checkEvery)
+	defer cancel()
+	var names, pass <-chan struct{}
+	for ctx.Err() == nil {
+		if e.o.Changes != nil {
+			names, pass = e.o.Changes()
+		}
+		outdated := e.outdated()
+		select { // this also keeps a difference that cannot be applied from causing a busy loop
+		case <-ctx.Done():
+		case <-time.After(settleTime):
+		}
+		if outdated {
+			return
+		}
+		select {
+		case <-ctx.Done():
+		case <-names:
+		case <-pass:
+		}
+	}
+}
+
+// outdated reports whether restore would change a pin or a member's addresses. It is much cheaper than restore.
+func (e *Exposer) outdated() bool {
+	want, f := e.settings(), e.finder()
+	if !slices.Equal(e.withPins(f, want).Published, want.Published) {
+		return true
+	}
+	for key, subnets := range e.needs(f, want) {
+		if len(e.missing(key, subnets))+len(e.surplus(key, subnets)) > 0 {
+			return true
+		}
+	}
+	for key := range want.members() {
+		if len(e.lost(key)) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// withPins returns the settings with up-to-date pins. Of several networks, a port prefers the default one, and then the
+// one that the publishing member joined first: ports stored by release 0.3.0 have no other record of their network.
+func (e *Exposer) withPins(f finder, s settings) settings {
+	s.Published = slices.Clone(s.Published)
+	for i, p := range s.Published {
+		preferred := append([]netip.Prefix{e.o.Containers.DefaultSubnet()}, e.subnets(keyPublish)...)
+		s.Published[i].Pin = f.pinned(p, preferred)
+	}
+	return s
 }
 
 // restore applies the desired state, and reports whether it succeeded.
@@ -141,10 +217,13 @@ func (e *Exposer) restore(ctx context.Context) bool {
 		return false
 	}
 	defer unlock()
-	e.mu.Lock()
-	want := e.want
-	e.mu.Unlock()
 	var problems []report.Notice
+	want := e.withPins(e.finder(), e.settings())
+	if !slices.Equal(want.Published, e.settings().Published) {
+		if err := e.store(want); err != nil {
+			problems = append(problems, report.ErrorNotice(report.NoticeExposeFailed, "weft expose: ", err))
+		}
+	}
 	for _, err := range e.apply(ctx, want) {
 		problems = append(problems, report.ErrorNotice(report.NoticeExposeFailed, "weft expose: ", err))
 	}
@@ -169,6 +248,8 @@ func (e *Exposer) close() {
 			ns.Close()
 		}
 	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
 	clear(e.forwards)
 	clear(e.members)
 }
@@ -196,96 +277,89 @@ func (f failures) of(s settings) (err error) {
 // apply reconciles members and forwards with want. It continues after errors.
 func (e *Exposer) apply(ctx context.Context, want settings) failures {
 	failed := failures{}
-	all := want.forwards()
-	for w, f := range e.forwards {
-		if !slices.Contains(all, w) {
-			f.close()
-			delete(e.forwards, w)
-		}
-	}
+	e.closeOthers(want)
 	names := want.members()
 	for key := range e.members {
 		if _, wanted := names[key]; !wanted {
 			failed.add(forwarding{member: key}, e.drop(ctx, key))
 		}
 	}
+	if len(names) == 0 {
+		return failed
+	}
+	f := e.finder()
+	needs, recreated := e.needs(f, want), false
 	for key, name := range names {
-		failed.add(forwarding{member: key}, e.join(ctx, key, name, nil))
+		recreated = recreated || e.members[key] == nil
+		failed.add(forwarding{member: key}, e.restoreMember(ctx, key, name, needs[key]))
+	}
+	if recreated {
+		e.o.Pass(ctx) // the firewall must know a member before its first connection
+	}
+	for _, w := range want.forwards() {
+		if e.members[w.member] != nil && e.forwards[w] == nil {
+			failed.add(w, e.forward(ctx, w))
+		}
+	}
+	for key, name := range names {
+		if e.members[key] != nil {
+			failed.add(forwarding{member: key}, e.replaceLost(ctx, key, name))
+		}
 	}
 	if e.members[keyHost] != nil && want.Host != nil {
 		failed.add(forwarding{member: keyHost}, e.linkHost(ctx, want.Host.Masquerade))
 	}
-	for _, w := range all {
-		if e.members[w.member] == nil {
+	if e.members[keyPublish] != nil {
+		for _, p := range want.Published {
+			failed.add(p.forwarding(), e.reach(ctx, f.needs(p, e.subnets(keyPublish))))
+		}
+	}
+	for key, subnets := range needs {
+		if e.members[key] == nil {
 			continue
 		}
-		if w.member == keyPublish {
-			failed.add(w, e.reach(ctx, w.name))
+		if key == keyPublish && len(e.surplus(key, subnets)) == len(e.o.Containers.Addrs(key)) {
+			failed.add(forwarding{member: key}, e.reach(ctx, subnets[:1]))
 		}
-		if e.forwards[w] == nil {
-			failed.add(w, e.forward(ctx, w))
-		}
+		failed.add(forwarding{member: key}, e.leaveOthers(ctx, key, subnets))
 	}
 	return failed
 }
 
-// join attaches a member unless it is attached already. addrs are additional addresses; nil ensures that it has at
-// least one.
-func (e *Exposer) join(ctx context.Context, key, name string, addrs []string) error {
-	ns, had := e.members[key], false
-	var err error
-	if ns == nil {
-		if ns, err = host.NewNamespace(); err != nil {
-			return err
-		}
-		had, err = e.o.Containers.Reattach(ctx, key, ns.Path())
+// restoreMember attaches a member, in the subnets that it needs.
+func (e *Exposer) restoreMember(ctx context.Context, key, name string, needs []netip.Prefix) error {
+	if key == keyPublish { // it joins its networks later, so that one cannot delay the ports of all others
+		return e.join(ctx, key, name, nil)
 	}
-	if err == nil && (addrs != nil || !had && len(e.o.Containers.Addrs(key)) == 0) {
-		err = e.o.Containers.Attach(ctx, key, name, ns.Path(), addrs)
+	if _, network, ok := strings.Cut(key, "@"); ok && len(needs)+len(e.o.Containers.Addrs(key)) == 0 {
+		return fmt.Errorf("cannot import %s: the mesh has no network named %q", name, network)
 	}
-	if err != nil && e.members[key] == nil {
-		ns.Close()
-		return err
-	}
-	e.members[key] = ns
-	return err
+	return e.join(ctx, key, name, e.missing(key, needs))
 }
 
-// reach attaches the publishing member to the subnet of every container with that name.
-func (e *Exposer) reach(ctx context.Context, name string) error {
-	found, err := e.containers(name)
-	if err != nil {
-		return nil // there is none yet
-	}
-	for _, c := range found {
-		same := func(own netip.Prefix) bool { return own.Masked() == c.Masked() }
-		if c.IsSingleIP() || slices.ContainsFunc(e.o.Containers.Addrs(keyPublish), same) {
-			continue
-		}
-		if err := e.join(ctx, keyPublish, "", []string{"net:" + c.Masked().String()}); err != nil {
-			return err
+// closeOthers closes the forwards that want does not have, and gives the published ports their pins.
+func (e *Exposer) closeOthers(want settings) {
+	all := want.forwards()
+	for w, f := range e.forwards {
+		if !slices.Contains(all, w) {
+			f.close()
 		}
 	}
-	return nil
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	maps.DeleteFunc(e.forwards, func(w forwarding, _ interface{ close() }) bool { return !slices.Contains(all, w) })
+	e.ports = map[forwarding]publication{}
+	for _, p := range want.Published {
+		e.ports[p.forwarding()] = p
+	}
 }
 
-// drop detaches a member.
-func (e *Exposer) drop(ctx context.Context, key string) error {
-	if key == keyHost {
-		e.setExposure(host.Exposure{})
-		e.o.Pass(ctx)
-		if err := e.o.Host.Hide(); err != nil {
-			return err
-		}
+// reach gives the publishing member an address in each of the subnets.
+func (e *Exposer) reach(ctx context.Context, subnets []netip.Prefix) error {
+	defer e.applied.Wake()
+	if args := e.missing(keyPublish, subnets); len(args) > 0 {
+		return e.join(ctx, keyPublish, "", args)
 	}
-	if _, err := e.o.Containers.Detach(ctx, key, nil); err != nil {
-		return err
-	}
-	if ns := e.members[key]; ns != nil {
-		ns.Close()
-	}
-	delete(e.members, key)
-	e.o.Pass(ctx)
 	return nil
 }
 
@@ -316,40 +390,11 @@ func (e *Exposer) Exposure() host.Exposure {
 	return e.exposure
 }
 
-// Report returns the settings for `weft status`, or nil if nothing is exposed.
-func (e *Exposer) Report() *report.Exposed {
-	e.mu.Lock()
-	want, addrs := e.want, e.exposure.Addrs
-	e.mu.Unlock()
-	if len(want.members()) == 0 {
-		return nil
-	}
-	r := &report.Exposed{Addresses: addrs, Masquerade: e.Exposure().Masquerade}
-	for _, p := range want.Published {
-		f := report.Forward{At: p.hostPort(), To: fmt.Sprintf("%s:%d", p.Name, p.Port)}
-		if p.Proxy != 0 {
-			f.ProxyProtocol = fmt.Sprint("v", p.Proxy)
-		}
-		r.Published = append(r.Published, f)
-	}
-	for _, i := range want.Imported {
-		at := fmt.Sprintf("%s:%d%s", i.Name, i.Port, protocolSuffix(i.UDP))
-		r.Imported = append(r.Imported, report.Forward{At: at, To: i.To})
-	}
-	return r
-}
-
-// Problems returns Notices as text.
-func (e *Exposer) Problems() (out []string) {
-	for _, n := range e.Notices() {
-		out = append(out, n.String())
+// Ports returns the ports that are published on this host, whether or not they are open yet.
+func (e *Exposer) Ports() (out []host.HeldPort) {
+	for _, p := range e.settings().Published {
+		addr, port := splitListen(p.Listen)
+		out = append(out, host.HeldPort{Addr: addr, Port: port, UDP: p.UDP})
 	}
 	return out
-}
-
-// Notices describe what could not be restored.
-func (e *Exposer) Notices() []report.Notice {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.problems
 }

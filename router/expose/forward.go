@@ -49,6 +49,7 @@ type forward struct {
 
 	stop  context.CancelFunc
 	ended sync.WaitGroup
+	open  atomic.Int64           // connections
 	fails atomic.Pointer[string] // the last dial error, so that it is logged once; nil after a success
 }
 
@@ -87,7 +88,9 @@ func (f *forward) serve(ctx context.Context) {
 			limit.Refuse(conn)
 			continue
 		}
+		f.open.Add(1)
 		f.ended.Go(func() {
+			defer f.open.Add(-1)
 			defer release()
 			f.handle(ctx, conn)
 		})

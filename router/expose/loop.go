@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"weft/api"
+	"weft/router/internal/directory"
 )
 
 // checkLoops refuses settings in which a published port forwards to itself, unless it did so before. One datagram
@@ -16,7 +17,7 @@ func (e *Exposer) checkLoops(before, next settings) error {
 	if err != nil {
 		return err
 	}
-	g := portGraph{settings: before, addrsOf: e.o.Containers.Addrs}
+	g := portGraph{settings: before, addrsOf: e.o.Containers.Addrs, networks: e.finder().networks}
 	for _, a := range local {
 		if p, err := netip.ParsePrefix(a.String()); err == nil {
 			g.local = append(g.local, p.Addr())
@@ -25,7 +26,7 @@ func (e *Exposer) checkLoops(before, next settings) error {
 	old := g.loops()
 	g.settings = next
 	for _, p := range g.loops() {
-		if !slices.Contains(old, p) {
+		if !slices.ContainsFunc(old, func(o publication) bool { return o.forwarding() == p.forwarding() }) {
 			return api.BadRequest("use another host port; `weft status` shows what is exposed",
 				"forwarding loop: port %s forwards to %s:%d, which forwards back to it", p.hostPort(), p.Name, p.Port)
 		}
@@ -37,8 +38,9 @@ func (e *Exposer) checkLoops(before, next settings) error {
 // see other hosts, and resolves no hostname except localhost.
 type portGraph struct {
 	settings
-	local   []netip.Addr                    // the host's addresses
-	addrsOf func(key string) []netip.Prefix // a member's addresses
+	local    []netip.Addr                    // the host's addresses
+	addrsOf  func(key string) []netip.Prefix // a member's addresses
+	networks directory.Networks
 }
 
 // loops returns the published ports that can reach themselves.
@@ -62,8 +64,11 @@ func (g portGraph) loops() (out []publication) {
 // next returns the published ports that p forwards to.
 func (g portGraph) next(p publication) (out []publication) {
 	isTarget := func(key, name string) bool {
-		return p.Name == name ||
-			slices.ContainsFunc(g.addrsOf(key), func(a netip.Prefix) bool { return a.Addr().String() == p.Name })
+		network, qualified := strings.CutPrefix(p.Name, name+".")
+		return p.Name == name || slices.ContainsFunc(g.addrsOf(key), func(a netip.Prefix) bool {
+			return a.Addr().String() == p.Name ||
+				qualified && p.Relative && slices.Contains(g.networks.Subnets(network), a.Masked())
+		})
 	}
 	if g.Host != nil && isTarget(keyHost, g.Host.Name) {
 		for _, a := range g.addrsOf(keyHost) {
@@ -98,10 +103,9 @@ func (g portGraph) localAddrs(name string) []netip.Addr {
 // listening returns the published ports that receive what is sent to an address of this host.
 func (g portGraph) listening(to netip.Addr, port uint16, udp bool) (out []publication) {
 	for _, p := range g.Published {
-		name, portText, _ := net.SplitHostPort(p.Listen) // validated by parsePublication
-		n, _ := parsePort(portText)
-		at, _ := netip.ParseAddr(name)
-		if p.UDP == udp && n == port && (name == "" || at.IsUnspecified() || at == to) {
+		at, n := splitListen(p.Listen)
+		wildcard := !at.IsValid() || at.IsUnspecified() && (at.Is6() || to.Is4())
+		if p.UDP == udp && n == port && (wildcard || at == to) {
 			out = append(out, p)
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+
+	"weft/router/internal/directory"
 )
 
 type addressedContainers struct{ containers }
@@ -17,6 +19,7 @@ func (addressedContainers) Addrs(key string) []netip.Prefix {
 
 func TestForwardingLoopsAreRefused(t *testing.T) {
 	e := &Exposer{o: Options{Domain: "weft.local", Containers: addressedContainers{}}}
+	e.o.Directory = func() directory.Directory { return meshWith() }
 	for _, c := range []struct {
 		publish, imports string
 		loops            bool
@@ -34,6 +37,9 @@ func TestForwardingLoopsAreRefused(t *testing.T) {
 		{"53:db:53", "db:53:192.0.2.1:53", false},
 		{"192.0.2.1:53:db:53", "db:53", false},
 		{"53:web:53", "db:53", false},
+		{"0.0.0.0:53:db:1", "db:1:[::1]:53", false},
+		{"53:db.weft:53", "db:53", true},
+		{"53:db.prod:53", "db:53", false},
 	} {
 		before := settings{Host: &hostSettings{Name: "hill"}}
 		next, _, err := e.added(before, Request{Publish: strings.Fields(c.publish), Import: strings.Fields(c.imports)})

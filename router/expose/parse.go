@@ -16,6 +16,9 @@ type publication struct {
 	Port   uint16
 	UDP    bool `json:",omitempty"`
 	Proxy  byte `json:",omitempty"` // the version of the PROXY protocol header to send; 0: none
+	// Relative is set if Name has a dot and was given without the domain, so that it may be NAME.NETWORK.
+	Relative bool `json:",omitempty"`
+	Pin      pin  `json:",omitzero"` // zero until the name has a workload
 }
 
 // imported is a port of an external service, made available under a mesh name.
@@ -24,6 +27,8 @@ type imported struct {
 	Port uint16
 	To   string // HOST:PORT, resolved on this host
 	UDP  bool   `json:",omitempty"`
+	// Network is set if it was given as NAME.NETWORK. Such an import is unrelated to those of Name on other networks.
+	Network string `json:",omitempty"`
 }
 
 const (
@@ -152,7 +157,23 @@ func parseProxyVersion(s string) (byte, error) {
 }
 
 // member is the key of the member that has the service's name and address.
-func (i imported) member() string { return keyImport + i.Name }
+func (i imported) member() string {
+	if i.Network != "" {
+		return keyImport + i.Name + "@" + i.Network // a dot could also be part of a literal name
+	}
+	return keyImport + i.Name
+}
+
+// qualifiedName returns the name as it was given, without the domain.
+func (i imported) qualifiedName() string { return strings.TrimSuffix(i.Name+"."+i.Network, ".") }
+
+// splitListen returns the parts of publication.Listen. The address is invalid if there is none.
+func splitListen(listen string) (netip.Addr, uint16) {
+	name, portText, _ := net.SplitHostPort(listen) // validated by parsePublication
+	port, _ := parsePort(portText)
+	addr, _ := netip.ParseAddr(name)
+	return addr.Unmap(), port
+}
 
 // hostPort returns the host's side of the port as `weft hide` takes it: [ADDRESS:]PORT[/udp].
 func (p publication) hostPort() string {
@@ -173,7 +194,7 @@ func (p publication) isMeantBy(text string) bool {
 func (i imported) isMeantBy(text, domain string) bool {
 	s, udp, err := cutProtocol(text)
 	name, rest, _ := strings.Cut(strings.ToLower(s), ":")
-	if err != nil || strings.TrimSuffix(strings.TrimSuffix(name, "."), "."+domain) != i.Name {
+	if err != nil || strings.TrimSuffix(strings.TrimSuffix(name, "."), "."+domain) != i.qualifiedName() {
 		return false
 	}
 	if rest == "" {

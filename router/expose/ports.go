@@ -29,8 +29,10 @@ func (e *Exposer) forward(ctx context.Context, w forwarding) (err error) {
 		to:     w.name,
 	}
 	if w.member == keyPublish {
-		f.dial = func(ctx context.Context) (net.Conn, error) { return e.dialContainer(ctx, ns, w.name, w.port) }
-		f.listener, err = new(net.ListenConfig).Listen(ctx, "tcp", w.at)
+		f.dial = func(ctx context.Context) (net.Conn, error) { return e.dialBackend(ctx, ns, w) }
+		var config net.ListenConfig
+		config.SetMultipathTCP(false) // such a socket accepts no filter: see ignoreSYN
+		f.listener, err = config.Listen(ctx, "tcp"+listenFamily(w.at), w.at)
 		err = explainListen(w, err)
 	} else {
 		f.dial = func(ctx context.Context) (net.Conn, error) {
@@ -42,6 +44,8 @@ func (e *Exposer) forward(ctx context.Context, w forwarding) (err error) {
 		return err
 	}
 	f.start()
+	e.mu.Lock()
+	defer e.mu.Unlock()
 	e.forwards[w] = f
 	return nil
 }
@@ -54,9 +58,9 @@ func (e *Exposer) forwardUDP(ctx context.Context, w forwarding) error {
 	var conn net.PacketConn
 	var err error
 	if w.member == keyPublish {
-		f.resolve = func(context.Context) ([]netip.AddrPort, error) { return e.containerPorts(w.name, w.port) }
+		f.resolve = func(context.Context) ([]netip.AddrPort, error) { return e.backends(w) }
 		f.dial = ns.DialUDP
-		conn, err = config.ListenPacket(ctx, "udp", w.at)
+		conn, err = config.ListenPacket(ctx, "udp"+listenFamily(w.at), w.at)
 		err = explainListen(w, err)
 	} else {
 		f.resolve = func(ctx context.Context) ([]netip.AddrPort, error) { return resolveService(ctx, w.name) }
@@ -69,8 +73,18 @@ func (e *Exposer) forwardUDP(ctx context.Context, w forwarding) error {
 	}
 	f.conn = conn.(*net.UDPConn)
 	f.start()
+	e.mu.Lock()
+	defer e.mu.Unlock()
 	e.forwards[w] = f
 	return nil
+}
+
+// listenFamily returns "4" for an IPv4 address. Without it, Go would listen on IPv6 too for 0.0.0.0.
+func listenFamily(listen string) string {
+	if addr, _ := splitListen(listen); addr.Is4() {
+		return "4"
+	}
+	return ""
 }
 
 func dialUDP(to netip.AddrPort) (*net.UDPConn, error) {
@@ -124,10 +138,18 @@ func explainListen(w forwarding, err error) error {
 // dialTime is the connection timeout for each address.
 const dialTime = 5 * time.Second
 
-// dialContainer connects to the first address of a name that accepts. It resolves the name for each connection,
+// dialBackend connects to the first backend of a published port that accepts. It looks them up for each connection,
 // because containers come and go.
-func (e *Exposer) dialContainer(ctx context.Context, ns *host.Namespace, name string, port uint16) (net.Conn, error) {
-	found, err := e.containerPorts(name, port)
+func (e *Exposer) dialBackend(ctx context.Context, ns *host.Namespace, w forwarding) (net.Conn, error) {
+	found, err := e.backends(w)
+	if errors.Is(err, errJoining) {
+		joining, cancel := context.WithTimeout(ctx, dialTime)
+		_ = e.applied.Until(joining, func() bool { // err describes a timeout
+			found, err = e.backends(w)
+			return !errors.Is(err, errJoining)
+		})
+		cancel()
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -144,20 +166,10 @@ func (e *Exposer) dialContainer(ctx context.Context, ns *host.Namespace, name st
 	return nil, errors.Join(errs...)
 }
 
-// containerPorts returns a port at each address that containers returns.
-func (e *Exposer) containerPorts(name string, port uint16) (ports []netip.AddrPort, err error) {
-	found, err := e.containers(name)
-	for _, p := range found {
-		ports = append(ports, netip.AddrPortFrom(p.Addr(), port))
-	}
-	return ports, err
-}
-
-// containers returns the backends of a published port, as Lookup does. If the name exists in several subnets, the
-// default subnet wins.
-func (e *Exposer) containers(name string) ([]netip.Prefix, error) {
-	if a, err := netip.ParseAddr(name); err == nil {
-		return []netip.Prefix{netip.PrefixFrom(a, a.BitLen())}, nil
-	}
-	return e.o.Lookup([]netip.Prefix{e.o.Containers.DefaultSubnet()}, name)
+// backends returns the addresses to try for a connection or flow of a published port.
+func (e *Exposer) backends(w forwarding) ([]netip.AddrPort, error) {
+	e.mu.Lock()
+	p := e.ports[w]
+	e.mu.Unlock()
+	return e.finder().backends(p, e.subnets(keyPublish))
 }

@@ -25,11 +25,13 @@ const (
 
 // storedSettings is the JSON form of the settings. Ports that use UDP or the PROXY protocol are in lists that release
 // 0.2.0 ignores, so they stay closed after a downgrade. It would otherwise open a TCP port in place of a UDP port,
-// or let clients write the PROXY header that the backend trusts.
+// or let clients write the PROXY header that the backend trusts. Likewise, release 0.3.0 ignores imports that
+// are named NAME.NETWORK, which it would offer on the default network.
 type storedSettings struct {
 	settings
 	PublishedV2 []publication `json:",omitempty"`
 	ImportedV2  []imported    `json:",omitempty"`
+	ImportedV3  []imported    `json:",omitempty"`
 }
 
 func encodeSettings(s settings) ([]byte, error) {
@@ -42,9 +44,12 @@ func encodeSettings(s settings) ([]byte, error) {
 		}
 	}
 	for _, i := range s.Imported {
-		if i.UDP {
+		switch {
+		case i.Network != "":
+			stored.ImportedV3 = append(stored.ImportedV3, i)
+		case i.UDP:
 			stored.ImportedV2 = append(stored.ImportedV2, i)
-		} else {
+		default:
 			stored.Imported = append(stored.Imported, i)
 		}
 	}
@@ -56,7 +61,7 @@ func decodeSettings(b []byte) (settings, error) {
 	err := json.Unmarshal(b, &stored)
 	s := stored.settings
 	s.Published = append(s.Published, stored.PublishedV2...)
-	s.Imported = append(s.Imported, stored.ImportedV2...)
+	s.Imported = append(append(s.Imported, stored.ImportedV2...), stored.ImportedV3...)
 	return s, err
 }
 
@@ -75,16 +80,13 @@ func (s settings) members() map[string]string {
 	return names
 }
 
+func (p publication) forwarding() forwarding {
+	return forwarding{member: keyPublish, at: p.Listen, name: p.Name, port: p.Port, udp: p.UDP, proxy: p.Proxy}
+}
+
 func (s settings) forwards() (all []forwarding) {
 	for _, p := range s.Published {
-		all = append(all, forwarding{
-			member: keyPublish,
-			at:     p.Listen,
-			name:   p.Name,
-			port:   p.Port,
-			udp:    p.UDP,
-			proxy:  p.Proxy,
-		})
+		all = append(all, p.forwarding())
 	}
 	for _, i := range s.Imported {
 		all = append(all, forwarding{member: i.member(), at: fmt.Sprint(i.Port), name: i.To, udp: i.UDP})

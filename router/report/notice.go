@@ -43,6 +43,7 @@ const (
 	NoticeOldRelease         NoticeCode = "old-release"
 	NoticeOrphanedRange      NoticeCode = "orphaned-range"
 	NoticeOverloaded         NoticeCode = "overloaded"
+	NoticePortAmbiguous      NoticeCode = "port-ambiguous"
 	NoticeQuorumAtRisk       NoticeCode = "quorum-at-risk"
 	NoticeReconcileFailed    NoticeCode = "reconcile-failed"
 	NoticeRefusedByMember    NoticeCode = "refused-by-member"

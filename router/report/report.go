@@ -36,6 +36,7 @@ type Group struct {
 // Exposed lists what `weft expose` has connected to the mesh.
 type Exposed struct {
 	Addresses  []netip.Prefix // of the host itself; none: its programs do not reach the mesh
+	Networks   []string       `json:",omitempty"` // the network of each address; "" if its subnet has no name
 	Masquerade bool
 	Published  []Forward // ports of this host
 	Imported   []Forward // external services with a mesh name
@@ -45,6 +46,9 @@ type Exposed struct {
 type Forward struct {
 	At, To        string // At ends in /udp for UDP
 	ProxyProtocol string `json:",omitempty"` // "v1" or "v2" if the backend gets a PROXY protocol header
+	// Network is the name of the mesh side's network, or its subnet if it has none. It is empty for a published port
+	// that has never had a backend. An import may have several, separated by ", ".
+	Network string `json:",omitempty"`
 }
 
 // Router describes this host and its peers.

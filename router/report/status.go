@@ -70,8 +70,12 @@ func RenderStatus(r Report) string {
 	if e := r.Exposed; e != nil {
 		f.WriteByte('\n')
 		f.line("Service", "expose")
-		for _, a := range e.Addresses {
-			f.line("Address", "%s", a)
+		for i, a := range e.Addresses {
+			network := ""
+			if i < len(e.Networks) {
+				network = e.Networks[i]
+			}
+			f.line("Address", "%s%s", a, onNetwork(network))
 		}
 		if e.Masquerade {
 			f.line("Masquerade", "enabled")
@@ -80,13 +84,20 @@ func RenderStatus(r Report) string {
 			if p.ProxyProtocol != "" {
 				p.To += " (PROXY protocol " + p.ProxyProtocol + ")"
 			}
-			f.line("Published", "%s -> %s", p.At, p.To)
+			f.line("Published", "%s -> %s%s", p.At, p.To, onNetwork(p.Network))
 		}
 		for _, i := range e.Imported {
-			f.line("Imported", "%s -> %s", i.At, i.To)
+			f.line("Imported", "%s -> %s%s", i.At, i.To, onNetwork(i.Network))
 		}
 	}
 	return f.String()
+}
+
+func onNetwork(name string) string {
+	if name == "" {
+		return ""
+	}
+	return " (network " + name + ")"
 }
 
 func times(n uint32) string {

@@ -1,0 +1,208 @@
+package integration
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"weft/internal/netlab"
+)
+
+// httpBody returns the body of an HTTP server's root page.
+func httpBody(from *netlab.Host, at string) (string, error) {
+	out, stderr, err := from.Run("busybox", "timeout", "10", "busybox", "wget", "-qO-", "http://"+at+"/")
+	if err != nil {
+		err = fmt.Errorf("%w: %s", err, stderr)
+	}
+	return strings.TrimSpace(out), err
+}
+
+// Two projects have a service web. The gateway has neither network, and each port stays with its project.
+func TestPublishTwoProjects(t *testing.T) {
+	netlab.Require(t, "root", "docker", "busybox")
+	lab := newLab(t)
+	h, gateway := newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1")[0], newHosts(t, lab, netlab.HostOptions{}, "host2")[0]
+	if err := h.ImportImage("busybox"); err != nil {
+		t.Fatal(err)
+	}
+	launchMesh(t, []*netlab.Host{h, gateway})
+	hasNetwork(t, h)
+	run := func(project string) netip.Prefix {
+		docker(t, h, "run", "-d", "--name", project, "--network", project, "--network-alias", "web", "busybox", "sh", "-c",
+			"echo "+project+" >/tmp/index.html; exec httpd -f -h /tmp")
+		return netip.MustParsePrefix(docker(t, h, "inspect", "-f", "{{range .NetworkSettings.Networks}}{{.IPAddress}}/{{.IPPrefixLen}}{{end}}", project)).Masked()
+	}
+	serves := func(port, project string) {
+		t.Helper()
+		eventually(t, 10*time.Second, port+" has a backend", func() error { _, err := httpBody(gateway, "127.0.0.1:"+port); return err })
+		for range 8 {
+			if got, err := httpBody(gateway, "127.0.0.1:"+port); got != project {
+				t.Fatalf("port %s answers %q, %v; want %s", port, got, err, project)
+			}
+		}
+	}
+	do(t, gateway, "expose", "--publish", "8080:web:80", "--publish", "8081:web.staging:80")
+	createNetwork(t, h, "prod")
+	prod := run("prod")
+	serves("8080", "prod")
+
+	createNetwork(t, h, "staging")
+	reverses(t, h, "127.0.0.1:5432", "database")
+	db := do(t, h, "expose", "--import", "db.staging:5432") // before the network's first container
+	staging := run("staging")
+	if !staging.Contains(netip.MustParseAddr(db)) {
+		t.Errorf("the import has %s, and its network %v", db, staging)
+	}
+	serves("8081", "staging")
+	serves("8080", "prod")
+	const ambiguous = "the name web is ambiguous: port 8080 forwards only to the network prod, and not to staging"
+	outputHas(t, gateway, []string{"status"}, ambiguous, "8081 -> web.staging:80 (network staging)")
+	doctorReports(t, gateway, ambiguous)
+	refused(t, gateway, []string{"expose", "net:nowhere"}, `the mesh has no network named "nowhere"`)
+
+	docker(t, h, "rm", "-f", "prod", "staging")
+	docker(t, h, "network", "rm", "prod", "staging")
+	killRouter(t, gateway)
+	do(t, gateway, "launch", "--resume")
+	createNetwork(t, h, "staging")
+	if got := run("staging"); got != staging {
+		t.Errorf("staging has moved from %v to %v", staging, got)
+	}
+	serves("8081", "staging")
+	if got, err := httpBody(gateway, "127.0.0.1:8080"); err == nil {
+		t.Errorf("while prod is down, its port answers %q", got)
+	}
+	if got := docker(t, h, "exec", "staging", "sh", "-c", "printf ab | nc db 5432"); got != "database ba" {
+		t.Errorf("the import answers %q", got)
+	}
+	createNetwork(t, h, "prod")
+	if got := run("prod"); got != prod {
+		t.Errorf("prod has moved from %v to %v", prod, got)
+	}
+	serves("8080", "prod")
+
+	do(t, gateway, "expose", "--publish", "8080:web.prod:80")
+	do(t, gateway, "hide", "--publish", "8081")
+	addr := do(t, gateway, "expose", "net:prod")
+	status := do(t, gateway, "status")
+	if strings.Contains(status, "ambiguous") || !strings.Contains(status, addr+"/22 (network prod)") {
+		t.Errorf("status:\n%s", status)
+	}
+	for line := range strings.Lines(do(t, gateway, "ps")) {
+		if strings.Contains(line, "weft:publish") && strings.Contains(line, "staging") {
+			t.Errorf("a hidden port keeps its network in use: %s", line)
+		}
+	}
+}
+
+func TestPublishAcrossOutages(t *testing.T) {
+	netlab.Require(t, "root", "dig")
+	lab := newLab(t)
+	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
+	h, other := hs[0], hs[1]
+	launchMesh(t, hs)
+	web := attachWorkload(t, other, "web")
+	reverses(t, web, "0.0.0.0:80", "web")
+	reverses(t, h, "127.0.0.1:5432", "database")
+	do(t, h, "expose", "--publish", "0.0.0.0:8080:web:80", "--import", "db:5432")
+	port := h.Addr().String() + ":8080"
+	answers := func(from doer, at, want string) func() error {
+		return func() error {
+			got, err := asks(from, at, "ab")
+			if err == nil && got != want+" ba" {
+				err = fmt.Errorf("got %q", got)
+			}
+			return err
+		}
+	}
+	isRefused := func(from doer, at string) {
+		t.Helper()
+		err := from.Do(func() error { _, err := net.DialTimeout("tcp", at, 10*time.Second); return err })
+		if !errors.Is(err, syscall.ECONNREFUSED) {
+			t.Errorf("connect to %s: %v, want a refusal", at, err)
+		}
+	}
+	eventually(t, 10*time.Second, "the port works", answers(other, port, "web"))
+	isRefused(h, "[::1]:8080")
+
+	t.Run("a graceful restart finishes open connections and delays new ones", func(t *testing.T) {
+		var open net.Conn
+		if err := other.Do(func() (err error) { open, err = net.Dial("tcp", port); return err }); err != nil {
+			t.Fatal(err)
+		}
+		defer open.Close()
+		if err := syscall.Kill(routerPID(t, h), syscall.SIGTERM); err != nil {
+			t.Fatal(err)
+		}
+		eventually(t, 5*time.Second, "the port ignores new connections", func() error {
+			var c net.Conn
+			err := other.Do(func() (err error) { c, err = net.DialTimeout("tcp", port, 300*time.Millisecond); return err })
+			if errors.Is(err, syscall.ECONNREFUSED) {
+				t.Fatal(err)
+			} else if err == nil {
+				c.Close()
+				return errors.New("it accepts them")
+			}
+			return nil
+		})
+		_, err := io.WriteString(open, "ab")
+		err = errors.Join(err, open.(*net.TCPConn).CloseWrite())
+		if got, readErr := io.ReadAll(open); string(got) != "web ba" {
+			t.Errorf("the open connection gets %q: %v", got, errors.Join(err, readErr))
+		}
+		do(t, h, "launch", "--resume")
+		eventually(t, 10*time.Second, "the port works", answers(other, port, "web"))
+	})
+
+	t.Run("a crash delays new connections", func(t *testing.T) {
+		killRouter(t, h)
+		var c net.Conn
+		connected := make(chan error, 1)
+		go func() {
+			connected <- other.Do(func() (err error) { c, err = net.DialTimeout("tcp", port, time.Minute); return err })
+		}()
+		do(t, h, "launch", "--resume")
+		if err := <-connected; err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		err := c.(*net.TCPConn).CloseWrite()
+		if got, readErr := io.ReadAll(c); string(got) != "web " {
+			t.Errorf("the delayed connection gets %q: %v", got, errors.Join(err, readErr))
+		}
+	})
+
+	t.Run("a removed host restores everything when it returns", func(t *testing.T) {
+		before := do(t, h, "expose", "-h", "hill")
+		do(t, h, "stop")
+		isRefused(other, port)
+		says(t, other, 30*time.Second, []string{"status", "ipam"}, "host1)", "- unreachable!")
+		do(t, other, "rmpeer", "--force", "host1")
+		rival, err := other.Workload("rival")
+		if err != nil {
+			t.Fatal(err)
+		}
+		do(t, other, "attach", "ip:"+before+"/12", "netns:"+rival.NetNSPath())
+		do(t, h, "launch", "--resume")
+		eventually(t, 30*time.Second, "the port works", answers(other, port, "web"))
+		reverses(t, h, "0.0.0.0:99", "hill")
+		for name, target := range map[string][2]string{"db": {":5432", "database"}, "hill": {":99", "hill"}} {
+			eventually(t, 10*time.Second, name+" works", func() error {
+				addr, _, err := other.Run(weft, "dns-lookup", name)
+				return errors.Join(err, answers(web, strings.TrimSpace(addr)+target[0], target[1])())
+			})
+		}
+		eventually(t, 10*time.Second, "no address is lost any more", func() error {
+			if out := do(t, h, "status"); strings.Contains(out, "took over") || strings.Contains(out, before+"/") {
+				return errors.New(out)
+			}
+			return nil
+		})
+	})
+}

@@ -1,0 +1,199 @@
+package expose
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"weft/dns"
+	"weft/router/internal/directory"
+)
+
+var (
+	usual   = netip.MustParsePrefix("10.32.0.0/12")
+	prod    = netip.MustParsePrefix("10.34.0.0/24")
+	staging = netip.MustParsePrefix("10.33.0.0/24")
+	all     = []netip.Prefix{usual, prod, staging}
+)
+
+// meshWith returns a directory with containers, each given as "NAME ADDRESS [ID]". The ID "static" means a static record.
+func meshWith(containers ...string) directory.Directory {
+	var records []dns.Record
+	for _, text := range containers {
+		f := append(strings.Fields(text), text)
+		r := dns.Record{Name: f[0] + ".weft.local.", Addr: netip.MustParseAddr(f[1]), Owner: f[2], Host: "host1"}
+		if f[2] == "static" {
+			r.Owner = ""
+		} else if prod.Contains(r.Addr) || staging.Contains(r.Addr) {
+			r.Subnet = 24
+		}
+		records = append(records, r)
+	}
+	e := dns.NewTable("weft.local.", nil, records).Edit()
+	e.SetSubnet(usual)
+	networks := []directory.Network{{Name: "prod", Subnet: prod}, {Name: "staging", Subnet: staging}}
+	return directory.Directory{Table: e.Done(), Networks: directory.NewNetworks(usual, networks)}
+}
+
+type joinedContainers struct {
+	containers
+	addrs, static []netip.Prefix
+}
+
+func (joinedContainers) DefaultSubnet() netip.Prefix { return usual }
+
+func (c joinedContainers) Joined(string) ([]netip.Prefix, []netip.Addr) {
+	return slices.Concat(c.addrs, c.static), addresses(c.static)
+}
+
+// portTest is an Exposer without namespaces, whose settings go through the state file's encoding at each step.
+type portTest struct {
+	*Exposer
+	t *testing.T
+}
+
+func newPortTest(t *testing.T, joined ...netip.Prefix) portTest {
+	return portTest{&Exposer{o: Options{Domain: "weft.local", Containers: joinedContainers{addrs: joined}}}, t}
+}
+
+func (e portTest) sees(d directory.Directory) {
+	e.t.Helper()
+	e.o.Directory = func() directory.Directory { return d }
+	b, err := encodeSettings(e.withPins(e.finder(), e.want))
+	if err == nil {
+		e.want, err = decodeSettings(b)
+	}
+	if err != nil {
+		e.t.Fatal(err)
+	}
+}
+
+func (e portTest) publish(text string, addrs ...string) {
+	e.t.Helper()
+	req := Request{Publish: []string{text}, Addrs: addrs}
+	s, _, err := e.added(e.want, req)
+	if err == nil {
+		addrs, err = e.bySubnet(e.t.Context(), addrs)
+	}
+	if err != nil {
+		e.t.Fatal(err)
+	}
+	e.want = e.withChosenNetwork(s, req, addrs)
+	e.sees(e.o.Directory())
+}
+
+func (e portTest) forwardsTo(when, want string, ambiguous bool) {
+	e.t.Helper()
+	found, _ := e.finder().backends(e.want.Published[0], all)
+	slices.SortFunc(found, netip.AddrPort.Compare)
+	if got := strings.Trim(fmt.Sprint(found), "[]"); got != want || (len(e.Notices()) > 0) != ambiguous {
+		e.t.Errorf("%s: forwards to %q with the notices %v; want %q, ambiguous=%t", when, got, e.Notices(), want, ambiguous)
+	}
+}
+
+func TestBareNameStaysWithItsNetwork(t *testing.T) {
+	e := newPortTest(t)
+	e.sees(meshWith())
+	e.publish("8080:web:80")
+	e.forwardsTo("before up", "", false)
+	e.sees(meshWith("web 10.34.0.1", "web 10.34.0.2"))
+	e.forwardsTo("after up", "10.34.0.1:80 10.34.0.2:80", false)
+	e.sees(meshWith("web 10.34.0.1 a", "web 10.32.0.1 a"))
+	e.forwardsTo("on two networks", "10.34.0.1:80", false)
+	e.sees(meshWith("web 10.34.0.1", "web 10.33.0.1", "web 10.32.0.1"))
+	e.forwardsTo("beside other projects", "10.34.0.1:80", true)
+	e.sees(meshWith("web 10.33.0.1"))
+	e.publish("8080:web:80")
+	e.forwardsTo("after down", "", true)
+	const want = "the name web is ambiguous: port 8080 forwards only to the network prod, and not to staging; try: " +
+		"`weft expose --publish 8080:web.prod:80` confirms this, and `weft expose --publish 8080:web.staging:80` changes it"
+	if got := e.Problems(); !slices.Equal(got, []string{want}) {
+		t.Errorf("got %q", got)
+	}
+
+	moved := meshWith("web 10.33.0.1")
+	moved.Networks = directory.NewNetworks(usual, []directory.Network{{Name: "prod", Subnet: staging}})
+	e.sees(moved)
+	e.forwardsTo("after the network got another subnet", "10.33.0.1:80", false)
+}
+
+func TestPublishOnNetwork(t *testing.T) {
+	both := []string{"web 10.34.0.1", "web 10.33.0.1", "web 10.32.0.1"}
+	for _, c := range []struct {
+		publish, addr string
+		containers    []string
+		want          string
+		ambiguous     bool
+	}{
+		{"web", "", both, "10.32.0.1:80", true},
+		{"web.PROD", "", both, "10.34.0.1:80", false},
+		{"web.weft", "", both, "10.32.0.1:80", false},
+		{"web.prod", "", append(both, "web.prod 10.33.0.9"), "10.33.0.9:80", false},
+		{"web.prod.weft.local", "", both, "", false},
+		{"web.later", "", both, "", false},
+		{"web", "net:prod", both, "10.34.0.1:80", false},
+		{"web", "net:prod", both[1:], "", false},
+		{"web", "net:10.34.0.0/24", both, "10.34.0.1:80", false},
+		{"web", "net:10.34.0.0/24", both[2:], "10.32.0.1:80", false},
+		{"web", "", []string{"web 10.34.0.7 static"}, "10.34.0.7:80", false},
+		{"10.34.0.7", "", nil, "10.34.0.7:80", false},
+	} {
+		e := newPortTest(t)
+		e.sees(meshWith(c.containers...))
+		e.publish("8080:"+c.publish+":80", strings.Fields(c.addr)...)
+		e.forwardsTo(c.publish+" "+c.addr, c.want, c.ambiguous)
+	}
+}
+
+// Release 0.3.0 stored no network, but joined each one as the name appeared there.
+func TestPortOfOlderReleaseKeepsFirstNetwork(t *testing.T) {
+	e := newPortTest(t, usual, prod, staging)
+	var err error
+	if e.want, err = decodeSettings([]byte(`{"Published":[{"Listen":":8080","Name":"web","Port":80}]}`)); err != nil {
+		t.Fatal(err)
+	}
+	e.sees(meshWith("web 10.33.0.1", "web 10.34.0.1"))
+	e.forwardsTo("after the upgrade", "10.34.0.1:80", true)
+	if got := e.surplus(keyPublish, e.needs(e.finder(), e.want)[keyPublish]); !slices.Equal(got, []string{staging.String()}) {
+		t.Errorf("it releases %v", got)
+	}
+}
+
+func TestPublisherFollowsPorts(t *testing.T) {
+	e := newPortTest(t)
+	e.o.Containers = joinedContainers{addrs: []netip.Prefix{usual}, static: []netip.Prefix{netip.MustParsePrefix("192.168.7.1/24")}}
+	e.sees(meshWith("web 10.34.0.1"))
+	e.publish("8080:web:80")
+	e.publish("8081:10.33.0.5:80")
+	if _, err := e.finder().backends(e.want.Published[0], e.subnets(keyPublish)); !errors.Is(err, errJoining) {
+		t.Errorf("before it has joined the network: %v", err)
+	}
+	e.sees(meshWith())
+	needs := e.needs(e.finder(), e.want)[keyPublish]
+	if got, want := e.missing(keyPublish, needs), []string{"net:" + prod.String(), "net:" + staging.String()}; !slices.Equal(got, want) {
+		t.Errorf("it joins %v, want %v", got, want)
+	}
+	if got := e.surplus(keyPublish, needs); len(got) > 0 {
+		t.Errorf("it releases %v", got)
+	}
+}
+
+// Imports of one name on two networks are unrelated, and release 0.3.0 sees neither.
+func TestImportsOnNetworks(t *testing.T) {
+	s := expose(t, Request{Import: []string{"db.prod:5432", "db.staging:5432:localhost:5433"}})
+	b, err := encodeSettings(s)
+	if err != nil || !strings.HasPrefix(string(b), `{"ImportedV3":`) || len(s.members()) != 2 {
+		t.Errorf("stored as %s, %v, with the members %v", b, err, s.members())
+	}
+	if got, err := decodeSettings(b); err != nil || !reflect.DeepEqual(got, s) {
+		t.Errorf("read as %+v, %v", got, err)
+	}
+	left, err := removed(s, Request{Import: []string{"db.prod"}}, "weft.local")
+	if err != nil || !slices.Equal(left.Imported, s.Imported[1:]) {
+		t.Errorf("hide leaves %+v, %v", left, err)
+	}
+}

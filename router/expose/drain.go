@@ -1,0 +1,86 @@
+package expose
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// DrainTime is how long [Exposer.Drain] waits for open connections.
+	DrainTime = 5 * time.Second
+	// handshakeTime is how long it waits for connections that the kernel has begun to accept.
+	handshakeTime = 250 * time.Millisecond
+	drainPoll     = 10 * time.Millisecond
+)
+
+// Drain prepares the TCP ports for a restart of the router. They ignore new connections, which clients therefore retry,
+// and Drain waits up to DrainTime for the open ones to end. Call it before canceling the context of Run.
+func (e *Exposer) Drain() {
+	ctx, cancel := context.WithTimeout(context.Background(), DrainTime)
+	defer cancel()
+	var forwards []*forward
+	e.mu.Lock()
+	for _, f := range e.forwards {
+		if f, ok := f.(*forward); ok {
+			forwards = append(forwards, f)
+		}
+	}
+	e.mu.Unlock()
+	if open, err := drain(ctx, forwards); err != nil {
+		e.o.Log.Warn("cannot delay new connections to forwarded ports", "err", err)
+	} else if open > 0 {
+		e.o.Log.Info("closing the remaining connections of forwarded ports", "count", open)
+	}
+}
+
+// drain returns the number of connections that are still open when ctx ends.
+func drain(ctx context.Context, forwards []*forward) (open int64, err error) {
+	if len(forwards) == 0 {
+		return 0, nil
+	}
+	for _, f := range forwards {
+		err = errors.Join(err, ignoreSYN(f.listener))
+	}
+	for pause := handshakeTime; ctx.Err() == nil; pause = drainPoll {
+		select {
+		case <-ctx.Done():
+		case <-time.After(pause):
+		}
+		open = 0
+		for _, f := range forwards {
+			open += f.open.Load()
+		}
+		if open == 0 {
+			break
+		}
+	}
+	return open, err
+}
+
+// ignoreSYN makes a listener drop connection requests, but complete the handshakes that have begun. Closing it would
+// reset those, and the connections in its queue.
+func ignoreSYN(l net.Listener) error {
+	const flags, syn = 13, 0x02 // offset and bit in the TCP header, at which a socket filter's view begins
+	program := []unix.SockFilter{
+		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: flags},
+		{Code: unix.BPF_JMP | unix.BPF_JSET | unix.BPF_K, K: syn, Jf: 1},
+		{Code: unix.BPF_RET | unix.BPF_K, K: 0},
+		{Code: unix.BPF_RET | unix.BPF_K, K: 1<<32 - 1},
+	}
+	raw, err := l.(syscall.Conn).SyscallConn()
+	if err != nil {
+		return err
+	}
+	var attachErr error
+	err = raw.Control(func(fd uintptr) {
+		attachErr = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
+			&unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]})
+	})
+	return errors.Join(err, os.NewSyscallError("setsockopt", attachErr))
+}

@@ -1,0 +1,56 @@
+package expose
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"testing"
+	"time"
+
+	"weft/internal/limit"
+)
+
+// While it drains, a port ignores new connections and serves the open ones.
+func TestDrain(t *testing.T) {
+	var config net.ListenConfig
+	config.SetMultipathTCP(false)
+	l, err := config.Listen(t.Context(), "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := localListener(t)
+	f := &forward{listener: l, own: limit.NewConns(10, 10), shared: limit.NewConns(10, 10), log: slog.Default()}
+	f.dial = func(context.Context) (net.Conn, error) { return net.Dial("tcp", server.Addr().String()) }
+	f.start()
+	defer f.close()
+	client, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	backend, err := server.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	short, cancel := context.WithTimeout(t.Context(), handshakeTime)
+	defer cancel()
+	if open, err := drain(short, []*forward{f}); open != 1 || err != nil {
+		t.Fatalf("at the deadline, %d connections are open: %v", open, err)
+	}
+	if _, err := net.DialTimeout("tcp", l.Addr().String(), 100*time.Millisecond); !os.IsTimeout(err) {
+		t.Errorf("a new connection gets %v", err)
+	}
+	if _, err := io.WriteString(backend, "done"); err != nil {
+		t.Fatal(err)
+	}
+	backend.Close()
+	if got, err := io.ReadAll(client); string(got) != "done" || err != nil {
+		t.Errorf("the open connection gets %q, %v", got, err)
+	}
+	client.Close()
+	if open, err := drain(t.Context(), []*forward{f}); open != 0 || err != nil {
+		t.Errorf("%d connections remain: %v", open, err)
+	}
+}

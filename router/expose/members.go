@@ -1,0 +1,201 @@
+package expose
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/api"
+	"weft/host"
+)
+
+// join attaches a member unless it is attached already. addrs are additional addresses; nil ensures that it has at
+// least one.
+func (e *Exposer) join(ctx context.Context, key, name string, addrs []string) error {
+	ns, had := e.members[key], false
+	var err error
+	if ns == nil {
+		if ns, err = host.NewNamespace(); err != nil {
+			return err
+		}
+		if had, err = e.o.Containers.Reattach(ctx, key, ns.Path()); err != nil {
+			ns.Close()
+			return err
+		}
+	}
+	if addrs != nil || !had && len(e.o.Containers.Addrs(key)) == 0 {
+		err = e.o.Containers.Attach(ctx, key, name, ns.Path(), addrs)
+	}
+	if err != nil && e.members[key] == nil && !had {
+		ns.Close()
+		return err
+	}
+	e.members[key] = ns
+	return err
+}
+
+// drop detaches a member.
+func (e *Exposer) drop(ctx context.Context, key string) error {
+	if key == keyHost {
+		e.setExposure(host.Exposure{})
+		e.o.Pass(ctx)
+		if err := e.o.Host.Hide(); err != nil {
+			return err
+		}
+	}
+	if _, err := e.o.Containers.Detach(ctx, key, nil); err != nil {
+		return err
+	}
+	if ns := e.members[key]; ns != nil {
+		ns.Close()
+	}
+	delete(e.members, key)
+	e.o.Pass(ctx)
+	return nil
+}
+
+// subnets returns the subnets of a member, in the order in which it joined them.
+func (e *Exposer) subnets(key string) (out []netip.Prefix) {
+	addrs, _ := e.o.Containers.Joined(key)
+	for _, p := range addrs {
+		if !slices.Contains(out, p.Masked()) {
+			out = append(out, p.Masked())
+		}
+	}
+	return out
+}
+
+// missing returns the address arguments for those of the subnets that a member is not in.
+func (e *Exposer) missing(key string, subnets []netip.Prefix) (args []string) {
+	joined := e.subnets(key)
+	for _, s := range subnets {
+		if !slices.Contains(joined, s) {
+			args = append(args, "net:"+s.String())
+		}
+	}
+	return args
+}
+
+// needs returns the subnets of the members whose addresses follow their networks: the publishing member, and imports
+// named NAME.NETWORK.
+func (e *Exposer) needs(f finder, s settings) map[string][]netip.Prefix {
+	all := map[string][]netip.Prefix{}
+	usual, joined := e.o.Containers.DefaultSubnet(), e.subnets(keyPublish)
+	for _, p := range s.Published {
+		if subnets := f.needs(p, joined); len(subnets) > 0 {
+			all[keyPublish] = append(all[keyPublish], subnets...)
+		}
+	}
+	// Backends may trust its address in the default subnet, and it needs at least one.
+	_, static := e.o.Containers.Joined(keyPublish)
+	needsUsual := slices.Contains(joined, usual) || len(all[keyPublish])+len(static) == 0
+	if len(s.Published) > 0 && usual.IsValid() && needsUsual {
+		all[keyPublish] = append(all[keyPublish], usual)
+	}
+	for _, i := range s.Imported {
+		if subnets := f.networks.Subnets(i.Network); len(subnets) > 0 {
+			joined := e.subnets(i.member())
+			at := slices.IndexFunc(subnets, func(p netip.Prefix) bool { return slices.Contains(joined, p) })
+			all[i.member()] = []netip.Prefix{subnets[max(at, 0)]}
+		}
+	}
+	return all
+}
+
+// surplus returns the address arguments for a member's addresses outside subnets, except static ones.
+func (e *Exposer) surplus(key string, subnets []netip.Prefix) (args []string) {
+	addrs, static := e.o.Containers.Joined(key)
+	for _, p := range addrs {
+		if !slices.Contains(subnets, p.Masked()) && !slices.Contains(static, p.Addr()) {
+			args = append(args, p.String())
+		}
+	}
+	return args
+}
+
+// leaveOthers releases a member's surplus addresses, so that they keep no subnet in use. It keeps the last one.
+func (e *Exposer) leaveOthers(ctx context.Context, key string, subnets []netip.Prefix) error {
+	args := e.surplus(key, subnets)
+	if len(args) == 0 || len(args) == len(e.o.Containers.Addrs(key)) {
+		return nil
+	}
+	_, err := e.o.Containers.Detach(ctx, key, args)
+	return err
+}
+
+// lost returns the addresses of a member that other hosts took over while this one was removed from the mesh.
+func (e *Exposer) lost(key string) []netip.Prefix {
+	if e.o.Lost == nil {
+		return nil
+	}
+	lost := e.o.Lost()
+	return slices.DeleteFunc(e.o.Containers.Addrs(key), func(p netip.Prefix) bool {
+		return !slices.Contains(lost, p.Addr())
+	})
+}
+
+// replaceLost gives a member a new address for each lost one, in the same subnet. It requests a static one back.
+func (e *Exposer) replaceLost(ctx context.Context, key, name string) error {
+	var errs []error
+	for _, p := range e.lost(key) {
+		var err error
+		if _, static := e.o.Containers.Joined(key); slices.Contains(static, p.Addr()) {
+			err = e.join(ctx, key, name, []string{p.String()})
+		} else if err = e.join(ctx, key, name, []string{"net:" + p.Masked().String()}); err == nil &&
+			slices.Contains(e.lost(key), p) { // a new grant may have included it
+			_, err = e.o.Containers.Detach(ctx, key, []string{p.String()})
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("replace the lost address %v of weft:%s: %w", p.Addr(), key, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// networkArg returns NAME if an address argument is net:NAME.
+func networkArg(arg string) (name string, ok bool) {
+	name, ok = strings.CutPrefix(arg, "net:")
+	return name, ok && name != "" && name != "default" && !strings.Contains(name, "/")
+}
+
+// bySubnet returns address arguments in which net:NAME is replaced by the network's subnet.
+func (e *Exposer) bySubnet(ctx context.Context, args []string) ([]string, error) {
+	out := slices.Clone(args)
+	for i, arg := range args {
+		if name, ok := networkArg(arg); ok {
+			subnet, err := e.networkSubnet(ctx, name)
+			if err != nil {
+				return nil, err
+			}
+			out[i] = "net:" + subnet.String()
+		}
+	}
+	return out, nil
+}
+
+// networkSubnet returns the subnet of a network. A Docker network of this host gets one if it has had no container yet.
+func (e *Exposer) networkSubnet(ctx context.Context, name string) (netip.Prefix, error) {
+	switch subnets := e.finder().networks.Subnets(name); len(subnets) {
+	case 0:
+	case 1:
+		return subnets[0], nil
+	default:
+		return netip.Prefix{}, &api.Error{
+			Msg:  fmt.Sprintf("the network %s has several subnets: %v", name, subnets),
+			Tip:  "choose one, as in net:" + subnets[0].String(),
+			Code: 409,
+		}
+	}
+	subnet, err := e.o.Containers.NetworkSubnet(ctx, name)
+	if err != nil || subnet.IsValid() {
+		return subnet, err
+	}
+	return subnet, &api.Error{
+		Msg:  fmt.Sprintf("the mesh has no network named %q", name),
+		Tip:  "create it on this host, or start a container on it; Compose names its networks PROJECT_NAME",
+		Code: 404,
+	}
+}

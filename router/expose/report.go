@@ -1,0 +1,68 @@
+package expose
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/router/report"
+)
+
+// Report returns the settings for `weft status`, or nil if nothing is exposed.
+func (e *Exposer) Report() *report.Exposed {
+	want, x, f := e.settings(), e.Exposure(), e.finder()
+	if len(want.members()) == 0 {
+		return nil
+	}
+	label := func(subnet netip.Prefix) string { return cmp.Or(f.networks.Name(subnet), subnet.String()) }
+	r := &report.Exposed{Addresses: x.Addrs, Masquerade: x.Masquerade}
+	for _, a := range x.Addrs {
+		r.Networks = append(r.Networks, f.networks.Name(a))
+	}
+	for _, p := range want.Published {
+		out := report.Forward{At: p.hostPort(), To: fmt.Sprintf("%s:%d", p.Name, p.Port)}
+		if subnet := f.service(p).Subnet; subnet.IsValid() {
+			out.Network = label(subnet)
+		}
+		if p.Proxy != 0 {
+			out.ProxyProtocol = fmt.Sprint("v", p.Proxy)
+		}
+		r.Published = append(r.Published, out)
+	}
+	for _, i := range want.Imported {
+		var networks []string
+		for _, subnet := range e.subnets(i.member()) {
+			networks = append(networks, label(subnet))
+		}
+		r.Imported = append(r.Imported, report.Forward{
+			At:      fmt.Sprintf("%s:%d%s", i.qualifiedName(), i.Port, protocolSuffix(i.UDP)),
+			To:      i.To,
+			Network: strings.Join(networks, ", "),
+		})
+	}
+	return r
+}
+
+// Problems returns Notices as text.
+func (e *Exposer) Problems() (out []string) {
+	for _, n := range e.Notices() {
+		out = append(out, n.String())
+	}
+	return out
+}
+
+// Notices describe what could not be restored, and the published ports whose name is ambiguous.
+func (e *Exposer) Notices() []report.Notice {
+	e.mu.Lock()
+	out, want := slices.Clone(e.problems), e.want
+	e.mu.Unlock()
+	f := e.finder()
+	for _, p := range want.Published {
+		if n, found := f.ambiguity(p); found {
+			out = append(out, n)
+		}
+	}
+	return out
+}
