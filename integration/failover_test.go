@@ -120,7 +120,7 @@ func TestFailoverAfterUpgrade(t *testing.T) {
 	subnet := netip.MustParsePrefix("10.33.0.0/22")
 	reservesAddresses(t, hs[0], subnet, 10)
 	upgrade(t, hs[1])
-	awaitSpace(t, keeperShare/2, hs[1]) // from a donor of the old release
+	awaitSpace(t, 1<<15+networkReserve/2, hs[1]) // the minimums, from a donor of the old release
 	upgrade(t, hs[0])
 	upgrade(t, hs[2])
 	awaitSpace(t, keeperShare+networkReserve, hs[2])
