@@ -162,6 +162,7 @@ func (a *app) lastError(ctx context.Context) (said string) {
 	w := &lineWriter{line: func(line string) error {
 		text, failed := strings.CutPrefix(line, "weft: error: ")
 		switch {
+		case strings.HasPrefix(text, "a router is already running"): // a second launch shares the log
 		case failed, strings.HasPrefix(line, "panic: "), strings.HasPrefix(line, "fatal error: "):
 			said = text
 		case strings.Contains(line, "new_identity"): // every release logs this attribute at startup

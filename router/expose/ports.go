@@ -1,6 +1,7 @@
 package expose
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,7 +34,7 @@ func (e *Exposer) forward(ctx context.Context, w forwarding) (err error) {
 		var config net.ListenConfig
 		config.SetMultipathTCP(false) // such a socket accepts no filter: see ignoreSYN
 		f.listener, err = config.Listen(ctx, "tcp"+listenFamily(w.at), w.at)
-		err = explainListen(w, err)
+		err = cmp.Or(e.explainDNSPort(w, err), explainListen(w, err))
 	} else {
 		f.dial = func(ctx context.Context) (net.Conn, error) {
 			return (&net.Dialer{Timeout: dialTime}).DialContext(ctx, "tcp", w.name)
@@ -61,7 +62,7 @@ func (e *Exposer) forwardUDP(ctx context.Context, w forwarding) error {
 		f.resolve = func(context.Context) ([]netip.AddrPort, error) { return e.backends(w) }
 		f.dial = ns.DialUDP
 		conn, err = config.ListenPacket(ctx, "udp"+listenFamily(w.at), w.at)
-		err = explainListen(w, err)
+		err = cmp.Or(e.explainDNSPort(w, err), explainListen(w, err))
 	} else {
 		f.resolve = func(ctx context.Context) ([]netip.AddrPort, error) { return resolveService(ctx, w.name) }
 		f.cacheFor = resolveEvery
