@@ -33,6 +33,18 @@ func TestWorkloadLabels(t *testing.T) {
 	}
 	statusWarns(t, h, `unknown label "weft.\x1b[2Jport"`)
 
+	t.Log("rules that have no effect, or deny a published port")
+	do(t, h, "attach", "--allow", "apl:80", other.container)
+	statusWarns(t, h, "have names that match nothing on the mesh: apl")
+	do(t, h, "expose", "--publish", "127.0.0.1:8080:db.default:80")
+	eventually(t, 30*time.Second, "doctor reports the published port", func() error {
+		out, _, err := h.Run(weft, "doctor")
+		if err == nil || !strings.Contains(strings.Join(strings.Fields(out), " "), "add published:80 to their label") {
+			return errText(out)
+		}
+		return nil
+	})
+
 	t.Log("a bare namespace and a workload without a name are replicas too")
 	bare, alloc := newPod(t, h, "bare"), newPod(t, h, "alloc")
 	bareAddr := do(t, h, "attach", "--label", "weft.balance=data", "netns:"+bare.NetNSPath())

@@ -63,7 +63,7 @@ netavark_plugin_dirs = ["/var/lib/pod/plugins"]
 		},
 		cgroup: "/weft-netlab-" + lab.ID() + "/" + h.Name(), // where the lab looks for leftover processes
 	}
-	t.Cleanup(func() { p.try("rm -fa -t0") })
+	t.Cleanup(func() { p.try("pod rm -fa -t0"); p.try("rm -fa -t0") })
 	return p
 }
 
@@ -217,6 +217,14 @@ func podmanAccess(t *testing.T, p podmanHost, remote *netlab.Host) {
 		return nil
 	})
 	admits("again", api, other)
+
+	cniOutput(t, p.Host, "tar", "-cf", "/run/pod/root.tar", "-C", "/var/lib/pod/root", ".")
+	p.must(`import -c ENTRYPOINT=["/bin/httpd","-f","-h","/www"] /run/pod/root.tar infra`)
+	p.must("pod create --name group --network weft --label weft.allow=api:80 --infra-name infra " +
+		"--infra-image localhost/infra --cgroup-parent " + p.cgroup)
+	p.must("pod start group")
+	admits("infra", api, other)
+	p.must("pod rm -f -t0 group")
 
 	p.refuses("run --rm --network weft:mtu=1400 BUSYBOX sleep 0", "do not support the container option mtu")
 	p.refuses("run --rm --network weft --label weft.allow=api:http BUSYBOX sleep 0", "invalid access rules")

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 
 	"weft/peer"
+	"weft/router/doctor"
 	"weft/router/internal/guard"
 )
 
@@ -27,6 +28,14 @@ func (r *Router) newGuard() *guard.Guard {
 		Poke:          r.Poke,
 		DockerAnswers: r.containers.Networks().EngineAnswers,
 	})
+}
+
+func (r *Router) examineAccess(ctx context.Context) []doctor.Result {
+	var ports []guard.PublishedPort
+	for _, p := range r.exposer.Published() {
+		ports = append(ports, guard.PublishedPort(p))
+	}
+	return r.guard.Examine(ctx, ports)
 }
 
 // guardedAddrs is for components that are created before the guard.

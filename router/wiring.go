@@ -376,5 +376,6 @@ func (r *Router) newDiagnostics() *diagnostics.Service {
 		Directory:      r.directory,
 		Reconcile:      r.pass,
 		Conflicts:      r.conflicts,
+		Access:         r.examineAccess,
 	})
 }

@@ -17,6 +17,7 @@ var ignoredNotices = []report.NoticeCode{
 	report.NoticeNodeAddress,
 	report.NoticeNodeExposed,
 	report.NoticeLabelInvalid,
+	report.NoticeAccessNames,
 	// Refusing an evicted host is what the operator asked for.
 	report.NoticeEvictedHostRefused,
 	// A mesh with older hosts works, and may use no access rules.

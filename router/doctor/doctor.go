@@ -37,6 +37,8 @@ type Facts struct {
 	Removed  []RemovedAddress
 
 	Conntrack Conntrack
+	// Access holds the findings about access rules, for which the router asks other hosts.
+	Access []Result
 }
 
 // Disk is the file system of the state directory.
@@ -82,6 +84,7 @@ func Examine(f Facts) []Result {
 	for _, check := range checks {
 		out = append(out, check(f)...)
 	}
+	out = append(out, f.Access...)
 	for i, r := range out {
 		if !r.OK && r.Try == "" { // errors and notices without a hint of their own
 			out[i].Try = "see `weft logs --tail 50` and docs/troubleshooting.md"

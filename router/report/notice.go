@@ -22,6 +22,7 @@ type NoticeCode string
 const (
 	NoticeOther              NoticeCode = "other" // the notice has no code, as in a report of an older release
 	NoticeAccessClosed       NoticeCode = "access-closed"
+	NoticeAccessNames        NoticeCode = "access-names"
 	NoticeAccessUnenforced   NoticeCode = "access-unenforced"
 	NoticeAddressConflict    NoticeCode = "address-conflict"
 	NoticeAddressLost        NoticeCode = "address-lost"

@@ -12,6 +12,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/doctor"
 	"weft/router/internal/directory"
 	"weft/router/report"
 )
@@ -41,6 +42,8 @@ type Options struct {
 	Directory func() directory.Directory
 	// Reconcile applies the desired state now, and returns what failed.
 	Reconcile func(context.Context) error
+	// Access returns the findings about access rules.
+	Access func(context.Context) []doctor.Result
 	// Conflicts describes the host routes that overlap the mesh, and the Docker networks that deliberately share a
 	// subnet.
 	Conflicts func() (overlaps, shared []string)

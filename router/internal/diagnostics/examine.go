@@ -138,6 +138,7 @@ func (s *Service) facts(ctx context.Context) doctor.Facts {
 		Disk:   DiskOf(s.o.StateDir),
 		Engine: s.dockerFacts(ctx),
 		Report: s.o.Report(),
+		Access: s.o.Access(ctx),
 	}
 	if f.Engine.Error == "" && s.o.Plugin {
 		f.Networks = s.o.Containers.Audit(ctx)

@@ -187,7 +187,8 @@ func (g *Guard) Guarded() map[netip.Addr]bool {
 	return guarded
 }
 
-// Notices describes the local containers whose rules are not applied, and the members that cannot enforce rules.
+// Notices describes the local containers whose rules are not applied or have doubtful names, and the members that
+// cannot enforce rules.
 func (g *Guard) Notices(members []mesh.Host) (out []report.Notice) {
 	for _, t := range g.plan.Load().targets {
 		why, hint := t.closedBecause()
@@ -202,7 +203,7 @@ func (g *Guard) Notices(members []mesh.Host) (out []report.Notice) {
 		})
 	}
 	slices.SortFunc(out, report.Notice.Compare)
-	return append(slices.Compact(out), oldHostNotices(members)...)
+	return slices.Concat(slices.Compact(out), g.remarks(), oldHostNotices(members))
 }
 
 // closedBecause returns why the target denies everything, whatever its rules say, and what to do.

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 
 	"weft/host"
 	"weft/peer"
@@ -69,6 +70,7 @@ type plan struct {
 	access    host.Access
 	consulted map[string]bool // the DNS names on which access depends
 	keeping   bool            // some grants are inherited
+	remarks   func() []remark // computed when status first needs them
 }
 
 // target is one address of a running local container.
@@ -93,6 +95,7 @@ type inherited struct {
 // grants for addresses on other hosts, instead of following those hosts' names.
 func makePlan(self, domain string, d sources, local []attach.Local, kept map[netip.Addr]inherited) *plan {
 	p := &plan{sources: d, targets: map[netip.Addr]*target{}, consulted: map[string]bool{}}
+	p.remarks = sync.OnceValue(func() []remark { return p.review(local, domain) })
 	cache := map[lookup][]netip.Addr{}
 	grants := map[netip.Addr][]host.Grant{}
 	for _, l := range local {

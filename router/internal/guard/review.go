@@ -1,0 +1,193 @@
+package guard
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+
+	"weft/mesh"
+	"weft/router/attach"
+	"weft/router/doctor"
+	"weft/router/internal/access"
+	"weft/router/internal/directory"
+	"weft/router/report"
+)
+
+// remark describes rules of one container that are valid, but probably do not do what their author has meant.
+type remark struct {
+	key, text string
+	hint      string // CONTAINER stands for the container's name
+}
+
+// review returns the remarks about the rules of the running containers.
+func (p *plan) review(local []attach.Local, domain string) (out []remark) {
+	for _, l := range local {
+		rules, err := access.Parse(l.Access.Rules, domain)
+		if !l.Running || err != nil {
+			continue
+		}
+		var unmatched, elsewhere, literal, ambiguous []string
+		seen := map[string]bool{access.Published: true} // a port may be published at any time
+		for _, r := range rules {
+			if r.Name == "" || seen[r.Name] {
+				continue
+			}
+			seen[r.Name] = true
+			name := strings.TrimSuffix(r.Name, "."+domain+".")
+			all := p.matchFor(l, r.Name)
+			switch near := reachable(all, l); {
+			case len(near.Ambiguous()) > 0:
+				ambiguous = append(ambiguous, name+" ("+few(near.Ambiguous())+")")
+			case len(near.Services) > 0:
+			case l.Access.Literal && len(reachable(p.match(r.Name, subnetsOf(l)), l).Services) > 0:
+				literal = append(literal, name)
+			case len(all.Services) > 0:
+				elsewhere = append(elsewhere, all.Services[0].String())
+			default:
+				unmatched = append(unmatched, name)
+			}
+		}
+		add := func(names []string, text, hint string) {
+			if len(names) > 0 {
+				out = append(out, remark{l.Key, text + ": " + few(names), hint})
+			}
+		}
+		add(unmatched, "have names that match nothing on the mesh",
+			"start those workloads, or correct the names, which `weft status dns` lists")
+		add(elsewhere, "have names that match nothing on its networks, and rules do not connect networks",
+			"connect those workloads and CONTAINER to the same network")
+		add(literal, "were stored by release 0.3.0, so these names are not read as NAME.NETWORK and match nothing",
+			"recreate the container, or set its rules again: weft attach --allow RULES CONTAINER")
+		add(ambiguous, "admit unrelated services that share a name", "write NAME.NETWORK to admit only one")
+	}
+	return out
+}
+
+// reachable omits the services that share no network with a container.
+func reachable(m directory.Match, l attach.Local) directory.Match {
+	m.Services = slices.DeleteFunc(slices.Clone(m.Services), func(s directory.Service) bool {
+		return s.Subnet.IsValid() && !slices.Contains(subnetsOf(l), s.Subnet)
+	})
+	return m
+}
+
+// remarks returns the notices for the plan's remarks. There are none while the names of other hosts may be outdated.
+func (g *Guard) remarks() (out []report.Notice) {
+	p := g.plan.Load()
+	if p.remarks == nil || p.keeping {
+		return nil
+	}
+	for _, r := range p.remarks() {
+		name := g.o.Containers.NameOf(r.key)
+		out = append(out, report.Notice{
+			Code:    report.NoticeAccessNames,
+			Message: "the access rules of " + name + " " + r.text,
+			Hint:    strings.ReplaceAll(r.hint, "CONTAINER", name),
+		})
+	}
+	slices.SortFunc(out, report.Notice.Compare)
+	return out
+}
+
+// PublishedPort is a port that this host publishes.
+type PublishedPort struct {
+	At       string // the listening address, for messages
+	UDP      bool
+	Backends []netip.AddrPort
+}
+
+// Examine returns doctor's findings about access rules: this host's published ports that their backends deny, and the
+// remarks about local rules. Those are not problems, because a rule's source may simply be stopped.
+func (g *Guard) Examine(ctx context.Context, ports []PublishedPort) (out []doctor.Result) {
+	for _, n := range g.remarks() {
+		out = append(out, doctor.Result{Check: "access", OK: true, Text: n.Message + "; " + n.Hint})
+	}
+	guarded, asked := g.Guarded(), map[backend]*string{}
+	skipped := 0
+	for _, port := range ports {
+		for _, to := range port.Backends {
+			switch q := (backend{to, port.UDP}); {
+			case !guarded[to.Addr()] || asked[q] != nil:
+			case len(asked) == maxExplained:
+				skipped++
+			default:
+				asked[q] = new(string)
+			}
+		}
+	}
+	var all sync.WaitGroup
+	for q, reason := range asked {
+		all.Go(func() { *reason = g.deniesPublisher(ctx, q) })
+	}
+	all.Wait()
+	for _, port := range ports {
+		out = append(out, port.results(asked)...)
+	}
+	if skipped > 0 {
+		out = append(out, doctor.Result{Check: "access", OK: true, Text: fmt.Sprintf(
+			"the rules of %d more backends were not checked: use `weft doctor published NAME:PORT`", skipped)})
+	}
+	return out
+}
+
+// backend is where a published port connects to.
+type backend struct {
+	to  netip.AddrPort
+	udp bool
+}
+
+// results describes the backends of a port that deny it, given the reason of each that does.
+func (port PublishedPort) results(denials map[backend]*string) []doctor.Result {
+	var denying []string
+	var why, rule string
+	for _, to := range port.Backends {
+		if reason := denials[backend{to, port.UDP}]; reason != nil && *reason != "" {
+			denying, why = append(denying, to.Addr().String()), cmp.Or(why, *reason)
+			rule = fmt.Sprint(access.Published, ":", to.Port())
+		}
+	}
+	if len(denying) == 0 {
+		return nil
+	}
+	slices.Sort(denying)
+	if port.UDP {
+		rule += "/udp"
+	}
+	return []doctor.Result{{
+		Check: "access",
+		Text: fmt.Sprintf("the published port %s is denied by the access rules of %d of its %d backends (%s): %s",
+			port.At, len(denying), len(port.Backends), few(denying), why),
+		Try: fmt.Sprintf("add %s to their label %s, or to their `weft attach --allow`", rule, attach.LabelAllow),
+	}}
+}
+
+// deniesPublisher returns why a backend denies this host's published ports, or "". A host that does not respond is
+// the subject of other checks.
+func (g *Guard) deniesPublisher(ctx context.Context, b backend) string {
+	q := query{Target: b.to.Addr(), Proto: access.TCP, Port: b.to.Port()}
+	if b.udp {
+		q.Proto = access.UDP
+	}
+	for _, own := range g.o.Publisher() {
+		if own.Contains(q.Target) && len(q.Sources) < maxExplained {
+			q.Sources = append(q.Sources, own.Addr())
+		}
+	}
+	p, hosts := g.plan.Load(), g.o.State().Hosts
+	i := slices.IndexFunc(hosts, func(h mesh.Host) bool { return p.owns(h.ID.String(), q.Target) })
+	if i < 0 || len(q.Sources) == 0 {
+		return ""
+	}
+	v, err := p.judge(q), error(nil)
+	if !hosts[i].Self {
+		v, err = g.ask(ctx, hosts[i].ID, q)
+	}
+	if err != nil || !v.Guarded || slices.ContainsFunc(v.Allowed, func(rule string) bool { return rule != "" }) {
+		return ""
+	}
+	return cmp.Or(shorten(v.Closed), fmt.Sprintf("no rule matches in %q", shorten(v.Rules)))
+}

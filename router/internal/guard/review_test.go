@@ -1,0 +1,80 @@
+package guard
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"weft/dns"
+	"weft/peer"
+	"weft/router/attach"
+	"weft/router/payload"
+)
+
+func TestRemarksAboutNames(t *testing.T) {
+	on := func(name, address string) dns.Record {
+		r := named(name, address, here)
+		r.Subnet, r.Owner = 24, address
+		return r
+	}
+	for _, c := range []struct {
+		rules   string
+		literal bool
+		want    string
+	}{
+		{"api:80,web.shop,published,10.9.9.9", false, ""},
+		{"api:80,apl:80,apl:81,api.shoq", false, "match nothing on the mesh: apl, api.shoq"},
+		{"far", false, "match nothing on its networks, and rules do not connect networks: far.weft"},
+		{"web", false, "share a name: web (web.shop, web.blog)"},
+		{"api.shop", true, "not read as NAME.NETWORK and match nothing: api.shop"},
+	} {
+		w := newWorld(t)
+		w.add(t, on("api", "10.32.1.2"), on("web", "10.32.1.3"), on("web", "10.32.2.3"), named("far", "10.32.0.9", here))
+		w.run("db", "10.32.1.1/24", attach.AccessFlag, c.rules)
+		w.in.Local[0].Addrs = append(w.in.Local[0].Addrs, prefix("10.32.2.1/24"))
+		w.in.Local[0].Access.Literal = c.literal
+		w.reconcile()
+		got := w.Notices(nil)
+		if c.want == "" && len(got) > 0 || c.want != "" && (len(got) != 1 || !strings.HasSuffix(got[0].Message, c.want)) {
+			t.Errorf("%s: %v, want %q", c.rules, got, c.want)
+		}
+	}
+}
+
+func TestDeniedPublishedPorts(t *testing.T) {
+	const publisher = "10.32.0.100"
+	roles := map[peer.ID][]payload.Role{
+		here: {
+			{Kind: payload.RolePublisher, Addr: addr(publisher)},
+			{Kind: payload.RoleGuarded, Addr: addr("10.32.0.1")},
+		},
+		there: {{Kind: payload.RoleGuarded, Addr: addr("10.33.0.1")}},
+	}
+	w, remote := newWorld(t), newWorld(t)
+	w.run("near", "10.32.0.1/12", attach.AccessLabel, "published:80,published:81")
+	remote.run("far", "10.33.0.1/12", attach.AccessLabel, "published:80")
+	for _, w := range []*world{w, remote} {
+		w.in.Observed = w.Observe(w.in.Local, networks, true)
+		w.in.Roles = roles
+		w.Adopt(MakePlan(w.in))
+	}
+	w.o.Publisher = func() []netip.Prefix { return []netip.Prefix{prefix(publisher + "/12")} }
+	w.o.Call = func(ctx context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) {
+		return remote.HandleExplain(ctx, here, body)
+	}
+	port := func(number uint16, udp bool) PublishedPort {
+		p := PublishedPort{At: fmt.Sprint(":80", number), UDP: udp}
+		for _, a := range []string{"10.32.0.1", "10.32.0.2", "10.33.0.1"} {
+			p.Backends = append(p.Backends, netip.AddrPortFrom(addr(a), number))
+		}
+		return p
+	}
+	got := w.Examine(t.Context(), []PublishedPort{port(80, false), port(81, false), port(80, true)})
+	if len(got) != 2 || got[0].OK ||
+		!strings.Contains(got[0].Text, ":8081 is denied by the access rules of 1 of its 3 backends (10.33.0.1)") ||
+		!strings.Contains(got[1].Text, "2 of its 3") || !strings.Contains(got[1].Try, "add published:80/udp") {
+		t.Errorf("%+v", got)
+	}
+}
