@@ -80,7 +80,7 @@ func FuzzParseAddrArg(f *testing.F) {
 		if back, err := ParseAddrArg(form); err != nil || back != a {
 			t.Fatalf("%q is %v, which reads as %v, %v", s, a, back, err)
 		}
-		// The allocator takes what the parser lets through, or says why not; it does not panic.
+		// The allocator accepts or rejects every parsed argument without panicking.
 		al := NewAllocator(host(1), pfx("10.32.0.0/12"), netip.Prefix{})
 		r, _ := NewRing(pfx("10.32.0.0/12"), []Grant{Seed(pfx("10.32.0.0/12"), host(1))})
 		al.SetRing(r)

@@ -12,7 +12,7 @@ import (
 
 var start = time.Date(2026, 11, 22, 10, 0, 0, 0, time.UTC)
 
-// newAllocator makes host A's allocator on a ring given as grants.
+// newAllocator returns host A's allocator on a ring given as grants.
 func newAllocator(t testing.TB, ring string) *Allocator {
 	t.Helper()
 	gs := grants(t, ring)
@@ -49,7 +49,7 @@ func TestAllocateLowestFree(t *testing.T) {
 		t.Error("the second call for c1 made a new address")
 	}
 	al.Free(start, "c1", netip.MustParseAddr("10.32.0.2"))
-	al.Free(start, "c0", netip.MustParseAddr("10.32.0.4")) // else its subnet would be left alone
+	al.Free(start, "c0", netip.MustParseAddr("10.32.0.4")) // otherwise its subnet would stay excluded
 	al.Expire(start.Add(Hold))
 	if got := mustAllocate(t, al, "c9", ""); got != pfx("10.32.0.2/12") {
 		t.Errorf("a freed address was not taken again, but %v", got)
@@ -86,7 +86,7 @@ func TestAllocateFillsTheSubnet(t *testing.T) {
 	}
 }
 
-func TestAllocateRefuses(t *testing.T) {
+func TestAllocateErrors(t *testing.T) {
 	al := newAllocator(t, "10.32.0.0/12 v1 - A")
 	var re *RangeError
 	if _, _, err := al.Allocate("c", pfx("192.168.0.0/24")); !errors.As(err, &re) || !strings.Contains(err.Error(), "ip:192.168.0.1/24") {
@@ -162,8 +162,7 @@ func TestClaim(t *testing.T) {
 	if _, err := claim("", "10.32.0.9/12"); err == nil {
 		t.Error("no container claimed")
 	}
-	// Allocation steps over claims, and a claim in the very subnet is the container's address
-	// there.
+	// Allocation skips static IPs. A static IP in the requested subnet counts as the container's address there.
 	if got := mustAllocate(t, al, "e", ""); got != pfx("10.32.0.1/12") {
 		t.Error(got)
 	}
@@ -176,7 +175,7 @@ func TestClaim(t *testing.T) {
 	if got := mustAllocate(t, al, "f", ""); got != pfx("10.32.0.2/12") {
 		t.Error(got)
 	}
-	// A container keeps what it has, whoever owns it now.
+	// A container keeps its address even if the owner changes.
 	al.SetRing(nil)
 	if isNew, err := claim("f", "10.32.0.2/12"); isNew || err != nil {
 		t.Error(isNew, err)
@@ -226,7 +225,7 @@ func TestHold(t *testing.T) {
 	if al.Expire(start.Add(time.Hour)); len(al.Lookup("f")) != 1 {
 		t.Error("a claimed address was still on hold")
 	}
-	// What was on hold is not given back to its container after it was given to another host.
+	// An address on hold is not returned to its container once it has been granted to another host.
 	c := mustAllocate(t, al, "g", "")
 	al.Free(start, "g", c.Addr())
 	r, _ := NewRing(pfx("10.0.0.0/29"), grants(t, "10.0.0.0/29 v1 - B"))
@@ -236,7 +235,7 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// An allocator in the place of another holds back what that one did, for as long.
+// A replacement allocator keeps the holds of its predecessor, with the same expiry.
 func TestKeepHolds(t *testing.T) {
 	old := newAllocator(t, "10.0.0.0/29 v1 - A")
 	a, b, c := mustAllocate(t, old, "a", ""), mustAllocate(t, old, "b", ""), mustAllocate(t, old, "c", "")
@@ -298,9 +297,9 @@ func TestUsed(t *testing.T) {
 	}
 }
 
-// A range that is narrower than the default subnet: containers have addresses of the range, and the
-// subnet's length.
-func TestRangeWithinTheSubnet(t *testing.T) {
+// If the range is more specific than the default subnet, containers get addresses from the range with the subnet's
+// prefix length.
+func TestRangeInsideDefaultSubnet(t *testing.T) {
 	whole := pfx("10.1.0.0/30")
 	al := NewAllocator(host(1), whole, pfx("10.1.0.0/16"))
 	r, _ := NewRing(whole, []Grant{Seed(whole, host(1))})
@@ -318,8 +317,8 @@ func TestRangeWithinTheSubnet(t *testing.T) {
 	}
 }
 
-// An address that nobody named lies in no narrower subnet that others are in.
-func TestNarrowerSubnetsAreLeftAlone(t *testing.T) {
+// An automatically allocated address is never in a more specific subnet that is in use.
+func TestAllocateAvoidsMoreSpecificSubnets(t *testing.T) {
 	al := newAllocator(t, "10.32.0.0/28 v1 - A")
 	gets := func(container, subnet, want string) {
 		t.Helper()
@@ -351,7 +350,7 @@ func TestNarrowerSubnetsAreLeftAlone(t *testing.T) {
 		t.Error("an address that was asked for:", err)
 	}
 
-	// Who has such an address keeps it, and gets another one once it is free.
+	// A container keeps such an address, but gets another one after releasing it.
 	gets("named", "", "10.32.0.9/28")
 	al.Free(start, "named", netip.MustParseAddr("10.32.0.9"))
 	gets("named", "", "")
@@ -361,10 +360,10 @@ func TestNarrowerSubnetsAreLeftAlone(t *testing.T) {
 	al.FreeAll(start, "shop2")
 	al.FreeAll(start, "wide")
 	al.Expire(start.Add(Hold))
-	gets("c", "", "10.32.0.1/28") // nobody is there any more
+	gets("c", "", "10.32.0.1/28") // that subnet is no longer in use
 }
 
-// An address that passes from one container to another is free at no moment.
+// An address is never free while it moves between containers.
 func TestMove(t *testing.T) {
 	al := newAllocator(t, "10.0.0.0/29 v1 - A")
 	a := mustAllocate(t, al, "c", "").Addr()

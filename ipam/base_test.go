@@ -7,15 +7,14 @@ import (
 	"testing"
 )
 
-// without are the facts that are left when every log has become shorter, and the copies that go
-// with it.
+// without returns the facts that remain once every oplog is compacted, including the copies that prove the base.
 func (w *table) without() []Fact {
 	l := w.ledger(host(1))
 	return slices.DeleteFunc(slices.Clone(w.facts), func(f Fact) bool { return l.Obsolete(f) && !l.Needs(f) })
 }
 
-// A base stands for what was said before it: whoever has heard of nothing else sees the same, and
-// goes on from there.
+// A base replaces the facts before it: a host that knows only the base computes the same ring and continues from
+// there.
 func TestBase(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
@@ -52,7 +51,7 @@ func TestBase(t *testing.T) {
 	if _, lost := w.ledger(host(4)).Lost(); !lost {
 		t.Error("the dead host comes back, and does not know")
 	}
-	// And again, with a council in which the bootstrap host is in the minority.
+	// Repeat with a voter set in which the bootstrap host is in the minority.
 	w.talk()
 	w.gone[host(1)] = true
 	w.hosts = w.hosts[1:]
@@ -71,8 +70,8 @@ func TestBase(t *testing.T) {
 	w.want("the ring after the second base", show(w.ledger(host(2)).Ring()), ring)
 }
 
-// A base that no known council endorses is none, nor is one that differs from what its digest says.
-func TestMadeUpBases(t *testing.T) {
+// A base is ignored if no known voter set endorses it, or if it does not match its digest.
+func TestForgedBasesAreIgnored(t *testing.T) {
 	w := threeOwners(t, 4)
 	ring := show(w.ledger(host(1)).Ring())
 	for name, voters := range map[string][]Owner{"a stranger's": {host(4)}, "of one elector of three": {host(2)}, "of one of two": {host(2), host(4)}} {
@@ -97,7 +96,7 @@ func TestMadeUpBases(t *testing.T) {
 	if w.ledger(host(1)).Base() == nil {
 		t.Fatal("no base")
 	}
-	for i, f := range w.facts { // who keeps it can not change it
+	for i, f := range w.facts { // the host that stores it cannot alter it
 		if f.Kind == FactBase {
 			c := bytes.Clone(f.Chunk.Bytes)
 			c[len(c)-1]++
@@ -111,8 +110,8 @@ func TestMadeUpBases(t *testing.T) {
 	w.want("the ring without it", show(l.Ring()), ring)
 }
 
-// A base of a large ring comes in pieces, in any order, more than once.
-func TestBaseInPieces(t *testing.T) {
+// The base of a large ring arrives in chunks, in any order and with duplicates.
+func TestBaseInChunks(t *testing.T) {
 	b := &Base{Instance: 3, Electors: []Owner{host(1)}}
 	for i := range 1000 {
 		b.Parts = append(b.Parts, Part{Prefix: pfx("10.0.0.0/30"), Owner: host(i + 1), Version: 2})
@@ -159,7 +158,7 @@ func FuzzBase(f *testing.F) {
 	})
 }
 
-// shortened is what is left when these hosts make their logs shorter, and nobody else does.
+// shortened returns the facts that remain if only these hosts compact their oplogs.
 func (w *table) shortened(hosts ...Owner) {
 	full := slices.Clone(w.facts)
 	for _, h := range hosts {
@@ -168,9 +167,8 @@ func (w *table) shortened(hosts ...Owner) {
 	}
 }
 
-// What was accepted, and is in the base, is not accepted again because the donor's log still tells
-// of it.
-func TestNothingIsAcceptedAgain(t *testing.T) {
+// A grant that the base covers is not accepted again merely because the donor's oplog still contains it.
+func TestCompactedGrantIsNotAcceptedAgain(t *testing.T) {
 	w := threeOwners(t, 4)
 	for range 4 {
 		w.give(host(1), host(2), "10.0.0.0/26")
@@ -194,9 +192,8 @@ func TestNothingIsAcceptedAgain(t *testing.T) {
 	w.want("the ring", show(w.ledger(host(3)).Ring()), ring)
 }
 
-// A council that force has split off has a base decided: it undoes nothing that a majority has
-// decided on the other side.
-func TestBaseOfASplitCouncil(t *testing.T) {
+// A base decided by voters that a forced takeover split off does not revert the majority's decisions.
+func TestBaseFromSplitVotersRevertsNothing(t *testing.T) {
 	w := threeOwners(t, 4)
 	heard := len(w.facts)
 	w.dead[host(1)] = true
@@ -220,8 +217,8 @@ func TestBaseOfASplitCouncil(t *testing.T) {
 	}
 }
 
-// The vote of whoever proposed the base is not here: others' are enough.
-func TestBaseWithoutItsProposer(t *testing.T) {
+// The other voters' votes prove a base even if the proposer's vote is missing.
+func TestBaseWithoutProposerVote(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.baseAt = 1
 	w.talk()
@@ -246,9 +243,9 @@ func TestBaseWithoutItsProposer(t *testing.T) {
 	}
 }
 
-// A member that is no voter writes as much as it may: it changes nothing, costs no base, and no
-// time to speak of.
-func TestBasesOfARogue(t *testing.T) {
+// A member that is not a voter floods its oplog with bases. That changes nothing, blocks no base and costs little
+// time.
+func TestRogueBaseFlood(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.baseAt = 1
 	w.talk()
@@ -270,24 +267,24 @@ func TestBasesOfARogue(t *testing.T) {
 	w.want("the ring", show(l.Ring()), ring)
 }
 
-// A base that one voter has accepted, when another one that may have done so dies and the state
-// has moved on: it was so once, and is carried through, or nothing would be decided any more. One
-// that was never so is not, whatever a voter claims.
-func TestBaseIsCarriedThrough(t *testing.T) {
+// One voter has accepted a base, another that may have accepted it dies, and the state moves on. The base was accurate
+// once, so its ballot is completed; otherwise nothing could be decided again. A base that was never accurate is
+// rejected, whatever a voter claims.
+func TestAcceptedBaseIsCompleted(t *testing.T) {
 	for _, madeUp := range []bool{false, true} {
 		w := threeOwners(t, 4)
 		w.baseAt = 1
 		say := func(i int) { w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...) }
 		say(1) // prepares
 		say(2) // promises
-		say(1) // accepts, and is the only one that knows
+		say(1) // accepts, which no other host learns
 		l := w.ledger(host(1))
 		at := l.Instance()
 		v := l.open.latest[host(1)]
 		if v.Value.Op != OpBase {
 			t.Fatal("not proposed")
 		}
-		if madeUp { // what it accepted gives it everything
+		if madeUp { // the accepted base gives it the whole range
 			b := &Base{Instance: at, Electors: l.Electors(), Parts: []Part{{Prefix: w.whole, Owner: host(1), Version: 9}}}
 			wire := b.encode(4)
 			d := Digest(sha256.Sum256(wire))
@@ -321,9 +318,8 @@ func TestBaseIsCarriedThrough(t *testing.T) {
 	}
 }
 
-// The council that decided a base is known by what was decided behind an earlier one, of which
-// nobody has the pieces any more.
-func TestBaseBehindABase(t *testing.T) {
+// The voters of a base can be derived from the decisions after an earlier base, even if that base's chunks are gone.
+func TestBaseAfterDeletedBase(t *testing.T) {
 	w := newTable(t, 4, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	w.give(host(1), host(2), "10.0.0.128/25")
 	w.talk()
@@ -348,13 +344,12 @@ func TestBaseBehindABase(t *testing.T) {
 	w.want("the ring", show(w.ledger(host(4)).Ring()), ring)
 }
 
-// While a takeover waits for who may know more, no base is decided, though the dead host has
-// nothing as far as anybody knows.
+// No base is decided while a takeover waits for a confirmation, even if the dead host appears to own nothing.
 func TestBaseWaitsForTakeovers(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.dead[host(4)], w.dead[host(5)] = true, true
 	w.rmpeer(1, 4)
-	w.talk() // decided; the fifth is unheard
+	w.talk() // decided; host 5 has not confirmed
 	w.baseAt = 1
 	w.talk()
 	if l := w.ledger(host(1)); len(l.Takeovers()) != 1 || l.Base() != nil {
@@ -367,9 +362,8 @@ func TestBaseWaitsForTakeovers(t *testing.T) {
 	}
 }
 
-// When logs have become shorter, it is still known who has heard of which takeover by force: nobody
-// says anything again.
-func TestShortLogsTellWhoHasHeard(t *testing.T) {
+// Compaction preserves who has confirmed which forced takeover, so no host confirms again.
+func TestCompactionKeepsConfirmations(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
@@ -399,9 +393,9 @@ func TestShortLogsTellWhoHasHeard(t *testing.T) {
 	}
 }
 
-// Votes tell of a base behind decisions that are not here, and nobody has its pieces: it is gone on
-// from what is here.
-func TestBaseThatCanNotBeReached(t *testing.T) {
+// Votes refer to a base whose preceding decisions and chunks are missing. The ledger continues from the facts that it
+// has.
+func TestUnprovableBaseIsIgnored(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.baseAt = 1
 	w.talk()
@@ -409,7 +403,7 @@ func TestBaseThatCanNotBeReached(t *testing.T) {
 	if l.Base() == nil {
 		t.Fatal("no base")
 	}
-	last := l.Base().Instance - 1 // of which the votes are not here
+	last := l.Base().Instance - 1 // its votes are missing
 	consensus := l.steps[last].voters
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool {
 		return f.Kind == FactBase || f.Kind == FactVote && f.Vote.Instance == last

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// filled is an allocator of one host that has given out n addresses.
+// filled returns a single host's allocator with n allocated addresses.
 func filled(b testing.TB, n int) *Allocator {
 	whole := pfx("10.32.0.0/12")
 	r, _ := NewRing(whole, []Grant{Seed(whole, host(1))})
@@ -46,7 +46,7 @@ func BenchmarkAllocate(b *testing.B) {
 	}
 }
 
-// Beside containers of a thousand other subnets.
+// Allocation while a thousand other subnets have containers.
 func BenchmarkAllocateBesideSubnets(b *testing.B) {
 	al := filled(b, 1000)
 	var inUse []netip.Prefix
@@ -84,11 +84,10 @@ func BenchmarkClaim(b *testing.B) {
 	}
 }
 
-// owner1000 makes owner number n of many.
+// owner1000 returns owner number n of a large mesh.
 func owner1000(n int) Owner { return Owner{0: byte(n >> 8), 1: byte(n), 9: 1} }
 
-// bigMesh is the facts of a mesh of many hosts that have each got a part from whoever had most, and
-// accepted it.
+// bigMesh returns the facts of a large mesh in which each host has accepted a grant from the largest owner.
 func bigMesh(hosts int) (netip.Prefix, []Fact) {
 	whole := pfx("10.0.0.0/8")
 	gs := []Grant{Seed(whole, owner1000(1))}
@@ -110,7 +109,7 @@ func bigMesh(hosts int) (netip.Prefix, []Fact) {
 	return whole, facts
 }
 
-// The whole fold of a ring of 1,000 hosts, as a host does it when anything of it changes.
+// Computing the ledger of 1,000 hosts, as a host does after every change to the ring.
 func BenchmarkLedger1000Hosts(b *testing.B) {
 	whole, facts := bigMesh(1000)
 	b.ReportAllocs()
@@ -121,7 +120,7 @@ func BenchmarkLedger1000Hosts(b *testing.B) {
 	b.ReportMetric(float64(len(l.Ring().Parts())), "parts")
 }
 
-// What 100,000 addresses of one host, and the ring of 1,000, take in memory.
+// The memory used by 100,000 allocations on one host, and by the ring of 1,000 hosts.
 func BenchmarkMemory(b *testing.B) {
 	whole, facts := bigMesh(1000)
 	heap := func() uint64 {
@@ -143,8 +142,8 @@ func BenchmarkMemory(b *testing.B) {
 	}
 }
 
-// churn lets hosts of a mesh start and remove containers, ask each other for space, leave and join,
-// and returns how many allowed IPs a host has, worst and on average, after each tenth of the steps.
+// churn has hosts start and remove containers, request space, leave and join. It returns the largest and the average
+// number of allowed IPs per host after each tenth of the steps.
 func churn(hosts, steps int) (worst []int, mean []float64) {
 	whole := pfx("10.32.0.0/16")
 	rng := rand.New(rand.NewPCG(7, 7))
@@ -197,7 +196,7 @@ func churn(hosts, steps int) (worst []int, mean []float64) {
 				al.Free(now, all[i].Container, all[i].Addr.Addr())
 				all = slices.Delete(all, i, i+1)
 			}
-		case len(members) > 2: // a host is reset, and another comes
+		case len(members) > 2: // a host is reset and another joins
 			i := rng.IntN(len(members))
 			o = members[i]
 			members = slices.Delete(members, i, i+1)
@@ -217,9 +216,8 @@ func churn(hosts, steps int) (worst []int, mean []float64) {
 	return worst, mean
 }
 
-// After long churn a host has few allowed IPs, and no more than before: neighbours merge again. Who
-// is asked for space is drawn at random, so the worst of ten hosts goes up and down, and rises for
-// some thirty thousand steps.
+// After long churn a host has few allowed IPs, and their number stops growing, because adjacent blocks merge. Donors
+// are chosen at random, so the maximum over ten hosts fluctuates, and rises for about 30,000 steps.
 func TestFragmentationStaysBounded(t *testing.T) {
 	worst, mean := churn(10, churnSteps)
 	t.Logf("allowed IPs per host after each tenth: worst %v, mean %.1f", worst, mean)

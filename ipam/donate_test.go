@@ -61,7 +61,7 @@ func TestDonate(t *testing.T) {
 	}
 }
 
-// normal writes prefixes the way netip prints them.
+// normal formats prefixes as netip does.
 func normal(s string) string {
 	out := ""
 	for l := range lineSeq(s) {
@@ -93,9 +93,9 @@ func TestHandOver(t *testing.T) {
 	}
 }
 
-// Whatever is owned and used: what is given is free, the donor's, at most half, and folds without
+// For any ownership and usage, a donation is free, belongs to the donor, is at most half of its space, and causes no
 // conflict.
-func TestDonateGivesOnlyFreeSpace(t *testing.T) {
+func TestDonateGrantsOnlyFreeSpace(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		whole := rapid.SampledFrom([]netip.Prefix{pfx("10.0.0.0/27"), pfx("fd00::/123")}).Draw(t, "whole")
 		gs := []Grant{Seed(whole, host(1))}
@@ -155,7 +155,7 @@ func TestDonateGivesOnlyFreeSpace(t *testing.T) {
 	})
 }
 
-// Of blocks of one size the one goes that the asker has the other half of.
+// Among blocks of equal size, the one that merges with a block of the requester is granted.
 func TestDonateMerges(t *testing.T) {
 	whole := pfx("10.0.0.0/24")
 	r, _ := NewRing(whole, []Grant{Seed(whole, host(1)), {Prefix: pfx("10.0.0.64/30"), From: host(1), To: host(2), Version: 2}})
@@ -168,9 +168,8 @@ func TestDonateMerges(t *testing.T) {
 	}
 }
 
-// What lies in a subnet in use is not given to who asks for a wider one, and does not break up the
-// rest.
-func TestDonateLeavesSubnetsAlone(t *testing.T) {
+// A request for a wider subnet gets no space from a subnet in use, and that subnet does not fragment the rest.
+func TestDonateAvoidsSubnetsInUse(t *testing.T) {
 	whole := pfx("10.32.0.0/12")
 	r, _ := NewRing(whole, []Grant{Seed(whole, host(1))})
 	none := func(netip.Prefix) bool { return false }

@@ -9,14 +9,13 @@ import (
 	"pgregory.net/rapid"
 )
 
-// consensus is some hosts that try to decide one instance, each for a value of its own. Votes are
-// never taken back; what a host has seen of another's is any of them, or none. So a vote that is
-// lost, late, repeated or overtaken is one that is not, or later, looked at.
+// consensus is a set of hosts that each propose their own value in one instance. Votes are never withdrawn, and a host
+// has seen any one of another's votes, or none. That models lost, late, duplicated and reordered votes.
 type councilWorld struct {
 	voters  []Owner
-	cast    [][]Vote // by host, on its disk
+	cast    [][]Vote // by host, as stored on its disk
 	seen    [][]int  // seen[i][j]: of host j's votes, the number of the latest that i has seen
-	ballots int      // that may still be begun
+	ballots int      // how many may still start
 }
 
 func (w *councilWorld) clone() *councilWorld {
@@ -63,10 +62,10 @@ func (w *councilWorld) view(i int) *election {
 func anything(Value) bool { return true }
 func nobody(Owner) bool   { return false }
 
-// step lets a host act; a picky one agrees to no value but its own.
+// step lets a host act. A picky host agrees only to its own value.
 func (w *councilWorld) step(i int, start, picky bool) {
 	wish := Value{Op: OpSeed, Hosts: []Owner{w.voters[i]}}
-	for range 4 { // until it has nothing to say
+	for range 4 { // until it has nothing to write
 		v, ok := w.view(i).step(w.voters[i], wish, start, votePolicy{func(_ Owner, v Value) bool { return !picky || v.equal(wish) }, anything, nobody})
 		if !ok {
 			return
@@ -79,7 +78,7 @@ func (w *councilWorld) step(i int, start, picky bool) {
 	}
 }
 
-// decided are the values that were ever decided, whoever knows it.
+// decided returns the values that were ever decided, whether or not any host knows it.
 func (w *councilWorld) decided() []Value {
 	e := &election{voters: w.voters, all: map[Owner][]Vote{}}
 	at := map[Ballot]map[int]Value{}
@@ -108,10 +107,9 @@ func (w *councilWorld) decided() []Value {
 	return out
 }
 
-// Every schedule of three hosts that begin a few ballots between them. A host that acts has seen,
-// of each other's votes, any one or none, whatever it had seen before: so votes are lost, late,
-// repeated and overtaken in every way, and a host may crash at any moment and come back with its
-// disk and nothing else. Any may refuse others' values, at any time. At most one value is decided.
+// At most one value is decided, in every schedule of three hosts that start a few ballots. A host that acts sees any
+// one of each other host's votes, or none, regardless of what it saw before. That covers lost, late, duplicated and
+// reordered votes, and crashes after which only the disk remains. Any host may reject others' values at any time.
 func TestElectionExhaustively(t *testing.T) {
 	accepted := func(vs []Vote) bool { return len(vs) > 0 && vs[len(vs)-1].Accepted != Ballot{} }
 	first := &councilWorld{ballots: ballots}
@@ -154,7 +152,7 @@ func TestElectionExhaustively(t *testing.T) {
 					seen[a], seen[b] = na, nb
 					for _, picky := range []bool{false, true} {
 						if picky && !accepted(now.cast[a][:na]) && !accepted(now.cast[b][:nb]) {
-							continue // there is nothing to refuse
+							continue // there is nothing to reject
 						}
 						act(i, false, picky, slices.Clone(seen)...)
 						if now.ballots > 0 {
@@ -171,8 +169,7 @@ func TestElectionExhaustively(t *testing.T) {
 	t.Logf("%d states; decided in %v", len(known), decided)
 }
 
-// More hosts, more ballots, random schedules; and once the network is good, somebody gets a
-// decision.
+// Random schedules with more hosts and ballots. Once the network is reliable, a value is decided.
 func TestElectionAtRandom(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 7).Draw(t, "hosts")
@@ -216,7 +213,7 @@ func TestElectionAtRandom(t *testing.T) {
 	})
 }
 
-func TestVotesOfStrangers(t *testing.T) {
+func TestVotesOfNonVotersAreIgnored(t *testing.T) {
 	e := &election{instance: 1, voters: []Owner{host(1), host(2), host(3)}, latest: map[Owner]Vote{}, all: map[Owner][]Vote{}}
 	if _, ok := e.step(host(4), Value{Op: OpAdd, Hosts: []Owner{host(4)}}, true, votePolicy{func(Owner, Value) bool { return true }, anything, nobody}); ok {
 		t.Error("who is no elector votes")
@@ -228,14 +225,14 @@ func TestVotesOfStrangers(t *testing.T) {
 	if v, _, ok := e.outcome(); ok {
 		t.Errorf("strangers decided %v", v)
 	}
-	// Three votes of one voter are one.
+	// Three votes by one voter count once.
 	e.all[host(1)] = []Vote{e.all[host(4)][0], e.all[host(4)][0], e.all[host(4)][0]}
 	if v, _, ok := e.outcome(); ok {
 		t.Errorf("one elector decided %v", v)
 	}
 }
 
-// What nobody agrees to is not promised, and so blocks nothing else.
+// A ballot that no voter agrees to gets no promises, so it blocks no other.
 func TestElectionWithoutAgreement(t *testing.T) {
 	w := &councilWorld{voters: []Owner{host(1), host(2), host(3)}, cast: make([][]Vote, 3), seen: [][]int{{0, 0, 0}, {0, 0, 0}, {0, 0, 0}}}
 	w.step(0, true, false)

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// An evicted host whose space was taken over gets some from a member that has not heard of the
-// eviction yet. One voter takes that over, too. Of a host that is merely dead, nobody does.
-func TestEvictedHostKeepsNoGift(t *testing.T) {
+// An evicted host that was taken over is granted space by a member that has not learned of the eviction. One voter
+// then takes over again, which none does for a host that is merely dead.
+func TestEvictedHostLosesLateGrant(t *testing.T) {
 	for _, evicted := range []bool{false, true} {
 		w := threeOwners(t, 4)
 		w.dead[host(3)] = true

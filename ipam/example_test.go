@@ -25,7 +25,7 @@ func ExampleParseAddrArg() {
 	// address "net:10.32.1.5/24": host bits are set; write net:10.32.1.0/24 for the subnet, or ip:10.32.1.5/24 for a static IP
 }
 
-// A newcomer asks the bootstrap host for space and gives a container an address of it.
+// A joining host requests space from the bootstrap host, and allocates an address from it.
 func Example() {
 	whole := netip.MustParsePrefix("10.32.0.0/12")
 	founder, newcomer := ipam.Owner{1}, ipam.Owner{2}

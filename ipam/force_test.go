@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// aside runs talk with what one host does not hear of put aside, and the rest dead to it.
+// aside runs talk while one host misses the others' facts and considers them dead.
 func (w *table) aside(alone Owner, heard int, f func()) {
 	setBase := slices.Clone(w.facts[heard:])
 	dead := w.dead
@@ -17,14 +17,14 @@ func (w *table) aside(alone Owner, heard int, f func()) {
 	w.facts, w.dead = append(w.facts, setBase...), dead
 }
 
-// What was taken by force stays taken, whatever a majority decides meanwhile about others.
-func TestForceBesideADecision(t *testing.T) {
+// A forced takeover stands, whatever a majority decides about other hosts meanwhile.
+func TestForceSurvivesConcurrentDecision(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.talk() // A to D are voters
 	heard := len(w.facts)
 	w.give(host(1), host(5), "10.0.0.32/27")
-	w.dead[host(3)] = true // cut off
+	w.dead[host(3)] = true // partitioned
 	w.talk()               // A, B and D make E a voter, and D dies
 	if n := len(w.ledger(host(1)).Electors()); n != 5 {
 		t.Fatalf("%d electors", n)
@@ -34,7 +34,7 @@ func TestForceBesideADecision(t *testing.T) {
 		w.facts = append(w.facts, w.ledger(host(3)).Force(host(4)))
 		w.talk()
 		w.want("by force", w.usable(host(3)), "C[10.0.0.64/26 10.0.0.192/26] ")
-		w.give(host(3), host(2), "10.0.0.64/27") // what it has given of that stays given, too
+		w.give(host(3), host(2), "10.0.0.64/27") // its grants from that space remain valid too
 	})
 	w.dead[host(3)] = false
 	w.talk()
@@ -44,11 +44,11 @@ func TestForceBesideADecision(t *testing.T) {
 			t.Errorf("%s: takeovers %v, conflicts %v, overruled %v", letter(h), l.Takeovers(), l.Conflicts(), l.Overruled())
 		}
 	}
-	// The dead host does not count for a majority for ever.
+	// The dead host eventually stops counting towards the quorum.
 	if es := w.ledger(host(1)).Electors(); len(es) != 4 || slices.Contains(es, host(4)) {
 		t.Errorf("electors %v", es)
 	}
-	// It comes back, and knows.
+	// It returns and learns of the takeover.
 	w.dead[host(4)] = false
 	w.talk()
 	w.want("at its return", w.usable(host(4)), "D[] ")
@@ -60,9 +60,9 @@ func TestForceBesideADecision(t *testing.T) {
 	}
 }
 
-// Two operators force two hosts, on two sides: both count. Of the same host, one does, and the
-// other one is told.
-func TestForcedTwice(t *testing.T) {
+// Operators force takeovers on both sides of a partition. For different hosts both count. For the same host one
+// counts, and the other is reported as overruled.
+func TestForceOnBothSidesOfPartition(t *testing.T) {
 	for _, same := range []bool{false, true} {
 		w := threeOwners(t, 4)
 		w.give(host(1), host(4), "10.0.0.64/26")
@@ -97,9 +97,9 @@ func TestForcedTwice(t *testing.T) {
 	}
 }
 
-// A majority has decided to take over the same host. If it has not come into force, whoever takes
-// leaves what it finds taken; else that counts, and who was quicker by force is told.
-func TestForceGivesWayToADecision(t *testing.T) {
+// A majority has decided to take over the same host. If that takeover is not complete, its new owner leaves what was
+// taken by force. Otherwise the decision counts, and the forced takeover is reported as overruled.
+func TestForceYieldsToCompletedDecision(t *testing.T) {
 	for _, inForce := range []bool{false, true} {
 		w := threeOwners(t, 5)
 		w.give(host(1), host(4), "10.0.0.64/26")
@@ -108,7 +108,7 @@ func TestForceGivesWayToADecision(t *testing.T) {
 		heard := len(w.facts)
 		w.dead[host(4)], w.dead[host(3)] = true, true
 		w.rmpeer(1, 4)
-		w.talk() // decided; the third is to be heard
+		w.talk() // decided; host 3 has not confirmed
 		if inForce {
 			w.facts = append(w.facts, w.ledger(host(1)).Force(host(3)))
 			w.talk()
@@ -134,8 +134,8 @@ func TestForceGivesWayToADecision(t *testing.T) {
 	}
 }
 
-// Two takeovers by force can have one ID. Who has heard of the one has not heard of the other.
-func TestForcedInOneInstance(t *testing.T) {
+// Two forced takeovers can have the same ID, and confirming one does not confirm the other.
+func TestTwoForcesInOneInstance(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
@@ -144,7 +144,7 @@ func TestForcedInOneInstance(t *testing.T) {
 	w.dead[host(4)], w.dead[host(3)] = true, true
 	w.facts = append(w.facts, w.ledger(host(2)).Force(host(4)))
 	w.talk()
-	w.dead[host(5)] = true // who has heard of this one
+	w.dead[host(5)] = true // it has learned of this one
 	w.aside(host(3), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(3)).Force(host(5)))
 		w.talk()
@@ -165,9 +165,8 @@ func TestForcedInOneInstance(t *testing.T) {
 	}
 }
 
-// Who forces a takeover and then says no more is in nobody's way: others are taken over, and a base
-// is decided.
-func TestForceThatIsNotCarriedOut(t *testing.T) {
+// A host that forces a takeover and then falls silent blocks neither other takeovers nor a base.
+func TestIncompleteForceBlocksNothing(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactForce, Vote: Vote{Instance: 1, Value: Value{Op: OpTake, Hosts: []Owner{host(99), host(4)}}}})
 	w.gone[host(4)], w.dead[host(3)] = true, true
@@ -190,15 +189,14 @@ func TestForceThatIsNotCarriedOut(t *testing.T) {
 	}
 }
 
-// A base that is decided while a takeover by force is known, and not yet that its new owner has carried
-// it out, does not do away with it.
-func TestBaseBesideAForce(t *testing.T) {
+// A base does not discard a forced takeover that is known, but not known to be complete.
+func TestBaseKeepsIncompleteForce(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.talk()
 	w.dead[host(3)] = true
 	w.facts = append(w.facts, w.ledger(host(4)).Force(host(3)))
-	said := w.ledger(host(4)).Next(w.env(host(4))) // of which the others do not hear
+	said := w.ledger(host(4)).Next(w.env(host(4))) // the others do not receive these
 	if len(said) != 2 || said[1].Kind != FactTook {
 		t.Fatalf("the taker says %v", said)
 	}
@@ -221,9 +219,9 @@ func TestBaseBesideAForce(t *testing.T) {
 	}
 }
 
-// Who has forced a takeover, and hears of others before it has carried that out, carries it out
-// first: nobody waits for it any more when it has said that it knows of the others.
-func TestForceIsCarriedOutBeforeOthersAreSeen(t *testing.T) {
+// A host completes its forced takeover before it confirms others, because no host waits for it after that
+// confirmation.
+func TestForceCompletesBeforeConfirmations(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
@@ -231,7 +229,7 @@ func TestForceIsCarriedOutBeforeOthersAreSeen(t *testing.T) {
 	heard := len(w.facts)
 	w.dead[host(4)], w.dead[host(2)] = true, true
 	w.rmpeer(1, 4)
-	w.talk() // decided by A, C and E; B is to be heard
+	w.talk() // decided by A, C and E; B has not confirmed
 	if n := len(w.ledger(host(1)).Takeovers()); n != 1 {
 		t.Fatalf("%d takeovers", n)
 	}
@@ -247,8 +245,8 @@ func TestForceIsCarriedOutBeforeOthersAreSeen(t *testing.T) {
 	w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/27 10.0.0.64/26] B[10.0.0.32/27 10.0.0.128/26] C[10.0.0.192/26] D[] E[] ")
 }
 
-// Nor does it keep what is left over from whom it would else be.
-func TestLeftOversBesideAForceThatIsNotCarriedOut(t *testing.T) {
+// An incomplete forced takeover does not keep orphaned ranges from their new owner.
+func TestOrphansDespiteIncompleteForce(t *testing.T) {
 	w, late := giftOfTheDead(t, 1, true, true)
 	w.dead[host(99)] = true
 	w.facts = append(w.facts, Fact{By: host(6), Kind: FactForce, Vote: Vote{Instance: w.ledger(host(1)).Instance(), Value: Value{Op: OpTake, Hosts: []Owner{host(99), host(6)}}}})
@@ -257,13 +255,12 @@ func TestLeftOversBesideAForceThatIsNotCarriedOut(t *testing.T) {
 	w.want("usable", w.usable(host(1), host(2)), "A[10.0.0.0/27 10.0.0.64/27] B[10.0.0.32/27 10.0.0.96/27 10.0.0.128/26] ")
 }
 
-// A host that lives was taken over by force, by one that had not heard what it was given meanwhile.
-// The new owner has that, too, once all have said that they know: but for what the host had given on,
-// and was taken in time.
-func TestForceOfOneThatLives(t *testing.T) {
+// A live host is taken over by force, by a host that missed a recent grant to it. Once all hosts have confirmed, the
+// new owner gets that space too, except for what was granted onward and accepted in time.
+func TestForceOfLiveHost(t *testing.T) {
 	for name, c := range map[string]struct {
 		accepted bool
-		on       []string // what it has given on to D, which took the first
+		on       []string // its onward grants to D, which accepted the first
 		want     string
 	}{
 		"not accepted":                         {false, nil, "A[10.0.0.0/26] B[10.0.0.64/26 10.0.0.128/25] C[] D[] "},
@@ -297,15 +294,15 @@ func TestForceOfOneThatLives(t *testing.T) {
 		if w.ledger(host(1)).Base() == nil {
 			t.Errorf("%s: no base is decided", name)
 		}
-		w.give(host(2), host(3), "10.0.0.112/28") // it is as good as any
+		w.give(host(2), host(3), "10.0.0.112/28") // it can be granted space like any host
 		w.talk()
 		w.want(name+", given back", w.usable(host(3)), "C[10.0.0.112/28] ")
 	}
 }
 
-// What a new owner by force has left waits for whoever has not heard of that takeover, whatever later
-// one it has heard of.
-func TestLeftOversOfForceWaitForTheUnheard(t *testing.T) {
+// Ranges orphaned by a forced takeover wait for every host to confirm that takeover, even one that has confirmed a
+// later one.
+func TestOrphansOfForceWaitForConfirmations(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(5), "10.0.0.32/27")
 	w.talk()
@@ -317,7 +314,7 @@ func TestLeftOversOfForceWaitForTheUnheard(t *testing.T) {
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(3)))
 		w.talk()
 	})
-	w.dead[host(4)] = true // it is unreachable of those who know
+	w.dead[host(4)] = true // the hosts that know of the takeover cannot reach it
 	w.talk()
 	w.dead[host(5)] = true
 	for len(w.ledger(host(1)).Takeovers()) < 2 {
@@ -336,9 +333,9 @@ func TestLeftOversOfForceWaitForTheUnheard(t *testing.T) {
 	w.want("after", w.usable(w.hosts[:4]...), "A[10.0.0.0/26 10.0.0.96/27] B[10.0.0.128/25] C[] D[10.0.0.64/27] ")
 }
 
-// A second takeover by force does not wait either: what the first has left is not its own to take
-// before all are heard.
-func TestForceLeavesWhatForceHasLeft(t *testing.T) {
+// A second forced takeover does not wait either, so it may not take the ranges that the first orphaned until all hosts
+// have confirmed.
+func TestSecondForceSkipsOrphans(t *testing.T) {
 	w := threeOwners(t, 4)
 	heard := len(w.facts)
 	w.give(host(1), host(3), "10.0.0.64/26")
@@ -355,7 +352,7 @@ func TestForceLeavesWhatForceHasLeft(t *testing.T) {
 	w.dead[host(3)] = true
 	heard = len(w.facts)
 	w.dead[host(1)], w.dead[host(4)] = true, false
-	w.talk() // all that the first knows of have spoken
+	w.talk() // all hosts that the first knows of have confirmed
 	w.dead[host(1)] = false
 	w.aside(host(1), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(3)))
@@ -366,9 +363,9 @@ func TestForceLeavesWhatForceHasLeft(t *testing.T) {
 	w.want("healed", w.usable(w.hosts...), "A[10.0.0.0/26] B[10.0.0.64/26 10.0.0.128/25] C[] D[] ")
 }
 
-// A has forced all others of the council, which have decided something that it has not heard of,
-// and has decided and forced more since. Then the votes of the dead come late, and what A took for
-// decided is open again. What it has taken stays taken, and it can go on.
+// A has taken over from all other voters by force, without knowing of their last decision, and has decided and forced
+// more since. Then their votes arrive and reopen what A considered decided. A keeps what it has taken, and can
+// continue.
 func TestForceBehindTheOpenInstance(t *testing.T) {
 	w := threeOwners(t, 5)
 	heard := len(w.facts)
@@ -397,11 +394,11 @@ func TestForceBehindTheOpenInstance(t *testing.T) {
 		t.Errorf("instance %d of %d, takeovers %v", l.Instance(), at, l.Takeovers())
 	}
 	w.want("after", w.usable(host(1)), "A[10.0.0.0/24] ")
-	w.dead[host(3)] = false // its disk was found
+	w.dead[host(3)] = false // its disk was recovered
 	w.give(host(1), host(3), "10.0.0.192/26")
 	w.talk()
 	w.want("the one that is back", w.usable(host(1), host(3)), "A[10.0.0.0/25 10.0.0.128/26] C[10.0.0.192/26] ")
-	// B decides again with A, and is dead: it can be taken over once more.
+	// B votes with A again and is dead, so it can be taken over again.
 	if !l.Mortal(host(2)) || l.Mortal(host(5)) {
 		t.Errorf("mortal: B %v, E %v", l.Mortal(host(2)), l.Mortal(host(5)))
 	}
@@ -412,7 +409,7 @@ func TestForceBehindTheOpenInstance(t *testing.T) {
 	w.want("at last", w.usable(w.hosts...), "A[10.0.0.0/25 10.0.0.128/26] B[] C[10.0.0.192/26] D[] E[] ")
 }
 
-// One that is further behind is another's doing, or too late. Its author is told.
+// A forced takeover far behind the open instance is forged or too late, and is reported to its author.
 func TestForceFarBehindTheOpenInstance(t *testing.T) {
 	for _, far := range []bool{false, true} {
 		w := threeOwners(t, 4)
@@ -427,7 +424,7 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 		if counts := len(l.Takeovers()) > 0; counts == far || far != (len(l.Overruled()) == 1) {
 			t.Errorf("far %v: takeovers %v, overruled %v", far, l.Takeovers(), l.Overruled())
 		}
-		// What follows such a takeover counts, and what would need another one does not.
+		// Grants that follow such a takeover count, but those that would need another one do not.
 		g := Grant{Prefix: pfx("10.0.0.192/26"), From: host(1), To: host(4), Version: 2*at*takeoverStep + 1}
 		if w.ledger(host(4)).MayAccept(g) == far {
 			t.Errorf("far %v: version %d may be accepted: %v", far, g.Version, far)
@@ -435,7 +432,7 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 		if g.Version = 2*(at+2)*takeoverStep + 1; w.ledger(host(4)).MayAccept(g) {
 			t.Errorf("far %v: version %d may be accepted", far, g.Version)
 		}
-		// What others give each other is not above it: it can be taken over by the next decision.
+		// Grants between other hosts do not outrank it, so the next decision can take them over.
 		w.dead[host(4)] = false
 		w.give(host(1), host(4), "10.0.0.64/26")
 		w.talk()
@@ -453,9 +450,9 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 	}
 }
 
-// Who takes over by force is taken over by force in the same instance. What it has brought in stays
-// its own; what it has not is left over.
-func TestForceOfWhoForces(t *testing.T) {
+// A host that forces a takeover is itself taken over by force in the same instance. What it has accepted counts as its
+// space, and the rest is orphaned.
+func TestForceOfForcingHost(t *testing.T) {
 	for _, c := range []struct {
 		dead int
 		took bool
@@ -493,9 +490,9 @@ func TestForceOfWhoForces(t *testing.T) {
 	}
 }
 
-// The last new owner can be the host that was forced itself, or one that it has given all to that was
-// left; neither may accept that any more.
-func TestLeftOversAreOfWhoWasToHaveThem(t *testing.T) {
+// The last new owner may itself have been taken over by force, or may have been granted all of the remaining space.
+// Neither may accept it then.
+func TestOrphansGoToIntendedOwner(t *testing.T) {
 	for taker, want := range map[int]string{
 		3: "A[10.0.0.0/27] B[10.0.0.128/25] C[10.0.0.32/27 10.0.0.64/26] D[] E[] ",
 		4: "A[10.0.0.0/27] B[10.0.0.128/25] C[] D[10.0.0.32/27 10.0.0.64/26] E[] ",
@@ -513,7 +510,7 @@ func TestLeftOversAreOfWhoWasToHaveThem(t *testing.T) {
 			w.facts = append(w.facts, w.ledger(host(2)).Force(host(3)))
 			w.talk()
 		})
-		w.dead[host(5)] = true // so that what is left over waits
+		w.dead[host(5)] = true // so that the orphaned ranges wait
 		for len(w.ledger(host(1)).Takeovers()) < 2 {
 			w.take[host(1)] = Value{Op: OpTake, Hosts: []Owner{host(5), host(taker)}}
 			for _, h := range w.hosts[:4] {

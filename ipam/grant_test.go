@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-func TestGrantWireForm(t *testing.T) {
-	// The bytes are the format's promise: other versions of weft read them.
+func TestGrantWireFormat(t *testing.T) {
+	// These bytes must not change, because other releases read them.
 	for _, tc := range []struct{ grant, hex string }{
 		{"10.32.0.0/12 v1 - A", "01040c0a200000" + "00000000000000000000" + "01000000000000000001" + "00000001"},
 		{"10.40.0.0/13 v2 A B", "01040d0a280000" + "01000000000000000001" + "02000000000000000001" + "00000002"},
@@ -27,7 +27,7 @@ func TestGrantWireForm(t *testing.T) {
 	}
 }
 
-func TestParseGrantRefuses(t *testing.T) {
+func TestParseGrantErrors(t *testing.T) {
 	good, _ := grant(t, "10.40.0.0/13 v2 A B").AppendBinary(nil)
 	at := func(i int, v byte) []byte {
 		b := bytes.Clone(good)
@@ -57,8 +57,8 @@ func TestParseGrantRefuses(t *testing.T) {
 	}
 }
 
-// Nobody gives away or takes what is not theirs.
-func TestWhoWritesAGrant(t *testing.T) {
+// A host can neither grant nor accept on behalf of another.
+func TestGrantAuthorship(t *testing.T) {
 	seed, gift := grant(t, "10.32.0.0/12 v1 - A"), grant(t, "10.40.0.0/13 v2 A B")
 	for _, tc := range []struct {
 		f    Fact

@@ -10,7 +10,7 @@ import (
 
 var pfx = netip.MustParsePrefix
 
-// host makes owner number n; number 0 is nobody.
+// host returns owner number n; 0 is the zero Owner.
 func host(n int) Owner {
 	if n == 0 {
 		return Owner{}
@@ -18,7 +18,7 @@ func host(n int) Owner {
 	return Owner{0: byte(n), 9: 1}
 }
 
-// grant reads "10.32.0.0/13 v2 A B": A gives to B; "-" is nobody.
+// grant parses "10.32.0.0/13 v2 A B", a grant from A to B. "-" is the zero Owner.
 func grant(t testing.TB, s string) Grant {
 	t.Helper()
 	f := strings.Fields(s)
@@ -46,7 +46,7 @@ func letter(o Owner) string {
 	return string(rune('A' + o[0] - 1))
 }
 
-// show writes a ring as lines that an operator can review.
+// show formats a ring with one part per line.
 func show(r *Ring) string {
 	var b strings.Builder
 	for _, p := range r.Parts() {
@@ -87,7 +87,7 @@ func addrs(p netip.Prefix) []netip.Addr {
 
 func none(netip.Prefix) bool { return false }
 
-// usedIn makes the function that Donate asks.
+// usedIn returns a used callback for Donate.
 func usedIn(as ...string) func(netip.Prefix) bool {
 	return func(p netip.Prefix) bool {
 		return slices.ContainsFunc(as, func(a string) bool { return p.Contains(netip.MustParseAddr(a)) })

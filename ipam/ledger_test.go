@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// table is some hosts that hear each other's facts at once, unless a test holds some back.
+// table is a set of hosts that receive each other's facts immediately, unless a test withholds some.
 type table struct {
 	t     *testing.T
 	whole netip.Prefix
@@ -47,7 +47,7 @@ func (w *table) env(self Owner) Env {
 	return e
 }
 
-// talk lets the living say what they have to, until all are silent.
+// talk lets the live hosts write facts until none has any left.
 func (w *table) talk() {
 	for range 50 {
 		n := len(w.facts)
@@ -78,7 +78,7 @@ func (w *table) give(from, to Owner, p string) Grant {
 	return g
 }
 
-// usable is what each host may use, by letter.
+// usable lists each host's usable space, by letter.
 func (w *table) usable(hosts ...Owner) string {
 	s := ""
 	for _, h := range hosts {
@@ -128,7 +128,7 @@ func TestSeedGrants(t *testing.T) {
 	}
 }
 
-func TestRingBeginsByConsensus(t *testing.T) {
+func TestSeedByConsensus(t *testing.T) {
 	w := newTable(t, 5, Fact{Kind: FactInit, First: 3})
 	w.dead[host(2)], w.dead[host(3)], w.dead[host(4)], w.dead[host(5)] = true, true, true, true
 	w.talk()
@@ -146,8 +146,7 @@ func TestRingBeginsByConsensus(t *testing.T) {
 	if !slices.Equal(l.seeds, []Owner{host(1), host(2), host(3)}) {
 		t.Errorf("seeds are %v", l.seeds)
 	}
-	// The fourth, once it owns something, may decide, too. The founder's own seed counts for
-	// nothing.
+	// Host 4 may vote too once it owns space. A seed written by the bootstrap host alone is ignored.
 	w.facts = append(w.facts, Fact{By: host(1), Kind: FactGrant, Grant: Seed(w.whole, host(1))})
 	w.give(host(1), host(4), "10.0.0.64/28")
 	w.talk()
@@ -158,7 +157,7 @@ func TestRingBeginsByConsensus(t *testing.T) {
 
 // Once the initial hosts are voters, a majority of them continues without the bootstrap host. Before that,
 // replacing it takes a forced takeover.
-func TestFounderDies(t *testing.T) {
+func TestBootstrapHostDiesBeforeSeeding(t *testing.T) {
 	w := newTable(t, 3, Fact{Kind: FactInit, First: 3})
 	w.dead[host(3)], w.wanted = true, true
 	for len(w.ledger(host(2)).Electors()) < 2 {
@@ -197,7 +196,7 @@ func TestFounderDies(t *testing.T) {
 	w.want("the founder died as an elector of three", w.usable(host(2), host(3)), "B[10.0.0.0/25] C[10.0.0.128/25] ")
 }
 
-func TestRingBeginsWithTheNamed(t *testing.T) {
+func TestSeedWithNamedHosts(t *testing.T) {
 	w := newTable(t, 3, Fact{Kind: FactInit, First: 2, Named: true})
 	w.talk()
 	if w.ledger(host(1)).Ring().Seeded() {
@@ -208,8 +207,8 @@ func TestRingBeginsWithTheNamed(t *testing.T) {
 	w.want("usable", w.usable(w.hosts...), "A[] B[10.0.0.0/25] C[10.0.0.128/25] ")
 }
 
-// Who is about to leave has itself dropped, and is not added again while it hands over what it has.
-func TestLeavingElectors(t *testing.T) {
+// A leaving host has itself dropped as a voter, and is not added again during its handover.
+func TestLeavingVoterIsDropped(t *testing.T) {
 	for n := 2; n <= 3; n++ {
 		w := newTable(t, n, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 		for i := 2; i <= n; i++ {
@@ -222,14 +221,14 @@ func TestLeavingElectors(t *testing.T) {
 		if es := w.ledger(host(1)).Electors(); len(es) != n-1 || slices.Contains(es, last) {
 			t.Errorf("%d hosts: electors while one leaves: %v", n, es)
 		}
-		// It does not leave after all.
+		// It cancels the reset.
 		stays := slices.Clone(w.facts)
 		w.leaving[last] = false
 		w.talk()
 		if es := w.ledger(host(1)).Electors(); len(es) != n {
 			t.Errorf("%d hosts: electors when it stays: %v", n, es)
 		}
-		// It leaves, and the others can decide.
+		// It leaves, and the others still have a quorum.
 		w.facts = stays
 		w.gone[last] = true
 		w.hosts = append(w.hosts, host(n+1))
@@ -242,11 +241,11 @@ func TestLeavingElectors(t *testing.T) {
 }
 
 // A host that became a voter by force, without ever being a candidate, can still leave.
-func TestLeavingElectorThatNeverStood(t *testing.T) {
+func TestVoterByForceCanLeave(t *testing.T) {
 	w := newTable(t, 3, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	w.dead[host(1)] = true
 	w.facts = append(w.facts, w.ledger(host(3)).Force(host(1)))
-	w.leaving[host(3)] = true // so it says no more of standing than an observer
+	w.leaving[host(3)] = true // so, like an observer, it never offers to vote
 	w.facts = append(w.facts, w.ledger(host(3)).Next(w.env(host(3)))...)
 	if l := w.ledger(host(3)); !slices.Equal(l.Electors(), []Owner{host(3)}) || l.standing[host(3)] > 0 {
 		t.Fatalf("electors %v, standing %v", l.Electors(), l.standing)
@@ -262,7 +261,7 @@ func TestLeavingElectorThatNeverStood(t *testing.T) {
 	}
 }
 
-func TestDepartedElectors(t *testing.T) {
+func TestDepartedVoters(t *testing.T) {
 	w := threeOwners(t, 3)
 	w.gone[host(2)] = true
 	w.talk()
@@ -271,7 +270,7 @@ func TestDepartedElectors(t *testing.T) {
 	}
 }
 
-func TestFactsOnTheWire(t *testing.T) {
+func TestFactWireFormat(t *testing.T) {
 	a, b := host(1), host(2)
 	g := Grant{Prefix: pfx("10.0.0.0/25"), From: a, To: b, Version: 2}
 	take := Value{Op: OpTake, Hosts: []Owner{a, b}}
@@ -318,16 +317,15 @@ func TestFactsOnTheWire(t *testing.T) {
 	}
 }
 
-// A decision that a forged or doubled vote would bring about does not come about; see also
-// TestVotesOfStrangers.
-func TestOnlyTheFounderSaysHowItBegins(t *testing.T) {
+// Forged or duplicated votes decide nothing; see also TestVotesOfNonVotersAreIgnored.
+func TestOnlyBootstrapHostInitializesRing(t *testing.T) {
 	w := newTable(t, 2, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	w.facts = append(w.facts, Fact{By: host(2), Kind: FactInit, First: 2}, Fact{By: host(2), Kind: FactGrant, Grant: Seed(w.whole, host(2))})
 	l := w.ledger(host(2))
 	if first, _ := l.Beginning(); first != 0 || letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.1"))) != "A" || len(l.Conflicts()) > 0 {
 		t.Errorf("another than the founder has begun the ring: %s%v", show(l.Ring()), l.Conflicts())
 	}
-	// A takeover that nobody has decided brings nothing.
+	// An undecided takeover transfers nothing.
 	w.facts = append(w.facts, Fact{By: host(2), Kind: FactAccept, Grant: Grant{Prefix: w.whole, From: host(1), To: host(2), Version: takeoverStep}})
 	w.want("a takeover without a decision", w.usable(host(1), host(2)), "A[10.0.0.0/24] B[] ")
 }
@@ -357,7 +355,7 @@ func FuzzParseFact(f *testing.F) {
 	})
 }
 
-// What was given counts for the new owner when it has said that it takes it.
+// The recipient may use a grant only after accepting it.
 func TestGrantsAreUsedWhenAccepted(t *testing.T) {
 	w := threeOwners(t, 4)
 	g := w.give(host(1), host(4), "10.0.0.64/26")
@@ -369,9 +367,9 @@ func TestGrantsAreUsedWhenAccepted(t *testing.T) {
 	w.want("after", w.usable(host(1), host(4)), "A[10.0.0.0/26] D[10.0.0.64/26] ")
 }
 
-// The ledger rests on who owns, on who has given that to them, on who decides and has decided.
-// Others may grant what they do not own.
-func TestHostsOfTheLedger(t *testing.T) {
+// The ledger depends on owners, their donors, and current and former voters. Other hosts' grants of space that they do
+// not own are irrelevant.
+func TestLedgerHosts(t *testing.T) {
 	w := threeOwners(t, 6)
 	liar := Fact{Kind: FactGrant, By: host(5), Grant: Grant{Prefix: pfx("10.0.0.0/28"), From: host(5), To: host(6), Version: 9}}
 	hosts := func() (s string) {
@@ -382,7 +380,7 @@ func TestHostsOfTheLedger(t *testing.T) {
 		return s
 	}
 	w.want("after the beginning", hosts(), "ABC")
-	w.give(host(3), host(4), "10.0.0.192/26") // all that it has
+	w.give(host(3), host(4), "10.0.0.192/26") // all of its space
 	w.want("an owner that has given all away", hosts(), "ABCD")
 	w.talk()
 	w.want("when it has been taken", hosts(), "ABCD")

@@ -39,7 +39,7 @@ func TestModel(t *testing.T) {
 		subnet := func() netip.Prefix {
 			return rapid.SampledFrom([]netip.Prefix{{}, netip.PrefixFrom(w.whole.Addr(), w.whole.Bits()+1), netip.PrefixFrom(lastAddr(w.whole), w.whole.Bits()+2).Masked()}).Draw(t, "subnet")
 		}
-		talk := func(t *rapid.T) { // as seconds without a fault bring about, in which some hear little
+		talk := func(t *rapid.T) { // a few seconds without faults, in which some syncs are lost
 			for range rapid.IntRange(1, 4).Draw(t, "rounds") {
 				for _, a := range w.members {
 					w.tick(a, rapid.IntRange(0, 2).Draw(t, "start") > 0, true)
@@ -118,8 +118,7 @@ func TestModel(t *testing.T) {
 					w.write(o, Fact{By: o.id, Kind: FactGrant, Grant: g})
 				}
 			},
-			// It leaves the council, gives what it has to a host reachable, which takes it or does
-			// not, and departs.
+			// The host stops voting, hands its space to a reachable host, which may not accept it, and departs.
 			"reset": func(t *rapid.T) {
 				o, to := pick("host"), pick("to")
 				successor := func(k Takeover) bool { return k.To == o.id && o.led.Pending(k) }
@@ -155,7 +154,7 @@ func TestModel(t *testing.T) {
 				o.up, o.replaced, o.leaving, o.old = false, true, false, nil
 			},
 			"say": func(t *rapid.T) { w.tick(pick("host"), rapid.Bool().Draw(t, "start"), rapid.Bool().Draw(t, "wanted")) },
-			// One log, some way, to one host: late, or not to the end.
+			// A prefix of one oplog reaches one host.
 			"deliver": func(t *rapid.T) {
 				from, to := pick("from"), pick("to")
 				if log := from.disk.logs[from.id]; w.connected(from, to) && from.proven && from != to && len(log.facts) > 0 {
@@ -172,8 +171,7 @@ func TestModel(t *testing.T) {
 				}
 			},
 			"everybody says and hears": talk,
-			// What a takeover must survive: the host that dies has just given space to one that
-			// few, or none, hear of.
+			// The hard case for a takeover: the dying host has just made a grant that few hosts, or none, know of.
 			"gives, dies, is taken over": func(t *rapid.T) {
 				d, e := pick("dead host"), pick("who asked it")
 				if !d.up || !d.proven || d == e {
@@ -213,8 +211,7 @@ func TestModel(t *testing.T) {
 				}
 				talk(t)
 			},
-			// One host alone takes another that lives for dead; or does not notice for long that
-			// one is.
+			// A single host wrongly considers another dead, or fails to notice that one is.
 			"loses sight": func(t *rapid.T) {
 				m, x := pick("host"), pick("of")
 				if m != x && !slices.ContainsFunc(w.members, func(o *member) bool { return o.deaf[x.id] }) {
@@ -260,7 +257,7 @@ func TestModel(t *testing.T) {
 				m.proven = false
 				w.boot(m)
 			},
-			"disk is lost": func(t *rapid.T) { // it comes back as somebody else
+			"disk is lost": func(t *rapid.T) { // it returns with a new identity
 				m := pick("host")
 				if m.up || m.replaced || len(w.members) > 9 {
 					return
@@ -277,9 +274,8 @@ func TestModel(t *testing.T) {
 					m.take = Value{Op: OpTake, Hosts: []Owner{d.id, m.id}}
 				}
 			},
-			// The dead host never comes back, and the operator's host knows what that has given to
-			// whom: that is the operator's word. Of what is decided meanwhile about others it may
-			// have heard nothing.
+			// The operator guarantees that the dead host never returns, and that this host knows all of its grants.
+			// This host may have missed decisions about others.
 			"rmpeer --force": func(t *rapid.T) {
 				m, d := pick("operator's host"), pick("dead host")
 				if !m.up || !m.proven || d.up || m == d {
@@ -297,7 +293,7 @@ func TestModel(t *testing.T) {
 				}
 				d.replaced, d.disk = true, disk{logs: map[Owner]hostLog{}}
 				w.write(m, m.led.Force(d.id))
-				for range 2 { // it knows, and takes
+				for range 2 { // it confirms, then accepts
 					w.tick(m, false, false)
 				}
 				if !cutOff {
@@ -311,7 +307,7 @@ func TestModel(t *testing.T) {
 	})
 }
 
-// first is a host whose word counts.
+// first returns a host that is up and has confirmed state.
 func (w *world) first() *member {
 	for _, m := range w.members {
 		if m.up && m.proven {
@@ -321,7 +317,7 @@ func (w *world) first() *member {
 	return w.members[0]
 }
 
-// end heals everything: all agree, and every address can be given out again.
+// end heals all faults, and checks that the hosts agree and that every address can be allocated again.
 func (w *world) end(t *rapid.T) {
 	settle := func(starter int) {
 		for round := range 12 {
@@ -351,8 +347,7 @@ func (w *world) end(t *rapid.T) {
 			t.Log(w.dump())
 		}
 	}()
-	// Those whose disk is lost are removed, by two operators at once, who ask hosts that may
-	// propose it.
+	// Two operators concurrently remove the hosts that lost their disks, each through a voter.
 	for range 2 {
 		for _, d := range w.members {
 			if !d.replaced {
@@ -393,10 +388,10 @@ func (w *world) end(t *rapid.T) {
 	}
 	first := w.first()
 	if !first.led.Ring().Seeded() || alive <= len(first.led.Electors())/2 {
-		return // too many disks were lost for a majority: that takes --force
+		return // too many disks were lost for a quorum, which needs --force
 	}
 	settle(1)
-	for _, m := range w.members { // what somebody would have decided is, soon
+	for _, m := range w.members { // every pending proposal is decided soon
 		if m.up && m.proven && m.led.Wishes(w.env(m)) {
 			at := m.led.Instance()
 			settle(0)
@@ -414,7 +409,7 @@ func (w *world) end(t *rapid.T) {
 	w.gather(t, rapid.SampledFrom(w.members).Draw(t, "who takes all"))
 }
 
-// gather has one host take all that nobody uses, as containers that wait there do.
+// gather has one host obtain all free addresses, as waiting containers would.
 func (w *world) gather(t *rapid.T, o *member) {
 	if !o.up || !o.proven {
 		return

@@ -142,7 +142,7 @@ func TestRing(t *testing.T) {
 				if diff := cmp.Diff(lines(tc.conflicts), lines(got)); diff != "" {
 					t.Errorf("conflicts (-want +got):\n%s", diff)
 				}
-				gs = append(gs, gs...)[:min(2*len(gs), 40)] // repeated, and in another order
+				gs = append(gs, gs...)[:min(2*len(gs), 40)] // duplicated and reordered
 				rand.Shuffle(len(gs), func(i, j int) { gs[i], gs[j] = gs[j], gs[i] })
 			}
 		})
@@ -187,7 +187,7 @@ func TestRingOwnerAndOwned(t *testing.T) {
 		}
 		first[got[0]]++
 	}
-	if n := first[host(1)]; n < 7350 || n > 7650 { // of three quarters; more than three standard deviations
+	if n := first[host(1)]; n < 7350 || n > 7650 { // expected: three quarters, within three standard deviations
 		t.Errorf("who has three quarters is asked first %d times of 10,000", n)
 	}
 	if got := r.Donors(host(1), pfx("10.44.1.0/24")); !slices.Equal(got, []Owner{host(2)}) {
@@ -217,8 +217,8 @@ func TestSharesOfIPv6(t *testing.T) {
 	}
 }
 
-// manyGrants makes n grants as they come about: the newest host asks, what was given is split
-// further, and whole blocks go to and fro.
+// manyGrants returns n realistic grants: the newest host requests space, granted blocks are split further, and whole
+// blocks move back and forth.
 func manyGrants(n int) (netip.Prefix, []Grant) {
 	whole := pfx("10.0.0.0/8")
 	gs := []Grant{Seed(whole, host(1))}
@@ -243,8 +243,8 @@ func manyGrants(n int) (netip.Prefix, []Grant) {
 	return whole, gs
 }
 
-// A whole range that went to and fro thousands of times, and thousands of blocks cut out of it at
-// the end: with a cost of one step per grant and region this would take minutes.
+// The whole range changes owner thousands of times, and is then split into thousands of blocks. At one step per grant
+// and region, this would take minutes.
 func pingPong(n int) (netip.Prefix, []Grant) {
 	whole := pfx("10.0.0.0/8")
 	gs := []Grant{Seed(whole, host(1))}
@@ -299,8 +299,8 @@ func BenchmarkOwner(b *testing.B) {
 	}
 }
 
-// Both halves of the range were seeded for a; the chain that was granted for the whole has no
-// address to its name, so it conflicts with nobody.
+// Both halves of the range were seeded for A. The chain that starts with the whole range applies to no address, so it
+// causes no conflict.
 func TestNoConflictWithoutAddresses(t *testing.T) {
 	a, b, c := host(1), host(2), host(3)
 	whole := pfx("10.0.0.0/28")

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// A voter does not get rid of others, who live, by proposing it.
-func TestRogueDropsTheLiving(t *testing.T) {
+// A malicious voter cannot have live voters dropped by proposing it.
+func TestRogueCannotDropLiveVoters(t *testing.T) {
 	w := threeOwners(t, 4)
 	r := host(3)
 	at := w.ledger(host(1)).Instance()
@@ -22,7 +22,7 @@ func TestRogueDropsTheLiving(t *testing.T) {
 	if len(l.Electors()) != 3 {
 		t.Errorf("electors %v", l.Electors())
 	}
-	for k, h := range []int{1, 2} { // what it decides now is a decision to all
+	for k, h := range []int{1, 2} { // all hosts recognize what it decides now
 		at, v := at+1+uint32(k), Value{Op: OpTake, Hosts: []Owner{host(h), r}}
 		w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}})
 	}
@@ -32,10 +32,10 @@ func TestRogueDropsTheLiving(t *testing.T) {
 	}
 }
 
-// Nor by saying that it was accepted before, in a ballot for something else that only one of the
-// others has answered yet: that one waits for the other, who is reachable. Nor if that one begins a
-// ballot itself, in a round that the rogue has chosen.
-func TestRogueSaysThatItWasAccepted(t *testing.T) {
+// Nor can it do so by claiming an earlier acceptance in an unrelated ballot that only one other voter has answered,
+// because that voter waits for the remaining reachable one. The same holds if that voter starts a ballot in a round
+// that the malicious one chose.
+func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 	for _, outbid := range []bool{false, true} {
 		w := threeOwners(t, 4)
 		r := host(3)
@@ -78,8 +78,8 @@ func TestRogueSaysThatItWasAccepted(t *testing.T) {
 	}
 }
 
-// Nor has it hosts added that nobody knows, so that no majority is reached any more.
-func TestRogueAddsTheUnknown(t *testing.T) {
+// A malicious voter cannot add unknown hosts, which would make the quorum unreachable.
+func TestRogueCannotAddUnknownVoters(t *testing.T) {
 	w := threeOwners(t, 4)
 	r := host(3)
 	b := Ballot{1, r}
@@ -93,8 +93,8 @@ func TestRogueAddsTheUnknown(t *testing.T) {
 	}
 }
 
-// Nor is a dead host's space taken for somebody that nobody knows: it would be nobody's for ever.
-func TestRogueTakesForTheUnknown(t *testing.T) {
+// A malicious voter cannot assign a dead host's space to an unknown host, where it would be lost permanently.
+func TestRogueCannotTakeOverForUnknownHost(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.dead[host(4)] = true
 	r := host(3)
@@ -109,14 +109,13 @@ func TestRogueTakesForTheUnknown(t *testing.T) {
 	}
 }
 
-// A voter that has not voted in a decided instance changes nothing by something else at the
-// ballot that decided it.
+// A voter that took no part in a decided instance cannot change it by voting for another value in the deciding ballot.
 func TestRogueVotesAgainstADecision(t *testing.T) {
 	w := threeOwners(t, 4)
 	r := host(3)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	at := w.ledger(host(1)).Instance()
-	w.dead[r] = true // says nothing meanwhile
+	w.dead[r] = true // it writes nothing meanwhile
 	w.talk()         // A and B make D a voter
 	w.dead[r] = false
 	l := w.ledger(host(1))
@@ -137,9 +136,9 @@ func TestRogueVotesAgainstADecision(t *testing.T) {
 	}
 }
 
-// A voter that proposes a base with the right digest, and itself as the council behind it, does
-// not become that: it would make up the next base alone.
-func TestRogueNamesItselfInABase(t *testing.T) {
+// A voter proposes a base with the right digest, but names itself as the only voter. That must fail, or it could forge
+// the next base alone.
+func TestRogueCannotBecomeSoleVoterByBase(t *testing.T) {
 	w := threeOwners(t, 4)
 	r := host(3) // the rogue voter
 	ring := show(w.ledger(host(1)).Ring())
@@ -156,7 +155,7 @@ func TestRogueNamesItselfInABase(t *testing.T) {
 	say(1)
 	say(2)
 	if w.ledger(host(1)).Instance() != at+1 {
-		return // refused: well
+		return // rejected, which is correct too
 	}
 	made := &Base{Instance: at + 5, Electors: []Owner{r}, Parts: []Part{{Prefix: w.whole, Owner: r, Version: 9}}}
 	wire := made.encode(4)
@@ -170,17 +169,15 @@ func TestRogueNamesItselfInABase(t *testing.T) {
 	}
 }
 
-// A base that tells what was so before the one that all rests on is not carried through, though
-// each part was so once.
-func TestRogueGoesBackBehindABase(t *testing.T) {
+// A base that describes the ring before the current base is rejected, although each of its parts was accurate once.
+func TestRogueCannotRollBackBase(t *testing.T) {
 	w := newTable(t, 4, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
-	w.leaving[host(4)] = true // D does not stand for the council: voters A, B, C
+	w.leaving[host(4)] = true // D does not offer to vote, so the voters are A, B and C
 	w.give(host(1), host(2), "10.0.0.128/25")
 	w.talk()
 	w.give(host(2), host(3), "10.0.0.192/26")
 	w.talk()
-	// D gets some of C's... C owns .192/26; C gives .192/27 to D, which takes it and becomes an
-	// voter.
+	// C owns .192/26 and grants .192/27 to D, which accepts it and becomes a voter.
 	w.give(host(3), host(4), "10.0.0.192/27")
 	w.talk()
 	w.baseAt = 1
@@ -191,8 +188,7 @@ func TestRogueGoesBackBehindABase(t *testing.T) {
 		t.Fatal("no base")
 	}
 	ring := show(l.Ring())
-	// C keeps that it once accepted .192/26; all others, and C for the rest, have shortened their
-	// logs.
+	// C keeps its acceptance of .192/26. Everything else is compacted.
 	keep := func(f Fact) bool {
 		return f.By == host(3) && f.Kind == FactAccept || f.By == host(2) && f.Kind == FactGrant
 	}
@@ -220,7 +216,7 @@ func TestRogueGoesBackBehindABase(t *testing.T) {
 		for _, i := range []int{1, 4} {
 			w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
 		}
-		// C promises whatever
+		// C promises any ballot.
 		lc := w.ledger(host(3))
 		w.facts = append(w.facts, lc.Next(w.env(host(3)))...)
 	}
@@ -233,8 +229,8 @@ func TestRogueGoesBackBehindABase(t *testing.T) {
 	}
 }
 
-// Nor is one that gives addresses that were given twice to the other one.
-func TestRogueChoosesTheOtherTaker(t *testing.T) {
+// A base that resolves a conflict in favor of the losing recipient is rejected.
+func TestRogueCannotFlipConflict(t *testing.T) {
 	w := threeOwners(t, 5)
 	g := w.give(host(3), host(4), "10.0.0.192/27")
 	w.talk()
@@ -260,7 +256,7 @@ func TestRogueChoosesTheOtherTaker(t *testing.T) {
 	}
 }
 
-// A vote of the highest round that there is leaves the others their ballots.
+// A vote in the highest possible round does not keep the others from starting ballots.
 func TestRogueVotesInTheLastRound(t *testing.T) {
 	w := threeOwners(t, 4)
 	r := host(3)
@@ -290,9 +286,8 @@ func TestRogueVotesInTheLastRound(t *testing.T) {
 	}
 }
 
-// However many bases a member has voted for, each counts once, and is endorsed by who is of the
-// council only.
-func TestRogueVotesOften(t *testing.T) {
+// Each base counts once, however often a member votes for it, and only voters endorse it.
+func TestRogueRepeatsVotes(t *testing.T) {
 	const often = 4000
 	r := host(3)
 	votes := map[uint32]map[Owner][]Vote{40: {}}
@@ -319,9 +314,8 @@ func TestRogueVotesOften(t *testing.T) {
 	}
 }
 
-// Electors' votes count up to a jump ahead of those that count, in whatever order they come, and a
-// host's own always.
-func TestVotesOfFarRounds(t *testing.T) {
+// Voters' votes count up to one jump ahead of those that already count, in any order. A host's own votes always count.
+func TestVoteRoundJumpIsLimited(t *testing.T) {
 	at := func(rounds ...uint32) (vs []Vote) {
 		for _, r := range rounds {
 			vs = append(vs, Vote{Promised: Ballot{r, host(1)}})
@@ -349,9 +343,9 @@ func TestVotesOfFarRounds(t *testing.T) {
 	}
 }
 
-// A voter that says two things at its own ballot, and finds others that accept the one and the
-// other, can choose which was decided, but not for whom: all that have heard the same see the same.
-func TestRogueSaysTwoThings(t *testing.T) {
+// A voter that proposes two values in its own ballot, and finds acceptors for both, can choose which is decided. All
+// hosts with the same facts still see the same decision.
+func TestRogueEquivocates(t *testing.T) {
 	w := threeOwners(t, 5)
 	r := host(3)
 	at, b := w.ledger(host(1)).Instance(), Ballot{1, r}
@@ -365,7 +359,7 @@ func TestRogueSaysTwoThings(t *testing.T) {
 		return fmt.Sprint(l.Instance(), l.Electors())
 	}
 	want := seen()
-	slices.SortStableFunc(w.facts, func(a, b Fact) int { return b.By.Compare(a.By) }) // each log is in order
+	slices.SortStableFunc(w.facts, func(a, b Fact) int { return b.By.Compare(a.By) }) // each oplog stays in order
 	w.want("the other way round", seen(), want)
 	if l := w.ledger(host(1)); slices.Contains(l.Electors(), host(5)) {
 		t.Error("what it has said at last counts")

@@ -6,8 +6,7 @@ import (
 	"testing"
 )
 
-// A container whose address is another host's now gets another one, and cannot claim the old one
-// back.
+// A container whose address now belongs to another host gets a new one, and cannot claim the old one.
 func TestStray(t *testing.T) {
 	whole := pfx("10.0.0.0/24")
 	r, _ := NewRing(whole, grants(t, "10.0.0.0/24 v1 - A\n10.0.0.0/25 v2 A B"))
@@ -30,13 +29,13 @@ func TestStray(t *testing.T) {
 	if err != nil || !isNew || a.Addr != pfx("10.0.0.128/24") {
 		t.Errorf("it got %v, new: %v, %v", a, isNew, err)
 	}
-	al.SetSpace(r, nil) // the ring says that the rest is this host's, and it may not use it
+	al.SetSpace(r, nil) // the ring shows the rest as this host's, but it is not usable
 	if s := al.Stray(); len(s) != 3 {
 		t.Errorf("stray: %v", s)
 	}
 }
 
-// While nothing is given out anew, containers keep what they have.
+// Containers keep their addresses while allocation is suspended.
 func TestSuspend(t *testing.T) {
 	whole := pfx("10.0.0.0/24")
 	r, _ := NewRing(whole, grants(t, "10.0.0.0/24 v1 - A"))

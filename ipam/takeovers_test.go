@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// threeOwners is a mesh whose founder has given parts to two others.
+// threeOwners returns a mesh whose bootstrap host has granted space to two others.
 func threeOwners(t *testing.T, n int) *table {
 	w := newTable(t, n, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	w.give(host(1), host(2), "10.0.0.128/25")
@@ -38,7 +38,7 @@ func TestTakeover(t *testing.T) {
 		t.Fatalf("takeovers %v, electors %v", l.Takeovers(), l.Electors())
 	}
 	w.want("the dead host's part", letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.200"))), letter(l.Takeovers()[0].To))
-	// It comes back, knows what it has lost, and gets a new part that counts.
+	// It returns, learns what it has lost, and receives a valid new grant.
 	w.dead[host(3)] = false
 	w.want("usable at its return", w.usable(host(3)), "C[] ")
 	if _, lost := w.ledger(host(3)).Lost(); !lost {
@@ -69,9 +69,8 @@ func TestTakeoverNeedsAMajority(t *testing.T) {
 	w.want("by force", w.usable(host(1)), "A[10.0.0.0/25 10.0.0.192/26] ")
 }
 
-// What was refused stays refused: a ballot that a majority promises later than anybody wishes it
-// takes over nobody.
-func TestTakeoverThatNobodyWishesAnyMore(t *testing.T) {
+// A withdrawn takeover stays withdrawn, even if a majority promises its ballot later.
+func TestWithdrawnTakeoverIsNotDecided(t *testing.T) {
 	for _, back := range []bool{false, true} {
 		w := threeOwners(t, 4)
 		w.dead[host(2)], w.dead[host(3)] = true, true
@@ -83,7 +82,7 @@ func TestTakeoverThatNobodyWishesAnyMore(t *testing.T) {
 		if ts := w.ledger(host(1)).Takeovers(); len(ts) > 0 {
 			t.Fatalf("C back: %v; taken over: %v", back, ts)
 		}
-		// The old ballot is in nobody's way.
+		// The old ballot blocks nothing.
 		w.give(host(1), host(4), "10.0.0.64/26")
 		w.talk()
 		w.rmpeer(2, 3)
@@ -96,9 +95,8 @@ func TestTakeoverThatNobodyWishesAnyMore(t *testing.T) {
 	}
 }
 
-// A proposer that is cut off in the middle, and comes back when the host that it wanted to take
-// over has long done so, too.
-func TestTakeoverOfOneThatIsBack(t *testing.T) {
+// A proposer is partitioned during its ballot, and returns long after the host that it wanted to take over.
+func TestStaleTakeoverOfReturnedHost(t *testing.T) {
 	for _, proposed := range []bool{false, true} {
 		w := threeOwners(t, 4)
 		w.dead[host(3)] = true
@@ -107,20 +105,20 @@ func TestTakeoverOfOneThatIsBack(t *testing.T) {
 		say(1) // prepares
 		say(2) // promises
 		if proposed {
-			say(1) // accepts, and is the only one that knows
+			say(1) // accepts, which no other host learns
 			if v := w.ledger(host(1)).open.latest[host(1)]; v.Value.Op != OpTake {
 				t.Fatalf("A has not proposed: %+v", v)
 			}
 		}
 		w.dead[host(3)] = false
-		w.talk() // the operator still waits, or not
+		w.talk() // with or without the operator still waiting
 		delete(w.take, host(1))
 		w.talk()
 		if ts := w.ledger(host(1)).Takeovers(); len(ts) > 0 {
 			t.Fatalf("proposed: %v; a living host was taken over: %v", proposed, ts)
 		}
 		w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/25] B[10.0.0.128/26] C[10.0.0.192/26] D[] ")
-		// What one has accepted binds nobody when all have spoken.
+		// One voter's acceptance is not binding once all voters have answered.
 		w.give(host(1), host(4), "10.0.0.64/26")
 		w.talk()
 		if n := len(w.ledger(host(2)).Electors()); n != 4 {
@@ -129,16 +127,16 @@ func TestTakeoverOfOneThatIsBack(t *testing.T) {
 	}
 }
 
-// What may have been decided by hosts that are unreachable is carried through, although its host
-// lives again: else nothing could be decided before they are back, which may be never.
-func TestTakeoverThatMayBeDecided(t *testing.T) {
+// A takeover that unreachable voters may have decided is completed even if its host is back. Otherwise nothing could
+// be decided until they return, which may be never.
+func TestPossiblyDecidedTakeoverCompletes(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.dead[host(3)] = true
 	w.rmpeer(1, 3)
 	for _, i := range []int{1, 2, 1} {
 		w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
 	}
-	second := w.ledger(host(2)).Next(w.env(host(2))) // accepts, so that it is decided, and is cut off before anybody hears of it
+	second := w.ledger(host(2)).Next(w.env(host(2))) // accepts, which decides it, and is partitioned before any host learns of that
 	delete(w.take, host(1))
 	w.dead[host(3)], w.dead[host(2)] = false, true
 	w.give(host(1), host(4), "10.0.0.64/26")
@@ -165,10 +163,9 @@ func TestTakeoverThatMayBeDecided(t *testing.T) {
 	}
 }
 
-// A takeover that one voter has accepted, of a host that is back: it is not carried through
-// before all reachable have been asked, one of whom is a moment late. If that one stays silent, it
-// is in the end.
-func TestCarriedThroughLast(t *testing.T) {
+// One voter has accepted the takeover of a host that is back. The takeover is not completed before all reachable
+// voters have answered, one of which is slightly late. If that voter stays silent, it is completed eventually.
+func TestAcceptedTakeoverWaitsForReachableVoters(t *testing.T) {
 	for _, silent := range []bool{false, true} {
 		w := threeOwners(t, 4)
 		say := func(i int) { w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...) }
@@ -176,7 +173,7 @@ func TestCarriedThroughLast(t *testing.T) {
 		w.rmpeer(1, 3)
 		say(1) // prepares
 		say(2) // promises
-		say(1) // accepts, and is the only one that knows
+		say(1) // accepts, which no other host learns
 		if v := w.ledger(host(1)).open.latest[host(1)]; v.Value.Op != OpTake {
 			t.Fatal("not proposed")
 		}
@@ -209,13 +206,13 @@ func TestCarriedThroughLast(t *testing.T) {
 	}
 }
 
-// The dead host has given a part away that the others do not know of: to one that they wait for, or
-// to one that has not taken it.
-func TestTakeoverWaitsForTheUnheard(t *testing.T) {
+// The dead host has made a grant that the others do not know of: to a host that they wait for, or to one that has not
+// accepted it.
+func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.dead[host(4)] = true // unreachable, not dead, and no voter
 	g := w.give(host(3), host(4), "10.0.0.224/27")
-	w.facts = w.facts[:len(w.facts)-1] // nobody hears of it
+	w.facts = w.facts[:len(w.facts)-1] // no host receives it
 	w.dead[host(3)] = true
 	w.rmpeer(1, 3)
 	w.talk()
@@ -230,39 +227,38 @@ func TestTakeoverWaitsForTheUnheard(t *testing.T) {
 	}
 	w.dead[host(3)] = true
 	before := slices.Clone(w.facts)
-	// It has taken the part in time: it keeps it.
+	// It accepted the grant in time, and keeps it.
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: g})
 	w.dead[host(4)] = false
 	w.talk()
 	w.want("it has taken it", w.usable(host(1), host(4)), "A[10.0.0.0/25 10.0.0.192/27] D[10.0.0.224/27] ")
-	// It has not: it may not any more.
+	// It did not, and may no longer accept it.
 	w.facts = append(before, Fact{By: host(3), Kind: FactGrant, Grant: g})
 	if l := w.ledger(host(4)); l.MayAccept(g) || len(l.Waiting()) > 0 {
 		t.Error("what the dead host gave may be taken after its takeover is known")
 	}
-	// Until the takeover is completed, all see the same ring, also whoever may not use its part.
+	// Until the takeover is complete, all hosts see the same ring, including one that may not use its part.
 	w.want("usable in between", w.usable(host(1), host(4)), "A[10.0.0.0/25] D[] ")
 	for _, h := range w.hosts {
 		w.want("the ring as "+letter(h)+" sees it", show(w.ledger(h).Ring()), show(w.ledger(host(2)).Ring()))
 	}
 	w.talk()
 	w.want("it has not taken it", w.usable(host(1), host(4)), "A[10.0.0.0/25 10.0.0.192/26] D[] ")
-	// It is dead itself, and taken over: nobody waits for it.
+	// It is dead too and taken over, so no host waits for it.
 	w.facts = before
 	w.dead[host(4)] = true
 	w.facts = append(w.facts, w.ledger(host(2)).Force(host(4)))
 	w.talk()
 	w.want("it is dead", w.usable(host(1)), "A[10.0.0.0/25 10.0.0.192/26] ")
-	// What it says after that does not change whose the part is.
+	// Its later facts do not change the owner.
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: g})
 	w.dead[host(4)] = false
 	w.talk()
 	w.want("it came back", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] D[] ")
 }
 
-// A host that came back while it was being taken over has to say that it knows, before anybody uses
-// what it had.
-func TestTakeoverOfOneThatReturns(t *testing.T) {
+// A host that returns during its takeover must confirm it before another host uses its space.
+func TestHostReturnsDuringTakeover(t *testing.T) {
 	w := threeOwners(t, 3)
 	w.dead[host(3)] = true
 	w.rmpeer(1, 3)
@@ -274,7 +270,7 @@ func TestTakeoverOfOneThatReturns(t *testing.T) {
 			break
 		}
 	}
-	w.dead[host(3)] = false // and it has not heard of it yet
+	w.dead[host(3)] = false // it has not learned of the takeover yet
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool {
 		return f.Kind == FactSeen || f.Kind == FactTook || f.Kind == FactAccept && f.Grant.Takeover()
 	})
@@ -284,8 +280,7 @@ func TestTakeoverOfOneThatReturns(t *testing.T) {
 		}
 	}
 	w.want("before it knows", w.usable(host(1), host(2)), "A[10.0.0.0/25] B[10.0.0.128/26] ")
-	// It is reachable of the second only, by which it gives space away, maybe; the first takes it
-	// for dead still.
+	// Only host 2 reaches it, so it may still grant space; host 1 still considers it dead.
 	for range 5 {
 		for _, h := range w.hosts[:2] {
 			w.dead[host(3)] = h == host(1)
@@ -298,17 +293,17 @@ func TestTakeoverOfOneThatReturns(t *testing.T) {
 	w.want("when it knows", w.usable(host(1), host(3)), "A[10.0.0.0/25 10.0.0.192/26] C[] ")
 }
 
-// A new owner that dies before it has taken anything leaves it to whoever takes over from it.
-func TestTakeoverOfATaker(t *testing.T) {
+// If a new owner dies before accepting anything, the space goes to the host that takes over from it.
+func TestTakeoverOfNewOwner(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.dead[host(4)], w.dead[host(3)] = true, true
 	w.rmpeer(2, 3)
-	w.talk() // decided, and not in force: the fourth is unheard
+	w.talk() // decided but incomplete: host 4 has not confirmed
 	w.dead[host(4)], w.dead[host(2)] = false, true
 	w.facts = append(w.facts, w.ledger(host(1)).Force(host(2)))
 	w.talk()
 	w.want("all that is dead", w.usable(host(1)), "A[10.0.0.0/24] ")
-	// Nobody waits for what it was to take.
+	// No host waits for its pending takeover.
 	w.baseAt = 1
 	w.talk()
 	if l := w.ledger(host(1)); l.Base() == nil || slices.ContainsFunc(l.Takeovers(), l.Pending) {
@@ -316,9 +311,9 @@ func TestTakeoverOfATaker(t *testing.T) {
 	}
 }
 
-// giftOfTheDead is a mesh in which D has given E something, both are dead, and A has taken over
-// from the one, B from the other. Only the first or the second of the two takers knows of the gift,
-// and if taken, that it was taken; late are the facts that the others lack.
+// giftOfTheDead returns a mesh in which D has granted space to E, both are dead, and A and B have each taken over from
+// one. Only one of the new owners knows of the grant and, with taken, of its acceptance. late holds the facts that the
+// others lack.
 func giftOfTheDead(t *testing.T, knows int, taken, giverFirst bool) (w *table, late []Fact) {
 	w = threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
@@ -363,10 +358,9 @@ func giftOfTheDead(t *testing.T, knows int, taken, giverFirst bool) (w *table, l
 	return w, late
 }
 
-// Two dead hosts have given each other something, and their takers know of different parts of that:
-// nobody takes it twice, and in the end somebody has it, whoever knows more and whoever comes
-// first.
-func TestTakeoversThatKnowDifferently(t *testing.T) {
+// One dead host has granted space to another, and their new owners know different parts of that history. The space
+// ends up with exactly one owner, whichever knows more and whichever acts first.
+func TestTakeoversWithDifferentViews(t *testing.T) {
 	for i := range 16 {
 		knows, taken, giverFirst, back := i&1+1, i&2 > 0, i&4 > 0, i&8 > 0
 		w, late := giftOfTheDead(t, knows, taken, giverFirst)
@@ -389,10 +383,10 @@ func TestTakeoversThatKnowDifferently(t *testing.T) {
 	}
 }
 
-// What is left over waits for those who are unreachable, too: one of them may have it.
-func TestLeftOversWaitForTheUnheard(t *testing.T) {
+// Orphaned ranges also wait for unreachable hosts, because one of them may own the space.
+func TestOrphansWaitForConfirmations(t *testing.T) {
 	w, late := giftOfTheDead(t, 1, true, true)
-	w.hosts = append(w.hosts, host(6)) // whom the new owner has not known of
+	w.hosts = append(w.hosts, host(6)) // unknown to the new owner so far
 	w.dead[host(6)] = true
 	w.facts = append(w.facts, late...)
 	w.talk()
@@ -403,8 +397,8 @@ func TestLeftOversWaitForTheUnheard(t *testing.T) {
 	w.want("after", w.usable(host(1), host(2), host(6)), "A[10.0.0.0/27 10.0.0.64/27] B[10.0.0.32/27 10.0.0.96/28 10.0.0.128/26] F[10.0.0.112/28] ")
 }
 
-// If who would take what is left over has gone, the dead host is taken over once more.
-func TestTakeoverOfWhatIsLeftOver(t *testing.T) {
+// If the host that would reclaim the orphaned ranges has left, the dead host is taken over again.
+func TestRepeatedTakeoverReclaimsOrphans(t *testing.T) {
 	w, late := giftOfTheDead(t, 1, true, true)
 	w.gone[host(2)] = true
 	w.facts = append(w.facts, late...)
@@ -426,8 +420,7 @@ func TestTakeoverOfWhatIsLeftOver(t *testing.T) {
 	w.want("usable", w.usable(host(1), host(3)), "A[10.0.0.0/27 10.0.0.64/26] C[10.0.0.192/26] ")
 }
 
-// A forced takeover does not wait for what its new owner has taken over before, and does not do away
-// with it either.
+// A forced takeover neither waits for its new owner's pending takeover nor cancels it.
 func TestForceWhileATakeoverWaits(t *testing.T) {
 	for _, dies := range []bool{false, true} {
 		w := threeOwners(t, 5)
@@ -435,7 +428,7 @@ func TestForceWhileATakeoverWaits(t *testing.T) {
 		w.talk()
 		w.dead[host(5)], w.dead[host(3)] = true, true
 		w.rmpeer(1, 3)
-		w.talk() // decided; the fifth is unheard
+		w.talk() // decided; host 5 has not confirmed
 		w.dead[host(4)] = true
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(4)))
 		w.talk()
@@ -449,7 +442,7 @@ func TestForceWhileATakeoverWaits(t *testing.T) {
 			w.want("when the fifth knows", w.usable(host(1), host(2)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] ")
 			continue
 		}
-		// Whoever takes over from it has what it had, and what it was still to have.
+		// The host that takes over from it gets both its space and the space that it was due.
 		w.dead[host(1)] = true
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(1)))
 		w.talk()
@@ -457,14 +450,13 @@ func TestForceWhileATakeoverWaits(t *testing.T) {
 	}
 }
 
-// Takeovers come into force one after the other: what two dead hosts have given each other is not
-// taken twice.
-func TestTakeoversInTurn(t *testing.T) {
+// Takeovers complete in order, so that a grant between two dead hosts is not taken twice.
+func TestTakeoversCompleteInOrder(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
 	w.talk() // five voters
-	// The fourth gives the fifth something that only the second hears of, later; both die.
+	// Host 4 grants space to host 5, which only host 2 learns of, later. Both die.
 	g := w.give(host(4), host(5), "10.0.0.96/27")
 	late := []Fact{w.facts[len(w.facts)-1], {By: host(5), Kind: FactAccept, Grant: g}}
 	w.facts = w.facts[:len(w.facts)-1]
@@ -473,8 +465,7 @@ func TestTakeoversInTurn(t *testing.T) {
 	w.rmpeer(1, 4)
 	w.talk()
 	w.rmpeer(2, 5)
-	// The first takes its part without knowing of the gift; the second, who knows, must not have
-	// taken that before.
+	// Host 1 takes its part without knowing of the grant. Host 2, which knows, must not have taken it before.
 	second := func() *Ledger {
 		return NewLedger(host(2), host(1), w.whole, append(slices.Clone(w.facts), late...))
 	}
@@ -486,7 +477,7 @@ func TestTakeoversInTurn(t *testing.T) {
 				l = second()
 			}
 			fs := l.Next(w.env(h))
-			if h == host(1) { // whose turn it is, and who is slow
+			if h == host(1) { // it is next, and slow
 				fs = slices.DeleteFunc(fs, func(f Fact) bool { return f.Kind == FactTook || f.Kind == FactAccept })
 			}
 			if h == host(2) && slices.ContainsFunc(fs, func(f Fact) bool { return f.Kind == FactTook }) {
@@ -507,14 +498,13 @@ func TestTakeoversInTurn(t *testing.T) {
 	w.want("usable", w.usable(host(1), host(2)), "A[10.0.0.0/27 10.0.0.64/26] B[10.0.0.32/27 10.0.0.128/26] ")
 }
 
-// A ballot that a majority promises late proposes nothing that its own proposer would not agree to
-// any more.
-func TestProposalThatIsOutOfDate(t *testing.T) {
+// If a majority promises a ballot late, the proposer does not propose a value that it no longer agrees to.
+func TestOutdatedProposalIsDropped(t *testing.T) {
 	w := threeOwners(t, 4)
 	say := func(i int) { w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...) }
 	g := w.give(host(1), host(4), "10.0.0.64/26")
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: g})
-	say(4) // stands
+	say(4) // offers to vote
 	say(1) // prepares
 	say(2) // promises
 	w.gone[host(4)] = true
@@ -524,9 +514,8 @@ func TestProposalThatIsOutOfDate(t *testing.T) {
 	}
 }
 
-// What a host was given before it was taken over, and has not accepted, may be somebody else's when
-// it comes back.
-func TestGiftToOneThatIsTakenOver(t *testing.T) {
+// A grant that a host had not accepted before its takeover may belong to another host when it returns.
+func TestUnacceptedGrantIsVoidAfterTakeover(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.dead[host(4)] = true
 	g := w.give(host(1), host(4), "10.0.0.64/26")
@@ -540,8 +529,8 @@ func TestGiftToOneThatIsTakenOver(t *testing.T) {
 	w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/26] B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.192/26] D[] ")
 }
 
-// Who takes over two hosts takes what the one had and then, knowing that, what the other had.
-func TestTwoTakeoversByOne(t *testing.T) {
+// A host that takes over from two hosts accepts the space of one and then, knowing that, the space of the other.
+func TestTwoTakeoversByOneHost(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.talk()
@@ -564,15 +553,15 @@ func TestTwoTakeoversByOne(t *testing.T) {
 	w.want("usable", w.usable(host(1)), "A[10.0.0.0/25] ")
 }
 
-// A host that was taken over, has come back and got something new, and is taken over by force while
-// its first takeover waits: each new owner gets what was of its time.
+// A host is taken over, returns, receives new space, and is taken over by force while the first takeover is pending.
+// Each new owner gets the space that the host had at the time.
 func TestTakenOverTwice(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.talk()
 	w.dead[host(4)], w.dead[host(5)] = true, true
 	w.rmpeer(2, 4)
-	w.talk() // decided; the fifth is unheard
+	w.talk() // decided; host 5 has not confirmed
 	w.dead[host(4)] = false
 	w.talk()
 	w.give(host(1), host(4), "10.0.0.32/27")

@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// hostLog is a host's log. A new epoch begins with a snapshot that leaves out what a base covers.
+// hostLog is a host's oplog. A new epoch starts with a snapshot that omits what a base covers.
 type hostLog struct {
 	epoch    int
-	snapshot int // so many facts come together
+	snapshot int // the number of facts that replicate together
 	facts    []Fact
 	departed bool // it ends with a departure
 }
@@ -21,8 +21,7 @@ func (l hostLog) newer(o hostLog) bool {
 	return l.epoch > o.epoch || l.epoch == o.epoch && (len(l.facts) > len(o.facts) || len(l.facts) == len(o.facts) && l.departed && !o.departed)
 }
 
-// disk is what a host has on disk: logs as far as it knows them, its own included, and what its
-// containers have.
+// disk is a host's persistent state: its copies of all oplogs, including its own, and its allocations.
 type disk struct {
 	logs  map[Owner]hostLog
 	saved []Allocation
@@ -34,23 +33,23 @@ func (d disk) clone() disk { return disk{maps.Clone(d.logs), slices.Clone(d.save
 type member struct {
 	id       Owner
 	disk     disk
-	old      []disk // what a backup may hold
+	old      []disk // possible backups
 	up       bool
-	proven   bool // its state is the latest, as far as anybody reachable knows
+	proven   bool // no reachable host knows a newer state of it
 	side     int  // of the partition
-	replaced bool // its disk is lost, or it has departed; it never comes back
+	replaced bool // its disk is lost, or it has departed; it never returns
 	leaving  bool
 	observer bool
-	deaf     map[Owner]bool // these, which live, are dead to it
-	unaware  map[Owner]bool // if these die, it does not notice
-	wasDown  bool           // once, or was not proven
+	deaf     map[Owner]bool // live hosts that it considers dead
+	unaware  map[Owner]bool // hosts whose death it does not notice
+	wasDown  bool           // it was down or unconfirmed at some time
 	take     Value
 	networks []netip.Prefix // the subnets of its Docker networks
 	al       *Allocator
 	led      *Ledger
 }
 
-// world is some members and a network.
+// world is a set of members and their network.
 type world struct {
 	whole    netip.Prefix
 	members  []*member
@@ -64,8 +63,8 @@ func (w *world) member(id Owner) *member {
 	return w.members[slices.IndexFunc(w.members, func(m *member) bool { return m.id == id })]
 }
 
-// give reports whether the host that asks takes something; answered is whether it hears of what it
-// is given.
+// give has giver answer a request, and reports whether the requester accepts anything. answered is whether the reply
+// arrives.
 func (w *world) give(giver, o *member, s netip.Prefix, answered bool) (given bool) {
 	if !w.connected(o, giver) || !giver.proven || !o.proven {
 		return false
@@ -86,7 +85,7 @@ func (w *world) transfer(giver, o *member, gs []Grant, answered bool) (given boo
 	return given
 }
 
-// hearSubnets has a host know in which subnets those reachable have containers.
+// hearSubnets tells a host about the networks, and the subnets in which reachable hosts have containers.
 func (w *world) hearSubnets(m *member) {
 	inUse := slices.Clone(w.networks)
 	for _, x := range w.members {
@@ -100,7 +99,7 @@ func (w *world) hearSubnets(m *member) {
 // subnets returns the subnets of the allocator's containers, possibly with duplicates.
 func (al *Allocator) subnets() []netip.Prefix { return (&Allocator{entries: al.entries}).InUse() }
 
-// allocate gives a new container an address, and checks that it is in nobody else's subnet.
+// allocate allocates an address for a new container, and checks that it is in no more specific subnet in use.
 func (w *world) allocate(m *member, subnet netip.Prefix) error {
 	w.hearSubnets(m)
 	w.next++
@@ -151,7 +150,7 @@ func (w *world) write(m *member, fs ...Fact) {
 	w.refold(m)
 }
 
-// learn takes another's copy of one log, if that is newer. A host's own past comes back to it so.
+// learn merges a copy of one oplog if it is newer. This is also how a host recovers its own.
 func (w *world) learn(m *member, author Owner, log hostLog) {
 	if log.newer(m.disk.logs[author]) {
 		log.facts = slices.Clip(log.facts)
@@ -159,7 +158,7 @@ func (w *world) learn(m *member, author Owner, log hostLog) {
 	}
 }
 
-// sync makes two hosts hold the same logs.
+// sync gives two hosts the same oplogs.
 func (w *world) sync(a, b *member) {
 	for _, x := range w.members {
 		w.learn(a, x.id, b.disk.logs[x.id])
@@ -178,7 +177,7 @@ func (w *world) sync(a, b *member) {
 	}
 }
 
-// prune has a host open an epoch without what the base covers.
+// prune compacts a host's oplog.
 func (w *world) prune(m *member) {
 	if !m.up || !m.proven || m.led.Base() == nil {
 		return
@@ -210,14 +209,13 @@ func (w *world) prune(m *member) {
 	if after := show(m.led.Ring()); after != before {
 		w.failed("%s has made its log shorter and sees\n%s, before\n%s", letter(m.id), after, before)
 	}
-	// Whoever comes anew, and hears of this one alone, knows of the base.
+	// A joining host learns the base from this oplog alone.
 	if n := NewLedger(m.id, w.members[0].id, w.whole, next.facts); n.Base() == nil || n.Base().Instance != instance {
 		w.failed("%s's log alone does not tell of the base", letter(m.id))
 	}
 }
 
-// spread makes m know all, and all know what m knows: also who is switched off then, and no backup
-// is older.
+// spread gives m all facts and all hosts m's facts, even hosts that are down, and discards older backups.
 func (w *world) spread(m *member) {
 	for _, x := range w.members {
 		w.learn(m, x.id, w.best(x.id))
@@ -236,8 +234,7 @@ func (w *world) spread(m *member) {
 	m.old = nil
 }
 
-// knowsSpaceOf says that m sees as everybody would what a host has, and that nobody was to take
-// that over.
+// knowsSpaceOf reports whether m has the complete view of a host's space, and no takeover involves that host.
 func (w *world) knowsSpaceOf(m, of *member) bool {
 	var facts []Fact
 	for _, x := range w.members {
@@ -251,8 +248,8 @@ func (w *world) knowsSpaceOf(m, of *member) bool {
 	return known && slices.Equal(mine(all), mine(m.led)) && !slices.ContainsFunc(all.takeovers.all, func(t Takeover) bool { return t.From == of.id || t.To == of.id })
 }
 
-// knownBest says that nobody knows more of m's past than m: that there is a host reachable which
-// does is what promise 1 needs. Whoever has accepted something of m's knows that much.
+// knownBest reports whether no host knows more of m's history than m, which uniqueness depends on. A host that has
+// accepted a grant from m knows at least that grant.
 func (w *world) knownBest(m *member) bool {
 	return !slices.ContainsFunc(w.members, func(o *member) bool {
 		heard := m.disk.logs[o.id].facts
@@ -263,7 +260,7 @@ func (w *world) knownBest(m *member) bool {
 	})
 }
 
-// come gives the containers of a host that came back what they had, but for what is another's now.
+// come resumes allocation on a host that has returned, and releases the addresses that other hosts now own.
 func (w *world) come(m *member) {
 	for _, a := range m.al.Stray() {
 		m.al.Free(w.now, a.Container, a.Addr.Addr())
@@ -288,8 +285,8 @@ func (w *world) env(m *member) Env {
 		Alive: func(o Owner) bool {
 			return o == m.id || w.connected(m, w.member(o)) && w.member(o).proven && !m.deaf[o]
 		},
-		// The operator's word, and a minute: who is called dead is; or one host is wrong, which
-		// then is not the only one to decide.
+		// The operator's judgment and the one-minute wait: a host that is declared dead is dead, or else one host is
+		// wrong and is not the only voter.
 		Dead: func(o Owner) bool {
 			x := w.member(o)
 			return (!x.up || !x.proven) && !m.unaware[o] || m.deaf[o] && len(m.led.Electors()) > 1
@@ -308,7 +305,7 @@ func (w *world) env(m *member) Env {
 	return e
 }
 
-// tick lets a host say what it has to say.
+// tick lets a host write its pending facts.
 func (w *world) tick(m *member, start, wanted bool) {
 	if !m.up || !m.proven {
 		return
@@ -324,12 +321,12 @@ func (w *world) tick(m *member, start, wanted bool) {
 	if fs := m.led.Next(e); len(fs) > 0 {
 		w.write(m, fs...)
 	}
-	if m.take.Op != 0 && (!e.Dead(m.take.Hosts[0]) || !m.led.Mortal(m.take.Hosts[0])) { // it lives, or is taken over
+	if m.take.Op != 0 && (!e.Dead(m.take.Hosts[0]) || !m.led.Mortal(m.take.Hosts[0])) { // it is alive, or was taken over
 		m.take = Value{}
 	}
 }
 
-// check is the promise, after every step.
+// check verifies that no address has two users. It runs after every step.
 func (w *world) check() {
 	for _, m := range w.members {
 		m.wasDown = m.wasDown || !m.up || !m.proven
@@ -358,7 +355,7 @@ func (w *world) check() {
 				if _, lost := m.led.Lost(); !lost {
 					w.failed("%v of %s is %s's, and %s was never taken over", al.Addr, letter(m.id), letter(m.led.Ring().Owner(al.Addr.Addr())), letter(m.id))
 				}
-				continue // cut off
+				continue // it is unreachable
 			}
 			if other, twice := holders[al.Addr.Addr()]; twice {
 				w.failed("%v is both %s's and %s's", al.Addr, other, letter(m.id))
@@ -371,7 +368,7 @@ func (w *world) check() {
 	}
 }
 
-// dump is what every host has written.
+// dump formats every host's oplog.
 func (w *world) dump() string {
 	s := ""
 	for _, m := range w.members {
@@ -399,7 +396,7 @@ func (w *world) dump() string {
 	return s
 }
 
-// best is the newest copy of a log.
+// best returns the newest copy of an oplog.
 func (w *world) best(id Owner) (log hostLog) {
 	for _, m := range w.members {
 		if l := m.disk.logs[id]; l.newer(log) {

@@ -18,7 +18,7 @@ import (
 	"weft/router/payload"
 )
 
-// visit has n hosts come and go, each with a part of the host's space for a while.
+// visit has n hosts join and leave, each holding part of this host's space for a while.
 func (f *testHost) visit(sp *testSpace, n int) {
 	f.t.Helper()
 	self := ipam.Owner(f.id.ID())
@@ -33,9 +33,9 @@ func (f *testHost) visit(sp *testSpace, n int) {
 	}
 }
 
-// A host that hundreds have visited, each with a part of its space for a while: its log tells of
-// the last ones only, and of the base; it owns what it owned.
-func TestLogsOfManyVisitors(t *testing.T) {
+// After hundreds of hosts have joined and left, the compacted oplog holds only the base and the latest ones, and
+// ownership is unchanged.
+func TestCompactionAfterChurn(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	self := ipam.Owner(f.id.ID())
@@ -86,9 +86,9 @@ func TestLogsOfManyVisitors(t *testing.T) {
 	}
 }
 
-// Three hosts decide a base; one that did not vote for it makes its log shorter. Whoever comes anew
-// sees the same by that log alone, also when the others have left and their logs are gone.
-func TestShortLogsProveThemselves(t *testing.T) {
+// Three hosts decide a base, and one that did not vote for it compacts its oplog. A joining host computes the same
+// ring from that oplog alone, even after the others have left and their oplogs are deleted.
+func TestCompactedOplogProvesBase(t *testing.T) {
 	s := secret.New()
 	a, b, c := oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s)
 	whole := pfx("10.32.0.0/12")
@@ -138,7 +138,7 @@ func TestShortLogsProveThemselves(t *testing.T) {
 	}
 	give(a, b, "10.40.0.0/13", 2)
 	talk(0, a, b)
-	for v := uint32(3); v < 3+minObsolete; v += 2 { // to and fro
+	for v := uint32(3); v < 3+minObsolete; v += 2 { // back and forth
 		give(b, c, "10.44.0.0/14", v)
 		give(c, b, "10.44.0.0/14", v+1)
 	}
@@ -152,7 +152,7 @@ func TestShortLogsProveThemselves(t *testing.T) {
 		t.Fatal("no base")
 	}
 	want := fmt.Sprint(bk.Ledger.Ring().Parts(), bk.Ledger.Electors())
-	if ps := bk.proofs([]netip.Prefix{pfx("10.44.0.0/14")}, peer.ID{9}, peer.ID{}); len(ps) > 2 { // the last gift, and its acceptance
+	if ps := bk.proofs([]netip.Prefix{pfx("10.44.0.0/14")}, peer.ID{9}, peer.ID{}); len(ps) > 2 { // the last grant and its acceptance
 		t.Errorf("%d copies prove what the base says", len(ps))
 	}
 	ds, ok := bk.lacks()
@@ -189,8 +189,8 @@ func TestShortLogsProveThemselves(t *testing.T) {
 	}
 }
 
-// A host that lives has its log become shorter by itself, once, and goes on.
-func TestALivingHostsLogBecomesShorter(t *testing.T) {
+// A running host compacts its oplog automatically, once, and keeps working.
+func TestRunningHostCompacts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFounder(t)
 		sp := f.lives(simnet.New(1), netip.MustParseAddr("192.168.1.1"))

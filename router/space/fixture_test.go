@@ -31,8 +31,7 @@ type noTunnel struct{}
 func (noTunnel) Connect(context.Context, mesh.Record, netip.AddrPort, bool) error { return nil }
 func (noTunnel) LastReceive(peer.ID) (time.Duration, bool)                        { return 0, false }
 
-// testHost is a host of a mesh. Its Space is started again and again, each time from the same
-// directories.
+// testHost is a host of a mesh. Its Space can be restarted from the same directories.
 type testHost struct {
 	t                testing.TB
 	stateDir, runDir string
@@ -59,7 +58,7 @@ func newHost(t testing.TB, s secret.Secret) *testHost {
 	return &testHost{t: t, stateDir: t.TempDir(), runDir: t.TempDir(), id: id, secret: s}
 }
 
-// newFounder is a host that has founded a mesh.
+// newFounder returns a host that has created a mesh.
 func newFounder(t testing.TB) *testHost {
 	t.Helper()
 	f := newHost(t, secret.New())
@@ -67,7 +66,7 @@ func newFounder(t testing.TB) *testHost {
 	return f
 }
 
-// testSpace is a Space with a real mesh and a real state file. Nothing of it runs by itself.
+// testSpace is a Space with a real mesh and a real state file. It starts no goroutines.
 type testSpace struct {
 	*Space
 	file     *statefile.File
@@ -133,7 +132,7 @@ func (f *testHost) start() *testSpace {
 	return sp
 }
 
-// restart changes the state, then has do something to the stopped host.
+// restart changes the state, stops the host, calls do, and starts the host again.
 func (f *testHost) restart(sp *testSpace, do func()) *testSpace {
 	f.t.Helper()
 	if err := sp.file.Apply("x", map[string][]byte{"k": []byte(time.Now().String())}, nil); err != nil {
@@ -150,7 +149,7 @@ func (f *testHost) controlAddr() netip.Addr {
 	return peer.ControlAddr(f.secret.MeshID().Control(), f.id.ID())
 }
 
-// lives starts a Space whose mesh runs, on a host of net, until the test ends. It is for bubbles.
+// lives starts a Space whose mesh runs on a host of net until the test ends. It needs a synctest bubble.
 func (f *testHost) lives(net *simnet.Net, addr netip.Addr) *testSpace {
 	f.t.Helper()
 	f.network = net.Host(addr.String(), addr, f.controlAddr())
@@ -164,29 +163,28 @@ func (f *testHost) lives(net *simnet.Net, addr netip.Addr) *testSpace {
 		if err := <-ended; err != nil {
 			f.t.Error(err)
 		}
-		time.Sleep(time.Minute) // of the bubble: memberlist's probes end by themselves
+		time.Sleep(time.Minute) // fake time, in which memberlist's probes expire
 	})
 	<-sp.mesh.Ready()
 	return sp
 }
 
-// look is what a pass does for the allocator.
+// look does what a reconciliation does for the allocator.
 func (sp *testSpace) look() {
 	sp.Refresh()
 	sp.passes.Wake()
 }
 
-// sleep has the host stand still for a while, as one that is suspended does. Less than nothing sets
-// its clock back.
+// sleep simulates a suspend of the host. A negative duration sets its clock back.
 func (sp *testSpace) sleep(d time.Duration) { sp.slept.Add(int64(d)) }
 
-// doubt returns why the state may not be the latest, without looking at the clock.
+// doubt returns why the state may be stale, without checking the clock.
 func (sp *testSpace) doubt() statefile.Doubt {
 	d, _ := sp.file.Doubt()
 	return d
 }
 
-// says appends a fact about the ring, or a copy of one, to the host's log.
+// says appends an IPAM fact, or a copy of one, to the host's oplog.
 func (sp *testSpace) says(t testing.TB, body []byte, err error) {
 	t.Helper()
 	if err == nil {
@@ -197,7 +195,7 @@ func (sp *testSpace) says(t testing.TB, body []byte, err error) {
 	}
 }
 
-// seed has the host own the range, by its log.
+// seed writes the grant that gives the host the whole range.
 func (sp *testSpace) seed(t testing.TB) {
 	t.Helper()
 	b, err := payload.EncodeGrant(ipam.Seed(wholeRange, ipam.Owner(sp.o.ID)))
@@ -205,7 +203,7 @@ func (sp *testSpace) seed(t testing.TB) {
 	sp.look()
 }
 
-// grants has the host's log say that it has given some of its own to another.
+// grants writes a grant from the host to another.
 func (sp *testSpace) grants(t testing.TB, to peer.ID, prefix string) {
 	t.Helper()
 	p, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx(prefix), From: ipam.Owner(sp.o.ID), To: ipam.Owner(to), Version: 2})
@@ -213,7 +211,7 @@ func (sp *testSpace) grants(t testing.TB, to peer.ID, prefix string) {
 	sp.look()
 }
 
-// newcomer is a host that nobody has heard of. It has not joined its mesh, and asks nobody.
+// newcomer returns a new host that has not joined its mesh and has no donors.
 func newcomer(t *testing.T) *testSpace {
 	t.Helper()
 	f := newHost(t, secret.New())
@@ -223,7 +221,7 @@ func newcomer(t *testing.T) *testSpace {
 	return sp
 }
 
-// join has it learn the range, which is not shared out yet.
+// join tells the host the range, which is not divided yet.
 func (sp *testSpace) join(t *testing.T) {
 	t.Helper()
 	if err := sp.mesh.SetFounding(mesh.Founding{Founder: peer.ID{9}, Nonce: 1, Range: wholeRange, Subnet: wholeRange}); err != nil {
@@ -233,7 +231,7 @@ func (sp *testSpace) join(t *testing.T) {
 	sp.passes.Wake()
 }
 
-// share has the allocator take the whole range for a host's.
+// share gives the allocator a ring in which one host owns the whole range.
 func (sp *testSpace) share(to peer.ID) {
 	sp.mu.Lock()
 	ring, _ := ipam.NewRing(wholeRange, []ipam.Grant{ipam.Seed(wholeRange, ipam.Owner(to))})
@@ -242,7 +240,7 @@ func (sp *testSpace) share(to peer.ID) {
 	sp.passes.Wake()
 }
 
-// joined is a host that may give out every address of the range.
+// joined returns a host that may allocate every address of the range.
 func joined(t *testing.T) *testSpace {
 	t.Helper()
 	sp := newcomer(t)
@@ -251,7 +249,7 @@ func joined(t *testing.T) *testSpace {
 	return sp
 }
 
-// knows makes up what a host whose mesh does not run knows of the others, and of the ring.
+// knows sets the members and the ring of a host whose mesh is not running.
 func (sp *testSpace) knows(hosts []mesh.Host, founder ipam.Owner, whole netip.Prefix, facts []ipam.Fact) *ringView {
 	st := sp.mesh.State()
 	st.Self, st.Hosts = sp.o.ID, hosts
@@ -262,14 +260,14 @@ func (sp *testSpace) knows(hosts []mesh.Host, founder ipam.Owner, whole netip.Pr
 	return b
 }
 
-// env is what the host knows about the others now.
+// env returns the host's current view of the other hosts.
 func (sp *testSpace) env(b *ringView) ipam.Env {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	return sp.envLocked(b)
 }
 
-// holds are the addresses that a container has, for the allocator.
+// holds returns a container's addresses according to the allocator.
 func (sp *testSpace) holds(key string) []ipam.Allocation {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
@@ -279,14 +277,14 @@ func (sp *testSpace) holds(key string) []ipam.Allocation {
 	return sp.alloc.Lookup(key)
 }
 
-// waiting is how many calls wait for addresses.
+// waiting returns the number of calls that wait for addresses.
 func (sp *testSpace) waiting() int {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	return sp.need.allocating
 }
 
-// call runs something that may wait; done says whether it has ended, and how. It is for bubbles.
+// call runs f in the background; done reports whether it has returned, and its error. It needs a synctest bubble.
 func call(f func() error) (done func() (bool, error)) {
 	ended := make(chan error, 1)
 	go func() { ended <- f() }()

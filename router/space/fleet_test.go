@@ -20,7 +20,7 @@ import (
 	"weft/router/report"
 )
 
-// fleet is a mesh of running Spaces on a simulated network. It is for bubbles.
+// fleet is a mesh of running Spaces on a simulated network. It needs a synctest bubble.
 type fleet struct {
 	t     *testing.T
 	net   *simnet.Net
@@ -33,12 +33,12 @@ type member struct {
 	*testSpace
 	host *testHost
 	addr netip.Addr
-	kill func() // ends it without a word
+	kill func() // stops it without an announcement
 }
 
 func newFleet(t *testing.T) *fleet {
 	f := &fleet{t: t, net: simnet.New(1)}
-	t.Cleanup(func() { time.Sleep(time.Minute) }) // memberlist's probes end by themselves
+	t.Cleanup(func() { time.Sleep(time.Minute) }) // memberlist's probes expire
 	f.first = f.run(newFounder(t))
 	return f
 }
@@ -57,7 +57,7 @@ func (f *fleet) join(ephemeral time.Duration) *member {
 	return m
 }
 
-// run starts a host's mesh and Space, and makes passes as a router does: only after a change or a poke.
+// run starts a host's mesh and Space, and reconciles as a router does: only after a change or a poke.
 func (f *fleet) run(h *testHost) *member {
 	f.n++
 	h.calls = &f.calls

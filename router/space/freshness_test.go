@@ -18,7 +18,7 @@ import (
 	"weft/router/statefile"
 )
 
-// copyState notes the host's state file as it is now, and returns what puts it back.
+// copyState backs up the host's state file, and returns a function that restores it.
 func (f *testHost) copyState() (putBack func()) {
 	f.t.Helper()
 	path := filepath.Join(f.stateDir, statefile.Name)
@@ -33,15 +33,15 @@ func (f *testHost) copyState() (putBack func()) {
 	}
 }
 
-// reboot removes the run directory's mark.
+// reboot removes the marker from the run directory.
 func (f *testHost) reboot() {
 	if err := os.Remove(filepath.Join(f.runDir, statefile.MarkName)); err != nil {
 		f.t.Error(err)
 	}
 }
 
-// A host that knows no other needs nobody's word, unless its own mark contradicts.
-func TestAloneAndProven(t *testing.T) {
+// A host without peers needs no confirmation, unless the marker contradicts its state file.
+func TestSoleHostNeedsNoConfirmation(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	if d := sp.doubt(); d != "" {
@@ -52,7 +52,7 @@ func TestAloneAndProven(t *testing.T) {
 		t.Errorf("after a restart: %s", sp.doubt())
 	}
 	sp.sleep(-2 * statefile.MaxPause)
-	sp.file.Confirm() // so the mark is from then
+	sp.file.Confirm() // so that the marker is from that time
 	if sp = f.restart(sp, func() {}); sp.doubt() != "" {
 		t.Errorf("after a while: %s", sp.doubt())
 	}
@@ -68,11 +68,12 @@ func TestAloneAndProven(t *testing.T) {
 	}
 }
 
-// A host in doubt answers for no address of the range, for a while: it may be another's by now.
-func TestDoubtWithholds(t *testing.T) {
+// A host with possibly stale state withholds its addresses in the range for a while, because they may have been
+// reassigned.
+func TestStaleStateWithholdsAddresses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFounder(t)
-		f.targets = []string{"host2"} // there is somebody
+		f.targets = []string{"host2"} // it has a peer
 		sp := f.start()
 		withholds := func(when string, want bool) {
 			t.Helper()
@@ -93,9 +94,9 @@ func TestDoubtWithholds(t *testing.T) {
 	})
 }
 
-// What its mark contradicts is not the latest at the next start either, nor when the same copy is
-// put back once more, although the host knows no other; until somebody vouches for it.
-func TestContradictionLasts(t *testing.T) {
+// State that the marker contradicts stays stale until it is confirmed, even on a host without peers: after a restart,
+// and after the same backup is restored again.
+func TestRestoredStateStaysStale(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	putBack := f.copyState()
@@ -117,18 +118,18 @@ func TestContradictionLasts(t *testing.T) {
 	}
 }
 
-// A router that was stopped, or whose host was suspended, looks again before it gives anything out;
-// so does the next start, if it is killed first.
-func TestAsleepAndUnproven(t *testing.T) {
+// A router that was paused, or whose host was suspended, needs confirmation before it allocates. So does the next
+// router if it is killed first.
+func TestSuspendMakesStateStale(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
-	sp.sleep(-4 * statefile.MaxPause) // so that it is over at the end
+	sp.sleep(-4 * statefile.MaxPause) // so that the pause has passed at the end
 	sp.file.Confirm()
 	sp.sleep(2 * statefile.MaxPause)
 	if _, _, err := sp.tryAllocate("c", netip.Prefix{}); errors.Is(err, ipam.ErrUnproven) {
 		t.Errorf("nobody can have taken it for dead: %v", err)
 	}
-	f.targets = []string{"host2"} // from now on there is somebody
+	f.targets = []string{"host2"} // from now on it has a peer
 	sp.o.Targets = f.targets
 	sp.sleep(statefile.MaxPause - time.Second)
 	if err := sp.mayTake(); err != nil {
@@ -188,7 +189,7 @@ func TestAsleepAndUnproven(t *testing.T) {
 	}
 }
 
-// gives returns why the host would give no space to another one.
+// gives returns why the host would refuse to grant space.
 func gives(sp *testSpace) error {
 	gift, err := sp.give(peer.ID{9}, wholeRange)
 	if err == nil && gift == nil {
@@ -197,7 +198,7 @@ func gives(sp *testSpace) error {
 	return err
 }
 
-// unproven is an error if the state is known to be in doubt.
+// unproven returns an error if the state is possibly stale.
 func unproven(sp *testSpace) error {
 	if sp.doubt() != "" {
 		return ipam.ErrUnproven
@@ -205,10 +206,10 @@ func unproven(sp *testSpace) error {
 	return nil
 }
 
-// What a container had before a sleep stays its own, until another host says otherwise.
+// A container keeps the addresses that it had before a suspend, until a peer contradicts that.
 func TestStillHas(t *testing.T) {
 	f := newFounder(t)
-	f.targets = []string{"host2"} // there is somebody
+	f.targets = []string{"host2"} // it has a peer
 	sp := f.start()
 	sp.ConfirmAlone()
 	sp.seed(t)
@@ -233,9 +234,8 @@ func TestStillHas(t *testing.T) {
 	}
 }
 
-// While it is not certain what running containers have, nothing is given to anybody, and `weft
-// prime` waits.
-func TestUnadoptedAndPrimed(t *testing.T) {
+// While the addresses of running containers are unknown, nothing is allocated or granted, and `weft prime` waits.
+func TestUnknownContainersBlockAllocation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := newFounder(t).start()
 		sp.seed(t)
@@ -263,8 +263,8 @@ func TestUnadoptedAndPrimed(t *testing.T) {
 	})
 }
 
-// A host that is its whole mesh waits after a reboot, so that one that knows more can meet it.
-func TestAloneAfterAReboot(t *testing.T) {
+// A host without peers waits after a reboot, so that a peer with newer state can connect.
+func TestSoleHostWaitsAfterReboot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFounder(t)
 		sp := f.restart(f.start(), f.reboot)
@@ -273,7 +273,7 @@ func TestAloneAfterAReboot(t *testing.T) {
 		if sp.doubt() == "" {
 			t.Error("it does not wait")
 		}
-		sp.sleep(statefile.MaxPause + time.Second) // nobody can have met it meanwhile
+		sp.sleep(statefile.MaxPause + time.Second) // no peer can have connected meanwhile
 		time.Sleep(dialIn)
 		if sp.doubt() == "" {
 			t.Error("it does not wait anew after a sleep")
@@ -286,7 +286,7 @@ func TestAloneAfterAReboot(t *testing.T) {
 	})
 }
 
-// awaitsConfirmation has it run until end is called.
+// awaitsConfirmation runs the Space until end is called.
 func (sp *testSpace) awaitsConfirmation() (end func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
@@ -297,9 +297,8 @@ func (sp *testSpace) awaitsConfirmation() (end func()) {
 	}
 }
 
-// A host that has not heard from another yet, and sleeps: what it was told before is not the
-// latest, and what it is told then is.
-func TestAsleepWhileUnproven(t *testing.T) {
+// If a host is suspended while it awaits confirmation, only a sync after the suspend confirms its state.
+func TestSuspendWhileAwaitingConfirmation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := simnet.New(1)
 		founder := newFounder(t)
@@ -334,10 +333,10 @@ func TestAsleepWhileUnproven(t *testing.T) {
 	})
 }
 
-// The operator's word counts for every sleep until then.
+// `weft prime --alone` covers every earlier suspend.
 func TestConfirmAloneAfterASleep(t *testing.T) {
 	f := newFounder(t)
-	f.targets = []string{"host2"} // there is somebody
+	f.targets = []string{"host2"} // it has a peer
 	sp := f.start()
 	for range 2 {
 		if !sp.InDoubt() {

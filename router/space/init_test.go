@@ -26,7 +26,7 @@ func TestParseInit(t *testing.T) {
 	}
 }
 
-func TestWhoSeeds(t *testing.T) {
+func TestSeedHosts(t *testing.T) {
 	st := &mesh.State{Hosts: []mesh.Host{
 		{ID: peer.ID{1}, Record: mesh.Record{Nickname: "host1"}}, {ID: peer.ID{2}, Record: mesh.Record{Nickname: "host2"}},
 		{ID: peer.ID{3}, Record: mesh.Record{Nickname: "twin"}}, {ID: peer.ID{4}, Record: mesh.Record{Nickname: "twin"}},
@@ -50,8 +50,9 @@ func TestWhoSeeds(t *testing.T) {
 	}
 }
 
-// A founder that has lost whom it was to name says so, and others say who is to name them.
-func TestNobodyIsNamed(t *testing.T) {
+// A bootstrap host that has lost its list of seed hosts reports that, and other hosts report which host must name
+// them.
+func TestStatusWithoutSeedList(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.id.ID()), Kind: ipam.FactInit, First: 2, Named: true})
@@ -77,8 +78,8 @@ func TestNobodyIsNamed(t *testing.T) {
 	}
 }
 
-// Each ballot is an entry for ever: who is not answered has tried 40 times in a day at most.
-func TestBallotsInVain(t *testing.T) {
+// Every ballot is a permanent oplog entry, so an unanswered proposer starts at most 40 a day.
+func TestUnansweredBallotsBackOff(t *testing.T) {
 	n := 0
 	for at := time.Duration(0); at < 24*time.Hour; n++ {
 		at += ballotWait(n)
@@ -91,8 +92,8 @@ func TestBallotsInVain(t *testing.T) {
 	}
 }
 
-// A host that asks for space of a ring that has not begun is heard: somebody waits.
-func TestWhoWaitsIsHeard(t *testing.T) {
+// A request for space before the ring is seeded counts as a waiting container.
+func TestRequestBeforeSeedingCountsAsWaiting(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.id.ID()), Kind: ipam.FactInit, First: 3})

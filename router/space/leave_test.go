@@ -14,7 +14,7 @@ import (
 	"weft/peer"
 )
 
-// promised checks that a reset is refused for a host's sake, or not at all ("").
+// promised checks that a reset is refused because of a handover from a host, or not refused if that is "".
 func promised(t *testing.T, sp *testSpace, want string) {
 	t.Helper()
 	_, err := sp.BeginReset(t.Context(), false)
@@ -32,8 +32,8 @@ func promised(t *testing.T, sp *testSpace, want string) {
 	}
 }
 
-// Of two hosts that are reset at the same moment, neither may count on the other.
-func TestWhoTakesSpaceIsNotReset(t *testing.T) {
+// Two hosts that are reset concurrently must not hand their space to each other.
+func TestHandoverRecipientRefusesReset(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := newcomer(t)
 		ready := func(id peer.ID) error {
@@ -49,9 +49,9 @@ func TestWhoTakesSpaceIsNotReset(t *testing.T) {
 			t.Fatal(err)
 		}
 		promised(t, sp, peer.ID{3}.String())
-		delete(sp.promised, peer.ID{3}) // it has come, another has not
+		delete(sp.promised, peer.ID{3}) // one handover has arrived, another has not
 		promised(t, sp, peer.ID{2}.String())
-		time.Sleep(promiseFor) // it never came
+		time.Sleep(promiseFor) // it never arrives
 		promised(t, sp, "")
 		if err := ready(peer.ID{2}); !errors.Is(err, errResetting) {
 			t.Errorf("a host that is being reset is ready: %v", err)
@@ -73,8 +73,8 @@ func TestWhoTakesSpaceIsNotReset(t *testing.T) {
 	})
 }
 
-// A member that says again and again that it is being reset does not keep another host from it.
-func TestAPromiseIsNotRenewedForEver(t *testing.T) {
+// A member that repeatedly announces a handover cannot block another host's reset forever.
+func TestHandoverPromiseExpires(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := newcomer(t)
 		begin := time.Now()
@@ -95,7 +95,7 @@ func TestAPromiseIsNotRenewedForEver(t *testing.T) {
 		}
 		time.Sleep(promiseFor)
 		promised(t, sp, "")
-		sp = newcomer(t) // of which nobody wants a reset meanwhile
+		sp = newcomer(t) // no reset is requested on it meanwhile
 		for range 2 {
 			if err := sp.promise(peer.ID{2}); err != nil {
 				t.Errorf("a minute later it may ask again: %v", err)
@@ -105,8 +105,8 @@ func TestAPromiseIsNotRenewedForEver(t *testing.T) {
 	})
 }
 
-// What a host would hand over that can not prove its state may be another's.
-func TestAResetWaitsForTheProof(t *testing.T) {
+// A host with possibly stale state must not hand over space that may belong to another.
+func TestResetWaitsForConfirmation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := newHost(t, secret.New()).start()
 		begin := time.Now()
@@ -135,8 +135,8 @@ func TestAResetWaitsForTheProof(t *testing.T) {
 	})
 }
 
-// Just after a launch nobody is reachable yet.
-func TestAResetWaitsForAnotherHost(t *testing.T) {
+// Just after a launch, no peer is reachable yet.
+func TestResetWaitsForPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := joined(t)
 		other := mesh.Host{ID: peer.ID{2}, Liveness: mesh.Unseen}
@@ -155,7 +155,7 @@ func TestAResetWaitsForAnotherHost(t *testing.T) {
 			knows()
 			sp.passes.Wake()
 		}()
-		// This mesh does not run, so the other host can't answer; but it is asked.
+		// This mesh is not running, so the other host is asked but cannot reply.
 		if _, err := (&Reset{sp.Space}).FindTaker(t.Context()); err == nil || !strings.Contains(err.Error(), other.ID.String()) {
 			t.Errorf("another host comes late: %v", err)
 		}

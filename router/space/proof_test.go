@@ -14,21 +14,21 @@ import (
 	"weft/router/payload"
 )
 
-// viewOf is the ring as a host sees it in that state.
+// viewOf returns a host's view of the ring in a state.
 func viewOf(st *mesh.State, s secret.Secret) *ringView {
 	b := &ringView{State: st, Folded: payload.Fold(st, s.MeshID(), new(payload.Cache)), mesh: s.MeshID()}
 	b.Ledger = ipam.NewLedger(ipam.Owner(st.Self), ipam.Owner(st.Founding.Founder), st.Founding.Range, b.Folded.Facts)
 	return b
 }
 
-// sortHosts sorts them as in a State.
+// sortHosts sorts hosts as in a State.
 func sortHosts(hs []mesh.Host) {
 	slices.SortFunc(hs, func(a, b mesh.Host) int { return a.ID.Compare(b.ID) })
 }
 
-// The founder gives to b, b to c; then the logs of the bootstrap host and of b go. What c has kept proves
-// to a host that has seen nothing else what c owns.
-func TestChainOutlivesItsGivers(t *testing.T) {
+// The bootstrap host grants space to b, and b to c. After their oplogs are deleted, c's copies still prove its
+// ownership to a new host.
+func TestProofOutlivesDonors(t *testing.T) {
 	s := secret.New()
 	a, b, c, d := oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s)
 	whole := pfx("10.32.0.0/12")
@@ -81,7 +81,7 @@ func TestChainOutlivesItsGivers(t *testing.T) {
 			t.Errorf("c owns %v, want %v", owned, quarter)
 		}
 	}
-	// Nobody accepts in another's name, nor makes up a link of the chain.
+	// A host can neither accept on behalf of another nor forge a link of the chain.
 	if _, err := ringOf(d).acceptance(b.ID.Public(), g, peer.ID{}); err == nil {
 		t.Error("d has accepted what was made to c")
 	}
@@ -89,7 +89,7 @@ func TestChainOutlivesItsGivers(t *testing.T) {
 	if _, err := ringOf(c).acceptance(b.ID.Public(), forged, peer.ID{}); err == nil {
 		t.Error("a forged copy was kept")
 	}
-	// Nor does anybody fill another's log with what is true and of no use.
+	// Nor can it fill another's oplog with valid but irrelevant proofs.
 	g = give(c, d, pfx("10.44.0.0/16"), 4)
 	stranger := oplogtest.New(t, s)
 	strange := stranger.Grant(t, ipam.Grant{Prefix: quarter, From: ipam.Owner(stranger.ID.ID()), To: ipam.Owner(c.ID.ID()), Version: 9})
@@ -116,10 +116,9 @@ func TestChainOutlivesItsGivers(t *testing.T) {
 	}
 }
 
-// The founder decides, alone, that b decides with it; both decide that the bootstrap host no longer does,
-// and that b takes over from d. Then the bootstrap host is reset without a word to anybody, and a day
-// later its log goes.
-func TestDecisionsOutliveTheirElectors(t *testing.T) {
+// The bootstrap host adds b as a voter. Both then drop the bootstrap host, and decide that b takes over from d. The
+// bootstrap host is reset without a handover, and its oplog is deleted a day later.
+func TestDecisionsOutliveVoters(t *testing.T) {
 	s := secret.New()
 	a, b, c, d := oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s)
 	owner := func(x *oplogtest.Signer) ipam.Owner { return ipam.Owner(x.ID.ID()) }
@@ -161,7 +160,7 @@ func TestDecisionsOutliveTheirElectors(t *testing.T) {
 	decide(1, ipam.Value{Op: ipam.OpAdd, Hosts: []ipam.Owner{owner(b)}}, a)
 	decide(2, ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{owner(d), owner(b)}}, a, b)
 	decide(3, ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(a)}}, b, a)
-	vote(a, ipam.Vote{Instance: 9, Promised: ipam.Ballot{Round: 9, By: owner(a)}, Intent: ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(b)}}}) // of nobody's concern
+	vote(a, ipam.Vote{Instance: 9, Promised: ipam.Ballot{Round: 9, By: owner(a)}, Intent: ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(b)}}}) // irrelevant to any decision
 	want := ringOf(c).Ledger
 	if !slices.Equal(want.Electors(), []ipam.Owner{owner(b)}) || len(want.Takeovers()) != 1 {
 		t.Fatalf("electors %v, takeovers %v", want.Electors(), want.Takeovers())
@@ -178,7 +177,7 @@ func TestDecisionsOutliveTheirElectors(t *testing.T) {
 		t.Errorf("who decides nothing keeps %d copies, while somebody does", len(ds))
 	}
 	ds := inherited(b)
-	if len(ds) != 3 { // the vote of each instance that accepts something
+	if len(ds) != 3 { // the accepting vote of each instance
 		t.Errorf("%d copies", len(ds))
 	}
 	for _, x := range ds {
@@ -196,7 +195,7 @@ func TestDecisionsOutliveTheirElectors(t *testing.T) {
 	}
 	delete(logs, a.ID.ID())
 	same("A's log is removed")
-	// Another one is the voter then, and what B has kept of A's is kept again when B leaves.
+	// With another host as the voter, B's copies of A's entries are copied again when B leaves.
 	decide(4, ipam.Value{Op: ipam.OpAdd, Hosts: []ipam.Owner{owner(c)}}, b)
 	decide(5, ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(b)}}, b, c)
 	want = ringOf(c).Ledger

@@ -12,8 +12,8 @@ import (
 	"weft/peer"
 )
 
-// What `weft status` says of addresses, once the ring has begun.
-func TestStatusOfSpace(t *testing.T) {
+// The IPAM line of `weft status`, once the ring is seeded.
+func TestIPAMStatus(t *testing.T) {
 	const (
 		part, all = "10.40.0.0/13", "10.32.0.0/12"
 		away      = "all IP ranges owned by unreachable peers - use 'rmpeer' if they are dead"
@@ -22,7 +22,7 @@ func TestStatusOfSpace(t *testing.T) {
 	for _, c := range []struct {
 		what                       string
 		given                      string // to another host
-		near, third                bool   // that one is reachable; and so is one that owns nothing
+		near, third                bool   // that host is reachable; so is a third that owns nothing
 		observer, waiting, priming bool
 		want                       string
 	}{
@@ -66,8 +66,7 @@ func TestStatusOfSpace(t *testing.T) {
 	}
 }
 
-// A host that was launched without a range says so, also before it has joined, but for what it
-// waits for.
+// A host that was launched without a range reports that, even before it joins, unless a call is waiting.
 func TestStatusWithoutARange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := newcomer(t)
@@ -94,8 +93,8 @@ func TestStatusWithoutARange(t *testing.T) {
 	})
 }
 
-// Who has three quarters of a subnet is asked first three times out of four; who has none of it,
-// and this host itself, never.
+// A host with three quarters of the donors' space is asked first three times out of four. This host, and hosts that
+// own nothing in the subnet, are never asked.
 func TestDonorsAreWeighted(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
@@ -125,9 +124,9 @@ func TestDonorsAreWeighted(t *testing.T) {
 	}
 }
 
-// Half of a single address is nothing: who needs it asks for that very address, and who needs none
-// does not.
-func TestTheLastAddressIsAskedForByName(t *testing.T) {
+// A donor grants at most half of its space, so its last address must be requested explicitly, and only for a waiting
+// container.
+func TestLastAddressIsRequestedExplicitly(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	sp.seed(t)
@@ -149,7 +148,7 @@ func TestTheLastAddressIsAskedForByName(t *testing.T) {
 		{one, "10.45.0.0/24", "10.45.0.9/32", "10.45.0.0/24"},
 		{one, "10.45.0.0/16", "10.45.0.9/32", "10.45.0.0/16"},
 		{one, "10.32.0.0/12", "10.32.0.0/12", "10.32.0.0/12"}, // there are two
-		{one, "10.46.0.0/24", "10.46.0.0/24", "10.46.0.0/24"}, // nobody can have the first of a subnet
+		{one, "10.46.0.0/24", "10.46.0.0/24", "10.46.0.0/24"}, // the network address is reserved
 		{two, "10.45.0.0/24", "10.45.0.0/24", "10.45.0.0/24"},
 		{two, "10.45.0.16/32", "10.45.0.16/32", "10.45.0.16/32"},
 	} {
@@ -159,7 +158,7 @@ func TestTheLastAddressIsAskedForByName(t *testing.T) {
 			}
 		}
 	}
-	// The other one is for the containers of a subnet.
+	// The other address is reserved for a subnet's containers.
 	if got := wantIn("10.32.0.0/12", true).of(one, ring, []netip.Prefix{pfx("10.46.0.0/24")}); got != pfx("10.45.0.9/32") {
 		t.Errorf("one address is left, and %v is asked for", got)
 	}
@@ -167,9 +166,9 @@ func TestTheLastAddressIsAskedForByName(t *testing.T) {
 
 func wantIn(subnet string, needed bool) want { return want{pfx(subnet), needed} }
 
-// A takeover by force is remembered for ever, and so no notice. Until the dead host comes back and has
-// heard of it, nobody is asked to remove it again.
-func TestTakenByForce(t *testing.T) {
+// A forced takeover is permanent, so it is not a notice. Status does not advise removing the host again until it has
+// returned and confirmed.
+func TestForcedTakeoverInStatus(t *testing.T) {
 	sp := newFounder(t).start()
 	self, dead := ipam.Owner(sp.o.ID), peer.ID{9}
 	hosts := append(sp.mesh.State().Hosts, mesh.Host{ID: dead, Liveness: mesh.Failed})
@@ -188,7 +187,7 @@ func TestTakenByForce(t *testing.T) {
 	}
 	facts = append(facts, check("at first", "", 0).Ledger.Force(ipam.Owner(dead)))
 	b := check("then", sp.o.ID.String()+"(host)", 1)
-	facts = append(facts, b.Ledger.Next(sp.env(b))...) // it has what the dead one had
+	facts = append(facts, b.Ledger.Next(sp.env(b))...) // it now owns the dead host's space
 	check("in force", sp.o.ID.String()+"(host)", 1)
 	if n := sp.Notices(nil); len(n) > 0 {
 		t.Errorf("notices %q", n)
@@ -197,7 +196,7 @@ func TestTakenByForce(t *testing.T) {
 	check("when it has come back", "", 1)
 }
 
-// Two hosts that believe to own the same are both named, and what to do.
+// A conflict names both hosts and the remedy.
 func TestConflictText(t *testing.T) {
 	a, b, giver := ipam.Owner{1}, ipam.Owner{2}, ipam.Owner{3}
 	show := func(o ipam.Owner) string { return map[ipam.Owner]string{a: "host1", b: "host2", giver: "host3"}[o] }

@@ -13,17 +13,17 @@ import (
 	"weft/peer"
 )
 
-// donors is a mesh of hosts to ask: each answers after a while.
+// donors is a set of fake hosts that each reply after a delay.
 type donors struct {
 	asker
 	mu    sync.Mutex // guards the fields below
 	hosts []peer.ID
 	after time.Duration
-	gives map[peer.ID]int // how often
+	gives map[peer.ID]int // number of grants
 	dead  map[peer.ID]bool
 	asked []peer.ID
 	busy  int
-	most  int // calls at a time
+	most  int // concurrent calls
 	no    error
 }
 
@@ -65,7 +65,7 @@ func newDonors(n int, after time.Duration) *donors {
 	return d
 }
 
-// many asks at the same moment, each for its subnet.
+// many makes concurrent requests, one per subnet.
 func (d *donors) many(ctx context.Context, subnets ...netip.Prefix) (got int) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
@@ -83,7 +83,7 @@ func (d *donors) many(ctx context.Context, subnets ...netip.Prefix) (got int) {
 	return got
 }
 
-func TestOneGiftServesAll(t *testing.T) {
+func TestConcurrentRequestsShareGrant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDonors(5, 100*time.Millisecond)
 		d.gives[peer.ID{3}] = 9
@@ -94,14 +94,14 @@ func TestOneGiftServesAll(t *testing.T) {
 			t.Errorf("%d gifts, %d calls at a time", 9-d.gives[peer.ID{3}], d.most)
 		}
 		d.hosts = nil
-		// What came since the caller looked counts, or it would ask for more.
+		// A grant that arrived since the caller last looked counts, or it would request too much.
 		if got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0); !got || err != nil || d.gives[peer.ID{3}] != 8 {
 			t.Errorf("after the gift: %v, %v, %d gifts", got, err, 9-d.gives[peer.ID{3}])
 		}
 	})
 }
 
-func TestOneRefusalServesAll(t *testing.T) {
+func TestConcurrentRequestsShareRefusal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDonors(5, 100*time.Millisecond)
 		if got := d.many(t.Context(), slices.Repeat([]netip.Prefix{wholeRange}, 50)...); got != 0 || len(d.asked) != 5 {
@@ -110,7 +110,7 @@ func TestOneRefusalServesAll(t *testing.T) {
 	})
 }
 
-func TestRoundOfAsking(t *testing.T) {
+func TestRequestRound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDonors(50, time.Hour)
 		d.dead[peer.ID{1}] = true
@@ -122,7 +122,7 @@ func TestRoundOfAsking(t *testing.T) {
 		if want := []peer.ID{{2}, {3}, {4}}; !slices.Equal(d.asked, want) {
 			t.Errorf("asked %v", d.asked)
 		}
-		// A host that dies while another is asked is not asked.
+		// A host that dies during the request to another is skipped.
 		d.asked = nil
 		time.AfterFunc(time.Second, func() {
 			d.mu.Lock()
@@ -142,8 +142,8 @@ func TestRoundOfAsking(t *testing.T) {
 	})
 }
 
-// Who waits for another's round goes on by itself when that one hangs up.
-func TestAskerHangsUp(t *testing.T) {
+// A caller that shares a round starts its own if the round's initiator is canceled.
+func TestCanceledRoundIsRestarted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDonors(2, time.Second)
 		d.gives[peer.ID{2}] = 1
@@ -163,8 +163,8 @@ func TestAskerHangsUp(t *testing.T) {
 	})
 }
 
-// A reset waits for the call that is under way, not for those that were to follow.
-func TestResetPausesAsking(t *testing.T) {
+// A reset waits for the request in progress, but not for the queued ones.
+func TestResetPausesRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDonors(50, 1500*time.Millisecond)
 		sp := newcomer(t)

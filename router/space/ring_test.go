@@ -14,8 +14,7 @@ import (
 	"weft/router/payload"
 )
 
-// taken has a host know that another one took over from dead by force, and returns the ring that it
-// sees then.
+// taken tells a host that another has taken over from dead by force, and returns the resulting ring.
 func (f *testHost) taken(sp *testSpace, dead ipam.Owner) *ringView {
 	f.t.Helper()
 	b, err := sp.currentRing()
@@ -36,7 +35,7 @@ func (f *testHost) taken(sp *testSpace, dead ipam.Owner) *ringView {
 	return b
 }
 
-// seenBy counts how often a host has said that it knows of a takeover.
+// seenBy counts a host's confirmations of takeovers.
 func (f *testHost) seenBy(sp *testSpace) (n int) {
 	f.t.Helper()
 	b, err := sp.currentRing()
@@ -51,8 +50,8 @@ func (f *testHost) seenBy(sp *testSpace) (n int) {
 	return n
 }
 
-// A newcomer hears of a takeover with the first logs, when it has no allocator yet.
-func TestNewcomerHearsOfATakeover(t *testing.T) {
+// A joining host learns of a takeover in its first sync, before it has an allocator.
+func TestJoiningHostLearnsOfTakeover(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	sp.seed(t)
@@ -70,8 +69,8 @@ func TestNewcomerHearsOfATakeover(t *testing.T) {
 	}
 }
 
-// What a host gives to another while it speaks about the ring is not its own afterwards.
-func TestNoOlderRingAfterASpeech(t *testing.T) {
+// Space that a host grants while it appends other facts must not become usable again through an outdated ring.
+func TestAllocatorNeverGetsOlderRing(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	sp.presence.began = time.Now().Add(-2 * deadAfter)
@@ -104,7 +103,7 @@ func TestNoOlderRingAfterASpeech(t *testing.T) {
 	}
 }
 
-// watchedStore shows what goes into the log before it is on disk.
+// watchedStore exposes oplog entries before they are written to disk.
 type watchedStore struct {
 	mesh.Store
 	look func(raw []byte)
@@ -119,8 +118,8 @@ func (s watchedStore) Apply(bucket string, put map[string][]byte, del []string) 
 	return s.Store.Apply(bucket, put, del)
 }
 
-// A host that was taken over gives out nothing of what it had from before it says that it knows.
-func TestSeenAfterTheSpaceIsGone(t *testing.T) {
+// A host that was taken over stops allocating from its former space before it confirms the takeover.
+func TestAllocationStopsBeforeConfirmation(t *testing.T) {
 	f := newFounder(t)
 	look := func([]byte) {}
 	f.store = func(s mesh.Store) mesh.Store { return watchedStore{s, func(raw []byte) { look(raw) }} }

@@ -10,8 +10,8 @@ import (
 	"weft/router/payload"
 )
 
-// A host that was taken over by force had given space here; its new owner had not heard of that, and
-// has it now. What is cut off is named.
+// A host granted space to this one and was then taken over by force, by a host that missed the grant. Status names the
+// containers that lost their addresses.
 func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()

@@ -11,9 +11,9 @@ import (
 	"weft/ipam"
 )
 
-// A host whose only free addresses are for the containers of a subnet asks others for more. If they
-// have none either, it says what is waited for.
-func TestSpaceOfOtherSubnets(t *testing.T) {
+// A host whose only free addresses are in a more specific subnet requests more space. If there is none, status
+// explains the wait.
+func TestFreeSpaceOnlyInOtherSubnets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
 		shop := pfx("10.32.8.0/24")

@@ -15,9 +15,8 @@ import (
 	"weft/peer"
 )
 
-// What a voter decides stays for ever: a member can not have it decide about hosts that never
-// were, nor about itself.
-func TestTakeoversOfNobody(t *testing.T) {
+// Decisions are permanent, so a member cannot request the takeover of an unknown host or of itself.
+func TestInvalidTakeoverRequests(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	sp.presence.began = time.Now().Add(-2 * deadAfter)
@@ -52,7 +51,7 @@ func TestWhichTakeoverIsProposed(t *testing.T) {
 	c := proposer{taking: map[peer.ID]wish{
 		{2}: {to: other, since: now.Add(-time.Minute)},
 		{3}: {to: other, since: now},
-		{4}: {since: now}, // the operator's
+		{4}: {since: now}, // the operator's request
 		{5}: {since: now.Add(time.Second)},
 		{6}: {since: now.Add(-time.Hour)},
 	}}
@@ -71,7 +70,7 @@ func TestWhichTakeoverIsProposed(t *testing.T) {
 	}
 }
 
-// ballot begins a ballot for what the host wishes, as if the last one were long ago.
+// ballot starts a ballot for the host's next takeover, ignoring the backoff.
 func (c *proposer) ballot(t *testing.T, l *ipam.Ledger, e ipam.Env, self peer.ID) ipam.Value {
 	t.Helper()
 	c.next = time.Time{}
@@ -82,9 +81,8 @@ func (c *proposer) ballot(t *testing.T, l *ipam.Ledger, e ipam.Env, self peer.ID
 	return e.Take
 }
 
-// A takeover that others do not agree to keeps no other waiting; the ballot under way is for what
-// it began with.
-func TestTakeoversAreProposedByTurns(t *testing.T) {
+// A takeover that other voters reject does not block the next one, and a ballot in progress keeps its value.
+func TestTakeoversAreProposedRoundRobin(t *testing.T) {
 	now := time.Now()
 	self := peer.ID{1}
 	c := proposer{taking: map[peer.ID]wish{{2}: {since: now}, {3}: {since: now.Add(time.Second)}, {4}: {to: peer.ID{7}, since: now}}}
@@ -105,13 +103,13 @@ func TestTakeoversAreProposedByTurns(t *testing.T) {
 	if got != "232323" {
 		t.Errorf("ballots are for %s", got)
 	}
-	// The last one was for 3, which is decided.
+	// The last ballot was for host 3, whose takeover is decided.
 	if v := c.wish(self, func(o ipam.Owner) bool { return o != ipam.Owner{3} }); v.Hosts[0] != (ipam.Owner{2}) {
 		t.Errorf("then %v", v)
 	}
 }
 
-func TestWhyNobodyProposes(t *testing.T) {
+func TestNoProposerExplanation(t *testing.T) {
 	for want, refusals := range map[string][]string{
 		"cannot propose the removal of x(host4): no voter is reachable; try: `weft status peers` shows which hosts are reachable": nil,
 		"cannot propose the removal of x(host4): y(host1): x(host4) was seen here 30s ago; z(host2): 8 takeovers are already queued; try: try again in a minute: weft rmpeer " +
@@ -123,8 +121,8 @@ func TestWhyNobodyProposes(t *testing.T) {
 	}
 }
 
-// Wishes of others that are decided take no place, and who asks is told who refuses what.
-func TestWishesOfOthersHaveBounds(t *testing.T) {
+// Peers' takeover requests are limited, decided ones do not count, and a refusal names the host and the reason.
+func TestTakeoverRequestsAreLimited(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	sp.presence.began = time.Now().Add(-2 * deadAfter)
@@ -161,8 +159,7 @@ func TestWishesOfOthersHaveBounds(t *testing.T) {
 	}
 }
 
-// Another host has taken over already. From an evicted host that may have been done unasked, and is
-// no error.
+// Another host has already taken over. For an evicted host that can happen automatically, and is not an error.
 func TestTakenOverByAnother(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
@@ -185,9 +182,8 @@ func TestTakenOverByAnother(t *testing.T) {
 	}
 }
 
-// A member that asks again and again for a takeover that nobody agrees to does not keep another's
-// waiting.
-func TestRenewedWishesWaitTheirTurn(t *testing.T) {
+// A member that repeats a request that no voter agrees to does not starve other requests.
+func TestRepeatedRequestStarvesNoOther(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	sp.presence.began = time.Now().Add(-2 * deadAfter)
@@ -223,9 +219,8 @@ func TestMajority(t *testing.T) {
 	}
 }
 
-// A host that this router has not seen since its start was not seen: all that is known is for how
-// long the router runs.
-func TestTooSoonToTakeForDead(t *testing.T) {
+// For a host that this router has never seen, the error reports the router's uptime instead of an absence.
+func TestTakeoverTooSoon(t *testing.T) {
 	for _, c := range []struct {
 		away      time.Duration
 		seen      bool

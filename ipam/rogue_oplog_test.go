@@ -11,12 +11,12 @@ func (w *table) obs(h Owner, leaving bool) Env {
 	return e
 }
 
-// An observer has taken the only voter by force, and so is the council. Another joins it; the
+// An observer takes over from the only voter by force, and so becomes the only voter. Another voter joins, and the
 // observer departs.
-func TestObserverThatForcedLeaves(t *testing.T) {
+func TestObserverLeavesAfterForce(t *testing.T) {
 	w := newTable(t, 3, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	a, b, c := host(1), host(2), host(3)
-	// A has stood; B, C are observers until A is lost
+	// A has offered to vote; B and C are observers until A is lost.
 	w.facts = append(w.facts, Fact{By: a, Kind: FactStand, Count: 1})
 	w.dead[a] = true
 	w.facts = append(w.facts, w.ledger(b).Force(a))
@@ -45,7 +45,7 @@ func TestObserverThatForcedLeaves(t *testing.T) {
 		say(c, false)
 	}
 	stuck := slices.Contains(w.ledger(c).Electors(), b)
-	// it goes
+	// The observer departs.
 	for _, g := range w.ledger(b).HandOver(c) {
 		w.facts = append(w.facts, Fact{By: b, Kind: FactGrant, Grant: g})
 	}
@@ -66,9 +66,8 @@ func TestObserverThatForcedLeaves(t *testing.T) {
 	}
 }
 
-// A voter votes ahead as far as it may; the others outbid it and decide; their logs are made
-// shorter.
-func TestRogueVotesAheadAndLogsBecomeShorter(t *testing.T) {
+// A voter votes as far ahead as allowed. The others outbid it, decide, and compact their oplogs.
+func TestRogueVotesAheadBeforeCompaction(t *testing.T) {
 	for _, round := range []uint32{2, maxJump} {
 		w := threeOwners(t, 5)
 		a, b, c, d, e := host(1), host(2), host(3), host(4), host(5)
@@ -107,8 +106,8 @@ func TestRogueVotesAheadAndLogsBecomeShorter(t *testing.T) {
 	}
 }
 
-// A voter has accepted, and forgets it when it promises again: its log tells.
-func TestRogueForgetsWhatItAccepted(t *testing.T) {
+// A voter omits its accepted value from a later promise, but its oplog still shows it.
+func TestRogueOmitsAcceptedValue(t *testing.T) {
 	w := threeOwners(t, 4)
 	a, b, r := host(1), host(2), host(3)
 	w.hosts = append(w.hosts, host(5))
@@ -122,14 +121,13 @@ func TestRogueForgetsWhatItAccepted(t *testing.T) {
 	ba := Ballot{1, r}
 	x := Value{Op: OpAdd, Hosts: []Owner{host(5)}}
 	log := []Fact{{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: ba, Intent: x, Accepted: ba, Value: x}}}
-	unheard := func(fs []Fact) []Fact { // B has not heard yet that E stands
+	unheard := func(fs []Fact) []Fact { // B has not learned yet that E offers to vote
 		return slices.DeleteFunc(slices.Clone(fs), func(f Fact) bool { return f.By == host(5) })
 	}
 	env := func(h Owner, start bool) Env { e := w.env(h); e.Start = start; return e }
 	va := NewLedger(a, a, w.whole, slices.Concat(base, log)).Next(env(a, false))
 	la := NewLedger(a, a, w.whole, slices.Concat(base, log, va))
-	// A is away, as it is to R; B begins a ballot for something else, which R promises as if it had
-	// accepted nothing
+	// A is unreachable, also for R. B starts a ballot for another value, and R promises as if it had accepted nothing.
 	e := env(b, true)
 	e.Alive = func(o Owner) bool { return o != a }
 	var vb []Fact
@@ -152,8 +150,8 @@ func TestRogueForgetsWhatItAccepted(t *testing.T) {
 	}
 }
 
-// A voter that proposes two values at one ballot, one after the other in one log.
-func TestRogueHasTwoValuesAtOneBallot(t *testing.T) {
+// A voter proposes two values in one ballot, consecutively in its oplog.
+func TestRogueProposesTwoValuesInOneOplog(t *testing.T) {
 	w := threeOwners(t, 4)
 	a, b, r := host(1), host(2), host(3)
 	w.hosts = append(w.hosts, host(5))

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// What a council decided that force had split off is undone by votes that come late: who carried it
-// out, and uses what it brought, is told.
-func TestUndoneDecisionIsTold(t *testing.T) {
+// Late votes revert a decision by voters that a forced takeover had split off. That is reported to the host that
+// completed it and uses the space.
+func TestRevertedDecisionIsReported(t *testing.T) {
 	w := threeOwners(t, 6)
 	heard := len(w.facts)
 	w.dead[host(1)], w.dead[host(4)], w.dead[host(6)] = true, true, true
@@ -46,10 +46,9 @@ func TestUndoneDecisionIsTold(t *testing.T) {
 	}
 }
 
-// As the third case of TestForceLeavesGiftsToTheLiving, but the forcer is reset before it has heard
-// that all know: what is left over, and whose matter that was, can be seen, and removing that host
-// brings it back.
-func TestForcerLeavesBeforeItGleans(t *testing.T) {
+// Like the third case of TestForcePreservesAcceptedGrants, but the new owner is reset before all hosts have confirmed.
+// The orphaned ranges and the host responsible for them are reported, and removing that host reclaims them.
+func TestNewOwnerLeavesBeforeReclaimingOrphans(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.dead[host(2)] = true
 	w.give(host(2), host(1), "10.0.0.128/26")
@@ -63,7 +62,7 @@ func TestForcerLeavesBeforeItGleans(t *testing.T) {
 		t.Errorf("left over: %v, for %v", ps, taker)
 	}
 	w.rmpeer(3, 4)
-	for range 30 { // talk takes the takeover of before for it
+	for range 30 { // talk would mistake the earlier takeover for this one
 		for _, h := range []Owner{host(1), host(3)} {
 			w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 		}

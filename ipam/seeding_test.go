@@ -5,27 +5,26 @@ import (
 	"testing"
 )
 
-// beginning is three hosts whose founder was launched with consensus=3, as far as they have come:
-// what each has written.
+// beginning is a state of three hosts whose bootstrap host was launched with consensus=3: the facts that each has
+// written.
 type beginning struct {
 	logs    [3][]Fact
-	ballots int // that they may begin yet
+	ballots int // how many may still start
 }
 
-// schedules looks at every beginning that hosts can come to, whatever of the others' logs has
-// reached whom: a part that has not come is a message that is late or lost, or of one that has
-// crashed; who never acts again has crashed itself.
+// schedules explores every reachable state, for any prefix of the other oplogs that a host may have received. A
+// missing suffix models a late or lost message or a crashed sender, and a host that never acts again has crashed.
 type schedules struct {
 	t     *testing.T
 	hosts []Owner
 	ids   map[string]byte // of entries
 	known map[string]bool
 	todo  []beginning
-	rings map[string]string    // of views; none where it has not begun
-	acts  map[string]beginning // of a host with a view: what it writes then, in its own log alone, and whether that takes a ballot
+	rings map[string]string    // by view; empty if the ring is not seeded
+	acts  map[string]beginning // by host and view: what it appends to its oplog, and whether that uses a ballot
 }
 
-// log is a short name of what a host has written.
+// log returns a short key for a host's oplog.
 func (s *schedules) log(by int, fs []Fact) string {
 	b := []byte{255, byte(by)}
 	for _, f := range fs {
@@ -60,15 +59,15 @@ func (s *schedules) ledger(i int, facts ...[]Fact) *Ledger {
 	return NewLedger(s.hosts[i], s.hosts[0], pfx("10.0.0.0/24"), slices.Concat(facts...))
 }
 
-// act is what host i writes when it knows that much of the others, whom of them it has reachable,
-// and whether it may begin a ballot.
+// act returns what host i writes, given what it knows of the others, which of them it reaches, and whether it may
+// start a ballot.
 func (s *schedules) act(i int, view string, mine, setBase []Fact, alive func(Owner) bool, start, wanted bool, key string) beginning {
 	if got, ok := s.acts[key+view]; ok {
 		return got
 	}
 	var got beginning
 	e := Env{Hosts: s.hosts, Dead: nobody, Gone: nobody, Start: start, Wanted: wanted, Alive: alive}
-	for range 4 { // as it does until it has nothing more to say
+	for range 4 { // until it has nothing to write
 		fs := s.ledger(i, mine, got.logs[i], setBase).Next(e)
 		if len(fs) == 0 {
 			break
@@ -82,7 +81,7 @@ func (s *schedules) act(i int, view string, mine, setBase []Fact, alive func(Own
 	return got
 }
 
-// look takes every step from b, and compares what its hosts see.
+// look takes every possible step from b, and compares the hosts' rings.
 func (s *schedules) look(b beginning) (ring string) {
 	if l := s.ledger(0, b.logs[:]...); l.Ring().Seeded() {
 		ring = show(l.Ring())
@@ -105,7 +104,7 @@ func (s *schedules) look(b beginning) (ring string) {
 				}
 				for how := range 12 {
 					alive, start, wanted := how&3, how>>2 > 0, how>>2 == 2
-					if start && b.ballots == 0 || !start && alive > 0 { // who is reachable counts for ballots only
+					if start && b.ballots == 0 || !start && alive > 0 { // reachability matters only for ballots
 						continue
 					}
 					reach := func(o Owner) bool {
@@ -126,9 +125,9 @@ func (s *schedules) look(b beginning) (ring string) {
 	return ring
 }
 
-// Three hosts begin one ring or none, whatever is lost, late or out of order and whoever crashes:
-// every schedule of what their ledgers say, with three ballots at most.
-func TestBeginsExhaustively(t *testing.T) {
+// Three hosts seed at most one ring, in every schedule of up to three ballots, with any loss, delay, reordering and
+// crashes.
+func TestSeedingExhaustively(t *testing.T) {
 	s := &schedules{
 		t: t, hosts: []Owner{host(1), host(2), host(3)}, ids: map[string]byte{}, known: map[string]bool{},
 		rings: map[string]string{}, acts: map[string]beginning{},

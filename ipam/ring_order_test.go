@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// chain follows the chain of one address the way the package comment tells it.
+// chain follows one address's chain of grants, as the package comment specifies.
 func chain(a netip.Addr, gs []Grant) (owner Owner, version uint32) {
 	for v := uint32(1); v <= 4; v++ {
 		var next Owner
@@ -38,9 +38,8 @@ func drawGrant(t *rapid.T, whole netip.Prefix) Grant {
 	return g
 }
 
-// Any set of grants, lies and gaps among them, folds to the chain of each address, in any order and
-// with repetitions.
-func TestFoldIsOrderFree(t *testing.T) {
+// Any set of grants, including invalid ones and gaps, yields each address's chain, regardless of order and duplicates.
+func TestRingIsOrderIndependent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		whole := rapid.SampledFrom([]netip.Prefix{pfx("10.0.0.0/28"), pfx("fd00::/124"), pfx("255.255.255.240/28")}).Draw(t, "whole")
 		gs := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) Grant { return drawGrant(t, whole) }), 0, 24).Draw(t, "grants")
@@ -64,8 +63,8 @@ func TestFoldIsOrderFree(t *testing.T) {
 	})
 }
 
-// checkParts wants the parts sorted, aligned, disjoint, and of one owner and version; and Owned and
-// Shares to agree with them.
+// checkParts checks that parts are sorted, aligned, disjoint and of one owner and version, and that Owned and Shares
+// agree with them.
 func checkParts(t *rapid.T, r *Ring, valid []Grant) {
 	var owned []netip.Addr
 	for i, p := range r.Parts() {
@@ -98,8 +97,7 @@ func checkParts(t *rapid.T, r *Ring, valid []Grant) {
 	}
 }
 
-// checkConflicts wants a conflict exactly for the grants that continue a chain but were not
-// preferred.
+// checkConflicts checks that exactly the grants that continue a chain but lost are reported as conflicts.
 func checkConflicts(t *rapid.T, whole netip.Prefix, valid []Grant, got []Conflict) {
 	for _, g := range valid {
 		lost := false

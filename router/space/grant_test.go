@@ -18,8 +18,8 @@ import (
 	"weft/router/statefile"
 )
 
-// newPair is a founder, which owns the range, and a host that has joined it and owns nothing, on a
-// simulated network. It is for bubbles.
+// newPair returns a bootstrap host that owns the range and a member that owns nothing, on a simulated network. It
+// needs a synctest bubble.
 func newPair(t *testing.T) (first, second *testSpace) {
 	t.Helper()
 	net := simnet.New(1)
@@ -37,7 +37,7 @@ func newPair(t *testing.T) (first, second *testSpace) {
 	return first, second
 }
 
-// give1 is one address of the first host's that the second is given.
+// give1 has the first host grant one address to the second.
 func give1(t *testing.T, first, second *testSpace, addr string) payload.Gift {
 	t.Helper()
 	answer, err := first.give(second.o.ID, pfx(addr+"/32"))
@@ -56,9 +56,9 @@ func claim(ctx context.Context, sp *testSpace, addr string) error {
 	return err
 }
 
-// A free address of the range may be claimed on any host, also on one that allocates nothing, and
-// comes back when it is free.
-func TestClaimsMove(t *testing.T) {
+// A free address of the range can be claimed on any host, even one that does not allocate, and can move back once
+// released.
+func TestStaticIPMovesBetweenHosts(t *testing.T) {
 	for _, off := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			first, second := newPair(t)
@@ -86,8 +86,8 @@ func TestClaimsMove(t *testing.T) {
 	}
 }
 
-// The answer to who has asked is lost: what it was given is in the log.
-func TestGiftsAreNotLost(t *testing.T) {
+// If the reply to a request is lost, the grant still arrives through the oplog.
+func TestGrantSurvivesLostReply(t *testing.T) {
 	for _, off := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			first, second := newPair(t)
@@ -109,8 +109,8 @@ func TestGiftsAreNotLost(t *testing.T) {
 	}
 }
 
-// Space that was not asked for is not taken.
-func TestGiftsAreAskedFor(t *testing.T) {
+// Space outside the requested subnet is rejected.
+func TestUnrequestedGrantIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
 		g := give1(t, first, second, "10.32.0.77")
@@ -126,7 +126,7 @@ func TestGiftsAreAskedFor(t *testing.T) {
 }
 
 // A grant still counts if it arrives in the donor's oplog before the reply to the request.
-func TestGiftsThatComeByTheLog(t *testing.T) {
+func TestGrantArrivesBeforeReply(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, second := newPair(t)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -146,7 +146,7 @@ func TestGiftsThatComeByTheLog(t *testing.T) {
 			a = a.Next().Next()
 			time.Sleep(time.Second)
 		}
-		for i := range 8 { // each host that is asked gives, so that one is enough
+		for i := range 8 { // every request is granted, so one is enough
 			before := second.owns(t)
 			got, err := second.askOne(t.Context(), second.mesh.State().Founding.Founder, want{subnet: pfx("10.33.0.0/16")})
 			if err != nil || got == slices.Equal(second.owns(t), before) {
@@ -166,8 +166,8 @@ func (sp *testSpace) owns(t *testing.T) []netip.Prefix {
 	return ring.Owned(ipam.Owner(sp.o.ID))
 }
 
-// While others here ask, a claim waits for its turn, and is refused only when the owner was asked.
-func TestClaimsWaitForTheirTurn(t *testing.T) {
+// A claim queues behind other requests, and fails only after the owner has been asked.
+func TestClaimQueuesBehindRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := joined(t)
 		sp.share(peer.ID{9})
@@ -194,9 +194,8 @@ func TestClaimsWaitForTheirTurn(t *testing.T) {
 	})
 }
 
-// An owner that gives and gives, and nothing comes of it, keeps nobody busy, and nobody waits for
-// it without end.
-func TestGiftsOfNoUse(t *testing.T) {
+// An owner that keeps granting unusable space can neither keep this host busy nor make it wait forever.
+func TestUselessGrantsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := joined(t)
 		sp.share(peer.ID{9})
@@ -229,8 +228,8 @@ func TestGiftsOfNoUse(t *testing.T) {
 	})
 }
 
-// Whoever ends a claim that asks the owner is told why it ended.
-func TestClaimEndsWithItsCause(t *testing.T) {
+// A claim that is canceled while it asks the owner returns the cause.
+func TestCanceledClaimReturnsCause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := joined(t)
 		sp.share(peer.ID{9})
@@ -252,8 +251,8 @@ func TestClaimEndsWithItsCause(t *testing.T) {
 	})
 }
 
-// Patience with an owner begins when there is one to ask.
-func TestPatienceBeginsWithTheOwner(t *testing.T) {
+// The timeout for an unreachable owner starts once the owner is known.
+func TestOwnerTimeoutStartsWithKnownOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := joined(t)
 		sp.share(peer.ID{9})
@@ -273,12 +272,11 @@ func TestPatienceBeginsWithTheOwner(t *testing.T) {
 	})
 }
 
-// Addresses that were claimed are no part of the ring: a host whose first address is such a one
-// gets its part all the same.
-func TestClaimBeforeThePart(t *testing.T) {
+// Static IPs do not count as a first grant, so a host that starts with one still gets its grant.
+func TestClaimBeforeFirstGrant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, second := newPair(t)
-		for _, addr := range []string{"10.32.0.8/12", "10.32.0.9/12"} { // neighbours
+		for _, addr := range []string{"10.32.0.8/12", "10.32.0.9/12"} { // adjacent
 			if err := claim(t.Context(), second, addr); err != nil {
 				t.Fatal(api.Describe(err))
 			}
@@ -292,7 +290,7 @@ func TestClaimBeforeThePart(t *testing.T) {
 	})
 }
 
-// keeps gives all of the range to others but for one part of it, which first keeps.
+// keeps grants away the whole range except for one prefix, which first keeps.
 func keeps(t *testing.T, first *testSpace, part netip.Prefix) {
 	t.Helper()
 	for p := wholeRange; p.Bits() < part.Bits(); {
@@ -308,8 +306,7 @@ func keeps(t *testing.T, first *testSpace, part netip.Prefix) {
 	first.look()
 }
 
-// gather lets hosts ask for space for a while, and returns how many entries about the ring that
-// made.
+// gather lets hosts request space for a while, and returns the number of IPAM entries that this wrote.
 func gather(t *testing.T, d time.Duration, rs ...*testSpace) (said int) {
 	t.Helper()
 	for _, sp := range rs {
@@ -328,12 +325,11 @@ func gather(t *testing.T, d time.Duration, rs ...*testSpace) (said int) {
 	return said
 }
 
-// Two hosts without space but for one address that no container which waits can have do not pass it
-// to each other.
-func TestTheLastAddressStays(t *testing.T) {
+// Two hosts whose only address is useless to the waiting containers do not pass it back and forth.
+func TestUnusableLastAddressDoesNotMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
-		keeps(t, first, pfx("10.45.0.0/32")) // nobody can have the first of 10.45.0.0/24
+		keeps(t, first, pfx("10.45.0.0/32")) // the network address of 10.45.0.0/24
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		for _, x := range []*testSpace{first, second} {
@@ -347,8 +343,8 @@ func TestTheLastAddressStays(t *testing.T) {
 	})
 }
 
-// Nor do two hosts whose addresses are all in use but for one.
-func TestFullHostsKeepWhatIsFree(t *testing.T) {
+// Two hosts with a single free address between them do not pass it back and forth.
+func TestLastFreeAddressDoesNotMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
 		keeps(t, first, pfx("10.45.0.16/28"))
@@ -379,8 +375,7 @@ func TestFullHostsKeepWhatIsFree(t *testing.T) {
 	})
 }
 
-// While containers wait for what nobody has, and all hosts are asked for it again and again, a
-// claim has its turn.
+// A claim gets its turn while containers repeatedly request space in an exhausted subnet.
 func TestClaimsAreNotStarved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := joined(t)
@@ -407,11 +402,11 @@ func TestClaimsAreNotStarved(t *testing.T) {
 			t.Errorf("after %v: %v", time.Since(start), err)
 		}
 		cancel()
-		time.Sleep(time.Second) // the call that is under way
+		time.Sleep(time.Second) // the call in progress
 	})
 }
 
-// Nor while more wait than are asked in ten seconds, of hosts that answer slowly.
+// A claim gets its turn even if slow donors make the queue longer than ten seconds.
 func TestClaimsWaitBehindSlowHosts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := joined(t)
@@ -435,12 +430,12 @@ func TestClaimsWaitBehindSlowHosts(t *testing.T) {
 			t.Errorf("after %v: %v", time.Since(start), err)
 		}
 		cancel()
-		time.Sleep(time.Minute) // the calls that are under way
+		time.Sleep(time.Minute) // the calls in progress
 	})
 }
 
-// A host that owns what it may not use, since it was taken over, asks all for a part.
-func TestDonorsOfWhoWasTakenOver(t *testing.T) {
+// A host whose space is unusable after a takeover requests a first grant from every owner.
+func TestDonorsAfterBeingTakenOver(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	sp.seed(t)
@@ -467,9 +462,8 @@ func TestDonorsOfWhoWasTakenOver(t *testing.T) {
 	}
 }
 
-// A turn that comes late leaves the owner time to answer; and whom the address belongs to meanwhile
-// is asked, too.
-func TestClaimsOfWhatChangesHands(t *testing.T) {
+// A request that was queued for long still gives the owner its full timeout, and follows the address to a new owner.
+func TestClaimFollowsNewOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := joined(t)
 		sp.share(peer.ID{9})
@@ -499,8 +493,8 @@ func TestClaimsOfWhatChangesHands(t *testing.T) {
 	})
 }
 
-// What an evicted host is given after its space was taken over comes back.
-func TestGiftsToAnEvictedHostComeBack(t *testing.T) {
+// Space granted to an evicted host after its takeover is reclaimed.
+func TestGrantsToEvictedHostAreReclaimed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
 		passes := func() {
@@ -535,7 +529,7 @@ func TestGiftsToAnEvictedHostComeBack(t *testing.T) {
 		if done, err := removed(); !done || err != nil || owned() != 0 {
 			t.Fatal("taken over:", done, err, owned())
 		}
-		give1(t, first, second, "10.32.0.77") // as a host does that does not know of the eviction
+		give1(t, first, second, "10.32.0.77") // as a host would that has not learned of the eviction
 		time.Sleep(takeoverTimeout)
 		passes()
 		if owned() != 0 {

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// A voter does not have decided what would hand a mesh to hosts that nobody knows.
-func TestElectorsAgreeToHostsTheyKnow(t *testing.T) {
+// A voter rejects proposals that would hand the mesh to unknown hosts.
+func TestVotersRejectUnknownHosts(t *testing.T) {
 	a, b, c, d := host(1), host(2), host(3), host(4)
 	facts := []Fact{{By: a, Kind: FactInit, First: 3}, {By: b, Kind: FactStand, Count: 1}}
 	l := NewLedger(a, a, pfx("10.0.0.0/24"), facts)
@@ -34,8 +34,8 @@ func TestElectorsAgreeToHostsTheyKnow(t *testing.T) {
 	}
 }
 
-// Space with the highest version could never be given or taken over again.
-func TestVersionsHaveABound(t *testing.T) {
+// Space with the highest version could never be granted or taken over again.
+func TestGrantVersionsAreBounded(t *testing.T) {
 	a, b := host(1), host(2)
 	seed, half := Fact{By: a, Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), a)}, pfx("10.0.0.128/25")
 	for _, tc := range []struct {
@@ -60,8 +60,8 @@ func TestVersionsHaveABound(t *testing.T) {
 	}
 }
 
-// A host that is launched anew as observer takes part in no decision any more ("weft help launch").
-func TestObserverThatStood(t *testing.T) {
+// A host that is relaunched as an observer stops voting.
+func TestVoterRelaunchedAsObserver(t *testing.T) {
 	a, b := host(1), host(2)
 	whole := pfx("10.0.0.0/24")
 	g := Grant{Prefix: pfx("10.0.0.128/25"), From: a, To: b, Version: 2}

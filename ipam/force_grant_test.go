@@ -5,12 +5,12 @@ import (
 	"testing"
 )
 
-// B was reset: it has handed its space to A, which has not written yet that it takes it. F forces B
-// at that moment, everybody reachable. A hears of the force only after it has accepted.
-func TestForceLeavesGiftsToTheLiving(t *testing.T) {
+// B was reset and has handed its space to A, which has not accepted it yet. At that moment F takes over from B by
+// force, with all hosts reachable. A learns of the takeover only after it has accepted.
+func TestForcePreservesAcceptedGrants(t *testing.T) {
 	for _, c := range []struct {
 		name    string
-		accepts bool // A does before it hears of the force
+		accepts bool // A accepts before it learns of the takeover
 		dead    bool // B is dead instead of departed
 		want    string
 	}{
@@ -49,15 +49,15 @@ func TestForceLeavesGiftsToTheLiving(t *testing.T) {
 	}
 }
 
-// F has forced D and died before it could carry that out; A heard of it, E did not. A takes F over
-// by a decision, and with it what F was to take of D. E says that it knows of the decision; what D
-// has given it it may still accept, since it knows of no takeover of D.
-func TestNestedForceIsHeardByAll(t *testing.T) {
+// F takes over from D by force, and dies before completing that; A learns of it, but E does not. A then takes over
+// from F by a decision, which includes what F was due from D. E confirms the decision, but may still accept D's grant,
+// because it knows of no takeover of D.
+func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
 	w.talk()
-	// D (4) gives to E (5), which hears of it late; D and then C (3), which forces D, die.
+	// D (4) grants space to E (5), which learns of it late. D dies, and then C (3), which forced D's takeover.
 	g := w.give(host(4), host(5), "10.0.0.64/27")
 	gift := w.facts[len(w.facts)-1]
 	w.dead[host(4)], w.dead[host(3)] = true, true
@@ -74,7 +74,7 @@ func TestNestedForceIsHeardByAll(t *testing.T) {
 	for range 30 {
 		if len(w.ledger(host(1)).Takeovers()) > 0 {
 			if !slices.ContainsFunc(w.facts, func(f Fact) bool { return f.Kind == FactForce }) {
-				w.facts = append(w.facts, force) // A and B hear of it
+				w.facts = append(w.facts, force) // A and B learn of it
 			}
 		}
 		for _, h := range []Owner{host(1), host(2), host(5)} {
@@ -85,7 +85,7 @@ func TestNestedForceIsHeardByAll(t *testing.T) {
 			w.facts = append(w.facts, l.Next(w.env(h))...)
 		}
 	}
-	// Then D's log comes, before C's, and before what A says last.
+	// Then D's oplog arrives, before C's and before A's last facts.
 	var known []Fact
 	for _, f := range w.facts {
 		if f.Kind != FactForce && !(f.By == host(1) && (f.Kind == FactTook || f.Kind == FactAccept)) {
@@ -112,10 +112,10 @@ func TestNestedForceIsHeardByAll(t *testing.T) {
 	w.want("healed", w.usable(host(1), host(2), host(5)), "A[10.0.0.0/27 10.0.0.96/27 10.0.0.192/26] B[10.0.0.128/26] E[10.0.0.32/27 10.0.0.64/27] ")
 }
 
-// C is cut off and forces B, then D, and dies before it has completed the latter. A and B
-// meanwhile decide that C is A's, in the instance that C has closed by force. What is D's must be
-// somebody's in the end.
-func TestForceBehindItsTakersTakeover(t *testing.T) {
+// C is partitioned, takes over from B and then D by force, and dies before completing the second takeover. Meanwhile A
+// and B decide that A takes over from C, in the instance that C closed by force. D's space must get an owner in the
+// end.
+func TestForceByHostThatIsTakenOver(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.talk()
@@ -132,7 +132,7 @@ func TestForceBehindItsTakersTakeover(t *testing.T) {
 		w.talk()
 		w.facts = append(w.facts, w.ledger(host(3)).Force(host(4)))
 	})
-	w.dead[host(3)], w.dead[host(4)], w.dead[host(5)] = true, true, true // for good
+	w.dead[host(3)], w.dead[host(4)], w.dead[host(5)] = true, true, true // permanently
 	w.talk()
 	for range 3 {
 		for _, d := range []int{3, 4, 5} {

@@ -10,8 +10,8 @@ import (
 	"weft/peer"
 )
 
-// A host that others hear and this one does not is asked for nothing, and nobody is told to remove it.
-func TestSilentHost(t *testing.T) {
+// A host that only this one cannot reach gets no requests, and no hint advises removing it.
+func TestUnresponsiveHostGetsNoRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
 		refusal := func() (asked bool, text string) {

@@ -6,7 +6,7 @@ import (
 	"weft/mesh"
 )
 
-func TestOnlySelf(t *testing.T) {
+func TestSoleMember(t *testing.T) {
 	self, other := mesh.Target{State: "self"}, mesh.Target{State: "retrying"}
 	for _, tc := range []struct {
 		given []string
@@ -14,7 +14,7 @@ func TestOnlySelf(t *testing.T) {
 		want  bool
 	}{
 		{nil, nil, true},
-		{[]string{"host1"}, nil, false}, // it was forgotten since, and may know better
+		{[]string{"host1"}, nil, false}, // a forgotten target may have newer state
 		{[]string{"host1"}, []mesh.Target{self}, true},
 		{[]string{"host1", "host2"}, []mesh.Target{self, other}, false},
 	} {

@@ -16,8 +16,8 @@ import (
 	"weft/peer"
 )
 
-// heirs5 is what host 1 knows of a mesh of five: the bootstrap host, 1, has given a part to each. Host 5
-// is dead, and taken over by host 2 by decision; host 4 is unreachable, and has not heard of it.
+// heirs5 returns host 1's view of a mesh of five, in which host 1 has granted space to each. Host 5 is dead, and its
+// takeover by host 2 is decided. Host 4 is unreachable and has not confirmed it.
 func heirs5(t *testing.T, more ...ipam.Fact) (*testSpace, *ringView) {
 	t.Helper()
 	whole := pfx("10.0.0.0/24")
@@ -57,7 +57,7 @@ func seen(h byte, ids ...uint32) (fs []ipam.Fact) {
 	return fs
 }
 
-func TestWhatATakeoverWaitsFor(t *testing.T) {
+func TestPendingTakeoverExplanation(t *testing.T) {
 	all := slices.Concat(seen(1, 5), seen(2, 5), seen(3, 5))
 	forced := ipam.Fact{By: ipam.Owner{6}, Kind: ipam.FactForce, Vote: ipam.Vote{Instance: 1, Value: ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{{5}, {6}}}}}
 	for name, c := range map[string]struct {
@@ -102,9 +102,8 @@ func TestWhatATakeoverWaitsFor(t *testing.T) {
 	}
 }
 
-// A host that is to take over from another, and can not yet, is not reset; its log is kept if it is
-// all the same.
-func TestHeirsStay(t *testing.T) {
+// A host with a pending takeover refuses a reset. If it is reset anyway, its oplog is kept.
+func TestPendingTakeoverBlocksReset(t *testing.T) {
 	sp, b := heirs5(t)
 	if err := sp.checkTakeoversLocked(); err != nil {
 		t.Errorf("a host that is to take nothing: %v", err)
@@ -141,9 +140,8 @@ func TestHeirsStay(t *testing.T) {
 	}
 }
 
-// What a look at the hosts has found does not change with the next look: it is used without the
-// lock.
-func TestEnvIsOfOneMoment(t *testing.T) {
+// An Env is a snapshot, because it is used without the lock.
+func TestEnvIsSnapshot(t *testing.T) {
 	sp, b := heirs5(t)
 	e := sp.env(b)
 	sp.presence.last = map[peer.ID]time.Time{{5}: time.Now()}
@@ -152,8 +150,8 @@ func TestEnvIsOfOneMoment(t *testing.T) {
 	}
 }
 
-// Whoever asks between a takeover's decision and its execution waits for that, and not for ever.
-func TestCarriedOutSoon(t *testing.T) {
+// A caller that arrives between a takeover's decision and its completion waits, with a timeout.
+func TestWaitForDecidedTakeover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp, pending := heirs5(t, seen(1, 5)...)
 		_, done := heirs5(t, append(seen(1, 5), ipam.Fact{By: ipam.Owner{2}, Kind: ipam.FactTook, Count: 3})...)
@@ -181,9 +179,9 @@ func TestCarriedOutSoon(t *testing.T) {
 	})
 }
 
-// A host was taken over before, by one that has left since, and came back; why the second takeover
-// waits has nothing to do with that.
-func TestWhyTheSecondTakeoverWaits(t *testing.T) {
+// A host has returned after a takeover by a host that has since left. That does not affect the explanation of why its
+// second takeover waits.
+func TestSecondTakeoverExplanation(t *testing.T) {
 	o := func(i byte) ipam.Owner { return ipam.Owner{i} }
 	v := ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{o(5), o(1)}}
 	ballot := ipam.Ballot{Round: 1, By: o(1)}
@@ -204,9 +202,9 @@ func TestWhyTheSecondTakeoverWaits(t *testing.T) {
 	}
 }
 
-// Enough of those that decide are reachable, but not all of them have missed the host for long
-// enough: that is a matter of a minute, not of force.
-func TestWhyAMajorityInReachIsNotEnough(t *testing.T) {
+// If a quorum is reachable but has not missed the host for long enough, the hint is to wait a minute, not to use
+// --force.
+func TestReachableQuorumHintsToWait(t *testing.T) {
 	sp, b := heirs5(t)
 	h, _ := b.State.Host(peer.ID{3})
 	err := (&removal{Space: sp.Space, host: h, shown: "host3"}).whyNot(b)
@@ -214,15 +212,15 @@ func TestWhyAMajorityInReachIsNotEnough(t *testing.T) {
 	if !errors.As(err, &e) || !strings.Contains(e.Msg, "1 of the 1 voters must consider host3 dead; enough are reachable") || strings.Contains(e.Tip, "force") || !strings.Contains(e.Tip, "try again in a minute") {
 		t.Errorf("%v", err)
 	}
-	b.State.Hosts[0].Liveness, b.State.Hosts[0].Self = mesh.Failed, false // the only one that decides
+	b.State.Hosts[0].Liveness, b.State.Hosts[0].Self = mesh.Failed, false // the only voter
 	if err := (&removal{Space: sp.Space, host: h, shown: "host3"}).whyNot(b); !errors.As(err, &e) || !strings.Contains(e.Msg, "1 of 1 are needed, and 0 are reachable (unreachable: ") || !strings.Contains(e.Tip, "--force") {
 		t.Errorf("%v", err)
 	}
 }
 
-// Who is to take what its takeover by force has left over is not reset before it has; without it,
-// that is nobody's, and said.
-func TestLeftOver(t *testing.T) {
+// A host refuses a reset until it has reclaimed the ranges that its forced takeover orphaned. If it is unreachable,
+// status reports them.
+func TestOrphanedRanges(t *testing.T) {
 	sp, b := heirs5(t)
 	o, whole := func(i byte) ipam.Owner { return ipam.Owner{i} }, pfx("10.0.0.0/24")
 	facts := []ipam.Fact{{By: o(1), Kind: ipam.FactGrant, Grant: ipam.Seed(whole, o(1))}}

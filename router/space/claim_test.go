@@ -67,7 +67,7 @@ func TestClaimWaits(t *testing.T) {
 	})
 }
 
-// A free address that another host owns is asked of that host, by its name.
+// A free address that another host owns is requested from that host explicitly.
 func TestClaimAsksTheOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := joined(t)
@@ -143,8 +143,8 @@ func TestClaimAsksTheOwner(t *testing.T) {
 	})
 }
 
-// A reset ends what waits, also on a host that has never joined.
-func TestResetEndsTheWait(t *testing.T) {
+// A reset cancels waiting calls, even on a host that has never joined.
+func TestResetCancelsWaitingCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sp := newcomer(t)
 		for _, arg := range []ipam.AddrArg{{Kind: ipam.ArgDefault}, {Kind: ipam.ArgIP, Prefix: pfx("10.32.0.9/12")}} {
