@@ -133,10 +133,12 @@ func TestFailoverAfterUpgrade(t *testing.T) {
 	var addrs []string
 	for _, h := range hs {
 		reservesAddresses(t, h, subnet, 30)
-		for line := range strings.Lines(do(t, h, "ps")) {
-			fields := strings.Fields(line)
-			addrs = append(addrs, fields[len(fields)-1])
+		out, stderr, err := h.Run("sh", "-ec", fmt.Sprintf(
+			"for i in $(seq 0 29); do busybox wget -q -O - http://127.0.0.1:6784/ip/%v-$i; echo; done", subnet.Addr()))
+		if err != nil {
+			t.Fatalf("%s: %v\n%s", h.Name(), err, stderr)
 		}
+		addrs = append(addrs, strings.Fields(out)...)
 	}
 	if slices.Sort(addrs); len(slices.Compact(addrs)) != 90 {
 		t.Errorf("the three hosts do not have 90 distinct addresses: %v", addrs)
