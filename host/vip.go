@@ -85,7 +85,7 @@ func (c *Config) serviceTable() table {
 	// probability, and rule n cannot miss.
 	var pick []rule
 	for n := uint32(MaxBackends); n > 0; n-- {
-		pick = append(pick, newRule("", toRandomBackend(n)))
+		pick = append(pick, newRule("", randomBackend(n), toBackend))
 	}
 	t := c.serviceSets(c.balancing.services)
 	if c.balancing.usesAffinity() {
@@ -141,15 +141,19 @@ func backendMap(services []Service) set {
 	return backends
 }
 
-// toRandomBackend applies DNAT to the backend with a random index below n, if the destination has one.
-func toRandomBackend(n uint32) match {
+// randomBackend loads the backend with a random index below n into reg1. It matches if the destination has one.
+func randomBackend(n uint32) match {
 	return match{[]string{"ip"}, []expr.Any{
 		network(daddr, 4, reg1),
 		&expr.Numgen{Register: afterWord, Modulus: n, Type: unix.NFT_NG_RANDOM},
 		&expr.Lookup{SourceRegister: reg1, DestRegister: reg1, IsDestRegSet: true, SetName: mapBackends},
-		&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: reg1},
 	}}
 }
+
+// toBackend applies DNAT to the address in reg1.
+var toBackend = match{nil, []expr.Any{
+	&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: reg1},
+}}
 
 // localReplicas returns the replicas on this host, possibly with duplicates.
 func (c *Config) localReplicas() (out []netip.Addr) {

@@ -48,21 +48,23 @@ func pinChain() chain {
 		network(saddr, 4, reg1),
 		network(daddr, 4, afterWord),
 		&expr.Lookup{SourceRegister: reg1, DestRegister: reg1, IsDestRegSet: true, SetName: mapPins},
-		&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: reg1},
-	}})
+	}}, toBackend)
 	rules := []rule{toPinned}
+	// The backend passes through the packet's priority, which forwarding overwrites anyway, because nft 1.0.6 crashes
+	// when it lists a rule that stores the result of a lookup directly.
+	setPriority := &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: reg1, SourceRegister: true}
 	// As in the chain pick. Only the first addition has an effect, so concurrent first connections agree.
 	for n := uint32(MaxBackends); n > 0; n-- {
-		rules = append(rules, newRule("", match{[]string{"ip"}, []expr.Any{
+		rules = append(rules, newRule("", randomBackend(n), match{nil, []expr.Any{
+			setPriority,
 			network(saddr, 4, reg1),
 			network(daddr, 4, afterWord),
-			network(daddr, 4, reg2),
-			&expr.Numgen{Register: unix.NFT_REG32_05, Modulus: n, Type: unix.NFT_NG_RANDOM},
-			&expr.Lookup{SourceRegister: reg2, DestRegister: reg2, IsDestRegSet: true, SetName: mapBackends},
+			meta(expr.MetaKeyPRIORITY, reg2),
 			&expr.Dynset{SrcRegKey: reg1, SrcRegData: reg2, SetName: mapPins, Operation: unix.NFT_DYNSET_OP_ADD},
 		}}))
 	}
-	return chain{name: "pin", rules: append(rules, toPinned)}
+	resetPriority := match{nil, []expr.Any{&expr.Immediate{Register: reg1, Data: make([]byte, 4)}, setPriority}}
+	return chain{name: "pin", rules: append(rules, newRule("", resetPriority), toPinned)}
 }
 
 // prunePins removes the pins whose backend is no longer healthy or whose client is gone. It reports whether that took
