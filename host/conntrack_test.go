@@ -4,6 +4,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"testing"
 	"time"
 
@@ -45,9 +46,9 @@ func deliver(from, to net.Conn, wait time.Duration) error {
 }
 
 // halfClosedTimeout waits until conntrack has one half-closed connection, and returns its timeout.
-func (h *testHost) halfClosedTimeout() (timeout time.Duration) {
+func (s *space) halfClosedTimeout() (timeout time.Duration) {
 	for end := time.Now().Add(patience); timeout == 0 && time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-		h.in(func() {
+		s.in(func() {
 			flows, _ := netlink.ConntrackTableList(netlink.ConntrackTable, unix.AF_INET)
 			for _, f := range flows {
 				if tcp, ok := f.ProtoInfo.(*netlink.ProtoInfoTCP); ok && tcp.State == nl.TCP_CONNTRACK_CLOSE_WAIT {
@@ -81,6 +82,22 @@ func TestHalfClosedConnectionsDoNotExpire(t *testing.T) {
 				t.Errorf("the timeout of the host's other connections is now %s", got)
 			}
 		})
+	}
+}
+
+func TestHalfClosedConnectionsOfExposedHostDoNotExpire(t *testing.T) {
+	h := newTestHost(t)
+	h.set()
+	server := h.container("server", "10.32.0.2/16")
+	file, err := os.Open(h.expose(false, "10.32.0.1/16").Path())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer file.Close()
+	dialled, _ := tcpPair(t, h.space, server, "10.32.0.2")
+	dialled.CloseWrite()
+	if got := (&space{t, file}).halfClosedTimeout(); got < idleTimeout/2 {
+		t.Errorf("the connection expires in %v", got)
 	}
 }
 

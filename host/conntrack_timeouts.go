@@ -2,6 +2,7 @@ package host
 
 import (
 	"errors"
+	"strconv"
 	"sync"
 	"time"
 
@@ -59,4 +60,18 @@ func (h *Host) setTimeouts(c Config) error {
 		return nil
 	}
 	return err
+}
+
+// relaxConntrack keeps conntrack from ending half-closed connections, or those with a segment outside the window, in
+// the calling thread's network namespace. That must be one of weft's own.
+func relaxConntrack() error {
+	dirs := sysctls{}
+	defer dirs.close()
+	dir, err := dirs.dir("netfilter")
+	if err != nil {
+		return err
+	}
+	return errors.Join(
+		setSysctl(dir, "nf_conntrack_tcp_timeout_close_wait", strconv.Itoa(int(idleTimeout/time.Second))),
+		setSysctl(dir, "nf_conntrack_tcp_be_liberal", "1"))
 }

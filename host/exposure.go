@@ -80,6 +80,9 @@ func (h *Host) Expose(n *Namespace, e Exposure, mtu int) error {
 	if err == nil {
 		err = e.writeRules(s)
 	}
+	if err == nil { // the rules have loaded conntrack
+		err = s.run(relaxConntrack)
+	}
 	if err != nil {
 		return fmt.Errorf("connect the host to the mesh: %w", err)
 	}
