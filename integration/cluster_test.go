@@ -29,7 +29,8 @@ type cluster struct {
 }
 
 // newCluster starts two nodes with kube-proxy in the given mode, and loads the images weft:latest and tools:1.
-func newCluster(t *testing.T, proxyMode string) *cluster {
+// If misconfigured is set, the second node lacks portmap, and its kube-proxy has the wrong pod range.
+func newCluster(t *testing.T, proxyMode string, misconfigured bool) *cluster {
 	t.Helper()
 	netlab.Require(t, "root", "docker", "go", "openssl", "iptables", "nft", "dig", "/usr/bin/containerd")
 	c := &cluster{bin: condaBin(t, "kubernetes")}
@@ -51,12 +52,17 @@ func newCluster(t *testing.T, proxyMode string) *cluster {
 	}
 	c.await(t, "get", "--raw", "/readyz")
 	c.startControllers(t)
-	for _, h := range c.nodes {
+	for i, h := range c.nodes {
+		podRange := "10.32.0.0/12"
+		if i == 1 && misconfigured {
+			podRange = "10.42.0.0/16"
+			c.script(t, h, "rm "+otherCNIDir+"/bin/portmap")
+		}
 		c.startKubelet(t, h)
 		c.await(t, "get", "node", h.Name())
 		// The size of the conntrack table is shared with the machine: 0 leaves it alone.
 		c.start(t, h, "kube-proxy", "--kubeconfig", c.dir+"/kubeconfig", "--proxy-mode", proxyMode,
-			"--cluster-cidr", "10.32.0.0/12", "--conntrack-max-per-core", "0", "--oom-score-adj", "0")
+			"--cluster-cidr", podRange, "--conntrack-max-per-core", "0", "--oom-score-adj", "0")
 	}
 	return c
 }
@@ -197,20 +203,28 @@ func (c *cluster) isolate(t *testing.T, h *netlab.Host) {
 	}
 }
 
-// startRuntime prepares a node as kubeadm expects it, and starts containerd.
+// otherCNIDir holds the CNI directories of the second node, which weft's manifest does not mount.
+const otherCNIDir = "/var/lib/containerd/cni"
+
+// startRuntime prepares a node as kubeadm expects it, and starts containerd. As in k3s, the plugins are absolute links.
 func (c *cluster) startRuntime(t *testing.T, h *netlab.Host) {
 	t.Helper()
+	bin, conf := "/opt/cni/bin", "/etc/cni/net.d"
+	if h != c.nodes[0] {
+		bin, conf = otherCNIDir+"/bin", otherCNIDir+"/net.d"
+	}
 	c.script(t, h, fmt.Sprintf(`ip route add default via %v
 		sysctl -w net.ipv4.ip_forward=1 net.bridge.bridge-nf-call-iptables=1
-		mkdir -p /opt/cni/bin
-		cp %[2]s/../lib/cni/loopback %[2]s/../lib/cni/portmap /opt/cni/bin`, c.outside.Addr(), c.bin))
-	c.start(t, h, "containerd", "--config", c.write(t, "containerd.toml", `version = 2
+		mkdir -p /opt/plugins %[3]s
+		cp %[2]s/../lib/cni/loopback %[2]s/../lib/cni/portmap /opt/plugins
+		ln -s /opt/plugins/* %[3]s`, c.outside.Addr(), c.bin, bin))
+	c.start(t, h, "containerd", "--config", c.write(t, h.Name()+"/containerd.toml", `version = 2
 [plugins."io.containerd.grpc.v1.cri"]
   sandbox_image = "docker.io/library/tools:1"
   restrict_oom_score_adj = true # lab hosts may lack CAP_SYS_RESOURCE
 [plugins."io.containerd.grpc.v1.cri".cni]
-  bin_dir = "/opt/cni/bin"
-  conf_dir = "/etc/cni/net.d"
+  bin_dir = "`+bin+`"
+  conf_dir = "`+conf+`"
 `))
 	eventually(t, clusterWait, h.Name()+" loads the images", func() error {
 		_, _, err := h.Run("/usr/bin/ctr", "-n", "k8s.io", "images", "import", c.dir+"/images.tar")
@@ -291,6 +305,11 @@ type pod struct {
 // pod waits until a pod in the default namespace is ready.
 func (c *cluster) pod(t *testing.T, name string) pod {
 	t.Helper()
+	return c.podIn(t, "default", name)
+}
+
+func (c *cluster) podIn(t *testing.T, namespace, name string) pod {
+	t.Helper()
 	var object struct {
 		Spec   struct{ NodeName string }
 		Status struct {
@@ -298,7 +317,7 @@ func (c *cluster) pod(t *testing.T, name string) pod {
 			ContainerStatuses []struct{ ContainerID string }
 		}
 	}
-	out := c.await(t, "wait", "--for", "condition=Ready", "pod", name, "-o", "json")
+	out := c.await(t, "-n", namespace, "wait", "--for", "condition=Ready", "pod", name, "-o", "json")
 	if err := json.Unmarshal([]byte(out), &object); err != nil {
 		t.Fatal(err)
 	}

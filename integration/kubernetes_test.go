@@ -15,17 +15,38 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestKubernetes installs weft from its manifest, tries every path to and from pods, and restarts weft in three ways.
+// TestKubernetes installs weft from its manifest, tries every path to and from pods and a table of network policies,
+// and restarts weft in three ways.
 func TestKubernetes(t *testing.T) {
-	c := newCluster(t, "iptables")
+	c := newCluster(t, "iptables", false)
 	c.installWeft(t)
 	w := c.deploy(t)
 	w.checkPaths(t)
 	t.Run("names", w.checkNames)
+	policies := w.newPolicyLab(t)
+	t.Run("network policies", policies.checkPolicies)
 	t.Run("router crash", w.checkCrash)
 	t.Run("token stays secret", w.checkSecrecy)
 	t.Run("rollout", w.checkRollout)
 	t.Run("restart without the API server", w.checkRestartAlone)
+	t.Run("policies without the API server", policies.checkPoliciesHold)
+	if events := w.await(t, "-n", "weft-system", "get", "events"); regexp.MustCompile(
+		"CNIProblem|SourceHidden|RangeOverlap|PolicyNotEnforced").MatchString(events) {
+		t.Errorf("false alarms:\n%s", events)
+	}
+}
+
+// awaitEvent waits for an Event, and checks that `weft doctor` on a node reports the same problem.
+func (c *cluster) awaitEvent(t *testing.T, h *netlab.Host, reason, text string) {
+	t.Helper()
+	eventually(t, clusterWait, "the Event "+reason, func() error {
+		out, err := c.kubectl("-n", "weft-system", "get", "events", "--field-selector", "reason="+reason)
+		if !strings.Contains(out, text) {
+			return errors.Join(err, errors.New(out))
+		}
+		return nil
+	})
+	answers(t, h, regexp.QuoteMeta(text), weft, "doctor", "--json")
 }
 
 func requireLongKubernetes(t *testing.T) {
@@ -39,11 +60,28 @@ func requireLongKubernetes(t *testing.T) {
 // leaves no quorum.
 func TestKubernetesNftables(t *testing.T) {
 	requireLongKubernetes(t)
-	c := newCluster(t, "nftables")
+	c := newCluster(t, "nftables", false)
 	c.installWeft(t)
 	w := c.deploy(t)
 	w.checkPaths(t)
 	t.Run("names", w.checkNames)
+
+	policies := w.newPolicyLab(t)
+	t.Run("policies and Services", policies.checkServices)
+	policies.setPolicies(t, "x: "+selectAll)
+	policies.checkMatrix(t, "- * x? *")
+	for _, setting := range []string{"WEFT_NETWORK_POLICY=off", "WEFT_NETWORK_POLICY-"} {
+		// Without the annotation and the compiled policies, the cluster is like one that was upgraded.
+		c.await(t, "-n", "weft-system", "annotate", "configmap", "weft-nodes", "weft/network-policy-")
+		c.await(t, "-n", "weft-system", "set", "env", "daemonset/weft", setting)
+		c.await(t, "-n", "weft-system", "rollout", "status", "--timeout", "30s", "daemonset/weft")
+		for _, h := range c.nodes {
+			answers(t, h, "^0$", "sh", "-c", "nft list tables | grep -c weft-policy")
+		}
+	}
+	c.awaitEvent(t, c.nodes[0], "PolicyNotEnforced", "WEFT_NETWORK_POLICY=enforce")
+	answers(t, w.client, "^from ", httpGet(w.far.ip+"/cgi-bin/client")...)
+	policies.checkMatrix(t, "")
 
 	id := c.deleteNode(t, 2)
 	eventually(t, 2*clusterWait, "an Event reports the deleted node", func() error {
@@ -58,11 +96,11 @@ func TestKubernetesNftables(t *testing.T) {
 	}
 }
 
-// TestKubernetesJoin adds a cluster to an existing mesh with an invitation, and has the mesh reclaim the addresses of
-// a deleted node.
+// TestKubernetesJoin adds a cluster to an existing mesh with an invitation, reports a misconfigured node, and has the
+// mesh reclaim that node's addresses when it is deleted.
 func TestKubernetesJoin(t *testing.T) {
 	requireLongKubernetes(t)
-	c := newCluster(t, "iptables")
+	c := newCluster(t, "iptables", true)
 	do(t, c.outside, "launch")
 	server := attachWorkload(t, c.outside, "server")
 	// The nodes share one use: whichever joins first replaces the invitation with a token.
@@ -74,6 +112,9 @@ func TestKubernetesJoin(t *testing.T) {
 	w := c.deploy(t)
 	answers(t, server, `^from `+server.addr+`$`, httpGet("far.default.weft.local/cgi-bin/client")...)
 	answers(t, w.far, `bytes from `+server.addr, "ping", "-c", "1", "-W", "3", "server.weft.local")
+
+	c.awaitEvent(t, c.nodes[1], "CNIProblem", "is not in "+otherCNIDir+"/bin")
+	c.awaitEvent(t, c.nodes[1], "SourceHidden", "--cluster-cidr 10.42.0.0/16 does not contain")
 
 	id := c.deleteNode(t, 3)
 	eventually(t, 2*clusterWait, "the deleted node leaves the roster", func() error {
