@@ -12,7 +12,7 @@ SEEDS ?= 1000
 BENCH_HOSTS ?= 3 10 25 50 200
 TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh
 
-.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-hosts bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data bench-cni bench-docker bench-access bench-reach bench-services freshness screenshot clean
+.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-hosts bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
@@ -126,6 +126,9 @@ bench-docker: deps-test build ## time from docker run to the first cross-host re
 
 bench-access: deps-test build ## compare connect time and throughput under one allowed pair and 10,000 (root, a minute)
 	WEFT_ACCESS_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestAccessBench$$' ./integration
+
+bench-policy: deps-test build ## measure 1,000 Kubernetes network policies over 5,000 pods: updates, memory and connect time (root, a minute)
+	WEFT_BENCH_POLICY=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestPolicyBench$$' ./integration
 
 bench-reach: deps-test build ## measure NAT traversal, connection setup time and relay throughput (root, minutes)
 	WEFT_REACH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 3 -timeout 1h -run '^(TestReach|TestRelayedTransfer)$$' ./integration | grep -vE '^ *(=== |--- PASS)'

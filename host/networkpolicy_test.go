@@ -55,7 +55,7 @@ func TestPolicyPaths(t *testing.T) {
 			nodePath{"a NodePort", l.outside, "192.0.2.1:30081", ""},
 			nodePath{"another node", l.two.space, "10.32.1.2:80", ""},
 			nodePath{"a health probe", l.one.space, "10.32.1.2:80", Gateway.String()},
-			nodePath{"the pod to itself through a Service", l.a, "10.96.0.1:80", Gateway.String()},
+			nodePath{"the pod to itself through a Service", l.a, "10.96.0.1:80", "10.32.1.1"},
 			nodePath{"replies to the pod", l.a, "10.32.1.3:80", "10.32.1.2"})
 		l.one.enforce(isolating("10.32.1.2", true, PolicyRule{Peers: "c"}))
 		checkNodePaths(t,
@@ -118,7 +118,7 @@ func randomPolicy(rng *rand.Rand, pods []netip.Addr) *Policy {
 		if rng.IntN(3) == 0 {
 			return ""
 		}
-		name, f := fmt.Sprint(egress, len(p.Filters)), PolicyFilter{Egress: egress}
+		name, f := fmt.Sprint(len(p.Filters)), PolicyFilter{Egress: egress}
 		for range rng.IntN(6) {
 			first := uint16(80 + rng.IntN(2))
 			f.Rules = append(f.Rules, PolicyRule{
@@ -213,18 +213,22 @@ func (h *testHost) arrives(at *net.IPConn, packet []byte, droppedBefore uint64) 
 
 func TestPolicyStopsBroadcast(t *testing.T) {
 	l := newNodeLab(t)
-	l.b.echo(9)
+	listen := func(s *space) (c net.PacketConn) {
+		var err error
+		if s.in(func() { c, err = net.ListenPacket("udp4", ":9") }); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { c.Close() })
+		return c
+	}
+	sender, receiver := listen(l.a), listen(l.b)
 	for _, to := range []string{"10.47.255.255:9", "224.0.0.1:9"} {
-		send := func(wait time.Duration) (err error) {
-			l.a.in(func() {
-				var c net.PacketConn
-				if c, err = net.ListenPacket("udp4", ":0"); err == nil {
-					defer c.Close()
-					c.SetDeadline(time.Now().Add(wait))
-					c.WriteTo([]byte("hello"), net.UDPAddrFromAddrPort(netip.MustParseAddrPort(to)))
-					_, _, err = c.ReadFrom(make([]byte, 10))
-				}
-			})
+		send := func(wait time.Duration) error {
+			if _, err := sender.WriteTo([]byte("hello"), net.UDPAddrFromAddrPort(netip.MustParseAddrPort(to))); err != nil {
+				t.Fatal(err)
+			}
+			receiver.SetDeadline(time.Now().Add(wait))
+			_, _, err := receiver.ReadFrom(make([]byte, 10))
 			return err
 		}
 		if l.one.enforce(isolating("10.32.1.9", true)); send(patience) != nil {

@@ -180,9 +180,9 @@ func (l *policyLab) probe(ctx context.Context, matrix uint16, from *policyEnd, t
 	})
 }
 
-// allowed evaluates an expectation: a list of "+ FROM TO PORT" and "- FROM TO PORT" with shell patterns, of which the
+// expects evaluates an expectation: a list of "+ FROM TO PORT" and "- FROM TO PORT" with shell patterns, of which the
 // last match decides. Everything else is allowed.
-func allowed(expectation, from, to, port string) bool {
+func expects(expectation, from, to, port string) bool {
 	verdict := true
 	for clause := range strings.SplitSeq(expectation, ",") {
 		sign, pattern, _ := strings.Cut(strings.TrimSpace(clause), " ")
@@ -211,7 +211,7 @@ func (l *policyLab) checkMatrix(t *testing.T, expectation string) {
 		for name, from := range l.ends {
 			for to := range l.ends {
 				for _, port := range policyPorts {
-					if name == to || allowed(expectation, name, to, port) != want {
+					if name == to || expects(expectation, name, to, port) != want {
 						continue
 					}
 					if f(from, to, port); l.arrived[from.ip+" "+to+" "+port] != want {
@@ -282,7 +282,7 @@ func (l *policyLab) setPolicies(t *testing.T, policies ...string) {
 	l.round++
 	marker := fmt.Sprint(20000 + l.round)
 	l.apply(t, "default", "marker", `podSelector: {matchExpressions: [{key: app, operator: In, values: [near, far]}]},
-  ingress: [{ports: [{protocol: TCP}, {protocol: UDP, port: `+marker+`}]}]`)
+  ingress: [{from: [{ipBlock: {cidr: 0.0.0.0/0}}]}, {ports: [{port: `+marker+`}]}]`)
 	for _, h := range l.nodes {
 		answers(t, h, "dport "+marker, "nft", "list", "table", "inet", "weft-policy")
 	}

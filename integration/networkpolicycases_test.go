@@ -10,7 +10,7 @@ const (
 
 type policyCase struct {
 	name        string
-	expectation string // see allowed
+	expectation string // see expects
 	policies    []string
 }
 

@@ -1,0 +1,156 @@
+package integration
+
+import (
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"runtime"
+	"slices"
+	"testing"
+	"time"
+
+	"weft/internal/kube/netpol"
+	"weft/internal/netlab"
+)
+
+// benchCluster returns a cluster with five pods per policy, in namespaces of 100 pods. Each policy isolates one
+// application in both directions. The node has 110 of the pods, and the first two have the given addresses.
+func benchCluster(t *testing.T, policies int, client, server string) netpol.Input {
+	in := netpol.Input{Node: "here", Local: map[string][]netip.Addr{}}
+	decode := func(into any, format string, args ...any) {
+		if err := json.Unmarshal(fmt.Appendf(nil, format, args...), into); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for i := range policies / 20 {
+		in.Namespaces = append(in.Namespaces, new(netpol.Namespace))
+		decode(in.Namespaces[i], `{"metadata":{"name":"ns%d","labels":{"team":"%d"}}}`, i, i%10)
+	}
+	for i := range policies {
+		in.Policies = append(in.Policies, new(netpol.Policy))
+		decode(in.Policies[i], `{"metadata":{"namespace":"ns%d","name":"p%d"},"spec":{"policyTypes":["Ingress","Egress"],
+			"podSelector":{"matchLabels":{"app":"%[2]d"}},
+			"ingress":[{"from":[{"podSelector":{"matchLabels":{"app":"%d"}}}],"ports":[{"port":"web"}]},
+				{"from":[{"namespaceSelector":{"matchLabels":{"team":"%d"}}}],"ports":[{"port":7000,"endPort":7100}]}],
+			"egress":[{"to":[{"namespaceSelector":{}}],"ports":[{"port":53,"protocol":"UDP"},{"port":8080}]},
+				{"to":[{"ipBlock":{"cidr":"0.0.0.0/0","except":["10.0.0.0/8"]}}],"ports":[{"port":443}]}]}}`,
+			i/20, i%20, (i+19)%20, i%10)
+	}
+	for i, pods := 0, 5*policies; i < pods; i++ {
+		p, addr, node := new(netpol.Pod), netip.AddrFrom4([4]byte{10, 40, byte(i >> 8), byte(i)}).String(), "there"
+		if i < 2 {
+			addr = []string{client, server}[i]
+		}
+		if i < 2 || i%(pods/108) == 2 && len(in.Local) < 110 {
+			node = "here"
+		}
+		decode(p, `{"metadata":{"namespace":"ns%d","name":"pod%d","uid":"%[2]d","labels":{"app":"%d"}},"spec":{"nodeName":%q,
+			"containers":[{"ports":[{"name":"web","containerPort":8080}]}]},"status":{"podIPs":[{"ip":%q}]}}`,
+			i/100, i, i%20, node, addr)
+		if in.Pods = append(in.Pods, p); node == "here" {
+			in.Local[p.Key()] = []netip.Addr{p.Addr}
+		}
+	}
+	return in
+}
+
+// applyPolicies does what weft-kube does after a change, and returns the time that it took and the size of the rules.
+func applyPolicies(t *testing.T, h *netlab.Host, in netpol.Input) (took time.Duration, size int) {
+	began := time.Now()
+	compiled, _ := netpol.Compile(in)
+	content, err := json.Marshal(compiled)
+	if err == nil {
+		err = h.WriteFile("/run/weft/network-policy.json", content, 0o600)
+	}
+	if err == nil {
+		err = apiOf(h)("POST", "/network-policy", nil)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return time.Since(began).Round(time.Millisecond), len(content)
+}
+
+func liveHeap() int {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&m)
+	return int(m.HeapAlloc)
+}
+
+// TestPolicyBench measures network policies on one node with a real router: see `make bench-policy`.
+func TestPolicyBench(t *testing.T) {
+	if os.Getenv("WEFT_BENCH_POLICY") == "" {
+		t.Skip("run make bench-policy")
+	}
+	h := newHosts(t, newLab(t), netlab.HostOptions{}, "node")[0]
+	do(t, h, "launch", "--node")
+	client, server := attachWorkload(t, h, "client"), attachWorkload(t, h, "server")
+
+	t.Log("policies | pods | objects, KiB | rules, KiB | first load | a pod's labels change | a policy changes")
+	var in netpol.Input
+	for _, policies := range []int{250, 500, 2000, 1000} {
+		in = netpol.Input{}
+		applyPolicies(t, h, in)
+		before := liveHeap()
+		in = benchCluster(t, policies, client.addr, server.addr)
+		objects := liveHeap() - before
+		first, size := applyPolicies(t, h, in)
+		var pod, policy []time.Duration
+		for i := range 5 {
+			in.Pods[20*(i%4+1)].Labels["app"] = []string{"other", "0"}[i/4]
+			took, _ := applyPolicies(t, h, in)
+			pod = append(pod, took)
+			in.Policies[1].Spec.Ingress[1].From[0].NamespaceSelector.MatchLabels["team"] = fmt.Sprint(i + 2)
+			took, _ = applyPolicies(t, h, in)
+			policy = append(policy, took)
+		}
+		t.Logf("%d | %d | %d | %d | %v | %v | %v",
+			policies, len(in.Pods), objects>>10, size>>10, first, slices.Max(pod), slices.Max(policy))
+	}
+
+	var listener net.Listener
+	if err := server.Do(func() (err error) { listener, err = net.Listen("tcp4", ":8080"); return err }); err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	var ratios []float64
+	var without, with time.Duration
+	for range 15 {
+		applyPolicies(t, h, netpol.Input{})
+		without = medianConnect(t, client, listener, server.addr+":8080")
+		applyPolicies(t, h, in)
+		with = medianConnect(t, client, listener, server.addr+":8080")
+		ratios = append(ratios, float64(with)/float64(without))
+	}
+	slices.Sort(ratios)
+	t.Logf("time to connect with 1,000 policies, relative to none: median %.3f, quartiles %.3f and %.3f (last round: %v, %v)",
+		ratios[7], ratios[3], ratios[11], with, without)
+}
+
+func medianConnect(t *testing.T, from *workload, listener net.Listener, to string) time.Duration {
+	times := make([]time.Duration, 1000)
+	if err := from.Do(func() error {
+		for i := range times {
+			began := time.Now()
+			c, err := net.DialTimeout("tcp4", to, time.Minute)
+			if times[i] = time.Since(began); err != nil {
+				return err
+			}
+			accepted, err := listener.Accept()
+			if err != nil {
+				return err
+			}
+			_ = c.(*net.TCPConn).SetLinger(0) // TIME_WAIT would slow down later rounds
+			c.Close()
+			accepted.Close()
+		}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	slices.Sort(times)
+	return times[len(times)/2]
+}

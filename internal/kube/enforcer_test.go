@@ -1,0 +1,261 @@
+package kube
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"net/url"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"weft/host"
+	"weft/internal/workload"
+	"weft/router/doctor"
+	"weft/router/report"
+)
+
+// policyWorld is the part of an API server that lists and watches, and a router with the pod x/db at 10.32.0.1.
+type policyWorld struct {
+	*fakeCluster
+	dir string
+
+	mu       sync.Mutex
+	created  [][2]string // resource and JSON; the resource version is the position plus one
+	lagging  string      // a resource whose watches deliver nothing
+	expired  int         // watches from earlier versions fail
+	enforced *host.Policy
+}
+
+func newPolicyWorld(t *testing.T) *policyWorld {
+	w := &policyWorld{fakeCluster: newFakeCluster(1, 0), dir: t.TempDir()}
+	w.enforces = true
+	w.create("namespaces", `"name":"x"}`)
+	return w
+}
+
+func (w *policyWorld) change(f func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.fakeCluster.mu.Lock()
+	defer w.fakeCluster.mu.Unlock()
+	f()
+}
+
+func (w *policyWorld) create(resource, rest string) {
+	w.change(func() {
+		object := fmt.Sprintf(`{"metadata":{"resourceVersion":"%d",%s}`, len(w.created)+1, rest)
+		w.created = append(w.created, [2]string{resource, object})
+	})
+}
+
+func (w *policyWorld) createPod(uid string) {
+	w.create("pods", `"namespace":"x","name":"db","uid":"`+uid+`"},"spec":{"nodeName":"n1"}`)
+}
+
+func (w *policyWorld) denyAll() {
+	w.create("networkpolicies", `"namespace":"x","name":"deny"},"spec":{"policyTypes":["Ingress"]}`)
+}
+
+// get lists one object per page, and answers a watch with what has happened since its version.
+func (w *policyWorld) get(ctx context.Context, path string, q url.Values) (io.ReadCloser, error) {
+	if err := w.request(ctx, func() {}); err != nil {
+		return nil, err
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	from, _ := strconv.Atoi(q.Get("resourceVersion") + q.Get("continue"))
+	body := fmt.Sprintf(`{"metadata":{"resourceVersion":"%d"}}`, len(w.created))
+	if q.Has("watch") {
+		if body = ""; from < w.expired {
+			return io.NopCloser(strings.NewReader(`{"type":"ERROR","object":{"code":410}}`)), nil
+		}
+	}
+	for i, o := range w.created[from:] {
+		switch {
+		case !strings.HasSuffix(path, o[0]):
+		case !q.Has("watch"):
+			page := fmt.Sprintf(`{"metadata":{"continue":"%d"},"items":[%s]}`, from+i+1, o[1])
+			return io.NopCloser(strings.NewReader(page)), nil
+		case w.lagging != o[0]:
+			body += `{"type":"ADDED","object":` + o[1] + "}\n"
+		}
+	}
+	return io.NopCloser(strings.NewReader(body)), nil
+}
+
+var dbAddr = netip.MustParsePrefix("10.32.0.1/12")
+
+func (w *policyWorld) router(_ context.Context, _, path string, _, out any) error {
+	if path == "/ps" {
+		pod := report.Attachment{Container: "cni:1:eth0", Name: "db.x", Addresses: []netip.Prefix{dbAddr}}
+		*out.(*[]report.Attachment) = []report.Attachment{pod}
+		return nil
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.enforced = nil
+	if content, err := os.ReadFile(w.dir + "/" + workload.PolicyFile); err == nil {
+		return json.Unmarshal(content, &w.enforced)
+	}
+	return nil
+}
+
+func (w *policyWorld) isolated() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.enforced.Pod(dbAddr.Addr()).Ingress != ""
+}
+
+// start runs an enforcer until stop is called or the test ends, and gives it a minute.
+func (w *policyWorld) start(t *testing.T, setting string) (e *Enforcer, stop func()) {
+	o := newAgent(t, "n1", w.fakeCluster, new(fakeRouter)).o
+	o.Policy, o.RunDir, o.Get, o.Router = setting, w.dir, w.get, w.router
+	e = NewEnforcer(o)
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { e.Run(ctx) })
+	stop = func() { cancel(); running.Wait() }
+	t.Cleanup(stop)
+	time.Sleep(time.Minute)
+	return e, stop
+}
+
+var db = workload.Pod{Namespace: "x", Name: "db", UID: "new"}
+
+func TestAdmit(t *testing.T) {
+	for _, lagging := range []string{"pods", "networkpolicies"} {
+		bubbleTest(t, "the watch of "+lagging+" lags", func(t *testing.T) {
+			w := newPolicyWorld(t)
+			w.createPod("old")
+			e, _ := w.start(t, "")
+			w.change(func() { w.lagging = lagging })
+			w.denyAll()
+			w.createPod("new")
+			if e.Admit(t.Context(), db) == nil {
+				t.Error("the pod was admitted by an outdated state")
+			}
+			w.change(func() { w.expired = len(w.created) }) // only a new list helps
+			if err := e.Admit(t.Context(), db); err != nil || !w.isolated() {
+				t.Errorf("isolated: %t, %v", w.isolated(), err)
+			}
+		})
+	}
+}
+
+func TestPoliciesOutliveTheAPIServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newPolicyWorld(t)
+		w.denyAll()
+		w.createPod("new")
+		e, stop := w.start(t, "")
+		w.change(func() { w.down = true })
+		time.Sleep(time.Minute)
+		if err := e.Admit(t.Context(), db); err != nil || !w.isolated() || len(e.o.Reporter.Problems()) != 1 {
+			t.Errorf("during the outage: isolated: %t, %v, %v", w.isolated(), err, e.o.Reporter.Problems())
+		}
+		stop()
+		e, _ = w.start(t, "enforce")
+		if err := e.Admit(t.Context(), db); err == nil || !w.isolated() {
+			t.Errorf("after a restart: isolated: %t, %v", w.isolated(), err)
+		}
+		w.change(func() { w.down = false })
+		time.Sleep(time.Minute)
+		if err := e.Admit(t.Context(), db); err != nil || len(e.o.Reporter.Problems()) > 0 {
+			t.Errorf("after the outage: %v, %v", err, e.o.Reporter.Problems())
+		}
+	})
+}
+
+func TestEnforcementSetting(t *testing.T) {
+	for _, tc := range []struct {
+		name            string
+		roster          Roster
+		settings        []string // of successive pods
+		isolated, event bool
+	}{
+		{"a new installation", Roster{}, []string{""}, true, false},
+		{"a new node of an upgraded cluster", Roster{"n0": {"id"}}, []string{""}, false, true},
+		{"enabled after an upgrade", Roster{"n0": {"id"}}, []string{"enforce", ""}, true, false},
+		{"disabled", Roster{}, []string{"", "off"}, false, false},
+	} {
+		bubbleTest(t, tc.name, func(t *testing.T) {
+			w := newPolicyWorld(t)
+			w.enforces, w.roster, w.secret.Token = false, tc.roster, newToken("192.0.2.9:6783").Encode()
+			w.denyAll()
+			w.createPod("new")
+			if _, err := prepare(t, newAgent(t, "n1", w.fakeCluster, new(fakeRouter))); err != nil {
+				t.Fatal(err)
+			}
+			for _, setting := range tc.settings {
+				e, stop := w.start(t, setting)
+				if err := e.Admit(t.Context(), db); err != nil {
+					t.Error(err)
+				}
+				stop()
+			}
+			event := len(w.events) == 1 && strings.Contains(w.events[0], "WEFT_NETWORK_POLICY=enforce")
+			if w.isolated() != tc.isolated || event != tc.event {
+				t.Errorf("isolated: %t, events: %q", w.isolated(), w.events)
+			}
+		})
+	}
+}
+
+func TestRangeOverlapAtFirstInstall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newFakeCluster(1, 0)
+		c.services = []netip.Prefix{netip.MustParsePrefix("10.96.0.0/12")}
+		a := newAgent(t, "n1", c, new(fakeRouter))
+		a.o.Range = netip.MustParsePrefix("10.100.0.0/16") // without the API server's address
+		if _, err := prepare(t, a); !errors.Is(err, context.DeadlineExceeded) || c.secret.Creator != "" {
+			t.Errorf("the mesh is created: %v", err)
+		}
+		if len(c.events) != 1 || !strings.HasPrefix(c.events[0], "RangeOverlap") || len(a.o.Reporter.Problems()) != 1 {
+			t.Errorf("events %q, problems %v", c.events, a.o.Reporter.Problems())
+		}
+	})
+}
+
+func TestCNIIsReinstalledWhenItsProblemsChange(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, r := newFakeCluster(1, 0), newFakeRouter("a", newToken())
+		a, problems := newAgent(t, "n1", c, r), []doctor.Result{{Text: "no portmap"}}
+		a.o.ExamineCNI = func(context.Context, netip.Prefix) []doctor.Result { return problems }
+		for i, want := range []bool{true, false, true, false} {
+			if r.installed = false; i == 2 {
+				problems = nil
+			}
+			if err := runFor(t, a, time.Minute); err != nil || r.installed != want {
+				t.Errorf("step %d: installed: %t, %v", i, r.installed, err)
+			}
+		}
+		if len(c.events) != 1 || !strings.HasPrefix(c.events[0], "CNIProblem: no portmap") {
+			t.Errorf("events %q", c.events)
+		}
+	})
+}
+
+func TestExamineProxy(t *testing.T) {
+	for config, want := range map[string]string{
+		`{}`:                                     "",
+		`{"ClusterCIDR":"fd00::/48,10.0.0.0/8"}`: "",
+		`{"ClusterCIDR":"10.32.0.0/16"}`:         "10.32.0.0/16 does not contain",
+		`{"DetectLocal":{"ClusterCIDRs":["10.244.0.0/16"]}}`:              "10.244.0.0/16 does not contain",
+		`{"DetectLocalMode":"BridgeInterface","ClusterCIDR":"1.0.0.0/8"}`: "",
+		`{"DetectLocalMode":"NodeCIDR"}`:                                  "podCIDR",
+		`{"Linux":{"MasqueradeAll":true},"ClusterCIDR":"10.32.0.0/12"}`:   "--masquerade-all",
+	} {
+		found := examineProxy([]byte(`{"kubeproxy.config.k8s.io":`+config+`}`), netip.MustParsePrefix("10.32.0.0/12"))
+		if (len(found) > 0) != (want != "") || !strings.Contains(fmt.Sprint(found), want) {
+			t.Errorf("%s: got %v, want %q", config, found, want)
+		}
+	}
+}
