@@ -229,10 +229,15 @@ func (l *policyLab) checkMatrix(t *testing.T, expectation string) {
 			}
 		})
 	}
+	resend := func(from *policyEnd, to, port string) { // as TCP does
+		if !strings.HasPrefix(port, "tcp") && !l.arrived[from.ip+" "+to+" "+port] {
+			start(from, to, port)
+		}
+	}
 	each(false, start)
 	each(true, start)
 	eventually(t, time.Minute, "the allowed connections get through", func() error {
-		if wrong := each(true, func(*policyEnd, string, string) {}); len(wrong) > 0 {
+		if wrong := each(true, resend); len(wrong) > 0 {
 			return fmt.Errorf("denied: %q", wrong)
 		}
 		return nil
@@ -356,7 +361,7 @@ func (l *policyLab) checkNewPod(t *testing.T) {
 // checkDiagnostics asks node1, although both isolated pods are on node2.
 func (l *policyLab) checkDiagnostics(t *testing.T) {
 	refused := func(source, target, want string) {
-		if out, _, err := l.nodes[0].Run(weft, "doctor", source, target); err == nil || !strings.Contains(out, want) {
+		if out, _, err := l.nodes[0].Run(weft, "doctor", "--json", source, target); err == nil || !strings.Contains(out, want) {
 			t.Errorf("doctor %s %s: %v\n%s", source, target, err, out)
 		}
 	}
