@@ -17,6 +17,7 @@ import (
 
 	"weft/host"
 	"weft/internal/statedb"
+	"weft/internal/workload"
 	"weft/mesh"
 	"weft/peer"
 )
@@ -136,6 +137,7 @@ func removeFiles(o Options) error {
 			"weft.lock", ProcessLockFile, "weft.sock", ".s*", proxySocket,
 			"router.log*", "device.log*", "device.pid*",
 			dnsArgsFile, statefile.MarkName, attach.ReservedPrefix + "*",
+			workload.PolicyFile + "*", workload.KubeSocket,
 		},
 	} {
 		if dir == "" {

@@ -94,6 +94,7 @@ var ours = map[string][]string{
 
 // inTests adds what test files alone may import.
 var inTests = map[string][]string{
+	"integration":               {"internal/kube/netpol"},
 	"internal/kube":             {"host"},
 	"router/internal/catalog":   {"dns"},
 	"cmd/weft-kube":             {"router"},
