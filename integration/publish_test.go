@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -63,7 +64,7 @@ func TestPublishTwoProjects(t *testing.T) {
 	serves("8080", "prod")
 	const ambiguous = "the name web is ambiguous: port 8080 forwards only to the network prod, and not to staging"
 	outputHas(t, gateway, []string{"status"}, ambiguous, "8081 -> web.staging:80 (network staging)")
-	doctorReports(t, gateway, ambiguous)
+	doctorReports(t, gateway, "the name web is ambiguous")
 	refused(t, gateway, []string{"expose", "net:nowhere"}, `the mesh has no network named "nowhere"`)
 
 	docker(t, h, "rm", "-f", "prod", "staging")
@@ -162,6 +163,10 @@ func TestPublishAcrossOutages(t *testing.T) {
 
 	t.Run("a crash delays new connections", func(t *testing.T) {
 		killRouter(t, h)
+		err := other.Do(func() error { _, err := net.DialTimeout("tcp", port, 300*time.Millisecond); return err })
+		if !os.IsTimeout(err) {
+			t.Errorf("without a router, a connection gets %v", err)
+		}
 		var c net.Conn
 		connected := make(chan error, 1)
 		go func() {
@@ -172,7 +177,7 @@ func TestPublishAcrossOutages(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		err := c.(*net.TCPConn).CloseWrite()
+		err = c.(*net.TCPConn).CloseWrite()
 		if got, readErr := io.ReadAll(c); string(got) != "web " {
 			t.Errorf("the delayed connection gets %q: %v", got, errors.Join(err, readErr))
 		}
@@ -180,6 +185,7 @@ func TestPublishAcrossOutages(t *testing.T) {
 
 	t.Run("a removed host restores everything when it returns", func(t *testing.T) {
 		before := do(t, h, "expose", "-h", "hill")
+		static := do(t, h, "expose", "--import", "static:5432", "ip:10.32.0.200/12")
 		do(t, h, "stop")
 		isRefused(other, port)
 		says(t, other, 30*time.Second, []string{"status", "ipam"}, "host1)", "- unreachable!")
@@ -191,6 +197,7 @@ func TestPublishAcrossOutages(t *testing.T) {
 		do(t, other, "attach", "ip:"+before+"/12", "netns:"+rival.NetNSPath())
 		do(t, h, "launch", "--resume")
 		eventually(t, 30*time.Second, "the port works", answers(other, port, "web"))
+		eventually(t, 30*time.Second, "the static IP is back", answers(web, static+":5432", "database"))
 		reverses(t, h, "0.0.0.0:99", "hill")
 		for name, target := range map[string][2]string{"db": {":5432", "database"}, "hill": {":99", "hill"}} {
 			eventually(t, 10*time.Second, name+" works", func() error {
@@ -199,7 +206,7 @@ func TestPublishAcrossOutages(t *testing.T) {
 			})
 		}
 		eventually(t, 10*time.Second, "no address is lost any more", func() error {
-			if out := do(t, h, "status"); strings.Contains(out, "took over") || strings.Contains(out, before+"/") {
+			if out := do(t, h, "status"); strings.Contains(out, "while this host was away") || strings.Contains(out, before+"/") {
 				return errors.New(out)
 			}
 			return nil
