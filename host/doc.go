@@ -9,6 +9,7 @@
 //   - all routes and policy rules with protocol 87, and routing tables 87 and 88;
 //   - the nftables tables `inet weft` and `bridge weft`, and `weft-*` for optional features;
 //   - the table `ip weft-resolver`, on the host ([Host.HoldDNS]) and in containers ([Host.InterceptDNS]);
+//   - the table `inet weft-ports` ([Host.HoldPorts]);
 //   - the rules with the comment `weft` in `ip filter` and `ip6 filter`.
 //
 // It knows nothing about mesh membership, allocates no addresses and starts no processes.

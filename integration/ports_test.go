@@ -179,6 +179,7 @@ func TestDowngradeWithNewPorts(t *testing.T) {
 		_, err := asks(h, "127.0.0.1:8001", "x")
 		return err
 	})
+	sh(t, h, "nft flush set inet weft-ports lease") // instead of waiting 14 s for the last router's hold to expire
 	for _, port := range []string{"8002", "8003"} {
 		if _, err := asks(h, "127.0.0.1:"+port, "x"); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("TCP port %s is open: %v", port, err)

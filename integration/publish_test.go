@@ -133,11 +133,13 @@ func TestPublishAcrossOutages(t *testing.T) {
 	isRefused(h, "[::1]:8080")
 
 	t.Run("a graceful restart finishes open connections and delays new ones", func(t *testing.T) {
-		var open net.Conn
-		if err := other.Do(func() (err error) { open, err = net.Dial("tcp", port); return err }); err != nil {
-			t.Fatal(err)
+		var open, idle net.Conn // the next launch must wait while the router drains idle
+		for _, c := range []*net.Conn{&open, &idle} {
+			if err := other.Do(func() (err error) { *c, err = net.Dial("tcp", port); return err }); err != nil {
+				t.Fatal(err)
+			}
+			defer (*c).Close()
 		}
-		defer open.Close()
 		if err := syscall.Kill(routerPID(t, h), syscall.SIGTERM); err != nil {
 			t.Fatal(err)
 		}
