@@ -76,9 +76,7 @@ func (sp *Space) reportOf(b *ringView, err error) *report.IPAM {
 		}
 		rep.Owners = append(rep.Owners, o)
 	}
-	slices.SortFunc(rep.Owners, func(a, b report.Owner) int {
-		return cmp.Or(-cmp.Compare(a.Active, b.Active), cmp.Compare(a.Nickname, b.Nickname), cmp.Compare(a.ID, b.ID))
-	})
+	slices.SortFunc(rep.Owners, compareOwners)
 	if !off {
 		needs := ringNeeds{
 			waiting:      waiting,
@@ -97,6 +95,11 @@ func (sp *Space) reportOf(b *ringView, err error) *report.IPAM {
 	}
 	rep.Takeovers = b.unusualTakeovers()
 	return rep
+}
+
+// compareOwners puts this host first, because only its active addresses are known, and the others by name.
+func compareOwners(a, b report.Owner) int {
+	return cmp.Or(-cmp.Compare(a.Active, b.Active), cmp.Compare(a.Nickname, b.Nickname), cmp.Compare(a.ID, b.ID))
 }
 
 var awaitingBootstrap = report.IPAMState{Code: report.IPAMAwaitingBootstrap, Message: "awaiting the bootstrap host"}
