@@ -218,7 +218,9 @@ func podmanAccess(t *testing.T, p podmanHost, remote *netlab.Host) {
 	})
 	admits("again", api, other)
 
-	cniOutput(t, p.Host, "tar", "-cf", "/run/pod/root.tar", "-C", "/var/lib/pod/root", ".")
+	const localImages = `{"default": [{"type": "reject"}], "transports": {"tarball": {"": [{"type": "insecureAcceptAnything"}]}}}`
+	cniOutput(t, p.Host, "sh", "-ec", `tar -cf /run/pod/root.tar -C /var/lib/pod/root .
+		mkdir -p /run/pod/.config/containers; echo "$0" >/run/pod/.config/containers/policy.json`, localImages)
 	p.must(`import -c ENTRYPOINT=["/bin/httpd","-f","-h","/www"] /run/pod/root.tar infra`)
 	p.must("pod create --name group --network weft --label weft.allow=api:80 --infra-name infra " +
 		"--infra-image localhost/infra --cgroup-parent " + p.cgroup)
