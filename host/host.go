@@ -57,12 +57,12 @@ type Host struct {
 	balancing *balancing      // of the last SetServices
 
 	owner   *owner            // nil: other programs can change the tables
-	written map[string]uint64 // the digest of each table as this Host has left it, by name
+	written map[string]digest // each table as this Host has left it, by name
 }
 
 // New returns a Host. It does not access the kernel.
 func New(log *slog.Logger) *Host {
-	return &Host{log: log, sysctls: sysctls{}, written: map[string]uint64{}}
+	return &Host{log: log, sysctls: sysctls{}, written: map[string]digest{}}
 }
 
 // Set reconciles the host with c, writing only the differences. It continues after errors and returns all of them;

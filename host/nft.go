@@ -3,6 +3,7 @@ package host
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -64,16 +65,24 @@ func (h *Host) setTables(c Config, free []dnsListener) error {
 // setTable reconciles a whole table, and logs if another program has changed it.
 func (h *Host) setTable(t table) error {
 	want := t.kernel()
-	digest := t.digest(want)
+	wanted := t.digest(want)
 	written, known := h.written[t.name()]
-	if known && written == digest && h.owner != nil && !want.isEmpty() {
-		return nil // no other program can have changed it
+	unchanged := map[string]kernelSet{}
+	if known && h.owner != nil && !want.isEmpty() { // no other program can have changed it
+		if maps.Equal(written, wanted) {
+			return nil
+		}
+		for name, s := range want.sets {
+			if written[name] == wanted[name] {
+				unchanged[name] = s
+			}
+		}
 	}
-	have, err := t.read(newNft())
+	have, err := t.readExcept(newNft(), unchanged)
 	if err != nil {
 		return fmt.Errorf("read table %s: %w", t.name(), err)
 	}
-	damaged := known && t.digest(have) != written
+	damaged := known && !maps.Equal(t.digest(have), written)
 	if !known && t.suffix == "" && have.isEmpty() { // it may have been deleted while no router ran
 		bridge, _ := findLink(hostNL, Bridge) // which is created after the tables
 		damaged = bridge != nil
@@ -82,7 +91,7 @@ func (h *Host) setTable(t table) error {
 	if err != nil {
 		return err
 	}
-	if h.written[t.name()] = digest; damaged && changed {
+	if h.written[t.name()] = wanted; damaged && changed {
 		h.log.Warn("repaired a firewall table that another program changed; denied traffic may have passed meanwhile",
 			"table", t.name(), "deleted", have.isEmpty())
 	}
@@ -93,8 +102,8 @@ func (h *Host) setTable(t table) error {
 func (h *Host) writeTable(t table, have kernelTable) (changed bool, err error) {
 	want := t.kernel()
 	changed, err = h.applyTable(t, want, have, have.isEmpty())
-	if _, known := h.written[t.name()]; known && changed {
-		h.written[t.name()] += t.digest(want) - t.digest(have)
+	if written, known := h.written[t.name()]; known && changed {
+		written.change(t.digest(have), t.digest(want))
 	}
 	return changed, err
 }

@@ -118,6 +118,13 @@ func TestOwnedTablesSurviveFlush(t *testing.T) {
 		check("an upgrade from tables without an owner")
 		l.guard(grant("10.32.0.1/32", unix.IPPROTO_TCP, 80, 81))
 		check("a change")
+		l.container("other", "10.32.0.2/12") // changes some sets, and leaves others unread
+		l.guard(grant("10.32.0.1/32", unix.IPPROTO_TCP, 80, 82))
+		check("a container's start")
+		if got := l.run("nft", "list", "set", "inet", "weft", "allowed-ranges-32"); !strings.Contains(got, "80-82 }") ||
+			strings.Contains(got, "80-81") {
+			t.Errorf("the changed set:\n%s", got)
+		}
 
 		handles := l.run("nft", "-a", "list", "chain", "inet", "weft", "guard")
 		l.restart()

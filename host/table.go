@@ -105,29 +105,50 @@ func (k kernelTable) isEmpty() bool { return len(k.chains)+len(k.sets) == 0 }
 
 var digestSeed = maphash.MakeSeed()
 
-// digest is a sum over the chains, sets and elements of k, a state of t or of some of its sets. A change to a part
-// therefore changes the digest of the whole by as much. The elements of dynamic sets do not count.
-func (t table) digest(k kernelTable) (sum uint64) {
-	add := func(kind, name, value string) { sum += maphash.Comparable(digestSeed, [3]string{kind, name, value}) }
+// digest summarizes a table. It has a sum of hashes for each set, by name, and one for the chains, under "". Adding
+// or deleting an element changes its set's sum by the element's hash, so partial updates can maintain a digest.
+type digest map[string]uint64
+
+// change updates d for a change of some parts of its table.
+func (d digest) change(from, to digest) {
+	for part, sum := range to {
+		d[part] += sum
+	}
+	for part, sum := range from {
+		if d[part] -= sum; d[part] == 0 {
+			delete(d, part)
+		}
+	}
+}
+
+// digest returns the digest of k, a state of t or of some of its sets. The elements of dynamic sets do not count.
+func (t table) digest(k kernelTable) digest {
+	d := digest{}
+	hash := func(s string) uint64 { return maphash.String(digestSeed, s) }
 	for name, c := range k.chains {
-		add(c.base, name, strings.Join(c.rules, " "))
+		d[""] += hash(name + " " + c.base + " " + strings.Join(c.rules, " "))
 	}
 	dynamic := map[string]bool{}
 	for _, s := range t.sets {
 		dynamic[s.name] = s.dynamic
 	}
 	for name, s := range k.sets {
-		if add("set", name, s.def); !dynamic[name] {
+		sum := hash(s.def)
+		if !dynamic[name] {
 			for key := range s.elements {
-				add("element", name, key)
+				sum += hash(key)
 			}
 		}
+		d[name] = sum
 	}
-	return sum
+	return d
 }
 
 // read returns what the kernel has in t's place; it is empty if there is no such table.
-func (t table) read(conn *nftables.Conn) (kernelTable, error) {
+func (t table) read(conn *nftables.Conn) (kernelTable, error) { return t.readExcept(conn, nil) }
+
+// readExcept is read, but takes some sets from known, because listing a large set is slow.
+func (t table) readExcept(conn *nftables.Conn, known map[string]kernelSet) (kernelTable, error) {
 	id, family := t.id(), t.family
 	k := kernelTable{map[string]kernelChain{}, map[string]kernelSet{}}
 	if _, err := conn.ListTableOfFamily(id.Name, family); errors.Is(err, unix.ENOENT) {
@@ -156,6 +177,10 @@ func (t table) read(conn *nftables.Conn) (kernelTable, error) {
 		}
 		if s.Dynamic {
 			k.sets[s.Name] = kernelSet{def: defOf(s)}
+			continue
+		}
+		if same, ok := known[s.Name]; ok {
+			k.sets[s.Name] = same
 			continue
 		}
 		es, err := conn.GetSetElements(s)
