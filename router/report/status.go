@@ -68,29 +68,33 @@ func RenderStatus(r Report) string {
 		f.line("Watchers", "%d", c.Watchers)
 	}
 	if e := r.Exposed; e != nil {
-		f.WriteByte('\n')
-		f.line("Service", "expose")
-		for i, a := range e.Addresses {
-			network := ""
-			if i < len(e.Networks) {
-				network = e.Networks[i]
-			}
-			f.line("Address", "%s%s", a, onNetwork(network))
-		}
-		if e.Masquerade {
-			f.line("Masquerade", "enabled")
-		}
-		for _, p := range e.Published {
-			if p.ProxyProtocol != "" {
-				p.To += " (PROXY protocol " + p.ProxyProtocol + ")"
-			}
-			f.line("Published", "%s -> %s%s", p.At, p.To, onNetwork(p.Network))
-		}
-		for _, i := range e.Imported {
-			f.line("Imported", "%s -> %s%s", i.At, i.To, onNetwork(i.Network))
-		}
+		f.exposed(e)
 	}
 	return f.String()
+}
+
+func (f *form) exposed(e *Exposed) {
+	f.WriteByte('\n')
+	f.line("Service", "expose")
+	for i, a := range e.Addresses {
+		network := ""
+		if i < len(e.Networks) {
+			network = e.Networks[i]
+		}
+		f.line("Address", "%s%s", a, onNetwork(network))
+	}
+	if e.Masquerade {
+		f.line("Masquerade", "enabled")
+	}
+	for _, p := range e.Published {
+		if p.ProxyProtocol != "" {
+			p.To += " (PROXY protocol " + p.ProxyProtocol + ")"
+		}
+		f.line("Published", "%s -> %s%s", p.At, p.To, onNetwork(p.Network))
+	}
+	for _, i := range e.Imported {
+		f.line("Imported", "%s -> %s%s", i.At, i.To, onNetwork(i.Network))
+	}
 }
 
 func onNetwork(name string) string {
