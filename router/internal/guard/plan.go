@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 
 	"weft/host"
 	"weft/peer"
@@ -70,7 +69,7 @@ type plan struct {
 	access    host.Access
 	consulted map[string]bool // the DNS names on which access depends
 	keeping   bool            // some grants are inherited
-	remarks   func() []remark // computed when status first needs them
+	remarks   *lazyRemarks
 }
 
 // target is one address of a running local container.
@@ -95,7 +94,7 @@ type inherited struct {
 // grants for addresses on other hosts, instead of following those hosts' names.
 func makePlan(self, domain string, d sources, local []attach.Local, kept map[netip.Addr]inherited) *plan {
 	p := &plan{sources: d, targets: map[netip.Addr]*target{}, consulted: map[string]bool{}}
-	p.remarks = sync.OnceValue(func() []remark { return p.review(local, domain) })
+	p.remarks = &lazyRemarks{local: local, domain: domain}
 	cache := map[lookup][]netip.Addr{}
 	grants := map[netip.Addr][]host.Grant{}
 	for _, l := range local {

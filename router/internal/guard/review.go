@@ -23,6 +23,14 @@ type remark struct {
 	hint      string // CONTAINER stands for the container's name
 }
 
+// lazyRemarks holds the result of review, which is computed when status first needs it.
+type lazyRemarks struct {
+	local  []attach.Local
+	domain string
+	once   sync.Once
+	all    []remark
+}
+
 // review returns the remarks about the rules of the running containers.
 func (p *plan) review(local []attach.Local, domain string) (out []remark) {
 	for _, l := range local {
@@ -81,7 +89,9 @@ func (g *Guard) remarks() (out []report.Notice) {
 	if p.remarks == nil || p.keeping {
 		return nil
 	}
-	for _, r := range p.remarks() {
+	l := p.remarks
+	l.once.Do(func() { l.all = p.review(l.local, l.domain) })
+	for _, r := range l.all {
 		name := g.o.Containers.NameOf(r.key)
 		out = append(out, report.Notice{
 			Code:    report.NoticeAccessNames,
