@@ -19,13 +19,13 @@ import (
 // benchLink is the link between any two hosts.
 var benchLink = simnet.Link{Delay: time.Millisecond, Jitter: 2 * time.Millisecond}
 
-// What a mesh must reach. With up to directMax other hosts, the times of a write hold at 5 % loss;
-// with more, entries are forwarded by others.
+// The limits that a mesh must meet. With up to directMax other hosts, the write latencies also hold at 5% packet
+// loss. In a larger mesh, other hosts forward the entries.
 const (
 	barIdle      = 6e3  // bit/s of payload per host
-	barIdleLarge = 12e3 // … beyond 200 hosts
+	barIdleLarge = 12e3 // the same, with more than 200 hosts
 
-	barWrite50    = 50 * time.Millisecond // and the path's delay
+	barWrite50    = 50 * time.Millisecond // plus the path's latency
 	barWrite99    = time.Second
 	barWriteWorst = 4 * time.Second
 	barGossip50   = time.Second
@@ -34,16 +34,15 @@ const (
 	barCrashWorst = 16 * time.Second
 	barHeal       = 10 * time.Second
 
-	// What the tests ask of quantiles, of which they take too few samples for the bar itself:
-	// of four crashes that 50 hosts know of after 9.1 s at p50 two may well take 10 s, of
-	// 400 writes of which one in 400 takes more than a second, four.
+	// The slack that `make test` allows on quantiles, because it takes too few samples to meet the limits
+	// themselves. If 50 hosts detect a crash after 9.1 s at p50, two of four crashes may well take 10 s. If one
+	// write in 400 takes more than a second, a sample of 400 may contain four.
 	barSlack = 1.5
 )
 
-// TestBench is `make bench`. It measures meshes of several sizes in virtual time, prints a table,
-// and fails if a value misses its limit. BENCH_HOSTS="3 50" selects other sizes; with more than 200
-// hosts it only lets them converge and be idle. `make test` runs it with 3 and 25 hosts, and fewer
-// samples.
+// TestBench implements `make bench`. It measures meshes of several sizes in virtual time, prints a table, and
+// fails if a result exceeds its limit. BENCH_HOSTS="3 50" selects other sizes; above 200 hosts, only convergence
+// and the idle mesh are measured. `make test` runs it with 3 and 25 hosts and fewer samples.
 func TestBench(t *testing.T) {
 	noRace(t)
 	sizes, s := os.Getenv("BENCH_HOSTS"), samples{writes: 1000, rounds: 10, slack: 1}
@@ -62,11 +61,11 @@ func TestBench(t *testing.T) {
 	}
 }
 
-// samples is how much to measure.
+// samples sets how many measurements to take.
 type samples struct {
 	writes int
-	rounds int     // joins, and crashes
-	slack  float64 // factor of the bars of quantiles
+	rounds int     // of joins and of crashes
+	slack  float64 // multiplies the limits on quantiles
 }
 
 type bench struct {
@@ -77,7 +76,7 @@ type bench struct {
 
 func newBench(t *testing.T, n int, s samples) *bench {
 	if n > directMax {
-		s.writes = min(s.writes, 200) // of p99 nothing is asked
+		s.writes = min(s.writes, 200) // p99 has no limit at this size
 	}
 	b := &bench{world: newWorld(t), samples: s}
 	b.log = slog.New(slog.DiscardHandler)
@@ -100,7 +99,7 @@ func (b *bench) slacken(bar time.Duration) time.Duration {
 func bar[T time.Duration | float64](b *bench, what string, got, most T) {
 	b.t.Helper()
 	if got > most {
-		b.t.Errorf("%d hosts: %s: %v, at most %v is wanted", len(b.bs), what, got, most)
+		b.t.Errorf("%d hosts: %s: %v, want at most %v", len(b.bs), what, got, most)
 	}
 }
 
@@ -114,13 +113,13 @@ func (b *bench) run() {
 		if i == 0 {
 			x.found()
 		} else {
-			x.join(b.bs[rand.IntN(i)]) // all at once
+			x.join(b.bs[rand.IntN(i)]) // all join concurrently
 		}
 	}
 	b.until(10*time.Minute, 100*time.Millisecond, "one mesh", func() bool { return b.agree() })
 	b.row("launched at once, one mesh", "after %v", short(time.Since(start)))
-	// memberlist tells of each newcomer some 16 times per host, in at most 16 KB/s: with
-	// 1,000 newcomers at once that takes it 6 to 7 minutes.
+	// memberlist gossips each new host about 16 times per host, at up to 16 KB/s. That takes 6 to 7 minutes when
+	// 1,000 hosts join concurrently.
 	time.Sleep(max(2*time.Minute, time.Duration(n)*600*time.Millisecond))
 	b.row("memory", "%.2f MB per host", float64(heap()-before)/1e6/float64(n))
 	idle := b.traffic(time.Minute, nil)
@@ -145,7 +144,7 @@ func (b *bench) run() {
 	b.partition()
 }
 
-// heap is the number of bytes in use on the heap.
+// heap returns the number of bytes in use on the heap.
 func heap() uint64 {
 	runtime.GC()
 	var m runtime.MemStats
@@ -155,19 +154,19 @@ func heap() uint64 {
 
 func (b *bench) pick() *box { return b.bs[rand.IntN(len(b.bs))] }
 
-// until checks every step until ok is true, and returns how long that took.
+// until polls ok once per step until it is true, and returns how long that took.
 func (b *bench) until(limit, step time.Duration, what string, ok func() bool) time.Duration {
 	start := time.Now()
 	for !ok() {
 		if time.Since(start) > limit {
-			b.t.Fatalf("after %v: not yet %s", limit, what)
+			b.t.Fatalf("after %v: still waiting for: %s", limit, what)
 		}
 		time.Sleep(step)
 	}
 	return time.Since(start)
 }
 
-// agree reports whether all hosts see all others alive, and have the same logs.
+// agree reports whether all hosts see each other as alive and have the same oplogs.
 func (b *bench) agree() bool {
 	for _, x := range b.bs {
 		alive := 0
@@ -238,7 +237,7 @@ func (b *bench) measureWrites(what string, l simnet.Link) {
 				break
 			}
 			if time.Since(start) > 5*time.Minute {
-				b.t.Fatalf("a write is not everywhere after 5 minutes")
+				b.t.Fatalf("a write has not reached all hosts after 5 minutes")
 			}
 			time.Sleep(step)
 		}
@@ -256,8 +255,8 @@ func (b *bench) measureWrites(what string, l simnet.Link) {
 	bar(b, what+", at worst", quantile(all, 100), barWriteWorst)
 }
 
-// has reports whether a host has an entry, or a later one of that log. It does not use State, since
-// it is called all the time.
+// has reports whether a host has an entry, or a later one from the same oplog. It avoids State, because it is
+// called in a tight loop.
 func (b *box) has(e Entry) bool {
 	b.mesh.mu.Lock()
 	defer b.mesh.mu.Unlock()
@@ -265,7 +264,7 @@ func (b *box) has(e Entry) bool {
 	return len(log) > 0 && (log[0].Epoch > e.Epoch || log[0].Epoch == e.Epoch && uint64(len(log)) >= e.Seq)
 }
 
-// joins measures how long new hosts take until all see them alive and have the same logs.
+// joins measures the time until all hosts see a new host as alive and have the same oplogs.
 func (b *bench) joins() {
 	var took []time.Duration
 	for range b.rounds {
@@ -281,7 +280,7 @@ func (b *bench) joins() {
 	b.row("a join, known everywhere", "%v", quantiles(took))
 }
 
-// crashes measures how long power cuts take until all see the host as failed.
+// crashes measures the time from a power failure until all hosts see the host as failed.
 func (b *bench) crashes() {
 	var took []time.Duration
 	for range b.rounds {
@@ -302,7 +301,7 @@ func (b *bench) crashes() {
 	}
 }
 
-// partition measures how long two halves take to agree after 60 s apart.
+// partition measures how long two halves of the mesh take to converge after a 60 s partition.
 func (b *bench) partition() {
 	left, right := b.bs[:len(b.bs)/2], b.bs[len(b.bs)/2:]
 	b.cut(left, right)
@@ -315,8 +314,8 @@ func (b *bench) partition() {
 	bar(b, "healed", took, barHeal)
 }
 
-// quantiles prints the distribution of measured times. With fewer than a hundred samples, the last
-// value is the worst.
+// quantiles formats the distribution of the measured times. It omits p99 if there are fewer than 100 samples, and
+// always ends with the maximum.
 func quantiles(ds []time.Duration) string {
 	s := fmt.Sprintf("p50 %-8v ", short(quantile(ds, 50)))
 	if len(ds) >= 100 {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// numbered are entries of 200 bytes.
+// numbered returns entries of 200 bytes, with epochs in the given range.
 func numbered(t *testing.T, kind Kind, from, to uint64) (es []Entry) {
 	t.Helper()
 	id := newIdentity(t)
@@ -24,43 +24,43 @@ func numbers(es []Entry) (out []uint64) {
 	return out
 }
 
-// Own entries go before forwarded ones, are repeated twice, and are sent in limited portions.
-func TestOutbox(t *testing.T) {
+// A host's own entries are sent before forwarded ones and are retransmitted twice. Batches are limited in size.
+func TestOutboxOrderAndRetransmission(t *testing.T) {
 	o := outbox{poked: make(chan struct{}, 1)}
 	now := time.Now()
 	o.put(&o.relay, numbered(t, KindName, 100, 100+flushMax))
 	o.put(&o.own, numbered(t, KindName, 1, 3))
 	own, relay, wait := o.next(now)
 	if !slices.Equal(numbers(own), []uint64{1, 2, 3}) || len(relay) != flushMax-3 || wait != flushPause {
-		t.Errorf("sends %v and %d of others, comes again after %v", numbers(own), len(relay), wait)
+		t.Errorf("sent %v and %d forwarded entries, next flush after %v", numbers(own), len(relay), wait)
 	}
 	own, relay, wait = o.next(now)
 	if len(own) != 0 || len(relay) != 4 || wait != repeats[0] {
-		t.Errorf("then %v and %d of others, comes again after %v", numbers(own), len(relay), wait)
+		t.Errorf("then sent %v and %d forwarded entries, next flush after %v", numbers(own), len(relay), wait)
 	}
 	for i, at := range repeats {
 		now = now.Add(at)
 		own, _, wait = o.next(now)
 		if !slices.Equal(numbers(own), []uint64{1, 2, 3}) || (wait == 0) != (i == len(repeats)-1) {
-			t.Errorf("repeat %d: %v, comes again after %v", i, numbers(own), wait)
+			t.Errorf("retransmission %d: %v, next flush after %v", i, numbers(own), wait)
 		}
 	}
 	if own, relay, wait = o.next(now.Add(time.Hour)); len(own)+len(relay) != 0 || wait != 0 {
-		t.Errorf("never done: %v, %v, %v", own, relay, wait)
+		t.Errorf("the outbox never drains: %v, %v, %v", own, relay, wait)
 	}
 
 	if dropped := o.put(&o.own, numbered(t, KindName, 1, maxQueued+10)); dropped != 10 {
-		t.Errorf("%d found no room", dropped)
+		t.Errorf("%d entries were dropped", dropped)
 	}
 	if n, _ := o.waiting(); n != maxQueued {
-		t.Errorf("%d wait", n)
+		t.Errorf("%d entries are queued", n)
 	}
 	if dropped := o.put(&o.relay, numbered(t, KindName, 1, 1)); dropped != 0 {
-		t.Error("own entries take the place of others'")
+		t.Error("own entries displace forwarded ones")
 	}
 }
 
-func TestPack(t *testing.T) {
+func TestPackRespectsDatagramSize(t *testing.T) {
 	for _, b := range pack(numbered(t, KindName, 1, 50), gossipDirect) {
 		if len(b) > maxGossip || len(b) < maxGossip/2 {
 			t.Errorf("a datagram of %d bytes", len(b))
@@ -71,9 +71,9 @@ func TestPack(t *testing.T) {
 	}
 }
 
-// With more than directMax hosts, entries are forwarded. So a write reaches all hosts at once,
-// without waiting for exchanges.
-func TestHandedOn(t *testing.T) {
+// With more than directMax hosts, entries are forwarded, so a write reaches all hosts promptly without waiting for
+// a sync.
+func TestLargeMeshForwardsEntries(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		w.log = slog.New(slog.DiscardHandler)
 		bs := w.meet(directMax + 16)

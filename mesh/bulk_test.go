@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// watchedDisk records how much is in memory but not on disk.
+// watchedDisk records how many bytes are in memory but not yet on disk.
 type watchedDisk struct {
 	*disk
 	mesh    *Mesh
 	written int
-	unsaved int // at most
+	unsaved int // the maximum so far
 }
 
 func (d *watchedDisk) Apply(bucket string, put map[string][]byte, del []string) error {
@@ -27,11 +27,11 @@ func (d *watchedDisk) Apply(bucket string, put map[string][]byte, del []string) 
 	return d.disk.Apply(bucket, put, del)
 }
 
-// A newcomer receives 100,000 records of 100 bytes, and the exchange waits for the disk: there is
-// never much more in memory than on disk.
-func TestHundredThousandRecords(t *testing.T) {
+// A joining host receives 100,000 records of 100 bytes. The disk applies backpressure to the sync, so memory never
+// holds much more than the disk does.
+func TestBulkSyncWaitsForDisk(t *testing.T) {
 	if testing.Short() {
-		t.Skip("100,000 signatures and as many proofs")
+		t.Skip("creates and verifies 100,000 signatures")
 	}
 	bubble(t, func(t *testing.T, w *world) {
 		const records, each = 100_000, 4000
@@ -41,7 +41,7 @@ func TestHundredThousandRecords(t *testing.T) {
 		time.Sleep(time.Second)
 		a.mesh.mu.Lock()
 		for i := range records / each {
-			s := newScribe(t, w.secret)
+			s := newLogAuthor(t, w.secret)
 			hold(t, a.mesh.logs.replica, w.secret, s.names(t, 1<<32, each+1, 0, func(j int) []byte { return fmt.Appendf(nil, "%050d%050d", i, j) }))
 		}
 		held := held(a.mesh)

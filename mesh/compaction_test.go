@@ -8,10 +8,10 @@ import (
 	"time"
 )
 
-// A log leaves out obsolete grants. A host that was away sees that they were compacted, not lost.
-// If the author's disk is restored, from before or after that, the others send it only what it has
-// really lost.
-func TestCompactedLog(t *testing.T) {
+// Compaction drops obsolete grants from an oplog. A host that was offline recognizes them as compacted rather than
+// lost. If the author's disk is restored from before or after the compaction, its peers send it only the entries
+// that it really lost.
+func TestCompactedGrantsAreNotRecovered(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(4)
 		a, b, c, d := bs[0], bs[1], bs[2], bs[3]
@@ -34,7 +34,7 @@ func TestCompactedLog(t *testing.T) {
 		same := func(what string, want ...string) {
 			t.Helper()
 			w.within(20*time.Second, what, func() bool {
-				for _, x := range up { // what was told back comes behind
+				for _, x := range up { // recovered grants come last
 					if got := grants(x); !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
 						return false
 					}
@@ -53,25 +53,25 @@ func TestCompactedLog(t *testing.T) {
 		write("old 1", "kept", "old 2")
 		same("written", "old 1", "kept", "old 2")
 		c.kill()
-		up = []*box{a, b, d} // c holds the epoch that will be taken
+		up = []*box{a, b, d} // c holds the epoch that will be compacted
 		before := b.disk.copy()
 		b.mesh.Reopen()
-		same("shorter", "kept")
+		same("compacted", "kept")
 		if n := len(b.mesh.logs.replica.Log(b.id.ID())); n > 4 {
 			t.Errorf("a log of %d entries", n)
 		}
 		d.kill()
-		up = []*box{a, b} // d holds the first short one
+		up = []*box{a, b} // d holds the first compacted oplog
 		for i := range 3 {
 			write(fmt.Sprint("new ", i), fmt.Sprint("old ", 10+i))
 			b.mesh.Reopen()
-			same("shorter again", append([]string{"kept"}, strings.Split("new 0,new 1,new 2", ",")[:i+1]...)...)
+			same("compacted again", append([]string{"kept"}, strings.Split("new 0,new 1,new 2", ",")[:i+1]...)...)
 		}
 		want := []string{"kept", "new 0", "new 1", "new 2"}
 		c.launch()
 		d.launch()
 		up = bs
-		same("two come back", want...)
+		same("two hosts return", want...)
 		if rs := a.mesh.Rejections(); len(rs) > 0 {
 			t.Errorf("rejections: %v", rs)
 		}
@@ -85,14 +85,14 @@ func TestCompactedLog(t *testing.T) {
 			b.host.Up()
 			b.disk = disk
 			launch()
-			same("a disk from "+name+" it became shorter", want...)
+			same("a disk from "+name+" the compaction", want...)
 		}
 	})
 }
 
-// A host compacts its log, and then its disk is restored to an earlier moment of the current epoch.
-// Only the entries that it had at that moment count as compacted.
-func TestRestoredWithinAnEpoch(t *testing.T) {
+// A host compacts its oplog, and its disk is then restored to an earlier point in the current epoch. Only the
+// entries that it had at that point count as compacted.
+func TestRestoreWithinCompactedEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(3)
 		b := bs[1]
@@ -106,7 +106,7 @@ func TestRestoredWithinAnEpoch(t *testing.T) {
 		}
 		w.within(10*time.Second, "written", func() bool { return oneMesh(bs...) })
 		b.mesh.Reopen()
-		w.within(10*time.Second, "shorter", func() bool {
+		w.within(10*time.Second, "compacted", func() bool {
 			return oneMesh(bs...) && slices.ContainsFunc(bs[0].mesh.State().Logs[b.id.ID()], func(e Entry) bool { return e.Kind == KindCompacted })
 		})
 		disk := b.disk.copy()
@@ -118,7 +118,7 @@ func TestRestoredWithinAnEpoch(t *testing.T) {
 		b.host.Up()
 		b.disk = disk
 		launch()
-		w.within(20*time.Second, "all of it everywhere", func() bool {
+		w.within(20*time.Second, "all entries on all hosts", func() bool {
 			for _, x := range bs {
 				if !slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e Entry) bool { return string(e.Payload) == "given since" }) {
 					return false

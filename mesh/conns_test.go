@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 )
 
-// endlessDial is a Network on which a dial lasts until it is cancelled.
+// endlessDial is a Network whose dials block until they are cancelled.
 type endlessDial struct{ Network }
 
 func (endlessDial) Dial(ctx context.Context, _ netip.AddrPort) (net.Conn, error) {
@@ -16,9 +16,9 @@ func (endlessDial) Dial(ctx context.Context, _ netip.AddrPort) (net.Conn, error)
 	return nil, ctx.Err()
 }
 
-// When the host loses an address, running dials end, since they may use it. A new address, or
-// another order, ends nothing.
-func TestDialsEndWhenAnAddressIsLost(t *testing.T) {
+// When the host loses an address, dials in progress are cancelled, because they may be using it. Adding or
+// reordering addresses cancels nothing.
+func TestAddressLossCancelsDials(t *testing.T) {
 	a, b := netip.MustParseAddrPort("192.0.2.1:1"), netip.MustParseAddrPort("192.0.2.2:1")
 	other := netip.AddrPortFrom(a.Addr(), 2)
 	for name, c := range map[string]struct {
@@ -43,7 +43,7 @@ func TestDialsEndWhenAnAddressIsLost(t *testing.T) {
 				o.moved(c.before, c.now)
 				synctest.Wait()
 				if ended != c.ends {
-					t.Errorf("it has ended: %v", ended)
+					t.Errorf("dial cancelled: %v", ended)
 				}
 			})
 		})

@@ -9,8 +9,8 @@ import (
 	"weft/peer"
 )
 
-// Datagrams travel both ways. A host without discovery opens no connection for them to one that it
-// was not told of, but takes theirs.
+// Datagrams travel in both directions. With discovery disabled, a host opens no datagram connection to a peer that
+// is not one of its targets, but accepts connections from that peer.
 func TestDatagrams(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c := w.box("host1"), w.box("host2"), w.box("host3")

@@ -10,24 +10,23 @@ import (
 	"weft/peer"
 )
 
-// Hosts of different sites can have the same private address. The host that answers there is
-// joined, even though another one was dialled: there may be no other way to find it.
-func TestWhoAnswersIsMet(t *testing.T) {
+// Hosts at different sites can have the same private address. The host that responds at an address is joined even
+// if another host was dialled, because there may be no other way to discover it.
+func TestUnexpectedResponderIsJoined(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
-		// nobody can dial it
+		// Without endpoints, no host can dial it.
 		a.found(func(o *Options) { o.Endpoints = func() []netip.AddrPort { return nil } })
 		b.join()
 		for range 20 {
-			a.hearsOf(newIdentity(t), 1, netip.AddrPortFrom(b.addr, DefaultPort))
+			a.addRecord(newIdentity(t), 1, netip.AddrPortFrom(b.addr, DefaultPort))
 		}
 		took := w.within(redialEvery-2*time.Second, "two hosts", func() bool { return a.sees(b) == Alive && b.sees(a) == Alive })
 		t.Logf("met after %v", took)
 	})
 }
 
-// Stopped hosts are dialled last. So they do not delay the dials of lost ones, however many they
-// are.
+// Stopped hosts are dialled last, so any number of them does not delay the dials to lost hosts.
 func TestStoppedHostsAreDialledLast(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	m.o.Discovery = true
@@ -40,7 +39,7 @@ func TestStoppedHostsAreDialledLast(t *testing.T) {
 		m.members.hosts[id], ids[name] = &h, id
 	}
 	if due := m.dialler.dueLocked(time.Now()); len(due) != 3 || due[0] != ids["lost"] {
-		t.Errorf("due are %v of %v", due, ids)
+		t.Errorf("due hosts: %v of %v", due, ids)
 	}
 	m.mu.Unlock()
 	var picked []peer.ID

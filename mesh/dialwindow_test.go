@@ -25,7 +25,7 @@ func TestDialWindow(t *testing.T) {
 	a, b := net.Pipe()
 	a, b = w.count(a), w.count(b)
 	if n := dials(); n != 0 {
-		t.Errorf("%d dials beside two joins", n)
+		t.Errorf("%d dials during two joins", n)
 	}
 	a.Close()
 	a.Close()

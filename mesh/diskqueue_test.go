@@ -9,17 +9,17 @@ import (
 	"weft/mesh/secret"
 )
 
-// Changes that cancel each other do not pile up while the disk fails, and the disk is right once it
-// works again.
+// Changes that cancel each other do not accumulate while the disk is failing, and the disk has the correct
+// contents once it recovers.
 func TestDiskQueueIsBounded(t *testing.T) {
 	noRace(t)
 	m := quietMesh(t, secret.New())
 	d := m.o.Store.(*disk)
-	s := newScribe(t, m.o.Secret)
+	s := newLogAuthor(t, m.o.Secret)
 	const names = 50
 	for e := range 40 {
 		if e == 2 {
-			d.refuse(errPowerCut) // what was written before is to be deleted
+			d.refuse(errPowerCut) // the earlier writes now need to be deleted
 		}
 		var es []Entry
 		es = append(es, s.names(t, uint64(e+1)<<32, names, 0, func(i int) []byte { return fmt.Appendf(nil, "%d/%d", e, i) })...)
@@ -27,7 +27,7 @@ func TestDiskQueueIsBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 		m.disk.write()
-		for range 3 { // and hosts that come and go
+		for range 3 { // hosts also join and are forgotten
 			raw, err := SignRecord(newIdentity(t), m.o.Secret, Record{Epoch: 1, ProtoMin: 1, ProtoMax: 1})
 			if err != nil {
 				t.Fatal(err)
@@ -43,11 +43,11 @@ func TestDiskQueueIsBounded(t *testing.T) {
 		}
 	}
 	if n := m.Stats().DiskQueue; n > 2*names+3*2 {
-		t.Errorf("%d values wait for the disk", n)
+		t.Errorf("%d values are queued for the disk", n)
 	}
 	d.refuse(nil)
 	if !m.disk.write() || m.Stats().DiskQueue != 0 {
-		t.Error("the disk takes it, and something still waits")
+		t.Error("the queue is not empty after the disk has recovered")
 	}
 	held, own := m.logs.replica.Log(s.id.ID()), len(m.logs.replica.Log(m.id))
 	if len(d.buckets[bucketLog]) != names+own || len(held) != names {
@@ -78,32 +78,31 @@ func (d *busyDisk) Apply(bucket string, put map[string][]byte, del []string) err
 	return d.disk.Apply(bucket, put, del)
 }
 
-// A key is on disk, a write of its new value fails, and then the key is deleted: it is deleted on
-// disk, too.
-func TestGoesWhileAWriteFails(t *testing.T) {
+// A key is on disk, a write of its new value fails, and the key is then deleted. The deletion reaches the disk.
+func TestDeleteAfterFailedWrite(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	d := &busyDisk{disk: m.o.Store.(*disk)}
 	m.o.Store = d
-	s := newScribe(t, m.o.Secret)
+	s := newLogAuthor(t, m.o.Secret)
 	e := s.epoch(t, 10, 1, 0)[0]
 	wait := func(raw []byte, there bool) {
 		m.disk.put(bucketLog, e.Key(), raw, there)
 	}
 	wait(e.Raw(), false)
 	if !m.disk.write() {
-		t.Fatal("the disk refuses")
+		t.Fatal("the first write failed")
 	}
 	wait(nil, true)
 	d.refuse(errors.New("no space left"))
 	d.beside = func() { wait(e.Raw(), false) }
 	if m.disk.write() {
-		t.Fatal("the disk takes it")
+		t.Fatal("a write to a failing disk succeeded")
 	}
 	d.refuse(nil)
 	d.beside = nil
 	wait(nil, false)
 	m.disk.write()
 	if _, there := d.buckets[bucketLog][e.Key()]; there {
-		t.Error("it would come back at the next start")
+		t.Error("the deleted key is still on disk, and would reappear after a restart")
 	}
 }

@@ -9,7 +9,8 @@ import (
 	"weft/peer"
 )
 
-// The typed evictor overrides the refusal text, which counts only if the peer sends nothing else.
+// The evictor's ID in its own message overrides the refusal text, which is used only if the peer sends no valid
+// ID.
 func TestReadEvictor(t *testing.T) {
 	typed, inText := peer.ID{1}, peer.ID{2}
 	refusal := &Refusal{RefusedEvicted, "a was evicted from this mesh by " + inText.String() + "(b): reset it"}

@@ -7,11 +7,12 @@ import (
 	"time"
 )
 
-// holding gives hosts the logs of others that are gone, as large as allowed or smaller.
+// holding gives the hosts the oplogs of authors that are no longer running. Each oplog may have up to the maximum
+// size.
 func (w *world) holding(bs []*box, authors, each int) {
 	w.t.Helper()
 	for i := range authors {
-		log := newScribe(w.t, w.secret).names(w.t, 1<<32, each, 0, func(j int) []byte { return fmt.Appendf(nil, "%d-%d", i, j) })
+		log := newLogAuthor(w.t, w.secret).names(w.t, 1<<32, each, 0, func(j int) []byte { return fmt.Appendf(nil, "%d-%d", i, j) })
 		for _, x := range bs {
 			x.mesh.mu.Lock()
 			hold(w.t, x.mesh.logs.replica, w.secret, log)
@@ -20,19 +21,19 @@ func (w *world) holding(bs []*box, authors, each int) {
 	}
 }
 
-// A newcomer with several targets gets all logs from each at the same time, and blames none of
-// them.
-func TestThreeTargetsTellTheSame(t *testing.T) {
+// A joining host with several targets receives all oplogs from each of them concurrently, and reports none of them
+// for the duplicates.
+func TestDuplicateEntriesFromSeveralTargets(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		w.log = slog.New(slog.DiscardHandler)
 		bs := w.meet(3)
 		w.holding(bs, 7, MaxSnapshot)
 		n := w.box("new")
 		n.join(bs...)
-		w.within(time.Minute, "in", func() bool { return n.sees(bs[0]) == Alive && n.root() == bs[0].root() })
+		w.within(time.Minute, "the join", func() bool { return n.sees(bs[0]) == Alive && n.root() == bs[0].root() })
 		w.within(time.Second, "three joins", func() bool { return n.mesh.Counters()["joins"] == 3 })
 		if got := n.mesh.Rejections(); len(got) > 0 {
-			t.Errorf("it blames %v", got)
+			t.Errorf("unexpected rejections: %v", got)
 		}
 		for _, x := range n.mesh.Targets() {
 			if x.State != stateEstablished {
@@ -42,15 +43,15 @@ func TestThreeTargetsTellTheSame(t *testing.T) {
 	})
 }
 
-// A member that sends long superseded epochs again and again changes nothing: they are neither kept
-// nor written to disk, and the member is named.
+// A member that keeps replaying long superseded epochs changes nothing. The epochs are neither kept nor written to
+// disk, and the member is reported.
 func TestRogueReplaysOldEpochs(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(2)
 		b := bs[1]
 		r := newRogue(t, w, bs[0])
 		w.within(20*time.Second, "three hosts", func() bool { return oneMesh(append(bs, r.box)...) })
-		s := newScribe(t, w.secret)
+		s := newLogAuthor(t, w.secret)
 		old := [][]Entry{s.epoch(t, 1<<32, 1000, 0), s.epoch(t, 2<<32, 1000, 0)}
 		b.mesh.mu.Lock()
 		hold(t, b.mesh.logs.replica, w.secret, s.epoch(t, 3<<32, 3, 0))
@@ -71,11 +72,11 @@ func TestRogueReplaysOldEpochs(t *testing.T) {
 		if s := b.mesh.Stats(); s.LogBytes != before.LogBytes || s.Entries != before.Entries || s.DiskQueue != 0 {
 			t.Errorf("before %+v, then %+v", before, s)
 		}
-		if got := b.rejected(r); len(got) > 0 { // an honest host may know no better
-			t.Errorf("once is too often: %v", got)
+		if got := b.rejected(r); len(got) > 0 { // an honest host may simply be out of date
+			t.Errorf("a single replay was rejected: %v", got)
 		}
 		if err := r.exchange(b, nil, told(maxUnwanted/2000+1)); err == nil || b.rejected(r)[reasonFlood] == 0 {
-			t.Errorf("it goes on for ever: %v, rejected %v", err, b.rejected(r))
+			t.Errorf("repeated replays are not stopped: %v, rejected %v", err, b.rejected(r))
 		}
 	})
 }

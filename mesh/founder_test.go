@@ -18,9 +18,9 @@ import (
 	"weft/peer"
 )
 
-// Which host founds, for lists of hosts written as h1 h2 …. Each is NAME[=WHO][/FIRST]: WHO answers
-// there (-: nobody, ?: not asked yet), and waits for FIRST (~: a host that it has not met). h1 is
-// the host that decides.
+// Each case gives the launch peer list from which h1 decides whether to bootstrap the mesh. An element has the
+// form NAME[=WHO][/FIRST]. WHO is the host that responds at that name ("-": none, "?": not dialled yet). FIRST is
+// the host that it is waiting for ("~": one that it has not reached).
 func TestElectFounder(t *testing.T) {
 	for _, tc := range []struct {
 		list   string
@@ -33,18 +33,18 @@ func TestElectFounder(t *testing.T) {
 		{list: ""},
 		{list: "h1", founds: true, soon: true, hosts: 1, there: 1},
 		{list: "h1 h2=-", hosts: 2, there: 1},
-		{list: "h1 h2", hosts: 2, there: 2, soon: true}, // it has not said for whom it waits
+		{list: "h1 h2", hosts: 2, there: 2, soon: true}, // h2 has not reported which host it is waiting for
 		{list: "h1 h2/h1", founds: true, soon: true, hosts: 2, there: 2},
 		{list: "h1 h2/~", soon: true, hosts: 2, there: 2},
 		{list: "h1 h2/h2", hosts: 2, there: 2, astray: "h2"},
 		{list: "h1 h2/h1 h3=-", founds: true, soon: true, hosts: 3, there: 2},
-		{list: "h1 h2/h1 h3=?", soon: true, hosts: 3, there: 2}, // it may be in a mesh
+		{list: "h1 h2/h1 h3=?", soon: true, hosts: 3, there: 2}, // h3 may already be in a mesh
 		{list: "h1 h2/h2 h3/h1", founds: true, hosts: 3, there: 3, astray: "h2"},
 		{list: "h1 h2/h1 h3=- h4=-", hosts: 4, there: 2},
 		{list: "h1 h2/h1 h3/h1 h4=-", founds: true, soon: true, hosts: 4, there: 3},
-		{list: "h1 a=h1 b=h1 h2=- h3=-", hosts: 3, there: 1}, // one host of several names is one
+		{list: "h1 a=h1 b=h1 h2=- h3=-", hosts: 3, there: 1}, // a host with several names counts once
 		{list: "h1 h2/h1 a=h2/h1 b=h2/h1 h3=- h4=- h5=-", hosts: 5, there: 2},
-		{list: "h2/h1 h1 h3/h1", hosts: 3, there: 3, soon: true}, // another one is the first here
+		{list: "h2/h1 h1 h3/h1", hosts: 3, there: 3, soon: true}, // another host is first in this list
 		{list: "h2=- h1 h3/h1", hosts: 3, there: 2},
 		{list: "h2=-", hosts: 1},
 		{list: "h2", soon: true, hosts: 1, there: 1},
@@ -68,12 +68,12 @@ func TestElectFounder(t *testing.T) {
 		}
 		p, founds := electFounder(id("h1"), named)
 		if founds != tc.founds || p.Soon() != tc.soon || p.Hosts != tc.hosts || p.There != tc.there || strings.Join(p.Astray, " ") != tc.astray {
-			t.Errorf("%q: founds %v, soon %v, %+v", tc.list, founds, p.Soon(), p)
+			t.Errorf("%q: bootstraps %v, soon %v, %+v", tc.list, founds, p.Soon(), p)
 		}
 	}
 }
 
-// named launches a router whose command line names hosts, in this order.
+// named launches a router whose command line lists the given hosts, in this order.
 func (b *box) named(line []*box, edit ...func(*Options)) {
 	b.w.t.Helper()
 	b.launch(append([]func(*Options){func(o *Options) {
@@ -87,16 +87,16 @@ func (b *box) named(line []*box, edit ...func(*Options)) {
 	}}, edit...)...)
 }
 
-// founding is the founding of all boxes; same tells whether they agree.
+// founding returns the first box's Founding, and reports whether it is set and the same on all boxes.
 func founding(bs ...*box) (f Founding, same bool) {
 	f = bs[0].mesh.State().Founding
 	return f, !f.IsZero() && !slices.ContainsFunc(bs, func(b *box) bool { return b.mesh.State().Founding != f })
 }
 
-// Hosts that are launched with the same command line, or nearly the same, never found two meshes,
-// in whatever order they start and whatever the network does. They are one mesh once the network
-// works and a majority has the same first host.
-func TestOneCommandLine(t *testing.T) {
+// Hosts that are launched with the same or nearly the same command line never create two meshes, regardless of
+// their start order and of network faults. They form one mesh once the network works and a majority lists the same
+// host first.
+func TestSamePeerListCreatesOneMesh(t *testing.T) {
 	noRace(t)
 	first, n := uint64(1), uint64(number(t, "SEEDS", 60))
 	if x := number(t, "SEED", 0); x != 0 {
@@ -105,12 +105,12 @@ func TestOneCommandLine(t *testing.T) {
 	for seed := first; seed < first+n && !t.Failed(); seed++ {
 		t.Run(fmt.Sprintf("SEED=%d", seed), func(t *testing.T) {
 			cryptotest.SetGlobalRandom(t, seed)
-			synctest.Test(t, func(t *testing.T) { oneCommandLine(t, seed, n > 1) })
+			synctest.Test(t, func(t *testing.T) { runSamePeerList(t, seed, n > 1) })
 		})
 	}
 }
 
-func oneCommandLine(t *testing.T, seed uint64, quiet bool) {
+func runSamePeerList(t *testing.T, seed uint64, quiet bool) {
 	w := newWorld(t)
 	defer w.end()
 	if quiet {
@@ -128,7 +128,7 @@ func oneCommandLine(t *testing.T, seed uint64, quiet bool) {
 	for i := range 2 + rng.IntN(4) {
 		line = append(line, w.box(fmt.Sprintf("host%d", i+1)))
 	}
-	other := slices.Clone(line) // on a minority of the hosts
+	other := slices.Clone(line) // used by a minority of the hosts
 	rng.Shuffle(len(other), func(i, j int) { other[i], other[j] = other[j], other[i] })
 	wrong := rng.IntN((len(line)-1)/2 + 1)
 	if rng.IntN(2) == 0 {
@@ -149,12 +149,12 @@ func oneCommandLine(t *testing.T, seed uint64, quiet bool) {
 			if f := b.mesh.State().Founding; known.IsZero() {
 				known = f
 			} else if !f.IsZero() && f != known {
-				t.Fatalf("two meshes: %v and %v\n%s", known, f, w.picture())
+				t.Fatalf("two meshes: %v and %v\n%s", known, f, w.dump())
 			}
 		}
 	}
 	launch := func(i int) {
-		if l := len(line) - wrong; i >= l { // the first host is not among them
+		if l := len(line) - wrong; i >= l { // this minority never includes the first host
 			tell("%s is launched with another order", line[i].name)
 			line[i].named(other)
 		} else {
@@ -177,7 +177,7 @@ func oneCommandLine(t *testing.T, seed uint64, quiet bool) {
 	}
 	time.Sleep(time.Duration(rng.IntN(30)) * time.Second)
 	check()
-	tell("the network is whole")
+	tell("the network is healed")
 	w.net.SetDefault(simnet.Link{Delay: time.Millisecond})
 	w.heal(line[:side], line[side:])
 	took := w.within(backoffMax+30*time.Second, "one mesh", func() bool {
@@ -190,7 +190,7 @@ func oneCommandLine(t *testing.T, seed uint64, quiet bool) {
 	relaunchWiped(t, w, line, line[rng.IntN(len(line)-wrong)], rng.IntN(2) == 0)
 }
 
-// relaunchWiped launches a host that has lost all it knew with the same line, or alone.
+// relaunchWiped wipes a host's state and relaunches it, either with the same peer list or alone.
 func relaunchWiped(t *testing.T, w *world, line []*box, x *box, alone bool) {
 	t.Helper()
 	t.Logf("%s is wiped, and launched alone: %v", x.name, alone)
@@ -198,7 +198,7 @@ func relaunchWiped(t *testing.T, w *world, line []*box, x *box, alone bool) {
 	x.crash()
 	x.bare()
 	x.host.Up()
-	// it is told of itself only, and the others must have missed it by then
+	// A host launched alone lists only itself, so the others must have detected its failure by then.
 	if alone {
 		time.Sleep(goneWithin)
 	}
@@ -222,8 +222,9 @@ func relaunchWiped(t *testing.T, w *world, line []*box, x *box, alone bool) {
 	})
 }
 
-// What the operator reads while the first host is missing, and what happens when it comes.
-func TestFirstHostNamedIsMissing(t *testing.T) {
+// While the first listed host is down, the others report that they are waiting for it. The mesh forms when it
+// starts.
+func TestBootstrapWaitsForFirstListedHost(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c := w.box("host1"), w.box("host2"), w.box("host3")
 		line := []*box{a, b, c}
@@ -247,13 +248,12 @@ func TestFirstHostNamedIsMissing(t *testing.T) {
 	})
 }
 
-// A host of an older release does not know the question. That counts as no vote, and it joins as
-// usual.
-func TestOlderReleaseAmongThoseNamed(t *testing.T) {
+// A host on an older release does not support the "founder" RPC. It counts as not voting, and joins as usual.
+func TestBootstrapWithOlderRelease(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, old, c := w.box("host1"), w.box("host2"), w.box("host3")
 		line := []*box{a, old, c}
-		old.launch(func(o *Options) { // targets, and no more: what such a release has
+		old.launch(func(o *Options) { // such a release has only targets
 			for _, x := range line {
 				o.Targets = append(o.Targets, x.target())
 			}
@@ -262,20 +262,20 @@ func TestOlderReleaseAmongThoseNamed(t *testing.T) {
 			}
 		})
 		a.named(line)
-		w.within(30*time.Second, "who cannot say", func() bool { return len(a.mesh.State().Prospect.Astray) == 1 })
+		w.within(30*time.Second, "the host that cannot vote", func() bool { return len(a.mesh.State().Prospect.Astray) == 1 })
 		if f := a.mesh.State().Founding; !f.IsZero() {
-			t.Errorf("founded %v without a majority", f)
+			t.Errorf("bootstrapped %v without a majority", f)
 		}
 		c.named(line)
 		w.within(30*time.Second, "one mesh", func() bool { _, same := founding(line...); return same && oneMesh(line...) })
 	})
 }
 
-// This host recognizes its own addresses even if it cannot dial itself there.
-func TestOwnNameThatCannotBeDialled(t *testing.T) {
+// A host recognizes its own addresses even if it cannot dial itself at them.
+func TestBootstrapRecognizesUnreachableOwnAddress(t *testing.T) {
 	for name, at := range map[string][]netip.Addr{
-		"as Debian writes it": {netip.MustParseAddr("127.0.1.1")},
-		"before a NAT":        {netip.MustParseAddr("203.0.113.7")},
+		"Debian's loopback hostname": {netip.MustParseAddr("127.0.1.1")},
+		"public address of a NAT":    {netip.MustParseAddr("203.0.113.7")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
@@ -294,8 +294,8 @@ func TestOwnNameThatCannotBeDialled(t *testing.T) {
 	}
 }
 
-// A founding that fails is reported and tried again.
-func TestFoundingThatFails(t *testing.T) {
+// A failed bootstrap is reported and retried.
+func TestFailedBootstrapIsRetried(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a := w.box("host1")
 		busy := errors.New("the range is in use")
@@ -310,7 +310,7 @@ func TestFoundingThatFails(t *testing.T) {
 				return found()
 			}
 		})
-		w.within(20*time.Second, "why it does not found", func() bool {
+		w.within(20*time.Second, "a notice of the failed bootstrap", func() bool {
 			n := a.mesh.State().Notices
 			return len(n) == 1 && strings.Contains(n[0], busy.Error())
 		})

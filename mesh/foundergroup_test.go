@@ -23,9 +23,9 @@ func (w *world) quietBoxes(n int) (bs []*box) {
 	return bs
 }
 
-// Hosts that each list the others form one mesh, in any order of lists and launches, and none does so
-// during a partition.
-func TestListTheOthers(t *testing.T) {
+// Hosts that each list all the others form one mesh, regardless of list order and launch order. None of them
+// bootstraps a mesh during a partition.
+func TestBootstrapWhenHostsListEachOther(t *testing.T) {
 	for seed, n := range []int{2, 2, 3, 4, 5, 10} {
 		t.Run(fmt.Sprintf("%d hosts, seed %d", n, seed), func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
@@ -39,7 +39,7 @@ func TestListTheOthers(t *testing.T) {
 					time.Sleep(time.Duration(rng.IntN(3000)) * time.Millisecond)
 				}
 				if side > 0 {
-					w.foundsNothing(bs)
+					w.assertNoMesh(bs)
 					w.heal(bs[:side], bs[side:])
 				}
 				w.within(backoffMax+30*time.Second, "one mesh", func() bool {
@@ -51,7 +51,7 @@ func TestListTheOthers(t *testing.T) {
 	}
 }
 
-func (w *world) foundsNothing(bs []*box) {
+func (w *world) assertNoMesh(bs []*box) {
 	w.t.Helper()
 	time.Sleep(30 * time.Second)
 	for _, b := range bs {
@@ -61,9 +61,9 @@ func (w *world) foundsNothing(bs []*box) {
 	}
 }
 
-// Lists that do not describe one closed group create no mesh: both ends of a chain could otherwise
-// create one, and so could hosts whose token names an unreachable member.
-func TestListsOfOthersMustMatch(t *testing.T) {
+// Peer lists that do not describe one closed group create no mesh. Otherwise both ends of a chain could create
+// one, as could hosts whose token names an unreachable member.
+func TestBootstrapRequiresMatchingPeerLists(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.quietBoxes(7)
 		chain, pair := bs[:4], bs[4:6]
@@ -73,12 +73,13 @@ func TestListsOfOthersMustMatch(t *testing.T) {
 		for _, b := range pair {
 			b.named(without(pair, b), func(o *Options) { o.Targets = append(slices.Clone(o.Targets), bs[6].target()) })
 		}
-		w.foundsNothing(bs[:6])
+		w.assertNoMesh(bs[:6])
 	})
 }
 
-// A host that cannot create the mesh, such as an observer, leaves it to the next. If none can, one says why.
-func TestListTheOthersWithObservers(t *testing.T) {
+// A host that cannot create the mesh, such as an observer, defers to the next host. If none can, one of them
+// reports why.
+func TestBootstrapSkipsObservers(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.quietBoxes(3)
 		slices.SortFunc(bs, func(a, b *box) int { return a.id.ID().Compare(b.id.ID()) })
@@ -87,7 +88,7 @@ func TestListTheOthersWithObservers(t *testing.T) {
 				o.Found = func() (Founding, error) { return Founding{}, errors.New("it is an observer") }
 			})
 		}
-		w.foundsNothing(bs)
+		w.assertNoMesh(bs)
 		if !strings.Contains(bs[0].notices(), "it is an observer") {
 			t.Errorf("the reason is not reported: %q", bs[0].notices())
 		}

@@ -13,7 +13,7 @@ func wireFounding() Founding {
 		Range: netip.MustParsePrefix("10.32.0.0/12"), Subnet: netip.MustParsePrefix("10.32.4.0/24")}
 }
 
-func TestFounding(t *testing.T) {
+func TestFoundingRoundTrip(t *testing.T) {
 	f := wireFounding()
 	if got, want := f.String(), f.Founder.String()+"/0123456789abcdef"; got != want {
 		t.Errorf("String is %q, want %q", got, want)
@@ -30,22 +30,22 @@ func TestFounding(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := ParseFounding(b); err != nil || !got.Equal(f) || got.IsZero() != f.IsZero() {
-			t.Errorf("%v came back as %v, %v", f, got, err)
+			t.Errorf("%v round-tripped to %v, %v", f, got, err)
 		}
 		for n := 1; n < len(b); n++ {
 			if _, err := ParseFounding(b[:n]); err == nil {
-				t.Errorf("%v cut to %d of %d bytes was accepted", f, n, len(b))
+				t.Errorf("%v truncated to %d of %d bytes was accepted", f, n, len(b))
 			}
 		}
 		if len(b) > 0 {
 			if _, err := ParseFounding(append(b, 0)); err == nil {
-				t.Error("a byte too many was accepted")
+				t.Error("a trailing byte was accepted")
 			}
 		}
 	}
 }
 
-func TestFoundingRefused(t *testing.T) {
+func TestInvalidFoundingIsRejected(t *testing.T) {
 	for want, change := range map[string]func(*Founding){
 		"no founder":                         func(f *Founding) { f.Founder = peer.ID{} },
 		"range 10.32.0.1/12 is not":          func(f *Founding) { f.Range = netip.MustParsePrefix("10.32.0.1/12") },

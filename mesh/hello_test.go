@@ -21,7 +21,7 @@ func wireHello(t testing.TB) hello {
 		Record: wireSigned(t, newIdentity(t), wireRecord()), Founding: f, Ext: []wire.TLV{{Type: 3, Value: []byte("later")}}}
 }
 
-func TestHello(t *testing.T) {
+func TestHelloRoundTrip(t *testing.T) {
 	full := wireHello(t)
 	v6 := full
 	v6.Observed = netip.MustParseAddrPort("[2001:db8::7]:40000")
@@ -31,27 +31,27 @@ func TestHello(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := parseHello(b); err != nil || !reflect.DeepEqual(got, h) {
-			t.Errorf("%+v came back as %+v, %v", h, got, err)
+			t.Errorf("%+v round-tripped to %+v, %v", h, got, err)
 		}
 	}
 	b, _ := full.encode()
-	for n := range len(b) - len("later") - 2 { // behind it, a cut is a hello without the extension
+	for n := range len(b) - len("later") - 2 { // truncating any later leaves a valid hello without the extension
 		if _, err := parseHello(b[:n]); err == nil {
-			t.Errorf("cut to %d of %d bytes not noticed", n, len(b))
+			t.Errorf("truncation to %d of %d bytes was not detected", n, len(b))
 		}
 	}
 	if _, err := parseHello(make([]byte, maxHello+1)); err == nil {
-		t.Error("endless hello taken")
+		t.Error("an oversized hello was accepted")
 	}
 	if _, err := (hello{Record: make([]byte, maxRecord+1)}).encode(); err == nil {
-		t.Error("endless record sent")
+		t.Error("an oversized record was encoded")
 	}
 	if got := purposeSync.String() + " " + purpose(77).String(); got != "sync purpose 77" {
 		t.Error(got)
 	}
 }
 
-func TestRefusal(t *testing.T) {
+func TestRefusalRoundTrip(t *testing.T) {
 	for in, want := range map[Refusal]string{
 		{RefusedClone, "identity runs elsewhere"}:    "identity runs elsewhere",
 		{RefusedBusy, ""}:                            "refused with code 8",
@@ -62,9 +62,9 @@ func TestRefusal(t *testing.T) {
 	} {
 		got, err := parseRefusal(in.encode())
 		if err != nil || got.Code != in.Code || got.Error() != want {
-			t.Errorf("%+v came back as %+v, %v, want %q", in, got, err, want)
+			t.Errorf("%+v round-tripped to %+v, %v, want %q", in, got, err, want)
 		}
-		// A liar sends control characters too.
+		// A malicious peer may send control characters unescaped.
 		raw := append([]byte{1, 0, 1}, in.Text[:min(len(in.Text), maxRefusalText)]...)
 		if got, err := parseRefusal(raw); err != nil || line(got.Text) != got.Text {
 			t.Errorf("%q is shown as %q, %v", in.Text, got.Text, err)
@@ -72,7 +72,7 @@ func TestRefusal(t *testing.T) {
 	}
 	for _, b := range [][]byte{nil, {1}, {1, 0}, {2, 0, 0}, make([]byte, maxRefusal+1)} {
 		if _, err := parseRefusal(b); err == nil {
-			t.Errorf("%d bytes taken for a verdict", len(b))
+			t.Errorf("%d bytes were accepted as a verdict", len(b))
 		}
 	}
 }
@@ -103,7 +103,7 @@ func FuzzParseRefusal(f *testing.F) {
 			t.Errorf("%x is shown as %q", in, e.Text)
 		}
 		if again, err := parseRefusal(e.encode()); err != nil || again != e {
-			t.Errorf("%+v came back as %+v, %v", e, again, err)
+			t.Errorf("%+v round-tripped to %+v, %v", e, again, err)
 		}
 	})
 }

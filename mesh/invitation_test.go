@@ -9,8 +9,8 @@ import (
 	"weft/mesh/session"
 )
 
-// An invitation admits as many hosts as it was made for, until it ends. It holds no secret.
-func TestInvitations(t *testing.T) {
+// An invitation admits hosts up to its usage limit, until it expires. It does not contain the mesh secret.
+func TestInvitationUsageLimitAndExpiry(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a := w.box("host1")
 		whole := func(o *Options) {
@@ -46,14 +46,14 @@ func TestInvitations(t *testing.T) {
 		b, c := w.box("host2"), w.box("host3")
 		once, day := invite(time.Hour, 1), invite(24*time.Hour, 0)
 		use(b, once, "")
-		use(b, once, "")                                        // the answer may have been lost
-		other := w.boxAs("other", newIdentity(t), secret.New()) // at the same private address elsewhere
+		use(b, once, "")                                        // the response may have been lost
+		other := w.boxAs("other", newIdentity(t), secret.New()) // has the same private address at another site
 		other.found()
 		astray, began := once, time.Now()
 		astray.Endpoints = []string{"192.168.48.99:6783", other.target(), a.target()}
 		use(b, astray, "")
 		if took := time.Since(began); took > time.Second {
-			t.Errorf("addresses that lead nowhere take %v", took)
+			t.Errorf("unusable addresses delay the redemption by %v", took)
 		}
 		use(c, once, "usage limit")
 		a.kill()
@@ -73,8 +73,8 @@ func TestInvitations(t *testing.T) {
 	})
 }
 
-// An invitation ends by the clock on the wall, also if the machine has slept meanwhile.
-func TestInvitationEndsByTheClock(t *testing.T) {
+// An invitation expires by the wall clock, even if the machine was suspended in the meantime.
+func TestInvitationExpiresByWallClock(t *testing.T) {
 	s := newShared(Options{Identity: newIdentity(t), Secret: secret.New(), Store: newDisk()})
 	v := invitations{shared: s, members: &members{}, all: make(map[session.Invitation]*invitation)}
 	made, err := v.make(time.Now(), time.Hour, 0)
@@ -82,11 +82,12 @@ func TestInvitationEndsByTheClock(t *testing.T) {
 		t.Fatal(err)
 	}
 	if at := v.all[session.InvitationOf(made.Invitation)].Expires; at != at.Round(0) {
-		t.Errorf("it ends at %v", at)
+		t.Errorf("the expiry time has a monotonic clock reading: %v", at)
 	}
 }
 
-// Only invitations that can still admit a host count towards the limit. The guest of a used-up one can retry.
+// Only invitations that can still admit a host count towards the limit. The invitee of an exhausted invitation can
+// retry.
 func TestUsedInvitationsDoNotCount(t *testing.T) {
 	s := newShared(Options{Identity: newIdentity(t), Secret: secret.New(), Store: newDisk()})
 	v := invitations{shared: s, members: &members{}, all: make(map[session.Invitation]*invitation)}
@@ -112,8 +113,8 @@ func TestUsedInvitationsDoNotCount(t *testing.T) {
 	}
 }
 
-// A member does not use an invitation up, an evicted host cannot use one, and it ends when its secret
-// loses against a concurrent one with the same number.
+// A member does not consume a use of an invitation, and an evicted host cannot redeem one. An invitation becomes
+// invalid when its secret loses to a concurrent secret with the same number.
 func TestInvitationsAndKeyring(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(3)
@@ -127,7 +128,7 @@ func TestInvitationsAndKeyring(t *testing.T) {
 		once, _ := a.mesh.Invite(time.Hour, 1)
 		guest := w.box("guest")
 		if evicted, member, first := use(once, bs[2]), use(once, bs[1]), use(once, guest); evicted == nil || member != nil || first != nil {
-			t.Errorf("evicted host: %v; member: %v; guest: %v", evicted, member, first)
+			t.Errorf("evicted host: %v; member: %v; invitee: %v", evicted, member, first)
 		}
 		a.mesh.mu.Lock()
 		a.mesh.members.keyring.Current = secret.New()

@@ -7,11 +7,11 @@ import (
 	"weft/mesh/secret"
 )
 
-// An older epoch comes in parts, with its missing grants at the end. Other exchanges that end
-// meanwhile, or break off, do not remove it.
-func TestOlderEpochInParts(t *testing.T) {
+// An older epoch arrives in parts, with the missing grants at the end. Other syncs that finish or are interrupted
+// in the meantime do not discard it.
+func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s, other := newScribe(t, m.o.Secret), newScribe(t, m.o.Secret)
+	s, other := newLogAuthor(t, m.o.Secret), newLogAuthor(t, m.o.Secret)
 	older := s.past(t, 10, []string{"a"}, []string{"b"})
 	tell := func(ps []Entry) {
 		t.Helper()
@@ -31,7 +31,7 @@ func TestOlderEpochInParts(t *testing.T) {
 	m.logs.settle(beside, nil)
 	tell(older[2:])
 	if es := m.State().Logs[s.id.ID()]; len(es) != 3 || es[0].Epoch != 10 {
-		t.Errorf("effective are %d entries of epoch %d", len(es), es[0].Epoch)
+		t.Errorf("the effective oplog has %d entries of epoch %d", len(es), es[0].Epoch)
 	}
 
 	tell(s.past(t, 30, []string{"a", "b"}, nil))
@@ -50,7 +50,7 @@ func TestOlderEpochInParts(t *testing.T) {
 // An older epoch that takes effect again is written to disk again.
 func TestOlderEpochIsStored(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s := newScribe(t, m.o.Secret)
+	s := newLogAuthor(t, m.o.Secret)
 	for _, ps := range [][]Entry{s.past(t, 20, []string{"a"}, nil), s.past(t, 10, []string{"a"}, []string{"b"})} {
 		var es []Entry
 		es = append(es, ps...)

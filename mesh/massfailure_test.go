@@ -30,14 +30,14 @@ func TestMassFailure(t *testing.T) {
 		}
 		detected := func() bool {
 			if survivors[0].sees(survivors[1]) != Alive || survivors[1].sees(survivors[0]) != Alive {
-				t.Fatalf("a survivor counts as failed\n%s", w.picture())
+				t.Fatalf("a survivor counts as failed\n%s", w.dump())
 			}
 			return seeAll(survivors, workers, Failed)
 		}
 		t.Log(w.within(30*time.Second, "all failures are detected", detected))
 		for range 200 { // gossip takes over from the roll call
 			if time.Sleep(time.Second); !detected() {
-				t.Fatalf("a failed host counts as alive again\n%s", w.picture())
+				t.Fatalf("a failed host counts as alive again\n%s", w.dump())
 			}
 		}
 		for _, b := range survivors {
@@ -65,7 +65,7 @@ func TestRollCallAfterPartition(t *testing.T) {
 		w.cut(few, many)
 		w.within(30*time.Second, "both sides see the partition", func() bool {
 			if !seeAll(few, few, Alive) || !seeAll(many, many, Alive) {
-				t.Fatalf("a reachable host counts as failed\n%s", w.picture())
+				t.Fatalf("a reachable host counts as failed\n%s", w.dump())
 			}
 			return seeAll(few, many, Failed) && seeAll(many, few, Failed)
 		})

@@ -27,12 +27,12 @@ func TestLiveness(t *testing.T) {
 		want Liveness
 	}{
 		{"known from disk", evidence{}, Unseen},
-		{"known from disk, its tunnel hums", evidence{received: true}, Unseen},
+		{"known from disk, with tunnel traffic", evidence{received: true}, Unseen},
 		{"in gossip", evidence{nodes: 1, met: true}, Alive},
-		{"a former start is dead, the new one alive", evidence{nodes: 1, met: true, received: true, silent: time.Hour}, Alive},
+		{"previous instance dead, new one alive", evidence{nodes: 1, met: true, received: true, silent: time.Hour}, Alive},
 		{"dead in gossip, traffic a moment ago", evidence{met: true, received: true, silent: grace - 1}, Alive},
 		{"dead in gossip, silent", evidence{met: true, received: true, silent: grace}, Failed},
-		{"dead in gossip, never heard", evidence{met: true}, Failed},
+		{"dead in gossip, never any traffic", evidence{met: true}, Failed},
 		{"stopped, gossip is late", evidence{left: true, nodes: 1, met: true}, Left},
 		{"stopped before this start", evidence{left: true}, Left},
 	} {
@@ -79,9 +79,9 @@ func TestBackoff(t *testing.T) {
 	if tg.state != stateFailed || tg.peer != (peer.ID{1}) || tg.next.Sub(now) > 2*backoffMin {
 		t.Errorf("%+v", tg)
 	}
-	for range 12 { // one that was met is tried as often as any known host
+	for range 12 { // a target that was reached before is retried as often as any known host
 		if tg.ended(peer.ID{}, io.EOF, now); tg.next.Sub(now) > redialEvery {
-			t.Errorf("a target that was met waits %v", tg.next.Sub(now))
+			t.Errorf("a previously reached target waits %v", tg.next.Sub(now))
 		}
 	}
 }
@@ -103,7 +103,7 @@ func TestRateLimit(t *testing.T) {
 		t.Errorf("a /64 has a burst of %d", k)
 	}
 	if k := allowed("192.0.2.2", 1); k != 1 {
-		t.Error("one source shuts out another")
+		t.Error("one source blocks another")
 	}
 	now = now.Add(time.Second)
 	if k := allowed("192.0.2.1", 100); k != joinsPerSecond {
@@ -120,7 +120,7 @@ func TestRateLimit(t *testing.T) {
 func TestNotices(t *testing.T) {
 	n, now := make(notices), time.Now()
 	if !n.set("a", "one", now) || n.set("a", "one", now.Add(time.Minute)) || !n.set("b", "two", now.Add(time.Second)) {
-		t.Error("what changed is told wrong")
+		t.Error("set misreports whether a notice changed")
 	}
 	if got := n.texts(); !slices.Equal(got, []string{"one", "two"}) {
 		t.Errorf("%q", got)
@@ -136,7 +136,7 @@ func TestNotices(t *testing.T) {
 	}
 }
 
-func TestOptionsRefused(t *testing.T) {
+func TestInvalidOptionsAreRejected(t *testing.T) {
 	_, err := New(Options{Port: 70000})
 	for _, want := range []string{"identity is missing", "secret is missing", "store is missing", "tunnel is missing", "port 70000"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -145,7 +145,7 @@ func TestOptionsRefused(t *testing.T) {
 	}
 }
 
-func TestAppendIsDurableOrNothing(t *testing.T) {
+func TestAppendIsAtomicAndDurable(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	d := m.o.Store.(*disk)
 	if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("one")}); err != nil {
@@ -158,7 +158,7 @@ func TestAppendIsDurableOrNothing(t *testing.T) {
 		t.Errorf("append to a full disk: %v", err)
 	}
 	if err := m.founder.set(Founding{Founder: m.id, Nonce: 1}); err == nil || !m.State().Founding.IsZero() {
-		t.Errorf("found on a full disk: %v", err)
+		t.Errorf("bootstrap on a full disk: %v", err)
 	}
 	d.fail = nil
 	for _, ds := range [][]Draft{
@@ -166,7 +166,7 @@ func TestAppendIsDurableOrNothing(t *testing.T) {
 		{{Kind: KindName, Payload: []byte("fits")}, {Kind: KindName, Payload: make([]byte, maxPayload+1)}},
 	} {
 		if _, err := m.Append(ds...); err == nil {
-			t.Errorf("append takes %v", ds)
+			t.Errorf("append accepts %v", ds)
 		}
 	}
 	if root() != before {
@@ -177,7 +177,7 @@ func TestAppendIsDurableOrNothing(t *testing.T) {
 		t.Errorf("%v, %v", es, err)
 	}
 
-	// A new start on the same disk has it all, in a higher epoch.
+	// After a restart on the same disk, all entries are present, in a higher epoch.
 	o := m.o
 	again, err := New(o)
 	if err != nil {
@@ -223,7 +223,7 @@ func TestLogIsBounded(t *testing.T) {
 	select {
 	case <-m.logs.rotate:
 	default:
-		t.Fatal("no new epoch is asked for")
+		t.Fatal("no new epoch is requested")
 	}
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
@@ -246,9 +246,9 @@ func TestLogIsBounded(t *testing.T) {
 	}
 }
 
-// If Append accepts entries, the next start can open an epoch with them. What is too much in a base
-// is left out, and the operator is told.
-func TestFullLogStartsAgain(t *testing.T) {
+// If Append accepts entries, the next start can open an epoch with them. Base entries that exceed the limit are
+// omitted, and a notice reports that.
+func TestRestartWithFullLog(t *testing.T) {
 	noRace(t)
 	for _, kind := range []Kind{KindName, KindGrant} {
 		m := quietMesh(t, secret.New())
@@ -267,18 +267,18 @@ func TestFullLogStartsAgain(t *testing.T) {
 			ds = append(ds, d)
 		}
 		if kind == KindName && len(ds) != maxLasting-reserved || kind == KindGrant && len(ds) != maxLasting {
-			t.Errorf("%d entries of kind %d are taken", len(ds), kind)
+			t.Errorf("%d entries of kind %d were accepted", len(ds), kind)
 		}
 		if kind == KindName {
 			if _, err := m.Append(Draft{Kind: KindGrant, Payload: []byte("a grant still fits")}); err != nil {
 				t.Error(err)
 			}
-			for range 10 { // a router that is told of more containers meanwhile
+			for range 10 { // the router learns of more containers in the meantime
 				ds = append(ds, Draft{Kind: kind, Payload: fmt.Appendf(nil, "%d", len(ds))})
 			}
 		}
 		if err := m.writer.changeRecord(func(*Record) {}); err != nil {
-			t.Errorf("the host record finds no room: %v", err)
+			t.Errorf("the host record does not fit: %v", err)
 		}
 		again, err := New(m.o)
 		if err != nil {
@@ -293,29 +293,29 @@ func TestFullLogStartsAgain(t *testing.T) {
 		case kind == KindName && (len(log) != 2+maxLasting-reserved || log[2].Kind != KindGrant):
 			t.Errorf("opens with %d entries, the first of kind %d", len(log), log[2].Kind)
 		case kind == KindName && (len(ns) != 1 || !strings.Contains(ns[0], "11 names")):
-			t.Errorf("its operator reads %q", ns)
+			t.Errorf("notices: %q", ns)
 		case kind == KindGrant && (len(log) != 2+maxLasting || len(ns) != 0):
 			t.Errorf("opens with %d entries, notices %q", len(log), ns)
 		}
-		ds = ds[:10] // they are gone; the grants are not
+		ds = ds[:10] // the names are gone, but grants persist
 		again.mu.Lock()
 		again.writer.openedAt = time.Now().Add(-fullPause)
 		again.mu.Unlock()
 		_, err = again.Append(Draft{Kind: KindName, Payload: []byte("more")})
 		if !errors.Is(err, ErrLogFull) {
-			t.Fatalf("a name beyond: %v", err)
+			t.Fatalf("a name over the limit: %v", err)
 		}
 		select {
 		case <-again.logs.rotate:
 		default:
-			t.Fatal("no new epoch is asked for")
+			t.Fatal("no new epoch is requested")
 		}
 		if err := again.writer.openEpoch(); err != nil {
 			t.Fatal(err)
 		}
-		if kind == KindGrant { // no epoch without more room
+		if kind == KindGrant { // no epoch is opened unless that frees space
 			if now := again.State().Logs[m.id]; now[0].Epoch != log[0].Epoch {
-				t.Error("opens an epoch that has no more room")
+				t.Error("opened an epoch that frees no space")
 			}
 			continue
 		}
@@ -337,10 +337,10 @@ func TestSetFounding(t *testing.T) {
 	}
 }
 
-// Some stories in real time, for the race detector and to find leaks.
+// This test runs a few scenarios in real time, for the race detector and to find goroutine leaks.
 func TestThreeHostsInRealTime(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent(),
-		// memberlist's own end with their timers.
+		// memberlist's own goroutines exit when their timers expire.
 		goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).checkBroadcastQueueDepth"),
 		goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).handleConn"),
 		goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).probe"),
@@ -370,7 +370,7 @@ func TestThreeHostsInRealTime(t *testing.T) {
 	w.within(5*time.Second, "left", func() bool { return a.sees(c) == Left && b.sees(c) == Left })
 }
 
-func TestCallBounds(t *testing.T) {
+func TestInvalidCallsFail(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	if _, err := m.Call(t.Context(), peer.ID{1}, "x", make([]byte, maxBody+1)); !errors.Is(err, session.ErrTooBig) {
 		t.Errorf("big body: %v", err)
@@ -383,8 +383,8 @@ func TestCallBounds(t *testing.T) {
 	}
 }
 
-// If the caller hangs up, the handler's context ends.
-func TestCallerHangsUp(t *testing.T) {
+// If the caller disconnects, the handler's context is cancelled.
+func TestCallerDisconnectCancelsHandler(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
 		begun, ended := make(chan struct{}), make(chan struct{})
@@ -410,8 +410,8 @@ func TestCallerHangsUp(t *testing.T) {
 	})
 }
 
-// Connections of strangers are limited in number and rate, and a host of the mesh can still join.
-func TestStrangersAreBounded(t *testing.T) {
+// Unauthenticated connections are limited in number and rate, and a legitimate host can still join.
+func TestUnauthenticatedConnectionsAreLimited(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
 		stranger := w.net.Host("stranger", netip.MustParseAddr("192.168.48.200"))
@@ -456,7 +456,7 @@ func TestPortInUse(t *testing.T) {
 	})
 }
 
-// With this machine's own sockets, a control address can be bound before it exists.
+// With real sockets, a control address can be bound before it is assigned to an interface.
 func TestHostNetwork(t *testing.T) {
 	n := hostNetwork{}
 	control := netip.AddrPortFrom(peer.ControlAddr([5]byte{1, 2, 3, 4, 5}, peer.ID{1}), 0)
@@ -490,26 +490,26 @@ func TestHostNetwork(t *testing.T) {
 	}
 }
 
-// haveTwin sends a host a higher epoch of its own log.
-func haveTwin(t *testing.T, m *Mesh) {
+// injectTwinEpoch sends a host a higher epoch of its own oplog.
+func injectTwinEpoch(t *testing.T, m *Mesh) {
 	t.Helper()
-	if _, err := m.logs.merge(scribe{m.o.Identity, m.o.Secret}.epoch(t, m.logs.own.Epoch()+1<<32, 1, 0), peer.ID{1}, nil); err != nil {
+	if _, err := m.logs.merge(logAuthor{m.o.Identity, m.o.Secret}.epoch(t, m.logs.own.Epoch()+1<<32, 1, 0), peer.ID{1}, nil); err != nil {
 		t.Fatal(err)
 	}
 }
 
 // While a host waits to open the next epoch, it still updates its record.
-func TestSecondWriterDelaysNothingElse(t *testing.T) {
+func TestRecordUpdatesDuringRecoveryBackoff(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a := w.box("host1")
 		a.found()
 		time.Sleep(time.Second)
 		for range oplog.FreeRecoveries {
-			haveTwin(t, a.mesh)
+			injectTwinEpoch(t, a.mesh)
 			time.Sleep(time.Second)
 		}
 		epoch := a.mesh.logs.own.Epoch()
-		haveTwin(t, a.mesh)
+		injectTwinEpoch(t, a.mesh)
 		poke(a.mesh.logs.rotate)
 		time.Sleep(time.Second)
 		a.addr = netip.MustParseAddr("192.168.48.99")
@@ -525,14 +525,14 @@ func TestSecondWriterDelaysNothingElse(t *testing.T) {
 	})
 }
 
-// Datagrams from this host's own control address come from a local process, not through a tunnel.
-// They are not counted against any member.
-func TestDatagramsFromHere(t *testing.T) {
+// Datagrams from this host's own control address come from a local process rather than through a tunnel. They are
+// dropped, and are not counted against any member.
+func TestLocalDatagramsAreDropped(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	here := m.controlAddr(m.id)
 	for range 10_000 {
 		if m.gossip.dispatch(here, []byte{gossipMagic, gossipDirect, 0}) || m.gossip.dispatch(here, []byte{1, 2, 3}) {
-			t.Fatal("it is passed on")
+			t.Fatal("a local datagram was passed to memberlist")
 		}
 	}
 	if c := m.Counters(); c["gossip_from_here"] != 20_000 || len(c) != 1 {
@@ -540,26 +540,26 @@ func TestDatagramsFromHere(t *testing.T) {
 	}
 }
 
-// After ReconfirmOwnLog, messages that were already on their way confirm nothing.
+// After ReconfirmOwnLog, messages that were already in flight confirm nothing.
 func TestReconfirmOwnLog(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		m := quietMesh(t, w.secret)
 		heard := func(want bool, when string) {
 			t.Helper()
 			if got := m.State().OwnLogConfirmed; got != want {
-				t.Errorf("%s: heard %v", when, got)
+				t.Errorf("%s: confirmed = %v", when, got)
 			}
 		}
 		m.logs.confirmOwn(peer.ID{9}, nil)
-		heard(true, "another host has told")
+		heard(true, "after a peer's sync")
 		m.ReconfirmOwnLog()
-		heard(false, "in doubt")
+		heard(false, "after ReconfirmOwnLog")
 		m.logs.confirmOwn(peer.ID{9}, nil)
-		heard(false, "what was on its way")
+		heard(false, "after a message that was in flight")
 		time.Sleep(oplog.ReconfirmDelay)
 		m.logs.confirmOwn(peer.ID{9}, []oplog.Mark{{Author: peer.ID{9}}})
-		heard(false, "somebody who does not know this host")
+		heard(false, "after a sync by a peer that does not know this host")
 		m.logs.confirmOwn(peer.ID{9}, nil)
-		heard(true, "another host has told anew")
+		heard(true, "after another sync")
 	})
 }

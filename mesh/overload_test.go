@@ -11,8 +11,8 @@ import (
 	"weft/peer"
 )
 
-// TestOverloadedHostsArePatient is not parallel, because all meshes of a process share its lag.
-func TestOverloadedHostsArePatient(t *testing.T) {
+// TestOverloadDelaysFailureDetection is not parallel, because all meshes in a process share its scheduling lag.
+func TestOverloadDelaysFailureDetection(t *testing.T) {
 	noRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
@@ -24,7 +24,7 @@ func TestOverloadedHostsArePatient(t *testing.T) {
 		b.crash()
 		for range 40 { // a healthy mesh of this size needs about 9 s
 			if time.Sleep(time.Second); a.sees(b) != Alive {
-				t.Fatalf("an overloaded host gave up on a silent one too early\n%s", w.picture())
+				t.Fatalf("an overloaded host gave up on a silent one too early\n%s", w.dump())
 			}
 		}
 		w.within(2*time.Minute, "the failure is detected", func() bool {

@@ -2,6 +2,6 @@
 
 package mesh
 
-// testing/synctest together with the race detector can crash the runtime
-// (golang/go#76691): bubbles run without it, the stories in real time with it.
+// Using testing/synctest with the race detector can crash the runtime (golang/go#76691). Bubbles therefore run
+// without the detector, and only the real-time scenarios run with it.
 const raceEnabled = true

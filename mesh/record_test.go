@@ -31,7 +31,7 @@ func wireSigned(t testing.TB, id *peer.Identity, r Record) []byte {
 	return b
 }
 
-func TestRecord(t *testing.T) {
+func TestRecordRoundTrip(t *testing.T) {
 	s, id := wireSecret(t), newIdentity(t)
 	b := wireSigned(t, id, wireRecord())
 	got, err := VerifyRecord(b, s)
@@ -43,7 +43,7 @@ func TestRecord(t *testing.T) {
 	want.Admission = s.Admission(0, id.Public())
 	want.Ext = append(want.Ext, wire.TLV{Type: extKeyProof, Value: id.KeyProof()})
 	if !reflect.DeepEqual(got, want) {
-		t.Errorf("record came back as %+v, want %+v", got, want)
+		t.Errorf("record round-tripped to %+v, want %+v", got, want)
 	}
 	if got.ID() != id.ID() || got.Name() != id.ID().String()+"/fedcba9876543210" {
 		t.Errorf("ID %v, name %q", got.ID(), got.Name())
@@ -62,10 +62,10 @@ func TestRecord(t *testing.T) {
 		bad := bytes.Clone(b)
 		bad[i] ^= 1
 		if _, err := VerifyRecord(bad, s); err == nil {
-			t.Errorf("changed byte %d of %d not noticed", i, len(b))
+			t.Errorf("a change to byte %d of %d was not detected", i, len(b))
 		}
 		if _, err := ParseRecord(b[:i]); err == nil {
-			t.Errorf("cut to %d of %d bytes not noticed", i, len(b))
+			t.Errorf("truncation to %d of %d bytes was not detected", i, len(b))
 		}
 	}
 	b[30]++
@@ -74,18 +74,17 @@ func TestRecord(t *testing.T) {
 	}
 }
 
-// A member that has the secret but not the identity's key cannot write a record for it.
-func TestRecordOfAnother(t *testing.T) {
-	victim, liar := newIdentity(t), newIdentity(t)
+// A member that has the secret but not an identity's key cannot forge a record for that identity.
+func TestForgedRecordIsRejected(t *testing.T) {
+	victim, attacker := newIdentity(t), newIdentity(t)
 	r, _ := ParseRecord(wireSigned(t, victim, wireRecord()))
-	r.WireGuard = liar.WireGuardPublic()
-	if _, err := VerifyRecord(sealed(t, liar, r), wireSecret(t)); err == nil || !strings.Contains(err.Error(), "signature") {
+	r.WireGuard = attacker.WireGuardPublic()
+	if _, err := VerifyRecord(sealed(t, attacker, r), wireSecret(t)); err == nil || !strings.Contains(err.Error(), "signature") {
 		t.Errorf("forged record: %v", err)
 	}
 }
 
-// A member cannot prove that it has another host's WireGuard key. Records of earlier builds have no
-// proof.
+// A member cannot prove possession of another host's WireGuard key. Records from earlier builds carry no proof.
 func TestRecordProvesItsKey(t *testing.T) {
 	s, id, victim := wireSecret(t), newIdentity(t), newIdentity(t)
 	own, err := VerifyRecord(wireSigned(t, id, wireRecord()), s)
@@ -124,7 +123,7 @@ func TestRecordProvesItsKey(t *testing.T) {
 	}
 }
 
-// sealed is the record r, right or wrong, signed by the identity.
+// sealed signs the record r with the identity, without validating it.
 func sealed(t testing.TB, id *peer.Identity, r Record) []byte {
 	t.Helper()
 	b, err := r.encode()
@@ -134,7 +133,7 @@ func sealed(t testing.TB, id *peer.Identity, r Record) []byte {
 	return append(b, id.Sign(append([]byte(recordDomain), b...))...)
 }
 
-func TestRecordRefused(t *testing.T) {
+func TestInvalidRecordIsRejected(t *testing.T) {
 	s, id := wireSecret(t), newIdentity(t)
 	control := peer.ControlAddr(s.MeshID().Control(), id.ID())
 	endpoint := func(text string) func(*Record) {
@@ -166,7 +165,7 @@ func TestRecordRefused(t *testing.T) {
 		{"right to left override", "unprintable", nickname("a\u202eb")},
 		{"not UTF-8", "unprintable", nickname("a\xffb")},
 		{"replacement character", "unprintable", nickname("a\ufffdb")},
-		{"protocols upside down", "2 to 1", func(r *Record) { r.ProtoMin, r.ProtoMax = 2, 1 }},
+		{"protocol range reversed", "2 to 1", func(r *Record) { r.ProtoMin, r.ProtoMax = 2, 1 }},
 		{"no protocol", "0 to 0", func(r *Record) { r.ProtoMin, r.ProtoMax = 0, 0 }},
 		{"long extension", "more than 255", func(r *Record) { r.Ext = []wire.TLV{{Value: make([]byte, 256)}} }},
 		{"many extensions", "are too long", func(r *Record) { r.Ext = slices.Repeat(r.Ext, 100) }},
@@ -178,14 +177,14 @@ func TestRecordRefused(t *testing.T) {
 			t.Errorf("%s: SignRecord gives %v, want %q", tt.name, err, tt.want)
 		}
 		if tt.name == "zone" || tt.name == "IPv4 in IPv6" {
-			continue // there are no bytes for it
+			continue // the wire format cannot express these
 		}
-		// The same from a liar, who signs what we would not.
+		// A malicious peer can sign the record that SignRecord refuses.
 		r.Identity, r.WireGuard, r.Join = id.Public(), id.WireGuardPublic(), id.JoinPublic()
 		r.Admission = s.Admission(0, r.Identity)
 		if _, err := r.encode(); err == nil {
 			if _, err := VerifyRecord(sealed(t, id, r), s); err == nil {
-				t.Errorf("%s: VerifyRecord takes it", tt.name)
+				t.Errorf("%s: VerifyRecord accepts it", tt.name)
 			}
 		}
 	}
@@ -194,7 +193,7 @@ func TestRecordRefused(t *testing.T) {
 	}
 }
 
-func TestRecordFull(t *testing.T) {
+func TestLargestRecordFits(t *testing.T) {
 	r := wireRecord()
 	r.Nickname, r.Endpoints = strings.Repeat("n", 32), nil
 	r.Ext = append((&Options{Port: DefaultPort, Device: func() uint64 { return math.MaxUint64 }}).extensions(), wire.TLV{Type: extLeft})

@@ -13,7 +13,7 @@ import (
 	"weft/peer"
 )
 
-// plant lets an invented host send c an entry, in an exchange that then breaks off.
+// plant makes a fake host send c an entry, in a sync that is then interrupted.
 func (w *world) plant(r, c *box, e Entry) {
 	w.t.Helper()
 	m, err := New(Options{
@@ -45,9 +45,9 @@ func (w *world) plant(r, c *box, e Entry) {
 	time.Sleep(50 * time.Millisecond)
 }
 
-// A host that has only one entry of a very old epoch sends it. A host that was suspended waits for
-// the rest, but not forever.
-func TestOldEntryBeforeASleep(t *testing.T) {
+// A peer sends a host a single entry from a very old epoch of the host's own oplog. After a suspend, the host
+// waits for the rest of that epoch, but not forever.
+func TestPartialOldEpochTimesOutAfterSleep(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		w.log = slog.New(slog.DiscardHandler)
 		bs := w.meet(3)
@@ -68,21 +68,21 @@ func TestOldEntryBeforeASleep(t *testing.T) {
 				changes++
 			}
 		})
-		took := w.within(oplog.PartialPatience+30*time.Second, "heard", func() bool { return c.mesh.State().OwnLogConfirmed })
-		t.Logf("heard after %v", took)
+		took := w.within(oplog.PartialPatience+30*time.Second, "confirmation", func() bool { return c.mesh.State().OwnLogConfirmed })
+		t.Logf("confirmed after %v", took)
 		w.setWatch(nil)
 		if changes == 0 {
-			t.Error("nobody was told")
+			t.Error("the confirmation was not reported as a change")
 		}
 	})
 }
 
-// A complete epoch waits to be merged. Partial epochs from others do not replace it, and a member
-// whose exchange never ends does not delay it.
-func TestRecoveredEpochStays(t *testing.T) {
+// A complete recovered epoch is waiting to be merged. Partial epochs from other peers do not displace it, and a
+// member whose sync never finishes does not delay it.
+func TestPartialEpochsDoNotDisplaceRecoveredEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T, _ *world) {
 		m := quietMesh(t, secret.New())
-		s := scribe{m.o.Identity, m.o.Secret}
+		s := logAuthor{m.o.Identity, m.o.Secret}
 		rogue, other := newIdentity(t).ID(), newIdentity(t).ID()
 		tell := func(from peer.ID, x *oplog.Request, ps []Entry) {
 			var es []Entry
@@ -99,7 +99,7 @@ func TestRecoveredEpochStays(t *testing.T) {
 		time.Sleep(oplog.ReconfirmDelay)
 		m.logs.confirmOwn(other, markOf(t, m, past))
 		if m.State().OwnLogConfirmed {
-			t.Error("heard, and it was not taken up")
+			t.Error("confirmed before the recovered epoch was merged")
 		}
 		for i := range uint64(2 * maxRecovered) {
 			tell(rogue, endless, s.past(t, 6+i, []string{"old"}, nil)[:1])
@@ -111,23 +111,23 @@ func TestRecoveredEpochStays(t *testing.T) {
 				t.Fatal(err)
 			}
 		default:
-			t.Error("it is not asked for")
+			t.Error("no new epoch is requested")
 		}
 		if gs := grantsIn(m); !slices.Contains(gs, "a") || !slices.Contains(gs, "b") || !m.State().OwnLogConfirmed {
-			t.Errorf("heard %v, with the grants %q", m.State().OwnLogConfirmed, gs)
+			t.Errorf("confirmed = %v, with the grants %q", m.State().OwnLogConfirmed, gs)
 		}
 	})
 }
 
-// One host has sent everything while another's exchange still runs. The epoch that the other is
-// sending is neither merged in part nor dropped.
-func TestPartialEpochStaysDuringAnExchange(t *testing.T) {
+// One peer has sent everything while another peer's sync is still running. The epoch that the second peer is
+// sending is neither partly merged nor dropped.
+func TestPartialEpochIsKeptDuringSync(t *testing.T) {
 	for name, n := range map[string]int{"no grant yet": 1, "some": 4} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, _ *world) {
 				m := quietMesh(t, secret.New())
 				time.Sleep(oplog.ReconfirmDelay)
-				s := scribe{m.o.Identity, m.o.Secret}
+				s := logAuthor{m.o.Identity, m.o.Secret}
 				rogue, honest := newIdentity(t).ID(), newIdentity(t).ID()
 				var grants []string
 				for i := range 20 {
@@ -142,53 +142,53 @@ func TestPartialEpochStaysDuringAnExchange(t *testing.T) {
 					}
 				}
 				tell(old[:n])
-				// it has told of it, too
+				// The rogue also sends the start of that epoch.
 				if _, err := m.logs.merge([]Entry{old[0]}, rogue, nil); err != nil {
 					t.Fatal(err)
 				}
 				m.logs.confirmOwn(rogue, nil)
 				if len(m.logs.rotate) > 0 {
-					t.Error("an epoch is asked for")
+					t.Error("a new epoch is requested during the sync")
 				}
 				tell(old[n:])
 				m.logs.endExchange(exchange)
 				m.logs.confirmOwn(honest, markOf(t, m, old))
 				if len(m.logs.rotate) == 0 {
-					t.Error("none is asked for when it is over")
+					t.Error("no new epoch is requested after the sync")
 				}
 				if err := m.writer.openEpoch(); err != nil {
 					t.Fatal(err)
 				}
 				if n := len(grantsIn(m)); n != len(grants) || !m.State().OwnLogConfirmed {
-					t.Errorf("%d grants of %d, heard %v", n, len(grants), m.State().OwnLogConfirmed)
+					t.Errorf("%d of %d grants, confirmed = %v", n, len(grants), m.State().OwnLogConfirmed)
 				}
 			})
 		})
 	}
 }
 
-// Anybody can send a host's old epochs again. There is still room for those that it lacks: after a
-// virtual machine was restored with its memory, and after a lost disk.
-func TestOldEpochsLeaveRoom(t *testing.T) {
-	full := func(t *testing.T) (*Mesh, scribe) {
+// Any peer can replay a host's old epochs. That still leaves room for the epochs that the host needs to recover,
+// both after a restore from a memory snapshot and after a disk loss.
+func TestReplayedEpochsDoNotBlockRecovery(t *testing.T) {
+	full := func(t *testing.T) (*Mesh, logAuthor) {
 		m := quietMesh(t, secret.New())
-		s := scribe{m.o.Identity, m.o.Secret}
+		s := logAuthor{m.o.Identity, m.o.Secret}
 		for i := range uint64(maxRecovered) {
 			told(t, m, peer.ID{1}, s.past(t, 5+i, nil, nil))
 		}
 		if m.logs.own.Lacks() {
-			t.Fatal("it lacks something of them")
+			t.Fatal("the host lacks entries from the old epochs")
 		}
 		return m, s
 	}
-	t.Run("with its memory", func(t *testing.T) {
+	t.Run("memory snapshot restored", func(t *testing.T) {
 		m, _ := full(t)
-		otherWrites(t, m)
+		injectNextEntry(t, m)
 		if !m.logs.own.Overtaken() {
-			t.Error("it goes on in the epoch that others have more of")
+			t.Error("the host continues an epoch of which its peers have more")
 		}
 	})
-	t.Run("without its disk", func(t *testing.T) {
+	t.Run("disk lost", func(t *testing.T) {
 		m, s := full(t)
 		last := s.past(t, 50<<32, []string{"a", "b"}, nil)
 		told(t, m, peer.ID{2}, last)
@@ -199,19 +199,19 @@ func TestOldEpochsLeaveRoom(t *testing.T) {
 				t.Fatal(err)
 			}
 		default:
-			t.Error("its last epoch is not taken up")
+			t.Error("the last epoch is not recovered")
 		}
 		if gs := grantsIn(m); len(gs) != 2 || !m.State().OwnLogConfirmed {
-			t.Errorf("grants %q, heard %v", gs, m.State().OwnLogConfirmed)
+			t.Errorf("grants %q, confirmed = %v", gs, m.State().OwnLogConfirmed)
 		}
 	})
 }
 
-// The host waits without end for the rest of a partial epoch that is higher than its own.
+// A host waits indefinitely for the rest of a partial epoch that is higher than its own.
 func TestPartialHigherEpochIsAwaited(t *testing.T) {
 	bubble(t, func(t *testing.T, _ *world) {
 		m := quietMesh(t, secret.New())
-		s := scribe{m.o.Identity, m.o.Secret}
+		s := logAuthor{m.o.Identity, m.o.Secret}
 		gone, other := newIdentity(t).ID(), newIdentity(t).ID()
 		time.Sleep(oplog.ReconfirmDelay)
 		for _, c := range []struct {
@@ -221,11 +221,11 @@ func TestPartialHigherEpochIsAwaited(t *testing.T) {
 			told(t, m, gone, s.past(t, c.epoch, []string{"a", "b"}, nil)[:2])
 			m.logs.confirmOwn(other, nil)
 			if m.State().OwnLogConfirmed {
-				t.Errorf("epoch %d: heard at once", c.epoch)
+				t.Errorf("epoch %d: confirmed immediately", c.epoch)
 			}
 			time.Sleep(oplog.PartialPatience + time.Second)
 			if heard := m.State().OwnLogConfirmed; heard != c.want {
-				t.Errorf("epoch %d: heard %v, want %v", c.epoch, heard, c.want)
+				t.Errorf("epoch %d: confirmed = %v, want %v", c.epoch, heard, c.want)
 			}
 			m.ReconfirmOwnLog()
 			time.Sleep(oplog.ReconfirmDelay)

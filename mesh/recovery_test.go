@@ -13,7 +13,7 @@ import (
 	"weft/peer"
 )
 
-// grantsIn are the grants in this host's own log.
+// grantsIn returns the grants in the host's own oplog.
 func grantsIn(m *Mesh) (out []string) {
 	for _, e := range m.State().Logs[m.id] {
 		if e.Kind == KindGrant {
@@ -23,7 +23,7 @@ func grantsIn(m *Mesh) (out []string) {
 	return out
 }
 
-// told sends a host entries, in an exchange that then breaks off.
+// told sends a host entries, in a sync that is then interrupted.
 func told(t *testing.T, m *Mesh, from peer.ID, es []Entry) {
 	t.Helper()
 	in := oplog.NewRequest(nil, nil)
@@ -33,15 +33,15 @@ func told(t *testing.T, m *Mesh, from peer.ID, es []Entry) {
 	m.logs.endExchange(in)
 }
 
-// markOf is the digest of a host that has these entries of this host's log.
+// markOf returns the digest of a peer that holds these entries of the host's oplog.
 func markOf(t *testing.T, m *Mesh, es []Entry) []oplog.Mark {
 	t.Helper()
 	return replicaOf(t, m.o.Secret, es...).Digest()
 }
 
-// A host gets its own log in several messages. If it opens an epoch after the first one, its log is
-// not confirmed yet.
-func TestOwnLogConfirmed(t *testing.T) {
+// A host receives its own oplog in several messages. If it opens an epoch after the first message, its oplog is
+// not yet confirmed.
+func TestOwnLogConfirmedOnlyWhenComplete(t *testing.T) {
 	for _, when := range []string{"between two messages", "while it is written"} {
 		t.Run(when, func(t *testing.T) {
 			s := secret.New()
@@ -50,11 +50,11 @@ func TestOwnLogConfirmed(t *testing.T) {
 			for i := range 400 {
 				grants = append(grants, Draft{Kind: KindGrant, Payload: fmt.Appendf(nil, "grant %d", i)})
 			}
-			old := scribe{m.o.Identity, s}.write(t, 5, 2, grants...)
+			old := logAuthor{m.o.Identity, s}.write(t, 5, 2, grants...)
 			from := newIdentity(t).ID()
 			told(t, m, from, old[:100])
 			if !m.logs.own.Lacks() {
-				t.Fatal("no new epoch is asked for")
+				t.Fatal("no new epoch is requested")
 			}
 			if when == "while it is written" {
 				m.o.Store = hooked{m.o.Store, func() { told(t, m, from, old[100:]) }}
@@ -64,30 +64,30 @@ func TestOwnLogConfirmed(t *testing.T) {
 			}
 			m.logs.confirmOwn(from, markOf(t, m, old))
 			if m.State().OwnLogConfirmed {
-				t.Error("it has heard of its past from one that has told a part of it")
+				t.Error("confirmed by a peer that has sent only part of the oplog")
 			}
 			if when == "between two messages" {
 				told(t, m, from, old[100:])
 			}
-			m.logs.confirmOwn(from, markOf(t, m, old)) // the exchange is over
+			m.logs.confirmOwn(from, markOf(t, m, old)) // the sync has finished
 			if m.State().OwnLogConfirmed {
-				t.Error("it has heard of its past, and its log does not have it")
+				t.Error("confirmed before the recovered entries are in the oplog")
 			}
 			if err := m.writer.openEpoch(); err != nil {
 				t.Fatal(err)
 			}
 			if n := len(grantsIn(m)); n != len(grants) || !m.State().OwnLogConfirmed {
-				t.Errorf("it has %d grants of %d, heard %v", n, len(grants), m.State().OwnLogConfirmed)
+				t.Errorf("%d of %d grants, confirmed = %v", n, len(grants), m.State().OwnLogConfirmed)
 			}
-			told(t, m, from, old[:50]) // by one who does not know of the new epoch, and is cut off
+			told(t, m, from, old[:50]) // from a peer that does not know the new epoch, and is interrupted
 			if !m.State().OwnLogConfirmed {
-				t.Error("what is known is told again, and in doubt")
+				t.Error("receiving known entries again revokes the confirmation")
 			}
 		})
 	}
 }
 
-// hooked is a Store that calls f when the log is written.
+// hooked is a Store that calls f when the oplog is written.
 type hooked struct {
 	Store
 	f func()
@@ -100,7 +100,7 @@ func (h hooked) Apply(b string, put map[string][]byte, del []string) error {
 	return h.Store.Apply(b, put, del)
 }
 
-// A host that has lost its disk gets its log over a slow link, and waits for all of it.
+// A host that has lost its disk recovers its oplog over a slow link, and waits for all of it.
 func TestOwnLogConfirmedOverASlowLink(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		w.log = slog.New(slog.DiscardHandler)
@@ -113,43 +113,43 @@ func TestOwnLogConfirmedOverASlowLink(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		w.within(30*time.Second, "all told", func() bool { return oneMesh(bs...) })
+		w.within(30*time.Second, "replication", func() bool { return oneMesh(bs...) })
 		a.host.SetUplink(64 << 10)
 		b.crash()
 		time.Sleep(time.Minute)
 		b.host.Up()
 		b.disk = newDisk()
 		b.join(a)
-		w.within(time.Minute, "its past", func() bool {
+		w.within(time.Minute, "recovery", func() bool {
 			st := b.mesh.State()
 			have := len(grantsIn(b.mesh))
 			if st.OwnLogConfirmed && have < n {
-				t.Fatalf("it has heard of its past, and has %d grants of %d", have, n)
+				t.Fatalf("confirmed with only %d of %d grants", have, n)
 			}
 			if slices.ContainsFunc(st.Notices, func(s string) bool { return strings.HasPrefix(s, "another host keeps writing") }) {
-				t.Fatal("its operator is told of a second writer")
+				t.Fatal("a notice reports a second writer")
 			}
 			return st.OwnLogConfirmed && have == n && oneMesh(bs...)
 		})
 	})
 }
 
-// The author merges all former epochs that it gets.
+// The author merges all earlier epochs that it receives.
 func TestAllFormerEpochsRecovered(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s := scribe{m.o.Identity, m.o.Secret}
+	s := logAuthor{m.o.Identity, m.o.Secret}
 	from := newIdentity(t).ID()
 	one, two := s.past(t, 10, []string{"a"}, nil), s.past(t, 20, []string{"b"}, nil)
 	told(t, m, from, slices.Concat(one, two))
 	m.logs.confirmOwn(from, markOf(t, m, slices.Concat(one, two)))
 	if m.State().OwnLogConfirmed {
-		t.Error("it has heard of its past before it is in its log")
+		t.Error("confirmed before the recovered entries are in the oplog")
 	}
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
 	if gs := grantsIn(m); !slices.Equal(gs, []string{"a", "b"}) || !m.State().OwnLogConfirmed {
-		t.Errorf("its log has the grants %q, heard %v", gs, m.State().OwnLogConfirmed)
+		t.Errorf("the oplog has the grants %q, confirmed = %v", gs, m.State().OwnLogConfirmed)
 	}
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
@@ -157,24 +157,23 @@ func TestAllFormerEpochsRecovered(t *testing.T) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.logs.own.Lacks() {
-		t.Error("it still lacks its past")
+		t.Error("the host still lacks recovered entries")
 	}
 }
 
-// A host that has only part of an epoch cannot confirm this host's log, even if both have the same
-// root.
+// A peer that has only part of an epoch cannot confirm this host's oplog, even if both have the same root hash.
 func TestNotConfirmedByPartOfASnapshot(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s := scribe{m.o.Identity, m.o.Secret}
+	s := logAuthor{m.o.Identity, m.o.Secret}
 	old := s.past(t, 5<<32, []string{"a", "b", "c"}, nil)
 	from := newIdentity(t).ID()
 	m.logs.confirmOwn(from, markOf(t, m, old[:2]))
 	if m.State().OwnLogConfirmed {
-		t.Error("it has heard of its past")
+		t.Error("confirmed by a peer with a partial epoch")
 	}
 	m.logs.confirmOwn(from, nil)
 	if m.State().OwnLogConfirmed {
-		t.Error("it has heard of its past from one whose root is the same")
+		t.Error("confirmed by that peer because the root hashes match")
 	}
 	told(t, m, newIdentity(t).ID(), old)
 	m.logs.confirmOwn(from, markOf(t, m, old[:2]))
@@ -182,51 +181,51 @@ func TestNotConfirmedByPartOfASnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !m.State().OwnLogConfirmed {
-		t.Error("another has told all of it, and it has not heard")
+		t.Error("not confirmed after another peer has sent the whole epoch")
 	}
 }
 
-// After part of an epoch has come, the log is not confirmed until the rest comes, or until the
-// sender has replaced it by a later epoch.
+// After part of an epoch has arrived, the oplog is unconfirmed until the rest arrives or the sender has replaced
+// that epoch with a later one.
 func TestPartialEpochRecovered(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s := scribe{m.o.Identity, m.o.Secret}
+	s := logAuthor{m.o.Identity, m.o.Secret}
 	from, other := newIdentity(t).ID(), newIdentity(t).ID()
 	heard := func(want bool, when string) {
 		t.Helper()
 		if got := m.State().OwnLogConfirmed; got != want {
-			t.Errorf("%s: heard %v", when, got)
+			t.Errorf("%s: confirmed = %v", when, got)
 		}
 	}
 	m.logs.confirmOwn(other, nil)
-	heard(true, "another host has told")
+	heard(true, "after a peer's sync")
 	old := s.past(t, 5, []string{"a", "b", "c"}, nil)
 	told(t, m, from, old[:2])
-	heard(false, "a part is told")
+	heard(false, "after a partial epoch")
 	m.logs.confirmOwn(other, nil)
-	heard(false, "who does not know of it says the same")
+	heard(false, "after a sync by a peer without that epoch")
 	m.logs.confirmOwn(from, nil)
 	select {
 	case <-m.logs.rotate:
 	default:
-		t.Error("what was told is not taken up")
+		t.Error("the received entries are not recovered")
 	}
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
 	heard(false, "the part is in the log")
 	m.logs.confirmOwn(from, nil)
-	heard(true, "who told it has what this host has")
+	heard(true, "once the sender has the same oplog")
 	if gs := grantsIn(m); !slices.Equal(gs, []string{"a"}) {
 		t.Errorf("the log has the grants %q", gs)
 	}
 }
 
-// While an exchange brings old entries, no epoch is opened for some of them. When it ends, one is
-// opened for all.
-func TestNoNewEpochDuringAnExchange(t *testing.T) {
+// While a sync is delivering old entries, the host opens no epoch for a subset of them. It opens one for all of
+// them when the sync finishes.
+func TestNoNewEpochDuringSync(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s := scribe{m.o.Identity, m.o.Secret}
+	s := logAuthor{m.o.Identity, m.o.Secret}
 	from := newIdentity(t).ID()
 	asksFor := func() bool {
 		select {
@@ -243,20 +242,20 @@ func TestNoNewEpochDuringAnExchange(t *testing.T) {
 			t.Fatal(err)
 		}
 		if asksFor() || m.State().OwnLogConfirmed {
-			t.Errorf("after entry %d a new epoch is asked for, or the past counts as heard", p.Seq)
+			t.Errorf("after entry %d, a new epoch is requested or the oplog is confirmed", p.Seq)
 		}
 	}
 	m.logs.endExchange(exchange)
 	if !asksFor() {
-		t.Error("no new epoch is asked for")
+		t.Error("no new epoch is requested")
 	}
 	if err := m.writer.openEpoch(); err != nil || !m.State().OwnLogConfirmed || asksFor() {
-		t.Errorf("when it is open: %v, heard %v", err, m.State().OwnLogConfirmed)
+		t.Errorf("after opening the epoch: %v, confirmed = %v", err, m.State().OwnLogConfirmed)
 	}
 }
 
-// Two entries have the same number. Both count, since this host has signed them.
-func TestOverwrittenTwiceIsRecovered(t *testing.T) {
+// If two entries have the same sequence number, both are recovered, because this host signed both.
+func TestConflictingOwnEntriesAreAllRecovered(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	es, err := m.Append(Draft{Kind: KindGrant, Payload: []byte("x")}, Draft{Kind: KindGrant, Payload: []byte("y")}, Draft{Kind: KindGrant, Payload: []byte("z")})
 	if err != nil {
@@ -276,12 +275,12 @@ func TestOverwrittenTwiceIsRecovered(t *testing.T) {
 // Recovered entries count in Stats as long as they are kept.
 func TestRecoveryIsCounted(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s := scribe{m.o.Identity, m.o.Secret}
+	s := logAuthor{m.o.Identity, m.o.Secret}
 	if n := m.Stats().PastBytes; n != 0 {
-		t.Errorf("%d bytes of nothing", n)
+		t.Errorf("%d bytes before any recovery", n)
 	}
 	one, other := s.past(t, 5, []string{"a", "b"}, nil), s.past(t, 5, []string{"c"}, []string{"d", "e"})
-	// in order, twice under one number, and beyond a gap
+	// The entries arrive in order, twice with one sequence number, and after a gap.
 	ps := []Entry{one[0], one[1], other[1], other[3]}
 	want := 0
 	for _, p := range ps {
@@ -293,9 +292,8 @@ func TestRecoveryIsCounted(t *testing.T) {
 	}
 }
 
-// For a while, others may still have the epoch before the current one. They can confirm the log all
-// the same.
-func TestConfirmedByHolderOfTheEpochBefore(t *testing.T) {
+// For a while, peers may still hold the epoch before the current one. They can confirm the oplog anyway.
+func TestConfirmedByPeerWithPreviousEpoch(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	m.mu.Lock()
 	before := slices.DeleteFunc(m.logs.replica.Digest(), func(k oplog.Mark) bool { return k.Author != m.id })
@@ -306,24 +304,24 @@ func TestConfirmedByHolderOfTheEpochBefore(t *testing.T) {
 	other := slices.Clone(before)
 	other[0].Sum[0]++
 	if m.logs.confirmOwn(peer.ID{1}, other); m.State().OwnLogConfirmed {
-		t.Error("heard from one that has something else under the same numbers")
+		t.Error("confirmed by a peer with different entries at the same sequence numbers")
 	}
 	if m.logs.confirmOwn(peer.ID{1}, before); !m.State().OwnLogConfirmed {
-		t.Error("not heard from one that has nothing more")
+		t.Error("not confirmed by a peer that has no further entries")
 	}
 }
 
-// Recovered entries are merged once: names that have ended since do not come back.
-func TestRecoveredOnce(t *testing.T) {
+// Recovered entries are merged only once, so names that were withdrawn since then do not reappear.
+func TestRecoveredEntriesAreMergedOnce(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	m.SetBase(func() []Draft { return nil })
-	s := scribe{m.o.Identity, m.o.Secret}
+	s := logAuthor{m.o.Identity, m.o.Secret}
 	told(t, m, peer.ID{1}, s.write(t, 5, 2, Draft{Kind: KindName, Payload: []byte("a name")}, Draft{Kind: KindGrant, Payload: []byte("a grant")}))
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
-	otherWrites(t, m)
-	// opens an epoch without a base
+	injectNextEntry(t, m)
+	// This opens an epoch without a base.
 	if _, err := m.Append(Draft{Kind: KindClaim, Payload: []byte("a claim")}); err != nil {
 		t.Fatal(err)
 	}

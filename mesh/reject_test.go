@@ -7,8 +7,8 @@ import (
 	"weft/peer"
 )
 
-// However many members misbehave, the log stays readable, and the active ones are remembered rather
-// than those of the past.
+// However many members misbehave, log lines are rate-limited, and currently active offenders are tracked in
+// preference to past ones.
 func TestRejectionsAreBounded(t *testing.T) {
 	r := newRejections()
 	now := time.Unix(1000, 0)
@@ -27,7 +27,7 @@ func TestRejectionsAreBounded(t *testing.T) {
 	}
 	busy := rejectionKey{peer.ID{9, 9, 9}, "a"}
 	for o, x := range r.all {
-		delete(r.all, o) // its line is older than all others', its last rejectionKey is not
+		delete(r.all, o) // logged earlier than all others, but rejected recently
 		x.logged, x.last = now.Add(-time.Hour), now
 		r.all[busy] = x
 		break
@@ -39,7 +39,7 @@ func TestRejectionsAreBounded(t *testing.T) {
 	}
 	say(3000, "a")
 	if r.all[busy] == nil {
-		t.Error("who is at it is forgotten for those that were")
+		t.Error("an active offender was dropped in favour of past ones")
 	}
 	lines = 0
 	for i := range 3600 {
@@ -51,6 +51,6 @@ func TestRejectionsAreBounded(t *testing.T) {
 	}
 	now = now.Add(time.Hour)
 	if _, unlogged, log := r.add(rejectionKey{reason: "c"}, now); !log || unlogged == 0 {
-		t.Errorf("the next line tells of %d that were not: %v", unlogged, log)
+		t.Errorf("the next line reports %d suppressed rejections, logged: %v", unlogged, log)
 	}
 }

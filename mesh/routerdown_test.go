@@ -25,7 +25,7 @@ func TestRouterDown(t *testing.T) {
 		w.within(20*time.Second, "reported", func() bool { return down(a) && down(c) })
 		for range 120 {
 			if time.Sleep(time.Second); !down(a) || a.sees(b) != Alive {
-				t.Fatalf("the verdict does not last\n%s", w.picture())
+				t.Fatalf("the verdict does not last\n%s", w.dump())
 			}
 		}
 

@@ -20,20 +20,20 @@ import (
 	"weft/peer"
 )
 
-// hostile is a member that sends a host whatever the fuzzer finds. It has all that its own identity
+// hostile is a member that sends a host whatever the fuzzer generates. It holds everything that its own identity
 // and a third host's have ever signed.
 type hostile struct {
 	secret   secret.Secret
-	host     *peer.Identity // whom it talks to
+	host     *peer.Identity // the host under test
 	id       *peer.Identity
 	raw      []byte // its record
 	founding Founding
-	third    scribe
+	third    logAuthor
 	signed   map[string]bool // entries by their bytes
-	own      []Entry         // its log
-	log      []Entry         // the third host's
-	longLog  []Entry         // another epoch of it, 60 KiB
-	others   []Entry         // of another mesh
+	own      []Entry         // its oplog
+	log      []Entry         // the third host's oplog
+	longLog  []Entry         // another epoch of that oplog, 60 KiB
+	others   []Entry         // from another mesh
 }
 
 func newHostile(f *testing.F) *hostile {
@@ -42,10 +42,10 @@ func newHostile(f *testing.F) *hostile {
 	if h.raw, err = SignRecord(h.id, h.secret, Record{BootNonce: 1, Epoch: 1, ProtoMin: 1, ProtoMax: 1}); err != nil {
 		f.Fatal(err)
 	}
-	h.third = newScribe(f, h.secret)
+	h.third = newLogAuthor(f, h.secret)
 	h.log = append(h.log, h.third.epoch(f, 5, 2, 2)...)
 	h.longLog = append(h.longLog, h.third.names(f, 6, 60, 1, func(int) []byte { return make([]byte, maxPayload) })...)
-	h.others = append(h.others, newScribe(f, secret.New()).epoch(f, 5, 2, 0)...)
+	h.others = append(h.others, newLogAuthor(f, secret.New()).epoch(f, 5, 2, 0)...)
 	begin, err := oplog.NewEpochHeader(h.id, h.secret, 0, 1, 2).MarshalBinary()
 	if err != nil {
 		f.Fatal(err)
@@ -63,7 +63,7 @@ func newHostile(f *testing.F) *hostile {
 	return h
 }
 
-// target is a host that knows only the founding and the hostile member.
+// target returns a host that knows only the mesh's Founding and the hostile member.
 func (h *hostile) target(t testing.TB) *Mesh {
 	t.Helper()
 	m := unopened(t, h.secret, h.host, "")
@@ -77,7 +77,7 @@ func (h *hostile) target(t testing.TB) *Mesh {
 	return m
 }
 
-// unharmed fails unless all that the host has is its own, or signed by its author.
+// unharmed fails the test unless everything that the host holds is its own or was signed by its author.
 func (h *hostile) unharmed(t *testing.T, m *Mesh) {
 	t.Helper()
 	m.mu.Lock()
@@ -86,7 +86,7 @@ func (h *hostile) unharmed(t *testing.T, m *Mesh) {
 		t.Errorf("the founding is %v now", m.members.founding)
 	}
 	if len(m.logs.replica.Log(m.id)) != 2 || m.logs.own.Bytes() > 0 {
-		t.Errorf("its own log has %d entries, its past %d bytes", len(m.logs.replica.Log(m.id)), m.logs.own.Bytes())
+		t.Errorf("its own oplog has %d entries, and %d bytes are held for recovery", len(m.logs.replica.Log(m.id)), m.logs.own.Bytes())
 	}
 	for _, id := range m.logs.replica.IDs() {
 		if id != m.id && id != h.id.ID() && id != h.third.id.ID() {
@@ -97,11 +97,11 @@ func (h *hostile) unharmed(t *testing.T, m *Mesh) {
 	for e := range m.logs.replica.All() {
 		held += len(e.Raw())
 		if e.Author != m.id && !h.signed[string(e.Raw())] {
-			t.Errorf("an entry %d/%d of %v was taken that it has not signed", e.Epoch, e.Seq, e.Author)
+			t.Errorf("accepted entry %d/%d, which %v has not signed", e.Epoch, e.Seq, e.Author)
 		}
 	}
 	if _, _, n := m.logs.replica.Size(); n != held {
-		t.Errorf("it holds %d bytes, said to be %d", held, n)
+		t.Errorf("it holds %d bytes, but reports %d", held, n)
 	}
 	for id, x := range m.members.hosts {
 		if id != h.id.ID() || !bytes.Equal(x.raw, h.raw) {
@@ -116,14 +116,14 @@ func (h *hostile) unharmed(t *testing.T, m *Mesh) {
 	}
 }
 
-// spell writes a message of a fuzzed session: repeat u8 | length u16 | the message, of which all
-// but the first byte is repeated so many times. So short inputs make long messages, of at most 1
-// MiB.
-func spell(repeat uint8, msg []byte) []byte {
+// encodeFuzzMsg encodes one message of a fuzzed session as repeat u8 | length u16 | message. When it is decoded,
+// all of the message but its first byte is repeated that many times, so short inputs produce long messages of up
+// to 1 MiB.
+func encodeFuzzMsg(repeat uint8, msg []byte) []byte {
 	return append(binary.BigEndian.AppendUint16([]byte{repeat}, uint16(len(msg))), msg...)
 }
 
-func spelt(b []byte) (msgs [][]byte) {
+func decodeFuzzMsgs(b []byte) (msgs [][]byte) {
 	for len(b) >= 3 {
 		repeat, n := int(b[0]), min(int(binary.BigEndian.Uint16(b[1:])), len(b)-3)
 		msg := slices.Clone(b[3 : 3+n])
@@ -137,8 +137,8 @@ func spelt(b []byte) (msgs [][]byte) {
 
 func typed(t msgType, body []byte) []byte { return append([]byte{byte(t)}, body...) }
 
-// sessionSeeds are messages after the hellos and the verdict, by either side, that keep to the
-// protocol only in part.
+// sessionSeeds returns message sequences for either side that follow the hellos and the verdict, and that only
+// partly obey the protocol.
 func (h *hostile) sessionSeeds(f *testing.F) (seeds [][]byte) {
 	root, done := typed(msgRoot, make([]byte, 32)), typed(msgDone, nil)
 	ready := typed(msgReady, Refusal{}.encode())
@@ -169,20 +169,20 @@ func (h *hostile) sessionSeeds(f *testing.F) (seeds [][]byte) {
 	} {
 		var b []byte
 		for _, msg := range msgs {
-			b = append(b, spell(0, msg)...)
+			b = append(b, encodeFuzzMsg(0, msg)...)
 		}
 		seeds = append(seeds, b)
 	}
 	long := bytes.Repeat([]byte("xy"), 4<<10)
 	return append(seeds,
-		slices.Concat(spell(0, root), spell(0, typed(msgDigest, nil)), spell(255, typed(msgEntries, oplog.AppendEntries(nil, h.log[1:3]...))), spell(0, done)),
-		slices.Concat(spell(0, root), spell(255, typed(msgDigest, make([]byte, oplog.MaxDigest/oplog.MaxAuthors)))),
-		spell(255, typed(msgCall, append([]byte{1}, long...))),
-		spell(255, typed(msgReply, append([]byte{0}, long...))),
-		spell(255, typed(msgReply, append([]byte{1}, long...))))
+		slices.Concat(encodeFuzzMsg(0, root), encodeFuzzMsg(0, typed(msgDigest, nil)), encodeFuzzMsg(255, typed(msgEntries, oplog.AppendEntries(nil, h.log[1:3]...))), encodeFuzzMsg(0, done)),
+		slices.Concat(encodeFuzzMsg(0, root), encodeFuzzMsg(255, typed(msgDigest, make([]byte, oplog.MaxDigest/oplog.MaxAuthors)))),
+		encodeFuzzMsg(255, typed(msgCall, append([]byte{1}, long...))),
+		encodeFuzzMsg(255, typed(msgReply, append([]byte{0}, long...))),
+		encodeFuzzMsg(255, typed(msgReply, append([]byte{1}, long...))))
 }
 
-// hello is a valid hello of the member.
+// hello returns a valid hello from the member.
 func (h *hostile) hello(t testing.TB, p purpose) []byte {
 	t.Helper()
 	f, err := h.founding.MarshalBinary()
@@ -196,7 +196,7 @@ func (h *hostile) hello(t testing.TB, p purpose) []byte {
 	return b
 }
 
-// helloSeeds are sessions from the first message on, with other hellos and verdicts.
+// helloSeeds returns sessions that start at the first message, with various hellos and verdicts.
 func (h *hostile) helloSeeds(f *testing.F, p purpose) [][]byte {
 	good := h.hello(f, p)
 	apart := h.founding
@@ -209,18 +209,18 @@ func (h *hostile) helloSeeds(f *testing.F, p purpose) [][]byte {
 	if err != nil {
 		f.Fatal(err)
 	}
-	verdict := spell(0, Refusal{}.encode())
+	verdict := encodeFuzzMsg(0, Refusal{}.encode())
 	return [][]byte{
-		slices.Concat(spell(0, good), verdict),
-		slices.Concat(spell(0, good), spell(0, Refusal{RefusedClone, "a clone"}.encode())),
-		slices.Concat(spell(0, good), spell(255, Refusal{999, "endless "}.encode())),
-		slices.Concat(spell(0, other), verdict),
-		slices.Concat(spell(255, good), verdict),
-		spell(0, nil), // an empty message
+		slices.Concat(encodeFuzzMsg(0, good), verdict),
+		slices.Concat(encodeFuzzMsg(0, good), encodeFuzzMsg(0, Refusal{RefusedClone, "a clone"}.encode())),
+		slices.Concat(encodeFuzzMsg(0, good), encodeFuzzMsg(255, Refusal{999, "endless "}.encode())),
+		slices.Concat(encodeFuzzMsg(0, other), verdict),
+		slices.Concat(encodeFuzzMsg(255, good), verdict),
+		encodeFuzzMsg(0, nil), // an empty message
 	}
 }
 
-// run sends msgs over a session, and reads all that the other side sends until it ends.
+// run sends msgs over a session, and reads whatever the other side sends until the session closes.
 func (h *hostile) run(s *session.Session, msgs [][]byte) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -239,7 +239,7 @@ func (h *hostile) run(s *session.Session, msgs [][]byte) {
 	wg.Wait()
 }
 
-// ends fails if a session goes on although the other side has closed it.
+// ends fails the test if a session continues after the other side has closed it.
 func ends(t *testing.T, done <-chan struct{}) {
 	t.Helper()
 	late := time.NewTimer(time.Minute)
@@ -251,8 +251,8 @@ func ends(t *testing.T, done <-chan struct{}) {
 	}
 }
 
-// FuzzServe lets a hostile member open sessions. They must end, and the host must accept nothing
-// unsigned. proper tells that its hello and verdict are valid.
+// FuzzServe lets a hostile member open sessions. Each session must terminate, and the host must accept nothing
+// unsigned. If proper is set, the member's hello and verdict are valid.
 func FuzzServe(f *testing.F) {
 	h := newHostile(f)
 	for _, p := range []purpose{purposeJoin, purposeSync, purposeCall, purposeProbe, 9} {
@@ -280,7 +280,7 @@ func FuzzServe(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		msgs := spelt(b)
+		msgs := decodeFuzzMsgs(b)
 		if proper {
 			msgs = append([][]byte{h.hello(t, purpose(p)), Refusal{}.encode()}, msgs...)
 		}
@@ -290,7 +290,7 @@ func FuzzServe(f *testing.F) {
 	})
 }
 
-// FuzzDial lets a host join, sync with, call or probe a hostile member. That must end, and the host
+// FuzzDial lets a host join, sync with, call or probe a hostile member. Each session must terminate, and the host
 // must accept nothing unsigned.
 func FuzzDial(f *testing.F) {
 	h := newHostile(f)
@@ -311,7 +311,7 @@ func FuzzDial(f *testing.F) {
 		at := netip.AddrPortFrom(m.controlAddr(h.id.ID()), DefaultPort)
 		a, z := net.Pipe()
 		m.o.Network = dialsTo{conn: tunnelled{z, at}}
-		msgs := spelt(b)
+		msgs := decodeFuzzMsgs(b)
 		if proper {
 			msgs = append([][]byte{h.hello(t, 0), Refusal{}.encode()}, msgs...)
 		}
@@ -337,8 +337,8 @@ func FuzzDial(f *testing.F) {
 	})
 }
 
-// dial is one session that m opens with the hostile member, which sends msgs. It returns an error
-// if the outcome is impossible.
+// dial runs one session that m opens to the hostile member, which sends msgs. It returns an error if the outcome
+// should be impossible.
 func (h *hostile) dial(t *testing.T, m *Mesh, p purpose, at netip.AddrPort, rec Record, msgs [][]byte) error {
 	said := func(is func([]byte) bool) bool {
 		return slices.ContainsFunc(msgs, func(b []byte) bool { return len(b) > 0 && is(b) })
@@ -351,17 +351,17 @@ func (h *hostile) dial(t *testing.T, m *Mesh, p purpose, at netip.AddrPort, rec 
 		}
 	case purposeSync:
 		if err := m.exchanges.syncWith(t.Context(), rec.ID()); err == nil && !said(func(b []byte) bool { return msgType(b[0]) == msgReady && ready(b[1:]) == nil }) {
-			return errors.New("a sync is done, and the other side has not said so")
+			return errors.New("the sync succeeded without the peer's confirmation")
 		}
 	case purposeCall:
 		out, err := m.Call(t.Context(), rec.ID(), "method", []byte("body"))
 		if err == nil && !said(func(b []byte) bool { return bytes.Equal(b, typed(msgReply, append([]byte{0}, out...))) }) {
-			return fmt.Errorf("%q is nothing that was answered", out)
+			return fmt.Errorf("the call returned %q, which the peer never sent", out)
 		}
 	default:
 		nonce, err := m.sessions.probe(t.Context(), at, rec)
 		if err == nil && nonce != rec.BootNonce {
-			return fmt.Errorf("a start %x is there", nonce)
+			return fmt.Errorf("the probe returned the wrong boot nonce %x", nonce)
 		}
 	}
 	return nil

@@ -13,20 +13,19 @@ import (
 	"weft/peer"
 )
 
-// How long hosts may take to find each other and agree, once the network works again. healWithin
-// holds if hosts know each other's addresses. meetWithin holds if the operator has to connect them,
-// or one waits (see sim.waits; a target that was never met is dialled once a minute). goneWithin is
-// how long it may take until all know that a host is gone. That is longer than in the benchmark,
-// where one host crashes at a time: memberlist waits longer after several failed probes, since its
-// own link may be bad.
+// The time that hosts may take to find each other and converge after the network heals. healWithin applies if the
+// hosts know each other's addresses. meetWithin applies if the operator has to connect them, or if one is backing
+// off (see sim.waits; a target that was never reached is dialled once a minute). goneWithin is the time until all
+// hosts know that one is gone. It is longer than in the benchmark, where one host crashes at a time, because
+// memberlist suspects its own link after several failed probes and then waits longer.
 const (
 	healWithin = 10 * time.Second
 	meetWithin = 75 * time.Second
 	goneWithin = 45 * time.Second
 )
 
-// check is what must hold at any time: nobody has an entry that its author has not written, and no
-// entry has two contents.
+// check verifies the invariants that always hold: no host has an entry that its author did not write, and no entry
+// exists with two different contents.
 func (s *sim) check() {
 	s.t.Helper()
 	for _, h := range s.hosts {
@@ -40,13 +39,13 @@ func (s *sim) check() {
 			case !known:
 				s.seen[k] = string(e.Raw())
 			case old != string(e.Raw()):
-				s.fail("two entries %d/%x of %v: %s has %q, somebody else %q", e.Seq, e.Epoch, e.Author, h.name, e.Payload, old)
+				s.fail("two entries %d/%x of %v: %s has %q, another host %q", e.Seq, e.Epoch, e.Author, h.name, e.Payload, old)
 			default:
 				continue
 			}
 			author, name := s.named(e)
 			if author == nil {
-				s.fail("%s holds an entry of nobody: %+v", h.name, e)
+				s.fail("%s holds an entry by an unknown author: %+v", h.name, e)
 			}
 			if err := e.Verify(author.Public(), s.secret.MeshID()); err != nil {
 				s.fail("%s holds a forged entry: %v", h.name, err)
@@ -58,14 +57,14 @@ func (s *sim) check() {
 	}
 }
 
-// held are all entries in a host's memory, those of other epochs included.
+// held returns all entries in a host's memory, including those of other epochs.
 func (b *box) held() []Entry {
 	b.mesh.mu.Lock()
 	defer b.mesh.mu.Unlock()
 	return slices.Collect(b.mesh.logs.replica.All())
 }
 
-// named returns the host that has signed, or should have signed, an entry; it may be invented.
+// named returns the host, real or fake, that signed an entry or should have signed it.
 func (s *sim) named(e Entry) (id *peer.Identity, name string) {
 	for _, h := range s.hosts {
 		if h.id.ID() == e.Author {
@@ -74,13 +73,13 @@ func (s *sim) named(e Entry) (id *peer.Identity, name string) {
 	}
 	for _, id := range s.made {
 		if id.ID() == e.Author {
-			return id, madeUp
+			return id, fakeHost
 		}
 	}
 	return nil, ""
 }
 
-// grantsHeld are the grants that some host still has, in memory or on disk.
+// grantsHeld returns the grants that some host still has, in memory or on disk.
 func (s *sim) grantsHeld(down bool) map[string]bool {
 	held := make(map[string]bool)
 	for _, h := range s.hosts {
@@ -100,7 +99,7 @@ func (s *sim) grantsHeld(down bool) map[string]bool {
 	return held
 }
 
-// mayLose runs what, which deletes memories or disks. Only then may a grant be lost.
+// mayLose runs what, which destroys a host's memory or disk. Only such a step may lose a grant.
 func (s *sim) mayLose(what func()) {
 	s.t.Helper()
 	s.checkGrants()
@@ -116,12 +115,12 @@ func (s *sim) checkGrants() {
 	held := s.grantsHeld(true)
 	for p, g := range s.grants {
 		if !g.lost && !g.by.gone && !held[p] {
-			s.fail("the grant %s is nowhere any more", p)
+			s.fail("no host has the grant %s any more", p)
 		}
 	}
 }
 
-// heal repairs the network, waits until all running hosts agree, and returns how long that took.
+// heal repairs the network, waits until all running hosts converge, and returns how long that took.
 func (s *sim) heal() time.Duration {
 	s.t.Helper()
 	s.whole()
@@ -137,7 +136,7 @@ func (s *sim) heal() time.Duration {
 		a.up = true
 		s.tell("%s: comes back, as the only one", a.name)
 	}
-	// a host that stands still is not mended
+	// Healing does not resume a suspended host, so wait for it.
 	time.Sleep(max(10*time.Millisecond, time.Until(s.paused)))
 	limit := healWithin
 	if s.introduce() || s.waits() {
@@ -148,7 +147,7 @@ func (s *sim) heal() time.Duration {
 	for apart, gone := s.differ(), s.ghost(); apart+gone != ""; apart, gone = s.differ(), s.ghost() {
 		now := time.Since(start)
 		if apart != "" && now > limit || gone != "" && now > goneWithin {
-			s.fail("%v after the network is whole: %s %s", now, apart, gone)
+			s.fail("%v after the network was healed: %s %s", now, apart, gone)
 		}
 		time.Sleep(100 * time.Millisecond)
 		if apart != "" {
@@ -158,14 +157,14 @@ func (s *sim) heal() time.Duration {
 	s.tell("agreed after %v", took)
 	s.check()
 	s.checkGrants()
-	time.Sleep(15 * time.Second) // memberlist's suspicions would be over
+	time.Sleep(15 * time.Second) // long enough for memberlist's suspicions to expire
 	if why := s.differ() + s.ghost(); why != "" {
 		s.fail("had agreed, and then: %s", why)
 	}
 	return took
 }
 
-// differ returns in what the running hosts disagree; empty: in nothing.
+// differ describes how the running hosts disagree, or returns "" if they agree.
 func (s *sim) differ() string {
 	var up []*actor
 	for _, h := range s.hosts {
@@ -202,8 +201,8 @@ func (s *sim) differ() string {
 	return ""
 }
 
-// ghost returns a host that is seen alive and is not; empty: none. A killed router's device still
-// answers, and counts as alive.
+// ghost describes a host that is wrongly seen as alive, or returns "" if there is none. The tunnel device of a
+// killed router still responds, so that host counts as alive.
 func (s *sim) ghost() string {
 	for _, a := range s.hosts {
 		for _, b := range s.hosts {
@@ -215,24 +214,24 @@ func (s *sim) ghost() string {
 	return ""
 }
 
-// waits reports whether running hosts may need a minute to meet: one waits for a target that it has
-// never met; or has a disk from before it met the others; or dials another one only once a minute,
-// since that has announced a stop.
+// waits reports whether the running hosts may need a minute to find each other. That is so if one is waiting for a
+// target that it has never reached, has a disk from before it met the others, or dials a peer only once a minute
+// because the peer announced that it was stopping.
 func (s *sim) waits() bool {
-	if s.groups((*actor).leadsSoonTo).number() > 1 {
+	if s.groups((*actor).willDialSoon).number() > 1 {
 		return true
 	}
 	return slices.ContainsFunc(s.hosts, func(a *actor) bool {
 		if !a.up {
 			return false
 		}
-		leads := func(b *actor) bool { return b.up && b != a && a.leadsTo(b) }
+		leads := func(b *actor) bool { return b.up && b != a && a.willDial(b) }
 		return slices.ContainsFunc(a.mesh.Targets(), func(t Target) bool { return t.Peer.IsZero() && t.State != stateSelf }) ||
 			!slices.ContainsFunc(s.hosts, leads)
 	})
 }
 
-// fold returns the names that a log registers; the last entry of each name counts.
+// fold returns the names that an oplog registers. The last entry for each name wins.
 func fold(es []Entry) []string {
 	names := make(map[string]bool)
 	for _, e := range es {
@@ -244,7 +243,7 @@ func fold(es []Entry) []string {
 	return slices.Sorted(maps.Keys(names))
 }
 
-// groups has each running host with one that represents all that can find each other.
+// groups maps each running host to a representative of all the hosts that can find each other.
 type groups map[*actor]*actor
 
 func (s *sim) groups(leads func(a, b *actor) bool) groups {
@@ -277,11 +276,10 @@ func (g groups) number() int {
 	return len(slices.Compact(slices.SortedFunc(maps.Values(g), func(a, b *actor) int { return strings.Compare(a.name, b.name) })))
 }
 
-// introduce does what the operator has to do, where no host can find another one: all addresses
-// known are old, or a disk was lost. It runs `weft connect` once, and reports whether that was
-// needed.
+// introduce acts as the operator when hosts cannot find each other, because all known addresses are stale or a
+// disk was lost. It runs `weft connect` once, and reports whether that was necessary.
 func (s *sim) introduce() (needed bool) {
-	g := s.groups((*actor).leadsTo)
+	g := s.groups((*actor).willDial)
 	var first *actor
 	for _, a := range s.hosts {
 		switch {
@@ -301,17 +299,17 @@ func (s *sim) introduce() (needed bool) {
 	return needed
 }
 
-// leadsTo reports whether a will dial b at an address that b has.
-func (a *actor) leadsTo(b *actor) bool { return a.leadsSoonTo(b) || a.knows(b, true) }
+// willDial reports whether a will dial b at an address that b currently has.
+func (a *actor) willDial(b *actor) bool { return a.willDialSoon(b) || a.knows(b, true) }
 
-// leadsSoonTo reports whether it will do so within seconds.
-func (a *actor) leadsSoonTo(b *actor) bool {
+// willDialSoon reports whether a will do so within seconds.
+func (a *actor) willDialSoon(b *actor) bool {
 	at := netip.AddrPortFrom(b.addr, DefaultPort)
 	return slices.ContainsFunc(a.mesh.Targets(), func(t Target) bool { return t.Addr == at.String() }) || a.knows(b, false)
 }
 
-// knows reports whether a has an address of b, and b has not departed. stopped tells that b may
-// have announced a stop.
+// knows reports whether a has a current address of b, and b has not departed. If stopped is set, b may have
+// announced that it was stopping.
 func (a *actor) knows(b *actor, stopped bool) bool {
 	a.mesh.mu.Lock()
 	defer a.mesh.mu.Unlock()
@@ -320,14 +318,14 @@ func (a *actor) knows(b *actor, stopped bool) bool {
 		(!h.left || (stopped || h.fromDisk) && !a.mesh.logs.replica.HasDeparted(b.id.ID()))
 }
 
-// refuse makes every write fail with err; nil: writes succeed again.
+// refuse makes every write fail with err. If err is nil, writes succeed again.
 func (d *disk) refuse(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.fail = err
 }
 
-// entries are those in the log bucket.
+// entries returns the entries in the oplog bucket.
 func (d *disk) entries() (es []Entry) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

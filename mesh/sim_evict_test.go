@@ -55,8 +55,8 @@ func TestEvictionProperties(t *testing.T) {
 type evictionSim struct {
 	*world
 	rand     *rand.Rand
-	founders []*box             // were members before the first rotation
-	stolen   map[*box]bool      // an honest host has evicted them
+	founders []*box             // members from before the first rotation
+	stolen   map[*box]bool      // evicted by an honest host
 	known    map[*box][]peer.ID // the evictions that each host has known so far
 }
 
@@ -145,7 +145,7 @@ func (s *evictionSim) invite(by *box) {
 	guest.launch(token(by))
 }
 
-// pass lets time pass, and checks the invariants meanwhile.
+// pass advances time, and checks the invariants as it does.
 func (s *evictionSim) pass(d time.Duration) {
 	for end := time.Now().Add(d); ; time.Sleep(250 * time.Millisecond) {
 		synctest.Wait()
@@ -171,11 +171,11 @@ func (s *evictionSim) check(b *box) {
 			continue
 		}
 		if b.sees(x) == Alive {
-			s.t.Fatalf("%s admits %s\n%s", b.name, x.name, s.picture())
+			s.t.Fatalf("%s admits %s\n%s", b.name, x.name, s.dump())
 		}
 		// Other hosts may share a secret with x if they do not count the eviction, and a token is not this host's choice.
 		if s.stolen[x] && s.allWouldCount(k, x) && !k.IsProvisional(b.id.ID()) && x.mesh.Keyring().Includes(k) {
-			s.t.Fatalf("%s has the secret of %s, which has evicted it\n%s", x.name, b.name, s.picture())
+			s.t.Fatalf("%s has the secret of %s, which has evicted it\n%s", x.name, b.name, s.dump())
 		}
 	}
 }
@@ -208,7 +208,7 @@ func (s *evictionSim) converge() {
 		}
 		s.intervene(honest)
 	}
-	s.t.Fatalf("the honest hosts %v do not converge\n%s", namesOf(honest), s.picture())
+	s.t.Fatalf("the honest hosts %v do not converge\n%s", namesOf(honest), s.dump())
 }
 
 func (s *evictionSim) intervene(honest []*box) {
@@ -222,7 +222,7 @@ func (s *evictionSim) intervene(honest []*box) {
 		}
 	}
 	from := honest[0]
-	for _, b := range honest { // a guest that joined concurrently with a rotation is refused, and told so
+	for _, b := range honest { // an invitee that joined concurrently with a rotation is refused, with a notice
 		if slices.Contains(s.founders, b) || from.sees(b) == Alive || !strings.Contains(told, "a current token from `weft token`") {
 			continue
 		}

@@ -20,24 +20,24 @@ import (
 	"weft/peer"
 )
 
-// simSeeds is how many stories `make test` runs. `make sim SEEDS=n` runs more, and `make sim
-// SEED=x` repeats one, with the hosts' logs.
+// simSeeds is the number of scenarios that `make test` runs. `make sim SEEDS=n` runs more, and `make sim SEED=x`
+// replays one with the hosts' logs.
 const simSeeds = 100
 
-// At most one story in so many may need the operator; about one in thirty does.
+// At most one in this many scenarios may need the operator. About one in thirty does.
 const introducedAtMost = 16
 
-// TestSimulations runs random stories of three to five hosts: joins, stops, resets, crashes,
-// restarts with their disk, without it or with an old copy of it, partitions, one-way cuts,
-// flapping links, suspended machines, loss, repetition, reordering, changes of address, lies (see
-// sim.lie) and writes. Some things must hold at any time (see sim.check). Once the network works
-// again, the hosts must find each other and agree (see sim.heal): by themselves, except where no
-// host can find another one (see sim.introduce), which few stories lead to.
+// TestSimulations runs random scenarios with three to five hosts. They include joins, stops, resets, crashes,
+// restarts with the same, an empty or an outdated disk, partitions, one-way links, flapping links, suspended
+// machines, packet loss, duplication and reordering, address changes, malicious members (see sim.lie) and writes.
+// Some invariants must always hold (see sim.check). Once the network heals, the hosts must find each other and
+// converge (see sim.heal). They must do so automatically, except in the few scenarios where no host has a current
+// address of another (see sim.introduce).
 //
-// The seed determines the story, the keys and the network's random numbers. It does not determine
-// the order in which Go runs things that are due at the same moment, nor the random numbers of
-// memberlist and the mesh. So a seed repeats the story exactly, and the run nearly: some failures
-// need the same seed several times (go test -count).
+// The seed determines the scenario, the keys and the network's randomness. It does not determine the order in
+// which Go runs simultaneous events, or the randomness of memberlist and the mesh. A seed therefore repeats the
+// scenario exactly but the run only approximately, and some failures need several runs with the same seed (go test
+// -count).
 func TestSimulations(t *testing.T) {
 	noRace(t)
 	first, n := uint64(1), uint64(number(t, "SEEDS", simSeeds))
@@ -52,7 +52,7 @@ func TestSimulations(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newSim(t, seed, n == 1)
 				defer s.stop()
-				s.story()
+				s.scenario()
 				took = append(took, s.heal())
 				if s.connects > 0 {
 					introduced++
@@ -61,21 +61,21 @@ func TestSimulations(t *testing.T) {
 		})
 		if !ok {
 			failed++
-			t.Logf("again: make sim SEED=%d", seed)
+			t.Logf("to reproduce: make sim SEED=%d", seed)
 		}
 	}
 	slices.Sort(took)
 	if len(took) > 0 {
-		t.Logf("%d stories; one again after %v at p50, %v at p99, %v at worst; the operator connects in %d",
+		t.Logf("%d scenarios; converged after %v at p50, %v at p99, %v at worst; %d needed the operator",
 			len(took), took[len(took)/2], took[len(took)*99/100], took[len(took)-1], introduced)
 	}
-	// Hosts that forget where others are would have the operator connect them, and pass.
+	// Without this check, hosts that forget their peers' addresses would pass, because the operator connects them.
 	if introduced > 1+len(took)/introducedAtMost {
-		t.Errorf("the operator connects in %d stories of %d", introduced, len(took))
+		t.Errorf("%d of %d scenarios needed the operator", introduced, len(took))
 	}
 }
 
-// number reads an environment variable.
+// number reads a positive integer from an environment variable.
 func number(t *testing.T, name string, otherwise int) int {
 	v := os.Getenv(name)
 	if v == "" {
@@ -88,32 +88,32 @@ func number(t *testing.T, name string, otherwise int) int {
 	return n
 }
 
-// sim is one story.
+// sim is one simulated scenario.
 type sim struct {
 	*world
 	rng    *rand.Rand
 	hosts  []*actor
-	told   []string // what has happened
+	told   []string // the events so far
 	begun  time.Time
 	grants map[string]*given // by payload
-	// every entry that anybody has ever held, by author, epoch and sequence
+	// every entry that any host has ever held, by author, epoch and sequence number
 	seen  map[string]string
-	wrote map[string]bool  // every payload that anybody has written
-	made  []*peer.Identity // up by liars: nobody has them
-	quiet *slog.Logger     // of the hosts; nil: they are heard
-	addrs byte             // last one that a host has moved to
+	wrote map[string]bool  // every payload that any host has written
+	made  []*peer.Identity // invented by malicious members; no real host has them
+	quiet *slog.Logger     // for the hosts; if nil, their logs are shown
+	addrs byte             // last byte of the latest address that a host moved to
 
-	paused   time.Time // when nobody stands still any more
-	connects int       // of hosts by the operator: see introduce
+	paused   time.Time // when the last suspended host resumes
+	connects int       // how often the operator connected hosts: see introduce
 }
 
 // given is a grant whose Append has succeeded.
 type given struct {
 	by   *actor
-	lost bool // with the last disk that had it: nobody can bring it back
+	lost bool // the last disk that held it is gone, so it cannot be recovered
 }
 
-// actor is a host, and what its router would remember.
+// actor is a host together with the state that its router would keep.
 type actor struct {
 	*box
 	up, gone bool // gone: reset
@@ -153,14 +153,14 @@ func (s *sim) tell(format string, args ...any) {
 
 func (s *sim) fail(format string, args ...any) {
 	s.t.Helper()
-	s.t.Fatalf("%s\nthe story:\n%s\nwhat they see:\n%s", fmt.Sprintf(format, args...), strings.Join(s.told, "\n"), s.picture())
+	s.t.Fatalf("%s\nevents:\n%s\nviews of the hosts:\n%s", fmt.Sprintf(format, args...), strings.Join(s.told, "\n"), s.dump())
 }
 
 func (s *sim) stop() {
 	for _, b := range s.boxes {
 		b.quit()
 	}
-	time.Sleep(30 * time.Second) // memberlist's last probes end by their timers
+	time.Sleep(30 * time.Second) // wait for memberlist's last probes to time out
 }
 
 func (s *sim) add() *actor {
@@ -198,7 +198,7 @@ func (s *sim) some(like func(a *actor) bool) *actor {
 func isUp(a *actor) bool   { return a.up }
 func isDown(a *actor) bool { return !a.up && !a.gone }
 
-func (s *sim) story() {
+func (s *sim) scenario() {
 	n := 3 + s.rng.IntN(3)
 	s.add().found()
 	s.hosts[0].up = true
@@ -212,12 +212,12 @@ func (s *sim) story() {
 	for range 12 + s.rng.IntN(14) {
 		s.step(n)
 		s.check()
-		// From 10 ms to 10 s, as often short as long.
+		// Sleep for 10 ms to 10 s, with short and long pauses equally likely.
 		time.Sleep(10 * time.Millisecond << s.rng.IntN(11))
 	}
 }
 
-// step does one random thing.
+// step performs one random action.
 func (s *sim) step(hosts int) {
 	switch k := s.rng.IntN(100); {
 	case k < 30:
@@ -325,14 +325,14 @@ func (s *sim) goDown() {
 	case 0:
 		s.tell("%s: stops", a.name)
 		if err := a.mesh.Leave(s.t.Context()); err != nil {
-			s.tell("%s: %v", a.name, err) // cut off, it cannot tell anybody
+			s.tell("%s: %v", a.name, err) // a partitioned host cannot notify any peer
 		}
 		a.quit()
 		a.bare()
 	case 1:
 		s.tell("%s: is killed", a.name)
 		s.mayLose(func() {
-			a.disk.refuse(errPowerCut) // nothing is written on the way out
+			a.disk.refuse(errPowerCut) // nothing is written during shutdown
 			a.kill()
 		})
 	default:
@@ -346,7 +346,7 @@ func (s *sim) goDown() {
 	a.up = false
 }
 
-// bare is a host whose tunnel device is gone.
+// bare removes the host's tunnel device.
 func (b *box) bare() {
 	b.w.mu.Lock()
 	defer b.w.mu.Unlock()
@@ -395,7 +395,7 @@ func (a *actor) setNames(names map[string]bool) {
 	}
 }
 
-// disturb does something to the network.
+// disturb injects a random network fault, or heals the network.
 func (s *sim) disturb() {
 	a, b := s.hosts[s.rng.IntN(len(s.hosts))], s.hosts[s.rng.IntN(len(s.hosts))]
 	switch s.rng.IntN(7) {
@@ -412,7 +412,7 @@ func (s *sim) disturb() {
 		s.tell("a partition: %v and the others", names)
 		s.cut(left, right)
 	case 1:
-		s.tell("no way from %s to %s", a.name, b.name)
+		s.tell("packets from %s to %s are dropped", a.name, b.name)
 		s.net.CutOneWay(a.host, b.host)
 	case 2:
 		s.tell("the link of %s and %s flaps", a.name, b.name)
@@ -424,7 +424,7 @@ func (s *sim) disturb() {
 		}
 	case 3:
 		d := time.Duration(s.rng.IntN(15000)) * time.Millisecond
-		s.tell("%s stands still for %v", a.name, d)
+		s.tell("%s is suspended for %v", a.name, d)
 		a.host.Pause(d)
 		if end := time.Now().Add(d); end.After(s.paused) {
 			s.paused = end
@@ -434,7 +434,7 @@ func (s *sim) disturb() {
 			Loss: 0.3 * s.rng.Float64(), Dup: 0.1 * s.rng.Float64(),
 			Delay: time.Duration(1+s.rng.IntN(50)) * time.Millisecond, Jitter: time.Duration(s.rng.IntN(50)) * time.Millisecond,
 		}
-		s.tell("all links: %.0f %% lost, %.0f %% repeated, %v and up to %v more", 100*l.Loss, 100*l.Dup, l.Delay, l.Jitter)
+		s.tell("all links: %.0f %% lost, %.0f %% duplicated, %v latency and up to %v jitter", 100*l.Loss, 100*l.Dup, l.Delay, l.Jitter)
 		s.net.SetDefault(l)
 	default:
 		s.whole()
@@ -443,7 +443,7 @@ func (s *sim) disturb() {
 
 // whole repairs the network.
 func (s *sim) whole() {
-	s.tell("the network is whole")
+	s.tell("the network is healed")
 	s.net.SetDefault(simnet.Link{Delay: time.Millisecond})
 	s.cutAll(s.net.Heal)
 }
@@ -475,7 +475,7 @@ func (s *sim) move() {
 	}
 }
 
-// reset makes a host leave for good.
+// reset makes a host leave the mesh permanently.
 func (s *sim) reset() {
 	a := s.some(isUp)
 	if a == nil || len(s.hosts) < 3 {

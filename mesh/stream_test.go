@@ -13,8 +13,8 @@ import (
 	"weft/mesh/secret"
 )
 
-// A compressed stream is refused by its first bytes. If memberlist cannot read a stream, its sender
-// is blamed, unless the network has cut it.
+// A compressed stream is refused based on its first bytes. If memberlist cannot read a stream, the sender is
+// blamed, unless the network interrupted the stream.
 func TestStreamIsChecked(t *testing.T) {
 	s := secret.New()
 	block, err := aes.NewCipher(s.GossipKey(0))
@@ -30,21 +30,21 @@ func TestStreamIsChecked(t *testing.T) {
 		b := []byte{sealedType, 0, 0, 0, byte(1 + 12 + len(msg) + 16), 1}
 		return gcm.Seal(append(b, nonce...), nonce, msg, b[:5])
 	}
-	broken := sealed([]byte{6, 1, 2, 3}) // its first bytes tell its type, whatever the key
+	broken := sealed([]byte{6, 1, 2, 3}) // its first bytes reveal its type, whatever the key
 	broken[len(broken)-1] ^= 1
 	for _, c := range []struct {
 		name         string
 		in           []byte
-		reset        bool // the stream breaks off
+		reset        bool // the connection is reset
 		answer       []byte
 		read, blamed error
 	}{
 		{name: "compressed", in: sealed([]byte{typeCompressed, 1, 2, 3}), read: errCompressed, blamed: errCompressed},
-		{name: "compressed, and said so", in: sealed([]byte{typeCompressed, 1}), answer: sealed([]byte{typeRefused}), read: errCompressed, blamed: errCompressed},
+		{name: "compressed, with a refusal in reply", in: sealed([]byte{typeCompressed, 1}), answer: sealed([]byte{typeRefused}), read: errCompressed, blamed: errCompressed},
 		{name: "a state", in: sealed([]byte{6, 1, 2, 3}), answer: sealed([]byte{6, 1})},
 		{name: "short", in: []byte{sealedType, 9, 9}},
 		{name: "not readable", in: broken, answer: sealed([]byte{typeRefused, 1}), blamed: errUnread},
-		{name: "cut off", in: sealed([]byte{6, 1, 2, 3}), reset: true, answer: sealed([]byte{typeRefused, 1}), read: io.ErrUnexpectedEOF},
+		{name: "truncated", in: sealed([]byte{6, 1, 2, 3}), reset: true, answer: sealed([]byte{typeRefused, 1}), read: io.ErrUnexpectedEOF},
 		{name: "too long", in: make([]byte, maxStream+1), read: errStreamTooLong, blamed: errStreamTooLong},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -73,7 +73,7 @@ func TestStreamIsChecked(t *testing.T) {
 				want = nil
 			}
 			if !slices.Equal(blamed, want) {
-				t.Errorf("held against its sender: %v, want %v", blamed, want)
+				t.Errorf("blamed on the sender: %v, want %v", blamed, want)
 			}
 		})
 	}

@@ -9,8 +9,8 @@ import (
 	"weft/peer"
 )
 
-// A busy host is dialled again soon, a silent one after ever longer times.
-func TestBusyTargetIsTriedSoon(t *testing.T) {
+// A busy host is redialled soon, and an unresponsive one with increasing backoff.
+func TestBusyTargetIsRetriedSoon(t *testing.T) {
 	now := time.Now()
 	for name, c := range map[string]struct {
 		err   error
@@ -30,9 +30,9 @@ func TestBusyTargetIsTriedSoon(t *testing.T) {
 	}
 }
 
-// A name with the addresses of all hosts includes this one. That is no error, and the others are
-// dialled like any target.
-func TestTargetOfAllHosts(t *testing.T) {
+// A name that resolves to all hosts includes this one. That is not an error, and the other hosts are dialled like
+// any target.
+func TestTargetResolvesToAllHosts(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
 		for _, order := range [][]netip.Addr{{a.addr, b.addr}, {b.addr, a.addr}} {
@@ -40,7 +40,7 @@ func TestTargetOfAllHosts(t *testing.T) {
 			a.found(func(o *Options) { o.Network, o.Targets = dns, []string{"weft.example"} })
 			time.Sleep(30 * time.Second)
 			if x := a.mesh.Targets()[0]; x.State == stateSelf || x.Err == "" {
-				t.Errorf("nobody else is up: %+v", x)
+				t.Errorf("with no other host running: %+v", x)
 			}
 			a.quit()
 		}

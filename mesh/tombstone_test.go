@@ -12,8 +12,7 @@ import (
 	"weft/peer"
 )
 
-// The log of a departed host is deleted after a while, on disk, too. The log of a failed host
-// stays.
+// A departed host's oplog is eventually deleted, including from disk. A failed host's oplog is kept.
 func TestDepartedHostsBecomeTombstones(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c, d := w.box("host1"), w.box("host2"), w.box("host3"), w.box("host4")
@@ -36,7 +35,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 		}
 		w.within(20*time.Second, "left and failed", func() bool { return a.sees(c) == Left && a.sees(d) == Failed && b.sees(d) == Failed })
 		learnt := time.Now()
-		look := func(now time.Time) { // as the watch does every 10 minutes
+		look := func(now time.Time) { // as the periodic check does every 10 minutes
 			for _, x := range []*box{a, b} {
 				x.mesh.mu.Lock()
 				x.mesh.logs.expireDepartedLocked(now)
@@ -47,7 +46,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 		look(learnt)
 		look(learnt.Add(departKeep - time.Hour))
 		if gone(a) || a.mesh.State().Logs[c.id.ID()] == nil {
-			t.Error("gone before its time")
+			t.Error("the oplog was deleted too early")
 		}
 		rests := true
 		for _, x := range []*box{a, b} {
@@ -55,23 +54,23 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 		}
 		look(learnt.Add(departKeep + time.Minute))
 		if gone(a) || gone(b) {
-			t.Error("gone, though something rests on it")
+			t.Error("the oplog was deleted while it is still required")
 		}
 		rests = false
 		look(learnt.Add(departKeep + time.Minute))
 		if !gone(a) || !gone(b) {
-			t.Errorf("not gone after its time\n%s", w.picture())
+			t.Errorf("the oplog was not deleted after it expired\n%s", w.dump())
 		}
 		if len(a.names(d)) != 1 {
 			t.Error("the log of a failed host is gone")
 		}
-		// Restarted, they know nothing of it but that it has left.
+		// After a restart, a peer knows only that the host has departed.
 		time.Sleep(time.Second)
 		b.kill()
 		b.launch()
 		w.within(10*time.Second, "back", func() bool { return oneMesh(a, b) })
 		if !gone(b) {
-			t.Error("back from the dead after a restart")
+			t.Error("the departed host reappears after a restart")
 		}
 		b.mesh.mu.Lock()
 		departed := b.mesh.logs.replica.HasDeparted(c.id.ID())
@@ -82,11 +81,11 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 	})
 }
 
-// The operator is told when all places are taken.
+// A notice reports when the mesh has reached its limit of hosts.
 func TestRefusedForTooManyHosts(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	m.mu.Lock()
-	left := newScribe(t, m.o.Secret)
+	left := newLogAuthor(t, m.o.Secret)
 	if err := m.logs.replica.AddHost(left.id.Public(), &oplog.Change{}); err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +95,7 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 		}
 	}
 	m.mu.Unlock()
-	s := newScribe(t, m.o.Secret)
+	s := newLogAuthor(t, m.o.Secret)
 	raw, err := SignRecord(s.id, m.o.Secret, Record{Epoch: 1, ProtoMin: 1, ProtoMax: 1})
 	if err != nil {
 		t.Fatal(err)
@@ -114,7 +113,7 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 		}
 	}
 	if come(); !told() {
-		t.Error("the operator is not told")
+		t.Error("there is no notice")
 	}
 	m.mu.Lock()
 	m.notices.clear("crowded")
@@ -124,9 +123,9 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 	m.publishLocked()
 	m.mu.Unlock()
 	if come(); told() || !m.logs.replica.Knows(rec.ID()) {
-		t.Error("no place where a tombstone was")
+		t.Error("the tombstone's slot was not reused")
 	}
 	if n := m.Counters()["graves_forgotten"]; n != 1 {
-		t.Errorf("%d tombstones are counted that made room", n)
+		t.Errorf("%d tombstones are counted as dropped to make room", n)
 	}
 }

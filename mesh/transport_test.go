@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// If gossip listens elsewhere, nothing binds GossipPort or sends to it on this host, not even for a
-// former start of the router: another program may use that port.
-func TestGossipListensElsewhere(t *testing.T) {
+// If gossip listens on another port, nothing binds GossipPort or sends to it on this host, not even for a previous
+// instance of the router, because another program may be using that port.
+func TestGossipOnAlternatePort(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a := w.box("host1")
 		swarm, err := a.host.ListenPacket(t.Context(), netip.AddrPortFrom(a.control(), DefaultGossipPort))
@@ -20,7 +20,7 @@ func TestGossipListensElsewhere(t *testing.T) {
 		w.within(5*time.Second, "gossip", func() bool { return a.mesh.gossip.list.Load() != nil })
 		tr := a.mesh.gossip.list.Load().transport
 		if ip, port, err := tr.FinalAdvertiseAddr("", 0); err != nil || port != DefaultGossipPort || ip.String() != a.control().String() {
-			t.Errorf("others are told of %v port %d, %v", ip, port, err)
+			t.Errorf("advertised %v port %d, %v", ip, port, err)
 		}
 		if err := tr.send([]byte("to a former start"), tr.self); err != nil {
 			t.Error(err)

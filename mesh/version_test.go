@@ -14,9 +14,9 @@ import (
 	"weft/mesh/wire"
 )
 
-// A host of a later release that still speaks today's protocol is a normal member. Entries that
-// this release does not know are kept and forwarded unchanged. A host that no longer speaks today's
-// protocol is refused by gossip; for the join see TestVersions.
+// A host on a later release that still supports the current protocol is a normal member. Entries that this release
+// does not know are kept and forwarded unchanged. Gossip refuses a host that no longer supports the current
+// protocol; for joins, see TestVersionNegotiation in package session.
 func TestFutureRelease(t *testing.T) {
 	sharedSecret := secret.New()
 	m := quietMesh(t, sharedSecret)
@@ -36,14 +36,14 @@ func TestFutureRelease(t *testing.T) {
 		return d.NotifyAlive(&memberlist.Node{Name: rec.Name(), Addr: net.IP(a.AsSlice()), Port: DefaultGossipPort, Meta: raw})
 	}
 	if err := alive(session.ProtoMin, session.ProtoMax+5); err != nil {
-		t.Errorf("a release that speaks more: %v", err)
+		t.Errorf("a release that also supports later protocols: %v", err)
 	}
 	if err := alive(session.ProtoMax+1, session.ProtoMax+5); err == nil || !strings.Contains(err.Error(), "supports protocol") {
-		t.Errorf("a release that has left today's protocol behind: %v", err)
+		t.Errorf("a release that has dropped the current protocol: %v", err)
 	}
 }
 
-func TestFutureEntriesTravel(t *testing.T) {
+func TestUnknownEntriesAreReplicated(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c := w.box("host1"), w.box("host2"), w.box("host3")
 		a.found()
@@ -55,11 +55,11 @@ func TestFutureEntriesTravel(t *testing.T) {
 		}
 		w.within(5*time.Second, "at host1", func() bool { return oneMesh(a, b) })
 		b.crash()
-		c.join(a) // learns them from a host that knows as little of them
+		c.join(a) // receives them from a host that does not understand them either
 		w.within(20*time.Second, "at host3", func() bool { return len(c.mesh.State().Logs[b.id.ID()]) == 4 })
 		for i, e := range c.mesh.State().Logs[b.id.ID()][2:] {
 			if !bytes.Equal(e.Raw(), es[i].Raw()) {
-				t.Errorf("entry %d has changed on its way", i)
+				t.Errorf("entry %d was changed in transit", i)
 			}
 		}
 	})
@@ -91,6 +91,6 @@ func TestUnknownDatagramsAreIgnored(t *testing.T) {
 		t.Errorf("rejected %v, %d in the inbox", got, len(m.gossip.inbox))
 	}
 	if !m.memberRate.allow(from, time.Now()) || m.Counters()["gossip_unknown_kind"] != n {
-		t.Errorf("the sender is not heard any more; counters %v", m.Counters())
+		t.Errorf("the sender is rate-limited; counters %v", m.Counters())
 	}
 }

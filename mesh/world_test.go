@@ -19,9 +19,9 @@ import (
 	"weft/peer"
 )
 
-// noRace skips a test in the run with the race detector. The run without it has all tests. The
-// detector crashes in bubbles, makes thousands of signatures thirty times slower, and finds nothing
-// where there is only one goroutine.
+// noRace skips a test under the race detector; the run without the detector covers all tests. The detector crashes
+// in synctest bubbles, makes thousands of signatures thirty times slower, and finds nothing in a test with one
+// goroutine.
 func noRace(t *testing.T) {
 	t.Helper()
 	if raceEnabled {
@@ -29,35 +29,34 @@ func noRace(t *testing.T) {
 	}
 }
 
-// bubble runs a story of several hosts in virtual time.
-func bubble(t *testing.T, story func(t *testing.T, w *world)) {
+// bubble runs a scenario with several hosts in virtual time.
+func bubble(t *testing.T, scenario func(t *testing.T, w *world)) {
 	t.Helper()
 	noRace(t)
-	t.Parallel() // a story has one thing to do at a time: two of them keep two processors busy
+	t.Parallel() // a scenario is mostly sequential, so it takes two to keep two cores busy
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		defer w.end()
-		story(t, w)
+		scenario(t, w)
 	})
 }
 
-// world has hosts on a simulated network. Their tunnels carry gossip once both sides have made
-// them.
+// world is a set of hosts on a simulated network. A tunnel carries gossip once both sides have created it.
 type world struct {
 	t      *testing.T
 	net    *simnet.Net
 	secret secret.Secret
 	boxes  []*box
-	log    *slog.Logger // of the hosts
+	log    *slog.Logger // for the hosts
 
-	joinsOnly bool // tunnels are made by joins only, and not when a router learns of a host
+	joinsOnly bool // only joins create tunnels; learning of a host does not
 
 	mu     sync.Mutex            // guards inside, watch, and every box's peers
 	inside map[netip.Addr][]*box // by control address
-	watch  func(*box)            // of a router that is told of a change; nil: nobody does
+	watch  func(*box)            // called when a router reports a change; may be nil
 }
 
-// box is a host. Its disk, tunnels and addresses stay when its router ends.
+// box is a simulated host. Its disk, tunnels and addresses outlive its router.
 type box struct {
 	w      *world
 	name   string
@@ -66,9 +65,9 @@ type box struct {
 	id     *peer.Identity
 	secret secret.Secret
 	addr   netip.Addr
-	mesh5  [5]byte             // of the mesh, in control addresses
+	mesh5  [5]byte             // the mesh's part of a control address
 	inside netip.Addr          // its control address
-	device bool                // the tunnel device is there
+	device bool                // the tunnel device exists
 	peers  map[netip.Addr]bool // control addresses with a tunnel
 	log    *slog.Logger
 
@@ -87,7 +86,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-// setWatch calls f when a router reports a change.
+// setWatch arranges for f to be called whenever a router reports a change.
 func (w *world) setWatch(f func(*box)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -100,7 +99,7 @@ func (w *world) watching() func(*box) {
 	return w.watch
 }
 
-// gate lets packets between control addresses pass if both sides have made the tunnel.
+// gate passes packets between control addresses if both sides have created the tunnel.
 func (w *world) gate(src, dst netip.Addr) bool {
 	if !src.Is6() || src == dst {
 		return true
@@ -110,8 +109,8 @@ func (w *world) gate(src, dst netip.Addr) bool {
 	return w.tunnelLocked(src, dst) && w.tunnelLocked(dst, src)
 }
 
-// tunnelLocked reports whether the host at an address has a tunnel to another. A clone has the
-// address of its original.
+// tunnelLocked reports whether the host at one control address has a tunnel to another. A clone shares the address
+// of its original.
 func (w *world) tunnelLocked(from, to netip.Addr) bool {
 	return slices.ContainsFunc(w.inside[from], func(b *box) bool { return b.device && b.peers[to] })
 }
@@ -151,7 +150,7 @@ func newIdentity(t testing.TB) *peer.Identity {
 
 func (b *box) target() string { return netip.AddrPortFrom(b.addr, DefaultPort).String() }
 
-// found launches the router of a mesh's first host.
+// found launches the router of the host that bootstraps the mesh.
 func (b *box) found(edit ...func(*Options)) {
 	b.w.t.Helper()
 	b.launch(append(edit, func(o *Options) {
@@ -209,7 +208,7 @@ func (b *box) launch(edit ...func(*Options)) {
 	b.cancel = cancel
 	done := b.done
 	go func() { done <- m.Run(ctx) }()
-	go func() { // the router's loop: tunnels follow the state
+	go func() { // stands in for reconciliation: the tunnels follow the state
 		for {
 			select {
 			case <-ctx.Done():
@@ -230,19 +229,19 @@ func (b *box) launch(edit ...func(*Options)) {
 	}()
 }
 
-// knows gives b's router the record of x, as gossip would. In it, the address of x comes after
-// those of first.
+// knows gives b's router the record of x, as gossip would. The record lists the addresses of the hosts in first
+// before that of x.
 func (b *box) knows(x *box, first ...*box) {
 	b.w.t.Helper()
 	var at []netip.AddrPort
 	for _, y := range append(first, x) {
 		at = append(at, netip.AddrPortFrom(y.addr, DefaultPort))
 	}
-	b.hearsOf(x.id, 1, at...)
+	b.addRecord(x.id, 1, at...)
 }
 
-// hearsOf gives b's router a record of an identity, as gossip would.
-func (b *box) hearsOf(id *peer.Identity, epoch uint64, at ...netip.AddrPort) {
+// addRecord gives b's router the record of an identity, as gossip would.
+func (b *box) addRecord(id *peer.Identity, epoch uint64, at ...netip.AddrPort) {
 	b.w.t.Helper()
 	raw, err := SignRecord(id, b.w.secret, Record{Epoch: epoch, ProtoMin: 1, ProtoMax: 1, Endpoints: at})
 	if err != nil {
@@ -280,7 +279,7 @@ func (b *box) noTunnelTo(id peer.ID) {
 	delete(b.peers, b.controlOf(id))
 }
 
-// Connect and LastReceive make a box the Tunnel of its router.
+// Connect and LastReceive implement Tunnel for the box's router.
 func (b *box) Connect(_ context.Context, h Record, _ netip.AddrPort, _ bool) error {
 	b.tunnelTo(h.ID())
 	return nil
@@ -290,19 +289,19 @@ func (b *box) LastReceive(id peer.ID) (time.Duration, bool) {
 	return b.host.LastReceive(b.controlOf(id))
 }
 
-// kill is kill -9 of the router: its sockets are closed, the tunnel device stays.
+// kill simulates kill -9 of the router: its sockets close, and the tunnel device remains.
 func (b *box) kill() {
 	b.host.Kill()
 	b.quit()
 }
 
-// crash is a power cut.
+// crash simulates a power failure.
 func (b *box) crash() {
 	b.host.Crash()
 	b.quit()
 }
 
-// stop is `weft stop`.
+// stop simulates `weft stop`.
 func (b *box) stop() {
 	b.w.t.Helper()
 	if err := b.mesh.Leave(context.Background()); err != nil {
@@ -330,10 +329,10 @@ func (w *world) end() {
 	for _, b := range w.boxes {
 		b.quit()
 	}
-	time.Sleep(30 * time.Second) // memberlist's last probes end by their timers
+	time.Sleep(30 * time.Second) // wait for memberlist's last probes to time out
 }
 
-// cut separates the network into two sides.
+// cut partitions the network into two sides.
 func (w *world) cut(left, right []*box) { w.each(left, right, w.net.Cut) }
 func (w *world) heal(left, right []*box) {
 	w.each(left, right, w.net.Heal)
@@ -352,17 +351,17 @@ func (w *world) within(d time.Duration, what string, ok func() bool) time.Durati
 	start := time.Now()
 	for !ok() {
 		if time.Since(start) > d {
-			w.t.Fatalf("after %v: not yet %s\n%s", d, what, w.picture())
+			w.t.Fatalf("after %v: still waiting for: %s\n%s", d, what, w.dump())
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
 	return time.Since(start)
 }
 
-// picture is what every host sees. If there are many, it shows only some that see a fault, so that
-// the message stays short.
-func (w *world) picture() string {
-	const most = 12 // hosts that are told of in full
+// dump describes each host's view of the mesh. In a large mesh, it shows only some of the hosts that see a
+// problem, to keep the message short.
+func (w *world) dump() string {
+	const most = 12 // hosts that are shown in full
 	many := len(w.boxes) > most
 	var s strings.Builder
 	told := 0
@@ -393,12 +392,12 @@ func (w *world) picture() string {
 			b.name, strings.Join(hosts, " "), b.root(), b.mesh.Targets(), st.Notices, st.Waiting, b.mesh.Counters())
 	}
 	if many {
-		fmt.Fprintf(&s, "%d hosts in all, with %d roots; above are %d of those that see something wrong\n", len(w.boxes), len(roots), told)
+		fmt.Fprintf(&s, "%d hosts in total, with %d root hashes; shown above are %d of those that see a problem\n", len(w.boxes), len(roots), told)
 	}
 	return s.String()
 }
 
-// sees is the liveness of x, as b sees it.
+// sees returns the liveness of x as b sees it.
 func (b *box) sees(x *box) Liveness {
 	h, ok := b.mesh.State().Host(x.id.ID())
 	if !ok {
@@ -407,7 +406,7 @@ func (b *box) sees(x *box) Liveness {
 	return h.Liveness
 }
 
-// oneMesh reports whether the boxes see exactly each other alive, and have the same logs.
+// oneMesh reports whether the boxes see each other, and no other host, as alive, and have the same oplogs.
 func oneMesh(bs ...*box) bool {
 	for _, a := range bs {
 		alive := 0
@@ -434,7 +433,7 @@ func (b *box) root() [32]byte {
 	return b.mesh.logs.replica.Root()
 }
 
-// names are the payloads of the KindName entries that b has of x.
+// names returns the payloads of the KindName entries in b's copy of x's oplog.
 func (b *box) names(x *box) []string {
 	var out []string
 	for _, e := range b.mesh.State().Logs[x.id.ID()] {
@@ -454,7 +453,7 @@ func (b *box) append(names ...string) {
 	}
 }
 
-// disk is a Store in memory that can fail.
+// disk is an in-memory Store whose writes can be made to fail.
 type disk struct {
 	mu      sync.Mutex
 	buckets map[string]map[string][]byte
@@ -487,7 +486,7 @@ func (d *disk) Apply(bucket string, put map[string][]byte, del []string) error {
 	return nil
 }
 
-// copy is the disk of a cloned machine.
+// copy returns the disk of a cloned machine.
 func (d *disk) copy() *disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -12,8 +12,8 @@ import (
 	"weft/mesh/secret"
 )
 
-// A host leaves when its epoch has no room for that entry, or while it opens the next one. The
-// others see it as Left all the same.
+// A host leaves when its epoch has no room for that entry, or while it is opening the next epoch. Its peers see it
+// as Left anyway.
 func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(3)
@@ -36,7 +36,7 @@ func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 			}
 			b.append(fmt.Sprint("n", i))
 		}
-		w.within(30*time.Second, "all told", func() bool { return oneMesh(bs...) })
+		w.within(30*time.Second, "replication", func() bool { return oneMesh(bs...) })
 		b.stop()
 		for range 20 {
 			if a.sees(b) != Left || c.sees(b) != Left {
@@ -55,12 +55,12 @@ func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 		raw := c.mesh.writer.raw
 		c.mesh.mu.Unlock()
 		if rec, err := ParseRecord(raw); err != nil || !rec.left() {
-			t.Errorf("an epoch that is opened by a host which leaves: %+v, %v", rec, err)
+			t.Errorf("an epoch opened while leaving: %+v, %v", rec, err)
 		}
 	})
 }
 
-// written sends a host an entry that was signed with its own identity elsewhere.
+// written sends a host an entry that was signed elsewhere with the host's own identity.
 func written(t *testing.T, m *Mesh, epoch, seq uint64, payload string) {
 	t.Helper()
 	e, err := oplog.SignEntry(m.o.Identity, m.mesh, Entry{Epoch: epoch, Seq: seq, Kind: KindGrant, Payload: []byte(payload)})
@@ -72,17 +72,17 @@ func written(t *testing.T, m *Mesh, epoch, seq uint64, payload string) {
 	}
 }
 
-// otherWrites sends a host one more entry of its open epoch than it has.
-func otherWrites(t *testing.T, m *Mesh) {
+// injectNextEntry sends a host the entry that follows the last one it has in its open epoch.
+func injectNextEntry(t *testing.T, m *Mesh) {
 	t.Helper()
 	log := m.State().Logs[m.id]
 	last := log[len(log)-1]
 	written(t, m, last.Epoch, last.Seq+1, fmt.Sprint("twin ", last.Epoch))
 }
 
-// A host recovers its log once or twice in its life. If it must do so again and again, a copy of it
-// runs: it slows down, and its operator is told.
-func TestSecondWriterIsPaced(t *testing.T) {
+// A host normally recovers its oplog once or twice in its lifetime. Repeated recoveries mean that a clone is
+// running, so the host backs off and raises a notice.
+func TestRepeatedRecoveryBacksOff(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		m := quietMesh(t, w.secret)
 		tries := 0
@@ -92,13 +92,13 @@ func TestSecondWriterIsPaced(t *testing.T) {
 			return err
 		}
 		for i := range oplog.FreeRecoveries {
-			otherWrites(t, m)
+			injectNextEntry(t, m)
 			if err := write(); err != nil {
 				t.Fatalf("after %d times: %v", i, err)
 			}
 		}
 		for i := range 8 {
-			otherWrites(t, m)
+			injectNextEntry(t, m)
 			before := m.logs.own.Epoch()
 			time.Sleep(oplog.RecoveryPause<<min(i, 5) - time.Millisecond)
 			if err := write(); !errors.Is(err, errSecondWriter) || m.logs.own.Epoch() != before {
@@ -110,7 +110,7 @@ func TestSecondWriterIsPaced(t *testing.T) {
 			}
 		}
 		if ns := m.State().Notices; !slices.ContainsFunc(ns, func(n string) bool { return strings.Contains(n, "reset --force") }) {
-			t.Errorf("its operator reads %q", ns)
+			t.Errorf("notices: %q", ns)
 		}
 		if err := m.writer.openEpoch(); err != nil || write() != nil {
 			t.Errorf("an epoch for another reason: %v", err)
@@ -118,11 +118,11 @@ func TestSecondWriterIsPaced(t *testing.T) {
 	})
 }
 
-// A disk that cannot store a new epoch does not look like a copy of the machine.
-func TestFullDiskIsNoSecondWriter(t *testing.T) {
+// A disk that cannot store a new epoch is not mistaken for a clone of the machine.
+func TestFullDiskIsNotMistakenForClone(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	d := m.o.Store.(*disk)
-	otherWrites(t, m)
+	injectNextEntry(t, m)
 	full := errors.New("no space left")
 	d.refuse(full)
 	for range 2 * oplog.FreeRecoveries {
@@ -136,14 +136,14 @@ func TestFullDiskIsNoSecondWriter(t *testing.T) {
 	}
 	for _, n := range m.State().Notices {
 		if strings.Contains(n, "copy") {
-			t.Errorf("its operator reads %q", n)
+			t.Errorf("notice: %q", n)
 		}
 	}
 }
 
-// A host is restored, and reuses numbers of entries that it has lost. Its new epoch has the old and
-// the new entries, in whatever order the others send them.
-func TestOverwrittenIsRecovered(t *testing.T) {
+// A restored host reuses the sequence numbers of entries that it has lost. Its new epoch contains both the old and
+// the new entries, in whatever order its peers send them.
+func TestOverwrittenEntriesAreRecovered(t *testing.T) {
 	for _, order := range [][]uint64{{1, 2}, {2, 1}} {
 		m := quietMesh(t, secret.New())
 		es, err := m.Append(Draft{Kind: KindGrant, Payload: []byte("since")})
@@ -163,12 +163,12 @@ func TestOverwrittenIsRecovered(t *testing.T) {
 			}
 		}
 		if slices.Sort(grants); !slices.Equal(grants, []string{"before 1", "before 2", "since", "then"}) {
-			t.Errorf("told in the order %v: %q", order, grants)
+			t.Errorf("received in the order %v: %q", order, grants)
 		}
 	}
 }
 
-// Withdrawn names need no room in the next epoch, so they can be withdrawn even if the log is full.
+// Withdrawn names take no space in the next epoch, so names can be withdrawn even from a full oplog.
 func TestWithdrawFromAFullLog(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	m.SetBase(func() []Draft { return nil })
@@ -187,7 +187,7 @@ func TestWithdrawFromAFullLog(t *testing.T) {
 	if _, err := m.Withdraw(back...); err != nil || len(m.State().Logs[m.id]) != before+len(back) {
 		t.Fatalf("withdraw: %v", err)
 	}
-	if _, err := m.Withdraw(names...); !errors.Is(err, ErrLogFull) { // others would not keep it
+	if _, err := m.Withdraw(names...); !errors.Is(err, ErrLogFull) { // peers would not store it
 		t.Errorf("more than an epoch holds: %v", err)
 	}
 	if _, err := m.Withdraw(Draft{Kind: KindGrant, Payload: []byte("grant")}); err == nil {
@@ -196,7 +196,7 @@ func TestWithdrawFromAFullLog(t *testing.T) {
 	select {
 	case <-m.logs.rotate:
 	default:
-		t.Error("no new epoch is asked for")
+		t.Error("no new epoch is requested")
 	}
 	if err := m.writer.openEpoch(); err != nil || len(m.State().Logs[m.id]) != 2 {
 		t.Errorf("the next epoch: %d entries, %v", len(m.State().Logs[m.id]), err)

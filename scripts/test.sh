@@ -23,7 +23,7 @@ core=(
 	TestEvict
 	TestVerbs # the CLI
 )
-long_simulations=(TestBench TestOneCommandLine TestFragmentationStaysBounded TestElectionExhaustively)
+long_simulations=(TestBench TestSamePeerListCreatesOneMesh TestFragmentationStaysBounded TestElectionExhaustively)
 browser=($(grep -l '"weft/internal/dev/browser"' router/page/*_test.go | xargs grep -hoP '^func \KTest\w+'))
 
 any_of() { local IFS='|' && echo "^($*)\$"; }

@@ -9,7 +9,7 @@ import (
 
 const longNames = 500
 
-// longLog founds a mesh of one host, with a log of 430 KB and an uplink of rate bytes per second.
+// longLog bootstraps a mesh of one host, with an oplog of 430 KB and an uplink of rate bytes per second.
 func (w *world) longLog(rate int) *box {
 	w.t.Helper()
 	w.log = slog.New(slog.DiscardHandler)
@@ -24,8 +24,8 @@ func (w *world) longLog(rate int) *box {
 	return a
 }
 
-// newcomers launches n hosts at the same moment, with a as target. whole is how long it takes to
-// send a's log to all of them once.
+// newcomers launches n hosts simultaneously, with a as their target. It also returns the time that sending a's
+// oplog once to each of them takes.
 func (w *world) newcomers(a *box, n, rate int) (bs []*box, whole time.Duration) {
 	w.t.Helper()
 	for i := range n {
@@ -48,14 +48,14 @@ func haveAll(a *box, bs []*box) bool {
 	return true
 }
 
-// However many hosts join over one uplink at the same moment, and whether or not their tunnels
-// exist, each entry is sent about once.
+// However many hosts join concurrently over one uplink, and whether or not their tunnels exist, each entry is sent
+// to each of them about once.
 func TestJoinsShareAnUplink(t *testing.T) {
 	for name, c := range map[string]struct {
 		newcomers, rate int
 		tunnels         bool
 	}{
-		"a crowd":                    {20, 1 << 20, false},
+		"many hosts":                 {20, 1 << 20, false},
 		"a slow uplink":              {8, 128 << 10, false},
 		"a slow uplink with tunnels": {8, 128 << 10, true},
 		"a slower one":               {12, 64 << 10, false},
@@ -66,13 +66,13 @@ func TestJoinsShareAnUplink(t *testing.T) {
 				a := w.longLog(c.rate)
 				bs, whole := w.newcomers(a, c.newcomers, c.rate)
 				before := a.host.Sent().StreamBytes
-				took := w.within(2*whole+10*time.Second, "all in", func() bool { return haveAll(a, bs) })
+				took := w.within(2*whole+10*time.Second, "all joins", func() bool { return haveAll(a, bs) })
 				sent := time.Duration(a.host.Sent().StreamBytes-before) * time.Second / time.Duration(c.rate)
-				t.Logf("all in after %v, at best %v", took, whole)
+				t.Logf("all joined after %v, at best %v", took, whole)
 				if sent > whole*3/2 {
 					t.Errorf("what takes %v was sent in %v", whole, sent)
 				}
-				for _, x := range w.boxes { // nobody is blamed for what they share
+				for _, x := range w.boxes { // no host is blamed for the shared uplink
 					for _, o := range x.mesh.Rejections() {
 						t.Errorf("%s: %+v", x.name, o)
 					}
@@ -82,30 +82,30 @@ func TestJoinsShareAnUplink(t *testing.T) {
 	}
 }
 
-// If a link can carry the log within the time of an exchange, one exchange is enough. On a slower
-// link, each exchange that breaks off has brought some entries.
+// If a link can carry the oplog within the time limit of a sync, one sync is enough. On a slower link, each
+// interrupted sync still delivers some entries.
 func TestJoinOverASlowLink(t *testing.T) {
 	for name, c := range map[string]struct {
 		rate int
-		slow bool // an exchange is cut off
-	}{"as slow as it may be": {minSpeed * 5 / 4, false}, "slower": {minSpeed / 2, true}} {
+		slow bool // a sync times out
+	}{"just above the minimum speed": {minSpeed * 5 / 4, false}, "slower": {minSpeed / 2, true}} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
 				a := w.longLog(c.rate)
 				bs, whole := w.newcomers(a, 1, c.rate)
-				took := w.within(whole*3/2+20*time.Second, "in", func() bool { return haveAll(a, bs) })
-				t.Logf("in after %v, at best %v", took, whole)
+				took := w.within(whole*3/2+20*time.Second, "the join", func() bool { return haveAll(a, bs) })
+				t.Logf("joined after %v, at best %v", took, whole)
 				if cut := bs[0].mesh.Counters()["repairs"] > 1; cut != c.slow {
-					t.Errorf("took several exchanges: %v", cut)
+					t.Errorf("needed several syncs: %v", cut)
 				}
 			})
 		})
 	}
 }
 
-// A host restarts during an exchange, or its link breaks. It goes on soon after it is back,
-// although the other side has not noticed anything.
-func TestJoinBreaksOff(t *testing.T) {
+// A host restarts during a sync, or its link fails. The sync resumes soon after the host is back, although the
+// other side has noticed nothing.
+func TestInterruptedJoinResumes(t *testing.T) {
 	for name, breaks := range map[string]func(*world, *box, *box){
 		"a crash": func(w *world, a, b *box) {
 			b.crash()
@@ -113,7 +113,7 @@ func TestJoinBreaksOff(t *testing.T) {
 			b.host.Up()
 			b.join(a)
 		},
-		"a cut": func(w *world, a, b *box) {
+		"a partition": func(w *world, a, b *box) {
 			w.net.Cut(a.host, b.host)
 			time.Sleep(30 * time.Second)
 			w.net.Heal(a.host, b.host)
@@ -126,8 +126,8 @@ func TestJoinBreaksOff(t *testing.T) {
 				bs, whole := w.newcomers(a, 1, rate)
 				time.Sleep(whole / 2)
 				breaks(w, a, bs[0])
-				took := w.within(whole/2+15*time.Second, "in", func() bool { return haveAll(a, bs) })
-				t.Logf("in after another %v, at best %v", took, whole/2)
+				took := w.within(whole/2+15*time.Second, "the join", func() bool { return haveAll(a, bs) })
+				t.Logf("joined after another %v, at best %v", took, whole/2)
 			})
 		})
 	}

@@ -12,9 +12,9 @@ import (
 	"weft/peer"
 )
 
-// A member cannot claim the WireGuard key of another: its record is rejected, by whatever way it
-// comes, and the member is named.
-func TestRogueNamesAnothersKey(t *testing.T) {
+// A member cannot claim another host's WireGuard key. Its record is rejected whether it arrives in an oplog, by
+// gossip or in a session, and the member is reported.
+func TestRogueCannotClaimAnotherWireGuardKey(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(2)
 		a, b := bs[0], bs[1]
@@ -49,16 +49,16 @@ func TestRogueNamesAnothersKey(t *testing.T) {
 			r.say(b, oplog.AppendEntries([]byte{gossipMagic, gossipDirect}, r.entry(Entry{Epoch: log[0].Epoch, Seq: seq, Kind: KindHost, Payload: lie})))
 			n := &memberlist.Node{Name: rec.Name(), Addr: r.control().AsSlice(), Port: DefaultGossipPort, Meta: lie}
 			if err := (&delegate{b.mesh.shared, b.mesh.members, b.mesh.writer}).NotifyAlive(n); err == nil {
-				t.Errorf("gossip takes record %d", i)
+				t.Errorf("gossip accepts record %d", i)
 			}
 			r.mesh.writer.raw = lie
 			if l, err := r.mesh.sessions.open(t.Context(), purposeJoin, b.id.ID(), netip.AddrPortFrom(b.addr, DefaultPort)); err == nil {
 				l.close()
-				t.Errorf("a session takes record %d", i)
+				t.Errorf("a session accepts record %d", i)
 			}
-			unmoved("after the lie")
+			unmoved("after the forged record")
 			if got := b.rejected(r)[reasonPayload]; got != uint64(i+1) {
-				t.Errorf("record %d: the member is named %d times: %v", i, got, b.mesh.Rejections())
+				t.Errorf("record %d: the member is reported %d times: %v", i, got, b.mesh.Rejections())
 			}
 		}
 		if got := b.mesh.Counters(); got["node_rejected_record"] < 4 || got["join_failed"] < 4 {

@@ -10,31 +10,31 @@ import (
 	"weft/peer"
 )
 
-// madeUp is the name of invented hosts.
-const madeUp = "nobody"
+// fakeHost is the name of all hosts that a malicious member invents.
+const fakeHost = "nobody"
 
-// lie lets a member send another one false data, in datagrams or in an exchange. It may forge
-// entries of others, repeat old ones, and invent hosts.
+// lie makes a member send another one false data, in datagrams or in a sync. It may forge other hosts' entries,
+// replay old entries, or invent hosts.
 func (s *sim) lie() {
 	at := s.some(isUp)
-	liar := s.some(func(a *actor) bool { return a != at })
-	if at == nil || liar == nil {
+	attacker := s.some(func(a *actor) bool { return a != at })
+	if at == nil || attacker == nil {
 		return
 	}
 	var es []Entry
 	switch s.rng.IntN(3) {
 	case 0:
-		es = s.forged(at, liar)
+		es = s.forged(at, attacker)
 	case 1:
 		es = s.repeated()
-		s.tell("%s repeats %d entries to %s", liar.name, len(es), at.name)
+		s.tell("%s replays %d entries to %s", attacker.name, len(es), at.name)
 	default:
-		es = s.madeUp(at)
-		s.tell("%s makes up a host for %s", liar.name, at.name)
+		es = s.fakeHost(at)
+		s.tell("%s sends a fake host to %s", attacker.name, at.name)
 	}
-	if liar.up && s.rng.IntN(2) == 0 {
-		err := (&rogue{box: liar.box, t: s.t}).exchange(at.box, nil, es)
-		s.tell("%s exchanges logs with %s: %v", liar.name, at.name, err)
+	if attacker.up && s.rng.IntN(2) == 0 {
+		err := (&rogue{box: attacker.box, t: s.t}).exchange(at.box, nil, es)
+		s.tell("%s syncs with %s: %v", attacker.name, at.name, err)
 		return
 	}
 	for _, e := range es {
@@ -42,17 +42,17 @@ func (s *sim) lie() {
 		if s.rng.IntN(2) == 0 {
 			how[1] = gossipDirect
 		}
-		at.mesh.gossip.receive(liar.control(), oplog.AppendEntries(how, e))
+		at.mesh.gossip.receive(attacker.control(), oplog.AppendEntries(how, e))
 	}
 }
 
-// forged are entries in another host's name, and another's entry with other content.
-func (s *sim) forged(at, liar *actor) (es []Entry) {
-	victim := s.some(func(a *actor) bool { return a != liar && a != at })
+// forged returns entries forged in another host's name, and one of that host's entries with altered content.
+func (s *sim) forged(at, attacker *actor) (es []Entry) {
+	victim := s.some(func(a *actor) bool { return a != attacker && a != at })
 	if victim == nil {
 		return nil
 	}
-	s.tell("%s lies to %s about %s", liar.name, at.name, victim.name)
+	s.tell("%s sends %s forged entries of %s", attacker.name, at.name, victim.name)
 	log := at.mesh.State().Logs[victim.id.ID()]
 	if len(log) == 0 {
 		return nil
@@ -63,7 +63,7 @@ func (s *sim) forged(at, liar *actor) (es []Entry) {
 		{Epoch: last.Epoch, Seq: last.Seq + 1, Kind: KindDepart},
 		{Epoch: last.Epoch + 1<<32, Seq: 1, Kind: KindEpochHeader, Payload: log[0].Payload},
 	} {
-		signed := s.sign(liar.id, e)
+		signed := s.sign(attacker.id, e)
 		raw := slices.Clone(signed.Raw())
 		copy(raw[1:], last.Author[:])
 		es = append(es, s.parse(raw))
@@ -73,8 +73,7 @@ func (s *sim) forged(at, liar *actor) (es []Entry) {
 	return append(es, s.parse(raw))
 }
 
-// repeated are entries that some host once had, those of deleted epochs and departed hosts
-// included.
+// repeated returns entries that some host once held, including those of deleted epochs and departed hosts.
 func (s *sim) repeated() (es []Entry) {
 	keys := slices.Sorted(maps.Keys(s.seen))
 	if len(keys) == 0 {
@@ -87,18 +86,17 @@ func (s *sim) repeated() (es []Entry) {
 	return es
 }
 
-// madeUp tells a host of one that does not exist, at the address of another one, and returns its
-// log.
-func (s *sim) madeUp(at *actor) (es []Entry) {
+// fakeHost gives a host the record of a nonexistent peer at a real host's address, and returns that peer's oplog.
+func (s *sim) fakeHost(at *actor) (es []Entry) {
 	id := newIdentity(s.t)
 	s.made = append(s.made, id)
 	where := s.hosts[s.rng.IntN(len(s.hosts))]
-	at.hearsOf(id, 1, netip.AddrPortFrom(where.addr, DefaultPort))
+	at.addRecord(id, 1, netip.AddrPortFrom(where.addr, DefaultPort))
 	payload, err := oplog.NewEpochHeader(id, s.secret, 0, 1, 2).MarshalBinary()
 	if err != nil {
 		s.fail("begin: %v", err)
 	}
-	name := "+" + madeUp + "/" + id.ID().String()
+	name := "+" + fakeHost + "/" + id.ID().String()
 	s.wrote[name] = true
 	return []Entry{
 		s.sign(id, Entry{Epoch: 1 << 32, Seq: 1, Kind: KindEpochHeader, Payload: payload}),
@@ -119,7 +117,7 @@ func (s *sim) parse(raw []byte) Entry {
 	s.t.Helper()
 	e, err := oplog.ParseEntry(raw)
 	if err != nil {
-		s.fail("an entry of the story's own: %v", err)
+		s.fail("parse a generated entry: %v", err)
 	}
 	return e
 }

@@ -20,19 +20,19 @@ import (
 	"weft/peer"
 )
 
-// rogue is a member with the right secret and a tunnel to each host, whose program is not weft: it
-// sends whatever it likes.
+// rogue is a malicious member. It has the correct secret and a tunnel to each host, but does not run weft, and can
+// send anything.
 type rogue struct {
 	*box
 	t  *testing.T
 	pc net.PacketConn
 }
 
-// newRogue lets a host join normally, and then sends in its place.
+// newRogue lets a host join normally, and returns a rogue that sends as that host.
 func newRogue(t *testing.T, w *world, contact *box) *rogue {
 	b := w.box("rogue")
 	b.join(contact)
-	w.within(10*time.Second, "the rogue a member", func() bool { return contact.sees(b) == Alive })
+	w.within(10*time.Second, "the rogue's join", func() bool { return contact.sees(b) == Alive })
 	pc, err := b.host.ListenPacket(t.Context(), netip.AddrPortFrom(b.control(), 9999))
 	if err != nil {
 		t.Fatal(err)
@@ -53,7 +53,7 @@ func (r *rogue) entry(e Entry) Entry {
 	return e
 }
 
-// forge makes an entry in another host's name; only the signature is wrong.
+// forge creates an entry in another host's name. Only its signature is invalid.
 func (r *rogue) forge(victim *box, e Entry) Entry {
 	r.t.Helper()
 	raw := bytes.Clone(r.entry(e).Raw())
@@ -66,7 +66,7 @@ func (r *rogue) forge(victim *box, e Entry) Entry {
 	return out
 }
 
-// seal encrypts a message of memberlist's, as its security.go does.
+// seal encrypts a memberlist message, as memberlist's security.go does.
 func (r *rogue) seal(msg, aad []byte) []byte {
 	block, err := aes.NewCipher(r.secret.GossipKey(0))
 	if err != nil {
@@ -81,7 +81,7 @@ func (r *rogue) seal(msg, aad []byte) []byte {
 	return gcm.Seal(append([]byte{1}, nonce...), nonce, msg, aad)
 }
 
-// dead is memberlist's message 5 in msgpack: a node has failed.
+// dead returns memberlist's message 5 in msgpack, which declares a node dead.
 func dead(node, from string, incarnation uint32) []byte {
 	str := func(b []byte, s string) []byte { return append(append(b, 0xd9, byte(len(s))), s...) }
 	b := str([]byte{5, 0x83}, "Incarnation")
@@ -89,7 +89,7 @@ func dead(node, from string, incarnation uint32) []byte {
 	return str(str(str(str(b, "Node"), node), "From"), from)
 }
 
-// bomb is memberlist's message 9, a compressed one.
+// bomb returns a decompression bomb in memberlist's message 9, the compressed message.
 func bomb(size int) []byte {
 	var packed bytes.Buffer
 	w := lzw.NewWriter(&packed, lzw.LSB, 8)
@@ -102,7 +102,7 @@ func bomb(size int) []byte {
 	return append(b, packed.Bytes()...)
 }
 
-// rejected is how often something of the rogue was rejected, by reason.
+// rejected returns how often b rejected data from the rogue, by reason.
 func (b *box) rejected(r *rogue) map[string]uint64 {
 	out := map[string]uint64{}
 	for _, x := range b.mesh.Rejections() {
@@ -113,7 +113,7 @@ func (b *box) rejected(r *rogue) map[string]uint64 {
 	return out
 }
 
-// fourHosts are three hosts with a name of the first, and a rogue member.
+// fourHosts returns three hosts, the first of which has published a name, and a rogue member.
 func fourHosts(t *testing.T, w *world) (a, b, c *box, r *rogue) {
 	t.Helper()
 	a, b, c = w.box("host1"), w.box("host2"), w.box("host3")
@@ -128,8 +128,8 @@ func fourHosts(t *testing.T, w *world) (a, b, c *box, r *rogue) {
 	return a, b, c, r
 }
 
-// keeps returns a function that fails unless the hosts still have the logs that they have now, and
-// see each other.
+// keeps returns a function that fails the test unless the hosts still have their current oplogs and see each other
+// as alive.
 func keeps(t *testing.T, bs ...*box) (unharmed func(what string)) {
 	root := bs[0].root()
 	return func(what string) {
@@ -137,7 +137,7 @@ func keeps(t *testing.T, bs ...*box) (unharmed func(what string)) {
 		time.Sleep(time.Second)
 		for _, x := range bs {
 			if x.root() != root || slices.ContainsFunc(bs, func(y *box) bool { return x.sees(y) != Alive }) {
-				t.Fatalf("%s: harm was done to %s\n%s", what, x.name, x.w.picture())
+				t.Fatalf("%s: %s was affected\n%s", what, x.name, x.w.dump())
 			}
 		}
 	}
@@ -147,8 +147,8 @@ func datagramOf(es ...Entry) []byte {
 	return oplog.AppendEntries([]byte{gossipMagic, gossipDirect}, es...)
 }
 
-// Whatever a member sends in the name of others is rejected, the member is named, and the others
-// are not affected.
+// Whatever a member sends in the name of other hosts is rejected. The member is reported, and the other hosts are
+// unaffected.
 func TestRogueMember(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c, r := fourHosts(t, w)
@@ -172,21 +172,21 @@ func TestRogueMember(t *testing.T) {
 		r.say(b, datagramOf(logOf(b)[:1]...))
 		unharmed("replaying")
 
-		// In an exchange, too, where it is asked for what is missing.
+		// Forged entries are also rejected in a sync, where the host requests what it lacks.
 		if err := r.exchange(b, nil, forged); err == nil {
-			t.Error("an exchange of lies comes to its end")
+			t.Error("a sync of forged entries succeeded")
 		}
-		unharmed("lying in an exchange")
-		if n := b.rejected(r)[reasonInvalid]; n != 4 { // the first one ends it
-			t.Errorf("%d forged entries are counted after an exchange", n)
+		unharmed("forging in a sync")
+		if n := b.rejected(r)[reasonInvalid]; n != 4 { // the first forged entry aborts the sync
+			t.Errorf("%d forged entries are counted after a sync", n)
 		}
 
 		own := r.mesh.State().Logs[r.id.ID()][0].Epoch
 		r.say(b, datagramOf(r.entry(Entry{Epoch: own, Seq: 1 << 40, Kind: KindName})))
-		// an entry of 65,535 bytes
+		// This datagram announces an entry of 65,535 bytes.
 		r.say(b, append([]byte{gossipMagic, gossipDirect, 0xff, 0xff}, make([]byte, 900)...))
 		r.say(b, []byte{gossipMagic, gossipRoot, 1})
-		unharmed("malformed and far")
+		unharmed("malformed and out of range")
 		if got := b.rejected(r); got[reasonQuota] != 1 || got[reasonMalformed] != 2 {
 			t.Errorf("rejected: %v", got)
 		}
@@ -196,21 +196,21 @@ func TestRogueMember(t *testing.T) {
 		header := binary.BigEndian.AppendUint32([]byte{10}, uint32(1+12+len(packed)+16))
 		r.dialGossip(b, append(header, r.seal(packed, header)...))
 		unharmed("bombs")
-		// not sealed with the mesh's key
+		// This stream is not encrypted with the mesh's key.
 		r.dialGossip(b, append(header, make([]byte, len(packed)+29)...))
 		unharmed("noise")
 		if got := b.rejected(r); got[reasonMalformed] != 4 {
-			t.Errorf("the member is not named for its streams: %v", got)
+			t.Errorf("the member is not reported for its streams: %v", got)
 		}
 	})
 }
 
-// A member cannot get a host called dead, nor keep the others from being heard. If it signs two
-// entries with one number, it is named.
+// A member can neither get a host declared dead nor drown out other hosts. If it signs two entries with the same
+// sequence number, it is reported.
 func TestRogueFloods(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c, r := fourHosts(t, w)
-		// It cannot kill: "dead" is said ten times a second, and a is there.
+		// The rogue declares a dead ten times a second, but a stays alive.
 		name := a.mesh.writer.rec.Name()
 		for i := range 100 {
 			for _, x := range []*box{b, c} {
@@ -219,14 +219,14 @@ func TestRogueFloods(t *testing.T) {
 			for range 5 {
 				time.Sleep(20 * time.Millisecond)
 				if b.sees(a) != Alive || c.sees(a) != Alive {
-					t.Fatalf("killed by gossip after %d tries\n%s", i, w.picture())
+					t.Fatalf("killed by gossip after %d tries\n%s", i, w.dump())
 				}
 			}
 		}
 		w.within(30*time.Second, "one mesh again", func() bool { return oneMesh(a, b, c, r.box) })
 		keeps(t, a, b, c)("killing")
 
-		// A flood leaves the others heard.
+		// Other hosts' entries still arrive during a flood.
 		flood := func(b *box, what []byte) {
 			for i := range 5 * datagramBurst {
 				if r.say(b, what); i%100 == 99 {
@@ -237,39 +237,40 @@ func TestRogueFloods(t *testing.T) {
 		own := r.mesh.State().Logs[r.id.ID()][0].Epoch
 		flood(b, datagramOf(r.forge(a, Entry{Epoch: own, Seq: 2, Kind: KindName, Payload: []byte("evil")})))
 		c.append("through")
-		w.within(2*time.Second, "a name beside the flood", func() bool { return len(b.names(c)) == 1 })
+		w.within(2*time.Second, "a name during the flood", func() bool { return len(b.names(c)) == 1 })
 		if b.rejected(r)[reasonFlood] == 0 {
 			t.Errorf("the flood is not counted: %v", b.rejected(r))
 		}
 
-		// So does one of memberlist's datagrams.
+		// The same holds for a flood of memberlist datagrams.
 		floods := b.rejected(r)[reasonFlood]
 		flood(b, r.seal(dead("nobody", "nobody", 1), nil))
 		c.append("through again")
-		w.within(2*time.Second, "a name beside the flood", func() bool { return len(b.names(c)) == 2 })
+		w.within(2*time.Second, "a name during the flood", func() bool { return len(b.names(c)) == 2 })
 		if b.rejected(r)[reasonFlood] == floods {
 			t.Errorf("a flood of memberlist's datagrams is not counted: %v", b.rejected(r))
 		}
 
-		// Two truths: whoever sees both, names it. Its own router would mend that with a new epoch.
+		// The rogue forks its oplog, and any host that sees both entries reports it. Its own router is stopped,
+		// because it would repair the fork with a new epoch.
 		r.quit()
 		seq := uint64(len(r.mesh.State().Logs[r.id.ID()]) + 1)
-		time.Sleep(10 * time.Second) // the flood has used up what it may send
+		time.Sleep(10 * time.Second) // the flood has exhausted its rate limit
 		r.say(a, datagramOf(r.entry(Entry{Epoch: own, Seq: seq, Kind: KindName, Payload: []byte("one")})))
 		r.say(c, datagramOf(r.entry(Entry{Epoch: own, Seq: seq, Kind: KindName, Payload: []byte("two")})))
-		w.within(10*time.Second, "the fork named", func() bool { return a.rejected(r)[reasonFork]+c.rejected(r)[reasonFork] > 0 })
+		w.within(10*time.Second, "a report of the fork", func() bool { return a.rejected(r)[reasonFork]+c.rejected(r)[reasonFork] > 0 })
 	})
 }
 
-// A member may fill its own log with anything that fits, such as the highest possible epoch and
-// entries of the greatest size. The others keep that without harm.
-func TestRogueWritesExtremes(t *testing.T) {
+// A member may fill its own oplog with anything that fits, such as the highest possible epoch and entries of the
+// maximum size. Its peers store that without harm.
+func TestRogueWritesExtremeValues(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(3)
 		a, b, c := bs[0], bs[1], bs[2]
 		r := newRogue(t, w, a)
 		w.within(10*time.Second, "four hosts", func() bool { return oneMesh(append(bs, r.box)...) })
-		r.quit() // its own router would not stand it
+		r.quit() // its own router would not tolerate these entries
 		begin := oplog.NewEpochHeader(r.id, w.secret, 0, 1, 3)
 		payload, err := begin.MarshalBinary()
 		if err != nil {
@@ -284,7 +285,7 @@ func TestRogueWritesExtremes(t *testing.T) {
 			r.say(b, oplog.AppendEntries([]byte{gossipMagic, gossipRelay}, last[i]))
 		}
 		if _, err := oplog.SignEntry(r.id, w.secret.MeshID(), Entry{Epoch: 1, Seq: 1, Kind: KindName, Payload: make([]byte, maxPayload+1)}); err == nil {
-			t.Error("an entry may be larger than the largest")
+			t.Error("an entry over the maximum size was signed")
 		}
 		end := func(x *box) uint64 {
 			es := x.mesh.State().Logs[r.id.ID()]
@@ -303,8 +304,7 @@ func TestRogueWritesExtremes(t *testing.T) {
 	})
 }
 
-// exchange opens a sync session with a host, sends it a digest, and claims to have new entries of
-// others.
+// exchange opens a sync session with a host, sends it a digest, and claims to have new entries by other hosts.
 func (r *rogue) exchange(to *box, digest []oplog.Mark, es []Entry) error {
 	ctx, cancel := context.WithTimeout(r.t.Context(), 5*time.Second)
 	defer cancel()
@@ -336,7 +336,7 @@ func (r *rogue) exchange(to *box, digest []oplog.Mark, es []Entry) error {
 		}
 	}
 	for len(es) > 0 {
-		n := min(len(es), 500) // no more than a message may have
+		n := min(len(es), 500) // stay within the size limit of a message
 		if err := l.write(msgEntries, oplog.AppendEntries(nil, es[:n]...)); err != nil {
 			return err
 		}
@@ -346,7 +346,7 @@ func (r *rogue) exchange(to *box, digest []oplog.Mark, es []Entry) error {
 		return err
 	}
 	if _, _, err := l.read(1+maxRefusal, msgReady); err != nil {
-		return fmt.Errorf("the exchange was not ended in order: %w", err)
+		return fmt.Errorf("the sync did not finish cleanly: %w", err)
 	}
 	return nil
 }
@@ -362,8 +362,8 @@ func (r *rogue) dialGossip(to *box, b []byte) {
 	_, _ = conn.Read(make([]byte, 1))
 }
 
-// A member cannot get others blamed or ignored by what it sends about them.
-func TestRogueBlamesOthers(t *testing.T) {
+// A member cannot get other hosts blamed or ignored through what it sends about them.
+func TestRogueCannotFrameOthers(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
 		a.found()
@@ -381,7 +381,7 @@ func TestRogueBlamesOthers(t *testing.T) {
 			_ = r.exchange(b, lie, nil)
 		}
 		mine := a.mesh.State().Logs[a.id.ID()]
-		for range 300 { // what a has signed, again and again
+		for range 300 { // replay the entries that a has signed
 			r.say(b, oplog.AppendEntries([]byte{gossipMagic, gossipDirect}, mine...))
 		}
 		for _, x := range b.mesh.Rejections() {
@@ -392,22 +392,22 @@ func TestRogueBlamesOthers(t *testing.T) {
 		a.append("still heard")
 		w.within(time.Second, "a name", func() bool { return len(b.names(a)) == 1 })
 
-		// A stream of old and useless entries ends.
+		// An endless stream of old, useless entries is aborted.
 		var old []Entry
 		for len(old) < 3*maxUnwanted {
 			old = append(old, mine...)
 		}
 		if err := r.exchange(b, nil, old); err == nil {
-			t.Error("an endless exchange is taken to its end")
+			t.Error("an endless sync was not aborted")
 		}
 		if b.rejected(r)[reasonFlood] == 0 {
-			t.Errorf("nobody is named for it: %v", b.rejected(r))
+			t.Errorf("the flood is not reported: %v", b.rejected(r))
 		}
 	})
 }
 
-// One member cannot use up all sessions.
-func TestOneMemberDoesNotTakeAllSessions(t *testing.T) {
+// One member cannot exhaust the session limit.
+func TestOneMemberCannotExhaustSessions(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
 		a.found(func(o *Options) { o.ConnLimit = 8 })
@@ -422,7 +422,7 @@ func TestOneMemberDoesNotTakeAllSessions(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if _, err := b.mesh.Call(t.Context(), a.id.ID(), "say", []byte("x")); err != nil {
-			t.Errorf("another member is kept out: %v", err)
+			t.Errorf("another member is locked out: %v", err)
 		}
 		if n := a.mesh.Stats().Locals; n == 0 || n > 2 {
 			t.Errorf("%d sessions are held", n)
@@ -438,8 +438,8 @@ func TestIDOfControlAddr(t *testing.T) {
 	}
 }
 
-// What a member replies on a stream is checked like what it sends itself.
-func TestRogueAnswersWithABomb(t *testing.T) {
+// A member's reply on a stream is checked in the same way as a stream that it opens.
+func TestRogueRepliesWithDecompressionBomb(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(2)
 		a := bs[0]
@@ -467,10 +467,10 @@ func TestRogueAnswersWithABomb(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		if err := a.mesh.gossip.join(ctx, r.id.ID()); err == nil {
-			t.Error("a bomb is taken")
+			t.Error("a decompression bomb was accepted")
 		}
 		if a.rejected(r)[reasonMalformed] == 0 {
-			t.Errorf("nobody is named: %v", a.mesh.Rejections())
+			t.Errorf("the member is not reported: %v", a.mesh.Rejections())
 		}
 	})
 }

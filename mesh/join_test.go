@@ -21,7 +21,7 @@ func TestThreeHostsJoin(t *testing.T) {
 		a.found()
 		b.join(a)
 		w.within(2*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
-		c.join(b) // not with the founder
+		c.join(b) // not through the bootstrap host
 		took := w.within(4*time.Second, "three hosts", func() bool { return oneMesh(a, b, c) })
 		t.Logf("third host everywhere after %v", took)
 		if f := c.mesh.State().Founding; f.Founder != a.id.ID() {
@@ -45,17 +45,17 @@ func TestThreeHostsJoin(t *testing.T) {
 	})
 }
 
-// Several hosts, one with a target that starts later, one without a founding, and one with several
-// targets, become one mesh.
-func TestTargetsThatComeLater(t *testing.T) {
+// Hosts whose target starts later, hosts whose target has no Founding yet, and hosts with several targets all end
+// up in one mesh.
+func TestTargetsThatStartLater(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c, d := w.box("host1"), w.box("host2"), w.box("host3"), w.box("host4")
 		b.join(a)
 		c.join(a, b)
 		d.join(a, c)
-		w.within(5*time.Second, "the unfounded three", func() bool { return oneMesh(b, c, d) })
+		w.within(5*time.Second, "three hosts without a Founding", func() bool { return oneMesh(b, c, d) })
 		if !b.mesh.State().Founding.IsZero() {
-			t.Error("a launch with peers founded a mesh")
+			t.Error("a launch with peers bootstrapped a mesh")
 		}
 		if got := b.mesh.State().Waiting; len(got) != 1 || got[0] != a.target() {
 			t.Errorf("host2 waits for %q", got)
@@ -64,7 +64,7 @@ func TestTargetsThatComeLater(t *testing.T) {
 		if ts[0].State != stateRetrying && ts[0].State != stateConnecting || ts[0].Reason != Unreachable || !strings.Contains(ts[0].Err, "nothing listens there") {
 			t.Errorf("target that is not up: %+v", ts[0])
 		}
-		time.Sleep(3 * time.Minute) // the back-off is at its cap by now
+		time.Sleep(3 * time.Minute) // the backoff has reached its maximum by now
 		a.found()
 		took := w.within(backoffMax+5*time.Second, "one mesh", func() bool { return oneMesh(a, b, c, d) })
 		t.Logf("after %v", took)
@@ -102,7 +102,7 @@ func TestUnreachableTarget(t *testing.T) {
 			t.Errorf("forget: %v, targets %v", err, b.mesh.Targets())
 		}
 		if err := b.mesh.Forget([]string{"no.such.host:1"}); err == nil {
-			t.Error("forget of what is no target succeeds")
+			t.Error("forgetting an unknown target succeeds")
 		}
 		if !oneMesh(a, b) {
 			t.Error("established connections did not stay")
@@ -129,7 +129,7 @@ func (d *dialCounter) Dial(ctx context.Context, to netip.AddrPort) (net.Conn, er
 	return d.Network.Dial(ctx, to)
 }
 
-// of is the number of dials to all ports of an address.
+// of returns the number of dials to all ports of an address.
 func (d *dialCounter) of(a netip.Addr) (n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -141,8 +141,8 @@ func (d *dialCounter) of(a netip.Addr) (n int) {
 	return n
 }
 
-// A host is dialled as often as others, however many addresses it has, even if they are silent.
-func TestManySilentEndpoints(t *testing.T) {
+// Each of a host's endpoints is dialled at the normal rate, however many it has and even if they do not respond.
+func TestAllUnresponsiveEndpointsAreDialled(t *testing.T) {
 	for name, accepts := range map[string]bool{"silent": false, "accept": true} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
@@ -171,8 +171,8 @@ func TestManySilentEndpoints(t *testing.T) {
 	}
 }
 
-// Up to 256 dead hosts do not delay each other: the join port of each is dialled every 5 s, and in
-// the first minutes that includes hosts that were never met.
+// Up to 256 dead hosts do not delay each other: the join port of each is dialled every 5 s. During the first
+// minutes, that includes hosts that were never reached.
 func TestDeadHostsDoNotDelayEachOther(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a := w.box("host1")
@@ -181,11 +181,11 @@ func TestDeadHostsDoNotDelayEachOther(t *testing.T) {
 		var dead []netip.Addr
 		for i := range 100 {
 			x := w.box(fmt.Sprintf("dead%d", i))
-			x.host.Crash() // its address swallows what is sent to it
+			x.host.Crash() // packets to its address are silently dropped
 			a.knows(x)
 			dead = append(dead, x.addr)
 		}
-		time.Sleep(maxSpread + 10*time.Second) // first dials are spread, and the window opens
+		time.Sleep(maxSpread + 10*time.Second) // the first dials are staggered, and the dial window grows
 		var before []int
 		for _, addr := range dead {
 			if before = append(before, dials.of(addr)); dials.of(addr) == 0 {
@@ -201,9 +201,9 @@ func TestDeadHostsDoNotDelayEachOther(t *testing.T) {
 	})
 }
 
-// Hosts that accept connections and are silent, such as a suspended router, do not delay the join
-// with a host that answers.
-func TestSilentHostsDoNotDelayOthers(t *testing.T) {
+// Hosts that accept connections but never respond, such as a suspended router, do not delay a join with a
+// responsive host.
+func TestUnresponsiveHostsDoNotDelayJoins(t *testing.T) {
 	for _, n := range []int{20, 100, dialers + 20} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
@@ -226,9 +226,9 @@ func TestSilentHostsDoNotDelayOthers(t *testing.T) {
 	}
 }
 
-// A host is found although others answer at the first addresses in its record: this host itself,
-// another member, or a program that is not weft.
-func TestOthersAnswerAtItsAddresses(t *testing.T) {
+// A host is found even if something else responds at the first addresses in its record: the dialling host itself,
+// another member, or a program other than weft.
+func TestDialSkipsWrongResponders(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, member, silent := w.box("host1"), w.box("host2"), w.box("silent")
 		silent.listen()
@@ -239,14 +239,14 @@ func TestOthersAnswerAtItsAddresses(t *testing.T) {
 		all := []*box{a, member}
 		for _, first := range []*box{a, member, silent} {
 			x := w.box("behind-" + first.name)
-			x.join() // it knows nobody
+			x.join() // without targets
 			a.knows(x, first)
 			all = append(all, x)
 		}
 		took := w.within(redialEvery+2*time.Second, "all of them", func() bool { return oneMesh(all...) })
 		t.Logf("met after %v", took)
 		if c := a.mesh.Counters(); c["joins"]+c["joins_served"]-joins > 2*uint64(len(all)) {
-			t.Errorf("it has joined the wrong ones: %v", c)
+			t.Errorf("joined the wrong hosts: %v", c)
 		}
 	})
 }
@@ -265,8 +265,8 @@ func (n *namedNetwork) Resolve(ctx context.Context, host string) ([]netip.Addr, 
 	return n.Network.Resolve(ctx, host)
 }
 
-// The addresses of a target's name may be another program, this host itself, and then a member.
-func TestTargetOfSeveralAddresses(t *testing.T) {
+// A target's name may resolve to another program and to this host itself before it resolves to a member.
+func TestTargetWithSeveralAddresses(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, other := w.box("host1"), w.box("host2"), w.box("other")
 		ln := other.listen()
@@ -276,7 +276,7 @@ func TestTargetOfSeveralAddresses(t *testing.T) {
 				if err != nil {
 					return
 				}
-				// closed sooner, it would only look like a connection that broke
+				// Closing any sooner would only look like a broken connection.
 				_, _ = c.Read(make([]byte, 1))
 				_, _ = c.Write([]byte("220 mail.example ESMTP ready, and more than a handshake is long\r\n"))
 				_ = c.Close()
@@ -297,20 +297,20 @@ func TestTargetOfSeveralAddresses(t *testing.T) {
 	})
 }
 
-// The join port of a host answers, but its tunnel does not work. It is dialled as often as others,
-// and blocks none of them.
+// A host's join port responds, but its tunnel does not work. The host is dialled at the normal rate, and blocks no
+// other join.
 func TestJoinPortWithoutTunnel(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
 		a.found()
-		b.join() // it knows nobody
+		b.join() // without targets
 		w.net.SetGate(func(src, dst netip.Addr) bool { return !src.Is6() || src == dst })
 		a.knows(b)
 		served := func() uint64 { return b.mesh.Counters()["joins_served"] }
 		w.within(10*time.Second, "a join without a tunnel", func() bool { return served() > 0 })
 		time.Sleep(time.Second)
 		if now, waiting := a.mesh.exchanges.schedule.count(); now+waiting > 0 {
-			t.Error("a join that waits for its tunnel has a turn")
+			t.Error("a join that is waiting for its tunnel holds a sync slot")
 		}
 		before := served()
 		if time.Sleep(time.Minute); served()-before < 10 {
@@ -321,9 +321,9 @@ func TestJoinPortWithoutTunnel(t *testing.T) {
 	})
 }
 
-// A member's gossip port accepts and is silent, as with a stopped process. That delays neither
-// other joins nor the stop of the router.
-func TestSilentGossipPort(t *testing.T) {
+// A member's gossip port accepts connections but never responds, as with a stopped process. That delays neither
+// other joins nor the router's shutdown.
+func TestUnresponsiveGossipPort(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, silent := w.box("host1"), w.box("silent")
 		a.found()
@@ -342,7 +342,7 @@ func TestSilentGossipPort(t *testing.T) {
 		defer cancel()
 		start := time.Now()
 		if err := a.mesh.gossip.join(ctx, silent.id.ID()); err == nil || time.Since(start) > insideTry+100*time.Millisecond {
-			t.Errorf("a try of %v ends after %v: %v", insideTry, time.Since(start), err)
+			t.Errorf("an attempt limited to %v returned after %v: %v", insideTry, time.Since(start), err)
 		}
 		over := make(chan error, 1)
 		go func() { over <- a.mesh.gossip.join(t.Context(), silent.id.ID()) }()
@@ -350,7 +350,7 @@ func TestSilentGossipPort(t *testing.T) {
 		start = time.Now()
 		a.quit()
 		if err := <-over; err == nil || time.Since(start) > time.Second {
-			t.Errorf("a try ends %v after the stop: %v", time.Since(start), err)
+			t.Errorf("an attempt returned %v after the shutdown: %v", time.Since(start), err)
 		}
 	})
 }
@@ -366,7 +366,7 @@ func TestSelfAsTarget(t *testing.T) {
 	})
 }
 
-func TestWrongSecretOnBothSides(t *testing.T) {
+func TestWrongSecretIsReportedOnBothSides(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.boxAs("host2", newIdentity(t), secret.New())
 		a.found()
@@ -375,7 +375,7 @@ func TestWrongSecretOnBothSides(t *testing.T) {
 			return b.mesh.Targets()[0].Reason == WrongSecret && a.mesh.Counters()["join_refused_wrong_secret"] > 0
 		})
 		if got := b.mesh.Targets()[0].Err; got != "handshake: wrong secret" {
-			t.Errorf("the newcomer shows %q", got)
+			t.Errorf("the joining host reports %q", got)
 		}
 		for _, x := range w.boxes {
 			n := x.mesh.State().Notices
@@ -383,7 +383,7 @@ func TestWrongSecretOnBothSides(t *testing.T) {
 				t.Errorf("%s: notices %q", x.name, n)
 			}
 			if len(x.mesh.State().Hosts) != 1 {
-				t.Errorf("%s took the other for a host", x.name)
+				t.Errorf("%s admitted the other host", x.name)
 			}
 		}
 	})
@@ -406,13 +406,13 @@ func TestOtherRangeRefused(t *testing.T) {
 				t.Errorf("%s: notices %q", x.name, n)
 			}
 			if len(x.mesh.State().Hosts) != 1 {
-				t.Errorf("%s took the other for a host", x.name)
+				t.Errorf("%s admitted the other host", x.name)
 			}
 		}
 	})
 }
 
-func TestMeshesFoundedApart(t *testing.T) {
+func TestSeparateMeshesDoNotMerge(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
 		c, d := w.box("host3"), w.box("host4")
@@ -438,11 +438,11 @@ func TestMeshesFoundedApart(t *testing.T) {
 	})
 }
 
-// A host's address changes during an exchange. Both sides start another exchange at once, and do
-// not wait for the timeout of the first.
-func TestMovesInAnExchange(t *testing.T) {
-	for _, who := range []string{"the host that has begun it", "the host that serves it", "the host that serves it and opens an epoch"} {
-		// of the IDs, that of the host that has begun it
+// A host's address changes during a sync. Both sides immediately start another sync instead of waiting for the
+// first to time out.
+func TestAddressChangeDuringSync(t *testing.T) {
+	for _, who := range []string{"the client", "the server", "the server, which opens an epoch"} {
+		// lower: the client has the lower ID
 		for _, lower := range []bool{true, false} {
 			t.Run(fmt.Sprintf("%s, lower %v", who, lower), func(t *testing.T) {
 				bubble(t, func(t *testing.T, w *world) {
@@ -454,11 +454,11 @@ func TestMovesInAnExchange(t *testing.T) {
 					w.net.SetDefault(simnet.Link{Delay: 20 * time.Millisecond})
 					b.kill()
 					b.join(a)
-					w.within(5*time.Second, "an exchange", func() bool {
+					w.within(5*time.Second, "a sync", func() bool {
 						return b.mesh.exchanges.schedule.with(a.id.ID()) && a.mesh.exchanges.schedule.with(b.id.ID())
 					})
 					m := a
-					if who == "the host that has begun it" {
+					if who == "the client" {
 						m = b
 					}
 					old := m.addr
@@ -467,7 +467,7 @@ func TestMovesInAnExchange(t *testing.T) {
 					m.addr = netip.MustParseAddr("192.168.48.99")
 					w.mu.Unlock()
 					m.host.AddAddr(m.addr)
-					// its record has the new address, whoever looks
+					// The new epoch puts the new address into the record, whichever code reads it first.
 					if strings.Contains(who, "epoch") {
 						poke(m.mesh.logs.rotate)
 						synctest.Wait()
@@ -488,14 +488,14 @@ func TestMovesInAnExchange(t *testing.T) {
 	}
 }
 
-// A member opens many sessions, each as a new start of a host whose record has invented addresses.
-// Others are dialled there only at a limited rate.
-func TestChallengesAreHeldBack(t *testing.T) {
+// A member opens many sessions, each posing as a new instance of a host whose record lists fake addresses. The
+// resulting clone checks dial those addresses only at a limited rate.
+func TestCloneChecksAreRateLimited(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(2)
 		a, r := bs[0], newRogue(t, w, bs[0])
 		id, at := newIdentity(t), netip.MustParseAddrPort("192.168.48.77:443")
-		a.hearsOf(id, 1, at)
+		a.addRecord(id, 1, at)
 		tries := uint64(0)
 		for range 100 {
 			m, err := New(Options{
@@ -517,7 +517,7 @@ func TestChallengesAreHeldBack(t *testing.T) {
 			time.Sleep(200 * time.Millisecond)
 		}
 		if held := a.mesh.Counters()["clone_check_held_back"]; held < tries/3 {
-			t.Errorf("%d of %d challenges are held back", held, tries)
+			t.Errorf("%d of %d clone checks were rate-limited", held, tries)
 		}
 	})
 }

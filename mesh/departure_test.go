@@ -8,31 +8,31 @@ import (
 	"time"
 )
 
-// leftTip reports whether a host's operator reads that it has left for good.
-func (b *box) leftTip() bool {
+// hasResetNotice reports whether a host has the notice that it has left the mesh permanently.
+func (b *box) hasResetNotice() bool {
 	return slices.ContainsFunc(b.mesh.State().Notices, func(n string) bool { return strings.Contains(n, "weft reset --force") })
 }
 
-// countsLeft reports whether b knows that x has departed.
-func (b *box) countsLeft(x *box) bool {
+// seesDeparted reports whether b knows that x has departed.
+func (b *box) seesDeparted(x *box) bool {
 	es := b.mesh.State().Logs[x.id.ID()]
 	return len(es) == 0 || slices.ContainsFunc(es, func(e Entry) bool { return e.Kind == KindDepart })
 }
 
-// depart resets a host but keeps its identity. If removed, the others delete its log.
+// depart resets a host but keeps its identity. If removed is set, the other hosts delete its oplog.
 func (w *world) depart(b *box, removed bool, others ...*box) {
 	w.t.Helper()
 	if _, err := b.mesh.Append(Draft{Kind: KindDepart, Payload: nil}); err != nil {
 		w.t.Fatal(err)
 	}
-	w.within(10*time.Second, "the departure", func() bool { return others[0].countsLeft(b) && others[len(others)-1].countsLeft(b) })
+	w.within(10*time.Second, "the departure", func() bool { return others[0].seesDeparted(b) && others[len(others)-1].seesDeparted(b) })
 	if n := b.mesh.State().Notices; len(n) > 0 {
 		w.t.Errorf("while it leaves: %q", n)
 	}
 	b.stop()
 	time.Sleep(time.Minute)
 	for _, x := range others {
-		if removed { // as the watch does after a day
+		if removed { // as the periodic check does after a day
 			x.mesh.mu.Lock()
 			x.mesh.logs.expireDepartedLocked(time.Now())
 			x.mesh.logs.expireDepartedLocked(time.Now().Add(departKeep))
@@ -45,9 +45,9 @@ func (w *world) depart(b *box, removed bool, others ...*box) {
 	}
 }
 
-// A host was reset, and then its disk is restored from an older backup. For the others it stays
-// departed, whatever the number of its next epoch, and its operator reads what to do.
-func TestRestoredAfterDeparture(t *testing.T) {
+// A host is reset, and its disk is then restored from an older backup. Its peers still treat it as departed,
+// whatever the number of its next epoch, and a notice tells its operator what to do.
+func TestRestoredHostStaysDeparted(t *testing.T) {
 	for name, c := range map[string]struct {
 		removed bool
 		starts  int // after the backup
@@ -65,7 +65,7 @@ func TestRestoredAfterDeparture(t *testing.T) {
 				if _, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte("a grant")}, Draft{Kind: KindName, Payload: []byte("old")}); err != nil {
 					t.Fatal(err)
 				}
-				w.within(20*time.Second, "told", func() bool { return oneMesh(bs...) })
+				w.within(20*time.Second, "replication", func() bool { return oneMesh(bs...) })
 				backup := b.disk.copy()
 				for range c.starts {
 					b.kill()
@@ -77,28 +77,28 @@ func TestRestoredAfterDeparture(t *testing.T) {
 				b.disk = backup
 				b.join(a)
 				w.within(time.Minute, "known to all", func() bool {
-					return b.leftTip() && b.countsLeft(b) && a.countsLeft(b) && bs[1].countsLeft(b) && a.root() == b.root() && a.root() == bs[1].root()
+					return b.hasResetNotice() && b.seesDeparted(b) && a.seesDeparted(b) && bs[1].seesDeparted(b) && a.root() == b.root() && a.root() == bs[1].root()
 				})
 				epoch := b.mesh.logs.own.Epoch()
 				time.Sleep(noticeAge + time.Minute)
 				if b.mesh.logs.own.Epoch() != epoch {
-					t.Error("it opens one epoch after the other")
+					t.Error("the host keeps opening epochs")
 				}
-				if !b.leftTip() {
-					t.Error("its operator is told no more after a while")
+				if !b.hasResetNotice() {
+					t.Error("the notice has expired")
 				}
 				b.kill()
 				time.Sleep(time.Second)
-				b.join() // nobody tells it
-				w.within(time.Minute, "a notice after a restart", b.leftTip)
+				b.join() // without targets, so no peer informs it
+				w.within(time.Minute, "a notice after a restart", b.hasResetNotice)
 			})
 		})
 	}
 }
 
-// A host joins after another has become a tombstone. It takes the restored backup of that one for a
-// normal host, until the others tell both of them.
-func TestRestoredAfterDepartureMeetsANewcomer(t *testing.T) {
+// A new host joins after another has been reduced to a tombstone. It treats that host's restored backup as a
+// normal member until the other hosts inform both of them.
+func TestRestoredDepartedHostJoinsNewHost(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		w.log = slog.New(slog.DiscardHandler)
 		bs := w.meet(3)
@@ -107,34 +107,34 @@ func TestRestoredAfterDepartureMeetsANewcomer(t *testing.T) {
 		w.depart(b, true, a, bs[1])
 		n := w.box("new")
 		n.join(a)
-		w.within(20*time.Second, "in", func() bool { return oneMesh(a, bs[1], n) })
+		w.within(20*time.Second, "the join", func() bool { return oneMesh(a, bs[1], n) })
 		all := []*box{a, bs[1], n}
 		w.cut([]*box{b}, []*box{a, bs[1]})
 		b.disk = backup
 		b.join(n)
-		w.within(30*time.Second, "taken for a host", func() bool { return n.sees(b) == Alive && !n.countsLeft(b) })
+		w.within(30*time.Second, "the restored host's admission", func() bool { return n.sees(b) == Alive && !n.seesDeparted(b) })
 		w.within(30*time.Second, "one root", func() bool { return a.root() == n.root() && bs[1].root() == n.root() })
 		before := n.mesh.Counters()["repairs"]
-		b.kill() // before anybody else has met it
+		b.kill() // before any other host has reached it
 		time.Sleep(time.Minute)
 		if did := n.mesh.Counters()["repairs"] - before; did > 4 {
-			t.Errorf("%d exchanges of logs in a minute, and nobody agrees", did)
+			t.Errorf("%d syncs in a minute without convergence", did)
 		}
 		b.launch()
-		w.within(30*time.Second, "told", func() bool {
-			return b.leftTip() && !slices.ContainsFunc(all, func(x *box) bool { return !x.countsLeft(b) || x.root() != b.root() })
+		w.within(30*time.Second, "news of the departure", func() bool {
+			return b.hasResetNotice() && !slices.ContainsFunc(all, func(x *box) bool { return !x.seesDeparted(b) || x.root() != b.root() })
 		})
 	})
 }
 
-// Hosts still know of a departure after a restart, even beside a later epoch that does not have it.
+// Hosts remember a departure across a restart, even alongside a later epoch that lacks it.
 func TestTombstonesSurviveRestarts(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, other := w.box("host1"), w.box("host2")
 		a.found()
-		other.join(a) // a host alone forgets less
+		other.join(a) // a host without peers expires less
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, other) })
-		s := newScribe(t, w.secret)
+		s := newLogAuthor(t, w.secret)
 		id := s.id.ID()
 		before, later := s.write(t, 10, 2, Draft{Kind: KindGrant, Payload: []byte("a")}, Draft{Kind: KindDepart}), s.past(t, 20, []string{"a"}, []string{"b"})
 		deals := func(ps []Entry) {
@@ -149,7 +149,7 @@ func TestTombstonesSurviveRestarts(t *testing.T) {
 			a.mesh.mu.Lock()
 			defer a.mesh.mu.Unlock()
 			if !a.mesh.logs.replica.HasDeparted(id) {
-				t.Errorf("%s: it is not known that the host has left", what)
+				t.Errorf("%s: the departure is forgotten", what)
 			}
 		}
 		deals(before)
@@ -160,10 +160,10 @@ func TestTombstonesSurviveRestarts(t *testing.T) {
 		restart("removed")
 		deals(later[:2])
 		time.Sleep(10 * time.Second)
-		restart("with a part of an epoch of later")
+		restart("with part of a later epoch")
 		deals(later[2:])
 		time.Sleep(10 * time.Second)
-		restart("with an epoch of later")
+		restart("with a later epoch")
 		if es := a.mesh.State().Logs[id]; len(es) != 4 || es[3].Kind != KindDepart {
 			t.Errorf("its log has %d entries", len(es))
 		}

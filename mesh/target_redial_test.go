@@ -26,8 +26,8 @@ func (n *movingName) Resolve(ctx context.Context, host string) ([]netip.Addr, er
 	return []netip.Addr{n.at}, nil
 }
 
-// The name of a target is resolved at every try, also after the host was met.
-func TestNameIsAskedAtEveryTry(t *testing.T) {
+// A target's name is resolved on every attempt, even after the host has been reached.
+func TestTargetIsResolvedOnEveryAttempt(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c := w.box("host1"), w.box("host2"), w.box("nobody")
 		c.host.Crash()
@@ -44,7 +44,7 @@ func TestNameIsAskedAtEveryTry(t *testing.T) {
 }
 
 // Every second, one random lost host is dialled through its tunnel.
-func TestOneLostHostASecondInTheTunnel(t *testing.T) {
+func TestLostHostIsRedialledThroughTunnel(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
 		dials := countDials(a.host)
@@ -52,10 +52,10 @@ func TestOneLostHostASecondInTheTunnel(t *testing.T) {
 		b.join(a)
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 		b.crash()
-		w.within(time.Minute, "the loss known", func() bool { return a.sees(b) != Alive })
+		w.within(time.Minute, "failure detection", func() bool { return a.sees(b) != Alive })
 		before := dials.of(b.control())
 		time.Sleep(time.Minute)
-		if n := dials.of(b.control()) - before; n < 10 || n > 65 { // one of them may take insideTry
+		if n := dials.of(b.control()) - before; n < 10 || n > 65 { // a single dial may take as long as insideTry
 			t.Errorf("dialled %d times in a minute", n)
 		}
 	})

@@ -12,10 +12,10 @@ import (
 	"weft/mesh/secret"
 )
 
-// Entries that are appended while the base is computed are not lost, even if they open an epoch.
-// Entries that the base no longer has do not come back.
-func TestAppendedWhileTheBaseIsAsked(t *testing.T) {
-	// in the open epoch: fewer entries than the other will have, or more
+// Entries that are appended while the base is being computed are not lost, even if appending them opens an epoch.
+// Entries that the base no longer contains do not reappear.
+func TestAppendWhileBaseIsComputed(t *testing.T) {
+	// The open epoch has either fewer or more entries than the next one will have.
 	for _, names := range []int{1, 40} {
 		m := quietMesh(t, secret.New())
 		for i := range names {
@@ -28,8 +28,8 @@ func TestAppendedWhileTheBaseIsAsked(t *testing.T) {
 				if _, err := m.Append(Draft{Kind: KindName, Payload: []byte(what)}, Draft{Kind: KindClaim, Payload: []byte(what)}); err != nil {
 					t.Error(err)
 				}
-				// others know more of the open epoch: the machine was put back with its memory
-				otherWrites(t, m)
+				// Peers have more of the open epoch, as if the machine was restored from a memory snapshot.
+				injectNextEntry(t, m)
 			}
 			return []Draft{{Kind: KindName, Payload: []byte("kept")}}
 		})
@@ -43,17 +43,17 @@ func TestAppendedWhileTheBaseIsAsked(t *testing.T) {
 			}
 		}
 		if !slices.Equal(said, []string{"kept", "in the open epoch", "in the open epoch", "in another", "in another"}) {
-			t.Errorf("after %d names the log says %q", names, said)
+			t.Errorf("after %d names, the oplog contains %q", names, said)
 		}
 		if m.writer.appendedSince != nil || m.writer.basesAsked != 0 {
-			t.Error("what is appended is gathered for ever")
+			t.Error("appended entries are still being collected")
 		}
 	}
 }
 
-// A full log with obsolete entries becomes shorter when asked to, even if an Append fails
-// meanwhile. When nothing is obsolete any more, no epoch is opened for it.
-func TestFullLogBecomesShorter(t *testing.T) {
+// A full oplog with obsolete entries is compacted on request, even if an Append fails in the meantime. Once
+// nothing is obsolete, the request opens no epoch.
+func TestFullLogIsCompacted(t *testing.T) {
 	noRace(t)
 	m := quietMesh(t, secret.New())
 	m.SetBase(func() []Draft { return nil })
@@ -104,30 +104,30 @@ func TestFullLogBecomesShorter(t *testing.T) {
 		}
 	}
 	if !slices.ContainsFunc(m.logs.replica.Log(m.id), func(e Entry) bool { return e.Kind == KindCompacted }) {
-		t.Fatal("it names no epoch that it takes")
+		t.Fatal("the oplog lists no compacted epoch")
 	}
 	before := m.logs.own.Epoch()
 	if overflow(votes(2)); m.logs.own.Epoch() != before {
-		t.Error("a new epoch without more room")
+		t.Error("opened an epoch that frees no space")
 	}
 }
 
 // If a new epoch cannot be written, its new endpoints are not published.
-func TestEndpointsAfterAFailedEpoch(t *testing.T) {
+func TestFailedEpochPublishesNoEndpoints(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	at := netip.MustParseAddrPort("192.0.2.1:6783")
 	m.o.Endpoints = func() []netip.AddrPort { return []netip.AddrPort{at} }
 	d := m.o.Store.(*disk)
 	d.refuse(errors.New("no space left"))
 	if err := m.writer.openEpoch(); err == nil {
-		t.Fatal("a disk that refuses has taken an epoch")
+		t.Fatal("an epoch was opened on a failing disk")
 	}
 	own := func() []netip.AddrPort { h, _ := m.State().Host(m.id); return h.Record.Endpoints }
 	if slices.Contains(own(), at) {
-		t.Error("they count as told")
+		t.Error("the endpoints count as published")
 	}
 	d.refuse(nil)
 	if err := m.writer.openEpoch(); err != nil || !slices.Contains(own(), at) {
-		t.Errorf("when it takes one: %v, %v", own(), err)
+		t.Errorf("after the disk has recovered: %v, %v", own(), err)
 	}
 }

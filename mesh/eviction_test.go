@@ -53,15 +53,15 @@ func (w *world) staysOut(x *box, bs ...*box) {
 	for range 60 {
 		for _, b := range bs {
 			if b.sees(x) == Alive || x.mesh.Keyring().Includes(b.mesh.Keyring()) {
-				w.t.Fatalf("%s admits %s or shares its secret\n%s", b.name, x.name, w.picture())
+				w.t.Fatalf("%s admits %s or shares its secret\n%s", b.name, x.name, w.dump())
 			}
 		}
 		time.Sleep(time.Second)
 	}
 }
 
-// A member that was away and is launched with the new token does not pass it to the evicted host, even
-// after a restart or when it rotates the secret itself.
+// A member that was offline and is launched with the new token does not share that secret with the evicted host,
+// even after a restart or when it rotates the secret itself.
 func TestTokenIsNotSharedWithEvictedHost(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(3)
@@ -114,7 +114,7 @@ func TestRotationDoesNotUndoEviction(t *testing.T) {
 }
 
 // Concurrent rotations merge automatically, and the hosts that joined with either secret stay members.
-func TestTwoNewSecrets(t *testing.T) {
+func TestConcurrentRotationsMerge(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(2)
 		a, b, na, nb := bs[0], bs[1], w.box("new-a"), w.box("new-b")
@@ -132,9 +132,9 @@ func TestTwoNewSecrets(t *testing.T) {
 	})
 }
 
-// An eviction that an evicted host makes at a member that was away does not spread. That member keeps
-// it until the operator runs the command that its status prints.
-func TestEvictedHostMisleadsAnother(t *testing.T) {
+// An eviction that an evicted host issues to a member that was offline does not spread. That member keeps the
+// eviction until the operator runs the command that its status prints.
+func TestEvictionByEvictedHostDoesNotSpread(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(4)
 		a, b, away, lost := bs[0], bs[1], bs[2], bs[3]
@@ -147,7 +147,7 @@ func TestEvictedHostMisleadsAnother(t *testing.T) {
 		w.within(time.Minute, "the dispute reported", func() bool { return strings.Contains(away.notices(), "disputed eviction") })
 		w.staysOut(lost, a, b, away)
 		if a.sees(b) != Alive || away.sees(b) != Evicted {
-			t.Fatalf("the eviction has spread, or was lifted automatically\n%s", w.picture())
+			t.Fatalf("the eviction has spread, or was lifted automatically\n%s", w.dump())
 		}
 		if err := away.mesh.UndoEviction(lost.id.ID()); err == nil {
 			t.Error("a final eviction was undone")
@@ -192,7 +192,7 @@ func TestMutualEviction(t *testing.T) {
 	}
 }
 
-// An eviction survives the loss or restoration of the state, also if release 0.2.0 has written it.
+// An eviction survives the loss or restoration of the state, even if release 0.2.0 wrote it.
 func TestEvictionSurvivesStateLoss(t *testing.T) {
 	for _, how := range []string{"lost", "restored", "upgraded and lost"} {
 		t.Run(how, func(t *testing.T) {
@@ -245,7 +245,7 @@ func TestKeyringAfterDowngrade(t *testing.T) {
 	})
 }
 
-// Arrivals are the hosts that came later than this one, and are remembered over a restart.
+// Arrivals lists the hosts that joined after this one, and survives a restart.
 func TestArrivals(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(2)

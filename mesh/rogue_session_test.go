@@ -9,8 +9,8 @@ import (
 	"weft/mesh/wire"
 )
 
-// A member that has used up its rate is not served on the underlay, either.
-func TestRogueGoesRoundTheTunnel(t *testing.T) {
+// A member that has exceeded its rate limit is not served on the underlay either.
+func TestRogueCannotBypassRateLimitOnUnderlay(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(2)
 		a := bs[0]
@@ -25,7 +25,7 @@ func TestRogueGoesRoundTheTunnel(t *testing.T) {
 			if v, ok := errors.AsType[*Refusal](err); ok {
 				return v.Code
 			}
-			return RefusedBusy // closed before a word was said
+			return RefusedBusy // closed before any message
 		}
 		for _, c := range []struct {
 			p    purpose
@@ -54,9 +54,9 @@ func TestRogueGoesRoundTheTunnel(t *testing.T) {
 	})
 }
 
-// Anybody with the secret can invent identities. In a tunnel they do not count: what comes through
-// it is blamed on the member whose tunnel it is.
-func TestRogueHasManyNames(t *testing.T) {
+// Any holder of the secret can invent identities. They are refused inside a tunnel, and whatever arrives through
+// the tunnel is attributed to the member that owns it.
+func TestRogueCannotUseFakeIdentitiesInTunnel(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(2)
 		a := bs[0]
@@ -80,7 +80,7 @@ func TestRogueHasManyNames(t *testing.T) {
 			}
 		}
 		if n := a.rejected(r)[reasonInvalid]; n != 3 || len(a.mesh.Rejections()) != 1 || a.mesh.Stats().Authors != known {
-			t.Errorf("%d held against it, all: %v, hosts: %+v", n, a.mesh.Rejections(), a.mesh.State().Hosts)
+			t.Errorf("%d rejections for the rogue, all: %v, hosts: %+v", n, a.mesh.Rejections(), a.mesh.State().Hosts)
 		}
 	})
 }

@@ -12,15 +12,15 @@ import (
 	"weft/peer"
 )
 
-// FuzzGossip puts random datagrams into the inbox: none is accepted, and nothing breaks.
+// FuzzGossip delivers arbitrary datagrams to the inbox. None may be accepted or cause a crash.
 func FuzzGossip(f *testing.F) {
 	sharedSecret := secret.New()
 	m := quietMesh(f, sharedSecret)
-	s := newScribe(f, sharedSecret)
+	s := newLogAuthor(f, sharedSecret)
 	for _, p := range s.epoch(f, 5, 2, 1) {
 		f.Add(oplog.AppendEntries([]byte{gossipMagic, gossipDirect}, p))
 	}
-	other := newScribe(f, secret.New())
+	other := newLogAuthor(f, secret.New())
 	f.Add(append([]byte{gossipMagic, gossipRoot}, make([]byte, 32)...))
 	f.Add(oplog.AppendEntries([]byte{gossipMagic, gossipRelay}, other.epoch(f, 5, 1, 0)[0]))
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -36,13 +36,13 @@ func FuzzGossip(f *testing.F) {
 		defer m.mu.Unlock()
 		for _, id := range m.logs.replica.IDs() {
 			if id != m.id && id != s.id.ID() {
-				t.Fatalf("%v was taken", id)
+				t.Fatalf("entries by %v were accepted", id)
 			}
 		}
 	})
 }
 
-// tunnelled is a connection that comes through the tunnel.
+// tunnelled is a connection that arrives through the tunnel.
 type tunnelled struct {
 	net.Conn
 	from netip.AddrPort
@@ -50,7 +50,7 @@ type tunnelled struct {
 
 func (c tunnelled) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(c.from) }
 
-// quietMesh is a Mesh that does not run.
+// quietMesh returns a Mesh that is not running.
 func quietMesh(t testing.TB, s secret.Secret) *Mesh {
 	t.Helper()
 	m := unopened(t, s, newIdentity(t), "")
@@ -60,7 +60,7 @@ func quietMesh(t testing.TB, s secret.Secret) *Mesh {
 	return m
 }
 
-// unopened is a Mesh that does not run, with no epoch of its own yet. Its Tunnel is a box.
+// unopened returns a Mesh that is not running and has not opened an epoch yet. Its Tunnel is a box.
 func unopened(t testing.TB, s secret.Secret, id *peer.Identity, nickname string) *Mesh {
 	t.Helper()
 	w := &world{secret: s}
@@ -74,9 +74,9 @@ func unopened(t testing.TB, s secret.Secret, id *peer.Identity, nickname string)
 	return m
 }
 
-// dialsTo is a Network on which every dial gives one connection.
+// dialsTo is a Network whose dials all return the same connection.
 type dialsTo struct {
-	Network // not there
+	Network // nil
 	conn    net.Conn
 }
 

@@ -10,9 +10,8 @@ import (
 	"weft/internal/dev/simnet"
 )
 
-// falseFailures watches healthy hosts for that long. It returns how often one saw another as
-// failed, and for how long at most. It checks whenever a router reports a change, so it misses
-// none.
+// falseFailures watches healthy hosts for the given time. It returns how often one saw another as failed, and the
+// longest such period. It checks on every change that a router reports, so it misses none.
 func (w *world) falseFailures(long time.Duration, bs ...*box) (n int, worst time.Duration) {
 	var mu sync.Mutex // guards n, worst and since
 	since := make(map[[2]*box]time.Time)
@@ -47,7 +46,7 @@ func (w *world) falseFailures(long time.Duration, bs ...*box) (n int, worst time
 	return n, worst
 }
 
-// meet starts n hosts and waits until they have met.
+// meet starts n hosts and waits until they form one mesh.
 func (w *world) meet(n int) (bs []*box) {
 	w.t.Helper()
 	for i := range n {
@@ -62,18 +61,18 @@ func (w *world) meet(n int) (bs []*box) {
 	return bs
 }
 
-// Even if streams lose as many packets as datagrams do, no healthy host counts as dead.
-func TestLossFailsNobody(t *testing.T) {
+// No healthy host is declared failed, even if streams lose as many packets as datagrams do.
+func TestPacketLossCausesNoFalseFailures(t *testing.T) {
 	for _, c := range []struct {
 		hosts int
 		loss  float64
 		long  time.Duration
-		worst time.Duration // that somebody is taken for failed
+		worst time.Duration // the longest that a host may wrongly count as failed
 	}{
 		{10, 0.10, 5 * time.Minute, 0},
 		{10, 0.20, 10 * time.Minute, 0},
 		{10, 0.40, 10 * time.Minute, 5 * time.Second},
-		{50, 0.20, 4 * time.Minute, 0}, // many probes: rare failures show
+		{50, 0.20, 4 * time.Minute, 0}, // many probes, which expose rare failures
 		{50, 0.40, 2 * time.Minute, 5 * time.Second},
 	} {
 		if testing.Short() && c.hosts > 10 {
@@ -87,7 +86,7 @@ func TestLossFailsNobody(t *testing.T) {
 				n, worst := w.falseFailures(c.long, bs...)
 				t.Logf("%d false failures, undone within %v", n, worst)
 				if worst > c.worst || c.worst == 0 && n > 0 {
-					t.Errorf("a healthy host is taken for failed %d times, for up to %v\n%s", n, worst, w.picture())
+					t.Errorf("a healthy host was declared failed %d times, for up to %v\n%s", n, worst, w.dump())
 				}
 				w.net.SetDefault(simnet.Link{Delay: time.Millisecond})
 				bs[0].append("web")
@@ -97,13 +96,13 @@ func TestLossFailsNobody(t *testing.T) {
 	}
 }
 
-// The effects of a bad link or a suspended machine end when that ends. If only the link between two
-// hosts is bad, neither counts as failed, since the others reach both.
-func TestNoLastingDamage(t *testing.T) {
+// A bad link or a suspended machine has no effect once the fault is over. If only the link between two hosts is
+// bad, neither counts as failed, because the other hosts can reach both.
+func TestRecoveryFromTransientFaults(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		trouble func(w *world, a, b *box)
-		failed  bool // somebody may be taken for failed meanwhile
+		failed  bool // a host may count as failed during the fault
 	}{
 		{"one-way link", func(w *world, a, b *box) { w.net.CutOneWay(a.host, b.host) }, false},
 		{"cut link", func(w *world, a, b *box) { w.net.Cut(a.host, b.host) }, false},
@@ -115,22 +114,22 @@ func TestNoLastingDamage(t *testing.T) {
 				time.Sleep(500 * time.Millisecond)
 			}
 		}, false},
-		{"host that hears nothing", func(w *world, a, b *box) {
+		{"host that receives nothing", func(w *world, a, b *box) {
 			for _, x := range w.boxes {
 				if x != a {
 					w.net.CutOneWay(x.host, a.host)
 				}
 			}
 		}, true},
-		{"host that nobody hears", func(w *world, a, b *box) {
+		{"host whose packets are all dropped", func(w *world, a, b *box) {
 			for _, x := range w.boxes {
 				if x != a {
 					w.net.CutOneWay(a.host, x.host)
 				}
 			}
 		}, true},
-		{"standing still for 3s", func(w *world, a, b *box) { a.host.Pause(3 * time.Second) }, false},
-		{"standing still for 30s", func(w *world, a, b *box) { a.host.Pause(30 * time.Second) }, true},
+		{"suspended for 3s", func(w *world, a, b *box) { a.host.Pause(3 * time.Second) }, false},
+		{"suspended for 30s", func(w *world, a, b *box) { a.host.Pause(30 * time.Second) }, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
@@ -147,24 +146,24 @@ func TestNoLastingDamage(t *testing.T) {
 					}
 				}
 				took := w.within(10*time.Second, "healed", func() bool { return oneMesh(bs...) })
-				t.Logf("%d times taken for failed, for up to %v; healed %v after it was over", n, worst, took)
+				t.Logf("declared failed %d times, for up to %v; healed %v after the fault", n, worst, took)
 				if n > 0 && !c.failed {
-					t.Errorf("a healthy host is taken for failed\n%s", w.picture())
+					t.Errorf("a healthy host was declared failed\n%s", w.dump())
 				}
 				if n, worst := w.falseFailures(time.Minute, bs...); n > 0 {
-					t.Errorf("a minute later: taken for failed %d times, for up to %v\n%s", n, worst, w.picture())
+					t.Errorf("a minute later: declared failed %d times, for up to %v\n%s", n, worst, w.dump())
 				}
 			})
 		})
 	}
 }
 
-// Gossip calls a healthy host dead, and its tunnel was silent for a while, as is normal in a large
-// mesh. It is pinged before it counts as failed.
-func TestSilentHostIsAskedBeforeItFails(t *testing.T) {
+// Gossip declares a healthy host dead while its tunnel has been idle for a while, which is normal in a large mesh.
+// The host is pinged before it counts as failed.
+func TestIdleHostIsPingedBeforeItFails(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c := w.box("host1"), w.box("host2"), w.box("host3")
-		// it does not dial those that it misses: asking is all it has
+		// Without discovery it does not redial lost hosts, so it depends on the ping.
 		a.found(func(o *Options) { o.Discovery = false })
 		b.join(a)
 		c.join(a)
@@ -187,14 +186,14 @@ func TestSilentHostIsAskedBeforeItFails(t *testing.T) {
 				time.Sleep(time.Millisecond)
 				gone = gone || len(a.mesh.members.live(directMax)) < 3
 				silent, _ := a.LastReceive(b.id.ID())
-				// sooner than gossip brings host2 to contradict
+				// The reply must arrive before host2 can refute the rumour through gossip.
 				answered = answered || silent < time.Second && ms < 100
 				if a.sees(b) != Alive {
 					t.Fatalf("host2 is %v", a.sees(b))
 				}
 			}
 			if !gone || !answered {
-				t.Fatalf("gossip has taken host2 for dead: %v; it was asked and has answered: %v", gone, answered)
+				t.Fatalf("gossip declared host2 dead: %v; it replied to a ping: %v", gone, answered)
 			}
 			w.within(30*time.Second, "one mesh", func() bool { return oneMesh(all...) })
 		}

@@ -10,9 +10,8 @@ import (
 	"time"
 )
 
-// A host that has lost its disk is soon back, however often others cause checks whether its former
-// start still runs.
-func TestChallengesAreNotUsedUp(t *testing.T) {
+// A host that has lost its disk rejoins promptly, however many clone checks other hosts trigger.
+func TestCloneChecksCannotBeStarved(t *testing.T) {
 	for _, with := range []int{8} {
 		t.Run(fmt.Sprint(with), func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
@@ -24,10 +23,10 @@ func TestChallengesAreNotUsedUp(t *testing.T) {
 				defer cancel()
 				at := netip.AddrPortFrom(b.addr, 444)
 				if with > 0 {
-					for i := range with { // addresses
+					for i := range with { // each from its own address
 						r := w.box(fmt.Sprint("rogue", i))
 						id := newIdentity(t)
-						a.hearsOf(id, 1, at)
+						a.addRecord(id, 1, at)
 						go func() {
 							d := newDisk()
 							for ctx.Err() == nil {
@@ -56,7 +55,7 @@ func TestChallengesAreNotUsedUp(t *testing.T) {
 					time.Sleep(30 * time.Second)
 					b.host.Up()
 					w.joinsOnly = true
-					b.disk = newDisk() // reinstalled, its identity kept
+					b.disk = newDisk() // reinstalled with the same identity
 					w.mu.Lock()
 					clear(b.peers)
 					w.mu.Unlock()

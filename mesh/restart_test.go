@@ -25,10 +25,10 @@ func TestCloneRefused(t *testing.T) {
 				b.join(a)
 				w.within(2*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 				a.append("web")
-				time.Sleep(time.Second) // what others said is on the disk by now
+				time.Sleep(time.Second) // the data from peers has reached the disk by now
 
 				clone := w.boxAs("clone", b.id, w.secret)
-				clone.host.RemoveAddr(clone.control()) // its tunnels lead nowhere yet
+				clone.host.RemoveAddr(clone.control()) // its tunnels do not work yet
 				b.host.AddAddr(b.control())
 				clone.disk = b.disk.copy()
 				clone.device = true
@@ -53,29 +53,29 @@ func TestCloneRefused(t *testing.T) {
 					}
 				}
 				if clone.mesh.State().Copied == "" {
-					t.Error("the clone does not know that it is one")
+					t.Error("the clone does not know that it is a clone")
 				}
-				// A host that finds the clone refuses it, and is not told that it
-				// were a clone itself.
+				// A host that dials the clone refuses it, and is not itself reported as a clone.
 				if err := a.mesh.Connect([]string{clone.target()}, false); err != nil {
 					t.Fatal(err)
 				}
 				time.Sleep(20 * time.Second)
 				for _, healthy := range []*box{a, b} {
 					if text := healthy.mesh.State().Copied; text != "" {
-						t.Errorf("a healthy host is called a copy: %s", text)
+						t.Errorf("a healthy host is reported as a clone: %s", text)
 					}
 				}
 				if h, _ := a.mesh.State().Host(b.id.ID()); h.Liveness != Alive || h.Record.BootNonce != b.mesh.nonce || len(b.names(a)) != 1 {
-					t.Errorf("the original suffers: %v\n%s", h, w.picture())
+					t.Errorf("the original is affected: %v\n%s", h, w.dump())
 				}
 			})
 		})
 	}
 }
 
-// After kill -9 and an immediate launch, a host is a restart, not a clone, and nobody waits.
-func TestKilledAndLaunchedAtOnce(t *testing.T) {
+// After kill -9 and an immediate relaunch, a host counts as restarted rather than cloned, and rejoins without
+// delay.
+func TestImmediateRestartIsNotAClone(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c := w.box("host1"), w.box("host2"), w.box("host3")
 		a.found()
@@ -86,7 +86,7 @@ func TestKilledAndLaunchedAtOnce(t *testing.T) {
 		b.base = func() []Draft { return []Draft{{Kind: KindName, Payload: []byte("web")}} }
 		for range 3 {
 			b.kill()
-			b.launch() // no targets: it remembers
+			b.launch() // no targets: it remembers its peers
 			took := w.within(time.Second, "back", func() bool { return oneMesh(a, b, c) })
 			t.Logf("back after %v", took)
 			if n := a.names(b); len(n) != 1 {
@@ -96,17 +96,17 @@ func TestKilledAndLaunchedAtOnce(t *testing.T) {
 				t.Errorf("notices %q", n)
 			}
 		}
-		// The former starts die in gossip; the host does not flicker.
+		// Gossip declares the previous instances dead, but the host's liveness does not flap.
 		for range 200 {
 			time.Sleep(100 * time.Millisecond)
 			if a.sees(b) != Alive || c.sees(b) != Alive {
-				t.Fatalf("flickers\n%s", w.picture())
+				t.Fatalf("the liveness flaps\n%s", w.dump())
 			}
 		}
 	})
 }
 
-func TestAllRestartAtOnce(t *testing.T) {
+func TestAllHostsRestartSimultaneously(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c := w.box("host1"), w.box("host2"), w.box("host3")
 		a.found()
@@ -128,8 +128,9 @@ func TestAllRestartAtOnce(t *testing.T) {
 	})
 }
 
-// Each host knows of all others that they have stopped.
-func TestAllStopAtOnce(t *testing.T) {
+// The mesh forms again after all hosts stop simultaneously, although each has recorded that all the others
+// stopped.
+func TestAllHostsStopSimultaneously(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(3)
 		gone := w.box("host4")
@@ -145,19 +146,19 @@ func TestAllStopAtOnce(t *testing.T) {
 			b.launch()
 		}
 		w.within(5*time.Second, "three hosts again", func() bool { return oneMesh(bs...) })
-		// Who has departed does not come back, and is not looked for.
+		// A departed host does not return, so it is not dialled.
 		for _, b := range bs {
 			b.mesh.mu.Lock()
 			if h := b.mesh.members.hosts[gone.id.ID()]; h != nil && b.mesh.dialler.wantedLocked(gone.id.ID(), h) {
-				t.Errorf("%s dials who has departed", b.name)
+				t.Errorf("%s dials a departed host", b.name)
 			}
 			b.mesh.mu.Unlock()
 		}
 	})
 }
 
-// A host moves while another one is stopped, which then does not find it at the old address.
-func TestMovesWhileAnotherIsStopped(t *testing.T) {
+// A host's address changes while its peer is stopped, so the restarted peer cannot find it at the old address.
+func TestAddressChangeWhilePeerIsStopped(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
 		dials := countDials(a.host)
@@ -173,7 +174,7 @@ func TestMovesWhileAnotherIsStopped(t *testing.T) {
 		before := dials.of(b.addr)
 		time.Sleep(time.Hour)
 		if n := dials.of(b.addr) - before; n < 55 || n > 61 {
-			t.Errorf("who is stopped is dialled %d times in an hour", n)
+			t.Errorf("a stopped host was dialled %d times in an hour", n)
 		}
 		b.launch()
 		w.within(backoffMax+2*redialTick, "two hosts again", func() bool { return oneMesh(a, b) })
@@ -192,7 +193,7 @@ func TestCrashAndStop(t *testing.T) {
 		took := w.within(16*time.Second, "failed", func() bool { return a.sees(b) == Failed && c.sees(b) == Failed })
 		t.Logf("crash known after %v", took)
 		if took < grace {
-			t.Errorf("failed after %v, within the grace", took)
+			t.Errorf("failed after %v, within the grace period", took)
 		}
 		a.append("while away")
 		b.host.Up()
@@ -208,7 +209,7 @@ func TestCrashAndStop(t *testing.T) {
 		t.Logf("stop known after %v", took)
 		time.Sleep(time.Minute)
 		if a.sees(c) != Left || b.sees(c) != Left {
-			t.Errorf("left does not stay\n%s", w.picture())
+			t.Errorf("the host does not remain Left\n%s", w.dump())
 		}
 		c.launch()
 		took = w.within(2*time.Second, "alive again", func() bool { return oneMesh(a, b, c) })
@@ -216,8 +217,8 @@ func TestCrashAndStop(t *testing.T) {
 	})
 }
 
-// A host whose router is gone counts as alive while there is traffic through the tunnel.
-func TestTunnelKeepsAlive(t *testing.T) {
+// A host whose router has died counts as alive while its tunnel carries traffic.
+func TestTunnelTrafficKeepsHostAlive(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
 		a.found()
@@ -267,7 +268,7 @@ func partition(t *testing.T, w *world, long time.Duration, left, right []*box) {
 	w.cut(left, right)
 	time.Sleep(long)
 	if a.sees(z) != Failed || z.sees(a) != Failed {
-		t.Errorf("the partition is not seen\n%s", w.picture())
+		t.Errorf("the partition is not seen\n%s", w.dump())
 	}
 	a.append("left")
 	z.append("right")
@@ -276,13 +277,13 @@ func partition(t *testing.T, w *world, long time.Duration, left, right []*box) {
 	t.Logf("healed after %v", took)
 	for _, b := range w.boxes {
 		if len(b.names(a)) != 1 || len(b.names(z)) != 1 {
-			t.Errorf("names are missing\n%s", w.picture())
+			t.Errorf("names are missing\n%s", w.dump())
 		}
 	}
 }
 
-// Two hosts of one mesh do not have each other as targets, and the address of one changes while it
-// is down.
+// Two members do not have each other as targets, and the address of one changes, first while it is running and
+// then while it is down.
 func TestAddressChanges(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c := w.box("host1"), w.box("host2"), w.box("host3")
@@ -315,7 +316,7 @@ func TestAddressChanges(t *testing.T) {
 	})
 }
 
-// A host that has lost its disk, but not its identity, recovers its log.
+// A host that has lost its disk but not its identity recovers its oplog.
 func TestRecoversHigherEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
@@ -336,7 +337,7 @@ func TestRecoversHigherEpoch(t *testing.T) {
 		b.base = func() []Draft { return []Draft{{Kind: KindName, Payload: []byte("a new name")}} }
 		b.join(a)
 		w.within(10*time.Second, "two hosts again", func() bool { return oneMesh(a, b) })
-		w.within(5*time.Second, "its past", func() bool {
+		w.within(5*time.Second, "recovery", func() bool {
 			var kinds []Kind
 			for _, e := range a.mesh.State().Logs[b.id.ID()] {
 				kinds = append(kinds, e.Kind)
@@ -345,13 +346,13 @@ func TestRecoversHigherEpoch(t *testing.T) {
 				slices.Equal(a.names(b), []string{"a new name"}) && oneMesh(a, b)
 		})
 		if h, _ := a.mesh.State().Host(b.id.ID()); h.Record.Epoch != b.mesh.logs.own.Epoch() {
-			t.Error("its record was not taken")
+			t.Error("the host's new record was not accepted")
 		}
 	})
 }
 
-// A host has lost its disk and was then started more often than before. So its epoch is higher than
-// the one that the others have. It recovers its log all the same.
+// A host loses its disk and is then restarted more often than before, so its epoch is higher than the one that its
+// peers hold. It recovers its oplog anyway.
 func TestRecoversLowerEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
@@ -377,16 +378,16 @@ func TestRecoversLowerEpoch(t *testing.T) {
 		had := func(x *box) bool {
 			return slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e Entry) bool { return e.Kind == KindGrant })
 		}
-		w.within(15*time.Second, "its past", func() bool { return had(a) && had(b) && oneMesh(a, b) })
+		w.within(15*time.Second, "recovery", func() bool { return had(a) && had(b) && oneMesh(a, b) })
 		if n := append(a.names(b), b.names(b)...); len(n) > 0 {
 			t.Errorf("names %q come back", n)
 		}
 	})
 }
 
-// A virtual machine is restored with its memory, so weft does not start again. Only the others have
-// the entries that it has written since.
-func TestRestoredWithItsMemory(t *testing.T) {
+// A virtual machine is restored from a memory snapshot, so weft does not restart. Only its peers have the entries
+// that it wrote after the snapshot.
+func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(3)
 		a, b := bs[0], bs[1]
@@ -404,7 +405,7 @@ func TestRestoredWithItsMemory(t *testing.T) {
 				t.Fatal(err)
 			}
 			mended := fmt.Sprint("granted since, forked: ", forked)
-			if forked { // it writes before it hears
+			if forked { // it writes before it learns of the lost entry
 				w.cut(bs[:1], bs[1:])
 			}
 			a.mesh.gossip.receive(b.control(), oplog.AppendEntries([]byte{gossipMagic, gossipRelay}, lost))
@@ -414,13 +415,13 @@ func TestRestoredWithItsMemory(t *testing.T) {
 				}
 				w.heal(bs[:1], bs[1:])
 			} else {
-				w.within(10*time.Second, "its past", func() bool { return has(b, was) })
+				w.within(10*time.Second, "recovery", func() bool { return has(b, was) })
 				es, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte(mended)})
 				if err != nil || es[0].Epoch == lost.Epoch {
-					t.Fatalf("it writes on in its old epoch: %v", err)
+					t.Fatalf("the host continues to write in its old epoch: %v", err)
 				}
 			}
-			w.within(20*time.Second, "all of it everywhere", func() bool {
+			w.within(20*time.Second, "all entries on all hosts", func() bool {
 				for _, x := range bs {
 					if !has(x, was) || !has(x, mended) {
 						return false
@@ -429,18 +430,18 @@ func TestRestoredWithItsMemory(t *testing.T) {
 				return oneMesh(bs...)
 			})
 			if ns := strings.Join(b.mesh.State().Notices, "\n"); !strings.Contains(ns, "restored from a") {
-				t.Errorf("its operator reads %q", ns)
+				t.Errorf("notices: %q", ns)
 			}
 			ns := strings.Join(a.mesh.State().Notices, "\n")
 			if named := strings.Contains(ns, "while running, restart weft there"); named != forked || !forked && len(a.mesh.Rejections()) > 0 {
-				t.Errorf("forked %v: the others read %q, rejections %v", forked, ns, a.mesh.Rejections())
+				t.Errorf("forked %v: the peer's notices are %q, rejections %v", forked, ns, a.mesh.Rejections())
 			}
 		}
 	})
 }
 
-// After a host learns that others have more of its log, and until its next epoch, it writes
-// nothing, since the numbers are taken.
+// Once a host learns that its peers have more of its oplog, it writes nothing until its next epoch, because the
+// sequence numbers are already in use.
 func TestAppendWaitsForRecovery(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	es, err := m.Append(Draft{Kind: KindName, Payload: []byte("one")})
@@ -455,7 +456,7 @@ func TestAppendWaitsForRecovery(t *testing.T) {
 		}
 		lost = append(lost, e)
 	}
-	for _, e := range []Entry{lost[1], lost[0], lost[0]} { // the first one beyond a gap
+	for _, e := range []Entry{lost[1], lost[0], lost[0]} { // the first one arrives after a gap
 		if _, err := m.logs.merge([]Entry{e}, newIdentity(t).ID(), nil); err != nil {
 			t.Fatal(err)
 		}
@@ -472,12 +473,12 @@ func TestAppendWaitsForRecovery(t *testing.T) {
 	}
 	slices.Sort(said)
 	if want := []string{"grant 0", "grant 1", "one", "two"}; !slices.Equal(said, want) {
-		t.Errorf("the log says %q, want %q", said, want)
+		t.Errorf("the oplog contains %q, want %q", said, want)
 	}
 }
 
-// With a lossy network, all entries still reach all hosts, and none counts as dead.
-func TestLoss(t *testing.T) {
+// On a lossy network, all entries still reach all hosts, and no host counts as failed.
+func TestReplicationUnderPacketLoss(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		w.net.SetDefault(simnet.Link{Delay: 5 * time.Millisecond, Jitter: 10 * time.Millisecond, Loss: 0.2})
 		var bs []*box
@@ -500,13 +501,13 @@ func TestLoss(t *testing.T) {
 		for range 300 {
 			time.Sleep(100 * time.Millisecond)
 			if !oneMesh(bs...) {
-				t.Fatalf("a false failure\n%s", w.picture())
+				t.Fatalf("a false failure\n%s", w.dump())
 			}
 		}
 	})
 }
 
-// Without discovery a host dials its targets only.
+// With discovery disabled, a host dials only its targets.
 func TestNoDiscovery(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c := w.box("host1"), w.box("host2"), w.box("host3")
@@ -518,9 +519,9 @@ func TestNoDiscovery(t *testing.T) {
 		a.crash()
 		b.host.Up()
 		b.launch(func(o *Options) { o.Discovery = false })
-		time.Sleep(30 * time.Second) // host3 dials it, or tells it its root
+		time.Sleep(30 * time.Second) // host3 dials it, or sends it a root hash
 		if b.mesh.Counters()["redial_failed"] != 0 || b.sees(c) != Alive {
-			t.Errorf("dials on its own\n%s", w.picture())
+			t.Errorf("the host dials peers that are not targets\n%s", w.dump())
 		}
 	})
 }

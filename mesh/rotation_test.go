@@ -12,7 +12,7 @@ import (
 	"weft/peer"
 )
 
-// replace replaces the secret at b, and evicts others.
+// replace rotates the secret at b, and evicts the given hosts.
 func (b *box) replace(evict ...*box) {
 	b.w.t.Helper()
 	var ids []peer.ID
@@ -32,7 +32,7 @@ func token(x *box) func(*Options) {
 	}
 }
 
-// haveSecret reports whether all have the same newest secret.
+// haveSecret reports whether all hosts have the same current secret, with the given number.
 func haveSecret(number uint32, bs ...*box) bool {
 	for _, b := range bs {
 		if k := b.mesh.Keyring(); k.Number != number || !k.Current.Equal(bs[0].mesh.Keyring().Current) {
@@ -42,12 +42,12 @@ func haveSecret(number uint32, bs ...*box) bool {
 	return true
 }
 
-// An evicted host is out within seconds, and does not come back with what it knows: neither as
-// itself nor with another identity, though one host was away and believes in the old secret.
+// An evicted host is excluded within seconds. It cannot return with what it knows, either as itself or under
+// another identity, even though one host was offline and still accepts the old secret.
 func TestEvictedHostStaysOut(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, away, lost := w.box("host1"), w.box("host2"), w.box("away"), w.box("lost")
-		var log strings.Builder // what b says; its handler writes one line at a time
+		var log strings.Builder // b's log; the handler writes one line at a time
 		b.log = slog.New(slog.NewTextHandler(io.MultiWriter(&log, t.Output()), nil))
 		a.found()
 		for _, x := range []*box{b, away, lost} {
@@ -55,7 +55,7 @@ func TestEvictedHostStaysOut(t *testing.T) {
 		}
 		w.within(10*time.Second, "four hosts", func() bool { return oneMesh(a, b, away, lost) })
 		w.cut([]*box{away}, []*box{a, b, lost})
-		w.within(time.Minute, "the loss known", func() bool { return a.sees(away) == Failed })
+		w.within(time.Minute, "failure detection", func() bool { return a.sees(away) == Failed })
 		a.replace(lost)
 		took := w.within(5*time.Second, "the eviction", func() bool {
 			return a.sees(lost) == Evicted && b.sees(lost) == Evicted && haveSecret(1, a, b)
@@ -63,11 +63,11 @@ func TestEvictedHostStaysOut(t *testing.T) {
 		t.Logf("out after %v", took)
 		lost.kill()
 		lost.join(b)
-		thief := w.box("thief") // it has the old secret, and the help of a host that knows no better
+		thief := w.box("thief") // has the old secret, which the offline host still accepts
 		thief.join(away, b)
 		w.within(time.Minute, "the thief with the host that was away", func() bool { return away.sees(thief) == Alive })
 		if b.sees(thief) == Alive || a.sees(thief) == Alive || b.sees(lost) != Evicted {
-			t.Errorf("a host without the new secret is in\n%s", w.picture())
+			t.Errorf("a host without the new secret was admitted\n%s", w.dump())
 		}
 		w.heal([]*box{away}, []*box{a, b, lost})
 		w.within(time.Minute, "the host that was away", func() bool {
@@ -76,7 +76,7 @@ func TestEvictedHostStaysOut(t *testing.T) {
 		time.Sleep(time.Minute)
 		for _, x := range []*box{a, b, away} {
 			if x.sees(lost) != Evicted || x.sees(thief) == Alive || x.mesh.Keyring().Number != 1 {
-				t.Errorf("%s is misled\n%s", x.name, w.picture())
+				t.Errorf("%s is misled\n%s", x.name, w.dump())
 			}
 		}
 		codes := map[NoticeCode]int{}
@@ -87,7 +87,7 @@ func TestEvictedHostStaysOut(t *testing.T) {
 			t.Errorf("the evicted host and the one with an old secret are not told apart: %v", b.mesh.State().NoticeDetails)
 		}
 		b.quit()
-		// They try again every few seconds, for as long as they run.
+		// They retry every few seconds for as long as they run.
 		if n, tries := strings.Count(log.String(), "host refused"), b.mesh.Counters()["join_refused_wrong_secret"]; n > 4 || tries < 10 {
 			t.Errorf("%d refusals are in the log %d times", tries, n)
 		}
@@ -106,8 +106,8 @@ func TestEvictedHostStaysOut(t *testing.T) {
 	})
 }
 
-// Members get a new secret whenever they come back, also after several, and newcomers join with it.
-func TestNewSecrets(t *testing.T) {
+// Members receive the new secret whenever they return, even after several rotations, and new hosts join with it.
+func TestRotatedSecretReachesAllMembers(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, away := w.box("host1"), w.box("host2"), w.box("away")
 		a.found()
@@ -115,12 +115,12 @@ func TestNewSecrets(t *testing.T) {
 		away.join(a)
 		w.within(10*time.Second, "three hosts", func() bool { return oneMesh(a, b, away) })
 		away.crash()
-		w.within(time.Minute, "the loss known", func() bool { return a.sees(away) == Failed && b.sees(away) == Failed })
+		w.within(time.Minute, "failure detection", func() bool { return a.sees(away) == Failed && b.sees(away) == Failed })
 		a.replace()
 		w.within(5*time.Second, "the new secret", func() bool { return haveSecret(1, a, b) })
 		late := w.box("late")
 		late.launch(token(b))
-		w.within(10*time.Second, "a newcomer", func() bool { return oneMesh(a, b, late) && haveSecret(1, a, b, late) })
+		w.within(10*time.Second, "a new host", func() bool { return oneMesh(a, b, late) && haveSecret(1, a, b, late) })
 		w.within(5*time.Second, "it knows the members", func() bool { return len(late.mesh.Keyring().Members) == 4 })
 		late.replace()
 		w.within(5*time.Second, "the next secret", func() bool { return haveSecret(2, a, b, late) })
@@ -138,8 +138,8 @@ func TestNewSecrets(t *testing.T) {
 	})
 }
 
-// A newcomer that has met nobody yet keeps the secret of its token over a reboot.
-func TestNewcomerKeepsNewSecret(t *testing.T) {
+// A joining host that has not reached any peer yet keeps its token's secret across a reboot.
+func TestJoiningHostPersistsRotatedSecret(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, n := w.box("host1"), w.box("new")
 		a.found()
@@ -155,8 +155,9 @@ func TestNewcomerKeepsNewSecret(t *testing.T) {
 	})
 }
 
-// A member that was away, and knows no host that is left, comes back with the new token, and is told so.
-func TestAwayForTwoSecrets(t *testing.T) {
+// A member that was offline, and knows none of the remaining hosts, rejoins with the new token. A notice explains
+// that it needs one.
+func TestOfflineMemberRejoinsWithNewToken(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, away, n := w.box("host1"), w.box("away"), w.box("new")
 		a.found()
@@ -167,11 +168,11 @@ func TestAwayForTwoSecrets(t *testing.T) {
 		away.crash()
 		a.replace()
 		n.launch(token(a))
-		w.within(10*time.Second, "a newcomer that knows all members", func() bool { return len(n.mesh.Keyring().Members) == 3 })
+		w.within(10*time.Second, "a new host that knows all members", func() bool { return len(n.mesh.Keyring().Members) == 3 })
 		a.crash()
 		away.host.Up()
 		away.join(n)
-		w.within(20*time.Second, "the way out is told", func() bool {
+		w.within(20*time.Second, "a notice of the newer secret", func() bool {
 			return strings.Contains(strings.Join(away.mesh.State().Notices, " "), "has a newer secret than "+away.id.ID().String()+"(away)")
 		})
 		away.kill()
@@ -180,9 +181,9 @@ func TestAwayForTwoSecrets(t *testing.T) {
 	})
 }
 
-// Who makes a new secret knows all members: one that has joined elsewhere a moment ago is in, and one
-// that joins has to know the others first.
-func TestNewSecretIsForAll(t *testing.T) {
+// A host that rotates the secret knows all members. It includes a host that has just joined elsewhere, and a
+// joining host cannot rotate until it knows the others.
+func TestRotationIncludesRecentJoins(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(6)
 		n := w.box("new")
@@ -191,21 +192,21 @@ func TestNewSecretIsForAll(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		if err := n.mesh.ReplaceSecret(t.Context()); !errors.Is(err, errJustJoined) {
-			t.Errorf("a newcomer makes a secret for %d members: %v", len(n.mesh.Keyring().Members), err)
+			t.Errorf("a joining host rotated the secret for %d members: %v", len(n.mesh.Keyring().Members), err)
 		}
 		for bs[1].sees(n) < 0 {
 			time.Sleep(time.Millisecond)
 		}
 		bs[4].replace()
 		if !bs[4].mesh.Keyring().IsMember(n.id.ID()) {
-			t.Error("a newcomer is left out")
+			t.Error("the new host was left out")
 		}
 		all := append(bs, n)
 		w.within(20*time.Second, "one secret", func() bool { return oneMesh(all...) && haveSecret(1, all...) })
 	})
 }
 
-// A keyring does not grow with every host that ever was in the mesh.
+// A keyring does not grow with every host that has ever been a member.
 func TestKeyringForgetsDeparted(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(3)

@@ -11,12 +11,12 @@ import (
 	"weft/peer"
 )
 
-// devices gives the tunnels of a world endpoints. A packet arrives only where its receiver is, and
-// the receiver learns the sender's address. Endpoints change by the rules of peer.Path, as in the
+// devices adds endpoints to the tunnels of a world. A packet arrives only if it is sent to the receiver's current
+// address, and the receiver then learns the sender's address. Endpoints change according to peer.Path, as in the
 // router.
 type devices struct {
 	w    *world
-	mu   sync.Mutex // guards the field below; taken after world's
+	mu   sync.Mutex // guards the field below; locked after the world's mu
 	ends map[[2]*box]*deviceEnd
 }
 
@@ -105,7 +105,7 @@ func (d *devices) look(from, to *box, candidates []netip.AddrPort) {
 	}
 }
 
-// move gives hosts other addresses at the same moment.
+// move changes the addresses of the hosts simultaneously.
 func (d *devices) move(bs ...*box) {
 	for i, b := range bs {
 		b.host.RemoveAddr(b.addr)
@@ -144,8 +144,8 @@ func (d *devices) right(bs ...*box) bool {
 	return true
 }
 
-// Hosts that move at the same moment find each other again through one that has not moved.
-func TestHostsMoveAtOnce(t *testing.T) {
+// Hosts whose addresses change simultaneously find each other again through a host that kept its address.
+func TestSimultaneousAddressChanges(t *testing.T) {
 	for _, movers := range []int{1, 2, 5} {
 		t.Run(fmt.Sprint(movers), func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
@@ -168,8 +168,8 @@ func TestHostsMoveAtOnce(t *testing.T) {
 	}
 }
 
-// If all hosts move, they find each other by a target that is a name.
-func TestAllMoveAtOnce(t *testing.T) {
+// If the addresses of all hosts change, they find each other through a target that is a DNS name.
+func TestAllAddressesChangeSimultaneously(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		d := withDevices(w)
 		a, b := w.box("host1"), w.box("host2")
