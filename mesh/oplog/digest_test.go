@@ -16,7 +16,7 @@ func FuzzParseDigest(f *testing.F) {
 			return
 		}
 		if !bytes.Equal(AppendDigest(nil, ms), b) {
-			t.Error("does not come out as it went in")
+			t.Error("the digest does not round-trip")
 		}
 		r := newReplica()
 		r.Missing(ms, peer.ID{})

@@ -11,7 +11,7 @@ import (
 	"weft/peer"
 )
 
-// disk is what was told to write. It checks that Writes knows what is there.
+// disk holds the result of all writes. It checks that Writes knows which keys exist.
 type disk map[string][]byte
 
 func (d disk) apply(t *testing.T, r *Replica, ch *Change) {
@@ -19,7 +19,7 @@ func (d disk) apply(t *testing.T, r *Replica, ch *Change) {
 	before := maps.Clone(d)
 	for _, w := range r.Writes(ch) {
 		if _, there := before[w.Key]; there != w.There {
-			t.Errorf("%x is on the disk: %v, and the write says %v", w.Key, there, w.There)
+			t.Errorf("%x is on disk: %v, but Write.There is %v", w.Key, there, w.There)
 		}
 		d.set(w)
 	}
@@ -31,7 +31,7 @@ func (d disk) set(w Write) {
 	}
 }
 
-// load is a Replica after a restart.
+// load returns the Replica that a restart would load.
 func (d disk) load(t *testing.T, s secret.Secret) *Replica {
 	t.Helper()
 	r, ch := newReplica(), &Change{}
@@ -44,57 +44,56 @@ func (d disk) load(t *testing.T, s secret.Secret) *Replica {
 		_ = r.Merge(p, false, ch)
 	}
 	r.SettleDepartures(es, true, ch)
-	for _, w := range r.Writes(ch) { // much of it is there already
+	for _, w := range r.Writes(ch) { // many of these keys already exist
 		d.set(w)
 	}
 	checkReplica(t, r, 0)
 	return r
 }
 
-// The disk always has what the replica has, and a restart loads it. The test merges a log of
-// several epochs, two of which end with a departure, in random order, and removes logs and
-// tombstones at random.
+// The disk always matches the replica, and a restart loads the same state. The test merges an oplog of several
+// epochs, two of which end with a departure, in random order, and removes oplogs and tombstones at random.
 func TestDiskEqualsReplica(t *testing.T) {
 	for seed := range uint64(40) {
-		diskStory(t, seed)
+		runDiskScenario(t, seed)
 	}
 }
 
-func diskStory(t *testing.T, seed uint64) {
+func runDiskScenario(t *testing.T, seed uint64) {
 	rnd := rand.New(rand.NewPCG(seed, 7))
 	r, d := newReplica(), disk{}
-	s := newScribe(t, secret.New())
+	s := newLogAuthor(t, secret.New())
 	id := s.id.ID()
 	eps := [][]Proven{
-		s.farewell(t, 10, "a", "b"), s.past(t, 20, []string{"a"}, nil), s.past(t, 30, []string{"a", "b"}, []string{"c"}),
-		s.farewell(t, 40, "a", "b"), s.past(t, 50, []string{"a", "b", "c"}, nil),
+		s.departedLog(t, 10, "a", "b"), s.past(t, 20, []string{"a"}, nil), s.past(t, 30, []string{"a", "b"}, []string{"c"}),
+		s.departedLog(t, 40, "a", "b"), s.past(t, 50, []string{"a", "b", "c"}, nil),
 	}
 	departures := []Entry{eps[0][3].Entry, eps[3][3].Entry}
-	var story []string
+	var history []string
 	for range 40 {
 		ch := &Change{}
-		story = append(story, diskStep(r, &s, rnd, eps, departures, ch))
+		history = append(history, diskStep(r, &s, rnd, eps, departures, ch))
 		d.apply(t, r, ch)
 		checkReplica(t, r, 0)
 		if why := differs(d, keysOf(r.feeds[id])); why != "" {
-			t.Fatalf("seed %d, after %q: the disk%s", seed, story, why)
+			t.Fatalf("seed %d, after %q: the disk%s", seed, history, why)
 		}
 		on := maps.Clone(d)
 		again := on.load(t, s.secret)
 		f := r.feeds[id]
 		was, is := showAuthor(f), showAuthor(again.feeds[id])
 		if nothing := is == "" && was == " left false"; was != is && !nothing && (f == nil || f.superseded == nil) {
-			t.Fatalf("seed %d, after %q: it had%s, and after a restart it has%s", seed, story, was, is)
+			t.Fatalf("seed %d, after %q: it had%s, and after a restart it has%s", seed, history, was, is)
 		}
 		if rnd.IntN(4) == 0 {
 			r, d = again, on
-			story = append(story, "restart")
+			history = append(history, "restart")
 		}
 	}
 }
 
-// diskStep does a random thing with the log of s, and returns what it was.
-func diskStep(r *Replica, s *scribe, rnd *rand.Rand, eps [][]Proven, departures []Entry, ch *Change) (what string) {
+// diskStep applies a random operation to the oplog of s, and returns its description.
+func diskStep(r *Replica, s *logAuthor, rnd *rand.Rand, eps [][]Proven, departures []Entry, ch *Change) (what string) {
 	id := s.id.ID()
 	f := r.feeds[id]
 	ep := eps[rnd.IntN(len(eps))]
@@ -102,7 +101,7 @@ func diskStep(r *Replica, s *scribe, rnd *rand.Rand, eps [][]Proven, departures 
 	case op < 5:
 		n, asked := rnd.IntN(len(ep)), rnd.IntN(3) > 0
 		_ = r.Merge(ep[n], asked, ch)
-		return fmt.Sprintf("entry %d/%d, asked for %v", ep[n].Epoch, ep[n].Seq, asked)
+		return fmt.Sprintf("entry %d/%d, requested %v", ep[n].Epoch, ep[n].Seq, asked)
 	case op < 7:
 		_ = deliver(r, ch, ep)
 		return fmt.Sprintf("epoch %d", ep[0].Epoch)
@@ -111,12 +110,12 @@ func diskStep(r *Replica, s *scribe, rnd *rand.Rand, eps [][]Proven, departures 
 		if f == nil {
 			_ = r.AddHost(s.id.Public(), ch)
 		}
-		return fmt.Sprintf("departure %d, taken %v", e.Epoch, r.SettleDepartures([]Entry{e}, true, ch))
+		return fmt.Sprintf("departure %d, accepted %v", e.Epoch, r.SettleDepartures([]Entry{e}, true, ch))
 	case f == nil:
 	case op == 8:
 		now := time.Now()
-		r.Expire(now, nobody, ch)
-		return fmt.Sprintf("its time is over, removed %d", len(r.Expire(now.Add(departKeep), nobody, ch)))
+		r.Expire(now, noneRequired, ch)
+		return fmt.Sprintf("expiry, removed %d", len(r.Expire(now.Add(departKeep), noneRequired, ch)))
 	case op == 10 && rnd.IntN(3) == 0:
 		r.removeFeed(id, ch)
 		return "forget"
@@ -124,9 +123,9 @@ func diskStep(r *Replica, s *scribe, rnd *rand.Rand, eps [][]Proven, departures 
 	return "nothing"
 }
 
-func nobody(peer.ID) bool { return false }
+func noneRequired(peer.ID) bool { return false }
 
-// keysOf are the keys that the disk should have for an author.
+// keysOf returns the keys that the disk should hold for an author.
 func keysOf(f *feed) map[string]bool {
 	keys := map[string]bool{}
 	if f == nil {
@@ -183,28 +182,27 @@ func showAuthor(f *feed) (s string) {
 	return s + fmt.Sprint(" left ", f.anyDeparture() != nil)
 }
 
-// A detached tombstone is still there after restarts, and stays detached, whatever else comes or
-// goes.
+// A detached tombstone survives restarts and stays detached, whatever else is added or removed.
 func TestDetachedTombstonesSurviveRestarts(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		steps []string
-		log   int  // entries of the log, the departure included
-		gone  bool // it is a tombstone
+		log   int  // entries in the oplog, including the departure
+		gone  bool // only a tombstone remains
 	}{
 		{"alone", []string{"departure"}, 0, false},
-		{"an epoch of later follows", []string{"departure", "later"}, 3, false},
-		{"a part of one follows", []string{"departure", "part"}, 0, false},
-		{"its own log follows", []string{"departure", "log"}, 4, false},
-		{"after its time", []string{"departure", "expire"}, 0, true},
-		{"after its time, beside a part", []string{"part", "departure", "expire"}, 0, true},
-		{"an epoch of later follows its tombstone", []string{"departure", "expire", "later"}, 3, false},
-		{"a part of one follows its tombstone", []string{"departure", "expire", "part"}, 0, true},
+		{"followed by a later epoch", []string{"departure", "later"}, 3, false},
+		{"followed by part of a later epoch", []string{"departure", "part"}, 0, false},
+		{"followed by its own oplog", []string{"departure", "log"}, 4, false},
+		{"expired", []string{"departure", "expire"}, 0, true},
+		{"expired, with a partial epoch", []string{"part", "departure", "expire"}, 0, true},
+		{"tombstone followed by a later epoch", []string{"departure", "expire", "later"}, 3, false},
+		{"tombstone followed by part of a later epoch", []string{"departure", "expire", "part"}, 0, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r, d := newReplica(), disk{}
-			s := newScribe(t, secret.New())
-			id, log, later := s.id.ID(), s.farewell(t, 10, "a", "b"), s.past(t, 20, []string{"a"}, nil)
+			s := newLogAuthor(t, secret.New())
+			id, log, later := s.id.ID(), s.departedLog(t, 10, "a", "b"), s.past(t, 20, []string{"a"}, nil)
 			if err := r.AddHost(s.id.Public(), &Change{}); err != nil {
 				t.Fatal(err)
 			}
@@ -213,7 +211,7 @@ func TestDetachedTombstonesSurviveRestarts(t *testing.T) {
 				switch step {
 				case "departure":
 					if !r.SettleDepartures([]Entry{log[len(log)-1].Entry}, true, ch) {
-						t.Error("it is not taken")
+						t.Error("the departure is not accepted")
 					}
 				case "log", "later", "part":
 					ps := map[string][]Proven{"log": log, "later": later, "part": later[:1]}[step]
@@ -221,14 +219,14 @@ func TestDetachedTombstonesSurviveRestarts(t *testing.T) {
 						t.Error(err)
 					}
 				case "expire":
-					r.Expire(time.Now(), nobody, ch)
-					r.Expire(time.Now().Add(departKeep), nobody, ch)
+					r.Expire(time.Now(), noneRequired, ch)
+					r.Expire(time.Now().Add(departKeep), noneRequired, ch)
 				}
 				d.apply(t, r, ch)
 				for i := range 2 {
 					again := d.load(t, s.secret)
 					if again.HasDeparted(id) != r.HasDeparted(id) {
-						t.Fatalf("%s, %d restarts: it is not known that the host has left", step, i+1)
+						t.Fatalf("%s, %d restarts: the departure is forgotten", step, i+1)
 					} else if f := again.feeds[id]; f != nil && (f.tombstone != nil) != (r.feeds[id].tombstone != nil) {
 						t.Fatalf("%s, %d restarts: it is a tombstone: %v", step, i+1, f.tombstone != nil)
 					}
@@ -241,19 +239,19 @@ func TestDetachedTombstonesSurviveRestarts(t *testing.T) {
 	}
 }
 
-// Earlier builds stored such a departure among the entries.
-func TestDetachedTombstonesOfEarlierBuilds(t *testing.T) {
-	for _, name := range []string{"with an epoch of later", "with a part of one", "with a part of its own"} {
+// Earlier builds stored a detached departure among the ordinary entries.
+func TestDetachedTombstonesFromEarlierBuilds(t *testing.T) {
+	for _, name := range []string{"with a later epoch", "with part of a later epoch", "with part of its own epoch"} {
 		t.Run(name, func(t *testing.T) {
-			s, d := newScribe(t, secret.New()), disk{}
-			log, later := s.farewell(t, 10, "a", "b"), s.past(t, 20, []string{"a"}, nil)
-			with := map[string][]Proven{"with an epoch of later": later, "with a part of one": later[:1], "with a part of its own": log[:2]}[name]
+			s, d := newLogAuthor(t, secret.New()), disk{}
+			log, later := s.departedLog(t, 10, "a", "b"), s.past(t, 20, []string{"a"}, nil)
+			with := map[string][]Proven{"with a later epoch": later, "with part of a later epoch": later[:1], "with part of its own epoch": log[:2]}[name]
 			for _, p := range append(with[:len(with):len(with)], log[len(log)-1]) {
 				d[p.Key()] = p.raw
 			}
 			for i := range 3 {
 				if !d.load(t, s.secret).HasDeparted(s.id.ID()) {
-					t.Errorf("%d restarts: it is not known that the host has left", i+1)
+					t.Errorf("%d restarts: the departure is forgotten", i+1)
 				}
 			}
 		})

@@ -12,7 +12,7 @@ import (
 	"weft/peer"
 )
 
-// wireSecret is the secret of the recorded bytes.
+// wireSecret returns the secret with which the fixtures were recorded.
 func wireSecret(t testing.TB) secret.Secret {
 	t.Helper()
 	s, err := secret.FromBytes([]byte("ABCDEFGHIJKLMNOPQRSTUVWXYZ-12345"))
@@ -31,7 +31,7 @@ func wireEntry(t testing.TB, id *peer.Identity, e Entry) Entry {
 	return e
 }
 
-func TestEntry(t *testing.T) {
+func TestEntryRoundTrip(t *testing.T) {
 	id, mesh := newIdentity(t), wireSecret(t).MeshID()
 	for _, in := range []Entry{
 		{Epoch: 1, Seq: 1, Kind: KindEpochHeader, Payload: []byte("anything")},
@@ -48,7 +48,7 @@ func TestEntry(t *testing.T) {
 		clear(b) // ParseEntry copies
 		if err != nil || !bytes.Equal(got.Raw(), e.Raw()) || got.Kind != in.Kind || !bytes.Equal(got.Payload, in.Payload) ||
 			got.Epoch != in.Epoch || got.Seq != in.Seq || got.SecretEpoch != in.SecretEpoch || got.Author != id.ID() {
-			t.Errorf("%+v came back as %+v, %v", in, got, err)
+			t.Errorf("%+v round-tripped to %+v, %v", in, got, err)
 		}
 		if err := got.Verify(id.Public(), mesh); err != nil {
 			t.Error(err)
@@ -68,21 +68,21 @@ func TestEntry(t *testing.T) {
 	}
 }
 
-func TestEntryDamaged(t *testing.T) {
+func TestCorruptEntryIsRejected(t *testing.T) {
 	id, mesh := newIdentity(t), wireSecret(t).MeshID()
 	raw := wireEntry(t, id, Entry{Epoch: 5, Seq: 2, Kind: KindName, Payload: []byte("a name")}).Raw()
 	for i := range raw {
 		bad := bytes.Clone(raw)
 		bad[i] ^= 1
 		if e, err := ParseEntry(bad); err == nil && e.Verify(id.Public(), mesh) == nil {
-			t.Errorf("changed byte %d not noticed", i)
+			t.Errorf("a change to byte %d was not detected", i)
 		}
 		if _, err := ParseEntry(raw[:i]); err == nil {
-			t.Errorf("cut to %d bytes not noticed", i)
+			t.Errorf("truncation to %d bytes was not detected", i)
 		}
 	}
 	if _, err := ParseEntry(append(bytes.Clone(raw), 0)); err == nil {
-		t.Error("a byte too many not noticed")
+		t.Error("a trailing byte was not detected")
 	}
 	for want, e := range map[string]Entry{
 		"begin at 1":         {Epoch: 5, Kind: KindName},
@@ -107,16 +107,16 @@ func TestEntryStream(t *testing.T) {
 	b := AppendEntries(nil, es...)
 	got, err := SplitEntries(b)
 	if err != nil || len(got) != 2 || !bytes.Equal(got[1].Raw(), es[1].Raw()) {
-		t.Errorf("stream came back as %d entries, %v", len(got), err)
+		t.Errorf("stream round-tripped to %d entries, %v", len(got), err)
 	}
 	if got, err := SplitEntries(nil); err != nil || got != nil {
 		t.Errorf("empty stream: %v, %v", got, err)
 	}
 	if got, err := SplitEntries(b[:len(b)-1]); err == nil || len(got) != 1 {
-		t.Errorf("cut stream: %d entries, %v", len(got), err)
+		t.Errorf("truncated stream: %d entries, %v", len(got), err)
 	}
 	if _, err := SplitEntries(make([]byte, session.MaxMsg+1)); err == nil {
-		t.Error("endless stream taken")
+		t.Error("an oversized stream was accepted")
 	}
 }
 
@@ -138,17 +138,17 @@ func TestEpochHeader(t *testing.T) {
 	g.Ext = []wire.TLV{{Type: 9, Value: []byte("later")}}
 	got, err := VerifyEpochHeader(begin(g, KindEpochHeader, 4), s)
 	if err != nil || !reflect.DeepEqual(got, g) {
-		t.Errorf("came back as %+v, %v", got, err)
+		t.Errorf("round-tripped to %+v, %v", got, err)
 	}
 
-	stranger := NewEpochHeader(id, secret.New(), 4, 77, 12) // never was given the secret
+	stranger := NewEpochHeader(id, secret.New(), 4, 77, 12) // never had the secret
 	other := NewEpochHeader(newIdentity(t), s, 4, 77, 12)   // admitted, but not the author
 	for name, e := range map[string]Entry{
-		"another kind":          begin(g, KindName, 4),
-		"another secret epoch":  begin(g, KindEpochHeader, 5),
-		"not admitted":          begin(stranger, KindEpochHeader, 4),
-		"identity of another":   begin(other, KindEpochHeader, 4),
-		"payload without sense": wireEntry(t, id, Entry{Epoch: 3, Seq: 1, Kind: KindEpochHeader, Payload: []byte("x")}),
+		"another kind":         begin(g, KindName, 4),
+		"another secret epoch": begin(g, KindEpochHeader, 5),
+		"not admitted":         begin(stranger, KindEpochHeader, 4),
+		"identity of another":  begin(other, KindEpochHeader, 4),
+		"malformed payload":    wireEntry(t, id, Entry{Epoch: 3, Seq: 1, Kind: KindEpochHeader, Payload: []byte("x")}),
 	} {
 		if _, err := VerifyEpochHeader(e, s); err == nil {
 			t.Errorf("%s: verified", name)
@@ -171,7 +171,7 @@ func FuzzParseEntry(f *testing.F) {
 			return
 		}
 		if !bytes.Equal(e.Raw(), in) {
-			t.Error("raw is not what came in")
+			t.Error("Raw differs from the input")
 		}
 		e.Verify(pub, mesh)
 		VerifyEpochHeader(e, wireSecret(t))

@@ -12,14 +12,14 @@ import (
 	"weft/peer"
 )
 
-// mergePool has the logs that FuzzMerge merges, of authors of all kinds.
+// mergePool holds the oplogs that FuzzMerge merges, by authors with all kinds of behaviour.
 type mergePool struct {
 	secret  secret.Secret
-	scribes []scribe
-	// how often all of an author's must come until the order decides nothing
+	authors []logAuthor
+	// how often all of an author's entries must be merged before their order no longer matters
 	passes map[peer.ID]int
 	all    []Proven
-	raw    int // bytes of all
+	raw    int // total size of all
 }
 
 func newMergePool(f *testing.F) *mergePool {
@@ -28,11 +28,11 @@ func newMergePool(f *testing.F) *mergePool {
 		first  = 1 << 32
 		second = 2 << 32
 
-		exchanges = 3 // no pass does it; hosts that tell each other agree all the same
+		exchanges = 3 // no number of passes is enough, but hosts that sync still converge
 	)
-	add := func(passes int, write func(s scribe) [][]Proven) {
-		s := newScribe(f, p.secret)
-		p.scribes, p.passes[s.id.ID()] = append(p.scribes, s), passes
+	add := func(passes int, write func(s logAuthor) [][]Proven) {
+		s := newLogAuthor(f, p.secret)
+		p.authors, p.passes[s.id.ID()] = append(p.authors, s), passes
 		for _, ps := range write(s) {
 			p.all = append(p.all, ps...)
 		}
@@ -44,8 +44,8 @@ func newMergePool(f *testing.F) *mergePool {
 		return ds
 	}
 	grant := func(s string) Draft { return Draft{KindGrant, []byte(s)} }
-	for range 2 { // forgets g2 in its third epoch; has as many as may wait
-		add(1, func(s scribe) (pss [][]Proven) {
+	for range 2 { // loses g2 in its third epoch; has the maximum of pending epochs
+		add(1, func(s logAuthor) (pss [][]Proven) {
 			for i, grants := range [maxPending][]string{{"g1"}, {"g1", "g2"}, {"g1"}, {"g1", "g2", "g3"}} {
 				var ds []Draft
 				for _, g := range grants {
@@ -56,32 +56,32 @@ func newMergePool(f *testing.F) *mergePool {
 			return pss
 		})
 	}
-	add(1, func(s scribe) [][]Proven { // as many beyond a gap as may wait
+	add(1, func(s logAuthor) [][]Proven { // the maximum of entries after a gap
 		return [][]Proven{s.write(f, first, 1, names(maxAfterGap)...)}
 	})
-	add(2, func(s scribe) [][]Proven { // more than may wait
+	add(2, func(s logAuthor) [][]Proven { // too many entries after a gap
 		return [][]Proven{s.write(f, first, maxAfterGap, names(maxAfterGap+20)...)}
 	})
-	add(2, func(s scribe) (pss [][]Proven) { // more epochs than may wait
+	add(2, func(s logAuthor) (pss [][]Proven) { // too many pending epochs
 		for i := range maxPending + 2 {
 			pss = append(pss, s.write(f, uint64(i+1)<<32, 3, names(3)...))
 		}
 		return pss
 	})
-	add(1, func(s scribe) [][]Proven { // departs
+	add(1, func(s logAuthor) [][]Proven { // departs
 		return [][]Proven{s.write(f, first, 2, append(names(3), grant("g1"), Draft{Kind: KindDepart})...)}
 	})
-	add(2, func(s scribe) [][]Proven { // forks, and departs
+	add(2, func(s logAuthor) [][]Proven { // forks, and departs
 		return [][]Proven{s.write(f, first, 2, append(names(3), Draft{Kind: KindDepart})...), {s.entry(f, first, 3, Draft{KindName, []byte("other")})}}
 	})
-	add(2, func(s scribe) [][]Proven { // forks, in its snapshot and behind it
+	add(2, func(s logAuthor) [][]Proven { // forks, in its snapshot and after it
 		return [][]Proven{s.write(f, first, 3, names(4)...), {s.entry(f, first, 2, Draft{KindName, []byte("other")}), s.entry(f, first, 4, Draft{KindName, []byte("third")})}}
 	})
-	add(2, func(s scribe) [][]Proven { // has forked, and goes on
+	add(2, func(s logAuthor) [][]Proven { // forks, and continues in a new epoch
 		return [][]Proven{s.write(f, first, 2, names(3)...), {s.entry(f, first, 3, Draft{KindName, []byte("other")})}, s.write(f, second, 2, names(2)...)}
 	})
-	// has given something away under one number twice, and goes on with one of them
-	add(exchanges, func(s scribe) [][]Proven {
+	// This author signs two grants with the same sequence number, and continues with one of them.
+	add(exchanges, func(s logAuthor) [][]Proven {
 		return [][]Proven{s.write(f, first, 2, append(names(1), grant("g1"))...), {s.entry(f, first, 3, grant("g2"))}, s.write(f, second, 3, append(names(1), grant("g1"))...)}
 	})
 	for _, e := range p.all {
@@ -90,16 +90,16 @@ func newMergePool(f *testing.F) *mergePool {
 	return p
 }
 
-// A step of a fuzzed story is the index of an entry of the pool to merge, or removeDeparted, which
-// removes the logs of departed authors.
+// A step of a fuzzed scenario is either the index of a pool entry to merge, or removeDeparted, which removes the
+// oplogs of departed authors.
 const removeDeparted = -1
 
-// replica is an empty one that has room for all entries of the pool, and not a byte more.
+// replica returns an empty replica with exactly enough room for all entries in the pool.
 func (p *mergePool) replica(t *testing.T) *Replica {
 	t.Helper()
 	r := newReplica()
 	r.bytes = maxTotalBytes - p.raw
-	for _, s := range p.scribes {
+	for _, s := range p.authors {
 		if err := r.AddHost(s.id.Public(), &Change{}); err != nil {
 			t.Fatal(err)
 		}
@@ -107,7 +107,7 @@ func (p *mergePool) replica(t *testing.T) *Replica {
 	return r
 }
 
-// play does the steps. No author of the pool starts again after its departure.
+// play performs the steps. No author in the pool restarts after its departure.
 func (p *mergePool) play(t *testing.T, r *Replica, steps ...int) {
 	t.Helper()
 	removed := func() (as []*feed) {
@@ -153,7 +153,7 @@ func harmless(err error) error {
 	return err
 }
 
-// after is the digest of the authors whose logs are complete after that many passes.
+// after returns the digest of the authors whose oplogs are complete after that many passes.
 func (p *mergePool) after(r *Replica, passes int) (ms []Mark) {
 	for _, m := range r.Digest() {
 		if p.passes[m.Author] <= passes && r.feeds[m.Author].counts() {
@@ -163,10 +163,10 @@ func (p *mergePool) after(r *Replica, passes int) (ms []Mark) {
 	return ms
 }
 
-// FuzzMerge merges the logs of several hosts in an order that the input chooses, with repetitions,
-// and removes the logs of departed hosts at some time. The result is always the same, merging
-// everything again changes nothing, and two replicas with parts of it agree after an exchange.
-// Entries over the limits, and forks, may need a second pass.
+// FuzzMerge merges the oplogs of several hosts in an order that the input chooses, with duplicates, and removes
+// the oplogs of departed hosts at some point. The result is always the same, merging everything again changes
+// nothing, and two replicas that each hold a part converge by syncing. Forks and entries over the limits may need
+// a second pass.
 func FuzzMerge(f *testing.F) {
 	p := newMergePool(f)
 	var once []int
@@ -205,35 +205,35 @@ func FuzzMerge(f *testing.F) {
 			p.play(t, r, steps...)
 			passes := min(i+1, 2)
 			if got := p.after(r, passes); !slices.Equal(got, want[passes]) {
-				t.Fatalf("two orders, two outcomes when all has come %d times:\n%v\n%v", i+1, got, want[passes])
+				t.Fatalf("the result depends on the order after %d passes:\n%v\n%v", i+1, got, want[passes])
 			}
 		}
 
 		a, b := p.replica(t), p.replica(t)
 		p.play(t, a, slices.Concat(in, rest[:rng.IntN(len(rest)+1)])...)
 		p.play(t, b, shuffled()[:rng.IntN(len(rest)+1)]...)
-		// Each time a host may come to know that an epoch lacks something, or the gap is
-		// filled behind which it has the next piece.
+		// Each round may reveal to a host that an epoch is incomplete, or fill the gap before the next entries
+		// that it holds.
 		for i := 0; i < 3 || i < maxAfterGap && a.Root() != b.Root(); i++ {
-			if err := errors.Join(harmless(tell(t, p.secret, a, b)), harmless(tell(t, p.secret, b, a))); err != nil {
+			if err := errors.Join(harmless(syncTo(t, p.secret, a, b)), harmless(syncTo(t, p.secret, b, a))); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if a.Root() != b.Root() {
-			t.Fatalf("two replicas that have told each other everything differ:\n%v\n%v", a.Digest(), b.Digest())
+			t.Fatalf("two replicas differ after a full sync:\n%v\n%v", a.Digest(), b.Digest())
 		}
 		for _, x := range []*Replica{a, b} {
 			p.play(t, x, removeDeparted)
 		}
 		if a.Root() != b.Root() {
-			t.Fatal("a burial counts")
+			t.Fatal("removing departed oplogs makes the root hashes differ")
 		}
 	})
 }
 
-// tell gives to all entries that it lacks and from has, as an exchange does. A blocked epoch is no
-// error: the one that completes it may come later.
-func tell(t fataler, s secret.Secret, from, to *Replica) (err error) {
+// syncTo gives to all the entries that it lacks and from has, as a sync does. A blocked epoch is not an error,
+// because the epoch that completes it may arrive later.
+func syncTo(t fataler, s secret.Secret, from, to *Replica) (err error) {
 	t.Helper()
 	es := slices.Concat(from.Missing(to.Digest(), peer.ID{})...)
 	for _, e := range es {
@@ -241,7 +241,7 @@ func tell(t fataler, s secret.Secret, from, to *Replica) (err error) {
 			err = errors.Join(err, e)
 		}
 	}
-	for _, e := range es { // as settleDepartures
+	for _, e := range es { // as SettleDepartures does
 		if ep := to.feeds[e.Author].find(e.Epoch); ep != nil && string(ep.afterGap[e.Seq].raw) == string(e.raw) {
 			to.addDetached(e, &Change{})
 		}
@@ -250,7 +250,7 @@ func tell(t fataler, s secret.Secret, from, to *Replica) (err error) {
 	return err
 }
 
-// provenEntry is what prove returns for a valid entry.
+// provenEntry returns what Prove returns for a valid entry.
 func provenEntry(t fataler, s secret.Secret, e Entry) Proven {
 	t.Helper()
 	p := Proven{Entry: e}

@@ -10,10 +10,10 @@ import (
 	"weft/peer"
 )
 
-// opened is the log of a host that has opened its first epoch.
-func opened(t *testing.T) (*OwnLog, scribe) {
+// opened returns the oplog of a host that has opened its first epoch.
+func opened(t *testing.T) (*OwnLog, logAuthor) {
 	t.Helper()
-	s := newScribe(t, secret.New())
+	s := newLogAuthor(t, secret.New())
 	o := NewOwnLog(New(s.id.ID()))
 	n := o.Next(0)
 	if _, err := n.Sign(s.id, s.secret, 1, nil, nil); err != nil {
@@ -23,9 +23,9 @@ func opened(t *testing.T) (*OwnLog, scribe) {
 	return o, s
 }
 
-// A new epoch names each compacted epoch that some host still has, however many there were since.
-// Only a snapshot can name them.
-func TestCompactedEpochsAreNamed(t *testing.T) {
+// A new epoch lists each compacted epoch that some host still holds, however many epochs have followed it. Only a
+// snapshot can list them.
+func TestSnapshotListsCompactedEpochs(t *testing.T) {
 	o, _ := opened(t)
 	cur := o.current()
 	for i := range maxCompacted + 100 {
@@ -33,7 +33,7 @@ func TestCompactedEpochsAreNamed(t *testing.T) {
 		cur.entries = append(cur.entries, Entry{Kind: KindCompacted, Payload: payload})
 	}
 	if n := len(cur.compacted()); n != 0 {
-		t.Errorf("%d are taken behind the snapshot", n)
+		t.Errorf("%d compacted epochs were accepted after the snapshot", n)
 	}
 	cur.snapshot = uint32(len(cur.entries))
 	o.open(7).entries = make([]Entry, 1)
@@ -43,10 +43,10 @@ func TestCompactedEpochsAreNamed(t *testing.T) {
 	}
 }
 
-// The number of recovered epochs is limited. The open one always stays.
+// The number of recovered epochs is limited, and the open epoch is always kept.
 func TestRecoveryIsBounded(t *testing.T) {
 	if n := maxRecovered * (maxLogBytes + (maxLogEntries+maxAfterGap)*MaxEntry); n > 99<<20 {
-		t.Errorf("%d bytes may be in it", n)
+		t.Errorf("recovery may hold %d bytes", n)
 	}
 	o, s := opened(t)
 	in := NewRequest(nil, nil)
@@ -72,7 +72,7 @@ func TestRecoveryIsBounded(t *testing.T) {
 	}
 }
 
-// A host that has lost its disk gets its log back in an exchange.
+// A host that has lost its disk recovers its oplog in a sync.
 func TestRecoveryStates(t *testing.T) {
 	o, s := opened(t)
 	now, from, in := time.Now(), peer.ID{1}, NewRequest(nil, nil)
@@ -86,7 +86,7 @@ func TestRecoveryStates(t *testing.T) {
 	lost := s.past(t, 50<<32, []string{"a"}, nil)
 	for _, p := range lost {
 		o.Receive(p, from, in)
-		is(Receiving, "during the exchange")
+		is(Receiving, "during the sync")
 	}
 	o.EndExchange(in)
 	is(Lacking, "at its end")
@@ -98,14 +98,14 @@ func TestRecoveryStates(t *testing.T) {
 	o.Open(n, now)
 	is(Unconfirmed, "in the next epoch")
 	theirs := newReplica()
-	deal(theirs, lost)
+	mergeRequested(theirs, lost)
 	if !o.Confirm(from, theirs.Digest(), now) || n.Number <= lost[0].Epoch {
-		t.Error("who has sent all does not confirm it")
+		t.Error("a peer that has sent everything does not confirm the oplog")
 	}
 	is(Confirmed, "confirmed")
 	o.Reconfirm(now)
-	is(Unconfirmed, "in doubt again")
+	is(Unconfirmed, "after Reconfirm")
 	if o.Confirm(from, nil, now) {
-		t.Error("a message that was on its way confirms it")
+		t.Error("a message that was in flight confirms the oplog")
 	}
 }

@@ -17,8 +17,8 @@ import (
 	"weft/peer"
 )
 
-// past is one epoch with grants in its snapshot, and more after it.
-func (s scribe) past(t fataler, number uint64, snapshot, behind []string) []Proven {
+// past returns an epoch with some grants in its snapshot and others after it.
+func (s logAuthor) past(t fataler, number uint64, snapshot, behind []string) []Proven {
 	t.Helper()
 	var ds []Draft
 	for _, g := range slices.Concat(snapshot, behind) {
@@ -27,8 +27,8 @@ func (s scribe) past(t fataler, number uint64, snapshot, behind []string) []Prov
 	return s.write(t, number, 1+len(snapshot), ds...)
 }
 
-// write is one epoch of a header and drafts. Its first n entries are the snapshot.
-func (s scribe) write(t fataler, number uint64, n int, ds ...Draft) []Proven {
+// write returns an epoch that consists of a header and the drafts. Its first n entries are the snapshot.
+func (s logAuthor) write(t fataler, number uint64, n int, ds ...Draft) []Proven {
 	t.Helper()
 	b := NewEpochHeader(s.id, s.secret, 0, number, uint32(n))
 	payload, err := b.MarshalBinary()
@@ -43,8 +43,8 @@ func (s scribe) write(t fataler, number uint64, n int, ds ...Draft) []Proven {
 	return out
 }
 
-// entry is one that is no epoch header.
-func (s scribe) entry(t fataler, number uint64, seq int, d Draft) Proven {
+// entry returns an entry other than an epoch header.
+func (s logAuthor) entry(t fataler, number uint64, seq int, d Draft) Proven {
 	t.Helper()
 	e, err := SignEntry(s.id, s.secret.MeshID(), Entry{Epoch: number, Seq: uint64(seq), Kind: d.Kind, Payload: d.Payload})
 	if err != nil {
@@ -53,8 +53,8 @@ func (s scribe) entry(t fataler, number uint64, seq int, d Draft) Proven {
 	return Proven{Entry: e}
 }
 
-// deal merges entries as an exchange does, and returns the last error.
-func deal(r *Replica, pss ...[]Proven) (complaint error) {
+// mergeRequested merges entries as a sync does, and returns the last error.
+func mergeRequested(r *Replica, pss ...[]Proven) (complaint error) {
 	for _, ps := range pss {
 		for _, p := range ps {
 			if err := r.Merge(p, true, &Change{}); err != nil {
@@ -66,7 +66,7 @@ func deal(r *Replica, pss ...[]Proven) (complaint error) {
 }
 
 func TestGrantsAreNotWithdrawn(t *testing.T) {
-	s := newScribe(t, secret.New())
+	s := newLogAuthor(t, secret.New())
 	id := s.id.ID()
 	before := s.past(t, 10, []string{"a"}, []string{"b"})
 	forgot := s.past(t, 20, []string{"a"}, nil)
@@ -75,49 +75,49 @@ func TestGrantsAreNotWithdrawn(t *testing.T) {
 	epoch := func(r *Replica) uint64 { return r.Log(id)[0].Epoch }
 
 	one := newReplica()
-	if err := deal(one, before, forgot); !errors.Is(err, ErrWithdrawal) || epoch(one) != 10 {
+	if err := mergeRequested(one, before, forgot); !errors.Is(err, ErrWithdrawal) || epoch(one) != 10 {
 		t.Fatalf("an epoch without a grant: %v, effective is %d", err, epoch(one))
 	}
 	if !one.feeds[id].isBlocked(20) {
-		t.Error("the author would not be told")
+		t.Error("the epoch is not blocked, so its author would not be informed")
 	}
-	// Who has heard of the forgetful epoch only is told of the older one.
+	// A host that has only the epoch without the grant is sent the older epoch.
 	two := newReplica()
-	if err := deal(two, forgot); err != nil || epoch(two) != 20 {
+	if err := mergeRequested(two, forgot); err != nil || epoch(two) != 20 {
 		t.Fatalf("%v, %d", err, epoch(two))
 	}
 	logs := one.Missing(two.Digest(), newIdentity(t).ID())
 	if len(logs) != 1 || logs[0][0].Epoch != 10 {
-		t.Fatalf("tells %v", logs)
+		t.Fatalf("sends %v", logs)
 	}
-	deal(two, before)
+	mergeRequested(two, before)
 	if epoch(two) != 10 || one.Root() != two.Root() {
 		t.Errorf("effective is %d, roots equal: %v", epoch(two), one.Root() == two.Root())
 	}
-	// Gossip does not bring old epochs back: only who asked gets them.
+	// Gossip does not restore old epochs: only a host that requested them accepts them.
 	three := newReplica()
-	deal(three, forgot)
+	mergeRequested(three, forgot)
 	for _, p := range before {
 		if err := three.Merge(p, false, &Change{}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if epoch(three) != 20 {
-		t.Error("an old epoch was taken unasked")
+		t.Error("an unrequested old epoch was accepted")
 	}
-	for name, heal := range map[string][]Proven{"in a new epoch": mended, "behind the snapshot": later} {
+	for name, heal := range map[string][]Proven{"in a new epoch": mended, "after the snapshot": later} {
 		r := newReplica()
-		deal(r, before, forgot, heal)
+		mergeRequested(r, before, forgot, heal)
 		if epoch(r) == 10 {
-			t.Errorf("the author made the grant again %s, and is not believed", name)
+			t.Errorf("the author repeated the grant %s, but its epoch is still blocked", name)
 		}
 	}
 }
 
-// The epochs of an author that has lost grants may come in any order. All hosts end with the same
-// log once its last epoch has everything.
-func TestBlockedEpochsAreOrderFree(t *testing.T) {
-	s := newScribe(t, secret.New())
+// The epochs of an author that has lost grants may arrive in any order. All hosts end up with the same oplog once
+// the author's last epoch contains every grant.
+func TestBlockedEpochsAreOrderIndependent(t *testing.T) {
+	s := newLogAuthor(t, secret.New())
 	rapid.Check(t, func(t *rapid.T) {
 		var epochs [][]Proven
 		var all []string
@@ -140,19 +140,19 @@ func TestBlockedEpochsAreOrderFree(t *testing.T) {
 		if err := r.AddHost(s.id.Public(), &Change{}); err != nil {
 			t.Fatal(err)
 		}
-		deal(r, in)
-		deal(r, epochs[len(epochs)-1]) // what the bounds made it forget comes again
+		mergeRequested(r, in)
+		mergeRequested(r, epochs[len(epochs)-1]) // resend what was dropped because of the limits
 		if es := r.Log(s.id.ID()); len(es) != 1+len(all) || es[0].Epoch != 100 {
 			t.Fatalf("%d entries of epoch %d", len(es), es[0].Epoch)
 		}
 	})
 }
 
-// Hosts also agree on such an author if it never comes back, whatever parts each of them has, and
-// in whatever order they exchange logs.
-func TestBlockedEpochsAreAgreedOn(t *testing.T) {
+// Hosts also converge on the oplog of an author that has lost grants and never returns, whichever parts each of
+// them holds and in whatever order they sync.
+func TestBlockedEpochsConverge(t *testing.T) {
 	sharedSecret := secret.New()
-	s := newScribe(t, sharedSecret)
+	s := newLogAuthor(t, sharedSecret)
 	rapid.Check(t, func(t *rapid.T) {
 		var epochs [][]Proven
 		var all []string
@@ -186,7 +186,7 @@ func TestBlockedEpochsAreAgreedOn(t *testing.T) {
 			for i := range rs {
 				for j := range rs {
 					if i != j && rs[i].Root() != rs[j].Root() {
-						if err := errors.Join(tell(t, sharedSecret, rs[i], rs[j]), tell(t, sharedSecret, rs[j], rs[i])); err != nil {
+						if err := errors.Join(syncTo(t, sharedSecret, rs[i], rs[j]), syncTo(t, sharedSecret, rs[j], rs[i])); err != nil {
 							t.Fatal(err)
 						}
 					}
@@ -197,42 +197,42 @@ func TestBlockedEpochsAreAgreedOn(t *testing.T) {
 			for _, r := range rs {
 				t.Logf("%v", r.Digest())
 			}
-			t.Fatal("they do not agree")
+			t.Fatal("the replicas do not converge")
 		}
 	})
 }
 
-// Two epochs each lack a grant of the other: the author lost its disk, and wrote grants before it
-// was told. All hosts keep both epochs, and the author, which has one of them, gets the other
-// (found by the simulations, seed 9428).
+// Two epochs each lack a grant that the other has, because the author lost its disk and wrote grants before it
+// recovered. All hosts keep both epochs, and the author, which has one of them, is sent the other. The simulations
+// found this case with seed 9428.
 func TestBlockedEpochIsKept(t *testing.T) {
-	s := newScribe(t, secret.New())
+	s := newLogAuthor(t, secret.New())
 	id := s.id.ID()
 	first, second := s.past(t, 10, []string{"a"}, nil), s.past(t, 20, []string{"b"}, nil)
 	one, two, author := newReplica(), newReplica(), newReplica()
-	deal(one, first, second)
-	deal(two, second, first)
-	deal(author, first)
+	mergeRequested(one, first, second)
+	mergeRequested(two, second, first)
+	mergeRequested(author, first)
 	if one.Root() != two.Root() {
-		t.Error("the order decides")
+		t.Error("the result depends on the order")
 	}
 	if one.Root() == author.Root() {
-		t.Error("the author would not be told")
+		t.Error("the root hashes match, so the author would not sync")
 	}
 	logs := one.Missing(author.Digest(), id)
 	if len(logs) != 1 || len(logs[0]) != 2 || logs[0][0].Epoch != 20 {
-		t.Errorf("the author is told %v", logs)
+		t.Errorf("the author is sent %v", logs)
 	}
 	if logs := one.Missing(two.Digest(), peer.ID{1}); len(logs) != 0 {
-		t.Errorf("who has both is told %v", logs)
+		t.Errorf("a host that has both epochs is sent %v", logs)
 	}
-	deal(one, s.past(t, 30, []string{"a", "b"}, nil))
+	mergeRequested(one, s.past(t, 30, []string{"a", "b"}, nil))
 	if one.Log(id)[0].Epoch != 30 || len(one.feeds[id].pending) != 0 {
 		t.Error("an epoch that has both does not take effect")
 	}
 }
 
-// An epoch may name any epochs as compacted; nothing breaks.
+// An epoch may list arbitrary epochs as compacted without breaking anything.
 func FuzzCompacted(f *testing.F) {
 	mark := append(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 10), 1), make([]byte, 8)...)
 	f.Add(mark, uint8(2))
@@ -254,7 +254,7 @@ func FuzzCompacted(f *testing.F) {
 	})
 }
 
-// grantsOf are the grants of an author that count.
+// grantsOf returns an author's effective grants.
 func grantsOf(r *Replica, id peer.ID) (out []string) {
 	for _, e := range r.Log(id) {
 		if e.Kind == KindGrant {
@@ -265,32 +265,31 @@ func grantsOf(r *Replica, id peer.ID) (out []string) {
 	return out
 }
 
-// Of three epochs, the last has only the grants of the first. All three are kept, in whatever order
-// they come.
-func TestNoEpochIsDroppedForItsNumber(t *testing.T) {
-	s := newScribe(t, secret.New())
+// The last of three epochs has only the grants of the first. All three are kept, in whatever order they arrive.
+func TestHigherEpochDropsNoGrants(t *testing.T) {
+	s := newLogAuthor(t, secret.New())
 	id := s.id.ID()
 	one, two, four := s.past(t, 10, []string{"a"}, nil), s.past(t, 20, []string{"b"}, nil), s.past(t, 40, []string{"a"}, nil)
 	for i, order := range [][][]Proven{{one, two, four}, {two, one, four}, {two, four, one}, {one, four, two}, {four, two, one}, {four, one, two}} {
 		r := newReplica()
-		deal(r, order...)
+		mergeRequested(r, order...)
 		dropCovered(r)
 		if gs := grantsOf(r, id); !slices.Equal(gs, []string{"a", "b"}) {
 			t.Errorf("order %d: the grants are %q", i, gs)
 		}
 		checkReplica(t, r, 0)
-		deal(r, s.past(t, 50, []string{"a", "b"}, nil))
+		mergeRequested(r, s.past(t, 50, []string{"a", "b"}, nil))
 		if len(r.feeds[id].pending) != 0 || r.Log(id)[0].Epoch != 50 {
 			t.Errorf("order %d: an epoch that has all does not take effect", i)
 		}
 	}
 }
 
-// An author has written several epochs, and they come in any order. After exchanges, all hosts keep
-// the same ones, and all grants count.
-func TestAllGrantsCount(t *testing.T) {
+// An author's epochs arrive in any order. After syncing, all hosts keep the same epochs, and all grants are
+// effective.
+func TestGrantsOfAllEpochsAreEffective(t *testing.T) {
 	sharedSecret := secret.New()
-	s := newScribe(t, sharedSecret)
+	s := newLogAuthor(t, sharedSecret)
 	id := s.id.ID()
 	rapid.Check(t, func(t *rapid.T) {
 		var epochs [][]Proven
@@ -305,13 +304,13 @@ func TestAllGrantsCount(t *testing.T) {
 		}
 		rs := []*Replica{newReplica(), newReplica(), newReplica()}
 		for _, r := range rs {
-			deal(r, rapid.Permutation(epochs).Draw(t, "order")...)
+			mergeRequested(r, rapid.Permutation(epochs).Draw(t, "order")...)
 		}
 		for range 6 {
 			for i := range rs {
 				for j := range rs {
 					if i != j && rs[i].Root() != rs[j].Root() {
-						if err := errors.Join(tell(t, sharedSecret, rs[i], rs[j]), tell(t, sharedSecret, rs[j], rs[i])); err != nil {
+						if err := errors.Join(syncTo(t, sharedSecret, rs[i], rs[j]), syncTo(t, sharedSecret, rs[j], rs[i])); err != nil {
 							t.Fatal(err)
 						}
 					}
@@ -330,11 +329,11 @@ func TestAllGrantsCount(t *testing.T) {
 	})
 }
 
-// A host has compacted its log. An old copy of it meets a host that was away, and dies before it
-// learns anything. All grants that the host has made since count on every host.
+// A host has compacted its oplog. An old copy of that host syncs with a peer that was offline, and dies before it
+// learns anything. All grants that the host has issued since then are effective on every host.
 func TestOldCopyWithdrawsNothing(t *testing.T) {
 	sharedSecret := secret.New()
-	s := newScribe(t, sharedSecret)
+	s := newLogAuthor(t, sharedSecret)
 	id := s.id.ID()
 	full := s.past(t, 10, []string{"old", "kept"}, nil)
 	var es []Entry
@@ -347,17 +346,17 @@ func TestOldCopyWithdrawsNothing(t *testing.T) {
 	short := s.write(t, 30, 4, Draft{KindGrant, []byte("kept")}, Draft{KindCompacted, taken}, Draft{KindGrant, []byte("new")})
 	copied := s.past(t, 20, []string{"old", "kept"}, nil)
 	rs := []*Replica{newReplica(), newReplica(), newReplica()}
-	deal(rs[0], full, short)
-	deal(rs[1], full, short)
-	deal(rs[2], full, copied)
+	mergeRequested(rs[0], full, short)
+	mergeRequested(rs[1], full, short)
+	mergeRequested(rs[2], full, copied)
 	if gs := grantsOf(rs[0], id); !slices.Equal(gs, []string{"kept", "new"}) {
-		t.Fatalf("the shorter log has %q", gs)
+		t.Fatalf("the compacted oplog has %q", gs)
 	}
 	for range 6 {
 		for i := range rs {
 			for j := range rs {
 				if i != j && rs[i].Root() != rs[j].Root() {
-					if err := tell(t, sharedSecret, rs[i], rs[j]); err != nil {
+					if err := syncTo(t, sharedSecret, rs[i], rs[j]); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -370,28 +369,28 @@ func TestOldCopyWithdrawsNothing(t *testing.T) {
 		}
 	}
 	behind := s.entry(t, 30, len(short)+1, Draft{KindGrant, []byte("newer")})
-	deal(rs[0], []Proven{behind})
+	mergeRequested(rs[0], []Proven{behind})
 	if gs := grantsOf(rs[0], id); !slices.Contains(gs, "newer") {
-		t.Errorf("what comes in an epoch that waits does not count: %q", gs)
+		t.Errorf("a grant appended to a pending epoch is not effective: %q", gs)
 	}
 }
 
-// The grants of blocked epochs are behind the effective log.
+// The grants of blocked epochs follow the effective oplog.
 func TestLogHasGrantsOfBlockedEpochs(t *testing.T) {
-	s, r := newScribe(t, secret.New()), newReplica()
-	deal(r, s.past(t, 10, []string{"a", "b"}, nil), s.write(t, 20, 1, Draft{KindName, []byte("a name")}, Draft{KindGrant, []byte("b")}, Draft{KindGrant, []byte("c")}))
+	s, r := newLogAuthor(t, secret.New()), newReplica()
+	mergeRequested(r, s.past(t, 10, []string{"a", "b"}, nil), s.write(t, 20, 1, Draft{KindName, []byte("a name")}, Draft{KindGrant, []byte("b")}, Draft{KindGrant, []byte("c")}))
 	var said []string
 	for _, e := range r.Log(s.id.ID())[1:] {
 		said = append(said, string(e.Payload))
 	}
 	if !slices.Equal(said, []string{"a", "b", "c"}) {
-		t.Errorf("the log says %q", said)
+		t.Errorf("the oplog contains %q", said)
 	}
 }
 
-// The cost of an old epoch that comes again does not grow with the log that it is compared with.
-func TestGrantsAreLookedUp(t *testing.T) {
-	s := newScribe(t, secret.New())
+// The cost of checking a replayed old epoch does not grow with the oplog that it is compared with.
+func TestGrantLookupCostIsConstant(t *testing.T) {
+	s := newLogAuthor(t, secret.New())
 	var many []string
 	for i := range 1000 {
 		many = append(many, fmt.Sprint("grant ", i))

@@ -8,18 +8,18 @@ import (
 	"weft/peer"
 )
 
-// An epoch that has too many bytes is its author's fault.
+// An epoch that exceeds the byte quota is its author's fault.
 func TestByteQuota(t *testing.T) {
 	r := newReplica()
-	err := deliver(r, &Change{}, says(1, 6000, MaxEntry, 2-6000))
-	if f := r.feeds[peer.IDOf(someone(1))]; !errors.Is(err, ErrQuota) || f.bytes > maxLogBytes {
+	err := deliver(r, &Change{}, fakeEpoch(1, 6000, MaxEntry, 2-6000))
+	if f := r.feeds[peer.IDOf(fakeIdentity(1))]; !errors.Is(err, ErrQuota) || f.bytes > maxLogBytes {
 		t.Errorf("%d bytes are held, %v", f.bytes, err)
 	}
 }
 
-// Entries after a gap are kept up to a limit, and come again later.
-func TestEarlyQuota(t *testing.T) {
-	s, r := newScribe(t, secret.New()), newReplica()
+// Entries after a gap are buffered up to a limit. The rest are sent again later.
+func TestOutOfOrderEntriesAreLimited(t *testing.T) {
+	s, r := newLogAuthor(t, secret.New()), newReplica()
 	ps := s.epoch(t, 10, 2, maxAfterGap+50)
 	mergeAll(t, r, ps[:1])
 	for _, p := range ps[5:] {
@@ -33,6 +33,6 @@ func TestEarlyQuota(t *testing.T) {
 		}
 	}
 	if n != maxAfterGap {
-		t.Errorf("%d entries wait", n)
+		t.Errorf("%d entries are buffered", n)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"weft/peer"
 )
 
-func TestAsked(t *testing.T) {
+func TestRequestWantsOnlyMissingEntries(t *testing.T) {
 	who, forked := peer.ID{1}, peer.ID{2}
 	ours := []Mark{{Author: who, Epoch: 20, Seq: 5}, {Author: forked, Epoch: 20, Seq: 5}}
 	theirs := []Mark{{Author: who, Epoch: 20, Seq: 7}, {Author: forked, Epoch: 20, Seq: 5, Sum: [8]byte{1}}}
@@ -18,11 +18,11 @@ func TestAsked(t *testing.T) {
 	}{
 		{who, 20, 6, true},
 		{who, 20, 7, true},
-		{who, 20, 7, false}, // again
-		{who, 30, 1, false}, // another epoch of the author: some of that is well
+		{who, 20, 7, false}, // a duplicate
+		{who, 30, 1, false}, // another epoch by the author; a few unwanted entries are tolerated
 		{who, 30, 2, true},
 		{who, 10, 3, false}, // superseded
-		{who, 20, 5, false}, // the digest says that it is there
+		{who, 20, 5, false}, // the digest shows that this host has it
 		{forked, 20, 1, true},
 		{forked, 20, 2, true},
 		{forked, 20, 2, false},

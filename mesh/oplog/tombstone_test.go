@@ -9,8 +9,8 @@ import (
 	"weft/peer"
 )
 
-// farewell is a log that ends with a departure.
-func (s scribe) farewell(t fataler, number uint64, grants ...string) []Proven {
+// departedLog returns an oplog that ends with a departure.
+func (s logAuthor) departedLog(t fataler, number uint64, grants ...string) []Proven {
 	t.Helper()
 	ps := s.past(t, number, grants, nil)
 	e, err := SignEntry(s.id, s.secret.MeshID(), Entry{Epoch: number, Seq: uint64(len(ps) + 1), Kind: KindDepart})
@@ -21,23 +21,23 @@ func (s scribe) farewell(t fataler, number uint64, grants ...string) []Proven {
 }
 
 func TestDepartedLogsAreRemoved(t *testing.T) {
-	s := newScribe(t, secret.New())
+	s := newLogAuthor(t, secret.New())
 	id := s.id.ID()
-	log := s.farewell(t, 10, "a", "b")
+	log := s.departedLog(t, 10, "a", "b")
 	last := log[len(log)-1].Entry
 	empty := newReplica().Root()
 
 	here, away := newReplica(), newReplica()
-	deal(here, log)
-	deal(away, log[:3]) // it missed the end
+	mergeRequested(here, log)
+	mergeRequested(away, log[:3]) // it missed the end
 	if here.Root() != empty {
 		t.Error("a departed host counts in the root")
 	}
 	if here.Root() == away.Root() {
-		t.Error("who has not heard of the departure would not ask")
+		t.Error("a host that missed the departure would not sync")
 	}
 	if logs := here.Missing(away.Digest(), peer.ID{1}); len(logs) != 1 || len(logs[0]) != 1 {
-		t.Errorf("within its time the log is told to its end, not %v", logs)
+		t.Errorf("before expiry, the rest of the oplog must be sent; got %v", logs)
 	}
 
 	ch := &Change{}
@@ -45,65 +45,65 @@ func TestDepartedLogsAreRemoved(t *testing.T) {
 	if here.Log(id) != nil || here.Root() != empty || here.bytes != len(last.raw) || here.stored(log[0].Key()) != nil || here.stored(last.Key()) == nil {
 		t.Errorf("removed: %d bytes held", here.bytes)
 	}
-	deal(here, log) // an old copy comes by
+	mergeRequested(here, log) // an old copy arrives
 	if here.Log(id) != nil {
-		t.Error("back from the dead")
+		t.Error("the removed oplog has reappeared")
 	}
 	logs := here.Missing(away.Digest(), peer.ID{1})
 	if len(logs) != 1 || len(logs[0]) != 1 {
-		t.Fatalf("after its time only the departure is told, not %v", logs)
+		t.Fatalf("after expiry, only the departure must be sent; got %v", logs)
 	}
 	if logs := here.Missing(nil, peer.ID{1}); len(logs) != 0 {
-		t.Errorf("a newcomer is told of the dead: %v", logs)
+		t.Errorf("a new host is sent departed hosts: %v", logs)
 	}
 	if !away.addDetached(last, &Change{}) || away.Root() != empty {
-		t.Error("the departure alone is not taken")
+		t.Error("a detached departure is not accepted")
 	}
 	if len(away.Log(id)) != 3 {
-		t.Error("a departure that came alone has removed the log at once")
+		t.Error("a detached departure has removed the oplog immediately")
 	}
 	if logs := here.Missing(away.Digest(), peer.ID{1}); len(logs) != 1 {
-		t.Errorf("the rest of the log cannot come any more: %v", logs)
+		t.Errorf("the rest of the oplog can no longer be sent: %v", logs)
 	}
 	away.setTombstone(away.feeds[id], last, ch)
 	if logs := append(here.Missing(away.Digest(), peer.ID{1}), away.Missing(here.Digest(), peer.ID{1})...); len(logs) != 0 {
-		t.Errorf("tombstones are told to tombstones: %v", logs)
+		t.Errorf("hosts that both have the tombstone send it to each other: %v", logs)
 	}
 	keeps := newReplica()
-	deal(keeps, log)
+	mergeRequested(keeps, log)
 	if logs := keeps.Missing(here.Digest(), peer.ID{1}); len(logs) != 0 {
-		t.Errorf("a removed log is told again: %v", logs)
+		t.Errorf("a removed oplog is sent again: %v", logs)
 	}
-	deal(here, s.past(t, 20, []string{"a", "b"}, nil))
+	mergeRequested(here, s.past(t, 20, []string{"a", "b"}, nil))
 	if len(here.Log(id)) != 4 || here.feeds[id].tombstone != nil || here.Root() != empty {
-		t.Error("a later epoch of a departed identity is not taken, or counts")
+		t.Error("a later epoch of a departed identity is rejected, or counts in the root hash")
 	}
 	now := time.Now()
-	away.Expire(now, nobody, ch)
-	if away.Expire(now.Add(tombstoneKeep-1), nobody, ch); !away.Knows(id) {
-		t.Error("the tombstone is gone before its time")
+	away.Expire(now, noneRequired, ch)
+	if away.Expire(now.Add(tombstoneKeep-1), noneRequired, ch); !away.Knows(id) {
+		t.Error("the tombstone was removed too early")
 	}
-	if away.Expire(now.Add(tombstoneKeep), nobody, ch); away.Knows(id) {
-		t.Error("the tombstone stays")
+	if away.Expire(now.Add(tombstoneKeep), noneRequired, ch); away.Knows(id) {
+		t.Error("the tombstone does not expire")
 	}
 }
 
-// An author goes on with a state from before its departure. It stays departed, in whatever order
-// its epochs come, and is told.
-func TestDepartureIsNotTakenBack(t *testing.T) {
-	s := newScribe(t, secret.New())
+// An author continues with state from before its departure. It stays departed, in whatever order its epochs
+// arrive, and is sent its departure.
+func TestDepartureIsPermanent(t *testing.T) {
+	s := newLogAuthor(t, secret.New())
 	id := s.id.ID()
-	before, later := s.farewell(t, 10, "a"), s.past(t, 20, []string{"a"}, nil)
+	before, later := s.departedLog(t, 10, "a"), s.past(t, 20, []string{"a"}, nil)
 	last := before[len(before)-1].Entry
 	told := func(r *Replica, theirs []Mark, to peer.ID) bool {
 		return slices.ContainsFunc(slices.Concat(r.Missing(theirs, to)...), func(e Entry) bool { return string(e.raw) == string(last.raw) })
 	}
-	knows := newReplica() // only of the epoch that followed
-	deal(knows, later)
+	knows := newReplica() // has only the later epoch
+	mergeRequested(knows, later)
 	for name, r := range map[string]*Replica{"removed": newReplica(), "not removed": newReplica(), "the other way round": newReplica(), "alone": newReplica()} {
 		switch name {
 		case "the other way round":
-			deal(r, later)
+			mergeRequested(r, later)
 			for _, p := range before {
 				if err := r.Merge(p, true, &Change{}); err != nil {
 					t.Fatal(err)
@@ -111,34 +111,34 @@ func TestDepartureIsNotTakenBack(t *testing.T) {
 			}
 			dropCovered(r)
 		case "alone":
-			deal(r, later)
+			mergeRequested(r, later)
 			if !r.addDetached(last, &Change{}) {
-				t.Error("a departure from before the effective epoch is not taken")
+				t.Error("a departure from before the effective epoch is not accepted")
 			}
 		default:
-			deal(r, before)
+			mergeRequested(r, before)
 			if name == "removed" {
 				r.setTombstone(r.feeds[id], last, &Change{})
 			}
 			if !told(r, knows.Digest(), id) {
-				t.Errorf("%s: the author is not told of it", name)
+				t.Errorf("%s: the author is not sent its departure", name)
 			}
-			deal(r, later)
+			mergeRequested(r, later)
 		}
 		if es := r.Log(id); r.Root() != newReplica().Root() || len(es) != 3 || es[2].Kind != KindDepart {
 			t.Errorf("%s: it is back, with %d entries", name, len(es))
 		}
 		if !told(r, knows.Digest(), id) || !told(r, knows.Digest(), peer.ID{1}) {
-			t.Errorf("%s: the author or who knows no better is not told of it", name)
+			t.Errorf("%s: the author or an uninformed peer is not sent the departure", name)
 		}
 		tombstone := newReplica()
-		deal(tombstone, before)
+		mergeRequested(tombstone, before)
 		tombstone.setTombstone(tombstone.feeds[id], last, &Change{})
 		if logs := r.Missing(tombstone.Digest(), peer.ID{1}); len(logs) != 0 {
-			t.Errorf("%s: who has its tombstone is told of what followed: %v", name, logs)
+			t.Errorf("%s: a host that has the tombstone is sent later entries: %v", name, logs)
 		}
-		mended := s.farewell(t, 30, "a")
-		if deal(r, mended); len(r.Log(id)) != len(mended) || r.feeds[id].detachedTombstone != nil || r.Root() != newReplica().Root() {
+		mended := s.departedLog(t, 30, "a")
+		if mergeRequested(r, mended); len(r.Log(id)) != len(mended) || r.feeds[id].detachedTombstone != nil || r.Root() != newReplica().Root() {
 			t.Errorf("%s: it holds %d entries of an epoch that knows of the departure", name, len(r.Log(id)))
 		}
 		checkReplica(t, r, 0)

@@ -6,8 +6,8 @@ import (
 	"weft/peer"
 )
 
-// checkReplica fails unless a replica has counted its bytes correctly, from that number on, and
-// keeps its limits.
+// checkReplica fails the test unless a replica is within its limits and its byte count, which started at from, is
+// correct.
 func checkReplica(t fataler, r *Replica, from int) {
 	t.Helper()
 	held := from
@@ -18,7 +18,7 @@ func checkReplica(t fataler, r *Replica, from int) {
 			}
 		}
 		if len(f.pending) > maxPending {
-			t.Fatalf("%d epochs of %v wait", len(f.pending), id)
+			t.Fatalf("%d epochs of %v are pending", len(f.pending), id)
 		}
 		for _, ep := range append([]*epoch{f.effective, f.superseded}, f.pending...) {
 			if ep == nil {
@@ -32,14 +32,14 @@ func checkReplica(t fataler, r *Replica, from int) {
 				waiting += len(e.raw)
 			}
 			if n != ep.bytes || waiting != ep.afterGapBytes || n > maxLogBytes || len(ep.entries) > maxLogEntries || len(ep.afterGap) > maxAfterGap {
-				t.Fatalf("epoch %d of %v: %d entries of %d bytes, said to be %d; %d wait, of %d bytes, said to be %d",
+				t.Fatalf("epoch %d of %v: %d entries of %d bytes, counted as %d; %d after a gap, of %d bytes, counted as %d",
 					ep.number, id, len(ep.entries), n, ep.bytes, len(ep.afterGap), waiting, ep.afterGapBytes)
 			}
 			held += n + waiting
 		}
 	}
 	if held != r.bytes || held > maxTotalBytes {
-		t.Fatalf("%d bytes are held, said to be %d", held, r.bytes)
+		t.Fatalf("%d bytes are held, counted as %d", held, r.bytes)
 	}
 }
 
@@ -54,7 +54,7 @@ func newIdentity(t testing.TB) *peer.Identity {
 	return id
 }
 
-// dropCovered is DropCovered after an exchange that has brought all logs.
+// dropCovered calls DropCovered as if a sync had delivered all oplogs.
 func dropCovered(r *Replica) {
 	all := NewRequest(nil, nil)
 	for _, id := range r.IDs() {

@@ -1,0 +1,83 @@
+package oplog
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"weft/peer"
+)
+
+// fakeIdentity returns an identity for entries that need no signature.
+func fakeIdentity(n int) []byte { return fmt.Appendf(nil, "%032d", n) }
+
+// fakeEpoch returns an unsigned epoch that counts as proven. It has n entries of size bytes, and declares a
+// snapshot of n+missing entries.
+func fakeEpoch(who, n, size, missing int) []Proven {
+	pub := fakeIdentity(who)
+	raw := bytes.Repeat([]byte{byte(who)}, size)
+	ps := make([]Proven, n)
+	for i := range ps {
+		ps[i] = Proven{Entry: Entry{Author: peer.IDOf(pub), Epoch: 1, Seq: uint64(i + 1), Kind: KindName, raw: raw}}
+	}
+	ps[0].Kind, ps[0].header = KindEpochHeader, &EpochHeader{Identity: pub, Snapshot: uint32(n + missing)}
+	return ps
+}
+
+func deliver(r *Replica, ch *Change, ps []Proven) (err error) {
+	for _, p := range ps {
+		err = errors.Join(err, r.Merge(p, true, ch))
+	}
+	return err
+}
+
+// departureOf returns the departure entry that follows the oplog of who.
+func departureOf(who int) Entry {
+	return Entry{Author: peer.IDOf(fakeIdentity(who)), Epoch: 1, Seq: 2, Kind: KindDepart, raw: make([]byte, 150)}
+}
+
+// When the limit of hosts is reached, a new host takes the slot of the oldest tombstone. If there is no tombstone,
+// the host is refused.
+func TestNewHostReplacesOldestTombstone(t *testing.T) {
+	r := newReplica()
+	for who := range MaxAuthors {
+		if err := deliver(r, &Change{}, fakeEpoch(who, 1, 200, 0)); err != nil {
+			t.Fatal(who, err)
+		}
+	}
+	if err := deliver(r, &Change{}, fakeEpoch(MaxAuthors, 1, 200, 0)); !errors.Is(err, ErrTooManyHosts) {
+		t.Errorf("one too many: %v", err)
+	}
+	for _, who := range []int{7, 3, 5} { // they depart in this order
+		d := departureOf(who)
+		r.setTombstone(r.feeds[d.Author], d, &Change{})
+	}
+	for i, tombstone := range []int{7, 3, 5} {
+		ch := &Change{}
+		if err := r.AddHost(fakeIdentity(MaxAuthors+i), ch); err != nil || !slices.Equal(ch.Forgotten, []peer.ID{departureOf(tombstone).Author}) {
+			t.Errorf("adding host %d: %v; dropped the tombstones of %v, want that of %d", i, err, ch.Forgotten, tombstone)
+		}
+		checkReplica(t, r, 0)
+	}
+	if err := r.AddHost(fakeIdentity(MaxAuthors+3), &Change{}); !errors.Is(err, ErrTooManyHosts) || len(r.feeds) != MaxAuthors {
+		t.Errorf("without tombstones: %v, %d hosts", err, len(r.feeds))
+	}
+}
+
+// If a new oplog would exceed the total byte limit, it is refused, and the existing oplogs are kept.
+func TestNoRoomForMoreBytes(t *testing.T) {
+	r := newReplica()
+	size := maxLogBytes / 64
+	full := 0
+	for ; full < maxTotalBytes/maxLogBytes; full++ {
+		if err := deliver(r, &Change{}, fakeEpoch(full, 64, size, 0)); err != nil {
+			t.Fatal(full, err)
+		}
+	}
+	if err := deliver(r, &Change{}, fakeEpoch(full, 1, 100, 0)); !errors.Is(err, ErrFull) {
+		t.Errorf("over the limit: %v", err)
+	}
+	checkReplica(t, r, 0)
+}
