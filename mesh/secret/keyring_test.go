@@ -31,12 +31,12 @@ func TestKeyringAdmits(t *testing.T) {
 		proof []byte
 		want  bool
 	}{
-		{"a mesh whose secret was never replaced", first, 2, nil, true},
-		{"a member of before", second, 0, nil, true},
-		{"a newcomer with the old secret", second, 2, nil, false},
-		{"a newcomer with the new one", second, 2, second.Proof(keys[2]), true},
-		{"another one's proof", second, 2, second.Proof(keys[0]), false},
-		{"a newcomer with a replaced one", third, 2, second.Proof(keys[2]), false},
+		{"a mesh whose secret was never rotated", first, 2, nil, true},
+		{"an existing member", second, 0, nil, true},
+		{"a joining host with the old secret", second, 2, nil, false},
+		{"a joining host with the new secret", second, 2, second.Proof(keys[2]), true},
+		{"another host's proof", second, 2, second.Proof(keys[0]), false},
+		{"a joining host with a superseded secret", third, 2, second.Proof(keys[2]), false},
 		{"an evicted host", second, 3, nil, false},
 		{"an evicted host that was given the new one", third, 3, third.Proof(keys[3]), false},
 	} {
@@ -46,9 +46,10 @@ func TestKeyringAdmits(t *testing.T) {
 	}
 }
 
-// Hosts replace the secret, evict each other and meet in any order. One that was evicted learns no
-// later secret, and can not have its own taken by who knows that. Without rivalry all end with one.
-func TestKeyringsMeet(t *testing.T) {
+// Hosts rotate the secret, evict each other and merge keyrings in any order. An evicted host learns no later
+// secret, and a host that knows of the eviction does not adopt the evicted host's secret. Without concurrent
+// rotations, all remaining hosts end up with the same secret.
+func TestKeyringsConverge(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
@@ -61,7 +62,7 @@ func TestKeyringsMeet(t *testing.T) {
 		rings := make([]Keyring, hosts)
 		gone := map[int]bool{}
 		meet := func(a, b int) (rivalry bool) {
-			for _, x := range []int{a, b} { // who refuses the other tells nothing
+			for _, x := range []int{a, b} { // a host shares nothing with one that it has evicted
 				if other := a + b - x; rings[x].HasEvicted(ids[other]) {
 					return false
 				}
@@ -81,12 +82,12 @@ func TestKeyringsMeet(t *testing.T) {
 				out, gone[evict] = []peer.ID{ids[evict]}, true
 			}
 			rings[by] = rings[by].Replace(ids, out)
-			for a := range hosts { // all that are left hear of it, before anybody does more
+			for a := range hosts { // all remaining hosts learn of it before the next rotation
 				if !gone[a] && meet(a, by) {
 					t.Fatalf("host %d and %d are rivals", a, by)
 				}
 			}
-			for a := range gone { // those evicted go on trying
+			for a := range gone { // evicted hosts keep trying
 				rings[a] = rings[a].Replace(ids, ids[:1])
 				for b := range hosts {
 					meet(b, a)
@@ -111,8 +112,8 @@ func TestKeyringsMeet(t *testing.T) {
 	}
 }
 
-// Secrets that were made apart stay apart until one is made that replaces both.
-func TestRivalKeyrings(t *testing.T) {
+// Concurrently created secrets do not merge until a new secret supersedes both.
+func TestConcurrentSecretsNeedSupersedingSecret(t *testing.T) {
 	ids := []peer.ID{{1}, {2}, {3}}
 	a, b := Keyring{}.Replace(ids, ids[2:]), Keyring{}.Replace(ids, nil)
 	for _, k := range [][2]Keyring{{a, b}, {b, a}} {
@@ -120,7 +121,7 @@ func TestRivalKeyrings(t *testing.T) {
 			t.Errorf("rivalry %v", rivalry)
 		}
 	}
-	further := b.Replace(ids, nil) // the other part of the mesh has made more
+	further := b.Replace(ids, nil) // the other partition has rotated again
 	c := a.Replace(ids, nil, further)
 	if c.Number <= further.Number {
 		t.Errorf("number %d has replaced %d", c.Number, further.Number)
@@ -135,14 +136,15 @@ func TestRivalKeyrings(t *testing.T) {
 	}
 }
 
-// A member that lies cannot use up the numbers: after the last one comes 0, with which everybody is in.
-func TestKeyringNumbersLast(t *testing.T) {
+// A malicious member cannot exhaust the secret numbers. The last one would wrap around to 0, which admits every
+// host.
+func TestKeyringNumberCannotOverflow(t *testing.T) {
 	ids := []peer.ID{{1}, {2}}
 	k := Keyring{}.Replace(ids, nil)
-	liar := k.Replace(ids, nil)
-	liar.Number = 1<<32 - 1
-	if got, _ := k.Merge(liar); got.Number != k.Number {
-		t.Errorf("number %d was taken", got.Number)
+	malicious := k.Replace(ids, nil)
+	malicious.Number = 1<<32 - 1
+	if got, _ := k.Merge(malicious); got.Number != k.Number {
+		t.Errorf("number %d was accepted", got.Number)
 	}
 }
 

@@ -44,9 +44,9 @@ func TestSecretFromPassword(t *testing.T) {
 		t.Errorf("weak password: %v", err)
 	}
 	if _, err := FromPassword("", true); err == nil {
-		t.Error("empty password was forced")
+		t.Error("an empty password was accepted when forced")
 	}
-	// Every release must come to the same secret, or a mesh splits when it is upgraded.
+	// Every release must derive the same secret, or an upgrade would split the mesh.
 	s, err := FromPassword("password1234", true)
 	if err != nil {
 		t.Fatal(err)

@@ -11,7 +11,7 @@ import (
 	"weft/peer"
 )
 
-// holder is a host with a keyring. An old one follows the rules of release 0.2.0.
+// holder is a host with a keyring. If old is set, it follows the rules of release 0.2.0.
 type holder struct {
 	*peer.Identity
 	ring Keyring
@@ -105,7 +105,7 @@ func TestReconcileConverges(t *testing.T) {
 	}
 }
 
-// An eviction on release 0.2.0 is followed, also when it is concurrent with a rotation here.
+// An eviction issued on release 0.2.0 is honoured, even if it is concurrent with a rotation on this release.
 func TestEvictionByOldRelease(t *testing.T) {
 	for rotations := range 3 {
 		hs, ids := newHolders(t, 3)
@@ -124,8 +124,9 @@ func TestEvictionByOldRelease(t *testing.T) {
 	}
 }
 
-// Whatever keyring an evicted host gives to a member that was away, and in whichever order that member
-// then meets another, neither its second identity nor its secret nor its evictions reach the mesh.
+// An evicted host gives a crafted keyring to a member that was offline. Whatever that keyring contains, and in
+// whichever order the member then merges with another, the evicted host's second identity, secret and evictions do
+// not reach the mesh.
 func TestReconcileDistrustsEvictedHost(t *testing.T) {
 	for name, craft := range map[string]func(x, alias *holder, ids []peer.ID){
 		"names itself as evicted": func(x, _ *holder, ids []peer.ID) { x.ring = x.ring.Replace(ids, []peer.ID{x.ID()}) },

@@ -15,7 +15,7 @@ import (
 	"weft/peer"
 )
 
-// wireSecret is a fixed secret whose bytes are easy to find in any output.
+// wireSecret returns a fixed secret whose bytes are easy to find in any output.
 func wireSecret(t testing.TB) Secret {
 	t.Helper()
 	s, err := FromBytes([]byte("ABCDEFGHIJKLMNOPQRSTUVWXYZ-12345"))
@@ -25,7 +25,7 @@ func wireSecret(t testing.TB) Secret {
 	return s
 }
 
-// wireLeaks lists the forms in which the bytes of s could show up in text.
+// wireLeaks lists the forms in which the bytes of s could appear in text.
 func wireLeaks(s Secret) []string {
 	b := s.Bytes()
 	dec := strings.Trim(fmt.Sprint(b[:6]), "[]")
@@ -105,7 +105,7 @@ func TestParseErrorsNeverQuoteTheSecret(t *testing.T) {
 	for _, text := range []string{good[:len(good)-1], good + "a", "x" + good, strings.Replace(good, "weft1-", "weft2-", 1)} {
 		_, err := ParseToken(text)
 		if err == nil {
-			t.Fatalf("damaged token accepted")
+			t.Fatalf("a corrupt token was accepted")
 		}
 		for _, leak := range append(wireLeaks(s), good[6:20]) {
 			if strings.Contains(err.Error(), leak) {
@@ -165,13 +165,13 @@ func TestSecretZero(t *testing.T) {
 		t.Error("the zero secret is not zero")
 	}
 	if one, other := s.JoinKey(0), s.JoinKey(0); one == other {
-		t.Error("no secret gives a key that everybody can know")
+		t.Error("the zero secret yields a predictable key")
 	}
 	if got := fmt.Sprintf("%v %#v", s, s); got != hidden+" "+hidden {
 		t.Error(got)
 	}
 	if _, err := FromBytes(make([]byte, 32)); err == nil {
-		t.Error("32 zero bytes were taken for a secret")
+		t.Error("32 zero bytes were accepted as a secret")
 	}
 	b := wireSecret(t).Bytes()
 	s, _ = FromBytes(b)
@@ -182,8 +182,8 @@ func TestSecretZero(t *testing.T) {
 	}
 }
 
-// The keys that every release must derive alike; checked against another
-// implementation of HKDF (Python's hmac).
+// Every release must derive these same keys. They were checked against another implementation of HKDF (Python's
+// hmac).
 func TestWireV1Keys(t *testing.T) {
 	s := wireSecret(t)
 	id, join, adm := s.MeshID(), s.JoinKey(1), s.admissionKey(1)

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestToken(t *testing.T) {
+func TestTokenRoundTrip(t *testing.T) {
 	s := wireSecret(t)
 	for _, eps := range [][]string{nil, {"192.0.2.1"}, {"host1.example.org:6783", "[2001:db8::1]:6783"}} {
 		text := Token{Secret: s, Endpoints: eps}.Encode()
@@ -16,17 +16,17 @@ func TestToken(t *testing.T) {
 		} {
 			got, err := ParseToken(in)
 			if err != nil || !got.Secret.Equal(s) || !reflect.DeepEqual(got.Endpoints, eps) {
-				t.Errorf("%s: %q came back as %q, %v", name, eps, got.Endpoints, err)
+				t.Errorf("%s: %q round-tripped to %q, %v", name, eps, got.Endpoints, err)
 			}
 		}
-		// One wrong character anywhere is noticed.
+		// A single wrong character is detected at any position.
 		for i := range text {
 			c := byte('a')
 			if text[i] == c {
 				c = 'b'
 			}
 			if _, err := ParseToken(text[:i] + string(c) + text[i+1:]); err == nil {
-				t.Errorf("wrong character at %d of %d not noticed", i, len(text))
+				t.Errorf("a wrong character at %d of %d was not detected", i, len(text))
 			}
 		}
 	}
@@ -40,12 +40,12 @@ func TestToken(t *testing.T) {
 	many[3] = "with space"
 	got, err := ParseToken(Token{Secret: s, Endpoints: many}.Encode())
 	if err != nil || len(got.Endpoints) != maxTokenEndpoints || got.Endpoints[3] != many[4] {
-		t.Errorf("long list came back as %d endpoints, %v", len(got.Endpoints), err)
+		t.Errorf("a long list round-tripped to %d endpoints, %v", len(got.Endpoints), err)
 	}
 }
 
-// A mesh with a new secret, and an invitation to it.
-func TestLaterTokens(t *testing.T) {
+// The token of a mesh with a rotated secret, and an invitation to that mesh, both round-trip.
+func TestRotatedAndInvitationTokensRoundTrip(t *testing.T) {
 	s, eps := wireSecret(t), []string{"192.0.2.1:6783"}
 	k := Keyring{}.Replace(nil, nil)
 	for _, want := range []Token{
@@ -55,7 +55,7 @@ func TestLaterTokens(t *testing.T) {
 		got, err := ParseToken(want.Encode())
 		if err != nil || got.Mesh != want.Mesh || got.Number != want.Number || !reflect.DeepEqual(got.Endpoints, eps) ||
 			!got.Secret.Equal(want.Secret) || !got.Current.Equal(want.Current) || !got.Invitation.Equal(want.Invitation) {
-			t.Errorf("number %d came back as number %d of %v, %v", want.Number, got.Number, got.Mesh, err)
+			t.Errorf("number %d round-tripped to number %d of %v, %v", want.Number, got.Number, got.Mesh, err)
 		}
 	}
 }
@@ -63,7 +63,7 @@ func TestLaterTokens(t *testing.T) {
 func TestParseTokenErrors(t *testing.T) {
 	s := wireSecret(t)
 	good := Token{Secret: s, Endpoints: []string{"a:1"}}.Encode()
-	// made puts a right checksum behind a changed body.
+	// made changes the token's body and appends a valid checksum.
 	made := func(f func(b []byte) []byte) string {
 		b, err := idEncoding.DecodeString(strings.TrimPrefix(good, tokenPrefix))
 		if err != nil {
@@ -78,18 +78,18 @@ func TestParseTokenErrors(t *testing.T) {
 		{"host", "192.0.2.1:6783", "not a join token"},
 		{"host named weft", "weft-host1", "not a join token"},
 		{"host named weft1x", "weft1x-host1", "not a join token"},
-		{"endless", strings.Repeat("weft1-", 4000), "not a join token"},
+		{"oversized", strings.Repeat("weft1-", 4000), "not a join token"},
 		{"newer prefix", "weft2-abcdef", "newer weft"},
 		{"newer format", made(func(b []byte) []byte { b[0] = 4; return b }), "newer weft"},
 		{"older format", made(func(b []byte) []byte { b[0] = 0; return b }), "corrupt"},
-		{"nothing behind", "weft1-", "corrupt"},
+		{"only the prefix", "weft1-", "corrupt"},
 		{"half", good[:len(good)/2], "corrupt"},
-		{"alien letters", good[:10] + "!" + good[11:], "corrupt"},
+		{"invalid characters", good[:10] + "!" + good[11:], "corrupt"},
 		{"other mesh ID", made(func(b []byte) []byte { b[40]++; return b }), "corrupt"},
 		{"no secret", made(func(b []byte) []byte { clear(b[1:33]); return b }), "corrupt"},
 		{"more endpoints than there are", made(func(b []byte) []byte { b[43] = 2; return b }), "corrupt"},
 		{"more endpoints than allowed", made(func(b []byte) []byte { b[43] = 255; return b }), "corrupt"},
-		{"bytes behind", made(func(b []byte) []byte { return append(b, 1) }), "corrupt"},
+		{"trailing bytes", made(func(b []byte) []byte { return append(b, 1) }), "corrupt"},
 		{"control character", made(func(b []byte) []byte { b[45] = 7; return b }), "corrupt"},
 	} {
 		if _, err := ParseToken(tt.in); err == nil || !strings.Contains(err.Error(), tt.want) {
@@ -114,7 +114,7 @@ func FuzzParseToken(f *testing.F) {
 	})
 }
 
-// FuzzTokenBody gets behind the checksum, where chance does not.
+// FuzzTokenBody adds a valid checksum, so that it reaches the code that random input cannot.
 func FuzzTokenBody(f *testing.F) {
 	s, eps := wireSecret(f), []string{"192.0.2.1:6783", "host"}
 	for _, t := range []Token{{Secret: s, Endpoints: eps}, {Secret: s, Number: 1, Current: s}, {Mesh: s.MeshID(), Invitation: s, Endpoints: eps}} {
