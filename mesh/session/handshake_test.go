@@ -39,9 +39,8 @@ func TestWrongSecret(t *testing.T) {
 	}
 }
 
-// A server that does not know the secret can go along up to message 3, and then
-// has only a guess.
-func TestFakeServer(t *testing.T) {
+// A server without the secret can follow the handshake up to message 3, and can then only guess.
+func TestServerWithoutSecretIsRejected(t *testing.T) {
 	for name, answer := range map[string][]byte{
 		"garbage": append([]byte{0, 22}, make([]byte, 22)...), "short frame": {0, 3, 1, 2, 3}, "text": []byte("welcome, dear friend, come in"), "nothing": nil,
 	} {
@@ -65,29 +64,29 @@ func TestFakeServer(t *testing.T) {
 	}
 }
 
-func TestNotWeft(t *testing.T) {
+func TestOtherProtocolsAreRejected(t *testing.T) {
 	wireLeakless(t)
 	id, s := wireIdentity(t), wireSecret(t)
 	garbage := append([]byte("weft\x01\x01"), bytes.Repeat([]byte{9}, 200)...)
 	for name, tt := range map[string]struct {
 		says string
-		want error // from both sides, if it is the same
+		want error // the same for both sides
 		only string
 	}{
-		"http request":       {says: "GET / HTTP/1.1\r\n\r\n", want: ErrNotWeft},
-		"http answer":        {says: "HTTP/1.1 400 Bad Request\r\n\r\n", want: ErrNotWeft},
-		"ssh":                {says: "SSH-2.0-OpenSSH_9.2p1\r\n", want: ErrNotWeft},
-		"tls":                {says: "\x16\x03\x01\x02\x00\x01\x00", want: ErrNotWeft},
-		"one byte":           {says: "G", want: ErrNotWeft},
-		"three bytes":        {says: "wef!", want: ErrNotWeft},
-		"version 0":          {says: "weft\x00\x00", want: ErrNotWeft},
-		"versions reversed":  {says: "weft\x02\x01", want: ErrNotWeft},
-		"garbage behind":     {says: string(garbage), want: ErrNotWeft},
-		"low order key":      {says: "weft\x01\x01" + strings.Repeat("\x00", 200), want: ErrNotWeft},
-		"nothing, closed":    {says: "", want: io.ErrUnexpectedEOF},
-		"beginning, closed":  {says: "wef", want: io.ErrUnexpectedEOF},
-		"preamble, closed":   {says: "weft\x01\x01", want: io.ErrUnexpectedEOF},
-		"message 1, cut off": {says: string(garbage[:50]), want: io.ErrUnexpectedEOF},
+		"http request":         {says: "GET / HTTP/1.1\r\n\r\n", want: ErrNotWeft},
+		"http response":        {says: "HTTP/1.1 400 Bad Request\r\n\r\n", want: ErrNotWeft},
+		"ssh":                  {says: "SSH-2.0-OpenSSH_9.2p1\r\n", want: ErrNotWeft},
+		"tls":                  {says: "\x16\x03\x01\x02\x00\x01\x00", want: ErrNotWeft},
+		"one byte":             {says: "G", want: ErrNotWeft},
+		"three bytes":          {says: "wef!", want: ErrNotWeft},
+		"version 0":            {says: "weft\x00\x00", want: ErrNotWeft},
+		"versions reversed":    {says: "weft\x02\x01", want: ErrNotWeft},
+		"trailing garbage":     {says: string(garbage), want: ErrNotWeft},
+		"low order key":        {says: "weft\x01\x01" + strings.Repeat("\x00", 200), want: ErrNotWeft},
+		"nothing, closed":      {says: "", want: io.ErrUnexpectedEOF},
+		"beginning, closed":    {says: "wef", want: io.ErrUnexpectedEOF},
+		"preamble, closed":     {says: "weft\x01\x01", want: io.ErrUnexpectedEOF},
+		"message 1, truncated": {says: string(garbage[:50]), want: io.ErrUnexpectedEOF},
 	} {
 		for side, run := range map[string]func(context.Context, net.Conn) error{
 			"client": func(ctx context.Context, c net.Conn) error { _, err := Client(ctx, c, id, s); return err },
@@ -108,7 +107,7 @@ func TestNotWeft(t *testing.T) {
 	}
 }
 
-// wireScript is a connection whose other side says in and closes.
+// wireScript is a connection whose peer sends the bytes of in and then closes.
 type wireScript struct {
 	in     *bytes.Reader
 	out    bytes.Buffer
@@ -126,7 +125,7 @@ func (*wireScript) SetDeadline(time.Time) error      { return nil }
 func (*wireScript) SetReadDeadline(time.Time) error  { return nil }
 func (*wireScript) SetWriteDeadline(time.Time) error { return nil }
 
-func TestVersions(t *testing.T) {
+func TestVersionNegotiation(t *testing.T) {
 	wireLeakless(t)
 	for _, tt := range []struct {
 		client, server [2]uint8
@@ -170,8 +169,8 @@ func TestVersions(t *testing.T) {
 	}
 }
 
-// Somebody between who changes the versions in clear is noticed on both ways.
-func TestDowngrade(t *testing.T) {
+// A man in the middle who changes the unencrypted versions is detected in both directions.
+func TestDowngradeIsDetected(t *testing.T) {
 	for _, dir := range []string{"to server", "to client"} {
 		hc, hs := newHandshaker(wireIdentity(t), wireSecret(t)), newHandshaker(wireIdentity(t), wireSecret(t))
 		hc.hi, hs.hi = 2, 2
@@ -225,8 +224,8 @@ func TestHandshakeDeadline(t *testing.T) {
 	}
 }
 
-// A server that falls silent after the proof is not a wrong secret.
-func TestSilenceAfterProof(t *testing.T) {
+// A server that stops responding after the proof causes a timeout rather than a wrong-secret error.
+func TestTimeoutAfterProofIsNotWrongSecret(t *testing.T) {
 	a, b := net.Pipe()
 	hc, hs := newHandshaker(wireIdentity(t), wireSecret(t)), newHandshaker(wireIdentity(t), secret.New())
 	hc.limit = 100 * time.Millisecond
@@ -261,7 +260,7 @@ func TestHandshakeCancel(t *testing.T) {
 					t.Errorf("%s: %v", name, err)
 				}
 			case <-time.After(2 * time.Second):
-				t.Errorf("%s does not end with its context", name)
+				t.Errorf("%s does not return when its context is cancelled", name)
 			}
 			b.Close()
 		}
@@ -311,19 +310,19 @@ func fuzzHandshake(f *testing.F, side func(*handshaker, net.Conn) (*Session, err
 		conn := newWireScript(in)
 		sess, err := handshake(t.Context(), conn, h, side)
 		if err == nil || sess != nil || !conn.closed {
-			t.Errorf("%x made a session", in)
+			t.Errorf("%x established a session", in)
 		}
 		if conn.out.Len() > preambleLen+message2Len+message3Len {
-			t.Errorf("%d bytes were answered", conn.out.Len())
+			t.Errorf("%d bytes were sent in response", conn.out.Len())
 		}
 	})
 }
 
-// A handshaker has the secret, and does not print it.
+// A handshaker holds the secret, but does not print it.
 func TestHandshakerPrintsNoSecret(t *testing.T) {
 	s := wireSecret(t)
 	h := newHandshaker(wireIdentity(t), s)
-	b := s.Bytes()[:12] // so many that no other key's digits look like them
+	b := s.Bytes()[:12] // long enough that no other key's digits match by chance
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%X", "%d"} {
 		out := fmt.Sprintf(verb, h)
 		for _, leak := range []string{string(b), fmt.Sprintf("%x", b), fmt.Sprintf("%X", b), strings.Trim(fmt.Sprint(b), "[]")} {
@@ -334,8 +333,8 @@ func TestHandshakerPrintsNoSecret(t *testing.T) {
 	}
 }
 
-// A guest has the key of an invitation, and not the secret.
-func TestGuest(t *testing.T) {
+// An invitee connects with the key of an invitation instead of the secret.
+func TestInviteeHandshake(t *testing.T) {
 	wireLeakless(t)
 	key, other := secret.New(), secret.New()
 	invited := func(i Invitation) secret.Secret {

@@ -22,7 +22,7 @@ import (
 	"weft/peer"
 )
 
-// wirePair makes a session over two ends of a connection.
+// wirePair establishes a session over the two ends of a connection.
 func wirePair(t testing.TB, a, b net.Conn) (client, server *Session) {
 	t.Helper()
 	s := wireSecret(t)
@@ -49,7 +49,7 @@ func wireHandshake(t testing.TB, a, b net.Conn, c, s *handshaker) (client *Sessi
 	return client, cerr, server, serr
 }
 
-// wireTCP is a connection over the loopback, both ends.
+// wireTCP returns both ends of a loopback connection.
 func wireTCP(t testing.TB) (a, b net.Conn) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -67,13 +67,13 @@ func wireTCP(t testing.TB) (a, b net.Conn) {
 	return a, b
 }
 
-// wireLeakless fails t if goroutines are left at its end.
+// wireLeakless fails the test if it leaks goroutines.
 func wireLeakless(t *testing.T) {
 	current := goleak.IgnoreCurrent()
 	t.Cleanup(func() { goleak.VerifyNone(t, current) })
 }
 
-// wireTap keeps what is written to a connection and may cut reads into bytes.
+// wireTap records what is written to a connection, and can split reads into single bytes.
 type wireTap struct {
 	net.Conn
 	r   io.Reader
@@ -114,7 +114,7 @@ func TestSessionMessages(t *testing.T) {
 		for _, n := range sizes {
 			got, err := dir.to.ReadMsg(MaxMsg)
 			if err != nil || !bytes.Equal(got, bytes.Repeat([]byte{byte(n)}, n)) {
-				t.Fatalf("message of %d bytes came back as %d, %v", n, len(got), err)
+				t.Fatalf("a message of %d bytes arrived with %d, %v", n, len(got), err)
 			}
 		}
 		if err := <-errc; err != nil {
@@ -125,7 +125,7 @@ func TestSessionMessages(t *testing.T) {
 		t.Errorf("message above 1 MiB: %v", err)
 	}
 	if err := client.WriteMsg([]byte("after it")); err != nil {
-		t.Errorf("the refused message did harm: %v", err)
+		t.Errorf("the refused message broke the session: %v", err)
 	}
 	client.Close()
 	if got, err := server.ReadMsg(100); err != nil || string(got) != "after it" {
@@ -136,14 +136,14 @@ func TestSessionMessages(t *testing.T) {
 	}
 }
 
-func TestSessionReadBound(t *testing.T) {
+func TestSessionReadLimit(t *testing.T) {
 	a, b := wireTCP(t)
 	client, server := wirePair(t, a, b)
 	if err := client.WriteMsg(make([]byte, 101)); err != nil {
 		t.Fatal(err)
 	}
 	client.WriteMsg([]byte("next"))
-	for range 2 { // dead from then on
+	for range 2 { // the error is permanent
 		if _, err := server.ReadMsg(100); !errors.Is(err, ErrTooBig) {
 			t.Errorf("101 bytes of 100: %v", err)
 		}
@@ -153,7 +153,7 @@ func TestSessionReadBound(t *testing.T) {
 	}
 }
 
-func TestSessionInPieces(t *testing.T) {
+func TestSessionShortReads(t *testing.T) {
 	a, b := net.Pipe()
 	client, server := wirePair(t, newWireTap(a, iotest.OneByteReader), newWireTap(b, iotest.OneByteReader))
 	go client.WriteMsg([]byte("one byte at a time"))
@@ -165,9 +165,9 @@ func TestSessionInPieces(t *testing.T) {
 	}
 }
 
-// A capture holds nothing of what must not be seen, nothing at all twice, and
-// messages of the sizes that the format promises.
-func TestSessionOnTheWire(t *testing.T) {
+// A packet capture contains nothing confidential and repeats nothing, and its messages have the sizes that the
+// format specifies.
+func TestCaptureRevealsNoSecrets(t *testing.T) {
 	marker := []byte("MARKER-MARKER-MARKER")
 	s := wireSecret(t)
 	id := s.MeshID()
@@ -228,7 +228,7 @@ func TestSessionReplayAndTamper(t *testing.T) {
 	}
 }
 
-// discard is a connection that swallows.
+// discard is a connection that drops all writes.
 type discard struct{ net.Conn }
 
 func (discard) Write(b []byte) (int, error) { return len(b), nil }
@@ -269,7 +269,7 @@ func TestSessionNonceExhausted(t *testing.T) {
 		t.Errorf("frame after the last nonce: %v", err)
 	}
 	if n := client.out.Nonce(); n != math.MaxUint64 {
-		t.Errorf("nonce went round to %d", n)
+		t.Errorf("the nonce wrapped around to %d", n)
 	}
 }
 
@@ -317,7 +317,7 @@ func FuzzSessionFrames(f *testing.F) {
 	f.Add([]byte{0, 17, 1, 2, 3}, uint16(0), true)
 	suite := noise.NewCipherSuite(noise.DH25519, noise.CipherChaChaPoly, noise.HashBLAKE2s)
 	f.Fuzz(func(t *testing.T, b []byte, cut uint16, raw bool) {
-		// Either what a stranger can write, or what a member can put into frames.
+		// The input is either raw bytes, as any client can send, or frame contents, as a member can send.
 		w := &wireTap{Conn: discard{}}
 		if raw {
 			w.out.Write(b)
@@ -341,7 +341,7 @@ func FuzzSessionFrames(f *testing.F) {
 	})
 }
 
-// wireSecret is a fixed secret, as the recorded session has it.
+// wireSecret returns the fixed secret of the recorded session.
 func wireSecret(t testing.TB) secret.Secret {
 	t.Helper()
 	s, err := secret.FromBytes([]byte("ABCDEFGHIJKLMNOPQRSTUVWXYZ-12345"))

@@ -12,7 +12,7 @@ import (
 	"weft/peer"
 )
 
-// wireHandshakers are the two sides of the recorded session, with nothing random.
+// wireHandshakers returns the two sides of the recorded session, with all randomness fixed.
 func wireHandshakers(t *testing.T) (c, s *handshaker) {
 	side := func(seed byte) *handshaker {
 		static, err := noise.DH25519.GenerateKeypair(bytes.NewReader(bytes.Repeat([]byte{seed}, 32)))
@@ -30,7 +30,7 @@ var (
 	wireToClient = []string{"", "an answer"}
 )
 
-// recorded are the bytes that each side of a session of weft 0.1 sent.
+// recorded returns the bytes that each side sent in a session of weft 0.1.
 func recorded(t *testing.T) map[string][]byte {
 	t.Helper()
 	text, err := os.ReadFile("testdata/session-v1.txt")
@@ -47,8 +47,8 @@ func recorded(t *testing.T) map[string][]byte {
 	return m
 }
 
-// Each side of today meets the recorded bytes of the other, and says the same
-// bytes as it did.
+// Each side of the current code reads the other side's recorded bytes, and must send exactly the bytes that were
+// recorded for it.
 func TestWireV1Session(t *testing.T) {
 	m := recorded(t)
 	hc, hs := wireHandshakers(t)
@@ -82,7 +82,7 @@ func TestWireV1Session(t *testing.T) {
 			}
 		}
 		if !bytes.Equal(conn.out.Bytes(), tt.says) {
-			t.Errorf("%s says other bytes than it did", tt.name)
+			t.Errorf("%s sends different bytes from the recording", tt.name)
 		}
 	}
 }
