@@ -59,7 +59,7 @@ test-kernel: deps-test-system build ## integration tests in a VM with kernel Wir
 	WEFT_KERNEL_TESTS='$(KERNEL_TESTS)' WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 0 -run '^TestDebianKernel$$' ./integration
 
 # Simulations, models and growth tests are too slow for `make check`.
-LONG := Bench|Simulations|Exhaustively|Fragmentation|Model|Sleep|SamePeerList|LargeMeshForwards|Targets|DamagedPages|AllSizes|FullLog|Rogue|Replays|NoRoom
+LONG := Bench|Simulations|Exhaustively|Fragmentation|Model|Sleep|SamePeerList|LargeMeshForwards|Targets|CorruptPages|AllSizes|FullLog|Rogue|Replays|NoRoom
 check: ## quick checks for development: no root, no Docker, under a minute
 	$(GO) vet ./...
 	CI= $(GO) test -short -skip '$(LONG)' ./api ./cmd/... ./dns ./ipam ./mesh/... ./router/... ./internal/statedb ./internal/textinput ./internal/wait

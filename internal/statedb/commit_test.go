@@ -17,16 +17,16 @@ import (
 	"weft/internal/netlab"
 )
 
-// writes is how many changes the child process makes.
+// writes is the number of commits that the child process attempts.
 const writes = 4
 
-// TestMain is also the child process whose syncs fail: it says what each change came to.
+// TestMain also serves as the child process whose syncs fail. The child prints the outcome of each commit.
 func TestMain(m *testing.M) {
 	path := os.Getenv("STATEDB_CHILD")
 	if path == "" {
 		os.Exit(m.Run())
 	}
-	runtime.LockOSThread() // strace counts the calls of each thread apart
+	runtime.LockOSThread() // strace counts each thread's calls separately
 	db, err := Open(path)
 	if err != nil {
 		fmt.Println("not opened:", strings.Contains(err.Error(), "sync the last change"))
@@ -53,8 +53,8 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// What a change came to holds when the file is read again, whichever sync fails.
-func TestFailingSyncs(t *testing.T) {
+// Whichever sync fails, the reported outcome of a commit matches what the reopened file contains.
+func TestCommitOutcomeWhenSyncFails(t *testing.T) {
 	netlab.Require(t, "strace")
 	const made, failed, uncertain, given = "made\n", "failed\n", "uncertain\n", "given up: true\n"
 	for _, c := range []struct{ name, inject, want string }{
@@ -63,11 +63,11 @@ func TestFailingSyncs(t *testing.T) {
 		{"meta", "fdatasync:error=EIO:when=4", made + made + made + made},
 		{"meta, each time", "fdatasync:error=EIO:when=2+2", made + made + made + made},
 		{"all", "fdatasync:error=EIO", failed + failed + failed + failed},
-		// The third fsync is that of a meta page that is written again.
-		{"meta, and again", "fdatasync:error=EIO:when=4 fsync:error=EIO:when=3", made + uncertain + uncertain + uncertain + given},
-		{"data, and nothing is written again", "fdatasync:error=EIO:when=3 fsync:error=EIO:when=3+", made + failed + made + made},
-		{"meta, and it cannot be written again", "fdatasync:error=EIO:when=2 pwrite64:error=EIO:when=5", uncertain + uncertain + uncertain + uncertain + given},
-		{"at the opening", "fsync:error=EIO:when=1", "not opened: true\n"},
+		// The third fsync is the one for a rewritten meta page.
+		{"meta, and its rewrite", "fdatasync:error=EIO:when=4 fsync:error=EIO:when=3", made + uncertain + uncertain + uncertain + given},
+		{"data, which needs no rewrite", "fdatasync:error=EIO:when=3 fsync:error=EIO:when=3+", made + failed + made + made},
+		{"meta, which cannot be rewritten", "fdatasync:error=EIO:when=2 pwrite64:error=EIO:when=5", uncertain + uncertain + uncertain + uncertain + given},
+		{"during Open", "fsync:error=EIO:when=1", "not opened: true\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "state.db")
@@ -93,7 +93,7 @@ func TestFailingSyncs(t *testing.T) {
 			child.Stderr = &stderr
 			out, err := child.Output()
 			if err != nil || string(out) != c.want {
-				t.Fatalf("%v, it says\n%sand not\n%s%s", err, out, c.want, stderr.String())
+				t.Fatalf("%v, got\n%swant\n%s%s", err, out, c.want, stderr.String())
 			}
 			if db, err = Open(path); err != nil {
 				t.Fatal(err)
@@ -104,7 +104,7 @@ func TestFailingSyncs(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got["before"] == nil {
-				t.Error("what was there before is lost")
+				t.Error("earlier data is lost")
 			}
 			first := true
 			for i, line := range strings.Split(strings.TrimSpace(string(out)), "\n") {
@@ -112,28 +112,28 @@ func TestFailingSyncs(t *testing.T) {
 				switch line + "\n" {
 				case made:
 					if !there {
-						t.Errorf("change %d was made and is not there", i)
+						t.Errorf("commit %d succeeded but is missing", i)
 					}
-				case uncertain: // the first one may be there or not
+				case uncertain: // the first uncertain commit may or may not be present
 					if there && !first {
-						t.Errorf("change %d was made after the file was given up", i)
+						t.Errorf("commit %d was applied after the database had given up", i)
 					}
 					first = false
 				default:
 					if there {
-						t.Errorf("change %d has failed and is there", i)
+						t.Errorf("commit %d failed but is present", i)
 					}
 				}
 			}
 			if err := db.Apply("a", map[string][]byte{"after": []byte("v")}, nil); err != nil {
-				t.Errorf("it takes no change any more: %v", err)
+				t.Errorf("the reopened database refuses commits: %v", err)
 			}
 		})
 	}
 }
 
-// What a disk does not give is not damaged: it may give it the next time.
-func TestAFailingRead(t *testing.T) {
+// A read error does not count as corruption, because the next read may succeed.
+func TestReadErrorIsNotCorruption(t *testing.T) {
 	netlab.Require(t, "strace")
 	path := filepath.Join(t.TempDir(), "state.db")
 	db, err := Open(path)
@@ -146,12 +146,13 @@ func TestAFailingRead(t *testing.T) {
 	child := exec.CommandContext(t.Context(), "strace", "-f", "-o", "/dev/null", "-P", path, "-e", "inject=read:error=EIO", os.Args[0])
 	child.Env = append(os.Environ(), "STATEDB_CHILD="+path)
 	if out, err := child.Output(); err != nil || string(out) != "not opened: false\n" {
-		t.Errorf("%v, it says\n%s", err, out)
+		t.Errorf("%v, got\n%s", err, out)
 	}
 }
 
-// A file that is opened is written once, as it is: what is seen in it may not be on disk.
-func TestAnOpeningWritesWhatItFinds(t *testing.T) {
+// Open rewrites what it finds once, unchanged, because data that is visible in the file may not have reached the
+// disk.
+func TestOpenRewritesLastCommit(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	for range 2 {
 		db, err := Open(path)
@@ -187,7 +188,7 @@ func TestAnOpeningWritesWhatItFinds(t *testing.T) {
 			t.Error("nothing was written")
 		}
 		if !bytes.Equal(before, after) {
-			t.Error("the file is another")
+			t.Error("Open changed the file's contents")
 		}
 		if err := db.Close(); err != nil {
 			t.Fatal(err)

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// names are entries as hosts' logs have them, one each, and one long value for all of a
-// container's, which looks like pages of bbolt's with a wrong length.
+// names returns n values that resemble oplog entries, one name each, and one long value for all of a container's
+// names, which looks like bbolt pages with a wrong length.
 func names(n int) map[string][]byte {
 	all := map[string][]byte{}
 	for i := range n {
@@ -18,8 +18,8 @@ func names(n int) map[string][]byte {
 	return all
 }
 
-// A file opens again with all that was stored, however much that is, and after most of it is gone.
-func TestStatesOfAllSizes(t *testing.T) {
+// A file of any size reopens with everything that was stored, and also after most of it has been deleted.
+func TestReopenAtAllSizes(t *testing.T) {
 	for _, n := range []int{10, 100, 1_000, 10_000, 100_000} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "state.db")
@@ -45,7 +45,7 @@ func TestStatesOfAllSizes(t *testing.T) {
 				defer db.Close()
 				got, err := db.Load("log")
 				if err != nil || len(got) != len(want) {
-					t.Fatalf("%s: %d of %d are there, %v", when, len(got), len(want), err)
+					t.Fatalf("%s: %d of %d values are present, %v", when, len(got), len(want), err)
 				}
 				for k, v := range want {
 					if !bytes.Equal(got[k], v) {
@@ -68,7 +68,7 @@ func TestStatesOfAllSizes(t *testing.T) {
 			check("most is deleted")
 			want["new"] = bytes.Repeat([]byte{1}, 9000)
 			change(map[string][]byte{"new": want["new"]}, nil)
-			check("something came")
+			check("a value is added")
 		})
 	}
 }

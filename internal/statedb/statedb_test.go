@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestWhatWasAppliedIsThereAfterReopening(t *testing.T) {
+func TestChangesSurviveReopen(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	db, err := Open(path)
 	if err != nil {
@@ -46,7 +46,7 @@ func TestWhatWasAppliedIsThereAfterReopening(t *testing.T) {
 	}
 }
 
-func TestASecondOpenIsRefused(t *testing.T) {
+func TestSecondOpenIsRefused(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	db, err := Open(path)
 	if err != nil {
@@ -58,7 +58,7 @@ func TestASecondOpenIsRefused(t *testing.T) {
 	}
 }
 
-func TestALooseFileModeIsTightened(t *testing.T) {
+func TestOpenRestrictsFileMode(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	db, err := Open(path)
 	if err != nil {

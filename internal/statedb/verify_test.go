@@ -10,10 +10,9 @@ import (
 	"testing"
 )
 
-// A file with a flipped bit or a missing end is either read as it was written, or as it was one
-// change before, which it says, or refused; it never says something else, and never brings the
-// program down.
-func TestDamagedFiles(t *testing.T) {
+// A file with a flipped bit or a truncated end is read as it was written, is read as it was one commit earlier and
+// reported as such, or is refused. It never yields other data, and never crashes the program.
+func TestCorruptFileNeverYieldsWrongData(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "state.db")
 	db, err := Open(path)
@@ -44,7 +43,7 @@ func TestDamagedFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for page := range 2 { // each bit of the two pages that say which change was the last
+	for page := range 2 { // flip each bit of the two meta pages, which identify the last commit
 		for bit := range 64 * 8 {
 			at := page*os.Getpagesize() + 16 + bit/8
 			bad := append([]byte(nil), good...)
@@ -61,7 +60,7 @@ func TestDamagedFiles(t *testing.T) {
 				continue
 			}
 			if !db.MayLack() {
-				t.Fatalf("byte %d: nothing is said", at)
+				t.Fatalf("byte %d: the possible loss is not reported", at)
 			}
 			if got, err := db.Sequence(); err != nil || got != seq && got != seq-1 {
 				t.Fatalf("byte %d: sequence %d of %d, %v", at, got, seq, err)
@@ -85,7 +84,7 @@ func TestDamagedFiles(t *testing.T) {
 		db, err := Open(p)
 		if err != nil {
 			if !IsDamaged(err) {
-				t.Errorf("damage %d: %v", i, err)
+				t.Errorf("corruption %d: %v", i, err)
 			}
 			refused++
 			continue
@@ -98,7 +97,7 @@ func TestDamagedFiles(t *testing.T) {
 			read++
 			for k, v := range want {
 				if string(got[k]) != string(v) {
-					t.Fatalf("damage %d: %s is %q", i, k, got[k])
+					t.Fatalf("corruption %d: %s is %q", i, k, got[k])
 				}
 			}
 			if err := db.Apply("b", map[string][]byte{"x": []byte("y")}, nil); err != nil {
@@ -107,14 +106,14 @@ func TestDamagedFiles(t *testing.T) {
 		}
 		db.Close()
 	}
-	t.Logf("%d refused, %d read as they were", refused, read)
+	t.Logf("%d refused, %d read intact", refused, read)
 	if refused == 0 || read == 0 {
-		t.Error("the damage was not of both kinds")
+		t.Error("want both refused and intact files")
 	}
 }
 
-// No page's head, and no way from page to page, brings bbolt to panic or to go in circles.
-func TestDamagedPages(t *testing.T) {
+// No corrupt page header and no corrupt link between pages makes bbolt panic or loop forever.
+func TestCorruptPagesDoNotCrash(t *testing.T) {
 	dir := t.TempDir()
 	path, bad := filepath.Join(dir, "state.db"), filepath.Join(dir, "bad.db")
 	db, err := Open(path)
@@ -159,7 +158,7 @@ func TestDamagedPages(t *testing.T) {
 		defer db.Close()
 		got, err := db.Load("a")
 		if err != nil || !maps.EqualFunc(got, want, bytes.Equal) {
-			t.Fatalf("%s: it says something else, %v", what, err)
+			t.Fatalf("%s: wrong data, %v", what, err)
 		}
 		db.b.NoSync, db.b.NoGrowSync = true, true
 		if err := db.Apply("a", want, nil); err != nil {
@@ -170,11 +169,11 @@ func TestDamagedPages(t *testing.T) {
 		for bit := range 16 * 8 {
 			try(fmt.Sprintf("bit %d of page %d", bit, page), page*size, func(b []byte) { b[bit/8] ^= 1 << (bit % 8) })
 		}
-		if good[page*size+8] != 1 { // no branch
+		if good[page*size+8] != 1 { // not a branch page
 			continue
 		}
 		for to := range len(good) / size {
-			try(fmt.Sprintf("page %d leads to %d", page, to), page*size+16+8, func(b []byte) { b[0] = byte(to) })
+			try(fmt.Sprintf("page %d points to %d", page, to), page*size+16+8, func(b []byte) { b[0] = byte(to) })
 		}
 	}
 }
