@@ -14,8 +14,8 @@ import (
 	"testing"
 )
 
-// ours says what each package may import of ours, its tests included ("" in
-// front of the slash: without "weft/"). A package that is not here fails.
+// ours lists the packages of this module that each package, including its tests, may import. Paths omit the
+// "weft/" prefix. A package that is missing here fails the test.
 var ours = map[string][]string{
 	"cmd/weft":             {"*"},
 	"cmd/weft-kube":        {"api", "internal/cni", "internal/workload", "router/doctor", "internal/kube"},
@@ -23,7 +23,7 @@ var ours = map[string][]string{
 	"internal/kube":        {"api", "internal/kube/netpol", "internal/workload", "router/doctor", "mesh/secret", "router/report"},
 	"router": {"internal/workload", "router/internal/directory", "api", "dns", "docker", "docker/plugin", "docker/proxy", "host", "ipam", "mesh", "mesh/secret", "peer", "internal/overload", "internal/portmap", "internal/statedb", "internal/textinput", "internal/wait",
 		"router/attach", "router/doctor", "router/expose", "router/internal/admission", "router/internal/dnsapi", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/networks", "router/internal/replicated", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
-	// These do not know each other: the router hands them what they need.
+	// The feature packages do not import each other: the router passes them what they need.
 	"router/attach":    {"api", "dns", "docker", "docker/plugin", "host", "ipam", "internal/statedb", "internal/textinput", "internal/wait", "internal/workload", "router/doctor", "router/internal/access", "router/payload", "router/report", "router/statefile"},
 	"router/expose":    {"router/internal/directory", "api", "dns", "host", "internal/wait", "router/report", "internal/limit"},
 	"router/multicast": {"host", "peer", "router/payload", "internal/limit"},
@@ -46,7 +46,7 @@ var ours = map[string][]string{
 	"router/internal/dnsapi":      {"api", "dns", "router/attach", "router/names", "router/payload"},
 	"router/internal/health":      {},
 	"router/internal/replicated":  {"mesh", "peer", "router/payload"},
-	// What they have in common.
+	// These packages are shared by the feature packages.
 	"router/statefile":            {"api", "internal/statedb"},
 	"router/payload":              {"ipam", "mesh", "mesh/oplog", "mesh/secret", "peer"},
 	"router/report":               {"api", "dns", "router/internal/directory"},
@@ -92,7 +92,7 @@ var ours = map[string][]string{
 	"internal/dev/testlog":        {},
 }
 
-// inTests adds what test files alone may import.
+// inTests lists the additional imports that only test files may use.
 var inTests = map[string][]string{
 	"integration":               {"internal/kube/netpol"},
 	"internal/kube":             {"host"},
@@ -107,14 +107,14 @@ var inTests = map[string][]string{
 	"router/payload":            {"internal/dev/oplogtest"},
 	"router/space":              {"internal/dev/overloadtest", "mesh/oplog", "internal/dev/oplogtest", "internal/dev/simnet", "internal/statedb"},
 	"router/tunnel":             {"internal/dev/overloadtest", "mesh/wire"},
-	"internal/statedb":          {"internal/netlab"}, // what a test needs
+	"internal/statedb":          {"internal/netlab"}, // to check the tests' requirements
 	"router/internal/wgclients": {"mesh/wire"},
 	"internal/dev/kernellab":    {"internal/netlab"},
 }
 
-// doors says who alone may import a dependency (a prefix of the import path),
-// test files excepted: they look at the world from outside.
-var doors = map[string][]string{
+// importers lists the only packages that may import each dependency, given as an import path prefix. Test files
+// are exempt, because they check behaviour from outside.
+var importers = map[string][]string{
 	"github.com/hashicorp/memberlist":     {"mesh"},
 	"github.com/flynn/noise":              {"internal/x25519", "mesh/session", "peer/userspace"},
 	"golang.zx2c4.com/wireguard":          {"peer"}, // and wgctrl below it
@@ -125,7 +125,7 @@ var doors = map[string][]string{
 	"github.com/pires/go-proxyproto":      {"router/expose"},
 	"github.com/miekg/dns":                {"dns"},
 	"github.com/moby/moby":                {"docker"},
-	"github.com/vishvananda":              {"host", "internal/netlab"}, // tests do not make their hosts with the code that they test
+	"github.com/vishvananda":              {"host", "internal/netlab"}, // tests do not build their hosts with the code under test
 	"github.com/google/nftables":          {"host", "internal/netlab"},
 	"github.com/prometheus/client_golang": {"api"},
 	"go.etcd.io/bbolt":                    {"internal/statedb"},
@@ -186,40 +186,40 @@ func TestImportRule(t *testing.T) {
 	}
 }
 
-func TestOneDoorPerDependency(t *testing.T) {
+func TestDependenciesAreConfined(t *testing.T) {
 	used := map[string]bool{}
 	for _, p := range packages(t) {
 		name := strings.TrimPrefix(p.ImportPath, "weft/")
 		for _, i := range p.Imports {
-			for dep, who := range doors {
+			for dep, who := range importers {
 				if i != dep && !strings.HasPrefix(i, dep+"/") {
 					continue
 				}
 				used[dep] = true
 				if !slices.Contains(who, name) {
-					t.Errorf("%s imports %s, whose door is %v", name, i, who)
+					t.Errorf("%s imports %s, which only %v may import", name, i, who)
 				}
 			}
 		}
 	}
-	for dep := range doors {
+	for dep := range importers {
 		if !used[dep] {
-			t.Errorf("nobody imports %s: take its line out", dep)
+			t.Errorf("no package imports %s: remove its line", dep)
 		}
 	}
 }
 
-// HTTP servers are the API's, and those for the container engine and its users.
-func TestServersAreTheAPIs(t *testing.T) {
+// Only the API, and the packages that serve Docker and its clients, may run HTTP servers.
+func TestHTTPImportsAreConfined(t *testing.T) {
 	for _, p := range packages(t) {
 		name := strings.TrimPrefix(p.ImportPath, "weft/")
 		if slices.Contains(p.Imports, "net/http") && !slices.Contains([]string{"api", "cmd/weft", "cmd/weft-kube", "docker", "docker/plugin", "docker/proxy", "internal/cni", "internal/portmap", "router/internal/health", "router/internal/catalog"}, name) {
-			t.Errorf("%s imports net/http, whose door is api (docker has a client, docker/plugin what the engine calls, docker/proxy what its users call, internal/cni asks containerd for its directories, internal/portmap asks home routers, router/internal/health probes servers, router/internal/catalog speaks Consul's API, cmd/weft-kube a readiness probe, cmd/weft the tiny responder of the demo)", name)
+			t.Errorf("%s imports net/http, which is confined to api (docker has a client, docker/plugin serves Docker, docker/proxy serves Docker's clients, internal/cni queries containerd for its directories, internal/portmap queries NAT gateways, router/internal/health probes servers, router/internal/catalog speaks Consul's API, cmd/weft-kube a readiness probe, cmd/weft the tiny responder of the demo)", name)
 		}
 	}
 }
 
-func TestEveryPackageSaysWhatItIs(t *testing.T) {
+func TestEveryPackageHasDocComment(t *testing.T) {
 	for _, p := range packages(t) {
 		doc := ""
 		for _, f := range p.GoFiles {
@@ -232,7 +232,7 @@ func TestEveryPackageSaysWhatItIs(t *testing.T) {
 			}
 		}
 		if len(p.GoFiles) > 0 && len(doc) < 60 {
-			t.Errorf("%s has no package comment that says what it is", p.ImportPath)
+			t.Errorf("%s has no package comment that describes it", p.ImportPath)
 		}
 	}
 }

@@ -10,8 +10,8 @@ import (
 
 var pageLink = regexp.MustCompile(`docs/[a-z]+\.md(#[a-z0-9-]+)?`)
 
-// What messages and comments name is there: a page, and a heading of it in the form of a link.
-func TestMessagesNamePages(t *testing.T) {
+// Every page that a message or comment refers to exists, and so does the heading if the reference has an anchor.
+func TestDocReferencesInCodeExist(t *testing.T) {
 	for _, p := range packages(t) {
 		for _, f := range p.GoFiles {
 			src, err := os.ReadFile(filepath.Join(p.Dir, f))
@@ -23,14 +23,14 @@ func TestMessagesNamePages(t *testing.T) {
 				text, err := os.ReadFile(filepath.Join("..", "..", "..", path))
 				title := "# " + strings.ReplaceAll(anchor, "-", " ") + "\n"
 				if err != nil || anchor != "" && !strings.Contains(strings.ToLower(string(text)), title) {
-					t.Errorf("%s/%s names %s, which is not there", p.ImportPath, f, link)
+					t.Errorf("%s/%s refers to %s, which does not exist", p.ImportPath, f, link)
 				}
 			}
 		}
 	}
 }
 
-// A new user reads it to the end; what people look up has a page under docs/.
+// A new user should be able to read the whole README. Reference material belongs under docs/.
 func TestREADMEIsShort(t *testing.T) {
 	b, err := os.ReadFile(filepath.Join("..", "..", "..", "README.md"))
 	if n := strings.Count(string(b), "\n"); err != nil || n > 120 {

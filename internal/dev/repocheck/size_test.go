@@ -9,14 +9,14 @@ import (
 	"testing"
 )
 
-// What a reader can hold in mind at once. A struct without methods may be longer: options are.
+// These limits reflect what a reader can keep in mind. Structs without methods, and options, may have more fields.
 const (
 	maxFields = 30
-	maxLines  = 80 // of a function
+	maxLines  = 80 // per function
 )
 
-// Types and functions of the product stay small.
-func TestSizes(t *testing.T) {
+// Types and functions outside the tests stay small.
+func TestFunctionAndStructSizeLimits(t *testing.T) {
 	for _, p := range packages(t) {
 		fields, hasMethods := map[string]int{}, map[string]bool{}
 		for _, name := range p.GoFiles {
@@ -33,7 +33,7 @@ func TestSizes(t *testing.T) {
 					}
 				case *ast.FuncDecl:
 					if lines := fset.Position(n.End()).Line - fset.Position(n.Pos()).Line + 1; lines > maxLines {
-						t.Errorf("%s/%s: %s has %d lines, at most %d are wanted", p.ImportPath, name, n.Name.Name, lines, maxLines)
+						t.Errorf("%s/%s: %s has %d lines, want at most %d", p.ImportPath, name, n.Name.Name, lines, maxLines)
 					}
 					if n.Recv != nil {
 						hasMethods[receiver(n.Recv.List[0].Type)] = true
@@ -44,7 +44,7 @@ func TestSizes(t *testing.T) {
 		}
 		for name := range hasMethods {
 			if fields[name] > maxFields && !strings.HasSuffix(name, "Options") {
-				t.Errorf("%s: type %s has %d fields, at most %d are wanted", p.ImportPath, name, fields[name], maxFields)
+				t.Errorf("%s: type %s has %d fields, want at most %d", p.ImportPath, name, fields[name], maxFields)
 			}
 		}
 	}

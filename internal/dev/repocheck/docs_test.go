@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// repository is the text of all Go files and pages, by their paths from the root.
+// repository returns the contents of all Go and Markdown files, keyed by their paths from the root.
 func repository(t *testing.T) map[string]string {
 	t.Helper()
 	files := map[string]string{}
@@ -36,16 +36,15 @@ func repository(t *testing.T) map[string]string {
 var (
 	quoted = regexp.MustCompile("`([^`\n]+)`")
 	goFile = regexp.MustCompile(`^[a-z0-9/_]+\.go$`)
-	// goName is a function, method, constant or type as the pages write it: Router.pass, makePlan,
-	// TestModel.
+	// goName matches a function, method, constant or type as the docs write it: Router.pass, makePlan, TestModel.
 	goName  = regexp.MustCompile(`^(?:\w+\.)?(\w*[a-z][A-Z]\w*|[A-Z][a-z]+)$|^\w+\.([a-z]\w*)$`)
 	link    = regexp.MustCompile(`\]\(([^):\s]*)\)`)
 	heading = regexp.MustCompile(`(?m)^#+ +(.+)$`)
 	noSlug  = regexp.MustCompile(`[^\p{L}\p{N}_ -]`)
 )
 
-// Whoever renames or moves a function finds out here which page names it.
-func TestPagesNameWhatExists(t *testing.T) {
+// After a file or identifier is renamed or moved, this test reports the pages that still mention it.
+func TestIdentifiersInDocsExist(t *testing.T) {
 	files := repository(t)
 	for _, page := range []string{"ARCHITECTURE.md", "SECURITY.md", "docs/design.md", "docs/wire.md"} {
 		for line := range strings.Lines(files[page]) {
@@ -71,7 +70,8 @@ func TestPagesNameWhatExists(t *testing.T) {
 	}
 }
 
-// declared looks for a name in the files, or packages, that its line names, or else in all.
+// declared looks for a declaration of name in the files or packages that its line mentions, or in all files if the
+// line mentions none.
 func declared(files map[string]string, name string, in []string) bool {
 	of, name, method := strings.Cut(name, ".")
 	declaration := regexp.MustCompile(`(?m)^(func |\t*(const |var |type )?)` + of + `\b`)
@@ -93,7 +93,7 @@ func declared(files map[string]string, name string, in []string) bool {
 	return false
 }
 
-func TestLinksLeadSomewhere(t *testing.T) {
+func TestMarkdownLinksResolve(t *testing.T) {
 	files := repository(t)
 	for page, text := range files {
 		if !strings.HasSuffix(page, ".md") {
