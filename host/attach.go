@@ -217,7 +217,12 @@ func (s *sandbox) checkName(p Port) error {
 	}
 	for _, l := range links {
 		if by := attachedAs(l); by != "" {
-			return &hintError{fmt.Errorf("%s is already attached as %s", p.NetNS, by), "weft detach " + by}
+			command := "weft detach " // without addresses, it covers only the default subnet
+			addrs, _ := s.nl.AddrList(l, netlink.FAMILY_V4)
+			for _, a := range addrs {
+				command += fmt.Sprintf("ip:%v ", prefixOf(a.IPNet))
+			}
+			return &hintError{fmt.Errorf("%s is already attached as %s", p.NetNS, by), command + by}
 		}
 		if l.Attrs().Name == p.name() {
 			return &hintError{

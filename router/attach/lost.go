@@ -107,11 +107,15 @@ func (a *attachment) repairCommand() string {
 	if a.isWorkload() {
 		return a.restartCommand()
 	}
-	var args []string
+	return a.attachCommand(a.addrArgs()...)
+}
+
+// addrArgs returns the attachment's addresses as arguments of `weft attach` and `weft detach`.
+func (a *attachment) addrArgs() (args []string) {
 	for _, p := range a.sorted() {
 		args = append(args, "ip:"+p.String())
 	}
-	return a.attachCommand(args...)
+	return args
 }
 
 // reconnectCommand returns the commands that connect a container to a Docker network again, with its static IP and

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/netip"
 	"slices"
+	"strings"
 	"strconv"
 
 	"weft/api"
@@ -155,7 +156,7 @@ func (r *reservations) free(ctx context.Context, id string, ip netip.Addr) (stri
 	case len(gone) == 0 && container != nil: // GET lists the addresses of containers, too
 		return "", &api.Error{
 			Msg:  id + " is attached, so its addresses cannot be released through /ip",
-			Tip:  "weft detach " + id,
+			Tip:  "weft detach " + strings.Join(append(container.addrArgs(), id), " "),
 			Code: 409,
 		}
 	case len(gone) == 0:

@@ -258,7 +258,7 @@ func TestFreeOfWhatIsAttached(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err := h.reservations.free(t.Context(), c, netip.Addr{})
-	if hints := api.Hints(err); !isCode(err, 409) || !slices.Contains(hints, "weft detach "+c) {
+	if hints := api.Hints(err); !isCode(err, 409) || !slices.Contains(hints, "weft detach ip:10.32.0.1/12 "+c) {
 		t.Errorf("%v, %v", err, hints)
 	}
 	if _, err := h.reservations.free(t.Context(), "x", netip.Addr{}); !isCode(err, 404) {
