@@ -90,13 +90,13 @@ func testDoctorInsideContainers(t *testing.T, h *netlab.Host) {
 
 	sh(t, h, inWeb+"ip addr add 10.32.7.8/12 dev ethwe")
 	finds(t, h, nil, "host1", "interface", "weft removed 10.32.7.8/12", "weft attach ip:10.32.7.8/12 web")
-	do(t, h, "attach", "ip:10.32.7.8/12", "web")
+	runHint(t, h, hintFor(t, h, "weft doctor", "weft removed", "weft attach"))
 	healthy(t, h, "web")
 
 	do(t, h, "detach", "app")
 	sh(t, h, "nft flush table ip nat || nft flush table ip docker-bridges")
 	finds(t, h, nil, "host1", "networks", "Docker lists app on network weft", "docker restart app")
 	repair(t, h, "egress", "no NAT rule covers docker_gwbridge", "add to your firewall: ")
-	docker(t, h, "restart", "app")
+	runHint(t, h, hintFor(t, h, "weft doctor", "Docker lists app", "docker restart"))
 	healthy(t, h)
 }

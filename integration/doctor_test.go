@@ -259,6 +259,7 @@ func TestDoctorOfContainers(t *testing.T) {
 	finds(t, hs[0], []string{"plain"}, "host1", "names", "its DNS server 192.0.2.53 does not answer", "docker run --network weft")
 	docker(t, hs[0], "stop", "plain")
 	finds(t, hs[0], []string{"plain"}, "host1", "container", "plain is not running", "docker start plain")
+	followHint(t, hs[0], "weft doctor plain", "is not running", "docker start")
 
 	if err := hs[1].StopDocker(); err != nil {
 		t.Fatal(err)
@@ -281,5 +282,6 @@ func TestDoctorOfReleases(t *testing.T) {
 		}
 		sh(t, hs[1], "umount --lazy "+weft) // a new program, and the old router
 		finds(t, hs[1], nil, "old", "version", "is from an earlier release", "systemctl restart weft")
+		followHint(t, hs[1], "weft doctor", "is from an earlier release", "kill ")
 	})
 }

@@ -1,0 +1,113 @@
+package repocheck
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// remedy matches the commands that change something. Those that only display, such as `weft status`, fix no problem.
+var remedy = regexp.MustCompile(`\b(` +
+	`weft (attach|client (add|rm)|cni install|connect|detach|dns-add|dns-remove|evict|expose|forget|hide|launch|` +
+	`prime|reset|restore|rmpeer|stop|token --\w+)|` +
+	`docker (network (connect|create|disconnect|rm)|restart|run|start)|systemctl (daemon-reload|mask|restart|start)|` +
+	`curl -X|firewall-cmd|ip link delete|iptables -[It]|kill -9|kubectl delete|modprobe|nft insert|nomad alloc|` +
+	`podman restart|sysctl -w|timedatectl)\b`)
+
+// helpText matches the fields and calls whose strings describe commands rather than advise them.
+var helpText = regexp.MustCompile(`^(Use|Short|Long|Example|usage|Debug|Info|Warn|Error|\w+VarP?)$`)
+
+// remediesIn returns the commands that the messages of a source file name.
+func remediesIn(t *testing.T, path string) (found []string) {
+	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+	if err != nil {
+		t.Fatal(err)
+	}
+	isHelp := func(e ast.Expr) bool {
+		if selector, ok := e.(*ast.SelectorExpr); ok {
+			e = selector.Sel
+		}
+		name, ok := e.(*ast.Ident)
+		return ok && helpText.MatchString(name.Name)
+	}
+	ast.Inspect(file, func(n ast.Node) bool {
+		switch n := n.(type) {
+		case *ast.KeyValueExpr:
+			return !isHelp(n.Key)
+		case *ast.CallExpr:
+			return !isHelp(n.Fun)
+		case *ast.BasicLit:
+			text, _ := strconv.Unquote(n.Value)
+			found = append(found, remedy.FindAllString(text, -1)...)
+		}
+		return true
+	})
+	return found
+}
+
+// testNames returns the names of all tests in the repository.
+func testNames(t *testing.T, ps []pkg) map[string]bool {
+	names, declaration := map[string]bool{}, regexp.MustCompile(`(?m)^func (Test\w+)\(`)
+	for _, p := range ps {
+		files, _ := filepath.Glob(filepath.Join(p.Dir, "*_test.go"))
+		for _, f := range files {
+			src, err := os.ReadFile(f)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, m := range declaration.FindAllSubmatch(src, -1) {
+				names[string(m[1])] = true
+			}
+		}
+	}
+	return names
+}
+
+// Every command that a message advises is listed in testdata/hints.txt, with the test that runs it or the reason
+// why none does.
+func TestHintsAreListed(t *testing.T) {
+	ps, advised := packages(t), map[string]bool{}
+	for _, p := range ps {
+		dir := strings.TrimPrefix(p.ImportPath, "weft/")
+		if strings.HasPrefix(dir, "internal/dev/") || dir == "internal/netlab" {
+			continue
+		}
+		for _, f := range p.GoFiles {
+			for _, command := range remediesIn(t, filepath.Join(p.Dir, f)) {
+				advised[dir+"/"+f+" | "+command] = true
+			}
+		}
+	}
+	list, err := os.ReadFile(filepath.Join("testdata", "hints.txt"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	tests := testNames(t, ps)
+	for line := range strings.Lines(string(list)) {
+		fields := strings.Split(strings.TrimSpace(line), " | ")
+		if fields[0] == "" || fields[0][0] == '#' {
+			continue
+		}
+		if len(fields) != 3 || !advised[fields[0]+" | "+fields[1]] {
+			t.Errorf("hints.txt: no message matches this line, so remove it: %s", line)
+			continue
+		}
+		delete(advised, fields[0]+" | "+fields[1])
+		for _, name := range regexp.MustCompile(`\bTest\w+`).FindAllString(fields[2], -1) {
+			if !tests[name] {
+				t.Errorf("hints.txt names %s, which does not exist", name)
+			}
+		}
+	}
+	for _, hint := range slices.Sorted(maps.Keys(advised)) {
+		t.Errorf("test this hint as in integration/hints_test.go, and add it to testdata/hints.txt: %s | TestName", hint)
+	}
+}
