@@ -4,8 +4,8 @@ import (
 	"context"
 	"net/netip"
 	"slices"
-	"strings"
 	"strconv"
+	"strings"
 
 	"weft/api"
 	"weft/ipam"
