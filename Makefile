@@ -46,6 +46,7 @@ test-system: deps-test-system build ## all other tests: integration, upgrades, V
 
 test-long: deps-test-long build sim sim-ipam bench bench-hosts bench-timing freshness test-kernel ## slow variants and benchmarks, not run in CI (root, hours)
 	$(GO) test -timeout 0 ./mesh
+	WEFT_SEEDS=20 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 0 -v -parallel 2 -run '^TestProjects$$' ./integration
 	WEFT_STORM=300 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestStorm$$' ./integration
 	WEFT_WORKERS=50 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^TestWorkersVanish$$' ./integration
 	WEFT_WORKERS=50 WEFT_TIMING=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^TestWorkersFailAtOnce$$' ./integration

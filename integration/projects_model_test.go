@@ -1,0 +1,131 @@
+package integration
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/internal/netlab"
+)
+
+// This file is the model of TestProjects: who resolves and reaches whom, given what Docker runs. It knows nothing of
+// weft's own state.
+
+// projects are the Compose projects. Each has the services web and db, on the network PROJECT_default.
+var projects = []string{"shop", "blog"}
+
+func networkOf(project string) string { return project + "_default" }
+
+// replica is a running container. Its HTTP server answers with id.
+type replica struct {
+	id, name         string
+	host             *netlab.Host
+	netns            string
+	project, service string
+	oneOff           bool
+	addrs            map[string]netip.Addr // by network
+	aliases          map[string][]string   // by network; Compose gives the service's name and the container's first one
+}
+
+func (r *replica) String() string { return r.name + " on " + r.host.Name() }
+
+// hasName reports whether the container has a name on a network.
+func (r *replica) hasName(name, network string) bool {
+	if _, on := r.addrs[network]; !on {
+		return false
+	}
+	if name == r.name || slices.Contains(r.aliases[network], name) {
+		return true
+	}
+	return name == "web" && r.service == "web" && !r.oneOff // by its label weft.balance
+}
+
+// world is the state between two operations.
+type world struct {
+	replicas []*replica
+	allow    map[string]string // the source that `weft attach --allow SOURCE:80` has set, by container ID
+	away     *netlab.Host      // dead or cut off; nil if there is none
+}
+
+func (w world) clone() world {
+	w.replicas, w.allow = slices.Clone(w.replicas), maps.Clone(w.allow)
+	return w
+}
+
+func (w world) connected(a, b *netlab.Host) bool { return a == b || a != w.away && b != w.away }
+
+// named returns the containers that have a name on a network, as far as a host can reach them.
+func (w world) named(from *netlab.Host, name, network string) (found []*replica) {
+	for _, r := range w.replicas {
+		if r.hasName(name, network) && w.connected(from, r.host) {
+			found = append(found, r)
+		}
+	}
+	return found
+}
+
+// resolve returns the addresses that NAME or NAME.NETWORK stands for in a container, sorted.
+func (w world) resolve(from *replica, query string) (addrs []string) {
+	name, only, _ := strings.Cut(strings.TrimPrefix(query, "tasks."), ".")
+	for network := range from.addrs {
+		for _, r := range w.named(from.host, name, network) {
+			if only == "" || only == network {
+				addrs = append(addrs, r.addrs[network].String())
+			}
+		}
+	}
+	slices.Sort(addrs)
+	return addrs
+}
+
+// rule returns the source that a container admits, as NAME.NETWORK, or "" if it admits all.
+func (w world) rule(r *replica) string {
+	if source, ok := w.allow[r.id]; ok {
+		return source
+	}
+	if r.service == "db" {
+		return "web." + networkOf(r.project)
+	}
+	return ""
+}
+
+// permits reports whether isolation and access rules let a container connect to another's address on a network.
+func (w world) permits(from, to *replica, network string) bool {
+	_, shared := from.addrs[network]
+	if rule := w.rule(to); shared && rule != "" {
+		name, on, _ := strings.Cut(rule, ".")
+		return on == network && (from.hasName(name, network) || from.oneOff && from.service == name)
+	}
+	return shared
+}
+
+// attemptPath is a connection from a container to one address of another.
+type attemptPath struct {
+	from, to *replica
+	network  string
+}
+
+func (p attemptPath) String() string { return fmt.Sprintf("%v to %v in %s", p.from, p.to, p.network) }
+
+func (w world) paths() (all []attemptPath) {
+	for _, from := range w.replicas {
+		for _, to := range w.replicas {
+			for network := range to.addrs {
+				if from != to {
+					all = append(all, attemptPath{from, to, network})
+				}
+			}
+		}
+	}
+	return all
+}
+
+// byID returns a running container, or nil.
+func (w world) byID(id string) *replica {
+	if i := slices.IndexFunc(w.replicas, func(r *replica) bool { return r.id == id }); i >= 0 {
+		return w.replicas[i]
+	}
+	return nil
+}

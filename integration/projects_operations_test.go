@@ -1,0 +1,219 @@
+package integration
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"syscall"
+
+	"weft/internal/netlab"
+)
+
+// operations returns the events of TestProjects. Each picks its own targets, and has one or more steps.
+func (l *projectLab) operations() []func() {
+	return []func(){
+		l.up, l.downAndUp, l.runJob, l.scale, l.rename, l.connect,
+		l.restartRouter, l.crashRouter, l.restartDocker,
+		l.replaceRules, l.flushFirewall, l.resetHost,
+		l.killHost, l.cutOffHost,
+	}
+}
+
+func pickOne[T any](l *projectLab, from []T) T { return from[l.random.IntN(len(from))] }
+
+// pickReplica returns a container of a service that is not a one-off.
+func (l *projectLab) pickReplica(services ...string) *replica {
+	return pickOne(l, slices.DeleteFunc(slices.Clone(l.replicas), func(r *replica) bool {
+		return r.oneOff || !slices.Contains(services, r.service)
+	}))
+}
+
+func (l *projectLab) must(err error) {
+	l.t.Helper()
+	if err != nil {
+		l.t.Fatal(err)
+	}
+}
+
+// up starts a project on a host that can reach the others.
+func (l *projectLab) up() {
+	h := pickOne(l, slices.DeleteFunc(l.running(), func(h *netlab.Host) bool { return h == l.away }))
+	project := pickOne(l, projects)
+	l.step(fmt.Sprintf("up %s on %s", project, h.Name()), func() { l.compose(h, project, "up", "-d") })
+}
+
+// downAndUp removes a project from all hosts, and starts it on two.
+func (l *projectLab) downAndUp() {
+	project := pickOne(l, projects)
+	l.step("down "+project, func() {
+		for _, r := range l.replicas { // or its network would stay
+			if _, on := r.addrs[networkOf(project)]; on && r.project != project {
+				docker(l.t, r.host, "network", "disconnect", networkOf(project), r.name)
+			}
+		}
+		for _, h := range l.hosts {
+			l.compose(h, project, "down", "--remove-orphans")
+		}
+	})
+	order := l.random.Perm(len(l.hosts))
+	first, second := l.hosts[order[0]], l.hosts[order[1]]
+	l.step(fmt.Sprintf("up %s on %s and %s", project, first.Name(), second.Name()), func() {
+		l.compose(first, project, "up", "-d")
+		l.compose(second, project, "up", "-d")
+	})
+}
+
+func (l *projectLab) runJob() {
+	r, name := l.pickReplica("web"), fmt.Sprint("job-", l.random.Uint32())
+	l.step(fmt.Sprintf("run web of %s on %s", r.project, r.host.Name()), func() {
+		l.compose(r.host, r.project, "run", "-d", "--name", name, "web")
+	})
+}
+
+func (l *projectLab) scale() {
+	r, scale := l.pickReplica("web"), fmt.Sprint("web=", 2+l.random.IntN(2))
+	l.step(fmt.Sprintf("scale %s of %s on %s", scale, r.project, r.host.Name()), func() {
+		l.compose(r.host, r.project, "up", "-d", "--scale", scale)
+	})
+}
+
+func (l *projectLab) rename() {
+	r, name := l.pickReplica("web", "db"), fmt.Sprint("renamed-", len(l.renamed))
+	l.renamed = append(l.renamed, name)
+	l.step(fmt.Sprintf("rename %v to %s", r, name), func() { docker(l.t, r.host, "rename", r.name, name) })
+}
+
+// connect connects a container to the other project's network, or disconnects it.
+func (l *projectLab) connect() {
+	r := l.pickReplica("web", "db")
+	other := projects[1-slices.Index(projects, r.project)]
+	if _, on := r.addrs[networkOf(other)]; on {
+		l.step(fmt.Sprintf("disconnect %v from %s", r, other), func() {
+			docker(l.t, r.host, "network", "disconnect", networkOf(other), r.name)
+		})
+		return
+	}
+	l.step(fmt.Sprintf("connect %v to %s", r, other), func() {
+		l.compose(r.host, other, "up", "-d", "db") // creates the network on this host
+		docker(l.t, r.host, "network", "connect", networkOf(other), r.name)
+	})
+}
+
+func (l *projectLab) restartRouter() {
+	h := pickOne(l, l.hosts)
+	l.step("restart the router on "+h.Name(), func() {
+		l.must(syscall.Kill(routerPID(l.t, h), syscall.SIGTERM))
+		do(l.t, h, "launch", "--resume")
+	})
+}
+
+func (l *projectLab) crashRouter() {
+	h := pickOne(l, l.hosts)
+	l.step("crash the router on "+h.Name(), func() {
+		l.must(syscall.Kill(routerPID(l.t, h), syscall.SIGKILL))
+		do(l.t, h, "launch", "--resume")
+	})
+}
+
+func (l *projectLab) restartDocker() {
+	h := pickOne(l, l.hosts)
+	l.keepingServices("restart Docker on "+h.Name(), func() { l.must(h.RestartDocker()) })
+}
+
+// keepingServices is a step after which all containers but the one-offs must run.
+func (l *projectLab) keepingServices(what string, operation func()) {
+	l.t.Helper()
+	before := l.clone()
+	l.step(what, operation)
+	l.requireServices(before)
+}
+
+func (l *projectLab) requireServices(of world) {
+	for _, r := range of.replicas {
+		if !r.oneOff && l.byID(r.id) == nil {
+			l.t.Fatalf("%v is not running", r)
+		}
+	}
+}
+
+// replaceRules makes a database admit its peers instead of web, or removes that rule again.
+func (l *projectLab) replaceRules() {
+	r := l.pickReplica("db")
+	if _, replaced := l.allow[r.id]; !replaced {
+		l.allowPeers(r)
+		return
+	}
+	l.step(fmt.Sprintf("remove the rules of %v", r), func() {
+		do(l.t, r.host, "attach", "--remove-allow", r.name)
+		delete(l.allow, r.id)
+	})
+}
+
+func (l *projectLab) allowPeers(r *replica) {
+	source := "db." + networkOf(r.project)
+	l.step(fmt.Sprintf("allow only %s at %v", source, r), func() {
+		do(l.t, r.host, "attach", "--allow", source+":80", r.name)
+		l.allow[r.id] = source
+	})
+}
+
+// resetHost makes a host leave and join again while its containers run. Those with --allow rules return closed.
+func (l *projectLab) resetHost() {
+	r := pickOne(l, slices.DeleteFunc(slices.Clone(l.replicas), func(r *replica) bool {
+		return r.service != "db" || r.host == l.gateway
+	}))
+	l.allowPeers(r)
+	l.keepingServices("reset "+r.host.Name(), func() {
+		out, stderr, err := r.host.Run(weft, "reset")
+		l.must(errors.Join(err, hasParts(out+stderr, r.name)))
+		for id := range l.allow {
+			if closed := l.byID(id); closed != nil && closed.host == r.host {
+				l.allow[id] = "nothing"
+			}
+		}
+		l.must(r.host.WriteFile("/run/token", []byte(do(l.t, l.gateway, "token")), 0o600))
+		do(l.t, r.host, "launch", "--catalog", "--token-file", "/run/token")
+	})
+	l.allowPeers(r)
+}
+
+func (l *projectLab) flushFirewall() {
+	h := l.pickReplica("db").host
+	l.step("flush the ruleset on "+h.Name(), func() {
+		// Docker needs its own rules back, as after a reload of a firewall that includes them.
+		sh(l.t, h, "iptables-save >/run/iptables.rules; nft flush ruleset; iptables-restore </run/iptables.rules")
+	})
+}
+
+func (l *projectLab) killHost() {
+	h, before := pickOne(l, l.hosts), l.clone()
+	l.step("kill "+h.Name(), func() {
+		l.must(h.Kill())
+		l.away, l.dead = h, h
+	})
+	l.up()
+	l.step("boot "+h.Name(), func() {
+		do(l.t, h, "launch", "--resume")
+		l.must(h.StartDocker())
+		l.away, l.dead = nil, nil
+	})
+	l.requireServices(before)
+}
+
+func (l *projectLab) cutOffHost() {
+	h := pickOne(l, l.hosts)
+	others := slices.DeleteFunc(slices.Clone(l.hosts), func(o *netlab.Host) bool { return o == h })
+	l.step("cut off "+h.Name(), func() {
+		for _, o := range others {
+			l.must(l.lab.Cut(h, o))
+		}
+		l.away = h
+	})
+	l.up()
+	l.keepingServices("reconnect "+h.Name(), func() {
+		for _, o := range others {
+			l.must(l.lab.Heal(h, o))
+		}
+		l.away = nil
+	})
+}

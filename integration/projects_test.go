@@ -1,0 +1,196 @@
+package integration
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"weft/internal/netlab"
+)
+
+// projectFile is the Compose file of both projects.
+const projectFile = `
+x-server: &server
+  image: busybox
+  command: sh -c 'hostname >/tmp/index.html; exec httpd -f -h /tmp'
+  restart: always
+  stop_grace_period: 0s
+services:
+  web:
+    <<: *server
+    labels: {weft.balance: web, weft.service: http=80, traefik.enable: "true"}
+  db:
+    <<: *server
+    labels: {weft.allow: "web.${COMPOSE_PROJECT_NAME}_default:80"}
+networks:
+  default: {driver: weft, ipam: {driver: weft}}
+`
+
+func publishedPort(project string) string {
+	return strconv.Itoa(8080 + slices.Index(projects, project))
+}
+
+// Two Compose projects with the same service names share three hosts, with virtual IPs, access rules, published ports,
+// the catalog and a WireGuard client. After each random operation, who resolves and reaches whom must match a model,
+// and no denied connection may succeed during one.
+//
+// WEFT_SEED selects the first seed, and WEFT_SEEDS how many run, each with three rounds of all operations.
+func TestProjects(t *testing.T) {
+	netlab.Require(t, "root", "current-docker", "nft", "wg", "wg-quick")
+	number := func(name string) uint64 {
+		n, err := strconv.ParseUint(cmp.Or(os.Getenv(name), "1"), 10, 32)
+		if err != nil {
+			t.Fatalf("%s: %v", name, err)
+		}
+		return n
+	}
+	first, seeds, rounds := number("WEFT_SEED"), number("WEFT_SEEDS"), 1
+	if os.Getenv("WEFT_SEEDS") != "" {
+		rounds = 3
+	}
+	t.Parallel()
+	for seed := first; seed < first+seeds; seed++ {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			l := newProjectLab(t, seed)
+			for range rounds {
+				operations := l.operations()
+				for _, i := range l.random.Perm(len(operations)) {
+					operations[i]()
+				}
+			}
+			if t.Logf("%d denied connections were tried during the operations", l.tried); l.tried == 0 {
+				t.Error("the model denies nothing")
+			}
+		})
+	}
+}
+
+// projectLab is the hosts of TestProjects, and their model.
+type projectLab struct {
+	world
+	t       *testing.T
+	random  *rand.Rand
+	lab     *netlab.Lab
+	hosts   []*netlab.Host
+	gateway *netlab.Host // of the laptop and the published ports
+	dead    *netlab.Host // nil if there is none
+	laptop  *device
+	file    string
+	subnets map[string]netip.Prefix // by network, as first assigned
+	renamed []string                // all names that `docker rename` has given
+	tried   int
+}
+
+func newProjectLab(t *testing.T, seed uint64) *projectLab {
+	l := &projectLab{t: t, random: rand.New(rand.NewPCG(seed, 0)), lab: newLab(t), subnets: map[string]netip.Prefix{}}
+	l.allow = map[string]string{}
+	l.hosts = catalogHosts(t, l.lab, "host1", "host2", "host3")
+	l.gateway, l.file = l.hosts[1], filepath.Join(l.lab.Dir(), "compose.yaml")
+	if err := os.WriteFile(l.file, []byte(projectFile), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for i, project := range projects {
+		l.compose(l.hosts[i], project, "up", "-d")
+		l.compose(l.hosts[i+1], project, "up", "-d")
+		do(t, l.gateway, "expose", "--publish", publishedPort(project)+":web."+networkOf(project)+":80")
+	}
+	l.laptop = newDevice(t, newHosts(t, l.lab, netlab.HostOptions{}, "laptop")[0], l.gateway)
+	l.laptop.up(t, "laptop", do(t, l.gateway, "client", "add", "laptop", "--network", networkOf("shop")))
+	l.step("start", func() {})
+	return l
+}
+
+func (l *projectLab) compose(h *netlab.Host, project string, args ...string) {
+	l.t.Helper()
+	if out, stderr, err := h.Run(append([]string{"docker-compose", "-p", project, "-f", l.file}, args...)...); err != nil {
+		l.t.Fatalf("%s: docker-compose -p %s %s: %v\n%s%s", h.Name(), project, strings.Join(args, " "), err, out, stderr)
+	}
+}
+
+// running returns the hosts that are not dead.
+func (l *projectLab) running() []*netlab.Host {
+	return slices.DeleteFunc(slices.Clone(l.hosts), func(h *netlab.Host) bool { return h == l.dead })
+}
+
+// step applies an operation while denied connections are tried, and waits until the hosts match the model.
+func (l *projectLab) step(what string, operation func()) {
+	l.t.Helper()
+	before, began := l.clone(), time.Now()
+	stop := watchDenied(l.t.Context(), before)
+	defer stop()
+	l.t.Log(what)
+	operation()
+	l.readDocker()
+	took := eventually(l.t, time.Minute, "after "+what, l.compare)
+	breaches, tried := stop()
+	l.tried += tried
+	for b := range breaches {
+		from, to := cmp.Or(l.byID(b.from), before.byID(b.from)), l.byID(b.to)
+		if to == nil || !l.permits(from, to, b.network) { // unless this operation has allowed it
+			l.t.Fatalf("during %s, %v reached %s (%v) in %s", what, from, b.to, cmp.Or(to, before.byID(b.to)), b.network)
+		}
+	}
+	l.t.Logf("  %d containers; took %.1f s, and matched after %.1f s",
+		len(l.replicas), (time.Since(began) - took).Seconds(), took.Seconds())
+}
+
+// readDocker lists the running containers.
+func (l *projectLab) readDocker() {
+	l.replicas = nil
+	for _, h := range l.running() {
+		ids := strings.Fields(docker(l.t, h, "ps", "-q"))
+		if len(ids) == 0 {
+			continue
+		}
+		var containers []struct {
+			Name   string
+			State  struct{ Pid int }
+			Config struct {
+				Hostname string
+				Labels   map[string]string
+			}
+			NetworkSettings struct {
+				Networks map[string]struct {
+					IPAddress   netip.Addr
+					IPPrefixLen int
+					Aliases     []string
+				}
+			}
+		}
+		if err := json.Unmarshal([]byte(docker(l.t, h, append([]string{"inspect"}, ids...)...)), &containers); err != nil {
+			l.t.Fatal(err)
+		}
+		for _, c := range containers {
+			r := &replica{
+				id:      c.Config.Hostname,
+				name:    c.Name[1:],
+				host:    h,
+				netns:   fmt.Sprintf("/proc/%d/ns/net", c.State.Pid),
+				project: c.Config.Labels["com.docker.compose.project"],
+				service: c.Config.Labels["com.docker.compose.service"],
+				oneOff:  c.Config.Labels["com.docker.compose.oneoff"] == "True",
+				addrs:   map[string]netip.Addr{},
+				aliases: map[string][]string{},
+			}
+			for network, n := range c.NetworkSettings.Networks {
+				r.aliases[network] = n.Aliases
+				if r.addrs[network] = n.IPAddress; !l.subnets[network].IsValid() {
+					l.subnets[network] = netip.PrefixFrom(n.IPAddress, n.IPPrefixLen).Masked()
+				}
+			}
+			l.replicas = append(l.replicas, r)
+		}
+	}
+	// The order must not depend on Docker's random IDs, so that a seed always picks the same containers.
+	key := func(r *replica) string { return fmt.Sprint(r.host.Name(), r.name) }
+	slices.SortFunc(l.replicas, func(a, b *replica) int { return strings.Compare(key(a), key(b)) })
+}
