@@ -38,17 +38,12 @@ func (a Access) equal(b Access) bool {
 	return slices.Equal(a.Guarded, b.Guarded) && slices.Equal(a.Grants, b.Grants)
 }
 
-// sameRules reports whether two states differ only in set elements.
-func (a Access) sameRules(b Access) bool {
-	return a.inUse() == b.inUse() && slices.Equal(a.rangeSets(), b.rangeSets())
-}
-
-// sets returns the sets that chains refers to.
-func (a Access) sets() []set {
-	if !a.inUse() {
+// accessSets returns the sets that Access.chains refers to.
+func (c *Config) accessSets() []set {
+	if !c.Access.inUse() {
 		return nil
 	}
-	return slices.Concat([]set{addrSet(setGuarded, a.Guarded)}, a.grantSets(), deniedSets())
+	return slices.Concat([]set{addrSet(setGuarded, c.Access.Guarded)}, c.grants.updated(c.Access).sets, deniedSets())
 }
 
 // chains returns the chains that enforce a. They have a hook of their own, so no accept in the forward chain can

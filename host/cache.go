@@ -78,7 +78,7 @@ func (h *Host) Has(p Port) bool {
 func (h *Host) remember(c Config, rules uint32) {
 	if h.cache.watch != nil {
 		c.Local, c.Tracked = slices.Clone(c.Local), slices.Clone(c.Tracked)
-		c.Access = Access{slices.Clone(c.Access.Guarded), slices.Clone(c.Access.Grants)}
+		c.Access = Access{slices.Clone(c.Access.Guarded), c.grants.updated(c.Access).grants} // which is a copy
 		h.cache.config, h.cache.rules = &c, rules
 	}
 }
@@ -97,11 +97,12 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 	}
 	if !was.Access.equal(c.Access) {
 		before.Access, after.Access = was.Access, c.Access
+		before.grants, after.grants = was.grants, c.grants
 	}
-	sameRules := was.tracksSome() == c.tracksSome() && was.Access.sameRules(c.Access)
-	sameRules = sameRules && was.balancing.sameRules(c.balancing)
+	sameRules := was.tracksSome() == c.tracksSome() && was.Access.inUse() == c.Access.inUse()
+	sameRules = sameRules && was.grants.sameRules(c.grants) && was.balancing.sameRules(c.balancing)
 	previous := was
-	was.balancing, was.Policy = c.balancing, c.Policy
+	was.balancing, was.Policy, was.grants = c.balancing, c.Policy, c.grants
 	was.Local, was.Kept, was.Tracked, was.Access = c.Local, c.Kept, c.Tracked, c.Access
 	if !apart || !sameRules || !reflect.DeepEqual(was, c) {
 		return false, nil

@@ -54,6 +54,7 @@ type Config struct {
 
 	own       []netip.Prefix // networks of the host inside Covered, which Set finds out
 	balancing *balancing     // see SetServices
+	grants    *grantSets     // of Access, which Set derives
 }
 
 // Narrow is a prefix whose path MTU is lower than the MTU of the tunnel interface.

@@ -3,6 +3,7 @@ package host
 import (
 	"encoding/binary"
 	"fmt"
+	"maps"
 	"math"
 	"math/bits"
 	"net"
@@ -136,34 +137,75 @@ func (r rangeSet) match() match {
 	return m
 }
 
-// grantSets returns the sets of the grants. The source comes first in each key, because the kernel narrows an
-// interval lookup field by field, and many grants share a destination.
-func (a Access) grantSets() []set {
-	hosts, ports := newSet(setAllowedHosts, false, flowKey[:2]...), newSet(setAllowedPorts, false, flowKey...)
-	out := []set{hosts, ports}
-	var (
-		kinds  [33]rangeSet
-		ranges [33]set
-	)
-	for _, r := range a.rangeSets() {
-		kinds[r.bits], ranges[r.bits] = r, r.empty()
-		out = append(out, ranges[r.bits])
+// grantSets holds the sets of some grants. Building large ones is slow, so each is derived from its predecessor. It is
+// immutable.
+//
+// The source comes first in each key, because the kernel narrows an interval lookup field by field, and many grants
+// share a destination.
+type grantSets struct {
+	grants []Grant
+	kinds  []rangeSet
+	sets   []set // setAllowedHosts, setAllowedPorts, and one for each of kinds
+}
+
+// updated returns the sets of a's grants. old may be nil.
+func (old *grantSets) updated(a Access) *grantSets {
+	if old != nil && slices.Equal(old.grants, a.Grants) {
+		return old
 	}
-	for _, g := range a.Grants {
+	s := &grantSets{grants: slices.Clone(a.Grants), kinds: a.rangeSets()}
+	gone, more := []Grant(nil), s.grants
+	if old != nil && slices.Equal(old.kinds, s.kinds) {
+		gone, more = trimCommon(old.grants, s.grants)
+		for _, was := range old.sets {
+			was.elements = maps.Clone(was.elements)
+			s.sets = append(s.sets, was)
+		}
+	} else {
+		s.sets = []set{newSet(setAllowedHosts, false, flowKey[:2]...), newSet(setAllowedPorts, false, flowKey...)}
+		for _, r := range s.kinds {
+			s.sets = append(s.sets, r.empty())
+		}
+	}
+	s.eachElement(gone, func(in set, e element) { delete(in.elements, keyOf(e)) })
+	s.eachElement(more, func(in set, e element) { in.put(e...) })
+	return s
+}
+
+// sameRules reports whether two states differ only in set elements. Either may be nil.
+func (s *grantSets) sameRules(o *grantSets) bool {
+	return s == o || s != nil && o != nil && slices.Equal(s.kinds, o.kinds)
+}
+
+// eachElement calls do with each element of some grants, and the set that it belongs in.
+func (s *grantSets) eachElement(grants []Grant, do func(in set, e element)) {
+	hosts, ports, ranges := s.sets[0], s.sets[1], s.sets[2:]
+	for _, g := range grants {
 		if !g.isExact() {
 			for p := range g.sources {
-				ranges[p.Bits()].put(kinds[p.Bits()].element(g, p)...)
+				i := slices.IndexFunc(s.kinds, func(r rangeSet) bool { return r.bits == p.Bits() })
+				do(ranges[i], s.kinds[i].element(g, p))
 			}
 			continue
 		}
 		key, _ := g.keys(g.FirstSource.AsSlice(), nil)
 		if g.Proto == 0 {
-			hosts.put(nftables.SetElement{Key: key[:8]})
+			do(hosts, element{{Key: key[:8]}})
 		} else {
-			ports.put(nftables.SetElement{Key: key})
+			do(ports, element{{Key: key}})
 		}
 	}
-	return out
+}
+
+// trimCommon returns a and b without their common prefix and suffix.
+func trimCommon(a, b []Grant) (_, _ []Grant) {
+	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
+		a, b = a[1:], b[1:]
+	}
+	for len(a) > 0 && len(b) > 0 && a[len(a)-1] == b[len(b)-1] {
+		a, b = a[:len(a)-1], b[:len(b)-1]
+	}
+	return a, b
 }
 
 // allowGranted returns the rules that accept what the sets of grantSets allow.

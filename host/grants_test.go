@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"os"
+	"reflect"
 	"runtime"
 	"slices"
 	"strings"
@@ -100,6 +102,35 @@ func TestGrantsInTheKernel(t *testing.T) {
 	// Administrators save the ruleset and load it at boot. nft 1.0.6 cannot load any lookup of ranges by protocol.
 	h.guard(grant("10.32.0.2/32", udp, 30, 30))
 	newSpace(t).run("nft", h.run("nft", "list", "ruleset"))
+}
+
+// Sets that are derived from their predecessors equal those that are built afresh, and leave the predecessors intact.
+func TestGrantSetsAreUpdated(t *testing.T) {
+	var all []Grant
+	for i := range uint16(maxUnpacked + 4) {
+		all = append(all, grant("10.32.0.1/32", unix.IPPROTO_TCP, 1000+3*i, 1001+3*i))
+	}
+	all = append(all, grant("10.32.0.2/32", 0, 0, 0), grant("10.32.0.3/32", unix.IPPROTO_UDP, 53, 53),
+		grant("10.32.1.0/24", 0, 0, 0))
+	random := rand.New(rand.NewPCG(1, 2))
+	var last *grantSets
+	for step := range 200 {
+		a := Access{Grants: slices.Clone(all)}
+		for range random.IntN(8) {
+			i := (random.IntN(12) - 6 + len(a.Grants)) % len(a.Grants) // near either end
+			a.Grants = slices.Delete(a.Grants, i, i+1)
+		}
+		next := last.updated(a)
+		for _, s := range []*grantSets{next, cmp.Or(last, next)} {
+			if fresh := (*grantSets)(nil).updated(Access{Grants: s.grants}); !reflect.DeepEqual(s, fresh) {
+				t.Fatalf("step %d: the sets differ from those of their grants", step)
+			}
+		}
+		if !slices.Equal(next.grants, a.Grants) || next.updated(a) != next {
+			t.Fatalf("step %d: the sets are outdated, or were rebuilt without a change", step)
+		}
+		last = next
+	}
 }
 
 func TestGrantSources(t *testing.T) {

@@ -81,6 +81,10 @@ func (h *Host) Set(c Config) error {
 
 func (h *Host) setLocked(c Config) error {
 	c.Local, c.balancing = slices.Clone(c.Local), h.balancing
+	if h.applied != nil {
+		c.grants = h.applied.grants
+	}
+	c.grants = c.grants.updated(c.Access)
 	if containers := h.newlyGuarded(c); len(containers) > 0 {
 		h.adoptConnections(containers)
 		defer h.adoptConnections(containers) // those that were opened meanwhile

@@ -27,7 +27,7 @@ const afterFilters = 300
 
 // localTables are the sets that say which containers there are.
 func (c *Config) localTables() []table {
-	inet := append(c.Access.sets(), c.localSet(), addrSet(setTracked, c.Tracked))
+	inet := append(c.accessSets(), c.localSet(), addrSet(setTracked, c.Tracked))
 	return []table{{family: nftables.TableFamilyINet, sets: inet},
 		{family: nftables.TableFamilyBridge, sets: []set{c.senderSet(), c.subnetMap(), c.portNetSet()}}}
 }
@@ -41,7 +41,7 @@ func (c *Config) inetTable(free []dnsListener) table {
 			prefixSet(setMesh, c.Covered),
 			prefixSet(setOwn, c.own),
 			prefixSet(setPart, c.Part),
-		}, c.trackedSets(), c.Access.sets()),
+		}, c.trackedSets(), c.accessSets()),
 	}
 	prerouting, answers := c.notrackRules(), []rule(nil)
 	// Peers send gossip to a port that another program, such as Docker Swarm, may be using here. The port is
