@@ -100,7 +100,7 @@ func (g *Guard) Observe(local []attach.Local, networks directory.Networks, synce
 	}
 	g.started = true
 	o := Observed{Self: g.o.Self, Domain: g.o.Domain, Roles: g.roles.All(g.o.State()), kept: g.kept}
-	o.Names.Networks = networks
+	o.compiled, o.Names.Networks = g.plan.Load().compiled, networks
 	o.Names.Table, _ = g.o.Names()
 	return o
 }

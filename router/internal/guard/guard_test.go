@@ -317,3 +317,29 @@ func TestNameOnANetwork(t *testing.T) {
 	w.add(t, onNetwork("api.shop", "10.32.2.9"))
 	w.allows(t, "10.32.2.1", "10.32.2.9", "10.32.9.9")
 }
+
+func TestOnlyChangedRulesAreCompiled(t *testing.T) {
+	w := newWorld(t)
+	db := addr("10.32.0.9")
+	w.add(t, named("api", "10.33.0.1", there))
+	w.run("db", "10.32.0.9/12", attach.AccessLabel, "api:5432")
+	w.reconcile()
+	for _, c := range []struct {
+		change   string
+		do       func()
+		compiled bool
+	}{
+		{"another name", func() { w.add(t, named("web", "10.33.0.2", there)) }, false},
+		{"another container", func() { w.run("cache", "10.32.0.8/12", attach.AccessLabel, "web") }, false},
+		{"a new replica", func() { w.add(t, named("api", "10.33.0.3", there)) }, true},
+		{"another port", func() { w.in.Local[0].Access.Rules = "api:5433" }, true},
+		{"the source's host is gone", func() { delete(w.in.Owners, there) }, true},
+	} {
+		before := w.plan.Load().compiled[db]
+		c.do()
+		w.reconcile()
+		if compiled := w.plan.Load().compiled[db] != before; compiled != c.compiled {
+			t.Errorf("%s: compiled is %t, want %t", c.change, compiled, c.compiled)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package guard
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -25,7 +26,8 @@ type Observed struct {
 	Names  directory.Directory
 	Roles  map[peer.ID][]payload.Role
 
-	kept map[netip.Addr]inherited
+	kept     map[netip.Addr]inherited
+	compiled map[netip.Addr]*compiled // by the last plan; it only saves work
 }
 
 // Inputs is everything that the access rules depend on.
@@ -53,7 +55,7 @@ func MakePlan(in Inputs) Plan {
 	for id, roles := range in.Roles {
 		d.roles[id.String()] = roles
 	}
-	p := makePlan(in.Self.String(), in.Domain, d, in.Local, in.kept)
+	p := makePlan(in.Observed, d, in.Local)
 	for _, a := range slices.Concat(in.Clients...) {
 		if p.targets[a.Addr()] == nil {
 			p.targets[a.Addr()] = &target{subnet: a.Masked()} // a client has no rules
@@ -70,6 +72,7 @@ type plan struct {
 	consulted map[string]bool // the DNS names on which access depends
 	keeping   bool            // some grants are inherited
 	remarks   *lazyRemarks
+	compiled  map[netip.Addr]*compiled // of the targets without inherited grants
 }
 
 // target is one address of a running local container.
@@ -90,10 +93,35 @@ type inherited struct {
 	grants []host.Grant
 }
 
-// makePlan compiles the rules of the running containers. A container in kept whose rules are unchanged keeps its
+// compiled is the grants of one address, with the inputs that determine them.
+type compiled struct {
+	rules  string
+	names  map[string][]netip.Addr
+	grants []host.Grant
+	fits   bool
+}
+
+// compile compiles the target's rules. It returns last, which may be nil, if neither they nor their names have changed.
+func (t *target) compile(to netip.Addr, last *compiled) *compiled {
+	c := &compiled{rules: t.Rules, names: map[string][]netip.Addr{}}
+	for _, r := range t.rules {
+		if _, ok := c.names[r.Name]; !ok && r.Name != "" {
+			c.names[r.Name] = t.resolve(r.Name)
+		}
+	}
+	if last != nil && last.rules == c.rules && maps.EqualFunc(last.names, c.names, slices.Equal) {
+		return last
+	}
+	c.grants, c.fits = t.rules.Compile(t.resolve, to, maxGrants+1)
+	return c
+}
+
+// makePlan compiles the rules of the running containers. A container in o.kept whose rules are unchanged keeps its
 // grants for addresses on other hosts, instead of following those hosts' names.
-func makePlan(self, domain string, d sources, local []attach.Local, kept map[netip.Addr]inherited) *plan {
+func makePlan(o Observed, d sources, local []attach.Local) *plan {
+	self, domain := o.Self.String(), o.Domain
 	p := &plan{sources: d, targets: map[netip.Addr]*target{}, consulted: map[string]bool{}}
+	p.compiled = map[netip.Addr]*compiled{}
 	p.remarks = &lazyRemarks{local: local, domain: domain}
 	cache := map[lookup][]netip.Addr{}
 	grants := map[netip.Addr][]host.Grant{}
@@ -115,12 +143,15 @@ func makePlan(self, domain string, d sources, local []attach.Local, kept map[net
 			}
 			// Only a connection to its own virtual IP leaves the container and returns.
 			t.rules = append(slices.Clip(rules), access.Rule{Text: ruleSelf, Net: netip.PrefixFrom(to, 32)})
-			if was, ok := kept[to]; ok && was.key == l.Key && was.Access == l.Access {
+			var c *compiled
+			if was, ok := o.kept[to]; ok && was.key == l.Key && was.Access == l.Access {
 				t.rules, t.resolve = append(t.rules, p.remoteRules(self, was.grants)...), here
-				p.keeping = true
+				p.keeping, c = true, t.compile(to, nil)
+			} else {
+				c = t.compile(to, o.compiled[to])
+				p.compiled[to] = c
 			}
-			var fits bool
-			if grants[to], fits = t.rules.Compile(t.resolve, to, maxGrants+1); !fits {
+			if grants[to] = c.grants; !c.fits {
 				t.problem = errTooMany
 			}
 		}
