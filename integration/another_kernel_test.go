@@ -61,7 +61,7 @@ var onDebianKernel = []string{
 	"TestEvict", "TestEvictWithoutARouter",
 	"TestMulticast",
 	"TestWireGuardClient",
-	"TestAccessProperty", "TestAccessLifecycle", "TestFirewallReload",
+	"TestAccessProperty", "TestAccessLifecycle", "TestAccessThroughVirtualIPsAndClients", "TestFirewallReload",
 	"TestVirtualIP",
 	"TestCNI",
 	// NAT traversal

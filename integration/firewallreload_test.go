@@ -13,7 +13,7 @@ import (
 
 // TestFirewallReload takes access rules through an upgrade, flushes of the ruleset, a crash, a downgrade and a reset.
 func TestFirewallReload(t *testing.T) {
-	netlab.Require(t, "root", "git", "go", "busybox", "nft")
+	netlab.Require(t, "root", "busybox", "nft")
 	old := released(t, release030)
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
 	install(t, old, h)
