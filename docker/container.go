@@ -43,6 +43,8 @@ type Network struct {
 	// Internal is set for a network that was created with --internal. It is looked up only for
 	// containers on several networks.
 	Internal bool
+	// Aliases are the Names that were requested as aliases. Before version 26, Docker adds the short ID and hostname.
+	Aliases []string
 }
 
 // Port is a port that a container exposes.

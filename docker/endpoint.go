@@ -12,7 +12,7 @@ import (
 )
 
 func fromEndpoint(name string, e *network.EndpointSettings) Network {
-	n := Network{ID: e.NetworkID, Name: name, Names: slices.Concat(e.Aliases, e.DNSNames)}
+	n := Network{ID: e.NetworkID, Name: name, Names: slices.Concat(e.Aliases, e.DNSNames), Aliases: e.Aliases}
 	if e.IPAddress.IsValid() {
 		n.Addr = netip.PrefixFrom(e.IPAddress, e.IPPrefixLen)
 	}

@@ -16,14 +16,14 @@ import (
 )
 
 // defaultName returns the name that a container gets when it is attached: its hostname if that is in the domain
-// (docker run -h web.weft.local), or else its Docker name. It returns "" for bare namespaces and for Docker
-// names that are not valid hostnames.
+// (docker run -h web.weft.local), or else its Docker name, which is all that a one-off client gets. It returns "" for
+// bare namespaces and for Docker names that are not valid hostnames.
 func (t Spec) defaultName(domain string) string {
 	full := strings.ToLower(strings.TrimSuffix(t.Hostname, "."))
 	if t.Domainname != "" {
 		full += "." + strings.ToLower(strings.Trim(t.Domainname, "."))
 	}
-	if strings.HasSuffix(full, "."+domain) {
+	if strings.HasSuffix(full, "."+domain) && !isClientOnly(t.container) {
 		if fqdn, err := dns.ValidName(full, domain); err == nil {
 			return fqdn
 		}

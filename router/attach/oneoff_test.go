@@ -23,7 +23,7 @@ func TestOneOffContainers(t *testing.T) {
 		a := &attachment{Key: dockerID("c1"), Addrs: []netip.Prefix{addr}, Networks: []endpoint{{Network: "n", Addr: addr.Addr()}}}
 		a.applySpec(dockerSpec(docker.Container{
 			ID:       a.Key,
-			Networks: []docker.Network{{ID: "n", Names: c.aliases}},
+			Networks: []docker.Network{{ID: "n", Names: c.aliases, Aliases: c.aliases}},
 			Labels: map[string]string{
 				labelComposeService: "web", labelComposeOneOff: c.oneOff, labelBalance: "api", "traefik.enable": "true",
 			},
@@ -40,6 +40,39 @@ func TestOneOffContainers(t *testing.T) {
 		}
 		if serves := c.oneOff == "False" || c.aliases != nil; serves != (len(a.Labels.Tags) > 0) {
 			t.Errorf("one-off %s with aliases %v publishes the tags %v", c.oneOff, c.aliases, a.Labels.Tags)
+		}
+	}
+}
+
+// A one-off container has its service's hostname, which Docker lists among its names.
+func TestOneOffIsNoReplicaByHostname(t *testing.T) {
+	addr, id := netip.MustParsePrefix("10.32.0.1/24"), dockerID("c1")
+	for _, c := range []struct {
+		hostname string
+		aliases  []string
+		want     []string
+	}{
+		{"web", nil, []string{"web._oneoff"}},
+		{"web.weft.local", nil, []string{"web._oneoff"}},
+		{"api", nil, []string{"api._oneoff", "web._oneoff"}},
+		{"web", []string{shortKey(id), "web"}, []string{"web._oneoff"}}, // before Docker 26
+		{"web", []string{"web"}, []string{"web"}},
+		{"api", []string{"web"}, []string{"api", "web"}},
+	} {
+		names := append(slices.Clone(c.aliases), c.hostname)
+		spec := dockerSpec(docker.Container{
+			ID:       id,
+			Hostname: c.hostname,
+			Networks: []docker.Network{{ID: "n", Names: names, Aliases: c.aliases}},
+			Labels:   map[string]string{labelComposeService: "web", labelComposeOneOff: "True"},
+		})
+		a := &attachment{Key: id, Addrs: []netip.Prefix{addr}, Networks: []endpoint{{Network: "n", Addr: addr.Addr()}}}
+		a.Default = spec.defaultName("weft.local")
+		a.applySpec(spec, "weft.local")
+		var got []string
+		a.each("weft.local", func(n attachedName) { got = append(got, n.FQDN[:len(n.FQDN)-len(".weft.local.")]) })
+		if slices.Sort(got); !slices.Equal(got, c.want) {
+			t.Errorf("hostname %s with aliases %v has the names %v, want %v", c.hostname, c.aliases, got, c.want)
 		}
 	}
 }

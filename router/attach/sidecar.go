@@ -135,7 +135,7 @@ func describeSidecar(c docker.Container, had *attachment, domain string) *attach
 	if had != nil {
 		a.Unhealthy, a.Readiness = had.Unhealthy, had.Readiness
 	}
-	a.applyOneOff(t.Labels, domain)
+	a.applyOneOff(t, domain)
 	a.Labels.readTraefik(t, nil, domain)
 	a.Labels.Warnings = sidecarWarnings(t.Labels)
 	if len(a.OneOff) > 0 || !a.Labels.hasTraefik() && a.Labels.Warnings == nil {

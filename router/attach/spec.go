@@ -73,7 +73,7 @@ func (a *attachment) applySpec(t Spec, domain string) {
 	} else {
 		a.applyWorkload(t, domain)
 	}
-	a.applyOneOff(t.Labels, domain)
+	a.applyOneOff(t, domain)
 	a.Labels = readLabels(t, a.Aliases, domain)
 	if len(a.OneOff) > 0 {
 		a.Labels = labelState{Warnings: a.Labels.Warnings}
