@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"weft/internal/httplog"
 	"weft/internal/limit"
 )
 
@@ -116,7 +117,7 @@ func (s *Server) Run(ctx context.Context) error {
 			ReadHeaderTimeout: 5 * time.Second,
 			IdleTimeout:       time.Minute,
 			MaxHeaderBytes:    64 << 10,
-			ErrorLog:          slog.NewLogLogger(s.o.Log.Handler(), slog.LevelDebug),
+			ErrorLog:          httplog.New(s.o.Log),
 		}
 		// No ReadTimeout or WriteTimeout: operations such as prime block for as
 		// long as they must. Bodies and responses have deadlines of their own.

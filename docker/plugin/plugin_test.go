@@ -161,3 +161,16 @@ func TestErrorsHaveTheirHint(t *testing.T) {
 		}
 	}
 }
+
+func TestPanicIsLoggedAndReturned(t *testing.T) {
+	var logged strings.Builder
+	s := &Server{Log: slog.New(slog.NewTextHandler(&logged, nil))} // without a backend, calls panic
+	w, body := httptest.NewRecorder(), strings.NewReader(`{"EndpointID":"e"}`)
+	s.Handler().ServeHTTP(w, httptest.NewRequest("POST", "/NetworkDriver.DeleteEndpoint", body))
+	if !strings.Contains(w.Body.String(), `"Err":"internal error`) {
+		t.Errorf("the response is %q", w.Body)
+	}
+	if got := logged.String(); !strings.Contains(got, "level=ERROR") || !strings.Contains(got, "goroutine") {
+		t.Errorf("the log has %q", got)
+	}
+}

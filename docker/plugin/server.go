@@ -11,8 +11,10 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"time"
 
+	"weft/internal/httplog"
 	"weft/internal/limit"
 )
 
@@ -88,7 +90,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	srv := &http.Server{
 		Handler:           s.Handler(),
 		ReadHeaderTimeout: 10 * time.Second,
-		ErrorLog:          slog.NewLogLogger(s.Log.Handler(), slog.LevelDebug),
+		ErrorLog:          httplog.New(s.Log),
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		ConnContext:       withCaller,
 	}
@@ -136,6 +138,18 @@ func on[T any](errorField string, f func(context.Context, T) (any, error)) call 
 	}}
 }
 
+// do runs a call, and converts a panic into an error. Without a response, Docker would retry until it times out.
+func (s *Server) do(ctx context.Context, path string, c call, body []byte) (out any, err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			s.Log.Error("Docker plugin request panicked", "call", path,
+				"err", fmt.Sprint(p), "stack", string(debug.Stack()))
+			out, err = nil, errors.New("internal error (this is a bug in weft; the router's log has the details)")
+		}
+	}()
+	return c.do(ctx, body)
+}
+
 func (s *Server) answer(w http.ResponseWriter, r *http.Request, path string, c call) {
 	ctx, cancel := context.WithTimeout(r.Context(), callLimit)
 	defer cancel()
@@ -143,7 +157,7 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, path string, c c
 	var out any
 	body, err := readAll(w, r)
 	if err == nil {
-		out, err = c.do(ctx, body)
+		out, err = s.do(ctx, path, c, body)
 	}
 	if err != nil {
 		s.Log.Warn("Docker plugin request failed", "call", path, "err", err)

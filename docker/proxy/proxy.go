@@ -14,6 +14,8 @@ import (
 	"regexp"
 	"strings"
 	"time"
+
+	"weft/internal/httplog"
 )
 
 // Backend manages the Docker networks of the containers that the proxy creates.
@@ -102,7 +104,7 @@ func (p *Proxy) Serve(ctx context.Context, l net.Listener) error {
 		}),
 		ReadHeaderTimeout: p.limits.handshake,
 		IdleTimeout:       p.limits.idle,
-		ErrorLog:          slog.NewLogLogger(p.o.Log.Handler(), slog.LevelDebug),
+		ErrorLog:          httplog.New(p.o.Log),
 		BaseContext:       func(net.Listener) context.Context { return ctx },
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
 			return context.WithValue(ctx, connKey{}, c)

@@ -26,6 +26,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/httplog"
 	"weft/internal/limit"
 	"weft/internal/wait"
 	"weft/mesh"
@@ -164,7 +165,7 @@ func (c *Catalog) Serve(ctx context.Context, l net.Listener) error {
 		WriteTimeout:      writeTimeout,
 		IdleTimeout:       2 * time.Minute,
 		MaxHeaderBytes:    64 << 10,
-		ErrorLog:          slog.NewLogLogger(c.o.Log.Handler(), slog.LevelDebug),
+		ErrorLog:          httplog.New(c.o.Log),
 	}
 	defer context.AfterFunc(ctx, func() { server.Close() })()
 	err := server.Serve(limit.Listener(l, limit.NewConns(maxConns, maxClientConns), c.o.Log))
