@@ -104,6 +104,9 @@ func (e *Exposer) requestedAddrs(
 	all := map[string][]string{}
 	for _, key := range members {
 		all[key] = append([]string{}, given...) // an empty list means the default subnet
+		if len(given) == 0 && key != keyHost && key != keyPublish && len(e.subnets(key)) > 0 {
+			all[key] = nil // repeating an import must not offer it on another network
+		}
 	}
 	for _, i := range s.Imported {
 		if i.Network == "" || !slices.Contains(members, i.member()) {

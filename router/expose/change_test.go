@@ -81,3 +81,25 @@ type noFile struct{}
 
 func (noFile) Load(string) (map[string][]byte, error)          { return nil, nil }
 func (noFile) Apply(string, map[string][]byte, []string) error { return nil }
+
+func TestRepeatedImportStaysOnItsNetworks(t *testing.T) {
+	for _, c := range []struct {
+		name        string
+		joined      []netip.Prefix
+		given, want []string
+	}{
+		{name: "new", want: []string{}},
+		{name: "repeated", joined: []netip.Prefix{prod}},
+		{"extended", []netip.Prefix{prod}, []string{"net:default"}, []string{"net:default"}},
+	} {
+		e, req := newPortTest(t, c.joined...), Request{Import: []string{"db:5432"}, Addrs: c.given}
+		s, members, err := e.added(settings{}, req)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got, err := e.requestedAddrs(t.Context(), s, members, req)
+		if err != nil || !reflect.DeepEqual(got[members[0]], c.want) {
+			t.Errorf("%s: got %#v, %v, want %#v", c.name, got, err, c.want)
+		}
+	}
+}
