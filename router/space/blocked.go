@@ -9,6 +9,7 @@ import (
 
 	"weft/api"
 	"weft/ipam"
+	"weft/mesh"
 	"weft/peer"
 	"weft/router/report"
 )
@@ -60,6 +61,9 @@ func sortedPrefixes(ps []netip.Prefix) []netip.Prefix {
 
 // reclaimHint tells the operator how to obtain the addresses of unreachable hosts.
 func (b *ringView) reclaimHint(absent []ipam.Owner) string {
+	if slices.ContainsFunc(b.State.NoticeDetails, isRefusal) { // the owners only seem dead from here
+		return "the mesh no longer accepts this host; `weft doctor` shows why, and how to rejoin"
+	}
 	command := "weft rmpeer"
 	if !majority(b.Ledger.Electors(), b.reachable) {
 		command += " --force"
@@ -71,6 +75,10 @@ func (b *ringView) reclaimHint(absent []ipam.Owner) string {
 		return "restart or reconnect those hosts; if they are gone for good: " + command
 	}
 	return "restart or reconnect that host; if it is gone for good: " + command
+}
+
+func isRefusal(n mesh.Notice) bool {
+	return n.Code == mesh.NoticeRefusedByMember || n.Code == mesh.NoticeDeparted
 }
 
 // explainTimeout adds the hosts that an allocation has waited for to the error that ended the wait.

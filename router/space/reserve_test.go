@@ -12,6 +12,7 @@ import (
 
 	"weft/api"
 	"weft/ipam"
+	"weft/mesh"
 	"weft/router/report"
 )
 
@@ -140,6 +141,24 @@ func TestFormerOwnerReportsAMovedAddress(t *testing.T) {
 		foreign := &ipam.NotOwnedError{Addr: addr.Addr(), Owner: ipam.Owner(f.first.o.ID)}
 		if err := m.notGiven(foreign, addr, asked, true); !ipam.Waits(err) {
 			t.Errorf("the claim fails instead of waiting for the new owner: %v", err)
+		}
+	})
+}
+
+func TestRefusedHostDoesNotAdviseRemovingOwners(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		m := f.join(0)
+		current, err := m.currentRing()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for code, advised := range map[mesh.NoticeCode]bool{mesh.NoticeJoinFailed: true, mesh.NoticeRefusedByMember: false} {
+			b, state := *current, *current.State
+			state.NoticeDetails, b.State = []mesh.Notice{{Code: code}}, &state
+			if hint := b.reclaimHint([]ipam.Owner{ipam.Owner(f.first.o.ID)}); strings.Contains(hint, "rmpeer") != advised {
+				t.Errorf("with the notice %s: %s", code, hint)
+			}
 		}
 	})
 }
