@@ -180,11 +180,19 @@ func (e Exposure) has(p netip.Prefix) bool {
 }
 
 // withoutExposed removes the main-table routes to exposed subnets, which exposedRoutes replaces. Containers do not use
-// that table.
+// that table, but the kernel sends no ICMP error without a route in it. The exposure ends with the router, so each
+// subnet keeps a fallback route to the tunnel, where the firewall drops the host's other traffic.
 func (c *Config) withoutExposed(rs []route) []route {
-	return slices.DeleteFunc(rs, func(r route) bool {
+	tunnelUp := slices.ContainsFunc(rs, func(r route) bool { return r.dev == Tunnel })
+	rs = slices.DeleteFunc(rs, func(r route) bool {
 		return r.table == 0 && (r.dev != "" || r.silent) && c.Exposure.has(r.dst)
 	})
+	if tunnelUp {
+		for _, r := range c.exposedRoutes() {
+			rs = append(rs, route{dst: r.dst, dev: Tunnel, link: true, metric: unreachableMetric - 1})
+		}
+	}
+	return rs
 }
 
 // exposedRoutes returns the host's routes to exposed subnets.

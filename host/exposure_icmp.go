@@ -32,6 +32,7 @@ func (c *Config) exposedErrors() []chain {
 		rules = append(rules,
 			// Other hosts accept only sources in this host's part of the range.
 			newRule("", oif(hostLink), icmpIs(unreachable), quotes, fromQuoted(), mark, accept),
+			newRule("the router is down", oif(Tunnel), icmpIs(unreachable), quotes, fromQuoted(), mark, accept),
 			newRule("", oif(hostLink), icmpIs(timeExceeded), quotes, fromGateway, accept))
 	}
 	return []chain{{

@@ -235,4 +235,13 @@ func TestExposedHostSendsICMPErrors(t *testing.T) {
 	if out, _ := local.try("ping", "-c", "1", "-t", "1", "-W", "5", "10.32.1.1"); !strings.Contains(out, "From "+Gateway.String()) {
 		t.Errorf("no time exceeded error:\n%s", out)
 	}
+
+	h1.in(func() { // as when the router exits
+		if err := h1.h.Hide(); err != nil {
+			t.Error(err)
+		}
+	})
+	local.findsNobody("10.32.0.78:80")
+	nested.findsNobody("10.32.8.78:80")
+	remote.findsNobody("10.32.0.78:80")
 }
