@@ -18,6 +18,7 @@ type host struct {
 	raw      []byte // rec as signed
 	left     bool   // rec announces a stop
 	fromDisk bool   // rec was loaded from disk
+	restored bool   // it was known before this router started
 
 	met          bool           // seen in gossip since this router started
 	gossip       bool           // the start of rec is alive in gossip
@@ -26,7 +27,7 @@ type host struct {
 	cloneAt      netip.AddrPort // where it answered
 	live         Liveness
 	since        time.Time // since when it has been live
-	suspectedAt  time.Time // when it was last pinged because gossip called it dead
+	suspectedAt  time.Time // when it was last pinged because it was missing from gossip
 	rtt          time.Duration
 	pings        int           // measured since this router started
 	shown        time.Duration // rtt in the newest State

@@ -23,6 +23,7 @@ type livenessWatch struct {
 	suspectSlots chan struct{} // one per host that is pinged
 	absences     absences
 	rollCall     rollCall
+	began        time.Time // of the first update
 }
 
 // run updates the liveness of all hosts until ctx is cancelled.
@@ -57,6 +58,9 @@ func (v *livenessWatch) update() (ask []suspect) {
 
 	v.mu.Lock()
 	now := time.Now()
+	if v.began.IsZero() {
+		v.began = now
+	}
 	changed, lost := v.members.stateChanged, false
 	v.members.stateChanged = false
 	delay := v.members.delayLocked
@@ -71,7 +75,8 @@ func (v *livenessWatch) update() (ask []suspect) {
 		}
 		live := s.liveness()
 		// Updates are a pause apart, and one of them must see the suspicion expire before it is renewed.
-		if s.dead() && h.live == Alive && now.Sub(h.suspectedAt) >= grace+renewal {
+		if s.dead() && h.live == Alive && now.Sub(h.suspectedAt) >= grace+renewal ||
+			h.restored && s.needsPing(now.Sub(v.began)-late) && now.Sub(h.suspectedAt) >= patience+renewal {
 			h.suspectedAt = now
 			ask = append(ask, suspect{id, h.rec.Name()})
 		}

@@ -48,7 +48,7 @@ func (m *members) noteRecordLocked(rec Record, raw []byte, itself bool) bool {
 			m.count.add("host_over_quota")
 			return false
 		}
-		h = &host{}
+		h = &host{restored: m.restoring}
 		if !m.restoring && !itself {
 			h.nextDial = time.Now().Add(rand.N(smallMesh*20*time.Millisecond) + dialDelay(len(m.hosts)))
 		}

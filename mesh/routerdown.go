@@ -11,8 +11,10 @@ const (
 	// needs at least 5 s to lose it, so a dead router is reported after about 30 s.
 	routerDownAfter = 25 * time.Second
 	// unseenSilence is how long the tunnel of an unseen host may be silent and still count as
-	// answering. Such a host is not pinged, only redialled.
+	// answering. After that, the host is no longer pinged, only redialled.
 	unseenSilence = 15 * time.Second
+	// unseenPingAfter is how long after its start this router leaves unseen hosts to gossip.
+	unseenPingAfter = 3 * time.Second
 )
 
 // absences tracks the hosts whose tunnel answers although their router is not in gossip. shared.mu
@@ -27,6 +29,16 @@ type absence struct {
 // absentRouter reports whether a host with that liveness answers only through its tunnel.
 func (s evidence) absentRouter(live Liveness) bool {
 	return s.nodes == 0 && (live == Alive || live == Unseen && s.received && s.silent < unseenSilence)
+}
+
+// needsPing reports whether to ping an unseen host, uptime after this router's start. If only its router is down,
+// its tunnel may be idle, and nothing but replies then tells it from a failed host. Redials are too rare for that.
+func (s evidence) needsPing(uptime time.Duration) bool {
+	silent := uptime
+	if s.received {
+		silent = s.silent
+	}
+	return s.liveness() == Unseen && uptime >= unseenPingAfter && silent >= livenessTick && silent < unseenSilence
 }
 
 // next returns the absences of the given hosts now, and whether any host's verdict has changed. late is how

@@ -40,3 +40,49 @@ func TestRouterDown(t *testing.T) {
 		}
 	})
 }
+
+// The router hides an unseen host whose tunnel has been silent for 5 s, and resets the connections to its replicas.
+func TestRestartedRouterKeepsHearingHostWithoutRouter(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		a, b := w.box("host1"), w.box("host2")
+		a.found()
+		b.join(a)
+		all := []*box{a, b}
+		for _, name := range []string{"host3", "host4", "host5", "host6"} { // they compete for the redials
+			x := w.box(name)
+			x.join(a)
+			all = append(all, x)
+		}
+		w.within(10*time.Second, "one mesh", func() bool { return oneMesh(all...) })
+		time.Sleep(10 * time.Second)
+		for _, x := range all[2:] {
+			x.crash()
+		}
+		port := a.mesh.liveness.gossip.addrOf(b.id.ID())
+		b.kill()
+		a.kill()
+		closed, err := b.host.ListenPacket(t.Context(), port)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer closed.Close()
+		go func() { // stands in for the kernel's "port unreachable", which simnet lacks
+			for buf := make([]byte, 1500); ; {
+				_, from, err := closed.ReadFrom(buf)
+				if err != nil {
+					return
+				}
+				_, _ = closed.WriteTo([]byte{0}, from)
+			}
+		}()
+		time.Sleep(time.Minute)
+		a.launch()
+		time.Sleep(5 * time.Second)
+		for range 180 {
+			time.Sleep(time.Second)
+			if age, ok := a.LastReceive(b.id.ID()); !ok || age > 4*time.Second || a.sees(b) != Unseen {
+				t.Fatalf("silent for %v\n%s", age, w.dump())
+			}
+		}
+	})
+}

@@ -44,6 +44,8 @@ type Balancer struct {
 	o     Options
 	moved chan struct{} // capacity 1; backends have changed
 
+	restarted bool // there were stored addresses, so connections may predate this router
+
 	mu    sync.Mutex           // guards the fields below
 	limit int                  // of leases
 	table *dns.Table           // of the last Update
@@ -63,6 +65,8 @@ func New(o Options) (*Balancer, error) {
 		limit: maxLeases,
 		live:  map[string][]service{},
 		plan:  plan{leases: leases},
+
+		restarted: len(leases) > 0,
 	}, nil
 }
 
@@ -140,16 +144,26 @@ func (b *Balancer) applyLocked() {
 // and a client's first TCP retransmission, after a second, finds another backend.
 const forgetDelay = 500 * time.Millisecond
 
+// restartGrace is how long a restarted router resets no connection because of a hidden host. Until a host has had time
+// to answer, hidden means only that the router has not heard from it yet.
+const restartGrace = 15 * time.Second
+
 // Run moves UDP flows and unanswered connection attempts away from former backends, and resets the connections of
 // replicas that have lost their name or their host, until ctx is canceled.
 func (b *Balancer) Run(ctx context.Context) error {
+	var graceEnds <-chan time.Time
+	if b.restarted {
+		graceEnds = time.After(restartGrace)
+	}
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-b.moved:
+		case <-graceEnds:
+			graceEnds = nil
 		}
-		before := b.current()
+		before, early := b.current(), graceEnds != nil
 		select {
 		case <-ctx.Done():
 			return nil
@@ -160,7 +174,8 @@ func (b *Balancer) Run(ctx context.Context) error {
 			return !before[virtual].accepts(backend) && !b.current()[virtual].accepts(backend)
 		}
 		gone := func(virtual, backend netip.Addr) bool {
-			return !before[virtual].serves(backend) && !b.current()[virtual].serves(backend)
+			was, is := before[virtual], b.current()[virtual]
+			return !was.serves(backend) && !is.serves(backend) && (!early || !slices.Contains(is.failed, backend))
 		}
 		if err := b.o.Kernel.EndFlows(stale, gone); err != nil {
 			b.o.Log.Warn("cannot end the flows to former replicas", "err", err)

@@ -265,3 +265,25 @@ func TestFlowsLeaveFormerBackends(t *testing.T) {
 		})
 	}
 }
+
+func TestRestartedRouterWaitsBeforeResettingHiddenHosts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.ended = make(chan [2]func(_, _ netip.Addr) bool)
+		f.start("10.33.1.1/24", "api")
+		f.edit(func(e *dns.Edit) { e.SetHost("h1", dns.HostState{Hidden: true}) })
+		f.restart()
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		go f.Run(ctx)
+		for _, over := range []bool{false, true} {
+			gone := (<-f.ended)[1]
+			if got := gone(f.address("api"), netip.MustParseAddr("10.33.1.1")); got != over {
+				t.Errorf("grace period over: %t: reset %t", over, got)
+			}
+			if !gone(f.address("api"), netip.MustParseAddr("10.33.1.9")) {
+				t.Errorf("grace period over: %t: a replica that has exited keeps its connections", over)
+			}
+		}
+	})
+}
