@@ -1,4 +1,5 @@
-// Package httplog adapts the router's log for HTTP servers.
+// Package httplog adapts the router's log for HTTP servers, so that a handler's panic is never silent and
+// misbehaving clients cannot flood the log.
 package httplog
 
 import (
