@@ -13,6 +13,9 @@ const FeatureAccess Features = 1 << 1
 // FeatureReserves means that the host is willing to keep reserves of free addresses for the other hosts.
 const FeatureReserves Features = 1 << 2
 
+// FeaturePolicy means that the host is in node mode, so network policies may restrict what its workloads send.
+const FeaturePolicy Features = 1 << 3
+
 // extFeatures is the record extension that holds Features in one byte. It is absent if they are empty.
 const extFeatures uint8 = 16
 

@@ -17,6 +17,7 @@ import (
 	"weft/api"
 	"weft/host"
 	"weft/internal/workload"
+	"weft/mesh"
 )
 
 // maxPolicyFile is the size of the largest valid policy, in bytes, with room to spare.
@@ -26,6 +27,14 @@ const maxPolicyFile = 64 << 20
 type networkPolicy struct {
 	reloading sync.Mutex
 	current   atomic.Pointer[host.Policy] // nil: none is enforced
+}
+
+// policyFeature tells doctor on other hosts whether it has to ask this one about outgoing connections.
+func (r *Router) policyFeature() mesh.Features {
+	if !r.o.Node {
+		return 0
+	}
+	return mesh.FeaturePolicy
 }
 
 // loadPolicy reads the compiled policy. A new router does so before it touches the firewall, so the rules stay in

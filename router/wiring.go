@@ -323,7 +323,7 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		KeyringStore: keyring,
 		Token:        r.token,
 		Nickname:     o.Nickname,
-		Features:     mesh.FeatureNetworks | mesh.FeatureAccess | r.space.Features(),
+		Features:     mesh.FeatureNetworks | mesh.FeatureAccess | r.space.Features() | r.policyFeature(),
 		Ephemeral:    o.ephemeralTimeout(),
 		Log:          r.log,
 

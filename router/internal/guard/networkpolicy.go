@@ -48,7 +48,7 @@ func (d policyDenial) result() doctor.Result {
 	}
 }
 
-// egressProblems asks the hosts of a connection's sources whether they let it leave. It returns the results of the
+// egressProblems asks the nodes of a connection's sources whether they let it leave. It returns the results of the
 // sources for which one does not, or does not answer, by index.
 func (g *Guard) egressProblems(ctx context.Context, p *plan, st *mesh.State, q query) map[int]doctor.Result {
 	var mu sync.Mutex
@@ -56,7 +56,7 @@ func (g *Guard) egressProblems(ctx context.Context, p *plan, st *mesh.State, q q
 	problems := map[int]doctor.Result{}
 	for _, h := range st.Hosts {
 		owns := func(a netip.Addr) bool { return p.owns(h.ID.String(), a) }
-		if owns(q.Target) || !slices.ContainsFunc(q.Sources, owns) || !h.Self && !h.Record.Has(mesh.FeatureAccess) {
+		if owns(q.Target) || !slices.ContainsFunc(q.Sources, owns) || !h.Self && !h.Record.Has(mesh.FeaturePolicy) {
 			continue
 		}
 		all.Go(func() {
