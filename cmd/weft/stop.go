@@ -27,10 +27,11 @@ func newStopCmd(a *app) *cobra.Command {
 		Long: `Stops this host's router and removes its tunnels. Containers keep their interfaces
 and addresses, and can still reach each other on this host. Programs on the host
 can again route the mesh's address range elsewhere. To resume, run weft launch
-without arguments.
+--resume.
 
 Until then, every Docker operation on the weft network is delayed by 15 seconds.
-If no router is running, the command cleans up after the last one.`,
+If no router is running, the command cleans up after the last one. A router that
+does not respond for 20 seconds is killed.`,
 		Example: "  weft stop",
 		Args:    args(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -53,6 +54,10 @@ func (a *app) shutdown(
 ) error {
 	for deadline := time.Now().Add(endTimeout); ; {
 		err := a.requestAndWait(ctx, command, in)
+		if errors.Is(err, errKilled) {
+			deadline = time.Now().Add(endTimeout)
+			continue
+		}
 		if errors.Is(err, api.ErrNotRunning) {
 			err = a.withoutRouter(ctx, command, stateDir, offline)
 		}
@@ -108,7 +113,14 @@ func (a *app) requestAndWait(ctx context.Context, command string, in any) error 
 		return err
 	}
 	defer p.Close()
-	if err := a.request(ctx, command, in); err != nil {
+	watched, done := context.WithCancelCause(ctx)
+	go a.watchForHang(watched, done)
+	err = a.request(watched, command, in)
+	done(nil)
+	if err != nil && errors.Is(context.Cause(watched), errHung) {
+		return a.kill(ctx, p, errHung)
+	}
+	if err != nil {
 		return err
 	}
 	wait, cancel := context.WithTimeout(ctx, endTimeout)
@@ -121,8 +133,47 @@ func (a *app) requestAndWait(ctx context.Context, command string, in any) error 
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		return fail("see the log: "+filepath.Join(a.runDir, "router.log"),
-			"the router completed the %s, but did not exit within %v", command, endTimeout)
+		why := fmt.Errorf("the router completed the %s, but did not exit within %v", command, endTimeout)
+		if err := a.kill(ctx, p, why); !errors.Is(err, errKilled) {
+			return err
+		}
 	}
 	return a.endRestarts(ctx)
+}
+
+// hangLimit is how long a router that was asked to stop may leave a trivial request unanswered.
+const hangLimit = 15 * time.Second
+
+var (
+	errHung   = errors.New("the router is not responding")
+	errKilled = errors.New("the router was killed")
+)
+
+// watchForHang probes the router until ctx ends, and cancels ctx with errHung if a probe times out. A slow request
+// alone proves nothing, because a reset may wait for other hosts.
+func (a *app) watchForHang(ctx context.Context, cancel context.CancelCauseFunc) {
+	for sleep(ctx, answerLimit) == nil {
+		probe, done := context.WithTimeout(ctx, hangLimit)
+		err := a.client().Do(probe, "GET", "/domain", nil, new(string))
+		done()
+		if errors.Is(err, context.DeadlineExceeded) {
+			cancel(errHung)
+		}
+	}
+}
+
+// kill ends a router that does not exit by itself. It returns errKilled once the process is gone.
+func (a *app) kill(ctx context.Context, p *api.Process, why error) error {
+	ctx, cancel := context.WithTimeout(ctx, endTimeout)
+	defer cancel()
+	err := p.Signal(unix.SIGKILL)
+	if err == nil {
+		err = p.Wait(ctx)
+	}
+	if err != nil {
+		return fail("end its process or container as root, then retry; the log: "+filepath.Join(a.runDir, "router.log"),
+			"%w, and could not be killed: %w", why, err)
+	}
+	fmt.Fprintf(a.stderr, "weft: warning: %v, so it was killed (pid %d)\n", why, p.PID)
+	return errKilled
 }
