@@ -72,7 +72,7 @@ func (s *Service) GetDoctor(ctx context.Context, q *api.Request) (any, error) {
 		out = append(out, doctor.At(s.o.Nickname, ambiguity(name, s.o.Directory().Find(name)))...)
 	}
 	if container != nil {
-		out = append(out, doctor.At(s.o.Nickname, doctor.ExamineContainer(*container))...)
+		out = append(out, doctor.At(s.o.Nickname, examineOnce(*container, out))...)
 	}
 	if there.Peer != "" {
 		out = append(out, s.bothEnds(ctx, there)...)
@@ -352,6 +352,14 @@ func (s *Service) path(ctx context.Context, id, nickname string) doctor.Result {
 	return doctor.ExaminePath(p)
 }
 
+// examineOnce checks a container, unless the host's results already report why it cannot be tested.
+func examineOnce(c doctor.Container, ofHost []doctor.Result) []doctor.Result {
+	if c.Problem != "" && slices.ContainsFunc(ofHost, func(r doctor.Result) bool { return !r.OK && r.Try == c.Try }) {
+		return nil
+	}
+	return doctor.ExamineContainer(c)
+}
+
 // container examines a container of this host.
 func (s *Service) container(ctx context.Context, name string) (c doctor.Container, found bool) {
 	return s.o.Containers.Diagnose(ctx, name, attach.Peers(s.o.Report()))
@@ -377,7 +385,7 @@ func (s *Service) HandleExamine(ctx context.Context, from peer.ID, body []byte) 
 		}
 		if q.Container != "" {
 			if c, found := s.container(ctx, q.Container); found {
-				a.Results = append(a.Results, doctor.ExamineContainer(c)...)
+				a.Results = append(a.Results, examineOnce(c, a.Results)...)
 			}
 		}
 	}
