@@ -21,7 +21,7 @@ const maxResponse = 256 << 20
 // ErrNotRunning means that no router is listening on the socket.
 var ErrNotRunning error = &Error{
 	Code: http.StatusServiceUnavailable,
-	Tip:  "start it with: weft launch",
+	Tip:  "start it with: weft launch --resume; on a new host, omit --resume",
 	Err:  errors.New("router is not running"),
 }
 

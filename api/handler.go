@@ -93,7 +93,7 @@ func call(h Handler, r *Request, log *slog.Logger) (result any, err error) {
 // errStopping is the response to a request that was canceled by the router's shutdown.
 var errStopping = &Error{
 	Msg:  "the router is stopping",
-	Tip:  "retry the command after `weft launch`",
+	Tip:  "retry the command after `weft launch --resume`",
 	Code: http.StatusServiceUnavailable,
 }
 

@@ -141,7 +141,8 @@ func lastLog(ctx context.Context, file string) (logSource, error) {
 	case jerr == nil && (err != nil || time.UnixMicro(int64(seconds*1e6)).After(info.ModTime())):
 		return logSource{journal: true}, nil
 	case err != nil:
-		return logSource{}, fail("weft launch", "there is no log: no router has run here since the host booted")
+		return logSource{}, fail("weft launch --resume; on a new host, omit --resume",
+			"there is no log: no router has run here since the host booted")
 	}
 	return logSource{file: file}, nil
 }

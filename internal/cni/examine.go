@@ -10,9 +10,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/containernetworking/cni/pkg/version"
 
+	"weft/internal/textinput"
+	"weft/internal/workload"
 	"weft/router/doctor"
 )
 
@@ -52,7 +55,7 @@ func Examine(ctx context.Context, s Site) (results []doctor.Result) {
 				continue
 			}
 			before := len(results)
-			problem := func(text, try string) { add(false, path+": "+text, try) }
+			problem := func(text, try string) { add(false, path+": "+text, s.keepingSettings(try, dir, list)) }
 			if err != nil {
 				problem(err.Error(), "correct the file, or replace it: "+reinstall)
 				continue
@@ -76,7 +79,8 @@ func Examine(ctx context.Context, s Site) (results []doctor.Result) {
 	}
 	if bin := findPlugin(s.binDirs(s.Runtime.ConfDir), Type); len(results) == 0 && isExecutable(bin) {
 		add(false, bin+" is installed, but no network configuration uses it",
-			reinstall+"; if the configuration is in another directory, pass --cni-conf-dir")
+			s.keepingSettings(reinstall, s.Runtime.ConfDir, storedList{})+
+				"; if the configuration is in another directory, pass --cni-conf-dir")
 	}
 	return results
 }
@@ -104,6 +108,29 @@ func (s Site) reinstallInto(variable, flag, dir string) string {
 		return "kubectl -n weft-system set env daemonset/weft " + variable + "=" + dir
 	}
 	return reinstall + " " + flag + " " + dir
+}
+
+// keepingSettings completes the install command in a hint with the flags that it lacks to repair the list in dir.
+// Without them, it would write another file, or move the containers to the default subnet.
+func (s Site) keepingSettings(hint, dir string, l storedList) string {
+	command := reinstall
+	keep := func(flag, value, byDefault string) {
+		if value != "" && value != byDefault && !strings.Contains(hint, " "+flag+" ") {
+			command += " " + flag + " " + textinput.ShellQuote(value)
+		}
+	}
+	binDir, confDir := s.Runtime.Dirs("", "")
+	keep("--conf-dir", dir, confDir)
+	keep("--bin-dir", s.binDirs(dir)[0], binDir)
+	keep("--run-dir", s.RunDir, workload.DefaultRunDir)
+	if i := slices.IndexFunc(l.Plugins, isOwn); i >= 0 {
+		var own entry
+		_ = json.Unmarshal(l.Plugins[i], &own) // an unreadable subnet cannot be kept
+		if _, err := netip.ParsePrefix(own.Subnet); err == nil {
+			keep("--subnet", own.Subnet, "")
+		}
+	}
+	return strings.Replace(hint, reinstall, command, 1)
 }
 
 func usesWeft(path string) bool {

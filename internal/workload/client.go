@@ -83,7 +83,7 @@ func (c Client) call(ctx context.Context, limit time.Duration, method, path stri
 	case err == nil:
 		return nil
 	case errors.Is(err, api.ErrNotRunning):
-		return later("the weft router is not running", "weft launch")
+		return later("the weft router is not running", "weft launch --resume; on a new host, omit --resume")
 	case errors.Is(err, api.ErrHungUp):
 		return later("the weft router exited during the request", "weft logs")
 	case errors.Is(err, context.DeadlineExceeded):

@@ -76,9 +76,10 @@ func dockerError(name string, err error) error {
 		return &api.Error{Msg: "there is no container " + name, Tip: "docker ps", Code: 404}
 	case errors.Is(err, docker.ErrUnavailable):
 		return &api.Error{
-			Msg:  "Docker is not responding",
-			Err:  err,
-			Tip:  "start Docker, set its socket with `weft launch --docker-api`, or attach netns:/path or pid:N",
+			Msg: "Docker is not responding",
+			Err: err,
+			Tip: "start Docker, or attach netns:/path or pid:N; if its socket is elsewhere: " +
+				"weft stop, then launch again with the same flags and --docker-api",
 			Code: 503,
 		}
 	}

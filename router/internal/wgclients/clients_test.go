@@ -362,3 +362,18 @@ func TestMakePlan(t *testing.T) {
 		}
 	}
 }
+
+// Replacing a suspended client must neither move it to the default network nor make it permanent.
+func TestHintForASuspendedClient(t *testing.T) {
+	m := newModel(t)
+	req := Request{Name: "guest", PublicKey: keyOf("guest").String(), Networks: []string{"shop"}, Expires: "8h"}
+	if _, err := m.Add(t.Context(), req); err != nil {
+		t.Fatal(err)
+	}
+	delete(m.reserved, "guest")
+	m.replan()
+	const want = "weft client rm guest && weft client add guest --network NETWORK --expires 8h0m0s > guest.conf"
+	if got := m.Notices(); len(got) != 1 || got[0].Hint != want {
+		t.Errorf("notices: %v", got)
+	}
+}

@@ -1,6 +1,7 @@
 package wgclients
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -67,21 +68,31 @@ func (r *Registry) Notices() []report.Notice {
 		return nil
 	}
 	out, own := slices.Clone(p.Notices), r.o.Endpoints()
+	for i, e := range p.suspended {
+		out[i].Hint = r.replaceCommand(e)
+	}
 	for _, e := range p.entries {
 		// Without any endpoint, the host is between two leases.
 		if !e.Dials.IsValid() || len(e.addrs) == 0 || len(own) == 0 || slices.Contains(own, e.Dials) {
 			continue
 		}
-		add := "weft client add " + e.Name + " --network " + strings.Join(networkNames(r.o.Networks(), e.addrs), ",")
-		if !e.Expires.IsZero() {
-			add += fmt.Sprint(" --expires ", max(time.Until(e.Expires).Round(time.Minute), time.Minute))
-		}
 		out = append(out, report.Notice{
 			Code: report.NoticeClientEndpointLost,
 			Message: fmt.Sprintf("the configuration of client %s names the endpoint %v, which this host no longer has",
 				e.Name, e.Dials),
-			Hint: fmt.Sprintf("weft client rm %[1]s && %[2]s > %[1]s.conf", e.Name, add),
+			Hint: r.replaceCommand(e),
 		})
 	}
 	return out
+}
+
+// replaceCommand returns the command that gives a client a new configuration, with no more access than it had. The
+// networks of a client that has lost its addresses are unknown, so the operator must name them.
+func (r *Registry) replaceCommand(e entry) string {
+	networks := networkNames(r.o.Networks(), e.addrs)
+	add := "weft client add " + e.Name + " --network " + cmp.Or(strings.Join(networks, ","), "NETWORK")
+	if !e.Expires.IsZero() {
+		add += fmt.Sprint(" --expires ", max(time.Until(e.Expires).Round(time.Minute), time.Minute))
+	}
+	return fmt.Sprintf("weft client rm %[1]s && %[2]s > %[1]s.conf", e.Name, add)
 }

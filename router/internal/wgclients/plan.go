@@ -34,7 +34,8 @@ type Plan struct {
 	Hosts   []mesh.Host
 	Notices []report.Notice
 
-	entries []entry
+	entries   []entry
+	suspended map[int]entry // by the index of its notice, to which Registry.Notices adds the hint
 }
 
 // entry is a client and its addresses. It has none while it is suspended.
@@ -52,15 +53,15 @@ func MakePlan(in Inputs) Plan {
 	if len(in.Clients) == 0 {
 		return p
 	}
-	p.Hosts = slices.Clone(in.Hosts)
+	p.Hosts, p.suspended = slices.Clone(in.Hosts), map[int]entry{}
 	for _, c := range in.Clients {
 		e := entry{c, in.Reserved[c.Name]}
 		suspend := func(why string) {
+			p.suspended[len(p.Notices)] = e
 			e.addrs = nil
 			p.Notices = append(p.Notices, report.Notice{
 				Code:    report.NoticeClientSuspended,
 				Message: fmt.Sprintf("client %s cannot connect, because %s", c.Name, why),
-				Hint:    fmt.Sprintf("weft client rm %[1]s && weft client add %[1]s", c.Name),
 			})
 		}
 		owner := slices.IndexFunc(p.Hosts, func(h mesh.Host) bool {
