@@ -79,7 +79,7 @@ func TestLaunchHints(t *testing.T) {
 	do(t, h, "reset")
 	sh(t, h, "ip link del tun7; ip link add weftwg type bridge")
 	runHint(t, h, hintFor(t, h, launch, "weftwg", "ip link delete"))
-	followHint(t, h, "weft status", "router is not running", "weft launch")
+	runHint(t, h, launch)
 
 	runHint(t, h, hintFor(t, h, launch, "already running", "weft stop"))
 	followHint(t, h, "weft doctor", "the router was stopped", "weft launch")
@@ -196,6 +196,10 @@ func TestHintsAfterTakeoverAndEviction(t *testing.T) {
 	}
 	if err := lab.Heal(stays, h); err != nil {
 		t.Fatal(err)
+	}
+	hintFor(t, h, "weft status", "web is unreachable", "docker restart")
+	if out, _ := outputOf(h, "weft doctor web"); strings.Count(unwrapped(out), "docker restart web") != 1 {
+		t.Errorf("doctor does not report the lost address exactly once:\n%s", out)
 	}
 	followHint(t, h, "weft status", "web is unreachable", "docker restart")
 	followHint(t, h, "weft status", "db is unreachable", "docker network disconnect")

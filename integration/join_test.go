@@ -223,7 +223,7 @@ func TestClonedIdentity(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	refused(t, hs[2], []string{"launch", hs[0].Addr().String()}, "identity", "weft reset --force")
+	advice := refused(t, hs[2], []string{"launch", hs[0].Addr().String()}, "identity", "weft reset --force")
 	eventually(t, 10*time.Second, "the contact says it too", func() error {
 		r, err := reportOf(hs[0])
 		if err == nil && !strings.Contains(strings.Join(r.Router.Notices, "\n"), "identity") {
@@ -241,7 +241,7 @@ func TestClonedIdentity(t *testing.T) {
 	resolves(t, hs[0], 10*time.Second, "late.weft.local", late.addr)
 	late.pings(t, a.addr, 3)
 	// The cure.
-	do(t, hs[2], "reset", "--force")
+	runHint(t, hs[2], commandIn(advice, "weft stop"))
 	join(t, hs[2], do(t, hs[0], "token"), hs[0].Addr().String())
 	waitPeers(t, hs...)
 	a.pings(t, b.addr, 3)

@@ -88,7 +88,8 @@ func TestPublishTwoProjects(t *testing.T) {
 	}
 	serves("8080", "prod")
 
-	do(t, gateway, "expose", "--publish", "8080:web.prod:80")
+	runHint(t, gateway, hintFor(t, gateway, "weft status", ambiguous, "weft expose"))
+	serves("8080", "prod")
 	do(t, gateway, "hide", "--publish", "8081")
 	addr := do(t, gateway, "expose", "net:prod")
 	status := do(t, gateway, "status")

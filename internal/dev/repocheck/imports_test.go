@@ -95,7 +95,7 @@ var ours = map[string][]string{
 
 // inTests lists the additional imports that only test files may use.
 var inTests = map[string][]string{
-	"integration":               {"internal/kube/netpol"},
+	"integration":               {"internal/kube/netpol", "internal/statedb"},
 	"internal/kube":             {"host"},
 	"router/internal/catalog":   {"dns"},
 	"cmd/weft-kube":             {"router"},
