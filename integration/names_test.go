@@ -156,7 +156,7 @@ func TestNames(t *testing.T) {
 	says("0 1 8080 "+target+".", "web.weft.local", "SRV")
 	says(one.addr, target)
 	says(`"version=1"`, "web.weft.local", "TXT")
-	says("web.weft.local.", "-x", one.addr)
+	says(target+". web.weft.local.", "-x", one.addr) // the name is shared, so a unique one comes first
 
 	t.Run("unhealthy ones are left out, unless all are", func(t *testing.T) {
 		if out, err := one.exec("touch", "/sick"); err != nil {
