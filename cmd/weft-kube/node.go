@@ -95,7 +95,7 @@ const proxyConfigURL = "http://127.0.0.1:10249/configz"
 func proxyConfig(ctx context.Context) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, "GET", proxyConfigURL, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, proxyConfigURL, nil)
 	if err != nil {
 		return nil, err
 	}

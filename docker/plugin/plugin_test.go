@@ -166,7 +166,7 @@ func TestPanicIsLoggedAndReturned(t *testing.T) {
 	var logged strings.Builder
 	s := &Server{Log: slog.New(slog.NewTextHandler(&logged, nil))} // without a backend, calls panic
 	w, body := httptest.NewRecorder(), strings.NewReader(`{"EndpointID":"e"}`)
-	s.Handler().ServeHTTP(w, httptest.NewRequest("POST", "/NetworkDriver.DeleteEndpoint", body))
+	s.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/NetworkDriver.DeleteEndpoint", body))
 	if !strings.Contains(w.Body.String(), `"Err":"internal error`) {
 		t.Errorf("the response is %q", w.Body)
 	}

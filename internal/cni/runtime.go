@@ -75,7 +75,7 @@ func askRuntime(ctx context.Context, conn *net.UnixConn) (r Runtime, err error) 
 	}
 	transport.Protocols.SetUnencryptedHTTP2(true)
 	verbose := []byte{0, 0, 0, 0, 2, 1 << 3, 1} // an uncompressed message of 2 bytes, whose field 1 is true
-	req, err := http.NewRequestWithContext(ctx, "POST", "http://localhost/runtime.v1.RuntimeService/Status",
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://localhost/runtime.v1.RuntimeService/Status",
 		bytes.NewReader(verbose))
 	if err != nil {
 		return r, err
