@@ -40,7 +40,7 @@ func meshWith(containers ...string) directory.Directory {
 }
 
 type joinedContainers struct {
-	containers
+	networkContainers
 	addrs, static []netip.Prefix
 }
 

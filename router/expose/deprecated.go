@@ -1,6 +1,7 @@
 package expose
 
 import (
+	"context"
 	"net/netip"
 
 	"weft/router/internal/directory"
@@ -20,4 +21,20 @@ func (e *Exposer) findByLookup(name string, from ...netip.Prefix) (m directory.M
 		m.Services = append(m.Services, directory.Service{Subnet: w.Subnet, Workloads: []directory.Workload{w}})
 	}
 	return m
+}
+
+// containers returns Options.Containers, adapted if it knows no networks.
+func (e *Exposer) containers() networkContainers {
+	if c, ok := e.o.Containers.(networkContainers); ok {
+		return c
+	}
+	return withoutNetworks{e.o.Containers}
+}
+
+type withoutNetworks struct{ containers }
+
+func (c withoutNetworks) Joined(key string) ([]netip.Prefix, []netip.Addr) { return c.Addrs(key), nil }
+
+func (withoutNetworks) NetworkSubnet(context.Context, string) (netip.Prefix, error) {
+	return netip.Prefix{}, nil
 }

@@ -57,10 +57,16 @@ type containers interface {
 	Reattach(ctx context.Context, key, netns string) (had bool, err error)
 	Detach(ctx context.Context, key string, addrs []string) ([]netip.Addr, error)
 	Addrs(key string) []netip.Prefix
-	Joined(key string) (addrs []netip.Prefix, static []netip.Addr)
-	NetworkSubnet(ctx context.Context, name string) (netip.Prefix, error)
 	Keys() []string
 	DefaultSubnet() netip.Prefix
+}
+
+// networkContainers is containers with the methods that named networks need. They are optional in Options, which
+// earlier releases exported without them.
+type networkContainers interface {
+	containers
+	Joined(key string) (addrs []netip.Prefix, static []netip.Addr)
+	NetworkSubnet(ctx context.Context, name string) (netip.Prefix, error)
 }
 
 type store interface {

@@ -59,7 +59,7 @@ func (e *Exposer) drop(ctx context.Context, key string) error {
 
 // subnets returns the subnets of a member, in the order in which it joined them.
 func (e *Exposer) subnets(key string) (out []netip.Prefix) {
-	addrs, _ := e.o.Containers.Joined(key)
+	addrs, _ := e.containers().Joined(key)
 	for _, p := range addrs {
 		if !slices.Contains(out, p.Masked()) {
 			out = append(out, p.Masked())
@@ -90,7 +90,7 @@ func (e *Exposer) needs(f finder, s settings) map[string][]netip.Prefix {
 		}
 	}
 	// Backends may trust its address in the default subnet, and it needs at least one.
-	_, static := e.o.Containers.Joined(keyPublish)
+	_, static := e.containers().Joined(keyPublish)
 	needsUsual := slices.Contains(joined, usual) || len(all[keyPublish])+len(static) == 0
 	if len(s.Published) > 0 && usual.IsValid() && needsUsual {
 		all[keyPublish] = append(all[keyPublish], usual)
@@ -107,7 +107,7 @@ func (e *Exposer) needs(f finder, s settings) map[string][]netip.Prefix {
 
 // surplus returns the address arguments for a member's addresses outside subnets, except static ones.
 func (e *Exposer) surplus(key string, subnets []netip.Prefix) (args []string) {
-	addrs, static := e.o.Containers.Joined(key)
+	addrs, static := e.containers().Joined(key)
 	for _, p := range addrs {
 		if !slices.Contains(subnets, p.Masked()) && !slices.Contains(static, p.Addr()) {
 			args = append(args, p.String())
@@ -142,7 +142,7 @@ func (e *Exposer) replaceLost(ctx context.Context, key, name string) error {
 	var errs []error
 	for _, p := range e.lost(key) {
 		var err error
-		if _, static := e.o.Containers.Joined(key); slices.Contains(static, p.Addr()) {
+		if _, static := e.containers().Joined(key); slices.Contains(static, p.Addr()) {
 			err = e.join(ctx, key, name, []string{p.String()})
 		} else if err = e.join(ctx, key, name, []string{"net:" + p.Masked().String()}); err == nil &&
 			slices.Contains(e.lost(key), p) { // a new grant may have included it
@@ -189,7 +189,7 @@ func (e *Exposer) networkSubnet(ctx context.Context, name string) (netip.Prefix,
 			Code: 409,
 		}
 	}
-	subnet, err := e.o.Containers.NetworkSubnet(ctx, name)
+	subnet, err := e.containers().NetworkSubnet(ctx, name)
 	if err != nil || subnet.IsValid() {
 		return subnet, err
 	}
