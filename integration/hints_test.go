@@ -179,6 +179,8 @@ func TestHintsAfterTakeoverAndEviction(t *testing.T) {
 	}
 	reachesAll()
 
+	// Once host2 votes, host1 has no quorum without it, and the advised removal is a forced one, which need not wait.
+	says(t, stays, time.Minute, []string{"report", "-f", "voters: {{len .IPAM.Electors}}"}, "voters: 2")
 	if err := lab.Cut(stays, h); err != nil {
 		t.Fatal(err)
 	}

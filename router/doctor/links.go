@@ -98,7 +98,7 @@ func (f Facts) link(c report.Connection) []Result {
 		return nil
 	case f.isDead(c):
 		// by ID: a host chooses its own nickname
-		text, remove := host+" is not responding", "weft rmpeer "+c.Peer
+		text, remove := host+" is not responding", "after a minute, run weft rmpeer "+c.Peer
 		if i := f.Report.IPAM; i != nil && len(i.Electors) > 0 && i.ReachableElectors <= len(i.Electors)/2 {
 			text, remove = text+", and the remaining voters have no quorum", "weft rmpeer --force "+c.Peer
 		}
