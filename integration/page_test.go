@@ -52,7 +52,8 @@ func TestPage(t *testing.T) {
 	ctx := browser.Start(t, browser.Window{Width: 1280, Height: 800})
 	browser.Do(t, ctx, chromedp.Navigate(pageOf(t, hs[0])), chromedp.Click("#hosts tbody tr:nth-child(2) a"))
 	browser.Await(t, ctx, `document.querySelector("#card-name").innerText === "host2"`)
-	for _, text := range []string{"direct", hs[1].Addr().String() + ":6783", "of the range: 256", "web", web.addr, "running"} {
+	// host2 owns its first grant and a reserve.
+	for _, text := range []string{"direct", hs[1].Addr().String() + ":6783", "of the range: 65,792", "web", web.addr, "running"} {
 		browser.Await(t, ctx, `document.querySelector("#card").innerText.includes("`+text+`")`)
 	}
 	browser.Await(t, ctx, `document.querySelector("#card-links tr.direct")?.innerText.includes("host1")`) // as host2 says
