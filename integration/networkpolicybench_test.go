@@ -2,6 +2,7 @@ package integration
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -117,40 +118,52 @@ func TestPolicyBench(t *testing.T) {
 	}
 	defer listener.Close()
 	var ratios []float64
-	var without, with time.Duration
 	for range 15 {
 		applyPolicies(t, h, netpol.Input{})
-		without = medianConnect(t, client, listener, server.addr+":8080")
+		without := connectCost(t, client, listener, server.addr+":8080")
 		applyPolicies(t, h, in)
-		with = medianConnect(t, client, listener, server.addr+":8080")
-		ratios = append(ratios, float64(with)/float64(without))
+		ratios = append(ratios, connectCost(t, client, listener, server.addr+":8080")/without)
 	}
 	slices.Sort(ratios)
-	t.Logf("time to connect with 1,000 policies, relative to none: median %.3f, quartiles %.3f and %.3f (last round: %v, %v)",
-		ratios[7], ratios[3], ratios[11], with, without)
+	t.Logf("time to connect with 1,000 policies, relative to none: median %.3f, quartiles %.3f and %.3f",
+		ratios[7], ratios[3], ratios[11])
 }
 
-func medianConnect(t *testing.T, from *workload, listener net.Listener, to string) time.Duration {
-	times := make([]time.Duration, 1000)
-	if err := from.Do(func() error {
-		for i := range times {
-			began := time.Now()
-			c, err := net.DialTimeout("tcp4", to, time.Minute)
-			if times[i] = time.Since(began); err != nil {
-				return err
-			}
-			accepted, err := listener.Accept()
-			if err != nil {
-				return err
-			}
-			_ = c.(*net.TCPConn).SetLinger(0) // TIME_WAIT would slow down later rounds
-			c.Close()
-			accepted.Close()
+// connectCost returns the median time to connect, as a multiple of that over the workload's loopback interface. The two
+// alternate, which cancels out changes in the machine's speed.
+func connectCost(t *testing.T, from *workload, listener net.Listener, to string) float64 {
+	connect := func(listener net.Listener, to string) (time.Duration, error) {
+		began := time.Now()
+		c, err := net.DialTimeout("tcp4", to, time.Minute)
+		took := time.Since(began)
+		if err != nil {
+			return 0, err
 		}
-		return nil
+		defer c.Close()
+		_ = c.(*net.TCPConn).SetLinger(0) // TIME_WAIT would slow down later rounds
+		accepted, err := listener.Accept()
+		if err != nil {
+			return 0, err
+		}
+		return took, errors.Join(c.Close(), accepted.Close())
+	}
+	mesh, local := make([]time.Duration, 1000), make([]time.Duration, 1000)
+	if err := from.Do(func() error {
+		loopback, err := net.Listen("tcp4", "127.0.0.1:0")
+		if err != nil {
+			return err
+		}
+		defer loopback.Close()
+		for i := 0; i < len(mesh) && err == nil; i++ {
+			if mesh[i], err = connect(listener, to); err == nil {
+				local[i], err = connect(loopback, loopback.Addr().String())
+			}
+		}
+		return err
 	}); err != nil {
 		t.Fatal(err)
 	}
-	slices.Sort(times)
-	return times[len(times)/2]
+	slices.Sort(mesh)
+	slices.Sort(local)
+	return float64(mesh[len(mesh)/2]) / float64(local[len(local)/2])
 }
