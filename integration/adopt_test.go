@@ -26,7 +26,7 @@ func TestAdoptsContainers(t *testing.T) {
 	waitPeers(t, hs...)
 	web := runContainer(t, h, "web")
 	other := attachWorkload(t, hs[1], "other")
-	other.pings(t, web.addr, 2)
+	other.eventuallyPings(t, web.addr, 2)
 	token := do(t, h, "token")
 	before := do(t, h, "ps", "web")
 
@@ -92,7 +92,7 @@ func TestAdoptsContainers(t *testing.T) {
 			if len(c.says) > 0 {
 				says(t, h, 10*time.Second, []string{"status"}, c.says...)
 			}
-			other.pings(t, web.addr, 2)
+			other.eventuallyPings(t, web.addr, 2)
 			// Nobody else gets the address, there or here.
 			for _, x := range hs {
 				w, err := x.Workload("rival" + strings.ReplaceAll(c.name, " ", ""))
@@ -180,7 +180,7 @@ func TestOldStateWhileTheEngineIsAway(t *testing.T) {
 	has("c2", c1.addr)
 	has("c3", c3.addr, second)
 	other := attachWorkload(t, hs[1], "other")
-	other.pings(t, c1.addr, 2)
+	other.eventuallyPings(t, c1.addr, 2)
 	if out, stderr, err := h.Run(weft, "dns-lookup", "c2"); err != nil || strings.TrimSpace(out) != c1.addr {
 		t.Errorf("c2 is found at %q, %q, %v", out, stderr, err)
 	}

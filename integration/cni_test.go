@@ -165,8 +165,8 @@ func TestCNI(t *testing.T) {
 	}
 	resolves(t, hs[1], 20*time.Second, "web.default.weft.local", added.addr())
 	resolves(t, h, 20*time.Second, "other.weft.local", other.addr)
-	other.pings(t, "web.default.weft.local", 1)
-	web.pings(t, "other", 1)
+	other.eventuallyPings(t, "web.default.weft.local", 1)
+	web.eventuallyPings(t, "other", 1)
 	if ps, want := do(t, h, "ps"), "web.default "+added.Interfaces[1].Mac+" "+added.IPs[0].Address; ps != want {
 		t.Errorf("weft ps: %q, want %q", ps, want)
 	}
@@ -191,7 +191,7 @@ func TestCNI(t *testing.T) {
 	call.expect(t, h, "STATUS", 50)
 	do(t, h, "launch", "--resume")
 	resolves(t, h, 20*time.Second, "web.default.weft.local", added.addr())
-	web.pings(t, other.addr, 1)
+	web.eventuallyPings(t, other.addr, 1)
 
 	// DEL needs neither a router nor the namespace, and the next router does not undo it.
 	db := newPod(t, h, "db")

@@ -76,7 +76,7 @@ func TestDiskFull(t *testing.T) {
 		if out := do(t, h, "ps"); strings.Contains(out, ns) || strings.Contains(out, "10.32.200.1") {
 			t.Errorf("weft ps tells of it:\n%s", out)
 		}
-		a.pings(t, b.addr, 3)
+		a.losesNoPing(t, b.addr, 3)
 	}
 	nothing()
 	// What it gives another host, it does not forget: that one waits, or has it for good.
@@ -180,7 +180,7 @@ func TestDiskThatFailsToSync(t *testing.T) {
 			t.Errorf("%q is missing in\n%s", want, tail(log, 4000))
 		}
 	}
-	a.pings(t, b.addr, 3)
+	a.losesNoPing(t, b.addr, 3)
 
 	eventually(t, 20*time.Second, "the next router serves", func() error {
 		if now := routerPID(t, h); now == pid {

@@ -105,7 +105,7 @@ func TestDoctorFindsCauses(t *testing.T) {
 		finds(t, hs[0], []string{"b"}, "host2", "firewall", "dropped by chain transit of table inet filter", "nft 'insert rule")
 		typeWhatItSays(t, hs[0], h, "firewall", "b")
 		healthy(t, hs[0], "b")
-		a.pings(t, b.addr, 1)
+		a.eventuallyPings(t, b.addr, 1)
 	})
 	t.Run("an overlap", func(t *testing.T) {
 		sh(t, h, "ip tuntap add dev tun7 mode tun; ip link set tun7 up; ip route add 10.32.0.0/13 dev tun7")

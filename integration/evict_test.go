@@ -109,7 +109,7 @@ func TestEvictWithoutARouter(t *testing.T) {
 		!strings.Contains(stderr, "(host2) is down or rejects the new secret: that host may keep exchanging packets with lost; run `weft doctor` there\n") {
 		t.Errorf("weft evict: %v\n%s", err, stderr)
 	}
-	c.pings(t, l.addr, 1)
+	c.eventuallyPings(t, l.addr, 1)
 	do(t, hs[1], "launch")
 	eventually(t, 20*time.Second, "it does not reach the evicted host", func() error {
 		if out, _, err := c.Run("busybox", "ping", "-c", "1", "-W", "1", l.addr); err == nil {

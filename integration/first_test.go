@@ -45,7 +45,7 @@ func TestFirstPackets(t *testing.T) {
 	nobody := netip.AddrFrom4(free).String()
 	do(t, hs[1], "detach", next.container)
 	for _, from := range []*workload{ws[0], attachWorkload(t, hs[1], "beside")} {
-		from.pings(t, old.addr, 1)
+		from.eventuallyPings(t, old.addr, 1)
 		do(t, hs[1], "detach", old.container)
 		if _, stderr, err := from.Run("busybox", "nc", "-w", "5", nobody, "80"); err == nil || !strings.Contains(stderr, "No route to host") {
 			t.Errorf("%s asks for an address that nobody has: %v\n%s", from.Name(), err, stderr)

@@ -30,8 +30,8 @@ func TestHealing(t *testing.T) {
 			t.Fatal(err)
 		}
 		steady(t, 20*time.Second, hs...) // host3 vouches for both
-		c.pings(t, a.addr, 2)
-		c.pings(t, b.addr, 2)
+		c.eventuallyPings(t, a.addr, 2)
+		c.eventuallyPings(t, b.addr, 2)
 		do(t, hs[0], "dns-add", a.addr, a.container, "-h", "oneway.weft.local")
 		resolves(t, hs[1], 20*time.Second, "oneway.weft.local", a.addr) // by way of host3
 		if err := lab.Heal(hs[0], hs[1]); err != nil {
@@ -132,7 +132,7 @@ func TestHealing(t *testing.T) {
 		}
 		do(t, hs[2], "launch")
 		waitPeers(t, hs...)
-		c.pings(t, a.addr, 2)
+		c.eventuallyPings(t, a.addr, 2)
 		// It is heard again, and what it has no longer is gone everywhere.
 		do(t, hs[2], "dns-add", "10.32.200.3", "-h", "after.weft.local")
 		for _, h := range hs[:2] {

@@ -18,7 +18,7 @@ func TestHostFailures(t *testing.T) {
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	launchMesh(t, hs)
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
-	a.pings(t, b.addr, 2)
+	a.eventuallyPings(t, b.addr, 2)
 
 	hs = append(hs, newHosts(t, lab, netlab.HostOptions{}, "host3")...)
 	// The newcomer is told of one host only, and finds the other.
@@ -76,8 +76,8 @@ func TestHostFailures(t *testing.T) {
 		if err := syscall.Kill(routerPID(t, hs[0]), syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
-		b.pings(t, a.addr, 3)
-		c.pings(t, a.addr, 3)
+		b.losesNoPing(t, a.addr, 3)
+		c.losesNoPing(t, a.addr, 3)
 		do(t, hs[0], "launch")
 		check(t)
 	})
@@ -161,7 +161,7 @@ func allReach(t *testing.T, all ...*workload) {
 		for _, to := range all {
 			if from != to {
 				resolves(t, from.host, 20*time.Second, to.Name()+".weft.local", to.addr)
-				from.pings(t, to.Name()+".weft.local", 1)
+				from.eventuallyPings(t, to.Name()+".weft.local", 1)
 			}
 		}
 	}
@@ -186,7 +186,7 @@ func TestNothingFromOutside(t *testing.T) {
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "stranger")
 	launchMesh(t, hs[:2])
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
-	a.pings(t, b.addr, 1)
+	a.eventuallyPings(t, b.addr, 1)
 	// The host is a router of its LAN: what it refuses, it does not refuse for want of
 	// forwarding.
 	const beyond = "198.51.100.1"
@@ -242,11 +242,11 @@ func TestNothingFromOutside(t *testing.T) {
 	closed("another subnet", blue.Run, b.addr)
 	do(t, hs[0], "attach", "net:default", "netns:"+blue.NetNSPath())
 	blue2 := &workload{Workload: blue, host: hs[0]}
-	blue2.pings(t, b.addr, 2)
-	blue2.pings(t, greenAddr, 2)
+	blue2.eventuallyPings(t, b.addr, 2)
+	blue2.eventuallyPings(t, greenAddr, 2)
 	if out := do(t, hs[0], "detach", "netns:"+blue.NetNSPath()); out == "" {
 		t.Error("detach printed nothing")
 	}
 	closed("a detached container", blue.Run, b.addr)
-	blue2.pings(t, greenAddr, 2)
+	blue2.losesNoPing(t, greenAddr, 2)
 }

@@ -31,8 +31,8 @@ func TestJoinByPassword(t *testing.T) {
 	do(t, hs[1], "prime")
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	resolves(t, hs[1], 5*time.Second, "a.weft.local", a.addr)
-	b.pings(t, "a.weft.local", 2)
-	a.pings(t, b.addr, 2)
+	b.eventuallyPings(t, "a.weft.local", 2)
+	a.eventuallyPings(t, b.addr, 2)
 }
 
 func TestWrongSecret(t *testing.T) {
@@ -118,7 +118,7 @@ func TestTargetsThatComeUpLater(t *testing.T) {
 		t.Errorf("the hosts are in meshes %v", ids)
 	}
 	a, c := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[2], "c")
-	a.pings(t, c.addr, 2)
+	a.eventuallyPings(t, c.addr, 2)
 }
 
 func TestUnreachableTarget(t *testing.T) {
@@ -213,7 +213,7 @@ func TestClonedIdentity(t *testing.T) {
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "copy")
 	launchMesh(t, hs[:2])
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
-	a.pings(t, b.addr, 1)
+	a.eventuallyPings(t, b.addr, 1)
 	for _, f := range []string{"identity", "token", "state.db"} {
 		data, err := hs[1].ReadFile("/var/lib/weft/" + f)
 		if err != nil {
@@ -231,7 +231,7 @@ func TestClonedIdentity(t *testing.T) {
 		}
 		return err
 	})
-	a.pings(t, b.addr, 3)
+	a.losesNoPing(t, b.addr, 3)
 	resolves(t, hs[0], 10*time.Second, "b.weft.local", b.addr)
 	// The original is not told that it were the copy, and goes on.
 	if r, err := reportOf(hs[1]); err != nil || len(r.Router.Notices) > 0 {
@@ -239,12 +239,12 @@ func TestClonedIdentity(t *testing.T) {
 	}
 	late := attachWorkload(t, hs[1], "late")
 	resolves(t, hs[0], 10*time.Second, "late.weft.local", late.addr)
-	late.pings(t, a.addr, 3)
+	late.eventuallyPings(t, a.addr, 3)
 	// The cure.
 	runHint(t, hs[2], commandIn(advice, "weft stop"))
 	join(t, hs[2], do(t, hs[0], "token"), hs[0].Addr().String())
 	waitPeers(t, hs...)
-	a.pings(t, b.addr, 3)
+	a.eventuallyPings(t, b.addr, 3)
 }
 
 // One command line on all hosts, at once and in any state, ends as one mesh: also where the

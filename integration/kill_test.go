@@ -23,7 +23,7 @@ func TestRouterKilled(t *testing.T) {
 	launchMesh(t, hs)
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	resolves(t, hs[0], 5*time.Second, "b.weft.local", b.addr)
-	a.pings(t, b.addr, 3)
+	a.eventuallyPings(t, b.addr, 3)
 	before, err := reportOf(hs[0])
 	if err != nil {
 		t.Fatal(err)

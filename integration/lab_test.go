@@ -390,9 +390,9 @@ func attachWorkload(t *testing.T, h *netlab.Host, name string) *workload {
 	return x
 }
 
-// pings waits until n pings in a row are answered. Other hosts apply a change asynchronously, and a tunnel that moves
-// between a relay and the direct path can drop a packet.
-func (w *workload) pings(t *testing.T, to string, n int) {
+// eventuallyPings waits until n pings in a row are answered. Other hosts apply a change asynchronously, and a tunnel
+// that moves between a relay and the direct path can drop a packet.
+func (w *workload) eventuallyPings(t *testing.T, to string, n int) {
 	t.Helper()
 	eventually(t, 10*time.Second, w.Name()+" pings "+to, func() error { return w.ping(to, n) })
 }

@@ -285,7 +285,7 @@ func TestBesideDockerSwarm(t *testing.T) {
 	swarm(t, hs[1])
 	waitPeers(t, hs...)
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
-	a.pings(t, b.addr, 2)
+	a.eventuallyPings(t, b.addr, 2)
 	resolves(t, hs[0], 5*time.Second, "b.weft.local", b.addr)
 	for i, h := range hs {
 		other := hs[1-i].Addr().String()

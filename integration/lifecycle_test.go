@@ -104,7 +104,7 @@ func TestFleetLifecycle(t *testing.T) {
 		do(t, h, "reset")
 	}
 	waitPeers(t, moved...)
-	x.pings(t, y.addr, 3)
+	x.eventuallyPings(t, y.addr, 3)
 	if s := do(t, moved[0], "status", "ipam"); strings.Contains(s, "unreachable") || !strings.Contains(s, "(new2)") {
 		t.Errorf("not all addresses are with the new machines:\n%s", s)
 	}

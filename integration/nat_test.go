@@ -85,8 +85,8 @@ add chain ip nat pre { type nat hook prerouting priority -100; }; add rule ip na
 				return nil
 			})
 			t.Logf("it is %s after %v", tt.path, took.Round(time.Millisecond))
-			a.pings(t, b.addr, 3)
-			b.pings(t, a.addr, 3)
+			a.eventuallyPings(t, b.addr, 3)
+			b.eventuallyPings(t, a.addr, 3)
 		})
 	}
 }
@@ -114,7 +114,7 @@ func TestStarOfHosts(t *testing.T) {
 		t.Logf("%s reaches %s after %v", from.Name(), to.Name(), took.Round(time.Millisecond))
 		from.sends(t, to, 4<<20) // in packets as large as the relay's path carries
 		resolves(t, from.host, 10*time.Second, to.Name()+".weft.local", to.addr)
-		from.pings(t, to.Name()+".weft.local", 3)
+		from.eventuallyPings(t, to.Name()+".weft.local", 3)
 	}
 }
 
@@ -219,7 +219,7 @@ func TestWithoutUDP(t *testing.T) {
 		}
 		return nil
 	})
-	a.pings(t, h.addr, 3)
+	a.eventuallyPings(t, h.addr, 3)
 }
 
 // Behind two layers of NAT, as at providers without enough addresses; and two hosts behind one NAT.

@@ -75,8 +75,8 @@ func TestOverlap(t *testing.T) {
 		if out := do(t, h, "status"); !strings.Contains(out, "on tun7") {
 			t.Errorf("after ip %s weft status does not name tun7:\n%s", vpn, out)
 		}
-		a.pings(t, b.addr, 1)
-		b.pings(t, a.addr, 1)
+		a.losesNoPing(t, b.addr, 1)
+		b.losesNoPing(t, a.addr, 1)
 		resolves(t, h, 5*time.Second, "b.weft.local", b.addr)
 		sh(h, "ip "+strings.ReplaceAll(vpn, " add ", " del "))
 		if out := do(t, h, "status"); strings.Contains(out, "tun7") {

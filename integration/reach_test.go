@@ -66,7 +66,7 @@ func TestReach(t *testing.T) {
 					})
 					took := time.Since(begin)
 					time.Sleep(5 * time.Second) // for a better path
-					a.pings(t, b.addr, 3)
+					a.eventuallyPings(t, b.addr, 3)
 					path := "?"
 					for line := range strings.Lines(do(t, ada, "status", "connections")) {
 						for _, p := range []string{"direct", "relay", "tcp"} {

@@ -137,7 +137,7 @@ func TestResetRefused(t *testing.T) {
 	if now := owners(hs[1]); now != shares {
 		t.Errorf("owners after a refused reset: %s, before: %s", now, shares)
 	}
-	b.pings(t, c.addr, 1)
+	b.eventuallyPings(t, c.addr, 1)
 	resolves(t, hs[1], 2*time.Second, "c.weft.local", c.addr)
 	d := attachWorkload(t, hs[1], "d") // it still allocates
 	if slices.Contains([]string{a.addr, b.addr, c.addr}, d.addr) {

@@ -23,7 +23,7 @@ func TestReturnedContainers(t *testing.T) {
 	waitPeers(t, hs...)
 	web := runContainer(t, h, "web")
 	other := attachWorkload(t, hs[1], "other")
-	other.pings(t, web.addr, 2)
+	other.eventuallyPings(t, web.addr, 2)
 	if err := h.Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -50,7 +50,7 @@ func TestReturnedContainers(t *testing.T) {
 			resolves(t, x, 20*time.Second, web.fqdn())
 		}
 		for _, w := range []*workload{probe, other} { // it is the rival's, which serves nothing
-			w.pings(t, web.addr, 2)
+			w.eventuallyPings(t, web.addr, 2)
 			if out, stderr, err := w.Run("busybox", "nc", "-w", "5", web.addr, "80"); err == nil || !strings.Contains(stderr, "refused") {
 				t.Errorf("after docker %s, the wrong one answers at %s: %v\n%s%s", how, web.addr, err, out, stderr)
 			}
@@ -61,7 +61,7 @@ func TestReturnedContainers(t *testing.T) {
 	if again == web.addr {
 		t.Fatalf("it got %s again", again)
 	}
-	other.pings(t, again, 2)
+	other.eventuallyPings(t, again, 2)
 	for _, x := range hs {
 		resolves(t, x, 20*time.Second, web.fqdn(), again)
 	}

@@ -230,7 +230,7 @@ func TestTakeover(t *testing.T) {
 	do(t, hs[2], "detach", c.container)
 	again := do(t, hs[2], "attach", c.container) // of a new part that others gave it
 	a := attachWorkload(t, hs[0], "a")
-	a.pings(t, again, 2)
+	a.eventuallyPings(t, again, 2)
 	says(t, hs[2], 20*time.Second, []string{"status", "ipam"}, "host3)")
 }
 

@@ -98,7 +98,7 @@ func TestSuspendedHost(t *testing.T) {
 		t.Fatalf("it gives out %s, which another host has taken over", w.addr)
 	}
 	crosses(t, other, w, 20*time.Second)
-	w.pings(t, promised, 2)
+	w.eventuallyPings(t, promised, 2)
 	says(t, h, 20*time.Second, []string{"status"}, "its address "+had.addr+" belongs to ", "took over while this host was away; try: weft attach net:")
 }
 

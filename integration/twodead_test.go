@@ -64,7 +64,7 @@ func TestTwoDeadHosts(t *testing.T) {
 		})
 	}
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
-	a.pings(t, b.addr, 2)
+	a.eventuallyPings(t, b.addr, 2)
 }
 
 // TestWithoutAMajority: who hangs up while the ring has not begun gets nothing when it does; and
@@ -113,7 +113,7 @@ func TestWithoutAMajority(t *testing.T) {
 	killRouter(t, hs[0])
 	do(t, hs[0], "launch")
 	b := attachWorkload(t, hs[0], "b")
-	a.pings(t, b.addr, 2)
+	a.eventuallyPings(t, b.addr, 2)
 	says(t, hs[0], 10*time.Second, []string{"status"}, "Status: ready")
 	says(t, hs[0], 10*time.Second, []string{"status", "ipam"}, "(2 active)", "- unreachable!")
 }

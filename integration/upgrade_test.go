@@ -107,7 +107,7 @@ func oneMesh(t *testing.T, ws ...*workload) {
 	for _, from := range ws {
 		for _, to := range ws {
 			if from != to {
-				from.pings(t, to.addr, 1)
+				from.eventuallyPings(t, to.addr, 1)
 			}
 		}
 	}
