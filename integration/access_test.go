@@ -141,7 +141,8 @@ func statusWarns(t *testing.T, h *netlab.Host, text string) {
 	})
 }
 
-// TestAccessLabel covers Docker containers, on a current engine and on one that joins networks in the background.
+// TestAccessLabel covers Docker containers, on a current Docker release and on an old one, whose containers join
+// networks in the background.
 func TestAccessLabel(t *testing.T) {
 	netlab.Require(t, "root", "old-docker", "busybox")
 	lab := newLab(t)
@@ -302,7 +303,8 @@ func TestAccessLifecycle(t *testing.T) {
 	holds(t, "open to all", allowed(api, port), allowed(near, port))
 }
 
-// TestAccessWithOldHost: an old host's containers are valid sources, and its own are reported as unprotected.
+// TestAccessWithOldHost checks that containers on an older release are valid sources, and are reported as
+// unprotected.
 func TestAccessWithOldHost(t *testing.T) {
 	netlab.Require(t, "root", "git", "go", "busybox")
 	lab := newLab(t)

@@ -55,7 +55,7 @@ func TestAccessBench(t *testing.T) {
 	}
 }
 
-// newAccessContender gives the name api to some addresses, and the rule to some workloads.
+// newAccessContender registers the name api for the given number of sources, and applies the rule to each target.
 func newAccessContender(t *testing.T, lab *netlab.Lab, name, rule string, sources, targets int) *accessContender {
 	h := newHosts(t, lab, netlab.HostOptions{}, name)[0]
 	do(t, h, "launch")

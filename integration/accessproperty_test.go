@@ -132,7 +132,7 @@ func TestAccessProperty(t *testing.T) {
 		for _, member := range m.names["group"] {
 			group = append(group, member.addr)
 		}
-		for _, h := range hs { // the next round's rules must meet current names
+		for _, h := range hs { // the next round needs up-to-date names
 			resolves(t, h, 20*time.Second, "group.weft.local", group...)
 		}
 		settles(t, what+"\nafter "+verb+" of group for "+w.Name(), m.attempts(rules)...)

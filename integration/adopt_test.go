@@ -12,8 +12,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestAdoptsContainers: the state file of a host is gone, or has a flipped bit, and a container of
-// its engine runs on. What it really has is its own.
+// TestAdoptsContainers deletes or corrupts a host's state file while a container keeps running. The router must adopt
+// the addresses that the container actually has.
 func TestAdoptsContainers(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	lab := newLab(t)
@@ -34,15 +34,15 @@ func TestAdoptsContainers(t *testing.T) {
 		name string
 		harm func(state []byte) []byte // nil: the file is removed
 		says []string
-		late bool // the engine answers when the router has started
+		late bool // Docker responds only after the router has started
 	}{
 		{"a lost file", nil, nil, false},
-		{"a late engine", nil, nil, true},
+		{"docker hangs", nil, nil, true},
 		{"a flipped bit", func(b []byte) []byte {
-			// Of a value, in all copies of it: some are in pages that are free.
+			// Corrupt every copy of one value, because some copies are in free pages.
 			out := bytes.ReplaceAll(b, []byte("web.weft.local"), []byte("veb.weft.local"))
 			if bytes.Equal(out, b) {
-				t.Fatal("the state file does not tell of the name")
+				t.Fatal("the state file does not contain the name")
 			}
 			return out
 		}, []string{"the state file was damaged", "set aside"}, false},
@@ -70,9 +70,9 @@ func TestAdoptsContainers(t *testing.T) {
 				}
 			}
 			join(t, h, token, hs[1].Addr().String())
-			if c.late { // the kernel knows what web has, and that nobody else may get it
+			if c.late { // the kernel still has web's address, so it must not be reallocated
 				if late := attachWorkload(t, h, "late"); late.addr == web.addr {
-					t.Errorf("another gets %s", late.addr)
+					t.Errorf("another workload was allocated %s", late.addr)
 				}
 				if err := h.SignalDocker(syscall.SIGCONT); err != nil {
 					t.Fatal(err)
@@ -80,20 +80,20 @@ func TestAdoptsContainers(t *testing.T) {
 			}
 			do(t, h, "prime")
 			waitPeers(t, hs...)
-			eventually(t, 20*time.Second, "the container has what it had", func() error {
+			eventually(t, 20*time.Second, "the container keeps its addresses", func() error {
 				if after := do(t, h, "ps", "web"); after != before {
-					return errText("weft ps said\n" + before + "and says\n" + after)
+					return errText("weft ps before:\n" + before + "after:\n" + after)
 				}
 				return nil
 			})
 			if log := routerLog(t, h); strings.Count(log, adopted) == times {
-				t.Errorf("the router does not say that it has adopted it:\n%s", tail(log, 3000))
+				t.Errorf("the router did not log the adoption:\n%s", tail(log, 3000))
 			}
 			if len(c.says) > 0 {
 				says(t, h, 10*time.Second, []string{"status"}, c.says...)
 			}
 			other.eventuallyPings(t, web.addr, 2)
-			// Nobody else gets the address, there or here.
+			// No other workload can claim the address, on either host.
 			for _, x := range hs {
 				w, err := x.Workload("rival" + strings.ReplaceAll(c.name, " ", ""))
 				if err != nil {
@@ -105,10 +105,9 @@ func TestAdoptsContainers(t *testing.T) {
 	}
 }
 
-// TestOldStateWhileTheEngineIsAway: since a copy of the state file was made, an address has changed
-// hands and a container has got one more. The copy is put back, and the engine answers only when
-// the router has started: containers keep what they really have, and no address becomes two
-// containers'.
+// TestOldStateWhileTheEngineIsAway restores a stale backup of the state file. Since the backup, one address has moved
+// to another container and one container has gained a second address. Docker responds only after the router has
+// started. Containers must keep their actual addresses, and no address may be allocated twice.
 func TestOldStateWhileTheEngineIsAway(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	lab := newLab(t)
@@ -162,26 +161,26 @@ func TestOldStateWhileTheEngineIsAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := do(t, h, "attach", "net:10.33.0.0/16", "netns:"+rival.NetNSPath()); got == second {
-		t.Errorf("another gets %s, which c3 has", got)
+		t.Errorf("another workload was allocated %s, which belongs to c3", got)
 	}
 	do(t, h, "detach", "net:10.33.0.0/16", "netns:"+rival.NetNSPath())
 	if err := h.SignalDocker(syscall.SIGCONT); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 20*time.Second, "weft ps says what it said", func() error {
+	eventually(t, 20*time.Second, "the output of weft ps is unchanged", func() error {
 		if now := do(t, h, "ps"); now != ps {
-			return errText("it said\n" + ps + "and says\n" + now)
+			return errText("before:\n" + ps + "after:\n" + now)
 		}
 		return nil
 	})
 	if got := do(t, h, "attach", "c1"); got == c1.addr {
-		t.Errorf("c1 gets %s, which c2 has", got)
+		t.Errorf("c1 was allocated %s, which belongs to c2", got)
 	}
 	has("c2", c1.addr)
 	has("c3", c3.addr, second)
 	other := attachWorkload(t, hs[1], "other")
 	other.eventuallyPings(t, c1.addr, 2)
 	if out, stderr, err := h.Run(weft, "dns-lookup", "c2"); err != nil || strings.TrimSpace(out) != c1.addr {
-		t.Errorf("c2 is found at %q, %q, %v", out, stderr, err)
+		t.Errorf("c2 resolves to %q, %q, %v", out, stderr, err)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestAllHostsKilled cuts the power of all hosts at once: no process, no tunnel, no
-// session and nothing in /run is left. All that is known afterwards is on the disks.
+// TestAllHostsKilled simulates a simultaneous power failure on all hosts. Processes, tunnels, sessions and the
+// contents of /run are lost, so the mesh must recover from the state on disk.
 func TestAllHostsKilled(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig")
 	lab := newLab(t)
@@ -43,20 +43,20 @@ func TestAllHostsKilled(t *testing.T) {
 		}
 	}
 
-	t.Run("every address changes, and a target's name leads to the new one", func(t *testing.T) {
+	t.Run("every address changes and a target's name resolves to the new one", func(t *testing.T) {
 		cutPower(t, hs)
 		move(t, func(i int) int { return 101 + i })
 		launched(t, "--resume") // with the targets of the last run
 		whole(t)
 	})
 
-	t.Run("they are launched without peers", func(t *testing.T) {
+	t.Run("launch without peers", func(t *testing.T) {
 		cutPower(t, hs)
 		launched(t)
 		whole(t)
 	})
 
-	t.Run("they are stopped in good order", func(t *testing.T) {
+	t.Run("graceful shutdown", func(t *testing.T) {
 		var all sync.WaitGroup
 		for _, h := range hs {
 			all.Go(func() {
@@ -70,25 +70,25 @@ func TestAllHostsKilled(t *testing.T) {
 		whole(t)
 	})
 
-	// No target is left now: a launch without peers and without --resume has none.
-	t.Run("they swap their addresses", func(t *testing.T) {
+	// No targets remain, because a launch without peers or --resume clears them.
+	t.Run("hosts swap addresses", func(t *testing.T) {
 		cutPower(t, hs)
-		move(t, func(i int) int { return 201 + i }) // no two hosts have one at a time
+		move(t, func(i int) int { return 201 + i }) // an intermediate step avoids duplicate addresses
 		move(t, func(i int) int { return 101 + (i+1)%len(hs) })
 		launched(t)
 		whole(t)
 	})
 
-	t.Run("every address changes, and nothing leads to the new ones", func(t *testing.T) {
+	t.Run("every address changes and no target resolves to a new one", func(t *testing.T) {
 		cutPower(t, hs)
 		move(t, func(i int) int { return 111 + i })
 		launched(t)
-		// One command of the operator's, on one host.
+		// The operator needs to run only one command, on one host.
 		do(t, hs[0], "connect", hs[1].Addr().String(), hs[2].Addr().String())
 		whole(t)
 	})
 
-	t.Run("once more, with what that has taught them", func(t *testing.T) {
+	t.Run("the new addresses survive another power failure", func(t *testing.T) {
 		cutPower(t, hs)
 		launched(t)
 		whole(t)
@@ -105,7 +105,7 @@ func TestAllHostsKilled(t *testing.T) {
 	}
 }
 
-// cutPower kills hosts and takes from them what a reboot takes.
+// cutPower kills the hosts and discards the state that a reboot would discard.
 func cutPower(t *testing.T, hs []*netlab.Host) {
 	t.Helper()
 	for _, h := range hs {

@@ -19,17 +19,16 @@ import (
 	"weft/internal/netlab"
 )
 
-// onKernelWireGuard are the tests of this package that also run where the kernel
-// has WireGuard, as most hosts do; of one with parts, a part may stand behind a slash.
+// onKernelWireGuard lists the tests of this package that also run with kernel WireGuard, which most hosts have. An
+// entry can select a subtest with a slash.
 var onKernelWireGuard = []string{"TestDemo", "TestReset", "TestNameServerKilled", "TestRouterKilled", "TestHealing/two_addresses_change_at_once"}
 
-// TestKernelWireGuard runs tests of this package, in this very binary, on a kernel that
-// has WireGuard and not TUN: without the kernel's device none of them could pass. Before
-// that come tests of the userspace device against the kernel's, of packages peer and
-// peer/userspace.
+// TestKernelWireGuard runs tests from this test binary in a VM whose kernel has WireGuard but no TUN, so they can
+// only pass with the kernel device. It first runs the tests in peer and peer/userspace that check the userspace
+// device against the kernel's.
 func TestKernelWireGuard(t *testing.T) {
 	if runtime.GOARCH != "amd64" {
-		t.Skip("the virtual machine is an x86-64 one")
+		t.Skip("the virtual machine requires x86-64")
 	}
 	netlab.Require(t, "qemu-system-x86_64", kernellab.Image, "busybox", "dig", "ip", "nft", "ping", "wg")
 	t.Parallel()
@@ -74,9 +73,9 @@ func TestDebianKernel(t *testing.T) {
 	tests := strings.Fields(os.Getenv("WEFT_KERNEL_TESTS"))
 	switch {
 	case len(tests) == 0:
-		t.Skip("runs by make test-kernel")
+		t.Skip("run with make test-kernel")
 	case runtime.GOARCH != "amd64":
-		t.Skip("the virtual machine is an x86-64 one")
+		t.Skip("the virtual machine requires x86-64")
 	case slices.Equal(tests, []string{"default"}):
 		tests = onDebianKernel
 	}

@@ -41,13 +41,13 @@ func networkModes(t *testing.T, h *netlab.Host, to *container) {
 		}
 		resolves(t, h, 5*time.Second, name+".weft.local", c.addr) // Docker's name, without -h
 	}
-	// What weft gives a container does not keep Docker from connecting it to more networks.
+	// Attaching a container does not prevent Docker from connecting it to more networks.
 	docker("network", "create", "--internal", "inner")
 	run("inside", "--network", "inner")
 	do(t, h, "attach", "inside")
 	docker("network", "connect", "bridge", "inside")
 	docker("rename", "usernet", "renamed")
-	resolves(t, h, 10*time.Second, "renamed.weft.local", do(t, h, "attach", "renamed")) // whether the event has come or not
+	resolves(t, h, 10*time.Second, "renamed.weft.local", do(t, h, "attach", "renamed")) // whether or not the rename event has arrived
 	resolves(t, h, 10*time.Second, "usernet.weft.local")
 	docker("run", "-d", "--name", "shared", "--network", "container:nonet", "busybox", "sleep", "1000")
 	if got, want := do(t, h, "attach", "shared"), do(t, h, "attach", "nonet"); got != want {
@@ -58,8 +58,8 @@ func networkModes(t *testing.T, h *netlab.Host, to *container) {
 	refused(t, h, []string{"attach", "nobody"}, "no container nobody")
 }
 
-// unattached: a container that is only in Docker's network asks weft's name server, also at
-// Docker's bridge, as containers of the first release do, and reaches nobody on the mesh.
+// unattached checks that a container that is only on Docker's network can query weft's DNS server but cannot reach
+// the mesh. The server must also answer on Docker's bridge address, which containers from the first release use.
 func unattached(t *testing.T, h *netlab.Host, local, remote *container) {
 	const own, bridge = "169.254.53.1", "172.17.0.1" // the latter is Docker's default
 	if got := do(t, h, "docker-bridge-ip"); got != bridge {
@@ -78,7 +78,7 @@ func unattached(t *testing.T, h *netlab.Host, local, remote *container) {
 			t.Errorf("a container that is not attached reaches %s on %s: %v\n%s", to.name, to.host.Name(), err, out)
 		}
 	}
-	// What was closed opens when it is attached.
+	// Attaching the container makes the mesh reachable.
 	loner.addr = do(t, h, "attach", "loner")
 	for _, to := range []*container{local, remote} {
 		if out, err := loner.exec("ping", "-c", "1", "-W", "2", to.addr); err != nil {
@@ -112,7 +112,7 @@ func attachFlags(t *testing.T, h *netlab.Host, plain, remote *container) {
 		t.Errorf("a container has no route for multicast:\n%s", out)
 	}
 	if out := exec(plain, "cat", "/etc/hosts"); strings.Contains(out, plain.addr) {
-		t.Errorf("/etc/hosts was rewritten unasked:\n%s", out)
+		t.Errorf("/etc/hosts was rewritten without --rewrite-hosts:\n%s", out)
 	}
 	c := startContainer(t, h, "quiet")
 	c.addr = do(t, h, "attach", "--without-dns", "--rewrite-hosts", "--add-host", "db:10.32.3.7", "--no-multicast-route", "quiet")
@@ -131,7 +131,7 @@ func attachFlags(t *testing.T, h *netlab.Host, plain, remote *container) {
 	if err := rewritten(); err != nil {
 		t.Errorf("/etc/hosts with --rewrite-hosts lacks %s:\n%v", c.addr, err)
 	}
-	// The engine writes the file anew at each start.
+	// Docker recreates the file on every start.
 	if out, err := h.Docker("restart", "quiet"); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -146,7 +146,7 @@ func attachFlags(t *testing.T, h *netlab.Host, plain, remote *container) {
 	resolves(t, h, 5*time.Second, c.fqdn(), c.addr)
 }
 
-// resetBesideDocker: weft's rules are among Docker's, and all of them go.
+// resetBesideDocker checks that reset removes all of weft's firewall rules and keeps Docker's.
 func resetBesideDocker(t *testing.T, h *netlab.Host) {
 	look := func() (found string) {
 		for _, c := range []string{"iptables -S", "ip6tables -S", "iptables -t nat -S", "nft list tables", "ip -br link", "ip route show table all"} {
@@ -164,7 +164,7 @@ func resetBesideDocker(t *testing.T, h *netlab.Host) {
 	}
 	for _, want := range []string{"iptables -S: ", "ip6tables -S: ", "nft list tables: ", "ip -br link: weftwg", "ip -br link: weft "} {
 		if found := look(); !strings.Contains(found, want) {
-			t.Errorf("a running router has nothing of %q, so its absence will prove nothing:\n%s", want, found)
+			t.Errorf("a running router has no entry in %q, so the check after the reset would prove nothing:\n%s", want, found)
 		}
 	}
 	do(t, h, "reset")
@@ -173,7 +173,7 @@ func resetBesideDocker(t *testing.T, h *netlab.Host) {
 	}
 	for _, c := range []string{"iptables -C FORWARD -j DOCKER-USER", "ip6tables -C INPUT -i lo -j ACCEPT"} {
 		if _, stderr, err := h.Run(strings.Fields(c)...); err != nil {
-			t.Errorf("rules of others went too: %s: %v\n%s", c, err, stderr)
+			t.Errorf("reset removed a rule that is not weft's: %s: %v\n%s", c, err, stderr)
 		}
 	}
 }

@@ -162,7 +162,7 @@ type requestLoad struct {
 	failures map[string]int
 }
 
-// loadWindow is so many replies that a replica in use is all but certain to be among them.
+// loadWindow is large enough that every replica in use almost certainly appears in that many replies.
 const loadWindow = 40
 
 func startLoad(t *testing.T, proxy string, h *netlab.Host, port int) *requestLoad {

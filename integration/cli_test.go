@@ -9,7 +9,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestVerbs goes through the command line on a mesh of two hosts.
+// TestVerbs exercises the CLI on a mesh of two hosts.
 func TestVerbs(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig")
 	lab := newLab(t)
@@ -51,15 +51,15 @@ func TestVerbs(t *testing.T) {
 	}
 	refused(t, hs[0], []string{"dns-lookup", "nobody"}, "nobody")
 
-	// Attaching again changes nothing.
+	// Attaching is idempotent.
 	if got := do(t, hs[0], "attach", a.container); got != a.addr {
 		t.Errorf("attach again: %s, was %s", got, a.addr)
 	}
-	// Claims: in the own part, in the other's, in use, and outside the range.
+	// Claim static IPs that are in use, invalid, on the underlay, or outside the allocation range.
 	refused(t, hs[0], []string{"attach", "ip:" + b.addr + "/12", a.container}, b.addr)
 	for _, bad := range []string{"10.32.0.999", "127.0.0.1", "224.0.0.1"} {
 		if _, stderr, err := hs[0].Run(weft, "attach", "ip:"+bad+"/12", a.container); exitCode(err) != 2 || !strings.Contains(stderr, bad) {
-			t.Errorf("an address that cannot be one: %v\n%s", err, stderr)
+			t.Errorf("an invalid address: %v\n%s", err, stderr)
 		}
 	}
 	refused(t, hs[0], []string{"attach", "ip:192.168.48.77/24", a.container}, "192.168.48.0/24")
@@ -74,7 +74,7 @@ func TestVerbs(t *testing.T) {
 		t.Errorf("a detached address still answers:\n%s", out)
 	}
 
-	// Names.
+	// Add and remove DNS records.
 	do(t, hs[0], "dns-add", a.container, "-h", "alias.weft.local")
 	resolves(t, hs[1], 5*time.Second, "alias.weft.local", a.addr, "172.30.5.1")
 	do(t, hs[0], "dns-remove", a.container, "-h", "alias.weft.local")
@@ -94,11 +94,11 @@ func TestVerbs(t *testing.T) {
 	refused(t, hs[0], []string{"dns-add", "192.0.2.7", "-h", "printer.example.com"}, "printer.example.com")
 
 	resolves(t, hs[0], 10*time.Second, "b.weft.local", b.addr)
-	t.Run("the name server's protocol", func(t *testing.T) { protocol(t, hs[0], b) })
+	t.Run("DNS protocol", func(t *testing.T) { protocol(t, hs[0], b) })
 	t.Run("secrets stay secret", func(t *testing.T) { secrets(t, hs[0]) })
 }
 
-// jsonOfVerbs asks every verb that prints for JSON.
+// jsonOfVerbs checks the --json output of every command that prints a result.
 func jsonOfVerbs(t *testing.T, h *netlab.Host, a *workload) {
 	for _, c := range []struct {
 		verb string // and its arguments
@@ -129,11 +129,11 @@ func jsonOfVerbs(t *testing.T, h *netlab.Host, a *workload) {
 			t.Errorf("weft %s --json is not JSON with %s:\n%s", c.verb, c.want, out)
 		}
 		if strings.HasPrefix(c.verb, "detach ") || strings.HasPrefix(c.verb, "dns-remove ") {
-			refused(t, h, strings.Fields(c.verb)) // a second time there is nothing to take away
+			refused(t, h, strings.Fields(c.verb)) // there is nothing left to remove
 			continue
 		}
 		if text := do(t, h, strings.Fields(c.verb)...); c.verb != "report" && json.Valid([]byte(text)) {
-			t.Errorf("weft %s prints JSON unasked:\n%s", c.verb, text)
+			t.Errorf("weft %s prints JSON without --json:\n%s", c.verb, text)
 		}
 	}
 }

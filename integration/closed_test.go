@@ -9,7 +9,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// Where a firewall lets TCP through and UDP not, hosts say so, and do with TCP.
+// When a firewall allows TCP but blocks UDP, both hosts report it and fall back to TCP.
 func TestClosedUDPIsTold(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
@@ -28,7 +28,7 @@ func TestClosedUDPIsTold(t *testing.T) {
 		t.Errorf("launch: %v\n%s", err, said)
 	}
 	for i, h := range hs {
-		eventually(t, 20*time.Second, h.Name()+" says what is closed", func() error {
+		eventually(t, 20*time.Second, h.Name()+" reports the blocked port", func() error {
 			for text, args := range map[string][]string{"a slow tunnel by TCP, " + want + hs[1-i].Addr().String(): {"status"}, " tcp ": {"status", "connections"}} {
 				if out := do(t, h, args...); !strings.Contains(out, text) {
 					return fmt.Errorf("weft %s lacks %q:\n%s", strings.Join(args, " "), text, out)

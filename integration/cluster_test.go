@@ -106,7 +106,7 @@ func (c *cluster) start(t *testing.T, h *netlab.Host, program string, args ...st
 	}
 }
 
-// buildImages builds weft's image as `make image` does, and one with busybox and CoreDNS for all other pods.
+// buildImages builds weft's image as `make image` does, and an image with busybox and CoreDNS for all other pods.
 func (c *cluster) buildImages(t *testing.T) {
 	t.Helper()
 	c.write(t, "tools/Dockerfile", "FROM busybox\nCOPY root /\nCMD [\"sleep\", \"1d\"]\n")
@@ -189,7 +189,8 @@ func (c *cluster) isolate(t *testing.T, h *netlab.Host) {
 	for _, dir := range []string{"/opt", "/var/log", "/var/lib/kubelet", "/var/lib/containerd", "/etc/cni/net.d"} {
 		c.script(t, h, fmt.Sprintf("mkdir -p %[1]s; mount -t tmpfs tmpfs %[1]s", dir))
 	}
-	// With protectKernelDefaults, the kubelet only checks these. It is shown files with the values that it wants.
+	// With protectKernelDefaults, the kubelet only reads these sysctls, so bind-mount files with the values it
+	// expects.
 	for name, value := range map[string]int{
 		"vm/overcommit_memory":      1,
 		"vm/panic_on_oom":           0,

@@ -213,7 +213,8 @@ func TestCNI(t *testing.T) {
 	resolves(t, hs[1], 20*time.Second, "web.default.weft.local")
 }
 
-// cniRejects checks the error codes of requests that only the router can judge, and that they leave nothing behind.
+// cniRejects checks the error codes of requests that only the router can validate, and that they leave nothing
+// behind.
 func cniRejects(t *testing.T, h *netlab.Host) {
 	pod := newPod(t, h, "bad")
 	defer pod.Close()
@@ -257,7 +258,7 @@ func cniAddresses(t *testing.T, h *netlab.Host) {
 	}
 	for _, version := range []string{"0.4.0", "1.0.0", "1.1.0"} {
 		c := call.with("cniVersion", version)
-		if version != "0.4.0" { // the same address twice: it is not held back from a claim
+		if version != "0.4.0" { // the same address twice: a released address can be claimed immediately
 			c.args += ";IP=10.32.7.77;MAC=02:00:00:00:00:77"
 		}
 		r := c.expect(t, h, "ADD", 0)
@@ -395,7 +396,7 @@ func TestCNIKilledRouters(t *testing.T) {
 	awaitAttached(t, h, "keep.default")
 	killRouter(t, h) // the state file must agree too
 	do(t, h, "launch", "--resume")
-	eventually(t, 2*time.Minute, "the host is as before", func() error {
+	eventually(t, 2*time.Minute, "the host is back in its initial state", func() error {
 		if now := cniFootprint(t, h); now != before {
 			return fmt.Errorf("-before +now:\n%s", gocmp.Diff(before, now))
 		}

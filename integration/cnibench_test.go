@@ -17,7 +17,7 @@ import (
 func TestCNIBench(t *testing.T) {
 	rounds, _ := strconv.Atoi(os.Getenv("WEFT_BENCH_CNI"))
 	if rounds < 1 {
-		t.Skip("runs by make bench-cni")
+		t.Skip("run with make bench-cni")
 	}
 	bridge := filepath.Join(referencePlugins(t), "bridge")
 	lab := newLab(t)

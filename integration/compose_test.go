@@ -9,7 +9,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// compose runs docker-compose with a file of examples/compose, and returns what it prints.
+// compose runs docker-compose with a file from examples/compose and returns its output.
 func compose(t *testing.T, h *netlab.Host, file string, args ...string) string {
 	t.Helper()
 	path, err := filepath.Abs("../examples/compose/" + file)
@@ -21,12 +21,12 @@ func compose(t *testing.T, h *netlab.Host, file string, args ...string) string {
 		t.Fatalf("%s: docker-compose -f %s %s: %v\n%s%s", h.Name(), file, strings.Join(args, " "), err, out, stderr)
 	}
 	if strings.Contains(stderr, "orphan") {
-		t.Errorf("%s: docker-compose -f %s takes another example's containers for its own:\n%s", h.Name(), file, stderr)
+		t.Errorf("%s: docker-compose -f %s treats another example's containers as orphans:\n%s", h.Name(), file, stderr)
 	}
 	return strings.TrimSpace(out)
 }
 
-// serviceAddrs is the addresses that the engine gave a service's containers.
+// serviceAddrs returns the addresses that Docker reports for a service's containers.
 func serviceAddrs(t *testing.T, h *netlab.Host, file, service string) []string {
 	t.Helper()
 	ids := strings.Fields(compose(t, h, file, "ps", "-q", service))
@@ -36,7 +36,7 @@ func serviceAddrs(t *testing.T, h *netlab.Host, file, service string) []string {
 	return strings.Fields(docker(t, h, append([]string{"inspect", "-f", "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"}, ids...)...))
 }
 
-// The examples for compose do over three hosts what they say.
+// The Compose examples work as documented across three hosts.
 func TestCompose(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig")
 	lab := newLab(t)
@@ -63,7 +63,7 @@ func testCompose(t *testing.T, hs []*netlab.Host) {
 					}
 				}
 			}
-			t.Errorf("the page is of none of the containers: %q", page)
+			t.Errorf("the page was not served by any of the containers: %q", page)
 		}
 		compose(t, hs[0], file, "up", "-d")
 		compose(t, hs[1], file, "up", "-d")
@@ -78,7 +78,7 @@ func testCompose(t *testing.T, hs []*netlab.Host) {
 		compose(t, hs[1], file, "up", "-d", "--scale", "web=1")
 		everywhere()
 
-		// While one host's container is replaced, the name is there and leads to the other's.
+		// While one host's container is recreated, the name keeps resolving to the other host's container.
 		done, gap := make(chan struct{}), make(chan string, 1)
 		go func() {
 			defer close(gap)
@@ -98,7 +98,7 @@ func testCompose(t *testing.T, hs []*netlab.Host) {
 		compose(t, hs[0], file, "up", "-d", "--force-recreate", "web")
 		close(done)
 		if at, lost := <-gap; lost {
-			t.Errorf("the name was gone at %s", at)
+			t.Errorf("the name did not resolve at %s", at)
 		}
 		if after := compose(t, hs[0], file, "ps", "-q", "web"); after == before {
 			t.Error("the container was not replaced")
@@ -113,7 +113,7 @@ func testCompose(t *testing.T, hs []*netlab.Host) {
 		resolves(t, hs[2], 5*time.Second, "web.weft.local")
 	})
 
-	t.Run("a network of its own", func(t *testing.T) {
+	t.Run("project network", func(t *testing.T) {
 		const file = "own-network/compose.yaml"
 		compose(t, hs[0], "page/compose.yaml", "up", "-d")
 		compose(t, hs[0], file, "up", "-d", "stock")

@@ -10,8 +10,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// Two hosts hear of each other by a third one that relays nothing. Neither waits for the other's
-// addresses, and both say that they have no path.
+// Two hosts learn of each other through a third that does not relay. Allocation does not wait for the unreachable
+// host while another has space, and the status reports that there is no path.
 func TestTwoHostsWithoutPath(t *testing.T) {
 	netlab.Require(t, "root", "dig")
 	lab := newLab(t)
@@ -33,7 +33,7 @@ func TestTwoHostsWithoutPath(t *testing.T) {
 		}
 		return nil
 	})
-	// Both others have space, and are asked for it again and again.
+	// Both other hosts have free space, and ada has to request it repeatedly.
 	call, longest := apiOf(ada), time.Duration(0)
 	for i := range 80 {
 		began := time.Now()
@@ -49,10 +49,10 @@ func TestTwoHostsWithoutPath(t *testing.T) {
 	for range 10 {
 		out, _, err := ada.Run("dig", "+short", "@169.254.53.1", "both.weft.local")
 		if first, _, _ := strings.Cut(out, "\n"); err != nil || first != near.addr {
-			t.Fatalf("first is the container on the host without a path: %v\n%s", err, out)
+			t.Fatalf("the container on the unreachable host is listed first: %v\n%s", err, out)
 		}
 	}
-	// When hub has nothing left, an address waits for bob, and comes soon after their path does.
+	// Once hub has no free space, an allocation waits for bob and completes soon after the path is restored.
 	got := make(chan error, 50)
 	go func() {
 		for i := range cap(got) {
@@ -75,8 +75,8 @@ func TestTwoHostsWithoutPath(t *testing.T) {
 	healed := time.Now()
 	select {
 	case err := <-got:
-		t.Logf("an address came %v after the path: %v", time.Since(healed).Round(time.Millisecond), err)
+		t.Logf("an address was allocated %v after the path was restored: %v", time.Since(healed).Round(time.Millisecond), err)
 	case <-time.After(stretched(15 * time.Second)):
-		t.Error("bob is in reach, and gives no address")
+		t.Error("bob is reachable, but the allocation is still waiting")
 	}
 }

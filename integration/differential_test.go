@@ -137,7 +137,7 @@ func (c deployed) dig(args ...string) (string, error) {
 // observe returns whom each container resolves and reaches, as sorted sentences that mention neither
 // addresses nor IDs.
 func observe(all []deployed) (facts []string, err error) {
-	names := map[string]string{} // how the facts call them, by what is queried
+	names := map[string]string{} // maps each queried name to its label in the facts
 	owners := map[string]deployed{upstreamAnswer: {name: "upstream"}}
 	for _, s := range composeSetups {
 		for _, name := range slices.AppendSeq(slices.Clone(s.names), maps.Keys(s.services)) {

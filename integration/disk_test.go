@@ -9,7 +9,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// fillDisk leaves no byte on a host's disk; what it returns makes room again.
+// fillDisk fills a host's disk completely, and returns a function that frees the space again.
 func fillDisk(t *testing.T, h *netlab.Host) (room func()) {
 	t.Helper()
 	const fill = "mount -o remount,size=1m /var/lib/weft && { cat /dev/zero >/var/lib/weft/filler 2>/dev/null; test -s /var/lib/weft/filler; }"
@@ -24,7 +24,8 @@ func fillDisk(t *testing.T, h *netlab.Host) (room func()) {
 	}
 }
 
-// TestDiskFull: what cannot be written down is not given out, and says why; all else goes on.
+// TestDiskFull checks that an allocation that cannot be persisted fails with a clear error, while everything else
+// keeps working.
 func TestDiskFull(t *testing.T) {
 	netlab.Require(t, "busybox")
 	lab := newLab(t)
@@ -35,7 +36,7 @@ func TestDiskFull(t *testing.T) {
 	a, b := attachWorkload(t, h, "a"), attachWorkload(t, hs[1], "b")
 	room := fillDisk(t, h)
 
-	// The file has some room inside: what is given until that is used up counts.
+	// The state file has some free pages, so allocations succeed until those are used up. Record them.
 	given := map[string]string{a.addr: "a", b.addr: "b"}
 	attach := func(w *netlab.Workload) error {
 		t.Helper()
@@ -45,18 +46,18 @@ func TestDiskFull(t *testing.T) {
 		}
 		addr := strings.TrimSpace(out)
 		if given[addr] != "" {
-			t.Fatalf("%s is given to %s and to %s", addr, given[addr], w.Name())
+			t.Fatalf("%s was allocated to both %s and %s", addr, given[addr], w.Name())
 		}
 		given[addr] = w.Name()
 		return nil
 	}
-	var w *netlab.Workload // the first that gets nothing
+	var w *netlab.Workload // the first workload whose allocation fails
 	tried := 0
 	useUp := func() {
 		t.Helper()
 		for err := error(nil); err == nil; tried++ {
 			if tried == 400 {
-				t.Fatal("a full disk is no obstacle")
+				t.Fatal("allocations keep succeeding on a full disk")
 			}
 			if w, err = h.Workload(fmt.Sprintf("w%d", tried)); err != nil {
 				t.Fatal(err)
@@ -71,15 +72,15 @@ func TestDiskFull(t *testing.T) {
 		refused(t, h, []string{"attach", ns}, "no space left on device", "free some disk space")
 		refused(t, h, []string{"attach", "ip:10.32.200.1/24", ns}, "no space left on device", "free some disk space")
 		if out, _, _ := w.Run("ip", "-4", "addr"); strings.Contains(out, "10.") {
-			t.Errorf("it has an address all the same:\n%s", out)
+			t.Errorf("the workload has an address although attach failed:\n%s", out)
 		}
 		if out := do(t, h, "ps"); strings.Contains(out, ns) || strings.Contains(out, "10.32.200.1") {
-			t.Errorf("weft ps tells of it:\n%s", out)
+			t.Errorf("weft ps lists the failed attachment:\n%s", out)
 		}
 		a.losesNoPing(t, b.addr, 3)
 	}
 	nothing()
-	// What it gives another host, it does not forget: that one waits, or has it for good.
+	// A grant of address space must be durable: the requesting host either waits or keeps the space permanently.
 	c, err := hs[1].Workload("c")
 	if err != nil {
 		t.Fatal(err)
@@ -90,7 +91,7 @@ func TestDiskFull(t *testing.T) {
 	}
 	killRouter(t, h)
 	a.losesNoPing(t, b.addr, 3)
-	// A start has something to write, too: with a little room it goes on.
+	// Startup also writes to the disk, and succeeds with a little free space.
 	inDisk := func(cmd string) {
 		t.Helper()
 		if out, stderr, err := h.Run("sh", "-c", cmd); err != nil {
@@ -104,34 +105,34 @@ func TestDiskFull(t *testing.T) {
 	nothing()
 
 	room()
-	eventually(t, 20*time.Second, "attach works when there is room", func() error { return attach(w) })
+	eventually(t, 20*time.Second, "attach succeeds once the disk has space", func() error { return attach(w) })
 	ended(t, "the other host's attach", p)
 	got := lastLine(p.Log())
 	if !strings.HasPrefix(got, "10.33.7.") {
-		t.Fatalf("the other host's attach ended with %q", got)
+		t.Fatalf("the other host's attach printed %q", got)
 	}
 	if out, stderr, err := h.Run(weft, "attach", "ip:"+got+"/24", "netns:"+w.NetNSPath()); err == nil {
-		t.Errorf("%s is given again: %s%s", got, out, stderr)
+		t.Errorf("%s was allocated twice: %s%s", got, out, stderr)
 	}
 }
 
-// TestDiskThatFailsToSync: a change whose sync fails was not made; if nobody can tell whether it
-// was, the router ends, with an exit code that a service manager acts on. The next one goes by what
-// the disk has: no address has two users.
+// TestDiskThatFailsToSync checks that a change whose fsync fails is not applied. If the outcome is unknown, the
+// router exits with a code that makes a service manager restart it. The next router uses the state on disk, and no
+// address is allocated twice.
 func TestDiskThatFailsToSync(t *testing.T) {
 	netlab.Require(t, "busybox", "strace")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	const unit = `until "$0" launch --foreground --resume; do echo "ended with $?"; done`
 	h := hs[0]
-	do(t, h, "launch") // once by hand, then by a service manager
+	do(t, h, "launch") // manually at first, then through a service manager
 	token := do(t, h, "token")
 	killRouter(t, h)
 	p, err := h.Start("unit", "sh", "-c", unit, weft)
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 20*time.Second, "it serves", func() error {
+	eventually(t, 20*time.Second, "the router is running", func() error {
 		_, stderr, err := h.Run(weft, "status")
 		if err != nil {
 			return fmt.Errorf("%w: %s", err, stderr)
@@ -145,8 +146,8 @@ func TestDiskThatFailsToSync(t *testing.T) {
 	all := []*netlab.Workload{a.Workload, b.Workload}
 	holds := map[string]string{a.container: a.addr, b.container: b.addr}
 
-	// Of the two syncs of a change now one and now the other fails, as the router's threads take
-	// turns; what is to mend the second always does.
+	// Each change needs two syncs. Which of them fails depends on how the router's threads are scheduled. The fsync
+	// that tries to recover from a failure of the second one always fails.
 	pid := routerPID(t, h)
 	tracer, err := h.Start("strace", "strace", "-f", "-e", "trace=fsync,fdatasync", "-e", "inject=fdatasync:error=EIO:when=2+2", "-e", "inject=fsync:error=EIO",
 		"-o", "/dev/null", "-p", fmt.Sprint(pid))
@@ -155,7 +156,7 @@ func TestDiskThatFailsToSync(t *testing.T) {
 	}
 	for i := 0; !strings.Contains(p.Log(), "ended with"); i++ {
 		if i == 200 {
-			t.Fatal("a disk that fails to sync is no obstacle")
+			t.Fatal("the router keeps running although its syncs fail")
 		}
 		w, err := h.Workload(fmt.Sprintf("w%d", i))
 		if err != nil {
@@ -182,7 +183,7 @@ func TestDiskThatFailsToSync(t *testing.T) {
 	}
 	a.losesNoPing(t, b.addr, 3)
 
-	eventually(t, 20*time.Second, "the next router serves", func() error {
+	eventually(t, 20*time.Second, "the next router is running", func() error {
 		if now := routerPID(t, h); now == pid {
 			return fmt.Errorf("process %d", pid)
 		}
@@ -195,7 +196,7 @@ func TestDiskThatFailsToSync(t *testing.T) {
 	for i, h := range hs {
 		all = append(all, attachWorkload(t, h, fmt.Sprint("later", i)).Workload)
 	}
-	eventually(t, 10*time.Second, "all is as it was answered, and no address has two users", func() error { return sameAsAnswered(hs, all, holds) })
+	eventually(t, 10*time.Second, "the state matches the replies, and no address is duplicated", func() error { return sameAsAnswered(hs, all, holds) })
 	do(t, h, "stop")
 	ended(t, "the unit", p)
 }

@@ -12,12 +12,12 @@ import (
 	"weft/internal/netlab"
 )
 
-// The query rate that a container gets at 127.0.0.11: from Docker's resolver on a bridge, and from weft
-// with and without a bridge. The setups take turns in one run.
+// TestContainerDNSBench measures a container's query rate at 127.0.0.11: with Docker's resolver on a bridge, and with
+// weft with and without a bridge. The setups alternate within one run.
 func TestContainerDNSBench(t *testing.T) {
 	rounds, _ := strconv.Atoi(os.Getenv("WEFT_BENCH_DNS"))
 	if rounds == 0 {
-		t.Skip("runs by make bench-dns")
+		t.Skip("run with make bench-dns")
 	}
 	netlab.Require(t, "root", "docker", "dnsperf")
 	lab := newLab(t)

@@ -107,7 +107,7 @@ func newDNSClient(t *testing.T, c, remote *container) *dnsClient {
 	return &dnsClient{c, docker(t, c.host, "inspect", "-f", "{{.State.Pid}}", c.name), remote}
 }
 
-// keep opens a UDP socket that lasts until the test ends, as that of nginx does.
+// keep opens a UDP socket that stays open until the test ends, like the resolver socket of nginx.
 func (c *dnsClient) keep(t *testing.T, server string) (conn net.Conn) {
 	t.Helper()
 	err := c.host.Do(func() error { // on a thread that ends with the call

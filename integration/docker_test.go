@@ -35,7 +35,7 @@ func runContainer(t *testing.T, h *netlab.Host, name string) *container {
 	return &container{host: h, name: name, addr: do(t, h, "attach", name)}
 }
 
-// id is what the name table calls it.
+// id returns the short container ID, which identifies the container in DNS records.
 func (c *container) id(t *testing.T) string {
 	t.Helper()
 	id, err := c.host.Docker("inspect", "-f", "{{slice .Id 0 12}}", c.name)
@@ -63,7 +63,7 @@ func (c *container) reaches(t *testing.T, to *container) {
 	}
 }
 
-// watch starts a capture on the cable of each host.
+// watch starts a packet capture on each host's underlay link.
 func watch(t *testing.T, hs []*netlab.Host) []*netlab.Capture {
 	t.Helper()
 	var caps []*netlab.Capture
@@ -77,8 +77,8 @@ func watch(t *testing.T, hs []*netlab.Host) []*netlab.Capture {
 	return caps
 }
 
-// nothingElse ends captures, which must have seen that many frames of WireGuard
-// each, the join, and no payload nor any other protocol.
+// nothingElse stops the captures. Each must contain the join handshake and at least the given number of WireGuard
+// frames, but no unencrypted payload and no other protocol.
 func nothingElse(t *testing.T, hs []*netlab.Host, caps []*netlab.Capture, least int) {
 	t.Helper()
 	for i, c := range caps {
@@ -88,13 +88,13 @@ func nothingElse(t *testing.T, hs []*netlab.Host, caps []*netlab.Capture, least 
 		case err != nil:
 			t.Error(err)
 		case seen:
-			t.Errorf("the payload was seen in clear on the cable of %s", hs[i].Name())
+			t.Errorf("the payload was unencrypted on the underlay link of %s", hs[i].Name())
 		}
 		if len(s.Other) > 0 {
-			t.Errorf("unexpected frames on the cable of %s: %v", hs[i].Name(), s.Other)
+			t.Errorf("unexpected frames on the underlay link of %s: %v", hs[i].Name(), s.Other)
 		}
 		if s.Lost > 0 || s.Err != nil {
-			t.Errorf("the capture on %s is not whole: %d frames lost, %v", hs[i].Name(), s.Lost, s.Err)
+			t.Errorf("the capture on %s is incomplete: %d frames lost, %v", hs[i].Name(), s.Lost, s.Err)
 		}
 		if s.Frames[netlab.WireGuard] < least || s.Frames[netlab.Join] == 0 {
 			t.Errorf("the capture on %s saw too little to prove anything: %v", hs[i].Name(), s.Frames)
@@ -103,9 +103,8 @@ func nothingElse(t *testing.T, hs []*netlab.Host, caps []*netlab.Capture, least 
 	}
 }
 
-// TestThreeHosts is the main story of weft: three hosts with a Docker engine
-// each, containers that reach one another by name and by address, and nothing
-// but WireGuard on the wire.
+// TestThreeHosts is the main end-to-end scenario: containers on three Docker hosts reach one another by name and by
+// address, and only WireGuard appears on the wire.
 func TestThreeHosts(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig")
 	lab := newLab(t)
@@ -119,7 +118,7 @@ func TestThreeHosts(t *testing.T) {
 			t.Fatalf("Docker's FORWARD policy is expected to be DROP: %v\n%s%s", err, out, stderr)
 		}
 	}
-	// A host whose operator has IPv6 rules too; weft's go among them.
+	// This host has its own ip6tables rules, which weft's rules must coexist with.
 	if _, stderr, err := hs[1].Run("ip6tables", "-A", "INPUT", "-i", "lo", "-j", "ACCEPT"); err != nil {
 		t.Fatal(stderr)
 	}
@@ -138,7 +137,7 @@ func TestThreeHosts(t *testing.T) {
 		}
 	}
 
-	t.Run("everybody reaches everybody", func(t *testing.T) {
+	t.Run("all containers reach each other", func(t *testing.T) {
 		for _, from := range cs {
 			for _, to := range cs {
 				if from != to {
@@ -167,8 +166,8 @@ func TestThreeHosts(t *testing.T) {
 		}
 	})
 
-	t.Run("100 MB arrive whole", func(t *testing.T) {
-		// The file repeats the marker, so that any part of it in clear is seen.
+	t.Run("a 100 MB transfer arrives intact", func(t *testing.T) {
+		// The file repeats the marker, so the capture detects any unencrypted part of it.
 		make := fmt.Sprintf("yes %s | head -c 100000000 >/www/big && sha256sum </www/big", marker)
 		want, err := cs[0].exec("sh", "-c", make)
 		if err != nil {
@@ -190,9 +189,9 @@ func TestThreeHosts(t *testing.T) {
 	t.Run("only WireGuard is on the wire", func(t *testing.T) {
 		nothingElse(t, hs, caps, 200)
 	})
-	caps = watch(t, hs) // all that comes and goes from here on
+	caps = watch(t, hs) // covers all the container and host churn below
 
-	t.Run("a stopped container's name goes, and comes back with it", func(t *testing.T) {
+	t.Run("a container's name is withdrawn on stop and restored on start", func(t *testing.T) {
 		if out, err := hs[1].Docker("stop", "-t", "0", "bee"); err != nil {
 			t.Fatalf("%v\n%s", err, out)
 		}
@@ -211,7 +210,7 @@ func TestThreeHosts(t *testing.T) {
 		}
 	})
 
-	t.Run("an engine restart", func(t *testing.T) {
+	t.Run("Docker restarts", func(t *testing.T) {
 		if err := hs[2].RestartDocker(); err != nil {
 			t.Fatal(err)
 		}
@@ -244,7 +243,7 @@ func TestThreeHosts(t *testing.T) {
 		cs[1].reaches(t, cs[2])
 	})
 
-	t.Run("a container restarts while the router is away", func(t *testing.T) {
+	t.Run("a container restarts while the router is down", func(t *testing.T) {
 		killed(t, routerPID(t, hs[2]))
 		if out, err := hs[2].Docker("restart", "-t", "0", "cat"); err != nil {
 			t.Fatalf("%v\n%s", err, out)
@@ -254,7 +253,7 @@ func TestThreeHosts(t *testing.T) {
 			resolves(t, h, 20*time.Second, cs[2].fqdn(), cs[2].addr)
 		}
 		cs[0].reaches(t, cs[2])
-		// The next router cannot ask the engine, and knows the container all the same.
+		// The next router cannot reach Docker, but still knows the container.
 		killed(t, routerPID(t, hs[2]))
 		do(t, hs[2], "launch", "--docker-api", "unix:///run/no-engine.sock")
 		for _, h := range hs {
@@ -271,7 +270,7 @@ func TestThreeHosts(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, h := range []*netlab.Host{hs[0], hs[2]} {
-			took := resolves(t, h, 30*time.Second, cs[1].fqdn()) // promise 4 of the design says 16 s, on a machine that is not busy
+			took := resolves(t, h, 30*time.Second, cs[1].fqdn()) // normally within 16 s on an idle machine
 			t.Logf("%s hides the names of the killed host after %v", h.Name(), took.Round(time.Millisecond))
 		}
 		if err := hs[1].StartDocker(); err != nil {
@@ -292,7 +291,7 @@ func TestThreeHosts(t *testing.T) {
 		if out, err := hs[0].Docker("rm", "-f", "ant"); err != nil {
 			t.Fatalf("%v\n%s", err, out)
 		}
-		eventually(t, 5*time.Second, "weft ps forgets it", func() error {
+		eventually(t, 5*time.Second, "weft ps no longer lists it", func() error {
 			if out := do(t, hs[0], "ps"); strings.Contains(out, cs[0].addr) {
 				return fmt.Errorf("%s", out)
 			}
@@ -301,10 +300,10 @@ func TestThreeHosts(t *testing.T) {
 	})
 
 	t.Run("a container that is not attached", func(t *testing.T) { unattached(t, hs[2], cs[2], cs[1]) })
-	t.Run("flags of attach", func(t *testing.T) { attachFlags(t, hs[2], cs[2], cs[1]) })
-	t.Run("modes of Docker's network", func(t *testing.T) { networkModes(t, hs[0], cs[2]) })
+	t.Run("attach flags", func(t *testing.T) { attachFlags(t, hs[2], cs[2], cs[1]) })
+	t.Run("Docker network modes", func(t *testing.T) { networkModes(t, hs[0], cs[2]) })
 	t.Run("reset beside Docker", func(t *testing.T) { resetBesideDocker(t, hs[1]) })
-	t.Run("only WireGuard was on the wire while hosts and containers came and went", func(t *testing.T) {
+	t.Run("only WireGuard was on the wire during host and container churn", func(t *testing.T) {
 		nothingElse(t, hs, caps, 20)
 	})
 }

@@ -13,13 +13,13 @@ import (
 	"weft/internal/netlab"
 )
 
-// diagnosis is what weft doctor says, each line once.
+// diagnosis is the output of `weft doctor --json`, with one entry per check result.
 type diagnosis []struct {
 	Host, Check, Text, Try string
 	OK                     bool
 }
 
-// doctor asks a host, and fails unless the exit code goes with what is found.
+// doctor runs `weft doctor` on a host, and fails the test unless the exit code matches the findings.
 func doctor(t *testing.T, h *netlab.Host, args ...string) (d diagnosis, text string) {
 	t.Helper()
 	out, stderr, err := h.Run(append([]string{weft, "doctor", "--json"}, args...)...)
@@ -28,12 +28,12 @@ func doctor(t *testing.T, h *netlab.Host, args ...string) (d diagnosis, text str
 	}
 	text, _, _ = h.Run(append([]string{weft, "doctor"}, args...)...)
 	if wrong := len(d.wrong()) > 0; wrong != (exitCode(err) == 1) || wrong != (err != nil) {
-		t.Errorf("%s: weft doctor %v ends with %v and has found\n%s", h.Name(), args, err, text)
+		t.Errorf("%s: weft doctor %v returned %v, which does not match its findings:\n%s", h.Name(), args, err, text)
 	}
 	return d, text
 }
 
-// wrong is what does not work: "HOST CHECK".
+// wrong returns the failed checks as "HOST CHECK".
 func (d diagnosis) wrong() (out []string) {
 	for _, r := range d {
 		if !r.OK {
@@ -43,7 +43,7 @@ func (d diagnosis) wrong() (out []string) {
 	return out
 }
 
-// finds waits until a host finds one thing wrong with these words, and what to try with those.
+// finds waits until doctor reports a failed check whose message contains text and whose hint contains try.
 func finds(t *testing.T, h *netlab.Host, args []string, host, check, text, try string) {
 	t.Helper()
 	eventually(t, 30*time.Second, fmt.Sprintf("%s finds %q at %s", h.Name(), text, host), func() error {
@@ -57,7 +57,7 @@ func finds(t *testing.T, h *netlab.Host, args []string, host, check, text, try s
 	})
 }
 
-// healthy waits until a host finds nothing wrong.
+// healthy waits until doctor reports no problems.
 func healthy(t *testing.T, h *netlab.Host, args ...string) (text string) {
 	t.Helper()
 	eventually(t, 30*time.Second, fmt.Sprintf("%s finds nothing wrong with %v", h.Name(), args), func() error {
@@ -70,7 +70,7 @@ func healthy(t *testing.T, h *netlab.Host, args ...string) (text string) {
 	return text
 }
 
-// Nothing is wrong with healthy hosts, whatever is asked about.
+// Doctor reports no problems on healthy hosts, for every kind of target.
 func TestDoctorOfHealthyHosts(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")
@@ -80,7 +80,7 @@ func TestDoctorOfHealthyHosts(t *testing.T) {
 		text := healthy(t, hs[0], args...)
 		t.Logf("weft doctor %s\n%s", strings.Join(args, " "), text)
 	}
-	// Nor is what an operator did on purpose.
+	// Deliberate operator actions are not problems either.
 	do(t, hs[0], "token", "--rotate")
 	healthy(t, hs[0])
 	do(t, hs[2], "stop")
@@ -89,8 +89,8 @@ func TestDoctorOfHealthyHosts(t *testing.T) {
 	healthy(t, hs[0], "host2")
 }
 
-// TestDoctorFindsCauses makes each cause real, has it found by the host or by the other one, and
-// mends it by what the doctor says where that is a command.
+// TestDoctorFindsCauses injects each fault and checks that doctor finds it, locally or from the other host. Where the
+// hint is a command, the test runs it to repair the fault.
 func TestDoctorFindsCauses(t *testing.T) {
 	netlab.Require(t, "nft", "busybox")
 	lab := newLab(t)
@@ -100,14 +100,14 @@ func TestDoctorFindsCauses(t *testing.T) {
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, h, "b")
 	healthy(t, hs[0], "host2")
 
-	t.Run("a firewall, seen from the other end", func(t *testing.T) {
+	t.Run("a firewall on the remote host", func(t *testing.T) {
 		sh(t, h, `nft 'add table inet filter; add chain inet filter transit { type filter hook forward priority 0; policy drop; }'`)
 		finds(t, hs[0], []string{"b"}, "host2", "firewall", "dropped by chain transit of table inet filter", "nft 'insert rule")
 		typeWhatItSays(t, hs[0], h, "firewall", "b")
 		healthy(t, hs[0], "b")
 		a.eventuallyPings(t, b.addr, 1)
 	})
-	t.Run("an overlap", func(t *testing.T) {
+	t.Run("an overlapping route", func(t *testing.T) {
 		sh(t, h, "ip tuntap add dev tun7 mode tun; ip link set tun7 up; ip route add 10.32.0.0/13 dev tun7")
 		finds(t, h, nil, "host2", "routes", "route to 10.32.0.0/13 on tun7", "docs/addresses.md")
 		sh(t, h, "ip link del tun7")
@@ -167,7 +167,7 @@ func TestDoctorFindsCauses(t *testing.T) {
 	})
 }
 
-// typeWhatItSays types at a host what another one's doctor says of it.
+// typeWhatItSays runs doctor on the host from, and then runs the commands that it suggests for the host at.
 func typeWhatItSays(t *testing.T, from, at *netlab.Host, check string, args ...string) {
 	t.Helper()
 	d, text := doctor(t, from, args...)
@@ -179,11 +179,11 @@ func typeWhatItSays(t *testing.T, from, at *netlab.Host, check string, args ...s
 		}
 	}
 	if !typed {
-		t.Fatalf("nothing to type:\n%s", text)
+		t.Fatalf("doctor suggested no command:\n%s", text)
 	}
 }
 
-// Without a router it says why there is none, and what would keep one from starting.
+// Without a router, doctor explains why none is running and what would prevent one from starting.
 func TestDoctorWithoutRouter(t *testing.T) {
 	netlab.Require(t, "busybox")
 	lab := newLab(t)
@@ -216,7 +216,7 @@ func TestDoctorWithoutRouter(t *testing.T) {
 	finds(t, h, nil, "host1", "router", "was stopped", "weft launch")
 }
 
-// Where UDP does not get through, the host whose firewall is closed is named by either.
+// When UDP is blocked, doctor identifies the host whose firewall blocks it.
 func TestDoctorFindsClosedUDP(t *testing.T) {
 	netlab.Require(t, "nft")
 	lab := newLab(t)
@@ -227,11 +227,11 @@ func TestDoctorFindsClosedUDP(t *testing.T) {
 	finds(t, hs[0], []string{"host2"}, "host2", "firewall", "chain in of table inet site (nftables) may drop packets to UDP port 6783", "udp dport 6783 accept")
 	typeWhatItSays(t, hs[0], hs[1], "firewall", "host2")
 	if d, shown := doctor(t, hs[0], "host2"); slices.Contains(d.wrong(), "host2 firewall") {
-		t.Errorf("the way is open, and it says\n%s", shown)
+		t.Errorf("the port is open, but doctor still reports the firewall:\n%s", shown)
 	}
 }
 
-// Another program has the name server's port.
+// Another program is using the DNS port.
 func TestDoctorFindsTakenDNSPort(t *testing.T) {
 	lab := newLab(t)
 	h := newHosts(t, lab, netlab.HostOptions{}, "host1")[0]
@@ -242,7 +242,7 @@ func TestDoctorFindsTakenDNSPort(t *testing.T) {
 	healthy(t, h)
 }
 
-// Hosts with Docker: healthy ones, containers that are not on the mesh, and an engine that is away.
+// Doctor covers Docker hosts: healthy containers, containers that are not on the mesh, and a stopped Docker daemon.
 func TestDoctorOfContainers(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	lab := newLab(t)
@@ -267,8 +267,8 @@ func TestDoctorOfContainers(t *testing.T) {
 	finds(t, hs[0], []string{"host2"}, "host2", "engine", "Docker is not responding", "systemctl start docker")
 }
 
-// Hosts of earlier releases are part of the mesh and cannot be asked; a router of one is told apart
-// from the program that is installed.
+// Hosts of earlier releases are mesh members but cannot be diagnosed remotely. Doctor also detects a running router
+// that is older than the installed binary.
 func TestDoctorOfReleases(t *testing.T) {
 	eachRelease(t, withOneSecret, func(t *testing.T, old string) {
 		lab := newLab(t)
@@ -278,9 +278,9 @@ func TestDoctorOfReleases(t *testing.T) {
 		waitPeers(t, hs...)
 		text := strings.Join(strings.Fields(healthy(t, hs[0], "old")), " ") // doctor wraps long lines
 		if !strings.Contains(text, "old runs an older release") || !strings.Contains(text, "`weft status` on that host") {
-			t.Errorf("it does not say that the other host cannot be asked:\n%s", text)
+			t.Errorf("doctor does not report that the old host cannot be diagnosed remotely:\n%s", text)
 		}
-		sh(t, hs[1], "umount --lazy "+weft) // a new program, and the old router
+		sh(t, hs[1], "umount --lazy "+weft) // a new binary, while the old router keeps running
 		finds(t, hs[1], nil, "old", "version", "is from an earlier release", "systemctl restart weft")
 		followHint(t, hs[1], "weft doctor", "is from an earlier release", "kill ")
 	})

@@ -7,7 +7,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// The other tests have a current engine. This one shows that Debian's will do, which is years older.
+// The other tests use a current Docker release. This one checks Debian's package, which is years older.
 func TestOldDocker(t *testing.T) {
 	netlab.Require(t, "root", "old-docker", "dig")
 	lab := newLab(t)
@@ -20,13 +20,13 @@ func TestOldDocker(t *testing.T) {
 	t.Run("compose", func(t *testing.T) { testCompose(t, hs) })
 }
 
-// The engine's own firewall is one of two: most tests have iptables, its default.
+// Docker has two firewall backends. This test uses nftables; most others use iptables, the default.
 func TestNftablesDocker(t *testing.T) {
 	netlab.Require(t, "root", "current-docker", "dig")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{DockerFlags: []string{"--firewall-backend=nftables", "--live-restore"}}, "host1", "host2")
 	for _, h := range hs {
-		if _, _, err := h.Run("sysctl", "-w", "net.ipv4.ip_forward=1"); err != nil { // it does not do that itself
+		if _, _, err := h.Run("sysctl", "-w", "net.ipv4.ip_forward=1"); err != nil { // with nftables, Docker does not enable forwarding
 			t.Fatal(err)
 		}
 		if err := h.StartDocker(); err != nil {
@@ -34,7 +34,7 @@ func TestNftablesDocker(t *testing.T) {
 		}
 	}
 	testNetwork(t, withNetwork(t, hs))
-	t.Run("containers outlive the engine", func(t *testing.T) {
+	t.Run("containers survive a Docker crash with live restore", func(t *testing.T) {
 		bee := &container{host: hs[1], name: "bee"}
 		bee.addr = bee.meshAddr(t)
 		pid := docker(t, hs[1], "inspect", "-f", "{{.State.Pid}}", "bee")
@@ -46,7 +46,7 @@ func TestNftablesDocker(t *testing.T) {
 			t.Fatal(err)
 		}
 		if now := docker(t, hs[1], "inspect", "-f", "{{.State.Pid}}", "bee"); now != pid {
-			t.Errorf("it is process %s, was %s", now, pid)
+			t.Errorf("the container's PID is %s, was %s", now, pid)
 		}
 		bee.keeps(t)
 		docker(t, hs[1], "restart", "bee")

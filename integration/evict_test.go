@@ -10,14 +10,14 @@ import (
 	"weft/internal/netlab"
 )
 
-// An evicted host reaches nobody, and does not come back with what it knows. A host that was away
-// meanwhile does, and gets the new secret. No packet between the others is lost.
+// An evicted host cannot reach any member, and cannot rejoin with its old credentials. A host that was offline during
+// the eviction can rejoin, and receives the new secret. The remaining hosts lose no packets.
 func TestEvict(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig", "ping")
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "away", "lost", "new", "host3")
 	launchMesh(t, hs[:1])
-	old := do(t, hs[0], "token") // it names this host alone
+	old := do(t, hs[0], "token") // this token lists only the first host
 	for _, h := range append(hs[1:4:4], hs[5]) {
 		join(t, h, old)
 	}
@@ -32,7 +32,7 @@ func TestEvict(t *testing.T) {
 		t.Fatal(err)
 	}
 	out, stderr, err := hs[0].Run(weft, "evict", "lost")
-	// Its addresses are taken over by the rules of weft rmpeer: who is away is waited for.
+	// Its address space is taken over under the rules of `weft rmpeer`, so the takeover waits for the offline host.
 	if err != nil || !strings.Contains(out, " is evicted") || !strings.Contains(stderr, " keeps its addresses for now: ") ||
 		!strings.Contains(stderr, "(away) will get the new secret on reconnecting") {
 		t.Errorf("weft evict: %v\n%s%s", err, out, stderr)
@@ -47,14 +47,14 @@ func TestEvict(t *testing.T) {
 	}
 	resolves(t, hs[1], 5*time.Second, "l.weft.local")
 
-	do(t, hs[3], "stop") // it would take newcomers with the old token for itself
-	// With the old token nobody comes in, and the evicted host does not come back.
+	do(t, hs[3], "stop") // otherwise it would admit hosts that join with the old token
+	// The old token admits no new host, and the evicted host cannot rejoin.
 	if err := hs[4].WriteFile("/run/token", []byte(old), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	refused(t, hs[4], []string{"launch", "--token-file", "/run/token"}, "has an old secret", "weft token")
 	do(t, hs[3], "launch", hs[0].Addr().String())
-	eventually(t, 30*time.Second, "the evicted host is told", func() error {
+	eventually(t, 30*time.Second, "the evicted host reports its eviction", func() error {
 		if s := do(t, hs[3], "status"); !strings.Contains(s, "was evicted from this mesh") {
 			return fmt.Errorf("%s", s)
 		}
@@ -64,7 +64,7 @@ func TestEvict(t *testing.T) {
 		t.Errorf("the evicted host is back: %s", out)
 	}
 
-	// With the new one, and as a member that was away, one does.
+	// A host with the new token can join, and so can the member that was offline.
 	join(t, hs[4], do(t, hs[1], "token"))
 	do(t, hs[2], "launch", "--token-file", "/run/token")
 	waitPeers(t, append(hs[:3:3], hs[4:]...)...)
@@ -90,8 +90,8 @@ func TestEvict(t *testing.T) {
 	waitPeers(t, hs...)
 }
 
-// The tunnels of a host outlive its router, and who was evicted meanwhile is still at their other end.
-// The operator is told where.
+// A host's tunnels outlive its router, so a host that is evicted in the meantime can still reach it. `weft evict`
+// warns about such hosts by name.
 func TestEvictWithoutARouter(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox")
@@ -103,7 +103,7 @@ func TestEvictWithoutARouter(t *testing.T) {
 	killRouter(t, hs[1])
 	do(t, hs[3], "stop") // its tunnels are down
 	killRouter(t, hs[0])
-	do(t, hs[0], "launch") // this router has met neither
+	do(t, hs[0], "launch") // this router has had no contact with host2 or off
 	_, stderr, err := hs[0].Run(weft, "evict", "--force", "lost")
 	if err != nil || strings.Count(stderr, "the router of ") != 1 ||
 		!strings.Contains(stderr, "(host2) is down or rejects the new secret: that host may keep exchanging packets with lost; run `weft doctor` there\n") {
@@ -119,8 +119,8 @@ func TestEvictWithoutARouter(t *testing.T) {
 	})
 }
 
-// A host of an earlier release cannot follow a new secret. If it runs, the command says so; if it comes
-// back later, the status does, until it is upgraded.
+// A host of release 0.1.0 cannot receive a new secret. While it is online, commands that replace the secret fail. If
+// it comes online after a rotation, the status reports it until it is upgraded.
 func TestNewSecretNeedsUpgrade(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "new1", "new2", "old")
@@ -131,10 +131,10 @@ func TestNewSecretNeedsUpgrade(t *testing.T) {
 		refused(t, hs[0], args, "upgrade first: ", "(old)")
 	}
 	do(t, hs[2], "stop")
-	eventually(t, 10*time.Second, "a new secret without it", func() error {
+	eventually(t, 10*time.Second, "the secret is rotated while the old host is offline", func() error {
 		_, stderr, err := hs[0].Run(weft, "token", "--rotate")
 		if err == nil && !strings.Contains(stderr, "(old) will get the new secret on reconnecting") {
-			t.Errorf("who is away is not named: %s", stderr)
+			t.Errorf("the offline host is not named: %s", stderr)
 		}
 		return err
 	})
@@ -160,14 +160,14 @@ func TestNewSecretNeedsUpgrade(t *testing.T) {
 	status("Secret: replaced once\n")
 }
 
-// An invitation admits as many hosts as it was made for, and its launch line goes on working.
+// An invitation admits hosts up to its usage limit, and an admitted host can keep using the same launch command.
 func TestInvitation(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")
 	launchMesh(t, hs[:1])
 	invitation := do(t, hs[0], "token", "--uses", "1")
-	// What fails after it was used can be repeated.
+	// A launch that fails after consuming the invitation can be retried.
 	if _, stderr, err := hs[1].Run("ip", "addr", "add", "10.33.0.1/16", "dev", "lo"); err != nil {
 		t.Fatalf("%v\n%s", err, stderr)
 	}

@@ -9,8 +9,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// Hosts of release 0.2.0 and of this one follow each other's evictions and rotations, and an upgrade
-// keeps what the old release has stored.
+// Hosts of release 0.2.0 and of this release apply each other's evictions and secret rotations, and an upgrade
+// preserves the state that the old release stored.
 func TestEvictWithOlderRelease(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "new", "old", "lost1", "lost2")
@@ -20,7 +20,7 @@ func TestEvictWithOlderRelease(t *testing.T) {
 	agree := func(secrets uint32, evicted int) {
 		t.Helper()
 		for _, h := range hs[:2] {
-			eventually(t, 20*time.Second, h.Name()+" follows", func() error {
+			eventually(t, 20*time.Second, h.Name()+" applies the change", func() error {
 				out := do(t, h, "report")
 				if !strings.Contains(out, fmt.Sprintf(`"SecretsReplaced": %d`, secrets)) || strings.Count(out, `"State": "evicted"`) != evicted {
 					return errText(out)

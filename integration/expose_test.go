@@ -15,7 +15,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// A host is on the mesh when it is exposed, and at no other time.
+// A host can reach the mesh only while it is exposed.
 func TestExpose(t *testing.T) {
 	netlab.Require(t, "root", "dig")
 	lab := newLab(t)
@@ -56,7 +56,7 @@ func TestExpose(t *testing.T) {
 		resolves(t, h, 5*time.Second, "hill.weft.local", addr)
 	}
 	if again := do(t, hs[0], "expose", "-h", "hill"); again != addr {
-		t.Errorf("exposed again it has %s, had %s", again, addr)
+		t.Errorf("a second expose returned %s, want %s", again, addr)
 	}
 	if out := do(t, hs[0], "ps"); !strings.Contains(out, "weft:expose") || !strings.Contains(out, addr+"/") {
 		t.Errorf("weft ps lacks it:\n%s", out)
@@ -75,7 +75,7 @@ func TestExpose(t *testing.T) {
 	refused(t, hs[0], []string{"hide"}, "this host has no address on the mesh")
 }
 
-// A port of any host leads to a container, and containers find a service outside by a name.
+// A published port on any host forwards to a container, and containers reach an imported service by name.
 func TestPublishAndImport(t *testing.T) {
 	netlab.Require(t, "root", "dig")
 	lab := newLab(t)
@@ -86,7 +86,7 @@ func TestPublishAndImport(t *testing.T) {
 	reverses(t, web, "0.0.0.0:80", "web")
 	says := func(from doer, at, who string) {
 		t.Helper()
-		eventually(t, 10*time.Second, at+" leads to "+who, func() error {
+		eventually(t, 10*time.Second, at+" forwards to "+who, func() error {
 			got, err := asks(from, at, "stressed")
 			if err == nil && got != who+" desserts" {
 				err = fmt.Errorf("got %q", got)
@@ -104,7 +104,7 @@ func TestPublishAndImport(t *testing.T) {
 	}
 	refused(t, hs[0], []string{"expose", "--publish", "6784:web:80"}, "port 6784 of this host is in use")
 
-	// A container in a subnet of its own, which also has the name web.
+	// This container is in a separate subnet, and is also named web.
 	w, err := hs[2].Workload("stock")
 	if err != nil {
 		t.Fatal(err)
@@ -119,11 +119,11 @@ func TestPublishAndImport(t *testing.T) {
 	says(hs[2], hs[0].Addr().String()+":8081", "stock")
 	for range 4 {
 		if got, err := asks(hs[2], door, "x"); got != "web x" {
-			t.Errorf("the port that leads to web leads to %q, %v", got, err)
+			t.Errorf("the port published for web returned %q, %v", got, err)
 		}
 	}
 
-	// The host's own service, on its loopback address only, and one elsewhere.
+	// Import a service that listens only on the host's loopback address, and one on another host.
 	reverses(t, hs[0], "127.0.0.1:5432", "database")
 	reverses(t, hs[1], hs[1].Addr().String()+":5432", "archive")
 	db := do(t, hs[0], "expose", "--import", "db:5432")
@@ -136,7 +136,7 @@ func TestPublishAndImport(t *testing.T) {
 	if err := syscall.Kill(routerPID(t, hs[0]), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	// Another program takes a port meanwhile. That is no matter of the others.
+	// Another program binds one of the ports in the meantime. The other ports must be unaffected.
 	var taken net.Listener
 	eventually(t, 5*time.Second, "the killed router's port is free", func() error {
 		return hs[0].Do(func() (err error) { taken, err = net.Listen("tcp", ":8081"); return err })
@@ -144,7 +144,7 @@ func TestPublishAndImport(t *testing.T) {
 	do(t, hs[0], "launch", "--resume")
 	says(hs[2], door, "web")
 	says(shop, db+":5432", "database")
-	eventually(t, 5*time.Second, "weft status says that the port is taken", func() error {
+	eventually(t, 5*time.Second, "weft status reports that the port is in use", func() error {
 		if out := do(t, hs[0], "status"); !strings.Contains(out, "port 8081 of this host is in use") {
 			return errors.New(out)
 		}
@@ -164,7 +164,7 @@ func TestPublishAndImport(t *testing.T) {
 
 	do(t, hs[0], "hide", "--publish", "8080", "--import", "db")
 	if _, err := asks(hs[2], door, "x"); err == nil {
-		t.Error("a hidden port leads on")
+		t.Error("a hidden port still forwards connections")
 	}
 	resolves(t, hs[2], 5*time.Second, "db.weft.local")
 	says(shop, old+":5432", "archive")
@@ -173,8 +173,7 @@ func TestPublishAndImport(t *testing.T) {
 // doer is a host or a workload.
 type doer interface{ Do(func() error) error }
 
-// reverses is a TCP server that answers, once its client has said all, with its name and that text
-// backwards.
+// reverses starts a TCP server that reads until EOF, and then replies with its name and the reversed text.
 func reverses(t *testing.T, at doer, listen, name string) {
 	t.Helper()
 	var l net.Listener
@@ -199,7 +198,7 @@ func reverses(t *testing.T, at doer, listen, name string) {
 	t.Cleanup(func() { l.Close(); all.Wait() })
 }
 
-// asks such a server.
+// asks sends text to a server started by reverses, and returns the reply.
 func asks(from doer, at, text string) (answer string, err error) {
 	var c net.Conn
 	if err := from.Do(func() (err error) { c, err = net.DialTimeout("tcp", at, 5*time.Second); return err }); err != nil {

@@ -13,7 +13,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// What a host owns in the default range, in addresses.
+// These are the numbers of addresses that a host owns in the default range.
 const (
 	firstGrant     = 256
 	keeperShare    = firstGrant + 1<<16 // with a keeper's reserve of the free range

@@ -10,8 +10,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// As soon as a name resolves, its container is reached: also between two hosts
-// that have never spoken, and heard of each other from a third.
+// A container is reachable as soon as its name resolves, even between two hosts that have never communicated and know
+// of each other only through a third.
 func TestFirstPackets(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
@@ -37,8 +37,8 @@ func TestFirstPackets(t *testing.T) {
 		}
 	}
 
-	// So is the next container with an address, by who talked to the last. Who asks for one that
-	// nobody has is told.
+	// When an address is reused, clients of the previous container reach the new one immediately. Connecting to an
+	// unallocated address fails with "No route to host".
 	next, old := attachWorkload(t, hs[1], "next"), ws[1]
 	free := netip.MustParseAddr(next.addr).As4()
 	free[3] += 100
@@ -48,18 +48,18 @@ func TestFirstPackets(t *testing.T) {
 		from.eventuallyPings(t, old.addr, 1)
 		do(t, hs[1], "detach", old.container)
 		if _, stderr, err := from.Run("busybox", "nc", "-w", "5", nobody, "80"); err == nil || !strings.Contains(stderr, "No route to host") {
-			t.Errorf("%s asks for an address that nobody has: %v\n%s", from.Name(), err, stderr)
+			t.Errorf("%s connects to an unallocated address: %v\n%s", from.Name(), err, stderr)
 		}
 		do(t, hs[1], "attach", "ip:"+old.addr+"/12", next.container)
 		if out, _, err := from.Run("busybox", "ping", "-c", "1", "-W", "1", old.addr); err != nil {
-			t.Errorf("%s pings the next container with an address: %v\n%s", from.Name(), err, out)
+			t.Errorf("%s pings the container that reuses the address: %v\n%s", from.Name(), err, out)
 		}
 		next, old = old, next
 		old.addr = next.addr
 	}
 }
 
-// tunnels shows what hosts know of theirs, for messages.
+// tunnels describes the hosts' tunnels, for failure messages.
 func tunnels(hs ...*netlab.Host) string {
 	var b strings.Builder
 	for _, h := range hs {

@@ -10,7 +10,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// Flags of launch that a mesh of one host can show.
+// TestLaunchFlags covers the launch flags that can be tested on a single host.
 func TestLaunchFlags(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
@@ -35,7 +35,7 @@ func TestLaunchFlags(t *testing.T) {
 	t.Run("--host", func(t *testing.T) {
 		do(t, h, "launch")
 		if out := listens(); !strings.Contains(out, ":::6783") && !strings.Contains(out, "0.0.0.0:6783") {
-			t.Errorf("without --host not all addresses are listened on:\n%s", out)
+			t.Errorf("without --host, the router does not listen on all addresses:\n%s", out)
 		}
 		do(t, h, "reset")
 		addr := h.Addr().String()
@@ -47,7 +47,7 @@ func TestLaunchFlags(t *testing.T) {
 			}
 		}
 		if out := listens(); !strings.Contains(out, addr+":6783 ") {
-			t.Errorf("--host %s is not listened on:\n%s", addr, out)
+			t.Errorf("the router does not listen on --host %s:\n%s", addr, out)
 		}
 		do(t, h, "reset")
 	})
@@ -60,7 +60,7 @@ func TestLaunchFlags(t *testing.T) {
 			t.Errorf("dns-args: %q", out)
 		}
 		if out := listens(); strings.Contains(out, ":53 ") {
-			t.Errorf("something serves names:\n%s", out)
+			t.Errorf("a DNS server is listening:\n%s", out)
 		}
 		if out := do(t, h, "status"); strings.Contains(out, "Service: dns") || !strings.Contains(out, "Service: ipam") {
 			t.Errorf("status:\n%s", out)
@@ -72,17 +72,17 @@ func TestLaunchFlags(t *testing.T) {
 		do(t, h, "reset")
 	})
 
-	t.Run("a range narrower than the default subnet", func(t *testing.T) {
+	t.Run("a range smaller than the default subnet", func(t *testing.T) {
 		do(t, h, "launch", "--ipalloc-range", "10.32.1.0/24", "--ipalloc-default-subnet", "10.32.0.0/16")
 		c := workload("narrow")
 		if out := do(t, h, "attach", c, "--json"); !strings.Contains(out, "10.32.1.") {
 			t.Errorf("attach: %q", out)
 		}
 		if out := do(t, h, "ps"); !strings.Contains(out, "/16") {
-			t.Errorf("it has another subnet than the default one: %s", out)
+			t.Errorf("the container is not in the default subnet: %s", out)
 		}
 		if out := do(t, h, "attach", "10.32.77.1/16", workload("operators")); out != "10.32.77.1" {
-			t.Errorf("attach of an address of the operator's: %q", out)
+			t.Errorf("attach with a static IP: %q", out)
 		}
 		do(t, h, "reset")
 	})
@@ -93,7 +93,7 @@ func TestLaunchFlags(t *testing.T) {
 		refused(t, h, []string{"attach", c}, "without an address range")
 		refused(t, h, []string{"prime"}, "without an address range")
 		if out := do(t, h, "attach", "10.77.1.1/24", c); out != "10.77.1.1" {
-			t.Errorf("attach of an address of the operator's: %q", out)
+			t.Errorf("attach with a static IP: %q", out)
 		}
 		if out := do(t, h, "status", "ipam"); strings.Contains(out, "%") {
 			t.Errorf("status ipam without a range:\n%s", out)
@@ -102,7 +102,7 @@ func TestLaunchFlags(t *testing.T) {
 	})
 }
 
-// Flags of launch that take a second host to show.
+// TestLaunchFlagsOfAMember covers the launch flags whose tests need a second host.
 func TestLaunchFlagsOfAMember(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
@@ -117,11 +117,11 @@ func TestLaunchFlagsOfAMember(t *testing.T) {
 	do(t, hs[1], "prime")
 	waitPeers(t, hs...)
 
-	// --ipalloc-default-subnet is the mesh's: it counts on the second host as well.
+	// --ipalloc-default-subnet is a mesh-wide setting, so it also applies on the second host.
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	for _, w := range []*workload{a, b} {
 		if !strings.HasPrefix(w.addr, "10.33.7.") {
-			t.Errorf("%s has %s, which is not of the default subnet", w.Name(), w.addr)
+			t.Errorf("%s has %s, which is outside the default subnet", w.Name(), w.addr)
 		}
 		if out := do(t, w.host, "status"); !strings.Contains(out, "DefaultSubnet: 10.33.7.0/24") || !strings.Contains(out, "Range: 10.32.0.0/12") {
 			t.Errorf("status on %s:\n%s", w.host.Name(), out)
@@ -129,17 +129,17 @@ func TestLaunchFlagsOfAMember(t *testing.T) {
 	}
 	crosses(t, a, b, 10*time.Second)
 
-	// --advertise-address replaces what was found out.
+	// --advertise-address replaces the discovered endpoints.
 	out := do(t, hs[0], "status", "peers")
 	if !strings.Contains(out, elsewhere) {
 		t.Errorf("the advertised address is not known to others:\n%s", out)
 	}
 	_, endpoints, _ := strings.Cut(out, "endpoints: ")
 	if endpoints, _, _ = strings.Cut(endpoints, "\n"); endpoints != elsewhere {
-		t.Errorf("host1 knows endpoints %q of host2, want %s alone", endpoints, elsewhere)
+		t.Errorf("host1 has the endpoints %q for host2, want only %s", endpoints, elsewhere)
 	}
 
-	// --resume: the targets of the last run.
+	// --resume restores the targets of the last run.
 	targets := func() string { t.Helper(); return do(t, hs[1], "status", "targets") }
 	do(t, hs[1], "stop")
 	do(t, hs[1], "launch", "--resume")
@@ -155,8 +155,8 @@ func TestLaunchFlagsOfAMember(t *testing.T) {
 	crosses(t, b, a, 10*time.Second)
 }
 
-// A host that is lost is dialled by all that know of it, but not by one with
-// --no-discovery that was not told of it.
+// Every host that knows an unreachable peer redials it, except a host with --no-discovery, which dials only its
+// explicit targets.
 func TestNoDiscovery(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
@@ -187,12 +187,11 @@ func TestNoDiscovery(t *testing.T) {
 		}
 		return strings.Contains(out, join)
 	}
-	// host1 dials it again and again: as soon as it has begun twice, host3
-	// would have begun too.
+	// host1 redials repeatedly. By the start of its second attempt, host3 would have made one too.
 	began, dialling := 0, false
 	eventually(t, 40*time.Second, "host1 dials the lost host", func() error {
 		if dials(hs[2]) {
-			t.Fatal("with --no-discovery a host is dialled that was not named")
+			t.Fatal("with --no-discovery, host3 dialled a host that is not one of its targets")
 		}
 		now := dials(hs[0])
 		if now && !dialling {
@@ -208,11 +207,11 @@ func TestNoDiscovery(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	waitPeers(t, hs...) // host1 dialled it, and told host3
+	waitPeers(t, hs...) // host1 has reconnected, and informed host3
 }
 
-// Until a host has joined, it cannot know whose an address is: a claim waits, and
-// says what for. Then it is answered, though not in its favour.
+// Until a host has joined, it cannot know who owns an address, so a static IP claim waits and reports why. It
+// completes after the join, and the address then moves between hosts only when it is released.
 func TestClaimBeforeJoining(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
@@ -232,9 +231,9 @@ func TestClaimBeforeJoining(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 20*time.Second, "attach says what it waits for", func() error {
+	eventually(t, 20*time.Second, "attach reports what it is waiting for", func() error {
 		if log := early.Log(); !strings.Contains(log, "weft: waiting for address space: awaiting the bootstrap host") {
-			return fmt.Errorf("it says %q", log)
+			return fmt.Errorf("output: %q", log)
 		}
 		return nil
 	})
@@ -242,7 +241,7 @@ func TestClaimBeforeJoining(t *testing.T) {
 	do(t, hs[1], "prime")
 	ended(t, "attach", early)
 	if err := early.Wait(); err != nil || !strings.Contains(early.Log(), "10.32.0.9\n") {
-		t.Errorf("a claim in the founder's space: %v %s", err, early.Log())
+		t.Errorf("a claim in the bootstrap host's space: %v %s", err, early.Log())
 	}
 	other, err := hs[0].Workload("other")
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestEphemeralHost: an ephemeral host that is partitioned is removed and loses its tunnel. When the
-// partition heals, it drops its old address and works again.
+// TestEphemeralHost checks that a partitioned ephemeral host is removed and loses its tunnel. When the partition
+// heals, the host drops its old address and works again.
 func TestEphemeralHost(t *testing.T) {
 	netlab.Require(t, "busybox")
 	lab := newLab(t)
@@ -55,8 +55,8 @@ func TestEphemeralHost(t *testing.T) {
 	})
 }
 
-// TestWorkersVanish: WEFT_WORKERS hosts, every second one ephemeral, join in turn, use an address and are
-// powered off. All their space comes back without --force. `make test-long` runs it with 50.
+// In TestWorkersVanish, WEFT_WORKERS hosts join in turn, allocate an address and are powered off. Every second one is
+// ephemeral. All their address space is reclaimed without --force. `make test-long` runs it with 50 workers.
 func TestWorkersVanish(t *testing.T) {
 	workers, err := strconv.Atoi(os.Getenv("WEFT_WORKERS"))
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// upstream is a name server on a host that knows one answer. It keeps silent
-// about names that begin with "silent".
+// upstream is a DNS server that returns the same address for every name. It ignores queries for names that begin with
+// "silent".
 type upstream struct {
 	conn net.PacketConn
 
@@ -48,13 +48,13 @@ func (u *upstream) serve() {
 		u.asked = append(u.asked, name)
 		u.mu.Unlock()
 		if reply != nil && !strings.HasPrefix(name, "silent") {
-			_, _ = u.conn.WriteTo(reply, from) // who asked will ask again
+			_, _ = u.conn.WriteTo(reply, from) // the client retries
 		}
 	}
 }
 
-// answer makes the reply to a question for an address (RFC 1035, section 4.1):
-// a header of 12 bytes, the question, and one A record that points to its name.
+// answer builds the reply to an A query (RFC 1035, section 4.1): a 12-byte header, the question, and one A record
+// whose name is a pointer to the question.
 func answer(q []byte) (reply []byte, name string) {
 	if len(q) < 17 {
 		return nil, ""
@@ -84,8 +84,8 @@ func (u *upstream) wasAsked(part string) bool {
 	return strings.Contains(strings.Join(u.asked, "\n"), part)
 }
 
-// What launch is told about names holds: servers of single domains, protection from rebinding, and
-// the order of a name's addresses.
+// TestNameServerFlags covers the DNS flags of launch: per-domain forwarding, DNS rebinding protection, and the order
+// of a name's addresses.
 func TestNameServerFlags(t *testing.T) {
 	netlab.Require(t, "root", "dig")
 	lab := newLab(t)
@@ -103,7 +103,7 @@ func TestNameServerFlags(t *testing.T) {
 		}
 		return out
 	}
-	// All that this upstream server tells is not global.
+	// The upstream server's answer is not a globally routable address.
 	for _, c := range []struct {
 		host   *netlab.Host
 		name   string
@@ -111,7 +111,7 @@ func TestNameServerFlags(t *testing.T) {
 	}{{hs[0], "www.example.net", true}, {hs[1], "www.example.net", false}, {hs[1], "www.corp.example", true}} {
 		out := ask(c.host, c.name)
 		if c.answer != strings.Contains(out, upstreamAnswer) || !c.answer && !strings.Contains(out, "status: REFUSED") {
-			t.Errorf("%s asks for %s:\n%s", c.host.Name(), c.name, out)
+			t.Errorf("%s queries %s:\n%s", c.host.Name(), c.name, out)
 		}
 	}
 	addrs := []string{"192.0.2.1", "192.0.2.2"}
@@ -126,13 +126,13 @@ func TestNameServerFlags(t *testing.T) {
 				own++
 			}
 		}
-		if shuffle := i == 0; shuffle == (own == 40) { // by chance once in 10^12
+		if shuffle := i == 0; shuffle == (own == 40) { // fails by chance once in 10^12 runs
 			t.Errorf("%s answers with its own address first %d times of 40", h.Name(), own)
 		}
 	}
 }
 
-// Names outside the domain are asked of the upstream server, those inside never.
+// Queries for names outside the mesh domain are forwarded upstream. Queries for mesh names never are.
 func TestForwarding(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
@@ -156,7 +156,7 @@ func TestForwarding(t *testing.T) {
 		t.Errorf("a name outside the domain:\n%s", out)
 	}
 	if out, stderr, err := a.Run("busybox", "nslookup", "ftp.example.net"); err != nil || !strings.Contains(out, upstreamAnswer) {
-		t.Errorf("a container asks for a name outside the domain: %v\n%s%s", err, out, stderr)
+		t.Errorf("a container resolves a name outside the domain: %v\n%s%s", err, out, stderr)
 	}
 	if out := do(t, hs[0], "status"); !strings.Contains(out, "Upstream: "+hs[1].Addr().String()) {
 		t.Errorf("weft status does not name the upstream server:\n%s", out)
@@ -164,18 +164,18 @@ func TestForwarding(t *testing.T) {
 
 	out, took := ask("silent.example.net")
 	if !strings.Contains(out, "status: SERVFAIL") {
-		t.Errorf("a name that upstream is silent about:\n%s", out)
+		t.Errorf("a query that upstream does not answer:\n%s", out)
 	}
 	if took < limit*9/10 { // the forwarder gives up slightly early
 		t.Errorf("SERVFAIL after %v, the limit is %v", took, limit)
 	}
 	if out, _ := ask("nobody.weft.local"); !strings.Contains(out, "status: NXDOMAIN") {
-		t.Errorf("a name of the domain:\n%s", out)
+		t.Errorf("an unknown name in the mesh domain:\n%s", out)
 	}
 	if !u.wasAsked("silent.example.net") || u.wasAsked("weft.local") {
-		t.Errorf("upstream was asked for %q", u.asked)
+		t.Errorf("upstream received queries for %q", u.asked)
 	}
-	// It dies: the client gets an error.
+	// When the upstream server is down, the client gets an error.
 	if err := u.conn.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -12,11 +12,9 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestHealing is what networks and disks do to a mesh of real hosts that the
-// simulations do to a simulated one: links that carry one way only, loss, addresses
-// that change, a state file put back. Partitions and restarts of all routers are in
-// TestHostFailures, restarts of all hosts in TestAllHostsKilled, processes that stand still
-// in TestPausedProcesses.
+// TestHealing subjects real hosts to the network and disk faults that the simulations cover: one-way links, packet
+// loss, address changes and a restored state file. TestHostFailures covers partitions and restarts of all routers,
+// TestAllHostsKilled restarts of all hosts, and TestPausedProcesses suspended processes.
 func TestHealing(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig")
 	lab := newLab(t)
@@ -25,7 +23,7 @@ func TestHealing(t *testing.T) {
 	a, b, c := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b"), attachWorkload(t, hs[2], "c")
 	waitPeers(t, hs...)
 
-	t.Run("a link carries one way only", func(t *testing.T) {
+	t.Run("one-way link", func(t *testing.T) {
 		if err := lab.CutOneWay(hs[0], hs[1]); err != nil {
 			t.Fatal(err)
 		}
@@ -33,7 +31,7 @@ func TestHealing(t *testing.T) {
 		c.eventuallyPings(t, a.addr, 2)
 		c.eventuallyPings(t, b.addr, 2)
 		do(t, hs[0], "dns-add", a.addr, a.container, "-h", "oneway.weft.local")
-		resolves(t, hs[1], 20*time.Second, "oneway.weft.local", a.addr) // by way of host3
+		resolves(t, hs[1], 20*time.Second, "oneway.weft.local", a.addr) // via host3
 		if err := lab.Heal(hs[0], hs[1]); err != nil {
 			t.Fatal(err)
 		}
@@ -41,7 +39,7 @@ func TestHealing(t *testing.T) {
 		crosses(t, b, a, 60*time.Second)
 	})
 
-	t.Run("every link loses a tenth", func(t *testing.T) {
+	t.Run("10 percent loss on every link", func(t *testing.T) {
 		for i, h := range hs {
 			for _, o := range hs[i+1:] {
 				if err := lab.Impair(h, o, netlab.Impairment{Seed: 7, Loss: 0.1, Delay: 5 * time.Millisecond}); err != nil {
@@ -66,7 +64,7 @@ func TestHealing(t *testing.T) {
 		}
 	})
 
-	move := func(to ...string) { // neither of the first two hosts hears of the other's new address before it moves
+	move := func(to ...string) { // partitions the first two hosts while they move, so neither learns the other's new address
 		t.Helper()
 		err := lab.Cut(hs[0], hs[1])
 		for i, a := range to {
@@ -92,7 +90,7 @@ func TestHealing(t *testing.T) {
 		waitPeers(t, hs...)
 	})
 
-	t.Run("two addresses change at once, and only a name leads from one to the other", func(t *testing.T) {
+	t.Run("two addresses change at once and only a hostname connects them", func(t *testing.T) {
 		do(t, hs[2], "stop")
 		do(t, hs[1], "connect", "--replace", "host1")
 		eventually(t, 10*time.Second, "the name is a target", func() error {
@@ -104,11 +102,11 @@ func TestHealing(t *testing.T) {
 		move("192.168.48.121", "192.168.48.122")
 		crosses(t, a, b, 40*time.Second)
 		crosses(t, b, a, time.Second)
-		do(t, hs[2], "launch", "host1") // it knows old addresses only
+		do(t, hs[2], "launch", "host1") // it knows only the old addresses
 		waitPeers(t, hs...)
 	})
 
-	t.Run("a state file is put back", func(t *testing.T) {
+	t.Run("a stale state file is restored", func(t *testing.T) {
 		kill := func() {
 			t.Helper()
 			if err := syscall.Kill(routerPID(t, hs[2]), syscall.SIGKILL); err != nil {
@@ -121,7 +119,7 @@ func TestHealing(t *testing.T) {
 			old, err = hs[2].ReadFile("/var/lib/weft/state.db")
 			return err
 		})
-		for i := range 3 { // starts that the old file knows nothing of
+		for i := range 3 { // the old file has no record of these launches
 			do(t, hs[2], "launch")
 			do(t, hs[2], "dns-add", "10.32.200.2", "-h", fmt.Sprintf("later%d.weft.local", i))
 			resolves(t, hs[0], 20*time.Second, fmt.Sprintf("later%d.weft.local", i), "10.32.200.2")
@@ -133,7 +131,7 @@ func TestHealing(t *testing.T) {
 		do(t, hs[2], "launch")
 		waitPeers(t, hs...)
 		c.eventuallyPings(t, a.addr, 2)
-		// It is heard again, and what it has no longer is gone everywhere.
+		// Peers accept the host's updates again, and drop the records that it has lost.
 		do(t, hs[2], "dns-add", "10.32.200.3", "-h", "after.weft.local")
 		for _, h := range hs[:2] {
 			resolves(t, h, 20*time.Second, "after.weft.local", "10.32.200.3")
@@ -143,7 +141,7 @@ func TestHealing(t *testing.T) {
 	})
 }
 
-// steady looks for d at what every host says of every other.
+// steady checks for the duration d that every host considers all of its peers alive.
 func steady(t *testing.T, d time.Duration, hs ...*netlab.Host) {
 	t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); {
@@ -154,7 +152,7 @@ func steady(t *testing.T, d time.Duration, hs ...*netlab.Host) {
 			}
 			for _, p := range r.Router.Peers {
 				if p.State != "alive" {
-					t.Fatalf("%s holds %s for %s", h.Name(), p.Nickname, p.State)
+					t.Fatalf("%s considers %s %s", h.Name(), p.Nickname, p.State)
 				}
 			}
 		}
