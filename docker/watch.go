@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/moby/moby/client"
+
+	"weft/internal/wait"
 )
 
 // Kind is the type of an [Event].
@@ -60,7 +62,7 @@ const (
 // first event is Connected or Lost, and those two alternate from then on. f runs on the calling goroutine and
 // should return quickly, because Docker drops events for a subscriber that lags by more than about a thousand.
 func (c *Client) Watch(ctx context.Context, f func(Event)) error {
-	retry := minRetry
+	retry := wait.Backoff{First: minRetry, Max: maxRetry}
 	for first := true; ; first = false {
 		begin := time.Now()
 		connected, err := c.follow(ctx, f)
@@ -76,14 +78,11 @@ func (c *Client) Watch(ctx context.Context, f func(Event)) error {
 			f(Event{Kind: Lost})
 		}
 		if connected && time.Since(begin) > maxRetry {
-			retry = minRetry
+			retry.Reset()
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx) != nil {
 			return nil
-		case <-time.After(retry):
 		}
-		retry = min(2*retry, maxRetry)
 	}
 }
 

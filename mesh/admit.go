@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"weft/internal/wait"
 	"weft/mesh/oplog"
 	"weft/mesh/wire"
 	"weft/peer"
@@ -178,7 +179,7 @@ func (ss *sessions) accept(l *link, h hello) error {
 		ss.disk.put(bucketMesh, keyFounding, h.Founding, true)
 		news = true
 		ss.log.Info("learned the mesh identity from a peer", "founding", f, "peer", l.id)
-		poke(ss.members.foundingLearned)
+		wait.Signal(ss.members.foundingLearned)
 	}
 	ss.unlock(news)
 	return nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"weft/internal/wait"
 	"weft/mesh/oplog"
 	"weft/mesh/session"
 	"weft/peer"
@@ -116,7 +117,7 @@ func (d *delegate) note(n *memberlist.Node) {
 	if h := d.members.hosts[id]; h != nil {
 		h.met = true
 	}
-	poke(d.members.checkLiveness)
+	wait.Signal(d.members.checkLiveness)
 }
 
 // NotifyLeave records that gossip declared a node dead. The claim is unauthenticated, so at most it hides DNS
@@ -126,7 +127,7 @@ func (d *delegate) NotifyLeave(n *memberlist.Node) {
 	defer d.mu.Unlock()
 	delete(d.members.nodes, n.Name)
 	d.members.lastDeath = time.Now()
-	poke(d.members.checkLiveness)
+	wait.Signal(d.members.checkLiveness)
 }
 
 // AckPayload is empty.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"weft/internal/overload"
+	"weft/internal/wait"
 	"weft/peer"
 )
 
@@ -283,7 +284,7 @@ func (d *dialler) noteSender(id peer.ID) {
 	defer d.mu.Unlock()
 	if h := d.members.hosts[id]; h != nil && !h.gossip && !h.left {
 		h.knowsUs = true
-		poke(d.redial)
+		wait.Signal(d.redial)
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"weft/internal/wait"
 )
 
 const (
@@ -47,7 +49,7 @@ func (q *diskQueue) put(bucket, key string, value []byte, there bool) {
 		return
 	}
 	q.dirty[k] = dirtyValue{value, there}
-	poke(q.flush)
+	wait.Signal(q.flush)
 }
 
 // forget drops the values that the disk has.
@@ -70,10 +72,7 @@ func (q *diskQueue) run(ctx context.Context) {
 		case <-q.flush:
 		}
 		for pause := flushDelay; ; pause = diskPause {
-			select {
-			case <-ctx.Done():
-			case <-time.After(pause):
-			}
+			_ = wait.Sleep(ctx, pause)
 			// If the disk fails, everything is still in memory, and other hosts have it.
 			if q.write() || ctx.Err() != nil {
 				break

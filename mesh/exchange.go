@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"weft/internal/overload"
+	"weft/internal/wait"
 	"weft/mesh/oplog"
 	"weft/mesh/wire"
 	"weft/peer"
@@ -312,12 +313,8 @@ func (x *exchanges) repair(ctx context.Context, wg *sync.WaitGroup, d difference
 	x.repairs++
 	x.notBefore[d.peer] = now.Add(2 * syncTimeout) // until it ends
 	wg.Go(func() {
-		select {
-		case <-ctx.Done():
-		case <-time.After(rootSettle + x.delay(overload.Repair)):
-			if x.logs.root() != d.root {
-				x.trySync(ctx, d.peer)
-			}
+		if wait.Sleep(ctx, rootSettle+x.delay(overload.Repair)) == nil && x.logs.root() != d.root {
+			x.trySync(ctx, d.peer)
 		}
 		x.mu.Lock()
 		defer x.mu.Unlock()

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"weft/internal/wait"
 	"weft/peer"
 )
 
@@ -141,11 +142,9 @@ func (fr *founder) run(ctx context.Context) {
 	if len(fr.named) == 0 || fr.o.Found == nil {
 		return
 	}
-	tick := time.NewTicker(redialTick)
-	defer tick.Stop()
 	began, asked := time.Now(), time.Time{}
 	met := 0
-	for {
+	for range wait.Poll(ctx, redialTick) {
 		fr.mu.Lock()
 		known, p := !fr.members.founding.IsZero(), fr.prospectLocked()
 		met = fr.retryNamedLocked(met)
@@ -165,11 +164,6 @@ func (fr *founder) run(ctx context.Context) {
 			}
 			asked = time.Now()
 		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
 	}
 }
 
@@ -188,7 +182,7 @@ func (fr *founder) retryNamedLocked(met int) int {
 				t.next, t.backoff = time.Time{}, 0
 			}
 		}
-		poke(fr.dialler.redial)
+		wait.Signal(fr.dialler.redial)
 	}
 	return alive
 }
@@ -241,8 +235,8 @@ func (fr *founder) found() error {
 	}
 	fr.log.Info("created the mesh for the listed hosts", "founding", f)
 	fr.notice("found", "")
-	poke(fr.rotate) // the founder's first epoch has more to tell
-	poke(fr.members.foundingLearned)
+	wait.Signal(fr.rotate) // the founder's first epoch has more to tell
+	wait.Signal(fr.members.foundingLearned)
 	return nil
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"weft/internal/overload"
+	"weft/internal/wait"
 	"weft/peer"
 )
 
@@ -115,7 +116,8 @@ func (g *gossip) stop() {
 // join joins another host's gossip through the tunnel. memberlist's Join takes no context, so
 // the transport ends the dial when ctx ends.
 func (g *gossip) join(ctx context.Context, id peer.ID) error {
-	for wait := 100 * time.Millisecond; ; wait = min(2*wait, time.Second) {
+	retry := wait.Backoff{First: 100 * time.Millisecond, Max: time.Second}
+	for {
 		ml := g.list.Load()
 		if ml == nil {
 			return errNotRunning
@@ -128,10 +130,8 @@ func (g *gossip) join(ctx context.Context, id peer.ID) error {
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx) != nil {
 			return fmt.Errorf("join gossip through the tunnel: %w", err)
-		case <-time.After(wait):
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"weft/internal/dev/simnet"
+	"weft/internal/wait"
 	"weft/mesh/secret"
 )
 
@@ -469,7 +470,7 @@ func TestAddressChangeDuringSync(t *testing.T) {
 					m.host.AddAddr(m.addr)
 					// The new epoch puts the new address into the record, whichever code reads it first.
 					if strings.Contains(who, "epoch") {
-						poke(m.mesh.logs.rotate)
+						wait.Signal(m.mesh.logs.rotate)
 						synctest.Wait()
 					}
 					m.mesh.Refresh()

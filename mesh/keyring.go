@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"weft/internal/wait"
 	"weft/mesh/secret"
 	"weft/peer"
 )
@@ -98,8 +99,8 @@ func (k *keyrings) askForHosts(ctx context.Context, evicted []peer.ID) {
 // changed advertises a keyring change, and marks and disconnects the hosts that are no longer members. It does not
 // leave that to livenessWatch, which pauses while this host is overloaded.
 func (k *keyrings) changed() {
-	poke(k.announce)
-	poke(k.members.checkLiveness)
+	wait.Signal(k.announce)
+	wait.Signal(k.members.checkLiveness)
 	k.mu.Lock()
 	out := make(map[peer.ID]bool)
 	evicted := false

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"weft/internal/overload"
+	"weft/internal/wait"
 	"weft/peer"
 )
 
@@ -38,10 +39,7 @@ func (v *livenessWatch) run(ctx context.Context) {
 		}
 		v.startRollCall(ctx, &pings)
 		if pause := v.members.delay(overload.LivenessUpdate); pause > livenessTick/2 { // changes share one update
-			select {
-			case <-ctx.Done():
-			case <-time.After(pause):
-			}
+			_ = wait.Sleep(ctx, pause)
 		}
 		select {
 		case <-ctx.Done():
@@ -110,7 +108,7 @@ func (v *livenessWatch) update() (ask []suspect) {
 	changed = v.notices.expire(now) || changed
 	v.unlock(changed)
 	if lost {
-		poke(v.redial)
+		wait.Signal(v.redial)
 	}
 	if evicted {
 		v.o.OnEvict()

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"weft/internal/overload"
+	"weft/internal/wait"
 	"weft/mesh/secret"
 	"weft/peer"
 )
@@ -73,9 +74,9 @@ func (m *members) noteRecordLocked(rec Record, raw []byte, itself bool) bool {
 	}
 	if m.hasNewSecretLocked(rec) {
 		h.askSecret = time.Time{}
-		poke(m.newSecret)
+		wait.Signal(m.newSecret)
 	}
-	poke(m.checkLiveness)
+	wait.Signal(m.checkLiveness)
 	return true
 }
 

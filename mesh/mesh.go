@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"weft/internal/wait"
 	"weft/mesh/oplog"
 	"weft/mesh/session"
 	"weft/peer"
@@ -234,8 +235,8 @@ func Forget(s Store) error {
 // Refresh signals that the endpoints may have changed or that peers should be dialled now, for example
 // because an interface came up. It does not block.
 func (m *Mesh) Refresh() {
-	poke(m.writer.announce)
-	poke(m.dialler.redial)
+	wait.Signal(m.writer.announce)
+	wait.Signal(m.dialler.redial)
 }
 
 // Ready returns a channel that is closed once the ports are open.
@@ -276,14 +277,6 @@ func (m *Mesh) Run(ctx context.Context) error {
 	}
 	<-ctx.Done()
 	return nil
-}
-
-// poke wakes the goroutine waiting on ch, without blocking.
-func poke(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
 }
 
 // errNotRunning is returned by functions that need gossip while Run is not running.

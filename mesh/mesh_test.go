@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"weft/internal/wait"
 	"weft/mesh/oplog"
 	"weft/mesh/secret"
 	"weft/mesh/session"
@@ -510,7 +511,7 @@ func TestRecordUpdatesDuringRecoveryBackoff(t *testing.T) {
 		}
 		epoch := a.mesh.logs.own.Epoch()
 		injectTwinEpoch(t, a.mesh)
-		poke(a.mesh.logs.rotate)
+		wait.Signal(a.mesh.logs.rotate)
 		time.Sleep(time.Second)
 		a.addr = netip.MustParseAddr("192.168.48.99")
 		a.mesh.Refresh()

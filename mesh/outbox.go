@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"weft/internal/wait"
 )
 
 const (
@@ -43,7 +45,7 @@ func (o *outbox) put(lane *[]Entry, es []Entry) (dropped int) {
 	defer o.mu.Unlock()
 	n := min(len(es), max(0, maxQueued-len(*lane)))
 	*lane = append(*lane, es[:n]...)
-	poke(o.poked)
+	wait.Signal(o.poked)
 	return len(es) - n
 }
 

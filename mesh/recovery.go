@@ -3,6 +3,7 @@ package mesh
 import (
 	"time"
 
+	"weft/internal/wait"
 	"weft/mesh/oplog"
 	"weft/peer"
 )
@@ -23,7 +24,7 @@ func (l *logs) recoverLocked(p oplog.Proven, from peer.ID, in *oplog.Request) (n
 // checkOwnLocked asks for a new epoch if this host's log lacks something.
 func (l *logs) checkOwnLocked() {
 	if l.own.NeedsEpoch(time.Now()) {
-		poke(l.rotate)
+		wait.Signal(l.rotate)
 	}
 }
 

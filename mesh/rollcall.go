@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"weft/internal/overload"
+	"weft/internal/wait"
 )
 
 // memberlist probes one host at a time, so the survivors of a mass failure would detect one failed host every 3 s.
@@ -55,11 +56,8 @@ func (v *livenessWatch) runRollCall(ctx context.Context) {
 		}
 		v.rollCall.silent = silent
 		v.mu.Unlock()
-		poke(v.members.checkLiveness)
-		select {
-		case <-ctx.Done():
-		case <-time.After(rollCallPause + v.members.delay(overload.Failure)):
-		}
+		wait.Signal(v.members.checkLiveness)
+		_ = wait.Sleep(ctx, rollCallPause+v.members.delay(overload.Failure))
 		if silent == nil {
 			break
 		}

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"weft/internal/wait"
 	"weft/mesh/session"
 	"weft/peer"
 )
@@ -113,10 +114,7 @@ func (sv *server) run(ctx context.Context, ln net.Listener) {
 		}
 		if err != nil { // most likely too many open files
 			sv.log.Warn("cannot accept a connection", "err", err)
-			select {
-			case <-ctx.Done():
-			case <-time.After(100 * time.Millisecond):
-			}
+			_ = wait.Sleep(ctx, 100*time.Millisecond)
 			continue
 		}
 		free, refused := sv.place(session.AddrPortOf(conn.RemoteAddr()).Addr())

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"weft/internal/overload"
+	"weft/internal/wait"
 	"weft/peer"
 )
 
@@ -40,12 +41,10 @@ func (v *livenessWatch) pingSuspect(ctx context.Context, pings *sync.WaitGroup, 
 		}
 		for range n {
 			pings.Go(func() { v.gossip.ping(h.id, h.name) })
-			select {
-			case <-ctx.Done():
+			if wait.Sleep(ctx, every) != nil {
 				return
-			case <-time.After(every):
 			}
 		}
-		poke(v.members.checkLiveness)
+		wait.Signal(v.members.checkLiveness)
 	})
 }

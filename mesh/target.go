@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"weft/internal/wait"
 	"weft/peer"
 )
 
@@ -88,7 +89,7 @@ func (m *Mesh) Connect(targets []string, replace bool) error {
 	}
 	m.mu.Lock()
 	m.unlock(true)
-	poke(m.dialler.redial)
+	wait.Signal(m.dialler.redial)
 	return nil
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"weft/internal/wait"
 	"weft/mesh/session"
 )
 
@@ -168,14 +169,7 @@ func (t *transport) stream(c net.Conn, with netip.Addr, free func()) *stream {
 
 // pause waits a moment, so that a broken socket does not use up a core. It reports whether the
 // transport has ended.
-func (t *transport) pause() bool {
-	select {
-	case <-t.ctx.Done():
-		return true
-	case <-time.After(100 * time.Millisecond):
-		return false
-	}
-}
+func (t *transport) pause() bool { return wait.Sleep(t.ctx, 100*time.Millisecond) != nil }
 
 func (t *transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return t.self.Addr().AsSlice(), int(t.self.Port()), nil

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"weft/internal/dev/simnet"
+	"weft/internal/wait"
 	"weft/mesh/secret"
 	"weft/peer"
 )
@@ -187,7 +188,7 @@ func (b *box) launch(edit ...func(*Options)) {
 	}
 	poked := make(chan struct{}, 1)
 	o.OnChange = func() {
-		poke(poked)
+		wait.Signal(poked)
 		if watch := b.w.watching(); watch != nil {
 			watch(b)
 		}

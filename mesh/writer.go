@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"weft/internal/wait"
 	"weft/mesh/oplog"
 	"weft/mesh/session"
 	"weft/mesh/wire"
@@ -113,7 +114,7 @@ func (w *writer) write(ds []Draft, edit func(*Record), lasting bool) (es []Entry
 	}
 	es, err = w.own.Sign(w.o.Identity, w.mesh, ds)
 	if errors.Is(err, ErrLogFull) {
-		poke(w.rotate)
+		wait.Signal(w.rotate)
 	}
 	if err == nil {
 		err = w.o.Store.Apply(bucketLog, stored(es), nil)
@@ -133,7 +134,7 @@ func (w *writer) write(ds []Draft, edit func(*Record), lasting bool) (es []Entry
 	}
 	w.publishLocked()
 	if w.own.IsLong() {
-		poke(w.rotate)
+		wait.Signal(w.rotate)
 	}
 	return es, nil
 }
@@ -158,7 +159,7 @@ func (w *writer) noteFull() {
 	defer w.mu.Unlock()
 	if time.Since(w.openedAt) >= fullPause {
 		w.full = true
-		poke(w.rotate)
+		wait.Signal(w.rotate)
 	}
 	w.notices.set("full",
 		"this host's oplog is full: further updates are not advertised to peers "+fullHint, time.Now())
@@ -261,7 +262,7 @@ func (w *writer) openEpochWriting(ds []Draft, based bool, meanwhile []Entry, end
 	}
 	w.publishLocked()
 	w.mu.Unlock()
-	poke(w.announce)
+	wait.Signal(w.announce)
 	w.outbox.broadcast(es)
 	return nil
 }
@@ -271,7 +272,7 @@ func (m *Mesh) Reopen() {
 	m.mu.Lock()
 	m.writer.full = false // or openEpoch would first check whether that makes room
 	m.mu.Unlock()
-	poke(m.logs.rotate)
+	wait.Signal(m.logs.rotate)
 }
 
 // run keeps this host's record and log up to date until ctx is cancelled. It opens a new epoch when the log
@@ -281,8 +282,8 @@ func (w *writer) run(ctx context.Context, moved func(before, now []netip.AddrPor
 	var later <-chan time.Time // fires when a delayed new epoch is due
 	reopen := func() {
 		later = nil
-		if wait := w.recoveryWait(time.Now()); wait > 0 {
-			later = time.After(wait)
+		if delay := w.recoveryWait(time.Now()); delay > 0 {
+			later = time.After(delay)
 		} else if err := w.openEpoch(); err != nil {
 			w.log.Error("cannot open a new oplog epoch", "err", err)
 		}

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"weft/internal/wait"
 )
 
 // LinkAdder creates and deletes network interfaces. Package host implements it.
@@ -176,13 +178,4 @@ func checkPort(port int) error {
 }
 
 // pause sleeps between polls: no event signals that the socket, interface and process are all gone.
-func pause(ctx context.Context) error {
-	t := time.NewTimer(10 * time.Millisecond)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
+func pause(ctx context.Context) error { return wait.Sleep(ctx, 10*time.Millisecond) }

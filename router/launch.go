@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"weft/api"
-
+	"weft/internal/wait"
 	"weft/mesh"
 	"weft/router/payload"
 	"weft/router/report"
@@ -58,12 +58,10 @@ func (r *Router) waitJoined(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, settleFor)
 	defer cancel()
 	began := time.Now()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
 	tried := func(t mesh.Target) bool { return t.State != "connecting" && t.State != "" }
 	seen := refusals{}
 	mayAccept := func(t mesh.Target) bool { return !isPermanent(t.Reason) || seen.once(t) }
-	for {
+	for range wait.Poll(ctx, 50*time.Millisecond) {
 		ts := slices.DeleteFunc(r.mesh.Targets(), func(t mesh.Target) bool { return t.State == "self" })
 		for _, t := range ts {
 			seen.note(t)
@@ -91,12 +89,8 @@ func (r *Router) waitJoined(ctx context.Context) error {
 		case !slices.ContainsFunc(ts, pending):
 			return nil // no target responds or is in a mesh yet; the router keeps retrying
 		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
 	}
+	return nil
 }
 
 // hasPeers reports whether this host knows another one that was neither reset nor stopped.
@@ -163,10 +157,9 @@ func (e *WrongSecretError) Unwrap() error { return e.Refusal }
 func (r *Router) unreachedPeers(ctx context.Context, given []string) []string {
 	ctx, cancel := context.WithTimeout(ctx, settleFor)
 	defer cancel()
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		var out []string
+	var out []string
+	for range wait.Poll(ctx, 100*time.Millisecond) {
+		out = nil
 		waits := false
 		for _, t := range r.Report().Router.Targets {
 			switch {
@@ -182,12 +175,8 @@ func (r *Router) unreachedPeers(ctx context.Context, given []string) []string {
 		if !waits {
 			return out
 		}
-		select {
-		case <-ctx.Done():
-			return out
-		case <-tick.C:
-		}
 	}
+	return out
 }
 
 // Summary returns the lines that `weft launch` prints once the router is ready: this host's identity, the peers it

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"weft/internal/overload"
+	"weft/internal/wait"
 	"weft/mesh"
 )
 
@@ -22,10 +23,7 @@ func (r *Router) pause(ctx context.Context, took time.Duration) {
 	if v == nil || len(v.Plan.Peers) < pauseFrom {
 		return
 	}
-	select {
-	case <-ctx.Done():
-	case <-time.After(min(passPause*took, maxPassPause)):
-	}
+	_ = wait.Sleep(ctx, min(passPause*took, maxPassPause))
 	if overload.Pause(ctx, overload.Reconcile.For(len(v.Plan.Peers)), r.poke, r.mayRemoveAccess) {
 		r.Poke()
 	}

@@ -232,12 +232,7 @@ func (r *Router) openState(crashed bool) error {
 }
 
 // Poke requests a reconciliation. It never blocks.
-func (r *Router) Poke() {
-	select {
-	case r.poke <- struct{}{}:
-	default:
-	}
-}
+func (r *Router) Poke() { wait.Signal(r.poke) }
 
 // Ready returns a channel that is closed when the router is serving.
 func (r *Router) Ready() <-chan struct{} { return r.ready }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"weft/internal/kube"
+	"weft/internal/wait"
 )
 
 // restartDelay is the pause between a crash of the router and its next launch.
@@ -44,9 +45,7 @@ func (s *supervisor) run(ctx context.Context, o kube.Options) error {
 			return err
 		}
 		o.Log.Warn("restarting the router", "err", err)
-		select {
-		case <-time.After(restartDelay):
-		case <-ctx.Done():
+		if wait.Sleep(ctx, restartDelay) != nil {
 			return nil
 		}
 	}

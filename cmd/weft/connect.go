@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"time"
+
+	"weft/internal/wait"
 )
 
 const (
@@ -37,10 +39,8 @@ func (a *app) connect(ctx context.Context, targets any) error {
 				switchLimit,
 			)
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(switchPoll):
+		if err := wait.Sleep(ctx, switchPoll); err != nil {
+			return err
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"weft/internal/netlab"
+	"weft/internal/wait"
 	"weft/router/report"
 )
 
@@ -21,27 +23,19 @@ const demoPatience = 10 * time.Second
 
 // await polls until missing returns "", or demoPatience has passed.
 func (d *demo) await(ctx context.Context, missing func(context.Context) string) error {
-	wait, cancel := context.WithTimeout(ctx, demoPatience)
+	limited, cancel := context.WithTimeout(ctx, demoPatience)
 	defer cancel()
-	look := time.NewTicker(100 * time.Millisecond)
-	defer look.Stop()
-	for last := ""; ; {
-		m := missing(wait)
+	last := ""
+	for range wait.Poll(limited, 100*time.Millisecond) {
+		m := missing(limited)
 		if m == "" {
 			return nil
 		}
-		if wait.Err() == nil || last == "" { // ignore the result of a poll that timed out
+		if limited.Err() == nil || last == "" { // ignore the result of a poll that timed out
 			last = m
 		}
-		select {
-		case <-look.C:
-		case <-wait.Done():
-			if ctx.Err() != nil {
-				return ctx.Err()
-			}
-			return fmt.Errorf("timed out after %v: %s", demoPatience, last)
-		}
 	}
+	return cmp.Or(ctx.Err(), fmt.Errorf("timed out after %v: %s", demoPatience, last))
 }
 
 // awaitNames waits until every name has replicated to every host.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/wait"
 )
 
 // In the weft image, the router is the container's main process. If it exited on `weft stop`, Docker would kill
@@ -20,9 +21,7 @@ func inImage() bool {
 
 // waitGone blocks until nothing listens on the API socket.
 func (a *app) waitGone(ctx context.Context) error {
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	for range wait.Poll(ctx, 50*time.Millisecond) {
 		p, err := a.client().Process(ctx)
 		if errors.Is(err, api.ErrNotRunning) {
 			return nil
@@ -30,10 +29,6 @@ func (a *app) waitGone(ctx context.Context) error {
 		if err == nil {
 			p.Close()
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
 	}
+	return ctx.Err()
 }

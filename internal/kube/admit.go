@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"weft/internal/kube/netpol"
+	"weft/internal/wait"
 	"weft/internal/workload"
 )
 
@@ -25,13 +26,14 @@ var errBehind = errors.New("the latest policies of the pod's namespace have not 
 func (e *Enforcer) Admit(ctx context.Context, pod workload.Pod) error {
 	ctx, cancel := context.WithTimeout(ctx, workload.AdmitTimeout)
 	defer cancel()
-	for retry := admitRetry; e.state.Load() != disabled; retry = min(2*retry, time.Second) {
+	retry := wait.Backoff{First: admitRetry, Max: time.Second}
+	for e.state.Load() != disabled {
 		err := e.knows(ctx, pod)
 		if err == nil {
 			_, err = e.update(ctx)
 			return err
 		}
-		if sleep(ctx, retry) != nil {
+		if retry.Sleep(ctx) != nil {
 			return err
 		}
 	}

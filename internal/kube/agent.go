@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/wait"
 	"weft/mesh/secret"
 	"weft/router/doctor"
 	"weft/router/report"
@@ -77,7 +78,7 @@ func (a *Agent) Ready() bool { return a.ready.Load() }
 
 // Run reconciles until ctx is done. It returns an error only if the router must be launched again.
 func (a *Agent) Run(ctx context.Context) error {
-	retry, wasReady := firstRetry, false
+	retry, wasReady := wait.Backoff{First: firstRetry, Max: syncInterval}, false
 	for {
 		err := a.reconcile(ctx)
 		if errors.Is(err, errNewToken) {
@@ -89,14 +90,13 @@ func (a *Agent) Run(ctx context.Context) error {
 		wasReady = a.Ready()
 		delay := syncInterval
 		if a.logOnce(ctx, err); err != nil {
-			if delay = retry; !a.installed {
-				delay = min(retry, maxJoinRetry)
+			if delay = retry.Next(); !a.installed {
+				delay = min(delay, maxJoinRetry)
 			}
-			retry = min(2*retry, syncInterval)
 		} else {
-			retry = firstRetry
+			retry.Reset()
 		}
-		if sleep(ctx, delay) != nil {
+		if wait.Sleep(ctx, delay) != nil {
 			return nil
 		}
 	}
@@ -178,13 +178,4 @@ func (a *Agent) logOnce(ctx context.Context, err error) {
 
 func (a *Agent) warn(ctx context.Context, reason, message string) {
 	a.o.Reporter.warn(ctx, reason, message)
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"weft/internal/wait"
 	"weft/mesh/secret"
 )
 
@@ -34,13 +35,14 @@ func (a *Agent) Prepare(ctx context.Context, hasState bool) (string, error) {
 		return token, nil
 	}
 	began := time.Now()
-	for retry := firstRetry; ; retry = min(2*retry, maxJoinRetry) {
+	retry := wait.Backoff{First: firstRetry, Max: maxJoinRetry}
+	for {
 		token, err := a.firstToken(ctx, time.Since(began))
 		if err == nil {
 			return token, nil
 		}
 		a.logOnce(ctx, err)
-		if err := sleep(ctx, retry); err != nil {
+		if err := retry.Sleep(ctx); err != nil {
 			return "", err
 		}
 	}

@@ -19,6 +19,7 @@ import (
 
 	"weft/api"
 	"weft/internal/kube/netpol"
+	"weft/internal/wait"
 	"weft/internal/workload"
 	"weft/router/doctor"
 	"weft/router/report"
@@ -71,8 +72,9 @@ func (e *Enforcer) file() string { return filepath.Join(e.o.RunDir, workload.Pol
 // Run works until ctx is done. Call it after [Agent.Prepare], which recognizes a new installation.
 func (e *Enforcer) Run(ctx context.Context) {
 	enforce, err := e.decide(ctx)
-	for retry := firstRetry; err != nil; retry = min(2*retry, maxJoinRetry) {
-		if sleep(ctx, retry) != nil {
+	retry := wait.Backoff{First: firstRetry, Max: maxJoinRetry}
+	for err != nil {
+		if retry.Sleep(ctx) != nil {
 			return
 		}
 		enforce, err = e.decide(ctx)
@@ -84,12 +86,12 @@ func (e *Enforcer) Run(ctx context.Context) {
 	}
 	e.state.Store(disabled)
 	for e.install(ctx, nil) != nil {
-		if sleep(ctx, time.Second) != nil {
+		if wait.Sleep(ctx, time.Second) != nil {
 			return
 		}
 	}
 	for e.o.Policy == "" {
-		if e.warnIgnored(ctx); sleep(ctx, syncInterval) != nil {
+		if e.warnIgnored(ctx); wait.Sleep(ctx, syncInterval) != nil {
 			return
 		}
 	}
@@ -131,32 +133,27 @@ func (e *Enforcer) enforce(ctx context.Context) {
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
 	changed := make(chan struct{}, 1)
-	poke := func() {
-		select {
-		case changed <- struct{}{}:
-		default:
-		}
-	}
+	poke := func() { wait.Signal(changed) }
 	watchers.Go(func() { e.namespaces.run(ctx, poke) })
 	watchers.Go(func() { e.pods.run(ctx, poke) })
 	watchers.Go(func() { e.policies.run(ctx, poke) })
 	e.o.Log.Info("enforcing network policies")
-	for wait := time.Second; ; {
+	for resync := time.Second; ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case <-time.After(wait):
+		case <-time.After(resync):
 		}
 		began := time.Now()
 		malformed, err := e.update(ctx)
 		pause := min(time.Since(began), maxPause)
-		if wait = resyncPolicies; errors.Is(err, api.ErrNotRunning) || errors.Is(err, api.ErrHungUp) {
-			wait = firstRetry
+		if resync = resyncPolicies; errors.Is(err, api.ErrNotRunning) || errors.Is(err, api.ErrHungUp) {
+			resync = firstRetry
 		} else if !errors.Is(err, errLoading) {
 			e.report(ctx, malformed, cmp.Or(err, e.policies.failure(), e.pods.failure(), e.namespaces.failure()))
 		}
-		_ = sleep(ctx, pause) // the select notices when ctx is done
+		_ = wait.Sleep(ctx, pause) // the select notices when ctx is done
 	}
 }
 

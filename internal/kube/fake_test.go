@@ -17,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"weft/internal/wait"
 	"weft/mesh/secret"
 	"weft/router/doctor"
 	"weft/router/report"
@@ -56,9 +57,9 @@ func (c *fakeCluster) request(ctx context.Context, f func()) error {
 	down := c.down
 	c.mu.Unlock()
 	if down {
-		return errors.Join(errors.New("timeout"), sleep(ctx, 15*time.Second))
+		return errors.Join(errors.New("timeout"), wait.Sleep(ctx, 15*time.Second))
 	}
-	if err := sleep(ctx, delay); err != nil {
+	if err := wait.Sleep(ctx, delay); err != nil {
 		return err
 	}
 	c.mu.Lock()

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"weft/internal/kube/netpol"
+	"weft/internal/wait"
 )
 
 // Getter sends a GET request to the API server, and returns the body of a successful response.
@@ -77,7 +78,8 @@ func (m *mirror[T, P]) setFailure(err error) {
 // run lists and watches until ctx is done, and calls changed after each change.
 func (m *mirror[T, P]) run(ctx context.Context, changed func()) {
 	version := ""
-	for retry := firstRetry; ; retry = min(2*retry, maxJoinRetry) {
+	retry := wait.Backoff{First: firstRetry, Max: maxJoinRetry}
+	for {
 		began := time.Now()
 		var err error
 		if version == "" {
@@ -93,9 +95,9 @@ func (m *mirror[T, P]) run(ctx context.Context, changed func()) {
 			version, err = m.watch(ctx, version, changed)
 		}
 		if m.setFailure(err); time.Since(began) > syncInterval {
-			retry = admitRetry
+			retry = wait.Backoff{First: admitRetry, Max: maxJoinRetry}
 		}
-		if sleep(ctx, retry) != nil {
+		if retry.Sleep(ctx) != nil {
 			return
 		}
 	}

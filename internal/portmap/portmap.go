@@ -15,6 +15,8 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"weft/internal/wait"
 )
 
 const (
@@ -78,12 +80,7 @@ func (m *Mapper) Endpoint() netip.AddrPort {
 }
 
 // Moved signals that this host may have moved to another network. It does not block.
-func (m *Mapper) Moved() {
-	select {
-	case m.moved <- struct{}{}:
-	default:
-	}
-}
+func (m *Mapper) Moved() { wait.Signal(m.moved) }
 
 // Run asks for the port, and keeps it until ctx ends or Remove is called. The lease stays then: a
 // later Mapper can renew it.
@@ -91,17 +88,17 @@ func (m *Mapper) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(m.ended, cancel)()
-	retry := retryFirst
+	retry := wait.Backoff{First: retryFirst, Max: retryMax}
 	for ctx.Err() == nil {
 		held, renewed := m.renew(ctx)
-		wait := time.Until(held.until) / 2
+		delay := time.Until(held.until) / 2
 		if renewed {
-			retry = retryFirst
+			retry.Reset()
 		} else if !held.outside.IsValid() {
-			wait, retry = retry, min(2*retry, retryMax)
+			delay = retry.Next()
 		}
-		if moved := m.wait(ctx, held, max(wait, leastPause)); moved {
-			retry = retryFirst
+		if moved := m.wait(ctx, held, max(delay, leastPause)); moved {
+			retry.Reset()
 		}
 	}
 	return nil
@@ -140,10 +137,7 @@ func (m *Mapper) wait(ctx context.Context, held lease, d time.Duration) (moved b
 // watch passes on the gateway's announcements until ctx ends, each after leastPause.
 func (m *Mapper) watch(ctx context.Context, p protocol, announced chan<- struct{}) {
 	err := p.watch(ctx, func() {
-		select {
-		case <-time.After(leastPause):
-		case <-ctx.Done():
-		}
+		_ = wait.Sleep(ctx, leastPause)
 		select {
 		case announced <- struct{}{}:
 		case <-ctx.Done():

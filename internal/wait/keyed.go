@@ -1,4 +1,5 @@
-// Package wait provides two synchronization primitives: a per-key lock and a broadcast signal.
+// Package wait provides cancelable ways to wait: sleeps, polling loops, retry backoff, wake-up signals and a per-key
+// lock. It starts no goroutines.
 package wait
 
 import (

@@ -11,6 +11,7 @@ import (
 	"weft/api"
 	"weft/docker"
 	"weft/host"
+	"weft/internal/wait"
 	"weft/ipam"
 )
 
@@ -77,11 +78,11 @@ func (cs *Containers) Attach(ctx context.Context, req Request) (Changed, error) 
 		return none, err
 	}
 	// Wait for addresses to become available, but only while the container runs.
-	wait, stop := t.whileAlive(ctx)
+	alive, stop := t.whileAlive(ctx)
 	defer stop()
 	var out Changed
-	if ended := cs.o.Passes.Until(wait, func() bool {
-		out, err = cs.attachAs(ctx, wait, t, req, args)
+	if ended := cs.o.Passes.Until(alive, func() bool {
+		out, err = cs.attachAs(ctx, alive, t, req, args)
 		return !ipam.Waits(err)
 	}); ended != nil {
 		return none, ended
@@ -96,9 +97,9 @@ func (cs *Containers) AttachSpec(ctx context.Context, spec Spec, req Request) (C
 }
 
 // attachAs makes one attempt to attach a container. It allocates the addresses before it locks the container,
-// so that a detach never has to wait for the mesh. wait bounds the allocation.
+// so that a detach never has to wait for the mesh. alive bounds the allocation.
 func (cs *Containers) attachAs(
-	ctx, wait context.Context, t Spec, req Request, args []ipam.AddrArg,
+	ctx, alive context.Context, t Spec, req Request, args []ipam.AddrArg,
 ) (out Changed, err error) {
 	var none Changed
 	var given []ipam.Allocation // newly allocated by this call
@@ -109,7 +110,7 @@ func (cs *Containers) attachAs(
 		}
 	}()
 	for _, arg := range args {
-		al, isNew, err := cs.o.Space.Obtain(wait, t.Key, arg)
+		al, isNew, err := cs.o.Space.Obtain(alive, t.Key, arg)
 		if err != nil {
 			return none, err
 		}
@@ -119,7 +120,7 @@ func (cs *Containers) attachAs(
 		got = append(got, al)
 	}
 	before := t
-	t, unlock, err := cs.lockAndResolve(ctx, wait, t.Key, req)
+	t, unlock, err := cs.lockAndResolve(ctx, alive, t.Key, req)
 	if err != nil {
 		return none, err
 	}
@@ -161,10 +162,10 @@ func (cs *Containers) attachAs(
 // driver call tries the lock every 5 ms.
 const driverTurn = 20 * time.Millisecond
 
-// lockAndResolve locks a container and looks it up again. wait bounds the wait for the lock.
-func (cs *Containers) lockAndResolve(ctx, wait context.Context, key string, req Request) (Spec, func(), error) {
+// lockAndResolve locks a container and looks it up again. alive bounds the wait for the lock.
+func (cs *Containers) lockAndResolve(ctx, alive context.Context, key string, req Request) (Spec, func(), error) {
 	for {
-		unlock, err := cs.ops.Lock(wait, key)
+		unlock, err := cs.ops.Lock(alive, key)
 		if err != nil {
 			return Spec{}, nil, err
 		}
@@ -179,10 +180,8 @@ func (cs *Containers) lockAndResolve(ctx, wait context.Context, key string, req 
 		if !preempted {
 			return Spec{}, nil, err
 		}
-		select {
-		case <-wait.Done():
-			return Spec{}, nil, context.Cause(wait)
-		case <-time.After(driverTurn):
+		if wait.Sleep(alive, driverTurn) != nil {
+			return Spec{}, nil, context.Cause(alive)
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/wait"
 	"weft/router/report"
 )
 
@@ -108,10 +109,8 @@ func (n *Networks) retryJoin(ctx context.Context, u unfinishedJoin, j *joining) 
 		case time.Since(began) > startLimit:
 			return fmt.Errorf("no network namespace appeared at %s", u.Sandbox)
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(pause):
+		if err := wait.Sleep(ctx, pause); err != nil {
+			return err
 		}
 	}
 }
@@ -168,10 +167,8 @@ func (n *Networks) resume(ctx context.Context) error {
 		}
 	}
 	n.store.mu.Unlock()
-	select {
-	case <-ctx.Done():
+	if wait.Sleep(ctx, startLimit) != nil {
 		return nil
-	case <-time.After(startLimit):
 	}
 	for _, id := range unused {
 		if _, err := n.cs.reservations.free(ctx, id, netip.Addr{}); err != nil && !isNotReserved(err) {

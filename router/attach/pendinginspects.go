@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"weft/internal/wait"
 )
 
 // pendingInspects tracks the inspections that are made while holding a container's lock. Docker holds its own
@@ -44,17 +46,11 @@ func (q *pendingInspects) abort(key string) {
 
 // lock locks a container for a driver call, aborting any inspection that holds the lock.
 func (n *Networks) lock(ctx context.Context, key string) (unlock func(), err error) {
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	for range wait.Poll(ctx, 5*time.Millisecond) {
 		if unlock, ok := n.cs.ops.Try(key); ok {
 			return unlock, nil
 		}
 		n.cs.watcher.pending.abort(key)
-		select {
-		case <-ctx.Done():
-			return nil, context.Cause(ctx)
-		case <-tick.C:
-		}
 	}
+	return nil, context.Cause(ctx)
 }

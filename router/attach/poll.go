@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"weft/host"
+	"weft/internal/wait"
 )
 
 // namespacePoll is how often the containers' network namespaces are looked at.
@@ -19,14 +20,7 @@ const namespacePoll = time.Second
 // watchNamespaces polls all namespaces every second. It tracks bare namespaces, which produce no events,
 // detects exits that Docker does not report, and retries failed inspections.
 func (w *watcher) watchNamespaces(ctx context.Context) error {
-	tick := time.NewTicker(namespacePoll)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	for range wait.Ticks(ctx, namespacePoll) {
 		w.store.mu.Lock()
 		var again []string
 		if w.connected { // a reconnect inspects everything anyway
@@ -58,6 +52,7 @@ func (w *watcher) watchNamespaces(ctx context.Context) error {
 			}
 		}
 	}
+	return nil
 }
 
 // withdrawExited withdraws the names of a Docker container whose namespace is gone. It does not query Docker, which

@@ -10,6 +10,7 @@ import (
 	"weft/api"
 	"weft/docker"
 	"weft/host"
+	"weft/internal/wait"
 )
 
 // Spec describes a running container, or a bare network namespace, independently of its runtime.
@@ -133,14 +134,7 @@ func (t Spec) checkAlive() error {
 func (t Spec) whileAlive(ctx context.Context) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	go func() { // exits when ctx is canceled
-		tick := time.NewTicker(namespacePoll)
-		defer tick.Stop()
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-tick.C:
-			}
+		for range wait.Ticks(ctx, namespacePoll) {
 			if err := t.checkAlive(); err != nil {
 				cancel(err)
 			}

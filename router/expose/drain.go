@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"weft/internal/wait"
 )
 
 const (
@@ -48,10 +50,7 @@ func drain(ctx context.Context, forwards []*forward) (open int64, err error) {
 		err = errors.Join(err, ignoreSYN(f.listener))
 	}
 	for pause := handshakeTime; ctx.Err() == nil; pause = drainPoll {
-		select {
-		case <-ctx.Done():
-		case <-time.After(pause):
-		}
+		_ = wait.Sleep(ctx, pause)
 		open = 0
 		for _, f := range forwards {
 			open += f.open.Load()

@@ -151,10 +151,7 @@ func (e *Exposer) Run(ctx context.Context) error {
 			e.awaitChange(ctx)
 			continue
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(retryAfter):
-		}
+		_ = wait.Sleep(ctx, retryAfter)
 	}
 	return nil
 }
@@ -169,10 +166,8 @@ func (e *Exposer) awaitChange(ctx context.Context) {
 			names, pass = e.o.Changes()
 		}
 		outdated := e.outdated()
-		select { // this also keeps a difference that cannot be applied from causing a busy loop
-		case <-ctx.Done():
-		case <-time.After(settleTime):
-		}
+		// The pause also keeps a difference that cannot be applied from causing a busy loop.
+		_ = wait.Sleep(ctx, settleTime)
 		if outdated {
 			return
 		}

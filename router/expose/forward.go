@@ -16,6 +16,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"weft/internal/limit"
+	"weft/internal/wait"
 )
 
 const (
@@ -75,11 +76,9 @@ func (f *forward) serve(ctx context.Context) {
 			if errors.Is(err, net.ErrClosed) {
 				return
 			}
+			// The process is usually out of file descriptors.
 			f.log.Warn("cannot accept a connection", "for", f.to, "err", err)
-			select { // usually out of file descriptors
-			case <-time.After(100 * time.Millisecond):
-			case <-ctx.Done():
-			}
+			_ = wait.Sleep(ctx, 100*time.Millisecond)
 			continue
 		}
 		release, err := f.admit(conn.RemoteAddr())

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+
+	"weft/internal/wait"
 )
 
 const (
@@ -58,15 +60,8 @@ func (f *udpForward) start() {
 	f.ended.Go(func() {
 		f.sweep(ctx, time.Now()) // the first datagrams wait in the socket for the backends
 		f.ended.Go(func() { f.serve(ctx) })
-		tick := time.NewTicker(sweepEvery)
-		defer tick.Stop()
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case now := <-tick.C:
-				f.sweep(ctx, now)
-			}
+		for now := range wait.Ticks(ctx, sweepEvery) {
+			f.sweep(ctx, now)
 		}
 	})
 }

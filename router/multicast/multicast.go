@@ -28,6 +28,7 @@ import (
 
 	"weft/host"
 	"weft/internal/limit"
+	"weft/internal/wait"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -69,12 +70,7 @@ func New(o Options) *Multicast {
 }
 
 // wake schedules an update. It never blocks.
-func (m *Multicast) wake() {
-	select {
-	case m.poke <- struct{}{}:
-	default:
-	}
-}
+func (m *Multicast) wake() { wait.Signal(m.poke) }
 
 // Set sets the local containers, and the source prefixes allowed from each other host.
 func (m *Multicast) Set(local []host.Local, peers map[peer.ID][]netip.Prefix) {
@@ -123,10 +119,8 @@ func (m *Multicast) Run(ctx context.Context) error {
 	}
 	tunnel, err := m.listen(ctx)
 	for ; m.setProblem(err); tunnel, err = m.listen(ctx) { // another program may have the port
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, listenRetry) != nil {
 			return ports.file.Close()
-		case <-time.After(listenRetry):
 		}
 	}
 	var readers sync.WaitGroup

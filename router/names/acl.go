@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"weft/internal/wait"
 )
 
 // acl decides who may query the DNS server: clients with a mesh address, and this host's containers. Refusing
@@ -64,12 +66,7 @@ func (g *acl) refresh() error {
 }
 
 // poke schedules a refresh. It never blocks.
-func (g *acl) poke() {
-	select {
-	case g.again <- struct{}{}:
-	default:
-	}
-}
+func (g *acl) poke() { wait.Signal(g.again) }
 
 // follow refreshes after each poke until ctx is cancelled. It runs separately from reconciliation, which may
 // finish only after a new network's first container has sent a query.

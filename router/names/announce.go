@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"weft/internal/overload"
+	"weft/internal/wait"
 	"weft/mesh"
 	"weft/router/internal/replicated"
 	"weft/router/payload"
@@ -30,10 +31,7 @@ func (nk *Names) Wake() {
 	if nk.dns != nil {
 		nk.dns.ContainersChanged()
 	}
-	select {
-	case nk.poke <- struct{}{}:
-	default:
-	}
+	wait.Signal(nk.poke)
 }
 
 // followNames publishes this host's records to its oplog and applies all oplogs to the DNS table. It runs
@@ -210,12 +208,7 @@ func (nk *Names) withdraw(names []payload.NameKey, claims, wanted map[netip.Pref
 }
 
 // LogsChanged reports a change to the oplogs or to the membership. It never blocks.
-func (nk *Names) LogsChanged() {
-	select {
-	case nk.logsChanged <- struct{}{}:
-	default:
-	}
-}
+func (nk *Names) LogsChanged() { wait.Signal(nk.logsChanged) }
 
 // announce returns the desired state: the records of running containers, static records, and addresses
 // outside the IPAM range. It returns the same pointer while nothing changes.

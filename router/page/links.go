@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/wait"
 	"weft/router/report"
 )
 
@@ -79,9 +80,7 @@ func watchLinks(ask func(context.Context, string) ([]Link, error), ids []string)
 			if err := write(event); err != nil {
 				return err
 			}
-			select {
-			case <-time.After(linksEvery):
-			case <-ctx.Done():
+			if wait.Sleep(ctx, linksEvery) != nil {
 				return nil
 			}
 		}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/wait"
 	"weft/router/report"
 )
 
@@ -83,9 +84,7 @@ func watch(now func() report.Report) api.Stream {
 			if err := write(event); err != nil {
 				return err
 			}
-			select {
-			case <-time.After(min(max(every, rest*took), slowest)):
-			case <-ctx.Done():
+			if wait.Sleep(ctx, min(max(every, rest*took), slowest)) != nil {
 				return nil
 			}
 			began = time.Now()

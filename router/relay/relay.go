@@ -24,6 +24,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"weft/internal/limit"
+	"weft/internal/wait"
 	"weft/peer"
 )
 
@@ -122,16 +123,10 @@ func (r *Relay) Run(ctx context.Context) error {
 	r.conn.Store(conn)
 	defer conn.Close()
 	r.others.Go(func() { r.read(conn) })
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	for {
+	for range wait.Poll(ctx, time.Second) {
 		r.look(ctx, time.Now())
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
 	}
+	return nil
 }
 
 func (r *Relay) closePaths() {

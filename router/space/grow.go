@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"weft/internal/overload"
+	"weft/internal/wait"
 	"weft/ipam"
 )
 
@@ -30,10 +31,8 @@ func (sp *Space) gatherSpace(ctx context.Context) {
 		} else {
 			sp.askFirst(ctx)
 		}
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, pause) != nil {
 			return
-		case <-time.After(pause):
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"weft/internal/wait"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/relay"
@@ -20,12 +21,7 @@ const (
 )
 
 // Found signals that a new path is available.
-func (t *Tunnels) Found() {
-	select {
-	case t.reach.news <- struct{}{}:
-	default:
-	}
-}
+func (t *Tunnels) Found() { wait.Signal(t.reach.news) }
 
 // reachOthers handles peers that may not be directly reachable: it requests a relay path, probes for a direct one, and
 // selects the best. Only traffic received by the device confirms that a path works.

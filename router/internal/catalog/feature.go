@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"weft/internal/wait"
 	"weft/mesh"
 	"weft/router/internal/directory"
 	"weft/router/internal/replicated"
@@ -126,10 +127,7 @@ func (f *Feature) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		names, reconciled := f.o.NamesChanged(), f.o.Reconciled()
 		f.server.Invalidate()
-		select {
-		case <-ctx.Done():
-		case <-time.After(updatePause):
-		}
+		_ = wait.Sleep(ctx, updatePause)
 		select {
 		case <-ctx.Done():
 		case <-names:

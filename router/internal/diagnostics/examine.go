@@ -13,16 +13,17 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"weft/api"
 	"weft/dns"
 	"weft/host"
+	"weft/internal/wait"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
 	"weft/router/doctor"
 	"weft/router/report"
-
-	"golang.org/x/sys/unix"
 )
 
 // MethodExamine is the RPC that requests another host's diagnostics. Its request and reply are an examineRequest
@@ -115,20 +116,14 @@ func (s *Service) subject(
 func (s *Service) settled(ctx context.Context) report.Report {
 	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
 	defer cancel()
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		rep := s.o.Report()
-		connecting := func(c report.Connection) bool { return c.State == "connecting" }
-		if !slices.ContainsFunc(rep.Router.Connections, connecting) {
-			return rep
-		}
-		select {
-		case <-ctx.Done():
-			return rep
-		case <-tick.C:
+	connecting := func(c report.Connection) bool { return c.State == "connecting" }
+	var rep report.Report
+	for range wait.Poll(ctx, 100*time.Millisecond) {
+		if rep = s.o.Report(); !slices.ContainsFunc(rep.Router.Connections, connecting) {
+			break
 		}
 	}
+	return rep
 }
 
 // facts gathers the facts about this host.

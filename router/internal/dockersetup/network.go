@@ -183,14 +183,10 @@ func (e *otherNetworkError) Error() string {
 func (nw *Network) Await(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
 	expected := func() bool { return nw.o.DockerPending || nw.o.Driver.EngineAnswers() }
-	for !nw.o.NoPlugin && !nw.created.Load() && nw.o.Space.DefaultSubnet().IsValid() && expected() {
-		select {
-		case <-ctx.Done():
+	for range wait.Poll(ctx, 10*time.Millisecond) {
+		if nw.o.NoPlugin || nw.created.Load() || !nw.o.Space.DefaultSubnet().IsValid() || !expected() {
 			return
-		case <-tick.C:
 		}
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"sync"
 	"time"
+
+	"weft/internal/wait"
 )
 
 const (
@@ -94,16 +96,10 @@ func (m *Monitor) Try(ctx context.Context, c Check, targets []Target) (map[Targe
 
 // Run probes all targets until ctx is canceled.
 func (m *Monitor) Run(ctx context.Context) error {
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
-	for {
+	for range wait.Poll(ctx, interval) {
 		m.probeAll(ctx, m.All(), m.record)
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
 	}
+	return nil
 }
 
 // probeAll probes targets concurrently, and reports each result unless ctx was canceled.

@@ -19,6 +19,7 @@ import (
 
 	"weft/dns"
 	"weft/host"
+	"weft/internal/wait"
 	"weft/router/report"
 )
 
@@ -133,10 +134,7 @@ func (b *Balancer) applyLocked() {
 		b.o.Poke()
 	}
 	if len(b.plan.kernel) > 0 {
-		select {
-		case b.moved <- struct{}{}:
-		default:
-		}
+		wait.Signal(b.moved)
 	}
 }
 
@@ -164,10 +162,8 @@ func (b *Balancer) Run(ctx context.Context) error {
 			graceEnds = nil
 		}
 		before, early := b.current(), graceEnds != nil
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, forgetDelay) != nil {
 			return nil
-		case <-time.After(forgetDelay):
 		}
 		// A replica may return while the kernel lists the flows, so each is judged by the current state.
 		stale := func(virtual, backend netip.Addr) bool {

@@ -188,11 +188,9 @@ func (r *Registry) release(ctx context.Context, name string) error {
 // Run removes expired clients, releases leftover addresses and remembers endpoints until ctx is canceled. It polls,
 // because expiry follows the wall clock, which timers do not.
 func (r *Registry) Run(ctx context.Context) error {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
 	logged := ""
 	var remembered time.Time
-	for {
+	for range wait.Poll(ctx, time.Second) {
 		err := r.sweep(ctx, time.Now())
 		if time.Since(remembered) >= rememberEvery {
 			wrote, notStored := r.remember(time.Now())
@@ -205,12 +203,8 @@ func (r *Registry) Run(ctx context.Context) error {
 			r.o.Log.Warn("cannot update the stored WireGuard clients; retrying", "err", problem)
 		}
 		logged = problem
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
 	}
+	return nil
 }
 
 // sweep is one round of Run. It skips the names that another operation has locked.

@@ -1,0 +1,66 @@
+package wait
+
+import (
+	"context"
+	"iter"
+	"time"
+)
+
+// Sleep waits for d. If ctx is done first, it returns ctx.Err().
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(d):
+		return nil
+	}
+}
+
+// Poll yields the time immediately, even if ctx is already done, and then once per interval until ctx is done. Like
+// a [time.Ticker], it skips the ticks that a slow loop body has missed.
+func Poll(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
+	return ticks(ctx, interval, true)
+}
+
+// Ticks is like [Poll], but yields for the first time after one interval.
+func Ticks(ctx context.Context, interval time.Duration) iter.Seq[time.Time] {
+	return ticks(ctx, interval, false)
+}
+
+func ticks(ctx context.Context, interval time.Duration, immediately bool) iter.Seq[time.Time] {
+	return func(yield func(time.Time) bool) {
+		tick := time.NewTicker(interval)
+		defer tick.Stop()
+		if immediately && !yield(time.Now()) {
+			return
+		}
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case now := <-tick.C:
+				if !yield(now) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// Backoff is a retry delay that starts at First and doubles up to Max. It is not safe for concurrent use.
+type Backoff struct {
+	First, Max time.Duration
+	last       time.Duration
+}
+
+// Next returns the delay before the next attempt.
+func (b *Backoff) Next() time.Duration {
+	b.last = max(b.First, min(2*b.last, b.Max))
+	return b.last
+}
+
+// Sleep waits for the next delay. If ctx is done first, it returns ctx.Err().
+func (b *Backoff) Sleep(ctx context.Context) error { return Sleep(ctx, b.Next()) }
+
+// Reset starts again from First.
+func (b *Backoff) Reset() { b.last = 0 }
