@@ -9,7 +9,7 @@ import (
 
 // What `weft status` says of a firewall in the way, a port that is taken or a
 // kernel without IPv6 comes with the command to type, however deep it is wrapped.
-func TestDescribeNamesTheWayOut(t *testing.T) {
+func TestDescribeIncludesWrappedHints(t *testing.T) {
 	blocked := &Error{Msg: "blocked by chain x of table ip y", Tip: "nft 'insert rule ip y x accept'"}
 	got := Describe(errors.Join(nil, fmt.Errorf("first"), errors.Join(fmt.Errorf("set: %w", blocked), &Error{Msg: "second", Tip: "do that"})))
 	for _, want := range []string{"first", "chain x of table ip y", "second", "; try: nft 'insert rule ip y x accept'; do that"} {

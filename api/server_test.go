@@ -129,9 +129,9 @@ func TestTrailingBodyIsRefused(t *testing.T) {
 	}
 }
 
-// TestHangUpCancels holds the promise that prime and attach need: a caller that
+// TestClientDisconnectCancelsRequest holds the promise that prime and attach need: a caller that
 // goes away ends the operation, whether or not it sent a body.
-func TestHangUpCancels(t *testing.T) {
+func TestClientDisconnectCancelsRequest(t *testing.T) {
 	entered, cancelled := make(chan struct{}), make(chan struct{})
 	wait := func(ctx context.Context, _ *Request) (any, error) {
 		entered <- struct{}{}
@@ -157,8 +157,8 @@ func TestHangUpCancels(t *testing.T) {
 	}
 }
 
-// TestStopCancels: the server's own end cancels what is under way.
-func TestStopCancels(t *testing.T) {
+// TestShutdownCancelsRequests: the server's own end cancels what is under way.
+func TestShutdownCancelsRequests(t *testing.T) {
 	entered := make(chan struct{})
 	socket := filepath.Join(t.TempDir(), "s")
 	s, err := New(Options{Socket: socket, Routes: []Route{{"GET", "/ring", false, func(ctx context.Context, _ *Request) (any, error) {
@@ -256,7 +256,7 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-func TestNewRefuses(t *testing.T) {
+func TestNewRejectsInvalidOptions(t *testing.T) {
 	for name, o := range map[string]Options{
 		"public":  {Socket: "s", HTTPAddr: "0.0.0.0:6784"},
 		"any":     {Socket: "s", HTTPAddr: ":6784"},
@@ -307,7 +307,7 @@ func exchange(t *testing.T, network, addr, request string) string {
 }
 
 // Profiles are for who has the socket, and not for every user of the host.
-func TestProfiles(t *testing.T) {
+func TestProfilesRequireTheSocket(t *testing.T) {
 	_, socket := start(t, Options{})
 	var text string
 	if err := NewClient(socket).Do(t.Context(), "GET", "/debug/pprof/goroutine?debug=1", nil, &text); err != nil || !strings.Contains(text, "goroutine profile") {

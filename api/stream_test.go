@@ -9,7 +9,7 @@ import (
 )
 
 // What a program reads by lines, a browser's EventSource reads as events.
-func TestStreamForms(t *testing.T) {
+func TestStreamAsLinesAndEvents(t *testing.T) {
 	two := func(_ context.Context, write func(any) error) error {
 		if err := write(map[string]string{"a": "line\nbreak"}); err != nil {
 			return err

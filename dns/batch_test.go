@@ -14,7 +14,7 @@ import (
 
 // While the queue is full, each source gets its quota of a batch, and who sends little loses
 // nothing.
-func TestOneSourceDoesNotTakeAll(t *testing.T) {
+func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 	s := newServer(t, Options{})
 	conn, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IP{127, 0, 0, 1}})
 	if err != nil {
@@ -138,7 +138,7 @@ func TestMixedBatch(t *testing.T) {
 }
 
 // A socket whose queue is more than half full has its quota cut.
-func TestQuotaFollowsTheQueue(t *testing.T) {
+func TestQuotaShrinksWhenQueueFills(t *testing.T) {
 	s := newServer(t, Options{})
 	conn, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IP{127, 0, 0, 1}})
 	if err != nil {
@@ -173,7 +173,7 @@ func TestQuotaFollowsTheQueue(t *testing.T) {
 }
 
 // One client that asks fast and alone is answered always: there is no queue that is half full.
-func TestAloneAndFast(t *testing.T) {
+func TestSingleFastClientIsNotThrottled(t *testing.T) {
 	s, addr := start(t, Options{})
 	c, err := net.Dial("udp4", addr)
 	if err != nil {
@@ -228,7 +228,7 @@ func TestAnswersAllocateNothing(t *testing.T) {
 }
 
 // Whatever is sent to the sockets, they go on answering, and end when they are told to.
-func TestManyPacketsAtOnce(t *testing.T) {
+func TestConcurrentPacketsOfAllKinds(t *testing.T) {
 	_, addr := start(t, Options{})
 	var conns []net.Conn
 	for range 8 {
@@ -302,7 +302,7 @@ func BenchmarkChange(b *testing.B) {
 
 // All packets of one address go to one socket, whatever its port, and those of its neighbours to
 // others.
-func TestSteer(t *testing.T) {
+func TestPacketsAreSteeredBySourceAddress(t *testing.T) {
 	conns, err := listenUDP("udp4", netip.MustParseAddrPort("127.0.53.1:0"))
 	if err != nil {
 		t.Fatal(err)

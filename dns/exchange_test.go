@@ -12,7 +12,7 @@ import (
 
 // Who sees some questions to upstream servers does not know the ID or the port of the next: neither
 // is a step from the one before, or from what the client sent.
-func TestQuestionsAreHardToGuess(t *testing.T) {
+func TestUpstreamIDsAndPortsAreUnpredictable(t *testing.T) {
 	c, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(loopback))
 	if err != nil {
 		t.Fatal(err)

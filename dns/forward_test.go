@@ -130,7 +130,7 @@ func TestForwardFlagsAndEDNS(t *testing.T) {
 
 // What is between two servers only goes no further, in whatever section it comes. An old signature
 // of records does.
-func TestRelayedRecords(t *testing.T) {
+func TestHopByHopRecordsAreStripped(t *testing.T) {
 	header := func(rrtype uint16) miekg.RR_Header {
 		return miekg.RR_Header{Name: ".", Rrtype: rrtype, Class: miekg.ClassINET}
 	}
@@ -149,7 +149,7 @@ func TestRelayedRecords(t *testing.T) {
 }
 
 // A dead server costs little, and once only.
-func TestForwardToTheServerThatAnswers(t *testing.T) {
+func TestForwardSkipsDeadUpstream(t *testing.T) {
 	silent, err := net.ListenPacket("udp4", "127.0.53.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -172,7 +172,7 @@ func TestForwardToTheServerThatAnswers(t *testing.T) {
 
 // An error of one server is told of only if no other does better; whichever it is, it makes nobody
 // wait or be asked first.
-func TestForwardPastErrors(t *testing.T) {
+func TestForwardPrefersAnswersToErrors(t *testing.T) {
 	servers := []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:53"), netip.MustParseAddrPort("192.0.2.2:53")}
 	for _, code := range []int{miekg.RcodeFormatError, miekg.RcodeServerFailure, miekg.RcodeNotImplemented, miekg.RcodeRefused, miekg.RcodeNotAuth, miekg.RcodeBadVers} {
 		for _, second := range []int{miekg.RcodeSuccess, miekg.RcodeNameError, code} {
@@ -198,7 +198,7 @@ func TestForwardPastErrors(t *testing.T) {
 	}
 }
 
-func TestForwardBound(t *testing.T) {
+func TestConcurrentUpstreamQueriesAreLimited(t *testing.T) {
 	u := newModel(t)
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{u.addr}})
 	for range maxInFlight {
@@ -220,7 +220,7 @@ func TestForwardBound(t *testing.T) {
 }
 
 // Neither the end of Run nor that of an address waits for upstream servers.
-func TestEndWhileForwarding(t *testing.T) {
+func TestShutdownDoesNotWaitForUpstream(t *testing.T) {
 	u := newModel(t)
 	s := newServer(t, Options{Upstream: []netip.AddrPort{u.addr}, FallbackTimeout: 24 * time.Hour})
 	stop := run(t, s)
@@ -249,7 +249,7 @@ func TestEndWhileForwarding(t *testing.T) {
 	}
 }
 
-func TestNeverToItself(t *testing.T) {
+func TestOwnAddressesAreNotUpstreams(t *testing.T) {
 	u := newModel(t)
 	s := newServer(t, Options{Upstream: []netip.AddrPort{}})
 	run(t, s)
@@ -319,7 +319,7 @@ func TestResolvConfIsReadAtMostOnceASecond(t *testing.T) {
 
 // With other servers in resolv.conf, nothing of the old ones is answered any more: neither what is
 // kept, nor what they still have to say.
-func TestAnotherNetwork(t *testing.T) {
+func TestUpstreamChangeDiscardsOldAnswers(t *testing.T) {
 	conf := filepath.Join(t.TempDir(), "resolv.conf")
 	network := func(n int) {
 		t.Helper()
@@ -449,7 +449,7 @@ func checkReply(t *testing.T, r *miekg.Msg, packed []byte, udp bool) {
 	}
 }
 
-func TestExchangeEndsWithItsContext(t *testing.T) {
+func TestExchangeIsCanceledByContext(t *testing.T) {
 	u := newModel(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()

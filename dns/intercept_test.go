@@ -168,7 +168,7 @@ func TestIntercept(t *testing.T) {
 }
 
 // Of the containers of a name, a client is led to those that it can reach, wherever it asks.
-func TestSubnets(t *testing.T) {
+func TestAnswersPreferReachableSubnets(t *testing.T) {
 	var subnets atomic.Pointer[[]netip.Prefix] // of who asks the server itself
 	s, server := start(t, Options{TTL: 1, Subnets: func(netip.Addr) []netip.Prefix { return *subnets.Load() }})
 	var rs []Record
@@ -261,7 +261,7 @@ func TestSubnets(t *testing.T) {
 }
 
 // What is not for the table passes as it is, byte for byte, and so does the reply.
-func TestInterceptChangesNothing(t *testing.T) {
+func TestInterceptForwardsOtherQueriesUnchanged(t *testing.T) {
 	var asked, replied atomic.Pointer[[]byte]
 	up, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(loopback))
 	if err != nil {
@@ -311,7 +311,7 @@ func TestInterceptChangesNothing(t *testing.T) {
 
 // While the engine is stopped the mesh's names are answered, and others fail at once. When its
 // resolver is back at another port, sockets from before are not used any more.
-func TestInterceptWithoutEngine(t *testing.T) {
+func TestInterceptWhileDockerIsDown(t *testing.T) {
 	s := newServer(t, Options{})
 	gone, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(loopback))
 	if err != nil {
@@ -343,7 +343,7 @@ func TestInterceptWithoutEngine(t *testing.T) {
 }
 
 // It ends at once, whatever is in hand: TestMain finds what is left.
-func TestInterceptEnds(t *testing.T) {
+func TestInterceptStopsWithPendingQueries(t *testing.T) {
 	was := dockerTimeout
 	dockerTimeout = 24 * time.Hour // so that waiting for a reply makes stop fail
 	t.Cleanup(func() { dockerTimeout = was })
@@ -366,7 +366,7 @@ func TestInterceptEnds(t *testing.T) {
 }
 
 // A name that servers behind the engine are silent about is not waited for again and again.
-func TestPatienceWithEngine(t *testing.T) {
+func TestDockerTimeoutsAreNotAwaitedRepeatedly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := &interceptor{silent: map[string]time.Time{}}
 		expect := func(name string, want time.Duration) {

@@ -16,7 +16,7 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-func TestSetListenIsTheWholeState(t *testing.T) {
+func TestSetListenReplacesListeners(t *testing.T) {
 	s := newServer(t, Options{})
 	run(t, s)
 	one, two := netip.MustParseAddrPort("127.0.53.1:0"), netip.MustParseAddrPort("127.0.53.2:0")
@@ -56,7 +56,7 @@ func TestSetListenIsTheWholeState(t *testing.T) {
 }
 
 // An address of our own that goes may be what is in the way of one that comes.
-func TestSetListenFromAnyPortToOne(t *testing.T) {
+func TestSetListenFromEphemeralToFixedPort(t *testing.T) {
 	s := newServer(t, Options{})
 	run(t, s)
 	if err := s.SetListen([]netip.AddrPort{loopback}); err != nil {
@@ -71,7 +71,7 @@ func TestSetListenFromAnyPortToOne(t *testing.T) {
 }
 
 // Where all addresses are listened on, replies may leave from another than was asked.
-func TestAllAddressesAreRefused(t *testing.T) {
+func TestWildcardListenAddressIsRejected(t *testing.T) {
 	s := newServer(t, Options{})
 	for _, at := range []string{"0.0.0.0:0", "[::]:0", "[::ffff:0.0.0.0]:0"} {
 		err := s.SetListen([]netip.AddrPort{netip.MustParseAddrPort(at)})
@@ -81,7 +81,7 @@ func TestAllAddressesAreRefused(t *testing.T) {
 	}
 }
 
-func TestTakenPort(t *testing.T) {
+func TestPortInUseIsReported(t *testing.T) {
 	for _, network := range []string{"udp", "tcp"} {
 		t.Run(network, func(t *testing.T) {
 			var taken netip.AddrPort
@@ -160,7 +160,7 @@ func TestListenBeforeRunAndAfter(t *testing.T) {
 }
 
 // A socket that fails on its own is bound again by the next SetListen.
-func TestLostSocket(t *testing.T) {
+func TestFailedSocketIsRebound(t *testing.T) {
 	s := newServer(t, Options{})
 	run(t, s)
 	first := netip.MustParseAddrPort(listen(t, s))

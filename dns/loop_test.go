@@ -13,7 +13,7 @@ import (
 )
 
 // Two servers that have each other as upstream: a question ends, and goes round once.
-func TestLoop(t *testing.T) {
+func TestForwardingLoopIsDetected(t *testing.T) {
 	one := newServer(t, Options{FallbackTimeout: 2 * time.Second, Upstream: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:9")}})
 	oneAddr := netip.MustParseAddrPort(listen(t, one))
 	two := newServer(t, Options{FallbackTimeout: 2 * time.Second, Upstream: []netip.AddrPort{oneAddr}})
@@ -57,7 +57,7 @@ func knownLoops(s *Server) map[probeTarget]probed {
 
 // An upstream server that answered at first and then began to ask us is found out when it falls
 // silent, and asked again when it has ceased to.
-func TestLoopThatComesAndGoes(t *testing.T) {
+func TestTransientForwardingLoop(t *testing.T) {
 	var s *Server
 	var addr string
 	var asksUs atomic.Bool
@@ -99,7 +99,7 @@ func TestLoopThatComesAndGoes(t *testing.T) {
 }
 
 // A server that leads back the names of a split domain only is found out, and asked for others.
-func TestLoopOfASplitDomain(t *testing.T) {
+func TestForwardingLoopInSplitDomain(t *testing.T) {
 	var to atomic.Pointer[string] // it probes while it starts
 	live := answering("203.0.113.1", 60)
 	up := serving(t, func(q *miekg.Msg) *miekg.Msg {
@@ -129,7 +129,7 @@ func TestLoopOfASplitDomain(t *testing.T) {
 }
 
 // A probe that nothing came of is made again at once, one that was answered after a while.
-func TestProbesThatAreLost(t *testing.T) {
+func TestLostLoopProbesAreRetried(t *testing.T) {
 	answers := serving(t, func(q *miekg.Msg) *miekg.Msg { return new(miekg.Msg).SetRcode(q, miekg.RcodeNameError) })
 	l := newLoops(slog.New(slog.DiscardHandler))
 	due := func() bool {

@@ -175,7 +175,7 @@ func checkPacket(t *testing.T, packet []byte, replies [][]byte, udp bool) {
 }
 
 // The seeds of FuzzPacket, once more, with every length cut off.
-func TestPrefixesOfAQuery(t *testing.T) {
+func TestTruncatedQueries(t *testing.T) {
 	s, addr := start(t, Options{})
 	q := question("web.weft.local.", miekg.TypeA).SetEdns0(1232, true)
 	whole, err := q.Pack()

@@ -12,7 +12,7 @@ import (
 
 // What one client has in hand is bounded, and so is what all have; nobody's end of it takes from
 // others.
-func TestPacketsInHand(t *testing.T) {
+func TestPendingUDPQueriesAreLimited(t *testing.T) {
 	silent, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(loopback))
 	if err != nil {
 		t.Fatal(err)

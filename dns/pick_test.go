@@ -109,7 +109,7 @@ func TestPickIsFair(t *testing.T) {
 }
 
 // A reply in which nothing has room any more is cut, and not one that says that there is nothing.
-func TestNoRoom(t *testing.T) {
+func TestReplyWithNoRoomIsTruncated(t *testing.T) {
 	table := testTable()
 	f := table.find([]byte("\x04many\x04weft\x05local\x00"))
 	for limit := range 3 {
@@ -121,7 +121,7 @@ func TestNoRoom(t *testing.T) {
 }
 
 // An answer that lacks records for want of room says so, however short they are.
-func TestManyShortRecordsAreCut(t *testing.T) {
+func TestManyShortRecordsSetTruncationFlag(t *testing.T) {
 	for _, n := range []int{80, 85, 90, 95} { // of 14 bytes each in 1,187
 		e := NewTable("weft.local", nil, nil).Edit()
 		for i := range n {

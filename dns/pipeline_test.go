@@ -33,7 +33,7 @@ func dialFrom(t *testing.T, from netip.Addr, network, addr string) *miekg.Conn {
 
 // All connections of a client wait for one turn, and nobody else does: however many it has, one at
 // a time keeps a processor busy.
-func TestOneTurnForAClient(t *testing.T) {
+func TestConnectionsOfOneClientAreSerialized(t *testing.T) {
 	s, addr := start(t, Options{})
 	one, other := netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("127.0.0.2")
 	client := s.clients.join(one, s.tcp)
@@ -78,7 +78,7 @@ func TestOneTurnForAClient(t *testing.T) {
 
 // A connection that is not read keeps its client's others waiting for a moment only. When it is
 // read, nothing is missing.
-func TestUnreadConnectionKeepsNoTurn(t *testing.T) {
+func TestUnreadConnectionDoesNotBlockOthers(t *testing.T) {
 	s := newServer(t, Options{})
 	s.tcp.write = time.Minute
 	addr := listen(t, s)

@@ -32,7 +32,7 @@ func reply(name string, rrs ...string) *miekg.Msg {
 	return m
 }
 
-func TestLifetime(t *testing.T) {
+func TestCacheLifetime(t *testing.T) {
 	const soa = "example.com. 900 IN SOA ns. root. 1 2 3 4 60"
 	nx := reply("x.example.com.", soa)
 	nx.Rcode = miekg.RcodeNameError
@@ -228,7 +228,7 @@ func TestCachedAnswers(t *testing.T) {
 
 // What upstream servers can't or won't tell is asked once in a moment, takes the place of no stale
 // answer, and is asked again, also for a name that is to be fetched before it ends.
-func TestUpstreamErrorsAreRemembered(t *testing.T) {
+func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 	var rcode atomic.Int32
 	live := answering("203.0.113.1", 100)
 	up, asked := scripted(t, func(q *miekg.Msg) *miekg.Msg {
@@ -295,7 +295,7 @@ func TestUpstreamErrorsAreRemembered(t *testing.T) {
 }
 
 // What is asked for often is fetched again before it ends.
-func TestHotNamesAreFetchedAgain(t *testing.T) {
+func TestHotNamesArePrefetched(t *testing.T) {
 	up, asked := scripted(t, answering("203.0.113.1", 100))
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}})
 	q := question("www.example.com.", miekg.TypeA)
@@ -379,7 +379,7 @@ func TestRebindProtection(t *testing.T) {
 }
 
 // The same question from many clients goes upstream once, and one client can't take all there is.
-func TestOneFlightForManyAndShares(t *testing.T) {
+func TestQueriesAreCoalescedAndLimitedPerClient(t *testing.T) {
 	release := make(chan struct{})
 	live := answering("203.0.113.1", 60)
 	up, asked := scripted(t, func(q *miekg.Msg) *miekg.Msg { <-release; return live(q) })
@@ -447,7 +447,7 @@ func FuzzCache(f *testing.F) {
 
 // An upstream server that sends its reply byte by byte, and never all of it, costs the client its
 // patience and no more.
-func TestSlowBytes(t *testing.T) {
+func TestTricklingUpstreamTimesOut(t *testing.T) {
 	var up netip.AddrPort
 	var l net.Listener
 	await(t, "a port is free for UDP and TCP", func() (ok bool) {

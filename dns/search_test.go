@@ -8,7 +8,7 @@ import (
 
 // Names that are looked for together are found as each alone is: at all depths of the trie, beside
 // names that are not there, and whatever was looked for before.
-func TestSearchesTogether(t *testing.T) {
+func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 	check := func(tab *trie, ss []search) (found int) {
 		t.Helper()
 		tab.getAll(ss)
@@ -63,7 +63,7 @@ func TestSearchesTogether(t *testing.T) {
 }
 
 // Nodes that share a hash are told apart by their names.
-func TestSearchesOfAChain(t *testing.T) {
+func TestLookupsWithHashCollisions(t *testing.T) {
 	names := newTrie()
 	name := toWire("a.weft.local.")
 	names = names.set(name, &node{}, new(edit))

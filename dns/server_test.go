@@ -287,7 +287,7 @@ func TestSecondDomain(t *testing.T) {
 	}
 }
 
-func TestOtherKindsOfMessages(t *testing.T) {
+func TestUnsupportedMessages(t *testing.T) {
 	s, addr := start(t, Options{})
 	q := question("web.weft.local.", miekg.TypeA)
 	q.Question[0].Qclass = miekg.ClassCHAOS
@@ -422,7 +422,7 @@ func TestAnswersDoNotMixTables(t *testing.T) {
 
 // Over UDP a stranger is told so; over TCP it gets no connection, and takes no place of those who
 // may ask.
-func TestStrangersAreRefused(t *testing.T) {
+func TestUnauthorizedClientsAreRefused(t *testing.T) {
 	friend := netip.MustParseAddr("127.0.0.2")
 	s := newServer(t, Options{Allow: func(src netip.Addr) bool { return src == friend }})
 	s.tcp.total = 1

@@ -26,7 +26,7 @@ func modelResolver(refused func(netip.Addr) bool, exchange func(context.Context,
 // While upstream servers are silent, the first who asks waits for them, and hardly anybody after
 // that: a stale answer is given at once. They are asked all the same, and their first answer is
 // taken.
-func TestStaleAnswersCostNoTime(t *testing.T) {
+func TestStaleAnswersAreImmediateDuringOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var dead atomic.Bool
 		live := answering("203.0.113.1", 60)
@@ -131,7 +131,7 @@ func TestOneSlowNameDoesNotMakeOthersStale(t *testing.T) {
 }
 
 // An answer that is refused is refused, also if there is a stale one that was not.
-func TestNoStaleAnswerForARefusedOne(t *testing.T) {
+func TestRejectedAnswerIsNotReplacedByStaleOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ip := "203.0.113.1"
 		r := modelResolver(func(a netip.Addr) bool { return a.IsPrivate() }, func(_ context.Context, _ netip.AddrPort, q *miekg.Msg) (*miekg.Msg, error) {
@@ -155,7 +155,7 @@ func TestNoStaleAnswerForARefusedOne(t *testing.T) {
 
 // What upstream says last ends what it said before, also if it may not be kept or given: only what
 // says nothing of the name doesn't.
-func TestTheLastWordCounts(t *testing.T) {
+func TestNewerReplyInvalidatesCachedAnswer(t *testing.T) {
 	rcode := func(code int) func(*miekg.Msg) *miekg.Msg {
 		return func(q *miekg.Msg) *miekg.Msg { return new(miekg.Msg).SetRcode(q, code) }
 	}

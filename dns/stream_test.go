@@ -20,7 +20,7 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-func TestStreams(t *testing.T) {
+func TestTCPConnections(t *testing.T) {
 	s := newServer(t, Options{})
 	s.tcp.idle = 100 * time.Millisecond
 	s.tcp.perSource = 2
@@ -205,7 +205,7 @@ func TestManyConnectionsOfOneClient(t *testing.T) {
 }
 
 // Who loses the right to ask loses it on open connections, too.
-func TestOpenConnectionOfAStranger(t *testing.T) {
+func TestACLAppliesToOpenConnections(t *testing.T) {
 	var no atomic.Bool
 	_, addr := start(t, Options{Allow: func(netip.Addr) bool { return !no.Load() }})
 	c, err := miekg.DialTimeout("tcp", addr, 30*time.Second)
@@ -242,7 +242,7 @@ func (f *failing) Accept() (net.Conn, error) {
 }
 
 // Errors of one connection, and want of room for another, don't end a listener.
-func TestAcceptGoesOn(t *testing.T) {
+func TestListenerSurvivesAcceptErrors(t *testing.T) {
 	for _, c := range []struct {
 		errs []error
 		ends bool
@@ -266,7 +266,7 @@ func TestAcceptGoesOn(t *testing.T) {
 }
 
 // A client that asks and never reads must not keep the server from ending.
-func TestClientThatDoesNotRead(t *testing.T) {
+func TestStalledClientDoesNotBlockShutdown(t *testing.T) {
 	s := newServer(t, Options{})
 	s.tcp.write = 50 * time.Millisecond
 	addr := listen(t, s)

@@ -127,7 +127,7 @@ func TestLookupFrom(t *testing.T) {
 	}
 }
 
-func TestRecordsThatCannotBe(t *testing.T) {
+func TestInvalidRecordsAreRejected(t *testing.T) {
 	e := NewTable("weft.local", nil, nil).Edit()
 	one := netip.MustParseAddr("10.0.0.1")
 	for _, r := range []Record{
@@ -208,7 +208,7 @@ func TestReverseZones(t *testing.T) {
 }
 
 // An address's reverse name is in a zone of ours exactly if a range has the address.
-func TestReverseZonesAreTheRanges(t *testing.T) {
+func TestReverseZonesMatchRanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		raw := rapid.SliceOfN(rapid.Byte(), 4, 4)
 		bits := rapid.IntRange(0, 32)
@@ -246,7 +246,7 @@ func TestReverseZonesAreTheRanges(t *testing.T) {
 }
 
 // What a failed host has below a name makes no difference to what is said of the name.
-func TestHiddenBelow(t *testing.T) {
+func TestHiddenSubdomainsDoNotAffectParent(t *testing.T) {
 	rs := records("h1", "*.apps.weft.local", "10.0.0.1", "x.weft.local", "10.0.0.2")
 	rs = append(rs, records("h2", "foo.apps.weft.local", "10.0.0.3", "bar.apps.weft.local", "10.0.0.4", "lone.weft.local", "10.0.0.5")...)
 	for _, name := range []string{"foo.apps.weft.local", "lone.weft.local"} {
@@ -297,7 +297,7 @@ func TestTooManyHosts(t *testing.T) {
 
 // What is changed of hosts shows in the table that is made, and neither in the one before nor in
 // others that are made of it.
-func TestEditsOfHosts(t *testing.T) {
+func TestHostEditsDoNotAffectOtherTables(t *testing.T) {
 	rs := records("h1", "a.weft.local", "10.0.0.1")
 	old := NewTable("weft.local", nil, rs)
 	old.Edit().SetHost("h1", HostState{Hidden: true}) // given up
@@ -319,7 +319,7 @@ func TestEditsOfHosts(t *testing.T) {
 
 // A table that was edited step by step is the one that is made of what is left, and
 // so is what [Table.Since] tells.
-func TestEdits(t *testing.T) {
+func TestIncrementalEditsMatchRebuild(t *testing.T) {
 	ranges := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("10.32.1.0/24")}
 	rapid.Check(t, func(t *rapid.T) {
 		names := []string{"a", "b.a", "c.b.a", "*.a", "d", "e.f.g"}
@@ -398,7 +398,7 @@ func TestEdits(t *testing.T) {
 }
 
 // Every name between an apex and a name that exists, exists.
-func TestNoNameHangsInTheAir(t *testing.T) {
+func TestEmptyNonTerminalsExist(t *testing.T) {
 	table := NewTable("weft.local", []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("10.32.1.0/24")},
 		records("h", "a.b.c.weft.local", "10.32.1.4", "x.weft.local", "10.7.8.9"))
 	table.names.all(func(name string, _ *node) {
@@ -415,7 +415,7 @@ func TestNoNameHangsInTheAir(t *testing.T) {
 }
 
 // A container's name by its ID leads to it and is not what it is called, unless it has no other.
-func TestNoWayBackToAnID(t *testing.T) {
+func TestIDNameIsCanonicalOnlyAsLastResort(t *testing.T) {
 	addr := netip.MustParseAddr("10.32.0.1")
 	rs := []Record{{Name: "web.weft.local.", Addr: addr, Owner: "c1", Host: "h"}, {Name: "c1.web.weft.local.", Addr: addr, Owner: "c1", Host: "h"}, {Name: "c1.weft.local.", Addr: addr, Owner: "c1", Host: "h"}}
 	tab := NewTable("weft.local", []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12")}, rs)

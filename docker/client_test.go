@@ -149,7 +149,7 @@ func TestNames(t *testing.T) {
 }
 
 // A container that goes between the listing and its inspection is no error.
-func TestListWhileContainersGo(t *testing.T) {
+func TestListSkipsRemovedContainers(t *testing.T) {
 	e := newFakeEngine(t)
 	c := newClient(t, e.socket)
 	web := e.run(fakeContainer{Name: "web"})
@@ -192,7 +192,7 @@ func TestBridgeAddr(t *testing.T) {
 	}
 }
 
-func TestEngineDown(t *testing.T) {
+func TestDockerDown(t *testing.T) {
 	e := newFakeEngine(t)
 	c := newClient(t, e.socket)
 	calls := map[string]func() error{
@@ -235,7 +235,7 @@ func halfABody(w http.ResponseWriter, r *http.Request) {
 	w.Write([]byte(`{"Id":`))
 }
 
-func TestHungEngine(t *testing.T) {
+func TestDockerHangs(t *testing.T) {
 	e := newFakeEngine(t)
 	c := newClient(t, e.socket)
 	e.set(func() { e.intercept = func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() } })
@@ -248,7 +248,7 @@ func TestHungEngine(t *testing.T) {
 
 // The version is negotiated with each engine that comes, also when it is newer and refuses what was
 // spoken with the older.
-func TestVersions(t *testing.T) {
+func TestAPIVersionNegotiation(t *testing.T) {
 	e := newFakeEngine(t)
 	c := newClient(t, e.socket)
 	e.run(fakeContainer{Name: "web"})

@@ -30,7 +30,7 @@ func TestNetworks(t *testing.T) {
 }
 
 // Two may make the same network at the same time.
-func TestMakeNetwork(t *testing.T) {
+func TestCreateNetworkConcurrently(t *testing.T) {
 	e := newFakeEngine(t)
 	c := newClient(t, e.socket)
 	for _, code := range []int{http.StatusCreated, http.StatusConflict} {

@@ -27,7 +27,7 @@ func (e *realEngine) docker(args ...string) string {
 	return out
 }
 
-func TestRealEngine(t *testing.T) {
+func TestRealDocker(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	lab, err := netlab.New(netlab.Options{Name: t.Name()})
 	if err != nil {

@@ -116,7 +116,7 @@ func TestWatchMissesNothing(t *testing.T) {
 }
 
 // An engine that the library cannot talk to is not Connected, and Watch does not hammer it.
-func TestWatchRefused(t *testing.T) {
+func TestWatchBacksOffWhenRejected(t *testing.T) {
 	e := newFakeEngine(t)
 	asked := make(chan time.Time, 1000)
 	e.intercept = func(w http.ResponseWriter, r *http.Request) {
@@ -136,7 +136,7 @@ func TestWatchRefused(t *testing.T) {
 	w.next(Event{Kind: Connected})
 }
 
-func TestWatchEndsWhileDown(t *testing.T) {
+func TestWatchStopsWhileDockerIsDown(t *testing.T) {
 	c := newClient(t, filepath.Join(t.TempDir(), "none.sock"))
 	ctx, cancel := context.WithCancel(t.Context())
 	var got []Event

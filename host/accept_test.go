@@ -66,7 +66,7 @@ func TestForwardPolicyDrop(t *testing.T) {
 	check()
 }
 
-func TestOtherFirewallsAreNamed(t *testing.T) {
+func TestOtherFirewallsAreReported(t *testing.T) {
 	for name, test := range map[string]struct{ setup, what, hint string }{
 		"nftables, policy": {
 			`nft 'add table inet filter; add chain inet filter transit { type filter hook forward priority 0; policy drop; }'`,
@@ -114,14 +114,14 @@ func TestOtherFirewallsAreNamed(t *testing.T) {
 	}
 }
 
-func TestOpenedBySetOfInterfaces(t *testing.T) {
+func TestAcceptRuleWithInterfaceSetIsRecognized(t *testing.T) {
 	h := newTestHost(t)
 	h.sh(`nft 'add table inet filter; add chain inet filter transit { type filter hook forward priority 0; policy drop; };
 		add rule inet filter transit iifname { "eth0", "weft", "weftwg" } accept'`)
 	h.set()
 }
 
-func TestFirewalldIsNamed(t *testing.T) {
+func TestFirewalldIsReported(t *testing.T) {
 	h := newTestHost(t)
 	h.sh(`nft -f - <<'END'
 table inet firewalld {

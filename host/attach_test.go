@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-func TestAttachAgainTouchesNothing(t *testing.T) {
+func TestAttachIsIdempotent(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	a := h.container("a", "10.32.0.1/12", "10.60.0.1/24")
@@ -157,7 +157,7 @@ func TestContainerRestarts(t *testing.T) {
 }
 
 // A container may have a MAC of its user's choice.
-func TestWantedMAC(t *testing.T) {
+func TestCustomMAC(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	client, server := h.container("client", "10.32.0.1/12"), newSpace(t)
@@ -178,7 +178,7 @@ func TestWantedMAC(t *testing.T) {
 }
 
 // Who asks again and again, as a client does, finds the next container with an address at once.
-func TestAddressIsReused(t *testing.T) {
+func TestReusedAddressIsReachableImmediately(t *testing.T) {
 	h := newTestHost(t)
 	h.c.Part = h.c.Covered
 	h.tunnel()
@@ -216,7 +216,7 @@ func TestAddressIsReused(t *testing.T) {
 	}
 }
 
-func TestAttachRefuses(t *testing.T) {
+func TestAttachRejectsInvalidRequests(t *testing.T) {
 	h := newTestHost(t)
 	a := newSpace(t)
 	p := Port{NetNS: a.path(), Key: "a", Addrs: []netip.Prefix{netip.MustParsePrefix("10.32.0.1/12")}}
@@ -245,7 +245,7 @@ func TestAttachRefuses(t *testing.T) {
 	refuse(p, "is already attached as b")
 }
 
-func TestNames(t *testing.T) {
+func TestInterfaceNamesAndNamespaceIDs(t *testing.T) {
 	a, b := VethName("a"), VethName("b")
 	if a == b || len(a) != 13 || !isVethName(a) || a != VethName("a") {
 		t.Errorf("names %s and %s", a, b)

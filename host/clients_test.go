@@ -7,7 +7,7 @@ import (
 )
 
 // The packets of clients are tested with real tunnels in package integration.
-func TestClientsComeAndGo(t *testing.T) {
+func TestClientsAreAddedAndRemoved(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()
 	h.set()

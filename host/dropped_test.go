@@ -10,7 +10,7 @@ import (
 )
 
 // Each packet that the firewall drops counts once, also after a Set that finds all as it should be.
-func TestDropped(t *testing.T) {
+func TestDroppedPacketsAreCountedOnce(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	a := h.container("a", "10.32.0.1/12")
@@ -39,7 +39,7 @@ func TestDropped(t *testing.T) {
 }
 
 // The comments of rules that drop are labels of a metric, which the manual explains.
-func TestReasonsAreExplained(t *testing.T) {
+func TestDropReasonsAreDocumented(t *testing.T) {
 	manual, err := os.ReadFile("../docs/metrics.md")
 	if err != nil {
 		t.Fatal(err)

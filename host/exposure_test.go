@@ -95,7 +95,7 @@ func TestExposedInTwoSubnets(t *testing.T) {
 }
 
 // The link does not wait for the end of its namespace, which the kernel clears up later.
-func TestStopTakesTheHostsLink(t *testing.T) {
+func TestStopRemovesExposureLink(t *testing.T) {
 	for name, end := range map[string]func(*Host) error{"stop": (*Host).Stop, "reset": (*Host).Remove} {
 		t.Run(name, func(t *testing.T) {
 			h := newTestHost(t)
@@ -112,7 +112,7 @@ func TestStopTakesTheHostsLink(t *testing.T) {
 }
 
 // Containers reach a port that the host leads on, as Docker does for its containers.
-func TestExposedHostLeadsOn(t *testing.T) {
+func TestExposedHostForwardsPorts(t *testing.T) {
 	h := newTestHost(t)
 	n := h.lan()
 	n.echo(9)

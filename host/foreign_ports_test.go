@@ -6,7 +6,7 @@ import (
 )
 
 // What may drop the tunnels' packets is named, until what it says was typed.
-func TestClosingUDP(t *testing.T) {
+func TestFirewallsThatBlockUDPAreReported(t *testing.T) {
 	for name, test := range map[string]struct{ setup, what string }{
 		"nftables, policy": {`nft 'add table inet site; add chain inet site in { type filter hook input priority 0; policy drop; }; add rule inet site in meta l4proto tcp accept'`,
 			"chain in of table inet site (nftables)"},

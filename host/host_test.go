@@ -17,7 +17,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func TestTwoContainersOfOneSubnet(t *testing.T) {
+func TestContainersInOneSubnetCommunicate(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	a := h.container("a", "10.32.0.1/12")
@@ -48,7 +48,7 @@ func TestTwoContainersOfOneSubnet(t *testing.T) {
 	}
 }
 
-func TestNothingIsBridged(t *testing.T) {
+func TestUnicastIsNotBridged(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	a := h.container("a", "10.32.0.1/12")
@@ -65,7 +65,7 @@ func TestNothingIsBridged(t *testing.T) {
 	}
 }
 
-func TestSubnetsAreApart(t *testing.T) {
+func TestSubnetsAreIsolated(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	a := h.container("a", "10.32.1.1/24")
@@ -178,7 +178,7 @@ func TestRulesChangeUnderTraffic(t *testing.T) {
 	}
 }
 
-func TestContainerSeesOnlyDNSOfTheHost(t *testing.T) {
+func TestContainerReachesOnlyDNSOnHost(t *testing.T) {
 	h := newTestHost(t)
 	docker := netip.MustParseAddr("172.17.0.1")
 	h.c.DNS = append(h.c.DNS, netip.AddrPortFrom(docker, 53))
@@ -229,7 +229,7 @@ func (h *testHost) lan() *space {
 	return n
 }
 
-func TestLANAndMeshAreApart(t *testing.T) {
+func TestLANAndMeshAreIsolated(t *testing.T) {
 	h := newTestHost(t)
 	n := h.lan()
 	h.tunnel()
@@ -269,7 +269,7 @@ func TestLANAndMeshAreApart(t *testing.T) {
 	}
 }
 
-func TestWithoutTunnelNothingLeaves(t *testing.T) {
+func TestNoTrafficLeaksWithoutTunnel(t *testing.T) {
 	h := newTestHost(t)
 	n := h.lan()
 	h.set()
@@ -286,7 +286,7 @@ func TestWithoutTunnelNothingLeaves(t *testing.T) {
 	h.reaches("10.40.0.1:9")
 }
 
-func TestTunnelComesAndGoes(t *testing.T) {
+func TestTunnelIsAddedAndRemoved(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	h.lacksRoute("10.32.0.0/12 dev weftwg")
@@ -313,7 +313,7 @@ func TestTunnelComesAndGoes(t *testing.T) {
 	h.hasRoute("unreachable 10.32.0.0/12")
 }
 
-func TestIPv6SwitchedOffHost(t *testing.T) {
+func TestHostWithIPv6Disabled(t *testing.T) {
 	h := newTestHost(t)
 	h.sh("sysctl -qw net.ipv6.conf.all.disable_ipv6=1 net.ipv6.conf.default.disable_ipv6=1")
 	h.tunnel()
@@ -455,7 +455,7 @@ func TestAddWireGuard(t *testing.T) {
 
 // What comes to the port of relays, or of multicast, is taken for that of the host whose control
 // address it has. On its loopback interface any user could write another's.
-func TestRelayHearsOnlyTunnels(t *testing.T) {
+func TestRelayPortAcceptsOnlyTunnelTraffic(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()
 	h.set()
@@ -472,7 +472,7 @@ func TestRelayHearsOnlyTunnels(t *testing.T) {
 
 // Other hosts hold what they get from the control address against this host: other users may not
 // send from it.
-func TestOnlyRootSpeaksForTheHost(t *testing.T) {
+func TestOnlyRootSendsFromControlAddress(t *testing.T) {
 	h := newTestHost(t)
 	tun := h.tunnel()
 	h.set()

@@ -351,7 +351,7 @@ func TestInterceptNetworks(t *testing.T) {
 }
 
 // A namespace ends with its container once it was left, and its cables with it.
-func TestInterceptKeepsNoNamespace(t *testing.T) {
+func TestInterceptDoesNotLeakNamespace(t *testing.T) {
 	h, c := newSpace(t), newSpace(t)
 	stopEngine := c.engineIn()
 	cable := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "cable"}, PeerName: "eth0", PeerNamespace: netlink.NsFd(c.file.Fd())}

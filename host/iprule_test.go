@@ -12,7 +12,7 @@ import (
 // What others do with policy rules parts neither hosts nor containers: systemd-networkd removes all
 // that are not its own when it starts, and a VPN may have its default route asked before the main
 // table.
-func TestRulesOfOthers(t *testing.T) {
+func TestForeignIPRulesDoNotBreakConnectivity(t *testing.T) {
 	h, h2 := newTestHost(t), newTestHost(t)
 	h2.c.Control = netip.MustParseAddr("fd57:4e1f:aa01:2::2")
 	join(t, h.tunnel(), h2.tunnel())
@@ -39,7 +39,7 @@ for v in -4 -6; do ip $v route add default dev tun7 table 52; ip $v rule add pre
 
 // Such a kernel puts the routes of all tables into the main one, where the second of two is
 // refused.
-func TestKernelWithoutRules(t *testing.T) {
+func TestKernelWithoutPolicyRouting(t *testing.T) {
 	h := newTestHost(t)
 	h.in(func() {
 		if rules, err := listRules(netlink.FAMILY_V4, unix.AF_PACKET); len(rules) > 0 || err != nil {

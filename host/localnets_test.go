@@ -13,7 +13,7 @@ import (
 )
 
 // A bridge is inside unless it is a way out, or a port of it may lead to another machine.
-func TestInside(t *testing.T) {
+func TestHostLocalBridges(t *testing.T) {
 	h := New(slog.New(slog.DiscardHandler))
 	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Index: 2, Name: "br-lan"}}
 	port := netlink.LinkAttrs{Index: 3, Name: "port", MasterIndex: 2}
@@ -39,7 +39,7 @@ func TestInside(t *testing.T) {
 	}
 }
 
-func TestGuestsAreFollowed(t *testing.T) {
+func TestLocalNetworksFollowLinkChanges(t *testing.T) {
 	h := newTestHost(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	pokes, ended := make(chan struct{}, 1), make(chan error, 1)

@@ -12,7 +12,7 @@ import (
 // What is done in a container's namespace leaves the process's main thread in the host's. That
 // thread never ends: it would keep the namespace alive, and /proc/self/ns/net would be the
 // container's.
-func TestMainThreadStaysOnTheHost(t *testing.T) {
+func TestMainThreadStaysInHostNamespace(t *testing.T) {
 	const key = "WEFT_TEST_NETNS"
 	path := os.Getenv(key)
 	if path == "" { // other tests may have used the main thread of this process

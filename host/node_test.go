@@ -292,7 +292,7 @@ func (h *testHost) setChangesNoRule() {
 	}
 }
 
-func TestNodeModeEnds(t *testing.T) {
+func TestNodeModeCanBeDisabled(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
 	h.tunnel()
@@ -320,7 +320,7 @@ func TestNodeModeEnds(t *testing.T) {
 	}
 }
 
-func TestNodeNamesOtherFirewalls(t *testing.T) {
+func TestNodeReportsOtherFirewalls(t *testing.T) {
 	t.Parallel()
 	for name, setup := range map[string]string{
 		// Both are open enough for a host that is not a node.

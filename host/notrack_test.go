@@ -77,7 +77,7 @@ func (s *space) askTCP(to string) error {
 
 // Questions and answers take no place in conntrack's table, unless somebody else's firewall may
 // judge them by it: then they pass that as before.
-func TestQuestionsAreNotTracked(t *testing.T) {
+func TestDNSQueriesBypassConntrack(t *testing.T) {
 	h := newTestHost(t)
 	docker := netip.MustParseAddrPort("172.17.0.1:53")
 	h.sh("ip link add docker0 type bridge; ip addr add 172.17.0.1/16 dev docker0; ip link set docker0 up")

@@ -107,7 +107,7 @@ func TestFreeRange(t *testing.T) {
 // Where a network of the host has addresses of the mesh, or a VPN takes them, containers reach
 // containers and the host's own programs that network. Stop gives the host the rest back, and
 // nothing to containers.
-func TestOverlapTakesNothing(t *testing.T) {
+func TestOverlapPreservesHostRoutes(t *testing.T) {
 	h, h2 := newTestHost(t), newTestHost(t)
 	h2.c.Control = netip.MustParseAddr("fd57:4e1f:aa01:2::2")
 	join(t, h.tunnel(), h2.tunnel())
@@ -184,7 +184,7 @@ func TestOverlapTakesNothing(t *testing.T) {
 }
 
 // A LAN that is the range itself stays the host's, whatever metric its route has.
-func TestRangeIsLAN(t *testing.T) {
+func TestRangeEqualToLANPreservesHostRoute(t *testing.T) {
 	for _, metric := range []string{"0", "100"} { // the kernel's own, NetworkManager's
 		h := newTestHost(t)
 		h.tunnel()

@@ -249,7 +249,7 @@ func TestTablePlan(t *testing.T) {
 	}
 }
 
-func TestConfigReportsAllMistakes(t *testing.T) {
+func TestConfigReportsAllErrors(t *testing.T) {
 	c := planConfig()
 	if err := c.validate(); err != nil {
 		t.Errorf("a good one: %v", err)

@@ -9,7 +9,7 @@ import (
 )
 
 // A host's part of the range changes in any way: neighbours come and go, and pieces of what it had.
-func TestPartChanges(t *testing.T) {
+func TestOwnedRangesChange(t *testing.T) {
 	h := newTestHost(t)
 	random := rand.New(rand.NewPCG(1, 2))
 	for range 100 {

@@ -139,7 +139,7 @@ func TestWatchHealsDrift(t *testing.T) {
 	}
 }
 
-func TestBridgeMadeAnew(t *testing.T) {
+func TestRecreatedBridgeKeepsItsMAC(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
 	a := h.container("a", "10.32.0.1/12")
@@ -158,7 +158,7 @@ func TestBridgeMadeAnew(t *testing.T) {
 	}
 }
 
-func TestEventsThatMatter(t *testing.T) {
+func TestNetlinkEventFilter(t *testing.T) {
 	h := New(slog.New(slog.DiscardHandler))
 	table := func(name string) []byte {
 		return append([]byte{2, 0, 0, 0, byte(5 + len(name)), 0, 1, 0}, name+"\x00"...)

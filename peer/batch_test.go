@@ -8,7 +8,7 @@ import (
 )
 
 // Datagrams of one size arrive as they were sent, however the kernel joins and cuts them.
-func TestSocket(t *testing.T) {
+func TestSocketPreservesDatagramBoundaries(t *testing.T) {
 	open := func() (*Socket, *net.UDPConn) {
 		c, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 		if err != nil {

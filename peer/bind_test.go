@@ -179,9 +179,9 @@ func TestBindBatches(t *testing.T) {
 	}
 }
 
-// TestBindLargerThanTheCard sends what the operator has chosen an MTU for that the network card
+// TestBindSendsPacketsAboveNICMTU sends what the operator has chosen an MTU for that the network card
 // does not have.
-func TestBindLargerThanTheCard(t *testing.T) {
+func TestBindSendsPacketsAboveNICMTU(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
 	h.must("set the MTU of lo", func() error {
@@ -210,9 +210,9 @@ func TestBindLargerThanTheCard(t *testing.T) {
 	}
 }
 
-// TestBindAnswersFromWhereItWasAsked: else the answer is lost at a NAT. Once the host has lost
+// TestBindRepliesFromDestinationAddress: else the answer is lost at a NAT. Once the host has lost
 // that address, it sends from another one.
-func TestBindAnswersFromWhereItWasAsked(t *testing.T) {
+func TestBindRepliesFromDestinationAddress(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
 	b, port, got := openBind(t, h)

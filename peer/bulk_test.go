@@ -12,7 +12,7 @@ import (
 
 // Streams arrive whole, many at a time and both ways, whichever devices meet and however many threads
 // they have.
-func TestBulk(t *testing.T) {
+func TestConcurrentTCPStreams(t *testing.T) {
 	for name, set := range map[string]func(a, b *testHost){
 		"one queue":              func(a, b *testHost) { a.queues, b.queues = 1, 1 },
 		"four queues":            func(a, b *testHost) { a.queues, b.queues = 4, 4 },

@@ -9,7 +9,7 @@ import (
 )
 
 // Batches of datagrams, which the kernel leaves to the device to cut and takes joined, arrive whole.
-func TestBatches(t *testing.T) {
+func TestUDPBatchesArriveIntact(t *testing.T) {
 	t.Parallel()
 	a, b := newPair(t)
 	connect(t, a, b)

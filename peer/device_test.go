@@ -114,7 +114,7 @@ func TestDeviceDies(t *testing.T) {
 	}
 }
 
-func TestOpenRefuses(t *testing.T) {
+func TestOpenErrors(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
 	o := h.options()
@@ -171,8 +171,8 @@ func TestOpenRefuses(t *testing.T) {
 	mustHint(t, err, "weftwg is running as a userspace device, but a kernel device was requested", "weft stop")
 }
 
-// TestOpenSetsWhatDiffers: key and port of an adopted device, and its MTU never.
-func TestOpenSetsWhatDiffers(t *testing.T) {
+// TestOpenReconfiguresAdoptedDevice: key and port of an adopted device, and its MTU never.
+func TestOpenReconfiguresAdoptedDevice(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
 	h.inner = netip.MustParseAddr("10.32.0.1")

@@ -35,7 +35,7 @@ func TestIDText(t *testing.T) {
 	}
 }
 
-func TestParseIDRefuses(t *testing.T) {
+func TestParseIDRejectsInvalidInput(t *testing.T) {
 	for _, s := range []string{"", "a", "aaaaaaaaaaaaaaa", "aaaaaaaaaaaaaaaaa", "aaaaaaaaaaaaaaa1", "aaaaaaaaaaaaaaa=",
 		"aaaaaaaa\naaaaaaa", "aaaaaaaaaaaaaa\r\n", "äaaaaaaaaaaaaaa", strings.Repeat("x", 1000)} {
 		id, err := ParseID(s)

@@ -88,7 +88,7 @@ func TestIdentityCreatedOnce(t *testing.T) {
 	}
 }
 
-func TestIdentityRefused(t *testing.T) {
+func TestInvalidIdentityFilesAreRejected(t *testing.T) {
 	good := string(mustIdentity(t).encode())
 	flip := func(s, field string) string { // one bit of a key
 		i := strings.Index(s, field) + len(field) + 5
@@ -138,7 +138,7 @@ func TestIdentityRefused(t *testing.T) {
 	}
 }
 
-func TestIdentityOddFiles(t *testing.T) {
+func TestIdentityIsNotARegularFile(t *testing.T) {
 	dir := t.TempDir()
 	target := filepath.Join(t.TempDir(), "elsewhere")
 	if err := os.WriteFile(target, mustIdentity(t).encode(), 0o600); err != nil {
@@ -160,8 +160,8 @@ func TestIdentityOddFiles(t *testing.T) {
 	}
 }
 
-// TestIdentityHidden prints an identity, and what holds one, in every way.
-func TestIdentityHidden(t *testing.T) {
+// TestIdentityDoesNotPrintSecrets prints an identity, and what holds one, in every way.
+func TestIdentityDoesNotPrintSecrets(t *testing.T) {
 	id := mustIdentity(t)
 	opts := Options{Interface: "weftwg", PrivateKey: id.WireGuardPrivate()}
 	cfg := Config{PublicKey: id.WireGuardPublic(), PresharedKey: id.JoinPrivate()}

@@ -117,7 +117,7 @@ func TestKeyProof(t *testing.T) {
 
 // A key has one form, or two hosts could prove one key; and for a key of low order
 // anybody can sign.
-func TestKeyProofRefusesOddKeys(t *testing.T) {
+func TestKeyProofRejectsNonCanonicalAndLowOrderKeys(t *testing.T) {
 	id := mustIdentity(t)
 	wg := id.WireGuardPublic()
 	wg[31] |= 0x80 // X25519 does not look at this bit

@@ -170,7 +170,7 @@ func letterOf(a netip.AddrPort) string {
 }
 
 // A clock that is set leaves sessions alone.
-func TestPathWhenTheClockIsSet(t *testing.T) {
+func TestPathSurvivesClockChanges(t *testing.T) {
 	now := time.Now() // with a monotonic reading, as the router's
 	var p Path
 	p.See(now, Status{Endpoint: endpointOf("a"), RxBytes: 92, LastHandshake: now.Add(-time.Minute).Round(0)})
@@ -277,7 +277,7 @@ func (w *wire) second() {
 }
 
 // Of 50 hosts two have mostly nothing to say to each other: no endpoint moves.
-func TestQuietPathsStay(t *testing.T) {
+func TestIdlePathsKeepTheirEndpoints(t *testing.T) {
 	for _, tt := range []struct {
 		loss float64
 		deaf bool
@@ -295,7 +295,7 @@ func TestQuietPathsStay(t *testing.T) {
 
 // Hosts that move find each other again within 40 s, whatever part of the others moves with them
 // and however late their new addresses are known.
-func TestMovedHostsMeet(t *testing.T) {
+func TestMovedHostsReconnect(t *testing.T) {
 	for _, known := range []int{0, 3, 20} {
 		for movers := 1; movers <= 4; movers++ {
 			t.Run(fmt.Sprintf("%d hosts, known after %d s", movers, known), func(t *testing.T) {

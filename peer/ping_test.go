@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestCarries asks another host, whose card carries less.
-func TestCarries(t *testing.T) {
+// TestCarriesDetectsLowerMTU asks another host, whose card carries less.
+func TestCarriesDetectsLowerMTU(t *testing.T) {
 	t.Parallel()
 	a, b := newPair(t)
 	address := func(h *testHost, addr string, mtu int) netip.Addr {

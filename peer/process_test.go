@@ -99,7 +99,7 @@ func TestDeviceEnvHasNoSecrets(t *testing.T) {
 	}
 }
 
-func TestOpenLogSetsLargeAside(t *testing.T) {
+func TestOpenLogRotatesLargeFile(t *testing.T) {
 	path := logPath(t.TempDir())
 	if err := os.WriteFile(path, make([]byte, maxLog+1), 0o600); err != nil {
 		t.Fatal(err)

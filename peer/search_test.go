@@ -48,7 +48,7 @@ func TestChoose(t *testing.T) {
 }
 
 // Nothing got through, not even probes. As soon as these do, the way is taken.
-func TestWayOpensAgain(t *testing.T) {
+func TestPathRecoversWhenProbesSucceed(t *testing.T) {
 	relay, direct := netip.MustParseAddrPort("127.0.0.1:5000"), endpointOf("a")
 	var s Search
 	if got := s.Choose(epoch, direct, relay, true, true); got != relay {
@@ -64,7 +64,7 @@ func TestWayOpensAgain(t *testing.T) {
 // A firewall lets probes through and not WireGuard: the peer stays at a relay, and is tried there again
 // much later. If only what goes to the peer is lost, that writes by the relay, and so the device does,
 // too.
-func TestOnlyProbesGetThrough(t *testing.T) {
+func TestRelayIsKeptIfOnlyProbesPass(t *testing.T) {
 	relay, direct := netip.MustParseAddrPort("127.0.0.1:5000"), endpointOf("a")
 	for _, hears := range []bool{false, true} {
 		var s Search
@@ -166,7 +166,7 @@ func (n *nat) send(to netip.AddrPort, other *nat) (netip.AddrPort, bool) {
 
 // Two hosts behind NATs that a relay has told where it sees the other one meet within 3 s, unless both
 // NATs are symmetric, or one is and the other lets in only from ports that were sent to.
-func TestMeetBehindNATs(t *testing.T) {
+func TestHolePunching(t *testing.T) {
 	relay, device := netip.MustParseAddrPort("198.51.100.1:6783"), netip.MustParseAddrPort("127.0.0.1:5000")
 	anybody := func(_, _ netip.AddrPort) bool { return true }
 	sameAddress := func(spoken, from netip.AddrPort) bool { return spoken.Addr() == from.Addr() }

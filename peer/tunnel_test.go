@@ -187,8 +187,8 @@ func sameSession(t *testing.T, a, b *testHost, before, now time.Time) {
 	t.Errorf("handshake at %s, before %s", now, before)
 }
 
-// TestSetLeavesOthersAlone changes everything around one session.
-func TestSetLeavesOthersAlone(t *testing.T) {
+// TestSetKeepsUnchangedSessions changes everything around one session.
+func TestSetKeepsUnchangedSessions(t *testing.T) {
 	t.Parallel()
 	a, b, da, _ := tunnel(t)
 	changeOthers(t, a, b, da)
@@ -268,7 +268,7 @@ func TestKernel(t *testing.T) {
 
 // A host takes over the addresses beside its own, so that one wide allowed IP stands for the narrow one
 // before: packets to it never find nobody.
-func TestAllowedIPsGrow(t *testing.T) {
+func TestWideningAllowedIPsLosesNoPackets(t *testing.T) {
 	t.Parallel()
 	a, b, da, _ := tunnel(t)
 	stop := load(t, a, b)

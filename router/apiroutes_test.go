@@ -72,7 +72,7 @@ func TestDetachIsLogged(t *testing.T) {
 }
 
 // dns-remove says which addresses' names it has removed, each once.
-func TestNameRemoveSaysWhatIsGone(t *testing.T) {
+func TestNameRemoveReportsAddresses(t *testing.T) {
 	r := withContainer(t, `{"Key":"netns:/a","Addrs":["10.32.0.1/12"],"Names":[{"FQDN":"a.weft.local.","Addr":"10.32.0.1"},{"FQDN":"b.weft.local.","Addr":"10.32.0.1"}]}`)
 	has := netip.MustParseAddr("10.32.0.1")
 	if err := r.names.Change([]payload.NameKey{{Name: "x.weft.local.", Addr: has}, {Name: "y.weft.local.", Addr: has}}, nil); err != nil {

@@ -9,7 +9,7 @@ import (
 
 // A connection that the network ended looks as one that a host with another secret
 // did: only a second one is believed.
-func TestAWrongSecretIsBelievedTheSecondTime(t *testing.T) {
+func TestWrongSecretNeedsTwoFailures(t *testing.T) {
 	now := time.Now()
 	seen := refusals{}
 	try := func(why mesh.Reason, next time.Time) mesh.Target {

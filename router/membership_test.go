@@ -53,7 +53,7 @@ func launch(t *testing.T, dir string, db store, crashed bool, o Options) (member
 }
 
 // Servers for reverse zones that the mesh to be founded has are refused, and others not.
-func TestForwardsOfTheMeshsRange(t *testing.T) {
+func TestForwardingRulesForMeshRangeAreRejected(t *testing.T) {
 	for domain, want := range map[string]string{
 		"32.10.in-addr.arpa": "10.32.0.0/12", "1.47.10.in-addr.arpa": "10.32.0.0/12", "10.in-addr.arpa": "", "48.10.in-addr.arpa": "", "132.10.in-addr.arpa": "", "corp.example": "",
 	} {
@@ -68,7 +68,7 @@ func TestForwardsOfTheMeshsRange(t *testing.T) {
 	}
 }
 
-func TestALaunchWithoutPeersFoundsOnce(t *testing.T) {
+func TestLaunchWithoutPeersCreatesMeshOnce(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
 	first, err := launch(t, dir, db, false, Options{Range: pfx("10.96.0.0/16"), RangeSet: true})
 	if err != nil || !first.Founded || first.Founding.Founder != (peer.ID{1}) || first.Founding.Range != pfx("10.96.0.0/16") {
@@ -91,7 +91,7 @@ func TestALaunchWithoutPeersFoundsOnce(t *testing.T) {
 
 // A token without the state that goes with it is what is left of a member: its mesh
 // is not founded again, nor another one over the token.
-func TestALostStateFoundsNothing(t *testing.T) {
+func TestLostStateDoesNotCreateMesh(t *testing.T) {
 	for _, o := range []Options{{}, {Password: testPassword}} {
 		dir := t.TempDir()
 		first, err := launch(t, dir, memory{}, false, o)
@@ -115,7 +115,7 @@ func TestALostStateFoundsNothing(t *testing.T) {
 	}
 }
 
-func TestALaunchWithPeersNeverFounds(t *testing.T) {
+func TestLaunchWithPeersDoesNotCreateMesh(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
 	if _, err := launch(t, dir, db, false, Options{Targets: []string{"h"}}); err == nil || !strings.Contains(err.Error(), "requires its secret") {
 		t.Errorf("without a secret: %v", err)
@@ -141,7 +141,7 @@ func TestALaunchWithPeersNeverFounds(t *testing.T) {
 // Hosts that are named found a mesh by themselves (mesh/founder.go), over restarts that say
 // nothing of them too; but not where a member has lost its state file. A host that has waited
 // in vain founds with its password.
-func TestHostsNamedAreKept(t *testing.T) {
+func TestBootstrapPeersSurviveRestarts(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
 	line := []string{"host1", "host2"}
 	all := Options{Password: testPassword, Targets: line, Named: line}
@@ -166,7 +166,7 @@ func TestHostsNamedAreKept(t *testing.T) {
 
 // A host that was told of itself only is alone, and need not hear from another after a reboot.
 // Who is waited for is said, and the way out.
-func TestAwaited(t *testing.T) {
+func TestAwaitedPeersAreReported(t *testing.T) {
 	for _, tc := range []struct {
 		p        mesh.Prospect
 		password bool
@@ -192,7 +192,7 @@ func TestAwaited(t *testing.T) {
 }
 
 // How the ring begins is said once.
-func TestALaunchWithoutInitKeepsIt(t *testing.T) {
+func TestLaunchWithoutInitKeepsStoredMode(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
 	for _, c := range []struct{ said, is string }{{"seed=a,b", "seed=a,b"}, {"", "seed=a,b"}, {"consensus", "consensus"}, {"", "consensus"}} {
 		if m, err := launch(t, dir, db, false, Options{Init: c.said}); err != nil || m.Init != c.is {
@@ -201,7 +201,7 @@ func TestALaunchWithoutInitKeepsIt(t *testing.T) {
 	}
 }
 
-func TestAPasswordFoundsAndJoinsTheSameMesh(t *testing.T) {
+func TestPasswordCreatesAndJoinsTheSameMesh(t *testing.T) {
 	a, err := launch(t, t.TempDir(), memory{}, false, Options{Password: testPassword})
 	if err != nil || !a.Founded {
 		t.Fatal(err)
@@ -219,7 +219,7 @@ func TestAPasswordFoundsAndJoinsTheSameMesh(t *testing.T) {
 
 // A member of a mesh whose password was taken with its quotes starts with the same file, also
 // if what is between them would be refused as weak.
-func TestAMemberKeepsItsLiteralPassword(t *testing.T) {
+func TestMemberKeepsItsLiteralPassword(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
 	first, err := launch(t, dir, db, false, Options{Password: `"plum-otter"` + " "})
 	if err != nil {
@@ -234,7 +234,7 @@ func TestAMemberKeepsItsLiteralPassword(t *testing.T) {
 	}
 }
 
-func TestADamagedTokenFileIsNotReplaced(t *testing.T) {
+func TestCorruptTokenFileIsNotReplaced(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
 	if _, err := launch(t, dir, db, false, Options{}); err != nil {
 		t.Fatal(err)
@@ -256,7 +256,7 @@ func TestADamagedTokenFileIsNotReplaced(t *testing.T) {
 	}
 }
 
-func TestOptionsReportEverything(t *testing.T) {
+func TestOptionsReportAllErrors(t *testing.T) {
 	_, err := Options{Nickname: "h", Port: 70000, MTU: 100, Range: netip.MustParsePrefix("10.32.1.1/12"), RangeSet: true, Host: "nonsense"}.withDefaults()
 	for _, want := range []string{"--port", "--mtu", "--ipalloc-range", "10.32.0.0/12", "--host"} {
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -78,7 +78,7 @@ func TestPlanPeers(t *testing.T) {
 
 // What is behind a path that carries less gets routes with its MTU, where the host has a route to
 // it.
-func TestPlanNarrowPaths(t *testing.T) {
+func TestPlanRoutesForLowerPathMTU(t *testing.T) {
 	p := planOf(3, func(in *inputs) {
 		in.MTUs = mtus{device: 8920, to: map[peer.ID]int{{2}: 1420, {3}: 8920}}
 		in.PathMTU = func(k peer.Key, largest int) int { return largest - map[peer.Key]int{{2}: 92}[k] }
@@ -93,7 +93,7 @@ func TestPlanNarrowPaths(t *testing.T) {
 
 // A member can name any endpoint and claim any address; neither may lead this
 // host's own traffic astray.
-func TestPlanRefusesWhatWouldLeadAstray(t *testing.T) {
+func TestPlanRejectsHijackingEndpointsAndClaims(t *testing.T) {
 	p := planOf(2, func(in *inputs) {
 		in.Hosts[1].Record.Endpoints = []netip.AddrPort{
 			netip.AddrPortFrom(peer.ControlAddr(in.MeshID.Control(), peer.ID{1}), 6783), // a tunnel in itself
@@ -134,7 +134,7 @@ func TestPlanLocal(t *testing.T) {
 
 // Equal states give equal plans, whatever the order of the inputs; a departed
 // host has no tunnel.
-func TestPlanIsAFunctionOfTheState(t *testing.T) {
+func TestPlanIsDeterministic(t *testing.T) {
 	fill := func(in *inputs) {
 		in.Claims = []payload.Claim{{Addr: pfx("172.30.5.2/24"), Host: peer.ID{2}}, {Addr: pfx("172.30.5.3/24"), Host: peer.ID{2}}}
 		in.Local = []attach.Local{{Key: "x", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}, {Key: "y", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.2/12")}}}
@@ -174,7 +174,7 @@ func TestPlanRefusesRemovedHosts(t *testing.T) {
 }
 
 // An address of the other IP version is tried only if there is nothing else.
-func TestEndpointsOfOwnFamily(t *testing.T) {
+func TestEndpointsPreferOwnAddressFamily(t *testing.T) {
 	at := func(ss ...string) (out []netip.AddrPort) {
 		for _, s := range ss {
 			out = append(out, netip.MustParseAddrPort(s))

@@ -64,7 +64,7 @@ func TestPlanHasEachKeyOnce(t *testing.T) {
 
 // The key of a host of an earlier build stays its own, also when the router has just started and
 // knows the device only.
-func TestKeyStaysWithWhoHasIt(t *testing.T) {
+func TestUnprovenKeyStaysWithItsHolder(t *testing.T) {
 	victim, made := keyed(3, 7, false), keyed(2, 7, false)
 	control := func(id peer.ID) netip.Prefix { return host128(peer.ControlAddr(secret.MeshID{9}.Control(), id)) }
 	owner := func(tn *tunnel.Tunnels, hosts ...mesh.Host) peer.ID {

@@ -7,7 +7,7 @@ import (
 )
 
 // TCP listeners require client certificates.
-func TestProxyListensWithTLSAlone(t *testing.T) {
+func TestProxyRequiresTLSOnTCP(t *testing.T) {
 	all := proxy.TLSFiles{CA: "ca.pem", Cert: "cert.pem", Key: "key.pem"}
 	for _, c := range []struct {
 		o    Options

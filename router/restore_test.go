@@ -10,7 +10,7 @@ import (
 )
 
 // Restore works in a host's state directory, and not while a router runs.
-func TestWhereRestoreWorks(t *testing.T) {
+func TestRestoreNeedsStateDirAndStoppedRouter(t *testing.T) {
 	dir, run := t.TempDir(), filepath.Join(t.TempDir(), "run")
 	path := filepath.Join(dir, statefile.Name)
 	if _, err := Restore(run, path); err == nil || !strings.Contains(err.Error(), "not the state directory") {

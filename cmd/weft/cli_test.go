@@ -81,9 +81,9 @@ func TestEveryFlagHasAnEnvironmentDefault(t *testing.T) {
 	})
 }
 
-// TestEnvironmentAsPeopleWriteIt: quotes and carriage returns of an env file are no part
+// TestEnvironmentValuesAreNormalized: quotes and carriage returns of an env file are no part
 // of a value, and an empty variable is "none" only where that is a value.
-func TestEnvironmentAsPeopleWriteIt(t *testing.T) {
+func TestEnvironmentValuesAreNormalized(t *testing.T) {
 	for _, c := range []struct{ flag, value, want string }{
 		{"state-dir", "", router.DefaultStateDir}, {"state-dir", `"/srv/weft"` + "\r", "/srv/weft"}, {"state-dir", " ", router.DefaultStateDir},
 		{"http-addr", "", ""}, {"ipalloc-range", "", ""}, {"port", "6790\r", "6790"}, {"port", "udp://10.0.0.1:6783", "6783"},
@@ -106,7 +106,7 @@ func TestEnvironmentAsPeopleWriteIt(t *testing.T) {
 	}
 }
 
-func TestCommandLineOfAWindowsScript(t *testing.T) {
+func TestCommandLineWithCarriageReturn(t *testing.T) {
 	for line, want := range map[string]string{
 		"attach web\r":                       "attach web",
 		"stop \r":                            "stop",
@@ -156,8 +156,8 @@ func TestEveryCommandHasHelp(t *testing.T) {
 	})
 }
 
-// TestConfigTravels: every option must survive the way to the background router.
-func TestConfigTravels(t *testing.T) {
+// TestConfigReachesBackgroundRouter: every option must survive the way to the background router.
+func TestConfigReachesBackgroundRouter(t *testing.T) {
 	var c launchConfig
 	fill(reflect.ValueOf(&c).Elem())
 	c.Options.Log = nil // made anew on the other side
@@ -279,9 +279,9 @@ func TestLaunchFlagsReachTheOptions(t *testing.T) {
 	}
 }
 
-// TestPrimeTellsWhatItWaitsFor runs prime against an API that has no address
+// TestPrimeReportsWhatItWaitsFor runs prime against an API that has no address
 // space to give, and hangs up.
-func TestPrimeTellsWhatItWaitsFor(t *testing.T) {
+func TestPrimeReportsWhatItWaitsFor(t *testing.T) {
 	defer goleak.VerifyNone(t)
 	cancelled := make(chan struct{})
 	dir := t.TempDir()
@@ -328,9 +328,9 @@ func TestPrimeTellsWhatItWaitsFor(t *testing.T) {
 	stop()
 }
 
-// TestAttachTellsItsAddressLast runs attach against a router that has an address
+// TestAttachPrintsItsAddressLast runs attach against a router that has an address
 // while it is being asked what attach waits for.
-func TestAttachTellsItsAddressLast(t *testing.T) {
+func TestAttachPrintsItsAddressLast(t *testing.T) {
 	asked, said := make(chan struct{}), make(chan string, 9)
 	dir := t.TempDir()
 	stop := serveRoutes(t, dir, []api.Route{

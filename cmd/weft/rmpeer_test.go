@@ -68,7 +68,7 @@ func TestRmpeer(t *testing.T) {
 	}
 }
 
-func TestAfterWhile(t *testing.T) {
+func TestProgressMessageIsDelayed(t *testing.T) {
 	for wait, want := range map[time.Duration]string{time.Second: "", 3 * time.Second: "still waiting"} {
 		synctest.Test(t, func(t *testing.T) {
 			var stderr bytes.Buffer

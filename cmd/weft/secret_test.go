@@ -11,7 +11,7 @@ import (
 
 // A password in another encoding is the same in the foreground and in the background, where it
 // goes through JSON; what the file of a password holds beside it is told.
-func TestDoubtfulPasswords(t *testing.T) {
+func TestAmbiguousPasswords(t *testing.T) {
 	for text, want := range map[string]string{
 		"b\xE4ttery horse\n":                       "not valid UTF-8",
 		"old password\nnew password\n":             "several lines",

@@ -13,7 +13,7 @@ import (
 )
 
 // The connection limit wraps connections, which must not hide who has called.
-func TestCallerOfALimitedConnection(t *testing.T) {
+func TestConnectionLimitPreservesCaller(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := Listen(t.Context(), path)
 	if err != nil {

@@ -148,7 +148,7 @@ func TestCalls(t *testing.T) {
 	}
 }
 
-func TestErrorsHaveTheirHint(t *testing.T) {
+func TestErrorsIncludeHints(t *testing.T) {
 	s := &Server{Backend: &fakeBackend{t: t, err: hinted{errors.New("no address is free")}}, Log: slog.New(slog.DiscardHandler)}
 	for call, want := range map[string]string{
 		"IpamDriver.RequestPool":      `{"Error":"no address is free (weft status)"}`,

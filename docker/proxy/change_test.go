@@ -32,7 +32,7 @@ func networks(cidrs string) (out []Endpoint, err error) {
 
 var named = Options{Domain: "weft.local", HostnameLabel: "made"}
 
-func TestChange(t *testing.T) {
+func TestRewriteCreateRequest(t *testing.T) {
 	same := "" // the request is left as it is
 	for _, c := range []struct{ what, body, want string }{
 		{"what docker 20.10 sends",
@@ -78,7 +78,7 @@ func TestChange(t *testing.T) {
 	}
 }
 
-func TestChangeRefuses(t *testing.T) {
+func TestInvalidCreateRequestsAreRejected(t *testing.T) {
 	for body, want := range map[string]string{
 		``:                                 "invalid or ambiguous",
 		`{"Image":`:                        "invalid or ambiguous",
@@ -98,7 +98,7 @@ func TestChangeRefuses(t *testing.T) {
 	}
 }
 
-func TestFurtherNetworks(t *testing.T) {
+func TestAdditionalNetworks(t *testing.T) {
 	out, err := change([]byte(`{"Env":["WEFT_CIDR=one  10.32.3.7 two"]}`), "", Options{}, networks)
 	got, further := out.body, out.further
 	if want := []Endpoint{{"fixed", netip.MustParseAddr("10.32.3.7")}, {Network: "two"}}; err != nil || !strings.Contains(string(got), `"NetworkMode":"one"`) || !reflect.DeepEqual(further, want) {

@@ -112,7 +112,7 @@ func (s *served) do(t *testing.T, method, path string, body io.Reader) *http.Res
 }
 
 // As `docker load`: the engine tells of its progress while it still reads.
-func TestBothWaysAtOnce(t *testing.T) {
+func TestFullDuplexRequest(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		c := http.NewResponseController(w)
 		_ = c.EnableFullDuplex()
@@ -260,7 +260,7 @@ func TestEndlessStream(t *testing.T) {
 	}
 }
 
-func TestNoEngine(t *testing.T) {
+func TestDockerDown(t *testing.T) {
 	l, path := listen(t, "proxy.sock")
 	l.Close()
 	w := httptest.NewRecorder()

@@ -16,7 +16,7 @@ import (
 
 // Nodes start at random times, and some fail between Prepare and the launch. With odd seeds, one node is a member of
 // a mesh from an earlier installation.
-func TestOneMesh(t *testing.T) {
+func TestConcurrentNodesCreateOneMesh(t *testing.T) {
 	for seed := range uint64(40) {
 		bubbleTest(t, fmt.Sprint("seed ", seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 1))
@@ -57,7 +57,7 @@ func TestOneMesh(t *testing.T) {
 	}
 }
 
-func TestWhoCreatesTheMesh(t *testing.T) {
+func TestBootstrapNodeSelection(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
 		arrange func(*fakeCluster, *Agent)

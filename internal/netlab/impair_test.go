@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestDice(t *testing.T) {
+func TestImpairmentIsSeeded(t *testing.T) {
 	i := Impairment{Loss: 0.3, Delay: 10 * time.Millisecond, Jitter: 5 * time.Millisecond, Seed: 7}
 	type fate struct {
 		lost  bool

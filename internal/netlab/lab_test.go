@@ -111,7 +111,7 @@ func TestTwoHostsPing(t *testing.T) {
 	}
 }
 
-func TestCutAndHeal(t *testing.T) {
+func TestPartitionAndHeal(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
 	a, b, c := newHost(t, l, "a"), newHost(t, l, "b"), newHost(t, l, "c")

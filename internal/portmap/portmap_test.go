@@ -175,7 +175,7 @@ func TestLease(t *testing.T) {
 	})
 }
 
-func TestTakenPorts(t *testing.T) {
+func TestPortsInUseAreSkipped(t *testing.T) {
 	for _, moves := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			b := &box{address: "203.0.113.1", taken: []uint16{6783, 6784}, moves: moves}
@@ -189,7 +189,7 @@ func TestTakenPorts(t *testing.T) {
 }
 
 // Most networks have no such router, or one that is behind another one: it is asked seldom.
-func TestNothingToGet(t *testing.T) {
+func TestUnusableGatewayIsRarelyQueried(t *testing.T) {
 	for _, b := range []*box{{refuses: errors.New("refused")}, {address: "192.168.0.7"}, {address: "100.70.1.1"}, {address: "0.0.0.0"}, {address: "fe80::1"}} {
 		synctest.Test(t, func(t *testing.T) {
 			m := run(t, b)
@@ -208,7 +208,7 @@ func TestNothingToGet(t *testing.T) {
 	}
 }
 
-func TestOtherNetwork(t *testing.T) {
+func TestMappingIsDroppedOnAnotherNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := &box{address: "203.0.113.1"}
 		m := run(t, b)
@@ -263,7 +263,7 @@ func TestGatewayChanges(t *testing.T) {
 	})
 }
 
-func TestRefusalLeadsToTheNextProtocol(t *testing.T) {
+func TestRefusalFallsBackToNextProtocol(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := &box{address: "203.0.113.1", noTCP: true}, &box{address: "203.0.113.1"}
 		m := run(t, first, second)

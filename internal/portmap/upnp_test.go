@@ -21,7 +21,7 @@ const secondService = `</controlURL></service><service>
 <serviceType>urn:schemas-upnp-org:service:WANPPPConnection:1</serviceType><controlURL>/control`
 
 // What a router says of itself leads to nobody else, and to no end of reading.
-func TestDescriptions(t *testing.T) {
+func TestUPnPDescriptionsAreValidated(t *testing.T) {
 	stranger := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { t.Errorf("another host was asked: %s", r.URL) }))
 	defer stranger.Close()
 	elsewhere := strings.Replace(stranger.URL, "127.0.0.1", "localhost", 1)
@@ -85,7 +85,7 @@ func TestDescriptions(t *testing.T) {
 }
 
 // Some routers open ports for good or not at all, and refuse one that leads to another host.
-func TestRefusals(t *testing.T) {
+func TestUPnPMappingErrors(t *testing.T) {
 	const refusal = `<s:Envelope xmlns:s="http://schemas.xmlsoap.org/soap/envelope/"><s:Body><s:Fault><faultcode>s:Client</faultcode><faultstring>UPnPError</faultstring>
 <detail><UPnPError xmlns="urn:schemas-upnp-org:control-1-0"><errorCode>%d</errorCode></UPnPError></detail></s:Fault></s:Body></s:Envelope>`
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

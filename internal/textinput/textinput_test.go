@@ -22,7 +22,7 @@ func asUTF16(s string, big bool) []byte {
 }
 
 // Every way in which one value is saved gives that value.
-func TestSavedValue(t *testing.T) {
+func TestValueInEveryEncoding(t *testing.T) {
 	const want = "correct horse=bättery"
 	for name, b := range map[string][]byte{
 		"plain":            []byte(want),
@@ -53,7 +53,7 @@ func TestSavedValue(t *testing.T) {
 	}
 }
 
-func TestWhatIsMeantStays(t *testing.T) {
+func TestOrdinaryValuesAreUnchanged(t *testing.T) {
 	for _, s := range []string{`"a" or "b"`, `it's`, `"`, `a"`, "a  b", "line one\nline two", "", "x=y"} {
 		if got := Value(s); got != s {
 			t.Errorf("%q became %q", s, got)
@@ -61,7 +61,7 @@ func TestWhatIsMeantStays(t *testing.T) {
 	}
 }
 
-func TestNotText(t *testing.T) {
+func TestBinaryInputIsRejected(t *testing.T) {
 	for name, b := range map[string][]byte{
 		"windows-1252": []byte("b\xE4ttery"), "odd utf-16": {0xFF, 0xFE, 'a'}, "zeros": make([]byte, 8), "lone surrogate": {0xFF, 0xFE, 0x00, 0xD8},
 	} {

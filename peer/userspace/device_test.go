@@ -94,7 +94,7 @@ func (s *site) receive() (virtio, []byte) {
 }
 
 // A packet that is larger than the network card takes travels in fragments, and all others for a moment.
-func TestFragmentsEnd(t *testing.T) {
+func TestFragmentationIsTemporary(t *testing.T) {
 	s := newSite(t, 1)
 	socket := s.d.sockets.pairs[0][0]
 	if err := socket.fragment(true); err != nil {
@@ -150,7 +150,7 @@ func TestDevices(t *testing.T) {
 }
 
 // Sessions are replaced while packets flow, by threads and sockets as in service: none is lost.
-func TestNewSessionsUnderLoad(t *testing.T) {
+func TestRekeyUnderLoad(t *testing.T) {
 	a, b := newSite(t, 1), newSite(t, 1)
 	one, _ := publicKey(Key{1: 1})
 	two, _ := publicKey(Key{1: 2})
@@ -196,7 +196,7 @@ func TestListenAfterClose(t *testing.T) {
 }
 
 // A network that takes nothing costs packets, and holds up neither the thread nor who waits for it.
-func TestFullSocket(t *testing.T) {
+func TestFullSocketDoesNotBlock(t *testing.T) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -222,7 +222,7 @@ func TestFullSocket(t *testing.T) {
 
 // Packets for a peer whose address nobody knows are dropped: each kept one would be asked for in vain,
 // and come late if the peer appears.
-func TestNoEndpoint(t *testing.T) {
+func TestPacketsWithoutEndpointAreDropped(t *testing.T) {
 	s := newSite(t, 1)
 	s.set("private_key=" + hex32(1) + "\npublic_key=" + hex32(9) + "\nallowed_ip=10.0.0.2/32")
 	p := s.d.protocol.routes.Load().find(numberOf(netip.MustParseAddr("10.0.0.2")))
@@ -236,7 +236,7 @@ func TestNoEndpoint(t *testing.T) {
 }
 
 // What is no handshake is not kept: anybody can send it.
-func TestNoHandshake(t *testing.T) {
+func TestInvalidHandshakesAreNotQueued(t *testing.T) {
 	d := &Device{slow: make(chan handshakeMessage, maxHandshakeQueue)}
 	from := originOf(netip.MustParseAddrPort("192.0.2.1:9"))
 	for _, c := range []struct{ kind, size, want int }{{typeInitiation, initiationSize, 1}, {typeInitiation, initiationSize - 1, 0}, {typeInitiation, 60000, 0},
@@ -254,7 +254,7 @@ func TestNoHandshake(t *testing.T) {
 }
 
 // The hosts of a large mesh may all begin at the same moment.
-func TestManyBegin(t *testing.T) {
+func TestManySimultaneousInitiations(t *testing.T) {
 	d := &Device{slow: make(chan handshakeMessage, maxHandshakeQueue)}
 	from := originOf(netip.MustParseAddrPort("192.0.2.1:9"))
 	b := make([]byte, initiationSize)
@@ -269,7 +269,7 @@ func TestManyBegin(t *testing.T) {
 
 // A process that was just started has copies of its parent's sockets for a moment. So a port may be
 // taken that the router has found free.
-func TestPortIsFreeSoon(t *testing.T) {
+func TestListenRetriesBusyPort(t *testing.T) {
 	s := newSite(t, 1)
 	c, err := net.ListenUDP("udp4", nil)
 	if err != nil {

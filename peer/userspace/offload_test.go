@@ -58,7 +58,7 @@ func slowSum(b []byte) uint16 {
 	return uint16(s)
 }
 
-func TestSum(t *testing.T) {
+func TestChecksum(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 3))
 	for n := range 600 {
 		b := make([]byte, n)
@@ -74,7 +74,7 @@ func TestSum(t *testing.T) {
 }
 
 // What the link's other side joins is cut into the same packets again, to the byte.
-func TestJoinAndCut(t *testing.T) {
+func TestCoalesceAndSegment(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 4))

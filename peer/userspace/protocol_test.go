@@ -24,7 +24,7 @@ func TestFirstPacket(t *testing.T) {
 }
 
 // A day of traffic: every packet arrives, and each session lasts two minutes.
-func TestDay(t *testing.T) {
+func TestDayOfTraffic(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
 	a.with(b, 0)
@@ -49,7 +49,7 @@ func TestDay(t *testing.T) {
 }
 
 // With lost, late and repeated datagrams, each packet comes at most once, and the sides go on.
-func TestBadNetwork(t *testing.T) {
+func TestLossReorderingAndDuplication(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 1))
@@ -92,7 +92,7 @@ func TestBadNetwork(t *testing.T) {
 }
 
 // Sealing and opening a packet allocates no memory.
-func TestNothingAllocated(t *testing.T) {
+func TestSealAndOpenDoNotAllocate(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
 	p := a.with(b, 0)

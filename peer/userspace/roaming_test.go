@@ -26,7 +26,7 @@ func TestRoaming(t *testing.T) {
 }
 
 // The address by which a peer was heard may lead nowhere now: another is tried as soon as it is silent.
-func TestSourceIsGivenUp(t *testing.T) {
+func TestSilentPeerResetsSourceAddress(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
 	p := a.with(b, 0)
@@ -45,7 +45,7 @@ func TestSourceIsGivenUp(t *testing.T) {
 }
 
 // A packet that came to an address of this host shows that answers can leave from it again.
-func TestSourceIsBack(t *testing.T) {
+func TestReceivedPacketRestoresSourceAddress(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
 	a.with(b, 0)

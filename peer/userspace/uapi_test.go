@@ -47,7 +47,7 @@ func ask(t *testing.T, c net.Conn, operation string) string {
 func hex32(n int) string { return fmt.Sprintf("%064x", n) }
 
 // Who asks for the state and does not read the answer does not hold up the handshakes.
-func TestReaderStops(t *testing.T) {
+func TestStalledUAPIReaderDoesNotBlockHandshakes(t *testing.T) {
 	d, c := configured(t)
 	peers := "set=1\nprivate_key=" + hex32(1)
 	for i := range 100 {
@@ -105,7 +105,7 @@ func TestSet(t *testing.T) {
 
 // A peer that is half described does not answer handshakes yet: it would do so without its preshared
 // key, and the other side would try again only after 5 s.
-func TestSetIsOneStep(t *testing.T) {
+func TestSetIsAtomic(t *testing.T) {
 	d, c := configured(t)
 	c.SetDeadline(time.Now().Add(time.Minute))
 	for _, part := range []string{"set=1\nprivate_key=" + hex32(1) + "\npublic_key=" + hex32(9) + "\n", "preshared"} { // is read when the first is done

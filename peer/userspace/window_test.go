@@ -2,7 +2,7 @@ package userspace
 
 import "testing"
 
-func TestWindow(t *testing.T) {
+func TestReplayWindow(t *testing.T) {
 	var w window
 	for i, c := range []struct {
 		n    uint64

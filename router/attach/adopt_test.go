@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestAdopted(t *testing.T) {
+func TestAdoptionPrefersKernelState(t *testing.T) {
 	a, b, c := netip.MustParsePrefix("10.32.0.1/12"), netip.MustParsePrefix("10.32.0.2/12"), netip.MustParsePrefix("10.32.0.3/12")
 	a24 := netip.MustParsePrefix("10.32.0.1/24")
 	for _, tc := range []struct {

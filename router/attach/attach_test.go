@@ -26,7 +26,7 @@ func withAddress(t *testing.T) (*testHost, ipam.Allocation) {
 
 // A call that fails gives back what it obtained, but not an address that the
 // container has anyway, under whatever prefix length it was asked for again.
-func TestGiveBackSparesWhatIsInUse(t *testing.T) {
+func TestRollbackKeepsAddressesInUse(t *testing.T) {
 	h, al := withAddress(t)
 	again, err := h.claim("c", al.Addr.Addr().String()+"/24")
 	if err != nil {
@@ -44,7 +44,7 @@ func TestGiveBackSparesWhatIsInUse(t *testing.T) {
 }
 
 // Between obtaining an address and locking the container, a detach may free it.
-func TestAnAddressThatWasFreedMeanwhileIsNotAttached(t *testing.T) {
+func TestConcurrentlyFreedAddressIsNotAttached(t *testing.T) {
 	h, al := withAddress(t)
 	if err := h.stillHas("c", []ipam.Allocation{al}); err != nil {
 		t.Fatal(err)
@@ -62,7 +62,7 @@ func TestAnAddressThatWasFreedMeanwhileIsNotAttached(t *testing.T) {
 }
 
 // A container does not get addresses of the range back while they may be another host's.
-func TestNothingIsWiredInDoubt(t *testing.T) {
+func TestNoReattachWhileStateMayBeStale(t *testing.T) {
 	h := joined(t, "host2") // which may have taken this one for dead
 	doubt := h.space.Withholds()
 	if err := h.wire(&attachment{Key: "c", NetNS: "/nowhere", Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}); doubt == nil || !errors.Is(err, doubt) {
@@ -110,7 +110,7 @@ func withoutEngineTimeout(t *testing.T) {
 
 // While the engine is asked about a container that is locked, it may call about that itself, and
 // answer only afterwards.
-func TestTheEngineCallsDuringAnAttach(t *testing.T) {
+func TestDockerCallsDriverDuringAttach(t *testing.T) {
 	withoutEngineTimeout(t)
 	h := newRealHost(t)
 	c1, pid := dockerID("c1"), h.process()

@@ -7,7 +7,7 @@ import (
 )
 
 // Listening sockets are read as the kernel writes them on this kind of machine; all else is none.
-func TestListening(t *testing.T) {
+func TestParseListeningSockets(t *testing.T) {
 	const table = `  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
    0: 0100007F:0050 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1 1
    1: 0100200A:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 2 1

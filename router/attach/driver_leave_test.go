@@ -8,7 +8,7 @@ import (
 )
 
 // `docker network disconnect` of a container that is stopped tells the driver nothing.
-func TestLeftWhileStopped(t *testing.T) {
+func TestDisconnectWhileStopped(t *testing.T) {
 	h := newRealHost(t)
 	both, one := dockerID("c1"), dockerID("c2")
 	h.engine.nets = map[string]string{both: "shop"}
@@ -41,7 +41,7 @@ func TestLeftWhileStopped(t *testing.T) {
 
 // An engine that cannot publish a port, since another container has it, takes back the start: the
 // container leaves its networks while its process still lives.
-func TestStartFails(t *testing.T) {
+func TestContainerStartFails(t *testing.T) {
 	h := newRealHost(t)
 	n := h.Networks()
 	c, addr := dockerID("c1"), pfx("10.32.0.1/12")

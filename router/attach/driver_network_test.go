@@ -127,7 +127,7 @@ func TestNetworkAddresses(t *testing.T) {
 
 // A stopped container gets its address again; one that is made anew by the same name does not get it,
 // unless it is named.
-func TestKeptAddresses(t *testing.T) {
+func TestStoppedContainerKeepsItsAddress(t *testing.T) {
 	h := newRealHost(t)
 	n := h.Networks()
 	stays, gone := dockerID("c1"), dockerID("c2")
@@ -271,7 +271,7 @@ func TestInternalNetworks(t *testing.T) {
 
 // The engine removes networks also while the driver does not answer, and keeps them when the driver
 // has forgotten all.
-func TestNetworksOfTheEngine(t *testing.T) {
+func TestNetworksFollowDocker(t *testing.T) {
 	h := joined(t)
 	n := h.Networks()
 	for _, id := range []string{"gone", "stays"} {

@@ -31,7 +31,7 @@ func TestHostsFile(t *testing.T) {
 }
 
 // A line that somebody else ends in the mark is his: also one for the container's own name.
-func TestHostsFileKeepsOthersMarks(t *testing.T) {
+func TestHostsFileKeepsForeignMarkedLines(t *testing.T) {
 	old := "10.1.1.1\tdb # weft\n10.1.1.2 web # weft\n# the addresses of web # weft\n"
 	got := hostsWith(old, "web", "", []netip.Addr{netip.MustParseAddr("10.32.0.1")})
 	if want := "10.32.0.1\tweb # weft\n10.1.1.1\tdb # weft\n" + hostsWas + "10.1.1.2 web # weft\n# the addresses of web # weft\n"; got != want {
@@ -53,7 +53,7 @@ func TestHostsFileComments(t *testing.T) {
 
 // Whoever is root in a container makes its hosts file what he likes, at no cost: what is no file of
 // usual size is left alone, at once.
-func TestHostsFileThatIsNone(t *testing.T) {
+func TestIrregularHostsFileIsSkipped(t *testing.T) {
 	addrs := []netip.Addr{netip.MustParseAddr("10.32.0.1")}
 	for _, c := range []struct {
 		what string
@@ -175,7 +175,7 @@ func TestHostsFileIsNeverEmpty(t *testing.T) {
 
 // A hosts file is given back with the last address, whatever takes it and whether the engine can be
 // asked or not.
-func TestHostsFileIsGivenBack(t *testing.T) {
+func TestHostsFileIsRestored(t *testing.T) {
 	h := newRealHost(t)
 	c := dockerID("c1")
 	h.engine.pids[c] = h.process()

@@ -17,7 +17,7 @@ import (
 
 const mainThreadEnds = "WEFT_TEST_MAIN_THREAD_ENDS"
 
-// init is all of the process that TestMainThreadEnds starts: its main thread ends, others wait for
+// init is all of the process that TestNamespaceOutlivesMainThread starts: its main thread ends, others wait for
 // the end of its input.
 func init() {
 	if os.Getenv(mainThreadEnds) == "" {
@@ -32,7 +32,7 @@ func init() {
 
 // A process lives, and its namespace with it, when its main thread has ended and others go on;
 // /proc/PID/ns has nothing then.
-func TestMainThreadEnds(t *testing.T) {
+func TestNamespaceOutlivesMainThread(t *testing.T) {
 	needRoot(t)
 	c := exec.Command(os.Args[0])
 	c.Env = append(os.Environ(), mainThreadEnds+"=1")

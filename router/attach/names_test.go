@@ -40,7 +40,7 @@ func TestRemoveName(t *testing.T) {
 }
 
 // Names of the range are not announced before it is known whose their addresses are; others are.
-func TestNamesInDoubt(t *testing.T) {
+func TestNamesAreWithheldWhileStateMayBeStale(t *testing.T) {
 	h := joined(t)
 	within, outside := pfx("10.32.0.1/12"), pfx("192.0.2.1/24")
 	h.store.attached["c"] = &attachment{Key: "c", Addrs: []netip.Prefix{within, outside}, running: true,

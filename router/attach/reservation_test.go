@@ -37,7 +37,7 @@ func freed(t *testing.T, h *testHost, id, ip, want string) {
 	}
 }
 
-func TestFreeingAnIDEndsWhatWaits(t *testing.T) {
+func TestFreeingAnIDCancelsPendingRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := joined(t)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -77,7 +77,7 @@ func TestFreeingAnIDEndsWhatWaits(t *testing.T) {
 
 // A host that slept after it had obtained an address gives it to nobody before it knows
 // whose it is by now; then the call goes on.
-func TestSleepBeforeAnAddressIsKept(t *testing.T) {
+func TestSleepDuringReservation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := joined(t, "host2") // which may have taken this one for dead
 		h.space.ConfirmAlone()
@@ -104,7 +104,7 @@ func TestSleepBeforeAnAddressIsKept(t *testing.T) {
 }
 
 // An address that was freed is for whoever had it, for half a minute.
-func TestAFreedAddressIsHeldBack(t *testing.T) {
+func TestFreedAddressIsHeldForPreviousOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := joined(t)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -134,7 +134,7 @@ func TestAFreedAddressIsHeldBack(t *testing.T) {
 }
 
 // A claim that waits is ended by freeing its address alone, too.
-func TestFreeingAnAddressEndsItsClaim(t *testing.T) {
+func TestFreeingAnAddressCancelsItsClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newcomer(t)
 		claim := holdCall(t.Context(), h, "x", ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx("10.32.0.9/12")})
@@ -150,7 +150,7 @@ func TestFreeingAnAddressEndsItsClaim(t *testing.T) {
 
 // Between obtaining an address and locking its ID, the ID may be freed, or the host
 // be reset: then nothing is held.
-func TestAHeldAddressThatIsNoLonger(t *testing.T) {
+func TestReservationRacesWithFreeOrReset(t *testing.T) {
 	for what, between := range map[string]struct {
 		do   func(*testing.T, *testHost) func() (bool, error)
 		want string // the error
@@ -190,7 +190,7 @@ func TestAHeldAddressThatIsNoLonger(t *testing.T) {
 }
 
 // The /ip verbs as programs use them, over the socket.
-func TestHeldAddressesOverTheAPI(t *testing.T) {
+func TestReservationsOverTheAPI(t *testing.T) {
 	h := joined(t)
 	client := serve(t, h)
 	for _, step := range []struct {
@@ -250,7 +250,7 @@ func TestHeldAddressesOverTheAPI(t *testing.T) {
 
 // What weft has attached can be looked up as an ID's, and is not freed as one's: the error says
 // how.
-func TestFreeOfWhatIsAttached(t *testing.T) {
+func TestAttachedAddressCannotBeFreed(t *testing.T) {
 	h := newRealHost(t)
 	c := dockerID("c1")
 	h.engine.pids[c] = h.process()

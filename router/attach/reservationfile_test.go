@@ -31,7 +31,7 @@ func (h *testHost) filesAgree() {
 
 // What could not be held, or freed, has changed nothing: a file that says so would take the address
 // from who has it by the next start, or have one forgotten.
-func TestHoldAndFreeThatCannotBeWritten(t *testing.T) {
+func TestReservationWriteFailureChangesNothing(t *testing.T) {
 	h := newRealHost(t)
 	addr := func(s string) ipam.AddrArg { return ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx(s)} }
 	hold := func(id, a string) error { _, err := h.reservations.reserve(t.Context(), id, addr(a)); return err }
@@ -65,7 +65,7 @@ func TestHoldAndFreeThatCannotBeWritten(t *testing.T) {
 }
 
 // Many calls for few IDs: no address is two IDs', and files, state and allocator agree at the end.
-func TestHoldsAtOnce(t *testing.T) {
+func TestConcurrentReservations(t *testing.T) {
 	h := joined(t)
 	one := func() netip.Prefix { return pfx(fmt.Sprintf("10.32.0.%d/12", 1+rand.IntN(5))) }
 	var wg sync.WaitGroup

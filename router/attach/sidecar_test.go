@@ -65,7 +65,7 @@ func TestSidecarTags(t *testing.T) {
 	}
 }
 
-func TestOnlyContainersWithoutTraefikLabelsSaySo(t *testing.T) {
+func TestNoTraefikIsSetOnlyWithoutTraefikLabels(t *testing.T) {
 	for key, want := range map[string]bool{"other": true, "traefik.http.routers.a.rule": false, labelTraefik: false} {
 		if got := readLabels(Spec{Labels: map[string]string{key: "false"}}, nil, "d").NoTraefik; got != want {
 			t.Errorf("with the label %s: %v", key, got)

@@ -36,7 +36,7 @@ func renew(t *testing.T, path string) {
 
 // What an attach waits for is of no use to a container that has ended, and not for
 // the one that has its process ID or its path since.
-func TestAttachEndsWithItsContainer(t *testing.T) {
+func TestAttachIsCanceledWhenContainerExits(t *testing.T) {
 	for how, change := range map[string]func(*testing.T, string){
 		"ended":    func(t *testing.T, path string) { os.Remove(path) },
 		"replaced": renew,
@@ -65,7 +65,7 @@ func TestAttachEndsWithItsContainer(t *testing.T) {
 }
 
 // The container is another one by the time that its turn comes.
-func TestAttachLooksAgain(t *testing.T) {
+func TestAttachDetectsReplacedContainer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, path := joined(t), aFile(t)
 		key := "netns:" + path
@@ -104,7 +104,7 @@ func TestSameTarget(t *testing.T) {
 }
 
 // An attach whose client hangs up ends, over the socket as here, and nothing is kept for it.
-func TestAttachHangsUpOverTheAPI(t *testing.T) {
+func TestAttachIsCanceledWhenClientDisconnects(t *testing.T) {
 	h := newRealHost(t)
 	h.targets = []string{"host2"}
 	h.restart(h.loseMark) // in doubt, it gives out nothing

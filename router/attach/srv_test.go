@@ -57,7 +57,7 @@ func TestServicesAreAtTheMainName(t *testing.T) {
 
 // A container that was attached without a name and given one later is found as any other: with its
 // services, and as unhealthy.
-func TestNamedLater(t *testing.T) {
+func TestContainerNamedAfterAttach(t *testing.T) {
 	c := docker.Container{ID: "c", Name: "web", Unhealthy: true, Exposed: []docker.Port{{Number: 80, Proto: "tcp"}}}
 	to := dockerSpec(c)
 	got := []ipam.Allocation{{Container: c.ID, Addr: pfx("10.32.0.1/12")}}
@@ -73,7 +73,7 @@ func TestNamedLater(t *testing.T) {
 }
 
 // What a container offers is stored with its attachment whenever that has changed.
-func TestOffersAreStored(t *testing.T) {
+func TestServiceRecordsAreStored(t *testing.T) {
 	h := joined(t)
 	h.store.attached = map[string]*attachment{"c": {Key: "c"}}
 	for _, ports := range [][]docker.Port{{{Number: 80, Proto: "tcp"}}, {{Number: 80, Proto: "udp"}, {Number: 81, Proto: "tcp"}}, nil} {
@@ -91,7 +91,7 @@ func TestOffersAreStored(t *testing.T) {
 
 // A container that exposes all ports leaves the others of its host room for their names; what its
 // labels say stays.
-func TestOffersAreBounded(t *testing.T) {
+func TestServiceRecordsAreLimited(t *testing.T) {
 	c := docker.Container{Labels: map[string]string{labelService: "rtp/udp=20000", labelText + ".owner": "ops"}}
 	for n := range 16384 {
 		c.Exposed = append(c.Exposed, docker.Port{Number: uint16(49152 + n), Proto: "udp"})
@@ -105,7 +105,7 @@ func TestOffersAreBounded(t *testing.T) {
 
 // Of too many, services are left out last: there are few of them, and who asks for one has nothing
 // else to go by. Then come texts.
-func TestServicesGoBeforeTextsAndTextsBeforePorts(t *testing.T) {
+func TestRecordLimitPrefersServicesThenTextsThenPorts(t *testing.T) {
 	count := func(texts, ports int) (got [3]int) {
 		c := docker.Container{Labels: map[string]string{labelService: "http=80,rtp/udp=20000"}}
 		for i := range texts {

@@ -66,7 +66,7 @@ func TestInspector(t *testing.T) {
 }
 
 // A container about which the engine does not answer keeps the events of no other.
-func TestTheEngineIsSilentAboutOne(t *testing.T) {
+func TestHungInspectDoesNotBlockOtherContainers(t *testing.T) {
 	h := newRealHost(t)
 	c1, c2 := dockerID("c1"), dockerID("c2")
 	h.engine.pids[c1], h.engine.pids[c2] = h.process(), h.process()
@@ -108,7 +108,7 @@ func TestTheEngineIsSilentAboutOne(t *testing.T) {
 // The name of a container that has ended goes within about a second, also if the engine does not
 // tell, or is asked about it in vain all the while; those of others stay. It comes back, at the
 // same address, with the container.
-func TestEndsThatTheEngineDoesNotTell(t *testing.T) {
+func TestExitIsDetectedWithoutDockerEvent(t *testing.T) {
 	withoutEngineTimeout(t)
 	h := newRealHost(t)
 	h.watcher.connected = true

@@ -11,7 +11,7 @@ import (
 )
 
 // The MTU of an interface is that which the newest pass gives, not that of the one before.
-func TestInterfacesFollowThePass(t *testing.T) {
+func TestInterfacesGetTheLatestMTU(t *testing.T) {
 	h := newRealHost(t)
 	c1 := dockerID("c1")
 	pid := h.process()
@@ -49,7 +49,7 @@ func TestInterfacesFollowThePass(t *testing.T) {
 
 // A route to Docker's bridge is for those that ask there: it keeps Docker from connecting the
 // container to the bridge later.
-func TestRouteToTheBridgeIsForWhoAsksIt(t *testing.T) {
+func TestBridgeRouteOnlyForItsDNSClients(t *testing.T) {
 	bridge := netip.MustParseAddr("172.17.0.1")
 	var cs Containers
 	cs.links.Store(&Links{Servers: []netip.Addr{host.Gateway, bridge}})

@@ -7,7 +7,7 @@ import (
 )
 
 // Findings follow from codes, whatever the wording.
-func TestCodesDecide(t *testing.T) {
+func TestFindingsDependOnCodes(t *testing.T) {
 	f := healthy()
 	f.Report.Router.AddMessages(report.NoticeEvictedHostRefused, "", "reworded")
 	f.Report.Router.AddMessages(report.NoticeReconcileFailed, "", "reworded too")

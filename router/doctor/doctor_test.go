@@ -54,7 +54,7 @@ func TestDeadHostTakenOver(t *testing.T) {
 }
 
 // Each cause is found alone, on the host where it is, and with something to do.
-func TestCauses(t *testing.T) {
+func TestEachCauseHasOneFinding(t *testing.T) {
 	for name, c := range map[string]struct {
 		change     func(*Facts)
 		host       string // empty: host1
@@ -123,7 +123,7 @@ func TestCauses(t *testing.T) {
 }
 
 // A firewall that may drop UDP is named only if UDP does not get through.
-func TestClosingFirewall(t *testing.T) {
+func TestFirewallIsReportedOnlyIfUDPIsBlocked(t *testing.T) {
 	f := healthy()
 	f.Closing = []Result{{Check: "firewall", Text: "chain in may drop it", Try: "nft insert"}}
 	if n := Problems(Examine(f)); n > 0 {

@@ -10,7 +10,7 @@ import (
 )
 
 // A request adds to what is there, and leaves alone what it does not name.
-func TestAdded(t *testing.T) {
+func TestRequestsAddToExistingSettings(t *testing.T) {
 	yes, no := true, false
 	hill := settings{Host: &hostSettings{Name: "hill", Masquerade: true}}
 	for _, c := range []struct {
@@ -53,7 +53,7 @@ func TestAdded(t *testing.T) {
 
 // A router that was killed amid a change leaves members that nobody has asked for. The next one
 // frees their addresses.
-func TestLeftBehind(t *testing.T) {
+func TestLeftoverAddressesAreFreedAfterCrash(t *testing.T) {
 	cs := &fakeContainers{keys: []string{keyPublish, "import:db"}}
 	e, err := New(Options{Containers: cs, File: noFile{}, Pass: func(context.Context) []string { return nil }})
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestForms(t *testing.T) {
+func TestParsePublishAndImport(t *testing.T) {
 	for text, want := range map[string]publication{
 		"53:dns:54/udp":              {Listen: ":53", Name: "dns", Port: 54, UDP: true},
 		"53:dns:54/tcp":              {Listen: ":53", Name: "dns", Port: 54},

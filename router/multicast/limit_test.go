@@ -39,7 +39,7 @@ func TestIGMPIsRateLimited(t *testing.T) {
 	wants(t, "dropped", m.dropped.Load(), 1)
 }
 
-func TestOneHostDoesNotUseUpMulticast(t *testing.T) {
+func TestOneHostCannotExhaustMulticast(t *testing.T) {
 	m := New(Options{})
 	m.table, _ = tableOf(local("a", "10.32.0.1/16"))
 	m.table.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.1.0/24")}, eve: {netip.MustParsePrefix("10.32.2.0/24")}}

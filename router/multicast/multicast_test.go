@@ -10,7 +10,7 @@ import (
 )
 
 // A program that has the port must not end the router, and weft status tells of it.
-func TestTakenPort(t *testing.T) {
+func TestPortInUseIsReported(t *testing.T) {
 	c, err := net.ListenUDP("udp6", &net.UDPAddr{})
 	if err != nil {
 		t.Fatal(err)

@@ -75,7 +75,7 @@ func TestQuery(t *testing.T) {
 	}
 }
 
-func TestFinish(t *testing.T) {
+func TestFillChecksum(t *testing.T) {
 	// A datagram from 10.32.0.1 to 239.1.2.3 with an odd length, whose interface was to write the sum.
 	const whole = "4500001f00004000 0111aaaa 0a200001 ef010203 1b581b58000b 1234 616263"
 	for _, c := range []struct {

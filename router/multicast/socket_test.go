@@ -11,7 +11,7 @@ import (
 
 // Many groups do not end multicast where the kernel has little room for filters: 20 KiB before Linux
 // 6.8, or what an administrator says.
-func TestLittleRoomForFilters(t *testing.T) {
+func TestSmallSocketFilterLimit(t *testing.T) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)

@@ -64,7 +64,7 @@ func wants(t *testing.T, what string, got, want any) {
 	}
 }
 
-func TestOthersAreToldOfGroups(t *testing.T) {
+func TestGroupsAreAnnounced(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"), local("b", "10.32.0.2/16", "10.33.0.2/24"))
 	now := began
 	wants(t, "containers are news", tb.updateAnnounced(now), true)
@@ -91,7 +91,7 @@ func TestOthersAreToldOfGroups(t *testing.T) {
 
 // Of members with IGMP of version 1 or 2 one answers for all of its subnet, those among them that were
 // never heard.
-func TestOneReportsForAll(t *testing.T) {
+func TestIGMPReportSuppression(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"), local("b", "10.32.0.2/16"), local("c", "10.33.0.1/24"), local("wide", "10.40.0.1/12"))
 	tb.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}}
 	tb.applyReports(began, addr("10.32.0.1"), []report{{addr("239.1.2.3"), true, true, false}})
@@ -108,7 +108,7 @@ func TestOneReportsForAll(t *testing.T) {
 	wants(t, "b is heard beside a that reports too much", heard, true)
 }
 
-func TestMembershipsEnd(t *testing.T) {
+func TestMembershipsExpire(t *testing.T) {
 	a, b := local("a", "10.32.0.1/16"), local("b", "10.32.0.2/16")
 	tb, is := tableOf(a, b)
 	groups := func(veth string) int { return len(tb.containers[veth].groups) }
@@ -140,7 +140,7 @@ func TestMembershipsEnd(t *testing.T) {
 }
 
 // A container can make others read neither many log entries nor much memory.
-func TestManyGroups(t *testing.T) {
+func TestGroupsPerContainerAreLimited(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"))
 	tb.updateAnnounced(began)
 	for i := range 3000 {
@@ -160,7 +160,7 @@ func TestManyGroups(t *testing.T) {
 }
 
 // A container that joins another group each second costs few log entries, and hears what it joins.
-func TestWalkThroughGroups(t *testing.T) {
+func TestGroupChurnWritesFewEntries(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"))
 	const seconds = 2 * 3600
 	entries, was := 0, map[payload.Membership]announcement{}
@@ -191,7 +191,7 @@ func TestWalkThroughGroups(t *testing.T) {
 	}
 }
 
-func TestOnlyMembersAreSentTo(t *testing.T) {
+func TestPacketsAreSentOnlyToMembers(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"), local("c", "10.33.0.1/24"))
 	tb.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}, eve: {netip.MustParsePrefix("10.32.8.0/22")}}
 	tb.setHosts(began, here, map[peer.ID][]payload.Membership{
@@ -229,7 +229,7 @@ func TestOnlyMembersAreSentTo(t *testing.T) {
 }
 
 // Once no container of a host is a member any more, the others stop to send to it.
-func TestSendingEnds(t *testing.T) {
+func TestForwardingStopsAfterLastMemberLeaves(t *testing.T) {
 	near := []host.Local{local("a", "10.32.0.1/16")}
 	for what, end := range map[string]func(far *table, now time.Time){
 		"a leave":                  func(far *table, now time.Time) { far.applyReports(now, addr("10.32.4.1"), leaves("239.1.1.1")) },

@@ -13,7 +13,7 @@ import (
 
 // Strangers are told no and make nobody look; the networks of this host are those of the last
 // event.
-func TestGuests(t *testing.T) {
+func TestACLFollowsLocalNetworks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var net atomic.Pointer[[]netip.Prefix] // nil: it can not be found out
 		var looks atomic.Int64

@@ -99,7 +99,7 @@ func (a *announcer) run(runs bool, ks ...payload.NameKey) {
 }
 
 // A container that has stopped is not answered here any more, whatever the disk says.
-func TestNamesGoWithoutADisk(t *testing.T) {
+func TestNamesAreWithdrawnWhenDiskIsFull(t *testing.T) {
 	r := newAnnouncer(t)
 	web, db := payload.NameKey{Name: "web.weft.local.", Addr: netip.MustParseAddr("10.32.0.1"), Container: "web"}, payload.NameKey{Name: "db.weft.local.", Addr: netip.MustParseAddr("10.32.0.2"), Container: "db"}
 	r.run(true, web, db)
@@ -195,7 +195,7 @@ func numbered(i int) payload.NameKey {
 
 // What is gone is taken back also when there is no room for what came with it, and that is
 // answered on its own host at least.
-func TestNamesGoFromAFullLog(t *testing.T) {
+func TestNamesAreWithdrawnFromFullLog(t *testing.T) {
 	r := newAnnouncer(t)
 	const many, gone = 3000, 1000
 	for i := range many {
@@ -230,7 +230,7 @@ func TestNamesGoFromAFullLog(t *testing.T) {
 }
 
 // A host that has been silent for a time is hidden though nothing has told of it.
-func TestHostsAreLookedAtEverySecond(t *testing.T) {
+func TestSilentHostIsHiddenWithoutAnEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newAnnouncer(t)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -255,7 +255,7 @@ func TestHostsAreLookedAtEverySecond(t *testing.T) {
 }
 
 // A name without a container that was removed is gone for good.
-func TestStaticNamesGo(t *testing.T) {
+func TestRemovedStaticNamesStayRemoved(t *testing.T) {
 	r := newAnnouncer(t)
 	web, db := payload.NameKey{Name: "web.weft.local.", Addr: netip.MustParseAddr("10.32.0.1")}, payload.NameKey{Name: "db.weft.local.", Addr: netip.MustParseAddr("10.32.0.2")}
 	if err := r.Change([]payload.NameKey{web, db}, nil); err != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 // What is announced follows what is wanted, with no entry for what stays.
-func TestDraftsTurnAnnouncedIntoWanted(t *testing.T) {
+func TestDraftsContainOnlyTheDifference(t *testing.T) {
 	addr := func(name, addr, container string) payload.NameKey {
 		return payload.NameKey{Name: name, Addr: netip.MustParseAddr(addr), Container: container}
 	}

@@ -17,7 +17,7 @@ import (
 
 // A program that does to the first line of /names/watch what the others say has what this host
 // answers: as names come and go, hosts are hidden and tables made anew, however slowly it reads.
-func TestWatchedNamesAreTheTables(t *testing.T) {
+func TestWatchStreamMatchesTable(t *testing.T) {
 	sharedSecret := secret.New()
 	hosts := []*oplogtest.Signer{oplogtest.New(t, sharedSecret), oplogtest.New(t, sharedSecret), oplogtest.New(t, sharedSecret)}
 	for seed := range uint64(20) {

@@ -106,7 +106,7 @@ func TestZoneFollowsLogs(t *testing.T) {
 }
 
 // Only what is no name makes a pass.
-func TestZoneTellsWhatElseChanged(t *testing.T) {
+func TestZoneReportsChangesOtherThanNames(t *testing.T) {
 	s := secret.New()
 	a := oplogtest.New(t, s)
 	name := func(n string) []byte {
@@ -282,7 +282,7 @@ func TestZoneHidesHosts(t *testing.T) {
 }
 
 // Who asks is answered by what the logs say of subnets.
-func TestZoneKnowsSubnets(t *testing.T) {
+func TestZoneTracksSubnets(t *testing.T) {
 	s := secret.New()
 	a := oplogtest.New(t, s)
 	var es []mesh.Entry
@@ -340,7 +340,7 @@ func TestZoneKnowsSubnets(t *testing.T) {
 }
 
 // It is known of all hosts which subnets are in use, and who was in one before.
-func TestZoneKnowsWhatIsInUse(t *testing.T) {
+func TestZoneTracksSubnetsInUse(t *testing.T) {
 	s := secret.New()
 	a, b := oplogtest.New(t, s), oplogtest.New(t, s)
 	st := &mesh.State{Founding: mesh.Founding{Subnet: pfx("10.32.0.0/12")}}
@@ -490,7 +490,7 @@ func ownNames(z *zone, id peer.ID) map[payload.NameKey]bool {
 
 // Entries that this host does not understand are left out, and those that nobody could mean
 // counted.
-func TestNamesOfALog(t *testing.T) {
+func TestUnknownAndInvalidEntriesAreSkipped(t *testing.T) {
 	s := secret.New()
 	a := oplogtest.New(t, s)
 	name := func(o payload.Op, n string) []byte {

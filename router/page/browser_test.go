@@ -149,7 +149,7 @@ func TestPage(t *testing.T) {
 }
 
 // What people called their hosts and containers is shown as they wrote it.
-func TestNamesAreText(t *testing.T) {
+func TestNamesAreEscaped(t *testing.T) {
 	ctx := browser.Start(t, browser.Window{Width: 390, Height: 800})
 	const hostile = `"><img src=x onerror="document.title='run'"><script>document.title='run'</script>`
 	report := generated(4, 4, 0)
@@ -181,7 +181,7 @@ func TestNamesAreText(t *testing.T) {
 }
 
 // Another site that is open in the same browser reads nothing.
-func TestOtherSites(t *testing.T) {
+func TestCrossOriginReadsAreBlocked(t *testing.T) {
 	ctx := browser.Start(t, browser.Window{Width: 800, Height: 600})
 	r := newRouter(t, generated(3, 3, 0))
 	r.run(t)

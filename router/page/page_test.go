@@ -81,7 +81,7 @@ func merged(target, patch any) any {
 	return out
 }
 
-func TestWay(t *testing.T) {
+func TestPathKind(t *testing.T) {
 	up := func(path string) *report.Connection { return &report.Connection{State: "established", Path: path} }
 	for _, tt := range []struct {
 		peer report.Peer

@@ -58,7 +58,7 @@ func TestNameRoundTrip(t *testing.T) {
 	}
 }
 
-func TestGrantsAreTakenFromTheirGiverOnly(t *testing.T) {
+func TestGrantsRequireTheDonorsSignature(t *testing.T) {
 	s := secret.New()
 	a, b, c := oplogtest.New(t, s), oplogtest.New(t, s), oplogtest.New(t, s)
 	A, B, C := ipam.Owner(a.ID.ID()), ipam.Owner(b.ID.ID()), ipam.Owner(c.ID.ID())
@@ -97,7 +97,7 @@ func TestGrantsAreTakenFromTheirGiverOnly(t *testing.T) {
 
 // Only the founder's seed counts: a member that seeds the ring for itself owns
 // nothing.
-func TestFoldTakesOnlyTheFoundersSeed(t *testing.T) {
+func TestFoldAcceptsOnlyBootstrapHostsSeed(t *testing.T) {
 	s := secret.New()
 	founder, liar := oplogtest.New(t, s), oplogtest.New(t, s)
 	whole := netip.MustParsePrefix("10.32.0.0/12")
@@ -141,7 +141,7 @@ func TestFoldClaimsAndDeparture(t *testing.T) {
 	}
 }
 
-func TestFactsInOtherForms(t *testing.T) {
+func TestFactEncodings(t *testing.T) {
 	s := secret.New()
 	a := oplogtest.New(t, s)
 	self := ipam.Owner(a.ID.ID())

@@ -9,7 +9,7 @@ import (
 	"weft/peer"
 )
 
-func TestSeen(t *testing.T) {
+func TestObservedEndpointEncoding(t *testing.T) {
 	for _, text := range []string{"203.0.113.9:40000", "[2001:db8::1]:6783", "10.0.0.1:1"} {
 		at := netip.MustParseAddrPort(text)
 		if got, err := parseSeen(seenBody(at)); got != at || err != nil {
@@ -40,7 +40,7 @@ func FuzzParse(f *testing.F) {
 }
 
 // What one system call has read are many messages, perhaps for several hosts.
-func TestParts(t *testing.T) {
+func TestBatchIsSplitIntoMessages(t *testing.T) {
 	data := func(id byte, body string) []byte {
 		return message{kind: kindData, onward: true, id: peer.ID{id}, body: []byte(body)}.append(nil)
 	}
@@ -59,7 +59,7 @@ func TestParts(t *testing.T) {
 
 // The device may put a large and a small packet into one batch: where the large one is too large, as
 // when a path is measured, the small one still arrives.
-func TestCarried(t *testing.T) {
+func TestOversizedPacketDoesNotDropItsBatch(t *testing.T) {
 	const mtu = 1420
 	for _, c := range []struct{ length, size, want, wantSize int }{
 		{3000, 1000, 3000, 1000}, {2100, 1000, 2100, 1000}, {500, 500, 500, 500}, {smallest, smallest, smallest, smallest},

@@ -11,7 +11,7 @@ import (
 
 // A relay is kept as long as it answers. If it does not, all are asked, and the first that answers is
 // taken.
-func TestWay(t *testing.T) {
+func TestRelaySelection(t *testing.T) {
 	now := time.Now()
 	there, near, far := peer.ID{1}, peer.ID{2}, peer.ID{3}
 	w, err := newRelayPath(there, now)
@@ -90,7 +90,7 @@ func TestWay(t *testing.T) {
 
 // Both hosts change to a relay that is much faster: also the second one, to which the first sends by
 // that relay already.
-func TestBothChangeToAFasterRelay(t *testing.T) {
+func TestBothHostsSwitchToFasterRelay(t *testing.T) {
 	now, slow, fast := time.Now(), peer.ID{2}, peer.ID{3}
 	var w relayPath
 	for second := time.Duration(0); ; second += time.Second {
@@ -107,7 +107,7 @@ func TestBothChangeToAFasterRelay(t *testing.T) {
 
 // A relay in the host's own network sees it at a private address, one outside at that of its NAT. Both
 // are known at once. Many relays that see it elsewhere each time do not have it looked for all the time.
-func TestSeenByMany(t *testing.T) {
+func TestEndpointsObservedBySeveralRelays(t *testing.T) {
 	var w relayPath
 	at := func(n int) netip.AddrPort { return netip.AddrPortFrom(netip.MustParseAddr("192.0.2.1"), uint16(n)) }
 	now, news := time.Now(), 0
@@ -165,7 +165,7 @@ func TestRelayInsteadOfTCP(t *testing.T) {
 }
 
 // Two hosts that connect to each other by TCP at once keep the same connection.
-func TestCrossingConnections(t *testing.T) {
+func TestSimultaneousTCPConnections(t *testing.T) {
 	now := time.Now()
 	one, two := &stream{}, &stream{} // by the host with the lower ID, and by the other
 	for _, order := range [][]Stream{{one, two}, {two, one}} {
@@ -186,7 +186,7 @@ func TestCrossingConnections(t *testing.T) {
 
 // Many near hosts may be behind the same NAT as this one: those that refuse make room for others, and in
 // a large mesh each is asked now and then.
-func TestManyRelays(t *testing.T) {
+func TestRelayCandidatesRotate(t *testing.T) {
 	const relays = 100
 	var nearest []peer.ID
 	for n := range byte(relays) {

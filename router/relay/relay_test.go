@@ -28,7 +28,7 @@ func (q *quiet) Receive() ([]byte, error) {
 
 // With a relay end its ways, their connections and all that it has begun; and nothing begins later. A
 // host that is no member any more loses its connection at once.
-func TestEnd(t *testing.T) {
+func TestShutdownClosesPathsAndConnections(t *testing.T) {
 	var evicted atomic.Bool
 	r := New(Options{Direct: func() []Host { return nil }, Member: func(id peer.ID) bool { return id != peer.ID{3} || !evicted.Load() }, Works: func() {}, Log: slog.New(slog.DiscardHandler)})
 	ctx, cancel := context.WithCancel(t.Context())
@@ -91,7 +91,7 @@ func TestForward(t *testing.T) {
 	}
 }
 
-func TestOneSenderDoesNotUseUpARelay(t *testing.T) {
+func TestOneSenderCannotExhaustRelay(t *testing.T) {
 	ada, bob := peer.ID{1}, peer.ID{2}
 	r, now := New(Options{Forward: true}), time.Now()
 	r.direct.Store(&directHosts{at: map[peer.ID]Host{ada: {ID: ada}, bob: {ID: bob}}})

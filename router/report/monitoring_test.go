@@ -16,7 +16,7 @@ var (
 )
 
 // Alerts and dashboard ask for what a router serves, and docs/metrics.md has all of it.
-func TestMonitoringAsksForWhatIsServed(t *testing.T) {
+func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 	r := sample()
 	r.Router.Counters = []Counter{{Event: "joins"}}
 	r.Router.Rejected = []Rejection{{Reason: "invalid"}}

@@ -116,9 +116,9 @@ func TestRender(t *testing.T) {
 	}
 }
 
-// TestRenderHarmless: what other hosts sent must not reach the operator's
+// TestRenderEscapesControlCharacters: what other hosts sent must not reach the operator's
 // terminal as control characters, nor break the lines of a table.
-func TestRenderHarmless(t *testing.T) {
+func TestRenderEscapesControlCharacters(t *testing.T) {
 	r := sample()
 	r.Router.Nickname = "a\x1b[2Jb\nc"
 	r.Router.Connections[0].Nickname = r.Router.Nickname

@@ -110,7 +110,7 @@ func TestMark(t *testing.T) {
 }
 
 // Of a damaged first page, nobody can tell whether it had the last change.
-func TestDamagedFirstPage(t *testing.T) {
+func TestCorruptFirstPage(t *testing.T) {
 	d := newDirs(t)
 	path := filepath.Join(d.state, Name)
 	f := d.open()
@@ -129,7 +129,7 @@ func TestDamagedFirstPage(t *testing.T) {
 }
 
 // A damaged file is set aside.
-func TestDamagedFile(t *testing.T) {
+func TestCorruptFileIsSetAside(t *testing.T) {
 	d := newDirs(t)
 	path := filepath.Join(d.state, Name)
 	f := d.open()

@@ -10,7 +10,7 @@ import (
 )
 
 // A firewall that stops UDP is told from a host that has crashed.
-func TestClosedWay(t *testing.T) {
+func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 	now := time.Now()
 	ago := func(seconds int) time.Time { return now.Add(-time.Duration(seconds) * time.Second) }
 	for _, c := range []struct {

@@ -60,7 +60,7 @@ func TestKeyOwners(t *testing.T) {
 }
 
 // Made-up hosts do not fill the status.
-func TestDisputeNoticesAreFew(t *testing.T) {
+func TestDisputeNoticesAreLimited(t *testing.T) {
 	var ds []Dispute
 	for i := range byte(100) {
 		ds = append(ds, Dispute{Host: peer.ID{i}, Owner: peer.ID{200}})

@@ -41,7 +41,7 @@ func searcher(t *testing.T, at ...netip.AddrPort) (*Tunnels, []Peer, *renewed) {
 }
 
 // News come in quick succession while a way opens. The handshake that begins on it is left alone.
-func TestLedOnce(t *testing.T) {
+func TestEndpointIsSetOnceWhilePathOpens(t *testing.T) {
 	old, found := netip.MustParseAddrPort("192.0.2.1:6783"), netip.MustParseAddrPort("192.0.2.2:6783")
 	tn, planned, dev := searcher(t, old, found)
 	now, k := time.Now(), planned[0].Config.PublicKey
@@ -58,7 +58,7 @@ func TestLedOnce(t *testing.T) {
 }
 
 // This host has another address: the device is to choose anew from which its packets leave.
-func TestSourceChosenAnew(t *testing.T) {
+func TestSourceAddressIsResetAfterAddressChange(t *testing.T) {
 	at := netip.MustParseAddrPort("192.0.2.1:6783")
 	tn, planned, dev := searcher(t, at)
 	tn.observe(time.Now(), []peer.Status{{PublicKey: planned[0].Config.PublicKey, Endpoint: at}})
@@ -69,7 +69,7 @@ func TestSourceChosenAnew(t *testing.T) {
 
 // A machine stands still while a peer's only endpoint has its turn. Other ways are looked for all the
 // same.
-func TestSearchAfterStandstill(t *testing.T) {
+func TestSearchContinuesAfterStall(t *testing.T) {
 	at := netip.MustParseAddrPort("192.0.2.1:6783")
 	tn, planned, _ := searcher(t, at)
 	now, k := time.Now(), planned[0].Config.PublicKey

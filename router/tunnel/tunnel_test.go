@@ -38,7 +38,7 @@ func (fullStore) Apply(string, map[string][]byte, []string) error {
 }
 
 // A launch that fails takes its device down again, so it must know that it has made one.
-func TestOpenFailsAfterMakingADevice(t *testing.T) {
+func TestOpenFailsAfterCreatingDevice(t *testing.T) {
 	tn := New(Options{Store: fullStore{}, Open: func(context.Context) (Device, error) { return emptyDevice{}, nil }})
 	if made, err := tn.Open(t.Context()); err == nil || !made {
 		t.Errorf("made %v, %v", made, err)

@@ -52,7 +52,7 @@ func stream(t *testing.T, a, b *Host) (net.Conn, net.Conn) {
 	return c, s
 }
 
-func TestStreamKeepsOrderThroughLossAndCut(t *testing.T) {
+func TestStreamKeepsOrderThroughLossAndPartition(t *testing.T) {
 	t.Run("lossy, in virtual time", func(t *testing.T) {
 		bubble(t, func(t *testing.T) {
 			streamKeepsOrder(t, Link{Loss: 0.3, Jitter: 3 * time.Millisecond}, 600<<10) // more than the window
@@ -95,7 +95,7 @@ func streamKeepsOrder(t *testing.T, l Link, size int) {
 }
 
 // Each loss of one packet costs twice as much as the one before, as TCP's timers do.
-func TestLossHurtsStreams(t *testing.T) {
+func TestStreamRetransmissionBacksOff(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, a, b := pair(t, 1)
 		c, s := stream(t, a, b)
@@ -135,7 +135,7 @@ func TestLossHurtsStreams(t *testing.T) {
 
 // What a stream's sender hears of the other side are the acknowledgements, and they go
 // the way back.
-func TestAcknowledgementsTravel(t *testing.T) {
+func TestAcknowledgementsUseReversePath(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, a, b := pair(t, 1)
 		c, s := stream(t, a, b)
@@ -176,7 +176,7 @@ func TestAcknowledgementsTravel(t *testing.T) {
 }
 
 // What a machine had not sent when its power was cut nobody sends when it is back.
-func TestCrashEndsRepetitions(t *testing.T) {
+func TestCrashStopsRetransmissions(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, a, b := pair(t, 1)
 		c, s := stream(t, a, b)
@@ -364,7 +364,7 @@ func TestStreamIsCounted(t *testing.T) {
 	})
 }
 
-func TestGate(t *testing.T) {
+func TestGateBlocksConnections(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, a, b := pair(t, 1)
 		ln, err := b.Listen(t.Context(), netip.AddrPortFrom(netip.IPv6Unspecified(), 7))

@@ -13,7 +13,7 @@ import (
 	"weft/router/payload"
 )
 
-func TestRemarksAboutNames(t *testing.T) {
+func TestNoticesAboutNamesInRules(t *testing.T) {
 	on := func(name, address string) dns.Record {
 		r := named(name, address, here)
 		r.Subnet, r.Owner = 24, address

@@ -29,7 +29,7 @@ func TestOnlyRegressionsFail(t *testing.T) {
 	}
 }
 
-func TestRatiosAreOfOneRound(t *testing.T) {
+func TestRatiosAreComputedPerRound(t *testing.T) {
 	a, b := row{path: "a"}, row{path: "b"}
 	for _, busy := range []float64{1, 5, 3} { // it slows both alike
 		a.rounds, b.rounds = append(a.rounds, result{pingIdle: 2 * busy}), append(b.rounds, result{pingIdle: busy})

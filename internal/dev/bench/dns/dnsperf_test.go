@@ -44,7 +44,7 @@ func TestReadDnsperf(t *testing.T) {
 }
 
 // A client that has ended, or that got all it asked for, was no flood.
-func TestGreedy(t *testing.T) {
+func TestGreedyClientMustSaturateServer(t *testing.T) {
 	g, err := startGreedy(exec.Command("sh", "-c", "echo no server; exit 1"))
 	if err != nil {
 		t.Fatal(err)

@@ -18,7 +18,7 @@ import (
 
 // With an old state file, and an engine that does not answer, containers keep what they
 // really have, and nobody else gets it.
-func TestOldStateWithoutAnEngine(t *testing.T) {
+func TestStaleStateWithoutDocker(t *testing.T) {
 	h := newRealHost(t)
 	c1, c2, c3 := dockerID("c1"), dockerID("c2"), dockerID("c3")
 	for _, k := range []string{c1, c2, c3} {
@@ -64,7 +64,7 @@ func TestOldStateWithoutAnEngine(t *testing.T) {
 
 // What running containers have and cannot be written down is given to nobody, neither they
 // nor others are changed, and it is tried again.
-func TestAdoptionThatCannotBeWritten(t *testing.T) {
+func TestAdoptionIsRetriedAfterWriteFailure(t *testing.T) {
 	h := newRealHost(t)
 	c1, c2 := dockerID("c1"), dockerID("c2")
 	h.engine.pids[c1], h.engine.pids[c2] = h.process(), h.process()
@@ -162,7 +162,7 @@ func TestProcessesShareANamespace(t *testing.T) {
 }
 
 // A router that starts when such a process has ended takes away what it had.
-func TestAProcessEndedMeanwhile(t *testing.T) {
+func TestProcessExitedWhileRouterWasDown(t *testing.T) {
 	h := newRealHost(t)
 	pid := h.process()
 	ns, err := os.Open(pidNetNS(pid))
@@ -184,7 +184,7 @@ func TestAProcessEndedMeanwhile(t *testing.T) {
 
 // What a program holds without an interface is its own, too, whatever state file is put back;
 // what it has freed is not.
-func TestOldStateAndHeldAddresses(t *testing.T) {
+func TestReservationsSurviveStaleState(t *testing.T) {
 	h := newRealHost(t)
 	hold := func(id, want string) {
 		t.Helper()
@@ -247,7 +247,7 @@ func TestOldStateAndHeldAddresses(t *testing.T) {
 }
 
 // What is detached from a container that only its engine could find is not free before it is gone.
-func TestDetachWithoutAnEngine(t *testing.T) {
+func TestDetachWithoutDocker(t *testing.T) {
 	h := newRealHost(t)
 	c := dockerID("c1")
 	h.wired(c, h.process(), "10.32.0.1/12", "10.33.0.1/16") // and the state is lost
@@ -268,7 +268,7 @@ func TestDetachWithoutAnEngine(t *testing.T) {
 
 // An attach whose host sleeps before the container gets its address waits again, and ends with its
 // caller.
-func TestSleepBeforeAContainerIsWired(t *testing.T) {
+func TestSleepDuringAttach(t *testing.T) {
 	h := newRealHost(t)
 	h.targets = []string{"host2"} // it may have taken this one for dead
 	h.restart(func() {})

@@ -11,7 +11,7 @@ import (
 // What runs in a container may put addresses on its interface, as one that configures itself by
 // 169.254/16 does. They are not weft's: the next router neither takes them in, nor from whom they
 // are.
-func TestAddressesThatWereNeverGiven(t *testing.T) {
+func TestForeignAddressesAreNotAdopted(t *testing.T) {
 	for _, foreign := range []string{"8.8.8.8/32", "169.254.7.7/16", "169.1.2.3/8", "10.32.0.9/12", "10.32.0.10/12"} {
 		for _, doubt := range []bool{false, true} {
 			if doubt && CheckAddress(pfx(foreign)) == nil {
@@ -43,7 +43,7 @@ func TestAddressesThatWereNeverGiven(t *testing.T) {
 }
 
 // A router was killed on its way back from an attach that failed: the address is another's by now.
-func TestAnInterfaceThatWasLeft(t *testing.T) {
+func TestLeftoverInterfaceOfFailedAttach(t *testing.T) {
 	h := newRealHost(t)
 	c1, c2 := dockerID("c1"), dockerID("c2")
 	h.stored(&attachment{Key: c2, Name: "c2", Addrs: []netip.Prefix{pfx("10.32.0.9/12")}})

@@ -6,7 +6,7 @@ import (
 )
 
 // Both begin at the same moment: both get their packets through at once.
-func TestBothBegin(t *testing.T) {
+func TestSimultaneousInitiation(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
 	a.with(b, 0)
@@ -29,7 +29,7 @@ func TestBothBegin(t *testing.T) {
 }
 
 // Who has answered a handshake does not begin one of its own for a packet that comes meanwhile.
-func TestAnswerIsEnough(t *testing.T) {
+func TestResponderDoesNotInitiate(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
 	a.with(b, 25*time.Second)
@@ -126,7 +126,7 @@ func TestHandshakeOutlivesOldKeys(t *testing.T) {
 
 // A peer that is away is asked for 90 s, and again when there is something to say. With a keepalive
 // it is found when it is back.
-func TestPeerAway(t *testing.T) {
+func TestUnreachablePeerIsRetried(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
 	a.with(b, 0)
@@ -146,7 +146,7 @@ func TestPeerAway(t *testing.T) {
 }
 
 // A peer whose public key is of no use is not tried more often than one that is away.
-func TestUselessKey(t *testing.T) {
+func TestInvalidPeerKeyIsRetriedAtNormalRate(t *testing.T) {
 	w := newTestWorld(t)
 	a := w.host(1)
 	p := &peer{keepalive: 25 * time.Second}

@@ -72,7 +72,7 @@ func (h *watchedHost) settle() {
 
 // An attach does not look at the other containers, even right after lost events. The work is counted
 // in allocations, because reading an object from the kernel takes several.
-func TestAttachBesideMany(t *testing.T) {
+func TestAttachCostIsIndependentOfContainerCount(t *testing.T) {
 	h := newWatchedHost(t)
 	h.set()
 	h.container("first", "10.32.1.1/12") // creates what all containers share
@@ -130,7 +130,7 @@ func TestOverflowDiscardsQueuedEvents(t *testing.T) {
 }
 
 // Each interface is looked at in its turn, whichever come and go meanwhile.
-func TestRecheckTakesTurns(t *testing.T) {
+func TestRecheckVisitsEveryInterface(t *testing.T) {
 	h := New(slog.New(slog.DiscardHandler))
 	h.cache.ports = map[string]Port{}
 	want := map[string]Port{}

@@ -174,7 +174,7 @@ func TestNamesInsideAContainer(t *testing.T) {
 }
 
 // The same with a real engine. Its own names are answered as soon as it is back.
-func TestNamesBesideDocker(t *testing.T) {
+func TestNamesWithRealDocker(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	h := newHost(t, netlab.HostOptions{Docker: true})
 	if err := h.ImportImage("busybox"); err != nil {

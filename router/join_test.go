@@ -137,7 +137,7 @@ func newIdentities(t *testing.T, n int) []*peer.Identity {
 
 // Joins go on whatever key somebody names: only the join of that one fails, with the reason.
 // It is counted once, and status says why it has no tunnel.
-func TestConnectOfAnothersKey(t *testing.T) {
+func TestJoinWithAnotherHostsKeyFails(t *testing.T) {
 	j := newJoinPort(t)
 	ids := newIdentities(t, 4)
 	early, victim, made := ids[3], ids[2], ids[1] // made could win by its ID
@@ -181,7 +181,7 @@ func TestConnectOfAnothersKey(t *testing.T) {
 }
 
 // An upgrade: a host that proves its key takes it from one that does not.
-func TestConnectOfWhoProvesItsKey(t *testing.T) {
+func TestJoinWithProvenKeyDisplacesUnprovenOne(t *testing.T) {
 	j := newJoinPort(t)
 	ids := newIdentities(t, 2)
 	made, victim := ids[0], ids[1]
@@ -201,7 +201,7 @@ func TestConnectOfWhoProvesItsKey(t *testing.T) {
 
 // What fails for one peer is no other's matter: neither a join, nor that a session is
 // dropped which has died.
-func TestConnectBesideABrokenPeer(t *testing.T) {
+func TestFailingPeerDoesNotAffectOthers(t *testing.T) {
 	j := newJoinPort(t)
 	ids := newIdentities(t, 3)
 	broken, anew, fresh := ids[0], ids[1], ids[2]
@@ -234,7 +234,7 @@ func TestConnectBesideABrokenPeer(t *testing.T) {
 }
 
 // The first handshake of a new device comes before the news of it: that session stays.
-func TestConnectOfANewDeviceThatIsHeard(t *testing.T) {
+func TestJoinKeepsSessionOfNewDevice(t *testing.T) {
 	j := newJoinPort(t)
 	id := newIdentities(t, 1)[0]
 	for n := range uint64(3) {

@@ -22,7 +22,7 @@ func needRoot(t *testing.T) {
 }
 
 // A launch that fails removes what it wrote itself, and nothing that was there.
-func TestAFailedLaunchRemovesOnlyItsOwn(t *testing.T) {
+func TestFailedLaunchRemovesOnlyItsOwnFiles(t *testing.T) {
 	needRoot(t)
 	left := func(before ...string) []string {
 		t.Helper()
@@ -57,7 +57,7 @@ func TestAFailedLaunchRemovesOnlyItsOwn(t *testing.T) {
 
 // A launch that ends before the router runs, since the API's port is taken or it is
 // interrupted, leaves nothing; what an earlier one has left without a token blocks none.
-func TestALaunchThatDidNotSucceedBlocksNothing(t *testing.T) {
+func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 	needRoot(t)
 	state := filepath.Join(t.TempDir(), "weft")
 	begin := func(o Options) *Router {

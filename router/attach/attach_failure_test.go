@@ -17,7 +17,7 @@ import (
 
 // A container that has ended at the last moment: nothing is left of the attach, and the error says
 // what to do.
-func TestAttachOfWhatEndsMeanwhile(t *testing.T) {
+func TestAttachIsUndoneWhenContainerExits(t *testing.T) {
 	h := newRealHost(t)
 	c, pid := dockerID("c1"), h.process()
 	h.engine.pids[c] = pid
@@ -61,7 +61,7 @@ func TestAttachFailsAfterARestart(t *testing.T) {
 
 // A container's hosts file says what it has, and no longer what was detached; where it can not be
 // written, that is a warning, for the rest is done.
-func TestHostsFileOfAContainer(t *testing.T) {
+func TestHostsFileFollowsAttachAndDetach(t *testing.T) {
 	h := newRealHost(t)
 	c := dockerID("c1")
 	path := filepath.Join(t.TempDir(), "hosts")
@@ -115,7 +115,7 @@ func TestHostsFileOfAContainer(t *testing.T) {
 
 // A container that comes back with a hosts file that can not be written is attached all the same,
 // and the log says what is missing.
-func TestHostsFileOfAContainerThatStarts(t *testing.T) {
+func TestUnwritableHostsFileDoesNotPreventReattach(t *testing.T) {
 	h := newRealHost(t)
 	c, first := dockerID("c1"), h.process()
 	path := filepath.Join(t.TempDir(), "hosts")
@@ -152,7 +152,7 @@ func TestHostsFileOfAContainerThatStarts(t *testing.T) {
 }
 
 // A reset takes off the mesh what was not taken into the state, too, and knows when it could not.
-func TestResetWhileUnadopted(t *testing.T) {
+func TestResetDetachesUnadoptedContainers(t *testing.T) {
 	h := newRealHost(t)
 	h.space.ConfirmAlone()
 	c := dockerID("c1")
