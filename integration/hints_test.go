@@ -146,7 +146,7 @@ func TestHintsOfARunningRouter(t *testing.T) {
 	followHint(t, h, "weft status", "do not work in node mode", "weft hide")
 }
 
-// A host is removed while it is cut off. Each workload that has lost its address gets its own advice.
+// A host is removed while it is partitioned. Each workload that has lost its address gets its own hint.
 func TestHintsAfterTakeoverAndEviction(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox", "curl")
 	lab := newLab(t)

@@ -10,8 +10,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestHostFailures is the life of a mesh: hosts are added later, stopped, started,
-// killed and cut off; addresses and names stay what they were.
+// TestHostFailures adds, stops, starts, kills and partitions the hosts of a mesh. Addresses and names must not
+// change.
 func TestHostFailures(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig")
 	lab := newLab(t)
@@ -21,7 +21,7 @@ func TestHostFailures(t *testing.T) {
 	a.eventuallyPings(t, b.addr, 2)
 
 	hs = append(hs, newHosts(t, lab, netlab.HostOptions{}, "host3")...)
-	// The newcomer is told of one host only, and finds the other.
+	// The joining host is given only one peer, and discovers the other.
 	join(t, hs[2], do(t, hs[1], "token"), hs[1].Addr().String())
 	waitPeers(t, hs...)
 	c := attachWorkload(t, hs[2], "c")
@@ -37,17 +37,17 @@ func TestHostFailures(t *testing.T) {
 		for _, h := range []*netlab.Host{hs[0], hs[2]} {
 			resolves(t, h, 5*time.Second, "b.weft.local")
 		}
-		// No tunnel is left, the bridge and the container's interface are.
+		// The tunnel is removed, but the bridge and the container's interface remain.
 		if out, _, err := hs[1].Run("ip", "link", "show", "weftwg"); err == nil {
 			t.Errorf("the tunnel is still there after stop: %s", out)
 		}
 		if _, stderr, err := hs[1].Run("ip", "link", "show", "weft"); err != nil {
-			t.Errorf("stop took the bridge away: %s", stderr)
+			t.Errorf("stop removed the bridge: %s", stderr)
 		}
 		if out, _, err := b.Run("ip", "addr", "show", "ethwe"); err != nil || !strings.Contains(out, b.addr) {
-			t.Errorf("stop took the container's address away: %s", out)
+			t.Errorf("stop removed the container's address: %s", out)
 		}
-		// Fail closed: what was for the mesh is refused, not sent in clear.
+		// Fail closed: mesh traffic is rejected rather than sent unencrypted.
 		if out, _, err := b.Run("busybox", "ping", "-c", "1", "-W", "1", a.addr); err == nil {
 			t.Errorf("a stopped host still reaches the mesh:\n%s", out)
 		}
@@ -72,7 +72,7 @@ func TestHostFailures(t *testing.T) {
 		check(t)
 	})
 
-	t.Run("a router is killed and stays away", func(t *testing.T) {
+	t.Run("a router is killed and stays down", func(t *testing.T) {
 		if err := syscall.Kill(routerPID(t, hs[0]), syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
@@ -109,12 +109,12 @@ func TestHostFailures(t *testing.T) {
 	t.Run("the device process is killed", func(t *testing.T) {
 		pid := devicePID(t, hs[0])
 		if pid == 0 {
-			t.Skip("the kernel's device has no process")
+			t.Skip("kernel WireGuard has no device process")
 		}
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, 30*time.Second, "the tunnels are made again", func() error {
+		eventually(t, 30*time.Second, "the tunnels are re-established", func() error {
 			for _, x := range []*workload{b, c} {
 				if _, _, err := a.Run("busybox", "ping", "-c", "1", "-W", "1", x.addr); err != nil {
 					return err
@@ -133,7 +133,7 @@ func TestHostFailures(t *testing.T) {
 		}
 		resolves(t, hs[0], 40*time.Second, "c.weft.local")
 		resolves(t, hs[2], 40*time.Second, "a.weft.local")
-		// Both sides go on.
+		// Both sides of the partition keep working.
 		d := attachWorkload(t, hs[2], "d")
 		for _, h := range hs[:2] {
 			if err := lab.Heal(h, hs[2]); err != nil {
@@ -167,7 +167,7 @@ func allReach(t *testing.T, all ...*workload) {
 	}
 }
 
-// crosses waits for one packet to go to another workload and back.
+// crosses waits until one ping to another workload is answered.
 func crosses(t *testing.T, from, to *workload, within time.Duration) time.Duration {
 	t.Helper()
 	return eventually(t, within, from.Name()+" pings "+to.Name(), func() error {
@@ -178,8 +178,7 @@ func crosses(t *testing.T, from, to *workload, within time.Duration) time.Durati
 	})
 }
 
-// TestNothingFromOutside: neither the host, nor the LAN, nor another subnet
-// reaches a container.
+// TestNothingFromOutside checks that a container is unreachable from its host, from the LAN and from other subnets.
 func TestNothingFromOutside(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig")
 	lab := newLab(t)
@@ -187,8 +186,7 @@ func TestNothingFromOutside(t *testing.T) {
 	launchMesh(t, hs[:2])
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	a.eventuallyPings(t, b.addr, 1)
-	// The host is a router of its LAN: what it refuses, it does not refuse for want of
-	// forwarding.
+	// The host routes for its LAN, which shows that packets are not dropped merely because forwarding is disabled.
 	const beyond = "198.51.100.1"
 	for h, script := range map[*netlab.Host]string{
 		hs[0]: "echo 1 >/proc/sys/net/ipv4/ip_forward; ip route add " + beyond + " via " + hs[1].Addr().String(),
@@ -202,7 +200,7 @@ func TestNothingFromOutside(t *testing.T) {
 	if out, _, err := hs[2].Run("busybox", "ping", "-c", "1", "-W", "8", beyond); err != nil {
 		t.Fatalf("the host does not forward for its LAN: %v\n%s", err, out)
 	}
-	// The stranger routes the range to a host of the mesh.
+	// The host outside the mesh routes the mesh's range via a member.
 	if _, stderr, err := hs[2].Run("ip", "route", "add", "10.32.0.0/12", "via", hs[0].Addr().String()); err != nil {
 		t.Fatal(stderr)
 	}
@@ -212,7 +210,7 @@ func TestNothingFromOutside(t *testing.T) {
 			t.Errorf("%s reaches %s:\n%s", who, to, out)
 		}
 	}
-	// The container has a way back to the LAN.
+	// The container has a return route to the LAN.
 	if _, stderr, err := a.Run("ip", "route", "add", "default", "via", "169.254.53.1", "dev", "ethwe"); err != nil {
 		t.Fatal(stderr)
 	}
@@ -220,7 +218,7 @@ func TestNothingFromOutside(t *testing.T) {
 	closed("the host itself", hs[0].Run, a.addr)
 	closed("the host itself", hs[0].Run, b.addr)
 
-	// Subnets are apart, and a container can be in several.
+	// Subnets are isolated from each other, and a container can be in several.
 	blue, err := hs[0].Workload("blue")
 	if err != nil {
 		t.Fatal(err)
@@ -232,7 +230,7 @@ func TestNothingFromOutside(t *testing.T) {
 	blueAddr := do(t, hs[0], "attach", "net:10.40.1.0/24", "netns:"+blue.NetNSPath())
 	greenAddr := do(t, hs[1], "attach", "net:10.40.1.0/24", "netns:"+green.NetNSPath())
 	if !strings.HasPrefix(blueAddr, "10.40.1.") || !strings.HasPrefix(greenAddr, "10.40.1.") {
-		t.Fatalf("addresses %s and %s are not of the subnet", blueAddr, greenAddr)
+		t.Fatalf("addresses %s and %s are not in the subnet", blueAddr, greenAddr)
 	}
 	eventually(t, 10*time.Second, "blue reaches green in their subnet", func() error {
 		_, _, err := blue.Run("busybox", "ping", "-c", "1", "-W", "1", greenAddr)

@@ -24,7 +24,7 @@ import (
 // ingressDir is where each host has a copy of examples/ingress.
 const ingressDir = "/run/ingress/"
 
-// The ingress example does what it says. Traefik serves every request while all replicas are replaced and all
+// The ingress example works as documented. Traefik serves every request while all replicas are replaced and all
 // routers restart, and Prometheus follows the replicas.
 func TestIngress(t *testing.T) {
 	netlab.Require(t, "root", "docker")

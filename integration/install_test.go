@@ -15,7 +15,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// packages are what `make packages` makes for this machine, by their endings.
+// packages runs `make packages` for this architecture, and returns the paths by file extension.
 var packages = sync.OnceValues(func() (map[string]string, error) {
 	out, err := command("..", "make", "packages", "PKGARCH="+runtime.GOARCH)
 	if err != nil {
@@ -28,7 +28,7 @@ var packages = sync.OnceValues(func() (map[string]string, error) {
 	return made, nil
 })
 
-// packaged is the package with an ending: .deb, .rpm or .gz.
+// packaged returns the path of the package with the given extension: .deb, .rpm or .gz.
 func packaged(t *testing.T, ending string) string {
 	t.Helper()
 	made, err := packages()
@@ -38,7 +38,7 @@ func packaged(t *testing.T, ending string) string {
 	return made[ending]
 }
 
-// TestPackages: each package has all that belongs to weft, and the archive runs where it is unpacked.
+// TestPackages checks that every package contains all of weft's files, and that the unpacked archive runs.
 func TestPackages(t *testing.T) {
 	netlab.Require(t, "make", "dpkg-deb", "rpm")
 	t.Parallel()
@@ -49,7 +49,7 @@ func TestPackages(t *testing.T) {
 			t.Fatalf("%v: %v\n%s", list, err, files)
 		}
 		for _, want := range []string{"bin/weft", "libexec/netavark/weft", "lib/systemd/system/weft.service", "share/man/man8/weft.8.gz", "share/bash-completion/completions/weft",
-			"share/doc/weft/docs/operations.md", "share/doc/weft/examples/monitoring/alerts.yml"} { // messages of the program send to the docs
+			"share/doc/weft/docs/operations.md", "share/doc/weft/examples/monitoring/alerts.yml"} { // error messages refer to the docs
 			if !strings.Contains(string(files), want+"\n") {
 				t.Errorf("%s lacks %s:\n%s", packaged(t, ending), want, files)
 			}
@@ -60,11 +60,11 @@ func TestPackages(t *testing.T) {
 	}
 	unit, err := os.ReadFile(dir + "/lib/systemd/system/weft.service")
 	if !strings.Contains(string(unit), "ExecStart=/usr/local/bin/weft ") {
-		t.Errorf("the archive's unit starts another program: %v\n%s", err, unit)
+		t.Errorf("the archive's unit has the wrong ExecStart: %v\n%s", err, unit)
 	}
 }
 
-// TestPackageVersions: package managers sort the versions of successive builds in their order.
+// TestPackageVersions checks that package managers sort the versions of successive builds in build order.
 func TestPackageVersions(t *testing.T) {
 	netlab.Require(t, "dpkg")
 	t.Parallel()
@@ -83,7 +83,7 @@ func TestPackageVersions(t *testing.T) {
 	}
 }
 
-// TestUnitSaysWhy: what systemd finds open in the unit is there with its reason.
+// TestUnitSaysWhy checks that the unit file justifies every exposure that `systemd-analyze security` reports.
 func TestUnitSaysWhy(t *testing.T) {
 	netlab.Require(t, "systemd-analyze")
 	t.Parallel()
@@ -100,13 +100,13 @@ func TestUnitSaysWhy(t *testing.T) {
 	reasons := strings.Join(regexp.MustCompile(`(?m)^#   .*`).FindAllString(string(unit), -1), " ")
 	for _, item := range open {
 		if !strings.Contains(reasons, " "+item[1]) {
-			t.Errorf("%s is open without a reason", item[1])
+			t.Errorf("the unit does not explain why %s is unrestricted", item[1])
 		}
 	}
 }
 
-// TestFirstDay types what the README says on two hosts that have Debian and Docker: three
-// commands each, until a container fetches a page by name from the other host.
+// TestFirstDay runs the README's quick start on two Debian hosts with Docker. After three commands on each, a
+// container fetches a page by name from the other host.
 func TestFirstDay(t *testing.T) {
 	netlab.Require(t, "root", "docker", "apt", "make")
 	lab := newLab(t)
@@ -123,7 +123,7 @@ func TestFirstDay(t *testing.T) {
 	hosts := map[string]*netlab.Host{}
 	for _, h := range newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1", "host2") {
 		hosts[h.Name()] = h
-		// What is installed is installed on this host only. Its ssh is the other host's shell.
+		// Overlay mounts keep the installation private to this host. A fake ssh runs commands on the other host.
 		setUp := `set -e
 for dir in usr var/cache var/log; do
 	mkdir -p /run/installed/$dir /run/installed-tmp/$dir
@@ -139,7 +139,7 @@ mkdir /run/home`
 		if err := h.ImportImage("busybox"); err != nil {
 			t.Fatal(err)
 		}
-		for _, args := range [][]string{ // no registry is in reach
+		for _, args := range [][]string{ // no registry is reachable
 			{"run", "--name", "page", "busybox", "sh", "-c", "mkdir /www && echo " + page + " >/www/index.html"},
 			{"commit", "--change", `CMD ["httpd", "-f", "-h", "/www"]`, "page", "nginx"},
 		} {
@@ -162,18 +162,17 @@ mkdir /run/home`
 		t.Logf("%s# %s\n%s%s", host, line, out, stderr)
 		typed[host]++
 	}
-	// The last fetches the page.
+	// The last command fetches the page.
 	if strings.TrimSpace(out) != page || typed["host1"] != 3 || typed["host2"] != 3 {
 		t.Errorf("after %v commands the container got %q", typed, out)
 	}
-	// No systemd runs there, as where an image for hosts is built: its unit is enabled all the
-	// same.
+	// systemd is not running, as when a machine image is built, but the unit must be enabled anyway.
 	if _, err := hosts["host1"].ReadFile("/etc/systemd/system/multi-user.target.wants/weft.service"); err != nil {
 		t.Error(err)
 	}
 }
 
-// TestImage runs weft's own image as docs/install.md says, and has it attach another container.
+// TestImage runs weft's image as docs/install.md describes, and attaches another container through it.
 func TestImage(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig")
 	lab := newLab(t)
@@ -216,16 +215,16 @@ func TestImage(t *testing.T) {
 		return err
 	})
 	resolves(t, h, 5*time.Second, c.fqdn(), c.addr)
-	// It sees namespaces that are made after it.
+	// The router sees namespaces that are created after it starts.
 	if out, stderr, err := h.Run("sh", "-c", "ip netns add later && docker exec weft /weft attach netns:/run/netns/later"); err != nil {
 		t.Errorf("attach a namespace: %v\n%s%s", err, out, stderr)
 	}
-	// Its log is the container's.
+	// The router logs to the container's log.
 	if out, stderr, err := h.Run(weft, "logs", "--tail", "1000"); err != nil || !strings.Contains(out, "router made") {
 		t.Errorf("weft logs: %v\n%s%s", err, out, stderr)
 	}
 	refusedCommand(t, h, []string{"docker", "exec", "weft", "/weft", "logs"}, "docker logs weft")
-	// The router stays down after a stop, though the engine is to restart the container always.
+	// The router stays down after `weft stop`, even though the container's restart policy is "always".
 	stop := "timeout 60 docker exec weft /weft stop && ! docker exec weft /weft status && ! ip link show weftwg && docker restart weft"
 	if out, stderr, err := h.Run("sh", "-c", stop); err != nil {
 		t.Errorf("%s: %v\n%s%s", stop, err, out, stderr)
@@ -236,7 +235,7 @@ func TestImage(t *testing.T) {
 	})
 }
 
-// TestMakeInstall installs into a directory; the unit there starts the program that is there.
+// TestMakeInstall installs into a directory, and checks that the installed unit starts the installed binary.
 func TestMakeInstall(t *testing.T) {
 	netlab.Require(t, "make")
 	t.Parallel()
@@ -250,21 +249,21 @@ func TestMakeInstall(t *testing.T) {
 	}
 	program := regexp.MustCompile(`ExecStart=(\S+) `).FindStringSubmatch(string(unit))
 	if len(program) != 2 {
-		t.Fatalf("the unit starts nothing:\n%s", unit)
+		t.Fatalf("the unit has no ExecStart:\n%s", unit)
 	}
 	if out, err := command(dir, dir+program[1], "version"); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}
-	// After a `git pull` it is not the old program that is installed.
+	// After a `git pull`, `make install` must rebuild the binary instead of installing the old one.
 	if out, err := command("..", "make", "--dry-run", "--what-if=./cmd/weft/main.go", "install"); err != nil || !strings.Contains(string(out), "go build") {
-		t.Errorf("with new sources, make install does %v\n%s", err, out)
+		t.Errorf("make install does not rebuild after a source change: %v\n%s", err, out)
 	}
 }
 
-// TestSystemd takes a host with the package through its first day under systemd, and a reboot.
+// TestSystemd installs the package in a VM, and runs weft under systemd through its first launch and a reboot.
 func TestSystemd(t *testing.T) {
 	if runtime.GOARCH != "amd64" {
-		t.Skip("the virtual machine is an x86-64 one")
+		t.Skip("the virtual machine requires x86-64")
 	}
 	netlab.Require(t, "qemu-system-x86_64", kernellab.Image, "busybox", "/lib/systemd/systemd", "make", "rpm")
 	t.Parallel()

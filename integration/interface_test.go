@@ -53,8 +53,8 @@ func TestInterface(t *testing.T) {
 	})
 }
 
-// No container runs without its interface, even if Docker does not say which container it starts, and
-// mounts the namespaces where weft cannot see them.
+// No container runs without its interface, even if Docker does not identify the container that it starts, and mounts
+// the namespaces where weft cannot see them.
 func TestInterfaceAfterDockerRestart(t *testing.T) {
 	netlab.Require(t, "root", "docker", "old-docker")
 	for name, old := range map[string]bool{"current": false, "old": true} {

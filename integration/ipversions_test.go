@@ -10,7 +10,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// A host with IPv6 alone and one with IPv4 alone reach each other by way of one that has both.
+// An IPv6-only host and an IPv4-only host reach each other through a dual-stack relay.
 func TestIPVersions(t *testing.T) {
 	netlab.Require(t, "root")
 	lab := newLab(t)
@@ -30,7 +30,7 @@ func TestIPVersions(t *testing.T) {
 			t.Errorf("%s: want%s in\n%s", h.Name(), want, out)
 		}
 	}
-	eventually(t, 10*time.Second, "six reaches four by a relay", func() error { // the device's endpoints are read every second
+	eventually(t, 10*time.Second, "six reaches four through a relay", func() error { // the device's endpoints are read every second
 		if out := do(t, six, "ping", "-c", "1", "four"); !strings.Contains(out, " via both") {
 			return errors.New(out)
 		}

@@ -43,12 +43,12 @@ func TestWrongSecret(t *testing.T) {
 		t.Fatal(err)
 	}
 	refused(t, hs[1], []string{"launch", "--password-file", "/run/password", hs[0].Addr().String()}, "wrong secret")
-	// The launch failed whole: nothing runs, and another secret can be tried.
+	// The launch failed completely: nothing is running, and another secret can be tried.
 	refused(t, hs[1], []string{"status"}, "not running")
-	eventually(t, 5*time.Second, "the other side says it too", func() error {
+	eventually(t, 5*time.Second, "the other host logs the wrong secret too", func() error {
 		b, err := hs[0].ReadFile("/run/weft/router.log")
 		if err == nil && !strings.Contains(string(b), "wrong secret") {
-			err = fmt.Errorf("no word of it in %s", b)
+			err = fmt.Errorf("the log does not mention it: %s", b)
 		}
 		return err
 	})
@@ -70,7 +70,8 @@ func TestJoiningNeedsASecret(t *testing.T) {
 	refused(t, h, []string{"launch", "--token-file", "/run/token"}, "token")
 }
 
-// A launch with other hosts as peers founds no mesh: it waits, and says for whom.
+// A launch that lists other hosts as peers does not create a mesh. It waits, and reports which peers it is waiting
+// for.
 func TestTargetsThatComeUpLater(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
@@ -90,18 +91,18 @@ func TestTargetsThatComeUpLater(t *testing.T) {
 	out := launch(hs[2], "host1", "host2")
 	for _, want := range []string{"host1:6783", "host2:6783", "waiting"} {
 		if !strings.Contains(out, want) {
-			t.Errorf("launch does not say that it waits for %s:\n%s", want, out)
+			t.Errorf("launch does not mention %s:\n%s", want, out)
 		}
 	}
 	if status := do(t, hs[2], "status", "targets"); status != "host1\nhost2" { // as given
-		t.Errorf("weft status targets of a host that waits:\n%s", status)
+		t.Errorf("weft status targets on a waiting host:\n%s", status)
 	}
 	if status := do(t, hs[2], "status", "connections"); !strings.Contains(status, "-> host1:6783") || !strings.Contains(status, "nothing listens there") {
-		t.Errorf("weft status connections of a host that waits:\n%s", status)
+		t.Errorf("weft status connections on a waiting host:\n%s", status)
 	}
 	launch(hs[1], "host1", "host3")
 	if r, err := reportOf(hs[1]); err != nil || len(r.IPAM.Owners) != 0 {
-		t.Errorf("a launch with peers founded a mesh: %+v %v", r.IPAM, err)
+		t.Errorf("a launch with peers created a mesh: %+v %v", r.IPAM, err)
 	}
 	launch(hs[0])
 	waitPeers(t, hs...)
@@ -140,7 +141,7 @@ func TestUnreachableTarget(t *testing.T) {
 	}
 	waitPeers(t, hs...)
 	do(t, hs[1], "connect", "192.168.48.99")
-	eventually(t, 20*time.Second, "status says that a target is out of reach", func() error {
+	eventually(t, 20*time.Second, "the status reports the unreachable target", func() error {
 		if out := do(t, hs[1], "status", "connections"); !strings.Contains(out, "-> 192.168.48.99:6783") || !strings.Contains(out, "no route") {
 			return fmt.Errorf("%s", out)
 		}
@@ -152,7 +153,8 @@ func TestUnreachableTarget(t *testing.T) {
 	}
 }
 
-// Two meshes founded apart refuse each other, naming both and the way out.
+// Two separately created meshes refuse to merge. The notice names both hosts and explains how to resolve the
+// conflict.
 func TestTwoMeshes(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
@@ -162,10 +164,10 @@ func TestTwoMeshes(t *testing.T) {
 		}
 		do(t, h, "launch", "--password-file", "/run/password")
 	}
-	attachWorkload(t, hs[1], "w") // without an address in use, it would give up its own mesh
+	attachWorkload(t, hs[1], "w") // without an address in use, the host would abandon its own mesh
 	do(t, hs[1], "connect", "host1")
 	for i, h := range hs {
-		eventually(t, 10*time.Second, h.Name()+" says why it refuses the other mesh", func() error {
+		eventually(t, 10*time.Second, h.Name()+" reports why it refuses the other mesh", func() error {
 			r, err := reportOf(h)
 			if err != nil {
 				return err
@@ -184,12 +186,12 @@ func TestTwoMeshes(t *testing.T) {
 			}
 		}
 	}
-	// The way out that it named.
+	// Follow the advice in the notice.
 	do(t, hs[1], "reset")
 	do(t, hs[1], "launch", "--password-file", "/run/password", "host1")
 	waitPeers(t, hs...)
 
-	// A host of one mesh is not moved to another by a secret on its command line.
+	// Launching with another mesh's secret does not move a host to that mesh.
 	do(t, hs[1], "stop")
 	other := newHosts(t, lab, netlab.HostOptions{}, "host3")[0]
 	do(t, other, "launch")
@@ -205,8 +207,8 @@ func TestTwoMeshes(t *testing.T) {
 	waitPeers(t, hs[1], other)
 }
 
-// A copied machine has the identity of the original: the copy is refused, and
-// told what to do; the original is left alone.
+// A cloned machine has the same identity as the original. The clone is refused with a hint, and the original is
+// unaffected.
 func TestClonedIdentity(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
@@ -224,7 +226,7 @@ func TestClonedIdentity(t *testing.T) {
 		}
 	}
 	advice := refused(t, hs[2], []string{"launch", hs[0].Addr().String()}, "identity", "weft reset --force")
-	eventually(t, 10*time.Second, "the contact says it too", func() error {
+	eventually(t, 10*time.Second, "the contacted host reports the clone too", func() error {
 		r, err := reportOf(hs[0])
 		if err == nil && !strings.Contains(strings.Join(r.Router.Notices, "\n"), "identity") {
 			err = fmt.Errorf("notices %q", r.Router.Notices)
@@ -233,23 +235,23 @@ func TestClonedIdentity(t *testing.T) {
 	})
 	a.losesNoPing(t, b.addr, 3)
 	resolves(t, hs[0], 10*time.Second, "b.weft.local", b.addr)
-	// The original is not told that it were the copy, and goes on.
+	// The original is not mistaken for the clone, and keeps working.
 	if r, err := reportOf(hs[1]); err != nil || len(r.Router.Notices) > 0 {
 		t.Errorf("notices of the original: %q (%v)", r.Router.Notices, err)
 	}
 	late := attachWorkload(t, hs[1], "late")
 	resolves(t, hs[0], 10*time.Second, "late.weft.local", late.addr)
 	late.eventuallyPings(t, a.addr, 3)
-	// The cure.
+	// Follow the hint.
 	runHint(t, hs[2], commandIn(advice, "weft stop"))
 	join(t, hs[2], do(t, hs[0], "token"), hs[0].Addr().String())
 	waitPeers(t, hs...)
 	a.eventuallyPings(t, b.addr, 3)
 }
 
-// One command line on all hosts, at once and in any state, ends as one mesh: also where the
-// first host's name leads to 127.0.1.1 on itself, as Debian writes it, and when that host has
-// lost its disk.
+// Running the same launch command on all hosts concurrently produces a single mesh, whatever their state. This holds
+// even if the first host resolves its own name to 127.0.1.1, as Debian configures it, and after that host loses its
+// disk.
 func TestSameCommandLineEverywhere(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")
@@ -277,7 +279,7 @@ func TestSameCommandLineEverywhere(t *testing.T) {
 			by[r.Router.Founded] = true
 		}
 		if len(by) != 1 {
-			t.Fatalf("founded by %v", by)
+			t.Fatalf("the hosts disagree about the bootstrap host: %v", by)
 		}
 		return slices.Collect(maps.Keys(by))[0]
 	}
@@ -294,20 +296,20 @@ func TestSameCommandLineEverywhere(t *testing.T) {
 	waitPeers(t, hs...)
 	first := founded()
 	if !strings.Contains(first, "(host1)") {
-		t.Errorf("founded by %s", first)
+		t.Errorf("the bootstrap host is %s", first)
 	}
-	do(t, hs[0], "reset", "--force") // it keeps nothing
+	do(t, hs[0], "reset", "--force") // discards all of its state
 	launch(hs[0])
 	eventually(t, 30*time.Second, "host1 is in the mesh again", func() error {
 		if r, err := reportOf(hs[0]); err != nil || r.Router.Founded != first && !strings.HasPrefix(first, r.Router.Founded) || r.Router.Founded == "" {
-			return fmt.Errorf("founded by %q, %v", r.Router.Founded, err)
+			return fmt.Errorf("the bootstrap host is %q, %v", r.Router.Founded, err)
 		}
 		return nil
 	})
 }
 
-// A token names other hosts, too: it leads into the mesh while the host that printed it is
-// away. And who founded a mesh by mistake, and is alone in it, resets without force.
+// A token also lists other members, so it works while the host that printed it is offline. A host that created a mesh
+// by mistake, and is its only member, can be reset without --force.
 func TestTokenOfAHostThatIsAway(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")

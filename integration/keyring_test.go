@@ -17,7 +17,7 @@ func TestKeyringWithoutStateFile(t *testing.T) {
 	old := do(t, hs[0], "token")
 	do(t, hs[0], "evict", "--force", "lost")
 
-	// This one has the first secret only, and the mesh has never seen it.
+	// This host has only the original secret, and has never joined the mesh.
 	if _, stderr, err := hs[2].Run("mkdir", "-p", "/var/lib/weft"); err != nil {
 		t.Fatalf("%v\n%s", err, stderr)
 	}

@@ -13,9 +13,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestRouterKilled kills a router twenty times (-short: four), and starts it at once,
-// while packets flow: none may be lost, no address may change, and the router may
-// never be taken for a copy of itself.
+// TestRouterKilled kills and immediately restarts a router twenty times (four with -short) under traffic. No packet
+// may be lost, no address may change, and the restarted router must never be mistaken for a clone.
 func TestRouterKilled(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig")
 	lab := newLab(t)
@@ -30,12 +29,12 @@ func TestRouterKilled(t *testing.T) {
 	}
 
 	kills, pause := 20, 10*time.Millisecond
-	if testing.Short() { // a virtual machine's processor is slow
+	if testing.Short() { // the VM's CPU is slow
 		kills, pause = 4, 100*time.Millisecond
 	}
-	// 100 pings a second, and one TCP stream of some megabytes a second (-short: one)
-	// whose every byte is checked. It is paced so that it fills no queue: what is lost,
-	// the router's death has lost.
+	// The traffic is 100 pings per second and a checksummed TCP stream of a few megabytes per second (one with
+	// -short). The stream is paced so that no queue overflows, which leaves the kills as the only possible cause of
+	// loss.
 	ping, err := a.Start("ping", "ping", "-i", "0.01", b.addr)
 	if err != nil {
 		t.Fatal(err)
@@ -90,9 +89,9 @@ func TestRouterKilled(t *testing.T) {
 	ended(t, "the source", source)
 	sent, err := a.ReadFile("/run/sent")
 	if err != nil || len(sent) < 64 {
-		t.Fatalf("the checksum of what was sent: %q (%v)", sent, err)
+		t.Fatalf("the checksum of the sent data: %q (%v)", sent, err)
 	}
-	eventually(t, 10*time.Second, "the stream arrived whole", func() error {
+	eventually(t, 10*time.Second, "the stream arrived intact", func() error {
 		got, err := b.ReadFile("/run/sum")
 		if err == nil && !bytes.Equal(got, sent) {
 			err = fmt.Errorf("checksum %q, want %q", got, sent)
@@ -101,9 +100,9 @@ func TestRouterKilled(t *testing.T) {
 	})
 	size, _, err := b.Run("stat", "-c", "%s", "/run/received")
 	if n, _ := strconv.Atoi(strings.TrimSpace(size)); err != nil || n < kills*250_000 {
-		t.Errorf("only %d bytes were sent, which is no load (%v)", n, err)
+		t.Errorf("only %d bytes were sent, which is too little load (%v)", n, err)
 	} else {
-		t.Logf("%d bytes by TCP", n)
+		t.Logf("%d bytes over TCP", n)
 	}
 
 	after, err := reportOf(hs[0])
@@ -114,14 +113,14 @@ func TestRouterKilled(t *testing.T) {
 		t.Errorf("attachments changed:\n%v\n%v", before.Attachments, after.Attachments)
 	}
 	for _, h := range hs {
-		// Nor has it ever been: what was noticed and cured meanwhile is counted.
+		// The counters also reveal a false clone detection that has cleared in the meantime.
 		metrics, stderr, err := h.Run("busybox", "wget", "-q", "-O", "-", "http://127.0.0.1:6782/metrics")
 		if err != nil || !strings.Contains(metrics, "weft_info") {
 			t.Errorf("%s: read metrics: %v\n%s", h.Name(), err, stderr)
 		}
 		for l := range strings.Lines(metrics) {
 			if f := strings.Fields(l); len(f) == 2 && strings.Contains(f[0], "clone") && f[1] != "0" {
-				t.Errorf("%s took the restarted router for a copy: %s", h.Name(), l)
+				t.Errorf("%s mistook the restarted router for a clone: %s", h.Name(), l)
 			}
 		}
 		r, err := reportOf(h)
@@ -130,17 +129,17 @@ func TestRouterKilled(t *testing.T) {
 		}
 		for _, n := range r.Router.Notices {
 			if strings.Contains(n, "identity") || strings.Contains(n, "clone") {
-				t.Errorf("%s took the restarted router for a copy: %s", h.Name(), n)
+				t.Errorf("%s mistook the restarted router for a clone: %s", h.Name(), n)
 			}
 		}
 	}
 	resolves(t, hs[1], 5*time.Second, "a.weft.local", a.addr)
 }
 
-// ended waits for a process that is about to end.
+// ended waits for a process that is about to exit.
 func ended(t *testing.T, what string, p *netlab.Proc) {
 	t.Helper()
-	eventually(t, 20*time.Second, what+" has ended", func() error {
+	eventually(t, 20*time.Second, what+" has exited", func() error {
 		select {
 		case <-p.Done():
 			return nil
@@ -155,7 +154,7 @@ var (
 	pingSent = regexp.MustCompile(`(\d+) packets transmitted`)
 )
 
-// lastAnswered is the number of the last ping that was answered.
+// lastAnswered returns the sequence number of the last ping that was answered.
 func lastAnswered(out string) int {
 	last := 0
 	for _, m := range pingSeq.FindAllStringSubmatch(out, -1) {
@@ -165,12 +164,12 @@ func lastAnswered(out string) int {
 	return last
 }
 
-// allAnswered checks that every ping but those in flight at the interrupt was
-// answered, once, and at least that many. ping itself counts those in flight as
-// lost; they were sent when all routers had long been back.
+// allAnswered checks that at least the given number of pings were answered, and that each was answered exactly once,
+// except those in flight when ping was interrupted. ping counts those as lost, but they were sent long after all
+// routers had restarted.
 func allAnswered(t *testing.T, out string, least int) {
 	t.Helper()
-	const inFlight = 100 // a second's: a busy machine answers late
+	const inFlight = 100 // one second's worth, because a busy machine replies late
 	next := 1
 	seen := map[int]bool{}
 	for _, m := range pingSeq.FindAllStringSubmatch(out, -1) {
@@ -189,11 +188,11 @@ func allAnswered(t *testing.T, out string, least int) {
 		sent, _ = strconv.Atoi(m[1])
 	}
 	if answered != len(seen) || sent-answered > inFlight || answered < max(100, least) || strings.Contains(out, "Unreachable") {
-		t.Errorf("of %d pings %d were answered, without a gap to number %d: %s", sent, len(seen), answered, tail(out, 400))
+		t.Errorf("%d pings were sent and %d answered, with no gap up to number %d: %s", sent, len(seen), answered, tail(out, 400))
 	}
 }
 
-// devicePID is the process ID of a host's device, 0 where that is the kernel's.
+// devicePID returns the PID of a host's userspace WireGuard device, or 0 with kernel WireGuard.
 func devicePID(t *testing.T, h *netlab.Host) int {
 	t.Helper()
 	if r, err := reportOf(h); err == nil && r.Router.Datapath == "kernel" {

@@ -12,11 +12,10 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestKilledAtAWrite kills a router as it is about to write to its disk for the n-th time, for a
-// row of n, while containers come and go and while another host gets space from it; and as it
-// starts. Between two writes nothing changes that outlives it, so a kill before one and a kill
-// before the next stand for all instructions in between. Whatever it had answered holds afterwards,
-// and no address has two users.
+// TestKilledAtAWrite kills a router just before its nth disk write, for a range of n. It does so while containers are
+// attached and detached, while another host requests address space, and during startup. No durable state changes
+// between two writes, so these kills cover every crash point in between. Every reply that the router gave must still
+// hold afterwards, and no address may be allocated twice.
 func TestKilledAtAWrite(t *testing.T) {
 	netlab.Require(t, "root", "strace")
 	seed := rand.Uint64()
@@ -29,7 +28,7 @@ func TestKilledAtAWrite(t *testing.T) {
 	h := hs[0]
 
 	var all []*netlab.Workload
-	holds := map[string]string{} // what attach has answered, by container
+	holds := map[string]string{} // the address that attach returned, by container
 	workload := func(h *netlab.Host, name string) (*netlab.Workload, string) {
 		w, err := h.Workload(name)
 		if err != nil {
@@ -56,7 +55,7 @@ func TestKilledAtAWrite(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, 10*time.Second, "strace is there", func() error {
+		eventually(t, 10*time.Second, "strace is attached", func() error {
 			if log := tracer.Log(); !strings.Contains(log, "attached") {
 				return fmt.Errorf("%q", log)
 			}
@@ -73,7 +72,7 @@ func TestKilledAtAWrite(t *testing.T) {
 			if _, _, err := h.Run(weft, "detach", left[0]); err == nil {
 				delete(holds, left[0])
 			} else {
-				holds[left[0]] = "" // either
+				holds[left[0]] = "" // the outcome is unknown
 			}
 			left = left[1:]
 		}
@@ -83,14 +82,14 @@ func TestKilledAtAWrite(t *testing.T) {
 		if _, _, err := h.Run(weft, "status"); err != nil {
 			kills++
 		}
-		_ = syscall.Kill(pid, syscall.SIGKILL) // so many writes there may not have been
+		_ = syscall.Kill(pid, syscall.SIGKILL) // it may have made fewer than n writes
 		ended(t, "strace", tracer)
-		if round%3 == 2 { // and once more, as it starts
+		if round%3 == 2 { // kill it again during startup
 			p, err := h.Start(fmt.Sprintf("start%d", round), "strace", "-f", "-e", "trace=pwrite64,fdatasync", "-e", fmt.Sprintf(inject, 1+rng.IntN(12)), "-o", "/dev/null", weft, "launch")
 			if err != nil {
 				t.Fatal(err)
 			}
-			eventually(t, 20*time.Second, "it is killed, or has survived its start", func() error {
+			eventually(t, 20*time.Second, "the router is killed or finishes starting", func() error {
 				select {
 				case <-p.Done():
 					return nil
@@ -100,13 +99,13 @@ func TestKilledAtAWrite(t *testing.T) {
 				if err != nil {
 					return fmt.Errorf("%w: %s", err, stderr)
 				}
-				t.Logf("round %d: it survived its start", round)
+				t.Logf("round %d: the router survived startup", round)
 				return nil
 			})
-			eventually(t, 20*time.Second, "it is gone", func() error {
+			eventually(t, 20*time.Second, "the router has exited", func() error {
 				var pid int
 				if b, err := h.ReadFile("/run/weft/weft.lock"); err == nil {
-					if _, err := fmt.Sscan(string(b), &pid); err == nil { // else it has not got that far
+					if _, err := fmt.Sscan(string(b), &pid); err == nil { // otherwise it has not written its PID yet
 						_ = syscall.Kill(pid, syscall.SIGKILL)
 					}
 				}
@@ -114,7 +113,7 @@ func TestKilledAtAWrite(t *testing.T) {
 				case <-p.Done():
 					return nil
 				default:
-					return fmt.Errorf("process %d, or what launches it, is there", pid)
+					return fmt.Errorf("process %d or its launcher is still running", pid)
 				}
 			})
 		}
@@ -130,21 +129,21 @@ func TestKilledAtAWrite(t *testing.T) {
 		if holds[two] = lastLine(asks.Log()); !strings.HasPrefix(holds[two], fmt.Sprintf("10.33.%d.", round)) {
 			t.Fatalf("round %d: the other host's attach: %s", round, asks.Log())
 		}
-		eventually(t, 10*time.Second, fmt.Sprintf("killed before write %d, all is as it was answered, and no address has two users", n), func() error {
+		eventually(t, 10*time.Second, fmt.Sprintf("after a kill before write %d, the state matches the replies and no address is duplicated", n), func() error {
 			return sameAsAnswered(hs, all, holds)
 		})
 	}
 	if kills < len(at)/2 {
-		t.Errorf("it was killed at a write in %d of %d rounds only", kills, len(at))
+		t.Errorf("the router was killed at a write in only %d of %d rounds", kills, len(at))
 	}
 }
 
-// nothing is what a container has whose attach was refused.
+// nothing is the expected address of a container whose attach was refused.
 const nothing = "nothing"
 
-// sameAsAnswered compares what is in the containers' namespaces, what weft ps tells, and what
-// attach has answered: an address, nothing, or, as nobody knows, either (the empty string, or no
-// entry).
+// sameAsAnswered checks that the containers' namespaces, `weft ps` and the replies of attach agree. A value in holds
+// is an address, the constant nothing, or the empty string if the outcome is unknown. A missing entry also means
+// unknown.
 func sameAsAnswered(hs []*netlab.Host, all []*netlab.Workload, holds map[string]string) error {
 	told := map[string]string{} // address by container
 	for _, h := range hs {
@@ -175,10 +174,10 @@ func sameAsAnswered(hs []*netlab.Host, all []*netlab.Workload, holds map[string]
 			has, _, _ = strings.Cut(f[3], "/")
 		}
 		if has != told[ns] {
-			return fmt.Errorf("%s has %q, and weft ps says %q", ns, has, told[ns])
+			return fmt.Errorf("%s has %q, but weft ps lists %q", ns, has, told[ns])
 		}
 		if want, answered := holds[ns]; answered && want != "" && want != has && (want != nothing || has != "") {
-			return fmt.Errorf("%s has %q, and was told %q", ns, has, want)
+			return fmt.Errorf("%s has %q, but attach returned %q", ns, has, want)
 		}
 		if has != "" && users[has] != "" {
 			return fmt.Errorf("%s is used by %s and by %s", has, users[has], ns)

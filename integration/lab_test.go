@@ -60,11 +60,11 @@ func run(m *testing.M) (int, error) {
 	return m.Run(), nil
 }
 
-// newLab makes a lab that is closed, with all logs printed if the test failed.
+// newLab creates a lab that is closed when the test ends. If the test failed, all logs are printed first.
 func newLab(t *testing.T) *netlab.Lab {
 	t.Helper()
 	netlab.Require(t, "root")
-	t.Parallel() // labs know nothing of each other
+	t.Parallel() // labs are isolated from each other
 	lab, err := netlab.New(netlab.Options{Name: t.Name()})
 	if err != nil {
 		t.Fatal(err)
@@ -108,7 +108,7 @@ func tail(s string, n int) string {
 	return s
 }
 
-// lastLine is what a verb that may have had to wait says in the end.
+// lastLine returns the last line of a command's output, which follows any progress messages.
 func lastLine(s string) string {
 	s = strings.TrimSpace(s)
 	return s[strings.LastIndex(s, "\n")+1:]
@@ -137,7 +137,7 @@ func do(t *testing.T, h *netlab.Host, args ...string) string {
 	return strings.TrimSpace(out)
 }
 
-// apiOf calls the router of a host through its socket, over one connection.
+// apiOf returns a function that calls a host's router through its Unix socket, reusing one connection.
 func apiOf(h *netlab.Host) (call func(method, path string, in any) error) {
 	dial := func(context.Context, string, string) (c net.Conn, err error) {
 		err = h.Do(func() (err error) { c, err = net.Dial("unix", "/run/weft/weft.sock"); return err })
@@ -167,14 +167,14 @@ func apiOf(h *netlab.Host) (call func(method, path string, in any) error) {
 	}
 }
 
-// refused runs weft on a host, which must fail with the exit code 1, an error
-// that contains each of the texts, and a hint.
+// refused runs weft on a host. The command must exit with code 1, and print an error that contains each of the texts,
+// and a hint.
 func refused(t *testing.T, h *netlab.Host, args []string, texts ...string) string {
 	t.Helper()
 	return refusedCommand(t, h, append([]string{weft}, args...), texts...)
 }
 
-// refusedCommand is refused for a whole command line.
+// refusedCommand is like refused, but takes a complete command line.
 func refusedCommand(t *testing.T, h *netlab.Host, args []string, texts ...string) string {
 	t.Helper()
 	_, stderr, err := h.Run(args...)
@@ -192,7 +192,7 @@ func refusedCommand(t *testing.T, h *netlab.Host, args []string, texts ...string
 	return stderr
 }
 
-// exitCode is that of a command that ran and failed; -1 for anything else.
+// exitCode returns the exit code of a command that ran and failed, and -1 in every other case.
 func exitCode(err error) int {
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		return exit.ExitCode()
@@ -200,7 +200,7 @@ func exitCode(err error) int {
 	return -1
 }
 
-// launchMesh founds a mesh on the first host and joins the others by token.
+// launchMesh creates a mesh on the first host, and joins the other hosts to it with a token.
 func launchMesh(t *testing.T, hs []*netlab.Host, flags ...string) {
 	t.Helper()
 	do(t, hs[0], append([]string{"launch"}, flags...)...)
@@ -219,13 +219,13 @@ func join(t *testing.T, h *netlab.Host, token string, peers ...string) {
 	do(t, h, "prime")
 }
 
-// eventually waits for a condition, and fails with its last error. The time is that of
-// a quiet machine: see stretched.
+// eventually retries f until it succeeds, and returns how long that took. On timeout it fails the test with the last
+// error. The timeout is for an idle machine, and is scaled by stretched.
 func eventually(t *testing.T, within time.Duration, what string, f func() error) time.Duration {
 	t.Helper()
 	begin := time.Now()
 	every := 50 * time.Millisecond
-	if testing.Short() { // a virtual machine: a look at a host takes it longer, and waiting no time at all
+	if testing.Short() { // in a VM, each check is expensive and waiting is free
 		every = time.Second
 	}
 	tick := time.NewTicker(every)
@@ -243,9 +243,8 @@ func eventually(t *testing.T, within time.Duration, what string, f func() error)
 	}
 }
 
-// stretched is how long something may take now that takes so long on a quiet machine:
-// with as many others at each processor, it has its turn so much more rarely. The tests'
-// own hosts count as others, too.
+// stretched scales a duration for an idle machine by the current load average per CPU. The load includes the tests'
+// own hosts.
 func stretched(d time.Duration) time.Duration {
 	var load float64
 	if b, err := os.ReadFile("/proc/loadavg"); err == nil {
@@ -296,7 +295,7 @@ type report struct {
 	}
 }
 
-// count is how often something has happened since the router's start.
+// count returns how often an event has occurred since the router started.
 func (r report) count(event string) uint64 {
 	for _, c := range r.Router.Counters {
 		if c.Event == event {
@@ -315,8 +314,8 @@ func reportOf(h *netlab.Host) (report, error) {
 	return r, json.Unmarshal([]byte(out), &r)
 }
 
-// waitPeers waits until every host sees all the others alive, with tunnels: what
-// is sent while two hosts first shake hands may be lost (router/handshake.go).
+// waitPeers waits until every host sees all the others as alive, with established tunnels. Packets sent during the
+// first handshake between two hosts may be lost (router/handshake.go).
 func waitPeers(t *testing.T, hs ...*netlab.Host) {
 	t.Helper()
 	for _, h := range hs {
@@ -339,7 +338,7 @@ func waitPeers(t *testing.T, hs ...*netlab.Host) {
 	}
 }
 
-// resolves waits until a host's server answers a name with these addresses.
+// resolves waits until a host's DNS server resolves a name to exactly these addresses.
 func resolves(t *testing.T, h *netlab.Host, within time.Duration, name string, want ...string) time.Duration {
 	t.Helper()
 	slices.Sort(want)
@@ -355,7 +354,7 @@ func resolves(t *testing.T, h *netlab.Host, within time.Duration, name string, w
 	})
 }
 
-// dig asks a host's name server over the wire.
+// dig queries a host's DNS server, and returns the sorted answers.
 func dig(h *netlab.Host, name string, args ...string) ([]string, error) {
 	out, stderr, err := h.Run(append([]string{"dig", "+short", "+time=1", "+tries=1", "@169.254.53.1", name}, args...)...)
 	if err != nil {
@@ -370,11 +369,11 @@ func dig(h *netlab.Host, name string, args ...string) ([]string, error) {
 type workload struct {
 	*netlab.Workload
 	host      *netlab.Host
-	container string // for weft
+	container string // identifies the workload in weft commands
 	addr      string
 }
 
-// attachWorkload makes a namespace on a host and puts it on the mesh.
+// attachWorkload creates a network namespace on a host, attaches it to the mesh and registers its name.
 func attachWorkload(t *testing.T, h *netlab.Host, name string) *workload {
 	t.Helper()
 	w, err := h.Workload(name)
@@ -423,7 +422,7 @@ func lossOf(pingOutput string) string {
 	return m[1]
 }
 
-// routerPID is the process ID of a host's router.
+// routerPID returns the PID of a host's router.
 func routerPID(t *testing.T, h *netlab.Host) int {
 	t.Helper()
 	b, err := h.ReadFile("/run/weft/weft.lock")

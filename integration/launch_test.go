@@ -15,8 +15,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// The founder says how to join, without the secret; and what each pair of hosts
-// has in common is its own.
+// The bootstrap host prints joining instructions without the secret, and each pair of hosts has its own preshared
+// key.
 func TestFounderAndPairs(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "wg")
@@ -27,12 +27,12 @@ func TestFounderAndPairs(t *testing.T) {
 	}
 	for _, want := range []string{"created mesh", "10.32.0.0/12", "weft token", "weft launch TOKEN"} {
 		if !strings.Contains(stderr, want) {
-			t.Errorf("the founder does not say %q:\n%s", want, stderr)
+			t.Errorf("the first launch does not print %q:\n%s", want, stderr)
 		}
 	}
 	token := do(t, hs[0], "token")
 	if strings.Contains(stderr, token[:20]) {
-		t.Error("the founder printed its token unasked")
+		t.Error("the first launch printed the token")
 	}
 	for _, h := range hs[1:] {
 		join(t, h, token, hs[0].Addr().String())
@@ -51,9 +51,9 @@ func TestFounderAndPairs(t *testing.T) {
 	for _, h := range hs {
 		name[wg(h, "public-key")] = h.Name()
 	}
-	eventually(t, 20*time.Second, "each has a tunnel to each, with a key that is the pair's alone", func() error {
-		pair := map[string]string{} // by preshared key, the pair that has it
-		count := map[string]int{}   // by pair, the hosts that say so
+	eventually(t, 20*time.Second, "every pair of hosts has a tunnel with a unique preshared key", func() error {
+		pair := map[string]string{} // maps each preshared key to the pair that uses it
+		count := map[string]int{}   // how many hosts report each pair
 		for _, h := range hs {
 			for l := range strings.Lines(wg(h, "preshared-keys")) {
 				f := strings.Fields(l)
@@ -75,8 +75,8 @@ func TestFounderAndPairs(t *testing.T) {
 	})
 }
 
-// The MTU is that of the underlay less WireGuard's 80 bytes; on a path to a smaller card it is what
-// that takes, in steps of the 16 bytes to which WireGuard pads.
+// The MTU is the underlay's MTU minus 80 bytes of WireGuard overhead. On a path to a NIC with a lower MTU it is
+// reduced to fit, rounded down to WireGuard's padding of 16 bytes.
 func TestMTUOfTheUnderlay(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
@@ -105,16 +105,16 @@ func TestMTUOfTheUnderlay(t *testing.T) {
 			t.Errorf("%s does not have mtu 1320: %v\n%s%s", what, err, out, stderr)
 		}
 	}
-	// What fits is sent whole.
+	// A packet of exactly the MTU gets through.
 	if out, _, err := b.Run("busybox", "ping", "-c", "1", "-W", "2", "-s", "1292", a.addr); err != nil {
-		t.Errorf("1,320 bytes do not cross: %v\n%s", err, out)
+		t.Errorf("a packet of 1,320 bytes does not get through: %v\n%s", err, out)
 	}
-	// The container follows each change, well before everything is looked at again.
+	// The container's MTU follows each change promptly, long before the next periodic reconciliation.
 	for _, under := range []int{1380, 1360, 1390, 1350} {
 		if _, stderr, err := hs[1].Run("ip", "link", "set", "eth0", "mtu", fmt.Sprint(under)); err != nil {
 			t.Fatal(stderr)
 		}
-		eventually(t, 10*time.Second, "the container follows", func() error {
+		eventually(t, 10*time.Second, "the container's MTU follows", func() error {
 			out, _, err := b.Run("ip", "link", "show", "ethwe")
 			if want := fmt.Sprintf(" mtu %d ", under-80); err == nil && !strings.Contains(out, want) {
 				return errText("not" + want + out)
@@ -180,25 +180,25 @@ func nothingRuns(t *testing.T, h *netlab.Host) {
 	})
 }
 
-// nothingIsLeft waits until a launch that was no success has left the host as it was.
+// nothingIsLeft checks that a failed launch has left the host unchanged.
 func nothingIsLeft(t *testing.T, h *netlab.Host) {
 	t.Helper()
 	nothingRuns(t, h)
 	if out, _, err := h.Run("ls", "-A", filepath.Dir(stateFile)); err == nil && out != "" {
-		t.Errorf("it has left in its state:\n%s", out)
+		t.Errorf("files remain in the state directory:\n%s", out)
 	}
 	if out, _, err := h.Run("ip", "link", "show", "weft"); err == nil {
-		t.Errorf("it has left %s", out)
+		t.Errorf("the bridge remains: %s", out)
 	}
 }
 
-// A launch that cannot have its ports, or is interrupted, leaves the host as it was.
+// A launch that cannot bind its ports, or is interrupted, leaves the host unchanged.
 func TestPortTaken(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	do(t, hs[0], "launch")
 	if ps := processesOf(t, hs[0]); !strings.Contains(strings.Join(ps, "\n"), weft) {
-		t.Fatalf("a router that runs is not seen among %q", ps)
+		t.Fatalf("the running router is missing from %q", ps)
 	}
 	for _, addr := range []string{":6783", "127.0.0.1:6784", "127.0.0.1:6782", "[::]:6796"} { // Weave Net has the first three
 		free := taken(t, hs[1], addr)
@@ -207,11 +207,11 @@ func TestPortTaken(t *testing.T) {
 		free()
 	}
 	refused(t, hs[1], []string{"status"}, "not running")
-	// It has founded no mesh, and belongs to none.
+	// The host has neither created nor joined a mesh.
 	if err := hs[1].WriteFile("/run/token", []byte(do(t, hs[0], "token")), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := lab.Cut(hs[0], hs[1]); err != nil { // it will wait for an answer
+	if err := lab.Cut(hs[0], hs[1]); err != nil { // makes the launch wait for a reply
 		t.Fatal(err)
 	}
 	for _, there := range []string{stateFile, "/var/lib/weft/token", "/run/weft/weft.sock"} {
@@ -219,7 +219,7 @@ func TestPortTaken(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, 10*time.Second, there+" is there", func() error {
+		eventually(t, 10*time.Second, there+" exists", func() error {
 			_, err := hs[1].ReadFile(there)
 			if errors.Is(err, syscall.ENXIO) { // a socket
 				return nil
@@ -231,7 +231,7 @@ func TestPortTaken(t *testing.T) {
 		}
 		ended(t, "an interrupted launch", p)
 		if p.Wait() == nil {
-			t.Errorf("it was a success before %s was there: %s", there, p.Log())
+			t.Errorf("the launch succeeded although it was interrupted when %s appeared: %s", there, p.Log())
 		}
 		nothingIsLeft(t, hs[1])
 	}
@@ -247,8 +247,7 @@ func TestPortTaken(t *testing.T) {
 	waitPeers(t, hs...)
 }
 
-// swarm takes the port of Docker Swarm's gossip on every address, as dockerd does, and
-// answers there.
+// swarm binds Docker Swarm's gossip port on all addresses, as dockerd does, and echoes datagrams.
 func swarm(t *testing.T, h *netlab.Host) {
 	t.Helper()
 	var l net.Listener
@@ -260,7 +259,7 @@ func swarm(t *testing.T, h *netlab.Host) {
 		return err
 	})
 	if err != nil {
-		t.Fatalf("%s: Docker Swarm does not get its port: %v", h.Name(), err)
+		t.Fatalf("%s: Docker Swarm cannot bind its port: %v", h.Name(), err)
 	}
 	t.Cleanup(func() { l.Close(); p.Close() })
 	go func() { // ends with p
@@ -275,7 +274,7 @@ func swarm(t *testing.T, h *netlab.Host) {
 	}()
 }
 
-// Docker Swarm and weft run on one host, whichever comes first, and each hears its own.
+// Docker Swarm and weft coexist on a host, whichever starts first, and each receives its own traffic.
 func TestBesideDockerSwarm(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
@@ -305,9 +304,9 @@ func TestBesideDockerSwarm(t *testing.T) {
 			t.Errorf("%s does not reach the other's Swarm: %v", h.Name(), err)
 		}
 	}
-	// Gossip goes on: it tells of a stop at once.
+	// weft's gossip still works: it announces a stop immediately.
 	do(t, hs[1], "stop")
-	eventually(t, 5*time.Second, "the stop is known", func() error {
+	eventually(t, 5*time.Second, "the peer is marked as left", func() error {
 		r, err := reportOf(hs[0])
 		for _, p := range r.Router.Peers {
 			if !p.Self && p.State != "left" {
@@ -318,8 +317,8 @@ func TestBesideDockerSwarm(t *testing.T) {
 	})
 }
 
-// A firewall of the operator's that drops the mesh's packets is named, with the
-// command that opens it, to who attaches and by weft status.
+// If the operator's firewall drops mesh traffic, `weft attach` and `weft status` name the chain and print the command
+// that opens it.
 func TestFirewallInTheWay(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "nft")
@@ -345,7 +344,7 @@ func TestFirewallInTheWay(t *testing.T) {
 	for what, said := range map[string]string{"weft attach": attach(), "weft status": do(t, h, "status")} {
 		m := hint.FindStringSubmatch(said)
 		if m == nil || !strings.Contains(said, chain) {
-			t.Fatalf("%s does not say what is in the way and how to open it:\n%s", what, said)
+			t.Fatalf("%s does not name the blocking chain and how to open it:\n%s", what, said)
 		}
 		if what == "weft status" {
 			if _, stderr, err := h.Run("sh", "-c", m[1]); err != nil {
@@ -354,14 +353,14 @@ func TestFirewallInTheWay(t *testing.T) {
 		}
 	}
 	if said := attach(); said != "" {
-		t.Errorf("weft attach still says:\n%s", said)
+		t.Errorf("weft attach still reports:\n%s", said)
 	}
 	if said := do(t, h, "status"); strings.Contains(said, chain) {
-		t.Errorf("weft status still says:\n%s", said)
+		t.Errorf("weft status still reports:\n%s", said)
 	}
 }
 
-// Whoever is not root is told so, and changes nothing.
+// Commands run by a user other than root fail with a clear error, and change nothing.
 func TestNotRoot(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "setpriv")
@@ -370,7 +369,7 @@ func TestNotRoot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A place that others may read and run programs from.
+	// Other users can read and execute this path.
 	const public = "/run/public-weft"
 	if err := h.WriteFile(public, b, 0o755); err != nil {
 		t.Fatal(err)
@@ -379,7 +378,7 @@ func TestNotRoot(t *testing.T) {
 		return append([]string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", public}, args...)
 	}
 	if out, stderr, err := h.Run(nobody("version")...); err != nil || !strings.Contains(out, "weft") {
-		t.Fatalf("nobody cannot run weft at all: %v\n%s", err, stderr)
+		t.Fatalf("the user nobody cannot run weft at all: %v\n%s", err, stderr)
 	}
 	for _, verb := range []string{"launch", "stop", "reset", "demo"} {
 		refusedCommand(t, h, nobody(verb), "root", "sudo weft "+verb)

@@ -10,10 +10,10 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestFleetLifecycle is a year in an operator's life: hosts of an earlier release are set up, grow to eight, are
-// upgraded one by one, lose one, have one stolen, get a new secret, restore a backup, and move to new
-// machines. Two containers talk until their hosts are left, but for the moment in which the devices of
-// these are upgraded.
+// TestFleetLifecycle simulates a year of operations. A mesh of an earlier release grows to eight hosts, which are
+// upgraded one by one. One host dies and one is stolen, the secret is rotated, a backup is restored, and the mesh
+// moves to new machines. Two containers ping each other without loss until their hosts are retired, except while the
+// WireGuard devices of those hosts are upgraded.
 func TestFleetLifecycle(t *testing.T) {
 	netlab.Require(t, "root", "git", "go", "busybox", "dig", "ping")
 	lab := newLab(t)
@@ -36,13 +36,13 @@ func TestFleetLifecycle(t *testing.T) {
 			}
 			ended(t, "ping", ping)
 			if allAnswered(t, ping.Log(), 1000); t.Failed() {
-				t.FailNow() // the logs of these hosts tell why
+				t.FailNow() // the hosts' logs show the cause
 			}
 		}
 	}
 	end := talk()
 
-	for i, h := range hs[2:] { // each learns of the mesh from the one before
+	for i, h := range hs[2:] { // each host joins through the previous one
 		join(t, h, do(t, hs[i+1], "token"))
 	}
 	waitPeers(t, hs...)
@@ -54,7 +54,7 @@ func TestFleetLifecycle(t *testing.T) {
 	}
 	waitPeers(t, hs...)
 
-	// An upgrade leaves the devices alone. From here on they are new, too.
+	// An upgrade keeps the old WireGuard devices running. Restart them so that they are upgraded too.
 	end()
 	for _, h := range hs[:2] {
 		do(t, h, "stop")
@@ -64,7 +64,7 @@ func TestFleetLifecycle(t *testing.T) {
 	crosses(t, a, b, 20*time.Second)
 	end = talk()
 
-	// One dies and does not come back, one is stolen.
+	// One host dies permanently, and one is stolen.
 	c := attachWorkload(t, hs[6], "c")
 	cutPower(t, hs[7:])
 	crosses(t, a, c, 20*time.Second)
@@ -80,7 +80,7 @@ func TestFleetLifecycle(t *testing.T) {
 	do(t, hs[2], "token", "--rotate")
 	waitPeers(t, hs[:6]...)
 
-	// A host loses its disk, and gets the backup of its state directory from before the new secrets.
+	// A host loses its disk, and its state directory is restored from a backup that predates the latest secret.
 	d := attachWorkload(t, hs[2], "d")
 	crosses(t, a, d, 20*time.Second)
 	sh(t, hs[2], "cp -a /var/lib/weft /run/backup")
@@ -106,11 +106,11 @@ func TestFleetLifecycle(t *testing.T) {
 	waitPeers(t, moved...)
 	x.eventuallyPings(t, y.addr, 3)
 	if s := do(t, moved[0], "status", "ipam"); strings.Contains(s, "unreachable") || !strings.Contains(s, "(new2)") {
-		t.Errorf("not all addresses are with the new machines:\n%s", s)
+		t.Errorf("the new machines do not own all addresses:\n%s", s)
 	}
 }
 
-// gone checks that a host's container is out of reach at once.
+// gone checks, without waiting, that two workloads cannot reach each other in either direction.
 func gone(t *testing.T, from, to *workload) {
 	t.Helper()
 	for _, p := range [][2]*workload{{from, to}, {to, from}} {

@@ -11,7 +11,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// weft logs finds the router's log where a background process has it, and where systemd does.
+// `weft logs` finds the router's log both when it runs in the background and when it runs under systemd.
 func TestLogs(t *testing.T) {
 	netlab.Require(t, "root", "journalctl", "/lib/systemd/systemd-journald")
 	lab := newLab(t)
@@ -19,7 +19,7 @@ func TestLogs(t *testing.T) {
 	refused(t, h, []string{"logs"}, "there is no log")
 	says := func(nickname string) {
 		t.Helper()
-		eventually(t, 10*time.Second, "the log is that of "+nickname, func() error {
+		eventually(t, 10*time.Second, "the log belongs to "+nickname, func() error {
 			if out := do(t, h, "logs", "--since", "1h"); !strings.Contains(out, "name="+nickname+" ") {
 				return errText(out)
 			}
@@ -30,13 +30,13 @@ func TestLogs(t *testing.T) {
 	says("background")
 	do(t, h, "stop")
 
-	sh(t, h, "mount -t tmpfs tmpfs /var/log") // a journal there would be kept on this machine
+	sh(t, h, "mount -t tmpfs tmpfs /var/log") // otherwise the journal would persist on this machine
 	journal, err := h.Start("journald", "/lib/systemd/systemd-journald")
 	if err != nil {
 		t.Fatal(err)
 	}
 	router := h.Command(t.Context(), weft, "launch", "--foreground", "--nickname", "unit")
-	eventually(t, 10*time.Second, "the journal takes lines", func() error {
+	eventually(t, 10*time.Second, "the journal accepts log lines", func() error {
 		stderr, err := streamOfUnit(h, "weft.service")
 		if err != nil {
 			return err
@@ -61,8 +61,8 @@ func TestLogs(t *testing.T) {
 	}
 }
 
-// streamOfUnit connects to the journal as systemd does for what a unit starts (sd_journal_stream_fd(3)
-// has the form without a unit): an identifier, the unit, a priority, and four switches. A line follows.
+// streamOfUnit connects to the journal as systemd does for a unit's process; sd_journal_stream_fd(3) is the variant
+// without a unit. The header is an identifier, the unit, a priority and four flags. One log line follows.
 func streamOfUnit(h *netlab.Host, unit string) (f *os.File, err error) {
 	err = h.Do(func() error {
 		c, err := net.Dial("unix", "/run/systemd/journal/stdout")

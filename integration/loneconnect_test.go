@@ -9,8 +9,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// Hosts that were launched alone with one password become one mesh by `weft connect`, also when two connect
-// to each other at once. One that insists on another range keeps its own mesh.
+// Hosts that were launched separately with the same password merge into one mesh with `weft connect`, even if two
+// connect to each other concurrently. A host that was launched with a different range keeps its own mesh.
 func TestLoneHostsConnect(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox")
@@ -37,7 +37,7 @@ func TestLoneHostsConnect(t *testing.T) {
 	waitPeers(t, hs[:2]...)
 	a := attachWorkload(t, hs[0], "a")
 
-	do(t, hs[2], "attach", "ip:192.0.2.7/24", "netns:"+boxOn(t, hs[2])) // outside the range, so no obstacle
+	do(t, hs[2], "attach", "ip:192.0.2.7/24", "netns:"+boxOn(t, hs[2])) // outside the range, so it does not prevent the merge
 	if _, stderr, err := hs[2].Run(weft, "connect", "host1"); err != nil || strings.Contains(stderr, "warning") {
 		t.Fatalf("weft connect: %v\n%s", err, stderr)
 	}
@@ -53,12 +53,12 @@ func TestLoneHostsConnect(t *testing.T) {
 		t.Errorf("weft connect with another range: %v\n%s", err, stderr)
 	}
 	if w := attachWorkload(t, hs[3], "o"); !strings.HasPrefix(w.addr, "10.99.") {
-		t.Errorf("it has left its own range: %s", w.addr)
+		t.Errorf("the host abandoned its own range: %s", w.addr)
 	}
 }
 
-// A lone host with a pending `weft connect` restarts its router when its last workload goes. A stop or reset that
-// arrives at that moment must end the successor too.
+// A lone host with a pending `weft connect` restarts its router when its last workload is detached. A stop or reset
+// that arrives at that moment must also stop the new router.
 func TestStopAndResetDuringRestart(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")

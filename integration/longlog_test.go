@@ -11,8 +11,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// After 300 grants the oplogs are too long. The voters decide on a base and the running hosts compact their
-// oplogs. Ownership stays the same, also for a restarted router and a joining host.
+// After 300 grants the oplogs exceed the compaction threshold. The voters agree on a base, and the running hosts
+// compact their oplogs. Ownership stays the same, even for a restarted router and a joining host.
 func TestLongLogBecomesShorter(t *testing.T) {
 	netlab.Require(t, "busybox")
 	lab := newLab(t)
@@ -22,16 +22,16 @@ func TestLongLogBecomesShorter(t *testing.T) {
 	says(t, hs[0], 60*time.Second, []string{"report", "-f", "{{range .IPAM.Electors}}{{.}} {{end}}"}, "host1", "host2")
 	call := apiOf(hs[1])
 	const subnets = 150
-	const gifts = 2 * subnets // a first grant and a reserve; each is an entry in both logs, which are compacted beyond 256
+	const gifts = 2 * subnets // a first grant and a reserve; each is an entry in both oplogs, which are compacted beyond 256
 	for i := range subnets {
-		if err := call("POST", fmt.Sprintf("/ip/x%d/10.%d.%d.0/24", i, 32+i/256, i%256), nil); err != nil { // of host1's space
+		if err := call("POST", fmt.Sprintf("/ip/x%d/10.%d.%d.0/24", i, 32+i/256, i%256), nil); err != nil { // in host1's space
 			t.Fatal(err)
 		}
 	}
 	owners := func(h *netlab.Host) string {
 		t.Helper()
 		has := strings.Fields(do(t, h, "report", "-f", "{{range .IPAM.Owners}}{{.Nickname}}:{{.IPs}} {{end}}"))
-		slices.Sort(has) // each host names itself first
+		slices.Sort(has) // each host lists itself first
 		return strings.Join(has, " ")
 	}
 	const second = keeperShare + subnets*(4+32)
@@ -43,7 +43,7 @@ func TestLongLogBecomesShorter(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if n >= 2*gifts+subnets { // one for each subnet in use stays
+		if n >= 2*gifts+subnets { // one entry remains for each subnet in use
 			return fmt.Errorf("%s holds %d entries", h.Name(), n)
 		}
 		return nil
@@ -51,24 +51,24 @@ func TestLongLogBecomesShorter(t *testing.T) {
 	same := func(h *netlab.Host) {
 		t.Helper()
 		if got := owners(h); got != before {
-			t.Errorf("%s says that the owners are %s, before they were %s", h.Name(), got, before)
+			t.Errorf("%s reports the owners %s, want %s", h.Name(), got, before)
 		}
 	}
 	for _, h := range hs[:2] {
-		eventually(t, 60*time.Second, "a log is shorter", func() error { return entries(h) })
+		eventually(t, 60*time.Second, "the oplog is compacted", func() error { return entries(h) })
 		same(h)
 	}
 	killRouter(t, hs[1])
 	do(t, hs[1], "launch")
 	do(t, hs[1], "prime")
-	joins(t, hs[2], do(t, hs[0], "token"), "--ipalloc-init", "observer", hs[0].Addr().String()) // it takes nothing yet
+	joins(t, hs[2], do(t, hs[0], "token"), "--ipalloc-init", "observer", hs[0].Addr().String()) // requests no space yet
 	waitPeers(t, hs...)
 	for _, h := range hs[1:] {
-		eventually(t, 20*time.Second, "it has the shorter log", func() error { return entries(h) })
+		eventually(t, 20*time.Second, "the host has the compacted oplog", func() error { return entries(h) })
 		same(h)
 	}
 
-	// In one of the subnets: what host2 holds there, and what each gives out now.
+	// In one of the subnets, new allocations on each host must not collide with the address that host2 holds.
 	held, stderr, err := hs[1].Run("busybox", "wget", "-q", "-O", "-", "http://127.0.0.1:6784/ip/x7")
 	if err != nil {
 		t.Fatalf("%v: %s", err, stderr)
@@ -84,7 +84,7 @@ func TestLongLogBecomesShorter(t *testing.T) {
 		x := &workload{Workload: w, host: h, container: "netns:" + w.NetNSPath()}
 		x.addr = do(t, h, "attach", "net:10.32.7.0/24", x.container)
 		if given[x.addr] || !strings.HasPrefix(x.addr, "10.32.7.") || !strings.HasPrefix(held, "10.32.7.") {
-			t.Errorf("%s gives out %s; held and given before: %v", h.Name(), x.addr, given)
+			t.Errorf("%s allocated %s; already in use: %v", h.Name(), x.addr, given)
 		}
 		given[x.addr] = true
 		all = append(all, x)

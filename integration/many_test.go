@@ -13,8 +13,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestAttachBesideMany attaches and detaches a container beside ten others, and beside WEFT_MANY
-// (default 100). `make bench-timing` compares the router's CPU time for the two.
+// TestAttachBesideMany attaches and detaches a container on a host with ten others, and then with WEFT_MANY others
+// (default 100). `make bench-timing` compares the router's CPU time in the two cases.
 func TestAttachBesideMany(t *testing.T) {
 	many := 100
 	if n, err := strconv.Atoi(os.Getenv("WEFT_MANY")); err == nil && n > 0 {
@@ -45,15 +45,15 @@ func TestAttachBesideMany(t *testing.T) {
 			run("detach", there)
 		}
 		slices.Sort(all)
-		t.Logf("an attach beside %d containers takes the router %v to %v of the CPU, %v in the middle", beside, all[0], all[40], all[20])
+		t.Logf("with %d containers, an attach takes %v to %v of router CPU time, median %v", beside, all[0], all[40], all[20])
 		return all[20]
 	}
 	if few, dear := median(10), median(many); checksTiming() && 2*dear > 3*few {
-		t.Errorf("an attach beside %d containers takes more than 1.5 times as much as one beside ten", many)
+		t.Errorf("an attach with %d containers takes more than 1.5 times the CPU time of one with ten", many)
 	}
 }
 
-// cpuTime is what a process has used so far, by its clock as clock_getcpuclockid(3) gives it.
+// cpuTime returns the CPU time that a process has used, from the clock that clock_getcpuclockid(3) would return.
 func cpuTime(t *testing.T, pid int) time.Duration {
 	t.Helper()
 	var ts unix.Timespec

@@ -12,7 +12,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// Where scripts/deps.sh unpacks Prometheus.
+// scripts/deps.sh unpacks Prometheus at these paths.
 const (
 	prometheus = "/var/cache/weft-test/prometheus/usr/bin/prometheus"
 	promtool   = "/var/cache/weft-test/prometheus/usr/bin/promtool"
@@ -28,8 +28,8 @@ func TestAlerts(t *testing.T) {
 	}
 }
 
-// TestMonitoring runs a Prometheus with the example's files beside three hosts: every panel of the
-// dashboard shows something, and alerts notice that a host dies.
+// TestMonitoring runs Prometheus with the example configuration against three hosts. Every dashboard panel must have
+// data, and alerts must fire when a host dies.
 func TestMonitoring(t *testing.T) {
 	netlab.Require(t, "root", "busybox", prometheus)
 	lab := newLab(t)
@@ -74,18 +74,18 @@ func TestMonitoring(t *testing.T) {
 	}
 	for _, panel := range board.Panels {
 		for _, target := range panel.Targets {
-			finds("the panel "+panel.Title+" shows something", strings.NewReplacer("$instance", ".*", "$__rate_interval", "30s").Replace(target.Expr))
+			finds("the panel "+panel.Title+" has data", strings.NewReplacer("$instance", ".*", "$__rate_interval", "30s").Replace(target.Expr))
 		}
 	}
 
 	if err := hs[2].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	finds("Prometheus misses the router", `ALERTS{alertname="WeftRouterDown", instance="host3:6782"}`)
-	finds("the others miss the host", `ALERTS{alertname="WeftHostDown", name="host3"}`)
+	finds("WeftRouterDown fires", `ALERTS{alertname="WeftRouterDown", instance="host3:6782"}`)
+	finds("WeftHostDown fires", `ALERTS{alertname="WeftHostDown", name="host3"}`)
 }
 
-// hasResult asks the Prometheus on a host.
+// hasResult runs a query against the Prometheus on a host, and returns an error if the result is empty.
 func hasResult(h *netlab.Host, query string) error {
 	out, stderr, err := h.Run("busybox", "wget", "-q", "-O", "-", "http://127.0.0.1:9090/api/v1/query?query="+url.QueryEscape(query))
 	if err != nil {
