@@ -11,13 +11,13 @@ import (
 	"weft/internal/netlab"
 )
 
-// listener is a program in a workload that waits for datagrams.
+// listener is a UDP socket in a workload.
 type listener struct {
 	name string
 	*net.UDPConn
 }
 
-// listens starts one there, in a group of multicast if that is not empty.
+// listens opens a UDP socket in the workload, and joins the multicast group unless it is empty.
 func (w *workload) listens(t *testing.T, group string, port int) listener {
 	t.Helper()
 	l := listener{name: w.Name()}
@@ -39,7 +39,7 @@ func (w *workload) listens(t *testing.T, group string, port int) listener {
 	return l
 }
 
-// hears waits for a datagram with that text, and reports whether it has come.
+// hears waits for a datagram with the given text, and reports whether it arrived.
 func (l listener) hears(text string, within time.Duration) bool {
 	b := make([]byte, 1<<16)
 	for l.SetReadDeadline(time.Now().Add(within)); ; {
@@ -64,21 +64,21 @@ func (w *workload) says(t *testing.T, to, text string) {
 	}
 }
 
-// tells repeats a text until all of these hear it.
+// tells resends a datagram until every listener has received it.
 func (w *workload) tells(t *testing.T, to, text string, all ...listener) {
 	t.Helper()
 	for _, l := range all {
-		eventually(t, 10*time.Second, fmt.Sprintf("%s hears %s at %s", l.name, w.Name(), to), func() error {
+		eventually(t, 10*time.Second, fmt.Sprintf("%s receives from %s on %s", l.name, w.Name(), to), func() error {
 			w.says(t, to, text)
 			if !l.hears(text, 200*time.Millisecond) {
-				return errors.New("silence")
+				return errors.New("nothing received")
 			}
 			return nil
 		})
 	}
 }
 
-// overheard is what tcpdump sees on an interface.
+// overheard starts tcpdump on an interface. The process's log contains the captured packets.
 func overheard(t *testing.T, in machine, link, filter string) *netlab.Proc {
 	t.Helper()
 	p, err := in.Start("tcpdump-"+link, "tcpdump", "-l", "-n", "-i", link, filter)
@@ -94,8 +94,8 @@ func overheard(t *testing.T, in machine, link, filter string) *netlab.Proc {
 	return p
 }
 
-// TestMulticast: what a container sends to a group or to all reaches those of its subnet on other hosts
-// that want it, and nobody else: no other subnet, no host without members, none of an earlier release.
+// TestMulticast checks that multicast and broadcast reach the subscribers in the sender's subnet on other hosts. They
+// must not reach other subnets, hosts without group members, or hosts of an earlier release.
 func TestMulticast(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig", "tcpdump", systemdResolved+"/lib/systemd/systemd-resolved")
 	lab := newLab(t)
@@ -121,10 +121,10 @@ func TestMulticast(t *testing.T) {
 
 	a.tells(t, "224.0.0.1:7000", "everybody", far)
 
-	// The default subnet is around this one, and does not hear it.
+	// The default subnet contains this subnet, but does not receive its multicast.
 	apart.says(t, group, "narrow")
 	if near.hears("narrow", 500*time.Millisecond) {
-		t.Error("a container of the default subnet hears one of a narrower subnet on another host")
+		t.Error("a container in the default subnet receives multicast from a more specific subnet on another host")
 	}
 
 	groups := do(t, ada, "report", "-f", `{{range .Multicast}}{{.Subnet}} {{.Group}} {{len .Hosts}};{{end}}`)
@@ -132,11 +132,11 @@ func TestMulticast(t *testing.T) {
 		t.Errorf("weft report has these groups: %s", groups)
 	}
 
-	// Nobody has the address: it is asked for on the subnet, and not beyond this host.
+	// An ARP request for an unallocated address is broadcast on the local subnet, but does not leave this host.
 	_, _, _ = a.Run("busybox", "arping", "-c", "1", "-w", "1", "-I", "ethwe", "10.47.0.99")
 	all, otherAll := []listener{b.listens(t, "", 7001), e.listens(t, "", 7001)}, apart.listens(t, "", 7001)
 	a.tells(t, "10.47.255.255:7001", "all", all...)
-	// Now there is something to see, and tcpdump has written what came before.
+	// Once tcpdump shows this broadcast, it has also written all earlier packets.
 	eventually(t, 10*time.Second, "tcpdump sees broadcast", func() error {
 		if !strings.Contains(toEve.Log(), ".6799") || !strings.Contains(atE.Log(), "10.47.255.255") {
 			return errors.New(toEve.Log() + atE.Log())
@@ -145,17 +145,17 @@ func TestMulticast(t *testing.T) {
 	})
 	for line := range strings.Lines(toEve.Log()) {
 		if strings.Contains(line, ".6799") && !strings.HasSuffix(line, "length 33\n") && !strings.HasSuffix(line, "length 39\n") { // "all" and "everybody", with 30 bytes of headers
-			t.Errorf("a host without members of a group gets %s", line)
+			t.Errorf("a host without group members receives %s", line)
 		}
 	}
 	if out := atE.Log(); strings.Contains(out, "10.47.0.99") || strings.Contains(out, "239.1.2.3") {
-		t.Errorf("a container of another host sees:\n%s", out)
+		t.Errorf("a container on another host sees:\n%s", out)
 	}
 	if other.hears("first", 50*time.Millisecond) || otherAll.hears("all", 50*time.Millisecond) {
-		t.Error("another subnet hears it")
+		t.Error("another subnet receives the datagrams")
 	}
 	if out := toOld.Log(); old7.hears("first", 50*time.Millisecond) || strings.Contains(out, ".6799") {
-		t.Errorf("a host that knows no multicast gets some:\n%s", out)
+		t.Errorf("a host without multicast support receives it:\n%s", out)
 	}
 	if log, err := old.ReadFile("/run/weft/router.log"); err != nil || strings.Contains(string(log), "msg=rejected") {
 		t.Errorf("the old host rejects something: %v\n%s", err, log)
@@ -163,7 +163,7 @@ func TestMulticast(t *testing.T) {
 
 	t.Run("mDNS", func(t *testing.T) {
 		for _, w := range []*workload{a, b} {
-			// It takes from systemd-networkd on which links to use mDNS.
+			// systemd-resolved reads the mDNS setting of each link from systemd-networkd's state.
 			const networkd = `dir=/run/systemd/netif/links; mkdir -p $dir
 printf 'ADMIN_STATE=configured\nOPER_STATE=routable\nMDNS=yes\n' >$dir/$(cat /sys/class/net/ethwe/ifindex)`
 			if out, stderr, err := w.Run("sh", "-c", networkd); err != nil {
@@ -180,8 +180,8 @@ printf 'ADMIN_STATE=configured\nOPER_STATE=routable\nMDNS=yes\n' >$dir/$(cat /sy
 		})
 	})
 
-	// Without a router multicast goes on within the host. The next one takes it to others again, and
-	// asks the programs that have joined before.
+	// Without a router, multicast keeps working within the host. The next router forwards it to other hosts again,
+	// and queries the existing group memberships.
 	second := attachWorkload(t, bob, "second")
 	killRouter(t, bob)
 	second.tells(t, group, "without a router", far)

@@ -93,7 +93,7 @@ func TestNetworksByName(t *testing.T) {
 	t.Run("doctor reports conflicts", func(t *testing.T) {
 		createNetwork(t, hs[0], "--subnet", "10.32.0.0/24", "second")
 		doctorReports(t, hs[0], "the networks first, second share the subnet")
-		do(t, hs[0], "doctor") // which the user has chosen
+		do(t, hs[0], "doctor") // sharing is not an error, because the user chose the subnet
 		docker(t, hs[0], "network", "rm", "staging")
 		createNetwork(t, hs[0], "--subnet", "10.36.0.0/24", "staging")
 		doctorReports(t, hs[1], "the network staging is split")

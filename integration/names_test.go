@@ -17,9 +17,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestNameServerKilled kills the router three times while a thousand questions come each second:
-// those between a kill and the end of the next launch are lost, and no others, and the next router
-// has the port.
+// TestNameServerKilled kills the router three times under a load of 1,000 DNS queries per second. Only the queries
+// between a kill and the end of the next launch may be lost, and the next router must get the port.
 func TestNameServerKilled(t *testing.T) {
 	netlab.Require(t, "root", "busybox")
 	lab := newLab(t)
@@ -30,10 +29,10 @@ func TestNameServerKilled(t *testing.T) {
 	cmd, stdin, lines := startProbe(t, w, "stream web.weft.local.")
 	var away time.Duration
 	for range 3 {
-		eventually(t, 30*time.Second, "the stream flows", func() error {
+		eventually(t, 30*time.Second, "queries are arriving", func() error {
 			r, err := reportOf(h)
 			if err == nil && r.count("dns_queries") < 200 {
-				err = fmt.Errorf("%d questions since the start", r.count("dns_queries"))
+				err = fmt.Errorf("%d queries since startup", r.count("dns_queries"))
 			}
 			return err
 		})
@@ -47,27 +46,27 @@ func TestNameServerKilled(t *testing.T) {
 	stdin.Close()
 	var s streamed
 	if !lines.Scan() || json.Unmarshal(lines.Bytes(), &s) != nil {
-		t.Fatalf("the prober says nothing: %q", lines.Text())
+		t.Fatalf("the prober printed no result: %q", lines.Text())
 	}
 	cmd.Wait()
 	lost := s.Sent - s.Answered
-	t.Logf("killed 3 times, and launched again within %v in all: %d questions, %d lost", away, s.Sent, lost)
-	most := int(away.Milliseconds()) + 3*1000 // a busy machine's router has a second's before it when it is killed
+	t.Logf("killed 3 times, with a total downtime of %v: %d queries, %d lost", away, s.Sent, lost)
+	most := int(away.Milliseconds()) + 3*1000 // on a busy machine, a second's worth may be queued at each kill
 	if testing.Short() {
-		most = 3 * 300 // a virtual machine's clock waits for it: each kill loses 0.2 s of questions, and never 0.3 s
+		most = 3 * 300 // the VM's clock is virtual: each kill loses 0.2 s of queries, and never 0.3 s
 	}
 	if s.Empty > 0 || s.Sent < 100 || (checksTiming() || testing.Short()) && lost > most {
 		t.Errorf("%+v", s)
 	}
-	// What weft stop ends, it ends whole: somebody else can have the port.
+	// `weft stop` releases the port, so another program can bind it.
 	do(t, h, "stop")
 	if _, stderr, err := h.Run("busybox", "timeout", "1", "busybox", "nc", "-u", "-l", "-s", "169.254.53.1", "-p", "53"); strings.Contains(stderr, "in use") {
-		t.Errorf("the port is taken after a stop: %v %s", err, stderr)
+		t.Errorf("the port is still in use after a stop: %v %s", err, stderr)
 	}
 }
 
-// TestNameServerFlooded has one container ask far more than is its due: another one is answered all
-// the same.
+// TestNameServerFlooded checks that one container's DNS queries are all answered while another container far exceeds
+// its rate limit.
 func TestNameServerFlooded(t *testing.T) {
 	netlab.Require(t, "root")
 	lab := newLab(t)
@@ -85,7 +84,7 @@ func TestNameServerFlooded(t *testing.T) {
 		if r, err := reportOf(hs[0]); err == nil {
 			before = r.count(c.counter)
 		}
-		eventually(t, 60*time.Second, "more questions than are due over "+c.network, func() error {
+		eventually(t, 60*time.Second, "the flood exceeds the rate limit over "+c.network, func() error {
 			r, err := reportOf(hs[0])
 			if n := r.count(c.counter) - before; err == nil && n < c.flooded {
 				err = fmt.Errorf("%s has grown by %d", c.counter, n)
@@ -95,22 +94,22 @@ func TestNameServerFlooded(t *testing.T) {
 		var s, f streamed
 		stdin.Close()
 		if !lines.Scan() || json.Unmarshal(lines.Bytes(), &s) != nil {
-			t.Fatalf("the prober says nothing: %q", lines.Text())
+			t.Fatalf("the prober printed no result: %q", lines.Text())
 		}
 		end.Close()
 		if !count.Scan() || json.Unmarshal(count.Bytes(), &f) != nil {
-			t.Fatalf("the flooder says nothing: %q", count.Text())
+			t.Fatalf("the flooder printed no result: %q", count.Text())
 		}
 		asker.Wait()
 		flooder.Wait()
-		t.Logf("beside a flood of %d questions over %s: %d asked, %d answered, half of them within %.1f ms, the latest after %.0f ms", f.Sent, c.network, s.Sent, s.Answered, s.MedianMS, s.LongestMS)
+		t.Logf("during a flood of %d queries over %s: %d sent, %d answered, median %.1f ms, maximum %.0f ms", f.Sent, c.network, s.Sent, s.Answered, s.MedianMS, s.LongestMS)
 		if s.Answered != s.Sent || s.Empty > 0 {
 			t.Errorf("%+v", s)
 		}
 	}
 }
 
-// TestNames follows names from the container engine of one host to the name server of another.
+// TestNames checks that DNS records propagate from Docker on one host to the DNS server of another.
 func TestNames(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig", "busybox")
 	lab := newLab(t)
@@ -142,7 +141,7 @@ func TestNames(t *testing.T) {
 
 	says := func(want string, args ...string) {
 		t.Helper()
-		eventually(t, 10*time.Second, fmt.Sprint(args, " says ", want), func() error {
+		eventually(t, 10*time.Second, fmt.Sprint(args, " returns ", want), func() error {
 			out, stderr, err := hs[1].Run(append([]string{"dig", "+short", "+time=1", "+tries=1", "@169.254.53.1"}, args...)...)
 			if got := strings.Join(strings.Fields(out), " "); err != nil || got != want {
 				return fmt.Errorf("got %q, %v %s", got, err, stderr)
@@ -150,7 +149,7 @@ func TestNames(t *testing.T) {
 			return nil
 		})
 	}
-	target := one.id(t) + ".web.weft.local" // the other container of the name offers nothing
+	target := one.id(t) + ".web.weft.local" // the other container with this name has no services
 	says("0 1 8080 "+target+".", "_http._tcp.web.weft.local", "SRV")
 	says("0 1 8080 "+target+".", "_http._tcp.weft.local", "SRV")
 	says("0 1 8080 "+target+".", "web.weft.local", "SRV")
@@ -158,7 +157,7 @@ func TestNames(t *testing.T) {
 	says(`"version=1"`, "web.weft.local", "TXT")
 	says(target+". web.weft.local.", "-x", one.addr) // the name is shared, so a unique one comes first
 
-	t.Run("unhealthy ones are left out, unless all are", func(t *testing.T) {
+	t.Run("unhealthy containers are omitted unless all are unhealthy", func(t *testing.T) {
 		if out, err := one.exec("touch", "/sick"); err != nil {
 			t.Fatal(out)
 		}
@@ -191,8 +190,7 @@ func TestNames(t *testing.T) {
 		says("", "any.apps.weft.local")
 	})
 
-	// The name that is swapped has services and texts too, as that of any image with an exposed
-	// port.
+	// The swapped name also has SRV and TXT records, like that of any image with an exposed port.
 	t.Run("a hot swap leaves no gap", func(t *testing.T) {
 		const name = "swap.weft.local"
 		offers := []string{"-h", name, "--expose", "8080", "--label", "weft.service=http", "--label"}
@@ -220,7 +218,7 @@ func TestNames(t *testing.T) {
 			says(strconv.Quote(blue.name), name, "TXT")
 			for _, s := range append(swap.all()[seen:], offered.all()[seenOffered:]...) {
 				if len(s.Addrs) == 0 {
-					t.Errorf("a moment without the name or its service: %v, %v", swap.all()[seen:], offered.all()[seenOffered:])
+					t.Errorf("the name or its service was briefly missing: %v, %v", swap.all()[seen:], offered.all()[seenOffered:])
 				}
 			}
 		}
@@ -229,9 +227,9 @@ func TestNames(t *testing.T) {
 		says("", name, "SRV")
 	})
 
-	t.Run("programs are told", func(t *testing.T) {
+	t.Run("the watch API reports changes", func(t *testing.T) {
 		add := `"added":[{"name":"web.weft.local.","type":"A","address":"` + two.addr + `"`
-		eventually(t, 10*time.Second, "the watch told", func() error {
+		eventually(t, 10*time.Second, "the watch has reported the changes", func() error {
 			text := events()
 			if !strings.HasPrefix(text, `{"type":"snapshot"`) || !strings.Contains(text, add) || !strings.Contains(text, `"removed":[`) || !strings.Contains(text, `"type":"SRV","port":8080`) {
 				return errText(tail(text, 2000))
@@ -243,7 +241,7 @@ func TestNames(t *testing.T) {
 
 func sorted(s ...string) []string { return slices.Sorted(slices.Values(s)) }
 
-// watchEvents follows /names/watch of a host; what it gives is all that came.
+// watchEvents follows /names/watch on a host, and returns a function that returns all events so far.
 func watchEvents(t *testing.T, h *netlab.Host) func() string {
 	t.Helper()
 	cmd := h.Command(t.Context(), "busybox", "wget", "-q", "-O", "-", "http://127.0.0.1:6784/names/watch")
@@ -263,9 +261,9 @@ func watchEvents(t *testing.T, h *netlab.Host) func() string {
 	}
 }
 
-// TestFreshness measures how long it takes, 4 s at most, from the end of `docker start` and `docker
-// stop` on one host to the answer on two others, while containers come and go on all three.
-// WEFT_FRESHNESS is how often; `make freshness` does it a thousand times.
+// TestFreshness measures the time from the end of `docker start` or `docker stop` on one host until DNS answers
+// change on the two others, under container churn on all three. The limit is 4 s. WEFT_FRESHNESS sets the number of
+// rounds; `make freshness` runs 1,000.
 func TestFreshness(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	rounds := 4
@@ -279,7 +277,7 @@ func TestFreshness(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	launchMesh(t, hs, "--ipalloc-range", "10.32.0.0/25") // so small that addresses change hands
+	launchMesh(t, hs, "--ipalloc-range", "10.32.0.0/25") // small enough that addresses are reused
 	waitPeers(t, hs...)
 	var had tenants
 	run := func(h *netlab.Host, name string) (addr string, err error) {
@@ -319,8 +317,7 @@ func TestFreshness(t *testing.T) {
 			}
 		}
 	}
-	// The churn: one container of each host after another is restarted, or makes room for one of
-	// another name, all the time.
+	// Generate continuous churn: on each host in turn, a container is restarted or replaced by one with another name.
 	churning := map[*netlab.Host]string{}
 	for _, h := range hs {
 		churning[h] = "churn-" + h.Name()
@@ -381,17 +378,17 @@ func TestFreshness(t *testing.T) {
 	for name, ws := range watchers {
 		for _, w := range ws {
 			all := w.all()
-			for k, s := range all { // an answer holds until there is another
+			for k, s := range all { // an answer is valid until the next one
 				end := time.Now()
 				if k+1 < len(all) {
 					end = all[k+1].At
 				}
 				for _, addr := range s.Addrs {
 					if who := had.at(addr, s.At); who != name {
-						t.Errorf("%s was said to be at %s, which was %s's then: %v", name, addr, who, s)
+						t.Errorf("%s resolved to %s, which then belonged to %s: %v", name, addr, who, s)
 					}
 					if who := had.after(addr, name, s.At, end.Add(-probePause)); who != "" {
-						t.Errorf("%s was still said to be at %s when it was %s's: %v, until %v", name, addr, who, s, end)
+						t.Errorf("%s still resolved to %s after it was reallocated to %s: %v, until %v", name, addr, who, s, end)
 					}
 				}
 			}
@@ -401,33 +398,33 @@ func TestFreshness(t *testing.T) {
 	at := func(p float64) time.Duration {
 		return took[min(len(took)-1, int(p*float64(len(took))))].Round(100 * time.Microsecond)
 	}
-	t.Logf("%d changes seen by two hosts each, after the engine said it was done: p50 %v, p99 %v, worst %v; %d addresses changed hands", 2*rounds, at(0.5), at(0.99), at(1), had.changes())
+	t.Logf("%d changes, each seen by two hosts; delay after Docker returned: p50 %v, p99 %v, worst %v; %d addresses were reused", 2*rounds, at(0.5), at(0.99), at(1), had.changes())
 	if checksTiming() && at(1) > 4*time.Second { // later means that an event was missed
-		t.Error("the worst is to be 4 s at most")
+		t.Error("the worst delay exceeds 4 s")
 	}
 	if checksTiming() && rounds >= 100 {
 		if at(0.99) > time.Second {
-			t.Error("p99 is to be 1 s at most")
+			t.Error("the p99 delay exceeds 1 s")
 		}
 		if n := had.changes(); n < rounds/4 {
-			t.Errorf("%d addresses have changed hands: not enough to be answered with another's", n)
+			t.Errorf("only %d addresses were reused, too few to detect stale answers", n)
 		}
 	}
 }
 
-// tenants are the containers that have had addresses, each since when.
+// tenants records which containers have held each address, and since when.
 type tenants struct {
 	mu sync.Mutex // guards by
 	by map[string][]tenant
 }
 
-// tenant has an address from a time between the two on.
+// tenant is a container that acquired an address at some time between from and in.
 type tenant struct {
 	name     string
 	from, in time.Time
 }
 
-// probePause is how much later than it is given an answer may be seen.
+// probePause is the maximum delay between an answer and its observation.
 const probePause = 100 * time.Millisecond
 
 func (x *tenants) moveIn(addr, name string, from, in time.Time) {
@@ -439,7 +436,7 @@ func (x *tenants) moveIn(addr, name string, from, in time.Time) {
 	x.by[addr] = append(x.by[addr], tenant{name, from, in})
 }
 
-// at is who has had an address last at a time: whoever was there first, before that.
+// at returns the latest holder of an address at the given time. For earlier times it returns the first holder.
 func (x *tenants) at(addr string, when time.Time) (name string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -451,7 +448,7 @@ func (x *tenants) at(addr string, when time.Time) (name string) {
 	return name
 }
 
-// after is another who got an address between the two times, for certain.
+// after returns another container that definitely acquired the address between the two times, if there is one.
 func (x *tenants) after(addr, name string, since, until time.Time) string {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -463,7 +460,7 @@ func (x *tenants) after(addr, name string, since, until time.Time) string {
 	return ""
 }
 
-// changes counts the addresses that went to a container of another name.
+// changes counts how often an address was reallocated to a container with another name.
 func (x *tenants) changes() (n int) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -13,9 +13,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestNarrowPath is two hosts with cards of 1,500 bytes and a hop between them that carries 1,400
-// and says nothing about what it drops, as behind a tunnel of somebody else's where ICMP is
-// blocked.
+// TestNarrowPath connects two hosts whose NICs have an MTU of 1,500 through a hop with an MTU of 1,400 that drops
+// larger packets silently, like a third-party tunnel that blocks ICMP.
 func TestNarrowPath(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
@@ -28,28 +27,28 @@ func TestNarrowPath(t *testing.T) {
 	narrow(1400)
 	launchMesh(t, hs)
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
-	// At once: a connection that begins before the path is measured goes on, too.
+	// A connection that starts before the path MTU is discovered must also complete.
 	a.sends(t, b, 20<<20)
 	b.sends(t, a, 20<<20)
 	a.asks(t, b, 1400)
 	for _, h := range hs {
-		showsMTU(t, h, "1328") // the largest that WireGuard makes 1,400 bytes of, or less, in steps of 16
+		showsMTU(t, h, "1328") // the largest multiple of 16 that fits into 1,400 bytes with WireGuard's overhead
 	}
 	narrow(0)
 	for _, h := range hs {
 		showsMTU(t, h, "1420")
 	}
 	narrow(1400)
-	attachWorkload(t, hs[0], "c").sends(t, b, 20<<20) // it has not learnt anything of the path yet
+	attachWorkload(t, hs[0], "c").sends(t, b, 20<<20) // this workload has no cached path MTU yet
 }
 
-// TestJumboCards is two hosts that reach each other with 9,000 bytes, and a third one with 1,500.
+// TestJumboCards connects two hosts with an MTU of 9,000 and a third with an MTU of 1,500.
 func TestJumboCards(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{MTU: 9000}, "jumbo1", "jumbo2")
 	hs = append(hs, newHosts(t, lab, netlab.HostOptions{}, "plain")...)
-	sh(t, hs[0], "ip route add "+hs[2].Addr().String()+" dev eth0 mtu 1500") // the other one has to find out
-	sh(t, hs[1], "ip addr add 192.168.48.99/24 dev eth0")                    // announced, too, and not used
+	sh(t, hs[0], "ip route add "+hs[2].Addr().String()+" dev eth0 mtu 1500") // the other jumbo host must discover this
+	sh(t, hs[1], "ip addr add 192.168.48.99/24 dev eth0")                    // also advertised, but not used
 	sh(t, hs[0], "ip route add 192.168.48.99 dev eth0 mtu 1300")
 	launchMesh(t, hs)
 	a, b, c := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b"), attachWorkload(t, hs[2], "c")
@@ -65,7 +64,7 @@ func TestJumboCards(t *testing.T) {
 	}
 	a.sends(t, b, 20<<20)
 
-	// The next router does not touch the size, not even for a moment.
+	// A restarted router does not change the MTU, even briefly.
 	changes, err := hs[0].Start("changes", "ip", "monitor", "link")
 	if err != nil {
 		t.Fatal(err)
@@ -74,8 +73,8 @@ func TestJumboCards(t *testing.T) {
 	do(t, hs[0], "launch")
 	showsMTU(t, hs[0], "8920")
 	a.asks(t, b, 8800)
-	sh(t, hs[0], "ip link set lo mtu 60000") // is told after all that was before
-	eventually(t, time.Minute, "the changes are told", func() error {
+	sh(t, hs[0], "ip link set lo mtu 60000") // a marker that is reported after all earlier changes
+	eventually(t, time.Minute, "the monitor has reported all changes", func() error {
 		if !strings.Contains(changes.Log(), "mtu 60000") {
 			return errors.New(changes.Log())
 		}
@@ -88,7 +87,7 @@ func TestJumboCards(t *testing.T) {
 	}
 }
 
-// showsMTU waits until a host's only connection has an MTU.
+// showsMTU waits until one of a host's connections shows the given MTU.
 func showsMTU(t *testing.T, h *netlab.Host, mtu string) {
 	t.Helper()
 	took := eventually(t, time.Minute, h.Name()+" shows mtu="+mtu, func() error {
@@ -101,7 +100,7 @@ func showsMTU(t *testing.T, h *netlab.Host, mtu string) {
 	t.Logf("%s shows mtu=%s after %v", h.Name(), mtu, took.Round(time.Millisecond))
 }
 
-// sends sends n bytes to another workload by TCP, which counts them.
+// sends transfers n bytes over TCP to another workload, which checks the count.
 func (w *workload) sends(t *testing.T, to *workload, n int64) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -146,8 +145,8 @@ type zeros struct{}
 
 func (zeros) Read(b []byte) (int, error) { clear(b); return len(b), nil }
 
-// asks sends a UDP datagram of n bytes to another workload until it comes back. The first one may
-// tell the workload's kernel only that it must be cut.
+// asks sends a UDP datagram of n bytes to another workload until it is echoed. The first may be lost, and only teach
+// the workload's kernel that it must fragment.
 func (w *workload) asks(t *testing.T, of *workload, n int) {
 	t.Helper()
 	var echo net.PacketConn

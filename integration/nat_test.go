@@ -13,8 +13,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// behindNAT makes a host whose only way out is a router that translates addresses. how ends the rule
-// that does it.
+// behindNAT creates a host whose default route goes through a NAT gateway. how is the action of the gateway's NAT
+// rule.
 func behindNAT(t *testing.T, lab *netlab.Lab, n int, name, how string) *netlab.Host {
 	t.Helper()
 	box := newHosts(t, lab, netlab.HostOptions{}, name+"-nat")[0]
@@ -24,7 +24,7 @@ func behindNAT(t *testing.T, lab *netlab.Lab, n int, name, how string) *netlab.H
 	}
 	net := fmt.Sprintf("10.99.%d", n)
 	sh(t, box, "ip addr add "+net+".1/24 dev eth0; sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.send_redirects=0 net.ipv4.conf.eth0.send_redirects=0;"+
-		// A router does not answer for itself what nobody behind it has asked for.
+		// Like a real gateway, it drops unsolicited packets that are addressed to itself.
 		"nft 'add table ip nat; add chain ip nat input { type filter hook input priority 0; }; add rule ip nat input ct state new drop; add chain ip nat post { type nat hook postrouting priority 100; }; add rule ip nat post ip saddr "+net+".0/24 ip daddr != "+net+".0/24 "+how+"'")
 	sh(t, home, "ip route add default via "+net+".1")
 	return home
@@ -39,15 +39,15 @@ func sh(t *testing.T, h *netlab.Host, script string) string {
 	return out
 }
 
-// Two hosts behind NATs reach each other: directly if the NATs let them, else by way of a third one.
+// Two hosts behind NATs reach each other: directly if the NATs allow hole punching, and otherwise through a relay.
 func TestHostsBehindNATs(t *testing.T) {
 	netlab.Require(t, "root", "nft", "dig")
 	const cone, symmetric = "masquerade", "masquerade fully-random"
 	for _, tt := range []struct {
 		name, first, second string
-		change              string // of the first one's NAT, by nft or sh
+		change              string // a script that reconfigures the first NAT
 		path                string
-		flags               []string // of the third host
+		flags               []string // launch flags of the third host
 	}{
 		{name: "cone to cone", first: cone, second: cone, path: "direct"},
 		{name: "cone to cone, no relay", first: cone, second: cone, path: "direct", flags: []string{"--relay", "off"}},
@@ -55,12 +55,12 @@ func TestHostsBehindNATs(t *testing.T) {
 		{name: "symmetric to symmetric", first: symmetric, second: symmetric, path: "relay"},
 		{name: "forwarded port to symmetric", first: cone, second: symmetric, path: "direct",
 			change: "nft 'add chain ip nat pre { type nat hook prerouting priority -100; }; add rule ip nat pre ip daddr 192.168.48.0/24 udp dport 6783 dnat to 10.99.1.2'"},
-		// Lets in from each port of those that were sent to.
-		{name: "restricted by address to symmetric", first: cone, second: symmetric, path: "direct",
+		// The NAT accepts packets from any port of an address that the host has sent to.
+		{name: "address-restricted to symmetric", first: cone, second: symmetric, path: "direct",
 			change: `nft 'add set ip nat spoken { type ipv4_addr; flags dynamic,timeout; timeout 60s; }
 add chain ip nat out { type filter hook forward priority 0; }; add rule ip nat out ip saddr 10.99.1.2 update @spoken { ip daddr }
 add chain ip nat pre { type nat hook prerouting priority -100; }; add rule ip nat pre ip saddr @spoken udp dport 6783 dnat to 10.99.1.2'`},
-		{name: "short memory", first: cone, second: cone, path: "direct",
+		{name: "short mapping timeout", first: cone, second: cone, path: "direct",
 			change: "sysctl -qw net.netfilter.nf_conntrack_udp_timeout=5 net.netfilter.nf_conntrack_udp_timeout_stream=8"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -84,14 +84,14 @@ add chain ip nat pre { type nat hook prerouting priority -100; }; add rule ip na
 				}
 				return nil
 			})
-			t.Logf("it is %s after %v", tt.path, took.Round(time.Millisecond))
+			t.Logf("the path is %s after %v", tt.path, took.Round(time.Millisecond))
 			a.eventuallyPings(t, b.addr, 3)
 			b.eventuallyPings(t, a.addr, 3)
 		})
 	}
 }
 
-// Hosts that only reach one in the middle: they never had an address of each other.
+// In a star topology, the outer hosts can reach only the hub, which relays between them.
 func TestStarOfHosts(t *testing.T) {
 	netlab.Require(t, "root", "dig")
 	lab := newLab(t)
@@ -112,13 +112,13 @@ func TestStarOfHosts(t *testing.T) {
 		to := ends[(i+1)%len(ends)]
 		took := crosses(t, from, to, 20*time.Second)
 		t.Logf("%s reaches %s after %v", from.Name(), to.Name(), took.Round(time.Millisecond))
-		from.sends(t, to, 4<<20) // in packets as large as the relay's path carries
+		from.sends(t, to, 4<<20) // uses packets of the relay path's full MTU
 		resolves(t, from.host, 10*time.Second, to.Name()+".weft.local", to.addr)
 		from.eventuallyPings(t, to.Name()+".weft.local", 3)
 	}
 }
 
-// Two hosts whose firewalls let in nothing but answers meet directly: both write first.
+// Two hosts whose stateful firewalls admit only replies get a direct path by hole punching: both send first.
 func TestOnlyAnswersGetIn(t *testing.T) {
 	netlab.Require(t, "root", "nft")
 	lab := newLab(t)
@@ -134,7 +134,8 @@ func TestOnlyAnswersGetIn(t *testing.T) {
 	isReached(t, hs[2], "ada", "direct")
 }
 
-// Two networks behind one NAT do not reach each other inside. A forwarded port of the NAT leads back in.
+// Two networks behind the same NAT cannot reach each other internally, but connect by hairpinning through a forwarded
+// port.
 func TestHairpin(t *testing.T) {
 	netlab.Require(t, "root", "nft", "dig")
 	lab := newLab(t)
@@ -156,7 +157,7 @@ func TestHairpin(t *testing.T) {
 	isReached(t, ada, "bob", "direct")
 }
 
-// When a relay dies, another one takes its place.
+// When a relay dies, traffic fails over to another.
 func TestRelayDies(t *testing.T) {
 	netlab.Require(t, "root", "nft", "dig")
 	lab := newLab(t)
@@ -180,17 +181,17 @@ func TestRelayDies(t *testing.T) {
 		t.Fatal(err)
 	}
 	took := crosses(t, a, b, 20*time.Second)
-	t.Logf("the other relay carries after %v", took)
+	t.Logf("the other relay carries the traffic after %v", took)
 
 	if err := syscall.Kill(routerPID(t, ada), syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
 	do(t, ada, "launch", "--resume")
 	took = crosses(t, a, b, 20*time.Second)
-	t.Logf("after a restart of its router %s carries again after %v", ada.Name(), took)
+	t.Logf("after a router restart, %s is reachable again after %v", ada.Name(), took)
 }
 
-// A host that gets no UDP out at all is in the mesh by the TCP port that joining uses.
+// A host whose outgoing UDP is blocked tunnels over the TCP port that is used for joining.
 func TestWithoutUDP(t *testing.T) {
 	netlab.Require(t, "root", "nft", "dig")
 	lab := newLab(t)
@@ -222,14 +223,14 @@ func TestWithoutUDP(t *testing.T) {
 	a.eventuallyPings(t, h.addr, 3)
 }
 
-// Behind two layers of NAT, as at providers without enough addresses; and two hosts behind one NAT.
+// One host is behind two layers of NAT, as with carrier-grade NAT, and two hosts are behind the same NAT.
 func TestNATsInNATs(t *testing.T) {
 	netlab.Require(t, "root", "nft", "dig")
 	lab := newLab(t)
 	hub := newHosts(t, lab, netlab.HostOptions{}, "hub")[0]
 	ada := behindNAT(t, lab, 1, "ada", "masquerade")
 	box := lab.Hosts()[1]
-	// Its way out is another NAT now.
+	// Route the first NAT gateway through a second one.
 	carrier := newHosts(t, lab, netlab.HostOptions{}, "carrier")[0]
 	sh(t, carrier, "ip addr add 100.64.0.1/24 dev eth0; sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.send_redirects=0 net.ipv4.conf.eth0.send_redirects=0;"+
 		"nft 'add table ip nat; add chain ip nat input { type filter hook input priority 0; }; add rule ip nat input ct state new drop;"+
@@ -241,7 +242,7 @@ func TestNATsInNATs(t *testing.T) {
 		t.Fatal(err)
 	}
 	sh(t, eve, "ip route add default via 10.99.2.1")
-	// The NAT has a port for eve, as those of most home routers.
+	// The NAT maps eve to a separate port, as most home gateways do.
 	second := lab.Hosts()[4]
 	sh(t, second, "nft insert rule ip nat post ip saddr 10.99.2.3 udp sport 6783 snat to "+second.Addr().String()+":7003")
 	launchMesh(t, []*netlab.Host{hub, ada, bob, eve})
@@ -255,7 +256,7 @@ func TestNATsInNATs(t *testing.T) {
 	isReached(t, ada, "eve", "direct")
 }
 
-// isReached waits until a host reaches another one by a kind of path.
+// isReached waits until a host's path to another is of the given kind.
 func isReached(t *testing.T, from *netlab.Host, to, path string) {
 	t.Helper()
 	eventually(t, 30*time.Second, from.Name()+" reaches "+to+": "+path, func() error {
@@ -268,10 +269,11 @@ func isReached(t *testing.T, from *netlab.Host, to, path string) {
 	})
 }
 
-// A direct path that ends under traffic: a NAT gets another address, or packets are lost one way.
+// Traffic recovers when a direct path breaks: a NAT changes its address or loses its mappings, or packets are lost in
+// one direction.
 func TestPathsAreLost(t *testing.T) {
 	netlab.Require(t, "root", "nft", "dig")
-	t.Run("a NAT moves", func(t *testing.T) {
+	t.Run("a NAT changes its address", func(t *testing.T) {
 		lab := newLab(t)
 		hub := newHosts(t, lab, netlab.HostOptions{}, "hub")[0]
 		ada, bob := behindNAT(t, lab, 1, "ada", "masquerade"), behindNAT(t, lab, 2, "bob", "masquerade")
@@ -286,7 +288,7 @@ func TestPathsAreLost(t *testing.T) {
 		t.Logf("they reach each other again after %v", took.Round(time.Millisecond))
 		isReached(t, ada, "bob", "direct")
 	})
-	t.Run("NATs forget their mappings", func(t *testing.T) {
+	t.Run("NATs lose their mappings", func(t *testing.T) {
 		lab := newLab(t)
 		hub := newHosts(t, lab, netlab.HostOptions{}, "hub")[0]
 		ada, bob := behindNAT(t, lab, 1, "ada", "masquerade"), behindNAT(t, lab, 2, "bob", "masquerade")
@@ -305,7 +307,7 @@ func TestPathsAreLost(t *testing.T) {
 		}
 		isReached(t, ada, "bob", "direct")
 	})
-	t.Run("packets are lost one way", func(t *testing.T) {
+	t.Run("one-way packet loss", func(t *testing.T) {
 		lab := newLab(t)
 		hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")
 		launchMesh(t, hs)

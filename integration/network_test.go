@@ -11,11 +11,11 @@ import (
 	"weft/internal/netlab"
 )
 
-// onNetwork runs a container on the engine's network weft. It serves /www over HTTP.
+// onNetwork runs a container on the Docker network weft. It serves /www over HTTP.
 func onNetwork(t *testing.T, h *netlab.Host, name string, flags ...string) *container {
 	t.Helper()
 	args := append([]string{"run", "-d", "--stop-timeout", "1", "--name", name, "--network", "weft"}, flags...)
-	// What it sees of the network at its start is kept for the test.
+	// The container records the addresses that it has at startup.
 	args = append(args, "busybox", "sh", "-c",
 		"mkdir -p /www && ip -o -4 addr >/www/addrs && echo "+marker+" "+name+" >/www/index.html && exec httpd -f -h /www")
 	if out, err := h.Docker(args...); err != nil {
@@ -24,12 +24,12 @@ func onNetwork(t *testing.T, h *netlab.Host, name string, flags ...string) *cont
 	c := &container{host: h, name: name}
 	c.addr = c.meshAddr(t)
 	if seen, err := c.exec("cat", "/www/addrs"); err != nil || !strings.Contains(seen, " "+c.addr+"/") {
-		t.Errorf("%s: %s began without its address %s: %v\n%s", h.Name(), name, c.addr, err, seen)
+		t.Errorf("%s: %s started without its address %s: %v\n%s", h.Name(), name, c.addr, err, seen)
 	}
 	return c
 }
 
-// meshAddr is the container's address, which the engine and weft must agree on.
+// meshAddr returns the container's address, and checks that Docker and weft agree on it.
 func (c *container) meshAddr(t *testing.T) string {
 	t.Helper()
 	addr, err := c.host.Docker("inspect", "-f", "{{.NetworkSettings.Networks.weft.IPAddress}}", c.name)
@@ -54,10 +54,10 @@ func docker(t *testing.T, h *netlab.Host, args ...string) string {
 	return strings.TrimSpace(out)
 }
 
-// hasNetwork waits until weft has made its network.
+// hasNetwork waits until weft has created its Docker network.
 func hasNetwork(t *testing.T, h *netlab.Host) {
 	t.Helper()
-	eventually(t, 20*time.Second, "the engine has the network weft", func() error {
+	eventually(t, 20*time.Second, "Docker has the network weft", func() error {
 		out, stderr, err := h.Run("docker", "network", "inspect", "weft")
 		if err != nil {
 			return fmt.Errorf("%w: %s%s", err, out, stderr)
@@ -66,13 +66,13 @@ func hasNetwork(t *testing.T, h *netlab.Host) {
 	})
 }
 
-// networkHosts makes hosts of one mesh whose engines have the network weft and the image busybox.
+// networkHosts creates a mesh of Docker hosts, each with the network weft and the image busybox.
 func networkHosts(t *testing.T, lab *netlab.Lab, names ...string) []*netlab.Host {
 	t.Helper()
 	return withNetwork(t, newHosts(t, lab, netlab.HostOptions{Docker: true}, names...))
 }
 
-// withNetwork is networkHosts for hosts whose engines run.
+// withNetwork is like networkHosts, for existing hosts on which Docker is running.
 func withNetwork(t *testing.T, hs []*netlab.Host) []*netlab.Host {
 	t.Helper()
 	for _, h := range hs {
@@ -87,7 +87,7 @@ func withNetwork(t *testing.T, hs []*netlab.Host) []*netlab.Host {
 	return hs
 }
 
-// A container that is run with --network weft is on the mesh, and nothing else need be typed.
+// A container that is run with --network weft is on the mesh without any further command.
 func TestNetwork(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig")
 	lab := newLab(t)
@@ -122,12 +122,12 @@ func testNetwork(t *testing.T, hs []*netlab.Host) {
 		}
 	})
 
-	t.Run("published ports and the way out", func(t *testing.T) {
+	t.Run("published ports and egress", func(t *testing.T) {
 		if out, stderr, err := hs[1].Run("busybox", "wget", "-q", "-O", "-", "http://"+hs[0].Addr().String()+":8080/index.html"); err != nil || !strings.Contains(out, "ant") {
 			t.Errorf("the published port: %v\n%s%s", err, out, stderr)
 		}
 		if out, err := ant.exec("ping", "-c", "1", "-W", "2", hs[1].Addr().String()); err != nil {
-			t.Errorf("the way out: %v\n%s", err, out)
+			t.Errorf("egress: %v\n%s", err, out)
 		}
 	})
 
@@ -135,7 +135,7 @@ func testNetwork(t *testing.T, hs []*netlab.Host) {
 		docker(t, hs[0], "stop", "ant")
 		everywhere("ant")
 		everywhere("queen")
-		cat := onNetwork(t, hs[0], "cat") // does not get the address of ant
+		cat := onNetwork(t, hs[0], "cat") // must not get ant's address
 		docker(t, hs[0], "start", "ant")
 		ant.keeps(t)
 		everywhere("ant", ant.addr)
@@ -145,7 +145,7 @@ func testNetwork(t *testing.T, hs []*netlab.Host) {
 		cat.keeps(t)
 		docker(t, hs[0], "rm", "-f", "cat")
 		everywhere("cat")
-		eventually(t, 5*time.Second, "weft ps forgets it", func() error {
+		eventually(t, 5*time.Second, "weft ps no longer lists it", func() error {
 			if out := do(t, hs[0], "ps"); strings.Contains(out, cat.addr+"/") {
 				return fmt.Errorf("%s", out)
 			}
@@ -153,7 +153,7 @@ func testNetwork(t *testing.T, hs []*netlab.Host) {
 		})
 	})
 
-	t.Run("many are started at once", func(t *testing.T) {
+	t.Run("many containers start concurrently", func(t *testing.T) {
 		const n = 10
 		var all sync.WaitGroup
 		seen := make([]string, n)
@@ -173,15 +173,15 @@ func testNetwork(t *testing.T, hs []*netlab.Host) {
 		slices.Sort(seen)
 		for i, s := range seen {
 			if !strings.HasPrefix(s, "10.32.0.") || i > 0 && s == seen[i-1] {
-				t.Errorf("a container began with %q", s)
+				t.Errorf("a container started with %q", s)
 			}
 		}
 		if got := len(slices.Compact(seen)); got != n {
-			t.Errorf("%d containers began with %d addresses", n, got)
+			t.Errorf("%d containers started with %d distinct addresses", n, got)
 		}
 	})
 
-	t.Run("attachments like any others", func(t *testing.T) {
+	t.Run("weft attach adds a second address", func(t *testing.T) {
 		further := do(t, hs[0], "attach", "net:10.32.2.0/24", "ant")
 		everywhere("ant", ant.addr, further)
 		docker(t, hs[0], "restart", "ant")
@@ -204,7 +204,7 @@ func (c *container) fetches(t *testing.T, from *container) {
 	})
 }
 
-// keeps checks that the container has the address that it had.
+// keeps checks that the container still has its previous address.
 func (c *container) keeps(t *testing.T) {
 	t.Helper()
 	if got := c.meshAddr(t); got != c.addr {
@@ -213,7 +213,7 @@ func (c *container) keeps(t *testing.T) {
 	}
 }
 
-// Whatever is restarted, and in any order: containers keep their addresses and names.
+// Containers keep their addresses and names, whichever components restart and in whatever order.
 func TestNetworkRestarts(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig")
 	lab := newLab(t)
@@ -224,12 +224,12 @@ func testRestarts(t *testing.T, h *netlab.Host, old bool) {
 	ant := onNetwork(t, h, "ant", "--network-alias", "queen")
 	flags := []string{"--restart", "always"}
 	if old {
-		// Docker before 29 does not say which container it starts, so only a static address is
-		// certain to survive its restart.
+		// Docker before 29 does not identify the container that it starts, so only a static IP is certain to survive
+		// a restart of Docker.
 		flags = append(flags, "--ip", "10.32.0.77")
 	}
 	bee := onNetwork(t, h, "bee", flags...)
-	const further = "10.32.9.9" // of bee, in another network
+	const further = "10.32.9.9" // bee's address in a second network
 	docker(t, h, "network", "create", "-d", "weft", "--ipam-driver", "weft", "--subnet", "10.32.9.0/24", "nine")
 	docker(t, h, "network", "connect", "--ip", further, "nine", "bee")
 	fine := func(t *testing.T) {
@@ -251,19 +251,19 @@ func testRestarts(t *testing.T, h *netlab.Host, old bool) {
 	}
 
 	t.Run("a container in two networks is restarted", func(t *testing.T) {
-		for range 3 { // the engine has it join them in any order
+		for range 3 { // Docker joins the networks in varying order
 			docker(t, h, "restart", "bee")
 			fine(t)
 		}
 	})
-	t.Run("the engine is restarted", func(t *testing.T) {
+	t.Run("Docker is restarted", func(t *testing.T) {
 		if err := h.RestartDocker(); err != nil {
 			t.Fatal(err)
 		}
 		docker(t, h, "start", "ant")
 		fine(t)
 	})
-	t.Run("the engine is killed", func(t *testing.T) {
+	t.Run("Docker is killed", func(t *testing.T) {
 		if err := h.KillDocker(); err != nil {
 			t.Fatal(err)
 		}
@@ -274,7 +274,7 @@ func testRestarts(t *testing.T, h *netlab.Host, old bool) {
 		fine(t)
 	})
 	if old {
-		return // what follows is about weft
+		return // the remaining cases do not depend on Docker's version
 	}
 	t.Run("the router is killed", func(t *testing.T) {
 		killed(t, routerPID(t, h))
@@ -283,14 +283,14 @@ func testRestarts(t *testing.T, h *netlab.Host, old bool) {
 		docker(t, h, "restart", "ant")
 		fine(t)
 	})
-	t.Run("a container restarts while the router is away", func(t *testing.T) {
+	t.Run("a container restarts while the router is down", func(t *testing.T) {
 		killed(t, routerPID(t, h))
 		docker(t, h, "kill", "ant")
 		do(t, h, "launch")
 		docker(t, h, "start", "ant")
 		fine(t)
 	})
-	t.Run("both are restarted", func(t *testing.T) {
+	t.Run("Docker and the router are restarted", func(t *testing.T) {
 		if err := h.StopDocker(); err != nil {
 			t.Fatal(err)
 		}
@@ -358,7 +358,7 @@ func TestNetworkOptions(t *testing.T) {
 		docker(t, hs[1], "rm", "-f", "bee")
 	})
 
-	t.Run("networks of one subnet are one, others are isolated", func(t *testing.T) {
+	t.Run("a subnet spans hosts and is isolated from others", func(t *testing.T) {
 		for _, h := range hs {
 			docker(t, h, "network", "create", "-d", "weft", "--ipam-driver", "weft", "--subnet", "10.32.7.0/24", "--ip-range", "10.32.7.128/25", "--gateway", "10.32.7.1", "--internal", "inner")
 		}
@@ -374,16 +374,16 @@ func TestNetworkOptions(t *testing.T) {
 		in[0].fetches(t, in[1])
 		in[1].fetches(t, in[0])
 		if out, err := in[0].exec("ping", "-c", "1", "-W", "1", ant.addr); err == nil {
-			t.Errorf("another subnet is in reach:\n%s", out)
+			t.Errorf("another subnet is reachable:\n%s", out)
 		}
 		if out, err := in[0].exec("ip", "route"); err != nil || strings.Contains(out, "default") {
-			t.Errorf("an internal network has a way out: %v\n%s", err, out)
+			t.Errorf("an internal network has a default route: %v\n%s", err, out)
 		}
-		// In both networks it has an address of each.
+		// A container in both networks has an address in each.
 		docker(t, hs[0], "network", "connect", "inner", "ant")
 		resolves(t, hs[1], 5*time.Second, "ant.weft.local", ant.addr, docker(t, hs[0], "inspect", "-f", "{{.NetworkSettings.Networks.inner.IPAddress}}", "ant"))
 		ant.fetches(t, in[1])
-		// Who can reach only one of them is told no other.
+		// A client that can reach only one of those addresses is given only that one.
 		if out, err := in[1].exec("nslookup", "ant.weft.local"); err != nil || strings.Count(out, "10.32.") != 1 || !strings.Contains(out, "10.32.7.") {
 			t.Errorf("dog looks up ant: %v\n%s", err, out)
 		}
@@ -393,7 +393,7 @@ func TestNetworkOptions(t *testing.T) {
 		docker(t, hs[0], "network", "rm", "inner")
 	})
 
-	t.Run("what is refused says what to type", func(t *testing.T) {
+	t.Run("errors include the command to run", func(t *testing.T) {
 		for args, want := range map[string]string{
 			"network create -d weft x": "docker network create -d weft --ipam-driver weft NAME",
 			"network create -d weft --ipam-driver weft --ipv6 --subnet 10.32.8.0/24 --subnet fd07::/64 x": "omit --ipv6",
@@ -404,7 +404,7 @@ func TestNetworkOptions(t *testing.T) {
 			}
 		}
 		if out := docker(t, hs[0], "network", "ls"); strings.Contains(out, " x ") {
-			t.Errorf("a refused network is there:\n%s", out)
+			t.Errorf("a refused network was created:\n%s", out)
 		}
 	})
 
@@ -418,17 +418,17 @@ func TestNetworkOptions(t *testing.T) {
 		docker(t, hs[1], "run", "--rm", "--network", "weft", "busybox", "ping", "-c", "1", "-W", "5", ant.addr)
 	})
 
-	t.Run("reset removes the network that launch has made", func(t *testing.T) {
+	t.Run("reset removes the network that launch created", func(t *testing.T) {
 		docker(t, hs[0], "rm", "-f", "ant")
 		do(t, hs[0], "reset")
 		if out := docker(t, hs[0], "network", "ls"); strings.Contains(out, "weft") {
-			t.Errorf("it is still there:\n%s", out)
+			t.Errorf("the network still exists:\n%s", out)
 		}
 		docker(t, hs[1], "rm", "-f", "dog")
 		do(t, hs[1], "stop")
 		do(t, hs[1], "launch", "--plugin=false")
 		if _, err := hs[1].ReadFile("/run/docker/plugins/weft.sock"); err == nil {
-			t.Error("--plugin=false makes the socket")
+			t.Error("the plugin socket exists despite --plugin=false")
 		}
 	})
 }

@@ -204,7 +204,7 @@ func (l *policyLab) checkMatrix(t *testing.T, expectation string) {
 	var probes sync.WaitGroup
 	defer probes.Wait()
 	defer cancel()
-	// each returns the connections that are to be allowed, or denied, and that have not behaved so.
+	// each calls f for the connections that should be allowed (or denied), and returns those that were not.
 	each := func(want bool, f func(from *policyEnd, to, port string)) (wrong []string) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -336,7 +336,7 @@ func (l *policyLab) checkServices(t *testing.T) {
 	all.Wait()
 }
 
-// checkNewPod creates a policy and a pod at once. The pod's first packets must be judged by it.
+// checkNewPod creates a policy and a pod together. The policy must apply to the pod's first packets.
 func (l *policyLab) checkNewPod(t *testing.T) {
 	l.await(t, "apply", "-f", l.write(t, "new.yaml", fmt.Sprintf(`# a policy and its pod
 {apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: new, namespace: z}, spec: {
@@ -358,7 +358,7 @@ func (l *policyLab) checkNewPod(t *testing.T) {
 	}
 }
 
-// checkDiagnostics asks node1, although both isolated pods are on node2.
+// checkDiagnostics runs doctor on node1, although both isolated pods are on node2.
 func (l *policyLab) checkDiagnostics(t *testing.T) {
 	refused := func(source, target, want string) {
 		if out, _, err := l.nodes[0].Run(weft, "doctor", "--json", source, target); err == nil || !strings.Contains(out, want) {
@@ -371,7 +371,7 @@ func (l *policyLab) checkDiagnostics(t *testing.T) {
 	answers(t, l.nodes[1], `legacy.*b\.x.*`, weft, "denied")
 }
 
-// checkMulticast sends to all systems from pods on both nodes.
+// checkMulticast sends to the all-hosts group and the broadcast address from pods on both nodes.
 func (l *policyLab) checkMulticast(t *testing.T) {
 	l.mu.Lock()
 	l.matrix, l.arrived = l.matrix+1, map[string]bool{}

@@ -84,7 +84,7 @@ func liveHeap() int {
 // TestPolicyBench measures network policies on one node with a real router: see `make bench-policy`.
 func TestPolicyBench(t *testing.T) {
 	if os.Getenv("WEFT_BENCH_POLICY") == "" {
-		t.Skip("run make bench-policy")
+		t.Skip("run with make bench-policy")
 	}
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "node")[0]
 	do(t, h, "launch", "--node")

@@ -143,7 +143,7 @@ func sourceSeen(from doer, to string) (source string, err error) {
 	return source, err
 }
 
-// seenAs waits until a connection to such a server succeeds, and arrives from the given address.
+// seenAs waits until a connection to a serveSource server succeeds, and arrives from the given address.
 func seenAs(t *testing.T, from doer, to, want string) {
 	t.Helper()
 	eventually(t, 30*time.Second, to+" sees the source "+want, func() error {

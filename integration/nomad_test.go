@@ -96,7 +96,7 @@ job "%[1]s" {
 // Nomad runs allocations on the mesh through the CNI plugin, and its health checks reach them.
 func TestNomad(t *testing.T) {
 	if os.Getenv("WEFT_NOMAD") == "" {
-		t.Skip("runs by make test-long")
+		t.Skip("run with make test-long")
 	}
 	nomad := filepath.Join(condaBin(t, "nomad"), "nomad")
 	netlab.Require(t, "root", "docker")

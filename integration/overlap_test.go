@@ -9,9 +9,9 @@ import (
 	"weft/internal/netlab"
 )
 
-// A host whose private network is in the mesh's range neither founds nor joins unasked, and loses
-// nothing by the try. With --allow-overlap its programs keep their network; weft says what overlaps
-// as long as it does.
+// A host whose private network overlaps the mesh's range refuses to create or join a mesh, and is left unchanged.
+// With --allow-overlap, its programs can still use the private network, and weft reports the overlap for as long as
+// it exists.
 func TestOverlap(t *testing.T) {
 	netlab.Require(t, "busybox", "nft")
 	lab := newLab(t)
@@ -38,7 +38,7 @@ func TestOverlap(t *testing.T) {
 		}
 	}
 
-	// Refused, with nothing changed.
+	// The launch is refused, and changes nothing.
 	network := func() string { return sh(h, "ip -o link; ip addr; ip rule; ip route show table all; nft list ruleset") }
 	before := network()
 	token := do(t, member, "token")
@@ -51,16 +51,16 @@ func TestOverlap(t *testing.T) {
 		refused(t, h, args, overlap...)
 		nothingRuns(t, h)
 		if now := network(); now != before {
-			t.Fatalf("weft %s was refused and has changed the network to\n%s\nfrom\n%s", strings.Join(args, " "), now, before)
+			t.Fatalf("weft %s was refused, but changed the network configuration to\n%s\nfrom\n%s", strings.Join(args, " "), now, before)
 		}
 	}
 	lan := netip.PrefixFrom(member.Addr(), 24).Masked().String()
 	refused(t, h, []string{"launch", "--ipalloc-range", lan}, lan, "eth0", "--allow-overlap")
 	if r, err := reportOf(member); err != nil || len(r.Router.Peers) != 1 {
-		t.Errorf("the member takes the refused host for one of its mesh: %+v, %v", r.Router.Peers, err)
+		t.Errorf("the member lists the refused host as a peer: %+v, %v", r.Router.Peers, err)
 	}
 
-	// Allowed: both are there.
+	// With --allow-overlap, both the mesh and the private network work.
 	do(t, h, append(joining, "--allow-overlap")...)
 	waitPeers(t, member, h)
 	a := attachWorkload(t, h, "a")
@@ -68,7 +68,7 @@ func TestOverlap(t *testing.T) {
 	private("a member")
 	says(t, h, 5*time.Second, []string{"status"}, "10.40.0.0/20 on eth0")
 
-	// A VPN comes and goes: by a narrower route, and by a rule that is asked first.
+	// A VPN connects and disconnects, first with a more specific route and then with a higher-priority rule.
 	sh(h, "ip tuntap add dev tun7 mode tun; ip link set tun7 up; ip addr add 192.0.2.1/24 dev tun7")
 	for _, vpn := range []string{"route add 10.32.0.0/13 dev tun7", "route add 10.0.0.0/8 dev tun7 table 52; ip rule add pref 5270 lookup 52"} {
 		sh(h, "ip "+vpn)
@@ -80,31 +80,31 @@ func TestOverlap(t *testing.T) {
 		resolves(t, h, 5*time.Second, "b.weft.local", b.addr)
 		sh(h, "ip "+strings.ReplaceAll(vpn, " add ", " del "))
 		if out := do(t, h, "status"); strings.Contains(out, "tun7") {
-			t.Errorf("weft status names tun7 still:\n%s", out)
+			t.Errorf("weft status still names tun7:\n%s", out)
 		}
 	}
 
-	// Stopped, the host has all of its ways back, also those wider than the range; containers have
-	// none.
+	// After a stop, all of the host's routes work again, including those that are less specific than the range. Its
+	// containers cannot reach anything.
 	sh(h, "ip route add 10.0.0.0/8 via 10.40.0.3")
 	sh(neighbour, "ip addr add 10.33.0.3/32 dev lo")
 	beyond := func() error { _, _, err := h.Run("busybox", "ping", "-c", "1", "-W", "1", "10.33.0.3"); return err }
 	if beyond() == nil {
-		t.Error("the host reaches an address of the mesh by another way: the test shows nothing")
+		t.Error("the host reaches a mesh address over another route, so the check below would prove nothing")
 	}
 	says(t, h, 5*time.Second, []string{"status"}, "10.0.0.0/8 on eth0", "until `weft stop`")
 	do(t, h, "stop")
 	private("stopped")
 	if err := beyond(); err != nil {
-		t.Errorf("the host has stopped and does not reach what its route to 10.0.0.0/8 leads to: %v", err)
+		t.Errorf("after a stop, the host's route to 10.0.0.0/8 does not work: %v", err)
 	}
 	for _, to := range []string{b.addr, "10.33.0.3", "10.40.0.3"} {
 		if _, _, err := a.Run("busybox", "ping", "-c", "1", "-W", "1", to); err == nil {
-			t.Errorf("the host has stopped and its container reaches %s", to)
+			t.Errorf("after a stop, the host's container reaches %s", to)
 		}
 	}
 
-	// A member starts all the same.
+	// An existing member starts despite the overlap.
 	do(t, h, "launch") // without the flag
 	says(t, h, 5*time.Second, []string{"status"}, "10.40.0.0/20 on eth0")
 	crosses(t, a, b, 20*time.Second)

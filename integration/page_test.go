@@ -14,7 +14,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// pageOf is the address of a host's page for a browser on this machine, as after `ssh -L`.
+// pageOf forwards a local port to a host's web UI, as `ssh -L` would, and returns its URL.
 func pageOf(t *testing.T, h *netlab.Host) string {
 	t.Helper()
 	there := strings.TrimSuffix(strings.TrimPrefix(do(t, h, "status", "--web"), "http://"), "/")
@@ -41,7 +41,7 @@ func pageOf(t *testing.T, h *netlab.Host) string {
 	return "http://" + l.Addr().String() + "/"
 }
 
-// The page that `weft status --web` names shows the mesh as it is, and as it changes.
+// The web UI at the URL that `weft status --web` prints shows the state of the mesh, and updates as it changes.
 func TestPage(t *testing.T) {
 	netlab.Require(t, "root", "dig", "chromium")
 	lab := newLab(t)
@@ -56,16 +56,16 @@ func TestPage(t *testing.T) {
 	for _, text := range []string{"direct", hs[1].Addr().String() + ":6783", "of the range: 65,792", "web", web.addr, "running"} {
 		browser.Await(t, ctx, `document.querySelector("#card").innerText.includes("`+text+`")`)
 	}
-	browser.Await(t, ctx, `document.querySelector("#card-links tr.direct")?.innerText.includes("host1")`) // as host2 says
+	browser.Await(t, ctx, `document.querySelector("#card-links tr.direct")?.innerText.includes("host1")`) // as reported by host2
 	do(t, hs[1], "stop")
 	browser.Await(t, ctx, `document.querySelector("#facts").innerText.includes("stopped")`)
 }
 
-// TestScreenshot makes docs/status.png anew, of a mesh in which two hosts are behind NATs and one has died.
+// TestScreenshot regenerates docs/status.png from a mesh in which two hosts are behind NATs and one has died.
 func TestScreenshot(t *testing.T) {
 	path := os.Getenv("WEFT_SCREENSHOT")
 	if path == "" {
-		t.Skip("make screenshot runs it")
+		t.Skip("run with make screenshot")
 	}
 	netlab.Require(t, "root", "nft", "dig", "chromium")
 	lab := newLab(t)
@@ -93,9 +93,9 @@ func TestScreenshot(t *testing.T) {
 	browser.Do(t, ctx, chromedp.Navigate(pageOf(t, office)))
 	browser.Await(t, ctx, `document.querySelectorAll("#hosts tr.relay, #hosts tr.none").length === 2`)
 	browser.Await(t, ctx, `document.querySelectorAll("#hosts tr.direct").length === 4`)
-	browser.Await(t, ctx, `document.querySelector("#hosts tr.relay").children[2].innerText`) // its round trip
+	browser.Await(t, ctx, `document.querySelector("#hosts tr.relay").children[2].innerText`) // its RTT
 	browser.Await(t, ctx, `[...document.querySelectorAll("#picture g:first-child path")].some((line) => line.getAttribute("stroke-width") > 3)`)
-	browser.Do(t, ctx, chromedp.Sleep(8*time.Second)) // for steady figures
+	browser.Do(t, ctx, chromedp.Sleep(8*time.Second)) // lets the measurements settle
 	png, err := chromedp.Run(ctx, chromedp.CaptureScreenshot())
 	if err != nil {
 		t.Fatal(err)
@@ -105,7 +105,7 @@ func TestScreenshot(t *testing.T) {
 	}
 }
 
-// send sends so many datagrams of 1,200 bytes a second to an address, until the test ends.
+// send sends rate datagrams of 1,200 bytes per second to an address, until the test ends.
 func send(t *testing.T, from *workload, to string, rate int) {
 	var c net.Conn
 	if err := from.Do(func() (err error) { c, err = net.Dial("udp", net.JoinHostPort(to, "9")); return err }); err != nil {
@@ -120,7 +120,7 @@ func send(t *testing.T, from *workload, to string, rate int) {
 		case <-t.Context().Done():
 			return
 		case <-tick.C:
-			_, _ = c.Write(make([]byte, 1200)) // nobody listens, which is no matter
+			_, _ = c.Write(make([]byte, 1200)) // errors are expected, because nothing listens there
 		}
 	}
 }

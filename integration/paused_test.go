@@ -10,9 +10,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestPausedProcesses stops the processes of a host for a while, as a debugger, a full disk
-// or a machine without memory does. All their timers are due when they go on, before
-// they have read what has come meanwhile.
+// TestPausedProcesses suspends a host's processes, as a debugger, a full disk or memory pressure might. When they
+// resume, all their timers fire before they have read the packets that arrived in the meantime.
 func TestPausedProcesses(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig")
 	lab := newLab(t)
@@ -22,7 +21,7 @@ func TestPausedProcesses(t *testing.T) {
 	waitPeers(t, hs...)
 	allReach(t, a, b, c)
 
-	// failures is how often each host has taken another for failed.
+	// failures returns how often each host has declared a peer failed.
 	failures := func(t *testing.T) (n [3]int) {
 		t.Helper()
 		for i, h := range hs {
@@ -40,21 +39,21 @@ func TestPausedProcesses(t *testing.T) {
 		what string
 		pids []int
 		long time.Duration
-		want int // times that each of the others takes it for failed
+		want int // how often each of the other hosts declares it failed
 	}{
 		{"the router", []int{router}, 3 * time.Second, 0},
-		{"the router", []int{router}, 30 * time.Second, 0}, // its tunnel answers
+		{"the router", []int{router}, 30 * time.Second, 0}, // its tunnel still answers pings
 		{"router and device", []int{router, device}, 3 * time.Second, 0},
 		{"router and device", []int{router, device}, 30 * time.Second, 1},
 	}
 	if device == 0 {
-		stops = stops[:2] // the kernel's stands still with the machine only
+		stops = stops[:2] // the kernel device cannot be paused separately
 	}
 	for i, s := range stops {
 		t.Run(fmt.Sprintf("%s for %v", s.what, s.long), func(t *testing.T) {
 			before := failures(t)
 			for _, pid := range s.pids {
-				t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) }) // no harm twice
+				t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) }) // a second SIGCONT is harmless
 				if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 					t.Fatal(err)
 				}
@@ -62,14 +61,14 @@ func TestPausedProcesses(t *testing.T) {
 			end := time.Now().Add(s.long)
 			if s.want > 0 {
 				for _, h := range hs[:2] {
-					took := resolves(t, h, 20*time.Second, "c.weft.local") // promise 4 of the design says 16 s, on a machine that is not busy
+					took := resolves(t, h, 20*time.Second, "c.weft.local") // normally within 16 s on an idle machine
 					t.Logf("%s hides its names after %v", h.Name(), took.Round(time.Millisecond))
 				}
 			}
 			for time.Now().Before(end) {
 				a.losesNoPing(t, b.addr, 1)
 				if len(s.pids) == 1 {
-					a.losesNoPing(t, c.addr, 1) // packets do not pass the router
+					a.losesNoPing(t, c.addr, 1) // the router is not on the datapath
 				}
 			}
 			for _, pid := range s.pids {
@@ -80,17 +79,17 @@ func TestPausedProcesses(t *testing.T) {
 			name := fmt.Sprintf("after%d.weft.local", i)
 			do(t, hs[2], "dns-add", c.addr, c.container, "-h", name)
 			for _, h := range hs {
-				// After 30 s it first hears from another host that it still has its addresses.
+				// After a pause of 30 s, the host first confirms with a peer that it still owns its addresses.
 				took := resolves(t, h, 20*time.Second, "c.weft.local", c.addr)
 				resolves(t, h, 20*time.Second, name, c.addr)
-				t.Logf("%s answers its names %v after it goes on", h.Name(), took.Round(time.Millisecond))
+				t.Logf("%s resolves its names %v after it resumes", h.Name(), took.Round(time.Millisecond))
 			}
 			allReach(t, a, b, c)
-			steady(t, 6*time.Second, hs...) // suspicions of before would be over: three hosts wait 4 s
+			steady(t, 6*time.Second, hs...) // outlasts earlier suspicions, which time out after 4 s with three hosts
 			now := failures(t)
 			for i, want := range [3]int{s.want, s.want, 0} {
 				if got := now[i] - before[i]; got != want {
-					t.Errorf("%s took others for failed %d times, want %d", hs[i].Name(), got, want)
+					t.Errorf("%s declared a peer failed %d times, want %d", hs[i].Name(), got, want)
 				}
 			}
 		})

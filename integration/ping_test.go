@@ -9,7 +9,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// weft ping says by which way a host is reached, and whether it answers.
+// `weft ping` reports the path to a host, and whether the host replies.
 func TestPing(t *testing.T) {
 	netlab.Require(t, "root", "nft")
 	lab := newLab(t)
@@ -32,7 +32,7 @@ func TestPing(t *testing.T) {
 	matches(out, `^seq=2 rtt=[0-9.]+ms via hub$`)
 	matches(out, `^2 sent, 0 lost, min/median/max `)
 	matches(do(t, ada, "status", "connections"), `^.* via hub +established encrypted +relay  .*\(bob\) mtu=\d+ rtt=[0-9.]+ms loss=\d+% \(no answer from .*10\.99\.2\.2:6783`)
-	if err := lab.Impair(lab.Hosts()[1], hub, netlab.Impairment{Loss: 0.3}); err != nil { // ada's way out
+	if err := lab.Impair(lab.Hosts()[1], hub, netlab.Impairment{Loss: 0.3}); err != nil { // ada's NAT gateway
 		t.Fatal(err)
 	}
 	matches(do(t, ada, "status", "connections"), `\(hub\) .* loss=[1-9]`)

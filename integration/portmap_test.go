@@ -10,8 +10,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// A home router lets others in to the hosts behind it: with a token from there hosts join from
-// anywhere, also from behind a NAT that keeps no port.
+// A host behind a NAT gateway opens a port with NAT-PMP or UPnP. Other hosts can then join with its token from
+// anywhere, even from behind a symmetric NAT.
 func TestPortMapping(t *testing.T) {
 	netlab.Require(t, "root", "nft", "miniupnpd")
 	for protocol, settings := range map[string]string{"NAT-PMP": "enable_natpmp=yes\nenable_upnp=no", "UPnP": "enable_natpmp=no\nenable_upnp=yes"} {
@@ -35,7 +35,7 @@ add rule ip fw in udp sport 1900 ct state new drop'`)
 			do(t, home, "launch", "--log-level", "debug")
 			opened := func(h *netlab.Host, endpoint string) {
 				t.Helper()
-				took := eventually(t, 20*time.Second, "the router's port leads to "+h.Name(), func() error {
+				took := eventually(t, 20*time.Second, "the gateway forwards a port to "+h.Name(), func() error {
 					if out := do(t, h, "status"); !strings.Contains(out, "PortMapping: "+endpoint) {
 						return fmt.Errorf("%s", out)
 					}
@@ -68,7 +68,7 @@ add rule ip fw in udp sport 1900 ct state new drop'`)
 			}
 			do(t, home, "launch", "--no-port-mapping")
 			do(t, home, "prime")
-			time.Sleep(3 * time.Second) // longer than the router takes
+			time.Sleep(3 * time.Second) // longer than a port mapping takes
 			if out := do(t, home, "status"); strings.Contains(out, "PortMapping") {
 				t.Errorf("with --no-port-mapping:\n%s", out)
 			}
@@ -76,7 +76,7 @@ add rule ip fw in udp sport 1900 ct state new drop'`)
 	}
 }
 
-// startUPnP runs Debian's miniupnpd on a host that translates addresses.
+// startUPnP runs Debian's miniupnpd on a NAT gateway.
 func startUPnP(t *testing.T, h *netlab.Host, settings ...string) {
 	t.Helper()
 	sh(t, h, `nft 'add table inet upnp; add chain inet upnp forward { type filter hook forward priority 0; }; add chain inet upnp opened; add rule inet upnp forward jump opened
