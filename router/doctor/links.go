@@ -3,6 +3,7 @@ package doctor
 import (
 	"cmp"
 	"fmt"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -89,7 +90,7 @@ func (f Facts) link(c report.Connection) []Result {
 	case c.Peer == "" && c.Error != "":
 		if slices.ContainsFunc(f.Report.Router.AllNotices(), func(n report.Notice) bool {
 			return strings.Contains(n.Message, c.Endpoint+": "+c.Error)
-		}) {
+		}) || f.dialsAbsentHost(c) {
 			return nil
 		}
 		return []Result{bad("links", fmt.Sprintf("%s: %s", c.Endpoint, c.Error),
@@ -126,6 +127,23 @@ func (f Facts) isDead(c report.Connection) bool {
 	p := f.peer(c.Peer)
 	connecting := c.State == "connecting" && c.Error == ""
 	return c.State != "established" && !connecting && p.TakenBy == "" && (p.State == "failed" || p.State == "unseen")
+}
+
+// dialsAbsentHost reports whether a failing target is the address of a dead or stopped member. A router that has
+// restarted does not know which host is behind a target until that host answers.
+func (f Facts) dialsAbsentHost(target report.Connection) bool {
+	// If the target is a hostname, its error has the addresses that were dialed.
+	dialed := []string{target.Endpoint}
+	for word := range strings.FieldsSeq(target.Error) {
+		dialed = append(dialed, strings.TrimRight(word, ":;,"))
+	}
+	name, _, _ := net.SplitHostPort(target.Endpoint)
+	return slices.ContainsFunc(f.Report.Router.Connections, func(c report.Connection) bool {
+		p := f.peer(c.Peer)
+		isTarget := name == p.Nickname ||
+			slices.ContainsFunc(p.Endpoints, func(e string) bool { return slices.Contains(dialed, e) })
+		return isTarget && (f.isDead(c) || p.State == stoppedHost && p.TakenBy == "")
+	})
 }
 
 func (f Facts) hasDeadHosts() bool { return slices.ContainsFunc(f.Report.Router.Connections, f.isDead) }

@@ -22,6 +22,10 @@ func TestSymptomsAreOmitted(t *testing.T) {
 	block := func(f *Facts, code report.IPAMCode) {
 		f.Report.IPAM.SetState(report.IPAMState{Code: code, Message: "blocked"})
 	}
+	target := func(f *Facts, endpoint, err string) {
+		f.Report.Router.Connections = append(f.Report.Router.Connections,
+			report.Connection{Endpoint: endpoint, State: "retrying", Error: err})
+	}
 	for name, c := range map[string]struct {
 		change           func(*Facts)
 		check, text, try string
@@ -42,6 +46,23 @@ func TestSymptomsAreOmitted(t *testing.T) {
 			notice(f, report.NoticeSpaceAtRisk, "no space")
 			block(f, report.IPAMOwnersUnreachable)
 		}, "links", "host2 is not responding", "weft rmpeer b2"},
+		"a dead host that is also a target": {func(f *Facts) {
+			fail(f, 0)
+			target(f, "192.0.2.2:7000", "no answer")
+			target(f, "b.example:7000", "dial tcp 192.0.2.2:7000: i/o timeout")
+			target(f, "host2:7000", "cannot resolve the name: no such host")
+		}, "links", "host2 is not responding", "weft rmpeer b2"},
+		"a stopped host that is also a target, and a wrong target": {func(f *Facts) {
+			fail(f, 0)
+			f.Report.Router.Peers[1].State = stoppedHost
+			target(f, "192.0.2.2:7000", "connection refused")
+			target(f, "192.0.2.2:700", "connection refused")
+		}, "links", "192.0.2.2:700: ", "weft forget"},
+		"a removed host that is still a target": {func(f *Facts) {
+			fail(f, 0)
+			f.Report.Router.Peers[1].TakenBy = "a1(host1)"
+			target(f, "192.0.2.2:7000", "no answer")
+		}, "links", "no answer", "weft forget 192.0.2.2:7000"},
 		"a dead host that leaves no quorum": {func(f *Facts) {
 			fail(f, 0)
 			f.Report.IPAM.Electors, f.Report.IPAM.ReachableElectors = []string{"a1", "b2"}, 1
