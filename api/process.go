@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Process is a handle to the process that listens on an API socket.
+// Process is a handle to a router's process.
 type Process struct {
 	PID int // 0 if the process is not visible in this PID namespace
 	fd  int // a pidfd, or -1 if PID is 0
@@ -40,12 +40,12 @@ func (c *Client) Process(ctx context.Context) (*Process, error) {
 	if err = errors.Join(err, inner); err != nil {
 		return nil, fmt.Errorf("find the router's process: %w", err)
 	}
-	return openProcess(pid)
+	return OpenProcess(pid)
 }
 
-// openProcess opens a pidfd. The kernel reports PID 0 for a process in another PID namespace, as when the CLI runs
-// in a container.
-func openProcess(pid int) (*Process, error) {
+// OpenProcess returns a handle to a router's process, which the caller must close. The kernel reports PID 0 for a
+// process in another PID namespace, as when the CLI runs in a container; such a process is not visible.
+func OpenProcess(pid int) (*Process, error) {
 	if pid <= 0 {
 		return &Process{fd: -1}, nil
 	}

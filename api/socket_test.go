@@ -137,7 +137,7 @@ func TestProcessWait(t *testing.T) {
 	if err := child.Start(); err != nil {
 		t.Fatal(err)
 	}
-	q, err := openProcess(child.Process.Pid)
+	q, err := OpenProcess(child.Process.Pid)
 	if err != nil {
 		t.Fatal(err)
 	}

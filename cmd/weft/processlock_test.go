@@ -5,7 +5,9 @@ import (
 	"errors"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -41,6 +43,39 @@ func TestStopWaitsForARouterWithoutSocket(t *testing.T) {
 		time.AfterFunc(time.Second, exit)
 		if err := stop(); err != nil || cleanups != 1 {
 			t.Errorf("when the router exits: %v, and %d cleanups", err, cleanups)
+		}
+	})
+}
+
+func TestStopKillsARouterThatNeverOpensItsSocket(t *testing.T) {
+	const variable = "TEST_STUCK_ROUTER_RUN_DIR"
+	if dir := os.Getenv(variable); dir != "" { // the router's process
+		unlock, err := lockAsRouter(t.Context(), dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer unlock()
+		_ = unix.Kill(os.Getpid(), unix.SIGSTOP)
+		time.Sleep(time.Minute) // the signal is asynchronous
+		return
+	}
+	var stderr strings.Builder
+	a := &app{runDir: t.TempDir(), stderr: &stderr, euid: func() int { return 0 }}
+	stuck := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$")
+	stuck.Env = append(os.Environ(), variable+"="+a.runDir)
+	if err := stuck.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = stuck.Wait() })
+	var status unix.WaitStatus
+	if _, err := unix.Wait4(stuck.Process.Pid, &status, unix.WUNTRACED, nil); err != nil || !status.Stopped() {
+		t.Fatalf("the router is not stopped: status %#x, %v", status, err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		cleaned := false
+		err := a.shutdown(t.Context(), "stop", nil, "", func(router.Options) error { cleaned = true; return nil })
+		if err != nil || !cleaned || !strings.Contains(stderr.String(), "so it was killed") {
+			t.Errorf("%v; cleaned up: %v; output: %s", err, cleaned, &stderr)
 		}
 	})
 }

@@ -44,7 +44,7 @@ does not respond for 20 seconds is killed.`,
 
 // shutdown sends a stop or reset request and waits for the router to exit, so that an immediate launch succeeds.
 // If no router is running, it calls offline instead. A router that is starting, restarting or exiting counts as
-// neither, and is waited for.
+// neither: it is waited for, and killed after acceptLimit.
 func (a *app) shutdown(
 	ctx context.Context,
 	command string,
@@ -52,10 +52,10 @@ func (a *app) shutdown(
 	stateDir string,
 	offline func(router.Options) error,
 ) error {
-	for deadline := time.Now().Add(endTimeout); ; {
+	for deadline := time.Now().Add(acceptLimit); ; {
 		err := a.requestAndWait(ctx, command, in)
 		if errors.Is(err, errKilled) {
-			deadline = time.Now().Add(endTimeout)
+			deadline = time.Now().Add(acceptLimit)
 			continue
 		}
 		if errors.Is(err, api.ErrNotRunning) {
@@ -66,13 +66,27 @@ func (a *app) shutdown(
 			return err
 		}
 		if time.Now().After(deadline) {
-			return fail("`weft doctor` shows what it is doing",
-				"a router is running, but has not accepted the %s within %v: %w", command, endTimeout, err)
+			if err := a.killLockingRouter(ctx, command, err); !errors.Is(err, errKilled) {
+				return err
+			}
+			deadline = time.Now().Add(acceptLimit)
 		}
 		if err := sleep(ctx, lockPoll); err != nil {
 			return err
 		}
 	}
+}
+
+// killLockingRouter kills a router that has not accepted a command, whose last attempt failed with why. It returns
+// errKilled once the process is gone.
+func (a *app) killLockingRouter(ctx context.Context, command string, why error) error {
+	p, err := lockingRouter(a.runDir)
+	if p == nil {
+		return fail("`weft doctor` shows whether a router is running",
+			"the %s was not accepted within %v: %w", command, acceptLimit, errors.Join(why, err))
+	}
+	defer p.Close()
+	return a.kill(ctx, p, fmt.Errorf("the router has not accepted the %s within %v", command, acceptLimit))
 }
 
 // withoutRouter calls offline while no router can start. It returns errLocked if there is one after all.
@@ -143,6 +157,10 @@ func (a *app) requestAndWait(ctx context.Context, command string, in any) error 
 
 // hangLimit is how long a router that was asked to stop may leave a trivial request unanswered.
 const hangLimit = 15 * time.Second
+
+// acceptLimit is how long a router that is starting or restarting may take to accept a request to stop. It equals
+// the time after which watchForHang gives up.
+const acceptLimit = answerLimit + hangLimit
 
 var (
 	errHung   = errors.New("the router is not responding")
