@@ -44,6 +44,9 @@ type Endpoint struct {
 	Addr      netip.Addr // invalid while the container is stopped
 	Static    netip.Addr // from --ip
 	Aliases   []string   // set by Client.Endpoint only
+
+	// Options are those of --driver-opt. They are set by Client.Endpoint only.
+	Options map[string]string
 }
 
 // Inventory lists containers and networks. It inspects no container, so one that is starting does not
@@ -111,7 +114,7 @@ func listedEndpoint(name string, s *network.EndpointSettings) Endpoint {
 	return e
 }
 
-// Endpoint returns a container's connection to the network with that name, including its aliases.
+// Endpoint returns a container's connection to the network with that name, including its aliases and options.
 // Errors: ErrNotFound, ErrUnavailable.
 func (c *Client) Endpoint(ctx context.Context, id, networkName string) (e Endpoint, err error) {
 	err = c.do(ctx, func(api *engine) error {
@@ -123,7 +126,7 @@ func (c *Client) Endpoint(ctx context.Context, id, networkName string) (e Endpoi
 		if e = listedEndpoint(networkName, s); s != nil {
 			// Before version 26, Docker adds the short ID itself.
 			isShortID := func(a string) bool { return len(a) == 12 && strings.HasPrefix(id, a) }
-			e.Aliases = slices.DeleteFunc(s.Aliases, isShortID)
+			e.Aliases, e.Options = slices.DeleteFunc(s.Aliases, isShortID), s.DriverOpts
 		}
 		return nil
 	})

@@ -11,13 +11,14 @@ import (
 // LiveEndpoint is a running container's connection to a network, as Docker has recorded it.
 type LiveEndpoint struct {
 	ID        string
+	Network   string // name
 	NetworkID string
 	Container string // ID
 	Name      string // of the container
 	Addr      netip.Prefix
 	Static    bool // the address was chosen with --ip
 	MAC       string
-	Options   map[string]string // from --driver-opt
+	Options   map[string]string // from --driver-opt, if Docker lists them; Client.Endpoint always has them
 }
 
 // LiveEndpoints lists the IPv4 endpoints of all running containers. Errors: ErrUnavailable.
@@ -36,6 +37,7 @@ func (c *Client) LiveEndpoints(ctx context.Context) (all []LiveEndpoint, err err
 			if settings := s.NetworkSettings.Networks[e.Network]; listed.Running && e.Addr.IsValid() {
 				all = append(all, LiveEndpoint{
 					ID:        settings.EndpointID,
+					Network:   e.Network,
 					NetworkID: e.NetworkID,
 					Container: s.ID,
 					Name:      listed.Name,

@@ -43,7 +43,8 @@ func (cs Examiner) Audit(ctx context.Context) doctor.Networks {
 	for i, m := range found.Mismatches {
 		if m.Kind == doctor.NetworkReplaced || m.Kind == doctor.NetworkRemoved {
 			if e, err := cs.o.Docker.Endpoint(ctx, m.Container, m.Network); err == nil { // else it was just removed
-				found.Mismatches[i].Addr, found.Mismatches[i].Aliases = e.Static, e.Aliases
+				m.Addr, m.Aliases, m.Options = e.Static, e.Aliases, e.Options
+				found.Mismatches[i] = m
 			}
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"weft/docker/plugin"
 	"weft/host"
 	"weft/ipam"
+	"weft/router/doctor"
 	"weft/router/report"
 )
 
@@ -93,23 +94,51 @@ func (r *rejoiner) round(ctx context.Context, pending map[string][]byte, all boo
 			return nil, err
 		}
 	}
-	for _, id := range gone {
-		r.note(docker.LiveEndpoint{ID: id}, nil)
-	}
-	for _, e := range found {
-		if all {
-			r.note(e, errors.New("weft is requesting that address"))
-		}
-	}
+	r.mu.Lock()
+	maps.DeleteFunc(r.problems, func(id string, _ report.Notice) bool { return left[id] == nil })
+	r.mu.Unlock()
 	var g errgroup.Group
-	g.SetLimit(maxRejoins)
+	slots := make(chan struct{}, maxRejoins)
 	for _, e := range found {
 		g.Go(func() error {
-			r.note(e, r.reconnect(ctx, e))
+			settings, err := r.settings(ctx, e)
+			if err != nil {
+				r.note(e, "", err)
+				return nil
+			}
+			e.Options = settings.Options
+			hint := rejoinHint(e, settings.Aliases)
+			if all {
+				r.note(e, hint, errors.New("weft is requesting that address"))
+			}
+			slots <- struct{}{}
+			defer func() { <-slots }()
+			r.note(e, hint, r.reconnect(ctx, e))
 			return nil
 		})
 	}
 	return left, g.Wait()
+}
+
+// settings inspects an endpoint, because Docker's list of containers omits aliases and driver options.
+func (r *rejoiner) settings(ctx context.Context, e docker.LiveEndpoint) (docker.Endpoint, error) {
+	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
+	defer cancel()
+	return r.cs.o.Docker.Endpoint(ctx, e.Container, e.Network)
+}
+
+// rejoinHint returns the command that gives a disconnected container another address.
+func rejoinHint(e docker.LiveEndpoint, aliases []string) string {
+	if !e.Static {
+		return "docker restart " + e.Name
+	}
+	return doctor.Reconnect{
+		Network:   e.Network,
+		Container: e.Name,
+		IP:        "FREE_ADDRESS",
+		Aliases:   aliases,
+		Options:   e.Options,
+	}.Command()
 }
 
 // disconnected returns the endpoints on weft networks whose containers lack the address.
@@ -177,7 +206,7 @@ func (n *Networks) pendingEndpoint(id string) endpoint {
 }
 
 // note records why an endpoint is still disconnected, or removes its notice if why is nil.
-func (r *rejoiner) note(e docker.LiveEndpoint, why error) {
+func (r *rejoiner) note(e docker.LiveEndpoint, hint string, why error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if why == nil {
@@ -187,15 +216,10 @@ func (r *rejoiner) note(e docker.LiveEndpoint, why error) {
 	if refusal, ok := errors.AsType[*api.Error](why); ok && refusal.Msg != "" {
 		why = errors.New(refusal.Msg) // its hint is about `weft attach`
 	}
-	try := "docker restart " + e.Name
-	if e.Static {
-		try = fmt.Sprintf("docker network disconnect %.12s %s && "+
-			"docker network connect --ip FREE_ADDRESS %.12[1]s %[2]s", e.NetworkID, e.Name)
-	}
 	r.problems[e.ID] = report.Notice{
 		Code: report.NoticeNetworkJoinFailed,
 		Message: fmt.Sprintf("container %s has been disconnected since this host was reset, "+
 			"and has not regained %v: %v", e.Name, e.Addr.Addr(), why),
-		Hint: try,
+		Hint: hint,
 	}
 }

@@ -8,8 +8,10 @@ import (
 	"slices"
 	"strings"
 
+	"weft/docker/plugin"
 	"weft/internal/textinput"
 	"weft/ipam"
+	"weft/router/doctor"
 	"weft/router/payload"
 )
 
@@ -118,22 +120,25 @@ func (a *attachment) addrArgs() (args []string) {
 	return args
 }
 
-// reconnectCommand returns the commands that connect a container to a Docker network again, with its static IP and
-// its aliases.
+// reconnectCommand returns the commands that connect a container to a Docker network again, with its static IP, its
+// aliases and its driver options.
 func (a *attachment) reconnectCommand(e endpoint, domain string) string {
-	network, options := shortKey(e.Network), fmt.Sprintf("--ip %v", e.Addr)
+	r := doctor.Reconnect{
+		Network:   shortKey(e.Network),
+		Container: cmp.Or(a.Name, shortKey(a.Key)),
+		IP:        e.Addr.String(),
+		Options:   plugin.Endpoint{Interface: e.Interface, Sysctls: e.Sysctls}.Options(),
+	}
 	for _, n := range a.Docker.Networks {
 		if n.ID != e.Network {
 			continue
 		}
-		network = n.Name
+		r.Network = n.Name
 		for _, fqdn := range n.Aliases {
-			alias := strings.TrimSuffix(strings.TrimSuffix(fqdn, "."), "."+domain)
-			options += " --alias " + textinput.ShellQuote(alias)
+			r.Aliases = append(r.Aliases, strings.TrimSuffix(strings.TrimSuffix(fqdn, "."), "."+domain))
 		}
 	}
-	target := textinput.ShellQuote(network) + " " + a.argument()
-	return "docker network disconnect " + target + " && docker network connect " + options + " " + target
+	return r.Command()
 }
 
 // restartCommand returns the command that makes a workload's runtime set up its network again. CNI does not

@@ -21,6 +21,13 @@ func TestRecoveryFitsTheWorkload(t *testing.T) {
 			attachment{Key: "c1", Name: "web", Networks: onShop, Docker: shop, Claimed: static},
 			"docker network disconnect shop web && docker network connect --ip 10.33.0.9 --alias db shop web" + anotherIP,
 		},
+		"with --ip and driver options": {
+			attachment{Key: "c1", Name: "web", Docker: shop, Claimed: static,
+				Networks: []endpoint{{Network: "n1", Addr: addr, Interface: "mesh0", Sysctls: []string{"a=1", "b=2"}}}},
+			"docker network disconnect shop web && docker network connect --ip 10.33.0.9 --alias db " +
+				"--driver-opt 'com.docker.network.endpoint.ifname=mesh0' " +
+				`--driver-opt '"com.docker.network.endpoint.sysctls=a=1,b=2"' shop web` + anotherIP,
+		},
 		"attached and stopped": {
 			attachment{Key: "c1", Name: "web", Default: web, Names: []attachedName{{FQDN: web, Addr: addr}}},
 			"docker start web && weft attach net:10.33.0.0/24 web && weft detach ip:10.33.0.9/24 web",

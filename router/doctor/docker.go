@@ -29,6 +29,9 @@ type Mismatch struct {
 	Network   string     // its name, or its ID if Docker does not know it
 	Addr      netip.Addr // the endpoint's address; of a stopped container, only a static one
 	Aliases   []string   // of a stopped container
+
+	// Options are the driver options of a stopped container.
+	Options map[string]string
 }
 
 // MismatchKind classifies a disagreement between Docker and weft.
@@ -136,15 +139,11 @@ func (m Mismatch) result() Result {
 
 // reconnect is the command that moves a stopped container to the network that now has the name.
 func (m Mismatch) reconnect() string {
-	options := ""
+	r := Reconnect{Network: m.Network, Container: m.Container, Aliases: m.Aliases, Options: m.Options}
 	if m.Addr.IsValid() {
-		options = fmt.Sprintf("--ip %v ", m.Addr)
+		r.IP = m.Addr.String()
 	}
-	for _, alias := range m.Aliases {
-		options += "--alias " + shellQuote(alias) + " "
-	}
-	target := shellQuote(m.Network) + " " + m.Container
-	return "docker network disconnect " + target + " && docker network connect " + options + target
+	return r.Command()
 }
 
 func removedAddresses(f Facts) (out []Result) {

@@ -1,0 +1,37 @@
+package doctor
+
+import (
+	"maps"
+	"slices"
+	"strings"
+)
+
+// Reconnect describes how to connect a container to a Docker network again. Docker forgets an endpoint's settings on
+// a disconnect, so the command has to repeat them.
+type Reconnect struct {
+	Network   string
+	Container string
+	IP        string            // the static IP, or a placeholder for one; empty: none
+	Aliases   []string          // from --alias
+	Options   map[string]string // from --driver-opt
+}
+
+// Command returns the shell command that disconnects the container and connects it again.
+func (r Reconnect) Command() string {
+	flags := ""
+	if r.IP != "" {
+		flags = "--ip " + r.IP + " "
+	}
+	for _, alias := range r.Aliases {
+		flags += "--alias " + shellQuote(alias) + " "
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.Options)) {
+		option := name + "=" + r.Options[name]
+		if strings.ContainsAny(option, `,"`) { // Docker parses the flag as CSV
+			option = `"` + strings.ReplaceAll(option, `"`, `""`) + `"`
+		}
+		flags += "--driver-opt " + shellQuote(option) + " "
+	}
+	target := shellQuote(r.Network) + " " + shellQuote(r.Container)
+	return "docker network disconnect " + target + " && docker network connect " + flags + target
+}
