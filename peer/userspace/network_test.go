@@ -2,6 +2,7 @@ package userspace
 
 import (
 	"bytes"
+	"encoding/binary"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -22,15 +23,16 @@ type network struct {
 	ports   [2]int     // where they listen
 	random  *rand.Rand
 	hostile bool
-	faces   [2]*net.UDPConn // as which each end appears
-	sent    map[byte]int    // by the ends, by type
+	faces   [2]*net.UDPConn   // as which each end appears
+	sent    map[byte]int      // by the ends, by type
+	replays map[uint32][]byte // handshake messages to deliver again, by sender index
 }
 
 func newNetwork(t *testing.T) *network {
 	t.Helper()
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
-	n := &network{t: t, random: rand.New(rand.NewPCG(seed, 1)), sent: map[byte]int{}}
+	n := &network{t: t, random: rand.New(rand.NewPCG(seed, 1)), sent: map[byte]int{}, replays: map[uint32][]byte{}}
 	n.stray = n.listen("127.0.0.3:0")
 	n.move(this, "127.0.0.1:0")
 	n.move(that, "127.0.0.1:0")
@@ -94,8 +96,8 @@ func (n *network) turn(hostile bool) {
 	}
 }
 
-// take brings a datagram to an end. A hostile network first brings, from elsewhere, one that is cut and
-// one that is forged. Then the genuine one comes twice, and overtakes others.
+// take delivers a datagram to an end. A hostile network first delivers a truncated and a forged copy from another
+// address. Then it delivers the genuine one twice, with random delays that reorder it.
 func (n *network) take(to int, b []byte) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -106,15 +108,37 @@ func (n *network) take(to int, b []byte) {
 	}
 	n.send(n.stray, to, b[:n.random.IntN(len(b))])
 	n.send(n.stray, to, n.forge(b, n.keys[to]))
-	for _, most := range []time.Duration{10 * time.Millisecond, 4 * minInitiationGap} {
-		n.late.Add(1)
-		time.AfterFunc(time.Duration(n.random.Int64N(int64(most))), func() {
-			defer n.late.Done()
-			n.mu.Lock()
-			defer n.mu.Unlock()
-			n.send(n.faces[1-to], to, b)
-		})
+	n.sendWithin(10*time.Millisecond, to, b)
+	if to == that && b[0] != typeData {
+		// wireguard-go's workers can accept two copies of a handshake message that arrive together. It then derives
+		// two sessions, and loses packets until the next handshake. So the copy waits for the reply to the original.
+		n.replays[binary.LittleEndian.Uint32(b[4:])] = b
+		return
 	}
+	n.sendWithin(4*minInitiationGap, to, b)
+	if replay, ok := n.replays[receiverIndex(b)]; ok && to == this {
+		delete(n.replays, receiverIndex(b))
+		n.sendWithin(4*minInitiationGap, that, replay)
+	}
+}
+
+// receiverIndex returns the sender index of the handshake message that a response or data message follows.
+func receiverIndex(b []byte) uint32 {
+	if b[0] == typeResponse {
+		return binary.LittleEndian.Uint32(b[8:])
+	}
+	return binary.LittleEndian.Uint32(b[4:])
+}
+
+// sendWithin delivers a datagram after a random delay below limit. mu is held.
+func (n *network) sendWithin(limit time.Duration, to int, b []byte) {
+	n.late.Add(1)
+	time.AfterFunc(time.Duration(n.random.Int64N(int64(limit))), func() {
+		defer n.late.Done()
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		n.send(n.faces[1-to], to, b)
+	})
 }
 
 // send sends a datagram to the address that it comes from, since an end listens at all of its host's.
