@@ -36,7 +36,7 @@ func (s evidence) absentRouter(live Liveness) bool {
 func (s evidence) needsPing(uptime time.Duration) bool {
 	silent := uptime
 	if s.received {
-		silent = s.silent
+		silent = min(silent, s.silent) // no router pinged the host before this one started
 	}
 	return s.liveness() == Unseen && uptime >= unseenPingAfter && silent >= livenessTick && silent < unseenSilence
 }
