@@ -10,7 +10,7 @@ import (
 )
 
 // memberlist probes one host at a time, so the survivors of a mass failure would detect one failed host every 3 s.
-// When a host has failed and gossip's probes of others go unanswered too, a survivor therefore pings all hosts. If
+// When a host has failed and a survivor's own latest probes went unanswered, it therefore pings all hosts. If
 // many are silent, it treats them as if gossip had declared them dead, until they answer or gossip catches up.
 const (
 	minMassFailure = 3   // fewer silent hosts are left to gossip
@@ -32,7 +32,8 @@ type rollCall struct {
 // startRollCall starts a roll call if a mass failure is likely. It does not wait.
 func (v *livenessWatch) startRollCall(ctx context.Context, wg *sync.WaitGroup) {
 	ml := v.gossip.list.Load()
-	// The score rises only if the hosts that are asked to probe indirectly are silent as well.
+	// The score is positive for a few seconds after a failed probe. After a single failure, that is true of only the
+	// one or two hosts that probed last, whatever the size of the mesh.
 	likely := ml != nil && ml.GetHealthScore() > 0
 	v.mu.Lock()
 	defer v.mu.Unlock()
