@@ -158,7 +158,7 @@ func TestExternalHealthChecks(t *testing.T) {
 	refused(t, hs[0], []string{"dns-add", one, "-h", "x", "--check", "udp:53"}, "expected tcp:PORT or http:PORT/PATH")
 }
 
-// Release 0.2.0 opens this release's state, and leaves the ports closed that it would serve wrongly.
+// Release 0.2.0 opens this release's state, and keeps closed any port that it cannot serve correctly.
 func TestDowngradeWithNewPorts(t *testing.T) {
 	netlab.Require(t, "root", "dig", "git", "go")
 	old := released(t, release020)
@@ -208,7 +208,7 @@ func serveHealth(t *testing.T, at doer, broken *atomic.Bool) {
 	t.Cleanup(func() { _ = server.Shutdown(context.Background()) })
 }
 
-// outputHas waits until a weft command prints each of some texts.
+// outputHas waits until a weft command prints each of the given texts.
 func outputHas(t *testing.T, h *netlab.Host, args []string, texts ...string) {
 	t.Helper()
 	for _, text := range texts {

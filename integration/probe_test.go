@@ -23,8 +23,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// probeVar makes this test binary a prober instead: "watch NAME TYPE", "stream NAME" or "flood
-// NETWORK NAME".
+// probeVar is the environment variable that makes this test binary run as a DNS prober: "watch NAME TYPE", "stream
+// NAME", "flood NETWORK NAME" or "lookup".
 const probeVar = "WEFT_TEST_PROBE"
 
 const nameServer = "169.254.53.1:53"
@@ -39,7 +39,7 @@ func probe(what string) error {
 		return probeStream(name)
 	case "flood":
 		return probeFlood(name)
-	case "lookup": // by Go's own resolver; the name is the argument
+	case "lookup": // uses Go's own resolver; the name is the first argument
 		addrs, err := (&net.Resolver{PreferGo: true}).LookupHost(context.Background(), os.Args[1])
 		if err == nil {
 			fmt.Println(strings.Join(addrs, "\n"))
@@ -50,14 +50,13 @@ func probe(what string) error {
 	return fmt.Errorf("probe %q", what)
 }
 
-// sighting is an answer that differs from the one before.
+// sighting is a DNS answer that differs from the previous one.
 type sighting struct {
 	At    time.Time
-	Addrs []string // sorted; or the targets of services; none: the name does not exist
+	Addrs []string // sorted addresses or SRV targets; empty if the name does not exist
 }
 
-// probeWatch asks for what a name has of a type (A or SRV) every two milliseconds and prints every
-// change.
+// probeWatch queries a name's A or SRV records every two milliseconds, and prints every change.
 func probeWatch(question string) error {
 	name, kind, _ := strings.Cut(question, " ")
 	c := miekg.Client{Timeout: time.Second}
@@ -92,20 +91,20 @@ func probeWatch(question string) error {
 	}
 }
 
-// streamed is what became of a stream of questions.
+// streamed summarizes the results of a stream of queries.
 type streamed struct {
 	Sent, Answered, Empty int
 	MedianMS, LongestMS   float64
 }
 
-// probeStream asks a thousand times a second, each question once, until its input ends; then it
-// waits for what is out still, and tells.
+// probeStream sends 1,000 queries per second without retries, until its input is closed. It then waits for the
+// outstanding answers and prints a summary.
 func probeStream(name string) error {
 	conn, err := net.Dial("udp", nameServer)
 	if err != nil {
 		return err
 	}
-	// A second's answers come at once when the server is back.
+	// When the server returns, a second's worth of answers arrives in a burst.
 	if raw, err := conn.(*net.UDPConn).SyscallConn(); err == nil {
 		raw.Control(func(fd uintptr) { unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 8<<20) })
 	}
@@ -118,7 +117,7 @@ func probeStream(name string) error {
 		for {
 			n, err := conn.Read(buf)
 			if err != nil {
-				continue // what ICMP brought
+				continue // an ICMP error
 			}
 			m := new(miekg.Msg)
 			if m.Unpack(buf[:n]) != nil {
@@ -174,9 +173,8 @@ func probeStream(name string) error {
 	return json.NewEncoder(os.Stdout).Encode(s)
 }
 
-// probeFlood asks as fast as it can from many sockets, over TCP from as many as the name server
-// takes from one client, until its input ends, looks at no answer, and tells how often it has
-// asked.
+// probeFlood sends queries as fast as it can from many sockets, until its input is closed. Over TCP it opens as many
+// connections as the server allows one client. It ignores the answers, and prints the number of queries.
 func probeFlood(question string) error {
 	network, name, _ := strings.Cut(question, " ")
 	p, err := new(miekg.Msg).SetQuestion(name, miekg.TypeA).Pack()
@@ -216,7 +214,7 @@ type commander interface {
 	Command(ctx context.Context, name string, args ...string) *netlab.Cmd
 }
 
-// startProbe starts a prober inside; it ends with the test.
+// startProbe starts a prober in a host or workload. It is stopped when the test ends.
 func startProbe(t *testing.T, in commander, what string) (*netlab.Cmd, io.WriteCloser, *bufio.Scanner) {
 	t.Helper()
 	cmd := in.Command(t.Context(), os.Args[0])
@@ -236,7 +234,7 @@ func startProbe(t *testing.T, in commander, what string) (*netlab.Cmd, io.WriteC
 	return cmd, stdin, bufio.NewScanner(stdout)
 }
 
-// watcher follows what a host's name server says to one name.
+// nameWatcher records a DNS server's answers for one name.
 type nameWatcher struct {
 	mu   sync.Mutex // guards seen
 	seen []sighting
@@ -264,11 +262,11 @@ func watchType(t *testing.T, in commander, name, kind string) *nameWatcher {
 	return w
 }
 
-// until waits until the name says this, and gives the time since when it does.
+// until waits until the answer is want, and returns the time at which it changed to that.
 func (w *nameWatcher) until(t *testing.T, who string, want ...string) time.Time {
 	t.Helper()
 	var at time.Time
-	eventually(t, 30*time.Second, fmt.Sprintf("%s says %v", who, want), func() error {
+	eventually(t, 30*time.Second, fmt.Sprintf("%s answers with %v", who, want), func() error {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if n := len(w.seen); n == 0 || !slices.Equal(w.seen[n-1].Addrs, want) {
@@ -281,7 +279,7 @@ func (w *nameWatcher) until(t *testing.T, who string, want ...string) time.Time 
 	return at
 }
 
-// all gives everything that was seen.
+// all returns every answer that was recorded.
 func (w *nameWatcher) all() []sighting {
 	w.mu.Lock()
 	defer w.mu.Unlock()

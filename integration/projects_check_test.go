@@ -174,7 +174,7 @@ func (l *projectLab) checkNames(r *replica) error {
 	return nil
 }
 
-// checkVirtualIP checks that web.NETWORK is one address, which leads to that network's replicas.
+// checkVirtualIP checks that web.NETWORK resolves to one address, which forwards to that network's replicas.
 func (l *projectLab) checkVirtualIP(r *replica, network string) error {
 	replicas := l.named(r.host, "web", network)
 	addrs, err := r.lookUp("web." + network)

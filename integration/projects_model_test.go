@@ -46,7 +46,7 @@ func (r *replica) hasName(name, network string) bool {
 type world struct {
 	replicas []*replica
 	allow    map[string]string // the source that `weft attach --allow SOURCE:80` has set, by container ID
-	away     *netlab.Host      // dead or cut off; nil if there is none
+	away     *netlab.Host      // dead or partitioned; nil if there is none
 }
 
 func (w world) clone() world {

@@ -15,12 +15,12 @@ import (
 	"weft/internal/netlab"
 )
 
-// script runs a shell script on a host as a user types it, with weft in the PATH.
+// script runs a shell script on a host as a user would type it, with weft available as a command.
 func script(h *netlab.Host, text string) (stdout, stderr string, err error) {
 	return h.Run("bash", "-c", `weft() { "`+weft+`" "$@"; }; set -e; `+text)
 }
 
-// said runs a script that must go well, and returns its output, trimmed.
+// said runs a script that must succeed, and returns its trimmed output.
 func said(t *testing.T, h *netlab.Host, text string) string {
 	t.Helper()
 	out, stderr, err := script(h, text)
@@ -30,7 +30,7 @@ func said(t *testing.T, h *netlab.Host, text string) string {
 	return strings.TrimSpace(out)
 }
 
-// Scripts written for Weave Net name no network: the environment puts their containers on the mesh.
+// Scripts written for Weave Net do not specify a network: `weft env` puts their containers on the mesh.
 func TestProxy(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig")
 	lab := newLab(t)
@@ -47,7 +47,7 @@ func TestProxy(t *testing.T) {
 		}
 	})
 
-	t.Run("a renamed container leaves its name to another", func(t *testing.T) {
+	t.Run("renaming a container frees its name", func(t *testing.T) {
 		const run = "docker run -d --stop-timeout 1 --name bee busybox sleep 1d; "
 		said(t, hs[0], with+run+"docker rename bee old; "+run)
 		for _, name := range []string{"old", "bee"} {
@@ -73,7 +73,7 @@ func TestProxy(t *testing.T) {
 		}
 	})
 
-	t.Run("addresses of one's choice", func(t *testing.T) {
+	t.Run("addresses from WEFT_CIDR and WEAVE_CIDR", func(t *testing.T) {
 		for env, want := range map[string]string{
 			"WEAVE_CIDR=10.32.3.7/24":                     "10.32.3.7/24",
 			"WEFT_CIDR=ip:10.32.0.99/12":                  "10.32.0.99/12",
@@ -87,7 +87,7 @@ func TestProxy(t *testing.T) {
 			}
 		}
 		if _, stderr, err := script(hs[0], with+"docker run --rm -e WEFT_CIDR=10.32.3.7 busybox true"); err == nil || !strings.Contains(stderr, "as in ip:10.32.3.7/24") {
-			t.Errorf("an address without its length: %v, %s", err, stderr)
+			t.Errorf("an address without a prefix length: %v, %s", err, stderr)
 		}
 	})
 
@@ -99,7 +99,7 @@ func TestProxy(t *testing.T) {
 		}
 	})
 
-	t.Run("who asks for another network gets it", func(t *testing.T) {
+	t.Run("an explicit network is respected", func(t *testing.T) {
 		for _, mode := range []string{"none", "host", "container:ant"} {
 			said(t, hs[0], with+"docker run --rm --network "+mode+" busybox true")
 		}
@@ -114,7 +114,7 @@ func TestProxy(t *testing.T) {
 		}
 	})
 
-	t.Run("the shell's own engine", func(t *testing.T) {
+	t.Run("weft env restores DOCKER_HOST", func(t *testing.T) {
 		if out := said(t, hs[0], `export DOCKER_HOST=unix:///var/run/docker.sock; `+with+with+`eval $(weft env --restore); echo "$DOCKER_HOST $ORIG_DOCKER_HOST"`); out != "unix:///var/run/docker.sock" {
 			t.Errorf("%q", out)
 		}
@@ -123,9 +123,9 @@ func TestProxy(t *testing.T) {
 		}
 	})
 
-	// The router is launched by a shell in which its own API counts, after the engine's socket got
-	// another group.
-	t.Run("who may use it", func(t *testing.T) {
+	// The router is launched from a shell whose DOCKER_HOST points to its own proxy, after the group of Docker's
+	// socket has changed.
+	t.Run("socket permissions and TLS authentication", func(t *testing.T) {
 		const files = "--tlscacert /run/cert.pem --tlscert /run/cert.pem --tlskey /run/key.pem"
 		cert, key := certificate(t)
 		for path, text := range map[string][]byte{"/run/cert.pem": cert, "/run/key.pem": key} {
@@ -138,16 +138,16 @@ func TestProxy(t *testing.T) {
 			t.Errorf("the socket's mode, owner and group are %s", out)
 		}
 		if out := said(t, hs[0], "docker -H tcp://127.0.0.1:12375 --tlsverify "+files+" run --rm busybox wget -q -O - http://ant"); out != "from ant" {
-			t.Errorf("by TCP: %q", out)
+			t.Errorf("over TCP: %q", out)
 		}
 		if out, stderr, err := script(hs[0], "docker -H tcp://127.0.0.1:12375 --tlsverify --tlscacert /run/cert.pem ps"); err == nil {
-			t.Errorf("a client without a certificate is let in: %s%s", out, stderr)
+			t.Errorf("a client without a certificate is accepted: %s%s", out, stderr)
 		}
 	})
 
 	t.Run("launch flags of Weave Net", func(t *testing.T) { testProxyFlags(t, hs[1], hs[0]) })
 
-	t.Run("reset removes the networks that it has made", func(t *testing.T) {
+	t.Run("reset removes the networks that the proxy created", func(t *testing.T) {
 		said(t, hs[0], "docker rm -f $(docker ps -aq); weft reset")
 		if out := said(t, hs[0], "docker network ls"); strings.Contains(out, "weft") {
 			t.Errorf("%s", out)
@@ -182,7 +182,7 @@ func testProxyFlags(t *testing.T, h, other *netlab.Host) {
 	}
 }
 
-// certificate makes one for 127.0.0.1 that signs itself.
+// certificate returns a self-signed certificate for 127.0.0.1, and its key.
 func certificate(t *testing.T) (cert, key []byte) {
 	t.Helper()
 	own, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

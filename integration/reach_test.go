@@ -11,7 +11,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// kinds are networks that a host may be in; all but the first are behind a NAT.
+// kinds are the types of network that a host can be in. All but the first are behind a NAT.
 var kinds = []struct{ name, nat, more string }{
 	{"public", "", ""},
 	{"forwarded port", "masquerade", "nft 'add chain ip nat pre { type nat hook prerouting priority -100; }; add rule ip nat pre ip daddr %s udp dport 6783 dnat to 10.99.%d.2'"},
@@ -38,11 +38,11 @@ func newKind(t *testing.T, lab *netlab.Lab, n, kind int, name string) *netlab.Ho
 	return h
 }
 
-// How hosts of each two kinds of networks reach each other beside a public one, and how soon after the
-// second is launched.
+// TestReach measures, for each pair of network types, which path two hosts use when a public host is available, and
+// how soon after the second host's launch it works.
 func TestReach(t *testing.T) {
 	if os.Getenv("WEFT_REACH") == "" {
-		t.Skip("runs by make bench-reach")
+		t.Skip("run with make bench-reach")
 	}
 	netlab.Require(t, "root", "nft", "dig", "ping")
 	var mu sync.Mutex
@@ -65,7 +65,7 @@ func TestReach(t *testing.T) {
 						return err
 					})
 					took := time.Since(begin)
-					time.Sleep(5 * time.Second) // for a better path
+					time.Sleep(5 * time.Second) // allows time to find a better path
 					a.eventuallyPings(t, b.addr, 3)
 					path := "?"
 					for line := range strings.Lines(do(t, ada, "status", "connections")) {

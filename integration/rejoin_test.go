@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// A host that is evicted, reset and rejoins reconnects the running container whose address is free. It
-// names the one whose address another host uses now, also after a restart of its router.
+// A host that is evicted, is reset and rejoins reconnects a running container whose address is still free. Its status
+// names a container whose address is now used on another host, even after a router restart.
 func TestRejoinReconnectsContainers(t *testing.T) {
 	hs := networkHosts(t, newLab(t), "host1", "host2")
 	survivor, loser := onNetwork(t, hs[1], "survivor"), onNetwork(t, hs[1], "loser")

@@ -13,8 +13,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// A relay passes on what members send, and nothing of a host that only speaks like one. Root there can
-// read nothing of what it passes on.
+// A relay forwards packets from members, but not from a host that spoofs a member's address. Even root on the relay
+// cannot read the relayed traffic.
 func TestRelayIsBlind(t *testing.T) {
 	netlab.Require(t, "root", "tcpdump")
 	lab := newLab(t)
@@ -25,12 +25,12 @@ func TestRelayIsBlind(t *testing.T) {
 	launchMesh(t, []*netlab.Host{hub, ada, bob})
 	waitPeers(t, hub, ada, bob)
 
-	// As ada would ask the relay to pass a ping on to bob: see message in router/relay.
+	// Send the request with which ada would have the relay forward a ping to bob: see message in router/relay.
 	control := func(h *netlab.Host) string {
 		return strings.Fields(sh(t, h, "ip -6 -o addr show dev weftwg scope global | sed 's/.*inet6 //; s,/.*,,'"))[0]
 	}
 	to := net.ParseIP(control(bob))[6:]                                     // its peer ID
-	mac := strings.TrimSpace(sh(t, hub, "cat /sys/class/net/eth0/address")) // an answer to ada's address would go to ada
+	mac := strings.TrimSpace(sh(t, hub, "cat /sys/class/net/eth0/address")) // neighbor discovery would fail, because replies to ada's address go to ada
 	sh(t, stranger, "ip addr add "+control(ada)+"/128 dev eth0 nodad; ip neigh replace fd00:99::1 lladdr "+mac+" dev eth0; ip route add "+control(hub)+" via fd00:99::1")
 	for _, sender := range []struct {
 		*netlab.Host
@@ -50,13 +50,13 @@ func TestRelayIsBlind(t *testing.T) {
 			}
 		}
 	}
-	eventually(t, 10*time.Second, "the relay passes on what ada sends", func() error {
+	eventually(t, 10*time.Second, "the relay forwards ada's request", func() error {
 		r, err := reportOf(hub)
 		if n := r.Router.Counters; err == nil && r.count("relay_forwarded") == 0 {
 			err = fmt.Errorf("%+v", n)
 		}
 		if r.count("relay_forwarded") >= 100 {
-			t.Fatal("the relay passes on what a stranger sends")
+			t.Fatal("the relay forwards spoofed requests")
 		}
 		return err
 	})
@@ -70,8 +70,8 @@ func TestRelayIsBlind(t *testing.T) {
 	if _, err := hub.Start("tcpdump", "tcpdump", "-i", "any", "-U", "--immediate-mode", "-w", "/run/all.pcap"); err != nil {
 		t.Fatal(err)
 	}
-	// What a container of the relay's own host gets is there to be read, and shows that all was seen.
-	eventually(t, 30*time.Second, "the capture shows what is for the relay's host", func() error {
+	// Traffic for a container on the relay's own host is readable there, which shows that the capture is complete.
+	eventually(t, 30*time.Second, "the capture contains the traffic for the relay's host", func() error {
 		tells(t, a, b, "not for the relay")
 		tells(t, a, c, "for its own host")
 		got, err := hub.ReadFile("/run/all.pcap")
@@ -81,11 +81,11 @@ func TestRelayIsBlind(t *testing.T) {
 		return err
 	})
 	if got, err := hub.ReadFile("/run/all.pcap"); err != nil || bytes.Contains(got, []byte("not for the relay")) {
-		t.Errorf("the relay can read what it passes on: %v", err)
+		t.Errorf("the relay can read the traffic that it forwards: %v", err)
 	}
 }
 
-// tells sends a text to a container by UDP, until it is there.
+// tells sends text to a workload over UDP until it arrives.
 func tells(t *testing.T, from, to *workload, text string) {
 	t.Helper()
 	var in, out net.Conn
@@ -100,7 +100,7 @@ func tells(t *testing.T, from, to *workload, text string) {
 		t.Fatal(err)
 	}
 	defer out.Close()
-	eventually(t, 10*time.Second, to.Name()+" hears "+from.Name(), func() error {
+	eventually(t, 10*time.Second, to.Name()+" receives from "+from.Name(), func() error {
 		if _, err := out.Write([]byte(text)); err != nil {
 			return err
 		}
@@ -114,8 +114,8 @@ func tells(t *testing.T, from, to *workload, text string) {
 	})
 }
 
-// Two hosts that send to each other all the time change from a relay to a direct path, and stay there:
-// what is still on its way by the relay does not draw them back.
+// Two hosts under continuous traffic switch from a relay to a direct path and stay on it. Packets that are still in
+// flight through the relay do not switch them back.
 func TestLeaveRelayUnderTraffic(t *testing.T) {
 	netlab.Require(t, "root")
 	lab := newLab(t)
@@ -156,7 +156,7 @@ func TestLeaveRelayUnderTraffic(t *testing.T) {
 		return r.count("relay_forwarded")
 	}
 	was := relayed()
-	eventually(t, 10*time.Second, "the relay has much to pass on", func() error {
+	eventually(t, 10*time.Second, "the relay carries the traffic", func() error {
 		if n := relayed() - was; n < 1000 {
 			return fmt.Errorf("%d datagrams", n)
 		}
@@ -169,8 +169,8 @@ func TestLeaveRelayUnderTraffic(t *testing.T) {
 		t.Fatal(err)
 	}
 	begin, was := time.Now(), relayed()
-	took := eventually(t, 40*time.Second, "the relay has nothing to pass on", func() error {
-		time.Sleep(time.Second) // as the sum of a while, not its state at a moment
+	took := eventually(t, 40*time.Second, "the relay is idle", func() error {
+		time.Sleep(time.Second) // measures a rate over one second
 		now := relayed()
 		defer func() { was = now }()
 		t.Logf("%v: %d datagrams", time.Since(begin).Round(time.Millisecond), now-was)

@@ -13,11 +13,11 @@ import (
 	"weft/internal/netlab"
 )
 
-// How much two hosts transfer by way of a relay, beside what the same two transfer directly. Both take
-// turns, since the machine is not always equally busy.
+// TestRelayedTransfer compares the throughput between two hosts through a relay and over the direct path. The two
+// alternate, because the machine's load varies.
 func TestRelayedTransfer(t *testing.T) {
 	if os.Getenv("WEFT_REACH") == "" {
-		t.Skip("runs by make bench-reach")
+		t.Skip("run with make bench-reach")
 	}
 	netlab.Require(t, "root")
 	lab := newLab(t)
@@ -54,7 +54,7 @@ func TestRelayedTransfer(t *testing.T) {
 	}
 }
 
-// transfer sends by TCP for a while, and returns how many Mbit arrived in a second.
+// transfer sends over TCP for the given duration, and returns the throughput in Mbit/s.
 func transfer(t *testing.T, from, to *workload, during time.Duration) float64 {
 	t.Helper()
 	var l net.Listener

@@ -61,7 +61,7 @@ func released(t *testing.T, release string) string {
 	if out, err := command(source, "tar", "-xf", archive); err != nil {
 		t.Fatalf("unpack release %s: %v\n%s", release, err, out)
 	}
-	// Built aside and renamed, so that an interrupted build leaves nothing that looks whole.
+	// Build under a temporary name and rename, so that an interrupted build leaves no partial binary.
 	built := binary + ".new"
 	if out, err := command(source, "go", "build", "-trimpath", "-ldflags", "-s -w -X main.version=released-"+release, "-o", built, "./cmd/weft"); err != nil {
 		t.Fatalf("build release %s: %v\n%s", release, err, out)
@@ -79,7 +79,7 @@ func command(dir, name string, args ...string) (output []byte, err error) {
 	return cmd.CombinedOutput()
 }
 
-// eachRelease runs a story against the hosts of each of some releases.
+// eachRelease runs a scenario as a subtest for each of the given releases.
 func eachRelease(t *testing.T, of []string, story func(t *testing.T, old string)) {
 	netlab.Require(t, "root", "git", "go")
 	t.Parallel()
@@ -88,8 +88,8 @@ func eachRelease(t *testing.T, of []string, story func(t *testing.T, old string)
 	}
 }
 
-// install puts another build in the place of the one under test, on these hosts only:
-// all that runs weft there runs that one, until upgrade.
+// install replaces the binary under test with another build, on these hosts only. Every weft command there runs that
+// build until upgrade is called.
 func install(t *testing.T, binary string, hs ...*netlab.Host) {
 	t.Helper()
 	for _, h := range hs {
@@ -99,8 +99,8 @@ func install(t *testing.T, binary string, hs ...*netlab.Host) {
 	}
 }
 
-// upgrade replaces a host's binary by the one under test, as docs/install.md says:
-// the router is killed and launched again, the userspace device stays.
+// upgrade replaces a host's binary with the one under test, as docs/install.md describes: the router is killed and
+// relaunched, while the userspace device keeps running.
 func upgrade(t *testing.T, h *netlab.Host) {
 	t.Helper()
 	runsReleased := func() bool {
@@ -112,14 +112,14 @@ func upgrade(t *testing.T, h *netlab.Host) {
 		return strings.HasPrefix(r.Version, "released-")
 	}
 	if !runsReleased() {
-		t.Fatalf("%s runs no release", h.Name())
+		t.Fatalf("%s is not running an earlier release", h.Name())
 	}
-	if _, stderr, err := h.Run("umount", "--lazy", weft); err != nil { // the old one runs on
+	if _, stderr, err := h.Run("umount", "--lazy", weft); err != nil { // the old binary keeps running
 		t.Fatalf("%s: %v\n%s", h.Name(), err, stderr)
 	}
 	killRouter(t, h)
 	do(t, h, "launch")
 	if runsReleased() {
-		t.Fatalf("%s was upgraded and still runs a release", h.Name())
+		t.Fatalf("%s still runs an earlier release after its upgrade", h.Name())
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// stateOf is what weft could change on a host, but for what host.Remove says that it leaves.
+// stateOf returns everything that weft could change on a host, except what host.Remove is documented to leave.
 func stateOf(h *netlab.Host) string {
 	var b strings.Builder
 	for _, c := range [][]string{{"ip", "-br", "link"}, {"ip", "-4", "route", "show", "table", "all"}, {"ip", "-6", "route"}, {"ip", "rule"}, {"nft", "list", "ruleset"},
@@ -24,7 +24,7 @@ func stateOf(h *netlab.Host) string {
 	return b.String()
 }
 
-// TestReset leaves nothing on the host, and hands its address space over.
+// TestReset checks that a reset leaves nothing on the host, and hands its address space over to a peer.
 func TestReset(t *testing.T) {
 	netlab.Require(t, "root", "nft")
 	lab := newLab(t)
@@ -34,7 +34,7 @@ func TestReset(t *testing.T) {
 	launchMesh(t, hs)
 	attachWorkload(t, hs[1], "b")
 	if state() == clean {
-		t.Fatal("a running router is not seen by this test")
+		t.Fatal("a running router does not change the state that this test compares")
 	}
 	do(t, hs[1], "reset")
 	if left := state(); left != clean {
@@ -82,13 +82,13 @@ func TestReset(t *testing.T) {
 	leavesNothing("reset", "--force", "--no-start")
 }
 
-// killed kills a process and waits until it has gone, its sockets with it.
+// killed kills a process, and waits until it has exited and its sockets are closed.
 func killed(t *testing.T, pid int) {
 	t.Helper()
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 5*time.Second, "a killed process goes", func() error {
+	eventually(t, 5*time.Second, "the killed process exits", func() error {
 		if exe, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid)); err == nil { // a zombie has none
 			return errText(exe)
 		}
@@ -96,8 +96,8 @@ func killed(t *testing.T, pid int) {
 	})
 }
 
-// A reset that nobody could take the address space from is refused, and then
-// nothing has changed: not here, and not with the others.
+// A reset is refused if no peer can take over the address space, and then changes nothing on this host or on the
+// others.
 func TestResetRefused(t *testing.T) {
 	netlab.Require(t, "root", "nft", "busybox", "dig")
 	lab := newLab(t)
@@ -141,7 +141,7 @@ func TestResetRefused(t *testing.T) {
 	resolves(t, hs[1], 2*time.Second, "c.weft.local", c.addr)
 	d := attachWorkload(t, hs[1], "d") // it still allocates
 	if slices.Contains([]string{a.addr, b.addr, c.addr}, d.addr) {
-		t.Errorf("%s was given out twice", d.addr)
+		t.Errorf("%s was allocated twice", d.addr)
 	}
 	if err := lab.Heal(hs[0], hs[1]); err != nil {
 		t.Fatal(err)
@@ -161,7 +161,7 @@ func TestResetRefused(t *testing.T) {
 	}
 }
 
-// Files of others in weft's directories are not weft's to delete.
+// A reset does not delete unrelated files in weft's directories.
 func TestForeignFiles(t *testing.T) {
 	lab := newLab(t)
 	h := newHosts(t, lab, netlab.HostOptions{}, "host1")[0]
@@ -186,7 +186,7 @@ func TestForeignFiles(t *testing.T) {
 		run("launch")
 		out, _, err := h.Run("ls", "/var/lib/state/state.db", "/run/run/weft.lock", "/run/run/weft.sock")
 		if err != nil {
-			t.Fatalf("weft does not use the directories that it was told: %s", out)
+			t.Fatalf("weft does not use the configured directories: %s", out)
 		}
 		if how == "reset" {
 			run("reset")
@@ -209,8 +209,9 @@ func TestForeignFiles(t *testing.T) {
 	}
 }
 
-// TestResetWithoutProof: what a host would hand over that may have forgotten something can be
-// another's. It waits for another host's word; by force it goes and hands over nothing.
+// TestResetWithoutProof checks that a host whose state may be stale does not hand over address space, which might
+// already belong to another host. The reset requires confirmation from a peer. A forced reset proceeds without a
+// handover.
 func TestResetWithoutProof(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
@@ -230,9 +231,9 @@ func TestResetWithoutProof(t *testing.T) {
 	do(t, hs[0], "launch")
 	do(t, hs[0], "prime")
 	waitPeers(t, hs...)
-	out, stderr, err := hs[1].Run(weft, "reset") // it has heard from the other, or does so now
+	out, stderr, err := hs[1].Run(weft, "reset") // it has synced with the other host, or does so now
 	if err != nil || strings.Contains(stderr, "warning") {
-		t.Fatalf("reset with another host in reach: %v\n%s%s", err, out, stderr)
+		t.Fatalf("reset with a reachable peer: %v\n%s%s", err, out, stderr)
 	}
 	says(t, hs[0], 10*time.Second, []string{"status", "ipam"}, "1048576 IPs (100.0% of total)")
 	join(t, hs[1], do(t, hs[0], "token"), hs[0].Addr().String())
@@ -245,11 +246,10 @@ func TestResetWithoutProof(t *testing.T) {
 	says(t, hs[0], 30*time.Second, []string{"status", "ipam"}, "host2)", "- unreachable!")
 	_, id, _ := strings.Cut(stderr, "`weft rmpeer ")
 	id, _, _ = strings.Cut(id, "`")
-	do(t, hs[0], "rmpeer", "--force", id) // of two, one is no majority
+	do(t, hs[0], "rmpeer", "--force", id) // one of two hosts is not a quorum
 	says(t, hs[0], 10*time.Second, []string{"status", "ipam"}, "1048576 IPs (100.0% of total)")
 
-	// The only host of its mesh has nobody to wait for, once it was up for long enough to be
-	// dialled.
+	// The only host of a mesh needs no confirmation, once it has run long enough for any peer to have dialled it.
 	h := newHosts(t, lab, netlab.HostOptions{}, "lone")[0]
 	do(t, h, "launch")
 	killRouter(t, h)

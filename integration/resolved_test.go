@@ -10,7 +10,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// systemdResolved is where `make test` unpacks it: installed, it would run on the machine itself.
+// systemdResolved is where `make test` unpacks systemd-resolved. Installing it would start it on the test machine.
 const systemdResolved = "/var/cache/weft-test/systemd-resolved"
 
 // machine is a host or a workload.
@@ -20,8 +20,8 @@ type machine interface {
 	WriteFile(path string, data []byte, mode os.FileMode) error
 }
 
-// startResolved runs systemd-resolved there, as its configuration says, until the test ends or
-// stop is called. It wants a user of its own and nobody on D-Bus.
+// startResolved runs systemd-resolved with the given configuration, until the test ends or stop is called. It needs
+// its own user, but no D-Bus.
 func startResolved(t *testing.T, h machine, conf string) (stop func()) {
 	t.Helper()
 	for path, line := range map[string]string{
@@ -52,7 +52,7 @@ func startResolved(t *testing.T, h machine, conf string) (stop func()) {
 		t.Fatal(err)
 	}
 	stop = func() {
-		_ = p.Kill(os.Interrupt) // it may have ended
+		_ = p.Kill(os.Interrupt) // it may have exited already
 		<-p.Done()
 	}
 	t.Cleanup(stop)
@@ -66,9 +66,9 @@ func startResolved(t *testing.T, h machine, conf string) (stop func()) {
 	return stop
 }
 
-// TestSystemdResolved has it before the name server and behind it: it asks for names of the mesh on
-// behalf of a host's own programs; and where resolv.conf names its stub, containers' other
-// questions go to the servers that it asks itself.
+// TestSystemdResolved places systemd-resolved in front of weft's DNS server, and then behind it. In front, it
+// resolves mesh names for the host's own programs. Behind, resolv.conf lists its stub, and weft forwards external
+// queries to the upstream servers of systemd-resolved itself.
 func TestSystemdResolved(t *testing.T) {
 	netlab.Require(t, "root", "dig", "busybox", systemdResolved+"/lib/systemd/systemd-resolved")
 	lab := newLab(t)
@@ -78,12 +78,12 @@ func TestSystemdResolved(t *testing.T) {
 
 	do(t, hs[0], "launch")
 	a := attachWorkload(t, hs[0], "a")
-	// Without further settings it asks nobody for names in .local.
+	// By default, systemd-resolved does not forward queries for .local.
 	stop := startResolved(t, hs[0], "DNS=169.254.53.1\n")
 	for name, want := range map[string]string{"a.weft.internal": a.addr, "a.weft.local": ""} {
 		out, stderr, err := hs[0].Run("dig", "+short", "+time=3", "+tries=2", "@127.0.0.53", name)
 		if err != nil || strings.TrimSpace(out) != want {
-			t.Errorf("dig %s by systemd-resolved: %v\n%s%s, want %q", name, err, out, stderr, want)
+			t.Errorf("dig %s through systemd-resolved: %v\n%s%s, want %q", name, err, out, stderr, want)
 		}
 	}
 	stop()
@@ -91,11 +91,11 @@ func TestSystemdResolved(t *testing.T) {
 	for question, want := range map[string]string{"a.weft.local": a.addr, "-x " + a.addr: "a.weft.local."} {
 		out, stderr, err := hs[0].Run(append([]string{"dig", "+short", "+time=3", "+tries=2", "@127.0.0.53"}, strings.Fields(question)...)...)
 		if err != nil || strings.TrimSpace(out) != want {
-			t.Errorf("dig %s by systemd-resolved: %v\n%s%s, want %s", question, err, out, stderr, want)
+			t.Errorf("dig %s through systemd-resolved: %v\n%s%s, want %s", question, err, out, stderr, want)
 		}
 	}
 	if out, _, _ := hs[0].Run("dig", "+time=3", "+tries=1", "@127.0.0.53", "nobody.weft.local"); !strings.Contains(out, "NXDOMAIN") {
-		t.Errorf("a name that nobody has, by systemd-resolved:\n%s", out)
+		t.Errorf("an unknown name through systemd-resolved:\n%s", out)
 	}
 
 	startResolved(t, hs[1], "DNS="+outside+"\n")
@@ -105,7 +105,7 @@ func TestSystemdResolved(t *testing.T) {
 	do(t, hs[1], "launch")
 	b := attachWorkload(t, hs[1], "b")
 	if out, stderr, err := b.Run("busybox", "nslookup", "www.example.net"); err != nil || !strings.Contains(out, upstreamAnswer) {
-		t.Errorf("a container asks for a name outside the domain: %v\n%s%s", err, out, stderr)
+		t.Errorf("a container resolves a name outside the domain: %v\n%s%s", err, out, stderr)
 	}
 	if out := do(t, hs[1], "status"); !strings.Contains(out, "Upstream: "+outside) {
 		t.Errorf("weft status does not name the server behind the stub:\n%s", out)

@@ -12,8 +12,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// resolveC asks the C library that it is linked to for all addresses of its argument; of IPv6 if
-// there is another.
+// resolveC prints all addresses that its C library resolves for the first argument. With a second argument, it
+// requests IPv6 addresses.
 const resolveC = `
 #include <arpa/inet.h>
 #include <netdb.h>
@@ -35,10 +35,9 @@ int main(int argc, char **argv) {
 	return 0;
 }`
 
-// TestRealClients has the resolvers that programs use ask for names: of one label with a search
-// domain, in full, with AAAA first, with an answer that only TCP can carry, by an alias, for a name
-// of IPv6 only, for a family that a name does not have, and for what does not exist: both of these
-// they are to be told, and not to guess from silence.
+// TestRealClients queries the DNS server with common resolver libraries and tools. It covers single-label names with
+// a search domain, full names, AAAA queries sent first, answers that need TCP, aliases and IPv6-only names. A missing
+// address family and a missing name must each get an explicit answer rather than a timeout.
 func TestRealClients(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig", "kdig", "drill", "python3", "gcc", "musl-gcc")
 	dir := t.TempDir()
@@ -71,11 +70,11 @@ for a in sorted({x[4][0] for x in socket.getaddrinfo(sys.argv[1], None, family, 
 	at := "@169.254.53.1"
 	clients := []struct {
 		name     string
-		cmd      []string // and the name, and AAAA
+		cmd      []string // followed by the name and, optionally, AAAA
 		searches bool
-		some     bool // takes what fits into a packet
-		// What it says of a name that does not exist, and of one that has nothing of the family;
-		// empty: it tells no difference.
+		some     bool // returns only what fits into one datagram
+		// These are the client's messages for NXDOMAIN and for a name without addresses of the family. nothing is
+		// empty if the client does not distinguish the two.
 		unknown, nothing string
 	}{
 		{"glibc", []string{filepath.Join(dir, "gcc")}, true, false, "Name or service not known", "No address associated with hostname"},
@@ -121,7 +120,7 @@ for a in sorted({x[4][0] for x in socket.getaddrinfo(sys.argv[1], None, family, 
 			if got, err := ask("six.weft.local", "AAAA"); err != nil || !slices.Equal(got, []string{"fd00::6"}) {
 				t.Errorf("an IPv6 address: %v, %v", got, err)
 			}
-			// All that it prints: what says why is not among what it prints when told to be short.
+			// Use the full output, because the short form omits the response code.
 			long := slices.DeleteFunc(slices.Clone(c.cmd), func(arg string) bool { return arg == "+short" || arg == "-Q" })
 			for _, none := range []struct{ name, family, want string }{
 				{"nosuch.weft.local", "", c.unknown}, {"web.weft.local", "AAAA", c.nothing},

@@ -10,8 +10,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// A host that is its whole mesh has its names again after a restart, however many there are, and by
-// the command that the error names also after its state file was damaged.
+// The only host of a mesh keeps its DNS records across a restart, however many there are. If its state file is
+// corrupt, the command that the error suggests restores them.
 func TestNamesOutliveARestart(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
@@ -40,7 +40,7 @@ func TestNamesOutliveARestart(t *testing.T) {
 	said := refused(t, h, []string{"launch"}, "its state file is gone")
 	command := regexp.MustCompile(`weft (restore) (\S+)`).FindStringSubmatch(said)
 	if command == nil {
-		t.Fatalf("it does not say how to put it back:\n%s", said)
+		t.Fatalf("the error does not name a restore command:\n%s", said)
 	}
 	do(t, h, command[1:]...)
 	do(t, h, "launch")

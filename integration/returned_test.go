@@ -8,9 +8,9 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestReturnedContainers: a host with an engine was taken for dead, and its container's address is
-// another's by now. The host comes back, and Docker starts the container again: status says what is
-// the matter and what to type, nobody gets the wrong one, and then it has a new address.
+// In TestReturnedContainers, a Docker host is removed as dead, and its container's address is reallocated. When the
+// host returns and Docker restarts the container, the status reports the conflict with a hint, and no traffic reaches
+// the wrong container. Reattaching the container gives it a new address.
 func TestReturnedContainers(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox", "dig")
 	lab := newLab(t)
@@ -49,10 +49,10 @@ func TestReturnedContainers(t *testing.T) {
 		for _, x := range hs {
 			resolves(t, x, 20*time.Second, web.fqdn())
 		}
-		for _, w := range []*workload{probe, other} { // it is the rival's, which serves nothing
+		for _, w := range []*workload{probe, other} { // the address belongs to the rival, which runs no server
 			w.eventuallyPings(t, web.addr, 2)
 			if out, stderr, err := w.Run("busybox", "nc", "-w", "5", web.addr, "80"); err == nil || !strings.Contains(stderr, "refused") {
-				t.Errorf("after docker %s, the wrong one answers at %s: %v\n%s%s", how, web.addr, err, out, stderr)
+				t.Errorf("after docker %s, the wrong container answers at %s: %v\n%s%s", how, web.addr, err, out, stderr)
 			}
 		}
 	}
@@ -66,6 +66,6 @@ func TestReturnedContainers(t *testing.T) {
 		resolves(t, x, 20*time.Second, web.fqdn(), again)
 	}
 	if out := do(t, h, "status"); strings.Contains(out, "is unreachable") {
-		t.Errorf("status goes on about it:\n%s", out)
+		t.Errorf("the status still reports the conflict:\n%s", out)
 	}
 }

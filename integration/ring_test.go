@@ -9,8 +9,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// joins gives a host the mesh's token and launches it, without waiting for
-// addresses.
+// joins launches a host with the mesh's token, without waiting for address space.
 func joins(t *testing.T, h *netlab.Host, token string, args ...string) {
 	t.Helper()
 	if err := h.WriteFile("/run/token", []byte(token), 0o600); err != nil {
@@ -19,11 +18,11 @@ func joins(t *testing.T, h *netlab.Host, token string, args ...string) {
 	do(t, h, append([]string{"launch", "--token-file", "/run/token"}, args...)...)
 }
 
-// says waits until the output of a verb has each of the texts.
+// says waits until the output of a weft command contains each of the texts, and returns it.
 func says(t *testing.T, h *netlab.Host, within time.Duration, verb []string, texts ...string) string {
 	t.Helper()
 	var out string
-	eventually(t, within, fmt.Sprintf("%s: weft %s says %q", h.Name(), strings.Join(verb, " "), texts), func() error {
+	eventually(t, within, fmt.Sprintf("%s: weft %s prints %q", h.Name(), strings.Join(verb, " "), texts), func() error {
 		o, stderr, err := h.Run(append([]string{weft}, verb...)...)
 		if err != nil {
 			return fmt.Errorf("%w: %s", err, stderr)
@@ -39,8 +38,7 @@ func says(t *testing.T, h *netlab.Host, within time.Duration, verb []string, tex
 	return out
 }
 
-// TestConsensus: the ring begins when the hosts agree, until then attach waits
-// and says what for.
+// TestConsensus checks that the ring is initialized once the hosts agree. Until then, attach waits and reports why.
 func TestConsensus(t *testing.T) {
 	netlab.Require(t, "busybox")
 	lab := newLab(t)
@@ -55,30 +53,30 @@ func TestConsensus(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 20*time.Second, "attach says what it waits for", func() error {
+	eventually(t, 20*time.Second, "attach reports what it is waiting for", func() error {
 		if log := early.Log(); !strings.Contains(log, "weft: waiting for address space: awaiting consensus (quorum: 2, known: 1)") {
-			return fmt.Errorf("it says %q", log)
+			return fmt.Errorf("output: %q", log)
 		}
 		return nil
 	})
-	// A majority is there, and somebody waits: the ring begins without the third.
+	// With a quorum present and an allocation waiting, the ring is initialized without the third host.
 	token := do(t, hs[0], "token")
 	joins(t, hs[1], token, hs[0].Addr().String())
 	do(t, hs[1], "prime")
 	ended(t, "attach", early)
 	if log := early.Log(); !strings.Contains(log, "\n10.") {
-		t.Errorf("attach ended with %q", log)
+		t.Errorf("attach printed %q", log)
 	}
 	says(t, hs[0], 20*time.Second, []string{"status", "ipam"}, "IPs (50.0% of total) (1 active)")
-	// Later ones ask for a part; a majority is not needed for that.
+	// Later hosts request space from a peer, which needs no quorum.
 	joins(t, hs[2], token, hs[0].Addr().String(), "--ipalloc-init", "consensus=5")
 	do(t, hs[2], "prime")
 	says(t, hs[2], 20*time.Second, []string{"status"}, "differs from that of the bootstrap host, which used consensus=3", "Status: ready")
-	// An observer has no part before a container needs one.
+	// An observer owns no space until a container needs an address.
 	joins(t, hs[3], token, hs[1].Addr().String(), "--ipalloc-init", "observer")
 	waitPeers(t, hs...)
 	if out := do(t, hs[3], "status", "ipam"); strings.Contains(out, "host4") {
-		t.Errorf("an observer has a part of the ring:\n%s", out)
+		t.Errorf("an observer owns part of the ring:\n%s", out)
 	}
 	d := attachWorkload(t, hs[3], "d")
 	if !strings.HasPrefix(d.addr, "10.") {
@@ -86,8 +84,8 @@ func TestConsensus(t *testing.T) {
 	}
 }
 
-// TestConsensusOfThree: the three first hosts share the range 6/5/5, and so do
-// those that are named.
+// TestConsensusOfThree checks that the first three hosts divide the range 6/5/5, both by consensus and as named
+// seeds.
 func TestConsensusOfThree(t *testing.T) {
 	t.Parallel()
 	for _, how := range []string{"consensus=3", "seed=host1,host2,host3"} {
@@ -103,7 +101,7 @@ func TestConsensusOfThree(t *testing.T) {
 				if err := hs[0].Kill(); err != nil {
 					t.Fatal(err)
 				}
-				do(t, hs[0], "launch", "--resume") // without the flag, as a unit does it
+				do(t, hs[0], "launch", "--resume") // without the flag, as the systemd unit launches it
 				await()
 			}
 			token := do(t, hs[0], "token")
@@ -114,13 +112,13 @@ func TestConsensusOfThree(t *testing.T) {
 				do(t, h, "prime")
 				out := says(t, h, 20*time.Second, []string{"status", "ipam"}, "393216 IPs (37.5% of total)")
 				if strings.Count(out, "327680 IPs (31.2% of total)") != 2 {
-					t.Errorf("the range is not shared 6/5/5:\n%s", out)
+					t.Errorf("the range is not divided 6/5/5:\n%s", out)
 				}
 			}
 			refused(t, hs[0], []string{"launch", "--ipalloc-init", "observer"}, "already running")
 		})
 	}
-	t.Run("the founder dies", func(t *testing.T) {
+	t.Run("the bootstrap host dies", func(t *testing.T) {
 		lab := newLab(t)
 		hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")
 		do(t, hs[0], "launch", "--ipalloc-init", "consensus=3")
@@ -134,7 +132,7 @@ func TestConsensusOfThree(t *testing.T) {
 		says(t, hs[1], 40*time.Second, []string{"status"}, "host1) started it and is unreachable - 'rmpeer --force' if it is dead")
 		out := do(t, hs[1], "rmpeer", "--force", "host1")
 		if !strings.HasPrefix(out, "0 IPs taken over from ") {
-			t.Errorf("rmpeer says %q", out)
+			t.Errorf("rmpeer printed %q", out)
 		}
 		for _, h := range hs[1:] {
 			do(t, h, "prime")
@@ -148,8 +146,8 @@ func TestConsensusOfThree(t *testing.T) {
 	})
 }
 
-// TestTakeover: the space of a dead host is taken over by a majority, once, and
-// the host finds out when it comes back.
+// TestTakeover checks that a dead host's address space is taken over exactly once, with a quorum, and that the host
+// learns of it when it returns.
 func TestTakeover(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
 	lab := newLab(t)
@@ -158,7 +156,7 @@ func TestTakeover(t *testing.T) {
 	waitPeers(t, hs...)
 	c := attachWorkload(t, hs[2], "c")
 	awaitSpace(t, keeperShare, hs[1:]...)
-	// All three may decide: the founder alone could not without the others.
+	// Wait until all three hosts are voters. Otherwise the bootstrap host would need no agreement from the others.
 	says(t, hs[0], 60*time.Second, []string{"report", "-f", "{{range .IPAM.Electors}}{{.}} {{end}}"}, "host1", "host2", "host3")
 	refused(t, hs[0], []string{"rmpeer", "host3"}, "host3", "is alive")
 	refused(t, hs[0], []string{"rmpeer", "nobody"}, `no host "nobody" is known`)
@@ -170,7 +168,7 @@ func TestTakeover(t *testing.T) {
 		says(t, h, 30*time.Second, []string{"status", "ipam"}, "host3)", "- unreachable!")
 	}
 	refused(t, hs[0], []string{"rmpeer", "host3"}, "is considered dead only after 1m0s")
-	// Two operators at once, as soon as it is possible.
+	// Two operators run rmpeer concurrently, as soon as it is allowed.
 	type outcome struct {
 		out string
 		err error
@@ -197,10 +195,10 @@ func TestTakeover(t *testing.T) {
 		case r.err == nil && strings.Contains(r.out, " IPs taken over from "):
 			won++
 			if !strings.HasPrefix(r.out, fmt.Sprint(keeperShare, " IPs")) {
-				t.Errorf("the takeover is not of its first grant and its reserve: %s", r.out)
+				t.Errorf("the takeover does not match the host's first grant and reserve: %s", r.out)
 			}
 		case !strings.Contains(r.out, "took over from"):
-			t.Errorf("the second operator was told: %v %s", r.err, r.out)
+			t.Errorf("the second rmpeer returned: %v %s", r.err, r.out)
 		}
 	}
 	if won != 1 {
@@ -213,29 +211,29 @@ func TestTakeover(t *testing.T) {
 			}
 			return nil
 		})
-		healthy(t, h) // nothing is left to do about it
+		healthy(t, h) // no problem remains
 	}
-	// It comes back: its container's address is another's now. (Else it might be given the
-	// same space again, and the container its address.)
+	// Reallocate the container's address before the host returns. Otherwise the host might be granted the same space
+	// again, and the container would keep its address.
 	rival, err := hs[0].Workload("rival")
 	if err != nil {
 		t.Fatal(err)
 	}
 	do(t, hs[0], "attach", "ip:"+c.addr+"/12", "netns:"+rival.NetNSPath())
 	do(t, hs[2], "launch")
-	says(t, hs[2], 30*time.Second, []string{"status"}, "its address "+c.addr+" belongs to ", "(host1)", "; try: weft attach net:") // whoever took it over
+	says(t, hs[2], 30*time.Second, []string{"status"}, "its address "+c.addr+" belongs to ", "(host1)", "; try: weft attach net:") // whichever host won the takeover
 	for _, h := range hs {
 		resolves(t, h, 20*time.Second, "c.weft.local")
 	}
 	do(t, hs[2], "detach", c.container)
-	again := do(t, hs[2], "attach", c.container) // of a new part that others gave it
+	again := do(t, hs[2], "attach", c.container) // from a new grant
 	a := attachWorkload(t, hs[0], "a")
 	a.eventuallyPings(t, again, 2)
 	says(t, hs[2], 20*time.Second, []string{"status", "ipam"}, "host3)")
 }
 
-// TestTakeoverByForce: two hosts are no majority without each other; --force is, at
-// the operator's risk.
+// TestTakeoverByForce checks that one of two hosts is not a quorum, and that --force overrides this at the operator's
+// risk.
 func TestTakeoverByForce(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
@@ -243,12 +241,12 @@ func TestTakeoverByForce(t *testing.T) {
 	waitPeers(t, hs...)
 	says(t, hs[0], 60*time.Second, []string{"report", "-f", "{{range .IPAM.Electors}}{{.}} {{end}}"}, "host1", "host2")
 	awaitSpace(t, keeperShare, hs[1])
-	if err := hs[0].Kill(); err != nil { // the founder
+	if err := hs[0].Kill(); err != nil { // the bootstrap host
 		t.Fatal(err)
 	}
 	says(t, hs[1], 30*time.Second, []string{"status", "ipam"}, "host1)", "- unreachable!")
 	refused(t, hs[1], []string{"rmpeer", "host1"}, "host1) was seen ", "is considered dead only after 1m0s")
-	// A router that was launched since has not seen it, and knows of no minute without it.
+	// A router that started later has never seen the dead host, so it must observe a full minute itself.
 	killRouter(t, hs[1])
 	do(t, hs[1], "launch")
 	const tooSoon = "host1) is not known to have been unreachable for 1m0s: this router has only run for "
@@ -274,8 +272,8 @@ func TestTakeoverByForce(t *testing.T) {
 	says(t, hs[0], 20*time.Second, []string{"status", "ipam"}, "host1)", "host2)")
 }
 
-// TestFullRange: in a range that is used up attach waits and says so. Whatever is freed,
-// on any host, can be had on any other: also where a host has no more than one address.
+// TestFullRange checks that attach waits, and reports why, when the range is exhausted. An address that is freed on
+// any host can be allocated on any other, even if that host owns only one address.
 func TestFullRange(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3", "host4")
@@ -288,7 +286,7 @@ func TestFullRange(t *testing.T) {
 	for i := range 6 {
 		w := attachWorkload(t, hs[i%len(hs)], fmt.Sprint("w", i))
 		if seen[w.addr] {
-			t.Errorf("%s is given twice", w.addr)
+			t.Errorf("%s was allocated twice", w.addr)
 		}
 		seen[w.addr] = true
 		all = append(all, w)
@@ -304,9 +302,9 @@ func TestFullRange(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, 20*time.Second, "attach says what it waits for", func() error {
+		eventually(t, 20*time.Second, "attach reports what it is waiting for", func() error {
 			if log := p.Log(); !strings.Contains(log, "waiting for IP(s) to become available") {
-				return fmt.Errorf("it says %q", log)
+				return fmt.Errorf("output: %q", log)
 			}
 			return nil
 		})
@@ -316,7 +314,7 @@ func TestFullRange(t *testing.T) {
 		do(t, hs[i%len(hs)], "detach", w.container)
 	}
 	for i, p := range late {
-		eventually(t, 90*time.Second, fmt.Sprint("attach ", i, " ends"), func() error {
+		eventually(t, 90*time.Second, fmt.Sprint("attach ", i, " exits"), func() error {
 			select {
 			case <-p.Done():
 				return nil
@@ -326,7 +324,7 @@ func TestFullRange(t *testing.T) {
 		})
 		lines := strings.Fields(p.Log())
 		if addr := lines[len(lines)-1]; p.Wait() != nil || !seen[addr] {
-			t.Errorf("who waited has %q, or it was given twice", p.Log())
+			t.Errorf("a waiting attach failed or got a duplicate address: %q", p.Log())
 		} else {
 			delete(seen, addr)
 		}

@@ -12,12 +12,12 @@ import (
 	"weft/internal/netlab"
 )
 
-// How long it takes from `docker run` to the first page that another host gets: on the network weft,
-// beside a port published on Docker's default bridge. Both take turns in one run.
+// TestRunBench measures the time from `docker run` until another host fetches the first page, on the network weft and
+// through a port published on Docker's default bridge. The two alternate within one run.
 func TestRunBench(t *testing.T) {
 	rounds, _ := strconv.Atoi(os.Getenv("WEFT_BENCH_RUNS"))
 	if rounds == 0 {
-		t.Skip("runs by make bench-docker")
+		t.Skip("run with make bench-docker")
 	}
 	netlab.Require(t, "root", "docker")
 	lab := newLab(t)
@@ -29,7 +29,7 @@ func TestRunBench(t *testing.T) {
 		took       []time.Duration
 	}{
 		{name: "plain", page: "http://" + hs[0].Addr().String() + ":8080/", server: []string{"-p", "8080:80"}},
-		// Asked for in full: it is weft that says that there is no such name yet, and no server elsewhere.
+		// With the full name, weft answers NXDOMAIN until the name exists, and no upstream server is involved.
 		{name: "weft", page: "http://web.weft.local/", server: []string{"--network", "weft"}, client: "client"},
 	}
 	docker(t, hs[1], "run", "-d", "--name", "client", "--network", "weft", "busybox", "sh", "-c", "mkdir -p /tmp; sleep 1d")
@@ -38,8 +38,8 @@ func TestRunBench(t *testing.T) {
 	for round := range rounds + 1 {
 		for i := range ways {
 			w := &ways[(i+round)%len(ways)]
-			// The client is there before, and begins when docker run has returned: what it sent to Docker's
-			// bridge too early would be repeated only after a second.
+			// The client starts in advance, but sends only after `docker run` has returned. A packet that reached
+			// Docker's bridge too early would not be retransmitted for a second.
 			ask := "read go; until wget -q -O /dev/null " + w.page + " 2>/dev/null; do usleep 2000; done"
 			client := []string{"busybox", "sh", "-c", strings.ReplaceAll(strings.ReplaceAll(ask, "wget", "busybox wget"), "usleep", "busybox usleep")}
 			if w.client != "" {

@@ -12,23 +12,23 @@ import (
 
 const stateFile = "/var/lib/weft/state.db"
 
-// killRouter ends a host's router, and waits until the state file is let go.
+// killRouter kills a host's router, and waits until it has exited and released the state file.
 func killRouter(t *testing.T, h *netlab.Host) {
 	t.Helper()
 	pid := routerPID(t, h)
 	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 20*time.Second, "the router has ended", func() error {
+	eventually(t, 20*time.Second, "the router has exited", func() error {
 		if err := syscall.Kill(pid, 0); err == nil {
-			return fmt.Errorf("process %d is there", pid)
+			return fmt.Errorf("process %d still exists", pid)
 		}
 		return nil
 	})
 }
 
-// TestStateFiles: a state file that is old, damaged or not provably the latest never
-// makes an address two containers'.
+// TestStateFiles checks that an old, corrupt or possibly stale state file never causes an address to be allocated
+// twice.
 func TestStateFiles(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
 	lab := newLab(t)
@@ -53,28 +53,28 @@ func TestStateFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		two := "netns:" + w2.NetNSPath()
-		do(t, h, "attach", w1.addr+"/12", two) // the address has another user now
+		do(t, h, "attach", w1.addr+"/12", two) // reallocates the address
 		killRouter(t, h)
 		if err := h.WriteFile(stateFile, old, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		do(t, h, "launch")
 		if log := routerLog(t, h); !strings.Contains(log, "older copy") {
-			t.Errorf("the router says nothing of the old state:\n%s", tail(log, 2000))
+			t.Errorf("the router does not log that the state is old:\n%s", tail(log, 2000))
 		}
 		do(t, h, "prime")
 		if out := do(t, h, "ps"); strings.Count(out, w1.addr+"/") != 1 || !strings.Contains(out, two+" ") {
-			t.Errorf("who has %s:\n%s", w1.addr, out)
+			t.Errorf("%s does not belong to the second workload alone:\n%s", w1.addr, out)
 		}
 		if again := do(t, h, "attach", w1.container); again == w1.addr {
-			t.Errorf("%s is given twice", again)
+			t.Errorf("%s was allocated twice", again)
 		}
 		if out, _, err := a.Run("busybox", "ping", "-c", "2", "-W", "2", w1.addr); err != nil {
-			t.Errorf("the address's user is out of reach:\n%s", out)
+			t.Errorf("the workload that holds the address is unreachable:\n%s", out)
 		}
 	})
 
-	t.Run("a damaged file", func(t *testing.T) {
+	t.Run("a corrupt file", func(t *testing.T) {
 		before := do(t, h, "ps")
 		killRouter(t, h)
 		b, err := h.ReadFile(stateFile)
@@ -95,11 +95,11 @@ func TestStateFiles(t *testing.T) {
 			t.Errorf("its containers had\n%s\nand have\n%s", before, after)
 		}
 		if out := do(t, h, "status", "ipam"); strings.Count(out, "host2)") != 1 || strings.Count(out, fmt.Sprint(" ", keeperShare, " IPs")) != 2 {
-			t.Errorf("it has not found its part again:\n%s", out)
+			t.Errorf("the host has not recovered its address space:\n%s", out)
 		}
 	})
 
-	t.Run("nobody to ask", func(t *testing.T) {
+	t.Run("no reachable peer", func(t *testing.T) {
 		for _, other := range []*netlab.Host{hs[0], hs[2]} {
 			if err := lab.Cut(h, other); err != nil {
 				t.Fatal(err)
@@ -121,9 +121,9 @@ func TestStateFiles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, 20*time.Second, "attach says what it waits for", func() error {
+		eventually(t, 20*time.Second, "attach reports what it is waiting for", func() error {
 			if log := p.Log(); !strings.Contains(log, "may be stale") {
-				return fmt.Errorf("it says %q", log)
+				return fmt.Errorf("output: %q", log)
 			}
 			return nil
 		})
@@ -131,7 +131,7 @@ func TestStateFiles(t *testing.T) {
 		do(t, h, "prime", "--alone")
 		ended(t, "attach", p)
 		if log := p.Log(); !strings.Contains(log, "\n10.") {
-			t.Errorf("attach ended with %q", log)
+			t.Errorf("attach printed %q", log)
 		}
 	})
 }

@@ -13,8 +13,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestStorm starts and stops many containers, a few at a time: nothing of them stays on the host or
-// in the router. They are WEFT_STORM, 300 in `make test-long`, else 30.
+// TestStorm starts and stops many containers, a few at a time, and checks that neither the host nor the router leaks
+// anything. WEFT_STORM sets their number: 30 by default, and 300 in `make test-long`.
 func TestStorm(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	many := 30
@@ -30,23 +30,23 @@ func TestStorm(t *testing.T) {
 			t.Fatalf("%v\n%s%s", err, out, stderr)
 		}
 	}
-	storm(8) // what is made once for all is there then
+	storm(8) // warms up, so that one-time resources are in the baseline
 	router := routerPID(t, h)
 	var before map[string]string
 	eventually(t, 60*time.Second, "the host is quiet", func() error {
 		before = leftovers(t, h, router)
 		if strings.Contains(before["routes"], "blackhole") {
-			return errors.New("addresses are held back for a while")
+			return errors.New("released addresses are still in quarantine")
 		}
 		return nil
 	})
 	begin := time.Now()
 	storm(many)
 	t.Logf("%d containers in %v", many, time.Since(begin).Round(time.Second))
-	eventually(t, 60*time.Second, "the host is as before", func() error { return compare(before, leftovers(t, h, router)) })
+	eventually(t, 60*time.Second, "the host is back in its initial state", func() error { return compare(before, leftovers(t, h, router)) })
 }
 
-// leftovers is what containers could leave behind on a host.
+// leftovers returns the resources that containers could leak on a host.
 func leftovers(t *testing.T, h *netlab.Host, router int) map[string]string {
 	t.Helper()
 	found := map[string]string{}
@@ -70,7 +70,7 @@ func leftovers(t *testing.T, h *netlab.Host, router int) map[string]string {
 
 var lastNumber = regexp.MustCompile(`\d+$`)
 
-// compare reports what there is more of. A few goroutines and files come and go by themselves.
+// compare returns an error if anything has leaked. It allows for a few transient goroutines and file descriptors.
 func compare(before, now map[string]string) error {
 	for what, is := range now {
 		was := before[what]

@@ -11,8 +11,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// Who names no address is in reach of his own network alone, also on a host that has addresses for
-// another one.
+// A container without a static IP is reachable only from its own network, even on a host that owns addresses in
+// another network's subnet.
 func TestNetworksAreApart(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	lab := newLab(t)
@@ -55,21 +55,22 @@ func TestNetworksAreApart(t *testing.T) {
 	do(t, hs[1], "launch")
 	run(hs[1], "weft", "late")
 
-	// A network that would have others in it from the beginning is not made, on any host.
+	// A network whose subnet already contains other containers is refused, on any host.
 	taken := netip.MustParsePrefix(web + "/24").Masked()
 	_, err := create(hs[0], taken.String(), "x")
 	if text := fmt.Sprint(err); !strings.Contains(text, "web ("+web+")") || !strings.Contains(text, "such as 10.43.255.0/24") {
 		t.Errorf("a network %v: %v", taken, err)
 	}
-	// An address that is asked for is given.
+	// A static IP inside another network's subnet is allowed, and reported.
 	docker(t, hs[1], "run", "-d", "--stop-timeout", "1", "--name", "guest", "--network", "weft", "--ip", "10.32.8.200", "busybox", "sleep", "1d")
 	pings(hs[1], "guest", db, true)
 	if out := do(t, hs[1], "status"); !strings.Contains(out, "guest is in subnet 10.32.0.0/12, but can also reach containers in 10.32.8.0/24") {
-		t.Errorf("the status does not say who is in two subnets:\n%s", out)
+		t.Errorf("the status does not name the container that is in two subnets:\n%s", out)
 	}
 }
 
-// Two networks have a db each, on different hosts. Who asks for it gets the one in reach.
+// Two networks each have a container named db, on different hosts. A lookup returns the one that the client can
+// reach.
 func TestSameNameInTwoNetworks(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig")
 	lab := newLab(t)
@@ -80,10 +81,10 @@ func TestSameNameInTwoNetworks(t *testing.T) {
 	docker(t, hs[0], "run", "-d", "--stop-timeout", "1", "--name", "db", "--network", "shop", "busybox", "sleep", "1d")
 	db := map[string]string{ // by network
 		"shop": docker(t, hs[0], "inspect", "-f", "{{.NetworkSettings.Networks.shop.IPAddress}}", "db"),
-		"weft": onNetwork(t, hs[1], "db", "--ip", "10.32.8.200").addr, // by the address alone it could be on shop
+		"weft": onNetwork(t, hs[1], "db", "--ip", "10.32.8.200").addr, // this address is also inside shop's subnet
 	}
 	both := []string{db["weft"], db["shop"]}
-	for _, h := range hs { // which are in no subnet
+	for _, h := range hs { // hosts are in no subnet, so they get both
 		resolves(t, h, 10*time.Second, "db.weft.local", both...)
 	}
 
@@ -92,17 +93,17 @@ func TestSameNameInTwoNetworks(t *testing.T) {
 			for _, name := range []string{"db", "db.weft.local"} {
 				out := docker(t, h, "run", "--rm", "--network", network, "busybox", "nslookup", name)
 				if !strings.HasSuffix(out, " "+want) || strings.Count(out, "10.32.") != 1 {
-					t.Errorf("%s: a container on %s asks for %s, which is %s there:\n%s", h.Name(), network, name, want, out)
+					t.Errorf("%s: a container on %s resolves %s, want %s:\n%s", h.Name(), network, name, want, out)
 				}
 			}
 		}
 	}
 
-	// Who was attached by hand asks the name server itself.
+	// A manually attached workload queries weft's DNS server directly.
 	asks := func(w *workload, want ...string) {
 		t.Helper()
 		slices.Sort(want)
-		eventually(t, 10*time.Second, w.Name()+" asks for db", func() error {
+		eventually(t, 10*time.Second, w.Name()+" resolves db", func() error {
 			out, stderr, err := w.Run("dig", "+short", "+time=1", "+tries=1", "@169.254.53.1", "db.weft.local")
 			if got := sorted(strings.Fields(out)...); err != nil || !slices.Equal(got, want) {
 				return fmt.Errorf("got %v, want %v: %w %s", got, want, err, stderr)
@@ -121,5 +122,5 @@ func TestSameNameInTwoNetworks(t *testing.T) {
 	asks(w, db["shop"])
 
 	docker(t, hs[0], "rm", "-f", "db")
-	asks(w, db["weft"]) // that there is one is an answer, too
+	asks(w, db["weft"]) // if no address is reachable, the unreachable one is returned
 }

@@ -10,9 +10,9 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestSuspendedHost: a host stands still, and is taken over meanwhile. When it goes on, cut off
-// from the others, it gives out nothing of what it had: the address that it would give is a
-// container's elsewhere. When it hears from another host, it knows.
+// In TestSuspendedHost, a host's address space is taken over while it is suspended. It resumes while partitioned, and
+// must not allocate from its old space, because the next address is in use elsewhere. It learns of the takeover when
+// it reaches a peer.
 func TestSuspendedHost(t *testing.T) {
 	netlab.Require(t, "busybox")
 	lab := newLab(t)
@@ -27,14 +27,14 @@ func TestSuspendedHost(t *testing.T) {
 	}
 	container := "netns:" + next.NetNSPath()
 	promised := do(t, h, "attach", container)
-	do(t, h, "detach", container) // it is kept for the same container for a while
+	do(t, h, "detach", container) // the address stays reserved for this container for a while
 
 	pids := []int{routerPID(t, h)}
-	if device := devicePID(t, h); device != 0 { // the kernel's stands still with the machine only
+	if device := devicePID(t, h); device != 0 { // the kernel device cannot be paused separately
 		pids = append(pids, device)
 	}
 	for _, pid := range pids {
-		t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) }) // no harm twice
+		t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) }) // a second SIGCONT is harmless
 		if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
 			t.Fatal(err)
 		}
@@ -68,15 +68,15 @@ func TestSuspendedHost(t *testing.T) {
 		t.Helper()
 		select {
 		case <-attach.Done():
-			t.Fatalf("before it has heard from anybody, it gives out %s", lastLine(attach.Log()))
+			t.Fatalf("the host allocated %s before hearing from a peer", lastLine(attach.Log()))
 		default:
 		}
 		if log := attach.Log(); !strings.Contains(log, "weft: waiting for address space: waiting to hear from another host") {
-			return fmt.Errorf("it says %q", log)
+			return fmt.Errorf("output: %q", log)
 		}
 		return nil
 	}
-	eventually(t, 20*time.Second, "attach says what it waits for", waits)
+	eventually(t, 20*time.Second, "attach reports what it is waiting for", waits)
 	refused(t, h, []string{"rmpeer", "--force", "host1"}, "no other host has confirmed")
 	if err := waits(); err != nil {
 		t.Fatal(err)
@@ -85,26 +85,25 @@ func TestSuspendedHost(t *testing.T) {
 	if err := lab.Heal(hs[0], h); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 60*time.Second, "attach ends", func() error {
+	eventually(t, 60*time.Second, "attach exits", func() error {
 		select {
 		case <-attach.Done():
 			return nil
 		default:
-			return fmt.Errorf("it says %q", attach.Log())
+			return fmt.Errorf("output: %q", attach.Log())
 		}
 	})
 	w := &workload{Workload: next, host: h, container: container, addr: lastLine(attach.Log())}
 	if w.addr == promised || w.addr == had.addr {
-		t.Fatalf("it gives out %s, which another host has taken over", w.addr)
+		t.Fatalf("the host allocated %s, which another host has taken over", w.addr)
 	}
 	crosses(t, other, w, 20*time.Second)
 	w.eventuallyPings(t, promised, 2)
 	says(t, h, 20*time.Second, []string{"status"}, "its address "+had.addr+" belongs to ", "took over while this host was away; try: weft attach net:")
 }
 
-// TestNewcomersAfterATakeover: a host died, was taken over, came back and knows of it. Hosts join
-// after that, whose disks are so slow that they hear of it before they have written down which mesh
-// they are in.
+// In TestNewcomersAfterATakeover, a host dies, is taken over, returns and learns of the takeover. More hosts then
+// join, with disks so slow that they receive the takeover before they have persisted their mesh membership.
 func TestNewcomersAfterATakeover(t *testing.T) {
 	netlab.Require(t, "busybox", "strace")
 	lab := newLab(t)
@@ -117,7 +116,7 @@ func TestNewcomersAfterATakeover(t *testing.T) {
 	says(t, hs[0], 30*time.Second, []string{"status", "ipam"}, "host2)", "- unreachable!")
 	do(t, hs[0], "rmpeer", "--force", "host2")
 	do(t, hs[1], "launch")
-	do(t, hs[1], "prime") // it has space anew: it knows that it had lost what it had
+	do(t, hs[1], "prime") // it has new space, so it has learnt of the takeover
 	all := []*workload{attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")}
 
 	token := do(t, hs[0], "token")
@@ -139,7 +138,7 @@ func TestNewcomersAfterATakeover(t *testing.T) {
 			case strings.Contains(log, "weft: error: "):
 				t.Fatal(log)
 			case !strings.Contains(log, "weft is running"):
-				return fmt.Errorf("launch says %q", log)
+				return fmt.Errorf("launch printed %q", log)
 			}
 			return nil
 		})

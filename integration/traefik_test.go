@@ -83,7 +83,7 @@ func TestTraefikProviders(t *testing.T) {
 	}
 	routesAlike("routes all containers", a, b)
 
-	// The router must notice at its start that the sidecar has gone.
+	// At startup, the router must notice that the sidecar has stopped.
 	endRouter(t, a, syscall.SIGTERM)
 	docker(t, a, "stop", "files")
 	do(t, a, "launch", "--catalog")

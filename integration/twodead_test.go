@@ -11,9 +11,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestTwoDeadHosts: of two that died at once, either may have given the other space, so that the
-// one takeover waits for the other: both are named, in any order, and all that they had is given
-// out again.
+// TestTwoDeadHosts kills two hosts together. Either may have granted space to the other, so each takeover waits for
+// the other. Once rmpeer names both, in any order, all their space is reclaimed.
 func TestTwoDeadHosts(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
 	lab := newLab(t)
@@ -46,17 +45,17 @@ func TestTwoDeadHosts(t *testing.T) {
 		return nil
 	})
 	if err == nil || !strings.Contains(stderr, "host5) may have received grants from it that no other host knows of") || !strings.Contains(stderr, "if they are dead too: weft rmpeer ") {
-		t.Errorf("what it waits for is not said: %v\n%s%s", err, out, stderr)
+		t.Errorf("rmpeer does not report what it is waiting for: %v\n%s%s", err, out, stderr)
 	}
 	says(t, hs[1], 10*time.Second, []string{"status"}, "host4)", "host5)")
-	for range 2 { // the second time it is as wanted already
+	for range 2 { // rmpeer is idempotent
 		if out = do(t, hs[0], "rmpeer", "host4", "host5"); strings.Count(out, " IPs taken over from ") != 2 {
-			t.Errorf("both were named:\n%s", out)
+			t.Errorf("rmpeer does not report both takeovers:\n%s", out)
 		}
 	}
 	refused(t, hs[1], []string{"rmpeer", "host4"}, "host1) took over from ", "host4) already")
 	for _, h := range hs[:3] {
-		eventually(t, 20*time.Second, "the dead own nothing", func() error {
+		eventually(t, 20*time.Second, "the dead hosts own no addresses", func() error {
 			if out := do(t, h, "status", "ipam"); strings.Contains(out, "host4") || strings.Contains(out, "host5") || strings.Contains(out, "unreachable") {
 				return fmt.Errorf("%s", out)
 			}
@@ -67,8 +66,8 @@ func TestTwoDeadHosts(t *testing.T) {
 	a.eventuallyPings(t, b.addr, 2)
 }
 
-// TestWithoutAMajority: who hangs up while the ring has not begun gets nothing when it does; and
-// once it has, one host of three goes on alone, also with a new router.
+// TestWithoutAMajority checks that a request that is cancelled before the ring is initialized gets no address later.
+// After initialization, one host of three keeps allocating on its own, even across a router restart.
 func TestWithoutAMajority(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
 	lab := newLab(t)
@@ -82,9 +81,9 @@ func TestWithoutAMajority(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 20*time.Second, "attach says what it waits for", func() error {
+	eventually(t, 20*time.Second, "attach reports what it is waiting for", func() error {
 		if log := impatient.Log(); !strings.Contains(log, "weft: waiting for address space: awaiting consensus") {
-			return fmt.Errorf("it says %q", log)
+			return fmt.Errorf("output: %q", log)
 		}
 		return nil
 	})
@@ -100,7 +99,7 @@ func TestWithoutAMajority(t *testing.T) {
 		do(t, h, "prime")
 	}
 	if out := do(t, hs[0], "ps"); strings.Contains(out, w.NetNSPath()) {
-		t.Errorf("who has hung up is attached:\n%s", out)
+		t.Errorf("the cancelled request was attached:\n%s", out)
 	}
 	says(t, hs[0], 10*time.Second, []string{"status", "ipam"}, "(0 active)")
 	for _, h := range hs[1:] {
@@ -118,10 +117,10 @@ func TestWithoutAMajority(t *testing.T) {
 	says(t, hs[0], 10*time.Second, []string{"status", "ipam"}, "(2 active)", "- unreachable!")
 }
 
-// unreachable waits until a host says it of each of these.
+// unreachable waits until a host reports each of the named hosts as unreachable.
 func unreachable(t *testing.T, h *netlab.Host, names ...string) {
 	t.Helper()
-	eventually(t, 30*time.Second, h.Name()+" misses them", func() error {
+	eventually(t, 30*time.Second, h.Name()+" reports them as unreachable", func() error {
 		out, stderr, err := h.Run(weft, "status", "ipam")
 		if err != nil {
 			return fmt.Errorf("%w: %s", err, stderr)

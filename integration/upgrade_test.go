@@ -11,9 +11,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestUpgrade: a mesh of an earlier release takes in a host of this build, is upgraded
-// host by host while packets flow, and takes in a host of that release again. Each state
-// directory opens whole.
+// TestUpgrade performs a rolling upgrade. A host of this build joins a mesh of an earlier release, the old hosts are
+// upgraded one by one under traffic, and another host of the earlier release joins. No state may be lost.
 func TestUpgrade(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
 	eachRelease(t, releases, func(t *testing.T, old string) {
@@ -38,17 +37,17 @@ func TestUpgrade(t *testing.T) {
 		for _, h := range hs[:2] {
 			before := kept(t, h)
 			upgrade(t, h)
-			eventually(t, time.Minute, h.Name()+" has all that it had", func() error {
+			eventually(t, time.Minute, h.Name()+" has kept its state", func() error {
 				if after := kept(t, h); after != before {
 					return fmt.Errorf("it has\n%s\nand had\n%s", after, before)
 				}
 				return nil
 			})
 			oneMesh(t, a, b, c)
-			// No socket of the old processes is left to swallow some of the questions.
+			// No leftover socket of the old processes may swallow queries.
 			for range 20 {
 				if got, err := dig(h, "c.weft.local", "+time=10"); err != nil || !slices.Equal(got, []string{c.addr}) {
-					t.Fatalf("%s does not answer each question after its upgrade: %v %v", h.Name(), got, err)
+					t.Fatalf("%s does not answer every query after its upgrade: %v %v", h.Name(), got, err)
 				}
 			}
 		}
@@ -62,14 +61,14 @@ func TestUpgrade(t *testing.T) {
 		d := attachWorkload(t, hs[3], "d")
 		oneMesh(t, a, b, c, d)
 
-		// With the device upgraded, too.
+		// Upgrade the WireGuard device too.
 		do(t, hs[0], "stop")
 		do(t, hs[0], "launch")
 		oneMesh(t, a, b, c, d)
 	})
 }
 
-// TestOldHostJoins: a mesh that has never had a host of an earlier release takes one in.
+// TestOldHostJoins checks that a host of an earlier release can join a mesh that has never had one.
 func TestOldHostJoins(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
 	eachRelease(t, releases, func(t *testing.T, old string) {
@@ -79,7 +78,7 @@ func TestOldHostJoins(t *testing.T) {
 		launchMesh(t, hs)
 		oneMesh(t, attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b"), attachWorkload(t, hs[2], "c"))
 
-		// What is said for newer hosts only does not trouble it.
+		// Oplog entries that only newer hosts understand do not disturb the old host.
 		d := attachWorkload(t, hs[0], "d")
 		further := do(t, hs[0], "attach", "net:10.32.8.0/24", d.container)
 		do(t, hs[0], "dns-add", further, d.container, "-h", "e.weft.local")
@@ -90,8 +89,8 @@ func TestOldHostJoins(t *testing.T) {
 	})
 }
 
-// oneMesh waits until the hosts of these workloads see each other, and checks that each
-// knows all of the workloads by name, and that all reach all.
+// oneMesh waits until the workloads' hosts see each other, and checks that every host resolves every workload and
+// that all workloads reach each other.
 func oneMesh(t *testing.T, ws ...*workload) {
 	t.Helper()
 	var hs []*netlab.Host
@@ -113,7 +112,7 @@ func oneMesh(t *testing.T, ws ...*workload) {
 	}
 }
 
-// kept is what a host has from its state directory, and what it knows of the mesh. Of the ring it has the owners and
+// kept summarizes a host's persistent state and its view of the mesh. For the ring it includes only the owners and
 // their total, because an upgraded host requests reserves.
 func kept(t *testing.T, h *netlab.Host) string {
 	t.Helper()

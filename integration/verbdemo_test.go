@@ -17,14 +17,14 @@ import (
 	"weft/internal/netlab"
 )
 
-// registry is where labs of this machine are recorded.
+// registry is the directory in which this machine's labs are recorded.
 const registry = "/run/weft-netlab"
 
-// demonstration is a `weft demo` that runs.
+// demonstration is a running `weft demo`.
 type demonstration struct {
 	cmd   *exec.Cmd
-	out   bytes.Buffer // read it after the end only
-	links []string     // of the machine, before
+	out   bytes.Buffer // safe to read only after the command has exited
+	links []string     // the machine's interfaces before the demo
 	lab   string       // ID
 }
 
@@ -79,7 +79,7 @@ func links(t *testing.T) []string {
 	return names
 }
 
-// processes lists those of the demo's lab, by the mark that they inherit.
+// processes lists the processes of the demo's lab, identified by an inherited environment variable.
 func (d *demonstration) processes(t *testing.T) []string {
 	t.Helper()
 	dirs, err := filepath.Glob("/proc/[0-9]*")
@@ -88,7 +88,7 @@ func (d *demonstration) processes(t *testing.T) []string {
 	}
 	var found []string
 	for _, p := range dirs {
-		env, _ := os.ReadFile(p + "/environ") // unreadable: it has gone
+		env, _ := os.ReadFile(p + "/environ") // unreadable if the process has exited
 		if bytes.Contains(env, []byte("NETLAB="+d.lab+"/")) {
 			cmd, _ := os.ReadFile(p + "/cmdline")
 			found = append(found, strings.ReplaceAll(string(cmd), "\x00", " "))
@@ -120,8 +120,7 @@ func (d *demonstration) gone(t *testing.T) {
 	}
 }
 
-// TestDemo runs the demonstration as the README does, on a machine where it finds
-// no tools and no Docker.
+// TestDemo runs the demo as the README does, with no tools in the PATH and no Docker.
 func TestDemo(t *testing.T) {
 	d := startDemo(t, []string{"PATH=/nonexistent", "DOCKER_HOST=unix:///nonexistent"})
 	if err := d.cmd.Wait(); err != nil {
@@ -167,7 +166,7 @@ func TestMakeDemo(t *testing.T) {
 	}
 }
 
-// TestDemoInterrupted: Ctrl-C takes everything down.
+// TestDemoInterrupted checks that Ctrl-C cleans up everything.
 func TestDemoInterrupted(t *testing.T) {
 	interrupted := func(d *demonstration) error {
 		t.Helper()
@@ -185,15 +184,15 @@ func TestDemoInterrupted(t *testing.T) {
 	}
 	d := startDemo(t, nil)
 	err := interrupted(d)
-	if err == nil { // it was at its end already
+	if err == nil { // the demo had already finished
 		d = startAgain(t, nil)
 		err = interrupted(d)
 	}
 	if code := exitCode(err); code != 1 {
-		t.Errorf("an interrupted demo ends with %v", err)
+		t.Errorf("an interrupted demo returned %v", err)
 	}
 	if out := d.out.String(); !strings.Contains(out, "taken down") || !strings.Contains(out, "interrupted") {
-		t.Errorf("an interrupted demo does not say so, or does not clean up:\n%s", out)
+		t.Errorf("an interrupted demo does not report it, or does not clean up:\n%s", out)
 	}
 	d.gone(t)
 }
@@ -203,10 +202,10 @@ var (
 	endLine   = regexp.MustCompile(`(?m)^\s+(\S+ demo --end (\S+))$`)
 )
 
-// TestDemoKept: what --keep prints works.
+// TestDemoKept runs the commands that `weft demo --keep` prints.
 func TestDemoKept(t *testing.T) {
 	d := startDemo(t, nil, "--keep")
-	t.Cleanup(func() { _ = exec.Command(weft, "demo", "--end", d.lab).Run() }) // an error: the test has ended it
+	t.Cleanup(func() { _ = exec.Command(weft, "demo", "--end", d.lab).Run() }) // fails if the test has already ended the demo
 	if err := d.cmd.Wait(); err != nil {
 		t.Fatalf("%v\n%s", err, d.out.String())
 	}
@@ -229,11 +228,11 @@ func TestDemoKept(t *testing.T) {
 	if out := sh(enter[1] + " " + weft + " status dns"); !strings.Contains(out, "shop") {
 		t.Errorf("weft status dns inside:\n%s", out)
 	}
-	if out := sh("echo hostname | " + enter[1]); strings.TrimSpace(out) != "host1" { // a shell, as a person uses it
+	if out := sh("echo hostname | " + enter[1]); strings.TrimSpace(out) != "host1" { // an interactive shell, as a user would open it
 		t.Errorf("the shell inside is on %q", out)
 	}
 	if len(d.processes(t)) == 0 {
-		t.Error("no process of a kept demo is seen, so none would be missed")
+		t.Error("no process of the kept demo was found, so the check for leftovers would prove nothing")
 	}
 	if out := sh(end[1]); !strings.Contains(out, "taken down") {
 		t.Errorf("demo --end:\n%s", out)

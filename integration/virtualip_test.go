@@ -110,7 +110,7 @@ func (c *container) inside(t *testing.T, f func() error) {
 	}
 }
 
-// addresses waits until the container resolves a name to so many addresses with a prefix.
+// addresses waits until the container resolves a name to n addresses with the given prefix.
 func (c *container) addresses(t *testing.T, name, prefix string, n int) (got []string) {
 	t.Helper()
 	pid := docker(t, c.host, "inspect", "-f", "{{.State.Pid}}", c.name)

@@ -16,18 +16,18 @@ import (
 	"weft/internal/netlab"
 )
 
-// The time to connect to a replica on the client's host: directly, through a virtual IP and through HAProxy, taking
-// turns. And the router's memory as services are added.
+// TestServicesBench measures the time to connect to a replica on the client's host: directly, through a virtual IP
+// and through HAProxy, in alternation. It also measures the router's memory as services are added.
 func TestServicesBench(t *testing.T) {
 	if os.Getenv("WEFT_BENCH_SERVICES") == "" {
-		t.Skip("runs by make bench-services")
+		t.Skip("run with make bench-services")
 	}
 	netlab.Require(t, "root", "docker", "dig", "nsenter", "ldd", haproxyBinary)
 	hs := networkHosts(t, newLab(t), "host1", "host2", "host3", "host4", "host5")
 	waitPeers(t, hs...)
 	h := hs[0]
 	client, direct, replica := onNetwork(t, h, "client"), onNetwork(t, h, "direct"), balancedContainer(t, h, "replica", "api")
-	direct.greet(t) // it is no replica, so it bypasses conntrack
+	direct.greet(t) // not a replica, so it bypasses conntrack
 	replica.greet(t)
 	config := "defaults\n mode tcp\n timeout connect 5s\n timeout client 5s\n timeout server 5s\n" +
 		"listen api\n bind :7000\n server s " + direct.addr + ":7000\n"

@@ -24,9 +24,9 @@ type device struct {
 	userspace string // wireguard-go, for a kernel without WireGuard
 }
 
-// newDevice prepares wg-quick. It prefers programs in its own directory, so a copy of it calls the resolvconf next to
-// it and never the machine's. That one writes to the device's private /run, and a mount in the device's own namespace
-// shows the result as /etc/resolv.conf.
+// newDevice prepares wg-quick. wg-quick prefers programs in its own directory, so a copy of it calls the fake
+// resolvconf next to it and never the machine's. The fake writes to the device's private /run, and a mount in the
+// device's namespace shows the result as /etc/resolv.conf.
 func newDevice(t *testing.T, h, gateway *netlab.Host) *device {
 	t.Helper()
 	sh(t, h, `mkdir -m 700 /run/bin /run/conf
