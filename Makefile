@@ -47,7 +47,7 @@ test-system: deps-test-system build ## all other tests: integration, upgrades, V
 test-long: deps-test-long build sim sim-ipam bench bench-hosts bench-timing freshness test-kernel ## slow variants and benchmarks, not run in CI (root, hours)
 	$(GO) test -timeout 0 ./mesh
 	WEFT_SEEDS=20 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 0 -v -parallel 2 -run '^TestProjects$$' ./integration
-	WEFT_STORM=300 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestStorm$$' ./integration
+	WEFT_STORM=300 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerChurnLeaksNothing$$' ./integration
 	WEFT_WORKERS=50 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^TestWorkersVanish$$' ./integration
 	WEFT_WORKERS=50 WEFT_TIMING=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^TestWorkersFailAtOnce$$' ./integration
 	WEFT_NOMAD=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestNomad$$' ./integration
@@ -113,7 +113,7 @@ bench-hosts: deps-test build ## compare meshes of 30, 60 and 100 real routers wi
 	./bin/benchhosts -baseline bin/weft-baseline $(BENCHHOSTS)
 
 bench-timing: deps-test build ## check limits on CPU time and latency; needs an idle machine (root, minutes)
-	WEFT_TIMING=1 WEFT_MANY=500 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 1 -timeout 1h -run '^(TestAttachBesideMany|TestNameServerKilled|TestTwoHostsWithoutPath)$$' ./integration
+	WEFT_TIMING=1 WEFT_MANY=500 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 1 -timeout 1h -run '^(TestAttachWithManyContainers|TestDNSServerKilled|TestTwoHostsWithoutPath)$$' ./integration
 
 freshness: deps-test build ## measure DNS propagation over 1,000 container starts and stops (root, long)
 	WEFT_TIMING=1 WEFT_FRESHNESS=$${WEFT_FRESHNESS:-1000} WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -v -timeout 3h -run TestFreshness ./integration/...
@@ -132,7 +132,7 @@ bench-policy: deps-test build ## measure 1,000 Kubernetes network policies over 
 	WEFT_BENCH_POLICY=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestPolicyBench$$' ./integration
 
 bench-reach: deps-test build ## measure NAT traversal, connection setup time and relay throughput (root, minutes)
-	WEFT_REACH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 3 -timeout 1h -run '^(TestReach|TestRelayedTransfer)$$' ./integration | grep -vE '^ *(=== |--- PASS)'
+	WEFT_REACH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 3 -timeout 1h -run '^(TestNATMatrixBench|TestRelayThroughputBench)$$' ./integration | grep -vE '^ *(=== |--- PASS)'
 
 bench-services: deps-test-system build ## compare connections through a virtual IP with direct ones and HAProxy, with up to 5,000 services (root, two minutes)
 	WEFT_BENCH_SERVICES=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestServicesBench$$' ./integration

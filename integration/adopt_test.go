@@ -105,10 +105,10 @@ func TestAdoptsContainers(t *testing.T) {
 	}
 }
 
-// TestOldStateWhileTheEngineIsAway restores a stale backup of the state file. Since the backup, one address has moved
-// to another container and one container has gained a second address. Docker responds only after the router has
-// started. Containers must keep their actual addresses, and no address may be allocated twice.
-func TestOldStateWhileTheEngineIsAway(t *testing.T) {
+// TestStaleStateWhileDockerIsUnresponsive restores a stale backup of the state file. Since the backup, one address
+// has moved to another container and one container has gained a second address. Docker responds only after the router
+// has started. Containers must keep their actual addresses, and no address may be allocated twice.
+func TestStaleStateWhileDockerIsUnresponsive(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	lab := newLab(t)
 	hs := []*netlab.Host{newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1")[0], newHosts(t, lab, netlab.HostOptions{}, "host2")[0]}

@@ -21,7 +21,7 @@ import (
 
 // onKernelWireGuard lists the tests of this package that also run with kernel WireGuard, which most hosts have. An
 // entry can select a subtest with a slash.
-var onKernelWireGuard = []string{"TestDemo", "TestReset", "TestNameServerKilled", "TestRouterKilled", "TestHealing/two_addresses_change_at_once"}
+var onKernelWireGuard = []string{"TestDemo", "TestReset", "TestDNSServerKilled", "TestRouterKilled", "TestHealing/two_addresses_change_at_once"}
 
 // TestKernelWireGuard runs tests from this test binary in a VM whose kernel has WireGuard but no TUN, so they can
 // only pass with the kernel device. It first runs the tests in peer and peer/userspace that check the userspace
@@ -53,9 +53,9 @@ var onDebianKernel = []string{
 	"TestHostFailures",
 	"TestNodeMode",
 	// MTU
-	"TestPathMTUDrops", "TestNarrowPath", "TestJumboCards",
+	"TestPathMTUDrops", "TestPathMTUBlackHole", "TestJumboFrames",
 	// Relays
-	"TestRelayDies", "TestRelayIsBlind", "TestLeaveRelayUnderTraffic", "TestStarOfHosts", "TestWithoutUDP",
+	"TestRelayDies", "TestRelayCannotReadTraffic", "TestLeaveRelayUnderTraffic", "TestStarTopology", "TestWithoutUDP",
 	// Eviction
 	"TestEvict", "TestEvictWithoutARouter",
 	"TestMulticast",
@@ -64,7 +64,7 @@ var onDebianKernel = []string{
 	"TestVirtualIP",
 	"TestCNI",
 	// NAT traversal
-	"TestHostsBehindNATs", "TestOnlyAnswersGetIn", "TestHairpin", "TestNATsInNATs", "TestPathsAreLost", "TestPortMapping",
+	"TestHostsBehindNATs", "TestStatefulFirewalls", "TestHairpin", "TestNestedNATs", "TestDirectPathRecovers", "TestPortMapping",
 }
 
 // TestDebianKernel runs tests of this package the way most hosts are set up: on Debian's kernel, with

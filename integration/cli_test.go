@@ -9,8 +9,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestVerbs exercises the CLI on a mesh of two hosts.
-func TestVerbs(t *testing.T) {
+// TestCLI exercises the CLI on a mesh of two hosts.
+func TestCLI(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
@@ -42,7 +42,7 @@ func TestVerbs(t *testing.T) {
 	contains("status targets", do(t, hs[1], "status", "targets"), hs[0].Addr().String())
 	contains("ps", do(t, hs[0], "ps"), a.container, a.addr+"/12")
 	contains("report -f", do(t, hs[0], "report", "-f", "{{.Router.Nickname}} {{json .DNS.Domain}}"), `host1 "weft.local."`)
-	t.Run("JSON", func(t *testing.T) { jsonOfVerbs(t, hs[0], a) })
+	t.Run("JSON", func(t *testing.T) { jsonOfCommands(t, hs[0], a) })
 	if got := do(t, hs[0], "dns-args"); got != "--dns=169.254.53.1 --dns-search=weft.local" {
 		t.Errorf("dns-args without Docker: %q", got)
 	}
@@ -98,8 +98,8 @@ func TestVerbs(t *testing.T) {
 	t.Run("secrets stay secret", func(t *testing.T) { secrets(t, hs[0]) })
 }
 
-// jsonOfVerbs checks the --json output of every command that prints a result.
-func jsonOfVerbs(t *testing.T, h *netlab.Host, a *workload) {
+// jsonOfCommands checks the --json output of every command that prints a result.
+func jsonOfCommands(t *testing.T, h *netlab.Host, a *workload) {
 	for _, c := range []struct {
 		verb string // and its arguments
 		want string // in the output

@@ -116,10 +116,10 @@ func TestDiskFull(t *testing.T) {
 	}
 }
 
-// TestDiskThatFailsToSync checks that a change whose fsync fails is not applied. If the outcome is unknown, the
+// TestFsyncFailure checks that a change whose fsync fails is not applied. If the outcome is unknown, the
 // router exits with a code that makes a service manager restart it. The next router uses the state on disk, and no
 // address is allocated twice.
-func TestDiskThatFailsToSync(t *testing.T) {
+func TestFsyncFailure(t *testing.T) {
 	netlab.Require(t, "busybox", "strace")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")

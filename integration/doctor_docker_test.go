@@ -10,7 +10,7 @@ import (
 
 // Doctor tests containers from the inside, compares Docker's view with weft's, and prints commands
 // that repair what it finds.
-func TestDoctorTestsDocker(t *testing.T) {
+func TestDoctorRepairsDockerProblems(t *testing.T) {
 	for _, c := range []struct {
 		name, needs string
 		options     netlab.HostOptions

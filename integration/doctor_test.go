@@ -71,7 +71,7 @@ func healthy(t *testing.T, h *netlab.Host, args ...string) (text string) {
 }
 
 // Doctor reports no problems on healthy hosts, for every kind of target.
-func TestDoctorOfHealthyHosts(t *testing.T) {
+func TestDoctorOnHealthyHosts(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")
 	launchMesh(t, hs)
@@ -217,7 +217,7 @@ func TestDoctorWithoutRouter(t *testing.T) {
 }
 
 // When UDP is blocked, doctor identifies the host whose firewall blocks it.
-func TestDoctorFindsClosedUDP(t *testing.T) {
+func TestDoctorFindsBlockedUDP(t *testing.T) {
 	netlab.Require(t, "nft")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
@@ -232,7 +232,7 @@ func TestDoctorFindsClosedUDP(t *testing.T) {
 }
 
 // Another program is using the DNS port.
-func TestDoctorFindsTakenDNSPort(t *testing.T) {
+func TestDoctorFindsDNSPortConflict(t *testing.T) {
 	lab := newLab(t)
 	h := newHosts(t, lab, netlab.HostOptions{}, "host1")[0]
 	free := taken(t, h, ":53")
@@ -243,7 +243,7 @@ func TestDoctorFindsTakenDNSPort(t *testing.T) {
 }
 
 // Doctor covers Docker hosts: healthy containers, containers that are not on the mesh, and a stopped Docker daemon.
-func TestDoctorOfContainers(t *testing.T) {
+func TestDoctorOnDockerHosts(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	lab := newLab(t)
 	hs := networkHosts(t, lab, "host1", "host2")
@@ -269,7 +269,7 @@ func TestDoctorOfContainers(t *testing.T) {
 
 // Hosts of earlier releases are mesh members but cannot be diagnosed remotely. Doctor also detects a running router
 // that is older than the installed binary.
-func TestDoctorOfReleases(t *testing.T) {
+func TestDoctorWithOlderReleases(t *testing.T) {
 	eachRelease(t, withOneSecret, func(t *testing.T, old string) {
 		lab := newLab(t)
 		hs := newHosts(t, lab, netlab.HostOptions{}, "new", "old")

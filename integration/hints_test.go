@@ -96,7 +96,7 @@ func TestLaunchHints(t *testing.T) {
 	healthy(t, h)
 }
 
-func TestHintsOfARunningRouter(t *testing.T) {
+func TestHintsForRunningRouter(t *testing.T) {
 	netlab.Require(t, "busybox")
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
 	do(t, h, "launch", "--no-port-mapping")

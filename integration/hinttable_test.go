@@ -249,7 +249,7 @@ func TestHintForClosedIptables(t *testing.T) {
 	waitPeers(t, hs...)
 }
 
-func TestStopAndResetEndAHungRouter(t *testing.T) {
+func TestStopAndResetKillHungRouter(t *testing.T) {
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "stop", "reset")
 	var commands []func() error
 	for _, h := range hs {

@@ -178,8 +178,9 @@ func crosses(t *testing.T, from, to *workload, within time.Duration) time.Durati
 	})
 }
 
-// TestNothingFromOutside checks that a container is unreachable from its host, from the LAN and from other subnets.
-func TestNothingFromOutside(t *testing.T) {
+// TestContainersAreUnreachableFromOutside checks that a container is unreachable from its host, from the LAN and from
+// other subnets.
+func TestContainersAreUnreachableFromOutside(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "stranger")

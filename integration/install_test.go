@@ -83,8 +83,9 @@ func TestPackageVersions(t *testing.T) {
 	}
 }
 
-// TestUnitSaysWhy checks that the unit file justifies every exposure that `systemd-analyze security` reports.
-func TestUnitSaysWhy(t *testing.T) {
+// TestUnitJustifiesItsPrivileges checks that the unit file justifies every exposure that `systemd-analyze security`
+// reports.
+func TestUnitJustifiesItsPrivileges(t *testing.T) {
 	netlab.Require(t, "systemd-analyze")
 	t.Parallel()
 	const file = "../packaging/weft.service"
@@ -105,9 +106,9 @@ func TestUnitSaysWhy(t *testing.T) {
 	}
 }
 
-// TestFirstDay runs the README's quick start on two Debian hosts with Docker. After three commands on each, a
+// TestReadmeQuickStart runs the README's quick start on two Debian hosts with Docker. After three commands on each, a
 // container fetches a page by name from the other host.
-func TestFirstDay(t *testing.T) {
+func TestReadmeQuickStart(t *testing.T) {
 	netlab.Require(t, "root", "docker", "apt", "make")
 	lab := newLab(t)
 	deb := packaged(t, ".deb")

@@ -155,7 +155,7 @@ func TestUnreachableTarget(t *testing.T) {
 
 // Two separately created meshes refuse to merge. The notice names both hosts and explains how to resolve the
 // conflict.
-func TestTwoMeshes(t *testing.T) {
+func TestConnectRefusesAnotherMesh(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	for _, h := range hs {
@@ -310,7 +310,7 @@ func TestSameCommandLineEverywhere(t *testing.T) {
 
 // A token also lists other members, so it works while the host that printed it is offline. A host that created a mesh
 // by mistake, and is its only member, can be reset without --force.
-func TestTokenOfAHostThatIsAway(t *testing.T) {
+func TestJoinWhileTokenIssuerIsOffline(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")
 	do(t, hs[0], "launch")

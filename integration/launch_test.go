@@ -17,7 +17,7 @@ import (
 
 // The bootstrap host prints joining instructions without the secret, and each pair of hosts has its own preshared
 // key.
-func TestFounderAndPairs(t *testing.T) {
+func TestBootstrapOutputAndPresharedKeys(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "wg")
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")
@@ -77,7 +77,7 @@ func TestFounderAndPairs(t *testing.T) {
 
 // The MTU is the underlay's MTU minus 80 bytes of WireGuard overhead. On a path to a NIC with a lower MTU it is
 // reduced to fit, rounded down to WireGuard's padding of 16 bytes.
-func TestMTUOfTheUnderlay(t *testing.T) {
+func TestMTUFollowsUnderlay(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
@@ -193,7 +193,7 @@ func nothingIsLeft(t *testing.T, h *netlab.Host) {
 }
 
 // A launch that cannot bind its ports, or is interrupted, leaves the host unchanged.
-func TestPortTaken(t *testing.T) {
+func TestFailedLaunchLeavesNoTrace(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	do(t, hs[0], "launch")
@@ -275,7 +275,7 @@ func swarm(t *testing.T, h *netlab.Host) {
 }
 
 // Docker Swarm and weft coexist on a host, whichever starts first, and each receives its own traffic.
-func TestBesideDockerSwarm(t *testing.T) {
+func TestCoexistsWithDockerSwarm(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
@@ -319,7 +319,7 @@ func TestBesideDockerSwarm(t *testing.T) {
 
 // If the operator's firewall drops mesh traffic, `weft attach` and `weft status` name the chain and print the command
 // that opens it.
-func TestFirewallInTheWay(t *testing.T) {
+func TestBlockingFirewallIsReported(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "nft")
 	h := newHosts(t, lab, netlab.HostOptions{}, "host1")[0]

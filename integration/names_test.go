@@ -17,9 +17,9 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestNameServerKilled kills the router three times under a load of 1,000 DNS queries per second. Only the queries
+// TestDNSServerKilled kills the router three times under a load of 1,000 DNS queries per second. Only the queries
 // between a kill and the end of the next launch may be lost, and the next router must get the port.
-func TestNameServerKilled(t *testing.T) {
+func TestDNSServerKilled(t *testing.T) {
 	netlab.Require(t, "root", "busybox")
 	lab := newLab(t)
 	h := newHosts(t, lab, netlab.HostOptions{}, "host1")[0]
@@ -65,9 +65,9 @@ func TestNameServerKilled(t *testing.T) {
 	}
 }
 
-// TestNameServerFlooded checks that one container's DNS queries are all answered while another container far exceeds
+// TestDNSServerFlooded checks that one container's DNS queries are all answered while another container far exceeds
 // its rate limit.
-func TestNameServerFlooded(t *testing.T) {
+func TestDNSServerFlooded(t *testing.T) {
 	netlab.Require(t, "root")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1")

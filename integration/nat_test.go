@@ -92,7 +92,7 @@ add chain ip nat pre { type nat hook prerouting priority -100; }; add rule ip na
 }
 
 // In a star topology, the outer hosts can reach only the hub, which relays between them.
-func TestStarOfHosts(t *testing.T) {
+func TestStarTopology(t *testing.T) {
 	netlab.Require(t, "root", "dig")
 	lab := newLab(t)
 	middle := newHosts(t, lab, netlab.HostOptions{}, "middle")[0]
@@ -119,7 +119,7 @@ func TestStarOfHosts(t *testing.T) {
 }
 
 // Two hosts whose stateful firewalls admit only replies get a direct path by hole punching: both send first.
-func TestOnlyAnswersGetIn(t *testing.T) {
+func TestStatefulFirewalls(t *testing.T) {
 	netlab.Require(t, "root", "nft")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "hub", "ada", "bob")
@@ -224,7 +224,7 @@ func TestWithoutUDP(t *testing.T) {
 }
 
 // One host is behind two layers of NAT, as with carrier-grade NAT, and two hosts are behind the same NAT.
-func TestNATsInNATs(t *testing.T) {
+func TestNestedNATs(t *testing.T) {
 	netlab.Require(t, "root", "nft", "dig")
 	lab := newLab(t)
 	hub := newHosts(t, lab, netlab.HostOptions{}, "hub")[0]
@@ -271,7 +271,7 @@ func isReached(t *testing.T, from *netlab.Host, to, path string) {
 
 // Traffic recovers when a direct path breaks: a NAT changes its address or loses its mappings, or packets are lost in
 // one direction.
-func TestPathsAreLost(t *testing.T) {
+func TestDirectPathRecovers(t *testing.T) {
 	netlab.Require(t, "root", "nft", "dig")
 	t.Run("a NAT changes its address", func(t *testing.T) {
 		lab := newLab(t)

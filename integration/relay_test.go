@@ -15,7 +15,7 @@ import (
 
 // A relay forwards packets from members, but not from a host that spoofs a member's address. Even root on the relay
 // cannot read the relayed traffic.
-func TestRelayIsBlind(t *testing.T) {
+func TestRelayCannotReadTraffic(t *testing.T) {
 	netlab.Require(t, "root", "tcpdump")
 	lab := newLab(t)
 	hub := newHosts(t, lab, netlab.HostOptions{Addr6: netip.MustParsePrefix("fd00:99::1/64")}, "hub")[0]

@@ -13,9 +13,9 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestRelayedTransfer compares the throughput between two hosts through a relay and over the direct path. The two
+// TestRelayThroughputBench compares the throughput between two hosts through a relay and over the direct path. The two
 // alternate, because the machine's load varies.
-func TestRelayedTransfer(t *testing.T) {
+func TestRelayThroughputBench(t *testing.T) {
 	if os.Getenv("WEFT_REACH") == "" {
 		t.Skip("run with make bench-reach")
 	}

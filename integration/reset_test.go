@@ -162,7 +162,7 @@ func TestResetRefused(t *testing.T) {
 }
 
 // A reset does not delete unrelated files in weft's directories.
-func TestForeignFiles(t *testing.T) {
+func TestResetKeepsUnrelatedFiles(t *testing.T) {
 	lab := newLab(t)
 	h := newHosts(t, lab, netlab.HostOptions{}, "host1")[0]
 	dirs := []string{"--state-dir", "/var/lib/state", "--run-dir", "/run/run"}
@@ -209,10 +209,10 @@ func TestForeignFiles(t *testing.T) {
 	}
 }
 
-// TestResetWithoutProof checks that a host whose state may be stale does not hand over address space, which might
+// TestResetWithStaleState checks that a host whose state may be stale does not hand over address space, which might
 // already belong to another host. The reset requires confirmation from a peer. A forced reset proceeds without a
 // handover.
-func TestResetWithoutProof(t *testing.T) {
+func TestResetWithStaleState(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	launchMesh(t, hs)

@@ -35,10 +35,10 @@ int main(int argc, char **argv) {
 	return 0;
 }`
 
-// TestRealClients queries the DNS server with common resolver libraries and tools. It covers single-label names with
-// a search domain, full names, AAAA queries sent first, answers that need TCP, aliases and IPv6-only names. A missing
-// address family and a missing name must each get an explicit answer rather than a timeout.
-func TestRealClients(t *testing.T) {
+// TestCommonResolvers queries the DNS server with common resolver libraries and tools. It covers single-label names
+// with a search domain, full names, AAAA queries sent first, answers that need TCP, aliases and IPv6-only names. A
+// missing address family and a missing name must each get an explicit answer rather than a timeout.
+func TestCommonResolvers(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig", "kdig", "drill", "python3", "gcc", "musl-gcc")
 	dir := t.TempDir()
 	source := filepath.Join(dir, "resolve.c")

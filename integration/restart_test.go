@@ -12,7 +12,7 @@ import (
 
 // The only host of a mesh keeps its DNS records across a restart, however many there are. If its state file is
 // corrupt, the command that the error suggests restores them.
-func TestNamesOutliveARestart(t *testing.T) {
+func TestNamesSurviveRestart(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
 	h := newHosts(t, lab, netlab.HostOptions{}, "host1")[0]

@@ -272,9 +272,9 @@ func TestTakeoverByForce(t *testing.T) {
 	says(t, hs[0], 20*time.Second, []string{"status", "ipam"}, "host1)", "host2)")
 }
 
-// TestFullRange checks that attach waits, and reports why, when the range is exhausted. An address that is freed on
-// any host can be allocated on any other, even if that host owns only one address.
-func TestFullRange(t *testing.T) {
+// TestExhaustedRange checks that attach waits, and reports why, when the range is exhausted. An address that is freed
+// on any host can be allocated on any other, even if that host owns only one address.
+func TestExhaustedRange(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3", "host4")
 	do(t, hs[0], "launch", "--ipalloc-range", "10.40.0.0/29")

@@ -13,7 +13,7 @@ import (
 
 // A container without a static IP is reachable only from its own network, even on a host that owns addresses in
 // another network's subnet.
-func TestNetworksAreApart(t *testing.T) {
+func TestNetworkIsolation(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	lab := newLab(t)
 	hs := networkHosts(t, lab, "host1", "host2")

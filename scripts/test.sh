@@ -11,17 +11,17 @@ cd "$(dirname "$0")/.."
 core=(
 	TestThreeHosts       # containers on three hosts, and only WireGuard on the wire
 	TestNetwork          # the Docker network driver
-	TestNetworksAreApart # isolation
+	TestNetworkIsolation # isolation
 	TestCompose          # the Compose examples
 	TestNames            # DNS
 	TestProxy            # the Docker API proxy
 	TestPublishAndImport # published ports and imported services
-	TestDoctorOfContainers
+	TestDoctorOnDockerHosts
 	TestRouterKilled    # no packet loss when a router crashes
 	TestHostFailures    # hosts that stop, fail and are partitioned
 	TestHostsBehindNATs # NAT traversal and relays
 	TestEvict
-	TestVerbs # the CLI
+	TestCLI # the CLI
 )
 long_simulations=(TestBench TestSamePeerListCreatesOneMesh TestFragmentationStaysBounded TestElectionExhaustively)
 browser=($(grep -l '"weft/internal/dev/browser"' router/page/*_test.go | xargs grep -hoP '^func \KTest\w+'))

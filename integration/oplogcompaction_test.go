@@ -13,7 +13,7 @@ import (
 
 // After 300 grants the oplogs exceed the compaction threshold. The voters agree on a base, and the running hosts
 // compact their oplogs. Ownership stays the same, even for a restarted router and a joining host.
-func TestLongLogBecomesShorter(t *testing.T) {
+func TestOplogCompaction(t *testing.T) {
 	netlab.Require(t, "busybox")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")

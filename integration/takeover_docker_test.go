@@ -8,10 +8,10 @@ import (
 	"weft/internal/netlab"
 )
 
-// In TestReturnedContainers, a Docker host is removed as dead, and its container's address is reallocated. When the
-// host returns and Docker restarts the container, the status reports the conflict with a hint, and no traffic reaches
-// the wrong container. Reattaching the container gives it a new address.
-func TestReturnedContainers(t *testing.T) {
+// In TestContainerReturnsAfterTakeover, a Docker host is removed as dead, and its container's address is reallocated.
+// When the host returns and Docker restarts the container, the status reports the conflict with a hint, and no
+// traffic reaches the wrong container. Reattaching the container gives it a new address.
+func TestContainerReturnsAfterTakeover(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox", "dig")
 	lab := newLab(t)
 	hs := []*netlab.Host{newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1")[0], newHosts(t, lab, netlab.HostOptions{}, "host2")[0]}

@@ -38,9 +38,9 @@ func newKind(t *testing.T, lab *netlab.Lab, n, kind int, name string) *netlab.Ho
 	return h
 }
 
-// TestReach measures, for each pair of network types, which path two hosts use when a public host is available, and
-// how soon after the second host's launch it works.
-func TestReach(t *testing.T) {
+// TestNATMatrixBench measures, for each pair of network types, which path two hosts use when a public host is
+// available, and how soon after the second host's launch it works.
+func TestNATMatrixBench(t *testing.T) {
 	if os.Getenv("WEFT_REACH") == "" {
 		t.Skip("run with make bench-reach")
 	}

@@ -13,9 +13,9 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestNarrowPath connects two hosts whose NICs have an MTU of 1,500 through a hop with an MTU of 1,400 that drops
+// TestPathMTUBlackHole connects two hosts whose NICs have an MTU of 1,500 through a hop with an MTU of 1,400 that drops
 // larger packets silently, like a third-party tunnel that blocks ICMP.
-func TestNarrowPath(t *testing.T) {
+func TestPathMTUBlackHole(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	narrow := func(mtu int) {
@@ -42,8 +42,8 @@ func TestNarrowPath(t *testing.T) {
 	attachWorkload(t, hs[0], "c").sends(t, b, 20<<20) // this workload has no cached path MTU yet
 }
 
-// TestJumboCards connects two hosts with an MTU of 9,000 and a third with an MTU of 1,500.
-func TestJumboCards(t *testing.T) {
+// TestJumboFrames connects two hosts with an MTU of 9,000 and a third with an MTU of 1,500.
+func TestJumboFrames(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{MTU: 9000}, "jumbo1", "jumbo2")
 	hs = append(hs, newHosts(t, lab, netlab.HostOptions{}, "plain")...)

@@ -10,7 +10,7 @@ import (
 )
 
 // When a firewall allows TCP but blocks UDP, both hosts report it and fall back to TCP.
-func TestClosedUDPIsTold(t *testing.T) {
+func TestBlockedUDPIsReported(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	firewall := func(h *netlab.Host, command string) {

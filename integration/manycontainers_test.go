@@ -13,9 +13,9 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestAttachBesideMany attaches and detaches a container on a host with ten others, and then with WEFT_MANY others
-// (default 100). `make bench-timing` compares the router's CPU time in the two cases.
-func TestAttachBesideMany(t *testing.T) {
+// TestAttachWithManyContainers attaches and detaches a container on a host with ten others, and then with WEFT_MANY
+// others (default 100). `make bench-timing` compares the router's CPU time in the two cases.
+func TestAttachWithManyContainers(t *testing.T) {
 	many := 100
 	if n, err := strconv.Atoi(os.Getenv("WEFT_MANY")); err == nil && n > 0 {
 		many = n

@@ -66,9 +66,9 @@ func TestTwoDeadHosts(t *testing.T) {
 	a.eventuallyPings(t, b.addr, 2)
 }
 
-// TestWithoutAMajority checks that a request that is cancelled before the ring is initialized gets no address later.
-// After initialization, one host of three keeps allocating on its own, even across a router restart.
-func TestWithoutAMajority(t *testing.T) {
+// TestAllocationWithoutQuorum checks that a request that is cancelled before the ring is initialized gets no address
+// later. After initialization, one host of three keeps allocating on its own, even across a router restart.
+func TestAllocationWithoutQuorum(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")

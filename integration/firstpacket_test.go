@@ -12,7 +12,7 @@ import (
 
 // A container is reachable as soon as its name resolves, even between two hosts that have never communicated and know
 // of each other only through a third.
-func TestFirstPackets(t *testing.T) {
+func TestFirstPacketIsDelivered(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")

@@ -102,9 +102,9 @@ func TestSuspendedHost(t *testing.T) {
 	says(t, h, 20*time.Second, []string{"status"}, "its address "+had.addr+" belongs to ", "took over while this host was away; try: weft attach net:")
 }
 
-// In TestNewcomersAfterATakeover, a host dies, is taken over, returns and learns of the takeover. More hosts then
+// In TestJoinAfterTakeover, a host dies, is taken over, returns and learns of the takeover. More hosts then
 // join, with disks so slow that they receive the takeover before they have persisted their mesh membership.
-func TestNewcomersAfterATakeover(t *testing.T) {
+func TestJoinAfterTakeover(t *testing.T) {
 	netlab.Require(t, "busybox", "strace")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "new1", "new2")

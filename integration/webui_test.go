@@ -42,7 +42,7 @@ func pageOf(t *testing.T, h *netlab.Host) string {
 }
 
 // The web UI at the URL that `weft status --web` prints shows the state of the mesh, and updates as it changes.
-func TestPage(t *testing.T) {
+func TestWebUI(t *testing.T) {
 	netlab.Require(t, "root", "dig", "chromium")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")

@@ -84,9 +84,9 @@ func (u *upstream) wasAsked(part string) bool {
 	return strings.Contains(strings.Join(u.asked, "\n"), part)
 }
 
-// TestNameServerFlags covers the DNS flags of launch: per-domain forwarding, DNS rebinding protection, and the order
+// TestDNSFlags covers the DNS flags of launch: per-domain forwarding, DNS rebinding protection, and the order
 // of a name's addresses.
-func TestNameServerFlags(t *testing.T) {
+func TestDNSFlags(t *testing.T) {
 	netlab.Require(t, "root", "dig")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
@@ -133,7 +133,7 @@ func TestNameServerFlags(t *testing.T) {
 }
 
 // Queries for names outside the mesh domain are forwarded upstream. Queries for mesh names never are.
-func TestForwarding(t *testing.T) {
+func TestDNSForwarding(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "outside")

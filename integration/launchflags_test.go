@@ -102,8 +102,8 @@ func TestLaunchFlags(t *testing.T) {
 	})
 }
 
-// TestLaunchFlagsOfAMember covers the launch flags whose tests need a second host.
-func TestLaunchFlagsOfAMember(t *testing.T) {
+// TestLaunchFlagsOnTwoHosts covers the launch flags whose tests need a second host.
+func TestLaunchFlagsOnTwoHosts(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "busybox", "dig")
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")

@@ -13,9 +13,9 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestStorm starts and stops many containers, a few at a time, and checks that neither the host nor the router leaks
-// anything. WEFT_STORM sets their number: 30 by default, and 300 in `make test-long`.
-func TestStorm(t *testing.T) {
+// TestContainerChurnLeaksNothing starts and stops many containers, a few at a time, and checks that neither the host
+// nor the router leaks anything. WEFT_STORM sets their number: 30 by default, and 300 in `make test-long`.
+func TestContainerChurnLeaksNothing(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	many := 30
 	if n, err := strconv.Atoi(os.Getenv("WEFT_STORM")); err == nil && n > 0 {

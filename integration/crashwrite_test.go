@@ -12,11 +12,11 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestKilledAtAWrite kills a router just before its nth disk write, for a range of n. It does so while containers are
-// attached and detached, while another host requests address space, and during startup. No durable state changes
+// TestCrashAtDiskWrites kills a router just before its nth disk write, for a range of n. It does so while containers
+// are attached and detached, while another host requests address space, and during startup. No durable state changes
 // between two writes, so these kills cover every crash point in between. Every reply that the router gave must still
 // hold afterwards, and no address may be allocated twice.
-func TestKilledAtAWrite(t *testing.T) {
+func TestCrashAtDiskWrites(t *testing.T) {
 	netlab.Require(t, "root", "strace")
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
