@@ -43,6 +43,9 @@ func (c *Config) accepts(listeners []dnsListener) map[iptablesChain][][]expr.Any
 	} else if len(c.Clients.Addrs) > 0 {
 		rules[forward] = append(rules[forward], xtAccept(xtIn(Tunnel), xtOut(Tunnel)))
 	}
+	if !c.Node.Enabled {
+		rules[forward] = append(rules[forward], c.exits.accepts()...)
+	}
 	if c.Exposure.Masquerade {
 		rules[forward] = append(rules[forward], xtAccept(xtOut(hostLink)), xtAccept(xtIn(hostLink)))
 	}

@@ -33,6 +33,8 @@ type Port struct {
 	Sysctls []string
 	// DefaultRoute adds a default route via Gateway, which yields to that of another network.
 	DefaultRoute bool
+	// Routes lead to networks outside the mesh: see Config.Routes.
+	Routes []PortRoute
 	// Existing makes Attach fail with ErrNoInterface instead of creating the interface.
 	Existing bool
 }
@@ -42,7 +44,7 @@ const defaultRouteMetric = 1000
 
 // routes returns the desired routes of the interface dev. See containerRoutes.
 func (p Port) routes(dev string, servers []netip.Addr) []route {
-	rs := containerRoutes(dev, p.Addrs, servers, p.Multicast)
+	rs := append(containerRoutes(dev, p.Addrs, servers, p.Multicast), p.outsideRoutes(dev)...)
 	if p.DefaultRoute && len(p.Addrs) > 0 {
 		all := netip.PrefixFrom(netip.IPv4Unspecified(), 0)
 		rs = append(rs, route{dst: all, dev: dev, via: Gateway, src: p.Addrs[0].Addr(), metric: defaultRouteMetric})

@@ -40,6 +40,8 @@ type Config struct {
 	Exposure Exposure
 	// Clients are the WireGuard clients for which this host is the gateway.
 	Clients Clients
+	// Routes connect containers and clients to networks outside the mesh.
+	Routes Routes
 	// Node selects node mode, which excludes an Exposure.
 	Node Node
 	// Tracked lists addresses, on any host, whose mesh traffic uses conntrack, as NAT and stateful rules require.
@@ -53,6 +55,7 @@ type Config struct {
 	Policy *Policy
 
 	own       []netip.Prefix // networks of the host inside Covered, which Set finds out
+	exits     exits          // of Routes.Exported, which Set finds out
 	balancing *balancing     // see SetServices
 	grants    *grantSets     // of Access, which Set derives
 }
@@ -94,7 +97,7 @@ func (c *Config) validate() error {
 	for _, l := range c.Local {
 		errs = append(errs, validAddrs(l.Addrs))
 	}
-	return errors.Join(append(errs, validAddrs(c.Clients.Addrs))...)
+	return errors.Join(append(errs, validAddrs(c.Clients.Addrs), c.Routes.validate())...)
 }
 
 // validAddrs checks the addresses of a container.

@@ -3,6 +3,7 @@ package host
 import (
 	"encoding/binary"
 	"net/netip"
+	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -26,7 +27,7 @@ func (c *Config) exposedErrors() []chain {
 		&expr.Immediate{Register: reg1, Data: Gateway.AsSlice()}, fromQuoted().exprs[1],
 	}}
 	var rules []rule
-	for _, p := range append([]netip.Prefix{VirtualRange}, c.Exposure.Addrs...) {
+	for _, p := range slices.Concat([]netip.Prefix{VirtualRange}, c.Exposure.Addrs, c.Routes.prefixes()) {
 		quotes := addrWithin(daddr, p)
 		quotes.exprs[0] = payload(expr.PayloadBaseTransportHeader, 8+daddr, 4, reg1)
 		rules = append(rules,
@@ -44,9 +45,10 @@ func (c *Config) exposedErrors() []chain {
 	}}
 }
 
-// errorPolicy returns the policy rules that route the errors of exposedErrors, given the one for local containers.
+// errorPolicy returns the policy rules that route the errors of exposedErrors and the packets of exportChains,
+// given the one for local containers.
 func (h *Host) errorPolicy(local netlink.Rule) []netlink.Rule {
-	if !h.isExposed() {
+	if !h.isExposed() && !h.exports() {
 		return nil
 	}
 	local.Mark = errorMark

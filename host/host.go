@@ -49,6 +49,7 @@ type Host struct {
 	sysctls       sysctls
 	statefulChain string // another firewall's chain that may need conntrack for DNS
 	oneTable      bool   // the kernel has no policy rules, and so no tables but the main one
+	exitsClosed   bool   // no interface forwards because of an exported route
 	noTimeouts    bool   // the kernel has no conntrack timeout policies
 
 	hairpins  map[string]bool // ports that need hairpin mode; nil before the first Set
@@ -110,9 +111,12 @@ func (h *Host) setAll(c Config) error {
 	do(err)
 	c.own, h.cache.own = own, own
 	do(h.setHostRoutes(inTables(c.unreachable(), own), c.DNS, onlyUnreachable))
+	c.exits, err = h.findExits(c.Routes.Exported)
+	do(errors.Join(err, h.closeExits(c.exits.opened)))
 	free, _, _ := h.untracked(c) // asked again below
 	do(h.setTimeouts(c))         // before any connection is tracked
-	do(h.setTables(c, free))
+	firewall := h.setTables(c, free)
+	do(firewall)
 	_, err = h.prunePins(c)
 	do(err)
 	do(h.setBridge(c))
@@ -120,7 +124,10 @@ func (h *Host) setAll(c Config) error {
 	do(h.setHairpins(c))
 	up, err := h.setTunnel(c)
 	do(err)
-	routes := c.withClientRoutes(c.narrowed(inTables(c.routes(up), own)), up)
+	if firewall == nil {
+		do(h.openExits(c.exits))
+	}
+	routes := append(c.withClientRoutes(c.narrowed(inTables(c.routes(up), own)), up), c.acceptedRoutes(up)...)
 	do(h.setHostRoutes(slices.Concat(c.withoutExposed(routes), c.exposedRoutes(), c.serviceRoutes()), c.DNS, allRoutes))
 	do(h.setAccepts(c))
 	now, statefulChain, err := h.untracked(c)
@@ -128,7 +135,7 @@ func (h *Host) setAll(c Config) error {
 		do(h.setTables(c, now))
 	}
 	h.setStatefulChain(statefulChain)
-	do(blocked(c.Node.Enabled))
+	do(blocked(c.Node.Enabled || len(c.exits.all) > 0))
 	return errors.Join(errs...)
 }
 
@@ -141,7 +148,7 @@ func (h *Host) Remove() error {
 	h.applied, h.cache.config, h.cache.ports = nil, nil, map[string]Port{}
 
 	var errs []error
-	errs = append(errs, deleteLink(Tunnel), deleteLink(hostLink))
+	errs = append(errs, deleteLink(Tunnel), deleteLink(hostLink), h.closeExits(nil))
 	links, err := dump(netlink.LinkList)
 	if err != nil {
 		errs = append(errs, fmt.Errorf("list interfaces: %w", err))

@@ -1,0 +1,109 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
+
+// Routes connects containers and WireGuard clients to IPv4 networks outside the mesh. Only they can open connections,
+// and every packet is checked, so removing a route or a source interrupts open ones. Without routes, none of their
+// rules exist.
+type Routes struct {
+	// Accepted prefixes go through the tunnel, and the longest one that matches a packet decides. They are in the
+	// containers' routing table only, so the host's own traffic is unaffected.
+	Accepted []Route
+	// Exported prefixes are forwarded with masquerading, except to the host's own addresses and local bridges. They
+	// may overlap each other, but no accepted prefix.
+	Exported []Route
+}
+
+// Route is a prefix outside the mesh.
+type Route struct {
+	Prefix  netip.Prefix
+	Sources []netip.Prefix // the mesh addresses that may use it
+	MTU     int            // of the path to an accepted route's gateway, if it is below Config.MTU; otherwise 0
+}
+
+// PortRoute is a container's route to a prefix outside the mesh.
+type PortRoute struct {
+	Prefix netip.Prefix
+	Source netip.Addr // one of the container's addresses
+	// Fallback makes the route apply only if no other route of the container matches, not even a default route.
+	Fallback bool
+}
+
+// reserved are the prefixes that no route may overlap.
+var reserved = []struct {
+	prefix netip.Prefix
+	name   string
+}{
+	{loopback, "loopback addresses"},
+	{netip.PrefixFrom(Gateway, 16).Masked(), "link-local addresses"},
+	{netip.MustParsePrefix("0.0.0.0/8"), "reserved addresses"},
+	{netip.MustParsePrefix("224.0.0.0/3"), "multicast or reserved addresses"}, // including VirtualRange
+}
+
+// CheckRoute returns an error if p cannot be the prefix of a Route. The error's text completes a sentence about p.
+func CheckRoute(p netip.Prefix) error {
+	if !p.IsValid() || !p.Addr().Is4() || p != p.Masked() {
+		return errors.New("is not an IPv4 network")
+	}
+	for _, r := range reserved {
+		if r.prefix.Overlaps(p) {
+			return fmt.Errorf("overlaps %s (%v)", r.name, r.prefix)
+		}
+	}
+	return nil
+}
+
+func (rs Routes) validate() error {
+	var errs []error
+	for _, r := range slices.Concat(rs.Accepted, rs.Exported) {
+		if err := CheckRoute(r.Prefix); err != nil {
+			errs = append(errs, fmt.Errorf("route %v %w", r.Prefix, err))
+		}
+		errs = append(errs, validAddrs(r.Sources))
+	}
+	return errors.Join(errs...)
+}
+
+// prefixes returns the prefixes of all routes, omitting nested ones.
+func (rs Routes) prefixes() []netip.Prefix {
+	return prefixesOf(slices.Concat(rs.Accepted, rs.Exported))
+}
+
+func prefixesOf(rs []Route) (ps []netip.Prefix) {
+	for _, r := range rs {
+		ps = append(ps, r.Prefix)
+	}
+	return merged(ps)
+}
+
+// acceptedRoutes returns the host's routes to the accepted prefixes. The unreachable ones outlive the tunnel.
+func (c *Config) acceptedRoutes(tunnelUp bool) (rs []route) {
+	_, mtu := c.tunnelMTU()
+	for _, r := range c.Routes.Accepted {
+		rs = append(rs, route{dst: r.Prefix, metric: unreachableMetric, table: meshTable})
+		if tunnelUp {
+			rs = append(rs, route{dst: r.Prefix, dev: Tunnel, link: true, mtu: smaller(mtu, r.MTU), table: meshTable})
+		}
+	}
+	return rs
+}
+
+// outsideRoutes returns the container's routes for p.Routes. Their metric lets a network of the container with the
+// same prefix take precedence.
+func (p Port) outsideRoutes(dev string) (rs []route) {
+	for _, r := range p.Routes {
+		one := route{dst: r.Prefix, dev: dev, via: Gateway, src: r.Source, metric: defaultRouteMetric}
+		if r.Fallback {
+			one.table = unix.RT_TABLE_DEFAULT // which the kernel consults after the main table
+		}
+		rs = append(rs, one)
+	}
+	return rs
+}

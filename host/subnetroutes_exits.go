@@ -1,0 +1,158 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/vishvananda/netlink"
+)
+
+// exits are the interfaces by which the host reaches its exported prefixes. Replies arrive there, so each must forward.
+type exits struct {
+	all    []string
+	opened []string // those that forward only because of weft, and so must forward nothing else
+}
+
+// openedByWeft is the value that weft gives an interface's forwarding sysctl. The kernel treats it like 1, and it tells
+// the next router which interfaces to restore. Enabling net.ipv4.ip_forward, as Docker does, overwrites it.
+const openedByWeft = "87"
+
+// CanExport reports whether the host has a route to p by an interface that has a carrier, other than weft's and
+// Docker's. A default route counts.
+func CanExport(p netip.Prefix) bool {
+	return slices.ContainsFunc(samples(p), func(a netip.Addr) bool {
+		l := linkTowards(a)
+		return l != nil && l.Attrs().Flags&(net.FlagRunning|net.FlagLoopback) == net.FlagRunning &&
+			!isOwnName(l.Attrs().Name) && !isDockerBridge(l.Attrs().Name)
+	})
+}
+
+// samples returns an address from the start, the middle and the end of a prefix.
+func samples(p netip.Prefix) []netip.Addr {
+	_, last := bounds(p)
+	if p.Bits() > 30 {
+		return []netip.Addr{p.Addr(), addrOf(last)}
+	}
+	return []netip.Addr{p.Addr().Next(), after(netip.PrefixFrom(p.Addr(), p.Bits()+1)).Addr(), addrOf(last).Prev()}
+}
+
+// linkTowards returns the interface of the host's route to an address, or nil.
+func linkTowards(a netip.Addr) netlink.Link {
+	routes, err := netlink.RouteGet(a.AsSlice())
+	if err != nil || len(routes) == 0 {
+		return nil
+	}
+	l, _ := netlink.LinkByIndex(routes[0].LinkIndex) // nil if it has just been deleted
+	return l
+}
+
+// findExits returns the exits of the exported routes. Host-local interfaces, such as Docker's bridges, are never among
+// them.
+func (h *Host) findExits(exported []Route) (e exits, err error) {
+	if len(exported) == 0 {
+		return e, nil
+	}
+	networks, err := readNetworks()
+	if err != nil {
+		return e, err
+	}
+	used := map[string]bool{}
+	for _, r := range exported {
+		for _, o := range networks.overlaps(r.Prefix) {
+			used[o.Dev] = used[o.Dev] || o.Route.Bits() >= r.Prefix.Bits()
+		}
+		for _, a := range samples(r.Prefix) {
+			if l := linkTowards(a); l != nil {
+				used[l.Attrs().Name] = true
+			}
+		}
+	}
+	links, uplinks, err := interfaces()
+	inside := h.inside(links, uplinks)
+	for _, l := range links {
+		a := l.Attrs()
+		if !used[a.Name] || inside[a.Index] || a.Flags&net.FlagLoopback != 0 || isDockerBridge(a.Name) {
+			continue
+		}
+		e.all = append(e.all, a.Name)
+		if v := h.forwarding(a.Name); v == "0" || v == openedByWeft {
+			e.opened = append(e.opened, a.Name)
+		}
+	}
+	return e, err
+}
+
+// forwarding returns an interface's IPv4 forwarding sysctl, or "" if the interface is gone.
+func (h *Host) forwarding(link string) string {
+	dir, err := h.sysctls.dir("ipv4/conf")
+	if err != nil {
+		return ""
+	}
+	b, _ := dir.ReadFile(link + "/forwarding")
+	return strings.TrimSpace(string(b))
+}
+
+// openExits enables forwarding on the exits. The firewall must already confine them.
+func (h *Host) openExits(e exits) error {
+	var errs []error
+	for _, name := range e.opened {
+		h.exitsClosed = false
+		errs = append(errs, h.sysctls.set(name, "ipv4/conf/LINK/forwarding "+openedByWeft))
+	}
+	if len(e.all) > 0 { // see exportChains
+		for _, name := range []string{Bridge, Tunnel} {
+			errs = append(errs, ignoreGone(h.sysctls.set(name, "ipv4/conf/LINK/src_valid_mark 1")))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// closeExits disables forwarding again on the interfaces that weft has opened, except those in keep.
+func (h *Host) closeExits(keep []string) error {
+	if h.exitsClosed {
+		return nil
+	}
+	dir, err := h.sysctls.dir("ipv4/conf")
+	var links []fs.DirEntry
+	if err == nil {
+		links, err = fs.ReadDir(dir.FS(), ".")
+	}
+	if err != nil {
+		return fmt.Errorf("list the interfaces that forward: %w", err)
+	}
+	for _, l := range links {
+		if name := l.Name(); !isOwnName(name) && !slices.Contains(keep, name) && h.forwarding(name) == openedByWeft {
+			err = errors.Join(err, ignoreGone(h.sysctls.set(name, "ipv4/conf/LINK/forwarding 0")))
+		}
+	}
+	h.exitsClosed = err == nil && len(keep) == 0
+	return err
+}
+
+func (e exits) set() set {
+	s := newSet(setExits, false, nftables.TypeIFName)
+	for _, name := range e.all {
+		s.put(nftables.SetElement{Key: ifname(name)})
+	}
+	return s
+}
+
+// accepts returns the rules that override a drop policy of iptables' FORWARD chain, such as Docker's.
+func (e exits) accepts() (rules [][]expr.Any) {
+	for _, name := range e.all {
+		for _, own := range []string{Bridge, Tunnel} {
+			rules = append(rules, xtAccept(xtIn(own), xtOut(name)), xtAccept(xtIn(name), xtOut(own)))
+		}
+	}
+	return rules
+}
+
+// exports reports whether the host is the gateway of a route.
+func (h *Host) exports() bool { return h.applied != nil && len(h.applied.Routes.Exported) > 0 }
