@@ -87,7 +87,7 @@ func TestHostFailures(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, h := range hs[:2] {
-			took := resolves(t, h, 30*time.Second, "c.weft.local") // promise 4 of the design says 16 s, on a machine that is not busy
+			took := resolves(t, h, 30*time.Second, "c.weft.local") // normally within 16 s on an idle machine
 			t.Logf("%s hides the names of the killed host after %v", h.Name(), took.Round(time.Millisecond))
 		}
 		do(t, hs[2], "launch")

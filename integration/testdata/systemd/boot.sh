@@ -1,5 +1,5 @@
-# The virtual machine's script: boots Debian's systemd twice, each time as the first process of
-# namespaces of its own, whose processes, links and /run end with it, as with a reboot.
+# This script runs in the VM and boots Debian's systemd twice, each time as PID 1 in new namespaces.
+# Their processes, interfaces and /run disappear when it exits, as they would in a reboot.
 set -eu
 boot() {
 	cp "$1" /trial/now
@@ -9,13 +9,13 @@ boot() {
 		mount -t tmpfs tmpfs /run
 		ip link set lo up
 		mount --make-rshared / # as systemd itself does outside of containers
-		container=lab exec /lib/systemd/systemd' || true # the reboot ends it by a signal
+		container=lab exec /lib/systemd/systemd' || true # the reboot terminates it with a signal
 	cat /var/weft.log
 	rm /var/weft.log
 	[ "$(cat /trial/result)" = passed ]
 	rm /trial/result
 }
-rm -r /lib/systemd/system/*.wants # what else a system starts
+rm -r /lib/systemd/system/*.wants # skips the units that a real system would start
 mkdir -p /etc/systemd/system /var/lib/dpkg/info /var/lib/dpkg/updates
 touch /var/lib/dpkg/status
 printf '[Manager]\nShowStatus=no\nLogColor=no\nDefaultStandardOutput=tty\n' >/etc/systemd/system.conf

@@ -1,4 +1,4 @@
-# A host's first day. Waiting costs no time in this machine.
+# The first boot. Time in this VM is virtual, so sleeping is free.
 exec >&2
 state() { systemctl is-active weft || true; }
 process() { systemctl show --value --property MainPID weft; }
@@ -19,7 +19,7 @@ grep 7783 /run/said
 kill $taken
 wait $taken || true
 
-# The first launch is supervised. Its flags beat the settings file, also after a crash.
+# The first launch is supervised. Its flags override the settings file, even after a crash.
 mkdir -p /etc/default
 printf '\357\273\277export WEFT_DNS_DOMAIN=trial.local\r\nWEFT_NICKNAME=other\r\n' >/etc/default/weft
 weft launch --port 7783 --nickname keeper 2>/run/said
@@ -47,7 +47,7 @@ old=$(cat /run/weft/weft.lock)
 systemctl unmask weft
 systemctl enable weft
 
-# An upgrade does not restart the router if policy forbids it, or into another program.
+# An upgrade does not restart the router if policy forbids it, or if the unit runs another binary.
 mkdir -p /usr/sbin
 printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d
 chmod +x /usr/sbin/policy-rc.d
@@ -58,20 +58,20 @@ dpkg --install /weft.deb 2>&1 | grep 'overrides the package'
 rm /etc/systemd/system/weft.service
 [ "$(cat /run/weft/weft.lock)" = "$old" ]
 
-# Otherwise it has the unit take over from a router that was launched without it.
+# Otherwise the upgrade makes the unit take over from a router that was launched without it.
 [ "$(state)" = inactive ]
 dpkg --install /weft.deb
 weft status
 [ "$(state)" = active ]
 
-# The next one restarts it.
+# The next upgrade restarts the unit.
 old=$(process)
 dpkg --install /weft.deb
 [ "$(state)" = active ]
 [ "$(process)" != "$old" ]
 
-# It does without what the unit takes from root: it enters namespaces that are made later, and makes
-# one of its own.
+# The router works within the unit's sandbox: it can enter namespaces that are created later, and
+# create one of its own.
 unshare -n sleep 10000 &
 sleep 1
 weft attach pid:$!
@@ -82,12 +82,12 @@ weft attach netns:/run/later
 weft expose
 weft hide
 
-# It stays down after a stop.
+# The router stays down after a stop.
 weft stop
 sleep 10
 [ "$(state)" = inactive ]
 
-# What keeps it from serving fails the start, and it does not give up.
+# A port conflict fails the start, and the unit keeps retrying.
 nc -l -p 7783 &
 taken=$!
 if systemctl start weft; then exit 1; fi
