@@ -12,8 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// While the queue is full, each source gets its quota of a batch, and who sends little loses
-// nothing.
+// While the queue is full, each source gets only its quota of a batch, and a source that sends little loses nothing.
 func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 	s := newServer(t, Options{})
 	conn, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IP{127, 0, 0, 1}})
@@ -46,7 +45,7 @@ func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 			t.Errorf("quota %d: %d counted as shed", c.quota, shed)
 		}
 	}
-	// Of many sources that fill a queue together each is answered, once in a batch.
+	// If many sources fill the queue together, each is answered once per batch.
 	for i := range batch {
 		from(i, byte(i%3))
 	}
@@ -54,7 +53,7 @@ func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 	if n := b.answer(t.Context()); n != 3 {
 		t.Errorf("%d sources are answered that have a third of a batch each", n)
 	}
-	// An idle socket gives everybody everything again, and who was given nothing something at once.
+	// Once the queue has drained, a quota of zero is raised immediately, and an idle socket restores the full quota.
 	b.fairness()
 	if b.quota != 1 {
 		t.Errorf("quota %d when the queue has drained", b.quota)
@@ -67,7 +66,7 @@ func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 	}
 }
 
-// Of a batch with questions of all kinds, each goes its way, and each reply to who has asked.
+// In a batch with queries of all kinds, each takes its own path, and each reply goes to the client that sent the query.
 func TestMixedBatch(t *testing.T) {
 	stranger := netip.MustParseAddr("192.0.2.1")
 	s := newServer(t, Options{Allow: func(a netip.Addr) bool { return a != stranger }})
@@ -84,7 +83,7 @@ func TestMixedBatch(t *testing.T) {
 	for i := range batch {
 		name, from, says := "db.weft.local.", [4]byte{10, 32, 0, byte(i)}, "NOERROR aa db.weft.local. A 10.32.0.2"
 		switch i % 6 {
-		case 1: // no query
+		case 1: // not a query
 			b.in[i].n = uint32(copy(b.buf[i], "nothing"))
 			continue
 		case 2: // for an upstream server
@@ -137,7 +136,7 @@ func TestMixedBatch(t *testing.T) {
 	}
 }
 
-// A socket whose queue is more than half full has its quota cut.
+// The quota is reduced when a socket's queue is more than half full.
 func TestQuotaShrinksWhenQueueFills(t *testing.T) {
 	s := newServer(t, Options{})
 	conn, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IP{127, 0, 0, 1}})
@@ -172,7 +171,7 @@ func TestQuotaShrinksWhenQueueFills(t *testing.T) {
 	}
 }
 
-// One client that asks fast and alone is answered always: there is no queue that is half full.
+// A single fast client is always answered, because it never fills half of the queue.
 func TestSingleFastClientIsNotThrottled(t *testing.T) {
 	s, addr := start(t, Options{})
 	c, err := net.Dial("udp4", addr)
@@ -202,7 +201,7 @@ func TestSingleFastClientIsNotThrottled(t *testing.T) {
 	}
 }
 
-// An answer from the table costs no allocation.
+// Answering from the table does not allocate.
 func TestAnswersAllocateNothing(t *testing.T) {
 	table := testTable()
 	for _, c := range []struct {
@@ -227,7 +226,7 @@ func TestAnswersAllocateNothing(t *testing.T) {
 	}
 }
 
-// Whatever is sent to the sockets, they go on answering, and end when they are told to.
+// The sockets keep answering whatever they receive, and close on request.
 func TestConcurrentPacketsOfAllKinds(t *testing.T) {
 	_, addr := start(t, Options{})
 	var conns []net.Conn
@@ -278,7 +277,7 @@ func BenchmarkAnswer(b *testing.B) {
 	}
 }
 
-// BenchmarkChange is one name more and one less in tables of two sizes.
+// BenchmarkChange adds one name and removes one, in tables of two sizes.
 func BenchmarkChange(b *testing.B) {
 	for _, size := range []int{10, 100000} {
 		b.Run(map[int]string{10: "10", 100000: "100000"}[size], func(b *testing.B) {
@@ -300,8 +299,7 @@ func BenchmarkChange(b *testing.B) {
 	}
 }
 
-// All packets of one address go to one socket, whatever its port, and those of its neighbours to
-// others.
+// All packets from one address go to the same socket, whatever their port. Adjacent addresses go to other sockets.
 func TestPacketsAreSteeredBySourceAddress(t *testing.T) {
 	conns, err := listenUDP("udp4", netip.MustParseAddrPort("127.0.53.1:0"))
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-// Who sees some questions to upstream servers does not know the ID or the port of the next: neither
-// is a step from the one before, or from what the client sent.
+// An observer of some upstream queries cannot predict the ID or port of the next one: neither is a fixed offset from
+// the previous value, or from the one that the client used.
 func TestUpstreamIDsAndPortsAreUnpredictable(t *testing.T) {
 	c, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(loopback))
 	if err != nil {
@@ -20,7 +20,7 @@ func TestUpstreamIDsAndPortsAreUnpredictable(t *testing.T) {
 	defer c.Close()
 	type asked struct{ id, port uint16 }
 	got := make(chan asked, 1000)
-	go func() { // a server that knows no name
+	go func() { // a server that has no names
 		b := make([]byte, 1500)
 		for {
 			n, from, err := c.ReadFromUDPAddrPort(b)

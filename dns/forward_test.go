@@ -43,7 +43,7 @@ func TestForward(t *testing.T) {
 		{"echo.example.com.", "SERVFAIL"},
 		{"garbage.example.com.", "SERVFAIL"},
 		{"bare.example.com.", "SERVFAIL"},
-		{"cut-no-tcp.example.com.", "SERVFAIL"}, // at the end of the time
+		{"cut-no-tcp.example.com.", "SERVFAIL"}, // after the timeout
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			q := question(c.name, miekg.TypeA)
@@ -65,8 +65,7 @@ func TestForward(t *testing.T) {
 	}
 }
 
-// Of an upstream server without TCP, what is cut reaches those who ask over UDP, and is a failure
-// for others.
+// If an upstream server has no TCP, its truncated replies are forwarded to UDP clients, and TCP clients get a failure.
 func TestUpstreamWithoutTCP(t *testing.T) {
 	live := answering("203.0.113.7", 60)
 	up, _ := scripted(t, func(q *miekg.Msg) *miekg.Msg {
@@ -118,7 +117,7 @@ func TestForwardFlagsAndEDNS(t *testing.T) {
 			t.Error("the client's ID went upstream")
 		}
 	}
-	// The answer is large: cut for this client's UDP, whole over TCP.
+	// A large answer is truncated to this client's UDP size, and is complete over TCP.
 	large := question("many.example.com.", miekg.TypeA)
 	if m := ask(t, "udp", addr, large); !m.Truncated || len(m.Answer) == 0 {
 		t.Errorf("over UDP: truncated %v, %d answers", m.Truncated, len(m.Answer))
@@ -128,8 +127,7 @@ func TestForwardFlagsAndEDNS(t *testing.T) {
 	}
 }
 
-// What is between two servers only goes no further, in whatever section it comes. An old signature
-// of records does.
+// Hop-by-hop records are not forwarded, whichever section they are in. Legacy signatures of records are.
 func TestHopByHopRecordsAreStripped(t *testing.T) {
 	header := func(rrtype uint16) miekg.RR_Header {
 		return miekg.RR_Header{Name: ".", Rrtype: rrtype, Class: miekg.ClassINET}
@@ -148,7 +146,7 @@ func TestHopByHopRecordsAreStripped(t *testing.T) {
 	}
 }
 
-// A dead server costs little, and once only.
+// A dead upstream server causes only a short delay, and only once.
 func TestForwardSkipsDeadUpstream(t *testing.T) {
 	silent, err := net.ListenPacket("udp4", "127.0.53.1:0")
 	if err != nil {
@@ -164,14 +162,14 @@ func TestForwardSkipsDeadUpstream(t *testing.T) {
 	if s.resolver.forwarders[0].first.Load() != 2 {
 		t.Errorf("asks server %d first", s.resolver.forwarders[0].first.Load())
 	}
-	// One that fails is left for one that does not, and told of if none does better.
+	// A failing server is skipped in favor of a working one. Its error is returned only if no server does better.
 	if m := ask(t, "udp", addr, question("nx.example.com.", miekg.TypeA)); m.Rcode != miekg.RcodeNameError {
 		t.Errorf("%v", m)
 	}
 }
 
-// An error of one server is told of only if no other does better; whichever it is, it makes nobody
-// wait or be asked first.
+// One server's error is returned only if no other server does better. No kind of error delays the client, or
+// moves a server to the front.
 func TestForwardPrefersAnswersToErrors(t *testing.T) {
 	servers := []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:53"), netip.MustParseAddrPort("192.0.2.2:53")}
 	for _, code := range []int{miekg.RcodeFormatError, miekg.RcodeServerFailure, miekg.RcodeNotImplemented, miekg.RcodeRefused, miekg.RcodeNotAuth, miekg.RcodeBadVers} {
@@ -219,7 +217,7 @@ func TestConcurrentUpstreamQueriesAreLimited(t *testing.T) {
 	}
 }
 
-// Neither the end of Run nor that of an address waits for upstream servers.
+// Neither stopping Run nor closing a listener waits for upstream servers.
 func TestShutdownDoesNotWaitForUpstream(t *testing.T) {
 	u := newModel(t)
 	s := newServer(t, Options{Upstream: []netip.AddrPort{u.addr}, FallbackTimeout: 24 * time.Hour})
@@ -288,7 +286,7 @@ func TestResolvConf(t *testing.T) {
 	write(conf, "# comment\nsearch example.com\nnameserver 192.0.2.1\nnameserver\t192.0.2.2 # second\nnameserver bad\nnameserver 192.0.2.1\n")
 	expect("192.0.2.1", "192.0.2.2")
 	write(conf, "nameserver 127.0.0.53\noptions edns0\n")
-	expect("127.0.0.53") // a stub of somebody, and nothing known behind it
+	expect("127.0.0.53") // an unknown stub resolver, whose upstream servers are not known
 	write(systemd, "nameserver 2001:db8::1\nnameserver 192.0.2.3\n")
 	expect("2001:db8::1", "192.0.2.3")
 	write(systemd, "nameserver 192.0.2.4\n")
@@ -303,7 +301,7 @@ func TestResolvConf(t *testing.T) {
 	expect("127.0.0.1")
 }
 
-// The file is not read for every question.
+// The file is not read for every query.
 func TestResolvConfIsReadAtMostOnceASecond(t *testing.T) {
 	conf := filepath.Join(t.TempDir(), "resolv.conf")
 	os.WriteFile(conf, []byte("nameserver 192.0.2.1\n"), 0o644)
@@ -317,8 +315,8 @@ func TestResolvConfIsReadAtMostOnceASecond(t *testing.T) {
 	}
 }
 
-// With other servers in resolv.conf, nothing of the old ones is answered any more: neither what is
-// kept, nor what they still have to say.
+// When the servers in resolv.conf change, nothing from the old ones is served any more: neither cached answers nor
+// replies that are still in flight.
 func TestUpstreamChangeDiscardsOldAnswers(t *testing.T) {
 	conf := filepath.Join(t.TempDir(), "resolv.conf")
 	network := func(n int) {
@@ -378,8 +376,8 @@ func FuzzParseResolvConf(f *testing.F) {
 	})
 }
 
-// Whatever an upstream server sends: what is taken is a reply to the question,
-// and reaches the client within its limits.
+// Whatever an upstream server sends, only a reply to the query is accepted, and it reaches the client
+// within the client's limits.
 func FuzzUpstreamReply(f *testing.F) {
 	q := question("www.example.com.", miekg.TypeA)
 	q.Id = 7
@@ -406,7 +404,7 @@ func FuzzUpstreamReply(f *testing.F) {
 				r.SetEdns0(1232, true)
 			}
 			for _, udp := range []bool{false, true} {
-				up, _ := match(q, packet) // finish cuts it
+				up, _ := match(q, packet) // finish truncates it
 				p, err := finish(relay(r, up), r, udp)
 				if err != nil {
 					t.Fatal(err)
@@ -417,7 +415,7 @@ func FuzzUpstreamReply(f *testing.F) {
 	})
 }
 
-// checkReply holds a packed reply to what any reply to r must be.
+// checkReply checks that a packed reply is a valid reply to r.
 func checkReply(t *testing.T, r *miekg.Msg, packed []byte, udp bool) {
 	t.Helper()
 	m := new(miekg.Msg)

@@ -16,7 +16,7 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-// inside is a container with an engine's resolver, whose sockets are on this host's loopback.
+// inside is a container with Docker's resolver. Its sockets are on this host's loopback interface.
 type inside struct {
 	udp              *net.UDPConn
 	tcp              *net.TCPListener
@@ -38,8 +38,7 @@ func (c *inside) Close() error {
 	return c.tcp.Close()
 }
 
-// intercept answers the questions of a container until the test ends, or the returned function is
-// called.
+// intercept answers a container's queries until the test ends or the returned function is called.
 func intercept(t *testing.T, s *Server, engine netip.AddrPort, networks ...string) (c *inside, stop func()) {
 	t.Helper()
 	return interceptClient(t, s, engine, nil, networks...)
@@ -50,7 +49,7 @@ func interceptClient(t *testing.T, s *Server, engine netip.AddrPort, source Clie
 	t.Helper()
 	c = new(inside)
 	for _, n := range prefixes(networks...) {
-		if source == nil && netip.MustParsePrefix("10.32.0.0/12").Contains(n.Addr()) { // else the source must tell
+		if source == nil && netip.MustParsePrefix("10.32.0.0/12").Contains(n.Addr()) { // otherwise the source must describe it
 			c.mesh = append(c.mesh, n)
 		} else {
 			c.neighbours = append(c.neighbours, n)
@@ -92,8 +91,8 @@ func (c *inside) addr(network string) string {
 	return c.udp.LocalAddr().String()
 }
 
-// engine answers as Docker's resolver: it knows db and hello in the container's other network, and
-// has a server behind it that says an address for every name.
+// engine imitates Docker's resolver. It resolves db and hello on the container's other network, and its upstream server
+// returns an address for every name.
 func engine(t *testing.T) netip.AddrPort {
 	return servingBoth(t, func(q *miekg.Msg) *miekg.Msg {
 		asked := q.Question[0]
@@ -111,7 +110,7 @@ func engine(t *testing.T) netip.AddrPort {
 
 // servingBoth is serving over UDP and TCP.
 func servingBoth(t *testing.T, f func(q *miekg.Msg) *miekg.Msg) netip.AddrPort {
-	for range 20 { // until a free UDP port is free for TCP, too
+	for range 20 { // retry until a free UDP port is also free for TCP
 		addr := serving(t, f)
 		l, err := net.ListenTCP("tcp4", net.TCPAddrFromAddrPort(addr))
 		if err != nil {
@@ -131,7 +130,7 @@ func servingBoth(t *testing.T, f func(q *miekg.Msg) *miekg.Msg) netip.AddrPort {
 }
 
 func TestIntercept(t *testing.T) {
-	s := newServer(t, Options{TTL: 1, Allow: func(netip.Addr) bool { return false }}) // that is for others
+	s := newServer(t, Options{TTL: 1, Allow: func(netip.Addr) bool { return false }}) // the ACL applies only to other clients
 	at := engine(t)
 	alone, _ := intercept(t, s, at)
 	both, _ := intercept(t, s, at, "172.20.0.0/16", "fd00:20::/64")
@@ -149,7 +148,7 @@ func TestIntercept(t *testing.T) {
 		{alone, "example.com.", "MX", "NOERROR"},
 		{alone, "out.weft.local.", "A", "NOERROR aa out.weft.local. CNAME example.com. example.com. A 203.0.113.9"},
 		{alone, "2.0.32.10.in-addr.arpa.", "PTR", "NOERROR aa 2.0.32.10.in-addr.arpa. PTR db.weft.local."},
-		// The other network has a db of its own. The web that is known elsewhere is none of its.
+		// The other network has its own db. The web that is known elsewhere does not belong to it.
 		{both, "db.", "A", "NOERROR db. A 172.20.0.3"},
 		{both, "db.", "AAAA", "NOERROR"},
 		{both, "db.", "TXT", "NOERROR"},
@@ -167,9 +166,9 @@ func TestIntercept(t *testing.T) {
 	}
 }
 
-// Of the containers of a name, a client is led to those that it can reach, wherever it asks.
+// If several containers share a name, a client gets those that it can reach, whichever listener it queries.
 func TestAnswersPreferReachableSubnets(t *testing.T) {
-	var subnets atomic.Pointer[[]netip.Prefix] // of who asks the server itself
+	var subnets atomic.Pointer[[]netip.Prefix] // of the client that queries the server directly
 	s, server := start(t, Options{TTL: 1, Subnets: func(netip.Addr) []netip.Prefix { return *subnets.Load() }})
 	var rs []Record
 	for _, r := range []struct {
@@ -180,13 +179,13 @@ func TestAnswersPreferReachableSubnets(t *testing.T) {
 		{"db", "10.32.0.1", 0, "c5", "h2"},
 		{"db", "10.32.8.1", 24, "c1", "h1"},
 		{"db", "10.32.9.1", 24, "c2", "h2"},
-		{"db", "192.0.2.7", 0, "", "h2"}, // no container: a server outside
+		{"db", "192.0.2.7", 0, "", "h2"}, // an external server, not a container
 		{"far", "10.32.9.1", 24, "c2", "h2"},
 		{"far", "10.32.9.2", 24, "c3", "h2"},
 		{"gone", "10.32.8.2", 24, "c4", "h3"},
 		{"gone", "10.32.9.2", 24, "c3", "h2"},
 		{"gone", "10.32.9.2", 24, "c3", "h1"},
-		{"near", "10.32.8.3", 0, "c6", "h4"}, // among the addresses of a narrower subnet, or its host does not say the subnet
+		{"near", "10.32.8.3", 0, "c6", "h4"}, // inside a more specific subnet, or its host does not advertise the subnet
 		{"near", "10.32.8.4", 24, "c7", "h2"},
 		{"old", "10.32.8.3", 0, "c6", "h4"},
 		{"old", "10.32.9.1", 24, "c2", "h2"},
@@ -212,7 +211,7 @@ func TestAnswersPreferReachableSubnets(t *testing.T) {
 		{[]string{"10.32.8.0/24", "10.32.9.0/24"}, "db", "10.32.8.1 10.32.9.1 192.0.2.7"},
 		{[]string{"10.32.0.0/12", "10.32.9.0/24"}, "db", "10.32.0.1 10.32.9.1 192.0.2.7"},
 		{[]string{"10.32.9.0/24", "172.20.0.0/16"}, "store", "10.32.9.1 192.0.2.7"},
-		{[]string{"10.32.8.0/24"}, "far", "10.32.9.1 10.32.9.2"}, // nobody is in reach
+		{[]string{"10.32.8.0/24"}, "far", "10.32.9.1 10.32.9.2"}, // none is reachable
 		{[]string{"10.32.0.0/12"}, "far", "10.32.9.1 10.32.9.2"},
 		{[]string{"10.32.8.0/24"}, "gone", "10.32.9.2"},
 		{[]string{"10.32.8.0/24"}, "near", "10.32.8.4"},
@@ -248,7 +247,7 @@ func TestAnswersPreferReachableSubnets(t *testing.T) {
 				}
 				expect("inside", network, in.addr(network), question(name, miekg.TypeA))
 				expect("directly", network, server, question(name, miekg.TypeA))
-				odd := question(name, miekg.TypeA) // only the library reads it
+				odd := question(name, miekg.TypeA) // only the library can parse it
 				odd.Zero = true
 				expect("oddly", network, server, odd)
 			}
@@ -260,7 +259,7 @@ func TestAnswersPreferReachableSubnets(t *testing.T) {
 	}
 }
 
-// What is not for the table passes as it is, byte for byte, and so does the reply.
+// Queries that the table does not answer are forwarded byte for byte, and so are their replies.
 func TestInterceptForwardsOtherQueriesUnchanged(t *testing.T) {
 	var asked, replied atomic.Pointer[[]byte]
 	up, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(loopback))
@@ -309,8 +308,8 @@ func TestInterceptForwardsOtherQueriesUnchanged(t *testing.T) {
 	}
 }
 
-// While the engine is stopped the mesh's names are answered, and others fail at once. When its
-// resolver is back at another port, sockets from before are not used any more.
+// While Docker is stopped, mesh names are answered and other queries fail immediately. When its resolver returns on
+// another port, the old sockets are no longer used.
 func TestInterceptWhileDockerIsDown(t *testing.T) {
 	s := newServer(t, Options{})
 	gone, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(loopback))
@@ -319,7 +318,7 @@ func TestInterceptWhileDockerIsDown(t *testing.T) {
 	}
 	at := gone.LocalAddr().(*net.UDPAddr).AddrPort()
 	c, _ := intercept(t, s, at, "172.20.0.0/16")
-	go func() { // one answer, and the end
+	go func() { // answer once, then stop
 		buf := make([]byte, 4096)
 		n, from, _ := gone.ReadFromUDPAddrPort(buf)
 		buf[2] |= 0x80
@@ -342,7 +341,7 @@ func TestInterceptWhileDockerIsDown(t *testing.T) {
 	}
 }
 
-// It ends at once, whatever is in hand: TestMain finds what is left.
+// Interception stops immediately, even with pending queries. TestMain detects leaked goroutines.
 func TestInterceptStopsWithPendingQueries(t *testing.T) {
 	was := dockerTimeout
 	dockerTimeout = 24 * time.Hour // so that waiting for a reply makes stop fail
@@ -365,7 +364,7 @@ func TestInterceptStopsWithPendingQueries(t *testing.T) {
 	stop()
 }
 
-// A name that servers behind the engine are silent about is not waited for again and again.
+// If Docker's upstream servers do not answer for a name, later queries for it do not wait for the full timeout.
 func TestDockerTimeoutsAreNotAwaitedRepeatedly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := &interceptor{silent: map[string]time.Time{}}

@@ -27,7 +27,7 @@ func TestSetListenReplacesListeners(t *testing.T) {
 	if len(both) != 2 || both[0].Addr() != one.Addr() || both[1].Addr() != two.Addr() {
 		t.Fatalf("listening on %v", both)
 	}
-	// A connection that is open stays open: what is bound is not touched.
+	// An open connection stays open, because listeners that are already bound are left alone.
 	c, err := miekg.DialTimeout("tcp", both[0].String(), time.Second)
 	if err != nil {
 		t.Fatal(err)
@@ -46,7 +46,7 @@ func TestSetListenReplacesListeners(t *testing.T) {
 	if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
 		t.Errorf("old connection: %v %v", m, err)
 	}
-	// The port of the second is free again, both ways.
+	// The second listener's port is free again, for both UDP and TCP.
 	if err := s.SetListen([]netip.AddrPort{one, both[1]}); err != nil || !slices.Equal(s.Listening(), both) {
 		t.Errorf("bound anew: %v, listening on %v", err, s.Listening())
 	}
@@ -55,7 +55,7 @@ func TestSetListenReplacesListeners(t *testing.T) {
 	}
 }
 
-// An address of our own that goes may be what is in the way of one that comes.
+// A listener that is being removed may occupy the address of one that is being added.
 func TestSetListenFromEphemeralToFixedPort(t *testing.T) {
 	s := newServer(t, Options{})
 	run(t, s)
@@ -70,7 +70,7 @@ func TestSetListenFromEphemeralToFixedPort(t *testing.T) {
 	ask(t, "tcp", one.String(), question("db.weft.local.", miekg.TypeA))
 }
 
-// Where all addresses are listened on, replies may leave from another than was asked.
+// A wildcard listener could send replies from a different address than the one that was queried.
 func TestWildcardListenAddressIsRejected(t *testing.T) {
 	s := newServer(t, Options{})
 	for _, at := range []string{"0.0.0.0:0", "[::]:0", "[::ffff:0.0.0.0]:0"} {
@@ -159,7 +159,7 @@ func TestListenBeforeRunAndAfter(t *testing.T) {
 	}
 }
 
-// A socket that fails on its own is bound again by the next SetListen.
+// The next SetListen rebinds a socket that has failed.
 func TestFailedSocketIsRebound(t *testing.T) {
 	s := newServer(t, Options{})
 	run(t, s)

@@ -13,13 +13,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BenchmarkScattered answers whole batches, as they come from the kernel and up to where they would
-// go back to it, that ask for the names of a table in an order that no cache likes. The questions
-// are written into the buffers of the batch, so that what is missed is the table and not a list of
-// questions. Warm is with nothing else going on. Cold is as in service, where the kernel and other
-// programs have the processor between two batches and leave little in its second cache, here of 4
-// MiB at most. Alone is cold, with one question in a batch. cpu-ns is the thread's own time for one
-// question, which says more than the clock on a machine that does other things, too.
+// BenchmarkScattered answers whole batches of queries, from just after the kernel delivers them until just before the
+// replies are sent. They query the table's names in an order that defeats CPU caches. The queries are written directly
+// into the batch's buffers, so that cache misses come from the table and not from a list of queries.
+//
+// Warm runs with nothing else going on. Cold resembles production, where the kernel and other programs use the
+// CPU between two batches and evict most of its L2 cache, which is assumed to be at most 4 MiB. Alone is like
+// Cold, with one query per batch. cpu-ns is the thread's CPU time per query, which is more reliable than
+// elapsed time on a busy machine.
 func BenchmarkScattered(b *testing.B) {
 	for _, size := range []int{10, 10000, 100000} {
 		b.Run("warm/"+strconv.Itoa(size), func(b *testing.B) { benchmarkScattered(b, size, batch, nil) })
@@ -89,7 +90,7 @@ func benchmarkScattered(b *testing.B, size, questions int, others []byte) {
 	}
 }
 
-// threadTime is how long this thread has run.
+// threadTime returns the CPU time of this thread.
 func threadTime(b *testing.B) time.Duration {
 	var t unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &t); err != nil {

@@ -12,7 +12,7 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-// Two servers that have each other as upstream: a question ends, and goes round once.
+// If two servers use each other as upstream, a query goes around the loop only once and then terminates.
 func TestForwardingLoopIsDetected(t *testing.T) {
 	one := newServer(t, Options{FallbackTimeout: 2 * time.Second, Upstream: []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:9")}})
 	oneAddr := netip.MustParseAddrPort(listen(t, one))
@@ -26,7 +26,7 @@ func TestForwardingLoopIsDetected(t *testing.T) {
 	if one.Counters().Forwarded > 30 || two.Counters().Forwarded > 30 {
 		t.Errorf("went round: %+v %+v", one.Counters(), two.Counters())
 	}
-	// The probe of one of them comes back and tells why; from then on it has nobody to ask.
+	// One server's probe comes back to it and reveals the loop. From then on, that server has no upstream.
 	found := func() (n int) {
 		for _, s := range []*Server{one, two} {
 			for _, p := range knownLoops(s) {
@@ -43,7 +43,7 @@ func TestForwardingLoopIsDetected(t *testing.T) {
 	}
 }
 
-// knownLoops gives what a server knows of its upstream servers.
+// knownLoops returns what a server knows about its upstream servers.
 func knownLoops(s *Server) map[probeTarget]probed {
 	l := s.resolver.loops
 	l.mu.Lock()
@@ -55,8 +55,8 @@ func knownLoops(s *Server) map[probeTarget]probed {
 	return out
 }
 
-// An upstream server that answered at first and then began to ask us is found out when it falls
-// silent, and asked again when it has ceased to.
+// An upstream server that works at first and then starts forwarding to us is detected when it stops answering. It is
+// used again once the loop is gone.
 func TestTransientForwardingLoop(t *testing.T) {
 	var s *Server
 	var addr string
@@ -98,7 +98,7 @@ func TestTransientForwardingLoop(t *testing.T) {
 	})
 }
 
-// A server that leads back the names of a split domain only is found out, and asked for others.
+// A server that forwards only a split domain back to us is detected, and is still used for other names.
 func TestForwardingLoopInSplitDomain(t *testing.T) {
 	var to atomic.Pointer[string] // it probes while it starts
 	live := answering("203.0.113.1", 60)
@@ -128,7 +128,7 @@ func TestForwardingLoopInSplitDomain(t *testing.T) {
 	}
 }
 
-// A probe that nothing came of is made again at once, one that was answered after a while.
+// A probe without a result is repeated immediately, and an answered probe only after a delay.
 func TestLostLoopProbesAreRetried(t *testing.T) {
 	answers := serving(t, func(q *miekg.Msg) *miekg.Msg { return new(miekg.Msg).SetRcode(q, miekg.RcodeNameError) })
 	l := newLoops(slog.New(slog.DiscardHandler))
@@ -142,7 +142,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, step := range []struct {
-		ctx  context.Context // of a probe before; nil: none
+		ctx  context.Context // of an earlier probe, or nil if there was none
 		want bool
 	}{{nil, true}, {nil, false}, {over, true}, {t.Context(), false}} {
 		if step.ctx != nil {
@@ -156,7 +156,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	if !due() {
 		t.Error("no server answers, and none is probed")
 	}
-	// Nor does a lost one prove that a loop has ended; an answer does.
+	// A lost probe does not prove that a loop is gone, but an answer does.
 	isLoop := func() bool { return l.known[probeTarget{".", answers}].isLoop }
 	l.known[probeTarget{".", answers}].isLoop = true
 	if l.probe(over, probeTarget{".", answers}); !isLoop() {

@@ -7,9 +7,9 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-// A name that the mesh may have soon is not denied for as long as the root says: whoever keeps that
-// would not find a container that is started now. Other names are denied for as long to who asked
-// first as to who gets it from the cache.
+// A name that the mesh may soon have does not get the root's long negative TTL, because a client that cached it
+// would not find a container that starts now. For other names, the first client and those served from the cache
+// get the same negative TTL.
 func TestNegativeAnswersFromUpstream(t *testing.T) {
 	record := func(text string) miekg.RR {
 		rr, err := miekg.NewRR(text)

@@ -15,10 +15,9 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-// script is a client's end of a connection that sends what it has, closes its half and keeps what
-// comes back.
+// script is the client end of a connection. It sends its data, half-closes the connection and records the response.
 type script struct {
-	net.Conn // nil: only what is below is called
+	net.Conn // nil, because only the methods below are called
 	in       bytes.Reader
 	out      bytes.Buffer
 }
@@ -30,7 +29,7 @@ func (s *script) RemoteAddr() net.Addr             { return &net.TCPAddr{} }
 func (s *script) SetReadDeadline(time.Time) error  { return nil }
 func (s *script) SetWriteDeadline(time.Time) error { return nil }
 
-// facts writes a reply so that two with their records in different orders are equal.
+// facts formats a reply so that replies compare equal regardless of the order of their records.
 func facts(t *testing.T, packet []byte) string {
 	t.Helper()
 	m := new(miekg.Msg)
@@ -46,15 +45,14 @@ func facts(t *testing.T, packet []byte) string {
 		slices.Sort(lines[n:])
 		lines = append(lines, "--")
 	}
-	if m.Truncated { // which records found room is chance
+	if m.Truncated { // which records fit is random
 		lines = nil
 	}
 	return fmt.Sprint(m.MsgHdr, m.Question, "\n", strings.Join(lines, "\n"))
 }
 
-// FuzzPacket gives any packet of 0 to 65,535 bytes to the server as it runs, on a stream,
-// and as from UDP. Each gets one right reply or silence, and what is answered by hand is what the
-// library would have made of it.
+// FuzzPacket sends an arbitrary packet of 0 to 65,535 bytes to a running server, both on a stream and as if by UDP.
+// Each gets either one correct reply or none, and the fast path gives the same reply as the library.
 func FuzzPacket(f *testing.F) {
 	add := func(m *miekg.Msg) []byte {
 		p, err := m.Pack()
@@ -119,7 +117,7 @@ func FuzzPacket(f *testing.F) {
 		}
 		checkPacket(t, packet, replies, false)
 
-		// As it comes by UDP: through the library, and by hand if it has the form for that.
+		// As a UDP packet, it goes through the library, and also through the fast path if it qualifies.
 		src := netip.MustParseAddr("127.0.0.1")
 		replies = nil
 		r, reply := s.message(packet, src)
@@ -162,7 +160,7 @@ func checkPacket(t *testing.T, packet []byte, replies [][]byte, udp bool) {
 	if err := m.Unpack(replies[0]); err != nil || !m.Response || m.Id != binary.BigEndian.Uint16(packet) {
 		t.Fatalf("%x: reply %v: %x", packet, err, replies[0])
 	}
-	// What can't be parsed or has no single question can't be repeated to the asker.
+	// A query that cannot be parsed, or does not have exactly one question, cannot be echoed in the reply.
 	if q.Unpack(packet) != nil || len(q.Question) != 1 {
 		if m.Rcode != miekg.RcodeFormatError && m.Rcode != miekg.RcodeNotImplemented {
 			t.Fatalf("%x: reply %v", packet, m)
@@ -174,7 +172,7 @@ func checkPacket(t *testing.T, packet []byte, replies [][]byte, udp bool) {
 	}
 }
 
-// The seeds of FuzzPacket, once more, with every length cut off.
+// This runs the seeds of FuzzPacket again, truncated to every possible length.
 func TestTruncatedQueries(t *testing.T) {
 	s, addr := start(t, Options{})
 	q := question("web.weft.local.", miekg.TypeA).SetEdns0(1232, true)

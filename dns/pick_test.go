@@ -13,7 +13,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// What is picked is right whatever the entries are, and however few of them have room.
+// The selection is correct for any entries, however few of them fit.
 func TestPick(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		table := &Table{hosts: &hosts{}, subnetted: 1, subnet: netip.PrefixFrom(netip.MustParseAddr("10.32.0.0"), 8)}
@@ -34,7 +34,7 @@ func TestPick(t *testing.T) {
 		most := rapid.IntRange(1, 20).Draw(t, "most")
 
 		shown := slices.DeleteFunc(slices.Clone(es), func(e entry) bool { return table.hosts.list[e.host].Hidden })
-		unless := func(all func(entry) bool) { // leaves out those, unless all are
+		unless := func(all func(entry) bool) { // removes the matching entries, unless all of them match
 			if rest := slices.DeleteFunc(slices.Clone(shown), all); len(rest) > 0 {
 				shown = rest
 			}
@@ -50,7 +50,7 @@ func TestPick(t *testing.T) {
 			return !reached(e, func(bits int, p netip.Prefix) bool { return bits == p.Bits() })
 		})
 		unless(func(e entry) bool { return e.down })
-		rank := map[string]int{} // of all that could be answered
+		rank := map[string]int{} // of all eligible entries
 		for _, e := range shown {
 			h := table.hosts.list[e.host]
 			if was, is := rank[e.data]; !is || int(h.Rank) < was {
@@ -77,8 +77,7 @@ func TestPick(t *testing.T) {
 	})
 }
 
-// Of those of one rank each has the same chance of each place in an answer, whether or not all have
-// room.
+// Entries of the same rank are equally likely at each position in an answer, whether or not all of them fit.
 func TestPickIsFair(t *testing.T) {
 	const n, rounds = 40, 20000
 	table := &Table{hosts: &hosts{list: []hostState{{}, {HostState: HostState{Rank: 1}}}}}
@@ -87,7 +86,7 @@ func TestPickIsFair(t *testing.T) {
 		es = append(es, entry{data: string(rune('A' + i)), host: uint16(i % 2)})
 	}
 	for _, most := range []int{n, n/2 + 5, n/2 - 5} {
-		var at [n][n]int // how often each entry was at each place
+		var at [n][n]int // how often each entry was at each position
 		for range rounds {
 			for place, p := range table.pick(nil, es, nil, most) {
 				at[p.at][place]++
@@ -97,8 +96,8 @@ func TestPickIsFair(t *testing.T) {
 		for i := range n {
 			for place := range most {
 				want, far := 0.0, 0.0
-				if i%2 == place/(n/2) { // the near ones have the first half of all places
-					want, far = share, 7*math.Sqrt(share) // once in 10^11 by chance
+				if i%2 == place/(n/2) { // the near entries take the first half of the positions
+					want, far = share, 7*math.Sqrt(share) // exceeded by chance once in 10^11 runs
 				}
 				if got := float64(at[i][place]); math.Abs(got-want) > far {
 					t.Errorf("%d of %d: entry %d was at place %d %v times, of %d, want about %v", most, n, i, place, got, rounds, want)
@@ -108,7 +107,7 @@ func TestPickIsFair(t *testing.T) {
 	}
 }
 
-// A reply in which nothing has room any more is cut, and not one that says that there is nothing.
+// A reply in which no record fits is marked as truncated, so it does not claim that there are no records.
 func TestReplyWithNoRoomIsTruncated(t *testing.T) {
 	table := testTable()
 	f := table.find([]byte("\x04many\x04weft\x05local\x00"))
@@ -120,9 +119,9 @@ func TestReplyWithNoRoomIsTruncated(t *testing.T) {
 	}
 }
 
-// An answer that lacks records for want of room says so, however short they are.
+// An answer that omits records for lack of space is marked as truncated, however short the records are.
 func TestManyShortRecordsSetTruncationFlag(t *testing.T) {
-	for _, n := range []int{80, 85, 90, 95} { // of 14 bytes each in 1,187
+	for _, n := range []int{80, 85, 90, 95} { // records of 14 bytes each, in 1,187 bytes
 		e := NewTable("weft.local", nil, nil).Edit()
 		for i := range n {
 			if err := e.Add(Record{Name: "short.weft.local", Text: string(rune('!' + i)), Host: "h"}); err != nil {
@@ -142,7 +141,7 @@ func TestManyShortRecordsSetTruncationFlag(t *testing.T) {
 	}
 }
 
-// tableOfService has n containers of 25 hosts, which all offer one service.
+// tableOfService returns a table with n containers on 25 hosts, which all offer one service.
 func tableOfService(t testing.TB, n int) *Table {
 	e := NewTable("weft.local", nil, nil).Edit()
 	for i := range n {
@@ -164,8 +163,8 @@ func tableOfService(t testing.TB, n int) *Table {
 	return e.Done()
 }
 
-// However many offer a service, the answer has addresses of the first of them only: the rest can be
-// asked for.
+// However many containers offer a service, the answer includes the addresses of only the first ones.
+// Clients can query the rest.
 func TestAddressesOfManyTargets(t *testing.T) {
 	s, addr := start(t, Options{})
 	for n, most := range map[int]int{20: 20, 300: maxTargets} {
@@ -182,8 +181,8 @@ func TestAddressesOfManyTargets(t *testing.T) {
 	}
 }
 
-// BenchmarkService is a question for a service that all containers of a mesh offer: one name with a
-// record of each. It is what a question over UDP, and one over TCP, takes.
+// BenchmarkService queries a service that all containers of a mesh offer, which is one name with a record for each
+// container. It measures the time per query over UDP and over TCP.
 func BenchmarkService(b *testing.B) {
 	for _, n := range []int{20, 1000, 32000} {
 		table := tableOfService(b, n)

@@ -15,7 +15,7 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-// dialFrom gives a connection of a client that has the address.
+// dialFrom opens a connection from the given client address.
 func dialFrom(t *testing.T, from netip.Addr, network, addr string) *miekg.Conn {
 	t.Helper()
 	d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))}
@@ -31,8 +31,8 @@ func dialFrom(t *testing.T, from netip.Addr, network, addr string) *miekg.Conn {
 	return &miekg.Conn{Conn: c}
 }
 
-// All connections of a client wait for one turn, and nobody else does: however many it has, one at
-// a time keeps a processor busy.
+// The connections of one client take turns, and other clients do not wait for them. However many connections a client
+// has, it keeps at most one core busy.
 func TestConnectionsOfOneClientAreSerialized(t *testing.T) {
 	s, addr := start(t, Options{})
 	one, other := netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("127.0.0.2")
@@ -76,8 +76,8 @@ func TestConnectionsOfOneClientAreSerialized(t *testing.T) {
 	})
 }
 
-// A connection that is not read keeps its client's others waiting for a moment only. When it is
-// read, nothing is missing.
+// A connection that is not read delays the client's other connections only briefly. When it is read
+// later, no reply is missing.
 func TestUnreadConnectionDoesNotBlockOthers(t *testing.T) {
 	s := newServer(t, Options{})
 	s.tcp.write = time.Minute
@@ -92,7 +92,7 @@ func TestUnreadConnectionDoesNotBlockOthers(t *testing.T) {
 		n, err := unread.Conn.Write(out)
 		sent += n
 		if errors.Is(err, os.ErrDeadlineExceeded) {
-			break // the server reads no more, since it can't write
+			break // the server has stopped reading, because it cannot write
 		} else if err != nil {
 			t.Fatal(err)
 		}
@@ -104,8 +104,8 @@ func TestUnreadConnectionDoesNotBlockOthers(t *testing.T) {
 	if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
 		t.Errorf("another connection of the client: %v %v", m, err)
 	}
-	// Up to the one that had no room, and more: all are of a length, and begin with the question's
-	// ID.
+	// Read up to and beyond the reply that did not fit. All replies have the same length, and
+	// start with the query's ID.
 	unread.SetReadDeadline(time.Now().Add(time.Minute))
 	r, length := bufio.NewReader(unread.Conn), 0
 	var packet []byte
@@ -120,7 +120,7 @@ func TestUnreadConnectionDoesNotBlockOthers(t *testing.T) {
 	}
 }
 
-// Questions that one client pipelines, on one connection or on several at once.
+// BenchmarkStream measures queries that one client pipelines, on one connection or on several concurrently.
 func BenchmarkStream(b *testing.B) {
 	for _, c := range []struct {
 		name  string

@@ -61,8 +61,8 @@ func TestCacheLifetime(t *testing.T) {
 	}
 }
 
-// What a cache gives is what was put last and has not ended, with TTLs that count down; and it
-// never holds more than it may.
+// The cache returns the most recently stored reply that has not expired, with TTLs that count down. It
+// never exceeds its capacity.
 func TestCache(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		type put struct {
@@ -100,7 +100,7 @@ func TestCache(t *testing.T) {
 			}
 		}
 	})
-	// A negative answer is told to live for the lower of its zone's two times, less its age.
+	// The TTL of a negative answer is the lower of the SOA's TTL and minimum, less the answer's age.
 	c := newCache()
 	now := time.Unix(1e9, 0)
 	for name, soa := range map[string]string{"low.": "3600 IN SOA ns. root. 1 2 3 4 300", "high.": "300 IN SOA ns. root. 1 2 3 4 3600"} {
@@ -117,7 +117,7 @@ func TestCache(t *testing.T) {
 	for i := range maxCached + 100 {
 		name := fmt.Sprintf("n%d.", i)
 		c.put(newCached(keyOf(question(name, miekg.TypeA)), reply(name, name+" 60 IN A 192.0.2.1"), time.Now()))
-		c.get(keyOf(question("n0.", miekg.TypeA)), time.Now()) // asked for often: it stays
+		c.get(keyOf(question("n0.", miekg.TypeA)), time.Now()) // frequently used, so it is not evicted
 	}
 	if c.entries.Len() > maxCached || c.bytes > maxCachedBytes {
 		t.Errorf("%d entries of %d bytes", c.entries.Len(), c.bytes)
@@ -134,7 +134,7 @@ func TestCache(t *testing.T) {
 	}
 }
 
-// kept are the replies of a cache.
+// kept returns the replies in a cache.
 func kept(c *cache) (es []*cached) {
 	for _, k := range c.entries.Keys() {
 		e, _ := c.entries.Peek(k)
@@ -143,7 +143,7 @@ func kept(c *cache) (es []*cached) {
 	return es
 }
 
-// scripted is an upstream server that answers by a function of the question, and probes not at all.
+// scripted is an upstream server whose replies are a function of the query. It ignores probes.
 func scripted(t *testing.T, f func(q *miekg.Msg) *miekg.Msg) (addr netip.AddrPort, asked *atomic.Int32) {
 	asked = new(atomic.Int32)
 	return serving(t, func(q *miekg.Msg) *miekg.Msg {
@@ -155,8 +155,7 @@ func scripted(t *testing.T, f func(q *miekg.Msg) *miekg.Msg) (addr netip.AddrPor
 	}), asked
 }
 
-// serving is an upstream server, over UDP, that answers all that comes by a function of the
-// question.
+// serving is a UDP upstream server that answers every query by calling a function.
 func serving(t *testing.T, f func(q *miekg.Msg) *miekg.Msg) netip.AddrPort {
 	pc, err := net.ListenPacket("udp4", "127.0.53.1:0")
 	if err != nil {
@@ -202,7 +201,8 @@ func TestCachedAnswers(t *testing.T) {
 	if n := asked.Load(); n != 1 {
 		t.Errorf("asked upstream %d times for one name", n)
 	}
-	// It has ended, and nobody answers: the stale one is given; then what comes back is.
+	// The entry has expired and upstream is silent, so the stale answer is served. Once upstream is
+	// back, its answer is served.
 	dead.Store(true)
 	s.resolver.cache.mu.Lock()
 	for _, e := range kept(s.resolver.cache) {
@@ -220,14 +220,14 @@ func TestCachedAnswers(t *testing.T) {
 	s.resolver.mu.Lock()
 	clear(s.resolver.failed)
 	s.resolver.mu.Unlock()
-	await(t, "they are heard again", func() bool { // a slow machine gets a stale one
+	await(t, "they are heard again", func() bool { // a slow machine gets a stale answer at first
 		m := ask(t, "udp", addr, question("www.example.com.", miekg.TypeA))
 		return len(m.Answer) == 1 && m.Answer[0].Header().Ttl > staleTTL
 	})
 }
 
-// What upstream servers can't or won't tell is asked once in a moment, takes the place of no stale
-// answer, and is asked again, also for a name that is to be fetched before it ends.
+// A query that upstream servers fail or refuse is not repeated for a short time. The error does not replace a stale
+// answer, and the query is retried later, even if it was a prefetch.
 func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 	var rcode atomic.Int32
 	live := answering("203.0.113.1", 100)
@@ -239,7 +239,7 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 		return m
 	})
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}})
-	since := func(d time.Duration) { // a moment has passed, and all that is kept is so old
+	since := func(d time.Duration) { // expires the cached failures, and gives all cached answers this age
 		s.resolver.mu.Lock()
 		clear(s.resolver.failed)
 		s.resolver.mu.Unlock()
@@ -280,7 +280,7 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 		if ask(t, "udp", addr, broken); asked.Load() == n {
 			t.Errorf("%s: remembered for ever", miekg.RcodeToString[code])
 		}
-		// Nearly over, and what it is fetched again for fails: it is fetched again all the same.
+		// The entry is about to expire and its prefetch fails. It is prefetched again anyway.
 		for range 2 {
 			since(95 * time.Second)
 			n = asked.Load()
@@ -294,7 +294,7 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 	}
 }
 
-// What is asked for often is fetched again before it ends.
+// Frequently queried names are fetched again before they expire.
 func TestHotNamesArePrefetched(t *testing.T) {
 	up, asked := scripted(t, answering("203.0.113.1", 100))
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}})
@@ -336,8 +336,8 @@ func TestSplitDomainsAndRebinding(t *testing.T) {
 	}
 }
 
-// Addresses that mean something else to everybody are refused in whatever record and form they
-// come, and others are not.
+// Addresses whose meaning depends on the client's network are rejected in every record type and encoding.
+// Other addresses are accepted.
 func TestRebindProtection(t *testing.T) {
 	var data atomic.Pointer[string]
 	up, _ := scripted(t, func(q *miekg.Msg) *miekg.Msg {
@@ -378,7 +378,7 @@ func TestRebindProtection(t *testing.T) {
 	}
 }
 
-// The same question from many clients goes upstream once, and one client can't take all there is.
+// The same query from many clients is sent upstream once, and one client cannot use up all upstream capacity.
 func TestQueriesAreCoalescedAndLimitedPerClient(t *testing.T) {
 	release := make(chan struct{})
 	live := answering("203.0.113.1", 60)
@@ -407,7 +407,7 @@ func TestQueriesAreCoalescedAndLimitedPerClient(t *testing.T) {
 	}
 }
 
-// FuzzCache puts what an upstream server may send and takes it out again.
+// FuzzCache stores arbitrary upstream replies and retrieves them again.
 func FuzzCache(f *testing.F) {
 	for _, m := range []*miekg.Msg{reply("www.example.com.", "www.example.com. 60 IN A 192.0.2.1"), reply("www.example.com.", "example.com. 900 IN SOA ns. root. 1 2 3 4 60")} {
 		p, _ := m.Pack()
@@ -445,15 +445,14 @@ func FuzzCache(f *testing.F) {
 	})
 }
 
-// An upstream server that sends its reply byte by byte, and never all of it, costs the client its
-// patience and no more.
+// An upstream server that sends its reply byte by byte, and never finishes, delays the client only until the timeout.
 func TestTricklingUpstreamTimesOut(t *testing.T) {
 	var up netip.AddrPort
 	var l net.Listener
 	await(t, "a port is free for UDP and TCP", func() (ok bool) {
 		up, _ = scripted(t, func(q *miekg.Msg) *miekg.Msg {
 			m := new(miekg.Msg).SetReply(q)
-			m.Truncated = true // come by TCP
+			m.Truncated = true // forces a retry over TCP
 			return m
 		})
 		var err error
@@ -491,7 +490,7 @@ func TestTricklingUpstreamTimesOut(t *testing.T) {
 	conns.Wait()
 }
 
-// await looks again and again, for 30 s at most, until ok.
+// await polls until ok returns true, for at most 30 s.
 func await(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
@@ -506,8 +505,7 @@ func await(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// The bound on the cache is one on memory, whatever a hostile zone answers: many records, each with
-// a long owner.
+// The cache limit bounds memory, even if a hostile zone returns many records with long owner names.
 func TestCacheIsBoundedInMemory(t *testing.T) {
 	long := strings.Repeat(strings.Repeat("\\255", 60)+".", 4)
 	heap := func() uint64 {

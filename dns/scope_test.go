@@ -160,7 +160,7 @@ func TestShortNames(t *testing.T) {
 			name, qtype, _ := strings.Cut(asked, " ")
 			for _, how := range []string{"udp", "tcp", "odd"} {
 				q, network := question(name+".", miekg.StringToType[qtype]), how
-				if how == "odd" { // only the library reads it
+				if how == "odd" { // only the library can parse it
 					q.Zero, network = true, "udp"
 				}
 				if got := answerOf(ask(t, network, in.addr(network), q)); got != want {

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// Names that are looked for together are found as each alone is: at all depths of the trie, beside
-// names that are not there, and whatever was looked for before.
+// A batched lookup gives the same results as looking up each name alone: at every depth of the trie, next to names that
+// do not exist, and regardless of earlier lookups.
 func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 	check := func(tab *trie, ss []search) (found int) {
 		t.Helper()
@@ -45,7 +45,7 @@ func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 	for from := 0; from < 2*size; from += len(ss) {
 		want := 0
 		for i := range ss {
-			n := (from + i) * 7919 % (2 * size) // scattered, half of them not there
+			n := (from + i) * 7919 % (2 * size) // in scattered order; half of them do not exist
 			if n < size {
 				want++
 			}
@@ -62,7 +62,7 @@ func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 	}
 }
 
-// Nodes that share a hash are told apart by their names.
+// Nodes with the same hash are distinguished by their names.
 func TestLookupsWithHashCollisions(t *testing.T) {
 	names := newTrie()
 	name := toWire("a.weft.local.")

@@ -21,8 +21,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// loopback is an address of this package alone: tests that listen again at a port must not find it
-// taken by connections of other packages, whose tests run at the same time.
+// loopback is an address that only this package uses. Tests that listen again on the same port must not find it taken
+// by connections from the tests of other packages, which run concurrently.
 var loopback = netip.MustParseAddrPort("127.0.53.1:0")
 
 func mustAddrs(s ...string) (out []netip.Addr) {
@@ -67,8 +67,7 @@ func testTable() *Table {
 	return e.Done()
 }
 
-// newServer makes a server with the test table, set up by the caller before it
-// listens.
+// newServer creates a server with the test table. The caller can configure it before it listens.
 func newServer(t testing.TB, o Options) *Server {
 	t.Helper()
 	if o.Upstream == nil && o.ResolvConf == "" {
@@ -138,8 +137,7 @@ func question(name string, qtype uint16) *miekg.Msg {
 	return new(miekg.Msg).SetQuestion(name, qtype)
 }
 
-// tell writes a reply as one line: code, flags, answers, and the zone of a
-// negative one.
+// tell formats a reply as one line: the code, the flags, the answers, and the zone if the reply is negative.
 func tell(m *miekg.Msg) string {
 	out := []string{miekg.RcodeToString[m.Rcode]}
 	if m.Authoritative {
@@ -252,7 +250,7 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// Every answer is the same in the second domain, with the names in that.
+// The second domain gives the same answers, with names in that domain.
 func TestSecondDomain(t *testing.T) {
 	s, addr := start(t, Options{TTL: 1})
 	names := map[string]bool{"weft.local.": true, "nosuch.weft.local.": true, "_tcp.web.weft.local.": true, "x.apps.weft.local.": true}
@@ -392,7 +390,7 @@ func TestSetTable(t *testing.T) {
 	}
 }
 
-// An answer is of one table, whenever the tables change.
+// Each answer comes from a single table, even while the table is being replaced.
 func TestAnswersDoNotMixTables(t *testing.T) {
 	s := newServer(t, Options{})
 	tables := []*Table{
@@ -420,8 +418,8 @@ func TestAnswersDoNotMixTables(t *testing.T) {
 	readers.Wait()
 }
 
-// Over UDP a stranger is told so; over TCP it gets no connection, and takes no place of those who
-// may ask.
+// An unauthorized client is refused over UDP. Over TCP its connection is closed, and does not use up a slot
+// of the authorized clients.
 func TestUnauthorizedClientsAreRefused(t *testing.T) {
 	friend := netip.MustParseAddr("127.0.0.2")
 	s := newServer(t, Options{Allow: func(src netip.Addr) bool { return src == friend }})
@@ -438,7 +436,7 @@ func TestUnauthorizedClientsAreRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		c.SetDeadline(time.Now().Add(time.Second)) // below what one may wait for a first question
+		c.SetDeadline(time.Now().Add(time.Second)) // shorter than the timeout for the first query
 		if n, err := c.Read(make([]byte, 1)); n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatalf("a stranger's connection stays: %v", err)
 		}

@@ -16,16 +16,15 @@ import (
 
 var elsewhere = netip.MustParseAddrPort("192.0.2.53:53")
 
-// modelResolver is a resolver of one server, which answers by a function.
+// modelResolver returns a resolver with one upstream server, which answers by calling a function.
 func modelResolver(refused func(netip.Addr) bool, exchange func(context.Context, netip.AddrPort, *miekg.Msg) (*miekg.Msg, error)) *resolver {
 	z := &zoneForwarder{domain: ".", forwarder: newForwarder(5*time.Second, func() []netip.AddrPort { return []netip.AddrPort{elsewhere} })}
 	z.exchange = exchange
 	return newResolver([]*zoneForwarder{z}, refused, slog.New(slog.DiscardHandler))
 }
 
-// While upstream servers are silent, the first who asks waits for them, and hardly anybody after
-// that: a stale answer is given at once. They are asked all the same, and their first answer is
-// taken.
+// While upstream servers are silent, the first client waits for them, but almost all later ones get a stale answer
+// immediately. The servers are still queried, and their first answer is used.
 func TestStaleAnswersAreImmediateDuringOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var dead atomic.Bool
@@ -66,18 +65,18 @@ func TestStaleAnswersAreImmediateDuringOutage(t *testing.T) {
 				t.Fatalf("again: TTL %d after %v", ttl, took)
 			}
 		}
-		// A name that is asked for after longer than staleFor is tried again, for a moment.
+		// A name that is queried after more than staleFor waits briefly for upstream again.
 		if _, took := ask(1); took != staleDelaySilent {
 			t.Errorf("after two minutes: %v", took)
 		}
 		dead.Store(false)
 		time.Sleep(6 * time.Second)
-		ask(0) // what this asks for, the next has
+		ask(0) // this query refreshes the entry for the next one
 		synctest.Wait()
 		if ttl, took := ask(0); ttl != 60 || took != 0 {
 			t.Errorf("they answer again: TTL %d after %v", ttl, took)
 		}
-		// So they do; one that then takes long is waited for.
+		// Upstream works again, so a slow answer is now waited for.
 		time.Sleep(time.Hour)
 		dead.Store(true)
 		if ttl, took := ask(0); took != staleDelay || ttl != staleTTL {
@@ -86,7 +85,7 @@ func TestStaleAnswersAreImmediateDuringOutage(t *testing.T) {
 	})
 }
 
-// One name that takes long says nothing of others, as long as these have answers.
+// One slow name does not make other names stale, as long as those are still answered.
 func TestOneSlowNameDoesNotMakeOthersStale(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := time.Duration(0)
@@ -130,7 +129,7 @@ func TestOneSlowNameDoesNotMakeOthersStale(t *testing.T) {
 	})
 }
 
-// An answer that is refused is refused, also if there is a stale one that was not.
+// A rejected answer stays rejected, even if the cache has a stale answer that was accepted.
 func TestRejectedAnswerIsNotReplacedByStaleOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ip := "203.0.113.1"
@@ -153,14 +152,14 @@ func TestRejectedAnswerIsNotReplacedByStaleOne(t *testing.T) {
 	})
 }
 
-// What upstream says last ends what it said before, also if it may not be kept or given: only what
-// says nothing of the name doesn't.
+// A newer upstream reply invalidates the cached one, even if it cannot be cached or served itself. The exception is a
+// reply that says nothing about the name.
 func TestNewerReplyInvalidatesCachedAnswer(t *testing.T) {
 	rcode := func(code int) func(*miekg.Msg) *miekg.Msg {
 		return func(q *miekg.Msg) *miekg.Msg { return new(miekg.Msg).SetRcode(q, code) }
 	}
 	for what, c := range map[string]struct {
-		says func(*miekg.Msg) *miekg.Msg // nil: nothing
+		says func(*miekg.Msg) *miekg.Msg // nil means no reply
 		ends bool
 	}{
 		"another address, not to be kept": {answering("203.0.113.2", 0), true},
@@ -194,14 +193,14 @@ func TestNewerReplyInvalidatesCachedAnswer(t *testing.T) {
 					}
 				}
 				says = c.says
-				if fresh { // it is asked again before its end
+				if fresh { // it is prefetched before it expires
 					time.Sleep(95 * time.Second)
 				} else {
 					time.Sleep(time.Hour)
 				}
 				_, _ = r.ask(t.Context(), q, client{})
 				time.Sleep(time.Minute)
-				synctest.Wait() // the flight is over
+				synctest.Wait() // the upstream query has finished
 				says = nil
 				m, err := r.ask(t.Context(), q, client{})
 				if ends := err != nil; ends != c.ends {

@@ -36,7 +36,7 @@ func TestTCPConnections(t *testing.T) {
 		c.SetDeadline(time.Now().Add(30 * time.Second))
 		return c
 	}
-	// Several questions at once on one connection, answered in order, then silence.
+	// Several queries pipelined on one connection are answered in order, and then the connection is idle.
 	c := open()
 	if _, err := c.Write(framed(t, "db.weft.local.", "nosuch.weft.local.", "web.weft.local.")); err != nil {
 		t.Fatal(err)
@@ -56,7 +56,7 @@ func TestTCPConnections(t *testing.T) {
 	if _, err := c.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("idle connection: %v, want end", err)
 	}
-	// One client can't have them all.
+	// One client cannot use up all connections.
 	a, b, third := open(), open(), open()
 	_, _ = a, b
 	if _, err := third.Read(make([]byte, 1)); err != io.EOF {
@@ -64,7 +64,7 @@ func TestTCPConnections(t *testing.T) {
 	}
 }
 
-// framed gives questions for addresses as a client sends them at once over TCP.
+// framed returns address queries as a client pipelines them over TCP.
 func framed(t testing.TB, names ...string) (out []byte) {
 	t.Helper()
 	for _, name := range names {
@@ -77,8 +77,8 @@ func framed(t testing.TB, names ...string) (out []byte) {
 	return out
 }
 
-// On one connection, a name of the mesh and a public one are answered while another waits for
-// upstream servers; and who sends more than may wait there is answered in full.
+// On one connection, a mesh name and a public name are answered while another query waits for upstream servers. A
+// client that sends more queries than may be pending still gets all its answers.
 func TestPipeliningIsConcurrent(t *testing.T) {
 	slow, many := make(chan struct{}), make(chan struct{})
 	answerSlow, answerMany := sync.OnceFunc(func() { close(slow) }), sync.OnceFunc(func() { close(many) })
@@ -119,7 +119,7 @@ func TestPipeliningIsConcurrent(t *testing.T) {
 	if _, err := c.Conn.Write(framed(t, names...)); err != nil {
 		t.Fatal(err)
 	}
-	c.Conn.(*net.TCPConn).CloseWrite() // what is in hand is answered all the same
+	c.Conn.(*net.TCPConn).CloseWrite() // pending queries are still answered
 	await(t, "they are at the upstream server", func() bool { return asked.Load() >= maxPipelined })
 	answerMany()
 	for range names {
@@ -129,8 +129,8 @@ func TestPipeliningIsConcurrent(t *testing.T) {
 	}
 }
 
-// All connections of a client share one bound on what is in hand, what comes after it waits, and
-// what is in hand is small whatever the questions are.
+// All connections of a client share one limit on pending queries, and further queries wait. Pending queries use little
+// memory, whatever they contain.
 func TestManyConnectionsOfOneClient(t *testing.T) {
 	release := make(chan struct{})
 	answer := sync.OnceFunc(func() { close(release) })
@@ -139,7 +139,7 @@ func TestManyConnectionsOfOneClient(t *testing.T) {
 	t.Cleanup(answer)
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}, FallbackTimeout: time.Minute})
 	s.resolver.mu.Lock()
-	s.resolver.sources[client{addr: loopback.Addr()}] = maxPerSource // over UDP it has all its share in hand
+	s.resolver.sources[client{addr: loopback.Addr()}] = maxPerSource // it has used up its share over UDP
 	s.resolver.mu.Unlock()
 	large := func(i int) []byte {
 		q := question(fmt.Sprintf("n%d.example.com.", i), miekg.TypeA)
@@ -157,7 +157,7 @@ func TestManyConnectionsOfOneClient(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return int(m.HeapAlloc)
 	}
-	ask(t, "udp", addr, question("db.weft.local.", miekg.TypeA)) // the server's own buffers are there
+	ask(t, "udp", addr, question("db.weft.local.", miekg.TypeA)) // makes the server allocate its own buffers
 	before := heap()
 	const conns, each = 10, 30
 	var clients sync.WaitGroup
@@ -204,7 +204,7 @@ func TestManyConnectionsOfOneClient(t *testing.T) {
 	}
 }
 
-// Who loses the right to ask loses it on open connections, too.
+// A client that the ACL no longer allows is refused on its open connections, too.
 func TestACLAppliesToOpenConnections(t *testing.T) {
 	var no atomic.Bool
 	_, addr := start(t, Options{Allow: func(netip.Addr) bool { return !no.Load() }})
@@ -225,7 +225,7 @@ func TestACLAppliesToOpenConnections(t *testing.T) {
 	}
 }
 
-// failing is a listener that gives its errors, one after another, and then connections.
+// failing is a listener that returns its errors in order, and then accepts connections.
 type failing struct {
 	net.Listener
 	errs []error
@@ -241,7 +241,7 @@ func (f *failing) Accept() (net.Conn, error) {
 	return nil, &net.OpError{Op: "accept", Err: os.NewSyscallError("accept4", err)}
 }
 
-// Errors of one connection, and want of room for another, don't end a listener.
+// A listener survives errors of a single connection, and a lack of resources for a new one.
 func TestListenerSurvivesAcceptErrors(t *testing.T) {
 	for _, c := range []struct {
 		errs []error
@@ -265,7 +265,7 @@ func TestListenerSurvivesAcceptErrors(t *testing.T) {
 	}
 }
 
-// A client that asks and never reads must not keep the server from ending.
+// A client that sends queries and never reads must not prevent the server from stopping.
 func TestStalledClientDoesNotBlockShutdown(t *testing.T) {
 	s := newServer(t, Options{})
 	s.tcp.write = 50 * time.Millisecond

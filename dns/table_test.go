@@ -87,7 +87,7 @@ func TestTable(t *testing.T) {
 	for _, name := range []string{"web", "WEB.", "web.weft.local", "Web.WEFT.local."} {
 		got := table.Lookup(name)
 		if len(got) == 3 {
-			slices.SortFunc(got[1:], netip.Addr.Compare) // of one rank
+			slices.SortFunc(got[1:], netip.Addr.Compare) // they have the same rank
 		}
 		if want := mustAddrs("10.32.0.1", "10.32.0.5", "10.32.0.9"); !slices.Equal(got, want) {
 			t.Errorf("%s: %v, want %v", name, got, want)
@@ -106,7 +106,7 @@ func TestTable(t *testing.T) {
 	}
 }
 
-// Who looks from a subnet finds the containers there, and otherwise learns where they are.
+// A lookup from a subnet finds the containers in that subnet, or else reports where they are.
 func TestLookupFrom(t *testing.T) {
 	e := NewTable("weft.local", nil, []Record{
 		{Name: "db.weft.local", Addr: netip.MustParseAddr("10.32.0.1"), Owner: "a"},
@@ -152,8 +152,7 @@ func TestInvalidRecordsAreRejected(t *testing.T) {
 	}
 }
 
-// Containers that call themselves unhealthy are left out, unless all are; what
-// is hidden does not exist.
+// Unhealthy containers are omitted, unless all are unhealthy. Hidden records do not exist.
 func TestHealthAndHiding(t *testing.T) {
 	a := Record{Name: "web.weft.local", Addr: netip.MustParseAddr("10.0.0.1"), Host: "h1", Owner: "a"}
 	b := Record{Name: "web.weft.local", Addr: netip.MustParseAddr("10.0.0.2"), Host: "h2", Owner: "b"}
@@ -207,7 +206,7 @@ func TestReverseZones(t *testing.T) {
 	}
 }
 
-// An address's reverse name is in a zone of ours exactly if a range has the address.
+// An address's reverse name is in one of our zones if and only if a range contains the address.
 func TestReverseZonesMatchRanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		raw := rapid.SliceOfN(rapid.Byte(), 4, 4)
@@ -219,7 +218,7 @@ func TestReverseZonesMatchRanges(t *testing.T) {
 		base, _ := netip.AddrFromSlice(raw.Draw(t, "base"))
 		p := netip.PrefixFrom(base, bits.Draw(t, "bits"))
 		a, _ := netip.AddrFromSlice(raw.Draw(t, "addr"))
-		if rapid.Bool().Draw(t, "inside") { // most random addresses are not
+		if rapid.Bool().Draw(t, "inside") { // most random addresses are outside
 			b, m := a.AsSlice(), p.Masked().Addr().AsSlice()
 			for i := range p.Bits() {
 				bit := byte(1) << (7 - i%8)
@@ -245,7 +244,7 @@ func TestReverseZonesMatchRanges(t *testing.T) {
 	})
 }
 
-// What a failed host has below a name makes no difference to what is said of the name.
+// A failed host's records below a name do not affect the answer for the name itself.
 func TestHiddenSubdomainsDoNotAffectParent(t *testing.T) {
 	rs := records("h1", "*.apps.weft.local", "10.0.0.1", "x.weft.local", "10.0.0.2")
 	rs = append(rs, records("h2", "foo.apps.weft.local", "10.0.0.3", "bar.apps.weft.local", "10.0.0.4", "lone.weft.local", "10.0.0.5")...)
@@ -272,7 +271,7 @@ func TestHiddenSubdomainsDoNotAffectParent(t *testing.T) {
 	}
 }
 
-// A host for which there is no room is refused, instead of being taken for another.
+// A host beyond the limit is rejected, instead of being mistaken for another host.
 func TestTooManyHosts(t *testing.T) {
 	own := Record{Name: "web.weft.local", Addr: netip.MustParseAddr("10.0.0.1")}
 	e := NewTable("weft.local", nil, []Record{own}).Edit()
@@ -295,12 +294,12 @@ func TestTooManyHosts(t *testing.T) {
 	}
 }
 
-// What is changed of hosts shows in the table that is made, and neither in the one before nor in
-// others that are made of it.
+// A change to a host's state appears only in the resulting table, not in the original or in
+// other tables derived from it.
 func TestHostEditsDoNotAffectOtherTables(t *testing.T) {
 	rs := records("h1", "a.weft.local", "10.0.0.1")
 	old := NewTable("weft.local", nil, rs)
-	old.Edit().SetHost("h1", HostState{Hidden: true}) // given up
+	old.Edit().SetHost("h1", HostState{Hidden: true}) // this edit is abandoned
 	for _, host := range []string{"h2", "h3", "h2"} {
 		e := old.Edit()
 		e.SetHost("h1", HostState{Hidden: true})
@@ -317,8 +316,7 @@ func TestHostEditsDoNotAffectOtherTables(t *testing.T) {
 	}
 }
 
-// A table that was edited step by step is the one that is made of what is left, and
-// so is what [Table.Since] tells.
+// A table that was edited incrementally equals one that is built from the remaining records, and [Table.Since] agrees.
 func TestIncrementalEditsMatchRebuild(t *testing.T) {
 	ranges := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("10.32.1.0/24")}
 	rapid.Check(t, func(t *rapid.T) {
@@ -397,7 +395,7 @@ func TestIncrementalEditsMatchRebuild(t *testing.T) {
 	})
 }
 
-// Every name between an apex and a name that exists, exists.
+// Every name between a zone's apex and an existing name exists too.
 func TestEmptyNonTerminalsExist(t *testing.T) {
 	table := NewTable("weft.local", []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("10.32.1.0/24")},
 		records("h", "a.b.c.weft.local", "10.32.1.4", "x.weft.local", "10.7.8.9"))
@@ -414,7 +412,7 @@ func TestEmptyNonTerminalsExist(t *testing.T) {
 	}
 }
 
-// A container's name by its ID leads to it and is not what it is called, unless it has no other.
+// A container's ID-based name resolves to it, but is its canonical name only if it has no other.
 func TestIDNameIsCanonicalOnlyAsLastResort(t *testing.T) {
 	addr := netip.MustParseAddr("10.32.0.1")
 	rs := []Record{{Name: "web.weft.local.", Addr: addr, Owner: "c1", Host: "h"}, {Name: "c1.web.weft.local.", Addr: addr, Owner: "c1", Host: "h"}, {Name: "c1.weft.local.", Addr: addr, Owner: "c1", Host: "h"}}

@@ -13,12 +13,11 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-// model is a small DNS server of the other side, over UDP and TCP. What it does is
-// told by the first label of the question; see respond.
+// model is a small upstream DNS server on UDP and TCP. The first label of a query selects its behavior; see respond.
 type model struct {
 	addr     netip.AddrPort
-	udp, tcp atomic.Int32  // questions that came
-	asked    chan struct{} // gets one for each, while there is room
+	udp, tcp atomic.Int32  // numbers of queries received
+	asked    chan struct{} // signaled for each query, unless it is full
 	last     atomic.Pointer[miekg.Msg]
 	wg       sync.WaitGroup
 }
@@ -28,7 +27,7 @@ func newModel(t testing.TB) *model {
 	u := &model{asked: make(chan struct{}, 100)}
 	var pc net.PacketConn
 	var l net.Listener
-	for try := 0; l == nil; try++ { // until a free UDP port is free for TCP too
+	for try := 0; l == nil; try++ { // retry until a free UDP port is also free for TCP
 		var err error
 		if pc, err = net.ListenPacket("udp4", "127.0.53.1:0"); err != nil {
 			t.Fatal(err)
@@ -48,7 +47,7 @@ func newModel(t testing.TB) *model {
 			if err != nil {
 				return
 			}
-			if isProbe(buf[:n]) { // silence tells it as much as an answer
+			if isProbe(buf[:n]) { // ignoring a probe has the same effect as answering it
 				continue
 			}
 			u.udp.Add(1)
@@ -127,7 +126,7 @@ func (u *model) respond(packet []byte, udp bool) (out [][]byte) {
 	case "wrong-id": // and then the right one
 		answer(wrongID)
 		answer(nil)
-	case "forged": // nothing but wrong ones over UDP
+	case "forged": // only wrong replies over UDP
 		if udp {
 			for range 2 * maxForged {
 				answer(wrongID)
@@ -141,7 +140,7 @@ func (u *model) respond(packet []byte, udp bool) (out [][]byte) {
 		answer(func(m *miekg.Msg) { m.Question[0].Name = "evil." + m.Question[0].Name })
 	case "wrong-type":
 		answer(func(m *miekg.Msg) { m.Question[0].Qtype = miekg.TypeTXT })
-	case "echo": // the question itself, sent back
+	case "echo": // sends the query back unchanged
 		out = append(out, packet)
 	case "garbage":
 		out = append(out, []byte("no DNS at all"), nil, packet[:12])
@@ -150,7 +149,7 @@ func (u *model) respond(packet []byte, udp bool) (out [][]byte) {
 			m.Question[0].Name = miekg.CanonicalName(m.Question[0].Name)
 			m.Answer[0].Header().Name = m.Question[0].Name
 		})
-	case "cut": // whole over TCP only
+	case "cut": // complete only over TCP
 		answer(func(m *miekg.Msg) {
 			if udp {
 				m.Truncated, m.Answer = true, nil

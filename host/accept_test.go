@@ -46,8 +46,8 @@ func TestForwardPolicyDrop(t *testing.T) {
 	check()
 	h.set()
 	check()
-	// iptables-restore reads back what iptables-save wrote of ours; then all is
-	// there twice but for our care.
+	// iptables-restore reloads our rules as iptables-save wrote them. Set must recognize them, or it
+	// would duplicate them all.
 	h.sh("iptables-save > /dev/null; iptables-save | iptables-restore")
 	h.set()
 	check()
@@ -59,7 +59,7 @@ func TestForwardPolicyDrop(t *testing.T) {
 	h.set()
 	want = want[:3]
 	check()
-	// Docker puts its jumps in front at its start: no reason to move.
+	// Docker inserts its jumps at the front when it starts, which is no reason to move our rules.
 	h.sh("iptables -N DOCKER-USER; iptables -A DOCKER-USER -j RETURN; iptables -I FORWARD -j DOCKER-USER")
 	h.set()
 	want = append([]string{"-A FORWARD -j DOCKER-USER"}, want...)
@@ -144,7 +144,7 @@ END`)
 		!strings.Contains(blocked.Hint(), "firewall-cmd --permanent --zone=trusted --add-interface=weft ") {
 		t.Fatalf("got %v", err)
 	}
-	// What firewalld does when told so.
+	// This is what firewalld does when the hint is followed.
 	h.sh(`nft 'add chain inet firewalld filter_FWD_trusted; add rule inet firewalld filter_FWD_trusted accept;
 		insert rule inet firewalld filter_FORWARD_ZONES iifname "weft" goto filter_FWD_trusted'`)
 	h.set()

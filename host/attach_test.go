@@ -22,8 +22,7 @@ func TestAttachIsIdempotent(t *testing.T) {
 	h.set()
 	changes := h.events()
 	inside := a.events()
-	// The kernel tells of an IPv6 address when a worker of its own has made the
-	// local route; after that it has nothing more to say.
+	// The kernel reports an IPv6 address once one of its workers has created the local route. No further events follow.
 	for begin := time.Now(); !strings.Contains(h.run("ip", "-6", "route", "show", "table", "local"), testControl.String()); {
 		if time.Since(begin) > patience {
 			t.Fatal("no local route to the control address")
@@ -31,7 +30,7 @@ func TestAttachIsIdempotent(t *testing.T) {
 	}
 	for len(changes()) > 0 {
 	}
-	// Another Host is a restarted router: it knows nothing but the kernel.
+	// A new Host acts like a restarted router, which knows only the kernel's state.
 	again := New(slog.New(slog.DiscardHandler))
 	for _, host := range []*Host{h.h, again} {
 		h.h = host
@@ -66,7 +65,7 @@ func TestSeveralAddresses(t *testing.T) {
 			t.Errorf("from %s: %v", src, err)
 		}
 	}
-	// The subnet's first address goes, the second stays and takes its place.
+	// When the subnet's first address is removed, the second one stays and becomes the primary address.
 	h.detach(b, "b", "10.32.1.3/24")
 	b.lacksRoute("10.32.2.0/24")
 	b.hasRoute("10.32.1.0/24 via 169.254.53.1 dev ethwe proto 87 src 10.32.1.3 onlink")
@@ -138,7 +137,7 @@ func TestContainerRestarts(t *testing.T) {
 	old := newSpace(t)
 	mac := h.attach(old, "a", "10.32.0.1/12")
 	old.reaches("10.32.0.2:9")
-	// The old namespace may still be there when the new one comes.
+	// The old namespace may still exist when the new one appears.
 	again := newSpace(t)
 	if got := h.attach(again, "a", "10.32.0.1/12"); got != mac {
 		t.Errorf("MAC was %s, is %s", mac, got)
@@ -156,7 +155,7 @@ func TestContainerRestarts(t *testing.T) {
 	}
 }
 
-// A container may have a MAC of its user's choice.
+// Users can choose a container's MAC address.
 func TestCustomMAC(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
@@ -177,7 +176,7 @@ func TestCustomMAC(t *testing.T) {
 	}
 }
 
-// Who asks again and again, as a client does, finds the next container with an address at once.
+// A client that keeps retrying reaches the next container with the same address immediately.
 func TestReusedAddressIsReachableImmediately(t *testing.T) {
 	h := newTestHost(t)
 	h.c.Part = h.c.Covered
@@ -194,7 +193,7 @@ func TestReusedAddressIsReachableImmediately(t *testing.T) {
 			t.Errorf("what is for %s may go to all ports: %s", key, got)
 		}
 		h.detach(server, key)
-		if i == 2 { // who asks while it is swapped reaches the next
+		if i == 2 { // a request during the swap reaches the new container
 			h.c.Kept = []netip.Addr{netip.MustParseAddr("10.32.0.2")}
 			h.set()
 			asked := make(chan error)

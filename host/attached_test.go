@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// What containers have is seen without a path to their namespaces, also when the interface
-// was renamed or when only an open file keeps the namespace.
+// Containers' addresses are found without a path to their namespaces, even if the interface was renamed or only an open
+// file keeps the namespace alive.
 func TestAttached(t *testing.T) {
 	h := newTestHost(t)
 	h.set()

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// A Linux bridge has no more ports. Who is refused is told, and leaves nothing behind.
+// When the Linux bridge runs out of ports, Attach reports that and leaves nothing behind.
 func TestBridgeIsFull(t *testing.T) {
 	h := newTestHost(t)
 	h.set()

@@ -129,7 +129,7 @@ func TestOverflowDiscardsQueuedEvents(t *testing.T) {
 	}
 }
 
-// Each interface is looked at in its turn, whichever come and go meanwhile.
+// Each interface is checked in turn, even while others are added and removed.
 func TestRecheckVisitsEveryInterface(t *testing.T) {
 	h := New(slog.New(slog.DiscardHandler))
 	h.cache.ports = map[string]Port{}

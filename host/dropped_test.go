@@ -9,7 +9,7 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// Each packet that the firewall drops counts once, also after a Set that finds all as it should be.
+// Each packet that the firewall drops is counted once, even after a Set that changes nothing.
 func TestDroppedPacketsAreCountedOnce(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
@@ -38,7 +38,7 @@ func TestDroppedPacketsAreCountedOnce(t *testing.T) {
 	}
 }
 
-// The comments of rules that drop are labels of a metric, which the manual explains.
+// The comments on drop rules are labels of a metric, so the manual must explain each of them.
 func TestDropReasonsAreDocumented(t *testing.T) {
 	manual, err := os.ReadFile("../docs/metrics.md")
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// expose attaches a namespace for the host itself, and leads the host's programs there.
+// expose attaches a namespace for the host itself, and routes the host's traffic through it.
 func (h *testHost) expose(masquerade bool, addrs ...string) *Namespace {
 	h.t.Helper()
 	var n *Namespace
@@ -37,7 +37,7 @@ func (h *testHost) expose(masquerade bool, addrs ...string) *Namespace {
 	return n
 }
 
-// An exposed host and the containers of its subnets reach each other, by its address on the mesh.
+// An exposed host and the containers in its subnets reach each other through the host's mesh address.
 func TestExposedHost(t *testing.T) {
 	h := newTestHost(t)
 	n := h.lan()
@@ -57,8 +57,8 @@ func TestExposedHost(t *testing.T) {
 	if err := h.icmp("0.0.0.0", "10.32.0.1", patience); err != nil {
 		t.Errorf("ping: %v", err)
 	}
-	h.reaches("10.32.0.9:9")              // itself, by the name that others have for it
-	b := h.container("b", "10.32.0.2/12") // one that comes later
+	h.reaches("10.32.0.9:9")              // itself, at the address that others use
+	b := h.container("b", "10.32.0.2/12") // attached after the host was exposed
 	b.echo(9)
 	h.reaches("10.32.0.2:9")
 	b.reaches("10.32.0.9:9")
@@ -77,7 +77,7 @@ func TestExposedHost(t *testing.T) {
 	a.misses("10.32.0.9:9")
 }
 
-// The host has an address in each subnet, of which one contains the other.
+// The host has an address in each of two subnets, one of which contains the other.
 func TestExposedInTwoSubnets(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()
@@ -94,7 +94,7 @@ func TestExposedInTwoSubnets(t *testing.T) {
 	b.misses("10.32.0.9:9")
 }
 
-// The link does not wait for the end of its namespace, which the kernel clears up later.
+// The link is removed immediately, not with its namespace, which the kernel cleans up later.
 func TestStopRemovesExposureLink(t *testing.T) {
 	for name, end := range map[string]func(*Host) error{"stop": (*Host).Stop, "reset": (*Host).Remove} {
 		t.Run(name, func(t *testing.T) {
@@ -111,7 +111,7 @@ func TestStopRemovesExposureLink(t *testing.T) {
 	}
 }
 
-// Containers reach a port that the host leads on, as Docker does for its containers.
+// Containers can reach a port that the host forwards, as Docker does for its published ports.
 func TestExposedHostForwardsPorts(t *testing.T) {
 	h := newTestHost(t)
 	n := h.lan()
@@ -128,7 +128,8 @@ func TestExposedHostForwardsPorts(t *testing.T) {
 	n.misses("10.32.0.1:9")
 }
 
-// Machines of the LAN get in by a host that is exposed with masquerading, and by no other one.
+// Machines on the LAN can reach the mesh through a host that is exposed with masquerading, but
+// not through any other host.
 func TestMasquerade(t *testing.T) {
 	for _, masquerade := range []bool{false, true} {
 		h := newTestHost(t)
@@ -139,7 +140,7 @@ func TestMasquerade(t *testing.T) {
 		a.echo(9)
 		h.echo(9)
 		h.expose(masquerade, "10.32.0.9/12")
-		// Docker's policy for what is forwarded.
+		// This is Docker's policy for forwarded packets.
 		h.sh("iptables -P FORWARD DROP")
 		h.set()
 		if masquerade {
@@ -152,7 +153,7 @@ func TestMasquerade(t *testing.T) {
 	}
 }
 
-// The process makes and takes connections in a namespace of its own, which others see as a container.
+// The process dials and accepts connections in its own namespace, which looks like a container to others.
 func TestNamespaceConnections(t *testing.T) {
 	h := newTestHost(t)
 	h.set()
@@ -174,8 +175,8 @@ func TestNamespaceConnections(t *testing.T) {
 	defer l.Close()
 }
 
-// Many may wait for containers that do not answer, and take no thread each: the runtime ends the
-// process at 10,000.
+// Pending dials to unresponsive containers must not use a thread each, because the runtime aborts the
+// process at 10,000 threads.
 func TestNamespaceDialsWithoutThreads(t *testing.T) {
 	h := newTestHost(t)
 	h.set()

@@ -29,7 +29,7 @@ func TestContainersInOneSubnetCommunicate(t *testing.T) {
 	}
 	a.reaches("10.32.0.2:9")
 	b.reaches("10.32.0.1:9")
-	// Bulk goes with the checksums unfinished and in segments of 64 KiB.
+	// Bulk traffic travels in segments of 64 KiB, with offloaded checksums.
 	b.sink(80)
 	if err := a.pour("10.32.0.2:80", 8<<20); err != nil {
 		t.Errorf("TCP: %v", err)
@@ -207,20 +207,18 @@ func TestContainerReachesOnlyDNSOnHost(t *testing.T) {
 	if got := h.run("iptables", "-S", "INPUT"); !strings.Contains(got, "-A INPUT -d 172.17.0.1/32 -i docker0 -p udp -m udp --dport 53 -m comment --comment weft -j ACCEPT") {
 		t.Errorf("no accept for DNS on docker0:\n%s", got)
 	}
-	// A container in a network of Docker's has a way of its own, which stays.
+	// A container on a Docker network has its own route, which is preserved.
 	b := newSpace(t)
 	b.sh("ip link add eth0 type bridge; ip addr add 172.17.0.2/16 dev eth0; ip link set eth0 up")
 	h.attach(b, "b", "10.32.0.2/12")
 	b.lacksRoute("172.17.0.1 via 169.254.53.1")
-	// The host answers its containers, and begins nothing with them: its users
-	// are not in the mesh.
+	// The host replies to its containers but cannot connect to them, because its users are not on the mesh.
 	a.echo(9)
 	h.misses("10.32.0.1:9")
 }
 
-// lan connects a namespace to the host by a link lan0: 192.0.2.1 the host,
-// 192.0.2.2 the neighbour, to which the host's default route leads. The host is a
-// router with an open firewall.
+// lan connects a namespace to the host through the link lan0. The host is 192.0.2.1, and the neighbour, which is the
+// host's default gateway, is 192.0.2.2. The host forwards packets and has an open firewall.
 func (h *testHost) lan() *space {
 	n := newSpace(h.t)
 	h.run("ip", "link", "add", "lan0", "type", "veth", "peer", "name", "eth0", "netns", n.path())
@@ -261,8 +259,8 @@ func TestLANAndMeshAreIsolated(t *testing.T) {
 	if heard(moment) {
 		t.Error("a mesh source from the LAN reached the host")
 	}
-	// The same without the firewall, to know that it is what holds. (A router
-	// that another host's packets pass is what rp_filter could break; off.)
+	// Repeat without the firewall, to prove that it is what blocks the traffic. rp_filter is disabled, because it could
+	// break a router that forwards another host's packets.
 	h.sh("nft delete table inet weft; nft delete table bridge weft; sysctl -qw net.ipv4.conf.lan0.rp_filter=0")
 	if open := inbound(patience); len(open) != 3 {
 		t.Errorf("without the firewall only %v passes: the test shows nothing", open)
@@ -343,8 +341,7 @@ func TestTwoHosts(t *testing.T) {
 	if err := a.pour("10.40.0.1:80", 1<<20); err != nil {
 		t.Errorf("TCP between hosts: %v", err)
 	}
-	// A path that carries less than the hosts' cards, first for containers that take no ICMP
-	// errors.
+	// The path MTU is lower than the MTU of the hosts' NICs. Start with containers that ignore ICMP errors.
 	carries.Store(1200)
 	a.sink(80)
 	ignore := func(verb string) {
@@ -367,14 +364,14 @@ func TestTwoHosts(t *testing.T) {
 		t.Errorf("TCP over a narrow path of which one host knows: %v", err)
 	}
 	carries.Store(65535)
-	a.misses("10.40.1.1:9")         // its subnet does not hold a
-	a.misses("10.40.7.7:9")         // nobody: does not come back out of the tunnel
-	a.findsNobody("10.40.7.7:80")   // and its host says so
-	a.findsNobody("10.32.7.7:80")   // as this one does
-	sub.misses("10.32.0.1:9")       // nor does the answer leave its subnet
-	sub.findsNobody("10.40.1.9:80") // within it, it comes
+	a.misses("10.40.1.1:9")         // its subnet does not contain a
+	a.misses("10.40.7.7:9")         // unused address: the packet does not come back out of the tunnel
+	a.findsNobody("10.40.7.7:80")   // its host reports it as unreachable
+	a.findsNobody("10.32.7.7:80")   // and so does this host
+	sub.misses("10.32.0.1:9")       // nor does the reply leave its subnet
+	sub.findsNobody("10.40.1.9:80") // within the subnet, the error arrives
 
-	// Between hosts: gossip, join and ping, nothing else.
+	// Between hosts, only gossip, joins and pings are allowed.
 	h2.sink(6796)
 	h2.echo(6796)
 	h2.echo(7947)
@@ -382,8 +379,8 @@ func TestTwoHosts(t *testing.T) {
 	h2.sink(22)
 	h1.reaches("[fd57:4e1f:aa01:2::2]:7946")
 	h1.misses("[fd57:4e1f:aa01:2::2]:7947")
-	// Gossip's port is led past what listens there, from whichever port it is sent, and on both
-	// sides at once.
+	// The gossip port is redirected past whatever listens on it, for any source port, and on
+	// both hosts at the same time.
 	if err := h1.pour("[fd57:4e1f:aa01:2::2]:7946", 100000); err != nil {
 		t.Errorf("gossip's streams in the tunnel: %v", err)
 	}
@@ -397,8 +394,8 @@ func TestTwoHosts(t *testing.T) {
 		t.Errorf("ping in the tunnel: %v", err)
 	}
 	h1.echo(7946)
-	h1.reaches("[" + testControl.String() + "]:7946") // by lo: whoever has the port on the host keeps it
-	// The host's own addresses have no business in the tunnel.
+	h1.reaches("[" + testControl.String() + "]:7946") // over lo, the program that has the port on the host keeps it
+	// The host's own addresses must not be used in the tunnel.
 	h1.run("ip", "addr", "add", "198.51.100.7/32", "dev", "lo")
 	if err := h1.ask("198.51.100.7", "10.40.0.1:9", moment); err == nil {
 		t.Error("the host reaches a remote container")
@@ -453,8 +450,8 @@ func TestAddWireGuard(t *testing.T) {
 	})
 }
 
-// What comes to the port of relays, or of multicast, is taken for that of the host whose control
-// address it has. On its loopback interface any user could write another's.
+// Packets to the relay or multicast port are attributed to a host by their control address. On the loopback interface,
+// any user could forge another host's address.
 func TestRelayPortAcceptsOnlyTunnelTraffic(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()
@@ -470,8 +467,7 @@ func TestRelayPortAcceptsOnlyTunnelTraffic(t *testing.T) {
 	}
 }
 
-// Other hosts hold what they get from the control address against this host: other users may not
-// send from it.
+// Other hosts hold this host responsible for packets from its control address, so other users must not send from it.
 func TestOnlyRootSendsFromControlAddress(t *testing.T) {
 	h := newTestHost(t)
 	tun := h.tunnel()

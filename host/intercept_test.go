@@ -41,8 +41,8 @@ func serveWord(t *testing.T, word string, udp *net.UDPConn, tcp *net.TCPListener
 	}()
 }
 
-// engineIn has an engine's resolver in the namespace, with the rules that Docker makes for it. It
-// says "engine" to everything until the test ends, or the returned function is called.
+// engineIn runs an imitation of Docker's resolver in the namespace, with the rules that Docker creates for it. It
+// replies "engine" to everything until the test ends or the returned function is called.
 func (s *space) engineIn() (stop func()) {
 	s.t.Helper()
 	stop = func() {}
@@ -78,7 +78,7 @@ func (s *space) engineIn() (stop func()) {
 // nft runs a script of nft(8).
 func (s *space) nft(script string) { s.t.Helper(); s.run("nft", script) }
 
-// who says who answers the container at 127.0.0.11:53.
+// who returns the name of the server that answers the container at 127.0.0.11:53.
 func (s *space) who(network string) string {
 	var got string
 	s.in(func() { got = heard(net.Dial(network, "127.0.0.11:53")) })
@@ -135,7 +135,7 @@ func exchange(c net.Conn, wait time.Duration) (string, error) {
 	return string(buf[:n]), err
 }
 
-// answeredBy checks who answers new sockets, and a UDP socket that the client keeps.
+// answeredBy checks which server answers new sockets, and a UDP socket that the client keeps open.
 func (s *space) answeredBy(want string, kept net.Conn) {
 	s.t.Helper()
 	for _, network := range []string{"udp", "tcp"} {
@@ -315,7 +315,7 @@ func TestHoldDNS(t *testing.T) {
 	c.queriesGet(server, false)
 }
 
-// A container is in subnets of the mesh, and in networks whose members its engine knows by name.
+// A container is in mesh subnets, and on networks whose members Docker resolves by name.
 func TestInterceptNetworks(t *testing.T) {
 	h, c := newTestHost(t), newSpace(t)
 	h.sh("ip link add docker_gwbridge type bridge; ip addr add 172.18.0.1/16 dev docker_gwbridge")
@@ -350,7 +350,7 @@ func TestInterceptNetworks(t *testing.T) {
 	}
 }
 
-// A namespace ends with its container once it was left, and its cables with it.
+// Once interception has stopped, a namespace is destroyed with its container, and so are its veth pairs.
 func TestInterceptDoesNotLeakNamespace(t *testing.T) {
 	h, c := newSpace(t), newSpace(t)
 	stopEngine := c.engineIn()

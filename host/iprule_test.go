@@ -9,9 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What others do with policy rules parts neither hosts nor containers: systemd-networkd removes all
-// that are not its own when it starts, and a VPN may have its default route asked before the main
-// table.
+// Other programs' policy rules must not disconnect hosts or containers. systemd-networkd removes all foreign rules when
+// it starts, and a VPN may put its default route ahead of the main table.
 func TestForeignIPRulesDoNotBreakConnectivity(t *testing.T) {
 	h, h2 := newTestHost(t), newTestHost(t)
 	h2.c.Control = netip.MustParseAddr("fd57:4e1f:aa01:2::2")
@@ -37,8 +36,7 @@ for v in -4 -6; do ip $v route add default dev tun7 table 52; ip $v rule add pre
 	h.reaches("[fd57:4e1f:aa01:2::2]:7946")
 }
 
-// Such a kernel puts the routes of all tables into the main one, where the second of two is
-// refused.
+// Such a kernel puts the routes of all tables into the main table, where it rejects the second of two duplicates.
 func TestKernelWithoutPolicyRouting(t *testing.T) {
 	h := newTestHost(t)
 	h.in(func() {

@@ -9,8 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// oldKernel answers as a kernel before 5.6 does; it is generic only to leave the library's netlink
-// package unnamed.
+// oldKernel responds like a kernel before 5.6. It is generic only to avoid importing the library's netlink package.
 func oldKernel[M any]([]M) ([]M, error) { return nil, unix.EINVAL }
 
 func TestOldKernel(t *testing.T) {

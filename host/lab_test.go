@@ -20,7 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// needRoot skips a developer without root, and fails in CI.
+// needRoot skips the test without root, or fails it in CI.
 func needRoot(t *testing.T) {
 	t.Helper()
 	if os.Geteuid() == 0 {
@@ -32,8 +32,7 @@ func needRoot(t *testing.T) {
 	t.Skip("needs root")
 }
 
-// space is a network namespace that only an open file keeps alive: nothing stays
-// behind, however the test ends.
+// space is a network namespace that only an open file keeps alive, so nothing is left behind however the test ends.
 type space struct {
 	t    *testing.T
 	file *os.File
@@ -62,7 +61,7 @@ func newSpace(t *testing.T) *space {
 	return s
 }
 
-// path is how the namespace is given to the code under test.
+// path returns the path by which the code under test opens the namespace.
 func (s *space) path() string { return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), s.file.Fd()) }
 
 // in runs f on a thread of the namespace.
@@ -177,8 +176,8 @@ func (h *testHost) attach(s *space, key string, addrs ...string) (mac string) {
 	return mac
 }
 
-// tunnel stands in for WireGuard: a TUN device named weftwg. Packets that the host
-// sends into it come out of the channel; send puts packets in.
+// tunnel replaces WireGuard with a TUN device named weftwg. Packets that the host sends into it appear on the channel,
+// and send injects packets.
 type tunnel struct {
 	file *os.File
 	out  chan []byte
@@ -218,13 +217,13 @@ func (h *testHost) tunnel() *tunnel {
 	}()
 	h.t.Cleanup(func() {
 		tun.file.Close()
-		for range tun.out { // until the reader has ended
+		for range tun.out { // until the reader has exited
 		}
 	})
 	return tun
 }
 
-// join is the mesh between two hosts. It carries packets up to the size that it returns.
+// join connects the tunnels of two hosts. The value that it returns limits the size of the packets that pass.
 func join(t *testing.T, a, b *tunnel) *atomic.Int64 {
 	t.Helper()
 	var carries atomic.Int64
@@ -241,13 +240,13 @@ func join(t *testing.T, a, b *tunnel) *atomic.Int64 {
 	return &carries
 }
 
-const patience = 30 * time.Second     // for what must arrive
-const moment = 150 * time.Millisecond // for what must not: its company has long arrived
+const patience = 30 * time.Second     // timeout for packets that must arrive
+const moment = 150 * time.Millisecond // for packets that must not: those sent with them arrived long ago
 
-// echo is a UDP server that answers with what it got, until the test ends.
+// echo runs a UDP echo server until the test ends.
 func (s *space) echo(port int) { s.t.Helper(); s.echoAt(fmt.Sprintf(":%d", port)) }
 
-// echoAt answers from the address that was asked.
+// echoAt is like echo, but replies from the address that the request was sent to.
 func (s *space) echoAt(addr string) {
 	s.t.Helper()
 	var c net.PacketConn
@@ -271,8 +270,8 @@ func (s *space) echoAt(addr string) {
 	s.t.Cleanup(func() { c.Close(); <-done })
 }
 
-// ask sends a UDP packet from the address (empty: the kernel's choice) and waits
-// for its answer.
+// ask sends a UDP packet from the given address and waits for the reply. If the address is
+// empty, the kernel chooses it.
 func (s *space) ask(from, to string, wait time.Duration) error {
 	var err error
 	s.in(func() {
@@ -308,7 +307,7 @@ func (s *space) misses(to string) {
 	}
 }
 
-// findsNobody is told at once that nobody has the address.
+// findsNobody checks that a connection fails immediately because the address is unused.
 func (s *space) findsNobody(at string) {
 	s.t.Helper()
 	s.in(func() {

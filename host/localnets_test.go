@@ -12,7 +12,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// A bridge is inside unless it is a way out, or a port of it may lead to another machine.
+// A bridge is host-local unless it is an uplink, or one of its ports may connect to another machine.
 func TestHostLocalBridges(t *testing.T) {
 	h := New(slog.New(slog.DiscardHandler))
 	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Index: 2, Name: "br-lan"}}
@@ -51,7 +51,7 @@ func TestLocalNetworksFollowLinkChanges(t *testing.T) {
 			}
 		})
 	})
-	<-pokes // it is awake
+	<-pokes // Watch has started
 	for _, c := range []struct {
 		do   string
 		want []string

@@ -9,9 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What is done in a container's namespace leaves the process's main thread in the host's. That
-// thread never ends: it would keep the namespace alive, and /proc/self/ns/net would be the
-// container's.
+// Working in a container's namespace must leave the process's main thread in the host's namespace. That thread never
+// exits, so it would keep the namespace alive, and /proc/self/ns/net would refer to the container's.
 func TestMainThreadStaysInHostNamespace(t *testing.T) {
 	const key = "WEFT_TEST_NETNS"
 	path := os.Getenv(key)
@@ -33,7 +32,7 @@ func TestMainThreadStaysInHostNamespace(t *testing.T) {
 	}
 	defer s.close()
 	inside := ""
-	onMainThread(func() { // with one processor, what run starts comes next on the same thread
+	onMainThread(func() { // with GOMAXPROCS=1, the goroutine that run starts is next on the same thread
 		err = s.run(func() (err error) {
 			inside, err = NetNSID("/proc/thread-self/ns/net")
 			return err
@@ -47,8 +46,8 @@ func TestMainThreadStaysInHostNamespace(t *testing.T) {
 	}
 }
 
-// onMainThread calls f on a goroutine that runs on the process's main thread. Until it has that, it
-// takes the threads that it gets away from all others.
+// onMainThread calls f on a goroutine that runs on the process's main thread. Until it gets that thread, it locks
+// each thread that it does get.
 func onMainThread(f func()) {
 	done := make(chan struct{})
 	var next func()

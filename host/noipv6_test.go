@@ -8,8 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A kernel that was started without IPv6 is named, with the cure; the rest of the
-// host is set all the same.
+// A kernel that was booted without IPv6 is reported with a hint, and the rest of the host is configured anyway.
 func TestKernelWithoutIPv6(t *testing.T) {
 	h := newTestHost(t)
 	h.tunnel()

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tracked is how many connections to a port conntrack has come to know since the last call.
+// tracked returns how many new connections to a port conntrack has recorded since the last call.
 func (s *space) tracked(port uint16) (n int) {
 	s.t.Helper()
 	var flows []*netlink.ConntrackFlow
@@ -34,7 +34,7 @@ func (s *space) tracked(port uint16) (n int) {
 	return n
 }
 
-// nameServer answers at an address over UDP and TCP, each with what it got.
+// nameServer runs an echo server on an address, over both UDP and TCP.
 func (s *space) nameServer(addr string) {
 	s.t.Helper()
 	s.echoAt(addr)
@@ -75,8 +75,8 @@ func (s *space) askTCP(to string) error {
 	return err
 }
 
-// Questions and answers take no place in conntrack's table, unless somebody else's firewall may
-// judge them by it: then they pass that as before.
+// DNS queries and replies bypass conntrack, unless another firewall might depend on it. In that case they
+// still pass that firewall.
 func TestDNSQueriesBypassConntrack(t *testing.T) {
 	h := newTestHost(t)
 	docker := netip.MustParseAddrPort("172.17.0.1:53")
@@ -84,14 +84,14 @@ func TestDNSQueriesBypassConntrack(t *testing.T) {
 	h.c.DNS = append(h.c.DNS, docker)
 	h.set()
 	a := h.container("a", "10.32.0.1/12")
-	b := newSpace(t) // in Docker's network only
+	b := newSpace(t) // only on Docker's network
 	h.sh("ip link add vethb type veth peer endb; ip link set vethb master docker0 up; ip link set endb netns " + b.path())
 	b.sh("ip addr add 172.17.0.2/16 dev endb; ip link set endb up")
 	h.nameServer("169.254.53.1:53")
 	h.nameServer("169.254.53.1:5353")
 	h.nameServer(docker.String())
 
-	// A port that any user of the host may take is no proof of a question.
+	// Any local user can bind an unprivileged port, so such a port does not prove that a packet is a DNS query.
 	ports := h.c.DNS
 	h.c.DNS = []netip.AddrPort{netip.AddrPortFrom(Gateway, 5353)}
 	h.set()
@@ -140,7 +140,7 @@ func TestDNSQueriesBypassConntrack(t *testing.T) {
 	}
 }
 
-// Before conntrack, at the two hooks where it is, no chain judges by what it knows.
+// At the two hooks where conntrack runs, a chain that comes before it cannot depend on connection state.
 func TestChainsBeforeConntrack(t *testing.T) {
 	drop, state := &expr.Verdict{Kind: expr.VerdictDrop}, &expr.Ct{Key: expr.CtKeySTATE}
 	accept, jump := &expr.Verdict{Kind: expr.VerdictAccept}, &expr.Verdict{Kind: expr.VerdictJump, Chain: "more"}
@@ -149,7 +149,7 @@ func TestChainsBeforeConntrack(t *testing.T) {
 		what   string
 		rules  [][]expr.Any
 		policy *nftables.ChainPolicy
-		judges bool // behind conntrack
+		judges bool // the chain comes after conntrack
 	}{
 		{"no rules", nil, nil, false},
 		{"a drop", [][]expr.Any{{&expr.Counter{}, drop}}, nil, true},

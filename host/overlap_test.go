@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// overlaps is the answer for a prefix, in one line.
+// overlaps formats the overlaps of a prefix as one line.
 func (h *testHost) overlaps(p string) string {
 	h.t.Helper()
 	var out []string
@@ -37,7 +37,7 @@ ip addr add 10.90.0.7/32 dev lo; ip route add 172.16.0.0/12 via 10.40.1.4; ip ro
 		"10.32.0.0/12":    "10.40.1.0/24 eth0 0",
 		"10.40.1.128/25":  "10.40.1.0/24 eth0 0", // a range on the LAN itself
 		"10.32.0.0/16":    "",                    // ours
-		"10.64.0.0/12":    "",                    // only the default route, whole and in half
+		"10.64.0.0/12":    "",                    // only the default route and its two halves
 		"10.80.1.0/24":    "10.80.0.0/16  0",
 		"10.88.0.0/13":    "10.90.0.7/32 lo 0",
 		"172.16.0.0/12":   "172.16.0.0/12 eth0 0, 172.30.0.0/16 eth0 0",
@@ -49,7 +49,7 @@ ip addr add 10.90.0.7/32 dev lo; ip route add 172.16.0.0/12 via 10.40.1.4; ip ro
 	}
 }
 
-// Tables that a policy rule asks count if the kernel goes by them, with what they lead to.
+// A table that a policy rule refers to counts if the kernel uses it, for the destinations that it then routes.
 func TestOverlapsByRule(t *testing.T) {
 	h := newTestHost(t)
 	h.sh(`ip link add tun7 type bridge; ip link set tun7 up; ip addr add 192.0.2.1/24 dev tun7
@@ -57,9 +57,9 @@ ip route add 10.0.0.0/8 dev tun7 table 52; ip route add default dev tun7 table 5
 	h.tunnel()
 	h.set()
 	for _, c := range []struct{ rule, want string }{
-		{"", ""}, // nobody asks them
+		{"", ""}, // no rule refers to them
 		{"pref 5270 lookup 52", "10.0.0.0/8 tun7 52"},
-		{"pref 5270 lookup 53", ""}, // a default route is no network
+		{"pref 5270 lookup 53", ""}, // a default route is not a network
 		{"pref 5270 to 10.40.0.0/16 lookup 53", "10.40.0.0/16 tun7 53"},
 		{"pref 5270 fwmark 7 lookup 52", ""},
 		{"pref 5270 from 192.0.2.1 lookup 52", ""},
@@ -75,7 +75,7 @@ ip route add 10.0.0.0/8 dev tun7 table 52; ip route add default dev tun7 table 5
 			h.sh("ip rule del " + c.rule)
 		}
 	}
-	// The same as wg-quick does it: the main table first, but for its default route.
+	// This is what wg-quick does: it consults the main table first, except for its default route.
 	h.sh("ip rule add pref 100 lookup main suppress_prefixlength 0; ip rule add pref 101 lookup 53")
 	if got := h.overlaps("10.32.0.0/12"); got != "" {
 		t.Errorf("weft's routes are asked first, and yet: %s", got)
@@ -104,9 +104,8 @@ func TestFreeRange(t *testing.T) {
 	}
 }
 
-// Where a network of the host has addresses of the mesh, or a VPN takes them, containers reach
-// containers and the host's own programs that network. Stop gives the host the rest back, and
-// nothing to containers.
+// If a host network or a VPN overlaps the mesh's addresses, containers still reach containers, and the host's programs
+// still reach that network. Stop returns the remaining addresses to the host, but not to containers.
 func TestOverlapPreservesHostRoutes(t *testing.T) {
 	h, h2 := newTestHost(t), newTestHost(t)
 	h2.c.Control = netip.MustParseAddr("fd57:4e1f:aa01:2::2")
@@ -117,8 +116,8 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 	h.set()
 	h2.set()
 	a, b := h.container("a", "10.32.0.1/12"), h2.container("b", "10.44.0.9/12")
-	twin := h.container("twin", "10.44.0.2/12") // as a neighbour of the host's
-	other := newSpace(t)                        // a container of an engine, not on the mesh
+	twin := h.container("twin", "10.44.0.2/12") // the same address as a neighbour of the host
+	other := newSpace(t)                        // a Docker container that is not on the mesh
 	h.sh("ip link add docker0 type bridge; ip addr add 172.17.0.1/16 dev docker0; ip link set docker0 up")
 	h.run("ip", "link", "add", "veth1", "master", "docker0", "up", "type", "veth", "peer", "name", "eth0", "netns", other.path())
 	other.sh("ip addr add 172.17.0.2/16 dev eth0; ip link set eth0 up; ip route add default via 172.17.0.1")
@@ -183,9 +182,9 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 	}
 }
 
-// A LAN that is the range itself stays the host's, whatever metric its route has.
+// If a LAN equals the range, the host keeps its route to the LAN, whatever the route's metric.
 func TestRangeEqualToLANPreservesHostRoute(t *testing.T) {
-	for _, metric := range []string{"0", "100"} { // the kernel's own, NetworkManager's
+	for _, metric := range []string{"0", "100"} { // the metrics of the kernel and of NetworkManager
 		h := newTestHost(t)
 		h.tunnel()
 		n := h.lan()

@@ -23,7 +23,7 @@ func prefixes(s ...string) []netip.Prefix {
 	return out
 }
 
-// planConfig has something of everything.
+// planConfig uses every kind of setting.
 func planConfig() Config {
 	return Config{
 		Control: testControl, ControlPrefix: testPrefix, GossipPort: 6796, GossipAs: 7946, JoinPort: 6783, RelayPort: 6798, MulticastPort: 6799, ListenPort: 6784, MTU: 1420,
@@ -37,7 +37,7 @@ func planConfig() Config {
 	}
 }
 
-// String is what ip-route(8) prints.
+// String formats the route as ip-route(8) does.
 func (r route) String() string {
 	var b strings.Builder
 	switch {
@@ -149,7 +149,7 @@ add 224.0.0.0/4 dev ethwe proto 87 scope link
 	}
 }
 
-// TestRulesetText keeps testdata/ruleset.nft, for people to read, as nft(8) lists it.
+// TestRulesetText checks that testdata/ruleset.nft, which exists for people to read, matches the output of nft(8).
 func TestRulesetText(t *testing.T) {
 	const file = "testdata/ruleset.nft"
 	h := newTestHost(t)
@@ -171,7 +171,7 @@ func TestRulesetText(t *testing.T) {
 	}
 }
 
-// Only what differs is written.
+// Only the differences are written.
 func TestTablePlan(t *testing.T) {
 	h := newTestHost(t)
 	c := planConfig()
@@ -198,7 +198,7 @@ func TestTablePlan(t *testing.T) {
 		})
 		return changed
 	}
-	rules := func() map[string][]uint64 { // their numbers, by chain
+	rules := func() map[string][]uint64 { // their handles, by chain
 		out := map[string][]uint64{}
 		h.in(func() {
 			for _, name := range all {
@@ -217,7 +217,7 @@ func TestTablePlan(t *testing.T) {
 		what, before string
 		want         table
 		changed      bool
-		chains       []string // written anew
+		chains       []string // the chains that are rewritten
 	}{
 		{"first", "", now, true, all},
 		{"again", "", now, false, nil},

@@ -8,7 +8,8 @@ import (
 	"github.com/google/nftables"
 )
 
-// A host's part of the range changes in any way: neighbours come and go, and pieces of what it had.
+// A host's part of the range can change arbitrarily: adjacent blocks are added and removed, and so
+// are pieces of existing ones.
 func TestOwnedRangesChange(t *testing.T) {
 	h := newTestHost(t)
 	random := rand.New(rand.NewPCG(1, 2))
@@ -38,7 +39,7 @@ func TestOwnedRangesChange(t *testing.T) {
 	}
 }
 
-// A container's address gets another subnet: its element has the same key and other data.
+// When a container's address moves to another subnet, its element keeps its key but gets other data.
 func TestSubnetOfAddressChanges(t *testing.T) {
 	h := newTestHost(t)
 	for _, a := range []string{"10.32.0.1/12", "10.32.0.1/24", "10.32.0.1/32", "10.32.0.1/12"} {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// sink is a TCP server that answers each connection, at its end, with the number
-// of bytes that came, checked to be what pour sends.
+// sink is a TCP server that checks that it receives what pour sends. At the end of each connection, it replies with the
+// number of bytes received.
 func (s *space) sink(port int) {
 	s.t.Helper()
 	var l net.Listener
@@ -75,8 +75,8 @@ func (s *space) pourFor(to string, n int, wait time.Duration) error {
 	return err
 }
 
-// listen opens a UDP socket, and returns a function that says whether a packet
-// came. A multicast group is joined on ethwe.
+// listen opens a UDP socket, and returns a function that reports whether a packet has arrived. For a multicast address,
+// it joins the group on ethwe.
 func (s *space) listen(at string) func(time.Duration) bool {
 	s.t.Helper()
 	var c *net.UDPConn
@@ -123,7 +123,7 @@ func (s *space) send(from, to string) {
 	})
 }
 
-// shout sends to a group or a broadcast address.
+// shout sends to a multicast or broadcast address.
 func (s *space) shout(to string) {
 	s.t.Helper()
 	s.in(func() {

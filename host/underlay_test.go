@@ -49,7 +49,7 @@ func TestEndpointsAndMTU(t *testing.T) {
 	check("[192.0.0.1 fd00::1]", 1400, "192.0.0.9")
 }
 
-// What an interface leads to tells whether its address is of use to other hosts, not its name.
+// Whether an interface's address is useful to other hosts depends on what the interface connects to, not on its name.
 func TestEndpointsOfBridges(t *testing.T) {
 	h := newTestHost(t)
 	h.sh(`cable() { ip link add $2 type veth peer $3; ip link set $2 master $1; ip link set $2 up; }

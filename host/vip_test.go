@@ -70,7 +70,7 @@ func who(c net.Conn) (string, error) {
 	return strings.TrimSpace(line), err
 }
 
-// replies counts the replies to so many new connections.
+// replies opens the given number of connections and counts their replies.
 func (s *space) replies(network, addr string, n int) map[string]int {
 	s.t.Helper()
 	counts := map[string]int{}

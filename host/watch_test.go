@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// events starts to listen; each call returns the changes since the last.
+// events subscribes to changes. Each call of the returned function lists those since the previous call.
 func (s *space) events() func() []string {
 	s.t.Helper()
 	var socks []*nl.NetlinkSocket
@@ -82,7 +82,7 @@ func TestWatchHealsDrift(t *testing.T) {
 	whole := func() string {
 		return h.sh("nft -s list table inet weft; nft -s list table bridge weft; iptables -S; ip rule | sort; ip -6 rule; ip route show table 87; ip route show table 88; ip route; ip -6 route show table 87; ip -6 route; ip -o addr show weft; ip -o addr show weftwg | sed s/deprecated//; cat /proc/sys/net/ipv4/conf/weft*/forwarding")
 	}
-	<-pokes // it is awake
+	<-pokes // Watch has started
 	heal()
 	want := whole()
 	for _, harm := range []string{
@@ -124,7 +124,7 @@ func TestWatchHealsDrift(t *testing.T) {
 		}
 	}
 	a.reaches("10.32.0.2:9")
-	// A Set that changes nothing wakes nobody.
+	// A Set that changes nothing does not wake the router.
 	for quiet := false; !quiet; {
 		select {
 		case <-pokes:
@@ -153,7 +153,7 @@ func TestRecreatedBridgeKeepsItsMAC(t *testing.T) {
 	h.attach(a, "a", "10.32.0.1/12")
 	h.attach(b, "b", "10.32.0.2/12")
 	a.reaches("10.32.0.2:9")
-	if now := mac(); now != before { // the containers' neighbour entries still hold
+	if now := mac(); now != before { // the containers' neighbour entries stay valid
 		t.Errorf("MAC of the bridge was %s, is %s", before, now)
 	}
 }
@@ -181,7 +181,7 @@ func TestNetlinkEventFilter(t *testing.T) {
 		data := append(nl.NewIfInfomsg(unix.AF_UNSPEC).Serialize(), nl.NewRtAttr(unix.IFLA_IFNAME, nl.ZeroTerminated(name)).Serialize()...)
 		info := nl.NewRtAttr(unix.IFLA_LINKINFO, nil)
 		info.AddRtAttr(nl.IFLA_INFO_KIND, nl.ZeroTerminated(kind))
-		if kind != "" { // a network card has none
+		if kind != "" { // a NIC has no kind
 			data = append(data, info.Serialize()...)
 		}
 		return syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: unix.RTM_NEWLINK}, Data: data}
@@ -192,7 +192,7 @@ func TestNetlinkEventFilter(t *testing.T) {
 	}{
 		{"eth0", "", true}, {"weft", "bridge", true}, {"weftwg", "wireguard", true}, {VethName("a"), "veth", true}, {"tap0", "tun", true},
 		{"docker0", "bridge", false}, {"br-0123456789ab", "bridge", false}, {"vethabc", "veth", false},
-		{"br-port", "vxlan", true}, {"vethport", "", true}, // ports of a bridge, perhaps
+		{"br-port", "vxlan", true}, {"vethport", "", true}, // these may be ports of a bridge
 	} {
 		if got := h.ofNetwork(link(c.name, c.kind)); got != c.want {
 			t.Errorf("%s of kind %q: %t", c.name, c.kind, got)
@@ -205,11 +205,11 @@ func FuzzEvents(f *testing.F) {
 	f.Add(uint16(unix.RTM_NEWLINK), make([]byte, 40))
 	f.Add(uint16(unix.RTM_NEWROUTE), make([]byte, 12))
 	f.Add(uint16(unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_NEWRULE), []byte("\x02\x00\x00\x00\x09\x00\x01\x00weft\x00"))
-	f.Add(uint16(unix.RTM_DELADDR), append(make([]byte, 8), 9, 0, 1, 0, 1, 2, 3, 4, 5)) // not filled up
+	f.Add(uint16(unix.RTM_DELADDR), append(make([]byte, 8), 9, 0, 1, 0, 1, 2, 3, 4, 5)) // without padding
 	f.Fuzz(func(t *testing.T, kind uint16, data []byte) {
 		switch kind {
 		case unix.RTM_NEWLINK, unix.RTM_DELLINK, unix.RTM_NEWRULE, unix.RTM_DELRULE:
-			return // the attributes are the library's to parse, and the kernel's to write
+			return // the kernel writes the attributes, and the library parses them
 		}
 		m := syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: kind}, Data: data}
 		h.ofNetwork(m)
@@ -220,13 +220,13 @@ func FuzzEvents(f *testing.F) {
 	})
 }
 
-// An address that comes or goes is told of; interfaces, which come with every container, are not.
+// Added and removed addresses are reported. New interfaces are not, because every container adds one.
 func TestWatchAddresses(t *testing.T) {
 	h := newTestHost(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	pokes, ended := make(chan struct{}, 9), make(chan error, 1)
 	go h.in(func() { ended <- h.h.WatchAddresses(ctx, func() { pokes <- struct{}{} }) })
-	<-pokes // it is awake
+	<-pokes // the watcher has started
 	h.run("ip", "link", "add", "other", "type", "bridge")
 	h.run("ip", "addr", "add", "192.0.2.9/24", "dev", "other")
 	<-pokes
