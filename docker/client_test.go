@@ -73,8 +73,8 @@ func TestHealthAndPorts(t *testing.T) {
 
 func TestSplitHostname(t *testing.T) {
 	for _, tc := range []struct{ hostname, domainname, host, domain string }{
-		{"a.weft.local", "", "a", "weft.local"}, // now
-		{"a", "weft.local", "a", "weft.local"},  // then, or with --domainname
+		{"a.weft.local", "", "a", "weft.local"}, // current versions
+		{"a", "weft.local", "a", "weft.local"},  // older versions, or with --domainname
 		{"a.b", "weft.local", "a", "b.weft.local"},
 		{"a.weft.local.", "", "a", "weft.local"},
 		{"a", "weft.local.", "a", "weft.local"},
@@ -148,7 +148,7 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// A container that goes between the listing and its inspection is no error.
+// A container that is removed between the listing and its inspection does not cause an error.
 func TestListSkipsRemovedContainers(t *testing.T) {
 	e := newFakeEngine(t)
 	c := newClient(t, e.socket)
@@ -175,7 +175,7 @@ func TestBridgeAddr(t *testing.T) {
 	if got, err := c.BridgeAddr(t.Context()); err != nil || got != netip.MustParseAddr("172.17.0.1") {
 		t.Errorf("%v, %v", got, err)
 	}
-	e.set(func() { // no gateway told: the interface knows
+	e.set(func() { // Docker reports no gateway, so the interface's address is used
 		e.bridge["Options"] = map[string]string{"com.docker.network.bridge.name": "lo"}
 		e.bridge["IPAM"] = map[string]any{"Config": []any{map[string]any{"Subnet": "fd00:9::/64"}, map[string]any{"Subnet": "127.0.0.0/8"}}}
 	})
@@ -246,8 +246,8 @@ func TestDockerHangs(t *testing.T) {
 	}
 }
 
-// The version is negotiated with each engine that comes, also when it is newer and refuses what was
-// spoken with the older.
+// The API version is negotiated again with each new daemon, even if that is newer and rejects the
+// version that the old one used.
 func TestAPIVersionNegotiation(t *testing.T) {
 	e := newFakeEngine(t)
 	c := newClient(t, e.socket)

@@ -18,21 +18,20 @@ import (
 	"time"
 )
 
-// fakeEngine is a small working model of a Docker engine's API on a UNIX socket: versions, lookup,
-// events with their memory and filters. Its odd behaviour is the real one's: the answer to a
-// subscription is sent before the subscription takes effect.
+// fakeEngine is a small working model of the Docker API on a UNIX socket. It implements versions, lookups, and events
+// with their history and filters. Like Docker, it responds to a subscription before the subscription takes effect.
 type fakeEngine struct {
 	socket string
 
 	mu          sync.Mutex // guards the fields below
 	min, max    string     // API versions
 	containers  []*fakeContainer
-	bridge      map[string]any // the network "bridge", nil: none
+	bridge      map[string]any // the network "bridge", or nil if there is none
 	memory      []fakeEvent    // newest last
 	subscribers map[chan fakeEvent]bool
 	srv         *httptest.Server
-	gap         func()           // runs between the answer to a subscription and its effect
-	intercept   http.HandlerFunc // answers instead, for engines in trouble
+	gap         func()           // runs after the response to a subscription, before it takes effect
+	intercept   http.HandlerFunc // replaces the normal handler, to simulate failures
 	asked       map[string]int   // requests by path
 }
 
@@ -80,7 +79,7 @@ func (e *fakeEngine) start(t *testing.T) {
 	e.srv = srv
 }
 
-// stop ends the engine with all its connections, as a crash does. Its containers live on.
+// stop shuts down the daemon and closes all its connections, as a crash does. Its containers keep running.
 func (e *fakeEngine) stop() {
 	e.mu.Lock()
 	srv := e.srv
@@ -97,7 +96,7 @@ func (e *fakeEngine) stop() {
 	}
 }
 
-// cut ends the event streams and nothing else.
+// cut closes only the event streams.
 func (e *fakeEngine) cut() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -113,8 +112,7 @@ func (e *fakeEngine) set(f func()) {
 	f()
 }
 
-// run starts a container, new or known, of which the name is given and the rest made up where it is
-// zero.
+// run starts a new or existing container. Only the name is required; other fields that are zero get generated values.
 func (e *fakeEngine) run(c fakeContainer) *fakeContainer {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -327,7 +325,7 @@ func (e *fakeEngine) serveEvents(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// newClient makes a client of an engine, closed at the end of the test.
+// newClient creates a Docker client that is closed at the end of the test.
 func newClient(t *testing.T, socket string) *Client {
 	t.Helper()
 	c, err := New(Options{Host: "unix://" + socket, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})

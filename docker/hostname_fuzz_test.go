@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// However an engine splits a name, the halves say the same name.
+// However Docker splits a name into hostname and domain, the two parts give the same name.
 func FuzzSplitHostname(f *testing.F) {
 	f.Add("a.weft.local", "")
 	f.Add("a", "weft.local")

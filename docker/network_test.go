@@ -29,7 +29,7 @@ func TestNetworks(t *testing.T) {
 	}
 }
 
-// Two may make the same network at the same time.
+// Two callers may create the same network concurrently.
 func TestCreateNetworkConcurrently(t *testing.T) {
 	e := newFakeEngine(t)
 	c := newClient(t, e.socket)

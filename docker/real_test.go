@@ -11,7 +11,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// realEngine is the engine of a host in namespaces.
+// realEngine is a real Docker daemon on a host in namespaces.
 type realEngine struct {
 	t *testing.T
 	*netlab.Host
@@ -46,7 +46,7 @@ func TestRealDocker(t *testing.T) {
 		t.Fatal(err)
 	}
 	e := &realEngine{t, h}
-	inside, err := h.Start("inside", "sleep", "infinity") // it leads this process to the host's files
+	inside, err := h.Start("inside", "sleep", "infinity") // gives this process access to the host's files
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +92,7 @@ func TestRealDocker(t *testing.T) {
 	if err := h.StopDocker(); err != nil {
 		t.Fatal(err)
 	}
-	for ev := range w.events { // the other containers end with their engine
+	for ev := range w.events { // the other containers exit with the daemon
 		if ev.Kind == Lost {
 			break
 		}
@@ -141,7 +141,7 @@ func realTarget(t *testing.T, c *Client) {
 	}
 }
 
-// realBridge asks on the host, as a router does, which has just made its bridge.
+// realBridge queries the bridge from inside the host, as a router does right after it has created its own bridge.
 func realBridge(t *testing.T, e *realEngine, c *Client) {
 	err := e.Do(func() error {
 		got, err := c.BridgeAddr(t.Context())
@@ -155,7 +155,7 @@ func realBridge(t *testing.T, e *realEngine, c *Client) {
 	}
 }
 
-// realAmbiguous makes containers until the first digit of two IDs is the same; with 17 it must be.
+// realAmbiguous creates containers until two IDs have the same first digit, which takes at most 17.
 func realAmbiguous(t *testing.T, e *realEngine, c *Client) {
 	seen := map[byte]bool{}
 	for range 17 {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// watcher runs Watch and collects what it says.
+// watcher runs Watch and collects its events.
 type watcher struct {
 	t      *testing.T
 	events chan Event
@@ -29,7 +29,7 @@ func watch(t *testing.T, c *Client) *watcher {
 	return w
 }
 
-// next wants these events, in this order, and no others before them.
+// next expects these events in this order, with no others before them.
 func (w *watcher) next(want ...Event) {
 	w.t.Helper()
 	for _, want := range want {
@@ -64,8 +64,8 @@ func TestWatch(t *testing.T) {
 	w.next(Event{Renamed, web.ID}, Event{Health, web.ID}, Event{Died, web.ID}, Event{Started, web.ID}, Event{Died, web.ID}, Event{Removed, web.ID})
 }
 
-// The stream breaks, the engine crashes, the engine is down at first: one Lost each, then
-// Connected, and what happened meanwhile is found by listing.
+// A broken stream, a crashed daemon and a daemon that is down at first each produce one Lost and then Connected.
+// Changes in the meantime are found by listing the containers.
 func TestWatchReconnects(t *testing.T) {
 	e := newFakeEngine(t)
 	c := newClient(t, e.socket)
@@ -78,7 +78,7 @@ func TestWatchReconnects(t *testing.T) {
 
 	web := e.run(fakeContainer{Name: "web"})
 	w.next(Event{Started, web.ID})
-	e.set(func() { e.memory = nil }) // else a quick reconnection may tell of the start again
+	e.set(func() { e.memory = nil }) // otherwise a quick reconnection may replay the start event
 	e.cut()
 	w.next(Event{Kind: Lost}, Event{Kind: Connected})
 
@@ -96,8 +96,7 @@ func TestWatchReconnects(t *testing.T) {
 	w.next(Event{Removed, web.ID})
 }
 
-// The engine answers a subscription before it subscribes. What happens in between must not be
-// missed.
+// Docker responds to a subscription before it takes effect. Events in between must not be missed.
 func TestWatchMissesNothing(t *testing.T) {
 	e := newFakeEngine(t)
 	c := newClient(t, e.socket)
@@ -115,7 +114,7 @@ func TestWatchMissesNothing(t *testing.T) {
 	w.next(Event{Started, web.ID})
 }
 
-// An engine that the library cannot talk to is not Connected, and Watch does not hammer it.
+// A daemon that the library cannot talk to is not reported as Connected, and Watch does not retry in a tight loop.
 func TestWatchBacksOffWhenRejected(t *testing.T) {
 	e := newFakeEngine(t)
 	asked := make(chan time.Time, 1000)

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Datagrams of one size arrive as they were sent, however the kernel joins and cuts them.
+// Datagrams of equal size arrive as they were sent, however the kernel coalesces and segments them.
 func TestSocketPreservesDatagramBoundaries(t *testing.T) {
 	open := func() (*Socket, *net.UDPConn) {
 		c, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})

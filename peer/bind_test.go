@@ -14,7 +14,7 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 )
 
-// openBind opens a bind on a host, and gives what it receives, packet by packet.
+// openBind opens a bind on a host, and returns the packets that it receives one by one.
 func openBind(t *testing.T, h *testHost) (conn.Bind, uint16, <-chan received) {
 	t.Helper()
 	var b conn.Bind = new(bind)
@@ -77,7 +77,7 @@ func next(t *testing.T, got <-chan received) received {
 	}
 }
 
-// loopback gives lo an address, or takes it, and waits until the kernel is done with it.
+// loopback adds an address to lo or removes it, and waits until the kernel has finished.
 func (h *testHost) loopback(add bool, p netip.Prefix) {
 	h.t.Helper()
 	h.must("change the addresses of lo", func() error {
@@ -104,7 +104,7 @@ func (h *testHost) loopback(add bool, p netip.Prefix) {
 	})
 }
 
-// single is the prefix of one address.
+// single returns the prefix that contains only one address.
 func single(addr string) netip.Prefix {
 	a := netip.MustParseAddr(addr)
 	return netip.PrefixFrom(a, a.BitLen())
@@ -119,8 +119,7 @@ func mustEndpoint(t *testing.T, b conn.Bind, addr string, port uint16) conn.Endp
 	return e
 }
 
-// TestBindMixedFamilies speaks with peers over IPv4 and IPv6 by turns, as a host does that
-// has both: each packet must reach the address that it is for.
+// A dual-stack host alternates between IPv4 and IPv6 peers. Each packet must reach its own destination.
 func TestBindMixedFamilies(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
@@ -150,8 +149,7 @@ func TestBindMixedFamilies(t *testing.T) {
 	}
 }
 
-// TestBindBatches sends batches of packets of all kinds of sizes, which travel joined where they
-// can.
+// Batches contain packets of many sizes, which are coalesced where possible.
 func TestBindBatches(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
@@ -179,8 +177,7 @@ func TestBindBatches(t *testing.T) {
 	}
 }
 
-// TestBindSendsPacketsAboveNICMTU sends what the operator has chosen an MTU for that the network card
-// does not have.
+// The operator may choose an MTU that results in packets larger than the NIC's MTU.
 func TestBindSendsPacketsAboveNICMTU(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
@@ -210,8 +207,8 @@ func TestBindSendsPacketsAboveNICMTU(t *testing.T) {
 	}
 }
 
-// TestBindRepliesFromDestinationAddress: else the answer is lost at a NAT. Once the host has lost
-// that address, it sends from another one.
+// A reply must come from the address that the request was sent to, or a NAT drops it. If the host loses that address,
+// it sends from another one.
 func TestBindRepliesFromDestinationAddress(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")

@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// Streams arrive whole, many at a time and both ways, whichever devices meet and however many threads
-// they have.
+// Many concurrent streams arrive intact in both directions, for any pair of devices and any number of threads.
 func TestConcurrentTCPStreams(t *testing.T) {
 	for name, set := range map[string]func(a, b *testHost){
 		"one queue":              func(a, b *testHost) { a.queues, b.queues = 1, 1 },
@@ -55,7 +54,7 @@ func make4MB() []byte {
 	return b
 }
 
-// exchange sends a text, and expects the same.
+// exchange sends a text, and expects to receive the same text.
 func exchange(t *testing.T, c net.Conn, text []byte) {
 	defer c.Close()
 	var sending sync.WaitGroup

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Batches of datagrams, which the kernel leaves to the device to cut and takes joined, arrive whole.
+// Batches of datagrams arrive intact when the device segments them for the kernel and delivers them coalesced.
 func TestUDPBatchesArriveIntact(t *testing.T) {
 	t.Parallel()
 	a, b := newPair(t)

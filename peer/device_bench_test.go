@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// BenchmarkDevices measures the CPU time that both devices need for a packet, in closed loops: so it
-// holds on a busy machine, too. A packet is encrypted on one host and decrypted on the other.
+// BenchmarkDevices measures the CPU time that both devices need to encrypt a packet on one host and decrypt it on the
+// other. It runs in closed loops, so the results are valid on a busy machine too.
 func BenchmarkDevices(b *testing.B) {
 	for _, kind := range []Datapath{WireGuardGo, Userspace} {
 		b.Run(string(kind), func(b *testing.B) {
@@ -27,7 +27,7 @@ func BenchmarkDevices(b *testing.B) {
 	}
 }
 
-// benchBulk sends a megabyte by TCP, and waits until all of it is there.
+// benchBulk sends a megabyte over TCP, and waits until all of it has arrived.
 func benchBulk(b *testing.B, here, there *testHost) {
 	const size, packet = 1 << 20, 1420 - 52
 	ln := there.listenTCP(netip.AddrPortFrom(there.inner, 9000))
@@ -61,7 +61,7 @@ func benchBulk(b *testing.B, here, there *testHost) {
 	})
 }
 
-// benchSmall sends packets of 64 bytes, and waits until all of them are back.
+// benchSmall sends packets of 64 bytes, and waits until all of them have been echoed.
 func benchSmall(b *testing.B, here, there *testHost) {
 	const batch = 32
 	to := netip.AddrPortFrom(there.inner, 7)
@@ -83,7 +83,7 @@ func benchSmall(b *testing.B, here, there *testHost) {
 				return err
 			}
 		}
-		_ = conn.SetReadDeadline(time.Now().Add(time.Second)) // of a lost one
+		_ = conn.SetReadDeadline(time.Now().Add(time.Second)) // in case a packet is lost
 		for range batch {
 			if _, err := conn.Read(buf); err != nil {
 				return err

@@ -39,7 +39,7 @@ func TestRemove(t *testing.T) {
 			return nil
 		})
 	}
-	// With the pid file lost it ends by its link.
+	// If the pid file is lost, deleting the link stops the process.
 	d = h.open()
 	p = mustProcess(t, h)
 	os.Remove(pidPath(h.runDir))
@@ -47,7 +47,7 @@ func TestRemove(t *testing.T) {
 	eventually(t, "the process ends", func() bool { reap(p.pid); return !p.alive() })
 }
 
-// TestRemoveOffline: without a Device, as "weft stop" after a router was killed.
+// Removal works without a Device, as for "weft stop" after the router was killed.
 func TestRemoveOffline(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
@@ -64,7 +64,7 @@ func TestRemoveOffline(t *testing.T) {
 			return nil
 		})
 	}
-	remove() // nothing
+	remove() // there is nothing to remove
 	h.open().Close()
 	p := mustProcess(t, h)
 	remove()
@@ -77,14 +77,13 @@ func TestRemoveOffline(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "it is dead", func() bool { return !p.alive() })
-	remove() // what a killed process leaves
+	remove() // removes the leftovers of a killed process
 	h.must("bridge", func() error { return netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "weftwg"}}) })
 	h.must("remove", func() error { return Remove(t.Context(), h.options()) })
 	h.must("look", func() error { _, err := net.InterfaceByName("weftwg"); return err })
 }
 
-// TestDeviceDies: killed, without its link, without its socket: the next Open
-// makes a new one.
+// If the device is killed, or loses its link or its socket, the next Open creates a new one.
 func TestDeviceDies(t *testing.T) {
 	t.Parallel()
 	a, b, da, _ := tunnel(t)
@@ -171,7 +170,7 @@ func TestOpenErrors(t *testing.T) {
 	mustHint(t, err, "weftwg is running as a userspace device, but a kernel device was requested", "weft stop")
 }
 
-// TestOpenReconfiguresAdoptedDevice: key and port of an adopted device, and its MTU never.
+// Open corrects the key and port of an adopted device, but never changes its MTU.
 func TestOpenReconfiguresAdoptedDevice(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
@@ -212,7 +211,7 @@ func TestOpenReconfiguresAdoptedDevice(t *testing.T) {
 	}
 }
 
-// TestDeviceHangs: a stopped process gives an error, not a hang.
+// A stopped device process causes an error, not a hang.
 func TestDeviceHangs(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
@@ -236,7 +235,7 @@ func TestDeviceHangs(t *testing.T) {
 	}
 }
 
-// TestStartHangs: a process that does not get ready is ended.
+// A device process that does not become ready is killed.
 func TestStartHangs(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
@@ -245,7 +244,7 @@ func TestStartHangs(t *testing.T) {
 	h.must("open", func() error {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		go func() { // until the program runs, the signal would just end it
+		go func() { // before the program runs, the signal would simply kill it
 			for pause(ctx) == nil {
 				if b, _ := os.ReadFile(logPath(h.runDir)); len(b) > 0 {
 					cancel()
@@ -262,7 +261,7 @@ func TestStartHangs(t *testing.T) {
 	}
 }
 
-// TestCallHangs: a call of wgctrl that does not come back.
+// This covers a wgctrl call that never returns.
 func TestCallHangs(t *testing.T) {
 	t.Parallel()
 	c := &control{name: "weftwg"}

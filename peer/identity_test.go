@@ -45,7 +45,7 @@ func TestIdentityFile(t *testing.T) {
 	}
 }
 
-// TestIdentityCrash leaves what a crash before the rename would.
+// The test leaves the files as a crash before the rename would.
 func TestIdentityCrash(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "identity.tmp"), []byte("weft-ident"), 0o600); err != nil {
@@ -90,7 +90,7 @@ func TestIdentityCreatedOnce(t *testing.T) {
 
 func TestInvalidIdentityFilesAreRejected(t *testing.T) {
 	good := string(mustIdentity(t).encode())
-	flip := func(s, field string) string { // one bit of a key
+	flip := func(s, field string) string { // flips one bit of a key
 		i := strings.Index(s, field) + len(field) + 5
 		return s[:i] + string(s[i]^1) + s[i+1:]
 	}
@@ -160,7 +160,7 @@ func TestIdentityIsNotARegularFile(t *testing.T) {
 	}
 }
 
-// TestIdentityDoesNotPrintSecrets prints an identity, and what holds one, in every way.
+// The test prints an identity, and values that contain one, in every format.
 func TestIdentityDoesNotPrintSecrets(t *testing.T) {
 	id := mustIdentity(t)
 	opts := Options{Interface: "weftwg", PrivateKey: id.WireGuardPrivate()}

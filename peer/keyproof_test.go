@@ -21,8 +21,8 @@ func unhex(t testing.TB, s string) []byte {
 	return b
 }
 
-// The vectors come from the paper's formulas in plain integers (Python), one for each
-// sign of the point; random is 0, 1, … 63.
+// The vectors were computed from the paper's formulas with plain integers in Python, one for each sign of the point.
+// The random bytes are 0, 1, … 63.
 func TestXEdDSAVectors(t *testing.T) {
 	msg := []byte("message of the vector")
 	var random [64]byte
@@ -48,8 +48,8 @@ func TestXEdDSAVectors(t *testing.T) {
 	}
 }
 
-// libsignal's known signature has the point's sign in its highest bit, so it shows the way
-// from key to point and nothing more; as it is, it is none of this scheme.
+// libsignal's known signature has the point's sign in its highest bit, so it only verifies the conversion from key to
+// point. Unmodified, it is not a valid signature in this scheme.
 func TestXEdDSAOfLibsignal(t *testing.T) {
 	public := Key(unhex(t, "ab7e717d4a163b7d9a1d8071dfe9dcf8cdcd1cea3339b6356be84d887e322c64"))
 	msg := unhex(t, "05edce9d9c415ca78cb7252e72c2c4a554d3eb29485a0e1d503118d1a82d99fb4a")
@@ -115,12 +115,12 @@ func TestKeyProof(t *testing.T) {
 	}
 }
 
-// A key has one form, or two hosts could prove one key; and for a key of low order
-// anybody can sign.
+// A key must have only one encoding, or two hosts could prove the same key. For a key of low order,
+// anyone can forge a signature.
 func TestKeyProofRejectsNonCanonicalAndLowOrderKeys(t *testing.T) {
 	id := mustIdentity(t)
 	wg := id.WireGuardPublic()
-	wg[31] |= 0x80 // X25519 does not look at this bit
+	wg[31] |= 0x80 // X25519 ignores this bit
 	if VerifyKeyProof(id.Public(), wg, id.KeyProof()) {
 		t.Error("a key with the highest bit is taken")
 	}
@@ -144,7 +144,7 @@ func TestKeyProofRejectsNonCanonicalAndLowOrderKeys(t *testing.T) {
 		}
 	}
 
-	// u = 0 is the point of order 2, y = -1: half of all texts are signed without any key.
+	// u = 0 is the point of order 2, with y = -1. Half of all messages can be signed for it without a private key.
 	point := p.Sub(p, big.NewInt(1)).FillBytes(make([]byte, 32))
 	slices.Reverse(point)
 	for i := 0; ; i++ {
@@ -161,7 +161,7 @@ func TestKeyProofRejectsNonCanonicalAndLowOrderKeys(t *testing.T) {
 	}
 }
 
-// FuzzKeyProof looks for a panic, and for a second text, key or signature that is taken.
+// FuzzKeyProof looks for panics, and for a second message, key or signature that verifies.
 func FuzzKeyProof(f *testing.F) {
 	id := newIdentity([32]byte{1}, Key{2}.clamped(), Key{3}.clamped()) // the same in every process of the fuzzer
 	wg, proof := id.WireGuardPublic(), xeddsaSign(id.wg, keyProofText(id.Public()), [64]byte{4})

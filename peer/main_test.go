@@ -15,9 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestMain is also the programs that the tests start: "device" is what
-// "weft device" is, "router" opens a device and waits to be killed, "hang" is a
-// device process that does not get ready.
+// TestMain also implements the programs that the tests start. "device" acts as "weft device", "router" opens a device
+// and waits to be killed, and "hang" is a device process that never becomes ready.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 {
 		switch os.Args[1] {
@@ -50,7 +49,7 @@ func deviceMain(args []string) int {
 		unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0)
 	}
 	go dieWith(*leash)
-	signal.Ignore(unix.SIGHUP) // as the verb does
+	signal.Ignore(unix.SIGHUP) // as the real command does
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM)
 	defer stop()
 	if err := Serve(ctx, o); err != nil {
@@ -60,7 +59,7 @@ func deviceMain(args []string) int {
 	return 0
 }
 
-// dieWith ends this process when the test is gone, even if it was killed.
+// dieWith exits this process when the test process is gone, even if that was killed.
 func dieWith(pid int) {
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err == nil {
@@ -74,8 +73,8 @@ func dieWith(pid int) {
 	os.Exit(3)
 }
 
-// routerOrder comes on the router's standard input: a private key must not be
-// on a command line, in tests neither.
+// routerOrder is passed on the router's standard input, because a private key must not be on a
+// command line, even in tests.
 type routerOrder struct {
 	Options Options
 	Peers   []Config

@@ -12,7 +12,7 @@ func TestSearchMTU(t *testing.T) {
 	for _, c := range []struct {
 		name                         string
 		guess, largest, path, expect int
-		asks                         int // at most; a size that does not pass takes mtuTries
+		asks                         int // maximum number of probes; a size that does not pass takes mtuTries
 	}{
 		{"a healthy path", 1420, 1420, 1420, 1420, 1},
 		{"1,400 bytes, IPv4", 1420, 1420, 1328, 1328, 30},
@@ -42,7 +42,7 @@ func TestSearchMTU(t *testing.T) {
 	}
 }
 
-// TestSearchMTULoss: packets that are lost do not make a path narrow, and silence says nothing.
+// Packet loss does not lower the path MTU, and a silent peer gives no result.
 func TestSearchMTULoss(t *testing.T) {
 	seed := rand.Uint64()
 	rnd := rand.New(rand.NewPCG(seed, 0))
@@ -108,7 +108,7 @@ type pmtuPath struct {
 	ends        [2]pmtuEnd
 }
 
-// run lets the first end send perSecond bytes, beside gossip.
+// run makes the first end send perSecond bytes, in addition to gossip.
 func (p *pmtuPath) run(d time.Duration, perSecond int64) {
 	for range d / time.Second {
 		p.now = p.now.Add(time.Second)
@@ -184,8 +184,8 @@ func TestPathMTU(t *testing.T) {
 	}
 }
 
-// The device's MTU follows the kernel's PMTU cache. What probes have found outlasts an entry there, and
-// a silent peer.
+// The device's MTU follows the kernel's PMTU cache. A probed MTU survives both the expiry of a
+// cache entry and a silent peer.
 func TestPathMTUIsKept(t *testing.T) {
 	var p PathMTU
 	now := time.Unix(1_000_000, 0)

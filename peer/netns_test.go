@@ -31,9 +31,8 @@ func needRoot(t testing.TB) {
 	t.Skip("this test needs root")
 }
 
-// testHost is a thread with a network and a mount namespace of its own: a /run
-// of its own, hence a place for control sockets that no other host sees. Child
-// processes started on the thread are on the host too.
+// testHost is a thread with its own network and mount namespaces. It has a private /run, so no other host sees its
+// control sockets. Child processes that the thread starts are on the same host.
 type testHost struct {
 	t      testing.TB
 	name   string
@@ -44,7 +43,7 @@ type testHost struct {
 	addr   netip.Addr // underlay
 	inner  netip.Addr // on weftwg
 	kind   Datapath   // zero: userspace
-	queues int        // of a userspace device; 0: its own choice
+	queues int        // of a userspace device; 0 lets the device choose
 }
 
 func newHost(t testing.TB, name string) *testHost {
@@ -156,7 +155,7 @@ func (h *testHost) status(d *Device) (st []Status, err error) {
 	return st, err
 }
 
-// up does what package host does with the link.
+// up configures the link as package host does.
 func (h *testHost) up() {
 	h.t.Helper()
 	h.must("bring weftwg up", func() error {
@@ -181,7 +180,7 @@ func (h *testHost) inner6() netip.Addr {
 	return netip.AddrFrom16([16]byte{0: 0xfd, 15: h.inner.As4()[3]})
 }
 
-// listen opens a UDP socket on the host; the test may use it from anywhere.
+// listen opens a UDP socket on the host. The test may use it from any goroutine.
 func (h *testHost) listen(a netip.AddrPort) *net.UDPConn {
 	h.t.Helper()
 	var c *net.UDPConn
@@ -193,7 +192,7 @@ func (h *testHost) listen(a netip.AddrPort) *net.UDPConn {
 	return c
 }
 
-// links is package host's part.
+// links stands in for package host.
 type links struct{}
 
 func (links) AddWireGuard(name string) error {
@@ -208,7 +207,7 @@ func (links) DeleteLink(name string) error {
 	return netlink.LinkDel(link)
 }
 
-// newPair makes two hosts on one wire.
+// newPair creates two hosts on one link.
 func newPair(t testing.TB) (a, b *testHost) {
 	t.Helper()
 	a, b = newHost(t, "a"), newHost(t, "b")
@@ -238,7 +237,7 @@ func newPair(t testing.TB) (a, b *testHost) {
 	return a, b
 }
 
-// peerOf is how the others should have this host.
+// peerOf returns the configuration that other hosts need for this host.
 func (h *testHost) peerOf() Config {
 	return Config{
 		PublicKey: h.id.WireGuardPublic(), PresharedKey: Key{1, 2, 3}, Keepalive: 25 * time.Second,
@@ -246,9 +245,9 @@ func (h *testHost) peerOf() Config {
 	}
 }
 
-// passive is the same without an endpoint: it waits to be spoken to. Two hosts
-// that speak at the same moment answer one another's handshake, drop their own,
-// and try again after 5 s; that is WireGuard's way, and too slow for tests.
+// passive is like peerOf without an endpoint, so the other host has to initiate. If two hosts initiate
+// simultaneously, each answers the other's handshake, discards its own and retries after 5 s. That is standard
+// WireGuard behavior, but too slow for tests.
 func passive(c Config) Config {
 	c.Endpoint = netip.AddrPort{}
 	return c
@@ -256,7 +255,7 @@ func passive(c Config) Config {
 
 func eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // ends a hang, and measures nothing
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // only guards against a hang
 	defer cancel()
 	for !ok() {
 		if pause(ctx) != nil {
@@ -265,12 +264,12 @@ func eventually(t testing.TB, what string, ok func() bool) {
 	}
 }
 
-// inFlight is how many packets of load may be unanswered. Any queue on their way holds
-// as many, so that none is lost because a busy machine lets somebody stand still.
+// inFlight is how many of load's packets may be unanswered. Every queue on their path holds that many, so none is lost
+// when a busy machine stalls a process.
 const inFlight = 50
 
-// load sends a packet every millisecond from a to b, which sends it back, until
-// stop is called, which says how many were lost. It begins when the tunnel carries.
+// load sends a packet every millisecond from a to b, which echoes it. It starts once the tunnel works, and runs until
+// stop is called, which returns the number of lost packets.
 func load(t testing.TB, a, b *testHost) (stop func() (sent, lost int)) {
 	t.Helper()
 	to := netip.AddrPortFrom(b.inner, 7)
@@ -325,7 +324,7 @@ func load(t testing.TB, a, b *testHost) (stop func() (sent, lost int)) {
 			if err != nil {
 				return
 			}
-			if n == 8 && !back[string(buf[:n])] { // not one of the first
+			if n == 8 && !back[string(buf[:n])] { // not one of the warm-up packets
 				back[string(buf[:n])] = true
 				got.Add(1)
 			}
@@ -336,7 +335,7 @@ func load(t testing.TB, a, b *testHost) (stop func() (sent, lost int)) {
 		eventually(t, "50 more packets are sent, which none is when so many are lost", func() bool { return sent.Load() > n+inFlight })
 		close(halt)
 		sender.Wait()
-		// The last ones may be late on a busy machine; those that are lost are waited for in vain.
+		// The last packets may be late on a busy machine. The wait only times out if some are lost.
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
 		for got.Load() < sent.Load() && pause(ctx) == nil {

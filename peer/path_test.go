@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// TestPath plays scripts. A line is a second, or each from the first to the last: what the device
-// says then, at=LETTER its endpoint, hs=SECOND its last handshake, rx=, tx=; what is missing is as
-// in the line before. "doubt" says that this host's addresses have changed. Behind "->" is the
-// step, with the candidates a and b the endpoint that is next.
+// TestPath runs scripts. Each line covers one second or a range of seconds, and gives the device's status at that time:
+// at=LETTER is its endpoint, hs=SECOND its last handshake, and rx= and tx= its counters. Omitted values are those of
+// the previous line. "doubt" means that this host's addresses have changed. The expected step follows "->". It names
+// the next endpoint, one of the candidates a and b.
 func TestPath(t *testing.T) {
 	for name, script := range map[string]string{
 		"a new peer: each endpoint has its turn": `
@@ -169,9 +169,9 @@ func letterOf(a netip.AddrPort) string {
 	return string(rune(a.Addr().As4()[3]))
 }
 
-// A clock that is set leaves sessions alone.
+// Setting the clock does not affect sessions.
 func TestPathSurvivesClockChanges(t *testing.T) {
-	now := time.Now() // with a monotonic reading, as the router's
+	now := time.Now() // with a monotonic reading, as in the router
 	var p Path
 	p.See(now, Status{Endpoint: endpointOf("a"), RxBytes: 92, LastHandshake: now.Add(-time.Minute).Round(0)})
 	if !p.Session(now.Add(119 * time.Second)) {
@@ -186,32 +186,32 @@ func TestPathSurvivesClockChanges(t *testing.T) {
 	}
 }
 
-// wire is hosts with WireGuard devices, second by second: sessions live, endpoints follow who
-// writes, and a device sends a keepalive when a tunnel has carried nothing for 25 s, or data came
-// that nothing has answered for 10 s.
+// wire simulates hosts with WireGuard devices, one second at a time. Sessions never expire, and endpoints roam to
+// the sender's address. A device sends a keepalive when a tunnel has been idle for 25 s, or when received data has
+// gone unanswered for 10 s.
 type wire struct {
 	rng   *rand.Rand
 	loss  float64
 	deaf  bool // the hosts ignore pings
 	now   time.Time
-	at    []netip.AddrPort   // where each host is
+	at    []netip.AddrPort   // each host's address
 	named [][]netip.AddrPort // by host: its endpoints, as the others know them
 	ends  [][]end            // by host and peer
-	moved int                // endpoints that were set
+	moved int                // how many endpoints were set
 }
 
 type end struct {
 	st   Status
 	path Path
-	used time.Time // when the tunnel last carried something
-	owes time.Time // when data came that was not answered; zero: none has
+	used time.Time // when the tunnel last carried a packet
+	owes time.Time // when unanswered data arrived, or zero if there is none
 }
 
 func newWire(hosts int, loss float64) *wire {
 	w := &wire{rng: rand.New(rand.NewPCG(1, 2)), loss: loss, now: epoch}
 	for i := range hosts {
 		w.at = append(w.at, w.address(i))
-		w.named = append(w.named, []netip.AddrPort{w.at[i], endpointOf("z")}) // one more, which leads nowhere
+		w.named = append(w.named, []netip.AddrPort{w.at[i], endpointOf("z")}) // plus one that is unreachable
 		w.ends = append(w.ends, make([]end, hosts))
 	}
 	for i := range hosts {
@@ -226,7 +226,7 @@ func (w *wire) address(n int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(n >> 8), byte(n)}), 6783)
 }
 
-// send says whether a packet arrives.
+// send reports whether a packet arrives.
 func (w *wire) send(from, to int) bool {
 	a, b := &w.ends[from][to], &w.ends[to][from]
 	a.st.TxBytes, a.used, a.owes = a.st.TxBytes+32, w.now, time.Time{}
@@ -248,7 +248,7 @@ func (w *wire) ping(from, to int) {
 	}
 }
 
-// second is one round of every router.
+// second runs one round of every router.
 func (w *wire) second() {
 	w.now = w.now.Add(time.Second)
 	for i := range w.ends {
@@ -276,7 +276,7 @@ func (w *wire) second() {
 	}
 }
 
-// Of 50 hosts two have mostly nothing to say to each other: no endpoint moves.
+// In a mesh of 50 hosts, most pairs are idle. That must not change any endpoint.
 func TestIdlePathsKeepTheirEndpoints(t *testing.T) {
 	for _, tt := range []struct {
 		loss float64
@@ -293,8 +293,8 @@ func TestIdlePathsKeepTheirEndpoints(t *testing.T) {
 	}
 }
 
-// Hosts that move find each other again within 40 s, whatever part of the others moves with them
-// and however late their new addresses are known.
+// Hosts that change their addresses reconnect within 40 s, however many others move with them and however late their
+// new addresses become known.
 func TestMovedHostsReconnect(t *testing.T) {
 	for _, known := range []int{0, 3, 20} {
 		for movers := 1; movers <= 4; movers++ {
@@ -329,8 +329,7 @@ func TestMovedHostsReconnect(t *testing.T) {
 	}
 }
 
-// FuzzPath: whatever the device says, what is next is one of the endpoints that the peer is
-// known to have, and not the present one.
+// Whatever the device reports, the next endpoint is one of the peer's known endpoints, and not the current one.
 func FuzzPath(f *testing.F) {
 	f.Add([]byte{0, 1, 1, 0, 0, 5, 2, 1, 1, 9})
 	f.Fuzz(func(t *testing.T, b []byte) {

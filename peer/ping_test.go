@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestCarriesDetectsLowerMTU asks another host, whose card carries less.
+// The test probes another host whose NIC has a lower MTU.
 func TestCarriesDetectsLowerMTU(t *testing.T) {
 	t.Parallel()
 	a, b := newPair(t)
@@ -43,10 +43,9 @@ func TestCarriesDetectsLowerMTU(t *testing.T) {
 	}
 	for size, want := range map[int]bool{
 		0: true, 1280: true, 1400: true,
-		// A card takes in four bytes more than it sends out, room for a VLAN's tag: the reply comes
-		// in fragments.
+		// A NIC accepts four bytes more than it sends, to leave room for a VLAN tag. The reply is then fragmented.
 		1404: false,
-		1450: false, // lost on the way
+		1450: false, // dropped in transit
 		1501: false, // not sent
 	} {
 		if yes, err := try(to, size, 10*time.Second); yes != want || err != nil {

@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// config reads "A psk=1 at=192.0.2.1:1 ka=25 10.0.0.0/8 …"; the letter is the key.
+// config parses "A psk=1 at=192.0.2.1:1 ka=25 10.0.0.0/8 …", in which the letter stands for the key.
 func config(s string) Config {
 	f := strings.Fields(s)
 	c := Config{PublicKey: letter(f[0])}
@@ -42,7 +42,7 @@ func configs(lines string) (out []Config) {
 
 func letter(s string) Key { return Key{0: s[0]} }
 
-// words replaces the keys of the letters by the letters.
+// words replaces each key with its letter.
 func words(s string) string {
 	for c := 'A'; c <= 'Z'; c++ {
 		s = strings.ReplaceAll(s, letter(string(c)).String(), string(c))
@@ -98,7 +98,7 @@ func TestPlan(t *testing.T) {
 	}
 }
 
-// model is a WireGuard device: what each step does to its peers.
+// model simulates what each step does to the peers of a WireGuard device.
 type model map[Key]Config
 
 func (m model) do(s step) {
@@ -132,7 +132,7 @@ func (m model) do(s step) {
 	}
 }
 
-// lookup is the peer that a packet to a goes to.
+// lookup returns the peer to which a packet for a is routed.
 func (m model) lookup(a netip.Addr) (owner Key) {
 	best := -1
 	for k, c := range m {
@@ -165,8 +165,8 @@ func genConfigs(t *rapid.T, label string) []Config {
 	return out
 }
 
-// TestPlanModel: after the steps the device is as wanted, a second plan is
-// empty, and an address that has an owner before and after always has one.
+// After the steps, the device is in the desired state and a second plan is empty. An address that has an owner before
+// and after has one at every step.
 func TestPlanModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		have, want := statesOf(genConfigs(t, "have")), statesOf(genConfigs(t, "want"))
@@ -183,8 +183,8 @@ func TestPlanModel(t *testing.T) {
 			for i := range 8 {
 				a := netip.AddrFrom4([4]byte{10, byte(i << 5), 0, 1})
 				old, now, new := before.lookup(a), m.lookup(a), after.lookup(a)
-				// A third peer is possible for a moment: one that gets a whole
-				// of which another gets a part in a later step.
+				// A third peer may own it briefly: one that gets a prefix, part of which another
+				// peer gets in a later step.
 				if now.IsZero() && !old.IsZero() && !new.IsZero() {
 					t.Fatalf("%s: %s went from %v over nobody to %v", words(s.String()), a, old, new)
 				}

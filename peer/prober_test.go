@@ -6,12 +6,11 @@ import (
 	"time"
 )
 
-// Probes go from device port to device port, beside the device's own socket, and nothing else is taken
-// for one.
+// Probes travel between the devices' ports, alongside the device's own socket. No other packet is mistaken for a probe.
 func TestProber(t *testing.T) {
 	t.Parallel()
 	a, b := newPair(t)
-	taken := b.listen(netip.AddrPortFrom(b.addr, 6783)) // as the device has it
+	taken := b.listen(netip.AddrPortFrom(b.addr, 6783)) // as the device would
 	open := func(h *testHost) (p *Prober) {
 		h.must("open the prober", func() (err error) { p, err = OpenProber(6783); return err })
 		t.Cleanup(func() { p.Close() })

@@ -38,14 +38,14 @@ func TestProcess(t *testing.T) {
 	if !p.alive() || (process{p.pid, p.start + 1}).alive() {
 		t.Error("alive must tell a process from another with its pid")
 	}
-	// Another one's pid is left alone.
+	// Another process with the same pid is left alone.
 	if err := (process{p.pid, p.start + 1}).stop(t.Context()); err != nil || !p.alive() {
 		t.Errorf("stop of an old pid: %v", err)
 	}
 	if err := p.stop(t.Context()); err != nil || p.alive() {
 		t.Errorf("stop: %v, alive %v", err, p.alive())
 	}
-	// It is a zombie now, since nobody waited.
+	// It is a zombie now, because nothing has waited for it.
 	if err := cmd.Wait(); err == nil {
 		t.Error("cat ended without a signal")
 	}

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestRoundTrips asks a host that answers and one that is not there.
+// The test pings one host that answers and one that does not exist.
 func TestRoundTrips(t *testing.T) {
 	t.Parallel()
 	a, b := newPair(t)

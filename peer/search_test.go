@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// What is used of the ways that there are. Probes are answered at the endpoints of "open", the fastest
-// first; r is a relay on this machine.
+// TestChoose checks which of the available paths is used. Probes are answered at the endpoints in "open", fastest
+// first, and r is a relay on this machine.
 func TestChoose(t *testing.T) {
 	relay := netip.MustParseAddrPort("127.0.0.1:5000")
 	named := func(s string) netip.AddrPort {
@@ -47,7 +47,7 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-// Nothing got through, not even probes. As soon as these do, the way is taken.
+// At first nothing gets through, not even probes. As soon as probes succeed, the path is used.
 func TestPathRecoversWhenProbesSucceed(t *testing.T) {
 	relay, direct := netip.MustParseAddrPort("127.0.0.1:5000"), endpointOf("a")
 	var s Search
@@ -61,9 +61,8 @@ func TestPathRecoversWhenProbesSucceed(t *testing.T) {
 	}
 }
 
-// A firewall lets probes through and not WireGuard: the peer stays at a relay, and is tried there again
-// much later. If only what goes to the peer is lost, that writes by the relay, and so the device does,
-// too.
+// If a firewall passes probes but not WireGuard, the peer stays on a relay, and the direct path is retried much later.
+// If only packets to the peer are lost, the peer sends via the relay, and the device follows it there.
 func TestRelayIsKeptIfOnlyProbesPass(t *testing.T) {
 	relay, direct := netip.MustParseAddrPort("127.0.0.1:5000"), endpointOf("a")
 	for _, hears := range []bool{false, true} {
@@ -138,9 +137,9 @@ func TestSearch(t *testing.T) {
 // nat translates the addresses of one host.
 type nat struct {
 	own       netip.Addr
-	symmetric bool // another port for each destination
+	symmetric bool // uses a different port for each destination
 	lets      func(spoken, from netip.AddrPort) bool
-	ports     map[uint16][]netip.AddrPort // what was sent to by each
+	ports     map[uint16][]netip.AddrPort // the destinations that each port has sent to
 }
 
 func (n *nat) port(to netip.AddrPort) uint16 {
@@ -155,7 +154,7 @@ func (n *nat) port(to netip.AddrPort) uint16 {
 	return uint16(40000 + len(n.ports))
 }
 
-// send returns where a packet seems to come from, and whether the other host gets it.
+// send returns a packet's translated source address, and whether the other host receives it.
 func (n *nat) send(to netip.AddrPort, other *nat) (netip.AddrPort, bool) {
 	port := n.port(to)
 	n.ports[port] = append(n.ports[port], to)
@@ -164,8 +163,8 @@ func (n *nat) send(to netip.AddrPort, other *nat) (netip.AddrPort, bool) {
 	return from, to.Addr() == other.own && slices.ContainsFunc(spoken, func(s netip.AddrPort) bool { return other.lets(s, from) })
 }
 
-// Two hosts behind NATs that a relay has told where it sees the other one meet within 3 s, unless both
-// NATs are symmetric, or one is and the other lets in only from ports that were sent to.
+// Two hosts behind NATs connect within 3 s after a relay has reported each one's observed endpoint to the other. The
+// exceptions are two symmetric NATs, and a symmetric NAT paired with a port-restricted one.
 func TestHolePunching(t *testing.T) {
 	relay, device := netip.MustParseAddrPort("198.51.100.1:6783"), netip.MustParseAddrPort("127.0.0.1:5000")
 	anybody := func(_, _ netip.AddrPort) bool { return true }
@@ -184,7 +183,7 @@ func TestHolePunching(t *testing.T) {
 				hosts[n].nat, hosts[n].at = k, device
 				hosts[n].seen, _ = hosts[n].send(relay, &nat{})
 			}
-			for half := range 7 { // each looks once a second, but not at the same time
+			for half := range 7 { // each host polls once a second, but not at the same time
 				now := epoch.Add(time.Duration(half) * time.Second / 2)
 				h, other := &hosts[half%2], &hosts[(half+1)%2]
 				for _, to := range h.Due(now, []netip.AddrPort{other.seen}) {
@@ -199,7 +198,7 @@ func TestHolePunching(t *testing.T) {
 				}
 				h.at = h.Choose(now, h.at, device, false, false)
 			}
-			meet := !hosts[0].at.Addr().IsLoopback() || !hosts[1].at.Addr().IsLoopback() // the other one follows what it hears
+			meet := !hosts[0].at.Addr().IsLoopback() || !hosts[1].at.Addr().IsLoopback() // the other host roams to the source of what it receives
 			if want := i+j < 5; meet != want {
 				t.Errorf("kinds %d and %d meet: %v", i, j, meet)
 			}

@@ -94,7 +94,7 @@ func TestTunnel(t *testing.T) {
 	}
 }
 
-// TestRestart: a router that comes and goes is not noticed.
+// A router restart does not affect traffic.
 func TestRestart(t *testing.T) {
 	t.Parallel()
 	a, b, da, _ := tunnel(t)
@@ -117,7 +117,7 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// TestDeviceOutlivesTheRouter: kill -9 for the router's whole process group.
+// The device survives kill -9 of the router's whole process group.
 func TestDeviceOutlivesTheRouter(t *testing.T) {
 	t.Parallel()
 	a, b := newPair(t)
@@ -126,7 +126,7 @@ func TestDeviceOutlivesTheRouter(t *testing.T) {
 	b.must("set", func() error { return db.Set([]Config{passive(a.peerOf())}) })
 	b.up()
 	o := a.options()
-	o.Links, o.Log = nil, nil // not for JSON
+	o.Links, o.Log = nil, nil // cannot be encoded as JSON
 	order, err := json.Marshal(routerOrder{o, []Config{b.peerOf()}})
 	if err != nil {
 		t.Fatal(err)
@@ -171,9 +171,9 @@ func TestDeviceOutlivesTheRouter(t *testing.T) {
 	}
 }
 
-// sameSession checks that there was no other handshake. wireguard-go sets its timer for another try
-// after it has sent the first; if the answer comes in between, as on a busy machine, it tries again
-// after 5 s although it has a session. Either host may have sent it.
+// sameSession checks that there was no further handshake. wireguard-go arms its retry timer after it has sent the first
+// initiation. If the response arrives in between, as on a busy machine, it retries after 5 s although it has a session.
+// Either host may have sent that initiation.
 func sameSession(t *testing.T, a, b *testHost, before, now time.Time) {
 	t.Helper()
 	if now.Equal(before) {
@@ -187,7 +187,7 @@ func sameSession(t *testing.T, a, b *testHost, before, now time.Time) {
 	t.Errorf("handshake at %s, before %s", now, before)
 }
 
-// TestSetKeepsUnchangedSessions changes everything around one session.
+// The test changes everything around one session, which must survive.
 func TestSetKeepsUnchangedSessions(t *testing.T) {
 	t.Parallel()
 	a, b, da, _ := tunnel(t)
@@ -204,7 +204,7 @@ func changeOthers(t *testing.T, a, b *testHost, da *Device) {
 	third := Config{PublicKey: mustIdentity(t).WireGuardPublic(), Endpoint: netip.MustParseAddrPort("192.168.48.13:6783"), Keepalive: 25 * time.Second}
 	with := func(c Config, ps ...netip.Prefix) Config {
 		c.AllowedIPs = append(slices.Clone(c.AllowedIPs), ps...)
-		slices.SortFunc(c.AllowedIPs, netip.Prefix.Compare) // as Status has them
+		slices.SortFunc(c.AllowedIPs, netip.Prefix.Compare) // in the order that Status returns
 		return c
 	}
 	for range 10 {
@@ -212,7 +212,7 @@ func changeOthers(t *testing.T, a, b *testHost, da *Device) {
 			{with(peer, more), third}, // a peer joins, an allowed IP is added
 			{peer, with(third, more)}, // it moves to the other
 			{with(peer, more), third}, // and back
-			{peer, third},             // it is nobody's
+			{peer, third},             // no peer has it
 			{peer},                    // the peer leaves
 		} {
 			a.must("set", func() error { return da.Set(want) })
@@ -232,7 +232,7 @@ func changeOthers(t *testing.T, a, b *testHost, da *Device) {
 	sameSession(t, a, b, before, handshake(t, a, da, pub))
 }
 
-// TestKernel is the kernel's device against a userspace one.
+// TestKernel runs the kernel's device against a userspace one.
 func TestKernel(t *testing.T) {
 	t.Parallel()
 	a, b := newPair(t)
@@ -266,8 +266,8 @@ func TestKernel(t *testing.T) {
 	})
 }
 
-// A host takes over the addresses beside its own, so that one wide allowed IP stands for the narrow one
-// before: packets to it never find nobody.
+// When a host takes over addresses adjacent to its own, a wider allowed IP replaces the more specific one. Packets to
+// the host must have a route throughout.
 func TestWideningAllowedIPsLosesNoPackets(t *testing.T) {
 	t.Parallel()
 	a, b, da, _ := tunnel(t)

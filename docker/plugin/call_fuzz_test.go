@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// Whatever is sent, the answer is JSON, and the backend gets nothing but valid addresses.
+// For any request, the response is JSON, and the backend receives only valid addresses.
 func FuzzCall(f *testing.F) {
 	f.Add("IpamDriver.RequestPool", `{"Pool":"10.32.1.0/24","SubPool":"10.32.1.128/25"}`)
 	f.Add("IpamDriver.RequestAddress", `{"PoolID":"10.32.1.0/24,10.32.1.128/25","Address":"10.32.1.7"}`)
@@ -30,7 +30,7 @@ func FuzzCall(f *testing.F) {
 	})
 }
 
-// The ID of a pool is all that there is of it.
+// A pool's ID describes the pool completely.
 func FuzzPoolID(f *testing.F) {
 	f.Add("10.32.0.0/12")
 	f.Add("10.32.1.0/24,10.32.1.128/25")

@@ -12,7 +12,7 @@ import (
 	"weft/internal/limit"
 )
 
-// The connection limit wraps connections, which must not hide who has called.
+// The connection limit wraps connections, which must not hide the caller's identity.
 func TestConnectionLimitPreservesCaller(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := Listen(t.Context(), path)

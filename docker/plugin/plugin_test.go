@@ -15,7 +15,7 @@ import (
 	"testing"
 )
 
-// fakeBackend notes what it is asked for, as text.
+// fakeBackend records its calls as text.
 type fakeBackend struct {
 	t    testing.TB
 	said string
@@ -70,7 +70,7 @@ func (b *fakeBackend) Leave(_ context.Context, endpoint string) error {
 	return b.say("leave %s", endpoint)
 }
 
-// hinted is an error with a hint, as package api makes them.
+// hinted is an error with a hint, like those of package api.
 type hinted struct{ error }
 
 func (hinted) Hint() string { return "weft status" }

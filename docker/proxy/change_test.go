@@ -12,7 +12,7 @@ import (
 	"github.com/moby/moby/api/types/container"
 )
 
-// networks stands for a backend: "bad" is an error, and each word a network of that name.
+// networks stands in for a backend. "bad" is an error, and any other word is the name of a network.
 func networks(cidrs string) (out []Endpoint, err error) {
 	if cidrs == "bad" {
 		return nil, errors.New("bad it is")
@@ -121,8 +121,7 @@ func TestNoDefaultIPAlloc(t *testing.T) {
 	}
 }
 
-// What the engine reads in a changed request is what it would have read, but for the network and
-// the hostname with its label.
+// Docker parses a rewritten request exactly like the original, except for the network, the hostname and its label.
 func FuzzChange(f *testing.F) {
 	f.Add([]byte(`{"Image":"x","Env":["WEFT_CIDR=10.32.3.7 b"],"HostConfig":{"NetworkMode":"default","Memory":5,"Links":["a:b"]},"NetworkingConfig":{"EndpointsConfig":{"default":{"Aliases":["q"]}}}}`))
 	f.Add([]byte(`{"hoſtconfig":{"Memory":7},"HostConfig":null,"Labels":{"a":"<","A":"\ud800"}}`))

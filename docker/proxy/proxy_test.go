@@ -18,7 +18,7 @@ import (
 	"testing"
 )
 
-// served is a proxy before an engine of the test's own.
+// served is a proxy in front of a fake Docker daemon.
 type served struct {
 	client  *http.Client
 	socket  string
@@ -26,7 +26,7 @@ type served struct {
 	backend *record
 }
 
-// record is a backend that makes no networks.
+// record is a backend that creates no networks.
 type record struct {
 	did    []string
 	refuse string // a network that no container can be connected to
@@ -111,7 +111,7 @@ func (s *served) do(t *testing.T, method, path string, body io.Reader) *http.Res
 	return a
 }
 
-// As `docker load`: the engine tells of its progress while it still reads.
+// As with `docker load`, Docker reports progress while it is still reading the request.
 func TestFullDuplexRequest(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		c := http.NewResponseController(w)
@@ -148,7 +148,7 @@ func (zeros) Read(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// `docker build`, `load`, `save` and `cp` have bodies of any length.
+// `docker build`, `load`, `save` and `cp` have bodies of unlimited size.
 func TestHugeBodies(t *testing.T) {
 	const size = 128 << 20
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
@@ -174,7 +174,7 @@ func TestHugeBodies(t *testing.T) {
 	}
 }
 
-// As `echo hi | docker run -i`: the client has nothing more to say, and waits for the answer.
+// As with `echo hi | docker run -i`, the client closes its input and waits for the output.
 func TestHijack(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Upgrade") != "tcp" || r.Header.Get("Connection") != "Upgrade" {
@@ -214,7 +214,7 @@ func TestHijack(t *testing.T) {
 	}
 }
 
-// As BuildKit's clients, which may speak gRPC with the engine.
+// BuildKit's clients may use gRPC to talk to Docker.
 func TestHTTP2(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		said, err := io.ReadAll(r.Body)
@@ -233,7 +233,7 @@ func TestHTTP2(t *testing.T) {
 	s.stop()
 }
 
-// As `docker events`, which has no end of its own.
+// The response to `docker events` never ends by itself.
 func TestEndlessStream(t *testing.T) {
 	gone := make(chan struct{}, 2)
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
@@ -249,7 +249,7 @@ func TestEndlessStream(t *testing.T) {
 		}
 		return a
 	}
-	begin().Body.Close() // the client goes away
+	begin().Body.Close() // the client disconnects
 	<-gone
 	a := begin()
 	defer a.Body.Close()

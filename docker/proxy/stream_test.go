@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// shout is a Docker that hijacks the connection, and echoes the body and then the input in upper case.
+// shout is a fake Docker daemon that hijacks the connection, and echoes the body and then the input in upper case.
 func shout(w http.ResponseWriter, r *http.Request) {
 	if strings.Contains(r.URL.Path, "gone") {
 		http.Error(w, "no such container", http.StatusNotFound)
@@ -59,7 +59,7 @@ func TestStreamWithoutUpgrade(t *testing.T) {
 	}
 }
 
-// A connection that stayed open would lead straight to Docker.
+// A connection that stayed open would give direct access to Docker.
 func TestRefusedStreamCloses(t *testing.T) {
 	_, res := serve(t, shout).post(t, "/containers/gone/attach", "")
 	defer res.Body.Close()

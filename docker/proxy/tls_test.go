@@ -56,7 +56,7 @@ func (a *authority) sign(name string) (cert, key string) {
 	return write(name+".pem", "CERTIFICATE", der), write(name+"-key.pem", "PRIVATE KEY", keyDER)
 }
 
-// Who may speak to the engine is root on its host.
+// Access to the Docker API is equivalent to root on its host.
 func TestClientsNeedACertificate(t *testing.T) {
 	ours, theirs := &authority{t: t, dir: t.TempDir()}, &authority{t: t, dir: t.TempDir()}
 	ca, caKey := ours.sign("ca")
@@ -76,7 +76,7 @@ func TestClientsNeedACertificate(t *testing.T) {
 			if err != nil {
 				return
 			}
-			_, _ = io.WriteString(c, "welcome") // shakes hands first
+			_, _ = io.WriteString(c, "welcome") // performs the TLS handshake first
 			c.Close()
 		}
 	}()

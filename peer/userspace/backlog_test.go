@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// drops is how many packets are dropped when a queue is looked at each millisecond.
+// drops returns how many packets are dropped if a queue is checked every millisecond.
 func drops(b *backlog, from, to time.Duration, long func(time.Duration) bool) (n int) {
 	for now := from; now < to; now += time.Millisecond {
 		b.look(now, long(now))

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// site is a whole device whose link is a pair of sockets: this end stands for the kernel's.
+// site is a complete device whose link is a socket pair. This end stands in for the kernel.
 type site struct {
 	t       *testing.T
 	d       *Device
@@ -93,7 +93,7 @@ func (s *site) receive() (virtio, []byte) {
 	return parseVirtio(b), b[virtioSize:n]
 }
 
-// A packet that is larger than the network card takes travels in fragments, and all others for a moment.
+// A packet that exceeds the NIC's MTU enables fragmentation, which applies to all packets for a short time.
 func TestFragmentationIsTemporary(t *testing.T) {
 	s := newSite(t, 1)
 	socket := s.d.sockets.pairs[0][0]
@@ -110,8 +110,8 @@ func TestFragmentationIsTemporary(t *testing.T) {
 	}
 }
 
-// Packets pass two devices with sockets of both IP versions, singly and as one large one: this is
-// where the kernel's structures count.
+// Packets pass through two devices with IPv4 and IPv6 sockets, both singly and as one large packet. This exercises the
+// layout of the kernel's structures.
 func TestDevices(t *testing.T) {
 	for _, host := range []string{"127.0.0.1", "::1"} {
 		t.Run(host, func(t *testing.T) {
@@ -149,7 +149,7 @@ func TestDevices(t *testing.T) {
 	}
 }
 
-// Sessions are replaced while packets flow, by threads and sockets as in service: none is lost.
+// No packet is lost when sessions are replaced under load, with the same threads and sockets as in production.
 func TestRekeyUnderLoad(t *testing.T) {
 	a, b := newSite(t, 1), newSite(t, 1)
 	one, _ := publicKey(Key{1: 1})
@@ -165,7 +165,7 @@ func TestRekeyUnderLoad(t *testing.T) {
 		for i := range batch {
 			n++
 			missing[n] = true
-			// Each is larger than the one before, so that none is joined with another.
+			// Each packet is larger than the previous one, so that none are coalesced.
 			a.send(virtio{}, udpPacket(false, uint16(n), append(binary.BigEndian.AppendUint64(nil, n), make([]byte, i)...)))
 		}
 		for len(missing) > 0 {
@@ -186,7 +186,7 @@ func TestRekeyUnderLoad(t *testing.T) {
 	}
 }
 
-// A change of the port that is under way while the device ends opens nothing any more.
+// A port change that is in progress while the device closes does not open a socket.
 func TestListenAfterClose(t *testing.T) {
 	var d *Device
 	t.Run("device", func(t *testing.T) { d = newSite(t, 1).d })
@@ -195,7 +195,7 @@ func TestListenAfterClose(t *testing.T) {
 	}
 }
 
-// A network that takes nothing costs packets, and holds up neither the thread nor who waits for it.
+// A network that accepts nothing causes packet loss, but blocks neither the thread nor callers that wait for it.
 func TestFullSocketDoesNotBlock(t *testing.T) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -220,8 +220,8 @@ func TestFullSocketDoesNotBlock(t *testing.T) {
 	unix.Close(fds[1])
 }
 
-// Packets for a peer whose address nobody knows are dropped: each kept one would be asked for in vain,
-// and come late if the peer appears.
+// Packets for a peer without a known endpoint are dropped. Each queued packet would trigger futile handshakes, and
+// would arrive late if the peer appeared.
 func TestPacketsWithoutEndpointAreDropped(t *testing.T) {
 	s := newSite(t, 1)
 	s.set("private_key=" + hex32(1) + "\npublic_key=" + hex32(9) + "\nallowed_ip=10.0.0.2/32")
@@ -235,7 +235,7 @@ func TestPacketsWithoutEndpointAreDropped(t *testing.T) {
 	}
 }
 
-// What is no handshake is not kept: anybody can send it.
+// Messages that are not valid handshakes are not queued, because anyone can send them.
 func TestInvalidHandshakesAreNotQueued(t *testing.T) {
 	d := &Device{slow: make(chan handshakeMessage, maxHandshakeQueue)}
 	from := originOf(netip.MustParseAddrPort("192.0.2.1:9"))
@@ -253,7 +253,7 @@ func TestInvalidHandshakesAreNotQueued(t *testing.T) {
 	}
 }
 
-// The hosts of a large mesh may all begin at the same moment.
+// All hosts of a large mesh may initiate at the same moment.
 func TestManySimultaneousInitiations(t *testing.T) {
 	d := &Device{slow: make(chan handshakeMessage, maxHandshakeQueue)}
 	from := originOf(netip.MustParseAddrPort("192.0.2.1:9"))
@@ -267,8 +267,8 @@ func TestManySimultaneousInitiations(t *testing.T) {
 	}
 }
 
-// A process that was just started has copies of its parent's sockets for a moment. So a port may be
-// taken that the router has found free.
+// A newly started process briefly holds copies of its parent's sockets, so a port that the router found
+// free may still be in use.
 func TestListenRetriesBusyPort(t *testing.T) {
 	s := newSite(t, 1)
 	c, err := net.ListenUDP("udp4", nil)

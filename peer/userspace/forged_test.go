@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// What was changed, cut or made up is dropped, wherever it is changed, and harms nothing.
+// Modified, truncated and fabricated messages are dropped without side effects, whichever byte was changed.
 func TestForgedMessages(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
@@ -46,7 +46,7 @@ func TestForgedMessages(t *testing.T) {
 	}
 }
 
-// A response that is not genuine does not spoil the handshake that waits for one.
+// A forged response does not break the handshake that is waiting for the real one.
 func TestForgedResponse(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
@@ -57,7 +57,7 @@ func TestForgedResponse(t *testing.T) {
 		}
 		forged := bytes.Clone(d.b[:responseSize-macsSize])
 		forged[20] ^= 1
-		zero := append(bytes.Clone(d.b[:12]), make([]byte, responseSize-macsSize-12)...) // no key to compute with
+		zero := append(bytes.Clone(d.b[:12]), make([]byte, responseSize-macsSize-12)...) // an invalid public key
 		w.flight = append(w.flight, datagram{d.from, d.to, appendMACs(forged, a.pub, nil)}, datagram{d.from, d.to, appendMACs(zero, a.pub, nil)})
 		return false
 	}
@@ -68,7 +68,7 @@ func TestForgedResponse(t *testing.T) {
 	}
 }
 
-// A packet with another one's address is dropped.
+// A packet with another peer's source address is dropped.
 func TestSourceIsChecked(t *testing.T) {
 	w := newTestWorld(t)
 	a, b, c := w.host(1), w.host(2), w.host(3)
@@ -82,7 +82,8 @@ func TestSourceIsChecked(t *testing.T) {
 	}
 }
 
-// A busy device answers only who shows its cookie, and the handshake succeeds at the next try.
+// A device under load responds only to initiators that present a cookie, and the handshake
+// succeeds on the next attempt.
 func TestCookies(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
@@ -106,8 +107,8 @@ func TestCookies(t *testing.T) {
 	}
 }
 
-// Messages of any content do no harm, neither to who answers handshakes nor to who waits for an answer.
-// Those of handshakes get a right mac1: without it nothing of them is read.
+// Arbitrary messages harm neither a responder nor an initiator that is waiting for a response. Handshake messages get a
+// valid mac1, because they would not be parsed without one.
 func FuzzMessages(f *testing.F) {
 	w := newTestWorld(f)
 	a, b, c := w.host(1), w.host(2), w.host(3)
@@ -138,7 +139,7 @@ func FuzzMessages(f *testing.F) {
 				m = appendMACs(m, h.pub, nil)
 			}
 			h.receive(w.now, m, from, busy)
-			if p := h.open(w.now, m, &from, &h.n); p != nil { // those that the seeds have came before
+			if p := h.open(w.now, m, &from, &h.n); p != nil { // the packets in the seeds were already received
 				t.Errorf("%x counts as a packet", p)
 			}
 		}

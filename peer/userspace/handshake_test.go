@@ -14,7 +14,7 @@ import (
 	"golang.org/x/crypto/curve25519"
 )
 
-// paper has the formulas of WireGuard's paper, section 5.4, by the letter.
+// paper implements the formulas in section 5.4 of the WireGuard paper literally.
 type paper struct {
 	t          *testing.T
 	chain, sum [32]byte
@@ -50,7 +50,7 @@ func (x *paper) dh(private, public Key) []byte {
 
 func (x *paper) public(private Key) Key { return Key(x.dh(private, Key{9})) }
 
-// seal is the paper's AEAD with the number 0.
+// seal is the paper's AEAD with counter 0.
 func (x *paper) seal(key, text, with []byte) []byte {
 	a, err := chacha20poly1305.New(key)
 	if err != nil {
@@ -59,14 +59,14 @@ func (x *paper) seal(key, text, with []byte) []byte {
 	return a.Seal(nil, make([]byte, 12), text, with)
 }
 
-// proves appends a text that only who knows the key can read.
+// proves appends a text that can only be decrypted with the key.
 func (x *paper) proves(b, key, text []byte) []byte {
 	sealed := x.seal(key, text, x.sum[:])
 	x.hash(sealed)
 	return append(b, sealed...)
 }
 
-// macs ends a message to a host that has given no cookie.
+// macs appends the MACs of a message to a host that has not sent a cookie.
 func (x *paper) macs(b []byte, to Key) []byte {
 	key := blake2s.Sum256(append([]byte("mac1----"), to[:]...))
 	h, err := blake2s.New128(key[:])
@@ -77,8 +77,8 @@ func (x *paper) macs(b []byte, to Key) []byte {
 	return append(h.Sum(b), make([]byte, 16)...)
 }
 
-// handshake returns both messages, and the keys that the initiator sends and receives by. i and r are
-// the private keys of initiator and responder, ei and er those for this handshake only.
+// handshake returns both messages, and the initiator's sending and receiving keys. i and r are the static private keys
+// of the initiator and the responder, and ei and er are their ephemeral keys.
 func (x *paper) handshake(i, ei, r, er, preshared Key, at []byte) (first, second, there, back []byte) {
 	pi, pei, pr, per := x.public(i), x.public(ei), x.public(r), x.public(er)
 	x.chain = blake2s.Sum256([]byte("Noise_IKpsk2_25519_ChaChaPoly_BLAKE2s"))
@@ -104,7 +104,7 @@ func (x *paper) handshake(i, ei, r, er, preshared Key, at []byte) (first, second
 	return x.macs(first, pr), x.macs(second, pi), k[0], k[1]
 }
 
-// What the formulas give for the keys of TestKnownHandshake. A mac1 is over all that stands before it.
+// These are the results of the formulas for the keys of TestKnownHandshake. A mac1 covers all the bytes before it.
 const (
 	knownInitiation = "5af2f2630a7600f6f14624ec18ed680b" // its mac1
 	knownResponse   = "9ad5199ed5073283e7a463ed9129f5a1" // its mac1
@@ -112,11 +112,10 @@ const (
 	knownBack       = "97a50a0e98d14e0e31a2cc1ff07ebee0a449c352cb317b87d203e5df4b7617e7"
 )
 
-// For fixed keys, both messages are to the byte what the paper's formulas give, and so are both keys
-// of the session on both sides.
+// For fixed keys, both messages match the paper's formulas byte for byte, and so do both session keys on both sides.
 func TestKnownHandshake(t *testing.T) {
 	private, privateOnce, other, otherOnce, preshared := Key{1: 1}, Key{1: 2}, Key{1: 3}, Key{1: 4}, Key{3}
-	at, _ := hex.DecodeString("400000003b9aca0a" + "07000000") // 1e9 s since 1970 are 10 s more in TAI64N
+	at, _ := hex.DecodeString("400000003b9aca0a" + "07000000") // 1e9 s since 1970, plus TAI64N's offset of 10 s
 	x := &paper{t: t}
 	first, second, there, back := x.handshake(private, privateOnce, other, otherOnce, preshared, at)
 	for _, c := range []struct {
@@ -165,7 +164,7 @@ func TestKnownHandshake(t *testing.T) {
 	}
 }
 
-// A packet is sealed as the paper's section 5.4.6 says, and filled up with zeros.
+// A packet is padded with zeros and sealed as specified in section 5.4.6 of the paper.
 func TestKnownPacket(t *testing.T) {
 	const known = "040000000807060508070605040302012033c7dc8fcf483347a8317301c312486a9fc832e130b62d81ff54990ae26fd4"
 	a, err := chacha20poly1305.New(bytes.Repeat([]byte{7}, 32))

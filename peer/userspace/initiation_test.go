@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Both begin at the same moment: both get their packets through at once.
+// If both sides initiate simultaneously, the packets of both get through without delay.
 func TestSimultaneousInitiation(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
@@ -28,7 +28,7 @@ func TestSimultaneousInitiation(t *testing.T) {
 	}
 }
 
-// Who has answered a handshake does not begin one of its own for a packet that comes meanwhile.
+// A device that has responded to a handshake does not initiate its own for a packet that arrives in the meantime.
 func TestResponderDoesNotInitiate(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
@@ -44,7 +44,7 @@ func TestResponderDoesNotInitiate(t *testing.T) {
 	if w.sent[typeInitiation] != 1 || !b.heard("meanwhile") {
 		t.Errorf("%v", w.sent)
 	}
-	w.lost = func(d datagram) bool { return d.from == b.at } // b answers no more
+	w.lost = func(d datagram) bool { return d.from == b.at } // b stops responding
 	a.mu.Lock()
 	a.forget(a.peers[b.pub])
 	a.mu.Unlock()
@@ -55,7 +55,7 @@ func TestResponderDoesNotInitiate(t *testing.T) {
 	}
 }
 
-// A device that starts anew right after a handshake is reached by the one that it begins then.
+// A device that restarts right after a handshake becomes reachable through the new handshake that it initiates.
 func TestRestartAfterHandshake(t *testing.T) {
 	for _, first := range []int{0, 1} { // one of them has the larger key
 		w := newTestWorld(t)
@@ -77,8 +77,7 @@ func TestRestartAfterHandshake(t *testing.T) {
 	}
 }
 
-// What the peer has sent by the old session arrives after the new one is made: that is no reason for
-// another handshake.
+// Packets from the old session that arrive after the new one is established do not trigger another handshake.
 func TestLatePacketsOfOldSession(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
@@ -96,7 +95,7 @@ func TestLatePacketsOfOldSession(t *testing.T) {
 	b.says(a, "on time")
 	b.says(a, "late")
 	w.flight = append(w.flight, late[0])
-	w.pass(stepEvery) // that has a begin
+	w.pass(stepEvery) // this makes a initiate
 	w.flight = append(w.flight, late[1])
 	w.pass(time.Minute)
 	if !a.heard("late") || w.sent[typeInitiation] != 2 {
@@ -104,7 +103,7 @@ func TestLatePacketsOfOldSession(t *testing.T) {
 	}
 }
 
-// A handshake goes on while the keys of old sessions are forgotten.
+// A handshake continues while the keys of old sessions are erased.
 func TestHandshakeOutlivesOldKeys(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
@@ -124,8 +123,8 @@ func TestHandshakeOutlivesOldKeys(t *testing.T) {
 	}
 }
 
-// A peer that is away is asked for 90 s, and again when there is something to say. With a keepalive
-// it is found when it is back.
+// Handshakes with an unreachable peer are retried for 90 s, and again when there is a packet to send. With a keepalive,
+// the peer is reached as soon as it is back.
 func TestUnreachablePeerIsRetried(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
@@ -145,7 +144,7 @@ func TestUnreachablePeerIsRetried(t *testing.T) {
 	}
 }
 
-// A peer whose public key is of no use is not tried more often than one that is away.
+// A peer with an invalid public key is not retried more often than an unreachable one.
 func TestInvalidPeerKeyIsRetriedAtNormalRate(t *testing.T) {
 	w := newTestWorld(t)
 	a := w.host(1)
@@ -160,8 +159,8 @@ func TestInvalidPeerKeyIsRetriedAtNormalRate(t *testing.T) {
 	}
 }
 
-// With many peers to ask, the answer of each is heard before the next is asked: a slow host would
-// otherwise ask the first ones again before it has read any.
+// With many peers, each response is processed before the next initiation is sent. Otherwise a slow host would retry the
+// first peers before it had read any response.
 func TestManyHandshakes(t *testing.T) {
 	w := newTestWorld(t)
 	a := w.host(1)
@@ -186,8 +185,8 @@ func TestManyHandshakes(t *testing.T) {
 	}
 }
 
-// The clock of a host was ahead, and is right again: its handshakes count from when they pass the old
-// ones, as WireGuard has it.
+// A host's clock was ahead and has been corrected. As WireGuard specifies, its handshakes are accepted again once their
+// timestamps exceed the old ones.
 func TestClockJumps(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)

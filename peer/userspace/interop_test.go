@@ -65,7 +65,7 @@ func (o *wireguardGo) open(private, peer, preshared Key, endpoint netip.AddrPort
 func (o *wireguardGo) say(text string) {
 	b := udpPacket(false, 1, []byte(text))
 	from, to := [4]byte(b[12:16]), [4]byte(b[16:20])
-	copy(b[12:], append(to[:], from[:]...)) // the checksums stay
+	copy(b[12:], append(to[:], from[:]...)) // the checksums stay valid
 	o.link.Outbound <- b
 }
 
@@ -73,7 +73,7 @@ func (o *wireguardGo) renew() { o.dev.LookupPeer(o.peer).ExpireCurrentKeypairs()
 
 func TestWireGuardGo(t *testing.T) { run(t, newWireGuardGo) }
 
-// A cookie that one side gives is understood by the other, and proves what it is to prove.
+// Each implementation understands the other's cookies, and uses them to produce valid proofs.
 func TestCookiesOfWireGuardGo(t *testing.T) {
 	i, err := newIdentity(Key{1: 1})
 	if err != nil {

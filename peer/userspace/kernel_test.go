@@ -15,7 +15,7 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 )
 
-// kernelDevice is the kernel's WireGuard device, on this very host.
+// kernelDevice is the kernel's WireGuard device on the same host.
 type kernelDevice struct {
 	t       *testing.T
 	heard   chan<- string
@@ -85,14 +85,14 @@ func (o *kernelDevice) say(text string) {
 	o.must(err)
 }
 
-// renew gives it another key for a moment, after which it sends by none of its sessions.
+// renew changes the device's key briefly, which invalidates all its sessions for sending.
 func (o *kernelDevice) renew() {
 	o.set(wgtypes.Config{PrivateKey: &wgtypes.Key{9}})
 	o.set(wgtypes.Config{PrivateKey: &o.private})
 }
 
-// pass lets time pass while this process stands still. A virtual machine in which nothing happens jumps
-// to the next timer, so that this takes no time.
+// pass lets time elapse while this process is suspended. An idle virtual machine jumps to its next timer,
+// so this takes no real time.
 func pass(t *testing.T, d time.Duration) {
 	t.Helper()
 	script := fmt.Sprintf("kill -STOP %d; sleep %d; kill -CONT %[1]d", os.Getpid(), int(d/time.Second))
@@ -101,8 +101,8 @@ func pass(t *testing.T, d time.Duration) {
 	}
 }
 
-// TestKernelDevice sets its machine's clock, and lets minutes pass: TestKernelWireGuard in
-// weft/integration runs it in a virtual machine.
+// TestKernelDevice sets the machine's clock and lets minutes pass, so TestKernelWireGuard in weft/integration
+// runs it in a virtual machine.
 func TestKernelDevice(t *testing.T) {
 	if os.Getenv("WEFT_GUEST") == "" {
 		t.Skip("this is no virtual machine for tests")
@@ -112,7 +112,7 @@ func TestKernelDevice(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			x := newTunnel(t, newKernelDevice)
 			x.begin(end)
-			old, pause := x.session(), 5*time.Second // a longer one would be taken for silence
+			old, pause := x.session(), 5*time.Second // a longer pause would look like a dead peer
 			for range rekeyAfter / pause {
 				pass(t, pause)
 				x.carry(1, 1)

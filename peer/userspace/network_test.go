@@ -11,20 +11,20 @@ import (
 	"time"
 )
 
-// network carries datagrams between the two ends of a tunnel. Each end sees the other one at an address
-// of the network's.
+// network carries datagrams between the two ends of a tunnel. Each end sees the other at an address
+// that belongs to the network.
 type network struct {
 	t     *testing.T
 	stray *net.UDPConn
-	late  sync.WaitGroup // datagrams of a hostile network that are under way
+	late  sync.WaitGroup // datagrams that a hostile network is delaying
 
 	mu      sync.Mutex // guards the fields below
-	keys    [2]Key     // public ones, of the ends
-	ports   [2]int     // where they listen
+	keys    [2]Key     // the public keys of the ends
+	ports   [2]int     // their listening ports
 	random  *rand.Rand
 	hostile bool
-	faces   [2]*net.UDPConn   // as which each end appears
-	sent    map[byte]int      // by the ends, by type
+	faces   [2]*net.UDPConn   // the socket from which each end appears to send
+	sent    map[byte]int      // messages sent by the ends, by type
 	replays map[uint32][]byte // handshake messages to deliver again, by sender index
 }
 
@@ -39,7 +39,7 @@ func newNetwork(t *testing.T) *network {
 	return n
 }
 
-// connect tells where an end is.
+// connect registers an end's address.
 func (n *network) connect(end int, key Key, port int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -56,7 +56,7 @@ func (n *network) listen(at string) *net.UDPConn {
 	return c
 }
 
-// move lets an end appear at another address. The old one leads nowhere then.
+// move makes an end appear at another address. The old address becomes unreachable.
 func (n *network) move(end int, at string) {
 	n.t.Helper()
 	face := n.listen(at)
@@ -83,7 +83,7 @@ func (n *network) addressOf(end int) netip.AddrPort {
 	return n.faces[end].LocalAddr().(*net.UDPAddr).AddrPort()
 }
 
-// turn makes the network hostile, or well-behaved again when what is under way has arrived.
+// turn makes the network hostile, or makes it reliable again once all delayed datagrams have arrived.
 func (n *network) turn(hostile bool) {
 	n.mu.Lock()
 	n.hostile = hostile
@@ -141,14 +141,14 @@ func (n *network) sendWithin(limit time.Duration, to int, b []byte) {
 	})
 }
 
-// send sends a datagram to the address that it comes from, since an end listens at all of its host's.
+// send sends a datagram to the same IP address that it comes from, because an end listens on all addresses of its host.
 func (n *network) send(from *net.UDPConn, to int, b []byte) {
 	at := from.LocalAddr().(*net.UDPAddr).AddrPort().Addr()
 	_, _ = from.WriteToUDPAddrPort(b, netip.AddrPortFrom(at, uint16(n.ports[to]))) // the test may have ended
 }
 
-// forge changes one bit. Whoever knows an end's public key can make a right mac1. What stands before
-// the first key in a handshake is protected by nothing else, so it stays.
+// forge flips one bit. Anyone who knows an end's public key can compute a valid mac1. Nothing else protects the bytes
+// before the first key of a handshake, so those are left unchanged.
 func (n *network) forge(b []byte, to Key) []byte {
 	b = bytes.Clone(b)
 	first, end := 0, len(b)

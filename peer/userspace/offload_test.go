@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// tcpPacket and udpPacket have right checksums.
+// tcpPacket and udpPacket return packets with valid checksums.
 func tcpPacket(ip6 bool, id uint16, seq uint32, flags byte, payload []byte) []byte {
 	return transport(ip6, id, unix.IPPROTO_TCP, append(binary.BigEndian.AppendUint32([]byte{0x9c, 0x40, 0, 80}, seq),
 		append([]byte{0, 0, 0, 9, 8 << 4, flags, 1, 0, 0, 0, 0, 0, 1, 1, 8, 10, 0, 0, 0, 1, 0, 0, 0, 2}, payload...)...), tcpSum)
@@ -43,7 +43,7 @@ func transport(ip6 bool, id uint16, protocol uint8, segment []byte, sumAt int) [
 	return b
 }
 
-// slowSum is RFC 1071 by the letter.
+// slowSum implements RFC 1071 literally.
 func slowSum(b []byte) uint16 {
 	s := uint32(0)
 	for i := 0; i < len(b); i += 2 {
@@ -73,7 +73,7 @@ func TestChecksum(t *testing.T) {
 	}
 }
 
-// What the link's other side joins is cut into the same packets again, to the byte.
+// Packets that were coalesced for the other side of the link are segmented into the original packets, byte for byte.
 func TestCoalesceAndSegment(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -144,7 +144,7 @@ func FuzzCut(f *testing.F) {
 	f.Add(uint8(1), uint8(1), uint16(100), uint16(20), uint16(16), tcpPacket(false, 1, 1, tcpACK, make([]byte, 300)))
 	f.Add(uint8(1), uint8(gsoUDP), uint16(100), uint16(40), uint16(6), udpPacket(true, 1, make([]byte, 300)))
 	short := tcpPacket(false, 1, 1, tcpACK, nil)
-	short[ipv4Header+12] = 2 << 4 // says that its header is smaller than one can be
+	short[ipv4Header+12] = 2 << 4 // a header length below the minimum
 	f.Add(uint8(1), uint8(1), uint16(1), uint16(20), uint16(16), short)
 	f.Fuzz(func(t *testing.T, flags, kind uint8, size, start, offset uint16, b []byte) {
 		_ = cut(virtio{flags: flags, kind: kind, size: size, start: start, offset: offset}, b, func(n int) []byte { return make([]byte, n) }, func() {})

@@ -6,7 +6,7 @@ import (
 	"weft/peer/internal/udpmsg"
 )
 
-// A message that still has room waits for more datagrams when the others are sent.
+// When the other messages are sent, one that still has room is held back for more datagrams.
 func TestOutboxHoldsTheLastMessage(t *testing.T) {
 	t.Parallel()
 	const size, count, full = 1400, 50, udpmsg.MaxPayload / 1400

@@ -23,7 +23,7 @@ func TestFirstPacket(t *testing.T) {
 	}
 }
 
-// A day of traffic: every packet arrives, and each session lasts two minutes.
+// During a day of traffic, every packet arrives, and each session lasts two minutes.
 func TestDayOfTraffic(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
@@ -48,7 +48,7 @@ func TestDayOfTraffic(t *testing.T) {
 	}
 }
 
-// With lost, late and repeated datagrams, each packet comes at most once, and the sides go on.
+// When datagrams are lost, delayed and duplicated, each packet is delivered at most once, and the tunnel keeps working.
 func TestLossReorderingAndDuplication(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)

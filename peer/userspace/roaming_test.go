@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// The peer has another address now: packets follow it, without a new handshake.
+// When the peer's address changes, packets follow it without a new handshake.
 func TestRoaming(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
@@ -25,7 +25,8 @@ func TestRoaming(t *testing.T) {
 	}
 }
 
-// The address by which a peer was heard may lead nowhere now: another is tried as soon as it is silent.
+// The local address at which a peer was last heard may no longer work, so another is tried as
+// soon as the peer is silent.
 func TestSilentPeerResetsSourceAddress(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
@@ -44,14 +45,14 @@ func TestSilentPeerResetsSourceAddress(t *testing.T) {
 	}
 }
 
-// A packet that came to an address of this host shows that answers can leave from it again.
+// A packet that arrives at a local address shows that replies can be sent from that address again.
 func TestReceivedPacketRestoresSourceAddress(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
 	a.with(b, 0)
 	a.says(b, "x")
 	w.pass(time.Second)
-	b.peers[a.pub].endpoint.Load().lost.Store(true) // the network was away for a moment
+	b.peers[a.pub].endpoint.Load().lost.Store(true) // the network was down briefly
 	a.says(b, "y")
 	w.pass(time.Second)
 	if b.peers[a.pub].endpoint.Load().lost.Load() {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// The table finds what a search through all prefixes finds.
+// The table gives the same results as a linear search through all prefixes.
 func TestRoutes(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)

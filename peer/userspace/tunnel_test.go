@@ -10,35 +10,35 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// other is another implementation of WireGuard, as the other end of a tunnel. Its host has the address
-// 10.0.0.2 there.
+// other is another WireGuard implementation at the far end of a tunnel. Its host has the
+// address 10.0.0.2 in the tunnel.
 type other interface {
-	// open begins, with its private key, and one peer: this end. It returns its port. Without an
-	// endpoint it waits until this end speaks.
+	// open starts it with its private key and with this end as its only peer, and returns its port. Without an
+	// endpoint, it waits for this end to initiate.
 	open(private, peer, preshared Key, endpoint netip.AddrPort) (port int)
-	// say has its host send a text to this end, in a UDP packet.
+	// say makes its host send a text to this end in a UDP packet.
 	say(text string)
-	// renew has it begin a new session for the next packet that it sends.
+	// renew makes it start a new session for the next packet that it sends.
 	renew()
 }
 
-// tunnel is a device of this package with real sockets, another implementation, and a network between.
+// tunnel is a device of this package with real sockets, another implementation, and a network between them.
 type tunnel struct {
 	t       *testing.T
 	site    *site
 	other   other
 	network *network
-	heard   chan string // by both hosts
+	heard   chan string // what both hosts receive
 	said    int
 }
 
-// The two ends, for network.
+// These identify the two ends of a network.
 const (
 	this = 0
 	that = 1
 )
 
-// checks are what the device does with every other end.
+// checks are the tests that the device runs against every other implementation.
 var checks = []struct {
 	name string
 	run  func(*tunnel)
@@ -67,18 +67,18 @@ var checks = []struct {
 		x.begin(this)
 		x.newSessions(this, this, that, that)
 		x.network.turn(false)
-		x.carry(1, 1) // what came too often would be there before
+		x.carry(1, 1) // any duplicate would arrive before these
 	}},
 	{"the clock is set back", func(x *tunnel) {
 		x.clock(time.Hour)
 		x.begin(this)
 		x.clock(0)
-		x.site.d.clock.slept.Add(int64(rekeyAfter)) // what it begins from now on seems older than the last one
+		x.site.d.clock.slept.Add(int64(rekeyAfter)) // from now on, its initiations seem older than the last one
 		x.newSessions(that)
 	}},
 }
 
-// run runs checks, each with a new other end, which sends what its host gets to heard.
+// run runs each check with a new far end, which sends what its host receives to heard.
 func run(t *testing.T, newOther func(t *testing.T, heard chan<- string) other) {
 	for _, c := range checks {
 		t.Run(c.name, func(t *testing.T) { c.run(newTunnel(t, newOther)) })
@@ -110,7 +110,7 @@ func newTunnel(t *testing.T, newOther func(t *testing.T, heard chan<- string) ot
 	return x
 }
 
-// begin has one end open the tunnel. The other one does not know where it is.
+// begin makes one end open the tunnel. The other end does not know its endpoint.
 func (x *tunnel) begin(end int) {
 	x.t.Helper()
 	private, preshared := [2]Key{{1: 1}, {1: 2}}, Key{5}
@@ -137,16 +137,16 @@ func (x *tunnel) begin(end int) {
 	x.replaced(nil, end)
 }
 
-// carry sends packets from this host and from the other one, and waits until each has come, once.
+// carry sends packets from both hosts, and waits until each has arrived exactly once.
 func (x *tunnel) carry(there, back int) {
 	x.t.Helper()
 	x.flow(there, back, func() bool { return false })
 }
 
-// flow does the same, and sends another packet for each that has come, as long as more says so.
+// flow is like carry, but sends another packet for each one that arrives, as long as more returns true.
 func (x *tunnel) flow(there, back int, more func() bool) {
 	x.t.Helper()
-	missing := map[string]int{} // and who has said it
+	missing := map[string]int{} // maps each text to its sender
 	say := func(end int) {
 		x.said++
 		text := fmt.Sprint(x.said)
@@ -181,17 +181,17 @@ func (x *tunnel) flow(there, back int, more func() bool) {
 	}
 }
 
-// session is by which this end sends.
+// session returns the session in which this end sends.
 func (x *tunnel) session() *session {
 	return x.site.d.protocol.routes.Load().find(numberOf(netip.MustParseAddr("10.0.0.2"))).session.Load()
 }
 
-// newSessions has the ends begin new sessions, one after the other, while packets flow. This end does
-// so only if it has begun the last one.
+// newSessions makes the ends start new sessions in turn while packets flow. This end does so only if it
+// initiated the previous session.
 func (x *tunnel) newSessions(by ...int) {
 	x.t.Helper()
 	for _, end := range by {
-		time.Sleep(2 * minInitiationGap) // nobody takes two initiations at once
+		time.Sleep(2 * minInitiationGap) // initiations that come too close together are rejected
 		old := x.session()
 		if end == this {
 			x.site.d.clock.slept.Add(int64(rekeyAfter))
@@ -202,7 +202,7 @@ func (x *tunnel) newSessions(by ...int) {
 	}
 }
 
-// replaced has packets flow until the next session, which an end is to begin, has carried some.
+// replaced keeps packets flowing until the next session, which one end must initiate, has carried some of them.
 func (x *tunnel) replaced(old *session, by int) {
 	x.t.Helper()
 	carried := 0
@@ -217,7 +217,7 @@ func (x *tunnel) replaced(old *session, by int) {
 	}
 }
 
-// clock sets this host's clock, which is some time ahead of the other one's then.
+// clock sets this host's clock ahead of the other host's.
 func (x *tunnel) clock(ahead time.Duration) {
 	began := time.Now().Add(-x.site.d.now())
 	p := x.site.d.protocol

@@ -10,8 +10,7 @@ import (
 	"time"
 )
 
-// configured is a device without link and sockets, as far as its configuration needs one, and a
-// connection to it.
+// configured returns a device without a link or sockets, which is enough to configure it, and a connection to it.
 func configured(t *testing.T) (*Device, net.Conn) {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
@@ -24,7 +23,7 @@ func configured(t *testing.T) (*Device, net.Conn) {
 	return d, here
 }
 
-// ask sends an operation and returns the answer.
+// ask sends an operation and returns the response.
 func ask(t *testing.T, c net.Conn, operation string) string {
 	t.Helper()
 	c.SetDeadline(time.Now().Add(time.Minute))
@@ -46,7 +45,7 @@ func ask(t *testing.T, c net.Conn, operation string) string {
 
 func hex32(n int) string { return fmt.Sprintf("%064x", n) }
 
-// Who asks for the state and does not read the answer does not hold up the handshakes.
+// A client that requests the state and does not read the response does not block handshakes.
 func TestStalledUAPIReaderDoesNotBlockHandshakes(t *testing.T) {
 	d, c := configured(t)
 	peers := "set=1\nprivate_key=" + hex32(1)
@@ -71,7 +70,7 @@ func TestStalledUAPIReaderDoesNotBlockHandshakes(t *testing.T) {
 	}
 }
 
-// Operations as wg(8) and wgctrl write them, and errors as they read them: negative.
+// Operations are in the format that wg(8) and wgctrl write, and error numbers are negative, as they expect.
 func TestSet(t *testing.T) {
 	d, c := configured(t)
 	own, other := hex32(1), hex32(2)
@@ -90,7 +89,7 @@ func TestSet(t *testing.T) {
 		t.Errorf("%s has what was taken away", got)
 	}
 	ask(t, c, "set=1\npublic_key="+other+"\nremove=true\nupdate_only=true")
-	ask(t, c, "set=1\nprivate_key="+hex32(0)) // there is to be none
+	ask(t, c, "set=1\nprivate_key="+hex32(0)) // removes the key
 	if got := ask(t, c, "get=1"); strings.Contains(got, "key=") {
 		t.Errorf("%s has keys", got)
 	}
@@ -103,12 +102,12 @@ func TestSet(t *testing.T) {
 	}
 }
 
-// A peer that is half described does not answer handshakes yet: it would do so without its preshared
-// key, and the other side would try again only after 5 s.
+// A partially configured peer does not respond to handshakes yet. It would respond without its preshared key, and the
+// other side would retry only after 5 s.
 func TestSetIsAtomic(t *testing.T) {
 	d, c := configured(t)
 	c.SetDeadline(time.Now().Add(time.Minute))
-	for _, part := range []string{"set=1\nprivate_key=" + hex32(1) + "\npublic_key=" + hex32(9) + "\n", "preshared"} { // is read when the first is done
+	for _, part := range []string{"set=1\nprivate_key=" + hex32(1) + "\npublic_key=" + hex32(9) + "\n", "preshared"} { // the second is read once the first has been processed
 		if _, err := fmt.Fprint(c, part); err != nil {
 			t.Fatal(err)
 		}

@@ -32,7 +32,7 @@ type host struct {
 	pub   Key
 	got   [][]byte
 	n     nonce
-	skew  time.Duration // of its wall clock
+	skew  time.Duration // offset of its wall clock
 }
 
 func (w *world) host(n byte) *host {
@@ -64,7 +64,7 @@ func (w *world) fly(from *host, to netip.AddrPort, b []byte) {
 	}
 }
 
-// with makes each the other's peer.
+// with makes the two hosts peers of each other.
 func (h *host) with(o *host, keepalive time.Duration) *peer {
 	for _, x := range [][2]*host{{h, o}, {o, h}} {
 		me, other := x[0], x[1]
@@ -79,7 +79,7 @@ func (h *host) with(o *host, keepalive time.Duration) *peer {
 	return h.peers[o.pub]
 }
 
-// packet is an IPv4 packet with some payload.
+// packet returns an IPv4 packet with a payload.
 func packet(from, to netip.Addr, payload string) []byte {
 	b := make([]byte, ipv4Header, ipv4Header+len(payload))
 	b[0] = 0x45
@@ -89,7 +89,7 @@ func packet(from, to netip.Addr, payload string) []byte {
 	return append(b, payload...)
 }
 
-// says sends a packet as the thread of a link does.
+// says sends a packet as a link's thread does.
 func (h *host) says(to *host, payload string) {
 	b := packet(h.inner, to.inner, payload)
 	p := h.routes.Load().find(numberOf(to.inner))
@@ -103,7 +103,7 @@ func (h *host) says(to *host, payload string) {
 	}
 }
 
-// deliver brings what is under way, and what follows from it.
+// deliver delivers the datagrams in flight, and any that they trigger.
 func (w *world) deliver() {
 	for len(w.flight) > 0 {
 		d := w.flight[0]
@@ -121,7 +121,7 @@ func (w *world) deliver() {
 	}
 }
 
-// pass lets time pass.
+// pass advances the clock.
 func (w *world) pass(d time.Duration) {
 	for end := w.now + d; w.now < end; w.now += stepEvery {
 		w.deliver()
