@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/expr"
 )
 
 // obstacle is a chain that blocks mesh traffic, and the command that root can run to allow it.
@@ -91,25 +90,6 @@ func obstacleOf(c *nftables.Chain, node bool) obstacle {
 	return obstacle{fmt.Sprintf("chain %s of table %s (nftables)", c.Name, table), "nft '" + command + "'"}
 }
 
-// isRefusal reports whether a rule drops or rejects without a condition.
-func isRefusal(r *nftables.Rule) bool {
-	refuses := false
-	for _, e := range r.Exprs {
-		switch x := e.(type) {
-		case *expr.Counter, *expr.Log, *expr.Limit:
-		case *expr.Reject:
-			refuses = true
-		case *expr.Target: // of iptables
-			refuses = x.Name == "REJECT"
-		case *expr.Verdict:
-			refuses = x.Kind == expr.VerdictDrop
-		default:
-			return false
-		}
-	}
-	return refuses
-}
-
 // matchesWeft reports whether a rule matches an incoming interface with weft's name prefix, either in c or in another
 // chain of firewalld's table. On a node, a rule that applies only between weft's interfaces does not count.
 func matchesWeft(conn *nftables.Conn, c *nftables.Chain, node bool) (bool, error) {
@@ -122,48 +102,22 @@ func matchesWeft(conn *nftables.Conn, c *nftables.Chain, node bool) (bool, error
 	}
 	for _, o := range chains {
 		for _, r := range o.rules {
-			if node && onlyToWeft(r) {
+			d := decodeRule(r)
+			if node && strings.HasPrefix(d.out, namePrefix) {
 				continue
 			}
-			for i, e := range r.Exprs {
-				m, ok := e.(*expr.Meta)
-				if !ok || m.Key != expr.MetaKeyIIFNAME || i+1 == len(r.Exprs) {
-					continue
+			names := []nftables.SetElement{{Key: []byte(d.in)}}
+			if d.inSet != "" {
+				if names, err = conn.GetSetElements(&nftables.Set{Table: o.Table, Name: d.inSet}); err != nil {
+					return false, fmt.Errorf("list elements of set %s: %w", d.inSet, err)
 				}
-				var names []nftables.SetElement
-				switch x := r.Exprs[i+1].(type) {
-				case *expr.Cmp:
-					if x.Op == expr.CmpOpEq {
-						names = append(names, nftables.SetElement{Key: x.Data})
-					}
-				case *expr.Lookup:
-					if x.Invert {
-						continue
-					}
-					if names, err = conn.GetSetElements(&nftables.Set{Table: o.Table, Name: x.SetName}); err != nil {
-						return false, fmt.Errorf("list elements of set %s: %w", x.SetName, err)
-					}
-				}
-				if slices.ContainsFunc(names, func(e nftables.SetElement) bool {
-					return bytes.HasPrefix(e.Key, []byte(namePrefix))
-				}) {
-					return true, nil
-				}
+			}
+			if slices.ContainsFunc(names, func(e nftables.SetElement) bool {
+				return bytes.HasPrefix(e.Key, []byte(namePrefix))
+			}) {
+				return true, nil
 			}
 		}
 	}
 	return false, nil
-}
-
-// onlyToWeft reports whether a rule requires an outgoing interface with weft's name prefix.
-func onlyToWeft(r *nftables.Rule) bool {
-	for i := 1; i < len(r.Exprs); i++ {
-		m, isMeta := r.Exprs[i-1].(*expr.Meta)
-		c, isCmp := r.Exprs[i].(*expr.Cmp)
-		if isMeta && isCmp && m.Key == expr.MetaKeyOIFNAME && c.Op == expr.CmpOpEq &&
-			bytes.HasPrefix(c.Data, []byte(namePrefix)) {
-			return true
-		}
-	}
-	return false
 }

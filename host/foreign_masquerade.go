@@ -1,7 +1,6 @@
 package host
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/expr"
 )
 
 // MayMasquerade reports whether any source NAT rule, of nftables or either iptables, may apply to
@@ -27,8 +25,10 @@ func (h *Host) MayMasquerade(source netip.Addr) (bool, error) {
 		return false, err
 	}
 	for _, c := range chains {
-		if slices.ContainsFunc(c.rules, func(r *nftables.Rule) bool { return mayMasquerade(r.Exprs, source) }) {
-			return true, nil
+		for _, r := range c.rules {
+			if d := decodeRule(r); d.action == actionSNAT && d.matchesSource(source) && !isDockerBridge(d.out) {
+				return true, nil
+			}
 		}
 	}
 	// Asking for a legacy table creates it.
@@ -41,42 +41,6 @@ func (h *Host) MayMasquerade(source netip.Addr) (bool, error) {
 		return false, fmt.Errorf("read table nat of iptables-legacy: %w", err)
 	}
 	return t.mayMasquerade(source), nil
-}
-
-// mayMasquerade evaluates a rule's conditions on the source address and the outgoing interface.
-func mayMasquerade(rule []expr.Any, source netip.Addr) bool {
-	var loaded []byte // the part of the source address that is in the register; nil: something else
-	outgoing := false // the register has the name of the outgoing interface
-	for _, e := range rule {
-		switch x := e.(type) {
-		case *expr.Payload:
-			loaded, outgoing = nil, false
-			if x.Base == expr.PayloadBaseNetworkHeader && x.Offset == saddr && x.Len <= 4 {
-				loaded = source.AsSlice()[:x.Len]
-			}
-		case *expr.Bitwise:
-			for i := range min(len(loaded), len(x.Mask)) {
-				loaded[i] &= x.Mask[i]
-			}
-		case *expr.Cmp:
-			name, _, _ := strings.Cut(string(x.Data), "\x00")
-			if x.Op == expr.CmpOpEq &&
-				(loaded != nil && !bytes.Equal(loaded, x.Data) || outgoing && isDockerBridge(name)) {
-				return false
-			}
-		case *expr.Meta:
-			loaded, outgoing = nil, x.Key == expr.MetaKeyOIFNAME
-		case *expr.Masq:
-			return true
-		case *expr.NAT:
-			return x.Type == expr.NATTypeSourceNAT
-		case *expr.Target:
-			return isSourceNAT(x.Name)
-		default:
-			loaded, outgoing = nil, false
-		}
-	}
-	return false
 }
 
 func isSourceNAT(target string) bool {

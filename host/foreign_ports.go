@@ -1,13 +1,10 @@
 package host
 
 import (
-	"encoding/binary"
 	"fmt"
 	"slices"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/expr"
-	"github.com/google/nftables/xt"
 )
 
 // Closing describes a host firewall that may drop incoming traffic to a port, and the command that opens the port.
@@ -53,49 +50,14 @@ func (h *Host) ClosingUDP(port int) (out []Closing, err error) {
 // port.
 func closes(c readChain, port uint16) bool {
 	for i, r := range c.rules {
-		verdict, named := verdictOf(r), namesUDP(r, port)
-		switch {
-		case named && verdict == expr.VerdictAccept:
+		switch d := decodeRule(r); {
+		case d.namesPort(port) && d.action == actionAccept:
 			return false
-		case named && verdict == expr.VerdictDrop:
+		case d.namesPort(port) && d.action == actionRefuse:
 			return true
 		case i == len(c.rules)-1 && isRefusal(r):
 			return true
 		}
 	}
 	return c.Policy != nil && *c.Policy == nftables.ChainPolicyDrop
-}
-
-// verdictOf is what a rule does in the end. A reject counts as a drop.
-func verdictOf(r *nftables.Rule) expr.VerdictKind {
-	for _, e := range r.Exprs {
-		switch x := e.(type) {
-		case *expr.Verdict:
-			return x.Kind
-		case *expr.Reject:
-			return expr.VerdictDrop
-		}
-	}
-	return expr.VerdictContinue
-}
-
-// namesUDP reports whether a rule compares the destination port with this one.
-func namesUDP(r *nftables.Rule, port uint16) bool {
-	for i, e := range r.Exprs {
-		switch x := e.(type) {
-		case *expr.Match:
-			if udp, ok := x.Info.(*xt.Udp); ok && udp.DstPorts[0] <= port && port <= udp.DstPorts[1] {
-				return true
-			}
-		case *expr.Payload:
-			if x.Base != expr.PayloadBaseTransportHeader || x.Offset != 2 || x.Len != 2 || i+1 == len(r.Exprs) {
-				continue
-			}
-			if c, ok := r.Exprs[i+1].(*expr.Cmp); ok && c.Op == expr.CmpOpEq && len(c.Data) == 2 &&
-				binary.BigEndian.Uint16(c.Data) == port {
-				return true
-			}
-		}
-	}
-	return false
 }

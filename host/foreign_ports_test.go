@@ -13,6 +13,7 @@ func TestFirewallsThatBlockUDPAreReported(t *testing.T) {
 		"nftables, a rule": {`nft 'add table ip my; add chain ip my in { type filter hook input priority 0; }; add rule ip my in iifname "eth0" udp dport 6783 drop'`,
 			"chain in of table ip my (nftables)"},
 		"iptables":               {"iptables -P INPUT DROP; iptables -A INPUT -p tcp --dport 22 -j ACCEPT", "chain INPUT of iptables"},
+		"iptables, a rule":       {"iptables -A INPUT -p udp --dport 6783 -j REJECT", "chain INPUT of iptables"},
 		"iptables, another port": {"iptables -A INPUT -p udp --dport 53 -j ACCEPT; iptables -A INPUT -j REJECT", "chain INPUT of iptables"},
 	} {
 		t.Run(name, func(t *testing.T) {

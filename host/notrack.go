@@ -6,9 +6,7 @@ import (
 	"slices"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
-	"golang.org/x/sys/unix"
 )
 
 // dnsListener is an IPv4 address and port of the DNS server, and the interface on which queries arrive.
@@ -124,19 +122,8 @@ func mayRefuse(c *nftables.Chain, rules []*nftables.Rule) bool {
 		if isOurs(r) {
 			return false // accepted, whatever comes behind
 		}
-		for _, e := range r.Exprs {
-			switch x := e.(type) {
-			case *expr.Verdict:
-				if x.Kind != expr.VerdictAccept && x.Kind != expr.VerdictReturn && x.Kind != expr.VerdictContinue {
-					return true
-				}
-			case *expr.Lookup:
-				if x.IsDestRegSet && x.DestRegister == unix.NFT_REG_VERDICT { // a map of verdicts
-					return true
-				}
-			case *expr.Reject, *expr.Queue, *expr.Target:
-				return true
-			}
+		if a := decodeRule(r).action; a != actionNone && a != actionAccept {
+			return true
 		}
 	}
 	return c.Policy != nil && *c.Policy == nftables.ChainPolicyDrop
