@@ -42,8 +42,8 @@ func (e *hintError) Unwrap() error { return e.error }
 // Host configures the network of the local machine. See the package comment.
 type Host struct {
 	log           *slog.Logger
-	hold          dnsHold
-	ports         portHold
+	dnsHold       hold[netip.AddrPort]
+	portHold      hold[HeldPort]
 	mu            sync.Mutex // one change at a time; guards the fields below
 	cache         cache
 	sysctls       sysctls
@@ -160,7 +160,7 @@ func (h *Host) Remove() error {
 	}
 	errs = append(errs, deleteLink(Bridge))
 	errs = append(errs, h.setHostRoutes(nil, nil, allRoutes), h.writeAccepts(nil, false),
-		h.removeTables(), h.hold.remove(), h.ports.remove())
+		h.removeTables(), h.dnsHold.remove(dnsScope), h.portHold.remove(portScope))
 	return errors.Join(errs...)
 }
 
@@ -172,7 +172,7 @@ func (h *Host) Stop() error {
 	defer h.mu.Unlock()
 	h.applied, h.cache.config = nil, nil
 	return errors.Join(deleteLink(Tunnel), deleteLink(hostLink), h.keepLocalReplicas(), h.leaveToContainers(),
-		h.openToHost(), h.hold.remove(), h.ports.remove())
+		h.openToHost(), h.dnsHold.remove(dnsScope), h.portHold.remove(portScope))
 }
 
 // AddWireGuard creates a kernel WireGuard interface. The error matches errors.ErrUnsupported if the kernel lacks

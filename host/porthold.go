@@ -1,12 +1,8 @@
 package host
 
 import (
-	"errors"
-	"fmt"
-	"net"
 	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/google/nftables"
@@ -19,13 +15,6 @@ type HeldPort struct {
 	Addr netip.Addr // invalid or "::": all addresses; 0.0.0.0: all IPv4 addresses
 	Port uint16
 	UDP  bool
-}
-
-// portHold is the lease for the published ports.
-type portHold struct {
-	mu    sync.Mutex // guards the fields below
-	ports []HeldPort
-	lease *ruleLease
 }
 
 // portScope is in the inet family, so its key is the packet type, which is "host" for both IP versions.
@@ -41,57 +30,17 @@ var portScope = leaseScope{
 // It admits nothing, and the host's firewall still rejects whom it did before. HoldPorts takes the complete list and is
 // idempotent. [Host.SuspendPorts], [Host.Stop] and [Host.Remove] end it.
 func (h *Host) HoldPorts(ports []HeldPort) error {
-	p := &h.ports
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if slices.Equal(ports, p.ports) {
-		return nil
-	}
-	if err := p.endLocked(len(ports) > 0); err != nil || len(ports) == 0 {
-		return err
-	}
-	socket, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
-	if err != nil {
-		return fmt.Errorf("hold published ports during restarts: %w", err)
-	}
 	ports = slices.Clone(ports)
-	l := &ruleLease{leaseScope: portScope, log: h.log, socket: socket, timeout: leaseTimeout}
+	l := &ruleLease{leaseScope: portScope, log: h.log}
 	l.write = func(conn *nftables.Conn, renewal rule) { writePortHold(conn, renewal, ports) }
 	for _, v := range ipVersions {
 		l.sets = append(l.sets, nftables.Set{Name: v.set, KeyType: v.addrType, Size: maxAdmitted})
 	}
-	if err := l.start(nftables.WithSockOptions(growBuffers)); err != nil {
-		return errors.Join(fmt.Errorf("hold published ports during restarts: %w", err), socket.Close())
-	}
-	p.ports, p.lease = ports, l
-	return nil
+	return h.portHold.set(ports, l, nftables.WithSockOptions(growBuffers))
 }
 
 // SuspendPorts starts the 14 s of [Host.HoldPorts] now. It is for a router that exits to be restarted.
-func (h *Host) SuspendPorts() error {
-	h.ports.mu.Lock()
-	defer h.ports.mu.Unlock()
-	return h.ports.endLocked(true)
-}
-
-// remove deletes the rules, even if a previous router wrote them.
-func (p *portHold) remove() error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.lease == nil {
-		return portScope.delete(newNft())
-	}
-	return p.endLocked(false)
-}
-
-func (p *portHold) endLocked(keep bool) error {
-	l := p.lease
-	if l == nil {
-		return nil
-	}
-	p.ports, p.lease = nil, nil
-	return errors.Join(l.end(keep), l.socket.Close())
-}
+func (h *Host) SuspendPorts() error { return h.portHold.suspend() }
 
 // ipVersion holds what the rules of a hold need to know of IPv4 or IPv6.
 type ipVersion struct {
