@@ -5,6 +5,8 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+
+	"weft/internal/limit"
 )
 
 const (
@@ -21,27 +23,24 @@ type packets struct {
 	by      answerer
 	conn    *net.UDPConn
 	workers sync.WaitGroup
-
-	mu      sync.Mutex // guards the fields below
-	pending int
-	sources map[netip.Addr]int
+	pending *limit.Conns // by address: the containers of a subnet may share a /64
 }
 
 func newPackets(s *Server, conn *net.UDPConn) *packets {
-	return &packets{s: s, by: s, conn: conn, sources: map[netip.Addr]int{}}
+	return &packets{s: s, by: s, conn: conn, pending: limit.NewConns(maxPending, maxPendingPerSource)}
 }
 
 // dispatch answers a packet in a new goroutine. It drops the packet if too many are pending, in total or for
 // this client.
 func (p *packets) dispatch(ctx context.Context, packet []byte, src netip.AddrPort) {
 	from := src.Addr().Unmap()
-	if !p.take(from) {
+	if !p.pending.Acquire(from) {
 		p.s.shed.Add(1)
 		return
 	}
 	later, reply := p.by.handle(packet, from, true)
 	p.workers.Go(func() {
-		defer p.release(from)
+		defer p.pending.Release(from)
 		if later != nil {
 			reply = later(ctx)
 		}
@@ -49,25 +48,4 @@ func (p *packets) dispatch(ctx context.Context, packet []byte, src netip.AddrPor
 			_, _ = p.conn.WriteToUDPAddrPort(reply, src) // the client retries if this is lost
 		}
 	})
-}
-
-func (p *packets) take(from netip.Addr) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.pending >= maxPending || p.sources[from] >= maxPendingPerSource {
-		return false
-	}
-	p.pending++
-	p.sources[from]++
-	return true
-}
-
-func (p *packets) release(from netip.Addr) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.pending--
-	p.sources[from]--
-	if p.sources[from] == 0 {
-		delete(p.sources, from)
-	}
 }

@@ -31,20 +31,20 @@ func TestPendingUDPQueriesAreLimited(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	p := newPackets(s, conn)
-	sent, taken := 0, func() int { p.mu.Lock(); defer p.mu.Unlock(); return p.pending }
+	sent := 0
 	for i, want := range []int{256, 512, 768, 1024, 1024} {
 		from := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 1, byte(i)}), 9)
 		for range 300 {
 			p.dispatch(ctx, packet, from)
 			sent++
 		}
-		if got := taken(); got != want || int(s.Counters().Shed) != sent-want {
+		if got := p.pending.Open(); got != want || int(s.Counters().Shed) != sent-want {
 			t.Errorf("of %d packets from %d clients %d are in hand, and %d were dropped", sent, i+1, got, s.Counters().Shed)
 		}
 	}
 	cancel()
 	p.workers.Wait()
-	if len(p.sources) != 0 || p.pending != 0 {
-		t.Errorf("at the end %d are in hand, of %v", p.pending, p.sources)
+	if n := p.pending.Open(); n != 0 {
+		t.Errorf("%d packets are still pending at the end", n)
 	}
 }

@@ -146,14 +146,14 @@ func (g *gossip) receive(from netip.Addr, b []byte) {
 		g.count.add("gossip_unknown_kind")
 		return
 	}
-	if !g.inboxShare.acquire(from) { // it has used its share
+	if !g.inboxShare.Acquire(from) { // it has used its share
 		g.count.add("gossip_dropped")
 		return
 	}
 	select {
 	case g.inbox <- datagram{id, b[1], append([]byte(nil), b[2:]...)}:
 	default:
-		g.inboxShare.release(from)
+		g.inboxShare.Release(from)
 		g.count.add("gossip_dropped")
 	}
 }
@@ -171,7 +171,7 @@ func (g *gossip) readInbox(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case l := <-g.inbox:
-			g.inboxShare.release(g.controlAddr(l.from))
+			g.inboxShare.Release(g.controlAddr(l.from))
 			g.onDatagram(l)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"weft/internal/limit"
 	"weft/internal/overload"
 	"weft/internal/wait"
 	"weft/peer"
@@ -47,7 +48,7 @@ type gossip struct {
 	// rate limits memberlist's datagrams per member. It is separate from memberRate, so that a member that
 	// sends too many invalid datagrams of ours still counts as alive.
 	rate       *rateLimit
-	inboxShare *shareLimit // how many datagrams of one member may be in the inbox
+	inboxShare *limit.Conns // how many datagrams of one member may be in the inbox
 }
 
 // list is a running memberlist.

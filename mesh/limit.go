@@ -5,62 +5,18 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"weft/internal/limit"
 )
-
-// shareLimit limits the use of a resource in total and per source, so that one member cannot exhaust it.
-type shareLimit struct {
-	total, each int
-
-	mu    sync.Mutex // guards the fields below
-	all   int
-	inUse map[netip.Addr]int
-}
 
 // sourceOf is what counts as one source. On the underlay that is an IPv4 address or an IPv6 /64,
 // since one machine can have a whole /64 (RFC 7421, and RFC 4193 for unique local addresses).
 // Inside the tunnels each address is one, since the last 80 bits name the host.
 func sourceOf(a netip.Addr, inside bool) netip.Addr {
-	if !a.Is6() || inside {
+	if inside {
 		return a
 	}
-	net, err := a.Prefix(64)
-	if err != nil {
-		return a
-	}
-	return net.Addr()
-}
-
-func newShareLimit(total, each int) *shareLimit {
-	return &shareLimit{total: total, each: max(1, each), inUse: make(map[netip.Addr]int)}
-}
-
-// acquire takes one more for a source (see sourceOf), and reports whether it was allowed.
-func (h *shareLimit) acquire(from netip.Addr) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.all >= h.total || h.inUse[from] >= h.each {
-		return false
-	}
-	h.all++
-	h.inUse[from]++
-	return true
-}
-
-// release gives one back.
-func (h *shareLimit) release(from netip.Addr) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.all--
-	h.inUse[from]--
-	if h.inUse[from] == 0 {
-		delete(h.inUse, from)
-	}
-}
-
-func (h *shareLimit) count() int {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.all
+	return limit.Client(a)
 }
 
 // Token bucket limits per source: burst size and refill rate.

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"weft/internal/limit"
 	"weft/internal/wait"
 	"weft/mesh/oplog"
 	"weft/mesh/session"
@@ -124,7 +125,7 @@ func (m *Mesh) assembleGossip() {
 		outbox:     m.outbox,
 		onDatagram: m.handleDatagram,
 		inbox:      make(chan datagram, inboxLen),
-		inboxShare: newShareLimit(inboxLen, inboxLen/8),
+		inboxShare: limit.NewConns(inboxLen, inboxLen/8),
 		rate:       newRateLimit(datagramBurst, datagramsPerSecond),
 	}
 	m.liveness = &livenessWatch{

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"weft/internal/limit"
 	"weft/internal/wait"
 	"weft/mesh/session"
 	"weft/peer"
@@ -28,11 +29,11 @@ type server struct {
 
 	joinRate *rateLimit // of connections on the underlay
 	// Underlay and tunnel sessions have separate limits, so that outsiders cannot lock out members.
-	outside, inside *shareLimit
+	outside, inside *limit.Conns
 }
 
 func newServer(m *Mesh) *server {
-	limit := m.o.ConnLimit
+	total := m.o.ConnLimit
 	return &server{
 		shared:      m.shared,
 		sessions:    m.sessions,
@@ -41,8 +42,8 @@ func newServer(m *Mesh) *server {
 		calls:       m.calls,
 		invitations: m.invitations,
 		joinRate:    newRateLimit(joinBurst, joinsPerSecond),
-		outside:     newShareLimit(limit, limit/2),
-		inside:      newShareLimit(limit, limit/4),
+		outside:     limit.NewConns(total, max(1, total/2)),
+		inside:      limit.NewConns(total, max(1, total/4)),
 	}
 }
 
@@ -134,19 +135,19 @@ func (sv *server) run(ctx context.Context, ln net.Listener) {
 // returns the name of a counter.
 func (sv *server) place(from netip.Addr) (free func(), refused string) {
 	inside := peer.ControlPrefix(sv.mesh.Control()).Contains(from)
-	source, limit := sourceOf(from, inside), sv.outside
+	source, slots := sourceOf(from, inside), sv.outside
 	switch {
 	case inside && !sv.memberRate.spend(source, 0, false, time.Now()):
 		return nil, "session_refused_flood"
 	case inside:
-		limit = sv.inside
+		slots = sv.inside
 	case !sv.joinRate.allow(source, time.Now()):
 		return nil, "join_refused_rate"
 	}
-	if !limit.acquire(source) {
+	if !slots.Acquire(source) {
 		return nil, "join_refused_limit"
 	}
-	return func() { limit.release(source) }, ""
+	return func() { slots.Release(source) }, ""
 }
 
 // handle serves one connection. The peer is unauthenticated until the handshake completes, so time, bytes and

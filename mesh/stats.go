@@ -23,7 +23,7 @@ func (m *Mesh) Stats() Stats {
 	own, relay := m.outbox.waiting()
 	s := Stats{
 		DiskQueue: m.disk.waiting(), Inbox: len(m.gossip.inbox), Outbox: own, Relay: relay,
-		Guests: m.server.outside.count(), Locals: m.server.inside.count(),
+		Guests: m.server.outside.Open(), Locals: m.server.inside.Open(),
 	}
 	s.Exchanges, s.Turns = m.exchanges.schedule.count()
 	m.mu.Lock()

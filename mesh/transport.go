@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"weft/internal/limit"
 	"weft/internal/wait"
 	"weft/mesh/session"
 )
@@ -41,7 +42,7 @@ type transport struct {
 	packets     chan *memberlist.Packet
 	streams     chan net.Conn
 	slots       chan struct{}
-	memberShare *shareLimit // limits the streams of one member
+	memberShare *limit.Conns // limits the streams of one member
 	dialled     *conns
 	ctx         context.Context // ends with Shutdown
 	cancel      context.CancelFunc
@@ -95,7 +96,7 @@ func newTransport(
 		packets:     make(chan *memberlist.Packet),
 		streams:     make(chan net.Conn),
 		slots:       make(chan struct{}, gossipStreams),
-		memberShare: newShareLimit(gossipStreams, memberStreams),
+		memberShare: limit.NewConns(gossipStreams, memberStreams),
 		dialled:     newConns(),
 	}
 	t.ctx, t.cancel = context.WithCancel(context.WithoutCancel(ctx))
@@ -147,12 +148,12 @@ func (t *transport) accept() {
 			continue
 		}
 		from := session.AddrPortOf(c.RemoteAddr()).Addr()
-		if !t.inside.Contains(from) || !t.memberShare.acquire(from) {
+		if !t.inside.Contains(from) || !t.memberShare.Acquire(from) {
 			_ = c.Close()
 			<-t.slots
 			continue
 		}
-		s := t.stream(c, from, func() { t.memberShare.release(from); <-t.slots })
+		s := t.stream(c, from, func() { t.memberShare.Release(from); <-t.slots })
 		select {
 		case t.streams <- s:
 		case <-t.ctx.Done():

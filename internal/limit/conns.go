@@ -15,7 +15,8 @@ import (
 	"golang.org/x/time/rate"
 )
 
-// Conns counts open connections. Several listeners may share one.
+// Conns counts open connections, or other things that clients hold, such as queued packets. Several listeners may
+// share one.
 type Conns struct {
 	total, perClient int
 
@@ -24,34 +25,59 @@ type Conns struct {
 	byClient map[netip.Addr]int
 }
 
-// NewConns allows total connections, and perClient of them from one IPv4 address or IPv6 /64. All clients
-// of a UNIX socket count as one.
+// NewConns allows total connections, and perClient of them from one client.
 func NewConns(total, perClient int) *Conns {
 	return &Conns{total: total, perClient: perClient, byClient: map[netip.Addr]int{}}
 }
 
-// Admit counts a connection from a remote address, or returns which limit it exceeds. release must be
-// called when the connection has ended; further calls do nothing.
+// Admit counts a connection from a remote address, or returns which limit it exceeds. A client is an IPv4 address or
+// an IPv6 /64, and all clients of a UNIX socket count as one. release must be called when the connection has ended;
+// further calls do nothing.
 func (c *Conns) Admit(remote net.Addr) (release func(), err error) {
 	client := clientOf(remote)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.open >= c.total {
+	switch {
+	case c.acquireLocked(client):
+		return sync.OnceFunc(func() { c.Release(client) }), nil
+	case c.open >= c.total:
 		return nil, fmt.Errorf("the limit of %d open connections is reached", c.total)
 	}
-	if c.byClient[client] >= c.perClient {
-		return nil, fmt.Errorf("%v has reached the limit of %d open connections per client", client, c.perClient)
+	return nil, fmt.Errorf("%v has reached the limit of %d open connections per client", client, c.perClient)
+}
+
+// Acquire is like Admit for callers that decide what counts as one client. If it returns true, the caller
+// must call Release once.
+func (c *Conns) Acquire(client netip.Addr) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.acquireLocked(client)
+}
+
+func (c *Conns) acquireLocked(client netip.Addr) bool {
+	if c.open >= c.total || c.byClient[client] >= c.perClient {
+		return false
 	}
 	c.open++
 	c.byClient[client]++
-	return sync.OnceFunc(func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.open--
-		if c.byClient[client]--; c.byClient[client] == 0 {
-			delete(c.byClient, client)
-		}
-	}), nil
+	return true
+}
+
+// Release undoes a successful Acquire.
+func (c *Conns) Release(client netip.Addr) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.open--
+	if c.byClient[client]--; c.byClient[client] == 0 {
+		delete(c.byClient, client)
+	}
+}
+
+// Open returns how many connections are counted now.
+func (c *Conns) Open() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.open
 }
 
 func clientOf(remote net.Addr) netip.Addr {
