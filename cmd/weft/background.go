@@ -2,40 +2,19 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"weft/api"
 )
 
-// `weft launch` and the background router communicate over two pipes:
-//
-//	launch → router   launchConfig, then true to confirm the launch
-//	router → launch   launchResult
-//
-// The router keeps running only after it has read the confirmation. If the launch is interrupted or killed, the
-// pipe closes without one and the router rolls back, so that no partial launch remains.
-const (
-	configFD = 3 // in the router's process
-	resultFD = 4
-)
-
-type launchResult struct {
-	Ready    bool
-	Greeting []string
-	Error    string
-	Hints    []string
-}
+// launchFD is the background router's end of the socket pair for the launch handshake.
+const launchFD = 3
 
 // giveUpTimeout is how long a router may take to exit after its launch was interrupted.
 const giveUpTimeout = 15 * time.Second
@@ -51,68 +30,40 @@ func (a *app) background(ctx context.Context, c launchConfig) (greeting []string
 	if err != nil {
 		return nil, fmt.Errorf("locate the weft executable: %w", err)
 	}
-	configR, configW, err := os.Pipe()
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
-		return nil, fmt.Errorf("create pipe: %w", err)
+		return nil, fmt.Errorf("create socket pair: %w", err)
 	}
-	defer configW.Close()
-	resultR, resultW, err := os.Pipe()
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("create pipe: %w", err), configR.Close())
-	}
-	defer resultR.Close()
+	ours, theirs := os.NewFile(uintptr(fds[0]), "launch"), os.NewFile(uintptr(fds[1]), "router")
+	defer ours.Close()
 	child := &exec.Cmd{
 		Path: exe, Args: []string{os.Args[0], "router"},
 		Env: childEnviron(os.Environ()), Dir: "/",
 		Stdout: log, Stderr: log,
-		ExtraFiles:  []*os.File{configFD - 3: configR, resultFD - 3: resultW},
+		ExtraFiles:  []*os.File{launchFD - 3: theirs},
 		SysProcAttr: &syscall.SysProcAttr{Setsid: true},
 	}
 	err = child.Start()
-	configR.Close()
-	resultW.Close() // so that reads fail when the router exits
+	theirs.Close() // so that reads fail when the router exits
 	if err != nil {
 		return nil, fmt.Errorf("start the router: %w", err)
 	}
-	results := make(chan launchResult, 1)
-	go func() { // returns when the router exits or resultR is closed
-		var r launchResult
-		if json.NewDecoder(resultR).Decode(&r) == nil {
-			results <- r
-		}
-		close(results)
-	}()
-	// If the router exits before reading this, its result has the better error.
-	configErr := json.NewEncoder(configW).Encode(c)
-
 	defer a.afterWhile("weft: waiting for the router, which logs to " + log.Name() + "\n")()
-	select {
-	case <-ctx.Done():
-		configW.Close()
-		return nil, errors.Join(ctx.Err(), reap(child))
-	case r, ok := <-results:
-		switch {
-		case ok && r.Ready && ctx.Err() != nil:
-			configW.Close()
-			return nil, errors.Join(ctx.Err(), reap(child))
-		case ok && r.Ready:
-			if json.NewEncoder(configW).Encode(true) == nil {
-				return r.Greeting, child.Process.Release()
-			}
-		case ok:
-			_ = child.Wait() // the result has the error
-			return nil, &failure{err: errors.New(r.Error), hints: r.Hints}
-		}
-		hint := "see the log: " + log.Name()
-		err := child.Wait()
-		if err == nil {
-			err = configErr
-		}
-		if err == nil {
-			return nil, fail(hint, "the router exited during startup")
-		}
-		return nil, fail(hint, "the router exited during startup: %w", err)
+	greeting, err = handOver(ctx, ours, c)
+	if err == nil {
+		return greeting, child.Process.Release()
 	}
+	if errors.Is(err, ctx.Err()) {
+		return nil, errors.Join(err, reap(child))
+	}
+	status := child.Wait()
+	if !errors.Is(err, errRouterExited) { // the router has reported why it failed
+		return nil, err
+	}
+	if status != nil {
+		return nil, fail("see the log: "+log.Name(), "%w: %w", errRouterExited, status)
+	}
+	return nil, fail("see the log: "+log.Name(), "%w", errRouterExited)
 }
 
 // reap waits for the router of an aborted launch to exit, and kills it after giveUpTimeout.
@@ -150,72 +101,15 @@ func openLog(runDir string) (*os.File, error) {
 	return f, nil
 }
 
-var errAbandoned = errors.New("weft launch exited before this router was ready")
-
 // child runs the router's side of a background launch.
 func (a *app) child(ctx context.Context) error {
-	config, result := os.NewFile(configFD, "config"), os.NewFile(resultFD, "result")
-	if !isPipe(config) || !isPipe(result) {
+	conn := os.NewFile(launchFD, "launch")
+	if info, err := conn.Stat(); err != nil || info.Mode().Type() != os.ModeSocket {
 		return fail(
 			"weft launch, or weft launch --foreground",
 			"weft router is an internal command that weft launch runs",
 		)
 	}
-	// The device process outlives the router: it must not hold the pipes.
-	unix.CloseOnExec(configFD)
-	unix.CloseOnExec(resultFD)
-	return a.serveLaunch(ctx, config, result)
-}
-
-// serveLaunch runs a router for the launch at the other end of config and result.
-func (a *app) serveLaunch(ctx context.Context, config io.ReadCloser, result io.WriteCloser) error {
-	defer result.Close()
-	decoder := json.NewDecoder(config)
-	var c launchConfig
-	if err := decoder.Decode(&c); err != nil {
-		return fmt.Errorf("read configuration: %w", err)
-	}
-	for _, kv := range c.Env {
-		name, value, _ := strings.Cut(kv, "=")
-		if err := os.Setenv(name, value); err != nil {
-			return fmt.Errorf("set %s: %w", name, err)
-		}
-	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	confirmed := make(chan error, 1)
-	go func() { // returns on confirmation, or when the launch exits
-		defer config.Close()
-		var stay bool
-		var err error
-		if decoder.Decode(&stay) != nil || !stay {
-			err = errAbandoned
-			cancel(err)
-		}
-		confirmed <- err
-	}()
-	log := a.newLogger(c)
-	served := false
-	err := a.serve(ctx, c, log, func(greeting []string) error {
-		served = true
-		if err := json.NewEncoder(result).Encode(launchResult{Ready: true, Greeting: greeting}); err != nil {
-			return errAbandoned
-		}
-		result.Close()
-		// Wait even after a signal: the launch may already have reported success.
-		return <-confirmed
-	})
-	if err != nil && !served {
-		// run also writes the error to the log.
-		_ = json.NewEncoder(result).Encode(launchResult{Error: err.Error(), Hints: api.Hints(err)})
-	}
-	return err
-}
-
-func isPipe(f *os.File) bool {
-	if f == nil {
-		return false
-	}
-	info, err := f.Stat()
-	return err == nil && info.Mode().Type() == os.ModeNamedPipe
+	unix.CloseOnExec(launchFD) // the device process outlives the router, and must not keep the socket open
+	return a.serveLaunch(ctx, conn)
 }

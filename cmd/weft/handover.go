@@ -2,10 +2,8 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"net"
 	"os"
@@ -20,8 +18,8 @@ import (
 
 // Where the systemd unit is installed, `weft launch` has systemd start the router, so that it is
 // supervised from the beginning. The launch listens on RUN-DIR/launch.sock, which is as private as the
-// API socket, and starts the unit. The unit's process finds that socket, and the two then speak the
-// protocol of background.go over it. A unit that finds no socket resumes the last launch.
+// API socket, and starts the unit. The unit's process finds that socket, and the two then perform the
+// handshake of handshake.go over it. A unit that finds no socket resumes the last launch.
 
 func handoverSocket(runDir string) string { return filepath.Join(runDir, "launch.sock") }
 
@@ -156,28 +154,6 @@ func acceptUnit(ctx context.Context, l net.Listener) (conn net.Conn, started <-c
 	return nil, nil, errUnitSkipped
 }
 
-// handOver is the launch's side of the protocol. It closes conn.
-func handOver(ctx context.Context, conn net.Conn, c launchConfig) (greeting []string, err error) {
-	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	var r launchResult
-	if err = json.NewEncoder(conn).Encode(c); err == nil {
-		err = json.NewDecoder(conn).Decode(&r)
-	}
-	if err == nil && r.Ready && ctx.Err() == nil {
-		if err = json.NewEncoder(conn).Encode(true); err == nil {
-			return r.Greeting, nil
-		}
-	}
-	switch {
-	case ctx.Err() != nil:
-		return nil, ctx.Err()
-	case err != nil:
-		return nil, fail("`weft logs` shows why", "the router exited during startup")
-	}
-	return nil, &failure{err: errors.New(r.Error), hints: r.Hints}
-}
-
 // serveHandover is the unit's side: if a launch is waiting, it runs the router for that launch.
 func (a *app) serveHandover(ctx context.Context) (waiting bool, err error) {
 	if os.Getenv(notifyVariable) == "" {
@@ -195,10 +171,5 @@ func (a *app) serveHandover(ctx context.Context) (waiting bool, err error) {
 		return true, errAbandoned
 	}
 	forgetSecrets()
-	return true, a.serveLaunch(ctx, conn, keepOpen{conn})
+	return true, a.serveLaunch(ctx, conn)
 }
-
-// keepOpen is a writer whose Close does nothing.
-type keepOpen struct{ io.Writer }
-
-func (keepOpen) Close() error { return nil }
