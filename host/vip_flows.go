@@ -14,11 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ForgetFlows is [Host.EndFlows] without resets.
-func (h *Host) ForgetFlows(stale func(virtual, backend netip.Addr) bool) error {
-	return h.EndFlows(stale, func(_, _ netip.Addr) bool { return false })
-}
-
 // EndFlows ends flows through virtual IPs. UDP flows and unanswered TCP connection attempts whose backend is stale
 // pick another backend with their next packet. Open TCP connections whose backend is gone are reset. It may be called
 // concurrently with any method.

@@ -43,11 +43,8 @@ func NewAllocator(self Owner, whole, defaultSubnet netip.Prefix) *Allocator {
 	return &Allocator{self: self, whole: whole.Masked(), defaultSubnet: defaultSubnet.Masked()}
 }
 
-// SetRing updates the allocator's ring. Allocated addresses stay allocated even if this host no longer owns them.
-func (al *Allocator) SetRing(r *Ring) { al.SetSpace(r, r.Owned(al.self)) }
-
-// SetSpace is SetRing for a host that may use less than the ring shows as its own; see
-// Ledger.Usable.
+// SetSpace updates the allocator's ring, and the part of this host's space that it may use (see [Ledger.Usable]).
+// Allocated addresses stay allocated even if this host no longer owns them.
 func (al *Allocator) SetSpace(r *Ring, usable []netip.Prefix) {
 	al.ring, al.owned = r, usable
 }

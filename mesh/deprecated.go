@@ -11,7 +11,8 @@ import (
 	"weft/peer"
 )
 
-// This file keeps the identifiers of release 0.1.0 that have moved to other packages.
+// This file keeps the identifiers of release 0.1.0 that have moved to other packages, and what the router no longer
+// uses.
 
 // Begin is the name that release 0.1.0 used for [oplog.EpochHeader].
 //
@@ -173,3 +174,6 @@ func Client(ctx context.Context, conn net.Conn, id *peer.Identity, s Secret) (*S
 func Server(ctx context.Context, conn net.Conn, id *peer.Identity, s Secret) (*Session, error) {
 	return session.Server(ctx, conn, id, s, nil)
 }
+
+// SetFounding creates the mesh and persists f before returning. It fails if this host is in another mesh.
+func (m *Mesh) SetFounding(f Founding) error { return m.founder.set(f) }

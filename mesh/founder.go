@@ -240,9 +240,7 @@ func (fr *founder) found() error {
 	return nil
 }
 
-// SetFounding creates the mesh and persists f before returning. It fails if this host is in another mesh.
-func (m *Mesh) SetFounding(f Founding) error { return m.founder.set(f) }
-
+// set creates the mesh and persists f before returning. It fails if this host is in another mesh.
 func (fr *founder) set(f Founding) error {
 	fr.mu.Lock()
 	had := fr.members.founding

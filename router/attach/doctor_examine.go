@@ -19,15 +19,6 @@ import (
 // Examiner tests containers for `weft doctor`.
 type Examiner struct{ *Containers }
 
-// Examine is Diagnose for peers of which only the addresses are known.
-func (cs Examiner) Examine(ctx context.Context, name string, others []netip.Addr) (c doctor.Container, found bool) {
-	var peers []Peer
-	for _, addr := range others {
-		peers = append(peers, Peer{Addr: addr})
-	}
-	return cs.Diagnose(ctx, name, peers)
-}
-
 // Diagnose tests an attached container of this host from inside its network namespace. The container
 // is given by Docker name, ID, mesh name or address. It connects to the first few peers that are in
 // its subnets.
@@ -61,11 +52,6 @@ func (cs Examiner) named(name string) *attachment {
 		}
 	}
 	return best
-}
-
-// Foreign is DiagnoseUnattached without peers.
-func (cs Examiner) Foreign(ctx context.Context, name string) (c doctor.Container, found bool) {
-	return cs.DiagnoseUnattached(ctx, name, nil)
 }
 
 // DiagnoseUnattached is Diagnose for a Docker container without an attachment of its own. One that

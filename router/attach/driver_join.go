@@ -22,11 +22,6 @@ const connectTimeout = 5 * time.Second
 // defaultInterface is the name of a container's mesh interface unless an endpoint asks for another.
 const defaultInterface = "ethwe"
 
-// CreateEndpoint is AddEndpoint for an endpoint without options.
-func (n *Networks) CreateEndpoint(ctx context.Context, network, id string, addr netip.Prefix, mac string) error {
-	return n.AddEndpoint(ctx, plugin.Endpoint{Network: network, ID: id, Addr: addr, MAC: mac})
-}
-
 // AddEndpoint records which endpoint an address was obtained for.
 func (n *Networks) AddEndpoint(_ context.Context, e plugin.Endpoint) error {
 	if n.store.owner(e.Addr.Addr()) == nil {
@@ -54,12 +49,6 @@ func (n *Networks) AddEndpoint(_ context.Context, e plugin.Endpoint) error {
 		Sysctls:   e.Sysctls,
 	}
 	return nil
-}
-
-// Join is JoinSandbox for a caller in this mount namespace that takes no interface.
-func (n *Networks) Join(ctx context.Context, network, id, sandbox string) (internal bool, err error) {
-	j, err := n.join(ctx, network, id, plugin.Sandbox{Path: sandbox, Root: "/"}, false)
-	return j.Internal, err
 }
 
 // JoinSandbox connects a container to the mesh. If its network namespace exists, the result may offer Docker

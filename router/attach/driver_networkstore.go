@@ -33,11 +33,6 @@ type networkRecord struct {
 
 func (w networkRecord) live() bool { return w.Removed.IsZero() }
 
-// CreateNetwork is AddNetwork for a network without options.
-func (n *Networks) CreateNetwork(ctx context.Context, id string, subnet netip.Prefix, internal bool) error {
-	return n.AddNetwork(ctx, plugin.Network{ID: id, Subnet: subnet, Internal: internal})
-}
-
 // AddNetwork records a Docker network, whose subnet is in use from then on. It is rejected if
 // containers of wider subnets have addresses there, or if any container has an auxiliary address.
 func (n *Networks) AddNetwork(ctx context.Context, w plugin.Network) error {
