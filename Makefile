@@ -112,15 +112,15 @@ bench-hosts: deps-test build ## compare meshes of 30, 60 and 100 real routers wi
 	$(GO) build -o bin/benchhosts ./internal/dev/bench/hosts
 	./bin/benchhosts -baseline bin/weft-baseline $(BENCHHOSTS)
 
-bench-timing: deps-test build ## check limits on CPU time and latency; needs an idle machine (root, minutes)
-	WEFT_TIMING=1 WEFT_MANY=500 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 1 -timeout 1h -run '^(TestAttachWithManyContainers|TestDNSServerKilled|TestTwoHostsWithoutPath)$$' ./integration
+bench-timing: deps-test-system build ## check limits on CPU time and latency; needs an idle machine (root, minutes)
+	WEFT_TIMING=1 WEFT_MANY=500 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 1 -timeout 1h -run '^(TestIngress|TestAttachWithManyContainers|TestDNSServerKilled|TestTwoHostsWithoutPath)$$' ./integration
 
 freshness: deps-test build ## measure DNS propagation over 1,000 container starts and stops (root, long)
 	WEFT_TIMING=1 WEFT_FRESHNESS=$${WEFT_FRESHNESS:-1000} WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -v -timeout 3h -run TestFreshness ./integration/...
 
 BENCH_RUNS ?= 25
 bench-cni: deps-test-system build ## compare CNI ADD with the reference bridge plugin, beside 10 and 250 pods (root, a minute)
-	WEFT_BENCH_CNI=40 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestCNIBench$$' ./integration
+	WEFT_TIMING=1 WEFT_BENCH_CNI=40 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestCNIBench$$' ./integration
 
 bench-docker: deps-test build ## time from docker run to the first cross-host response, compared with Docker's default bridge (root, minutes)
 	WEFT_BENCH_RUNS=$(BENCH_RUNS) WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 1h -run '^TestRunBench$$' ./integration | grep -vE '^ *(=== |--- PASS)'
