@@ -193,7 +193,7 @@ func (w *writer) all(t *Table, q *query, n *node, owner uint16) bool {
 				break
 			}
 		}
-		if len(ps) > 0 {
+		if q.qtype == miekg.TypeAAAA && w.derived(t, q, n, owner) || len(ps) > 0 {
 			return true
 		}
 	}
@@ -278,6 +278,7 @@ func (w *writer) targets(t *Table, q *query, n *node) {
 				}
 			}
 		}
+		w.derived(t, q, to.node, 0xc000|uint16(data+6))
 	}
 	w.ar += w.an - an
 	w.an, w.truncated = an, truncated

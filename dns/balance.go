@@ -199,11 +199,16 @@ func cutTasks(name []byte) (rest []byte, ok bool) {
 	return name[len(tasksLabel):], true
 }
 
-// findFirst is findFor with a fallback: unless tasks.NAME has records of its own, it stands for a balanced NAME.
+// findFirst is findFor with fallbacks: unless tasks.NAME has records of its own, it stands for a balanced NAME, and
+// the reverse names of IPv6 addresses are derived.
 func (t *Table) findFirst(q *query, n *node) found {
 	q.tasks = false
 	f := t.findFor(q, n)
 	if f.node != nil {
+		return f
+	}
+	if t.ipv6 != nil && f.zone > 0 && string(q.lower[f.zone:]) == t.ipv6.zone {
+		f.node = t.findDerived(q, q.lower[:f.zone])
 		return f
 	}
 	rest, ok := cutTasks(q.lower)

@@ -9,7 +9,8 @@
 //
 // The table serves A, AAAA, PTR, SRV, TXT, CNAME, SOA and NS records, including wildcards. NODATA and
 // NXDOMAIN answers carry the SOA for negative caching (RFC 2308). A single-label name is also looked up in
-// the mesh domain, and then resolves only to addresses that the client can reach.
+// the mesh domain, and then resolves only to addresses that the client can reach. [Table.WithIPv6] derives
+// the AAAA and PTR records of dual-stack containers from their A records.
 //
 // # Forwarding
 //

@@ -195,7 +195,8 @@ func (i *interceptor) view() *view {
 		v.mesh, v.sealed = c.Addrs, c.Internal && !c.OwnServers
 		v.networks, v.links = c.compile()
 		v.others = slices.DeleteFunc(slices.Clone(others), func(p netip.Prefix) bool {
-			return slices.ContainsFunc(c.Addrs, func(a netip.Prefix) bool { return a.Masked() == p })
+			return i.s.table.Load().inIPv6Range(p.Addr()) ||
+				slices.ContainsFunc(c.Addrs, func(a netip.Prefix) bool { return a.Masked() == p })
 		})
 	}
 	i.seen.Store(v)

@@ -26,8 +26,9 @@ type Table struct {
 	subnet    netip.Prefix // the default subnet
 	hosts     *hosts
 	virtual   VirtualIPs
-	soa       string // RDATA
-	ns        string // RDATA
+	ipv6      *ipv6View // nil: no records are derived
+	soa       string    // RDATA
+	ns        string    // RDATA
 }
 
 // node is one name. It exists if it or a name below it (RFC 8020) has entries of hosts that are not
