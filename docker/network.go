@@ -79,6 +79,7 @@ type NetworkConfig struct {
 	Gateway  netip.Addr        // IPv4; invalid if it has none
 	Reserved []netip.Addr      // from --aux-address, sorted
 	Options  map[string]string // driver options
+	IPv6     bool              // created with --ipv6
 }
 
 // Networks returns all networks with that driver. Errors: ErrUnavailable.
@@ -98,6 +99,7 @@ func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []Net
 			is := NetworkConfig{
 				DriverNetwork: DriverNetwork{ID: n.ID, Name: n.Name, Internal: n.Internal},
 				Options:       n.Options,
+				IPv6:          n.EnableIPv6,
 			}
 			for _, conf := range n.IPAM.Config {
 				if conf.Subnet.Addr().Is4() {
