@@ -44,6 +44,7 @@ type Network struct {
 	Internal bool         // created with --internal
 	MTU      int          // 0 means the mesh's
 	Reserved []netip.Addr // from --aux-address, sorted
+	IPv6     bool         // created with --ipv6; see DualStackDriver
 }
 
 // Endpoint is a container's membership of a network.
@@ -53,6 +54,8 @@ type Endpoint struct {
 	MAC         string   // empty means any
 	Interface   string   // the interface's name; empty means the default
 	Sysctls     []string // such as net.ipv4.conf.IFNAME.arp_ignore=2
+	// IPv4Only means that Docker has requested no IPv6 address, because the network or the container has IPv6 disabled.
+	IPv4Only bool
 }
 
 // Sandbox locates a container's network namespace, which may not exist yet.

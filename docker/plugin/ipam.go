@@ -25,7 +25,7 @@ type requestPool struct {
 // requestPool also returns the gateway, so that Docker does not request an address for it.
 func (s *Server) requestPool(ctx context.Context, q requestPool) (any, error) {
 	if q.V6 {
-		return nil, errNoIPv6
+		return s.requestIPv6Pool(q)
 	}
 	pool, err := newPool(q.Pool, q.SubPool)
 	if err != nil {
@@ -82,6 +82,9 @@ type requestAddress struct {
 }
 
 func (s *Server) requestAddress(ctx context.Context, q requestAddress) (any, error) {
+	if q.PoolID == ipv6Pool {
+		return s.requestIPv6Address(ctx, q)
+	}
 	pool, err := s.pool(ctx, q.PoolID)
 	if err != nil {
 		return nil, err
@@ -105,6 +108,9 @@ func (s *Server) requestAddress(ctx context.Context, q requestAddress) (any, err
 		return addressAnswer(netip.PrefixFrom(wanted, pool.Subnet.Bits())), nil
 	}
 	addr, err := s.Backend.Obtain(ctx, pool.Subnet, pool.Range, wanted, container)
+	if err == nil {
+		err = s.expectIPv6(ctx, addr)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -118,5 +124,9 @@ func (s *Server) releaseAddress(ctx context.Context, q struct{ PoolID, Address s
 	if err != nil {
 		return nil, fmt.Errorf("%q is not a valid address", q.Address)
 	}
+	if addr.Is6() { // it goes with its IPv4 counterpart
+		return nil, nil
+	}
+	s.pairing.cancel(addr)
 	return nil, s.Backend.Release(ctx, addr)
 }

@@ -79,8 +79,8 @@ func (s *Server) createNetwork(ctx context.Context, q createNetworkRequest) (any
 	switch {
 	case q.NetworkID == "":
 		return nil, errNoNetwork
-	case len(q.IPv6Data) > 0:
-		return nil, errNoIPv6
+	case len(q.IPv6Data) > 0 && len(q.IPv4Data) == 0:
+		return nil, errIPv6Only
 	case len(q.IPv4Data) != 1:
 		return nil, fmt.Errorf("a weft network must have exactly one subnet, but this one has %d", len(q.IPv4Data))
 	case q.IPv4Data[0].AddressSpace != addressSpace:
@@ -93,7 +93,7 @@ func (s *Server) createNetwork(ctx context.Context, q createNetworkRequest) (any
 		return nil, fmt.Errorf("invalid network subnet %q", data.Pool)
 	}
 	s.creating.end(subnet)
-	n := Network{ID: q.NetworkID, Subnet: subnet}
+	n := Network{ID: q.NetworkID, Subnet: subnet, IPv6: len(q.IPv6Data) > 0}
 	if gateway, err := netip.ParsePrefix(data.Gateway); err == nil && IsToken(gateway.Addr()) {
 		n.Subnet, n.Token = netip.Prefix{}, gateway.Addr()
 	}
@@ -101,6 +101,9 @@ func (s *Server) createNetwork(ctx context.Context, q createNetworkRequest) (any
 	options := textOptions(q.Options[optionGeneric])
 	if n.MTU, err = ParseNetworkOptions(options); err != nil {
 		return nil, err
+	}
+	if n.IPv6 && n.MTU > 0 && n.MTU < minIPv6MTU {
+		return nil, fmt.Errorf("IPv6 requires an MTU of at least %d: raise %s, or omit --ipv6", minIPv6MTU, optionMTU)
 	}
 	if err := refuseLabels(options); err != nil {
 		return nil, err
@@ -152,12 +155,13 @@ func (s *Server) createEndpoint(ctx context.Context, q createEndpointRequest) (a
 	if err != nil {
 		return nil, fmt.Errorf("invalid endpoint address %q", q.Interface.Address)
 	}
+	s.pairing.cancel(addr.Addr())
 	e := Endpoint{Network: q.NetworkID, ID: q.EndpointID, Addr: addr, MAC: mac.String()}
 	options := textOptions(q.Options)
 	if err := errors.Join(refuseLabels(options), e.readOptions(options)); err != nil {
 		return nil, err
 	}
-	return nil, s.driver().AddEndpoint(ctx, e)
+	return s.addEndpoint(ctx, e, q.Interface.AddressIPv6)
 }
 
 type joinRequest struct{ NetworkID, EndpointID, SandboxKey string }

@@ -63,5 +63,3 @@ func parseSubnet(s string) (netip.Prefix, error) {
 	}
 	return p.Masked(), nil
 }
-
-var errNoIPv6 = errors.New("weft networks support only IPv4: omit --ipv6")

@@ -61,6 +61,7 @@ type Server struct {
 	Log     *slog.Logger
 
 	creating *creating // set by Handler
+	pairing  *pairing  // likewise
 }
 
 // Listen creates the socket at path. It replaces an existing socket, because Docker finds the driver by path
@@ -111,7 +112,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 
 // Handler returns the HTTP handler of the plugin API.
 func (s *Server) Handler() http.Handler {
-	s = &Server{Backend: s.Backend, Log: s.Log, creating: new(creating)}
+	s = &Server{Backend: s.Backend, Log: s.Log, creating: new(creating), pairing: new(pairing)}
 	mux := http.NewServeMux()
 	for path, c := range s.calls() {
 		mux.HandleFunc("POST /"+path, func(w http.ResponseWriter, r *http.Request) { s.answer(w, r, path, c) })

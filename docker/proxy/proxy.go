@@ -50,6 +50,8 @@ type Options struct {
 	// Interface, if set, returns the mesh address and MAC address for `docker inspect` to report. The
 	// address is invalid if the container has none.
 	Interface func(container string) (addr netip.Prefix, mac string)
+	// IPv6, if set, returns the IPv6 counterpart of that address. It is invalid if there is none.
+	IPv6 func(container string) netip.Prefix
 }
 
 // Proxy forwards API requests to Docker.

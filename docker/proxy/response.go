@@ -72,6 +72,12 @@ func (p *Proxy) rewriteInspect(id string, body *object) error {
 	settings.set("IPAddress", addr.Addr())
 	settings.set("IPPrefixLen", addr.Bits())
 	settings.set("MacAddress", mac)
+	if p.o.IPv6 != nil {
+		if addr := p.o.IPv6(id); addr.IsValid() {
+			settings.set("GlobalIPv6Address", addr.Addr())
+			settings.set("GlobalIPv6PrefixLen", addr.Bits())
+		}
+	}
 	body.set("NetworkSettings", settings)
 	return nil
 }

@@ -1,0 +1,163 @@
+package plugin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"sync"
+	"time"
+)
+
+// DualStackDriver is a Driver that also supports `docker network create --ipv6`. It allocates no IPv6 addresses: each
+// one follows from an IPv4 address.
+type DualStackDriver interface {
+	Driver
+
+	// CheckIPv6 returns an error if the host cannot have dual-stack networks.
+	CheckIPv6() error
+	// IPv6Of returns the IPv6 counterpart of an IPv4 address and its prefix length.
+	IPv6Of(addr netip.Prefix) netip.Prefix
+	// IsDualStack reports whether a network with that subnet was created with --ipv6.
+	IsDualStack(subnet netip.Prefix) bool
+	// EndpointHasIPv6 reports whether an endpoint that AddEndpoint has recorded is dual-stack. That is possible on a
+	// network without --ipv6, too.
+	EndpointHasIPv6(endpoint string) bool
+}
+
+const (
+	ipv6Pool   = "ipv6" // the ID of every IPv6 pool
+	minIPv6MTU = 1280   // RFC 8200
+
+	derivation = "a container's IPv6 address is the mesh's prefix followed by its IPv4 address"
+)
+
+var (
+	errNoIPv6     = errors.New("this driver supports only IPv4: omit --ipv6")
+	errStaticIPv6 = errors.New("weft networks do not support --ip6 or an IPv6 --gateway or --aux-address, because " +
+		derivation + ": choose the address with --ip")
+	errIPv6Only = errors.New("weft networks cannot be IPv6-only, because " + derivation + ": omit --ipv4=false")
+	errUnpaired = errors.New("weft cannot tell which IPv4 address Docker has requested for the container: " +
+		"start it again")
+)
+
+func (s *Server) requestIPv6Pool(q requestPool) (any, error) {
+	d, ok := s.Backend.(DualStackDriver)
+	if !ok {
+		return nil, errNoIPv6
+	}
+	whole := d.IPv6Of(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
+	if q.Pool != "" && q.Pool != whole.String() || q.SubPool != "" {
+		return nil, fmt.Errorf("weft networks do not support a custom IPv6 subnet, because %s: "+
+			"omit it, and the network will use %v", derivation, whole)
+	}
+	if err := d.CheckIPv6(); err != nil {
+		return nil, err
+	}
+	return poolAnswer(ipv6Pool, whole, d.IPv6Of(netip.MustParsePrefix(nextHop)).String()), nil
+}
+
+// requestIPv6Address returns the counterpart of the IPv4 address that Docker has just obtained.
+func (s *Server) requestIPv6Address(ctx context.Context, q requestAddress) (any, error) {
+	d, ok := s.Backend.(DualStackDriver)
+	switch {
+	case !ok:
+		return nil, errNoIPv6
+	case q.Options[optionType] == typeGateway:
+		return nil, errStaticIPv6
+	}
+	addr := s.pairing.take()
+	switch {
+	case q.Address != "" && addr.IsValid(): // Docker does not release the IPv4 address after this error
+		return nil, errors.Join(errStaticIPv6, s.Backend.Release(ctx, addr.Addr()))
+	case q.Address != "":
+		return nil, errStaticIPv6
+	case !addr.IsValid():
+		return nil, errUnpaired
+	}
+	return addressAnswer(d.IPv6Of(addr)), nil
+}
+
+// expectIPv6 prepares for the request that follows that of an IPv4 address on a dual-stack network.
+func (s *Server) expectIPv6(ctx context.Context, addr netip.Prefix) error {
+	if d, ok := s.Backend.(DualStackDriver); !ok || !d.IsDualStack(addr.Masked()) {
+		return nil
+	}
+	if err := s.pairing.begin(ctx, addr); err != nil {
+		return errors.Join(err, s.Backend.Release(context.WithoutCancel(ctx), addr.Addr()))
+	}
+	return nil
+}
+
+// addEndpoint records an endpoint. given is the IPv6 address that Docker has for it, if any. Otherwise the response
+// supplies the address of a dual-stack endpoint, so that `docker inspect` and /etc/hosts have it.
+func (s *Server) addEndpoint(ctx context.Context, e Endpoint, given string) (any, error) {
+	d, ok := s.Backend.(DualStackDriver)
+	if !ok {
+		return nil, s.driver().AddEndpoint(ctx, e)
+	}
+	addr := d.IPv6Of(e.Addr).String()
+	if e.IPv4Only = given == ""; !e.IPv4Only && given != addr {
+		return nil, errUnpaired
+	}
+	if err := d.AddEndpoint(ctx, e); err != nil || !e.IPv4Only || !d.EndpointHasIPv6(e.ID) {
+		return nil, err
+	}
+	return map[string]any{"Interface": map[string]string{"AddressIPv6": addr}}, nil
+}
+
+// pairingLimit is how long Docker may take between its two requests, in case it crashes there.
+const pairingLimit = 5 * time.Second
+
+// pairing connects Docker's two address requests for one endpoint. The one for IPv6 directly follows the one for IPv4,
+// but names neither that address nor the network. So only one IPv4 address of a dual-stack network is handed out at a
+// time, which delays others by about a millisecond.
+type pairing struct {
+	mu    sync.Mutex   // guards the fields below
+	addr  netip.Prefix // invalid if no request is expected
+	until time.Time
+	done  chan struct{} // closed when addr is taken
+}
+
+// begin waits until no other address is pending, and makes addr the pending one.
+func (p *pairing) begin(ctx context.Context, addr netip.Prefix) error {
+	for {
+		p.mu.Lock()
+		left, done := time.Until(p.until), p.done
+		if !p.addr.IsValid() || left <= 0 {
+			p.addr, p.until, p.done = addr, time.Now().Add(pairingLimit), make(chan struct{})
+			p.mu.Unlock()
+			return nil
+		}
+		p.mu.Unlock()
+		select {
+		case <-done:
+		case <-time.After(left):
+		case <-ctx.Done():
+			return fmt.Errorf("wait for Docker to request another container's IPv6 address: %w", ctx.Err())
+		}
+	}
+}
+
+// take returns the pending address, which is invalid if there is none, and admits the next.
+func (p *pairing) take() netip.Prefix {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.takeLocked()
+}
+
+func (p *pairing) takeLocked() (addr netip.Prefix) {
+	if addr, p.addr = p.addr, addr; addr.IsValid() {
+		close(p.done)
+	}
+	return addr
+}
+
+// cancel is called when Docker proceeds without requesting the counterpart of addr.
+func (p *pairing) cancel(addr netip.Addr) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.addr.Addr() == addr {
+		p.takeLocked()
+	}
+}
