@@ -28,6 +28,7 @@ var optionalKinds = []Kind{
 	KindNetwork,
 	KindCatalog,
 	KindRole,
+	KindIPv6,
 }
 
 // hasRoom reports whether lasting drafts still fit behind entries of that size. Withdrawn names

@@ -40,6 +40,9 @@ const (
 
 	// KindRole sets or deletes what one of the author's addresses means to access rules.
 	KindRole Kind = 14
+
+	// KindIPv6 sets or deletes one of the author's dual-stack subnets, or an address there that has no IPv6.
+	KindIPv6 Kind = 16
 )
 
 // Entry is one entry of one host's log, signed by that host.
