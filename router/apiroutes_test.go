@@ -13,7 +13,7 @@ import (
 	"weft/router/payload"
 )
 
-// withContainer is a router whose state file tells of a container, netns:/a. Its passes do nothing.
+// withContainer returns a router whose state file has one container, netns:/a. Its reconciliations do nothing.
 func withContainer(t *testing.T, attachment string) *Router {
 	t.Helper()
 	r := newRouter(t, func(r *Router) {
@@ -25,7 +25,7 @@ func withContainer(t *testing.T, attachment string) *Router {
 	return r
 }
 
-// Names of an address are found by their container, and by "-" if they belong to none.
+// An address's names are selected by their container, or by "-" if they have none.
 func TestNamesOverTheAPI(t *testing.T) {
 	one := netip.MustParseAddr("10.32.0.1")
 	r := withContainer(t, `{"Key":"netns:/a","Addrs":["10.32.0.1/12","10.32.0.2/12"],"Names":[{"FQDN":"web.weft.local.","Addr":"10.32.0.1"},{"FQDN":"www.weft.local.","Addr":"10.32.0.1"},{"FQDN":"web.weft.local.","Addr":"10.32.0.2"}]}`)
@@ -57,7 +57,7 @@ func TestNamesOverTheAPI(t *testing.T) {
 	}
 }
 
-// A detach is logged, and one that fails is not.
+// A successful detach is logged, and a failed one is not.
 func TestDetachIsLogged(t *testing.T) {
 	r := withContainer(t, `{"Key":"netns:/a","Addrs":["10.32.0.1/12"]}`)
 	var log bytes.Buffer
@@ -71,7 +71,7 @@ func TestDetachIsLogged(t *testing.T) {
 	}
 }
 
-// dns-remove says which addresses' names it has removed, each once.
+// dns-remove reports the addresses whose names it has removed, each once.
 func TestNameRemoveReportsAddresses(t *testing.T) {
 	r := withContainer(t, `{"Key":"netns:/a","Addrs":["10.32.0.1/12"],"Names":[{"FQDN":"a.weft.local.","Addr":"10.32.0.1"},{"FQDN":"b.weft.local.","Addr":"10.32.0.1"}]}`)
 	has := netip.MustParseAddr("10.32.0.1")

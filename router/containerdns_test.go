@@ -21,7 +21,7 @@ import (
 	"weft/router/payload"
 )
 
-// newHost makes a host of a test's own, which the test may take for a container, too.
+// newHost creates a host for one test, which may also use it as a container.
 func newHost(t *testing.T, o netlab.HostOptions) *netlab.Host {
 	t.Helper()
 	lab, err := netlab.New(netlab.Options{Name: t.Name()})
@@ -40,7 +40,7 @@ func newHost(t *testing.T, o netlab.HostOptions) *netlab.Host {
 	return h
 }
 
-// newNames has the names of a mesh, with two containers on other hosts.
+// newNames returns the names of a mesh with two containers on other hosts.
 func newNames(t *testing.T) *names.Names {
 	t.Helper()
 	r := newRouter(t)
@@ -63,8 +63,8 @@ func newNames(t *testing.T) *names.Names {
 	return n
 }
 
-// startEngine has a resolver as Docker's on a host, with Docker's rules. It has one address for each
-// name that it knows, and for all others that of a server elsewhere.
+// startEngine runs an imitation of Docker's resolver on a host, with Docker's rules. It returns one address for each
+// name that it knows, and the address of a remote server for all others.
 func startEngine(t *testing.T, h *netlab.Host, knows map[string]string) {
 	t.Helper()
 	handler := miekg.HandlerFunc(func(w miekg.ResponseWriter, q *miekg.Msg) {
@@ -115,7 +115,7 @@ func startEngine(t *testing.T, h *netlab.Host, knows map[string]string) {
 	}
 }
 
-// lookUp asks as a program there does.
+// lookUp resolves a name as a program on that host does.
 func lookUp(t *testing.T, h *netlab.Host, network, name string) string {
 	t.Helper()
 	resolver := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (conn net.Conn, err error) {
@@ -134,8 +134,8 @@ func lookUp(t *testing.T, h *netlab.Host, network, name string) string {
 	return strings.Join(addrs, " ")
 }
 
-// A container whose engine has given it a resolver finds the names of the mesh by that resolver's
-// address, and all other names as before.
+// A container that uses Docker's resolver resolves mesh names at that resolver's address, and
+// all other names as before.
 func TestNamesInsideAContainer(t *testing.T) {
 	netlab.Require(t, "root", "nft")
 	c := newHost(t, netlab.HostOptions{})
@@ -173,7 +173,7 @@ func TestNamesInsideAContainer(t *testing.T) {
 	expect("after", before)
 }
 
-// The same with a real engine. Its own names are answered as soon as it is back.
+// This repeats the previous test with a real Docker daemon. Docker's own names resolve as soon as it has restarted.
 func TestNamesWithRealDocker(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	h := newHost(t, netlab.HostOptions{Docker: true})

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// A working model of the holder in a tunnel device of release 0.1.0 lets go of all it has.
+// A working model of the socket holder in a tunnel device of release 0.1.0 releases all its sockets.
 func TestHeldSocketsAreDropped(t *testing.T) {
 	dir := t.TempDir()
 	l, err := net.Listen("unixpacket", filepath.Join(dir, "sockets.sock"))
@@ -44,5 +44,5 @@ func TestHeldSocketsAreDropped(t *testing.T) {
 	if len(held) > 0 {
 		t.Errorf("still held: %v", held)
 	}
-	dropHeldSockets(dir) // with nobody there, at once
+	dropHeldSockets(dir) // returns immediately if there is no holder
 }

@@ -17,12 +17,12 @@ import (
 	"weft/router/tunnel"
 )
 
-// memoryDevice is a tunnel device without tunnels, which can fail for single peers.
+// memoryDevice is a tunnel device without tunnels, which can fail for individual peers.
 type memoryDevice struct {
 	own    peer.Key
 	peers  map[peer.Key]peer.Config
-	broken map[peer.Key]bool // what is wanted for these fails
-	added  map[peer.Key]int  // how often each was
+	broken map[peer.Key]bool // changes to these peers fail
+	added  map[peer.Key]int  // how often each peer was added
 	age    time.Duration     // of all sessions
 }
 
@@ -71,7 +71,7 @@ func (d *memoryDevice) Kind() peer.Datapath                  { return peer.Users
 func (d *memoryDevice) Close() error                         { return nil }
 func (d *memoryDevice) Remove(context.Context) error         { clear(d.peers); return nil }
 
-// joinPort is a router that hosts come to, whatever their records say.
+// joinPort is a router that accepts joins from hosts with arbitrary records.
 type joinPort struct {
 	*Router
 	t   *testing.T
@@ -90,7 +90,7 @@ func newJoinPort(t *testing.T) *joinPort {
 	return &joinPort{r, t, dev}
 }
 
-// comes has a host join, after its record was changed.
+// comes makes a host join with a modified record.
 func (j *joinPort) comes(id *peer.Identity, change ...func(*mesh.Record)) error {
 	rec := mesh.Record{Identity: id.Public(), WireGuard: id.WireGuardPublic()}
 	for _, f := range change {
@@ -99,7 +99,7 @@ func (j *joinPort) comes(id *peer.Identity, change ...func(*mesh.Record)) error 
 	return j.tunnels.Connect(j.t.Context(), rec, netip.AddrPort{}, false)
 }
 
-// owner is whose control address a key has on the device.
+// owner returns the host whose control address a key has on the device.
 func (j *joinPort) owner(k peer.Key, ids ...*peer.Identity) peer.ID {
 	for _, id := range ids {
 		if slices.Contains(j.dev.peers[k].AllowedIPs, host128(peer.ControlAddr(j.member.Secret.MeshID().Control(), id.ID()))) {
@@ -120,7 +120,7 @@ func ofDevice(n uint64) func(*mesh.Record) {
 	}
 }
 
-// newIdentities are sorted by ID.
+// newIdentities returns identities sorted by ID.
 func newIdentities(t *testing.T, n int) []*peer.Identity {
 	t.Helper()
 	var out []*peer.Identity
@@ -135,8 +135,8 @@ func newIdentities(t *testing.T, n int) []*peer.Identity {
 	return out
 }
 
-// Joins go on whatever key somebody names: only the join of that one fails, with the reason.
-// It is counted once, and status says why it has no tunnel.
+// A host that advertises another host's key fails to join, with the reason, and other joins are unaffected. It is
+// counted once, and the status explains why it has no tunnel.
 func TestJoinWithAnotherHostsKeyFails(t *testing.T) {
 	j := newJoinPort(t)
 	ids := newIdentities(t, 4)
@@ -180,7 +180,7 @@ func TestJoinWithAnotherHostsKeyFails(t *testing.T) {
 	}
 }
 
-// An upgrade: a host that proves its key takes it from one that does not.
+// During an upgrade, a host that proves its key takes it over from one that does not.
 func TestJoinWithProvenKeyDisplacesUnprovenOne(t *testing.T) {
 	j := newJoinPort(t)
 	ids := newIdentities(t, 2)
@@ -199,8 +199,7 @@ func TestJoinWithProvenKeyDisplacesUnprovenOne(t *testing.T) {
 	}
 }
 
-// What fails for one peer is no other's matter: neither a join, nor that a session is
-// dropped which has died.
+// A failure for one peer does not affect the others: they can still join, and their dead sessions are still dropped.
 func TestFailingPeerDoesNotAffectOthers(t *testing.T) {
 	j := newJoinPort(t)
 	ids := newIdentities(t, 3)
@@ -233,7 +232,7 @@ func TestFailingPeerDoesNotAffectOthers(t *testing.T) {
 	}
 }
 
-// The first handshake of a new device comes before the news of it: that session stays.
+// If a new device's first handshake arrives before its announcement, that session is kept.
 func TestJoinKeepsSessionOfNewDevice(t *testing.T) {
 	j := newJoinPort(t)
 	id := newIdentities(t, 1)[0]

@@ -9,7 +9,7 @@ import (
 	"weft/mesh/secret"
 )
 
-// needRoot skips a developer without root, and fails in CI.
+// needRoot skips the test without root, or fails it in CI.
 func needRoot(t *testing.T) {
 	t.Helper()
 	if os.Geteuid() == 0 {
@@ -21,7 +21,7 @@ func needRoot(t *testing.T) {
 	t.Skip("needs root")
 }
 
-// A launch that fails removes what it wrote itself, and nothing that was there.
+// A failed launch removes the files that it wrote, and none that existed before.
 func TestFailedLaunchRemovesOnlyItsOwnFiles(t *testing.T) {
 	needRoot(t)
 	left := func(before ...string) []string {
@@ -55,8 +55,8 @@ func TestFailedLaunchRemovesOnlyItsOwnFiles(t *testing.T) {
 	}
 }
 
-// A launch that ends before the router runs, since the API's port is taken or it is
-// interrupted, leaves nothing; what an earlier one has left without a token blocks none.
+// A launch that ends before the router runs, because the API's port is in use or it is interrupted, leaves nothing
+// behind. Leftovers of an earlier launch that have no token do not block the next one.
 func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 	needRoot(t)
 	state := filepath.Join(t.TempDir(), "weft")
@@ -82,10 +82,10 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 	}
 
 	r := begin(Options{})
-	r.Keep() // as if it had not come to remove anything
+	r.Keep() // as if it had been killed before its cleanup
 	end(r)
 	left := r.id.ID()
-	r = begin(Options{}) // founds another
+	r = begin(Options{}) // creates another mesh
 	if r.id.ID() != left || !r.member.Founded || r.mesh.State().Founding != r.member.Founding {
 		t.Errorf("%v has founded %v, its log says %v", r.id, r.member.Founding, r.mesh.State().Founding)
 	}

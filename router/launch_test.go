@@ -7,8 +7,8 @@ import (
 	"weft/mesh"
 )
 
-// A connection that the network ended looks as one that a host with another secret
-// did: only a second one is believed.
+// A connection that the network has closed looks like one that a host with another secret has closed, so only a second
+// failure counts as a wrong secret.
 func TestWrongSecretNeedsTwoFailures(t *testing.T) {
 	now := time.Now()
 	seen := refusals{}
@@ -20,7 +20,7 @@ func TestWrongSecretNeedsTwoFailures(t *testing.T) {
 	if x := try(mesh.Clone, now); seen.once(x) {
 		t.Error("a refusal in so many words is not believed")
 	}
-	for range 3 { // the same try, looked at again and again
+	for range 3 { // the same attempt, checked repeatedly
 		if x := try(mesh.WrongSecret, now); !seen.once(x) {
 			t.Error("the first connection that ended early is believed")
 		}

@@ -14,7 +14,7 @@ import (
 	"weft/peer"
 )
 
-// memory is a state file that is not on disk.
+// memory is an in-memory state file.
 type memory map[string]map[string][]byte
 
 func (m memory) Load(bucket string) (map[string][]byte, error) { return m[bucket], nil }
@@ -52,7 +52,7 @@ func launch(t *testing.T, dir string, db store, crashed bool, o Options) (member
 	return m, m.commit(o, db)
 }
 
-// Servers for reverse zones that the mesh to be founded has are refused, and others not.
+// Forwarding rules for the reverse zones of a mesh that is about to be created are rejected. Other rules are accepted.
 func TestForwardingRulesForMeshRangeAreRejected(t *testing.T) {
 	for domain, want := range map[string]string{
 		"32.10.in-addr.arpa": "10.32.0.0/12", "1.47.10.in-addr.arpa": "10.32.0.0/12", "10.in-addr.arpa": "", "48.10.in-addr.arpa": "", "132.10.in-addr.arpa": "", "corp.example": "",
@@ -89,8 +89,8 @@ func TestLaunchWithoutPeersCreatesMeshOnce(t *testing.T) {
 	}
 }
 
-// A token without the state that goes with it is what is left of a member: its mesh
-// is not founded again, nor another one over the token.
+// A token without its state is the remnant of a member. Its mesh is not created again, and no new
+// mesh overwrites the token.
 func TestLostStateDoesNotCreateMesh(t *testing.T) {
 	for _, o := range []Options{{}, {Password: testPassword}} {
 		dir := t.TempDir()
@@ -121,7 +121,7 @@ func TestLaunchWithPeersDoesNotCreateMesh(t *testing.T) {
 		t.Errorf("without a secret: %v", err)
 	}
 	right := secret.New()
-	for _, s := range []secret.Secret{secret.New(), right} { // a wrong secret can be put right
+	for _, s := range []secret.Secret{secret.New(), right} { // a wrong secret can be corrected
 		m, err := launch(t, dir, db, false, Options{Token: secret.Token{Secret: s, Endpoints: []string{"192.0.2.1:6783"}}.Encode(), Targets: []string{"h"}})
 		if err != nil || m.Founded || !m.Founding.IsZero() || !m.Secret.Equal(s) || !slices.Equal(m.Targets, []string{"h", "192.0.2.1:6783"}) {
 			t.Fatalf("%+v %v", m, err)
@@ -138,9 +138,8 @@ func TestLaunchWithPeersDoesNotCreateMesh(t *testing.T) {
 	}
 }
 
-// Hosts that are named found a mesh by themselves (mesh/founder.go), over restarts that say
-// nothing of them too; but not where a member has lost its state file. A host that has waited
-// in vain founds with its password.
+// Hosts with a peer list create a mesh automatically (mesh/founder.go), even after restarts that omit the list, but not
+// if a member has lost its state file. A host that has waited in vain creates the mesh with its password.
 func TestBootstrapPeersSurviveRestarts(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
 	line := []string{"host1", "host2"}
@@ -164,8 +163,8 @@ func TestBootstrapPeersSurviveRestarts(t *testing.T) {
 	}
 }
 
-// A host that was told of itself only is alone, and need not hear from another after a reboot.
-// Who is waited for is said, and the way out.
+// A host whose peer list has only itself is alone, and need not hear from a peer after a reboot. The awaited peers are
+// reported, with a hint on how to proceed.
 func TestAwaitedPeersAreReported(t *testing.T) {
 	for _, tc := range []struct {
 		p        mesh.Prospect
@@ -191,7 +190,7 @@ func TestAwaitedPeersAreReported(t *testing.T) {
 	}
 }
 
-// How the ring begins is said once.
+// The ring's initialization mode only needs to be given once.
 func TestLaunchWithoutInitKeepsStoredMode(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
 	for _, c := range []struct{ said, is string }{{"seed=a,b", "seed=a,b"}, {"", "seed=a,b"}, {"consensus", "consensus"}, {"", "consensus"}} {
@@ -217,8 +216,8 @@ func TestPasswordCreatesAndJoinsTheSameMesh(t *testing.T) {
 	}
 }
 
-// A member of a mesh whose password was taken with its quotes starts with the same file, also
-// if what is between them would be refused as weak.
+// A member of a mesh whose password was read including its quotes still starts with the same file, even if the text
+// between the quotes would be rejected as weak.
 func TestMemberKeepsItsLiteralPassword(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
 	first, err := launch(t, dir, db, false, Options{Password: `"plum-otter"` + " "})

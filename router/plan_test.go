@@ -19,7 +19,7 @@ import (
 	"weft/router/space"
 )
 
-// planOf makes the plan of host 1 in a mesh of n hosts that share the range.
+// planOf computes the plan of host 1 in a mesh of n hosts that share the range.
 func planOf(n int, change func(*inputs)) plan {
 	whole := pfx("10.32.0.0/12")
 	ids := make([]peer.ID, n+1)
@@ -76,8 +76,7 @@ func TestPlanPeers(t *testing.T) {
 	}
 }
 
-// What is behind a path that carries less gets routes with its MTU, where the host has a route to
-// it.
+// Destinations behind a path with a lower MTU get routes with that MTU, if the host has a route to them.
 func TestPlanRoutesForLowerPathMTU(t *testing.T) {
 	p := planOf(3, func(in *inputs) {
 		in.MTUs = mtus{device: 8920, to: map[peer.ID]int{{2}: 1420, {3}: 8920}}
@@ -91,12 +90,11 @@ func TestPlanRoutesForLowerPathMTU(t *testing.T) {
 	}
 }
 
-// A member can name any endpoint and claim any address; neither may lead this
-// host's own traffic astray.
+// A member can advertise any endpoint and claim any address. Neither may divert this host's own traffic.
 func TestPlanRejectsHijackingEndpointsAndClaims(t *testing.T) {
 	p := planOf(2, func(in *inputs) {
 		in.Hosts[1].Record.Endpoints = []netip.AddrPort{
-			netip.AddrPortFrom(peer.ControlAddr(in.MeshID.Control(), peer.ID{1}), 6783), // a tunnel in itself
+			netip.AddrPortFrom(peer.ControlAddr(in.MeshID.Control(), peer.ID{1}), 6783), // inside the tunnel itself
 			netip.MustParseAddrPort("10.33.0.1:6783"),                                   // likewise
 			netip.MustParseAddrPort("192.0.2.2:6783"), netip.MustParseAddrPort("192.0.2.2:6783"),
 			netip.MustParseAddrPort("10.40.0.2:6783")}
@@ -124,8 +122,8 @@ func TestPlanLocal(t *testing.T) {
 	if got := fmt.Sprint(p.Host.Kept); got != "[10.32.0.1 10.32.0.9 172.31.0.1]" {
 		t.Errorf("kept %v, want what does not run, and what was released of this host's part", got)
 	}
-	// A subnet outside the range stays covered while its container is down:
-	// what is for it must not leave in clear.
+	// A subnet outside the range stays covered while its container is down, so that its traffic
+	// does not leave unencrypted.
 	want := []netip.Prefix{pfx("10.32.0.0/12"), pfx("172.30.5.0/24"), pfx("172.31.0.0/24")}
 	if !slices.Equal(p.Host.Covered, want) || !slices.Equal(p.Reverse, want) {
 		t.Errorf("covered %v, reverse %v, want %v", p.Host.Covered, p.Reverse, want)
@@ -173,7 +171,7 @@ func TestPlanRefusesRemovedHosts(t *testing.T) {
 	}
 }
 
-// An address of the other IP version is tried only if there is nothing else.
+// An address of the other IP version is tried only if there is no alternative.
 func TestEndpointsPreferOwnAddressFamily(t *testing.T) {
 	at := func(ss ...string) (out []netip.AddrPort) {
 		for _, s := range ss {

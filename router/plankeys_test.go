@@ -15,7 +15,7 @@ import (
 	"weft/router/tunnel"
 )
 
-// keyed is a host whose record names a key, with a proof or without.
+// keyed returns a host whose record advertises a key, with or without a proof.
 func keyed(id, key byte, proven bool) mesh.Host {
 	h := mesh.Host{ID: peer.ID{id}, Record: mesh.Record{WireGuard: peer.Key{key}}}
 	if proven {
@@ -24,7 +24,7 @@ func keyed(id, key byte, proven bool) mesh.Host {
 	return h
 }
 
-// Whatever records say, the device is given each key once, and not this host's own; and
+// Whatever the records contain, the device gets each key once and never this host's own key, and
 // the next plan is the same.
 func TestPlanHasEachKeyOnce(t *testing.T) {
 	for seed := range uint64(200) {
@@ -62,8 +62,7 @@ func TestPlanHasEachKeyOnce(t *testing.T) {
 	}
 }
 
-// The key of a host of an earlier build stays its own, also when the router has just started and
-// knows the device only.
+// A host of an earlier release keeps its key, even if the router has just started and knows only the device's state.
 func TestUnprovenKeyStaysWithItsHolder(t *testing.T) {
 	victim, made := keyed(3, 7, false), keyed(2, 7, false)
 	control := func(id peer.ID) netip.Prefix { return host128(peer.ControlAddr(secret.MeshID{9}.Control(), id)) }

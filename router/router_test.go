@@ -13,8 +13,8 @@ import (
 	"weft/router/space"
 )
 
-// newRouter makes a router that founds a mesh, as New does. It has the host's parts and does not
-// touch them. before changes what was read from the state.
+// newRouter creates a router that bootstraps a mesh, as New does. It has the components that configure the host, but
+// does not use them. before modifies the loaded state.
 func newRouter(t testing.TB, before ...func(*Router)) *Router {
 	t.Helper()
 	o, err := Options{StateDir: t.TempDir(), RunDir: t.TempDir(), DockerAPI: "unix://" + filepath.Join(t.TempDir(), "no-engine"), Nickname: "host",
@@ -45,7 +45,7 @@ func newRouter(t testing.TB, before ...func(*Router)) *Router {
 
 func pfx(s string) netip.Prefix { return netip.MustParsePrefix(s) }
 
-// serve has a router's API answer, and gives a client of it.
+// serve serves a router's API, and returns a client for it.
 func serve(t *testing.T, r *Router) *api.Client {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "weft.sock")

@@ -2,7 +2,7 @@ package router
 
 import "testing"
 
-// Whatever the state file holds, reading it gives an error or a list.
+// Reading any state file gives either an error or a list.
 func FuzzStateFile(f *testing.F) {
 	f.Add([]byte(`["host1:6783","192.0.2.1:6783"]`))
 	f.Fuzz(func(_ *testing.T, b []byte) { _, _ = loadList(map[string][]byte{keyTargets: b}, keyTargets) })

@@ -8,8 +8,7 @@ import (
 	"testing"
 )
 
-// A reset leaves nothing in the directories, also not the keys of an identity whose writing was
-// interrupted.
+// A reset leaves nothing in the directories, not even the keys from an interrupted write of the identity.
 func TestRemoveFiles(t *testing.T) {
 	o := Options{StateDir: filepath.Join(t.TempDir(), "state"), RunDir: filepath.Join(t.TempDir(), "run")}
 	for dir, names := range map[string][]string{

@@ -8,14 +8,13 @@ import (
 	"testing"
 )
 
-// What runs in a container may put addresses on its interface, as one that configures itself by
-// 169.254/16 does. They are not weft's: the next router neither takes them in, nor from whom they
-// are.
+// A container may add addresses to its own interface, such as link-local ones in 169.254/16. They are not weft's, so
+// the next router neither adopts them nor takes them away from their owners.
 func TestForeignAddressesAreNotAdopted(t *testing.T) {
 	for _, foreign := range []string{"8.8.8.8/32", "169.254.7.7/16", "169.1.2.3/8", "10.32.0.9/12", "10.32.0.10/12"} {
 		for _, doubt := range []bool{false, true} {
 			if doubt && CheckAddress(pfx(foreign)) == nil {
-				continue // it may have been given, and forgotten
+				continue // weft may have allocated it and lost the record
 			}
 			t.Run(fmt.Sprintf("%s/%v", strings.ReplaceAll(foreign, "/", "_"), doubt), func(t *testing.T) {
 				h := newRealHost(t)
@@ -42,7 +41,7 @@ func TestForeignAddressesAreNotAdopted(t *testing.T) {
 	}
 }
 
-// A router was killed on its way back from an attach that failed: the address is another's by now.
+// A router was killed while it was rolling back a failed attach, and the address now belongs to another container.
 func TestLeftoverInterfaceOfFailedAttach(t *testing.T) {
 	h := newRealHost(t)
 	c1, c2 := dockerID("c1"), dockerID("c2")
@@ -53,7 +52,7 @@ func TestLeftoverInterfaceOfFailedAttach(t *testing.T) {
 	h.really("")
 }
 
-// What was freed before an adoption came off is not given to another at once.
+// An address that was freed before the adoption succeeded is not reallocated immediately.
 func TestAdoptionKeepsHolds(t *testing.T) {
 	h := newRealHost(t)
 	c1, c2 := dockerID("c1"), dockerID("c2")
@@ -80,8 +79,8 @@ func TestAdoptionKeepsHolds(t *testing.T) {
 	}
 }
 
-// Until what containers have is taken in, no mark says that the state is the latest: the next start
-// would take from them what it lacks.
+// The state is not marked as current until the containers' addresses have been adopted. Otherwise the next start would
+// remove the addresses that the state lacks.
 func TestNoMarkBeforeContainersAreAdopted(t *testing.T) {
 	for _, loss := range []string{"mark", "state"} {
 		t.Run(loss, func(t *testing.T) {

@@ -16,8 +16,8 @@ import (
 	"weft/ipam"
 )
 
-// With an old state file, and an engine that does not answer, containers keep what they
-// really have, and nobody else gets it.
+// With a stale state file and an unresponsive Docker, containers keep the addresses that they really have, and those
+// are not allocated to others.
 func TestStaleStateWithoutDocker(t *testing.T) {
 	h := newRealHost(t)
 	c1, c2, c3 := dockerID("c1"), dockerID("c2"), dockerID("c3")
@@ -55,15 +55,15 @@ func TestStaleStateWithoutDocker(t *testing.T) {
 		t.Errorf("c2, when its engine is back: %+v", a)
 	}
 	h.really(want)
-	// What has ended for its engine has nothing any more, although its process lives.
+	// A container that Docker reports as exited loses its addresses, even though its process is still alive.
 	delete(h.engine.pids, c2)
 	h.engineBack()
 	h.really("c3[10.32.0.2/12 10.33.0.1/16]")
 	h.says("c3[10.32.0.2/12 10.33.0.1/16]")
 }
 
-// What running containers have and cannot be written down is given to nobody, neither they
-// nor others are changed, and it is tried again.
+// If the addresses of running containers cannot be stored, they are not allocated to others, no container is changed,
+// and the adoption is retried.
 func TestAdoptionIsRetriedAfterWriteFailure(t *testing.T) {
 	h := newRealHost(t)
 	c1, c2 := dockerID("c1"), dockerID("c2")
@@ -74,7 +74,7 @@ func TestAdoptionIsRetriedAfterWriteFailure(t *testing.T) {
 	mend := h.broken()
 	h.start()
 	if s := h.space.Report().Status; !strings.HasPrefix(s, "waiting: the addresses of running containers") {
-		t.Errorf("status: %q", s) // and not that the state may be old, which waits for this
+		t.Errorf("status: %q", s) // not that the state may be stale: that check waits for the adoption
 	}
 	h.space.ConfirmAlone()
 	for what, get := range map[string]func() (ipam.Allocation, error){
@@ -126,12 +126,12 @@ func TestAdoptionIsRetriedAfterWriteFailure(t *testing.T) {
 	}
 }
 
-// A process that was attached ends, and another lives on in its namespace: it has nothing
-// any more when the address is free, and can be attached itself.
+// An attached process exits while another one lives on in its namespace. Once the address is free, the survivor no
+// longer has it, and can be attached itself.
 func TestProcessesShareANamespace(t *testing.T) {
 	h := newRealHost(t)
 	pid := h.process()
-	ns, err := os.Open(pidNetNS(pid)) // as the other does
+	ns, err := os.Open(pidNetNS(pid)) // as the other process does
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -161,7 +161,7 @@ func TestProcessesShareANamespace(t *testing.T) {
 	h.really(other + "[10.32.0.2/12]")
 }
 
-// A router that starts when such a process has ended takes away what it had.
+// A router that starts after such a process has exited removes its addresses.
 func TestProcessExitedWhileRouterWasDown(t *testing.T) {
 	h := newRealHost(t)
 	pid := h.process()
@@ -171,7 +171,7 @@ func TestProcessExitedWhileRouterWasDown(t *testing.T) {
 	}
 	defer ns.Close()
 	key := fmt.Sprint("pid:", pid)
-	h.wired(key, pid, "10.32.0.1/12") // and the state is lost
+	h.wired(key, pid, "10.32.0.1/12") // the state is then lost
 	h.ends[pid]()
 	h.restart(h.loseMark)
 	h.says(key + "[10.32.0.1/12]")
@@ -182,8 +182,8 @@ func TestProcessExitedWhileRouterWasDown(t *testing.T) {
 	h.really("")
 }
 
-// What a program holds without an interface is its own, too, whatever state file is put back;
-// what it has freed is not.
+// An address that a program has reserved without an interface stays reserved, whichever state file is restored. One
+// that it has freed does not.
 func TestReservationsSurviveStaleState(t *testing.T) {
 	h := newRealHost(t)
 	hold := func(id, want string) {
@@ -222,8 +222,8 @@ func TestReservationsSurviveStaleState(t *testing.T) {
 	}
 	hold("y", "10.32.0.2/12")
 	putBack(held)
-	h.says("held:x[10.32.0.1/12] held:y[10.32.0.2/12]") // what was freed is forgotten, and what was held is not
-	// After a reboot the state is all there is, and it is so from then on.
+	h.says("held:x[10.32.0.1/12] held:y[10.32.0.2/12]") // the freed address is gone, and the reserved ones remain
+	// After a reboot only the state file is left, and it is authoritative from then on.
 	gone := func() {
 		files, err := filepath.Glob(filepath.Join(h.runDir, "*"))
 		if err != nil || len(files) == 0 {
@@ -246,11 +246,12 @@ func TestReservationsSurviveStaleState(t *testing.T) {
 	h.says("held:y[10.32.0.2/12]")
 }
 
-// What is detached from a container that only its engine could find is not free before it is gone.
+// If only Docker could find a container, an address that is detached from it is not freed until
+// it has really been removed.
 func TestDetachWithoutDocker(t *testing.T) {
 	h := newRealHost(t)
 	c := dockerID("c1")
-	h.wired(c, h.process(), "10.32.0.1/12", "10.33.0.1/16") // and the state is lost
+	h.wired(c, h.process(), "10.32.0.1/12", "10.33.0.1/16") // the state is then lost
 	h.engine.away = true
 	h.restart(h.loseMark)
 	const both = "c1[10.32.0.1/12 10.33.0.1/16]"
@@ -266,11 +267,10 @@ func TestDetachWithoutDocker(t *testing.T) {
 	h.says("")
 }
 
-// An attach whose host sleeps before the container gets its address waits again, and ends with its
-// caller.
+// If the host sleeps before the container gets its address, the attach waits again, and is canceled with its caller.
 func TestSleepDuringAttach(t *testing.T) {
 	h := newRealHost(t)
-	h.targets = []string{"host2"} // it may have taken this one for dead
+	h.targets = []string{"host2"} // which may have declared this host dead
 	h.restart(func() {})
 	key := fmt.Sprint("pid:", h.process())
 	unlock, err := h.ops.Lock(t.Context(), key)
@@ -279,7 +279,7 @@ func TestSleepDuringAttach(t *testing.T) {
 	}
 	ctx, hangUp := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { // on another thread, not in this host: it must not come to making anything
+	go func() { // this thread is outside the test host, so it must not create anything
 		_, err := h.Attach(ctx, Request{Container: key})
 		ended <- err
 	}()

@@ -15,8 +15,7 @@ import (
 	"weft/ipam"
 )
 
-// A container that has ended at the last moment: nothing is left of the attach, and the error says
-// what to do.
+// If a container exits at the last moment, the attach leaves nothing behind, and the error says what to do.
 func TestAttachIsUndoneWhenContainerExits(t *testing.T) {
 	h := newRealHost(t)
 	c, pid := dockerID("c1"), h.process()
@@ -38,8 +37,8 @@ func TestAttachIsUndoneWhenContainerExits(t *testing.T) {
 	h.really("")
 }
 
-// An attach that fails in a container that was started anew, before its event has come, leaves
-// nothing there that is given back.
+// An attach may fail in a container that has restarted, before the restart event arrives. It must not leave any
+// released address in the container.
 func TestAttachFailsAfterARestart(t *testing.T) {
 	h := newRealHost(t)
 	c, first := dockerID("c1"), h.process()
@@ -51,7 +50,7 @@ func TestAttachFailsAfterARestart(t *testing.T) {
 	pid := h.process()
 	h.engine.pids[c] = pid
 	h.within(pid, "ip", "link", "set", "lo", "up")
-	h.within(pid, "ip", "route", "add", "10.33.0.0/16", "dev", "lo") // where weft's would be
+	h.within(pid, "ip", "route", "add", "10.33.0.0/16", "dev", "lo") // conflicts with weft's route
 	if got, err := h.Attach(t.Context(), Request{Container: c, Addrs: []string{"10.33.0.1/16"}}); err == nil {
 		t.Fatalf("attached: %v", got)
 	}
@@ -59,8 +58,8 @@ func TestAttachFailsAfterARestart(t *testing.T) {
 	h.really("c1[10.32.0.1/12]")
 }
 
-// A container's hosts file says what it has, and no longer what was detached; where it can not be
-// written, that is a warning, for the rest is done.
+// A container's hosts file lists its current addresses, and not detached ones. If the file cannot be written, that is
+// only a warning, because the rest has succeeded.
 func TestHostsFileFollowsAttachAndDetach(t *testing.T) {
 	h := newRealHost(t)
 	c := dockerID("c1")
@@ -113,8 +112,7 @@ func TestHostsFileFollowsAttachAndDetach(t *testing.T) {
 	has("172.17.0.2\tc1\n")
 }
 
-// A container that comes back with a hosts file that can not be written is attached all the same,
-// and the log says what is missing.
+// A container that restarts with an unwritable hosts file is attached anyway, and the log reports what is missing.
 func TestUnwritableHostsFileDoesNotPreventReattach(t *testing.T) {
 	h := newRealHost(t)
 	c, first := dockerID("c1"), h.process()
@@ -151,7 +149,7 @@ func TestUnwritableHostsFileDoesNotPreventReattach(t *testing.T) {
 	}
 }
 
-// A reset takes off the mesh what was not taken into the state, too, and knows when it could not.
+// A reset also detaches containers that were never adopted into the state, and reports when it cannot.
 func TestResetDetachesUnadoptedContainers(t *testing.T) {
 	h := newRealHost(t)
 	h.space.ConfirmAlone()
@@ -177,7 +175,7 @@ func TestResetDetachesUnadoptedContainers(t *testing.T) {
 	h.really("")
 }
 
-// unprivileged has the test's thread change no interface, until the returned func is called.
+// unprivileged prevents the test's thread from changing interfaces until the returned function is called.
 func (h *realHost) unprivileged() (end func()) {
 	h.t.Helper()
 	head := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}

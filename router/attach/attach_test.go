@@ -11,7 +11,7 @@ import (
 	"weft/ipam"
 )
 
-// withAddress is a host with a container, c, that has an address.
+// withAddress returns a host with a container, c, that has an address.
 func withAddress(t *testing.T) (*testHost, ipam.Allocation) {
 	t.Helper()
 	h := joined(t)
@@ -24,8 +24,8 @@ func withAddress(t *testing.T) (*testHost, ipam.Allocation) {
 	return h, al
 }
 
-// A call that fails gives back what it obtained, but not an address that the
-// container has anyway, under whatever prefix length it was asked for again.
+// A failed call releases the addresses that it obtained, except one that the container already had, even if that was
+// requested again with another prefix length.
 func TestRollbackKeepsAddressesInUse(t *testing.T) {
 	h, al := withAddress(t)
 	again, err := h.claim("c", al.Addr.Addr().String()+"/24")
@@ -43,7 +43,7 @@ func TestRollbackKeepsAddressesInUse(t *testing.T) {
 	h.allocatorAgrees() // c has its address, and d none
 }
 
-// Between obtaining an address and locking the container, a detach may free it.
+// A detach may free an address after it was obtained and before the container is locked.
 func TestConcurrentlyFreedAddressIsNotAttached(t *testing.T) {
 	h, al := withAddress(t)
 	if err := h.stillHas("c", []ipam.Allocation{al}); err != nil {
@@ -61,9 +61,9 @@ func TestConcurrentlyFreedAddressIsNotAttached(t *testing.T) {
 	}
 }
 
-// A container does not get addresses of the range back while they may be another host's.
+// A container does not get its addresses in the range back while they may belong to another host.
 func TestNoReattachWhileStateMayBeStale(t *testing.T) {
-	h := joined(t, "host2") // which may have taken this one for dead
+	h := joined(t, "host2") // which may have declared this host dead
 	doubt := h.space.Withholds()
 	if err := h.wire(&attachment{Key: "c", NetNS: "/nowhere", Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}); doubt == nil || !errors.Is(err, doubt) {
 		t.Errorf("in doubt (%v), it is wired: %v", doubt, err)
@@ -108,8 +108,8 @@ func withoutEngineTimeout(t *testing.T) {
 	t.Cleanup(func() { dockerTimeout = was })
 }
 
-// While the engine is asked about a container that is locked, it may call about that itself, and
-// answer only afterwards.
+// While the router holds a container's lock and queries Docker, Docker may call the driver about the same container,
+// and respond only afterwards.
 func TestDockerCallsDriverDuringAttach(t *testing.T) {
 	withoutEngineTimeout(t)
 	h := newRealHost(t)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Listening sockets are read as the kernel writes them on this kind of machine; all else is none.
+// Listening sockets are parsed as the kernel writes them on this architecture. Anything else is ignored.
 func TestParseListeningSockets(t *testing.T) {
 	const table = `  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
    0: 0100007F:0050 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 1 1

@@ -7,7 +7,7 @@ import (
 	"weft/host"
 )
 
-// `docker network disconnect` of a container that is stopped tells the driver nothing.
+// Docker does not notify the driver of `docker network disconnect` for a stopped container.
 func TestDisconnectWhileStopped(t *testing.T) {
 	h := newRealHost(t)
 	both, one := dockerID("c1"), dockerID("c2")
@@ -15,7 +15,7 @@ func TestDisconnectWhileStopped(t *testing.T) {
 	for i, key := range []string{both, one} {
 		weft, shop := netip.AddrFrom4([4]byte{10, 32, 0, byte(i + 1)}), netip.AddrFrom4([4]byte{10, 32, 7, byte(i + 1)})
 		a := &attachment{Key: key, Name: key[:2], Addrs: []netip.Prefix{netip.PrefixFrom(weft, 12)}, Networks: []endpoint{{Network: "weft", ID: "e1", Addr: weft}}}
-		if key == both { // and the network "gone" was made anew as "shop"
+		if key == both { // the network "gone" was recreated as "shop"
 			a.addAddr(netip.PrefixFrom(shop, 24), false)
 			a.Networks = append(a.Networks, endpoint{Network: "gone", ID: "e2", Addr: shop}, endpoint{Network: "shop", ID: "e3", Addr: shop})
 		}
@@ -39,8 +39,8 @@ func TestDisconnectWhileStopped(t *testing.T) {
 	}
 }
 
-// An engine that cannot publish a port, since another container has it, takes back the start: the
-// container leaves its networks while its process still lives.
+// If Docker cannot publish a port because another container uses it, it rolls back the start. The container then leaves
+// its networks while its process is still alive.
 func TestContainerStartFails(t *testing.T) {
 	h := newRealHost(t)
 	n := h.Networks()

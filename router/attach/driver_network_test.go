@@ -52,8 +52,7 @@ func TestSubnetOutsideRange(t *testing.T) {
 	}
 }
 
-// An engine asks for an address before it says for which container, and releases that of a
-// container that stops.
+// Docker requests an address before it identifies the container, and releases the address when the container stops.
 func TestNetworkAddresses(t *testing.T) {
 	h := joined(t)
 	n := h.Networks()
@@ -101,14 +100,14 @@ func TestNetworkAddresses(t *testing.T) {
 	}
 
 	a = a.clone()
-	a.NSID = "" // it has ended
+	a.NSID = "" // it has exited
 	h.stored(a)
 	release(web)
 	again := obtain("", netip.Addr{}, "", "10.32.1.1/24")
 	if a := start(engineID, "e2", again); len(a.Networks) != 1 || a.Networks[0].ID != "e2" {
 		t.Errorf("after a restart: %+v", a.Networks)
 	}
-	// Another address for the same container replaces the one that it had.
+	// A new address for the same container replaces its old one.
 	next := obtain("", netip.MustParseAddr("10.32.1.9"), "", "10.32.1.9/24")
 	if a := start(engineID, "e3", next); !slices.Equal(a.Addrs, []netip.Prefix{next}) {
 		t.Errorf("with another address: %v", a.Addrs)
@@ -116,7 +115,7 @@ func TestNetworkAddresses(t *testing.T) {
 	if err := n.CreateEndpoint(t.Context(), "net", "e4", pfx("10.32.1.200/24"), ""); !isCode(err, 409) {
 		t.Errorf("an address that nobody obtained: %v", err)
 	}
-	// A router that is started anew knows it all.
+	// All of this survives a router restart.
 	h.reload(func() {})
 	h.Restore()
 	h.allocatorAgrees()
@@ -125,8 +124,8 @@ func TestNetworkAddresses(t *testing.T) {
 	}
 }
 
-// A stopped container gets its address again; one that is made anew by the same name does not get it,
-// unless it is named.
+// A stopped container gets its address back. A new container with the same name does not get that address, unless
+// it requests it explicitly.
 func TestStoppedContainerKeepsItsAddress(t *testing.T) {
 	h := newRealHost(t)
 	n := h.Networks()
@@ -169,7 +168,7 @@ func TestStoppedContainerKeepsItsAddress(t *testing.T) {
 		t.Errorf("one by a name that another one had gets %v", got)
 	}
 
-	// The engine's word that a container was removed comes after its address was handed on.
+	// Docker's removal event arrives after the container's address has been reassigned.
 	if _, ok := n.kept(t.Context(), wholeRange, netip.MustParseAddr("10.32.0.2"), "c2"); !ok {
 		t.Fatal("not handed on")
 	}
@@ -184,8 +183,8 @@ func TestStoppedContainerKeepsItsAddress(t *testing.T) {
 	h.says("c1[10.32.0.1/12] c3[10.32.0.2/12]")
 }
 
-// A current engine asks for a container's address in one network after it has joined the others. By
-// then the container has its namespace.
+// Current Docker versions request a container's address on one network after it has joined the others. By then the
+// container has its namespace.
 func TestTwoNetworks(t *testing.T) {
 	type network struct{ name, subnet, wanted string }
 	for what, networks := range map[string][]network{
@@ -232,14 +231,14 @@ func TestTwoNetworks(t *testing.T) {
 					t.Errorf("start %d: it has %v, had %v", start, a.Addrs, had)
 				}
 				h.allocatorAgrees()
-				a.NSID = "" // it has ended
+				a.NSID = "" // it has exited
 				h.stored(a)
 				for _, e := range a.Networks {
 					if err := n.Release(t.Context(), e.Addr); err != nil {
 						t.Error(err)
 					}
 				}
-				if start%2 == 1 { // engines have no order
+				if start%2 == 1 { // Docker guarantees no order
 					slices.Reverse(networks)
 				}
 			}
@@ -269,8 +268,7 @@ func TestInternalNetworks(t *testing.T) {
 	is("in", false)
 }
 
-// The engine removes networks also while the driver does not answer, and keeps them when the driver
-// has forgotten all.
+// Docker removes networks even while the driver is down, and keeps them even if the driver has lost its state.
 func TestNetworksFollowDocker(t *testing.T) {
 	h := joined(t)
 	n := h.Networks()
@@ -293,7 +291,7 @@ func TestNetworksFollowDocker(t *testing.T) {
 			t.Errorf("got %v, want %v", got, want)
 		}
 	}
-	follows("forgotten", "gone", "stays") // it may be that the engine is making it
+	follows("forgotten", "gone", "stays") // Docker may still be creating it
 	h.reload(func() {})
 	n = h.Networks()
 	follows("forgotten", "stays")
@@ -315,7 +313,7 @@ func TestAliases(t *testing.T) {
 	if got := a.aliases(c, domain); !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
-	// Of a container that was called api when the API proxy gave it its hostname.
+	// This container was called api when the API proxy set its hostname.
 	c.Hostname, c.Domainname, c.Labels = "api", domain, map[string]string{LabelHostname: "api.weft.local"}
 	c.Networks[0].Names = []string{"web", engineID[:12], "api", "shop"}
 	if got, want := a.aliases(c, domain), []string{"shop.weft.local."}; !slices.Equal(got, want) {

@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// Rewriting a hosts file twice is rewriting it once, no foreign line is lost, and all are back in
-// the end.
+// Rewriting a hosts file is idempotent and loses no foreign line, and all original lines are restored in the end.
 func FuzzHostsFile(f *testing.F) {
 	f.Add("127.0.0.1\tlocalhost\n172.17.0.2\tweb\n# a comment\n", "web")
 	f.Add("10.32.0.1\tweb # weft", "web")
@@ -17,7 +16,7 @@ func FuzzHostsFile(f *testing.F) {
 	f.Add("10.1.1.1\tdb # backend of web\n# the web server\n10.1.1.2\twebmail#\n", "web")
 	f.Fuzz(func(t *testing.T, old, hostname string) {
 		if hostname == "" || strings.ContainsAny(hostname, " \t\r\n\v\f\u0085\u00a0#") || len(strings.Fields(hostname)) != 1 {
-			return // no engine has such a host name
+			return // Docker does not allow such a hostname
 		}
 		if strings.Contains(old, hostsAdded) {
 			return // such lines are ours

@@ -30,7 +30,7 @@ func TestHostsFile(t *testing.T) {
 	}
 }
 
-// A line that somebody else ends in the mark is his: also one for the container's own name.
+// A foreign line that ends in weft's marker is preserved, even if it is for the container's own name.
 func TestHostsFileKeepsForeignMarkedLines(t *testing.T) {
 	old := "10.1.1.1\tdb # weft\n10.1.1.2 web # weft\n# the addresses of web # weft\n"
 	got := hostsWith(old, "web", "", []netip.Addr{netip.MustParseAddr("10.32.0.1")})
@@ -42,7 +42,7 @@ func TestHostsFileKeepsForeignMarkedLines(t *testing.T) {
 	}
 }
 
-// Comments name nobody.
+// Names in comments are ignored.
 func TestHostsFileComments(t *testing.T) {
 	old := "10.1.1.1\tdb # backend of web\n# the web server\n127.0.0.1 localhost #web web\n"
 	got := hostsWith(old+"172.17.0.2\tweb # as web was\n", "web", "", []netip.Addr{netip.MustParseAddr("10.32.0.1")})
@@ -51,14 +51,14 @@ func TestHostsFileComments(t *testing.T) {
 	}
 }
 
-// Whoever is root in a container makes its hosts file what he likes, at no cost: what is no file of
-// usual size is left alone, at once.
+// Root in a container can cheaply replace its hosts file with anything. Anything other than a regular file of normal
+// size is skipped immediately.
 func TestIrregularHostsFileIsSkipped(t *testing.T) {
 	addrs := []netip.Addr{netip.MustParseAddr("10.32.0.1")}
 	for _, c := range []struct {
 		what string
 		at   func(path string) error
-		want string // of the error
+		want string // part of the error
 	}{
 		{"as large as may be", func(path string) error { return os.Truncate(path, maxHosts) }, ""},
 		{"larger", func(path string) error { return os.Truncate(path, maxHosts+1) }, "larger than"},
@@ -100,7 +100,7 @@ func TestIrregularHostsFileIsSkipped(t *testing.T) {
 	}
 }
 
-// A file without an end is not read to its end.
+// An endless file is read only up to a limit.
 func TestHostsFileIsReadToALimit(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "hosts")
 	if err := os.WriteFile(path, make([]byte, 2*maxHosts), 0o644); err != nil {
@@ -117,11 +117,10 @@ func TestHostsFileIsReadToALimit(t *testing.T) {
 	}
 }
 
-// hostsModel is a file on a disk that may be full. Whoever reads it may do so after any of its
-// steps.
+// hostsModel is a file on a disk that may be full. A reader may see it after any step.
 type hostsModel struct {
 	text string
-	room int // bytes that the file may have
+	room int // maximum size of the file
 	read func(text string)
 }
 
@@ -143,8 +142,8 @@ func (m *hostsModel) Truncate(size int64) error {
 	return nil
 }
 
-// A hosts file is the one or the other at every moment, but for empty lines, and stays as it was
-// where the disk is full.
+// At every moment, a hosts file has either its old or its new content, apart from empty lines. If the disk is
+// full, it stays unchanged.
 func TestHostsFileIsNeverEmpty(t *testing.T) {
 	engines := "127.0.0.1\tlocalhost\n172.17.0.2\tweb\n"
 	ours := hostsWith(engines, "web", "", []netip.Addr{netip.MustParseAddr("10.32.0.1")})
@@ -173,8 +172,7 @@ func TestHostsFileIsNeverEmpty(t *testing.T) {
 	}
 }
 
-// A hosts file is given back with the last address, whatever takes it and whether the engine can be
-// asked or not.
+// A hosts file is restored when the last address is removed, whatever removes it and whether or not Docker responds.
 func TestHostsFileIsRestored(t *testing.T) {
 	h := newRealHost(t)
 	c := dockerID("c1")

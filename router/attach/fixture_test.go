@@ -35,7 +35,7 @@ var wholeRange = pfx("10.32.0.0/12")
 
 func pfx(s string) netip.Prefix { return netip.MustParsePrefix(s) }
 
-// needRoot skips a developer without root, and fails in CI.
+// needRoot skips the test without root, or fails it in CI.
 func needRoot(t *testing.T) {
 	t.Helper()
 	if os.Geteuid() == 0 {
@@ -52,7 +52,7 @@ type noTunnel struct{}
 func (noTunnel) Connect(context.Context, mesh.Record, netip.AddrPort, bool) error { return nil }
 func (noTunnel) LastReceive(peer.ID) (time.Duration, bool)                        { return 0, false }
 
-// testSpace is a real address space that counts who waits.
+// testSpace is a real address space that counts waiting callers.
 type testSpace struct {
 	*space.Space
 	obtaining atomic.Int32 // calls of Obtain that have not returned
@@ -64,33 +64,32 @@ func (sp *testSpace) Obtain(ctx context.Context, key string, arg ipam.AddrArg) (
 	return sp.Space.Obtain(ctx, key, arg)
 }
 
-// testHost is a host with Containers, a real state file and a real address space. They are made
-// again and again from the same directories, as by one router after the other. Nothing runs by
-// itself.
+// testHost is a host with Containers, a real state file and a real address space. These can be recreated from the same
+// directories, as by successive routers. Nothing runs in the background.
 type testHost struct {
 	*Containers
 	t                testing.TB
 	stateDir, runDir string
-	socket           string // of the container engine
+	socket           string // Docker's socket
 	id               *peer.Identity
 	secret           secret.Secret
-	founding         mesh.Founding // zero: it has not joined its mesh
-	targets          []string      // the hosts that it is launched with
+	founding         mesh.Founding // zero if it has not joined its mesh
+	targets          []string      // the peers that it is launched with
 	log              *slog.Logger
 
 	file   *statefile.File
 	mesh   *mesh.Mesh
 	space  *testSpace
 	passes wait.Broadcast
-	poked  chan struct{}          // a pass was called for
-	onPoke atomic.Pointer[func()] // called then, too, if not nil
+	poked  chan struct{}          // signaled when a reconciliation is requested
+	onPoke atomic.Pointer[func()] // also called then, if not nil
 	slept  atomic.Int64           // a time.Duration: see sleep
 
-	inUse  []netip.Prefix            // subnets, in the mesh
-	inside map[netip.Prefix][]string // containers of others that have addresses there
+	inUse  []netip.Prefix            // the subnets in use across the mesh
+	inside map[netip.Prefix][]string // by subnet, the containers of other subnets that have addresses in it
 }
 
-// newcomer is a host that has not joined its mesh, and does not know the range.
+// newcomer returns a host that has not joined its mesh, and does not know the range.
 func newcomer(t testing.TB) *testHost {
 	t.Helper()
 	h := newHost(t)
@@ -98,8 +97,7 @@ func newcomer(t testing.TB) *testHost {
 	return h
 }
 
-// joined is a host that owns every address of the range. Launched with others to join, it is in
-// doubt about its state.
+// joined returns a host that owns the whole range. If it is launched with peers, its state is possibly stale.
 func joined(t testing.TB, targets ...string) *testHost {
 	t.Helper()
 	h := newHost(t)
@@ -121,12 +119,12 @@ func newHost(t testing.TB) *testHost {
 		id: id, secret: secret.New(), log: slog.New(slog.NewTextHandler(t.Output(), nil)), poked: make(chan struct{}, 1)}
 }
 
-// found has it found its mesh.
+// found makes the host create its mesh.
 func (h *testHost) found() {
 	h.founding = mesh.Founding{Founder: h.id.ID(), Nonce: 7, Range: wholeRange, Subnet: wholeRange}
 }
 
-// load makes all anew, as router.New does.
+// load recreates all components, as router.New does.
 func (h *testHost) load() {
 	h.t.Helper()
 	fatal := func(err error) {
@@ -167,14 +165,14 @@ func (h *testHost) load() {
 	}
 }
 
-// start is what a router does first when it runs.
+// start performs a router's first steps in Run.
 func (h *testHost) start() {
 	h.Start(h.t.Context())
 	h.look()
 }
 
-// reload ends all as the end of a router does, has meanwhile do something to the host, and makes
-// the next router's.
+// reload shuts everything down as an exiting router does, calls meanwhile to change the host, and creates the
+// next router's components.
 func (h *testHost) reload(meanwhile func()) {
 	h.t.Helper()
 	if err := h.file.Apply("x", map[string][]byte{"k": []byte(time.Now().String())}, nil); err != nil {
@@ -187,7 +185,7 @@ func (h *testHost) reload(meanwhile func()) {
 	h.load()
 }
 
-// restart is reload, and start.
+// restart calls reload and then start.
 func (h *testHost) restart(meanwhile func()) {
 	h.t.Helper()
 	h.reload(meanwhile)
@@ -196,14 +194,14 @@ func (h *testHost) restart(meanwhile func()) {
 
 func (h *testHost) stateFile() string { return filepath.Join(h.stateDir, statefile.Name) }
 
-// loseMark has the next router not know whether its state is the latest.
+// loseMark leaves the next router unable to tell whether its state is current.
 func (h *testHost) loseMark() {
 	if err := os.Remove(filepath.Join(h.runDir, statefile.MarkName)); err != nil {
 		h.t.Error(err)
 	}
 }
 
-// broken has the state file refuse every change, until the returned func is called.
+// broken makes the state file reject all changes until the returned function is called.
 func (h *testHost) broken() (mend func()) {
 	h.t.Helper()
 	good := h.file.DB
@@ -218,7 +216,7 @@ func (h *testHost) broken() (mend func()) {
 	return func() { h.file.DB = good }
 }
 
-// stored has it that containers are attached, whatever they really have.
+// stored records containers as attached, regardless of their real interfaces.
 func (h *testHost) stored(as ...*attachment) {
 	h.t.Helper()
 	h.store.mu.Lock()
@@ -228,7 +226,7 @@ func (h *testHost) stored(as ...*attachment) {
 	}
 }
 
-// grant has this host's log say who owns addresses.
+// grant records the owner of some addresses in this host's oplog.
 func (h *testHost) grant(g ipam.Grant) {
 	h.t.Helper()
 	p, err := payload.EncodeGrant(g)
@@ -240,14 +238,14 @@ func (h *testHost) grant(g ipam.Grant) {
 	}
 }
 
-// giveAway gives the whole range to a host that is out of reach.
+// giveAway grants the whole range to an unreachable host.
 func (h *testHost) giveAway() {
 	h.t.Helper()
 	h.grant(ipam.Grant{Prefix: wholeRange, From: ipam.Owner(h.id.ID()), To: ipam.Owner{9}, Version: 2})
 	h.look()
 }
 
-// look is what a pass does for the allocator.
+// look updates the allocator as a reconciliation does.
 func (h *testHost) look() {
 	h.space.Refresh()
 	h.passes.Wake()
@@ -263,10 +261,10 @@ func (h *testHost) poke() {
 	}
 }
 
-// sleep has the host stand still, as one that is suspended does.
+// sleep simulates a suspend of the host.
 func (h *testHost) sleep() { h.slept.Add(int64(2 * statefile.MaxPause)) }
 
-// inDoubt reports whether the state may not be the latest.
+// inDoubt reports whether the state is possibly stale.
 func (h *testHost) inDoubt() bool {
 	d, _ := h.file.Doubt()
 	return d != ""
@@ -279,7 +277,7 @@ var errWaits = errors.New("it waits")
 func (h *testHost) obtain(key string, arg ipam.AddrArg) (al ipam.Allocation, isNew bool, err error) {
 	ctx, hangUp := context.WithCancelCause(h.t.Context())
 	defer hangUp(nil)
-	waits := func() { hangUp(errWaits) } // whoever begins to wait calls for a pass
+	waits := func() { hangUp(errWaits) } // a call requests a reconciliation when it starts to wait
 	h.onPoke.Store(&waits)
 	defer h.onPoke.Store(nil)
 	return h.space.Obtain(ctx, key, arg)
@@ -291,13 +289,13 @@ func (h *testHost) allocate(key, subnet string) (ipam.Allocation, error) {
 	return al, err
 }
 
-// claim gives a container that address.
+// claim gives a container a specific address.
 func (h *testHost) claim(key, addr string) (ipam.Allocation, error) {
 	al, _, err := h.obtain(key, ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx(addr)})
 	return al, err
 }
 
-// gives reports whether another host that asks for addresses is given some.
+// gives reports whether another host's request for address space is granted.
 func (h *testHost) gives() bool {
 	h.t.Helper()
 	answer, err := h.space.Handle(h.t.Context(), peer.ID{9}, "space.ask", payload.EncodePrefix(wholeRange))
@@ -307,8 +305,7 @@ func (h *testHost) gives() bool {
 	return len(answer) > 0
 }
 
-// given is how many addresses containers have, for the allocator. The host must own some of the
-// range.
+// given returns how many addresses the allocator has assigned to containers. The host must own part of the range.
 func (h *testHost) given() int {
 	h.t.Helper()
 	for _, o := range h.space.Report().Owners {
@@ -320,8 +317,7 @@ func (h *testHost) given() int {
 	return 0
 }
 
-// allocatorAgrees checks that containers have the same addresses for the allocator as for the
-// state.
+// allocatorAgrees checks that the allocator and the state agree on each container's addresses.
 func (h *testHost) allocatorAgrees() {
 	h.t.Helper()
 	h.store.mu.Lock()
@@ -334,17 +330,18 @@ func (h *testHost) allocatorAgrees() {
 		h.t.Errorf("for the allocator, containers have %d addresses; for the state %v", n, has)
 		return
 	}
-	for _, al := range has { // a claim that is repeated changes nothing
+	for _, al := range has { // repeating a claim changes nothing
 		if _, isNew, err := h.obtain(al.Container, ipam.AddrArg{Kind: ipam.ArgIP, Prefix: al.Addr}); isNew || err != nil {
 			h.t.Errorf("for the allocator, %s does not have %v (%v)", al.Container, al.Addr, err)
 		}
 	}
 }
 
-// waiting is how many calls wait for an address.
+// waiting returns how many calls are waiting for an address.
 func (h *testHost) waiting() int { return int(h.space.obtaining.Load()) }
 
-// call runs something that may wait; done says whether it has ended, and how. It is for bubbles.
+// call starts a function that may block; done reports whether it has returned, and its error. It must
+// run in a synctest bubble.
 func call(f func() error) (done func() (bool, error)) {
 	ended := make(chan error, 1)
 	go func() { ended <- f() }()
@@ -371,7 +368,7 @@ func until(t *testing.T, what string, is func() bool) {
 	}
 }
 
-// isCode reports whether an error is answered with that HTTP status.
+// isCode reports whether an error maps to the given HTTP status.
 func isCode(err error, code int) bool {
 	e, ok := errors.AsType[*api.Error](err)
 	return ok && e.Code == code

@@ -15,7 +15,7 @@ import (
 	"weft/router/payload"
 )
 
-// A container's own name follows `docker rename`; names that were given to it stay.
+// A container's own name follows `docker rename`. Names that were added to it stay.
 func TestRenamedContainer(t *testing.T) {
 	addr := pfx("10.32.0.1/12").Addr()
 	a := &attachment{Key: "c", Name: "old", Default: "old.weft.local.", NetNS: "/proc/0/ns/net", NSID: "1",
@@ -30,12 +30,12 @@ func TestRenamedContainer(t *testing.T) {
 	if b.sameContainer(a) || a.Names[0].FQDN != "old.weft.local." {
 		t.Errorf("the attachment before was changed: %+v", a)
 	}
-	// One that has its name from -h keeps it, and one without gets none.
+	// A container that got its name from -h keeps it, and one without a name gets none.
 	a.Default, a.Names = "host.weft.local.", []attachedName{{FQDN: "host.weft.local.", Addr: addr}}
 	if b, err = renewed(a, docker.Container{ID: "c", Name: "new", Hostname: "host", Domainname: "weft.local", PID: os.Getpid()}, domain); err != nil || !slices.Equal(b.Names, a.Names) {
 		t.Errorf("%+v %v", b, err)
 	}
-	// Unless the API proxy made that of the name before.
+	// The exception is a hostname that the API proxy derived from the old name.
 	byProxy := docker.Container{ID: "c", Name: "new", Hostname: "host", Domainname: "weft.local", PID: os.Getpid(), Labels: map[string]string{LabelHostname: "host.weft.local"}}
 	if b, err = renewed(a, byProxy, domain); err != nil || b.Default != "new.weft.local." {
 		t.Errorf("%+v %v", b, err)
@@ -46,7 +46,7 @@ func TestRenamedContainer(t *testing.T) {
 	}
 }
 
-// What a container's health check said is known to a router that can not ask the engine.
+// A router that cannot reach Docker still knows the last result of a container's health check.
 func TestHealthOutlivesTheRouter(t *testing.T) {
 	h := newRealHost(t)
 	h.engine.away = true
@@ -57,7 +57,7 @@ func TestHealthOutlivesTheRouter(t *testing.T) {
 	}
 	a.running = true
 	h.stored(a)
-	// While the router runs it hears it from the engine; at a start it asks.
+	// A running router learns it from Docker's events, and a starting one queries Docker.
 	for what, hear := range map[string]func(){
 		"an event": func() {
 			b, err := renewed(h.store.attached["web"], web, domain)
@@ -83,7 +83,7 @@ func TestHealthOutlivesTheRouter(t *testing.T) {
 	}
 }
 
-// Whoever looks for a container's traces finds when it ended, came back and went.
+// The log records when a container exited, restarted and was removed.
 func TestContainersAreLogged(t *testing.T) {
 	h := newRealHost(t)
 	var log bytes.Buffer
@@ -114,8 +114,7 @@ func TestContainersAreLogged(t *testing.T) {
 	}
 }
 
-// A stopped container that is renamed is known by its new name; the old one means who has it by
-// then.
+// A stopped container that is renamed is known by its new name. The old name refers to whichever container has it now.
 func TestRenamedWhileStopped(t *testing.T) {
 	h := newRealHost(t)
 	old, web := dockerID("c1"), dockerID("we") // their names are c1 and we
@@ -125,7 +124,7 @@ func TestRenamedWhileStopped(t *testing.T) {
 	if _, err := h.Attach(t.Context(), Request{Container: web}); err != nil {
 		t.Fatal(err)
 	}
-	for range 20 { // before the event: the engine knows
+	for range 20 { // before the event arrives, Docker already knows the new name
 		if key, err := h.KeyOf(t.Context(), "we"); err != nil || key != web {
 			t.Fatalf("it means %s, %v", key, err)
 		}

@@ -17,8 +17,8 @@ import (
 
 const mainThreadEnds = "WEFT_TEST_MAIN_THREAD_ENDS"
 
-// init is all of the process that TestNamespaceOutlivesMainThread starts: its main thread ends, others wait for
-// the end of its input.
+// init implements the process that TestNamespaceOutlivesMainThread starts. Its main thread exits, and the other threads
+// wait for the end of its input.
 func init() {
 	if os.Getenv(mainThreadEnds) == "" {
 		return
@@ -30,8 +30,8 @@ func init() {
 	_, _, _ = unix.Syscall(unix.SYS_EXIT, 0, 0, 0)
 }
 
-// A process lives, and its namespace with it, when its main thread has ended and others go on;
-// /proc/PID/ns has nothing then.
+// A process and its namespace stay alive if its main thread has exited while others are running, but
+// /proc/PID/ns is then empty.
 func TestNamespaceOutlivesMainThread(t *testing.T) {
 	needRoot(t)
 	c := exec.Command(os.Args[0])

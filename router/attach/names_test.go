@@ -10,7 +10,7 @@ import (
 	"weft/router/payload"
 )
 
-// Names are taken from a container's addresses, and it is said from which.
+// Names are removed from a container's addresses, and the affected addresses are reported.
 func TestRemoveName(t *testing.T) {
 	h := joined(t)
 	one, two := pfx("10.32.0.1/12"), pfx("10.33.0.1/16")
@@ -39,13 +39,13 @@ func TestRemoveName(t *testing.T) {
 	}
 }
 
-// Names of the range are not announced before it is known whose their addresses are; others are.
+// Names of addresses in the range are not announced until the owner of those addresses is known. Other names are.
 func TestNamesAreWithheldWhileStateMayBeStale(t *testing.T) {
 	h := joined(t)
 	within, outside := pfx("10.32.0.1/12"), pfx("192.0.2.1/24")
 	h.store.attached["c"] = &attachment{Key: "c", Addrs: []netip.Prefix{within, outside}, running: true,
 		Names: []attachedName{{FQDN: "web.weft.local.", Addr: within.Addr()}, {FQDN: "web.weft.local.", Addr: outside.Addr()}}}
-	subnet := payload.Subnet("c", outside) // the other is in the usual one
+	subnet := payload.Subnet("c", outside) // the other address is in the default subnet
 	for _, c := range []struct {
 		what   string
 		others Foreign

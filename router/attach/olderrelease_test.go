@@ -10,7 +10,7 @@ import (
 	"weft/router/statefile"
 )
 
-// A state file that release 0.1.0 wrote, and took for damaged at its next start, is whole.
+// A state file that release 0.1.0 wrote, and then rejected as corrupt at its next start, loads correctly.
 func TestStateOfAnOlderRelease(t *testing.T) {
 	f, err := os.Open("testdata/state-39c4ce5.db.gz")
 	if err != nil {

@@ -22,17 +22,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// engine is a container engine that knows of containers by name and process. While questions may be
-// under way, it is changed by set.
+// engine is a fake Docker daemon that knows containers by name and process. While requests may be in progress,
+// change it only through set.
 type engine struct {
 	*httptest.Server
 	mu     sync.Mutex
-	pids   map[string]int    // by ID; 0: it does not run
+	pids   map[string]int    // by ID; 0 if it is not running
 	hosts  map[string]string // the paths of their hosts files
-	nets   map[string]string // the ID of a network that they are in
+	nets   map[string]string // the ID of a network that each is on
 	away   bool
-	silent string      // about this container it does not answer, as of one that it is starting
-	waited atomic.Bool // and who asked has given up
+	silent string      // a container about which it does not respond, as while starting it
+	waited atomic.Bool // set when a request for that container has given up
 }
 
 func (e *engine) set(silent, id string, pid int) {
@@ -84,18 +84,18 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, q *http.Request) {
 	_ = json.NewEncoder(w).Encode(answer)
 }
 
-// realHost is a host in a network namespace of the test's own thread, with a bridge, a container
-// engine, and the range for itself.
+// realHost is a host in a network namespace of the test's own thread. It has a bridge and a fake Docker daemon,
+// and owns the whole range.
 type realHost struct {
 	*testHost
 	engine *engine
-	ends   map[int]func() // ends a process
+	ends   map[int]func() // stops a process
 }
 
 func newRealHost(t *testing.T) *realHost {
 	t.Helper()
 	needRoot(t)
-	runtime.LockOSThread() // for good: the thread and its namespace end with the test
+	runtime.LockOSThread() // never unlocked: the thread and its namespace end with the test
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Fatal(err)
 	}
@@ -117,7 +117,7 @@ func newRealHost(t *testing.T) *realHost {
 	return h
 }
 
-// engineBack is dockerConnected, on the test's thread.
+// engineBack runs dockerConnected on the test's thread.
 func (h *realHost) engineBack() {
 	h.engine.away = false
 	h.store.mu.Lock()
@@ -129,7 +129,7 @@ func (h *realHost) engineBack() {
 	}
 }
 
-// process begins a process in a namespace of its own, and says which.
+// process starts a process in a new namespace, and returns its PID.
 func (h *realHost) process() int {
 	h.t.Helper()
 	c := exec.Command("cat")
@@ -147,7 +147,7 @@ func (h *realHost) process() int {
 	return c.Process.Pid
 }
 
-// wired gives a container what it really has.
+// wired configures a container's addresses in the kernel.
 func (h *realHost) wired(key string, pid int, addrs ...string) {
 	h.t.Helper()
 	p := host.Port{NetNS: pidNetNS(pid), Key: key}
@@ -167,7 +167,7 @@ func (h *realHost) within(pid int, args ...string) {
 	}
 }
 
-// really says what containers have, for the kernel.
+// really checks the containers' addresses in the kernel.
 func (h *realHost) really(want string) {
 	h.t.Helper()
 	real, err := h.o.Host.Attached()
@@ -177,7 +177,7 @@ func (h *realHost) really(want string) {
 	h.same("really", real, want)
 }
 
-// says what containers have, for the state and for the allocator.
+// says checks the containers' addresses in the state and in the allocator.
 func (h *realHost) says(want string) {
 	h.t.Helper()
 	stored, err := loadAttachments(h.file.Load)

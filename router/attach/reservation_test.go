@@ -15,7 +15,7 @@ import (
 	"weft/ipam"
 )
 
-// holdCall is POST or PUT /ip/{id}.
+// holdCall calls POST or PUT /ip/{id}.
 func holdCall(ctx context.Context, h *testHost, id string, arg ipam.AddrArg) func() (bool, error) {
 	return call(func() error {
 		_, err := h.reservations.reserve(ctx, id, arg)
@@ -23,7 +23,7 @@ func holdCall(ctx context.Context, h *testHost, id string, arg ipam.AddrArg) fun
 	})
 }
 
-// freed is DELETE /ip/{id}[/{ip}], which has to end at once.
+// freed calls DELETE /ip/{id}[/{ip}], which must return immediately.
 func freed(t *testing.T, h *testHost, id, ip, want string) {
 	t.Helper()
 	got := ""
@@ -75,11 +75,11 @@ func TestFreeingAnIDCancelsPendingRequests(t *testing.T) {
 	})
 }
 
-// A host that slept after it had obtained an address gives it to nobody before it knows
-// whose it is by now; then the call goes on.
+// A host that sleeps after obtaining an address does not hand it out until it knows its current
+// owner. The call then continues.
 func TestSleepDuringReservation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := joined(t, "host2") // which may have taken this one for dead
+		h := joined(t, "host2") // which may have declared this host dead
 		h.space.ConfirmAlone()
 		key := heldPrefix + "x"
 		unlock, err := h.ops.Lock(t.Context(), key)
@@ -103,7 +103,7 @@ func TestSleepDuringReservation(t *testing.T) {
 	})
 }
 
-// An address that was freed is for whoever had it, for half a minute.
+// A freed address is held for its previous owner for half a minute.
 func TestFreedAddressIsHeldForPreviousOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := joined(t)
@@ -124,7 +124,7 @@ func TestFreedAddressIsHeldForPreviousOwner(t *testing.T) {
 		freed(t, h, "x", "", "1\n")
 		time.Sleep(ipam.Hold - time.Second)
 		gets("z", "10.32.0.3/12")
-		time.Sleep(7 * time.Second) // it is looked for every 5 s
+		time.Sleep(7 * time.Second) // expiry is checked every 5 s
 		gets("late", "10.32.0.1/12")
 		cancel()
 		if ended, err := runs(); !ended || err != nil {
@@ -133,7 +133,7 @@ func TestFreedAddressIsHeldForPreviousOwner(t *testing.T) {
 	})
 }
 
-// A claim that waits is ended by freeing its address alone, too.
+// Freeing just its address also cancels a pending claim.
 func TestFreeingAnAddressCancelsItsClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newcomer(t)
@@ -148,8 +148,8 @@ func TestFreeingAnAddressCancelsItsClaim(t *testing.T) {
 	})
 }
 
-// Between obtaining an address and locking its ID, the ID may be freed, or the host
-// be reset: then nothing is held.
+// The ID may be freed, or the host reset, after an address was obtained and before the ID is locked. Nothing
+// is reserved in that case.
 func TestReservationRacesWithFreeOrReset(t *testing.T) {
 	for what, between := range map[string]struct {
 		do   func(*testing.T, *testHost) func() (bool, error)
@@ -189,7 +189,7 @@ func TestReservationRacesWithFreeOrReset(t *testing.T) {
 	}
 }
 
-// The /ip verbs as programs use them, over the socket.
+// The test uses the /ip routes over the socket, as programs do.
 func TestReservationsOverTheAPI(t *testing.T) {
 	h := joined(t)
 	client := serve(t, h)
@@ -200,7 +200,7 @@ func TestReservationsOverTheAPI(t *testing.T) {
 		{"GET", "/ip/x", "", 404},
 		{"PUT", "/ip/x/10.32.0.9/12", "10.32.0.9/12\n", 0},
 		{"PUT", "/ip/y/10.32.0.9/12", "", 409},
-		{"POST", "/ip/x", "10.32.0.9/12\n", 0}, // which it has in this subnet
+		{"POST", "/ip/x", "10.32.0.9/12\n", 0}, // the address that it already has in this subnet
 		{"POST", "/ip/y", "10.32.0.1/12\n", 0},
 		{"POST", "/ip/x/10.33.0.0/16", "10.33.0.1/16\n", 0},
 		{"GET", "/ip/x", "10.32.0.9/12\n10.33.0.1/16\n", 0},
@@ -212,10 +212,10 @@ func TestReservationsOverTheAPI(t *testing.T) {
 		{"DELETE", "/ip/x/10.32.0.9/33", "", 400},
 		{"DELETE", "/ip/x/10.32.0.9/12", "1\n", 0},
 		{"GET", "/ip/x", "10.33.0.1/16\n", 0},
-		{"PUT", "/ip/x/10.33.0.1/24", "10.33.0.1/24\n", 0}, // which it has, with another length
+		{"PUT", "/ip/x/10.33.0.1/24", "10.33.0.1/24\n", 0}, // an address that it has, with another prefix length
 		{"GET", "/ip/x", "10.33.0.1/24\n", 0},
 		{"POST", "/ip/x/10.33.0.0/24", "10.33.0.1/24\n", 0},
-		{"POST", "/ip/x/10.33.0.0/16", "10.33.1.0/16\n", 0}, // not where the other is
+		{"POST", "/ip/x/10.33.0.0/16", "10.33.1.0/16\n", 0}, // outside the other subnet
 		{"DELETE", "/ip/x/10.33.1.0", "1\n", 0},
 		{"DELETE", "/ip/x", "1\n", 0},
 		{"DELETE", "/ip/x", "", 404},
@@ -228,7 +228,7 @@ func TestReservationsOverTheAPI(t *testing.T) {
 			t.Errorf("%s %s: %q, %v", step.method, step.path, got, err)
 		}
 	}
-	// A caller that hangs up ends its call, and so does a DELETE.
+	// A call is canceled when its caller disconnects, and also by a DELETE.
 	h.giveAway()
 	impatient, hangUp := context.WithCancel(t.Context())
 	wait := make(chan error, 2)
@@ -248,8 +248,7 @@ func TestReservationsOverTheAPI(t *testing.T) {
 	}
 }
 
-// What weft has attached can be looked up as an ID's, and is not freed as one's: the error says
-// how.
+// An attached address can be looked up by ID, but not freed by ID. The error explains how to free it.
 func TestAttachedAddressCannotBeFreed(t *testing.T) {
 	h := newRealHost(t)
 	c := dockerID("c1")
@@ -267,7 +266,7 @@ func TestAttachedAddressCannotBeFreed(t *testing.T) {
 	h.says("c1[10.32.0.1/12]")
 }
 
-// serve answers attach and the /ip verbs of a host, and gives a client for them.
+// serve serves a host's attach and /ip routes, and returns a client for them.
 func serve(t *testing.T, h *testHost) *api.Client {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "weft.sock")

@@ -11,7 +11,7 @@ import (
 	"weft/ipam"
 )
 
-// filesAgree checks that the files say what is stored.
+// filesAgree checks that the files match the stored state.
 func (h *testHost) filesAgree() {
 	h.t.Helper()
 	said, err := h.store.files.read()
@@ -29,8 +29,8 @@ func (h *testHost) filesAgree() {
 	}
 }
 
-// What could not be held, or freed, has changed nothing: a file that says so would take the address
-// from who has it by the next start, or have one forgotten.
+// A failed reserve or free must change nothing. Otherwise, at the next start, its file would take the address from its
+// new owner, or a reservation would be forgotten.
 func TestReservationWriteFailureChangesNothing(t *testing.T) {
 	h := newRealHost(t)
 	addr := func(s string) ipam.AddrArg { return ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx(s)} }
@@ -55,7 +55,7 @@ func TestReservationWriteFailureChangesNothing(t *testing.T) {
 	h.restart(h.loseMark)
 	h.says(before)
 	h.space.ConfirmAlone()
-	// A router was killed between the file and the state.
+	// A router was killed after writing the file and before writing the state.
 	if err := h.store.files.write(heldPrefix+"z", []netip.Prefix{pfx("10.32.0.4/12")}); err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +64,8 @@ func TestReservationWriteFailureChangesNothing(t *testing.T) {
 	h.filesAgree()
 }
 
-// Many calls for few IDs: no address is two IDs', and files, state and allocator agree at the end.
+// After many concurrent calls for a few IDs, no address belongs to two IDs, and the files, the
+// state and the allocator agree.
 func TestConcurrentReservations(t *testing.T) {
 	h := joined(t)
 	one := func() netip.Prefix { return pfx(fmt.Sprintf("10.32.0.%d/12", 1+rand.IntN(5))) }

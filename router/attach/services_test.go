@@ -10,7 +10,7 @@ import (
 	"weft/router/payload"
 )
 
-// served are the records of what a container offers.
+// served returns the records of a container's services.
 func served(c docker.Container) (out []attachedName) {
 	os, _ := offers(dockerSpec(c), "weft.local")
 	services(os, "web.weft.local.", "weft.local", "c.web.weft.local.", func(n attachedName) { out = append(out, n) })
@@ -22,7 +22,7 @@ func TestServices(t *testing.T) {
 	c := docker.Container{Exposed: []docker.Port{{Number: 53, Proto: "udp"}, {Number: 80, Proto: "tcp"}, {Number: 443, Proto: "tcp"}}}
 	for _, x := range []struct {
 		labels   map[string]string
-		want     string // beside the SRV records of the exposed ports
+		want     string // in addition to the SRV records of the exposed ports
 		warnings int
 	}{
 		{nil, "", 0},

@@ -13,7 +13,7 @@ import (
 	"weft/api"
 )
 
-// aFile stands for a network namespace: what counts is which file a path leads to.
+// aFile stands in for a network namespace, which is identified by the file that its path refers to.
 func aFile(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "web")
@@ -23,7 +23,7 @@ func aFile(t *testing.T) string {
 	return path
 }
 
-// renew makes the path lead to another one, as after a restart.
+// renew makes the path refer to a new file, as after a restart.
 func renew(t *testing.T, path string) {
 	t.Helper()
 	if err := os.WriteFile(path+".new", nil, 0o600); err != nil {
@@ -34,8 +34,8 @@ func renew(t *testing.T, path string) {
 	}
 }
 
-// What an attach waits for is of no use to a container that has ended, and not for
-// the one that has its process ID or its path since.
+// The address that an attach is waiting for is useless to a container that has exited, and must not go to another one
+// that has reused its PID or path.
 func TestAttachIsCanceledWhenContainerExits(t *testing.T) {
 	for how, change := range map[string]func(*testing.T, string){
 		"ended":    func(t *testing.T, path string) { os.Remove(path) },
@@ -64,7 +64,7 @@ func TestAttachIsCanceledWhenContainerExits(t *testing.T) {
 	}
 }
 
-// The container is another one by the time that its turn comes.
+// The container has been replaced by the time that the attach gets its turn.
 func TestAttachDetectsReplacedContainer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, path := joined(t), aFile(t)
@@ -103,16 +103,16 @@ func TestSameTarget(t *testing.T) {
 	}
 }
 
-// An attach whose client hangs up ends, over the socket as here, and nothing is kept for it.
+// An attach is canceled when its client disconnects from the socket, and leaves nothing reserved.
 func TestAttachIsCanceledWhenClientDisconnects(t *testing.T) {
 	h := newRealHost(t)
 	h.targets = []string{"host2"}
-	h.restart(h.loseMark) // in doubt, it gives out nothing
+	h.restart(h.loseMark) // with a possibly stale state, it allocates nothing
 	client := serve(t, h.testHost)
 	key := "netns:" + pidNetNS(h.process())
 	impatient, hangUp := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { // on another thread, not in this host: it must not come to making anything
+	go func() { // this thread is outside the test host, so it must not create anything
 		ended <- client.Do(impatient, "POST", "/attach", Request{Container: key}, nil)
 	}()
 	until(t, "the attach waits", func() bool { return h.waiting() == 1 })

@@ -12,10 +12,10 @@ import (
 	"weft/router/payload"
 )
 
-// shortName is a name without the domain.
+// shortName returns a name without the domain.
 func shortName(fqdn, domain string) string { return strings.TrimSuffix(fqdn, "."+domain+".") }
 
-// foundAt tells of a container what is found of it, names only.
+// foundAt returns only the names under which a container's records are found.
 func foundAt(a *attachment) string {
 	var out []string
 	a.found("weft.local", func(netip.Addr) bool { return false }, func(k payload.NameKey) {
@@ -26,8 +26,8 @@ func foundAt(a *attachment) string {
 	return strings.Join(out, " ")
 }
 
-// What a container offers is found at the name that it got when it was attached, or else at the
-// first that it was given since, whichever events come in between.
+// A container's services are at the name that it got when it was attached, or else at the first name added later,
+// whatever events arrive in between.
 func TestServicesAreAtTheMainName(t *testing.T) {
 	c := docker.Container{Exposed: []docker.Port{{Number: 80, Proto: "tcp"}}, Labels: map[string]string{"weft.txt": "x", "weft.service": "http"}}
 	a := &attachment{Key: "c", running: true, Default: "web.weft.local."}
@@ -55,8 +55,8 @@ func TestServicesAreAtTheMainName(t *testing.T) {
 	}
 }
 
-// A container that was attached without a name and given one later is found as any other: with its
-// services, and as unhealthy.
+// A container that was attached without a name and named later is like any other: its services and
+// its health are published.
 func TestContainerNamedAfterAttach(t *testing.T) {
 	c := docker.Container{ID: "c", Name: "web", Unhealthy: true, Exposed: []docker.Port{{Number: 80, Proto: "tcp"}}}
 	to := dockerSpec(c)
@@ -72,7 +72,7 @@ func TestContainerNamedAfterAttach(t *testing.T) {
 	}
 }
 
-// What a container offers is stored with its attachment whenever that has changed.
+// A container's service records are stored with its attachment whenever they change.
 func TestServiceRecordsAreStored(t *testing.T) {
 	h := joined(t)
 	h.store.attached = map[string]*attachment{"c": {Key: "c"}}
@@ -89,8 +89,8 @@ func TestServiceRecordsAreStored(t *testing.T) {
 	}
 }
 
-// A container that exposes all ports leaves the others of its host room for their names; what its
-// labels say stays.
+// A container that exposes every port leaves room for the names of the host's other containers. The records
+// from its labels are kept.
 func TestServiceRecordsAreLimited(t *testing.T) {
 	c := docker.Container{Labels: map[string]string{labelService: "rtp/udp=20000", labelText + ".owner": "ops"}}
 	for n := range 16384 {
@@ -103,8 +103,8 @@ func TestServiceRecordsAreLimited(t *testing.T) {
 	}
 }
 
-// Of too many, services are left out last: there are few of them, and who asks for one has nothing
-// else to go by. Then come texts.
+// If there are too many records, services are dropped last, because there are few of them and their clients have no
+// alternative. TXT records have the next priority.
 func TestRecordLimitPrefersServicesThenTextsThenPorts(t *testing.T) {
 	count := func(texts, ports int) (got [3]int) {
 		c := docker.Container{Labels: map[string]string{labelService: "http=80,rtp/udp=20000"}}

@@ -7,7 +7,7 @@ import (
 	"weft/ipam"
 )
 
-// Whatever the state file holds, reading it gives an error or something that can be worked with.
+// Reading any state file gives either an error or a usable state.
 func FuzzStateFile(f *testing.F) {
 	f.Add([]byte(`{"Key":"c","Name":"web","NetNS":"/proc/1/ns/net","NSID":"4:4026531840","Addrs":["10.32.0.1/12"],"Claimed":["10.32.0.1"],"Names":[{"FQDN":"web.weft.local.","Addr":"10.32.0.1"}],"Default":"web.weft.local."}`))
 	f.Add([]byte("172.17.0.1"))

@@ -10,7 +10,7 @@ import (
 	"weft/ipam"
 )
 
-// A subnet is in use while a network of the engine has it, or a container an address there.
+// A subnet is in use while a Docker network has it, or a container has an address in it.
 func TestSubnetsInUse(t *testing.T) {
 	h := joined(t)
 	announced := func(want ...string) {
@@ -46,7 +46,7 @@ func TestSubnetsInUse(t *testing.T) {
 	}
 	announced("10.32.8.0/24", "10.32.9.0/24")
 
-	// A network is not made where others are already, unless its subnet is in use anyway.
+	// A network is not created where other containers already have addresses, unless its subnet is already in use.
 	h.inUse = []netip.Prefix{pfx("10.32.0.0/12"), pfx("10.43.255.0/24")}
 	h.inside = map[netip.Prefix][]string{pfx("10.32.0.0/24"): {"a", "b", "c", "d", "e"}, pfx("10.43.254.0/24"): {"f"}}
 	err := create("new", "10.32.0.0/24")
@@ -69,7 +69,7 @@ func TestSubnetsInUse(t *testing.T) {
 	}
 }
 
-// Addresses that a user names may lie in another subnet. He is told.
+// An address that the user specifies may lie in another subnet, which causes a warning.
 func TestMixedSubnets(t *testing.T) {
 	inUse := []netip.Prefix{pfx("10.32.0.0/12"), pfx("10.32.8.0/24")}
 	ls := []Local{{Key: "in", Addrs: []netip.Prefix{pfx("10.32.7.1/12"), pfx("10.32.8.1/12")}}, {Key: "out", Addrs: []netip.Prefix{pfx("10.32.7.9/12"), pfx("10.32.8.2/24"), pfx("10.32.8.3/25")}}}

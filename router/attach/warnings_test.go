@@ -11,7 +11,7 @@ import (
 	"weft/host"
 )
 
-// What keeps a container from being found, or from finding others, is said when it is attached.
+// Attach warns about anything that prevents a container from being resolved, or from resolving others.
 func TestDNSWarnings(t *testing.T) {
 	weft := []netip.AddrPort{netip.AddrPortFrom(host.Gateway, 53)}
 	madeWith := []netip.Addr{host.Gateway}

@@ -65,7 +65,7 @@ func TestInspector(t *testing.T) {
 	})
 }
 
-// A container about which the engine does not answer keeps the events of no other.
+// If Docker hangs on one container, the events of other containers are still handled.
 func TestHungInspectDoesNotBlockOtherContainers(t *testing.T) {
 	h := newRealHost(t)
 	c1, c2 := dockerID("c1"), dockerID("c2")
@@ -105,9 +105,8 @@ func TestHungInspectDoesNotBlockOtherContainers(t *testing.T) {
 	h.watcher.inspector.Wait()
 }
 
-// The name of a container that has ended goes within about a second, also if the engine does not
-// tell, or is asked about it in vain all the while; those of others stay. It comes back, at the
-// same address, with the container.
+// An exited container's name is withdrawn within about a second, even if Docker sends no event or keeps hanging on
+// requests about it. Other containers keep their names. The name returns with the container, at the same address.
 func TestExitIsDetectedWithoutDockerEvent(t *testing.T) {
 	withoutEngineTimeout(t)
 	h := newRealHost(t)

@@ -10,7 +10,7 @@ import (
 	"weft/host"
 )
 
-// The MTU of an interface is that which the newest pass gives, not that of the one before.
+// An interface gets its MTU from the latest reconciliation, not from the previous one.
 func TestInterfacesGetTheLatestMTU(t *testing.T) {
 	h := newRealHost(t)
 	c1 := dockerID("c1")
@@ -21,7 +21,7 @@ func TestInterfacesGetTheLatestMTU(t *testing.T) {
 	}
 	for _, mtu := range []int{1400, 1300, 1350} {
 		links := Links{MTU: mtu}
-		unlock, _ := h.ops.Try(c1) // an operation is under way
+		unlock, _ := h.ops.Try(c1) // an operation is in progress
 		for range 2 {
 			if errs := h.Wire(links); len(errs) > 0 {
 				t.Error(errs)
@@ -47,8 +47,8 @@ func TestInterfacesGetTheLatestMTU(t *testing.T) {
 	}
 }
 
-// A route to Docker's bridge is for those that ask there: it keeps Docker from connecting the
-// container to the bridge later.
+// Only containers that send DNS queries to Docker's bridge get a route to it, because the route prevents Docker from
+// connecting the container to that bridge later.
 func TestBridgeRouteOnlyForItsDNSClients(t *testing.T) {
 	bridge := netip.MustParseAddr("172.17.0.1")
 	var cs Containers

@@ -11,7 +11,7 @@ import (
 	"weft/router/report"
 )
 
-// healthy is a host of three on which nothing is wrong.
+// healthy returns the report of a host without problems in a mesh of three.
 func healthy() Facts {
 	return Facts{
 		Program: "0.2.0",
@@ -42,7 +42,7 @@ func TestHealthyHost(t *testing.T) {
 	}
 }
 
-// Who has typed `weft rmpeer`, as the doctor says, is done with the dead host.
+// After `weft rmpeer`, which doctor advises, the dead host is no longer reported.
 func TestDeadHostTakenOver(t *testing.T) {
 	f := healthy()
 	f.Report.Router.Peers[1].State, f.Report.Router.Connections[0].State, f.Report.Router.Connections[0].Error = "failed", "failed", "no sign of life"
@@ -53,13 +53,13 @@ func TestDeadHostTakenOver(t *testing.T) {
 	}
 }
 
-// Each cause is found alone, on the host where it is, and with something to do.
+// Each cause gives a single finding, on the affected host, with a hint.
 func TestEachCauseHasOneFinding(t *testing.T) {
 	for name, c := range map[string]struct {
 		change     func(*Facts)
 		host       string // empty: host1
 		check      string
-		text, says string // says: what to try
+		text, says string // says is the expected hint
 	}{
 		"waiting": {func(f *Facts) { f.Report.Router.Waiting = []string{"host9:6783"} }, "", "mesh", "waiting: host9:6783", "weft connect"},
 		"a notice": {func(f *Facts) { f.Report.Router.Notices = []string{"web is out of reach; try: weft detach web"} },
@@ -122,7 +122,7 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 	}
 }
 
-// A firewall that may drop UDP is named only if UDP does not get through.
+// A firewall that may drop UDP is reported only if UDP does not get through.
 func TestFirewallIsReportedOnlyIfUDPIsBlocked(t *testing.T) {
 	f := healthy()
 	f.Closing = []Result{{Check: "firewall", Text: "chain in may drop it", Try: "nft insert"}}
@@ -179,7 +179,7 @@ func TestStopped(t *testing.T) {
 	}
 }
 
-// What other hosts say can neither break the terminal nor the lines.
+// Text from other hosts can neither control the terminal nor break lines.
 func TestRender(t *testing.T) {
 	got := Render([]Result{{Host: "ho\x1b[31mst2", Check: "mesh", Text: strings.Repeat("word ", 60) + "\x1b]0;x\a\nfoo", Try: "weft\nlogs"}})
 	for line := range strings.Lines(got) {
@@ -192,7 +192,7 @@ func TestRender(t *testing.T) {
 	}
 }
 
-// Other hosts choose the words.
+// Other hosts control this text.
 func FuzzRender(f *testing.F) {
 	f.Add("host2", "disk", "full\x1b[2J\n", "df\r")
 	f.Fuzz(func(t *testing.T, host, check, text, try string) {

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// A request adds to what is there, and leaves alone what it does not name.
+// A request adds to the existing settings, and leaves alone those that it does not mention.
 func TestRequestsAddToExistingSettings(t *testing.T) {
 	yes, no := true, false
 	hill := settings{Host: &hostSettings{Name: "hill", Masquerade: true}}
@@ -51,8 +51,7 @@ func TestRequestsAddToExistingSettings(t *testing.T) {
 	}
 }
 
-// A router that was killed amid a change leaves members that nobody has asked for. The next one
-// frees their addresses.
+// A router that is killed during a change leaves members that no setting needs. The next router frees their addresses.
 func TestLeftoverAddressesAreFreedAfterCrash(t *testing.T) {
 	cs := &fakeContainers{keys: []string{keyPublish, "import:db"}}
 	e, err := New(Options{Containers: cs, File: noFile{}, Pass: func(context.Context) []string { return nil }})

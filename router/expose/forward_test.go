@@ -40,8 +40,8 @@ func newLimitedForward(t *testing.T, own, shared *limit.Conns, dial func(context
 	return f
 }
 
-// A server that answers only when its client has said all gets the end of what was said, and its
-// answer arrives whole.
+// A server that responds only after its client has half-closed the connection sees the EOF, and
+// its response arrives intact.
 func TestForwardKeepsHalfClosedConnections(t *testing.T) {
 	server := localListener(t)
 	go func() {
@@ -79,7 +79,7 @@ func TestForwardKeepsHalfClosedConnections(t *testing.T) {
 	}
 }
 
-// A client sees that nobody serves, and not an empty answer.
+// Without a server, the client sees an error rather than an empty response.
 func TestForwardWithoutAServer(t *testing.T) {
 	f := newForward(t, func(context.Context) (net.Conn, error) { return nil, errors.New("no such container") })
 	defer f.close()
@@ -93,7 +93,7 @@ func TestForwardWithoutAServer(t *testing.T) {
 	}
 }
 
-// Closing ends the connections, too.
+// Closing the port also closes its connections.
 func TestForwardCloses(t *testing.T) {
 	server := localListener(t)
 	f := newForward(t, func(ctx context.Context) (net.Conn, error) {
@@ -109,7 +109,7 @@ func TestForwardCloses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer behind.Close()
-	f.close() // returns when all is closed
+	f.close() // returns when everything is closed
 	for _, c := range []net.Conn{client, behind} {
 		if _, err := c.Read(make([]byte, 1)); err == nil {
 			t.Error("a connection goes on")

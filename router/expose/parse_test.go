@@ -61,7 +61,7 @@ func TestParsePublishAndImport(t *testing.T) {
 	}
 }
 
-// What is taken is found again by what was typed, and by the next router.
+// An accepted setting can be found again by its original text, and survives a restart.
 func FuzzForms(f *testing.F) {
 	for _, s := range []string{"8080:web:80", "[::1]:1:a:2", "db:5432", "db:5432:[::1]:5432", "::::", "1:a:1/udp"} {
 		f.Add(s)

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// A program that has the port must not end the router, and weft status tells of it.
+// Another program on the port must not stop the router, and weft status reports it.
 func TestPortInUseIsReported(t *testing.T) {
 	c, err := net.ListenUDP("udp6", &net.UDPAddr{})
 	if err != nil {

@@ -22,7 +22,7 @@ func raw(t testing.TB, s string) []byte {
 	return b
 }
 
-// summed writes the checksum of an IGMP message.
+// summed fills in the checksum of an IGMP message.
 func summed(b []byte) []byte {
 	b = slices.Clone(b)
 	sum := ^checksum(b)
@@ -76,7 +76,7 @@ func TestQuery(t *testing.T) {
 }
 
 func TestFillChecksum(t *testing.T) {
-	// A datagram from 10.32.0.1 to 239.1.2.3 with an odd length, whose interface was to write the sum.
+	// This is a datagram of odd length from 10.32.0.1 to 239.1.2.3, whose checksum was offloaded to its interface.
 	const whole = "4500001f00004000 0111aaaa 0a200001 ef010203 1b581b58000b 1234 616263"
 	for _, c := range []struct {
 		what, packet string
@@ -130,7 +130,7 @@ func TestFragments(t *testing.T) {
 			t.Errorf("%d pieces of at most %d bytes, want %d", n, mtu, want)
 		}
 	}
-	// A fragment of a host with larger packets, cut again.
+	// A fragment from a host with a larger MTU is fragmented again.
 	for f := range p.fragments(2020) {
 		q, _ := parsePacket(f)
 		last := byte(0)
@@ -176,7 +176,7 @@ func TestFilter(t *testing.T) {
 		if _, err := bpf.Assemble(code); err != nil {
 			t.Fatal(err)
 		}
-		for i, instruction := range code { // what only the kernel knows
+		for i, instruction := range code { // replace the values that only the kernel knows
 			switch instruction {
 			case bpf.LoadExtension{Num: bpf.ExtType}:
 				code[i] = bpf.LoadConstant{Dst: bpf.RegA, Val: c.kind}
@@ -197,7 +197,7 @@ func TestFilter(t *testing.T) {
 	}
 }
 
-// What comes from containers and from other hosts is read without harm, whatever it is.
+// Arbitrary packets from containers and other hosts are parsed safely.
 func FuzzPacket(f *testing.F) {
 	f.Add(query(maxResponseTime))
 	f.Add(append(raw(f, "4600002800000000010200000a200001e000001694040000"), summed(raw(f, "220000000000000104000000ef010203"))...))

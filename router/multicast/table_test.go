@@ -28,7 +28,7 @@ func local(veth string, addrs ...string) host.Local {
 	return l
 }
 
-// interfaces number the containers' interfaces.
+// interfaces assigns indexes to the containers' interfaces.
 type interfaces map[string]int
 
 func (is interfaces) index(link string) (int, bool) { i, ok := is[link]; return i, ok }
@@ -89,8 +89,7 @@ func TestGroupsAreAnnounced(t *testing.T) {
 	wants(t, "without a group again", tb.says(), []string{"10.32.0.0/16 255.255.255.255", "10.33.0.0/24 255.255.255.255"})
 }
 
-// Of members with IGMP of version 1 or 2 one answers for all of its subnet, those among them that were
-// never heard.
+// With IGMPv1 or IGMPv2, one member reports for all in its subnet, including members that were never heard from.
 func TestIGMPReportSuppression(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"), local("b", "10.32.0.2/16"), local("c", "10.33.0.1/24"), local("wide", "10.40.0.1/12"))
 	tb.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}}
@@ -118,7 +117,7 @@ func TestMembershipsExpire(t *testing.T) {
 	wants(t, "not at once again", len(tb.due(began.Add(queryInterval-1))), 0)
 	wants(t, "but later", len(tb.due(began.Add(queryInterval))), 2)
 
-	// Of containers with IGMPv2 one answers for all.
+	// With IGMPv2, one container reports for all.
 	half := began.Add(membershipTimeout / 2)
 	tb.applyReports(half, addr("10.32.0.1"), []report{{addr("239.1.2.3"), true, true, false}})
 	tb.updateAnnounced(began.Add(membershipTimeout + 1))
@@ -139,7 +138,7 @@ func TestMembershipsExpire(t *testing.T) {
 	wants(t, "containers without an interface", len(tb.containers), 0)
 }
 
-// A container can make others read neither many log entries nor much memory.
+// A container cannot make other hosts process many oplog entries or use much memory.
 func TestGroupsPerContainerAreLimited(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"))
 	tb.updateAnnounced(began)
@@ -159,7 +158,7 @@ func TestGroupsPerContainerAreLimited(t *testing.T) {
 	}
 }
 
-// A container that joins another group each second costs few log entries, and hears what it joins.
+// A container that joins a new group every second causes few oplog entries, and receives the traffic of each group.
 func TestGroupChurnWritesFewEntries(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"))
 	const seconds = 2 * 3600
@@ -198,7 +197,7 @@ func TestPacketsAreSentOnlyToMembers(t *testing.T) {
 		here: {member("10.32.0.0/16", "239.1.1.1")},
 		bob:  {member("10.32.0.0/16", "239.1.1.1"), member("10.32.0.0/12", "239.1.1.1"), member("10.32.0.0/12", "255.255.255.255"), member("10.32.0.0/16", "255.255.255.255")},
 		eve:  {member("10.33.0.0/24", "239.1.1.1"), member("10.33.0.0/24", "224.0.0.0")},
-		{9}:  {member("10.32.0.0/16", "239.1.1.1")}, // no tunnel leads there
+		{9}:  {member("10.32.0.0/16", "239.1.1.1")}, // there is no tunnel to this host
 	})
 	for _, c := range []struct {
 		from, to string
@@ -206,15 +205,15 @@ func TestPacketsAreSentOnlyToMembers(t *testing.T) {
 	}{
 		{"10.32.0.1", "239.1.1.1", []peer.ID{bob}},
 		{"10.32.0.1", "239.1.1.2", nil},
-		{"10.33.0.1", "239.1.1.1", []peer.ID{eve}}, // bob has only a subnet around it
+		{"10.33.0.1", "239.1.1.1", []peer.ID{eve}}, // bob has only an enclosing subnet
 		{"10.33.0.1", "239.9.9.9", []peer.ID{eve}},
 		{"10.32.0.1", "255.255.255.255", []peer.ID{bob}},
 		{"10.32.0.1", "10.32.255.255", []peer.ID{bob}},
 		{"10.32.0.1", "224.0.0.1", []peer.ID{bob}}, // all are members
-		{"10.32.0.1", "10.33.0.255", nil},          // another subnet's
+		{"10.32.0.1", "10.33.0.255", nil},          // another subnet's broadcast address
 		{"10.33.0.1", "10.33.0.255", nil},
 		{"10.32.0.1", "10.32.0.2", nil},
-		{"10.32.0.9", "239.1.1.1", nil}, // no container's
+		{"10.32.0.9", "239.1.1.1", nil}, // the source is not a container
 	} {
 		got, _, _ := tb.targets(began, packet{src: addr(c.from), dst: addr(c.to)})
 		slices.SortFunc(got, peer.ID.Compare)
@@ -228,7 +227,7 @@ func TestPacketsAreSentOnlyToMembers(t *testing.T) {
 	wants(t, "what the log said is kept at first", slices.Collect(maps.Keys(tb.announced)), []payload.Membership{member("10.32.0.0/16", "239.1.1.1")})
 }
 
-// Once no container of a host is a member any more, the others stop to send to it.
+// Once a host has no more members of a group, other hosts stop sending to it.
 func TestForwardingStopsAfterLastMemberLeaves(t *testing.T) {
 	near := []host.Local{local("a", "10.32.0.1/16")}
 	for what, end := range map[string]func(far *table, now time.Time){
@@ -260,7 +259,7 @@ func TestForwardingStopsAfterLastMemberLeaves(t *testing.T) {
 	}
 }
 
-// A container that sends as much as it can takes nothing from others.
+// A container that floods does not reduce the share of the others.
 func TestFloodIsLimited(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"), local("b", "10.32.0.2/16"))
 	tb.peers = map[peer.ID][]netip.Prefix{bob: {}, eve: {}}
@@ -299,9 +298,9 @@ func TestOnlyMembersReceive(t *testing.T) {
 		{bob, "10.32.4.1", "10.32.255.255", []int{1, 2}, true},
 		{bob, "10.32.4.1", "224.0.0.1", []int{1, 2}, true},
 		{bob, "10.32.4.1", "10.33.0.255", nil, true}, // broadcast of another subnet
-		{bob, "10.32.4.1", "10.32.0.1", nil, true},   // no unicast, nor that of a subnet of one address
+		{bob, "10.32.4.1", "10.32.0.1", nil, true},   // no unicast, even as the broadcast address of a /32
 		{bob, "10.32.4.1", "10.32.0.3", nil, true},
-		{bob, "10.32.8.1", "239.1.1.1", nil, false}, // not its own
+		{bob, "10.32.8.1", "239.1.1.1", nil, false}, // the source is not bob's
 		{eve, "10.32.4.1", "239.1.1.1", nil, false},
 	} {
 		bits := 16

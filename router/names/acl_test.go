@@ -11,11 +11,10 @@ import (
 	"time"
 )
 
-// Strangers are told no and make nobody look; the networks of this host are those of the last
-// event.
+// Unauthorized clients are refused without triggering a lookup of local networks. Those are updated on each event.
 func TestACLFollowsLocalNetworks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var net atomic.Pointer[[]netip.Prefix] // nil: it can not be found out
+		var net atomic.Pointer[[]netip.Prefix] // nil makes the lookup fail
 		var looks atomic.Int64
 		has := func(ps ...netip.Prefix) { net.Store(&ps) }
 		has(pfx("172.17.0.0/16"))
@@ -55,7 +54,7 @@ func TestACLFollowsLocalNetworks(t *testing.T) {
 		g.poke()
 		allowed("nobody can tell", map[string]bool{"172.17.0.2": false, "172.18.0.2": true})
 		has()
-		time.Sleep(time.Second) // in the bubble
+		time.Sleep(time.Second) // in virtual time
 		allowed("and without another event", map[string]bool{"172.18.0.2": false})
 		cancel()
 		if err := <-ended; err != nil {

@@ -23,12 +23,12 @@ import (
 	"weft/router/payload"
 )
 
-// gateway is where every host's name server is.
+// gateway is the address of every host's DNS server.
 var gateway = netip.MustParseAddr("169.254.53.1")
 
 func pfx(s string) netip.Prefix { return netip.MustParsePrefix(s) }
 
-// fullDisk takes nothing while it is full.
+// fullDisk rejects writes while it is full.
 type fullDisk struct {
 	mesh.Store
 	full bool
@@ -46,12 +46,12 @@ type noTunnel struct{}
 func (noTunnel) Connect(context.Context, mesh.Record, netip.AddrPort, bool) error { return nil }
 func (noTunnel) LastReceive(peer.ID) (time.Duration, bool)                        { return 0, false }
 
-// announcer has the names of the only host of a mesh, on which containers run.
+// announcer manages the names of a single-host mesh with running containers.
 type announcer struct {
 	*Names
 	disk    fullDisk
 	runs    map[payload.NameKey]bool
-	changed bool // runs, since it was last asked for
+	changed bool // whether runs has changed since it was last read
 }
 
 func newAnnouncer(t testing.TB) *announcer {
@@ -86,7 +86,7 @@ func newAnnouncer(t testing.TB) *announcer {
 	return a
 }
 
-// run has containers with these names start or stop.
+// run starts or stops the containers with these names.
 func (a *announcer) run(runs bool, ks ...payload.NameKey) {
 	a.changed = true
 	for _, k := range ks {
@@ -98,7 +98,7 @@ func (a *announcer) run(runs bool, ks ...payload.NameKey) {
 	}
 }
 
-// A container that has stopped is not answered here any more, whatever the disk says.
+// A stopped container's name no longer resolves on this host, even if the disk rejects the write.
 func TestNamesAreWithdrawnWhenDiskIsFull(t *testing.T) {
 	r := newAnnouncer(t)
 	web, db := payload.NameKey{Name: "web.weft.local.", Addr: netip.MustParseAddr("10.32.0.1"), Container: "web"}, payload.NameKey{Name: "db.weft.local.", Addr: netip.MustParseAddr("10.32.0.2"), Container: "db"}
@@ -187,14 +187,14 @@ func TestStage(t *testing.T) {
 	}
 }
 
-// numbered is the name of one of many containers.
+// numbered returns the name of one of many containers.
 func numbered(i int) payload.NameKey {
 	key := fmt.Sprintf("c%d", i)
 	return payload.NameKey{Name: key + ".weft.local.", Addr: netip.AddrFrom4([4]byte{10, 32, byte(i >> 8), byte(i)}), Container: key}
 }
 
-// What is gone is taken back also when there is no room for what came with it, and that is
-// answered on its own host at least.
+// Removed names are withdrawn even if the oplog has no room for the names added in the same change. The new names still
+// resolve on their own host.
 func TestNamesAreWithdrawnFromFullLog(t *testing.T) {
 	r := newAnnouncer(t)
 	const many, gone = 3000, 1000
@@ -229,7 +229,7 @@ func TestNamesAreWithdrawnFromFullLog(t *testing.T) {
 	}
 }
 
-// A host that has been silent for a time is hidden though nothing has told of it.
+// A host that has been silent for a while is hidden, even though no event reports it.
 func TestSilentHostIsHiddenWithoutAnEvent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newAnnouncer(t)
@@ -238,7 +238,7 @@ func TestSilentHostIsHiddenWithoutAnEvent(t *testing.T) {
 		defer cancel()
 		go r.followNames(ctx)
 		synctest.Wait()
-		id := peer.ID{9} // no tunnel hears it
+		id := peer.ID{9} // no tunnel receives anything from it
 		r.zone.hosts[id] = &zoneHost{}
 		e := r.zone.table.Load().Edit()
 		e.Add(dns.Record{Name: "web.weft.local.", Addr: netip.MustParseAddr("10.32.0.2"), Host: id.String()})
@@ -254,7 +254,7 @@ func TestSilentHostIsHiddenWithoutAnEvent(t *testing.T) {
 	})
 }
 
-// A name without a container that was removed is gone for good.
+// A static name that was removed does not come back.
 func TestRemovedStaticNamesStayRemoved(t *testing.T) {
 	r := newAnnouncer(t)
 	web, db := payload.NameKey{Name: "web.weft.local.", Addr: netip.MustParseAddr("10.32.0.1")}, payload.NameKey{Name: "db.weft.local.", Addr: netip.MustParseAddr("10.32.0.2")}
@@ -274,8 +274,7 @@ func TestRemovedStaticNamesStayRemoved(t *testing.T) {
 	}
 }
 
-// BenchmarkAnnounceNothing is a look at the names of this host, which are announced as they are. A
-// log has room for some 3,800.
+// BenchmarkAnnounceNothing checks this host's names when all are already announced. An oplog has room for about 3,800.
 func BenchmarkAnnounceNothing(b *testing.B) {
 	for _, names := range []int{30, 3000} {
 		b.Run(fmt.Sprintf("names=%d", names), func(b *testing.B) {

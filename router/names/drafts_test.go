@@ -8,7 +8,7 @@ import (
 	"weft/router/payload"
 )
 
-// What is announced follows what is wanted, with no entry for what stays.
+// The announced names follow the desired ones, and unchanged names cause no oplog entry.
 func TestDraftsContainOnlyTheDifference(t *testing.T) {
 	addr := func(name, addr, container string) payload.NameKey {
 		return payload.NameKey{Name: name, Addr: netip.MustParseAddr(addr), Container: container}

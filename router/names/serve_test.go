@@ -14,8 +14,8 @@ import (
 	"weft/internal/statedb"
 )
 
-// sandbox is a container's namespace, whose sockets are on this host's loopback. Only one at a time
-// can be had, as in the kernel.
+// sandbox is a container's namespace whose sockets are on this host's loopback interface. As in the kernel, only
+// one can be open at a time.
 type sandbox struct {
 	udp  *net.UDPConn
 	tcp  *net.TCPListener
@@ -34,8 +34,8 @@ func (s *sandbox) Close() error {
 	return err
 }
 
-// A namespace is entered once, however many ask for it and in whatever order they leave, and left
-// when the last one does, or when the names end.
+// A namespace is entered once, however many callers request it and in whatever order they release it. It is left when
+// the last caller releases it, or at shutdown.
 func TestServe(t *testing.T) {
 	var held atomic.Bool
 	var entered atomic.Int32
@@ -51,7 +51,7 @@ func TestServe(t *testing.T) {
 			if path == "gone" {
 				return "", errors.New("no such namespace")
 			}
-			return "1:2", nil // whatever the path
+			return "1:2", nil // for any path
 		},
 		Intercept: func(string) (dns.Interception, error) {
 			if held.Swap(true) {
@@ -105,7 +105,7 @@ func TestServe(t *testing.T) {
 		t.Error("still held after all have left")
 	}
 
-	// One that was lost is entered again.
+	// A namespace that was lost is entered again.
 	for len(last) > 0 {
 		<-last
 	}

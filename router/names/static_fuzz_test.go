@@ -8,8 +8,7 @@ import (
 	"weft/router/internal/health"
 )
 
-// Whatever the state file holds, reading it gives an error or names that can be announced, or are
-// reported.
+// Reading any state file gives either an error, or names that can be announced or are reported.
 func FuzzStateFile(f *testing.F) {
 	f.Add([]byte(`{"FQDN":"printer.weft.local.","Addr":"192.0.2.7"}`))
 	f.Add([]byte(`{"FQDN":"www.weft.local.","Type":5,"Data":"web.weft.local."}`))

@@ -15,8 +15,8 @@ import (
 	"weft/router/payload"
 )
 
-// A program that does to the first line of /names/watch what the others say has what this host
-// answers: as names come and go, hosts are hidden and tables made anew, however slowly it reads.
+// A client that applies the later lines of /names/watch to the first one gets the table that this host serves. That
+// holds however slowly it reads, while names are added and removed, hosts are hidden and tables are rebuilt.
 func TestWatchStreamMatchesTable(t *testing.T) {
 	sharedSecret := secret.New()
 	hosts := []*oplogtest.Signer{oplogtest.New(t, sharedSecret), oplogtest.New(t, sharedSecret), oplogtest.New(t, sharedSecret)}

@@ -28,8 +28,8 @@ func shown(mesh.Host) bool { return false }
 
 func stateIs(st *mesh.State) func() *mesh.State { return func() *mesh.State { return st } }
 
-// A zone that follows logs entry by entry, in whatever portions and epochs, has what one has that
-// reads the last state at once.
+// A zone that follows the oplogs incrementally, in any batches and across epochs, equals one that is
+// built from the final state.
 func TestZoneFollowsLogs(t *testing.T) {
 	s := secret.New()
 	hosts := []*oplogtest.Signer{oplogtest.New(t, s), oplogtest.New(t, s)}
@@ -105,7 +105,7 @@ func TestZoneFollowsLogs(t *testing.T) {
 	})
 }
 
-// Only what is no name makes a pass.
+// Only entries other than names trigger a reconciliation.
 func TestZoneReportsChangesOtherThanNames(t *testing.T) {
 	s := secret.New()
 	a := oplogtest.New(t, s)
@@ -145,7 +145,7 @@ func TestZoneReportsChangesOtherThanNames(t *testing.T) {
 	if z.table.Load().Lookup("y") != nil {
 		t.Error("a hidden host's name is answered")
 	}
-	// Other reverse zones, and the names are still there.
+	// The names survive a change of the reverse zones.
 	z.setRanges([]netip.Prefix{pfx("10.32.0.0/12")}, stateIs(&hidden), shown)
 	if got := z.table.Load().Records(); len(got) != 3 {
 		t.Errorf("records after a change of ranges: %+v", got)
@@ -160,7 +160,7 @@ func TestRankOf(t *testing.T) {
 	}{
 		{0, 0, farRank}, {3, -1, farRank},
 		{0, 100 * time.Microsecond, 1}, {0, 700 * time.Microsecond, 2}, {0, 1500 * time.Microsecond, 3}, {0, time.Hour, farRank - 1},
-		{1, 550 * time.Microsecond, 1}, {2, 450 * time.Microsecond, 2}, // near the border it stays
+		{1, 550 * time.Microsecond, 1}, {2, 450 * time.Microsecond, 2}, // near a threshold, the rank is kept
 		{1, 900 * time.Microsecond, 2}, {2, 300 * time.Microsecond, 1}, {farRank, time.Millisecond, 3},
 	} {
 		if got := rankOf(c.had, c.rtt); got != c.want {
@@ -169,12 +169,12 @@ func TestRankOf(t *testing.T) {
 	}
 }
 
-// A name that several hosts have is answered with the own host's address first, then by round trip;
-// if nothing is to be nearest, in any order.
+// If several hosts have a name, the local address comes first and the rest are ordered by RTT. If nearest-first
+// ordering is disabled, the order is arbitrary.
 func TestZoneOrder(t *testing.T) {
 	s := secret.New()
 	st := &mesh.State{Logs: map[peer.ID][]mesh.Entry{}}
-	distances := []time.Duration{0, 200 * time.Microsecond, 3 * time.Millisecond, 40 * time.Millisecond, 0} // the first is this host, of the last nothing is known
+	distances := []time.Duration{0, 200 * time.Microsecond, 3 * time.Millisecond, 40 * time.Millisecond, 0} // the first is this host, and the last RTT is unknown
 	var want []netip.Addr
 	for i, rtt := range distances {
 		h := oplogtest.New(t, s)
@@ -200,7 +200,7 @@ func TestZoneOrder(t *testing.T) {
 		}
 	}
 	expect("nearest first")
-	// The third comes nearer than the second, and that is all that changes.
+	// The third host becomes nearer than the second, and nothing else changes.
 	next := *st
 	next.Hosts = slices.Clone(st.Hosts)
 	for i := range next.Hosts {
@@ -232,8 +232,7 @@ func TestZoneOrder(t *testing.T) {
 	}
 }
 
-// A change of what the mesh knows of a host is seen at once, and so is one that time brings, with
-// look.
+// A change in a host's state takes effect immediately. So does one that is due to elapsed time, when look is called.
 func TestZoneHidesHosts(t *testing.T) {
 	s := secret.New()
 	st := &mesh.State{Logs: map[peer.ID][]mesh.Entry{}}
@@ -281,7 +280,7 @@ func TestZoneHidesHosts(t *testing.T) {
 	expect("time has passed", 0)
 }
 
-// Who asks is answered by what the logs say of subnets.
+// Answers depend on the client's subnet, as the oplogs describe it.
 func TestZoneTracksSubnets(t *testing.T) {
 	s := secret.New()
 	a := oplogtest.New(t, s)
@@ -329,9 +328,9 @@ func TestZoneTracksSubnets(t *testing.T) {
 	for range 2 {
 		expect(pfx("10.32.0.7/12"), "10.32.8.1")
 		expect(pfx("10.32.8.7/24"), "10.32.8.2")
-		z.setRanges([]netip.Prefix{whole}, func() *mesh.State { return z.last }, shown) // the table is made anew
+		z.setRanges([]netip.Prefix{whole}, func() *mesh.State { return z.last }, shown) // rebuilds the table
 	}
-	// The same address in another subnet: the new one is said before the old one is withdrawn.
+	// When an address moves to another subnet, the new subnet is announced before the old one is withdrawn.
 	say(payload.Set, payload.Subnet("c2", wider))
 	say(payload.Delete, payload.Subnet("c2", own))
 	expect(pfx("10.32.8.7/16"), "10.32.8.2")
@@ -339,7 +338,7 @@ func TestZoneTracksSubnets(t *testing.T) {
 	expect(pfx("10.32.0.7/12"), "10.32.8.1", "10.32.8.2")
 }
 
-// It is known of all hosts which subnets are in use, and who was in one before.
+// The zone knows which subnets are in use on any host, and which containers of other subnets have addresses inside one.
 func TestZoneTracksSubnetsInUse(t *testing.T) {
 	s := secret.New()
 	a, b := oplogtest.New(t, s), oplogtest.New(t, s)
@@ -378,7 +377,7 @@ func TestZoneTracksSubnetsInUse(t *testing.T) {
 	say(a, mesh.KindName, payload.Set, name("web.weft.local.", "c2", "10.32.8.2"))
 	say(a, mesh.KindName, payload.Set, name("far.weft.local.", "c2", "10.32.9.2"))
 	say(a, mesh.KindName, payload.Set, name("printer.weft.local.", "", "10.32.8.3"))
-	say(b, mesh.KindName, payload.Set, name("old.weft.local.", "c3", "10.32.8.4")) // by a release that tells no subnets
+	say(b, mesh.KindName, payload.Set, name("old.weft.local.", "c3", "10.32.8.4")) // from a release that does not announce subnets
 	expect("[10.32.0.0/12 10.32.8.0/24]", "[web (10.32.8.2)]")
 	say(b, mesh.KindName, payload.Set, shop)
 	say(a, mesh.KindName, payload.Delete, shop)
@@ -389,7 +388,7 @@ func TestZoneTracksSubnetsInUse(t *testing.T) {
 	expect("[]", "[]")
 }
 
-// Hosts that are no more are forgotten at last, with what the others have kept.
+// Removed hosts are eventually forgotten, and the other hosts' names are kept.
 func TestZoneForgetsHosts(t *testing.T) {
 	s := secret.New()
 	h := oplogtest.New(t, s)
@@ -418,8 +417,8 @@ func TestZoneForgetsHosts(t *testing.T) {
 	}
 }
 
-// BenchmarkZone is one name of one host among all, announced and followed. Besides it tells what a
-// router keeps for them: the hosts' log entries, and the zone with its table.
+// BenchmarkZone announces one name on one of many hosts and applies it to the zone. It also reports the memory that a
+// router uses for the hosts' oplog entries, and for the zone with its table.
 func BenchmarkZone(b *testing.B) {
 	for _, c := range []struct{ hosts, names int }{{25, 40}, {25, 4000}, {1000, 1}, {1000, 100}} {
 		b.Run(fmt.Sprintf("hosts=%d/names=%d", c.hosts, c.hosts*c.names), func(b *testing.B) { benchmarkZone(b, c.hosts, c.names) })
@@ -478,7 +477,7 @@ func benchmarkZone(b *testing.B, hosts, names int) {
 	b.ReportMetric(zone-logs, "zone-MiB")
 }
 
-// ownNames are what a host's log announces.
+// ownNames returns the names that a host's oplog announces.
 func ownNames(z *zone, id peer.ID) map[payload.NameKey]bool {
 	names, _ := z.diff(id, nil)
 	all := map[payload.NameKey]bool{}
@@ -488,8 +487,7 @@ func ownNames(z *zone, id peer.ID) map[payload.NameKey]bool {
 	return all
 }
 
-// Entries that this host does not understand are left out, and those that nobody could mean
-// counted.
+// Entries that this host does not understand are skipped, and invalid ones are counted.
 func TestUnknownAndInvalidEntriesAreSkipped(t *testing.T) {
 	s := secret.New()
 	a := oplogtest.New(t, s)
@@ -519,8 +517,8 @@ func TestUnknownAndInvalidEntriesAreSkipped(t *testing.T) {
 	}
 }
 
-// A departed host announces nothing again: what its own log says of names is
-// read without the departure.
+// A departed host does not announce its names again, because it ignores the departure when it reads the
+// names from its own oplog.
 func TestOwnNamesAfterADeparture(t *testing.T) {
 	s := secret.New()
 	a := oplogtest.New(t, s)

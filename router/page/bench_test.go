@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// What a second of watching costs the router, apart from its report.
+// BenchmarkEvent measures the router's cost for one second of watching, excluding the report itself.
 func BenchmarkEvent(b *testing.B) {
 	before, after := generated(200, 2000, 100), generated(200, 2000, 101)
 	shown := pictureOf(before)

@@ -22,7 +22,7 @@ import (
 	"weft/router/report"
 )
 
-// router serves the page of a report as a router does.
+// router serves the web UI for a report, as a real router does.
 type router struct {
 	addr   string
 	report atomic.Pointer[report.Report]
@@ -41,7 +41,7 @@ func newRouter(t *testing.T, r report.Report) *router {
 	return x
 }
 
-// links are those of a host that reaches all others, the first one by a relay.
+// links returns the connections of a host that reaches all others, the first one via a relay.
 func (r *router) links(_ context.Context, id string) ([]Link, error) {
 	var links []Link
 	for _, p := range r.report.Load().Router.Peers {
@@ -76,15 +76,15 @@ func (r *router) run(t *testing.T) {
 	}
 }
 
-// row is a JavaScript expression for the text of a table's row that has this text.
+// row returns a JavaScript expression for the text of the table row that contains the given text.
 func row(table, text string) string {
 	return `[...document.querySelectorAll("#` + table + ` tbody tr")].map((row) => row.innerText).find((row) => row.includes("` + text + `"))`
 }
 
-// An operator looks at a mesh, at one host, for a container, and sees what changes.
+// An operator views the mesh and one host, searches for a container, and sees live updates.
 func TestPage(t *testing.T) {
 	ctx := browser.Start(t, browser.Window{Width: 1280, Height: 800})
-	r := newRouter(t, report.Report{Version: "test"}) // as when a router has just begun
+	r := newRouter(t, report.Report{Version: "test"}) // as when a router has just started
 	r.run(t)
 	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr))
 	browser.Await(t, ctx, `document.querySelector("#live").innerText === "live"`)
@@ -93,7 +93,7 @@ func TestPage(t *testing.T) {
 	browser.Await(t, ctx, row("hosts", "fra-02")+`?.includes("1.0 ms")`)
 	browser.Await(t, ctx, `document.querySelector("#notices").innerText.includes("10.33.0.0/16")`)
 	browser.Await(t, ctx, `document.querySelectorAll("#picture circle").length === 12`)
-	// Of the 11 other hosts one does not answer.
+	// One of the 11 other hosts is unreachable.
 	browser.Await(t, ctx, `document.querySelectorAll("#picture title").length === 10 * 9 / 2 + 10`)
 	gone := generated(12, 60, 0)
 	gone.Router.Peers = gone.Router.Peers[:11]
@@ -101,36 +101,36 @@ func TestPage(t *testing.T) {
 	browser.Await(t, ctx, `document.querySelectorAll("#picture circle").length === 11`)
 	r.report.Store(&begun)
 
-	// A host in the table leads to what is known of it, by keyboard too, and back.
+	// A host in the table links to its details and back, with the keyboard too.
 	browser.Do(t, ctx, chromedp.Focus(`#hosts tbody tr:nth-child(3) a`), chromedp.KeyEvent(kb.Enter))
 	browser.Await(t, ctx, `document.querySelector("#card").innerText.includes("192.0.2.9:6783") && document.querySelector("#lists").hidden`)
 	browser.Await(t, ctx, `document.querySelectorAll("#card-containers tbody tr").length === 5`)
-	// Its own links are shown, too.
+	// That host's own connections are shown too.
 	browser.Await(t, ctx, row("card-links", "ber-01")+`?.includes("relayed via par-01")`)
 	browser.Await(t, ctx, `document.querySelector("#view").innerText === "Paths from ber-03"`)
 	browser.Do(t, ctx, chromedp.KeyEvent(kb.Escape))
 	browser.Await(t, ctx, `document.querySelector("#card").hidden && document.activeElement.innerText === "ber-03"`)
-	// So does one in the picture.
+	// A host in the diagram also links to its details.
 	browser.Do(t, ctx, chromedp.Click(`#picture circle.none`))
 	browser.Await(t, ctx, `document.querySelector("#card").innerText.includes("unreachable: no sign of life")`)
 
-	// Search leads back, and finds containers wherever they run; the picture shows where.
+	// Searching returns to the overview and finds containers on any host. The diagram shows where they run.
 	browser.Do(t, ctx, chromedp.KeyEvent("/"))
 	browser.Await(t, ctx, `document.activeElement.id === "find"`)
-	browser.Do(t, ctx, chromedp.SetValue(`#find`, ""), chromedp.KeyEvent("shop")) // the slash may have come in
+	browser.Do(t, ctx, chromedp.SetValue(`#find`, ""), chromedp.KeyEvent("shop")) // the slash may have been typed into the field
 	browser.Await(t, ctx, `!document.querySelector("#containers").hidden && `+row("containers", "shop"))
 	browser.Await(t, ctx, `document.querySelector("#picture circle.faded") && document.querySelector("#picture circle:not(.faded)")`)
 	browser.Do(t, ctx, chromedp.SetValue(`#find`, ""), chromedp.Click(`#ways .none`))
 	browser.Await(t, ctx, `document.querySelectorAll("#hosts tbody tr").length === 1`)
 	browser.Do(t, ctx, chromedp.Click(`#ways .none`))
 
-	// Traffic and paths change by themselves.
+	// Traffic and paths update automatically.
 	later := generated(12, 60, 100)
 	later.Router.Connections[0].Path, later.Router.Connections[0].Endpoint = "relay", "via ber-02"
 	r.report.Store(&later)
 	browser.Await(t, ctx, row("hosts", "fra-01")+`?.includes("relayed via ber-02")`)
 	browser.Await(t, ctx, row("hosts", "par-03")+`?.includes("Mbit/s")`)
-	// The busiest host is on top, also when another one becomes that.
+	// The busiest host is listed first, even after another host becomes the busiest.
 	top := `document.querySelector("#hosts tbody tr").innerText`
 	browser.Do(t, ctx, chromedp.Click(`#hosts th:nth-child(4) button`))
 	browser.Await(t, ctx, top+`.includes("par-03")`)
@@ -140,7 +140,7 @@ func TestPage(t *testing.T) {
 	r.report.Store(&busy)
 	browser.Await(t, ctx, top+`.includes("fra-01")`)
 
-	// A router that ends is missed, and found again.
+	// The page notices when the router stops, and reconnects when it is back.
 	r.stop()
 	browser.Await(t, ctx, `document.querySelector("#live").innerText.startsWith("no response")`)
 	r.run(t)
@@ -148,7 +148,7 @@ func TestPage(t *testing.T) {
 	r.stop()
 }
 
-// What people called their hosts and containers is shown as they wrote it.
+// The names of hosts and containers are shown literally.
 func TestNamesAreEscaped(t *testing.T) {
 	ctx := browser.Start(t, browser.Window{Width: 390, Height: 800})
 	const hostile = `"><img src=x onerror="document.title='run'"><script>document.title='run'</script>`
@@ -171,7 +171,7 @@ func TestNamesAreEscaped(t *testing.T) {
 		browser.Await(t, ctx, `document.querySelectorAll("#tabs button").length === 4`)
 		browser.Do(t, ctx, chromedp.Click(`#tabs .`+list))
 		browser.Await(t, ctx, row(list, `<img src=x onerror=`))
-		browser.Await(t, ctx, `document.documentElement.scrollWidth <= innerWidth`) // also on a phone
+		browser.Await(t, ctx, `document.documentElement.scrollWidth <= innerWidth`) // even on a phone
 	}
 	browser.Await(t, ctx, row("names", "__proto__")+" && "+row("names", "constructor"))
 	browser.Await(t, ctx, `document.querySelector("#notices").innerText.includes("<img src=x")`)
@@ -180,7 +180,7 @@ func TestNamesAreEscaped(t *testing.T) {
 	browser.Await(t, ctx, `document.title.startsWith("weft on") && !document.querySelector("img, body script")`)
 }
 
-// Another site that is open in the same browser reads nothing.
+// Another site that is open in the same browser cannot read anything.
 func TestCrossOriginReadsAreBlocked(t *testing.T) {
 	ctx := browser.Start(t, browser.Window{Width: 800, Height: 600})
 	r := newRouter(t, generated(3, 3, 0))
@@ -206,7 +206,7 @@ func TestCrossOriginReadsAreBlocked(t *testing.T) {
 	}
 }
 
-// A mesh of 200 hosts and 2,000 containers is as easy to look through.
+// The page stays usable with 200 hosts and 2,000 containers.
 func TestLargeMesh(t *testing.T) {
 	ctx := browser.Start(t, browser.Window{Width: 1440, Height: 900, Dark: true})
 	r := newRouter(t, generated(200, 2000, 0))

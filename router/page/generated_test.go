@@ -10,8 +10,8 @@ import (
 	"weft/router/report"
 )
 
-// generated is the report of a mesh with so many hosts and containers, so many seconds after its
-// start. Of 100 hosts 5 are behind a relay, 2 do not answer and 1 has stopped.
+// generated returns the report of a mesh with the given numbers of hosts and containers, the given number of seconds
+// after its start. Of every 100 hosts, 5 are relayed, 2 are unreachable and 1 has stopped.
 func generated(hosts, containers, seconds int) report.Report {
 	sites := []string{"ber", "fra", "par", "waw"}
 	services := []string{"web", "api", "db", "cache", "queue", "mail", "shop", "search"}
@@ -32,7 +32,7 @@ func generated(hosts, containers, seconds int) report.Report {
 			c.Path, c.Endpoint = "relay", "via "+name(2)
 		}
 		if c.State == "established" {
-			speed := 200 // bytes a second: the hosts' own talk
+			speed := 200 // bytes per second of control traffic
 			if i%7 == 3 {
 				speed = 3000 << (i % 13)
 			}

@@ -13,7 +13,7 @@ import (
 	"weft/router/report"
 )
 
-// What a page has after each patch is what it would have got anew.
+// After each patch, a page has the same data as a freshly loaded one.
 func TestMergePatch(t *testing.T) {
 	changed := func(change func(*report.Report)) report.Report {
 		r := generated(5, 10, 0)
@@ -60,7 +60,7 @@ func asJSON(t *testing.T, v any) (out any) {
 	return out
 }
 
-// merged is MergePatch of RFC 7396, as the page has it.
+// merged implements MergePatch of RFC 7396 as the page does.
 func merged(target, patch any) any {
 	p, ok := patch.(map[string]any)
 	if !ok {
@@ -104,8 +104,7 @@ func TestPathKind(t *testing.T) {
 	}
 }
 
-// One second's event has what has changed in that second, and nothing is asked of the router once
-// the page has gone.
+// Each second's event contains only that second's changes, and the router is no longer queried once the page is closed.
 func TestWatchSendsChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		asked := 0

@@ -67,7 +67,7 @@ func TestGrantsRequireTheDonorsSignature(t *testing.T) {
 	good := a.Grant(t, ab)
 	carried := func(key []byte, e mesh.Entry) []byte { return EncodeCarried(key, e) }
 
-	forged := b.Grant(t, ab) // B says that A gave
+	forged := b.Grant(t, ab) // B claims that A granted it
 	cases := []struct {
 		what    string
 		author  peer.ID
@@ -95,8 +95,7 @@ func TestGrantsRequireTheDonorsSignature(t *testing.T) {
 	}
 }
 
-// Only the founder's seed counts: a member that seeds the ring for itself owns
-// nothing.
+// Only the bootstrap host's seed counts. A member that seeds the ring for itself owns nothing.
 func TestFoldAcceptsOnlyBootstrapHostsSeed(t *testing.T) {
 	s := secret.New()
 	founder, liar := oplogtest.New(t, s), oplogtest.New(t, s)
@@ -152,7 +151,7 @@ func TestFactEncodings(t *testing.T) {
 	if src, err := ParseFact(a.ID.ID(), a.Entry(t, mesh.KindGrant, stand), s.MeshID()); err != nil || src.Fact.Kind != ipam.FactStand || src.Fact.By != self {
 		t.Errorf("%+v, %v", src.Fact, err)
 	}
-	// A grant has a form of its own: here it could come without a proof.
+	// Grants have their own encoding. In this one, a grant could arrive without a proof.
 	g := ipam.Fact{By: self, Kind: ipam.FactAccept, Grant: ipam.Grant{Prefix: netip.MustParsePrefix("10.40.0.0/13"), From: ipam.Owner{1}, To: self, Version: 2}}
 	b, err := EncodeFact(g)
 	if err != nil {

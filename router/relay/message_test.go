@@ -39,7 +39,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// What one system call has read are many messages, perhaps for several hosts.
+// One system call may read many messages, possibly for several hosts.
 func TestBatchIsSplitIntoMessages(t *testing.T) {
 	data := func(id byte, body string) []byte {
 		return message{kind: kindData, onward: true, id: peer.ID{id}, body: []byte(body)}.append(nil)
@@ -57,8 +57,8 @@ func TestBatchIsSplitIntoMessages(t *testing.T) {
 	}
 }
 
-// The device may put a large and a small packet into one batch: where the large one is too large, as
-// when a path is measured, the small one still arrives.
+// The device may put a large and a small packet into one batch. If the large one is too large, as during MTU probing,
+// the small one still arrives.
 func TestOversizedPacketDoesNotDropItsBatch(t *testing.T) {
 	const mtu = 1420
 	for _, c := range []struct{ length, size, want, wantSize int }{

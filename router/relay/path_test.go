@@ -9,8 +9,7 @@ import (
 	"weft/peer"
 )
 
-// A relay is kept as long as it answers. If it does not, all are asked, and the first that answers is
-// taken.
+// A relay is kept as long as it responds. If it stops, all candidates are probed, and the first to respond is chosen.
 func TestRelaySelection(t *testing.T) {
 	now := time.Now()
 	there, near, far := peer.ID{1}, peer.ID{2}, peer.ID{3}
@@ -25,7 +24,7 @@ func TestRelaySelection(t *testing.T) {
 			t.Errorf("asks %v, unused %v; want %v", got, unused, want)
 		}
 	}
-	ask() // nobody wants it
+	ask() // the path is not needed yet
 	if !w.want(now) || w.want(now) {
 		t.Error("relays are to be asked at once, and then every second")
 	}
@@ -34,7 +33,7 @@ func TestRelaySelection(t *testing.T) {
 	if !w.heard(now, far, 40*ms) || w.heard(now, far, 40*ms) || w.heard(now, near, 0) || w.heard(now, near, 35*ms) {
 		t.Error("the way is to begin with the first answer")
 	}
-	ask(far, near) // is another one much faster?
+	ask(far, near) // checks whether another relay is much faster
 	ask(far)
 	if w.heard(now, near, 20*ms) || w.heard(now, near, 19*ms) {
 		t.Error("replaced by a relay that was faster once")
@@ -44,7 +43,7 @@ func TestRelaySelection(t *testing.T) {
 	if !w.heard(now, near, 20*ms) {
 		t.Error("a relay that was much faster twice is to replace the first")
 	}
-	for range 3 { // the link is faster for a moment, by both
+	for range 3 { // the link is briefly faster via both relays
 		now = now.Add(compareEvery)
 		w.heard(now, near, 5*ms)
 		if w.heard(now, far, 5*ms) {
@@ -88,8 +87,7 @@ func TestRelaySelection(t *testing.T) {
 	}
 }
 
-// Both hosts change to a relay that is much faster: also the second one, to which the first sends by
-// that relay already.
+// Both hosts switch to a much faster relay, including the second host, to which the first already sends via that relay.
 func TestBothHostsSwitchToFasterRelay(t *testing.T) {
 	now, slow, fast := time.Now(), peer.ID{2}, peer.ID{3}
 	var w relayPath
@@ -105,8 +103,8 @@ func TestBothHostsSwitchToFasterRelay(t *testing.T) {
 	}
 }
 
-// A relay in the host's own network sees it at a private address, one outside at that of its NAT. Both
-// are known at once. Many relays that see it elsewhere each time do not have it looked for all the time.
+// A relay in a host's own network observes its private address, and one outside observes its NAT's address. Both are
+// known immediately. Many relays that report a different endpoint each time must not cause continuous searches.
 func TestEndpointsObservedBySeveralRelays(t *testing.T) {
 	var w relayPath
 	at := func(n int) netip.AddrPort { return netip.AddrPortFrom(netip.MustParseAddr("192.0.2.1"), uint16(n)) }
@@ -125,7 +123,7 @@ func TestEndpointsObservedBySeveralRelays(t *testing.T) {
 	if _, seen, _ := w.state(); len(seen) != maxPlaces {
 		t.Errorf("%d places are tried", len(seen))
 	}
-	for n := range 100 { // one that says something else each time
+	for n := range 100 { // one that reports a different endpoint each time
 		if w.sees(now, peer.ID{99}, at(1000+n)) {
 			news++
 		}
@@ -143,7 +141,7 @@ type stream struct {
 
 func (s *stream) Close() { s.closed = true }
 
-// TCP is the last choice: it ends as soon as there is a relay that both hosts reach by UDP.
+// TCP is the last resort. It is closed as soon as there is a relay that both hosts reach over UDP.
 func TestRelayInsteadOfTCP(t *testing.T) {
 	there, slow, fast := peer.ID{1}, peer.ID{2}, peer.ID{3}
 	now, tcp, w := time.Now(), &stream{}, relayPath{id: there}
@@ -164,10 +162,10 @@ func TestRelayInsteadOfTCP(t *testing.T) {
 	}
 }
 
-// Two hosts that connect to each other by TCP at once keep the same connection.
+// Two hosts that connect to each other over TCP simultaneously keep the same connection.
 func TestSimultaneousTCPConnections(t *testing.T) {
 	now := time.Now()
-	one, two := &stream{}, &stream{} // by the host with the lower ID, and by the other
+	one, two := &stream{}, &stream{} // opened by the host with the lower ID, and by the other
 	for _, order := range [][]Stream{{one, two}, {two, one}} {
 		var w relayPath
 		for _, tcp := range order {
@@ -184,8 +182,8 @@ func TestSimultaneousTCPConnections(t *testing.T) {
 	}
 }
 
-// Many near hosts may be behind the same NAT as this one: those that refuse make room for others, and in
-// a large mesh each is asked now and then.
+// Many nearby hosts may be behind the same NAT as this one. Those that refuse make room for other candidates, and in a
+// large mesh each host is probed occasionally.
 func TestRelayCandidatesRotate(t *testing.T) {
 	const relays = 100
 	var nearest []peer.ID

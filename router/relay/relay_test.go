@@ -13,7 +13,7 @@ import (
 	"weft/peer"
 )
 
-// quiet is a connection on which nothing comes until it is closed.
+// quiet is a connection that receives nothing until it is closed.
 type quiet struct {
 	closed chan struct{}
 	once   sync.Once
@@ -26,8 +26,8 @@ func (q *quiet) Receive() ([]byte, error) {
 	return nil, io.EOF
 }
 
-// With a relay end its ways, their connections and all that it has begun; and nothing begins later. A
-// host that is no member any more loses its connection at once.
+// Stopping a relay closes its paths and their connections and ends its goroutines, and nothing starts afterwards. A
+// host that is no longer a member loses its connection immediately.
 func TestShutdownClosesPathsAndConnections(t *testing.T) {
 	var evicted atomic.Bool
 	r := New(Options{Direct: func() []Host { return nil }, Member: func(id peer.ID) bool { return id != peer.ID{3} || !evicted.Load() }, Works: func() {}, Log: slog.New(slog.DiscardHandler)})
@@ -64,8 +64,8 @@ func TestShutdownClosesPathsAndConnections(t *testing.T) {
 	serve(there)
 }
 
-// A relay passes on what one host that it reaches directly sends to another such, and not more than its
-// limit; nothing if it was told not to.
+// A relay forwards packets between two hosts that it reaches directly, up to its rate limit. It forwards
+// nothing if relaying is disabled.
 func TestForward(t *testing.T) {
 	ada, bob, eve := peer.ID{1}, peer.ID{2}, peer.ID{3}
 	const size = 1 << 10

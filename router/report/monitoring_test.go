@@ -15,14 +15,14 @@ var (
 	labelInUse = regexp.MustCompile(`\$labels\.(\w+)|\{\{(\w+)\}\}`)
 )
 
-// Alerts and dashboard ask for what a router serves, and docs/metrics.md has all of it.
+// The alerts and the dashboard use only metrics that a router serves, and docs/metrics.md documents all metrics.
 func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 	r := sample()
 	r.Router.Counters = []Counter{{Event: "joins"}}
 	r.Router.Rejected = []Rejection{{Reason: "invalid"}}
 	r.Router.Dropped = []Drop{{Reason: "tunnel full"}}
 	served := map[string][]string{"weft_api_requests_total": {"operation", "code"}} // labels by name
-	all := []string{"instance", "job", "severity", "alertname"}                     // these are Prometheus'
+	all := []string{"instance", "job", "severity", "alertname"}                     // Prometheus adds these
 	for _, s := range Metrics(r) {
 		served[s.Name] = nil
 		for label := range s.Labels {

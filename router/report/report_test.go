@@ -116,8 +116,7 @@ func TestRender(t *testing.T) {
 	}
 }
 
-// TestRenderEscapesControlCharacters: what other hosts sent must not reach the operator's
-// terminal as control characters, nor break the lines of a table.
+// Text from other hosts must not reach the operator's terminal as control characters, or break the lines of a table.
 func TestRenderEscapesControlCharacters(t *testing.T) {
 	r := sample()
 	r.Router.Nickname = "a\x1b[2Jb\nc"
@@ -139,8 +138,7 @@ func TestRenderEscapesControlCharacters(t *testing.T) {
 	}
 }
 
-// TestMetrics: samples of one name must agree in their label names, or the
-// scrape drops them.
+// Samples of one metric must have the same label names, or the scrape drops them.
 func TestMetrics(t *testing.T) {
 	labels := map[string][]string{}
 	seen := map[string]bool{}
@@ -165,8 +163,8 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-// In a mesh of 200 hosts a router serves some figures for each host, and none for a host that was
-// stopped. Nothing that containers or users name is a label.
+// In a mesh of 200 hosts, a router serves a few samples per host, and none for a stopped host. No name that containers
+// or users choose becomes a label.
 func TestMetricsAreBounded(t *testing.T) {
 	r := sample()
 	before := len(Metrics(r))
@@ -191,7 +189,7 @@ func TestMetricsAreBounded(t *testing.T) {
 	}
 }
 
-// What the mesh counts is what its metrics say.
+// The metrics report the mesh's counters.
 func TestMetricsOfTheMesh(t *testing.T) {
 	r := sample()
 	r.Router.Log = Log{Hosts: 2, Strangers: 3, Entries: 4, Bytes: 5, DiskQueue: 6, Inbox: 7, Outbox: 8, Relay: 9, Guests: 10, Locals: 11, Exchanges: 12, Turns: 13, PastBytes: 16}

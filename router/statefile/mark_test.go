@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// testDirs are the directories of a host, whose state file is opened again and again.
+// testDirs holds the directories of a host whose state file is opened repeatedly.
 type testDirs struct {
 	t          *testing.T
 	state, run string
@@ -44,7 +44,7 @@ func (d *testDirs) write(path string, b []byte) {
 	}
 }
 
-// change changes the state.
+// change writes to the state.
 func change(t *testing.T, f *File, v string) {
 	t.Helper()
 	if err := f.Apply("x", map[string][]byte{"k": []byte(v)}, nil); err != nil {
@@ -52,7 +52,7 @@ func change(t *testing.T, f *File, v string) {
 	}
 }
 
-// wantDoubt checks why a state is in doubt; empty: it is not.
+// wantDoubt checks the reason why the state is possibly stale. An empty reason means that it is current.
 func wantDoubt(t *testing.T, what string, f *File, want string) {
 	t.Helper()
 	if d, _ := f.Doubt(); want == "" && d != "" || !strings.Contains(string(d), want) {
@@ -60,7 +60,7 @@ func wantDoubt(t *testing.T, what string, f *File, want string) {
 	}
 }
 
-// A mark proves the state that it was written for, and no other.
+// A mark vouches only for the state that it was written for.
 func TestMark(t *testing.T) {
 	d := newDirs(t)
 	path := filepath.Join(d.state, Name)
@@ -98,7 +98,7 @@ func TestMark(t *testing.T) {
 	for _, c := range []struct{ what, mark, want string }{
 		{"long ago", name + " " + seq + " 0000000001 " + boot + "\n", "not running for a while"},
 		{"a run directory that outlives a reboot", name + " " + seq + " " + at + " another-boot\n", "rebooted"},
-		{"an empty mark", "", "rebooted"}, // killed between making and writing it
+		{"an empty mark", "", "rebooted"}, // killed between creating and writing it
 		{"another file's mark", "0123 " + seq + " " + at + " " + boot + "\n", "another state file"},
 	} {
 		d.write(d.mark(), []byte(c.mark))
@@ -109,7 +109,7 @@ func TestMark(t *testing.T) {
 	}
 }
 
-// Of a damaged first page, nobody can tell whether it had the last change.
+// If the first page is corrupt, it is impossible to tell whether it held the last change.
 func TestCorruptFirstPage(t *testing.T) {
 	d := newDirs(t)
 	path := filepath.Join(d.state, Name)
@@ -128,7 +128,7 @@ func TestCorruptFirstPage(t *testing.T) {
 	}
 }
 
-// A damaged file is set aside.
+// A corrupt file is set aside.
 func TestCorruptFileIsSetAside(t *testing.T) {
 	d := newDirs(t)
 	path := filepath.Join(d.state, Name)
@@ -146,8 +146,8 @@ func TestCorruptFileIsSetAside(t *testing.T) {
 	}
 }
 
-// A sleep is noticed once, whoever confirms the state meanwhile; a host that is awake has not
-// slept, in doubt or not.
+// A sleep is noticed once, even if the state is confirmed in the meantime. A host that has stayed awake reports no
+// sleep, whether or not its state is possibly stale.
 func TestSleepIsNoticedOnce(t *testing.T) {
 	f := newDirs(t).open()
 	clock := f.Clock()
@@ -161,7 +161,7 @@ func TestSleepIsNoticedOnce(t *testing.T) {
 	}
 	wantDoubt(t, "awake", f, string(New))
 	clock += 2 * MaxPause
-	f.Confirm() // for what was heard before
+	f.Confirm() // confirms what was received before the sleep
 	if !f.Slept() || f.Slept() {
 		t.Error("the sleep is not noticed, or twice")
 	}
@@ -173,8 +173,8 @@ func TestSleepIsNoticedOnce(t *testing.T) {
 	}
 }
 
-// The mark that contradicts an older copy does so until what containers have is adopted, also if
-// the host sleeps when the state was confirmed already.
+// A mark keeps contradicting an older copy until the containers' addresses are adopted, even if the host sleeps
+// after the state was confirmed.
 func TestContradictionOutlastsASleep(t *testing.T) {
 	d := newDirs(t)
 	path := filepath.Join(d.state, Name)

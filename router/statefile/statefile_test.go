@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// What was set aside comes back by the command that is named: all of it if the file was good after
-// all, else what can be read, and then nobody takes it for the latest.
+// The command in the hint restores a file that was set aside. If the file was intact after all, it is restored
+// completely. Otherwise the readable part is restored, and is treated as possibly stale.
 func TestRestore(t *testing.T) {
 	for _, c := range []struct {
 		name  string

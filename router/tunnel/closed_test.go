@@ -9,14 +9,14 @@ import (
 	"weft/peer"
 )
 
-// A firewall that stops UDP is told from a host that has crashed.
+// A firewall that blocks UDP is distinguished from a crashed host.
 func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 	now := time.Now()
 	ago := func(seconds int) time.Time { return now.Add(-time.Duration(seconds) * time.Second) }
 	for _, c := range []struct {
 		what                 string
 		live                 mesh.Liveness
-		heard, asked, joined int // seconds ago; 0: not
+		heard, asked, joined int // seconds ago; 0 means never
 		want                 bool
 	}{
 		{"it has just joined, and shakes hands", mesh.Unseen, 0, 2, 3, false},

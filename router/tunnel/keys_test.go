@@ -11,7 +11,7 @@ import (
 	"weft/peer"
 )
 
-// named is a host whose record names a key, with a proof or without.
+// named returns a host whose record advertises a key, with or without a proof.
 func named(id, key byte, proven bool) mesh.Host {
 	h := mesh.Host{ID: peer.ID{id}, Record: mesh.Record{WireGuard: peer.Key{key}}}
 	if proven {
@@ -25,7 +25,7 @@ func TestKeyOwners(t *testing.T) {
 		name     string
 		hosts    []mesh.Host
 		holder   byte // of key 7
-		owner    byte // of key 7; 0: nobody
+		owner    byte // of key 7; 0 means none
 		disputes string
 	}{
 		{"one each", []mesh.Host{named(2, 7, true), named(3, 8, false)}, 0, 2, ""},
@@ -59,7 +59,7 @@ func TestKeyOwners(t *testing.T) {
 	}
 }
 
-// Made-up hosts do not fill the status.
+// Fake hosts cannot flood the status with notices.
 func TestDisputeNoticesAreLimited(t *testing.T) {
 	var ds []Dispute
 	for i := range byte(100) {

@@ -9,8 +9,8 @@ import (
 	"weft/peer"
 )
 
-// Silent peers with a session are pinged, and tried elsewhere after twelve pings; those without one
-// are left to the device's handshakes. All are asked anew when this host has another address.
+// Silent peers with a session are pinged, and another endpoint is tried after twelve pings. Peers without a session are
+// left to the device's handshakes. All are probed again when this host's address changes.
 func TestJudgePaths(t *testing.T) {
 	at := []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:6783"), netip.MustParseAddrPort("192.0.2.2:6783")}
 	ps := []Peer{
@@ -45,7 +45,7 @@ func TestJudgePaths(t *testing.T) {
 	for range 12 {
 		second(peer.ID{1}, peer.ID{3})
 	}
-	// Who has no other endpoint is asked on.
+	// A peer without another endpoint continues to be pinged.
 	if !second(peer.ID{3}) || tn.endpoint(now, ps[0]) != at[1] || tn.endpoint(now, ps[2]).IsValid() {
 		t.Errorf("next are %v and %v", tn.endpoint(now, ps[0]), tn.endpoint(now, ps[2]))
 	}

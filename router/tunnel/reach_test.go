@@ -12,7 +12,7 @@ import (
 	"weft/router/relay"
 )
 
-// renewed is a device that counts how often it was led elsewhere, and sessions were ended.
+// renewed is a device that counts endpoint changes and dropped sessions.
 type renewed struct {
 	Device
 	points, renewals int
@@ -21,7 +21,7 @@ type renewed struct {
 func (d *renewed) Point(peer.Key, netip.AddrPort) error { d.points++; return nil }
 func (d *renewed) Renew(peer.Key) error                 { d.renewals++; return nil }
 
-// searcher is a host that knows one other, at an endpoint where that does not answer.
+// searcher returns a host that knows one peer, at an endpoint where the peer does not respond.
 func searcher(t *testing.T, at ...netip.AddrPort) (*Tunnels, []Peer, *renewed) {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
@@ -29,7 +29,7 @@ func searcher(t *testing.T, at ...netip.AddrPort) (*Tunnels, []Peer, *renewed) {
 	t.Cleanup(func() {
 		ended, cancel := context.WithCancel(context.Background())
 		cancel()
-		_ = relays.Run(ended) // closes the ways
+		_ = relays.Run(ended) // closes the relay paths
 	})
 	p := Peer{ID: peer.ID{2}, Config: peer.Config{PublicKey: peer.Key{2}}, Try: at}
 	tn, dev := New(Options{Key: peer.Key{1}, Log: log, Relays: relays, State: func() *mesh.State {
@@ -40,13 +40,13 @@ func searcher(t *testing.T, at ...netip.AddrPort) (*Tunnels, []Peer, *renewed) {
 	return tn, []Peer{p}, dev
 }
 
-// News come in quick succession while a way opens. The handshake that begins on it is left alone.
+// Updates arrive in quick succession while a path opens. They must not disturb the handshake that starts on it.
 func TestEndpointIsSetOnceWhilePathOpens(t *testing.T) {
 	old, found := netip.MustParseAddrPort("192.0.2.1:6783"), netip.MustParseAddrPort("192.0.2.2:6783")
 	tn, planned, dev := searcher(t, old, found)
 	now, k := time.Now(), planned[0].Config.PublicKey
 	tn.observe(now.Add(-10*time.Second), []peer.Status{{PublicKey: k, Endpoint: old}})
-	tn.judge(now.Add(-9*time.Second), planned) // nobody has answered there since then
+	tn.judge(now.Add(-9*time.Second), planned) // there has been no reply from there since then
 	tn.reachOthers(now, planned)
 	tn.reach.searches[k].Answered(now, found, time.Millisecond)
 	for range 3 {
@@ -57,7 +57,7 @@ func TestEndpointIsSetOnceWhilePathOpens(t *testing.T) {
 	}
 }
 
-// This host has another address: the device is to choose anew from which its packets leave.
+// When this host's address changes, the device must choose its source address again.
 func TestSourceAddressIsResetAfterAddressChange(t *testing.T) {
 	at := netip.MustParseAddrPort("192.0.2.1:6783")
 	tn, planned, dev := searcher(t, at)
@@ -67,8 +67,7 @@ func TestSourceAddressIsResetAfterAddressChange(t *testing.T) {
 	}
 }
 
-// A machine stands still while a peer's only endpoint has its turn. Other ways are looked for all the
-// same.
+// The machine stalls while a peer's only endpoint is being tried. The search for other paths starts anyway.
 func TestSearchContinuesAfterStall(t *testing.T) {
 	at := netip.MustParseAddrPort("192.0.2.1:6783")
 	tn, planned, _ := searcher(t, at)
@@ -84,7 +83,7 @@ func TestSearchContinuesAfterStall(t *testing.T) {
 	}
 }
 
-// answering is a device whose peer has a session, and has sent so many bytes.
+// answering is a device whose peer has a session, and has sent a given number of bytes.
 type answering struct {
 	*renewed
 	status peer.Status

@@ -9,8 +9,7 @@ import (
 	"weft/peer"
 )
 
-// A record may name another host's key: what that one's tunnel brings shows of one host at most
-// that it is there.
+// A record may advertise another host's key. Traffic in that key's tunnel proves that at most one host is alive.
 func TestKeyOfAnotherHost(t *testing.T) {
 	tn := New(Options{})
 	tn.Plan([]Peer{{ID: peer.ID{2}, Config: peer.Config{PublicKey: peer.Key{7}}}, {ID: peer.ID{5}, Config: peer.Config{PublicKey: peer.Key{8}}}}, nil)
@@ -24,12 +23,12 @@ func TestKeyOfAnotherHost(t *testing.T) {
 	}
 }
 
-// emptyDevice is a device that was just made.
+// emptyDevice is a newly created device.
 type emptyDevice struct{ Device }
 
 func (emptyDevice) Status() ([]peer.Status, error) { return nil, nil }
 
-// fullStore takes no change.
+// fullStore rejects all changes.
 type fullStore struct{}
 
 func (fullStore) Load(string) (map[string][]byte, error) { return nil, nil }
@@ -37,7 +36,7 @@ func (fullStore) Apply(string, map[string][]byte, []string) error {
 	return errors.New("no space left")
 }
 
-// A launch that fails takes its device down again, so it must know that it has made one.
+// A failed launch removes its device again, so it must know that it has created one.
 func TestOpenFailsAfterCreatingDevice(t *testing.T) {
 	tn := New(Options{Store: fullStore{}, Open: func(context.Context) (Device, error) { return emptyDevice{}, nil }})
 	if made, err := tn.Open(t.Context()); err == nil || !made {

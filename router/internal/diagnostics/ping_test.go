@@ -11,7 +11,7 @@ import (
 	"weft/router/report"
 )
 
-// What `weft ping` takes for a host, and for a container on one.
+// The test checks which arguments `weft ping` accepts as a host, or as a container on a host.
 func TestPingable(t *testing.T) {
 	const self, two, three, twin = "k3v7q2m5x4n6p8r9", "7qk2aaaaaaaaaaaa", "9w1caaaaaaaaaaaa", "4444aaaaaaaaaaaa"
 	at := netip.MustParseAddr("10.40.0.1")

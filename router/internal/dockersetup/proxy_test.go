@@ -16,8 +16,7 @@ import (
 	"weft/docker"
 )
 
-// networkEngine is a container engine that knows of networks with weft's driver, and of others by their
-// names alone.
+// networkEngine is a fake Docker daemon that has networks with weft's driver, and knows other networks only by name.
 type networkEngine struct {
 	weft   []map[string]any
 	others []string
@@ -70,7 +69,7 @@ type defaultSpace struct{}
 func (defaultSpace) Range() netip.Prefix           { return netip.MustParsePrefix("10.32.0.0/12") }
 func (s defaultSpace) DefaultSubnet() netip.Prefix { return s.Range() }
 
-// Containers get into weft's own networks, and not into somebody's who has made one of the same subnet.
+// Containers are connected to weft's own networks, and not to a user's network with the same subnet.
 func TestNetworkOfProxy(t *testing.T) {
 	network := func(name, subnet string, internal bool) map[string]any {
 		return map[string]any{"Name": name, "Internal": internal, "IPAM": map[string]any{"Config": []any{map[string]string{"Subnet": subnet}}}}
