@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// What `weft status` says of a firewall in the way, a port that is taken or a
-// kernel without IPv6 comes with the command to type, however deep it is wrapped.
+// When `weft status` reports a blocking firewall, a port in use or a kernel without IPv6, it includes the command to
+// run, however deeply the error is wrapped.
 func TestDescribeIncludesWrappedHints(t *testing.T) {
 	blocked := &Error{Msg: "blocked by chain x of table ip y", Tip: "nft 'insert rule ip y x accept'"}
 	got := Describe(errors.Join(nil, fmt.Errorf("first"), errors.Join(fmt.Errorf("set: %w", blocked), &Error{Msg: "second", Tip: "do that"})))

@@ -41,7 +41,7 @@ func start(t *testing.T, o Options) (s *Server, socket string) {
 	return s, o.Socket
 }
 
-// await receives from c, and fails the test when nothing comes.
+// await receives from c, and fails the test if nothing arrives.
 func await[T any](t *testing.T, c <-chan T) (v T) {
 	t.Helper()
 	select {

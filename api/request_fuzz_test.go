@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// Whatever a caller sends, it gets an answer, and an error is JSON with a text.
+// Every request gets a response, and every error is JSON with a message.
 func FuzzRequest(f *testing.F) {
 	f.Add("POST", "/connect", []byte(`{"targets":["host1"],"replace":true}`), "application/json")
 	f.Add("POST", "/connect", []byte(`{"targets":[]} {}`), "")
@@ -41,7 +41,7 @@ func FuzzRequest(f *testing.F) {
 	f.Fuzz(func(t *testing.T, method, url string, body []byte, accept string) {
 		req, err := http.NewRequest(method, url, strings.NewReader(string(body)))
 		if err != nil || req.URL.Path == "/metrics" {
-			return // net/http refuses it before us
+			return // net/http rejects it before our handler runs
 		}
 		req.Header.Set("Accept", accept)
 		for _, h := range []http.Handler{all, reads} {

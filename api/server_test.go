@@ -16,7 +16,7 @@ import (
 	"testing"
 )
 
-// hinted is an error as other packages make them: without knowing api.
+// hinted is an error as other packages create them, without importing api.
 type hinted struct{}
 
 func (hinted) Error() string { return "address 10.32.0.9 is in use" }
@@ -129,8 +129,7 @@ func TestTrailingBodyIsRefused(t *testing.T) {
 	}
 }
 
-// TestClientDisconnectCancelsRequest holds the promise that prime and attach need: a caller that
-// goes away ends the operation, whether or not it sent a body.
+// prime and attach rely on this: when a caller disconnects, its operation is canceled, whether or not it sent a body.
 func TestClientDisconnectCancelsRequest(t *testing.T) {
 	entered, cancelled := make(chan struct{}), make(chan struct{})
 	wait := func(ctx context.Context, _ *Request) (any, error) {
@@ -157,7 +156,7 @@ func TestClientDisconnectCancelsRequest(t *testing.T) {
 	}
 }
 
-// TestShutdownCancelsRequests: the server's own end cancels what is under way.
+// Stopping the server cancels the requests in progress.
 func TestShutdownCancelsRequests(t *testing.T) {
 	entered := make(chan struct{})
 	socket := filepath.Join(t.TempDir(), "s")
@@ -288,7 +287,7 @@ func TestAddressInUse(t *testing.T) {
 	}
 }
 
-// exchange sends one request as it is and returns all that comes back.
+// exchange sends one raw request and returns the whole response.
 func exchange(t *testing.T, network, addr, request string) string {
 	t.Helper()
 	c, err := net.Dial(network, addr)
@@ -306,7 +305,7 @@ func exchange(t *testing.T, network, addr, request string) string {
 	return string(b)
 }
 
-// Profiles are for who has the socket, and not for every user of the host.
+// Profiles are available only through the socket, not to every local user.
 func TestProfilesRequireTheSocket(t *testing.T) {
 	_, socket := start(t, Options{})
 	var text string

@@ -29,7 +29,7 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.SetUnlinkOnClose(false)
-	l.Close() // as after kill -9: the file is there, nobody listens
+	l.Close() // as after kill -9: the file exists, but nothing listens
 	start(t, Options{Socket: socket, Routes: routes()})
 	var text string
 	if err := NewClient(socket).Do(t.Context(), "GET", "/both", nil, &text); err != nil {
@@ -114,7 +114,7 @@ func TestClientOfDyingRouter(t *testing.T) {
 }
 
 func TestProcessWait(t *testing.T) {
-	_, socket := start(t, Options{}) // in this process, which does not end
+	_, socket := start(t, Options{}) // in this process, which does not exit
 	p, err := NewClient(socket).Process(t.Context())
 	if err != nil {
 		t.Fatal(err)

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// What a program reads by lines, a browser's EventSource reads as events.
+// A program reads a stream as lines, and a browser's EventSource reads the same stream as events.
 func TestStreamAsLinesAndEvents(t *testing.T) {
 	two := func(_ context.Context, write func(any) error) error {
 		if err := write(map[string]string{"a": "line\nbreak"}); err != nil {

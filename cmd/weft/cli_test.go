@@ -30,7 +30,7 @@ func commands(t *testing.T, f func(*app, *cobra.Command)) {
 		if c.Name() == "help" || c.Name() == "completion" {
 			continue
 		}
-		// A tree of its own for each, since flags are variables of it.
+		// Each command gets its own tree, because flags are variables of the tree.
 		a := newApp()
 		cmd, _, err := newRootCmd(a).Find(strings.Fields(commandName(c)))
 		if err != nil {
@@ -40,8 +40,8 @@ func commands(t *testing.T, f func(*app, *cobra.Command)) {
 	}
 }
 
-// TestEveryFlagHasAnEnvironmentDefault sets the variable of every flag of every
-// command and looks whether the flag takes it, and yields to what is typed.
+// TestEveryFlagHasAnEnvironmentDefault sets the variable of every flag of every command. It checks that the flag takes
+// that value, and that the command line overrides it.
 func TestEveryFlagHasAnEnvironmentDefault(t *testing.T) {
 	values := map[string]string{"string": "x", "bool": "true", "int": "77", "uint32": "77", "duration": "77s", "stringSlice": "x", "stringArray": "x"}
 	commands(t, func(_ *app, probe *cobra.Command) {
@@ -71,7 +71,7 @@ func TestEveryFlagHasAnEnvironmentDefault(t *testing.T) {
 				}
 				a = newApp()
 				cmd, _, _ = newRootCmd(a).Find(strings.Fields(commandName(probe)))
-				if err := cmd.Flags().Set(f.Name, f.DefValue); err == nil { // typed
+				if err := cmd.Flags().Set(f.Name, f.DefValue); err == nil { // as on the command line
 					if err := a.applyEnv(cmd); err != nil || a.fromEnv[f.Name] {
 						t.Errorf("the environment overrides what was typed: %v", err)
 					}
@@ -81,8 +81,8 @@ func TestEveryFlagHasAnEnvironmentDefault(t *testing.T) {
 	})
 }
 
-// TestEnvironmentValuesAreNormalized: quotes and carriage returns of an env file are no part
-// of a value, and an empty variable is "none" only where that is a value.
+// Quotes and carriage returns from an env file are not part of a value. An empty variable means "none" only
+// where that is a valid value.
 func TestEnvironmentValuesAreNormalized(t *testing.T) {
 	for _, c := range []struct{ flag, value, want string }{
 		{"state-dir", "", router.DefaultStateDir}, {"state-dir", `"/srv/weft"` + "\r", "/srv/weft"}, {"state-dir", " ", router.DefaultStateDir},
@@ -137,7 +137,7 @@ func TestUnknownEnvironment(t *testing.T) {
 	}
 }
 
-// TestEveryCommandHasHelp: a sentence, an example, a group, and --json where it prints.
+// Every command has a description, an example and a group, and --json if it prints data.
 func TestEveryCommandHasHelp(t *testing.T) {
 	silent := "launch-json client rm stop reset restore connect forget prime device demo logs"
 	commands(t, func(_ *app, cmd *cobra.Command) {
@@ -156,11 +156,11 @@ func TestEveryCommandHasHelp(t *testing.T) {
 	})
 }
 
-// TestConfigReachesBackgroundRouter: every option must survive the way to the background router.
+// Every option must survive being passed to the background router.
 func TestConfigReachesBackgroundRouter(t *testing.T) {
 	var c launchConfig
 	fill(reflect.ValueOf(&c).Elem())
-	c.Options.Log = nil // made anew on the other side
+	c.Options.Log = nil // the background router creates its own
 	b, err := json.Marshal(c)
 	if err != nil {
 		t.Fatal(err)
@@ -174,7 +174,7 @@ func TestConfigReachesBackgroundRouter(t *testing.T) {
 	}
 }
 
-// fill puts something that is not zero into every field.
+// fill sets every field to a non-zero value.
 func fill(v reflect.Value) {
 	switch x := v.Addr().Interface().(type) {
 	case *netip.Prefix:
@@ -213,7 +213,7 @@ func fill(v reflect.Value) {
 	}
 }
 
-// TestLaunchFlagsReachTheOptions: each flag of launch, by its effect.
+// Each flag of launch is checked by its effect on the options.
 func TestLaunchFlagsReachTheOptions(t *testing.T) {
 	a := newApp()
 	var got router.Options
@@ -279,8 +279,7 @@ func TestLaunchFlagsReachTheOptions(t *testing.T) {
 	}
 }
 
-// TestPrimeReportsWhatItWaitsFor runs prime against an API that has no address
-// space to give, and hangs up.
+// The test runs prime against an API that has no address space to allocate, and then disconnects.
 func TestPrimeReportsWhatItWaitsFor(t *testing.T) {
 	defer goleak.VerifyNone(t)
 	cancelled := make(chan struct{})
@@ -328,8 +327,7 @@ func TestPrimeReportsWhatItWaitsFor(t *testing.T) {
 	stop()
 }
 
-// TestAttachPrintsItsAddressLast runs attach against a router that has an address
-// while it is being asked what attach waits for.
+// The test runs attach against a router that obtains an address while the CLI is querying what attach is waiting for.
 func TestAttachPrintsItsAddressLast(t *testing.T) {
 	asked, said := make(chan struct{}), make(chan string, 9)
 	dir := t.TempDir()
@@ -341,7 +339,7 @@ func TestAttachPrintsItsAddressLast(t *testing.T) {
 		{Method: "GET", Path: "/report", Handle: func(context.Context, *api.Request) (any, error) {
 			close(asked)
 			select {
-			case first := <-said: // it did not wait for the answer
+			case first := <-said: // it did not wait for the response
 				said <- first
 			case <-time.After(200 * time.Millisecond):
 			}
@@ -363,7 +361,7 @@ func TestAttachPrintsItsAddressLast(t *testing.T) {
 	stop()
 }
 
-// serveRoutes is a router that answers these, until stop is called.
+// serveRoutes serves these routes as a router until stop is called.
 func serveRoutes(t *testing.T, dir string, routes []api.Route) (stop func()) {
 	t.Helper()
 	srv, err := api.New(api.Options{Socket: filepath.Join(dir, "weft.sock"), Routes: routes})
@@ -382,7 +380,7 @@ func serveRoutes(t *testing.T, dir string, routes []api.Route) (stop func()) {
 	}
 }
 
-// words takes what is written to it, one by one.
+// words receives each write as a separate message.
 type words chan string
 
 func (w words) Write(b []byte) (int, error) {
@@ -390,8 +388,8 @@ func (w words) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// FuzzParsePeers: whatever is typed as a peer gets an answer, and what passes
-// as host[:port] has no character that a terminal or a log would trip over.
+// Parsing handles any peer argument, and an accepted host[:port] contains no character that is
+// unsafe in a terminal or a log.
 func FuzzParsePeers(f *testing.F) {
 	for _, s := range []string{"host1", "host1:6783", "192.0.2.1", "[fd00::1]:1", "fd00::1", "weft1-", "weft1-aeaq", "http://x", ":1", "a:b:c", "[::1"} {
 		f.Add(s)
@@ -412,8 +410,7 @@ func FuzzParsePeers(f *testing.F) {
 	})
 }
 
-// TestNullIsAnEmptyList: withoutNulls holds only as long as a report leaves out
-// what else may be absent.
+// withoutNulls is correct only as long as reports omit all other values that may be absent.
 func TestNullIsAnEmptyList(t *testing.T) {
 	var look func(reflect.Type)
 	look = func(typ reflect.Type) {

@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// A container that is taken is a namespace by an absolute path, a process, or
-// a name that fits into a path of the API.
+// An accepted container is the absolute path of a namespace, a process, or a name that is safe in an API path.
 func FuzzParseContainer(f *testing.F) {
 	for _, s := range []string{"web", "netns:/run/netns/blue", "netns:blue", "netns:", "pid:4711", "pid:-1", "", "a/b"} {
 		f.Add(s)

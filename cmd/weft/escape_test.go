@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// A router of any release may pass on control characters from a container's labels.
+// A router of any release may forward control characters from a container's labels.
 func TestOutputIsEscaped(t *testing.T) {
 	dir := t.TempDir()
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -20,10 +20,10 @@ import (
 	"weft/router/report"
 )
 
-// fake is a router without a mesh. FAKE says how its launch goes: "" well,
-// "refused" New fails, "fails" Run fails, "alien" no mesh takes it, "crashes",
-// "hangs" it never serves, "settling" it never meets its mesh, "literal" its mesh has a
-// password with a blank at the end.
+// fake is a router without a mesh. FAKE selects the outcome of its launch, which succeeds if it is empty. With
+// "refused" New fails, with "fails" Run fails, and with "alien" no mesh admits it. With "crashes" it crashes,
+// with "hangs" it never serves, and with "settling" it never reaches its mesh. With "literal", its mesh has a
+// password that ends in a space.
 type fake struct {
 	o           router.Options
 	mode        string
@@ -115,7 +115,7 @@ func (f *fake) Summary() []string {
 
 func (f *fake) Keep() {}
 
-// Routes answer what they were asked, so that the scripts see what was sent.
+// Routes echo their requests, so that the scripts can see what was sent.
 func (f *fake) Routes() []api.Route {
 	echo := func(_ context.Context, r *api.Request) (any, error) {
 		var in json.RawMessage
@@ -199,7 +199,7 @@ func (f *fake) Routes() []api.Route {
 		}},
 		{Method: "GET", Path: "/ping/{name}", Read: true, Handle: fakePing},
 		{Method: "GET", Path: "/doctor", Handle: fakeDoctor},
-		{Method: "GET", Path: "/options", Handle: func(context.Context, *api.Request) (any, error) { // what launch was told
+		{Method: "GET", Path: "/options", Handle: func(context.Context, *api.Request) (any, error) { // the options of launch
 			o := f.o
 			o.Log = nil
 			return o, nil
@@ -224,7 +224,7 @@ func (f *fake) Routes() []api.Route {
 	}
 }
 
-// fakeDoctor finds something wrong only with what is called sick.
+// fakeDoctor finds a problem only with targets that are named sick.
 func fakeDoctor(_ context.Context, r *api.Request) (any, error) {
 	f := doctor.Facts{Program: r.Query("program"), Report: report.Report{Version: version, Router: report.Router{Nickname: "host1"}},
 		Disk: doctor.Disk{Dir: "/var/lib/weft", Free: 2 << 30}, Engine: doctor.Engine{API: "1.47"}}
@@ -239,7 +239,7 @@ func fakeStopped(o router.Options) (doctor.Stopped, error) {
 		Taken: []doctor.Taken{{Flag: "port", At: fmt.Sprint("TCP port ", o.Port), Holder: "nginx (pid 17)"}}}, nil
 }
 
-// fakePing answers by relay and then directly, or not at all if the host is called dead.
+// fakePing replies via a relay and then directly, or not at all if the host is named dead.
 func fakePing(_ context.Context, r *api.Request) (any, error) {
 	lines := []string{`{"peer":"7qk2m5x4n6p8r9k3","nickname":"host2","container":"web"}`, `{"seq":1,"ms":21.4,"path":"relay","endpoint":"via host3"}`,
 		`{"seq":2,"path":"relay","endpoint":"via host3"}`, `{"seq":3,"ms":9.04,"path":"direct","endpoint":"203.0.113.7:6783"}`}

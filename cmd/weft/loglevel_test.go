@@ -10,7 +10,7 @@ import (
 	"weft/api"
 )
 
-// A running router logs more from the moment that it is told to, without a restart.
+// A new log level takes effect in a running router immediately, without a restart.
 func TestLogLevelOfARunningRouter(t *testing.T) {
 	var out strings.Builder
 	a := newApp()

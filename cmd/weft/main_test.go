@@ -9,9 +9,8 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 )
 
-// TestMain makes two programs for the scripts: weft is the real one, weft-fake
-// differs from it in its router, which is a working model without a network,
-// and in believing to be root.
+// TestMain provides two programs for the scripts. weft is the real one. weft-fake has a fake router, which is a working
+// model without a network, and acts as if it were root.
 func TestMain(m *testing.M) {
 	settingsFile = "default-weft" // in the script's directory
 	testscript.Main(m, map[string]func(){
@@ -34,15 +33,15 @@ func TestMain(m *testing.M) {
 	})
 }
 
-// endOnceAsked serves a socket as a router does that is killed just then: one connection is made,
-// and the next is refused.
+// endOnceAsked serves a socket like a router that is killed at that moment: one connection
+// succeeds, and the next is refused.
 func endOnceAsked() {
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: os.Args[1] + ".new", Net: "unix"})
 	if err != nil {
 		panic(err)
 	}
 	l.SetUnlinkOnClose(false)
-	if err := os.Rename(os.Args[1]+".new", os.Args[1]); err != nil { // who sees it can connect
+	if err := os.Rename(os.Args[1]+".new", os.Args[1]); err != nil { // once the file is visible, clients can connect
 		panic(err)
 	}
 	if _, err := l.Accept(); err != nil {

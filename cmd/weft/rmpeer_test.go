@@ -13,8 +13,8 @@ import (
 	"weft/api"
 )
 
-// Several dead hosts are asked for at once, what was refused once more, and what came of each
-// is said in the order of their names. By force each is asked for once.
+// The removals of several dead hosts are requested concurrently, refused ones are retried once, and the results are
+// printed in name order. With force, each removal is requested only once.
 func TestRmpeer(t *testing.T) {
 	for _, c := range []struct {
 		args, asked, out, stderr string
@@ -49,7 +49,7 @@ func TestRmpeer(t *testing.T) {
 		code := a.run(t.Context(), append([]string{"rmpeer", "--run-dir", dir}, strings.Fields(c.args)...))
 		stop()
 		_, rest, slow := strings.Cut(stderr.String(), "this takes about 30 seconds\n")
-		if slow { // on a machine that has other things to do
+		if slow { // as on a busy machine
 			stderr = *bytes.NewBufferString(rest)
 		}
 		said := strings.Join(strings.Fields(out.String()), "")
@@ -75,7 +75,7 @@ func TestProgressMessageIsDelayed(t *testing.T) {
 			a := newApp()
 			a.stderr = &stderr
 			stop := a.afterWhile("still waiting")
-			time.Sleep(wait) // of the bubble
+			time.Sleep(wait) // in virtual time
 			stop()
 			time.Sleep(time.Minute)
 			if stderr.String() != want {

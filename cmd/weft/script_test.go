@@ -39,12 +39,12 @@ func TestScripts(t *testing.T) {
 			e.Setenv("WEFT_STATE_DIR", filepath.Join(e.WorkDir, "state"))
 			e.Setenv("WEFT_HTTP_ADDR", "")
 			e.Setenv("WEFT_METRICS_ADDR", "")
-			e.Setenv("GORACE", "atexit_sleep_ms=0")                                    // else every program takes a second to end under -race
+			e.Setenv("GORACE", "atexit_sleep_ms=0")                                    // otherwise every program takes a second to exit under -race
 			if err := os.Mkdir(filepath.Join(e.WorkDir, "state"), 0o700); err != nil { // as the router would
 				return err
 			}
 			s := secret.New()
-			e.Setenv("MESH", s.MeshID().String()) // that of the fake router, and of TOKEN
+			e.Setenv("MESH", s.MeshID().String()) // the mesh of the fake router and of TOKEN
 			e.Setenv("TOKEN", secret.Token{Secret: s, Endpoints: []string{"host1:6783", "192.0.2.1:7000"}}.Encode())
 			e.Setenv("BARETOKEN", secret.Token{Secret: s}.Encode())
 			e.Setenv("OTHERTOKEN", secret.Token{Secret: secret.New(), Endpoints: []string{"host9"}}.Encode())
@@ -59,7 +59,7 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// scriptStatus runs a program that must end with an exit code: `status 2 weft`.
+// scriptStatus runs a program that must exit with the given code: `status 2 weft`.
 func scriptStatus(ts *testscript.TestScript, _ bool, args []string) {
 	want, err := strconv.Atoi(args[0])
 	ts.Check(err)
@@ -84,25 +84,25 @@ func scriptAwait(ts *testscript.TestScript, _ bool, args []string) {
 	})
 }
 
-// scriptGone waits until the process whose number a file holds has ended.
+// scriptGone waits until the process whose PID is in a file has exited.
 func scriptGone(ts *testscript.TestScript, _ bool, args []string) {
 	pid := strings.TrimSpace(ts.ReadFile(args[0]))
 	poll(ts, "process "+pid+" to end", func() bool {
-		// An orphan that nobody reaps stays as a zombie.
+		// An orphan that is never reaped remains a zombie.
 		b, err := os.ReadFile("/proc/" + pid + "/stat")
 		return err != nil || strings.Contains(string(b), ") Z ")
 	})
 }
 
-// scriptHangup sends SIGHUP, which kill does not know: `hangup run/pid`.
+// scriptHangup sends SIGHUP, which testscript's kill does not support: `hangup run/pid`.
 func scriptHangup(ts *testscript.TestScript, _ bool, args []string) {
 	pid, err := strconv.Atoi(strings.TrimSpace(ts.ReadFile(args[0])))
 	ts.Check(err)
 	ts.Check(syscall.Kill(pid, syscall.SIGHUP))
 }
 
-// scriptManager runs a program as a service manager does, in the background until the test
-// ends, and waits until it has said that it is ready: `manager weft-fake launch --foreground`.
+// scriptManager runs a program in the background until the test ends, as a service manager does, and waits for its
+// readiness notification: `manager weft-fake launch --foreground`.
 func scriptManager(ts *testscript.TestScript, _ bool, args []string) {
 	path := ts.MkAbs("notify")
 	l, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
@@ -137,7 +137,7 @@ func scriptMode(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// scriptAsked checks what the router was last asked.
+// scriptAsked checks the last request that the router received.
 func scriptAsked(ts *testscript.TestScript, _ bool, args []string) {
 	if got := ts.ReadFile("run/asked"); got != args[0] {
 		ts.Fatalf("asked %s, want %s", got, args[0])
@@ -154,8 +154,8 @@ func scriptTold(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// scriptHidden checks that the running router shows a text neither in its
-// arguments nor in its environment nor in any file that it wrote.
+// scriptHidden checks that a text does not appear in the running router's arguments or environment, or
+// in any file that it wrote.
 func scriptHidden(ts *testscript.TestScript, _ bool, args []string) {
 	proc := "/proc/" + strings.TrimSpace(ts.ReadFile("run/pid"))
 	files := []string{proc + "/cmdline", proc + "/environ"}
@@ -195,7 +195,7 @@ func poll(ts *testscript.TestScript, what string, done func() bool) {
 	}
 }
 
-// endRouter kills a router that a failed script has left.
+// endRouter kills a router that a failed script has left running.
 func endRouter(dir string) {
 	b, err := os.ReadFile(filepath.Join(dir, "run", "pid"))
 	if err != nil {

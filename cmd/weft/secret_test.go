@@ -9,8 +9,8 @@ import (
 	"weft/router"
 )
 
-// A password in another encoding is the same in the foreground and in the background, where it
-// goes through JSON; what the file of a password holds beside it is told.
+// A password in another encoding is the same in the foreground and in the background, where it is passed as JSON. Extra
+// content in a password file is reported.
 func TestAmbiguousPasswords(t *testing.T) {
 	for text, want := range map[string]string{
 		"b\xE4ttery horse\n":                       "not valid UTF-8",

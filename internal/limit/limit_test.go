@@ -48,7 +48,7 @@ func TestListener(t *testing.T) {
 			accepted <- c
 		}
 	}()
-	for range 2 { // the second time with the place that was given up
+	for range 2 { // the second round reuses the released slot
 		client, err := net.Dial("tcp", l.Addr().String())
 		if err != nil {
 			t.Fatal(err)

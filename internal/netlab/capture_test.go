@@ -91,7 +91,7 @@ func TestCaptureClassifies(t *testing.T) {
 	}
 }
 
-// TestCaptureKeepsUp copies as much as the integration tests do, and loses no frame.
+// TestCaptureKeepsUp transfers as much data as the integration tests do, and the capture must not lose a frame.
 func TestCaptureKeepsUp(t *testing.T) {
 	l := newLab(t)
 	a, b := newHost(t, l, "a"), newHost(t, l, "b")
@@ -113,7 +113,7 @@ func TestCaptureKeepsUp(t *testing.T) {
 	}
 }
 
-// transfer sends size zeros and an end over TCP from a to b.
+// transfer sends size zero bytes and a terminator over TCP from a to b.
 func transfer(t *testing.T, a, b *Host, size int, end []byte) {
 	t.Helper()
 	addr := netip.AddrPortFrom(b.Addr(), 8000).String()

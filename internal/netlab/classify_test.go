@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// frame builds a frame from hexadecimal digits with blanks.
+// frame builds a frame from hexadecimal digits, ignoring spaces.
 func frame(t testing.TB, digits string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(strings.ReplaceAll(digits, " ", ""))

@@ -12,8 +12,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// crash is what a child of the tests does that is killed while it has a lab:
-// it makes one, says what is in it, and waits.
+// crash runs in a child process that is killed while it has a lab. It creates the lab, prints its contents, and waits.
 func crash() {
 	l, err := New(Options{Dir: os.Getenv("NETLAB_CRASH")})
 	if err == nil {
@@ -54,7 +53,7 @@ func fillAndTell(l *Lab) error {
 	if _, err := b.Capture(CaptureOptions{}); err != nil {
 		return err
 	}
-	// The one in the background has lost the environment's mark, and its parent.
+	// The background process has lost both the marker in its environment and its parent.
 	if _, err := a.Start("one", "sh", "-c", "env -i setsid sleep 4242 & exec sleep 4242"); err != nil {
 		return err
 	}
@@ -62,7 +61,7 @@ func fillAndTell(l *Lab) error {
 	return err
 }
 
-// inChild runs crash in a child and returns what it told.
+// inChild runs crash in a child process and returns what it printed.
 func inChild(t *testing.T, dir string, env ...string) (id string, enter []string, child *exec.Cmd) {
 	t.Helper()
 	child = exec.Command("/proc/self/exe")
@@ -77,7 +76,7 @@ func inChild(t *testing.T, dir string, env ...string) (id string, enter []string
 	t.Cleanup(func() {
 		child.Process.Kill()
 		child.Wait()
-		// Whatever went wrong, nothing stays.
+		// Clean up, even if the test has failed.
 		if err := errors.Join(Sweep(), End(id)); err != nil && !strings.Contains(err.Error(), "no lab of this ID") {
 			t.Error(err)
 		}
@@ -142,7 +141,7 @@ func TestSweepAfterCrash(t *testing.T) {
 	dir := t.TempDir()
 	id, _, child := inChild(t, dir)
 	waitFor(t, "three processes", func() bool { return labProcesses(t, id) == 3 })
-	// A living lab is not swept.
+	// A lab whose owner is alive is not swept.
 	if err := Sweep(); err != nil {
 		t.Fatal(err)
 	}
@@ -216,7 +215,7 @@ func FuzzParseStat(f *testing.F) {
 	})
 }
 
-// A process whose first thread has ended may have others that still hold its sockets.
+// A process whose main thread has exited may have other threads that still hold its sockets.
 func TestZombiesWithThreads(t *testing.T) {
 	for stat, want := range map[string]bool{
 		"7 (weft) S 1 7 7 0 -1 4194560 0 0 0 0 0 0 0 0 20 0 5 0 900 0 0": true,

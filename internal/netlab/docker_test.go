@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// TestDocker runs two engines at once: each is alone with its containers.
+// TestDocker runs two Docker daemons concurrently, each of which sees only its own containers.
 func TestDocker(t *testing.T) {
 	t.Parallel()
 	Require(t, "root", "docker")
@@ -54,7 +54,7 @@ func TestDocker(t *testing.T) {
 	pid := func(h *Host) string { return docker(h, "inspect", "-f", "{{.State.Pid}}", "web") }
 	first, other := pid(a), pid(b)
 
-	// A killed engine leaves its containers; the next one starts them anew.
+	// A killed daemon leaves its containers behind, and the next one restarts them.
 	start = time.Now()
 	if err := a.KillDocker(); err != nil {
 		t.Fatal(err)
@@ -77,7 +77,7 @@ func TestDocker(t *testing.T) {
 	if found, err := running(l.record.mark(a.Name())); err != nil || len(found) != 0 {
 		t.Errorf("after its engine's stop, %s has %d processes, %v", a.Name(), len(found), err)
 	}
-	if err := a.RestartDocker(); err != nil { // a stopped one is started
+	if err := a.RestartDocker(); err != nil { // starts a stopped daemon
 		t.Fatal(err)
 	}
 	t.Logf("stopped and started in %v", time.Since(start))
@@ -87,7 +87,7 @@ func TestDocker(t *testing.T) {
 	if got := pid(b); got != other {
 		t.Errorf("the other host's container was touched: process %s, then %s", other, got)
 	}
-	// A paused container ends with the lab too.
+	// Closing the lab also kills a paused container.
 	docker(b, "pause", "web")
 	start = time.Now()
 	if err := l.Close(); err != nil {

@@ -47,7 +47,7 @@ func TestImpairmentIsSeeded(t *testing.T) {
 	}
 }
 
-// udpPair makes a socket on each host, that of b known to that of a.
+// udpPair opens a socket on each host, and gives a's socket the address of b's.
 func udpPair(t *testing.T, a, b *Host) (from *net.UDPConn, to *net.UDPConn) {
 	t.Helper()
 	err := b.Do(func() (err error) {
@@ -61,7 +61,7 @@ func udpPair(t *testing.T, a, b *Host) (from *net.UDPConn, to *net.UDPConn) {
 		})
 	}
 	if err == nil {
-		err = to.SetReadBuffer(4 << 20) // all packets of a test
+		err = to.SetReadBuffer(4 << 20) // room for all packets of a test
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -69,8 +69,8 @@ func udpPair(t *testing.T, a, b *Host) (from *net.UDPConn, to *net.UDPConn) {
 	return from, to
 }
 
-// arrivals sends n numbered packets from a to b and lists what arrives. It
-// ends them with other packets until one of those arrives.
+// arrivals sends n numbered packets from a to b and lists those that arrive. It then sends end markers
+// until one of them arrives.
 func arrivals(t *testing.T, a, b *Host, n int) (got []int) {
 	t.Helper()
 	from, to := udpPair(t, a, b)
@@ -116,7 +116,7 @@ func TestImpairLoss(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
 	a, b, c := newHost(t, l, "a"), newHost(t, l, "b"), newHost(t, l, "c")
-	// Neighbours stay known, so that only numbered packets meet the dice.
+	// Neighbour entries are permanent, so that only the numbered packets are subject to random loss.
 	for _, x := range []struct{ on, of *Host }{{a, b}, {b, a}} {
 		run(t, x.on, "ip", "neigh", "replace", x.of.Addr().String(), "lladdr", x.of.cable.mac().String(), "dev", hostLink)
 	}
@@ -138,7 +138,7 @@ func TestImpairLoss(t *testing.T) {
 	if again := arrivals(t, a, b, n); !slices.Equal(first, again) {
 		t.Errorf("with the same seed, %d packets arrived after %d, or others", len(again), len(first))
 	}
-	// A cut holds through the forwarder, and so does healing.
+	// Partitioning and healing also work through the forwarder.
 	if err := l.Cut(a, b); err != nil {
 		t.Fatal(err)
 	}
@@ -169,7 +169,7 @@ func TestImpairDelay(t *testing.T) {
 	if took := time.Since(start); took < 60*time.Millisecond {
 		t.Errorf("a round trip took %v, want at least 60ms", took)
 	}
-	// Big segments and unfinished checksums of a real TCP connection pass.
+	// A real TCP connection works, with its large segments and offloaded checksums.
 	if err := l.Impair(a, b, Impairment{Delay: time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}

@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// newLab makes a lab that is closed, and explains itself, with the test.
+// newLab creates a lab that is closed when the test ends, and prints diagnostics if it fails.
 func newLab(t *testing.T) *Lab {
 	t.Helper()
 	Require(t, "root", "busybox", "ip", "nsenter")
@@ -70,7 +70,7 @@ func run(t *testing.T, p interface {
 	return strings.TrimSpace(out)
 }
 
-// pings reports whether an answer comes within so many seconds.
+// pings reports whether a reply arrives within the given number of seconds.
 func pings(from *Host, to *Host, seconds int) bool {
 	_, _, err := from.Run("busybox", "ping", "-c", "1", "-W", strconv.Itoa(seconds), to.Addr().String())
 	return err == nil
@@ -94,7 +94,7 @@ func TestTwoHostsPing(t *testing.T) {
 	if got := run(t, a, "ls", "/sys/class/net"); !strings.Contains(got, "eth0") {
 		t.Errorf("/sys shows the links %q", got)
 	}
-	// What a host writes stays there.
+	// A host's files are private to it.
 	const file = "/etc/weft-netlab-test"
 	if err := a.WriteFile(file, []byte("a"), 0o644); err != nil {
 		t.Fatal(err)
@@ -138,13 +138,13 @@ func TestPartitionAndHeal(t *testing.T) {
 	check("healed", l.Heal(b, a), true)
 	check("cut one way", l.CutOneWay(b, a), false)
 
-	// What a sends arrives at b, only the answers do not.
+	// Packets from a arrive at b, and only the replies are dropped.
 	heard, err := b.Capture(CaptureOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	pings(a, b, 1)
-	if n := heard.Stop().Frames[ICMP]; n != 2 { // request and answer
+	if n := heard.Stop().Frames[ICMP]; n != 2 { // request and reply
 		t.Errorf("b's cable carried %d ICMP frames, want 2", n)
 	}
 	check("healed", l.Heal(a, b), true)
@@ -196,13 +196,13 @@ func TestWorkload(t *testing.T) {
 	if got := run(t, h, "cat", "/etc/resolv.conf"); strings.Contains(got, "169.254") {
 		t.Errorf("the host's resolv.conf is %q", got)
 	}
-	// The path leads to the workload, from inside the host.
+	// Inside the host, the path refers to the workload's namespace.
 	inside := run(t, w, "readlink", "/proc/self/ns/net")
 	if got := run(t, h, "nsenter", "--net="+w.NetNSPath(), "readlink", "/proc/self/ns/net"); got != inside {
 		t.Errorf("%s is %s, want %s", w.NetNSPath(), got, inside)
 	}
-	// A link of the host can be moved in, and goes with the workload, though
-	// another workload was made while it was there.
+	// A host's link can be moved into a workload, and is destroyed with it, even if another workload
+	// was created in the meantime.
 	run(t, h, "ip", "link", "add", "v0", "type", "veth", "peer", "name", "v1")
 	run(t, h, "ip", "link", "set", "v1", "netns", "web")
 	other, err := h.Workload("db")
@@ -247,7 +247,7 @@ func TestCommands(t *testing.T) {
 	l := newLab(t)
 	h := newHost(t, l, "host1")
 
-	// A daemon that keeps the output open does not hold up Run.
+	// A daemon that keeps the output open does not block Run.
 	out, _, err := h.Run("sh", "-c", "sleep 1000 & echo started")
 	if out != "started\n" || err != nil {
 		t.Errorf("got %q, %v", out, err)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Whatever stands in a record, Sweep removes nothing but a lab's own directory.
+// Whatever a record contains, Sweep removes only a lab's own directory.
 func FuzzParseRecord(f *testing.F) {
 	id := strings.Repeat("a", idLen)
 	f.Add([]byte(`{"ID":"` + id + `","Dir":"/tmp/` + dirPrefix + id + `"}`))

@@ -15,15 +15,15 @@ import (
 	"time"
 )
 
-// box is a router. It has the ports of another host, and gives others.
+// box is a NAT gateway on which some ports are mapped to another host. It grants all other ports.
 type box struct {
 	sync.Mutex
 	address string
 	taken   []uint16
-	until   map[string]time.Time // of ports that are open
+	until   map[string]time.Time // expiry of the open ports
 	asked   int
 	refuses error
-	moves   bool // it gives the next port instead of one that is taken
+	moves   bool // it grants the next port if the requested one is in use
 
 	grants   time.Duration // 0: leaseTime
 	noTCP    bool          // requests for TCP fail
@@ -89,7 +89,7 @@ func (b *box) change(f func()) {
 	f()
 }
 
-// ports are those that are open now.
+// ports returns the ports that are currently open.
 func (b *box) ports() string {
 	b.Lock()
 	defer b.Unlock()
@@ -157,7 +157,7 @@ func TestLease(t *testing.T) {
 			t.Errorf("%d changes were told", m.changes)
 		}
 
-		// A router that is away for a moment takes nothing back; one that is gone does.
+		// A brief outage of the gateway does not withdraw the mapping, but a lasting one does.
 		b.change(func() { b.refuses = errors.New("no answer") })
 		time.Sleep(leaseTime/2 + time.Second)
 		m.check(t, b, "203.0.113.1:6783", open)
@@ -188,7 +188,7 @@ func TestPortsInUseAreSkipped(t *testing.T) {
 	}
 }
 
-// Most networks have no such router, or one that is behind another one: it is asked seldom.
+// Most networks have no such gateway, or one that is behind another NAT, so it is queried rarely.
 func TestUnusableGatewayIsRarelyQueried(t *testing.T) {
 	for _, b := range []*box{{refuses: errors.New("refused")}, {address: "192.168.0.7"}, {address: "100.70.1.1"}, {address: "0.0.0.0"}, {address: "fe80::1"}} {
 		synctest.Test(t, func(t *testing.T) {

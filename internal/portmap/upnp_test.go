@@ -20,7 +20,7 @@ const description = `<?xml version="1.0"?><root xmlns="urn:schemas-upnp-org:devi
 const secondService = `</controlURL></service><service>
 <serviceType>urn:schemas-upnp-org:service:WANPPPConnection:1</serviceType><controlURL>/control`
 
-// What a router says of itself leads to nobody else, and to no end of reading.
+// A gateway's description can neither redirect requests to another host nor cause unbounded reads.
 func TestUPnPDescriptionsAreValidated(t *testing.T) {
 	stranger := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { t.Errorf("another host was asked: %s", r.URL) }))
 	defer stranger.Close()
@@ -84,7 +84,7 @@ func TestUPnPDescriptionsAreValidated(t *testing.T) {
 	}
 }
 
-// Some routers open ports for good or not at all, and refuse one that leads to another host.
+// Some gateways grant only permanent mappings, and refuse a port that is mapped to another host.
 func TestUPnPMappingErrors(t *testing.T) {
 	const refusal = `<s:Envelope xmlns:s="http://schemas.xmlsoap.org/soap/envelope/"><s:Body><s:Fault><faultcode>s:Client</faultcode><faultstring>UPnPError</faultstring>
 <detail><UPnPError xmlns="urn:schemas-upnp-org:control-1-0"><errorCode>%d</errorCode></UPnPError></detail></s:Fault></s:Body></s:Envelope>`

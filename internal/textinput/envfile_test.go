@@ -47,7 +47,7 @@ func TestEnvFile(t *testing.T) {
 	}
 }
 
-// Whatever was parsed is parsed to the same values after it has been quoted.
+// Parsed values parse to the same values again after they have been quoted.
 func FuzzEnvFile(f *testing.F) {
 	for text := range envFiles {
 		f.Add([]byte(text))

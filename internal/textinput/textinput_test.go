@@ -8,7 +8,7 @@ import (
 	"unicode/utf8"
 )
 
-// asUTF16 is how Windows saves text.
+// asUTF16 encodes text as Windows saves it.
 func asUTF16(s string, big bool) []byte {
 	var b []byte
 	for _, u := range utf16.Encode([]rune(s)) {
@@ -21,7 +21,7 @@ func asUTF16(s string, big bool) []byte {
 	return b
 }
 
-// Every way in which one value is saved gives that value.
+// A value is read correctly in every format in which it may have been saved.
 func TestValueInEveryEncoding(t *testing.T) {
 	const want = "correct horse=bättery"
 	for name, b := range map[string][]byte{
@@ -71,7 +71,7 @@ func TestBinaryInputIsRejected(t *testing.T) {
 	}
 }
 
-// Whatever a file holds, reading it ends in an error or in text that reads the same again.
+// Decoding any file gives either an error, or text that decodes to itself.
 func FuzzDecode(f *testing.F) {
 	f.Add([]byte("\xEF\xBB\xBFexport A=\"b\"\r\n"))
 	f.Add(asUTF16("\uFEFFsecret", true))

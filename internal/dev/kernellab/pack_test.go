@@ -11,8 +11,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// What another program unpacks is what was there: directories, links, and files of
-// every length.
+// Another program unpacks exactly what was packed: directories, links, and files of every length.
 func TestArchive(t *testing.T) {
 	netlab.Require(t, "busybox")
 	from, to := t.TempDir(), t.TempDir()

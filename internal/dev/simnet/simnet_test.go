@@ -94,7 +94,7 @@ func streamKeepsOrder(t *testing.T, l Link, size int) {
 	}
 }
 
-// Each loss of one packet costs twice as much as the one before, as TCP's timers do.
+// Each further loss of the same packet doubles the delay, as TCP's retransmission timer does.
 func TestStreamRetransmissionBacksOff(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, a, b := pair(t, 1)
@@ -133,8 +133,7 @@ func TestStreamRetransmissionBacksOff(t *testing.T) {
 	})
 }
 
-// What a stream's sender hears of the other side are the acknowledgements, and they go
-// the way back.
+// A stream's sender hears from the receiver only through acknowledgements, which take the reverse path.
 func TestAcknowledgementsUseReversePath(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, a, b := pair(t, 1)
@@ -175,7 +174,7 @@ func TestAcknowledgementsUseReversePath(t *testing.T) {
 	})
 }
 
-// What a machine had not sent when its power was cut nobody sends when it is back.
+// Data that a machine had not delivered when it lost power is not retransmitted after it restarts.
 func TestCrashStopsRetransmissions(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, a, b := pair(t, 1)
@@ -197,8 +196,7 @@ func TestCrashStopsRetransmissions(t *testing.T) {
 	})
 }
 
-// exchange sends 400 numbered datagrams, a millisecond apart, and returns those that come, in
-// order.
+// exchange sends 400 numbered datagrams, a millisecond apart, and returns those that arrive, in order of arrival.
 func exchange(t *testing.T, seed uint64, l Link, before func(n *Net, a, b *Host)) (got []int, took time.Duration, sent Traffic) {
 	t.Helper()
 	n, a, b := pair(t, seed)
@@ -321,7 +319,7 @@ func TestDatagrams(t *testing.T) {
 	})
 }
 
-// What a host sends or gets while it stands still waits.
+// While a host is paused, its incoming and outgoing traffic is queued.
 func TestPause(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		for name, pick := range map[string]func(a, b *Host) *Host{
@@ -358,7 +356,7 @@ func TestStreamIsCounted(t *testing.T) {
 		if got := a.Sent().Sub(before); got != (Traffic{Segments: 4, StreamBytes: 3*segmentSize + 1}) {
 			t.Errorf("counted %+v", got)
 		}
-		if got := b.Sent(); got != (Traffic{Segments: 1 + 2}) { // SYN-ACK, and an acknowledgement for every other
+		if got := b.Sent(); got != (Traffic{Segments: 1 + 2}) { // SYN-ACK, and an ACK for every second segment
 			t.Errorf("the other side counted %+v", got)
 		}
 	})

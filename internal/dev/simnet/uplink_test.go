@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Streams share an uplink, a short one is not kept waiting by a long one, and nothing
-// waits for what nobody reads any more.
+// Streams share an uplink. A long stream does not delay a short one, and data that no longer
+// has a reader delays nothing.
 func TestUplink(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n, a, b := pair(t, 1)

@@ -31,7 +31,7 @@ func TestOnlyRegressionsFail(t *testing.T) {
 
 func TestRatiosAreComputedPerRound(t *testing.T) {
 	a, b := row{path: "a"}, row{path: "b"}
-	for _, busy := range []float64{1, 5, 3} { // it slows both alike
+	for _, busy := range []float64{1, 5, 3} { // load slows both paths equally
 		a.rounds, b.rounds = append(a.rounds, result{pingIdle: 2 * busy}), append(b.rounds, result{pingIdle: busy})
 	}
 	if got, want := a.to(b, pingIdle), (spread{2, 2, 2}); got != want {

@@ -7,7 +7,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// One short round over routed links, which need no program that would have to be built.
+// The test runs one short round over routed links, which do not require building any program.
 func TestMeasure(t *testing.T) {
 	netlab.Require(t, "root", "ip", "ping")
 	if err := netlab.Sweep(); err != nil {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// said is what dnsperf 2.10 prints at its end.
+// said is the summary that dnsperf 2.10 prints when it exits.
 const said = `[Status] Testing complete (interruption)
 
 Statistics:
@@ -24,7 +24,7 @@ Statistics:
   Average Latency (s):  0.000061 (min 0.000005, max 0.006198)
 `
 
-// A server that answers with errors, or not at all, gets no figures.
+// A server that returns errors, or does not answer, gets no results.
 func TestReadDnsperf(t *testing.T) {
 	if p, err := readDnsperf(said); err != nil || p != (dnsperf{45402, 45000, 401, 2, 22500.089617}) {
 		t.Errorf("%+v, %v", p, err)
@@ -43,7 +43,7 @@ func TestReadDnsperf(t *testing.T) {
 	}
 }
 
-// A client that has ended, or that got all it asked for, was no flood.
+// A client that exited early, or whose queries were all answered, did not flood the server.
 func TestGreedyClientMustSaturateServer(t *testing.T) {
 	g, err := startGreedy(exec.Command("sh", "-c", "echo no server; exit 1"))
 	if err != nil {
@@ -53,7 +53,7 @@ func TestGreedyClientMustSaturateServer(t *testing.T) {
 	if _, err := g.stop(); err == nil || !strings.Contains(err.Error(), "ended early") || !strings.Contains(err.Error(), "no server") {
 		t.Error(err)
 	}
-	if g, err = startGreedy(exec.Command("cat")); err != nil { // which says nothing when it is interrupted
+	if g, err = startGreedy(exec.Command("cat")); err != nil { // it prints nothing when it is interrupted
 		t.Fatal(err)
 	}
 	if _, err := g.stop(); err == nil {

@@ -32,7 +32,7 @@ dnsmasq: 1.00 (0.91-1.25) times as many with 100000 names as with 10
 	}
 }
 
-// What is to be reached is judged by medians, each size by itself.
+// Targets are checked against medians, separately for each size.
 func TestMissedTargetsUseMedians(t *testing.T) {
 	at := func(server string, names int, qps ...float64) row {
 		r := row{server: server, names: names}
