@@ -23,11 +23,10 @@ func (d *DB) Watch(ctx context.Context) error {
 	}
 }
 
-// commitLocked carries out a transaction of bbolt's. That writes and syncs pages
-// that nothing refers to yet, and then the meta page that does. A change that fails
-// before it has the meta page written was not made, and its pages are written again by
-// whoever uses them next. If only the meta page's sync fails, the change is in the
-// page cache, hence in the file for everybody who reads it, and perhaps on disk.
+// commitLocked runs a bbolt transaction. bbolt first writes and syncs pages that nothing refers to yet, and then the
+// meta page that refers to them. A transaction that fails before its meta page is written has no effect, and its pages
+// are overwritten when they are next used. If only the sync of the meta page fails, the change is in the page cache, so
+// every reader of the file sees it, and it may or may not be on disk.
 func (d *DB) commitLocked(change func() error) error {
 	before, err := d.Sequence()
 	if err != nil {
@@ -45,19 +44,19 @@ func (d *DB) commitLocked(change func() error) error {
 		err = d.rewriteMeta()
 	}
 	if err == nil {
-		return nil // the change is made
+		return nil // the change is durable now
 	}
 	d.lost = fmt.Errorf("%w: %w; %w", ErrUncertain, failed, err)
 	close(d.uncertain)
 	return d.lost
 }
 
-// rewriteMeta puts the two meta pages, one of which the file is read by, on disk as
-// they are. After a failed sync Linux holds the pages for clean: to sync again succeeds
-// and writes nothing, to write them again does. What they refer to was synced before.
+// rewriteMeta writes both meta pages, one of which is current, back to disk unchanged. After a failed sync, Linux
+// treats the pages as clean, so another sync would succeed without writing them; they must be written again. The pages
+// that they refer to were synced earlier.
 //
-// An Open does it too, since the process before may have ended by such a failure.
-// Without it, bbolt could write over what the disk's older meta page refers to.
+// Open calls it too, because the previous process may have exited after such a failure. Otherwise bbolt could overwrite
+// pages that the older meta page on disk still refers to.
 func (d *DB) rewriteMeta() error {
 	pages := make([]byte, 2*d.b.Info().PageSize)
 	if _, err := d.f.ReadAt(pages, 0); err != nil {

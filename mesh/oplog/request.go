@@ -6,8 +6,8 @@ import (
 	"weft/peer"
 )
 
-// maxUnwanted is how many unwanted entries an exchange may bring. Some are normal: a log that may
-// have grants which this host lacks, and this host's own log.
+// maxUnwanted is how many unrequested entries a sync may deliver. Some are normal: those of an oplog that may contain
+// grants that this host lacks, and those of this host's own oplog.
 const maxUnwanted = 2 * maxLogEntries
 
 // ErrUnwanted aborts a sync that sends too many entries that are already known.
@@ -16,11 +16,11 @@ var ErrUnwanted = errors.New("sync sent too many unrequested entries")
 // Request tracks which entries this host's digest requested in a sync, and which have arrived. Entries count
 // as requested even if another sync delivered them first.
 type Request struct {
-	// of this host's digest, without the logs that the other side has with another content
+	// marks is this host's digest, without the oplogs whose content differs on the other side.
 	marks     map[peer.ID]Mark
 	received  map[peer.ID]place
 	unwanted  int
-	recovered map[uint64]bool // epochs of this host's own log that it has brought entries of
+	recovered map[uint64]bool // the epochs of this host's own oplog for which the sync has delivered entries
 }
 
 type place struct{ epoch, seq uint64 }
@@ -35,7 +35,7 @@ func NewRequest(ours, theirs []Mark) *Request {
 	for _, k := range ours {
 		a.marks[k.Author] = k
 	}
-	for _, k := range theirs { // the whole log comes then: it may be forked
+	for _, k := range theirs { // an oplog that differs may be forked, so it is sent in full
 		if o := a.marks[k.Author]; o.Epoch == k.Epoch && o.Seq == k.Seq && o.Sum != k.Sum {
 			delete(a.marks, k.Author)
 		}
@@ -56,7 +56,7 @@ func (a *Request) Receive(es []Entry) error {
 	return nil
 }
 
-// wants reports whether an entry was asked for and comes for the first time.
+// wants reports whether an entry was requested and has not arrived before.
 func (a *Request) wants(e Entry) bool {
 	last, again := a.received[e.Author]
 	if !again && len(a.received) >= 2*MaxAuthors {
@@ -65,7 +65,7 @@ func (a *Request) wants(e Entry) bool {
 	a.received[e.Author] = place{e.Epoch, e.Seq}
 	k, known := a.marks[e.Author]
 	switch {
-	case again && (e.Epoch != last.epoch || e.Seq <= last.seq): // an author has few epochs
+	case again && (e.Epoch != last.epoch || e.Seq <= last.seq): // an author has only a few epochs
 		return false
 	case known && (e.Epoch < k.Epoch || e.Epoch == k.Epoch && e.Seq <= k.Seq):
 		return false
