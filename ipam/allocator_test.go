@@ -52,7 +52,7 @@ func TestAllocateLowestFree(t *testing.T) {
 	al.Free(start, "c0", netip.MustParseAddr("10.32.0.4")) // otherwise its subnet would stay excluded
 	al.Expire(start.Add(Hold))
 	if got := mustAllocate(t, al, "c9", ""); got != pfx("10.32.0.2/12") {
-		t.Errorf("a freed address was not taken again, but %v", got)
+		t.Errorf("got %v instead of the freed address", got)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestAllocateErrors(t *testing.T) {
 		t.Error("allocated in a subnet of two addresses")
 	}
 	if _, _, err := al.Allocate("", netip.Prefix{}); err == nil {
-		t.Error("allocated for no container")
+		t.Error("an address was allocated without a container")
 	}
 	al.SetRing(nil)
 	if _, _, err := al.Allocate("c", netip.Prefix{}); !errors.Is(err, ErrNotReady) {
@@ -138,18 +138,18 @@ func TestClaim(t *testing.T) {
 		}
 		var used *InUseError
 		if _, err := claim("d", addr); !errors.As(err, &used) || used.By != "c" {
-			t.Error("by another", addr, err)
+			t.Error("claim by another container:", addr, err)
 		}
 	}
 	if isNew, err := claim("c", "10.32.0.5/24"); !isNew || err != nil || len(al.Lookup("c")) != 3 {
-		t.Error("with another length", isNew, err, al.Lookup("c"))
+		t.Error("claim with another prefix length:", isNew, err, al.Lookup("c"))
 	}
 	if isNew, err := claim("c", "10.32.0.5/12"); !isNew || err != nil {
-		t.Error("with the first length", isNew, err)
+		t.Error("claim with the original prefix length:", isNew, err)
 	}
 	var not *NotOwnedError
 	if _, err := claim("c", "10.40.0.5/12"); !errors.As(err, &not) || not.Owner != host(2) {
-		t.Error("another host's", err)
+		t.Error("claim of another host's address:", err)
 	}
 	for _, addr := range []string{"127.0.0.1/8", "224.0.0.1/24", "169.254.1.1/16", "10.32.0.0/12", "10.47.255.255/12", "fe80::1/64", "0.0.0.0/0"} {
 		if _, err := claim("c", addr); err == nil {
@@ -157,10 +157,10 @@ func TestClaim(t *testing.T) {
 		}
 	}
 	if _, _, err := al.Claim("c", netip.Prefix{}); err == nil {
-		t.Error("nothing was claimed")
+		t.Error("an empty claim succeeded")
 	}
 	if _, err := claim("", "10.32.0.9/12"); err == nil {
-		t.Error("no container claimed")
+		t.Error("a claim without a container succeeded")
 	}
 	// Allocation skips static IPs. A static IP in the requested subnet counts as the container's address there.
 	if got := mustAllocate(t, al, "e", ""); got != pfx("10.32.0.1/12") {
@@ -202,7 +202,7 @@ func TestHold(t *testing.T) {
 		t.Error("held", held)
 	}
 	if !al.Used(netip.PrefixFrom(a.Addr(), 32)) || al.Used(pfx("192.168.0.0/24")) {
-		t.Error("only addresses of the range are held")
+		t.Error("the hold must apply only to addresses in the range")
 	}
 	if got := mustAllocate(t, al, "d", ""); got == a {
 		t.Error("a held address was given to another container")
@@ -274,7 +274,7 @@ func TestRestore(t *testing.T) {
 	}
 	again.SetRing(al.ring)
 	if got := mustAllocate(t, again, "c", ""); got != pfx("10.32.0.1/12") {
-		t.Error("c was given", got)
+		t.Error("after the restore, c got", got)
 	}
 	errs := again.Restore([]Allocation{
 		{Container: "x", Addr: pfx("10.32.0.1/12")}, {Container: "", Addr: pfx("10.32.0.9/12")},
@@ -313,7 +313,7 @@ func TestRangeInsideDefaultSubnet(t *testing.T) {
 		t.Errorf("allocated %s, want %s", got, want)
 	}
 	if _, _, err := al.Claim("d", pfx("10.1.77.1/16")); err != nil {
-		t.Errorf("the operator's part of the subnet: %v", err)
+		t.Errorf("claim in the part of the subnet that the operator manages: %v", err)
 	}
 }
 
@@ -338,16 +338,16 @@ func TestAllocateAvoidsMoreSpecificSubnets(t *testing.T) {
 	gets("db", "", "10.32.0.12/28")
 	gets("shop2", "10.32.0.0/30", "10.32.0.2/30")
 	if al.IsFull() || al.KeptFor() != nil {
-		t.Error("there is room:", al.KeptFor())
+		t.Error("the allocator is full despite free addresses:", al.KeptFor())
 	}
 	gets("a", "", "10.32.0.13/28")
 	gets("b", "", "10.32.0.14/28")
 	gets("c", "", "")
 	if got := al.KeptFor(); !al.IsFull() || fmt.Sprint(got) != "[10.32.0.8/30 10.32.0.8/31 10.32.0.0/29]" {
-		t.Errorf("what is free is kept for %v", got)
+		t.Errorf("the free addresses are reserved for %v", got)
 	}
 	if _, _, err := al.Claim("named", pfx("10.32.0.9/28")); err != nil {
-		t.Error("an address that was asked for:", err)
+		t.Error("claim of a specific address:", err)
 	}
 
 	// A container keeps such an address, but gets another one after releasing it.
@@ -371,7 +371,7 @@ func TestMove(t *testing.T) {
 		t.Error("an address was moved that the container does not have")
 	}
 	if !al.Move(a, "c", "d") || al.Lookup("c") != nil || len(al.Lookup("d")) != 1 {
-		t.Error("it was not moved:", al.All())
+		t.Error("the address was not moved:", al.All())
 	}
 	al.Free(start, "d", a)
 	if al.Move(a, "d", "c") {

@@ -33,23 +33,23 @@ func TestBase(t *testing.T) {
 	before := len(w.facts)
 	short := w.without()
 	if len(short) > before/2 {
-		t.Errorf("%d of %d facts are needed", len(short), before)
+		t.Errorf("%d of %d facts remain after compaction", len(short), before)
 	}
 	w.facts = short
 	l := w.ledger(host(3))
 	w.want("the ring", show(l.Ring()), show(full.Ring()))
 	if !slices.Equal(l.Electors(), full.Electors()) || !slices.Equal(l.Takeovers(), full.Takeovers()) || l.Instance() != full.Instance() {
-		t.Errorf("electors %v, takeovers %v, instance %d; want %v, %v, %d", l.Electors(), l.Takeovers(), l.Instance(), full.Electors(), full.Takeovers(), full.Instance())
+		t.Errorf("voters %v, takeovers %v, instance %d; want %v, %v, %d", l.Electors(), l.Takeovers(), l.Instance(), full.Electors(), full.Takeovers(), full.Instance())
 	}
 	w.dead[host(5)] = false
 	if got := w.ledger(host(5)).Waiting(); !slices.Equal(got, []Grant{g}) {
-		t.Errorf("what was given and not accepted is lost: %v", got)
+		t.Errorf("the unaccepted grant is lost: %v", got)
 	}
 	w.talk()
-	w.want("after it", w.usable(w.hosts...), "A[10.0.0.0/27] B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.192/26] D[] E[10.0.0.32/27] ")
+	w.want("after the base", w.usable(w.hosts...), "A[10.0.0.0/27] B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.192/26] D[] E[10.0.0.32/27] ")
 	w.dead[host(4)] = false
 	if _, lost := w.ledger(host(4)).Lost(); !lost {
-		t.Error("the dead host comes back, and does not know")
+		t.Error("the returning host does not know that it was taken over")
 	}
 	// Repeat with a voter set in which the bootstrap host is in the minority.
 	w.talk()
@@ -105,9 +105,9 @@ func TestForgedBasesAreIgnored(t *testing.T) {
 	}
 	l := w.ledger(host(1))
 	if l.Base() != nil {
-		t.Error("a changed base counts")
+		t.Error("a modified base is accepted")
 	}
-	w.want("the ring without it", show(l.Ring()), ring)
+	w.want("the ring without the base", show(l.Ring()), ring)
 }
 
 // The base of a large ring arrives in chunks, in any order and with duplicates.
@@ -134,11 +134,11 @@ func TestBaseInChunks(t *testing.T) {
 		copies[k] = append(copies[k], f.Chunk, f.Chunk)
 	}
 	if copies.find(b.Instance, value) != nil {
-		t.Error("a base with a piece missing")
+		t.Error("a base with a missing chunk was found")
 	}
 	copies[k] = append(copies[k], fs[0].Chunk)
 	if got := copies.find(b.Instance, value); got == nil || !slices.Equal(got.Parts, b.Parts) {
-		t.Error("not the same")
+		t.Error("the reassembled base differs")
 	}
 }
 
@@ -183,11 +183,11 @@ func TestCompactedGrantIsNotAcceptedAgain(t *testing.T) {
 	w.shortened(host(2))
 	n := len(w.facts)
 	if gs := w.ledger(host(2)).Waiting(); len(gs) > 0 {
-		t.Errorf("waits for %v", gs)
+		t.Errorf("grants await acceptance: %v", gs)
 	}
 	w.talk()
 	if len(w.facts) != n {
-		t.Errorf("%d facts more", len(w.facts)-n)
+		t.Errorf("%d more facts were written", len(w.facts)-n)
 	}
 	w.want("the ring", show(w.ledger(host(3)).Ring()), ring)
 }
@@ -208,7 +208,7 @@ func TestBaseFromSplitVotersRevertsNothing(t *testing.T) {
 		w.talk()
 		w.baseAt = 0
 		if w.ledger(host(1)).Base() == nil {
-			t.Fatal("no base there")
+			t.Fatal("the split voters decided no base")
 		}
 	})
 	l := w.ledger(host(2))
@@ -239,7 +239,7 @@ func TestBaseWithoutProposerVote(t *testing.T) {
 	}
 	w.facts = w.without()
 	if w.ledger(host(4)).Base() == nil {
-		t.Error("no base when logs are shorter")
+		t.Error("no base after compaction")
 	}
 }
 
@@ -282,7 +282,7 @@ func TestAcceptedBaseIsCompleted(t *testing.T) {
 		at := l.Instance()
 		v := l.open.latest[host(1)]
 		if v.Value.Op != OpBase {
-			t.Fatal("not proposed")
+			t.Fatal("no base was proposed")
 		}
 		if madeUp { // the accepted base gives it the whole range
 			b := &Base{Instance: at, Electors: l.Electors(), Parts: []Part{{Prefix: w.whole, Owner: host(1), Version: 9}}}
@@ -307,12 +307,12 @@ func TestAcceptedBaseIsCompleted(t *testing.T) {
 		l = w.ledger(host(3))
 		if madeUp {
 			if l.Base() != nil {
-				t.Error("a made-up base is carried through")
+				t.Error("a forged base was decided")
 			}
 			continue
 		}
 		if l.Base() == nil || l.Instance() <= at+1 || !slices.Contains(l.Electors(), host(4)) {
-			t.Errorf("base %v, instance %d, electors %v", l.Base(), l.Instance(), l.Electors())
+			t.Errorf("base %v, instance %d, voters %v", l.Base(), l.Instance(), l.Electors())
 		}
 		w.want("usable", w.usable(host(1), host(3), host(4)), "A[10.0.0.0/26] C[10.0.0.192/26] D[10.0.0.64/26] ")
 	}
@@ -358,7 +358,7 @@ func TestBaseWaitsForTakeovers(t *testing.T) {
 	w.dead[host(5)] = false
 	w.talk()
 	if w.ledger(host(1)).Base() == nil {
-		t.Error("no base when all have been heard")
+		t.Error("no base after all hosts have confirmed")
 	}
 }
 
@@ -389,7 +389,7 @@ func TestCompactionKeepsConfirmations(t *testing.T) {
 	n := len(w.facts)
 	w.talk()
 	if len(w.facts) != n {
-		t.Errorf("it is said again: %+v", w.facts[n:])
+		t.Errorf("facts were written again: %+v", w.facts[n:])
 	}
 }
 
@@ -409,6 +409,6 @@ func TestUnprovableBaseIsIgnored(t *testing.T) {
 		return f.Kind == FactBase || f.Kind == FactVote && f.Vote.Instance == last
 	})
 	if l := w.ledger(host(4)); l.Instance() != last || !slices.Equal(l.Electors(), consensus) || len(l.steps) != int(last) {
-		t.Errorf("instance %d, electors %v; want %d, %v", l.Instance(), l.Electors(), last, consensus)
+		t.Errorf("instance %d, voters %v; want %d, %v", l.Instance(), l.Electors(), last, consensus)
 	}
 }

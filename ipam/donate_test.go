@@ -134,12 +134,12 @@ func TestDonateGrantsOnlyFreeSpace(t *testing.T) {
 			for _, a := range addrs(g.Prefix) {
 				given++
 				if taken[a] || r.Owner(a) != host(1) || subnet.IsValid() && !subnet.Contains(a) {
-					t.Fatalf("gave %v: used %v, of %s", a, taken[a], letter(r.Owner(a)))
+					t.Fatalf("granted %v: used %v, owner %s", a, taken[a], letter(r.Owner(a)))
 				}
 			}
 		}
 		if given > owned/2 || len(gift) > maxDonation {
-			t.Fatalf("gave %d of %d addresses in %d blocks", given, owned, len(gift))
+			t.Fatalf("granted %d of %d addresses in %d blocks", given, owned, len(gift))
 		}
 		after, conflicts := NewRing(whole, append(gs, gift...))
 		if len(conflicts) > 0 {
@@ -148,7 +148,7 @@ func TestDonateGrantsOnlyFreeSpace(t *testing.T) {
 		for _, g := range gift {
 			for _, a := range addrs(g.Prefix) {
 				if after.Owner(a) != host(4) {
-					t.Fatalf("%v was given and is %s's", a, letter(after.Owner(a)))
+					t.Fatalf("%v was granted, but belongs to %s", a, letter(after.Owner(a)))
 				}
 			}
 		}

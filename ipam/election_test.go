@@ -208,7 +208,7 @@ func TestElectionAtRandom(t *testing.T) {
 		}
 		after := w.decided()
 		if len(after) != 1 || len(before) == 1 && !before[0].equal(after[0]) {
-			t.Fatalf("decided before %v, at last %v", before, after)
+			t.Fatalf("decided %v at first, and %v in the end", before, after)
 		}
 	})
 }
@@ -216,19 +216,19 @@ func TestElectionAtRandom(t *testing.T) {
 func TestVotesOfNonVotersAreIgnored(t *testing.T) {
 	e := &election{instance: 1, voters: []Owner{host(1), host(2), host(3)}, latest: map[Owner]Vote{}, all: map[Owner][]Vote{}}
 	if _, ok := e.step(host(4), Value{Op: OpAdd, Hosts: []Owner{host(4)}}, true, votePolicy{func(Owner, Value) bool { return true }, anything, nobody}); ok {
-		t.Error("who is no elector votes")
+		t.Error("a non-voter votes")
 	}
 	b := Ballot{1, host(1)}
 	for i := range 3 {
 		e.all[host(4+i)] = []Vote{{Instance: 1, Promised: b, Accepted: b, Value: Value{Op: OpAdd, Hosts: []Owner{host(4)}}}}
 	}
 	if v, _, ok := e.outcome(); ok {
-		t.Errorf("strangers decided %v", v)
+		t.Errorf("non-voters decided %v", v)
 	}
 	// Three votes by one voter count once.
 	e.all[host(1)] = []Vote{e.all[host(4)][0], e.all[host(4)][0], e.all[host(4)][0]}
 	if v, _, ok := e.outcome(); ok {
-		t.Errorf("one elector decided %v", v)
+		t.Errorf("a single voter decided %v", v)
 	}
 }
 
@@ -238,7 +238,7 @@ func TestElectionWithoutAgreement(t *testing.T) {
 	w.step(0, true, false)
 	w.seen[1][0] = 1
 	if v, ok := w.view(1).step(host(2), Value{}, false, votePolicy{func(Owner, Value) bool { return false }, anything, nobody}); ok {
-		t.Errorf("promised what it does not agree to: %v", v)
+		t.Errorf("promised a value that it does not agree to: %v", v)
 	}
 	v, ok := w.view(1).step(host(2), Value{Op: OpSeed, Hosts: []Owner{host(2)}}, true, votePolicy{func(by Owner, _ Value) bool { return by == host(2) }, anything, nobody})
 	if !ok || v.Promised != (Ballot{2, host(2)}) {

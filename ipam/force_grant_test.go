@@ -34,7 +34,7 @@ func TestForcePreservesAcceptedGrants(t *testing.T) {
 		if c.accepts {
 			a := NewLedger(host(1), host(1), w.whole, before)
 			if len(a.Waiting()) != 1 {
-				t.Fatal("A does not wait")
+				t.Fatal("A does not have exactly one unaccepted grant")
 			}
 			acc := Fact{By: host(1), Kind: FactAccept, Grant: g}
 			t.Log(c.name, "A uses", NewLedger(host(1), host(1), w.whole, append(before, acc)).Usable(), "D uses", w.usable(host(4)))

@@ -27,7 +27,7 @@ func TestForceSurvivesConcurrentDecision(t *testing.T) {
 	w.dead[host(3)] = true // partitioned
 	w.talk()               // A, B and D make E a voter, and D dies
 	if n := len(w.ledger(host(1)).Electors()); n != 5 {
-		t.Fatalf("%d electors", n)
+		t.Fatalf("%d voters", n)
 	}
 	w.dead[host(4)] = true
 	w.aside(host(3), heard, func() {
@@ -46,17 +46,17 @@ func TestForceSurvivesConcurrentDecision(t *testing.T) {
 	}
 	// The dead host eventually stops counting towards the quorum.
 	if es := w.ledger(host(1)).Electors(); len(es) != 4 || slices.Contains(es, host(4)) {
-		t.Errorf("electors %v", es)
+		t.Errorf("voters %v", es)
 	}
 	// It returns and learns of the takeover.
 	w.dead[host(4)] = false
 	w.talk()
-	w.want("at its return", w.usable(host(4)), "D[] ")
+	w.want("when it returns", w.usable(host(4)), "D[] ")
 	w.give(host(1), host(4), "10.0.0.0/28")
 	w.talk()
 	w.want("usable", w.usable(host(1), host(4)), "A[10.0.0.16/28] D[10.0.0.0/28] ")
 	if es := w.ledger(host(1)).Electors(); len(es) != 5 {
-		t.Errorf("electors %v", es)
+		t.Errorf("voters %v", es)
 	}
 }
 
@@ -155,13 +155,13 @@ func TestTwoForcesInOneInstance(t *testing.T) {
 	}
 	l, e := w.ledger(host(1)), w.env(host(1))
 	if l.sees(host(5), ts[1]) || !l.idle(e, host(5)) || slices.Contains(l.Unheard(ts[0], e), host(5)) {
-		t.Errorf("sees its own %v, idle %v, unheard %v", l.sees(host(5), ts[1]), l.idle(e, host(5)), l.Unheard(ts[0], e))
+		t.Errorf("confirms its own takeover: %v, idle: %v, unconfirmed hosts: %v", l.sees(host(5), ts[1]), l.idle(e, host(5)), l.Unheard(ts[0], e))
 	}
 	w.dead[host(3)] = false
 	w.talk()
 	w.want("healed", w.usable(w.hosts...), "A[10.0.0.0/27] B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.32/27 10.0.0.192/26] D[] E[] ")
 	if l := w.ledger(host(1)); len(l.Electors()) != 3 || l.Mortal(host(5)) {
-		t.Errorf("electors %v, E is mortal: %v", l.Electors(), l.Mortal(host(5)))
+		t.Errorf("voters %v, E can be taken over: %v", l.Electors(), l.Mortal(host(5)))
 	}
 }
 
@@ -198,7 +198,7 @@ func TestBaseKeepsIncompleteForce(t *testing.T) {
 	w.facts = append(w.facts, w.ledger(host(4)).Force(host(3)))
 	said := w.ledger(host(4)).Next(w.env(host(4))) // the others do not receive these
 	if len(said) != 2 || said[1].Kind != FactTook {
-		t.Fatalf("the taker says %v", said)
+		t.Fatalf("the new owner writes %v", said)
 	}
 	w.dead[host(4)], w.baseAt = true, 1
 	w.talk()
@@ -215,7 +215,7 @@ func TestBaseKeepsIncompleteForce(t *testing.T) {
 	w.talk()
 	w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/26] B[10.0.0.128/26] C[] D[10.0.0.64/26 10.0.0.192/26] ")
 	if b := w.ledger(host(1)).Base(); len(b.Takeovers) != 1 {
-		t.Errorf("it is in no base: %v", b.Takeovers)
+		t.Errorf("the base has the takeovers %v", b.Takeovers)
 	}
 }
 
@@ -239,7 +239,7 @@ func TestForceCompletesBeforeConfirmations(t *testing.T) {
 	w.dead[host(2)], w.dead[host(5)] = false, true
 	said := w.ledger(host(2)).Next(w.env(host(2)))
 	if !slices.ContainsFunc(said, func(f Fact) bool { return f.Kind == FactTook }) || slices.ContainsFunc(said, func(f Fact) bool { return f.Kind == FactSeen }) {
-		t.Errorf("it says %v", said)
+		t.Errorf("the facts written are %v", said)
 	}
 	w.talk()
 	w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/27 10.0.0.64/26] B[10.0.0.32/27 10.0.0.128/26] C[10.0.0.192/26] D[] E[] ")
@@ -348,7 +348,7 @@ func TestSecondForceSkipsOrphans(t *testing.T) {
 	w.talk() // C knows; D does not
 	w.give(host(1), host(3), "10.0.0.32/27")
 	w.talk()
-	w.want("it lives", w.usable(host(3)), "C[10.0.0.32/27] ")
+	w.want("while it is alive", w.usable(host(3)), "C[10.0.0.32/27] ")
 	w.dead[host(3)] = true
 	heard = len(w.facts)
 	w.dead[host(1)], w.dead[host(4)] = true, false
@@ -397,16 +397,16 @@ func TestForceBehindTheOpenInstance(t *testing.T) {
 	w.dead[host(3)] = false // its disk was recovered
 	w.give(host(1), host(3), "10.0.0.192/26")
 	w.talk()
-	w.want("the one that is back", w.usable(host(1), host(3)), "A[10.0.0.0/25 10.0.0.128/26] C[10.0.0.192/26] ")
+	w.want("the returning host", w.usable(host(1), host(3)), "A[10.0.0.0/25 10.0.0.128/26] C[10.0.0.192/26] ")
 	// B votes with A again and is dead, so it can be taken over again.
 	if !l.Mortal(host(2)) || l.Mortal(host(5)) {
 		t.Errorf("mortal: B %v, E %v", l.Mortal(host(2)), l.Mortal(host(5)))
 	}
 	force(2)
 	if es := w.ledger(host(1)).Electors(); len(es) != 2 || es[1] != host(3) {
-		t.Errorf("electors %v", es)
+		t.Errorf("voters %v", es)
 	}
-	w.want("at last", w.usable(w.hosts...), "A[10.0.0.0/25 10.0.0.128/26] B[] C[10.0.0.192/26] D[] E[] ")
+	w.want("in the end", w.usable(w.hosts...), "A[10.0.0.0/25 10.0.0.128/26] B[] C[10.0.0.192/26] D[] E[] ")
 }
 
 // A forced takeover far behind the open instance is forged or too late, and is reported to its author.

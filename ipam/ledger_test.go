@@ -68,7 +68,7 @@ func (w *table) talk() {
 			return
 		}
 	}
-	w.t.Fatal("they talk without end")
+	w.t.Fatal("the hosts never stop writing facts")
 }
 
 func (w *table) give(from, to Owner, p string) Grant {
@@ -133,12 +133,12 @@ func TestSeedByConsensus(t *testing.T) {
 	w.dead[host(2)], w.dead[host(3)], w.dead[host(4)], w.dead[host(5)] = true, true, true, true
 	w.talk()
 	if l := w.ledger(host(1)); l.Ring().Seeded() || len(l.Electors()) != 1 {
-		t.Errorf("a founder alone has begun: %v", l.Electors())
+		t.Errorf("the bootstrap host seeded the ring alone: %v", l.Electors())
 	}
 	w.dead[host(2)] = false
 	w.talk()
 	if l := w.ledger(host(1)); l.Ring().Seeded() || len(l.Electors()) != 1 {
-		t.Errorf("with two of three, and nobody in want, it has begun: %v", l.Electors())
+		t.Errorf("two of three hosts seeded the ring, although none needs space: %v", l.Electors())
 	}
 	w.dead[host(3)], w.dead[host(4)] = false, false
 	w.talk()
@@ -151,7 +151,7 @@ func TestSeedByConsensus(t *testing.T) {
 	w.give(host(1), host(4), "10.0.0.64/28")
 	w.talk()
 	if l := w.ledger(host(2)); len(l.Electors()) != 4 || letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.70"))) != "D" || len(l.Conflicts()) > 0 {
-		t.Errorf("electors %v\n%s%v", l.Electors(), show(l.Ring()), l.Conflicts())
+		t.Errorf("voters %v\n%s%v", l.Electors(), show(l.Ring()), l.Conflicts())
 	}
 }
 
@@ -166,41 +166,41 @@ func TestBootstrapHostDiesBeforeSeeding(t *testing.T) {
 		}
 	}
 	if w.ledger(host(2)).Ring().Seeded() {
-		t.Fatal("it has begun")
+		t.Fatal("the ring was seeded too early")
 	}
 	before := slices.Clone(w.facts)
 	w.talk()
-	w.want("two of three, and somebody waits", w.usable(host(1), host(2)), "A[10.0.0.0/25] B[10.0.0.128/25] ")
+	w.want("two of three, with a waiting container", w.usable(host(1), host(2)), "A[10.0.0.0/25] B[10.0.0.128/25] ")
 
 	w.facts = before
 	w.dead[host(1)], w.dead[host(3)] = true, false
 	w.talk()
 	if w.ledger(host(2)).Ring().Seeded() {
-		t.Fatal("one of two electors has begun")
+		t.Fatal("one of two voters seeded the ring")
 	}
 	w.facts = append(w.facts, w.ledger(host(2)).Force(host(1)))
 	w.talk()
-	w.want("the founder's place taken by force", w.usable(host(2), host(3)), "B[10.0.0.0/25] C[10.0.0.128/25] ")
+	w.want("the bootstrap host is replaced by force", w.usable(host(2), host(3)), "B[10.0.0.0/25] C[10.0.0.128/25] ")
 	w.dead[host(1)] = false
 	w.talk()
-	w.want("the founder is back", w.usable(w.hosts...), "A[] B[10.0.0.0/25] C[10.0.0.128/25] ")
+	w.want("the bootstrap host is back", w.usable(w.hosts...), "A[] B[10.0.0.0/25] C[10.0.0.128/25] ")
 
 	w = newTable(t, 3, Fact{Kind: FactInit, First: 3}) // all three are voters
 	w.talk()
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return f.Kind == FactVote && f.Vote.Instance > 1 })
 	if len(w.ledger(host(2)).Electors()) != 3 || w.ledger(host(2)).Ring().Seeded() {
-		t.Fatal("not all are electors at once")
+		t.Fatal("want three voters and an unseeded ring")
 	}
 	w.dead[host(1)], w.wanted = true, true
 	w.talk()
-	w.want("the founder died as an elector of three", w.usable(host(2), host(3)), "B[10.0.0.0/25] C[10.0.0.128/25] ")
+	w.want("the bootstrap host died as one of three voters", w.usable(host(2), host(3)), "B[10.0.0.0/25] C[10.0.0.128/25] ")
 }
 
 func TestSeedWithNamedHosts(t *testing.T) {
 	w := newTable(t, 3, Fact{Kind: FactInit, First: 2, Named: true})
 	w.talk()
 	if w.ledger(host(1)).Ring().Seeded() {
-		t.Error("it has begun before the named were known")
+		t.Error("the ring was seeded before the named hosts were known")
 	}
 	w.named = []Owner{host(2), host(3)}
 	w.talk()
@@ -219,14 +219,14 @@ func TestLeavingVoterIsDropped(t *testing.T) {
 		w.leaving[last] = true
 		w.talk()
 		if es := w.ledger(host(1)).Electors(); len(es) != n-1 || slices.Contains(es, last) {
-			t.Errorf("%d hosts: electors while one leaves: %v", n, es)
+			t.Errorf("%d hosts: voters while one leaves: %v", n, es)
 		}
 		// It cancels the reset.
 		stays := slices.Clone(w.facts)
 		w.leaving[last] = false
 		w.talk()
 		if es := w.ledger(host(1)).Electors(); len(es) != n {
-			t.Errorf("%d hosts: electors when it stays: %v", n, es)
+			t.Errorf("%d hosts: voters when it stays: %v", n, es)
 		}
 		// It leaves, and the others still have a quorum.
 		w.facts = stays
@@ -235,7 +235,7 @@ func TestLeavingVoterIsDropped(t *testing.T) {
 		w.give(host(1), host(n+1), "10.0.0.16/28")
 		w.talk()
 		if es := w.ledger(host(1)).Electors(); len(es) != n || slices.Contains(es, last) {
-			t.Errorf("%d hosts: electors when it has left: %v", n, es)
+			t.Errorf("%d hosts: voters when it has left: %v", n, es)
 		}
 	}
 }
@@ -248,7 +248,7 @@ func TestVoterByForceCanLeave(t *testing.T) {
 	w.leaving[host(3)] = true // so, like an observer, it never offers to vote
 	w.facts = append(w.facts, w.ledger(host(3)).Next(w.env(host(3)))...)
 	if l := w.ledger(host(3)); !slices.Equal(l.Electors(), []Owner{host(3)}) || l.standing[host(3)] > 0 {
-		t.Fatalf("electors %v, standing %v", l.Electors(), l.standing)
+		t.Fatalf("voters %v, standing %v", l.Electors(), l.standing)
 	}
 	w.facts = append(w.facts, Fact{By: host(2), Kind: FactStand, Count: 1})
 	w.leaving[host(3)] = false
@@ -257,7 +257,7 @@ func TestVoterByForceCanLeave(t *testing.T) {
 	w.leaving[host(3)] = true
 	w.talk()
 	if es := w.ledger(host(2)).Electors(); !slices.Equal(es, []Owner{host(2)}) {
-		t.Errorf("electors %v", es)
+		t.Errorf("voters %v", es)
 	}
 }
 
@@ -266,7 +266,7 @@ func TestDepartedVoters(t *testing.T) {
 	w.gone[host(2)] = true
 	w.talk()
 	if e := w.ledger(host(1)).Electors(); !slices.Equal(e, []Owner{host(1), host(3)}) {
-		t.Errorf("electors are %v", e)
+		t.Errorf("voters are %v", e)
 	}
 }
 
@@ -293,7 +293,7 @@ func TestFactWireFormat(t *testing.T) {
 		}
 		for i := range wire {
 			if _, err := ParseFact(f.By, wire[:i]); err == nil {
-				t.Errorf("kind %d cut to %d bytes was taken", f.Kind, i)
+				t.Errorf("kind %d truncated to %d bytes was accepted", f.Kind, i)
 			}
 		}
 	}
@@ -323,7 +323,7 @@ func TestOnlyBootstrapHostInitializesRing(t *testing.T) {
 	w.facts = append(w.facts, Fact{By: host(2), Kind: FactInit, First: 2}, Fact{By: host(2), Kind: FactGrant, Grant: Seed(w.whole, host(2))})
 	l := w.ledger(host(2))
 	if first, _ := l.Beginning(); first != 0 || letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.1"))) != "A" || len(l.Conflicts()) > 0 {
-		t.Errorf("another than the founder has begun the ring: %s%v", show(l.Ring()), l.Conflicts())
+		t.Errorf("a host other than the bootstrap host seeded the ring: %s%v", show(l.Ring()), l.Conflicts())
 	}
 	// An undecided takeover transfers nothing.
 	w.facts = append(w.facts, Fact{By: host(2), Kind: FactAccept, Grant: Grant{Prefix: w.whole, From: host(1), To: host(2), Version: takeoverStep}})
@@ -349,7 +349,7 @@ func FuzzParseFact(f *testing.F) {
 		}
 		again, err := x.AppendBinary(nil)
 		if err != nil || string(again) != string(b) {
-			t.Errorf("%x is %x when it is written again: %v", b, again, err)
+			t.Errorf("%x is encoded again as %x: %v", b, again, err)
 		}
 		NewLedger(host(2), host(1), pfx("10.0.0.0/24"), []Fact{x, x})
 	})
@@ -379,16 +379,16 @@ func TestLedgerHosts(t *testing.T) {
 		}
 		return s
 	}
-	w.want("after the beginning", hosts(), "ABC")
+	w.want("after seeding", hosts(), "ABC")
 	w.give(host(3), host(4), "10.0.0.192/26") // all of its space
-	w.want("an owner that has given all away", hosts(), "ABCD")
+	w.want("an owner that has granted all its space", hosts(), "ABCD")
 	w.talk()
-	w.want("when it has been taken", hosts(), "ABCD")
+	w.want("after the grant was accepted", hosts(), "ABCD")
 	w.dead[host(2)] = true
 	w.rmpeer(1, 2)
 	w.talk()
 	if w.ledger(host(1)).Ring().Owned(host(2)) != nil {
 		t.Fatal("it was not taken over")
 	}
-	w.want("one that was taken over", hosts(), "ABCD")
+	w.want("after a takeover", hosts(), "ABCD")
 }

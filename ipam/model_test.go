@@ -397,13 +397,13 @@ func (w *world) end(t *rapid.T) {
 			settle(0)
 			settle(1)
 			if m.led.Instance() == at && m.led.Wishes(w.env(m)) {
-				t.Fatalf("%s wishes %+v in %d, and nothing is decided; electors %v", letter(m.id), m.led.wish(w.env(m)), at, m.led.Electors())
+				t.Fatalf("%s proposes %+v in instance %d, but nothing is decided; voters %v", letter(m.id), m.led.wish(w.env(m)), at, m.led.Electors())
 			}
 		}
 	}
 	for _, a := range addrs(w.whole) {
 		if !free[a] {
-			t.Fatalf("nobody can give out %v; owner %s, takeovers %v, electors %v", a, letter(first.led.Ring().Owner(a)), first.led.Takeovers(), first.led.Electors())
+			t.Fatalf("no host can allocate %v; owner %s, takeovers %v, voters %v", a, letter(first.led.Ring().Owner(a)), first.led.Takeovers(), first.led.Electors())
 		}
 	}
 	w.gather(t, rapid.SampledFrom(w.members).Draw(t, "who takes all"))

@@ -37,11 +37,11 @@ func TestRevertedDecisionIsReported(t *testing.T) {
 	w.want("after", w.usable(host(4), host(6)), "D[10.0.0.64/27] F[10.0.0.96/27] ")
 	l := w.ledger(host(4))
 	if got := l.Overruled(); len(got) != 1 || got[0].From != host(6) || got[0].To != host(4) || got[0].Forced {
-		t.Errorf("D is told of %v", got)
+		t.Errorf("D reports the overruled takeovers %v", got)
 	}
 	for _, h := range []Owner{host(1), host(6)} {
 		if got := w.ledger(h).Overruled(); len(got) > 0 {
-			t.Errorf("%v is told of %v", h, got)
+			t.Errorf("%v reports the overruled takeovers %v", h, got)
 		}
 	}
 }
@@ -59,7 +59,7 @@ func TestNewOwnerLeavesBeforeReclaimingOrphans(t *testing.T) {
 	w.gone[host(4)] = true // it owns nothing and is reset
 	w.talk()
 	if ps, taker := w.ledger(host(1)).LeftOver(); len(ps) != 1 || ps[0] != pfx("10.0.0.128/26") || taker != host(4) {
-		t.Errorf("left over: %v, for %v", ps, taker)
+		t.Errorf("orphaned ranges %v, for %v", ps, taker)
 	}
 	w.rmpeer(3, 4)
 	for range 30 { // talk would mistake the earlier takeover for this one
@@ -69,6 +69,6 @@ func TestNewOwnerLeavesBeforeReclaimingOrphans(t *testing.T) {
 	}
 	w.want("D is removed", w.usable(host(1), host(3)), "A[10.0.0.0/25] C[10.0.0.128/25] ")
 	if ps, taker := w.ledger(host(1)).LeftOver(); len(ps) > 0 || !taker.IsZero() {
-		t.Errorf("left over: %v, for %v", ps, taker)
+		t.Errorf("orphaned ranges %v, for %v", ps, taker)
 	}
 }

@@ -87,7 +87,7 @@ func checkParts(t *rapid.T, r *Ring, valid []Grant) {
 			for _, a := range addrs(p) {
 				n++
 				if r.Owner(a) != s.Owner {
-					t.Fatalf("%v is in what %s owns, but is %s's", a, letter(s.Owner), letter(r.Owner(a)))
+					t.Fatalf("%v is listed as owned by %s, but its owner is %s", a, letter(s.Owner), letter(r.Owner(a)))
 				}
 			}
 		}

@@ -163,7 +163,7 @@ func TestRingOwnerAndOwned(t *testing.T) {
 		}
 	}
 	if !r.Owner(netip.Addr{}).IsZero() {
-		t.Error("no address has an owner")
+		t.Error("the zero address has an owner")
 	}
 	if got, want := r.Owned(host(1)), []netip.Prefix{pfx("10.32.0.0/13"), pfx("10.40.0.0/14")}; !slices.Equal(got, want) {
 		t.Errorf("A owns %v, want %v: versions do not matter", got, want)
@@ -188,7 +188,7 @@ func TestRingOwnerAndOwned(t *testing.T) {
 		first[got[0]]++
 	}
 	if n := first[host(1)]; n < 7350 || n > 7650 { // expected: three quarters, within three standard deviations
-		t.Errorf("who has three quarters is asked first %d times of 10,000", n)
+		t.Errorf("the owner of three quarters is the first donor %d times out of 10,000", n)
 	}
 	if got := r.Donors(host(1), pfx("10.44.1.0/24")); !slices.Equal(got, []Owner{host(2)}) {
 		t.Errorf("donors in B's part: %v", got)
@@ -201,7 +201,7 @@ func TestNoRing(t *testing.T) {
 		t.Error("a nil ring has owners")
 	}
 	if Donate(r, host(1), host(2), none, netip.Prefix{}) != nil || HandOver(r, host(1), host(2)) != nil || r.Donors(host(1), pfx("10.0.0.0/8")) != nil {
-		t.Error("a nil ring gives")
+		t.Error("a nil ring grants space")
 	}
 	if r, _ := NewRing(netip.Prefix{}, grants(t, "10.32.0.0/12 v1 - A")); r.Seeded() || r.Shares() != nil {
 		t.Error("a ring without a range is seeded")
@@ -326,6 +326,6 @@ func TestSpares(t *testing.T) {
 		}
 	}
 	if got := r.Spares(all, host(4), pfx("10.0.0.128/25")); !slices.Equal(got, []Owner{host(2)}) {
-		t.Errorf("in a part that is B's, %v are asked", got)
+		t.Errorf("the donors in B's part are %v", got)
 	}
 }

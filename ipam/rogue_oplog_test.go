@@ -62,7 +62,7 @@ func TestObserverLeavesAfterForce(t *testing.T) {
 	}
 	l := w.ledger(c)
 	if stuck || l.Instance() == at {
-		t.Errorf("it does not leave the council (%v), and nothing is decided any more: instance %d, electors %v", stuck, l.Instance(), l.Electors())
+		t.Errorf("it remains a voter (%v), or no further decision is made: instance %d, voters %v", stuck, l.Instance(), l.Electors())
 	}
 }
 
@@ -100,7 +100,7 @@ func TestRogueVotesAheadBeforeCompaction(t *testing.T) {
 		for _, h := range []Owner{c, d, e, host(6)} {
 			n := w.ledger(h)
 			if show(n.Ring()) != ring || n.Base() == nil || n.Instance() != l.Instance() {
-				t.Errorf("round %d: %s sees, of shorter logs, instance %d of %d, electors %d of %d, base %v, ring\n%s", round, letter(h), n.Instance(), l.Instance(), len(n.Electors()), len(l.Electors()), n.Base() != nil, show(n.Ring()))
+				t.Errorf("round %d: after compaction, %s sees instance %d of %d, voters %d of %d, base %v, ring\n%s", round, letter(h), n.Instance(), l.Instance(), len(n.Electors()), len(l.Electors()), n.Base() != nil, show(n.Ring()))
 			}
 		}
 	}

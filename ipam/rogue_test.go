@@ -20,7 +20,7 @@ func TestRogueCannotDropLiveVoters(t *testing.T) {
 	}
 	l := w.ledger(host(1))
 	if len(l.Electors()) != 3 {
-		t.Errorf("electors %v", l.Electors())
+		t.Errorf("voters %v", l.Electors())
 	}
 	for k, h := range []int{1, 2} { // all hosts recognize what it decides now
 		at, v := at+1+uint32(k), Value{Op: OpTake, Hosts: []Owner{host(h), r}}
@@ -68,12 +68,12 @@ func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 		next(1)
 		l = w.ledger(host(1))
 		if v := l.open.latest[host(1)]; v.Value.Op == OpDrop || len(l.Electors()) != 3 {
-			t.Errorf("outbid: %v; electors %v, A says %+v", outbid, l.Electors(), v)
+			t.Errorf("outbid: %v; voters %v, A votes %+v", outbid, l.Electors(), v)
 		}
 		w.baseAt = 0
 		w.talk()
 		if es := w.ledger(host(1)).Electors(); len(es) != 3 {
-			t.Errorf("outbid: %v; electors %v", outbid, es)
+			t.Errorf("outbid: %v; voters %v", outbid, es)
 		}
 	}
 }
@@ -89,7 +89,7 @@ func TestRogueCannotAddUnknownVoters(t *testing.T) {
 		w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
 	}
 	if l := w.ledger(host(1)); len(l.Electors()) != 3 {
-		t.Errorf("electors %v", l.Electors())
+		t.Errorf("voters %v", l.Electors())
 	}
 }
 
@@ -128,7 +128,7 @@ func TestRogueVotesAgainstADecision(t *testing.T) {
 	w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: s.ballot, Accepted: s.ballot, Value: v}})
 	l = w.ledger(host(1))
 	if !l.steps[at].value.equal(s.value) || len(l.Takeovers()) > 0 {
-		t.Errorf("what was decided, %+v, is %+v; takeovers %v", s.value, l.steps[at].value, l.Takeovers())
+		t.Errorf("the decided value %+v became %+v; takeovers %v", s.value, l.steps[at].value, l.Takeovers())
 	}
 	w.talk()
 	if got := show(w.ledger(host(2)).Ring()); got != before {
@@ -225,7 +225,7 @@ func TestRogueCannotRollBackBase(t *testing.T) {
 		t.Logf("%d: instance %d, usable %v", i, l.Instance(), l.Usable())
 	}
 	if got := w.ledger(host(4)).Usable(); len(got) == 0 {
-		t.Errorf("D has lost what it had; the ring is\n%s", show(w.ledger(host(4)).Ring()))
+		t.Errorf("D has lost its space; the ring is\n%s", show(w.ledger(host(4)).Ring()))
 	}
 }
 
@@ -251,7 +251,7 @@ func TestRogueCannotFlipConflict(t *testing.T) {
 		d := Digest(sha256.Sum256(wire))
 		w.facts = append(w.facts, chunks(host(3), d, wire)...)
 		if got := w.ledger(host(1)).plausible(Value{Op: OpBase, Hosts: b.Electors, Digest: d}); got != (taker == host(4)) {
-			t.Errorf("%s has it: %v", letter(taker), got)
+			t.Errorf("a base with the owner %s is plausible: %v", letter(taker), got)
 		}
 	}
 }
@@ -274,7 +274,7 @@ func TestRogueVotesInTheLastRound(t *testing.T) {
 			}
 			for _, f := range w.ledger(host(i)).Next(w.env(host(i))) {
 				if _, err := f.AppendBinary(nil); err != nil {
-					t.Errorf("can not be said: %v", err)
+					t.Errorf("the fact cannot be encoded: %v", err)
 					return
 				}
 				w.facts = append(w.facts, f)
@@ -282,7 +282,7 @@ func TestRogueVotesInTheLastRound(t *testing.T) {
 		}
 	}
 	if l := w.ledger(host(1)); l.Instance() == at {
-		t.Errorf("A and B, two of three, decide nothing more: instance %d, electors %v", at, l.Electors())
+		t.Errorf("A and B are a majority, but make no further decision: instance %d, voters %v", at, l.Electors())
 	}
 }
 
@@ -360,8 +360,8 @@ func TestRogueEquivocates(t *testing.T) {
 	}
 	want := seen()
 	slices.SortStableFunc(w.facts, func(a, b Fact) int { return b.By.Compare(a.By) }) // each oplog stays in order
-	w.want("the other way round", seen(), want)
+	w.want("in reverse order", seen(), want)
 	if l := w.ledger(host(1)); slices.Contains(l.Electors(), host(5)) {
-		t.Error("what it has said at last counts")
+		t.Error("the rogue's last vote was counted")
 	}
 }

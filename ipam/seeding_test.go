@@ -39,7 +39,7 @@ func (s *schedules) log(by int, fs []Fact) string {
 		b = append(b, s.ids[e])
 	}
 	if len(s.ids) > 250 {
-		s.t.Fatal("too many entries for their names")
+		s.t.Fatal("too many entries for the short keys")
 	}
 	return string(b)
 }
@@ -100,7 +100,7 @@ func (s *schedules) look(b beginning) (ring string) {
 					s.rings[view] = seen
 				}
 				if seen != "" && seen != ring {
-					s.t.Fatalf("%s sees\n%s, who knows all\n%s", letter(s.hosts[i]), seen, ring)
+					s.t.Fatalf("%s sees\n%s, but a host with all facts sees\n%s", letter(s.hosts[i]), seen, ring)
 				}
 				for how := range 12 {
 					alive, start, wanted := how&3, how>>2 > 0, how>>2 == 2
@@ -146,6 +146,6 @@ func TestSeedingExhaustively(t *testing.T) {
 	}
 	t.Logf("%d states, %d rings, none included", len(s.known), len(rings))
 	if len(s.known) < 1000 || len(rings) < 2 || !rings[""] {
-		t.Errorf("that is not all: %d states, rings %v", len(s.known), rings)
+		t.Errorf("the search is incomplete: %d states, rings %v", len(s.known), rings)
 	}
 }

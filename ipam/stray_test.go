@@ -15,7 +15,7 @@ func TestStray(t *testing.T) {
 		t.Fatal(errs)
 	}
 	if len(al.Stray()) != 0 {
-		t.Error("before the ring is known an address is another's")
+		t.Error("an address is stray before the ring is known")
 	}
 	al.SetSpace(r, r.Owned(host(1)))
 	if s := al.Stray(); len(s) != 1 || s[0].Container != "c" {
@@ -49,10 +49,10 @@ func TestSuspend(t *testing.T) {
 		t.Errorf("%v %v %v", a, isNew, err)
 	}
 	if _, _, err := al.Allocate("d", netip.Prefix{}); !errors.Is(err, ErrUnproven) {
-		t.Errorf("allocated anew: %v", err)
+		t.Errorf("a new allocation: %v", err)
 	}
 	if _, _, err := al.Claim("d", pfx("10.0.0.9/24")); !errors.Is(err, ErrUnproven) {
-		t.Errorf("claimed anew: %v", err)
+		t.Errorf("a new claim: %v", err)
 	}
 	if _, _, err := al.Claim("d", pfx("192.0.2.9/24")); err != nil {
 		t.Errorf("outside the range: %v", err)

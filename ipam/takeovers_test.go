@@ -14,7 +14,7 @@ func threeOwners(t *testing.T, n int) *table {
 	w.give(host(2), host(3), "10.0.0.192/26")
 	w.talk()
 	if l := w.ledger(host(1)); len(l.Electors()) != 3 {
-		t.Fatalf("electors are %v", l.Electors())
+		t.Fatalf("voters are %v", l.Electors())
 	}
 	return w
 }
@@ -28,28 +28,28 @@ func TestTakeover(t *testing.T) {
 	w.rmpeer(1, 3)
 	w.talk()
 	if len(w.ledger(host(1)).Takeovers()) != 0 {
-		t.Fatal("a living host was taken over")
+		t.Fatal("a live host was taken over")
 	}
 	w.dead[host(3)] = true
 	w.rmpeer(2, 3) // and the other operator does the same
 	w.talk()
 	l := w.ledger(host(1))
 	if len(l.Takeovers()) != 1 || len(l.Electors()) != 2 {
-		t.Fatalf("takeovers %v, electors %v", l.Takeovers(), l.Electors())
+		t.Fatalf("takeovers %v, voters %v", l.Takeovers(), l.Electors())
 	}
 	w.want("the dead host's part", letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.200"))), letter(l.Takeovers()[0].To))
 	// It returns, learns what it has lost, and receives a valid new grant.
 	w.dead[host(3)] = false
-	w.want("usable at its return", w.usable(host(3)), "C[] ")
+	w.want("usable when it returns", w.usable(host(3)), "C[] ")
 	if _, lost := w.ledger(host(3)).Lost(); !lost {
-		t.Error("it does not know what it has lost")
+		t.Error("the returning host does not know that it was taken over")
 	}
 	w.talk()
 	w.give(host(1), host(3), "10.0.0.64/26")
 	w.talk()
 	w.want("usable", w.usable(host(3)), "C[10.0.0.64/26] ")
 	if e := w.ledger(host(2)).Electors(); len(e) != 3 {
-		t.Errorf("it decides nothing any more: %v", e)
+		t.Errorf("the returning host is not a voter again: %v", e)
 	}
 }
 
@@ -61,7 +61,7 @@ func TestTakeoverNeedsAMajority(t *testing.T) {
 		w.facts = append(w.facts, w.ledger(host(1)).Next(w.env(host(1)))...)
 	}
 	if n := len(w.ledger(host(1)).Takeovers()); n > 0 {
-		t.Fatal("one of three has taken over")
+		t.Fatal("one voter of three decided a takeover")
 	}
 	w.facts = append(w.facts, w.ledger(host(1)).Force(host(3)))
 	w.take = map[Owner]Value{}
@@ -90,7 +90,7 @@ func TestWithdrawnTakeoverIsNotDecided(t *testing.T) {
 		w.talk()
 		w.want("usable", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/26] B[10.0.0.128/25] D[10.0.0.64/26] ")
 		if n := len(w.ledger(host(1)).Electors()); n != 3 {
-			t.Errorf("C back: %v; %d electors", back, n)
+			t.Errorf("C back: %v; %d voters", back, n)
 		}
 	}
 }
@@ -115,14 +115,14 @@ func TestStaleTakeoverOfReturnedHost(t *testing.T) {
 		delete(w.take, host(1))
 		w.talk()
 		if ts := w.ledger(host(1)).Takeovers(); len(ts) > 0 {
-			t.Fatalf("proposed: %v; a living host was taken over: %v", proposed, ts)
+			t.Fatalf("proposed: %v; a live host was taken over: %v", proposed, ts)
 		}
 		w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/25] B[10.0.0.128/26] C[10.0.0.192/26] D[] ")
 		// One voter's acceptance is not binding once all voters have answered.
 		w.give(host(1), host(4), "10.0.0.64/26")
 		w.talk()
 		if n := len(w.ledger(host(2)).Electors()); n != 4 {
-			t.Errorf("proposed: %v; nothing can be decided any more: %d electors", proposed, n)
+			t.Errorf("proposed: %v; nothing can be decided any more: %d voters", proposed, n)
 		}
 	}
 }
@@ -144,7 +144,7 @@ func TestPossiblyDecidedTakeoverCompletes(t *testing.T) {
 	want := func() {
 		t.Helper()
 		if l := w.ledger(host(1)); len(l.Takeovers()) != 1 || l.Takeovers()[0].From != host(3) {
-			t.Fatalf("takeovers %v, electors %v", l.Takeovers(), l.Electors())
+			t.Fatalf("takeovers %v, voters %v", l.Takeovers(), l.Electors())
 		}
 	}
 	want()
@@ -153,13 +153,13 @@ func TestPossiblyDecidedTakeoverCompletes(t *testing.T) {
 		w.talk()
 	}
 	if len(w.facts) != n {
-		t.Error("they fill their logs with ballots")
+		t.Error("the hosts keep writing ballots to their oplogs")
 	}
 	w.facts, w.dead[host(2)] = append(w.facts, second...), false
 	w.talk()
 	want()
 	if l := w.ledger(host(1)); !slices.Contains(l.Electors(), host(4)) {
-		t.Errorf("electors %v", l.Electors())
+		t.Errorf("voters %v", l.Electors())
 	}
 }
 
@@ -175,7 +175,7 @@ func TestAcceptedTakeoverWaitsForReachableVoters(t *testing.T) {
 		say(2) // promises
 		say(1) // accepts, which no other host learns
 		if v := w.ledger(host(1)).open.latest[host(1)]; v.Value.Op != OpTake {
-			t.Fatal("not proposed")
+			t.Fatal("the takeover was not proposed")
 		}
 		delete(w.take, host(1))
 		w.dead[host(3)] = false
@@ -187,7 +187,7 @@ func TestAcceptedTakeoverWaitsForReachableVoters(t *testing.T) {
 			say(2)
 		}
 		if ts := w.ledger(host(1)).Takeovers(); len(ts) > 0 {
-			t.Fatalf("carried through before the third could say anything: %v", ts)
+			t.Fatalf("decided before the third voter could respond: %v", ts)
 		}
 		for range 4 * asks {
 			say(1)
@@ -201,7 +201,7 @@ func TestAcceptedTakeoverWaitsForReachableVoters(t *testing.T) {
 		}
 		w.talk()
 		if n := len(w.ledger(host(1)).Electors()); !silent && n != 4 {
-			t.Errorf("%d electors", n)
+			t.Errorf("%d voters", n)
 		}
 	}
 }
@@ -216,14 +216,14 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	w.dead[host(3)] = true
 	w.rmpeer(1, 3)
 	w.talk()
-	w.want("before the fourth has spoken", w.usable(host(1)), "A[10.0.0.0/25] ")
+	w.want("before the fourth host has confirmed", w.usable(host(1)), "A[10.0.0.0/25] ")
 	if u := w.ledger(host(1)).Unheard(w.ledger(host(1)).Takeovers()[0], w.env(host(1))); !slices.Equal(u, []Owner{host(4)}) {
 		t.Errorf("unheard: %v", u)
 	}
 	w.dead[host(3)] = false
 	w.want("the dead host, if it came back now", w.usable(host(3)), "C[] ")
 	if gs := append(w.ledger(host(3)).Donate(host(2), none, netip.Prefix{}), w.ledger(host(3)).HandOver(host(2))...); len(gs) > 0 {
-		t.Errorf("it gives away what it has lost: %v", gs)
+		t.Errorf("it grants space that it has lost: %v", gs)
 	}
 	w.dead[host(3)] = true
 	before := slices.Clone(w.facts)
@@ -231,11 +231,11 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: g})
 	w.dead[host(4)] = false
 	w.talk()
-	w.want("it has taken it", w.usable(host(1), host(4)), "A[10.0.0.0/25 10.0.0.192/27] D[10.0.0.224/27] ")
+	w.want("it has accepted the grant", w.usable(host(1), host(4)), "A[10.0.0.0/25 10.0.0.192/27] D[10.0.0.224/27] ")
 	// It did not, and may no longer accept it.
 	w.facts = append(before, Fact{By: host(3), Kind: FactGrant, Grant: g})
 	if l := w.ledger(host(4)); l.MayAccept(g) || len(l.Waiting()) > 0 {
-		t.Error("what the dead host gave may be taken after its takeover is known")
+		t.Error("the dead host's grant can be accepted after its takeover is known")
 	}
 	// Until the takeover is complete, all hosts see the same ring, including one that may not use its part.
 	w.want("usable in between", w.usable(host(1), host(4)), "A[10.0.0.0/25] D[] ")
@@ -243,7 +243,7 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 		w.want("the ring as "+letter(h)+" sees it", show(w.ledger(h).Ring()), show(w.ledger(host(2)).Ring()))
 	}
 	w.talk()
-	w.want("it has not taken it", w.usable(host(1), host(4)), "A[10.0.0.0/25 10.0.0.192/26] D[] ")
+	w.want("it has not accepted the grant", w.usable(host(1), host(4)), "A[10.0.0.0/25 10.0.0.192/26] D[] ")
 	// It is dead too and taken over, so no host waits for it.
 	w.facts = before
 	w.dead[host(4)] = true
@@ -287,7 +287,7 @@ func TestHostReturnsDuringTakeover(t *testing.T) {
 			w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 		}
 	}
-	w.want("before all who see it have heard that it knows", w.usable(host(1), host(2)), "A[10.0.0.0/25] B[10.0.0.128/26] ")
+	w.want("before all hosts that reach it have received its confirmation", w.usable(host(1), host(2)), "A[10.0.0.0/25] B[10.0.0.128/26] ")
 	w.dead[host(3)] = false
 	w.talk()
 	w.want("when it knows", w.usable(host(1), host(3)), "A[10.0.0.0/25 10.0.0.192/26] C[] ")
@@ -302,7 +302,7 @@ func TestTakeoverOfNewOwner(t *testing.T) {
 	w.dead[host(4)], w.dead[host(2)] = false, true
 	w.facts = append(w.facts, w.ledger(host(1)).Force(host(2)))
 	w.talk()
-	w.want("all that is dead", w.usable(host(1)), "A[10.0.0.0/24] ")
+	w.want("the space of all dead hosts", w.usable(host(1)), "A[10.0.0.0/24] ")
 	// No host waits for its pending takeover.
 	w.baseAt = 1
 	w.talk()
@@ -375,10 +375,10 @@ func TestTakeoversWithDifferentViews(t *testing.T) {
 		}
 		l := w.ledger(host(1))
 		if users != "A" && users != "B" || users != letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.96"))) || len(l.Conflicts()) > 0 {
-			t.Errorf("the taker %d knows of it (taken: %v), giver first %v, back %v: the gift is used by %q\n%s", knows, taken, giverFirst, back, users, show(l.Ring()))
+			t.Errorf("new owner %d knows the grant (accepted: %v), donor first %v, back %v: the grant is used by %q\n%s", knows, taken, giverFirst, back, users, show(l.Ring()))
 		}
 		if !back && (l.Mortal(host(4)) || l.Mortal(host(5))) {
-			t.Errorf("the taker %d knows of it (taken: %v), giver first %v: what has nothing left can be taken over", knows, taken, giverFirst)
+			t.Errorf("new owner %d knows the grant (accepted: %v), donor first %v: a host without space can be taken over", knows, taken, giverFirst)
 		}
 	}
 }
@@ -413,7 +413,7 @@ func TestRepeatedTakeoverReclaimsOrphans(t *testing.T) {
 			w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 		}
 		if len(w.facts) == n {
-			t.Fatal("it is not decided")
+			t.Fatal("the repeated takeover is not decided")
 		}
 	}
 	w.talk()
@@ -439,14 +439,14 @@ func TestForceWhileATakeoverWaits(t *testing.T) {
 		w.dead[host(5)] = false
 		if !dies {
 			w.talk()
-			w.want("when the fifth knows", w.usable(host(1), host(2)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] ")
+			w.want("after the fifth host has confirmed", w.usable(host(1), host(2)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] ")
 			continue
 		}
 		// The host that takes over from it gets both its space and the space that it was due.
 		w.dead[host(1)] = true
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(1)))
 		w.talk()
-		w.want("the heir", w.usable(host(2)), "B[10.0.0.0/24] ")
+		w.want("the new owner", w.usable(host(2)), "B[10.0.0.0/24] ")
 	}
 }
 
@@ -481,7 +481,7 @@ func TestTakeoversCompleteInOrder(t *testing.T) {
 				fs = slices.DeleteFunc(fs, func(f Fact) bool { return f.Kind == FactTook || f.Kind == FactAccept })
 			}
 			if h == host(2) && slices.ContainsFunc(fs, func(f Fact) bool { return f.Kind == FactTook }) {
-				t.Fatal("the second has not waited for its turn")
+				t.Fatal("the second takeover completed before the first")
 			}
 			w.facts = append(w.facts, fs...)
 		}
@@ -510,7 +510,7 @@ func TestOutdatedProposalIsDropped(t *testing.T) {
 	w.gone[host(4)] = true
 	say(1)
 	if v := w.ledger(host(1)).open.latest[host(1)]; v.Intent.Op != OpAdd || v.Value.Op != 0 {
-		t.Errorf("it has departed, and becomes an elector: %+v", v)
+		t.Errorf("a departed host is proposed as a voter: %+v", v)
 	}
 }
 
@@ -544,7 +544,7 @@ func TestTwoTakeoversByOneHost(t *testing.T) {
 		for _, f := range w.ledger(host(1)).Next(w.env(host(1))) {
 			if w.facts = append(w.facts, f); f.Kind == FactAccept {
 				if slices.ContainsFunc(taken, f.Grant.Prefix.Overlaps) {
-					t.Errorf("takes %v once more, of %s", f.Grant.Prefix, letter(f.Grant.From))
+					t.Errorf("takes over %v again, from %s", f.Grant.Prefix, letter(f.Grant.From))
 				}
 				taken = append(taken, f.Grant.Prefix)
 			}
@@ -573,5 +573,5 @@ func TestTakenOverTwice(t *testing.T) {
 	w.want("by force", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/26] B[10.0.0.128/26] D[] ")
 	w.dead[host(5)] = false
 	w.talk()
-	w.want("when the fifth knows", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/26] B[10.0.0.64/26 10.0.0.128/26] D[] ")
+	w.want("after the fifth host has confirmed", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/26] B[10.0.0.64/26 10.0.0.128/26] D[] ")
 }

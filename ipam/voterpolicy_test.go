@@ -12,7 +12,7 @@ func TestVotersRejectUnknownHosts(t *testing.T) {
 	l := NewLedger(a, a, pfx("10.0.0.0/24"), facts)
 	e := Env{Hosts: []Owner{a, b, c}, Alive: func(Owner) bool { return true }, Gone: func(o Owner) bool { return o == c }, Dead: func(o Owner) bool { return o == c }}
 	if !l.agree(e, a, Value{Op: OpAdd, Hosts: []Owner{b}}) {
-		t.Error("not to one that stands")
+		t.Error("it does not agree to add a candidate")
 	}
 	for what, v := range map[string]Value{
 		"one that does not stand":     {Op: OpAdd, Hosts: []Owner{b, d}},
@@ -27,10 +27,10 @@ func TestVotersRejectUnknownHosts(t *testing.T) {
 	begun := NewLedger(a, a, pfx("10.0.0.0/24"), []Fact{{By: a, Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), a)}})
 	e.Gone = func(Owner) bool { return false }
 	if !begun.agree(e, b, Value{Op: OpTake, Hosts: []Owner{c, b}}) {
-		t.Error("not to a takeover from a dead host")
+		t.Error("it does not agree to a takeover from a dead host")
 	}
 	if begun.agree(e, b, Value{Op: OpTake, Hosts: []Owner{c, d}}) {
-		t.Error("to a takeover by a host that is not known")
+		t.Error("it agrees to a takeover by an unknown host")
 	}
 }
 
@@ -68,6 +68,6 @@ func TestVoterRelaunchedAsObserver(t *testing.T) {
 	l := NewLedger(b, a, whole, []Fact{{By: a, Kind: FactGrant, Grant: Seed(whole, a)}, {By: a, Kind: FactGrant, Grant: g}, {By: b, Kind: FactAccept, Grant: g}, {By: b, Kind: FactStand, Count: 1}})
 	e := Env{Hosts: []Owner{a, b}, Alive: func(Owner) bool { return true }, Dead: nobody, Gone: nobody, Observer: true}
 	if fs := l.Next(e); !slices.ContainsFunc(fs, func(f Fact) bool { return f.Kind == FactStand && f.Count == 2 }) {
-		t.Errorf("it goes on standing for the council: %v", fs)
+		t.Errorf("it is still a candidate for voter: %v", fs)
 	}
 }

@@ -27,7 +27,7 @@ func TestClaimWaits(t *testing.T) {
 		waits := func(what string, done func() (bool, error)) {
 			t.Helper()
 			if ended, err := done(); ended {
-				t.Errorf("%s: it has ended with %v", what, err)
+				t.Errorf("%s: the call returned %v instead of waiting", what, err)
 			}
 		}
 		given := func(what, key, addr string, done func() (bool, error)) {
@@ -46,11 +46,11 @@ func TestClaimWaits(t *testing.T) {
 			waits("a host that has not joined", done)
 		}
 		if s := sp.Report().Status; s != "awaiting the bootstrap host" || sp.waiting() != 3 {
-			t.Errorf("%d are counted as waiting, for %q", sp.waiting(), s)
+			t.Errorf("%d calls are waiting, with the status %q", sp.waiting(), s)
 		}
 		hangUp()
 		if ended, err := canceled(); !ended || !errors.Is(err, context.Canceled) || sp.waiting() != 2 {
-			t.Errorf("after its caller hung up: ended %v with %v, and %d wait", ended, err, sp.waiting())
+			t.Errorf("after cancellation: ended %v with %v, and %d calls are waiting", ended, err, sp.waiting())
 		}
 		sp.join(t)
 		given("out of the range, which is known", "outside", "198.51.100.9/30", outside)
@@ -62,7 +62,7 @@ func TestClaimWaits(t *testing.T) {
 		sp.passes.Wake()
 		given("whose address it is", "within", "10.32.0.9/12", within)
 		if sp.waiting() != 0 || len(sp.holds("hung up")) != 0 {
-			t.Errorf("%d wait, and who hung up has %v", sp.waiting(), sp.holds("hung up"))
+			t.Errorf("%d calls are waiting, and the canceled one has %v", sp.waiting(), sp.holds("hung up"))
 		}
 	})
 }
@@ -84,7 +84,7 @@ func TestClaimAsksTheOwner(t *testing.T) {
 			done := claim(addr)
 			ended, err := done()
 			if away && ended {
-				t.Errorf("%s: the owner is not waited for: %v", addr, err)
+				t.Errorf("%s: the claim does not wait for the owner: %v", addr, err)
 			}
 			if away {
 				time.Sleep(ownerTimeout + askEvery)
@@ -153,7 +153,7 @@ func TestResetCancelsWaitingCalls(t *testing.T) {
 				return err
 			})
 			if ended, err := done(); ended {
-				t.Fatalf("it has ended with %v", err)
+				t.Fatalf("the call returned %v instead of waiting", err)
 			}
 			if _, err := sp.BeginReset(t.Context(), true); err != nil {
 				t.Fatal(err)

@@ -61,7 +61,7 @@ func TestCompactionAfterChurn(t *testing.T) {
 	f.visit(sp, longLog/2-20)
 	speak()
 	if b, _ := sp.currentRing(); b.Ledger.Base() != nil {
-		t.Error("a short log has a base")
+		t.Error("a short oplog has a base")
 	}
 	want := owned()
 	for round := range 3 {
@@ -78,7 +78,7 @@ func TestCompactionAfterChurn(t *testing.T) {
 		sp = f.restart(sp, func() {})
 		f.visit(sp, 1) // opens the epoch
 		if got := said(); got > 16 {
-			t.Errorf("round %d: %d entries about the ring after a base", round, got)
+			t.Errorf("round %d: %d IPAM entries after a base", round, got)
 		}
 		if got := owned(); got != want {
 			t.Errorf("round %d: it owns %s, before %s", round, got, want)
@@ -144,7 +144,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	}
 	give(b, c, "10.46.0.0/15", 3+minObsolete)
 	if es := ringOf(c.ID.ID(), logs).Ledger.Electors(); len(es) != 2 {
-		t.Fatalf("electors %v", es)
+		t.Fatalf("voters %v", es)
 	}
 	talk(1, a, b)
 	bk := ringOf(c.ID.ID(), logs)
@@ -153,7 +153,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	}
 	want := fmt.Sprint(bk.Ledger.Ring().Parts(), bk.Ledger.Electors())
 	if ps := bk.proofs([]netip.Prefix{pfx("10.44.0.0/14")}, peer.ID{9}, peer.ID{}); len(ps) > 2 { // the last grant and its acceptance
-		t.Errorf("%d copies prove what the base says", len(ps))
+		t.Errorf("the proof of the base needs %d copies", len(ps))
 	}
 	ds, ok := bk.lacks()
 	if !ok || len(ds) < 3 { // two votes and the base, at least
@@ -185,7 +185,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	delete(logs, c.ID.ID())
 	bk = ringOf(b.ID.ID(), logs)
 	if _, ok := bk.lacks(); ok {
-		t.Error("a vote can be copied without the key of who signed it")
+		t.Error("a vote can be copied without its signer's key")
 	}
 }
 
@@ -210,7 +210,7 @@ func TestRunningHostCompacts(t *testing.T) {
 		before := epoch()
 		pass(20)
 		if n := countRingEntries(sp.mesh.State()); n > 16 || epoch() == before {
-			t.Errorf("%d entries about the ring, in a new epoch: %v", n, epoch() != before)
+			t.Errorf("%d IPAM entries, in a new epoch: %v", n, epoch() != before)
 		}
 		shorter := epoch()
 		f.visit(sp, longLog)

@@ -45,7 +45,7 @@ func TestSoleHostNeedsNoConfirmation(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	if d := sp.doubt(); d != "" {
-		t.Errorf("a founder begins in doubt: %s", d)
+		t.Errorf("the bootstrap host starts with a possibly stale state: %s", d)
 	}
 	putBack := f.copyState()
 	if sp = f.restart(sp, func() {}); sp.doubt() != "" {
@@ -57,14 +57,14 @@ func TestSoleHostNeedsNoConfirmation(t *testing.T) {
 		t.Errorf("after a while: %s", sp.doubt())
 	}
 	if sp = f.restart(sp, f.reboot); sp.doubt() != statefile.Rebooted {
-		t.Errorf("after a reboot, which may have been into an old state: %q", sp.doubt())
+		t.Errorf("after a reboot, which may have restored an old state: %q", sp.doubt())
 	}
 	if _, _, err := sp.tryAllocate("c", netip.Prefix{}); !errors.Is(err, ipam.ErrUnproven) {
-		t.Errorf("it allocates: %v", err)
+		t.Errorf("allocation with a possibly stale state: %v", err)
 	}
 	sp.ConfirmAlone()
 	if sp = f.restart(sp, putBack); sp.doubt() == "" {
-		t.Error("a state from before the others joined counts as the latest")
+		t.Error("a state from before the others joined counts as current")
 	}
 }
 
@@ -105,16 +105,16 @@ func TestRestoredStateStaysStale(t *testing.T) {
 		before func()
 	}{{"an older copy", putBack}, {"the next start", func() {}}, {"the same copy", putBack}, {"after a reboot", f.reboot}} {
 		if sp = f.restart(sp, start.before); !strings.Contains(string(sp.doubt()), "older copy") {
-			t.Errorf("%s: in doubt by %q", start.what, sp.doubt())
+			t.Errorf("%s: the state is possibly stale because %q", start.what, sp.doubt())
 		}
 		sp.sleep(2 * statefile.MaxPause)
 		if !sp.InDoubt() {
-			t.Errorf("%s: a sleep ends the doubt", start.what)
+			t.Errorf("%s: after a sleep, the state counts as current", start.what)
 		}
 	}
 	sp.ConfirmAlone()
 	if sp = f.restart(sp, func() {}); sp.doubt() != "" {
-		t.Errorf("after the operator's word: %q", sp.doubt())
+		t.Errorf("after the operator's confirmation: %q", sp.doubt())
 	}
 }
 
@@ -127,7 +127,7 @@ func TestSuspendMakesStateStale(t *testing.T) {
 	sp.file.Confirm()
 	sp.sleep(2 * statefile.MaxPause)
 	if _, _, err := sp.tryAllocate("c", netip.Prefix{}); errors.Is(err, ipam.ErrUnproven) {
-		t.Errorf("nobody can have taken it for dead: %v", err)
+		t.Errorf("no host can have declared it dead, but: %v", err)
 	}
 	f.targets = []string{"host2"} // from now on it has a peer
 	sp.o.Targets = f.targets
@@ -170,18 +170,18 @@ func TestSuspendMakesStateStale(t *testing.T) {
 		sp.ConfirmAlone()
 		sp.seed(t)
 		if err := gives(sp); err != nil {
-			t.Errorf("%s: awake, it does not give: %v", what, err)
+			t.Errorf("%s: it refuses to grant space while awake: %v", what, err)
 		}
 		sp.sleep(statefile.MaxPause + time.Second)
 		if err := try(sp); !errors.Is(err, ipam.ErrUnproven) {
 			t.Errorf("%s: %v", what, err)
 		}
 		if sp.doubt() != statefile.Asleep {
-			t.Errorf("%s: in doubt by %q", what, sp.doubt())
+			t.Errorf("%s: the state is possibly stale because %q", what, sp.doubt())
 		}
 		sp.file.Touch()
 		if _, err := os.Stat(filepath.Join(f.runDir, statefile.MarkName)); err == nil {
-			t.Errorf("%s: the mark vouches on", what)
+			t.Errorf("%s: the mark still exists", what)
 		}
 		if err := sp.file.Close(); err != nil {
 			t.Fatal(err)
@@ -219,18 +219,18 @@ func TestStillHas(t *testing.T) {
 	}
 	got := []ipam.Allocation{al}
 	if err := sp.StillHas("c", got, nil); err != nil {
-		t.Errorf("what was just given to it: %v", err)
+		t.Errorf("an address that was just allocated: %v", err)
 	}
 	sp.sleep(statefile.MaxPause + time.Second)
 	if err := sp.StillHas("c", got, nil); !errors.Is(err, errUnconfirmed) {
-		t.Errorf("what was given to it before a sleep: %v", err)
+		t.Errorf("an address that was allocated before a sleep: %v", err)
 	}
 	if err := sp.StillHas("c", got, []netip.Prefix{al.Addr}); err != nil {
-		t.Errorf("what it had already: %v", err)
+		t.Errorf("an address that it already had: %v", err)
 	}
 	sp.Free("c", al.Addr.Addr())
 	if err := sp.StillHas("c", got, []netip.Prefix{al.Addr}); err == nil || !strings.Contains(err.Error(), "was detached") {
-		t.Errorf("what was taken away: %v", err)
+		t.Errorf("an address that was detached: %v", err)
 	}
 }
 
@@ -241,7 +241,7 @@ func TestUnknownContainersBlockAllocation(t *testing.T) {
 		sp.seed(t)
 		sp.Block(fmt.Errorf("adopt what containers have: %w", ipam.ErrNotReady))
 		if err := gives(sp); !errors.Is(err, ipam.ErrUnproven) {
-			t.Errorf("it gives space: %v", err)
+			t.Errorf("it grants space: %v", err)
 		}
 		primed := call(func() error { return sp.Prime(t.Context()) })
 		allocated := call(func() error { _, _, err := sp.allocate(t.Context(), "c", netip.Prefix{}); return err })
@@ -258,7 +258,7 @@ func TestUnknownContainersBlockAllocation(t *testing.T) {
 			}
 		}
 		if err := gives(sp); err != nil {
-			t.Errorf("it gives no space: %v", err)
+			t.Errorf("it grants no space: %v", err)
 		}
 	})
 }
@@ -276,11 +276,11 @@ func TestSoleHostWaitsAfterReboot(t *testing.T) {
 		sp.sleep(statefile.MaxPause + time.Second) // no peer can have connected meanwhile
 		time.Sleep(dialIn)
 		if sp.doubt() == "" {
-			t.Error("it does not wait anew after a sleep")
+			t.Error("it does not wait again after a sleep")
 		}
 		time.Sleep(lookEvery + time.Second)
 		if sp.doubt() != "" {
-			t.Error("it waits for ever")
+			t.Error("it waits forever")
 		}
 		end()
 	})
@@ -305,7 +305,7 @@ func TestSuspendWhileAwaitingConfirmation(t *testing.T) {
 		first := founder.lives(net, netip.MustParseAddr("192.168.1.1"))
 		sp := newHost(t, founder.secret).lives(net, netip.MustParseAddr("192.168.1.2"))
 		if sp.doubt() == "" {
-			t.Fatal("it needs nobody's word")
+			t.Fatal("it needs no confirmation")
 		}
 		if err := sp.mesh.Connect([]string{"192.168.1.1:6783"}, false); err != nil {
 			t.Fatal(err)
@@ -317,17 +317,17 @@ func TestSuspendWhileAwaitingConfirmation(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		if !sp.mesh.State().OwnLogConfirmed || len(first.mesh.State().Hosts) != 2 {
-			t.Fatalf("it has not heard from the founder, which knows %d hosts", len(first.mesh.State().Hosts))
+			t.Fatalf("the bootstrap host, which knows %d hosts, has not confirmed its oplog", len(first.mesh.State().Hosts))
 		}
 		sp.sleep(statefile.MaxPause + time.Second)
 		end := sp.awaitsConfirmation()
 		synctest.Wait()
 		if sp.doubt() != statefile.New || sp.mesh.State().OwnLogConfirmed {
-			t.Errorf("after the sleep, what it was told before proves its state: in doubt by %q", sp.doubt())
+			t.Errorf("a confirmation from before the sleep counts; the reason for staleness is %q", sp.doubt())
 		}
 		time.Sleep(time.Minute)
 		if sp.doubt() != "" {
-			t.Error("nothing proves its state")
+			t.Error("its state is never confirmed")
 		}
 		end()
 	})
@@ -340,12 +340,12 @@ func TestConfirmAloneAfterASleep(t *testing.T) {
 	sp := f.start()
 	for range 2 {
 		if !sp.InDoubt() {
-			t.Error("it is not in doubt")
+			t.Error("the state counts as current")
 		}
 		sp.sleep(2 * statefile.MaxPause)
 		sp.ConfirmAlone()
 		if sp.InDoubt() {
-			t.Errorf("the operator's word does not count: in doubt by %q", sp.doubt())
+			t.Errorf("the operator's confirmation is ignored: the state is possibly stale because %q", sp.doubt())
 		}
 		sp.sleep(2 * statefile.MaxPause)
 	}

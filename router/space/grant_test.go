@@ -116,7 +116,7 @@ func TestUnrequestedGrantIsRejected(t *testing.T) {
 		g := give1(t, first, second, "10.32.0.77")
 		g.In = pfx("10.33.0.0/16")
 		if err := second.carry(t.Context(), first.o.ID, g, peer.ID{}); err == nil || !strings.Contains(err.Error(), "the request was for space in 10.33.0.0/16") {
-			t.Errorf("it is taken: %v", err)
+			t.Errorf("an unrequested grant: %v", err)
 		}
 		g.In = pfx("10.32.0.0/16")
 		if err := second.carry(t.Context(), first.o.ID, g, peer.ID{}); err != nil {
@@ -184,7 +184,7 @@ func TestClaimQueuesBehindRequests(t *testing.T) {
 			sp.asks.given.Add(1)
 		}
 		if ended, err := done(); ended || sp.waiting() != 1 {
-			t.Errorf("ended %v: %v; %d are counted as waiting", ended, err, sp.waiting())
+			t.Errorf("ended %v: %v; %d calls are waiting", ended, err, sp.waiting())
 		}
 		unlock()
 		time.Sleep(2 * askEvery)
@@ -216,7 +216,7 @@ func TestUselessGrantsAreBounded(t *testing.T) {
 		done := call(func() error { _, _, err := sp.Obtain(ctx, "d", ipam.AddrArg{}); return err })
 		time.Sleep(5 * time.Second)
 		if ended, err := done(); ended || sp.waiting() != 1 {
-			t.Errorf("ended %v: %v; %d are counted as waiting", ended, err, sp.waiting())
+			t.Errorf("ended %v: %v; %d calls are waiting", ended, err, sp.waiting())
 		}
 		time.Sleep(6 * time.Second)
 		if ended, err := done(); !ended || !errors.Is(err, context.DeadlineExceeded) {
@@ -263,7 +263,7 @@ func TestOwnerTimeoutStartsWithKnownOwner(t *testing.T) {
 		sp.ConfirmAlone()
 		sp.passes.Wake()
 		if ended, err := done(); ended {
-			t.Errorf("a moment after this host's state was proven: %v", err)
+			t.Errorf("just after this host's state was confirmed: %v", err)
 		}
 		time.Sleep(ownerTimeout + askEvery)
 		if ended, err := done(); !ended || err == nil || !strings.Contains(err.Error(), "is unreachable") {
@@ -442,7 +442,7 @@ func TestDonorsAfterBeingTakenOver(t *testing.T) {
 	sp.grants(t, peer.ID{1}, "10.47.0.0/16")
 	idle := want{subnet: wholeRange}
 	if ids, err := sp.donors(idle); err != nil || len(ids) != 0 {
-		t.Errorf("who has far more than others asks %v (%v)", ids, err)
+		t.Errorf("a host with far more space than the others has the donors %v (%v)", ids, err)
 	}
 	self := ipam.Owner(sp.o.ID)
 	b, err := sp.currentRing()
@@ -458,7 +458,7 @@ func TestDonorsAfterBeingTakenOver(t *testing.T) {
 		t.Fatalf("it may use %v and owns %v", void.Ledger.Usable(), void.Ledger.Ring().Owned(self))
 	}
 	if ids, err := sp.donors(idle); err != nil || !slices.Equal(ids, []peer.ID{{1}}) {
-		t.Errorf("who may use nothing asks %v (%v)", ids, err)
+		t.Errorf("a host without usable space has the donors %v (%v)", ids, err)
 	}
 }
 
@@ -519,7 +519,7 @@ func TestGrantsToEvictedHostAreReclaimed(t *testing.T) {
 		}
 		passes()
 		if owned() != 1 {
-			t.Error("taken over before the operator says so")
+			t.Error("taken over before the operator requested it")
 		}
 		removed := call(func() error {
 			_, err := first.RemovePeer(t.Context(), second.o.ID.String(), false)
@@ -533,7 +533,7 @@ func TestGrantsToEvictedHostAreReclaimed(t *testing.T) {
 		time.Sleep(takeoverTimeout)
 		passes()
 		if owned() != 0 {
-			t.Error("the evicted host keeps what it was given")
+			t.Error("the evicted host keeps the space that it was granted")
 		}
 	})
 }

@@ -88,7 +88,7 @@ func TestUnansweredBallotsBackOff(t *testing.T) {
 		t.Errorf("%d ballots in a day", n)
 	}
 	if w := ballotWait(0); w > 2*time.Second {
-		t.Errorf("the first one is tried again after %v", w)
+		t.Errorf("the first ballot is retried after %v", w)
 	}
 }
 
@@ -106,15 +106,15 @@ func TestRequestBeforeSeedingCountsAsWaiting(t *testing.T) {
 		return sp.env(b).Wanted
 	}
 	if wanted() {
-		t.Error("nobody waits")
+		t.Error("a host counts as waiting before any request")
 	}
 	if ids, err := sp.donors(want{wholeRange, true}); err != nil || !slices.Equal(ids, []peer.ID{f.id.ID()}) {
-		t.Errorf("asked are %v (%v)", ids, err)
+		t.Errorf("the donors are %v (%v)", ids, err)
 	}
 	if b, err := sp.Handle(t.Context(), peer.ID{7}, methodAsk, payload.EncodePrefix(wholeRange)); err != nil || len(b) > 0 {
-		t.Errorf("it is given %x, %v", b, err)
+		t.Errorf("the request is granted %x, %v", b, err)
 	}
 	if !wanted() {
-		t.Error("a host that waits is not heard")
+		t.Error("the requesting host does not count as waiting")
 	}
 }

@@ -20,12 +20,12 @@ func promised(t *testing.T, sp *testSpace, want string) {
 	_, err := sp.BeginReset(t.Context(), false)
 	if want == "" {
 		if err != nil {
-			t.Errorf("a reset that nobody counts on: %v", err)
+			t.Errorf("a reset without a pending handover: %v", err)
 		}
 		return
 	}
 	if err == nil || !strings.HasPrefix(err.Error(), "host "+want+" is being reset and is handing its address space over") {
-		t.Errorf("a host that has promised to take another's space: %v, not for %s's sake", err, want)
+		t.Errorf("a host that has promised to accept a handover: %v, want a refusal that names %s", err, want)
 	}
 	if sp.resetting {
 		t.Error("a refused reset leaves the host resetting")
@@ -61,7 +61,7 @@ func TestHandoverRecipientRefusesReset(t *testing.T) {
 		}
 		unproven := newHost(t, secret.New()).start()
 		if _, err := unproven.Handle(t.Context(), peer.ID{2}, methodReady, nil); !errors.Is(err, ipam.ErrUnproven) {
-			t.Errorf("a host that could not take the space is ready: %v", err)
+			t.Errorf("a host that could not accept the space is ready: %v", err)
 		}
 		forced := newcomer(t)
 		if err := forced.promise(peer.ID{2}); err != nil {
@@ -82,7 +82,7 @@ func TestHandoverPromiseExpires(t *testing.T) {
 		for ; time.Since(begin) < 3*promiseAgain; time.Sleep(time.Second) {
 			err := sp.promise(peer.ID{2})
 			if first := time.Since(begin) < promiseFor; first && err != nil {
-				t.Fatalf("it may ask again at once: %v", err)
+				t.Fatalf("an immediate repeated request: %v", err)
 			}
 			sp.mu.Lock()
 			if sp.promised.kept(time.Now()) != nil {
@@ -91,14 +91,14 @@ func TestHandoverPromiseExpires(t *testing.T) {
 			sp.mu.Unlock()
 		}
 		if held > 3*2*promiseFor {
-			t.Errorf("it has kept this host for %v of %v", held, 3*promiseAgain)
+			t.Errorf("the promises have blocked this host for %v of %v", held, 3*promiseAgain)
 		}
 		time.Sleep(promiseFor)
 		promised(t, sp, "")
 		sp = newcomer(t) // no reset is requested on it meanwhile
 		for range 2 {
 			if err := sp.promise(peer.ID{2}); err != nil {
-				t.Errorf("a minute later it may ask again: %v", err)
+				t.Errorf("a repeated request a minute later: %v", err)
 			}
 			time.Sleep(promiseAgain)
 		}
@@ -112,7 +112,7 @@ func TestResetWaitsForConfirmation(t *testing.T) {
 		begin := time.Now()
 		_, err := sp.BeginReset(t.Context(), false)
 		if e, ok := errors.AsType[*api.Error](err); !ok || !strings.Contains(e.Msg, "this host's state may be stale") || !strings.Contains(e.Tip, "weft reset --force") {
-			t.Errorf("a reset without proof: %v", err)
+			t.Errorf("a reset with an unconfirmed state: %v", err)
 		}
 		if sp.resetting {
 			t.Error("a refused reset leaves the host resetting")
@@ -126,7 +126,7 @@ func TestResetWaitsForConfirmation(t *testing.T) {
 			sp.passes.Wake()
 		}()
 		if _, err := sp.BeginReset(t.Context(), false); err != nil {
-			t.Errorf("a reset whose proof comes late: %v", err)
+			t.Errorf("a reset whose confirmation arrives late: %v", err)
 		}
 		forced := newHost(t, secret.New()).start()
 		if _, err := forced.BeginReset(t.Context(), true); err != nil {
@@ -146,7 +146,7 @@ func TestResetWaitsForPeer(t *testing.T) {
 		knows()
 		begin := time.Now()
 		if _, err := (&Reset{sp.Space}).FindTaker(t.Context()); err == nil || !strings.Contains(err.Error(), "is reachable") || time.Since(begin) != recipientTimeout {
-			t.Errorf("nobody comes: %v after %v", err, time.Since(begin))
+			t.Errorf("no peer appears: %v after %v", err, time.Since(begin))
 		}
 		go func() {
 			time.Sleep(recipientTimeout / 2)
@@ -157,7 +157,7 @@ func TestResetWaitsForPeer(t *testing.T) {
 		}()
 		// This mesh is not running, so the other host is asked but cannot reply.
 		if _, err := (&Reset{sp.Space}).FindTaker(t.Context()); err == nil || !strings.Contains(err.Error(), other.ID.String()) {
-			t.Errorf("another host comes late: %v", err)
+			t.Errorf("a peer appears late: %v", err)
 		}
 	})
 }

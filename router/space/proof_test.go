@@ -50,7 +50,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 		g := payload.Gift{Grants: []mesh.Entry{e}, Proofs: ringOf(from).proofs([]netip.Prefix{p}, to.ID.ID(), peer.ID{})}
 		got, err := payload.ParseGift(g.Encode())
 		if err != nil || len(got.Grants) != 1 || len(got.Proofs) != len(g.Proofs) {
-			t.Fatalf("the gift came back as %d grants and %d proofs: %v", len(got.Grants), len(got.Proofs), err)
+			t.Fatalf("the grant was decoded as %d grants and %d proofs: %v", len(got.Grants), len(got.Proofs), err)
 		}
 		return got
 	}
@@ -83,7 +83,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 	}
 	// A host can neither accept on behalf of another nor forge a link of the chain.
 	if _, err := ringOf(d).acceptance(b.ID.Public(), g, peer.ID{}); err == nil {
-		t.Error("d has accepted what was made to c")
+		t.Error("d has accepted a grant to c")
 	}
 	forged := payload.Gift{Grants: g.Grants, Proofs: [][]byte{payload.EncodeKept(a.ID.Public(), d.Grant(t, ipam.Seed(whole, ipam.Owner(d.ID.ID()))))}}
 	if _, err := ringOf(c).acceptance(b.ID.Public(), forged, peer.ID{}); err == nil {
@@ -97,7 +97,7 @@ func TestProofOutlivesDonors(t *testing.T) {
 	junk := g
 	junk.Proofs = append(slices.Clone(g.Proofs), payload.EncodeKept(stranger.ID.Public(), strange))
 	if _, err := ringOf(d).acceptance(c.ID.Public(), junk, peer.ID{}); !errors.Is(err, errNotHeard) {
-		t.Errorf("what nobody's log has: %v", err)
+		t.Errorf("a proof that is in no oplog: %v", err)
 	}
 	logs[d.ID.ID()] = append(logs[d.ID.ID()], elsewhere)
 	want, err := ringOf(d).acceptance(c.ID.Public(), g, peer.ID{})
@@ -106,13 +106,13 @@ func TestProofOutlivesDonors(t *testing.T) {
 	}
 	junk.Proofs = append(slices.Clone(g.Proofs), payload.EncodeKept(d.ID.Public(), elsewhere))
 	if got, err := ringOf(d).acceptance(c.ID.Public(), junk, peer.ID{}); err != nil || len(got) != len(want) {
-		t.Errorf("with what has nothing to do with it, %d entries instead of %d: %v", len(got), len(want), err)
+		t.Errorf("with unrelated proofs, %d entries instead of %d: %v", len(got), len(want), err)
 	}
 	for len(logs[d.ID.ID()]) < fullToTake {
 		logs[d.ID.ID()] = append(logs[d.ID.ID()], elsewhere)
 	}
 	if _, err := ringOf(d).acceptance(c.ID.Public(), g, peer.ID{}); !errors.Is(err, errRingLogFull) {
-		t.Errorf("a log that is half full: %v", err)
+		t.Errorf("an oplog that is half full: %v", err)
 	}
 }
 
@@ -163,18 +163,18 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	vote(a, ipam.Vote{Instance: 9, Promised: ipam.Ballot{Round: 9, By: owner(a)}, Intent: ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(b)}}}) // irrelevant to any decision
 	want := ringOf(c).Ledger
 	if !slices.Equal(want.Electors(), []ipam.Owner{owner(b)}) || len(want.Takeovers()) != 1 {
-		t.Fatalf("electors %v, takeovers %v", want.Electors(), want.Takeovers())
+		t.Fatalf("voters %v, takeovers %v", want.Electors(), want.Takeovers())
 	}
 	inherited := func(x *oplogtest.Signer) []mesh.Draft {
 		b := ringOf(x)
 		return b.inheritedFacts(ipam.Env{Alive: func(ipam.Owner) bool { return true }, Gone: func(o ipam.Owner) bool { return b.Folded.Gone[peer.ID(o)] }})
 	}
 	if ds := inherited(b); len(ds) > 0 {
-		t.Errorf("%d copies of the log of a host that is there", len(ds))
+		t.Errorf("%d copies from the oplog of a current member", len(ds))
 	}
 	write(a, mesh.KindDepart, nil)
 	if ds := inherited(c); len(ds) > 0 {
-		t.Errorf("who decides nothing keeps %d copies, while somebody does", len(ds))
+		t.Errorf("a non-voter keeps %d copies although a voter exists", len(ds))
 	}
 	ds := inherited(b)
 	if len(ds) != 3 { // the accepting vote of each instance
@@ -190,7 +190,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 		t.Helper()
 		got := ringOf(c).Ledger
 		if !slices.Equal(got.Electors(), want.Electors()) || !slices.Equal(got.Takeovers(), want.Takeovers()) || got.Instance() != want.Instance() {
-			t.Errorf("%s: electors %v, takeovers %v, want %v and %v", when, got.Electors(), got.Takeovers(), want.Electors(), want.Takeovers())
+			t.Errorf("%s: voters %v, takeovers %v, want %v and %v", when, got.Electors(), got.Takeovers(), want.Electors(), want.Takeovers())
 		}
 	}
 	delete(logs, a.ID.ID())

@@ -110,12 +110,12 @@ func TestDonorsAreWeighted(t *testing.T) {
 	for range n {
 		ids, err := sp.donors(want{wholeRange, true})
 		if err != nil || len(ids) != 2 || slices.Contains(ids, f.id.ID()) {
-			t.Fatalf("asked are %v (%v)", ids, err)
+			t.Fatalf("the donors are %v (%v)", ids, err)
 		}
 		first[ids[0]]++
 	}
 	if got := first[much]; got < n*70/100 || got > n*80/100 { // seven standard deviations
-		t.Errorf("who has three quarters comes first %d times of %d", got, n)
+		t.Errorf("the owner of three quarters comes first %d times out of %d", got, n)
 	}
 	for subnet, whom := range map[string][]peer.ID{"10.44.7.0/24": {much}, "10.45.0.0/16": {little}, "10.32.0.0/24": nil} {
 		if ids, err := sp.donors(want{pfx(subnet), true}); err != nil || !slices.Equal(ids, whom) {
@@ -160,7 +160,7 @@ func TestLastAddressIsRequestedExplicitly(t *testing.T) {
 	}
 	// The other address is reserved for a subnet's containers.
 	if got := wantIn("10.32.0.0/12", true).of(one, ring, []netip.Prefix{pfx("10.46.0.0/24")}); got != pfx("10.45.0.9/32") {
-		t.Errorf("one address is left, and %v is asked for", got)
+		t.Errorf("one address is left, but %v is requested", got)
 	}
 }
 

@@ -88,15 +88,15 @@ func TestConcurrentRequestsShareGrant(t *testing.T) {
 		d := newDonors(5, 100*time.Millisecond)
 		d.gives[peer.ID{3}] = 9
 		if got := d.many(t.Context(), append(slices.Repeat([]netip.Prefix{wholeRange}, 50), partOfIt)...); got != 51 {
-			t.Errorf("%d of 51 are told of the gift", got)
+			t.Errorf("%d of 51 callers learn of the grant", got)
 		}
 		if d.gives[peer.ID{3}] != 8 || d.most != 1 {
-			t.Errorf("%d gifts, %d calls at a time", 9-d.gives[peer.ID{3}], d.most)
+			t.Errorf("%d grants, %d concurrent calls", 9-d.gives[peer.ID{3}], d.most)
 		}
 		d.hosts = nil
 		// A grant that arrived since the caller last looked counts, or it would request too much.
 		if got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0); !got || err != nil || d.gives[peer.ID{3}] != 8 {
-			t.Errorf("after the gift: %v, %v, %d gifts", got, err, 9-d.gives[peer.ID{3}])
+			t.Errorf("after the grant: %v, %v, %d grants", got, err, 9-d.gives[peer.ID{3}])
 		}
 	})
 }
@@ -105,7 +105,7 @@ func TestConcurrentRequestsShareRefusal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDonors(5, 100*time.Millisecond)
 		if got := d.many(t.Context(), slices.Repeat([]netip.Prefix{wholeRange}, 50)...); got != 0 || len(d.asked) != 5 {
-			t.Errorf("%d are told of a gift, after %d calls", got, len(d.asked))
+			t.Errorf("%d callers learn of a grant, after %d calls", got, len(d.asked))
 		}
 	})
 }
@@ -117,7 +117,7 @@ func TestRequestRound(t *testing.T) {
 		start := time.Now()
 		got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0)
 		if took := time.Since(start); got || !errors.Is(err, context.DeadlineExceeded) || took != roundTimeout {
-			t.Errorf("nobody answers: %v, %v after %v", got, err, took)
+			t.Errorf("no donor responds: %v, %v after %v", got, err, took)
 		}
 		if want := []peer.ID{{2}, {3}, {4}}; !slices.Equal(d.asked, want) {
 			t.Errorf("asked %v", d.asked)
@@ -137,7 +137,7 @@ func TestRequestRound(t *testing.T) {
 		}
 		d.asked, d.no = nil, errResetting
 		if got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0); got || !errors.Is(err, errResetting) || len(d.asked) > 0 {
-			t.Errorf("a host that may take nothing: %v, %v, asked %v", got, err, d.asked)
+			t.Errorf("a host that may accept no space: %v, %v, asked %v", got, err, d.asked)
 		}
 	})
 }
@@ -152,12 +152,12 @@ func TestCanceledRoundIsRestarted(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			if got, err := d.ask(first, want{subnet: wholeRange}, 0); got || !errors.Is(err, context.Canceled) {
-				t.Errorf("who hung up: %v, %v", got, err)
+				t.Errorf("the canceled caller: %v, %v", got, err)
 			}
 		})
 		synctest.Wait()
 		if got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0); !got || err != nil {
-			t.Errorf("who waited: %v, %v", got, err)
+			t.Errorf("the waiting caller: %v, %v", got, err)
 		}
 		wg.Wait()
 	})
@@ -195,10 +195,10 @@ func TestResetPausesRequests(t *testing.T) {
 		}()
 		synctest.Wait()
 		if _, err := sp.asks.pause(impatient); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("a reset that is called off: %v", err)
+			t.Errorf("a canceled reset: %v", err)
 		}
 		if err := <-ended; errors.Is(err, errResetting) || len(d.asked) < 5 {
-			t.Errorf("then asking goes on: %v, %d calls", err, len(d.asked))
+			t.Errorf("requests must resume: %v, %d calls", err, len(d.asked))
 		}
 	})
 }

@@ -61,11 +61,11 @@ func TestJoiningHostLearnsOfTakeover(t *testing.T) {
 		t.Error(err)
 	}
 	if n := f.seenBy(sp); n != 1 {
-		t.Errorf("it says %d times that it knows", n)
+		t.Errorf("it confirms the takeover %d times", n)
 	}
 	sp.Restore(nil)
 	if as, _, err := sp.tryAllocate("c", netip.Prefix{}); !errors.Is(err, ipam.ErrNotReady) {
-		t.Errorf("before it has looked at the ring, it gives out %v (%v)", as, err)
+		t.Errorf("it allocates %v before it has applied the ring (%v)", as, err)
 	}
 }
 
@@ -92,14 +92,14 @@ func TestAllocatorNeverGetsOlderRing(t *testing.T) {
 		t.Error(err)
 	}
 	if n := f.seenBy(sp); n != 1 {
-		t.Fatalf("it says %d times that it knows of the takeover", n)
+		t.Fatalf("it confirms the takeover %d times", n)
 	}
 	g, err := payload.ParseGrant(f.id.ID(), given.Grants[0].Payload, f.secret.MeshID())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if as, _, err := sp.tryAllocate("c", g.Prefix); !errors.Is(err, ipam.ErrNoSpace) {
-		t.Errorf("%v was given to another host, and %v is given out here (%v)", g.Prefix, as, err)
+		t.Errorf("%v was granted to another host, but %v is allocated here (%v)", g.Prefix, as, err)
 	}
 }
 
@@ -141,13 +141,13 @@ func TestAllocationStopsBeforeConfirmation(t *testing.T) {
 		}
 		looked++
 		if as, _, err := sp.tryAllocate("d", netip.Prefix{}); err == nil {
-			t.Errorf("it gives out %v while it says that it knows of its takeover", as)
+			t.Errorf("it allocates %v while it confirms its own takeover", as)
 		}
 	}
 	for _, err := range sp.Propose() {
 		t.Error(err)
 	}
 	if looked != 1 {
-		t.Errorf("it says %d times that it knows", looked)
+		t.Errorf("it confirms the takeover %d times", looked)
 	}
 }

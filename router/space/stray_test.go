@@ -44,7 +44,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	sp.says(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, mesh.KindGrant, p)), nil)
 	b, stray, _ := sp.Refresh()
 	if len(stray) != 1 {
-		t.Fatal("nothing is cut off")
+		t.Fatal("want exactly one stray address")
 	}
 	notices := sp.Notices(func(container string) string { return "web-" + container })
 	if want := "web-c is unreachable: its address 10.44.0.9 belongs to " + show(b.State, to) + "; try: detach and attach it again"; !slices.Contains(notices, want) {

@@ -40,7 +40,7 @@ func TestFreeSpaceOnlyInOtherSubnets(t *testing.T) {
 		done := call(func() error { _, err := obtain(second, "late", ipam.AddrArg{}); return err })
 		time.Sleep(20 * time.Second)
 		if ended, err := done(); ended {
-			t.Fatal("there is an address:", err)
+			t.Fatal("the call returned instead of waiting:", err)
 		}
 		if got := second.Report().Status; !strings.Contains(got, "remaining addresses are reserved for the subnets") || !strings.Contains(got, "10.40.0.0/13") {
 			t.Errorf("status %q", got)

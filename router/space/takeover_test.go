@@ -66,7 +66,7 @@ func TestWhichTakeoverIsProposed(t *testing.T) {
 		delete(c.taking, want.dead)
 	}
 	if v := c.wish(self, mayTake); v.Op != 0 {
-		t.Errorf("proposed at last: %v", v)
+		t.Errorf("proposed in the end: %v", v)
 	}
 }
 
@@ -95,7 +95,7 @@ func TestTakeoversAreProposedRoundRobin(t *testing.T) {
 		v := c.ballot(t, l, e, self)
 		for range 20 {
 			if again := c.wish(self, func(ipam.Owner) bool { return true }); !slices.Equal(again.Hosts, v.Hosts) {
-				t.Fatalf("during the ballot for %v the wish is %v", v, again)
+				t.Fatalf("during the ballot for %v the proposal is %v", v, again)
 			}
 		}
 		got += fmt.Sprint(v.Hosts[0][0])
@@ -155,7 +155,7 @@ func TestTakeoverRequestsAreLimited(t *testing.T) {
 		t.Errorf("when one is decided: %v", err)
 	}
 	if err := ask(1); err == nil || !strings.Contains(err.Error(), "was taken over already") {
-		t.Errorf("what is decided: %v", err)
+		t.Errorf("a takeover that is already decided: %v", err)
 	}
 }
 

@@ -22,7 +22,7 @@ func TestUnresponsiveHostGetsNoRequests(t *testing.T) {
 			return asked, api.Describe(second.notGiven(&ipam.NotOwnedError{Addr: pfx("10.32.0.9/32").Addr(), Owner: ipam.Owner(first.o.ID)}, pfx("10.32.0.9/12"), nil, false))
 		}
 		if asked, text := refusal(); !asked {
-			t.Errorf("a host in reach is not asked: %s", text)
+			t.Errorf("a reachable host gets no request: %s", text)
 		}
 		second.o.Silent = func(id peer.ID) bool { return id == first.o.ID }
 		if asked, text := refusal(); asked || !strings.Contains(text, "weft status connections") || strings.Contains(text, "rmpeer") {
