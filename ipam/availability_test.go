@@ -22,7 +22,7 @@ func (w *world) restock(m *member, answered bool) (granted bool) {
 	if !m.up || !m.proven || !m.led.Ring().Seeded() {
 		return false
 	}
-	w.hearSubnets(m)
+	w.learnSubnets(m)
 	for _, s := range m.al.Stocks(w.isKeeper(m, m), m.networks) {
 		donors := m.al.Suppliers(s)
 		if s.Purpose == ForGrowth {
@@ -33,7 +33,7 @@ func (w *world) restock(m *member, answered bool) (granted bool) {
 			if s.Purpose != ForReserve {
 				return w.give(d, m, s.Subnet, answered)
 			}
-			w.hearSubnets(d)
+			w.learnSubnets(d)
 			return w.connected(m, d) && d.proven && w.isKeeper(d, m) &&
 				w.transfer(d, m, d.led.DonateReserve(m.id, d.al, s.Subnet), answered)
 		}

@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// without returns the facts that remain once every oplog is compacted, including the copies that prove the base.
-func (w *table) without() []Fact {
+// compactedFacts returns the facts that remain once every oplog is compacted, including the copies that prove the
+// base.
+func (w *cluster) compactedFacts() []Fact {
 	l := w.ledger(host(1))
 	return slices.DeleteFunc(slices.Clone(w.facts), func(f Fact) bool { return l.Obsolete(f) && !l.Needs(f) })
 }
@@ -18,20 +19,20 @@ func (w *table) without() []Fact {
 func TestBase(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
-	w.talk()
+	w.converge()
 	w.dead[host(4)] = true
 	w.rmpeer(2, 4)
-	w.talk()
+	w.converge()
 	g := w.give(host(1), host(5), "10.0.0.32/27") // not accepted yet
 	w.dead[host(5)], w.baseAt = true, 1
-	w.talk()
+	w.converge()
 	w.baseAt = 0
 	full := w.ledger(host(3))
 	if full.Base() == nil {
 		t.Fatal("no base is decided")
 	}
 	before := len(w.facts)
-	short := w.without()
+	short := w.compactedFacts()
 	if len(short) > before/2 {
 		t.Errorf("%d of %d facts remain after compaction", len(short), before)
 	}
@@ -45,19 +46,19 @@ func TestBase(t *testing.T) {
 	if got := w.ledger(host(5)).Waiting(); !slices.Equal(got, []Grant{g}) {
 		t.Errorf("the unaccepted grant is lost: %v", got)
 	}
-	w.talk()
+	w.converge()
 	w.want("after the base", w.usable(w.hosts...), "A[10.0.0.0/27] B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.192/26] D[] E[10.0.0.32/27] ")
 	w.dead[host(4)] = false
 	if _, lost := w.ledger(host(4)).Lost(); !lost {
 		t.Error("the returning host does not know that it was taken over")
 	}
 	// Repeat with a voter set in which the bootstrap host is in the minority.
-	w.talk()
+	w.converge()
 	w.gone[host(1)] = true
 	w.hosts = w.hosts[1:]
-	w.talk()
+	w.converge()
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	w.baseAt = 0
 	ring := show(w.ledger(host(2)).Ring())
 	if b := w.ledger(host(2)).Base(); b == nil || b.Instance <= full.Base().Instance || slices.Contains(b.Electors, host(1)) {
@@ -92,7 +93,7 @@ func TestForgedBasesAreIgnored(t *testing.T) {
 		}
 	}
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	if w.ledger(host(1)).Base() == nil {
 		t.Fatal("no base")
 	}
@@ -158,8 +159,8 @@ func FuzzBase(f *testing.F) {
 	})
 }
 
-// shortened returns the facts that remain if only these hosts compact their oplogs.
-func (w *table) shortened(hosts ...Owner) {
+// compactedBy returns the facts that remain if only these hosts compact their oplogs.
+func (w *cluster) compactedBy(hosts ...Owner) {
 	full := slices.Clone(w.facts)
 	for _, h := range hosts {
 		l := NewLedger(h, host(1), w.whole, full)
@@ -172,20 +173,20 @@ func TestCompactedGrantIsNotAcceptedAgain(t *testing.T) {
 	w := threeOwners(t, 4)
 	for range 4 {
 		w.give(host(1), host(2), "10.0.0.0/26")
-		w.talk()
+		w.converge()
 		w.give(host(2), host(1), "10.0.0.0/26")
-		w.talk()
+		w.converge()
 	}
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	w.baseAt = 0
 	ring := show(w.ledger(host(2)).Ring())
-	w.shortened(host(2))
+	w.compactedBy(host(2))
 	n := len(w.facts)
 	if gs := w.ledger(host(2)).Waiting(); len(gs) > 0 {
 		t.Errorf("grants await acceptance: %v", gs)
 	}
-	w.talk()
+	w.converge()
 	if len(w.facts) != n {
 		t.Errorf("%d more facts were written", len(w.facts)-n)
 	}
@@ -198,14 +199,14 @@ func TestBaseFromSplitVotersRevertsNothing(t *testing.T) {
 	heard := len(w.facts)
 	w.dead[host(1)] = true
 	w.rmpeer(2, 1)
-	w.talk() // decided: A's space is B's
-	w.aside(host(1), heard, func() {
+	w.converge() // decided: A's space is B's
+	w.whileIsolated(host(1), heard, func() {
 		for _, h := range []Owner{host(2), host(3)} {
 			w.facts = append(w.facts, w.ledger(host(1)).Force(h))
-			w.talk()
+			w.converge()
 		}
 		w.baseAt = 1
-		w.talk()
+		w.converge()
 		w.baseAt = 0
 		if w.ledger(host(1)).Base() == nil {
 			t.Fatal("the split voters decided no base")
@@ -221,7 +222,7 @@ func TestBaseFromSplitVotersRevertsNothing(t *testing.T) {
 func TestBaseWithoutProposerVote(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	w.baseAt = 0
 	l := w.ledger(host(3))
 	s := l.steps[l.base.Instance]
@@ -237,7 +238,7 @@ func TestBaseWithoutProposerVote(t *testing.T) {
 	if w.ledger(host(3)).Base() == nil {
 		t.Fatal("no base")
 	}
-	w.facts = w.without()
+	w.facts = w.compactedFacts()
 	if w.ledger(host(4)).Base() == nil {
 		t.Error("no base after compaction")
 	}
@@ -248,7 +249,7 @@ func TestBaseWithoutProposerVote(t *testing.T) {
 func TestRogueBaseFlood(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	w.baseAt = 64
 	l := w.ledger(host(1))
 	ring, at := show(l.Ring()), l.Base().Instance
@@ -259,7 +260,7 @@ func TestRogueBaseFlood(t *testing.T) {
 			Fact{By: host(4), Kind: FactBase, Chunk: Chunk{Of: l.baseValue().Digest, Index: uint16(i), Count: 2000, Bytes: []byte("made up")}})
 	}
 	slices.Reverse(w.facts)
-	w.talk()
+	w.converge()
 	l = w.ledger(host(1))
 	if l.Base() == nil || l.Base().Instance != at {
 		t.Errorf("the base is %v", l.Base())
@@ -320,18 +321,18 @@ func TestAcceptedBaseIsCompleted(t *testing.T) {
 
 // The voters of a base can be derived from the decisions after an earlier base, even if that base's chunks are gone.
 func TestBaseAfterDeletedBase(t *testing.T) {
-	w := newTable(t, 4, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
+	w := newCluster(t, 4, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	w.give(host(1), host(2), "10.0.0.128/25")
-	w.talk()
+	w.converge()
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	first := w.ledger(host(2)).Base()
 	w.baseAt = 0
 	w.give(host(1), host(3), "10.0.0.64/26")
 	w.give(host(1), host(4), "10.0.0.32/27")
-	w.talk()
+	w.converge()
 	w.dead[host(1)], w.baseAt = true, 1
-	w.talk()
+	w.converge()
 	l := w.ledger(host(3))
 	if first == nil || l.Base() == nil || l.Base().Instance == first.Instance || l.endorser <= first.Instance {
 		t.Fatalf("bases %v and %v, endorser %d", first, l.Base(), l.endorser)
@@ -349,14 +350,14 @@ func TestBaseWaitsForTakeovers(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.dead[host(4)], w.dead[host(5)] = true, true
 	w.rmpeer(1, 4)
-	w.talk() // decided; host 5 has not confirmed
+	w.converge() // decided; host 5 has not confirmed
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	if l := w.ledger(host(1)); len(l.Takeovers()) != 1 || l.Base() != nil {
 		t.Fatalf("takeovers %v, base %v", l.Takeovers(), l.Base())
 	}
 	w.dead[host(5)] = false
-	w.talk()
+	w.converge()
 	if w.ledger(host(1)).Base() == nil {
 		t.Error("no base after all hosts have confirmed")
 	}
@@ -367,10 +368,10 @@ func TestCompactionKeepsConfirmations(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
-	w.talk()
+	w.converge()
 	w.dead[host(4)] = true
 	w.facts = append(w.facts, w.ledger(host(2)).Force(host(4)))
-	w.talk()
+	w.converge()
 	w.dead[host(5)] = true
 	for range 10 {
 		w.rmpeer(1, 5)
@@ -380,14 +381,14 @@ func TestCompactionKeepsConfirmations(t *testing.T) {
 	}
 	delete(w.take, host(1))
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	w.baseAt = 0
 	if l := w.ledger(host(1)); l.Base() == nil || len(l.Takeovers()) != 2 {
 		t.Fatalf("base %v, takeovers %v", l.Base(), l.Takeovers())
 	}
-	w.facts = w.without()
+	w.facts = w.compactedFacts()
 	n := len(w.facts)
-	w.talk()
+	w.converge()
 	if len(w.facts) != n {
 		t.Errorf("facts were written again: %+v", w.facts[n:])
 	}
@@ -398,7 +399,7 @@ func TestCompactionKeepsConfirmations(t *testing.T) {
 func TestUnprovableBaseIsIgnored(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	l := w.ledger(host(4))
 	if l.Base() == nil {
 		t.Fatal("no base")

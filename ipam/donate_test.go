@@ -54,15 +54,15 @@ func TestDonate(t *testing.T) {
 				}
 				got += fmt.Sprintf("%v v%d\n", g.Prefix, g.Version)
 			}
-			if diff := cmp.Diff(lines(normal(tc.want)), lines(got)); diff != "" {
+			if diff := cmp.Diff(lines(normalizePrefixes(tc.want)), lines(got)); diff != "" {
 				t.Error(diff)
 			}
 		})
 	}
 }
 
-// normal formats prefixes as netip does.
-func normal(s string) string {
+// normalizePrefixes formats prefixes as netip does.
+func normalizePrefixes(s string) string {
 	out := ""
 	for l := range lineSeq(s) {
 		var p, v string

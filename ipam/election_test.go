@@ -11,15 +11,15 @@ import (
 
 // consensus is a set of hosts that each propose their own value in one instance. Votes are never withdrawn, and a host
 // has seen any one of another's votes, or none. That models lost, late, duplicated and reordered votes.
-type councilWorld struct {
+type electionWorld struct {
 	voters  []Owner
 	cast    [][]Vote // by host, as stored on its disk
 	seen    [][]int  // seen[i][j]: of host j's votes, the number of the latest that i has seen
 	ballots int      // how many may still start
 }
 
-func (w *councilWorld) clone() *councilWorld {
-	c := &councilWorld{voters: w.voters, ballots: w.ballots, cast: slices.Clone(w.cast)}
+func (w *electionWorld) clone() *electionWorld {
+	c := &electionWorld{voters: w.voters, ballots: w.ballots, cast: slices.Clone(w.cast)}
 	for i := range w.cast {
 		c.cast[i] = slices.Clip(c.cast[i])
 		c.seen = append(c.seen, slices.Clone(w.seen[i]))
@@ -27,7 +27,7 @@ func (w *councilWorld) clone() *councilWorld {
 	return c
 }
 
-func (w *councilWorld) key() string {
+func (w *electionWorld) key() string {
 	var b []byte
 	for i := range w.cast {
 		for _, v := range w.cast[i] {
@@ -45,7 +45,7 @@ func (w *councilWorld) key() string {
 	return string(append(b, byte(w.ballots)))
 }
 
-func (w *councilWorld) view(i int) *election {
+func (w *electionWorld) view(i int) *election {
 	e := &election{instance: 1, voters: w.voters, latest: map[Owner]Vote{}, all: map[Owner][]Vote{}}
 	for j, n := range w.seen[i] {
 		if j == i {
@@ -59,14 +59,14 @@ func (w *councilWorld) view(i int) *election {
 	return e
 }
 
-func anything(Value) bool { return true }
+func anyValue(Value) bool { return true }
 func nobody(Owner) bool   { return false }
 
 // step lets a host act. A picky host agrees only to its own value.
-func (w *councilWorld) step(i int, start, picky bool) {
+func (w *electionWorld) step(i int, start, picky bool) {
 	wish := Value{Op: OpSeed, Hosts: []Owner{w.voters[i]}}
 	for range 4 { // until it has nothing to write
-		v, ok := w.view(i).step(w.voters[i], wish, start, votePolicy{func(_ Owner, v Value) bool { return !picky || v.equal(wish) }, anything, nobody})
+		v, ok := w.view(i).step(w.voters[i], wish, start, votePolicy{func(_ Owner, v Value) bool { return !picky || v.equal(wish) }, anyValue, nobody})
 		if !ok {
 			return
 		}
@@ -79,7 +79,7 @@ func (w *councilWorld) step(i int, start, picky bool) {
 }
 
 // decided returns the values that were ever decided, whether or not any host knows it.
-func (w *councilWorld) decided() []Value {
+func (w *electionWorld) decided() []Value {
 	e := &election{voters: w.voters, all: map[Owner][]Vote{}}
 	at := map[Ballot]map[int]Value{}
 	for i := range w.cast {
@@ -112,14 +112,14 @@ func (w *councilWorld) decided() []Value {
 // reordered votes, and crashes after which only the disk remains. Any host may reject others' values at any time.
 func TestElectionExhaustively(t *testing.T) {
 	accepted := func(vs []Vote) bool { return len(vs) > 0 && vs[len(vs)-1].Accepted != Ballot{} }
-	first := &councilWorld{ballots: ballots}
+	first := &electionWorld{ballots: ballots}
 	for i := range 3 {
 		first.voters = append(first.voters, host(i+1))
 		first.cast = append(first.cast, nil)
 		first.seen = append(first.seen, make([]int, 3))
 	}
 	known := map[string]bool{first.key(): true}
-	todo := []*councilWorld{first}
+	todo := []*electionWorld{first}
 	decided := map[string]int{}
 	for len(todo) > 0 {
 		now := todo[len(todo)-1]
@@ -173,7 +173,7 @@ func TestElectionExhaustively(t *testing.T) {
 func TestElectionAtRandom(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 7).Draw(t, "hosts")
-		w := &councilWorld{}
+		w := &electionWorld{}
 		for i := range n {
 			w.voters = append(w.voters, host(i+1))
 			w.cast = append(w.cast, nil)
@@ -215,7 +215,7 @@ func TestElectionAtRandom(t *testing.T) {
 
 func TestVotesOfNonVotersAreIgnored(t *testing.T) {
 	e := &election{instance: 1, voters: []Owner{host(1), host(2), host(3)}, latest: map[Owner]Vote{}, all: map[Owner][]Vote{}}
-	if _, ok := e.step(host(4), Value{Op: OpAdd, Hosts: []Owner{host(4)}}, true, votePolicy{func(Owner, Value) bool { return true }, anything, nobody}); ok {
+	if _, ok := e.step(host(4), Value{Op: OpAdd, Hosts: []Owner{host(4)}}, true, votePolicy{func(Owner, Value) bool { return true }, anyValue, nobody}); ok {
 		t.Error("a non-voter votes")
 	}
 	b := Ballot{1, host(1)}
@@ -234,13 +234,13 @@ func TestVotesOfNonVotersAreIgnored(t *testing.T) {
 
 // A ballot that no voter agrees to gets no promises, so it blocks no other.
 func TestElectionWithoutAgreement(t *testing.T) {
-	w := &councilWorld{voters: []Owner{host(1), host(2), host(3)}, cast: make([][]Vote, 3), seen: [][]int{{0, 0, 0}, {0, 0, 0}, {0, 0, 0}}}
+	w := &electionWorld{voters: []Owner{host(1), host(2), host(3)}, cast: make([][]Vote, 3), seen: [][]int{{0, 0, 0}, {0, 0, 0}, {0, 0, 0}}}
 	w.step(0, true, false)
 	w.seen[1][0] = 1
-	if v, ok := w.view(1).step(host(2), Value{}, false, votePolicy{func(Owner, Value) bool { return false }, anything, nobody}); ok {
+	if v, ok := w.view(1).step(host(2), Value{}, false, votePolicy{func(Owner, Value) bool { return false }, anyValue, nobody}); ok {
 		t.Errorf("promised a value that it does not agree to: %v", v)
 	}
-	v, ok := w.view(1).step(host(2), Value{Op: OpSeed, Hosts: []Owner{host(2)}}, true, votePolicy{func(by Owner, _ Value) bool { return by == host(2) }, anything, nobody})
+	v, ok := w.view(1).step(host(2), Value{Op: OpSeed, Hosts: []Owner{host(2)}}, true, votePolicy{func(by Owner, _ Value) bool { return by == host(2) }, anyValue, nobody})
 	if !ok || v.Promised != (Ballot{2, host(2)}) {
 		t.Fatalf("its own ballot is %+v", v)
 	}

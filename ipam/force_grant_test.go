@@ -41,7 +41,7 @@ func TestForcePreservesAcceptedGrants(t *testing.T) {
 			w.facts = append(w.facts, acc)
 		}
 		w.baseAt = 1
-		w.talk()
+		w.converge()
 		w.want(c.name, w.usable(host(1), host(3), host(4)), c.want)
 		if w.ledger(host(1)).Base() == nil {
 			t.Errorf("%s: no base", c.name)
@@ -56,7 +56,7 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
-	w.talk()
+	w.converge()
 	// D (4) grants space to E (5), which learns of it late. D dies, and then C (3), which forced D's takeover.
 	g := w.give(host(4), host(5), "10.0.0.64/27")
 	gift := w.facts[len(w.facts)-1]
@@ -108,7 +108,7 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 	w.facts = append(w.facts, Fact{By: host(5), Kind: FactAccept, Grant: g})
 	delete(w.take, host(1))
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	w.want("healed", w.usable(host(1), host(2), host(5)), "A[10.0.0.0/27 10.0.0.96/27 10.0.0.192/26] B[10.0.0.128/26] E[10.0.0.32/27 10.0.0.64/27] ")
 }
 
@@ -118,22 +118,22 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 func TestForceByHostThatIsTakenOver(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
-	w.talk()
+	w.converge()
 	heard := len(w.facts)
 	w.dead[host(3)] = true
 	w.take[host(1)] = Value{Op: OpTake, Hosts: []Owner{host(3), host(1)}}
-	w.talk()
+	w.converge()
 	delete(w.take, host(1))
 	if n := len(w.ledger(host(1)).Takeovers()); n != 1 {
 		t.Fatal("takeovers", n)
 	}
-	w.aside(host(3), heard, func() {
+	w.whileIsolated(host(3), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(3)).Force(host(5)))
-		w.talk()
+		w.converge()
 		w.facts = append(w.facts, w.ledger(host(3)).Force(host(4)))
 	})
 	w.dead[host(3)], w.dead[host(4)], w.dead[host(5)] = true, true, true // permanently
-	w.talk()
+	w.converge()
 	for range 3 {
 		for _, d := range []int{3, 4, 5} {
 			l, e := w.ledger(host(1)), w.env(host(1))
@@ -150,11 +150,11 @@ func TestForceByHostThatIsTakenOver(t *testing.T) {
 				}
 			}
 			delete(w.take, host(1))
-			w.talk()
+			w.converge()
 		}
 	}
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	w.want("all", w.usable(host(1), host(2)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] ")
 	if w.ledger(host(1)).Base() == nil {
 		t.Error("no base")

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// aside runs talk while one host misses the others' facts and considers them dead.
-func (w *table) aside(alone Owner, heard int, f func()) {
+// whileIsolated runs f while one host misses the others' facts and considers them dead.
+func (w *cluster) whileIsolated(alone Owner, heard int, f func()) {
 	setBase := slices.Clone(w.facts[heard:])
 	dead := w.dead
 	w.facts, w.dead = slices.Clone(w.facts[:heard]), map[Owner]bool{}
@@ -21,23 +21,23 @@ func (w *table) aside(alone Owner, heard int, f func()) {
 func TestForceSurvivesConcurrentDecision(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
-	w.talk() // A to D are voters
+	w.converge() // A to D are voters
 	heard := len(w.facts)
 	w.give(host(1), host(5), "10.0.0.32/27")
 	w.dead[host(3)] = true // partitioned
-	w.talk()               // A, B and D make E a voter, and D dies
+	w.converge()           // A, B and D make E a voter, and D dies
 	if n := len(w.ledger(host(1)).Electors()); n != 5 {
 		t.Fatalf("%d voters", n)
 	}
 	w.dead[host(4)] = true
-	w.aside(host(3), heard, func() {
+	w.whileIsolated(host(3), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(3)).Force(host(4)))
-		w.talk()
+		w.converge()
 		w.want("by force", w.usable(host(3)), "C[10.0.0.64/26 10.0.0.192/26] ")
 		w.give(host(3), host(2), "10.0.0.64/27") // its grants from that space remain valid too
 	})
 	w.dead[host(3)] = false
-	w.talk()
+	w.converge()
 	w.want("healed", w.usable(w.hosts...), "A[10.0.0.0/27] B[10.0.0.64/27 10.0.0.128/26] C[10.0.0.96/27 10.0.0.192/26] D[] E[10.0.0.32/27] ")
 	for _, h := range w.hosts {
 		if l := w.ledger(h); len(l.Takeovers()) != 1 || len(l.Conflicts()) > 0 || len(l.Overruled()) > 0 {
@@ -50,10 +50,10 @@ func TestForceSurvivesConcurrentDecision(t *testing.T) {
 	}
 	// It returns and learns of the takeover.
 	w.dead[host(4)] = false
-	w.talk()
+	w.converge()
 	w.want("when it returns", w.usable(host(4)), "D[] ")
 	w.give(host(1), host(4), "10.0.0.0/28")
-	w.talk()
+	w.converge()
 	w.want("usable", w.usable(host(1), host(4)), "A[10.0.0.16/28] D[10.0.0.0/28] ")
 	if es := w.ledger(host(1)).Electors(); len(es) != 5 {
 		t.Errorf("voters %v", es)
@@ -66,7 +66,7 @@ func TestForceOnBothSidesOfPartition(t *testing.T) {
 	for _, same := range []bool{false, true} {
 		w := threeOwners(t, 4)
 		w.give(host(1), host(4), "10.0.0.64/26")
-		w.talk()
+		w.converge()
 		heard := len(w.facts)
 		w.dead[host(1)], w.dead[host(4)] = true, true
 		second := host(1)
@@ -75,13 +75,13 @@ func TestForceOnBothSidesOfPartition(t *testing.T) {
 		}
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(4)))
 		w.dead[host(3)] = true
-		w.talk()
-		w.aside(host(3), heard, func() {
+		w.converge()
+		w.whileIsolated(host(3), heard, func() {
 			w.facts = append(w.facts, w.ledger(host(3)).Force(second))
-			w.talk()
+			w.converge()
 		})
 		w.dead[host(3)] = false
-		w.talk()
+		w.converge()
 		over := w.ledger(host(3)).Overruled()
 		if same {
 			w.want("usable", w.usable(host(2), host(3)), "B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.192/26] ")
@@ -104,21 +104,21 @@ func TestForceYieldsToCompletedDecision(t *testing.T) {
 		w := threeOwners(t, 5)
 		w.give(host(1), host(4), "10.0.0.64/26")
 		w.give(host(1), host(5), "10.0.0.32/27")
-		w.talk()
+		w.converge()
 		heard := len(w.facts)
 		w.dead[host(4)], w.dead[host(3)] = true, true
 		w.rmpeer(1, 4)
-		w.talk() // decided; host 3 has not confirmed
+		w.converge() // decided; host 3 has not confirmed
 		if inForce {
 			w.facts = append(w.facts, w.ledger(host(1)).Force(host(3)))
-			w.talk()
+			w.converge()
 		}
-		w.aside(host(3), heard, func() {
+		w.whileIsolated(host(3), heard, func() {
 			w.facts = append(w.facts, w.ledger(host(3)).Force(host(4)))
-			w.talk()
+			w.converge()
 		})
 		w.dead[host(3)] = false
-		w.talk()
+		w.converge()
 		over := w.ledger(host(3)).Overruled()
 		if !inForce {
 			w.want("usable", w.usable(host(1), host(3), host(4)), "A[10.0.0.0/27] C[10.0.0.64/26 10.0.0.192/26] D[] ")
@@ -139,15 +139,15 @@ func TestTwoForcesInOneInstance(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
-	w.talk()
+	w.converge()
 	heard := len(w.facts)
 	w.dead[host(4)], w.dead[host(3)] = true, true
 	w.facts = append(w.facts, w.ledger(host(2)).Force(host(4)))
-	w.talk()
+	w.converge()
 	w.dead[host(5)] = true // it has learned of this one
-	w.aside(host(3), heard, func() {
+	w.whileIsolated(host(3), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(3)).Force(host(5)))
-		w.talk()
+		w.converge()
 	})
 	ts := w.ledger(host(1)).Takeovers()
 	if len(ts) != 2 || ts[0].ID != ts[1].ID {
@@ -158,7 +158,7 @@ func TestTwoForcesInOneInstance(t *testing.T) {
 		t.Errorf("confirms its own takeover: %v, idle: %v, unconfirmed hosts: %v", l.sees(host(5), ts[1]), l.idle(e, host(5)), l.Unheard(ts[0], e))
 	}
 	w.dead[host(3)] = false
-	w.talk()
+	w.converge()
 	w.want("healed", w.usable(w.hosts...), "A[10.0.0.0/27] B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.32/27 10.0.0.192/26] D[] E[] ")
 	if l := w.ledger(host(1)); len(l.Electors()) != 3 || l.Mortal(host(5)) {
 		t.Errorf("voters %v, E can be taken over: %v", l.Electors(), l.Mortal(host(5)))
@@ -176,14 +176,14 @@ func TestIncompleteForceBlocksNothing(t *testing.T) {
 			w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 		}
 	}
-	w.talk()
+	w.converge()
 	l := w.ledger(host(1))
 	if ts := l.Takeovers(); len(ts) != 2 || !l.Pending(ts[0]) || l.Pending(ts[1]) {
 		t.Fatalf("takeovers %v", ts)
 	}
 	w.want("usable", w.usable(host(1), host(2)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] ")
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	if w.ledger(host(1)).Base() == nil {
 		t.Error("no base is decided")
 	}
@@ -193,7 +193,7 @@ func TestIncompleteForceBlocksNothing(t *testing.T) {
 func TestBaseKeepsIncompleteForce(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.give(host(1), host(4), "10.0.0.64/26")
-	w.talk()
+	w.converge()
 	w.dead[host(3)] = true
 	w.facts = append(w.facts, w.ledger(host(4)).Force(host(3)))
 	said := w.ledger(host(4)).Next(w.env(host(4))) // the others do not receive these
@@ -201,18 +201,18 @@ func TestBaseKeepsIncompleteForce(t *testing.T) {
 		t.Fatalf("the new owner writes %v", said)
 	}
 	w.dead[host(4)], w.baseAt = true, 1
-	w.talk()
+	w.converge()
 	b := w.ledger(host(1)).Base()
 	if b == nil || len(b.Takeovers) > 0 || !slices.Contains(b.Parts, Part{Prefix: pfx("10.0.0.192/26"), Owner: host(3), Version: 3}) {
 		t.Fatalf("the base is %+v", b)
 	}
 	full := append(slices.Clone(w.facts), said...)
-	w.facts = append(w.without(), said...)
+	w.facts = append(w.compactedFacts(), said...)
 	for _, h := range w.hosts {
 		w.want("the ring", show(w.ledger(h).Ring()), show(NewLedger(h, host(1), w.whole, full).Ring()))
 	}
 	w.dead[host(4)] = false
-	w.talk()
+	w.converge()
 	w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/26] B[10.0.0.128/26] C[] D[10.0.0.64/26 10.0.0.192/26] ")
 	if b := w.ledger(host(1)).Base(); len(b.Takeovers) != 1 {
 		t.Errorf("the base has the takeovers %v", b.Takeovers)
@@ -225,15 +225,15 @@ func TestForceCompletesBeforeConfirmations(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
-	w.talk()
+	w.converge()
 	heard := len(w.facts)
 	w.dead[host(4)], w.dead[host(2)] = true, true
 	w.rmpeer(1, 4)
-	w.talk() // decided by A, C and E; B has not confirmed
+	w.converge() // decided by A, C and E; B has not confirmed
 	if n := len(w.ledger(host(1)).Takeovers()); n != 1 {
 		t.Fatalf("%d takeovers", n)
 	}
-	w.aside(host(2), heard, func() {
+	w.whileIsolated(host(2), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(5)))
 	})
 	w.dead[host(2)], w.dead[host(5)] = false, true
@@ -241,17 +241,17 @@ func TestForceCompletesBeforeConfirmations(t *testing.T) {
 	if !slices.ContainsFunc(said, func(f Fact) bool { return f.Kind == FactTook }) || slices.ContainsFunc(said, func(f Fact) bool { return f.Kind == FactSeen }) {
 		t.Errorf("the facts written are %v", said)
 	}
-	w.talk()
+	w.converge()
 	w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/27 10.0.0.64/26] B[10.0.0.32/27 10.0.0.128/26] C[10.0.0.192/26] D[] E[] ")
 }
 
 // An incomplete forced takeover does not keep orphaned ranges from their new owner.
 func TestOrphansDespiteIncompleteForce(t *testing.T) {
-	w, late := giftOfTheDead(t, 1, true, true)
+	w, late := grantFromDeadHost(t, 1, true, true)
 	w.dead[host(99)] = true
 	w.facts = append(w.facts, Fact{By: host(6), Kind: FactForce, Vote: Vote{Instance: w.ledger(host(1)).Instance(), Value: Value{Op: OpTake, Hosts: []Owner{host(99), host(6)}}}})
 	w.facts = append(w.facts, late...)
-	w.talk()
+	w.converge()
 	w.want("usable", w.usable(host(1), host(2)), "A[10.0.0.0/27 10.0.0.64/27] B[10.0.0.32/27 10.0.0.96/27 10.0.0.128/26] ")
 }
 
@@ -272,30 +272,30 @@ func TestForceOfLiveHost(t *testing.T) {
 		heard := len(w.facts)
 		w.give(host(1), host(3), "10.0.0.64/26")
 		if c.accepted {
-			w.talk()
+			w.converge()
 		}
 		for i, p := range c.on {
 			if w.give(host(3), host(4), p); i == 0 {
-				w.talk()
+				w.converge()
 			}
 		}
-		w.aside(host(2), heard, func() {
+		w.whileIsolated(host(2), heard, func() {
 			w.facts = append(w.facts, w.ledger(host(2)).Force(host(3)))
-			w.talk()
+			w.converge()
 			w.want("by force", w.usable(host(2)), "B[10.0.0.128/25] ")
 		})
 		w.dead[host(4)] = true
-		w.talk()
+		w.converge()
 		w.want(name+", while one is to be heard", w.usable(host(1), host(2), host(3)), "A[10.0.0.0/26] B[10.0.0.128/25] C[] ")
 		w.dead[host(4)] = false
 		w.baseAt = 1
-		w.talk()
+		w.converge()
 		w.want(name+", healed", w.usable(w.hosts...), c.want)
 		if w.ledger(host(1)).Base() == nil {
 			t.Errorf("%s: no base is decided", name)
 		}
 		w.give(host(2), host(3), "10.0.0.112/28") // it can be granted space like any host
-		w.talk()
+		w.converge()
 		w.want(name+", given back", w.usable(host(3)), "C[10.0.0.112/28] ")
 	}
 }
@@ -305,17 +305,17 @@ func TestForceOfLiveHost(t *testing.T) {
 func TestOrphansOfForceWaitForConfirmations(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(5), "10.0.0.32/27")
-	w.talk()
+	w.converge()
 	heard := len(w.facts)
 	w.give(host(1), host(3), "10.0.0.64/26")
-	w.talk()
+	w.converge()
 	g := w.give(host(3), host(4), "10.0.0.64/27")
-	w.aside(host(2), heard, func() {
+	w.whileIsolated(host(2), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(3)))
-		w.talk()
+		w.converge()
 	})
 	w.dead[host(4)] = true // the hosts that know of the takeover cannot reach it
-	w.talk()
+	w.converge()
 	w.dead[host(5)] = true
 	for len(w.ledger(host(1)).Takeovers()) < 2 {
 		w.rmpeer(1, 5)
@@ -325,11 +325,11 @@ func TestOrphansOfForceWaitForConfirmations(t *testing.T) {
 	}
 	delete(w.take, host(1))
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactSeen, Count: w.ledger(host(1)).Takeovers()[1].ID})
-	w.talk()
+	w.converge()
 	w.want("before", w.usable(host(1), host(2), host(3)), "A[10.0.0.0/26] B[10.0.0.128/25] C[] ")
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: g})
 	w.dead[host(4)] = false
-	w.talk()
+	w.converge()
 	w.want("after", w.usable(w.hosts[:4]...), "A[10.0.0.0/26 10.0.0.96/27] B[10.0.0.128/25] C[] D[10.0.0.64/27] ")
 }
 
@@ -339,27 +339,27 @@ func TestSecondForceSkipsOrphans(t *testing.T) {
 	w := threeOwners(t, 4)
 	heard := len(w.facts)
 	w.give(host(1), host(3), "10.0.0.64/26")
-	w.talk()
-	w.aside(host(2), heard, func() {
+	w.converge()
+	w.whileIsolated(host(2), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(3)))
-		w.talk()
+		w.converge()
 	})
 	w.dead[host(4)] = true
-	w.talk() // C knows; D does not
+	w.converge() // C knows; D does not
 	w.give(host(1), host(3), "10.0.0.32/27")
-	w.talk()
+	w.converge()
 	w.want("while it is alive", w.usable(host(3)), "C[10.0.0.32/27] ")
 	w.dead[host(3)] = true
 	heard = len(w.facts)
 	w.dead[host(1)], w.dead[host(4)] = true, false
-	w.talk() // all hosts that the first knows of have confirmed
+	w.converge() // all hosts that the first knows of have confirmed
 	w.dead[host(1)] = false
-	w.aside(host(1), heard, func() {
+	w.whileIsolated(host(1), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(3)))
-		w.talk()
+		w.converge()
 		w.want("by force", w.usable(host(1)), "A[10.0.0.0/26] ")
 	})
-	w.talk()
+	w.converge()
 	w.want("healed", w.usable(w.hosts...), "A[10.0.0.0/26] B[10.0.0.64/26 10.0.0.128/25] C[] D[] ")
 }
 
@@ -371,19 +371,19 @@ func TestForceBehindTheOpenInstance(t *testing.T) {
 	heard := len(w.facts)
 	w.dead[host(1)], w.dead[host(4)] = true, true
 	w.give(host(2), host(5), "10.0.0.160/27")
-	w.talk() // B and C make E a voter
+	w.converge() // B and C make E a voter
 	late := slices.Clone(w.facts[heard:])
 	w.facts = slices.Clone(w.facts[:heard])
 	w.dead = map[Owner]bool{host(2): true, host(3): true, host(5): true}
 	force := func(h int) {
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(h)))
-		w.talk()
+		w.converge()
 	}
 	force(2)
 	force(3)
 	force(5)
 	w.give(host(1), host(4), "10.0.0.64/26")
-	w.talk() // A makes D a voter
+	w.converge() // A makes D a voter
 	w.dead[host(4)] = true
 	force(4)
 	w.want("before", w.usable(host(1)), "A[10.0.0.0/24] ")
@@ -396,7 +396,7 @@ func TestForceBehindTheOpenInstance(t *testing.T) {
 	w.want("after", w.usable(host(1)), "A[10.0.0.0/24] ")
 	w.dead[host(3)] = false // its disk was recovered
 	w.give(host(1), host(3), "10.0.0.192/26")
-	w.talk()
+	w.converge()
 	w.want("the returning host", w.usable(host(1), host(3)), "A[10.0.0.0/25 10.0.0.128/26] C[10.0.0.192/26] ")
 	// B votes with A again and is dead, so it can be taken over again.
 	if !l.Mortal(host(2)) || l.Mortal(host(5)) {
@@ -419,7 +419,7 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 			at++
 		}
 		w.facts = append(w.facts, Fact{By: host(1), Kind: FactForce, Vote: Vote{Instance: at, Value: Value{Op: OpTake, Hosts: []Owner{host(3), host(1)}}}})
-		w.talk()
+		w.converge()
 		l := w.ledger(host(1))
 		if counts := len(l.Takeovers()) > 0; counts == far || far != (len(l.Overruled()) == 1) {
 			t.Errorf("far %v: takeovers %v, overruled %v", far, l.Takeovers(), l.Overruled())
@@ -435,7 +435,7 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 		// Grants between other hosts do not outrank it, so the next decision can take them over.
 		w.dead[host(4)] = false
 		w.give(host(1), host(4), "10.0.0.64/26")
-		w.talk()
+		w.converge()
 		w.dead[host(4)] = true
 		for !slices.ContainsFunc(w.ledger(host(2)).Takeovers(), func(t Takeover) bool { return t.From == host(4) }) {
 			w.rmpeer(2, 4)
@@ -443,7 +443,7 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 				w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 			}
 		}
-		w.talk()
+		w.converge()
 		if !slices.ContainsFunc(w.ledger(host(2)).Usable(), pfx("10.0.0.64/26").Overlaps) {
 			t.Errorf("far %v: usable %v", far, w.usable(host(1), host(2)))
 		}
@@ -465,24 +465,24 @@ func TestForceOfForcingHost(t *testing.T) {
 	} {
 		w := threeOwners(t, 4)
 		w.give(host(1), host(4), "10.0.0.64/26")
-		w.talk()
+		w.converge()
 		heard := len(w.facts)
 		w.dead[host(c.dead)] = true
-		w.aside(host(2), heard, func() {
+		w.whileIsolated(host(2), heard, func() {
 			w.facts = append(w.facts, w.ledger(host(2)).Force(host(c.dead)))
 			if c.took {
-				w.talk()
+				w.converge()
 			}
 		})
 		forced := slices.Clone(w.facts[heard:])
 		w.facts = w.facts[:heard]
-		w.aside(host(3), heard, func() {
+		w.whileIsolated(host(3), heard, func() {
 			w.facts = append(w.facts, w.ledger(host(3)).Force(host(2)))
-			w.talk()
+			w.converge()
 		})
 		w.facts = append(w.facts, forced...)
 		w.baseAt = 1
-		w.talk()
+		w.converge()
 		w.want("usable", w.usable(w.hosts...), c.want)
 		if w.ledger(host(3)).Base() == nil {
 			t.Errorf("%d is dead, took %v: no base is decided", c.dead, c.took)
@@ -499,16 +499,16 @@ func TestOrphansGoToIntendedOwner(t *testing.T) {
 	} {
 		w := threeOwners(t, 5)
 		w.give(host(1), host(5), "10.0.0.32/27")
-		w.talk()
+		w.converge()
 		heard := len(w.facts)
 		w.give(host(1), host(3), "10.0.0.64/26")
 		if taker == 4 {
-			w.talk()
+			w.converge()
 			w.give(host(3), host(4), "10.0.0.64/26")
 		}
-		w.aside(host(2), heard, func() {
+		w.whileIsolated(host(2), heard, func() {
 			w.facts = append(w.facts, w.ledger(host(2)).Force(host(3)))
-			w.talk()
+			w.converge()
 		})
 		w.dead[host(5)] = true // so that the orphaned ranges wait
 		for len(w.ledger(host(1)).Takeovers()) < 2 {
@@ -517,7 +517,7 @@ func TestOrphansGoToIntendedOwner(t *testing.T) {
 				w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 			}
 		}
-		w.talk()
+		w.converge()
 		w.want("usable", w.usable(w.hosts...), want)
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// table is a set of hosts that receive each other's facts immediately, unless a test withholds some.
-type table struct {
+// cluster is a set of hosts that receive each other's facts immediately, unless a test withholds some.
+type cluster struct {
 	t     *testing.T
 	whole netip.Prefix
 	facts []Fact
@@ -24,8 +24,8 @@ type table struct {
 	leaving map[Owner]bool
 }
 
-func newTable(t *testing.T, n int, first Fact) *table {
-	w := &table{t: t, whole: pfx("10.0.0.0/24"), dead: map[Owner]bool{}, gone: map[Owner]bool{}, take: map[Owner]Value{}, leaving: map[Owner]bool{}}
+func newCluster(t *testing.T, n int, first Fact) *cluster {
+	w := &cluster{t: t, whole: pfx("10.0.0.0/24"), dead: map[Owner]bool{}, gone: map[Owner]bool{}, take: map[Owner]Value{}, leaving: map[Owner]bool{}}
 	for i := range n {
 		w.hosts = append(w.hosts, host(i+1))
 	}
@@ -34,9 +34,9 @@ func newTable(t *testing.T, n int, first Fact) *table {
 	return w
 }
 
-func (w *table) ledger(self Owner) *Ledger { return NewLedger(self, host(1), w.whole, w.facts) }
+func (w *cluster) ledger(self Owner) *Ledger { return NewLedger(self, host(1), w.whole, w.facts) }
 
-func (w *table) env(self Owner) Env {
+func (w *cluster) env(self Owner) Env {
 	e := Env{Alive: func(o Owner) bool { return !w.dead[o] }, Dead: func(o Owner) bool { return w.dead[o] || w.gone[o] }, Gone: func(o Owner) bool { return w.gone[o] },
 		Start: true, Take: w.take[self], Seeds: w.named, Wanted: w.wanted, Evicted: w.evicted, BaseAt: w.baseAt, Leaving: w.leaving[self]}
 	for _, h := range w.hosts {
@@ -47,8 +47,8 @@ func (w *table) env(self Owner) Env {
 	return e
 }
 
-// talk lets the live hosts write facts until none has any left.
-func (w *table) talk() {
+// converge lets the live hosts write facts until none has any left.
+func (w *cluster) converge() {
 	for range 50 {
 		n := len(w.facts)
 		for _, h := range w.hosts {
@@ -71,7 +71,7 @@ func (w *table) talk() {
 	w.t.Fatal("the hosts never stop writing facts")
 }
 
-func (w *table) give(from, to Owner, p string) Grant {
+func (w *cluster) give(from, to Owner, p string) Grant {
 	l := w.ledger(from)
 	g := l.lift([]Grant{{Prefix: pfx(p), From: from, To: to, Version: after(l.own.version(pfx(p)))}})[0]
 	w.facts = append(w.facts, Fact{By: from, Kind: FactGrant, Grant: g})
@@ -79,7 +79,7 @@ func (w *table) give(from, to Owner, p string) Grant {
 }
 
 // usable lists each host's usable space, by letter.
-func (w *table) usable(hosts ...Owner) string {
+func (w *cluster) usable(hosts ...Owner) string {
 	s := ""
 	for _, h := range hosts {
 		s += fmt.Sprintf("%s%v ", letter(h), w.ledger(h).Usable())
@@ -87,7 +87,7 @@ func (w *table) usable(hosts ...Owner) string {
 	return s
 }
 
-func (w *table) want(what, got, want string) {
+func (w *cluster) want(what, got, want string) {
 	w.t.Helper()
 	if got != want {
 		w.t.Errorf("%s: %s, want %s", what, got, want)
@@ -129,19 +129,19 @@ func TestSeedGrants(t *testing.T) {
 }
 
 func TestSeedByConsensus(t *testing.T) {
-	w := newTable(t, 5, Fact{Kind: FactInit, First: 3})
+	w := newCluster(t, 5, Fact{Kind: FactInit, First: 3})
 	w.dead[host(2)], w.dead[host(3)], w.dead[host(4)], w.dead[host(5)] = true, true, true, true
-	w.talk()
+	w.converge()
 	if l := w.ledger(host(1)); l.Ring().Seeded() || len(l.Electors()) != 1 {
 		t.Errorf("the bootstrap host seeded the ring alone: %v", l.Electors())
 	}
 	w.dead[host(2)] = false
-	w.talk()
+	w.converge()
 	if l := w.ledger(host(1)); l.Ring().Seeded() || len(l.Electors()) != 1 {
 		t.Errorf("two of three hosts seeded the ring, although none needs space: %v", l.Electors())
 	}
 	w.dead[host(3)], w.dead[host(4)] = false, false
-	w.talk()
+	w.converge()
 	l := w.ledger(host(4))
 	if !slices.Equal(l.seeds, []Owner{host(1), host(2), host(3)}) {
 		t.Errorf("seeds are %v", l.seeds)
@@ -149,7 +149,7 @@ func TestSeedByConsensus(t *testing.T) {
 	// Host 4 may vote too once it owns space. A seed written by the bootstrap host alone is ignored.
 	w.facts = append(w.facts, Fact{By: host(1), Kind: FactGrant, Grant: Seed(w.whole, host(1))})
 	w.give(host(1), host(4), "10.0.0.64/28")
-	w.talk()
+	w.converge()
 	if l := w.ledger(host(2)); len(l.Electors()) != 4 || letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.70"))) != "D" || len(l.Conflicts()) > 0 {
 		t.Errorf("voters %v\n%s%v", l.Electors(), show(l.Ring()), l.Conflicts())
 	}
@@ -158,7 +158,7 @@ func TestSeedByConsensus(t *testing.T) {
 // Once the initial hosts are voters, a majority of them continues without the bootstrap host. Before that,
 // replacing it takes a forced takeover.
 func TestBootstrapHostDiesBeforeSeeding(t *testing.T) {
-	w := newTable(t, 3, Fact{Kind: FactInit, First: 3})
+	w := newCluster(t, 3, Fact{Kind: FactInit, First: 3})
 	w.dead[host(3)], w.wanted = true, true
 	for len(w.ledger(host(2)).Electors()) < 2 {
 		for _, h := range w.hosts[:2] {
@@ -169,62 +169,62 @@ func TestBootstrapHostDiesBeforeSeeding(t *testing.T) {
 		t.Fatal("the ring was seeded too early")
 	}
 	before := slices.Clone(w.facts)
-	w.talk()
+	w.converge()
 	w.want("two of three, with a waiting container", w.usable(host(1), host(2)), "A[10.0.0.0/25] B[10.0.0.128/25] ")
 
 	w.facts = before
 	w.dead[host(1)], w.dead[host(3)] = true, false
-	w.talk()
+	w.converge()
 	if w.ledger(host(2)).Ring().Seeded() {
 		t.Fatal("one of two voters seeded the ring")
 	}
 	w.facts = append(w.facts, w.ledger(host(2)).Force(host(1)))
-	w.talk()
+	w.converge()
 	w.want("the bootstrap host is replaced by force", w.usable(host(2), host(3)), "B[10.0.0.0/25] C[10.0.0.128/25] ")
 	w.dead[host(1)] = false
-	w.talk()
+	w.converge()
 	w.want("the bootstrap host is back", w.usable(w.hosts...), "A[] B[10.0.0.0/25] C[10.0.0.128/25] ")
 
-	w = newTable(t, 3, Fact{Kind: FactInit, First: 3}) // all three are voters
-	w.talk()
+	w = newCluster(t, 3, Fact{Kind: FactInit, First: 3}) // all three are voters
+	w.converge()
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return f.Kind == FactVote && f.Vote.Instance > 1 })
 	if len(w.ledger(host(2)).Electors()) != 3 || w.ledger(host(2)).Ring().Seeded() {
 		t.Fatal("want three voters and an unseeded ring")
 	}
 	w.dead[host(1)], w.wanted = true, true
-	w.talk()
+	w.converge()
 	w.want("the bootstrap host died as one of three voters", w.usable(host(2), host(3)), "B[10.0.0.0/25] C[10.0.0.128/25] ")
 }
 
 func TestSeedWithNamedHosts(t *testing.T) {
-	w := newTable(t, 3, Fact{Kind: FactInit, First: 2, Named: true})
-	w.talk()
+	w := newCluster(t, 3, Fact{Kind: FactInit, First: 2, Named: true})
+	w.converge()
 	if w.ledger(host(1)).Ring().Seeded() {
 		t.Error("the ring was seeded before the named hosts were known")
 	}
 	w.named = []Owner{host(2), host(3)}
-	w.talk()
+	w.converge()
 	w.want("usable", w.usable(w.hosts...), "A[] B[10.0.0.0/25] C[10.0.0.128/25] ")
 }
 
 // A leaving host has itself dropped as a voter, and is not added again during its handover.
 func TestLeavingVoterIsDropped(t *testing.T) {
 	for n := 2; n <= 3; n++ {
-		w := newTable(t, n, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
+		w := newCluster(t, n, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 		for i := 2; i <= n; i++ {
 			w.give(host(1), host(i), fmt.Sprintf("10.0.0.%d/27", 256-32*(i-1)))
 		}
-		w.talk()
+		w.converge()
 		last := host(n)
 		w.leaving[last] = true
-		w.talk()
+		w.converge()
 		if es := w.ledger(host(1)).Electors(); len(es) != n-1 || slices.Contains(es, last) {
 			t.Errorf("%d hosts: voters while one leaves: %v", n, es)
 		}
 		// It cancels the reset.
 		stays := slices.Clone(w.facts)
 		w.leaving[last] = false
-		w.talk()
+		w.converge()
 		if es := w.ledger(host(1)).Electors(); len(es) != n {
 			t.Errorf("%d hosts: voters when it stays: %v", n, es)
 		}
@@ -233,7 +233,7 @@ func TestLeavingVoterIsDropped(t *testing.T) {
 		w.gone[last] = true
 		w.hosts = append(w.hosts, host(n+1))
 		w.give(host(1), host(n+1), "10.0.0.16/28")
-		w.talk()
+		w.converge()
 		if es := w.ledger(host(1)).Electors(); len(es) != n || slices.Contains(es, last) {
 			t.Errorf("%d hosts: voters when it has left: %v", n, es)
 		}
@@ -242,7 +242,7 @@ func TestLeavingVoterIsDropped(t *testing.T) {
 
 // A host that became a voter by force, without ever being a candidate, can still leave.
 func TestVoterByForceCanLeave(t *testing.T) {
-	w := newTable(t, 3, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
+	w := newCluster(t, 3, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	w.dead[host(1)] = true
 	w.facts = append(w.facts, w.ledger(host(3)).Force(host(1)))
 	w.leaving[host(3)] = true // so, like an observer, it never offers to vote
@@ -255,7 +255,7 @@ func TestVoterByForceCanLeave(t *testing.T) {
 	at, b, v := w.ledger(host(3)).Instance(), Ballot{1, host(3)}, Value{Op: OpAdd, Hosts: []Owner{host(2)}}
 	w.facts = append(w.facts, Fact{By: host(3), Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}})
 	w.leaving[host(3)] = true
-	w.talk()
+	w.converge()
 	if es := w.ledger(host(2)).Electors(); !slices.Equal(es, []Owner{host(2)}) {
 		t.Errorf("voters %v", es)
 	}
@@ -264,7 +264,7 @@ func TestVoterByForceCanLeave(t *testing.T) {
 func TestDepartedVoters(t *testing.T) {
 	w := threeOwners(t, 3)
 	w.gone[host(2)] = true
-	w.talk()
+	w.converge()
 	if e := w.ledger(host(1)).Electors(); !slices.Equal(e, []Owner{host(1), host(3)}) {
 		t.Errorf("voters are %v", e)
 	}
@@ -319,7 +319,7 @@ func TestFactWireFormat(t *testing.T) {
 
 // Forged or duplicated votes decide nothing; see also TestVotesOfNonVotersAreIgnored.
 func TestOnlyBootstrapHostInitializesRing(t *testing.T) {
-	w := newTable(t, 2, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
+	w := newCluster(t, 2, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	w.facts = append(w.facts, Fact{By: host(2), Kind: FactInit, First: 2}, Fact{By: host(2), Kind: FactGrant, Grant: Seed(w.whole, host(2))})
 	l := w.ledger(host(2))
 	if first, _ := l.Beginning(); first != 0 || letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.1"))) != "A" || len(l.Conflicts()) > 0 {
@@ -363,7 +363,7 @@ func TestGrantsAreUsedWhenAccepted(t *testing.T) {
 	if got := w.ledger(host(4)).Waiting(); !slices.Equal(got, []Grant{g}) {
 		t.Errorf("waiting: %v", got)
 	}
-	w.talk()
+	w.converge()
 	w.want("after", w.usable(host(1), host(4)), "A[10.0.0.0/26] D[10.0.0.64/26] ")
 }
 
@@ -382,11 +382,11 @@ func TestLedgerHosts(t *testing.T) {
 	w.want("after seeding", hosts(), "ABC")
 	w.give(host(3), host(4), "10.0.0.192/26") // all of its space
 	w.want("an owner that has granted all its space", hosts(), "ABCD")
-	w.talk()
+	w.converge()
 	w.want("after the grant was accepted", hosts(), "ABCD")
 	w.dead[host(2)] = true
 	w.rmpeer(1, 2)
-	w.talk()
+	w.converge()
 	if w.ledger(host(1)).Ring().Owned(host(2)) != nil {
 		t.Fatal("it was not taken over")
 	}

@@ -60,13 +60,13 @@ func TestModel(t *testing.T) {
 				s = w.whole
 			}
 			for _, d := range o.led.Ring().Asked(o.id, s, func() float64 { return rapid.Float64Range(0, 0.999).Draw(t, "chance") }) {
-				giver := w.member(d)
-				if w.connected(o, giver) && giver.proven {
-					w.hearSubnets(o)
+				donor := w.member(d)
+				if w.connected(o, donor) && donor.proven {
+					w.learnSubnets(o)
 					if one, ok := o.led.Ring().Single(d, s, o.al.InUse()...); ok && answered {
 						s = one
 					}
-					w.give(giver, o, s, answered)
+					w.give(donor, o, s, answered)
 					return
 				}
 			}
@@ -303,7 +303,7 @@ func TestModel(t *testing.T) {
 			},
 			"": func(*rapid.T) { w.check() },
 		})
-		w.end(t)
+		w.checkFinalState(t)
 	})
 }
 
@@ -317,8 +317,8 @@ func (w *world) first() *member {
 	return w.members[0]
 }
 
-// end heals all faults, and checks that the hosts agree and that every address can be allocated again.
-func (w *world) end(t *rapid.T) {
+// checkFinalState heals all faults, and checks that the hosts agree and that every address can be allocated again.
+func (w *world) checkFinalState(t *rapid.T) {
 	settle := func(starter int) {
 		for round := range 12 {
 			for i, a := range w.members {
@@ -406,17 +406,17 @@ func (w *world) end(t *rapid.T) {
 			t.Fatalf("no host can allocate %v; owner %s, takeovers %v, voters %v", a, letter(first.led.Ring().Owner(a)), first.led.Takeovers(), first.led.Electors())
 		}
 	}
-	w.gather(t, rapid.SampledFrom(w.members).Draw(t, "who takes all"))
+	w.obtainAllFree(t, rapid.SampledFrom(w.members).Draw(t, "who takes all"))
 }
 
-// gather has one host obtain all free addresses, as waiting containers would.
-func (w *world) gather(t *rapid.T, o *member) {
+// obtainAllFree has one host obtain all free addresses, as waiting containers would.
+func (w *world) obtainAllFree(t *rapid.T, o *member) {
 	if !o.up || !o.proven {
 		return
 	}
 	given := func(d Owner) bool {
 		s := w.whole
-		w.hearSubnets(o)
+		w.learnSubnets(o)
 		if one, ok := o.led.Ring().Single(d, s, o.al.InUse()...); ok {
 			s = one
 		}
@@ -431,7 +431,7 @@ func (w *world) gather(t *rapid.T, o *member) {
 		if !m.up || !m.proven {
 			continue
 		}
-		w.hearSubnets(m)
+		w.learnSubnets(m)
 		for p := range room(m.led.Usable(), w.whole, m.al.InUse()) {
 			for _, a := range addrs(p) {
 				if !reserved(a, w.whole) && !m.al.Used(netip.PrefixFrom(a, a.BitLen())) {

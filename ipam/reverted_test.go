@@ -12,17 +12,17 @@ func TestRevertedDecisionIsReported(t *testing.T) {
 	heard := len(w.facts)
 	w.dead[host(1)], w.dead[host(4)], w.dead[host(6)] = true, true, true
 	w.give(host(2), host(5), "10.0.0.160/27")
-	w.talk() // B and C make E a voter
+	w.converge() // B and C make E a voter
 	late := slices.Clone(w.facts[heard:])
 	w.facts = slices.Clone(w.facts[:heard])
 	w.dead = map[Owner]bool{host(2): true, host(3): true, host(5): true}
 	for _, h := range []int{2, 3, 5} {
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(h)))
-		w.talk()
+		w.converge()
 	}
 	w.give(host(1), host(4), "10.0.0.64/27")
 	w.give(host(1), host(6), "10.0.0.96/27")
-	w.talk() // A makes D and F voters
+	w.converge() // A makes D and F voters
 	w.want("before", w.usable(host(1), host(4), host(6)), "A[10.0.0.0/26 10.0.0.128/25] D[10.0.0.64/27] F[10.0.0.96/27] ")
 	w.dead[host(6)] = true
 	w.take[host(4)] = Value{Op: OpTake, Hosts: []Owner{host(6), host(4)}}
@@ -57,12 +57,12 @@ func TestNewOwnerLeavesBeforeReclaimingOrphans(t *testing.T) {
 		w.facts = append(w.facts, w.ledger(host(4)).Next(w.env(host(4)))...)
 	}
 	w.gone[host(4)] = true // it owns nothing and is reset
-	w.talk()
+	w.converge()
 	if ps, taker := w.ledger(host(1)).LeftOver(); len(ps) != 1 || ps[0] != pfx("10.0.0.128/26") || taker != host(4) {
 		t.Errorf("orphaned ranges %v, for %v", ps, taker)
 	}
 	w.rmpeer(3, 4)
-	for range 30 { // talk would mistake the earlier takeover for this one
+	for range 30 { // converge would mistake the earlier takeover for this one
 		for _, h := range []Owner{host(1), host(3)} {
 			w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 		}

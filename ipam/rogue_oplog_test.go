@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func (w *table) obs(h Owner, leaving bool) Env {
+func (w *cluster) observerEnv(h Owner, leaving bool) Env {
 	e := w.env(h)
 	e.Observer, e.Leaving = true, leaving
 	return e
@@ -14,7 +14,7 @@ func (w *table) obs(h Owner, leaving bool) Env {
 // An observer takes over from the only voter by force, and so becomes the only voter. Another voter joins, and the
 // observer departs.
 func TestObserverLeavesAfterForce(t *testing.T) {
-	w := newTable(t, 3, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
+	w := newCluster(t, 3, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	a, b, c := host(1), host(2), host(3)
 	// A has offered to vote; B and C are observers until A is lost.
 	w.facts = append(w.facts, Fact{By: a, Kind: FactStand, Count: 1})
@@ -27,7 +27,7 @@ func TestObserverLeavesAfterForce(t *testing.T) {
 		}
 		e := w.env(h)
 		if h == b {
-			e = w.obs(h, leaving)
+			e = w.observerEnv(h, leaving)
 		}
 		w.facts = append(w.facts, l.Next(e)...)
 	}
@@ -74,22 +74,22 @@ func TestRogueVotesAheadBeforeCompaction(t *testing.T) {
 		at := w.ledger(b).Instance()
 		w.facts = append(w.facts, Fact{By: c, Kind: FactVote, Vote: Vote{Instance: at, Promised: Ballot{round, c}, Intent: Value{Op: OpTake, Hosts: []Owner{b, c}}}})
 		w.give(a, d, "10.0.0.64/26")
-		w.talk()
+		w.converge()
 		w.give(d, e, "10.0.0.96/27")
-		w.talk()
+		w.converge()
 		w.dead[b] = false
 		for _, h := range []Owner{a, b} {
 			for _, g := range w.ledger(h).HandOver(d) {
 				w.facts = append(w.facts, Fact{By: h, Kind: FactGrant, Grant: g})
 			}
-			w.talk()
+			w.converge()
 			w.leaving[h] = true
-			w.talk()
+			w.converge()
 			w.gone[h] = true
-			w.talk()
+			w.converge()
 		}
 		w.baseAt = 1
-		w.talk()
+		w.converge()
 		w.baseAt = 0
 		l := w.ledger(c)
 		if l.Base() == nil {

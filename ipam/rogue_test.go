@@ -26,7 +26,7 @@ func TestRogueCannotDropLiveVoters(t *testing.T) {
 		at, v := at+1+uint32(k), Value{Op: OpTake, Hosts: []Owner{host(h), r}}
 		w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}})
 	}
-	w.talk()
+	w.converge()
 	if l := w.ledger(host(1)); len(l.Takeovers()) > 0 {
 		t.Errorf("takeovers %v\n%s", l.Takeovers(), w.usable(w.hosts...))
 	}
@@ -71,7 +71,7 @@ func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 			t.Errorf("outbid: %v; voters %v, A votes %+v", outbid, l.Electors(), v)
 		}
 		w.baseAt = 0
-		w.talk()
+		w.converge()
 		if es := w.ledger(host(1)).Electors(); len(es) != 3 {
 			t.Errorf("outbid: %v; voters %v", outbid, es)
 		}
@@ -116,7 +116,7 @@ func TestRogueVotesAgainstADecision(t *testing.T) {
 	w.give(host(1), host(4), "10.0.0.64/26")
 	at := w.ledger(host(1)).Instance()
 	w.dead[r] = true // it writes nothing meanwhile
-	w.talk()         // A and B make D a voter
+	w.converge()     // A and B make D a voter
 	w.dead[r] = false
 	l := w.ledger(host(1))
 	s := l.steps[at]
@@ -130,7 +130,7 @@ func TestRogueVotesAgainstADecision(t *testing.T) {
 	if !l.steps[at].value.equal(s.value) || len(l.Takeovers()) > 0 {
 		t.Errorf("the decided value %+v became %+v; takeovers %v", s.value, l.steps[at].value, l.Takeovers())
 	}
-	w.talk()
+	w.converge()
 	if got := show(w.ledger(host(2)).Ring()); got != before {
 		t.Errorf("the ring is\n%s A may use %v", got, w.ledger(host(1)).Usable())
 	}
@@ -171,17 +171,17 @@ func TestRogueCannotBecomeSoleVoterByBase(t *testing.T) {
 
 // A base that describes the ring before the current base is rejected, although each of its parts was accurate once.
 func TestRogueCannotRollBackBase(t *testing.T) {
-	w := newTable(t, 4, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
+	w := newCluster(t, 4, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	w.leaving[host(4)] = true // D does not offer to vote, so the voters are A, B and C
 	w.give(host(1), host(2), "10.0.0.128/25")
-	w.talk()
+	w.converge()
 	w.give(host(2), host(3), "10.0.0.192/26")
-	w.talk()
+	w.converge()
 	// C owns .192/26 and grants .192/27 to D, which accepts it and becomes a voter.
 	w.give(host(3), host(4), "10.0.0.192/27")
-	w.talk()
+	w.converge()
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	w.baseAt = 0
 	l := w.ledger(host(1))
 	if l.Base() == nil {
@@ -233,11 +233,11 @@ func TestRogueCannotRollBackBase(t *testing.T) {
 func TestRogueCannotFlipConflict(t *testing.T) {
 	w := threeOwners(t, 5)
 	g := w.give(host(3), host(4), "10.0.0.192/27")
-	w.talk()
+	w.converge()
 	g.To = host(5)
 	w.facts = append(w.facts, Fact{By: host(3), Kind: FactGrant, Grant: g}, Fact{By: host(5), Kind: FactAccept, Grant: g})
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	w.baseAt = 0
 	l := w.ledger(host(1))
 	for _, taker := range []Owner{host(4), host(5)} {

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// beginning is a state of three hosts whose bootstrap host was launched with consensus=3: the facts that each has
+// seedingState is a state of three hosts whose bootstrap host was launched with consensus=3: the facts that each has
 // written.
-type beginning struct {
+type seedingState struct {
 	logs    [3][]Fact
 	ballots int // how many may still start
 }
@@ -19,9 +19,9 @@ type schedules struct {
 	hosts []Owner
 	ids   map[string]byte // of entries
 	known map[string]bool
-	todo  []beginning
-	rings map[string]string    // by view; empty if the ring is not seeded
-	acts  map[string]beginning // by host and view: what it appends to its oplog, and whether that uses a ballot
+	todo  []seedingState
+	rings map[string]string       // by view; empty if the ring is not seeded
+	acts  map[string]seedingState // by host and view: what it appends to its oplog, and whether that uses a ballot
 }
 
 // log returns a short key for a host's oplog.
@@ -44,7 +44,7 @@ func (s *schedules) log(by int, fs []Fact) string {
 	return string(b)
 }
 
-func (s *schedules) add(b beginning) {
+func (s *schedules) add(b seedingState) {
 	k := string(byte(b.ballots))
 	for i, fs := range b.logs {
 		k += s.log(i, fs)
@@ -61,11 +61,11 @@ func (s *schedules) ledger(i int, facts ...[]Fact) *Ledger {
 
 // act returns what host i writes, given what it knows of the others, which of them it reaches, and whether it may
 // start a ballot.
-func (s *schedules) act(i int, view string, mine, setBase []Fact, alive func(Owner) bool, start, wanted bool, key string) beginning {
+func (s *schedules) act(i int, view string, mine, setBase []Fact, alive func(Owner) bool, start, wanted bool, key string) seedingState {
 	if got, ok := s.acts[key+view]; ok {
 		return got
 	}
-	var got beginning
+	var got seedingState
 	e := Env{Hosts: s.hosts, Dead: nobody, Gone: nobody, Start: start, Wanted: wanted, Alive: alive}
 	for range 4 { // until it has nothing to write
 		fs := s.ledger(i, mine, got.logs[i], setBase).Next(e)
@@ -81,8 +81,8 @@ func (s *schedules) act(i int, view string, mine, setBase []Fact, alive func(Own
 	return got
 }
 
-// look takes every possible step from b, and compares the hosts' rings.
-func (s *schedules) look(b beginning) (ring string) {
+// explore takes every possible step from b, and compares the hosts' rings.
+func (s *schedules) explore(b seedingState) (ring string) {
 	if l := s.ledger(0, b.logs[:]...); l.Ring().Seeded() {
 		ring = show(l.Ring())
 	}
@@ -130,9 +130,9 @@ func (s *schedules) look(b beginning) (ring string) {
 func TestSeedingExhaustively(t *testing.T) {
 	s := &schedules{
 		t: t, hosts: []Owner{host(1), host(2), host(3)}, ids: map[string]byte{}, known: map[string]bool{},
-		rings: map[string]string{}, acts: map[string]beginning{},
+		rings: map[string]string{}, acts: map[string]seedingState{},
 	}
-	first := beginning{ballots: 3}
+	first := seedingState{ballots: 3}
 	for i, h := range s.hosts {
 		first.logs[i] = []Fact{{By: h, Kind: FactStand, Count: 1}}
 	}
@@ -142,7 +142,7 @@ func TestSeedingExhaustively(t *testing.T) {
 	for len(s.todo) > 0 {
 		b := s.todo[len(s.todo)-1]
 		s.todo = s.todo[:len(s.todo)-1]
-		rings[s.look(b)] = true
+		rings[s.explore(b)] = true
 	}
 	t.Logf("%d states, %d rings, none included", len(s.known), len(rings))
 	if len(s.known) < 1000 || len(rings) < 2 || !rings[""] {

@@ -7,32 +7,32 @@ import (
 )
 
 // threeOwners returns a mesh whose bootstrap host has granted space to two others.
-func threeOwners(t *testing.T, n int) *table {
-	w := newTable(t, n, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
+func threeOwners(t *testing.T, n int) *cluster {
+	w := newCluster(t, n, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
 	w.give(host(1), host(2), "10.0.0.128/25")
-	w.talk()
+	w.converge()
 	w.give(host(2), host(3), "10.0.0.192/26")
-	w.talk()
+	w.converge()
 	if l := w.ledger(host(1)); len(l.Electors()) != 3 {
 		t.Fatalf("voters are %v", l.Electors())
 	}
 	return w
 }
 
-func (w *table) rmpeer(by, dead int) {
+func (w *cluster) rmpeer(by, dead int) {
 	w.take[host(by)] = Value{Op: OpTake, Hosts: []Owner{host(dead), host(by)}}
 }
 
 func TestTakeover(t *testing.T) {
 	w := threeOwners(t, 3)
 	w.rmpeer(1, 3)
-	w.talk()
+	w.converge()
 	if len(w.ledger(host(1)).Takeovers()) != 0 {
 		t.Fatal("a live host was taken over")
 	}
 	w.dead[host(3)] = true
 	w.rmpeer(2, 3) // and the other operator does the same
-	w.talk()
+	w.converge()
 	l := w.ledger(host(1))
 	if len(l.Takeovers()) != 1 || len(l.Electors()) != 2 {
 		t.Fatalf("takeovers %v, voters %v", l.Takeovers(), l.Electors())
@@ -44,9 +44,9 @@ func TestTakeover(t *testing.T) {
 	if _, lost := w.ledger(host(3)).Lost(); !lost {
 		t.Error("the returning host does not know that it was taken over")
 	}
-	w.talk()
+	w.converge()
 	w.give(host(1), host(3), "10.0.0.64/26")
-	w.talk()
+	w.converge()
 	w.want("usable", w.usable(host(3)), "C[10.0.0.64/26] ")
 	if e := w.ledger(host(2)).Electors(); len(e) != 3 {
 		t.Errorf("the returning host is not a voter again: %v", e)
@@ -65,7 +65,7 @@ func TestTakeoverNeedsAMajority(t *testing.T) {
 	}
 	w.facts = append(w.facts, w.ledger(host(1)).Force(host(3)))
 	w.take = map[Owner]Value{}
-	w.talk()
+	w.converge()
 	w.want("by force", w.usable(host(1)), "A[10.0.0.0/25 10.0.0.192/26] ")
 }
 
@@ -78,16 +78,16 @@ func TestWithdrawnTakeoverIsNotDecided(t *testing.T) {
 		w.facts = append(w.facts, w.ledger(host(1)).Next(w.env(host(1)))...) // A prepares, and finds no majority
 		delete(w.take, host(1))
 		w.dead[host(2)], w.dead[host(3)] = false, !back
-		w.talk()
+		w.converge()
 		if ts := w.ledger(host(1)).Takeovers(); len(ts) > 0 {
 			t.Fatalf("C back: %v; taken over: %v", back, ts)
 		}
 		// The old ballot blocks nothing.
 		w.give(host(1), host(4), "10.0.0.64/26")
-		w.talk()
+		w.converge()
 		w.rmpeer(2, 3)
 		w.dead[host(3)] = true
-		w.talk()
+		w.converge()
 		w.want("usable", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/26] B[10.0.0.128/25] D[10.0.0.64/26] ")
 		if n := len(w.ledger(host(1)).Electors()); n != 3 {
 			t.Errorf("C back: %v; %d voters", back, n)
@@ -111,16 +111,16 @@ func TestStaleTakeoverOfReturnedHost(t *testing.T) {
 			}
 		}
 		w.dead[host(3)] = false
-		w.talk() // with or without the operator still waiting
+		w.converge() // with or without the operator still waiting
 		delete(w.take, host(1))
-		w.talk()
+		w.converge()
 		if ts := w.ledger(host(1)).Takeovers(); len(ts) > 0 {
 			t.Fatalf("proposed: %v; a live host was taken over: %v", proposed, ts)
 		}
 		w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/25] B[10.0.0.128/26] C[10.0.0.192/26] D[] ")
 		// One voter's acceptance is not binding once all voters have answered.
 		w.give(host(1), host(4), "10.0.0.64/26")
-		w.talk()
+		w.converge()
 		if n := len(w.ledger(host(2)).Electors()); n != 4 {
 			t.Errorf("proposed: %v; nothing can be decided any more: %d voters", proposed, n)
 		}
@@ -140,7 +140,7 @@ func TestPossiblyDecidedTakeoverCompletes(t *testing.T) {
 	delete(w.take, host(1))
 	w.dead[host(3)], w.dead[host(2)] = false, true
 	w.give(host(1), host(4), "10.0.0.64/26")
-	w.talk()
+	w.converge()
 	want := func() {
 		t.Helper()
 		if l := w.ledger(host(1)); len(l.Takeovers()) != 1 || l.Takeovers()[0].From != host(3) {
@@ -150,13 +150,13 @@ func TestPossiblyDecidedTakeoverCompletes(t *testing.T) {
 	want()
 	n := len(w.facts)
 	for range 5 {
-		w.talk()
+		w.converge()
 	}
 	if len(w.facts) != n {
 		t.Error("the hosts keep writing ballots to their oplogs")
 	}
 	w.facts, w.dead[host(2)] = append(w.facts, second...), false
-	w.talk()
+	w.converge()
 	want()
 	if l := w.ledger(host(1)); !slices.Contains(l.Electors(), host(4)) {
 		t.Errorf("voters %v", l.Electors())
@@ -199,7 +199,7 @@ func TestAcceptedTakeoverWaitsForReachableVoters(t *testing.T) {
 		if n := len(w.ledger(host(1)).Takeovers()); silent != (n == 1) {
 			t.Errorf("silent: %v; %d takeovers", silent, n)
 		}
-		w.talk()
+		w.converge()
 		if n := len(w.ledger(host(1)).Electors()); !silent && n != 4 {
 			t.Errorf("%d voters", n)
 		}
@@ -215,7 +215,7 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	w.facts = w.facts[:len(w.facts)-1] // no host receives it
 	w.dead[host(3)] = true
 	w.rmpeer(1, 3)
-	w.talk()
+	w.converge()
 	w.want("before the fourth host has confirmed", w.usable(host(1)), "A[10.0.0.0/25] ")
 	if u := w.ledger(host(1)).Unheard(w.ledger(host(1)).Takeovers()[0], w.env(host(1))); !slices.Equal(u, []Owner{host(4)}) {
 		t.Errorf("unheard: %v", u)
@@ -230,7 +230,7 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	// It accepted the grant in time, and keeps it.
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: g})
 	w.dead[host(4)] = false
-	w.talk()
+	w.converge()
 	w.want("it has accepted the grant", w.usable(host(1), host(4)), "A[10.0.0.0/25 10.0.0.192/27] D[10.0.0.224/27] ")
 	// It did not, and may no longer accept it.
 	w.facts = append(before, Fact{By: host(3), Kind: FactGrant, Grant: g})
@@ -242,18 +242,18 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	for _, h := range w.hosts {
 		w.want("the ring as "+letter(h)+" sees it", show(w.ledger(h).Ring()), show(w.ledger(host(2)).Ring()))
 	}
-	w.talk()
+	w.converge()
 	w.want("it has not accepted the grant", w.usable(host(1), host(4)), "A[10.0.0.0/25 10.0.0.192/26] D[] ")
 	// It is dead too and taken over, so no host waits for it.
 	w.facts = before
 	w.dead[host(4)] = true
 	w.facts = append(w.facts, w.ledger(host(2)).Force(host(4)))
-	w.talk()
+	w.converge()
 	w.want("it is dead", w.usable(host(1)), "A[10.0.0.0/25 10.0.0.192/26] ")
 	// Its later facts do not change the owner.
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: g})
 	w.dead[host(4)] = false
-	w.talk()
+	w.converge()
 	w.want("it came back", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] D[] ")
 }
 
@@ -289,7 +289,7 @@ func TestHostReturnsDuringTakeover(t *testing.T) {
 	}
 	w.want("before all hosts that reach it have received its confirmation", w.usable(host(1), host(2)), "A[10.0.0.0/25] B[10.0.0.128/26] ")
 	w.dead[host(3)] = false
-	w.talk()
+	w.converge()
 	w.want("when it knows", w.usable(host(1), host(3)), "A[10.0.0.0/25 10.0.0.192/26] C[] ")
 }
 
@@ -298,27 +298,27 @@ func TestTakeoverOfNewOwner(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.dead[host(4)], w.dead[host(3)] = true, true
 	w.rmpeer(2, 3)
-	w.talk() // decided but incomplete: host 4 has not confirmed
+	w.converge() // decided but incomplete: host 4 has not confirmed
 	w.dead[host(4)], w.dead[host(2)] = false, true
 	w.facts = append(w.facts, w.ledger(host(1)).Force(host(2)))
-	w.talk()
+	w.converge()
 	w.want("the space of all dead hosts", w.usable(host(1)), "A[10.0.0.0/24] ")
 	// No host waits for its pending takeover.
 	w.baseAt = 1
-	w.talk()
+	w.converge()
 	if l := w.ledger(host(1)); l.Base() == nil || slices.ContainsFunc(l.Takeovers(), l.Pending) {
 		t.Errorf("base %v, takeovers %v", l.Base(), l.Takeovers())
 	}
 }
 
-// giftOfTheDead returns a mesh in which D has granted space to E, both are dead, and A and B have each taken over from
-// one. Only one of the new owners knows of the grant and, with taken, of its acceptance. late holds the facts that the
-// others lack.
-func giftOfTheDead(t *testing.T, knows int, taken, giverFirst bool) (w *table, late []Fact) {
+// grantFromDeadHost returns a mesh in which D has granted space to E, both are dead, and A and B have each taken
+// over from one. Only one of the new owners knows of the grant and, with taken, of its acceptance. late holds the
+// facts that the others lack.
+func grantFromDeadHost(t *testing.T, knows int, taken, giverFirst bool) (w *cluster, late []Fact) {
 	w = threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
-	w.talk()
+	w.converge()
 	g := w.give(host(4), host(5), "10.0.0.96/27")
 	late = []Fact{w.facts[len(w.facts)-1], {By: host(5), Kind: FactAccept, Grant: g}}
 	w.facts = w.facts[:len(w.facts)-1]
@@ -363,10 +363,10 @@ func giftOfTheDead(t *testing.T, knows int, taken, giverFirst bool) (w *table, l
 func TestTakeoversWithDifferentViews(t *testing.T) {
 	for i := range 16 {
 		knows, taken, giverFirst, back := i&1+1, i&2 > 0, i&4 > 0, i&8 > 0
-		w, late := giftOfTheDead(t, knows, taken, giverFirst)
+		w, late := grantFromDeadHost(t, knows, taken, giverFirst)
 		w.dead[host(4)], w.dead[host(5)] = !back, !back
 		w.facts = append(w.facts, late...)
-		w.talk()
+		w.converge()
 		users := ""
 		for _, h := range w.hosts {
 			if slices.ContainsFunc(w.ledger(h).Usable(), func(p netip.Prefix) bool { return p.Overlaps(pfx("10.0.0.96/27")) }) {
@@ -385,24 +385,24 @@ func TestTakeoversWithDifferentViews(t *testing.T) {
 
 // Orphaned ranges also wait for unreachable hosts, because one of them may own the space.
 func TestOrphansWaitForConfirmations(t *testing.T) {
-	w, late := giftOfTheDead(t, 1, true, true)
+	w, late := grantFromDeadHost(t, 1, true, true)
 	w.hosts = append(w.hosts, host(6)) // unknown to the new owner so far
 	w.dead[host(6)] = true
 	w.facts = append(w.facts, late...)
-	w.talk()
+	w.converge()
 	w.want("before", w.usable(host(1), host(2), host(6)), "A[10.0.0.0/27 10.0.0.64/27] B[10.0.0.32/27 10.0.0.128/26] F[] ")
 	w.facts = append(w.facts, Fact{By: host(6), Kind: FactAccept, Grant: Grant{Prefix: pfx("10.0.0.112/28"), From: host(5), To: host(6), Version: 4}})
 	w.dead[host(6)] = false
-	w.talk()
+	w.converge()
 	w.want("after", w.usable(host(1), host(2), host(6)), "A[10.0.0.0/27 10.0.0.64/27] B[10.0.0.32/27 10.0.0.96/28 10.0.0.128/26] F[10.0.0.112/28] ")
 }
 
 // If the host that would reclaim the orphaned ranges has left, the dead host is taken over again.
 func TestRepeatedTakeoverReclaimsOrphans(t *testing.T) {
-	w, late := giftOfTheDead(t, 1, true, true)
+	w, late := grantFromDeadHost(t, 1, true, true)
 	w.gone[host(2)] = true
 	w.facts = append(w.facts, late...)
-	w.talk()
+	w.converge()
 	if l := w.ledger(host(1)); !l.Mortal(host(5)) || l.Mortal(host(4)) {
 		t.Errorf("may be taken over: the one that owns the rest %v, the one that owns nothing %v", l.Mortal(host(5)), l.Mortal(host(4)))
 	}
@@ -416,7 +416,7 @@ func TestRepeatedTakeoverReclaimsOrphans(t *testing.T) {
 			t.Fatal("the repeated takeover is not decided")
 		}
 	}
-	w.talk()
+	w.converge()
 	w.want("usable", w.usable(host(1), host(3)), "A[10.0.0.0/27 10.0.0.64/26] C[10.0.0.192/26] ")
 }
 
@@ -425,27 +425,27 @@ func TestForceWhileATakeoverWaits(t *testing.T) {
 	for _, dies := range []bool{false, true} {
 		w := threeOwners(t, 5)
 		w.give(host(1), host(4), "10.0.0.64/26")
-		w.talk()
+		w.converge()
 		w.dead[host(5)], w.dead[host(3)] = true, true
 		w.rmpeer(1, 3)
-		w.talk() // decided; host 5 has not confirmed
+		w.converge() // decided; host 5 has not confirmed
 		w.dead[host(4)] = true
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(4)))
-		w.talk()
+		w.converge()
 		w.want("by force", w.usable(host(1), host(2)), "A[10.0.0.0/25] B[10.0.0.128/26] ")
 		if l := w.ledger(host(1)); !l.Pending(l.takeovers.all[0]) || l.Pending(l.takeovers.all[1]) {
 			t.Errorf("pending: the first %v, the forced one %v", l.Pending(l.takeovers.all[0]), l.Pending(l.takeovers.all[1]))
 		}
 		w.dead[host(5)] = false
 		if !dies {
-			w.talk()
+			w.converge()
 			w.want("after the fifth host has confirmed", w.usable(host(1), host(2)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] ")
 			continue
 		}
 		// The host that takes over from it gets both its space and the space that it was due.
 		w.dead[host(1)] = true
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(1)))
-		w.talk()
+		w.converge()
 		w.want("the new owner", w.usable(host(2)), "B[10.0.0.0/24] ")
 	}
 }
@@ -455,7 +455,7 @@ func TestTakeoversCompleteInOrder(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
-	w.talk() // five voters
+	w.converge() // five voters
 	// Host 4 grants space to host 5, which only host 2 learns of, later. Both die.
 	g := w.give(host(4), host(5), "10.0.0.96/27")
 	late := []Fact{w.facts[len(w.facts)-1], {By: host(5), Kind: FactAccept, Grant: g}}
@@ -463,7 +463,7 @@ func TestTakeoversCompleteInOrder(t *testing.T) {
 	w.dead[host(4)] = true
 	w.dead[host(5)] = true
 	w.rmpeer(1, 4)
-	w.talk()
+	w.converge()
 	w.rmpeer(2, 5)
 	// Host 1 takes its part without knowing of the grant. Host 2, which knows, must not have taken it before.
 	second := func() *Ledger {
@@ -492,9 +492,9 @@ func TestTakeoversCompleteInOrder(t *testing.T) {
 	if n := len(second().Takeovers()); n != 2 {
 		t.Fatalf("%d takeovers are decided", n)
 	}
-	w.talk()
+	w.converge()
 	w.facts = append(w.facts, late...)
-	w.talk()
+	w.converge()
 	w.want("usable", w.usable(host(1), host(2)), "A[10.0.0.0/27 10.0.0.64/26] B[10.0.0.32/27 10.0.0.128/26] ")
 }
 
@@ -520,12 +520,12 @@ func TestUnacceptedGrantIsVoidAfterTakeover(t *testing.T) {
 	w.dead[host(4)] = true
 	g := w.give(host(1), host(4), "10.0.0.64/26")
 	w.rmpeer(2, 4)
-	w.talk()
+	w.converge()
 	w.dead[host(4)] = false
 	if l := w.ledger(host(4)); len(l.Takeovers()) != 1 || l.MayAccept(g) || len(l.Waiting()) > 0 {
 		t.Errorf("takeovers %v; may accept it: %v; waits for %v", l.Takeovers(), l.MayAccept(g), l.Waiting())
 	}
-	w.talk()
+	w.converge()
 	w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/26] B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.192/26] D[] ")
 }
 
@@ -533,7 +533,7 @@ func TestUnacceptedGrantIsVoidAfterTakeover(t *testing.T) {
 func TestTwoTakeoversByOneHost(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
-	w.talk()
+	w.converge()
 	w.dead[host(4)], w.dead[host(5)] = true, true
 	w.give(host(4), host(5), "10.0.0.96/27") // which it has not accepted
 	for _, h := range []int{4, 5} {
@@ -558,20 +558,20 @@ func TestTwoTakeoversByOneHost(t *testing.T) {
 func TestTakenOverTwice(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
-	w.talk()
+	w.converge()
 	w.dead[host(4)], w.dead[host(5)] = true, true
 	w.rmpeer(2, 4)
-	w.talk() // decided; host 5 has not confirmed
+	w.converge() // decided; host 5 has not confirmed
 	w.dead[host(4)] = false
-	w.talk()
+	w.converge()
 	w.give(host(1), host(4), "10.0.0.32/27")
-	w.talk()
+	w.converge()
 	w.want("it is back", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/27] B[10.0.0.128/26] D[10.0.0.32/27] ")
 	w.dead[host(4)] = true
 	w.facts = append(w.facts, w.ledger(host(1)).Force(host(4)))
-	w.talk()
+	w.converge()
 	w.want("by force", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/26] B[10.0.0.128/26] D[] ")
 	w.dead[host(5)] = false
-	w.talk()
+	w.converge()
 	w.want("after the fifth host has confirmed", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/26] B[10.0.0.64/26 10.0.0.128/26] D[] ")
 }

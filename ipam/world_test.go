@@ -63,20 +63,20 @@ func (w *world) member(id Owner) *member {
 	return w.members[slices.IndexFunc(w.members, func(m *member) bool { return m.id == id })]
 }
 
-// give has giver answer a request, and reports whether the requester accepts anything. answered is whether the reply
+// give has donor answer a request, and reports whether the requester accepts anything. answered is whether the reply
 // arrives.
-func (w *world) give(giver, o *member, s netip.Prefix, answered bool) (given bool) {
-	if !w.connected(o, giver) || !giver.proven || !o.proven {
+func (w *world) give(donor, o *member, s netip.Prefix, answered bool) (given bool) {
+	if !w.connected(o, donor) || !donor.proven || !o.proven {
 		return false
 	}
-	w.hearSubnets(giver)
-	return w.transfer(giver, o, giver.led.Donate(o.id, giver.al.Used, s, giver.al.InUse()...), answered)
+	w.learnSubnets(donor)
+	return w.transfer(donor, o, donor.led.Donate(o.id, donor.al.Used, s, donor.al.InUse()...), answered)
 }
 
 // transfer writes grants, and reports whether the recipient has accepted any.
-func (w *world) transfer(giver, o *member, gs []Grant, answered bool) (given bool) {
+func (w *world) transfer(donor, o *member, gs []Grant, answered bool) (given bool) {
 	for _, g := range gs {
-		w.write(giver, Fact{By: giver.id, Kind: FactGrant, Grant: g})
+		w.write(donor, Fact{By: donor.id, Kind: FactGrant, Grant: g})
 		if answered && o.led.MayAccept(g) {
 			w.write(o, Fact{By: o.id, Kind: FactAccept, Grant: g})
 			given = true
@@ -85,8 +85,8 @@ func (w *world) transfer(giver, o *member, gs []Grant, answered bool) (given boo
 	return given
 }
 
-// hearSubnets tells a host about the networks, and the subnets in which reachable hosts have containers.
-func (w *world) hearSubnets(m *member) {
+// learnSubnets tells a host about the networks, and the subnets in which reachable hosts have containers.
+func (w *world) learnSubnets(m *member) {
 	inUse := slices.Clone(w.networks)
 	for _, x := range w.members {
 		if x != m && w.connected(x, m) {
@@ -101,7 +101,7 @@ func (al *Allocator) subnets() []netip.Prefix { return (&Allocator{entries: al.e
 
 // allocate allocates an address for a new container, and checks that it is in no more specific subnet in use.
 func (w *world) allocate(m *member, subnet netip.Prefix) error {
-	w.hearSubnets(m)
+	w.learnSubnets(m)
 	w.next++
 	a, _, err := m.al.Allocate(fmt.Sprint("c", w.next), subnet)
 	for _, x := range w.members {
@@ -171,7 +171,7 @@ func (w *world) sync(a, b *member) {
 		for _, m := range []*member{a, b} {
 			if !m.proven && w.knownBest(m) {
 				m.proven = true
-				w.come(m)
+				w.resume(m)
 			}
 		}
 	}
@@ -260,8 +260,8 @@ func (w *world) knownBest(m *member) bool {
 	})
 }
 
-// come resumes allocation on a host that has returned, and releases the addresses that other hosts now own.
-func (w *world) come(m *member) {
+// resume resumes allocation on a host that has returned, and releases the addresses that other hosts now own.
+func (w *world) resume(m *member) {
 	for _, a := range m.al.Stray() {
 		m.al.Free(w.now, a.Container, a.Addr.Addr())
 	}

@@ -18,17 +18,17 @@ import (
 	"weft/router/payload"
 )
 
-// visit has n hosts join and leave, each holding part of this host's space for a while.
-func (f *testHost) visit(sp *testSpace, n int) {
+// churn has n hosts join and leave, each holding part of this host's space for a while.
+func (f *testHost) churn(sp *testSpace, n int) {
 	f.t.Helper()
 	self := ipam.Owner(f.id.ID())
 	for range n {
 		v := oplogtest.New(f.t, f.secret)
 		g := ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: self, To: ipam.Owner(v.ID.ID()), Version: f.visits + 2}
 		p, err := payload.EncodeGrant(g)
-		sp.says(f.t, p, err)
+		sp.appendFact(f.t, p, err)
 		back := ipam.Grant{Prefix: g.Prefix, From: g.To, To: self, Version: f.visits + 3}
-		sp.says(f.t, payload.EncodeCarried(v.ID.Public(), v.Grant(f.t, back)), nil)
+		sp.appendFact(f.t, payload.EncodeCarried(v.ID.Public(), v.Grant(f.t, back)), nil)
 		f.visits += 2
 	}
 }
@@ -58,14 +58,14 @@ func TestCompactionAfterChurn(t *testing.T) {
 		}
 		return ipam.Owner(f.id.ID()).String() + " " + fmt.Sprint(b.Ledger.Ring().Owned(self)) + " " + fmt.Sprint(b.Ledger.Usable())
 	}
-	f.visit(sp, longLog/2-20)
+	f.churn(sp, longLog/2-20)
 	speak()
 	if b, _ := sp.currentRing(); b.Ledger.Base() != nil {
 		t.Error("a short oplog has a base")
 	}
 	want := owned()
 	for round := range 3 {
-		f.visit(sp, longLog/2)
+		f.churn(sp, longLog/2)
 		before := said()
 		speak()
 		b, err := sp.currentRing()
@@ -76,7 +76,7 @@ func TestCompactionAfterChurn(t *testing.T) {
 			t.Errorf("round %d: %d entries, then %d: a base is decided once", round, before, got)
 		}
 		sp = f.restart(sp, func() {})
-		f.visit(sp, 1) // opens the epoch
+		f.churn(sp, 1) // opens the epoch
 		if got := said(); got > 16 {
 			t.Errorf("round %d: %d IPAM entries after a base", round, got)
 		}
@@ -193,7 +193,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 func TestRunningHostCompacts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFounder(t)
-		sp := f.lives(simnet.New(1), netip.MustParseAddr("192.168.1.1"))
+		sp := f.startOn(simnet.New(1), netip.MustParseAddr("192.168.1.1"))
 		synctest.Wait()
 		epoch := func() uint64 { return sp.mesh.State().Logs[f.id.ID()][0].Epoch }
 		pass := func(n int) {
@@ -206,14 +206,14 @@ func TestRunningHostCompacts(t *testing.T) {
 				synctest.Wait()
 			}
 		}
-		f.visit(sp, longLog)
+		f.churn(sp, longLog)
 		before := epoch()
 		pass(20)
 		if n := countRingEntries(sp.mesh.State()); n > 16 || epoch() == before {
 			t.Errorf("%d IPAM entries, in a new epoch: %v", n, epoch() != before)
 		}
 		shorter := epoch()
-		f.visit(sp, longLog)
+		f.churn(sp, longLog)
 		pass(20)
 		if n := countRingEntries(sp.mesh.State()); n < longLog || epoch() != shorter {
 			t.Errorf("within the pause: %d entries, in a new epoch: %v", n, epoch() != shorter)

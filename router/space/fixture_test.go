@@ -149,8 +149,8 @@ func (f *testHost) controlAddr() netip.Addr {
 	return peer.ControlAddr(f.secret.MeshID().Control(), f.id.ID())
 }
 
-// lives starts a Space whose mesh runs on a host of net until the test ends. It needs a synctest bubble.
-func (f *testHost) lives(net *simnet.Net, addr netip.Addr) *testSpace {
+// startOn starts a Space whose mesh runs on a host of net until the test ends. It needs a synctest bubble.
+func (f *testHost) startOn(net *simnet.Net, addr netip.Addr) *testSpace {
 	f.t.Helper()
 	f.network = net.Host(addr.String(), addr, f.controlAddr())
 	sp := f.start()
@@ -184,8 +184,8 @@ func (sp *testSpace) doubt() statefile.Doubt {
 	return d
 }
 
-// says appends an IPAM fact, or a copy of one, to the host's oplog.
-func (sp *testSpace) says(t testing.TB, body []byte, err error) {
+// appendFact appends an IPAM fact, or a copy of one, to the host's oplog.
+func (sp *testSpace) appendFact(t testing.TB, body []byte, err error) {
 	t.Helper()
 	if err == nil {
 		_, err = sp.mesh.Append(mesh.Draft{Kind: mesh.KindGrant, Payload: body})
@@ -199,7 +199,7 @@ func (sp *testSpace) says(t testing.TB, body []byte, err error) {
 func (sp *testSpace) seed(t testing.TB) {
 	t.Helper()
 	b, err := payload.EncodeGrant(ipam.Seed(wholeRange, ipam.Owner(sp.o.ID)))
-	sp.says(t, b, err)
+	sp.appendFact(t, b, err)
 	sp.look()
 }
 
@@ -207,7 +207,7 @@ func (sp *testSpace) seed(t testing.TB) {
 func (sp *testSpace) grants(t testing.TB, to peer.ID, prefix string) {
 	t.Helper()
 	p, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx(prefix), From: ipam.Owner(sp.o.ID), To: ipam.Owner(to), Version: 2})
-	sp.says(t, p, err)
+	sp.appendFact(t, p, err)
 	sp.look()
 }
 

@@ -19,7 +19,7 @@ import (
 )
 
 // copyState backs up the host's state file, and returns a function that restores it.
-func (f *testHost) copyState() (putBack func()) {
+func (f *testHost) copyState() (restore func()) {
 	f.t.Helper()
 	path := filepath.Join(f.stateDir, statefile.Name)
 	old, err := os.ReadFile(path)
@@ -47,7 +47,7 @@ func TestSoleHostNeedsNoConfirmation(t *testing.T) {
 	if d := sp.doubt(); d != "" {
 		t.Errorf("the bootstrap host starts with a possibly stale state: %s", d)
 	}
-	putBack := f.copyState()
+	restore := f.copyState()
 	if sp = f.restart(sp, func() {}); sp.doubt() != "" {
 		t.Errorf("after a restart: %s", sp.doubt())
 	}
@@ -63,7 +63,7 @@ func TestSoleHostNeedsNoConfirmation(t *testing.T) {
 		t.Errorf("allocation with a possibly stale state: %v", err)
 	}
 	sp.ConfirmAlone()
-	if sp = f.restart(sp, putBack); sp.doubt() == "" {
+	if sp = f.restart(sp, restore); sp.doubt() == "" {
 		t.Error("a state from before the others joined counts as current")
 	}
 }
@@ -99,11 +99,11 @@ func TestStaleStateWithholdsAddresses(t *testing.T) {
 func TestRestoredStateStaysStale(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
-	putBack := f.copyState()
+	restore := f.copyState()
 	for _, start := range []struct {
 		what   string
 		before func()
-	}{{"an older copy", putBack}, {"the next start", func() {}}, {"the same copy", putBack}, {"after a reboot", f.reboot}} {
+	}{{"an older copy", restore}, {"the next start", func() {}}, {"the same copy", restore}, {"after a reboot", f.reboot}} {
 		if sp = f.restart(sp, start.before); !strings.Contains(string(sp.doubt()), "older copy") {
 			t.Errorf("%s: the state is possibly stale because %q", start.what, sp.doubt())
 		}
@@ -146,7 +146,7 @@ func TestSuspendMakesStateStale(t *testing.T) {
 	for what, try := range map[string]func(sp *testSpace) error{
 		"allocate": func(sp *testSpace) error { _, _, err := sp.tryAllocate("c", netip.Prefix{}); return err },
 		"take":     func(sp *testSpace) error { return sp.mayTake() },
-		"give":     gives,
+		"give":     grantRefusal,
 		"vote":     func(sp *testSpace) error { return errors.Join(append(sp.Propose(), unproven(sp))...) },
 		"prime": func(sp *testSpace) error {
 			ctx, cancel := context.WithCancel(t.Context())
@@ -169,7 +169,7 @@ func TestSuspendMakesStateStale(t *testing.T) {
 		sp := f.start()
 		sp.ConfirmAlone()
 		sp.seed(t)
-		if err := gives(sp); err != nil {
+		if err := grantRefusal(sp); err != nil {
 			t.Errorf("%s: it refuses to grant space while awake: %v", what, err)
 		}
 		sp.sleep(statefile.MaxPause + time.Second)
@@ -189,8 +189,8 @@ func TestSuspendMakesStateStale(t *testing.T) {
 	}
 }
 
-// gives returns why the host would refuse to grant space.
-func gives(sp *testSpace) error {
+// grantRefusal returns why the host would refuse to grant space.
+func grantRefusal(sp *testSpace) error {
 	gift, err := sp.give(peer.ID{9}, wholeRange)
 	if err == nil && gift == nil {
 		return ipam.ErrUnproven
@@ -240,7 +240,7 @@ func TestUnknownContainersBlockAllocation(t *testing.T) {
 		sp := newFounder(t).start()
 		sp.seed(t)
 		sp.Block(fmt.Errorf("adopt what containers have: %w", ipam.ErrNotReady))
-		if err := gives(sp); !errors.Is(err, ipam.ErrUnproven) {
+		if err := grantRefusal(sp); !errors.Is(err, ipam.ErrUnproven) {
 			t.Errorf("it grants space: %v", err)
 		}
 		primed := call(func() error { return sp.Prime(t.Context()) })
@@ -257,7 +257,7 @@ func TestUnknownContainersBlockAllocation(t *testing.T) {
 				t.Errorf("%s: ended %v, %v", what, ended, err)
 			}
 		}
-		if err := gives(sp); err != nil {
+		if err := grantRefusal(sp); err != nil {
 			t.Errorf("it grants no space: %v", err)
 		}
 	})
@@ -302,8 +302,8 @@ func TestSuspendWhileAwaitingConfirmation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := simnet.New(1)
 		founder := newFounder(t)
-		first := founder.lives(net, netip.MustParseAddr("192.168.1.1"))
-		sp := newHost(t, founder.secret).lives(net, netip.MustParseAddr("192.168.1.2"))
+		first := founder.startOn(net, netip.MustParseAddr("192.168.1.1"))
+		sp := newHost(t, founder.secret).startOn(net, netip.MustParseAddr("192.168.1.2"))
 		if sp.doubt() == "" {
 			t.Fatal("it needs no confirmation")
 		}

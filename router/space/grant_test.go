@@ -24,8 +24,8 @@ func newPair(t *testing.T) (first, second *testSpace) {
 	t.Helper()
 	net := simnet.New(1)
 	f := newFounder(t)
-	first = f.lives(net, netip.MustParseAddr("192.168.1.1"))
-	second = newHost(t, f.secret).lives(net, netip.MustParseAddr("192.168.1.2"))
+	first = f.startOn(net, netip.MustParseAddr("192.168.1.1"))
+	second = newHost(t, f.secret).startOn(net, netip.MustParseAddr("192.168.1.2"))
 	first.seed(t)
 	if err := second.mesh.Connect([]string{"192.168.1.1:6783"}, false); err != nil {
 		t.Fatal(err)
@@ -37,8 +37,8 @@ func newPair(t *testing.T) (first, second *testSpace) {
 	return first, second
 }
 
-// give1 has the first host grant one address to the second.
-func give1(t *testing.T, first, second *testSpace, addr string) payload.Gift {
+// grantOneAddress has the first host grant one address to the second.
+func grantOneAddress(t *testing.T, first, second *testSpace, addr string) payload.Gift {
 	t.Helper()
 	answer, err := first.give(second.o.ID, pfx(addr+"/32"))
 	if err != nil {
@@ -92,7 +92,7 @@ func TestGrantSurvivesLostReply(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			first, second := newPair(t)
 			second.o.Off = off
-			give1(t, first, second, "10.32.0.9")
+			grantOneAddress(t, first, second, "10.32.0.9")
 			for range 30 {
 				time.Sleep(time.Second)
 				for _, err := range second.Propose() {
@@ -113,7 +113,7 @@ func TestGrantSurvivesLostReply(t *testing.T) {
 func TestUnrequestedGrantIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
-		g := give1(t, first, second, "10.32.0.77")
+		g := grantOneAddress(t, first, second, "10.32.0.77")
 		g.In = pfx("10.33.0.0/16")
 		if err := second.carry(t.Context(), first.o.ID, g, peer.ID{}); err == nil || !strings.Contains(err.Error(), "the request was for space in 10.33.0.0/16") {
 			t.Errorf("an unrequested grant: %v", err)
@@ -290,8 +290,8 @@ func TestClaimBeforeFirstGrant(t *testing.T) {
 	})
 }
 
-// keeps grants away the whole range except for one prefix, which first keeps.
-func keeps(t *testing.T, first *testSpace, part netip.Prefix) {
+// grantAllExcept grants away the whole range except for one prefix, which first keeps.
+func grantAllExcept(t *testing.T, first *testSpace, part netip.Prefix) {
 	t.Helper()
 	for p := wholeRange; p.Bits() < part.Bits(); {
 		low, high := netip.PrefixFrom(p.Addr(), p.Bits()+1), p.Addr().As4()
@@ -306,8 +306,8 @@ func keeps(t *testing.T, first *testSpace, part netip.Prefix) {
 	first.look()
 }
 
-// gather lets hosts request space for a while, and returns the number of IPAM entries that this wrote.
-func gather(t *testing.T, d time.Duration, rs ...*testSpace) (said int) {
+// requestSpaceFor lets hosts request space for a while, and returns the number of IPAM entries that this wrote.
+func requestSpaceFor(t *testing.T, d time.Duration, rs ...*testSpace) (said int) {
 	t.Helper()
 	for _, sp := range rs {
 		said -= countRingEntries(sp.mesh.State())
@@ -329,7 +329,7 @@ func gather(t *testing.T, d time.Duration, rs ...*testSpace) (said int) {
 func TestUnusableLastAddressDoesNotMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
-		keeps(t, first, pfx("10.45.0.0/32")) // the network address of 10.45.0.0/24
+		grantAllExcept(t, first, pfx("10.45.0.0/32")) // the network address of 10.45.0.0/24
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		for _, x := range []*testSpace{first, second} {
@@ -337,7 +337,7 @@ func TestUnusableLastAddressDoesNotMove(t *testing.T) {
 				_, _, _ = x.Obtain(ctx, "waits", ipam.AddrArg{Kind: ipam.ArgNet, Prefix: pfx("10.45.0.0/24")})
 			}()
 		}
-		if n := gather(t, time.Minute, first, second); n > 4 {
+		if n := requestSpaceFor(t, time.Minute, first, second); n > 4 {
 			t.Errorf("%d entries in a minute", n)
 		}
 	})
@@ -347,7 +347,7 @@ func TestUnusableLastAddressDoesNotMove(t *testing.T) {
 func TestLastFreeAddressDoesNotMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
-		keeps(t, first, pfx("10.45.0.16/28"))
+		grantAllExcept(t, first, pfx("10.45.0.16/28"))
 		if got, err := second.askOne(t.Context(), first.o.ID, want{subnet: wholeRange}); err != nil || !got {
 			t.Fatal(got, err)
 		}
@@ -369,7 +369,7 @@ func TestLastFreeAddressDoesNotMove(t *testing.T) {
 		if first.alloc.IsFull() || !second.alloc.IsFull() {
 			t.Errorf("full: %v, %v", first.alloc.IsFull(), second.alloc.IsFull())
 		}
-		if n := gather(t, 10*time.Minute, first, second); n > 4 {
+		if n := requestSpaceFor(t, 10*time.Minute, first, second); n > 4 {
 			t.Errorf("%d entries in ten minutes", n)
 		}
 	})
@@ -513,7 +513,7 @@ func TestGrantsToEvictedHostAreReclaimed(t *testing.T) {
 			}
 			return len(ring.Owned(ipam.Owner(second.o.ID)))
 		}
-		give1(t, first, second, "10.32.0.9")
+		grantOneAddress(t, first, second, "10.32.0.9")
 		if err := first.mesh.ReplaceSecret(t.Context(), second.o.ID); err != nil {
 			t.Fatal(err)
 		}
@@ -529,7 +529,7 @@ func TestGrantsToEvictedHostAreReclaimed(t *testing.T) {
 		if done, err := removed(); !done || err != nil || owned() != 0 {
 			t.Fatal("taken over:", done, err, owned())
 		}
-		give1(t, first, second, "10.32.0.77") // as a host would that has not learned of the eviction
+		grantOneAddress(t, first, second, "10.32.0.77") // as a host would that has not learned of the eviction
 		time.Sleep(takeoverTimeout)
 		passes()
 		if owned() != 0 {

@@ -56,7 +56,7 @@ func TestStatusWithoutSeedList(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.id.ID()), Kind: ipam.FactInit, First: 2, Named: true})
-	sp.says(t, p, err)
+	sp.appendFact(t, p, err)
 	const await = "awaiting the seed hosts"
 	status := func(want string) {
 		t.Helper()
@@ -97,7 +97,7 @@ func TestRequestBeforeSeedingCountsAsWaiting(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.id.ID()), Kind: ipam.FactInit, First: 3})
-	sp.says(t, p, err)
+	sp.appendFact(t, p, err)
 	wanted := func() bool {
 		b, err := sp.currentRing()
 		if err != nil {

@@ -14,8 +14,8 @@ import (
 	"weft/peer"
 )
 
-// promised checks that a reset is refused because of a handover from a host, or not refused if that is "".
-func promised(t *testing.T, sp *testSpace, want string) {
+// checkHandoverPromise checks that a reset is refused because of a handover from a host, or not refused if that is "".
+func checkHandoverPromise(t *testing.T, sp *testSpace, want string) {
 	t.Helper()
 	_, err := sp.BeginReset(t.Context(), false)
 	if want == "" {
@@ -43,16 +43,16 @@ func TestHandoverRecipientRefusesReset(t *testing.T) {
 		if err := ready(peer.ID{2}); err != nil {
 			t.Fatal(err)
 		}
-		promised(t, sp, peer.ID{2}.String())
+		checkHandoverPromise(t, sp, peer.ID{2}.String())
 		time.Sleep(time.Second)
 		if err := ready(peer.ID{3}); err != nil {
 			t.Fatal(err)
 		}
-		promised(t, sp, peer.ID{3}.String())
+		checkHandoverPromise(t, sp, peer.ID{3}.String())
 		delete(sp.promised, peer.ID{3}) // one handover has arrived, another has not
-		promised(t, sp, peer.ID{2}.String())
+		checkHandoverPromise(t, sp, peer.ID{2}.String())
 		time.Sleep(promiseFor) // it never arrives
-		promised(t, sp, "")
+		checkHandoverPromise(t, sp, "")
 		if err := ready(peer.ID{2}); !errors.Is(err, errResetting) {
 			t.Errorf("a host that is being reset is ready: %v", err)
 		}
@@ -94,7 +94,7 @@ func TestHandoverPromiseExpires(t *testing.T) {
 			t.Errorf("the promises have blocked this host for %v of %v", held, 3*promiseAgain)
 		}
 		time.Sleep(promiseFor)
-		promised(t, sp, "")
+		checkHandoverPromise(t, sp, "")
 		sp = newcomer(t) // no reset is requested on it meanwhile
 		for range 2 {
 			if err := sp.promise(peer.ID{2}); err != nil {

@@ -14,8 +14,8 @@ import (
 	"weft/router/payload"
 )
 
-// taken tells a host that another has taken over from dead by force, and returns the resulting ring.
-func (f *testHost) taken(sp *testSpace, dead ipam.Owner) *ringView {
+// forceTakeover tells a host that another has taken over from dead by force, and returns the resulting ring.
+func (f *testHost) forceTakeover(sp *testSpace, dead ipam.Owner) *ringView {
 	f.t.Helper()
 	b, err := sp.currentRing()
 	if err != nil {
@@ -28,15 +28,15 @@ func (f *testHost) taken(sp *testSpace, dead ipam.Owner) *ringView {
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	sp.says(f.t, payload.EncodeKept(by.ID.Public(), by.Entry(f.t, mesh.KindGrant, p)), nil)
+	sp.appendFact(f.t, payload.EncodeKept(by.ID.Public(), by.Entry(f.t, mesh.KindGrant, p)), nil)
 	if b, err = sp.currentRing(); err != nil || len(b.Ledger.Takeovers()) != 1 {
 		f.t.Fatalf("takeovers %v, %v", b.Ledger.Takeovers(), err)
 	}
 	return b
 }
 
-// seenBy counts a host's confirmations of takeovers.
-func (f *testHost) seenBy(sp *testSpace) (n int) {
+// confirmations counts a host's confirmations of takeovers.
+func (f *testHost) confirmations(sp *testSpace) (n int) {
 	f.t.Helper()
 	b, err := sp.currentRing()
 	if err != nil {
@@ -55,12 +55,12 @@ func TestJoiningHostLearnsOfTakeover(t *testing.T) {
 	f := newFounder(t)
 	sp := f.start()
 	sp.seed(t)
-	f.taken(sp, ipam.Owner(f.id.ID()))
+	f.forceTakeover(sp, ipam.Owner(f.id.ID()))
 	sp.alloc = nil // until Restore is called
 	for _, err := range sp.Propose() {
 		t.Error(err)
 	}
-	if n := f.seenBy(sp); n != 1 {
+	if n := f.confirmations(sp); n != 1 {
 		t.Errorf("it confirms the takeover %d times", n)
 	}
 	sp.Restore(nil)
@@ -77,8 +77,8 @@ func TestAllocatorNeverGetsOlderRing(t *testing.T) {
 	sp.seed(t)
 	dead := oplogtest.New(t, f.secret)
 	p, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.Owner(f.id.ID()), To: ipam.Owner(dead.ID.ID()), Version: 2})
-	sp.says(t, p, err)
-	b := f.taken(sp, ipam.Owner(dead.ID.ID()))
+	sp.appendFact(t, p, err)
+	b := f.forceTakeover(sp, ipam.Owner(dead.ID.ID()))
 	e := sp.env(b)
 	answer, err := sp.give(peer.ID{9}, wholeRange)
 	if err != nil {
@@ -91,7 +91,7 @@ func TestAllocatorNeverGetsOlderRing(t *testing.T) {
 	for _, err := range sp.appendFacts(b, e) {
 		t.Error(err)
 	}
-	if n := f.seenBy(sp); n != 1 {
+	if n := f.confirmations(sp); n != 1 {
 		t.Fatalf("it confirms the takeover %d times", n)
 	}
 	g, err := payload.ParseGrant(f.id.ID(), given.Grants[0].Payload, f.secret.MeshID())
@@ -128,7 +128,7 @@ func TestAllocationStopsBeforeConfirmation(t *testing.T) {
 	if _, _, err := sp.tryAllocate("c", netip.Prefix{}); err != nil {
 		t.Fatal(err)
 	}
-	f.taken(sp, ipam.Owner(f.id.ID()))
+	f.forceTakeover(sp, ipam.Owner(f.id.ID()))
 	looked := 0
 	look = func(raw []byte) {
 		e, err := oplog.ParseEntry(raw)

@@ -20,8 +20,8 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	dead, by := oplogtest.New(t, f.secret), oplogtest.New(t, f.secret)
 	d, to := ipam.Owner(dead.ID.ID()), ipam.Owner(by.ID.ID())
 	p, err := payload.EncodeGrant(ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: self, To: d, Version: 2})
-	sp.says(t, p, err)
-	sp.says(t, payload.EncodeCarried(dead.ID.Public(), dead.Grant(t, ipam.Grant{Prefix: pfx("10.44.0.0/14"), From: d, To: self, Version: 3})), nil)
+	sp.appendFact(t, p, err)
+	sp.appendFact(t, payload.EncodeCarried(dead.ID.Public(), dead.Grant(t, ipam.Grant{Prefix: pfx("10.44.0.0/14"), From: d, To: self, Version: 3})), nil)
 	b, _, _ := sp.Refresh()
 	if !slices.Contains(b.Ledger.Usable(), pfx("10.44.0.0/14")) {
 		t.Fatal(b.Ledger.Usable())
@@ -31,7 +31,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	}
 	force := ipam.Fact{By: to, Kind: ipam.FactForce, Vote: ipam.Vote{Instance: b.Ledger.Instance(), Value: ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{d, to}}}}
 	p, err = payload.EncodeFact(force)
-	sp.says(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, mesh.KindGrant, p)), err)
+	sp.appendFact(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, mesh.KindGrant, p)), err)
 	b, _ = sp.currentRing()
 	ts := b.Ledger.Takeovers()
 	if len(ts) != 1 {
@@ -41,7 +41,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	sp.says(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, mesh.KindGrant, p)), nil)
+	sp.appendFact(t, payload.EncodeKept(by.ID.Public(), by.Entry(t, mesh.KindGrant, p)), nil)
 	b, stray, _ := sp.Refresh()
 	if len(stray) != 1 {
 		t.Fatal("want exactly one stray address")
