@@ -10,8 +10,7 @@ import (
 	miekg "github.com/miekg/dns"
 )
 
-// What one client has in hand is bounded, and so is what all have; nobody's end of it takes from
-// others.
+// Pending queries are limited per client and in total. A client that reaches its limit does not affect the others.
 func TestPendingUDPQueriesAreLimited(t *testing.T) {
 	silent, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(loopback))
 	if err != nil {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// What may drop the tunnels' packets is named, until what it says was typed.
+// A firewall that may drop tunnel packets is reported until the command in its hint has been run.
 func TestFirewallsThatBlockUDPAreReported(t *testing.T) {
 	for name, test := range map[string]struct{ setup, what string }{
 		"nftables, policy": {`nft 'add table inet site; add chain inet site in { type filter hook input priority 0; policy drop; }; add rule inet site in meta l4proto tcp accept'`,
