@@ -46,6 +46,9 @@ func (c *Config) accepts(listeners []dnsListener) map[iptablesChain][][]expr.Any
 	if !c.Node.Enabled {
 		rules[forward] = append(rules[forward], c.exits.accepts()...)
 	}
+	if c.IPv6.IsValid() {
+		rules[iptablesChain{nftables.TableFamilyIPv6, "FORWARD"}] = slices.Clone(rules[forward])
+	}
 	if c.Exposure.Masquerade {
 		rules[forward] = append(rules[forward], xtAccept(xtOut(hostLink)), xtAccept(xtIn(hostLink)))
 	}
@@ -123,7 +126,8 @@ func readChains(conn *nftables.Conn, wanted func(*nftables.Chain) bool) (out []r
 // setAccepts inserts weft's rules at the top of each chain where they are missing or outdated. If all are present
 // they stay in place, even if another program, such as Docker at startup, has inserted rules before them.
 //
-// On a node, the IPv4 rules go last instead, so that they never bypass a NetworkPolicy controller: see lastResort.
+// On a node, the rules for containers go last instead, so that they never bypass a NetworkPolicy controller: see
+// lastResort.
 func (h *Host) setAccepts(c Config) error {
 	listeners, err := h.dnsListeners(c)
 	if err != nil {
@@ -138,7 +142,7 @@ func (h *Host) writeAccepts(want map[iptablesChain][][]expr.Any, node bool) erro
 	errs := []error{err}
 	for _, c := range chains {
 		mine := want[iptablesChain{c.Table.Family, c.Name}]
-		last, misplaced := node && c.Table.Family == nftables.TableFamilyIPv4, false
+		last, misplaced := node && (c.Table.Family == nftables.TableFamilyIPv4 || c.Name == "FORWARD"), false
 		var after *nftables.Rule
 		if last {
 			mine, after, misplaced = c.lastResort(mine)

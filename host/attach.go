@@ -37,6 +37,9 @@ type Port struct {
 	Routes []PortRoute
 	// Existing makes Attach fail with ErrNoInterface instead of creating the interface.
 	Existing bool
+	// IPv6 holds dualstack.Range.Subnet of those Addrs that are dual-stack. It is ignored while the MTU inside the
+	// container is below 1,280.
+	IPv6 []netip.Prefix
 }
 
 // defaultRouteMetric is higher than the metrics that CNI plugins (0) and netavark (100) use.
@@ -49,7 +52,7 @@ func (p Port) routes(dev string, servers []netip.Addr) []route {
 		all := netip.PrefixFrom(netip.IPv4Unspecified(), 0)
 		rs = append(rs, route{dst: all, dev: dev, via: Gateway, src: p.Addrs[0].Addr(), metric: defaultRouteMetric})
 	}
-	return rs
+	return append(rs, p.ipv6Routes(dev)...)
 }
 
 func (p Port) name() string { return cmp.Or(p.Name, containerLink) }

@@ -71,7 +71,7 @@ func (h *Host) Has(p Port) bool {
 	have, ok := h.cache.ports[VethName(p.Key)]
 	return ok && have.NetNS == p.NetNS && have.Key == p.Key && have.MTU == p.MTU && have.Multicast == p.Multicast &&
 		slices.Equal(have.Addrs, p.Addrs) && slices.Equal(have.DNS, p.DNS) && have.MAC == p.MAC &&
-		have.DefaultRoute == p.DefaultRoute && slices.Equal(have.Routes, p.Routes)
+		have.DefaultRoute == p.DefaultRoute && slices.Equal(have.IPv6, p.IPv6) && slices.Equal(have.Routes, p.Routes)
 }
 
 // remember notes that the kernel matches c. mu is held.
@@ -92,6 +92,7 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 	was := *h.cache.config
 	before, after, apart := differ(was.Local, c.Local)
 	before.Kept, after.Kept = was.Kept, c.Kept
+	before.IPv6, before.MTU, after.IPv6, after.MTU = c.IPv6, c.MTU, c.IPv6, c.MTU
 	if old, now := was.tracked(), c.tracked(); was.tracksSome() && !slices.Equal(old, now) {
 		before.Tracked, after.Tracked = without(old, now), without(now, old)
 	}
@@ -117,7 +118,7 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 		return false, nil
 	}
 	h.cache.config = nil // unless all goes well
-	policies, err := h.changePolicy(previous.Policy, c.Policy)
+	policies, err := h.changePolicy(previous.Policy, c.Policy, c.IPv6)
 	if err != nil {
 		return true, err
 	}
@@ -136,7 +137,7 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 	routesOf := func(c Config) []route { return h.possible(was.withoutExposed(inTables(c.localRoutes(), h.cache.own))) }
 	if err := errors.Join(
 		applyRoutes(hostNL, planRoutes(routesOf(before), routesOf(after))),
-		changeNeighbours(br, neighbours(before.Local), neighbours(after.Local)),
+		changeNeighbours(br, before.neighbours(), after.neighbours()),
 		h.changeHairpins(h.hairpins, c),
 	); err != nil {
 		return true, err
@@ -170,7 +171,8 @@ func differ(was, is []Local) (before, after Config, apart bool) {
 	var same []Local
 	for _, l := range is {
 		have, ok := old[l.Veth]
-		if ok && slices.Equal(have.Addrs, l.Addrs) && have.MAC == l.MAC && have.UnicastOnly == l.UnicastOnly {
+		if ok && slices.Equal(have.Addrs, l.Addrs) && have.MAC == l.MAC && have.UnicastOnly == l.UnicastOnly &&
+			slices.Equal(have.IPv6, l.IPv6) {
 			same = append(same, l)
 			delete(old, l.Veth)
 		} else {
@@ -180,7 +182,7 @@ func differ(was, is []Local) (before, after Config, apart bool) {
 	for _, l := range old {
 		before.Local = append(before.Local, l)
 	}
-	changed := neighbours(slices.Concat(before.Local, after.Local))
+	changed := (&Config{Local: slices.Concat(before.Local, after.Local)}).neighbours()
 	return before, after, !slices.ContainsFunc(same, func(l Local) bool {
 		return slices.ContainsFunc(l.Addrs, func(a netip.Prefix) bool { return changed[a.Addr()] != "" })
 	})
@@ -261,7 +263,9 @@ func (h *Host) isChange(m syscall.NetlinkMessage) (news, port bool) {
 		}
 		msg := nl.DeserializeRtMsg(m.Data) // long enough, by ofNetwork
 		dst, _ := addrAttr(m.Data, unix.SizeofRtMsg, unix.RTA_DST)
-		ofContainer := msg.Protocol == routeProtocol && msg.Dst_len == 32 && dst.Is4()
+		single := int(msg.Dst_len) == dst.BitLen()
+		dst, _ = h.cache.config.IPv6.IPv4(dst)
+		ofContainer := msg.Protocol == routeProtocol && single && dst.Is4()
 		has := hasLocal(h.cache.config.Local, dst) || slices.Contains(h.cache.config.Kept, dst)
 		return !ofContainer || has != (m.Header.Type == unix.RTM_NEWROUTE), false
 	case unix.RTM_NEWLINK, unix.RTM_DELLINK:

@@ -6,6 +6,8 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+
+	"weft/internal/dualstack"
 )
 
 // Config is the complete desired state of a host's network.
@@ -53,6 +55,9 @@ type Config struct {
 	Access Access
 	// Policy filters the connections of Kubernetes pods in node mode; nil: none.
 	Policy *Policy
+	// IPv6 is the mesh's /96 if this host has dual-stack workloads, and otherwise zero. All other fields but Local.IPv6
+	// hold IPv4 addresses, and apply to their IPv6 twins too. Exposure and Clients stay IPv4.
+	IPv6 dualstack.Range
 
 	own       []netip.Prefix // networks of the host inside Covered, which Set finds out
 	exits     exits          // of Routes.Exported, which Set finds out
@@ -75,6 +80,8 @@ type Local struct {
 	NetNS string
 	// UnicastOnly keeps the multicast and broadcast of other containers from it.
 	UnicastOnly bool
+	// IPv6 is as in Port. It requires Config.IPv6.
+	IPv6 []netip.Prefix
 }
 
 func (l Local) mac() net.HardwareAddr { return macOf(l.Veth, l.MAC) }
@@ -96,6 +103,11 @@ func (c *Config) validate() error {
 	}
 	for _, l := range c.Local {
 		errs = append(errs, validAddrs(l.Addrs))
+		for _, a := range l.IPv6 {
+			if !slices.Contains(c.IPv6.Subnets(l.Addrs), a) {
+				errs = append(errs, fmt.Errorf("container address %v: not the twin of one of its IPv4 addresses", a))
+			}
+		}
 	}
 	return errors.Join(append(errs, validAddrs(c.Clients.Addrs), c.Routes.validate())...)
 }

@@ -17,16 +17,16 @@ import (
 // configure sets the sysctls, MTU, MAC, addresses and routes of a container's interface.
 func (s *sandbox) configure(inner netlink.Link, p Port) error {
 	name := inner.Attrs().Name
+	errs := []error{setMTU(s.nl, inner, p.innerMTU())} // first: at an MTU below 1,280 there is no IPv6 to set
 	err := s.run(func() error {
 		dirs := sysctls{}
 		defer dirs.close()
-		err := dirs.set(name,
-			"ipv6/conf/LINK/disable_ipv6 1",
+		err := dirs.set(name, append(p.ipv6Sysctls(),
 			// ARP for the next hop must come from an address of this
 			// interface, whatever the packet's source: the bridge drops others.
 			"ipv4/conf/LINK/arp_announce 2",
 			// Without it the kernel drops a subnet's other addresses with the first.
-			"ipv4/conf/LINK/promote_secondaries 1")
+			"ipv4/conf/LINK/promote_secondaries 1")...)
 		for _, setting := range p.Sysctls {
 			err = errors.Join(err, dirs.setByUser(name, setting))
 		}
@@ -35,7 +35,6 @@ func (s *sandbox) configure(inner netlink.Link, p Port) error {
 	if err != nil {
 		return err
 	}
-	errs := []error{setMTU(s.nl, inner, p.innerMTU())}
 	if mac := p.mac(); inner.Attrs().HardwareAddr.String() != mac.String() {
 		if err := s.nl.LinkSetHardwareAddr(inner, mac); err != nil {
 			errs = append(errs, fmt.Errorf("set MAC %v of %s: %w", mac, name, err))
@@ -43,7 +42,7 @@ func (s *sandbox) configure(inner netlink.Link, p Port) error {
 	}
 	// Up before the addresses: a subnet's broadcast route comes with an address only on
 	// an interface that is up, or when that comes up; either way routes need it up.
-	errs = append(errs, setUp(s.nl, inner), s.setAddrs(inner, p))
+	errs = append(errs, setUp(s.nl, inner), s.setAddrs(inner, p), s.setIPv6(inner, p))
 	servers, err := s.unroutedServers(p.DNS)
 	errs = append(errs, err, setRoutes(s.nl, p.routes(name, servers)))
 	return errors.Join(errs...)

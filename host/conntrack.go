@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// connection is a TCP connection over IPv4, as its client addresses it.
+// connection is a TCP connection, as its client addresses it.
 type connection struct{ client, server netip.AddrPort }
 
 func (c connection) reversed() connection { return connection{c.server, c.client} }
@@ -46,7 +46,7 @@ func (c connection) track(state uint8, timeout time.Duration) error {
 
 	req := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_CTNETLINK<<8|nl.IPCTNL_MSG_CT_NEW,
 		unix.NLM_F_ACK|unix.NLM_F_CREATE|unix.NLM_F_EXCL)
-	req.AddData(&nl.Nfgenmsg{NfgenFamily: unix.AF_INET})
+	req.AddData(&nl.Nfgenmsg{NfgenFamily: uint8(nl.GetIPFamily(c.client.Addr().AsSlice()))})
 	req.AddData(c.tuple(nl.CTA_TUPLE_ORIG))
 	req.AddData(c.reversed().tuple(nl.CTA_TUPLE_REPLY))
 	req.AddData(nl.NewRtAttr(nl.CTA_STATUS, nl.BEUint32Attr(seenReply|assured|confirmed)))
@@ -61,8 +61,12 @@ func (c connection) track(state uint8, timeout time.Duration) error {
 func (c connection) tuple(kind int) *nl.RtAttr {
 	tuple := nl.NewRtAttr(unix.NLA_F_NESTED|kind, nil)
 	ip := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_IP, nil)
-	ip.AddRtAttr(nl.CTA_IP_V4_SRC, c.client.Addr().AsSlice())
-	ip.AddRtAttr(nl.CTA_IP_V4_DST, c.server.Addr().AsSlice())
+	src, dst := nl.CTA_IP_V4_SRC, nl.CTA_IP_V4_DST
+	if c.client.Addr().Is6() {
+		src, dst = nl.CTA_IP_V6_SRC, nl.CTA_IP_V6_DST
+	}
+	ip.AddRtAttr(src, c.client.Addr().AsSlice())
+	ip.AddRtAttr(dst, c.server.Addr().AsSlice())
 	proto := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_PROTO, nil)
 	proto.AddRtAttr(nl.CTA_PROTO_NUM, []byte{unix.IPPROTO_TCP})
 	proto.AddRtAttr(nl.CTA_PROTO_SRC_PORT, portBytes(int(c.client.Port())))
@@ -72,7 +76,11 @@ func (c connection) tuple(kind int) *nl.RtAttr {
 
 // deleteFlows deletes the IPv4 conntrack entries that match.
 func deleteFlows(match func(*netlink.ConntrackFlow) bool) error {
-	if _, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, flowFilter(match)); err != nil {
+	return deleteFlowsOf(unix.AF_INET, match)
+}
+
+func deleteFlowsOf(family netlink.InetFamily, match func(*netlink.ConntrackFlow) bool) error {
+	if _, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, family, flowFilter(match)); err != nil {
 		return fmt.Errorf("delete conntrack entries: %w", err)
 	}
 	return nil

@@ -34,6 +34,7 @@ func (h *Host) newlyGuarded(c Config) (out []Local) {
 			return !slices.Contains(fresh, p.Addr())
 		})
 		if len(l.Addrs) > 0 && l.NetNS != "" {
+			l.Addrs = append(l.Addrs, c.IPv6.Subnets(l.Addrs)...)
 			out = append(out, l)
 		}
 	}
@@ -60,8 +61,12 @@ func (h *Host) adoptConnections(containers []Local) {
 			errs = append(errs, err)
 		}
 	}
-	if len(open) > 0 {
-		errs = append(errs, deleteFlows(func(f *netlink.ConntrackFlow) bool {
+	families := map[int]bool{}
+	for c := range open {
+		families[nl.GetIPFamily(c.client.Addr().AsSlice())] = true
+	}
+	for family := range families {
+		errs = append(errs, deleteFlowsOf(netlink.InetFamily(family), func(f *netlink.ConntrackFlow) bool {
 			return f.Forward.Protocol == unix.IPPROTO_TCP && open[connectionOf(f).reversed()]
 		}))
 	}

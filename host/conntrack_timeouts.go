@@ -45,7 +45,7 @@ func (c *Config) timeoutTable() table {
 		priority: *nftables.ChainPriorityMangle, // after conntrack
 		rules:    []rule{newRule("", ctState(expr.CtStateBitNEW), iifPrefix(namePrefix), assign)},
 	}}
-	return t
+	return t.dualStack(c.IPv6) // the kernel applies a policy whatever its family
 }
 
 // setTimeouts reconciles the timeout table. If the kernel lacks timeout policies, it warns once.

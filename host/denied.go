@@ -88,7 +88,9 @@ func readDenied() (denials []Denial, full bool, err error) {
 			return nil, false, fmt.Errorf("list sets of table %s: %w", t.Name, err)
 		}
 		for _, s := range sets {
-			if s.Name != setDenied && s.Name != setDeniedPortless {
+			name, ipv6 := strings.CutSuffix(s.Name, twinSuffix)
+			size := 4 + 12*boolInt(ipv6) // of an address
+			if name != setDenied && name != setDeniedPortless {
 				continue
 			}
 			elements, err := conn.GetSetElements(s)
@@ -97,8 +99,8 @@ func readDenied() (denials []Denial, full bool, err error) {
 			}
 			full = full || len(elements) >= maxDenials
 			for _, e := range elements {
-				if len(e.Key) >= 12 && e.Counter != nil {
-					denials = append(denials, denialOf(e, strings.Contains(t.Name, policySuffix)))
+				if len(e.Key) >= 2*size+4 && e.Counter != nil {
+					denials = append(denials, denialOf(e, size, strings.Contains(t.Name, policySuffix)))
 				}
 			}
 		}
@@ -106,18 +108,18 @@ func readDenied() (denials []Denial, full bool, err error) {
 	return denials, full, nil
 }
 
-// denialOf decodes an element, whose fields are padded to 4 bytes.
-func denialOf(e nftables.SetElement, policy bool) Denial {
+// denialOf decodes an element, whose fields are padded to 4 bytes. size is that of an address.
+func denialOf(e nftables.SetElement, size int, policy bool) Denial {
 	d := Denial{
-		Source:  addrOf(e.Key[:4]),
-		Target:  addrOf(e.Key[4:8]),
-		Proto:   e.Key[8],
+		Source:  addrOf(e.Key[:size]),
+		Target:  addrOf(e.Key[size : 2*size]),
+		Proto:   e.Key[2*size],
 		Packets: e.Counter.Packets,
 		Age:     max(0, denialRetention-e.Expires),
 		Policy:  policy,
 	}
-	if len(e.Key) >= 14 {
-		d.Port = binary.BigEndian.Uint16(e.Key[12:])
+	if len(e.Key) >= 2*size+6 {
+		d.Port = binary.BigEndian.Uint16(e.Key[2*size+4:])
 	}
 	return d
 }

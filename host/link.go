@@ -76,6 +76,7 @@ func (h *Host) setBridge(c Config) error {
 	if !ok {
 		return fmt.Errorf("interface %s is a %s, not a bridge: another program is using the name", Bridge, l.Type())
 	}
+	addrs := append([]wantedAddr{{netip.PrefixFrom(Gateway, 32), netlink.SCOPE_LINK, 0}}, c.Node.addrs()...)
 	errs := []error{
 		setMTU(hostNL, l, c.MTU),
 		h.sysctls.set(Bridge, c.Node.sysctls()...),
@@ -83,15 +84,15 @@ func (h *Host) setBridge(c Config) error {
 			// The kernel ORs this with the per-interface setting. Redirects for packets that would re-enter the
 			// tunnel use up the ICMP rate limit, which suppresses host unreachable errors.
 			"ipv4/conf/all/send_redirects 0",
-			"ipv6/conf/LINK/disable_ipv6 1",
 			// Not net.ipv4.ip_forward, which would make the host a router for its LAN.
 			"ipv4/conf/LINK/forwarding 1",
 			"ipv4/conf/LINK/send_redirects 0",
 			"ipv4/conf/LINK/accept_redirects 0",
 			"ipv4/conf/LINK/rp_filter 1",
 			"ipv4/conf/LINK/arp_ignore 1"), // do not answer ARP for the host's other addresses
-		setAddrs(hostNL, l, netlink.FAMILY_V4,
-			append([]wantedAddr{{netip.PrefixFrom(Gateway, 32), netlink.SCOPE_LINK, 0}}, c.Node.addrs()...)),
+		setAddrs(hostNL, l, netlink.FAMILY_V4, addrs),
+		h.setBridgeIPv6(l, c, addrs),
+		c.checkIPv6(),
 		setSnooping(br),
 		setUp(hostNL, l),
 	}
@@ -155,13 +156,14 @@ func (h *Host) setTunnel(c Config) (up bool, err error) {
 			"ipv6/conf/LINK/accept_ra 0",
 			"ipv6/conf/LINK/autoconf 0",
 			"ipv6/conf/LINK/addr_gen_mode 1", // no link-local address: it would talk into the tunnel
+			c.forwardIPv6(),
 			"ipv4/conf/LINK/forwarding 1",
 			"ipv4/conf/LINK/send_redirects 0", // for what would go back; they count as answers to it
 			"ipv4/conf/LINK/accept_redirects 0",
 			"ipv4/conf/LINK/rp_filter 1"),
 		setUp(hostNL, l),
-		setAddrs(hostNL, l, netlink.FAMILY_V6, []wantedAddr{{netip.PrefixFrom(c.Control, 128), netlink.SCOPE_UNIVERSE,
-			unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}}),
+		setAddrs(hostNL, l, netlink.FAMILY_V6,
+			append(ipv6Addrs(c.linkRange(), c.Node.addrs()), ipv6Addr(netip.PrefixFrom(c.Control, 128)))),
 		setAddrs(hostNL, l, netlink.FAMILY_V4, c.Node.addrs()),
 	}
 	return true, errors.Join(errs...)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"syscall"
 
 	"github.com/vishvananda/netlink"
@@ -16,10 +17,14 @@ import (
 // also expires a MAC after five idle minutes, and then floods its frames.
 
 // neighbours returns the bridge's desired neighbour entries: a MAC for each address.
-func neighbours(local []Local) map[netip.Addr]string {
+func (c *Config) neighbours() map[netip.Addr]string {
 	want := map[netip.Addr]string{}
-	for _, l := range local {
-		for _, a := range l.Addrs {
+	for _, l := range c.Local {
+		addrs := l.Addrs
+		if c.linkRange().IsValid() {
+			addrs = slices.Concat(addrs, l.IPv6)
+		}
+		for _, a := range addrs {
 			if _, taken := want[a.Addr()]; !taken {
 				want[a.Addr()] = l.mac().String()
 			}
@@ -34,8 +39,10 @@ func (h *Host) setNeighbours(c Config) error {
 	if br == nil || err != nil {
 		return err // reported by setBridge
 	}
-	want := neighbours(c.Local)
-	have, err := dump(func() ([]netlink.Neigh, error) { return netlink.NeighList(br.Attrs().Index, netlink.FAMILY_V4) })
+	want := c.neighbours()
+	have, err := dump(func() ([]netlink.Neigh, error) {
+		return netlink.NeighList(br.Attrs().Index, netlink.FAMILY_ALL)
+	})
 	if err != nil {
 		return fmt.Errorf("list neighbours on %s: %w", br.Attrs().Name, err)
 	}

@@ -42,7 +42,8 @@ type PolicyRule struct {
 	FirstPort, LastPort uint16 `json:",omitempty"`
 }
 
-// PolicyGroup is a set of IPv4 addresses. It has either Addrs or Ranges.
+// PolicyGroup is a set of addresses. It has either Addrs, which are IPv4 and stand for their IPv6 twins too, or
+// Ranges, each of which matches only its own family.
 type PolicyGroup struct {
 	Addrs  []netip.Addr    `json:",omitempty"` // sorted
 	Ranges [][2]netip.Addr `json:",omitempty"` // first and last address; sorted and disjoint
@@ -101,7 +102,8 @@ func (g PolicyGroup) valid() bool {
 		previous = a
 	}
 	for _, r := range g.Ranges {
-		if !r[0].Is4() || !r[1].Is4() || !previous.Less(r[0]) || r[1].Less(r[0]) {
+		if r[0].BitLen() != r[1].BitLen() || r[0].Zone()+r[1].Zone() != "" ||
+			!previous.Less(r[0]) || r[1].Less(r[0]) {
 			return false
 		}
 		previous = r[1]

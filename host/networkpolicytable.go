@@ -10,6 +10,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"weft/internal/dualstack"
 )
 
 const (
@@ -22,13 +24,14 @@ const (
 )
 
 // policyTables returns the tables that enforce p. They are empty while no pod is isolated.
-func policyTables(p *Policy) []table {
+func policyTables(p *Policy, ipv6 dualstack.Range) []table {
 	inet := table{family: nftables.TableFamilyINet, suffix: policySuffix}
 	bridge := table{family: nftables.TableFamilyBridge, suffix: policySuffix}
 	if p == nil || len(p.Pods) == 0 {
 		return []table{inet, bridge}
 	}
-	inet.sets, inet.chains = p.sets(), p.chains()
+	inet.sets, inet.chains = p.sets(ipv6.IsValid()), p.chains()
+	inet = inet.dualStack(ipv6)
 	var senders []netip.Addr
 	for _, pod := range p.Pods {
 		if pod.Egress != "" {
@@ -50,7 +53,8 @@ func policyTables(p *Policy) []table {
 
 func groupSet(name string) string { return "peers-" + name }
 
-func (p *Policy) sets() []set {
+// sets returns the sets of the inet table. An ipBlock applies only to its own family, so its twin is not derived.
+func (p *Policy) sets(ipv6 bool) []set {
 	self := newSet(setSelf, false, nftables.TypeIPAddr, nftables.TypeIPAddr)
 	for _, pod := range p.Pods {
 		self.put(nftables.SetElement{Key: slices.Concat(pod.Addr.AsSlice(), pod.Addr.AsSlice())})
@@ -62,20 +66,27 @@ func (p *Policy) sets() []set {
 			sets = append(sets, addrSet(groupSet(name), g.Addrs))
 			continue
 		}
-		s := newSet(groupSet(name), true, nftables.TypeIPAddr)
-		for _, r := range g.Ranges {
-			end := r[1].Next()
-			if !end.IsValid() { // 255.255.255.255 is never forwarded
-				end = r[1]
-			}
-			if end != r[0] {
-				s.put(nftables.SetElement{Key: r[0].AsSlice()},
-					nftables.SetElement{Key: end.AsSlice(), IntervalEnd: true})
-			}
+		sets = append(sets, g.rangeSet(groupSet(name), nftables.TypeIPAddr))
+		if ipv6 {
+			sets = append(sets, g.rangeSet(groupSet(name)+twinSuffix, nftables.TypeIP6Addr))
 		}
-		sets = append(sets, s)
 	}
 	return sets
+}
+
+// rangeSet returns the group's ranges of one address family.
+func (g PolicyGroup) rangeSet(name string, family nftables.SetDatatype) set {
+	s := newSet(name, true, family)
+	for _, r := range g.Ranges {
+		end := r[1].Next()
+		if !end.IsValid() { // the last address of a family is never forwarded
+			end = r[1]
+		}
+		if end != r[0] && end.BitLen() == 8*int(family.Bytes) {
+			s.put(nftables.SetElement{Key: r[0].AsSlice()}, nftables.SetElement{Key: end.AsSlice(), IntervalEnd: true})
+		}
+	}
+	return s
 }
 
 // chains returns the chains of the inet table. Their hook comes after DNAT and before SNAT, so a connection through
@@ -171,12 +182,12 @@ func fromThisHost() match {
 }
 
 // changePolicy writes the difference between two policies, and returns the number of transactions.
-func (h *Host) changePolicy(was, is *Policy) (written uint32, err error) {
+func (h *Host) changePolicy(was, is *Policy, ipv6 dualstack.Range) (written uint32, err error) {
 	if was == is {
 		return 0, nil
 	}
-	before := policyTables(was)
-	for i, t := range policyTables(is) {
+	before := policyTables(was, ipv6)
+	for i, t := range policyTables(is, ipv6) {
 		changed, err := h.writeTable(t, before[i].kernel())
 		if err != nil {
 			return 0, err

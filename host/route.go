@@ -38,6 +38,9 @@ func (c *Config) unreachable() []route {
 	for _, p := range append([]netip.Prefix{c.ControlPrefix}, merged(c.Covered)...) {
 		rs = append(rs, route{dst: p, metric: unreachableMetric})
 	}
+	if c.IPv6.IsValid() {
+		rs = append(rs, route{dst: c.IPv6.Prefix(), metric: unreachableMetric})
+	}
 	return rs
 }
 
@@ -50,25 +53,31 @@ func (c *Config) routes(tunnelUp bool) []route {
 		for _, p := range merged(c.Covered) {
 			rs = append(rs, route{dst: p, dev: Tunnel, link: true, mtu: mtu})
 		}
+		rs = append(rs, c.ipv6TunnelRoutes()...)
 	}
 	return append(rs, c.localRoutes()...)
 }
 
 // localRoutes lead to the containers, and keep packets for absent ones from the tunnel.
 func (c *Config) localRoutes() (rs []route) {
-	seen := map[netip.Addr]bool{}
+	seen, ipv6 := map[netip.Addr]bool{}, c.linkRange()
+	add := func(r route, dualStack bool) {
+		seen[r.dst.Addr()] = true
+		if rs = append(rs, r); dualStack && ipv6.IsValid() {
+			rs = append(rs, r.twin(ipv6))
+		}
+	}
 	for _, l := range c.Local {
 		for _, a := range l.Addrs {
 			if !seen[a.Addr()] {
-				seen[a.Addr()] = true
-				rs = append(rs, route{dst: netip.PrefixFrom(a.Addr(), 32), dev: Bridge, link: true, src: Gateway})
+				add(route{dst: netip.PrefixFrom(a.Addr(), 32), dev: Bridge, link: true, src: Gateway},
+					slices.Contains(l.IPv6, ipv6.Subnet(a)))
 			}
 		}
 	}
 	for _, a := range c.Kept {
 		if !seen[a] {
-			seen[a] = true
-			rs = append(rs, route{dst: netip.PrefixFrom(a, 32), silent: true})
+			add(route{dst: netip.PrefixFrom(a, 32), silent: true}, true)
 		}
 	}
 	return rs
@@ -242,6 +251,7 @@ func applyRoutes(nl *netlink.Handle, plan []routeChange) error {
 	for _, c := range plan {
 		r := netlink.Route{Dst: ipNet(c.dst), Protocol: routeProtocol, Table: cmp.Or(c.table, unix.RT_TABLE_MAIN),
 			Priority: c.metric, MTU: c.mtu, Type: unix.RTN_UNICAST}
+		r.MTULock = c.dst.Addr().Is6() // IPv6 forwarding ignores an MTU that is not locked
 		switch {
 		case c.silent:
 			r.Type = unix.RTN_BLACKHOLE

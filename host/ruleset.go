@@ -28,8 +28,14 @@ const afterFilters = 300
 // localTables are the sets that say which containers there are.
 func (c *Config) localTables() []table {
 	inet := append(c.accessSets(), c.localSet(), addrSet(setTracked, c.Tracked))
-	return []table{{family: nftables.TableFamilyINet, sets: inet},
-		{family: nftables.TableFamilyBridge, sets: []set{c.senderSet(), c.subnetMap(), c.portNetSet()}}}
+	return []table{
+		table{family: nftables.TableFamilyINet, sets: inet}.dualStack(c.IPv6),
+		{family: nftables.TableFamilyBridge, sets: c.bridgeSets()},
+	}
+}
+
+func (c *Config) bridgeSets() []set {
+	return append([]set{c.senderSet(), c.subnetMap(), c.portNetSet()}, c.ipv6Senders()...)
 }
 
 // inetTable filters routed packets and the host's own. DNS traffic of the listeners in free bypasses conntrack.
@@ -79,7 +85,7 @@ func (c *Config) inetTable(free []dnsListener) table {
 		// Not at postrouting, where every forwarded packet would traverse it.
 		{name: "rewrite", hook: nftables.ChainHookOutput, priority: afterFilters, rules: gossip},
 	}, c.forwardChains(), c.Access.chains(), c.hostChains(), c.exposedErrors(), c.Node.chains())
-	return t
+	return c.withIPv6(t)
 }
 
 // Packets from outside that claim to be of the mesh, and the reverse.
@@ -254,15 +260,17 @@ func sortedDNS(ds []netip.AddrPort) []netip.AddrPort {
 // bridgeTable filters the frames of container ports. It matches ports by name prefix, because matching the
 // bridge's name needs a kernel module that may be missing.
 func (c *Config) bridgeTable() table {
+	prerouting := slices.Concat(c.unicastOnArrival(), []rule{
+		newRule("", iifPrefix(vethPrefix), senderIn("ip", setSenders), accept),
+		newRule("", iifPrefix(vethPrefix), senderIn("arp", setSenders), accept),
+	}, c.acceptIPv6Senders(), []rule{
+		newRule("spoofed, or neither ARP nor IPv4", iifPrefix(vethPrefix), drop),
+	})
 	return table{
 		family: nftables.TableFamilyBridge,
-		sets:   []set{c.senderSet(), c.subnetMap(), c.portNetSet()},
+		sets:   c.bridgeSets(),
 		chains: []chain{
-			{name: "prerouting", hook: nftables.ChainHookPrerouting, priority: -300, rules: append(c.unicastOnArrival(),
-				newRule("", iifPrefix(vethPrefix), senderIn("ip", setSenders), accept),
-				newRule("", iifPrefix(vethPrefix), senderIn("arp", setSenders), accept),
-				newRule("spoofed, or neither ARP nor IPv4", iifPrefix(vethPrefix), drop),
-			)},
+			{name: "prerouting", hook: nftables.ChainHookPrerouting, priority: -300, rules: prerouting},
 			{name: "forward", hook: nftables.ChainHookForward, priority: -200, rules: []rule{
 				newRule("", iifPrefix(vethPrefix), goTo("between-ports")),
 				newRule("", oifPrefix(vethPrefix), goTo("between-ports")),

@@ -55,6 +55,9 @@ func (h *Host) Verify(p Port) error {
 			return fmt.Errorf("interface %s lacks the address %v", in.Name, a)
 		}
 	}
+	if err := s.verifyIPv6(inner, p); err != nil {
+		return err
+	}
 	routes, err := listRoutes(s.nl)
 	if err != nil {
 		return err

@@ -1,0 +1,249 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"weft/internal/dualstack"
+)
+
+// IPv6 mirrors IPv4: each address, route and neighbour entry has a twin in the mesh's /96, and so has Gateway. There is
+// no neighbour discovery, because both ends of a veth pair have permanent entries.
+
+// ipv6Conf is where the kernel has the IPv6 sysctls of the calling thread's network namespace.
+const ipv6Conf = "/proc/sys/net/ipv6/conf/"
+
+// CheckIPv6 returns an error with a hint if this host cannot carry dual-stack workloads. mtu is that of the mesh, or 0
+// if it is unknown.
+func CheckIPv6(mtu int) error {
+	if !fitsIPv6(mtu) {
+		return &hintError{
+			fmt.Errorf("IPv6 needs an MTU of at least %d, but this host's mesh MTU is %d", dualstack.MinMTU, mtu),
+			"raise the MTU of the host's network, or of --mtu",
+		}
+	}
+	return checkForwarding(os.DirFS(ipv6Conf))
+}
+
+func fitsIPv6(mtu int) bool { return mtu == 0 || mtu >= dualstack.MinMTU }
+
+// checkForwarding returns an error unless the kernel can forward IPv6 between weft's interfaces. Unlike in IPv4, an
+// interface's forwarding setting does not suffice. weft never sets all.forwarding, because interfaces with accept_ra=1
+// then ignore router advertisements, and the host loses its default route.
+func checkForwarding(conf fs.FS) error {
+	read := func(path string) string {
+		b, _ := fs.ReadFile(conf, path) // a missing setting is empty
+		return strings.TrimSpace(string(b))
+	}
+	switch forwarding := read("all/forwarding"); {
+	case forwarding == "":
+		return errNoIPv6
+	case forwarding != "0" || read("all/force_forwarding") != "":
+		return nil
+	}
+	links, err := fs.ReadDir(conf, ".")
+	if err != nil {
+		return fmt.Errorf("list the IPv6 settings of interfaces: %w", err)
+	}
+	command := "sysctl -w"
+	for _, l := range links {
+		// Docker's networks must not start to accept router advertisements from containers.
+		name := l.Name()
+		internal := isOwnName(name) || isDockerBridge(name) || strings.HasPrefix(name, "veth")
+		if !internal && !slices.Contains([]string{"all", "default", "lo"}, name) && read(name+"/accept_ra") == "1" {
+			command += " net/ipv6/conf/" + name + "/accept_ra=2" // with slashes, because a name may contain dots
+		}
+	}
+	return &hintError{
+		errors.New("dual-stack networks need IPv6 forwarding, which is off, and this kernel cannot enable it for " +
+			"weft's interfaces alone"),
+		"run `" + command + " net/ipv6/conf/all/forwarding=1`, which keeps autoconfigured routes, and add the same " +
+			"settings to /etc/sysctl.d",
+	}
+}
+
+// linkRange returns the range of the bridge's and the tunnel's IPv6 addresses. It is zero while the MTU is too low for
+// IPv6; the firewall and the unreachable route stay in place then.
+func (c *Config) linkRange() dualstack.Range {
+	if !fitsIPv6(c.MTU) {
+		return dualstack.Range{}
+	}
+	return c.IPv6
+}
+
+// checkIPv6 returns an error if c has dual-stack containers that the host cannot serve.
+func (c *Config) checkIPv6() error {
+	if !slices.ContainsFunc(c.Local, func(l Local) bool { return len(l.IPv6) > 0 }) {
+		return nil
+	}
+	return CheckIPv6(c.MTU)
+}
+
+// ipv6Addrs returns the twins of an interface's IPv4 addresses, or none if r is zero.
+func ipv6Addrs(r dualstack.Range, addrs []wantedAddr) (out []wantedAddr) {
+	for _, a := range addrs {
+		if twin := r.Subnet(a.prefix); twin.IsValid() {
+			out = append(out, ipv6Addr(twin))
+		}
+	}
+	return out
+}
+
+func ipv6Addr(p netip.Prefix) wantedAddr {
+	return wantedAddr{p, netlink.SCOPE_UNIVERSE, unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}
+}
+
+// ipv6Sysctls returns the settings that enable IPv6 on an interface without autoconfiguration, or that disable it.
+func ipv6Sysctls(enable bool) []string {
+	if !enable {
+		return []string{"ipv6/conf/LINK/disable_ipv6 1"}
+	}
+	return []string{
+		"ipv6/conf/LINK/accept_ra 0",
+		"ipv6/conf/LINK/accept_redirects 0",
+		"ipv6/conf/LINK/addr_gen_mode 1", // no link-local address
+		"ipv6/conf/LINK/disable_ipv6 0",
+	}
+}
+
+// forwardIPv6 returns the setting that makes one of weft's interfaces forward IPv6 if c needs it. Kernels before 6.17
+// lack it, and depend on all.forwarding.
+func (c *Config) forwardIPv6() string {
+	return fmt.Sprint("ipv6/conf/LINK/force_forwarding ", boolInt(c.linkRange().IsValid()))
+}
+
+// setBridgeIPv6 gives the bridge the twins of its IPv4 addresses, or disables IPv6 on it.
+func (h *Host) setBridgeIPv6(br netlink.Link, c Config, addrs []wantedAddr) error {
+	r := c.linkRange()
+	settings := append(ipv6Sysctls(r.IsValid()), c.forwardIPv6())
+	if !r.IsValid() {
+		return h.sysctls.set(Bridge, settings...)
+	}
+	if c.Node.Enabled { // as in Node.sysctls; unlike all.forwarding, it does not affect router advertisements
+		settings = append(settings, "ipv6/conf/all/force_forwarding 1")
+	}
+	return errors.Join(h.sysctls.set(Bridge, settings...), setAddrs(hostNL, br, netlink.FAMILY_V6, ipv6Addrs(r, addrs)))
+}
+
+// twin returns the route for IPv6.
+func (r route) twin(to dualstack.Range) route {
+	r.dst, r.via, r.src, r.link = to.Subnet(r.dst), to.Addr(r.via), to.Addr(r.src), false
+	r.metric += defaultMetric6
+	if r.mtu != 0 {
+		// IPv6 cannot go lower. DNS keeps clients away from such a path, but small packets still pass.
+		r.mtu = max(r.mtu, dualstack.MinMTU)
+	}
+	return r
+}
+
+// ipv6TunnelRoutes returns the IPv6 routes to other hosts.
+func (c *Config) ipv6TunnelRoutes() (rs []route) {
+	r := c.linkRange()
+	if !r.IsValid() {
+		return nil
+	}
+	for _, n := range c.Narrow {
+		rs = append(rs, route{dst: n.Prefix, dev: Tunnel, mtu: n.MTU}.twin(r))
+	}
+	for _, p := range merged(c.Covered) {
+		if !slices.ContainsFunc(c.Narrow, func(n Narrow) bool { return n.Prefix == p }) {
+			rs = append(rs, route{dst: p, dev: Tunnel}.twin(r))
+		}
+	}
+	return rs
+}
+
+// ipv6 returns the IPv6 addresses that the container's interface can have.
+func (p Port) ipv6() []netip.Prefix {
+	if !fitsIPv6(p.innerMTU()) {
+		return nil
+	}
+	return p.IPv6
+}
+
+// ipv6Routes returns the container's IPv6 routes. Virtual IPs, DNS and multicast have none.
+func (p Port) ipv6Routes(dev string) []route {
+	addrs := p.ipv6()
+	if len(addrs) == 0 {
+		return nil
+	}
+	gateway := dualstack.RangeOf(addrs[0].Addr()).Addr(Gateway)
+	rs := []route{{dst: netip.PrefixFrom(gateway, 128), dev: dev, metric: defaultMetric6}}
+	for _, a := range addrs {
+		if !a.IsSingleIP() && !slices.ContainsFunc(rs, func(r route) bool { return r.dst == a.Masked() }) {
+			rs = append(rs, route{dst: a.Masked(), dev: dev, via: gateway, src: a.Addr(), metric: defaultMetric6})
+		}
+	}
+	if p.DefaultRoute {
+		all, metric := netip.PrefixFrom(netip.IPv6Unspecified(), 0), defaultMetric6+defaultRouteMetric
+		rs = append(rs, route{dst: all, dev: dev, via: gateway, src: addrs[0].Addr(), metric: metric})
+	}
+	return rs
+}
+
+// ipv6Sysctls returns the IPv6 settings of the container's interface.
+func (p Port) ipv6Sysctls() []string {
+	if len(p.ipv6()) == 0 {
+		return ipv6Sysctls(false)
+	}
+	// Docker disables IPv6 on all interfaces, but a container reaches its own address through the loopback interface.
+	return append(ipv6Sysctls(true), "ipv6/conf/lo/disable_ipv6 0")
+}
+
+// setIPv6 gives the container's interface its IPv6 addresses, and a neighbour entry for the next hop. Disabling IPv6
+// removes both.
+func (s *sandbox) setIPv6(inner netlink.Link, p Port) error {
+	addrs, name := p.ipv6(), inner.Attrs().Name
+	if len(addrs) == 0 {
+		return nil
+	}
+	have, err := dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V6) })
+	var want []wantedAddr
+	for _, a := range addrs {
+		want = append(want, ipv6Addr(a))
+		for _, old := range have { // the kernel cannot change the prefix length of an address
+			if at := prefixOf(old.IPNet); at.Addr() == a.Addr() && at != a {
+				err = errors.Join(err, s.nl.AddrDel(inner, &old))
+			}
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("replace the IPv6 addresses of %s: %w", name, err)
+	}
+	br, err := netlink.LinkByName(Bridge)
+	if err != nil {
+		return fmt.Errorf("look up bridge %s: %w", Bridge, err)
+	}
+	err = s.nl.NeighSet(&netlink.Neigh{
+		LinkIndex:    inner.Attrs().Index,
+		IP:           dualstack.RangeOf(addrs[0].Addr()).Addr(Gateway).AsSlice(),
+		HardwareAddr: br.Attrs().HardwareAddr,
+		State:        netlink.NUD_PERMANENT,
+	})
+	if err != nil {
+		return fmt.Errorf("set the IPv6 next hop of %s: %w", name, err)
+	}
+	return setAddrs(s.nl, inner, netlink.FAMILY_V6, want)
+}
+
+// verifyIPv6 returns an error if the container's interface lacks one of its IPv6 addresses.
+func (s *sandbox) verifyIPv6(inner netlink.Link, p Port) error {
+	for _, want := range p.ipv6() {
+		have, err := dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V6) })
+		if err != nil {
+			return fmt.Errorf("list addresses of %s: %w", inner.Attrs().Name, err)
+		}
+		if !slices.ContainsFunc(have, func(a netlink.Addr) bool { return prefixOf(a.IPNet) == want }) {
+			return fmt.Errorf("interface %s lacks the address %v", inner.Attrs().Name, want)
+		}
+	}
+	return nil
+}
