@@ -16,11 +16,26 @@ const FeatureReserves Features = 1 << 2
 // FeaturePolicy means that the host is in node mode, so network policies may restrict what its workloads send.
 const FeaturePolicy Features = 1 << 3
 
+// FeatureIPv6 means that the host can forward the IPv6 traffic of dual-stack workloads.
+const FeatureIPv6 Features = 1 << 4
+
 // extFeatures is the record extension that holds Features in one byte. It is absent if they are empty.
 const extFeatures uint8 = 16
 
 // Has reports whether the host advertises all of the given features.
-func (r Record) Has(f Features) bool {
-	b, _ := r.ext(extFeatures)
-	return len(b) > 0 && Features(b[0])&f == f
+func (r Record) Has(f Features) bool { return r.features() != 0 && r.features()&f == f }
+
+func (r Record) features() Features {
+	if b, _ := r.ext(extFeatures); len(b) > 0 {
+		return Features(b[0])
+	}
+	return 0
+}
+
+// features returns what this host advertises now.
+func (o *Options) features() Features {
+	if o.VaryingFeatures == nil {
+		return o.Features
+	}
+	return o.Features | o.VaryingFeatures()
 }

@@ -112,8 +112,8 @@ func (o *Options) extensions() []wire.TLV {
 	if o.Ephemeral > 0 {
 		ts = append(ts, ephemeralExtension(o.Ephemeral))
 	}
-	if o.Features != 0 {
-		ts = append(ts, wire.TLV{Type: extFeatures, Value: []byte{byte(o.Features)}})
+	if f := o.features(); f != 0 {
+		ts = append(ts, wire.TLV{Type: extFeatures, Value: []byte{byte(f)}})
 	}
 	return ts
 }

@@ -47,6 +47,8 @@ type Options struct {
 
 	// Features are advertised in this host's record.
 	Features Features
+	// VaryingFeatures returns further ones, which may change. It is called like Device, and may be nil.
+	VaryingFeatures func() Features
 
 	Targets []string // host[:port]; resolved on every attempt
 	// Named is the subset of Targets that every host lists at launch, in order; see founder.go.

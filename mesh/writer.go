@@ -276,8 +276,8 @@ func (m *Mesh) Reopen() {
 }
 
 // run keeps this host's record and log up to date until ctx is cancelled. It opens a new epoch when the log
-// is long or lacks entries that others have, and writes the record when the endpoints or the device
-// have changed. It calls moved with the endpoints before and now, and then tell with the record.
+// is long or lacks entries that others have, and writes the record when the endpoints, the device or the
+// features have changed. It calls moved with the endpoints before and now, and then tell with the record.
 func (w *writer) run(ctx context.Context, moved func(before, now []netip.AddrPort), tell func()) {
 	var later <-chan time.Time // fires when a delayed new epoch is due
 	reopen := func() {
@@ -311,7 +311,7 @@ func (w *writer) run(ctx context.Context, moved func(before, now []netip.AddrPor
 		rec := w.rec
 		w.mu.Unlock()
 		elsewhere := len(now) > 0 && !slices.Equal(now, rec.Endpoints)
-		if elsewhere || w.o.Device() != rec.Device() || !w.showsSecret(rec) {
+		if elsewhere || w.o.Device() != rec.Device() || w.o.features() != rec.features() || !w.showsSecret(rec) {
 			if err := w.changeRecord(func(r *Record) {
 				if elsewhere {
 					r.Endpoints = now

@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"math"
 	"net/netip"
 	"time"
 )
@@ -83,8 +84,8 @@ const (
 	mtuIdle = 1280
 )
 
-// PathMTU is the MTU of the path to one peer, and the schedule for probing it. An idle path is never
-// probed. PathMTU reads no clock and does no I/O. The zero value knows nothing.
+// PathMTU is the MTU of the path to one peer, and the schedule for probing it. An idle path is probed only
+// after ProbeIfNew. PathMTU reads no clock and does no I/O. The zero value knows nothing.
 type PathMTU struct {
 	narrow int // bytes; 0: whatever the device takes, as far as is known
 
@@ -126,6 +127,13 @@ func (p *PathMTU) Due(now time.Time, st Status, largest int) (guess, upTo int, d
 	}
 	p.busy, p.largest, p.upTo, p.endpoint, p.at, p.sent = true, largest, upTo, st.Endpoint, now, 0
 	return guess, upTo, true
+}
+
+// ProbeIfNew makes a probe due, whatever the traffic, unless the last one went to the same endpoint.
+func (p *PathMTU) ProbeIfNew(endpoint netip.AddrPort) {
+	if endpoint != p.endpoint {
+		p.sent = math.MaxInt32
+	}
 }
 
 // Measured records the result of SearchMTU, and reports whether that changes MTU.

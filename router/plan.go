@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"weft/host"
+	"weft/internal/dualstack"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/secret"
@@ -54,6 +55,7 @@ type inputs struct {
 	Clients  []wgclients.Client        // those that have not expired
 	Reserved map[string][]netip.Prefix // their addresses by name, without those that other hosts own
 	Access   guard.Observed
+	IPv6     ipv6Inputs
 }
 
 // plan is the desired state of the host, except for DNS records and virtual IPs: the names loop applies those, so that
@@ -72,6 +74,8 @@ type plan struct {
 	ClaimConflicts []string
 	// KeyDisputes lists the hosts that advertise another host's WireGuard key, and so get no tunnel.
 	KeyDisputes []tunnel.Dispute
+	// IPv6Hosts are the hosts, including this one, that local workloads can reach over IPv6.
+	IPv6Hosts map[peer.ID]bool
 }
 
 // makePlan computes the desired state. Its outputs are sorted, so that equal inputs give equal plans.
@@ -90,7 +94,7 @@ func makePlan(in inputs) plan {
 	claims := slices.DeleteFunc(slices.Clone(in.Claims), func(c payload.Claim) bool {
 		_, removed := in.Removed[c.Host]
 		return removed || in.evicted(c.Host) || in.Range.IsValid() && in.Range.Contains(c.Addr.Addr()) ||
-			prefix.Contains(c.Addr.Addr())
+			prefix.Contains(c.Addr.Addr()) || dualstack.ForMesh(in.MeshID.Control()).Prefix().Contains(c.Addr.Addr())
 	})
 	owner, conflicts := resolveClaims(claims)
 	p.ClaimConflicts = conflicts
@@ -109,6 +113,7 @@ func makePlan(in inputs) plan {
 		Owners:   sourceOwners(in, p),
 	})
 	p.Host.Clients, p.Host.Access = p.Clients.Host, p.Access.Host()
+	planIPv6(&p, in)
 	return p
 }
 
@@ -216,6 +221,7 @@ func planHost(in inputs, peers []tunnel.Peer, prefix netip.Prefix) host.Config {
 				MAC:         a.MAC,
 				NetNS:       a.NetNS,
 				UnicastOnly: a.Access.Restricted(),
+				IPv6:        a.IPv6,
 			})
 			continue
 		}

@@ -46,7 +46,7 @@ func (r *Router) pass(ctx context.Context) error {
 	errs := append(r.space.Propose(), r.names.Announce()...)
 	errs = append(errs, r.containers.Networks().Trim(), r.entries.Publish(r.mesh))
 	v := r.observe()
-	r.view.Store(v) // operations use the new view from here on
+	r.publishView(v)
 	errs = append(errs, r.apply(v)...)
 	err := errors.Join(errs...)
 	// If ctx is canceled, that may be the cause of the errors.
@@ -80,9 +80,10 @@ func (r *Router) passLocal(ctx context.Context) []string {
 	r.applyMu.Lock()
 	done := !r.stopped && r.passErr == nil && r.names.Stage()
 	if done {
-		v := r.observe()
-		r.view.Store(v)
-		done = errors.Join(r.applyLocal(v)...) == nil
+		was, v := r.plannedHost().IPv6, r.observe()
+		r.publishView(v)
+		// The first dual-stack container also changes the allowed IPs of the peers.
+		done = was == v.Plan.Host.IPv6 && errors.Join(r.applyLocal(v)...) == nil
 	}
 	r.applyMu.Unlock()
 	if !done {
@@ -181,6 +182,7 @@ func (r *Router) planInputs(v *view, largest mtus, released []netip.Addr) inputs
 
 		Clients:  clients,
 		Reserved: reserved,
+		IPv6:     r.observeIPv6(local, largest.device),
 		Access:   r.guard.Observe(local, v.Directory.Networks, synced),
 	}
 }

@@ -97,6 +97,7 @@ type components struct {
 	diagnostics *diagnostics.Service
 	guard       *guard.Guard
 	policy      networkPolicy
+	ipv6        ipv6State
 	catalog     *catalog.Feature
 }
 

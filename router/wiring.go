@@ -327,6 +327,8 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		Ephemeral:    o.ephemeralTimeout(),
 		Log:          r.log,
 
+		VaryingFeatures: r.ipv6.features,
+
 		Founding:  r.member.Founding,
 		Accept:    r.mayJoin,
 		Named:     r.member.Named,

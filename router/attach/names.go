@@ -243,6 +243,8 @@ type Local struct {
 	Access  Access
 	NetNS   string // the path of its network namespace, while it runs
 	Pod     bool   // it is a Kubernetes pod
+	// IPv6 holds dualstack.Range.Subnet of those Addrs that are dual-stack.
+	IPv6 []netip.Prefix
 }
 
 // Local returns the containers that have addresses, omitting the stray addresses that other hosts now own.
@@ -258,7 +260,7 @@ func (cs *Containers) Local(stray []ipam.Allocation) []Local {
 				addrs = slices.DeleteFunc(slices.Clone(addrs), isStray)
 			}
 		}
-		out = append(out, Local{a.Key, addrs, a.running, a.wantedMAC(), a.Access, a.NetNS, a.isPod()})
+		out = append(out, Local{a.Key, addrs, a.running, a.wantedMAC(), a.Access, a.NetNS, a.isPod(), nil})
 	}
 	return out
 }

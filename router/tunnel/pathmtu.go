@@ -85,6 +85,9 @@ func (t *Tunnels) measurePaths(ctx context.Context, wg *sync.WaitGroup, ss []pee
 			path.Lost()
 			continue
 		}
+		if p.IPv6 {
+			path.ProbeIfNew(st.Endpoint)
+		}
 		guess, upTo, due := path.Due(time.Now(), st, p.Largest)
 		if !due {
 			continue

@@ -47,6 +47,7 @@ type Peer struct {
 	Largest int    // MTU limit of the local interfaces, in bytes
 	MTU     int    // path MTU, at most Largest
 	Device  uint64 // the peer's device generation; 0 if unknown
+	IPv6    bool   // workloads use IPv6 on the path, so its MTU is probed even if it is idle
 }
 
 // Tunnels manages this host's tunnels and tracks what gossip does not provide: hosts that have just joined, observed
