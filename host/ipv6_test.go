@@ -1,8 +1,13 @@
 package host
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"net/netip"
+	"os"
+	"path"
+	"strings"
 	"testing"
 
 	"weft/internal/dualstack"
@@ -81,4 +86,36 @@ func TestDualStackTraffic(t *testing.T) {
 		}
 	}
 	a.findsNobody(twinOf("10.32.1.9:80"))
+}
+
+// withoutForceForwarding shows the sysctls as a kernel before 6.17 has them.
+type withoutForceForwarding struct{ fs.FS }
+
+func (w withoutForceForwarding) Open(name string) (fs.File, error) {
+	if path.Base(name) == "force_forwarding" {
+		return nil, fs.ErrNotExist
+	}
+	return w.FS.Open(name)
+}
+
+func TestForwardingHint(t *testing.T) {
+	t.Parallel()
+	s := newSpace(t)
+	s.sh(`ip link add eth0.7 type veth peer eth1; ip link add docker0 type bridge; cd ` + ipv6Conf + `
+		echo 0 > all/forwarding; echo 1 | tee eth0.7/accept_ra docker0/accept_ra; echo 0 > eth1/accept_ra`)
+	check := func() (err error) {
+		s.in(func() { err = checkForwarding(withoutForceForwarding{os.DirFS(ipv6Conf)}) })
+		return err
+	}
+	refusal, ok := errors.AsType[*hintError](check())
+	if !ok {
+		t.Fatalf("a host that cannot forward gets %v", check())
+	}
+	s.sh(strings.Split(refusal.Hint(), "`")[1])
+	if err := check(); err != nil {
+		t.Errorf("after following the hint: %v", err)
+	}
+	if got := s.sh("cd " + ipv6Conf + "; cat eth0.7/accept_ra eth1/accept_ra docker0/accept_ra"); got != "2\n0\n1\n" {
+		t.Errorf("accept_ra of an autoconfigured interface, a static one and Docker's is %q", got)
+	}
 }
