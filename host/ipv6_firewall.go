@@ -13,8 +13,8 @@ import (
 	"weft/internal/dualstack"
 )
 
-// The firewall is written for IPv4 only. On a dual-stack host, this file derives an IPv6 twin from each rule and set, by
-// mapping every address into the mesh's /96, so the two families cannot drift apart.
+// The firewall is written for IPv4 only. On a dual-stack host, this file derives an IPv6 twin from each rule and set,
+// by mapping every address into the mesh's /96, so the two families cannot drift apart.
 //
 // The kernel could also look up the last 32 bits of an address in the IPv4 sets. But nft(8) could not load a listing of
 // such rules, and addresses outside the /96, which network policies and node mode need, would have no place.
