@@ -101,6 +101,8 @@ func openLog(runDir string) (*os.File, error) {
 	return f, nil
 }
 
+var errAbandoned = errors.New("weft launch exited before this router was ready")
+
 // child runs the router's side of a background launch.
 func (a *app) child(ctx context.Context) error {
 	conn := os.NewFile(launchFD, "launch")

@@ -29,10 +29,7 @@ type launchResult struct {
 	Hints    []string
 }
 
-var (
-	errAbandoned    = errors.New("weft launch exited before this router was ready")
-	errRouterExited = errors.New("the router exited during startup")
-)
+var errRouterExited = errors.New("the router exited during startup")
 
 // handOver is the launch's side of the handshake. It closes conn.
 func handOver(ctx context.Context, conn io.ReadWriteCloser, c launchConfig) (greeting []string, err error) {
