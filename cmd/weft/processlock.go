@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/api"
+	"weft/internal/wait"
 	"weft/router"
 )
 
@@ -73,7 +74,7 @@ func lockAsRouter(ctx context.Context, runDir string) (unlock func(), err error)
 		if time.Now().After(deadline) {
 			return nil, fail("launch again when it has finished", "weft stop or weft reset is still running")
 		}
-		if err := sleep(ctx, lockPoll); err != nil {
+		if err := wait.Sleep(ctx, lockPoll); err != nil {
 			return nil, err
 		}
 	}
@@ -103,14 +104,4 @@ func lockingRouter(runDir string) (*api.Process, error) {
 		return nil, p.Close()
 	}
 	return p, err
-}
-
-// sleep waits for d, or returns the error of ctx.
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
 }

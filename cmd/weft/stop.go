@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/api"
+	"weft/internal/wait"
 	"weft/router"
 )
 
@@ -71,7 +72,7 @@ func (a *app) shutdown(
 			}
 			deadline = time.Now().Add(acceptLimit)
 		}
-		if err := sleep(ctx, lockPoll); err != nil {
+		if err := wait.Sleep(ctx, lockPoll); err != nil {
 			return err
 		}
 	}
@@ -170,7 +171,7 @@ var (
 // watchForHang probes the router until ctx ends, and cancels ctx with errHung if a probe times out. A slow request
 // alone proves nothing, because a reset may wait for other hosts.
 func (a *app) watchForHang(ctx context.Context, cancel context.CancelCauseFunc) {
-	for sleep(ctx, answerLimit) == nil {
+	for wait.Sleep(ctx, answerLimit) == nil {
 		probe, done := context.WithTimeout(ctx, hangLimit)
 		err := a.client().Do(probe, "GET", "/domain", nil, new(string))
 		done()

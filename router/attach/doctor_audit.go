@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"weft/docker"
+	"weft/internal/wait"
 	"weft/router/doctor"
 )
 
@@ -31,10 +32,8 @@ func (cs Examiner) Audit(ctx context.Context) doctor.Networks {
 		if found.Missing == "" && len(found.Mismatches) == 0 && !found.Egress.NoNAT {
 			break
 		}
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, auditPause) != nil {
 			return found
-		case <-time.After(auditPause):
 		}
 		found = persistent(found, cs.audit(ctx))
 	}

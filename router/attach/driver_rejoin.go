@@ -17,6 +17,7 @@ import (
 	"weft/docker"
 	"weft/docker/plugin"
 	"weft/host"
+	"weft/internal/wait"
 	"weft/ipam"
 	"weft/router/doctor"
 	"weft/router/report"
@@ -68,10 +69,8 @@ func (r *rejoiner) run(ctx context.Context) error {
 		} else if ctx.Err() == nil {
 			cs.o.Log.Warn("failed to find the containers that a reset disconnected; retrying", "err", err)
 		}
-		select {
-		case <-ctx.Done():
+		if wait.Sleep(ctx, rejoinRetry) != nil {
 			return nil
-		case <-time.After(rejoinRetry):
 		}
 	}
 	return nil
