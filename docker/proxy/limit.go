@@ -6,60 +6,75 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"net/netip"
 	"sync"
 	"time"
+
+	"golang.org/x/time/rate"
+
+	"weft/internal/limit"
 )
 
 // limits bound what the clients of one listener can hold. Streams, such as `docker logs -f`, have no
 // time limit.
 type limits struct {
-	conns      int           // open connections
-	perAddress int           // open connections of one TCP client address
-	handshake  time.Duration // for the TLS handshake, and for the headers of a request
-	idle       time.Duration // between two requests
+	conns     int           // open connections
+	perClient int           // open connections of one IPv4 address or IPv6 /64
+	handshake time.Duration // for the TLS handshake, and for the headers of a request
+	idle      time.Duration // between two requests
 }
 
 var defaultLimits = limits{
-	conns:      2048,
-	perAddress: 512,
-	handshake:  10 * time.Second,
-	idle:       2 * time.Minute,
+	conns:     2048,
+	perClient: 512,
+	handshake: 10 * time.Second,
+	idle:      2 * time.Minute,
 }
 
 // connections counts the open connections of a listener, and closes those beyond its limits.
 type connections struct {
-	limits limits
+	counts *limit.Conns
 	log    *slog.Logger
+	logged rate.Sometimes
 
-	mu        sync.Mutex
-	hijacked  map[net.Conn]bool // has an entry for every admitted connection
-	byAddress map[netip.Addr]int
-	warned    time.Time
+	mu   sync.Mutex // guards open
+	open map[net.Conn]admitted
 }
 
-func newConnections(l limits, log *slog.Logger) *connections {
-	return &connections{limits: l, log: log, hijacked: map[net.Conn]bool{}, byAddress: map[netip.Addr]int{}}
+type admitted struct {
+	release  func()
+	hijacked bool
 }
 
-// clientAddr returns the address of a TCP client, and the zero address for a UNIX socket.
-func clientAddr(c net.Conn) netip.Addr {
-	tcp, _ := c.RemoteAddr().(*net.TCPAddr)
-	return tcp.AddrPort().Addr().Unmap()
+// newConnections limits a listener on the given address. The clients of a UNIX socket cannot be told apart, so only
+// the total applies to them.
+func newConnections(l limits, on net.Addr, log *slog.Logger) *connections {
+	if _, tcp := on.(*net.TCPAddr); !tcp {
+		l.perClient = l.conns
+	}
+	return &connections{
+		counts: limit.NewConns(l.conns, l.perClient),
+		log:    log,
+		logged: rate.Sometimes{Interval: time.Minute},
+		open:   map[net.Conn]admitted{},
+	}
 }
 
 // track is the server's ConnState hook.
 func (cs *connections) track(c net.Conn, state http.ConnState) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	_, admitted := cs.hijacked[c]
-	switch {
+	switch a, ok := cs.open[c]; {
 	case state == http.StateNew:
-		cs.admitLocked(c)
-	case admitted && state == http.StateHijacked:
-		cs.hijacked[c] = true
-	case admitted && state == http.StateClosed:
-		cs.releaseLocked(c)
+		if release, err := cs.counts.Admit(c.RemoteAddr()); err != nil {
+			cs.refuse(c, err)
+		} else {
+			cs.open[c] = admitted{release: release}
+		}
+	case ok && state == http.StateHijacked:
+		cs.open[c] = admitted{release: a.release, hijacked: true}
+	case ok && state == http.StateClosed:
+		a.release()
+		delete(cs.open, c)
 	}
 }
 
@@ -68,40 +83,18 @@ func (cs *connections) track(c net.Conn, state http.ConnState) {
 func (cs *connections) handled(c net.Conn) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	if cs.hijacked[c] {
-		cs.releaseLocked(c)
+	if a := cs.open[c]; a.hijacked {
+		a.release()
+		delete(cs.open, c)
 	}
 }
 
-func (cs *connections) admitLocked(c net.Conn) {
-	switch addr := clientAddr(c); {
-	case len(cs.hijacked) >= cs.limits.conns:
-		cs.refuseLocked(c, fmt.Sprintf("%d open connections", cs.limits.conns))
-	case addr.IsValid() && cs.byAddress[addr] >= cs.limits.perAddress:
-		cs.refuseLocked(c, fmt.Sprintf("%d open connections from %v", cs.limits.perAddress, addr))
-	default:
-		cs.hijacked[c] = false
-		cs.byAddress[addr]++
-	}
-}
-
-func (cs *connections) releaseLocked(c net.Conn) {
-	delete(cs.hijacked, c)
-	addr := clientAddr(c)
-	if cs.byAddress[addr]--; cs.byAddress[addr] == 0 {
-		delete(cs.byAddress, addr)
-	}
-}
-
-// refuseLocked closes a new connection without blocking. A TLS client gets no explanation, which would
+// refuse closes a new connection without blocking. A TLS client gets no explanation, which would
 // cost a handshake.
-func (cs *connections) refuseLocked(c net.Conn, limit string) {
-	if time.Since(cs.warned) > time.Minute {
-		cs.warned = time.Now()
-		cs.log.Warn("the Docker API proxy is refusing connections", "limit", limit)
-	}
+func (cs *connections) refuse(c net.Conn, why error) {
+	cs.logged.Do(func() { cs.log.Warn("the Docker API proxy is refusing connections", "err", why) })
 	if _, encrypted := c.(*tls.Conn); !encrypted {
-		body := encode(map[string]string{"message": "weft's Docker API proxy has reached its limit of " + limit})
+		body := encode(map[string]string{"message": "weft's Docker API proxy is busy: " + why.Error()})
 		fmt.Fprintf(c, "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\n"+
 			"Content-Length: %d\r\nConnection: close\r\n\r\n%s", len(body), body)
 	}

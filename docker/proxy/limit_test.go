@@ -26,7 +26,7 @@ func (c *client) Close() error {
 }
 
 func TestConnectionAccounting(t *testing.T) {
-	cs := newConnections(limits{conns: 3, perAddress: 2}, slog.New(slog.DiscardHandler))
+	cs := newConnections(limits{conns: 3, perClient: 2}, &net.TCPAddr{}, slog.New(slog.DiscardHandler))
 	open := func(ip string, admitted bool) *client {
 		t.Helper()
 		c := &client{ip: ip}
@@ -49,6 +49,27 @@ func TestConnectionAccounting(t *testing.T) {
 	open("192.0.2.1", true)
 	open("192.0.2.1", true)
 	open("192.0.2.3", false)
+}
+
+func TestWhatCountsAsOneClient(t *testing.T) {
+	for name, test := range map[string]struct {
+		listener      net.Addr
+		first, second string
+		same          bool
+	}{
+		"two IPv4 addresses":       {&net.TCPAddr{}, "192.0.2.1", "192.0.2.2", false},
+		"two addresses of one /64": {&net.TCPAddr{}, "2001:db8::1", "2001:db8::2", true},
+		"two /64s":                 {&net.TCPAddr{}, "2001:db8::1", "2001:db8:0:1::1", false},
+		"a UNIX socket":            {&net.UnixAddr{}, "", "", false},
+	} {
+		cs := newConnections(limits{conns: 2, perClient: 1}, test.listener, slog.New(slog.DiscardHandler))
+		first, second := &client{ip: test.first}, &client{ip: test.second}
+		cs.track(first, http.StateNew)
+		cs.track(second, http.StateNew)
+		if first.closed || second.closed != test.same {
+			t.Errorf("%s: refused the first: %v, the second: %v", name, first.closed, second.closed)
+		}
+	}
 }
 
 func TestTooManyConnections(t *testing.T) {

@@ -98,7 +98,7 @@ type connKey struct{}
 // Serve handles clients until ctx is canceled, which aborts their streams and closes the listener.
 // Connection limits apply to each listener separately.
 func (p *Proxy) Serve(ctx context.Context, l net.Listener) error {
-	conns := newConnections(p.limits, p.o.Log)
+	conns := newConnections(p.limits, l.Addr(), p.o.Log)
 	srv := &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			defer conns.handled(r.Context().Value(connKey{}).(net.Conn))

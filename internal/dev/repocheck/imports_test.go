@@ -64,7 +64,7 @@ var ours = map[string][]string{
 	"dns":                         {"internal/limit"},
 	"docker":                      {"internal/wait"},
 	"docker/plugin":               {"internal/httplog", "internal/limit"},
-	"docker/proxy":                {"internal/httplog"},
+	"docker/proxy":                {"internal/httplog", "internal/limit"},
 	"host":                        {"internal/dualstack"},
 	"api":                         {"internal/httplog", "internal/limit"},
 	"integration":                 {"internal/dev/browser", "internal/dev/kernellab", "internal/netlab"},
