@@ -1,9 +1,6 @@
 package dns
 
 import (
-	"cmp"
-	"hash/maphash"
-	"maps"
 	"net/netip"
 	"slices"
 
@@ -24,15 +21,6 @@ const (
 	// tasksLabel precedes a balanced name to get its replicas, as in Docker Swarm.
 	tasksLabel = "\x05tasks"
 )
-
-// Service is a balanced name in one subnet. Its replicas are all containers that have the name there.
-type Service struct {
-	Name   string // fully qualified
-	Subnet netip.Prefix
-	// Backends are the replicas that a client in the subnet would be given without a virtual IP, or the nearest of
-	// them. Others are the rest, including those of hidden hosts. Both are sorted.
-	Backends, Others []netip.Addr
-}
 
 func (e *entry) isMark() bool { return e.rtype == miekg.TypeTXT && e.owner != "" && e.data == markData }
 
@@ -55,41 +43,6 @@ func (t *Table) BalancedSince(old *Table) (names []string) {
 	return names
 }
 
-// Services returns the services of a fully qualified name, sorted by subnet, each with at most that many backends.
-//
-// Deprecated: the router no longer uses it. Group the records of [Table.Registered] instead.
-func (t *Table) Services(name string, most int) (out []Service) {
-	n := t.names.get([]byte(toWire(name)))
-	if n == nil {
-		return nil
-	}
-	type container struct {
-		host  uint16
-		owner string
-	}
-	marked := map[container]bool{}
-	for _, e := range n.of(miekg.TypeTXT) {
-		if e.isMark() {
-			marked[container{e.host, e.owner}] = true
-		}
-	}
-	replicas, balanced := map[netip.Prefix][]entry{}, map[netip.Prefix]bool{}
-	for _, e := range n.of(miekg.TypeA) {
-		if subnet, ok := t.subnetOf(&e); ok {
-			replicas[subnet] = append(replicas[subnet], e)
-			if marked[container{e.host, e.owner}] {
-				balanced[subnet] = true
-			}
-		}
-	}
-	for _, subnet := range slices.SortedFunc(maps.Keys(balanced), netip.Prefix.Compare) {
-		s := Service{Name: name, Subnet: subnet}
-		s.Backends, s.Others = t.backends(replicas[subnet], most)
-		out = append(out, s)
-	}
-	return out
-}
-
 // subnetOf returns the subnet of an A record, if it is that of a container with neighbours.
 func (t *Table) subnetOf(e *entry) (netip.Prefix, bool) {
 	if e.owner == "" || e.bits == 0 && !t.subnet.Contains(e.addr()) {
@@ -97,35 +50,6 @@ func (t *Table) subnetOf(e *entry) (netip.Prefix, bool) {
 	}
 	p := netip.PrefixFrom(e.addr(), t.subnetBits(e)).Masked()
 	return p, p.IsValid() && !p.IsSingleIP()
-}
-
-// backendSeed orders equally near replicas. It is fixed, so that backends change only for a reason, but differs
-// between hosts, so that together they use all replicas.
-var backendSeed = maphash.MakeSeed()
-
-// backends divides the A records of one subnet.
-func (t *Table) backends(es []entry, most int) (backends, others []netip.Addr) {
-	ps := t.pick(nil, es, nil, len(es))
-	if len(ps) > most {
-		slices.SortFunc(ps, func(a, b picked) int {
-			x, y := &es[a.at], &es[b.at]
-			return cmp.Or(
-				cmp.Compare(t.hosts.list[x.host].Rank, t.hosts.list[y.host].Rank),
-				cmp.Compare(maphash.String(backendSeed, x.data), maphash.String(backendSeed, y.data)),
-			)
-		})
-		ps = ps[:most]
-	}
-	for _, p := range ps {
-		backends = append(backends, es[p.at].addr())
-	}
-	slices.SortFunc(backends, netip.Addr.Compare)
-	for i := range es { // sorted by address
-		if a := es[i].addr(); !slices.Contains(backends, a) {
-			others = append(others, a)
-		}
-	}
-	return backends, slices.Compact(others)
 }
 
 // VirtualIPs holds the addresses of services. The zero value is empty.

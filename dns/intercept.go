@@ -36,16 +36,12 @@ type Interception interface {
 	Close() error
 }
 
-// Intercept answers a container's queries for names in the table and forwards all others unchanged to
+// InterceptClient answers a container's queries for names in the table and forwards all others unchanged to
 // Docker's resolver. It returns when ctx is cancelled or a socket fails, and closes c.
 //
-// A short name that also exists on another network of the container resolves there.
-func (s *Server) Intercept(ctx context.Context, c Interception) error {
-	return s.InterceptClient(ctx, c, nil)
-}
-
-// InterceptClient is [Server.Intercept] for a container that source describes. It also resolves links,
-// dotted aliases and NAME.NETWORK, and keeps internal containers from upstream servers.
+// A short name that also exists on another network of the container resolves there. If source is not nil, it
+// describes the container, and the server also resolves links, dotted aliases and NAME.NETWORK, and keeps internal
+// containers from upstream servers.
 func (s *Server) InterceptClient(ctx context.Context, c Interception, source ClientSource) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

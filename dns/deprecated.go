@@ -1,0 +1,94 @@
+package dns
+
+import (
+	"cmp"
+	"context"
+	"hash/maphash"
+	"maps"
+	"net/netip"
+	"slices"
+
+	miekg "github.com/miekg/dns"
+)
+
+// This file keeps what earlier releases exported and the router no longer uses.
+
+// Intercept is [Server.InterceptClient] without a description of the container.
+//
+// Deprecated: Use [Server.InterceptClient].
+func (s *Server) Intercept(ctx context.Context, c Interception) error {
+	return s.InterceptClient(ctx, c, nil)
+}
+
+// Service is a balanced name in one subnet. Its replicas are all containers that have the name there.
+type Service struct {
+	Name   string // fully qualified
+	Subnet netip.Prefix
+	// Backends are the replicas that a client in the subnet would be given without a virtual IP, or the nearest of
+	// them. Others are the rest, including those of hidden hosts. Both are sorted.
+	Backends, Others []netip.Addr
+}
+
+// Services returns the services of a fully qualified name, sorted by subnet, each with at most that many backends.
+//
+// Deprecated: Group the records of [Table.Registered] instead.
+func (t *Table) Services(name string, most int) (out []Service) {
+	n := t.names.get([]byte(toWire(name)))
+	if n == nil {
+		return nil
+	}
+	type container struct {
+		host  uint16
+		owner string
+	}
+	marked := map[container]bool{}
+	for _, e := range n.of(miekg.TypeTXT) {
+		if e.isMark() {
+			marked[container{e.host, e.owner}] = true
+		}
+	}
+	replicas, balanced := map[netip.Prefix][]entry{}, map[netip.Prefix]bool{}
+	for _, e := range n.of(miekg.TypeA) {
+		if subnet, ok := t.subnetOf(&e); ok {
+			replicas[subnet] = append(replicas[subnet], e)
+			if marked[container{e.host, e.owner}] {
+				balanced[subnet] = true
+			}
+		}
+	}
+	for _, subnet := range slices.SortedFunc(maps.Keys(balanced), netip.Prefix.Compare) {
+		s := Service{Name: name, Subnet: subnet}
+		s.Backends, s.Others = t.backends(replicas[subnet], most)
+		out = append(out, s)
+	}
+	return out
+}
+
+// backendSeed orders equally near replicas. It is fixed, so that backends change only for a reason, but differs
+// between hosts, so that together they use all replicas.
+var backendSeed = maphash.MakeSeed()
+
+// backends divides the A records of one subnet.
+func (t *Table) backends(es []entry, most int) (backends, others []netip.Addr) {
+	ps := t.pick(nil, es, nil, len(es))
+	if len(ps) > most {
+		slices.SortFunc(ps, func(a, b picked) int {
+			x, y := &es[a.at], &es[b.at]
+			return cmp.Or(
+				cmp.Compare(t.hosts.list[x.host].Rank, t.hosts.list[y.host].Rank),
+				cmp.Compare(maphash.String(backendSeed, x.data), maphash.String(backendSeed, y.data)),
+			)
+		})
+		ps = ps[:most]
+	}
+	for _, p := range ps {
+		backends = append(backends, es[p.at].addr())
+	}
+	slices.SortFunc(backends, netip.Addr.Compare)
+	for i := range es { // sorted by address
+		if a := es[i].addr(); !slices.Contains(backends, a) {
+			others = append(others, a)
+		}
+	}
+	return backends, slices.Compact(others)
+}
