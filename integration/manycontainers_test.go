@@ -8,8 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	"weft/internal/dev/bench/measure"
 	"weft/internal/netlab"
 )
 
@@ -53,12 +52,11 @@ func TestAttachWithManyContainers(t *testing.T) {
 	}
 }
 
-// cpuTime returns the CPU time that a process has used, from the clock that clock_getcpuclockid(3) would return.
 func cpuTime(t *testing.T, pid int) time.Duration {
 	t.Helper()
-	var ts unix.Timespec
-	if err := unix.ClockGettime(int32(^pid<<3|2), &ts); err != nil {
+	used, err := measure.CPUTime(pid)
+	if err != nil {
 		t.Fatal(err)
 	}
-	return time.Duration(ts.Nano())
+	return used
 }

@@ -4,15 +4,14 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"weft/internal/dev/bench/measure"
 	"weft/internal/netlab"
 )
 
@@ -123,11 +122,9 @@ func timeGreeting(to netip.Addr) (connected, greeted time.Duration, err error) {
 // routerKiB returns the anonymous resident memory of a host's router.
 func routerKiB(t *testing.T, h *netlab.Host) int {
 	t.Helper()
-	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", routerPID(t, h)))
-	m := regexp.MustCompile(`RssAnon:\s+(\d+)`).FindSubmatch(status)
-	if m == nil {
-		t.Fatalf("the router's status has no RssAnon: %v", err)
+	mib, err := measure.Anonymous.MiB(routerPID(t, h))
+	if err != nil {
+		t.Fatal(err)
 	}
-	n, _ := strconv.Atoi(string(m[1]))
-	return n
+	return int(mib * 1024)
 }

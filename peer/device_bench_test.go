@@ -5,12 +5,11 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"os"
-	"strconv"
-	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"weft/internal/dev/bench/measure"
 )
 
 // BenchmarkDevices measures the CPU time that both devices need to encrypt a packet on one host and decrypt it on the
@@ -52,7 +51,7 @@ func benchBulk(b *testing.B, here, there *testHost) {
 	c := here.dialTCP(netip.AddrPortFrom(there.inner, 9000))
 	defer c.Close()
 	text, ack := make([]byte, size), make([]byte, 1)
-	measure(b, here, there, size/packet, func() error {
+	reportCPU(b, here, there, size/packet, func() error {
 		if _, err := c.Write(text); err != nil {
 			return err
 		}
@@ -77,7 +76,7 @@ func benchSmall(b *testing.B, here, there *testHost) {
 		}
 	}()
 	text, buf := bytes.Repeat([]byte("x"), 64-28), make([]byte, 100)
-	measure(b, here, there, 2*batch, func() error {
+	reportCPU(b, here, there, 2*batch, func() error {
 		for range batch {
 			if _, err := conn.WriteToUDPAddrPort(text, to); err != nil {
 				return err
@@ -93,16 +92,20 @@ func benchSmall(b *testing.B, here, there *testHost) {
 	})
 }
 
-func measure(b *testing.B, here, there *testHost, packets int, round func() error) {
-	cpu := func() (ticks float64) {
+func reportCPU(b *testing.B, here, there *testHost, packets int, round func() error) {
+	cpu := func() (sum time.Duration) {
 		for _, h := range []*testHost{here, there} {
 			p, err := readProcess(h.runDir)
 			if err != nil {
 				b.Fatal(err)
 			}
-			ticks += cpuTicks(b, p.pid)
+			used, err := measure.CPUTime(p.pid)
+			if err != nil {
+				b.Fatal(err)
+			}
+			sum += used
 		}
-		return ticks
+		return sum
 	}
 	rounds, before := 0, cpu()
 	for b.Loop() {
@@ -113,20 +116,5 @@ func measure(b *testing.B, here, there *testHost, packets int, round func() erro
 		}
 		rounds++
 	}
-	const perSecond = 100 // USER_HZ
-	b.ReportMetric((cpu()-before)/perSecond*1e6/float64(rounds*packets), "cpu-µs/packet")
-}
-
-func cpuTicks(b *testing.B, pid int) float64 {
-	line, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	if err != nil {
-		b.Fatal(err)
-	}
-	f := strings.Fields(string(line[bytes.LastIndexByte(line, ')')+1:]))
-	user, err1 := strconv.ParseFloat(f[11], 64) // field 14 of proc(5)
-	system, err2 := strconv.ParseFloat(f[12], 64)
-	if err1 != nil || err2 != nil {
-		b.Fatal(err1, err2)
-	}
-	return user + system
+	b.ReportMetric((cpu()-before).Seconds()*1e6/float64(rounds*packets), "cpu-µs/packet")
 }

@@ -69,8 +69,8 @@ var ours = map[string][]string{
 	"api":                         {"internal/httplog", "internal/limit"},
 	"integration":                 {"internal/dev/browser", "internal/dev/kernellab", "internal/netlab"},
 	"internal/dev/bench/datapath": {"internal/netlab"},
-	"internal/dev/bench/hosts":    {"internal/netlab"},
-	"internal/dev/bench/dns":      {"dns"},
+	"internal/dev/bench/hosts":    {"internal/netlab", "internal/dev/bench/measure"},
+	"internal/dev/bench/dns":      {"dns", "internal/dev/bench/measure"},
 	"internal/dev/browser":        {"internal/netlab"},
 	"internal/cni":                {"api", "host", "internal/terminal", "internal/textinput", "internal/workload", "router/doctor"},
 	"internal/netavark":           {"api", "host", "internal/terminal", "internal/workload"},
@@ -92,11 +92,12 @@ var ours = map[string][]string{
 	"internal/wait":               {},
 	"internal/dev/repocheck":      {},
 	"internal/dev/testlog":        {},
+	"internal/dev/bench/measure":  {},
 }
 
 // inTests lists the additional imports that only test files may use.
 var inTests = map[string][]string{
-	"integration":               {"internal/kube/netpol", "internal/statedb"},
+	"integration":               {"internal/kube/netpol", "internal/statedb", "internal/dev/bench/measure"},
 	"internal/kube":             {"host"},
 	"router/internal/catalog":   {"dns"},
 	"cmd/weft-kube":             {"router"},
@@ -112,6 +113,7 @@ var inTests = map[string][]string{
 	"internal/statedb":          {"internal/netlab"}, // to check the tests' requirements
 	"router/internal/wgclients": {"mesh/wire"},
 	"internal/dev/kernellab":    {"internal/netlab"},
+	"peer":                      {"internal/dev/bench/measure"},
 }
 
 // importers lists the only packages that may import each dependency, given as an import path prefix. Test files

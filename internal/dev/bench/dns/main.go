@@ -15,8 +15,6 @@
 package main
 
 import (
-	"bufio"
-	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -26,6 +24,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"weft/internal/dev/bench/measure"
 )
 
 const port = "5399"
@@ -250,7 +250,7 @@ func (w work) measure(name, coredns string, seconds, rate int) (r result, err er
 		p, err := readDnsperf(string(out))
 		return string(out), p, err
 	}
-	before, err := cpuTime(pid)
+	before, err := measure.CPUTime(pid)
 	if err != nil {
 		return r, err
 	}
@@ -258,11 +258,11 @@ func (w work) measure(name, coredns string, seconds, rate int) (r result, err er
 	if err != nil {
 		return r, err
 	}
-	after, err := cpuTime(pid)
+	after, err := measure.CPUTime(pid)
 	if err != nil {
 		return r, err
 	}
-	r.qps, r.lost, r.cpu = p.perSecond, p.lost, (after-before)/p.completed*1e6
+	r.qps, r.lost, r.cpu = p.perSecond, p.lost, (after-before).Seconds()/p.completed*1e6
 	out, _, err := perf("-q", "400", "-Q", strconv.Itoa(rate), "-v")
 	if err != nil {
 		return r, err
@@ -280,7 +280,7 @@ func (w work) measure(name, coredns string, seconds, rate int) (r result, err er
 		return r, fmt.Errorf("dnsperf told no latencies")
 	}
 	r.p50, r.p99 = took[len(took)/2], took[len(took)*99/100]
-	r.mib, err = resident(pid)
+	r.mib, err = measure.Resident.MiB(pid)
 	return r, err
 }
 
@@ -298,33 +298,4 @@ func ready(want string) error {
 		time.Sleep(100 * time.Millisecond)
 	}
 	return err
-}
-
-// resident is a process's resident set (proc(5)).
-func resident(pid int) (mib float64, err error) {
-	f, err := os.Open(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		return 0, err
-	}
-	defer f.Close()
-	for sc := bufio.NewScanner(f); sc.Scan(); {
-		if w := strings.Fields(sc.Text()); len(w) > 1 && w[0] == "VmRSS:" {
-			kib, err := strconv.ParseFloat(w[1], 64)
-			return kib / 1024, err
-		}
-	}
-	return 0, fmt.Errorf("no VmRSS of process %d", pid)
-}
-
-// cpuTime is how many seconds a process has run, in user and system mode (proc(5), fields 14 and 15
-// of stat, in hundredths on all that Linux runs on).
-func cpuTime(pid int) (float64, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return 0, err
-	}
-	f := strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+1:]))
-	user, err1 := strconv.ParseFloat(f[11], 64)
-	system, err2 := strconv.ParseFloat(f[12], 64)
-	return (user + system) / 100, errors.Join(err1, err2)
 }

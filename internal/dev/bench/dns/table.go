@@ -6,6 +6,8 @@ import (
 	"io"
 	"slices"
 	"text/tabwriter"
+
+	"weft/internal/dev/bench/measure"
 )
 
 // comparison is what was measured, in the order in which it is printed.
@@ -18,16 +20,12 @@ type row struct {
 	rounds []result
 }
 
-// spread is a figure of all rounds.
-type spread struct{ least, median, greatest float64 }
-
-func (r row) of(figure func(result) float64) spread {
+func (r row) of(figure func(result) float64) measure.Spread {
 	var all []float64
 	for _, x := range r.rounds {
 		all = append(all, figure(x))
 	}
-	slices.Sort(all)
-	return spread{all[0], all[len(all)/2], all[len(all)-1]}
+	return measure.SpreadOf(all)
 }
 
 func qps(r result) float64 { return r.qps }
@@ -49,8 +47,7 @@ func (c comparison) print(to io.Writer) error {
 			{func(x result) float64 { return x.mib }, 0},
 			{func(x result) float64 { return x.lost }, 0},
 		} {
-			s := r.of(f.figure)
-			fmt.Fprintf(t, "%.*f (%.*f-%.*f)\t", f.digits, s.median, f.digits, s.least, f.digits, s.greatest)
+			fmt.Fprintf(t, "%s\t", r.of(f.figure).Format(f.digits))
 		}
 		fmt.Fprintln(t)
 	}
@@ -67,8 +64,8 @@ func (c comparison) print(to io.Writer) error {
 // with itself at the first size. A ratio of medians has the widest range beside it that the rounds
 // allow.
 func (c comparison) judge() (lines []string) {
-	ratio := func(a, b spread) string {
-		return fmt.Sprintf("%.2f (%.2f-%.2f)", a.median/b.median, a.least/b.greatest, a.greatest/b.least)
+	ratio := func(a, b measure.Spread) string {
+		return fmt.Sprintf("%.2f (%.2f-%.2f)", a.Median/b.Median, a.Min/b.Max, a.Max/b.Min)
 	}
 	for _, r := range c {
 		for _, o := range c {
@@ -101,7 +98,7 @@ func (c comparison) missed() error {
 		if first == nil {
 			first = &c[i]
 		}
-		times := func(o row) float64 { return r.of(qps).median / o.of(qps).median }
+		times := func(o row) float64 { return r.of(qps).Median / o.of(qps).Median }
 		for _, o := range c {
 			if o.names != r.names {
 				continue

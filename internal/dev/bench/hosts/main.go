@@ -68,13 +68,13 @@ func run(o options) error {
 		"idle traffic (kbit/s)\trouter heap (MiB)\twith device (MiB)\tafter restart (s)")
 	var errs []error
 	for _, n := range o.sizes {
-		ours, err := measure(o, o.binary, n, o.restart)
+		ours, err := measureFleet(o, o.binary, n, o.restart)
 		errs = append(errs, err)
 		fmt.Fprintf(table, "%d\tweft\t%s\n", n, row(ours.values()))
 		if o.baseline == "" || n > o.baselineMax {
 			continue
 		}
-		theirs, err := measure(o, o.baseline, n, false)
+		theirs, err := measureFleet(o, o.baseline, n, false)
 		if err != nil { // a result, not a failure of this build
 			fmt.Fprintln(os.Stderr, "baseline:", err)
 		}
@@ -118,8 +118,8 @@ func row(values []float64) string {
 	return strings.Join(cells, "\t")
 }
 
-// measure runs one mesh. After an error the result has what was measured until then.
-func measure(o options, binary string, n int, restart bool) (r result, err error) {
+// measureFleet runs one mesh. After an error the result has what was measured until then.
+func measureFleet(o options, binary string, n int, restart bool) (r result, err error) {
 	if binary, err = filepath.Abs(binary); err != nil {
 		return r, err
 	}

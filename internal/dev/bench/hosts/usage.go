@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"weft/internal/dev/bench/measure"
 )
 
 // usage is the average cost of one idle host.
@@ -20,7 +22,7 @@ type usage struct {
 type totals struct {
 	cpu                 time.Duration
 	sent                float64 // bytes
-	routerKiB, totalKiB float64
+	routerMiB, totalMiB float64
 }
 
 func (f *fleet) measureIdle(during time.Duration) (usage, error) {
@@ -36,8 +38,8 @@ func (f *fleet) measureIdle(during time.Duration) (usage, error) {
 	return usage{
 		cpu:       100 * (after.cpu - before.cpu).Seconds() / hostSeconds,
 		kbits:     (after.sent - before.sent) * 8 / 1000 / hostSeconds,
-		routerMiB: after.routerKiB / 1024 / n,
-		totalMiB:  after.totalKiB / 1024 / n,
+		routerMiB: after.routerMiB / n,
+		totalMiB:  after.totalMiB / n,
 	}, err
 }
 
@@ -63,12 +65,13 @@ func (f *fleet) sample() (t totals, err error) {
 		if exe, _ := os.Readlink(proc + "/exe"); routers[ns] == "" || exe != f.binary {
 			continue
 		}
-		const tick = 10 * time.Millisecond // USER_HZ
-		t.cpu += time.Duration(field(proc+"/stat", ")", 11)+field(proc+"/stat", ")", 12)) * tick
-		heap := field(proc+"/status", "RssAnon:", 0)
-		t.totalKiB += heap
+		pid, _ := strconv.Atoi(filepath.Base(proc))
+		cpu, _ := measure.CPUTime(pid) // zero if it has just exited
+		heap, _ := measure.Anonymous.MiB(pid)
+		t.cpu += cpu
+		t.totalMiB += heap
 		if routers[ns] == proc {
-			t.routerKiB += heap
+			t.routerMiB += heap
 		}
 	}
 	return t, err
