@@ -110,15 +110,7 @@ func newDNSClient(t *testing.T, c, remote *container) *dnsClient {
 // keep opens a UDP socket that stays open until the test ends, like the resolver socket of nginx.
 func (c *dnsClient) keep(t *testing.T, server string) (conn net.Conn) {
 	t.Helper()
-	err := c.host.Do(func() error { // on a thread that ends with the call
-		ns, err := os.Open("/proc/" + c.pid + "/ns/net")
-		if err != nil {
-			return err
-		}
-		defer ns.Close()
-		if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-			return err
-		}
+	err := c.host.InNetNS("/proc/"+c.pid+"/ns/net", func() (err error) {
 		conn, err = net.Dial("udp", server)
 		return err
 	})

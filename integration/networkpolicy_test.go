@@ -13,14 +13,13 @@ import (
 	"net/http"
 	"os"
 	"path"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"weft/internal/netlab"
 )
 
 // policyLab has the pods a and b in each of the namespaces x, y and z, and a Docker container. The test process opens
@@ -46,25 +45,7 @@ var policyPorts = []string{"tcp80", "tcp81", "udp80", "sctp80"}
 
 // inNetworkOf runs f in the network namespace of a process.
 func inNetworkOf(pid string, f func() error) error {
-	done := make(chan error)
-	go func() {
-		runtime.LockOSThread()
-		own, err := os.Open("/proc/thread-self/ns/net")
-		other, otherErr := os.Open("/proc/" + pid + "/ns/net")
-		defer own.Close()
-		defer other.Close()
-		if err = errors.Join(err, otherErr); err == nil {
-			err = unix.Setns(int(other.Fd()), unix.CLONE_NEWNET)
-		}
-		if err == nil {
-			err = f()
-		}
-		if unix.Setns(int(own.Fd()), unix.CLONE_NEWNET) == nil {
-			runtime.UnlockOSThread()
-		}
-		done <- err
-	}()
-	return <-done
+	return netlab.InNetNS("/proc/"+pid+"/ns/net", f)
 }
 
 const policyPod = `{apiVersion: v1, kind: Pod, metadata: {name: %[1]s, namespace: %[2]s, labels: {pod: %[1]s}}, spec: {

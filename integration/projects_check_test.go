@@ -8,15 +8,12 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"os"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	miekg "github.com/miekg/dns"
-	"golang.org/x/sys/unix"
 
 	"weft/internal/netlab"
 )
@@ -31,33 +28,7 @@ const (
 )
 
 // Do runs f in the container's network namespace.
-func (r *replica) Do(f func() error) error {
-	done := make(chan error)
-	go func() {
-		runtime.LockOSThread()
-		done <- func() error {
-			own, err := os.Open("/proc/thread-self/ns/net")
-			if err != nil {
-				return err
-			}
-			defer own.Close()
-			ns, err := os.Open(r.netns)
-			if err != nil {
-				return err
-			}
-			defer ns.Close()
-			if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-				return err
-			}
-			err = f()
-			if unix.Setns(int(own.Fd()), unix.CLONE_NEWNET) == nil { // otherwise the thread exits
-				runtime.UnlockOSThread()
-			}
-			return err
-		}()
-	}()
-	return <-done
-}
+func (r *replica) Do(f func() error) error { return netlab.InNetNS(r.netns, f) }
 
 // fetchBody returns the body of an HTTP response. addr is an IP address and port.
 func fetchBody(from doer, addr, path string, wait time.Duration) (string, error) {

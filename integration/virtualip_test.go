@@ -14,8 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"weft/internal/netlab"
 )
 
@@ -89,23 +87,7 @@ func balancedContainer(t *testing.T, h *netlab.Host, name, label string) *contai
 func (c *container) inside(t *testing.T, f func() error) {
 	t.Helper()
 	path := "/proc/" + docker(t, c.host, "inspect", "-f", "{{.State.Pid}}", c.name) + "/ns/net"
-	err := c.host.Do(func() error {
-		own, err := os.Open("/proc/thread-self/ns/net")
-		if err != nil {
-			return err
-		}
-		defer own.Close()
-		ns, err := os.Open(path)
-		if err != nil {
-			return err
-		}
-		defer ns.Close()
-		if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-			return err
-		}
-		return errors.Join(f(), unix.Setns(int(own.Fd()), unix.CLONE_NEWNET))
-	})
-	if err != nil {
+	if err := c.host.InNetNS(path, f); err != nil {
 		t.Fatalf("in %s: %v", c.name, err)
 	}
 }

@@ -25,6 +25,11 @@ type place struct {
 // Goroutines that f starts run outside the namespaces.
 func (p *place) Do(f func() error) error { return p.space.do(f) }
 
+// InNetNS is like [InNetNS], but f and path refer to the files of this mount namespace.
+func (p *place) InNetNS(path string, f func() error) error {
+	return p.Do(func() error { return visitNetNS(path, f) })
+}
+
 // WriteFile writes a file in the mount namespace.
 func (p *place) WriteFile(path string, data []byte, mode os.FileMode) error {
 	return p.space.do(func() error { return os.WriteFile(path, data, mode) })
