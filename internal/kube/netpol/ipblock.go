@@ -1,30 +1,29 @@
 package netpol
 
 import (
-	"cmp"
-	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"slices"
 )
 
-// span is a half-open range of IPv4 addresses.
-type span struct{ from, to uint64 }
+// span is the first and the last address of a range. Both are of one family, and IPv4 sorts before IPv6.
+type span = [2]netip.Addr
 
-// parseSpan returns the addresses of a prefix. That of IPv6 has none.
+// parseSpan returns the addresses of a prefix.
 func parseSpan(cidr string) (span, error) {
 	p, err := netip.ParsePrefix(cidr)
 	if err != nil {
 		return span{}, fmt.Errorf("%q is not a prefix such as 192.0.2.0/24", cidr)
 	}
-	if !p.Addr().Is4() {
-		return span{}, nil
+	b := p.Addr().AsSlice()
+	for bit := p.Bits(); bit < 8*len(b); bit++ {
+		b[bit/8] |= 0x80 >> (bit % 8)
 	}
-	from := uint64(binary.BigEndian.Uint32(p.Masked().Addr().AsSlice()))
-	return span{from, from + 1<<(32-p.Bits())}, nil
+	last, _ := netip.AddrFromSlice(b)
+	return span{p.Masked().Addr(), last}, nil
 }
 
-func byStart(a, b span) int { return cmp.Compare(a.from, b.from) }
+func byStart(a, b span) int { return a[0].Compare(b[0]) }
 
 // spans returns the addresses of a block.
 func (b *IPBlock) spans() (out []span, err error) {
@@ -40,24 +39,30 @@ func (b *IPBlock) spans() (out []span, err error) {
 	}
 	slices.SortFunc(holes, byStart)
 	for _, hole := range holes {
-		out = append(out, span{rest.from, min(hole.from, rest.to)})
-		rest.from = max(rest.from, hole.to)
+		if hole[1].Less(rest[0]) || rest[1].Less(hole[0]) {
+			continue
+		}
+		if rest[0].Less(hole[0]) {
+			out = append(out, span{rest[0], hole[0].Prev()})
+		}
+		if !hole[1].Less(rest[1]) {
+			return out, nil
+		}
+		rest[0] = hole[1].Next()
 	}
-	return slices.DeleteFunc(append(out, rest), func(s span) bool { return s.from >= s.to }), nil
+	return append(out, rest), nil
 }
 
-// union returns the first and last addresses of sorted, disjoint ranges that cover the spans.
-func union(spans []span) (ranges [][2]netip.Addr) {
-	addr := func(n uint64) netip.Addr {
-		return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(n))))
-	}
+// union returns sorted, disjoint ranges that cover the spans.
+func union(spans []span) (ranges []span) {
 	slices.SortFunc(spans, byStart)
-	for i := 0; i < len(spans); {
-		s := spans[i]
-		for i++; i < len(spans) && spans[i].from <= s.to; i++ {
-			s.to = max(s.to, spans[i].to)
+	for _, s := range spans {
+		n := len(ranges) - 1
+		if n < 0 || ranges[n][1].Less(s[0]) && ranges[n][1].Next() != s[0] {
+			ranges = append(ranges, s)
+		} else if ranges[n][1].Less(s[1]) {
+			ranges[n][1] = s[1]
 		}
-		ranges = append(ranges, [2]netip.Addr{addr(s.from), addr(s.to - 1)})
 	}
 	return ranges
 }
