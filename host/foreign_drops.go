@@ -16,11 +16,16 @@ type obstacle struct{ what, command string }
 // ErrBlocked indicates that another firewall drops mesh traffic.
 var ErrBlocked = errors.New("container packets are dropped")
 
-// blocked reports firewalls that drop mesh traffic and that weft cannot open itself.
-func blocked(node bool) error {
-	found, err := nftObstacles(node)
+// blocked reports firewalls that drop mesh traffic and that weft cannot open itself. ipv6 means that the
+// mesh forwards it.
+func blocked(node, ipv6 bool) error {
+	found, err := nftObstacles(node, ipv6)
 	legacy, lerr := legacyObstacles(node)
 	errs := []error{err, lerr}
+	if ipv6 {
+		more, err := legacyObstacles6(node)
+		legacy, errs = append(legacy, more...), append(errs, err)
+	}
 	var what, commands []string
 	for _, o := range append(found, legacy...) {
 		if !slices.Contains(commands, o.command) { // chains of firewalld have one
@@ -36,7 +41,7 @@ func blocked(node bool) error {
 
 // isForeign reports whether mesh traffic traverses a chain that another program owns. It excludes the chains of
 // iptables-nft, which setAccepts has opened.
-func isForeign(c *nftables.Chain) bool {
+func isForeign(c *nftables.Chain, ipv6 bool) bool {
 	if c.Table.Family == nftables.TableFamilyBridge || familyNames[c.Table.Family] == "" ||
 		isOwnTable(c.Table.Name) ||
 		isIptables(c) ||
@@ -44,14 +49,13 @@ func isForeign(c *nftables.Chain) bool {
 		c.Type != nftables.ChainTypeFilter {
 		return false
 	}
-	forwards := *c.Hooknum == *nftables.ChainHookForward &&
-		c.Table.Family != nftables.TableFamilyIPv6 // we forward no IPv6
+	forwards := *c.Hooknum == *nftables.ChainHookForward && (ipv6 || c.Table.Family != nftables.TableFamilyIPv6)
 	return forwards || *c.Hooknum == *nftables.ChainHookInput
 }
 
-func nftObstacles(node bool) (out []obstacle, err error) {
+func nftObstacles(node, ipv6 bool) (out []obstacle, err error) {
 	conn := newNft()
-	chains, err := readChains(conn, isForeign)
+	chains, err := readChains(conn, func(c *nftables.Chain) bool { return isForeign(c, ipv6) })
 	for _, c := range chains {
 		last := len(c.rules) > 0 && isRefusal(c.rules[len(c.rules)-1])
 		if !last && *c.Policy != nftables.ChainPolicyDrop {

@@ -30,6 +30,7 @@ const (
 type legacyTable struct {
 	entry, underflow [5]uint32 // offsets of each hook's first rule and of its policy
 	blob             []byte
+	ipv6             bool // of ip6_tables
 }
 
 // legacyObstacles finds chains of iptables-legacy that drop our packets.
@@ -38,16 +39,33 @@ func legacyObstacles(node bool) ([]obstacle, error) {
 	if t == nil {
 		return nil, err
 	}
-	if node {
-		return t.nodeObstacles(), nil
+	return t.obstacles(node), nil
+}
+
+// legacyObstacles6 is legacyObstacles for ip6tables-legacy.
+func legacyObstacles6(node bool) ([]obstacle, error) {
+	t, err := legacyFilterOf(true)
+	if t == nil {
+		return nil, err
 	}
 	var out []obstacle
+	for _, o := range t.obstacles(node) {
+		rename := strings.NewReplacer("iptables", "ip6tables").Replace
+		out = append(out, obstacle{rename(o.what), rename(o.command)})
+	}
+	return out, nil
+}
+
+func (t *legacyTable) obstacles(node bool) (out []obstacle) {
+	if node {
+		return t.nodeObstacles()
+	}
 	if t.drops(hookForward, Bridge, Tunnel) || t.drops(hookForward, Bridge, Bridge) ||
 		t.drops(hookForward, Tunnel, Bridge) {
 		out = append(out, obstacle{"chain FORWARD of iptables-legacy",
 			fmt.Sprintf("iptables-legacy -I FORWARD -i %[1]s+ -o %[1]s+ -j ACCEPT", namePrefix)})
 	}
-	if t.drops(hookInput, Bridge, "") {
+	if !t.ipv6 && t.drops(hookInput, Bridge, "") { // DNS is IPv4 only
 		out = append(
 			out,
 			obstacle{
@@ -56,7 +74,7 @@ func legacyObstacles(node bool) ([]obstacle, error) {
 			},
 		)
 	}
-	return out, nil
+	return out
 }
 
 // nodeObstacles is legacyObstacles for node mode. Its commands insert rules just before the drop, so that they
@@ -82,9 +100,15 @@ func (t *legacyTable) nodeObstacles() (out []obstacle) {
 }
 
 // legacyFilter is the table filter; nil without an error when there is none.
-func legacyFilter() (*legacyTable, error) {
+func legacyFilter() (*legacyTable, error) { return legacyFilterOf(false) }
+
+func legacyFilterOf(ipv6 bool) (*legacyTable, error) {
+	path := "/proc/thread-self/net/ip_tables_names"
+	if ipv6 {
+		path = "/proc/thread-self/net/ip6_tables_names"
+	}
 	// Querying a table creates it, so check first that it exists.
-	names, err := os.ReadFile("/proc/thread-self/net/ip_tables_names")
+	names, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -94,15 +118,21 @@ func legacyFilter() (*legacyTable, error) {
 	if !slices.Contains(strings.Fields(string(names)), "filter") {
 		return nil, nil
 	}
-	t, err := readLegacy("filter")
+	t, err := readLegacyOf("filter", ipv6)
 	if err != nil {
 		return nil, fmt.Errorf("read table filter of iptables-legacy: %w", err)
 	}
 	return t, nil
 }
 
-func readLegacy(table string) (*legacyTable, error) {
-	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
+func readLegacy(table string) (*legacyTable, error) { return readLegacyOf(table, false) }
+
+func readLegacyOf(table string, ipv6 bool) (*legacyTable, error) {
+	family, level := unix.AF_INET, unix.SOL_IP
+	if ipv6 {
+		family, level = unix.AF_INET6, unix.SOL_IPV6
+	}
+	fd, err := unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
 	if err != nil {
 		return nil, err
 	}
@@ -111,10 +141,10 @@ func readLegacy(table string) (*legacyTable, error) {
 	// size 4.
 	info := make([]byte, 84)
 	copy(info, table)
-	if err := getsockopt(fd, iptGetInfo, info); err != nil {
+	if err := getsockopt(fd, level, iptGetInfo, info); err != nil {
 		return nil, err
 	}
-	t := &legacyTable{}
+	t := &legacyTable{ipv6: ipv6}
 	for i := range 5 {
 		t.entry[i] = binary.NativeEndian.Uint32(info[36+4*i:])
 		t.underflow[i] = binary.NativeEndian.Uint32(info[56+4*i:])
@@ -124,16 +154,16 @@ func readLegacy(table string) (*legacyTable, error) {
 	entries := make([]byte, 40+size)
 	copy(entries, table)
 	binary.NativeEndian.PutUint32(entries[32:], size)
-	if err := getsockopt(fd, iptGetEntries, entries); err != nil {
+	if err := getsockopt(fd, level, iptGetEntries, entries); err != nil {
 		return nil, err // EAGAIN: changed in between; the next Set sees it
 	}
 	t.blob = entries[40:]
 	return t, nil
 }
 
-func getsockopt(fd, name int, buf []byte) error {
+func getsockopt(fd, level, name int, buf []byte) error {
 	length := uint32(len(buf))
-	_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), unix.SOL_IP, uintptr(name),
+	_, _, errno := unix.Syscall6(unix.SYS_GETSOCKOPT, uintptr(fd), uintptr(level), uintptr(name),
 		uintptr(unsafe.Pointer(&buf[0])), uintptr(unsafe.Pointer(&length)), 0)
 	if errno != 0 {
 		return errno
@@ -152,6 +182,24 @@ const (
 	targetSize   = 32
 )
 
+// Offsets in struct ip6t_entry.
+const (
+	entrySize6    = 168
+	entryIn6      = 64
+	entryInverse6 = 132
+	entryTarget6  = 140
+)
+
+// conditions returns the start of an entry in the layout of IPv4. It keeps only whether there are IPv6 addresses.
+func (t *legacyTable) conditions(e []byte) []byte {
+	if !t.ipv6 {
+		return e
+	}
+	c := slices.Concat(make([]byte, entryIn), e[entryIn6:entryInverse6])
+	c[0], c[entryInverse] = slices.Max(e[:entryIn6]), e[entryInverse6]
+	return c
+}
+
 // drops reports whether a packet between these interfaces is dropped.
 func (t *legacyTable) drops(hook int, in, out string) bool { return t.droppedBy(hook, in, out) > 0 }
 
@@ -159,16 +207,20 @@ func (t *legacyTable) drops(hook int, in, out string) bool { return t.droppedBy(
 // as the last rule. It evaluates only rules that match on interfaces alone, and assumes that others (by ports,
 // addresses, jumps) do not match.
 func (t *legacyTable) droppedBy(hook int, in, out string) int {
+	size, targetAt := uint16(entrySize), entryTarget
+	if t.ipv6 {
+		size, targetAt = entrySize6, entryTarget6
+	}
 	for at, n := t.entry[hook], 1; ; n++ {
-		if uint64(at)+entrySize > uint64(len(t.blob)) {
+		if uint64(at)+uint64(size) > uint64(len(t.blob)) {
 			return 0
 		}
 		e := t.blob[at:]
-		target, next := binary.NativeEndian.Uint16(e[entryTarget:]), binary.NativeEndian.Uint16(e[entryTarget+2:])
-		if int(next) > len(e) || next < entrySize || int(target)+targetSize > int(next) {
+		target, next := binary.NativeEndian.Uint16(e[targetAt:]), binary.NativeEndian.Uint16(e[targetAt+2:])
+		if int(next) > len(e) || next < size || int(target)+targetSize > int(next) {
 			return 0
 		}
-		if target == entrySize && onlyLinks(e) && linkMatches(e, 0, in) && linkMatches(e, 16, out) {
+		if c := t.conditions(e); target == size && onlyLinks(c) && linkMatches(c, 0, in) && linkMatches(c, 16, out) {
 			switch verdict, name := standardTarget(e[target:next]); {
 			case name == "" && verdict == -unixNFAccept-1:
 				return 0
