@@ -263,10 +263,9 @@ func (h *Host) isChange(m syscall.NetlinkMessage) (news, port bool) {
 		}
 		msg := nl.DeserializeRtMsg(m.Data) // long enough, by ofNetwork
 		dst, _ := addrAttr(m.Data, unix.SizeofRtMsg, unix.RTA_DST)
-		single := int(msg.Dst_len) == dst.BitLen()
-		dst, _ = h.cache.config.IPv6.IPv4(dst)
-		ofContainer := msg.Protocol == routeProtocol && single && dst.Is4()
-		has := hasLocal(h.cache.config.Local, dst) || slices.Contains(h.cache.config.Kept, dst)
+		ipv4, _ := h.cache.config.IPv6.IPv4(dst)
+		ofContainer := msg.Protocol == routeProtocol && int(msg.Dst_len) == dst.BitLen() && ipv4.Is4()
+		has := hasLocal(h.cache.config.Local, dst) || slices.Contains(h.cache.config.Kept, ipv4)
 		return !ofContainer || has != (m.Header.Type == unix.RTM_NEWROUTE), false
 	case unix.RTM_NEWLINK, unix.RTM_DELLINK:
 		l, err := netlink.LinkDeserialize(nil, m.Data)
@@ -307,7 +306,8 @@ func (h *Host) verifyPort(name string, p Port) bool {
 }
 
 func hasLocal(local []Local, a netip.Addr) bool {
+	is := func(p netip.Prefix) bool { return p.Addr() == a }
 	return slices.ContainsFunc(local, func(l Local) bool {
-		return slices.ContainsFunc(l.Addrs, func(p netip.Prefix) bool { return p.Addr() == a })
+		return slices.ContainsFunc(l.Addrs, is) || slices.ContainsFunc(l.IPv6, is)
 	})
 }

@@ -24,7 +24,7 @@ func tcpPair(t *testing.T, client, server *space, to string) (dialled, accepted 
 	}
 	defer l.Close()
 	_, port, _ := net.SplitHostPort(l.Addr().String())
-	if client.in(func() { c, err = net.DialTimeout("tcp", to+":"+port, patience) }); err != nil {
+	if client.in(func() { c, err = net.DialTimeout("tcp", net.JoinHostPort(to, port), patience) }); err != nil {
 		t.Fatal(err)
 	}
 	s, err := l.Accept()
@@ -49,7 +49,7 @@ func deliver(from, to net.Conn, wait time.Duration) error {
 func (s *space) halfClosedTimeout() (timeout time.Duration) {
 	for end := time.Now().Add(patience); timeout == 0 && time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		s.in(func() {
-			flows, _ := netlink.ConntrackTableList(netlink.ConntrackTable, unix.AF_INET)
+			flows, _ := netlink.ConntrackTableList(netlink.ConntrackTable, unix.AF_UNSPEC)
 			for _, f := range flows {
 				if tcp, ok := f.ProtoInfo.(*netlink.ProtoInfoTCP); ok && tcp.State == nl.TCP_CONNTRACK_CLOSE_WAIT {
 					timeout = time.Duration(f.TimeOut) * time.Second

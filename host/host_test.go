@@ -55,11 +55,11 @@ func TestUnicastIsNotBridged(t *testing.T) {
 	b := h.container("b", "10.32.0.2/12")
 	b.echo(9)
 	a.reaches("10.32.0.2:9")
-	a.run("ip", "route", "add", "10.32.0.2/32", "dev", "ethwe")
+	a.shBoth("ip route add 10.32.0.2/32 dev ethwe")
 	if err := a.ask("", "10.32.0.2:9", moment); err == nil {
 		t.Error("ARP passed between ports")
 	}
-	a.run("ip", "neigh", "replace", "10.32.0.2", "lladdr", containerMAC(VethName("b")).String(), "dev", "ethwe")
+	a.shBoth("ip neigh replace 10.32.0.2 dev ethwe lladdr " + containerMAC(VethName("b")).String())
 	if err := a.ask("", "10.32.0.2:9", moment); err == nil {
 		t.Error("a unicast frame passed between ports")
 	}
@@ -78,8 +78,8 @@ func TestSubnetsAreIsolated(t *testing.T) {
 	b.reaches("10.32.2.2:9")
 	both.reaches("10.32.1.1:9")
 	both.reaches("10.32.2.1:9")
-	a.run("ip", "route", "add", "10.32.2.0/24", "via", "169.254.53.1", "dev", "ethwe", "onlink")
-	b.run("ip", "route", "add", "10.32.1.0/24", "via", "169.254.53.1", "dev", "ethwe", "onlink")
+	a.shBoth("ip route add 10.32.2.0/24 via 169.254.53.1 dev ethwe onlink")
+	b.shBoth("ip route add 10.32.1.0/24 via 169.254.53.1 dev ethwe onlink")
 	a.misses("10.32.2.1:9")
 	a.misses("10.32.2.2:9")
 	b.misses("10.32.1.1:9")
@@ -117,20 +117,24 @@ func TestSpoofedSourceIsDropped(t *testing.T) {
 	a.reaches("10.32.0.2:9")
 	heard := b.listen("0.0.0.0:99")
 	for _, forged := range []string{"10.32.0.3", "10.32.9.9", "192.168.7.7"} {
-		a.run("ip", "addr", "add", forged+"/32", "dev", "lo")
-		a.send(forged, "10.32.0.2:99")
+		a.shBoth("ip addr add " + forged + "/32 dev lo")
+		for i, to := range a.families("10.32.0.2:99") {
+			a.send(a.families(forged)[i], to)
+		}
 	}
 	if heard(moment) {
 		t.Error("a packet with a forged source arrived")
 	}
-	a.send("10.32.0.1", "10.32.0.2:99")
-	if !heard(patience) {
-		t.Error("the packet with the true source did not arrive")
+	for _, to := range a.families("10.32.0.2:99") {
+		if a.send("", to); !heard(patience) {
+			t.Error("the packet with the true source did not arrive")
+		}
 	}
 	a.run("ip", "link", "set", "ethwe", "address", containerMAC(VethName("c")).String())
-	a.send("10.32.0.1", "10.32.0.2:99")
-	if heard(moment) {
-		t.Error("a frame with a forged MAC arrived")
+	for _, to := range a.families("10.32.0.2:99") {
+		if a.send("", to); heard(moment) {
+			t.Error("a frame with a forged MAC arrived")
+		}
 	}
 }
 
@@ -222,8 +226,8 @@ func TestContainerReachesOnlyDNSOnHost(t *testing.T) {
 func (h *testHost) lan() *space {
 	n := newSpace(h.t)
 	h.run("ip", "link", "add", "lan0", "type", "veth", "peer", "name", "eth0", "netns", n.path())
-	h.sh("ip addr add 192.0.2.1/24 dev lan0; ip link set lan0 up; ip route add default via 192.0.2.2; sysctl -qw net.ipv4.ip_forward=1")
-	n.sh("ip addr add 192.0.2.2/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.1; ip addr add 10.40.0.1/32 dev lo; ip addr add 10.32.0.77/32 dev lo")
+	h.shBoth("ip addr add 192.0.2.1/24 dev lan0; ip link set lan0 up; ip route add default via 192.0.2.2; sysctl -qw net.ipv4.ip_forward=1")
+	n.shBoth("ip addr add 192.0.2.2/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.1; ip addr add 10.40.0.1/32 dev lo; ip addr add 10.32.0.77/32 dev lo")
 	return n
 }
 
@@ -272,14 +276,19 @@ func TestNoTrafficLeaksWithoutTunnel(t *testing.T) {
 	n := h.lan()
 	h.set()
 	a := h.container("a", "10.32.0.1/12")
-	n.echoAt("10.40.0.1:9")
-	for _, from := range []*space{a, h.space} {
-		if err := from.pour("10.40.0.1:9", 1); !errors.Is(err, syscall.EHOSTUNREACH) {
-			t.Errorf("got %v, want no route to host", err)
+	for _, to := range n.families("10.40.0.1:9") {
+		n.echoAt(to)
+		for _, from := range []*space{a, h.space} {
+			// For an unreachable route, ICMPv6 reports "no route" instead of "host unreachable".
+			if err := from.pourOnce(to, 1, patience); !errors.Is(err, syscall.EHOSTUNREACH) &&
+				(to[0] != '[' || !errors.Is(err, syscall.ENETUNREACH)) {
+				t.Errorf("%s: got %v, want no route to host", to, err)
+			}
 		}
 	}
 	// The neighbour would have answered.
 	h.run("ip", "route", "del", "unreachable", "10.32.0.0/12", "metric", "4000000")
+	h.run("ip", "-6", "route", "flush", "table", "all", "proto", "87")
 	h.run("nft", "delete", "table", "inet", "weft")
 	h.reaches("10.40.0.1:9")
 }

@@ -101,7 +101,11 @@ func twinKey(r dualstack.Range, fields []nftables.SetDatatype, key []byte) (out 
 func (original rule) twin(r dualstack.Range) (rule, bool) {
 	t := translation{to: r}
 	for _, e := range original.exprs {
-		t.out = append(t.out, t.expression(e))
+		if p, ok := e.(*expr.Payload); ok && p.OperationType == expr.PayloadWrite {
+			t.write(p)
+		} else {
+			t.out = append(t.out, t.expression(e))
+		}
 	}
 	isListener := t.oneAddr && t.port
 	return rule{comment: original.comment, exprs: t.out}, r.IsValid() && t.ipv4 && !t.impossible && !isListener
@@ -202,7 +206,6 @@ func (t *translation) load(f field, register uint32) uint32 {
 }
 
 func (t *translation) payload(p expr.Payload) expr.Any {
-	const quoted = 8 // the offset of the packet that an ICMP error quotes
 	f, inTransport := otherField, p.Base == expr.PayloadBaseTransportHeader
 	switch {
 	case p.Base == expr.PayloadBaseNetworkHeader:
@@ -216,14 +219,34 @@ func (t *translation) payload(p expr.Payload) expr.Any {
 	case inTransport && p.Len == 2:
 		t.port = true
 	}
-	if p.OperationType == expr.PayloadLoad {
-		p.DestRegister = t.load(f, p.DestRegister)
-	} else if f == addrField {
-		p.CsumType, p.CsumOffset = expr.CsumTypeNone, 0 // the IPv6 header has no checksum
-		_, isConstant := t.out[len(t.out)-1].(*expr.Immediate)
-		t.impossible = t.impossible || isConstant
-	}
+	p.DestRegister = t.load(f, p.DestRegister)
 	return &p
+}
+
+// quoted is the offset of the packet that an ICMP error quotes.
+const quoted = 8
+
+// write translates the write of fromQuoted, which is the only one that has a twin.
+//
+// The ICMPv6 checksum covers the source address, but the nftables library cannot ask for an update of the pseudo-header
+// alone. So the same change is also made to the quoted destination, with an update, after preparing it without one.
+func (t *translation) write(p *expr.Payload) {
+	from, ok := t.out[len(t.out)-1].(*expr.Payload)
+	if !ok || from.Base != expr.PayloadBaseTransportHeader || from.Offset != quoted+daddr6 || p.Offset != saddr {
+		t.impossible = true
+		return
+	}
+	store := func(base expr.PayloadBase, offset, length, register uint32) *expr.Payload {
+		return &expr.Payload{
+			OperationType: expr.PayloadWrite, SourceRegister: register, Base: base, Offset: offset, Len: length,
+		}
+	}
+	for _, half := range []uint32{0, 8} { // nft(8) cannot load a listing that copies a whole address there
+		t.out = append(t.out, network(saddr6+half, 8, reg2), store(from.Base, from.Offset+half, 8, reg2))
+	}
+	updating := store(from.Base, from.Offset, 16, reg1)
+	updating.CsumType, updating.CsumOffset = expr.CsumTypeInet, 2
+	t.out = append(t.out, updating, store(expr.PayloadBaseNetworkHeader, saddr6, 16, reg1))
 }
 
 func (t *translation) comparison(c expr.Cmp) expr.Any {

@@ -4,88 +4,260 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"net/netip"
 	"os"
 	"path"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"weft/internal/dualstack"
 )
 
-var testRange = dualstack.ForMesh([5]byte{0x57, 0x4e, 0x1f, 0xaa, 0x01})
-
-// twinOf returns the IPv6 twin of an IPv4 address, with or without a port.
-func twinOf(text string) string {
-	if a, err := netip.ParseAddrPort(text); err == nil {
-		return netip.AddrPortFrom(testRange.Addr(a.Addr()), a.Port()).String()
-	}
-	return testRange.Addr(netip.MustParseAddr(text)).String()
-}
-
-// enableIPv6 makes the host's next Set dual-stack.
-func (h *testHost) enableIPv6() {
-	h.t.Helper()
-	h.sh("cd " + ipv6Conf + "all; test -e force_forwarding || echo 1 > forwarding")
-	h.c.IPv6 = testRange
-}
-
-// dualStack attaches a new namespace whose addresses are all dual-stack.
-func (h *testHost) dualStack(key string, addrs ...string) *space {
-	h.t.Helper()
-	s := newSpace(h.t)
-	h.attachPort(h.dualStackPort(s, key, addrs...))
-	return s
-}
-
-func (h *testHost) dualStackPort(s *space, key string, addrs ...string) Port {
-	p := h.port(s, key, addrs...)
-	p.IPv6, p.DefaultRoute = testRange.Subnets(p.Addrs), h.c.Node.Enabled
-	return p
-}
-
-func (h *testHost) attachPort(p Port) {
-	h.t.Helper()
-	var err error
-	if h.in(func() { _, err = h.h.Attach(p) }); err != nil {
-		h.t.Fatalf("Attach %s: %v", p.Key, err)
-	}
-	h.c.Local = append(h.c.Local, Local{Veth: VethName(p.Key), Addrs: p.Addrs, IPv6: p.IPv6, NetNS: p.NetNS})
-	h.set()
-}
-
-// dualStackPair returns two joined hosts, which own 10.32.1.0/24 and 10.32.2.0/24.
-func dualStackPair(t *testing.T) (one, two *testHost) {
+// twoHosts returns two joined hosts, which own 10.32.1.0/24 and 10.32.2.0/24, and the result of join.
+func twoHosts(t *testing.T) (one, two *testHost, carries *atomic.Int64) {
 	t.Helper()
 	one, two = newTestHost(t), newTestHost(t)
 	two.c.Control = testControl.Next()
-	join(t, one.tunnel(), two.tunnel())
+	carries = join(t, one.tunnel(), two.tunnel())
 	for i, h := range []*testHost{one, two} {
-		h.enableIPv6()
+		h.shBoth("iptables -P FORWARD DROP")
 		h.c.Part = prefixes(fmt.Sprintf("10.32.%d.0/24", i+1))
 		h.set()
 	}
-	return one, two
+	return one, two, carries
 }
 
 func TestDualStackTraffic(t *testing.T) {
 	t.Parallel()
-	one, two := dualStackPair(t)
-	a := one.dualStack("a", "10.32.1.2/16")
-	for _, s := range []*space{
-		a, one.dualStack("b", "10.32.1.3/16"), two.dualStack("c", "10.32.2.2/16"),
-	} {
-		s.echo(7)
+	one, two, carries := twoHosts(t)
+	a, b, c := one.container("a", "10.32.1.2/16"), one.container("b", "10.32.1.3/16"), two.container("c", "10.32.2.2/16")
+	for to, s := range map[string]*space{"10.32.1.2:9": a, "10.32.1.3:9": b, "10.32.2.2:9": c} {
 		s.sink(9)
-	}
-	for _, to := range []string{"10.32.1.2", "10.32.1.3", "10.32.2.2"} {
-		a.reaches(to + ":7")
-		a.reaches(twinOf(to + ":7"))
-		if err := a.pour(twinOf(to+":9"), 200_000); err != nil {
-			t.Errorf("TCP to %s: %v", twinOf(to), err)
+		if err := a.pour(to, 200_000); err != nil {
+			t.Errorf("TCP to %s: %v", to, err)
 		}
 	}
 	a.findsNobody(twinOf("10.32.1.9:80"))
+	a.findsNobody(twinOf("10.32.2.9:80"))
+	one.setChangesNoRule()
+
+	carries.Store(1300)
+	one.c.Narrow = []Narrow{{netip.MustParsePrefix("10.32.2.0/24"), 1300}}
+	one.set()
+	if err := errors.Join(a.pour("10.32.2.2:9", 200_000), c.pour("10.32.1.2:9", 200_000)); err != nil {
+		t.Errorf("TCP over a path with a lower MTU: %v", err)
+	}
+	b.in(func() { // UDP has no MSS to clamp
+		conn, err := net.Dial("udp", twinOf("10.32.2.2:9"))
+		if err == nil {
+			defer conn.Close()
+			conn.SetDeadline(time.Now().Add(patience))
+			conn.Write(make([]byte, 1350))
+			_, err = conn.Read(make([]byte, 1))
+		}
+		if !errors.Is(err, unix.EMSGSIZE) {
+			t.Errorf("a datagram above the path MTU: %v, want packet too big", err)
+		}
+	})
+}
+
+func TestDualStackReachesNoServiceOfTheHost(t *testing.T) {
+	t.Parallel()
+	for _, node := range []bool{false, true} {
+		one, two, _ := twoHosts(t)
+		one.c.Node.Enabled = node
+		a := one.container("a", "10.32.1.2/16")
+		a.shBoth("ip route add default via 169.254.53.1")
+		if err := a.icmp6(twinOf("169.254.53.1"), patience); err != nil {
+			t.Errorf("ping the next hop: %v", err)
+		}
+		for _, h := range []*testHost{one, two} {
+			h.echo(h.c.GossipPort)
+			a.misses(fmt.Sprintf("[%v]:%d", h.c.Control, h.c.GossipPort))
+		}
+		one.reaches(fmt.Sprintf("[%v]:%d", two.c.Control, two.c.GossipAs))
+		if one.echo(53); !node { // another program's, because weft's DNS server has no IPv6 address
+			a.misses(twinOf("169.254.53.1:53"))
+		}
+	}
+}
+
+func TestDualStackNodes(t *testing.T) {
+	t.Parallel()
+	l := newNodeLab(t)
+	l.two.echo(l.two.c.GossipPort)
+	l.one.reaches(fmt.Sprintf("[%v]:%d", l.two.c.Control, l.two.c.GossipAs))
+
+	// An ipBlock matches only its own family.
+	p := isolating("10.32.1.2", true, PolicyRule{Peers: "block"})
+	for i, allowed := range l.a.families("192.0.2.9") {
+		a := netip.MustParseAddr(allowed)
+		p = &Policy{Pods: p.Pods, Filters: p.Filters, Groups: map[string]PolicyGroup{"block": {Ranges: [][2]netip.Addr{{a, a}}}}}
+		l.one.enforce(p)
+		for k, to := range l.a.families("192.0.2.9:80") {
+			wait := map[bool]time.Duration{true: patience, false: moment}[i == k]
+			if _, err := l.a.sourceAt("", to, wait); (err == nil) != (i == k) {
+				t.Errorf("to %s, with the ipBlock %v: %v", to, a, err)
+			}
+		}
+	}
+}
+
+func TestDualStackIsPerAddress(t *testing.T) {
+	t.Parallel()
+	h := newWatchedHost(t)
+	h.c.Part = prefixes("10.32.0.0/16")
+	h.set()
+	dual, mixed := h.container("dual", "10.32.1.1/24", "10.32.2.1/24"), h.container("mixed", "10.32.1.2/24", "10.32.2.2/24")
+	dual.echo(9)
+	mixed.echo(9)
+	mixed.reaches("10.32.2.1:9")
+
+	// The container keeps the address that it is no longer entitled to.
+	h.settle()
+	h.c.Local[1].IPv6 = h.c.Local[1].IPv6[:1]
+	if h.set(); h.news() {
+		t.Error("Watch reports the changes that Set has made")
+	}
+	heard := dual.listen("0.0.0.0:99")
+	if mixed.send("", twinOf("10.32.2.1:99")); heard(moment) {
+		t.Error("an address that is not dual-stack sends IPv6")
+	}
+	dual.findsNobody(twinOf("10.32.2.2:9"))
+	mixed.reaches("10.32.1.1:9")
+
+	p := h.port(mixed, "mixed", "10.32.1.2/24", "10.32.2.2/24")
+	for _, n := range []int{1, 0, 2} {
+		p.IPv6 = testRange.Subnets(p.Addrs)[:n]
+		h.in(func() {
+			if _, err := h.h.Attach(p); err != nil || h.h.Verify(p) != nil {
+				t.Errorf("%d dual-stack addresses: %v, %v", n, err, h.h.Verify(p))
+			}
+		})
+		if got := mixed.sh("ip -6 -o addr show dev ethwe"); strings.Count(got, "inet6") != n {
+			t.Errorf("%d dual-stack addresses: %s", n, got)
+		}
+	}
+	mixed.reaches("10.32.1.1:9")
+}
+
+func TestDualStackDropsRouterAdvertisements(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.c.TrackAll = true // the bridge then passes some unicast frames
+	h.set()
+	rogue, victim := h.container("rogue", "10.32.0.1/16"), h.container("victim", "10.32.0.2/16")
+	rogue.sh(fmt.Sprintf("ip addr add fe80::1/64 dev ethwe nodad; ip neigh add fe80::2 dev ethwe lladdr %v",
+		containerMAC(VethName("victim"))))
+	victim.sh("ip addr add fe80::2/64 dev ethwe nodad")
+	victim.echo(9)
+	advertise := func() {
+		rogue.in(func() {
+			for _, from := range []string{"fe80::1%ethwe", twinOf("10.32.0.1")} {
+				c, err := net.ListenPacket("ip6:ipv6-icmp", from)
+				if err != nil {
+					t.Error(err)
+					return
+				}
+				defer c.Close()
+				for _, to := range []string{"ff02::1", "fe80::2"} {
+					c.WriteTo(append([]byte{134}, make([]byte, 15)...), &net.IPAddr{IP: net.ParseIP(to), Zone: "ethwe"})
+				}
+			}
+		})
+	}
+	received := func() string {
+		rogue.reaches("10.32.0.2:9") // sent after the advertisements
+		return strings.Fields(victim.sh("grep InRouterAdvertisements /proc/net/snmp6"))[1]
+	}
+	if advertise(); received() != "0" {
+		t.Error("a router advertisement passed between containers")
+	}
+	h.sh("nft delete table bridge weft")
+	if advertise(); received() == "0" {
+		t.Error("none passes without the firewall either: the test shows nothing")
+	}
+}
+
+// IPv6 ends while the MTU is too low for it, and leaves nothing behind when it is disabled.
+func TestDualStackEnds(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.tunnel()
+	h.c.IPv6 = dualstack.Range{}
+	h.set()
+	state := func() string {
+		return h.sh("nft -s list ruleset; ip -6 -o addr; ip -6 route show table all; ip -6 neigh; cat " +
+			ipv6Conf + "weft*/*forwarding")
+	}
+	before := state()
+	h.enableIPv6()
+	h.set()
+	a := h.container("a", "10.32.0.1/16")
+	h.container("b", "10.32.0.2/16").echo(9)
+	h.c.MTU = 1200
+	if err := h.trySet(); err == nil || err.Error() != CheckIPv6(1200).Error() {
+		t.Errorf("Set with a low MTU: %v", err)
+	}
+	h.c.MTU = 1420
+	h.set()
+	a.reaches("10.32.0.2:9")
+	h.c.IPv6, h.c.Local = dualstack.Range{}, nil
+	if h.set(); state() != before {
+		t.Errorf("before IPv6:\n%s\nafter it:\n%s", before, state())
+	}
+}
+
+// Only the connections that a container has opened survive its first rules, and they do not expire while half-closed.
+func TestDualStackConntrack(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.set()
+	guarded, peer := h.container("guarded", "10.32.0.1/16"), h.container("peer", "10.32.0.2/16")
+	h.c.Local[0].NetNS = guarded.path()
+	own, ownPeer := tcpPair(t, guarded, peer, twinOf("10.32.0.2"))
+	foreignPeer, foreign := tcpPair(t, peer, guarded, twinOf("10.32.0.1"))
+	h.c.Access.Guarded = addresses("10.32.0.1")
+	h.set()
+	if err := deliver(ownPeer, own, patience); err != nil {
+		t.Errorf("its own connection: %v", err)
+	}
+	foreign.Write([]byte{1})
+	if deliver(foreignPeer, foreign, moment) == nil {
+		t.Error("a connection that was opened to it bypasses its rules")
+	}
+	dialled, _ := tcpPair(t, guarded, peer, twinOf("10.32.0.2"))
+	dialled.CloseWrite()
+	if got := h.halfClosedTimeout(); got < idleTimeout/2 {
+		t.Errorf("a half-closed connection expires in %v", got)
+	}
+}
+
+func TestDualStackReportsOtherFirewalls(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.set()
+	a := h.container("a", "10.32.0.1/12")
+	h.container("b", "10.32.0.2/12").echo(9)
+	for _, setup := range []string{
+		"nft 'add table ip6 my; add chain ip6 my transit { type filter hook forward priority 0; policy drop; }'",
+		"ip6tables-legacy -P FORWARD DROP; ip6tables-legacy -A FORWARD -s 2001:db8::/32 -j ACCEPT",
+	} {
+		h.sh(setup)
+		blocked, ok := errors.AsType[*hintError](h.trySet())
+		if !ok {
+			t.Fatalf("not reported: %s", setup)
+		}
+		a.misses(twinOf("10.32.0.2:9"))
+		h.sh(blocked.Hint())
+		h.set()
+		a.reaches("10.32.0.2:9")
+	}
 }
 
 // withoutForceForwarding shows the sysctls as a kernel before 6.17 has them.

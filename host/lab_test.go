@@ -58,6 +58,9 @@ func newSpace(t *testing.T) *space {
 	}
 	t.Cleanup(func() { s.file.Close() })
 	s.run("ip", "link", "set", "lo", "up")
+	if isDualStack(t) { // an address is usable at once
+		s.sh("echo 0 > " + ipv6Conf + "default/accept_dad")
+	}
 	return s
 }
 
@@ -121,11 +124,15 @@ func newTestHost(t *testing.T) *testHost {
 	t.Helper()
 	s := newSpace(t)
 	h := New(slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug})))
-	return &testHost{s, h, Config{
+	th := &testHost{s, h, Config{
 		Control: testControl, ControlPrefix: testPrefix, GossipPort: 6796, GossipAs: 7946, JoinPort: 6783, RelayPort: 6798, MulticastPort: 6799, ListenPort: 6783, MTU: 1420,
 		Covered: []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12")},
 		DNS:     []netip.AddrPort{netip.AddrPortFrom(Gateway, 53)},
 	}}
+	if isDualStack(t) {
+		th.enableIPv6()
+	}
+	return th
 }
 
 func (h *testHost) set() {
@@ -150,6 +157,7 @@ func (h *testHost) container(key string, addrs ...string) *space {
 
 func (h *testHost) port(s *space, key string, addrs ...string) Port {
 	p := Port{NetNS: s.path(), Key: key, MTU: 1420, Multicast: true, Addrs: prefixes(addrs...)}
+	p.IPv6 = h.c.IPv6.Subnets(p.Addrs)
 	for _, d := range h.c.DNS {
 		p.DNS = append(p.DNS, d.Addr())
 	}
@@ -166,12 +174,12 @@ func (h *testHost) attach(s *space, key string, addrs ...string) (mac string) {
 	}
 	for i, l := range h.c.Local {
 		if l.Veth == VethName(key) {
-			h.c.Local[i].Addrs = p.Addrs
+			h.c.Local[i].Addrs, h.c.Local[i].IPv6 = p.Addrs, p.IPv6
 			h.set()
 			return mac
 		}
 	}
-	h.c.Local = append(h.c.Local, Local{Veth: VethName(key), Addrs: p.Addrs})
+	h.c.Local = append(h.c.Local, Local{Veth: VethName(key), Addrs: p.Addrs, IPv6: p.IPv6})
 	h.set()
 	return mac
 }
@@ -273,6 +281,11 @@ func (s *space) echoAt(addr string) {
 // ask sends a UDP packet from the given address and waits for the reply. If the address is
 // empty, the kernel chooses it.
 func (s *space) ask(from, to string, wait time.Duration) error {
+	s.t.Helper()
+	return s.inBoth(from, to, func(from, to string) error { return s.askOnce(from, to, wait) })
+}
+
+func (s *space) askOnce(from, to string, wait time.Duration) error {
 	var err error
 	s.in(func() {
 		d := net.Dialer{}

@@ -44,9 +44,9 @@ func isolating(pod string, egress bool, rules ...PolicyRule) *Policy {
 
 func TestPolicyPaths(t *testing.T) {
 	l := newNodeLab(t)
-	l.one.sh(serviceProxy)
+	l.one.shBoth(serviceProxy)
 	for _, bridged := range []string{"0", "1"} { // whether a connection to a Service on the same node is bridged
-		l.one.sh("sysctl -w net.bridge.bridge-nf-call-iptables=" + bridged)
+		l.one.shBoth("sysctl -w net.bridge.bridge-nf-call-iptables=" + bridged)
 		l.one.enforce(isolating("10.32.1.2", false, PolicyRule{Peers: "c"}))
 		checkNodePaths(t,
 			nodePath{"an allowed peer", l.c, "10.32.1.2:80", "10.32.2.2"},
@@ -68,8 +68,12 @@ func TestPolicyPaths(t *testing.T) {
 	l.one.setChangesNoRule()
 	var denials []Denial
 	l.one.in(func() { denials, _, _ = l.one.h.Denied() })
-	if !slices.ContainsFunc(denials, func(d Denial) bool { return d.Policy && d.Target.String() == "192.0.2.9" }) {
-		t.Errorf("the denials are %v", denials)
+	for _, target := range l.one.families("192.0.2.9") {
+		if !slices.ContainsFunc(denials, func(d Denial) bool {
+			return d.Policy && d.Target.String() == target && d.Proto == unix.IPPROTO_TCP && d.Port == 80
+		}) {
+			t.Errorf("the denials are %v", denials)
+		}
 	}
 	l.one.c.Policy = nil
 	l.one.set()

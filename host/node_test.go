@@ -24,9 +24,9 @@ func newNodeLab(t *testing.T) *nodeLab {
 	l := &nodeLab{one: newTestHost(t), two: newTestHost(t), outside: newSpace(t)}
 	l.two.c.Control = testControl.Next()
 	join(t, l.one.tunnel(), l.two.tunnel())
-	l.one.sh("ip link add eth0 type veth peer eth0 netns " + l.outside.path() + `
-		ip addr add 192.0.2.1/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.9`)
-	l.outside.sh("ip addr add 192.0.2.9/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.1")
+	l.one.sh("ip link add eth0 type veth peer eth0 netns " + l.outside.path())
+	l.one.shBoth("ip addr add 192.0.2.1/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.9")
+	l.outside.shBoth("ip addr add 192.0.2.9/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.1")
 	for i, h := range []*testHost{l.one, l.two} {
 		h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix(fmt.Sprintf("10.32.%d.1/12", i+1))}
 		h.c.Part = prefixes(fmt.Sprintf("10.32.%d.0/24", i+1))
@@ -45,7 +45,7 @@ func newNodeLab(t *testing.T) *nodeLab {
 func (h *testHost) pod(key, addr string) *space {
 	h.t.Helper()
 	s := h.container(key, addr)
-	s.run("ip", "route", "add", "default", "via", Gateway.String())
+	s.shBoth("ip route add default via " + Gateway.String())
 	s.tellsSource()
 	return s
 }
@@ -55,7 +55,7 @@ func (s *space) tellsSource() {
 	s.t.Helper()
 	var l net.Listener
 	var err error
-	if s.in(func() { l, err = net.Listen("tcp4", ":80") }); err != nil {
+	if s.in(func() { l, err = net.Listen("tcp", ":80") }); err != nil {
 		s.t.Fatal(err)
 	}
 	done := make(chan struct{})
@@ -78,7 +78,7 @@ func (s *space) sourceAt(from, to string, wait time.Duration) (source string, er
 	s.in(func() {
 		d := net.Dialer{Timeout: wait, LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 		var c net.Conn
-		if c, err = d.Dial("tcp4", to); err == nil {
+		if c, err = d.Dial("tcp", to); err == nil {
 			defer c.Close()
 			c.SetDeadline(time.Now().Add(patience))
 			_, err = fmt.Fscanln(c, &source)
@@ -101,8 +101,11 @@ func checkNodePaths(t *testing.T, paths ...nodePath) {
 		if p.seen == "" {
 			wait = moment
 		}
-		if got, err := p.from.sourceAt("", p.to, wait); got != p.seen {
-			t.Fatalf("%s: the server saw %q (%v), want %q", p.what, got, err, p.seen)
+		for _, to := range p.from.families(p.to) {
+			if got, err := p.from.sourceAt("", to, wait); got != p.seen {
+				t.Fatalf("%s, to %s: the server saw %q (%v), want %q", p.what, to, got, err, p.seen)
+			}
+			p.seen = twinOf(p.seen)
 		}
 	}
 }
@@ -135,7 +138,7 @@ func TestNodeTraffic(t *testing.T) {
 			if _, err := host.try("sysctl", "net.bridge.bridge-nf-call-iptables="+bridged); err != nil && bridged == "1" {
 				withoutBridgeNetfilter(t, err)
 			}
-			host.sh(serviceProxy + "\niptables -P FORWARD DROP")
+			host.shBoth(serviceProxy + "\niptables -P FORWARD DROP\nsysctl -e net.bridge.bridge-nf-call-iptables=" + bridged)
 			l.one.set()
 			checkNodePaths(t,
 				nodePath{"node to its pod", host, "10.32.1.2:80", "169.254.53.1"},

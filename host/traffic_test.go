@@ -51,6 +51,11 @@ func (s *space) sink(port int) {
 func (s *space) pour(to string, n int) error { return s.pourFor(to, n, patience) }
 
 func (s *space) pourFor(to string, n int, wait time.Duration) error {
+	s.t.Helper()
+	return s.inBoth("", to, func(_, to string) error { return s.pourOnce(to, n, wait) })
+}
+
+func (s *space) pourOnce(to string, n int, wait time.Duration) error {
 	var err error
 	s.in(func() {
 		var c net.Conn
@@ -92,7 +97,7 @@ func (s *space) listen(at string) func(time.Duration) bool {
 			c, err = net.ListenMulticastUDP("udp4", link, addr)
 			return
 		}
-		c, err = net.ListenUDP("udp4", &net.UDPAddr{Port: addr.Port})
+		c, err = net.ListenUDP("udp", &net.UDPAddr{Port: addr.Port})
 	})
 	if err != nil {
 		s.t.Fatal(err)
