@@ -19,6 +19,9 @@ const FeaturePolicy Features = 1 << 3
 // FeatureIPv6 means that the host can forward the IPv6 traffic of dual-stack workloads.
 const FeatureIPv6 Features = 1 << 4
 
+// FeatureRoutes means that the host forwards the routes in its oplog. An older release keeps those entries, too.
+const FeatureRoutes Features = 1 << 5
+
 // extFeatures is the record extension that holds Features in one byte. It is absent if they are empty.
 const extFeatures uint8 = 16
 

@@ -21,6 +21,7 @@ const (
 	KindNetwork     = oplog.KindNetwork
 	KindCatalog     = oplog.KindCatalog
 	KindRole        = oplog.KindRole
+	KindRoute       = oplog.KindRoute
 	KindIPv6        = oplog.KindIPv6
 
 	MaxSnapshot = oplog.MaxSnapshot

@@ -28,6 +28,7 @@ var optionalKinds = []Kind{
 	KindNetwork,
 	KindCatalog,
 	KindRole,
+	KindRoute,
 	KindIPv6,
 }
 

@@ -41,6 +41,9 @@ const (
 	// KindRole sets or deletes what one of the author's addresses means to access rules.
 	KindRole Kind = 14
 
+	// KindRoute sets or deletes a prefix outside the mesh for which the author is a gateway.
+	KindRoute Kind = 15
+
 	// KindIPv6 sets or deletes one of the author's dual-stack subnets, or an address there that has no IPv6.
 	KindIPv6 Kind = 16
 )
