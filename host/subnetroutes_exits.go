@@ -26,7 +26,7 @@ const openedByWeft = "87"
 
 // CanExport reports whether the host has a route to p by an interface that has a carrier, other than weft's and
 // Docker's. A default route counts.
-func CanExport(p netip.Prefix) bool {
+func (h *Host) CanExport(p netip.Prefix) bool {
 	return slices.ContainsFunc(samples(p), func(a netip.Addr) bool {
 		l := linkTowards(a)
 		return l != nil && l.Attrs().Flags&(net.FlagRunning|net.FlagLoopback) == net.FlagRunning &&

@@ -23,6 +23,7 @@ func (r *Router) newGuard() *guard.Guard {
 		Names:         r.names.Table,
 		Enforced:      r.host.Access,
 		Host:          r.plannedHost,
+		Route:         r.explainRoute,
 		State:         r.meshState,
 		Call:          call,
 		Poke:          r.Poke,

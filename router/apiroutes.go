@@ -21,7 +21,7 @@ import (
 func (r *Router) Routes() []api.Route {
 	return slices.Concat(page.Routes(r.pageReport, r.diagnostics.LinksOf), r.readRoutes(), r.writeRoutes(),
 		r.containers.WorkloadRoutes(), r.clients.Routes(), r.admission().Routes(),
-		r.nameRoutes())
+		r.nameRoutes(), r.routes.Routes())
 }
 
 // readRoutes returns the routes that need only read access.

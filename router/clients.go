@@ -55,6 +55,7 @@ func (r *Router) clientGateway() wgclients.Gateway {
 		Range:         r.space.Range(),
 		DefaultSubnet: r.space.DefaultSubnet(),
 		Networks:      r.directory().Networks,
+		Routes:        r.routes.Plan().ClientPrefixes,
 		Domain:        r.o.Domain,
 		ServesDNS:     wgclients.ServesDNS(r.names.Listening()),
 		Names:         map[string]bool{},

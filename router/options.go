@@ -14,6 +14,7 @@ import (
 
 	"weft/api"
 	"weft/docker/proxy"
+	"weft/router/internal/routes"
 	"weft/router/space"
 
 	"weft/dns"
@@ -144,6 +145,10 @@ type Options struct {
 	HostnameMatch       string // regular expression to replace in the hostname; empty: "(.*)"
 	HostnameReplacement string // its replacement; if HostnameMatch is empty too, nothing is replaced
 
+	// AcceptRoutes lists the prefixes within which this host accepts the routes of other hosts. "private" stands for
+	// those of RFC 1918.
+	AcceptRoutes []string
+
 	// Node selects node mode, for orchestrators: the host gets an address on the mesh and routes its workloads.
 	Node bool
 
@@ -212,6 +217,9 @@ func (o Options) validateHost() (errs []error) {
 	}
 	if o.EphemeralTimeout != 0 && o.EphemeralTimeout < space.MinAbsence {
 		bad("--ephemeral-timeout %v is below the minimum of %v", o.EphemeralTimeout, space.MinAbsence)
+	}
+	if _, err := routes.ParseAccept(o.AcceptRoutes); err != nil {
+		bad("--accept-routes: %s", api.Describe(err))
 	}
 	if o.Password != "" && o.Token != "" {
 		bad("a password and a token were both given, but a mesh has only one secret")

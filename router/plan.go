@@ -14,6 +14,7 @@ import (
 	"weft/peer"
 	"weft/router/attach"
 	"weft/router/internal/guard"
+	"weft/router/internal/routes"
 	"weft/router/internal/wgclients"
 	"weft/router/payload"
 	"weft/router/space"
@@ -55,6 +56,7 @@ type inputs struct {
 	Clients  []wgclients.Client        // those that have not expired
 	Reserved map[string][]netip.Prefix // their addresses by name, without those that other hosts own
 	Access   guard.Observed
+	Routes   routes.Inputs
 	IPv6     ipv6Inputs
 }
 
@@ -63,9 +65,10 @@ type inputs struct {
 type plan struct {
 	Peers []tunnel.Peer // sorted by host; no two have one key
 	Host  host.Config
-	// Clients and Access are the features' own plans. Host includes their parts of the firewall.
+	// Clients, Access and Routes are the features' own plans. Host includes their parts of the firewall.
 	Clients wgclients.Plan
 	Access  guard.Plan
+	Routes  routes.Plan
 	// Pods holds the addresses of local Kubernetes pods.
 	Pods map[netip.Addr]bool
 	// Reverse lists the ranges whose PTR queries are answered here.
@@ -114,6 +117,7 @@ func makePlan(in inputs) plan {
 	})
 	p.Host.Clients, p.Host.Access = p.Clients.Host, p.Access.Host()
 	planIPv6(&p, in)
+	planRoutes(&p, in.Routes, in.Local)
 	return p
 }
 

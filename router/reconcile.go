@@ -128,6 +128,7 @@ func (r *Router) observe() *view {
 	}
 	r.clients.Adopt(v.Plan.Clients)
 	r.guard.Adopt(v.Plan.Access)
+	r.routes.Adopt(v.Plan.Routes)
 	r.tunnels.Plan(v.Plan.Peers, v.Plan.KeyDisputes)
 	r.tunnels.PlanClients(v.Plan.Clients.Peers)
 	return v
@@ -184,6 +185,7 @@ func (r *Router) planInputs(v *view, largest mtus, released []netip.Addr) inputs
 		Reserved: reserved,
 		IPv6:     r.observeIPv6(local, largest.device),
 		Access:   r.guard.Observe(local, v.Directory.Networks, synced),
+		Routes:   r.routes.Observe(st, v.members(), v.Directory.Networks),
 	}
 }
 
@@ -231,6 +233,7 @@ func (r *Router) applyLocal(v *view) []error {
 		Servers:      v.Servers,
 		Multicast:    !r.o.NoMulticastRoute,
 		DefaultRoute: r.o.Node,
+		Routes:       v.Plan.Routes.PortRoutes,
 	})...)
 	allowed := map[peer.ID][]netip.Prefix{}
 	for _, p := range v.Plan.Peers {

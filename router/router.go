@@ -26,6 +26,7 @@ import (
 	"weft/router/internal/guard"
 	"weft/router/internal/networks"
 	"weft/router/internal/replicated"
+	"weft/router/internal/routes"
 	"weft/router/internal/vip"
 	"weft/router/internal/wgclients"
 	"weft/router/multicast"
@@ -89,6 +90,7 @@ type components struct {
 	networks    *networks.Tracker
 	exposer     *expose.Exposer
 	clients     *wgclients.Registry
+	routes      *routes.Feature
 	balancer    *vip.Balancer
 	multicast   *multicast.Multicast
 	tunnels     *tunnel.Tunnels
@@ -316,6 +318,7 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	g.Go(func() error { return r.exposer.Run(ctx) })
 	g.Go(func() error { return r.guard.Run(ctx) })
 	g.Go(func() error { return r.clients.Run(ctx) })
+	g.Go(func() error { return r.routes.Run(ctx) })
 	g.Go(func() error { return r.balancer.Run(ctx) })
 	g.Go(func() error { return r.multicast.Run(ctx) })
 	g.Go(func() error { return r.tunnels.Run(ctx) })

@@ -33,6 +33,7 @@ func (r *Router) Report() report.Report {
 	rep.SetNetworks(rep.Attachments)
 	rep.Exposed = r.exposer.Report()
 	rep.Clients = r.clients.Report()
+	rep.Routes = v.Plan.Routes.Report()
 	rep.Node = nodeReport(v)
 	rep.Catalog = r.catalog.Report()
 	r.addNotices(&rep.Router, v, st)

@@ -61,6 +61,9 @@ func (r *Router) makeParts(init space.Init) (err error) {
 	r.network = r.newNetwork()
 	r.catalog = r.newCatalog()
 	r.tunnels = r.newTunnels(r.openDevice)
+	if r.routes, err = r.newRoutes(); err != nil {
+		return err
+	}
 	r.ports = r.newPorts()
 	if r.mesh, err = r.newMesh(); err != nil {
 		return err
@@ -323,7 +326,7 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		KeyringStore: keyring,
 		Token:        r.token,
 		Nickname:     o.Nickname,
-		Features:     mesh.FeatureNetworks | mesh.FeatureAccess | r.space.Features() | r.policyFeature(),
+		Features:     mesh.FeatureNetworks | mesh.FeatureAccess | mesh.FeatureRoutes | r.space.Features() | r.policyFeature(),
 		Ephemeral:    o.ephemeralTimeout(),
 		Log:          r.log,
 

@@ -30,6 +30,7 @@ If no router is running, it reports why, and what would prevent one from startin
 
 With a source and a target, it reports only whether the access rules allow that connection,
 and by which rule. Both are names or addresses on any host; add /udp for a UDP port.
+For an address outside the mesh, it reports the route and gateway that the source uses.
 Wherever a container is expected, NAME.NETWORK selects a service on one network.
 
 The exit code is 0 if nothing is wrong, and 1 otherwise.`,

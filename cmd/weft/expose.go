@@ -24,10 +24,11 @@ type exposeRequest struct {
 func newExposeCmd(a *app) *cobra.Command {
 	var in exposeRequest
 	var with, without bool
-	run := exposeRun(a, "/expose", &in)
+	var route routeRequest
+	run := orRoutes(a, "/routes", &route, exposeRun(a, "/expose", &in))
 	cmd := &cobra.Command{
 		Use:   "expose [flags] [addr…]",
-		Short: "Connect this host or individual ports to the mesh",
+		Short: "Connect this host, individual ports or a LAN to the mesh",
 		Long: `Assigns this host a mesh address and prints it, so that programs on the host and
 containers can reach each other. With --publish or --import, only individual
 ports are forwarded and the host itself stays isolated:
@@ -43,6 +44,9 @@ network on which it finds that name.
 Ports are TCP unless the argument ends in /udp. Backends see weft's address; with
 --proxy-protocol, a published TCP port sends them the client's address in a header.
 
+With --route, this host becomes the gateway to an IPv4 prefix, such as its LAN, for
+its own WireGuard clients and for hosts that were launched with --accept-routes.
+
 These settings persist across restarts until you run weft hide. An addr is ip:CIDR
 or CIDR (a static IP), net:NETWORK or net:CIDR (an address from that network or
 subnet), or net:default.`,
@@ -52,7 +56,9 @@ subnet), or net:default.`,
   weft expose --publish 443:ingress:443 --proxy-protocol v2
   weft expose --publish 514:syslog:514/udp
   weft expose --import db:5432
-  weft expose --import printer:631:192.168.1.20:631`,
+  weft expose --import printer:631:192.168.1.20:631
+  weft expose --route 192.168.1.0/24
+  weft expose --route 10.1.0.0/16 --network weft,shop_default`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case with && without:
@@ -72,24 +78,31 @@ subnet), or net:default.`,
 	cmd.Flags().StringSliceVar(&in.Import, "import", nil, "make an external service reachable by name (repeatable)")
 	cmd.Flags().StringVar(&in.Proxy, "proxy-protocol", "",
 		"send a PROXY protocol header of this version (v1 or v2) to the backends of --publish")
+	cmd.Flags().StringSliceVar(&route.Prefixes, "route", nil, "advertise a prefix that this host reaches (repeatable)")
+	cmd.Flags().StringSliceVar(&route.Networks, "network", nil,
+		"networks that may use --route, by name or subnet (default weft, or those that the route has)")
 	// -h means --fqdn, as in dns-add.
 	cmd.Flags().Bool("help", false, "help for "+cmd.Name())
 	return a.socketFlags(a.jsonFlag(cmd))
 }
 
 func newHideCmd(a *app) *cobra.Command {
+	var route routeRequest
 	var in exposeRequest
 	cmd := &cobra.Command{
 		Use:   "hide [flags] [addr…]",
 		Short: "Undo weft expose",
 		Long: `Removes the given mesh addresses from this host, or all of them, and prints them.
-With --publish or --import, it stops forwarding individual ports.`,
+With --publish or --import, it stops forwarding individual ports. With --route,
+it withdraws a route.`,
 		Example: `  weft hide
   weft hide --publish 8080
   weft hide --publish 514/udp
-  weft hide --import db`,
-		RunE: exposeRun(a, "/hide", &in),
+  weft hide --import db
+  weft hide --route 192.168.1.0/24`,
+		RunE: orRoutes(a, "/routes/withdraw", &route, exposeRun(a, "/hide", &in)),
 	}
+	cmd.Flags().StringSliceVar(&route.Prefixes, "route", nil, "advertised prefix to withdraw (repeatable)")
 	cmd.Flags().StringSliceVar(&in.Publish, "publish", nil, "published port to remove (repeatable)")
 	cmd.Flags().StringSliceVar(&in.Import, "import", nil,
 		"imported service to remove, as NAME or NAME:PORT[/udp] (repeatable)")

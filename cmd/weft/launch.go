@@ -136,6 +136,9 @@ func (f *launchFlags) define(cmd *cobra.Command) {
 		"absence after which an --ephemeral host is removed, at least 1m")
 	fs.BoolVar(&f.o.Node, "node", false,
 		"node mode for Kubernetes, Nomad and Podman: connect the host to its workloads, and NAT their egress")
+	fs.StringSliceVar(&f.o.AcceptRoutes, "accept-routes", nil,
+		"use other hosts' routes within these comma-separated `prefixes`; private means RFC 1918")
+	fs.Lookup("accept-routes").NoOptDefVal = "private"
 	fs.BoolVar(&f.o.NoDiscovery, "no-discovery", false, "connect only to the given peers, not to every known host")
 	fs.BoolVar(&f.o.Resume, "resume", false, "reuse the flags and peers of the last launch")
 	fs.BoolVar(&f.o.NoDNS, "no-dns", false, "disable the DNS server")

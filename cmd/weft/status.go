@@ -13,12 +13,12 @@ import (
 )
 
 // statusTables are the tables that `weft status` can show.
-var statusTables = []string{"targets", "connections", "peers", "dns", "ipam"}
+var statusTables = []string{"targets", "connections", "peers", "dns", "ipam", "routes"}
 
 func newStatusCmd(a *app) *cobra.Command {
 	var web bool
 	cmd := &cobra.Command{
-		Use:   "status [targets|connections|peers|dns|ipam] [--web] [--json]",
+		Use:   "status [targets|connections|peers|dns|ipam|routes] [--web] [--json]",
 		Short: "Show the status of the router and the mesh",
 		Long: `Shows an overview of this host's router, or one of these tables:
 
@@ -28,6 +28,7 @@ func newStatusCmd(a *app) *cobra.Command {
   dns          DNS records, with their address, container and host;
                weave:extern marks a record without a container
   ipam         each host's share of the address range
+  routes       prefixes outside the mesh, their gateways, and why any is not in use
 
 --web prints the URL of the web UI, which shows the same information live and
 listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,

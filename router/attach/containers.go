@@ -78,6 +78,8 @@ type Links struct {
 	Multicast bool         // whether containers get a multicast route
 	// DefaultRoute gives the workloads of the CNI and netavark plugins a default route through this host.
 	DefaultRoute bool
+	// Routes returns the routes to other networks for a container's addresses. It may be nil.
+	Routes func(addrs []netip.Prefix) []host.PortRoute
 }
 
 // Containers manages this host's attached containers and the addresses that other programs have reserved.

@@ -170,7 +170,11 @@ func (n *Networks) connect(ctx context.Context, a *attachment) (err error) {
 	}
 	n.serve()
 	cs.o.Log.Info("container joined a network", "container", shortKey(a.Key), "addrs", a.Addrs)
+	routes := cs.port(a).Routes
 	cs.o.Pass(ctx)
+	if !slices.Equal(routes, cs.port(a).Routes) { // the pass has learned of the network, and Wire skips this container
+		return cs.rewire(a.Key)
+	}
 	return nil
 }
 

@@ -19,6 +19,7 @@ type picture struct {
 	Notices    []string
 	Targets    []report.Connection           // configured targets at which no member has been reached
 	Clients    map[string]report.Client      // this host's WireGuard clients, by name
+	Routes     map[string]report.Route       // by prefix
 	Hosts      map[string]host               // by peer ID
 	Containers map[string][]report.Container // by peer ID
 	Names      map[string][]report.DNSEntry  // by name
@@ -55,6 +56,7 @@ func pictureOf(r report.Report) picture {
 		Notices:    r.Router.Notices,
 		Hosts:      map[string]host{},
 		Clients:    map[string]report.Client{},
+		Routes:     map[string]report.Route{},
 		Containers: map[string][]report.Container{},
 		Names:      map[string][]report.DNSEntry{},
 		Services:   map[string][]report.Service{},
@@ -87,6 +89,9 @@ func pictureOf(r report.Report) picture {
 	}
 	for _, c := range r.Clients {
 		p.Clients[c.Name] = c
+	}
+	for _, route := range r.Routes {
+		p.Routes[route.Prefix.String()] = route
 	}
 	for _, c := range report.Containers(r) {
 		p.Containers[c.Host] = append(p.Containers[c.Host], c)

@@ -19,6 +19,7 @@ type Report struct {
 	Exposed     *Exposed    `json:",omitempty"` // nil: nothing is exposed
 	Catalog     *Catalog    `json:",omitempty"` // nil without --catalog
 	Clients     []Client    `json:",omitempty"` // WireGuard clients of this host
+	Routes      []Route     `json:",omitempty"` // to networks outside the mesh, of all hosts
 	Node        *Node       `json:",omitempty"` // nil: not in node mode
 	VirtualIPs  []VirtualIP `json:",omitempty"`
 	Multicast   []Group     `json:",omitempty"`

@@ -70,6 +70,7 @@ func RenderStatus(r Report) string {
 	if e := r.Exposed; e != nil {
 		f.exposed(e)
 	}
+	f.routes(r.Routes)
 	return f.String()
 }
 

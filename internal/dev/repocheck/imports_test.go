@@ -22,7 +22,7 @@ var ours = map[string][]string{
 	"internal/kube/netpol": {"host"},
 	"internal/kube":        {"api", "internal/kube/netpol", "internal/workload", "router/doctor", "mesh/secret", "router/report", "internal/wait"},
 	"router": {"internal/dualstack", "internal/workload", "router/internal/directory", "api", "dns", "docker", "docker/plugin", "docker/proxy", "host", "ipam", "mesh", "mesh/secret", "peer", "internal/overload", "internal/portmap", "internal/statedb", "internal/textinput", "internal/wait",
-		"router/attach", "router/doctor", "router/expose", "router/internal/admission", "router/internal/dnsapi", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/networks", "router/internal/replicated", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
+		"router/attach", "router/doctor", "router/expose", "router/internal/admission", "router/internal/dnsapi", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/networks", "router/internal/replicated", "router/internal/routes", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
 	// The feature packages do not import each other: the router passes them what they need.
 	"router/attach":    {"api", "dns", "docker", "docker/plugin", "host", "ipam", "internal/statedb", "internal/textinput", "internal/wait", "internal/workload", "router/doctor", "router/internal/access", "router/payload", "router/report", "router/statefile"},
 	"router/expose":    {"router/internal/directory", "api", "dns", "host", "internal/wait", "router/report", "internal/limit"},
@@ -36,6 +36,7 @@ var ours = map[string][]string{
 	"router/internal/vip":         {"router/internal/directory", "api", "dns", "host", "router/report", "internal/wait"},
 	"router/internal/catalog":     {"internal/httplog", "router/internal/directory", "api", "mesh", "internal/limit", "internal/wait", "router/internal/replicated", "router/payload", "router/report"},
 	"router/internal/wgclients":   {"router/internal/directory", "api", "dns", "host", "mesh", "peer", "internal/wait", "router/payload", "router/report"},
+	"router/internal/routes":      {"router/internal/directory", "api", "host", "mesh", "peer", "router/doctor", "router/internal/replicated", "router/payload", "router/report"},
 	"router/internal/access":      {"router/internal/directory", "dns", "host", "internal/textinput"},
 	"router/internal/guard":       {"router/internal/directory", "api", "dns", "host", "mesh", "peer", "router/attach", "router/doctor", "router/internal/access", "router/internal/replicated", "router/payload", "router/report"},
 	"router/internal/diagnostics": {"router/internal/directory", "api", "dns", "docker", "host", "mesh", "peer", "router/attach", "router/doctor", "router/page", "router/report", "internal/wait"},

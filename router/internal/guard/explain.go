@@ -41,6 +41,8 @@ type verdict struct {
 	Allowed []string     // the rule that allows each source, or ""
 	// Denied has the sources, by index, that the network policies of this host's pods deny.
 	Denied map[int]policyDenial `json:",omitempty"`
+	// Routes has a result for each source if the target is outside the mesh, and a host advertises a route to it.
+	Routes []doctor.Result `json:",omitempty"`
 }
 
 const (
@@ -121,6 +123,9 @@ func (g *Guard) explain(ctx context.Context, source, target string) ([]doctor.Re
 	p, st := g.plan.Load(), g.o.State()
 	if c.sources, err = g.ends(p, c.source, directory.Directory.Sources); err != nil {
 		return nil, err
+	}
+	if c.Target, _ = netip.ParseAddr(c.target); g.isRouted(c.Target) {
+		return g.explainRouted(ctx, p, st, c), nil
 	}
 	targets, err := g.ends(p, c.target, directory.Directory.Find)
 	if err != nil {

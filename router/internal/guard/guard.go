@@ -21,6 +21,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/doctor"
 	"weft/router/internal/directory"
 	"weft/router/internal/replicated"
 	"weft/router/payload"
@@ -43,6 +44,9 @@ type Options struct {
 	State    func() *mesh.State
 	Call     func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error)
 	Poke     func() // requests a reconciliation
+
+	// Route explains a connection to an address outside the mesh, if a host advertises a route to it. It may be nil.
+	Route func(source, target netip.Addr) (result doctor.Result, found bool)
 
 	DockerAnswers func() bool
 }

@@ -96,7 +96,7 @@ func (r *Registry) reserve(ctx context.Context, g Gateway, s spec) (Added, error
 		Networks:   networkNames(g.Networks, s.subnets),
 		MTU:        mtu,
 		GatewayKey: g.Key.String(),
-		AllowedIPs: s.subnets,
+		AllowedIPs: slices.Concat(s.subnets, s.routes),
 		Endpoint:   s.endpoint,
 		Keepalive:  keepalive,
 	}

@@ -36,6 +36,8 @@ type Gateway struct {
 
 	Range, DefaultSubnet netip.Prefix // invalid while unknown
 	Networks             directory.Networks
+	// Routes returns the prefixes outside the mesh for a client with these subnets and endpoint. It may be nil.
+	Routes func(subnets []netip.Prefix, endpoint netip.Addr) (prefixes []netip.Prefix, warnings []string)
 
 	Domain    string          // the mesh's DNS domain, without the trailing dot
 	ServesDNS bool            // clients can query the DNS server
@@ -48,6 +50,7 @@ type spec struct {
 	name     string
 	key      peer.Key
 	subnets  []netip.Prefix
+	routes   []netip.Prefix
 	lifetime time.Duration // zero: unlimited
 	endpoint string
 	warnings []string
@@ -82,9 +85,14 @@ func (g Gateway) parse(req Request) (s spec, err error) {
 	if err != nil {
 		return s, err
 	}
-	if at, err := netip.ParseAddrPort(s.endpoint); err == nil && covers(s.subnets, at.Addr()) {
+	at, _ := netip.ParseAddrPort(s.endpoint) // invalid if it is a name
+	if covers(s.subnets, at.Addr()) {
 		return s, api.BadRequest("pass an address outside the mesh with --endpoint",
 			"the endpoint %v is in one of the client's networks, so the tunnel would be routed through itself", at)
+	}
+	if g.Routes != nil {
+		routes, warnings := g.Routes(s.subnets, at.Addr())
+		s.routes, s.warnings = routes, append(s.warnings, warnings...)
 	}
 	switch {
 	case !g.ServesDNS:

@@ -1,4 +1,4 @@
-// Converts the router's snapshot into searchable lists of hosts, containers, names, services, clients and denials.
+// Converts the router's snapshot into searchable lists of hosts, containers, names, services, clients, routes and denials.
 
 export const ways = {
   direct: "direct",
@@ -84,7 +84,23 @@ export function lists(picture, traffic, now) {
   hosts.sort((a, b) => compare(a.hostName, b.hostName));
   const clients = Object.values(picture.Clients).map((c) => client(c, picture.Self));
   const denied = Object.entries(picture.Denied).map(([key, d]) => denial(key, d, picture.Self));
-  return { hosts, containers, names, clients, denied, services: Object.values(picture.Services).flat().flatMap(replicas) };
+  const routes = Object.values(picture.Routes).map((r) => route(r, picture.Self));
+  return { hosts, containers, names, clients, routes, denied, services: Object.values(picture.Services).flat().flatMap(replicas) };
+}
+
+// route returns the row of a prefix outside the mesh, as this host treats it.
+function route(r, host) {
+  const row = {
+    key: r.Prefix,
+    host,
+    state: r.State,
+    via: r.Gateway ?? "",
+    gateways: r.Gateways.join(", "),
+    networks: r.Networks.join(", "),
+    reason: r.Reason ?? "",
+  };
+  row.text = [row.key, row.gateways, row.networks].join(" ").toLowerCase();
+  return row;
 }
 
 // denial returns the row of a connection that this host has denied.

@@ -40,6 +40,14 @@ const ofClient = [
   { title: "Out", text: (c) => bytes(c.sent), value: (c) => c.sent, class: "figure minor" },
   { title: "Expires", text: (c) => c.expires, value: (c) => c.expiresAt, class: "minor" },
 ];
+const ofRoute = [
+  { title: "Prefix", text: (r) => r.key },
+  state,
+  { title: "Via", text: (r) => r.via },
+  { title: "Gateways", text: (r) => r.gateways, class: "minor" },
+  { title: "Networks", text: (r) => r.networks, class: "minor" },
+  { title: "Reason", text: (r) => r.reason },
+];
 const ofDenial = [
   { title: "Source", text: (d) => d.source },
   { title: "Target", text: (d) => d.target },
@@ -65,6 +73,7 @@ const tables = {
   names: new Table(at("names"), [...ofName, host], render),
   services: new Table(at("services"), [...ofReplica, host], render),
   clients: new Table(at("clients"), ofClient, render),
+  routes: new Table(at("routes"), ofRoute, render),
   denied: new Table(at("denied"), ofDenial, render),
 };
 const onCard = {
@@ -123,7 +132,7 @@ function render() {
   if (!all) return;
   const words = at("find").value.toLowerCase().split(/\s+/).filter(Boolean);
   const hit = Object.fromEntries(Object.keys(tables).map((name) => [name, found(all[name], words)]));
-  for (const name of ["clients", "denied"]) { // most hosts have neither
+  for (const name of ["clients", "routes", "denied"]) { // most hosts have none
     if (all[name].length > 0) continue;
     delete hit[name];
     if (list === name) list = "hosts";

@@ -1,0 +1,70 @@
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"weft/api"
+	"weft/router/doctor"
+)
+
+// routeRequest is the body of POST /routes and POST /routes/withdraw.
+type routeRequest struct {
+	Prefixes []string `json:"prefixes"`
+	Networks []string `json:"networks,omitempty"`
+}
+
+// orRoutes returns a function that sends in to path if --route is given, and otherwise calls run.
+func orRoutes(
+	a *app, path string, in *routeRequest, run func(*cobra.Command, []string) error,
+) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, args []string) error {
+		given := cmd.Flags().Changed
+		if !given("route") {
+			if given("network") {
+				return usageHint(cmd, "to give this host an address on a network, pass net:NETWORK",
+					"--network requires --route")
+			}
+			return run(cmd, args)
+		}
+		if len(args) > 0 {
+			return usageHint(cmd, "separate several prefixes or networks with commas",
+				"--route cannot be combined with the address %q", args[0])
+		}
+		for _, name := range []string{"fqdn", "masquerade", "without-masquerade", "publish", "import", "proxy-protocol"} {
+			if given(name) {
+				return usage(cmd, "--route cannot be combined with --%s: run two commands", name)
+			}
+		}
+		if given("network") && len(in.Networks) == 0 {
+			return usage(cmd, "--network is empty")
+		}
+		var raw json.RawMessage
+		err := a.client().Do(cmd.Context(), "POST", path, in, &raw)
+		if e, ok := errors.AsType[*api.Error](err); ok && strings.HasPrefix(e.Error(), "there is no operation") {
+			return fail(doctor.Restart, "the running router is from an earlier release that does not support routes")
+		}
+		if err != nil {
+			return err
+		}
+		return a.printRoutes(raw)
+	}
+}
+
+func (a *app) printRoutes(raw json.RawMessage) error {
+	a.warn(raw)
+	if a.asJSON {
+		return a.printJSON(raw)
+	}
+	var out struct {
+		Routes []string `json:"routes"`
+	}
+	if err := json.Unmarshal(raw, &out); err != nil {
+		return fmt.Errorf("read response: %w", err)
+	}
+	return a.printWords(out.Routes)
+}

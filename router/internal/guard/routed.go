@@ -1,0 +1,96 @@
+package guard
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"weft/mesh"
+	"weft/router/doctor"
+)
+
+// isRouted reports whether a host advertises a route to a target outside the mesh.
+func (g *Guard) isRouted(target netip.Addr) bool {
+	if g.o.Route == nil {
+		return false
+	}
+	_, found := g.o.Route(netip.Addr{}, target)
+	return found
+}
+
+// judgeRoutes returns verdict.Routes.
+func (g *Guard) judgeRoutes(q query) (out []doctor.Result) {
+	if !g.isRouted(q.Target) {
+		return nil
+	}
+	for _, source := range q.Sources {
+		r, _ := g.o.Route(source, q.Target)
+		out = append(out, r)
+	}
+	return out
+}
+
+// explainRouted asks the host of each source about a connection to a routed address. A container on several networks
+// needs the route on only one of them.
+func (g *Guard) explainRouted(ctx context.Context, p *plan, st *mesh.State, c connection) []doctor.Result {
+	sources := c.sources[:min(len(c.sources), maxExplained)]
+	out := make([]doctor.Result, len(sources))
+	var all sync.WaitGroup
+	for i, s := range sources {
+		all.Go(func() {
+			q := c.query
+			q.Sources = []netip.Addr{s.addr}
+			out[i] = g.routeOf(ctx, p, st, q)
+			out[i].Text = fmt.Sprintf("%s to %s port %s %s",
+				withAddrs(c.source, s.addr.String()), c.target, c.port, out[i].Text)
+		})
+	}
+	all.Wait()
+	works := map[string]bool{}
+	for _, r := range out {
+		works[r.Host] = works[r.Host] || r.OK
+	}
+	oneService := len(unrelated(sources)) == 0
+	return slices.DeleteFunc(out, func(r doctor.Result) bool {
+		return oneService && works[r.Host] && !r.OK && r.Check == "route"
+	})
+}
+
+// routeOf returns the result for a query with one source, as that source's host sees it.
+func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (r doctor.Result) {
+	i := slices.IndexFunc(st.Hosts, func(h mesh.Host) bool { return p.owns(h.ID.String(), q.Sources[0]) })
+	if i < 0 {
+		return doctor.Result{
+			Host:  nickname(st, g.o.Self),
+			Check: "route",
+			Text:  "fails: the source is not a mesh address",
+			Try:   "weft ps --all",
+		}
+	}
+	var v verdict
+	var err error
+	h := st.Hosts[i]
+	if h.Self {
+		v = g.judge(p, q)
+	} else if h.Record.Has(mesh.FeatureRoutes) {
+		v, err = g.ask(ctx, h.ID, q)
+	}
+	r.Check = "route"
+	switch denial, denied := v.Denied[0]; {
+	case !h.Self && !h.Record.Has(mesh.FeatureRoutes):
+		r.Text, r.Try = "uses no route: this host's release does not support routes", "upgrade it"
+	case err != nil:
+		r.Text = fmt.Sprintf("cannot be checked, because the source's host does not answer: %v", err)
+		r.Try = "weft doctor " + nickname(st, h.ID)
+	case denied:
+		r = denial.result()
+	case len(v.Routes) != 1:
+		r.Text, r.Try = "uses no route: this host has not learned of it", "weft doctor "+nickname(st, h.ID)
+	default:
+		r.OK, r.Text, r.Try = v.Routes[0].OK, shorten(v.Routes[0].Text), shorten(v.Routes[0].Try)
+	}
+	r.Host = nickname(st, h.ID)
+	return r
+}

@@ -1,0 +1,320 @@
+package routes
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/host"
+	"weft/peer"
+	"weft/router/internal/directory"
+	"weft/router/payload"
+	"weft/router/report"
+)
+
+// Limits, which docs/limits.md lists.
+const (
+	maxAdvertised = 64  // prefixes of one host
+	maxNetworks   = 16  // of one prefix on one host
+	maxAccepted   = 256 // prefixes that one host accepts
+)
+
+// Gateway is a member that advertises routes.
+type Gateway struct {
+	ID         peer.ID
+	Name       string
+	Up         bool            // this host's tunnel to it works; true for this host
+	RouterDown bool            // it still forwards, but cannot follow changes
+	Routes     []payload.Route // sorted
+}
+
+// Inputs is everything that the routes depend on.
+type Inputs struct {
+	Self     peer.ID
+	Gateways []Gateway      // sorted by ID
+	Accept   []netip.Prefix // this host accepts prefixes within these
+	Own      []host.Overlap // this host's other networks
+	// Current has the prefixes that this host accepts now, with the gateway in use or the zero ID.
+	Current map[netip.Prefix]peer.ID
+
+	Range    netip.Prefix // of the mesh
+	Networks directory.Networks
+	InUse    []netip.Prefix // subnets of containers on any host
+
+	Local []netip.Prefix  // subnets of this host's containers and clients
+	MTUs  map[peer.ID]int // by host that has a tunnel: the path's MTU, or 0 if it is not lower than the device's
+}
+
+// Plan is the desired state of the routes. It is immutable.
+type Plan struct {
+	Host host.Routes
+	// Via has the accepted prefixes, each with the host whose allowed IPs get it, or the zero ID if it is down.
+	Via map[netip.Prefix]peer.ID
+
+	routes   []route // sorted by prefix
+	networks directory.Networks
+	subnets  []netip.Prefix // all that are known
+}
+
+// route is the decision about one prefix.
+type route struct {
+	report.Route
+	own     bool           // this host advertises it
+	offered []string       // the networks that the gateway in use has named for it
+	served  []netip.Prefix // the subnets that it forwards
+	subnets []netip.Prefix // served, followed by those of other gateways; their containers get the route
+	sources []netip.Prefix // the addresses of served
+}
+
+// offer is one gateway's advertisement of a prefix.
+type offer struct {
+	*Gateway
+	networks    []string
+	unreachable bool           // the gateway has no route to the prefix
+	subnets     []netip.Prefix // of networks, and of the gateway's prefixes that contain this one
+}
+
+// planner holds what MakePlan derives from its inputs.
+type planner struct {
+	Inputs
+	offers  map[netip.Prefix][]offer
+	own     []netip.Prefix // the prefixes that this host advertises
+	subnets []netip.Prefix // all that are known, sorted
+	members map[netip.Prefix][]netip.Prefix
+}
+
+// MakePlan decides which prefixes this host accepts, and through which gateway.
+func MakePlan(in Inputs) Plan {
+	if len(in.Gateways) == 0 {
+		return Plan{}
+	}
+	pl := newPlanner(in)
+	p := Plan{Via: map[netip.Prefix]peer.ID{}, networks: in.Networks, subnets: pl.subnets}
+	var kept, added []netip.Prefix // at the limit, a new prefix displaces none
+	for _, prefix := range slices.SortedFunc(maps.Keys(pl.offers), netip.Prefix.Compare) {
+		if _, ok := in.Current[prefix]; ok {
+			kept = append(kept, prefix)
+		} else {
+			added = append(added, prefix)
+		}
+	}
+	for _, prefix := range append(kept, added...) {
+		r := pl.describe(prefix)
+		switch r.Reason = pl.refusal(prefix, r.own, len(p.Via)); {
+		case r.Reason != "":
+			r.State = report.RouteRefused
+		case r.own:
+			pl.export(&r)
+		default:
+			p.Via[prefix] = pl.accept(&r)
+		}
+		p.routes = append(p.routes, r)
+	}
+	slices.SortFunc(p.routes, func(a, b route) int { return a.Prefix.Compare(b.Prefix) })
+	for _, r := range p.routes {
+		one := host.Route{Prefix: r.Prefix, Sources: r.sources}
+		if id, accepted := p.Via[r.Prefix]; accepted {
+			one.MTU = in.MTUs[id]
+			p.Host.Accepted = append(p.Host.Accepted, one)
+		} else if r.State != report.RouteRefused {
+			p.Host.Exported = append(p.Host.Exported, one)
+		}
+	}
+	return p
+}
+
+func newPlanner(in Inputs) *planner {
+	pl := &planner{Inputs: in, offers: map[netip.Prefix][]offer{}, members: map[netip.Prefix][]netip.Prefix{}}
+	pl.subnets = slices.Concat(in.InUse, in.Local)
+	for _, n := range in.Networks.All() {
+		pl.subnets = append(pl.subnets, n.Subnet)
+	}
+	pl.subnets = sorted(pl.subnets)
+	for i := range in.Gateways {
+		g := &in.Gateways[i]
+		offers := offersOf(g)
+		for prefix, o := range offers {
+			for wider, other := range offers {
+				if contains(wider, prefix) {
+					o.subnets = append(o.subnets, pl.resolve(other.networks)...)
+				}
+			}
+			o.subnets = sorted(o.subnets)
+			pl.offers[prefix] = append(pl.offers[prefix], o)
+			if g.ID == in.Self {
+				pl.own = append(pl.own, prefix)
+			}
+		}
+	}
+	pl.own = sorted(pl.own)
+	return pl
+}
+
+// offersOf groups a gateway's entries by prefix. It ignores what exceeds the limits, which only a malicious host sends.
+func offersOf(g *Gateway) map[netip.Prefix]offer {
+	offers := map[netip.Prefix]offer{}
+	for _, r := range g.Routes {
+		o, known := offers[r.Prefix]
+		if r.Network == "" || !known && len(offers) == maxAdvertised || len(o.networks) == maxNetworks {
+			continue
+		}
+		if !known {
+			o.Gateway = g
+			_, o.unreachable = slices.BinarySearchFunc(g.Routes, payload.Route{Prefix: r.Prefix}, payload.Route.Compare)
+		}
+		o.networks = append(o.networks, r.Network)
+		offers[r.Prefix] = o
+	}
+	return offers
+}
+
+// resolve returns the subnets of some networks. A gateway routes replies only to the mesh's range, so subnets outside
+// it do not count.
+func (pl *planner) resolve(networks []string) (subnets []netip.Prefix) {
+	for _, name := range networks {
+		subnets = append(subnets, subnetsOf(pl.Networks, name)...)
+	}
+	return slices.DeleteFunc(subnets, func(s netip.Prefix) bool { return !contains(pl.Range, s) })
+}
+
+// subnetsOf returns the subnets of a network that is given by its name or its subnet.
+func subnetsOf(all directory.Networks, network string) []netip.Prefix {
+	if subnet, err := netip.ParsePrefix(network); err == nil {
+		return []netip.Prefix{subnet.Masked()}
+	}
+	return all.Subnets(network)
+}
+
+// describe returns a route with what all gateways advertise for it.
+func (pl *planner) describe(prefix netip.Prefix) route {
+	r := route{Route: report.Route{Prefix: prefix}, own: slices.Contains(pl.own, prefix)}
+	for _, o := range pl.offers[prefix] {
+		r.Gateways = append(r.Gateways, o.Name)
+		if !r.own || o.ID == pl.Self {
+			r.Networks = append(r.Networks, o.networks...)
+		}
+	}
+	slices.Sort(r.Gateways)
+	slices.Sort(r.Networks)
+	r.Networks = slices.Compact(r.Networks)
+	return r
+}
+
+// refusal returns why this host does not use a prefix, or "". accepted is the number of those that it accepts so far.
+func (pl *planner) refusal(prefix netip.Prefix, own bool, accepted int) string {
+	if why := conflict(prefix, pl.Range, pl.subnets); why != "" {
+		return "it " + why
+	}
+	if own {
+		return ""
+	}
+	if len(pl.Accept) == 0 {
+		return "this host was launched without --accept-routes"
+	}
+	for _, o := range pl.Own {
+		if o.Route.Overlaps(prefix) {
+			return strings.TrimSuffix(fmt.Sprintf("it overlaps this host's network %v on %s", o.Route, o.Dev), " on ")
+		}
+	}
+	if i := slices.IndexFunc(pl.own, prefix.Overlaps); i >= 0 {
+		return fmt.Sprintf("it overlaps %v, which this host advertises", pl.own[i])
+	}
+	if len(Subtract(prefix, pl.Accept)) > 0 {
+		return "it is not within the prefixes of --accept-routes: " + join(pl.Accept)
+	}
+	if accepted == maxAccepted {
+		return fmt.Sprintf("this host accepts %d routes, which is the limit", maxAccepted)
+	}
+	return ""
+}
+
+// conflict returns why no host can use a prefix, or "". The text completes a sentence about the prefix.
+func conflict(prefix, meshRange netip.Prefix, subnets []netip.Prefix) string {
+	if err := host.CheckRoute(prefix); err != nil {
+		return err.Error()
+	}
+	if meshRange.Overlaps(prefix) {
+		return fmt.Sprintf("overlaps the mesh's range %v", meshRange)
+	}
+	if i := slices.IndexFunc(subnets, prefix.Overlaps); i >= 0 {
+		return fmt.Sprintf("overlaps the mesh's subnet %v", subnets[i])
+	}
+	return ""
+}
+
+// export completes a route that this host advertises. It keeps forwarding while the prefix seems unreachable.
+func (pl *planner) export(r *route) {
+	offers := pl.offers[r.Prefix]
+	o := offers[slices.IndexFunc(offers, func(o offer) bool { return o.ID == pl.Self })]
+	pl.use(r, o)
+	r.State = report.RouteAdvertised
+	unused := slices.DeleteFunc(slices.Clone(o.networks), func(n string) bool { return len(pl.resolve([]string{n})) > 0 })
+	switch {
+	case o.unreachable:
+		r.State, r.Reason = report.RouteDown, "this host has no route to it, or the interface has no carrier"
+	case len(unused) > 0:
+		r.Reason = "the mesh's range has no network " + strings.Join(unused, ", ") + " at present"
+	}
+}
+
+// accept completes a route that other hosts advertise, and returns its gateway, or the zero ID if none is up.
+//
+// A change of gateway ends all connections, so the one in use stays unless another serves more of the local subnets.
+func (pl *planner) accept(r *route) peer.ID {
+	var best offer
+	var bestRank []int
+	var all []netip.Prefix
+	var problems []string
+	for _, o := range pl.offers[r.Prefix] {
+		all = append(all, o.subnets...)
+		if _, tunnel := pl.MTUs[o.ID]; !tunnel || !o.Up {
+			problems = append(problems, o.Name+" is unreachable")
+			continue
+		}
+		if o.unreachable {
+			problems = append(problems, o.Name+" has no route to it")
+			continue
+		}
+		rank := []int{len(common(o.subnets, pl.Local)), count(o.ID == pl.Current[r.Prefix]), count(!o.RouterDown)}
+		if slices.Compare(rank, bestRank) > 0 {
+			best, bestRank = o, rank
+		}
+	}
+	if best.Gateway == nil {
+		slices.Sort(problems)
+		r.State, r.Reason, r.subnets = report.RouteDown, "no gateway is up: "+strings.Join(problems, ", "), sorted(all)
+		return peer.ID{}
+	}
+	pl.use(r, best)
+	others := slices.DeleteFunc(sorted(all), func(s netip.Prefix) bool { return slices.Contains(r.served, s) })
+	r.State, r.subnets = report.RouteAccepted, slices.Concat(r.served, others)
+	if missed := common(others, pl.Local); len(missed) > 0 {
+		r.Reason = fmt.Sprintf("a host uses one gateway for a prefix, and %s does not serve %s", best.Name, join(missed))
+	}
+	return best.ID
+}
+
+// use makes an offer the one that carries a route's traffic.
+//
+// A packet shows only an address, and the default subnet contains all others. So an address counts as a member of the
+// most specific subnet that contains it.
+func (pl *planner) use(r *route, o offer) {
+	r.Gateway, r.offered, r.served, r.subnets = o.Name, o.networks, o.subnets, o.subnets
+	for _, subnet := range o.subnets {
+		if _, known := pl.members[subnet]; !known {
+			inside := slices.DeleteFunc(slices.Clone(pl.subnets), func(s netip.Prefix) bool { return s.Bits() <= subnet.Bits() })
+			pl.members[subnet] = Subtract(subnet, inside)
+		}
+		r.sources = append(r.sources, pl.members[subnet]...)
+	}
+	r.sources = sorted(r.sources)
+}
+
+func count(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
+}

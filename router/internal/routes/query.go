@@ -1,0 +1,130 @@
+package routes
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/host"
+	"weft/router/doctor"
+	"weft/router/payload"
+	"weft/router/report"
+)
+
+// PortRoutes returns the routes of a container with these addresses. It keeps them while they are down, so that its
+// packets are rejected instead of following its default route.
+//
+// On a gateway, a container with a default route reaches the prefix already, including the host's own address there.
+// So the route is only a fallback.
+func (p Plan) PortRoutes(addrs []netip.Prefix) (out []host.PortRoute) {
+	for _, r := range p.routes {
+		for _, subnet := range r.subnets {
+			if i := slices.IndexFunc(addrs, func(a netip.Prefix) bool { return a.Masked() == subnet }); i >= 0 {
+				out = append(out, host.PortRoute{Prefix: r.Prefix, Source: addrs[i].Addr(), Fallback: r.own})
+				break
+			}
+		}
+	}
+	return out
+}
+
+// ClientPrefixes returns the allowed IPs that a WireGuard client in these subnets needs for the routes. They omit its
+// endpoint, which may be invalid, because the tunnel would be routed through itself.
+func (p Plan) ClientPrefixes(subnets []netip.Prefix, endpoint netip.Addr) (out []netip.Prefix, warnings []string) {
+	for _, r := range p.PortRoutes(subnets) {
+		out = append(out, Subtract(r.Prefix, []netip.Prefix{netip.PrefixFrom(endpoint, endpoint.BitLen())})...)
+		if r.Prefix.Contains(endpoint) {
+			warnings = append(warnings,
+				fmt.Sprintf("the route %v contains the endpoint, so AllowedIPs lists it without %v", r.Prefix, endpoint))
+		}
+	}
+	return sorted(out), warnings
+}
+
+// Report describes the routes of all hosts, sorted by prefix.
+func (p Plan) Report() (out []report.Route) {
+	for _, r := range p.routes {
+		out = append(out, r.Route)
+	}
+	return out
+}
+
+// Notices describes the routes that should carry traffic from this host, but do not.
+func (p Plan) Notices() (out []report.Notice) {
+	for _, r := range p.routes {
+		n := report.Notice{
+			Code:    report.NoticeRouteDown,
+			Message: fmt.Sprintf("the route to %v is %s: %s", r.Prefix, r.State, r.Reason),
+		}
+		switch {
+		case r.own && r.State == report.RouteRefused:
+			n.Hint = "weft hide --route " + r.Prefix.String()
+		case r.State == report.RouteDown:
+			n.Hint = r.downHint()
+		case r.State == report.RouteAccepted && r.Reason != "":
+			n.Message = fmt.Sprintf("the route to %v is down for some containers: %s", r.Prefix, r.Reason)
+			n.Hint = sameNetworks
+		default:
+			continue
+		}
+		out = append(out, n)
+	}
+	return out
+}
+
+const sameNetworks = "advertise it for the same networks on all of its gateways"
+
+func (r route) downHint() string {
+	if r.own {
+		return fmt.Sprintf("check `ip route get %v` and that interface", r.Prefix.Addr().Next())
+	}
+	return "run `weft doctor` on " + strings.Join(r.Gateways, " or ")
+}
+
+// Explain reports what this host does with a connection from one of its mesh addresses. The text completes a sentence
+// about the connection. found is false if no host advertises the target.
+func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, found bool) {
+	var r route
+	for _, other := range p.routes { // more specific ones come later
+		if other.Prefix.Contains(target) && (!found || r.State == report.RouteRefused || other.State != report.RouteRefused) {
+			r, found = other, true
+		}
+	}
+	has := func(s netip.Prefix) bool { return s.Contains(source) }
+	result = doctor.Result{Check: "route"}
+	switch {
+	case !found:
+	case r.State == report.RouteRefused:
+		result.Text = fmt.Sprintf("does not use the route %v: %s", r.Prefix, r.Reason)
+		result.Try = "`weft status routes` on the source's host lists its routes; see --accept-routes in `weft help launch`"
+	case r.State == report.RouteDown:
+		result.Text, result.Try = fmt.Sprintf("is rejected: the route %v is down: %s", r.Prefix, r.Reason), r.downHint()
+	case slices.ContainsFunc(r.sources, has):
+		result.OK = true
+		result.Text = fmt.Sprintf("uses the route %v via %s, which masquerades it", r.Prefix, r.Gateway)
+	default:
+		result.Text = fmt.Sprintf("is denied: %s advertises the route %v only for %s",
+			r.Gateway, r.Prefix, strings.Join(r.offered, ", "))
+		result.Try = fmt.Sprintf("on %s: weft expose --route %v --network %s",
+			r.Gateway, r.Prefix, strings.Join(append(slices.Clip(r.offered), p.networkOf(source, r.Prefix)), ","))
+	}
+	return result, found
+}
+
+// networkOf returns how a route to prefix can name the network of an address.
+func (p Plan) networkOf(a netip.Addr, prefix netip.Prefix) string {
+	var subnet netip.Prefix
+	for _, s := range p.subnets {
+		if s.Contains(a) && s.Bits() > subnet.Bits() {
+			subnet = s
+		}
+	}
+	if name := p.networks.Name(subnet); name != "" && (payload.Route{Prefix: prefix, Network: name}).Valid() {
+		return name
+	}
+	if !subnet.IsValid() {
+		return "NETWORK"
+	}
+	return subnet.String()
+}

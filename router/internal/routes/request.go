@@ -1,0 +1,256 @@
+package routes
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/api"
+	"weft/router/internal/directory"
+	"weft/router/payload"
+	"weft/router/report"
+)
+
+// request is the body of POST /routes and POST /routes/withdraw.
+type request struct {
+	Prefixes []string `json:"prefixes"`
+	// Networks are names or subnets. They replace those of the prefixes; without any, a new prefix gets the default
+	// network.
+	Networks []string `json:"networks"`
+}
+
+// changed is the response to a request.
+type changed struct {
+	Routes   []netip.Prefix `json:"routes"`
+	Warnings []string       `json:"warnings,omitempty"`
+}
+
+// Routes returns the API routes that list, advertise and withdraw routes.
+func (f *Feature) Routes() []api.Route {
+	return []api.Route{
+		{Method: "GET", Path: "/status/routes", Read: true, Handle: f.list},
+		{Method: "POST", Path: "/routes", Handle: f.handler(f.advertise)},
+		{Method: "POST", Path: "/routes/withdraw", Handle: f.handler(f.withdraw)},
+	}
+}
+
+func (f *Feature) list(_ context.Context, q *api.Request) (any, error) {
+	all := append([]report.Route{}, f.Plan().Report()...)
+	if q.WantsJSON() {
+		return all, nil
+	}
+	return report.RenderRoutes(all), nil
+}
+
+// edit applies a request to a copy of this host's routes.
+type edit func(own map[netip.Prefix]stored, prefixes []netip.Prefix, networks []string) (warnings []string, err error)
+
+func (f *Feature) handler(change edit) api.Handler {
+	return func(ctx context.Context, q *api.Request) (any, error) {
+		var req request
+		if err := q.JSON(&req); err != nil {
+			return nil, err
+		}
+		out, err := f.change(req, change)
+		if err != nil {
+			return nil, err
+		}
+		out.Warnings = append(out.Warnings, f.o.Pass(context.WithoutCancel(ctx))...)
+		return out, nil
+	}
+}
+
+// change stores the result of an edit. It changes all of the prefixes or none.
+func (f *Feature) change(req request, change edit) (out changed, err error) {
+	if len(req.Prefixes) == 0 {
+		return out, api.BadRequest(example, "no prefix is given")
+	}
+	for _, text := range req.Prefixes {
+		prefix, err := parsePrefix(text)
+		if err != nil {
+			return out, err
+		}
+		out.Routes = append(out.Routes, prefix)
+	}
+	out.Routes = sorted(out.Routes)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	own := maps.Clone(*f.own.Load())
+	if out.Warnings, err = change(own, out.Routes, req.Networks); err != nil {
+		return out, err
+	}
+	put, del := map[string][]byte{}, []string(nil)
+	for _, prefix := range out.Routes {
+		if s, ok := own[prefix]; !ok {
+			del = append(del, prefix.String())
+		} else if put[prefix.String()], err = json.Marshal(s); err != nil {
+			return out, err
+		}
+	}
+	if err := f.o.File.Apply(bucket, put, del); err != nil {
+		return out, fmt.Errorf("store the routes: %w", err)
+	}
+	f.own.Store(&own)
+	f.o.Log.Info("advertised routes changed", "prefixes", out.Routes, "withdrawn", len(del) > 0)
+	return out, nil
+}
+
+func (f *Feature) advertise(
+	own map[netip.Prefix]stored, prefixes []netip.Prefix, names []string,
+) (warnings []string, err error) {
+	meshRange, all := f.o.State().Founding.Range, f.o.Networks()
+	if !meshRange.IsValid() {
+		return nil, &api.Error{
+			Msg:  "routes need the mesh's address range, and this host has none",
+			Tip:  "`weft status` shows whether it has joined a mesh",
+			Code: 409,
+		}
+	}
+	networks, warnings, err := parseNetworks(names, all, meshRange)
+	if err != nil {
+		return nil, err
+	}
+	local, err := f.o.Kernel.Guests()
+	if err != nil {
+		return nil, err
+	}
+	subnets := slices.Clone(f.o.InUse())
+	for _, n := range all.All() {
+		subnets = append(subnets, n.Subnet)
+	}
+	for _, prefix := range prefixes {
+		if why := conflict(prefix, meshRange, subnets); why != "" {
+			return nil, api.BadRequest("advertise a narrower prefix", "the route %v %s", prefix, why)
+		}
+		if len(Subtract(prefix, local)) == 0 {
+			return nil, api.BadRequest("use --import for a service of this host, or attach the containers to the mesh",
+				"%v is an address of this host or on one of its local bridges, to which routes never lead", prefix)
+		}
+		if len(Subtract(prefix, private)) > 0 {
+			warnings = append(warnings,
+				fmt.Sprintf("%v is not private (RFC 1918), so other hosts must list it in --accept-routes", prefix))
+		}
+		if !f.o.Kernel.CanExport(prefix) {
+			warnings = append(warnings, fmt.Sprintf("this host cannot reach %v, so the route is down for now", prefix))
+		}
+		if len(networks) > 0 {
+			own[prefix] = stored{networks}
+		} else if _, exists := own[prefix]; !exists {
+			own[prefix] = stored{[]string{directory.DefaultNetwork}}
+		}
+	}
+	if len(own) > maxAdvertised {
+		return nil, &api.Error{
+			Msg:  fmt.Sprintf("a host can advertise at most %d routes", maxAdvertised),
+			Tip:  "combine adjacent prefixes, or advertise some on another host",
+			Code: 409,
+		}
+	}
+	return warnings, nil
+}
+
+func (f *Feature) withdraw(own map[netip.Prefix]stored, prefixes []netip.Prefix, names []string) ([]string, error) {
+	if len(names) > 0 {
+		return nil, api.BadRequest("advertise it again with the networks to keep", "a route is withdrawn from all networks")
+	}
+	for _, prefix := range prefixes {
+		if _, ok := own[prefix]; !ok {
+			return nil, &api.Error{
+				Msg:  fmt.Sprintf("this host does not advertise the route %v", prefix),
+				Tip:  "`weft status routes` lists the gateways of each route",
+				Code: 404,
+			}
+		}
+		delete(own, prefix)
+	}
+	return nil, nil
+}
+
+// parseNetworks validates names and subnets, and returns them sorted. A network need not exist yet: a Compose project
+// may be down, and a network without a subnet gets one only with its first container.
+func parseNetworks(
+	names []string, all directory.Networks, meshRange netip.Prefix,
+) (networks, warnings []string, err error) {
+	for _, name := range names {
+		if name = strings.TrimPrefix(strings.TrimSpace(name), "net:"); name == "default" && len(all.Subnets(name)) == 0 {
+			name = directory.DefaultNetwork
+		}
+		if _, err := netip.ParseAddr(name); err == nil || strings.ContainsAny(name, "/:") {
+			if p, err := netip.ParsePrefix(name); err != nil || p != p.Masked() || !p.Addr().Is4() {
+				return nil, nil, api.BadRequest("for example shop or 10.40.1.0/24", "%.64q is not an IPv4 subnet", name)
+			}
+		}
+		if name == "" || !(payload.Route{Prefix: meshRange, Network: name}).Valid() {
+			return nil, nil, api.BadRequest("use letters, digits, dots, hyphens and underscores, or pass its subnet",
+				"%.64q is not a valid network name", name)
+		}
+		subnets := subnetsOf(all, name)
+		if i := slices.IndexFunc(subnets, func(s netip.Prefix) bool { return !contains(meshRange, s) }); i >= 0 {
+			return nil, nil, api.BadRequest("routes serve only networks within that range",
+				"the subnet %v is outside the mesh's range %v", subnets[i], meshRange)
+		}
+		if len(subnets) == 0 {
+			warnings = append(warnings, fmt.Sprintf("the mesh has no network named %s yet; the route applies once it "+
+				"has a container (Compose calls its networks PROJECT_NETWORK)", name))
+		}
+		networks = append(networks, name)
+	}
+	slices.Sort(networks)
+	if networks = slices.Compact(networks); len(networks) > maxNetworks {
+		return nil, nil, api.BadRequest("select fewer", "a route can serve at most %d networks", maxNetworks)
+	}
+	return networks, warnings, nil
+}
+
+const example = "for example 192.168.1.0/24"
+
+// parsePrefix parses an IPv4 network or a single address.
+func parsePrefix(text string) (netip.Prefix, error) {
+	text = strings.TrimSpace(text)
+	p, err := netip.ParsePrefix(text)
+	if a, notAddr := netip.ParseAddr(text); notAddr == nil {
+		p, err = netip.PrefixFrom(a, a.BitLen()), nil
+	}
+	switch {
+	case err != nil:
+		return p, api.BadRequest(example, "%.64q is not a prefix", text)
+	case !p.Addr().Is4():
+		return p, api.BadRequest("use the network's IPv4 prefix, or --import for a single IPv6 service",
+			"%v is an IPv6 prefix, but gateways forward and masquerade only IPv4", p)
+	case p != p.Masked():
+		return p, api.BadRequest(fmt.Sprintf("did you mean %v?", p.Masked()), "%v has host bits set", p)
+	}
+	return p, nil
+}
+
+// private is the address space of RFC 1918.
+var private = []netip.Prefix{
+	netip.MustParsePrefix("10.0.0.0/8"),
+	netip.MustParsePrefix("172.16.0.0/12"),
+	netip.MustParsePrefix("192.168.0.0/16"),
+}
+
+// ParseAccept parses the values of --accept-routes: prefixes, and "private" for those of RFC 1918. It also takes the
+// words of a boolean flag, as an environment variable would have them.
+func ParseAccept(values []string) (accept []netip.Prefix, err error) {
+	var errs []error
+	for _, v := range values {
+		switch strings.ToLower(strings.TrimSpace(v)) {
+		case "private", "true", "1":
+			accept = append(accept, private...)
+		case "false", "0", "":
+			if len(values) > 1 {
+				errs = append(errs, fmt.Errorf("%q cannot be combined with other values", v))
+			}
+		default:
+			p, err := parsePrefix(v)
+			accept, errs = append(accept, p), append(errs, err)
+		}
+	}
+	return sorted(accept), errors.Join(errs...)
+}

@@ -1,0 +1,272 @@
+// Package routes connects containers and WireGuard clients to IPv4 networks behind other hosts (subnet routing).
+//
+// A gateway announces each prefix in its oplog, with the names of the networks that may use it. Every host resolves
+// those names itself, so a route follows a network that is removed and created again. [MakePlan] is the pure function
+// that decides which prefixes a host accepts, and through which gateway. Hosts choose independently: a gateway
+// masquerades, so replies return by the same path. The package applies nothing itself.
+//
+// [Feature] stores this host's routes, serves their API, and requests a reconciliation when a gateway fails.
+//
+// # State
+//
+// Each advertised prefix is a key in the bucket "routes", with its networks as JSON.
+package routes
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"weft/api"
+	"weft/host"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/internal/directory"
+	"weft/router/internal/replicated"
+	"weft/router/payload"
+)
+
+const bucket = "routes"
+
+// stored is the value of a prefix in the state file.
+type stored struct {
+	Networks []string
+}
+
+type store interface {
+	Load(bucket string) (map[string][]byte, error)
+	Apply(bucket string, put map[string][]byte, del []string) error
+}
+
+// Kernel is the part of host.Host that a Feature reads.
+type Kernel interface {
+	Overlaps(netip.Prefix) ([]host.Overlap, error)
+	Guests() ([]netip.Prefix, error)
+	CanExport(netip.Prefix) bool
+}
+
+// Tunnels is the part of tunnel.Tunnels that a Feature reads.
+type Tunnels interface {
+	PeerStatus(peer.Key) peer.Status
+	Silent(peer.ID) bool
+	LastReceive(peer.ID) (time.Duration, bool)
+}
+
+// Options are the settings and dependencies of a Feature.
+type Options struct {
+	Accept  []netip.Prefix // as Inputs.Accept
+	File    store
+	Log     *slog.Logger
+	Entries *replicated.Registry
+	Kernel  Kernel
+	Tunnels Tunnels
+
+	State    func() *mesh.State
+	InUse    func() []netip.Prefix // as Inputs.InUse
+	Networks func() directory.Networks
+	Poke     func()                         // requests a reconciliation
+	Pass     func(context.Context) []string // reconciles now, and returns warnings
+}
+
+// Feature holds this host's routes and its current plan. It is safe for concurrent use.
+type Feature struct {
+	o       Options
+	started time.Time
+	entries *replicated.Set[payload.Route]
+
+	mu  sync.Mutex // serializes writes to own and to the state file
+	own atomic.Pointer[map[netip.Prefix]stored]
+
+	inputs atomic.Pointer[Inputs] // of the last Observe
+	plan   atomic.Pointer[Plan]   // nil before the first Adopt
+}
+
+var kind = replicated.Kind[payload.Route]{
+	ID:      mesh.KindRoute,
+	Name:    "routes",
+	Encode:  payload.EncodeRoute,
+	Parse:   payload.ParseRoute,
+	Compare: payload.Route.Compare,
+}
+
+// New loads the stored routes and registers their oplog entries.
+func New(o Options) (*Feature, error) {
+	values, err := o.File.Load(bucket)
+	if err != nil {
+		return nil, err
+	}
+	own := map[netip.Prefix]stored{}
+	for key, b := range values {
+		var s stored
+		prefix, err := netip.ParsePrefix(key)
+		if err := cmp.Or(err, json.Unmarshal(b, &s)); err != nil {
+			return nil, &api.Error{
+				Msg: fmt.Sprintf("cannot read the route %q from the state file", key),
+				Err: err,
+				Tip: "restore STATE-DIR from a backup",
+			}
+		}
+		own[prefix] = s
+	}
+	f := &Feature{o: o, started: time.Now()}
+	f.own.Store(&own)
+	f.entries = replicated.Register(o.Entries, kind, f.announced)
+	return f, nil
+}
+
+// announced returns the oplog entries of this host's routes, sorted.
+func (f *Feature) announced() (all []payload.Route) {
+	for prefix, s := range *f.own.Load() {
+		if !f.o.Kernel.CanExport(prefix) {
+			all = append(all, payload.Route{Prefix: prefix})
+		}
+		for _, n := range s.Networks {
+			all = append(all, payload.Route{Prefix: prefix, Network: n})
+		}
+	}
+	slices.SortFunc(all, payload.Route.Compare)
+	return all
+}
+
+// Observe returns the inputs of the next plan, except Local and MTUs. members are the other hosts that still belong to
+// the mesh. Calls must not be concurrent.
+func (f *Feature) Observe(st *mesh.State, members []mesh.Host, networks directory.Networks) Inputs {
+	in := Inputs{Self: st.Self, Accept: f.o.Accept, Range: st.Founding.Range, Networks: networks, InUse: f.o.InUse()}
+	all := f.entries.All(st)
+	for _, h := range members {
+		if routes := all[h.ID]; len(routes) > 0 {
+			name := cmp.Or(h.Record.Nickname, h.ID.String())
+			in.Gateways = append(in.Gateways, Gateway{h.ID, name, f.isUp(h), h.RouterDown, routes})
+		}
+	}
+	if len(in.Gateways) > 0 && len(in.Accept) > 0 {
+		in.Own, in.Current = f.ownNetworks(), f.current(members)
+	}
+	if routes := f.announced(); len(routes) > 0 { // not from the oplog, which may be full
+		self, _ := st.Host(st.Self)
+		in.Gateways = append(in.Gateways, Gateway{st.Self, cmp.Or(self.Record.Nickname, "this host"), true, false, routes})
+	}
+	slices.SortFunc(in.Gateways, func(a, b Gateway) int { return a.ID.Compare(b.ID) })
+	f.inputs.Store(new(in))
+	return in
+}
+
+// ownNetworks returns the host's networks, or those of the last pass if they cannot be read.
+func (f *Feature) ownNetworks() []host.Overlap {
+	own, err := f.o.Kernel.Overlaps(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
+	if err == nil {
+		return own
+	}
+	f.o.Log.Warn("cannot check the routes against this host's networks", "err", err)
+	if last := f.inputs.Load(); last != nil {
+		return last.Own
+	}
+	return nil
+}
+
+// current returns Inputs.Current. A new router takes it from the WireGuard device, so that a restart moves no traffic.
+func (f *Feature) current(members []mesh.Host) map[netip.Prefix]peer.ID {
+	if p := f.plan.Load(); p != nil {
+		return p.Via
+	}
+	via := map[netip.Prefix]peer.ID{}
+	for _, h := range members {
+		for _, prefix := range f.o.Tunnels.PeerStatus(h.Record.WireGuard).AllowedIPs {
+			via[prefix] = h.ID
+		}
+	}
+	return via
+}
+
+const (
+	// sessionLifetime is how long a WireGuard session lasts after its handshake (REJECT_AFTER_TIME).
+	sessionLifetime = 3 * time.Minute
+	// failAfter is how long a tunnel must be silent before its routes move, which ends their connections.
+	failAfter = 5 * time.Second
+)
+
+// isUp reports whether a host can carry traffic. The tunnel decides rather than gossip: the kernel forwards without a
+// router, and a host that others reach may have no path from here.
+func (f *Feature) isUp(h mesh.Host) bool {
+	return (h.Liveness == mesh.Alive || h.Liveness == mesh.Unseen) && h.Record.Has(mesh.FeatureRoutes) &&
+		f.tunnelWorks(h)
+}
+
+func (f *Feature) tunnelWorks(h mesh.Host) bool {
+	if time.Since(f.o.Tunnels.PeerStatus(h.Record.WireGuard).LastHandshake) >= sessionLifetime {
+		return false
+	}
+	silence, heard := f.o.Tunnels.LastReceive(h.ID)
+	if !heard {
+		silence = time.Since(f.started)
+	}
+	return silence < failAfter || !f.o.Tunnels.Silent(h.ID)
+}
+
+// Adopt makes p the current plan, and logs the routes that have changed.
+func (f *Feature) Adopt(p Plan) {
+	before := map[netip.Prefix]string{}
+	for _, r := range f.Plan().routes {
+		before[r.Prefix] = r.State + r.Gateway
+	}
+	f.plan.Store(&p)
+	if len(f.o.Accept) == 0 {
+		return
+	}
+	for _, r := range p.routes {
+		if before[r.Prefix] != r.State+r.Gateway {
+			f.o.Log.Info("route changed", "prefix", r.Prefix, "state", r.State, "gateway", r.Gateway, "why", r.Reason)
+		}
+		delete(before, r.Prefix)
+	}
+	for prefix := range before {
+		f.o.Log.Info("route withdrawn", "prefix", prefix)
+	}
+}
+
+// Plan returns the current plan.
+func (f *Feature) Plan() Plan {
+	if p := f.plan.Load(); p != nil {
+		return *p
+	}
+	return Plan{}
+}
+
+// Run requests a reconciliation when an input changes that causes none itself, until ctx is canceled.
+func (f *Feature) Run(ctx context.Context) error {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+			if f.outdated() {
+				f.o.Poke()
+			}
+		}
+	}
+}
+
+// outdated reports whether a gateway's state or the subnets in use differ from the last inputs.
+func (f *Feature) outdated() bool {
+	in := f.inputs.Load()
+	if in == nil || len(in.Gateways) == 0 || len(in.Accept)+len(*f.own.Load()) == 0 {
+		return false
+	}
+	st := f.o.State()
+	return !slices.Equal(in.InUse, f.o.InUse()) || slices.ContainsFunc(in.Gateways, func(g Gateway) bool {
+		if g.ID == in.Self {
+			return !slices.Equal(g.Routes, f.announced())
+		}
+		h, _ := st.Host(g.ID)
+		return f.isUp(h) != g.Up
+	})
+}

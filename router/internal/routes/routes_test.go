@@ -1,0 +1,162 @@
+package routes
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"weft/api"
+	"weft/host"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/internal/directory"
+	"weft/router/internal/replicated"
+)
+
+// machine models the state file and the kernel of a host that reaches every prefix except 10.9.0.0/16.
+type machine struct {
+	values map[string][]byte
+	full   bool
+}
+
+func (m *machine) Load(string) (map[string][]byte, error) { return m.values, nil }
+
+func (m *machine) Apply(_ string, put map[string][]byte, del []string) error {
+	if m.full {
+		return errors.New("disk full")
+	}
+	maps.Copy(m.values, put)
+	for _, key := range del {
+		delete(m.values, key)
+	}
+	return nil
+}
+
+func (*machine) Overlaps(netip.Prefix) ([]host.Overlap, error) { return nil, nil }
+func (*machine) CanExport(p netip.Prefix) bool                 { return p != prefix("10.9.0.0/16") }
+
+func (*machine) Guests() ([]netip.Prefix, error) {
+	return []netip.Prefix{prefix("172.17.0.0/16"), prefix("192.168.1.1/32")}, nil
+}
+
+func (m *machine) start(t *testing.T) *Feature {
+	t.Helper()
+	f, err := New(Options{
+		File:     m,
+		Kernel:   m,
+		Log:      slog.New(slog.DiscardHandler),
+		Entries:  new(replicated.Registry),
+		State:    func() *mesh.State { return &mesh.State{Founding: mesh.Founding{Range: meshRange}} },
+		InUse:    func() []netip.Prefix { return nil },
+		Networks: func() directory.Networks { return inputs().Networks },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return f
+}
+
+func TestAdvertiseAndWithdraw(t *testing.T) {
+	m := &machine{values: map[string][]byte{"192.168.7.0/24": []byte(`{"Networks":["shop"]}`)}}
+	var tooMany []string
+	for i := range maxAdvertised {
+		tooMany = append(tooMany, fmt.Sprintf("10.1.%d.0/24", i))
+	}
+	const both = "[{192.168.1.0/24 weft} {192.168.7.0/24 shop}]"
+	for _, c := range []struct{ verb, prefixes, networks, says, has string }{
+		{"expose", "192.168.1.0/24", "", "", both},
+		{"expose", "192.168.7.0/24", "", "", both},
+		{"expose", "", "", "no prefix", both},
+		{"expose", "192.168.2.0/24 lan", "", `"lan" is not a prefix`, both},
+		{"expose", "192.168.2.1/24", "", "did you mean 192.168.2.0/24?", both},
+		{"expose", "fd00::/64", "", "only IPv4", both},
+		{"expose", "0.0.0.0/0", "", "overlaps loopback", both},
+		{"expose", "10.0.0.0/8", "", "overlaps the mesh's range", both},
+		{"expose", "172.17.1.0/24", "", "local bridges", both},
+		{"expose", "192.168.1.1", "", "an address of this host", both},
+		{"expose", "192.168.2.0/24", "a;b", "not a valid network name", both},
+		{"expose", "192.168.2.0/24", "10.41.0.1/24", "not an IPv4 subnet", both},
+		{"expose", "192.168.2.0/24", "10.200.0.0/24", "outside the mesh's range", both},
+		{"expose", "192.168.2.0/24", "a b c d e f g h i j k l m n o p q", "at most 16 networks", both},
+		{"expose", strings.Join(tooMany, " "), "", "at most 64 routes", both},
+		{"hide", "192.168.1.0/24 192.168.2.0/24", "", "does not advertise the route 192.168.2.0/24", both},
+		{"hide", "192.168.1.0/24 192.168.7.0/24", "", "", "[]"},
+		{"expose", "10.9.0.0/16", "net:default", "down for now", "[{10.9.0.0/16 } {10.9.0.0/16 weft}]"},
+		{"expose", "10.9.0.0/16", "later", "no network named later", "[{10.9.0.0/16 } {10.9.0.0/16 later}]"},
+		{"hide", "10.9.0.0/16", "", "", "[]"},
+		{"expose", "100.64.0.1", "", "must list it in --accept-routes", "[{100.64.0.1/32 weft}]"},
+	} {
+		f := m.start(t)
+		change := map[string]edit{"expose": f.advertise, "hide": f.withdraw}[c.verb]
+		out, err := f.change(request{strings.Fields(c.prefixes), strings.Fields(c.networks)}, change)
+		says := api.Describe(err) + strings.Join(out.Warnings, "; ")
+		if !strings.Contains(says, c.says) || c.says == "" && says != "" {
+			t.Errorf("%s %.40s: got %q, want %q", c.verb, c.prefixes, says, c.says)
+		}
+		for _, f := range []*Feature{f, m.start(t)} {
+			if got := fmt.Sprint(f.announced()); got != c.has {
+				t.Errorf("after %s %.40s: announces %s, want %s", c.verb, c.prefixes, got, c.has)
+			}
+		}
+	}
+	m.full = true
+	f := m.start(t)
+	if _, err := f.change(request{Prefixes: []string{lan.String()}}, f.advertise); err == nil || len(f.announced()) != 1 {
+		t.Errorf("with a full disk: %v, announces %v", err, f.announced())
+	}
+}
+
+func TestParseAccept(t *testing.T) {
+	for values, want := range map[string]string{
+		"private":               join(private),
+		"true":                  join(private),
+		"false":                 "",
+		"100.64.0.0/10,private": "10.0.0.0/8, 100.64.0.0/10, 172.16.0.0/12, 192.168.0.0/16",
+		" 192.168.1.0/24":       "192.168.1.0/24",
+		"false,private":         "error",
+		"fd00::/8":              "error",
+		"all":                   "error",
+	} {
+		accept, err := ParseAccept(strings.Split(values, ","))
+		got := join(accept)
+		if err != nil {
+			got = "error"
+		}
+		if got != want {
+			t.Errorf("%q: got %s, %v", values, got, err)
+		}
+	}
+}
+
+// tunnel is the state of a tunnel, with the time since its last handshake and packet.
+type tunnel struct {
+	handshake, packet time.Duration
+	unanswered        bool
+}
+
+func (x tunnel) PeerStatus(peer.Key) peer.Status {
+	return peer.Status{LastHandshake: time.Now().Add(-x.handshake)}
+}
+
+func (x tunnel) Silent(peer.ID) bool                       { return x.unanswered }
+func (x tunnel) LastReceive(peer.ID) (time.Duration, bool) { return x.packet, true }
+
+func TestTunnelDecidesWhetherGatewayIsUp(t *testing.T) {
+	for state, want := range map[tunnel]bool{
+		{}:                                      true,
+		{packet: time.Minute}:                   true, // idle
+		{packet: time.Second, unanswered: true}: true,
+		{packet: failAfter, unanswered: true}:   false,
+		{handshake: sessionLifetime}:            false,
+	} {
+		f := &Feature{o: Options{Tunnels: state}}
+		if got := f.tunnelWorks(mesh.Host{}); got != want {
+			t.Errorf("%+v: up is %t", state, got)
+		}
+	}
+}

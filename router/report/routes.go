@@ -1,0 +1,73 @@
+package report
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"strings"
+	"text/tabwriter"
+)
+
+// NoticeRouteDown reports a route that this host accepts or advertises, but that carries no traffic.
+const NoticeRouteDown NoticeCode = "route-down"
+
+// States of a Route.
+const (
+	RouteAdvertised = "advertised" // this host is a gateway
+	RouteAccepted   = "accepted"
+	RouteDown       = "down"    // accepted or advertised, but its traffic is rejected
+	RouteRefused    = "refused" // this host does not use it
+)
+
+// Route is a prefix outside the mesh that at least one host advertises.
+type Route struct {
+	Prefix   netip.Prefix
+	State    string
+	Gateway  string   `json:",omitempty"` // the nickname or ID of the host that carries this host's traffic
+	Gateways []string // likewise, of all that advertise it
+	Networks []string // names or subnets, of any of the gateways
+	Reason   string   `json:",omitempty"` // why it is down or refused, or does not serve one of the networks
+}
+
+// String describes the route as `weft status` does.
+func (r Route) String() string {
+	text := fmt.Sprintf("%v %s", r.Prefix, r.State)
+	if r.State == RouteAccepted {
+		text += " via " + r.Gateway
+	}
+	text += onNetwork(strings.Join(r.Networks, ", "))
+	if r.Reason != "" {
+		text += ": " + r.Reason
+	}
+	return text
+}
+
+func (f *form) routes(rs []Route) {
+	if len(rs) == 0 {
+		return
+	}
+	f.WriteByte('\n')
+	f.line("Service", "routes")
+	for _, r := range rs {
+		f.line("Route", "%s", r)
+	}
+}
+
+// RenderRoutes formats the table that `weft status routes` prints.
+func RenderRoutes(rs []Route) string {
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "PREFIX\tSTATE\tVIA\tGATEWAYS\tNETWORKS\tREASON")
+	for _, r := range rs {
+		cells := []string{
+			r.Prefix.String(), r.State, r.Gateway,
+			strings.Join(r.Gateways, ","), strings.Join(r.Networks, ","), r.Reason,
+		}
+		for i, c := range cells {
+			cells[i] = cmp.Or(OneLine(c), "-")
+		}
+		fmt.Fprintln(w, strings.Join(cells, "\t"))
+	}
+	w.Flush()
+	return b.String()
+}
