@@ -43,7 +43,7 @@ func newLAN(t *testing.T, lab *netlab.Lab, gateways ...*netlab.Host) *netlab.Hos
 func showsRoute(t *testing.T, h *netlab.Host, text string) {
 	t.Helper()
 	eventually(t, 30*time.Second, h.Name()+" shows "+text, func() error {
-		if out := do(t, h, "status"); !strings.Contains(out, text) {
+		if out := do(t, h, "status") + "\n"; !strings.Contains(out, text) {
 			return errText(out)
 		}
 		return nil

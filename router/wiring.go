@@ -319,6 +319,8 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 	if err != nil {
 		return nil, err
 	}
+	features := mesh.FeatureNetworks | mesh.FeatureAccess | mesh.FeatureRoutes |
+		r.space.Features() | r.policyFeature()
 	return mesh.New(mesh.Options{
 		Identity:     r.id,
 		Secret:       r.member.Secret,
@@ -326,7 +328,7 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		KeyringStore: keyring,
 		Token:        r.token,
 		Nickname:     o.Nickname,
-		Features:     mesh.FeatureNetworks | mesh.FeatureAccess | mesh.FeatureRoutes | r.space.Features() | r.policyFeature(),
+		Features:     features,
 		Ephemeral:    o.ephemeralTimeout(),
 		Log:          r.log,
 

@@ -250,7 +250,8 @@ func (pl *planner) export(r *route) {
 	o := offers[slices.IndexFunc(offers, func(o offer) bool { return o.ID == pl.Self })]
 	pl.use(r, o)
 	r.State = report.RouteAdvertised
-	unused := slices.DeleteFunc(slices.Clone(o.networks), func(n string) bool { return len(pl.resolve([]string{n})) > 0 })
+	exists := func(network string) bool { return len(pl.resolve([]string{network})) > 0 }
+	unused := slices.DeleteFunc(slices.Clone(o.networks), exists)
 	switch {
 	case o.unreachable:
 		r.State, r.Reason = report.RouteDown, "this host has no route to it, or the interface has no carrier"
@@ -291,7 +292,7 @@ func (pl *planner) accept(r *route) peer.ID {
 	others := slices.DeleteFunc(sorted(all), func(s netip.Prefix) bool { return slices.Contains(r.served, s) })
 	r.State, r.subnets = report.RouteAccepted, slices.Concat(r.served, others)
 	if missed := common(others, pl.Local); len(missed) > 0 {
-		r.Reason = fmt.Sprintf("a host uses one gateway for a prefix, and %s does not serve %s", best.Name, join(missed))
+		r.Reason = fmt.Sprintf("a prefix has one gateway, and %s does not serve %s", best.Name, join(missed))
 	}
 	return best.ID
 }
@@ -304,8 +305,8 @@ func (pl *planner) use(r *route, o offer) {
 	r.Gateway, r.offered, r.served, r.subnets = o.Name, o.networks, o.subnets, o.subnets
 	for _, subnet := range o.subnets {
 		if _, known := pl.members[subnet]; !known {
-			inside := slices.DeleteFunc(slices.Clone(pl.subnets), func(s netip.Prefix) bool { return s.Bits() <= subnet.Bits() })
-			pl.members[subnet] = Subtract(subnet, inside)
+			notInside := func(s netip.Prefix) bool { return s.Bits() <= subnet.Bits() }
+			pl.members[subnet] = Subtract(subnet, slices.DeleteFunc(slices.Clone(pl.subnets), notInside))
 		}
 		r.sources = append(r.sources, pl.members[subnet]...)
 	}

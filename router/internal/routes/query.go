@@ -36,7 +36,7 @@ func (p Plan) ClientPrefixes(subnets []netip.Prefix, endpoint netip.Addr) (out [
 		out = append(out, Subtract(r.Prefix, []netip.Prefix{netip.PrefixFrom(endpoint, endpoint.BitLen())})...)
 		if r.Prefix.Contains(endpoint) {
 			warnings = append(warnings,
-				fmt.Sprintf("the route %v contains the endpoint, so AllowedIPs lists it without %v", r.Prefix, endpoint))
+				fmt.Sprintf("the route %v contains the endpoint, so AllowedIPs omits %v", r.Prefix, endpoint))
 		}
 	}
 	return sorted(out), warnings
@@ -87,7 +87,8 @@ func (r route) downHint() string {
 func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, found bool) {
 	var r route
 	for _, other := range p.routes { // more specific ones come later
-		if other.Prefix.Contains(target) && (!found || r.State == report.RouteRefused || other.State != report.RouteRefused) {
+		overrides := !found || r.State == report.RouteRefused || other.State != report.RouteRefused
+		if overrides && other.Prefix.Contains(target) {
 			r, found = other, true
 		}
 	}
@@ -97,7 +98,7 @@ func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, found bo
 	case !found:
 	case r.State == report.RouteRefused:
 		result.Text = fmt.Sprintf("does not use the route %v: %s", r.Prefix, r.Reason)
-		result.Try = "`weft status routes` on the source's host lists its routes; see --accept-routes in `weft help launch`"
+		result.Try = "see --accept-routes in `weft help launch`, or advertise a prefix that overlaps nothing"
 	case r.State == report.RouteDown:
 		result.Text, result.Try = fmt.Sprintf("is rejected: the route %v is down: %s", r.Prefix, r.Reason), r.downHint()
 	case slices.ContainsFunc(r.sources, has):

@@ -156,7 +156,7 @@ func (f *Feature) advertise(
 
 func (f *Feature) withdraw(own map[netip.Prefix]stored, prefixes []netip.Prefix, names []string) ([]string, error) {
 	if len(names) > 0 {
-		return nil, api.BadRequest("advertise it again with the networks to keep", "a route is withdrawn from all networks")
+		return nil, api.BadRequest("advertise it again with the networks to keep", "a withdrawal takes no networks")
 	}
 	for _, prefix := range prefixes {
 		if _, ok := own[prefix]; !ok {
@@ -177,7 +177,8 @@ func parseNetworks(
 	names []string, all directory.Networks, meshRange netip.Prefix,
 ) (networks, warnings []string, err error) {
 	for _, name := range names {
-		if name = strings.TrimPrefix(strings.TrimSpace(name), "net:"); name == "default" && len(all.Subnets(name)) == 0 {
+		name = strings.TrimPrefix(strings.TrimSpace(name), "net:")
+		if name == "default" && len(all.Subnets(name)) == 0 {
 			name = directory.DefaultNetwork
 		}
 		if _, err := netip.ParseAddr(name); err == nil || strings.ContainsAny(name, "/:") {

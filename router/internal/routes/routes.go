@@ -151,7 +151,8 @@ func (f *Feature) Observe(st *mesh.State, members []mesh.Host, networks director
 	}
 	if routes := f.announced(); len(routes) > 0 { // not from the oplog, which may be full
 		self, _ := st.Host(st.Self)
-		in.Gateways = append(in.Gateways, Gateway{st.Self, cmp.Or(self.Record.Nickname, "this host"), true, false, routes})
+		name := cmp.Or(self.Record.Nickname, "this host")
+		in.Gateways = append(in.Gateways, Gateway{ID: st.Self, Name: name, Up: true, Routes: routes})
 	}
 	slices.SortFunc(in.Gateways, func(a, b Gateway) int { return a.ID.Compare(b.ID) })
 	f.inputs.Store(new(in))
