@@ -196,3 +196,20 @@ func TestPathMTUIsKept(t *testing.T) {
 		t.Errorf("MTU %d afterwards", p.MTU(1420))
 	}
 }
+
+func TestIdlePathIsProbedOncePerEndpoint(t *testing.T) {
+	var p PathMTU
+	now := time.Unix(1_000_000, 0)
+	for i, step := range []struct {
+		endpoint string
+		due      bool
+	}{{"192.0.2.1:1", true}, {"192.0.2.1:1", false}, {"127.0.0.1:2", true}, {"127.0.0.1:2", false}} {
+		now = now.Add(time.Hour)
+		st := Status{Endpoint: netip.MustParseAddrPort(step.endpoint)}
+		p.ProbeIfNew(st.Endpoint)
+		if _, _, due := p.Due(now, st, 1420); due != step.due {
+			t.Errorf("step %d: due is %t", i, due)
+		}
+		p.Measured(now, 1420, nil)
+	}
+}

@@ -18,7 +18,7 @@ type ipv6State struct {
 	// used is set from the first dual-stack workload until the router exits, so that short-lived containers do not
 	// each rewrite the firewall and the allowed IPs of all peers.
 	used atomic.Bool
-	// unable means that the last pass found that this host cannot carry IPv6.
+	// unable means that the last check found that this host cannot carry IPv6.
 	unable atomic.Bool
 }
 
@@ -37,7 +37,16 @@ func (s *ipv6State) features() mesh.Features {
 // checkIPv6 returns an error with a hint if this host cannot carry dual-stack workloads.
 func (r *Router) checkIPv6() error {
 	largest, _ := r.mtus() // an unknown MTU is 0, which is not checked
-	return host.CheckIPv6(largest.device)
+	return r.checkIPv6With(largest.device)
+}
+
+// checkIPv6With is checkIPv6 for a known MTU. It updates the host's record if the result has changed.
+func (r *Router) checkIPv6With(mtu int) error {
+	err := host.CheckIPv6(mtu)
+	if unable := err != nil; r.ipv6.unable.Swap(unable) != unable {
+		r.mesh.Refresh()
+	}
+	return err
 }
 
 // reachesIPv6 reports whether local workloads can use IPv6 with the dual-stack workloads of a host, which may be this
@@ -53,7 +62,8 @@ type ipv6Inputs struct {
 	Unable bool
 }
 
-// observeIPv6 updates the state, and the host's record if necessary. applyMu must be held.
+// observeIPv6 updates the state. Reading sysctls is slow, so a host that does not use IPv6 checks only in its first
+// pass. applyMu must be held.
 func (r *Router) observeIPv6(local []attach.Local, mtu int) (in ipv6Inputs) {
 	if slices.ContainsFunc(local, func(l attach.Local) bool { return len(l.IPv6) > 0 }) {
 		r.ipv6.use()
@@ -61,9 +71,8 @@ func (r *Router) observeIPv6(local []attach.Local, mtu int) (in ipv6Inputs) {
 	if r.ipv6.used.Load() {
 		in.Range = dualstack.ForMesh(r.member.Secret.MeshID().Control())
 	}
-	in.Unable = host.CheckIPv6(mtu) != nil
-	if r.ipv6.unable.Swap(in.Unable) != in.Unable {
-		r.mesh.Refresh()
+	if in.Range.IsValid() || r.view.Load() == nil {
+		in.Unable = r.checkIPv6With(mtu) != nil
 	}
 	return in
 }
@@ -84,12 +93,20 @@ func planIPv6(p *plan, in inputs) {
 	for _, h := range in.Hosts {
 		carries[h.ID] = h.Record.Has(mesh.FeatureIPv6)
 	}
+	// A peer may claim the address of a local container. In IPv4, rp_filter keeps it from using that as a source.
+	local := map[netip.Prefix]bool{}
+	for _, l := range in.Local {
+		for _, a := range l.Addrs {
+			local[p.Host.IPv6.Subnet(host128(a.Addr()))] = true
+		}
+	}
 	p.IPv6Hosts = map[peer.ID]bool{in.Self: true}
 	for i, x := range p.Peers {
 		if !carries[x.ID] {
 			continue
 		}
 		allowed := slices.Concat(x.Config.AllowedIPs, p.Host.IPv6.Subnets(x.Config.AllowedIPs))
+		allowed = slices.DeleteFunc(allowed, func(a netip.Prefix) bool { return local[a] })
 		slices.SortFunc(allowed, netip.Prefix.Compare)
 		p.Peers[i].Config.AllowedIPs, p.Peers[i].IPv6 = allowed, true
 		if x.MTU >= dualstack.MinMTU {
