@@ -31,13 +31,18 @@
 //
 // testdata/ruleset.nft lists both tables. Node mode (node.go) also admits the host, egress and translated traffic.
 //
+// # IPv6
+//
+// With [Config.IPv6], addresses, routes, neighbour entries, rules and sets each get a twin in the mesh's /96 (ipv6.go).
+// Write new rules for IPv4 only: ipv6_firewall.go derives their twins.
+//
 // # Other firewalls
 //
 // A drop in any table is final, so an accept in weft's tables cannot override another firewall. weft therefore
-// inserts iptables-nft compatible accept rules into FORWARD, INPUT and OUTPUT of `ip filter` and INPUT of
-// `ip6 filter`, if those chains exist. Firewalls that it cannot open (iptables-legacy, firewalld, other nftables
-// chains) are reported with the command that opens them. DNS queries bypass conntrack unless another firewall
-// might depend on it (notrack.go).
+// inserts iptables-nft compatible accept rules into FORWARD, INPUT and OUTPUT of `ip filter` and FORWARD and
+// INPUT of `ip6 filter`, if those chains exist. Firewalls that it cannot open (iptables-legacy, firewalld, other
+// nftables chains) are reported with the command that opens them. DNS queries bypass conntrack unless another
+// firewall might depend on it (notrack.go).
 //
 // After [Host.OwnTables], other programs can neither change nor flush weft's tables. Otherwise Set repairs them.
 //
