@@ -24,13 +24,20 @@ type exits struct {
 // the next router which interfaces to restore. Enabling net.ipv4.ip_forward, as Docker does, overwrites it.
 const openedByWeft = "87"
 
-// CanExport reports whether the host has a route to p by an interface that has a carrier, other than weft's and
+// CanExport reports whether the host has a route to some of p by an interface that has a carrier, other than weft's and
 // Docker's. A default route counts.
 func (h *Host) CanExport(p netip.Prefix) bool {
-	return slices.ContainsFunc(samples(p), func(a netip.Addr) bool {
-		l := linkTowards(a)
+	works := func(l netlink.Link) bool {
 		return l != nil && l.Attrs().Flags&(net.FlagRunning|net.FlagLoopback) == net.FlagRunning &&
 			!isOwnName(l.Attrs().Name) && !isDockerBridge(l.Attrs().Name)
+	}
+	if slices.ContainsFunc(samples(p), func(a netip.Addr) bool { return works(linkTowards(a)) }) {
+		return true
+	}
+	networks, err := readNetworks() // which is slow with many containers
+	return err == nil && slices.ContainsFunc(networks.overlaps(p), func(o Overlap) bool {
+		l, _ := findLink(hostNL, o.Dev)
+		return o.Route.Bits() > p.Bits() && !o.Route.IsSingleIP() && works(l)
 	})
 }
 

@@ -198,8 +198,7 @@ func (l *routeLab) confines(t *testing.T) {
 		t.Fatal(err)
 	}
 	isRejected(t, l.apart, "another network")
-	const check = "weft doctor "
-	advice := hintFor(t, l.cloud, check+l.apart.addr+" "+lanMachine+":80", "only for weft", "weft expose")
+	advice := hintFor(t, l.cloud, "weft doctor "+l.apart.addr+" "+lanMachine+":80", "only for weft", "weft expose")
 	runHint(t, l.office1, advice)
 	seenAs(t, l.apart, lanMachine, "192.168.1.1")
 	do(t, l.office1, "expose", "--route", lanPrefix, "--network", "weft")
@@ -374,9 +373,10 @@ func TestRoutesWithDocker(t *testing.T) {
 	}
 
 	// Docker's bridges are not forwarded to, even within an advertised prefix.
-	bridged := strings.TrimSpace(sh(t, office, "docker network create --subnet 192.168.9.0/24 private >/dev/null; "+
-		"docker run -d --network private --ip 192.168.9.9 -p 81:80 busybox httpd -f >/dev/null; echo 192.168.9.9"))
-	do(t, office, "expose", "--route", "192.168.8.0/23,192.168.0.0/20,172.16.0.0/12")
+	const bridged = "192.168.9.9"
+	sh(t, office, "docker network create --subnet 192.168.9.0/24 private; "+
+		"docker run -d --network private --ip "+bridged+" -p 81:80 busybox httpd -f")
+	do(t, office, "expose", "--route", "192.168.0.0/20,172.16.0.0/12")
 	showsRoute(t, cloud, "192.168.0.0/20 accepted")
 	showsRoute(t, cloud, "172.16.0.0/12 refused (network weft): it overlaps this host's network 172.")
 	for _, to := range []string{bridged + " 80", "192.168.1.1 81"} {
@@ -384,7 +384,7 @@ func TestRoutesWithDocker(t *testing.T) {
 			t.Errorf("connected to %s: %s", to, out)
 		}
 	}
-	do(t, office, "hide", "--route", "192.168.8.0/23,192.168.0.0/20,172.16.0.0/12")
+	do(t, office, "hide", "--route", "192.168.0.0/20,172.16.0.0/12")
 
 	do(t, office, "stop")
 	showsRoute(t, cloud, "no gateway is up")
