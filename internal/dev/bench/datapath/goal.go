@@ -7,7 +7,8 @@ import (
 )
 
 // goal is a target and a limit for the ratio of weft to another path. Missing the target is only reported. The limit
-// is the current result less a margin for noise, so a ratio beyond it is a regression.
+// is the current result less a margin for noise, so a ratio beyond it is a regression. A zero target means that
+// there is only the limit.
 type goal struct {
 	figure        figure
 	other         string
@@ -15,18 +16,25 @@ type goal struct {
 }
 
 var crossHostGoals = []goal{
-	{smallRate, "wireguard-go", 3.7, 1.7},
-	{smallAll, "wireguard-go", 0.23, 0.5},
-	{stream1, "wireguard-go", 1.7, 1.3},
-	{stream4, "wireguard-go", 2.3, 1.3},
+	{smallRate, "wireguard-go", 4, 2.7},
+	{smallAll, "wireguard-go", 0, 0.35},
+	{stream1, "wireguard-go", 0, 1.4},
+	{stream4, "wireguard-go", 0, 1.4},
 	{pingLoad, "wireguard-go", 0.4, 0.6},
 	{memory, "wireguard-go", 0.1, 0.15},
 }
 
 // sameHostGoals has the goals with and without br_netfilter.
 var sameHostGoals = map[bool][]goal{
-	true:  {{smallRate, "docker", 0.9, 0.6}, {stream1, "docker", 0.9, 0.6}},
-	false: {{smallRate, "docker", 0.9, 0.45}, {stream1, "docker", 0.9, 0.6}},
+	true:  {{smallRate, "docker", 1.25, 1}, {stream1, "docker", 0.95, 0.8}},
+	false: {{smallRate, "docker", 0.95, 0.75}, {stream1, "docker", 0.95, 0.8}},
+}
+
+// missGoals bound the CPU time per packet, so that a miss loses 10 % of the packet rate, and at worst 20 %.
+var missGoals = []goal{
+	{virtualAll, uncached, 1.11, 1.25},
+	{flowsAll, uncached, 1.11, 1.25},
+	{newFlowsAll, uncached, 1.11, 1.25},
 }
 
 // judge reports which targets the medians meet, and returns an error for each regression. It skips goals whose paths
@@ -44,11 +52,14 @@ func (c comparison) judge(to io.Writer, title string, goals []goal) error {
 			bound, within = "at least", func(x float64) bool { return got >= x }
 		}
 		ratio := fmt.Sprintf("%s: %s is %.2f of %s's", title, about[g.figure].title, got, g.other)
-		verdict := "missed"
-		if within(g.target) {
+		verdict, kind, value := "missed", "target", g.target
+		if value == 0 {
+			kind, value = "limit", g.limit
+		}
+		if within(value) {
 			verdict = "met"
 		}
-		fmt.Fprintf(to, "%-6s  %s (target: %s %g)\n", verdict, ratio, bound, g.target)
+		fmt.Fprintf(to, "%-6s  %s (%s: %s %g)\n", verdict, ratio, kind, bound, value)
 		if !within(g.limit) {
 			errs = append(errs, fmt.Errorf("regression: %s (limit: %s %g)", ratio, bound, g.limit))
 		}

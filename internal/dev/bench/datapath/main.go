@@ -1,5 +1,6 @@
 // Command benchdata compares container data paths. Between hosts these are weft, plain wireguard-go and other overlay
-// networks. Within a host they are weft, a Docker bridge network and routed veth pairs. See `make bench-data`.
+// networks. Within a host they are weft, a Docker bridge network and routed veth pairs. A third case shows what
+// weft's flow cache costs the traffic that misses it. See `make bench-data`.
 //
 // Each path has namespace hosts of its own. All are set up once and then measured in interleaved rounds, so that
 // background load affects them equally. Each result is the median of the rounds, with the minimum and maximum. Ratios
@@ -38,10 +39,10 @@ func main() {
 	var b bench
 	flag.StringVar(&b.bin, "bin", "bin", "directory of the programs under test")
 	flag.StringVar(&b.only, "only", "", "comma-separated paths to measure (default all)")
-	flag.IntVar(&b.rounds, "rounds", 5, "number of rounds; the same-host case has five times as many, a fifth as long")
+	flag.IntVar(&b.rounds, "rounds", 5, "number of rounds; the cases on one host have five times as many, a fifth as long")
 	flag.DurationVar(&b.during, "during", time.Second, "duration of each measurement")
 	flag.IntVar(&b.containers, "containers", 500, "number of containers on a crowded host")
-	cases := flag.String("cases", "cross-host,same-host", "comma-separated cases to run")
+	cases := flag.String("cases", "cross-host,same-host,miss", "comma-separated cases to run")
 	flag.Parse()
 	if err := b.run(strings.Split(*cases, ",")); err != nil {
 		fmt.Fprintln(os.Stderr, "benchdata:", err)
@@ -62,12 +63,12 @@ func (b bench) run(cases []string) (err error) {
 	if b.bin, err = filepath.Abs(b.bin); err != nil {
 		return err
 	}
-	known := map[string]func(*netlab.Lab) error{"cross-host": b.crossHost, "same-host": b.sameHost}
+	known := map[string]func(*netlab.Lab) error{"cross-host": b.crossHost, "same-host": b.sameHost, "miss": b.misses}
 	fmt.Print(legend)
 	var errs []error
 	for _, name := range cases {
 		if known[name] == nil {
-			return fmt.Errorf("unknown case %q: use cross-host or same-host", name)
+			return fmt.Errorf("unknown case %q: use cross-host, same-host or miss", name)
 		}
 		lab, err := netlab.New(netlab.Options{Name: "benchdata"})
 		if err != nil {
@@ -152,6 +153,9 @@ func (b bench) sameHost(lab *netlab.Lab) error {
 	return errors.Join(errs...)
 }
 
+// shorter divides the rounds on one host. No device has to warm up there, and short rounds cancel more noise.
+const shorter = 5
+
 // compareLocally measures with or without br_netfilter. Without it, Docker's bridge bypasses the firewall.
 func (b bench) compareLocally(pairs []*pair, containers int, netfilter bool) error {
 	for _, p := range pairs {
@@ -163,7 +167,6 @@ func (b bench) compareLocally(pairs []*pair, containers int, netfilter bool) err
 	if netfilter {
 		title = fmt.Sprintf("%d containers, br_netfilter", containers)
 	}
-	const shorter = 5 // no device has to warm up, and short rounds cancel more noise
 	fs := []figure{smallAll, smallRate, stream1}
 	c, err := compare(pairs, fs, b.rounds*shorter, b.during/shorter)
 	if err != nil {
@@ -172,15 +175,19 @@ func (b bench) compareLocally(pairs []*pair, containers int, netfilter bool) err
 	return errors.Join(c.print(os.Stdout, title, fs), c.judge(os.Stdout, title, sameHostGoals[netfilter]))
 }
 
-// compare measures the pairs in turn, after a round of warm-up.
+// compare measures the pairs in turn, after a short round of warm-up.
 func compare(pairs []*pair, fs []figure, rounds int, during time.Duration) (comparison, error) {
 	c := make(comparison, len(pairs))
 	defer fmt.Fprintln(os.Stderr)
 	for round := range rounds + 1 {
 		fmt.Fprintf(os.Stderr, "\rround %d of %d", round, rounds)
+		length := during
+		if round == 0 {
+			length = min(during, 100*time.Millisecond)
+		}
 		for i := range pairs {
 			i = (i + round) % len(pairs)
-			r, err := pairs[i].measure(fs, during)
+			r, err := pairs[i].measure(fs, length)
 			if err != nil {
 				return nil, err
 			}

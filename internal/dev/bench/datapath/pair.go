@@ -20,6 +20,8 @@ type pair struct {
 	containers [2]container
 	addrs      [2]string // of the containers
 	devices    []int     // process IDs of what encrypts, on both hosts
+	virtualIP  string    // by which UDP reaches the second container; empty: its address
+	service    *pair     // the first container and one with a virtual IP; may be nil
 }
 
 // container is a network namespace on a host.

@@ -18,7 +18,11 @@ func (p *pair) datagrams() (from, to *net.UDPConn, err error) {
 		return nil, nil, err
 	}
 	err = p.containers[0].Do(func() (err error) {
-		from, err = net.DialUDP("udp4", nil, to.LocalAddr().(*net.UDPAddr))
+		target := *to.LocalAddr().(*net.UDPAddr)
+		if p.virtualIP != "" {
+			target.IP = net.ParseIP(p.virtualIP)
+		}
+		from, err = net.DialUDP("udp4", nil, &target)
 		return err
 	})
 	if err != nil {
@@ -70,11 +74,11 @@ func useCubic(c *net.TCPConn) error {
 	return errors.Join(err, set)
 }
 
-// messages are small packets, for calls that send or receive several at once.
-func messages(n int) []ipv4.Message {
+// messages returns n buffers of a size, for calls that send or receive several at once.
+func messages(n, size int) []ipv4.Message {
 	ms := make([]ipv4.Message, n)
 	for i := range ms {
-		ms[i].Buffers = [][]byte{make([]byte, smallSize)}
+		ms[i].Buffers = [][]byte{make([]byte, size)}
 	}
 	return ms
 }

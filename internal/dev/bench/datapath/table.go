@@ -22,6 +22,9 @@ const (
 	stream4
 	pingIdle
 	pingLoad
+	virtualAll
+	flowsAll
+	newFlowsAll
 	figures
 )
 
@@ -40,6 +43,10 @@ var about = [figures]struct {
 	stream4:   {"4 TCP Gbit/s", 2, true},
 	pingIdle:  {"ping µs", 0, false},
 	pingLoad:  {"loaded ping µs", 0, false},
+
+	virtualAll:  {"virtual IP µs", 2, false},
+	flowsAll:    {"10,000 flows µs", 2, false},
+	newFlowsAll: {"new flows µs", 2, false},
 }
 
 // legend explains the tables and the titles in about.
@@ -50,6 +57,8 @@ const legend = `Cells show the median of the rounds (minimum-maximum). Round 0 i
   1000 small/s  thousands of small packets per second
   4 TCP         four concurrent streams
   loaded ping   RTT beside one TCP stream
+  virtual IP, 10,000 flows, new flows
+                total µs per small packet through a virtual IP, in one of 10,000 flows, and in a new flow
 A missed target is only reported. The command fails on a regression.
 
 `

@@ -29,6 +29,15 @@ func TestOnlyRegressionsFail(t *testing.T) {
 	}
 }
 
+func TestGoalWithoutTarget(t *testing.T) {
+	both := comparison{{"weft", []result{{stream1: 1.3}}}, {"other", []result{{stream1: 1}}}}
+	var out strings.Builder
+	err := both.judge(&out, "case", []goal{{stream1, "other", 0, 1.4}})
+	if want := "missed  case: TCP Gbit/s is 1.30 of other's (limit: at least 1.4)\n\n"; err == nil || out.String() != want {
+		t.Errorf("printed %q and returned %v", &out, err)
+	}
+}
+
 func TestRatiosAreComputedPerRound(t *testing.T) {
 	a, b := row{path: "a"}, row{path: "b"}
 	for _, busy := range []float64{1, 5, 3} { // load slows both paths equally

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"slices"
 	"strconv"
@@ -30,6 +31,12 @@ func (p *pair) measure(fs []figure, during time.Duration) (r result, err error) 
 		switch f {
 		case smallAll:
 			r[smallCPU], r[f], err = p.cost(during, p.sendSmall)
+		case virtualAll:
+			_, r[f], err = p.cost(during, p.service.sendSmall)
+		case flowsAll:
+			_, r[f], err = p.cost(during, p.sendFlows(manyFlows))
+		case newFlowsAll:
+			_, r[f], err = p.cost(during, p.sendFlows(newFlows))
 		case bulkAll:
 			r[bulkCPU], r[f], err = p.cost(during, p.sendBulk)
 		case smallRate:
@@ -68,10 +75,20 @@ func (p *pair) sendSmall(during time.Duration) (packets float64, err error) {
 	}
 	defer from.Close()
 	defer to.Close()
-	sender, receiver := ipv4.NewPacketConn(from), ipv4.NewPacketConn(to)
-	out, in := messages(batch), messages(batch)
+	out := messages(batch, smallSize)
+	return exchange(ipv4.NewPacketConn(from), to, during, func() []ipv4.Message { return out })
+}
+
+// exchange sends the batches that next returns, each once the previous one has arrived.
+func exchange(
+	sender *ipv4.PacketConn,
+	to *net.UDPConn,
+	during time.Duration,
+	next func() []ipv4.Message,
+) (packets float64, err error) {
+	receiver, in := ipv4.NewPacketConn(to), messages(batch, smallSize)
 	for begin := time.Now(); time.Since(begin) < during; {
-		for rest := out; len(rest) > 0; {
+		for rest := next(); len(rest) > 0; {
 			n, err := sender.WriteBatch(rest, 0)
 			if err != nil {
 				return 0, err
@@ -139,7 +156,7 @@ func (p *pair) smallRate(during time.Duration) (float64, error) {
 	defer from.Close()
 	sending.Go(func() {
 		const few = 32
-		sender, out := ipv4.NewPacketConn(from), messages(few)
+		sender, out := ipv4.NewPacketConn(from), messages(few, smallSize)
 		for sent := int64(0); ; {
 			if sent+few > arrived.Load()+window {
 				select {
@@ -156,7 +173,7 @@ func (p *pair) smallRate(during time.Duration) (float64, error) {
 			sent += int64(n)
 		}
 	})
-	receiver, in, begin := ipv4.NewPacketConn(to), messages(window), time.Now()
+	receiver, in, begin := ipv4.NewPacketConn(to), messages(window, smallSize), time.Now()
 	_ = to.SetReadDeadline(begin.Add(during))
 	for {
 		n, err := receiver.ReadBatch(in, 0)

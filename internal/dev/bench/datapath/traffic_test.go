@@ -26,9 +26,9 @@ func TestMeasure(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for f, x := range got {
-		ofDevices := figure(f) == smallCPU || figure(f) == bulkCPU || figure(f) == memory
-		if (x > 0) == ofDevices {
+	for _, f := range append(crossHostFigures, smallCPU, bulkCPU) {
+		ofDevices := f == smallCPU || f == bulkCPU || f == memory
+		if x := got[f]; (x > 0) == ofDevices {
 			t.Errorf("%s: got %v", about[f].title, x)
 		}
 	}
@@ -51,7 +51,8 @@ func TestSameHost(t *testing.T) {
 	if out, _, err := p.containers[0].Run("ping", "-c1", "-W10", "10.99.1.4"); err != nil {
 		t.Errorf("the last namespace is unreachable: %v\n%s", err, out)
 	}
-	if got, err := p.measure([]figure{smallAll}, 100*time.Millisecond); err != nil || got[smallAll] <= 0 {
+	if got, err := p.measure([]figure{smallAll, flowsAll}, 100*time.Millisecond); err != nil ||
+		got[smallAll] <= 0 || got[flowsAll] <= 0 {
 		t.Errorf("got %v, %v", got, err)
 	}
 }
