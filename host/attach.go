@@ -37,6 +37,8 @@ type Port struct {
 	Routes []PortRoute
 	// Existing makes Attach fail with ErrNoInterface instead of creating the interface.
 	Existing bool
+	// NoFastPath leaves the interface's qdiscs to other programs, such as chained CNI plugins.
+	NoFastPath bool
 	// IPv6 holds dualstack.Range.Subnet of those Addrs that are dual-stack. It is ignored while the MTU inside the
 	// container is below 1,280.
 	IPv6 []netip.Prefix
@@ -112,6 +114,7 @@ func (h *Host) Attach(p Port) (mac string, err error) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	defer h.flushFastPath()                // flows may lead to a pair that is replaced
 	delete(h.cache.ports, VethName(p.Key)) // until it is right
 	s, err := openSandbox(p.NetNS)
 	if err != nil {
@@ -153,6 +156,7 @@ func (h *Host) Attach(p Port) (mac string, err error) {
 	if err != nil {
 		return "", fmt.Errorf("attach %s: %w", name, err)
 	}
+	h.attachFastPathTo(outer, p)
 	if h.cache.watch != nil {
 		h.cache.ports[name] = p
 	}

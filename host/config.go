@@ -63,6 +63,7 @@ type Config struct {
 	exits     exits          // of Routes.Exported, which Set finds out
 	balancing *balancing     // see SetServices
 	grants    *grantSets     // of Access, which Set derives
+	fastPath  bool           // see LoadFastPath
 }
 
 // Narrow is a prefix whose path MTU is lower than the MTU of the tunnel interface.

@@ -56,6 +56,7 @@ type Host struct {
 	applied   *Config         // of the last Set; nil before it, and after Stop or Remove
 	policy    *Policy         // the last one that was written
 	balancing *balancing      // of the last SetServices
+	fast      fastPath
 
 	owner   *owner            // nil: other programs can change the tables
 	written map[string]digest // each table as this Host has left it, by name
@@ -81,7 +82,7 @@ func (h *Host) Set(c Config) error {
 }
 
 func (h *Host) setLocked(c Config) error {
-	c.Local, c.balancing = slices.Clone(c.Local), h.balancing
+	c.Local, c.balancing, c.fastPath = slices.Clone(c.Local), h.balancing, h.usesFastPath(c)
 	if h.applied != nil {
 		c.grants = h.applied.grants
 	}
@@ -90,6 +91,7 @@ func (h *Host) setLocked(c Config) error {
 		h.adoptConnections(containers)
 		defer h.adoptConnections(containers) // those that were opened meanwhile
 	}
+	defer h.flushFastPath()
 	h.applied = &c
 	if done, err := h.setLocal(c); done || err != nil {
 		return err
@@ -124,6 +126,7 @@ func (h *Host) setAll(c Config) error {
 	do(h.setHairpins(c))
 	up, err := h.setTunnel(c)
 	do(err)
+	do(h.setFastPath(c))
 	if firewall == nil {
 		do(h.openExits(c.exits))
 	}
@@ -166,13 +169,14 @@ func (h *Host) Remove() error {
 
 // Stop deletes the tunnel interface and releases the mesh prefixes for the host's own traffic, which follows the
 // host's other routes again. For containers the prefixes stay unreachable, so that their traffic cannot leave
-// unencrypted, and virtual IPs use only local replicas. Set undoes Stop.
+// unencrypted, and virtual IPs use only local replicas. It also removes the fast path. Set and Attach
+// undo Stop.
 func (h *Host) Stop() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.applied, h.cache.config = nil, nil
 	return errors.Join(deleteLink(Tunnel), deleteLink(hostLink), h.keepLocalReplicas(), h.leaveToContainers(),
-		h.openToHost(), h.dnsHold.remove(dnsScope), h.portHold.remove(portScope))
+		h.openToHost(), h.stopFastPath(), h.dnsHold.remove(dnsScope), h.portHold.remove(portScope))
 }
 
 // AddWireGuard creates a kernel WireGuard interface. The error matches errors.ErrUnsupported if the kernel lacks

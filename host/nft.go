@@ -41,7 +41,7 @@ func growBuffers(c *netlink.Conn) error {
 // tables returns weft's tables in the order in which they are written. That of an unused feature is empty.
 func (c *Config) tables(free []dnsListener) []table {
 	return append(policyTables(c.Policy, c.IPv6),
-		c.withRoutes(c.withClients(c.inetTable(free), free)),
+		c.withFastPath(c.withRoutes(c.withClients(c.inetTable(free), free))),
 		c.bridgeTable(),
 		c.serviceTable(),
 	)

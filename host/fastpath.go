@@ -1,0 +1,212 @@
+package host
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"weft/internal/flowcache"
+)
+
+// The fast path is package flowcache, attached to the tunnel and to containers' interfaces. Set and Attach flush it
+// before they return, so it never outlasts a change that weft makes. Other programs' changes take effect within
+// flowMaxAge.
+
+const flowMaxAge = 100 * time.Millisecond
+
+// FastPathMode says when to use the fast path.
+type FastPathMode int
+
+// The modes of the fast path.
+const (
+	FastPathOff  FastPathMode = iota
+	FastPathAuto              // on kernels where it is known to help
+	FastPathOn                // on any kernel that can load it
+)
+
+// FastPathStatus describes the fast path.
+type FastPathStatus struct {
+	Active bool
+	Reason string // why it is inactive or, if it is active, why some interfaces lack it
+}
+
+// fastPath is the state of the fast path. Host.mu guards all but status.
+type fastPath struct {
+	flows   *flowcache.Cache // nil: off
+	removed bool             // it is off, and no interface has the filters of an earlier process
+	failed  map[string]error // by interface
+	status  atomic.Pointer[FastPathStatus]
+}
+
+// The oldest kernel on which the fast path was measured to help. On 6.1 it slowed TCP over kernel WireGuard.
+const fastPathMajor, fastPathMinor = 6, 12
+
+// LoadFastPath loads the fast path, which Set and Attach then attach, except in node mode. It must be called at most
+// once, before them. Without it, or if FastPath reports it inactive, Set removes that of an earlier process.
+func (h *Host) LoadFastPath(mode FastPathMode) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	var u unix.Utsname
+	_ = unix.Uname(&u) // fails only for a bad pointer
+	flows, err := loadFlows(mode, unix.ByteSliceToString(u.Release[:]))
+	if err != nil {
+		h.fast.turnOff(err.Error())
+		return
+	}
+	h.fast.flows, h.fast.failed = flows, map[string]error{}
+	h.fast.updateStatus()
+}
+
+func loadFlows(mode FastPathMode, release string) (*flowcache.Cache, error) {
+	var major, minor int
+	_, _ = fmt.Sscanf(release, "%d.%d", &major, &minor) // an unknown format counts as old
+	switch {
+	case mode == FastPathOff:
+		return nil, errors.New("disabled by --fast-path=false")
+	case mode == FastPathAuto && slices.Compare([]int{major, minor}, []int{fastPathMajor, fastPathMinor}) < 0:
+		return nil, fmt.Errorf("off by default before Linux %d.%d, and this is %s",
+			fastPathMajor, fastPathMinor, release)
+	}
+	return flowcache.Load(flowMaxAge)
+}
+
+// FastPath returns the status of the fast path. It does not block.
+func (h *Host) FastPath() FastPathStatus {
+	if s := h.fast.status.Load(); s != nil {
+		return *s
+	}
+	return FastPathStatus{Reason: "not loaded"}
+}
+
+// turnOff releases the programs. Those that are attached keep running until removeFastPath.
+func (f *fastPath) turnOff(reason string) {
+	if f.flows != nil {
+		_ = f.flows.Close() // nothing is buffered
+	}
+	f.flows, f.failed = nil, nil
+	f.status.Store(&FastPathStatus{Reason: reason})
+}
+
+func (f *fastPath) updateStatus() {
+	s := FastPathStatus{Active: true}
+	if names := slices.Sorted(maps.Keys(f.failed)); len(names) > 0 {
+		s.Reason = f.failed[names[0]].Error()
+		if len(names) > 1 {
+			s.Reason += fmt.Sprintf(" (%d interfaces failed)", len(names))
+		}
+	}
+	f.status.Store(&s)
+}
+
+// usesFastPath reports whether c gets the fast path. A node tracks all connections, so it would cache nothing.
+func (h *Host) usesFastPath(c Config) bool {
+	if c.Node.Enabled {
+		h.fast.turnOff("not used in node mode")
+	}
+	return h.fast.flows != nil
+}
+
+// flushFastPath makes the next packet of every flow take the normal path.
+func (h *Host) flushFastPath() {
+	if h.fast.flows == nil {
+		return
+	}
+	if err := h.fast.flows.Flush(); err != nil {
+		h.log.Warn("a change may take effect late", "dur", flowMaxAge, "err", err)
+	}
+}
+
+const fastPathChain = "fast-path"
+
+// withFastPath adds the chain that allows flows to be cached to table inet. It comes last, and skips packets that
+// another program has marked, so that the two do not interfere. With br_netfilter, bridged broadcasts pass here too.
+func (c *Config) withFastPath(t table) table {
+	if !c.fastPath {
+		return t
+	}
+	mark := match{nil, []expr.Any{
+		&expr.Immediate{Register: reg1, Data: binary.NativeEndian.AppendUint32(nil, flowcache.Mark)}, setMark,
+	}}
+	var rules []rule
+	for _, link := range []string{Bridge, Tunnel} {
+		rules = append(rules, newRule("", ctState(expr.CtStateBitUNTRACKED), iif(link), match{needs: []string{"ip"}},
+			metaIs(expr.MetaKeyPKTTYPE, unix.PACKET_HOST), metaIs(expr.MetaKeyMARK, 0, 0, 0, 0), mark, accept))
+	}
+	t.chains = append(t.chains,
+		chain{name: fastPathChain, hook: nftables.ChainHookForward, priority: math.MaxInt16, rules: rules})
+	return t
+}
+
+// setFastPath attaches the fast path to the tunnel, or removes it from all interfaces.
+func (h *Host) setFastPath(c Config) error {
+	if !c.fastPath {
+		return h.removeFastPath()
+	}
+	maps.DeleteFunc(h.fast.failed, func(name string, _ error) bool {
+		return name != Tunnel && !slices.ContainsFunc(c.Local, func(l Local) bool { return l.Veth == name })
+	})
+	h.fast.updateStatus()
+	tunnel, err := findLink(hostNL, Tunnel)
+	if tunnel != nil {
+		h.attachFastPath(tunnel, flowcache.Tunnel)
+	}
+	return err
+}
+
+// attachFastPathTo is attachFastPath for a container's interface.
+func (h *Host) attachFastPathTo(outer netlink.Link, p Port) {
+	if h.fast.flows != nil && !p.NoFastPath {
+		h.attachFastPath(outer, flowcache.Veth)
+	}
+}
+
+// attachFastPath attaches the programs to an interface, in place of any earlier ones. A failure only leaves its
+// traffic on the normal path, so it goes to the log and the status instead of the caller.
+func (h *Host) attachFastPath(l netlink.Link, kind flowcache.Link) {
+	name := l.Attrs().Name
+	h.fast.removed = false
+	ingress, egress := h.fast.flows.Programs(kind)
+	if err := ignoreGone(setFilters(l, ingress, egress)); err == nil {
+		delete(h.fast.failed, name)
+	} else {
+		if h.fast.failed[name] == nil {
+			h.log.Warn("an interface does not use the fast path", "name", name, "err", err)
+		}
+		h.fast.failed[name] = fmt.Errorf("attach to %s: %w", name, err)
+	}
+	h.fast.updateStatus()
+}
+
+// removeFastPath removes the programs from all interfaces, whichever process attached them.
+func (h *Host) removeFastPath() error {
+	if h.fast.removed {
+		return nil
+	}
+	err := removeAllFilters()
+	h.fast.removed = err == nil
+	return err
+}
+
+// stopFastPath removes the programs and their chain until the next Set and Attach.
+func (h *Host) stopFastPath() error {
+	clear(h.cache.ports)
+	conn, t := h.nftConn(), table{family: nftables.TableFamilyINet}
+	delete(h.written, t.name())
+	marking := &nftables.Chain{Table: t.id(), Name: fastPathChain}
+	conn.FlushChain(marking)
+	conn.DelChain(marking)
+	if err := conn.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
+		return errors.Join(fmt.Errorf("delete chain %s: %w", fastPathChain, err), h.removeFastPath())
+	}
+	return h.removeFastPath()
+}

@@ -1,0 +1,244 @@
+package host
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+func oneOf[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len(choices))] }
+
+// labAddrs has the first owner of each address. 10.32.2.1 is a WireGuard client at times.
+var labAddrs = []struct {
+	addr string
+	end  int
+}{
+	{"10.32.0.1", 0}, {"10.32.0.2", 1}, {"10.32.0.3", 2}, {"10.32.0.4", 3},
+	{"10.32.1.1", labTunnel}, {"10.32.2.1", labTunnel}, {"10.33.0.1", labTunnel},
+}
+
+func randomAddr(r *rand.Rand) netip.Addr { return netip.MustParseAddr(oneOf(r, labAddrs...).addr) }
+
+var labVirtualIP = VirtualRange.Addr().Next()
+
+func randomFlow(r *rand.Rand) craftedPacket {
+	from, to := oneOf(r, labAddrs...), randomAddr(r)
+	if r.IntN(8) == 0 {
+		to = oneOf(r, labVirtualIP, netip.MustParseAddr("10.32.255.255"), netip.MustParseAddr("10.32.0.77"))
+	}
+	return craftedPacket{
+		end:   from.end,
+		from:  netip.AddrPortFrom(netip.MustParseAddr(from.addr), oneOf[uint16](r, 80, 81)),
+		to:    netip.AddrPortFrom(to, oneOf[uint16](r, 80, 81)),
+		proto: oneOf[byte](r, unix.IPPROTO_TCP, unix.IPPROTO_UDP),
+	}
+}
+
+// vary returns a packet of a flow, or one that differs from those in a single respect.
+func vary(r *rand.Rand, p craftedPacket) craftedPacket {
+	p.id, p.size, p.gso = uint16(1+r.IntN(0xffff)), oneOf(r, 64, 64, 64, 1290, 1300, 1301, 1400), r.IntN(4) == 0
+	otherMAC := containerMAC(VethName(labKey(r.IntN(labTunnel))))
+	switch r.IntN(32) {
+	case 0, 1:
+		p.end = r.IntN(labTunnel + 1)
+	case 2:
+		p.end, p.fromMAC = r.IntN(labTunnel+1), containerMAC(VethName(labKey(p.end)))
+	case 3:
+		p.fromMAC = otherMAC
+	case 4:
+		p.toMAC = oneOf(r, otherMAC, net.HardwareAddr{0xff, 0xff, 0xff, 0xff, 0xff, 0xff})
+	case 5:
+		p.ttl = 64 ^ oneOf[byte](r, 0, 1, 2, 255)
+	case 6:
+		p.tos = oneOf[byte](r, 1, 3, 0xb8)
+	case 7:
+		p.flags = oneOf[byte](r, 0x01, 0x04, 0x08, 0x12) // FIN, RST, PSH, and SYN instead of ACK
+	case 8:
+		p.fragment, p.gso = oneOf[uint16](r, 0x4000, 0x6000, 0x4001), false
+	case 9:
+		p.padding, p.gso = oneOf(r, -4, 4), false
+	case 10:
+		p.options = true
+	case 11:
+		p.vlan = true
+	case 12:
+		p.torn = true
+	case 13:
+		p.proto = unix.IPPROTO_UDPLITE
+	case 14:
+		p.to = netip.AddrPortFrom(p.to.Addr(), p.to.Port()^1)
+	case 15:
+		p.from = netip.AddrPortFrom(randomAddr(r), p.from.Port())
+	}
+	return p
+}
+
+// randomChange returns a change to apply to each lab.
+func randomChange(r *rand.Rand, kind int) (string, func(*flowLab)) {
+	i, j, addr := r.IntN(labTunnel), r.IntN(labTunnel), randomAddr(r)
+	local, bits := netip.MustParseAddr(labAddrs[i].addr), oneOf(r, 12, 16, 24, 32)
+	switch kind {
+	case 0:
+		return fmt.Sprintf("container %d moves to a /%d", i, bits), func(l *flowLab) {
+			l.c.Local[i].Addrs = []netip.Prefix{netip.PrefixFrom(l.c.Local[i].Addrs[0].Addr(), bits)}
+			l.set()
+		}
+	case 1:
+		return fmt.Sprintf("containers %d and %d swap addresses", i, j), func(l *flowLab) {
+			l.c.Local[i].Addrs, l.c.Local[j].Addrs = l.c.Local[j].Addrs, l.c.Local[i].Addrs
+			l.set()
+		}
+	case 2:
+		return fmt.Sprintf("%v admits only %v to UDP port 80", local, addr), func(l *flowLab) {
+			l.c.Access = Access{[]netip.Addr{local}, []Grant{{local, addr, addr, unix.IPPROTO_UDP, 80, 80}}}
+			l.set()
+		}
+	case 3:
+		return fmt.Sprintf("%v is the backend", addr), func(l *flowLab) {
+			l.in(func() { must(0, l.h.SetServices([]Service{{Addr: labVirtualIP, Backends: []netip.Addr{addr}}})) })
+		}
+	case 4:
+		return "the path MTU drops", func(l *flowLab) {
+			l.c.Narrow = []Narrow{{netip.MustParsePrefix("10.32.1.0/24"), 1300}}
+			l.set()
+		}
+	case 5:
+		return fmt.Sprintf("a client joins a /%d", bits), func(l *flowLab) {
+			l.c.Clients.Addrs = prefixes(fmt.Sprintf("10.32.2.1/%d", bits))
+			l.set()
+		}
+	case 6:
+		return fmt.Sprintf("container %d gets a new interface", i), func(l *flowLab) {
+			l.in(func() { must(0, l.h.Detach(Port{Key: labKey(i)})) })
+			l.plug(i)
+		}
+	case 7:
+		return "the router restarts", (*flowLab).startRouter
+	}
+	return "all changes are undone", func(l *flowLab) {
+		l.c.Access, l.c.Narrow, l.c.Clients, l.h.balancing = Access{}, nil, Clients{}, nil
+		for i := range l.c.Local {
+			l.c.Local[i].Addrs = prefixes(labAddrs[i].addr + "/16")
+		}
+		l.set()
+	}
+}
+
+const changeKinds = 9
+
+// The same bytes arrive in the same places with and without the cache. Entries do not expire in this test, so any
+// change that fails to flush them shows. WEFT_SEEDS is the number of seeds.
+func TestFastPathProperty(t *testing.T) {
+	t.Parallel()
+	seeds, _ := strconv.Atoi(os.Getenv("WEFT_SEEDS"))
+	for seed := range uint64(max(seeds, 1)) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			r := rand.New(rand.NewPCG(seed, 0))
+			on, off := newFlowLab(t, time.Hour), newFlowLab(t, 0)
+			var flows []craftedPacket
+			for range 60 {
+				flows = append(flows, randomFlow(r))
+			}
+			var history []string
+			for _, kind := range slices.Concat(r.Perm(changeKinds), r.Perm(changeKinds), []int{changeKinds}) {
+				var packets []craftedPacket
+				for range 800 {
+					packets = append(packets, vary(r, oneOf(r, flows...)))
+				}
+				got, want := on.send(packets...), off.send(packets...)
+				for i, p := range packets {
+					if got[i] != want[i] {
+						t.Fatalf("after %q, from %v to %v:\n%+v\nwith the cache: %s\nwithout it:     %s",
+							history, p.from, p.to, p, got[i], want[i])
+					}
+				}
+				name, change := randomChange(r, kind)
+				history = append(history, name)
+				change(on)
+				change(off)
+			}
+			with, without := on.filtered(), off.filtered()
+			if t.Logf("the firewall saw %d packets with the cache, and %d without", with, without); with > without*3/4 {
+				t.Error("too few packets took the fast path")
+			}
+		})
+	}
+}
+
+func labFlow(from, to int) craftedPacket {
+	return craftedPacket{
+		end:   labAddrs[from].end,
+		from:  netip.MustParseAddrPort(labAddrs[from].addr + ":1000"),
+		to:    netip.MustParseAddrPort(labAddrs[to].addr + ":80"),
+		proto: unix.IPPROTO_UDP,
+		id:    1,
+		size:  64,
+	}
+}
+
+// wantDelivery sends a packet ten times, and checks how many arrive and how many of these the firewall sees.
+func (l *flowLab) wantDelivery(what string, p craftedPacket, arrived, filtered int) {
+	l.t.Helper()
+	before := l.filtered()
+	gotArrived := strings.Count(strings.Join(l.send(slices.Repeat([]craftedPacket{p}, 10)...), ""), " bytes ")
+	if gotFiltered := l.filtered() - before; gotArrived != arrived || gotFiltered != filtered {
+		l.t.Errorf("%s: %d packets arrived and the firewall saw %d, want %d and %d",
+			what, gotArrived, gotFiltered, arrived, filtered)
+	}
+}
+
+func TestFastPathCachesOnlyPlainFlows(t *testing.T) {
+	t.Parallel()
+	l := newFlowLab(t, time.Hour)
+	l.c.Clients.Addrs, l.c.Tracked = prefixes("10.32.2.1/16"), []netip.Addr{netip.MustParseAddr("10.32.0.4")}
+	l.set()
+	l.wantDelivery("between containers", labFlow(0, 1), 10, 1)
+	l.wantDelivery("to the tunnel", labFlow(0, 4), 10, 1)
+	l.wantDelivery("from the tunnel", labFlow(4, 0), 10, 1)
+	l.wantDelivery("from a client to another host", labFlow(5, 4), 10, 1)
+	l.wantDelivery("tracked", labFlow(0, 3), 10, 10)
+	bulk := labFlow(0, 1)
+	bulk.proto, bulk.gso, bulk.size = unix.IPPROTO_TCP, true, 1420
+	l.wantDelivery("GSO", bulk, 10, 1)
+
+	l.run("nft", "add rule ip other c ip saddr 10.32.0.2 meta mark set 5; add rule ip other c ip saddr 10.32.0.3 ip dscp set ef")
+	l.wantDelivery("marked by another firewall", labFlow(1, 0), 10, 10)
+	l.wantDelivery("rewritten by another firewall", labFlow(2, 0), 10, 10)
+
+	l.run("nft", "delete chain inet weft "+fastPathChain) // as older releases do
+	l.wantDelivery("without the chain", labFlow(0, 2), 10, 10)
+}
+
+func TestFastPathObeysOtherFirewallsAfterMaxAge(t *testing.T) {
+	t.Parallel()
+	l := newFlowLab(t, flowMaxAge)
+	l.send(labFlow(0, 1), labFlow(0, 1))
+	l.run("nft", "add rule ip other c udp dport 80 drop")
+	time.Sleep(flowMaxAge)
+	l.wantDelivery("dropped", labFlow(0, 1), 0, 10)
+}
+
+// Cached flows must not leave by the default route, or anywhere else, once the tunnel is gone.
+func TestFastPathFailsClosed(t *testing.T) {
+	t.Parallel()
+	l := newFlowLab(t, time.Hour)
+	l.wantDelivery("to the tunnel", labFlow(0, 4), 10, 1)
+	l.sh(`ip link del weftwg; ip link add out up type veth peer name lan; ip link set lan up
+		echo 1 | tee /proc/sys/net/ipv4/conf/out/forwarding /proc/sys/net/ipv6/conf/out/disable_ipv6
+		ip neigh add 192.0.2.1 lladdr 02:00:00:00:00:01 dev out; ip route add default via 192.0.2.1 dev out onlink`)
+	sent := func() string { return l.sh("grep -w out: /proc/net/dev | awk '{print $11}'") }
+	before := sent()
+	l.wantDelivery("without a tunnel", labFlow(0, 4), 0, 0)
+	if after := sent(); after != before {
+		t.Errorf("the default route's packet count went from %s to %s", before, after)
+	}
+}

@@ -1,0 +1,120 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// The fast path's programs are tc filters of a clsact qdisc. Unlike tcx links, those outlive the router without a
+// BPF file system.
+
+const (
+	filterName = "weft"
+	// filterPriority is above the priorities that tc(8) assigns, so other programs' filters see every packet.
+	filterPriority = 0xff57
+)
+
+var filterHooks = []uint32{netlink.HANDLE_MIN_INGRESS, netlink.HANDLE_MIN_EGRESS}
+
+func clsact(l netlink.Link) netlink.Qdisc {
+	return &netlink.Clsact{QdiscAttrs: netlink.QdiscAttrs{
+		LinkIndex: l.Attrs().Index,
+		Handle:    netlink.MakeHandle(0xffff, 0),
+		Parent:    netlink.HANDLE_CLSACT,
+	}}
+}
+
+// setFilters attaches two programs to an interface, or atomically replaces each.
+func setFilters(l netlink.Link, ingress, egress int) error {
+	switch err := netlink.QdiscAdd(clsact(l)); {
+	case errors.Is(err, unix.ENOENT):
+		return errors.New("the kernel lacks the clsact qdisc (module sch_ingress)")
+	case errors.Is(err, unix.EEXIST):
+		if hasIngressQdisc(l) {
+			return errors.New("another program has added an ingress qdisc")
+		}
+	case err != nil:
+		return fmt.Errorf("add clsact qdisc: %w", err)
+	}
+	for i, fd := range []int{ingress, egress} {
+		err := netlink.FilterReplace(&netlink.BpfFilter{
+			FilterAttrs: netlink.FilterAttrs{
+				LinkIndex: l.Attrs().Index,
+				Parent:    filterHooks[i],
+				Handle:    1,
+				Priority:  filterPriority,
+				Protocol:  unix.ETH_P_IP,
+			},
+			Fd:           fd,
+			Name:         filterName,
+			DirectAction: true,
+		})
+		if errors.Is(err, unix.ENOENT) {
+			return errors.New("the kernel lacks eBPF filters (module cls_bpf)")
+		}
+		if err != nil {
+			return fmt.Errorf("add tc filter: %w", err)
+		}
+	}
+	return nil
+}
+
+// hasIngressQdisc reports whether the qdisc in the place of clsact is of the older kind, which has no egress hook.
+// Listing qdiscs takes time linear in the number of interfaces, but a request to change one fails if it names
+// another kind.
+func hasIngressQdisc(l netlink.Link) bool {
+	return errors.Is(netlink.QdiscChange(clsact(l)), unix.EINVAL)
+}
+
+// removeAllFilters undoes setFilters on all of weft's interfaces.
+func removeAllFilters() error {
+	qdiscs, err := dump(func() ([]netlink.Qdisc, error) { return netlink.QdiscList(nil) })
+	if err != nil {
+		return fmt.Errorf("list qdiscs: %w", err)
+	}
+	var errs []error
+	for _, q := range qdiscs {
+		if q.Type() != "clsact" {
+			continue
+		}
+		l, err := netlink.LinkByIndex(q.Attrs().LinkIndex)
+		if _, gone := errors.AsType[netlink.LinkNotFoundError](err); gone {
+			continue
+		}
+		if err == nil && (isVethName(l.Attrs().Name) || l.Attrs().Name == Tunnel) {
+			err = ignoreGone(removeFilters(l))
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("remove the fast path from interface %d: %w", q.Attrs().LinkIndex, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// removeFilters removes weft's filters from an interface, with their qdisc unless another program uses it too.
+func removeFilters(l netlink.Link) error {
+	var all []netlink.Filter
+	for _, hook := range filterHooks {
+		filters, err := dump(func() ([]netlink.Filter, error) { return netlink.FilterList(l, hook) })
+		if err != nil {
+			return err
+		}
+		all = append(all, filters...)
+	}
+	ours := slices.DeleteFunc(slices.Clone(all), func(f netlink.Filter) bool {
+		b, ok := f.(*netlink.BpfFilter)
+		return !ok || b.Name != filterName
+	})
+	if len(ours) > 0 && len(ours) == len(all) {
+		return netlink.QdiscDel(clsact(l))
+	}
+	var errs []error
+	for _, f := range ours {
+		errs = append(errs, netlink.FilterDel(f))
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,179 @@
+package host
+
+import (
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+// loadFastPath must precede the first Set.
+func (h *testHost) loadFastPath() {
+	h.t.Helper()
+	h.h.LoadFastPath(FastPathOn)
+	if s := h.h.FastPath(); !s.Active {
+		h.t.Fatalf("the fast path is inactive: %s", s.Reason)
+	}
+	loaded := h.h
+	h.t.Cleanup(func() { loaded.fast.turnOff("") })
+}
+
+// restart replaces the Host, as a new router process does.
+func (h *testHost) restart() { h.h = New(h.h.log) }
+
+// filters returns how many of weft's tc filters an interface has.
+func (h *testHost) filters(link string) int {
+	h.t.Helper()
+	return strings.Count(h.sh("tc filter show dev "+link+" ingress; tc filter show dev "+link+" egress"), "direct-action")
+}
+
+// wantNoFastPath checks that nothing of the fast path is left.
+func (h *testHost) wantNoFastPath() {
+	h.t.Helper()
+	if out := h.sh("tc qdisc; nft list ruleset"); strings.Contains(out, "clsact") || strings.Contains(out, fastPathChain) {
+		h.t.Errorf("the fast path is still there:\n%s", out)
+	}
+}
+
+func TestFastPathLifecycle(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.tunnel()
+	a := newSpace(t)
+	start := func() {
+		t.Helper()
+		h.restart()
+		h.loadFastPath()
+		h.set()
+		h.attach(a, "a", "10.32.0.1/12")
+		for _, link := range []string{Tunnel, VethName("a")} {
+			if n := h.filters(link); n != 2 {
+				t.Fatalf("%s has %d filters, want 2", link, n)
+			}
+		}
+		if s := h.h.FastPath(); s != (FastPathStatus{Active: true}) {
+			t.Fatalf("status %+v", s)
+		}
+	}
+	start()
+	start() // replaces the filters
+
+	h.restart()
+	h.h.LoadFastPath(FastPathOff)
+	h.set()
+	h.wantNoFastPath()
+
+	start()
+	h.c.Node = Node{Enabled: true}
+	h.set()
+	h.attach(a, "a", "10.32.0.1/12")
+	h.wantNoFastPath()
+	if s := h.h.FastPath(); s != (FastPathStatus{Reason: "not used in node mode"}) {
+		t.Errorf("status of a node: %+v", s)
+	}
+
+	h.c.Node = Node{}
+	start()
+	h.restart() // as in `weft stop` without a router
+	for range 2 {
+		h.in(func() {
+			if err := h.h.Stop(); err != nil {
+				t.Error(err)
+			}
+		})
+		h.wantNoFastPath()
+	}
+}
+
+func TestFastPathSharesInterfaces(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.set()
+	shaped, filtered := h.container("shaped", "10.32.0.1/12"), h.container("filtered", "10.32.0.2/12")
+	h.run("tc", "qdisc", "add", "dev", VethName("shaped"), "ingress")
+	h.sh("tc qdisc add dev " + VethName("filtered") + " clsact\n" +
+		"tc filter add dev " + VethName("filtered") + " ingress protocol ip u32 match ip dport 9 0xffff classid 1:1")
+
+	h.restart()
+	h.loadFastPath()
+	h.attach(shaped, "shaped", "10.32.0.1/12")
+	h.attach(filtered, "filtered", "10.32.0.2/12")
+	cni := h.port(newSpace(t), "cni", "10.32.0.3/12")
+	cni.NoFastPath = true
+	h.in(func() {
+		if _, err := h.h.Attach(cni); err != nil {
+			t.Error(err)
+		}
+	})
+	h.run("tc", "qdisc", "add", "dev", VethName("cni"), "ingress") // as the bandwidth plugin does
+	for key, want := range map[string]int{"shaped": 0, "filtered": 2, "cni": 0} {
+		if n := h.filters(VethName(key)); n != want {
+			t.Errorf("container %s has %d filters, want %d", key, n, want)
+		}
+	}
+	want := FastPathStatus{true, "attach to " + VethName("shaped") + ": another program has added an ingress qdisc"}
+	if s := h.h.FastPath(); s != want {
+		t.Errorf("status %+v, want %+v", s, want)
+	}
+	filtered.echo(7)
+	shaped.reaches("10.32.0.2:7")
+
+	h.c.Local = h.c.Local[1:]
+	h.set()
+	if s := h.h.FastPath(); s.Reason != "" {
+		t.Errorf("status after the container has left: %+v", s)
+	}
+
+	h.restart()
+	h.set()
+	out := h.run("tc", "filter", "show", "dev", VethName("filtered"), "ingress")
+	if h.filters(VethName("filtered")) != 0 || !strings.Contains(out, "u32") {
+		t.Errorf("want only the other program's filter:\n%s", out)
+	}
+}
+
+func TestFastPathOnOldKernels(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	for _, c := range []struct {
+		mode    FastPathMode
+		release string
+		want    string
+	}{
+		{FastPathAuto, "6.1.0-59-amd64", "off by default before Linux 6.12, and this is 6.1.0-59-amd64"},
+		{FastPathAuto, "5.15.0", "off by default before Linux 6.12, and this is 5.15.0"},
+		{FastPathAuto, "6.12.9+deb13-amd64", ""},
+		{FastPathAuto, "7.0-rc1", ""},
+		{FastPathOn, "6.1.0-59-amd64", ""},
+		{FastPathOff, "7.0.1", "disabled by --fast-path=false"},
+	} {
+		got := ""
+		if flows, err := loadFlows(c.mode, c.release); err != nil {
+			got = err.Error()
+		} else {
+			flows.Close()
+		}
+		if got != c.want {
+			t.Errorf("mode %d on %s: %q, want %q", c.mode, c.release, got, c.want)
+		}
+	}
+}
+
+func TestFastPathCannotLoad(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.in(func() { // capabilities belong to the thread, which ends with this function
+		if err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3},
+			&new([2]unix.CapUserData)[0]); err != nil {
+			t.Error(err)
+		}
+		h.h.LoadFastPath(FastPathOn)
+	})
+	if s := h.h.FastPath(); s.Active || !strings.HasSuffix(s.Reason, ": operation not permitted") {
+		t.Errorf("status %+v", s)
+	}
+	h.set()
+	h.container("a", "10.32.0.1/12").echo(7)
+	h.container("b", "10.32.0.2/12").reaches("10.32.0.1:7")
+	h.wantNoFastPath()
+}

@@ -1,0 +1,126 @@
+// Package flowcache is the fast path for container traffic: two eBPF programs for tc, which repeat the kernel's
+// recent forwarding decisions. It holds no policy and attaches nothing; package host does both.
+//
+// A TCP or UDP flow over IPv4 is cached in three steps:
+//
+//  1. The ingress program finds no entry for a packet. It claims one, gives the packet the entry's random ticket,
+//     and leaves it to the bridge, the routes and the firewall.
+//  2. The firewall sets [Mark] on the packet if it accepts it without conntrack.
+//  3. The egress program sees the mark and the ticket, and completes the entry with the packet's interface,
+//     Ethernet header and size.
+//
+// Until the entry expires, the ingress program redirects the flow's packets to that interface, if they arrive on the
+// same interface with the same MAC addresses and are no larger. Without the mark it never redirects anything.
+//
+// Each CPU has its own table, so the programs need no locks and never read a partial entry. A flow has one possible
+// entry in it. While another flow is using that, it takes the normal path.
+//
+// The kernel keeps attached programs and their tables after this process exits. A Cache starts no goroutines.
+package flowcache
+
+import (
+	"errors"
+	"fmt"
+	"syscall"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/asm"
+)
+
+// Mark is the packet mark by which the firewall allows a flow to be cached. It avoids the bits that kube-proxy,
+// Calico, Cilium and Tailscale test.
+const Mark = 0x30b7
+
+// clockLag is how far the programs' clock, which is cheap to read, may be behind.
+const clockLag = 10 * time.Millisecond
+
+// tableBits is the binary logarithm of the number of entries per CPU.
+const tableBits = 12
+
+// Link is a kind of interface. Its value is the length of the link-layer header.
+type Link int16
+
+// The kinds of interface.
+const (
+	Tunnel Link = 0
+	Veth   Link = 14
+)
+
+// Cache is a set of loaded programs that share their tables. It is not safe for concurrent use.
+type Cache struct {
+	maxAge          time.Duration
+	entries, epochs *ebpf.Map
+	epoch           uint32 // the only value in epochs; entries of other epochs are void
+	ingress, egress map[Link]*ebpf.Program
+}
+
+// Load loads the programs into the kernel, which requires Linux 5.13 and CAP_SYS_ADMIN. They repeat a decision
+// for at most maxAge.
+func Load(maxAge time.Duration) (_ *Cache, err error) {
+	c := &Cache{maxAge: maxAge, ingress: map[Link]*ebpf.Program{}, egress: map[Link]*ebpf.Program{}}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, c.Close())
+		}
+	}()
+	if c.entries, err = newArray("weft_flows", ebpf.PerCPUArray, entrySize, 1<<tableBits); err != nil {
+		return nil, err
+	}
+	if c.epochs, err = newArray("weft_epoch", ebpf.Array, 4, 1); err != nil {
+		return nil, err
+	}
+	for _, l := range []Link{Veth, Tunnel} {
+		if c.ingress[l], err = newProgram("weft_ingress", c.ingressProgram(l)); err != nil {
+			return nil, err
+		}
+		if c.egress[l], err = newProgram("weft_egress", c.egressProgram(l)); err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
+}
+
+func newArray(name string, kind ebpf.MapType, valueSize, length uint32) (*ebpf.Map, error) {
+	m, err := ebpf.NewMap(&ebpf.MapSpec{Name: name, Type: kind, KeySize: 4, ValueSize: valueSize, MaxEntries: length})
+	if err != nil {
+		return nil, fmt.Errorf("create eBPF map %s: %w", name, withoutAdvice(err))
+	}
+	return m, nil
+}
+
+func newProgram(name string, code asm.Instructions) (*ebpf.Program, error) {
+	p, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: name, Type: ebpf.SchedCLS, Instructions: code})
+	if err != nil {
+		return nil, fmt.Errorf("load eBPF program %s: %w", name, withoutAdvice(err))
+	}
+	return p, nil
+}
+
+// withoutAdvice removes the library's advice to programmers from a permission error.
+func withoutAdvice(err error) error {
+	if errors.Is(err, syscall.EPERM) {
+		return syscall.EPERM
+	}
+	return err
+}
+
+// Programs returns the file descriptors of the programs for a kind of interface, which are valid until Close. They
+// must be attached in direct-action mode, and only for untagged IPv4.
+func (c *Cache) Programs(l Link) (ingress, egress int) { return c.ingress[l].FD(), c.egress[l].FD() }
+
+// Flush voids all entries, in constant time. That includes those of packets that are now passing the firewall, so
+// no decision from before the call is repeated after it.
+func (c *Cache) Flush() error {
+	c.epoch++
+	if err := c.epochs.Put(uint32(0), c.epoch); err != nil {
+		return fmt.Errorf("flush the flow cache: %w", err)
+	}
+	return nil
+}
+
+// Close releases the file descriptors. Attached programs keep running.
+func (c *Cache) Close() error {
+	return errors.Join(c.entries.Close(), c.epochs.Close(),
+		c.ingress[Veth].Close(), c.egress[Veth].Close(), c.ingress[Tunnel].Close(), c.egress[Tunnel].Close())
+}

@@ -1,0 +1,360 @@
+package flowcache
+
+import (
+	"slices"
+
+	"github.com/cilium/ebpf/asm"
+	"golang.org/x/sys/unix"
+)
+
+// Offsets in an entry. The first 32 bytes are its key, which the programs build on the stack in the same layout.
+const (
+	entryAddrs   = 0  // 8 bytes: source and destination address
+	entryPorts   = 8  // 8 bytes: both ports, the protocol, the DSCP, and whether it is UDP with GSO
+	entryOrigin  = 16 // 16 bytes: the MAC addresses on arrival, and the interface
+	entryExpires = 32 // 8 bytes: monotonic time in nanoseconds
+	entryMACs    = 40 // 12 bytes: the MAC addresses on departure; zero for the tunnel
+	entryLink    = 52 // 4 bytes: the interface on departure
+	entryEpoch   = 56 // 4 bytes
+	entryTicket  = 60 // 2 bytes; never zero
+	entryLargest = 62 // 2 bytes: the largest segment that was forwarded; zero until the entry is complete
+	entrySize    = 64
+
+	stackKey   = -entryExpires
+	stackIndex = stackKey - 4
+)
+
+// Offsets in struct __sk_buff of linux/bpf.h.
+const (
+	skbLen     = 0
+	skbMark    = 8
+	skbIfindex = 40
+	skbTCIndex = 44 // carries the ticket from ingress to egress
+	skbData    = 76
+	skbDataEnd = 80
+	skbGSOSize = 176
+)
+
+// Offsets from the start of an IPv4 header without options.
+const (
+	ipVersion  = 0
+	ipTOS      = 1
+	ipLength   = 2
+	ipFragment = 6
+	ipTTL      = 8
+	ipProtocol = 9
+	ipChecksum = 10
+	ipAddrs    = 12
+	ipEnd      = 20
+	udpEnd     = ipEnd + 8
+	tcpOffset  = ipEnd + 12
+	tcpFlags   = ipEnd + 13
+	tcpEnd     = ipEnd + 20
+)
+
+// Results of a tc program, from linux/pkt_cls.h.
+const (
+	actContinue = -1 // TC_ACT_UNSPEC; TC_ACT_OK would overwrite the ticket, and skip other filters
+	actDrop     = 2
+)
+
+// Registers that survive calls. R0 to R5 are scratch registers, arguments and results.
+const (
+	skb     = asm.R6
+	entry   = asm.R7
+	segment = asm.R8 // the size of the IP packet or, with GSO, of each of its segments
+	frame   = asm.R9 // the packet's first byte
+)
+
+type code = asm.Instructions
+
+// ingressProgram redirects a packet that has a complete entry. Otherwise it tries to give it a ticket.
+func (c *Cache) ingressProgram(from Link) code {
+	return slices.Concat(
+		code{
+			asm.Mov.Reg(skb, asm.R1),
+			asm.Mov.Imm(asm.R0, 0),
+			asm.StoreMem(skb, skbTCIndex, asm.R0, asm.Word), // a container can send any ticket
+		},
+		parse(from),
+		code{
+			asm.LoadMem(asm.R0, frame, int16(from)+ipTTL, asm.Byte),
+			asm.JLE.Imm(asm.R0, 1, "pass"),
+		},
+		storeMACs(from, asm.RFP, stackKey+entryOrigin),
+		move(asm.RFP, stackKey+entryOrigin+12, skb, skbIfindex, asm.Word),
+		c.findEntry(),
+		code{
+			asm.FnKtimeGetCoarseNs.Call(), // R0 and R3 are the time and the epoch until "claim"
+			asm.LoadMapValue(asm.R3, c.epochs.FD(), 0),
+			asm.LoadMem(asm.R3, asm.R3, 0, asm.Word),
+			asm.LoadMem(asm.R1, entry, entryExpires, asm.DWord),
+			asm.JGE.Reg(asm.R0, asm.R1, "claim"),
+			asm.LoadMem(asm.R1, entry, entryEpoch, asm.Word),
+			asm.JNE.Reg(asm.R3, asm.R1, "claim"),
+			asm.LoadMem(asm.R4, entry, entryLargest, asm.Half),
+		},
+		compareKey(entryExpires, "other flow"),
+		code{asm.JGT.Reg(segment, asm.R4, "ticket")}, // the kernel must check it against the MTU
+		verifyChecksum(from),
+		redirect(from),
+
+		at("other flow", code{asm.JNE.Imm(asm.R4, 0, "pass")}),
+		at("claim", c.claim()),
+		at("ticket", code{
+			asm.LoadMem(asm.R0, entry, entryTicket, asm.Half),
+			asm.StoreMem(skb, skbTCIndex, asm.R0, asm.Word),
+		}),
+		at("pass", exit(actContinue)),
+	)
+}
+
+// egressProgram completes the entry of a packet that has the firewall's mark and the entry's ticket.
+func (c *Cache) egressProgram(to Link) code {
+	return slices.Concat(
+		code{
+			asm.Mov.Reg(skb, asm.R1),
+			asm.LoadMem(asm.R0, skb, skbMark, asm.Word),
+			asm.JNE.Imm(asm.R0, Mark, "pass"),
+			asm.LoadMem(asm.R0, skb, skbTCIndex, asm.Word),
+			asm.JEq.Imm(asm.R0, 0, "pass"),
+		},
+		parse(to),
+		c.findEntry(),
+		code{
+			asm.LoadMem(asm.R0, skb, skbTCIndex, asm.Word),
+			asm.LoadMem(asm.R1, entry, entryTicket, asm.Half),
+			asm.JNE.Reg(asm.R0, asm.R1, "pass"),
+		},
+		compareKey(entryOrigin, "pass"), // another firewall may have rewritten the packet
+		storeMACs(to, entry, entryMACs),
+		move(entry, entryLink, skb, skbIfindex, asm.Word),
+		code{asm.StoreMem(entry, entryLargest, segment, asm.Half)},
+		at("pass", exit(actContinue)),
+	)
+}
+
+// parse sets frame, segment and the key's addresses and ports. It jumps to "pass" for a packet that is never cached.
+func parse(l Link) code {
+	const plainIPv4, fragmentBits, finSynRst, dscpBits = 0x45, 0x3fff, 0x07, 0xfc
+	ip := int16(l)
+	return slices.Concat(
+		loadFrame(ip+udpEnd, "pass"),
+		code{
+			asm.LoadMem(asm.R0, frame, ip+ipVersion, asm.Byte),
+			asm.JNE.Imm(asm.R0, plainIPv4, "pass"),
+			asm.LoadMem(asm.R0, frame, ip+ipFragment, asm.Half),
+			asm.HostTo(asm.BE, asm.R0, asm.Half),
+			asm.JSet.Imm(asm.R0, fragmentBits, "pass"),
+			asm.LoadMem(segment, frame, ip+ipLength, asm.Half),
+			asm.HostTo(asm.BE, segment, asm.Half),
+			asm.LoadMem(asm.R0, skb, skbLen, asm.Word),
+			asm.Sub.Imm(asm.R0, int32(ip)),
+			asm.JNE.Reg(asm.R0, segment, "pass"), // truncated or padded
+
+			// R3 collects the second word of the key, R4 is the length of the headers, and R5 the GSO size.
+			asm.LoadMem(asm.R3, frame, ip+ipProtocol, asm.Byte),
+			asm.LoadMem(asm.R5, skb, skbGSOSize, asm.Word),
+			asm.JEq.Imm(asm.R3, unix.IPPROTO_TCP, "tcp"),
+			asm.JNE.Imm(asm.R3, unix.IPPROTO_UDP, "pass"),
+			asm.JEq.Imm(asm.R5, 0, "key"),
+			// The segments of a UDP tunnel have further headers, so their size is comparable only to each other's.
+			asm.Or.Imm(asm.R3, 1<<8),
+			asm.Mov.Imm(asm.R4, udpEnd),
+			asm.Ja.Label("gso"),
+		},
+		at("tcp", loadFrame(ip+tcpEnd, "pass")),
+		code{
+			asm.LoadMem(asm.R0, frame, ip+tcpFlags, asm.Byte),
+			asm.JSet.Imm(asm.R0, finSynRst, "pass"),
+			asm.JEq.Imm(asm.R5, 0, "key"),
+			asm.LoadMem(asm.R4, frame, ip+tcpOffset, asm.Byte),
+			asm.RSh.Imm(asm.R4, 4),
+			asm.LSh.Imm(asm.R4, 2),
+			asm.Add.Imm(asm.R4, ipEnd),
+		},
+		at("gso", code{
+			asm.Mov.Reg(segment, asm.R4),
+			asm.Add.Reg(segment, asm.R5),
+		}),
+		at("key", code{
+			asm.LoadMem(asm.R0, frame, ip+ipTOS, asm.Byte),
+			asm.And.Imm(asm.R0, dscpBits),
+			asm.LSh.Imm(asm.R3, 8),
+			asm.Or.Reg(asm.R3, asm.R0),
+			asm.LoadMem(asm.R0, frame, ip+ipEnd, asm.Word),
+			asm.LSh.Imm(asm.R3, 32),
+			asm.Or.Reg(asm.R3, asm.R0),
+			asm.StoreMem(asm.RFP, stackKey+entryPorts, asm.R3, asm.DWord),
+		}),
+		move(asm.RFP, stackKey+entryAddrs, frame, ip+ipAddrs, asm.DWord),
+	)
+}
+
+// findEntry sets entry from a multiplicative hash of the key's addresses and ports.
+func (c *Cache) findEntry() code {
+	const multiplier = 0x61c8864680b583eb // 2^64 divided by the square of the golden ratio
+	return code{
+		asm.LoadImm(asm.R2, multiplier, asm.DWord),
+		asm.LoadMem(asm.R0, asm.RFP, stackKey+entryAddrs, asm.DWord),
+		asm.Mul.Reg(asm.R0, asm.R2),
+		asm.HostTo(asm.BE, asm.R0, asm.DWord), // the low bits depend on few of the input's
+		asm.LoadMem(asm.R1, asm.RFP, stackKey+entryPorts, asm.DWord),
+		asm.Xor.Reg(asm.R0, asm.R1),
+		asm.Mul.Reg(asm.R0, asm.R2),
+		asm.RSh.Imm(asm.R0, 64-tableBits),
+		asm.StoreMem(asm.RFP, stackIndex, asm.R0, asm.Word),
+		asm.LoadMapPtr(asm.R1, c.entries.FD()),
+		asm.Mov.Reg(asm.R2, asm.RFP),
+		asm.Add.Imm(asm.R2, stackIndex),
+		asm.FnMapLookupElem.Call(),
+		asm.JEq.Imm(asm.R0, 0, "pass"),
+		asm.Mov.Reg(entry, asm.R0),
+	}
+}
+
+// compareKey jumps to differs unless the entry starts with the first n bytes of the key. It uses R1 and R2.
+func compareKey(n int16, differs string) (out code) {
+	for i := int16(0); i < n; i += 8 {
+		out = append(out,
+			asm.LoadMem(asm.R1, asm.RFP, stackKey+i, asm.DWord),
+			asm.LoadMem(asm.R2, entry, i, asm.DWord),
+			asm.JNE.Reg(asm.R1, asm.R2, differs))
+	}
+	return out
+}
+
+// claim makes entry an incomplete one for the key, given the time in R0 and the epoch in R3. The new ticket keeps
+// packets that claimed it earlier from completing it.
+func (c *Cache) claim() code {
+	out := code{
+		asm.LoadImm(asm.R1, int64(c.maxAge-clockLag), asm.DWord),
+		asm.Add.Reg(asm.R0, asm.R1),
+		asm.StoreMem(entry, entryExpires, asm.R0, asm.DWord),
+		asm.StoreMem(entry, entryEpoch, asm.R3, asm.Word),
+		asm.StoreImm(entry, entryLargest, 0, asm.Half),
+		asm.FnGetPrandomU32.Call(),
+		asm.Or.Imm(asm.R0, 1),
+		asm.StoreMem(entry, entryTicket, asm.R0, asm.Half),
+	}
+	for i := int16(0); i < entryExpires; i += 8 {
+		out = append(out, move(entry, i, asm.RFP, stackKey+i, asm.DWord)...)
+	}
+	return out
+}
+
+// verifyChecksum jumps to "pass" unless the IP header's checksum is correct (RFC 1071).
+func verifyChecksum(l Link) code {
+	out := code{asm.Mov.Imm(asm.R0, 0)}
+	for i := int16(0); i < ipEnd; i += 4 {
+		out = append(out, asm.LoadMem(asm.R1, frame, int16(l)+i, asm.Word), asm.Add.Reg(asm.R0, asm.R1))
+	}
+	for range 3 { // add the carries
+		out = append(out,
+			asm.Mov.Reg(asm.R1, asm.R0),
+			asm.RSh.Imm(asm.R1, 16),
+			asm.And.Imm(asm.R0, 0xffff),
+			asm.Add.Reg(asm.R0, asm.R1))
+	}
+	return append(out, asm.JNE.Imm(asm.R0, 0xffff, "pass"))
+}
+
+// redirect forwards the packet as the entry says, and exits.
+func redirect(from Link) code {
+	const etherType = 12
+	out := code{
+		asm.LoadMem(asm.R0, entry, entryMACs, asm.DWord),
+		asm.JEq.Imm(asm.R0, 0, "to tunnel"),
+	}
+	// Delivering straight into the container saves a pass through the CPU's queue. The frame was addressed to the
+	// bridge, so the kernel has classified it as being for another host.
+	toVeth := append(code{
+		asm.Mov.Reg(asm.R1, skb),
+		asm.Mov.Imm(asm.R2, unix.PACKET_HOST),
+		asm.FnSkbChangeType.Call(),
+	}, call(asm.FnRedirectPeer)...)
+	if from == Tunnel {
+		toVeth = call(asm.FnRedirect) // packets arrive in batches, and must not overtake those in the queue
+		out = slices.Concat(out, code{
+			asm.Mov.Reg(asm.R1, skb),
+			asm.Mov.Imm(asm.R2, int32(Veth)),
+			asm.Mov.Imm(asm.R3, 0),
+			asm.FnSkbChangeHead.Call(),
+			asm.JNE.Imm(asm.R0, 0, "pass"),
+		}, loadFrame(int16(Veth)+ipEnd, "drop"), code{
+			asm.StoreImm(frame, etherType, unix.ETH_P_IP>>8, asm.Byte), // the kernel has zeroed the header
+		})
+	}
+	out = slices.Concat(out,
+		move(frame, 0, entry, entryMACs, asm.DWord),
+		move(frame, 8, entry, entryMACs+8, asm.Word),
+		decrementTTL(Veth),
+		toVeth,
+		at("to tunnel", decrementTTL(from)), // the kernel removes an Ethernet header
+		call(asm.FnRedirect),
+	)
+	if from == Tunnel {
+		out = append(out, at("drop", exit(actDrop))...)
+	}
+	return out
+}
+
+// call calls a redirect helper with the entry's interface, and exits with its result.
+func call(helper asm.BuiltinFunc) code {
+	return code{asm.LoadMem(asm.R1, entry, entryLink, asm.Word), asm.Mov.Imm(asm.R2, 0), helper.Call(), asm.Return()}
+}
+
+// decrementTTL also updates the header checksum, as in RFC 1624.
+func decrementTTL(l Link) code {
+	ip := int16(l)
+	return code{
+		asm.LoadMem(asm.R0, frame, ip+ipTTL, asm.Byte),
+		asm.Sub.Imm(asm.R0, 1),
+		asm.StoreMem(frame, ip+ipTTL, asm.R0, asm.Byte),
+		asm.LoadMem(asm.R0, frame, ip+ipChecksum, asm.Half),
+		asm.HostTo(asm.BE, asm.R0, asm.Half),
+		asm.Add.Imm(asm.R0, 0x0100),
+		asm.Mov.Reg(asm.R1, asm.R0), // add the carry, and turn 0xffff into 0
+		asm.Add.Imm(asm.R1, 1),
+		asm.RSh.Imm(asm.R1, 16),
+		asm.Add.Reg(asm.R0, asm.R1),
+		asm.HostTo(asm.BE, asm.R0, asm.Half),
+		asm.StoreMem(frame, ip+ipChecksum, asm.R0, asm.Half),
+	}
+}
+
+// loadFrame sets frame, and jumps to short unless its first n bytes are accessible. It uses R0 and R1.
+func loadFrame(n int16, short string) code {
+	return code{
+		asm.LoadMem(frame, skb, skbData, asm.Word),
+		asm.LoadMem(asm.R1, skb, skbDataEnd, asm.Word),
+		asm.Mov.Reg(asm.R0, frame),
+		asm.Add.Imm(asm.R0, int32(n)),
+		asm.JGT.Reg(asm.R0, asm.R1, short),
+	}
+}
+
+// storeMACs stores the frame's two MAC addresses, or zeros if it has none.
+func storeMACs(l Link, to asm.Register, offset int16) code {
+	if l == Veth {
+		return append(move(to, offset, frame, 0, asm.DWord), move(to, offset+8, frame, 8, asm.Word)...)
+	}
+	return code{
+		asm.Mov.Imm(asm.R1, 0),
+		asm.StoreMem(to, offset, asm.R1, asm.DWord),
+		asm.StoreMem(to, offset+8, asm.R1, asm.Word),
+	}
+}
+
+// move copies a value through R1.
+func move(to asm.Register, toOffset int16, from asm.Register, fromOffset int16, size asm.Size) code {
+	return code{asm.LoadMem(asm.R1, from, fromOffset, size), asm.StoreMem(to, toOffset, asm.R1, size)}
+}
+
+func exit(result int32) code { return code{asm.Mov.Imm(asm.R0, result), asm.Return()} }
+
+// at labels the first instruction of c.
+func at(label string, c code) code {
+	c[0] = c[0].WithSymbol(label)
+	return c
+}
