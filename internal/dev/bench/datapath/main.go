@@ -39,7 +39,7 @@ func main() {
 	var b bench
 	flag.StringVar(&b.bin, "bin", "bin", "directory of the programs under test")
 	flag.StringVar(&b.only, "only", "", "comma-separated paths to measure (default all)")
-	flag.IntVar(&b.rounds, "rounds", 5, "number of rounds; the cases on one host have five times as many, a fifth as long")
+	flag.IntVar(&b.rounds, "rounds", 5, "number of rounds; on one host, five times as many, a fifth as long")
 	flag.DurationVar(&b.during, "during", time.Second, "duration of each measurement")
 	flag.IntVar(&b.containers, "containers", 500, "number of containers on a crowded host")
 	cases := flag.String("cases", "cross-host,same-host,miss", "comma-separated cases to run")
