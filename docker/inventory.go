@@ -26,6 +26,7 @@ type Inventory struct {
 type ListedNetwork struct {
 	ID, Name, Driver string
 	Subnet           netip.Prefix // IPv4; invalid: none
+	IPv6             netip.Prefix // its IPv6 subnet; invalid: none
 	MTU              int          // from the driver option; 0: not set
 	Routed           bool         // a bridge that is configured to route IPv4 without NAT
 }
@@ -81,6 +82,8 @@ func listedNetwork(n network.Network) ListedNetwork {
 	for _, conf := range n.IPAM.Config {
 		if conf.Subnet.Addr().Is4() {
 			l.Subnet = conf.Subnet
+		} else if n.EnableIPv6 {
+			l.IPv6 = conf.Subnet
 		}
 	}
 	return l

@@ -151,6 +151,8 @@ type Options struct {
 
 	// Node selects node mode, for orchestrators: the host gets an address on the mesh and routes its workloads.
 	Node bool
+	// IPv6 makes workloads dual-stack, except on Docker networks that a user has created without --ipv6.
+	IPv6 bool
 
 	NoMulticastRoute bool
 	NoRewriteHosts   bool

@@ -122,6 +122,7 @@ func (r *Router) observe() *view {
 		}
 	}
 	v.Directory = r.observeDirectory(v)
+	r.dualStack.Update(v.State)
 	v.Plan = makePlan(r.planInputs(v, largest, released))
 	for _, s := range v.Plan.Host.DNS {
 		v.Servers = append(v.Servers, s.Addr())
@@ -247,7 +248,7 @@ func (r *Router) applyLocal(v *view) []error {
 	for _, l := range v.Plan.Host.Local {
 		containers = append(containers, l.Addrs)
 	}
-	ranges, err := r.names.Apply(v.Plan.Host.Covered, v.Plan.Reverse, containers, v.Plan.Host.DNS)
+	ranges, err := r.names.Apply(v.Plan.Host.Covered, r.reverseZones(v), containers, v.Plan.Host.DNS)
 	if err != nil {
 		errs = append(errs, err)
 	}

@@ -24,6 +24,7 @@ import (
 	"weft/router/internal/directory"
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/guard"
+	"weft/router/internal/ipv6"
 	"weft/router/internal/networks"
 	"weft/router/internal/replicated"
 	"weft/router/internal/routes"
@@ -101,6 +102,7 @@ type components struct {
 	policy      networkPolicy
 	ipv6        ipv6State
 	catalog     *catalog.Feature
+	dualStack   *ipv6.Registry
 }
 
 // launchState is what the router knows about its own launch.
@@ -191,6 +193,9 @@ func New(o Options) (_ *Router, err error) {
 		}
 	}
 	r.host = host.New(r.log)
+	if err := r.enableIPv6(); err != nil {
+		return nil, err
+	}
 	if r.member.Founded {
 		if err := r.checkFounding(r.member.Founding); err != nil {
 			return nil, err

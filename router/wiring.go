@@ -42,6 +42,7 @@ func (r *Router) makeParts(init space.Init) (err error) {
 	}
 	r.space = r.newSpace(init)
 	r.multicast = r.newMulticast()
+	r.dualStack = r.newDualStack()
 	if r.balancer, err = r.newBalancer(); err != nil {
 		return err
 	}
@@ -147,7 +148,7 @@ func (r *Router) namesOptions() names.Options {
 		Urgent:     r.enforcesRules,
 		Members:    r.multicast.SetAnnounced,
 		Clients:    r.dnsClients,
-		Balance:    r.balancer.Update,
+		Balance:    r.servedTable,
 		NetNSID:    host.NetNSID,
 		Intercept:  r.intercept,
 		Containers: r.localRecords,
@@ -196,6 +197,7 @@ func (r *Router) newContainers() (*attach.Containers, error) {
 		RunDir:    r.o.RunDir,
 		Guarded:   r.guardedAddrs,
 		KeepHosts: r.o.NoRewriteHosts,
+		IPv6:      r.attachIPv6(),
 		Subnets:   attach.Subnets{InUse: r.names.InUse, Inside: r.names.Inside},
 		Passes:    &r.passes,
 		Poke:      r.pokeBoth,
@@ -246,7 +248,7 @@ func (r *Router) newProxy() (*dockersetup.Proxy, error) {
 		rewrite.WithoutDNSLabel = attach.LabelWithoutDNS
 	}
 	if o.RewriteInspect {
-		rewrite.Interface = r.containers.Interface
+		rewrite.Interface, rewrite.IPv6 = r.containers.Interface, r.containers.InterfaceIPv6
 	}
 	return dockersetup.NewProxy(r.network, dockersetup.ProxyOptions{
 		Disabled: o.NoProxy,

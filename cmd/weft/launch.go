@@ -139,6 +139,8 @@ func (f *launchFlags) define(cmd *cobra.Command) {
 	fs.StringSliceVar(&f.o.AcceptRoutes, "accept-routes", nil,
 		"use other hosts' routes within these comma-separated `prefixes`; private means RFC 1918")
 	fs.Lookup("accept-routes").NoOptDefVal = "private"
+	fs.BoolVar(&f.o.IPv6, "ipv6", false,
+		"also give IPv6 addresses to containers on the network weft, and to those of attach, CNI and Podman")
 	fs.BoolVar(&f.o.NoDiscovery, "no-discovery", false, "connect only to the given peers, not to every known host")
 	fs.BoolVar(&f.o.Resume, "resume", false, "reuse the flags and peers of the last launch")
 	fs.BoolVar(&f.o.NoDNS, "no-dns", false, "disable the DNS server")

@@ -136,22 +136,30 @@ func extend(r *types100.Result, args *skel.CmdArgs, a workload.Attachment) {
 	r.Interfaces = append(r.Interfaces,
 		&types100.Interface{Name: host.VethName(keyOf(args))}, // the bandwidth plugin needs the host's end
 		&types100.Interface{Name: args.IfName, Mac: a.MAC, Mtu: a.MTU, Sandbox: args.Netns})
-	inner, gateway := len(r.Interfaces)-1, net.IP(a.Gateway.AsSlice())
+	addFamily(r, a.Addresses, a.Gateway, netip.IPv4Unspecified(), a.DefaultRoute)
+	if len(a.IPv6Addresses) > 0 {
+		addFamily(r, a.IPv6Addresses, a.IPv6Gateway, netip.IPv6Unspecified(), a.DefaultRoute)
+	}
+	if a.DNS.IsValid() && r.DNS.IsEmpty() {
+		r.DNS = types.DNS{Nameservers: []string{a.DNS.String()}, Search: []string{a.Domain}}
+	}
+}
+
+// addFamily adds the addresses and routes of one IP version to the last interface of a result.
+func addFamily(r *types100.Result, addrs []netip.Prefix, via, unspecified netip.Addr, defaultRoute bool) {
+	inner, gateway := len(r.Interfaces)-1, net.IP(via.AsSlice())
 	var routes []netip.Prefix
-	for _, p := range a.Addresses {
+	for _, p := range addrs {
 		r.IPs = append(r.IPs, &types100.IPConfig{Interface: &inner, Address: ipNet(p), Gateway: gateway})
 		if !p.IsSingleIP() && !slices.Contains(routes, p.Masked()) {
 			routes = append(routes, p.Masked())
 		}
 	}
-	if a.DefaultRoute {
-		routes = append(routes, netip.PrefixFrom(netip.IPv4Unspecified(), 0))
+	if defaultRoute {
+		routes = append(routes, netip.PrefixFrom(unspecified, 0))
 	}
 	for _, p := range routes {
 		r.Routes = append(r.Routes, &types.Route{Dst: ipNet(p), GW: gateway})
-	}
-	if a.DNS.IsValid() && r.DNS.IsEmpty() {
-		r.DNS = types.DNS{Nameservers: []string{a.DNS.String()}, Search: []string{a.Domain}}
 	}
 }
 
@@ -190,12 +198,13 @@ func check(ctx context.Context, args *skel.CmdArgs) error {
 	if at < 0 {
 		return invalid("prevResult has no interface %s", args.IfName)
 	}
+	addrs := slices.Concat(a.Addresses, a.IPv6Addresses)
 	for _, ip := range prev.IPs {
 		if ip.Interface == nil || *ip.Interface != at {
 			continue
 		}
-		if !slices.ContainsFunc(a.Addresses, func(p netip.Prefix) bool { return p.String() == ip.Address.String() }) {
-			return fmt.Errorf("interface %s has %v instead of %v", args.IfName, a.Addresses, &ip.Address)
+		if !slices.ContainsFunc(addrs, func(p netip.Prefix) bool { return p.String() == ip.Address.String() }) {
+			return fmt.Errorf("interface %s has %v instead of %v", args.IfName, addrs, &ip.Address)
 		}
 	}
 	return nil

@@ -173,10 +173,11 @@ func (n network) validate() error {
 		return fmt.Errorf("%s %q is not an absolute path", optionRunDir, dir)
 	}
 	if len(refused) > 0 {
-		return &api.Error{
-			Msg: "weft networks do not support " + strings.Join(refused, ", "),
-			Tip: "use only --subnet, --internal, and --opt with run-dir, read-labels or a label such as weft.allow",
+		tip := "use only --subnet, --internal, and --opt with run-dir, read-labels or a label such as weft.allow"
+		if n.IPv6 {
+			tip += "; containers are dual-stack if the router was launched with --ipv6"
 		}
+		return &api.Error{Msg: "weft networks do not support " + strings.Join(refused, ", "), Tip: tip}
 	}
 	return nil
 }
@@ -203,6 +204,9 @@ func (p Plugin) setup(ctx context.Context, e endpoint, netNS string) (any, error
 	var subnets []any
 	for _, addr := range a.Addresses {
 		subnets = append(subnets, map[string]any{"ipnet": addr, "gateway": a.Gateway})
+	}
+	for _, addr := range a.IPv6Addresses {
+		subnets = append(subnets, map[string]any{"ipnet": addr, "gateway": a.IPv6Gateway})
 	}
 	status := map[string]any{
 		"interfaces": map[string]any{e.Options.Interface: map[string]any{"mac_address": a.MAC, "subnets": subnets}},

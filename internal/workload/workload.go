@@ -70,6 +70,10 @@ type Attachment struct {
 	DNS          netip.Addr     `json:"dns,omitzero"` // invalid if the DNS server is disabled
 	Domain       string         `json:"domain"`
 	Warnings     []string       `json:"warnings,omitempty"`
+
+	// These are set for a dual-stack workload.
+	IPv6Addresses []netip.Prefix `json:"ipv6Addresses,omitempty"`
+	IPv6Gateway   netip.Addr     `json:"ipv6Gateway,omitzero"`
 }
 
 // List is the response to GET /workloads.

@@ -35,6 +35,7 @@ type Options struct {
 	PassLocal func(context.Context) []string
 	Server    func() []netip.AddrPort // the DNS server's addresses; nil if it is disabled
 
+	IPv6    IPv6Options
 	Subnets Subnets
 	// AssignSubnet returns the subnet for a Docker network that was created without one, by its name.
 	// If it is nil, containers cannot join such networks.

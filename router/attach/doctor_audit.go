@@ -161,11 +161,26 @@ func (cs Examiner) egress(
 	// The bridge's own address stands for the subnet: rules for published ports match single containers.
 	nat, err := cs.o.Host.MayMasquerade(gateway.Subnet.Addr().Next())
 	return doctor.Egress{
+		IPv6:          gateway.IPv6,
+		ProposedIPv6:  cs.proposedIPv6(members, attached),
 		Subnet:        gateway.Subnet,
 		NoNAT:         err == nil && !nat && !gateway.Routed,
 		MTU:           cmp.Or(gateway.MTU, dockerMTU),
 		ConfiguredMTU: bridge.MTU,
 	}, err
+}
+
+// proposedIPv6 returns an IPv6 subnet for docker_gwbridge if one of its members is dual-stack: the /64 after the one
+// that contains the mesh's prefix.
+func (cs Examiner) proposedIPv6(members []string, attached map[string]*attachment) netip.Prefix {
+	for _, id := range members {
+		if a := attached[id]; a != nil && len(cs.ipv6(a, a.Addrs)) > 0 {
+			first := cs.o.IPv6.Prefix.Addr().As16()
+			first[7]++
+			return netip.PrefixFrom(netip.AddrFrom16(first), 64)
+		}
+	}
+	return netip.Prefix{}
 }
 
 // Removed lists the addresses that running containers added to their mesh interfaces, and that weft

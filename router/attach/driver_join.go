@@ -23,7 +23,7 @@ const connectTimeout = 5 * time.Second
 const defaultInterface = "ethwe"
 
 // AddEndpoint records which endpoint an address was obtained for.
-func (n *Networks) AddEndpoint(_ context.Context, e plugin.Endpoint) error {
+func (n *Networks) AddEndpoint(ctx context.Context, e plugin.Endpoint) error {
 	if n.store.owner(e.Addr.Addr()) == nil {
 		return &api.Error{
 			Msg:  fmt.Sprintf("address %v was not allocated by this host", e.Addr.Addr()),
@@ -36,7 +36,7 @@ func (n *Networks) AddEndpoint(_ context.Context, e plugin.Endpoint) error {
 			return err
 		}
 	}
-	mtu := n.store.network(e.Network).MTU
+	w := n.endpointNetwork(ctx, e.Network)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.endpoints[e.ID] = endpoint{
@@ -45,8 +45,9 @@ func (n *Networks) AddEndpoint(_ context.Context, e plugin.Endpoint) error {
 		Addr:      e.Addr.Addr(),
 		MAC:       e.MAC,
 		Interface: e.Interface,
-		MTU:       mtu,
+		MTU:       w.MTU,
 		Sysctls:   e.Sysctls,
+		NoIPv6:    declinesIPv6(e, w),
 	}
 	return nil
 }

@@ -54,6 +54,7 @@ type endpoint struct {
 	Interface string   `json:",omitempty"` // the name asked for; empty means the default
 	MTU       int      `json:",omitempty"` // the network's option
 	Sysctls   []string `json:",omitempty"`
+	NoIPv6    bool     `json:",omitempty"` // the container has disabled IPv6
 }
 
 // Driver is the name of weft's network and IPAM drivers in Docker.

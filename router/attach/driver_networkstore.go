@@ -25,6 +25,7 @@ type networkRecord struct {
 	Token    netip.Addr   `json:",omitzero"`  // valid if it was created without --subnet
 	MTU      int          `json:",omitempty"`
 	Reserved []netip.Addr `json:",omitempty"` // from --aux-address
+	IPv6     bool         `json:",omitempty"` // created with --ipv6
 	// Removed is when the network was removed. Only its subnet remains: see retire.
 	Removed time.Time `json:",omitzero"`
 
@@ -62,6 +63,7 @@ func (n *Networks) AddNetwork(ctx context.Context, w plugin.Network) error {
 			Token:    w.Token,
 			MTU:      w.MTU,
 			Reserved: w.Reserved,
+			IPv6:     w.IPv6,
 			made:     time.Now(),
 		}
 		return nil
@@ -211,7 +213,7 @@ func (n *Networks) follow(all []docker.NetworkConfig) error {
 					w.Token = c.Gateway
 				}
 			}
-			w.Name, w.Reserved, w.made = c.Name, c.Reserved, time.Time{}
+			w.Name, w.Reserved, w.IPv6, w.made = c.Name, c.Reserved, c.IPv6, time.Time{}
 			w.MTU, _ = plugin.ParseNetworkOptions(c.Options) // an earlier release accepted any option
 			made[c.ID] = w
 		}

@@ -260,7 +260,8 @@ func (cs *Containers) Local(stray []ipam.Allocation) []Local {
 				addrs = slices.DeleteFunc(slices.Clone(addrs), isStray)
 			}
 		}
-		out = append(out, Local{a.Key, addrs, a.running, a.wantedMAC(), a.Access, a.NetNS, a.isPod(), nil})
+		ipv6 := cs.ipv6Locked(a, addrs)
+		out = append(out, Local{a.Key, addrs, a.running, a.wantedMAC(), a.Access, a.NetNS, a.isPod(), ipv6})
 	}
 	return out
 }

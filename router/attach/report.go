@@ -30,6 +30,7 @@ func (cs *Containers) Report(only []string) []report.Attachment {
 			Running:   a.running,
 			Addresses: slices.SortedFunc(slices.Values(a.Addrs), netip.Prefix.Compare),
 		}
+		rep.IPv6Addresses = cs.ipv6Locked(a, rep.Addresses)
 		for _, n := range a.Names {
 			rep.Names = append(rep.Names, n.FQDN)
 		}

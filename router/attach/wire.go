@@ -57,6 +57,7 @@ func (cs *Containers) rewire(key string) error {
 // change before it is applied, Wire corrects it.
 func (cs *Containers) port(a *attachment) host.Port {
 	p := host.Port{NetNS: a.NetNS, Key: a.Key, Addrs: a.sorted(), Multicast: !a.NoMulticast, MAC: a.wantedMAC()}
+	p.IPv6 = cs.ipv6(a, p.Addrs)
 	for _, e := range a.Networks {
 		if e.ID == "" { // not joined since the container started
 			continue

@@ -165,6 +165,8 @@ func workloadAddrs(req workload.Request, usual netip.Prefix) (args []string, err
 		}
 		i := slices.IndexFunc(subnets, func(n netip.Prefix) bool { return n.Contains(addr) })
 		switch {
+		case addr.Is6():
+			return nil, CheckAddress(netip.PrefixFrom(addr, addr.BitLen()))
 		case bare && !subnets[0].IsValid():
 			return nil, &api.Error{Msg: "the default subnet is not known yet", Tip: "weft status", Code: 503}
 		case i < 0 && (bare || len(req.Subnets) > 0):
@@ -243,6 +245,9 @@ func (cs *Containers) describeWorkload(a *attachment) workload.Attachment {
 		Gateway:      host.Gateway,
 		DefaultRoute: p.DefaultRoute,
 		Domain:       cs.o.Domain,
+	}
+	if len(p.IPv6) > 0 {
+		out.IPv6Addresses, out.IPv6Gateway = p.IPv6, cs.o.IPv6.mapping().Addr(host.Gateway)
 	}
 	if cs.o.Server != nil && !a.WithoutDNS {
 		out.DNS = host.Gateway

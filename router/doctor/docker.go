@@ -58,6 +58,9 @@ type Egress struct {
 	NoNAT         bool // no source NAT rule applies to the subnet
 	MTU           int
 	ConfiguredMTU int // of Docker's default bridge (dockerd --mtu); 0: unknown
+
+	IPv6         netip.Prefix // its IPv6 subnet; invalid: none
+	ProposedIPv6 netip.Prefix // a free IPv6 subnet; invalid unless a dual-stack container uses the bridge
 }
 
 // RemovedAddress is an address that a container added to its mesh interface, and that weft removed.
@@ -175,13 +178,31 @@ func egress(f Facts) (out []Result) {
 		out = append(out, bad("egress",
 			fmt.Sprintf("docker_gwbridge has MTU %d, but Docker is configured for %d: large transfers between "+
 				"containers on weft networks and the outside may hang", e.MTU, e.ConfiguredMTU),
-			fmt.Sprintf("stop those containers, then: docker network rm docker_gwbridge && "+
-				"docker network create --subnet %v "+
-				"-o com.docker.network.bridge.name=docker_gwbridge -o com.docker.network.bridge.enable_icc=false "+
-				"-o com.docker.network.driver.mtu=%d docker_gwbridge", e.Subnet, e.ConfiguredMTU)))
+			e.recreate(e.IPv6, e.ConfiguredMTU)))
 	}
-	if len(out) == 0 {
-		return []Result{good("egress", fmt.Sprintf("through docker_gwbridge (%v), MTU %d", e.Subnet, e.MTU))}
+	if len(out) > 0 {
+		return out
 	}
-	return out
+	r := good("egress", fmt.Sprintf("through docker_gwbridge (%v), MTU %d", e.Subnet, e.MTU))
+	switch {
+	case e.IPv6.IsValid():
+		r.Text += fmt.Sprintf(", with IPv6 (%v)", e.IPv6)
+	case e.ProposedIPv6.IsValid(): // not a fault: many hosts have no IPv6 uplink
+		r.Text += ", over IPv4 only. Containers on weft networks need IPv6 on that bridge to reach IPv6 servers " +
+			"outside the mesh; docs/ipv6.md#egress explains how that affects the host"
+		r.Try = e.recreate(e.ProposedIPv6, e.MTU)
+	}
+	return []Result{r}
+}
+
+// recreate is the hint that replaces docker_gwbridge. ipv6 may be invalid.
+func (e Egress) recreate(ipv6 netip.Prefix, mtu int) string {
+	subnets := fmt.Sprintf("--subnet %v", e.Subnet)
+	if ipv6.IsValid() {
+		subnets += fmt.Sprintf(" --ipv6 --subnet %v", ipv6)
+	}
+	return fmt.Sprintf("stop those containers, then: docker network rm docker_gwbridge && "+
+		"docker network create %s "+
+		"-o com.docker.network.bridge.name=docker_gwbridge -o com.docker.network.bridge.enable_icc=false "+
+		"-o com.docker.network.driver.mtu=%d docker_gwbridge", subnets, mtu)
 }

@@ -18,6 +18,8 @@ type Container struct {
 	Addresses []netip.Addr
 	Names     []string
 	Networks  []string `json:",omitempty"` // of Addresses: their names, or their subnets if they have none
+
+	IPv6Addresses []netip.Addr `json:",omitempty"` // the counterparts of the dual-stack Addresses
 }
 
 // SetNetworks sets Networks in attachments, from their addresses and r.Networks.
@@ -63,6 +65,9 @@ func Containers(r Report) []Container {
 			c.Addresses = append(c.Addresses, p.Addr())
 			c.addNetwork(networks, p)
 		}
+		for _, p := range a.IPv6Addresses {
+			c.IPv6Addresses = append(c.IPv6Addresses, p.Addr())
+		}
 		out = append(out, c)
 	}
 	for _, c := range named {
@@ -103,6 +108,15 @@ func namedContainers(r Report, networks directory.Networks) map[containerKey]*Co
 		}
 		if name := qualified(e.Name, r.DNS.Domain); !slices.Contains(c.Names, name) {
 			c.Names = append(c.Names, name)
+		}
+	}
+	if r.DNS == nil {
+		return all
+	}
+	for _, e := range r.DNS.Entries {
+		c := all[containerKey{e.Peer, ShortContainer(e.Container)}]
+		if c != nil && e.IPv6Address.IsValid() && !slices.Contains(c.IPv6Addresses, e.IPv6Address) {
+			c.IPv6Addresses = append(c.IPv6Addresses, e.IPv6Address)
 		}
 	}
 	return all

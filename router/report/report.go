@@ -65,6 +65,8 @@ type Router struct {
 	Mapped   string // address:port that the NAT gateway maps to this host; empty: none
 	Page     string // URL of the web UI; empty: none
 
+	IPv6Range netip.Prefix `json:",omitzero"` // the mesh's /96, if any host has a dual-stack network
+
 	SecretsReplaced uint32   `json:",omitempty"` // how often the secret of the mesh was replaced
 	WithOldSecret   []string `json:",omitempty"` // "ID(nickname)" of members that do not have the newest one yet
 
@@ -216,6 +218,8 @@ type DNSEntry struct {
 	CheckError string `json:",omitempty"`
 	// Subnet is the network of a container's address. It is invalid for other records, or if it is unknown.
 	Subnet netip.Prefix `json:",omitzero"`
+	// IPv6Address is the counterpart of Address, if the container is dual-stack.
+	IPv6Address netip.Addr `json:",omitzero"`
 }
 
 // Attachment describes a container's connection to the mesh.
@@ -227,4 +231,6 @@ type Attachment struct {
 	Networks  []string       `json:",omitempty"` // of Addresses: see Container
 	Names     []string
 	Running   bool
+
+	IPv6Addresses []netip.Prefix `json:",omitempty"` // the counterparts of the dual-stack Addresses
 }

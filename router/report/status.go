@@ -40,6 +40,7 @@ func RenderStatus(r Report) string {
 		f.line("Status", "%s", i.Status)
 		f.known("Range", i.Range)
 		f.known("DefaultSubnet", i.DefaultSubnet)
+		f.known("IPv6Range", ifValid(r.Router.IPv6Range))
 		for _, c := range i.Conflicts {
 			f.line("Conflict", "%s", c)
 		}

@@ -191,6 +191,11 @@ func (nw *Network) Await(ctx context.Context) {
 	}
 }
 
+// IsOwnNetwork reports whether a network is the default one or was created by the API proxy, rather than by a user.
+func IsOwnNetwork(name string, subnet netip.Prefix) bool {
+	return name == driverName || name == NetworkName(subnet)
+}
+
 // Remove removes the unused networks that weft created, and stops recreating the default network.
 func (nw *Network) Remove(ctx context.Context) {
 	nw.retired.Store(true)
@@ -201,8 +206,8 @@ func (nw *Network) Remove(ctx context.Context) {
 	defer cancel()
 	all, err := nw.o.Docker.Networks(ctx, driverName)
 	for _, n := range all {
-		if n.Name != driverName && n.Name != NetworkName(n.Subnet) {
-			continue // created by a user
+		if !IsOwnNetwork(n.Name, n.Subnet) {
+			continue
 		}
 		_, gone := nw.o.Docker.RemoveNetwork(ctx, n.Name, driverName)
 		err = errors.Join(err, gone)

@@ -1,0 +1,207 @@
+package attach
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"weft/docker/plugin"
+	"weft/host"
+	"weft/internal/dualstack"
+	"weft/internal/wait"
+	"weft/router/payload"
+)
+
+// IPv6Options configures dual-stack workloads. No IPv6 address is stored: each follows from an IPv4 address, and
+// whether a workload has it follows from these options and its networks.
+type IPv6Options struct {
+	Prefix netip.Prefix // the mesh's /96; invalid: no workload has IPv6
+	// Default makes all workloads dual-stack, except on Docker networks that a user has created without --ipv6.
+	Default bool
+	// IsOwn reports whether weft has created the Docker network with that name and subnet. It is required by Default.
+	IsOwn func(name string, subnet netip.Prefix) bool
+	// Check returns an error if the host cannot carry IPv6. It is required by Prefix.
+	Check func() error
+}
+
+func (o *IPv6Options) mapping() dualstack.Range { return dualstack.RangeOf(o.Prefix.Addr()) }
+
+// hasIPv6 reports whether one of an attachment's addresses is dual-stack.
+func (o *IPv6Options) hasIPv6(a *attachment, p netip.Prefix, networks map[string]networkRecord) bool {
+	tooSmall := func(e endpoint) bool { return e.MTU > 0 && e.MTU < dualstack.MinMTU }
+	if a.isOwn() || a.isReservation() || slices.ContainsFunc(a.Networks, tooSmall) { // networks share the interface
+		return false
+	}
+	if i := slices.IndexFunc(a.Networks, func(e endpoint) bool { return e.Addr == p.Addr() }); i >= 0 {
+		return o.endpointHasIPv6(a.Networks[i], networks[a.Networks[i].Network])
+	}
+	return o.Default || isDualStack(networks, p.Masked())
+}
+
+func (o *IPv6Options) endpointHasIPv6(e endpoint, w networkRecord) bool {
+	return !e.NoIPv6 && (w.IPv6 || o.Default && o.IsOwn(w.Name, w.Subnet))
+}
+
+func isDualStack(networks map[string]networkRecord, subnet netip.Prefix) bool {
+	for _, w := range networks {
+		if w.IPv6 && w.Subnet == subnet {
+			return true
+		}
+	}
+	return false
+}
+
+// ipv6Locked returns the IPv6 counterparts of those of addrs, the attachment's, that are dual-stack. The caller must
+// hold store.mu.
+func (cs *Containers) ipv6Locked(a *attachment, addrs []netip.Prefix) (out []netip.Prefix) {
+	o := &cs.o.IPv6
+	for _, p := range addrs {
+		if o.Prefix.IsValid() && o.hasIPv6(a, p, cs.store.networks) {
+			out = append(out, o.mapping().Subnet(p))
+		}
+	}
+	return out
+}
+
+func (cs *Containers) ipv6(a *attachment, addrs []netip.Prefix) []netip.Prefix {
+	cs.store.mu.Lock()
+	defer cs.store.mu.Unlock()
+	return cs.ipv6Locked(a, addrs)
+}
+
+// InterfaceIPv6 returns the IPv6 counterpart of the address that [Containers.Interface] returns, if it has one.
+func (cs *Containers) InterfaceIPv6(id string) netip.Prefix {
+	if a := cs.store.get(id); a != nil && a.running && len(a.Addrs) > 0 {
+		if addrs := cs.ipv6(a, a.Addrs[:1]); len(addrs) > 0 {
+			return addrs[0]
+		}
+	}
+	return netip.Prefix{}
+}
+
+// DualStack returns this host's dual-stack subnets, and its addresses there that have only IPv4, in no particular
+// order.
+func (cs *Containers) DualStack() []payload.DualStack {
+	o, usual := &cs.o.IPv6, cs.o.Space.DefaultSubnet()
+	cs.store.mu.Lock()
+	defer cs.store.mu.Unlock()
+	// Subnets that have no container yet are included, so that other hosts know them before the first name.
+	values := map[payload.DualStack]bool{}
+	if o.Default && usual.IsValid() {
+		values[payload.DualStack{Prefix: usual}] = true
+	}
+	for _, w := range cs.store.networks {
+		if w.IPv6 && w.Subnet.IsValid() {
+			values[payload.DualStack{Prefix: w.Subnet}] = true
+		}
+	}
+	if len(values) == 0 && !o.Default {
+		return nil
+	}
+	var without []netip.Prefix
+	for key, a := range cs.store.attached {
+		for _, p := range a.Addrs {
+			switch {
+			case o.hasIPv6(a, p, cs.store.networks):
+				values[payload.DualStack{Prefix: p.Masked()}] = true
+			case !strings.HasPrefix(key, heldPrefix+endpointPrefix): // else a container is about to take it
+				without = append(without, p)
+			}
+		}
+	}
+	for _, p := range without {
+		if values[payload.DualStack{Prefix: p.Masked()}] {
+			values[payload.DualStack{Prefix: p, Except: true}] = true
+		}
+	}
+	return slices.Collect(maps.Keys(values))
+}
+
+var _ plugin.DualStackDriver = (*Networks)(nil)
+
+// CheckIPv6 returns an error if this host cannot have dual-stack networks.
+func (n *Networks) CheckIPv6() error {
+	if !n.cs.o.IPv6.Prefix.IsValid() {
+		return errors.New("IPv6 is not available: omit --ipv6")
+	}
+	return n.cs.o.IPv6.Check()
+}
+
+// IPv6Of returns the IPv6 counterpart of an IPv4 address.
+func (n *Networks) IPv6Of(addr netip.Prefix) netip.Prefix { return n.cs.o.IPv6.mapping().Subnet(addr) }
+
+// IsDualStack reports whether a network with that subnet was created with --ipv6.
+func (n *Networks) IsDualStack(subnet netip.Prefix) bool {
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	return isDualStack(n.store.networks, subnet)
+}
+
+// EndpointHasIPv6 reports whether an endpoint that has not joined yet is dual-stack.
+func (n *Networks) EndpointHasIPv6(id string) bool {
+	e := n.pendingEndpoint(id)
+	return n.cs.o.IPv6.endpointHasIPv6(e, n.store.network(e.Network))
+}
+
+// endpointNetwork returns the network of a new endpoint. If IPv6 depends on its name, it tries to learn that first.
+func (n *Networks) endpointNetwork(ctx context.Context, id string) networkRecord {
+	if n.cs.o.IPv6.Default && n.store.network(id).Name == "" && n.EngineAnswers() {
+		_ = n.sync(ctx) // the watcher retries, and the container then gets its IPv6 address late
+	}
+	return n.store.network(id)
+}
+
+// declinesIPv6 reports whether the user has disabled IPv6 for an endpoint.
+func declinesIPv6(e plugin.Endpoint, w networkRecord) bool {
+	disables := func(sysctl string) bool { return strings.HasSuffix(sysctl, ".disable_ipv6=1") }
+	return w.IPv6 && e.IPv4Only || slices.ContainsFunc(e.Sysctls, disables)
+}
+
+const (
+	sandboxSetupLimit = 10 * time.Second
+	sandboxSetupPoll  = 5 * time.Millisecond
+)
+
+// keepIPv6 restores the IPv6 addresses of a container that has joined in the background. Old Docker releases disable
+// IPv6 on all interfaces just after the network namespace appears, and well before the container's process starts.
+func (n *Networks) keepIPv6(ctx context.Context, endpoint string) error {
+	key := n.store.keyOfEndpoint(endpoint)
+	watch, cancel := context.WithTimeout(ctx, sandboxSetupLimit)
+	defer cancel()
+	for range wait.Poll(watch, sandboxSetupPoll) {
+		a := n.store.get(key)
+		if a == nil || !a.running {
+			return nil
+		}
+		p := n.cs.port(a)
+		if len(p.IPv6) == 0 {
+			return nil
+		}
+		if disabled, err := disablesIPv6(p.NetNS); disabled {
+			break
+		} else if err != nil || !a.starting { // it has exited, or Docker has left IPv6 alone
+			return nil
+		}
+	}
+	unlock, err := n.lock(ctx, key)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	return n.cs.rewire(key)
+}
+
+// disablesIPv6 reports whether IPv6 has been disabled for all interfaces of a network namespace.
+func disablesIPv6(netNS string) (disabled bool, err error) {
+	err = host.RunInside(netNS, func() error {
+		value, err := os.ReadFile("/proc/sys/net/ipv6/conf/all/disable_ipv6")
+		disabled = strings.TrimSpace(string(value)) == "1"
+		return err
+	})
+	return disabled, err
+}
