@@ -1,0 +1,79 @@
+package host
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+)
+
+// The packets of routes are tested with real tunnels in package integration.
+func TestRoutesAreAddedAndRemoved(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.tunnel()
+	h.sh(`sysctl -qw net.ipv4.ip_forward=0
+		ip link add eth1 type veth peer name end; ip addr add 192.168.1.1/24 dev eth1
+		ip link add docker0 type bridge; ip addr add 192.168.9.1/24 dev docker0
+		for l in eth1 end docker0; do ip link set $l up; done`)
+	h.set()
+	h.container("a", "10.32.0.1/12")
+	h.set()
+	state := func() string {
+		return h.sh("nft -s list table inet weft; ip rule; ip -4 route show table 88; " +
+			"cd /proc/sys/net/ipv4/conf; grep . eth1/forwarding docker0/forwarding")
+	}
+	before := state()
+
+	wide, sources := netip.MustParsePrefix("192.168.0.0/20"), prefixes("10.32.0.0/13")
+	h.c.Routes = Routes{
+		Accepted: []Route{{Prefix: netip.MustParsePrefix("10.1.0.0/16"), Sources: sources, MTU: 1300}},
+		Exported: []Route{{Prefix: wide, Sources: sources}},
+	}
+	h.set()
+	with := state()
+	for _, want := range []string{
+		"10.1.0.0/16 dev weftwg proto 87 scope link mtu 1300", "unreachable 10.1.0.0/16",
+		`elements = { "eth1" }`, "eth1/forwarding:87", "docker0/forwarding:0", "jump from-opened",
+	} {
+		if !strings.Contains(with, want) {
+			t.Errorf("%q is missing in:\n%s", want, with)
+		}
+	}
+	if main := h.sh("ip route"); strings.Contains(main, "10.1.0.0") {
+		t.Errorf("the host's own traffic is rerouted:\n%s", main)
+	}
+	h.sh("nft list table inet weft | sed 's/table inet weft/table inet copy/' | nft -c -f -")
+	written := func() (n uint32) {
+		h.in(func() { n, _ = generation() })
+		return n
+	}
+	n := written()
+	if h.set(); written() != n {
+		t.Error("unchanged rules were written again")
+	}
+	h.in(func() {
+		for p, want := range map[string]bool{wide.String(): true, "192.168.9.0/24": false, "172.30.0.0/16": false} {
+			if got := new(Host).CanExport(netip.MustParsePrefix(p)); got != want {
+				t.Errorf("can export %s: %t", p, got)
+			}
+		}
+	})
+
+	routes := h.c.Routes
+	h.c.Routes = Routes{}
+	if h.set(); state() != before {
+		t.Errorf("after the last route:\n%s\nwant:\n%s", state(), before)
+	}
+
+	// Once another program has enabled forwarding, weft neither restricts nor disables it.
+	h.c.Routes = routes
+	h.set()
+	h.sh("sysctl -qw net.ipv4.ip_forward=1")
+	if h.set(); strings.Contains(state(), "jump from-opened") {
+		t.Errorf("forwarding is still restricted:\n%s", state())
+	}
+	h.c.Routes = Routes{}
+	if h.set(); !strings.Contains(state(), "eth1/forwarding:1") {
+		t.Errorf("forwarding was disabled:\n%s", state())
+	}
+}
