@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
 )
 
 // set is a wanted nftables set.
@@ -57,6 +58,9 @@ func (s set) kernel(t *nftables.Table) *nftables.Set {
 	}
 	if k.Concatenation {
 		k.KeyType = nftables.MustConcatSetType(s.types...)
+	}
+	if k.KeyType.Name == nftables.TypeIFName.Name { // otherwise nft(8) lists the names as empty
+		k.KeyByteOrder = binaryutil.NativeEndian
 	}
 	if s.data.Bytes > 0 {
 		k.IsMap, k.DataType = true, s.data
