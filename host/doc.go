@@ -35,6 +35,7 @@
 //
 // With [Config.IPv6], addresses, routes, neighbour entries, rules and sets each get a twin in the mesh's /96 (ipv6.go).
 // Write new rules for IPv4 only: ipv6_firewall.go derives their twins.
+// Routes to other networks (subnetroutes.go) admit traffic to their prefixes, and its replies.
 //
 // # Other firewalls
 //

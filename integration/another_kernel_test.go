@@ -59,7 +59,7 @@ var onDebianKernel = []string{
 	// Eviction
 	"TestEvict", "TestEvictWithoutARouter",
 	"TestMulticast",
-	"TestWireGuardClient",
+	"TestWireGuardClient", "TestRoutes",
 	"TestAccessProperty", "TestAccessLifecycle", "TestAccessThroughVirtualIPsAndClients", "TestFirewallReload",
 	"TestVirtualIP",
 	"TestCNI",

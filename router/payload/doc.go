@@ -1,6 +1,6 @@
 // Package payload encodes and parses the payloads of oplog entries: DNS records, address claims, IPAM
-// grants, Docker networks (see [Network]) and catalog tags (see [TagPart]). [Fold] computes the IPAM state from
-// the oplogs of all hosts.
+// grants, Docker networks (see [Network]), routes (see [Route]) and catalog tags (see [TagPart]).
+// [Fold] computes the IPAM state from the oplogs of all hosts.
 //
 // Each payload begins with a version byte, and readers skip versions that they do not know. Integers are
 // big-endian. Numbers after a field give its size in bytes.
