@@ -79,9 +79,9 @@ func (c *Config) routeRules(sources *sourceSets) (to, from []rule) {
 	for _, r := range c.Routes.Exported {
 		set := sources.name(r.Sources)
 		to = append(to, newRule("", addrWithin(daddr, r.Prefix), addrIn(saddr, set),
-			linkIn(expr.MetaKeyOIFNAME, setExits), goTo("export")))
+			linkIn(expr.MetaKeyOIFNAME, setExits), goTo("masqueraded")))
 		from = append(from, newRule("", addrWithin(saddr, r.Prefix), addrIn(daddr, set),
-			linkIn(expr.MetaKeyIIFNAME, setExits), goTo("export")))
+			linkIn(expr.MetaKeyIIFNAME, setExits), goTo("masqueraded")))
 	}
 	longestFirst := func(a, b Route) int { return cmp.Compare(b.Prefix.Bits(), a.Prefix.Bits()) }
 	for _, r := range slices.SortedStableFunc(slices.Values(c.Routes.Accepted), longestFirst) {
@@ -135,7 +135,7 @@ func (c *Config) exportChains() []chain {
 			priority: *nftables.ChainPriorityNATDest + 10, // replies have their mesh address again
 			rules:    marks,
 		},
-		{name: "export", rules: []rule{
+		{name: "masqueraded", rules: []rule{
 			newRule("invalid, so not masqueraded", ctState(expr.CtStateBitINVALID|expr.CtStateBitUNTRACKED), drop),
 			newRule("", clampMSS()),
 			newRule("", unmark, accept),
