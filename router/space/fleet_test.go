@@ -34,6 +34,8 @@ type member struct {
 	host *testHost
 	addr netip.Addr
 	kill func() // stops it without an announcement
+	// paced makes a reconciliation take virtual time, which a host that keeps poking itself would otherwise stop.
+	paced atomic.Bool
 }
 
 func newFleet(t *testing.T) *fleet {
@@ -81,6 +83,9 @@ func (f *fleet) run(h *testHost) *member {
 		for {
 			m.Propose()
 			m.look()
+			if m.paced.Load() {
+				time.Sleep(100 * time.Millisecond)
+			}
 			select {
 			case <-poked:
 			case <-ctx.Done():
@@ -180,7 +185,7 @@ func TestHintNamesStoppedOwner(t *testing.T) {
 		}
 		f.first.kill()
 		f.until("status warns", func() bool { return m.notice(report.NoticeSpaceAtRisk) != "" })
-		if n := m.notice(report.NoticeSpaceAtRisk); !strings.HasSuffix(n, "weft rmpeer "+f.first.o.ID.String()) {
+		if n := m.notice(report.NoticeSpaceAtRisk); !strings.HasSuffix(n, "weft rmpeer --force "+f.first.o.ID.String()) {
 			t.Error(n)
 		}
 	})

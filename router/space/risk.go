@@ -33,14 +33,23 @@ func (b *ringView) reachableVoters() []ipam.Owner {
 }
 
 // removeCommand returns the command that removes absent hosts. It names them only if --dead would skip one, such as
-// a host that announced a stop.
+// a host that announced a stop, or if the removal must be forced.
 func (b *ringView) removeCommand(absent []ipam.Owner) string {
-	command := "weft rmpeer"
-	if !slices.ContainsFunc(absent, func(o ipam.Owner) bool {
+	skipped := slices.ContainsFunc(absent, func(o ipam.Owner) bool {
 		h, _ := b.State.Host(peer.ID(o))
 		return !b.hasFailed(h)
-	}) {
-		return command + " --dead --older-than 1m"
+	})
+	if skipped || !majority(b.Ledger.Electors(), b.reachable) {
+		return b.removeByID(absent...)
+	}
+	return "weft rmpeer --dead --older-than 1m"
+}
+
+// removeByID returns the command that removes the given hosts, by force if there is no quorum.
+func (b *ringView) removeByID(absent ...ipam.Owner) string {
+	command := "weft rmpeer"
+	if !majority(b.Ledger.Electors(), b.reachable) {
+		command += " --force"
 	}
 	for _, o := range absent[:min(len(absent), maxHostsShown)] {
 		command += " " + peer.ID(o).String()
@@ -75,18 +84,15 @@ func (b *ringView) quorumNotice(e ipam.Env) []report.Notice {
 	if len(absent) == 0 || left > quorum {
 		return nil
 	}
-	state, hint := "is lost if one more voter fails", "restart those hosts; if they are gone for good: weft rmpeer"
+	state := "is lost if one more voter fails"
 	if left < quorum {
-		state, hint = "is lost, so dead hosts cannot be removed", hint+" --force"
-	}
-	for _, o := range absent {
-		hint += " " + peer.ID(o).String()
+		state = "is lost, so dead hosts cannot be removed"
 	}
 	return []report.Notice{{
 		Code: report.NoticeQuorumAtRisk,
 		Message: fmt.Sprintf("the IPAM quorum %s: it needs %d of %d voters and has %d (unreachable: %s)",
 			state, quorum, len(voters), left, showAll(b.State, absent)),
-		Hint: hint,
+		Hint: "restart those hosts; if they are gone for good: " + b.removeByID(absent...),
 	}}
 }
 

@@ -482,12 +482,11 @@ func (r *removal) whyNot(b *ringView) error {
 func waitsFor(b *ringView, e ipam.Env, t ipam.Takeover) (why, tip string) {
 	if e.Gone(t.To) {
 		return show(b.State, t.To) + " has left the mesh",
-			fmt.Sprintf("reclaim the space that it was due to receive: weft rmpeer %v", peer.ID(t.To))
+			"reclaim the space that it was due to receive: " + b.removeByID(t.To)
 	}
 	if !e.Alive(t.To) {
 		return show(b.State, t.To) + " is itself unreachable",
-			fmt.Sprintf("the takeover completes when that host is reachable again; if it is dead too: weft rmpeer %v",
-				peer.ID(t.To))
+			"the takeover completes when that host is reachable again; if it is dead too: " + b.removeByID(t.To)
 	}
 	if t.Forced {
 		return "the new owner has not accepted the space yet", "try again in a moment"

@@ -254,7 +254,7 @@ func TestOrphanedRanges(t *testing.T) {
 		t.Errorf("notices %q", s)
 	}
 	b.State.Hosts[0].Liveness, b.State.Hosts[0].Self = mesh.Failed, false // as another host sees it
-	if s := notices(); !strings.Contains(s, "host1) is unreachable or has left, so it cannot reclaim the ranges orphaned by takeovers (10.0.0.192/26)") || !strings.Contains(s, "weft rmpeer "+peer.ID{1}.String()) {
+	if s := notices(); !strings.Contains(s, "host1) is unreachable or has left, so it cannot reclaim the ranges orphaned by takeovers (10.0.0.192/26)") || !strings.Contains(s, "weft rmpeer --force "+peer.ID{1}.String()) {
 		t.Errorf("notices %q", s)
 	}
 }

@@ -1,0 +1,238 @@
+package space
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"weft/api"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/router/payload"
+	"weft/router/report"
+)
+
+// These tests run the advice for long outages in virtual time. See integration/hints_test.go for the others.
+
+func requireSlowHints(t *testing.T) {
+	t.Helper()
+	if os.Getenv("WEFT_HINTS") == "" {
+		t.Skip("set WEFT_HINTS=1, or run make test-long")
+	}
+}
+
+// tryRmpeer runs the first `weft rmpeer` command in a hint, through the calls that the API makes for it.
+func (m *member) tryRmpeer(ctx context.Context, hint string) error {
+	command := regexp.MustCompile("weft rmpeer( [^`;]+)").FindStringSubmatch(hint)
+	if command == nil {
+		return errors.New("the hint has no such command")
+	}
+	flags := flag.NewFlagSet("rmpeer", flag.ContinueOnError)
+	force, dead := flags.Bool("force", false, ""), flags.Bool("dead", false, "")
+	olderThan := flags.Duration("older-than", time.Hour, "")
+	if err := flags.Parse(strings.Fields(command[1])); err != nil {
+		return err
+	}
+	if *dead {
+		out, err := m.RemoveDead(ctx, *olderThan, *force)
+		if out.Error != "" {
+			return errors.New(out.Error)
+		}
+		return err
+	}
+	for _, id := range flags.Args() {
+		if _, err := m.RemovePeer(ctx, id, *force); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (m *member) rmpeer(t *testing.T, hint string) {
+	t.Helper()
+	if err := m.tryRmpeer(t.Context(), hint); err != nil {
+		t.Fatalf("following %q: %s", hint, api.Describe(err))
+	}
+}
+
+// resetByForce runs the `weft reset --force` in a hint, with the steps of a router.
+func (m *member) resetByForce(t *testing.T, hint string) {
+	t.Helper()
+	if !strings.Contains(hint, "weft reset --force") {
+		t.Fatalf("no forced reset in %q", hint)
+	}
+	m.paced.Store(true)
+	reset, err := m.BeginReset(t.Context(), true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	to, _ := reset.FindTaker(t.Context()) // a forced reset continues without one
+	if err := reset.Finish(t.Context(), to); err != nil {
+		t.Fatal(err)
+	}
+	m.depart(t)
+}
+
+// depart leaves the mesh permanently.
+func (m *member) depart(t *testing.T) {
+	t.Helper()
+	if _, err := m.mesh.Append(mesh.Draft{Kind: mesh.KindDepart}); err != nil {
+		t.Fatal(err)
+	}
+	if err := m.mesh.Leave(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	m.kill()
+}
+
+// follow waits for a notice, runs its hint, and waits until the notice is gone.
+func (f *fleet) follow(m *member, code report.NoticeCode) {
+	f.t.Helper()
+	f.until(fmt.Sprint("the notice ", code), func() bool { return m.notice(code) != "" })
+	m.rmpeer(f.t, m.notice(code))
+	f.until(fmt.Sprint("the end of the notice ", code), func() bool { return m.notice(code) == "" })
+}
+
+// reclaimed waits until reachable hosts own the whole range.
+func (f *fleet) reclaimed(m *member) {
+	f.t.Helper()
+	f.until("reachable hosts own the range", func() bool {
+		return !slices.ContainsFunc(m.Report().Owners, func(o report.Owner) bool { return !o.Reachable })
+	})
+}
+
+// voters returns n voters, including the first host, once later hosts no longer count as founding members.
+func (f *fleet) voters(n int) []*member {
+	all := []*member{f.first}
+	for len(all) < n {
+		all = append(all, f.join(0))
+	}
+	f.until("all hosts vote", func() bool { return f.first.voters() == n })
+	time.Sleep(2 * time.Minute)
+	return all
+}
+
+func TestHintsForAbsentHosts(t *testing.T) {
+	for name, scenario := range map[string]func(*testing.T, *fleet){
+		"the quorum is at risk": func(_ *testing.T, f *fleet) {
+			f.voters(3)[2].kill()
+			f.follow(f.first, report.NoticeQuorumAtRisk)
+			f.reclaimed(f.first)
+		},
+		"the quorum is lost": func(_ *testing.T, f *fleet) {
+			f.voters(2)[1].kill()
+			f.follow(f.first, report.NoticeQuorumAtRisk)
+			f.reclaimed(f.first)
+		},
+		"the only voter owns most addresses": func(t *testing.T, f *fleet) {
+			m := f.join(time.Hour)
+			m.allocates(t, wholeRange, 0, 1)
+			f.first.kill()
+			f.follow(m, report.NoticeSpaceAtRisk)
+			f.reclaimed(m)
+		},
+		"a worker left without a handover": func(t *testing.T, f *fleet) {
+			f.voters(1)
+			f.join(0).depart(t)
+			f.follow(f.first, report.NoticeOrphanedRange)
+			f.reclaimed(f.first)
+		},
+		"one of two voters left without a handover": func(t *testing.T, f *fleet) {
+			f.voters(2)[1].depart(t)
+			f.follow(f.first, report.NoticeOrphanedRange)
+			f.reclaimed(f.first)
+		},
+	} {
+		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { scenario(t, newFleet(t)) }) })
+	}
+}
+
+// A takeover waits for a second dead host, so its new owner refuses a reset. The hint offers two ways out.
+func TestHintsForResetDuringTakeover(t *testing.T) {
+	requireSlowHints(t)
+	for _, anyway := range []bool{false, true} {
+		t.Run(fmt.Sprint("reset anyway: ", anyway), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newFleet(t)
+				voters := f.voters(3)
+				m, workers := voters[1], []*member{f.join(0), f.join(0)}
+				time.Sleep(2 * standAfter)
+				workers[0].kill()
+				workers[1].kill()
+				time.Sleep(2 * deadAfter)
+				if _, err := m.RemovePeer(t.Context(), workers[0].o.ID.String(), false); err == nil {
+					t.Fatal("the takeover does not wait for the other dead host")
+				}
+				_, err := m.BeginReset(t.Context(), false)
+				complete, reset, ok := strings.Cut(api.Describe(err), "or reset anyway")
+				if !ok {
+					t.Fatalf("the reset: %v", err)
+				}
+				if anyway {
+					m.resetByForce(t, reset)
+					time.Sleep(10 * time.Second)
+					// That takeover waits for the other dead host too, so its error gives the last step.
+					f.first.rmpeer(t, api.Describe(f.first.tryRmpeer(t.Context(), reset)))
+				} else {
+					m.rmpeer(t, complete)
+					if _, err := m.BeginReset(t.Context(), false); err != nil {
+						t.Fatalf("the reset is still refused: %s", api.Describe(err))
+					}
+				}
+				f.reclaimed(f.first)
+			})
+		})
+	}
+}
+
+func TestHintForRemovalsThatDoNotFit(t *testing.T) {
+	requireSlowHints(t)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		voters := f.voters(3)
+		voters[1].kill() // without a quorum, the oplog cannot be compacted
+		voters[2].kill()
+		time.Sleep(time.Hour + deadAfter)
+		const room = 2*(entriesToDecide+entriesToCarryOut) - 1
+		filler := make([]mesh.Draft, fullToRemove-room-f.first.ring.Load().longest)
+		for i := range filler { // confirmations of unknown takeovers take room, but have no effect
+			p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.first.o.ID), Kind: ipam.FactTook, Count: uint32(100 + i)})
+			if err != nil {
+				t.Fatal(err)
+			}
+			filler[i] = mesh.Draft{Kind: mesh.KindGrant, Payload: p}
+		}
+		if _, err := f.first.mesh.Append(filler...); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		_, err := f.first.RemoveDead(t.Context(), time.Hour, false)
+		if !strings.Contains(api.Describe(err), "room to remove 1 by majority") {
+			t.Fatalf("the removal: %v", err)
+		}
+		f.first.rmpeer(t, api.Describe(err))
+		f.reclaimed(f.first)
+	})
+}
+
+func TestHintForManyDeadHosts(t *testing.T) {
+	requireSlowHints(t)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		f.voters(1)
+		for range manyDead {
+			f.join(0).kill()
+		}
+		time.Sleep(time.Hour)
+		f.follow(f.first, report.NoticeDeadHosts)
+		f.reclaimed(f.first)
+	})
+}
