@@ -171,7 +171,8 @@ func (ss *sessions) accept(l *link, h hello) error {
 		news = ss.notices.put("crowded", Notice{
 			Message: fmt.Sprintf("cannot add another host: this host has reached its limit of %d peers",
 				oplog.MaxAuthors-1),
-			Hint: "remove hosts that are permanently gone with `weft rmpeer`, then restart weft here",
+			Hint: "run `weft reset` on hosts that are no longer needed, which frees their places a day later; " +
+				"removed hosts keep theirs, so if most are dead, create a new mesh",
 		}, time.Now()) || news
 	}
 	if ss.members.founding.IsZero() && !f.IsZero() {

@@ -115,6 +115,10 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 	if come(); !told() {
 		t.Error("there is no notice")
 	}
+	// As the hint says, only a reset frees a place, and only after a day.
+	if n := strings.Join(m.State().Notices, "\n"); !strings.Contains(n, "`weft reset`") {
+		t.Errorf("the hint does not describe the steps below: %s", n)
+	}
 	m.mu.Lock()
 	m.notices.clear("crowded")
 	hold(t, m.logs.replica, m.o.Secret, left.write(t, 1, 1, Draft{Kind: KindDepart}))
