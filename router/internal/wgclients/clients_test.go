@@ -326,6 +326,8 @@ func TestMakePlan(t *testing.T) {
 		return []mesh.Host{h}
 	}
 	addrs := []netip.Prefix{prefix("10.32.0.1/12"), prefix("10.33.4.1/22")}
+	evicted := host("laptop", false)
+	evicted[0].Liveness = mesh.Evicted
 	for _, tt := range []struct {
 		name      string
 		hosts     []mesh.Host
@@ -336,6 +338,7 @@ func TestMakePlan(t *testing.T) {
 	}{
 		{"distinct keys", host("member", true), addrs, true, 1, ""},
 		{"a host names the client's key", host("laptop", false), addrs, true, 0, report.NoticeKeyConflict},
+		{"that host is evicted", evicted, addrs, true, 0, ""},
 		{"the client has a host's key", host("laptop", true), addrs, false, 1, report.NoticeClientSuspended},
 		{"its address was taken over", host("member", true), nil, false, 1, report.NoticeClientSuspended},
 	} {

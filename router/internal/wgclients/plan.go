@@ -84,9 +84,10 @@ func MakePlan(in Inputs) Plan {
 	return p
 }
 
-// refuseClaimants removes the hosts that name a client's key. However many there are, it adds one notice.
+// refuseClaimants removes the hosts that name a client's key. It adds one notice, unless all are evicted.
 func (p *Plan) refuseClaimants(c Client) {
 	claims := func(h mesh.Host) bool { return h.Record.WireGuard == c.PublicKey }
+	p.Hosts = slices.DeleteFunc(p.Hosts, func(h mesh.Host) bool { return claims(h) && h.Liveness == mesh.Evicted })
 	i := slices.IndexFunc(p.Hosts, claims)
 	if i < 0 {
 		return
