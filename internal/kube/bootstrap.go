@@ -139,7 +139,7 @@ type otherMeshError struct{ here, cluster secret.MeshID }
 
 func (e *otherMeshError) Error() string {
 	return fmt.Sprintf("this node is in mesh %v, but the Secret is for mesh %v: "+
-		"restore the Secret, or run `weft reset` on this node and delete its pods", e.here, e.cluster)
+		"restore the Secret, or run `weft reset --force` on this node and delete its pods", e.here, e.cluster)
 }
 
 // publishToken stores the router's token in the Secret, unless the one there is as good for new nodes.
