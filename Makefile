@@ -53,6 +53,7 @@ test-long: deps-test-long build sim sim-ipam bench bench-hosts bench-timing fres
 	WEFT_NOMAD=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestNomad$$' ./integration
 	WEFT_PODMAN=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestPodman$$' ./integration
 	WEFT_KUBERNETES=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -parallel 1 -run '^TestKubernetes(Nftables|Join)$$' ./integration
+	WEFT_HINTS=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -parallel 2 -run '^TestHint' ./router/space ./integration
 	./scripts/fuzz.sh 2m
 
 KERNEL_TESTS ?= default
@@ -164,6 +165,7 @@ deps-test-system: ## install what `make test-system` needs
 	@./scripts/conda.sh traefik kubernetes
 
 deps-test-long: deps-test-system
+	@./scripts/deps.sh test-long
 	@./scripts/conda.sh podman nomad
 
 deps-bench-dns:

@@ -18,16 +18,18 @@ test)
 test-system) wanted=("${tests[@]}" "${debian_docker[@]}" tcpdump:tcpdump miniupnpd:miniupnpd-nftables
 	kdig:knot-dnsutils drill:ldnsutils python3:python3 git:git musl-gcc:musl-tools chromium:chromium rpm:rpm
 	nginx:nginx haproxy:haproxy openssl:openssl /usr/bin/containerd:containerd) ;;
+test-long) wanted=(dbus-daemon:dbus-daemon /usr/lib/python3/dist-packages/dbus:python3-dbus
+	/usr/lib/python3/dist-packages/gi:python3-gi) ;; # for firewalld
 bench-dns) wanted=(dnsperf:dnsperf dnsmasq:dnsmasq-base unbound:unbound dig:dnsutils) ;;
 bench-data)
 	wanted=("${tests[@]}" openvpn:openvpn openssl:openssl tincd:tinc)
 	command -v micromamba >/dev/null || wanted+=("${debian_docker[@]}")
 	;;
-*) echo "usage: $0 demo|test|test-system|bench-dns|bench-data" >&2; exit 2 ;;
+*) echo "usage: $0 demo|test|test-system|test-long|bench-dns|bench-data" >&2; exit 2 ;;
 esac
 
 # Unpacked, not installed: systemd-resolved would take over the machine's own name resolution,
-# Prometheus would run as a service, and the machine would boot the kernel that virtual machines run.
+# Prometheus and firewalld would run as services, and the machine would boot the kernel that virtual machines run.
 cache=/var/cache/weft-test
 unpack=()
 engine=true
@@ -39,6 +41,9 @@ if [ "$1" = test-system ]; then
 		wanted+=(qemu-system-x86_64:qemu-system-x86 /lib/systemd/systemd:systemd)
 		ls $cache/kernel/lib/modules/*/modules.dep >/dev/null 2>&1 || unpack+=(linux-image-cloud-amd64)
 	fi
+fi
+if [ "$1" = test-long ] && [ ! -x $cache/firewalld/usr/sbin/firewalld ]; then
+	unpack+=(firewalld python3-firewall python3-nftables)
 fi
 
 PATH=$PATH:/usr/sbin:/sbin
@@ -71,6 +76,7 @@ chmod 755 "$fetched"
 for package in ${unpack[@]+"${unpack[@]}"}; do
 	to=$cache/systemd-resolved
 	if [ "$package" = prometheus ]; then to=$cache/prometheus; fi
+	if [ "$1" = test-long ]; then to=$cache/firewalld; fi
 	if [ "$package" = linux-image-cloud-amd64 ]; then # it only names the current kernel's package
 		to=$cache/kernel
 		rm -rf $to
