@@ -106,36 +106,36 @@ func TestPendingTakeoverExplanation(t *testing.T) {
 func TestPendingTakeoverBlocksReset(t *testing.T) {
 	sp, b := heirs5(t)
 	if err := sp.checkTakeoversLocked(); err != nil {
-		t.Errorf("a host that is to take nothing: %v", err)
+		t.Errorf("a host that is not a new owner: %v", err)
 	}
 	self := *b
 	self.State = &mesh.State{Self: peer.ID{2}, Hosts: b.State.Hosts}
 	self.Ledger = ipam.NewLedger(ipam.Owner{2}, ipam.Owner{1}, pfx("10.0.0.0/24"), b.Folded.Facts)
 	sp.ring.Store(&self)
 	if err := sp.checkTakeoversLocked(); err == nil || !strings.Contains(err.Error(), "(host5) yet") {
-		t.Errorf("the heir is reset: %v", err)
+		t.Errorf("the new owner may be reset: %v", err)
 	}
 	if _, err := sp.BeginReset(t.Context(), false); err == nil || !strings.Contains(err.Error(), "(host5) yet") || sp.resetting {
-		t.Errorf("a reset of the heir: %v", err)
+		t.Errorf("a reset of the new owner: %v", err)
 	}
 	if _, err := sp.BeginReset(t.Context(), true); err != nil || !sp.resetting {
-		t.Errorf("a reset by force: %v", err)
+		t.Errorf("a forced reset: %v", err)
 	}
 	(&Reset{sp.Space}).Cancel()
 	took := append(slices.Clone(b.Folded.Facts), ipam.Fact{By: ipam.Owner{2}, Kind: ipam.FactTook, Count: b.Ledger.Takeovers()[0].ID})
 	self.Ledger = ipam.NewLedger(ipam.Owner{2}, ipam.Owner{1}, pfx("10.0.0.0/24"), took)
 	if err := sp.checkTakeoversLocked(); err != nil {
-		t.Errorf("it has taken all: %v", err)
+		t.Errorf("after the takeover has completed: %v", err)
 	}
 
 	sp.ring.Store(nil)
 	if !sp.IsRequired(peer.ID{9}) {
-		t.Error("nothing is known, and a log goes")
+		t.Error("an oplog is not required although the ring is unknown")
 	}
 	sp.ring.Store(b)
 	for id, want := range map[byte]bool{1: true, 2: true, 3: true, 5: true, 9: false} {
 		if got := sp.IsRequired(peer.ID{id}); got != want {
-			t.Errorf("host %d is needed: %v", id, got)
+			t.Errorf("the oplog of host %d is required: %v", id, got)
 		}
 	}
 }
@@ -146,7 +146,7 @@ func TestEnvIsSnapshot(t *testing.T) {
 	e := sp.env(b)
 	sp.presence.last = map[peer.ID]time.Time{{5}: time.Now()}
 	if !e.Dead(ipam.Owner{5}) || e.Dead(ipam.Owner{3}) {
-		t.Error("who is dead follows the router")
+		t.Error("the snapshot's dead hosts changed with the router's state")
 	}
 }
 
@@ -157,7 +157,7 @@ func TestWaitForDecidedTakeover(t *testing.T) {
 		_, done := heirs5(t, append(seen(1, 5), ipam.Fact{By: ipam.Owner{2}, Kind: ipam.FactTook, Count: 3})...)
 		first := pending.Ledger.Takeovers()[0]
 		if !pending.Ledger.Pending(first) || done.Ledger.Pending(first) {
-			t.Fatal("the first is pending, or is not")
+			t.Fatal("the first takeover must be pending in the first view only")
 		}
 		var now atomic.Pointer[ringView]
 		now.Store(pending)
@@ -174,7 +174,7 @@ func TestWaitForDecidedTakeover(t *testing.T) {
 			sp.passes.Wake()
 		})
 		if b, took := wait(); b != done || took != time.Second {
-			t.Errorf("went on after %v", took)
+			t.Errorf("continued after %v", took)
 		}
 	})
 }
@@ -241,7 +241,7 @@ func TestOrphanedRanges(t *testing.T) {
 	}
 	fold()
 	if ps, newOwner := b.Ledger.LeftOver(); len(ps) != 1 || ps[0] != gift.Prefix || newOwner != o(1) {
-		t.Fatalf("left over is %v, for %v", ps, newOwner)
+		t.Fatalf("orphaned ranges %v, for %v", ps, newOwner)
 	}
 	var e *api.Error
 	if err := sp.checkTakeoversLocked(); !errors.As(err, &e) || !strings.Contains(e.Msg, "this host cannot reclaim the ranges orphaned by takeovers (10.0.0.192/26)") || !strings.Contains(e.Tip, "weft reset --force") {
