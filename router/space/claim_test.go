@@ -17,7 +17,7 @@ import (
 
 func TestClaimWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		sp := newcomer(t)
+		sp := newJoiningHost(t)
 		claim := func(ctx context.Context, key, addr string) func() (bool, error) {
 			return call(func() error {
 				_, _, err := sp.Obtain(ctx, key, ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx(addr)})
@@ -146,7 +146,7 @@ func TestClaimAsksTheOwner(t *testing.T) {
 // A reset cancels waiting calls, even on a host that has never joined.
 func TestResetCancelsWaitingCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		sp := newcomer(t)
+		sp := newJoiningHost(t)
 		for _, arg := range []ipam.AddrArg{{Kind: ipam.ArgDefault}, {Kind: ipam.ArgIP, Prefix: pfx("10.32.0.9/12")}} {
 			done := call(func() error {
 				_, _, err := sp.Obtain(t.Context(), "c", arg)

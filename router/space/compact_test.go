@@ -36,7 +36,7 @@ func (f *testHost) churn(sp *testSpace, n int) {
 // After hundreds of hosts have joined and left, the compacted oplog holds only the base and the latest ones, and
 // ownership is unchanged.
 func TestCompactionAfterChurn(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	self := ipam.Owner(f.id.ID())
 	sp.seed(t)
@@ -192,7 +192,7 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 // A running host compacts its oplog automatically, once, and keeps working.
 func TestRunningHostCompacts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFounder(t)
+		f := newBootstrapHost(t)
 		sp := f.startOn(simnet.New(1), netip.MustParseAddr("192.168.1.1"))
 		synctest.Wait()
 		epoch := func() uint64 { return sp.mesh.State().Logs[f.id.ID()][0].Epoch }

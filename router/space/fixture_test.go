@@ -58,8 +58,8 @@ func newHost(t testing.TB, s secret.Secret) *testHost {
 	return &testHost{t: t, stateDir: t.TempDir(), runDir: t.TempDir(), id: id, secret: s}
 }
 
-// newFounder returns a host that has created a mesh.
-func newFounder(t testing.TB) *testHost {
+// newBootstrapHost returns a host that has created a mesh.
+func newBootstrapHost(t testing.TB) *testHost {
 	t.Helper()
 	f := newHost(t, secret.New())
 	f.founding = mesh.Founding{Founder: f.id.ID(), Nonce: 7, Range: wholeRange, Subnet: wholeRange}
@@ -211,8 +211,8 @@ func (sp *testSpace) grants(t testing.TB, to peer.ID, prefix string) {
 	sp.look()
 }
 
-// newcomer returns a new host that has not joined its mesh and has no donors.
-func newcomer(t *testing.T) *testSpace {
+// newJoiningHost returns a new host that has not joined its mesh and has no donors.
+func newJoiningHost(t *testing.T) *testSpace {
 	t.Helper()
 	f := newHost(t, secret.New())
 	f.fresh = true
@@ -243,14 +243,14 @@ func (sp *testSpace) share(to peer.ID) {
 // joined returns a host that may allocate every address of the range.
 func joined(t *testing.T) *testSpace {
 	t.Helper()
-	sp := newcomer(t)
+	sp := newJoiningHost(t)
 	sp.join(t)
 	sp.share(sp.o.ID)
 	return sp
 }
 
-// knows sets the members and the ring of a host whose mesh is not running.
-func (sp *testSpace) knows(hosts []mesh.Host, founder ipam.Owner, whole netip.Prefix, facts []ipam.Fact) *ringView {
+// setView sets the members and the ring of a host whose mesh is not running.
+func (sp *testSpace) setView(hosts []mesh.Host, founder ipam.Owner, whole netip.Prefix, facts []ipam.Fact) *ringView {
 	st := sp.mesh.State()
 	st.Self, st.Hosts = sp.o.ID, hosts
 	b := &ringView{State: st, Folded: payload.Folded{Gone: map[peer.ID]bool{}, Facts: facts}}

@@ -41,7 +41,7 @@ type member struct {
 func newFleet(t *testing.T) *fleet {
 	f := &fleet{t: t, net: simnet.New(1)}
 	t.Cleanup(func() { time.Sleep(time.Minute) }) // memberlist's probes expire
-	f.first = f.run(newFounder(t))
+	f.first = f.run(newBootstrapHost(t))
 	return f
 }
 
@@ -270,9 +270,9 @@ func TestUnseenHostIsNotAbsentSinceTheStart(t *testing.T) {
 // A joining host learns the range before it has the oplogs. It must not offer to vote in between.
 func TestJoiningHostAbstains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		sp := newcomer(t)
+		sp := newJoiningHost(t)
 		sp.join(t)
-		b := sp.knows(nil, ipam.Owner{9}, wholeRange, nil)
+		b := sp.setView(nil, ipam.Owner{9}, wholeRange, nil)
 		early := sp.env(b).Observer
 		time.Sleep(standAfter)
 		if late := sp.env(b).Observer; !early || late {
@@ -289,7 +289,7 @@ func TestRemovalsLeaveRoomInTheOplog(t *testing.T) {
 		hosts = append(hosts, mesh.Host{ID: peer.ID{byte(i >> 8), byte(i), 1}, Liveness: mesh.Failed})
 	}
 	self := ipam.Owner(sp.o.ID)
-	sp.knows(hosts, self, wholeRange, []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}})
+	sp.setView(hosts, self, wholeRange, []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}})
 	if n := (&member{testSpace: sp}).notice(report.NoticeDeadHosts); !strings.HasPrefix(n, "1000 hosts") {
 		t.Errorf("notice: %q", n)
 	}

@@ -42,7 +42,7 @@ func (f *testHost) reboot() {
 
 // A host without peers needs no confirmation, unless the marker contradicts its state file.
 func TestSoleHostNeedsNoConfirmation(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	if d := sp.doubt(); d != "" {
 		t.Errorf("the bootstrap host starts with a possibly stale state: %s", d)
@@ -72,7 +72,7 @@ func TestSoleHostNeedsNoConfirmation(t *testing.T) {
 // reassigned.
 func TestStaleStateWithholdsAddresses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFounder(t)
+		f := newBootstrapHost(t)
 		f.targets = []string{"host2"} // it has a peer
 		sp := f.start()
 		withholds := func(when string, want bool) {
@@ -97,7 +97,7 @@ func TestStaleStateWithholdsAddresses(t *testing.T) {
 // State that the marker contradicts stays stale until it is confirmed, even on a host without peers: after a restart,
 // and after the same backup is restored again.
 func TestRestoredStateStaysStale(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	restore := f.copyState()
 	for _, start := range []struct {
@@ -121,7 +121,7 @@ func TestRestoredStateStaysStale(t *testing.T) {
 // A router that was paused, or whose host was suspended, needs confirmation before it allocates. So does the next
 // router if it is killed first.
 func TestSuspendMakesStateStale(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.sleep(-4 * statefile.MaxPause) // so that the pause has passed at the end
 	sp.file.Confirm()
@@ -208,7 +208,7 @@ func unproven(sp *testSpace) error {
 
 // A container keeps the addresses that it had before a suspend, until a peer contradicts that.
 func TestStillHas(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	f.targets = []string{"host2"} // it has a peer
 	sp := f.start()
 	sp.ConfirmAlone()
@@ -237,7 +237,7 @@ func TestStillHas(t *testing.T) {
 // While the addresses of running containers are unknown, nothing is allocated or granted, and `weft prime` waits.
 func TestUnknownContainersBlockAllocation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		sp := newFounder(t).start()
+		sp := newBootstrapHost(t).start()
 		sp.seed(t)
 		sp.Block(fmt.Errorf("adopt what containers have: %w", ipam.ErrNotReady))
 		if err := grantRefusal(sp); !errors.Is(err, ipam.ErrUnproven) {
@@ -266,7 +266,7 @@ func TestUnknownContainersBlockAllocation(t *testing.T) {
 // A host without peers waits after a reboot, so that a peer with newer state can connect.
 func TestSoleHostWaitsAfterReboot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := newFounder(t)
+		f := newBootstrapHost(t)
 		sp := f.restart(f.start(), f.reboot)
 		end := sp.awaitsConfirmation()
 		time.Sleep(dialIn - time.Second)
@@ -301,7 +301,7 @@ func (sp *testSpace) awaitsConfirmation() (end func()) {
 func TestSuspendWhileAwaitingConfirmation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := simnet.New(1)
-		founder := newFounder(t)
+		founder := newBootstrapHost(t)
 		first := founder.startOn(net, netip.MustParseAddr("192.168.1.1"))
 		sp := newHost(t, founder.secret).startOn(net, netip.MustParseAddr("192.168.1.2"))
 		if sp.doubt() == "" {
@@ -335,7 +335,7 @@ func TestSuspendWhileAwaitingConfirmation(t *testing.T) {
 
 // `weft prime --alone` covers every earlier suspend.
 func TestConfirmAloneAfterASleep(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	f.targets = []string{"host2"} // it has a peer
 	sp := f.start()
 	for range 2 {

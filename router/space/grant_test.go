@@ -23,7 +23,7 @@ import (
 func newPair(t *testing.T) (first, second *testSpace) {
 	t.Helper()
 	net := simnet.New(1)
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	first = f.startOn(net, netip.MustParseAddr("192.168.1.1"))
 	second = newHost(t, f.secret).startOn(net, netip.MustParseAddr("192.168.1.2"))
 	first.seed(t)
@@ -436,7 +436,7 @@ func TestClaimsWaitBehindSlowHosts(t *testing.T) {
 
 // A host whose space is unusable after a takeover requests a first grant from every owner.
 func TestDonorsAfterBeingTakenOver(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.seed(t)
 	sp.grants(t, peer.ID{1}, "10.47.0.0/16")

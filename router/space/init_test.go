@@ -53,7 +53,7 @@ func TestSeedHosts(t *testing.T) {
 // A bootstrap host that has lost its list of seed hosts reports that, and other hosts report which host must name
 // them.
 func TestStatusWithoutSeedList(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.id.ID()), Kind: ipam.FactInit, First: 2, Named: true})
 	sp.appendFact(t, p, err)
@@ -94,7 +94,7 @@ func TestUnansweredBallotsBackOff(t *testing.T) {
 
 // A request for space before the ring is seeded counts as a waiting container.
 func TestRequestBeforeSeedingCountsAsWaiting(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.id.ID()), Kind: ipam.FactInit, First: 3})
 	sp.appendFact(t, p, err)

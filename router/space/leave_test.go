@@ -35,7 +35,7 @@ func checkHandoverPromise(t *testing.T, sp *testSpace, want string) {
 // Two hosts that are reset concurrently must not hand their space to each other.
 func TestHandoverRecipientRefusesReset(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		sp := newcomer(t)
+		sp := newJoiningHost(t)
 		ready := func(id peer.ID) error {
 			_, err := sp.Handle(t.Context(), id, methodReady, nil)
 			return err
@@ -63,7 +63,7 @@ func TestHandoverRecipientRefusesReset(t *testing.T) {
 		if _, err := unproven.Handle(t.Context(), peer.ID{2}, methodReady, nil); !errors.Is(err, ipam.ErrUnproven) {
 			t.Errorf("a host that could not accept the space is ready: %v", err)
 		}
-		forced := newcomer(t)
+		forced := newJoiningHost(t)
 		if err := forced.promise(peer.ID{2}); err != nil {
 			t.Fatal(err)
 		}
@@ -76,7 +76,7 @@ func TestHandoverRecipientRefusesReset(t *testing.T) {
 // A member that repeatedly announces a handover cannot block another host's reset forever.
 func TestHandoverPromiseExpires(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		sp := newcomer(t)
+		sp := newJoiningHost(t)
 		begin := time.Now()
 		held := time.Duration(0)
 		for ; time.Since(begin) < 3*promiseAgain; time.Sleep(time.Second) {
@@ -95,7 +95,7 @@ func TestHandoverPromiseExpires(t *testing.T) {
 		}
 		time.Sleep(promiseFor)
 		checkHandoverPromise(t, sp, "")
-		sp = newcomer(t) // no reset is requested on it meanwhile
+		sp = newJoiningHost(t) // no reset is requested on it meanwhile
 		for range 2 {
 			if err := sp.promise(peer.ID{2}); err != nil {
 				t.Errorf("a repeated request a minute later: %v", err)
@@ -142,7 +142,7 @@ func TestResetWaitsForPeer(t *testing.T) {
 		other := mesh.Host{ID: peer.ID{2}, Liveness: mesh.Unseen}
 		self := ipam.Owner(sp.o.ID)
 		facts := []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}}
-		knows := func() { sp.knows([]mesh.Host{other}, self, wholeRange, facts) }
+		knows := func() { sp.setView([]mesh.Host{other}, self, wholeRange, facts) }
 		knows()
 		begin := time.Now()
 		if _, err := (&Reset{sp.Space}).FindTaker(t.Context()); err == nil || !strings.Contains(err.Error(), "is reachable") || time.Since(begin) != recipientTimeout {

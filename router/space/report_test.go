@@ -38,7 +38,7 @@ func TestIPAMStatus(t *testing.T) {
 		{what: "and who is in reach owns nothing", given: all, third: true, waiting: true, want: away},
 		{what: "somebody waits where there is a part, and all others are away", given: part, waiting: true, want: full},
 	} {
-		f := newFounder(t)
+		f := newBootstrapHost(t)
 		sp := f.start()
 		sp.seed(t)
 		sp.grants(t, peer.ID{9}, c.given)
@@ -69,7 +69,7 @@ func TestIPAMStatus(t *testing.T) {
 // A host that was launched without a range reports that, even before it joins, unless a call is waiting.
 func TestStatusWithoutARange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		sp := newcomer(t)
+		sp := newJoiningHost(t)
 		sp.o.Off = true
 		status := func(when, want string) {
 			t.Helper()
@@ -96,7 +96,7 @@ func TestStatusWithoutARange(t *testing.T) {
 // A host with three quarters of the donors' space is asked first three times out of four. This host, and hosts that
 // own nothing in the subnet, are never asked.
 func TestDonorsAreWeighted(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.seed(t)
 	much, little := peer.ID{1}, peer.ID{2}
@@ -127,7 +127,7 @@ func TestDonorsAreWeighted(t *testing.T) {
 // A donor grants at most half of its space, so its last address must be requested explicitly, and only for a waiting
 // container.
 func TestLastAddressIsRequestedExplicitly(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.seed(t)
 	one, two := peer.ID{1}, peer.ID{2}
@@ -169,14 +169,14 @@ func wantIn(subnet string, needed bool) want { return want{pfx(subnet), needed} 
 // A forced takeover is permanent, so it is not a notice. Status does not advise removing the host again until it has
 // returned and confirmed.
 func TestForcedTakeoverInStatus(t *testing.T) {
-	sp := newFounder(t).start()
+	sp := newBootstrapHost(t).start()
 	self, dead := ipam.Owner(sp.o.ID), peer.ID{9}
 	hosts := append(sp.mesh.State().Hosts, mesh.Host{ID: dead, Liveness: mesh.Failed})
 	sortHosts(hosts)
 	facts := []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}}
 	check := func(when, takenBy string, takeovers int) (b *ringView) {
 		t.Helper()
-		b = sp.knows(hosts, self, wholeRange, facts)
+		b = sp.setView(hosts, self, wholeRange, facts)
 		if got := TakenBy(b.State, b.Ledger, dead); got != takenBy {
 			t.Errorf("%s it is taken by %q, want %q", when, got, takenBy)
 		}

@@ -167,7 +167,7 @@ func TestCanceledRoundIsRestarted(t *testing.T) {
 func TestResetPausesRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newDonors(50, 1500*time.Millisecond)
-		sp := newcomer(t)
+		sp := newJoiningHost(t)
 		sp.asks.order, sp.asks.call = d.order, d.call
 		sp.asks.may = func(peer.ID) (bool, error) { return true, sp.mayTake() }
 		ended := make(chan error)

@@ -52,7 +52,7 @@ func (f *testHost) confirmations(sp *testSpace) (n int) {
 
 // A joining host learns of a takeover in its first sync, before it has an allocator.
 func TestJoiningHostLearnsOfTakeover(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.seed(t)
 	f.forceTakeover(sp, ipam.Owner(f.id.ID()))
@@ -71,7 +71,7 @@ func TestJoiningHostLearnsOfTakeover(t *testing.T) {
 
 // Space that a host grants while it appends other facts must not become usable again through an outdated ring.
 func TestAllocatorNeverGetsOlderRing(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.presence.began = time.Now().Add(-2 * deadAfter)
 	sp.seed(t)
@@ -120,7 +120,7 @@ func (s watchedStore) Apply(bucket string, put map[string][]byte, del []string) 
 
 // A host that was taken over stops allocating from its former space before it confirms the takeover.
 func TestAllocationStopsBeforeConfirmation(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	look := func([]byte) {}
 	f.store = func(s mesh.Store) mesh.Store { return watchedStore{s, func(raw []byte) { look(raw) }} }
 	sp := f.start()

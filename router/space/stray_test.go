@@ -13,7 +13,7 @@ import (
 // A host granted space to this one and was then taken over by force, by a host that missed the grant. Status names the
 // containers that lost their addresses.
 func TestStrayWithoutBeingTakenOver(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.seed(t)
 	self := ipam.Owner(f.id.ID())

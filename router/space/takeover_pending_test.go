@@ -16,9 +16,9 @@ import (
 	"weft/peer"
 )
 
-// heirs5 returns host 1's view of a mesh of five, in which host 1 has granted space to each. Host 5 is dead, and its
+// pendingTakeoverOfFive returns host 1's view of a mesh of five, in which host 1 has granted space to each. Host 5 is dead, and its
 // takeover by host 2 is decided. Host 4 is unreachable and has not confirmed it.
-func heirs5(t *testing.T, more ...ipam.Fact) (*testSpace, *ringView) {
+func pendingTakeoverOfFive(t *testing.T, more ...ipam.Fact) (*testSpace, *ringView) {
 	t.Helper()
 	whole := pfx("10.0.0.0/24")
 	o := func(i byte) ipam.Owner { return ipam.Owner{i} }
@@ -41,9 +41,9 @@ func heirs5(t *testing.T, more ...ipam.Fact) (*testSpace, *ringView) {
 		}
 		hosts = append(hosts, h)
 	}
-	sp := newcomer(t)
+	sp := newJoiningHost(t)
 	sp.o.ID, sp.presence.began = peer.ID{1}, time.Now().Add(-time.Hour)
-	b := sp.knows(hosts, o(1), whole, facts)
+	b := sp.setView(hosts, o(1), whole, facts)
 	if n := len(b.Ledger.Takeovers()); n != 2 {
 		t.Fatalf("%d takeovers", n)
 	}
@@ -87,7 +87,7 @@ func TestPendingTakeoverExplanation(t *testing.T) {
 			[]string{"(host2) must first take over", "(host2) has left the mesh", "weft rmpeer " + peer.ID{2}.String()}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			sp, b := heirs5(t, c.more...)
+			sp, b := pendingTakeoverOfFive(t, c.more...)
 			if c.state != nil {
 				c.state(b)
 			}
@@ -104,7 +104,7 @@ func TestPendingTakeoverExplanation(t *testing.T) {
 
 // A host with a pending takeover refuses a reset. If it is reset anyway, its oplog is kept.
 func TestPendingTakeoverBlocksReset(t *testing.T) {
-	sp, b := heirs5(t)
+	sp, b := pendingTakeoverOfFive(t)
 	if err := sp.checkTakeoversLocked(); err != nil {
 		t.Errorf("a host that is not a new owner: %v", err)
 	}
@@ -142,7 +142,7 @@ func TestPendingTakeoverBlocksReset(t *testing.T) {
 
 // An Env is a snapshot, because it is used without the lock.
 func TestEnvIsSnapshot(t *testing.T) {
-	sp, b := heirs5(t)
+	sp, b := pendingTakeoverOfFive(t)
 	e := sp.env(b)
 	sp.presence.last = map[peer.ID]time.Time{{5}: time.Now()}
 	if !e.Dead(ipam.Owner{5}) || e.Dead(ipam.Owner{3}) {
@@ -153,8 +153,8 @@ func TestEnvIsSnapshot(t *testing.T) {
 // A caller that arrives between a takeover's decision and its completion waits, with a timeout.
 func TestWaitForDecidedTakeover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		sp, pending := heirs5(t, seen(1, 5)...)
-		_, done := heirs5(t, append(seen(1, 5), ipam.Fact{By: ipam.Owner{2}, Kind: ipam.FactTook, Count: 3})...)
+		sp, pending := pendingTakeoverOfFive(t, seen(1, 5)...)
+		_, done := pendingTakeoverOfFive(t, append(seen(1, 5), ipam.Fact{By: ipam.Owner{2}, Kind: ipam.FactTook, Count: 3})...)
 		first := pending.Ledger.Takeovers()[0]
 		if !pending.Ledger.Pending(first) || done.Ledger.Pending(first) {
 			t.Fatal("the first takeover must be pending in the first view only")
@@ -185,7 +185,7 @@ func TestSecondTakeoverExplanation(t *testing.T) {
 	o := func(i byte) ipam.Owner { return ipam.Owner{i} }
 	v := ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{o(5), o(1)}}
 	ballot := ipam.Ballot{Round: 1, By: o(1)}
-	sp, b := heirs5(t, append(seen(5, 3),
+	sp, b := pendingTakeoverOfFive(t, append(seen(5, 3),
 		ipam.Fact{By: o(2), Kind: ipam.FactTook, Count: 3}, ipam.Fact{By: o(3), Kind: ipam.FactTook, Count: 5},
 	)...)
 	facts := append(b.Folded.Facts, ipam.Fact{By: o(1), Kind: ipam.FactVote, Vote: ipam.Vote{Instance: 3, Promised: ballot, Intent: v, Accepted: ballot, Value: v}})
@@ -205,7 +205,7 @@ func TestSecondTakeoverExplanation(t *testing.T) {
 // If a quorum is reachable but has not missed the host for long enough, the hint is to wait a minute, not to use
 // --force.
 func TestReachableQuorumHintsToWait(t *testing.T) {
-	sp, b := heirs5(t)
+	sp, b := pendingTakeoverOfFive(t)
 	h, _ := b.State.Host(peer.ID{3})
 	err := (&removal{Space: sp.Space, host: h, shown: "host3"}).whyNot(b)
 	var e *api.Error
@@ -221,7 +221,7 @@ func TestReachableQuorumHintsToWait(t *testing.T) {
 // A host refuses a reset until it has reclaimed the ranges that its forced takeover orphaned. If it is unreachable,
 // status reports them.
 func TestOrphanedRanges(t *testing.T) {
-	sp, b := heirs5(t)
+	sp, b := pendingTakeoverOfFive(t)
 	o, whole := func(i byte) ipam.Owner { return ipam.Owner{i} }, pfx("10.0.0.0/24")
 	facts := []ipam.Fact{{By: o(1), Kind: ipam.FactGrant, Grant: ipam.Seed(whole, o(1))}}
 	part := ipam.Grant{Prefix: pfx("10.0.0.128/25"), From: o(1), To: o(5), Version: 2}

@@ -17,7 +17,7 @@ import (
 
 // Decisions are permanent, so a member cannot request the takeover of an unknown host or of itself.
 func TestInvalidTakeoverRequests(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.presence.began = time.Now().Add(-2 * deadAfter)
 	for _, dead := range []peer.ID{{9}, f.id.ID()} {
@@ -123,7 +123,7 @@ func TestNoProposerExplanation(t *testing.T) {
 
 // Peers' takeover requests are limited, decided ones do not count, and a refusal names the host and the reason.
 func TestTakeoverRequestsAreLimited(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.presence.began = time.Now().Add(-2 * deadAfter)
 	hosts := sp.mesh.State().Hosts
@@ -133,7 +133,7 @@ func TestTakeoverRequestsAreLimited(t *testing.T) {
 	sortHosts(hosts)
 	self := ipam.Owner(sp.o.ID)
 	facts := []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}}
-	sp.knows(hosts, self, wholeRange, facts)
+	sp.setView(hosts, self, wholeRange, facts)
 	asker := peer.ID{99}
 	ask := func(dead byte) error {
 		d := peer.ID{dead}
@@ -150,7 +150,7 @@ func TestTakeoverRequestsAreLimited(t *testing.T) {
 	v := ipam.Value{Op: ipam.OpTake, Hosts: []ipam.Owner{{1}, ipam.Owner(asker)}}
 	ballot := ipam.Ballot{Round: 1, By: self}
 	facts = append(facts, ipam.Fact{By: self, Kind: ipam.FactVote, Vote: ipam.Vote{Instance: 1, Promised: ballot, Intent: v, Accepted: ballot, Value: v}})
-	sp.knows(hosts, self, wholeRange, facts)
+	sp.setView(hosts, self, wholeRange, facts)
 	if err := ask(maxQueuedTakeovers + 1); err != nil {
 		t.Errorf("when one is decided: %v", err)
 	}
@@ -161,7 +161,7 @@ func TestTakeoverRequestsAreLimited(t *testing.T) {
 
 // Another host has already taken over. For an evicted host that can happen automatically, and is not an error.
 func TestTakenOverByAnother(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	own := sp.mesh.State().Hosts
 	self, dead, newOwner := ipam.Owner(sp.o.ID), ipam.Owner{1}, ipam.Owner{2}
@@ -174,7 +174,7 @@ func TestTakenOverByAnother(t *testing.T) {
 	for l, want := range map[mesh.Liveness]string{mesh.Failed: " took over from ", mesh.Evicted: ""} {
 		hosts := append(slices.Clone(own), mesh.Host{ID: peer.ID(dead), Liveness: l}, mesh.Host{ID: peer.ID(newOwner), Liveness: mesh.Alive})
 		sortHosts(hosts)
-		sp.knows(hosts, self, wholeRange, facts)
+		sp.setView(hosts, self, wholeRange, facts)
 		_, err := sp.RemovePeer(t.Context(), peer.ID(dead).String(), false)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: %v", l, err)
@@ -184,14 +184,14 @@ func TestTakenOverByAnother(t *testing.T) {
 
 // A member that repeats a request that no voter agrees to does not starve other requests.
 func TestRepeatedRequestStarvesNoOther(t *testing.T) {
-	f := newFounder(t)
+	f := newBootstrapHost(t)
 	sp := f.start()
 	sp.presence.began = time.Now().Add(-2 * deadAfter)
 	hosts := append(sp.mesh.State().Hosts, mesh.Host{ID: peer.ID{1}, Liveness: mesh.Failed}, mesh.Host{ID: peer.ID{2}, Liveness: mesh.Failed},
 		mesh.Host{ID: peer.ID{90}, Liveness: mesh.Alive}, mesh.Host{ID: peer.ID{91}, Liveness: mesh.Alive})
 	sortHosts(hosts)
 	self := ipam.Owner(sp.o.ID)
-	b := sp.knows(hosts, self, wholeRange, []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}})
+	b := sp.setView(hosts, self, wholeRange, []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}})
 	ask := func(asker, dead byte) {
 		d := peer.ID{dead}
 		if err := sp.proposeFor(peer.ID{asker}, d[:]); err != nil {
