@@ -176,7 +176,8 @@ func TestCNI(t *testing.T) {
 	if out, _, _ := h.Run(weft, "doctor", "web.default"); !strings.Contains(out, "eth0 is up and routes to the mesh") {
 		t.Errorf("weft doctor:\n%s", out)
 	}
-	call.expect(t, h, "ADD", 999) // the interface exists
+	cniOutput(t, h, "tc", "qdisc", "add", "dev", added.Interfaces[0].Name, "ingress") // the fast path would prevent that
+	call.expect(t, h, "ADD", 999)                                                     // the interface exists
 	call.with("prevResult", added.raw).expect(t, h, "CHECK", 0)
 
 	cniRejects(t, h)

@@ -220,6 +220,11 @@ func TestImage(t *testing.T) {
 	if out, stderr, err := h.Run("sh", "-c", "ip netns add later && docker exec weft /weft attach netns:/run/netns/later"); err != nil {
 		t.Errorf("attach a namespace: %v\n%s%s", err, out, stderr)
 	}
+	// It can load and attach the fast path.
+	if out, err := h.Docker("exec", "weft", "/weft", "status"); !strings.Contains(out, "FastPath: active\n") &&
+		!strings.Contains(out, "off by default") {
+		t.Errorf("weft status: %v\n%s", err, out)
+	}
 	// The router logs to the container's log.
 	if out, stderr, err := h.Run(weft, "logs", "--tail", "1000"); err != nil || !strings.Contains(out, "router made") {
 		t.Errorf("weft logs: %v\n%s%s", err, out, stderr)

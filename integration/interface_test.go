@@ -21,6 +21,13 @@ func TestInterface(t *testing.T) {
 		if got := docker(t, h, "stats", "--no-stream", "--format", "{{.NetIO}}", "web"); !strings.HasSuffix(got, "MB") {
 			t.Errorf("it sent 5 MB, and docker stats shows %s", got)
 		}
+		receiver, _ := serveOn(t, h, "weft", "receiver")
+		docker(t, h, "exec", receiver.name, "wget", "-q", "-O", "/dev/null", "http://"+web.addr+"/big")
+		if got := docker(t, h, "stats", "--no-stream", "--format", "{{.NetIO}}", receiver.name); !strings.HasPrefix(got, "5.") ||
+			!strings.Contains(got, "MB / ") {
+			t.Errorf("it received 5 MB, and docker stats shows %s", got)
+		}
+		docker(t, h, "rm", "-f", receiver.name)
 	})
 
 	t.Run("options", func(t *testing.T) {

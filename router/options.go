@@ -154,6 +154,9 @@ type Options struct {
 	// IPv6 makes workloads dual-stack, except on Docker networks that a user has created without --ipv6.
 	IPv6 bool
 
+	NoFastPath    bool // do not use the eBPF flow cache
+	ForceFastPath bool // use it even on kernels where it is off by default
+
 	NoMulticastRoute bool
 	NoRewriteHosts   bool
 

@@ -381,6 +381,7 @@ func (r *Router) start(ctx context.Context) error {
 	} else if err != nil {
 		r.log.Warn("cannot protect the firewall tables from other programs", "err", err)
 	}
+	r.loadFastPath()
 	if err := r.member.commit(r.o, r.db); err != nil {
 		return err
 	}

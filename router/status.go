@@ -90,6 +90,7 @@ func (r *Router) routerReport(v *view, st *mesh.State, names map[peer.ID]string)
 		Control:   peer.ControlAddr(mid.Control(), id),
 		Port:      r.o.Port,
 		Datapath:  string(r.tunnels.Kind()),
+		FastPath:  r.fastPathReport(),
 		MTU:       v.MTU,
 		Discovery: !r.o.NoDiscovery,
 		Waiting:   append(slices.Clone(st.Waiting), awaited(st.Prospect, r.o.Password != "")...),

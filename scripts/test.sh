@@ -2,7 +2,7 @@
 # Runs the given stages of the test suite, and ends with the tests that were skipped or failed.
 #
 # Each pattern below is passed to -run in one stage and to -skip in another, so every test belongs
-# to exactly one of `make test` and `make test-system`. By default, a new integration test runs in
+# to one of `make test` and `make test-system`. By default, a new integration test runs in
 # `make test-system` and any other new test in `make test`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -23,6 +23,8 @@ core=(
 	TestEvict
 	TestCLI # the CLI
 )
+# Those that send container traffic, which `make test-system` repeats without the fast path.
+uncached=(TestThreeHosts TestNetworkIsolation TestRouterKilled)
 long_simulations=(TestBench TestSamePeerListCreatesOneMesh TestFragmentationStaysBounded TestElectionExhaustively)
 browser=($(grep -l '"weft/internal/dev/browser"' router/page/*_test.go | xargs grep -hoP '^func \KTest\w+'))
 
@@ -46,12 +48,13 @@ stage() {
 	long-simulations) simulations -run "$(any_of "${long_simulations[@]}")" ;;
 	core) integration -run "$(any_of "${core[@]}")" ;;
 	system) integration -skip "$(any_of "${core[@]}")" ;;
+	uncached) WEFT_FAST_PATH=false integration -run "$(any_of "${uncached[@]}")" ;;
 	fuzz) ./scripts/fuzz.sh "${FUZZTIME:-4000x}" ;;
 	*) echo "unknown stage $1" && return 2 ;;
 	esac
 }
 
-for name in "${core[@]}" "${long_simulations[@]}"; do
+for name in "${core[@]}" "${uncached[@]}" "${long_simulations[@]}"; do
 	[ -n "$(grep -rl --include '*_test.go' "^func $name(" integration mesh ipam)" ] || { echo "$0 lists $name, which does not exist" >&2; exit 2; }
 done
 $go build -o bin/testlog ./internal/dev/testlog

@@ -259,6 +259,8 @@ func TestLaunchFlagsReachTheOptions(t *testing.T) {
 		{"--no-rewrite-hosts", func(o *router.Options) { o.NoRewriteHosts = true }},
 		{"--no-port-mapping", func(o *router.Options) { o.NoPortMapping = true }},
 		{"--no-multicast-route", func(o *router.Options) { o.NoMulticastRoute = true }},
+		{"--fast-path=false", func(o *router.Options) { o.NoFastPath = true }},
+		{"--fast-path", func(o *router.Options) { o.ForceFastPath = true }},
 		{"--mtu 1300", func(o *router.Options) { o.MTU = 1300 }},
 		{"--datapath userspace", func(o *router.Options) { o.Datapath = "userspace" }},
 		{"--http-addr=", func(o *router.Options) { o.HTTPAddr = "" }},

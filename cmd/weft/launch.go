@@ -23,6 +23,7 @@ type launchFlags struct {
 	logLevel, logFormat    string
 	foreground             bool
 	plugin, proxy          bool
+	fastPath               bool
 	relay                  string
 	proxyListen            []string
 }
@@ -164,6 +165,8 @@ func (f *launchFlags) define(cmd *cobra.Command) {
 	fs.BoolVar(&f.o.NoMulticastRoute, "no-multicast-route", false, "do not route multicast over the mesh")
 	fs.IntVar(&f.o.MTU, "mtu", 0, "MTU of the tunnels, in bytes (default autodetected)")
 	fs.StringVar(&f.o.Datapath, "datapath", "auto", "WireGuard implementation: auto, kernel, userspace or wireguard-go")
+	fs.BoolVar(&f.fastPath, "fast-path", true,
+		"forward container traffic with an eBPF flow cache; before Linux 6.12, only if set explicitly")
 	fs.StringVar(&f.o.HTTPAddr, "http-addr", "127.0.0.1:6784",
 		"loopback address for the web UI and read-only API; empty disables them")
 	fs.StringVar(&f.o.MetricsAddr, "metrics-addr", "127.0.0.1:6782",

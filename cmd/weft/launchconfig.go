@@ -22,6 +22,7 @@ import (
 func (f *launchFlags) config(given *pflag.FlagSet) (launchConfig, error) {
 	o := f.o
 	o.Version, o.NoPlugin, o.NoProxy = version, !f.plugin, !f.proxy || !f.plugin
+	o.NoFastPath, o.ForceFastPath = !f.fastPath, f.fastPath && given.Changed("fast-path")
 	var wrong []error
 	note := func(flag string, err error) {
 		if several, ok := err.(interface{ Unwrap() []error }); ok {

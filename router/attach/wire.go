@@ -68,7 +68,7 @@ func (cs *Containers) port(a *attachment) host.Port {
 		}
 	}
 	if a.isWorkload() {
-		p.Name = workload.Interface(a.Key)
+		p.Name, p.NoFastPath = workload.Interface(a.Key), a.runtime() == RuntimeCNI
 	}
 	if l := cs.links.Load(); l != nil { // otherwise the first reconciliation corrects it
 		p.MTU, p.Multicast, p.DNS = l.MTU, p.Multicast && l.Multicast, l.Servers

@@ -15,6 +15,7 @@ type picture struct {
 	Domain     string // empty if DNS is disabled
 	Range      string // the mesh's address range; empty while unknown
 	Addresses  string // the state of the allocator; empty when it is ready
+	FastPath   string // of this host
 	Waiting    []string
 	Notices    []string
 	Targets    []report.Connection           // configured targets at which no member has been reached
@@ -52,6 +53,7 @@ func pictureOf(r report.Report) picture {
 	p := picture{
 		Version:    r.Version,
 		Self:       r.Router.ID,
+		FastPath:   r.Router.FastPath.String(),
 		Waiting:    r.Router.Waiting,
 		Notices:    r.Router.Notices,
 		Hosts:      map[string]host{},

@@ -22,7 +22,7 @@ wait $taken || true
 # The first launch is supervised. Its flags override the settings file, even after a crash.
 mkdir -p /etc/default
 printf '\357\273\277export WEFT_DNS_DOMAIN=trial.local\r\nWEFT_NICKNAME=other\r\n' >/etc/default/weft
-weft launch --port 7783 --nickname keeper 2>/run/said
+weft launch --port 7783 --nickname keeper --fast-path 2>/run/said
 grep 'created mesh' /run/said
 old=$(process)
 [ "$(cat /run/weft/weft.lock)" = "$old" ]
@@ -80,6 +80,7 @@ touch /run/later
 mount --bind /proc/$!/ns/net /run/later
 weft attach netns:/run/later
 weft expose
+weft status | grep 'FastPath: active$' # on every interface
 weft hide
 
 # The router stays down after a stop.

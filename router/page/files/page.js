@@ -221,6 +221,7 @@ function card(h) {
     RTT: ms(h.rtt),
     Traffic: link && `${rate(h.in) || "0"} in, ${rate(h.out) || "0"} out; total ${bytes(link.RxBytes)} in, ${bytes(link.TxBytes)} out`,
     MTU: link?.MTU ? link.MTU + " bytes" : "",
+    "Fast path": h.here ? picture.FastPath : "",
     "No answer from": (link?.Tried ?? []).join(", "),
     "Advertised endpoints": (peer.Endpoints ?? []).join(", "),
     Addresses: share && `${percent(share.Percent) || "none"} of the range: ${share.IPs.toLocaleString("en")}` + (share.Active >= 0 ? `, ${share.Active} in use` : ""),

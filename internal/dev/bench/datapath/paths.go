@@ -60,7 +60,7 @@ func wireguardGo(p *pair) error {
 // weft uses its userspace device, even if the kernel has WireGuard.
 func weft(p *pair) error {
 	program := p.bin + "/weft"
-	launch := program + ` launch --datapath userspace`
+	launch := program + ` launch --datapath userspace --no-port-mapping`
 	token, err := p.sh(0, launch+` >&2; `+program+` token`)
 	if err != nil {
 		return err

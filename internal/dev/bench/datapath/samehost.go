@@ -92,7 +92,7 @@ func dockerBridge(p *pair) error {
 }
 
 func weftLocally(p *pair) error {
-	return p.runContainers(p.bin+`/weft launch --datapath userspace`, "weft")
+	return p.runContainers(p.bin+`/weft launch --datapath userspace --no-port-mapping`, "weft")
 }
 
 // runContainers starts Docker, runs a script that creates a network, and starts both containers on that network.

@@ -1,0 +1,191 @@
+package integration
+
+import (
+	"encoding/binary"
+	"net"
+	"regexp"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"weft/internal/netlab"
+)
+
+// udpFlow is a pair of UDP sockets in two workloads.
+type udpFlow struct{ from, to *net.UDPConn }
+
+func newUDPFlow(t *testing.T, from, to *workload) udpFlow {
+	t.Helper()
+	var f udpFlow
+	err := to.Do(func() (err error) {
+		f.to, err = net.ListenUDP("udp4", &net.UDPAddr{IP: net.ParseIP(to.addr)})
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { f.to.Close() })
+	if err := from.Do(func() (err error) { f.from, err = net.ListenUDP("udp4", nil); return err }); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { f.from.Close() })
+	return f
+}
+
+func (f udpFlow) send(n uint64) error {
+	_, err := f.from.WriteTo(binary.BigEndian.AppendUint64(nil, n), f.to.LocalAddr())
+	return err
+}
+
+func (f udpFlow) receive(within time.Duration) (uint64, error) {
+	var b [8]byte
+	_ = f.to.SetReadDeadline(time.Now().Add(within))
+	_, err := f.to.Read(b[:])
+	return binary.BigEndian.Uint64(b[:]), err
+}
+
+// wantCached sends bursts of packets, all of which must arrive, and checks whether any bypass each host's firewall.
+func wantCached(t *testing.T, cached bool, from, to *workload) {
+	t.Helper()
+	const bursts, size = 8, 25
+	hosts := map[*netlab.Host]bool{from.host: true, to.host: true}
+	for h := range hosts {
+		sh(t, h, "nft 'add table ip count; flush table ip count; add chain ip count c { type filter hook forward priority 0; };"+
+			" add rule ip count c meta l4proto udp counter'")
+	}
+	f := newUDPFlow(t, from, to)
+	for range bursts {
+		for range size {
+			if err := f.send(0); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for range size {
+			if _, err := f.receive(time.Minute); err != nil {
+				t.Fatalf("from %s to %s: %v", from.Name(), to.Name(), err)
+			}
+		}
+	}
+	for h := range hosts {
+		out, _, err := h.Run("nft", "list", "table", "ip", "count")
+		count := regexp.MustCompile(`packets (\d+)`).FindStringSubmatch(out)
+		if count == nil {
+			t.Fatalf("read the counter: %v\n%s", err, out)
+		}
+		if seen, _ := strconv.Atoi(count[1]); seen < bursts*size != cached {
+			t.Errorf("from %s to %s: the firewall of %s saw %d of %d packets, want cached = %t",
+				from.Name(), to.Name(), h.Name(), seen, bursts*size, cached)
+		}
+	}
+}
+
+// wantCutOff runs a command beside a flow, and checks that nothing arrives that was sent after it returned.
+func wantCutOff(t *testing.T, from, to *workload, command ...string) {
+	t.Helper()
+	f := newUDPFlow(t, from, to)
+	var sent, arrived atomic.Uint64
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer f.from.Close()
+	defer f.to.Close()
+	running.Go(func() {
+		for n, err := f.receive(time.Hour); err == nil; n, err = f.receive(time.Hour) {
+			arrived.Store(max(arrived.Load(), n))
+		}
+	})
+	running.Go(func() {
+		for f.send(sent.Add(1)) == nil {
+			time.Sleep(5 * time.Millisecond) // the packet rate
+		}
+	})
+	reaches := func(counter *atomic.Uint64, n uint64) func() error {
+		return func() error {
+			if counter.Load() < n {
+				return errText("not yet")
+			}
+			return nil
+		}
+	}
+	eventually(t, 30*time.Second, "packets arrive", reaches(&arrived, 5))
+	do(t, to.host, command...)
+	last := sent.Load()
+	eventually(t, 30*time.Second, "more packets are sent", reaches(&sent, last+30))
+	if n := arrived.Load(); n > last {
+		t.Errorf("weft %s returned at packet %d, but packet %d arrived", command[0], last, n)
+	}
+}
+
+func wantFastPath(t *testing.T, h *netlab.Host, state string) {
+	t.Helper()
+	if out := do(t, h, "status"); !strings.Contains(out, "FastPath: "+state+"\n") {
+		t.Errorf("status lacks FastPath: %s\n%s", state, out)
+	}
+}
+
+// wantNoFilters checks that no interface has the fast path's qdisc.
+func wantNoFilters(t *testing.T, h *netlab.Host) {
+	t.Helper()
+	if out, _, err := h.Run("tc", "qdisc"); err != nil || strings.Contains(out, "clsact") {
+		t.Errorf("tc qdisc: %v\n%s", err, out)
+	}
+}
+
+// The flag is explicit, so that this test also covers the virtual machine's kernel.
+func TestFastPath(t *testing.T) {
+	netlab.Require(t, "root", "nft", "tc")
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
+	h := hs[0]
+	launchMesh(t, hs[:1], "--fast-path")
+	if err := hs[1].WriteFile("/run/token", []byte(do(t, h, "token")), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	do(t, hs[1], "launch", "--fast-path", "--token-file", "/run/token", h.Addr().String())
+	a, b, remote := attachWorkload(t, h, "a"), attachWorkload(t, h, "b"), attachWorkload(t, hs[1], "remote")
+	a.eventuallyPings(t, remote.addr, 3)
+	everywhere := func(cached bool) {
+		t.Helper()
+		wantCached(t, cached, a, b)
+		wantCached(t, cached, a, remote)
+	}
+	wantFastPath(t, h, "active")
+	everywhere(true)
+
+	killRouter(t, h)
+	everywhere(true)
+	do(t, h, "launch", "--resume")
+	everywhere(true)
+
+	wantCutOff(t, a, b, "attach", "--allow", "192.0.2.0/24", b.container)
+	do(t, h, "attach", "--remove-allow", b.container)
+
+	killRouter(t, h)
+	sh(t, h, "WEFT_FAST_PATH=false "+weft+" launch")
+	wantFastPath(t, h, "inactive: disabled by --fast-path=false")
+	wantNoFilters(t, h)
+	wantCached(t, false, a, b)
+	do(t, h, "stop")
+	do(t, h, "launch", "--resume", "--fast-path")
+	wantCached(t, true, a, b)
+
+	do(t, h, "stop")
+	wantNoFilters(t, h)
+	wantCached(t, false, a, b)
+}
+
+// The programs stay attached after a downgrade, but forward nothing.
+func TestFastPathAfterDowngrade(t *testing.T) {
+	netlab.Require(t, "root", "nft")
+	old := released(t, "0.3.0")
+	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
+	do(t, h, "launch", "--fast-path")
+	a, b := attachWorkload(t, h, "a"), attachWorkload(t, h, "b")
+	wantCached(t, true, a, b)
+
+	killRouter(t, h)
+	install(t, old, h)
+	do(t, h, "launch", "--resume")
+	wantCached(t, false, a, b)
+}
