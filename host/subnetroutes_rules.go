@@ -113,15 +113,15 @@ func (c *Config) exportChains() []chain {
 	mark := match{nil, []expr.Any{
 		&expr.Immediate{Register: reg1, Data: binary.NativeEndian.AppendUint32(nil, errorMark)}, setMark,
 	}}
-	quotesExported := match{nil, []expr.Any{
-		payload(expr.PayloadBaseTransportHeader, 8+daddr, 4, reg1), lookup(setExported),
-	}}
 	reply := []match{linkIn(expr.MetaKeyIIFNAME, setExits), addrIn(daddr, setMesh), isReply()}
-	marks := []rule{
-		newRule("other hosts accept only sources in the prefix",
-			append(slices.Clip(reply), icmpIs(unreachable), quotesExported, fromQuoted())...),
-		newRule("", append(slices.Clip(reply), addrIn(saddr, setExported), mark)...),
+	var marks []rule
+	for _, p := range prefixesOf(c.Routes.Exported) { // nft(8) cannot load a set lookup of the quoted address
+		quotes := addrWithin(daddr, p)
+		quotes.exprs[0] = payload(expr.PayloadBaseTransportHeader, 8+daddr, 4, reg1)
+		marks = append(marks, newRule("other hosts accept only sources in the prefix",
+			slices.Concat([]match{icmpIs(unreachable), quotes}, reply, []match{fromQuoted()})...))
 	}
+	marks = append(marks, newRule("", append(reply, addrIn(saddr, setExported), mark)...))
 	var nat []rule
 	for _, link := range []string{Bridge, Tunnel} {
 		marks = append(marks, newRule("", iif(link), addrIn(daddr, setExported), mark))
