@@ -137,8 +137,11 @@ func TestClientPrefixesOmitTheEndpoint(t *testing.T) {
 }
 
 func TestExplain(t *testing.T) {
-	p := MakePlan(inputs(gateway(1, "192.168.0.0/16 weft", "172.17.0.0/24 weft"), gateway(2, "192.168.1.0/24 shop")))
+	in := inputs(gateway(1, "192.168.0.0/16 weft", "172.17.0.0/24 weft"), gateway(2, "192.168.1.0/24 shop"))
+	in.Gateways[0].Endpoints = []netip.AddrPort{netip.MustParseAddrPort("192.168.2.7:6783")}
+	p := MakePlan(in)
 	for _, c := range [][3]string{
+		{"10.32.0.5", "192.168.2.7", "false is denied: it is an address of h1"},
 		{"10.32.0.5", "192.168.2.1", "true uses the route 192.168.0.0/16 via h1"},
 		{"10.40.0.5", "192.168.1.1", "true uses the route 192.168.1.0/24 via h2"},
 		{"10.32.0.5", "192.168.1.1", "on h2: weft expose --route 192.168.1.0/24 --network shop,weft"},

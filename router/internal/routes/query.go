@@ -101,6 +101,9 @@ func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, found bo
 		result.Try = "see --accept-routes in `weft help launch`, or advertise a prefix that overlaps nothing"
 	case r.State == report.RouteDown:
 		result.Text, result.Try = fmt.Sprintf("is rejected: the route %v is down: %s", r.Prefix, r.Reason), r.downHint()
+	case slices.ContainsFunc(r.endpoints, func(e netip.AddrPort) bool { return e.Addr() == target }):
+		result.Text = fmt.Sprintf("is denied: it is an address of %s, the gateway of the route %v", r.Gateway, r.Prefix)
+		result.Try = "import that service on the gateway: see --import in `weft help expose`"
 	case slices.ContainsFunc(r.sources, has):
 		result.OK = true
 		result.Text = fmt.Sprintf("uses the route %v via %s, which masquerades it", r.Prefix, r.Gateway)
@@ -109,6 +112,9 @@ func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, found bo
 			r.Gateway, r.Prefix, strings.Join(r.offered, ", "))
 		result.Try = fmt.Sprintf("on %s: weft expose --route %v --network %s",
 			r.Gateway, r.Prefix, strings.Join(append(slices.Clip(r.offered), p.networkOf(source, r.Prefix)), ","))
+	}
+	if r.own {
+		result.Text += " (a container with a default route uses that instead)"
 	}
 	return result, found
 }

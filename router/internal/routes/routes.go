@@ -142,8 +142,14 @@ func (f *Feature) Observe(st *mesh.State, members []mesh.Host, networks director
 	all := f.entries.All(st)
 	for _, h := range members {
 		if routes := all[h.ID]; len(routes) > 0 {
-			name := cmp.Or(h.Record.Nickname, h.ID.String())
-			in.Gateways = append(in.Gateways, Gateway{h.ID, name, f.isUp(h), h.RouterDown, routes})
+			in.Gateways = append(in.Gateways, Gateway{
+				ID:         h.ID,
+				Name:       cmp.Or(h.Record.Nickname, h.ID.String()),
+				Up:         f.isUp(h),
+				RouterDown: h.RouterDown,
+				Routes:     routes,
+				Endpoints:  h.Record.Endpoints,
+			})
 		}
 	}
 	if len(in.Gateways) > 0 && len(in.Accept) > 0 {
