@@ -242,13 +242,32 @@ func (l *routeLab) keepsLANOut(t *testing.T) {
 
 func (l *routeLab) survivesRestarts(t *testing.T) {
 	echo := openEcho(t, l.lan, l.app)
+	monitor, err := l.app.Start("routes", "ip", "-4", "monitor", "route")
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Each call waits until the monitor has printed all earlier changes.
+	changes := func(marker string) string {
+		eventually(t, 30*time.Second, "ip monitor prints "+marker, func() error {
+			_, _, err := l.app.Run("sh", "-c", "ip route add blackhole "+marker+" && ip route del "+marker)
+			if err == nil && !strings.Contains(monitor.Log(), marker) {
+				err = errText(monitor.Log())
+			}
+			return err
+		})
+		return monitor.Log()
+	}
+	changes("192.0.2.1")
+	defer func() {
+		if out := changes("192.0.2.2"); strings.Contains(out, lanPrefix) {
+			t.Errorf("the container's route has changed:\n%s", out)
+		}
+	}()
 	for _, h := range []*netlab.Host{l.office1, l.cloud} {
 		killRouter(t, h)
 		seenAs(t, l.app, lanMachine, "192.168.1.1")
 		do(t, h, "launch", "--resume")
-		if out := sh(t, l.cloud, "cat /run/weft/router.log"); strings.Contains(out, "route withdrawn") {
-			t.Errorf("after a restart of %s:\n%s", h.Name(), out)
-		}
+		waitPeers(t, l.cloud, l.office1, l.office2, l.old)
 		if err := echo(time.Minute); err != nil {
 			t.Fatalf("after a restart of %s: %v", h.Name(), err)
 		}
@@ -316,6 +335,8 @@ func (l *routeLab) isWithdrawn(t *testing.T) {
 	})
 
 	// A gateway serves its own clients without --accept-routes.
+	do(t, l.office1, "stop")
+	do(t, l.office1, "launch", "--resume", "--accept-routes=false")
 	do(t, l.office1, "expose", "--route", lanPrefix)
 	l.laptop.wgQuick(t, "down", "laptop")
 	l.laptop.up(t, "office", do(t, l.office1, "client", "add", "office"))
