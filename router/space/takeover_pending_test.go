@@ -16,8 +16,8 @@ import (
 	"weft/peer"
 )
 
-// pendingTakeoverOfFive returns host 1's view of a mesh of five, in which host 1 has granted space to each. Host 5 is dead, and its
-// takeover by host 2 is decided. Host 4 is unreachable and has not confirmed it.
+// pendingTakeoverOfFive returns host 1's view of a mesh of five, in which host 1 has granted space to each.
+// Host 5 is dead, and its takeover by host 2 is decided. Host 4 is unreachable and has not confirmed it.
 func pendingTakeoverOfFive(t *testing.T, more ...ipam.Fact) (*testSpace, *ringView) {
 	t.Helper()
 	whole := pfx("10.0.0.0/24")
