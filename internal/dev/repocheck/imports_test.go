@@ -70,7 +70,7 @@ var ours = map[string][]string{
 	"host":                        {"internal/flowcache", "internal/dualstack"},
 	"api":                         {"internal/httplog", "internal/limit"},
 	"integration":                 {"internal/dev/browser", "internal/dev/kernellab", "internal/netlab"},
-	"internal/dev/bench/datapath": {"internal/netlab"},
+	"internal/dev/bench/datapath": {"internal/netlab", "internal/dev/bench/measure"},
 	"internal/dev/bench/hosts":    {"internal/netlab", "internal/dev/bench/measure"},
 	"internal/dev/bench/dns":      {"dns", "internal/dev/bench/measure"},
 	"internal/dev/browser":        {"internal/netlab"},

@@ -46,7 +46,7 @@ func (c comparison) judge(to io.Writer, title string, goals []goal) error {
 		if ours == nil || other == nil {
 			continue
 		}
-		got, bound := ours.to(*other, g.figure).median, "at most"
+		got, bound := ours.to(*other, g.figure).Median, "at most"
 		within := func(x float64) bool { return got <= x }
 		if about[g.figure].more {
 			bound, within = "at least", func(x float64) bool { return got >= x }

@@ -3,11 +3,8 @@ package main
 import (
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"weft/internal/netlab"
 )
@@ -31,19 +28,7 @@ type container struct {
 }
 
 // Do runs f in the namespace, on a thread that is then discarded.
-func (c container) Do(f func() error) error {
-	return c.host.Do(func() error {
-		ns, err := os.Open(c.netns)
-		if err != nil {
-			return err
-		}
-		defer ns.Close()
-		if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-			return fmt.Errorf("enter %s: %w", c.netns, err)
-		}
-		return f()
-	})
-}
+func (c container) Do(f func() error) error { return c.host.InNetNS(c.netns, f) }
 
 // Run runs one of the host's programs in the namespace.
 func (c container) Run(args ...string) (stdout, stderr string, err error) {

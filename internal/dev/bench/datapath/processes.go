@@ -1,13 +1,11 @@
 package main
 
 import (
-	"bytes"
 	"errors"
-	"fmt"
 	"os"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"weft/internal/dev/bench/measure"
 )
 
 // cost is the processor time, in µs, of one of the packets that send counts: that of the devices, and
@@ -16,11 +14,11 @@ func (p *pair) cost(
 	during time.Duration,
 	send func(time.Duration) (packets float64, err error),
 ) (devices, all float64, err error) {
-	before, err := processorTime(p.devices...)
+	before, err := measure.CPUTime(p.devices...)
 	if err != nil {
 		return 0, 0, err
 	}
-	selfBefore, err := processorTime(os.Getpid())
+	selfBefore, err := measure.CPUTime(os.Getpid())
 	if err != nil {
 		return 0, 0, err
 	}
@@ -31,44 +29,19 @@ func (p *pair) cost(
 	if err != nil {
 		return 0, 0, err
 	}
-	after, err := processorTime(p.devices...)
+	after, err := measure.CPUTime(p.devices...)
 	if err != nil {
 		return 0, 0, err
 	}
-	selfAfter, err := processorTime(os.Getpid())
+	selfAfter, err := measure.CPUTime(os.Getpid())
 	devices = micros(after-before) / packets
 	return devices, devices + micros(selfAfter-selfBefore)/packets, err
 }
 
 func micros(d time.Duration) float64 { return float64(d) / float64(time.Microsecond) }
 
-// processorTime is how long processes have run so far, together.
-func processorTime(pids ...int) (sum time.Duration, err error) {
-	for _, pid := range pids {
-		var t unix.Timespec
-		const schedulerClock = 2 // CPUCLOCK_SCHED, of the whole process: see clock_getcpuclockid(3)
-		if err := unix.ClockGettime(int32(^pid<<3|schedulerClock), &t); err != nil {
-			return 0, fmt.Errorf("read the processor time of process %d: %w", pid, err)
-		}
-		sum += time.Duration(t.Nano())
-	}
-	return sum, nil
-}
-
-// memory is the resident set of one host's device, in MiB (proc(5)).
+// memory is the resident set of one host's device, in MiB.
 func (p *pair) memory() (float64, error) {
-	var sum float64
-	for _, pid := range p.devices {
-		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-		if err != nil {
-			return 0, err
-		}
-		_, after, _ := bytes.Cut(text, []byte("\nVmRSS:"))
-		var kib float64
-		if _, err := fmt.Sscan(string(after), &kib); err != nil {
-			return 0, err
-		}
-		sum += kib / 1024
-	}
-	return sum / float64(len(p.hosts)), nil
+	sum, err := measure.Resident.MiB(p.devices...)
+	return sum / float64(len(p.hosts)), err
 }

@@ -6,6 +6,8 @@ import (
 	"math"
 	"slices"
 	"text/tabwriter"
+
+	"weft/internal/dev/bench/measure"
 )
 
 // figure is one of those that are measured in a round.
@@ -73,36 +75,28 @@ type row struct {
 	rounds []result
 }
 
-// spread is a figure of all rounds.
-type spread struct{ least, median, greatest float64 }
-
-func spreadOf(all []float64) spread {
-	slices.Sort(all)
-	return spread{all[0], all[len(all)/2], all[len(all)-1]}
-}
-
-func (s spread) format(digits int) string {
-	if s.greatest == 0 || math.IsInf(s.least, 0) { // no process encrypts
+func formatSpread(s measure.Spread, digits int) string {
+	if s.Max == 0 || math.IsInf(s.Min, 0) { // no process encrypts
 		return "-"
 	}
-	return fmt.Sprintf("%.*f (%.*f-%.*f)", digits, s.median, digits, s.least, digits, s.greatest)
+	return s.Format(digits)
 }
 
-func (r row) of(f figure) spread {
+func (r row) of(f figure) measure.Spread {
 	var all []float64
 	for _, x := range r.rounds {
 		all = append(all, x[f])
 	}
-	return spreadOf(all)
+	return measure.SpreadOf(all)
 }
 
 // to returns the ratio of r to o, computed within each round.
-func (r row) to(o row, f figure) spread {
+func (r row) to(o row, f figure) measure.Spread {
 	var all []float64
 	for i, x := range r.rounds {
 		all = append(all, x[f]/o.rounds[i][f])
 	}
-	return spreadOf(all)
+	return measure.SpreadOf(all)
 }
 
 // row finds a path; nil if it was not measured.
@@ -115,13 +109,15 @@ func (c comparison) row(path string) *row {
 
 // print writes a table of the figures, and one of weft's ratios to the other paths.
 func (c comparison) print(to io.Writer, title string, fs []figure) error {
-	err := c.table(to, fs, title, func(r row, f figure) string { return r.of(f).format(about[f].digits) })
+	err := c.table(to, fs, title, func(r row, f figure) string { return formatSpread(r.of(f), about[f].digits) })
 	ours := c.row("weft")
 	if err != nil || ours == nil || len(c) == 1 {
 		return err
 	}
 	others := slices.DeleteFunc(slices.Clone(c), func(r row) bool { return r.path == "weft" })
-	return others.table(to, fs, "weft relative to", func(r row, f figure) string { return ours.to(r, f).format(2) })
+	return others.table(to, fs, "weft relative to", func(r row, f figure) string {
+		return formatSpread(ours.to(r, f), 2)
+	})
 }
 
 func (c comparison) table(to io.Writer, fs []figure, title string, cell func(row, figure) string) error {

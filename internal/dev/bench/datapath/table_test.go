@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"weft/internal/dev/bench/measure"
 )
 
 func TestOnlyRegressionsFail(t *testing.T) {
@@ -43,7 +45,7 @@ func TestRatiosAreComputedPerRound(t *testing.T) {
 	for _, busy := range []float64{1, 5, 3} { // load slows both paths equally
 		a.rounds, b.rounds = append(a.rounds, result{pingIdle: 2 * busy}), append(b.rounds, result{pingIdle: busy})
 	}
-	if got, want := a.to(b, pingIdle), (spread{2, 2, 2}); got != want {
+	if got, want := a.to(b, pingIdle), (measure.Spread{Min: 2, Median: 2, Max: 2}); got != want {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
