@@ -42,10 +42,12 @@ test: deps-test build ## unit tests, short simulations, one end-to-end test per 
 	@$(TEST) unit simulations core
 
 test-system: deps-test-system build ## all other tests: integration, upgrades, VMs, browser, packages, fuzzing (root)
-	@$(TEST) browser long-simulations fuzz system
+	@$(TEST) browser long-simulations fuzz system uncached
 
 test-long: deps-test-long build sim sim-ipam bench bench-hosts bench-timing freshness test-kernel ## slow variants and benchmarks, not run in CI (root, hours)
 	$(GO) test -timeout 0 ./mesh
+	WEFT_FAST_PATH=false $(TEST) core
+	WEFT_SEEDS=100 $(GO) test -count 1 -timeout 1h -run '^TestFastPathProperty$$' ./host
 	WEFT_SEEDS=20 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 0 -v -parallel 2 -run '^TestProjects$$' ./integration
 	WEFT_STORM=300 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerChurnLeaksNothing$$' ./integration
 	WEFT_WORKERS=50 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^TestWorkersVanish$$' ./integration

@@ -21,7 +21,7 @@ import (
 
 // onKernelWireGuard lists the tests of this package that also run with kernel WireGuard, which most hosts have. An
 // entry can select a subtest with a slash.
-var onKernelWireGuard = []string{"TestDemo", "TestReset", "TestDNSServerKilled", "TestRouterKilled", "TestHealing/two_addresses_change_at_once"}
+var onKernelWireGuard = []string{"TestDemo", "TestReset", "TestDNSServerKilled", "TestRouterKilled", "TestFastPath", "TestHealing/two_addresses_change_at_once"}
 
 // TestKernelWireGuard runs tests from this test binary in a VM whose kernel has WireGuard but no TUN, so they can
 // only pass with the kernel device. It first runs the tests in peer and peer/userspace that check the userspace
@@ -30,14 +30,14 @@ func TestKernelWireGuard(t *testing.T) {
 	if runtime.GOARCH != "amd64" {
 		t.Skip("the virtual machine requires x86-64")
 	}
-	netlab.Require(t, "qemu-system-x86_64", kernellab.Image, "busybox", "dig", "ip", "nft", "ping", "wg")
+	netlab.Require(t, "qemu-system-x86_64", kernellab.Image, "busybox", "dig", "ip", "nft", "ping", "tc", "wg")
 	t.Parallel()
 	dir := t.TempDir()
 	if out, err := exec.CommandContext(t.Context(), "go", "test", "-c", "-o", dir+"/", "weft/peer", "weft/peer/userspace").CombinedOutput(); err != nil {
 		t.Fatalf("build the tests of peer: %v\n%s", err, out)
 	}
 	runInGuest(t, kernellab.Guest{
-		Programs: []string{"dig", "ip", "nft", "ping", "wg", filepath.Join(dir, "peer.test"), filepath.Join(dir, "userspace.test")},
+		Programs: []string{"dig", "ip", "nft", "ping", "tc", "wg", filepath.Join(dir, "peer.test"), filepath.Join(dir, "userspace.test")},
 		Files:    map[string]string{},
 		Script: `WEFT_GUEST=1 userspace.test -test.v -test.run '^TestKernelDevice$' || failed=1
 modprobe tun

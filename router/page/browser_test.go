@@ -110,6 +110,11 @@ func TestPage(t *testing.T) {
 	browser.Await(t, ctx, `document.querySelector("#view").innerText === "Paths from ber-03"`)
 	browser.Do(t, ctx, chromedp.KeyEvent(kb.Escape))
 	browser.Await(t, ctx, `document.querySelector("#card").hidden && document.activeElement.innerText === "ber-03"`)
+	// This host's details include its fast path.
+	browser.Do(t, ctx, chromedp.Focus(`#hosts tbody tr:nth-child(1) a`), chromedp.KeyEvent(kb.Enter))
+	browser.Await(t, ctx, `document.querySelector("#facts").innerText.includes("inactive: not used in node mode")`)
+	browser.Do(t, ctx, chromedp.KeyEvent(kb.Escape))
+	browser.Await(t, ctx, `document.querySelector("#card").hidden`)
 	// A host in the diagram also links to its details.
 	browser.Do(t, ctx, chromedp.Click(`#picture circle.none`))
 	browser.Await(t, ctx, `document.querySelector("#card").innerText.includes("unreachable: no sign of life")`)

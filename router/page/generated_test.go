@@ -17,6 +17,7 @@ func generated(hosts, containers, seconds int) report.Report {
 	services := []string{"web", "api", "db", "cache", "queue", "mail", "shop", "search"}
 	r := report.Report{Version: "test", IPAM: &report.IPAM{Status: "ready", Range: "10.32.0.0/12"}, DNS: &report.DNS{Domain: "weft.local."}}
 	r.Router.Notices = []string{"the addresses of ber-07 overlap those of eth1: 10.33.0.0/16"}
+	r.Router.FastPath.Reason = "not used in node mode"
 	name := func(i int) string { return fmt.Sprintf("%s-%02d", sites[i%len(sites)], i/len(sites)+1) }
 	for i := range hosts {
 		id := fmt.Sprintf("%016d", i)

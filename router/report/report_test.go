@@ -25,7 +25,7 @@ func sample() Report {
 	return Report{
 		Version: "0.1.0",
 		Router: Router{
-			ID: a, Nickname: "host1", Mesh: "mmmmmmmmmmmmmmmm", Datapath: "kernel", MTU: 1420, Mapped: "203.0.113.1:6783", Discovery: true,
+			ID: a, Nickname: "host1", Mesh: "mmmmmmmmmmmmmmmm", Datapath: "kernel", FastPath: FastPath{true, "attach to vwe0266a143d4: another program has added an ingress qdisc"}, MTU: 1420, Mapped: "203.0.113.1:6783", Discovery: true,
 			Targets: []Target{{Address: "192.168.48.12"}, {Address: "host3.example:6783", Error: "refused", Retry: retry}},
 			Connections: []Connection{
 				{Outbound: true, Endpoint: "192.168.48.12:6783", State: "established", Peer: b, Nickname: "host2", Path: "direct", MTU: 1420, RTT: 400 * time.Microsecond, Loss: new(0.05), RxBytes: 7, TxBytes: 9},
