@@ -176,9 +176,14 @@ func (h *Host) attachFastPath(l netlink.Link, kind flowcache.Link) {
 	name := l.Attrs().Name
 	h.fast.removed = false
 	ingress, egress := h.fast.flows.Programs(kind)
-	if err := ignoreGone(setFilters(l, ingress, egress)); err == nil {
+	switch err := ignoreGone(setFilters(l, ingress, egress)); {
+	case err == nil:
 		delete(h.fast.failed, name)
-	} else {
+	case errors.Is(err, errNoModule):
+		h.log.Info("the fast path is inactive", "reason", err)
+		h.fast.turnOff(err.Error())
+		return
+	default:
 		if h.fast.failed[name] == nil {
 			h.log.Warn("an interface does not use the fast path", "name", name, "err", err)
 		}

@@ -18,6 +18,8 @@ const (
 	filterPriority = 0xff57
 )
 
+var errNoModule = errors.New("the kernel lacks the module")
+
 var filterHooks = []uint32{netlink.HANDLE_MIN_INGRESS, netlink.HANDLE_MIN_EGRESS}
 
 func clsact(l netlink.Link) netlink.Qdisc {
@@ -32,7 +34,7 @@ func clsact(l netlink.Link) netlink.Qdisc {
 func setFilters(l netlink.Link, ingress, egress int) error {
 	switch err := netlink.QdiscAdd(clsact(l)); {
 	case errors.Is(err, unix.ENOENT):
-		return errors.New("the kernel lacks the clsact qdisc (module sch_ingress)")
+		return fmt.Errorf("%w sch_ingress", errNoModule)
 	case errors.Is(err, unix.EEXIST):
 		if hasIngressQdisc(l) {
 			return errors.New("another program has added an ingress qdisc")
@@ -54,7 +56,7 @@ func setFilters(l netlink.Link, ingress, egress int) error {
 			DirectAction: true,
 		})
 		if errors.Is(err, unix.ENOENT) {
-			return errors.New("the kernel lacks eBPF filters (module cls_bpf)")
+			return fmt.Errorf("%w cls_bpf", errNoModule)
 		}
 		if err != nil {
 			return fmt.Errorf("add tc filter: %w", err)
