@@ -10,6 +10,7 @@
 //   - the nftables tables `inet weft` and `bridge weft`, and `weft-*` for optional features;
 //   - the table `ip weft-resolver`, on the host ([Host.HoldDNS]) and in containers ([Host.InterceptDNS]);
 //   - the table `inet weft-ports` ([Host.HoldPorts]);
+//   - the tc filters named `weft` on `weftwg` and the veths, and their clsact qdiscs;
 //   - the rules with the comment `weft` in `ip filter` and `ip6 filter`.
 //
 // It knows nothing about mesh membership, allocates no addresses and starts no processes.
@@ -30,6 +31,8 @@
 //   - inet output: the host replies to containers from 169.254.53.1, and uses its control address in the tunnel.
 //
 // testdata/ruleset.nft lists both tables. Node mode (node.go) also admits the host, egress and translated traffic.
+//
+// After [Host.LoadFastPath], most packets of an accepted, untracked flow skip these chains (fastpath.go).
 //
 // # IPv6
 //
