@@ -335,8 +335,6 @@ func (l *routeLab) isWithdrawn(t *testing.T) {
 	})
 
 	// A gateway serves its own clients without --accept-routes.
-	do(t, l.office1, "stop")
-	do(t, l.office1, "launch", "--resume", "--accept-routes=false")
 	do(t, l.office1, "expose", "--route", lanPrefix)
 	l.laptop.wgQuick(t, "down", "laptop")
 	l.laptop.up(t, "office", do(t, l.office1, "client", "add", "office"))

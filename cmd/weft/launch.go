@@ -223,7 +223,7 @@ func (a *app) launch(cmd *cobra.Command, f launchFlags, args []string) error {
 	p, peersErr := parsePeers(args)
 	c, configErr := f.config(cmd.Flags())
 	source, secretErr := a.chooseSecret(f.secretFlags, len(p.Tokens) > 0)
-	if err := errors.Join(peersErr, secretErr, configErr); err != nil {
+	if err := errors.Join(peersErr, checkAcceptRoutes(cmd, args), secretErr, configErr); err != nil {
 		if len(a.settings.vars) > 0 {
 			hint := "settings were also read from " + settingsFile + ", where a comment needs a line of its own"
 			return usageHint(cmd, hint, "%w", err)

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/netip"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -54,6 +55,22 @@ func orRoutes(
 		}
 		return a.printRoutes(raw)
 	}
+}
+
+// checkAcceptRoutes explains why a prefix after --accept-routes and a space was taken for a peer.
+func checkAcceptRoutes(cmd *cobra.Command, peers []string) error {
+	for _, p := range peers {
+		if cmd.Flags().Changed("accept-routes") && isPrefixList(p) {
+			return fmt.Errorf("the value of --accept-routes needs an equals sign: --accept-routes=%s", p)
+		}
+	}
+	return nil
+}
+
+func isPrefixList(s string) bool {
+	first, _, _ := strings.Cut(strings.TrimPrefix(s, "private,"), ",")
+	_, err := netip.ParsePrefix(first)
+	return err == nil || s == "private"
 }
 
 func (a *app) printRoutes(raw json.RawMessage) error {
