@@ -26,14 +26,31 @@ type cluster struct {
 	lab     *netlab.Lab
 	bin     string // the Kubernetes programs
 	dir     string // keys, configuration and images, which all hosts see
+	clusterOptions
 }
 
-// newCluster starts two nodes with kube-proxy in the given mode, and loads the images weft:latest and tools:1.
-// If misconfigured is set, the second node lacks portmap, and its kube-proxy has the wrong pod range.
-func newCluster(t *testing.T, proxyMode string, misconfigured bool) *cluster {
+type clusterOptions struct {
+	proxyMode     string // of kube-proxy
+	misconfigured bool   // the second node lacks portmap, and its kube-proxy has the wrong pod range
+	dualStack     bool   // nodes, Services and pods also have IPv6
+}
+
+// underlayIPv6 returns the IPv6 address of a dual-stack cluster's host.
+func underlayIPv6(h *netlab.Host) string { return fmt.Sprint("2001:db8:48::", h.Addr().As4()[3]) }
+
+// withIPv6 appends the IPv6 part of a setting in a dual-stack cluster.
+func (c *cluster) withIPv6(ipv4, ipv6 string) string {
+	if !c.dualStack {
+		return ipv4
+	}
+	return ipv4 + "," + ipv6
+}
+
+// newCluster starts two nodes, and loads the images weft:latest and tools:1.
+func newCluster(t *testing.T, o clusterOptions) *cluster {
 	t.Helper()
 	netlab.Require(t, "root", "docker", "go", "openssl", "iptables", "nft", "dig", "/usr/bin/containerd")
-	c := &cluster{bin: condaBin(t, "kubernetes")}
+	c := &cluster{bin: condaBin(t, "kubernetes"), clusterOptions: o}
 	c.lab = newLab(t)
 	c.dir = filepath.Join(c.lab.Dir(), "cluster")
 	c.nodes = append(newHosts(t, c.lab, netlab.HostOptions{Docker: true}, "node1"),
@@ -44,6 +61,14 @@ func newCluster(t *testing.T, proxyMode string, misconfigured bool) *cluster {
 			c.printState(t)
 		}
 	})
+	if c.dualStack {
+		for _, h := range c.lab.Hosts() {
+			c.script(t, h, "sysctl -w net.ipv6.conf.eth0.disable_ipv6=0; ip addr add "+underlayIPv6(h)+"/64 dev eth0 nodad")
+		}
+		for _, h := range c.nodes {
+			c.script(t, h, "ip -6 route add default via "+underlayIPv6(c.outside)+"; sysctl -w net.ipv6.conf.all.forwarding=1")
+		}
+	}
 	c.buildImages(t)
 	c.startControlPlane(t)
 	for _, h := range c.nodes {
@@ -54,15 +79,15 @@ func newCluster(t *testing.T, proxyMode string, misconfigured bool) *cluster {
 	c.startControllers(t)
 	for i, h := range c.nodes {
 		podRange := "10.32.0.0/12"
-		if i == 1 && misconfigured {
+		if i == 1 && c.misconfigured {
 			podRange = "10.42.0.0/16"
 			c.script(t, h, "rm "+otherCNIDir+"/bin/portmap")
 		}
 		c.startKubelet(t, h)
 		c.await(t, "get", "node", h.Name())
 		// The size of the conntrack table is shared with the machine: 0 leaves it alone.
-		c.start(t, h, "kube-proxy", "--kubeconfig", c.dir+"/kubeconfig", "--proxy-mode", proxyMode,
-			"--cluster-cidr", podRange, "--conntrack-max-per-core", "0", "--oom-score-adj", "0")
+		c.start(t, h, "kube-proxy", "--kubeconfig", c.dir+"/kubeconfig", "--proxy-mode", c.proxyMode,
+			"--cluster-cidr", c.withIPv6(podRange, "fd00::/8"), "--conntrack-max-per-core", "0", "--oom-score-adj", "0")
 	}
 	return c
 }
@@ -164,7 +189,7 @@ current-context: test
 		"--token-auth-file", c.write(t, "tokens.csv", token+",admin,admin,system:masters\n"),
 		"--authorization-mode", "RBAC",
 		"--allow-privileged",
-		"--service-cluster-ip-range", "10.96.0.0/16",
+		"--service-cluster-ip-range", c.withIPv6("10.96.0.0/16", "2001:db8:96::/112"),
 		"--service-account-issuer", "https://kubernetes.default.svc",
 		"--service-account-key-file", c.dir+"/public.pem",
 		"--service-account-signing-key-file", c.dir+"/key.pem",
@@ -260,7 +285,8 @@ authentication:
 authorization:
   mode: AlwaysAllow
 `, cgroup, clusterDNS, c.dir))
-	c.start(t, h, "kubelet", "--config", config, "--kubeconfig", c.dir+"/kubeconfig", "--node-ip", h.Addr().String())
+	c.start(t, h, "kubelet", "--config", config, "--kubeconfig", c.dir+"/kubeconfig",
+		"--node-ip", c.withIPv6(h.Addr().String(), underlayIPv6(h)))
 }
 
 func (c *cluster) kubectl(args ...string) (string, error) {
@@ -283,7 +309,7 @@ func (c *cluster) await(t *testing.T, args ...string) (out string) {
 	return out
 }
 
-// installWeft applies the manifest as it is, and waits until the nodes are in one mesh.
+// installWeft applies the manifest as the guides do, and waits until the nodes are in one mesh.
 func (c *cluster) installWeft(t *testing.T) {
 	t.Helper()
 	manifest, err := filepath.Abs("../packaging/kubernetes.yaml")
@@ -291,6 +317,9 @@ func (c *cluster) installWeft(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.await(t, "apply", "-f", manifest)
+	if c.dualStack {
+		c.await(t, "-n", "weft-system", "set", "env", "daemonset/weft", "WEFT_IPV6=true")
+	}
 	c.await(t, "wait", "--for", "condition=Ready", "node", "--all")
 	c.await(t, "-n", "weft-system", "rollout", "status", "--timeout", "30s", "daemonset/weft")
 	waitPeers(t, c.nodes...)

@@ -18,7 +18,7 @@ import (
 // TestKubernetes installs weft from its manifest, tries every path to and from pods and a table of network policies,
 // and restarts weft in three ways.
 func TestKubernetes(t *testing.T) {
-	c := newCluster(t, "iptables", false)
+	c := newCluster(t, clusterOptions{proxyMode: "iptables"})
 	c.installWeft(t)
 	w := c.deploy(t)
 	w.checkPaths(t)
@@ -60,7 +60,7 @@ func requireLongKubernetes(t *testing.T) {
 // leaves no quorum.
 func TestKubernetesNftables(t *testing.T) {
 	requireLongKubernetes(t)
-	c := newCluster(t, "nftables", false)
+	c := newCluster(t, clusterOptions{proxyMode: "nftables"})
 	c.installWeft(t)
 	w := c.deploy(t)
 	w.checkPaths(t)
@@ -100,7 +100,7 @@ func TestKubernetesNftables(t *testing.T) {
 // mesh reclaim that node's addresses when it is deleted.
 func TestKubernetesJoin(t *testing.T) {
 	requireLongKubernetes(t)
-	c := newCluster(t, "iptables", true)
+	c := newCluster(t, clusterOptions{proxyMode: "iptables", misconfigured: true})
 	do(t, c.outside, "launch")
 	server := attachWorkload(t, c.outside, "server")
 	// The nodes share one use: whichever joins first replaces the invitation with a token.

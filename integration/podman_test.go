@@ -3,6 +3,7 @@ package integration
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -174,11 +175,31 @@ func TestPodman(t *testing.T) {
 	}
 
 	podmanAccess(t, p, remote)
+	podmanIPv6(t, p, remote)
 
 	killRouter(t, h)
 	p.must("rm -f -t0 web")
 	do(t, h, "launch", "--resume")
 	awaitAttached(t, h)
+}
+
+// podmanIPv6 relaunches both routers with --ipv6, and connects a Docker container to a Podman container over IPv6.
+func podmanIPv6(t *testing.T, p podmanHost, remote *netlab.Host) {
+	p.refuses("network create -d weft --ipv6 six", "launched with --ipv6")
+	allowIPv6Forwarding(t, p.Host, remote)
+	for _, h := range []*netlab.Host{p.Host, remote} {
+		killRouter(t, h)
+		do(t, h, "launch", "--resume", "--ipv6")
+	}
+	p.must("run -d --name six --network weft BUSYBOX httpd -f -h /www")
+	addr := ipv6Of(ipv6Range(t, remote), netip.MustParseAddr(p.addrOf("six"))).String()
+	if out := p.must("inspect -f {{.NetworkSettings.Networks.weft.GlobalIPv6Address}} six"); !strings.HasPrefix(out, addr) {
+		t.Errorf("Podman shows the address %s, want %s", out, addr)
+	}
+	dock := inspect(t, remote, "dock")
+	dock.resolvesTo(t, "six AAAA", addr)
+	answers(t, dock, "^hello$", httpGet("["+addr+"]")...)
+	p.must("rm -f -t0 six")
 }
 
 // podmanAccess checks each source of a Podman container's labels, and rules from `weft attach --allow`.

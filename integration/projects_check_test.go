@@ -33,7 +33,7 @@ func (r *replica) Do(f func() error) error { return netlab.InNetNS(r.netns, f) }
 // fetchBody returns the body of an HTTP response. addr is an IP address and port.
 func fetchBody(from doer, addr, path string, wait time.Duration) (string, error) {
 	var conn net.Conn
-	if err := from.Do(func() (err error) { conn, err = net.DialTimeout("tcp4", addr, wait); return err }); err != nil {
+	if err := from.Do(func() (err error) { conn, err = net.DialTimeout("tcp", addr, wait); return err }); err != nil {
 		return "", err
 	}
 	defer conn.Close()
@@ -48,20 +48,23 @@ func fetchBody(from doer, addr, path string, wait time.Duration) (string, error)
 }
 
 // lookUp returns the sorted addresses that the container's resolver has for a name.
-func (r *replica) lookUp(name string) (addrs []string, err error) {
+func (r *replica) lookUp(name string, ipv6 bool) (addrs []string, err error) {
 	var conn net.Conn
 	if err := r.Do(func() (err error) { conn, err = net.Dial("udp4", "127.0.0.11:53"); return err }); err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	client := miekg.Client{Timeout: answerWait}
-	reply, _, err := client.ExchangeWithConn(new(miekg.Msg).SetQuestion(name+".", miekg.TypeA), &miekg.Conn{Conn: conn})
+	client, qtype := miekg.Client{Timeout: answerWait}, miekg.TypeA
+	if ipv6 {
+		qtype = miekg.TypeAAAA
+	}
+	reply, _, err := client.ExchangeWithConn(new(miekg.Msg).SetQuestion(name+".", qtype), &miekg.Conn{Conn: conn})
 	if err != nil {
 		return nil, err
 	}
 	for _, rr := range reply.Answer {
-		if a, ok := rr.(*miekg.A); ok {
-			addrs = append(addrs, a.A.String())
+		if rr.Header().Rrtype == qtype {
+			addrs = append(addrs, miekg.Field(rr, 1))
 		}
 	}
 	slices.Sort(addrs)
@@ -94,10 +97,12 @@ func (l *projectLab) compare() error {
 		}
 	}
 	for _, p := range l.paths() {
-		traffic = append(traffic, func() error {
-			return reachesOnly(p.from, p.String(), p.to.addrs[p.network], p.to,
-				l.permits(p.from, p.to, p.network) && l.connected(p.from.host, p.to.host))
-		})
+		for _, addr := range []netip.Addr{p.to.addrs[p.network], p.to.ipv6[p.network]} {
+			traffic = append(traffic, func() error {
+				return reachesOnly(p.from, fmt.Sprint(p, " at ", addr), addr, p.to,
+					l.permits(p.from, p.to, p.network) && l.connected(p.from.host, p.to.host))
+			})
+		}
 	}
 	if slices.Contains(l.running(), l.gateway) {
 		for _, project := range projects {
@@ -124,7 +129,7 @@ func reachesOnly(from doer, what string, addr netip.Addr, to *replica, want bool
 	if want {
 		wait = answerWait
 	}
-	id, err := fetchBody(from, addr.String()+":80", "/", wait)
+	id, err := fetchBody(from, netip.AddrPortFrom(addr, 80).String(), "/", wait)
 	if want && id != to.id || !want && err == nil {
 		return fmt.Errorf("%s: answered by %q (%v), but the model says allowed=%t", what, id, err, want)
 	}
@@ -137,9 +142,11 @@ func (l *projectLab) checkNames(r *replica) error {
 		queries = append(queries, "db."+networkOf(project), "tasks.web."+networkOf(project))
 	}
 	for _, query := range queries {
-		got, err := r.lookUp(query)
-		if want := l.resolve(r, query); err != nil || !slices.Equal(got, want) {
-			return fmt.Errorf("%v resolves %s to %v (%v), want %v", r, query, got, err, want)
+		for _, ipv6 := range []bool{false, true} {
+			got, err := r.lookUp(query, ipv6)
+			if want := l.resolve(r, query, ipv6); err != nil || !slices.Equal(got, want) {
+				return fmt.Errorf("%v resolves %s to %v (%v), want %v", r, query, got, err, want)
+			}
 		}
 	}
 	return nil
@@ -148,7 +155,10 @@ func (l *projectLab) checkNames(r *replica) error {
 // checkVirtualIP checks that web.NETWORK resolves to one address, which forwards to that network's replicas.
 func (l *projectLab) checkVirtualIP(r *replica, network string) error {
 	replicas := l.named(r.host, "web", network)
-	addrs, err := r.lookUp("web." + network)
+	if addrs, err := r.lookUp("web."+network, true); err != nil || len(addrs) > 0 {
+		return fmt.Errorf("%v resolves web.%s to %v (%v), which bypasses the virtual IP", r, network, addrs, err)
+	}
+	addrs, err := r.lookUp("web."+network, false)
 	if err != nil || len(addrs) != min(len(replicas), 1) || len(addrs) == 1 && !strings.HasPrefix(addrs[0], "250.") {
 		return fmt.Errorf("%v resolves web.%s to %v (%v), with %d replicas", r, network, addrs, err, len(replicas))
 	}
@@ -190,7 +200,7 @@ func (l *projectLab) checkCatalog(r *replica) error {
 			got = append(got, i.Service.Address)
 		}
 		slices.Sort(got)
-		if want := l.resolve(r, query); err != nil || !slices.Equal(got, want) {
+		if want := l.resolve(r, query, false); err != nil || !slices.Equal(got, want) {
 			return fmt.Errorf("the catalog shows %v the instances %v of %s (%v), want %v", r, got, query, err, want)
 		}
 	}
@@ -249,14 +259,15 @@ func watchDenied(ctx context.Context, w world) (stop func() (map[breach]bool, in
 			// The paths take turns, so that some connection attempt is sent every few milliseconds.
 			const period = 500 * time.Millisecond
 			next := time.After(period * time.Duration(i) / time.Duration(len(denied)))
-			for {
+			for ipv6 := i%2 == 0; ; ipv6 = !ipv6 {
 				select {
 				case <-ctx.Done():
 					return
 				case <-next:
 				}
 				next = time.After(period)
-				id, err := fetchBody(p.from, p.to.addrs[p.network].String()+":80", "/", silenceWait)
+				to := netip.AddrPortFrom(p.to.addr(p.network, ipv6), 80)
+				id, err := fetchBody(p.from, to.String(), "/", silenceWait)
 				mu.Lock()
 				if tried++; err == nil {
 					seen[breach{p.from.id, id, p.network}] = true

@@ -25,11 +25,18 @@ type replica struct {
 	netns            string
 	project, service string
 	oneOff           bool
-	addrs            map[string]netip.Addr // by network
+	addrs, ipv6      map[string]netip.Addr // by network
 	aliases          map[string][]string   // by network; Compose gives the service's name and the container's first one
 }
 
 func (r *replica) String() string { return r.name + " on " + r.host.Name() }
+
+func (r *replica) addr(network string, ipv6 bool) netip.Addr {
+	if ipv6 {
+		return r.ipv6[network]
+	}
+	return r.addrs[network]
+}
 
 // hasName reports whether the container has a name on a network.
 func (r *replica) hasName(name, network string) bool {
@@ -67,12 +74,12 @@ func (w world) named(from *netlab.Host, name, network string) (found []*replica)
 }
 
 // resolve returns the addresses that NAME or NAME.NETWORK stands for in a container, sorted.
-func (w world) resolve(from *replica, query string) (addrs []string) {
+func (w world) resolve(from *replica, query string, ipv6 bool) (addrs []string) {
 	name, only, _ := strings.Cut(strings.TrimPrefix(query, "tasks."), ".")
 	for network := range from.addrs {
 		for _, r := range w.named(from.host, name, network) {
 			if only == "" || only == network {
-				addrs = append(addrs, r.addrs[network].String())
+				addrs = append(addrs, r.addr(network, ipv6).String())
 			}
 		}
 	}

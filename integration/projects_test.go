@@ -32,16 +32,16 @@ services:
     <<: *server
     labels: {weft.allow: "web.${COMPOSE_PROJECT_NAME}_default:80"}
 networks:
-  default: {driver: weft, ipam: {driver: weft}}
+  default: {driver: weft, ipam: {driver: weft}, enable_ipv6: true}
 `
 
 func publishedPort(project string) string {
 	return strconv.Itoa(8080 + slices.Index(projects, project))
 }
 
-// Two Compose projects with the same service names share three hosts, with virtual IPs, access rules, published ports,
-// the catalog and a WireGuard client. After each random operation, who resolves and reaches whom must match a model,
-// and no denied connection may succeed during one.
+// Two dual-stack Compose projects with the same service names share three hosts, with virtual IPs, access rules,
+// published ports, the catalog and a WireGuard client. After each random operation, who resolves and reaches whom must
+// match a model in both IP versions, and no denied connection may succeed during one.
 //
 // WEFT_SEED selects the first seed, and WEFT_SEEDS how many run, each with three rounds of all operations.
 func TestProjects(t *testing.T) {
@@ -160,9 +160,10 @@ func (l *projectLab) readDocker() {
 			}
 			NetworkSettings struct {
 				Networks map[string]struct {
-					IPAddress   netip.Addr
-					IPPrefixLen int
-					Aliases     []string
+					IPAddress         netip.Addr
+					GlobalIPv6Address netip.Addr
+					IPPrefixLen       int
+					Aliases           []string
 				}
 			}
 		}
@@ -179,10 +180,11 @@ func (l *projectLab) readDocker() {
 				service: c.Config.Labels["com.docker.compose.service"],
 				oneOff:  c.Config.Labels["com.docker.compose.oneoff"] == "True",
 				addrs:   map[string]netip.Addr{},
+				ipv6:    map[string]netip.Addr{},
 				aliases: map[string][]string{},
 			}
 			for network, n := range c.NetworkSettings.Networks {
-				r.aliases[network] = n.Aliases
+				r.aliases[network], r.ipv6[network] = n.Aliases, n.GlobalIPv6Address
 				if r.addrs[network] = n.IPAddress; !l.subnets[network].IsValid() {
 					l.subnets[network] = netip.PrefixFrom(n.IPAddress, n.IPPrefixLen).Masked()
 				}

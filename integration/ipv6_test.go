@@ -1,0 +1,273 @@
+package integration
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"weft/internal/netlab"
+)
+
+// ipv6Server is the script of a container that records the addresses that it has at startup, and serves its hostname.
+const ipv6Server = "ip -o addr >/tmp/addrs; hostname >/tmp/index.html; exec httpd -f -h /tmp"
+
+const ipv6Project = `
+services:
+  web:
+    image: busybox
+    command: sh -c '` + ipv6Server + `'
+    restart: always
+    stop_grace_period: 0s
+networks:
+  default: {driver: weft, ipam: {driver: weft}, enable_ipv6: %t}
+`
+
+// ipv6Of returns the IPv6 address that belongs to an IPv4 address in the mesh's /96.
+func ipv6Of(prefix netip.Prefix, addr netip.Addr) netip.Addr {
+	return netip.AddrFrom16([16]byte(append(prefix.Addr().AsSlice()[:12], addr.AsSlice()...)))
+}
+
+func ipv6Range(t *testing.T, h *netlab.Host) netip.Prefix {
+	t.Helper()
+	found := regexp.MustCompile(`IPv6Range: (fd\S+/96)`).FindStringSubmatch(do(t, h, "status"))
+	if found == nil {
+		t.Fatalf("the status of %s has no IPv6 range", h.Name())
+	}
+	return netip.MustParsePrefix(found[1])
+}
+
+// allowIPv6Forwarding prepares hosts whose kernel cannot enable forwarding for single interfaces.
+func allowIPv6Forwarding(t *testing.T, hs ...*netlab.Host) {
+	t.Helper()
+	for _, h := range hs {
+		sh(t, h, "cd /proc/sys/net/ipv6/conf/all; test -e force_forwarding || echo 1 >forwarding")
+	}
+}
+
+// inspected is a running container, as `docker inspect` describes it.
+type inspected struct {
+	dockerContainer
+	pid, hostname string
+	ipv4, ipv6    string // on its only network; ipv6 may be empty
+}
+
+func inspect(t *testing.T, h *netlab.Host, name string) inspected {
+	t.Helper()
+	const format = "{{.State.Pid}} {{.Config.Hostname}} " +
+		"{{range .NetworkSettings.Networks}}{{.IPAddress}} {{.GlobalIPv6Address}}{{end}}"
+	f := append(strings.Fields(strings.TrimSuffix(docker(t, h, "inspect", "-f", format, name), "invalid IP")), "", "")
+	return inspected{dockerContainer{&container{host: h, name: name}}, f[0], f[1], f[2], f[3]}
+}
+
+// resolvesTo waits until the container gets exactly these answers to a query in the syntax of dig.
+func (c inspected) resolvesTo(t *testing.T, query string, want ...string) {
+	t.Helper()
+	slices.Sort(want)
+	eventually(t, 20*time.Second, fmt.Sprintf("%s resolves %s to %v", c.name, query, want), func() error {
+		out, stderr, err := script(c.host, "nsenter -t "+c.pid+" -n dig +short +tries=1 @127.0.0.11 "+query)
+		if got := slices.Sorted(slices.Values(strings.Fields(out))); err != nil || !slices.Equal(got, want) {
+			return fmt.Errorf("got %v: %w %s", got, err, stderr)
+		}
+		return nil
+	})
+}
+
+// startedDualStack checks that Docker shows the container's IPv6 address, and that its process had it from the start.
+func (c inspected) startedDualStack(t *testing.T, prefix netip.Prefix) {
+	t.Helper()
+	if want := ipv6Of(prefix, netip.MustParseAddr(c.ipv4)).String(); c.ipv6 != want {
+		t.Fatalf("Docker on %s shows the address %q for %s, want %s", c.host.Name(), c.ipv6, c.name, want)
+	}
+	answers(t, c, "^"+c.hostname+"$", httpGet("["+c.ipv6+"]")...)
+	if out, _, _ := c.Run("cat", "/tmp/addrs"); !strings.Contains(out, " "+c.ipv6+"/") {
+		t.Errorf("%s on %s started without %s:\n%s", c.name, c.host.Name(), c.ipv6, out)
+	}
+}
+
+// Dual-stack networks work between the current Docker release and an old one, in a mesh with a host that has no IPv6.
+func TestIPv6(t *testing.T) {
+	netlab.Require(t, "root", "current-docker", "dig", "nsenter", nginxBinary)
+	oldDocker := !testing.Short() // the VM has only the current release
+	if oldDocker {
+		netlab.Require(t, "old-docker")
+	}
+	oldWeft, lab := released(t, release030), newLab(t)
+	newHost := func(name, addr string, o netlab.HostOptions) *netlab.Host {
+		o.Addr6 = netip.MustParsePrefix(addr)
+		return newHosts(t, lab, o, name)[0]
+	}
+	hs := []*netlab.Host{
+		newHost("host1", "2001:db8:48::1/64", netlab.HostOptions{Docker: true}),
+		newHost("host2", "2001:db8:48::2/64", netlab.HostOptions{Docker: true, OldDocker: oldDocker}),
+	}
+	old := newHost("old", "2001:db8:48::3/64", netlab.HostOptions{})
+	allowIPv6Forwarding(t, hs...)
+	withNetwork(t, hs)
+	if err := old.WriteFile("/run/token", []byte(do(t, hs[0], "token")), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	sh(t, old, oldWeft+" launch --no-port-mapping --token-file /run/token")
+	waitPeers(t, hs[0], hs[1], old)
+
+	t.Run("compose", func(t *testing.T) { testIPv6Compose(t, lab, hs) })
+	t.Run("launch", func(t *testing.T) { testIPv6Launch(t, hs, old, oldWeft) })
+	t.Run("refusals", func(t *testing.T) { testIPv6Refusals(t, hs[0]) })
+	t.Run("egress", func(t *testing.T) { testIPv6Egress(t, hs[0], old) })
+}
+
+// testIPv6Compose runs a dual-stack project and an IPv4-only one, with the same names, on hosts without --ipv6.
+func testIPv6Compose(t *testing.T, lab *netlab.Lab, hs []*netlab.Host) {
+	compose := func(h *netlab.Host, project, args string) string {
+		t.Helper()
+		file := filepath.Join(lab.Dir(), project+".yaml")
+		if err := os.WriteFile(file, fmt.Appendf(nil, ipv6Project, project == "shop"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		out, stderr, err := script(h, "docker-compose -p "+project+" -f "+file+" "+args)
+		if err != nil {
+			t.Fatalf("%s: docker-compose %s of %s: %v\n%s", h.Name(), args, project, err, stderr)
+		}
+		return strings.TrimSpace(out)
+	}
+	web := func(h *netlab.Host, project string) inspected {
+		return inspect(t, h, docker(t, h, "ps", "-q", "--filter", "name="+project))
+	}
+	check := func() {
+		t.Helper()
+		shop := []inspected{web(hs[0], "shop"), web(hs[1], "shop")}
+		for i, c := range shop {
+			c.startedDualStack(t, ipv6Range(t, c.host))
+			c.resolvesTo(t, "web AAAA", shop[0].ipv6, shop[1].ipv6)
+			answers(t, c, "^"+shop[1-i].hostname+"$", httpGet("["+shop[1-i].ipv6+"]")...)
+		}
+		blog := web(hs[1], "blog")
+		blog.resolvesTo(t, "web A", blog.ipv4)
+		blog.resolvesTo(t, "web.weft.local AAAA")
+		if out, _, _ := blog.Run("ip", "-6", "addr", "show", "ethwe"); blog.ipv6 != "" || out != "" {
+			t.Errorf("a container of the IPv4-only project has IPv6: %s\n%s", blog.ipv6, out)
+		}
+	}
+	compose(hs[1], "blog", "up -d")
+	for _, h := range hs {
+		compose(h, "shop", "up -d")
+	}
+	check()
+	restartRouters(t, syscall.SIGKILL, 0, hs...)
+	for _, h := range hs {
+		if err := h.RestartDocker(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	check()
+	for _, args := range []string{"down", "up -d"} {
+		for _, h := range hs {
+			compose(h, "shop", args)
+		}
+	}
+	check()
+	healthy(t, hs[1])
+	docker(t, hs[0], "rm", "-f", web(hs[0], "shop").name)
+}
+
+// testIPv6Launch enables and disables --ipv6 while containers run.
+func testIPv6Launch(t *testing.T, hs []*netlab.Host, old *netlab.Host, oldWeft string) {
+	run := func(h *netlab.Host, name string) inspected {
+		docker(t, h, "run", "-d", "--name", name, "--network", "weft", "busybox", "sh", "-c", ipv6Server)
+		t.Cleanup(func() { docker(t, h, "rm", "-f", name) })
+		return inspect(t, h, name)
+	}
+	relaunch := func(h *netlab.Host, flag string) {
+		killRouter(t, h)
+		do(t, h, "launch", "--resume", flag)
+	}
+	prefix := ipv6Range(t, hs[0])
+	twin := func(addr string) string { return ipv6Of(prefix, netip.MustParseAddr(addr)).String() }
+	client, server := run(hs[1], "client"), attachWorkload(t, hs[0], "nginx")
+	relaunch(hs[1], "--ipv6")
+	client.resolvesTo(t, "client AAAA", twin(client.ipv4))
+	client.resolvesTo(t, "nginx A", server.addr)
+	client.resolvesTo(t, "nginx AAAA")
+
+	relaunch(hs[0], "--ipv6")
+	dir := t.TempDir()
+	config := "daemon off; master_process off; user root; pid " + dir + "/pid; events {} http { access_log off; "
+	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
+		config += kind + "_temp_path " + dir + "; "
+	}
+	config += "server { listen [::]:80 ipv6only=on; return 200 $remote_addr; } }"
+	if err := os.WriteFile(dir+"/nginx.conf", []byte(config), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := server.Start("nginx", nginxBinary, "-e", "stderr", "-c", dir+"/nginx.conf"); err != nil {
+		t.Fatal(err)
+	}
+	client.resolvesTo(t, "nginx AAAA", twin(server.addr))
+	client.resolvesTo(t, "-x "+twin(server.addr), "nginx.weft.local.")
+	answers(t, client, "^"+twin(client.ipv4)+"$", httpGet("["+twin(server.addr)+"]")...)
+	libc := attachWorkload(t, hs[1], "libc") // unlike busybox, bash tries all addresses of a name
+	answers(t, libc, "^"+twin(libc.addr)+"$", "bash", "-c", `exec 3<>/dev/tcp/nginx/80; echo GET / >&3; cat <&3`)
+	for _, h := range hs {
+		run(h, "late").startedDualStack(t, prefix)
+	}
+	answers(t, hs[0], `"`+twin(server.addr)+`/108"`, weft, "ps", "--json")
+	answers(t, hs[0], `"`+twin(client.ipv4)+`"`, weft, "ps", "--all", "--json")
+	if out := do(t, hs[0], "ps"); strings.Contains(out, "::") {
+		t.Errorf("weft ps has more than Weave Net's fields:\n%s", out)
+	}
+
+	legacy, err := old.Workload("legacy")
+	if err != nil {
+		t.Fatal(err)
+	}
+	sh(t, old, fmt.Sprintf("%s attach netns:%s; %[1]s dns-add netns:%[2]s -h legacy.weft.local", oldWeft, legacy.NetNSPath()))
+	answers(t, client, " 0% packet loss", "ping", "-c", "1", "-W", "2", "legacy.weft.local")
+	client.resolvesTo(t, "legacy AAAA")
+	answers(t, legacy, "^"+server.addr+"$", "dig", "+short", "@169.254.53.1", "nginx.weft.local", "A", "nginx.weft.local", "AAAA")
+
+	relaunch(hs[0], "--ipv6=false")
+	client.resolvesTo(t, "nginx AAAA")
+	answers(t, server, "^$", "ip", "-6", "addr", "show", "ethwe")
+	server.eventuallyPings(t, client.ipv4, 1)
+}
+
+func testIPv6Refusals(t *testing.T, h *netlab.Host) {
+	const create = "network create -d weft --ipam-driver weft --ipv6 "
+	before := do(t, h, "report", "-f", "{{len .Attachments}}")
+	static := ipv6Range(t, h).Addr().Next().String()
+	for args, want := range map[string]string{
+		create + "--subnet fd07::/64 x":                                "do not support a custom IPv6 subnet",
+		create + "--ipv4=false x":                                      "cannot be IPv6-only",
+		"run --rm --network shop_default --ip6 " + static + " busybox": "do not support --ip6",
+	} {
+		if _, stderr, err := script(h, "docker "+args); err == nil || !strings.Contains(stderr, want) {
+			t.Errorf("docker %s: %v, want an error with %q:\n%s", args, err, want, stderr)
+		}
+	}
+	answers(t, h, "^"+before+"$", weft, "report", "-f", "{{len .Attachments}}")
+}
+
+// testIPv6Egress follows doctor's hint for reaching a server outside the mesh.
+func testIPv6Egress(t *testing.T, h, outside *netlab.Host) {
+	const server = "[2001:db8:48::3]:8000"
+	sh(t, outside, "mkdir /run/www; echo outside >/run/www/index.html")
+	if _, err := outside.Start("httpd", "busybox", "httpd", "-f", "-p", server, "-h", "/run/www"); err != nil {
+		t.Fatal(err)
+	}
+	docker(t, h, "run", "-d", "--name", "out", "--stop-timeout", "0", "--network", "shop_default", "busybox", "sleep", "1d")
+	c := inspect(t, h, "out")
+	// Without a default route, a client falls back to IPv4 immediately.
+	if _, stderr, _ := c.Run(httpGet(server)...); !strings.Contains(stderr, "Network is unreachable") {
+		t.Errorf("without IPv6 on docker_gwbridge: %s", stderr)
+	}
+	command := hintFor(t, h, "weft doctor", "over IPv4 only", "docker network rm")
+	runHint(t, h, "docker stop out && "+command+" && docker start out")
+	stopsReporting(t, h, "weft doctor", "over IPv4 only")
+	answers(t, c, "^outside$", httpGet(server)...)
+}
