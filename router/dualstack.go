@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"weft/dns"
+	"weft/host"
 	"weft/internal/dualstack"
 	"weft/router/attach"
 	"weft/router/internal/dockersetup"
@@ -19,13 +20,14 @@ func (r *Router) ipv6Range() dualstack.Range {
 	return dualstack.ForMesh(r.member.Secret.MeshID().Control())
 }
 
-// enableIPv6 applies --ipv6, or refuses it if this host cannot carry IPv6.
+// enableIPv6 applies --ipv6, or refuses it if this host cannot forward IPv6. A low MTU is not fatal, because it
+// depends on the peers and may change.
 func (r *Router) enableIPv6() error {
 	if !r.o.IPv6 {
 		return nil
 	}
 	r.ipv6.use()
-	return r.checkIPv6()
+	return host.CheckIPv6(0)
 }
 
 func (r *Router) newDualStack() *ipv6.Registry {
