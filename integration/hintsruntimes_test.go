@@ -200,7 +200,7 @@ func TestHintForNomad(t *testing.T) {
 // A node loses its addresses and is later deleted. Then the Secret gets the token of another mesh.
 func TestHintsForKubernetes(t *testing.T) {
 	requireSlowHints(t)
-	c := newCluster(t, "iptables", false)
+	c := newCluster(t, clusterOptions{proxyMode: "iptables"})
 	c.installWeft(t)
 	first, second := c.nodes[0], c.nodes[1]
 	create := func(node string) pod {
