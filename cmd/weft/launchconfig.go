@@ -20,9 +20,7 @@ import (
 // config parses and validates the flags, and reports all errors together. given distinguishes flags that were set
 // to their default from flags that were not set.
 func (f *launchFlags) config(given *pflag.FlagSet) (launchConfig, error) {
-	o := f.o
-	o.Version, o.NoPlugin, o.NoProxy = version, !f.plugin, !f.proxy || !f.plugin
-	o.NoFastPath, o.ForceFastPath = !f.fastPath, f.fastPath && given.Changed("fast-path")
+	o := f.switches(given)
 	var wrong []error
 	note := func(flag string, err error) {
 		if several, ok := err.(interface{ Unwrap() []error }); ok {
@@ -99,6 +97,14 @@ func (f *launchFlags) config(given *pflag.FlagSet) (launchConfig, error) {
 	}
 	// Unwrap drops the hint, which the usage error repeats.
 	return c, errors.Join(append(wrong, errors.Unwrap(o.Check()))...)
+}
+
+// switches returns the options, including those of the flags that turn a default feature off.
+func (f *launchFlags) switches(given *pflag.FlagSet) router.Options {
+	o := f.o
+	o.Version, o.NoPlugin, o.NoProxy = version, !f.plugin, !f.proxy || !f.plugin
+	o.NoFastPath, o.ForceFastPath = !f.fastPath, f.fastPath && given.Changed("fast-path")
+	return o
 }
 
 // checkEphemeral rejects an --ephemeral-timeout that the router would silently ignore.
