@@ -129,7 +129,7 @@ func (h *Host) flushFastPath() {
 const fastPathChain = "fast-path"
 
 // withFastPath adds the chain that allows flows to be cached to table inet. It comes last, and skips packets that
-// another program has marked, so that the two do not interfere. With br_netfilter, bridged broadcasts pass here too.
+// another program has marked, so that the two do not interfere.
 func (c *Config) withFastPath(t table) table {
 	if !c.fastPath {
 		return t
@@ -137,11 +137,9 @@ func (c *Config) withFastPath(t table) table {
 	mark := match{nil, []expr.Any{
 		&expr.Immediate{Register: reg1, Data: binary.NativeEndian.AppendUint32(nil, flowcache.Mark)}, setMark,
 	}}
-	var rules []rule
-	for _, link := range []string{Bridge, Tunnel} {
-		rules = append(rules, newRule("", ctState(expr.CtStateBitUNTRACKED), iif(link), match{needs: []string{"ip"}},
-			metaIs(expr.MetaKeyPKTTYPE, unix.PACKET_HOST), metaIs(expr.MetaKeyMARK, 0, 0, 0, 0), mark, accept))
-	}
+	// Every cache miss pays for each match.
+	rules := []rule{newRule("",
+		ctState(expr.CtStateBitUNTRACKED), iifPrefix(namePrefix), metaIs(expr.MetaKeyMARK, 0, 0, 0, 0), mark)}
 	t.chains = append(t.chains,
 		chain{name: fastPathChain, hook: nftables.ChainHookForward, priority: math.MaxInt16, rules: rules})
 	return t

@@ -28,7 +28,10 @@ var labAddrs = []struct {
 
 func randomAddr(r *rand.Rand) netip.Addr { return netip.MustParseAddr(oneOf(r, labAddrs...).addr) }
 
-var labVirtualIP = VirtualRange.Addr().Next()
+var (
+	labVirtualIP = VirtualRange.Addr().Next()
+	broadcastMAC = net.HardwareAddr{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
+)
 
 func randomFlow(r *rand.Rand) craftedPacket {
 	from, to := oneOf(r, labAddrs...), randomAddr(r)
@@ -55,7 +58,7 @@ func vary(r *rand.Rand, p craftedPacket) craftedPacket {
 	case 3:
 		p.fromMAC = otherMAC
 	case 4:
-		p.toMAC = oneOf(r, otherMAC, net.HardwareAddr{0xff, 0xff, 0xff, 0xff, 0xff, 0xff})
+		p.toMAC = oneOf(r, otherMAC, broadcastMAC)
 	case 5:
 		p.ttl = 64 ^ oneOf[byte](r, 0, 1, 2, 255)
 	case 6:
@@ -209,6 +212,14 @@ func TestFastPathCachesOnlyPlainFlows(t *testing.T) {
 	bulk := labFlow(0, 1)
 	bulk.proto, bulk.gso, bulk.size = unix.IPPROTO_TCP, true, 1420
 	l.wantDelivery("GSO", bulk, 10, 1)
+
+	broadcast := labFlow(0, 1)
+	broadcast.to, broadcast.toMAC = netip.MustParseAddrPort("10.32.255.255:80"), broadcastMAC
+	for i, got := range l.send(broadcast, broadcast) {
+		if strings.Count(got, " bytes ") != 3 {
+			t.Errorf("broadcast %d did not reach the three other containers: %s", i, got)
+		}
+	}
 
 	l.run("nft", "add rule ip other c ip saddr 10.32.0.2 meta mark set 5; add rule ip other c ip saddr 10.32.0.3 ip dscp set ef")
 	l.wantDelivery("marked by another firewall", labFlow(1, 0), 10, 10)

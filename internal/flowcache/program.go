@@ -81,6 +81,7 @@ func (c *Cache) ingressProgram(from Link) code {
 			asm.LoadMem(asm.R0, frame, int16(from)+ipTTL, asm.Byte),
 			asm.JLE.Imm(asm.R0, 1, "pass"),
 		},
+		onlyUnicast(from),
 		storeMACs(from, asm.RFP, stackKey+entryOrigin),
 		move(asm.RFP, stackKey+entryOrigin+12, skb, skbIfindex, asm.Word),
 		c.findEntry(),
@@ -189,6 +190,16 @@ func parse(l Link) code {
 		}),
 		move(asm.RFP, stackKey+entryAddrs, frame, ip+ipAddrs, asm.DWord),
 	)
+}
+
+// onlyUnicast jumps to "pass" for a multicast or broadcast frame. With br_netfilter those get the mark too, but they
+// have several receivers.
+func onlyUnicast(l Link) code {
+	const groupBit = 1
+	if l == Tunnel {
+		return nil
+	}
+	return code{asm.LoadMem(asm.R0, frame, 0, asm.Byte), asm.JSet.Imm(asm.R0, groupBit, "pass")}
 }
 
 // findEntry sets entry from a multiplicative hash of the key's addresses and ports.
