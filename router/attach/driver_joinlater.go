@@ -94,23 +94,19 @@ func (n *Networks) joinLater(ctx context.Context, u unfinishedJoin) {
 // retryJoin waits for the namespace, and then retries for as long as that exists: Docker has its answer
 // already, and runs the container either way.
 func (n *Networks) retryJoin(ctx context.Context, u unfinishedJoin, j *joining) error {
-	for began, failed := time.Now(), false; ; {
+	for began := time.Now(); ; {
 		pause := namespaceWait
 		nsid, err := host.FindNetNS(cmp.Or(u.Root, "/"), u.Sandbox)
 		switch {
 		case err != nil:
 			return err
 		case nsid != "":
-			switch _, err = n.wire(ctx, u.Endpoint, nsid, false); {
-			case err == nil:
-				return n.keepIPv6(ctx, u.Endpoint.ID)
-			case ctx.Err() != nil:
+			n.awaitSandboxSetup(ctx, nsid)
+			if _, err = n.wire(ctx, u.Endpoint, nsid, false); err == nil || ctx.Err() != nil {
 				return err
-			case failed: // the first attempt may have collided with Docker's own setup: see keepIPv6
-				n.noteFailure(j, u.Endpoint.Addr, err)
-				pause = joinRetry
 			}
-			failed = true
+			n.noteFailure(j, u.Endpoint.Addr, err)
+			pause = joinRetry
 		case time.Since(began) > startLimit:
 			return fmt.Errorf("no network namespace appeared at %s", u.Sandbox)
 		}

@@ -1,8 +1,10 @@
 package attach
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"net/netip"
 	"os"
@@ -11,7 +13,6 @@ import (
 	"time"
 
 	"weft/docker/plugin"
-	"weft/host"
 	"weft/internal/dualstack"
 	"weft/internal/wait"
 	"weft/router/payload"
@@ -162,46 +163,23 @@ func declinesIPv6(e plugin.Endpoint, w networkRecord) bool {
 	return w.IPv6 && e.IPv4Only || slices.ContainsFunc(e.Sysctls, disables)
 }
 
-const (
-	sandboxSetupLimit = 10 * time.Second
-	sandboxSetupPoll  = 5 * time.Millisecond
-)
+// sandboxSetupLimit bounds awaitSandboxSetup, in case a Docker release starts no resolver.
+const sandboxSetupLimit = 10 * time.Second
 
-// keepIPv6 restores the IPv6 addresses of a container that has joined in the background. Old Docker releases disable
-// IPv6 on all interfaces just after the network namespace appears, and well before the container's process starts.
-func (n *Networks) keepIPv6(ctx context.Context, endpoint string) error {
-	key := n.store.keyOfEndpoint(endpoint)
-	watch, cancel := context.WithTimeout(ctx, sandboxSetupLimit)
+// awaitSandboxSetup delays a background join on a host with dual-stack networks. Old Docker releases disable IPv6 on
+// all interfaces just after the network namespace appears, which would remove the addresses. Their next step is to open
+// the socket of the embedded resolver, well before the container's process starts.
+func (n *Networks) awaitSandboxSetup(ctx context.Context, nsid string) {
+	if len(n.cs.DualStack()) == 0 {
+		return
+	}
+	_, pid := containerIn(nsid)
+	ctx, cancel := context.WithTimeout(ctx, sandboxSetupLimit)
 	defer cancel()
-	for range wait.Poll(watch, sandboxSetupPoll) {
-		a := n.store.get(key)
-		if a == nil || !a.running {
-			return nil
-		}
-		p := n.cs.port(a)
-		if len(p.IPv6) == 0 {
-			return nil
-		}
-		if disabled, err := disablesIPv6(p.NetNS); disabled {
-			break
-		} else if err != nil || !a.starting { // it has exited, or Docker has left IPv6 alone
-			return nil
+	for range wait.Poll(ctx, namespaceWait) {
+		sockets, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/udp", pid)) // the first line is a header
+		if err != nil || bytes.Count(sockets, []byte("\n")) > 1 {
+			return // if the process has exited, the join reports that
 		}
 	}
-	unlock, err := n.lock(ctx, key)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	return n.cs.rewire(key)
-}
-
-// disablesIPv6 reports whether IPv6 has been disabled for all interfaces of a network namespace.
-func disablesIPv6(netNS string) (disabled bool, err error) {
-	err = host.RunInside(netNS, func() error {
-		value, err := os.ReadFile("/proc/sys/net/ipv6/conf/all/disable_ipv6")
-		disabled = strings.TrimSpace(string(value)) == "1"
-		return err
-	})
-	return disabled, err
 }
