@@ -54,7 +54,7 @@ test-long: deps-test-long build sim sim-ipam bench bench-hosts bench-timing fres
 	WEFT_WORKERS=50 WEFT_TIMING=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^TestWorkersFailAtOnce$$' ./integration
 	WEFT_NOMAD=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestNomad$$' ./integration
 	WEFT_PODMAN=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestPodman$$' ./integration
-	WEFT_KUBERNETES=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -parallel 1 -run '^TestKubernetes(Nftables|Join)$$' ./integration
+	WEFT_KUBERNETES=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -parallel 1 -run '^TestKubernetes(DualStack|Nftables|Join)$$' ./integration
 	WEFT_HINTS=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -parallel 2 -run '^TestHint' ./router/space ./integration
 	./scripts/fuzz.sh 2m
 
