@@ -175,18 +175,19 @@ func (b bench) compareLocally(pairs []*pair, containers int, netfilter bool) err
 	return errors.Join(c.print(os.Stdout, title, fs), c.judge(os.Stdout, title, sameHostGoals[netfilter]))
 }
 
-// compare measures the pairs in turn, after a short round of warm-up.
+// compare measures the pairs in turn, after a round of warm-up.
 func compare(pairs []*pair, fs []figure, rounds int, during time.Duration) (comparison, error) {
 	c := make(comparison, len(pairs))
 	defer fmt.Fprintln(os.Stderr)
 	for round := range rounds + 1 {
 		fmt.Fprintf(os.Stderr, "\rround %d of %d", round, rounds)
-		length := during
-		if round == 0 {
-			length = min(during, 100*time.Millisecond)
-		}
 		for i := range pairs {
 			i = (i + round) % len(pairs)
+			length := during
+			// The memory goal depends on how long these two have been under load.
+			if name := pairs[i].name; round == 0 && name != "weft" && name != "wireguard-go" {
+				length = min(during, 100*time.Millisecond)
+			}
 			r, err := pairs[i].measure(fs, length)
 			if err != nil {
 				return nil, err
