@@ -173,7 +173,21 @@ func testIPv6Compose(t *testing.T, lab *netlab.Lab, hs []*netlab.Host) {
 	}
 	check()
 	healthy(t, hs[1])
-	docker(t, hs[0], "rm", "-f", web(hs[0], "shop").name)
+
+	// A running container joins, from Docker's bridge and from another weft network.
+	target := web(hs[0], "shop")
+	docker(t, hs[1], "run", "-d", "--name", "guest", "busybox", "sleep", "1d")
+	for _, name := range []string{"guest", web(hs[1], "blog").name} {
+		docker(t, hs[1], "network", "connect", "shop_default", name)
+		answers(t, dockerContainer{&container{host: hs[1], name: name}}, "^"+target.hostname+"$", httpGet("["+target.ipv6+"]")...)
+		docker(t, hs[1], "rm", "-f", name)
+	}
+	docker(t, hs[0], "run", "-d", "--name", "declines", "--network",
+		"name=shop_default,driver-opt=com.docker.network.endpoint.sysctls=net.ipv6.conf.IFNAME.disable_ipv6=1",
+		"busybox", "sleep", "1d")
+	target.resolvesTo(t, "declines A", inspect(t, hs[0], "declines").ipv4)
+	target.resolvesTo(t, "declines AAAA")
+	docker(t, hs[0], "rm", "-f", target.name, "declines")
 }
 
 // testIPv6Launch enables and disables --ipv6 while containers run.
@@ -183,9 +197,9 @@ func testIPv6Launch(t *testing.T, hs []*netlab.Host, old *netlab.Host, oldWeft s
 		t.Cleanup(func() { docker(t, h, "rm", "-f", name) })
 		return inspect(t, h, name)
 	}
-	relaunch := func(h *netlab.Host, flag string) {
+	relaunch := func(h *netlab.Host, flags ...string) {
 		killRouter(t, h)
-		do(t, h, "launch", "--resume", flag)
+		do(t, h, append([]string{"launch", "--resume"}, flags...)...)
 	}
 	prefix := ipv6Range(t, hs[0])
 	twin := func(addr string) string { return ipv6Of(prefix, netip.MustParseAddr(addr)).String() }
@@ -195,7 +209,7 @@ func testIPv6Launch(t *testing.T, hs []*netlab.Host, old *netlab.Host, oldWeft s
 	client.resolvesTo(t, "nginx A", server.addr)
 	client.resolvesTo(t, "nginx AAAA")
 
-	relaunch(hs[0], "--ipv6")
+	relaunch(hs[0], "--ipv6", "--rewrite-inspect")
 	dir := t.TempDir()
 	config := "daemon off; master_process off; user root; pid " + dir + "/pid; events {} http { access_log off; "
 	for _, kind := range []string{"client_body", "proxy", "fastcgi", "uwsgi", "scgi"} {
@@ -216,6 +230,7 @@ func testIPv6Launch(t *testing.T, hs []*netlab.Host, old *netlab.Host, oldWeft s
 	for _, h := range hs {
 		run(h, "late").startedDualStack(t, prefix)
 	}
+	testIPv6Proxy(t, hs[0], prefix)
 	answers(t, hs[0], `"`+twin(server.addr)+`/108"`, weft, "ps", "--json")
 	answers(t, hs[0], `"`+twin(client.ipv4)+`"`, weft, "ps", "--all", "--json")
 	if out := do(t, hs[0], "ps"); strings.Contains(out, "::") {
@@ -235,6 +250,17 @@ func testIPv6Launch(t *testing.T, hs []*netlab.Host, old *netlab.Host, oldWeft s
 	client.resolvesTo(t, "nginx AAAA")
 	answers(t, server, "^$", "ip", "-6", "addr", "show", "ethwe")
 	server.eventuallyPings(t, client.ipv4, 1)
+}
+
+// testIPv6Proxy runs a container through the Docker API proxy, on a network that the proxy creates.
+func testIPv6Proxy(t *testing.T, h *netlab.Host, prefix netip.Prefix) {
+	said(t, h, `eval "$(weft env)"; docker run -d --name proxied -e WEFT_CIDR=net:10.33.9.0/24 busybox sh -c '`+ipv6Server+"'")
+	c := inspect(t, h, "proxied")
+	c.startedDualStack(t, prefix)
+	if out := said(t, h, `eval "$(weft env)"; docker inspect proxied`); strings.Count(out, `"`+c.ipv6+`"`) != 2 {
+		t.Errorf("--rewrite-inspect does not repeat %s:\n%s", c.ipv6, out)
+	}
+	docker(t, h, "rm", "-f", "proxied")
 }
 
 func testIPv6Refusals(t *testing.T, h *netlab.Host) {
