@@ -51,9 +51,9 @@ func (h *Host) ClosingUDP(port int) (out []Closing, err error) {
 func closes(c readChain, port uint16) bool {
 	for i, r := range c.rules {
 		switch d := decodeRule(r); {
-		case d.namesPort(port) && d.action == actionAccept:
+		case d.namesUDPPort(port) && d.action == actionAccept:
 			return false
-		case d.namesPort(port) && d.action == actionRefuse:
+		case d.namesUDPPort(port) && d.action == actionRefuse:
 			return true
 		case i == len(c.rules)-1 && isRefusal(r):
 			return true

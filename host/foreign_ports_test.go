@@ -42,3 +42,30 @@ func TestFirewallsThatBlockUDPAreReported(t *testing.T) {
 		})
 	}
 }
+
+// The router listens on the same port for TCP and UDP, so a rule for TCP must neither open nor close the UDP port.
+func TestOnlyUDPRulesDecideWhetherUDPIsBlocked(t *testing.T) {
+	h := newTestHost(t)
+	nft := func(policy, rule string) string {
+		return "nft 'add table inet site; add chain inet site in { type filter hook input priority 0; policy " +
+			policy + "; }; add rule inet site in " + rule + "'"
+	}
+	for setup, blocked := range map[string]bool{
+		nft("drop", "tcp dport 6783 accept"):                                      true,
+		nft("drop", "ip protocol tcp th dport 6783 accept"):                       true,
+		nft("drop", "udp dport 6783 accept"):                                      false,
+		nft("drop", "ip protocol udp th dport 6783 accept"):                       false,
+		nft("drop", "meta l4proto { tcp, udp } th dport 6783 accept"):             false,
+		nft("accept", "tcp dport 6783 drop"):                                      false,
+		nft("accept", "th dport 6783 drop"):                                       true,
+		"iptables -P INPUT DROP; iptables -A INPUT -p tcp --dport 6783 -j ACCEPT": true,
+	} {
+		h.sh("nft flush ruleset; " + setup)
+		var got []Closing
+		var err error
+		h.in(func() { got, err = h.h.ClosingUDP(6783) })
+		if err != nil || (len(got) > 0) != blocked {
+			t.Errorf("after %s: found %v, %v; want blocked = %v", setup, got, err, blocked)
+		}
+	}
+}

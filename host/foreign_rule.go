@@ -18,6 +18,7 @@ type foreignRule struct {
 	in, out     string        // the required interface names, or their prefixes; empty: any
 	inSet       string        // the set that must contain the incoming interface; empty: none
 	sources     []sourceMatch // conditions on the IPv4 source address
+	proto       uint8         // the required IP protocol; 0: any
 	ports       [][2]uint16   // ranges of destination ports
 	conditional bool          // it has any condition other than a rate limit, known or not
 	action      action
@@ -84,11 +85,15 @@ func (d *foreignRule) require(field expr.Any, mask, value []byte) {
 			d.in = name
 		case expr.MetaKeyOIFNAME:
 			d.out = name
+		case expr.MetaKeyL4PROTO:
+			d.proto = value[0]
 		}
 	case *expr.Payload:
 		switch {
 		case f.Base == expr.PayloadBaseNetworkHeader && f.Offset == saddr && len(value) <= 4:
 			d.sources = append(d.sources, sourceMatch{mask, value})
+		case f.Base == expr.PayloadBaseNetworkHeader && f.Offset == 9 && len(value) == 1 && mask == nil: // ip protocol
+			d.proto = value[0]
 		case f.Base == expr.PayloadBaseTransportHeader && f.Offset == 2 && len(value) == 2 && mask == nil:
 			port := binary.BigEndian.Uint16(value)
 			d.ports = append(d.ports, [2]uint16{port, port})
@@ -136,9 +141,10 @@ func (d foreignRule) matchesSource(source netip.Addr) bool {
 	})
 }
 
-// namesPort reports whether the rule has a condition on the destination port that this port meets.
-func (d foreignRule) namesPort(port uint16) bool {
-	return slices.ContainsFunc(d.ports, func(r [2]uint16) bool { return r[0] <= port && port <= r[1] })
+// namesUDPPort reports whether the rule applies to UDP and has a condition on the destination port that port meets.
+func (d foreignRule) namesUDPPort(port uint16) bool {
+	return (d.proto == 0 || d.proto == unix.IPPROTO_UDP) &&
+		slices.ContainsFunc(d.ports, func(r [2]uint16) bool { return r[0] <= port && port <= r[1] })
 }
 
 // isRefusal reports whether a rule drops or rejects without a condition.
