@@ -174,8 +174,8 @@ type votePolicy struct {
 	near func(Owner) bool
 }
 
-// asks is how many ballots in a row a host reachable may leave unanswered. After that, a value that
-// may already be decided is accepted without waiting for its answer.
+// asks is how many consecutive ballots a reachable host may leave unanswered. After that, a value that may already
+// be decided is accepted without waiting for its answer.
 const asks = 8
 
 // step returns the next vote of self, if there is one. wish is the value that self wants decided,
@@ -274,11 +274,10 @@ func (e *election) promised(self Owner, mine Vote) (free bool, bound Value) {
 	return bound.Op == 0 || having < e.quorum(), bound
 }
 
-// awaits reports whether to wait for more promises from hosts reachable: they may show that a value
-// was not decided. Waiting ends when a host has left many ballots unanswered that self has
-// promised, too. Ballots are counted, since a proposer can choose any round. A host that has
-// answered anything is waited for again, so that one voter cannot push a value through just before
-// the others answer.
+// awaits reports whether to wait for more promises from reachable hosts, which may show that a value was not
+// decided. It stops waiting for a host that has ignored many ballots that self has promised. It counts ballots
+// rather than rounds, because a proposer can choose any round. Any answer restarts the wait, so that one voter
+// cannot push a value through just before the others answer.
 func (e *election) awaits(self Owner, ballot Ballot, o votePolicy) bool {
 	var asked []Ballot
 	for _, v := range e.all[self] {

@@ -11,10 +11,10 @@ import (
 // Impairment describes the loss and latency between two hosts.
 type Impairment struct {
 	Loss   float64       // share of frames lost, 0 to 1
-	Delay  time.Duration // added to every frame's way
-	Jitter time.Duration // each delay differs by up to this much, either way; frames overtake one another
-	MTU    int           // larger packets are lost without a word, in bytes; 0: none
-	Seed   uint64        // with the order of the frames it decides everything
+	Delay  time.Duration // added to every frame
+	Jitter time.Duration // varies each delay by up to this much in either direction, which reorders frames
+	MTU    int           // larger packets are dropped silently, in bytes; 0: no limit
+	Seed   uint64        // the same seed and frame order give the same losses and delays
 }
 
 func (i Impairment) check() error {
@@ -24,22 +24,22 @@ func (i Impairment) check() error {
 	return nil
 }
 
-// dice decides the fate of the frames of one direction.
+// dice draws the losses and delays for one direction.
 type dice struct {
 	i   Impairment
 	rnd *rand.Rand
 }
 
-// newDice makes dice for the frames that the host called from sends to to. The
-// same seed and names give the same sequence in every run.
+// newDice returns the dice for frames between two named hosts. The same seed and names give the same sequence in
+// every run.
 func newDice(i Impairment, from, to string) *dice {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%s>%s", from, to)
 	return &dice{i: i, rnd: rand.New(rand.NewPCG(i.Seed, h.Sum64()))}
 }
 
-// next decides about the next frame. It draws the same amount whatever the
-// impairment is, so that changing one number changes nothing else.
+// next draws the outcome for the next frame. It always consumes the same amount of randomness, so that changing one
+// parameter does not affect the others.
 func (d *dice) next() (lost bool, delay time.Duration) {
 	fate, shift := d.rnd.Float64(), 2*d.rnd.Float64()-1
 	return fate < d.i.Loss, max(0, d.i.Delay+time.Duration(shift*float64(d.i.Jitter)))
@@ -67,8 +67,8 @@ func (l *Lab) Impair(a, b *Host, i Impairment) error {
 	return errors.Join(c.applyImpairmentsLocked(a.cable), c.applyImpairmentsLocked(b.cable))
 }
 
-// applyImpairmentsLocked gives a cable the forwarder that c.impair wants on
-// the way to its host, or takes it away.
+// applyImpairmentsLocked adds or removes the forwarder that applies c.impair to the frames that a cable delivers to
+// its host.
 func (c *cabling) applyImpairmentsLocked(to *cable) error {
 	byMAC := make(map[[6]byte]*dice)
 	for w, d := range c.impair {
@@ -88,7 +88,7 @@ func (c *cabling) applyImpairmentsLocked(to *cable) error {
 	return nil
 }
 
-// calm ends all impairments.
+// calm removes all impairments.
 func (c *cabling) calm() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -13,10 +13,9 @@ import (
 // stateDir is where weft keeps its state: each host gets a tmpfs there.
 const stateDir = "/var/lib/weft"
 
-// hostMounts gives the calling thread's new mount namespace what makes it a
-// host: /run, /etc, /var/lib, /sys and the state directory of its own. mark is
-// the directory in /run that tells the host's processes; files maps paths in
-// the host to files outside that appear there.
+// hostMounts gives the calling thread's new mount namespace a private /run, /etc, /var/lib, /sys and state
+// directory. mark is the directory in /run that identifies the host's processes. files maps paths in the host to the
+// outside files that are mounted there.
 func hostMounts(mark string, files map[string]string) error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
@@ -27,7 +26,7 @@ func hostMounts(mark string, files map[string]string) error {
 	if err := unix.Mount("tmpfs", "/run", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755"); err != nil {
 		return fmt.Errorf("mount /run: %w", err)
 	}
-	// Where /var/run is a directory of its own, the sockets in it would meet.
+	// If /var/run is a real directory, the hosts' sockets in it would collide.
 	if fi, err := os.Lstat("/var/run"); err == nil && fi.IsDir() {
 		if err := unix.Mount("/run", "/var/run", "", unix.MS_BIND, ""); err != nil {
 			return fmt.Errorf("mount /var/run: %w", err)
@@ -36,8 +35,8 @@ func hostMounts(mark string, files map[string]string) error {
 	if err := os.MkdirAll("/run/lock", 0o755); err != nil {
 		return err
 	}
-	// Daemons write to /etc and /var/lib (dockerd makes /etc/docker/key.json):
-	// an overlay keeps that off the machine, and lets mount points be made.
+	// Daemons write to /etc and /var/lib; for example, dockerd creates /etc/docker/key.json. An overlay keeps those
+	// writes off the machine, and allows creating mount points.
 	for _, dir := range []string{"/etc", "/var/lib"} {
 		err := overlay(dir, filepath.Join(mark, filepath.Base(dir)))
 		if err != nil && !errors.Is(err, unix.ENODEV) { // a kernel without overlayfs: the host shares dir
@@ -60,8 +59,8 @@ func hostMounts(mark string, files map[string]string) error {
 			return err
 		}
 	}
-	// Shared, as systemd leaves it: a workload's namespace then follows mounts
-	// and unmounts of the host's, and holds no network namespace for longer.
+	// Make the mounts shared, as systemd does. The host's mounts and unmounts then propagate to its workloads, which
+	// would otherwise keep deleted network namespaces alive.
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, ""); err != nil {
 		return fmt.Errorf("share mounts: %w", err)
 	}
@@ -84,8 +83,8 @@ func workloadMounts(files map[string]string) error {
 	return nil
 }
 
-// freshSys mounts /sys anew, since it shows the network namespace of whoever
-// mounted it, and puts the cgroup mounts back that the new one hides.
+// freshSys remounts /sys, which shows the network namespace of the process that mounted it, and restores the cgroup
+// mounts that the new mount hides.
 func freshSys() error {
 	const cgroups = "/sys/fs/cgroup"
 	tree, err := unix.OpenTree(unix.AT_FDCWD, cgroups, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
@@ -112,7 +111,7 @@ func mountSys() error {
 	return nil
 }
 
-// overlay makes changes below dir stay in scratch, a directory on a tmpfs.
+// overlay redirects changes below dir to scratch, a directory on a tmpfs.
 func overlay(dir, scratch string) error {
 	upper, work := filepath.Join(scratch, "upper"), filepath.Join(scratch, "work")
 	for _, d := range []string{upper, work} {
@@ -127,8 +126,8 @@ func overlay(dir, scratch string) error {
 	return nil
 }
 
-// showFile makes the file at source appear at path. It never changes the
-// machine: path is made or replaced only where it is the host's own.
+// showFile bind-mounts source at path. It never changes the machine: path is created or replaced only on the host's
+// own overlay.
 func showFile(source, path string) error {
 	var fsType unix.Statfs_t
 	if err := unix.Statfs(filepath.Dir(path), &fsType); err != nil {

@@ -11,13 +11,12 @@ import (
 	"time"
 )
 
-// registry holds a record per lab of this machine. It is in /run since a
-// machine's restart ends all labs.
+// registry holds one record per lab on this machine. It is in /run, because no lab survives a reboot.
 const registry = "/run/weft-netlab"
 
-// record is what the next run must know to end a lab whose owner has crashed.
+// record holds what the next run needs to clean up a lab whose owner has crashed.
 type record struct {
-	ID    string `json:"id"` // random; all marks hold it
+	ID    string `json:"id"` // random; part of every mark
 	Name  string `json:"name"`
 	Dir   string `json:"dir"`   // the lab's files
 	Owner int    `json:"owner"` // process ID, with
@@ -28,7 +27,7 @@ type record struct {
 func (r record) path() string   { return filepath.Join(registry, r.ID+".json") }
 func (r record) cgroup() string { return "/weft-netlab-" + r.ID }
 
-// mark tells the processes of the lab, or of one host.
+// mark identifies the processes of the lab, or of one host.
 func (r record) mark(host string) mark {
 	m := mark{env: r.ID + "/", dir: "/run/.weft-netlab." + r.ID, cgroup: r.cgroup()}
 	if host != "" {
@@ -39,7 +38,7 @@ func (r record) mark(host string) mark {
 	return m
 }
 
-// save writes the record, whole or not at all.
+// save writes the record atomically.
 func (r record) save() error {
 	b, err := json.Marshal(r)
 	if err != nil {
@@ -55,7 +54,7 @@ func (r record) save() error {
 	return os.Rename(temp, r.path())
 }
 
-// orphaned reports whether nobody will close the lab.
+// orphaned reports whether the lab's owner has exited. A kept lab is orphaned only once all its processes have too.
 func (r record) orphaned() (bool, error) {
 	if (process{pid: r.Owner, start: r.Start}).runs() {
 		return false, nil
@@ -67,8 +66,8 @@ func (r record) orphaned() (bool, error) {
 	return len(left) == 0, err
 }
 
-// end ends the lab's processes and removes what it has outside its namespaces,
-// the record last, so that a failed end is tried again by the next Sweep.
+// end kills the lab's processes and removes its resources outside its namespaces. It removes the record last, so
+// that the next Sweep retries after a failure.
 func (r record) end(grace time.Duration) error {
 	thaw(r.cgroup())
 	if err := endMarked(r.mark(""), grace); err != nil {
@@ -154,7 +153,7 @@ func readRecords() ([]record, error) {
 	return rs, errors.Join(errs...)
 }
 
-// parseRecord refuses a record that could make Sweep remove a stranger's files.
+// parseRecord rejects a record that could make Sweep remove unrelated files.
 func parseRecord(b []byte, id string, r *record) error {
 	if err := json.Unmarshal(b, r); err != nil {
 		return err

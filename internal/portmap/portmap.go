@@ -4,8 +4,8 @@
 // It tries NAT-PMP, and UPnP-IGD if that yields no mapping. Most gateways that have PCP, the successor
 // of NAT-PMP on the same port, also answer NAT-PMP.
 //
-// Mapper.Run owns all goroutines. mu guards what is shown, asking what is done: one conversation with a
-// gateway at a time.
+// Mapper.Run owns all goroutines. The mutex mu guards the reported state, and asking serializes requests to the
+// gateway.
 package portmap
 
 import (
@@ -20,19 +20,19 @@ import (
 )
 
 const (
-	// leaseTime is how long a port stays open when this host is gone. A gateway may grant less. The lease
-	// is renewed after half of what was granted.
+	// leaseTime is how long a port stays open after this host has gone. A gateway may grant less. The lease is
+	// renewed after half of the granted time.
 	leaseTime = 20 * time.Minute
 	// checkEvery is how often the gateway is checked for a restart or a new address. UPnP gateways do not
 	// announce these, and a host firewall drops the announcements of NAT-PMP.
 	checkEvery = time.Minute
 	// leastPause is the shortest interval between two renewals, or checks, that a gateway can cause.
 	leastPause = time.Second
-	// A gateway that grants nothing is asked again after retryFirst, and then after twice as long each
-	// time: at boot it may be late, but most will never give anything.
+	// After a failure, requests back off from retryFirst to retryMax. A gateway may be slow to boot, but most never
+	// grant a mapping.
 	retryFirst = time.Minute
 	retryMax   = 2 * time.Hour
-	// endTime is for taking a lease back.
+	// endTime is the timeout for releasing a lease.
 	endTime = 2 * time.Second
 )
 
@@ -41,20 +41,20 @@ type Place struct {
 	Host, Gateway netip.Addr // IPv4; invalid: there is no such network
 }
 
-// Options are what a Mapper needs. All are required.
+// Options configures a Mapper. All fields are required.
 type Options struct {
-	Port    int // of TCP and UDP
+	Port    int // for both TCP and UDP
 	Place   func() Place
-	Changed func() // told when Endpoint is another one
+	Changed func() // called when Endpoint changes
 	Log     *slog.Logger
 }
 
-// Mapper keeps a port open. Make it with New.
+// Mapper keeps a port open. Create it with New.
 type Mapper struct {
 	o        Options
 	speakers []speaker
 	moved    chan struct{}
-	ended    context.Context // by Remove
+	ended    context.Context // canceled by Remove
 	end      context.CancelFunc
 
 	asking    sync.Mutex // guards the next two
@@ -72,7 +72,7 @@ func New(o Options) *Mapper {
 	return m
 }
 
-// Endpoint is where this host is reached from outside its network; invalid: nowhere.
+// Endpoint returns this host's public endpoint, which is invalid if there is no mapping.
 func (m *Mapper) Endpoint() netip.AddrPort {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -82,7 +82,7 @@ func (m *Mapper) Endpoint() netip.AddrPort {
 // Moved signals that this host may have moved to another network. It does not block.
 func (m *Mapper) Moved() { wait.Signal(m.moved) }
 
-// Run asks for the port, and keeps it until ctx ends or Remove is called. The lease stays then: a
+// Run requests the mapping, and renews it until ctx is done or Remove is called. It does not release the lease, so a
 // later Mapper can renew it.
 func (m *Mapper) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
@@ -134,7 +134,7 @@ func (m *Mapper) wait(ctx context.Context, held lease, d time.Duration) (moved b
 	}
 }
 
-// watch passes on the gateway's announcements until ctx ends, each after leastPause.
+// watch forwards the gateway's announcements until ctx is done, delaying each by leastPause.
 func (m *Mapper) watch(ctx context.Context, p protocol, announced chan<- struct{}) {
 	err := p.watch(ctx, func() {
 		_ = wait.Sleep(ctx, leastPause)
@@ -148,7 +148,7 @@ func (m *Mapper) watch(ctx context.Context, p protocol, announced chan<- struct{
 	}
 }
 
-// renew gets or extends the lease. It returns the one that is held now, and whether that is new.
+// renew obtains or extends the lease. It returns the current lease, and whether it was just granted.
 func (m *Mapper) renew(ctx context.Context) (lease, bool) {
 	m.asking.Lock()
 	defer m.asking.Unlock()
@@ -188,7 +188,7 @@ func (m *Mapper) renew(ctx context.Context) (lease, bool) {
 	return got, ok
 }
 
-// Remove ends Run and takes the lease back.
+// Remove stops Run and releases the lease.
 func (m *Mapper) Remove() {
 	m.end()
 	m.asking.Lock()

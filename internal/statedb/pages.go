@@ -11,17 +11,16 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// pages are those of a state file, which make up a tree for each bucket. bbolt goes
-// wherever a page says: round in circles, or on to free four thousand million pages when
-// it is replaced. Its own Check does, too, in a goroutine whose faults end the program.
+// pages validates the page tree of each bucket. bbolt trusts page headers, so a corrupt one can make it loop forever
+// or free four billion pages. Its own Check trusts them too, and runs in a goroutine whose faults crash the process.
 type pages struct {
 	f    io.ReaderAt
 	tx   *bbolt.Tx
 	size int64
-	used []bool // by the page's number
+	used []bool // indexed by page ID
 }
 
-// newPages looks at the tree of the bucket that has the others.
+// newPages validates the tree of the root bucket.
 func newPages(f *os.File, size int64, tx *bbolt.Tx) (*pages, error) {
 	fi, err := f.Stat()
 	if err != nil {
@@ -32,16 +31,16 @@ func newPages(f *os.File, size int64, tx *bbolt.Tx) (*pages, error) {
 	return p, p.bucket(tx.Cursor().Bucket())
 }
 
-// bucket looks at a bucket's tree, before anything is read of it.
+// bucket validates a bucket's tree. Call it before reading from the bucket.
 func (p *pages) bucket(b *bbolt.Bucket) error {
 	if b.Root() == 0 {
-		return nil // it is small, and within the page of the bucket above
+		return nil // an inline bucket is stored in its parent's page
 	}
 	return p.tree(uint64(b.Root()))
 }
 
-// tree looks at the pages below the one with that number, and at that. An element of a branch
-// has 16 bytes, whose last 8 are the number of a page below.
+// tree validates a page and its descendants. A branch element has 16 bytes, of which the last 8 are the ID of a
+// child page.
 func (p *pages) tree(id uint64) error {
 	const branch = 1
 	flags, elements, err := p.claim(id)
@@ -60,11 +59,11 @@ func (p *pages) tree(id uint64) error {
 	return nil
 }
 
-// pageHead is what a page begins with: its number, 8 bytes, its flags and the number of its
-// elements, 2 each, and how many pages it goes on for, 4, in the machine's byte order.
+// pageHead is the size of a page header. It holds, in native byte order, the page ID (8 bytes), the flags and
+// element count (2 bytes each), and the number of overflow pages (4 bytes).
 const pageHead = 16
 
-// claim says that a page, with those that it goes on for, has its place, and nothing else has them.
+// claim marks a page and its overflow pages as used. It fails if they are out of bounds or already used.
 func (p *pages) claim(id uint64) (flags, elements uint16, err error) {
 	if id >= uint64(len(p.used)) {
 		return 0, 0, fmt.Errorf("page %d is past the end of the file", id)
@@ -88,8 +87,8 @@ func (p *pages) claim(id uint64) (flags, elements uint16, err error) {
 	return binary.NativeEndian.Uint16(head[8:]), binary.NativeEndian.Uint16(head[10:]), nil
 }
 
-// freeList looks at the pages that are free, and at those that tell of them. Where these
-// begin, the meta page of the last change says: see metas.
+// freeList validates the free pages and the pages that list them. The latest meta page points to that list; see
+// metas for its layout.
 func (p *pages) freeList() error {
 	at := make([]byte, 8)
 	if _, err := p.f.ReadAt(at, int64(p.tx.ID()%2)*p.size+pageHead+32); err != nil {

@@ -15,13 +15,12 @@ import (
 	berrors "go.etcd.io/bbolt/errors"
 )
 
-// bbolt guards its first two pages by checksums and nothing else. So for every
-// bucket the bucket "sum" has the exclusive or of a hash of each of its keys and
-// values, moved on by each Apply and looked at by Open: a file with a flipped bit, a
-// lost page or its end cut off is not taken for one that says something else.
+// sumBucket holds a checksum of every other bucket, because bbolt checksums only its two meta pages. A checksum is
+// the XOR of the hashes of all key-value pairs. Apply updates it and Open verifies it, which detects flipped bits,
+// lost pages and truncation.
 const sumBucket = "sum"
 
-// damagedError says that a state file is not what was written.
+// damagedError means that a state file is corrupt.
 type damagedError struct{ why error }
 
 func (e *damagedError) Error() string { return e.why.Error() }
@@ -41,14 +40,14 @@ func opened(path string, err error) error {
 	return fmt.Errorf("open state file %s: %w", path, err)
 }
 
-// errOneMeta says that one of the two meta pages, which are written in turn, is not what was
-// written: the last change may be missing. The rest is whole.
+// errOneMeta means that one of the two meta pages, which bbolt writes alternately, is corrupt. The last transaction
+// may be lost, but the rest of the file is intact.
 var errOneMeta = errors.New("one of the meta pages is damaged")
 
-// metas says whether both meta pages are what was written. What they are: after the page's
-// head of 16 bytes, in the machine's byte order, magic, version, page size and flags of 4
-// bytes each, the root bucket and its sequence, the list of free pages, the file's end and the
-// number of the change, 8 each, and FNV-1a over all that. bbolt takes the other one without a word.
+// metas verifies both meta pages, because bbolt silently falls back to the other if one is corrupt. After the
+// 16-byte page header, a meta page holds, in native byte order: the magic number, version, page size and flags (4
+// bytes each); the root bucket, its sequence, the freelist page, the page count and the transaction ID (8 bytes
+// each); and an FNV-1a hash of those fields.
 func metas(f io.ReaderAt, size int64) error {
 	const head, sum = 16, 56
 	page := make([]byte, head+sum+8)
@@ -65,14 +64,14 @@ func metas(f io.ReaderAt, size int64) error {
 	return nil
 }
 
-// verify reads all of the file at path, if there is one, and changes nothing. errOneMeta
-// leaves it usable.
+// verify checks the whole file at path, if it exists, without changing it. The file is still usable after
+// errOneMeta.
 func verify(path string) error {
 	if fi, err := os.Stat(path); errors.Is(err, os.ErrNotExist) || err == nil && fi.Size() == 0 {
 		return nil
 	}
 	return read(path, true, func(f *os.File, size int64, tx *bbolt.Tx) error {
-		// What the disk does not give now would be a fault below, and look like damage.
+		// Detect I/O errors now: through the memory map they would be faults, which look like corruption.
 		if _, err := io.Copy(io.Discard, f); err != nil {
 			return err
 		}
@@ -102,7 +101,7 @@ func verify(path string) error {
 		if err != nil {
 			return err
 		}
-		if buckets != sums || sums == 0 && tx.ID() > 1 { // the first change makes one
+		if buckets != sums || sums == 0 && tx.ID() > 1 { // the first transaction creates a checksum
 			return errors.New("a bucket is missing")
 		}
 		if err := ps.freeList(); err != nil {
@@ -112,12 +111,10 @@ func verify(path string) error {
 	})
 }
 
-// read opens the file at path for reading and has look at it, whose errors and panics say
-// that the file is damaged, but for errOneMeta and errors of the disk. size is that of its
-// pages. The list of free pages is read only with free.
+// read opens the file at path read-only and calls look with the page size. Panics and errors count as corruption,
+// except errOneMeta and I/O errors. The freelist is loaded only if free is set.
 func read(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx) error) (err error) {
-	// What is missing from the end of the file is a fault of the memory that it is
-	// mapped to, and what bbolt finds there may make it panic.
+	// Reading the memory map of a truncated file faults, and corrupt data can make bbolt panic.
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if p := recover(); p != nil {
@@ -146,7 +143,7 @@ func read(path string, free bool, look func(f *os.File, size int64, tx *bbolt.Tx
 		return &damagedError{fmt.Errorf("open state file %s: %w", path, err)}
 	}
 	err = b.View(func(tx *bbolt.Tx) error { return look(f, int64(b.Info().PageSize), tx) })
-	// After a panic the file stays open, and mapped: it is moved away then.
+	// After a panic the file stays open and mapped, but it is then moved aside.
 	if cerr := b.Close(); cerr != nil && err == nil {
 		return fmt.Errorf("close state file: %w", cerr)
 	}
@@ -192,11 +189,9 @@ func hash(k string, v []byte) uint64 {
 	return binary.BigEndian.Uint64(h.Sum(nil))
 }
 
-// openWritable opens a file that has been verified. What bbolt still finds wrong
-// with it, in its list of free pages, makes it panic. A list that is wrong and does
-// not show would have new data written over old, which the next Open sees. (Without
-// the list, bbolt looks for free pages in a goroutine of its own, whose panics end
-// the program.)
+// openWritable opens a verified file. bbolt panics if it still finds an error in the freelist. An undetected error
+// there would let new data overwrite old, which the next Open detects. (Without a stored freelist, bbolt would scan
+// for free pages in its own goroutine, whose panics cannot be recovered.)
 func openWritable(path string) (d *DB, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {

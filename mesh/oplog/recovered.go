@@ -9,21 +9,21 @@ import (
 	"weft/peer"
 )
 
-// recoveredEpoch is an epoch of this host's own log, as other hosts have sent it. Exchanges bring
-// its entries in order, gossip in any order.
+// recoveredEpoch is an epoch of this host's own oplog, as received from peers. A sync delivers its entries in order,
+// and gossip in any order.
 type recoveredEpoch struct {
 	epoch
-	// other entries with numbers that entries has, too: this host has used them twice
+	// duplicates are further entries for sequence numbers that this host has used twice.
 	duplicates    []Entry
-	sources       map[peer.ID]bool // some of the hosts that sent entries of it
-	lastTick      uint64           // Recovery.tick when an entry came last
+	sources       map[peer.ID]bool // peers that sent its entries; at most maxRecoverySources
+	lastTick      uint64           // Recovery.tick when the last entry arrived
 	version       int              // counts new entries
-	mergedVersion int              // version when a new epoch of this host took its entries over
+	mergedVersion int              // the version that was last merged into a new epoch
 }
 
 const maxRecoverySources = 64
 
-// receive adds an entry that another host has sent, and reports whether it is new.
+// receive adds an entry from a peer, and reports whether it is new.
 func (e *recoveredEpoch) receive(p Proven, from peer.ID) (news bool) {
 	if len(e.sources) < maxRecoverySources {
 		e.sources[from] = true
@@ -47,25 +47,25 @@ func (e *recoveredEpoch) receive(p Proven, from peer.ID) (news bool) {
 // isMerged reports whether the epoch is complete and a new epoch has all its entries.
 func (e *recoveredEpoch) isMerged() bool { return !e.hasNews() && !e.isPartial() }
 
-// hasNews reports whether it has entries that no new epoch has taken over yet.
+// hasNews reports whether the epoch has entries that have not been merged into a new epoch.
 func (e *recoveredEpoch) hasNews() bool { return e.version != e.mergedVersion }
 
-// isRedundant reports whether it is complete and adds nothing to this host's log. Any former member
-// can send such an epoch repeatedly.
+// isRedundant reports whether the epoch is complete and adds nothing to this host's oplog. Any former member can
+// replay such an epoch.
 func (e *recoveredEpoch) isRedundant(own *epoch) bool {
 	return own != nil && e.number < own.number && !e.isPartial() && e.coveredBy(own)
 }
 
 func (e *recoveredEpoch) isPartial() bool { return !e.complete() || len(e.afterGap) > 0 }
 
-// departs reports whether this host leaves the mesh permanently in it.
+// departs reports whether the epoch records this host's permanent departure from the mesh.
 func (e *recoveredEpoch) departs() bool {
 	leaves := func(o Entry) bool { return o.Kind == KindDepart }
 	return e.departed != nil || slices.ContainsFunc(e.duplicates, leaves) ||
 		slices.ContainsFunc(slices.Collect(maps.Values(e.afterGap)), leaves)
 }
 
-// all are all entries of it, those after a gap included.
+// all returns every entry, including duplicates and those after a gap.
 func (e *recoveredEpoch) all() []Entry {
 	es := slices.Concat(e.entries, e.duplicates)
 	for _, seq := range slices.Sorted(maps.Keys(e.afterGap)) {
@@ -79,7 +79,7 @@ func (e *recoveredEpoch) coveredBy(later *epoch) bool {
 		later.hasGrants(slices.Collect(maps.Values(e.afterGap)))
 }
 
-// size is the size of all entries.
+// size returns the total size of the entries in bytes.
 func (e *recoveredEpoch) size() (n int) {
 	for _, o := range e.duplicates {
 		n += len(o.raw)
@@ -87,15 +87,14 @@ func (e *recoveredEpoch) size() (n int) {
 	return n + e.bytes + e.afterGapBytes
 }
 
-// copy is a copy that shares the entries.
+// copy returns a copy of the epoch that shares the entries' data.
 func (ep *epoch) copy() epoch {
 	c := *ep
 	c.entries, c.grants, c.afterGap, c.afterGapBytes = ep.all(), maps.Clone(ep.grants), make(map[uint64]Entry), 0
 	return c
 }
 
-// holdsUpTo reports whether the epoch has the first seq entries, and whether their chain has that
-// sum, unless sum is nil.
+// holdsUpTo reports whether the epoch has the first seq entries. If sum is not nil, their hash chain must match it.
 func (ep *epoch) holdsUpTo(seq uint64, sum *[8]byte) bool {
 	return ep.complete() && ep.fork == nil && seq <= uint64(len(ep.entries)) &&
 		(sum == nil || chain(ep.entries[:seq]) == *sum)

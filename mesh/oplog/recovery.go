@@ -14,18 +14,18 @@ import (
 // Epochs are retained afterwards, so that the rest of a partial epoch and repeated entries are recognized.
 type Recovery struct {
 	logs      *Replica
-	number    uint64                     // of the epoch that this start writes; 0: none yet
+	number    uint64                     // the epoch opened since startup; 0: none yet
 	epochs    map[uint64]*recoveredEpoch // by number; at most maxRecovered
-	tick      uint64                     // counts received entries, known ones included
-	exchanges map[uint64]int             // how many running exchanges have brought new entries of an epoch
+	tick      uint64                     // counts received entries, including repeated ones
+	exchanges map[uint64]int             // by epoch, the running syncs that have delivered new entries
 
-	partialPeers map[peer.ID]bool // hosts that have part of an epoch that is missing here
-	mergePartial bool             // the next epoch must have what is here of partial ones
-	confirmedAt  time.Time        // when another host had sent all that it has; zero: not yet
-	confirmFrom  time.Time        // what others have sent before then may be out of date
+	partialPeers map[peer.ID]bool // peers that hold a partial epoch that this host lacks
+	mergePartial bool             // the next epoch must incorporate the partial epochs
+	confirmedAt  time.Time        // when a peer had sent everything it holds; zero: not yet
+	confirmFrom  time.Time        // messages received before this time may be stale
 
-	times int       // how often an epoch was opened to recover entries
-	last  time.Time // when that was last
+	times int       // the number of epochs opened to recover entries
+	last  time.Time // when the last of them was opened
 }
 
 const (
@@ -90,11 +90,11 @@ func (r *Recovery) Lacks() bool {
 	return false
 }
 
-// Overtaken reports whether others have more entries of the open epoch than this host. New entries
-// would get the same numbers.
+// Overtaken reports whether peers hold more entries of the open epoch than this host. New entries would reuse their
+// sequence numbers.
 func (r *Recovery) Overtaken() bool { return r.number != 0 && r.epochs[r.number] != nil }
 
-// current is the current epoch of this host's log, or nil.
+// current returns the effective epoch of this host's oplog, or nil.
 func (r *Recovery) current() *epoch {
 	if f := r.logs.feeds[r.logs.self]; f != nil {
 		return f.effective
@@ -144,10 +144,9 @@ func (r *Recovery) EndExchange(x *Request) (some bool) {
 	return some
 }
 
-// open makes a place for an epoch, or returns nil if there is none. Of the current epoch it takes
-// what this host has. If all places are taken, an epoch that adds nothing to the current one is
-// dropped first, the one that was idle for longest; then the lowest partial epoch, whose entries
-// come again. Complete epochs that are still to be merged stay.
+// open starts to track an epoch, or returns nil if there is no room. The current epoch starts with the local
+// entries. At the limit, open evicts the longest-idle epoch that adds nothing to the current one, or else the lowest
+// partial epoch, whose entries peers will resend. It never evicts a complete epoch that is still to be merged.
 func (r *Recovery) open(number uint64) *recoveredEpoch {
 	own := r.current()
 	if len(r.epochs) >= maxRecovered {
@@ -177,8 +176,7 @@ func (r *Recovery) open(number uint64) *recoveredEpoch {
 	return e
 }
 
-// hasPartial reports whether any epoch is partial, and whether one of those is higher than the one
-// that this host writes.
+// hasPartial reports whether any epoch is partial, and whether a partial epoch is higher than the open one.
 func (r *Recovery) hasPartial() (some, higher bool) {
 	for n, e := range r.epochs {
 		if e.isPartial() {
@@ -219,7 +217,7 @@ func (r *Recovery) Reconfirm(now time.Time) {
 
 func (r *Recovery) hasAllOf(from peer.ID, theirs []Mark) bool {
 	if theirs == nil {
-		return !r.partialPeers[from] // roots leave out partial epochs
+		return !r.partialPeers[from] // root hashes omit partial epochs
 	}
 	i := slices.IndexFunc(theirs, func(k Mark) bool { return k.Author == r.logs.self })
 	if i < 0 {
@@ -236,7 +234,7 @@ func (r *Recovery) hasAllOf(from peer.ID, theirs []Mark) bool {
 	return r.holdsUpTo(k.Epoch, k.Seq, &k.Sum)
 }
 
-// holdsUpTo reports whether this host has the first seq entries of that epoch of its own.
+// holdsUpTo reports whether this host has the first seq entries of the given epoch of its own oplog.
 func (r *Recovery) holdsUpTo(number, seq uint64, sum *[8]byte) bool {
 	if number == 0 {
 		return true
@@ -248,11 +246,9 @@ func (r *Recovery) holdsUpTo(number, seq uint64, sum *[8]byte) bool {
 	return own != nil && own.number == number && own.holdsUpTo(seq, sum)
 }
 
-// dropPartial is called when a host has sent all that it has. If it sent part of an epoch before,
-// it does not have that epoch any more, and the rest will not come from it. What is here of the
-// epoch is first merged into this host's log, then it is dropped.
-//
-// Epochs of which an exchange is just bringing entries stay.
+// dropPartial is called when a peer has sent everything it holds. If it sent part of an epoch earlier, it has since
+// lost that epoch and will not send the rest. The entries received so far are first merged into this host's oplog,
+// and then dropped. Epochs that a running sync is still delivering are kept.
 func (r *Recovery) dropPartial(from peer.ID) {
 	own := r.current()
 	for n, e := range r.epochs {
@@ -272,8 +268,8 @@ func (r *Recovery) dropPartial(from peer.ID) {
 // Recovery happens once or twice in a host's lifetime. Repeated recovery means that a clone is writing the
 // same oplog, with each copy opening an epoch above the other's.
 const (
-	FreeRecoveries = 3                // before the first pause
-	RecoveryPause  = 10 * time.Second // the first one; each is longer than the one before
+	FreeRecoveries = 3                // recoveries allowed before the first pause
+	RecoveryPause  = 10 * time.Second // the first pause, which then doubles up to five times
 )
 
 // Pause returns how long to wait before opening an epoch to recover entries. Epochs opened for other reasons

@@ -44,12 +44,12 @@ var prologue = []byte("WireGuard v1 zx2c4 Jason@zx2c4.com")
 
 var errMalformed = errors.New("malformed message")
 
-// identity is this device's own key, and what is derived from it.
+// identity is the device's key pair, and the keys derived from it.
 type identity struct {
 	static noise.DHKey
 	parsed *ecdh.PrivateKey // of static
 	mac1   Key              // of messages to this device
-	cookie Key              // of the cookies that it gives
+	cookie Key              // encrypts the cookies that it issues
 }
 
 func newIdentity(private Key) (*identity, error) {
@@ -85,7 +85,7 @@ func timestampOf(t time.Time) (b timestamp) {
 	return b
 }
 
-// initiate makes an initiation for a peer, without its MACs.
+// initiate builds an initiation for a peer, without its MACs.
 func (i *identity) initiate(to, preshared Key, index uint32, at timestamp) (*noise.HandshakeState, []byte, error) {
 	h, err := i.handshake(true, to[:], preshared[:])
 	if err != nil {
@@ -120,7 +120,7 @@ func (i *identity) readInitiation(b []byte) (in initiated, err error) {
 	return in, nil
 }
 
-// respond makes the response without its MACs, and the keys of the session.
+// respond builds the response without its MACs, and derives the session keys.
 func (in initiated) respond(preshared Key, index uint32) ([]byte, keys, error) {
 	if err := in.state.SetPresharedKey(preshared[:]); err != nil {
 		return nil, keys{}, err
@@ -137,7 +137,7 @@ func (in initiated) respond(preshared Key, index uint32) ([]byte, keys, error) {
 	return b, k, err
 }
 
-// readResponse ends a handshake that this device has begun.
+// readResponse completes a handshake that this device initiated.
 func readResponse(h *noise.HandshakeState, b []byte) (k keys, sender uint32, err error) {
 	if len(b) != responseSize {
 		return k, 0, errMalformed
@@ -155,7 +155,7 @@ func readResponse(h *noise.HandshakeState, b []byte) (k keys, sender uint32, err
 	return k, binary.LittleEndian.Uint32(b[4:]), err
 }
 
-// forgetEphemeral overwrites the private key that was made for one handshake. h may be nil.
+// forgetEphemeral overwrites a handshake's ephemeral private key. h may be nil.
 func forgetEphemeral(h *noise.HandshakeState) {
 	if h != nil {
 		clear(h.LocalEphemeral().Private)
@@ -178,6 +178,6 @@ func newKeys(send, receive *noise.CipherState) (k keys, err error) {
 
 func randomIndex() uint32 {
 	var b [4]byte
-	rand.Read(b[:]) // never fails: crypto/rand ends the program instead
+	rand.Read(b[:]) // never fails: crypto/rand crashes the process instead
 	return binary.LittleEndian.Uint32(b[:])
 }

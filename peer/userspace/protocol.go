@@ -22,7 +22,7 @@ type protocol struct {
 	log  *slog.Logger
 	wall func() time.Time
 	send func(to *endpoint, b []byte)
-	wake func() // step is to be called soon
+	wake func() // requests a call to step
 
 	routes   atomic.Pointer[routes]
 	sessions atomic.Pointer[map[uint32]*session] // by their local index
@@ -50,7 +50,7 @@ func newProtocol(log *slog.Logger, wall func() time.Time, send func(*endpoint, [
 	return d
 }
 
-// toSend returns the session by which a packet goes to a peer; nil: it has to wait.
+// toSend returns the session for sending to a peer, or nil if packets must wait for a handshake.
 func (d *protocol) toSend(now time.Duration, p *peer) *session {
 	s := p.session.Load()
 	if !s.usable(now) {
@@ -62,18 +62,18 @@ func (d *protocol) toSend(now time.Duration, p *peer) *session {
 	return s
 }
 
-// ask has step begin a handshake.
+// ask requests a handshake, which step initiates.
 func (d *protocol) ask(p *peer) {
 	if p.asks.CompareAndSwap(false, true) {
 		d.wake()
 	}
 }
 
-// hold keeps a packet until there is a session. The packet is its own from now on.
+// hold queues a packet until there is a session. It takes ownership of the packet.
 func (d *protocol) hold(now time.Duration, p *peer, packet []byte) {
 	p.waiting.mu.Lock()
 	s := p.session.Load()
-	if s.usable(now) { // made meanwhile: use has taken what waited
+	if s.usable(now) { // established meanwhile, and use has already drained the queue
 		p.waiting.mu.Unlock()
 		d.transmit(now, p, s, packet)
 		return
@@ -97,8 +97,8 @@ func (d *protocol) transmit(now time.Duration, p *peer, s *session, packet []byt
 	d.send(to, b)
 }
 
-// open decrypts a data message in place, and returns the packet in it; nil: there is none. from is
-// where it came from.
+// open decrypts a data message in place, and returns the inner packet, or nil if there is none. from is the
+// message's source.
 func (d *protocol) open(now time.Duration, b []byte, from *origin, n *nonce) []byte {
 	if len(b) < headerSize+tagSize {
 		return nil
@@ -130,7 +130,7 @@ func (d *protocol) open(now time.Duration, b []byte, from *origin, n *nonce) []b
 	return packet[:size]
 }
 
-// confirm begins to send by a session that the peer has begun, since it has used it.
+// confirm starts to send on a session that the peer initiated, now that the peer has used it.
 func (d *protocol) confirm(now time.Duration, s *session) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -149,8 +149,8 @@ func (d *protocol) use(now time.Duration, s *session) {
 	p.asks.Store(false)
 	d.drop(p.previous)
 	current := p.session.Load()
-	// The peer began s before it answered the handshake of this device. One that it begins later
-	// counts: it may have lost the current session.
+	// The peer initiated s before it answered this device's handshake. A session that it initiates later always
+	// wins, because the peer may have lost the current one.
 	crossed := current != nil && current.begun && !s.begun && s.made <= current.made
 	if crossed && bytes.Compare(d.identity.static.Public, p.key[:]) > 0 {
 		p.previous = s
@@ -162,12 +162,12 @@ func (d *protocol) use(now time.Duration, s *session) {
 	for _, packet := range waiting {
 		d.transmit(now, p, s, packet)
 	}
-	if len(waiting) == 0 && s.begun { // the peer sends only then
+	if len(waiting) == 0 && s.begun { // the responder cannot send until it has received a packet
 		d.transmit(now, p, s, nil)
 	}
 }
 
-// add makes a session known by its index. mu is held.
+// add registers a session under its index. mu is held.
 func (d *protocol) add(s *session) {
 	all := maps.Clone(*d.sessions.Load())
 	all[s.local] = s
@@ -186,7 +186,7 @@ func (d *protocol) drop(ss ...*session) {
 	d.sessions.Store(&all)
 }
 
-// newIndex returns one that no session and no initiation has. mu is held.
+// newIndex returns an index that no session or initiation uses. mu is held.
 func (d *protocol) newIndex() uint32 {
 	for {
 		i := randomIndex()
@@ -291,7 +291,7 @@ func (d *protocol) takeCookie(now time.Duration, b []byte) {
 	}
 }
 
-// sendHandshake ends a message with its MACs, and sends it. mu is held.
+// sendHandshake adds the MACs to a message, and sends it. mu is held.
 func (d *protocol) sendHandshake(now time.Duration, p *peer, b []byte) {
 	if p.cookie != nil && now-p.cookieAt >= cookieFor {
 		p.cookie = nil
@@ -324,7 +324,7 @@ func (d *protocol) step(now time.Duration) {
 
 func since(now time.Duration, moment int64) time.Duration { return now - time.Duration(moment) }
 
-// stepPeer reports whether it has begun a handshake. mu is held.
+// stepPeer runs a peer's timers, and reports whether it has initiated a handshake. mu is held.
 func (d *protocol) stepPeer(now time.Duration, p *peer) bool {
 	s := p.session.Load()
 	if p.madeAt != 0 && now-p.madeAt >= forgetAfter {
@@ -332,7 +332,7 @@ func (d *protocol) stepPeer(now time.Duration, p *peer) bool {
 		s = nil
 	}
 	if s != nil && now-s.made < retryAfter && p.initiation == nil {
-		p.asks.Store(false) // for a packet of the session before this one
+		p.asks.Store(false) // the request was for the previous session
 	}
 	if at := p.last.unanswered.Load(); at != 0 && since(now, at) >= silenceAfter {
 		p.last.unanswered.Store(0)
@@ -365,7 +365,7 @@ func (d *protocol) stepPeer(now time.Duration, p *peer) bool {
 	case i != nil && now-i.at >= i.wait:
 		p.forgetSource()
 		return d.initiate(now, p, i.began)
-	case i == nil && p.asks.Load() && now-p.madeAt >= retryAfter: // or the peer has begun one just now
+	case i == nil && p.asks.Load() && now-p.madeAt >= retryAfter: // otherwise the peer has just initiated one
 		return d.initiate(now, p, now)
 	}
 	return false
@@ -383,7 +383,7 @@ func (d *protocol) initiate(now time.Duration, p *peer, began time.Duration) boo
 	// Jitter keeps simultaneous initiations from colliding again.
 	wait := retryAfter + rand.N(time.Second/3)
 	p.initiation = &initiation{state: state, index: index, began: began, at: now, wait: wait}
-	if err != nil { // a public key of no use: it costs as much, and is not tried more often
+	if err != nil { // an invalid public key costs as much CPU, so it is retried at the usual rate
 		d.log.Debug("cannot initiate a handshake", "err", err)
 		return true
 	}
@@ -391,7 +391,7 @@ func (d *protocol) initiate(now time.Duration, p *peer, began time.Duration) boo
 	return true
 }
 
-// forget ends all that a peer has. mu is held.
+// forget discards a peer's sessions and handshake state. mu is held.
 func (d *protocol) forget(p *peer) {
 	d.forgetSessions(p)
 	p.endInitiation()
@@ -399,14 +399,14 @@ func (d *protocol) forget(p *peer) {
 	p.asks.Store(false)
 }
 
-// forgetSessions leaves a handshake under way alone. mu is held.
+// forgetSessions discards a peer's sessions, but not a handshake in progress. mu is held.
 func (d *protocol) forgetSessions(p *peer) {
 	d.drop(p.sessions()...)
 	p.session.Store(nil)
 	p.previous, p.next, p.madeAt = nil, nil, 0
 }
 
-// setPrivate changes this device's own key, which ends all sessions. Zero is none. mu is held.
+// setPrivate changes the device's private key, which discards all sessions. The zero key removes it. mu is held.
 func (d *protocol) setPrivate(k Key) error {
 	if k == d.private {
 		return nil
@@ -429,7 +429,7 @@ func (d *protocol) setPrivate(k Key) error {
 	return nil
 }
 
-// remove ends a peer. mu is held.
+// remove deletes a peer. mu is held.
 func (d *protocol) remove(p *peer) {
 	d.forget(p)
 	clear(p.preshared[:])
@@ -449,7 +449,7 @@ func (d *protocol) allow(p *peer, a netip.Prefix) {
 	p.allowed = append(p.allowed, a)
 }
 
-// disallow takes a prefix from a peer. mu is held.
+// disallow removes a prefix from a peer. mu is held.
 func (d *protocol) disallow(p *peer, a netip.Prefix) {
 	if d.allowed[a] == p {
 		delete(d.allowed, a)
