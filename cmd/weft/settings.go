@@ -81,6 +81,9 @@ func (a *app) loadSettings(cmd *cobra.Command) (err error) {
 	case err != nil:
 		fmt.Fprintln(a.stderr, "weft: warning:", err)
 	}
+	if launch {
+		a.warnAboutComments() // before validation, because a comment often makes its value invalid
+	}
 	return a.applySettings(cmd, launch)
 }
 
@@ -115,17 +118,13 @@ func (s settings) export() error {
 	return nil
 }
 
-// warnings lists the lines that have no effect, or probably not the intended one.
-// It quotes no values, which may be secrets.
+// warnings lists the lines that have no effect. It quotes no values, which may be secrets.
 func (s settings) warnings(root *cobra.Command) (warnings []string) {
 	for _, line := range s.ignored {
 		warnings = append(warnings, fmt.Sprintf("%s: line %d is ignored: it is not NAME=VALUE", settingsFile, line))
 	}
 	known := knownVariables(root)
 	for _, name := range slices.Sorted(maps.Keys(s.vars)) {
-		if v := s.vars[name]; v.LooksCommented {
-			warnings = append(warnings, commentWarning(v))
-		}
 		meant := strings.Replace(strings.ToUpper(name), "WEAVE_", "WEFT_", 1)
 		if slices.Contains(known, "WEFT_"+meant) { // such as PEERS, from Weave Net's unit
 			meant = "WEFT_" + meant
@@ -142,8 +141,14 @@ func (s settings) warnings(root *cobra.Command) (warnings []string) {
 	return warnings
 }
 
-// commentWarning explains that "#" after a value starts no comment, as in systemd's environment files.
-func commentWarning(v textinput.Assignment) string {
-	return fmt.Sprintf("%s: line %d: the # and the text after it are part of the value of %s: "+
-		"move a comment to a line of its own, or quote the value if the # belongs to it", settingsFile, v.Line, v.Name)
+// warnAboutComments explains that "#" after a value starts no comment, as in systemd's environment files. It quotes no
+// values, which may be secrets.
+func (a *app) warnAboutComments() {
+	for _, name := range slices.Sorted(maps.Keys(a.settings.vars)) {
+		if v := a.settings.vars[name]; v.LooksCommented {
+			fmt.Fprintf(a.stderr, "weft: warning: %s: line %d: the # and the text after it are part of the value "+
+				"of %s: move a comment to a line of its own, or quote the value if the # belongs to it\n",
+				settingsFile, v.Line, name)
+		}
+	}
 }
