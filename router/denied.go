@@ -13,10 +13,11 @@ import (
 )
 
 var protocolNames = map[uint8]string{
-	unix.IPPROTO_ICMP: "icmp",
-	unix.IPPROTO_TCP:  "tcp",
-	unix.IPPROTO_UDP:  "udp",
-	unix.IPPROTO_SCTP: "sctp",
+	unix.IPPROTO_ICMP:   "icmp",
+	unix.IPPROTO_ICMPV6: "icmp",
+	unix.IPPROTO_TCP:    "tcp",
+	unix.IPPROTO_UDP:    "udp",
+	unix.IPPROTO_SCTP:   "sctp",
 }
 
 // denied reads the recent denials from the kernel. It calls names only if there are any.

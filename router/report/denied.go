@@ -54,12 +54,17 @@ func (e DenialEnd) String() string {
 // NameDenials completes the ends of denials from their addresses, and sorts the denials.
 func (r Report) NameDenials(denials []Denial) {
 	ends := r.addressUsers()
-	describe := func(a netip.Addr) DenialEnd {
+	describe := func(denied netip.Addr) DenialEnd {
+		a := denied
+		if b := a.As16(); r.Router.IPv6Range.Contains(a) { // a workload is known by its IPv4 address
+			a = netip.AddrFrom4([4]byte(b[12:]))
+		}
 		end, ok := ends[a]
 		if !ok {
 			end = DenialEnd{Address: a, Host: r.hostOf(a)}
 			ends[a] = end
 		}
+		end.Address = denied
 		return end
 	}
 	for i, d := range denials {

@@ -53,3 +53,18 @@ The list is full: further connections are denied, but not recorded.
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
+
+func TestIPv6DenialsAreNamed(t *testing.T) {
+	r := Report{
+		Router:      Router{IPv6Range: netip.MustParsePrefix("fd01::/96")},
+		Attachments: []Attachment{{Container: "db", Addresses: []netip.Prefix{netip.MustParsePrefix("10.33.1.1/22")}}},
+	}
+	d := []Denial{{
+		Source: DenialEnd{Address: netip.MustParseAddr("2001:db8::a21:101")},
+		Target: DenialEnd{Address: netip.MustParseAddr("fd01::a21:101")},
+	}}
+	r.NameDenials(d)
+	if got := d[0].Source.String() + " to " + d[0].Target.String(); got != "2001:db8::a21:101 to db (fd01::a21:101)" {
+		t.Error(got)
+	}
+}
