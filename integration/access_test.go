@@ -23,8 +23,8 @@ func (w *workload) servesPorts(t *testing.T, ports ...int) {
 		var tcp net.Listener
 		var udp net.PacketConn
 		if err := w.Do(func() (err error) {
-			if tcp, err = net.Listen("tcp4", fmt.Sprint(":", port)); err == nil {
-				udp, err = net.ListenPacket("udp4", fmt.Sprint(":", port))
+			if tcp, err = net.Listen("tcp", fmt.Sprint(":", port)); err == nil {
+				udp, err = net.ListenPacket("udp", fmt.Sprint(":", port))
 			}
 			return err
 		}); err != nil {
@@ -56,7 +56,7 @@ type attempt struct {
 // connects retries until the attempt succeeds or ctx ends. UDP datagrams are large enough to be fragmented.
 func (a attempt) connects(ctx context.Context) bool {
 	var c net.Conn
-	dial := func() (err error) { c, err = new(net.Dialer).DialContext(ctx, a.network+"4", a.to); return err }
+	dial := func() (err error) { c, err = new(net.Dialer).DialContext(ctx, a.network, a.to); return err }
 	for a.from.Do(dial) != nil { // a container that has just started may have no interface or listener yet
 		select {
 		case <-ctx.Done():

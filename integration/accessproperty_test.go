@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"net/netip"
 	"os"
 	"slices"
@@ -27,6 +28,7 @@ type accessModel struct {
 	*rand.Rand
 	all   []*workload
 	names map[string][]*workload
+	ipv6  netip.Prefix
 }
 
 var modelPorts = []int{7000, 7001, 7002}
@@ -39,8 +41,8 @@ func (m *accessModel) rule() (r modelRule) {
 	case kind == 0:
 		parts, r.source = []string{"*"}, func(*workload) bool { return true }
 	case kind < 3:
-		net := netip.PrefixFrom(netip.MustParseAddr(m.workload().addr), []int{13, 30, 31, 32}[m.IntN(4)]).Masked()
-		parts, r.source = []string{net.String()}, func(w *workload) bool { return net.Contains(netip.MustParseAddr(w.addr)) }
+		block := netip.PrefixFrom(netip.MustParseAddr(m.workload().addr), []int{13, 30, 31, 32}[m.IntN(4)]).Masked()
+		parts, r.source = []string{block.String()}, func(w *workload) bool { return block.Contains(netip.MustParseAddr(w.addr)) }
 	default:
 		name := []string{m.workload().Name(), m.workload().Name(), "group", "group", "absent"}[m.IntN(5)]
 		parts = []string{name + []string{"", ".weft.local"}[m.IntN(2)]}
@@ -67,7 +69,8 @@ func (m *accessModel) rule() (r modelRule) {
 	return r
 }
 
-// attempts returns every connection between the workloads, with the result that the rules imply.
+// attempts returns every connection between the workloads, with the result that the rules imply. Each IPv4 connection
+// is followed by the same over IPv6.
 func (m *accessModel) attempts(rules map[*workload][]modelRule) (all []attempt) {
 	for _, to := range m.all {
 		list, guarded := rules[to]
@@ -75,8 +78,10 @@ func (m *accessModel) attempts(rules map[*workload][]modelRule) (all []attempt) 
 			for _, port := range modelPorts {
 				for _, network := range []string{"tcp", "udp"} {
 					allows := func(r modelRule) bool { return r.source(from) && r.port(network, port) }
-					if from != to {
-						all = append(all, attempt{from, network, fmt.Sprint(to.addr, ":", port), !guarded || slices.ContainsFunc(list, allows)})
+					for _, addr := range []string{to.addr, to.overIPv6(m.ipv6).addr} {
+						if target := net.JoinHostPort(addr, strconv.Itoa(port)); from != to {
+							all = append(all, attempt{from, network, target, !guarded || slices.ContainsFunc(list, allows)})
+						}
 					}
 				}
 			}
@@ -85,17 +90,16 @@ func (m *accessModel) attempts(rules map[*workload][]modelRule) (all []attempt) 
 	return all
 }
 
-// TestAccessProperty compares random rules with real connections among five workloads on two hosts, and with the
-// verdicts of `weft doctor`. WEFT_ACCESS_SEED and WEFT_ACCESS_ROUNDS choose other and longer runs.
+// TestAccessProperty compares random rules with real connections, in both families, among five workloads on two hosts,
+// and with the verdicts of `weft doctor`. WEFT_ACCESS_SEED and WEFT_ACCESS_ROUNDS choose other and longer runs.
 func TestAccessProperty(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
 	seed, _ := strconv.ParseUint(os.Getenv("WEFT_ACCESS_SEED"), 10, 64)
 	rounds, _ := strconv.Atoi(os.Getenv("WEFT_ACCESS_ROUNDS"))
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
-	launchMesh(t, hs)
-	waitPeers(t, hs...)
-	m := &accessModel{Rand: rand.New(rand.NewPCG(seed, 0)), names: map[string][]*workload{}}
+	ipv6 := launchDualStack(t, hs)
+	m := &accessModel{Rand: rand.New(rand.NewPCG(seed, 0)), names: map[string][]*workload{}, ipv6: ipv6}
 	for i := range 5 {
 		w := attachWorkload(t, hs[i%2], fmt.Sprint("w", i))
 		w.servesPorts(t, modelPorts...)
@@ -117,7 +121,7 @@ func TestAccessProperty(t *testing.T) {
 		attempts := m.attempts(rules)
 		holds(t, what, attempts...)
 		for range 3 {
-			a := attempts[m.IntN(len(attempts))]
+			a := attempts[2*m.IntN(len(attempts)/2)]
 			explains(t, m.workload().host, a.from.Name(), a.to+"/"+a.network, a.allowed, "")
 		}
 

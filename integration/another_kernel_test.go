@@ -63,6 +63,7 @@ var onDebianKernel = []string{
 	"TestAccessProperty", "TestAccessLifecycle", "TestAccessThroughVirtualIPsAndClients", "TestFirewallReload",
 	"TestVirtualIP",
 	"TestCNI",
+	"TestIPv6", "TestIPv6Paths",
 	// NAT traversal
 	"TestHostsBehindNATs", "TestStatefulFirewalls", "TestHairpin", "TestNestedNATs", "TestDirectPathRecovers", "TestPortMapping",
 }
@@ -87,13 +88,13 @@ func TestDebianKernel(t *testing.T) {
 			"iptables", "iptables-save", "iptables-restore", "ip6tables", "ip6tables-save", "ip6tables-restore",
 		},
 		Files:         map[string]string{"/src/examples": "../examples", "/src/integration/testdata": "testdata"},
-		LibrariesOf:   []string{engine + "/bin/docker", engine + "/bin/runc", resolved},
+		LibrariesOf:   []string{engine + "/bin/docker", engine + "/bin/runc", resolved, nginxBinary},
 		ContainerHost: true,
 		MiB:           3072,
 		Script:        "cd /src/integration\n",
 	}
-	netlab.Require(t, append(guest.Programs, "qemu-system-x86_64", kernellab.Image, "current-docker", resolved)...)
-	for _, path := range []string{engine, systemdResolved, xtables, "/etc/protocols"} {
+	netlab.Require(t, append(guest.Programs, "qemu-system-x86_64", kernellab.Image, "current-docker", resolved, nginxBinary)...)
+	for _, path := range []string{engine, systemdResolved, xtables, nginxBinary, "/etc/protocols"} {
 		guest.Files[path] = path
 	}
 	for _, release := range releases { // the guest cannot build them

@@ -27,7 +27,7 @@ type composeSetup struct {
 var composeSetups = []composeSetup{
 	{
 		project:  "shop",
-		networks: `front: {SUBNET(1)}, back: {internal: true, SUBNET(2)}`,
+		networks: `front: {enable_ipv6: true, SUBNET(1)}, back: {internal: true, SUBNET(2)}`,
 		services: map[string]string{
 			"proxy": `networks: [front]`,
 			"web":   `hostname: node1.example.test, networks: {front: {aliases: [auth.api, www]}, back: {aliases: [app]}}`,
@@ -58,6 +58,13 @@ var composeSetups = []composeSetup{
 		},
 		second: []string{"store"},
 		names:  []string{"cache.mixed_bridged", "cache.mixed_meshed"},
+	},
+	{
+		project:  "dual",
+		networks: `default: {enable_ipv6: true, DRIVER}, inner: {enable_ipv6: true, internal: true, DRIVER}`,
+		services: map[string]string{"app": `networks: [default, inner]`, "db": `networks: [inner]`},
+		second:   []string{"db"},
+		names:    []string{"app.dual_default", "app.dual_inner"},
 	},
 	withoutSubnet("production", "db"),
 	withoutSubnet("staging", "app"),
@@ -110,7 +117,8 @@ type deployed struct {
 
 func deployedOn(t *testing.T, hs ...*netlab.Host) (all []deployed) {
 	t.Helper()
-	const format = `{{slice .Name 1}} {{.Config.Hostname}} {{.State.Pid}}{{range $n, $e := .NetworkSettings.Networks}} {{$e.IPAddress}} {{$n}}{{end}}`
+	const format = `{{slice .Name 1}} {{.Config.Hostname}} {{.State.Pid}}{{range $n, $e := .NetworkSettings.Networks}} {{$e.IPAddress}} {{$n}}` +
+		`{{if gt (len (print $e.GlobalIPv6Address)) 10}} {{$e.GlobalIPv6Address}} {{$n}}/IPv6{{end}}{{end}}` // not "invalid IP"
 	for _, h := range hs {
 		ids := strings.Fields(docker(t, h, "ps", "-q"))
 		for line := range strings.Lines(docker(t, h, append([]string{"inspect", "-f", format}, ids...)...)) {
@@ -157,16 +165,24 @@ func observe(all []deployed) (facts []string, err error) {
 	for _, c := range all {
 		wg.Go(func() {
 			answers, digErr := c.dig(slices.AppendSeq([]string{"@127.0.0.11", "+noall", "+answer"}, maps.Keys(names))...)
+			answers6, digErr6 := c.dig(slices.AppendSeq([]string{"@127.0.0.11", "+noall", "+answer", "-t", "AAAA"}, maps.Keys(names))...)
 			reached, _, connectErr := c.host.Run("nsenter", "-n", "-t", c.pid, "sh", "-c", connect+"wait")
 			mu.Lock()
 			defer mu.Unlock()
-			err = errors.Join(err, digErr, connectErr)
+			err = errors.Join(err, digErr, digErr6, connectErr)
+			for line := range strings.Lines(answers6) {
+				if strings.Contains(line, "AAAA") { // the upstream server answers every query with an A record
+					answers += line
+				}
+			}
 			for line := range strings.Lines(answers) {
 				f := strings.Fields(line)
 				name, addr := strings.TrimSuffix(f[0], "."), f[len(f)-1]
 				facts = append(facts, fmt.Sprintf("%s resolves %s to %s", c.name, names[name], cmp.Or(owners[addr].name, addr)))
 				if to := owners[addr]; to.name != c.name && len(to.addrs) > 1 { // it must be the right address, too
 					facts[len(facts)-1] += " on " + to.addrs[addr]
+				} else if strings.Contains(addr, ":") {
+					facts[len(facts)-1] += " over IPv6"
 				}
 			}
 			for line := range strings.Lines(reached) {
@@ -195,6 +211,7 @@ func TestSameAsDockerBridge(t *testing.T) {
 	if err := single.ImportImage("busybox"); err != nil {
 		t.Fatal(err)
 	}
+	allowIPv6Forwarding(t, hs...)
 	withNetwork(t, hs[:2])
 	var wg sync.WaitGroup
 	for _, s := range composeSetups {
@@ -222,6 +239,8 @@ func TestSameAsDockerBridge(t *testing.T) {
 	t.Logf("%d facts agree", len(want))
 	for _, fact := range []string{ // two empty observations would agree, too
 		"shop-proxy-1 resolves auth.api to shop-web-1 on shop_front",
+		"shop-proxy-1 resolves auth.api to shop-web-1 on shop_front/IPv6",
+		"dual-db-1 reaches dual-app-1 on dual_inner/IPv6",
 		"links-client-1 resolves db to links-mine-1",
 		"staging-app-1 resolves outside.example to upstream",
 		"staging-app-1 reaches staging-db-1 on staging_default",

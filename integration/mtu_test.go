@@ -106,7 +106,7 @@ func (w *workload) sends(t *testing.T, to *workload, n int64) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	var l net.Listener
-	if err := to.Do(func() (err error) { l, err = net.Listen("tcp4", to.addr+":0"); return err }); err != nil {
+	if err := to.Do(func() (err error) { l, err = net.Listen("tcp", net.JoinHostPort(to.addr, "0")); return err }); err != nil {
 		t.Fatal(err)
 	}
 	defer context.AfterFunc(ctx, func() { l.Close() })()
@@ -128,7 +128,7 @@ func (w *workload) sends(t *testing.T, to *workload, n int64) {
 	}()
 	begin := time.Now()
 	var c net.Conn
-	err := w.Do(func() (err error) { c, err = new(net.Dialer).DialContext(ctx, "tcp4", l.Addr().String()); return err })
+	err := w.Do(func() (err error) { c, err = new(net.Dialer).DialContext(ctx, "tcp", l.Addr().String()); return err })
 	if err == nil {
 		defer c.Close()
 		defer context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })()
@@ -150,7 +150,7 @@ func (zeros) Read(b []byte) (int, error) { clear(b); return len(b), nil }
 func (w *workload) asks(t *testing.T, of *workload, n int) {
 	t.Helper()
 	var echo net.PacketConn
-	if err := of.Do(func() (err error) { echo, err = net.ListenPacket("udp4", of.addr+":0"); return err }); err != nil {
+	if err := of.Do(func() (err error) { echo, err = net.ListenPacket("udp", net.JoinHostPort(of.addr, "0")); return err }); err != nil {
 		t.Fatal(err)
 	}
 	ended := make(chan struct{})
@@ -167,7 +167,7 @@ func (w *workload) asks(t *testing.T, of *workload, n int) {
 		}
 	}()
 	var c net.Conn
-	if err := w.Do(func() (err error) { c, err = net.Dial("udp4", echo.LocalAddr().String()); return err }); err != nil {
+	if err := w.Do(func() (err error) { c, err = net.Dial("udp", echo.LocalAddr().String()); return err }); err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
