@@ -137,7 +137,8 @@ func (b *batched) answer(ctx context.Context) (n int) {
 	for j := range asked {
 		i := b.from[j]
 		b.q[j].subnets = nil
-		if table.subnetted > 0 || table.virtual.of != nil || oneLabel(b.q[j].lower) { // else it makes no difference
+		// Otherwise the client's subnets make no difference.
+		if table.subnetted > 0 || table.virtual.of != nil || table.ipv6 != nil || oneLabel(b.q[j].lower) {
 			b.q[j].subnets = s.subnets(b.source(i).Addr())
 		}
 		reply, _, ok := table.answerAt(b.reply[n][:0], &b.q[j], b.searches[j].node, s.ttl)
