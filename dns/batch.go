@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"unsafe"
 
+	miekg "github.com/miekg/dns"
 	"golang.org/x/sys/unix"
 )
 
@@ -138,7 +139,8 @@ func (b *batched) answer(ctx context.Context) (n int) {
 		i := b.from[j]
 		b.q[j].subnets = nil
 		// Otherwise the client's subnets make no difference.
-		if table.subnetted > 0 || table.virtual.of != nil || table.ipv6 != nil || oneLabel(b.q[j].lower) {
+		if table.subnetted > 0 || table.virtual.of != nil || oneLabel(b.q[j].lower) ||
+			table.ipv6 != nil && b.q[j].qtype != miekg.TypeA {
 			b.q[j].subnets = s.subnets(b.source(i).Addr())
 		}
 		reply, _, ok := table.answerAt(b.reply[n][:0], &b.q[j], b.searches[j].node, s.ttl)
