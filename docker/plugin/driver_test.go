@@ -42,7 +42,7 @@ func TestDriverCalls(t *testing.T) {
 	for _, c := range []struct{ call, body, driver, answer string }{
 		{"IpamDriver.RequestPool", `{}`, "auto pool", `"169.254.64.7/32"},"Pool":"10.32.0.0/12","PoolID":"auto:169.254.64.7"`},
 		{"NetworkDriver.CreateNetwork", network(`"Pool":"10.32.0.0/12","Gateway":"169.254.64.7/32"`, `"com.docker.network.driver.mtu":"1300"`),
-			"network {n invalid Prefix 169.254.64.7 false 1300 []}", `{}`},
+			"network {n invalid Prefix 169.254.64.7 false 1300 [] false}", `{}`},
 		{"IpamDriver.RequestAddress", `{"PoolID":"auto:169.254.64.7"}`, `obtain 10.32.4.0/22 invalid Prefix invalid IP ""`, "10.32.4.1/22"},
 		{"IpamDriver.RequestAddress", `{"PoolID":"auto:169.254.64.7","Address":"10.32.0.9"}`, "", "subnet 10.32.4.0/22"},
 		{"IpamDriver.RequestAddress", `{"PoolID":"auto:10.0.0.1"}`, "", "is not a pool of this driver"},
@@ -50,7 +50,7 @@ func TestDriverCalls(t *testing.T) {
 		// The same request is for an auxiliary address while the network is being created, and else for a container.
 		{"IpamDriver.RequestPool", `{` + shop + `}`, "pool 10.35.0.0/24", `"PoolID":"10.35.0.0/24"`},
 		{"IpamDriver.RequestAddress", aux, "", "10.35.0.2/24"},
-		{"NetworkDriver.CreateNetwork", network(shop+`,"AuxAddresses":{"spare":"10.35.0.2/24"}`, ""), "network {n 10.35.0.0/24 invalid IP false 0 [10.35.0.2]}", `{}`},
+		{"NetworkDriver.CreateNetwork", network(shop+`,"AuxAddresses":{"spare":"10.35.0.2/24"}`, ""), "network {n 10.35.0.0/24 invalid IP false 0 [10.35.0.2] false}", `{}`},
 		{"IpamDriver.RequestAddress", aux, `obtain 10.35.0.0/24 invalid Prefix 10.35.0.2 ""`, "Address"},
 
 		{"NetworkDriver.CreateNetwork", network(shop, `"com.docker.network.driver.mtu":"big"`), "", "is not an MTU"},
@@ -59,7 +59,7 @@ func TestDriverCalls(t *testing.T) {
 		{"NetworkDriver.CreateEndpoint", endpoint(`"weft.allow":"api"`), "", "would have no effect"},
 		{"NetworkDriver.CreateNetwork", network(shop, `"com.docker.network.bridge.host_binding_ipv4":"127.0.0.1"`), "", "specify the address in -p"},
 		{"NetworkDriver.CreateEndpoint", endpoint(`"com.docker.network.endpoint.ifname":"mesh0","com.docker.network.endpoint.sysctls":"a=1,b=2","x":[]`),
-			"endpoint {n e 10.32.4.1/22  mesh0 [a=1 b=2]}", `{}`},
+			"endpoint {n e 10.32.4.1/22  mesh0 [a=1 b=2] false}", `{}`},
 		{"NetworkDriver.CreateEndpoint", endpoint(`"com.docker.network.endpoint.ifname":"../all"`), "", "invalid interface name"},
 		{"NetworkDriver.Join", `{"NetworkID":"n","EndpointID":"e","SandboxKey":"/run/x"}`, "join {/run/x /}",
 			`"InterfaceName":{"DstName":"mesh0","DstPrefix":"ethwe","SrcName":"vwp1"}`},

@@ -70,6 +70,9 @@ func (cs *Containers) ipv6Locked(a *attachment, addrs []netip.Prefix) (out []net
 }
 
 func (cs *Containers) ipv6(a *attachment, addrs []netip.Prefix) []netip.Prefix {
+	if !cs.o.IPv6.Prefix.IsValid() {
+		return nil
+	}
 	cs.store.mu.Lock()
 	defer cs.store.mu.Unlock()
 	return cs.ipv6Locked(a, addrs)
