@@ -47,7 +47,7 @@ func TestPollAndTicks(t *testing.T) {
 					if got = append(got, now.Sub(began)); len(got) == 4 {
 						break
 					}
-					time.Sleep(3) // the body's duration does not delay the next tick
+					time.Sleep(3 * time.Nanosecond) // the body's duration does not delay the next tick
 				}
 				if !slices.Equal(got, c.want) {
 					t.Errorf("yielded at %v, want %v", got, c.want)
