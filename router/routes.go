@@ -69,6 +69,6 @@ func planRoutes(p *plan, in routes.Inputs, local []attach.Local) {
 }
 
 // explainRoute is for the guard, which is created before the routes.
-func (r *Router) explainRoute(source, target netip.Addr) (doctor.Result, bool) {
+func (r *Router) explainRoute(source, target netip.Addr) (doctor.Result, peer.ID, bool) {
 	return r.routes.Plan().Explain(source, target)
 }

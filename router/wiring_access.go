@@ -24,6 +24,7 @@ func (r *Router) newGuard() *guard.Guard {
 		Enforced:      r.host.Access,
 		Host:          r.plannedHost,
 		Route:         r.explainRoute,
+		HostLocal:     r.host.Guests,
 		State:         r.meshState,
 		Call:          call,
 		Poke:          r.Poke,

@@ -43,6 +43,9 @@ type verdict struct {
 	Denied map[int]policyDenial `json:",omitempty"`
 	// Routes has a result for each source if the target is outside the mesh, and a host advertises a route to it.
 	Routes []doctor.Result `json:",omitempty"`
+	Via    peer.ID         `json:",omitzero"` // the gateway of that route, if it is another host
+	// HostLocal means that such a target is on this host or one of its local bridges, where routes never lead.
+	HostLocal bool `json:",omitempty"`
 }
 
 const (
@@ -111,6 +114,12 @@ func (g *Guard) GetAccess(ctx context.Context, r *api.Request) (any, error) {
 
 func (g *Guard) explain(ctx context.Context, source, target string) ([]doctor.Result, error) {
 	const example = "for example: weft doctor api db:5432"
+	for _, name := range []string{source, target} {
+		if isIPv6(name) {
+			return nil, api.BadRequest("use the name or the IPv4 address: access rules apply equally to both families",
+				"cannot check the IPv6 address %q", name)
+		}
+	}
 	at := strings.LastIndexByte(target, ':')
 	if at < 0 {
 		return nil, api.BadRequest(example, "the target %q has no port", target)
@@ -153,6 +162,17 @@ func (g *Guard) explain(ctx context.Context, source, target string) ([]doctor.Re
 	}
 	all.Wait()
 	return append(out, slices.Concat(results...)...), nil
+}
+
+// isIPv6 reports whether an argument is an IPv6 address, with or without a port.
+func isIPv6(s string) bool {
+	if at := strings.LastIndexByte(s, ':'); at >= 0 {
+		if a, _ := netip.ParseAddr(strings.Trim(s[:at], "[]")); a.Is6() {
+			return true
+		}
+	}
+	a, _ := netip.ParseAddr(strings.Trim(s, "[]"))
+	return a.Is6()
 }
 
 // reaches reports whether the subnets of two ends, as far as they are known, contain each other's address.

@@ -45,8 +45,11 @@ type Options struct {
 	Call     func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error)
 	Poke     func() // requests a reconciliation
 
-	// Route explains a connection to an address outside the mesh, if a host advertises a route to it. It may be nil.
-	Route func(source, target netip.Addr) (result doctor.Result, found bool)
+	// Route explains a connection to an address outside the mesh, if a host advertises a route to it. via is the other
+	// host that would forward it, if any. Route may be nil.
+	Route func(source, target netip.Addr) (result doctor.Result, via peer.ID, found bool)
+	// HostLocal returns this host's addresses and the networks of its local bridges. Route requires it.
+	HostLocal func() ([]netip.Prefix, error)
 
 	DockerAnswers func() bool
 }

@@ -14,6 +14,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/doctor"
 	"weft/router/internal/directory"
 	"weft/router/internal/replicated"
 	"weft/router/report"
@@ -269,6 +270,9 @@ func TestExplain(t *testing.T) {
 		"web 250.32.0.1:80":        {"250.32.0.1 is a virtual IP"},
 		"nobody db:80":             {`nothing on the mesh is named "nobody"`},
 		"api db":                   {`the target "db" has no port`},
+		"api [fd00::a20:1]:80":     {"cannot check the IPv6 address"},
+		"api fd00::a20:1":          {"cannot check the IPv6 address"},
+		"fd00::a20:2 db:80":        {"cannot check the IPv6 address"},
 		"api db:1-2":               {`target "db:1-2": expected one port`},
 	} {
 		source, target, _ := strings.Cut(question, " ")
@@ -282,6 +286,28 @@ func TestExplain(t *testing.T) {
 		}
 		if !slices.EqualFunc(got, want, strings.HasPrefix) {
 			t.Errorf("%s:\n got %q\nwant %q", question, got, want)
+		}
+	}
+}
+
+// Only the gateway knows which addresses of its prefix are its own or on its Docker bridges.
+func TestExplainAsksGateway(t *testing.T) {
+	w, gateway := newWorld(t), newWorld(t)
+	w.reconcile()
+	for _, each := range []*world{w, gateway} {
+		each.o.Route = func(_, _ netip.Addr) (doctor.Result, peer.ID, bool) {
+			return doctor.Result{OK: true, Text: "uses the route"}, there, true
+		}
+	}
+	w.o.HostLocal = func() ([]netip.Prefix, error) { return nil, nil }
+	gateway.o.HostLocal = func() ([]netip.Prefix, error) { return []netip.Prefix{prefix("192.168.9.0/24")}, nil }
+	w.o.Call = func(ctx context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) {
+		return gateway.HandleExplain(ctx, here, body)
+	}
+	for target, want := range map[string]bool{"192.168.1.20:80": true, "192.168.9.9:80": false} {
+		results, err := w.explain(t.Context(), "10.32.0.1", target)
+		if err != nil || len(results) != 1 || results[0].OK != want {
+			t.Errorf("%s: %+v, %v; want OK to be %t", target, results, err, want)
 		}
 	}
 }

@@ -21,7 +21,7 @@ type policyDenial struct {
 // judge returns this host's verdict, by access rules and by the network policies of its pods.
 func (g *Guard) judge(p *plan, q query) verdict {
 	v := p.judge(q)
-	v.Routes = g.judgeRoutes(q)
+	g.judgeRoutes(q, &v)
 	if g.o.Host == nil {
 		return v
 	}

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"weft/mesh"
+	"weft/peer"
 	"weft/router/doctor"
 )
 
@@ -16,20 +17,37 @@ func (g *Guard) isRouted(target netip.Addr) bool {
 	if g.o.Route == nil {
 		return false
 	}
-	_, found := g.o.Route(netip.Addr{}, target)
+	_, _, found := g.o.Route(netip.Addr{}, target)
 	return found
 }
 
-// judgeRoutes returns verdict.Routes.
-func (g *Guard) judgeRoutes(q query) (out []doctor.Result) {
+// judgeRoutes completes the verdict for a routed target.
+func (g *Guard) judgeRoutes(q query, v *verdict) {
 	if !g.isRouted(q.Target) {
-		return nil
+		return
 	}
 	for _, source := range q.Sources {
-		r, _ := g.o.Route(source, q.Target)
-		out = append(out, r)
+		r, via, _ := g.o.Route(source, q.Target)
+		v.Routes, v.Via = append(v.Routes, r), via
 	}
-	return out
+	local, err := g.o.HostLocal()
+	if err != nil {
+		g.o.Log.Warn("cannot check a routed address against this host's own", "err", err)
+	}
+	v.HostLocal = slices.ContainsFunc(local, func(p netip.Prefix) bool { return p.Contains(q.Target) })
+}
+
+// endsAtGateway reports whether a gateway has the target itself, and so does not forward to it. A gateway whose router
+// does not answer still forwards, so an error counts as false.
+func (g *Guard) endsAtGateway(ctx context.Context, p *plan, gateway peer.ID, q query) bool {
+	switch gateway {
+	case peer.ID{}:
+		return false
+	case g.o.Self:
+		return g.judge(p, q).HostLocal
+	}
+	v, err := g.ask(ctx, gateway, q)
+	return err == nil && v.HostLocal
 }
 
 // explainRouted asks the host of each source about a connection to a routed address. A container on several networks
@@ -88,6 +106,10 @@ func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (
 		r = denial.result()
 	case len(v.Routes) != 1:
 		r.Text, r.Try = "uses no route: this host has not learned of it", "weft doctor "+nickname(st, h.ID)
+	case v.Routes[0].OK && g.endsAtGateway(ctx, p, v.Via, q):
+		r.Text = fmt.Sprintf("is denied: the gateway %s does not forward to its own addresses or local bridges",
+			nickname(st, v.Via))
+		r.Try = "import that service on the gateway: see --import in `weft help expose`"
 	default:
 		r.OK, r.Text, r.Try = v.Routes[0].OK, shorten(v.Routes[0].Text), shorten(v.Routes[0].Try)
 	}

@@ -25,10 +25,9 @@ const (
 type Gateway struct {
 	ID         peer.ID
 	Name       string
-	Up         bool             // this host's tunnel to it works; true for this host
-	RouterDown bool             // it still forwards, but cannot follow changes
-	Routes     []payload.Route  // sorted
-	Endpoints  []netip.AddrPort // as advertised; they tell some of its own addresses
+	Up         bool            // this host's tunnel to it works; true for this host
+	RouterDown bool            // it still forwards, but cannot follow changes
+	Routes     []payload.Route // sorted
 }
 
 // Inputs is everything that the routes depend on.
@@ -62,12 +61,11 @@ type Plan struct {
 // route is the decision about one prefix.
 type route struct {
 	report.Route
-	own       bool             // this host advertises it
-	endpoints []netip.AddrPort // of the gateway in use
-	offered   []string         // the networks that the gateway in use has named for it
-	served    []netip.Prefix   // the subnets that it forwards
-	subnets   []netip.Prefix   // served, followed by those of other gateways; their containers get the route
-	sources   []netip.Prefix   // the addresses of served
+	own     bool           // this host advertises it
+	offered []string       // the networks that the gateway in use has named for it
+	served  []netip.Prefix // the subnets that it forwards
+	subnets []netip.Prefix // served, followed by those of other gateways; their containers get the route
+	sources []netip.Prefix // the addresses of served
 }
 
 // offer is one gateway's advertisement of a prefix.
@@ -305,7 +303,6 @@ func (pl *planner) accept(r *route) peer.ID {
 // most specific subnet that contains it.
 func (pl *planner) use(r *route, o offer) {
 	r.Gateway, r.offered, r.served, r.subnets = o.Name, o.networks, o.subnets, o.subnets
-	r.endpoints = o.Endpoints
 	for _, subnet := range o.subnets {
 		if _, known := pl.members[subnet]; !known {
 			notInside := func(s netip.Prefix) bool { return s.Bits() <= subnet.Bits() }

@@ -138,22 +138,23 @@ func TestClientPrefixesOmitTheEndpoint(t *testing.T) {
 
 func TestExplain(t *testing.T) {
 	in := inputs(gateway(1, "192.168.0.0/16 weft", "172.17.0.0/24 weft"), gateway(2, "192.168.1.0/24 shop"))
-	in.Gateways[0].Endpoints = []netip.AddrPort{netip.MustParseAddrPort("192.168.2.7:6783")}
 	p := MakePlan(in)
 	for _, c := range [][3]string{
-		{"10.32.0.5", "192.168.2.7", "false is denied: it is an address of h1"},
 		{"10.32.0.5", "192.168.2.1", "true uses the route 192.168.0.0/16 via h1"},
 		{"10.40.0.5", "192.168.1.1", "true uses the route 192.168.1.0/24 via h2"},
 		{"10.32.0.5", "192.168.1.1", "on h2: weft expose --route 192.168.1.0/24 --network shop,weft"},
 		{"10.41.0.5", "192.168.2.1", "--network weft,10.41.0.0/24"},
 		{"10.32.0.5", "172.17.0.1", "false does not use the route 172.17.0.0/24: it overlaps"},
 	} {
-		r, found := p.Explain(addr(c[0]), addr(c[1]))
+		r, _, found := p.Explain(addr(c[0]), addr(c[1]))
 		if got := fmt.Sprint(r.OK, " ", r.Text, "; ", r.Try); !found || !strings.Contains(got, c[2]) {
 			t.Errorf("%s to %s: got %q, want %q", c[0], c[1], got, c[2])
 		}
 	}
-	if _, found := p.Explain(addr("10.32.0.5"), addr("10.1.1.1")); found {
+	if _, via, _ := p.Explain(addr("10.40.0.5"), addr("192.168.1.1")); via != in.Gateways[1].ID {
+		t.Errorf("the gateway is %v, want h2", via)
+	}
+	if _, _, found := p.Explain(addr("10.32.0.5"), addr("10.1.1.1")); found {
 		t.Error("found a route that no host advertises")
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"weft/host"
+	"weft/peer"
 	"weft/router/doctor"
 	"weft/router/payload"
 	"weft/router/report"
@@ -83,8 +84,9 @@ func (r route) downHint() string {
 }
 
 // Explain reports what this host does with a connection from one of its mesh addresses. The text completes a sentence
-// about the connection. found is false if no host advertises the target.
-func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, found bool) {
+// about the connection. via is the gateway in use, unless that is this host. found is false if no host advertises the
+// target.
+func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, via peer.ID, found bool) {
 	var r route
 	for _, other := range p.routes { // more specific ones come later
 		overrides := !found || r.State == report.RouteRefused || other.State != report.RouteRefused
@@ -101,14 +103,11 @@ func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, found bo
 		result.Try = "see --accept-routes in `weft help launch`, or advertise a prefix that overlaps nothing"
 	case r.State == report.RouteDown:
 		result.Text, result.Try = fmt.Sprintf("is rejected: the route %v is down: %s", r.Prefix, r.Reason), r.downHint()
-	case slices.ContainsFunc(r.endpoints, func(e netip.AddrPort) bool { return e.Addr() == target }):
-		result.Text = fmt.Sprintf("is denied: it is an address of %s, the gateway of the route %v", r.Gateway, r.Prefix)
-		result.Try = "import that service on the gateway: see --import in `weft help expose`"
 	case slices.ContainsFunc(r.sources, has):
 		result.OK = true
 		result.Text = fmt.Sprintf("uses the route %v via %s, which masquerades it", r.Prefix, r.Gateway)
 	default:
-		result.Text = fmt.Sprintf("is denied: %s advertises the route %v only for %s",
+		result.Text = fmt.Sprintf("has no route: %s advertises %v only for %s",
 			r.Gateway, r.Prefix, strings.Join(r.offered, ", "))
 		result.Try = fmt.Sprintf("on %s: weft expose --route %v --network %s",
 			r.Gateway, r.Prefix, strings.Join(append(slices.Clip(r.offered), p.networkOf(source, r.Prefix)), ","))
@@ -116,7 +115,7 @@ func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, found bo
 	if r.own {
 		result.Text += " (a container with a default route uses that instead)"
 	}
-	return result, found
+	return result, p.Via[r.Prefix], found
 }
 
 // networkOf returns how a route to prefix can name the network of an address.

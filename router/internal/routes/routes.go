@@ -148,7 +148,6 @@ func (f *Feature) Observe(st *mesh.State, members []mesh.Host, networks director
 				Up:         f.isUp(h),
 				RouterDown: h.RouterDown,
 				Routes:     routes,
-				Endpoints:  h.Record.Endpoints,
 			})
 		}
 	}
