@@ -111,7 +111,7 @@ func TestHintsForFirewalld(t *testing.T) {
 func TestHintsInVM(t *testing.T) {
 	requireSlowHints(t)
 	if runtime.GOARCH != "amd64" {
-		t.Skip("the virtual machine is an x86-64 one")
+		t.Skip("the virtual machine requires x86-64")
 	}
 	const engine = "/var/cache/weft-test/engine/bin"
 	netlab.Require(t, "qemu-system-x86_64", kernellab.Image, "busybox", "/lib/systemd/systemd", "current-docker", "containerd")

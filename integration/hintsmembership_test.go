@@ -147,7 +147,8 @@ func TestHintsAfterPartialRestore(t *testing.T) {
 	}
 }
 
-// Two hosts cannot start their routers, because their identity files are corrupt. One is reset, and one starts anew.
+// Two hosts cannot start their routers, because their identity files are corrupt. One is reset, and the other
+// rejoins with a new identity.
 func TestHintsForCorruptIdentity(t *testing.T) {
 	requireSlowHints(t)
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "reset", "renewed")
