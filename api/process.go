@@ -50,10 +50,13 @@ func OpenProcess(pid int) (*Process, error) {
 		return &Process{fd: -1}, nil
 	}
 	fd, err := unix.PidfdOpen(pid, 0)
-	if errors.Is(err, unix.ESRCH) || errors.Is(err, unix.ENOSYS) { // already exited, or Linux before 5.3
+	switch {
+	// The process has exited. The last two mean that it is being reaped, or that a thread has reused its ID.
+	case errors.Is(err, unix.ESRCH), errors.Is(err, unix.ENOENT), errors.Is(err, unix.EINVAL):
 		return &Process{fd: -1}, nil
-	}
-	if err != nil {
+	case errors.Is(err, unix.ENOSYS): // Linux before 5.3
+		return &Process{fd: -1}, nil
+	case err != nil:
 		return nil, fmt.Errorf("find the router's process: %w", err)
 	}
 	return &Process{PID: pid, fd: fd}, nil

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -147,4 +148,20 @@ func TestProcessWait(t *testing.T) {
 		t.Error(err)
 	}
 	child.Wait()
+}
+
+func TestOpenProcessWhoseIDAThreadHasReused(t *testing.T) {
+	threads, err := os.ReadDir("/proc/self/task")
+	if err != nil || len(threads) < 2 {
+		t.Fatalf("threads: %v, %v", threads, err)
+	}
+	for _, thread := range threads {
+		id, _ := strconv.Atoi(thread.Name())
+		if id == os.Getpid() {
+			continue
+		}
+		if p, err := OpenProcess(id); err != nil || p.PID != 0 {
+			t.Errorf("thread %d: got %+v, %v, want a process that has exited", id, p, err)
+		}
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -225,6 +226,19 @@ func TestZombiesWithThreads(t *testing.T) {
 	} {
 		if p, alive := parseStat(7, stat); alive != want || alive && p.start != 900 {
 			t.Errorf("%s: %v, %+v", stat, alive, p)
+		}
+	}
+}
+
+func TestSignalToProcessWhoseIDAThreadHasReused(t *testing.T) {
+	threads, err := os.ReadDir("/proc/self/task")
+	if err != nil || len(threads) < 2 {
+		t.Fatalf("threads: %v, %v", threads, err)
+	}
+	for _, thread := range threads {
+		id, _ := strconv.Atoi(thread.Name())
+		if err := (process{pid: id}).signal(0); err != nil {
+			t.Errorf("thread %d: %v", id, err)
 		}
 	}
 }

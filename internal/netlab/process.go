@@ -135,7 +135,8 @@ func (p process) runs() bool {
 // signal sends sig unless another process has taken the ID meanwhile.
 func (p process) signal(sig unix.Signal) error {
 	fd, err := unix.PidfdOpen(p.pid, 0)
-	if errors.Is(err, unix.ESRCH) {
+	// The process has exited. The last two mean that it is being reaped, or that a thread has reused its ID.
+	if errors.Is(err, unix.ESRCH) || errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EINVAL) {
 		return nil
 	}
 	if err != nil {
