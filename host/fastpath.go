@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"net"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -30,7 +31,7 @@ type FastPathMode int
 // The modes of the fast path.
 const (
 	FastPathOff  FastPathMode = iota
-	FastPathAuto              // on kernels where it is known to help
+	FastPathAuto              // on kernels where it is known to help, unless attaching it would drop packets
 	FastPathOn                // on any kernel that can load it
 )
 
@@ -59,12 +60,28 @@ func (h *Host) LoadFastPath(mode FastPathMode) {
 	var u unix.Utsname
 	_ = unix.Uname(&u) // fails only for a bad pointer
 	flows, err := loadFlows(mode, unix.ByteSliceToString(u.Release[:]))
+	h.fast.flows, h.fast.failed = flows, map[string]error{}
+	if err == nil && mode == FastPathAuto {
+		err = checkLosslessAttach()
+	}
 	if err != nil {
 		h.fast.turnOff(err.Error())
 		return
 	}
-	h.fast.flows, h.fast.failed = flows, map[string]error{}
 	h.fast.updateStatus()
+}
+
+// checkLosslessAttach returns an error if the host is carrying traffic without the fast path, as it is when the router
+// is upgraded. An interface drops packets while the kernel adds a qdisc to it, and a restart must not lose any.
+func checkLosslessAttach() error {
+	tunnel, err := findLink(hostNL, Tunnel)
+	if err != nil || tunnel == nil || tunnel.Attrs().Flags&net.FlagUp == 0 {
+		return err
+	}
+	if links, err := linksWithClsact(); err != nil || len(links) > 0 {
+		return err
+	}
+	return errors.New("starting it drops packets, so it waits for a reboot or `weft stop && weft launch --resume`")
 }
 
 func loadFlows(mode FastPathMode, release string) (*flowcache.Cache, error) {

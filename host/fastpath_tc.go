@@ -72,13 +72,12 @@ func hasIngressQdisc(l netlink.Link) bool {
 	return errors.Is(netlink.QdiscChange(clsact(l)), unix.EINVAL)
 }
 
-// removeAllFilters undoes setFilters on all of weft's interfaces.
-func removeAllFilters() error {
+// linksWithClsact returns those of weft's interfaces that have the qdisc.
+func linksWithClsact() (links []netlink.Link, err error) {
 	qdiscs, err := dump(func() ([]netlink.Qdisc, error) { return netlink.QdiscList(nil) })
 	if err != nil {
-		return fmt.Errorf("list qdiscs: %w", err)
+		return nil, fmt.Errorf("list qdiscs: %w", err)
 	}
-	var errs []error
 	for _, q := range qdiscs {
 		if q.Type() != "clsact" {
 			continue
@@ -87,11 +86,23 @@ func removeAllFilters() error {
 		if _, gone := errors.AsType[netlink.LinkNotFoundError](err); gone {
 			continue
 		}
-		if err == nil && (isVethName(l.Attrs().Name) || l.Attrs().Name == Tunnel) {
-			err = ignoreGone(removeFilters(l))
-		}
 		if err != nil {
-			errs = append(errs, fmt.Errorf("remove the fast path from interface %d: %w", q.Attrs().LinkIndex, err))
+			return links, fmt.Errorf("look up interface %d: %w", q.Attrs().LinkIndex, err)
+		}
+		if isVethName(l.Attrs().Name) || l.Attrs().Name == Tunnel {
+			links = append(links, l)
+		}
+	}
+	return links, nil
+}
+
+// removeAllFilters undoes setFilters on all of weft's interfaces.
+func removeAllFilters() error {
+	links, err := linksWithClsact()
+	errs := []error{err}
+	for _, l := range links {
+		if err := ignoreGone(removeFilters(l)); err != nil {
+			errs = append(errs, fmt.Errorf("remove the fast path from %s: %w", l.Attrs().Name, err))
 		}
 	}
 	return errors.Join(errs...)

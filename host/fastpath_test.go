@@ -85,6 +85,45 @@ func TestFastPathLifecycle(t *testing.T) {
 	}
 }
 
+// Adding a qdisc drops packets, so by default a router that replaces one without the fast path does not attach it.
+func TestFastPathWaitsForStop(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	launch := func(mode FastPathMode) FastPathStatus {
+		h.restart()
+		loaded := h.h
+		t.Cleanup(func() { loaded.fast.turnOff("") })
+		h.in(func() { h.h.LoadFastPath(mode) })
+		h.set()
+		return h.h.FastPath()
+	}
+	h.tunnel()
+	launch(FastPathOff)
+	if s := launch(FastPathAuto); strings.HasPrefix(s.Reason, "off by default") {
+		t.Skip(s.Reason)
+	} else if s.Active || !strings.Contains(s.Reason, "weft stop") {
+		t.Errorf("status after an upgrade: %+v", s)
+	}
+	h.container("a", "10.32.0.1/12")
+	h.wantNoFastPath()
+
+	wantActive := func(when string, mode FastPathMode) {
+		t.Helper()
+		if s := launch(mode); !s.Active || h.filters(Tunnel) != 2 {
+			t.Errorf("%s: status %+v, with %d filters", when, s, h.filters(Tunnel))
+		}
+	}
+	wantActive("with the flag", FastPathOn)
+	wantActive("after a restart", FastPathAuto)
+	h.in(func() {
+		if err := h.h.Stop(); err != nil {
+			t.Error(err)
+		}
+	})
+	h.tunnel()
+	wantActive("after a stop", FastPathAuto)
+}
+
 func TestFastPathSharesInterfaces(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)

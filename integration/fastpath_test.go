@@ -120,9 +120,20 @@ func wantCutOff(t *testing.T, from, to *workload, command ...string) {
 
 func wantFastPath(t *testing.T, h *netlab.Host, state string) {
 	t.Helper()
-	if out := do(t, h, "status"); !strings.Contains(out, "FastPath: "+state+"\n") {
-		t.Errorf("status lacks FastPath: %s\n%s", state, out)
+	if got := fastPathOf(t, h); got != state {
+		t.Errorf("the fast path of %s is %q, want %q", h.Name(), got, state)
 	}
+}
+
+// fastPathOf returns the state that `weft status` shows.
+func fastPathOf(t *testing.T, h *netlab.Host) string {
+	t.Helper()
+	out := do(t, h, "status")
+	state := regexp.MustCompile(`FastPath: (.+)`).FindStringSubmatch(out)
+	if state == nil {
+		t.Fatalf("status lacks FastPath:\n%s", out)
+	}
+	return state[1]
 }
 
 // wantNoFilters checks that no interface has the fast path's qdisc.

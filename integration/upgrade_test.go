@@ -14,7 +14,7 @@ import (
 // TestUpgrade performs a rolling upgrade. A host of this build joins a mesh of an earlier release, the old hosts are
 // upgraded one by one under traffic, and another host of the earlier release joins. No state may be lost.
 func TestUpgrade(t *testing.T) {
-	netlab.Require(t, "busybox", "dig")
+	netlab.Require(t, "busybox", "dig", "tc")
 	eachRelease(t, releases, func(t *testing.T, old string) {
 		lab := newLab(t)
 		hs := newHosts(t, lab, netlab.HostOptions{}, "old1", "old2", "new", "late")
@@ -56,6 +56,7 @@ func TestUpgrade(t *testing.T) {
 		}
 		ended(t, "ping", ping)
 		allAnswered(t, ping.Log(), 100)
+		wantNoFilters(t, hs[0]) // attaching them would have dropped packets, though rarely one of these pings
 
 		join(t, hs[3], do(t, hs[2], "token"), hs[2].Addr().String())
 		d := attachWorkload(t, hs[3], "d")
@@ -65,6 +66,7 @@ func TestUpgrade(t *testing.T) {
 		do(t, hs[0], "stop")
 		do(t, hs[0], "launch")
 		oneMesh(t, a, b, c, d)
+		wantFastPath(t, hs[0], fastPathOf(t, hs[2]))
 	})
 }
 
