@@ -29,11 +29,12 @@ func (d *Device) outbound(queue int, l *link) {
 			continue
 		case errors.Is(err, unix.EAGAIN):
 			o.waiting.look(0, false)
+			inBurst := small.lasts(d.now())
 			o.flush()
-			err = more.wait()
-			if small.lasts(d.now()) && mayBlock() {
+			if inBurst && mayBlock() { // first, so that the next packet need not wake this thread
 				pause(burstPause)
 			}
+			err = more.wait()
 		case errors.Is(err, unix.EINTR), err == nil:
 			continue
 		}
@@ -93,7 +94,9 @@ func (o *sealer) take(now time.Duration, v virtio, packet []byte) {
 		o.d.o.Log.Debug("send", "err", err)
 	}
 	p.last.wentOut(now, true)
-	if o.out.used >= flushAt {
+	if o.out.complete() { // the peer can decrypt it while the next one is read
+		o.flush()
+	} else if o.out.used >= flushAt {
 		last := o.out.hold()
 		o.flush()
 		o.out.resume(last)

@@ -39,3 +39,18 @@ func TestOutboxHoldsTheLastMessage(t *testing.T) {
 		t.Errorf("the only message is held: nothing would be sent")
 	}
 }
+
+// A message that is full of small datagrams gains nothing from waiting for more.
+func TestOutboxIsCompleteWithAFullMessage(t *testing.T) {
+	t.Parallel()
+	o, to := newOutbox(), &endpoint{}
+	for i := range udpmsg.MaxSegments {
+		if o.complete() {
+			t.Fatalf("complete with %d datagrams", i)
+		}
+		o.add(96, to, true)
+	}
+	if !o.complete() || len(o.groups) != 1 {
+		t.Errorf("not complete with %v", o.groups)
+	}
+}

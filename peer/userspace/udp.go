@@ -281,6 +281,11 @@ func (o *outbox) add(size int, to *endpoint, cuts bool) {
 	o.groups = append(o.groups, group{to, begin, o.used, size, 1})
 }
 
+// complete reports whether the last message has as many datagrams as it can take.
+func (o *outbox) complete() bool {
+	return len(o.groups) > 0 && o.groups[len(o.groups)-1].count == udpmsg.MaxSegments
+}
+
 // send sends all datagrams of the socket's address family, and returns the last error.
 func (o *outbox) send(s *socket) (failed error) {
 	n := 0
