@@ -16,7 +16,7 @@ type goal struct {
 }
 
 var crossHostGoals = []goal{
-	{smallRate, "wireguard-go", 4, 2.7},
+	{smallRate, "wireguard-go", 4, 3.2},
 	{smallAll, "wireguard-go", 0, 0.35},
 	{stream1, "wireguard-go", 0, 1.4},
 	{stream4, "wireguard-go", 0, 1.4},
