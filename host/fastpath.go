@@ -125,6 +125,17 @@ func (f *fastPath) updateStatus() {
 	f.status.Store(&s)
 }
 
+// forgetDeparted removes the failures of containers that have left.
+func (f *fastPath) forgetDeparted(before, now []Local) {
+	for name := range f.failed {
+		has := func(l Local) bool { return l.Veth == name }
+		if slices.ContainsFunc(before, has) && !slices.ContainsFunc(now, has) {
+			delete(f.failed, name)
+			f.updateStatus()
+		}
+	}
+}
+
 // usesFastPath reports whether c gets the fast path. A node tracks all connections, so it would cache nothing.
 func (h *Host) usesFastPath(c Config) bool {
 	if c.Node.Enabled {
@@ -167,10 +178,6 @@ func (h *Host) setFastPath(c Config) error {
 	if !c.fastPath {
 		return h.removeFastPath()
 	}
-	maps.DeleteFunc(h.fast.failed, func(name string, _ error) bool {
-		return name != Tunnel && !slices.ContainsFunc(c.Local, func(l Local) bool { return l.Veth == name })
-	})
-	h.fast.updateStatus()
 	tunnel, err := findLink(hostNL, Tunnel)
 	if tunnel != nil {
 		h.attachFastPath(tunnel, flowcache.Tunnel)

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// loadFastPath must precede the first Set.
+// loadFastPath loads the fast path, whatever the kernel.
 func (h *testHost) loadFastPath() {
 	h.t.Helper()
 	h.h.LoadFastPath(FastPathOn)
@@ -157,17 +157,31 @@ func TestFastPathSharesInterfaces(t *testing.T) {
 	filtered.echo(7)
 	shaped.reaches("10.32.0.2:7")
 
-	h.c.Local = h.c.Local[1:]
-	h.set()
-	if s := h.h.FastPath(); s.Reason != "" {
-		t.Errorf("status after the container has left: %+v", s)
-	}
-
 	h.restart()
 	h.set()
 	out := h.run("tc", "filter", "show", "dev", VethName("filtered"), "ingress")
 	if h.filters(VethName("filtered")) != 0 || !strings.Contains(out, "u32") {
 		t.Errorf("want only the other program's filter:\n%s", out)
+	}
+}
+
+// A container's departure usually takes the incremental path of Set.
+func TestFastPathForgetsFailureOfDepartedContainer(t *testing.T) {
+	t.Parallel()
+	h := newWatchedHost(t)
+	h.set()
+	shaped := h.container("shaped", "10.32.0.1/12")
+	h.run("tc", "qdisc", "add", "dev", VethName("shaped"), "ingress")
+	h.loadFastPath()
+	h.attach(shaped, "shaped", "10.32.0.1/12")
+	h.settle()
+	if s := h.h.FastPath(); !strings.Contains(s.Reason, VethName("shaped")) {
+		t.Fatalf("status with the container: %+v", s)
+	}
+	h.c.Local = nil
+	h.set()
+	if s := h.h.FastPath(); s != (FastPathStatus{Active: true}) {
+		t.Errorf("status after it has left: %+v", s)
 	}
 }
 

@@ -85,6 +85,7 @@ func (h *Host) setLocked(c Config) error {
 	c.Local, c.balancing, c.fastPath = slices.Clone(c.Local), h.balancing, h.usesFastPath(c)
 	if h.applied != nil {
 		c.grants = h.applied.grants
+		h.fast.forgetDeparted(h.applied.Local, c.Local)
 	}
 	c.grants = c.grants.updated(c.Access)
 	if containers := h.newlyGuarded(c); len(containers) > 0 {
