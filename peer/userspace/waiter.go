@@ -23,7 +23,8 @@ const (
 // otherwise in Go's poller, where an idle device causes no wakeups.
 type waiter struct {
 	fds    []unix.PollFd
-	streak int // short waits in a row
+	streak int  // short waits in a row
+	parked bool // since the last stream
 	// parking is an epoll instance in Go's poller; nil if there is none. The descriptors are armed only
 	// while the thread is parked, so a stream never wakes the poller.
 	parking *os.File
@@ -61,6 +62,9 @@ func (w *waiter) close() {
 func (w *waiter) wait() error {
 	began, there := time.Now(), false
 	for w.streak == streamAfter && !there && time.Since(began) < streamGap && mayBlock() {
+		if w.parked {
+			w.leavePoller()
+		}
 		if there = w.raw(streamGap / 2); !there {
 			n, _ := unix.Poll(w.fds, 0) // an ordinary call gives the scheduler its turn
 			there = n > 0
@@ -68,6 +72,7 @@ func (w *waiter) wait() error {
 	}
 	if !there && !w.raw(0) {
 		w.park()
+		w.parked = true
 	}
 	if w.streak = min(w.streak+1, streamAfter); time.Since(began) >= streamGap {
 		w.streak = 0
@@ -76,6 +81,14 @@ func (w *waiter) wait() error {
 		return errStopped
 	}
 	return nil
+}
+
+// leavePoller begins a stream. This thread may be the one that ran Go's poller, and the runtime's monitor thread may
+// be asleep. Raw calls wake neither, so the other direction would stay parked until the next timer.
+func (w *waiter) leavePoller() {
+	w.parked = false
+	go func() {}()             // wakes a thread, which then takes over the poller
+	_, _ = unix.Poll(w.fds, 0) // an ordinary call wakes the monitor, which polls when all threads are busy
 }
 
 // mayBlock reports whether a goroutine may wait in a raw call, which keeps its P. An idle process has only one.

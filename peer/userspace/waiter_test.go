@@ -3,6 +3,8 @@ package userspace
 import (
 	"errors"
 	"runtime"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -56,5 +58,44 @@ func TestWaiterWakes(t *testing.T) {
 	stop.set()
 	if err := next(); !errors.Is(err, errStopped) {
 		t.Errorf("after the stop: %v", err)
+	}
+}
+
+// A stream that begins in an idle process does not keep the other direction parked. Only the kernel's timer drives
+// this test, because one of Go's would wake the scheduler.
+func TestStreamDoesNotStarveParkedWaiter(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(2))
+	stop, err1 := newEvent()
+	data, err2 := newEvent()
+	ticks, err3 := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC)
+	if err := errors.Join(err1, err2, err3); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { stop.close(); data.close(); unix.Close(ticks) }()
+	parked, stream := stop.or(int(data)), stop.or(ticks)
+	var woken atomic.Bool
+	var waiting sync.WaitGroup
+	waiting.Go(func() { woken.Store(parked.wait() == nil) })
+	defer func() { stop.set(); waiting.Wait(); parked.close(); stream.close() }()
+
+	schedule := unix.ItimerSpec{Value: unix.NsecToTimespec(100e6), Interval: unix.NsecToTimespec(1e6)}
+	if err := unix.TimerfdSettime(ticks, 0, &schedule, nil); err != nil {
+		t.Fatal(err)
+	}
+	one := [8]byte{1}
+	wake := []unix.Iovec{{Base: &one[0], Len: 8}}
+	for tick := 0; !woken.Load(); tick++ {
+		if tick == 5000 {
+			t.Fatal("the parked waiter has not woken")
+		}
+		if err := stream.wait(); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := read(ticks, make([]byte, 8)); err != nil {
+			t.Fatal(err)
+		}
+		if tick == 2*streamAfter {
+			_ = writev(int(data), wake) // raw, like all calls of a stream
+		}
 	}
 }
