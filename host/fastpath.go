@@ -81,7 +81,8 @@ func checkLosslessAttach() error {
 	if links, err := linksWithClsact(); err != nil || len(links) > 0 {
 		return err
 	}
-	return errors.New("starting it drops packets, so it waits for a reboot or `weft stop && weft launch --resume`")
+	return errors.New("waiting for a reboot, because attaching it can drop a few packets; " +
+		"to start it now, restart the router with --fast-path or WEFT_FAST_PATH=true")
 }
 
 func loadFlows(mode FastPathMode, release string) (*flowcache.Cache, error) {
