@@ -186,6 +186,28 @@ func TestFastPath(t *testing.T) {
 	wantCached(t, false, a, b)
 }
 
+// The setting in /etc/default/weft starts the fast path on a running host, and keeps it off through a stop.
+func TestFastPathSettingInFile(t *testing.T) {
+	netlab.Require(t, "root", "nft", "tc")
+	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
+	set := func(value string) {
+		sh(t, h, "mkdir -p /etc/default; echo WEFT_FAST_PATH="+value+" >/etc/default/weft")
+	}
+	set("false")
+	do(t, h, "launch")
+	a, b := attachWorkload(t, h, "a"), attachWorkload(t, h, "b")
+	for _, on := range []bool{true, false} {
+		set(strconv.FormatBool(on))
+		killRouter(t, h)
+		do(t, h, "launch", "--resume")
+		wantCached(t, on, a, b)
+	}
+	do(t, h, "stop")
+	do(t, h, "launch", "--resume")
+	wantNoFilters(t, h)
+	wantCached(t, false, a, b)
+}
+
 // The programs stay attached after a downgrade, but forward nothing.
 func TestFastPathAfterDowngrade(t *testing.T) {
 	netlab.Require(t, "root", "nft")
