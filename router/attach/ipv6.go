@@ -1,20 +1,12 @@
 package attach
 
 import (
-	"bytes"
-	"context"
-	"errors"
-	"fmt"
 	"maps"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
-	"time"
 
-	"weft/docker/plugin"
 	"weft/internal/dualstack"
-	"weft/internal/wait"
 	"weft/router/payload"
 )
 
@@ -124,65 +116,4 @@ func (cs *Containers) DualStack() []payload.DualStack {
 		}
 	}
 	return slices.Collect(maps.Keys(values))
-}
-
-var _ plugin.DualStackDriver = (*Networks)(nil)
-
-// CheckIPv6 returns an error if this host cannot have dual-stack networks.
-func (n *Networks) CheckIPv6() error {
-	if !n.cs.o.IPv6.Prefix.IsValid() {
-		return errors.New("IPv6 is not available: omit --ipv6")
-	}
-	return n.cs.o.IPv6.Check()
-}
-
-// IPv6Of returns the IPv6 counterpart of an IPv4 address.
-func (n *Networks) IPv6Of(addr netip.Prefix) netip.Prefix { return n.cs.o.IPv6.mapping().Subnet(addr) }
-
-// IsDualStack reports whether a network with that subnet was created with --ipv6.
-func (n *Networks) IsDualStack(subnet netip.Prefix) bool {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	return isDualStack(n.store.networks, subnet)
-}
-
-// EndpointHasIPv6 reports whether an endpoint that has not joined yet is dual-stack.
-func (n *Networks) EndpointHasIPv6(id string) bool {
-	e := n.pendingEndpoint(id)
-	return n.cs.o.IPv6.endpointHasIPv6(e, n.store.network(e.Network))
-}
-
-// endpointNetwork returns the network of a new endpoint. If IPv6 depends on its name, it tries to learn that first.
-func (n *Networks) endpointNetwork(ctx context.Context, id string) networkRecord {
-	if n.cs.o.IPv6.Default && n.store.network(id).Name == "" && n.EngineAnswers() {
-		_ = n.sync(ctx) // the watcher retries, and the container then gets its IPv6 address late
-	}
-	return n.store.network(id)
-}
-
-// declinesIPv6 reports whether the user has disabled IPv6 for an endpoint.
-func declinesIPv6(e plugin.Endpoint, w networkRecord) bool {
-	disables := func(sysctl string) bool { return strings.HasSuffix(sysctl, ".disable_ipv6=1") }
-	return w.IPv6 && e.IPv4Only || slices.ContainsFunc(e.Sysctls, disables)
-}
-
-// sandboxSetupLimit bounds awaitSandboxSetup, in case a Docker release starts no resolver.
-const sandboxSetupLimit = 10 * time.Second
-
-// awaitSandboxSetup delays a background join on a host with dual-stack networks. Old Docker releases disable IPv6 on
-// all interfaces just after the network namespace appears, which would remove the addresses. Their next step is to open
-// the socket of the embedded resolver, well before the container's process starts.
-func (n *Networks) awaitSandboxSetup(ctx context.Context, nsid string) {
-	if len(n.cs.DualStack()) == 0 {
-		return
-	}
-	_, pid := containerIn(nsid)
-	ctx, cancel := context.WithTimeout(ctx, sandboxSetupLimit)
-	defer cancel()
-	for range wait.Poll(ctx, namespaceWait) {
-		sockets, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/udp", pid)) // the first line is a header
-		if err != nil || bytes.Count(sockets, []byte("\n")) > 1 {
-			return // if the process has exited, the join reports that
-		}
-	}
 }

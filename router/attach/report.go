@@ -42,3 +42,12 @@ func (cs *Containers) Report(only []string) []report.Attachment {
 	slices.SortFunc(out, func(a, b report.Attachment) int { return cmp.Compare(a.Container, b.Container) })
 	return out
 }
+
+// Interface returns the first mesh address and the MAC address of a running container, given its full
+// ID. The address is invalid if the container is not running or not attached.
+func (cs *Containers) Interface(id string) (addr netip.Prefix, mac string) {
+	if a := cs.store.get(id); a != nil && a.running && len(a.Addrs) > 0 {
+		return a.Addrs[0], a.mac
+	}
+	return netip.Prefix{}, ""
+}

@@ -62,6 +62,9 @@ func (r Runtime) isBare() bool { return r == RuntimeNetNS || r == RuntimeProcess
 
 func (a *attachment) isWorkload() bool { return a.runtime().isWorkload() }
 
+// isPod reports whether the attachment is a Kubernetes pod, which the CNI plugin names POD.NAMESPACE.
+func (a *attachment) isPod() bool { return a.runtime() == RuntimeCNI && strings.Contains(a.Name, ".") }
+
 func (a *attachment) isOwn() bool { return a.runtime() == RuntimeOwn }
 
 func (a *attachment) isReservation() bool { return a.runtime() == RuntimeNone }

@@ -2,6 +2,7 @@ package attach
 
 import (
 	"context"
+	"encoding/json"
 	"maps"
 	"net/netip"
 	"slices"
@@ -23,6 +24,29 @@ type Access struct {
 	// Literal is set for rules that release 0.3.0 has stored. Their names are never read as NAME.NETWORK, which would
 	// admit sources that the user has not asked for.
 	Literal bool `json:"-"`
+}
+
+// storedAccess is Access in the state file. Release 0.3.0 wrote no Networks, and drops it when it rewrites the rules.
+type storedAccess struct {
+	plainAccess
+	Networks bool `json:",omitempty"` // the rules may use NAME.NETWORK
+}
+
+// plainAccess is Access without its JSON methods.
+type plainAccess Access
+
+// MarshalJSON implements [json.Marshaler].
+func (x Access) MarshalJSON() ([]byte, error) {
+	return json.Marshal(storedAccess{plainAccess(x), !x.Literal && strings.Contains(x.Rules, ".")})
+}
+
+// UnmarshalJSON implements [json.Unmarshaler].
+func (x *Access) UnmarshalJSON(b []byte) error {
+	var stored storedAccess
+	err := json.Unmarshal(b, &stored)
+	*x = Access(stored.plainAccess)
+	x.Literal = !stored.Networks && strings.Contains(x.Rules, ".")
+	return err
 }
 
 // AccessOrigin says where a container's access rules came from.
