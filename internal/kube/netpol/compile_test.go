@@ -285,3 +285,30 @@ func TestUncertaintyDenies(t *testing.T) {
 		t.Errorf("the problems are %q", problems)
 	}
 }
+
+// Two namespaces with the same manifests have equal selectors, which select different pods.
+func TestEqualPoliciesKeepNamespacesApart(t *testing.T) {
+	for name, peers := range map[string]string{
+		"a pod selector":              `{"podSelector":{}}`,
+		"beside a namespace selector": `{"namespaceSelector":{"matchLabels":{"no":"such"}}},{"podSelector":{}}`,
+	} {
+		var in Input
+		for _, namespace := range []string{"x", "y"} {
+			in.Namespaces = append(in.Namespaces, &Namespace{Meta{Name: namespace}})
+			for _, pod := range []string{"web", "db"} {
+				addr := netip.AddrFrom4([4]byte{10, 32, 0, byte(len(in.Pods) + 1)})
+				in.Pods = append(in.Pods, &Pod{Meta: Meta{Namespace: namespace, Name: pod}, Node: "n1", Addr: addr})
+			}
+			in.Policies = append(in.Policies, decode[Policy](t, fmt.Sprintf(`{"metadata":{"namespace":%q,"name":"p"},
+				"spec":{"policyTypes":["Ingress"],"ingress":[{"from":[%s]}]}}`, namespace, peers))...)
+		}
+		out, _ := Compile(in.on("n1"))
+		for _, from := range in.Pods {
+			for _, to := range in.Pods {
+				if _, denied := out.Denies(from.Addr, to.Addr, 6, 80); denied != (from.Namespace != to.Namespace) {
+					t.Errorf("%s: from %s to %s: denied is %t", name, from.Key(), to.Key(), denied)
+				}
+			}
+		}
+	}
+}
