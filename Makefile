@@ -8,7 +8,6 @@ GOLANGCI := v2.12.2
 # Releases 0.2.0 and 0.3.0, whose exported Go API must keep compiling.
 API_RELEASES := a7a6ca9 aa8df6f
 FUZZTIME ?= 4000x
-SEEDS ?= 1000
 BENCH_HOSTS ?= 3 10 25 50 200
 TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh
 
@@ -48,14 +47,13 @@ test-long: deps-test-long build sim sim-ipam bench bench-hosts bench-timing fres
 	$(GO) test -timeout 0 ./mesh
 	WEFT_FAST_PATH=false $(TEST) core
 	WEFT_SEEDS=100 $(GO) test -count 1 -timeout 1h -run '^TestFastPathProperty$$' ./host
-	WEFT_SEEDS=20 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 0 -v -parallel 2 -run '^TestProjects$$' ./integration
-	WEFT_STORM=300 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerChurnLeaksNothing$$' ./integration
-	WEFT_WORKERS=50 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^TestWorkersVanish$$' ./integration
-	WEFT_WORKERS=50 WEFT_TIMING=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^TestWorkersFailAtOnce$$' ./integration
-	WEFT_NOMAD=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestNomad$$' ./integration
-	WEFT_PODMAN=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestPodman$$' ./integration
-	WEFT_KUBERNETES=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -parallel 1 -run '^TestKubernetes(DualStack|Nftables|Join)$$' ./integration
-	WEFT_HINTS=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -parallel 2 -run '^TestHint' ./router/space ./integration
+	WEFT_SEEDS=20 WEFT_SIZE=3 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 0 -v -parallel 2 -run '^TestProjects$$' ./integration
+	WEFT_SIZE=300 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerChurnLeaksNothing$$' ./integration
+	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^TestWorkersVanish$$' ./integration
+	WEFT_LONG=1 WEFT_TIMING=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^TestWorkersFailAtOnce$$' ./integration
+	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestNomad$$' ./integration
+	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -parallel 1 -run '^TestKubernetes(DualStack|Nftables|Join)$$' ./integration
+	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -parallel 2 -run '^TestHint' ./router/space ./integration
 	./scripts/fuzz.sh 2m
 
 KERNEL_TESTS ?= default
@@ -74,14 +72,14 @@ unit: ## unit and kernel tests, with the race detector where there are goroutine
 bubbles: ## simulations in virtual time, without the race detector
 	@$(TEST) simulations long-simulations
 
-sim: sim-ipam ## run more random mesh simulations (`make sim SEEDS=10000`), or replay one verbosely (`make sim SEED=17`)
-	SEEDS=$(SEEDS) SEED=$(SEED) $(GO) test -timeout 0 -count 1 -v -run '^TestSimulations$$' ./mesh | grep -vE '^ *(=== RUN|--- PASS)'
+sim: sim-ipam ## run more random mesh simulations (`make sim WEFT_SEEDS=10000`), or replay one verbosely (`make sim WEFT_SEED=17`)
+	WEFT_SEEDS=$(or $(WEFT_SEEDS),$(if $(WEFT_SEED),,1000)) $(GO) test -timeout 0 -count 1 -v -run '^TestSimulations$$' ./mesh | grep -vE '^ *(=== RUN|--- PASS)'
 
 bench: ## measure meshes of 3 to 200 hosts in virtual time (`make bench BENCH_HOSTS="3 50"`; 1000 takes 20 minutes and up to 24 GB)
 	@BENCH_HOSTS="$(BENCH_HOSTS)" $(GO) test -timeout 0 -count 1 -v -run '^TestBench$$' ./mesh | grep -vE '^(=== RUN|--- PASS|PASS)'
 
 sim-ipam: ## run more random IPAM simulations; a failure prints how to reproduce it
-	$(GO) test -timeout 0 -count 1 -run '^(TestModel|TestElectionAtRandom)$$' ./ipam -rapid.checks=$(SEEDS)
+	$(GO) test -timeout 0 -count 1 -run '^(TestModel|TestElectionAtRandom)$$' ./ipam -rapid.checks=$(or $(WEFT_SEEDS),1000)
 
 integration: build ## black-box tests of the binary on hosts with real Docker daemons (root)
 	@$(TEST) core system
@@ -89,9 +87,8 @@ integration: build ## black-box tests of the binary on hosts with real Docker da
 fuzz: ## run every fuzz target on 4000 inputs (`make fuzz FUZZTIME=10m` for longer)
 	@./scripts/fuzz.sh $(FUZZTIME)
 
-BENCH_DNS_ROUNDS ?= 5
 bench-dns-containers: deps-test deps-bench-dns build ## compare the DNS query rate in containers with Docker's resolver (root, two minutes)
-	WEFT_BENCH_DNS=$(BENCH_DNS_ROUNDS) WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerDNSBench$$' ./integration
+	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerDNSBench$$' ./integration
 
 bench-dns: bench-dns-containers ## also compare the DNS server with CoreDNS, dnsmasq, unbound and a UDP echo (root, minutes)
 	$(GO) build -o bin/benchdns ./internal/dev/bench/dns
@@ -100,12 +97,11 @@ bench-dns: bench-dns-containers ## also compare the DNS server with CoreDNS, dns
 
 # Later releases need modules that proxies may lack. For offloads: GOTOOLCHAIN=go1.27.3 make bench-data NEBULA=v1.12.0
 NEBULA ?= v1.11.1
-BENCH_ROUNDS ?= 5
 bench-data: deps-bench-data build ## compare weft's data path with wireguard-go, Nebula, OpenVPN, tinc, VXLAN and a Docker bridge (root, 11 minutes; `make bench-data BENCHDATA="-cases same-host"`)
 	$(GO) build -o bin/benchdata ./internal/dev/bench/datapath
 	$(GO) build -o bin/wireguard-go golang.zx2c4.com/wireguard
 	GOBIN=$(CURDIR)/bin $(GO) install github.com/slackhq/nebula/cmd/{nebula,nebula-cert}@$(NEBULA)
-	./bin/benchdata -rounds $(BENCH_ROUNDS) $(BENCHDATA)
+	./bin/benchdata -rounds $(or $(WEFT_SIZE),5) $(BENCHDATA)
 
 BASELINE := 39c4ce5
 bench-hosts: deps-test build ## compare meshes of 30, 60 and 100 real routers with release 0.1.0 (root, 25 minutes; `make bench-hosts BENCHHOSTS="-hosts 30"`)
@@ -116,29 +112,28 @@ bench-hosts: deps-test build ## compare meshes of 30, 60 and 100 real routers wi
 	./bin/benchhosts -baseline bin/weft-baseline $(BENCHHOSTS)
 
 bench-timing: deps-test-system build ## check limits on CPU time and latency; needs an idle machine (root, minutes)
-	WEFT_TIMING=1 WEFT_MANY=500 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 1 -timeout 1h -run '^(TestIngress|TestAttachWithManyContainers|TestDNSServerKilled|TestTwoHostsWithoutPath)$$' ./integration
+	WEFT_TIMING=1 WEFT_SIZE=500 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 1 -timeout 1h -run '^(TestIngress|TestAttachWithManyContainers|TestDNSServerKilled|TestTwoHostsWithoutPath)$$' ./integration
 
 freshness: deps-test build ## measure DNS propagation over 1,000 container starts and stops (root, long)
-	WEFT_TIMING=1 WEFT_FRESHNESS=$${WEFT_FRESHNESS:-1000} WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -v -timeout 3h -run TestFreshness ./integration/...
+	WEFT_TIMING=1 WEFT_SIZE=$(or $(WEFT_SIZE),1000) WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -v -timeout 3h -run TestFreshness ./integration/...
 
-BENCH_RUNS ?= 25
 bench-cni: deps-test-system build ## compare CNI ADD with the reference bridge plugin, beside 10 and 250 pods (root, a minute)
-	WEFT_TIMING=1 WEFT_BENCH_CNI=40 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestCNIBench$$' ./integration
+	WEFT_TIMING=1 WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestCNIBench$$' ./integration
 
 bench-docker: deps-test build ## time from docker run to the first cross-host response, compared with Docker's default bridge (root, minutes)
-	WEFT_BENCH_RUNS=$(BENCH_RUNS) WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 1h -run '^TestRunBench$$' ./integration | grep -vE '^ *(=== |--- PASS)'
+	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 1h -run '^TestRunBench$$' ./integration | grep -vE '^ *(=== |--- PASS)'
 
 bench-access: deps-test build ## compare connect time and throughput under one allowed pair and 10,000 (root, a minute)
-	WEFT_ACCESS_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestAccessBench$$' ./integration
+	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestAccessBench$$' ./integration
 
 bench-policy: deps-test build ## measure 1,000 Kubernetes network policies over 5,000 pods: updates, memory and connect time (root, a minute)
-	WEFT_BENCH_POLICY=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestPolicyBench$$' ./integration
+	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestPolicyBench$$' ./integration
 
 bench-reach: deps-test build ## measure NAT traversal, connection setup time and relay throughput (root, minutes)
-	WEFT_REACH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 3 -timeout 1h -run '^(TestNATMatrixBench|TestRelayThroughputBench)$$' ./integration | grep -vE '^ *(=== |--- PASS)'
+	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 3 -timeout 1h -run '^(TestNATMatrixBench|TestRelayThroughputBench)$$' ./integration | grep -vE '^ *(=== |--- PASS)'
 
 bench-services: deps-test-system build ## compare connections through a virtual IP with direct ones and HAProxy, with up to 5,000 services (root, two minutes)
-	WEFT_BENCH_SERVICES=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestServicesBench$$' ./integration
+	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestServicesBench$$' ./integration
 
 screenshot: deps-test-system build ## regenerate docs/status.png from a mesh on this machine (root)
 	WEFT_SCREENSHOT=$(CURDIR)/docs/status.png WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestScreenshot$$' ./integration
@@ -164,11 +159,11 @@ deps-test: ## install what `make test` needs
 
 deps-test-system: ## install what `make test-system` needs
 	@./scripts/deps.sh test-system
-	@./scripts/conda.sh traefik kubernetes
+	@./scripts/conda.sh traefik kubernetes podman
 
 deps-test-long: deps-test-system
 	@./scripts/deps.sh test-long
-	@./scripts/conda.sh podman nomad
+	@./scripts/conda.sh nomad
 
 deps-bench-dns:
 	@./scripts/deps.sh bench-dns

@@ -17,6 +17,8 @@ import (
 
 	miekg "github.com/miekg/dns"
 	"go.uber.org/goleak"
+
+	"weft/internal/dev/testenv"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -481,10 +483,7 @@ func TestLargeAndShortPackets(t *testing.T) {
 func TestDig(t *testing.T) {
 	dig, err := exec.LookPath("dig")
 	if err != nil {
-		if os.Getenv("CI") == "true" {
-			t.Fatal("dig is not installed")
-		}
-		t.Skip("dig is not installed")
+		testenv.Missing(t, "the program dig")
 	}
 	_, addr := start(t, Options{TTL: 1})
 	ap := netip.MustParseAddrPort(addr)

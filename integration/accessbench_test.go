@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
 	"slices"
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -23,9 +23,7 @@ type accessContender struct {
 // TestAccessBench compares connect time and throughput under one allowed pair and under 10,000. Both ends are on one
 // host, so no encryption hides the cost of the rules.
 func TestAccessBench(t *testing.T) {
-	if os.Getenv("WEFT_ACCESS_BENCH") == "" {
-		t.Skip("a benchmark: make bench-access")
-	}
+	testenv.Bench(t, "bench-access")
 	lab := newLab(t)
 	all := []*accessContender{
 		newAccessContender(t, lab, "no-rules", "", 1, 1),

@@ -6,13 +6,13 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -91,11 +91,10 @@ func (m *accessModel) attempts(rules map[*workload][]modelRule) (all []attempt) 
 }
 
 // TestAccessProperty compares random rules with real connections, in both families, among five workloads on two hosts,
-// and with the verdicts of `weft doctor`. WEFT_ACCESS_SEED and WEFT_ACCESS_ROUNDS choose other and longer runs.
+// and with the verdicts of `weft doctor`. WEFT_SEED and WEFT_SIZE choose other and longer runs.
 func TestAccessProperty(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
-	seed, _ := strconv.ParseUint(os.Getenv("WEFT_ACCESS_SEED"), 10, 64)
-	rounds, _ := strconv.Atoi(os.Getenv("WEFT_ACCESS_ROUNDS"))
+	seed, rounds := testenv.Seeds(t, 1)[0], testenv.Size(t, 10)
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	ipv6 := launchDualStack(t, hs)
@@ -106,7 +105,7 @@ func TestAccessProperty(t *testing.T) {
 		m.all, m.names[w.Name()] = append(m.all, w), []*workload{w}
 	}
 	rules := map[*workload][]modelRule{}
-	for round := range cmp.Or(rounds, 10) {
+	for round := range rounds {
 		what := fmt.Sprintf("seed %d, round %d", seed, round)
 		for _, w := range m.all[:4] { // the last one never has rules
 			rules[w] = nil

@@ -39,7 +39,7 @@ func TestKernelWireGuard(t *testing.T) {
 	runInGuest(t, kernellab.Guest{
 		Programs: []string{"dig", "ip", "nft", "ping", "tc", "wg", filepath.Join(dir, "peer.test"), filepath.Join(dir, "userspace.test")},
 		Files:    map[string]string{},
-		Script: `WEFT_GUEST=1 userspace.test -test.v -test.run '^TestKernelDevice$' || failed=1
+		Script: `userspace.test -test.v -test.run '^TestKernelDevice$' || failed=1
 modprobe tun
 peer.test -test.v -test.run '^TestKernel$' || failed=1
 rmmod tun || failed=1
@@ -114,11 +114,11 @@ func runInGuest(t *testing.T, guest kernellab.Guest, tests []string, inScript ..
 	}
 	guest.Programs = append(guest.Programs, self)
 	guest.Files["/usr/local/bin/weft"] = weft
-	guest.Script = "failed=0\nexport CI=true WEFT_BINARY=/usr/local/bin/weft\n" + guest.Script +
+	guest.Script = "failed=0\nexport CI=true WEFT_GUEST=1 WEFT_BINARY=/usr/local/bin/weft\n" + guest.Script +
 		"rm /lib/modules/*/kernel/drivers/net/tun.ko || failed=1\n"
 	for _, name := range tests {
 		pattern := "^" + strings.ReplaceAll(regexp.QuoteMeta(name), "/", "$/^") + "$"
-		guest.Script += fmt.Sprintf("%s -test.v -test.short -test.parallel 1 -test.timeout 30m -test.run '%s' || failed=1\n",
+		guest.Script += fmt.Sprintf("%s -test.v -test.parallel 1 -test.timeout 30m -test.run '%s' || failed=1\n",
 			filepath.Base(self), strings.ReplaceAll(pattern, "'", `'\''`))
 	}
 	guest.Script += "exit $failed\n"

@@ -3,24 +3,21 @@ package integration
 import (
 	"errors"
 	"fmt"
-	"os"
 	"regexp"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
 // TestContainerChurnLeaksNothing starts and stops many containers, a few at a time, and checks that neither the host
-// nor the router leaks anything. WEFT_STORM sets their number: 30 by default, and 300 in `make test-long`.
+// nor the router leaks anything. WEFT_SIZE sets their number: 30 by default, and 300 in `make test-long`.
 func TestContainerChurnLeaksNothing(t *testing.T) {
 	netlab.Require(t, "root", "docker")
-	many := 30
-	if n, err := strconv.Atoi(os.Getenv("WEFT_STORM")); err == nil && n > 0 {
-		many = n
-	}
+	many := testenv.Size(t, 30)
 	lab := newLab(t)
 	h := networkHosts(t, lab, "host1")[0]
 	storm := func(n int) {

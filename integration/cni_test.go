@@ -18,6 +18,7 @@ import (
 
 	gocmp "github.com/google/go-cmp/cmp"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -351,7 +352,7 @@ func TestCNIKilledRouters(t *testing.T) {
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 0))
 	cycles, failed := 200, 0
-	if testing.Short() {
+	if testenv.InVM() {
 		cycles = 20
 	}
 	for i := range cycles {

@@ -5,20 +5,18 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
 // TestCNIBench compares ADD with that of the reference bridge plugin and host-local, beside 10 and 250 pods. Each
-// has a host of its own, and they alternate. WEFT_BENCH_CNI is the number of rounds.
+// has a host of its own, and they alternate. WEFT_SIZE is the number of rounds.
 func TestCNIBench(t *testing.T) {
-	rounds, _ := strconv.Atoi(os.Getenv("WEFT_BENCH_CNI"))
-	if rounds < 1 {
-		t.Skip("run with make bench-cni")
-	}
+	testenv.Bench(t, "bench-cni")
+	rounds := testenv.Size(t, 40)
 	bridge := filepath.Join(referencePlugins(t), "bridge")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "mesh", "reference", "peer")
@@ -73,7 +71,7 @@ func TestCNIBench(t *testing.T) {
 		ratio := at(0, 50) / at(1, 50)
 		t.Logf("beside %d pods: weft %.1f ms (p90 %.1f), bridge %.1f ms (p90 %.1f), ratio %.2f",
 			beside, at(0, 50), at(0, 90), at(1, 50), at(1, 90), ratio)
-		if checksTiming() && ratio > 1.5 {
+		if testenv.ChecksTiming() && ratio > 1.5 {
 			t.Errorf("beside %d pods, ADD takes more than 1.5 times as long as the reference", beside)
 		}
 	}

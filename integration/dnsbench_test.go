@@ -2,23 +2,21 @@ package integration
 
 import (
 	"fmt"
-	"os"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
 // TestContainerDNSBench measures a container's query rate at 127.0.0.11: with Docker's resolver on a bridge, and with
 // weft with and without a bridge. The setups alternate within one run.
 func TestContainerDNSBench(t *testing.T) {
-	rounds, _ := strconv.Atoi(os.Getenv("WEFT_BENCH_DNS"))
-	if rounds == 0 {
-		t.Skip("run with make bench-dns")
-	}
+	testenv.Bench(t, "bench-dns")
+	rounds := testenv.Size(t, 5)
 	netlab.Require(t, "root", "docker", "dnsperf")
 	lab := newLab(t)
 	hs := networkHosts(t, lab, "host1", "host2")

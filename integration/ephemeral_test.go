@@ -2,12 +2,11 @@ package integration
 
 import (
 	"fmt"
-	"os"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -55,13 +54,11 @@ func TestEphemeralHost(t *testing.T) {
 	})
 }
 
-// In TestWorkersVanish, WEFT_WORKERS hosts join in turn, allocate an address and are powered off. Every second one is
+// In TestWorkersVanish, WEFT_SIZE hosts join in turn, allocate an address and are powered off. Every second one is
 // ephemeral. All their address space is reclaimed without --force. `make test-long` runs it with 50 workers.
 func TestWorkersVanish(t *testing.T) {
-	workers, err := strconv.Atoi(os.Getenv("WEFT_WORKERS"))
-	if err != nil {
-		t.Skip("set WEFT_WORKERS to the number of workers")
-	}
+	testenv.Long(t)
+	workers := testenv.Size(t, 50)
 	netlab.Require(t, "busybox")
 	lab := newLab(t)
 	names := []string{"host1", "host2"}

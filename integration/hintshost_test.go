@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"weft/internal/dev/kernellab"
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -26,7 +27,7 @@ func TestHintsForOccupiedResources(t *testing.T) {
 }
 
 func TestHintForFullBridge(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
 	runHint(t, h, "weft launch && ip netns add first && ip netns add last && weft attach netns:/run/netns/first")
 	sh(t, h, `for i in $(seq $((1023 - $(ls /sys/class/net/weft/brif | wc -l)))); do
@@ -84,7 +85,7 @@ const withFirewalld = "export PATH=" + firewalldDir + "/usr/bin:" + firewalldDir
 	"PYTHONDONTWRITEBYTECODE=1 PYTHONPATH=" + firewalldDir + "/usr/lib/python3/dist-packages; "
 
 func TestHintsForFirewalld(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	netlab.Require(t, "busybox", "dbus-daemon", firewalldDir+"/usr/sbin/firewalld")
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
 	for _, h := range hs {
@@ -109,7 +110,7 @@ func TestHintsForFirewalld(t *testing.T) {
 
 // TestHintsInVM runs the hints that change the kernel or call systemd: see testdata/hints.
 func TestHintsInVM(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	if runtime.GOARCH != "amd64" {
 		t.Skip("the virtual machine requires x86-64")
 	}

@@ -10,17 +10,10 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 	"weft/internal/statedb"
 )
-
-// requireSlowHints skips the hint tests that take minutes, or that need programs which only `make test-long` installs.
-func requireSlowHints(t *testing.T) {
-	t.Helper()
-	if os.Getenv("WEFT_HINTS") == "" {
-		t.Skip("set WEFT_HINTS=1, or run make test-long")
-	}
-}
 
 func idOf(t *testing.T, h *netlab.Host) string {
 	t.Helper()
@@ -88,7 +81,7 @@ func TestHintsBeforeJoining(t *testing.T) {
 }
 
 func TestHintsForFormerMembers(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
 	member, h := hs[0], hs[1]
 	launchMesh(t, hs, "--no-port-mapping")
@@ -150,7 +143,7 @@ func TestHintsAfterPartialRestore(t *testing.T) {
 // Two hosts cannot start their routers, because their identity files are corrupt. One is reset, and the other
 // rejoins with a new identity.
 func TestHintsForCorruptIdentity(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "reset", "renewed")
 	member, reset, renewed := hs[0], hs[1], hs[2]
 	runHint(t, member, "weft launch")
@@ -193,7 +186,7 @@ func TestHintsForCorruptIdentity(t *testing.T) {
 
 // During a partition, each side evicts a host. Release 0.2.0 does not sign its evictions, so this one is rejected.
 func TestHintForConflictWithOlderRelease(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "new", "old", "lost1", "lost2")
 	h, old := hs[0], hs[1]
@@ -244,7 +237,7 @@ func withoutKeyProof(t *testing.T) string {
 
 // Clients are added with the keys of two hosts that join later.
 func TestHintsForUnprovenKey(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	netlab.Require(t, "go", "wg")
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "gateway", "owner", "claimant")
 	h := hs[0]

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -41,7 +42,7 @@ func reachesByName(t *testing.T, w *workload, name string) {
 }
 
 func TestHintForStoppedContainerAfterTakeover(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	netlab.Require(t, "root", "docker", "busybox")
 	lab := newLab(t)
 	stays := newHosts(t, lab, netlab.HostOptions{}, "host1")[0]
@@ -108,7 +109,7 @@ func serveUnix(t *testing.T, h *netlab.Host, path string, handler http.HandlerFu
 
 // Docker drops an endpoint, and neither its calls to the driver nor its event reach the router.
 func TestHintForDroppedEndpoint(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	netlab.Require(t, "root", "docker", "busybox")
 	h := networkHosts(t, newLab(t), "host1")[0]
 	onNetwork(t, h, "web")
@@ -145,7 +146,7 @@ func TestHintForDroppedEndpoint(t *testing.T) {
 }
 
 func TestHintForPodman(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	netlab.Require(t, "busybox")
 	condaBin(t, "podman")
 	lab := newLab(t)
@@ -161,7 +162,7 @@ func TestHintForPodman(t *testing.T) {
 }
 
 func TestHintForNomad(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	nomad := filepath.Join(condaBin(t, "nomad"), "nomad")
 	netlab.Require(t, "root", "docker")
 	lab := newLab(t)
@@ -199,7 +200,7 @@ func TestHintForNomad(t *testing.T) {
 
 // A node loses its addresses and is later deleted. Then the Secret gets the token of another mesh.
 func TestHintsForKubernetes(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	c := newCluster(t, clusterOptions{proxyMode: "iptables"})
 	c.installWeft(t)
 	first, second := c.nodes[0], c.nodes[1]

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -78,7 +79,7 @@ func TestIngress(t *testing.T) {
 			t.Fatal(err)
 		}
 		balanced("SIGTERM", replicas[(i+1)%3], replicas[(i+2)%3])
-		if !checksTiming() { // the replica drains until it is killed
+		if !testenv.ChecksTiming() { // the replica drains until it is killed
 			docker(t, hs[i], "kill", replicas[i])
 		}
 		ended(t, "docker stop", stopping)
@@ -172,7 +173,7 @@ func installIngress(t *testing.T, hs []*netlab.Host, bin string) *tls.Config {
       traefik.http.routers.private.priority: "100"
       traefik.http.routers.private.middlewares: users
       traefik.http.middlewares.users.basicauth.users: "` + strings.Join(users, ",") + "\"\n"
-	if !checksTiming() { // an overloaded machine may need longer than the example allows
+	if !testenv.ChecksTiming() { // an overloaded machine may need longer than the example allows
 		files["api/test.yaml"] += "    environment: {DRAIN: 600}\n    stop_grace_period: 10m\n"
 	}
 	files["cert.pem"], files["key.pem"] = selfSigned(t, "api.example.com")

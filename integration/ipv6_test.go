@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -94,7 +95,7 @@ func (c inspected) startedDualStack(t *testing.T, prefix netip.Prefix) {
 // Dual-stack networks work between the current Docker release and an old one, in a mesh with a host that has no IPv6.
 func TestIPv6(t *testing.T) {
 	netlab.Require(t, "root", "current-docker", "dig", "nsenter", nginxBinary)
-	oldDocker := !testing.Short() // the VM has only the current release
+	oldDocker := !testenv.InVM() // the VM has only the current release
 	if oldDocker {
 		netlab.Require(t, "old-docker")
 	}

@@ -10,10 +10,11 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
-// TestRouterKilled kills and immediately restarts a router twenty times (four with -short) under traffic. No packet
+// TestRouterKilled kills and immediately restarts a router twenty times (four in a VM) under traffic. No packet
 // may be lost, no address may change, and the restarted router must never be mistaken for a clone.
 func TestRouterKilled(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig")
@@ -29,11 +30,11 @@ func TestRouterKilled(t *testing.T) {
 	}
 
 	kills, pause := 20, 10*time.Millisecond
-	if testing.Short() { // the VM's CPU is slow
+	if testenv.InVM() { // the VM's CPU is slow
 		kills, pause = 4, 100*time.Millisecond
 	}
-	// The traffic is 100 pings per second and a checksummed TCP stream of a few megabytes per second (one with
-	// -short). The stream is paced so that no queue overflows, which leaves the kills as the only possible cause of
+	// The traffic is 100 pings per second and a checksummed TCP stream of a few megabytes per second (one in
+	// a VM). The stream is paced so that no queue overflows, which leaves the kills as the only possible cause of
 	// loss.
 	ping, err := a.Start("ping", "ping", "-i", "0.01", b.addr)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -49,17 +50,10 @@ func (c *cluster) awaitEvent(t *testing.T, h *netlab.Host, reason, text string) 
 	answers(t, h, regexp.QuoteMeta(text), weft, "doctor", "--json")
 }
 
-func requireLongKubernetes(t *testing.T) {
-	t.Helper()
-	if os.Getenv("WEFT_KUBERNETES") == "" {
-		t.Skip("set WEFT_KUBERNETES=1, or run make test-long")
-	}
-}
-
 // TestKubernetesNftables tries all paths with kube-proxy's other mode. It then deletes one of the two nodes, which
 // leaves no quorum.
 func TestKubernetesNftables(t *testing.T) {
-	requireLongKubernetes(t)
+	testenv.Long(t)
 	c := newCluster(t, clusterOptions{proxyMode: "nftables"})
 	c.installWeft(t)
 	w := c.deploy(t)
@@ -99,7 +93,7 @@ func TestKubernetesNftables(t *testing.T) {
 // TestKubernetesJoin adds a cluster to an existing mesh with an invitation, reports a misconfigured node, and has the
 // mesh reclaim that node's addresses when it is deleted.
 func TestKubernetesJoin(t *testing.T) {
-	requireLongKubernetes(t)
+	testenv.Long(t)
 	c := newCluster(t, clusterOptions{proxyMode: "iptables", misconfigured: true})
 	do(t, c.outside, "launch")
 	server := attachWorkload(t, c.outside, "server")

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"weft/internal/dev/testenv"
 )
 
 // dualStackObject is a pod that answers with the client's address in both IP versions, and its IPv6 Service.
@@ -32,7 +34,7 @@ spec:
 
 // TestKubernetesDualStack tries the paths to and from pods over IPv6.
 func TestKubernetesDualStack(t *testing.T) {
-	requireLongKubernetes(t)
+	testenv.Long(t)
 	c := newCluster(t, clusterOptions{proxyMode: "iptables", dualStack: true})
 	c.installWeft(t)
 	objects := fmt.Sprintf(dualStackObject, "client", "node1", 1) + fmt.Sprintf(dualStackObject, "near", "node1", 2) +

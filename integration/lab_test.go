@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -49,7 +50,9 @@ func run(m *testing.M) (int, error) {
 		if err != nil {
 			return 0, err
 		}
-		defer os.RemoveAll(dir)
+		if !testenv.KeepsLab() { // a kept lab needs the binary
+			defer os.RemoveAll(dir)
+		}
 		weft = filepath.Join(dir, "weft")
 		build := exec.Command("go", "build", "-o", weft, "weft/cmd/weft")
 		build.Env = append(os.Environ(), "CGO_ENABLED=0")
@@ -60,7 +63,8 @@ func run(m *testing.M) (int, error) {
 	return m.Run(), nil
 }
 
-// newLab creates a lab that is closed when the test ends. If the test failed, all logs are printed first.
+// newLab creates a lab that is closed when the test ends. If the test failed, all logs are printed first, and
+// WEFT_KEEP_LAB leaves the lab running.
 func newLab(t *testing.T) *netlab.Lab {
 	t.Helper()
 	netlab.Require(t, "root")
@@ -72,12 +76,31 @@ func newLab(t *testing.T) *netlab.Lab {
 	t.Cleanup(func() {
 		if t.Failed() {
 			printLogs(t, lab)
+			if testenv.KeepsLab() {
+				keepLab(t, lab)
+				return
+			}
 		}
 		if err := lab.Close(); err != nil {
 			t.Errorf("close lab: %v", err)
 		}
 	})
 	return lab
+}
+
+// keepLab leaves a lab running, and prints how to enter its hosts and how to remove it.
+func keepLab(t *testing.T, lab *netlab.Lab) {
+	hosts := lab.Hosts()
+	id, err := lab.Keep()
+	if err != nil {
+		t.Errorf("keep the lab: %v", err)
+		return
+	}
+	var text strings.Builder
+	for _, h := range hosts {
+		fmt.Fprintf(&text, "  enter %s: %s\n", h.Name(), h.Enter())
+	}
+	t.Logf("the lab is still running:\n%s  run weft there as: %s\n  remove the lab: %[2]s demo --end %s", &text, weft, id)
 }
 
 func printLogs(t *testing.T, lab *netlab.Lab) {
@@ -225,7 +248,7 @@ func eventually(t *testing.T, within time.Duration, what string, f func() error)
 	t.Helper()
 	begin := time.Now()
 	every := 50 * time.Millisecond
-	if testing.Short() { // in a VM, each check is expensive and waiting is free
+	if testenv.InVM() { // in a VM, each check is expensive and waiting is free
 		every = time.Second
 	}
 	tick := time.NewTicker(every)
@@ -252,10 +275,6 @@ func stretched(d time.Duration) time.Duration {
 	}
 	return d + time.Duration(load/float64(runtime.NumCPU())*float64(d))
 }
-
-// checksTiming reports whether limits on CPU time and latency are enforced. They only hold on an idle
-// machine, so the benchmarks (`make bench-timing`, `make freshness`) enforce them and the tests do not.
-func checksTiming() bool { return os.Getenv("WEFT_TIMING") != "" }
 
 // report is the part of `weft report` that the tests look at.
 type report struct {
@@ -315,7 +334,7 @@ func reportOf(h *netlab.Host) (report, error) {
 }
 
 // waitPeers waits until every host sees all the others as alive, with established tunnels. Packets sent during the
-// first handshake between two hosts may be lost (router/handshake.go).
+// first handshake between two hosts may be lost (router/tunnel/handshake.go).
 func waitPeers(t *testing.T, hs ...*netlab.Host) {
 	t.Helper()
 	for _, h := range hs {

@@ -2,23 +2,19 @@ package integration
 
 import (
 	"fmt"
-	"os"
 	"slices"
-	"strconv"
 	"testing"
 	"time"
 
 	"weft/internal/dev/bench/measure"
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
-// TestAttachWithManyContainers attaches and detaches a container on a host with ten others, and then with WEFT_MANY
+// TestAttachWithManyContainers attaches and detaches a container on a host with ten others, and then with WEFT_SIZE
 // others (default 100). `make bench-timing` compares the router's CPU time in the two cases.
 func TestAttachWithManyContainers(t *testing.T) {
-	many := 100
-	if n, err := strconv.Atoi(os.Getenv("WEFT_MANY")); err == nil && n > 0 {
-		many = n
-	}
+	many := testenv.Size(t, 100)
 	lab := newLab(t)
 	h := newHosts(t, lab, netlab.HostOptions{}, "host1")[0]
 	do(t, h, "launch")
@@ -47,7 +43,7 @@ func TestAttachWithManyContainers(t *testing.T) {
 		t.Logf("with %d containers, an attach takes %v to %v of router CPU time, median %v", beside, all[0], all[40], all[20])
 		return all[20]
 	}
-	if few, dear := median(10), median(many); checksTiming() && 2*dear > 3*few {
+	if few, dear := median(10), median(many); testenv.ChecksTiming() && 2*dear > 3*few {
 		t.Errorf("an attach with %d containers takes more than 1.5 times the CPU time of one with ten", many)
 	}
 }

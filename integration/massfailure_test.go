@@ -2,22 +2,19 @@ package integration
 
 import (
 	"fmt"
-	"os"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
-// TestWorkersFailAtOnce powers off WEFT_WORKERS hosts together. The two survivors hide their names, and keep each
+// TestWorkersFailAtOnce powers off WEFT_SIZE hosts together. The two survivors hide their names, and keep each
 // other's. `make test-long` runs it with 50. With WEFT_TIMING set, it must take at most 30 s.
 func TestWorkersFailAtOnce(t *testing.T) {
-	workers, err := strconv.Atoi(os.Getenv("WEFT_WORKERS"))
-	if err != nil {
-		t.Skip("set WEFT_WORKERS to the number of workers")
-	}
+	testenv.Long(t)
+	workers := testenv.Size(t, 50)
 	netlab.Require(t, "dig")
 	names := []string{"host1", "host2"}
 	for i := range workers {
@@ -55,7 +52,7 @@ func TestWorkersFailAtOnce(t *testing.T) {
 	}
 	took := time.Since(began)
 	t.Logf("the names of %d hosts were hidden after %v", workers, took.Round(100*time.Millisecond))
-	if checksTiming() && took > 30*time.Second {
+	if testenv.ChecksTiming() && took > 30*time.Second {
 		t.Errorf("that took %v, more than 30 s", took)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -52,10 +53,10 @@ func TestDNSServerKilled(t *testing.T) {
 	lost := s.Sent - s.Answered
 	t.Logf("killed 3 times, with a total downtime of %v: %d queries, %d lost", away, s.Sent, lost)
 	most := int(away.Milliseconds()) + 3*1000 // on a busy machine, a second's worth may be queued at each kill
-	if testing.Short() {
+	if testenv.InVM() {
 		most = 3 * 300 // the VM's clock is virtual: each kill loses 0.2 s of queries, and never 0.3 s
 	}
-	if s.Empty > 0 || s.Sent < 100 || (checksTiming() || testing.Short()) && lost > most {
+	if s.Empty > 0 || s.Sent < 100 || (testenv.ChecksTiming() || testenv.InVM()) && lost > most {
 		t.Errorf("%+v", s)
 	}
 	// `weft stop` releases the port, so another program can bind it.
@@ -262,14 +263,11 @@ func watchEvents(t *testing.T, h *netlab.Host) func() string {
 }
 
 // TestFreshness measures the time from the end of `docker start` or `docker stop` on one host until DNS answers
-// change on the two others, under container churn on all three. The limit is 4 s. WEFT_FRESHNESS sets the number of
+// change on the two others, under container churn on all three. The limit is 4 s. WEFT_SIZE sets the number of
 // rounds; `make freshness` runs 1,000.
 func TestFreshness(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
-	rounds := 4
-	if n, err := strconv.Atoi(os.Getenv("WEFT_FRESHNESS")); err == nil && n > 0 {
-		rounds = n
-	}
+	rounds := testenv.Size(t, 4)
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1", "host2", "host3")
 	for _, h := range hs {
@@ -399,10 +397,10 @@ func TestFreshness(t *testing.T) {
 		return took[min(len(took)-1, int(p*float64(len(took))))].Round(100 * time.Microsecond)
 	}
 	t.Logf("%d changes, each seen by two hosts; delay after Docker returned: p50 %v, p99 %v, worst %v; %d addresses were reused", 2*rounds, at(0.5), at(0.99), at(1), had.changes())
-	if checksTiming() && at(1) > 4*time.Second { // later means that an event was missed
+	if testenv.ChecksTiming() && at(1) > 4*time.Second { // later means that an event was missed
 		t.Error("the worst delay exceeds 4 s")
 	}
-	if checksTiming() && rounds >= 100 {
+	if testenv.ChecksTiming() && rounds >= 100 {
 		if at(0.99) > time.Second {
 			t.Error("the p99 delay exceeds 1 s")
 		}

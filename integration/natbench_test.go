@@ -2,12 +2,12 @@ package integration
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -41,9 +41,7 @@ func newKind(t *testing.T, lab *netlab.Lab, n, kind int, name string) *netlab.Ho
 // TestNATMatrixBench measures, for each pair of network types, which path two hosts use when a public host is
 // available, and how soon after the second host's launch it works.
 func TestNATMatrixBench(t *testing.T) {
-	if os.Getenv("WEFT_REACH") == "" {
-		t.Skip("run with make bench-reach")
-	}
+	testenv.Bench(t, "bench-reach")
 	netlab.Require(t, "root", "nft", "dig", "ping")
 	var mu sync.Mutex
 	found := map[[2]int]string{}

@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
 	"runtime"
 	"slices"
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/kube/netpol"
 	"weft/internal/netlab"
 )
@@ -83,9 +83,7 @@ func liveHeap() int {
 
 // TestPolicyBench measures network policies on one node with a real router: see `make bench-policy`.
 func TestPolicyBench(t *testing.T) {
-	if os.Getenv("WEFT_BENCH_POLICY") == "" {
-		t.Skip("run with make bench-policy")
-	}
+	testenv.Bench(t, "bench-policy")
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "node")[0]
 	do(t, h, "launch", "--node")
 	client, server := attachWorkload(t, h, "client"), attachWorkload(t, h, "server")

@@ -3,12 +3,12 @@ package integration
 import (
 	"encoding/json"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -95,9 +95,7 @@ job "%[1]s" {
 
 // Nomad runs allocations on the mesh through the CNI plugin, and its health checks reach them.
 func TestNomad(t *testing.T) {
-	if os.Getenv("WEFT_NOMAD") == "" {
-		t.Skip("run with make test-long")
-	}
+	testenv.Long(t)
 	nomad := filepath.Join(condaBin(t, "nomad"), "nomad")
 	netlab.Require(t, "root", "docker")
 	lab := newLab(t)

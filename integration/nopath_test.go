@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -43,7 +44,7 @@ func TestTwoHostsWithoutPath(t *testing.T) {
 		longest = max(longest, time.Since(began))
 	}
 	t.Logf("the longest wait for an address was %v", longest.Round(time.Millisecond))
-	if limit := time.Second; checksTiming() && longest > limit {
+	if limit := time.Second; testenv.ChecksTiming() && longest > limit {
 		t.Errorf("an address took %v, more than %v", longest, limit)
 	}
 	for range 10 {

@@ -98,9 +98,6 @@ func (p podmanHost) addrOf(name string) string {
 
 // TestPodman connects Podman containers, a pod and a Docker container by name.
 func TestPodman(t *testing.T) {
-	if os.Getenv("WEFT_PODMAN") == "" {
-		t.Skip("run with make test-long")
-	}
 	netlab.Require(t, "busybox", "dig", "docker")
 	condaBin(t, "podman")
 	lab := newLab(t)

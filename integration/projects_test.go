@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -43,22 +44,12 @@ func publishedPort(project string) string {
 // published ports, the catalog and a WireGuard client. After each random operation, who resolves and reaches whom must
 // match a model in both IP versions, and no denied connection may succeed during one.
 //
-// WEFT_SEED selects the first seed, and WEFT_SEEDS how many run, each with three rounds of all operations.
+// WEFT_SEED selects the first seed, WEFT_SEEDS how many run, and WEFT_SIZE the rounds of all operations in each.
 func TestProjects(t *testing.T) {
 	netlab.Require(t, "root", "current-docker", "nft", "wg", "wg-quick")
-	number := func(name string) uint64 {
-		n, err := strconv.ParseUint(cmp.Or(os.Getenv(name), "1"), 10, 32)
-		if err != nil {
-			t.Fatalf("%s: %v", name, err)
-		}
-		return n
-	}
-	first, seeds, rounds := number("WEFT_SEED"), number("WEFT_SEEDS"), 1
-	if os.Getenv("WEFT_SEEDS") != "" {
-		rounds = 3
-	}
+	rounds := testenv.Size(t, 1)
 	t.Parallel()
-	for seed := first; seed < first+seeds; seed++ {
+	for _, seed := range testenv.Seeds(t, 1) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			l := newProjectLab(t, seed)
 			for range rounds {

@@ -10,15 +10,14 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
 // TestRelayThroughputBench compares the throughput between two hosts through a relay and over the direct path. The two
 // alternate, because the machine's load varies.
 func TestRelayThroughputBench(t *testing.T) {
-	if os.Getenv("WEFT_REACH") == "" {
-		t.Skip("run with make bench-reach")
-	}
+	testenv.Bench(t, "bench-reach")
 	netlab.Require(t, "root")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "hub", "ada", "bob")

@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -8,6 +9,7 @@ import (
 	"sync"
 	"testing"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -52,11 +54,7 @@ func released(t *testing.T, release string) string {
 	source := t.TempDir()
 	archive := filepath.Join(source, "source.tar")
 	if out, err := command(root, "git", "archive", "--output", archive, commit); err != nil {
-		stop := t.Skipf
-		if os.Getenv("CI") == "true" {
-			stop = t.Fatalf
-		}
-		stop("this test needs release %s (commit %.7s) in the Git history; try `git fetch --unshallow`: %s", release, commit, lastLine(string(out)))
+		testenv.Missing(t, fmt.Sprintf("release %s (commit %.7s) in the Git history; try `git fetch --unshallow`: %s", release, commit, lastLine(string(out))))
 	}
 	if out, err := command(source, "tar", "-xf", archive); err != nil {
 		t.Fatalf("unpack release %s: %v\n%s", release, err, out)

@@ -2,23 +2,20 @@ package integration
 
 import (
 	"fmt"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
 // TestRunBench measures the time from `docker run` until another host fetches the first page, on the network weft and
 // through a port published on Docker's default bridge. The two alternate within one run.
 func TestRunBench(t *testing.T) {
-	rounds, _ := strconv.Atoi(os.Getenv("WEFT_BENCH_RUNS"))
-	if rounds == 0 {
-		t.Skip("run with make bench-docker")
-	}
+	testenv.Bench(t, "bench-docker")
+	rounds := testenv.Size(t, 25)
 	netlab.Require(t, "root", "docker")
 	lab := newLab(t)
 	hs := networkHosts(t, lab, "host1", "host2")

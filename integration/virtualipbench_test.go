@@ -3,7 +3,6 @@ package integration
 import (
 	"fmt"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -12,15 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/internal/dev/bench/measure"
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
 // TestServicesBench measures the time to connect to a replica on the client's host: directly, through a virtual IP
 // and through HAProxy, in alternation. It also measures the router's memory as services are added.
 func TestServicesBench(t *testing.T) {
-	if os.Getenv("WEFT_BENCH_SERVICES") == "" {
-		t.Skip("run with make bench-services")
-	}
+	testenv.Bench(t, "bench-services")
 	netlab.Require(t, "root", "docker", "dig", "nsenter", "ldd", haproxyBinary)
 	hs := networkHosts(t, newLab(t), "host1", "host2", "host3", "host4", "host5")
 	waitPeers(t, hs...)

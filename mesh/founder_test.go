@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"weft/internal/dev/simnet"
+	"weft/internal/dev/testenv"
 	"weft/peer"
 )
 
@@ -98,14 +99,14 @@ func founding(bs ...*box) (f Founding, same bool) {
 // host first.
 func TestSamePeerListCreatesOneMesh(t *testing.T) {
 	noRace(t)
-	first, n := uint64(1), uint64(number(t, "SEEDS", 60))
-	if x := number(t, "SEED", 0); x != 0 {
-		first, n = uint64(x), 1
-	}
-	for seed := first; seed < first+n && !t.Failed(); seed++ {
-		t.Run(fmt.Sprintf("SEED=%d", seed), func(t *testing.T) {
+	seeds := testenv.Seeds(t, 60)
+	for _, seed := range seeds {
+		if t.Failed() {
+			break
+		}
+		t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 			cryptotest.SetGlobalRandom(t, seed)
-			synctest.Test(t, func(t *testing.T) { runSamePeerList(t, seed, n > 1) })
+			synctest.Test(t, func(t *testing.T) { runSamePeerList(t, seed, !testenv.Replaying()) })
 		})
 	}
 }

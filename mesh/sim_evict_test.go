@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/mesh/secret"
 	"weft/peer"
 )
@@ -20,15 +21,15 @@ import (
 //
 // At all times, a host that knows of an eviction keeps it, has no tunnel to the evicted host, and uses
 // a secret which that host never had. At the end the network heals, the operator follows the notices,
-// and all honest hosts must agree. SEEDS=n runs more sequences, and SEED=x repeats one with logs.
+// and all honest hosts must agree. WEFT_SEEDS=n runs more sequences, and WEFT_SEED=x repeats one with logs.
 func TestEvictionProperties(t *testing.T) {
 	noRace(t)
-	first, n := uint64(1), uint64(number(t, "SEEDS", 12))
-	if x := number(t, "SEED", 0); x != 0 {
-		first, n = uint64(x), 1
-	}
-	for seed := first; seed < first+n && !t.Failed(); seed++ {
-		t.Run(fmt.Sprintf("SEED=%d", seed), func(t *testing.T) {
+	seeds := testenv.Seeds(t, 12)
+	for _, seed := range seeds {
+		if t.Failed() {
+			break
+		}
+		t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 			cryptotest.SetGlobalRandom(t, seed)
 			synctest.Test(t, func(t *testing.T) {
 				s := &evictionSim{
@@ -38,7 +39,7 @@ func TestEvictionProperties(t *testing.T) {
 					known:  make(map[*box][]peer.ID),
 				}
 				defer s.end()
-				if n > 1 {
+				if !testenv.Replaying() {
 					s.log = slog.New(slog.DiscardHandler)
 				}
 				s.founders = s.meet(5)

@@ -6,9 +6,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"net/netip"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -17,11 +15,12 @@ import (
 	"time"
 
 	"weft/internal/dev/simnet"
+	"weft/internal/dev/testenv"
 	"weft/peer"
 )
 
-// simSeeds is the number of scenarios that `make test` runs. `make sim SEEDS=n` runs more, and `make sim SEED=x`
-// replays one with the hosts' logs.
+// simSeeds is the number of scenarios that `make test` runs. `make sim WEFT_SEEDS=n` runs more, and
+// `make sim WEFT_SEED=x` replays one with the hosts' logs.
 const simSeeds = 100
 
 // At most one in this many scenarios may need the operator. About one in thirty does.
@@ -40,17 +39,17 @@ const introducedAtMost = 16
 // -count).
 func TestSimulations(t *testing.T) {
 	noRace(t)
-	first, n := uint64(1), uint64(number(t, "SEEDS", simSeeds))
-	if x := number(t, "SEED", 0); x != 0 {
-		first, n = uint64(x), 1
-	}
+	seeds := testenv.Seeds(t, simSeeds)
 	var took []time.Duration
 	failed, introduced := 0, 0
-	for seed := first; seed < first+n && failed < 3; seed++ {
-		ok := t.Run(fmt.Sprintf("SEED=%d", seed), func(t *testing.T) {
+	for _, seed := range seeds {
+		if failed == 3 {
+			break
+		}
+		ok := t.Run(fmt.Sprintf("seed %d", seed), func(t *testing.T) {
 			cryptotest.SetGlobalRandom(t, seed)
 			synctest.Test(t, func(t *testing.T) {
-				s := newSim(t, seed, n == 1)
+				s := newSim(t, seed, testenv.Replaying())
 				defer s.stop()
 				s.scenario()
 				took = append(took, s.heal())
@@ -61,7 +60,7 @@ func TestSimulations(t *testing.T) {
 		})
 		if !ok {
 			failed++
-			t.Logf("to reproduce: make sim SEED=%d", seed)
+			t.Logf("to reproduce: make sim WEFT_SEED=%d", seed)
 		}
 	}
 	slices.Sort(took)
@@ -73,19 +72,6 @@ func TestSimulations(t *testing.T) {
 	if introduced > 1+len(took)/introducedAtMost {
 		t.Errorf("%d of %d scenarios needed the operator", introduced, len(took))
 	}
-}
-
-// number reads a positive integer from an environment variable.
-func number(t *testing.T, name string, otherwise int) int {
-	v := os.Getenv(name)
-	if v == "" {
-		return otherwise
-	}
-	n, err := strconv.Atoi(v)
-	if err != nil || n < 1 {
-		t.Fatalf("%s=%q is not a number", name, v)
-	}
-	return n
 }
 
 // sim is one simulated scenario.

@@ -18,18 +18,9 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
-)
 
-func needRoot(t testing.TB) {
-	t.Helper()
-	if os.Getuid() == 0 {
-		return
-	}
-	if os.Getenv("CI") == "true" {
-		t.Fatal("this test needs root")
-	}
-	t.Skip("this test needs root")
-}
+	"weft/internal/dev/testenv"
+)
 
 // testHost is a thread with its own network and mount namespaces. It has a private /run, so no other host sees its
 // control sockets. Child processes that the thread starts are on the same host.
@@ -48,7 +39,7 @@ type testHost struct {
 
 func newHost(t testing.TB, name string) *testHost {
 	t.Helper()
-	needRoot(t)
+	testenv.NeedRoot(t)
 	h := &testHost{t: t, name: name, runDir: t.TempDir(), id: mustIdentity(t), calls: make(chan func())}
 	up := make(chan error)
 	ended := make(chan struct{})

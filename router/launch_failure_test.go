@@ -6,24 +6,13 @@ import (
 	"slices"
 	"testing"
 
+	"weft/internal/dev/testenv"
 	"weft/mesh/secret"
 )
 
-// needRoot skips the test without root, or fails it in CI.
-func needRoot(t *testing.T) {
-	t.Helper()
-	if os.Geteuid() == 0 {
-		return
-	}
-	if os.Getenv("CI") == "true" {
-		t.Fatal("needs root")
-	}
-	t.Skip("needs root")
-}
-
 // A failed launch removes the files that it wrote, and none that existed before.
 func TestFailedLaunchRemovesOnlyItsOwnFiles(t *testing.T) {
-	needRoot(t)
+	testenv.NeedRoot(t)
 	left := func(before ...string) []string {
 		t.Helper()
 		state, run := t.TempDir(), t.TempDir()
@@ -58,7 +47,7 @@ func TestFailedLaunchRemovesOnlyItsOwnFiles(t *testing.T) {
 // A launch that ends before the router runs, because the API's port is in use or it is interrupted, leaves nothing
 // behind. Leftovers of an earlier launch that have no token do not block the next one.
 func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
-	needRoot(t)
+	testenv.NeedRoot(t)
 	state := filepath.Join(t.TempDir(), "weft")
 	begin := func(o Options) *Router {
 		t.Helper()

@@ -13,6 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/wgctrl"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+
+	"weft/internal/dev/testenv"
 )
 
 // kernelDevice is the kernel's WireGuard device on the same host.
@@ -104,8 +106,8 @@ func pass(t *testing.T, d time.Duration) {
 // TestKernelDevice sets the machine's clock and lets minutes pass, so TestKernelWireGuard in weft/integration
 // runs it in a virtual machine.
 func TestKernelDevice(t *testing.T) {
-	if os.Getenv("WEFT_GUEST") == "" {
-		t.Skip("this is no virtual machine for tests")
+	if !testenv.InVM() {
+		t.Skip("TestKernelWireGuard runs this test in a VM")
 	}
 	run(t, newKernelDevice)
 	for end, name := range []string{"this one's session ends", "the kernel's session ends"} {

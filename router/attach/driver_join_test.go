@@ -13,6 +13,7 @@ import (
 
 	"weft/docker/plugin"
 	"weft/host"
+	"weft/internal/dev/testenv"
 )
 
 // Docker before 29 starts containers concurrently without naming them, so each may get another's
@@ -103,7 +104,7 @@ func TestFailedLateJoinIsReported(t *testing.T) {
 	if _, err := n.JoinSandbox(t.Context(), "weft", "e", plugin.Sandbox{Path: "/netns"}); err == nil {
 		t.Error("a join is accepted although Docker's processes are not visible")
 	}
-	needRoot(t)
+	testenv.NeedRoot(t)
 	root := t.TempDir()
 	if _, err := n.JoinSandbox(t.Context(), "weft", "e", plugin.Sandbox{Path: "/netns", Root: root}); err != nil {
 		t.Fatal(err)

@@ -35,18 +35,6 @@ var wholeRange = pfx("10.32.0.0/12")
 
 func pfx(s string) netip.Prefix { return netip.MustParsePrefix(s) }
 
-// needRoot skips the test without root, or fails it in CI.
-func needRoot(t *testing.T) {
-	t.Helper()
-	if os.Geteuid() == 0 {
-		return
-	}
-	if os.Getenv("CI") == "true" {
-		t.Fatal("needs root")
-	}
-	t.Skip("needs root")
-}
-
 type noTunnel struct{}
 
 func (noTunnel) Connect(context.Context, mesh.Record, netip.AddrPort, bool) error { return nil }

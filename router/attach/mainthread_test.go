@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host"
+	"weft/internal/dev/testenv"
 )
 
 const mainThreadEnds = "WEFT_TEST_MAIN_THREAD_ENDS"
@@ -33,7 +34,7 @@ func init() {
 // A process and its namespace stay alive if its main thread has exited while others are running, but
 // /proc/PID/ns is then empty.
 func TestNamespaceOutlivesMainThread(t *testing.T) {
-	needRoot(t)
+	testenv.NeedRoot(t)
 	c := exec.Command(os.Args[0])
 	c.Env = append(os.Environ(), mainThreadEnds+"=1")
 	c.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET}

@@ -20,6 +20,7 @@ import (
 	"weft/host"
 
 	"golang.org/x/sys/unix"
+	"weft/internal/dev/testenv"
 )
 
 // engine is a fake Docker daemon that knows containers by name and process. While requests may be in progress,
@@ -94,7 +95,7 @@ type realHost struct {
 
 func newRealHost(t *testing.T) *realHost {
 	t.Helper()
-	needRoot(t)
+	testenv.NeedRoot(t)
 	runtime.LockOSThread() // never unlocked: the thread and its namespace end with the test
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Fatal(err)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/dev/testenv"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/router/payload"
@@ -21,13 +21,6 @@ import (
 )
 
 // These tests run the advice for long outages in virtual time. See integration/hints_test.go for the others.
-
-func requireSlowHints(t *testing.T) {
-	t.Helper()
-	if os.Getenv("WEFT_HINTS") == "" {
-		t.Skip("set WEFT_HINTS=1, or run make test-long")
-	}
-}
 
 // tryRmpeer runs the first `weft rmpeer` command in a hint, through the calls that the API makes for it.
 func (m *member) tryRmpeer(ctx context.Context, hint string) error {
@@ -157,7 +150,7 @@ func TestHintsForAbsentHosts(t *testing.T) {
 
 // A takeover waits for a second dead host, so its new owner refuses a reset. The hint offers two ways out.
 func TestHintsForResetDuringTakeover(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	for _, anyway := range []bool{false, true} {
 		t.Run(fmt.Sprint("reset anyway: ", anyway), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -194,7 +187,7 @@ func TestHintsForResetDuringTakeover(t *testing.T) {
 }
 
 func TestHintForRemovalsThatDoNotFit(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t)
 		voters := f.voters(3)
@@ -224,7 +217,7 @@ func TestHintForRemovalsThatDoNotFit(t *testing.T) {
 }
 
 func TestHintForManyDeadHosts(t *testing.T) {
-	requireSlowHints(t)
+	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t)
 		f.voters(1)

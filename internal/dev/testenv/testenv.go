@@ -1,0 +1,102 @@
+// Package testenv reads the environment variables that select and size tests, and checks their prerequisites.
+// CONTRIBUTING.md lists the variables. Only tests import this package.
+package testenv
+
+import (
+	"os"
+	"strconv"
+	"testing"
+)
+
+func isSet(name string) bool { return os.Getenv(name) != "" }
+
+// Slow skips a test that takes several seconds if WEFT_QUICK is set, as in `make check`.
+func Slow(t testing.TB) {
+	t.Helper()
+	if isSet("WEFT_QUICK") {
+		t.Skip("too slow for make check")
+	}
+}
+
+// Long skips a test that CI has no time for, unless WEFT_LONG is set.
+func Long(t testing.TB) {
+	t.Helper()
+	if !isSet("WEFT_LONG") {
+		t.Skip("set WEFT_LONG=1, or run make test-long")
+	}
+}
+
+// Bench skips a benchmark unless WEFT_BENCH is set. target is the make target that runs it.
+func Bench(t testing.TB, target string) {
+	t.Helper()
+	if !isSet("WEFT_BENCH") {
+		t.Skipf("set WEFT_BENCH=1, or run make %s", target)
+	}
+}
+
+// ChecksTiming reports whether WEFT_TIMING enforces limits on CPU time and latency. They hold only on an idle
+// machine, so benchmarks enforce them and tests do not.
+func ChecksTiming() bool { return isSet("WEFT_TIMING") }
+
+// KeepsLab reports whether WEFT_KEEP_LAB leaves the hosts of a failed test running.
+func KeepsLab() bool { return isSet("WEFT_KEEP_LAB") }
+
+// InVM reports whether the test runs in an emulated machine, which is slow and has only the programs copied into it.
+// The test that boots the machine sets WEFT_GUEST.
+func InVM() bool { return isSet("WEFT_GUEST") }
+
+// Size returns WEFT_SIZE, a test's number of rounds, hosts or containers, or standard if it is not set.
+func Size(t testing.TB, standard int) int {
+	t.Helper()
+	return number(t, "WEFT_SIZE", standard)
+}
+
+// Seeds returns the seeds of a randomized test: WEFT_SEEDS of them, starting at WEFT_SEED or 1. Without WEFT_SEEDS
+// it returns the one seed that WEFT_SEED replays, or else the standard number of seeds.
+func Seeds(t testing.TB, standard int) []uint64 {
+	t.Helper()
+	if Replaying() {
+		standard = 1
+	}
+	first := number(t, "WEFT_SEED", 1)
+	seeds := make([]uint64, number(t, "WEFT_SEEDS", standard))
+	for i := range seeds {
+		seeds[i] = uint64(first + i)
+	}
+	return seeds
+}
+
+// Replaying reports whether WEFT_SEED selects a single seed, for which simulations print their logs.
+func Replaying() bool { return isSet("WEFT_SEED") && !isSet("WEFT_SEEDS") }
+
+func number(t testing.TB, name string, standard int) int {
+	t.Helper()
+	if !isSet(name) {
+		return standard
+	}
+	n, err := strconv.Atoi(os.Getenv(name))
+	if err != nil || n < 1 {
+		t.Fatalf("%s=%q: want a positive integer", name, os.Getenv(name))
+	}
+	return n
+}
+
+// Missing skips a test that lacks a prerequisite, or fails it if CI=true.
+func Missing(t testing.TB, prerequisite string) {
+	t.Helper()
+	stop := t.Skipf
+	if os.Getenv("CI") == "true" {
+		stop = t.Fatalf
+	}
+	stop("this test needs %s", prerequisite)
+}
+
+// NeedRoot skips a test that uses the kernel's networking unless it runs as root, or fails it if CI=true. Such tests
+// count as Slow.
+func NeedRoot(t testing.TB) {
+	t.Helper()
+	Slow(t)
+	if os.Geteuid() != 0 {
+		Missing(t, "root")
+	}
+}
