@@ -48,7 +48,7 @@ func intercept(t *testing.T, s *Server, engine netip.AddrPort, networks ...strin
 func interceptClient(t *testing.T, s *Server, engine netip.AddrPort, source ClientSource, networks ...string) (c *inside, stop func()) {
 	t.Helper()
 	c = new(inside)
-	for _, n := range prefixes(networks...) {
+	for _, n := range mustPrefixes(networks...) {
 		if source == nil && netip.MustParsePrefix("10.32.0.0/12").Contains(n.Addr()) { // otherwise the source must describe it
 			c.mesh = append(c.mesh, n)
 		} else {
@@ -194,7 +194,7 @@ func TestAnswersPreferReachableSubnets(t *testing.T) {
 	}
 	rs = append(rs, Record{Name: "_sql._tcp.weft.local.", Port: 5432, Target: "db.weft.local.", Host: "h1"},
 		Record{Name: "store.weft.local.", Target: "db.weft.local.", Host: "h1"})
-	table := NewTable("weft.local", prefixes("10.32.0.0/12"), rs).Edit()
+	table := NewTable("weft.local", mustPrefixes("10.32.0.0/12"), rs).Edit()
 	table.SetHost("h3", HostState{Hidden: true})
 	table.SetSubnet(netip.MustParsePrefix("10.32.0.0/12"))
 	s.SetTable(table.Done())
@@ -221,7 +221,7 @@ func TestAnswersPreferReachableSubnets(t *testing.T) {
 		{[]string{"10.32.0.0/12"}, "old", "10.32.8.3"},
 	} {
 		in, stop := intercept(t, s, at, c.networks...)
-		own := prefixes(c.networks...)
+		own := mustPrefixes(c.networks...)
 		for i, p := range own {
 			own[i] = netip.PrefixFrom(p.Addr().Next(), p.Bits()) // the client's address, too
 		}

@@ -25,7 +25,7 @@ func dualStackTable() *Table {
 	down := addressRecord("sick", "10.40.2.31/24", "s1")
 	down.Down = true
 	prefix := netip.MustParsePrefix("fd00:1::/96")
-	e := NewTable("weft.local", append(prefixes("10.32.0.0/12"), prefix), append(projects().Records(),
+	e := NewTable("weft.local", append(mustPrefixes("10.32.0.0/12"), prefix), append(projects().Records(),
 		on("h2", addressRecord("api", "10.40.2.21/24", "a1")),
 		on("old", addressRecord("api", "10.40.2.22/24", "a2")),
 		on("narrow", addressRecord("api", "10.40.2.23/24", "a3")),

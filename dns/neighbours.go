@@ -10,6 +10,8 @@ import (
 	"time"
 
 	miekg "github.com/miekg/dns"
+
+	"weft/internal/prefixes"
 )
 
 // A container's neighbours are the containers on its other Docker networks, such as bridges. Only
@@ -151,7 +153,7 @@ func (vs *verdicts) isNeighbour(name []byte, now stamp) bool {
 func hasAddressIn(reply []byte, networks []netip.Prefix) bool {
 	m := new(miekg.Msg)
 	return len(networks) > 0 && m.Unpack(reply) == nil && hasAddress(m, func(a netip.Addr) bool {
-		return covers(networks, a)
+		return prefixes.AnyContains(networks, a)
 	})
 }
 

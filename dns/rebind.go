@@ -6,12 +6,14 @@ import (
 	"slices"
 
 	miekg "github.com/miekg/dns"
+
+	"weft/internal/prefixes"
 )
 
 // notGlobal lists the ranges that are not globally reachable (RFC 6890 and the IANA registries), and the
 // deprecated IPv6 site-local range (RFC 3879). Only part of 192.0.0.0/24 is included, because 192.0.0.170 is
 // used for NAT64 discovery (RFC 7050).
-var notGlobal = prefixes(
+var notGlobal = mustPrefixes(
 	"0.0.0.0/8", "10.0.0.0/8", sharedSpace.String(), "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12",
 	"192.0.0.0/29", "192.0.2.0/24", "192.168.0.0/16", "198.18.0.0/15", "198.51.100.0/24", "203.0.113.0/24",
 	"240.0.0.0/4",
@@ -21,9 +23,9 @@ var notGlobal = prefixes(
 
 // embedding lists the IPv6 prefixes that are followed by an embedded IPv4 address: NAT64 (RFC 6052), 6to4
 // (RFC 3056), and IPv4-compatible and IPv4-mapped addresses (RFC 4291, 2.5.5), which also cover :: and ::1.
-var embedding = prefixes("64:ff9b::/96", "2002::/16", "::/96", "::ffff:0:0/96")
+var embedding = mustPrefixes("64:ff9b::/96", "2002::/16", "::/96", "::ffff:0:0/96")
 
-func prefixes(text ...string) (ps []netip.Prefix) {
+func mustPrefixes(text ...string) (ps []netip.Prefix) {
 	for _, s := range text {
 		ps = append(ps, netip.MustParsePrefix(s))
 	}
@@ -31,11 +33,7 @@ func prefixes(text ...string) (ps []netip.Prefix) {
 }
 
 // isGlobal reports whether a result of [unwrapIPv4] is globally reachable.
-func isGlobal(a netip.Addr) bool { return !covers(notGlobal, a) }
-
-func covers(ps []netip.Prefix, a netip.Addr) bool {
-	return slices.ContainsFunc(ps, func(p netip.Prefix) bool { return p.Contains(a) })
-}
+func isGlobal(a netip.Addr) bool { return !prefixes.AnyContains(notGlobal, a) }
 
 // unwrapIPv4 returns the IPv4 address embedded in a, or a itself.
 func unwrapIPv4(a netip.Addr) netip.Addr {

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	miekg "github.com/miekg/dns"
+
+	"weft/internal/prefixes"
 )
 
 // This file resolves short names, which are names outside the table's zones, by Docker's rules. They
@@ -153,7 +155,7 @@ func (t *Table) reachable(e *entry, subnets []netip.Prefix) bool {
 		addr := e.addr()
 		if e.owner != "" && e.bits == 0 && !t.subnet.Contains(addr) {
 			// Either its host does not announce subnets, or this is not an address of the mesh.
-			return covers(subnets, addr) || !covers(t.ranges, addr)
+			return prefixes.AnyContains(subnets, addr) || !prefixes.AnyContains(t.ranges, addr)
 		}
 		return t.reach(e, subnets) != unreachable
 	case e.rtype == miekg.TypeCNAME:
@@ -161,7 +163,9 @@ func (t *Table) reachable(e *entry, subnets []netip.Prefix) bool {
 	case isShortID(e.owner): // SRV and TXT records belong to the container's networks
 		var buf [1 + shortIDLen]byte
 		n := t.names.get(append(append(buf[:0], idMark), e.owner...))
-		return t.anyAddress(n, func(a *entry) bool { return covers(subnets, a.addr()) && t.reachable(a, subnets) })
+		return t.anyAddress(n, func(a *entry) bool {
+			return prefixes.AnyContains(subnets, a.addr()) && t.reachable(a, subnets)
+		})
 	}
 	return true
 }
@@ -206,7 +210,7 @@ func (t *Table) withholds(q *query, reply []byte) bool {
 	addrs := t.Lookup(fromWire(n.name))
 	m := new(miekg.Msg)
 	return m.Unpack(reply) == nil && hasAddress(m, func(a netip.Addr) bool {
-		return covers(t.ranges, a) && slices.Contains(addrs, a)
+		return prefixes.AnyContains(t.ranges, a) && slices.Contains(addrs, a)
 	})
 }
 

@@ -32,7 +32,7 @@ func addressRecord(name, prefix, owner string) Record {
 // projects has the networks front (10.40.1.0/24), back (10.40.2.0/24) and other (10.40.3.0/24) beside
 // the default one (10.32.0.0/16).
 func projects() *Table {
-	e := NewTable("weft.local", prefixes("10.32.0.0/12"), []Record{
+	e := NewTable("weft.local", mustPrefixes("10.32.0.0/12"), []Record{
 		addressRecord("web", "10.40.1.1/24", webID),
 		addressRecord("web", "10.40.2.1/24", webID),
 		addressRecord("auth.api", "10.40.1.1/24", webID),
@@ -177,7 +177,7 @@ func TestShortNames(t *testing.T) {
 func TestShortNamesAtServer(t *testing.T) {
 	var subnets atomic.Pointer[[]netip.Prefix]
 	s, server := start(t, Options{Subnets: func(netip.Addr) []netip.Prefix { return *subnets.Load() }})
-	onlyDefault := NewTable("weft.local", prefixes("10.32.0.0/12"), []Record{addressRecord("secret", "10.32.0.1/16", webID)}).Edit()
+	onlyDefault := NewTable("weft.local", mustPrefixes("10.32.0.0/12"), []Record{addressRecord("secret", "10.32.0.1/16", webID)}).Edit()
 	onlyDefault.SetSubnet(netip.MustParsePrefix("10.32.0.0/16"))
 	for want, table := range map[string]*Table{"10.40.3.2": projects(), "10.32.0.1": onlyDefault.Done()} {
 		s.SetTable(table)
@@ -223,7 +223,7 @@ func TestShortIDFollowsNames(t *testing.T) {
 
 func TestCanonicalNameFirst(t *testing.T) {
 	s, server := start(t, Options{})
-	s.SetTable(NewTable("weft.local", prefixes("10.32.0.0/12"), []Record{
+	s.SetTable(NewTable("weft.local", mustPrefixes("10.32.0.0/12"), []Record{
 		addressRecord("0", "10.32.0.1/16", ""),
 		addressRecord("a", "10.32.0.1/16", webID),
 		addressRecord("web", "10.32.0.1/16", webID),

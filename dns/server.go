@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"weft/internal/prefixes"
 )
 
 // Options configures a [Server]. New copies all values.
@@ -125,7 +127,7 @@ func New(o Options) (*Server, error) {
 	var refused func(netip.Addr) bool
 	if o.RefusePrivate {
 		// The mesh may use a public range.
-		refused = func(a netip.Addr) bool { return !isGlobal(a) || covers(s.table.Load().ranges, a) }
+		refused = func(a netip.Addr) bool { return !isGlobal(a) || prefixes.AnyContains(s.table.Load().ranges, a) }
 	}
 	s.resolver = newResolver(forwarders, refused, o.Log)
 	s.upstream.changed, s.resolver.refresh = s.resolver.forget, s.upstream.refresh

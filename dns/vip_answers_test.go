@@ -97,7 +97,7 @@ func TestVirtualIPAnswers(t *testing.T) {
 // Backends are the addresses that DNS would give the client, whatever the health of replicas and hosts.
 func TestBackendsAgreeWithAnswers(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
-	subnets := prefixes("10.32.0.0/16", "10.32.1.0/24")
+	subnets := mustPrefixes("10.32.0.0/16", "10.32.1.0/24")
 	for range 500 {
 		e := NewTable("weft.local", nil, nil).Edit()
 		e.SetSubnet(subnets[0])

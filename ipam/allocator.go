@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"weft/internal/prefixes"
 )
 
 // Allocation is one address of one container.
@@ -51,7 +53,7 @@ func (al *Allocator) SetSpace(r *Ring, usable []netip.Prefix) {
 
 // owns reports whether self may use an address of the range.
 func (al *Allocator) owns(a netip.Addr) bool {
-	return slices.ContainsFunc(al.owned, func(p netip.Prefix) bool { return p.Contains(a) })
+	return prefixes.AnyContains(al.owned, a)
 }
 
 // Stray returns the allocations that this host may no longer use, sorted. Its space was taken over, so other
@@ -149,7 +151,7 @@ func (al *Allocator) checkAllocate(container string, subnet netip.Prefix) error 
 	if err := checkSubnet(subnet); err != nil {
 		return err
 	}
-	if !within(subnet, al.whole) && (subnet != al.defaultSubnet || !subnet.Overlaps(al.whole)) {
+	if !prefixes.Contains(al.whole, subnet) && (subnet != al.defaultSubnet || !subnet.Overlaps(al.whole)) {
 		return &RangeError{subnet, al.whole}
 	}
 	return nil
@@ -173,7 +175,7 @@ func (al *Allocator) fillOrder(subnet netip.Prefix) []netip.Prefix {
 // lowestFree returns the lowest free address of the first block that has one.
 func (al *Allocator) lowestFree(subnet netip.Prefix) (netip.Addr, bool) {
 	for _, q := range al.fillOrder(subnet) {
-		a, last := q.Addr(), lastAddr(q)
+		a, last := q.Addr(), prefixes.Last(q)
 		if reserved(a, subnet) {
 			if q.IsSingleIP() {
 				continue

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"weft/internal/prefixes"
 )
 
 // isKeeper reports whether host is a keeper as m sees it. The model's observers stand for ephemeral hosts too.
@@ -174,7 +176,7 @@ func (w *world) checkAvailability(lost *member, pick func() *member) {
 		w.failed("without %s, only %v addresses are left for new networks", letter(lost.id), unassigned)
 	}
 	busy := pick() // it and one other survivor share the containers
-	for _, s := range sortedSet(append(slices.Clone(w.networks), w.whole)) {
+	for _, s := range prefixes.Sorted(append(slices.Clone(w.networks), w.whole)) {
 		for i := range int(min(50*Size(s)/1024, 50)) {
 			m := survivors[i%len(survivors)]
 			if busy != lost && i%4 > 0 {
@@ -185,7 +187,7 @@ func (w *world) checkAvailability(lost *member, pick func() *member) {
 			}
 		}
 	}
-	for _, s := range sortedSet(append(slices.Clone(lost.networks), w.whole)) {
+	for _, s := range prefixes.Sorted(append(slices.Clone(lost.networks), w.whole)) {
 		// A host that uses most of a subnet can have filled its part, if no other has space to spare.
 		if w.occupied(s) < Size(s)/2 && !w.startContainer(lost, s) {
 			w.failed("%s is cut off, and has no address in %v:\n%s", letter(lost.id), s, show(lost.led.Ring()))

@@ -5,6 +5,8 @@ import (
 	"crypto/sha256"
 	"net/netip"
 	"slices"
+
+	"weft/internal/prefixes"
 )
 
 // candidateBase is the base that this host's current state would produce. wire is nil if a decided takeover is
@@ -79,25 +81,13 @@ func (l *Ledger) plausible(v Value) bool {
 		}) {
 			return false
 		}
-		granted := merge(sorted(known[Part{Owner: p.Owner, Version: p.Version}]))
-		if !slices.ContainsFunc(granted, func(o netip.Prefix) bool { return within(p.Prefix, o) }) {
+		granted := merge(prefixes.Outermost(known[Part{Owner: p.Owner, Version: p.Version}]))
+		if !slices.ContainsFunc(granted, func(o netip.Prefix) bool { return prefixes.Contains(o, p.Prefix) }) {
 			return false
 		}
 		all = append(all, p.Prefix)
 	}
-	return slices.Equal(merge(sorted(all)), []netip.Prefix{l.whole})
-}
-
-// sorted sorts prefixes by address, and drops those contained in others.
-func sorted(ps []netip.Prefix) (out []netip.Prefix) {
-	ps = slices.Clone(ps)
-	slices.SortFunc(ps, netip.Prefix.Compare)
-	for _, p := range ps {
-		if n := len(out); n == 0 || !within(p, out[n-1]) {
-			out = append(out, p)
-		}
-	}
-	return out
+	return slices.Equal(merge(prefixes.Outermost(all)), []netip.Prefix{l.whole})
 }
 
 // gain counts the facts that a base would cover and the present one does not.

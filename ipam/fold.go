@@ -3,6 +3,8 @@ package ipam
 import (
 	"cmp"
 	"net/netip"
+
+	"weft/internal/prefixes"
 )
 
 // space is a binary trie of the chain states of an aligned block: either all its addresses share one state, or
@@ -39,7 +41,7 @@ func (sp *space) apply(g Grant, at netip.Prefix) (rival Owner, stepped bool) {
 	}
 	if sp.halves == nil {
 		next, rival := sp.step(g)
-		if next == sp.state || within(at, g.Prefix) {
+		if next == sp.state || prefixes.Contains(g.Prefix, at) {
 			stepped = next != sp.state
 			sp.state = next
 			return rival, stepped

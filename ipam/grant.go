@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+
+	"weft/internal/prefixes"
 )
 
 // Grant transfers the addresses of Prefix from one owner to another. A grant is never withdrawn, only superseded.
@@ -127,7 +129,7 @@ func seedGrants(whole netip.Prefix, hosts []Owner) []Grant {
 		}
 		first, last := next, netip.Addr{}
 		for range n {
-			last = lastAddr(netip.PrefixFrom(next, whole.Bits()+bits))
+			last = prefixes.Last(netip.PrefixFrom(next, whole.Bits()+bits))
 			next = last.Next()
 		}
 		for _, p := range appendCIDRs(nil, first, last) {

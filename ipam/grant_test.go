@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+
+	"weft/internal/prefixes"
 )
 
 func TestGrantWireFormat(t *testing.T) {
@@ -104,7 +106,7 @@ func FuzzParseGrant(f *testing.F) {
 			t.Fatalf("%x parsed as %v, which encodes as %x, %v", b, g, back, err)
 		}
 		r, _ := NewRing(g.Prefix, []Grant{g})
-		if owner := r.Owner(lastAddr(g.Prefix)); g.From.IsZero() && owner != g.To {
+		if owner := r.Owner(prefixes.Last(g.Prefix)); g.From.IsZero() && owner != g.To {
 			t.Fatalf("%v gave the last address to %v", g, owner)
 		}
 	})

@@ -1,6 +1,10 @@
 package ipam
 
-import "net/netip"
+import (
+	"net/netip"
+
+	"weft/internal/prefixes"
+)
 
 // A host's first grant in a subnet is 1/firstGrantShare of it, within these bounds: 256 addresses of
 // a /18 or larger, 16 of a /22 and 4 of a /24.
@@ -77,7 +81,7 @@ func (al *Allocator) usage(subnet netip.Prefix, inUse []netip.Prefix) Usage {
 	for q := range room(al.owned, subnet, inUse) {
 		owned += countOf(q)
 		first, _ := al.find(q.Addr())
-		end, last := al.find(lastAddr(q))
+		end, last := al.find(prefixes.Last(q))
 		if last {
 			end++
 		}

@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
+
+	"weft/internal/prefixes"
 )
 
 // fleet is a set of hosts that all know all grants.
@@ -96,7 +98,7 @@ func TestThousandWorkersVanish(t *testing.T) {
 		}
 	}
 	for _, g := range f.grants[1:] {
-		if g.Prefix.Bits() != 24 || !within(g.Prefix, pfx("10.44.0.0/14")) {
+		if g.Prefix.Bits() != 24 || !prefixes.Contains(pfx("10.44.0.0/14"), g.Prefix) {
 			t.Fatalf("%v is not a /24 in the top quarter", g)
 		}
 	}

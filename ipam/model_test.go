@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"weft/internal/prefixes"
 )
 
 func TestModel(t *testing.T) {
@@ -37,7 +39,7 @@ func TestModel(t *testing.T) {
 		}
 		pick := func(name string) *member { return rapid.SampledFrom(w.members).Draw(t, name) }
 		subnet := func() netip.Prefix {
-			return rapid.SampledFrom([]netip.Prefix{{}, netip.PrefixFrom(w.whole.Addr(), w.whole.Bits()+1), netip.PrefixFrom(lastAddr(w.whole), w.whole.Bits()+2).Masked()}).Draw(t, "subnet")
+			return rapid.SampledFrom([]netip.Prefix{{}, netip.PrefixFrom(w.whole.Addr(), w.whole.Bits()+1), netip.PrefixFrom(prefixes.Last(w.whole), w.whole.Bits()+2).Masked()}).Draw(t, "subnet")
 		}
 		talk := func(t *rapid.T) { // a few seconds without faults, in which some syncs are lost
 			for range rapid.IntRange(1, 4).Draw(t, "rounds") {

@@ -3,46 +3,24 @@ package ipam
 import (
 	"math"
 	"net/netip"
+
+	"weft/internal/prefixes"
 )
-
-// lastAddr returns the highest address of p.
-func lastAddr(p netip.Prefix) netip.Addr {
-	if p.Addr().Is4() {
-		a := p.Addr().As4()
-		fillHost(a[:], p.Bits())
-		return netip.AddrFrom4(a)
-	}
-	a := p.Addr().As16()
-	fillHost(a[:], p.Bits())
-	return netip.AddrFrom16(a)
-}
-
-func fillHost(a []byte, prefixBits int) {
-	for i := range a {
-		keep := min(max(prefixBits-8*i, 0), 8)
-		a[i] |= byte(0xff) >> keep
-	}
-}
 
 // halves splits p, which must have more than one address.
 func halves(p netip.Prefix) (low, high netip.Prefix) {
 	low = netip.PrefixFrom(p.Addr(), p.Bits()+1)
-	high = netip.PrefixFrom(lastAddr(low).Next(), p.Bits()+1)
+	high = netip.PrefixFrom(prefixes.Last(low).Next(), p.Bits()+1)
 	return low, high
-}
-
-// within reports whether inner is a part of outer, or all of it.
-func within(inner, outer netip.Prefix) bool {
-	return outer.Bits() <= inner.Bits() && outer.Contains(inner.Addr())
 }
 
 // intersect returns the smaller of two prefixes that overlap. Prefixes overlap only by one
 // containing the other.
 func intersect(p, q netip.Prefix) (netip.Prefix, bool) {
 	switch {
-	case within(p, q):
+	case prefixes.Contains(q, p):
 		return p, true
-	case within(q, p):
+	case prefixes.Contains(p, q):
 		return q, true
 	}
 	return netip.Prefix{}, false
@@ -54,13 +32,13 @@ func appendCIDRs(dst []netip.Prefix, first, last netip.Addr) []netip.Prefix {
 		best := netip.PrefixFrom(first, first.BitLen())
 		for n := first.BitLen() - 1; n >= 0; n-- {
 			p := netip.PrefixFrom(first, n)
-			if p.Masked().Addr() != first || last.Less(lastAddr(p)) {
+			if p.Masked().Addr() != first || last.Less(prefixes.Last(p)) {
 				break
 			}
 			best = p
 		}
 		dst = append(dst, best)
-		end := lastAddr(best)
+		end := prefixes.Last(best)
 		if end == last {
 			return dst
 		}
@@ -75,7 +53,7 @@ func reserved(a netip.Addr, subnet netip.Prefix) bool {
 	if subnet.Bits() >= a.BitLen()-1 {
 		return false
 	}
-	return a == subnet.Masked().Addr() || a.Is4() && a == lastAddr(subnet)
+	return a == subnet.Masked().Addr() || a.Is4() && a == prefixes.Last(subnet)
 }
 
 // countOf is how many addresses a prefix has. The numbers of large IPv6 ranges are rounded.
@@ -93,10 +71,10 @@ func saturated(count float64) uint64 {
 func merge(ps []netip.Prefix) []netip.Prefix {
 	var out []netip.Prefix
 	for i := 0; i < len(ps); i++ {
-		first, last := ps[i].Addr(), lastAddr(ps[i])
+		first, last := ps[i].Addr(), prefixes.Last(ps[i])
 		for i+1 < len(ps) && ps[i+1].Addr() == last.Next() {
 			i++
-			last = lastAddr(ps[i])
+			last = prefixes.Last(ps[i])
 		}
 		out = appendCIDRs(out, first, last)
 	}
@@ -104,4 +82,4 @@ func merge(ps []netip.Prefix) []netip.Prefix {
 }
 
 // Size returns the number of addresses in p, saturating at math.MaxUint64.
-func Size(p netip.Prefix) uint64 { return saturated(countOf(p)) }
+func Size(p netip.Prefix) uint64 { return prefixes.Size(p) }

@@ -3,6 +3,8 @@ package ipam
 import (
 	"net/netip"
 	"slices"
+
+	"weft/internal/prefixes"
 )
 
 // holding is a host's space at versions strictly between two bounds.
@@ -119,7 +121,7 @@ func (l *Ledger) orphanedParts() []Part {
 			if !meet || g.To != p.Owner || g.Version != p.Version {
 				continue
 			}
-			if n := len(out); n == 0 || !within(both, out[n-1].Prefix) {
+			if n := len(out); n == 0 || !prefixes.Contains(out[n-1].Prefix, both) {
 				out = append(out, Part{Prefix: both, Owner: p.Owner, Version: p.Version})
 			}
 		}

@@ -4,6 +4,8 @@ import (
 	"math"
 	"net/netip"
 	"slices"
+
+	"weft/internal/prefixes"
 )
 
 // MaxKeepers is the number of hosts that keep a reserve of free addresses in the range and in each subnet. Two
@@ -62,9 +64,9 @@ type Stock struct {
 // whether or not they have containers here.
 func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) {
 	add := func(purpose Purpose, subnets []netip.Prefix) {
-		for _, p := range sortedSet(subnets) {
+		for _, p := range prefixes.Sorted(subnets) {
 			// An auxiliary address is in use as a subnet of its own, in which nothing is allocated.
-			if within(p, al.whole) && countOf(p) >= minFirstGrant {
+			if prefixes.Contains(al.whole, p) && countOf(p) >= minFirstGrant {
 				out = append(out, Stock{p, purpose})
 			}
 		}
@@ -79,11 +81,6 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 	isActive := func(p netip.Prefix) bool { return slices.Contains(active, p) }
 	add(ForNetwork, slices.DeleteFunc(slices.Clone(networks), isActive))
 	return out
-}
-
-func sortedSet(ps []netip.Prefix) []netip.Prefix {
-	slices.SortFunc(ps, netip.Prefix.Compare)
-	return slices.Compact(ps)
 }
 
 // excluded returns the subnets that do not count towards the reserve of a wider one. The default subnet is among

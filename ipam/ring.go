@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
+
+	"weft/internal/prefixes"
 )
 
 // Ring maps each part of a range to its owner. It is immutable. A nil Ring has no owners.
@@ -42,7 +44,7 @@ func newRing(whole netip.Prefix, base []Part, gs []Grant) (*Ring, []Conflict) {
 	}
 	valid := make([]Grant, 0, len(gs))
 	for _, g := range gs {
-		if g.check() == nil && within(g.Prefix, r.whole) {
+		if g.check() == nil && prefixes.Contains(r.whole, g.Prefix) {
 			valid = append(valid, g)
 		}
 	}
@@ -51,7 +53,7 @@ func newRing(whole netip.Prefix, base []Part, gs []Grant) (*Ring, []Conflict) {
 	var all space
 	r.links = make(map[Owner]bool)
 	for _, p := range base {
-		if p.Prefix.IsValid() && within(p.Prefix, r.whole) {
+		if p.Prefix.IsValid() && prefixes.Contains(r.whole, p.Prefix) {
 			all.apply(Grant{Prefix: p.Prefix, To: p.Owner, Version: p.Version}, r.whole)
 			r.links[p.Owner] = true
 		}

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"weft/internal/prefixes"
 )
 
 // chain follows one address's chain of grants, as the package comment specifies.
@@ -111,7 +113,7 @@ func checkConflicts(t *rapid.T, whole netip.Prefix, valid []Grant, got []Conflic
 		reported := slices.ContainsFunc(got, func(c Conflict) bool {
 			return c.Prefix == g.Prefix && c.Version == g.Version && c.From == g.From && c.B == g.To
 		})
-		if within(g.Prefix, whole) && lost != reported {
+		if prefixes.Contains(whole, g.Prefix) && lost != reported {
 			t.Fatalf("%v lost: %v, reported: %v", g, lost, reported)
 		}
 	}

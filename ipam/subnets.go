@@ -4,6 +4,8 @@ import (
 	"iter"
 	"net/netip"
 	"slices"
+
+	"weft/internal/prefixes"
 )
 
 // room yields, in order, the owned blocks available to containers of a subnet: those inside it, but outside any
@@ -25,17 +27,17 @@ func room(owned []netip.Prefix, subnet netip.Prefix, inUse []netip.Prefix) iter.
 }
 
 // isNarrower reports whether p is a part of subnet, and not all of it.
-func isNarrower(p, subnet netip.Prefix) bool { return p != subnet && within(p, subnet) }
+func isNarrower(p, subnet netip.Prefix) bool { return p != subnet && prefixes.Contains(subnet, p) }
 
 // eachWithout yields the fewest aligned blocks that make up p without what is taken, and reports
 // whether more are wanted.
 func eachWithout(p netip.Prefix, taken []netip.Prefix, yield func(netip.Prefix) bool) bool {
 	var inside []netip.Prefix
 	for _, t := range taken {
-		if within(p, t) {
+		if prefixes.Contains(t, p) {
 			return true
 		}
-		if within(t, p) {
+		if prefixes.Contains(p, t) {
 			inside = append(inside, t)
 		}
 	}

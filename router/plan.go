@@ -8,6 +8,7 @@ import (
 
 	"weft/host"
 	"weft/internal/dualstack"
+	"weft/internal/prefixes"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/secret"
@@ -126,7 +127,7 @@ func sourceOwners(in inputs, p plan) map[peer.ID][]netip.Prefix {
 	own := slices.Clone(p.Host.Part)
 	for _, l := range in.Local {
 		for _, a := range l.Addrs {
-			if !slices.ContainsFunc(p.Host.Part, func(o netip.Prefix) bool { return o.Contains(a.Addr()) }) {
+			if !prefixes.AnyContains(p.Host.Part, a.Addr()) {
 				own = append(own, host128(a.Addr()))
 			}
 		}
@@ -213,8 +214,7 @@ func planHost(in inputs, peers []tunnel.Peer, prefix netip.Prefix) host.Config {
 	// announcing a subnet.
 	for _, a := range in.Local {
 		for _, addr := range a.Addrs {
-			subnet := addr.Masked()
-			if !in.Range.IsValid() || subnet.Bits() < in.Range.Bits() || !in.Range.Contains(subnet.Addr()) {
+			if !prefixes.Contains(in.Range, addr) {
 				c.Covered = append(c.Covered, addr.Masked())
 			}
 		}
@@ -235,15 +235,15 @@ func planHost(in inputs, peers []tunnel.Peer, prefix netip.Prefix) host.Config {
 	}
 	for _, addr := range in.Held {
 		// Skip addresses in ranges that were taken over.
-		if slices.ContainsFunc(c.Part, func(o netip.Prefix) bool { return o.Contains(addr) }) {
+		if prefixes.AnyContains(c.Part, addr) {
 			c.Kept = append(c.Kept, addr)
 		}
 	}
 	slices.SortFunc(c.Kept, netip.Addr.Compare)
-	c.Covered = dropCovered(c.Covered)
+	c.Covered = prefixes.Outermost(c.Covered)
 	for _, x := range peers {
 		for _, a := range x.Config.AllowedIPs {
-			covers := func(p netip.Prefix) bool { return p.Bits() <= a.Bits() && p.Contains(a.Addr()) }
+			covers := func(p netip.Prefix) bool { return prefixes.Contains(p, a) }
 			if x.MTU < in.MTUs.device && slices.ContainsFunc(c.Covered, covers) {
 				c.Narrow = append(c.Narrow, host.Narrow{Prefix: a, MTU: x.MTU})
 			}
@@ -296,21 +296,6 @@ func sameFamily(es, own []netip.AddrPort) []netip.AddrPort {
 	if len(out) == 0 {
 		return es
 	}
-	return out
-}
-
-// dropCovered sorts prefixes and drops those inside another.
-func dropCovered(ps []netip.Prefix) []netip.Prefix {
-	slices.SortFunc(ps, func(a, b netip.Prefix) int {
-		return cmp.Or(cmp.Compare(a.Bits(), b.Bits()), a.Addr().Compare(b.Addr()))
-	})
-	var out []netip.Prefix
-	for _, p := range ps {
-		if !slices.ContainsFunc(out, func(o netip.Prefix) bool { return o.Overlaps(p) }) {
-			out = append(out, p)
-		}
-	}
-	slices.SortFunc(out, netip.Prefix.Compare)
 	return out
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"weft/api"
+	"weft/internal/prefixes"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
@@ -28,7 +29,7 @@ func (bl blockage) explain(s *report.IPAMState) {
 func (sp *Space) blockedBy(b *ringView, subnets []netip.Prefix) blockage {
 	var absent, silent []ipam.Owner
 	var affected []netip.Prefix
-	for _, subnet := range sortedPrefixes(subnets) {
+	for _, subnet := range prefixes.Sorted(subnets) {
 		owners := slices.DeleteFunc(b.Ledger.Ring().Donors(ipam.Owner(sp.o.ID), subnet),
 			func(o ipam.Owner) bool { return b.reachable(o) && !sp.o.Silent(peer.ID(o)) })
 		if len(owners) > 0 && len(affected) < maxHostsShown {
@@ -53,10 +54,6 @@ func (sp *Space) blockedBy(b *ringView, subnets []netip.Prefix) blockage {
 		return blockage{why, "`weft status connections` shows the endpoints that were tried"}
 	}
 	return blockage{why, b.reclaimHint(absent)}
-}
-
-func sortedPrefixes(ps []netip.Prefix) []netip.Prefix {
-	return slices.Compact(slices.SortedFunc(slices.Values(ps), netip.Prefix.Compare))
 }
 
 // reclaimHint tells the operator how to obtain the addresses of unreachable hosts.

@@ -86,6 +86,7 @@ var ours = map[string][]string{
 	"internal/httplog":            {},
 	"internal/limit":              {},
 	"internal/netlab":             {},
+	"internal/prefixes":           {},
 	"internal/portmap":            {"internal/wait"},
 	"internal/dev/overloadtest":   {"internal/overload"},
 	"internal/dev/simnet":         {},
@@ -97,6 +98,9 @@ var ours = map[string][]string{
 	"internal/dev/testlog":        {},
 	"internal/dev/bench/measure":  {},
 }
+
+// anywhere is the package that every package may import.
+const anywhere = "internal/prefixes"
 
 // inTests lists the additional imports that only test files may use.
 var inTests = map[string][]string{
@@ -184,7 +188,7 @@ func TestImportRule(t *testing.T) {
 		check := func(imports []string, allowed []string, where string) {
 			for _, i := range imports {
 				mine, ok := strings.CutPrefix(i, "weft/")
-				if ok && mine != name && !slices.Contains(allowed, "*") && !slices.Contains(allowed, mine) {
+				if ok && mine != name && mine != anywhere && !slices.Contains(allowed, "*") && !slices.Contains(allowed, mine) {
 					t.Errorf("%s%s imports %s, which the import rule forbids", name, where, i)
 				}
 			}

@@ -2,13 +2,12 @@ package access
 
 import (
 	"cmp"
-	"encoding/binary"
 	"maps"
-	"math"
 	"net/netip"
 	"slices"
 
 	"weft/host"
+	"weft/internal/prefixes"
 )
 
 // Compile returns the firewall's grants for the address to, sorted by source. Each address or network gets at most one
@@ -21,7 +20,7 @@ func (rs Rules) Compile(resolve Resolver, to netip.Addr, limit int) (grants []ho
 			grants = append(grants, host.Grant{
 				To:          to,
 				FirstSource: source.Addr(),
-				LastSource:  lastAddr(source),
+				LastSource:  prefixes.Last(source),
 				Proto:       p.Proto,
 				FirstPort:   p.First,
 				LastPort:    p.Last,
@@ -72,11 +71,4 @@ func union(all []Ports) []Ports {
 		}
 	}
 	return out
-}
-
-// lastAddr returns the highest address of an IPv4 network.
-func lastAddr(p netip.Prefix) netip.Addr {
-	b := p.Addr().As4()
-	binary.BigEndian.PutUint32(b[:], binary.BigEndian.Uint32(b[:])|math.MaxUint32>>p.Bits())
-	return netip.AddrFrom4(b)
 }

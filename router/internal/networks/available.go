@@ -2,7 +2,8 @@ package networks
 
 import (
 	"net/netip"
-	"slices"
+
+	"weft/internal/prefixes"
 )
 
 // defaultKeeps is how many subnets' worth of reachable addresses new networks leave to the default subnet.
@@ -21,11 +22,8 @@ func newAvailability(s Space, excluded []netip.Prefix) availability {
 		return a
 	}
 	a.spare = overlap(s.Reachable, s.Range) - defaultKeeps<<(32-subnetBits(s.Range))
-	var last netip.Prefix
-	for _, p := range slices.SortedFunc(slices.Values(excluded), netip.Prefix.Compare) {
-		if !last.Overlaps(p) { // a nested subnet follows the one that contains it
-			a.spare, last = a.spare-overlap(s.Reachable, p), p
-		}
+	for _, p := range prefixes.Outermost(excluded) {
+		a.spare -= overlap(s.Reachable, p)
 	}
 	return a
 }
@@ -42,7 +40,8 @@ func (a availability) reserved(p netip.Prefix) bool { return 16*overlap(a.reacha
 // absent reports whether only unreachable hosts own a subnet.
 func (a availability) absent(p netip.Prefix) bool { return overlap(a.reachable, p) == 0 }
 
-func size(p netip.Prefix) int64 { return 1 << (32 - p.Bits()) }
+// size is signed, because the spare addresses can be negative.
+func size(p netip.Prefix) int64 { return int64(prefixes.Size(p)) }
 
 // overlap counts the addresses of disjoint blocks that lie in p.
 func overlap(blocks []netip.Prefix, p netip.Prefix) (n int64) {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"weft/host"
+	"weft/internal/prefixes"
 	"weft/peer"
 	"weft/router/internal/directory"
 	"weft/router/payload"
@@ -131,24 +132,24 @@ func newPlanner(in Inputs) *planner {
 	for _, n := range in.Networks.All() {
 		pl.subnets = append(pl.subnets, n.Subnet)
 	}
-	pl.subnets = sorted(pl.subnets)
+	pl.subnets = prefixes.Sorted(pl.subnets)
 	for i := range in.Gateways {
 		g := &in.Gateways[i]
 		offers := offersOf(g)
 		for prefix, o := range offers {
 			for wider, other := range offers {
-				if contains(wider, prefix) {
+				if prefixes.Contains(wider, prefix) {
 					o.subnets = append(o.subnets, pl.resolve(other.networks)...)
 				}
 			}
-			o.subnets = sorted(o.subnets)
+			o.subnets = prefixes.Sorted(o.subnets)
 			pl.offers[prefix] = append(pl.offers[prefix], o)
 			if g.ID == in.Self {
 				pl.own = append(pl.own, prefix)
 			}
 		}
 	}
-	pl.own = sorted(pl.own)
+	pl.own = prefixes.Sorted(pl.own)
 	return pl
 }
 
@@ -176,7 +177,7 @@ func (pl *planner) resolve(networks []string) (subnets []netip.Prefix) {
 	for _, name := range networks {
 		subnets = append(subnets, subnetsOf(pl.Networks, name)...)
 	}
-	return slices.DeleteFunc(subnets, func(s netip.Prefix) bool { return !contains(pl.Range, s) })
+	return slices.DeleteFunc(subnets, func(s netip.Prefix) bool { return !prefixes.Contains(pl.Range, s) })
 }
 
 // subnetsOf returns the subnets of a network that is given by its name or its subnet.
@@ -285,11 +286,12 @@ func (pl *planner) accept(r *route) peer.ID {
 	}
 	if best.Gateway == nil {
 		slices.Sort(problems)
-		r.State, r.Reason, r.subnets = report.RouteDown, "no gateway is up: "+strings.Join(problems, ", "), sorted(all)
+		r.State, r.Reason = report.RouteDown, "no gateway is up: "+strings.Join(problems, ", ")
+		r.subnets = prefixes.Sorted(all)
 		return peer.ID{}
 	}
 	pl.use(r, best)
-	others := slices.DeleteFunc(sorted(all), func(s netip.Prefix) bool { return slices.Contains(r.served, s) })
+	others := slices.DeleteFunc(prefixes.Sorted(all), func(s netip.Prefix) bool { return slices.Contains(r.served, s) })
 	r.State, r.subnets = report.RouteAccepted, slices.Concat(r.served, others)
 	if missed := common(others, pl.Local); len(missed) > 0 {
 		r.Reason = fmt.Sprintf("a prefix has one gateway, and %s does not serve %s", best.Name, join(missed))
@@ -310,7 +312,7 @@ func (pl *planner) use(r *route, o offer) {
 		}
 		r.sources = append(r.sources, pl.members[subnet]...)
 	}
-	r.sources = sorted(r.sources)
+	r.sources = prefixes.Sorted(r.sources)
 }
 
 func count(b bool) int {

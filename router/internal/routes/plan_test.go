@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"weft/host"
+	"weft/internal/prefixes"
 	"weft/peer"
 	"weft/router/internal/directory"
 	"weft/router/payload"
@@ -191,7 +192,7 @@ var members = map[string]netip.Prefix{
 
 // covers reports whether a gateway advertises all of a prefix to a network.
 func covers(g Gateway, p netip.Prefix, network string) bool {
-	return slices.ContainsFunc(g.Routes, func(r payload.Route) bool { return r.Network == network && contains(r.Prefix, p) })
+	return slices.ContainsFunc(g.Routes, func(r payload.Route) bool { return r.Network == network && prefixes.Contains(r.Prefix, p) })
 }
 
 func advertises(g Gateway, p netip.Prefix) bool {
@@ -209,7 +210,7 @@ func acceptable(in Inputs, p netip.Prefix) bool {
 		forbidden = append(forbidden, r.Prefix)
 	}
 	return !slices.ContainsFunc(forbidden, p.Overlaps) &&
-		slices.ContainsFunc(in.Accept, func(a netip.Prefix) bool { return contains(a, p) })
+		slices.ContainsFunc(in.Accept, func(a netip.Prefix) bool { return prefixes.Contains(a, p) })
 }
 
 func checkSources(t *testing.T, r host.Route, g Gateway) {
@@ -219,7 +220,7 @@ func checkSources(t *testing.T, r host.Route, g Gateway) {
 			t.Errorf("%s may use %v through %q: %t, want %t", network, r.Prefix, g.Name, got, want)
 		}
 	}
-	if slices.ContainsFunc(r.Sources, func(s netip.Prefix) bool { return !contains(meshRange, s) }) {
+	if slices.ContainsFunc(r.Sources, func(s netip.Prefix) bool { return !prefixes.Contains(meshRange, s) }) {
 		t.Errorf("%v has sources outside the mesh: %v", r.Prefix, r.Sources)
 	}
 }

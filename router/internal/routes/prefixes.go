@@ -4,13 +4,15 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"weft/internal/prefixes"
 )
 
 // Subtract returns the fewest prefixes that cover the addresses of the IPv4 prefix p outside holes, in order.
 func Subtract(p netip.Prefix, holes []netip.Prefix) []netip.Prefix {
 	var inside []netip.Prefix
 	for _, h := range holes {
-		if contains(h, p) {
+		if prefixes.Contains(h, p) {
 			return nil
 		}
 		if h.Overlaps(p) {
@@ -24,17 +26,6 @@ func Subtract(p netip.Prefix, holes []netip.Prefix) []netip.Prefix {
 	upper[p.Bits()/8] |= 0x80 >> (p.Bits() % 8)
 	return append(Subtract(netip.PrefixFrom(p.Addr(), p.Bits()+1), inside),
 		Subtract(netip.PrefixFrom(netip.AddrFrom4(upper), p.Bits()+1), inside)...)
-}
-
-// contains reports whether outer has all addresses of inner.
-func contains(outer, inner netip.Prefix) bool {
-	return outer.Bits() <= inner.Bits() && outer.Contains(inner.Addr())
-}
-
-// sorted sorts prefixes in place and removes duplicates.
-func sorted(ps []netip.Prefix) []netip.Prefix {
-	slices.SortFunc(ps, netip.Prefix.Compare)
-	return slices.Compact(ps)
 }
 
 // common returns the prefixes of a that are also in b.

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"weft/host"
+	"weft/internal/prefixes"
 	"weft/peer"
 	"weft/router/doctor"
 	"weft/router/payload"
@@ -40,7 +41,7 @@ func (p Plan) ClientPrefixes(subnets []netip.Prefix, endpoint netip.Addr) (out [
 				fmt.Sprintf("the route %v contains the endpoint, so AllowedIPs omits %v", r.Prefix, endpoint))
 		}
 	}
-	return sorted(out), warnings
+	return prefixes.Sorted(out), warnings
 }
 
 // Report describes the routes of all hosts, sorted by prefix.

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"weft/api"
+	"weft/internal/prefixes"
 	"weft/router/internal/directory"
 	"weft/router/payload"
 	"weft/router/report"
@@ -77,7 +78,7 @@ func (f *Feature) change(req request, change edit) (out changed, err error) {
 		}
 		out.Routes = append(out.Routes, prefix)
 	}
-	out.Routes = sorted(out.Routes)
+	out.Routes = prefixes.Sorted(out.Routes)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	own := maps.Clone(*f.own.Load())
@@ -191,7 +192,8 @@ func parseNetworks(
 				"%.64q is not a valid network name", name)
 		}
 		subnets := subnetsOf(all, name)
-		if i := slices.IndexFunc(subnets, func(s netip.Prefix) bool { return !contains(meshRange, s) }); i >= 0 {
+		outside := func(s netip.Prefix) bool { return !prefixes.Contains(meshRange, s) }
+		if i := slices.IndexFunc(subnets, outside); i >= 0 {
 			return nil, nil, api.BadRequest("routes serve only networks within that range",
 				"the subnet %v is outside the mesh's range %v", subnets[i], meshRange)
 		}
@@ -253,5 +255,5 @@ func ParseAccept(values []string) (accept []netip.Prefix, err error) {
 			accept, errs = append(accept, p), append(errs, err)
 		}
 	}
-	return sorted(accept), errors.Join(errs...)
+	return prefixes.Sorted(accept), errors.Join(errs...)
 }

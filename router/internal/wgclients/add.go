@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/prefixes"
 )
 
 // maxClients limits the clients of one host. The device's peers are read every second.
@@ -118,7 +119,7 @@ func (r *Registry) reserve(ctx context.Context, g Gateway, s spec) (Added, error
 		}
 		out.DNS = server.Addr()
 	}
-	if !covers(s.subnets, out.DNS) {
+	if !prefixes.AnyContains(s.subnets, out.DNS) {
 		out.AllowedIPs = append(out.AllowedIPs, netip.PrefixFrom(out.DNS, 32))
 	}
 	return out, nil

@@ -14,6 +14,7 @@ import (
 
 	"weft/api"
 	"weft/dns"
+	"weft/internal/prefixes"
 	"weft/peer"
 	"weft/router/internal/directory"
 )
@@ -86,7 +87,7 @@ func (g Gateway) parse(req Request) (s spec, err error) {
 		return s, err
 	}
 	at, _ := netip.ParseAddrPort(s.endpoint) // invalid if it is a name
-	if covers(s.subnets, at.Addr()) {
+	if prefixes.AnyContains(s.subnets, at.Addr()) {
 		return s, api.BadRequest("pass an address outside the mesh with --endpoint",
 			"the endpoint %v is in one of the client's networks, so the tunnel would be routed through itself", at)
 	}
@@ -178,7 +179,7 @@ func (g Gateway) parseNetworks(networks []string) (subnets []netip.Prefix, err e
 		if err != nil {
 			return nil, err
 		}
-		if subnet.Bits() < g.Range.Bits() || !g.Range.Contains(subnet.Addr()) {
+		if !prefixes.Contains(g.Range, subnet) {
 			return nil, api.BadRequest("clients can join only networks within that range",
 				"the subnet %v is outside the mesh's range %v", subnet, g.Range)
 		}
@@ -274,8 +275,4 @@ func (g Gateway) defaultEndpoint() (endpoint string, warnings []string, err erro
 			"to connect from another network, change the Endpoint line or use --endpoint", best)}
 	}
 	return best.String(), warnings, nil
-}
-
-func covers(subnets []netip.Prefix, a netip.Addr) bool {
-	return slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return p.Contains(a) })
 }

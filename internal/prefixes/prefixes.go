@@ -1,0 +1,67 @@
+// Package prefixes does arithmetic on IP prefixes of either family. Its functions are pure, and never modify their
+// arguments.
+package prefixes
+
+import (
+	"math"
+	"net/netip"
+	"slices"
+)
+
+// Contains reports whether outer has every address of inner. A prefix contains itself. The result is false if
+// either prefix is invalid.
+func Contains(outer, inner netip.Prefix) bool {
+	return outer.Bits() <= inner.Bits() && outer.Contains(inner.Addr())
+}
+
+// AnyContains reports whether one of ps contains a.
+func AnyContains(ps []netip.Prefix, a netip.Addr) bool {
+	return slices.ContainsFunc(ps, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+// Sorted returns ps without duplicates, ordered by address. A prefix precedes those that it contains.
+func Sorted(ps []netip.Prefix) []netip.Prefix {
+	ps = slices.Clone(ps)
+	slices.SortFunc(ps, netip.Prefix.Compare)
+	return slices.Compact(ps)
+}
+
+// Outermost returns those of ps that no other contains, masked and ordered by address. It does not join adjacent
+// prefixes.
+func Outermost(ps []netip.Prefix) []netip.Prefix {
+	var out []netip.Prefix
+	for _, p := range Sorted(ps) {
+		if n := len(out); n == 0 || !Contains(out[n-1], p) {
+			out = append(out, p.Masked())
+		}
+	}
+	return out
+}
+
+// Last returns the highest address of p.
+func Last(p netip.Prefix) netip.Addr {
+	if p.Addr().Is4() {
+		a := p.Addr().As4()
+		setHostBits(a[:], p.Bits())
+		return netip.AddrFrom4(a)
+	}
+	a := p.Addr().As16()
+	setHostBits(a[:], p.Bits())
+	return netip.AddrFrom16(a)
+}
+
+func setHostBits(a []byte, prefixBits int) {
+	for i := range a {
+		keep := min(max(prefixBits-8*i, 0), 8)
+		a[i] |= byte(0xff) >> keep
+	}
+}
+
+// Size returns the number of addresses in p, saturating at math.MaxUint64.
+func Size(p netip.Prefix) uint64 {
+	hostBits := p.Addr().BitLen() - p.Bits()
+	if hostBits >= 64 {
+		return math.MaxUint64
+	}
+	return 1 << hostBits
+}

@@ -1,0 +1,72 @@
+package prefixes
+
+import (
+	"math"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func parse(text string) (ps []netip.Prefix) {
+	for s := range strings.FieldsSeq(text) {
+		ps = append(ps, netip.MustParsePrefix(s))
+	}
+	return ps
+}
+
+func TestContains(t *testing.T) {
+	for pair, want := range map[string]bool{
+		"10.0.0.0/8 10.0.0.0/8":  true,
+		"10.0.0.0/8 10.1.0.0/16": true,
+		"10.0.0.0/16 10.0.0.0/8": false,
+		"10.0.0.0/8 11.0.0.0/16": false,
+		"::/0 10.0.0.0/8":        false,
+	} {
+		if ps := parse(pair); Contains(ps[0], ps[1]) != want {
+			t.Errorf("Contains(%s) is not %v", pair, want)
+		}
+	}
+	if all := parse("0.0.0.0/0")[0]; Contains(all, netip.Prefix{}) || Contains(netip.Prefix{}, all) {
+		t.Error("Contains accepted an invalid prefix")
+	}
+	for addr, want := range map[string]bool{"10.0.0.255": true, "10.0.1.0": false, "fd00::1": true} {
+		if AnyContains(parse("10.0.0.0/24 fd00::/8"), netip.MustParseAddr(addr)) != want {
+			t.Errorf("AnyContains(%s) is not %v", addr, want)
+		}
+	}
+}
+
+func TestSortedAndOutermost(t *testing.T) {
+	const input = "10.1.0.0/16 fd00::/8 10.0.0.0/24 10.0.0.0/16 10.1.0.0/16 10.0.9.0/24 10.2.0.7/24"
+	ps := parse(input)
+	want := parse("10.0.0.0/16 10.0.0.0/24 10.0.9.0/24 10.1.0.0/16 10.2.0.7/24 fd00::/8")
+	if got := Sorted(ps); !slices.Equal(got, want) {
+		t.Errorf("Sorted = %v, want %v", got, want)
+	}
+	want = parse("10.0.0.0/16 10.1.0.0/16 10.2.0.0/24 fd00::/8")
+	if got := Outermost(ps); !slices.Equal(got, want) {
+		t.Errorf("Outermost = %v, want %v", got, want)
+	}
+	if !slices.Equal(ps, parse(input)) {
+		t.Errorf("the argument was modified: %v", ps)
+	}
+}
+
+func TestLastAndSize(t *testing.T) {
+	for _, c := range []struct {
+		prefix, last string
+		size         uint64
+	}{
+		{"0.0.0.0/0", "255.255.255.255", 1 << 32},
+		{"10.32.0.0/12", "10.47.255.255", 1 << 20},
+		{"10.0.0.7/32", "10.0.0.7", 1},
+		{"fd00::/65", "fd00::7fff:ffff:ffff:ffff", 1 << 63},
+		{"fd00::/64", "fd00::ffff:ffff:ffff:ffff", math.MaxUint64},
+	} {
+		p := netip.MustParsePrefix(c.prefix)
+		if last, size := Last(p), Size(p); last.String() != c.last || size != c.size {
+			t.Errorf("%v ends at %v with %d addresses, want %s and %d", p, last, size, c.last, c.size)
+		}
+	}
+}
