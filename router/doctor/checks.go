@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"weft/router/report"
 )
@@ -46,15 +47,30 @@ func (f Facts) blockExplained(code report.IPAMCode) bool {
 	case report.IPAMOwnersUnreachable:
 		return r.Refused() || f.hasDeadHosts()
 	}
-	return r.Refused() || len(r.Waiting) > 0
+	return r.Refused() || f.isWaiting()
+}
+
+// isWaiting reports whether this host has not joined a mesh yet.
+func (f Facts) isWaiting() bool { return len(f.Report.Router.Waiting) > 0 }
+
+// waiting describes everything that a host without a mesh waits for, as one finding.
+func (f Facts) waiting() Result {
+	r := f.Report.Router
+	reasons := slices.Clone(r.Waiting)
+	for _, c := range r.Connections {
+		if i := slices.Index(reasons, c.Endpoint); i >= 0 && c.Error != "" {
+			reasons[i] += " (" + c.Error + ")"
+		}
+	}
+	return bad("mesh", "not in a mesh yet, waiting: "+strings.Join(reasons, "; "),
+		"start that host, or connect to another host of the mesh: weft connect HOST")
 }
 
 // member checks the host's mesh membership, and reports the notices that no other check covers.
 func member(f Facts) []Result {
 	var out []Result
-	for _, w := range f.Report.Router.Waiting {
-		out = append(out,
-			bad("mesh", "not in a mesh yet, waiting: "+w, "connect to another host of the mesh: weft connect HOST"))
+	if f.isWaiting() && !f.Report.Router.HasNotice(report.NoticeBootstrapRefused) {
+		out = append(out, f.waiting())
 	}
 	for _, n := range f.Report.Router.AllNotices() {
 		if !slices.Contains(ignoredNotices, n.Code) && !f.isSymptom(n) {

@@ -3,7 +3,6 @@ package doctor
 import (
 	"cmp"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -26,21 +25,24 @@ func noUDP(f Facts) func(report.Connection) bool {
 
 // links checks the paths to all other hosts.
 func links(f Facts) []Result {
-	if f.Report.Router.Refused() {
+	if f.Report.Router.Refused() || f.isWaiting() {
 		return nil
 	}
 	var out []Result
 	direct, stopped, removed := 0, 0, 0
+	for _, p := range f.Report.Router.Peers {
+		if p.TakenBy != "" && p.State != "evicted" {
+			removed++
+		}
+	}
 	var relayed []string
 	for _, c := range f.Report.Router.Connections {
 		found := f.link(c)
 		out = append(out, found...)
 		switch {
-		case len(found) > 0:
+		case len(found) > 0, f.peer(c.Peer).TakenBy != "":
 		case f.peer(c.Peer).State == stoppedHost:
 			stopped++
-		case f.peer(c.Peer).TakenBy != "":
-			removed++
 		case c.Path == "relay":
 			relayed = append(relayed, displayName(c))
 		case c.State == "established":
@@ -81,6 +83,8 @@ func displayName(c report.Connection) string { return cmp.Or(c.Nickname, c.Peer,
 func (f Facts) link(c report.Connection) []Result {
 	host, there := displayName(c), f.peer(c.Peer)
 	switch {
+	case c.State == "self": // every host may be launched with the same list of peers
+		return nil
 	case noUDP(f)(c):
 		effect := "there is no tunnel"
 		if c.Path == "tcp" {
@@ -90,7 +94,7 @@ func (f Facts) link(c report.Connection) []Result {
 	case c.Peer == "" && c.Error != "":
 		if slices.ContainsFunc(f.Report.Router.AllNotices(), func(n report.Notice) bool {
 			return strings.Contains(n.Message, c.Endpoint+": "+c.Error)
-		}) || f.dialsAbsentHost(c) {
+		}) {
 			return nil
 		}
 		return []Result{bad("links", fmt.Sprintf("%s: %s", c.Endpoint, c.Error),
@@ -127,23 +131,6 @@ func (f Facts) isDead(c report.Connection) bool {
 	p := f.peer(c.Peer)
 	connecting := c.State == "connecting" && c.Error == ""
 	return c.State != "established" && !connecting && p.TakenBy == "" && (p.State == "failed" || p.State == "unseen")
-}
-
-// dialsAbsentHost reports whether a failing target is the address of a dead or stopped member. A router that has
-// restarted does not know which host is behind a target until that host answers.
-func (f Facts) dialsAbsentHost(target report.Connection) bool {
-	// If the target is a hostname, its error has the addresses that were dialed.
-	dialed := []string{target.Endpoint}
-	for word := range strings.FieldsSeq(target.Error) {
-		dialed = append(dialed, strings.TrimRight(word, ":;,"))
-	}
-	name, _, _ := net.SplitHostPort(target.Endpoint)
-	return slices.ContainsFunc(f.Report.Router.Connections, func(c report.Connection) bool {
-		p := f.peer(c.Peer)
-		isTarget := name == p.Nickname ||
-			slices.ContainsFunc(p.Endpoints, func(e string) bool { return slices.Contains(dialed, e) })
-		return isTarget && (f.isDead(c) || p.State == stoppedHost && p.TakenBy == "")
-	})
 }
 
 func (f Facts) hasDeadHosts() bool { return slices.ContainsFunc(f.Report.Router.Connections, f.isDead) }

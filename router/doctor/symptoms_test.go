@@ -46,23 +46,11 @@ func TestSymptomsAreOmitted(t *testing.T) {
 			notice(f, report.NoticeSpaceAtRisk, "no space")
 			block(f, report.IPAMOwnersUnreachable)
 		}, "links", "host2 is not responding", "weft rmpeer b2"},
-		"a dead host that is also a target": {func(f *Facts) {
-			fail(f, 0)
-			target(f, "192.0.2.2:7000", "no answer")
-			target(f, "b.example:7000", "dial tcp 192.0.2.2:7000: i/o timeout")
-			target(f, "host2:7000", "cannot resolve the name: no such host")
-		}, "links", "host2 is not responding", "weft rmpeer b2"},
-		"a stopped host that is also a target, and a wrong target": {func(f *Facts) {
-			fail(f, 0)
-			f.Report.Router.Peers[1].State = stoppedHost
-			target(f, "192.0.2.2:7000", "connection refused")
+		"this host in its own peer list, and a wrong target": {func(f *Facts) {
+			f.Report.Router.Connections = append(f.Report.Router.Connections,
+				report.Connection{Endpoint: "host1:6783", State: "self"})
 			target(f, "192.0.2.2:700", "connection refused")
 		}, "links", "192.0.2.2:700: ", "weft forget"},
-		"a removed host that is still a target": {func(f *Facts) {
-			fail(f, 0)
-			f.Report.Router.Peers[1].TakenBy = "a1(host1)"
-			target(f, "192.0.2.2:7000", "no answer")
-		}, "links", "no answer", "weft forget 192.0.2.2:7000"},
 		"a dead host that leaves no quorum": {func(f *Facts) {
 			fail(f, 0)
 			f.Report.IPAM.Electors, f.Report.IPAM.ReachableElectors = []string{"a1", "b2"}, 1
@@ -75,9 +63,11 @@ func TestSymptomsAreOmitted(t *testing.T) {
 			block(f, report.IPAMAwaitingPeer)
 		}, "mesh", "may be stale", "fix state-stale"},
 		"not joined": {func(f *Facts) {
-			f.Report.Router.Waiting = []string{"host9:6783"}
+			f.Report.Router.Waiting = []string{"host8:6783", "host9:6783", "host8 creates the mesh", "if that never happens"}
+			target(f, "host8:6783", "no answer")
+			target(f, "host9:6783", "connection refused")
 			block(f, report.IPAMAwaitingBootstrap)
-		}, "mesh", "waiting: host9:6783", "weft connect"},
+		}, "mesh", "waiting: host8:6783 (no answer); host9:6783 (connection refused); host8 creates", "weft connect"},
 		"a target with another secret": {func(f *Facts) {
 			f.Report.Router.Connections = append(f.Report.Router.Connections,
 				report.Connection{Endpoint: "host9:6783", State: "failed", Error: "wrong secret"})
