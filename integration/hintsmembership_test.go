@@ -133,7 +133,7 @@ func TestHintsAfterPartialRestore(t *testing.T) {
 	stopsReporting(t, h, "weft status", "may be stale")
 
 	// The restarted router has never reached its target, which is the dead host.
-	says(t, h, time.Minute, []string{"status", "connections"}, "retrying")
+	says(t, h, time.Minute, []string{"report", "-f", "{{range .Router.Targets}}{{.State}} {{end}}"}, "retrying")
 	finds(t, h, nil, "host2", "links", "host1 is not responding", "weft rmpeer")
 	if d, shown := doctor(t, h); strings.Count(strings.Join(d.wrong(), "\n"), "links") != 1 {
 		t.Errorf("the dead host is not reported exactly once:\n%s", shown)

@@ -133,6 +133,11 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	var id peer.ID
 	addrs, err := resolve(ctx, d.o.Network, t.addr)
+	d.mu.Lock()
+	if t.first = (netip.AddrPort{}); len(addrs) > 0 {
+		t.first = addrs[0]
+	}
+	d.mu.Unlock()
 	if err == nil {
 		id, err = d.joins.join(ctx, peer.ID{}, func(id peer.ID) {
 			d.mu.Lock()

@@ -2,6 +2,7 @@ package mesh
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -86,6 +87,8 @@ type Target struct {
 	Reason    Reason  // classifies Err
 	NextTry   time.Time
 	Direction string // "out"
+
+	Resolved netip.AddrPort // the first address of Addr at the last attempt; invalid if there was none
 }
 
 // Reason classifies a failure to connect to a target.

@@ -34,8 +34,9 @@ const (
 
 // target is an address to dial. shared.mu guards it.
 type target struct {
-	addr    string // host:port
-	given   string // as the operator wrote it
+	addr    string         // host:port
+	given   string         // as the operator wrote it
+	first   netip.AddrPort // see Target.Resolved
 	state   string
 	peer    peer.ID
 	err     error
@@ -170,6 +171,7 @@ func (m *Mesh) Targets() []Target {
 			NextTry:   t.next,
 			Reason:    reasonOf(t.err),
 			Direction: "out",
+			Resolved:  t.first,
 		}
 		if t.err != nil {
 			x.Err = line(t.err.Error())

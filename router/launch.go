@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -161,13 +162,14 @@ func (r *Router) unreachedPeers(ctx context.Context, given []string) []string {
 	for range wait.Poll(ctx, 100*time.Millisecond) {
 		out = nil
 		waits := false
-		for _, t := range r.Report().Router.Targets {
-			switch {
-			case !slices.Contains(given, t.Address) || t.State == "established" || t.State == "self":
-			case t.Error != "":
+		st := r.mesh.State()
+		closed := r.tunnels.ClosedWays(st)
+		for _, t := range r.targets.List() {
+			switch why := cmp.Or(closed[t.Peer], t.Err); {
+			case !slices.Contains(given, t.Given) || isReached(t, st):
+			case why != "":
 				out = append(out,
-					fmt.Sprintf("%s: %s; weft keeps retrying until you run: weft forget %s",
-						t.Address, t.Error, t.Address))
+					fmt.Sprintf("%s: %s; weft keeps retrying until you run: weft forget %s", t.Given, why, t.Given))
 			default:
 				waits = true
 			}
@@ -179,6 +181,12 @@ func (r *Router) unreachedPeers(ctx context.Context, given []string) []string {
 	return out
 }
 
+// isReached reports whether a target is this host, or one that is connected, perhaps at another of its addresses.
+func isReached(t mesh.Target, st *mesh.State) bool {
+	h, _ := st.Host(t.Peer)
+	return t.State == "established" || t.State == "self" || h.Liveness == mesh.Alive && t.Reason == mesh.Unreachable
+}
+
 // Summary returns the lines that `weft launch` prints once the router is ready: this host's identity, the peers it
 // is waiting for, and how to add hosts. It contains no secrets.
 func (r *Router) Summary() []string {
@@ -187,9 +195,13 @@ func (r *Router) Summary() []string {
 	var out []string
 	var unmet []string
 	elsewhere := false
-	for _, t := range r.mesh.Targets() {
+	v := r.view.Load()
+	for _, t := range r.targets.List() {
+		if h, known := st.Host(t.Peer); known && v.isTakenOver(h) {
+			continue
+		}
 		elsewhere = elsewhere || !st.Founding.IsZero() && (t.Reason == mesh.WrongSecret || t.Reason == mesh.OtherMesh)
-		if t.State != "established" && t.State != "self" {
+		if !isReached(t, st) {
 			why := t.Err
 			if why == "" {
 				if !st.Founding.IsZero() {

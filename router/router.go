@@ -28,6 +28,7 @@ import (
 	"weft/router/internal/networks"
 	"weft/router/internal/replicated"
 	"weft/router/internal/routes"
+	"weft/router/internal/targets"
 	"weft/router/internal/vip"
 	"weft/router/internal/wgclients"
 	"weft/router/multicast"
@@ -103,6 +104,7 @@ type components struct {
 	ipv6        ipv6State
 	catalog     *catalog.Feature
 	dualStack   *ipv6.Registry
+	targets     *targets.Book
 }
 
 // launchState is what the router knows about its own launch.
@@ -328,6 +330,7 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	g.Go(func() error { return r.multicast.Run(ctx) })
 	g.Go(func() error { return r.tunnels.Run(ctx) })
 	g.Go(func() error { return r.space.Run(ctx) })
+	g.Go(func() error { return r.targets.Run(ctx, r.passes.Next) })
 	g.Go(func() error { return r.adoptFounding(ctx) })
 	g.Go(func() error { return r.awaitSwitch(ctx) })
 	g.Go(func() error { return r.watchDisk(ctx) })

@@ -133,7 +133,14 @@ func (r *Router) routerReport(v *view, st *mesh.State, names map[peer.ID]string)
 func (r *Router) addPeers(rr *report.Router, v *view, st *mesh.State, names map[peer.ID]string) {
 	closed := r.tunnels.ClosedWays(st)
 	isTarget := map[peer.ID]bool{}
-	for _, t := range r.mesh.Targets() {
+	isFormer := func(id peer.ID) bool {
+		h, known := st.Host(id)
+		return known && h.Liveness != mesh.Alive && v.isFormerMember(h)
+	}
+	for _, t := range r.targets.List() {
+		if isFormer(t.Peer) { // still dialed, so that the host can return, but not expected to answer
+			continue
+		}
 		tr := report.Target{Address: t.Given, State: t.State, Error: t.Err, Retry: t.NextTry}
 		if !t.Peer.IsZero() {
 			tr.Peer = t.Peer.String()
@@ -152,6 +159,9 @@ func (r *Router) addPeers(rr *report.Router, v *view, st *mesh.State, names map[
 		}
 	}
 	for _, p := range v.Plan.Peers {
+		if isFormer(p.ID) {
+			continue
+		}
 		c := r.tunnels.Connection(p, st, closed[p.ID])
 		c.Outbound, c.Nickname = isTarget[p.ID], names[p.ID]
 		rr.Connections = append(rr.Connections, c)

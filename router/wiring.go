@@ -17,6 +17,7 @@ import (
 	"weft/router/internal/diagnostics"
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/guard"
+	"weft/router/internal/targets"
 	"weft/router/multicast"
 	"weft/router/names"
 	"weft/router/payload"
@@ -67,6 +68,9 @@ func (r *Router) makeParts(init space.Init) (err error) {
 	}
 	r.ports = r.newPorts()
 	if r.mesh, err = r.newMesh(); err != nil {
+		return err
+	}
+	if r.targets, err = targets.New(r.mesh, r.db, r.log); err != nil {
 		return err
 	}
 	r.diagnostics = r.newDiagnostics()
@@ -143,6 +147,7 @@ func (r *Router) namesOptions() names.Options {
 		Bridge:     r.dockerBridge,
 		Guests:     r.host.Guests,
 		Hidden:     r.hiddenUntilReachable(),
+		Removed:    func(h mesh.Host) bool { return r.view.Load().isTakenOver(h) },
 		Poke:       r.Poke,
 		Silent:     r.tunnelSilent,
 		Urgent:     r.enforcesRules,

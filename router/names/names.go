@@ -48,6 +48,8 @@ type Options struct {
 	// nothing has changed, it returns them only when must is set.
 	Containers func(must bool) (names map[payload.NameKey]bool, claims map[netip.Prefix]bool, changed bool)
 	Hidden     func(mesh.Host) bool // reports whether a host's records are withheld
+	// Removed reports whether a host's records are dropped until it returns. It may be nil.
+	Removed func(mesh.Host) bool
 	// Members receives the multicast memberships of all hosts whenever they change. It must not call back
 	// into Names.
 	Members func(map[peer.ID][]payload.Membership)
@@ -95,7 +97,7 @@ func New(o Options) (_ *Names, err error) {
 		zone:        newZone(o.Domain+".", o.Gateway, o.Nearest),
 	}
 	nk.clients.list = o.Clients
-	nk.zone.silent, nk.zone.members = o.Silent, o.Members
+	nk.zone.silent, nk.zone.members, nk.zone.removed = o.Silent, o.Members, o.Removed
 	nk.checks = health.NewMonitor(nk.checkChanged)
 	if nk.static, err = loadStatic(o.File.Load, nk.checks); err != nil || o.DNS == nil {
 		return nk, err

@@ -21,10 +21,11 @@ import (
 // is independent of the number of records and nearly so of the number of hosts. The records of one Append
 // change atomically.
 type zone struct {
-	domain  string             // with the trailing dot
-	server  netip.Addr         // the DNS server's address
-	nearest bool               // rank hosts by RTT
-	silent  func(peer.ID) bool // see Options; may be nil
+	domain  string               // with the trailing dot
+	server  netip.Addr           // the DNS server's address
+	nearest bool                 // rank hosts by RTT
+	silent  func(peer.ID) bool   // see Options; may be nil
+	removed func(mesh.Host) bool // likewise
 
 	mu    sync.Mutex // guards the fields below
 	hosts map[peer.ID]*zoneHost
@@ -54,8 +55,12 @@ type zoneHost struct {
 	inUse   map[netip.Prefix]bool   // subnets in use there
 	members map[payload.Membership]bool
 	gone    bool // the host was reset, so its records are ignored
+	removed bool // its addresses were taken over, so its records are ignored until it returns
 	bad     int
 }
+
+// ignored reports whether the host's records are left out of the table.
+func (h *zoneHost) ignored() bool { return h.gone || h.removed }
 
 // containerAddr is a container at one of its addresses.
 type containerAddr struct {
@@ -137,6 +142,7 @@ func (z *zone) sync(state func() *mesh.State, hidden func(mesh.Host) bool) (othe
 	}
 	for _, author := range moved {
 		if z.hosts[author] != nil {
+			edits += z.followRemovalLocked(e, author, st)
 			z.rankLocked(e, author, st, hidden)
 		}
 	}
@@ -218,12 +224,26 @@ func (z *zone) refreshHosts(state func() *mesh.State, hidden func(mesh.Host) boo
 	st := state()
 	before := z.table.Load()
 	e := before.Edit()
+	edits := 0
 	for author := range z.hosts {
+		edits += z.followRemovalLocked(e, author, st)
 		z.rankLocked(e, author, st, hidden)
 	}
-	if after := e.Done(); !after.SameHosts(before) {
+	if after := e.Done(); edits > 0 || !after.SameHosts(before) {
 		z.storeLocked(after)
 	}
+}
+
+// followRemovalLocked drops the records of a host that was removed, and restores those of one that has returned.
+func (z *zone) followRemovalLocked(e *dns.Edit, author peer.ID, st *mesh.State) (edits int) {
+	member, known := st.Host(author)
+	h := z.hosts[author]
+	to := *h
+	if to.removed = known && z.removed != nil && z.removed(member); to.removed == h.removed {
+		return 0
+	}
+	z.replaceLocked(e, author, h, &to)
+	return 1
 }
 
 // changedHosts returns the hosts that differ between two states. a may be nil.
@@ -297,7 +317,7 @@ func (z *zone) readLocked(e *dns.Edit, author peer.ID, h *zoneHost, es []mesh.En
 
 func (z *zone) rereadLocked(e *dns.Edit, author peer.ID, h *zoneHost, es []mesh.Entry) {
 	to := newZoneHost()
-	to.cursor = h.cursor
+	to.cursor, to.removed = h.cursor, h.removed
 	for _, entry := range es {
 		switch entry.Kind {
 		case mesh.KindName:
@@ -319,9 +339,9 @@ func (h *zoneHost) note(err error) {
 	}
 }
 
-// shown calls f for each of the host's records that belongs in the table. A host that was reset has none.
+// shown calls f for each of the host's records that belongs in the table.
 func (h *zoneHost) shown(f func(k payload.NameKey)) {
-	if h.gone {
+	if h.ignored() {
 		return
 	}
 	for k := range h.names {
@@ -391,7 +411,7 @@ func (z *zone) setLocked(e *dns.Edit, author peer.ID, h *zoneHost, k payload.Nam
 			}
 		})
 		return edits
-	case h.gone:
+	case h.ignored():
 		return 0
 	case set:
 		_ = e.Add(h.record(k, author)) // invalid records are skipped
@@ -404,13 +424,14 @@ func (z *zone) setLocked(e *dns.Edit, author peer.ID, h *zoneHost, k payload.Nam
 // replaceLocked replaces a host's records with those of to.
 func (z *zone) replaceLocked(e *dns.Edit, author peer.ID, h, to *zoneHost) {
 	h.shown(func(k payload.NameKey) {
-		if to.gone || !to.names[k] {
+		if to.ignored() || !to.names[k] {
 			e.Remove(h.record(k, author))
 		}
 	})
 	to.shown(func(k payload.NameKey) {
 		at := containerAddr{k.Container, k.Addr}
-		if h.gone || !h.names[k] || h.down[k.Container] != to.down[k.Container] || h.subnets[at] != to.subnets[at] {
+		if h.ignored() || !h.names[k] || h.down[k.Container] != to.down[k.Container] ||
+			h.subnets[at] != to.subnets[at] {
 			_ = e.Add(to.record(k, author))
 		}
 	})

@@ -272,6 +272,16 @@ func TestZoneHidesHosts(t *testing.T) {
 	expect("of another only its log is known", 1)
 	change(func(hs []mesh.Host) []mesh.Host { return append([]mesh.Host{gone}, hs...) })
 	expect("it is met", 2)
+
+	z.removed = func(h mesh.Host) bool { return h.Liveness == mesh.Left }
+	z.refreshHosts(stateIs(st), hidden)
+	if all, registered := z.all(), z.table.Load().Registered("web.weft.local."); len(all) != 2 || len(registered) != 2 {
+		t.Errorf("a removed host still has records: %v, %v", all, registered)
+	}
+	change(func(hs []mesh.Host) []mesh.Host { hs[2].Liveness = mesh.Alive; return hs })
+	expect("the removed host has returned", 3)
+	change(func(hs []mesh.Host) []mesh.Host { hs[2].Liveness = mesh.Left; return hs })
+
 	silent = true
 	if z.sync(stateIs(st), hidden); len(z.table.Load().Lookup("web")) != 2 {
 		t.Error("a call that brings nothing new looks at hosts")

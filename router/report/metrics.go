@@ -83,8 +83,11 @@ func (f *samples) ofHosts(r Router) {
 	}
 	states = map[string]int{"alive": 0, "failed": 0, "left": 0, "unseen": 0, "evicted": 0}
 	for _, p := range r.Peers {
+		if p.TakenBy != "" && p.State != "evicted" {
+			continue
+		}
 		states[p.State]++
-		if p.Self || p.State == "left" || p.State == "evicted" || p.TakenBy != "" { // these are not expected to be up
+		if p.Self || p.State == "left" || p.State == "evicted" { // these are not expected to be up
 			continue
 		}
 		up := 0.0

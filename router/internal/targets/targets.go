@@ -1,0 +1,130 @@
+// Package targets finds out which member of the mesh a join target leads to.
+//
+// A target that does not answer is no fault of its own if it belongs to a member: it may be the member's second NIC or
+// former address, or the member may be down or removed. The package only attributes targets; package mesh dials them.
+package targets
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"slices"
+	"sync/atomic"
+
+	"weft/mesh"
+	"weft/peer"
+)
+
+// Store is the part of the state file that a [Book] needs.
+type Store interface {
+	Load(bucket string) (map[string][]byte, error)
+	Apply(bucket string, put map[string][]byte, del []string) error
+}
+
+// Mesh is the part of [mesh.Mesh] that a [Book] reads.
+type Mesh interface {
+	Targets() []mesh.Target
+	State() *mesh.State
+}
+
+// bucket holds a peer ID, as text, under the host:port of each target.
+const bucket = "targethosts"
+
+// Book remembers the member behind each target across restarts, because a host does not advertise every address that
+// has led to it, such as a port forward. It is safe for concurrent use.
+type Book struct {
+	mesh  Mesh
+	file  Store
+	log   *slog.Logger
+	saved atomic.Pointer[map[string]peer.ID] // as on disk
+}
+
+// New loads a Book.
+func New(m Mesh, file Store, log *slog.Logger) (*Book, error) {
+	stored, err := file.Load(bucket)
+	if err != nil {
+		return nil, fmt.Errorf("load the hosts of the targets: %w", err)
+	}
+	saved := map[string]peer.ID{}
+	for addr, text := range stored {
+		if saved[addr], err = peer.ParseID(string(text)); err != nil {
+			return nil, fmt.Errorf("load the host of target %s: %w", addr, err)
+		}
+	}
+	b := &Book{mesh: m, file: file, log: log}
+	b.saved.Store(&saved)
+	return b, nil
+}
+
+// List returns the mesh's targets. Where no host has answered, Peer is the other member that the target belongs to, if
+// there is one.
+func (b *Book) List() []mesh.Target {
+	all, st, saved := b.mesh.Targets(), b.mesh.State(), *b.saved.Load()
+	for i, t := range all {
+		if t.Peer.IsZero() && t.State != "self" && !isOtherMesh(t.Reason) {
+			all[i].Peer = memberAt(t, st, saved[t.Addr])
+		}
+	}
+	return all
+}
+
+// isOtherMesh reports whether a weft router has answered that is not a member, whoever had the address before.
+func isOtherMesh(r mesh.Reason) bool {
+	switch r {
+	case mesh.Clone, mesh.OtherMesh, mesh.OtherRange, mesh.WrongSecret, mesh.OtherProto:
+		return true
+	}
+	return false
+}
+
+// memberAt returns the member that advertises a target's address or has its name, or else last. A live one is
+// preferred, because a replacement often has the address and the name of a dead host.
+func memberAt(t mesh.Target, st *mesh.State, last peer.ID) (found peer.ID) {
+	name, _, _ := net.SplitHostPort(t.Addr)
+	for _, h := range st.Hosts {
+		matches := slices.Contains(h.Record.Endpoints, t.Resolved) || !t.Resolved.IsValid() && h.Record.Nickname == name
+		switch {
+		case h.Self:
+		case matches && h.Liveness == mesh.Alive:
+			return h.ID
+		case h.ID == last, matches && found.IsZero():
+			found = h.ID
+		}
+	}
+	return found
+}
+
+// Run saves the attributions whenever a channel from next is closed, until ctx is canceled.
+func (b *Book) Run(ctx context.Context, next func() <-chan struct{}) error {
+	for {
+		again := next()
+		if err := b.save(); err != nil { // the router reports a failing disk
+			b.log.Debug("cannot save the hosts of the targets", "err", err)
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-again:
+		}
+	}
+}
+
+func (b *Book) save() error {
+	was, now, put := *b.saved.Load(), map[string]peer.ID{}, map[string][]byte{}
+	for _, t := range b.List() {
+		if !t.Peer.IsZero() {
+			now[t.Addr], put[t.Addr] = t.Peer, []byte(t.Peer.String())
+		}
+	}
+	if maps.Equal(was, now) {
+		return nil
+	}
+	del := slices.DeleteFunc(slices.Collect(maps.Keys(was)), func(addr string) bool { return put[addr] != nil })
+	if err := b.file.Apply(bucket, put, del); err != nil {
+		return err
+	}
+	b.saved.Store(&now)
+	return nil
+}

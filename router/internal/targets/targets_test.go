@@ -1,0 +1,98 @@
+package targets
+
+import (
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"testing"
+
+	"weft/mesh"
+	"weft/peer"
+)
+
+type fakeMesh struct {
+	targets []mesh.Target
+	hosts   []mesh.Host
+}
+
+func (m *fakeMesh) Targets() []mesh.Target { return slices.Clone(m.targets) }
+func (m *fakeMesh) State() *mesh.State     { return &mesh.State{Hosts: m.hosts} }
+
+type fakeStore map[string][]byte
+
+func (s fakeStore) Load(string) (map[string][]byte, error) { return maps.Clone(s), nil }
+
+func (s fakeStore) Apply(_ string, put map[string][]byte, del []string) error {
+	maps.Copy(s, put)
+	for _, key := range del {
+		delete(s, key)
+	}
+	return nil
+}
+
+func member(n byte, nickname string, live mesh.Liveness, endpoints ...string) mesh.Host {
+	h := mesh.Host{ID: peer.ID{n}, Liveness: live, Record: mesh.Record{Nickname: nickname}}
+	for _, e := range endpoints {
+		h.Record.Endpoints = append(h.Record.Endpoints, netip.MustParseAddrPort(e))
+	}
+	return h
+}
+
+func failing(addr, resolved string, why mesh.Reason) mesh.Target {
+	at, _ := netip.ParseAddrPort(resolved) // empty: the name does not resolve
+	return mesh.Target{Addr: addr, State: "retrying", Resolved: at, Reason: why}
+}
+
+func open(t *testing.T, m Mesh, s Store) *Book {
+	t.Helper()
+	b, err := New(m, s, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+func TestAttribution(t *testing.T) {
+	hosts := []mesh.Host{
+		member(1, "host1", mesh.Alive, "192.0.2.1:6783", "192.168.77.1:6783"),
+		member(2, "host2", mesh.Failed, "192.0.2.2:6783"),
+		member(3, "host3", mesh.Failed, "192.0.2.3:6783"),
+		member(4, "host3", mesh.Alive, "192.0.2.3:6783"),
+	}
+	for name, c := range map[string]struct {
+		target mesh.Target
+		want   byte // 0: no member
+	}{
+		"second NIC":              {failing("192.168.77.1:6783", "192.168.77.1:6783", mesh.Unreachable), 1},
+		"dead host by DNS name":   {failing("b.example:6783", "192.0.2.2:6783", mesh.Unreachable), 2},
+		"unresolvable nickname":   {failing("host2:6783", "", mesh.Unreachable), 2},
+		"replacement":             {failing("192.0.2.3:6783", "192.0.2.3:6783", mesh.Unreachable), 4},
+		"wrong port":              {failing("host2:678", "192.0.2.2:678", mesh.Unreachable), 0},
+		"now in a different mesh": {failing("192.0.2.2:6783", "192.0.2.2:6783", mesh.WrongSecret), 0},
+	} {
+		got := open(t, &fakeMesh{[]mesh.Target{c.target}, hosts}, fakeStore{}).List()[0].Peer
+		if got != (peer.ID{c.want}) {
+			t.Errorf("%s: attributed to %v, want host %d", name, got, c.want)
+		}
+	}
+}
+
+// A port forward is in no host's record, so only the state file tells a restarted router whose it was.
+func TestAttributionSurvivesRestart(t *testing.T) {
+	forward, file := failing("203.0.113.1:6783", "203.0.113.1:6783", mesh.Unreachable), fakeStore{}
+	m := &fakeMesh{[]mesh.Target{forward}, []mesh.Host{member(1, "host1", mesh.Failed, "10.0.0.1:6783")}}
+	m.targets[0].Peer = peer.ID{1}
+	if err := open(t, m, file).save(); err != nil {
+		t.Fatal(err)
+	}
+	m.targets[0] = forward
+	restarted := open(t, m, file)
+	if got := restarted.List()[0].Peer; got != (peer.ID{1}) {
+		t.Errorf("after a restart, the target is attributed to %v", got)
+	}
+	m.targets = nil
+	if err := restarted.save(); err != nil || len(file) > 0 {
+		t.Errorf("a forgotten target is still stored: %v, %v", file, err)
+	}
+}
