@@ -96,6 +96,7 @@ var ours = map[string][]string{
 	"internal/textinput":          {},
 	"internal/wait":               {},
 	"internal/dev/repocheck":      {},
+	"internal/dev/testenv":        {},
 	"internal/dev/testlog":        {},
 	"internal/dev/bench/measure":  {},
 }
@@ -103,7 +104,7 @@ var ours = map[string][]string{
 // anywhere is the package that every package may import.
 const anywhere = "internal/prefixes"
 
-// inTests lists the additional imports that only test files may use.
+// inTests lists the additional imports that only test files may use. All tests may import testenv.
 var inTests = map[string][]string{
 	"integration":               {"internal/kube/netpol", "internal/statedb", "internal/dev/bench/measure"},
 	"internal/kube":             {"host"},
@@ -195,7 +196,7 @@ func TestImportRule(t *testing.T) {
 			}
 		}
 		check(p.Imports, allowed, "")
-		check(append(p.TestImports, p.XTestImports...), append(slices.Clone(allowed), inTests[name]...), " (tests)")
+		check(append(p.TestImports, p.XTestImports...), slices.Concat(allowed, inTests[name], []string{"internal/dev/testenv"}), " (tests)")
 	}
 }
 
