@@ -11,7 +11,7 @@ FUZZTIME ?= 4000x
 BENCH_HOSTS ?= 3 10 25 50 200
 TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh
 
-.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-hosts bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
+.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-smoke bench-hosts bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
@@ -43,7 +43,7 @@ test: deps-test build ## unit tests, short simulations, one end-to-end test per 
 test-system: deps-test-system build ## all other tests: integration, upgrades, VMs, browser, packages, fuzzing (root)
 	@$(TEST) browser long-simulations fuzz system uncached
 
-test-long: deps-test-long build sim sim-ipam bench bench-hosts bench-timing freshness test-kernel ## slow variants and benchmarks, not run in CI (root, hours)
+test-long: deps-test-long build sim sim-ipam bench bench-smoke bench-hosts bench-timing freshness test-kernel ## slow variants, and the other benchmarks at their smallest size; not run in CI (root, hours)
 	$(GO) test -timeout 0 ./mesh
 	WEFT_FAST_PATH=false $(TEST) core
 	WEFT_SEEDS=100 $(GO) test -count 1 -timeout 1h -run '^TestFastPathProperty$$' ./host
@@ -60,11 +60,9 @@ KERNEL_TESTS ?= default
 test-kernel: deps-test-system build ## integration tests in a VM with kernel WireGuard and cgroup v2 (`make test-kernel KERNEL_TESTS="TestCompose TestEvict"`)
 	WEFT_KERNEL_TESTS='$(KERNEL_TESTS)' WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 0 -run '^TestDebianKernel$$' ./integration
 
-# Simulations, models and growth tests are too slow for `make check`.
-LONG := Bench|Simulations|Exhaustively|Fragmentation|Model|Sleep|SamePeerList|LargeMeshForwards|Targets|CorruptPages|AllSizes|FullLog|Rogue|Replays|NoRoom
-check: ## quick checks for development: no root, no Docker, under a minute
+check: ## vet, and the quick tests of every package: no root, no Docker
 	$(GO) vet ./...
-	CI= $(GO) test -short -skip '$(LONG)' ./api ./cmd/... ./dns ./ipam ./mesh/... ./router/... ./internal/statedb ./internal/textinput ./internal/wait
+	CI= WEFT_QUICK=1 $(GO) test -short $$($(GO) list ./... | grep -v /integration)
 
 unit: ## unit and kernel tests, with the race detector where there are goroutines (root)
 	@$(TEST) unit
@@ -88,7 +86,7 @@ fuzz: ## run every fuzz target on 4000 inputs (`make fuzz FUZZTIME=10m` for long
 	@./scripts/fuzz.sh $(FUZZTIME)
 
 bench-dns-containers: deps-test deps-bench-dns build ## compare the DNS query rate in containers with Docker's resolver (root, two minutes)
-	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerDNSBench$$' ./integration
+	WEFT_TIMING=1 WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerDNSBench$$' ./integration
 
 bench-dns: bench-dns-containers ## also compare the DNS server with CoreDNS, dnsmasq, unbound and a UDP echo (root, minutes)
 	$(GO) build -o bin/benchdns ./internal/dev/bench/dns
@@ -97,7 +95,7 @@ bench-dns: bench-dns-containers ## also compare the DNS server with CoreDNS, dns
 
 # Later releases need modules that proxies may lack. For offloads: GOTOOLCHAIN=go1.27.3 make bench-data NEBULA=v1.12.0
 NEBULA ?= v1.11.1
-bench-data: deps-bench-data build ## compare weft's data path with wireguard-go, Nebula, OpenVPN, tinc, VXLAN and a Docker bridge (root, 11 minutes; `make bench-data BENCHDATA="-cases same-host"`)
+bench-data: deps-bench-data build ## compare weft's data path with wireguard-go, Nebula, OpenVPN, tinc, VXLAN and a Docker bridge (root, 12 minutes; `make bench-data BENCHDATA="-cases same-host"`)
 	$(GO) build -o bin/benchdata ./internal/dev/bench/datapath
 	$(GO) build -o bin/wireguard-go golang.zx2c4.com/wireguard
 	GOBIN=$(CURDIR)/bin $(GO) install github.com/slackhq/nebula/cmd/{nebula,nebula-cert}@$(NEBULA)
@@ -124,7 +122,7 @@ bench-docker: deps-test build ## time from docker run to the first cross-host re
 	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 1h -run '^TestRunBench$$' ./integration | grep -vE '^ *(=== |--- PASS)'
 
 bench-access: deps-test build ## compare connect time and throughput under one allowed pair and 10,000 (root, a minute)
-	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestAccessBench$$' ./integration
+	WEFT_TIMING=1 WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestAccessBench$$' ./integration
 
 bench-policy: deps-test build ## measure 1,000 Kubernetes network policies over 5,000 pods: updates, memory and connect time (root, a minute)
 	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestPolicyBench$$' ./integration
@@ -133,7 +131,15 @@ bench-reach: deps-test build ## measure NAT traversal, connection setup time and
 	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 3 -timeout 1h -run '^(TestNATMatrixBench|TestRelayThroughputBench)$$' ./integration | grep -vE '^ *(=== |--- PASS)'
 
 bench-services: deps-test-system build ## compare connections through a virtual IP with direct ones and HAProxy, with up to 5,000 services (root, two minutes)
-	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestServicesBench$$' ./integration
+	WEFT_TIMING=1 WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestServicesBench$$' ./integration
+
+bench-smoke: deps-test-system deps-bench-dns build ## run every benchmark once at its smallest size, without its limits (root, minutes)
+	$(GO) test -run '^$$' -bench . -benchtime 1x $$(grep -rl --include '*_test.go' '^func Benchmark' . | xargs dirname | sort -u)
+	BENCH_HOSTS=3 $(GO) test -count 1 -run '^TestBench$$' ./mesh
+	WEFT_BENCH=1 WEFT_SIZE=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -parallel 3 -run 'Bench$$' ./integration
+	$(GO) run ./internal/dev/bench/dns -sizes 10 -only echo,weft,unbound,dnsmasq -seconds 1 -rounds 1 -limits=false
+	$(GO) run ./internal/dev/bench/hosts -hosts 3 -settle 1s -idle 1s
+	$(MAKE) bench-data WEFT_SIZE=1 BENCHDATA='-during 200ms -containers 3 -limits=false'
 
 screenshot: deps-test-system build ## regenerate docs/status.png from a mesh on this machine (root)
 	WEFT_SCREENSHOT=$(CURDIR)/docs/status.png WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestScreenshot$$' ./integration

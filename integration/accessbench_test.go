@@ -32,7 +32,7 @@ func TestAccessBench(t *testing.T) {
 		newAccessContender(t, lab, "one-range", "api:5200-5299", 1, 1),
 		newAccessContender(t, lab, "many-range", "api:5200-5299", 1000, 10),
 	}
-	for round := range 201 {
+	for round := range testenv.Size(t, 201) {
 		for i := range all {
 			c := all[(round+i)%len(all)]
 			if err := c.client.Do(c.measure); err != nil {
@@ -47,7 +47,7 @@ func TestAccessBench(t *testing.T) {
 		one, many := pair[0], pair[1]
 		connect, gbits := middleRatio(many.connect, one.connect), middleRatio(many.gbits, one.gbits)
 		t.Logf("%s against %s: connect %+.1f %%, throughput %+.1f %%", many.name, one.name, 100*connect-100, 100*gbits-100)
-		if connect > 1.1 || gbits < 0.9 {
+		if testenv.ChecksTiming() && (connect > 1.1 || gbits < 0.9) {
 			t.Errorf("%s is more than 10 %% slower", many.name)
 		}
 	}

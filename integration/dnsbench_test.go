@@ -64,7 +64,7 @@ func TestContainerDNSBench(t *testing.T) {
 			reference = median
 		}
 		fmt.Printf("%-30s %7.0f queries/s (%.0f-%.0f), %.1f times Docker's\n", s.title, median, s.rates[0], s.rates[rounds-1], median/reference)
-		if median < reference {
+		if testenv.ChecksTiming() && median < reference {
 			t.Errorf("%s: slower than Docker's resolver", s.title)
 		}
 	}

@@ -43,7 +43,11 @@ func main() {
 	flag.DurationVar(&b.during, "during", time.Second, "duration of each measurement")
 	flag.IntVar(&b.containers, "containers", 500, "number of containers on a crowded host")
 	cases := flag.String("cases", "cross-host,same-host,miss", "comma-separated cases to run")
+	limits := flag.Bool("limits", true, "compare the results with the goals, and fail on a regression")
 	flag.Parse()
+	if !*limits {
+		crossHostGoals, sameHostGoals, missGoals = nil, nil, nil
+	}
 	if err := b.run(strings.Split(*cases, ",")); err != nil {
 		fmt.Fprintln(os.Stderr, "benchdata:", err)
 		os.Exit(1)

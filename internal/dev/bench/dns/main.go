@@ -46,6 +46,7 @@ func main() {
 	coredns := flag.String("coredns", "", "path of the CoreDNS binary; empty: without it")
 	flooded := flag.Bool("flood", false, "instead: how a client fares beside one that asks for all "+
 		"that the server can do")
+	limits := flag.Bool("limits", true, "fail if weft misses a target")
 	flag.Parse()
 	if *flooded {
 		if err := flood(*only, *seconds, *coredns); err != nil {
@@ -54,13 +55,13 @@ func main() {
 		}
 		return
 	}
-	if err := compare(*sizes, *only, *seconds, *rounds, *rate, *coredns); err != nil {
+	if err := compare(*sizes, *only, *seconds, *rounds, *rate, *coredns, *limits); err != nil {
 		fmt.Fprintln(os.Stderr, "benchdns:", err)
 		os.Exit(1)
 	}
 }
 
-func compare(sizes, only string, seconds, rounds, rate int, coredns string) error {
+func compare(sizes, only string, seconds, rounds, rate int, coredns string, limits bool) error {
 	dir, err := os.MkdirTemp("", "benchdns")
 	if err != nil {
 		return err
@@ -90,7 +91,7 @@ func compare(sizes, only string, seconds, rounds, rate int, coredns string) erro
 			c[i].rounds = append(c[i].rounds, r)
 		}
 	}
-	if err := c.print(os.Stdout); err != nil {
+	if err := c.print(os.Stdout); err != nil || !limits {
 		return err
 	}
 	return c.missed()
