@@ -263,7 +263,7 @@ func TestClaimBeforeJoining(t *testing.T) {
 		}
 		return nil
 	})
-	owner := "10.47.255.9" // in the joining host's first grant
+	owner := "10.47.254.9" // in the joining host's first grant
 	if out := do(t, hs[1], "attach", "ip:"+owner+"/12", c); out != owner {
 		t.Errorf("the claim after joining: %q", out)
 	}

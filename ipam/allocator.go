@@ -26,6 +26,7 @@ type Allocator struct {
 	ring          *Ring
 	owned         []netip.Prefix // what self may use, sorted
 	inUse         []netip.Prefix // the subnets in use elsewhere in the mesh
+	pools         []Pool         // the networks that allocate from a part of their subnet
 	suspended     bool           // no new allocations are made
 	entries       []entry        // sorted by address, one per address
 }

@@ -82,7 +82,7 @@ func (w *world) startContainer(m *member, subnet netip.Prefix) bool {
 func (w *world) occupied(subnet netip.Prefix) (n uint64) {
 	for _, m := range w.members {
 		for _, e := range m.al.entries {
-			if e.Addr.Masked() == subnet {
+			if e.Addr.Masked() == w.subnetOf(subnet) && subnet.Contains(e.Addr.Addr()) {
 				n++
 			}
 		}
@@ -92,12 +92,17 @@ func (w *world) occupied(subnet netip.Prefix) (n uint64) {
 
 // After any history of joins, allocations and partitions, a healed mesh stops moving space. Then any one host may
 // fail: the others still start 50 containers in each subnet (fewer in those below a /22) and have room for new
-// networks, and a host that is only cut off starts containers in its own networks.
+// networks, and a host that is only cut off starts containers in its own networks. For a network with a pool, its
+// range counts as the subnet.
 func TestModelSurvivesAnyOneHost(t *testing.T) {
 	whole := pfx("10.0.0.0/17")
 	subnets := []netip.Prefix{pfx("10.0.4.0/22"), pfx("10.0.16.0/21"), pfx("10.0.9.0/24"), pfx("10.0.127.0/25")}
+	pools := []Pool{{pfx("10.0.10.0/24"), pfx("10.0.10.0/26")}, {pfx("10.0.12.0/23"), pfx("10.0.13.128/25")}}
+	for _, p := range pools {
+		subnets = append(subnets, p.Range)
+	}
 	rapid.Check(t, func(t *rapid.T) {
-		w := &world{whole: whole, now: start, failed: t.Fatalf}
+		w := &world{whole: whole, pools: pools, now: start, failed: t.Fatalf}
 		join := func(ephemeral bool) {
 			w.next++
 			m := &member{id: host(len(w.members) + 1), proven: true, observer: ephemeral, disk: disk{logs: map[Owner]hostLog{}}}
@@ -111,14 +116,14 @@ func TestModelSurvivesAnyOneHost(t *testing.T) {
 		w.write(first, Fact{By: first.id, Kind: FactGrant, Grant: Seed(whole, first.id)})
 		pick := func() *member { return rapid.SampledFrom(w.members).Draw(t, "host") }
 		for range rapid.IntRange(0, 25).Draw(t, "steps") {
-			switch m := pick(); rapid.IntRange(0, 6).Draw(t, "step") {
+			switch m := pick(); rapid.IntRange(0, 7).Draw(t, "step") {
 			case 0:
 				if len(w.members) < 7 {
 					join(rapid.Bool().Draw(t, "ephemeral"))
 				}
 			case 1, 2: // a network is created or used, up to three quarters of its size
 				s := rapid.SampledFrom(subnets).Draw(t, "subnet")
-				m.networks, w.networks = append(m.networks, s), append(w.networks, s)
+				m.networks, w.networks = append(m.networks, s), append(w.networks, w.subnetOf(s))
 				for range rapid.SampledFrom([]int{0, 1, 20, 300}).Draw(t, "containers") {
 					if w.occupied(s) >= Size(s)*3/4 || !w.startContainer(m, s) {
 						break
@@ -138,6 +143,14 @@ func TestModelSurvivesAnyOneHost(t *testing.T) {
 				w.restock(m, rapid.Bool().Draw(t, "answered"))
 			case 6:
 				w.replicate()
+			case 7: // a static IP in a network in which the host has its first grant
+				if len(m.networks) > 0 {
+					s := rapid.SampledFrom(m.networks).Draw(t, "network")
+					subnet := w.subnetOf(s)
+					if a := rapid.SampledFrom(addrs(subnet)).Draw(t, "address"); m.al.usage(s, nil).Owned > 0 {
+						_ = w.claim(m, netip.PrefixFrom(a, subnet.Bits())) // it may be in use, or its owner unreachable
+					}
+				}
 			}
 		}
 		for _, m := range w.members {
@@ -176,7 +189,11 @@ func (w *world) checkAvailability(lost *member, pick func() *member) {
 		w.failed("without %s, only %v addresses are left for new networks", letter(lost.id), unassigned)
 	}
 	busy := pick() // it and one other survivor share the containers
-	for _, s := range prefixes.Sorted(append(slices.Clone(w.networks), w.whole)) {
+	all := []netip.Prefix{w.whole}
+	for _, m := range w.members {
+		all = append(all, m.networks...)
+	}
+	for _, s := range prefixes.Sorted(all) {
 		for i := range int(min(50*Size(s)/1024, 50)) {
 			m := survivors[i%len(survivors)]
 			if busy != lost && i%4 > 0 {

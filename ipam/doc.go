@@ -33,7 +33,8 @@
 // [Ring.Keepers]), request a reserve of free addresses in the range and in each subnet in use, and every host
 // requests a first grant in each of its networks; see [Allocator.Stocks]. Reserves are ordinary grants, so hosts that
 // disagree about who the keepers are can waste space but cannot allocate an address twice. Whichever host fails, a
-// surviving keeper can supply the others.
+// surviving keeper can supply the others. Grants avoid the places where users put static IPs: both ends of a
+// subnet, and the part outside a [Pool].
 //
 // # Consensus
 //

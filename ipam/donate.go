@@ -16,7 +16,8 @@ const maxDonation = 8
 //
 // Free blocks that hold the whole grant are preferred, then larger ones. Among equals, those that merge
 // with a block of `to` come first, and then the highest: allocation fills space from below, so grants are
-// packed at the top and the middle stays free for subnets. Blocks for which used reports an allocated
+// packed near the top and the middle stays free for subnets. The first and last 16 addresses of a subnet of
+// 256 or more are granted only if `from` has no others. Blocks for which used reports an allocated
 // address are not granted, nor is space in a more specific subnet that is in use. The result is nil if
 // there is nothing to grant.
 //
@@ -39,8 +40,8 @@ func Donate(r *Ring, from, to Owner, used func(netip.Prefix) bool, subnet netip.
 	}
 	for q := range room(r.Owned(from), subnet, inUse) {
 		left += countOf(q)
-		d.addFree(q)
 	}
+	d.collect(r.Owned(from), inUse, 1)
 	if !subnet.IsSingleIP() {
 		left = min(d.limit, owned/2, left*3/4) // half of what is left would mostly be many small blocks
 	}
@@ -97,6 +98,23 @@ type donation struct {
 	theirs []netip.Prefix // the requester's blocks
 	limit  float64        // the most addresses to grant
 	free   []block
+}
+
+// collect finds the free blocks of at least the smallest size among those owned, outside more specific subnets in
+// use. It resorts to the ends of the subnet only if there are no others.
+func (d *donation) collect(owned, inUse []netip.Prefix, smallest float64) {
+	for _, avoided := range [][]netip.Prefix{ends(d.subnet, inUse), nil} {
+		for q := range room(owned, d.subnet, inUse) {
+			eachWithout(q, avoided, func(p netip.Prefix) bool {
+				d.addFree(p)
+				return true
+			})
+		}
+		d.free = slices.DeleteFunc(d.free, func(b block) bool { return countOf(b.prefix) < smallest })
+		if len(d.free) > 0 {
+			return
+		}
+	}
 }
 
 // addFree adds the largest free blocks of p. The work is in proportion to the addresses in use, not

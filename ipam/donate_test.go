@@ -16,15 +16,18 @@ func TestDonate(t *testing.T) {
 		used               []string
 		want               string
 	}{
-		{"the highest 256", "10.32.0.0/12 v1 - A", "", nil, "10.47.255.0/24 v2"},
-		{"the highest free ones", "10.32.0.0/12 v1 - A", "", []string{"10.47.255.1"}, "10.47.254.0/24 v2"},
+		{"the highest 256 below the end", "10.32.0.0/12 v1 - A", "", nil, "10.47.254.0/24 v2"},
+		{"the highest free ones", "10.32.0.0/12 v1 - A", "", []string{"10.47.254.1"}, "10.47.253.0/24 v2"},
 		{"below the last grant", "10.32.0.0/12 v1 - A\n10.47.255.0/24 v2 A B", "", nil, "10.47.254.0/24 v2"},
 		{"beside a half that an older release granted", "10.32.0.0/12 v1 - A\n10.40.0.0/13 v2 A B", "", nil, "10.39.255.0/24 v2"},
 		{"as much again", "10.32.0.0/12 v1 - A\n10.47.254.0/23 v2 A I", "", nil, "10.47.252.0/23 v2"},
-		{"a single address is no first grant", "10.32.0.0/12 v1 - A\n10.33.0.7/32 v2 A I", "", nil, "10.47.255.0/24 v2"},
-		{"half of a small donor's", "10.32.0.0/12 v1 - B\n10.47.255.0/24 v2 B A", "", nil, "10.47.255.128/25 v3"},
-		{"16 of a /22", "10.32.0.0/12 v1 - A", "10.32.4.0/22", nil, "10.32.7.240/28 v2"},
-		{"4 of a /24", "10.32.0.0/12 v1 - A", "10.32.1.0/24", nil, "10.32.1.252/30 v2"},
+		{"a single address is no first grant", "10.32.0.0/12 v1 - A\n10.33.0.7/32 v2 A I", "", nil, "10.47.254.0/24 v2"},
+		{"half of a small donor's", "10.32.0.0/12 v1 - B\n10.47.255.0/24 v2 B A", "", nil, "10.47.255.0/25 v3"},
+		{"16 of a /22", "10.32.0.0/12 v1 - A", "10.32.4.0/22", nil, "10.32.7.224/28 v2"},
+		{"4 of a /24", "10.32.0.0/12 v1 - A", "10.32.1.0/24", nil, "10.32.1.236/30 v2"},
+		{"a /25 has no ends", "10.32.0.0/12 v1 - A", "10.32.1.0/25", nil, "10.32.1.124/30 v2"},
+		{"an end if nothing else is free", "10.0.0.0/24 v1 - B\n10.0.0.240/28 v2 B A", "", nil, "10.0.0.252/30 v3"},
+		{"one address before an end", "10.0.0.0/24 v1 - B\n10.0.0.0/28 v2 B A\n10.0.0.99/32 v2 B A", "", nil, "10.0.0.99/32 v3"},
 		{"a subnet that is another's", "10.32.0.0/12 v1 - A\n10.40.0.0/13 v2 A B", "10.40.0.0/24", nil, ""},
 		{"a subnet elsewhere", "10.32.0.0/12 v1 - A", "192.168.0.0/24", nil, ""},
 		{"a subnet around the range", "10.32.0.0/12 v1 - A", "10.0.0.0/8", nil, "10.47.255.0/24 v2"},
@@ -38,7 +41,7 @@ func TestDonate(t *testing.T) {
 		{"not the address that nobody can use", "10.0.0.0/24 v1 - B\n10.0.0.0/31 v2 B A", "", []string{"10.0.0.1"}, ""},
 		{"nor when a block is cut", "10.0.0.0/24 v1 - B\n10.0.0.0/31 v2 B A", "10.0.0.0/24", nil, "10.0.0.1/32 v3"},
 		{"the broadcast address neither", "10.0.0.0/24 v1 - B\n10.0.0.254/31 v2 B A", "10.0.0.0/24", []string{"10.0.0.254"}, ""},
-		{"IPv6", "fd00::/64 v1 - A", "", []string{"fd00::1"}, "fd00::ffff:ffff:ffff:ff00/120 v2"},
+		{"IPv6", "fd00::/64 v1 - A", "", []string{"fd00::1"}, "fd00::ffff:ffff:ffff:fe00/120 v2"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			gs := grants(t, tc.ring)
@@ -160,7 +163,7 @@ func TestDonateMerges(t *testing.T) {
 	whole := pfx("10.0.0.0/24")
 	r, _ := NewRing(whole, []Grant{Seed(whole, host(1)), {Prefix: pfx("10.0.0.64/30"), From: host(1), To: host(2), Version: 2}})
 	used := usedIn("10.0.0.200")
-	for who, want := range map[Owner]string{host(2): "10.0.0.68/30", host(3): "10.0.0.252/30"} {
+	for who, want := range map[Owner]string{host(2): "10.0.0.68/30", host(3): "10.0.0.236/30"} {
 		gs := Donate(r, host(1), who, used, whole)
 		if len(gs) == 0 || gs[0].Prefix != pfx(want) {
 			t.Errorf("%s is given %v, want %s", letter(who), gs, want)
@@ -178,8 +181,8 @@ func TestDonateAvoidsSubnetsInUse(t *testing.T) {
 	}{
 		{"10.32.0.0/12", "10.47.255.0/24", "10.47.254.0/24"},
 		{"10.32.0.0/12", "10.40.0.0/13", "10.39.255.0/24"},
-		{"10.40.0.0/13", "10.40.0.0/13", "10.47.255.0/24"}, // for its own containers
-		{"10.40.0.0/16", "10.40.0.0/13", "10.40.255.0/24"},
+		{"10.40.0.0/13", "10.40.0.0/13", "10.47.254.0/24"}, // for its own containers
+		{"10.40.0.0/16", "10.40.0.0/13", "10.40.254.0/24"},
 		{"10.40.0.1/32", "10.40.0.0/13", "10.40.0.1/32"},
 	} {
 		var got []string

@@ -41,5 +41,5 @@ func Example() {
 	al.SetRing(ring)
 	a, _, err := al.Allocate("web", netip.Prefix{})
 	fmt.Println(ring.Owned(newcomer), a.Addr, err)
-	// Output: [10.47.255.0/24] 10.47.255.0/12 <nil>
+	// Output: [10.47.254.0/24] 10.47.254.0/12 <nil>
 }

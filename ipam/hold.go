@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"weft/internal/prefixes"
 )
 
 // Hold is how long a released address of the range is withheld from other containers, because DNS caches,
@@ -60,4 +62,19 @@ func (al *Allocator) KeepHolds(old *Allocator) {
 			al.entries = slices.Insert(al.entries, i, e)
 		}
 	}
+}
+
+// NextRelease returns the held address that first becomes available in a subnet, and when.
+func (al *Allocator) NextRelease(subnet netip.Prefix) (addr netip.Addr, at time.Time, ok bool) {
+	blocks := slices.Collect(room(al.owned, subnet, al.InUse()))
+	for _, e := range al.entries {
+		a := e.Addr.Addr()
+		if e.heldUntil.IsZero() || reserved(a, subnet) || !prefixes.AnyContains(blocks, a) {
+			continue
+		}
+		if !ok || e.heldUntil.Before(at) {
+			addr, at, ok = a, e.heldUntil, true
+		}
+	}
+	return addr, at, ok
 }

@@ -1,7 +1,6 @@
 package ipam
 
 import (
-	"fmt"
 	"net/netip"
 	"slices"
 	"testing"
@@ -38,8 +37,14 @@ func TestModel(t *testing.T) {
 			w.write(founder, Fact{By: founder.id, Kind: FactInit, First: 2, Named: true})
 		}
 		pick := func(name string) *member { return rapid.SampledFrom(w.members).Draw(t, name) }
+		// A network in the lower half allocates from its second quarter.
+		half := netip.PrefixFrom(w.whole.Addr(), w.whole.Bits()+1)
+		_, quarter := halves(half)
+		top := netip.PrefixFrom(prefixes.Last(w.whole), w.whole.Bits()+2).Masked()
+		w.pools = []Pool{{half, quarter}}
+		pick("earlier release").legacy = true
 		subnet := func() netip.Prefix {
-			return rapid.SampledFrom([]netip.Prefix{{}, netip.PrefixFrom(w.whole.Addr(), w.whole.Bits()+1), netip.PrefixFrom(prefixes.Last(w.whole), w.whole.Bits()+2).Masked()}).Draw(t, "subnet")
+			return rapid.SampledFrom([]netip.Prefix{{}, half, quarter, top}).Draw(t, "subnet")
 		}
 		talk := func(t *rapid.T) { // a few seconds without faults, in which some syncs are lost
 			for range rapid.IntRange(1, 4).Draw(t, "rounds") {
@@ -88,10 +93,7 @@ func TestModel(t *testing.T) {
 				if !o.up {
 					return
 				}
-				w.next++
-				if _, _, err := o.al.Claim(fmt.Sprint("c", w.next), netip.PrefixFrom(a, w.whole.Bits())); err == nil {
-					o.disk.saved = o.al.All()
-				}
+				_ = w.claim(o, netip.PrefixFrom(a, w.whole.Bits())) // it may be in use, or its owner unreachable
 			},
 			"free": func(t *rapid.T) {
 				o := pick("host")

@@ -61,7 +61,7 @@ type Stock struct {
 }
 
 // Stocks returns the supplies that this host maintains, reserves first. networks are the subnets of its networks,
-// whether or not they have containers here.
+// whether or not they have containers here; for a network with a [Pool], its range.
 func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) {
 	add := func(purpose Purpose, subnets []netip.Prefix) {
 		for _, p := range prefixes.Sorted(subnets) {
@@ -72,9 +72,20 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 		}
 	}
 	if keeper {
-		add(ForReserve, append(al.excluded(), al.whole))
+		var reserves []netip.Prefix
+		for _, p := range prefixes.Sorted(append(al.excluded(), al.whole)) {
+			if reserves = append(reserves, al.ranges(p)...); al.confinedTo(p) == nil {
+				reserves = append(reserves, p)
+			}
+		}
+		add(ForReserve, reserves)
 	}
 	active := al.activeSubnets()
+	for _, p := range networks { // an address from a pool is claimed, to give it the length of its subnet
+		if al.isRange(p) && al.Used(p) && !slices.Contains(active, p) {
+			active = append(active, p)
+		}
+	}
 	for _, p := range active {
 		out = append(out, Stock{p, ForGrowth})
 	}
@@ -115,13 +126,31 @@ func (r *Ring) smallestReserveBlock(subnet netip.Prefix) float64 {
 }
 
 // DonateReserve returns what this host, whose allocator is al, grants to a keeper that refills its reserve in a
-// subnet. It chooses blocks as Donate does, and only from the free space that exceeds a keeper's own minimum. The
-// caller's obligations are those of Donate.
+// subnet. It chooses blocks as Donate does, and only from the free space that exceeds a keeper's own minimum. In a
+// subnet with pools, it grants only from those. The caller's obligations are those of Donate.
 func (l *Ledger) DonateReserve(to Owner, al *Allocator, subnet netip.Prefix) []Grant {
 	subnet = subnet.Masked()
 	if to.IsZero() || to == l.self || !subnet.IsValid() {
 		return nil
 	}
+	ranges := al.confinedTo(subnet)
+	if ranges == nil {
+		return l.reserveIn(to, al, subnet)
+	}
+	// The keeper does not know the pools, so it measures its reserve by the whole subnet and would drain them.
+	for _, p := range ranges {
+		if l.own.sums(p)[to] >= l.own.lowWater(p) {
+			continue
+		}
+		if gs := l.reserveIn(to, al, p); len(gs) > 0 {
+			return gs
+		}
+	}
+	return nil
+}
+
+// reserveIn is DonateReserve for a subnet without pools, or the range of a pool.
+func (l *Ledger) reserveIn(to Owner, al *Allocator, subnet netip.Prefix) []Grant {
 	r, excluded := l.own, al.excluded()
 	smallest := r.smallestReserveBlock(subnet)
 	surplus := min(al.usage(subnet, excluded).free()-r.lowWater(subnet), r.reserveSize(subnet))
@@ -129,10 +158,7 @@ func (l *Ledger) DonateReserve(to Owner, al *Allocator, subnet netip.Prefix) []G
 		return nil
 	}
 	d := donation{subnet: subnet, used: al.Used, theirs: r.Owned(to), limit: floorPowerOfTwo(surplus)}
-	for q := range room(r.Owned(l.self), subnet, excluded) {
-		d.addFree(q)
-	}
-	d.free = slices.DeleteFunc(d.free, func(b block) bool { return countOf(b.prefix) < smallest })
+	d.collect(r.Owned(l.self), excluded, smallest)
 	return l.lift(d.grants(r, l.self, to, d.limit))
 }
 

@@ -44,7 +44,8 @@ type member struct {
 	unaware  map[Owner]bool // hosts whose death it does not notice
 	wasDown  bool           // it was down or unconfirmed at some time
 	take     Value
-	networks []netip.Prefix // the subnets of its Docker networks
+	networks []netip.Prefix // the subnets of its Docker networks, or their ranges
+	legacy   bool           // it runs a release that knows no pools
 	al       *Allocator
 	led      *Ledger
 }
@@ -54,6 +55,7 @@ type world struct {
 	whole    netip.Prefix
 	members  []*member
 	networks []netip.Prefix // the subnets of Docker networks that all hosts know of
+	pools    []Pool         // of the networks with --ip-range
 	now      time.Time
 	next     int // to name containers and hosts
 	failed   func(string, ...any)
@@ -70,7 +72,7 @@ func (w *world) give(donor, o *member, s netip.Prefix, answered bool) (given boo
 		return false
 	}
 	w.learnSubnets(donor)
-	return w.transfer(donor, o, donor.led.Donate(o.id, donor.al.Used, s, donor.al.InUse()...), answered)
+	return w.transfer(donor, o, donor.led.Supply(o.id, donor.al, s), answered)
 }
 
 // transfer writes grants, and reports whether the recipient has accepted any.
@@ -94,6 +96,9 @@ func (w *world) learnSubnets(m *member) {
 		}
 	}
 	m.al.SetInUse(inUse)
+	if !m.legacy {
+		m.al.SetPools(w.pools)
+	}
 }
 
 // subnets returns the subnets of the allocator's containers, possibly with duplicates.
@@ -104,6 +109,11 @@ func (w *world) allocate(m *member, subnet netip.Prefix) error {
 	w.learnSubnets(m)
 	w.next++
 	a, _, err := m.al.Allocate(fmt.Sprint("c", w.next), subnet)
+	if wider := w.subnetOf(subnet); err == nil && wider != subnet { // as the Docker driver does
+		if _, _, err := m.al.Claim(a.Container, netip.PrefixFrom(a.Addr.Addr(), wider.Bits())); err != nil {
+			w.failed("%s cannot give %v the length of %v: %v", letter(m.id), a.Addr, wider, err)
+		}
+	}
 	for _, x := range w.members {
 		if err != nil || !w.connected(x, m) {
 			continue
@@ -114,6 +124,25 @@ func (w *world) allocate(m *member, subnet netip.Prefix) error {
 			}
 		}
 	}
+	return err
+}
+
+// subnetOf returns the subnet of a pool's range, and any other prefix unchanged.
+func (w *world) subnetOf(p netip.Prefix) netip.Prefix {
+	if i := slices.IndexFunc(w.pools, func(o Pool) bool { return o.Range == p }); i >= 0 {
+		return w.pools[i].Subnet
+	}
+	return p
+}
+
+// claim assigns a static IP as a router does, requesting it from its owner.
+func (w *world) claim(m *member, addr netip.Prefix) error {
+	if o := m.led.Ring().Owner(addr.Addr()); o != m.id && !o.IsZero() {
+		w.give(w.member(o), m, netip.PrefixFrom(addr.Addr(), addr.Addr().BitLen()), true)
+	}
+	w.next++
+	_, _, err := m.al.Claim(fmt.Sprint("c", w.next), addr)
+	m.disk.saved = m.al.All()
 	return err
 }
 
