@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 
 	"weft/api"
 	"weft/internal/prefixes"
@@ -72,18 +73,67 @@ func isRefusal(n mesh.Notice) bool {
 	return n.Code == mesh.NoticeRefusedByMember || n.Code == mesh.NoticeDeparted
 }
 
-// explainTimeout adds the hosts that an allocation has waited for to the error that ended the wait.
-func (sp *Space) explainTimeout(ended error, subnet netip.Prefix) error {
-	b, err := sp.currentRing()
-	if err != nil || !errors.Is(ended, context.DeadlineExceeded) {
+// explainTimeout adds the reason for which an allocation has waited to the error that ended the wait. last is the
+// result of its last attempt, if it has made one.
+func (sp *Space) explainTimeout(ended error, subnet netip.Prefix, last error) error {
+	if !errors.Is(ended, context.DeadlineExceeded) {
 		return ended
 	}
-	blocked := sp.blockedBy(b, []netip.Prefix{subnet})
-	if blocked == (blockage{}) {
-		return ended
+	e := &api.Error{Msg: "no address was allocated in time", Err: ended, Code: 503}
+	e.Tip = "`weft status` shows what this host is waiting for"
+	if last != nil {
+		e.Msg = last.Error()
 	}
-	return &api.Error{Msg: blocked.why, Err: ended, Tip: blocked.hint, Code: 503}
+	if _, full := errors.AsType[fullError](last); full {
+		e.Tip = fullHint
+	}
+	if blocked := sp.blockedIn(subnet); blocked != (blockage{}) {
+		e.Msg, e.Tip = blocked.why, blocked.hint
+	}
+	return e
 }
+
+// blockedIn is blockedBy for one subnet and the newest ring.
+func (sp *Space) blockedIn(subnet netip.Prefix) blockage {
+	b, err := sp.currentRing()
+	if err != nil {
+		return blockage{}
+	}
+	return sp.blockedBy(b, []netip.Prefix{subnet})
+}
+
+// fullError means that no reachable host has a free address in a subnet. The allocation keeps waiting.
+type fullError struct{ subnet netip.Prefix }
+
+const fullHint = "remove a container, or use a larger subnet or --ip-range"
+
+func (e fullError) Error() string {
+	return fmt.Sprintf("%v is full: every address is in use, or is held for %v after its release", e.subnet, ipam.Hold)
+}
+
+func (fullError) Unwrap() error { return ipam.ErrNoSpace }
+
+// exhausted returns the result of an attempt to allocate in a subnet in which no reachable host has granted space.
+// It ends the wait if the caller would give up before a held address becomes available, as Docker does when it
+// replaces a container.
+func (sp *Space) exhausted(ctx context.Context, subnet netip.Prefix) error {
+	sp.mu.Lock()
+	addr, at, held := sp.alloc.NextRelease(subnet)
+	sp.mu.Unlock()
+	deadline, limited := ctx.Deadline()
+	if !held || !limited || at.Add(retryAllowance).Before(deadline) || sp.blockedIn(subnet) != (blockage{}) {
+		return fullError{subnet}
+	}
+	left := max(time.Until(at)+time.Second-1, time.Second).Truncate(time.Second) // rounded up
+	return &api.Error{
+		Msg:  fmt.Sprintf("%v is full, and the released address %v is held for another %v", subnet, addr, left),
+		Tip:  fmt.Sprintf("try again in %v, or use a larger subnet or --ip-range", left),
+		Code: 503,
+	}
+}
+
+// retryAllowance is the time that a waiting allocation needs to notice a free address and store it.
+const retryAllowance = 2 * time.Second
 
 // waitsIn records that a call waits for an address in subnet, until done is called.
 func (sp *Space) waitsIn(subnet netip.Prefix) (done func()) {

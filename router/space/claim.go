@@ -46,7 +46,8 @@ func (sp *Space) claim(ctx context.Context, key string, p netip.Prefix) (ipam.Al
 		}
 		switch {
 		case ctx.Err() != nil:
-			err = sp.explainTimeout(context.Cause(ctx), single())
+			pending := fmt.Errorf("%s has not granted %v", show(sp.mesh.State(), foreign.Owner), p.Addr())
+			err = sp.explainTimeout(context.Cause(ctx), single(), pending)
 		case foreign.Owner != owner: // the owner has changed
 			err = fmt.Errorf("request %v: %w", p.Addr(), ipam.ErrNotReady)
 		default:

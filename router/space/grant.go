@@ -73,7 +73,7 @@ func (sp *Space) give(to peer.ID, subnet netip.Prefix) ([]byte, error) {
 	if subnet.IsSingleIP() && b.Ledger.Ring().Owner(subnet.Addr()) != ipam.Owner(sp.o.ID) {
 		return nil, errMoving
 	}
-	return sp.grantLocked(b, to, b.Ledger.Donate(ipam.Owner(to), sp.alloc.Used, subnet, sp.alloc.InUse()...))
+	return sp.grantLocked(b, to, b.Ledger.Supply(ipam.Owner(to), sp.alloc, subnet))
 }
 
 // grantLocked writes grants to the oplog, and returns the reply that carries them. mu is held.
@@ -288,8 +288,12 @@ func (sp *Space) allocate(ctx context.Context, key string, subnet netip.Prefix) 
 			if !errors.Is(err, ipam.ErrNoSpace) {
 				return al, isNew, err
 			}
-			if got, _ := sp.asks.ask(ctx, want{wanted(), true}, seen); !got {
-				return al, isNew, err
+			switch got, failed := sp.asks.ask(ctx, want{wanted(), true}, seen); {
+			case got:
+			case failed != nil:
+				return al, isNew, fmt.Errorf("%w: %s", err, api.Describe(failed))
+			default:
+				return al, isNew, sp.exhausted(ctx, wanted())
 			}
 		}
 		return al, isNew, err
@@ -316,7 +320,7 @@ func (sp *Space) await(
 		}
 		return !ipam.Waits(err)
 	}); ended != nil {
-		return ipam.Allocation{}, false, sp.explainTimeout(ended, subnet())
+		return ipam.Allocation{}, false, sp.explainTimeout(ended, subnet(), err)
 	}
 	return al, isNew, err
 }

@@ -136,7 +136,7 @@ func TestResponds(t *testing.T) {
 func TestFormerOwnerReportsAMovedAddress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t)
-		m, addr := f.join(0), pfx("10.47.255.9/32")
+		m, addr := f.join(0), pfx("10.47.254.9/32")
 		_, asked := m.askOne(t.Context(), f.first.o.ID, want{addr, true})
 		foreign := &ipam.NotOwnedError{Addr: addr.Addr(), Owner: ipam.Owner(f.first.o.ID)}
 		if err := m.notGiven(foreign, addr, asked, true); !ipam.Waits(err) {
@@ -159,6 +159,44 @@ func TestRefusedHostDoesNotAdviseRemovingOwners(t *testing.T) {
 			if hint := b.reclaimHint([]ipam.Owner{ipam.Owner(f.first.o.ID)}); strings.Contains(hint, "rmpeer") != advised {
 				t.Errorf("with the notice %s: %s", code, hint)
 			}
+		}
+	})
+}
+
+// Docker gives up on an address before a hold ends.
+func TestReplacementInFullSubnet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		m, tiny := f.join(0), pfx("10.33.0.0/29")
+		m.allocates(t, tiny, 0, 6)
+		start := func(m *member) (time.Duration, error) {
+			ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second)
+			defer cancel()
+			began := time.Now()
+			_, _, err := m.allocate(ctx, "new", tiny)
+			return time.Since(began), err
+		}
+		if _, err := start(f.first); !strings.Contains(api.Describe(err), "10.33.0.0/29 is full: every address") {
+			t.Errorf("allocating in a full subnet: %v", err)
+		}
+		m.Free("0")
+		if took, err := start(m); took > time.Second || !strings.Contains(api.Describe(err), "is held for another 3") {
+			t.Errorf("replacing a container: %v after %v, want the hold at once", err, took)
+		}
+		time.Sleep(10 * time.Second)
+		if _, err := start(m); err != nil {
+			t.Errorf("the hold ends within Docker's time limit, but: %v", err)
+		}
+	})
+}
+
+func TestTimeoutAlwaysHasAReason(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		_, _, err := newJoiningHost(t).allocate(ctx, "c", wholeRange)
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), ipam.ErrNotReady.Error()) {
+			t.Errorf("allocating before the join: %v", err)
 		}
 	})
 }
