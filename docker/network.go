@@ -80,6 +80,7 @@ type NetworkConfig struct {
 	Reserved []netip.Addr      // from --aux-address, sorted
 	Options  map[string]string // driver options
 	IPv6     bool              // created with --ipv6
+	Range    netip.Prefix      // IPv4, from --ip-range; invalid for the whole subnet
 }
 
 // Networks returns all networks with that driver. Errors: ErrUnavailable.
@@ -103,7 +104,7 @@ func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []Net
 			}
 			for _, conf := range n.IPAM.Config {
 				if conf.Subnet.Addr().Is4() {
-					is.Subnet, is.Gateway = conf.Subnet, conf.Gateway
+					is.Subnet, is.Gateway, is.Range = conf.Subnet, conf.Gateway, conf.IPRange.Masked()
 					is.Reserved = slices.SortedFunc(maps.Values(conf.AuxAddress), netip.Addr.Compare)
 				}
 			}

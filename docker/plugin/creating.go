@@ -7,27 +7,36 @@ import (
 	"time"
 )
 
-// creating tracks the subnets of networks between RequestPool and CreateNetwork. In that interval
+// creating tracks the pools of networks between RequestPool and CreateNetwork. In that interval
 // Docker requests the network's auxiliary addresses, with the same call as for a container's.
+// CreateNetwork does not repeat the pool's range.
 type creating struct {
-	mu    sync.Mutex // guards since
-	since map[netip.Prefix]time.Time
+	mu    sync.Mutex                 // guards pools
+	pools map[netip.Prefix]requested // by subnet
 }
 
-func (c *creating) begin(subnet netip.Prefix) {
+type requested struct {
+	Pool
+	at time.Time
+}
+
+func (c *creating) begin(pool Pool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.since == nil {
-		c.since = map[netip.Prefix]time.Time{}
+	if c.pools == nil {
+		c.pools = map[netip.Prefix]requested{}
 	}
-	maps.DeleteFunc(c.since, func(_ netip.Prefix, t time.Time) bool { return time.Since(t) > callLimit })
-	c.since[subnet] = time.Now()
+	maps.DeleteFunc(c.pools, func(_ netip.Prefix, r requested) bool { return time.Since(r.at) > callLimit })
+	c.pools[pool.Subnet] = requested{pool, time.Now()}
 }
 
-func (c *creating) end(subnet netip.Prefix) {
+// end returns the pool that was requested for a subnet, or the zero Pool.
+func (c *creating) end(subnet netip.Prefix) Pool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	delete(c.since, subnet)
+	r := c.pools[subnet]
+	delete(c.pools, subnet)
+	return r.Pool
 }
 
 // has reports whether a network with that subnet is being created. An entry expires in case Docker
@@ -35,6 +44,6 @@ func (c *creating) end(subnet netip.Prefix) {
 func (c *creating) has(subnet netip.Prefix) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	t, ok := c.since[subnet]
-	return ok && time.Since(t) <= callLimit
+	r, ok := c.pools[subnet]
+	return ok && time.Since(r.at) <= callLimit
 }

@@ -45,6 +45,7 @@ type Network struct {
 	MTU      int          // 0 means the mesh's
 	Reserved []netip.Addr // from --aux-address, sorted
 	IPv6     bool         // created with --ipv6; see DualStackDriver
+	Range    netip.Prefix // from --ip-range; invalid for the whole subnet
 }
 
 // Endpoint is a container's membership of a network.

@@ -42,7 +42,7 @@ func TestDriverCalls(t *testing.T) {
 	for _, c := range []struct{ call, body, driver, answer string }{
 		{"IpamDriver.RequestPool", `{}`, "auto pool", `"169.254.64.7/32"},"Pool":"10.32.0.0/12","PoolID":"auto:169.254.64.7"`},
 		{"NetworkDriver.CreateNetwork", network(`"Pool":"10.32.0.0/12","Gateway":"169.254.64.7/32"`, `"com.docker.network.driver.mtu":"1300"`),
-			"network {n invalid Prefix 169.254.64.7 false 1300 [] false}", `{}`},
+			"network {n invalid Prefix 169.254.64.7 false 1300 [] false invalid Prefix}", `{}`},
 		{"IpamDriver.RequestAddress", `{"PoolID":"auto:169.254.64.7"}`, `obtain 10.32.4.0/22 invalid Prefix invalid IP ""`, "10.32.4.1/22"},
 		{"IpamDriver.RequestAddress", `{"PoolID":"auto:169.254.64.7","Address":"10.32.0.9"}`, "", "subnet 10.32.4.0/22"},
 		{"IpamDriver.RequestAddress", `{"PoolID":"auto:10.0.0.1"}`, "", "is not a pool of this driver"},
@@ -50,8 +50,12 @@ func TestDriverCalls(t *testing.T) {
 		// The same request is for an auxiliary address while the network is being created, and else for a container.
 		{"IpamDriver.RequestPool", `{` + shop + `}`, "pool 10.35.0.0/24", `"PoolID":"10.35.0.0/24"`},
 		{"IpamDriver.RequestAddress", aux, "", "10.35.0.2/24"},
-		{"NetworkDriver.CreateNetwork", network(shop+`,"AuxAddresses":{"spare":"10.35.0.2/24"}`, ""), "network {n 10.35.0.0/24 invalid IP false 0 [10.35.0.2] false}", `{}`},
+		{"NetworkDriver.CreateNetwork", network(shop+`,"AuxAddresses":{"spare":"10.35.0.2/24"}`, ""), "network {n 10.35.0.0/24 invalid IP false 0 [10.35.0.2] false invalid Prefix}", `{}`},
 		{"IpamDriver.RequestAddress", aux, `obtain 10.35.0.0/24 invalid Prefix 10.35.0.2 ""`, "Address"},
+
+		// Docker names a network's --ip-range only when it requests the pool.
+		{"IpamDriver.RequestPool", `{` + shop + `,"SubPool":"10.35.0.64/26"}`, "pool 10.35.0.0/24", "PoolID"},
+		{"NetworkDriver.CreateNetwork", network(shop, ""), "network {n 10.35.0.0/24 invalid IP false 0 [] false 10.35.0.64/26}", `{}`},
 
 		{"NetworkDriver.CreateNetwork", network(shop, `"com.docker.network.driver.mtu":"big"`), "", "is not an MTU"},
 		{"NetworkDriver.CreateNetwork", network(shop, `"com.docker.network.bridge.enable_icc":"false"`), "", "do not support"},

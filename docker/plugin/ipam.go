@@ -44,7 +44,7 @@ func (s *Server) requestPool(ctx context.Context, q requestPool) (any, error) {
 	if pool.Subnet, err = s.Backend.Pool(ctx, pool.Subnet); err != nil {
 		return nil, err
 	}
-	s.creating.begin(pool.Subnet)
+	s.creating.begin(pool)
 	return poolAnswer(pool.String(), pool.Subnet, nextHop), nil
 }
 

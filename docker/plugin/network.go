@@ -92,8 +92,8 @@ func (s *Server) createNetwork(ctx context.Context, q createNetworkRequest) (any
 	if err != nil {
 		return nil, fmt.Errorf("invalid network subnet %q", data.Pool)
 	}
-	s.creating.end(subnet)
-	n := Network{ID: q.NetworkID, Subnet: subnet, IPv6: len(q.IPv6Data) > 0}
+	pool := s.creating.end(subnet)
+	n := Network{ID: q.NetworkID, Subnet: subnet, Range: pool.Range, IPv6: len(q.IPv6Data) > 0}
 	if gateway, err := netip.ParsePrefix(data.Gateway); err == nil && IsToken(gateway.Addr()) {
 		n.Subnet, n.Token = netip.Prefix{}, gateway.Addr()
 	}
