@@ -37,6 +37,8 @@ type Client struct {
 	rewired bool       // see Options
 	signals *signalLog // nil without Options.Signals
 
+	activation *activation // unused for a TCP host
+
 	mu  sync.Mutex // guards the field below
 	api *engine
 }
@@ -66,6 +68,9 @@ func New(o Options) (*Client, error) {
 	}
 	c.opts = append(c.opts, client.WithHost(c.host), client.WithAPIVersionFromEnv())
 	c.opts = append(c.opts, client.WithHTTPResponseHook(noteSubscribed))
+	if c.activation = newActivation(c.Socket()); c.Socket() != "" {
+		c.opts = append(c.opts, client.WithDialContext(c.activation.dial))
+	}
 	api, err := c.connect()
 	if err != nil {
 		return nil, fmt.Errorf("docker host %q: %w", c.host, err)
@@ -85,8 +90,14 @@ func (c *Client) connect() (*engine, error) {
 // Close closes idle connections. Calls in progress continue, and the client remains usable.
 func (c *Client) Close() error { return c.engine().Close() }
 
-// Dial opens a raw connection to Docker, for requests that this package does not implement.
-func (c *Client) Dial(ctx context.Context) (net.Conn, error) { return c.engine().Dialer()(ctx) }
+// Dial opens a raw connection to Docker, for requests that this package does not implement. They are a
+// user's, so they may start a stopped Docker, as the docker command does.
+func (c *Client) Dial(ctx context.Context) (net.Conn, error) {
+	if path := c.Socket(); path != "" {
+		return new(net.Dialer).DialContext(ctx, "unix", path)
+	}
+	return c.engine().Dialer()(ctx)
+}
 
 // Socket returns the path of Docker's UNIX socket, or "" for a TCP host.
 func (c *Client) Socket() string {

@@ -18,6 +18,11 @@
 // the client library negotiates only once and only downwards, so every lost connection creates a new library
 // client. Calls return [ErrUnavailable] while Docker is unreachable, and Watch keeps retrying.
 //
+// # Socket activation
+//
+// After `systemctl stop docker`, a connection to docker.socket would start Docker again. The client therefore queries
+// systemd before it connects, and treats a stopped Docker as unreachable.
+//
 // # Concurrency
 //
 // A Client is safe for concurrent use, and holds no mutex during a call. Watch blocks, runs its callback on the

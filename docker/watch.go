@@ -2,6 +2,7 @@ package docker
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -64,7 +65,7 @@ const (
 func (c *Client) Watch(ctx context.Context, f func(Event)) error {
 	retry := wait.Backoff{First: minRetry, Max: maxRetry}
 	for first := true; ; first = false {
-		begin := time.Now()
+		begin, daemon := time.Now(), c.activation.daemon()
 		connected, err := c.follow(ctx, f)
 		if ctx.Err() != nil {
 			return nil
@@ -80,7 +81,10 @@ func (c *Client) Watch(ctx context.Context, f func(Event)) error {
 		if connected && time.Since(begin) > maxRetry {
 			retry.Reset()
 		}
-		if retry.Sleep(ctx) != nil {
+		if errors.Is(err, errStopped) {
+			c.activation.awaitStart(ctx, daemon)
+			retry.Reset()
+		} else if retry.Sleep(ctx) != nil {
 			return nil
 		}
 	}

@@ -1,0 +1,120 @@
+package docker
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/singleflight"
+
+	"weft/internal/wait"
+)
+
+// errStopped is returned instead of a connection that would start Docker.
+var errStopped = errors.New("docker.service is stopped")
+
+const (
+	systemdTimeout = 10 * time.Second
+	// startPoll is how often the PID file of a stopped Docker is read.
+	startPoll = 100 * time.Millisecond
+	// startRecheck is how often systemd is queried meanwhile, for a daemon that has its PID file elsewhere.
+	startRecheck = 10 * time.Second
+)
+
+// activation connects to a Docker daemon without undoing `systemctl stop docker`. That command leaves docker.socket
+// listening, and systemd starts Docker again for any connection that is made from then on, even if it is closed
+// before the old daemon has exited.
+type activation struct {
+	socket  string
+	pidFile string
+	// units returns the output of `systemctl show` for docker.socket and docker.service, or "" if systemd does not
+	// manage the socket.
+	units func() string
+
+	querying singleflight.Group
+}
+
+func newActivation(socket string) *activation {
+	return &activation{socket: socket, pidFile: "/run/docker.pid", units: func() string { return showUnits(socket) }}
+}
+
+func showUnits(socket string) string {
+	ours, err := os.Stat(socket)
+	systemds, serr := os.Stat("/run/docker.sock")
+	_, booted := os.Stat("/run/systemd/system")
+	if errors.Join(err, serr, booted) != nil || !os.SameFile(ours, systemds) {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), systemdTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "systemctl", "show",
+		"--property=ActiveState,InactiveEnterTimestampMonotonic", "docker.socket", "docker.service")
+	cmd.Env = []string{} // this process's may hold the mesh's secret
+	out, _ := cmd.Output()
+	return string(out)
+}
+
+// dial connects to Docker, or returns errStopped. The result of the check is never cached, because the first sign
+// of a stop is a burst of container events, each of which asks for a connection.
+func (a *activation) dial(ctx context.Context, _, _ string) (net.Conn, error) {
+	select {
+	case r := <-a.querying.DoChan("", func() (any, error) { return nil, a.check() }):
+		if r.Err != nil {
+			return nil, r.Err
+		}
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	return new(net.Dialer).DialContext(ctx, "unix", a.socket)
+}
+
+// check returns errStopped if Docker is stopping or has been stopped. A Docker that has not run since the host booted
+// is meant to start on demand.
+func (a *activation) check() error {
+	socket, service, _ := strings.Cut(a.units(), "\n\n")
+	if property(socket, "ActiveState") != "active" {
+		return nil
+	}
+	switch property(service, "ActiveState") {
+	case "deactivating":
+		return errStopped
+	case "inactive", "failed":
+		// A daemon that was started manually has replaced systemd's socket with its own.
+		if property(service, "InactiveEnterTimestampMonotonic") != "0" && a.daemon() == "" {
+			return errStopped
+		}
+	}
+	return nil
+}
+
+// property returns a value from the output of `systemctl show`.
+func property(unit, name string) string {
+	_, rest, _ := strings.Cut("\n"+unit, "\n"+name+"=")
+	value, _, _ := strings.Cut(rest, "\n")
+	return value
+}
+
+// daemon returns the PID of the running daemon, or "". Docker writes the file before it opens its API.
+func (a *activation) daemon() string {
+	b, _ := os.ReadFile(a.pidFile) // no file, no daemon
+	pid := strings.TrimSpace(string(b))
+	if _, err := os.Stat("/proc/" + pid); err != nil {
+		return ""
+	}
+	return pid
+}
+
+// awaitStart waits until a daemon other than the one with the PID last runs, or for startRecheck.
+func (a *activation) awaitStart(ctx context.Context, last string) {
+	ctx, cancel := context.WithTimeout(ctx, startRecheck)
+	defer cancel()
+	for range wait.Ticks(ctx, startPoll) {
+		if pid := a.daemon(); pid != "" && pid != last {
+			return
+		}
+	}
+}
