@@ -22,7 +22,7 @@ var ours = map[string][]string{
 	"internal/kube/netpol": {"host"},
 	"internal/kube":        {"api", "internal/kube/netpol", "internal/workload", "router/doctor", "mesh/secret", "router/report", "internal/wait"},
 	"router": {"internal/dualstack", "internal/workload", "router/internal/directory", "api", "dns", "docker", "docker/plugin", "docker/proxy", "host", "ipam", "mesh", "mesh/secret", "peer", "internal/overload", "internal/portmap", "internal/statedb", "internal/textinput", "internal/wait",
-		"router/internal/ipv6", "router/attach", "router/doctor", "router/expose", "router/internal/admission", "router/internal/dnsapi", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/networks", "router/internal/replicated", "router/internal/routes", "router/internal/targets", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
+		"router/internal/ipv6", "router/internal/peerlog", "router/attach", "router/doctor", "router/expose", "router/internal/admission", "router/internal/dnsapi", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/networks", "router/internal/replicated", "router/internal/routes", "router/internal/targets", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
 	// The feature packages do not import each other: the router passes them what they need.
 	"router/attach":    {"internal/dualstack", "api", "dns", "docker", "docker/plugin", "host", "ipam", "internal/statedb", "internal/textinput", "internal/wait", "internal/workload", "router/doctor", "router/internal/access", "router/payload", "router/report", "router/statefile"},
 	"router/expose":    {"router/internal/directory", "api", "dns", "host", "internal/wait", "router/report", "internal/limit"},
@@ -47,6 +47,7 @@ var ours = map[string][]string{
 	"router/internal/dnsapi":      {"api", "dns", "router/attach", "router/names", "router/payload"},
 	"router/internal/ipv6":        {"mesh", "peer", "router/internal/replicated", "router/payload"},
 	"router/internal/targets":     {"mesh", "peer"},
+	"router/internal/peerlog":     {"peer"},
 	"router/internal/health":      {"internal/wait"},
 	"router/internal/replicated":  {"mesh", "peer", "router/payload"},
 	// These packages are shared by the feature packages.
@@ -149,7 +150,7 @@ var importers = map[string][]string{
 	"github.com/coreos/go-systemd":        {"cmd/weft"},
 	"k8s.io":                              {"cmd/weft-kube"},
 	"os/signal":                           {"cmd/weft", "cmd/weft-kube"},
-	"os/exec":                             {"peer", "cmd/weft", "internal/netavark", "cmd/weft-kube", "internal/netlab", "internal/dev/kernellab", "internal/dev/bench/dns"}, // the device process, the background router, Podman, test hosts and machines, servers to compare with
+	"os/exec":                             {"docker", "peer", "cmd/weft", "internal/netavark", "cmd/weft-kube", "internal/netlab", "internal/dev/kernellab", "internal/dev/bench/dns"}, // systemctl, the device process, the background router, Podman, test hosts and machines, servers to compare with
 }
 
 type pkg struct {

@@ -1,0 +1,56 @@
+// Package peerlog adds the nicknames of hosts to log lines that identify them by ID, so that the components that log
+// need not know any nickname. It keeps no state.
+package peerlog
+
+import (
+	"context"
+	"log/slog"
+
+	"weft/peer"
+)
+
+// nicknameKeys maps the attributes that hold a host's ID to the attribute for its nickname.
+var nicknameKeys = map[string]string{
+	"peer":    "nickname",
+	"relay":   "relay_nickname",
+	"founder": "founder_nickname",
+}
+
+// New returns a logger that writes to log. nickname returns "" for an unknown host. It is called with the locks of any
+// component held, so it must take none.
+func New(log *slog.Logger, nickname func(peer.ID) string) *slog.Logger {
+	return slog.New(handler{log.Handler(), nickname})
+}
+
+type handler struct {
+	slog.Handler
+	nickname func(peer.ID) string
+}
+
+func (h handler) WithAttrs(as []slog.Attr) slog.Handler {
+	return handler{h.Handler.WithAttrs(as), h.nickname}
+}
+func (h handler) WithGroup(name string) slog.Handler {
+	return handler{h.Handler.WithGroup(name), h.nickname}
+}
+
+func (h handler) Handle(ctx context.Context, r slog.Record) error {
+	has := map[string]bool{}
+	for a := range r.Attrs {
+		has[a.Key] = true
+	}
+	out := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
+	for a := range r.Attrs {
+		out.AddAttrs(a)
+		key := nicknameKeys[a.Key]
+		if key == "" || has[key] {
+			continue
+		}
+		if id, err := peer.ParseID(a.Value.String()); err == nil {
+			if name := h.nickname(id); name != "" {
+				out.AddAttrs(slog.String(key, name))
+			}
+		}
+	}
+	return h.Handler.Handle(ctx, out)
+}
