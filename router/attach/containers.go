@@ -96,6 +96,7 @@ type Containers struct {
 	rejoiner     rejoiner
 	sidecars     sidecars
 	served       servedContainers
+	failedCalls  failedCalls
 	names        localNames // guarded by store.mu
 }
 

@@ -127,10 +127,10 @@ func (n *Networks) noteFailure(j *joining, addr netip.Addr, err error) {
 	j.problem = problem
 }
 
-// Problems describes the containers that Docker has started although their join failed, and those that
-// a reset has disconnected, sorted.
+// Problems describes the containers that Docker has started although their join failed, those that
+// a reset has disconnected, and the failed requests of runtimes, sorted.
 func (n *Networks) Problems() []report.Notice {
-	out := n.cs.rejoiner.notices()
+	out := append(n.cs.rejoiner.notices(), n.cs.failedCalls.notices()...)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, j := range n.joining {

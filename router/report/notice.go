@@ -51,6 +51,7 @@ const (
 	NoticeRingNearlyFull     NoticeCode = "ring-nearly-full"
 	NoticeRouteOverlap       NoticeCode = "route-overlap"
 	NoticeRouterDown         NoticeCode = "router-down"
+	NoticeRuntimeCallFailed  NoticeCode = "runtime-call-failed"
 	NoticeSpaceAtRisk        NoticeCode = "space-at-risk"
 	NoticeStateCorrupt       NoticeCode = "state-corrupt"
 	NoticeStateStale         NoticeCode = "state-stale"

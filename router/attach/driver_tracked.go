@@ -1,0 +1,84 @@
+package attach
+
+import (
+	"context"
+	"net/netip"
+
+	"weft/docker/plugin"
+)
+
+// TrackedDriver is the driver that Docker calls. It has Networks.Problems report the calls that fail through a fault of
+// this host. The methods that it does not override only validate their arguments or wait for the mesh.
+type TrackedDriver struct{ *Networks }
+
+func (d TrackedDriver) track(action string, request func() error) error {
+	return d.cs.failedCalls.track(runtimeCall{RuntimeDocker, action}, request)
+}
+
+// The actions that all runtimes request.
+const (
+	actionConnect    = "connect a container"
+	actionDisconnect = "disconnect a container"
+)
+
+// AddNetwork implements [plugin.Driver].
+func (d TrackedDriver) AddNetwork(ctx context.Context, w plugin.Network) error {
+	return d.track("create a network", func() error { return d.Networks.AddNetwork(ctx, w) })
+}
+
+// DeleteNetwork implements [plugin.Driver].
+func (d TrackedDriver) DeleteNetwork(ctx context.Context, id string) error {
+	return d.track("remove a network", func() error { return d.Networks.DeleteNetwork(ctx, id) })
+}
+
+// AutoSubnet implements [plugin.Driver].
+func (d TrackedDriver) AutoSubnet(ctx context.Context, token netip.Addr) (subnet netip.Prefix, err error) {
+	err = d.track("assign a subnet", func() (err error) {
+		subnet, err = d.Networks.AutoSubnet(ctx, token)
+		return err
+	})
+	return subnet, err
+}
+
+// Obtain implements [plugin.Driver].
+func (d TrackedDriver) Obtain(
+	ctx context.Context, subnet, part netip.Prefix, wanted netip.Addr, container string,
+) (addr netip.Prefix, err error) {
+	err = d.track("allocate an address", func() (err error) {
+		addr, err = d.Networks.Obtain(ctx, subnet, part, wanted, container)
+		return err
+	})
+	return addr, err
+}
+
+// Release implements [plugin.Driver].
+func (d TrackedDriver) Release(ctx context.Context, addr netip.Addr) error {
+	return d.track("release an address", func() error { return d.Networks.Release(ctx, addr) })
+}
+
+// JoinSandbox implements [plugin.Driver].
+func (d TrackedDriver) JoinSandbox(
+	ctx context.Context, network, id string, s plugin.Sandbox,
+) (j plugin.Joined, err error) {
+	err = d.track(actionConnect, func() (err error) {
+		j, err = d.Networks.JoinSandbox(ctx, network, id, s)
+		return err
+	})
+	return j, err
+}
+
+// Moved implements [plugin.Driver]. A call that completes no join proves nothing.
+func (d TrackedDriver) Moved(ctx context.Context, id string) error {
+	d.mu.Lock()
+	_, offered := d.offered[id]
+	d.mu.Unlock()
+	if !offered {
+		return nil
+	}
+	return d.track("configure a container's interface", func() error { return d.Networks.Moved(ctx, id) })
+}
+
+// Leave implements [plugin.Driver].
+func (d TrackedDriver) Leave(ctx context.Context, id string) error {
+	return d.track(actionDisconnect, func() error { return d.Networks.Leave(ctx, id) })
+}

@@ -1,0 +1,67 @@
+package attach
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"weft/docker/plugin"
+	"weft/router/report"
+)
+
+func TestFailedCallIsReportedUntilOneSucceeds(t *testing.T) {
+	h := joined(t)
+	d := TrackedDriver{h.Networks()}
+	obtain := func(ctx context.Context, subnet string, wanted netip.Addr) error {
+		_, err := d.Obtain(ctx, pfx(subnet), netip.Prefix{}, wanted, "")
+		return err
+	}
+	reports := func(when string, want bool) {
+		t.Helper()
+		got := d.Problems()
+		if !want && len(got) > 0 || want && (len(got) != 1 || got[0].Code != report.NoticeRuntimeCallFailed ||
+			!strings.HasPrefix(got[0].Message, "failed to allocate an address for Docker at ") || got[0].Hint == "") {
+			t.Errorf("%s: %+v", when, got)
+		}
+	}
+	const small = "10.32.1.0/30"
+	if err := errors.Join(obtain(t.Context(), small, netip.Addr{}), obtain(t.Context(), small, netip.Addr{})); err != nil {
+		t.Fatal(err)
+	}
+	mistakes := func(want bool) {
+		t.Helper()
+		waited, cancel := context.WithTimeout(t.Context(), 0)
+		defer cancel()
+		_, unknown := d.JoinSandbox(t.Context(), "n", "e", plugin.Sandbox{Root: "/"})
+		for what, err := range map[string]error{
+			"a full subnet":       obtain(waited, small, netip.Addr{}),
+			"an address in use":   obtain(t.Context(), small, netip.MustParseAddr("10.32.1.1")),
+			"a foreign subnet":    obtain(t.Context(), "192.0.2.0/24", netip.Addr{}),
+			"an unknown endpoint": unknown,
+		} {
+			if err == nil {
+				t.Errorf("%s was accepted", what)
+			}
+		}
+		reports("after the caller's mistakes", want)
+	}
+	mistakes(false)
+
+	mend := h.broken()
+	if obtain(t.Context(), "10.32.2.0/24", netip.Addr{}) == nil {
+		t.Fatal("an address was allocated without a state file")
+	}
+	mend()
+	reports("after a failure", true)
+	mistakes(true)
+	if err := d.AddNetwork(t.Context(), plugin.Network{ID: "n", Subnet: pfx("10.32.2.0/24")}); err != nil {
+		t.Fatal(err)
+	}
+	reports("after another kind of call", true)
+	if err := obtain(t.Context(), "10.32.2.0/24", netip.Addr{}); err != nil {
+		t.Fatal(err)
+	}
+	reports("after a success", false)
+}
