@@ -1,10 +1,12 @@
 package attach
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 
 	"weft/host"
 	"weft/internal/statedb"
@@ -28,6 +30,31 @@ func RestoreResolvers(path string) error {
 
 // readAttachments returns the attachments in the state file at path, if there is one.
 func readAttachments(path string) (map[string]*attachment, error) {
+	return readStored(path, loadAttachments)
+}
+
+// StoredNetworks returns the names of the Docker networks in the state file at path, if there is one, sorted.
+func StoredNetworks(path string) ([]string, error) {
+	all, err := readStored(path, loadNetworks)
+	return networkNames(all), err
+}
+
+// Names returns the names of this host's Docker networks, sorted.
+func (n *Networks) Names() []string { return networkNames(n.store.allNetworks()) }
+
+func networkNames(all map[string]networkRecord) (names []string) {
+	for id, w := range all {
+		if w.live() {
+			names = append(names, cmp.Or(w.Name, id))
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+func readStored[T any](
+	path string, load func(func(string) (map[string][]byte, error)) (map[string]T, error),
+) (map[string]T, error) {
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) { // Open would create it
 		return nil, nil
 	}
@@ -36,5 +63,5 @@ func readAttachments(path string) (map[string]*attachment, error) {
 		return nil, err
 	}
 	defer db.Close()
-	return loadAttachments(db.Load)
+	return load(db.Load)
 }
