@@ -45,6 +45,12 @@ type Network struct {
 	Internal bool
 	// Aliases are the Names that were requested as aliases. Before version 26, Docker adds the short ID and hostname.
 	Aliases []string
+
+	Endpoint string            // the endpoint's ID, which changes at each start; empty while the container is stopped
+	Static   bool              // Addr was chosen with --ip
+	MAC      string            // empty if Docker does not know it
+	HasIPv6  bool              // Docker has an IPv6 address for the endpoint
+	Options  map[string]string // from --driver-opt
 }
 
 // Port is a port that a container exposes.

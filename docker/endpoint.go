@@ -12,7 +12,17 @@ import (
 )
 
 func fromEndpoint(name string, e *network.EndpointSettings) Network {
-	n := Network{ID: e.NetworkID, Name: name, Names: slices.Concat(e.Aliases, e.DNSNames), Aliases: e.Aliases}
+	n := Network{
+		ID:       e.NetworkID,
+		Name:     name,
+		Names:    slices.Concat(e.Aliases, e.DNSNames),
+		Aliases:  e.Aliases,
+		Endpoint: e.EndpointID,
+		Static:   e.IPAMConfig != nil && e.IPAMConfig.IPv4Address.IsValid(),
+		MAC:      e.MacAddress.String(),
+		HasIPv6:  e.GlobalIPv6Address.IsValid(),
+		Options:  e.DriverOpts,
+	}
 	if e.IPAddress.IsValid() {
 		n.Addr = netip.PrefixFrom(e.IPAddress, e.IPPrefixLen)
 	}

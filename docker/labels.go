@@ -10,19 +10,25 @@ import (
 // Labels returns the labels of a container, given its full ID. Unlike Inspect, it does not block while the container
 // starts. Errors: ErrNotFound, ErrUnavailable.
 func (c *Client) Labels(ctx context.Context, id string) (map[string]string, error) {
+	_, labels, err := c.NameAndLabels(ctx, id)
+	return labels, err
+}
+
+// NameAndLabels is Labels, and also returns the container's name.
+func (c *Client) NameAndLabels(ctx context.Context, id string) (name string, labels map[string]string, err error) {
 	var listed client.ContainerListResult
-	err := c.do(ctx, func(api *engine) (err error) {
+	err = c.do(ctx, func(api *engine) (err error) {
 		filters := make(client.Filters).Add("id", id)
 		listed, err = api.ContainerList(ctx, client.ContainerListOptions{All: true, Filters: filters})
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("list containers: %w", err)
+		return "", nil, fmt.Errorf("list containers: %w", err)
 	}
 	for _, s := range listed.Items {
 		if s.ID == id {
-			return s.Labels, nil
+			return listedContainer(s).Name, s.Labels, nil
 		}
 	}
-	return nil, fmt.Errorf("list container %.12s: %w", id, ErrNotFound)
+	return "", nil, fmt.Errorf("list container %.12s: %w", id, ErrNotFound)
 }

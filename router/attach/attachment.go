@@ -56,6 +56,8 @@ type attachment struct {
 	running  bool
 	starting bool // it is joining networks, and Docker has not yet reported it as running
 	mac      string
+	// listedName stands in for Name in the log, until a new container has been inspected.
+	listedName string
 }
 
 // attachedName is a DNS record of an attachment. It resolves while the container runs.

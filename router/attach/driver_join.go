@@ -39,7 +39,12 @@ func (n *Networks) AddEndpoint(ctx context.Context, e plugin.Endpoint) error {
 	w := n.endpointNetwork(ctx, e.Network)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.endpoints[e.ID] = endpoint{
+	n.endpoints[e.ID] = newEndpoint(e, w)
+	return nil
+}
+
+func newEndpoint(e plugin.Endpoint, w networkRecord) endpoint {
+	return endpoint{
 		Network:   e.Network,
 		ID:        e.ID,
 		Addr:      e.Addr.Addr(),
@@ -49,7 +54,6 @@ func (n *Networks) AddEndpoint(ctx context.Context, e plugin.Endpoint) error {
 		Sysctls:   e.Sysctls,
 		NoIPv6:    declinesIPv6(e, w),
 	}
-	return nil
 }
 
 // JoinSandbox connects a container to the mesh. If its network namespace exists, the result may offer Docker
@@ -160,8 +164,7 @@ func (n *Networks) connect(ctx context.Context, a *attachment) (err error) {
 		return !ipam.Waits(err)
 	})
 	if ended != nil && ctx.Err() == nil {
-		cs.o.Log.Warn("the container starts with its mesh interface disconnected",
-			"container", shortKey(a.Key), "addrs", a.Addrs, "err", err)
+		cs.o.Log.Warn("the container starts with its mesh interface disconnected", a.logAttrs("err", err)...)
 		if err = nil; !a.running {
 			err = cs.o.Host.Park(cs.port(a))
 		}
@@ -170,7 +173,9 @@ func (n *Networks) connect(ctx context.Context, a *attachment) (err error) {
 		return err
 	}
 	n.serve()
-	cs.o.Log.Info("container joined a network", "container", shortKey(a.Key), "addrs", a.Addrs)
+	if !a.starting { // see logStart
+		cs.o.Log.Info("container joined a network", a.logAttrs()...)
+	}
 	routes := cs.port(a).Routes
 	cs.o.Pass(ctx)
 	if !slices.Equal(routes, cs.port(a).Routes) { // the pass has learned of the network, and Wire skips this container

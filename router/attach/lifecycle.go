@@ -75,7 +75,7 @@ func (cs *Containers) foundLocked(a *attachment, c docker.Container) {
 	if b.sameContainer(a) && b.sameDetails(a) {
 		cs.store.setLocked(b)
 	} else if err := cs.store.putLocked(b); err != nil {
-		cs.o.Log.Warn("failed to save a container's network namespace", "container", shortKey(a.Key), "err", err)
+		cs.o.Log.Warn("failed to save a container's network namespace", a.logAttrs("err", err)...)
 		cs.store.setLocked(b)
 	}
 }
@@ -127,8 +127,10 @@ func (cs *Containers) containerDied(key string) {
 
 func (cs *Containers) diedLocked(a *attachment) {
 	cs.store.markLocked(a, func(a *attachment) { a.running, a.mac = false, "" })
-	cs.o.Log.Info("container exited; it keeps its addresses",
-		"container", shortKey(a.Key), "name", a.Name, "addrs", a.Addrs)
+	if a.starting {
+		cs.logStart(a)
+	}
+	cs.o.Log.Info("container exited; it keeps its addresses", a.logAttrs()...)
 }
 
 // containerRemoved deletes the attachment of a removed container. It removes the interface before it releases
@@ -153,8 +155,7 @@ func (cs *Containers) containerRemoved(key string) error {
 	if err := cs.store.putLocked(append(passOn, &attachment{Key: key})...); err != nil {
 		return err
 	}
-	cs.o.Log.Info("container removed; its addresses were released",
-		"container", shortKey(key), "name", a.Name, "addrs", a.Addrs)
+	cs.o.Log.Info("container removed; its addresses were released", a.logAttrs()...)
 	for _, r := range passOn {
 		cs.o.Space.Move(r.Addrs[0].Addr(), key, r.Key)
 	}

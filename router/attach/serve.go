@@ -41,7 +41,7 @@ func (n *Networks) serve() {
 		}
 		stop, err := cs.o.Serve(a.NetNS, key)
 		if err != nil { // the next reconciliation retries
-			cs.o.Log.Warn("failed to serve DNS in a container", "container", shortKey(key), "err", err)
+			cs.o.Log.Warn("failed to serve DNS in a container", a.logAttrs("err", err)...)
 			continue
 		}
 		if cs.served.at == nil {

@@ -1,6 +1,7 @@
 package attach
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -143,7 +144,8 @@ func (w *watcher) inspect(ctx context.Context, key string) {
 		w.dirty[key], w.failing[key] = true, w.failing[key] || first
 		w.store.mu.Unlock()
 		if first {
-			w.o.Log.Warn("failed to update a container's attachment; retrying", "container", shortKey(key), "err", err)
+			a = cmp.Or(a, &attachment{Key: key})
+			w.o.Log.Warn("failed to update a container's attachment; retrying", a.logAttrs("err", err)...)
 		}
 		return
 	}
@@ -184,6 +186,9 @@ func (w *watcher) followContainer(ctx context.Context, key string) error {
 
 // containerStarted applies the attachment of a running container. The container must be locked.
 func (w *watcher) containerStarted(c docker.Container) error {
+	if err := w.cs.networks.adoptEndpoints(c); err != nil {
+		return err
+	}
 	if err := w.cs.networks.leftWhileStopped(c); err != nil {
 		return err
 	}
@@ -204,11 +209,13 @@ func (w *watcher) containerStarted(c docker.Container) error {
 	if err != nil {
 		return err
 	}
-	if !a.running {
-		w.o.Log.Info("container restarted", "container", shortKey(c.ID), "name", todo.Name, "addrs", todo.Addrs)
+	if a.starting {
+		w.cs.logStart(todo)
+	} else if !a.running {
+		w.o.Log.Info("container restarted", todo.logAttrs()...)
 	}
 	if err := w.cs.rewriteHosts(todo); err != nil {
-		w.o.Log.Warn("container attached, but its hosts file was not rewritten", "container", todo.Name, "err", err)
+		w.o.Log.Warn("container attached, but its hosts file was not rewritten", todo.logAttrs("err", err)...)
 	}
 	return nil
 }

@@ -167,10 +167,11 @@ func (nk *Names) Stage() bool {
 	return true
 }
 
-// maxNameLines limits how many records of one change are logged individually.
+// maxNameLines limits how many static records of one change are logged individually.
 const maxNameLines = 16
 
-// logNames logs changed records, for operators who investigate why a name does not resolve.
+// logNames logs changed records, for operators who investigate why a name does not resolve. A container's
+// records need the debug level, because its start and its exit have a line already.
 func (nk *Names) logNames(what string, names []payload.NameKey) {
 	lines := 0
 	for _, k := range names {
@@ -181,12 +182,11 @@ func (nk *Names) logNames(what string, names []payload.NameKey) {
 		if k.Addr.IsValid() {
 			value = k.Addr.String()
 		}
-		lines++
-		if lines <= maxNameLines {
-			nk.o.Log.Info(what,
-				"name", strings.TrimSuffix(k.Name, "."),
-				"value", value,
-				"container", report.ShortContainer(k.Owner()))
+		name := strings.TrimSuffix(k.Name, ".")
+		if k.Owner() != "" {
+			nk.o.Log.Debug(what, "name", name, "value", value, "container", report.ShortContainer(k.Owner()))
+		} else if lines++; lines <= maxNameLines {
+			nk.o.Log.Info(what, "name", name, "value", value)
 		}
 	}
 	if lines > maxNameLines {

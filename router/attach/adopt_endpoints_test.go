@@ -1,0 +1,54 @@
+package attach
+
+import (
+	"net/netip"
+	"reflect"
+	"testing"
+
+	"weft/docker"
+)
+
+func TestAdoptEndpoints(t *testing.T) {
+	addr := pfx("10.32.1.5/24")
+	listed := docker.Network{
+		ID: "shop", Endpoint: "now", Addr: addr, MAC: "02:00:00:00:00:01", Static: true,
+		Options: map[string]string{"com.docker.network.endpoint.ifname": "mesh0"},
+	}
+	recovered := []endpoint{{Network: "shop", ID: "now", Addr: addr.Addr(), MAC: listed.MAC, Interface: "mesh0", MTU: 1300}}
+	current := []endpoint{{Network: "shop", ID: "now", Addr: addr.Addr()}}
+	for _, c := range []struct {
+		name         string
+		stored, want []endpoint
+		change       func(*Networks, *docker.Network)
+	}{
+		{name: "newer than the backup", want: recovered},
+		{name: "restarted since", stored: []endpoint{{Network: "shop", ID: "old", Addr: addr.Addr()}}, want: recovered},
+		{name: "its network was recreated", stored: []endpoint{{Network: "gone", ID: "old", Addr: addr.Addr()}}, want: recovered},
+		{name: "up to date", stored: current, want: current},
+		{name: "another driver's network", change: func(_ *Networks, l *docker.Network) { l.ID = "bridge" }},
+		{name: "the address was detached", change: func(_ *Networks, l *docker.Network) { l.Addr = pfx("10.32.1.6/24") }},
+		{name: "a join is in progress", change: func(n *Networks, _ *docker.Network) { n.endpoints["now"] = current[0] }},
+	} {
+		h := joined(t)
+		n, l := h.Networks(), listed
+		err := n.follow([]docker.NetworkConfig{{
+			DriverNetwork: docker.DriverNetwork{ID: "shop", Name: "shop", Subnet: addr.Masked()},
+			Options:       map[string]string{"com.docker.network.driver.mtu": "1300"},
+		}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		key := dockerID("c1")
+		h.stored(&attachment{Key: key, Addrs: []netip.Prefix{addr}, Networks: c.stored})
+		if c.change != nil {
+			c.change(n, &l)
+		}
+		if err := n.adoptEndpoints(docker.Container{ID: key, Networks: []docker.Network{l}}); err != nil {
+			t.Fatal(err)
+		}
+		a := h.store.get(key)
+		if static := reflect.DeepEqual(c.want, recovered); !reflect.DeepEqual(a.Networks, c.want) || static != (len(a.Claimed) == 1) {
+			t.Errorf("%s: endpoints %+v and static addresses %v, want %+v", c.name, a.Networks, a.Claimed, c.want)
+		}
+	}
+}
