@@ -152,7 +152,7 @@ func (l logSource) print(ctx context.Context, f logFlags, to io.Writer) error {
 	if l.file != "" {
 		return printFile(ctx, l.file, f, to)
 	}
-	program, args := "journalctl", []string{"--unit", "weft", "--quiet", "--no-pager", "--output", "cat"}
+	program, args := "journalctl", []string{"--unit", "weft", "--quiet", "--no-pager", "--output", "short-unix"}
 	tail, since := "--lines", "@"+strconv.FormatInt(f.since.Unix(), 10)
 	if l.container != "" {
 		program, args, tail, since = "docker", []string{"logs"}, "--tail", f.since.Format(time.RFC3339)
@@ -171,7 +171,13 @@ func (l logSource) print(ctx context.Context, f logFlags, to io.Writer) error {
 	if l.container != "" {
 		args = append(args, l.container)
 	}
-	w := &lineWriter{line: func(s string) error { _, err := fmt.Fprintln(to, s); return err }}
+	w := &lineWriter{line: func(s string) error {
+		if l.journal {
+			s = fromJournal(s)
+		}
+		_, err := fmt.Fprintln(to, s)
+		return err
+	}}
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Stdout, cmd.Stderr = w, w
 	if err := cmd.Run(); err != nil {
