@@ -9,8 +9,6 @@ import (
 
 	"weft/api"
 	"weft/peer"
-	"weft/router/attach"
-	"weft/router/expose"
 	"weft/router/internal/admission"
 	"weft/router/internal/dnsapi"
 	"weft/router/page"
@@ -20,8 +18,8 @@ import (
 // Routes returns the router's HTTP API.
 func (r *Router) Routes() []api.Route {
 	return slices.Concat(page.Routes(r.pageReport, r.diagnostics.LinksOf), r.readRoutes(), r.writeRoutes(),
-		r.containers.WorkloadRoutes(), r.clients.Routes(), r.admission().Routes(),
-		r.nameRoutes(), r.routes.Routes())
+		r.containers.Routes(), r.containers.WorkloadRoutes(), r.exposer.Routes(), r.clients.Routes(),
+		r.admission().Routes(), r.nameRoutes(), r.routes.Routes())
 }
 
 // readRoutes returns the routes that need only read access.
@@ -56,8 +54,6 @@ func (r *Router) readRoutes() []api.Route {
 			return api.Stream(r.names.Watch), nil
 		}),
 		read("/ping/{name}", r.diagnostics.GetPing),
-		read("/ip/{id}", r.containers.GetIP),
-		read("/ip/{id}/{ip}/{plen}", r.containers.GetIP),
 	}
 }
 
@@ -72,16 +68,6 @@ func (r *Router) writeRoutes() []api.Route {
 		write("POST", "/network-policy", r.postPolicy),
 		write("POST", "/connect", r.postConnect),
 		write("POST", "/forget", r.postForget),
-		write("POST", "/attach", r.postAttach),
-		write("POST", "/detach", r.postDetach),
-		write("POST", "/expose", r.postExpose(r.expose)),
-		write("POST", "/hide", r.postExpose(r.exposer.Hide)),
-		write("POST", "/ip/{id}", r.containers.AllocateIP),
-		write("POST", "/ip/{id}/{ip}/{plen}", r.containers.AllocateIP),
-		write("PUT", "/ip/{id}/{ip}/{plen}", r.containers.ClaimIP),
-		write("DELETE", "/ip/{id}", r.containers.FreeIP),
-		write("DELETE", "/ip/{id}/{ip}", r.containers.FreeIP),
-		write("DELETE", "/ip/{id}/{ip}/{plen}", r.containers.FreeIP),
 		write("GET", "/ring", func(ctx context.Context, q *api.Request) (any, error) {
 			if q.Query("alone") == "true" {
 				r.space.ConfirmAlone()
@@ -158,39 +144,6 @@ func (r *Router) postForget(_ context.Context, q *api.Request) (any, error) {
 		return nil, err
 	}
 	return nil, r.changeTargets(r.mesh.Forget(req.Targets))
-}
-
-func (r *Router) postAttach(ctx context.Context, q *api.Request) (any, error) {
-	var req attach.Request
-	if err := q.JSON(&req); err != nil {
-		return nil, err
-	}
-	return answer(r.containers.Attach(ctx, req))
-}
-
-func (r *Router) postDetach(ctx context.Context, q *api.Request) (any, error) {
-	var req struct {
-		Container string   `json:"container"`
-		Addrs     []string `json:"addrs"`
-	}
-	if err := q.JSON(&req); err != nil {
-		return nil, err
-	}
-	out, err := r.containers.Detach(ctx, req.Container, req.Addrs)
-	if err == nil {
-		r.log.Info("container detached", "container", req.Container, "addrs", out.Addresses)
-	}
-	return answer(out, err)
-}
-
-func (r *Router) postExpose(do func(context.Context, expose.Request) (expose.Changed, error)) api.Handler {
-	return func(ctx context.Context, q *api.Request) (any, error) {
-		var req expose.Request
-		if err := q.JSON(&req); err != nil {
-			return nil, err
-		}
-		return answer(do(ctx, req))
-	}
 }
 
 func answer[T any](v T, err error) (any, error) {

@@ -14,13 +14,13 @@ import (
 )
 
 // withContainer returns a router whose state file has one container, netns:/a. Its reconciliations do nothing.
-func withContainer(t *testing.T, attachment string) *Router {
+func withContainer(t *testing.T, attachment string, before ...func(*Router)) *Router {
 	t.Helper()
-	r := newRouter(t, func(r *Router) {
+	r := newRouter(t, append(before, func(r *Router) {
 		if err := r.db.Apply("attach", map[string][]byte{"netns:/a": []byte(attachment)}, nil); err != nil {
 			t.Fatal(err)
 		}
-	})
+	})...)
 	r.stopped = true
 	return r
 }
@@ -59,9 +59,10 @@ func TestNamesOverTheAPI(t *testing.T) {
 
 // A successful detach is logged, and a failed one is not.
 func TestDetachIsLogged(t *testing.T) {
-	r := withContainer(t, `{"Key":"netns:/a","Addrs":["10.32.0.1/12"]}`)
 	var log bytes.Buffer
-	r.log = slog.New(slog.NewTextHandler(&log, nil))
+	r := withContainer(t, `{"Key":"netns:/a","Addrs":["10.32.0.1/12"]}`, func(r *Router) {
+		r.log = slog.New(slog.NewTextHandler(&log, nil))
+	})
 	client := serve(t, r)
 	for range 2 { // the second time, it is an error
 		_ = client.Do(t.Context(), "POST", "/detach", map[string]any{"container": "netns:/a", "addrs": []string{"ip:10.32.0.1/12"}}, nil)

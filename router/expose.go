@@ -25,6 +25,7 @@ func (r *Router) newExposer() (*expose.Exposer, error) {
 		File:       r.db,
 		Log:        r.log,
 		Domain:     r.o.Domain,
+		Node:       r.o.Node,
 		Directory:  r.directory,
 		Lost:       lost,
 		Changes:    changes,

@@ -7,7 +7,6 @@ import (
 	"weft/api"
 	"weft/host"
 	"weft/router/attach"
-	"weft/router/expose"
 	"weft/router/report"
 )
 
@@ -44,18 +43,6 @@ func planNode(c *host.Config, local []attach.Local) {
 	if k := slices.Index(c.Kept, c.Node.Addr.Addr()); k >= 0 { // unlike other reservations, it is in use here
 		c.Kept = slices.Delete(c.Kept, k, k+1)
 	}
-}
-
-// expose is Exposer.Expose, except that a node has its address already.
-func (r *Router) expose(ctx context.Context, req expose.Request) (expose.Changed, error) {
-	if r.o.Node && len(req.Publish)+len(req.Import) == 0 {
-		return expose.Changed{}, &api.Error{
-			Msg:  "this host runs in node mode, so it is on the mesh already",
-			Tip:  "`weft status` shows its address",
-			Code: 409,
-		}
-	}
-	return r.exposer.Expose(ctx, req)
 }
 
 // nodeReport returns nil unless the host is in node mode.

@@ -35,6 +35,7 @@ type Options struct {
 	File       store
 	Log        *slog.Logger
 	Domain     string                         // the mesh's DNS domain
+	Node       bool                           // the host is in node mode, so the API refuses to expose it
 	MTU        func() int                     // of the mesh
 	Pass       func(context.Context) []string // reconciles now, and returns warnings
 	Directory  func() directory.Directory     // returns the current names and networks

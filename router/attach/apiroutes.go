@@ -1,0 +1,51 @@
+package attach
+
+import (
+	"context"
+
+	"weft/api"
+)
+
+// Routes returns the API routes that attach and detach containers, and reserve addresses.
+func (cs *Containers) Routes() []api.Route {
+	return []api.Route{
+		{Method: "POST", Path: "/attach", Handle: cs.postAttach},
+		{Method: "POST", Path: "/detach", Handle: cs.postDetach},
+		{Method: "GET", Path: "/ip/{id}", Read: true, Handle: cs.GetIP},
+		{Method: "GET", Path: "/ip/{id}/{ip}/{plen}", Read: true, Handle: cs.GetIP},
+		{Method: "POST", Path: "/ip/{id}", Handle: cs.AllocateIP},
+		{Method: "POST", Path: "/ip/{id}/{ip}/{plen}", Handle: cs.AllocateIP},
+		{Method: "PUT", Path: "/ip/{id}/{ip}/{plen}", Handle: cs.ClaimIP},
+		{Method: "DELETE", Path: "/ip/{id}", Handle: cs.FreeIP},
+		{Method: "DELETE", Path: "/ip/{id}/{ip}", Handle: cs.FreeIP},
+		{Method: "DELETE", Path: "/ip/{id}/{ip}/{plen}", Handle: cs.FreeIP},
+	}
+}
+
+func (cs *Containers) postAttach(ctx context.Context, q *api.Request) (any, error) {
+	var req Request
+	if err := q.JSON(&req); err != nil {
+		return nil, err
+	}
+	out, err := cs.Attach(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (cs *Containers) postDetach(ctx context.Context, q *api.Request) (any, error) {
+	var req struct {
+		Container string   `json:"container"`
+		Addrs     []string `json:"addrs"`
+	}
+	if err := q.JSON(&req); err != nil {
+		return nil, err
+	}
+	out, err := cs.Detach(ctx, req.Container, req.Addrs)
+	if err != nil {
+		return nil, err
+	}
+	cs.o.Log.Info("container detached", "container", req.Container, "addrs", out.Addresses)
+	return out, nil
+}

@@ -1,0 +1,41 @@
+package expose
+
+import (
+	"context"
+
+	"weft/api"
+)
+
+// Routes returns the API routes of `weft expose` and `weft hide`.
+func (e *Exposer) Routes() []api.Route {
+	return []api.Route{
+		{Method: "POST", Path: "/expose", Handle: handler(e.exposeUnlessNode)},
+		{Method: "POST", Path: "/hide", Handle: handler(e.Hide)},
+	}
+}
+
+func handler(change func(context.Context, Request) (Changed, error)) api.Handler {
+	return func(ctx context.Context, q *api.Request) (any, error) {
+		var req Request
+		if err := q.JSON(&req); err != nil {
+			return nil, err
+		}
+		out, err := change(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		return out, nil
+	}
+}
+
+// exposeUnlessNode is Expose, except that a node has its address already.
+func (e *Exposer) exposeUnlessNode(ctx context.Context, req Request) (Changed, error) {
+	if e.o.Node && len(req.Publish)+len(req.Import) == 0 {
+		return Changed{}, &api.Error{
+			Msg:  "this host runs in node mode, so it is on the mesh already",
+			Tip:  "`weft status` shows its address",
+			Code: 409,
+		}
+	}
+	return e.Expose(ctx, req)
+}
