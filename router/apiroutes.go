@@ -11,15 +11,17 @@ import (
 	"weft/peer"
 	"weft/router/internal/admission"
 	"weft/router/internal/dnsapi"
+	"weft/router/internal/guard"
 	"weft/router/page"
 	"weft/router/report"
 )
 
 // Routes returns the router's HTTP API.
 func (r *Router) Routes() []api.Route {
-	return slices.Concat(page.Routes(r.pageReport, r.diagnostics.LinksOf), r.readRoutes(), r.writeRoutes(),
+	denials := guard.Denials{Read: r.host.Denied, Report: r.Report}
+	return slices.Concat(page.Routes(denials.PageReport, r.diagnostics.LinksOf), r.readRoutes(), r.writeRoutes(),
 		r.containers.Routes(), r.containers.WorkloadRoutes(), r.exposer.Routes(), r.clients.Routes(),
-		r.admission().Routes(), r.nameRoutes(), r.routes.Routes())
+		r.admission().Routes(), r.nameRoutes(), r.routes.Routes(), denials.Routes())
 }
 
 // readRoutes returns the routes that need only read access.
@@ -39,7 +41,6 @@ func (r *Router) readRoutes() []api.Route {
 		read("/report", func(context.Context, *api.Request) (any, error) { return r.Report(), nil }),
 		read("/dead-peers", r.getDeadPeers),
 		read("/ps", r.getPS),
-		read("/denied", r.getDenied),
 		read("/services", r.getServices),
 		read("/domain", func(context.Context, *api.Request) (any, error) { return r.o.Domain + ".\n", nil }),
 		read("/dns-address", func(context.Context, *api.Request) (any, error) {

@@ -1,4 +1,4 @@
-package router
+package guard
 
 import (
 	"cmp"
@@ -9,8 +9,20 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/api"
+	"weft/host"
 	"weft/router/report"
 )
+
+// Denials reports the connections that access rules and network policies have recently denied.
+type Denials struct {
+	Read   func() (all []host.Denial, full bool, err error) // see host.Host.Denied
+	Report func() report.Report                             // supplies the names of the addresses
+}
+
+// Routes returns the API route of `weft denied`.
+func (ds Denials) Routes() []api.Route {
+	return []api.Route{{Method: "GET", Path: "/denied", Read: true, Handle: ds.getDenied}}
+}
 
 var protocolNames = map[uint8]string{
 	unix.IPPROTO_ICMP:   "icmp",
@@ -21,8 +33,8 @@ var protocolNames = map[uint8]string{
 }
 
 // denied reads the recent denials from the kernel. It calls names only if there are any.
-func (r *Router) denied(names func() report.Report) (report.Denied, error) {
-	denials, full, err := r.host.Denied()
+func (ds Denials) denied(names func() report.Report) (report.Denied, error) {
+	denials, full, err := ds.Read()
 	if err != nil {
 		return report.Denied{}, fmt.Errorf("read the denied connections from the firewall: %w", err)
 	}
@@ -48,8 +60,8 @@ func (r *Router) denied(names func() report.Report) (report.Denied, error) {
 	return out, nil
 }
 
-func (r *Router) getDenied(_ context.Context, q *api.Request) (any, error) {
-	denied, err := r.denied(r.Report)
+func (ds Denials) getDenied(_ context.Context, q *api.Request) (any, error) {
+	denied, err := ds.denied(ds.Report)
 	switch {
 	case err != nil:
 		return nil, err
@@ -59,10 +71,10 @@ func (r *Router) getDenied(_ context.Context, q *api.Request) (any, error) {
 	return report.RenderDenied(denied, time.Now()), nil
 }
 
-// pageReport is the report for the web UI. Other reports omit the denials, so that a flood cannot slow them down.
-func (r *Router) pageReport() report.Report {
-	rep := r.Report()
-	denied, err := r.denied(func() report.Report { return rep })
+// PageReport is the report for the web UI. Other reports omit the denials, so that a flood cannot slow them down.
+func (ds Denials) PageReport() report.Report {
+	rep := ds.Report()
+	denied, err := ds.denied(func() report.Report { return rep })
 	if err != nil {
 		rep.Router.Notices = append(rep.Router.Notices, "cannot "+err.Error())
 	}
