@@ -15,7 +15,7 @@ import (
 
 // listLabels are the labels whose value is a list. Podman splits a container's network options at commas, so a plus
 // sign separates the items there.
-var listLabels = []string{"weft.allow", "weft.balance", "weft.service"}
+var listLabels = []string{workload.LabelAllow, workload.LabelBalance, workload.LabelService}
 
 // request builds the router's request. Labels come from the network's options, the container's labels and its own
 // options for this network, in ascending order of precedence.

@@ -7,10 +7,33 @@ import (
 	"strings"
 )
 
-// labels are the labels that weft reads. Package attach gives them their meaning.
-var labels = []string{
-	"weft.allow", "weft.balance", "weft.balance.affinity", "weft.service", "weft.port", "weft.txt",
-	"weft.without-dns", "weft.hostname",
+// The labels that weft reads. Package attach gives them their meaning, and docs/labels.md describes their values.
+const (
+	LabelAllow      = "weft.allow"
+	LabelBalance    = "weft.balance"
+	LabelAffinity   = "weft.balance.affinity"
+	LabelService    = "weft.service"
+	LabelPort       = "weft.port"
+	LabelText       = "weft.txt"
+	LabelWithoutDNS = "weft.without-dns"
+	LabelHostname   = "weft.hostname"
+)
+
+type label struct {
+	name     string
+	internal bool // weft sets it itself, so messages do not list it
+}
+
+// labels lists every label. Other keys that start with "weft." are reported as unknown.
+var labels = []label{
+	{name: LabelAllow},
+	{name: LabelBalance},
+	{name: LabelAffinity},
+	{name: LabelService},
+	{name: LabelPort},
+	{name: LabelText},
+	{name: LabelWithoutDNS},
+	{name: LabelHostname, internal: true},
 }
 
 // maxKey is the length of a label key that is compared and shown, in bytes.
@@ -18,10 +41,11 @@ const maxKey = 80
 
 // IsAllowLabel reports whether a label holds access rules. It disregards letter case and surrounding spaces,
 // because ignoring such a label would leave the workload open.
-func IsAllowLabel(key string) bool { return strings.EqualFold(strings.TrimSpace(key), labels[0]) }
+func IsAllowLabel(key string) bool { return strings.EqualFold(strings.TrimSpace(key), LabelAllow) }
 
 func isOwnLabel(key string) bool {
-	return slices.Contains(labels, key) || IsAllowLabel(key) || strings.HasPrefix(key, "weft.txt.")
+	return slices.ContainsFunc(labels, func(l label) bool { return l.name == key }) ||
+		IsAllowLabel(key) || strings.HasPrefix(key, LabelText+".")
 }
 
 // IsLabel reports whether weft reads or publishes a label.
@@ -39,7 +63,12 @@ func CheckLabel(key string) error {
 		return fmt.Errorf("unknown label %s: did you mean %s?", ShowKey(key), meant)
 	}
 	if strings.HasPrefix(strings.ToLower(strings.TrimSpace(key)), "weft.") {
-		documented := labels[:len(labels)-1]
+		var documented []string
+		for _, l := range labels {
+			if !l.internal {
+				documented = append(documented, l.name)
+			}
+		}
 		return fmt.Errorf("unknown label %s: weft supports %s", ShowKey(key), strings.Join(documented, ", "))
 	}
 	return nil
@@ -63,17 +92,17 @@ func similarLabel(key string) (best string) {
 	if strings.HasPrefix(key, "weft") {
 		least = 3
 	}
-	for _, label := range labels {
-		if d := distance(key, fold(label)); d < least {
-			best, least = label, d
+	for _, l := range labels {
+		if d := distance(key, fold(l.name)); d < least {
+			best, least = l.name, d
 		}
 	}
 	if best != "" {
 		return best
 	}
-	for _, label := range labels { // weft.allow-from, or a key that includes its value
-		if strings.HasPrefix(key, fold(label)) && len(label) > len(best) {
-			best = label
+	for _, l := range labels { // weft.allow-from, or a key that includes its value
+		if strings.HasPrefix(key, fold(l.name)) && len(l.name) > len(best) {
+			best = l.name
 		}
 	}
 	return best

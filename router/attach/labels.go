@@ -5,13 +5,14 @@ import (
 	"net/netip"
 	"slices"
 
+	"weft/internal/workload"
 	"weft/router/payload"
 	"weft/router/report"
 )
 
 // LabelWithoutDNS, with the value "true", keeps a container on a weft network from registering and
 // resolving mesh names. The API proxy sets it for `weft launch --without-dns`.
-const LabelWithoutDNS = "weft.without-dns"
+const LabelWithoutDNS = workload.LabelWithoutDNS
 
 // labelState is what a container's labels mean beyond its DNS records. It is stored, so that it survives a
 // restart of the router while Docker is not responding.

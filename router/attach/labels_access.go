@@ -15,7 +15,7 @@ import (
 )
 
 // LabelAllow lists the sources and ports from which a container accepts mesh connections.
-const LabelAllow = "weft.allow"
+const LabelAllow = workload.LabelAllow
 
 // Access holds a container's access rules. They are stored with its attachment.
 type Access struct {

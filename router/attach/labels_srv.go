@@ -16,9 +16,9 @@ import (
 // Labels that declare a container's services. SERVICE is an RFC 6335 name such as "http", followed by "/udp"
 // for UDP. Multiple services are separated by commas.
 const (
-	labelService = "weft.service" // SERVICE[/PROTO][=PORT],…
-	labelPort    = "weft.port"    // default PORT; without it, the lowest exposed port
-	labelText    = "weft.txt"     // a TXT record; weft.txt.KEY=VALUE yields KEY=VALUE
+	labelService = workload.LabelService // SERVICE[/PROTO][=PORT],…
+	labelPort    = workload.LabelPort    // default PORT; without it, the lowest exposed port
+	labelText    = workload.LabelText    // a TXT record; weft.txt.KEY=VALUE yields KEY=VALUE
 )
 
 // offer is a service, port or TXT string that a container advertises.
@@ -173,13 +173,4 @@ func aliasServices(os []offer, aliases []string, domain, target string, f func(a
 			}
 		}
 	}
-}
-
-// sameDetails reports whether a and b agree in everything that applySpec sets.
-func (a *attachment) sameDetails(b *attachment) bool {
-	return a.starting == b.starting && a.Unhealthy == b.Unhealthy && a.HostsFile == b.HostsFile &&
-		slices.Equal(a.Servers, b.Servers) && slices.Equal(a.Offers, b.Offers) &&
-		slices.Equal(a.Aliases, b.Aliases) && a.Docker.equal(b.Docker) && a.WithoutDNS == b.WithoutDNS &&
-		a.Labels.equal(b.Labels) && slices.Equal(a.Balance, b.Balance) && a.Readiness.equal(b.Readiness) &&
-		a.Affinity == b.Affinity && a.Access == b.Access && slices.Equal(a.OneOff, b.OneOff)
 }

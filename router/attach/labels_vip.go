@@ -7,14 +7,15 @@ import (
 
 	"weft/dns"
 	"weft/internal/textinput"
+	"weft/internal/workload"
 	"weft/router/payload"
 )
 
 // labelBalance makes a container a replica of names that resolve to a virtual IP: NAME[,NAME…].
-const labelBalance = "weft.balance"
+const labelBalance = workload.LabelBalance
 
 // labelAffinity, with the value "client", keeps each client of those names on one replica.
-const labelAffinity = "weft.balance.affinity"
+const labelAffinity = workload.LabelAffinity
 
 // clientAffinity reports whether labelAffinity applies, and otherwise describes why it has no effect.
 func clientAffinity(labels map[string]string) (on bool, warnings []string) {

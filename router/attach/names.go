@@ -11,6 +11,7 @@ import (
 	"weft/api"
 	"weft/dns"
 	"weft/host"
+	"weft/internal/workload"
 	"weft/ipam"
 	"weft/router/payload"
 )
@@ -37,7 +38,7 @@ func (t Spec) defaultName(domain string) string {
 
 // LabelHostname marks a container whose hostname the API proxy derived from its Docker name. Its value is that
 // hostname, because images committed from the container inherit the label.
-const LabelHostname = "weft.hostname"
+const LabelHostname = workload.LabelHostname
 
 // AddName adds a DNS name to the given addresses of a container, or to all if ips is empty. An empty fqdn means
 // the container's default name. It returns the name and the addresses.

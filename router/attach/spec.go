@@ -3,6 +3,7 @@ package attach
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -79,6 +80,16 @@ func (a *attachment) applySpec(t Spec, domain string) {
 	if len(a.OneOff) > 0 {
 		a.Labels = labelState{Warnings: a.Labels.Warnings}
 	}
+}
+
+// sameDetails reports whether a and b agree in everything that applySpec may change while a container runs.
+// Only a change that it notices is stored and announced.
+func (a *attachment) sameDetails(b *attachment) bool {
+	return a.starting == b.starting && a.Unhealthy == b.Unhealthy && a.HostsFile == b.HostsFile &&
+		slices.Equal(a.Servers, b.Servers) && slices.Equal(a.Offers, b.Offers) &&
+		slices.Equal(a.Aliases, b.Aliases) && a.Docker.equal(b.Docker) && a.WithoutDNS == b.WithoutDNS &&
+		a.Labels.equal(b.Labels) && slices.Equal(a.Balance, b.Balance) && a.Readiness.equal(b.Readiness) &&
+		a.Affinity == b.Affinity && a.Access == b.Access && slices.Equal(a.OneOff, b.OneOff)
 }
 
 // resolve builds the Spec for a Docker name or ID, netns:/path or pid:N. The container must be running.
