@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"weft/internal/statedb"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/internal/replicated"
@@ -22,16 +23,10 @@ import (
 // bucket holds each record of the history as JSON under the key "SUBNET NAME".
 const bucket = "networkhistory"
 
-// Store is the state file.
-type Store interface {
-	Load(bucket string) (map[string][]byte, error)
-	Apply(bucket string, put map[string][]byte, del []string) error
-}
-
 // Options are the dependencies of a Tracker.
 type Options struct {
 	Self  peer.ID
-	File  Store
+	File  statedb.Store
 	Log   *slog.Logger
 	State func() *mesh.State
 	// Members returns the other hosts that may still run containers. While the router is starting, it also returns
@@ -69,17 +64,20 @@ type snapshot struct {
 
 // NewTracker loads the history, and registers the oplog entries that announce networks.
 func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
-	stored, err := o.File.Load(bucket)
+	ignore := func(text string, _ error) error {
+		o.Log.Warn("ignoring a corrupt record of a network in the state file", "name", text)
+		return nil
+	}
+	stored, err := statedb.LoadJSON[record](o.File, bucket, ignore)
 	if err != nil {
 		return nil, fmt.Errorf("load the history of networks: %w", err)
 	}
 	t := &Tracker{o: o, stored: history{}}
-	for text, value := range stored {
+	for text, r := range stored {
 		subnet, name, _ := strings.Cut(text, " ")
 		p, _ := netip.ParsePrefix(subnet) // an invalid one fails Valid
-		var r record
-		if json.Unmarshal(value, &r) != nil || !(payload.Network{Name: name, Subnet: p}).Valid() || !p.Addr().Is4() {
-			o.Log.Warn("ignoring a corrupt record of a network in the state file", "name", text)
+		if !(payload.Network{Name: name, Subnet: p}).Valid() || !p.Addr().Is4() {
+			_ = ignore(text, nil)
 			continue
 		}
 		t.stored[key{name, p}] = r

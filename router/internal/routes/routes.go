@@ -15,7 +15,6 @@ package routes
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"net/netip"
@@ -26,6 +25,7 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/statedb"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/internal/directory"
@@ -38,11 +38,6 @@ const bucket = "routes"
 // stored is the value of a prefix in the state file.
 type stored struct {
 	Networks []string
-}
-
-type store interface {
-	Load(bucket string) (map[string][]byte, error)
-	Apply(bucket string, put map[string][]byte, del []string) error
 }
 
 // Kernel is the part of host.Host that a Feature reads.
@@ -62,7 +57,7 @@ type Tunnels interface {
 // Options are the settings and dependencies of a Feature.
 type Options struct {
 	Accept  []netip.Prefix // as Inputs.Accept
-	File    store
+	File    statedb.Store
 	Log     *slog.Logger
 	Entries *replicated.Registry
 	Kernel  Kernel
@@ -98,20 +93,22 @@ var kind = replicated.Kind[payload.Route]{
 
 // New loads the stored routes and registers their oplog entries.
 func New(o Options) (*Feature, error) {
-	values, err := o.File.Load(bucket)
+	corrupt := func(key string, err error) error {
+		return &api.Error{
+			Msg: fmt.Sprintf("cannot read the route %q from the state file", key),
+			Err: err,
+			Tip: "restore STATE-DIR from a backup",
+		}
+	}
+	values, err := statedb.LoadJSON[stored](o.File, bucket, corrupt)
 	if err != nil {
 		return nil, err
 	}
 	own := map[netip.Prefix]stored{}
-	for key, b := range values {
-		var s stored
+	for key, s := range values {
 		prefix, err := netip.ParsePrefix(key)
-		if err := cmp.Or(err, json.Unmarshal(b, &s)); err != nil {
-			return nil, &api.Error{
-				Msg: fmt.Sprintf("cannot read the route %q from the state file", key),
-				Err: err,
-				Tip: "restore STATE-DIR from a backup",
-			}
+		if err != nil {
+			return nil, corrupt(key, err)
 		}
 		own[prefix] = s
 	}

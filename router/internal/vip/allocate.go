@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"hash/crc32"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -13,13 +14,8 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/statedb"
 )
-
-// Store is the state file.
-type Store interface {
-	Load(bucket string) (map[string][]byte, error)
-	Apply(bucket string, put map[string][]byte, del []string) error
-}
 
 const (
 	// bucket holds a lease as JSON under its address.
@@ -48,24 +44,18 @@ type lease struct {
 func (l lease) compare(o lease) int { return l.Addr.Compare(o.Addr) }
 
 // loadLeases returns the stored leases, sorted by address.
-func loadLeases(file Store) (leases []lease, err error) {
-	stored, err := file.Load(bucket)
+func loadLeases(file statedb.Store) ([]lease, error) {
+	stored, err := statedb.LoadJSON[lease](file, bucket, func(addr string, err error) error {
+		return fmt.Errorf("%s: %w", addr, err)
+	})
 	if err != nil {
 		return nil, fmt.Errorf("load virtual IPs: %w", err)
 	}
-	for name, value := range stored {
-		var l lease
-		if err := json.Unmarshal(value, &l); err != nil {
-			return nil, fmt.Errorf("load virtual IP %s: %w", name, err)
-		}
-		leases = append(leases, l)
-	}
-	slices.SortFunc(leases, lease.compare)
-	return leases, nil
+	return slices.SortedFunc(maps.Values(stored), lease.compare), nil
 }
 
 // storeLeases writes the changes of a plan atomically.
-func storeLeases(file Store, p plan) error {
+func storeLeases(file statedb.Store, p plan) error {
 	if len(p.put)+len(p.del) == 0 {
 		return nil
 	}

@@ -19,6 +19,7 @@ import (
 
 	"weft/dns"
 	"weft/host"
+	"weft/internal/statedb"
 	"weft/internal/wait"
 	"weft/router/report"
 )
@@ -32,7 +33,7 @@ type Kernel interface {
 // Options configures a [Balancer].
 type Options struct {
 	Kernel Kernel
-	File   Store
+	File   statedb.Store
 	Log    *slog.Logger
 	Domain string
 	InUse  func() []netip.Prefix // the subnets in use on any host

@@ -17,7 +17,6 @@ package wgclients
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -30,6 +29,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/statedb"
 	"weft/internal/wait"
 	"weft/peer"
 	"weft/router/internal/directory"
@@ -67,14 +67,9 @@ type Addresses interface {
 	Release(ctx context.Context, name string) error
 }
 
-type store interface {
-	Load(bucket string) (map[string][]byte, error)
-	Apply(bucket string, put map[string][]byte, del []string) error
-}
-
 // Options are the dependencies of a Registry.
 type Options struct {
-	File       store
+	File       statedb.Store
 	Addresses  Addresses
 	Reserved   func() map[string][]netip.Prefix // as Inputs.Reserved
 	Log        *slog.Logger
@@ -103,21 +98,18 @@ type Registry struct {
 
 // New loads the stored clients.
 func New(o Options) (*Registry, error) {
-	stored, err := o.File.Load(bucket)
+	all, err := statedb.LoadJSON[Client](o.File, bucket, func(name string, err error) error {
+		return &api.Error{
+			Msg: fmt.Sprintf("cannot read the WireGuard client %q from the state file", name),
+			Err: err,
+			Tip: "restore STATE-DIR from a backup, or remove this host with `weft reset --force` and launch it again",
+		}
+	})
 	if err != nil {
 		return nil, err
 	}
-	all := map[string]Client{}
-	for name, b := range stored {
-		c := Client{Name: name}
-		if err := json.Unmarshal(b, &c); err != nil {
-			return nil, &api.Error{
-				Msg: fmt.Sprintf("cannot read the WireGuard client %q from the state file", name),
-				Err: err,
-				Tip: "restore STATE-DIR from a backup, " +
-					"or remove this host with `weft reset --force` and launch it again",
-			}
-		}
+	for name, c := range all {
+		c.Name = name
 		all[name] = c
 	}
 	r := &Registry{o: o, started: time.Now()}
