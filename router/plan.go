@@ -15,6 +15,7 @@ import (
 	"weft/peer"
 	"weft/router/attach"
 	"weft/router/internal/guard"
+	"weft/router/internal/ipv6"
 	"weft/router/internal/routes"
 	"weft/router/internal/wgclients"
 	"weft/router/payload"
@@ -58,7 +59,7 @@ type inputs struct {
 	Reserved map[string][]netip.Prefix // their addresses by name, without those that other hosts own
 	Access   guard.Observed
 	Routes   routes.Inputs
-	IPv6     ipv6Inputs
+	IPv6     ipv6.Inputs
 }
 
 // plan is the desired state of the host, except for DNS records and virtual IPs: the names loop applies those, so that
@@ -117,7 +118,7 @@ func makePlan(in inputs) plan {
 		Owners:   sourceOwners(in, p),
 	})
 	p.Host.Clients, p.Host.Access = p.Clients.Host, p.Access.Host()
-	planIPv6(&p, in)
+	p.Host.IPv6, p.IPv6Hosts = in.IPv6.Range, ipv6.AddToPeers(p.Peers, in.IPv6, in.Self, in.Hosts, in.Local)
 	planRoutes(&p, in.Routes, in.Local)
 	return p
 }

@@ -12,6 +12,7 @@ import (
 	"weft/mesh/wire"
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/internal/ipv6"
 	"weft/router/payload"
 )
 
@@ -19,15 +20,15 @@ func TestPlanIPv6(t *testing.T) {
 	r := dualstack.ForMesh(secret.MeshID{9}.Control())
 	own := pfx("172.30.5.2/24")
 	// Host 2 owns half of the range, host 3 is behind a path with a low MTU, and host 4 runs an older release.
-	planWith := func(ipv6 ipv6Inputs) plan {
+	planWith := func(v6 ipv6.Inputs) plan {
 		return planOf(4, func(in *inputs) {
-			in.IPv6 = ipv6
+			in.IPv6 = v6
 			for i := range in.Hosts[:3] {
 				in.Hosts[i].Record.Ext = []wire.TLV{{Type: 16, Value: []byte{byte(mesh.FeatureIPv6)}}}
 			}
 			in.PathMTU = func(k peer.Key, _ int) int { return map[byte]int{2: 1280, 3: 1264, 4: 1420}[k[0]] }
 			in.Local = []attach.Local{{Key: "a", Running: true, Addrs: []netip.Prefix{own}}}
-			in.Local[0].IPv6 = ipv6.Range.Subnets(in.Local[0].Addrs)
+			in.Local[0].IPv6 = v6.Range.Subnets(in.Local[0].Addrs)
 			in.Claims = []payload.Claim{
 				{Addr: pfx("172.30.5.3/24"), Host: peer.ID{3}},
 				{Addr: pfx("172.30.5.4/24"), Host: peer.ID{4}},
@@ -46,7 +47,7 @@ func TestPlanIPv6(t *testing.T) {
 	}
 	same := func(a, b [3][]netip.Prefix) bool { return slices.EqualFunc(a[:], b[:], slices.Equal) }
 
-	p := planWith(ipv6Inputs{Range: r})
+	p := planWith(ipv6.Inputs{Range: r})
 	want := [3][]netip.Prefix{{r.Subnet(pfx("10.40.0.0/13"))}, {r.Subnet(pfx("172.30.5.3/32"))}}
 	if !same(twins(p), want) {
 		t.Errorf("the allowed IPs have the twins %v, want %v", twins(p), want)
@@ -57,7 +58,7 @@ func TestPlanIPv6(t *testing.T) {
 	if p.Host.IPv6 != r || len(p.Host.Local[0].IPv6) != 1 || !p.Peers[1].IPv6 {
 		t.Errorf("the host's configuration: %+v", p.Host)
 	}
-	for _, off := range []ipv6Inputs{{}, {Range: r, Unable: true}} {
+	for _, off := range []ipv6.Inputs{{}, {Range: r, Unable: true}} {
 		if p := planWith(off); !same(twins(p), [3][]netip.Prefix{}) || len(p.IPv6Hosts) > 0 || p.Host.IPv6 != off.Range {
 			t.Errorf("%+v: allowed IPs %v, hosts %v, range %v", off, twins(p), p.IPv6Hosts, p.Host.IPv6)
 		}

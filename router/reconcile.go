@@ -122,7 +122,6 @@ func (r *Router) observe() *view {
 		}
 	}
 	v.Directory = r.observeDirectory(v)
-	r.dualStack.Update(v.State)
 	v.Plan = makePlan(r.planInputs(v, largest, released))
 	for _, s := range v.Plan.Host.DNS {
 		v.Servers = append(v.Servers, s.Addr())
@@ -133,6 +132,14 @@ func (r *Router) observe() *view {
 	r.tunnels.Plan(v.Plan.Peers, v.Plan.KeyDisputes)
 	r.tunnels.PlanClients(v.Plan.Clients.Peers)
 	return v
+}
+
+// publishView makes operations use a new view.
+func (r *Router) publishView(v *view) {
+	r.view.Store(v)
+	if r.ipv6.Adopt(v.Plan.IPv6Hosts) {
+		r.names.Wake()
+	}
 }
 
 // planInputs collects what the plan depends on. applyMu must be held.
@@ -184,7 +191,7 @@ func (r *Router) planInputs(v *view, largest mtus, released []netip.Addr) inputs
 
 		Clients:  clients,
 		Reserved: reserved,
-		IPv6:     r.observeIPv6(local, largest.device),
+		IPv6:     r.ipv6.Observe(st, local, largest.device),
 		Access:   r.guard.Observe(local, v.Directory.Networks, synced),
 		Routes:   r.routes.Observe(st, v.members(), v.Directory.Networks),
 	}
@@ -248,7 +255,8 @@ func (r *Router) applyLocal(v *view) []error {
 	for _, l := range v.Plan.Host.Local {
 		containers = append(containers, l.Addrs)
 	}
-	ranges, err := r.names.Apply(v.Plan.Host.Covered, r.reverseZones(v), containers, v.Plan.Host.DNS)
+	reverse := r.ipv6.WithReverseZone(v.Plan.Reverse)
+	ranges, err := r.names.Apply(v.Plan.Host.Covered, reverse, containers, v.Plan.Host.DNS)
 	if err != nil {
 		errs = append(errs, err)
 	}

@@ -101,9 +101,8 @@ type components struct {
 	diagnostics *diagnostics.Service
 	guard       *guard.Guard
 	policy      networkPolicy
-	ipv6        ipv6State
+	ipv6        *ipv6.Feature
 	catalog     *catalog.Feature
-	dualStack   *ipv6.Registry
 	targets     *targets.Book
 }
 
@@ -195,8 +194,10 @@ func New(o Options) (_ *Router, err error) {
 		}
 	}
 	r.host = host.New(r.log)
-	if err := r.enableIPv6(); err != nil {
-		return nil, err
+	if o.IPv6 { // a low MTU is not fatal, because it depends on the peers and may change
+		if err := host.CheckIPv6(0); err != nil {
+			return nil, err
+		}
 	}
 	if r.member.Founded {
 		if err := r.checkFounding(r.member.Founding); err != nil {

@@ -27,7 +27,7 @@ func (r *Router) Report() report.Report {
 	rep := report.Report{Version: r.o.Version, Router: r.routerReport(v, st, names)}
 	rep.IPAM = r.space.Report()
 	rep.DNS = r.names.Report()
-	r.reportIPv6(&rep)
+	r.ipv6.AddToReport(&rep)
 	rep.VirtualIPs = r.balancer.Report()
 	rep.Networks = v.networkReport()
 	rep.Attachments = r.containers.Report(nil)

@@ -43,7 +43,7 @@ func (r *Router) makeParts(init space.Init) (err error) {
 	}
 	r.space = r.newSpace(init)
 	r.multicast = r.newMulticast()
-	r.dualStack = r.newDualStack()
+	r.ipv6 = r.newIPv6()
 	if r.balancer, err = r.newBalancer(); err != nil {
 		return err
 	}
@@ -171,6 +171,9 @@ func (r *Router) namesOptions() names.Options {
 	}
 	return n
 }
+
+// servedTable adds what this host derives to the mesh's DNS records: virtual IPs and IPv6 addresses.
+func (r *Router) servedTable(t *dns.Table) *dns.Table { return r.ipv6.WithAAAA(r.balancer.Update(t)) }
 
 // localRecords returns the names, multicast memberships and address claims that this host should announce, and
 // whether they have changed.
@@ -339,7 +342,7 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		Ephemeral:    o.ephemeralTimeout(),
 		Log:          r.log,
 
-		VaryingFeatures: r.ipv6.features,
+		VaryingFeatures: r.ipv6.Features,
 
 		Founding:  r.member.Founding,
 		Accept:    r.mayJoin,

@@ -1,99 +1,135 @@
-// Package ipv6 tracks which workloads in the mesh are dual-stack, for DNS and reports. Each host announces its
-// dual-stack subnets in its oplog. Hosts on older releases announce none, so their workloads get no AAAA records.
+// Package ipv6 is this host's part in dual-stack networks. Every IPv6 address is the twin of an IPv4 address, so the
+// package only tracks who has twins, and adds them to the plan, to DNS and to reports.
 //
-// The package starts no goroutine. Reconciliation calls [Registry.Update], and lookups take no lock.
+// Each host announces its dual-stack subnets in its oplog. Hosts on older releases announce none, so their workloads
+// get no AAAA records. Package attach decides which local workloads are dual-stack.
+//
+// The package starts no goroutine. Reconciliation calls [Feature.Observe], [AddToPeers] and [Feature.Adopt], and
+// lookups take no lock.
 package ipv6
 
 import (
+	"maps"
 	"net/netip"
+	"slices"
 	"sync/atomic"
 
+	"weft/dns"
+	"weft/internal/dualstack"
 	"weft/mesh"
 	"weft/peer"
+	"weft/router/attach"
 	"weft/router/internal/replicated"
 	"weft/router/payload"
+	"weft/router/report"
 )
 
-var kind = replicated.Kind[payload.DualStack]{
-	ID:      mesh.KindIPv6,
-	Name:    "dual-stack subnets",
-	Encode:  payload.EncodeDualStack,
-	Parse:   payload.ParseDualStack,
-	Compare: payload.DualStack.Compare,
-}
-
-// Options are the dependencies of a Registry.
+// Options are the settings and dependencies of a Feature.
 type Options struct {
 	Self    peer.ID
+	Range   dualstack.Range // the mesh's
+	Always  bool            // the host uses IPv6 before it has a dual-stack workload
+	Entries *replicated.Registry
+
 	Local   func() []payload.DualStack // describes this host's workloads
-	Reaches func(peer.ID) bool         // reports whether IPv6 works between this host and another; must not block
+	Check   func(mtu int) error        // see host.CheckIPv6
+	Refresh func()                     // publishes the host's record again, after Features has changed
 }
 
-// Registry implements dns.DualStack. Hosts are identified by the text form of their peer ID.
-type Registry struct {
-	o       Options
-	set     *replicated.Set[payload.DualStack]
-	current atomic.Pointer[snapshot]
+// Feature holds what this host knows about IPv6 in the mesh. It is safe for concurrent use.
+type Feature struct {
+	o        Options
+	registry *registry
+	// used is set from the first dual-stack workload until the router exits, so that short-lived containers do not
+	// each rewrite the firewall and the allowed IPs of all peers.
+	used atomic.Bool
+	// unable means that the last check found that this host cannot carry IPv6.
+	unable    atomic.Bool
+	reachable atomic.Pointer[map[peer.ID]bool] // nil before the first Adopt
 }
 
-// snapshot is immutable.
-type snapshot struct {
-	self  host
-	hosts map[string]host // only those with a dual-stack subnet
+// New registers the oplog entries.
+func New(o Options) *Feature {
+	f := &Feature{o: o}
+	f.used.Store(o.Always)
+	f.registry = newRegistry(o.Entries, registryOptions{Self: o.Self, Local: o.Local, Reaches: f.reaches})
+	return f
 }
 
-type host struct {
-	id     peer.ID
-	values map[payload.DualStack]bool
-}
-
-func newHost(id peer.ID, values []payload.DualStack) host {
-	h := host{id, make(map[payload.DualStack]bool, len(values))}
-	for _, v := range values {
-		h.values[v] = true
+// Features returns what this host advertises. That does not depend on whether it uses IPv6, so a host's first
+// dual-stack workload need not wait for its peers to learn of it.
+func (f *Feature) Features() mesh.Features {
+	if f.unable.Load() {
+		return 0
 	}
-	return h
+	return mesh.FeatureIPv6
 }
 
-func (h host) has(addr netip.Prefix) bool {
-	return len(h.values) > 0 && h.values[payload.DualStack{Prefix: addr.Masked()}] &&
-		!h.values[payload.DualStack{Prefix: addr, Except: true}]
+// Check returns an error with a hint if this host cannot carry dual-stack workloads. An MTU of 0 is not checked.
+// Check updates the host's record if the result has changed.
+func (f *Feature) Check(mtu int) error {
+	err := f.o.Check(mtu)
+	if unable := err != nil; f.unable.Swap(unable) != unable {
+		f.o.Refresh()
+	}
+	return err
 }
 
-// New registers the oplog entries, and returns a Registry that is empty until the first Update.
-func New(entries *replicated.Registry, o Options) *Registry {
-	r := &Registry{o: o, set: replicated.Register(entries, kind, o.Local)}
-	r.current.Store(new(snapshot))
-	return r
+// Observe reads the oplogs, and returns the inputs of the next plan. Reading sysctls is slow, so a host that does not
+// use IPv6 checks them only in its first pass. Calls must not be concurrent.
+func (f *Feature) Observe(st *mesh.State, local []attach.Local, mtu int) (in Inputs) {
+	f.registry.Update(st)
+	if slices.ContainsFunc(local, func(l attach.Local) bool { return len(l.IPv6) > 0 }) {
+		f.used.Store(true)
+	}
+	if f.used.Load() {
+		in.Range = f.o.Range
+	}
+	if in.Range.IsValid() || f.reachable.Load() == nil {
+		in.Unable = f.Check(mtu) != nil
+	}
+	return in
 }
 
-// Update reads the other hosts' oplogs and this host's workloads. Calls must not be concurrent.
-func (r *Registry) Update(st *mesh.State) {
-	all := r.set.All(st)
-	all[r.o.Self] = r.o.Local() // its oplog may lag
-	s := &snapshot{hosts: map[string]host{}}
-	for id, values := range all {
-		if len(values) > 0 {
-			s.hosts[id.String()] = newHost(id, values)
+// Adopt takes the result of [AddToPeers], and reports whether it has changed, and with it the AAAA records.
+func (f *Feature) Adopt(reachable map[peer.ID]bool) (changed bool) {
+	old := f.reachable.Swap(&reachable)
+	return old != nil && !maps.Equal(*old, reachable)
+}
+
+func (f *Feature) reaches(id peer.ID) bool {
+	all := f.reachable.Load()
+	return all != nil && (*all)[id]
+}
+
+// WithAAAA returns a table that also answers with the IPv6 addresses of dual-stack workloads.
+func (f *Feature) WithAAAA(t *dns.Table) *dns.Table {
+	if !f.registry.InUse() {
+		return t
+	}
+	return t.WithIPv6(f.o.Range.Prefix(), f.registry)
+}
+
+// WithReverseZone adds the mesh's IPv6 prefix to the ranges whose PTR queries are answered here, if it is in use.
+func (f *Feature) WithReverseZone(ranges []netip.Prefix) []netip.Prefix {
+	if !f.registry.InUse() {
+		return ranges
+	}
+	return append(slices.Clone(ranges), f.o.Range.Prefix())
+}
+
+// AddToReport adds the mesh's IPv6 prefix and the IPv6 addresses of names to a report.
+func (f *Feature) AddToReport(rep *report.Report) {
+	if !f.registry.InUse() {
+		return
+	}
+	rep.Router.IPv6Range = f.o.Range.Prefix()
+	if rep.DNS == nil {
+		return
+	}
+	for i, e := range rep.DNS.Entries {
+		if e.Subnet.IsValid() && f.registry.Has(e.Peer, netip.PrefixFrom(e.Address, e.Subnet.Bits())) {
+			rep.DNS.Entries[i].IPv6Address = f.o.Range.Addr(e.Address)
 		}
 	}
-	s.self = s.hosts[r.o.Self.String()]
-	r.current.Store(s)
-}
-
-// InUse reports whether any host has a dual-stack subnet.
-func (r *Registry) InUse() bool { return len(r.current.Load().hosts) > 0 }
-
-// Local reports whether an IPv4 address on this host, with the length of its subnet, has an IPv6 counterpart.
-func (r *Registry) Local(addr netip.Prefix) bool { return r.current.Load().self.has(addr) }
-
-// Has is like Local for an address on any host.
-func (r *Registry) Has(host string, addr netip.Prefix) bool {
-	return r.current.Load().hosts[host].has(addr)
-}
-
-// Reaches reports whether local workloads can use IPv6 with the dual-stack workloads of a host.
-func (r *Registry) Reaches(host string) bool {
-	h, ok := r.current.Load().hosts[host]
-	return ok && r.o.Reaches(h.id)
 }

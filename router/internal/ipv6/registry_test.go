@@ -14,7 +14,7 @@ func TestRegistry(t *testing.T) {
 	p := netip.MustParsePrefix
 	self, far, narrow, old := peer.ID{1}, peer.ID{2}, peer.ID{3}, peer.ID{4}
 	values := []payload.DualStack{{Prefix: p("10.32.0.0/12")}, {Prefix: p("10.32.0.9/12"), Except: true}}
-	r := New(new(replicated.Registry), Options{
+	r := newRegistry(new(replicated.Registry), registryOptions{
 		Self:    self,
 		Local:   func() []payload.DualStack { return values },
 		Reaches: func(id peer.ID) bool { return id != narrow },

@@ -1,0 +1,53 @@
+package ipv6
+
+import (
+	"net/netip"
+	"slices"
+
+	"weft/internal/dualstack"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/attach"
+	"weft/router/tunnel"
+)
+
+// Inputs is what a plan needs to know about IPv6 on this host.
+type Inputs struct {
+	Range  dualstack.Range // zero: not in use on this host
+	Unable bool
+}
+
+// AddToPeers completes peers that are planned for IPv4: one that carries IPv6 gets the twins of its allowed IPs. It
+// returns the hosts, including self, that local workloads can reach over IPv6.
+func AddToPeers(
+	peers []tunnel.Peer, in Inputs, self peer.ID, hosts []mesh.Host, workloads []attach.Local,
+) (reachable map[peer.ID]bool) {
+	if !in.Range.IsValid() || in.Unable {
+		return nil
+	}
+	carries := make(map[peer.ID]bool, len(hosts))
+	for _, h := range hosts {
+		carries[h.ID] = h.Record.Has(mesh.FeatureIPv6)
+	}
+	// A peer may claim the address of a local container. In IPv4, rp_filter keeps it from using that as a source.
+	local := map[netip.Prefix]bool{}
+	for _, l := range workloads {
+		for _, a := range l.Addrs {
+			local[in.Range.Subnet(netip.PrefixFrom(a.Addr(), a.Addr().BitLen()))] = true
+		}
+	}
+	reachable = map[peer.ID]bool{self: true}
+	for i, x := range peers {
+		if !carries[x.ID] {
+			continue
+		}
+		allowed := slices.Concat(x.Config.AllowedIPs, in.Range.Subnets(x.Config.AllowedIPs))
+		allowed = slices.DeleteFunc(allowed, func(a netip.Prefix) bool { return local[a] })
+		slices.SortFunc(allowed, netip.Prefix.Compare)
+		peers[i].Config.AllowedIPs, peers[i].IPv6 = allowed, true
+		if x.MTU >= dualstack.MinMTU {
+			reachable[x.ID] = true
+		}
+	}
+	return reachable
+}

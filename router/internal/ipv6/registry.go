@@ -1,0 +1,95 @@
+package ipv6
+
+import (
+	"net/netip"
+	"sync/atomic"
+
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/internal/replicated"
+	"weft/router/payload"
+)
+
+var kind = replicated.Kind[payload.DualStack]{
+	ID:      mesh.KindIPv6,
+	Name:    "dual-stack subnets",
+	Encode:  payload.EncodeDualStack,
+	Parse:   payload.ParseDualStack,
+	Compare: payload.DualStack.Compare,
+}
+
+// registryOptions are the dependencies of a registry.
+type registryOptions struct {
+	Self    peer.ID
+	Local   func() []payload.DualStack // describes this host's workloads
+	Reaches func(peer.ID) bool         // reports whether IPv6 works between this host and another; must not block
+}
+
+// registry implements dns.DualStack. Hosts are identified by the text form of their peer ID.
+type registry struct {
+	o       registryOptions
+	set     *replicated.Set[payload.DualStack]
+	current atomic.Pointer[snapshot]
+}
+
+// snapshot is immutable.
+type snapshot struct {
+	self  host
+	hosts map[string]host // only those with a dual-stack subnet
+}
+
+type host struct {
+	id     peer.ID
+	values map[payload.DualStack]bool
+}
+
+func newHost(id peer.ID, values []payload.DualStack) host {
+	h := host{id, make(map[payload.DualStack]bool, len(values))}
+	for _, v := range values {
+		h.values[v] = true
+	}
+	return h
+}
+
+func (h host) has(addr netip.Prefix) bool {
+	return len(h.values) > 0 && h.values[payload.DualStack{Prefix: addr.Masked()}] &&
+		!h.values[payload.DualStack{Prefix: addr, Except: true}]
+}
+
+// newRegistry registers the oplog entries, and returns a registry that is empty until the first Update.
+func newRegistry(entries *replicated.Registry, o registryOptions) *registry {
+	r := &registry{o: o, set: replicated.Register(entries, kind, o.Local)}
+	r.current.Store(new(snapshot))
+	return r
+}
+
+// Update reads the other hosts' oplogs and this host's workloads. Calls must not be concurrent.
+func (r *registry) Update(st *mesh.State) {
+	all := r.set.All(st)
+	all[r.o.Self] = r.o.Local() // its oplog may lag
+	s := &snapshot{hosts: map[string]host{}}
+	for id, values := range all {
+		if len(values) > 0 {
+			s.hosts[id.String()] = newHost(id, values)
+		}
+	}
+	s.self = s.hosts[r.o.Self.String()]
+	r.current.Store(s)
+}
+
+// InUse reports whether any host has a dual-stack subnet.
+func (r *registry) InUse() bool { return len(r.current.Load().hosts) > 0 }
+
+// Local reports whether an IPv4 address on this host, with the length of its subnet, has an IPv6 counterpart.
+func (r *registry) Local(addr netip.Prefix) bool { return r.current.Load().self.has(addr) }
+
+// Has is like Local for an address on any host.
+func (r *registry) Has(host string, addr netip.Prefix) bool {
+	return r.current.Load().hosts[host].has(addr)
+}
+
+// Reaches reports whether local workloads can use IPv6 with the dual-stack workloads of a host.
+func (r *registry) Reaches(host string) bool {
+	h, ok := r.current.Load().hosts[host]
+	return ok && r.o.Reaches(h.id)
+}
