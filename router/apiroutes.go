@@ -21,7 +21,7 @@ func (r *Router) Routes() []api.Route {
 	denials := guard.Denials{Read: r.host.Denied, Report: r.Report}
 	return slices.Concat(page.Routes(denials.PageReport, r.diagnostics.LinksOf), r.readRoutes(), r.writeRoutes(),
 		r.containers.Routes(), r.containers.WorkloadRoutes(), r.exposer.Routes(), r.clients.Routes(),
-		r.admission().Routes(), r.nameRoutes(), r.routes.Routes(), denials.Routes())
+		r.admission().Routes(), r.nameRoutes(), r.routes.Routes(), r.policy.Routes(), denials.Routes())
 }
 
 // readRoutes returns the routes that need only read access.
@@ -66,7 +66,6 @@ func (r *Router) writeRoutes() []api.Route {
 	return []api.Route{
 		write("GET", "/doctor", r.diagnostics.GetDoctor),
 		write("GET", "/doctor/access", r.guard.GetAccess),
-		write("POST", "/network-policy", r.postPolicy),
 		write("POST", "/connect", r.postConnect),
 		write("POST", "/forget", r.postForget),
 		write("GET", "/ring", func(ctx context.Context, q *api.Request) (any, error) {

@@ -16,6 +16,7 @@ import (
 	"weft/router/attach"
 	"weft/router/internal/guard"
 	"weft/router/internal/ipv6"
+	"weft/router/internal/policy"
 	"weft/router/internal/routes"
 	"weft/router/internal/wgclients"
 	"weft/router/payload"
@@ -108,7 +109,7 @@ func makePlan(in inputs) plan {
 	p.Host = planHost(in, p.Peers, prefix)
 	if in.Node {
 		planNode(&p.Host, in.Local)
-		planPolicy(&p.Host, in.Policy)
+		policy.AddToHost(&p.Host, in.Policy)
 	}
 	p.Reverse, p.Pods = p.Host.Covered, podAddrs(in.Local)
 	p.Access = guard.MakePlan(guard.Inputs{

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/host"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
@@ -142,6 +143,14 @@ func (r *Router) publishView(v *view) {
 	}
 }
 
+// plannedHost returns the host's configuration as of the last pass.
+func (r *Router) plannedHost() (c host.Config) {
+	if v := r.view.Load(); v != nil {
+		c = v.Plan.Host
+	}
+	return c
+}
+
 // planInputs collects what the plan depends on. applyMu must be held.
 func (r *Router) planInputs(v *view, largest mtus, released []netip.Addr) inputs {
 	st, whole := v.State, v.State.Founding.Range
@@ -187,7 +196,7 @@ func (r *Router) planInputs(v *view, largest mtus, released []netip.Addr) inputs
 		Exposed: r.exposer.Exposure(),
 		Catalog: r.catalog.Port(),
 		Node:    r.o.Node,
-		Policy:  r.policy.current.Load(),
+		Policy:  r.policy.Current(),
 
 		Clients:  clients,
 		Reserved: reserved,

@@ -26,6 +26,7 @@ import (
 	"weft/router/internal/guard"
 	"weft/router/internal/ipv6"
 	"weft/router/internal/networks"
+	"weft/router/internal/policy"
 	"weft/router/internal/replicated"
 	"weft/router/internal/routes"
 	"weft/router/internal/targets"
@@ -100,7 +101,7 @@ type components struct {
 	network     *dockersetup.Network
 	diagnostics *diagnostics.Service
 	guard       *guard.Guard
-	policy      networkPolicy
+	policy      *policy.Feature
 	ipv6        *ipv6.Feature
 	catalog     *catalog.Feature
 	targets     *targets.Book
@@ -377,7 +378,7 @@ func emptyState(dir string) bool {
 
 // start creates or adopts the WireGuard device and runs the first pass, before any listener opens.
 func (r *Router) start(ctx context.Context) error {
-	if err := cmp.Or(r.host.CheckKernel(), r.loadPolicy()); err != nil {
+	if err := cmp.Or(r.host.CheckKernel(), r.policy.Load()); err != nil {
 		return err
 	}
 	if err := r.host.OwnTables(); errors.Is(err, errors.ErrUnsupported) {

@@ -59,7 +59,7 @@ func (r *Router) makeParts(init space.Init) (err error) {
 	if r.clients, err = r.newClients(); err != nil {
 		return err
 	}
-	r.guard = r.newGuard()
+	r.guard, r.policy = r.newGuard(), r.newPolicy()
 	r.network = r.newNetwork()
 	r.catalog = r.newCatalog()
 	r.tunnels = r.newTunnels(r.openDevice)
@@ -330,7 +330,7 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		return nil, err
 	}
 	features := mesh.FeatureNetworks | mesh.FeatureAccess | mesh.FeatureRoutes |
-		r.space.Features() | r.policyFeature()
+		r.space.Features() | r.policy.Features()
 	return mesh.New(mesh.Options{
 		Identity:     r.id,
 		Secret:       r.member.Secret,

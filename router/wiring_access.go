@@ -7,6 +7,7 @@ import (
 	"weft/peer"
 	"weft/router/doctor"
 	"weft/router/internal/guard"
+	"weft/router/internal/policy"
 )
 
 func (r *Router) newGuard() *guard.Guard {
@@ -30,6 +31,10 @@ func (r *Router) newGuard() *guard.Guard {
 		Poke:          r.Poke,
 		DockerAnswers: r.containers.Networks().EngineAnswers,
 	})
+}
+
+func (r *Router) newPolicy() *policy.Feature {
+	return policy.New(policy.Options{Node: r.o.Node, RunDir: r.o.RunDir, Pass: r.pass, Enforces: r.host.Enforces})
 }
 
 func (r *Router) examineAccess(ctx context.Context) []doctor.Result {

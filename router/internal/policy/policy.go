@@ -1,0 +1,121 @@
+// Package policy loads the Kubernetes NetworkPolicy that weft-kube has compiled for this node, and adds it to the plan.
+// internal/kube/netpol compiles it, and package host enforces it. The package starts no goroutine.
+package policy
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"weft/api"
+	"weft/host"
+	"weft/internal/workload"
+	"weft/mesh"
+)
+
+// maxPolicyFile is the size of the largest valid policy, in bytes, with room to spare.
+const maxPolicyFile = 64 << 20
+
+// Options are the settings and dependencies of a Feature.
+type Options struct {
+	Node   bool   // without node mode, there is no policy
+	RunDir string // contains workload.PolicyFile
+
+	Pass     func(context.Context) error // reconciles now
+	Enforces func(*host.Policy) bool     // reports whether the firewall has that policy
+}
+
+// Feature holds the policy of this node. It is safe for concurrent use.
+type Feature struct {
+	o         Options
+	reloading sync.Mutex
+	current   atomic.Pointer[host.Policy]
+}
+
+// New returns a Feature that has no policy until Load is called.
+func New(o Options) *Feature { return &Feature{o: o} }
+
+// Current returns the policy to enforce, or nil.
+func (f *Feature) Current() *host.Policy { return f.current.Load() }
+
+// Routes returns the API route by which weft-kube announces a new file.
+func (f *Feature) Routes() []api.Route {
+	return []api.Route{{Method: "POST", Path: "/network-policy", Handle: f.postPolicy}}
+}
+
+// Features tells doctor on other hosts whether it has to ask this one about outgoing connections.
+func (f *Feature) Features() mesh.Features {
+	if !f.o.Node {
+		return 0
+	}
+	return mesh.FeaturePolicy
+}
+
+// Load reads the compiled policy. A new router does so before it touches the firewall, so the rules stay in
+// force even if weft-kube cannot reach the API server.
+func (f *Feature) Load() error {
+	if !f.o.Node {
+		return nil
+	}
+	path := filepath.Join(f.o.RunDir, workload.PolicyFile)
+	p, err := readPolicy(path)
+	if err != nil {
+		return &api.Error{
+			Err: fmt.Errorf("read the network policies in %s: %w", path, err),
+			Tip: "delete the file, and weft-kube compiles them again; pods are unprotected until it has",
+		}
+	}
+	f.current.Store(p)
+	return nil
+}
+
+func readPolicy(path string) (*host.Policy, error) {
+	f, err := os.Open(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	p := new(host.Policy)
+	if err := json.NewDecoder(io.LimitReader(f, maxPolicyFile)).Decode(p); err != nil {
+		return nil, err
+	}
+	return p, p.Validate()
+}
+
+// postPolicy handles POST /network-policy. It succeeds if the firewall enforces the file, whatever else has failed.
+func (f *Feature) postPolicy(ctx context.Context, _ *api.Request) (any, error) {
+	f.reloading.Lock()
+	defer f.reloading.Unlock()
+	if !f.o.Node {
+		return nil, api.BadRequest("launch the router with --node", "network policies require node mode")
+	}
+	if err := f.Load(); err != nil {
+		return nil, err
+	}
+	if err := f.o.Pass(ctx); !f.o.Enforces(f.current.Load()) {
+		return nil, &api.Error{Msg: "the firewall was not updated", Err: err, Tip: "weft doctor", Code: 503}
+	}
+	return nil, nil
+}
+
+// AddToHost adds a policy, which may be nil, to the host's configuration.
+func AddToHost(c *host.Config, p *host.Policy) {
+	c.Policy = p
+	for i, l := range c.Local {
+		if slices.ContainsFunc(l.Addrs, func(a netip.Prefix) bool { return p.Pod(a.Addr()).Ingress != "" }) {
+			c.Local[i].UnicastOnly = true
+		}
+	}
+}
