@@ -1,0 +1,45 @@
+package routes
+
+import (
+	"net/netip"
+	"slices"
+
+	"weft/peer"
+	"weft/router/tunnel"
+)
+
+// WithPeers completes the inputs from the rest of the host's plan. local are the addresses of its containers and
+// clients, and mtu is that of the WireGuard device.
+func (in Inputs) WithPeers(peers []tunnel.Peer, local []netip.Prefix, mtu int) Inputs {
+	if len(in.Gateways) == 0 {
+		return in
+	}
+	for _, a := range local {
+		if !slices.Contains(in.Local, a.Masked()) {
+			in.Local = append(in.Local, a.Masked())
+		}
+	}
+	in.MTUs, in.InUse = map[peer.ID]int{}, slices.Clone(in.InUse)
+	for _, x := range peers {
+		for _, a := range x.Config.AllowedIPs {
+			if a.Addr().Is4() && !in.Range.Contains(a.Addr()) { // a claim, which would override a route
+				in.InUse = append(in.InUse, a)
+			}
+		}
+		if in.MTUs[x.ID] = 0; x.MTU < mtu {
+			in.MTUs[x.ID] = x.MTU
+		}
+	}
+	return in
+}
+
+// AddToPeers adds each accepted prefix to the allowed IPs of its gateway.
+func (p Plan) AddToPeers(peers []tunnel.Peer) {
+	for i, x := range peers {
+		for _, r := range p.Host.Accepted {
+			if p.Via[r.Prefix] == x.ID {
+				peers[i].Config.AllowedIPs = append(slices.Clip(peers[i].Config.AllowedIPs), r.Prefix)
+			}
+		}
+	}
+}
