@@ -107,15 +107,6 @@ func (r *Router) endpoints() []netip.AddrPort {
 	return out[:min(len(out), most)]
 }
 
-func (r *Router) newPorts() *portmap.Mapper {
-	return portmap.New(portmap.Options{
-		Port:    r.o.Port,
-		Log:     r.log,
-		Changed: r.refreshRecord,
-		Place:   r.natGateway,
-	})
-}
-
 // natGateway returns where to request a port mapping. It is zero if port mapping is disabled, or if the operator has
 // configured this host's address.
 func (r *Router) natGateway() (at portmap.Place) {

@@ -12,8 +12,8 @@
 // # Components
 //
 // IPAM (router/space), containers (router/attach), DNS records (router/names) and tunnels (router/tunnel) each own
-// their state, lock and goroutines. They do not import each other: wiring.go injects their dependencies and
-// registers the peer RPCs. Diagnostics and Docker setup are in router/internal.
+// their state, lock and goroutines. They do not import each other: wiring.go and wiring_*.go create them,
+// inject their dependencies and register the peer RPCs. All other features are in router/internal.
 //
 // # Startup
 //

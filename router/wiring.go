@@ -11,6 +11,7 @@ import (
 	"weft/docker"
 	"weft/docker/proxy"
 	"weft/host"
+	"weft/internal/portmap"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
@@ -27,7 +28,7 @@ import (
 )
 
 // makeParts creates the router's components and injects their dependencies, so that they need not import each
-// other. A component that depends on a later one gets a callback from callbacks.go.
+// other. A component that depends on a later one gets a callback from wiring_callbacks.go.
 func (r *Router) makeParts(init space.Init) (err error) {
 	r.docker, err = docker.New(docker.Options{
 		Host:    r.o.engineHost(),
@@ -294,6 +295,15 @@ func (r *Router) newTunnels(open func(context.Context) (tunnel.Device, error)) *
 		State:   r.meshState,
 		Refresh: r.refreshRecord,
 		Reject:  r.rejectKey,
+	})
+}
+
+func (r *Router) newPorts() *portmap.Mapper {
+	return portmap.New(portmap.Options{
+		Port:    r.o.Port,
+		Log:     r.log,
+		Changed: r.refreshRecord,
+		Place:   r.natGateway,
 	})
 }
 

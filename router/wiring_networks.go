@@ -11,26 +11,7 @@ import (
 	"weft/router/internal/networks"
 	"weft/router/payload"
 	"weft/router/report"
-	"weft/router/space"
 )
-
-// members returns the other hosts that may still run containers: those not reset, evicted or removed.
-func (v *view) members() []mesh.Host { return v.membersOf(v.State) }
-
-// membersOf is members for a state that may be newer than the view.
-func (v *view) membersOf(st *mesh.State) []mesh.Host {
-	return slices.DeleteFunc(slices.Clone(st.Hosts), func(h mesh.Host) bool { return h.Self || v.isFormerMember(h) })
-}
-
-// isFormerMember reports whether a host was reset, evicted or removed.
-func (v *view) isFormerMember(h mesh.Host) bool {
-	return v.Folded.Gone[h.ID] || h.Liveness == mesh.Evicted || v.isTakenOver(h)
-}
-
-// isTakenOver reports whether a host was removed, as by `weft rmpeer`, and is still away. v may be nil.
-func (v *view) isTakenOver(h mesh.Host) bool {
-	return v != nil && h.Liveness != mesh.Alive && space.TakenBy(v.State, v.Ledger, h.ID) != ""
-}
 
 func (r *Router) newNetworks() (*networks.Tracker, error) {
 	members := func() ([]mesh.Host, bool) {
