@@ -38,16 +38,12 @@ func (r *Router) directory() (d directory.Directory) {
 
 // observeDirectory returns the networks and members of a view, without the names.
 func (r *Router) observeDirectory(v *view) directory.Directory {
-	var all []directory.Network
-	for _, n := range r.networks.List() {
-		all = append(all, directory.Network{Name: n.Name, Subnet: n.Subnet})
-	}
 	members := map[string]bool{r.id.ID().String(): true}
 	for _, h := range v.members() {
 		members[h.ID.String()] = true
 	}
 	return directory.Directory{
-		Networks: directory.NewNetworks(v.State.Founding.Subnet, all),
+		Networks: r.networks.Snapshot().ByName,
 		// A host that is reachable may have joined since this pass.
 		Counts: func(w directory.Workload) bool { return members[w.Host] || w.State != directory.Unreachable },
 	}

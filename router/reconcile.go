@@ -202,7 +202,7 @@ func (r *Router) planInputs(v *view, largest mtus, released []netip.Addr) inputs
 		Reserved: reserved,
 		IPv6:     r.ipv6.Observe(st, local, largest.device),
 		Access:   r.guard.Observe(local, v.Directory.Networks, synced),
-		Routes:   r.routes.Observe(st, v.members(), v.Directory.Networks),
+		Routes:   r.routes.Observe(st, v.members()),
 	}
 }
 

@@ -120,8 +120,8 @@ func (r *Router) newSpace(init space.Init) *space.Space {
 		Overlaps:      r.refuseUnderlay,
 		Silent:        r.tunnelSilent,
 		Recovery:      r.recoveryHint,
-		InUse:         r.subnetsInUse,
-		Networks:      r.networkSubnets,
+		InUse:         func() []netip.Prefix { return r.networks.Snapshot().WithReserved() },
+		Networks:      func() []netip.Prefix { return r.networks.Snapshot().Local },
 	})
 }
 
@@ -196,6 +196,7 @@ func (r *Router) localRecords(must bool) (map[payload.NameKey]bool, map[netip.Pr
 }
 
 func (r *Router) newContainers() (*attach.Containers, error) {
+	inUse := func() []netip.Prefix { return r.networks.Snapshot().InUse }
 	o := attach.Options{
 		Host:      r.host,
 		Docker:    r.docker,
@@ -207,7 +208,7 @@ func (r *Router) newContainers() (*attach.Containers, error) {
 		Guarded:   r.guardedAddrs,
 		KeepHosts: r.o.NoRewriteHosts,
 		IPv6:      r.attachIPv6(),
-		Subnets:   attach.Subnets{InUse: r.names.InUse, Inside: r.names.Inside},
+		Subnets:   attach.Subnets{InUse: inUse, Inside: r.names.Inside},
 		Passes:    &r.passes,
 		Poke:      r.pokeBoth,
 		Pass:      r.passWarnings,

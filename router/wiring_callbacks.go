@@ -14,8 +14,7 @@ import (
 // These callbacks let a component use one that makeParts creates after it. A method value such as r.tunnels.Silent
 // would capture the nil pointer; these read the field when they are called.
 
-func (r *Router) subnetsInUse() []netip.Prefix { return r.networks.WithReserved(r.names.InUse()) }
-func (r *Router) wakeNames()                   { r.names.Wake() }
+func (r *Router) wakeNames() { r.names.Wake() }
 
 func (r *Router) dockerBridge() netip.Addr           { return r.containers.Bridge() }
 func (r *Router) dnsClients() map[string]*dns.Client { return r.containers.Clients() }

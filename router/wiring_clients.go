@@ -6,7 +6,6 @@ import (
 
 	"weft/peer"
 	"weft/router/attach"
-	"weft/router/internal/directory"
 	"weft/router/internal/wgclients"
 	"weft/router/report"
 )
@@ -31,7 +30,6 @@ func (r *Router) newClients() (*wgclients.Registry, error) {
 		}
 		return all
 	}
-	networks := func() directory.Networks { return r.directory().Networks }
 	return wgclients.New(wgclients.Options{
 		File:       r.db,
 		Addresses:  remote,
@@ -41,7 +39,7 @@ func (r *Router) newClients() (*wgclients.Registry, error) {
 		Pass:       pass,
 		PeerStatus: status,
 		Endpoints:  endpoints,
-		Networks:   networks,
+		Subnets:    r.networks.Snapshot,
 	})
 }
 
@@ -54,7 +52,7 @@ func (r *Router) clientGateway() wgclients.Gateway {
 		HostKeys:      map[peer.Key]string{r.id.WireGuardPublic(): r.o.Nickname},
 		Range:         r.space.Range(),
 		DefaultSubnet: r.space.DefaultSubnet(),
-		Networks:      r.directory().Networks,
+		Networks:      r.networks.Snapshot().ByName,
 		Routes:        r.routes.Plan().ClientPrefixes,
 		Domain:        r.o.Domain,
 		ServesDNS:     wgclients.ServesDNS(r.names.Listening()),

@@ -13,6 +13,7 @@ import (
 	"weft/router/report"
 )
 
+// newNetworks creates the first component, so its callbacks must not be method values of the others.
 func (r *Router) newNetworks() (*networks.Tracker, error) {
 	members := func() ([]mesh.Host, bool) {
 		if v := r.view.Load(); v != nil {
@@ -32,29 +33,23 @@ func (r *Router) newNetworks() (*networks.Tracker, error) {
 			Legacy:   slices.ContainsFunc(hosts, func(h mesh.Host) bool { return !h.Record.Has(mesh.FeatureNetworks) }),
 			Range:    r.space.Range(),
 			Default:  r.space.DefaultSubnet(),
-			InUse:    r.names.InUse(),
 			Occupied: r.containers.Occupied,
 		}
 	}
 	return networks.NewTracker(&r.entries, networks.Options{
-		Self:     r.id.ID(),
-		File:     r.db,
-		Log:      r.log,
-		State:    r.meshState,
-		Members:  members,
-		Local:    local,
-		Holders:  func() map[netip.Prefix][]string { return r.containers.Holders() },
-		Space:    addresses,
-		Owned:    func(id peer.ID) []netip.Prefix { return r.view.Load().Ring.Owned(ipam.Owner(id)) },
-		Responds: func(id peer.ID) bool { return r.space.Responds(id) }, // r.space is created later
+		Self:         r.id.ID(),
+		File:         r.db,
+		Log:          r.log,
+		State:        r.meshState,
+		Members:      members,
+		InUse:        func() []netip.Prefix { return r.names.InUse() },
+		Local:        local,
+		LocalSubnets: func() ([]netip.Prefix, []string) { return r.containers.Networks().Subnets() },
+		Holders:      func() map[netip.Prefix][]string { return r.containers.Holders() },
+		Space:        addresses,
+		Owned:        func(id peer.ID) []netip.Prefix { return r.view.Load().Ring.Owned(ipam.Owner(id)) },
+		Responds:     func(id peer.ID) bool { return r.space.Responds(id) },
 	})
-}
-
-// networkSubnets returns the subnets of this host's Docker networks. A network that has had no container here has
-// no subnet yet, and will take the one that its name has in the mesh.
-func (r *Router) networkSubnets() []netip.Prefix {
-	subnets, unassigned := r.containers.Networks().Subnets()
-	return append(subnets, r.networks.SubnetsOf(unassigned)...)
 }
 
 // networkNotices describes failed joins and unintended conflicts between networks.

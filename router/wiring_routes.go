@@ -5,7 +5,6 @@ import (
 
 	"weft/peer"
 	"weft/router/doctor"
-	"weft/router/internal/directory"
 	"weft/router/internal/routes"
 )
 
@@ -15,17 +14,16 @@ func (r *Router) newRoutes() (*routes.Feature, error) {
 		return nil, err
 	}
 	return routes.New(routes.Options{
-		Accept:   accept,
-		File:     r.db,
-		Log:      r.log,
-		Entries:  &r.entries,
-		Kernel:   r.host,
-		Tunnels:  r.tunnels,
-		State:    r.meshState,
-		InUse:    r.names.InUse,
-		Networks: func() directory.Networks { return r.directory().Networks },
-		Poke:     r.Poke,
-		Pass:     r.passWarnings,
+		Accept:  accept,
+		File:    r.db,
+		Log:     r.log,
+		Entries: &r.entries,
+		Kernel:  r.host,
+		Tunnels: r.tunnels,
+		State:   r.meshState,
+		Subnets: r.networks.Snapshot,
+		Poke:    r.Poke,
+		Pass:    r.passWarnings,
 	})
 }
 

@@ -15,13 +15,13 @@ func (r *Router) newBalancer() (*vip.Balancer, error) {
 		return r.clients.HasAddr(a) || v != nil && v.Plan.Pods[a]
 	}
 	return vip.New(vip.Options{
-		Kernel: r.host,
-		File:   r.db,
-		Log:    r.log,
-		Domain: r.o.Domain,
-		InUse:  r.subnetsInUse,
-		Poke:   r.Poke,
-		Remote: needsReplicas,
+		Kernel:  r.host,
+		File:    r.db,
+		Log:     r.log,
+		Domain:  r.o.Domain,
+		Subnets: r.networks.Snapshot,
+		Poke:    r.Poke,
+		Remote:  needsReplicas,
 	})
 }
 

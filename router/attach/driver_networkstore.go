@@ -14,6 +14,7 @@ import (
 	"weft/api"
 	"weft/docker"
 	"weft/docker/plugin"
+	"weft/router/internal/networks"
 )
 
 // networkRecord is what the state file holds of a Docker network, because Docker does not repeat
@@ -94,13 +95,7 @@ func retire(made map[string]networkRecord, id string) {
 	}
 }
 
-// Limits of the subnets that one host keeps for removed networks.
-const (
-	maxRetired   = 64
-	retiredShare = 8 // they cover at most one part in this many of the default subnet
-)
-
-// trimRetired forgets removed networks, the oldest first, beyond the limits. It also forgets those
+// trimRetired forgets removed networks, the oldest first, beyond the quota. It also forgets those
 // whose subnet needs no protection, or would take addresses from a wider network.
 func trimRetired(made map[string]networkRecord, usual netip.Prefix, inUse []netip.Prefix) {
 	if !usual.IsValid() {
@@ -117,17 +112,16 @@ func trimRetired(made map[string]networkRecord, usual netip.Prefix, inUse []neti
 	}
 	newestFirst := func(a, b string) int { return cmp.Or(made[b].Removed.Compare(made[a].Removed), cmp.Compare(a, b)) }
 	slices.SortFunc(ids, newestFirst)
-	size := func(p netip.Prefix) uint64 { return 1 << (32 - p.Bits()) }
-	room, kept := size(usual)/retiredShare, 0
+	quota := networks.QuotaOf(usual)
 	for _, id := range ids {
 		s := made[id].Subnet
 		wider := func(p netip.Prefix) bool { return p.Bits() > usual.Bits() && p.Bits() < s.Bits() && p.Overlaps(s) }
-		if !usual.Overlaps(s) || size(s) > room || kept == maxRetired ||
-			slices.ContainsFunc(taken, s.Overlaps) || slices.ContainsFunc(inUse, wider) {
+		if !usual.Overlaps(s) || slices.ContainsFunc(taken, s.Overlaps) || slices.ContainsFunc(inUse, wider) ||
+			!quota.Take(s) {
 			delete(made, id)
 			continue
 		}
-		taken, room, kept = append(taken, s), room-size(s), kept+1
+		taken = append(taken, s)
 	}
 }
 

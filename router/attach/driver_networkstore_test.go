@@ -59,6 +59,7 @@ func TestSubnetOfRemovedNetworkStaysInUse(t *testing.T) {
 	}
 	announces("so does another host's", "10.32.8.0/23")
 
+	const maxRetired = 64 // see networks.Quota
 	for i := range maxRetired + 1 {
 		h.createNetwork(fmt.Sprint("n", i), fmt.Sprintf("10.34.%d.0/24", i), true)
 	}

@@ -2,7 +2,6 @@ package attach
 
 import (
 	"cmp"
-	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -10,6 +9,7 @@ import (
 
 	"weft/api"
 	"weft/ipam"
+	"weft/router/internal/networks"
 )
 
 // Subnets describes the mesh's subnets. They isolate containers as long as no address lies inside a subnet
@@ -105,7 +105,8 @@ func (s Subnets) checkNew(subnet, whole netip.Prefix) error {
 		return nil
 	}
 	tip := "remove those containers, create the network, and then recreate them"
-	if free := s.free(subnet.Bits(), whole); free.IsValid() {
+	empty := func(p netip.Prefix) bool { return len(s.Inside(p)) == 0 }
+	if free := networks.Suggest(subnet.Bits(), whole, s.InUse(), empty); free.IsValid() {
 		tip = fmt.Sprintf("use another subnet, such as %v; or %s", free, tip)
 	}
 	return &api.Error{
@@ -114,24 +115,4 @@ func (s Subnets) checkNew(subnet, whole netip.Prefix) error {
 		Tip:  tip,
 		Code: 409,
 	}
-}
-
-// free returns an unused subnet of a prefix length. It searches briefly, downwards from the top quarter
-// of the range: that quarter holds the hosts' grants, and the first host allocates from the bottom.
-func (s Subnets) free(bits int, whole netip.Prefix) netip.Prefix {
-	const tries = 16
-	a := whole.Addr().As4()
-	next, size := uint64(binary.BigEndian.Uint32(a[:]))+ipam.Size(whole), uint64(1)<<(32-bits)
-	count := ipam.Size(whole) / size
-	next -= count / 4 * size
-	for range min(tries, count-count/4) {
-		next -= size
-		binary.BigEndian.PutUint32(a[:], uint32(next))
-		p := netip.PrefixFrom(netip.AddrFrom4(a), bits)
-		taken := func(o netip.Prefix) bool { return o.Overlaps(p) && o.Bits() > whole.Bits() }
-		if !slices.ContainsFunc(s.InUse(), taken) && len(s.Inside(p)) == 0 {
-			return p
-		}
-	}
-	return netip.Prefix{}
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"weft/ipam"
+	"weft/router/internal/networks"
 )
 
 // A subnet is in use while a Docker network has it, or a container has an address in it.
@@ -58,7 +59,8 @@ func TestSubnetsInUse(t *testing.T) {
 	if !isCode(err, 409) || !strings.Contains(err.Error(), "web (10.43.253.1)") {
 		t.Errorf("a network where a stopped one is: %v", err)
 	}
-	if free := h.o.Subnets.free(24, wholeRange); free != pfx("10.43.252.0/24") {
+	empty := func(p netip.Prefix) bool { return !h.Occupied(p) }
+	if free := networks.Suggest(24, wholeRange, h.o.Subnets.InUse(), empty); free != pfx("10.43.252.0/24") {
 		t.Errorf("%v is recommended", free)
 	}
 	h.stored(&attachment{Key: engineID})

@@ -5,10 +5,14 @@ import (
 	"encoding/binary"
 	"fmt"
 	"iter"
+	"maps"
 	"net/netip"
 	"slices"
 
 	"weft/api"
+	"weft/internal/prefixes"
+	"weft/mesh"
+	"weft/peer"
 	"weft/router/payload"
 )
 
@@ -27,7 +31,48 @@ type Space struct {
 	Reserved []payload.Network
 }
 
-// Assign returns the subnet for a network that was created without one.
+// Assign returns the subnet for a Docker network that was created without one. A host that has just failed still
+// counts as alive, so Assign checks that the main owner of a new subnet responds, which may take seconds.
+func (t *Tracker) Assign(name string) (netip.Prefix, error) {
+	s := t.space()
+	s.Reserved = t.current.Load().reserved
+	owned := map[peer.ID][]netip.Prefix{t.o.Self: t.o.Owned(t.o.Self)}
+	members, _ := t.o.Members()
+	for _, h := range members {
+		if h.Liveness == mesh.Alive {
+			owned[h.ID] = t.o.Owned(h.ID)
+		}
+	}
+	for probes := 0; ; probes++ {
+		s.Reachable = slices.Concat(slices.Collect(maps.Values(owned))...)
+		all := t.Registry()
+		p, err := all.Assign(name, s)
+		if err != nil || s.Legacy || all.subnetOf(name).IsValid() || t.o.Responds == nil || probes == maxProbes {
+			return p, err
+		}
+		owner := mainOwner(owned, p, t.o.Self)
+		if owner == t.o.Self || t.o.Responds(owner) {
+			return p, nil
+		}
+		delete(owned, owner)
+	}
+}
+
+// maxProbes lets a host that has just been cut off rule out every keeper, within Docker's time limit.
+const maxProbes = 3
+
+// mainOwner returns the host that owns most of a subnet, or self if none owns more.
+func mainOwner(owned map[peer.ID][]netip.Prefix, p netip.Prefix, self peer.ID) peer.ID {
+	owner, most := self, overlap(owned[self], p)
+	for id, blocks := range owned {
+		if n := overlap(blocks, p); n > most {
+			owner, most = id, n
+		}
+	}
+	return owner
+}
+
+// Assign returns the subnet for a network that was created without one. It is the pure part of [Tracker.Assign].
 func (r Registry) Assign(name string, s Space) (netip.Prefix, error) {
 	const explicit = "create the network with --subnet"
 	if !(payload.Network{Name: name, Subnet: s.Range}).Valid() {
@@ -113,4 +158,25 @@ func candidates(name string, whole netip.Prefix) iter.Seq[netip.Prefix] {
 			}
 		}
 	}
+}
+
+// Suggest returns a subnet of a prefix length that a user could choose: one that overlaps none of inUse, and for which
+// empty returns true. It searches briefly, downwards from the top quarter of the range: that quarter holds the hosts'
+// grants, and the first host allocates from the bottom. The result is invalid if it finds none.
+func Suggest(bits int, whole netip.Prefix, inUse []netip.Prefix, empty func(netip.Prefix) bool) netip.Prefix {
+	const tries = 16
+	a := whole.Addr().As4()
+	next, size := uint64(binary.BigEndian.Uint32(a[:]))+prefixes.Size(whole), uint64(1)<<(32-bits)
+	count := prefixes.Size(whole) / size
+	next -= count / 4 * size
+	for range min(tries, count-count/4) {
+		next -= size
+		binary.BigEndian.PutUint32(a[:], uint32(next))
+		p := netip.PrefixFrom(netip.AddrFrom4(a), bits)
+		taken := func(o netip.Prefix) bool { return o.Overlaps(p) && o.Bits() > whole.Bits() }
+		if !slices.ContainsFunc(inUse, taken) && empty(p) {
+			return p
+		}
+	}
+	return netip.Prefix{}
 }

@@ -7,14 +7,36 @@ import (
 	"slices"
 	"time"
 
+	"weft/internal/prefixes"
 	"weft/router/payload"
 )
 
-// Limits of the subnets that are reserved for removed networks in which this host has no address.
+// Limits of the subnets that a host keeps for removed networks in which it has no address.
 const (
 	maxReserved   = 64
-	reservedShare = 8 // they cover at most one part in this many of the range
+	reservedShare = 8 // they cover at most one part in this many of the addresses
 )
+
+// Quota limits the subnets that are kept for removed networks. Callers offer it the most recently removed one first.
+type Quota struct {
+	subnets   int
+	addresses uint64
+}
+
+// QuotaOf returns the quota for the subnets within a prefix.
+func QuotaOf(whole netip.Prefix) Quota {
+	return Quota{maxReserved, prefixes.Size(whole) / reservedShare}
+}
+
+// Take reports whether a subnet fits into what remains of the quota, and if so deducts it.
+func (q *Quota) Take(subnet netip.Prefix) bool {
+	size := prefixes.Size(subnet)
+	if q.subnets == 0 || size > q.addresses {
+		return false
+	}
+	q.subnets, q.addresses = q.subnets-1, q.addresses-size
+	return true
+}
 
 // key identifies a network in the history.
 type key struct {
@@ -76,9 +98,9 @@ func (h history) next(o observation) history {
 	slices.SortFunc(removed, func(a, b key) int {
 		return cmp.Or(out[b].Removed.Compare(out[a].Removed), a.Subnet.Compare(b.Subnet))
 	})
-	var size uint64
-	for i, k := range removed {
-		if size += 1 << (32 - k.Subnet.Bits()); i >= maxReserved || size*reservedShare > 1<<(32-o.Range.Bits()) {
+	quota := QuotaOf(o.Range)
+	for _, k := range removed {
+		if !quota.Take(k.Subnet) {
 			delete(out, k)
 		}
 	}

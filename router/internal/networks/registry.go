@@ -1,18 +1,3 @@
-// Package networks makes a Docker network's name mean the same subnet on every host.
-//
-// Each host announces its networks in its oplog. A network that is created without a subnet takes the
-// one that its name already has in the mesh, or else a free one derived from the name, so hosts that
-// create the same network concurrently agree without a vote. Hosts that disagree, for example after a
-// partition, keep their subnets, and [Registry.Conflicts] reports them.
-//
-// A network keeps its subnet when it is removed from all hosts and created again, as by `docker compose down` and
-// `up`. Each host stores a history of the networks that it has seen, and applies two rules:
-//
-//   - A host that has an address in a network's subnet, such as a WireGuard client's, announces the network too, until
-//     another network has that name or subnet.
-//   - The subnets of the most recently removed networks are reserved for their names, unless no other is free.
-//
-// [Registry] is pure. [Tracker] connects it to the oplog and the state file, and starts no goroutine.
 package networks
 
 import (

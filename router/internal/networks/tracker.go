@@ -16,6 +16,7 @@ import (
 	"weft/internal/statedb"
 	"weft/mesh"
 	"weft/peer"
+	"weft/router/internal/directory"
 	"weft/router/internal/replicated"
 	"weft/router/payload"
 )
@@ -32,11 +33,15 @@ type Options struct {
 	// Members returns the other hosts that may still run containers. While the router is starting, it also returns
 	// those that have left, and known is false.
 	Members func() (hosts []mesh.Host, known bool)
-	// Local returns this host's Docker networks.
+	// InUse returns Snapshot.InUse, which travels among the DNS records. It must take no lock.
+	InUse func() []netip.Prefix
+	// Local returns this host's Docker networks whose name and subnet are known.
 	Local func() []payload.Network
+	// LocalSubnets returns the subnets of all its Docker networks, and the names of those that have none yet.
+	LocalSubnets func() (subnets []netip.Prefix, unassigned []string)
 	// Holders returns, by subnet, the names of what has an address on this host without being on a Docker network.
 	Holders func() map[netip.Prefix][]string
-	// Space describes the mesh's addresses. The Tracker sets Reachable and Reserved.
+	// Space describes the mesh's addresses. The Tracker sets InUse, Reachable and Reserved.
 	Space func() Space
 	// Owned returns the parts of the range that a host owns.
 	Owned func(peer.ID) []netip.Prefix
@@ -48,18 +53,26 @@ type Options struct {
 type Tracker struct {
 	o       Options
 	set     *replicated.Set[payload.Network]
-	current atomic.Pointer[snapshot]
+	current atomic.Pointer[state]
 
 	mu       sync.Mutex // serializes update; guards the fields below
 	stored   history
 	storeErr string // the last failure to store, so that it is logged once
 }
 
-// snapshot is the immutable result of an update.
-type snapshot struct {
+// state is the immutable result of an update.
+type state struct {
 	history  history
-	list     []payload.Network
 	reserved []payload.Network
+	subnets  Snapshot // without InUse
+}
+
+func newState(h history) *state {
+	s := &state{history: h, reserved: h.matching(func(n payload.Network) bool { return n.Assigned })}
+	for _, n := range s.reserved {
+		s.subnets.Reserved = append(s.subnets.Reserved, n.Subnet)
+	}
+	return s
 }
 
 // NewTracker loads the history, and registers the oplog entries that announce networks.
@@ -82,26 +95,23 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 		}
 		t.stored[key{name, p}] = r
 	}
-	t.current.Store(&snapshot{history: t.stored, reserved: t.stored.matching(isAssigned)})
+	t.current.Store(newState(t.stored))
 	t.set = replicated.Register(entries, Kind, t.update)
 	return t, nil
 }
 
-func isAssigned(n payload.Network) bool { return n.Assigned }
+// Snapshot returns the mesh's subnets. InUse is current, and the rest is as of the last reconciliation. It takes no
+// lock, so the allocator may call it while it holds its own.
+func (t *Tracker) Snapshot() Snapshot {
+	s := t.current.Load().subnets
+	s.InUse = t.o.InUse()
+	return s
+}
 
-// List returns the mesh's networks as of the last reconciliation, sorted by name and subnet. A name occurs more than
-// once only if its network is split. List takes no lock, and the caller must not modify the result.
-func (t *Tracker) List() []payload.Network { return t.current.Load().list }
-
-// WithReserved adds to sorted subnets those that weft has assigned to networks, including removed ones. Containers of
-// wider subnets must get no address there, or the network could not return. It takes no lock.
-func (t *Tracker) WithReserved(inUse []netip.Prefix) []netip.Prefix {
-	all := slices.Clone(inUse)
-	for _, n := range t.current.Load().reserved {
-		all = append(all, n.Subnet)
-	}
-	slices.SortFunc(all, netip.Prefix.Compare)
-	return slices.Compact(all)
+func (t *Tracker) space() Space {
+	s := t.o.Space()
+	s.InUse = t.o.InUse()
+	return s
 }
 
 // update advances the history, and returns the networks that this host announces. It omits names that cannot be
@@ -111,13 +121,28 @@ func (t *Tracker) update() []payload.Network {
 	defer t.mu.Unlock()
 	h, held := t.current.Load().history, t.o.Holders()
 	all, known := t.live()
-	if s := t.o.Space(); known && s.Range.IsValid() {
+	if s := t.space(); known && s.Range.IsValid() {
 		h = h.next(observation{Space: s, live: all.networks(), held: held, now: time.Now().UTC().Round(0)})
 		t.storeLocked(h)
 	}
 	all[t.o.Self] = withHeld(all[t.o.Self], h, held)
-	t.current.Store(&snapshot{history: h, list: all.networks(), reserved: h.matching(isAssigned)})
+	t.publish(h, all)
 	return slices.DeleteFunc(all[t.o.Self], func(n payload.Network) bool { return !n.Valid() })
+}
+
+// publish replaces what Snapshot returns.
+func (t *Tracker) publish(h history, all Registry) {
+	next := newState(h)
+	local, unassigned := t.o.LocalSubnets()
+	var named []directory.Network
+	for _, n := range all.networks() {
+		named = append(named, directory.Network{Name: n.Name, Subnet: n.Subnet})
+		if slices.Contains(unassigned, n.Name) {
+			local = append(local, n.Subnet)
+		}
+	}
+	next.subnets.Local, next.subnets.ByName = local, directory.NewNetworks(t.o.State().Founding.Subnet, named)
+	t.current.Store(next)
 }
 
 // storeLocked writes the difference to the state file. The next update retries after a failure.
@@ -169,57 +194,6 @@ func (t *Tracker) Registry() Registry {
 	all, _ := t.live()
 	all[t.o.Self] = withHeld(all[t.o.Self], t.current.Load().history, t.o.Holders())
 	return all
-}
-
-// Assign returns the subnet for a Docker network that was created without one. A host that has just failed still
-// counts as alive, so Assign checks that the main owner of a new subnet responds, which may take seconds.
-func (t *Tracker) Assign(name string) (netip.Prefix, error) {
-	s := t.o.Space()
-	s.Reserved = t.current.Load().reserved
-	owned := map[peer.ID][]netip.Prefix{t.o.Self: t.o.Owned(t.o.Self)}
-	members, _ := t.o.Members()
-	for _, h := range members {
-		if h.Liveness == mesh.Alive {
-			owned[h.ID] = t.o.Owned(h.ID)
-		}
-	}
-	for probes := 0; ; probes++ {
-		s.Reachable = slices.Concat(slices.Collect(maps.Values(owned))...)
-		all := t.Registry()
-		p, err := all.Assign(name, s)
-		if err != nil || s.Legacy || all.subnetOf(name).IsValid() || t.o.Responds == nil || probes == maxProbes {
-			return p, err
-		}
-		owner := mainOwner(owned, p, t.o.Self)
-		if owner == t.o.Self || t.o.Responds(owner) {
-			return p, nil
-		}
-		delete(owned, owner)
-	}
-}
-
-// maxProbes lets a host that has just been cut off rule out every keeper, within Docker's time limit.
-const maxProbes = 3
-
-// mainOwner returns the host that owns most of a subnet, or self if none owns more.
-func mainOwner(owned map[peer.ID][]netip.Prefix, p netip.Prefix, self peer.ID) peer.ID {
-	owner, most := self, overlap(owned[self], p)
-	for id, blocks := range owned {
-		if n := overlap(blocks, p); n > most {
-			owner, most = id, n
-		}
-	}
-	return owner
-}
-
-// SubnetsOf returns the subnets that networks with these names have in the mesh. It takes no lock.
-func (t *Tracker) SubnetsOf(names []string) (subnets []netip.Prefix) {
-	for _, n := range t.List() {
-		if slices.Contains(names, n.Name) {
-			subnets = append(subnets, n.Subnet)
-		}
-	}
-	return subnets
 }
 
 // CheckStatic rejects a static address that would put a container into another network.

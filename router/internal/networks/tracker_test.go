@@ -25,13 +25,14 @@ type testMesh struct {
 
 type testHost struct {
 	*Tracker
-	m       *testMesh
-	id      peer.ID
-	file    map[string][]byte
-	entries *replicated.Registry
-	docker  []payload.Network
-	holders map[netip.Prefix][]string
-	started bool
+	m          *testMesh
+	id         peer.ID
+	file       map[string][]byte
+	entries    *replicated.Registry
+	docker     []payload.Network
+	unassigned []string
+	holders    map[netip.Prefix][]string
+	started    bool
 }
 
 func newTestMesh(t *testing.T, whole netip.Prefix) *testMesh {
@@ -71,15 +72,17 @@ func (h *testHost) restart() {
 	h.entries, h.started = new(replicated.Registry), false
 	var err error
 	h.Tracker, err = NewTracker(h.entries, Options{
-		Self:    h.id,
-		File:    h,
-		Log:     slog.New(slog.NewTextHandler(h.m.t.Output(), nil)),
-		State:   h.State,
-		Members: h.members,
-		Local:   func() []payload.Network { return slices.Clone(h.docker) },
-		Holders: func() map[netip.Prefix][]string { return h.holders },
-		Space:   h.m.space,
-		Owned:   func(peer.ID) []netip.Prefix { return []netip.Prefix{h.m.whole} },
+		Self:         h.id,
+		File:         h,
+		Log:          slog.New(slog.NewTextHandler(h.m.t.Output(), nil)),
+		State:        h.State,
+		Members:      h.members,
+		Local:        func() []payload.Network { return slices.Clone(h.docker) },
+		Holders:      func() map[netip.Prefix][]string { return h.holders },
+		Space:        h.m.space,
+		InUse:        func() []netip.Prefix { return h.m.space().InUse },
+		LocalSubnets: func() ([]netip.Prefix, []string) { return nil, h.unassigned },
+		Owned:        func(peer.ID) []netip.Prefix { return []netip.Prefix{h.m.whole} },
 	})
 	if err != nil {
 		h.m.t.Fatal(err)
@@ -131,6 +134,26 @@ func (h *testHost) down(name string) {
 	h.m.reconcile()
 }
 
+func TestSnapshot(t *testing.T) {
+	m := newTestMesh(t, whole)
+	a, b := m.join(), m.join()
+	shop, removed := a.up("shop"), a.up("job")
+	a.down("job")
+	b.unassigned = []string{"shop", "new"} // created on b, but without a container
+	m.reconcile()
+	s, onlyShop := b.Snapshot(), []netip.Prefix{shop}
+	for name, got := range map[string][]netip.Prefix{
+		"InUse": s.InUse, "Local": s.Local, "All": s.All(), "ByName": s.ByName.Subnets("shop"),
+	} {
+		if !slices.Equal(got, onlyShop) {
+			t.Errorf("%s = %v, want %v", name, got, onlyShop)
+		}
+	}
+	if got := s.WithReserved(); len(got) != 2 || !slices.Contains(got, removed) {
+		t.Errorf("WithReserved() = %v, want %v and %v", got, shop, removed)
+	}
+}
+
 func TestHeldNetworkKeepsSubnet(t *testing.T) {
 	m := newTestMesh(t, whole)
 	worker, gateway := m.join(), m.join()
@@ -150,12 +173,12 @@ func TestHeldNetworkKeepsSubnet(t *testing.T) {
 		t.Errorf("shop has moved from %v to %v", shop, got)
 	}
 	late.down("shop")
-	if got := worker.List(); len(got) != 1 || got[0].Name != "shop" {
+	if got := worker.Snapshot().ByName.All(); len(got) != 1 || got[0].Name != "shop" {
 		t.Errorf("while the client exists, the networks are %v", got)
 	}
 	clear(gateway.holders)
-	if m.reconcile(); len(worker.List()) > 0 {
-		t.Errorf("without the client, the networks are %v", worker.List())
+	if m.reconcile(); len(worker.Snapshot().ByName.All()) > 0 {
+		t.Errorf("without the client, the networks are %v", worker.Snapshot().ByName.All())
 	}
 }
 
@@ -168,7 +191,7 @@ func TestRemovedNetworkKeepsSubnet(t *testing.T) {
 	clear(a.holders)
 	a.down("shop")
 	b.restart()
-	if got := b.WithReserved(nil); shop == first || !slices.Equal(got, []netip.Prefix{shop}) {
+	if got := b.Snapshot().Reserved; shop == first || !slices.Equal(got, []netip.Prefix{shop}) {
 		t.Fatalf("shop had %v instead of %v, and %v is reserved", shop, first, got)
 	}
 	if got := b.up("shop"); got != shop {
@@ -184,7 +207,7 @@ func TestRemovedNetworkKeepsSubnet(t *testing.T) {
 	for i := range 16 {
 		a.down(fmt.Sprint("net", i))
 	}
-	if got := b.WithReserved(nil); len(got) != 16/reservedShare || len(b.file) != len(got) {
+	if got := b.Snapshot().Reserved; len(got) != 16/reservedShare || len(b.file) != len(got) {
 		t.Errorf("%v is reserved, and %d records are stored", got, len(b.file))
 	}
 }
@@ -199,7 +222,7 @@ func TestExplicitSubnetSupersedesHeldNetwork(t *testing.T) {
 	worker.down("shop")
 	worker.docker = append(worker.docker, explicit)
 	m.reconcile()
-	if got := worker.List(); !slices.Equal(got, []payload.Network{explicit}) || len(worker.Conflicts()) > 0 {
+	if got := worker.Snapshot().ByName.All(); len(got) != 1 || got[0].Subnet != explicit.Subnet || len(worker.Conflicts()) > 0 {
 		t.Errorf("the networks are %v, with the conflicts %v", got, worker.Conflicts())
 	}
 	want := fmt.Sprintf("shop has moved from %v to 10.47.0.0/24, so it is unreachable for client:laptop", shop)

@@ -19,11 +19,11 @@ func (in Inputs) WithPeers(peers []tunnel.Peer, local []netip.Prefix, mtu int) I
 			in.Local = append(in.Local, a.Masked())
 		}
 	}
-	in.MTUs, in.InUse = map[peer.ID]int{}, slices.Clone(in.InUse)
+	in.MTUs = map[peer.ID]int{}
 	for _, x := range peers {
 		for _, a := range x.Config.AllowedIPs {
-			if a.Addr().Is4() && !in.Range.Contains(a.Addr()) { // a claim, which would override a route
-				in.InUse = append(in.InUse, a)
+			if a.Addr().Is4() && !in.Range.Contains(a.Addr()) {
+				in.Claimed = append(in.Claimed, a)
 			}
 		}
 		if in.MTUs[x.ID] = 0; x.MTU < mtu {

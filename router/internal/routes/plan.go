@@ -11,6 +11,7 @@ import (
 	"weft/internal/prefixes"
 	"weft/peer"
 	"weft/router/internal/directory"
+	"weft/router/internal/networks"
 	"weft/router/payload"
 	"weft/router/report"
 )
@@ -40,12 +41,12 @@ type Inputs struct {
 	// Current has the prefixes that this host accepts now, with the gateway in use or the zero ID.
 	Current map[netip.Prefix]peer.ID
 
-	Range    netip.Prefix // of the mesh
-	Networks directory.Networks
-	InUse    []netip.Prefix // subnets of containers on any host
+	Range   netip.Prefix // of the mesh
+	Subnets networks.Snapshot
 
-	Local []netip.Prefix  // subnets of this host's containers and clients
-	MTUs  map[peer.ID]int // by host that has a tunnel: the path's MTU, or 0 if it is not lower than the device's
+	Local   []netip.Prefix  // subnets of this host's containers and clients
+	Claimed []netip.Prefix  // addresses of other hosts' containers outside Range, which would override a route
+	MTUs    map[peer.ID]int // by host that has a tunnel: the path's MTU, or 0 if it is not lower than the device's
 }
 
 // Plan is the desired state of the routes. It is immutable.
@@ -92,7 +93,7 @@ func MakePlan(in Inputs) Plan {
 		return Plan{}
 	}
 	pl := newPlanner(in)
-	p := Plan{Via: map[netip.Prefix]peer.ID{}, networks: in.Networks, subnets: pl.subnets}
+	p := Plan{Via: map[netip.Prefix]peer.ID{}, networks: in.Subnets.ByName, subnets: pl.subnets}
 	var kept, added []netip.Prefix // at the limit, a new prefix displaces none
 	for _, prefix := range slices.SortedFunc(maps.Keys(pl.offers), netip.Prefix.Compare) {
 		if _, ok := in.Current[prefix]; ok {
@@ -128,11 +129,7 @@ func MakePlan(in Inputs) Plan {
 
 func newPlanner(in Inputs) *planner {
 	pl := &planner{Inputs: in, offers: map[netip.Prefix][]offer{}, members: map[netip.Prefix][]netip.Prefix{}}
-	pl.subnets = slices.Concat(in.InUse, in.Local)
-	for _, n := range in.Networks.All() {
-		pl.subnets = append(pl.subnets, n.Subnet)
-	}
-	pl.subnets = prefixes.Sorted(pl.subnets)
+	pl.subnets = prefixes.Sorted(slices.Concat(in.Subnets.All(), in.Claimed, in.Local))
 	for i := range in.Gateways {
 		g := &in.Gateways[i]
 		offers := offersOf(g)
@@ -175,7 +172,7 @@ func offersOf(g *Gateway) map[netip.Prefix]offer {
 // it do not count.
 func (pl *planner) resolve(networks []string) (subnets []netip.Prefix) {
 	for _, name := range networks {
-		subnets = append(subnets, subnetsOf(pl.Networks, name)...)
+		subnets = append(subnets, subnetsOf(pl.Subnets.ByName, name)...)
 	}
 	return slices.DeleteFunc(subnets, func(s netip.Prefix) bool { return !prefixes.Contains(pl.Range, s) })
 }

@@ -13,6 +13,7 @@ import (
 	"weft/internal/prefixes"
 	"weft/peer"
 	"weft/router/internal/directory"
+	"weft/router/internal/networks"
 	"weft/router/payload"
 )
 
@@ -47,11 +48,13 @@ func inputs(gateways ...Gateway) Inputs {
 		Gateways: gateways,
 		Accept:   private,
 		Range:    meshRange,
-		Networks: directory.NewNetworks(meshRange, []directory.Network{{Name: "shop", Subnet: shop}}),
-		InUse:    []netip.Prefix{unnamed, prefix("10.200.0.0/24")},
-		Local:    []netip.Prefix{meshRange},
-		Own:      []host.Overlap{{Route: prefix("172.17.0.0/16"), Dev: "docker0"}},
-		MTUs:     map[peer.ID]int{},
+		Subnets: networks.Snapshot{
+			ByName: directory.NewNetworks(meshRange, []directory.Network{{Name: "shop", Subnet: shop}}),
+			InUse:  []netip.Prefix{unnamed, prefix("10.200.0.0/24")},
+		},
+		Local: []netip.Prefix{meshRange},
+		Own:   []host.Overlap{{Route: prefix("172.17.0.0/16"), Dev: "docker0"}},
+		MTUs:  map[peer.ID]int{},
 	}
 	for _, g := range gateways {
 		in.MTUs[g.ID] = 0

@@ -104,7 +104,7 @@ func (f *Feature) change(req request, change edit) (out changed, err error) {
 func (f *Feature) advertise(
 	own map[netip.Prefix]stored, prefixes []netip.Prefix, names []string,
 ) (warnings []string, err error) {
-	meshRange, all := f.o.State().Founding.Range, f.o.Networks()
+	meshRange, snapshot := f.o.State().Founding.Range, f.o.Subnets()
 	if !meshRange.IsValid() {
 		return nil, &api.Error{
 			Msg:  "routes need the mesh's address range, and this host has none",
@@ -112,7 +112,7 @@ func (f *Feature) advertise(
 			Code: 409,
 		}
 	}
-	networks, warnings, err := parseNetworks(names, all, meshRange)
+	networks, warnings, err := parseNetworks(names, snapshot.ByName, meshRange)
 	if err != nil {
 		return nil, err
 	}
@@ -120,10 +120,7 @@ func (f *Feature) advertise(
 	if err != nil {
 		return nil, err
 	}
-	subnets := slices.Clone(f.o.InUse())
-	for _, n := range all.All() {
-		subnets = append(subnets, n.Subnet)
-	}
+	subnets := snapshot.All()
 	for _, prefix := range prefixes {
 		if why := conflict(prefix, meshRange, subnets); why != "" {
 			return nil, api.BadRequest("advertise a narrower prefix", "the route %v %s", prefix, why)

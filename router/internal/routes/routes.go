@@ -28,7 +28,7 @@ import (
 	"weft/internal/statedb"
 	"weft/mesh"
 	"weft/peer"
-	"weft/router/internal/directory"
+	"weft/router/internal/networks"
 	"weft/router/internal/replicated"
 	"weft/router/payload"
 )
@@ -63,11 +63,10 @@ type Options struct {
 	Kernel  Kernel
 	Tunnels Tunnels
 
-	State    func() *mesh.State
-	InUse    func() []netip.Prefix // as Inputs.InUse
-	Networks func() directory.Networks
-	Poke     func()                         // requests a reconciliation
-	Pass     func(context.Context) []string // reconciles now, and returns warnings
+	State   func() *mesh.State
+	Subnets func() networks.Snapshot
+	Poke    func()                         // requests a reconciliation
+	Pass    func(context.Context) []string // reconciles now, and returns warnings
 }
 
 // Feature holds this host's routes and its current plan. It is safe for concurrent use.
@@ -132,10 +131,10 @@ func (f *Feature) announced() (all []payload.Route) {
 	return all
 }
 
-// Observe returns the inputs of the next plan, except Local and MTUs. members are the other hosts that still belong to
-// the mesh. Calls must not be concurrent.
-func (f *Feature) Observe(st *mesh.State, members []mesh.Host, networks directory.Networks) Inputs {
-	in := Inputs{Self: st.Self, Accept: f.o.Accept, Range: st.Founding.Range, Networks: networks, InUse: f.o.InUse()}
+// Observe returns the inputs of the next plan, which [Inputs.WithPeers] completes. members are the other hosts that
+// still belong to the mesh. Calls must not be concurrent.
+func (f *Feature) Observe(st *mesh.State, members []mesh.Host) Inputs {
+	in := Inputs{Self: st.Self, Accept: f.o.Accept, Range: st.Founding.Range, Subnets: f.o.Subnets()}
 	all := f.entries.All(st)
 	for _, h := range members {
 		if routes := all[h.ID]; len(routes) > 0 {
@@ -265,7 +264,10 @@ func (f *Feature) outdated() bool {
 		return false
 	}
 	st := f.o.State()
-	return !slices.Equal(in.InUse, f.o.InUse()) || slices.ContainsFunc(in.Gateways, func(g Gateway) bool {
+	if !slices.Equal(in.Subnets.InUse, f.o.Subnets().InUse) {
+		return true
+	}
+	return slices.ContainsFunc(in.Gateways, func(g Gateway) bool {
 		if g.ID == in.Self {
 			return !slices.Equal(g.Routes, f.announced())
 		}

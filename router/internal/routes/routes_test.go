@@ -14,7 +14,7 @@ import (
 	"weft/host"
 	"weft/mesh"
 	"weft/peer"
-	"weft/router/internal/directory"
+	"weft/router/internal/networks"
 	"weft/router/internal/replicated"
 )
 
@@ -47,13 +47,12 @@ func (*machine) Guests() ([]netip.Prefix, error) {
 func (m *machine) start(t *testing.T) *Feature {
 	t.Helper()
 	f, err := New(Options{
-		File:     m,
-		Kernel:   m,
-		Log:      slog.New(slog.DiscardHandler),
-		Entries:  new(replicated.Registry),
-		State:    func() *mesh.State { return &mesh.State{Founding: mesh.Founding{Range: meshRange}} },
-		InUse:    func() []netip.Prefix { return nil },
-		Networks: func() directory.Networks { return inputs().Networks },
+		File:    m,
+		Kernel:  m,
+		Log:     slog.New(slog.DiscardHandler),
+		Entries: new(replicated.Registry),
+		State:   func() *mesh.State { return &mesh.State{Founding: mesh.Founding{Range: meshRange}} },
+		Subnets: func() networks.Snapshot { return networks.Snapshot{ByName: inputs().Subnets.ByName} },
 	})
 	if err != nil {
 		t.Fatal(err)

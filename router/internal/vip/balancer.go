@@ -21,6 +21,7 @@ import (
 	"weft/host"
 	"weft/internal/statedb"
 	"weft/internal/wait"
+	"weft/router/internal/networks"
 	"weft/router/report"
 )
 
@@ -32,13 +33,13 @@ type Kernel interface {
 
 // Options configures a [Balancer].
 type Options struct {
-	Kernel Kernel
-	File   statedb.Store
-	Log    *slog.Logger
-	Domain string
-	InUse  func() []netip.Prefix // the subnets in use on any host
-	Remote func(netip.Addr) bool // see dns.VirtualIPs
-	Poke   func()                // triggers a reconciliation, which retries and reports failed kernel changes
+	Kernel  Kernel
+	File    statedb.Store
+	Log     *slog.Logger
+	Domain  string
+	Subnets func() networks.Snapshot
+	Remote  func(netip.Addr) bool // see dns.VirtualIPs
+	Poke    func()                // triggers a reconciliation, which retries and reports failed kernel changes
 }
 
 // Balancer follows the services in the DNS table. It is safe for concurrent use.
@@ -115,7 +116,8 @@ func (b *Balancer) readLocked(names []string) (went []key, changed bool) {
 
 // planLocked replaces the plan, and stores its leases. If that fails, it plans again with the stored ones.
 func (b *Balancer) planLocked(went []key) {
-	in := inputs{live: b.live, went: went, leases: b.plan.leases, inUse: b.o.InUse(), limit: b.limit, now: time.Now()}
+	inUse := b.o.Subnets().WithReserved()
+	in := inputs{live: b.live, went: went, leases: b.plan.leases, inUse: inUse, limit: b.limit, now: time.Now()}
 	p := makePlan(in)
 	if in.readOnly = storeLeases(b.o.File, p); in.readOnly != nil {
 		p = makePlan(in)

@@ -15,6 +15,7 @@ import (
 
 	"weft/dns"
 	"weft/host"
+	"weft/router/internal/networks"
 )
 
 // fixture is a balancer with a fake kernel and state file.
@@ -67,11 +68,11 @@ func newFixture(t *testing.T) *fixture {
 func (f *fixture) restart() {
 	var err error
 	f.Balancer, err = New(Options{
-		Kernel: f,
-		File:   f,
-		Log:    slog.New(slog.DiscardHandler),
-		Domain: "weft.local",
-		InUse:  func() []netip.Prefix { return f.inUse },
+		Kernel:  f,
+		File:    f,
+		Log:     slog.New(slog.DiscardHandler),
+		Domain:  "weft.local",
+		Subnets: func() networks.Snapshot { return networks.Snapshot{InUse: f.inUse} },
 	})
 	if err != nil {
 		f.t.Fatal(err)

@@ -32,7 +32,7 @@ import (
 	"weft/internal/statedb"
 	"weft/internal/wait"
 	"weft/peer"
-	"weft/router/internal/directory"
+	"weft/router/internal/networks"
 	"weft/router/payload"
 )
 
@@ -77,7 +77,7 @@ type Options struct {
 	Pass       func(context.Context) []string // reconciles now, and returns warnings
 	PeerStatus func(peer.Key) peer.Status     // reads the device
 	Endpoints  func() []netip.AddrPort        // all at which this host is reachable now
-	Networks   func() directory.Networks
+	Subnets    func() networks.Snapshot
 }
 
 // Registry holds this host's clients. It is safe for concurrent use.

@@ -19,6 +19,7 @@ import (
 	"weft/mesh/wire"
 	"weft/peer"
 	"weft/router/internal/directory"
+	"weft/router/internal/networks"
 	"weft/router/report"
 )
 
@@ -82,7 +83,7 @@ func (m *model) restart(t *testing.T) {
 		Gateway:    testGateway,
 		PeerStatus: func(peer.Key) peer.Status { return m.status },
 		Endpoints:  func() []netip.AddrPort { return m.endpoints },
-		Networks:   func() directory.Networks { return testGateway().Networks },
+		Subnets:    func() networks.Snapshot { return networks.Snapshot{ByName: testGateway().Networks} },
 		Pass: func(context.Context) []string {
 			m.planned = strings.Fields(strings.Trim(fmt.Sprint(m.Active(time.Now())), "[]"))
 			return nil

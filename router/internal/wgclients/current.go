@@ -28,7 +28,7 @@ func (r *Registry) Report() []report.Client {
 	}
 	all := p.Report(time.Now(), r.o.PeerStatus)
 	for i, c := range all {
-		all[i].Networks = networkNames(r.o.Networks(), c.Addresses)
+		all[i].Networks = networkNames(r.o.Subnets().ByName, c.Addresses)
 	}
 	return all
 }

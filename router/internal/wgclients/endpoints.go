@@ -89,7 +89,7 @@ func (r *Registry) Notices() []report.Notice {
 // replaceCommand returns the command that gives a client a new configuration, with no more access than it had. The
 // networks of a client that has lost its addresses are unknown, so the operator must name them.
 func (r *Registry) replaceCommand(e entry) string {
-	networks := networkNames(r.o.Networks(), e.addrs)
+	networks := networkNames(r.o.Subnets().ByName, e.addrs)
 	add := "weft client add " + e.Name + " --network " + cmp.Or(strings.Join(networks, ","), "NETWORK")
 	if !e.Expires.IsZero() {
 		add += fmt.Sprint(" --expires ", max(time.Until(e.Expires).Round(time.Minute), time.Minute))

@@ -1,0 +1,38 @@
+// Package networks owns the mesh's subnets. It makes a Docker network's name mean the same subnet on every host,
+// assigns subnets to networks that have none, and tells all other components which subnets exist: see [Snapshot].
+//
+// # How a network gets its subnet
+//
+// Compose creates its networks without --subnet. Docker reveals a network's name only after that, so package attach
+// calls [Tracker.Assign] (assign.go) when the first container on this host asks for an address:
+//
+//  1. If a member announces the name, even a dead one, the network takes that subnet.
+//  2. Otherwise it takes the subnet that is reserved for the name, if reachable hosts own enough of it.
+//  3. Otherwise it takes the first free candidate, in an order that depends only on the name. Hosts that create the
+//     same network concurrently therefore agree without a vote.
+//
+// attach stores the result and reconciles, which announces the network and updates the Snapshot. So the allocator knows
+// the subnet before the container gets its address. Hosts that disagree, for example after a partition, keep their
+// subnets, and [Registry.Conflicts] reports them.
+//
+// # While a host is dead
+//
+// A dead host keeps its part of the range until `weft rmpeer`, and only an owner can grant addresses. So step 3 prefers
+// a candidate that reachable hosts own for the most part, and that the default subnet can spare (available.go). Failure
+// detection takes seconds, so Assign also probes the main owner, and chooses again without it if it does not respond.
+// If no candidate qualifies, the network takes one of the dead host's, and its containers wait for that host.
+//
+// Networks that exist already keep allocating from the reserves that other hosts hold in them: see Ring.Keepers in
+// package ipam.
+//
+// # Removed networks
+//
+// A network keeps its subnet when it is removed from all hosts and created again, as by `docker compose down` and
+// `up`. Each host stores a history of the networks that it has seen, and applies two rules:
+//
+//   - A host that has an address in a network's subnet, such as a WireGuard client's, announces the network too, until
+//     another network has that name or subnet.
+//   - The subnets of the most recently removed networks are reserved for their names, unless no other is free.
+//
+// [Registry] is pure. [Tracker] connects it to the oplog and the state file, and starts no goroutine.
+package networks
