@@ -132,21 +132,21 @@ func TestParseAccept(t *testing.T) {
 	}
 }
 
-// tunnel is the state of a tunnel, with the time since its last handshake and packet.
-type tunnel struct {
+// fakeTunnel is the state of a tunnel, with the time since its last handshake and packet.
+type fakeTunnel struct {
 	handshake, packet time.Duration
 	unanswered        bool
 }
 
-func (x tunnel) PeerStatus(peer.Key) peer.Status {
+func (x fakeTunnel) PeerStatus(peer.Key) peer.Status {
 	return peer.Status{LastHandshake: time.Now().Add(-x.handshake)}
 }
 
-func (x tunnel) Silent(peer.ID) bool                       { return x.unanswered }
-func (x tunnel) LastReceive(peer.ID) (time.Duration, bool) { return x.packet, true }
+func (x fakeTunnel) Silent(peer.ID) bool                       { return x.unanswered }
+func (x fakeTunnel) LastReceive(peer.ID) (time.Duration, bool) { return x.packet, true }
 
 func TestTunnelDecidesWhetherGatewayIsUp(t *testing.T) {
-	for state, want := range map[tunnel]bool{
+	for state, want := range map[fakeTunnel]bool{
 		{}:                                      true,
 		{packet: time.Minute}:                   true, // idle
 		{packet: time.Second, unanswered: true}: true,
