@@ -81,7 +81,8 @@ func TestLaunchHints(t *testing.T) {
 	runHint(t, h, hintFor(t, h, launch, "weftwg", "ip link delete"))
 	runHint(t, h, launch)
 
-	runHint(t, h, hintFor(t, h, launch, "already running", "weft stop"))
+	followHint(t, h, launch+" --dns-ttl 9", "already running here", "weft set")
+	runHint(t, h, hintFor(t, h, launch+" --foreground", "already running", "weft stop"))
 	followHint(t, h, "weft doctor", "the router was stopped", "weft launch")
 	killRouter(t, h)
 	followHint(t, h, "weft doctor", "the router was killed", "weft launch")
@@ -91,8 +92,9 @@ func TestLaunchHints(t *testing.T) {
 	followHint(t, h, "weft doctor", "running but not responding", "kill -9")
 
 	do(t, h, "stop")
-	do(t, h, "launch", "--http-addr=")
-	followHint(t, h, "weft status --web", "weft: error", "weft stop")
+	runHint(t, h, hintFor(t, h, launch+" --http-addr=", "dropped saved flags", "weft set"))
+	says(t, h, time.Second, []string{"report", "-f", "TTL {{.DNS.TTL}}"}, "TTL 9")
+	followHint(t, h, "weft status --web", "weft: error", "weft set")
 	healthy(t, h)
 }
 

@@ -22,7 +22,8 @@ func TestHintsForOccupiedResources(t *testing.T) {
 	// Without the lock file, the API socket is what reveals the first router.
 	const second = "weft launch --state-dir /run/second --port 7783 --http-addr= --metrics-addr= --no-dns"
 	sh(t, h, "rm /run/weft/weft.lock")
-	stop, _, _ := strings.Cut(hintFor(t, h, second, "weft.sock: a router is already running", "weft stop"), " stops it")
+	hint := hintFor(t, h, second+" --foreground", "weft.sock: a router is already running", "weft stop")
+	stop, _, _ := strings.Cut(hint, " stops it")
 	runHint(t, h, stop+" && "+second)
 }
 

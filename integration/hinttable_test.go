@@ -62,7 +62,7 @@ func TestHintsForStartingTheRouter(t *testing.T) {
 		hintCase{name: "restored", setup: "weft stop", check: "weft restore " + stateFile,
 			problem: "restored", start: "weft launch", fixed: keptFlags},
 		hintCase{name: "no proxy", setup: "weft stop && weft launch --proxy=false --plugin=false",
-			check: "weft env", problem: "proxy is not running", start: "weft stop", end: ",", then: "weft launch"},
+			check: "weft env", problem: "proxy is not running", start: "weft set"},
 		hintCase{name: "internal command", setup: "weft stop", check: "weft router", problem: "internal command",
 			start: "hint: weft launch", end: ",", fill: []string{"hint: ", ""}, fixed: "weft status"},
 		hintCase{name: "another datapath",
@@ -124,8 +124,10 @@ func TestHintsForJoiningAndLeaving(t *testing.T) {
 		hintCase{name: "the listed host is wrong", setup: "weft reset && " + membersPassword + "weft launch 127.0.0.1:9",
 			check: "weft doctor", problem: "not in a mesh yet", start: "weft connect", fill: []string{"HOST", addr},
 			fixed: joined},
-		hintCase{name: "already running", check: "weft launch " + addr, problem: "already running",
+		hintCase{name: "already running", check: "weft launch --foreground " + addr, problem: "already running",
 			start: "weft connect", fill: []string{"PEER", addr}, fixed: "weft status targets | grep " + addr},
+		hintCase{name: "running with other peers", setup: "weft forget " + addr, check: "weft launch " + addr,
+			problem: "its peers do not include", start: "weft connect"},
 	)
 
 	// These hints are printed on one host, and run on the other.

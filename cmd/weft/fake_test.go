@@ -23,7 +23,7 @@ import (
 // fake is a router without a mesh. FAKE selects the outcome of its launch, which succeeds if it is empty. With
 // "refused" New fails, with "fails" Run fails, and with "alien" no mesh admits it. With "crashes" it crashes,
 // with "hangs" it never serves, and with "settling" it never reaches its mesh. With "literal", its mesh has a
-// password that ends in a space.
+// password that ends in a space. Whatever the mode, Run fails on port 13.
 type fake struct {
 	o           router.Options
 	mode        string
@@ -58,6 +58,9 @@ func (f *fake) Run(ctx context.Context) error {
 	if err := f.note("pid", strconv.Itoa(os.Getpid())); err != nil {
 		return err
 	}
+	if f.o.Port == 13 {
+		return &api.Error{Msg: "listen on UDP port 13: the port is in use", Tip: "choose another --port"}
+	}
 	switch f.mode {
 	case "fails":
 		return &api.Error{Msg: "make the tunnel device: no such device", Tip: "modprobe wireguard"}
@@ -81,6 +84,11 @@ func (f *fake) Close() error            { return f.lock.Close() }
 func (f *fake) Ready() <-chan struct{}  { return f.ready }
 func (f *fake) Done() <-chan struct{}   { return f.done }
 func (f *fake) Measured() report.Report { return f.Report() }
+
+func (f *fake) Inherited() router.Inherited {
+	whole := cmp.Or(f.o.Range, router.DefaultRange)
+	return router.Inherited{Range: whole, DefaultSubnet: whole, Init: f.o.Init, Divided: true}
+}
 
 func (f *fake) Report() report.Report {
 	r := report.Report{Version: f.o.Version, Router: report.Router{

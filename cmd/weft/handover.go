@@ -52,8 +52,10 @@ func (a *app) supervised(ctx context.Context, c launchConfig) (greeting []string
 		return nil, err
 	}
 	defer unlock()
-	if err := a.awaitNoRouter(ctx); err != nil {
+	if running, err := a.stayingRouter(ctx); err != nil {
 		return nil, err
+	} else if running != nil { // another launch was faster
+		return nil, running
 	}
 	if err := stopUnit(ctx); err != nil { // it may be failing and retrying, or still exiting
 		return nil, err
@@ -100,35 +102,6 @@ func lockLaunch(runDir string) (unlock func(), err error) {
 		os.Remove(path)
 		f.Close()
 	}, nil
-}
-
-// awaitNoRouter fails if a router is running, after allowing one that was just signaled to exit.
-func (a *app) awaitNoRouter(ctx context.Context) error {
-	p, err := a.client().Process(ctx)
-	if errors.Is(err, api.ErrNotRunning) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	defer p.Close()
-	wait, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	if p.Wait(wait) == nil {
-		return nil
-	}
-	again, err := a.client().Process(ctx)
-	if errors.Is(err, api.ErrNotRunning) { // it is draining its ports, and the next router waits for that
-		return nil
-	}
-	if err == nil {
-		again.Close()
-	}
-	return fail(
-		"`weft connect PEER` adds peers to it, `weft stop` stops it",
-		"a router is already running here (pid %d)",
-		p.PID,
-	)
 }
 
 // acceptUnit starts the unit, returns the connection that its process makes to l, and closes l. started

@@ -32,6 +32,7 @@ type launchFlags struct {
 // receives it as JSON through a pipe.
 type launchConfig struct {
 	Options   router.Options
+	Settings  settingValues // from which Options and the log's fields were parsed
 	LogLevel  slog.Level
 	LogFormat string   // "text" or "json"
 	Env       []string // NAME=VALUE for a router that does not inherit the launch's environment
@@ -69,10 +70,15 @@ parts of it to the others. --ipalloc-init selects another IPAM mode:
 
 consensus=N and seed apply when the mesh is created; joining hosts adopt the mesh's
 mode. The setting persists across launches. To turn an observer into a regular
-host, launch it with --ipalloc-init consensus.
+host, run weft set --ipalloc-init consensus.
 
---resume, which is used at boot, reuses the flags and peers of the last launch
-without --resume. Flags that you pass now override them.
+A launch saves its flags, and names any saved flag that it drops. --resume, which
+is used at boot, reuses the saved flags and peers. Flags that you pass with it
+override them, and are not saved. To change a setting, use weft set.
+
+If the router is already running with the given settings, secret and peers, the
+launch succeeds and changes nothing. Otherwise it fails, and prints the command that
+makes the change.
 
 Where weft's systemd unit is installed, the router runs in that unit, which
 restarts it after a crash. Otherwise it runs in the background. With --foreground,
@@ -87,28 +93,34 @@ environment over that file.`,
   weft launch weft1-…
   weft launch --password-file /etc/weft.password host1 host2:6783
   weft launch --foreground --resume`,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := a.settings.export(); err != nil {
-				return err
-			}
-			if f.o.Resume && f.foreground {
-				if waiting, err := a.serveHandover(cmd.Context()); waiting {
-					return err
-				}
-			}
-			if f.o.Resume {
-				if err := a.resumeFlags(cmd, f.o.StateDir); err != nil {
-					return err
-				}
-			}
-			if len(args) == 0 {
-				args = a.defaultPeers()
-			}
-			return a.launch(cmd, f, args)
-		},
+		RunE: func(cmd *cobra.Command, args []string) error { return a.runLaunch(cmd, &f, args) },
 	}
 	f.define(cmd)
 	return a.socketFlags(a.jsonFlag(cmd))
+}
+
+// runLaunch completes the flags and peers of a launch from their other sources, and performs it.
+func (a *app) runLaunch(cmd *cobra.Command, f *launchFlags, args []string) error {
+	if err := a.settings.export(); err != nil {
+		return err
+	}
+	if f.foreground {
+		a.startedBy = a.newStartCommand(cmd, f.o.Resume)
+	}
+	if f.o.Resume && f.foreground {
+		if waiting, err := a.serveHandover(cmd.Context()); waiting {
+			return err
+		}
+	}
+	if f.o.Resume {
+		if err := a.resumeFlags(cmd, f.o.StateDir); err != nil {
+			return err
+		}
+	}
+	if len(args) == 0 {
+		args = a.defaultPeers()
+	}
+	return a.launch(cmd, *f, args)
 }
 
 func (f *launchFlags) define(cmd *cobra.Command) {
@@ -242,23 +254,24 @@ func (a *app) launch(cmd *cobra.Command, f launchFlags, args []string) error {
 	}
 	c.Options.Targets, c.Options.Named = p.Targets, p.Hosts
 	forgetSecrets()
-	launched := func() {
-		if f.o.Resume {
-			return
-		}
-		if err := a.keepFlags(cmd, c.Options.StateDir); err != nil {
-			fmt.Fprintln(a.stderr, "weft: warning:", err)
-		}
-	}
+	c.Settings = a.givenSettings(cmd, !f.o.Resume && !f.foreground)
 	if f.foreground {
-		return a.foreground(ctx, c, launched)
+		return a.foreground(ctx, c, a.recordLaunch(cmd, c, true))
 	}
+	running, err := a.stayingRouter(ctx)
+	if err != nil {
+		return err
+	}
+	if running != nil {
+		return a.repeatLaunch(ctx, c, running)
+	}
+	launched := a.recordLaunch(cmd, c, false)
 	greeting, err := a.start(ctx, c)
 	if err != nil {
 		return err
 	}
 	launched()
-	return a.greet(greeting)
+	return a.greet(greeting, true)
 }
 
 // launchWarnings lists the settings that have no effect. source is the secret that was chosen, if it is
@@ -280,10 +293,10 @@ func (a *app) launchWarnings(cmd *cobra.Command, c launchConfig, source secretSo
 	return warnings
 }
 
-// greet prints the router's launch message.
-func (a *app) greet(greeting []string) error {
+// greet prints the launch message. changed is false if the router was already running.
+func (a *app) greet(greeting []string, changed bool) error {
 	if a.asJSON {
-		return a.printJSON(map[string][]string{"greeting": append([]string{}, greeting...)})
+		return a.printJSON(map[string]any{"greeting": append([]string{}, greeting...), "changed": changed})
 	}
 	if len(greeting) == 0 {
 		return nil

@@ -67,14 +67,17 @@ type app struct {
 	resetOffline   func(o router.Options, force bool) error
 	stopped        func(router.Options) (doctor.Stopped, error)
 
-	runDir   string          // --run-dir
-	asJSON   bool            // --json
-	fromEnv  map[string]bool // flags whose value came from the environment
-	fromFile map[string]bool // flags whose value came from the settings file
-	settings settings
-	started  bool // the command line passed validation
+	runDir    string          // --run-dir
+	asJSON    bool            // --json
+	fromEnv   map[string]bool // flags whose value came from the environment
+	fromFile  map[string]bool // flags whose value came from the settings file
+	fromSaved map[string]bool // flags whose value came from the saved flags
+	settings  settings
+	started   bool // the command line passed validation
 
-	logLevel slog.LevelVar // of the router that runs in this process
+	// These belong to the router that runs in this process.
+	logLevel  slog.LevelVar
+	startedBy startCommand // zero for a background router
 }
 
 // daemon is the part of [router.Router] that launch uses.
@@ -86,9 +89,10 @@ type daemon interface {
 	// WaitJoined blocks until the router has joined its mesh, or knows that it must wait for it. Call it after
 	// Ready. An error means that the launch has failed.
 	WaitJoined(ctx context.Context) error
-	Summary() []string       // the launch message, after WaitJoined; contains no secret
-	Keep()                   // commits the state that a successful launch wrote
-	Measured() report.Report // for metrics, after Ready
+	Summary() []string           // the launch message, after WaitJoined; contains no secret
+	Keep()                       // commits the state that a successful launch wrote
+	Measured() report.Report     // for metrics, after Ready
+	Inherited() router.Inherited // after Ready
 	Routes() []api.Route
 }
 
@@ -122,7 +126,12 @@ func (a *app) run(ctx context.Context, args []string) int {
 	// Output includes text from images and other hosts, so every command's is escaped here.
 	a.rawStdout, a.stdout, a.stderr = a.stdout, terminal.Writer{Raw: a.stdout}, terminal.Writer{Raw: a.stderr}
 	root := newRootCmd(a)
-	root.SetArgs(withoutReturns(args))
+	args = withoutReturns(args)
+	if err := checkSeparateBool(root, args); err != nil {
+		printError(a.stderr, err)
+		return exitCode(err)
+	}
+	root.SetArgs(args)
 	root.SetOut(a.stdout)
 	root.SetErr(a.stderr)
 	cmd, err := root.ExecuteContextC(ctx)

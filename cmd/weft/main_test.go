@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/rogpeppe/go-internal/testscript"
@@ -12,7 +13,10 @@ import (
 // TestMain provides two programs for the scripts. weft is the real one. weft-fake has a fake router, which is a working
 // model without a network, and acts as if it were root.
 func TestMain(m *testing.M) {
-	settingsFile = "default-weft" // in the script's directory
+	settingsFile = "default-weft"         // in the script's directory
+	if dir, _ := os.Getwd(); dir == "/" { // a background router
+		settingsFile = filepath.Join(os.Getenv("WORK"), settingsFile)
+	}
 	testscript.Main(m, map[string]func(){
 		"weft": main,
 		"weft-fake": func() {

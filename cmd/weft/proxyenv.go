@@ -98,7 +98,7 @@ func reachable(ctx context.Context, host string) error {
 	case err == nil:
 		return c.Close()
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		return fail("weft stop, then launch again without --proxy=false and --plugin=false",
+		return fail("weft set --proxy --plugin",
 			"the Docker API proxy is not running at %s", path)
 	case errors.Is(err, fs.ErrPermission):
 		return fail("use sudo, or join the group that owns the Docker socket", "permission denied for the Docker API")

@@ -50,8 +50,10 @@ Every flag has an environment variable, listed next to it below. In order of pre
 1. The command line.
 2. The environment.
 3. The configuration file, '/etc/default/weft'.
-4. With 'weft launch --resume', the flags saved by the last launch without '--resume'. A saved flag that overrode an
-   entry in the configuration file keeps doing so until that entry is edited.
+4. With 'weft launch --resume', the flags saved by the last launch without '--resume', and by 'weft set' since. A saved
+   flag that overrode an entry in the configuration file keeps doing so until that entry is edited.
+
+'weft settings' shows the result, and 'weft set' changes a setting.
 
 The configuration file has one 'NAME=VALUE' per line, and '#' comments on lines of their own. Its keys are the variables
 of ['weft launch'](#weft-launch), and relative paths in it start at '/'. 'weft launch' exports keys that do not start with
@@ -63,8 +65,8 @@ WEFT_PEERS="host1 host2"
 WEFT_DNS_UPSTREAM=9.9.9.9,1.1.1.1
 '''
 
-Boolean values are 'true' or 'false', and lists are comma-separated. An empty value counts as unset, except that it
-disables the feature for %s.
+Boolean values are 'true' or 'false', which a flag takes after an equals sign. Lists are comma-separated. An empty variable
+counts as unset, except that it disables the feature for %s.
 
 These variables have no flag:
 
@@ -127,7 +129,7 @@ func variableList(flags []string) string {
 func flagTable(c *cobra.Command) string {
 	var rows strings.Builder
 	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
-		if f.Hidden || f.Name == "help" {
+		if _, repeated := f.Annotations[asInLaunch]; repeated || f.Hidden || f.Name == "help" {
 			return
 		}
 		value, usage := pflag.UnquoteUsage(f)

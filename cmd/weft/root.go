@@ -68,7 +68,7 @@ Every flag can also be set by an environment variable, such as WEFT_RUN_DIR for
 		}
 	}
 	add(groupRouter,
-		newLaunchCmd(a), newStopCmd(a), newResetCmd(a), newRestoreCmd(a),
+		newLaunchCmd(a), newSetCmd(a), newSettingsCmd(a), newStopCmd(a), newResetCmd(a), newRestoreCmd(a),
 		newStatusCmd(a), newReportCmd(a), newDoctorCmd(a), newLogsCmd(a), newPingCmd(a),
 		newConnectCmd(a), newForgetCmd(a), newRmpeerCmd(a), newEvictCmd(a), newTokenCmd(a),
 		newClientCmd(a), newPrimeCmd(a), newDemoCmd(a))

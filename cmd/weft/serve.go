@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"runtime"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
@@ -20,6 +21,9 @@ import (
 // tunnelLink is the router's WireGuard device.
 const tunnelLink = "weftwg"
 
+// notifyOnce reports readiness for the first router of this process. The service manager knows nothing of later ones.
+var notifyOnce = sync.OnceValue(notifyReady)
+
 // foreground runs the router in this process, for systemd and containers.
 func (a *app) foreground(ctx context.Context, c launchConfig, launched func()) error {
 	if err := a.takeOver(ctx); err != nil {
@@ -27,7 +31,7 @@ func (a *app) foreground(ctx context.Context, c launchConfig, launched func()) e
 	}
 	log := a.newLogger(c)
 	err := a.serve(ctx, c, log, func(greeting []string) error {
-		_ = a.greet(greeting) // a closed stdout must not stop the router
+		_ = a.greet(greeting, true) // a closed stdout must not stop the router
 		launched()
 		return nil
 	})
@@ -80,39 +84,68 @@ func (a *app) serve(
 	return again
 }
 
-// serveMesh is serveOnce, repeated when the router restarts to join another mesh. It calls started once.
+// serveMesh is serveOnce, repeated when the router restarts to join another mesh or to change its settings (see
+// reconfigure.go). It calls started once.
 func (a *app) serveMesh(
 	ctx context.Context,
 	c launchConfig,
 	log *slog.Logger,
 	started func(greeting []string) error,
 ) error {
-	greeted := false
+	settings, greeted := &reconfigurer{a: a, config: c}, false
 	for {
-		err := a.serveOnce(ctx, c, log, func(greeting []string) error {
+		c, trying := settings.next()
+		if greeted {
+			log = a.newLogger(c)
+		}
+		if trying != nil && trying.newTunnel {
+			o := c.Options
+			o.Log = log
+			if err := a.stopOffline(o); err != nil {
+				settings.revert(err)
+				continue
+			}
+		}
+		err := a.serveOnce(ctx, c, log, settings, func(greeting []string) error {
 			if greeted {
-				return nil
+				return settings.started()
 			}
 			greeted = true
 			return started(greeting)
 		})
-		if !errors.Is(err, router.ErrRestart) {
+		switch _, pending := settings.next(); {
+		case ctx.Err() != nil && trying != nil && errors.Is(err, context.Canceled):
+			return nil
+		case ctx.Err() != nil:
+			return err
+		case errors.Is(err, router.ErrRestart):
+			settings.resume()
+		case pending != nil && pending != trying:
+			log.Info("restarting with new settings")
+			if err != nil {
+				log.Warn("the router did not exit cleanly", "err", err)
+			}
+		case pending != nil && err != nil:
+			log.Error("cannot start with the new settings; returning to the old ones", "err", err)
+			settings.revert(err)
+		default:
 			return err
 		}
-		// The state has the current targets, which `weft connect` may have changed.
-		c.Options.Resume, c.Options.Targets, c.Options.Named = true, nil, nil
 	}
 }
 
-// serveOnce runs a router and its API until ctx is done or an API request stops the router. It calls started once
+// serveOnce runs a router and its API until ctx is done or an API request ends the router. It calls started once
 // both are ready and the router has joined its mesh, or knows that it must wait. An error from started stops them.
 // If the launch fails, a tunnel device that it created is removed.
 func (a *app) serveOnce(
 	ctx context.Context,
 	c launchConfig,
 	log *slog.Logger,
+	settings *reconfigurer,
 	started func(greeting []string) error,
 ) error {
+	ctx, end := context.WithCancel(ctx)
+	defer end()
 	o := c.Options
 	o.Log, o.DockerPending = log, dockerPending(ctx, o)
 	exe, err := os.Executable()
@@ -133,11 +166,13 @@ func (a *app) serveOnce(
 	if err != nil {
 		return err
 	}
+	launched := make(chan struct{})
+	routes := settings.routes(routerRun{d, launched, ctx.Done(), end})
 	srv, err := api.New(api.Options{
 		Socket:      socketPath(o.RunDir),
 		HTTPAddr:    o.HTTPAddr,
 		MetricsAddr: o.MetricsAddr,
-		Routes:      append(whenReady(d.Routes(), d.Ready()), logLevelRoutes(&a.logLevel)...),
+		Routes:      append(routes, logLevelRoutes(&a.logLevel)...),
 		Metrics:     samples(d),
 		Log:         log,
 	})
@@ -150,6 +185,7 @@ func (a *app) serveOnce(
 		ready = err == nil
 		if ready {
 			d.Keep()
+			close(launched)
 		}
 		return err
 	})
@@ -184,7 +220,7 @@ func runBoth(ctx context.Context, d daemon, srv *api.Server, started func() erro
 	g.Go(func() error {
 		select {
 		case <-d.Ready():
-			if err := notifyReady(); err != nil {
+			if err := notifyOnce(); err != nil {
 				return err
 			}
 			if err := d.WaitJoined(ctx); err != nil {

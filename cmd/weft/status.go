@@ -66,7 +66,7 @@ func (a *app) printPage(ctx context.Context) error {
 		return err
 	}
 	if r.Router.Page == "" {
-		return fail("weft stop && weft launch --resume --http-addr 127.0.0.1:6784",
+		return fail("weft set --http-addr 127.0.0.1:6784",
 			"the web UI is disabled, because the router was launched with an empty --http-addr")
 	}
 	if a.asJSON {

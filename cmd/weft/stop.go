@@ -62,8 +62,7 @@ func (a *app) shutdown(
 		if errors.Is(err, api.ErrNotRunning) {
 			err = a.withoutRouter(ctx, command, stateDir, offline)
 		}
-		restarting := err != nil && err.Error() == router.ErrRestart.Error() // the API carries only the text
-		if !restarting && !errors.Is(err, errLocked) && !errors.Is(err, api.ErrHungUp) {
+		if !isRestarting(err) && !errors.Is(err, errLocked) && !errors.Is(err, api.ErrHungUp) {
 			return err
 		}
 		if time.Now().After(deadline) {

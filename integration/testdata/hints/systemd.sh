@@ -3,11 +3,10 @@
 supervised() { [ "$(cat /run/weft/weft.lock)" = "$(systemctl show --value --property MainPID weft)" ]; }
 
 weft launch
-command=$(hint 'weft launch' 'already running' 'weft connect PEER')
-eval "${command%PEER}127.0.0.1:9"
+follow 'weft launch 127.0.0.1:9' 'already running here' 'weft connect [0-9.:]+'
 weft status targets | grep 127.0.0.1:9
 weft forget 127.0.0.1:9
-follow 'weft launch' 'already running' 'weft stop'
+follow 'weft launch --dns-ttl 9' 'already running here' 'weft set --dns-ttl=9'
 supervised
 
 weft stop

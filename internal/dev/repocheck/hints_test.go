@@ -17,7 +17,7 @@ import (
 // remedy matches the commands that change something. Those that only display, such as `weft status`, fix no problem.
 var remedy = regexp.MustCompile(`\b(` +
 	`weft (attach|client (add|rm)|cni install|connect|detach|dns-add|dns-remove|evict|expose|forget|hide|launch|` +
-	`prime|reset|restore|rmpeer|stop|token --\w+)|` +
+	`prime|reset|restore|rmpeer|set|stop|token --\w+)|` +
 	`docker (network (connect|create|disconnect|rm)|restart|run|start)|systemctl (daemon-reload|mask|restart|start)|` +
 	`curl -X|firewall-cmd|ip link delete|iptables -[It]|kill -9|kubectl delete|modprobe|nft insert|nomad alloc|` +
 	`podman restart|sysctl -w|timedatectl)\b`)

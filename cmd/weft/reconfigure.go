@@ -1,0 +1,256 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+
+	"weft/api"
+	"weft/router"
+)
+
+// The router's process changes its own settings, so that weft set works alike under every supervisor. POST /settings
+// validates the change and ends the running router as a signal would, with the tunnels up. serveMesh then runs a router
+// with the new settings, which are saved once it is ready. If it fails, serveMesh runs one with the old settings. The
+// API socket closes in between, so the caller polls GET /settings for the outcome.
+
+// settingsReport is the response to GET /settings.
+type settingsReport struct {
+	Settings  []setting     `json:"settings"`
+	Inherited settingValues `json:"inherited"` // the values that replace the defaults on this host
+	StateDir  string        `json:"stateDir"`
+	Change    changeStatus  `json:"change,omitzero"` // the last one that needed a restart
+}
+
+func (r settingsReport) inForce() settingValues {
+	v := settingValues{}
+	for _, s := range r.Settings {
+		v[s.Name] = s
+	}
+	return v
+}
+
+// changeStatus is the progress of a restart with new settings.
+type changeStatus struct {
+	ID      string   `json:"id"`
+	Pending bool     `json:"pending"`
+	Error   string   `json:"error,omitempty"` // why the old settings are in force again
+	Hints   []string `json:"hints,omitempty"`
+}
+
+// changeResult is the response to POST /settings.
+type changeResult struct {
+	Changed  bool      `json:"changed"`
+	Settings []setting `json:"settings"`          // those that the request names, after the change
+	Restart  string    `json:"restart,omitempty"` // the ID of the changeStatus to wait for
+	Warnings []string  `json:"warnings,omitempty"`
+}
+
+// trial is a change whose router has not yet proved that it starts.
+type trial struct {
+	config    launchConfig
+	newTunnel bool // the tunnel device is of another kind
+	save      func() error
+}
+
+// errReconfiguring is the answer to a request that the next router must handle.
+var errReconfiguring = &api.Error{
+	Msg:  "the router is restarting with new settings",
+	Tip:  "try again in a moment",
+	Code: http.StatusServiceUnavailable,
+}
+
+// isRestarting reports whether a router has refused a request because it is restarting. The API carries only the text.
+func isRestarting(err error) bool {
+	return err != nil && (err.Error() == router.ErrRestart.Error() || err.Error() == errReconfiguring.Error())
+}
+
+// reconfigurer holds the settings of the routers that this process runs, one after the other.
+type reconfigurer struct {
+	a *app
+
+	mu       sync.Mutex   // guards the fields below
+	config   launchConfig // in force, or to return to
+	trial    *trial
+	status   changeStatus
+	stopping int // stop and reset requests in progress, which no restart may undo
+}
+
+// routerRun is one router of the process.
+type routerRun struct {
+	daemon
+	launched <-chan struct{} // closed when its start has succeeded
+	ending   <-chan struct{} // closed when it is told to exit
+	end      func()
+}
+
+func closed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// routes returns the API of one router: its own routes, and those of the settings.
+func (r *reconfigurer) routes(run routerRun) []api.Route {
+	routes := run.Routes()
+	for i, route := range routes {
+		if route.Path == "/stop" || route.Path == "/reset" {
+			routes[i].Handle = r.excludeRestart(run, route.Handle)
+		}
+	}
+	get := api.Route{Method: "GET", Path: "/settings", Handle: func(context.Context, *api.Request) (any, error) {
+		return r.report(run), nil
+	}}
+	post := api.Route{Method: "POST", Path: "/settings", Handle: func(_ context.Context, q *api.Request) (any, error) {
+		var c change
+		if err := q.JSON(&c); err != nil {
+			return nil, err
+		}
+		return r.request(run, c)
+	}}
+	return slices.Concat(whenReady(append(routes, get), run.Ready()), whenReady([]api.Route{post}, run.launched))
+}
+
+func (r *reconfigurer) excludeRestart(run routerRun, handle api.Handler) api.Handler {
+	return func(ctx context.Context, q *api.Request) (any, error) {
+		r.mu.Lock()
+		restarting := r.trial != nil && closed(run.ending)
+		r.stopping++
+		r.mu.Unlock()
+		defer func() {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.stopping--
+		}()
+		if restarting {
+			return nil, errReconfiguring
+		}
+		return handle(ctx, q)
+	}
+}
+
+// givenLocked returns the settings of the configuration in force, and a log level that the API has changed since.
+func (r *reconfigurer) givenLocked() settingValues {
+	given := r.config.Settings.over(nil)
+	if level := r.a.logLevel.Level(); level != r.config.LogLevel && r.trial == nil {
+		given["log-level"] = setting{"log-level", strings.ToLower(level.String()), sourceAPI}
+	}
+	return given
+}
+
+func (r *reconfigurer) report(run routerRun) settingsReport {
+	inherited := inheritedSettings(run.Inherited())
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return settingsReport{
+		Settings:  r.givenLocked().over(inherited).list(settingNames()),
+		Inherited: inherited,
+		StateDir:  r.config.Options.StateDir,
+		Change:    r.status,
+	}
+}
+
+// request validates a change, and either completes it or begins the restart.
+func (r *reconfigurer) request(run routerRun, c change) (changeResult, error) {
+	in, datapath := run.Inherited(), run.Measured().Router.Datapath
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case r.trial != nil:
+		return changeResult{}, errReconfiguring
+	case r.stopping > 0 || closed(run.Done()) || closed(run.ending):
+		return changeResult{}, &api.Error{Msg: "the router is stopping", Tip: errReconfiguring.Tip, Code: 503}
+	}
+	o, given := r.config.Options, r.givenLocked()
+	file, err := readSettings() // it may have been edited since the launch
+	if err != nil {
+		return changeResult{}, err
+	}
+	next, err := c.apply(given, file, in)
+	if err != nil {
+		return changeResult{}, badChange(err)
+	}
+	config, err := next.resumeConfig(o.StateDir, o.RunDir)
+	if err = cmp.Or(err, r.a.startedBy.permits(c)); err != nil {
+		return changeResult{}, badChange(err)
+	}
+	if _, err := readSavedFlags(o.StateDir); err != nil { // do not restart for a change that cannot be saved
+		return changeResult{}, err
+	}
+	save := func() error { return c.save(next, file, o.StateDir) }
+	was, will := given.over(inheritedSettings(in)), next.over(inheritedSettings(in))
+	result := changeResult{Settings: will.list(c.names())}
+	result.Changed = !slices.Equal(result.Settings, was.list(c.names()))
+	differing := slices.DeleteFunc(was.differences(will), func(name string) bool { return name == "log-level" })
+	if len(differing) == 0 {
+		if err := save(); err != nil {
+			return changeResult{}, err
+		}
+		r.config.Settings, r.config.LogLevel = next, config.LogLevel
+		r.a.logLevel.Set(config.LogLevel)
+		return result, nil
+	}
+	// The router that returns after a failure resumes too, and must undo an IPAM mode that the trial has stored.
+	old, err := given.resumeConfig(o.StateDir, o.RunDir)
+	if err != nil {
+		return changeResult{}, err
+	}
+	old.Options.Init = was.get("ipalloc-init").effect()
+	wanted := config.Options.Datapath
+	newTunnel := wanted != "auto" && (wanted == "kernel") != (datapath == "kernel")
+	r.config, r.trial = old, &trial{config, newTunnel, save}
+	r.status = changeStatus{ID: rand.Text(), Pending: true}
+	result.Restart, result.Warnings = r.status.ID, interruptions(was, will, newTunnel)
+	run.end()
+	return result, nil
+}
+
+func badChange(err error) error {
+	return &api.Error{Err: errors.New(err.Error()), Tip: strings.Join(api.Hints(err), "\n"), Code: 400}
+}
+
+// next returns the configuration of the next router, and the trial that it belongs to, if any.
+func (r *reconfigurer) next() (launchConfig, *trial) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.trial != nil {
+		return r.trial.config, r.trial
+	}
+	return r.config, nil
+}
+
+// started records that a router has started. If it is that of a trial, the new settings are saved and stay in force.
+func (r *reconfigurer) started() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if t := r.trial; t != nil {
+		if err := t.save(); err != nil {
+			return err
+		}
+		r.config, r.trial = t.config, nil
+	}
+	r.status.Pending = false
+	return nil
+}
+
+// revert abandons a trial whose router has failed. The change stays pending until the next router has started.
+func (r *reconfigurer) revert(why error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.trial, r.status.Error, r.status.Hints = nil, why.Error(), api.Hints(why)
+}
+
+// resume makes the next router take its targets from the state, where `weft connect` may have changed them.
+func (r *reconfigurer) resume() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.config.Options.Resume, r.config.Options.Targets, r.config.Options.Named = true, nil, nil
+}

@@ -1,0 +1,141 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"weft/api"
+	"weft/mesh/secret"
+	"weft/router"
+	"weft/router/report"
+)
+
+// stayingRouter returns the error for a second launch if a router is running, after allowing one that was just
+// signaled to exit. It returns nil if there is none.
+func (a *app) stayingRouter(ctx context.Context) (running *failure, err error) {
+	p, err := a.client().Process(ctx)
+	if err == nil {
+		wait, cancel := context.WithTimeout(ctx, time.Second)
+		_ = p.Wait(wait) // the next connection decides
+		cancel()
+		p.Close()
+		p, err = a.client().Process(ctx)
+	}
+	if errors.Is(err, api.ErrNotRunning) { // it may be draining its ports, and the next router waits for that
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer p.Close()
+	return &failure{
+		err:   fmt.Errorf("a router is already running here (pid %d)", p.PID),
+		hints: []string{"`weft stop` stops it"},
+	}, nil
+}
+
+// repeatLaunch handles a launch that finds a router running. It changes nothing, and succeeds only if that router is
+// what the launch asks for.
+func (a *app) repeatLaunch(ctx context.Context, c launchConfig, running *failure) error {
+	if a.hangs(ctx) {
+		return fail("`weft doctor` shows what to do", "%w, but it is not responding", running.err)
+	}
+	var r report.Report
+	now, err := a.runningSettings(ctx)
+	if err == nil {
+		err = a.client().Do(ctx, "GET", "/report", nil, &r)
+	}
+	if err != nil {
+		return errors.Join(running, err)
+	}
+	conflict := new(failure)
+	var problems []string
+	differs := func(problem, hint string) {
+		problems = append(problems, problem)
+		if !slices.Contains(conflict.hints, hint) {
+			conflict.hints = append(conflict.hints, hint)
+		}
+	}
+	if dir := c.Options.StateDir; dir != now.StateDir && !sameFile(dir, now.StateDir) {
+		differs("its state directory is "+now.StateDir, running.Hint())
+	}
+	compareMembership(c.Options, r.Router, len(now.Inherited["ipalloc-range"].Value) > 0, differs)
+	compareSettings(c.Settings, now, differs)
+	if len(problems) > 0 {
+		conflict.err = fmt.Errorf("%w, and %s", running.err, strings.Join(problems, "; "))
+		return conflict
+	}
+	for _, s := range now.Settings {
+		if s.Source == sourceCommandLine && c.Settings[s.Name].Source == sourceSaved {
+			fmt.Fprintf(a.stderr, "weft: warning: %s is in force, but not saved\n", s.flag())
+		}
+	}
+	return a.greet([]string{"weft is already running with these settings: nothing changed"}, false)
+}
+
+// compareMembership reports how the secret and the peers of a launch differ from those of the running router.
+func compareMembership(o router.Options, r report.Router, joined bool, differs func(problem, hint string)) {
+	var meshes []string // one of which the secret is for
+	if t, err := secret.ParseToken(strings.TrimSpace(o.Token)); err == nil {
+		meshes = append(meshes, t.Mesh.String())
+		if t.Mesh.String() == r.Mesh && t.Number > r.SecretsReplaced {
+			differs("its secret is older than the token's", "`weft stop`, then repeat this launch")
+		}
+	}
+	for _, password := range []string{o.Password, o.LiteralPassword} {
+		if password == "" {
+			continue
+		}
+		if s, err := secret.FromPassword(password, true); err == nil {
+			meshes = append(meshes, s.MeshID().String())
+		}
+	}
+	if (o.Token != "" || o.Password != "") && !slices.Contains(meshes, r.Mesh) {
+		differs("the given secret is not that of its mesh, "+r.Mesh,
+			"to move this host to another mesh: `weft reset`, then repeat this launch")
+		return
+	}
+	peers := o.Targets
+	if joined { // the addresses in a token vary, and have served their purpose
+		peers = o.Named
+	}
+	missing := slices.DeleteFunc(slices.Clone(peers), func(peer string) bool {
+		return slices.ContainsFunc(r.Targets, func(t report.Target) bool { return t.Address == peer })
+	})
+	if len(missing) > 0 {
+		differs("its peers do not include "+strings.Join(missing, ", "),
+			"to add them: weft connect "+strings.Join(missing, " "))
+	}
+}
+
+// compareSettings reports how the settings of a launch differ from those in force.
+func compareSettings(given settingValues, now settingsReport, differs func(problem, hint string)) {
+	inForce := now.inForce()
+	var set []setting
+	var names, reset []string
+	for _, name := range given.over(now.Inherited).differences(inForce) {
+		switch s, ok := given[name]; {
+		case ok && s.fixedByMesh():
+			err := errFixedByMesh(name)
+			differs(fmt.Sprintf("%v at %s", err, inForce[name].Value), api.Hints(err)[0])
+			continue
+		case ok && s.Source != sourceFile:
+			set = append(set, s)
+		default:
+			reset = append(reset, name)
+		}
+		names = append(names, "--"+name)
+	}
+	if len(names) == 0 {
+		return
+	}
+	command := strings.TrimSpace("weft set " + flagsOf(set))
+	if len(reset) > 0 {
+		command += " --reset " + strings.Join(reset, ",")
+	}
+	differs("its settings differ in "+strings.Join(names, ", "), "to change them: "+command)
+}

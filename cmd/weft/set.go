@@ -1,0 +1,226 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"golang.org/x/sys/unix"
+
+	"weft/api"
+	"weft/internal/wait"
+	"weft/router"
+)
+
+// changeLimit is how long a router may take to restart with new settings, and again with the old ones.
+const changeLimit = 3 * time.Minute
+
+// asInLaunch annotates the flags of weft set that the reference describes under weft launch.
+const asInLaunch = "as-in-launch"
+
+func newSetCmd(a *app) *cobra.Command {
+	var reset []string
+	var stateDir string
+	cmd := &cobra.Command{
+		Use:   "set [flags]",
+		Short: "Change a setting, such as --ipv6 or --accept-routes",
+		Long: `Changes the given settings and keeps all others. The settings are the flags of weft
+launch. A change is saved like a launch flag: it survives a reboot, and overrides
+/etc/default/weft until that file's entry is edited. --reset returns a setting to
+the value in that file, or else to its default. Settings are not read from this
+command's environment.
+
+The router restarts with its tunnels up, and a warning names any setting that
+interrupts traffic. If the router cannot start, it returns to the old settings and
+the command fails. If no router is running, the change is only saved.
+
+The address range and the default subnet are fixed by the mesh. A router in a
+container or DaemonSet takes its settings from its environment, so the command
+prints what to change there.`,
+		Example: `  weft set --ipv6
+  weft set --accept-routes --dns-upstream 9.9.9.9,1.1.1.1
+  weft set --fast-path=false
+  weft set --reset fast-path`,
+		Args: func(cmd *cobra.Command, words []string) error {
+			if err := checkAcceptRoutes(cmd, words); err != nil {
+				return usage(cmd, "%w", err)
+			}
+			return args(0, 0, "only flags, such as --mtu 1400")(cmd, words)
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			c, err := a.changeOf(cmd, reset)
+			if err != nil {
+				return err
+			}
+			return a.set(cmd.Context(), c, stateDir)
+		},
+	}
+	launch, _ := blankLaunch()
+	launch.Flags().VisitAll(func(f *pflag.Flag) {
+		if f.Name == "state-dir" {
+			return
+		}
+		// Those that cannot be changed are accepted in order to explain that.
+		f.Hidden = settingFlags()[f.Name] == nil || slices.Contains(meshSettings, f.Name)
+		f.Annotations = map[string][]string{asInLaunch: nil}
+		cmd.Flags().AddFlag(f)
+	})
+	cmd.Flags().StringSliceVar(&reset, "reset", nil, "return these comma-separated `settings` to their defaults")
+	cmd.Flags().StringVar(&stateDir, "state-dir", router.DefaultStateDir, "directory of the router's state")
+	return a.socketFlags(a.jsonFlag(cmd))
+}
+
+// changeOf returns the change on the command line. A variable in the caller's environment must not change a setting
+// that the caller has not named.
+func (a *app) changeOf(cmd *cobra.Command, reset []string) (c change, err error) {
+	c.Set = map[string]string{}
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		if _, ok := f.Annotations[asInLaunch]; ok && !a.fromEnv[f.Name] {
+			c.Set[f.Name] = flagText(f)
+		}
+	})
+	for _, name := range pathFlags {
+		if c.Set[name] != "" {
+			if c.Set[name], err = filepath.Abs(c.Set[name]); err != nil {
+				return c, fmt.Errorf("--%s: %w", name, err)
+			}
+		}
+	}
+	if !a.fromEnv["reset"] {
+		for _, name := range reset {
+			c.Reset = append(c.Reset, strings.TrimPrefix(strings.TrimSpace(name), "--"))
+		}
+	}
+	if len(c.names()) == 0 {
+		return c, usageHint(cmd, "`weft settings` lists them", "weft set takes one or more settings, such as --ipv6")
+	}
+	if err := c.check(); err != nil {
+		return c, usage(cmd, "%w", err)
+	}
+	return c, nil
+}
+
+// set has the router make a change, or saves it if there is none. It waits for a router that is starting or exiting.
+func (a *app) set(ctx context.Context, c change, stateDir string) error {
+	if a.hangs(ctx) {
+		return fail("`weft doctor` shows what to do", "%w", errHung)
+	}
+	for deadline := time.Now().Add(switchLimit); ; {
+		result, err := a.setRunning(ctx, c)
+		if errors.Is(err, api.ErrNotRunning) {
+			result, err = a.setStopped(c, stateDir)
+		}
+		if err == nil {
+			return a.printChange(result)
+		}
+		if !errors.Is(err, errLocked) && !isRestarting(err) || time.Now().After(deadline) {
+			return err
+		}
+		if err := wait.Sleep(ctx, switchPoll); err != nil {
+			return err
+		}
+	}
+}
+
+func (a *app) printChange(result changeResult) error {
+	if a.asJSON {
+		return a.printJSON(changeResult{Changed: result.Changed, Settings: result.Settings})
+	}
+	if !result.Changed {
+		fmt.Fprintln(a.stderr, "weft: nothing changed")
+	}
+	return a.printSettings(result.Settings)
+}
+
+func (a *app) setRunning(ctx context.Context, c change) (result changeResult, err error) {
+	if err := a.client().Do(ctx, "POST", "/settings", c, &result); err != nil {
+		return result, explainOlderRouter(err)
+	}
+	if result.Restart == "" {
+		return result, nil
+	}
+	for _, w := range result.Warnings {
+		fmt.Fprintln(a.stderr, "weft: warning:", w)
+	}
+	fmt.Fprintln(a.stderr, "weft: restarting the router")
+	return result, a.awaitChange(ctx, result)
+}
+
+// awaitChange waits for the outcome of a restart.
+func (a *app) awaitChange(parent context.Context, result changeResult) error {
+	ctx, cancel := context.WithTimeout(parent, changeLimit)
+	defer cancel()
+	exited := fail("`weft logs` shows why, and `weft settings` what is in force",
+		"the router exited before it had confirmed the new settings")
+	for range wait.Poll(ctx, switchPoll) {
+		now, err := a.runningSettings(ctx)
+		switch inForce := now.inForce(); {
+		case err != nil:
+			p, err := lockingRouter(a.runDir)
+			if p != nil {
+				p.Close()
+			} else if err == nil {
+				return exited
+			}
+		case now.Change.ID != result.Restart: // another change has followed, or a supervisor has replaced the process
+			if slices.ContainsFunc(result.Settings, func(s setting) bool { return inForce[s.Name] != s }) {
+				return exited
+			}
+			return nil
+		case now.Change.Pending:
+		case now.Change.Error != "":
+			return &failure{
+				err: errors.New("the router could not start with the new settings, " +
+					"and has returned to the old ones\n" + now.Change.Error),
+				hints: now.Change.Hints,
+			}
+		default:
+			return nil
+		}
+	}
+	if parent.Err() != nil {
+		return parent.Err()
+	}
+	return fail("`weft logs` shows what it is doing", "the router did not restart within %v", changeLimit)
+}
+
+// setStopped saves a change while no router can start. It returns errLocked if there is one after all.
+func (a *app) setStopped(c change, stateDir string) (result changeResult, err error) {
+	if err := a.needRoot("set"); err != nil {
+		return result, err
+	}
+	if inImage() {
+		return result, startCommand{ignoresSaved: true}.permits(c)
+	}
+	unlock, err := lockProcess(a.runDir, unix.LOCK_EX)
+	if err != nil {
+		return result, err
+	}
+	defer unlock()
+	if !launchedBefore(stateDir) {
+		return result, errNeverLaunched
+	}
+	now, err := resumedSettings(stateDir, a.settings)
+	if err != nil {
+		return result, err
+	}
+	next, err := c.apply(now, a.settings, router.Inherited{})
+	if err != nil {
+		return result, err
+	}
+	if _, err := next.resumeConfig(stateDir, a.runDir); err != nil {
+		return result, err
+	}
+	if err := c.save(next, a.settings, stateDir); err != nil {
+		return result, err
+	}
+	fmt.Fprintln(a.stderr, "weft: no router is running; the settings are saved for `weft launch --resume`")
+	return changeResult{Changed: !maps.Equal(now, next), Settings: next.list(c.names())}, nil
+}

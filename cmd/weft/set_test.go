@@ -1,0 +1,56 @@
+package main
+
+import (
+	"bytes"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+func TestEveryBooleanFlagRefusesASeparateValue(t *testing.T) {
+	commands(t, func(_ *app, cmd *cobra.Command) {
+		cmd.Flags().VisitAll(func(f *pflag.Flag) {
+			args := append(strings.Fields(commandName(cmd)), "--"+f.Name, "false")
+			if err := checkSeparateBool(cmd.Root(), args); (err != nil) != (f.NoOptDefVal != "") {
+				t.Errorf("checkSeparateBool(%q) = %v, want an error only if the flag's value is optional", args, err)
+			}
+		})
+	})
+}
+
+// The command that a message prints must give the setting the value that the message is about.
+func TestEverySettingSurvivesItsFlag(t *testing.T) {
+	values := map[string]string{"string": "x", "bool": "false", "int": "77", "uint32": "77", "duration": "1m17s",
+		"stringSlice": "a,b"}
+	for name, f := range settingFlags() {
+		want := setting{name, values[f.Value.Type()], sourceSaved}
+		set := newSetCmd(newApp())
+		if err := set.ParseFlags([]string{want.flag()}); err != nil {
+			t.Fatalf("weft set %s: %v", want.flag(), err)
+		}
+		c, dir := change{Set: map[string]string{name: flagText(set.Flag(name))}}, t.TempDir()
+		if err := c.save(settingValues{name: {name, c.Set[name], sourceSaved}}, settings{}, dir); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := resumedSettings(dir, settings{}); err != nil || got[name] != want {
+			t.Errorf("after weft set %s, a resumed router has %v, %v; want %v", want.flag(), got[name], err, want)
+		}
+	}
+}
+
+func TestSettingsOfAnOlderRouter(t *testing.T) {
+	dir := t.TempDir()
+	defer serveRoutes(t, dir, nil)()
+	for _, command := range []string{"set --ipv6", "settings", "launch"} {
+		var stderr bytes.Buffer
+		a := newApp()
+		a.euid, a.stderr = func() int { return 0 }, &stderr
+		code := a.run(t.Context(), append(strings.Fields(command), "--run-dir", dir, "--state-dir", dir))
+		if out := stderr.String(); code != 1 || !strings.Contains(out, "older release") ||
+			!strings.Contains(out, "systemctl restart weft") {
+			t.Errorf("weft %s exits with %d, want 1 and the advice to restart the router:\n%s", command, code, out)
+		}
+	}
+}

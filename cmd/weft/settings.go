@@ -1,0 +1,112 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"weft/api"
+	"weft/router"
+	"weft/router/doctor"
+)
+
+var (
+	errNeverLaunched = fail("pass the flags to `weft launch`", "weft has not been launched on this host")
+	errOlderRouter   = fail("restart it with this release: "+doctor.Restart,
+		"the running router is of an older release, which can neither show nor change its settings")
+)
+
+func newSettingsCmd(a *app) *cobra.Command {
+	var stateDir string
+	cmd := &cobra.Command{
+		Use:   "settings [--json]",
+		Short: "Show this host's settings and where each comes from",
+		Long: `Lists the settings of the running router or, if there is none, those that it will
+resume with. Secrets are not shown. The source is one of:
+
+  default        nothing sets it
+  saved          weft launch or weft set
+  file           /etc/default/weft
+  mesh           the host that created the mesh
+  command-line   a flag of this router that is not among the saved ones
+  environment    the same for a variable, as in a container
+  api            PUT /log-level`,
+		Example: `  weft settings
+  weft settings | grep -v 'default$'`,
+		Args: args(0, 0, "no arguments"),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			running, err := a.runningSettings(cmd.Context())
+			list := running.Settings
+			if errors.Is(err, api.ErrNotRunning) && !inImage() {
+				list, err = a.stoppedSettings(stateDir)
+			}
+			if err != nil {
+				return err
+			}
+			if a.asJSON {
+				return a.printJSON(list)
+			}
+			return a.printSettings(list)
+		},
+	}
+	cmd.Flags().StringVar(&stateDir, "state-dir", router.DefaultStateDir, "directory of the router's state")
+	return a.socketFlags(a.jsonFlag(cmd))
+}
+
+func (a *app) runningSettings(ctx context.Context) (r settingsReport, err error) {
+	err = a.client().Do(ctx, "GET", "/settings", nil, &r)
+	return r, explainOlderRouter(err)
+}
+
+// explainOlderRouter translates the error of a router that lacks the route /settings.
+func explainOlderRouter(err error) error {
+	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == http.StatusNotFound {
+		return errOlderRouter
+	}
+	return err
+}
+
+func (a *app) stoppedSettings(stateDir string) ([]setting, error) {
+	if err := a.needRoot("settings"); err != nil {
+		return nil, err
+	}
+	if !launchedBefore(stateDir) && len(a.settings.vars) == 0 {
+		return nil, errNeverLaunched
+	}
+	v, err := resumedSettings(stateDir, a.settings)
+	if err != nil {
+		return nil, err
+	}
+	fmt.Fprintln(a.stderr, "weft: no router is running; `weft launch --resume` uses these settings")
+	for _, name := range meshSettings {
+		if _, given := v[name]; !given { // only a router reads the mesh's value
+			v[name] = setting{Name: name, Source: sourceMesh}
+		}
+	}
+	return v.list(settingNames()), nil
+}
+
+func (a *app) printSettings(list []setting) error {
+	w := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "SETTING\tVALUE\tSOURCE")
+	for _, s := range list {
+		fmt.Fprintf(w, "%s\t%s\t%s\n", s.Name, s.shown(), s.Source)
+	}
+	return w.Flush()
+}
+
+// shown returns the value for a table. A default that the router computes is described as in the flag's help.
+func (s setting) shown() string {
+	if f := settingFlags()[s.Name]; f != nil && s.Source == sourceDefault {
+		if _, described, ok := strings.Cut(f.Usage, " (default "); ok {
+			return "(" + described
+		}
+	}
+	return cmp.Or(s.Value, "-")
+}
