@@ -145,19 +145,19 @@ func (h *Host) writeAccepts(want map[iptablesChain][][]expr.Any, node bool) erro
 		last, misplaced := node && (c.Table.Family == nftables.TableFamilyIPv4 || c.Name == "FORWARD"), false
 		var after *nftables.Rule
 		if last {
-			mine, after, misplaced = c.lastResort(mine)
+			mine, after, misplaced = lastResort(c, mine)
 		}
-		if misplaced || !c.holds(mine) {
+		if misplaced || !holds(c, mine) {
 			h.log.Info("writing accept rules to a firewall chain",
 				"table", c.Table.Name, "chain", c.Name, "rules", len(mine), "last", last)
-			errs = append(errs, c.replaceOurs(conn, mine, after))
+			errs = append(errs, replaceOurs(conn, c, mine, after))
 		}
 	}
 	return errors.Join(errs...)
 }
 
 // holds reports whether our rules in the chain are those in want, in any order.
-func (c readChain) holds(want [][]expr.Any) bool {
+func holds(c readChain, want [][]expr.Any) bool {
 	var have, keys []string
 	for _, r := range c.rules {
 		if isOurs(r) {
@@ -177,7 +177,7 @@ func (c readChain) holds(want [][]expr.Any) bool {
 // one of ours is now elsewhere. A chain that accepts by default gets no rules, which could only bypass later ones.
 //
 // The rules get a second comment, so that they differ from those for the top and move when node mode ends.
-func (c readChain) lastResort(want [][]expr.Any) (mine [][]expr.Any, after *nftables.Rule, misplaced bool) {
+func lastResort(c readChain, want [][]expr.Any) (mine [][]expr.Any, after *nftables.Rule, misplaced bool) {
 	end := slices.IndexFunc(c.rules, isRefusal)
 	if end < 0 {
 		if end = len(c.rules); *c.Policy != nftables.ChainPolicyDrop {
@@ -201,7 +201,7 @@ func (c readChain) lastResort(want [][]expr.Any) (mine [][]expr.Any, after *nfta
 }
 
 // replaceOurs replaces all of our rules in one transaction. They follow the rule after, or go first if it is nil.
-func (c readChain) replaceOurs(conn *nftables.Conn, want [][]expr.Any, after *nftables.Rule) error {
+func replaceOurs(conn *nftables.Conn, c readChain, want [][]expr.Any, after *nftables.Rule) error {
 	for _, r := range c.rules {
 		if !isOurs(r) {
 			continue

@@ -105,7 +105,9 @@ func (r rangeSet) name() string {
 
 func (r rangeSet) empty() set {
 	if r.packed {
-		return newSet(r.name(), true, nftables.TypeIP6Addr)
+		s := newSet(r.name(), true, nftables.TypeIP6Addr)
+		s.packed = flowKey
+		return s
 	}
 	return newSet(r.name(), true, flowKey...)
 }

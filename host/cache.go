@@ -152,7 +152,7 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 func (h *Host) changeSets(before, after Config) (written uint32, err error) {
 	was := before.localTables()
 	for i, t := range after.localTables() {
-		changed, err := h.writeTable(t, was[i].kernel())
+		changed, err := h.tables.change(t, was[i].kernel())
 		if err != nil {
 			return 0, err
 		}

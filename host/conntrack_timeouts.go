@@ -50,7 +50,7 @@ func (c *Config) timeoutTable() table {
 
 // setTimeouts reconciles the timeout table. If the kernel lacks timeout policies, it warns once.
 func (h *Host) setTimeouts(c Config) error {
-	err := h.setTable(c.timeoutTable())
+	err := h.tables.reconcile(c.timeoutTable())
 	unsupported := errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOENT)
 	if unsupported && !h.noTimeouts {
 		h.log.Warn("idle half-closed TCP connections may expire, because the kernel lacks conntrack timeout policies; "+

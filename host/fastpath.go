@@ -228,8 +228,8 @@ func (h *Host) removeFastPath() error {
 // stopFastPath removes the programs and their chain until the next Set and Attach.
 func (h *Host) stopFastPath() error {
 	clear(h.cache.ports)
-	conn, t := h.nftConn(), table{family: nftables.TableFamilyINet}
-	delete(h.written, t.name())
+	conn, t := h.tables.conn(), table{family: nftables.TableFamilyINet}
+	h.tables.forget(t)
 	marking := &nftables.Chain{Table: t.id(), Name: fastPathChain}
 	conn.FlushChain(marking)
 	conn.DelChain(marking)

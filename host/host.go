@@ -57,14 +57,12 @@ type Host struct {
 	policy    *Policy         // the last one that was written
 	balancing *balancing      // of the last SetServices
 	fast      fastPath
-
-	owner   *owner            // nil: other programs can change the tables
-	written map[string]digest // each table as this Host has left it, by name
+	tables    *tableWriter
 }
 
 // New returns a Host. It does not access the kernel.
 func New(log *slog.Logger) *Host {
-	return &Host{log: log, sysctls: sysctls{}, written: map[string]digest{}}
+	return &Host{log: log, sysctls: sysctls{}, tables: newTableWriter(log, tableExisted)}
 }
 
 // Set reconciles the host with c, writing only the differences. It continues after errors and returns all of them;
@@ -164,7 +162,7 @@ func (h *Host) Remove() error {
 	}
 	errs = append(errs, deleteLink(Bridge))
 	errs = append(errs, h.setHostRoutes(nil, nil, allRoutes), h.writeAccepts(nil, false),
-		h.removeTables(), h.dnsHold.remove(dnsScope), h.portHold.remove(portScope))
+		h.tables.deleteAll(), h.dnsHold.remove(dnsScope), h.portHold.remove(portScope))
 	return errors.Join(errs...)
 }
 

@@ -58,15 +58,10 @@ func withTwins(r dualstack.Range, rules ...rule) (out []rule) {
 // twin returns the set with IPv6 in place of each IPv4 address, and ICMPv6 in place of ICMP.
 func (s set) twin(r dualstack.Range) set {
 	fields, originals := s.types, s.elements
-	s.name, s.types, s.elements = s.name+twinSuffix, slices.Clone(s.types), make(map[string]element, len(originals))
-	for i, t := range s.types {
-		if t == nftables.TypeIPAddr {
-			s.types[i] = nftables.TypeIP6Addr
-		}
-	}
-	if strings.HasPrefix(s.name, setAllowedPacked) {
-		fields, s.types[0] = flowKey, nftables.TypeInteger
-		s.types[0].Bytes = 2*16 + 2*4
+	s.name, s.types, s.elements = s.name+twinSuffix, twinTypes(s.types), make(map[string]element, len(originals))
+	if s.packed != nil {
+		fields, s.types[0] = s.packed, nftables.TypeInteger
+		s.types[0].Bytes = nftables.MustConcatSetType(twinTypes(s.packed)...).Bytes
 	}
 	for _, e := range originals {
 		e = slices.Clone(e)
@@ -76,6 +71,16 @@ func (s set) twin(r dualstack.Range) set {
 		s.put(e...)
 	}
 	return s
+}
+
+func twinTypes(types []nftables.SetDatatype) []nftables.SetDatatype {
+	types = slices.Clone(types)
+	for i, t := range types {
+		if t == nftables.TypeIPAddr {
+			types[i] = nftables.TypeIP6Addr
+		}
+	}
+	return types
 }
 
 // twinKey translates a key, whose fields are padded to 4 bytes.

@@ -188,7 +188,7 @@ func (h *Host) changePolicy(was, is *Policy, ipv6 dualstack.Range) (written uint
 	}
 	before := policyTables(was, ipv6)
 	for i, t := range policyTables(is, ipv6) {
-		changed, err := h.writeTable(t, before[i].kernel())
+		changed, err := h.tables.change(t, before[i].kernel())
 		if err != nil {
 			return 0, err
 		}

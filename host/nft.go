@@ -3,9 +3,7 @@ package host
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -51,7 +49,7 @@ func (c *Config) tables(free []dnsListener) []table {
 func (h *Host) setTables(c Config, free []dnsListener) error {
 	var errs []error
 	for _, t := range c.tables(free) {
-		errs = append(errs, h.setTable(t))
+		errs = append(errs, h.tables.reconcile(t))
 	}
 	if errors.Join(errs...) == nil {
 		h.policy = c.Policy
@@ -59,85 +57,14 @@ func (h *Host) setTables(c Config, free []dnsListener) error {
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	return h.deleteTables(func(name string) bool { return strings.HasSuffix(name, standInSuffix) })
-}
-
-// setTable reconciles a whole table, and logs if another program has changed it.
-func (h *Host) setTable(t table) error {
-	want := t.kernel()
-	wanted := t.digest(want)
-	written, known := h.written[t.name()]
-	unchanged := map[string]kernelSet{}
-	if known && h.owner != nil && !want.isEmpty() { // no other program can have changed it
-		if maps.Equal(written, wanted) {
-			return nil
-		}
-		for name, s := range want.sets {
-			if written[name] == wanted[name] {
-				unchanged[name] = s
-			}
-		}
-	}
-	have, err := t.readExcept(newNft(), unchanged)
-	if err != nil {
-		return fmt.Errorf("read table %s: %w", t.name(), err)
-	}
-	damaged := known && !maps.Equal(t.digest(have), written)
-	if !known && t.suffix == "" && have.isEmpty() { // it may have been deleted while no router ran
-		bridge, _ := findLink(hostNL, Bridge) // which is created after the tables
-		damaged = bridge != nil
-	}
-	changed, err := h.applyTable(t, want, have, true)
-	if err != nil {
-		return err
-	}
-	if h.written[t.name()] = wanted; damaged && changed {
-		h.log.Warn("repaired a firewall table that another program changed; denied traffic may have passed meanwhile",
-			"table", t.name(), "deleted", have.isEmpty())
-	}
-	return nil
-}
-
-// writeTable changes a table, or some of its sets, from have to t without reading the kernel.
-func (h *Host) writeTable(t table, have kernelTable) (changed bool, err error) {
-	want := t.kernel()
-	changed, err = h.applyTable(t, want, have, have.isEmpty())
-	if written, known := h.written[t.name()]; known && changed {
-		written.change(t.digest(have), t.digest(want))
-	}
-	return changed, err
-}
-
-// applyTable writes a table. unclaimed means that it may not exist or have this process as its owner.
-func (h *Host) applyTable(t table, want, have kernelTable, unclaimed bool) (changed bool, err error) {
-	if h.owner != nil && unclaimed && !want.isEmpty() {
-		err = h.owner.claim(t)
-	}
-	switch {
-	case h.owner == nil || want.isEmpty():
-		changed, err = t.write(h.nftConn(), have)
-	case errors.Is(err, errNotPersistent) || err == nil && want.misfits(have):
-		changed, err = true, h.replaceOwned(t)
-	case err == nil:
-		changed, err = t.update(h.nftConn(), want, have)
-	}
-	if err != nil {
-		if h.owner != nil { // the next Set must read the table
-			delete(h.written, t.name())
-		}
-		return false, fmt.Errorf("write table %s: %w", t.name(), err)
-	}
-	if changed {
-		h.log.Debug("firewall changed", "table", t.name())
-	}
-	return changed, nil
+	return h.tables.deleteStandIns()
 }
 
 // openToHost removes the rules that drop the host's own traffic to and from mesh addresses.
 func (h *Host) openToHost() error {
-	conn := h.nftConn()
+	conn := h.tables.conn()
 	t := &nftables.Table{Family: nftables.TableFamilyINet, Name: tableName}
-	delete(h.written, table{family: t.Family}.name())
+	h.tables.forget(table{family: t.Family})
 	var rules []*nftables.Rule
 	for _, name := range []string{"input", "output"} { // the latter for tables of older releases
 		more, err := conn.GetRules(t, &nftables.Chain{Name: name, Table: t})
@@ -165,33 +92,32 @@ func isOfMesh(e expr.Any) bool {
 	return ok && l.SetName == setMesh
 }
 
-// removeTables deletes weft's tables.
-func (h *Host) removeTables() error {
-	clear(h.written)
-	return h.deleteTables(func(string) bool { return true })
+// tableExisted reports whether an earlier router has written t, which is so for the main tables if the bridge exists:
+// it is created after them.
+func tableExisted(t table) bool {
+	if t.suffix != "" {
+		return false
+	}
+	bridge, _ := findLink(hostNL, Bridge)
+	return bridge != nil
 }
 
-// deleteTables deletes those of weft's tables whose names match.
-func (h *Host) deleteTables(match func(name string) bool) error {
-	tables, err := h.nftConn().ListTables()
-	if err != nil {
-		return fmt.Errorf("list tables: %w", err)
-	}
-	var errs []error
-	for _, t := range tables {
-		if isOwnTable(t.Name) && match(t.Name) {
-			errs = append(errs, h.deleteTable(t))
-		}
-	}
-	return errors.Join(errs...)
+// OwnTables makes this process the owner of the tables that Set writes from now on. Other programs cannot change
+// them, and `nft flush ruleset` skips them. After ReleaseTables or a crash they keep filtering, and any program may
+// change or adopt them.
+//
+// The error matches [errors.ErrUnsupported] before Linux 6.9. Set works after any error, but can then only repair
+// the tables.
+func (h *Host) OwnTables() error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.cache.config = nil
+	return h.tables.own()
 }
 
-// deleteTable succeeds if the table does not exist.
-func (h *Host) deleteTable(t *nftables.Table) error {
-	conn := h.nftConn()
-	conn.DelTable(t)
-	if err := conn.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
-		return fmt.Errorf("delete table %s %s: %w", familyNames[t.Family], t.Name, err)
-	}
-	return nil
+// ReleaseTables undoes OwnTables, and leaves the tables in place. It is idempotent.
+func (h *Host) ReleaseTables() error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.tables.release()
 }

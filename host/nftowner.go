@@ -11,12 +11,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// NFT_TABLE_F_OWNER and NFT_TABLE_F_PERSIST of linux/netfilter/nf_tables.h. Without the latter, the kernel deletes a
+// NFT_TABLE_F_OWNER and NFT_TABLE_F_PERSIST of linux/netfilter/nf_tables.w. Without the latter, the kernel deletes a
 // table when its owner exits.
 const flagOwner, flagPersist = 1 << 1, 1 << 2
 
 // errNotPersistent means that a table was created without an owner. It cannot get one, and must be recreated.
 var errNotPersistent = errors.New("the table is not persistent")
+
+// ownedError means that another process owns a table.
+type ownedError struct{ cause error }
+
+func (e ownedError) Error() string { return "another process owns it: " + e.cause.Error() }
+func (e ownedError) Unwrap() error { return e.cause }
+
+// Hint returns the suggested remedy.
+func (ownedError) Hint() string { return "stop the other weft router on this host" }
 
 // owner is a netlink socket that owns persistent tables. The nftables library cannot set table flags, so owner sends
 // those requests itself.
@@ -25,16 +34,10 @@ type owner struct {
 	socket *netlink.Conn // of conn
 }
 
-// OwnTables makes this process the owner of the tables that Set writes from now on. Other programs cannot change
-// them, and `nft flush ruleset` skips them. After ReleaseTables or a crash they keep filtering, and any program may
-// change or adopt them.
-//
-// The error matches [errors.ErrUnsupported] before Linux 6.9. Set works after any error, but can then only repair
-// the tables.
-func (h *Host) OwnTables() error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.owner != nil {
+// own makes this process the owner of the tables that w writes from now on. The error matches
+// [errors.ErrUnsupported] before Linux 6.9. It is idempotent.
+func (w *tableWriter) own() error {
+	if w.owner != nil {
 		return nil
 	}
 	o := new(owner)
@@ -51,30 +54,28 @@ func (h *Host) OwnTables() error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("create a persistent nftables table: %w", err), o.conn.CloseLasting())
 	}
-	h.owner, h.cache.config = o, nil
-	clear(h.written)
+	w.owner = o
+	clear(w.written)
 	return nil
 }
 
-// ReleaseTables undoes OwnTables, and leaves the tables in place. It is idempotent.
-func (h *Host) ReleaseTables() error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	o := h.owner
+// release gives up the ownership, and leaves the tables in place. It is idempotent.
+func (w *tableWriter) release() error {
+	o := w.owner
 	if o == nil {
 		return nil
 	}
-	h.owner = nil
+	w.owner = nil
 	return o.conn.CloseLasting()
 }
 
-// nftConn returns a connection that may change weft's tables, for one transaction. mu is held.
-func (h *Host) nftConn() *nftables.Conn {
-	if h.owner == nil {
+// conn returns a connection that may change weft's tables, for one transaction.
+func (w *tableWriter) conn() *nftables.Conn {
+	if w.owner == nil {
 		return newNft()
 	}
-	_, _ = h.owner.drain() // after some errors, the library leaves replies unread
-	return h.owner.conn
+	_, _ = w.owner.drain() // after some errors, the library leaves replies unread
+	return w.owner.conn
 }
 
 // claim creates an empty table, or adopts one whose owner has exited. It is idempotent.
@@ -84,7 +85,7 @@ func (o *owner) claim(t table) error {
 	case errors.Is(err, unix.EOPNOTSUPP):
 		return errNotPersistent
 	case errors.Is(err, unix.EPERM):
-		return &hintError{fmt.Errorf("another process owns it: %w", err), "stop the other weft router on this host"}
+		return ownedError{err}
 	}
 	return err
 }
@@ -92,41 +93,46 @@ func (o *owner) claim(t table) error {
 // standInSuffix ends the name of a table that filters while another is being replaced.
 const standInSuffix = "-next"
 
+// deleteStandIns deletes the copies that a process left behind when it died while replacing a table.
+func (w *tableWriter) deleteStandIns() error {
+	return w.deleteMatching(func(name string) bool { return strings.HasSuffix(name, standInSuffix) })
+}
+
 // replaceOwned recreates a table as an owned one. That takes several transactions, so a copy filters meanwhile. If
-// this process dies first, the next one deletes the copy: see setTables.
-func (h *Host) replaceOwned(t table) error {
+// this process dies first, the next one deletes the copy: see deleteStandIns.
+func (w *tableWriter) replaceOwned(t table) error {
 	standIn := t
 	standIn.suffix = strings.TrimPrefix(t.suffix+standInSuffix, "-")
-	if err := h.fillOwned(standIn); err != nil {
+	if err := w.fillOwned(standIn); err != nil {
 		return err
 	}
-	if err := h.deleteTable(t.id()); err != nil {
+	if err := w.delete(t.id()); err != nil {
 		return err
 	}
-	if err := h.fillOwned(t); err != nil {
+	if err := w.fillOwned(t); err != nil {
 		return err
 	}
-	return h.deleteTable(standIn.id())
+	return w.delete(standIn.id())
 }
 
 // fillOwned claims and writes a table. The sets come first, because the kernel may activate new rules before the
 // elements that are added with them.
-func (h *Host) fillOwned(t table) error {
+func (w *tableWriter) fillOwned(t table) error {
 	have, err := t.read(newNft())
 	if err == nil && t.kernel().misfits(have) {
-		have, err = kernelTable{}, h.deleteTable(t.id())
+		have, err = kernelTable{}, w.delete(t.id())
 	}
 	if err == nil {
-		err = h.owner.claim(t)
+		err = w.owner.claim(t)
 	}
 	if err == nil && len(have.chains) == 0 && len(t.sets) > 0 {
 		sets := t
 		sets.chains = nil
-		_, err = sets.update(h.nftConn(), sets.kernel(), have)
+		_, err = sets.update(w.conn(), sets.kernel(), have)
 		have = sets.kernel()
 	}
 	if err == nil {
-		_, err = t.update(h.nftConn(), t.kernel(), have)
+		_, err = t.update(w.conn(), t.kernel(), have)
 	}
 	return err
 }

@@ -175,19 +175,19 @@ func TestOwnedTableChangesKind(t *testing.T) {
 	extra := table{family: nftables.TableFamilyINet, suffix: "extra"}
 	h.in(func() {
 		extra.chains = []chain{{name: "broken", rules: []rule{newRule("", addrIn(saddr, "missing"), drop)}}}
-		if err := h.h.setTable(extra); !errors.Is(err, unix.ENOENT) {
+		if err := h.h.tables.reconcile(extra); !errors.Is(err, unix.ENOENT) {
 			t.Errorf("a rule without its set: %v", err)
 		}
 		extra.chains = nil
 		for _, s := range []set{addrSet("s", addresses("10.0.0.1")), prefixSet("s", prefixes("10.0.0.0/8"))} {
 			extra.sets = []set{s}
-			if err := h.h.setTable(extra); err != nil {
+			if err := h.h.tables.reconcile(extra); err != nil {
 				t.Error(err)
 			}
 		}
 	})
 	if got := h.sh("nft flush ruleset; nft list ruleset"); !strings.Contains(got, "10.0.0.0/8") ||
-		strings.Contains(got, standInSuffix) {
+		strings.Contains(got, "-next") {
 		t.Errorf("ruleset:\n%s", got)
 	}
 }

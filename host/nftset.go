@@ -18,6 +18,8 @@ type set struct {
 	types    []nftables.SetDatatype // more than one: a concatenation
 	data     nftables.SetDatatype   // of a map
 	elements map[string]element     // by keyOf
+	// packed lists the fields of a key that is declared as a single value of their total size.
+	packed []nftables.SetDatatype
 	// dynamic marks a set that rules fill. Its elements are neither read nor reconciled, and the kernel limits them
 	// to size, or to 65,535 if that is 0.
 	dynamic bool

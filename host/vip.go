@@ -174,7 +174,7 @@ func (h *Host) changeServices(was, c Config) (written uint32, err error) {
 	}
 	old, now := was.balancing.services, c.balancing.services
 	before, after := changedServices(old, now), changedServices(now, old)
-	changed, err := h.writeTable(c.serviceSets(after), was.serviceSets(before).kernel())
+	changed, err := h.tables.change(c.serviceSets(after), was.serviceSets(before).kernel())
 	if err != nil || !slices.ContainsFunc(before, hasAffinity) {
 		return uint32(boolInt(changed)), err
 	}

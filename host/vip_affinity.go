@@ -105,5 +105,5 @@ func (h *Host) keepPins(keep func(client, virtual, backend netip.Addr) bool) (ch
 	if len(want.sets[0].elements) >= maxPins {
 		h.log.Warn("too many clients for weft.balance.affinity; further ones get random replicas", "limit", maxPins)
 	}
-	return h.writeTable(want, have.kernel())
+	return h.tables.change(want, have.kernel())
 }

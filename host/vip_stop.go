@@ -28,7 +28,7 @@ func (h *Host) keepLocalReplicas() error {
 	}
 	want := emptyServiceTable
 	want.sets = []set{backendMap(h.balancing.onlyLocal(local))}
-	_, err = h.writeTable(want, kernelTable{sets: map[string]kernelSet{mapBackends: backends}})
+	_, err = h.tables.change(want, kernelTable{sets: map[string]kernelSet{mapBackends: backends}})
 	if _, ok := have.sets[mapPins]; ok && err == nil {
 		_, err = h.keepPins(func(_, _, backend netip.Addr) bool { return local[backend] })
 	}
