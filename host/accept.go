@@ -9,6 +9,8 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/xt"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // acceptComment marks weft's rules in tables that it does not own.
@@ -30,9 +32,9 @@ func (c *Config) accepts(listeners []dnsListener) map[iptablesChain][][]expr.Any
 			xtAccept(xtIn(Bridge), xtOut(Tunnel)),
 			xtAccept(xtIn(Tunnel), xtOut(Bridge)),
 		},
-		{nftables.TableFamilyIPv6, "INPUT"}: {xtAccept(addrIs(daddr6, c.Control), xtIn(Tunnel))},
+		{nftables.TableFamilyIPv6, "INPUT"}: {xtAccept(nft.AddrIs(nft.Daddr6, c.Control), xtIn(Tunnel))},
 		input: {
-			xtAccept(addrIs(daddr, Gateway), xtIn(Bridge), xtProto(unix.IPPROTO_ICMP)),
+			xtAccept(nft.AddrIs(nft.Daddr, Gateway), xtIn(Bridge), xtProto(unix.IPPROTO_ICMP)),
 		},
 	}
 	forward := iptablesChain{nftables.TableFamilyIPv4, "FORWARD"}
@@ -55,7 +57,7 @@ func (c *Config) accepts(listeners []dnsListener) map[iptablesChain][][]expr.Any
 	rules[input] = append(rules[input], c.catalogAccepts()...)
 	for _, d := range listeners {
 		addr, port, anyPort := d.addr.Addr(), [2]uint16{d.addr.Port(), d.addr.Port()}, [2]uint16{0, 65535}
-		in, out := []match{addrIs(daddr, addr)}, []match{addrIs(saddr, addr)}
+		in, out := []nft.Match{nft.AddrIs(nft.Daddr, addr)}, []nft.Match{nft.AddrIs(nft.Saddr, addr)}
 		if addr != Gateway { // also queried from Docker's networks
 			in, out = append(in, xtIn(d.link)), append(out, xtOut(d.link))
 		}
@@ -70,57 +72,32 @@ func (c *Config) accepts(listeners []dnsListener) map[iptablesChain][][]expr.Any
 	return rules
 }
 
-func xtAccept(parts ...match) (exprs []expr.Any) {
+func xtAccept(parts ...nft.Match) (exprs []expr.Any) {
 	for _, p := range parts {
-		exprs = append(exprs, p.exprs...)
+		exprs = append(exprs, p.Exprs...)
 	}
 	comment := xt.Comment(acceptComment)
-	return append(exprs, &expr.Match{Name: "comment", Info: &comment}, &expr.Counter{}, accept.exprs[0])
+	return append(exprs, &expr.Match{Name: "comment", Info: &comment}, &expr.Counter{}, nft.Accept.Exprs[0])
 }
 
 // iptables-nft compares names with their NUL and no further.
-func xtIn(name string) match  { return metaIs(expr.MetaKeyIIFNAME, append([]byte(name), 0)...) }
-func xtOut(name string) match { return metaIs(expr.MetaKeyOIFNAME, append([]byte(name), 0)...) }
+func xtIn(name string) nft.Match  { return nft.MetaIs(expr.MetaKeyIIFNAME, append([]byte(name), 0)...) }
+func xtOut(name string) nft.Match { return nft.MetaIs(expr.MetaKeyOIFNAME, append([]byte(name), 0)...) }
 
-func xtProto(number byte) match {
+func xtProto(number byte) nft.Match {
 	const protocolOffset = 9 // in the IPv4 header
-	return networkIs("ip", protocolOffset, []byte{number})
+	return nft.NetworkIs("ip", protocolOffset, []byte{number})
 }
 
 // xtPort matches UDP or TCP, from and to ports in these ranges.
-func xtPort(proto byte, from, to [2]uint16) match {
+func xtPort(proto byte, from, to [2]uint16) nft.Match {
 	m := xtProto(proto)
 	if proto == unix.IPPROTO_UDP {
-		m.exprs = append(m.exprs, &expr.Match{Name: "udp", Info: &xt.Udp{SrcPorts: from, DstPorts: to}})
+		m.Exprs = append(m.Exprs, &expr.Match{Name: "udp", Info: &xt.Udp{SrcPorts: from, DstPorts: to}})
 	} else {
-		m.exprs = append(m.exprs, &expr.Match{Name: "tcp", Info: &xt.Tcp{SrcPorts: from, DstPorts: to}})
+		m.Exprs = append(m.Exprs, &expr.Match{Name: "tcp", Info: &xt.Tcp{SrcPorts: from, DstPorts: to}})
 	}
 	return m
-}
-
-// readChain is a chain with its rules.
-type readChain struct {
-	*nftables.Chain
-	rules []*nftables.Rule
-}
-
-// readChains reads the chains that are wanted, of all tables.
-func readChains(conn *nftables.Conn, wanted func(*nftables.Chain) bool) (out []readChain, err error) {
-	chains, err := conn.ListChains()
-	if err != nil {
-		return nil, fmt.Errorf("list chains: %w", err)
-	}
-	for _, c := range chains {
-		if !wanted(c) {
-			continue
-		}
-		rules, err := conn.GetRules(c.Table, c)
-		if err != nil {
-			return nil, fmt.Errorf("list rules of chain %s: %w", c.Name, err)
-		}
-		out = append(out, readChain{c, rules})
-	}
-	return out, nil
 }
 
 // setAccepts inserts weft's rules at the top of each chain where they are missing or outdated. If all are present
@@ -137,8 +114,8 @@ func (h *Host) setAccepts(c Config) error {
 }
 
 func (h *Host) writeAccepts(want map[iptablesChain][][]expr.Any, node bool) error {
-	conn := newNft()
-	chains, err := readChains(conn, isIptables)
+	conn := nft.NewConn()
+	chains, err := nft.ReadChains(conn, isIptables)
 	errs := []error{err}
 	for _, c := range chains {
 		mine := want[iptablesChain{c.Table.Family, c.Name}]
@@ -157,15 +134,15 @@ func (h *Host) writeAccepts(want map[iptablesChain][][]expr.Any, node bool) erro
 }
 
 // holds reports whether our rules in the chain are those in want, in any order.
-func holds(c readChain, want [][]expr.Any) bool {
+func holds(c nft.ListedChain, want [][]expr.Any) bool {
 	var have, keys []string
-	for _, r := range c.rules {
+	for _, r := range c.Rules {
 		if isOurs(r) {
-			have = append(have, ruleKey(c.Table.Family, r.Exprs))
+			have = append(have, nft.RuleKey(c.Table.Family, r.Exprs))
 		}
 	}
 	for _, r := range want {
-		keys = append(keys, ruleKey(c.Table.Family, r))
+		keys = append(keys, nft.RuleKey(c.Table.Family, r))
 	}
 	slices.Sort(have)
 	slices.Sort(keys)
@@ -177,19 +154,19 @@ func holds(c readChain, want [][]expr.Any) bool {
 // one of ours is now elsewhere. A chain that accepts by default gets no rules, which could only bypass later ones.
 //
 // The rules get a second comment, so that they differ from those for the top and move when node mode ends.
-func lastResort(c readChain, want [][]expr.Any) (mine [][]expr.Any, after *nftables.Rule, misplaced bool) {
-	end := slices.IndexFunc(c.rules, isRefusal)
+func lastResort(c nft.ListedChain, want [][]expr.Any) (mine [][]expr.Any, after *nftables.Rule, misplaced bool) {
+	end := slices.IndexFunc(c.Rules, isRefusal)
 	if end < 0 {
-		if end = len(c.rules); *c.Policy != nftables.ChainPolicyDrop {
+		if end = len(c.Rules); *c.Policy != nftables.ChainPolicyDrop {
 			return nil, nil, false
 		}
 	}
 	start := end
-	for start > 0 && isOurs(c.rules[start-1]) {
+	for start > 0 && isOurs(c.Rules[start-1]) {
 		start--
 	}
 	if start > 0 {
-		after = c.rules[start-1]
+		after = c.Rules[start-1]
 	}
 	comment := xt.Comment("after other rules")
 	for _, r := range want {
@@ -197,12 +174,12 @@ func lastResort(c readChain, want [][]expr.Any) (mine [][]expr.Any, after *nftab
 		mine = append(mine,
 			slices.Insert(slices.Clone(r), len(r)-tail, expr.Any(&expr.Match{Name: "comment", Info: &comment})))
 	}
-	return mine, after, slices.ContainsFunc(c.rules[:start], isOurs) || slices.ContainsFunc(c.rules[end:], isOurs)
+	return mine, after, slices.ContainsFunc(c.Rules[:start], isOurs) || slices.ContainsFunc(c.Rules[end:], isOurs)
 }
 
 // replaceOurs replaces all of our rules in one transaction. They follow the rule after, or go first if it is nil.
-func replaceOurs(conn *nftables.Conn, c readChain, want [][]expr.Any, after *nftables.Rule) error {
-	for _, r := range c.rules {
+func replaceOurs(conn *nftables.Conn, c nft.ListedChain, want [][]expr.Any, after *nftables.Rule) error {
+	for _, r := range c.Rules {
 		if !isOurs(r) {
 			continue
 		}

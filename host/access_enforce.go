@@ -7,6 +7,8 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+
+	"weft/host/internal/nft"
 )
 
 // Access restricts the packets that are forwarded to some local containers. It only adds to the isolation of
@@ -39,29 +41,31 @@ func (a Access) equal(b Access) bool {
 }
 
 // accessSets returns the sets that Access.chains refers to.
-func (c *Config) accessSets() []set {
+func (c *Config) accessSets() []nft.Set {
 	if !c.Access.inUse() {
 		return nil
 	}
-	return slices.Concat([]set{addrSet(setGuarded, c.Access.Guarded)}, c.grants.updated(c.Access).sets, deniedSets())
+	return slices.Concat([]nft.Set{nft.AddrSet(setGuarded, c.Access.Guarded)}, c.grants.updated(c.Access).sets,
+		deniedSets())
 }
 
 // chains returns the chains that enforce a. They have a hook of their own, so no accept in the forward chain can
 // bypass them. It comes after DNAT, so a connection to a virtual IP is judged by the replica that it reaches.
-func (a Access) chains() []chain {
+func (a Access) chains() []nft.Chain {
 	if !a.inUse() {
 		return nil
 	}
-	return []chain{
-		{name: "guard", hook: nftables.ChainHookForward, priority: beforeFilter + 1, rules: []rule{
-			newRule("", addrIn(daddr, setGuarded), oif(Bridge), goTo("access")),
+	return []nft.Chain{
+		{Name: "guard", Hook: nftables.ChainHookForward, Priority: beforeFilter + 1, Rules: []nft.Rule{
+			nft.NewRule("", nft.AddrIn(nft.Daddr, setGuarded), nft.Oif(Bridge), nft.GoTo("access")),
 		}},
-		{name: "access", rules: slices.Concat(
-			[]rule{newRule("", isReply(), accept)},
+		{Name: "access", Rules: slices.Concat(
+			[]nft.Rule{nft.NewRule("", nft.IsReply(), nft.Accept)},
 			a.allowGranted(),
-			[]rule{newRule("ICMP errors", ctState(expr.CtStateBitRELATED), l4proto("icmp"), accept)},
+			[]nft.Rule{nft.NewRule("ICMP errors",
+				nft.CtState(expr.CtStateBitRELATED), nft.L4Proto("icmp"), nft.Accept)},
 			recordDenied(),
-			[]rule{newRule(deniedByRules, drop)},
+			[]nft.Rule{nft.NewRule(deniedByRules, nft.Drop)},
 		)},
 	}
 }
@@ -71,16 +75,16 @@ func (a Access) chains() []chain {
 func (h *Host) Access() (a Access, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	have, err := table{family: nftables.TableFamilyINet}.read(newNft())
+	have, err := nft.Table{Family: nftables.TableFamilyINet}.Read(nft.NewConn())
 	if err != nil {
 		return a, fmt.Errorf("read the access rules from the firewall: %w", err)
 	}
-	if s := have.sets[setGuarded]; s.def == defOf(addrSet(setGuarded, nil).kernel(nil)) {
-		for _, e := range s.elements {
+	if s := have.Sets[setGuarded]; s.Def == nft.DefOf(nft.AddrSet(setGuarded, nil).Kernel(nil)) {
+		for _, e := range s.Elements {
 			a.Guarded = append(a.Guarded, addrOf(e[0].Key))
 		}
 	}
-	for name, s := range have.sets {
+	for name, s := range have.Sets {
 		a.Grants = append(a.Grants, grantsIn(name, s)...)
 	}
 	return a, nil

@@ -15,6 +15,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // Grants for one source go into hash sets where possible, whose lookups take constant time. The others go into
@@ -40,15 +42,17 @@ var flowKey = []nftables.SetDatatype{
 // loadFlow loads a packet's source, destination, protocol and destination port, with one expression each.
 func loadFlow() []expr.Any {
 	return []expr.Any{
-		network(saddr, 4, reg1),
-		network(daddr, 4, unix.NFT_REG32_01),
-		meta(expr.MetaKeyL4PROTO, unix.NFT_REG32_02),
-		payload(expr.PayloadBaseTransportHeader, 2, 2, unix.NFT_REG32_03),
+		nft.Network(nft.Saddr, 4, nft.Reg1),
+		nft.Network(nft.Daddr, 4, unix.NFT_REG32_01),
+		nft.Meta(expr.MetaKeyL4PROTO, unix.NFT_REG32_02),
+		nft.Payload(expr.PayloadBaseTransportHeader, 2, 2, unix.NFT_REG32_03),
 	}
 }
 
 // flowIn looks up a packet's addresses, protocol and destination port.
-func flowIn(set string) match { return match{[]string{"ip"}, append(loadFlow(), lookup(set))} }
+func flowIn(set string) nft.Match {
+	return nft.Match{Needs: []string{"ip"}, Exprs: append(loadFlow(), nft.Lookup(set))}
+}
 
 // isExact reports whether a grant fits a hash set.
 func (g Grant) isExact() bool {
@@ -103,34 +107,34 @@ func (r rangeSet) name() string {
 	return fmt.Sprintf("%s-%d", setAllowedRanges, r.bits)
 }
 
-func (r rangeSet) empty() set {
+func (r rangeSet) empty() nft.Set {
 	if r.packed {
-		s := newSet(r.name(), true, nftables.TypeIP6Addr)
-		s.packed = flowKey
+		s := nft.NewSet(r.name(), true, nftables.TypeIP6Addr)
+		s.Packed = flowKey
 		return s
 	}
-	return newSet(r.name(), true, flowKey...)
+	return nft.NewSet(r.name(), true, flowKey...)
 }
 
 // element returns the element that allows a grant's ports to one prefix.
-func (r rangeSet) element(g Grant, source netip.Prefix) element {
+func (r rangeSet) element(g Grant, source netip.Prefix) nft.Element {
 	first, last := bounds(source)
 	if !r.packed {
 		low, high := g.keys(first, last)
-		return element{{Key: low, KeyEnd: high}}
+		return nft.Element{{Key: low, KeyEnd: high}}
 	}
 	low, high := g.keys(first, first)
 	high[len(high)-1] = 1 // the end is exclusive, and this byte is padding
-	return element{{Key: low}, {Key: high, IntervalEnd: true}}
+	return nft.Element{{Key: low}, {Key: high, IntervalEnd: true}}
 }
 
 // match looks a packet up. A packed key can have a range only in its last fields, so the source is masked.
-func (r rangeSet) match() match {
+func (r rangeSet) match() nft.Match {
 	m := flowIn(r.name())
 	if r.packed && r.bits < 32 {
-		m.exprs = slices.Insert(m.exprs, 1, expr.Any(&expr.Bitwise{
-			SourceRegister: reg1,
-			DestRegister:   reg1,
+		m.Exprs = slices.Insert(m.Exprs, 1, expr.Any(&expr.Bitwise{
+			SourceRegister: nft.Reg1,
+			DestRegister:   nft.Reg1,
 			Len:            4,
 			Mask:           net.CIDRMask(r.bits, 32),
 			Xor:            make([]byte, 4),
@@ -147,7 +151,7 @@ func (r rangeSet) match() match {
 type grantSets struct {
 	grants []Grant
 	kinds  []rangeSet
-	sets   []set // setAllowedHosts, setAllowedPorts, and one for each of kinds
+	sets   []nft.Set // setAllowedHosts, setAllowedPorts, and one for each of kinds
 }
 
 // updated returns the sets of a's grants. old may be nil.
@@ -160,17 +164,18 @@ func (old *grantSets) updated(a Access) *grantSets {
 	if old != nil && slices.Equal(old.kinds, s.kinds) {
 		gone, more = trimCommon(old.grants, s.grants)
 		for _, was := range old.sets {
-			was.elements = maps.Clone(was.elements)
+			was.Elements = maps.Clone(was.Elements)
 			s.sets = append(s.sets, was)
 		}
 	} else {
-		s.sets = []set{newSet(setAllowedHosts, false, flowKey[:2]...), newSet(setAllowedPorts, false, flowKey...)}
+		s.sets = []nft.Set{nft.NewSet(setAllowedHosts, false, flowKey[:2]...),
+			nft.NewSet(setAllowedPorts, false, flowKey...)}
 		for _, r := range s.kinds {
 			s.sets = append(s.sets, r.empty())
 		}
 	}
-	s.eachElement(gone, func(in set, e element) { delete(in.elements, keyOf(e)) })
-	s.eachElement(more, func(in set, e element) { in.put(e...) })
+	s.eachElement(gone, func(in nft.Set, e nft.Element) { delete(in.Elements, nft.KeyOf(e)) })
+	s.eachElement(more, func(in nft.Set, e nft.Element) { in.Put(e...) })
 	return s
 }
 
@@ -180,7 +185,7 @@ func (s *grantSets) sameRules(o *grantSets) bool {
 }
 
 // eachElement calls do with each element of some grants, and the set that it belongs in.
-func (s *grantSets) eachElement(grants []Grant, do func(in set, e element)) {
+func (s *grantSets) eachElement(grants []Grant, do func(in nft.Set, e nft.Element)) {
 	hosts, ports, ranges := s.sets[0], s.sets[1], s.sets[2:]
 	for _, g := range grants {
 		if !g.isExact() {
@@ -192,9 +197,9 @@ func (s *grantSets) eachElement(grants []Grant, do func(in set, e element)) {
 		}
 		key, _ := g.keys(g.FirstSource.AsSlice(), nil)
 		if g.Proto == 0 {
-			do(hosts, element{{Key: key[:8]}})
+			do(hosts, nft.Element{{Key: key[:8]}})
 		} else {
-			do(ports, element{{Key: key}})
+			do(ports, nft.Element{{Key: key}})
 		}
 	}
 }
@@ -211,13 +216,13 @@ func trimCommon(a, b []Grant) (_, _ []Grant) {
 }
 
 // allowGranted returns the rules that accept what the sets of grantSets allow.
-func (a Access) allowGranted() []rule {
-	rs := []rule{
-		newRule("", flowIn(setAllowedPorts), accept),
-		newRule("", pairIn(saddr, daddr, setAllowedHosts), accept),
+func (a Access) allowGranted() []nft.Rule {
+	rs := []nft.Rule{
+		nft.NewRule("", flowIn(setAllowedPorts), nft.Accept),
+		nft.NewRule("", nft.PairIn(nft.Saddr, nft.Daddr, setAllowedHosts), nft.Accept),
 	}
 	for _, r := range a.rangeSets() {
-		rs = append(rs, newRule("", r.match(), accept))
+		rs = append(rs, nft.NewRule("", r.match(), nft.Accept))
 	}
 	return rs
 }
@@ -235,24 +240,24 @@ func (g Grant) keys(firstSource, lastSource []byte) (low, high []byte) {
 
 // grantsIn is the inverse of grantSets for one set. It also reads the single interval set of release 0.3.0, and
 // returns nothing for a set of any other name or type.
-func grantsIn(name string, s kernelSet) (grants []Grant) {
-	var want set
+func grantsIn(name string, s nft.KernelSet) (grants []Grant) {
+	var want nft.Set
 	suffix, packed := strings.CutPrefix(name, setAllowedPacked+"-")
 	length, err := strconv.Atoi(suffix)
 	switch {
 	case name == setAllowedHosts:
-		want = newSet(name, false, flowKey[:2]...)
+		want = nft.NewSet(name, false, flowKey[:2]...)
 	case name == setAllowedPorts:
-		want = newSet(name, false, flowKey...)
+		want = nft.NewSet(name, false, flowKey...)
 	case strings.HasPrefix(name, setAllowedRanges), packed && err == nil && length >= 0 && length <= 32:
 		want = rangeSet{packed: packed}.empty()
 	default:
 		return nil
 	}
-	if s.def != defOf(want.kernel(nil)) {
+	if s.Def != nft.DefOf(want.Kernel(nil)) {
 		return nil
 	}
-	for _, e := range s.elements {
+	for _, e := range s.Elements {
 		low, high := e[0].Key, e[len(e)-1].Key
 		if len(e[0].KeyEnd) > 0 {
 			high = e[0].KeyEnd

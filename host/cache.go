@@ -1,9 +1,7 @@
 package host
 
 import (
-	"encoding/binary"
 	"errors"
-	"fmt"
 	"maps"
 	"net"
 	"net/netip"
@@ -14,6 +12,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // cache is the state that Set and Attach have written and that, according to Watch, is unchanged. It is not read
@@ -113,7 +113,7 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 		previous.Policy == c.Policy {
 		return true, nil
 	}
-	rules, err := generation()
+	rules, err := nft.Generation()
 	if err != nil || rules != h.cache.rules { // another program's change is still unprocessed
 		return false, nil
 	}
@@ -142,7 +142,7 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 	); err != nil {
 		return true, err
 	}
-	if now, err := generation(); err == nil && now == rules+policies+written+services {
+	if now, err := nft.Generation(); err == nil && now == rules+policies+written+services {
 		h.remember(c, now)
 	}
 	return true, nil
@@ -152,7 +152,7 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 func (h *Host) changeSets(before, after Config) (written uint32, err error) {
 	was := before.localTables()
 	for i, t := range after.localTables() {
-		changed, err := h.tables.change(t, was[i].kernel())
+		changed, err := h.tables.Change(t, was[i].Kernel())
 		if err != nil {
 			return 0, err
 		}
@@ -188,27 +188,6 @@ func differ(was, is []Local) (before, after Config, apart bool) {
 	})
 }
 
-// generation returns the nftables ruleset generation, which each transaction increments.
-func generation() (uint32, error) {
-	req := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_GETGEN, 0)
-	req.AddData(&nl.Nfgenmsg{})
-	answer, err := req.Execute(unix.NETLINK_NETFILTER, 0)
-	if err == nil && len(answer) == 1 {
-		if id, ok := generationOf(answer[0]); ok {
-			return id, nil
-		}
-	}
-	return 0, fmt.Errorf("read the nftables generation: %w", errors.Join(err, errors.New("no answer")))
-}
-
-// generationOf reads NFTA_GEN_ID, the first attribute after a header of 4 bytes.
-func generationOf(data []byte) (uint32, bool) {
-	if len(data) < 12 || binary.NativeEndian.Uint16(data[6:]) != unix.NFTA_GEN_ID {
-		return 0, false
-	}
-	return binary.BigEndian.Uint32(data[8:]), true
-}
-
 // firewallChanges returns a filter for nftables events that reports whether an event completes a relevant transaction
 // of another program. The kernel sends a transaction's changes first, then its generation.
 func (h *Host) firewallChanges() func(syscall.NetlinkMessage) bool {
@@ -218,7 +197,7 @@ func (h *Host) firewallChanges() func(syscall.NetlinkMessage) bool {
 			matters = matters || ofFirewall(m)
 			return false
 		}
-		id, ok := generationOf(m.Data)
+		id, ok := nft.GenerationOf(m.Data)
 		did := matters
 		matters = false
 		h.mu.Lock()

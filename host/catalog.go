@@ -3,23 +3,27 @@ package host
 import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // catalogInput lets containers connect to the catalog. Only weft's bridge verifies source addresses, by which the
 // catalog identifies its clients, so Docker's bridges get no such rule.
-func (c *Config) catalogInput() []rule {
+func (c *Config) catalogInput() []nft.Rule {
 	if c.CatalogPort == 0 {
 		return nil
 	}
-	return []rule{newRule("catalog", addrIs(daddr, Gateway), dport("tcp", c.CatalogPort), accept)}
+	return []nft.Rule{nft.NewRule("catalog",
+		nft.AddrIs(nft.Daddr, Gateway), nft.Dport("tcp", c.CatalogPort), nft.Accept)}
 }
 
 // catalogOutput keeps other users from answering on the catalog's unprivileged port while the router is down.
-func (c *Config) catalogOutput() []rule {
+func (c *Config) catalogOutput() []nft.Rule {
 	if c.CatalogPort == 0 {
 		return nil
 	}
-	return []rule{newRule("only the router", addrIs(saddr, Gateway), sport("tcp", c.CatalogPort), notRoot(), drop)}
+	return []nft.Rule{nft.NewRule("only the router",
+		nft.AddrIs(nft.Saddr, Gateway), nft.Sport("tcp", c.CatalogPort), nft.NotRoot(), nft.Drop)}
 }
 
 // catalogAccepts returns the catalog's rules for the INPUT chain of iptables.
@@ -28,6 +32,6 @@ func (c *Config) catalogAccepts() [][]expr.Any {
 		return nil
 	}
 	port := uint16(c.CatalogPort)
-	return [][]expr.Any{xtAccept(addrIs(daddr, Gateway), xtIn(Bridge),
+	return [][]expr.Any{xtAccept(nft.AddrIs(nft.Daddr, Gateway), xtIn(Bridge),
 		xtPort(unix.IPPROTO_TCP, [2]uint16{0, 65535}, [2]uint16{port, port}))}
 }

@@ -7,6 +7,8 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // Clients describes the WireGuard clients for which this host is the gateway. They are peers of the tunnel interface,
@@ -35,80 +37,85 @@ func (cs Clients) addrs() (out []netip.Addr) {
 }
 
 // withClients adds the clients' sets and rules to table inet. free is as for inetTable.
-func (c *Config) withClients(t table, free []dnsListener) table {
+func (c *Config) withClients(t nft.Table, free []dnsListener) nft.Table {
 	if len(c.Clients.Addrs) == 0 {
 		return t
 	}
 	nets := (&Config{Local: []Local{{Addrs: c.Clients.Addrs}}}).localSet()
-	nets.name = setClientNets
-	t.sets = append(t.sets, addrSet(setClients, c.Clients.addrs()), nets)
+	nets.Name = setClientNets
+	t.Sets = append(t.Sets, nft.AddrSet(setClients, c.Clients.addrs()), nets)
 
-	toClient := []match{oif(Tunnel), pairIn(daddr, saddr, setClientNets)}
+	toClient := []nft.Match{nft.Oif(Tunnel), nft.PairIn(nft.Daddr, nft.Saddr, setClientNets)}
 	server := dnsListener{Bridge, netip.AddrPortFrom(Gateway, dnsPort)}
 	first := c.Clients.dnsRules(slices.Contains(free, server))
-	first["from-container"] = []rule{
-		newRule("to a client", append(slices.Clip(toClient), pairIn(saddr, daddr, setLocal), accept)...),
+	first["from-container"] = []nft.Rule{
+		nft.NewRule("to a client",
+			append(slices.Clip(toClient), nft.PairIn(nft.Saddr, nft.Daddr, setLocal), nft.Accept)...),
 	}
-	first["from-tunnel"] = []rule{
-		newRule("", addrIn(saddr, setClients), goTo("from-client")),
-		newRule("to a client", append(slices.Clip(toClient), accept)...),
+	first["from-tunnel"] = []nft.Rule{
+		nft.NewRule("", nft.AddrIn(nft.Saddr, setClients), nft.GoTo("from-client")),
+		nft.NewRule("to a client", append(slices.Clip(toClient), nft.Accept)...),
 	}
 	// The default subnet, whose members a node admits, contains all other subnets. Other hosts filter their own
 	// containers, but nothing filters a client before this host does.
-	first["input"] = c.Node.addrRules(func(own netip.Addr, _ netip.Prefix) []rule {
-		return []rule{newRule(outsideNetworks,
-			iif(Tunnel), addrIs(daddr, own), addrIn(saddr, setClients), pairNotIn(saddr, daddr, setClientNets), drop)}
+	first["input"] = c.Node.addrRules(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
+		return []nft.Rule{nft.NewRule(outsideNetworks,
+			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, own), nft.AddrIn(nft.Saddr, setClients), pairNotIn(nft.Saddr,
+				nft.Daddr, setClientNets), nft.Drop)}
 	})
-	for i, ch := range t.chains {
-		t.chains[i].rules = slices.Concat(first[ch.name], ch.rules)
+	for i, ch := range t.Chains {
+		t.Chains[i].Rules = slices.Concat(first[ch.Name], ch.Rules)
 	}
-	t.chains = append(t.chains, chain{name: "from-client", rules: []rule{
-		newRule("", oif(Bridge), pairIn(saddr, daddr, setClientNets), pairIn(daddr, saddr, setLocal), accept),
-		newRule("to a client", append(slices.Clip(toClient), pairIn(saddr, daddr, setClientNets), accept)...),
-		newRule("", oif(Tunnel), pairIn(saddr, daddr, setClientNets), goTo("to-tunnel")),
-		newRule(outsideNetworks, drop),
+	t.Chains = append(t.Chains, nft.Chain{Name: "from-client", Rules: []nft.Rule{
+		nft.NewRule("", nft.Oif(Bridge), nft.PairIn(nft.Saddr, nft.Daddr, setClientNets),
+			nft.PairIn(nft.Daddr, nft.Saddr, setLocal), nft.Accept),
+		nft.NewRule("to a client",
+			append(slices.Clip(toClient), nft.PairIn(nft.Saddr, nft.Daddr, setClientNets), nft.Accept)...),
+		nft.NewRule("", nft.Oif(Tunnel), nft.PairIn(nft.Saddr, nft.Daddr, setClientNets), nft.GoTo("to-tunnel")),
+		nft.NewRule(outsideNetworks, nft.Drop),
 	}})
 	return t
 }
 
-func pairNotIn(first, second uint32, set string) match {
-	m := pairIn(first, second, set)
-	m.exprs[len(m.exprs)-1] = &expr.Lookup{SourceRegister: reg1, SetName: set, Invert: true}
+func pairNotIn(first, second uint32, set string) nft.Match {
+	m := nft.PairIn(first, second, set)
+	m.Exprs[len(m.Exprs)-1] = &expr.Lookup{SourceRegister: nft.Reg1, SetName: set, Invert: true}
 	return m
 }
 
 // dnsRules returns, by chain, the rules that let clients query the DNS server. Its address is rewritten statelessly,
 // outside conntrack, so that it works whether or not queries are tracked.
-func (cs Clients) dnsRules(untracked bool) map[string][]rule {
-	rules := map[string][]rule{}
+func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
+	rules := map[string][]nft.Rule{}
 	if !cs.DNS.IsValid() {
 		return rules
 	}
-	add := func(chain string, packet []match, more ...match) {
-		rules[chain] = append(rules[chain], newRule("DNS of clients", slices.Concat(packet, more)...))
+	add := func(chain string, packet []nft.Match, more ...nft.Match) {
+		rules[chain] = append(rules[chain], nft.NewRule("DNS of clients", slices.Concat(packet, more)...))
 	}
 	for _, proto := range []string{"udp", "tcp"} {
-		query := []match{iif(Tunnel), addrIn(saddr, setClients), dport(proto, dnsPort)}
-		reply := []match{oif(Tunnel), addrIs(saddr, Gateway), addrIn(daddr, setClients), sport(proto, dnsPort)}
-		add("prerouting", query, addrIs(daddr, cs.DNS), rewriteAddr(daddr, Gateway))
+		query := []nft.Match{nft.Iif(Tunnel), nft.AddrIn(nft.Saddr, setClients), nft.Dport(proto, dnsPort)}
+		reply := []nft.Match{nft.Oif(Tunnel), nft.AddrIs(nft.Saddr, Gateway), nft.AddrIn(nft.Daddr, setClients),
+			nft.Sport(proto, dnsPort)}
+		add("prerouting", query, nft.AddrIs(nft.Daddr, cs.DNS), rewriteAddr(nft.Daddr, Gateway))
 		if untracked {
-			add("prerouting", query, addrIs(daddr, Gateway), notrack)
-			add("answers", reply, notrack)
+			add("prerouting", query, nft.AddrIs(nft.Daddr, Gateway), nft.NoTrack)
+			add("answers", reply, nft.NoTrack)
 		}
-		add("tunnel-to-host", query, addrIs(daddr, Gateway), accept)
-		add("output", reply, accept)
-		add("rewrite", reply, rewriteAddr(saddr, cs.DNS))
+		add("tunnel-to-host", query, nft.AddrIs(nft.Daddr, Gateway), nft.Accept)
+		add("output", reply, nft.Accept)
+		add("rewrite", reply, rewriteAddr(nft.Saddr, cs.DNS))
 	}
 	return rules
 }
 
 // rewriteAddr replaces an IPv4 address of a packet without NAT, and updates the checksums.
-func rewriteAddr(offset uint32, a netip.Addr) match {
-	return match{[]string{"ip"}, []expr.Any{
-		&expr.Immediate{Register: reg1, Data: a.AsSlice()},
+func rewriteAddr(offset uint32, a netip.Addr) nft.Match {
+	return nft.Match{Needs: []string{"ip"}, Exprs: []expr.Any{
+		&expr.Immediate{Register: nft.Reg1, Data: a.AsSlice()},
 		&expr.Payload{
 			OperationType:  expr.PayloadWrite,
-			SourceRegister: reg1,
+			SourceRegister: nft.Reg1,
 			Base:           expr.PayloadBaseNetworkHeader,
 			Offset:         offset,
 			Len:            4,

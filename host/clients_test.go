@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+
+	"weft/host/internal/nft"
 )
 
 // The packets of clients are tested with real tunnels in package integration.
@@ -29,7 +31,7 @@ func TestClientsAreAddedAndRemoved(t *testing.T) {
 		t.Errorf("the client's address still has a blackhole route:\n%s", with)
 	}
 	written := func() (n uint32) {
-		h.in(func() { n, _ = generation() })
+		h.in(func() { n, _ = nft.Generation() })
 		return n
 	}
 	n := written()

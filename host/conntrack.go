@@ -9,6 +9,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // connection is a TCP connection, as its client addresses it.
@@ -69,8 +71,8 @@ func (c connection) tuple(kind int) *nl.RtAttr {
 	ip.AddRtAttr(dst, c.server.Addr().AsSlice())
 	proto := tuple.AddRtAttr(unix.NLA_F_NESTED|nl.CTA_TUPLE_PROTO, nil)
 	proto.AddRtAttr(nl.CTA_PROTO_NUM, []byte{unix.IPPROTO_TCP})
-	proto.AddRtAttr(nl.CTA_PROTO_SRC_PORT, portBytes(int(c.client.Port())))
-	proto.AddRtAttr(nl.CTA_PROTO_DST_PORT, portBytes(int(c.server.Port())))
+	proto.AddRtAttr(nl.CTA_PROTO_SRC_PORT, nft.PortBytes(int(c.client.Port())))
+	proto.AddRtAttr(nl.CTA_PROTO_DST_PORT, nft.PortBytes(int(c.server.Port())))
 	return tuple
 }
 

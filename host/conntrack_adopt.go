@@ -10,6 +10,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // Conntrack takes whichever end of an untracked connection sends next for its client. Access rules depend on that
@@ -43,8 +45,8 @@ func (h *Host) newlyGuarded(c Config) (out []Local) {
 
 // guardedInKernel returns the addresses that an earlier process has guarded.
 func guardedInKernel() (out []netip.Addr) {
-	s := addrSet(setGuarded, nil).kernel(table{family: nftables.TableFamilyINet}.id())
-	elements, _ := newNft().GetSetElements(s) // the set exists only while it is in use
+	s := nft.AddrSet(setGuarded, nil).Kernel(nft.Table{Family: nftables.TableFamilyINet}.ID())
+	elements, _ := nft.NewConn().GetSetElements(s) // the set exists only while it is in use
 	for _, e := range elements {
 		out = append(out, addrOf(e.Key))
 	}

@@ -9,6 +9,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // Conntrack forgets a half-closed TCP connection after 60 s of silence, although its other direction may stay in use.
@@ -25,32 +27,32 @@ var setPolicyTimeouts = sync.OnceFunc(func() {
 })
 
 // timeoutTable returns the table that assigns the policy. It is separate because the kernel may not support it.
-func (c *Config) timeoutTable() table {
-	t := table{family: nftables.TableFamilyINet, suffix: "timeouts"}
+func (c *Config) timeoutTable() nft.Table {
+	t := nft.Table{Family: nftables.TableFamilyINet, Suffix: "timeouts"}
 	if !c.mayTranslate() {
 		return t
 	}
 	setPolicyTimeouts()
-	t.objects = []nftables.NamedObj{{
+	t.Objects = []nftables.NamedObj{{
 		Name: objectHalfClosed,
 		Type: nftables.ObjTypeCtTimeout,
 		Obj:  &expr.CtTimeout{L3Proto: unix.NFPROTO_IPV4, L4Proto: unix.IPPROTO_TCP},
 	}}
-	assign := match{[]string{"ip", "tcp"}, []expr.Any{
+	assign := nft.Match{Needs: []string{"ip", "tcp"}, Exprs: []expr.Any{
 		&expr.Objref{Type: int(nftables.ObjTypeCtTimeout), Name: objectHalfClosed},
 	}}
-	t.chains = []chain{{
-		name:     "prerouting",
-		hook:     nftables.ChainHookPrerouting,
-		priority: *nftables.ChainPriorityMangle, // after conntrack
-		rules:    []rule{newRule("", ctState(expr.CtStateBitNEW), iifPrefix(namePrefix), assign)},
+	t.Chains = []nft.Chain{{
+		Name:     "prerouting",
+		Hook:     nftables.ChainHookPrerouting,
+		Priority: *nftables.ChainPriorityMangle, // after conntrack
+		Rules:    []nft.Rule{nft.NewRule("", nft.CtState(expr.CtStateBitNEW), nft.IifPrefix(namePrefix), assign)},
 	}}
-	return t.dualStack(c.IPv6) // the kernel applies a policy whatever its family
+	return t.DualStack(c.IPv6) // the kernel applies a policy whatever its family
 }
 
 // setTimeouts reconciles the timeout table. If the kernel lacks timeout policies, it warns once.
 func (h *Host) setTimeouts(c Config) error {
-	err := h.tables.reconcile(c.timeoutTable())
+	err := h.tables.Reconcile(c.timeoutTable())
 	unsupported := errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOENT)
 	if unsupported && !h.noTimeouts {
 		h.log.Warn("idle half-closed TCP connections may expire, because the kernel lacks conntrack timeout policies; "+

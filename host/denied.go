@@ -11,6 +11,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // The kernel records denied packets in bounded sets, so a flood costs the router no CPU. Any of weft's inet tables can
@@ -25,31 +27,31 @@ const (
 )
 
 // deniedSets returns the sets that recordDenied refers to.
-func deniedSets() []set {
-	return []set{
-		{name: setDenied, types: flowKey, dynamic: true, size: maxDenials, timeout: denialRetention},
-		{name: setDeniedPortless, types: flowKey[:3], dynamic: true, size: maxDenials, timeout: denialRetention},
+func deniedSets() []nft.Set {
+	return []nft.Set{
+		{Name: setDenied, Types: flowKey, Dynamic: true, Size: maxDenials, Timeout: denialRetention},
+		{Name: setDeniedPortless, Types: flowKey[:3], Dynamic: true, Size: maxDenials, Timeout: denialRetention},
 	}
 }
 
 // recordDenied returns the rules that record an IPv4 packet. The drop must follow in a separate rule, because the
 // kernel abandons a rule whose set is full.
-func recordDenied() (rs []rule) {
-	update := func(set string, key []expr.Any) match {
-		return match{nil, append(key, &expr.Dynset{
-			SrcRegKey: reg1,
+func recordDenied() (rs []nft.Rule) {
+	update := func(set string, key []expr.Any) nft.Match {
+		return nft.Match{Exprs: append(key, &expr.Dynset{
+			SrcRegKey: nft.Reg1,
 			SetName:   set,
 			Operation: unix.NFT_DYNSET_OP_UPDATE,
 			Exprs:     []expr.Any{&expr.Counter{}},
 		})}
 	}
-	ipv4 := match{needs: []string{"ip"}}
-	var others match
+	ipv4 := nft.Match{Needs: []string{"ip"}}
+	var others nft.Match
 	for _, proto := range []byte{unix.IPPROTO_TCP, unix.IPPROTO_UDP, unix.IPPROTO_SCTP} {
-		rs = append(rs, newRule("", ipv4, metaIs(expr.MetaKeyL4PROTO, proto), update(setDenied, loadFlow())))
-		others.exprs = append(others.exprs, meta(expr.MetaKeyL4PROTO, reg1), notEqual(proto))
+		rs = append(rs, nft.NewRule("", ipv4, nft.MetaIs(expr.MetaKeyL4PROTO, proto), update(setDenied, loadFlow())))
+		others.Exprs = append(others.Exprs, nft.Meta(expr.MetaKeyL4PROTO, nft.Reg1), nft.NotEqual(proto))
 	}
-	return append(rs, newRule("", ipv4, others, update(setDeniedPortless, loadFlow()[:3])))
+	return append(rs, nft.NewRule("", ipv4, others, update(setDeniedPortless, loadFlow()[:3])))
 }
 
 // Denial counts the recently denied packets from one address to one port.
@@ -73,7 +75,7 @@ func (h *Host) Denied() (denials []Denial, full bool, err error) {
 }
 
 func readDenied() (denials []Denial, full bool, err error) {
-	conn, err := nftables.New(nftables.AsLasting(), nftables.WithSockOptions(growBuffers))
+	conn, err := nftables.New(nftables.AsLasting(), nftables.WithSockOptions(nft.GrowBuffers))
 	if err != nil {
 		return nil, false, fmt.Errorf("open nftables: %w", err)
 	}
@@ -82,13 +84,13 @@ func readDenied() (denials []Denial, full bool, err error) {
 	if err != nil {
 		return nil, false, fmt.Errorf("list tables: %w", err)
 	}
-	for _, t := range slices.DeleteFunc(tables, func(t *nftables.Table) bool { return !isOwnTable(t.Name) }) {
+	for _, t := range slices.DeleteFunc(tables, func(t *nftables.Table) bool { return !nft.IsOwnTable(t.Name) }) {
 		sets, err := conn.GetSets(t)
 		if err != nil {
 			return nil, false, fmt.Errorf("list sets of table %s: %w", t.Name, err)
 		}
 		for _, s := range sets {
-			name, ipv6 := strings.CutSuffix(s.Name, twinSuffix)
+			name, ipv6 := strings.CutSuffix(s.Name, nft.TwinSuffix)
 			size := 4 + 12*boolInt(ipv6) // of an address
 			if name != setDenied && name != setDeniedPortless {
 				continue

@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/google/nftables"
+
+	"weft/host/internal/nft"
 )
 
 // HoldDNS arranges that queries to these IPv4 addresses of the host are dropped, rather than refused,
@@ -12,12 +14,12 @@ import (
 // takes the complete list and is idempotent. [Host.SuspendDNS], [Host.Stop] and [Host.Remove] end it.
 func (h *Host) HoldDNS(servers []netip.AddrPort) error {
 	servers = slices.DeleteFunc(sortedDNS(servers), func(s netip.AddrPort) bool { return !s.Addr().Is4() })
-	write := func(conn *nftables.Conn, renewal rule) {
-		var rules []rule
+	write := func(conn *nftables.Conn, renewal nft.Rule) {
+		var rules []nft.Rule
 		for _, s := range servers {
 			rules = append(rules, silenceRules(s.Addr(), int(s.Port()), int(s.Port()))...)
 		}
-		writeRawChain(conn, []rule{renewal}, rules)
+		writeRawChain(conn, []nft.Rule{renewal}, rules)
 	}
 	return h.dnsHold.set(servers, &ruleLease{leaseScope: dnsScope, log: h.log, write: write})
 }

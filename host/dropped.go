@@ -6,6 +6,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
+
+	"weft/host/internal/nft"
 )
 
 // Dropped returns how many packets the firewall has dropped or rejected since its rules were written, keyed by
@@ -23,7 +25,7 @@ func (h *Host) Dropped() (map[string]uint64, error) {
 	}
 	dropped := map[string]uint64{}
 	for _, c := range chains {
-		if !isOwnTable(c.Table.Name) {
+		if !nft.IsOwnTable(c.Table.Name) {
 			continue
 		}
 		rules, err := conn.GetRules(c.Table, c)

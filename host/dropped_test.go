@@ -45,11 +45,11 @@ func TestDropReasonsAreDocumented(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := planConfig()
-	for _, chain := range c.inetTable(nil).chains {
-		for _, r := range chain.rules {
-			counts := slices.ContainsFunc(r.exprs, func(e expr.Any) bool { _, ok := e.(*expr.Counter); return ok })
-			if counts && !strings.Contains(string(manual), "`"+r.comment+"`") {
-				t.Errorf("docs/metrics.md lacks the reason %q", r.comment)
+	for _, chain := range c.inetTable(nil).Chains {
+		for _, r := range chain.Rules {
+			counts := slices.ContainsFunc(r.Exprs, func(e expr.Any) bool { _, ok := e.(*expr.Counter); return ok })
+			if counts && !strings.Contains(string(manual), "`"+r.Comment+"`") {
+				t.Errorf("docs/metrics.md lacks the reason %q", r.Comment)
 			}
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // Exposure lists the subnets that the host's own processes can reach, through an attached [Namespace] with an
@@ -122,48 +124,52 @@ func (e Exposure) writeRules(s *sandbox) error {
 		return err
 	}
 	t := e.table()
-	have, err := t.read(conn)
+	have, err := t.Read(conn)
 	if err == nil {
-		_, err = t.write(conn, have)
+		_, err = t.Write(conn, have)
 	}
 	return err
 }
 
 // table returns the namespace's rules.
-func (e Exposure) table() table {
-	toHost := natTo(expr.NATTypeDestNAT, hostEnd.Addr())
-	destinations, sources := []rule{newRule("for the host", iif(containerLink), toHost)}, []rule(nil)
+func (e Exposure) table() nft.Table {
+	toHost := nft.NATTo(expr.NATTypeDestNAT, hostEnd.Addr())
+	destinations, sources := []nft.Rule{nft.NewRule("for the host", nft.Iif(containerLink), toHost)}, []nft.Rule(nil)
 	for _, a := range e.mostSpecificFirst() {
 		destinations = append(destinations,
-			newRule("from the host for itself", iif(innerLink), addrIs(daddr, a.Addr()), toHost))
+			nft.NewRule("from the host for itself", nft.Iif(innerLink), nft.AddrIs(nft.Daddr, a.Addr()), toHost))
 		sources = append(sources,
-			newRule("", oif(containerLink), addrWithin(daddr, a.Masked()), natTo(expr.NATTypeSourceNAT, a.Addr())),
-			newRule("containers keep their address", oif(innerLink), addrWithin(saddr, a.Masked()), accept))
+			nft.NewRule("", nft.Oif(containerLink), nft.AddrWithin(nft.Daddr, a.Masked()),
+				nft.NATTo(expr.NATTypeSourceNAT, a.Addr())),
+			nft.NewRule("containers keep their address",
+				nft.Oif(innerLink), nft.AddrWithin(nft.Saddr, a.Masked()), nft.Accept))
 	}
 	if len(e.Addrs) > 0 {
 		sources = append(sources,
-			newRule("from the host for itself", oif(innerLink), natTo(expr.NATTypeSourceNAT, e.Addrs[0].Addr())))
+			nft.NewRule("from the host for itself",
+				nft.Oif(innerLink), nft.NATTo(expr.NATTypeSourceNAT, e.Addrs[0].Addr())))
 	}
-	var others []rule
+	var others []nft.Rule
 	if !e.Masquerade {
-		others = []rule{newRule("only the host itself", iif(innerLink), addrIsNot(saddr, hostEnd.Addr()), drop)}
+		others = []nft.Rule{nft.NewRule("only the host itself",
+			nft.Iif(innerLink), nft.AddrIsNot(nft.Saddr, hostEnd.Addr()), nft.Drop)}
 	}
-	return table{family: nftables.TableFamilyIPv4, chains: []chain{
+	return nft.Table{Family: nftables.TableFamilyIPv4, Chains: []nft.Chain{
 		{
-			name:     "prerouting",
-			nat:      true,
-			hook:     nftables.ChainHookPrerouting,
-			priority: *nftables.ChainPriorityNATDest,
-			rules:    destinations,
+			Name:     "prerouting",
+			NAT:      true,
+			Hook:     nftables.ChainHookPrerouting,
+			Priority: *nftables.ChainPriorityNATDest,
+			Rules:    destinations,
 		},
 		{
-			name:     "postrouting",
-			nat:      true,
-			hook:     nftables.ChainHookPostrouting,
-			priority: *nftables.ChainPriorityNATSource,
-			rules:    sources,
+			Name:     "postrouting",
+			NAT:      true,
+			Hook:     nftables.ChainHookPostrouting,
+			Priority: *nftables.ChainPriorityNATSource,
+			Rules:    sources,
 		},
-		{name: "forward", hook: nftables.ChainHookForward, priority: *nftables.ChainPriorityFilter, rules: others},
+		{Name: "forward", Hook: nftables.ChainHookForward, Priority: *nftables.ChainPriorityFilter, Rules: others},
 	}}
 }
 
@@ -207,22 +213,22 @@ func (c *Config) exposedRoutes() (rs []route) {
 }
 
 // exposedInput lets containers reach the exposed host, subject to the host's own firewall.
-func (c *Config) exposedInput() []rule {
+func (c *Config) exposedInput() []nft.Rule {
 	if len(c.Exposure.Addrs) == 0 {
 		return nil
 	}
-	return []rule{newRule("the host is exposed", iif(hostLink), accept)}
+	return []nft.Rule{nft.NewRule("the host is exposed", nft.Iif(hostLink), nft.Accept)}
 }
 
 // exposedForward lets containers reach what the exposed host forwards, such as ports published by Docker. With
 // Masquerade, it also lets other machines route through the host.
-func (c *Config) exposedForward() []rule {
+func (c *Config) exposedForward() []nft.Rule {
 	if len(c.Exposure.Addrs) == 0 {
 		return nil
 	}
-	out := newRule("the host's answers", oif(hostLink), established(), accept)
+	out := nft.NewRule("the host's answers", nft.Oif(hostLink), nft.Established(), nft.Accept)
 	if c.Exposure.Masquerade {
-		out = newRule("masqueraded", oif(hostLink), accept)
+		out = nft.NewRule("masqueraded", nft.Oif(hostLink), nft.Accept)
 	}
-	return []rule{newRule("the host is exposed", iif(hostLink), accept), out}
+	return []nft.Rule{nft.NewRule("the host is exposed", nft.Iif(hostLink), nft.Accept), out}
 }

@@ -8,6 +8,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
+
+	"weft/host/internal/nft"
 )
 
 // errorMark selects the containers' routing tables for an ICMP error.
@@ -16,32 +18,34 @@ const errorMark = interceptMark + 1
 // exposedErrors returns the chain that reroutes the ICMP errors with which this host answers traffic between
 // containers. The kernel routes them like the host's own traffic, into the exposure, which knows no such connection.
 // Errors for connections through the exposure stay there, because they quote an address outside the mesh.
-func (c *Config) exposedErrors() []chain {
+func (c *Config) exposedErrors() []nft.Chain {
 	if len(c.Exposure.Addrs) == 0 {
 		return nil
 	}
-	mark := match{nil, []expr.Any{
-		&expr.Immediate{Register: reg1, Data: binary.NativeEndian.AppendUint32(nil, errorMark)}, setMark,
+	mark := nft.Match{Exprs: []expr.Any{
+		&expr.Immediate{Register: nft.Reg1, Data: binary.NativeEndian.AppendUint32(nil, errorMark)}, nft.SetMark,
 	}}
-	fromGateway := match{nil, []expr.Any{
-		&expr.Immediate{Register: reg1, Data: Gateway.AsSlice()}, fromQuoted().exprs[1],
+	fromGateway := nft.Match{Exprs: []expr.Any{
+		&expr.Immediate{Register: nft.Reg1, Data: Gateway.AsSlice()}, nft.FromQuoted().Exprs[1],
 	}}
-	var rules []rule
+	var rules []nft.Rule
 	for _, p := range slices.Concat([]netip.Prefix{VirtualRange}, c.Exposure.Addrs, c.Routes.prefixes()) {
-		quotes := addrWithin(daddr, p)
-		quotes.exprs[0] = payload(expr.PayloadBaseTransportHeader, 8+daddr, 4, reg1)
+		quotes := nft.AddrWithin(nft.Daddr, p)
+		quotes.Exprs[0] = nft.Payload(expr.PayloadBaseTransportHeader, 8+nft.Daddr, 4, nft.Reg1)
 		rules = append(rules,
 			// Other hosts accept only sources in this host's part of the range.
-			newRule("", oif(hostLink), icmpIs(unreachable), quotes, fromQuoted(), mark, accept),
-			newRule("the router is down", oif(Tunnel), icmpIs(unreachable), quotes, fromQuoted(), mark, accept),
-			newRule("", oif(hostLink), icmpIs(timeExceeded), quotes, fromGateway, accept))
+			nft.NewRule("", nft.Oif(hostLink), nft.ICMPIs(nft.ICMPUnreachable), quotes, nft.FromQuoted(), mark,
+				nft.Accept),
+			nft.NewRule("the router is down", nft.Oif(Tunnel), nft.ICMPIs(nft.ICMPUnreachable), quotes,
+				nft.FromQuoted(), mark, nft.Accept),
+			nft.NewRule("", nft.Oif(hostLink), nft.ICMPIs(nft.ICMPTimeExceeded), quotes, fromGateway, nft.Accept))
 	}
-	return []chain{{
-		name:     "exposed-errors",
-		route:    true,
-		hook:     nftables.ChainHookOutput,
-		priority: *nftables.ChainPriorityMangle,
-		rules:    rules,
+	return []nft.Chain{{
+		Name:     "exposed-errors",
+		Route:    true,
+		Hook:     nftables.ChainHookOutput,
+		Priority: *nftables.ChainPriorityMangle,
+		Rules:    rules,
 	}}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/nft"
 	"weft/internal/flowcache"
 )
 
@@ -159,18 +160,19 @@ const fastPathChain = "fast-path"
 
 // withFastPath adds the chain that allows flows to be cached to table inet. It comes last, and skips packets that
 // another program has marked, so that the two do not interfere.
-func (c *Config) withFastPath(t table) table {
+func (c *Config) withFastPath(t nft.Table) nft.Table {
 	if !c.fastPath {
 		return t
 	}
-	mark := match{nil, []expr.Any{
-		&expr.Immediate{Register: reg1, Data: binary.NativeEndian.AppendUint32(nil, flowcache.Mark)}, setMark,
+	mark := nft.Match{Exprs: []expr.Any{
+		&expr.Immediate{Register: nft.Reg1, Data: binary.NativeEndian.AppendUint32(nil, flowcache.Mark)}, nft.SetMark,
 	}}
 	// Every cache miss pays for each match.
-	rules := []rule{newRule("",
-		ctState(expr.CtStateBitUNTRACKED), iifPrefix(namePrefix), metaIs(expr.MetaKeyMARK, 0, 0, 0, 0), mark)}
-	t.chains = append(t.chains,
-		chain{name: fastPathChain, hook: nftables.ChainHookForward, priority: math.MaxInt16, rules: rules})
+	rules := []nft.Rule{nft.NewRule("",
+		nft.CtState(expr.CtStateBitUNTRACKED), nft.IifPrefix(namePrefix), nft.MetaIs(expr.MetaKeyMARK, 0, 0, 0,
+			0), mark)}
+	t.Chains = append(t.Chains,
+		nft.Chain{Name: fastPathChain, Hook: nftables.ChainHookForward, Priority: math.MaxInt16, Rules: rules})
 	return t
 }
 
@@ -228,9 +230,9 @@ func (h *Host) removeFastPath() error {
 // stopFastPath removes the programs and their chain until the next Set and Attach.
 func (h *Host) stopFastPath() error {
 	clear(h.cache.ports)
-	conn, t := h.tables.conn(), table{family: nftables.TableFamilyINet}
-	h.tables.forget(t)
-	marking := &nftables.Chain{Table: t.id(), Name: fastPathChain}
+	conn, t := h.tables.Conn(), nft.Table{Family: nftables.TableFamilyINet}
+	h.tables.Forget(t)
+	marking := &nftables.Chain{Table: t.ID(), Name: fastPathChain}
 	conn.FlushChain(marking)
 	conn.DelChain(marking)
 	if err := conn.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/nft"
 	"weft/internal/flowcache"
 )
 
@@ -146,8 +147,8 @@ func (p craftedPacket) ip() (b []byte, headers int) {
 	binary.BigEndian.PutUint16(b[2:], uint16(size-p.padding))
 	binary.BigEndian.PutUint16(b[4:], p.id)
 	binary.BigEndian.PutUint16(b[6:], dontFragment^p.fragment)
-	copy(b[saddr:], p.from.Addr().AsSlice())
-	copy(b[daddr:], p.to.Addr().AsSlice())
+	copy(b[nft.Saddr:], p.from.Addr().AsSlice())
+	copy(b[nft.Daddr:], p.to.Addr().AsSlice())
 	binary.BigEndian.PutUint16(b[10:], internetChecksum(b[:header], uint32(boolInt(p.torn))))
 	binary.BigEndian.PutUint16(b[header:], p.from.Port())
 	binary.BigEndian.PutUint16(b[header+2:], p.to.Port())
@@ -222,7 +223,7 @@ func (l *flowLab) receive(buf []byte) (out string) {
 			}
 			switch {
 			case ip[0]>>4 != 4 || ip[9] == unix.IPPROTO_IGMP:
-			case ip[9] == unix.IPPROTO_ICMP && ip[20] == unreachable && ip[21] < 2: // routes limit their rate
+			case ip[9] == unix.IPPROTO_ICMP && ip[20] == nft.ICMPUnreachable && ip[21] < 2: // routes limit their rate
 			case ip[9] == unix.IPPROTO_ICMP: // its ID is random
 				out += fmt.Sprintf("[%d: ICMP %d/%d MTU %d]", end, ip[20], ip[21], binary.BigEndian.Uint16(ip[26:]))
 			default:

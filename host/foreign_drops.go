@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/google/nftables"
+
+	"weft/host/internal/nft"
 )
 
 // obstacle is a chain that blocks mesh traffic, and the command that root can run to allow it.
@@ -42,8 +44,8 @@ func blocked(node, ipv6 bool) error {
 // isForeign reports whether mesh traffic traverses a chain that another program owns. It excludes the chains of
 // iptables-nft, which setAccepts has opened.
 func isForeign(c *nftables.Chain, ipv6 bool) bool {
-	if c.Table.Family == nftables.TableFamilyBridge || familyNames[c.Table.Family] == "" ||
-		isOwnTable(c.Table.Name) ||
+	if c.Table.Family == nftables.TableFamilyBridge || nft.FamilyNames[c.Table.Family] == "" ||
+		nft.IsOwnTable(c.Table.Name) ||
 		isIptables(c) ||
 		c.Hooknum == nil ||
 		c.Type != nftables.ChainTypeFilter {
@@ -54,10 +56,10 @@ func isForeign(c *nftables.Chain, ipv6 bool) bool {
 }
 
 func nftObstacles(node, ipv6 bool) (out []obstacle, err error) {
-	conn := newNft()
-	chains, err := readChains(conn, func(c *nftables.Chain) bool { return isForeign(c, ipv6) })
+	conn := nft.NewConn()
+	chains, err := nft.ReadChains(conn, func(c *nftables.Chain) bool { return isForeign(c, ipv6) })
 	for _, c := range chains {
-		last := len(c.rules) > 0 && isRefusal(c.rules[len(c.rules)-1])
+		last := len(c.Rules) > 0 && isRefusal(c.Rules[len(c.Rules)-1])
 		if !last && *c.Policy != nftables.ChainPolicyDrop {
 			continue
 		}
@@ -80,7 +82,7 @@ func obstacleOf(c *nftables.Chain, node bool) obstacle {
 	}
 	// weft's own table still filters what this rule accepts.
 	const in, out = `iifname "` + namePrefix + `*"`, `oifname "` + namePrefix + `*"`
-	table := familyNames[c.Table.Family] + " " + c.Table.Name
+	table := nft.FamilyNames[c.Table.Family] + " " + c.Table.Name
 	insert := func(match string) string { return fmt.Sprintf("insert rule %s %s %s accept", table, c.Name, match) }
 	var command string
 	switch {
@@ -97,7 +99,7 @@ func obstacleOf(c *nftables.Chain, node bool) obstacle {
 // matchesWeft reports whether a rule matches an incoming interface with weft's name prefix, either in c or in another
 // chain of firewalld's table. On a node, a rule that applies only between weft's interfaces does not count.
 func matchesWeft(conn *nftables.Conn, c *nftables.Chain, node bool) (bool, error) {
-	chains, err := readChains(conn, func(o *nftables.Chain) bool {
+	chains, err := nft.ReadChains(conn, func(o *nftables.Chain) bool {
 		return o.Table.Family == c.Table.Family && o.Table.Name == c.Table.Name &&
 			(o.Name == c.Name || o.Table.Name == "firewalld")
 	})
@@ -105,7 +107,7 @@ func matchesWeft(conn *nftables.Conn, c *nftables.Chain, node bool) (bool, error
 		return false, err
 	}
 	for _, o := range chains {
-		for _, r := range o.rules {
+		for _, r := range o.Rules {
 			d := decodeRule(r)
 			if node && strings.HasPrefix(d.out, namePrefix) {
 				continue

@@ -12,6 +12,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // iptables-legacy uses the kernel's older packet filter, which weft reads through getsockopt
@@ -268,7 +270,7 @@ func linkMatches(e []byte, field int, name string) bool {
 	if name == "" {
 		return bytes.Equal(mask, make([]byte, 16))
 	}
-	have := ifname(name)
+	have := nft.IfName(name)
 	for i := range 16 {
 		if (want[i]^have[i])&mask[i] != 0 {
 			return false

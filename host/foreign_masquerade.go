@@ -11,21 +11,23 @@ import (
 	"strings"
 
 	"github.com/google/nftables"
+
+	"weft/host/internal/nft"
 )
 
 // MayMasquerade reports whether any source NAT rule, of nftables or either iptables, may apply to
 // packets that leave this host from an IPv4 address. Conditions that it does not understand count as
 // met, so false is certain.
 func (h *Host) MayMasquerade(source netip.Addr) (bool, error) {
-	chains, err := readChains(newNft(), func(c *nftables.Chain) bool {
+	chains, err := nft.ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
 		ipv4 := c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyINet
-		return ipv4 && !isOwnTable(c.Table.Name) && (c.Hooknum == nil || c.Type == nftables.ChainTypeNAT)
+		return ipv4 && !nft.IsOwnTable(c.Table.Name) && (c.Hooknum == nil || c.Type == nftables.ChainTypeNAT)
 	})
 	if err != nil {
 		return false, err
 	}
 	for _, c := range chains {
-		for _, r := range c.rules {
+		for _, r := range c.Rules {
 			if d := decodeRule(r); d.action == actionSNAT && d.matchesSource(source) && !isDockerBridge(d.out) {
 				return true, nil
 			}

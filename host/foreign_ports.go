@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/google/nftables"
+
+	"weft/host/internal/nft"
 )
 
 // Closing describes a host firewall that may drop incoming traffic to a port, and the command that opens the port.
@@ -13,16 +15,16 @@ type Closing struct{ What, Open string }
 // ClosingUDP returns the chains that may drop incoming traffic to a UDP port. It evaluates neither jumps nor
 // conditions, so the result is meaningful only if the port is known to be unreachable.
 func (h *Host) ClosingUDP(port int) (out []Closing, err error) {
-	chains, err := readChains(newNft(), func(c *nftables.Chain) bool {
+	chains, err := nft.ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
 		return c.Hooknum != nil && *c.Hooknum == *nftables.ChainHookInput && c.Type == nftables.ChainTypeFilter &&
-			!isOwnTable(c.Table.Name) &&
+			!nft.IsOwnTable(c.Table.Name) &&
 			(c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyINet)
 	})
 	for _, c := range chains {
 		if !closes(c, uint16(port)) {
 			continue
 		}
-		table := familyNames[c.Table.Family] + " " + c.Table.Name
+		table := nft.FamilyNames[c.Table.Family] + " " + c.Table.Name
 		f := Closing{
 			fmt.Sprintf("chain %s of table %s (nftables)", c.Name, table),
 			fmt.Sprintf("nft insert rule %s %s udp dport %d accept", table, c.Name, port),
@@ -48,14 +50,14 @@ func (h *Host) ClosingUDP(port int) (out []Closing, err error) {
 
 // closes reports whether a chain drops a UDP port explicitly, or drops by default and has no rule that accepts the
 // port.
-func closes(c readChain, port uint16) bool {
-	for i, r := range c.rules {
+func closes(c nft.ListedChain, port uint16) bool {
+	for i, r := range c.Rules {
 		switch d := decodeRule(r); {
 		case d.namesUDPPort(port) && d.action == actionAccept:
 			return false
 		case d.namesUDPPort(port) && d.action == actionRefuse:
 			return true
-		case i == len(c.rules)-1 && isRefusal(r):
+		case i == len(c.Rules)-1 && isRefusal(r):
 			return true
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/xt"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // foreignRule is what weft understands of another program's nftables rule, including those of iptables-nft. Conditions
@@ -90,7 +92,7 @@ func (d *foreignRule) require(field expr.Any, mask, value []byte) {
 		}
 	case *expr.Payload:
 		switch {
-		case f.Base == expr.PayloadBaseNetworkHeader && f.Offset == saddr && len(value) <= 4:
+		case f.Base == expr.PayloadBaseNetworkHeader && f.Offset == nft.Saddr && len(value) <= 4:
 			d.sources = append(d.sources, sourceMatch{mask, value})
 		case f.Base == expr.PayloadBaseNetworkHeader && f.Offset == 9 && len(value) == 1 && mask == nil: // ip protocol
 			d.proto = value[0]

@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"github.com/google/nftables"
+
+	"weft/host/internal/nft"
 )
 
 // hold keeps a lease in the host's own network namespace for a list of listeners. While the lease lasts, clients of a
@@ -54,7 +56,7 @@ func (h *hold[Listener]) remove(scope leaseScope) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.lease == nil {
-		return scope.delete(newNft())
+		return scope.delete(nft.NewConn())
 	}
 	return h.endLocked(false)
 }

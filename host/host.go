@@ -9,6 +9,8 @@ import (
 	"sync"
 
 	"github.com/vishvananda/netlink"
+
+	"weft/host/internal/nft"
 )
 
 // Gateway is the address of the bridge on every host, and the containers' next hop and DNS server. It is
@@ -57,12 +59,12 @@ type Host struct {
 	policy    *Policy         // the last one that was written
 	balancing *balancing      // of the last SetServices
 	fast      fastPath
-	tables    *tableWriter
+	tables    *nft.Writer
 }
 
 // New returns a Host. It does not access the kernel.
 func New(log *slog.Logger) *Host {
-	return &Host{log: log, sysctls: sysctls{}, tables: newTableWriter(log, tableExisted)}
+	return &Host{log: log, sysctls: sysctls{}, tables: nft.NewWriter(log, tableExisted)}
 }
 
 // Set reconciles the host with c, writing only the differences. It continues after errors and returns all of them;
@@ -96,7 +98,7 @@ func (h *Host) setLocked(c Config) error {
 		return err
 	}
 	h.cache.config = nil
-	rules, unknown := generation()
+	rules, unknown := nft.Generation()
 	err := h.setAll(c)
 	if err == nil && unknown == nil {
 		h.remember(c, rules) // Watch reports this change, and the next Set finds nothing to do
@@ -162,7 +164,7 @@ func (h *Host) Remove() error {
 	}
 	errs = append(errs, deleteLink(Bridge))
 	errs = append(errs, h.setHostRoutes(nil, nil, allRoutes), h.writeAccepts(nil, false),
-		h.tables.deleteAll(), h.dnsHold.remove(dnsScope), h.portHold.remove(portScope))
+		h.tables.DeleteAll(), h.dnsHold.remove(dnsScope), h.portHold.remove(portScope))
 	return errors.Join(errs...)
 }
 

@@ -14,6 +14,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 const (
@@ -30,7 +32,7 @@ const (
 
 // leaseTable holds the leased rules, in a container's network namespace or in the host's. It has no owner: on the host
 // it has no effect while the router runs, and release 0.3.0 could not write to a persistent table.
-var leaseTable = &nftables.Table{Family: nftables.TableFamilyIPv4, Name: tableName + "-resolver"}
+var leaseTable = &nftables.Table{Family: nftables.TableFamilyIPv4, Name: nft.TableName + "-resolver"}
 
 // leaseScope is the table of a lease, and the packet property that is the key of its one element.
 type leaseScope struct {
@@ -42,7 +44,7 @@ type leaseScope struct {
 
 var dnsScope = leaseScope{"DNS rules", leaseTable, expr.MetaKeyPROTOCOL, nftables.TypeEtherType}
 
-func (s leaseScope) name() string { return familyNames[s.table.Family] + " " + s.table.Name }
+func (s leaseScope) name() string { return nft.FamilyNames[s.table.Family] + " " + s.table.Name }
 
 // ruleLease keeps rules active while this process runs, and for a short time afterwards. The rules
 // depend on a set element with a timeout, so the kernel disables them without help from any process.
@@ -56,7 +58,7 @@ type ruleLease struct {
 	socket  *net.UDPConn // on loopback; sends the renewals to itself
 	timeout time.Duration
 	// write queues the rules. renewal must come first in a filter chain at the output hook.
-	write func(conn *nftables.Conn, renewal rule)
+	write func(conn *nftables.Conn, renewal nft.Rule)
 
 	mu sync.Mutex // guards the fields below
 	// conn stays open, because closing it right after a transaction waits for an RCU grace period.
@@ -90,7 +92,7 @@ func (l *ruleLease) installLocked() error {
 	var err error
 	for _, set := range append(slices.Clone(l.sets), nftables.Set{Name: leaseSet, KeyType: l.keyType}) {
 		set.Table, set.HasTimeout, set.Dynamic = l.table, true, true
-		err = errors.Join(err, addSet(l.conn, &set))
+		err = errors.Join(err, nft.AddSet(l.conn, &set))
 	}
 	if err == nil {
 		l.write(l.conn, l.renewalRule())
@@ -103,10 +105,10 @@ func (l *ruleLease) installLocked() error {
 	return err
 }
 
-func (l *ruleLease) renewalRule() rule {
-	update := match{nil, []expr.Any{meta(l.key, reg1),
-		&expr.Dynset{SrcRegKey: reg1, SetName: leaseSet, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: l.timeout}}}
-	return newRule("renew the lease", fromRouter, dport("udp", l.self().Port), update, discard)
+func (l *ruleLease) renewalRule() nft.Rule {
+	update := nft.Match{Exprs: []expr.Any{nft.Meta(l.key, nft.Reg1),
+		&expr.Dynset{SrcRegKey: nft.Reg1, SetName: leaseSet, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: l.timeout}}}
+	return nft.NewRule("renew the lease", fromRouter, nft.Dport("udp", l.self().Port), update, discard)
 }
 
 func (l *ruleLease) self() *net.UDPAddr { return l.socket.LocalAddr().(*net.UDPAddr) }
@@ -175,40 +177,41 @@ func (s leaseScope) delete(conn *nftables.Conn) error {
 
 // writeRawChain queues the chain that sees locally sent packets before conntrack does. An existing
 // chain is refilled rather than recreated: unregistering a hook takes milliseconds per container.
-func writeRawChain(conn *nftables.Conn, rules ...[]rule) {
-	c := chain{name: "raw", hook: nftables.ChainHookOutput, priority: beforeRaw, rules: slices.Concat(rules...)}
-	conn.AddChain(c.kernel(leaseTable))
-	c.fill(conn, leaseTable)
+func writeRawChain(conn *nftables.Conn, rules ...[]nft.Rule) {
+	c := nft.Chain{Name: "raw", Hook: nftables.ChainHookOutput, Priority: beforeRaw, Rules: slices.Concat(rules...)}
+	conn.AddChain(c.Kernel(leaseTable))
+	c.Fill(conn, leaseTable)
 }
 
 // silenceRules drop the errors with which the kernel refuses queries to a leased server whose sockets
 // are closed. A client then retries after its timeout, instead of failing or asking another server.
 // Resets of established connections, whose sequence number is not 0, pass: those clients reconnect.
-func silenceRules(server netip.Addr, udp, tcp int) []rule {
+func silenceRules(server netip.Addr, udp, tcp int) []nft.Rule {
 	const (
 		portUnreachable = 3
 		quotedPort      = 8 + 20 + 2 // after the ICMP header, the quoted IP header and the source port
 	)
-	return []rule{
-		newRule("", leased(saddr, server),
-			transportIs(0, []byte{unreachable}, "icmp"), transportIs(1, []byte{portUnreachable}, "icmp"),
-			transportIs(quotedPort, portBytes(udp), "icmp"), discard),
-		newRule("", leased(saddr, server), sport("tcp", tcp),
+	return []nft.Rule{
+		nft.NewRule("", leased(nft.Saddr, server),
+			nft.TransportIs(0, []byte{nft.ICMPUnreachable}, "icmp"),
+			nft.TransportIs(1, []byte{portUnreachable}, "icmp"),
+			nft.TransportIs(quotedPort, nft.PortBytes(udp), "icmp"), discard),
+		nft.NewRule("", leased(nft.Saddr, server), nft.Sport("tcp", tcp),
 			refusal(), discard),
 	}
 }
 
 // leased matches a server's address while the lease lasts. It omits the check for IPv4, which nft(8)
 // cannot list in an IPv4 table.
-func leased(offset uint32, server netip.Addr) match {
-	return match{nil, []expr.Any{
-		network(offset, 4, reg1), equal(server.AsSlice()...),
-		meta(expr.MetaKeyPROTOCOL, reg1), lookup(leaseSet),
+func leased(offset uint32, server netip.Addr) nft.Match {
+	return nft.Match{Exprs: []expr.Any{
+		nft.Network(offset, 4, nft.Reg1), nft.Equal(server.AsSlice()...),
+		nft.Meta(expr.MetaKeyPROTOCOL, nft.Reg1), nft.Lookup(leaseSet),
 	}}
 }
 
 var (
-	fromRouter = metaIs(expr.MetaKeyMARK, binary.NativeEndian.AppendUint32(nil, interceptMark)...)
+	fromRouter = nft.MetaIs(expr.MetaKeyMARK, binary.NativeEndian.AppendUint32(nil, interceptMark)...)
 	// discard drops a packet without counting it.
-	discard = match{nil, []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}}}
+	discard = nft.Match{Exprs: []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}}}
 )

@@ -6,6 +6,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 const (
@@ -26,28 +28,28 @@ type interceptRules struct {
 	noZones  bool // the kernel lacks CONFIG_NF_CONNTRACK_ZONES
 }
 
-func (r *interceptRules) write(conn *nftables.Conn, renewal rule) {
+func (r *interceptRules) write(conn *nftables.Conn, renewal nft.Rule) {
 	// Earlier releases leave this table behind when they crash on Linux before 5.12.
-	conn.DelTable(conn.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: tableName + "-dns"}))
+	conn.DelTable(conn.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: nft.TableName + "-dns"}))
 
 	server, port := dockerResolver.Addr(), int(dockerResolver.Port())
-	toServer := match{nil, []expr.Any{network(daddr, 4, reg1), equal(server.AsSlice()...)}}
-	own := newRule("", fromRouter, accept)
-	zones, nat := []rule{own}, []rule{own}
+	toServer := nft.Match{Exprs: []expr.Any{nft.Network(nft.Daddr, 4, nft.Reg1), nft.Equal(server.AsSlice()...)}}
+	own := nft.NewRule("", fromRouter, nft.Accept)
+	zones, nat := []nft.Rule{own}, []nft.Rule{own}
 	for _, to := range []struct {
 		proto string
 		port  int
 	}{{"udp", r.udp}, {"tcp", r.tcp}} {
-		redirected := leased(daddr, server)
+		redirected := leased(nft.Daddr, server)
 		if !r.noZones {
 			zones = append(zones,
-				newRule("", leased(daddr, server), dport(to.proto, port), setZone(to.port)),
-				newRule("", leased(saddr, server), sport(to.proto, to.port), setZone(to.port)))
+				nft.NewRule("", leased(nft.Daddr, server), nft.Dport(to.proto, port), setZone(to.port)),
+				nft.NewRule("", leased(nft.Saddr, server), nft.Sport(to.proto, to.port), setZone(to.port)))
 			redirected = inZone(to.port) // not the lease, which may have changed since the zone was set
 		}
-		nat = append(nat, newRule("", toServer, redirected, dport(to.proto, port), toPort(to.port)))
+		nat = append(nat, nft.NewRule("", toServer, redirected, nft.Dport(to.proto, port), toPort(to.port)))
 	}
-	writeRawChain(conn, []rule{renewal}, silenceRules(server, r.udp, r.tcp), zones)
+	writeRawChain(conn, []nft.Rule{renewal}, silenceRules(server, r.udp, r.tcp), zones)
 	c := conn.AddChain(&nftables.Chain{
 		Table:    leaseTable,
 		Name:     "output",
@@ -55,25 +57,26 @@ func (r *interceptRules) write(conn *nftables.Conn, renewal rule) {
 		Hooknum:  nftables.ChainHookOutput,
 		Priority: nftables.ChainPriorityRef(beforeDocker),
 	})
-	chain{name: c.Name, rules: nat}.fill(conn, leaseTable)
+	nft.Chain{Name: c.Name, Rules: nat}.Fill(conn, leaseTable)
 }
 
 func zoneBytes(zone int) []byte { return binary.NativeEndian.AppendUint16(nil, uint16(zone)) }
 
-func setZone(zone int) match {
-	return match{nil, []expr.Any{
-		&expr.Immediate{Register: reg1, Data: zoneBytes(zone)},
-		&expr.Ct{Key: expr.CtKeyZONE, Register: reg1, SourceRegister: true}}}
+func setZone(zone int) nft.Match {
+	return nft.Match{Exprs: []expr.Any{
+		&expr.Immediate{Register: nft.Reg1, Data: zoneBytes(zone)},
+		&expr.Ct{Key: expr.CtKeyZONE, Register: nft.Reg1, SourceRegister: true}}}
 }
 
-func inZone(zone int) match {
-	return match{nil, []expr.Any{&expr.Ct{Key: expr.CtKeyZONE, Register: reg1}, equal(zoneBytes(zone)...)}}
+func inZone(zone int) nft.Match {
+	return nft.Match{Exprs: []expr.Any{&expr.Ct{Key: expr.CtKeyZONE, Register: nft.Reg1},
+		nft.Equal(zoneBytes(zone)...)}}
 }
 
 // toPort redirects a flow to another port at the address of Docker's resolver.
-func toPort(port int) match {
-	return match{nil, []expr.Any{
-		&expr.Immediate{Register: reg1, Data: dockerResolver.Addr().AsSlice()},
-		&expr.Immediate{Register: reg2, Data: portBytes(port)},
-		&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: reg1, RegProtoMin: reg2}}}
+func toPort(port int) nft.Match {
+	return nft.Match{Exprs: []expr.Any{
+		&expr.Immediate{Register: nft.Reg1, Data: dockerResolver.Addr().AsSlice()},
+		&expr.Immediate{Register: nft.Reg2, Data: nft.PortBytes(port)},
+		&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: nft.Reg1, RegProtoMin: nft.Reg2}}}
 }

@@ -6,6 +6,8 @@ import (
 
 	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // CheckKernel returns an error if the kernel lacks nftables sets with concatenated ranges, which Set requires. It
@@ -15,8 +17,8 @@ func (h *Host) CheckKernel() error { return checkKernel() }
 
 func checkKernel(o ...nftables.ConnOption) error {
 	conn, _ := nftables.New(o...) // only a lasting one can fail
-	t := conn.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: tableName + "-check"})
-	if err := addSet(conn, (&Config{}).localSet().kernel(t)); err != nil {
+	t := conn.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: nft.TableName + "-check"})
+	if err := nft.AddSet(conn, (&Config{}).localSet().Kernel(t)); err != nil {
 		return fmt.Errorf("check the kernel's nftables: %w", err)
 	}
 	conn.DelTable(t)

@@ -15,6 +15,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 func (h *testHost) enforce(p *Policy) {
@@ -189,8 +191,8 @@ func TestPolicyPackets(t *testing.T) {
 // deniedByPolicy returns the number of unicast packets that the policy has dropped.
 func (h *testHost) deniedByPolicy() (packets uint64) {
 	h.in(func() {
-		id := table{family: nftables.TableFamilyINet, suffix: policySuffix}.id()
-		rules, err := newNft().GetRules(id, &nftables.Chain{Table: id, Name: "unmatched"})
+		id := nft.Table{Family: nftables.TableFamilyINet, Suffix: policySuffix}.ID()
+		rules, err := nft.NewConn().GetRules(id, &nftables.Chain{Table: id, Name: "unmatched"})
 		if err != nil {
 			h.t.Error(err)
 			return

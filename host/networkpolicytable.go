@@ -11,6 +11,7 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/nft"
 	"weft/internal/dualstack"
 )
 
@@ -24,14 +25,14 @@ const (
 )
 
 // policyTables returns the tables that enforce p. They are empty while no pod is isolated.
-func policyTables(p *Policy, ipv6 dualstack.Range) []table {
-	inet := table{family: nftables.TableFamilyINet, suffix: policySuffix}
-	bridge := table{family: nftables.TableFamilyBridge, suffix: policySuffix}
+func policyTables(p *Policy, ipv6 dualstack.Range) []nft.Table {
+	inet := nft.Table{Family: nftables.TableFamilyINet, Suffix: policySuffix}
+	bridge := nft.Table{Family: nftables.TableFamilyBridge, Suffix: policySuffix}
 	if p == nil || len(p.Pods) == 0 {
-		return []table{inet, bridge}
+		return []nft.Table{inet, bridge}
 	}
-	inet.sets, inet.chains = p.sets(ipv6.IsValid()), p.chains()
-	inet = inet.dualStack(ipv6)
+	inet.Sets, inet.Chains = p.sets(ipv6.IsValid()), p.chains()
+	inet = inet.DualStack(ipv6)
 	var senders []netip.Addr
 	for _, pod := range p.Pods {
 		if pod.Egress != "" {
@@ -40,50 +41,53 @@ func policyTables(p *Policy, ipv6 dualstack.Range) []table {
 	}
 	if len(senders) > 0 {
 		// The router captures multicast for other hosts after this hook. It needs IGMP to deliver any to the pod.
-		isolated := match{[]string{"frame ip"}, []expr.Any{network(saddr, 4, reg1), lookup(setIsolated)}}
-		notIGMP := match{[]string{"frame ip"}, []expr.Any{network(9, 1, reg1), notEqual(unix.IPPROTO_IGMP)}}
-		bridge.sets = []set{addrSet(setIsolated, senders)}
-		bridge.chains = []chain{{name: "prerouting", hook: nftables.ChainHookPrerouting, priority: -299, rules: []rule{
-			newRule("", unicastFrame(), accept),
-			newRule(deniedByPolicy, iifPrefix(vethPrefix), isolated, notIGMP, drop),
-		}}}
+		isolated := nft.Match{Needs: []string{"frame ip"},
+			Exprs: []expr.Any{nft.Network(nft.Saddr, 4, nft.Reg1), nft.Lookup(setIsolated)}}
+		notIGMP := nft.Match{Needs: []string{"frame ip"},
+			Exprs: []expr.Any{nft.Network(9, 1, nft.Reg1), nft.NotEqual(unix.IPPROTO_IGMP)}}
+		bridge.Sets = []nft.Set{nft.AddrSet(setIsolated, senders)}
+		bridge.Chains = []nft.Chain{{Name: "prerouting",
+			Hook: nftables.ChainHookPrerouting, Priority: -299, Rules: []nft.Rule{
+				nft.NewRule("", nft.UnicastFrame(), nft.Accept),
+				nft.NewRule(deniedByPolicy, nft.IifPrefix(vethPrefix), isolated, notIGMP, nft.Drop),
+			}}}
 	}
-	return []table{inet, bridge}
+	return []nft.Table{inet, bridge}
 }
 
 func groupSet(name string) string { return "peers-" + name }
 
 // sets returns the sets of the inet table. An ipBlock applies only to its own family, so its twin is not derived.
-func (p *Policy) sets(ipv6 bool) []set {
-	self := newSet(setSelf, false, nftables.TypeIPAddr, nftables.TypeIPAddr)
+func (p *Policy) sets(ipv6 bool) []nft.Set {
+	self := nft.NewSet(setSelf, false, nftables.TypeIPAddr, nftables.TypeIPAddr)
 	for _, pod := range p.Pods {
-		self.put(nftables.SetElement{Key: slices.Concat(pod.Addr.AsSlice(), pod.Addr.AsSlice())})
+		self.Put(nftables.SetElement{Key: slices.Concat(pod.Addr.AsSlice(), pod.Addr.AsSlice())})
 	}
 	sets := append(deniedSets(), self)
 	for _, name := range slices.Sorted(maps.Keys(p.Groups)) {
 		g := p.Groups[name]
 		if len(g.Ranges) == 0 {
-			sets = append(sets, addrSet(groupSet(name), g.Addrs))
+			sets = append(sets, nft.AddrSet(groupSet(name), g.Addrs))
 			continue
 		}
 		sets = append(sets, g.rangeSet(groupSet(name), nftables.TypeIPAddr))
 		if ipv6 {
-			sets = append(sets, g.rangeSet(groupSet(name)+twinSuffix, nftables.TypeIP6Addr))
+			sets = append(sets, g.rangeSet(groupSet(name)+nft.TwinSuffix, nftables.TypeIP6Addr))
 		}
 	}
 	return sets
 }
 
 // rangeSet returns the group's ranges of one address family.
-func (g PolicyGroup) rangeSet(name string, family nftables.SetDatatype) set {
-	s := newSet(name, true, family)
+func (g PolicyGroup) rangeSet(name string, family nftables.SetDatatype) nft.Set {
+	s := nft.NewSet(name, true, family)
 	for _, r := range g.Ranges {
 		end := r[1].Next()
 		if !end.IsValid() { // the last address of a family is never forwarded
 			end = r[1]
 		}
 		if end != r[0] && end.BitLen() == 8*int(family.Bytes) {
-			s.put(nftables.SetElement{Key: r[0].AsSlice()}, nftables.SetElement{Key: end.AsSlice(), IntervalEnd: true})
+			s.Put(nftables.SetElement{Key: r[0].AsSlice()}, nftables.SetElement{Key: end.AsSlice(), IntervalEnd: true})
 		}
 	}
 	return s
@@ -91,29 +95,29 @@ func (g PolicyGroup) rangeSet(name string, family nftables.SetDatatype) set {
 
 // chains returns the chains of the inet table. Their hook comes after DNAT and before SNAT, so a connection through
 // a Service is judged by its real ends. Unlike the forward hook, it also sees the packets that IPVS relays.
-func (p *Policy) chains() []chain {
-	chains := []chain{
+func (p *Policy) chains() []nft.Chain {
+	chains := []nft.Chain{
 		{
-			name:     "postrouting",
-			hook:     nftables.ChainHookPostrouting,
-			priority: *nftables.ChainPriorityNATSource - 5,
-			rules: []rule{
-				newRule("", established(), accept),
-				newRule("", jump("egress")),
-				newRule("", jump("ingress")),
+			Name:     "postrouting",
+			Hook:     nftables.ChainHookPostrouting,
+			Priority: *nftables.ChainPriorityNATSource - 5,
+			Rules: []nft.Rule{
+				nft.NewRule("", nft.Established(), nft.Accept),
+				nft.NewRule("", nft.Jump("egress")),
+				nft.NewRule("", nft.Jump("ingress")),
 			},
 		},
-		{name: "unmatched", rules: slices.Concat([]rule{
-			newRule("the node, and its health probes", fromThisHost(), accept),
-			newRule("a pod to itself, through a Service", pairIn(saddr, daddr, setSelf), accept),
-		}, recordDenied(), []rule{
-			newRule(deniedByPolicy, drop),
+		{Name: "unmatched", Rules: slices.Concat([]nft.Rule{
+			nft.NewRule("the node, and its health probes", fromThisHost(), nft.Accept),
+			nft.NewRule("a pod to itself, through a Service", nft.PairIn(nft.Saddr, nft.Daddr, setSelf), nft.Accept),
+		}, recordDenied(), []nft.Rule{
+			nft.NewRule(deniedByPolicy, nft.Drop),
 		})},
 	}
-	chains = append(chains, p.dispatch("egress", saddr, func(pod PolicyPod) string { return pod.Egress })...)
-	chains = append(chains, p.dispatch("ingress", daddr, func(pod PolicyPod) string { return pod.Ingress })...)
+	chains = append(chains, p.dispatch("egress", nft.Saddr, func(pod PolicyPod) string { return pod.Egress })...)
+	chains = append(chains, p.dispatch("ingress", nft.Daddr, func(pod PolicyPod) string { return pod.Ingress })...)
 	for _, name := range slices.Sorted(maps.Keys(p.Filters)) {
-		chains = append(chains, chain{name: filterChain(name), rules: p.Filters[name].rules()})
+		chains = append(chains, nft.Chain{Name: filterChain(name), Rules: p.Filters[name].rules()})
 	}
 	return chains
 }
@@ -121,17 +125,19 @@ func (p *Policy) chains() []chain {
 func filterChain(name string) string { return "filter-" + name }
 
 // dispatch returns the chains that lead from a pod's address to its filter. The first has the given name.
-func (p *Policy) dispatch(name string, offset uint32, filterOf func(PolicyPod) string) []chain {
-	chains := []chain{{name: name}}
+func (p *Policy) dispatch(name string, offset uint32, filterOf func(PolicyPod) string) []nft.Chain {
+	chains := []nft.Chain{{Name: name}}
 	pods := slices.DeleteFunc(slices.Clone(p.Pods), func(pod PolicyPod) bool { return filterOf(pod) == "" })
 	for some := range slices.Chunk(pods, podsPerChain) {
-		c := chain{name: fmt.Sprint(name, "-", len(chains))}
+		c := nft.Chain{Name: fmt.Sprint(name, "-", len(chains))}
 		for _, pod := range some {
-			c.rules = append(c.rules, newRule("", addrIs(offset, pod.Addr), goTo(filterChain(filterOf(pod)))))
+			c.Rules = append(c.Rules,
+				nft.NewRule("", nft.AddrIs(offset, pod.Addr), nft.GoTo(filterChain(filterOf(pod)))))
 		}
 		last := some[len(some)-1].Addr.AsSlice()
-		upToLast := match{[]string{"ip"}, []expr.Any{network(offset, 4, reg1), compare(expr.CmpOpLte, last)}}
-		chains[0].rules = append(chains[0].rules, newRule("", upToLast, goTo(c.name)))
+		upToLast := nft.Match{Needs: []string{"ip"},
+			Exprs: []expr.Any{nft.Network(offset, 4, nft.Reg1), compare(expr.CmpOpLte, last)}}
+		chains[0].Rules = append(chains[0].Rules, nft.NewRule("", upToLast, nft.GoTo(c.Name)))
 		chains = append(chains, c)
 	}
 	return chains
@@ -139,45 +145,45 @@ func (p *Policy) dispatch(name string, offset uint32, filterOf func(PolicyPod) s
 
 // rules returns rules that return to the base chain for an allowed connection, which the other end's filter may
 // still deny.
-func (f PolicyFilter) rules() (rs []rule) {
-	peer := uint32(saddr)
+func (f PolicyFilter) rules() (rs []nft.Rule) {
+	peer := uint32(nft.Saddr)
 	if f.Egress {
-		peer = daddr
+		peer = nft.Daddr
 	}
 	for _, r := range f.Rules {
-		var parts []match
+		var parts []nft.Match
 		if r.Proto != 0 {
-			parts = append(parts, metaIs(expr.MetaKeyL4PROTO, r.Proto), dportWithin(r.FirstPort, r.LastPort))
+			parts = append(parts, nft.MetaIs(expr.MetaKeyL4PROTO, r.Proto), dportWithin(r.FirstPort, r.LastPort))
 		}
 		if r.Peers != "" {
-			parts = append(parts, addrIn(peer, groupSet(r.Peers)))
+			parts = append(parts, nft.AddrIn(peer, groupSet(r.Peers)))
 		}
-		rs = append(rs, newRule("", append(parts, back)...))
+		rs = append(rs, nft.NewRule("", append(parts, nft.Return)...))
 	}
-	return append(rs, newRule("", goTo("unmatched")))
+	return append(rs, nft.NewRule("", nft.GoTo("unmatched")))
 }
 
 func compare(op expr.CmpOp, data []byte) expr.Any {
-	return &expr.Cmp{Op: op, Register: reg1, Data: data}
+	return &expr.Cmp{Op: op, Register: nft.Reg1, Data: data}
 }
 
 // dportWithin matches the destination port of TCP, UDP or SCTP.
-func dportWithin(first, last uint16) match {
+func dportWithin(first, last uint16) nft.Match {
 	if first == last {
-		return transportIs(2, portBytes(int(first)))
+		return nft.TransportIs(2, nft.PortBytes(int(first)))
 	}
-	return match{nil, []expr.Any{
-		payload(expr.PayloadBaseTransportHeader, 2, 2, reg1),
-		compare(expr.CmpOpGte, portBytes(int(first))),
-		compare(expr.CmpOpLte, portBytes(int(last))),
+	return nft.Match{Exprs: []expr.Any{
+		nft.Payload(expr.PayloadBaseTransportHeader, 2, 2, nft.Reg1),
+		compare(expr.CmpOpGte, nft.PortBytes(int(first))),
+		compare(expr.CmpOpLte, nft.PortBytes(int(last))),
 	}}
 }
 
 // fromThisHost matches packets whose source is an address of the host.
-func fromThisHost() match {
-	return match{nil, []expr.Any{
-		&expr.Fib{Register: reg1, FlagSADDR: true, ResultADDRTYPE: true},
-		equal(binary.NativeEndian.AppendUint32(nil, unix.RTN_LOCAL)...),
+func fromThisHost() nft.Match {
+	return nft.Match{Exprs: []expr.Any{
+		&expr.Fib{Register: nft.Reg1, FlagSADDR: true, ResultADDRTYPE: true},
+		nft.Equal(binary.NativeEndian.AppendUint32(nil, unix.RTN_LOCAL)...),
 	}}
 }
 
@@ -188,7 +194,7 @@ func (h *Host) changePolicy(was, is *Policy, ipv6 dualstack.Range) (written uint
 	}
 	before := policyTables(was, ipv6)
 	for i, t := range policyTables(is, ipv6) {
-		changed, err := h.tables.change(t, before[i].kernel())
+		changed, err := h.tables.Change(t, before[i].Kernel())
 		if err != nil {
 			return 0, err
 		}

@@ -7,37 +7,12 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"github.com/mdlayher/netlink"
-	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
-// newNft returns an nftables client that opens a socket per request, in the calling thread's network namespace.
-func newNft() *nftables.Conn {
-	c, _ := nftables.New(nftables.WithSockOptions(growBuffers)) // only a lasting one can fail
-	return c
-}
-
-// growBuffers prepares a socket for large tables. A transaction goes out as one message, which must fit the send
-// buffer, and its replies must fit the other one.
-//
-// For each datagram of a dump, the kernel walks a set from its start. It makes them as large as the largest buffer
-// that the socket has received into, up to 32 KiB, and the library's buffer has only 4 KiB.
-func growBuffers(c *netlink.Conn) error {
-	raw, err := c.SyscallConn()
-	if err != nil {
-		return err
-	}
-	noop := netlink.Message{Header: netlink.Header{Type: netlink.Noop, Flags: netlink.Request | netlink.Acknowledge}}
-	if _, err := c.Send(noop); err != nil {
-		return err
-	}
-	ack := make([]byte, 32<<10)
-	control := raw.Control(func(fd uintptr) { _, _, err = unix.Recvfrom(int(fd), ack, unix.MSG_DONTWAIT) })
-	return errors.Join(err, control, c.SetReadBuffer(32<<20), c.SetWriteBuffer(32<<20))
-}
-
 // tables returns weft's tables in the order in which they are written. That of an unused feature is empty.
-func (c *Config) tables(free []dnsListener) []table {
+func (c *Config) tables(free []dnsListener) []nft.Table {
 	return append(policyTables(c.Policy, c.IPv6),
 		c.withFastPath(c.withRoutes(c.withClients(c.inetTable(free), free))),
 		c.bridgeTable(),
@@ -49,7 +24,7 @@ func (c *Config) tables(free []dnsListener) []table {
 func (h *Host) setTables(c Config, free []dnsListener) error {
 	var errs []error
 	for _, t := range c.tables(free) {
-		errs = append(errs, h.tables.reconcile(t))
+		errs = append(errs, h.tables.Reconcile(t))
 	}
 	if errors.Join(errs...) == nil {
 		h.policy = c.Policy
@@ -57,14 +32,14 @@ func (h *Host) setTables(c Config, free []dnsListener) error {
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	return h.tables.deleteStandIns()
+	return h.tables.DeleteStandIns()
 }
 
 // openToHost removes the rules that drop the host's own traffic to and from mesh addresses.
 func (h *Host) openToHost() error {
-	conn := h.tables.conn()
-	t := &nftables.Table{Family: nftables.TableFamilyINet, Name: tableName}
-	h.tables.forget(table{family: t.Family})
+	conn := h.tables.Conn()
+	t := &nftables.Table{Family: nftables.TableFamilyINet, Name: nft.TableName}
+	h.tables.Forget(nft.Table{Family: t.Family})
 	var rules []*nftables.Rule
 	for _, name := range []string{"input", "output"} { // the latter for tables of older releases
 		more, err := conn.GetRules(t, &nftables.Chain{Name: name, Table: t})
@@ -82,7 +57,7 @@ func (h *Host) openToHost() error {
 		}
 	}
 	if err := conn.Flush(); err != nil {
-		return fmt.Errorf("open table inet %s to the host: %w", tableName, err)
+		return fmt.Errorf("open table inet %s to the host: %w", nft.TableName, err)
 	}
 	return nil
 }
@@ -94,8 +69,8 @@ func isOfMesh(e expr.Any) bool {
 
 // tableExisted reports whether an earlier router has written t, which is so for the main tables if the bridge exists:
 // it is created after them.
-func tableExisted(t table) bool {
-	if t.suffix != "" {
+func tableExisted(t nft.Table) bool {
+	if t.Suffix != "" {
 		return false
 	}
 	bridge, _ := findLink(hostNL, Bridge)
@@ -112,12 +87,12 @@ func (h *Host) OwnTables() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.cache.config = nil
-	return h.tables.own()
+	return h.tables.Own()
 }
 
 // ReleaseTables undoes OwnTables, and leaves the tables in place. It is idempotent.
 func (h *Host) ReleaseTables() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.tables.release()
+	return h.tables.Release()
 }

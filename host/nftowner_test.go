@@ -12,6 +12,8 @@ import (
 
 	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // firewallLab is a host with all kinds of tables. Its client may reach only TCP port 80 of the server.
@@ -172,16 +174,16 @@ func TestOwnedTableChangesKind(t *testing.T) {
 	h := newTestHost(t)
 	t.Cleanup(func() { h.h.ReleaseTables() })
 	h.ownTables()
-	extra := table{family: nftables.TableFamilyINet, suffix: "extra"}
+	extra := nft.Table{Family: nftables.TableFamilyINet, Suffix: "extra"}
 	h.in(func() {
-		extra.chains = []chain{{name: "broken", rules: []rule{newRule("", addrIn(saddr, "missing"), drop)}}}
-		if err := h.h.tables.reconcile(extra); !errors.Is(err, unix.ENOENT) {
+		extra.Chains = []nft.Chain{{Name: "broken", Rules: []nft.Rule{nft.NewRule("", nft.AddrIn(nft.Saddr, "missing"), nft.Drop)}}}
+		if err := h.h.tables.Reconcile(extra); !errors.Is(err, unix.ENOENT) {
 			t.Errorf("a rule without its set: %v", err)
 		}
-		extra.chains = nil
-		for _, s := range []set{addrSet("s", addresses("10.0.0.1")), prefixSet("s", prefixes("10.0.0.0/8"))} {
-			extra.sets = []set{s}
-			if err := h.h.tables.reconcile(extra); err != nil {
+		extra.Chains = nil
+		for _, s := range []nft.Set{nft.AddrSet("s", addresses("10.0.0.1")), prefixSet("s", prefixes("10.0.0.0/8"))} {
+			extra.Sets = []nft.Set{s}
+			if err := h.h.tables.Reconcile(extra); err != nil {
 				t.Error(err)
 			}
 		}
@@ -200,7 +202,7 @@ func TestRepairsAreLogged(t *testing.T) {
 	l.in(func() { // an incremental change, as while Watch runs
 		was := *l.h.applied
 		l.h.cache.config = &was
-		l.h.cache.rules, _ = generation()
+		l.h.cache.rules, _ = nft.Generation()
 	})
 	l.guard(grant("10.32.0.0/24", unix.IPPROTO_TCP, 80, 81))
 	for _, c := range []struct {

@@ -7,6 +7,8 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // Node configures node mode, which orchestrators need: the host and its containers reach each other, containers
@@ -43,7 +45,7 @@ func (n Node) sysctls() []string {
 }
 
 // rules returns rs in node mode, and otherwise none.
-func (n Node) rules(rs ...rule) []rule {
+func (n Node) rules(rs ...nft.Rule) []nft.Rule {
 	if !n.Enabled {
 		return nil
 	}
@@ -51,7 +53,7 @@ func (n Node) rules(rs ...rule) []rule {
 }
 
 // addrRules is like rules, for rules about the node's address and its subnet.
-func (n Node) addrRules(rs func(own netip.Addr, subnet netip.Prefix) []rule) []rule {
+func (n Node) addrRules(rs func(own netip.Addr, subnet netip.Prefix) []nft.Rule) []nft.Rule {
 	if !n.Addr.IsValid() {
 		return nil
 	}
@@ -60,115 +62,125 @@ func (n Node) addrRules(rs func(own netip.Addr, subnet netip.Prefix) []rule) []r
 
 // forward returns the first rules of the forward chain. They match only packets with exactly one end outside the
 // mesh, so traffic between containers is always checked for its subnet, even after translation.
-func (n Node) forward() []rule {
+func (n Node) forward() []nft.Rule {
 	return n.rules(
-		newRule("", iif(Bridge), notOif(Bridge), notOif(Tunnel), addrNotIn(daddr, setMesh), goTo("node-egress")),
-		newRule("", iif(Tunnel), notOif(Bridge), notOif(Tunnel), addrNotIn(daddr, setMesh),
-			translated(), isReply(), accept),
-		newRule("", oif(Bridge), notIif(Bridge), notIif(Tunnel), addrNotIn(saddr, setMesh), jump("node-ingress")),
-		newRule("", oif(Tunnel), notIif(Bridge), notIif(Tunnel), addrNotIn(saddr, setMesh), jump("node-ingress")),
+		nft.NewRule("", nft.Iif(Bridge), notOif(Bridge), notOif(Tunnel), nft.AddrNotIn(nft.Daddr, setMesh),
+			nft.GoTo("node-egress")),
+		nft.NewRule("", nft.Iif(Tunnel), notOif(Bridge), notOif(Tunnel), nft.AddrNotIn(nft.Daddr, setMesh),
+			nft.Translated(), nft.IsReply(), nft.Accept),
+		nft.NewRule("", nft.Oif(Bridge), notIif(Bridge), notIif(Tunnel), nft.AddrNotIn(nft.Saddr, setMesh),
+			nft.Jump("node-ingress")),
+		nft.NewRule("", nft.Oif(Tunnel), notIif(Bridge), notIif(Tunnel), nft.AddrNotIn(nft.Saddr, setMesh),
+			nft.Jump("node-ingress")),
 	)
 }
 
 // fromTunnel returns the rules that let the node translate a connection from one host to a container on another, as
 // for a NodePort at its mesh address. Subnets stay isolated, because each of those hosts checks that the node's
 // address is in its container's subnet.
-func (n Node) fromTunnel() []rule {
-	return n.addrRules(func(_ netip.Addr, subnet netip.Prefix) []rule {
-		return []rule{newRule("NodePort from the mesh",
-			oif(Tunnel), translated(), addrWithin(saddr, subnet), addrWithin(daddr, subnet), goTo("to-tunnel"))}
+func (n Node) fromTunnel() []nft.Rule {
+	return n.addrRules(func(_ netip.Addr, subnet netip.Prefix) []nft.Rule {
+		return []nft.Rule{nft.NewRule("NodePort from the mesh",
+			nft.Oif(Tunnel), nft.Translated(), nft.AddrWithin(nft.Saddr, subnet), nft.AddrWithin(nft.Daddr,
+				subnet), nft.GoTo("to-tunnel"))}
 	})
 }
 
 // input returns the rules that admit containers to the host's services, subject to the host's own firewall.
-func (n Node) input() []rule {
+func (n Node) input() []nft.Rule {
 	return append(n.rules(
 		// kube-proxy and portmap enable route_localnet, which would expose services that listen on loopback.
-		newRule("no other service of the host", iif(Bridge), addrWithin(daddr, loopback),
-			ctState(expr.CtStateBitNEW|expr.CtStateBitINVALID|expr.CtStateBitUNTRACKED), drop),
-		newRule("node", iif(Bridge), accept),
-	), n.addrRules(func(own netip.Addr, subnet netip.Prefix) []rule {
-		return []rule{
-			newRule("node", iif(Tunnel), addrWithin(saddr, subnet), addrIs(daddr, own), accept),
-			newRule("node, after SNAT", iif(Tunnel), addrWithin(saddr, subnet), established(), accept),
+		nft.NewRule("no other service of the host", nft.Iif(Bridge), nft.AddrWithin(nft.Daddr, loopback),
+			nft.CtState(expr.CtStateBitNEW|expr.CtStateBitINVALID|expr.CtStateBitUNTRACKED), nft.Drop),
+		nft.NewRule("node", nft.Iif(Bridge), nft.Accept),
+	), n.addrRules(func(own netip.Addr, subnet netip.Prefix) []nft.Rule {
+		return []nft.Rule{
+			nft.NewRule("node",
+				nft.Iif(Tunnel), nft.AddrWithin(nft.Saddr, subnet), nft.AddrIs(nft.Daddr, own), nft.Accept),
+			nft.NewRule("node, after SNAT", nft.Iif(Tunnel), nft.AddrWithin(nft.Saddr, subnet), nft.Established(),
+				nft.Accept),
 		}
 	})...)
 }
 
 // nodeOutput returns the rules that let all of a node's processes reach containers.
-func (c *Config) nodeOutput() []rule {
-	local := c.Node.rules(append(c.catalogOutput(), newRule("node", oif(Bridge), accept))...)
-	return append(local, c.Node.addrRules(func(_ netip.Addr, subnet netip.Prefix) []rule {
-		to, unused := addrWithin(daddr, subnet), []match{oif(Tunnel), addrIn(daddr, setPart)}
+func (c *Config) nodeOutput() []nft.Rule {
+	local := c.Node.rules(append(c.catalogOutput(), nft.NewRule("node", nft.Oif(Bridge), nft.Accept))...)
+	return append(local, c.Node.addrRules(func(_ netip.Addr, subnet netip.Prefix) []nft.Rule {
+		to, unused := nft.AddrWithin(nft.Daddr, subnet), []nft.Match{nft.Oif(Tunnel), nft.AddrIn(nft.Daddr, setPart)}
 		if len(c.Clients.Addrs) > 0 {
-			unused = append(unused, addrNotIn(daddr, setClients))
+			unused = append(unused, nft.AddrNotIn(nft.Daddr, setClients))
 		}
-		return []rule{
-			newRule("a tunnel in itself", oif(Tunnel), dport("udp", c.ListenPort), drop),
+		return []nft.Rule{
+			nft.NewRule("a tunnel in itself", nft.Oif(Tunnel), nft.Dport("udp", c.ListenPort), nft.Drop),
 			// The receiver may be in a more specific subnet, which the node's address is not in.
-			newRule("no container has it", oif(Tunnel), to, icmpIs(unreachable), fromQuoted(), accept),
-			newRule("no container has it", append(unused, refuse)...),
-			newRule("node", oif(Tunnel), to, accept),
+			nft.NewRule("no container has it",
+				nft.Oif(Tunnel), to, nft.ICMPIs(nft.ICMPUnreachable), nft.FromQuoted(), nft.Accept),
+			nft.NewRule("no container has it", append(unused, nft.Refuse)...),
+			nft.NewRule("node", nft.Oif(Tunnel), to, nft.Accept),
 		}
 	})...)
 }
 
 // chains returns the chains that exist only in node mode.
-func (n Node) chains() []chain {
+func (n Node) chains() []nft.Chain {
 	if !n.Enabled {
 		return nil
 	}
-	return []chain{
-		{name: "node-egress", rules: []rule{
-			newRule("", established(), accept),
-			newRule("invalid, so not masqueraded", ctState(expr.CtStateBitINVALID), drop),
-			newRule("", translated(), accept),
+	return []nft.Chain{
+		{Name: "node-egress", Rules: []nft.Rule{
+			nft.NewRule("", nft.Established(), nft.Accept),
+			nft.NewRule("invalid, so not masqueraded", nft.CtState(expr.CtStateBitINVALID), nft.Drop),
+			nft.NewRule("", nft.Translated(), nft.Accept),
 			// Containers of all subnets have a second interface there.
-			newRule("other subnet, spoofed or to outside", oifPrefix(dockerLinks), drop),
-			newRule("", accept),
+			nft.NewRule("other subnet, spoofed or to outside", nft.OifPrefix(dockerLinks), nft.Drop),
+			nft.NewRule("", nft.Accept),
 		}},
-		{name: "node-ingress", rules: []rule{
-			newRule("", oif(Tunnel), clampMSS()),
-			newRule("", established(), accept),
-			newRule("NodePort, hostPort", translated(), accept),
+		{Name: "node-ingress", Rules: []nft.Rule{
+			nft.NewRule("", nft.Oif(Tunnel), nft.ClampMSS()),
+			nft.NewRule("", nft.Established(), nft.Accept),
+			nft.NewRule("NodePort, hostPort", nft.Translated(), nft.Accept),
 		}},
 		{
-			name:     "node-nat",
-			nat:      true,
-			hook:     nftables.ChainHookPostrouting,
-			priority: *nftables.ChainPriorityNATSource + 10, // other programs' rules come first
-			rules: append([]rule{
-				newRule("egress",
-					notOif(Bridge), addrNotIn(daddr, setMesh), pairIn(saddr, saddr, setLocal), masquerade),
-			}, n.addrRules(func(own netip.Addr, _ netip.Prefix) []rule {
+			Name:     "node-nat",
+			NAT:      true,
+			Hook:     nftables.ChainHookPostrouting,
+			Priority: *nftables.ChainPriorityNATSource + 10, // other programs' rules come first
+			Rules: append([]nft.Rule{
+				nft.NewRule("egress",
+					notOif(Bridge), nft.AddrNotIn(nft.Daddr, setMesh), nft.PairIn(nft.Saddr, nft.Saddr, setLocal),
+					nft.Masquerade),
+			}, n.addrRules(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
 				const comment = "peers accept no other source"
-				asNode := natTo(expr.NATTypeSourceNAT, own)
-				return []rule{
-					newRule(comment, oif(Tunnel), addrNotIn(saddr, setMesh), asNode),
-					newRule(comment, iif(Tunnel), oif(Tunnel), translated(), addrNotIn(saddr, setPart), asNode),
+				asNode := nft.NATTo(expr.NATTypeSourceNAT, own)
+				return []nft.Rule{
+					nft.NewRule(comment, nft.Oif(Tunnel), nft.AddrNotIn(nft.Saddr, setMesh), asNode),
+					nft.NewRule(comment, nft.Iif(Tunnel), nft.Oif(Tunnel), nft.Translated(),
+						nft.AddrNotIn(nft.Saddr, setPart), asNode),
 				}
 			})...),
 		},
 		// Stop removes the host's routes to the mesh, but kube-proxy still translates to its addresses. The output
 		// hook cannot catch that: it reports the interface that was chosen before translation.
 		{
-			name:     "node-postrouting",
-			hook:     nftables.ChainHookPostrouting,
-			priority: beforeFilter,
-			rules: n.addrRules(func(_ netip.Addr, subnet netip.Prefix) []rule {
-				return []rule{
-					newRule("", oifPrefix(namePrefix), accept),
-					newRule(toMesh, notOif("lo"), addrWithin(daddr, subnet), addrNotIn(daddr, setOwn), drop),
+			Name:     "node-postrouting",
+			Hook:     nftables.ChainHookPostrouting,
+			Priority: beforeFilter,
+			Rules: n.addrRules(func(_ netip.Addr, subnet netip.Prefix) []nft.Rule {
+				return []nft.Rule{
+					nft.NewRule("", nft.OifPrefix(namePrefix), nft.Accept),
+					nft.NewRule(toMesh, notOif("lo"), nft.AddrWithin(nft.Daddr, subnet),
+						nft.AddrNotIn(nft.Daddr, setOwn), nft.Drop),
 				}
 			}),
 		},
 	}
 }
 
-func notIif(name string) match {
-	return match{nil, []expr.Any{meta(expr.MetaKeyIIFNAME, reg1), notEqual(ifname(name)...)}}
+func notIif(name string) nft.Match {
+	return nft.Match{Exprs: []expr.Any{nft.Meta(expr.MetaKeyIIFNAME, nft.Reg1), nft.NotEqual(nft.IfName(name)...)}}
 }
 
-func notOif(name string) match {
-	return match{nil, []expr.Any{meta(expr.MetaKeyOIFNAME, reg1), notEqual(ifname(name)...)}}
+func notOif(name string) nft.Match {
+	return nft.Match{Exprs: []expr.Any{nft.Meta(expr.MetaKeyOIFNAME, nft.Reg1), nft.NotEqual(nft.IfName(name)...)}}
 }

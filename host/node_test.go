@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"weft/host/internal/nft"
 )
 
 // nodeLab is two nodes, and a machine outside the mesh that only the first one is connected to.
@@ -211,7 +213,7 @@ func TestNodeReachesItsClients(t *testing.T) {
 	for limit := time.After(patience); ; {
 		select {
 		case p := <-tun.out:
-			if p[0]>>4 == 4 && addrOf(p[daddr:daddr+4]) == h.c.Clients.Addrs[0].Addr() {
+			if p[0]>>4 == 4 && addrOf(p[nft.Daddr:nft.Daddr+4]) == h.c.Clients.Addrs[0].Addr() {
 				return
 			}
 		case <-limit:

@@ -7,6 +7,8 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
+
+	"weft/host/internal/nft"
 )
 
 // dnsListener is an IPv4 address and port of the DNS server, and the interface on which queries arrive.
@@ -91,10 +93,10 @@ var dnsHooks = []nftables.ChainHook{
 
 // findStatefulChain names a chain at one of those hooks that may drop untracked packets, or returns "".
 func findStatefulChain() (string, error) {
-	chains, err := readChains(newNft(), func(c *nftables.Chain) bool {
+	chains, err := nft.ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
 		f := c.Table.Family
 		return (f == nftables.TableFamilyIPv4 || f == nftables.TableFamilyINet) &&
-			!isOwnTable(c.Table.Name) && c.Type != nftables.ChainTypeNAT &&
+			!nft.IsOwnTable(c.Table.Name) && c.Type != nftables.ChainTypeNAT &&
 			c.Hooknum != nil &&
 			slices.Contains(dnsHooks, *c.Hooknum)
 	})
@@ -102,7 +104,7 @@ func findStatefulChain() (string, error) {
 		return "", fmt.Errorf("look for other firewalls: %w", err)
 	}
 	for _, c := range chains {
-		if mayRefuse(c.Chain, c.rules) {
+		if mayRefuse(c.Chain, c.Rules) {
 			return fmt.Sprintf("%s of table %s", c.Name, c.Table.Name), nil
 		}
 	}

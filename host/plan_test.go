@@ -11,6 +11,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/nftables"
+
+	"weft/host/internal/nft"
 )
 
 var update = flag.Bool("update", false, "rewrite testdata from what the code says")
@@ -181,16 +183,16 @@ func TestTablePlan(t *testing.T) {
 	less.Local = append([]Local{{Veth: "vwe0000000003", Addrs: prefixes("10.32.0.9/24")}}, c.Local[:1]...)
 	dns.DNS = c.DNS[1:]
 	var all []string
-	for _, c := range now.chains {
-		all = append(all, c.name)
+	for _, c := range now.Chains {
+		all = append(all, c.Name)
 	}
-	write := func(want table) (changed bool) {
+	write := func(want nft.Table) (changed bool) {
 		t.Helper()
 		h.in(func() {
-			conn := newNft()
-			have, err := want.read(conn)
+			conn := nft.NewConn()
+			have, err := want.Read(conn)
 			if err == nil {
-				changed, err = want.write(conn, have)
+				changed, err = want.Write(conn, have)
 			}
 			if err != nil {
 				t.Error(err)
@@ -202,7 +204,7 @@ func TestTablePlan(t *testing.T) {
 		out := map[string][]uint64{}
 		h.in(func() {
 			for _, name := range all {
-				rs, err := newNft().GetRules(&nftables.Table{Name: "weft", Family: nftables.TableFamilyINet}, &nftables.Chain{Name: name})
+				rs, err := nft.NewConn().GetRules(&nftables.Table{Name: "weft", Family: nftables.TableFamilyINet}, &nftables.Chain{Name: name})
 				if err != nil {
 					t.Error(err)
 				}
@@ -215,7 +217,7 @@ func TestTablePlan(t *testing.T) {
 	}
 	for _, test := range []struct {
 		what, before string
-		want         table
+		want         nft.Table
 		changed      bool
 		chains       []string // the chains that are rewritten
 	}{

@@ -8,6 +8,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // HeldPort is a port on which this process listens in the host's own network namespace.
@@ -20,7 +22,7 @@ type HeldPort struct {
 // portScope is in the inet family, so its key is the packet type, which is "host" for both IP versions.
 var portScope = leaseScope{
 	what:    "published ports' rules",
-	table:   &nftables.Table{Family: nftables.TableFamilyINet, Name: tableName + "-ports"},
+	table:   &nftables.Table{Family: nftables.TableFamilyINet, Name: nft.TableName + "-ports"},
 	key:     expr.MetaKeyPKTTYPE,
 	keyType: nftables.TypePktType,
 }
@@ -32,11 +34,11 @@ var portScope = leaseScope{
 func (h *Host) HoldPorts(ports []HeldPort) error {
 	ports = slices.Clone(ports)
 	l := &ruleLease{leaseScope: portScope, log: h.log}
-	l.write = func(conn *nftables.Conn, renewal rule) { writePortHold(conn, renewal, ports) }
+	l.write = func(conn *nftables.Conn, renewal nft.Rule) { writePortHold(conn, renewal, ports) }
 	for _, v := range ipVersions {
 		l.sets = append(l.sets, nftables.Set{Name: v.set, KeyType: v.addrType, Size: maxAdmitted})
 	}
-	return h.portHold.set(ports, l, nftables.WithSockOptions(growBuffers))
+	return h.portHold.set(ports, l, nftables.WithSockOptions(nft.GrowBuffers))
 }
 
 // SuspendPorts starts the 14 s of [Host.HoldPorts] now. It is for a router that exits to be restarted.
@@ -54,8 +56,8 @@ type ipVersion struct {
 }
 
 var ipVersions = []ipVersion{
-	{"ip", "icmp", "admitted", nftables.TypeIPAddr, saddr, daddr, 20, 9, []byte{unreachable, 3}},
-	{"ip6", "icmpv6", "admitted6", nftables.TypeIP6Addr, saddr6, daddr6, 40, 6, []byte{1, 4}},
+	{"ip", "icmp", "admitted", nftables.TypeIPAddr, nft.Saddr, nft.Daddr, 20, 9, []byte{nft.ICMPUnreachable, 3}},
+	{"ip6", "icmpv6", "admitted6", nftables.TypeIP6Addr, nft.Saddr6, nft.Daddr6, 40, 6, []byte{1, 4}},
 }
 
 const (
@@ -68,55 +70,57 @@ const (
 // writePortHold queues the rules of a hold. A port without a listener cannot be told from a firewall's reject rule by
 // the error that it sends. So the last chain at the input hook records the clients that the firewall has let through,
 // and only the errors for those are dropped.
-func writePortHold(conn *nftables.Conn, renewal rule, ports []HeldPort) {
-	input := chain{name: "input", hook: nftables.ChainHookInput, priority: afterFilters}
-	output := chain{name: "raw", hook: nftables.ChainHookOutput, priority: beforeRaw, rules: []rule{renewal}}
+func writePortHold(conn *nftables.Conn, renewal nft.Rule, ports []HeldPort) {
+	input := nft.Chain{Name: "input", Hook: nftables.ChainHookInput, Priority: afterFilters}
+	output := nft.Chain{Name: "raw", Hook: nftables.ChainHookOutput, Priority: beforeRaw, Rules: []nft.Rule{renewal}}
 	for _, v := range ipVersions {
 		for _, p := range ports {
 			if !p.Addr.IsValid() || p.Addr == netip.IPv6Unspecified() || p.Addr.BitLen() == 8*int(v.addrType.Bytes) {
-				input.rules, output.rules = append(input.rules, v.admit(p)), append(output.rules, v.silence(p))
+				input.Rules, output.Rules = append(input.Rules, v.admit(p)), append(output.Rules, v.silence(p))
 			}
 		}
 	}
-	for _, c := range []chain{input, output} {
-		conn.AddChain(c.kernel(portScope.table))
-		c.fill(conn, portScope.table)
+	for _, c := range []nft.Chain{input, output} {
+		conn.AddChain(c.Kernel(portScope.table))
+		c.Fill(conn, portScope.table)
 	}
 }
 
 // refusal matches the reset that answers a connection request. Those of established connections have a sequence number.
-func refusal() match {
+func refusal() nft.Match {
 	const sequence, flags = 4, 13
-	return match{[]string{"tcp"}, slices.Concat(
-		transportIs(flags, []byte{flagRST | flagACK}).exprs, transportIs(sequence, make([]byte, 4)).exprs)}
+	return nft.Match{Needs: []string{"tcp"}, Exprs: slices.Concat(
+		nft.TransportIs(flags, []byte{flagRST | flagACK}).Exprs, nft.TransportIs(sequence, make([]byte, 4)).Exprs)}
 }
 
 // admit records the sender of a datagram or a connection request while the lease lasts.
-func (v ipVersion) admit(p HeldPort) rule {
-	parts := []match{{needs: []string{v.proto}}}
+func (v ipVersion) admit(p HeldPort) nft.Rule {
+	parts := []nft.Match{{Needs: []string{v.proto}}}
 	if p.UDP {
-		parts = append(parts, dport("udp", int(p.Port)))
+		parts = append(parts, nft.Dport("udp", int(p.Port)))
 	} else {
-		parts = append(parts, dport("tcp", int(p.Port)), tcpFlags(flagSYN, flagSYN))
+		parts = append(parts, nft.Dport("tcp", int(p.Port)), nft.TCPFlags(flagSYN, flagSYN))
 	}
 	if p.Addr.IsValid() && !p.Addr.IsUnspecified() {
-		parts = append(parts, addrIs(v.daddr, p.Addr))
+		parts = append(parts, nft.AddrIs(v.daddr, p.Addr))
 	}
-	return newRule("", append(parts, match{nil, []expr.Any{
-		meta(portScope.key, reg1), lookup(leaseSet),
-		network(v.saddr, v.addrType.Bytes, reg1),
-		&expr.Dynset{SrcRegKey: reg1, SetName: v.set, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: admittedFor},
+	return nft.NewRule("", append(parts, nft.Match{Exprs: []expr.Any{
+		nft.Meta(portScope.key, nft.Reg1), nft.Lookup(leaseSet),
+		nft.Network(v.saddr, v.addrType.Bytes, nft.Reg1),
+		&expr.Dynset{SrcRegKey: nft.Reg1, SetName: v.set, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: admittedFor},
 	}})...)
 }
 
 // silence drops the error with which the kernel refuses a recorded client.
-func (v ipVersion) silence(p HeldPort) rule {
+func (v ipVersion) silence(p HeldPort) nft.Rule {
 	const quoted = 8 // after the ICMP header
-	admitted := match{[]string{v.proto}, []expr.Any{network(v.daddr, v.addrType.Bytes, reg1), lookup(v.set)}}
+	admitted := nft.Match{Needs: []string{v.proto},
+		Exprs: []expr.Any{nft.Network(v.daddr, v.addrType.Bytes, nft.Reg1), nft.Lookup(v.set)}}
 	if !p.UDP {
-		return newRule("", sport("tcp", int(p.Port)), refusal(), admitted, discard)
+		return nft.NewRule("", nft.Sport("tcp", int(p.Port)), refusal(), admitted, discard)
 	}
-	return newRule("", transportIs(0, v.portUnreachable[:1], v.proto, v.icmp), transportIs(1, v.portUnreachable[1:]),
-		transportIs(quoted+v.protocolAt, []byte{unix.IPPROTO_UDP}),
-		transportIs(quoted+v.header+2, portBytes(int(p.Port))), admitted, discard)
+	return nft.NewRule("", nft.TransportIs(0, v.portUnreachable[:1], v.proto, v.icmp),
+		nft.TransportIs(1, v.portUnreachable[1:]),
+		nft.TransportIs(quoted+v.protocolAt, []byte{unix.IPPROTO_UDP}),
+		nft.TransportIs(quoted+v.header+2, nft.PortBytes(int(p.Port))), admitted, discard)
 }

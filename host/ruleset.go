@@ -5,7 +5,8 @@ import (
 	"slices"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/expr"
+
+	"weft/host/internal/nft"
 )
 
 // Names of sets.
@@ -26,64 +27,68 @@ const beforeFilter = -10
 const afterFilters = 300
 
 // localTables are the sets that say which containers there are.
-func (c *Config) localTables() []table {
-	inet := append(c.accessSets(), c.localSet(), addrSet(setTracked, c.Tracked))
-	return []table{
-		table{family: nftables.TableFamilyINet, sets: inet}.dualStack(c.IPv6),
-		{family: nftables.TableFamilyBridge, sets: c.bridgeSets()},
+func (c *Config) localTables() []nft.Table {
+	inet := append(c.accessSets(), c.localSet(), nft.AddrSet(setTracked, c.Tracked))
+	return []nft.Table{
+		nft.Table{Family: nftables.TableFamilyINet, Sets: inet}.DualStack(c.IPv6),
+		{Family: nftables.TableFamilyBridge, Sets: c.bridgeSets()},
 	}
 }
 
-func (c *Config) bridgeSets() []set {
-	return append([]set{c.senderSet(), c.subnetMap(), c.portNetSet()}, c.ipv6Senders()...)
+func (c *Config) bridgeSets() []nft.Set {
+	return append([]nft.Set{c.senderSet(), c.subnetMap(), c.portNetSet()}, c.ipv6Senders()...)
 }
 
 // inetTable filters routed packets and the host's own. DNS traffic of the listeners in free bypasses conntrack.
-func (c *Config) inetTable(free []dnsListener) table {
-	t := table{
-		family: nftables.TableFamilyINet,
-		sets: slices.Concat([]set{
+func (c *Config) inetTable(free []dnsListener) nft.Table {
+	t := nft.Table{
+		Family: nftables.TableFamilyINet,
+		Sets: slices.Concat([]nft.Set{
 			c.localSet(),
 			prefixSet(setMesh, c.Covered),
 			prefixSet(setOwn, c.own),
 			prefixSet(setPart, c.Part),
 		}, c.trackedSets(), c.accessSets()),
 	}
-	prerouting, answers := c.notrackRules(), []rule(nil)
+	prerouting, answers := c.notrackRules(), []nft.Rule(nil)
 	// Peers send gossip to a port that another program, such as Docker Swarm, may be using here. The port is
 	// rewritten statelessly in both directions, before conntrack. NAT would fail: two hosts that use it as both
 	// source and destination port create two flows with the same reply tuple, and conntrack drops one.
-	var gossip []rule
+	var gossip []nft.Rule
 	for _, proto := range []string{"udp", "tcp"} {
 		prerouting = append(
 			prerouting,
-			newRule("gossip",
-				iif(Tunnel), addrIs(daddr6, c.Control), dport(proto, c.GossipAs), setDport(proto, c.GossipPort)),
+			nft.NewRule("gossip",
+				nft.Iif(Tunnel), nft.AddrIs(nft.Daddr6, c.Control), nft.Dport(proto, c.GossipAs),
+				nft.SetDport(proto, c.GossipPort)),
 		)
 		gossip = append(
 			gossip,
-			newRule("gossip",
-				oif(Tunnel), addrIs(saddr6, c.Control), sport(proto, c.GossipPort), setSport(proto, c.GossipAs)),
+			nft.NewRule("gossip",
+				nft.Oif(Tunnel), nft.AddrIs(nft.Saddr6, c.Control), nft.Sport(proto, c.GossipPort),
+				nft.SetSport(proto, c.GossipAs)),
 		)
 	}
 	for _, d := range free {
 		for _, proto := range []string{"udp", "tcp"} {
 			prerouting = append(prerouting,
-				newRule("", iif(d.link), addrIs(daddr, d.addr.Addr()), dport(proto, int(d.addr.Port())), notrack))
+				nft.NewRule("", nft.Iif(d.link), nft.AddrIs(nft.Daddr, d.addr.Addr()),
+					nft.Dport(proto, int(d.addr.Port())), nft.NoTrack))
 			answers = append(answers,
-				newRule("", oif(d.link), addrIs(saddr, d.addr.Addr()), sport(proto, int(d.addr.Port())), notrack))
+				nft.NewRule("", nft.Oif(d.link), nft.AddrIs(nft.Saddr, d.addr.Addr()),
+					nft.Sport(proto, int(d.addr.Port())), nft.NoTrack))
 		}
 	}
-	t.chains = slices.Concat([]chain{
+	t.Chains = slices.Concat([]nft.Chain{
 		{
-			name:     "prerouting",
-			hook:     nftables.ChainHookPrerouting,
-			priority: *nftables.ChainPriorityRaw,
-			rules:    prerouting,
+			Name:     "prerouting",
+			Hook:     nftables.ChainHookPrerouting,
+			Priority: *nftables.ChainPriorityRaw,
+			Rules:    prerouting,
 		},
-		{name: "answers", hook: nftables.ChainHookOutput, priority: *nftables.ChainPriorityRaw, rules: answers},
+		{Name: "answers", Hook: nftables.ChainHookOutput, Priority: *nftables.ChainPriorityRaw, Rules: answers},
 		// Not at postrouting, where every forwarded packet would traverse it.
-		{name: "rewrite", hook: nftables.ChainHookOutput, priority: afterFilters, rules: gossip},
+		{Name: "rewrite", Hook: nftables.ChainHookOutput, Priority: afterFilters, Rules: gossip},
 	}, c.forwardChains(), c.Access.chains(), c.hostChains(), c.exposedErrors(), c.Node.chains())
 	return c.withIPv6(t)
 }
@@ -93,110 +98,115 @@ const fromMesh, toMesh = "mesh address from outside", "mesh address to outside"
 
 // forwardChains returns the chains that filter forwarded packets. Every packet between containers pays for each
 // match before its verdict, so the common cases come first, and no lookup is repeated.
-func (c *Config) forwardChains() []chain {
+func (c *Config) forwardChains() []nft.Chain {
 	node := c.Node.forward()
-	return []chain{
-		{name: "forward", hook: nftables.ChainHookForward, priority: beforeFilter, rules: slices.Concat(node, []rule{
-			newRule("", iif(Bridge), goTo("from-container")),
-			newRule("", iif(Tunnel), goTo("from-tunnel")),
-			newRule("not from the mesh", oif(Bridge), drop),
-			newRule("not from the mesh", oif(Tunnel), drop),
-		}, c.exposedForward(), []rule{
-			// Non-mesh traffic may still use host networks that overlap the mesh.
-			newRule(fromMesh, addrIn(saddr, setMesh), addrNotIn(saddr, setOwn), drop),
-			newRule(toMesh, addrIn(daddr, setMesh), addrNotIn(daddr, setOwn), drop),
-			newRule(fromMesh, addr6In(saddr6, c.ControlPrefix), drop),
-			newRule(toMesh, addr6In(daddr6, c.ControlPrefix), drop),
-		})},
-		{name: "from-container", rules: slices.Concat([]rule{
-			newRule("", oif(Bridge), pairIn(saddr, daddr, setLocal), pairIn(daddr, saddr, setLocal), accept),
-			newRule("", oif(Tunnel), pairIn(saddr, daddr, setLocal), goTo("to-tunnel")),
+	return []nft.Chain{
+		{Name: "forward", Hook: nftables.ChainHookForward, Priority: beforeFilter,
+			Rules: slices.Concat(node, []nft.Rule{
+				nft.NewRule("", nft.Iif(Bridge), nft.GoTo("from-container")),
+				nft.NewRule("", nft.Iif(Tunnel), nft.GoTo("from-tunnel")),
+				nft.NewRule("not from the mesh", nft.Oif(Bridge), nft.Drop),
+				nft.NewRule("not from the mesh", nft.Oif(Tunnel), nft.Drop),
+			}, c.exposedForward(), []nft.Rule{
+				// Non-mesh traffic may still use host networks that overlap the mesh.
+				nft.NewRule(fromMesh, nft.AddrIn(nft.Saddr, setMesh), nft.AddrNotIn(nft.Saddr, setOwn), nft.Drop),
+				nft.NewRule(toMesh, nft.AddrIn(nft.Daddr, setMesh), nft.AddrNotIn(nft.Daddr, setOwn), nft.Drop),
+				nft.NewRule(fromMesh, nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.Drop),
+				nft.NewRule(toMesh, nft.Addr6In(nft.Daddr6, c.ControlPrefix), nft.Drop),
+			})},
+		{Name: "from-container", Rules: slices.Concat([]nft.Rule{
+			nft.NewRule("", nft.Oif(Bridge), nft.PairIn(nft.Saddr, nft.Daddr, setLocal),
+				nft.PairIn(nft.Daddr, nft.Saddr, setLocal), nft.Accept),
+			nft.NewRule("", nft.Oif(Tunnel), nft.PairIn(nft.Saddr, nft.Daddr, setLocal), nft.GoTo("to-tunnel")),
 			// With br_netfilter, bridged frames pass here too. Table bridge has already filtered them.
-			newRule("bridged multicast", oif(Bridge), notForUs(), accept),
-		}, c.refuseUnserved(), []rule{
-			newRule("other subnet, spoofed or to outside", drop),
+			nft.NewRule("bridged multicast", nft.Oif(Bridge), nft.NotForUs(), nft.Accept),
+		}, c.refuseUnserved(), []nft.Rule{
+			nft.NewRule("other subnet, spoofed or to outside", nft.Drop),
 		})},
-		{name: "to-tunnel", rules: []rule{
-			newRule("no container has it", addrIn(daddr, setPart), refuse),
-			newRule("", clampMSS()),
-			newRule("", accept),
+		{Name: "to-tunnel", Rules: []nft.Rule{
+			nft.NewRule("no container has it", nft.AddrIn(nft.Daddr, setPart), nft.Refuse),
+			nft.NewRule("", nft.ClampMSS()),
+			nft.NewRule("", nft.Accept),
 		}},
-		{name: "from-tunnel", rules: slices.Concat([]rule{
-			newRule("", oif(Bridge), pairIn(daddr, saddr, setLocal), accept),
-		}, c.Node.fromTunnel(), []rule{
-			newRule("no container has it", oif(Tunnel), addrIn(daddr, setPart), refuse),
-			newRule("not for a container here", drop),
+		{Name: "from-tunnel", Rules: slices.Concat([]nft.Rule{
+			nft.NewRule("", nft.Oif(Bridge), nft.PairIn(nft.Daddr, nft.Saddr, setLocal), nft.Accept),
+		}, c.Node.fromTunnel(), []nft.Rule{
+			nft.NewRule("no container has it", nft.Oif(Tunnel), nft.AddrIn(nft.Daddr, setPart), nft.Refuse),
+			nft.NewRule("not for a container here", nft.Drop),
 		})},
 	}
 }
 
 // hostChains returns the chains that filter the host's input and output.
-func (c *Config) hostChains() []chain {
-	return []chain{
-		{name: "input", hook: nftables.ChainHookInput, priority: beforeFilter, rules: slices.Concat([]rule{
-			newRule("relays are known by their tunnels",
-				iif("lo"), addrIs(daddr6, c.Control), dport("udp", c.RelayPort), drop),
-			newRule("multicast comes by tunnels",
-				iif("lo"), addrIs(daddr6, c.Control), dport("udp", c.MulticastPort), drop),
-			newRule("", iif("lo"), accept),
-		}, c.Node.input(), []rule{
-			newRule("", iif(Bridge), goTo("container-to-host")),
-			newRule("", iif(Tunnel), goTo("tunnel-to-host")),
-		}, c.exposedInput(), c.dnsFromBridges(), []rule{
-			newRule("only for containers", addrIs(daddr, Gateway), drop),
-			newRule("the host asked", established(), accept), // subject to the host's own routes
-			newRule(fromMesh, addrIn(saddr, setMesh), addrNotIn(saddr, setOwn), drop),
-			newRule(fromMesh, addr6In(saddr6, c.ControlPrefix), drop),
-			newRule(toMesh, addr6In(daddr6, c.ControlPrefix), drop),
+func (c *Config) hostChains() []nft.Chain {
+	return []nft.Chain{
+		{Name: "input", Hook: nftables.ChainHookInput, Priority: beforeFilter, Rules: slices.Concat([]nft.Rule{
+			nft.NewRule("relays are known by their tunnels",
+				nft.Iif("lo"), nft.AddrIs(nft.Daddr6, c.Control), nft.Dport("udp", c.RelayPort), nft.Drop),
+			nft.NewRule("multicast comes by tunnels",
+				nft.Iif("lo"), nft.AddrIs(nft.Daddr6, c.Control), nft.Dport("udp", c.MulticastPort), nft.Drop),
+			nft.NewRule("", nft.Iif("lo"), nft.Accept),
+		}, c.Node.input(), []nft.Rule{
+			nft.NewRule("", nft.Iif(Bridge), nft.GoTo("container-to-host")),
+			nft.NewRule("", nft.Iif(Tunnel), nft.GoTo("tunnel-to-host")),
+		}, c.exposedInput(), c.dnsFromBridges(), []nft.Rule{
+			nft.NewRule("only for containers", nft.AddrIs(nft.Daddr, Gateway), nft.Drop),
+			nft.NewRule("the host asked", nft.Established(), nft.Accept), // subject to the host's own routes
+			nft.NewRule(fromMesh, nft.AddrIn(nft.Saddr, setMesh), nft.AddrNotIn(nft.Saddr, setOwn), nft.Drop),
+			nft.NewRule(fromMesh, nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.Drop),
+			nft.NewRule(toMesh, nft.Addr6In(nft.Daddr6, c.ControlPrefix), nft.Drop),
 		})},
-		{name: "container-to-host", rules: c.containerToHost()},
-		{name: "tunnel-to-host", rules: []rule{
-			newRule("", addr6In(saddr6, c.ControlPrefix), addrIs(daddr6, c.Control), established(), accept),
+		{Name: "container-to-host", Rules: c.containerToHost()},
+		{Name: "tunnel-to-host", Rules: []nft.Rule{
+			nft.NewRule("", nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.AddrIs(nft.Daddr6, c.Control),
+				nft.Established(), nft.Accept),
 			c.acceptControl("gossip", "udp", c.GossipPort),
 			c.acceptControl("gossip", "tcp", c.GossipPort),
 			c.acceptControl("relay", "udp", c.RelayPort),
 			c.acceptControl("multicast", "udp", c.MulticastPort),
 			c.acceptControl("join", "tcp", c.JoinPort),
-			newRule("", addr6In(saddr6, c.ControlPrefix), addrIs(daddr6, c.Control), icmp6Is(echoRequest6), accept),
-			newRule("no other service of the host", drop),
+			nft.NewRule("", nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.AddrIs(nft.Daddr6, c.Control),
+				nft.ICMP6Is(nft.ICMP6EchoRequest), nft.Accept),
+			nft.NewRule("no other service of the host", nft.Drop),
 		}},
-		{name: "output", hook: nftables.ChainHookOutput, priority: beforeFilter, rules: slices.Concat([]rule{
-			newRule("", oif("lo"), accept),
-		}, c.nodeOutput(), []rule{
-			newRule("", oif(Bridge), goTo("host-to-container")),
-			newRule("a tunnel in itself", oif(Tunnel), dport("udp", c.ListenPort), drop),
+		{Name: "output", Hook: nftables.ChainHookOutput, Priority: beforeFilter, Rules: slices.Concat([]nft.Rule{
+			nft.NewRule("", nft.Oif("lo"), nft.Accept),
+		}, c.nodeOutput(), []nft.Rule{
+			nft.NewRule("", nft.Oif(Bridge), nft.GoTo("host-to-container")),
+			nft.NewRule("a tunnel in itself", nft.Oif(Tunnel), nft.Dport("udp", c.ListenPort), nft.Drop),
 			// Peers hold this host accountable for traffic from its control address.
-			newRule("only the router", oif(Tunnel), notRoot(), drop),
-			newRule("", oif(Tunnel), addrIs(saddr6, c.Control), addr6In(daddr6, c.ControlPrefix), accept),
+			nft.NewRule("only the router", nft.Oif(Tunnel), nft.NotRoot(), nft.Drop),
+			nft.NewRule("", nft.Oif(Tunnel), nft.AddrIs(nft.Saddr6, c.Control),
+				nft.Addr6In(nft.Daddr6, c.ControlPrefix), nft.Accept),
 			// Peers accept packets from this host only if the source is in its part of the range.
-			newRule("no container has it",
-				oif(Tunnel), addrIn(daddr, setMesh), icmpIs(unreachable), fromQuoted(), accept),
-			newRule("the host is not in the mesh", oif(Tunnel), drop),
+			nft.NewRule("no container has it",
+				nft.Oif(Tunnel), nft.AddrIn(nft.Daddr, setMesh), nft.ICMPIs(nft.ICMPUnreachable), nft.FromQuoted(),
+				nft.Accept),
+			nft.NewRule("the host is not in the mesh", nft.Oif(Tunnel), nft.Drop),
 			// A container accepts its mesh address on any interface, and any user can bind a socket to one of
 			// Docker's bridges, which bypasses the routes.
-			newRule(toMesh, oifKind("bridge"), pairIn(daddr, daddr, setLocal), addrNotIn(daddr, setOwn), drop),
-			newRule(fromMesh, addr6In(saddr6, c.ControlPrefix), drop),
-			newRule(toMesh, addr6In(daddr6, c.ControlPrefix), drop),
+			nft.NewRule(toMesh, nft.OifKind("bridge"), nft.PairIn(nft.Daddr, nft.Daddr, setLocal),
+				nft.AddrNotIn(nft.Daddr, setOwn), nft.Drop),
+			nft.NewRule(fromMesh, nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.Drop),
+			nft.NewRule(toMesh, nft.Addr6In(nft.Daddr6, c.ControlPrefix), nft.Drop),
 		})},
-		{name: "host-to-container", rules: append(c.catalogOutput(), c.hostToContainer()...)},
+		{Name: "host-to-container", Rules: append(c.catalogOutput(), c.hostToContainer()...)},
 	}
 }
 
-// oifKind is like iifKind, for NFT_META_OIFKIND.
-func oifKind(kind string) match { return metaIs(expr.MetaKey(27), ifname(kind)...) }
-
 // acceptControl accepts traffic from mesh members to a port of the control address.
-func (c *Config) acceptControl(comment, proto string, port int) rule {
-	return newRule(comment, addr6In(saddr6, c.ControlPrefix), addrIs(daddr6, c.Control), dport(proto, port), accept)
+func (c *Config) acceptControl(comment, proto string, port int) nft.Rule {
+	return nft.NewRule(comment, nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.AddrIs(nft.Daddr6, c.Control),
+		nft.Dport(proto, port), nft.Accept)
 }
 
 // hostToContainer allows DNS and ping replies, and ICMP errors from the next hop. It drops connections that the
 // host's processes initiate, since any local user could otherwise reach every container.
-func (c *Config) hostToContainer() []rule {
-	rs := []rule{
-		newRule("", addrIs(saddr, Gateway), established(), accept),
-		newRule("", addrIs(saddr, Gateway), icmpIs(unreachable), accept),
-		newRule("", addrIs(saddr, Gateway), icmpIs(timeExceeded), accept),
+func (c *Config) hostToContainer() []nft.Rule {
+	rs := []nft.Rule{
+		nft.NewRule("", nft.AddrIs(nft.Saddr, Gateway), nft.Established(), nft.Accept),
+		nft.NewRule("", nft.AddrIs(nft.Saddr, Gateway), nft.ICMPIs(nft.ICMPUnreachable), nft.Accept),
+		nft.NewRule("", nft.AddrIs(nft.Saddr, Gateway), nft.ICMPIs(nft.ICMPTimeExceeded), nft.Accept),
 	}
 	for _, d := range sortedDNS(c.DNS) {
 		a := d.Addr()
@@ -204,48 +214,50 @@ func (c *Config) hostToContainer() []rule {
 			continue
 		}
 		if a != Gateway {
-			rs = append(rs, newRule("", addrIs(saddr, a), established(), accept))
+			rs = append(rs, nft.NewRule("", nft.AddrIs(nft.Saddr, a), nft.Established(), nft.Accept))
 		}
 		if (dnsListener{addr: d}).reserved() { // its replies may be untracked
 			rs = append(rs,
-				newRule("DNS", addrIs(saddr, a), sport("udp", int(d.Port())), accept),
-				newRule("DNS", addrIs(saddr, a), sport("tcp", int(d.Port())), accept))
+				nft.NewRule("DNS", nft.AddrIs(nft.Saddr, a), nft.Sport("udp", int(d.Port())), nft.Accept),
+				nft.NewRule("DNS", nft.AddrIs(nft.Saddr, a), nft.Sport("tcp", int(d.Port())), nft.Accept))
 		}
 	}
 	rs = append(rs, c.acceptResets()...)
-	return append(rs, newRule("the host is not in the mesh", drop))
+	return append(rs, nft.NewRule("the host is not in the mesh", nft.Drop))
 }
 
 // dnsFromBridges lets containers query the DNS server over Docker's bridge networks, whether or not they are
 // attached. The server itself refuses clients that are not on this host.
-func (c *Config) dnsFromBridges() (rs []rule) {
+func (c *Config) dnsFromBridges() (rs []nft.Rule) {
 	for _, d := range sortedDNS(c.DNS) {
 		if d.Addr() == Gateway {
 			rs = append(rs,
-				newRule("DNS", iifKind("bridge"), addrIs(daddr, Gateway), dport("udp", int(d.Port())), accept),
-				newRule("DNS", iifKind("bridge"), addrIs(daddr, Gateway), dport("tcp", int(d.Port())), accept))
+				nft.NewRule("DNS", nft.IifKind("bridge"), nft.AddrIs(nft.Daddr, Gateway),
+					nft.Dport("udp", int(d.Port())), nft.Accept),
+				nft.NewRule("DNS", nft.IifKind("bridge"), nft.AddrIs(nft.Daddr, Gateway),
+					nft.Dport("tcp", int(d.Port())), nft.Accept))
 		}
 	}
 	return rs
 }
 
-func (c *Config) containerToHost() []rule {
-	rs := append([]rule{newRule("", established(), accept)}, c.catalogInput()...)
+func (c *Config) containerToHost() []nft.Rule {
+	rs := append([]nft.Rule{nft.NewRule("", nft.Established(), nft.Accept)}, c.catalogInput()...)
 	for _, d := range sortedDNS(c.DNS) {
 		rs = append(rs,
-			newRule("DNS", addrIs(addrOffset(d.Addr()), d.Addr()), dport("udp", int(d.Port())), accept),
-			newRule("DNS", addrIs(addrOffset(d.Addr()), d.Addr()), dport("tcp", int(d.Port())), accept))
+			nft.NewRule("DNS", nft.AddrIs(addrOffset(d.Addr()), d.Addr()), nft.Dport("udp", int(d.Port())), nft.Accept),
+			nft.NewRule("DNS", nft.AddrIs(addrOffset(d.Addr()), d.Addr()), nft.Dport("tcp", int(d.Port())), nft.Accept))
 	}
 	return append(rs,
-		newRule("", addrIs(daddr, Gateway), icmpIs(echoRequest), accept),
-		newRule("no other service of the host", drop))
+		nft.NewRule("", nft.AddrIs(nft.Daddr, Gateway), nft.ICMPIs(nft.ICMPEchoRequest), nft.Accept),
+		nft.NewRule("no other service of the host", nft.Drop))
 }
 
 func addrOffset(a netip.Addr) uint32 {
 	if a.Is6() {
-		return daddr6
+		return nft.Daddr6
 	}
-	return daddr
+	return nft.Daddr
 }
 
 func sortedDNS(ds []netip.AddrPort) []netip.AddrPort {
@@ -259,26 +271,26 @@ func sortedDNS(ds []netip.AddrPort) []netip.AddrPort {
 
 // bridgeTable filters the frames of container ports. It matches ports by name prefix, because matching the
 // bridge's name needs a kernel module that may be missing.
-func (c *Config) bridgeTable() table {
-	prerouting := slices.Concat(c.unicastOnArrival(), []rule{
-		newRule("", iifPrefix(vethPrefix), senderIn("ip", setSenders), accept),
-		newRule("", iifPrefix(vethPrefix), senderIn("arp", setSenders), accept),
-	}, c.acceptIPv6Senders(), []rule{
-		newRule("spoofed, or neither ARP nor IPv4", iifPrefix(vethPrefix), drop),
+func (c *Config) bridgeTable() nft.Table {
+	prerouting := slices.Concat(c.unicastOnArrival(), []nft.Rule{
+		nft.NewRule("", nft.IifPrefix(vethPrefix), nft.SenderIn("ip", setSenders), nft.Accept),
+		nft.NewRule("", nft.IifPrefix(vethPrefix), nft.SenderIn("arp", setSenders), nft.Accept),
+	}, c.acceptIPv6Senders(), []nft.Rule{
+		nft.NewRule("spoofed, or neither ARP nor IPv4", nft.IifPrefix(vethPrefix), nft.Drop),
 	})
-	return table{
-		family: nftables.TableFamilyBridge,
-		sets:   c.bridgeSets(),
-		chains: []chain{
-			{name: "prerouting", hook: nftables.ChainHookPrerouting, priority: -300, rules: prerouting},
-			{name: "forward", hook: nftables.ChainHookForward, priority: -200, rules: []rule{
-				newRule("", iifPrefix(vethPrefix), goTo("between-ports")),
-				newRule("", oifPrefix(vethPrefix), goTo("between-ports")),
+	return nft.Table{
+		Family: nftables.TableFamilyBridge,
+		Sets:   c.bridgeSets(),
+		Chains: []nft.Chain{
+			{Name: "prerouting", Hook: nftables.ChainHookPrerouting, Priority: -300, Rules: prerouting},
+			{Name: "forward", Hook: nftables.ChainHookForward, Priority: -200, Rules: []nft.Rule{
+				nft.NewRule("", nft.IifPrefix(vethPrefix), nft.GoTo("between-ports")),
+				nft.NewRule("", nft.OifPrefix(vethPrefix), nft.GoTo("between-ports")),
 			}},
-			{name: "between-ports", rules: append(c.unicastBetweenPorts(),
-				newRule("", markFrom(mapSubnets)),
-				newRule("multicast in the subnet", receiverIn(setPortNet), unmark, accept),
-				newRule("ARP, or other subnet", drop),
+			{Name: "between-ports", Rules: append(c.unicastBetweenPorts(),
+				nft.NewRule("", nft.MarkFrom(mapSubnets)),
+				nft.NewRule("multicast in the subnet", nft.ReceiverIn(setPortNet), nft.Unmark, nft.Accept),
+				nft.NewRule("ARP, or other subnet", nft.Drop),
 			)},
 		},
 	}

@@ -12,6 +12,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
+
+	"weft/host/internal/nft"
 )
 
 // exits are the interfaces by which the host reaches its exported prefixes. Replies arrive there, so each must forward.
@@ -143,10 +145,10 @@ func (h *Host) closeExits(keep []string) error {
 	return err
 }
 
-func (e exits) set() set {
-	s := newSet(setExits, false, nftables.TypeIFName)
+func (e exits) set() nft.Set {
+	s := nft.NewSet(setExits, false, nftables.TypeIFName)
 	for _, name := range e.all {
-		s.put(nftables.SetElement{Key: ifname(name)})
+		s.Put(nftables.SetElement{Key: nft.IfName(name)})
 	}
 	return s
 }

@@ -10,6 +10,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 const (
@@ -32,140 +34,148 @@ func (s *sourceSets) name(sources []netip.Prefix) string {
 
 // withRoutes adds the sets and rules of c.Routes to table inet. Their packets have one end outside the mesh, so
 // conntrack sees them on both hosts.
-func (c *Config) withRoutes(t table) table {
+func (c *Config) withRoutes(t nft.Table) nft.Table {
 	if len(c.Routes.Accepted)+len(c.Routes.Exported) == 0 {
 		return t
 	}
 	var sources sourceSets
 	to, from := c.routeRules(&sources)
-	t.sets = append(t.sets, prefixSet(setRouted, c.Routes.prefixes()))
+	t.Sets = append(t.Sets, prefixSet(setRouted, c.Routes.prefixes()))
 	for _, ps := range sources {
-		t.sets = append(t.sets, prefixSet(sources.name(ps), ps))
+		t.Sets = append(t.Sets, prefixSet(sources.name(ps), ps))
 	}
-	first := map[string][]rule{"forward": {
-		newRule("", addrIn(daddr, setRouted), jump("to-route")),
-		newRule("", addrIn(saddr, setRouted), isReply(), jump("from-route")),
+	first := map[string][]nft.Rule{"forward": {
+		nft.NewRule("", nft.AddrIn(nft.Daddr, setRouted), nft.Jump("to-route")),
+		nft.NewRule("", nft.AddrIn(nft.Saddr, setRouted), nft.IsReply(), nft.Jump("from-route")),
 	}}
-	t.chains = append(t.chains, chain{name: "to-route", rules: to}, chain{name: "from-route", rules: from})
+	t.Chains = append(t.Chains, nft.Chain{Name: "to-route", Rules: to}, nft.Chain{Name: "from-route", Rules: from})
 	if len(c.Routes.Accepted) > 0 {
-		t.chains = append(t.chains, c.viaGateway())
-		first["node-nat"] = []rule{
-			newRule("the gateway checks the source", iif(Bridge), oif(Tunnel), addrIn(daddr, setRouted), accept),
+		t.Chains = append(t.Chains, c.viaGateway())
+		first["node-nat"] = []nft.Rule{
+			nft.NewRule("the gateway checks the source",
+				nft.Iif(Bridge), nft.Oif(Tunnel), nft.AddrIn(nft.Daddr, setRouted), nft.Accept),
 		}
 	}
 	if len(c.Routes.Exported) > 0 {
-		t.sets = append(t.sets, prefixSet(setExported, prefixesOf(c.Routes.Exported)), c.exits.set())
-		t.chains = append(t.chains, c.exportChains()...)
+		t.Sets = append(t.Sets, prefixSet(setExported, prefixesOf(c.Routes.Exported)), c.exits.set())
+		t.Chains = append(t.Chains, c.exportChains()...)
 		// Before DNAT, which would lead to the ports that Docker publishes there.
-		first["prerouting"] = []rule{
-			newRule("no other service of the host", iif(Tunnel), addrIn(daddr, setExported), notRoutable(), drop),
+		first["prerouting"] = []nft.Rule{
+			nft.NewRule("no other service of the host",
+				nft.Iif(Tunnel), nft.AddrIn(nft.Daddr, setExported), notRoutable(), nft.Drop),
 		}
 		for _, name := range c.exits.opened {
 			first["forward"] = append(first["forward"],
-				newRule("", iif(name), notOif(name), match{needs: []string{"ip"}}, jump("from-opened")))
+				nft.NewRule("", nft.Iif(name), notOif(name), nft.Match{Needs: []string{"ip"}}, nft.Jump("from-opened")))
 		}
 	}
-	for i, ch := range t.chains {
-		t.chains[i].rules = slices.Concat(first[ch.name], ch.rules)
+	for i, ch := range t.Chains {
+		t.Chains[i].Rules = slices.Concat(first[ch.Name], ch.Rules)
 	}
 	return t
 }
 
 // routeRules returns the rules for packets to the routes' prefixes, and for the replies. What they do not decide
 // returns to the forward chain, which drops it unless a node's rules allow it.
-func (c *Config) routeRules(sources *sourceSets) (to, from []rule) {
-	to = []rule{newRule("", notIif(Bridge), notIif(Tunnel), back)}
-	from = []rule{newRule("", notOif(Bridge), notOif(Tunnel), back)}
+func (c *Config) routeRules(sources *sourceSets) (to, from []nft.Rule) {
+	to = []nft.Rule{nft.NewRule("", notIif(Bridge), notIif(Tunnel), nft.Return)}
+	from = []nft.Rule{nft.NewRule("", notOif(Bridge), notOif(Tunnel), nft.Return)}
 	for _, r := range c.Routes.Exported {
 		set := sources.name(r.Sources)
-		to = append(to, newRule("", addrWithin(daddr, r.Prefix), addrIn(saddr, set),
-			linkIn(expr.MetaKeyOIFNAME, setExits), goTo("masqueraded")))
-		from = append(from, newRule("", addrWithin(saddr, r.Prefix), addrIn(daddr, set),
-			linkIn(expr.MetaKeyIIFNAME, setExits), goTo("masqueraded")))
+		to = append(to, nft.NewRule("", nft.AddrWithin(nft.Daddr, r.Prefix), nft.AddrIn(nft.Saddr, set),
+			linkIn(expr.MetaKeyOIFNAME, setExits), nft.GoTo("masqueraded")))
+		from = append(from, nft.NewRule("", nft.AddrWithin(nft.Saddr, r.Prefix), nft.AddrIn(nft.Daddr, set),
+			linkIn(expr.MetaKeyIIFNAME, setExits), nft.GoTo("masqueraded")))
 	}
 	longestFirst := func(a, b Route) int { return cmp.Compare(b.Prefix.Bits(), a.Prefix.Bits()) }
 	for _, r := range slices.SortedStableFunc(slices.Values(c.Routes.Accepted), longestFirst) {
 		set := sources.name(r.Sources)
 		to = append(to,
-			newRule("", addrWithin(daddr, r.Prefix), addrIn(saddr, set), goTo("via-gateway")),
-			newRule("no gateway for this network", addrWithin(daddr, r.Prefix), refuse))
+			nft.NewRule("", nft.AddrWithin(nft.Daddr, r.Prefix), nft.AddrIn(nft.Saddr, set), nft.GoTo("via-gateway")),
+			nft.NewRule("no gateway for this network", nft.AddrWithin(nft.Daddr, r.Prefix), nft.Refuse))
 		from = append(from,
-			newRule("", addrWithin(saddr, r.Prefix), addrIn(daddr, set), iif(Tunnel), accept),
-			newRule("", addrWithin(saddr, r.Prefix), back))
+			nft.NewRule("", nft.AddrWithin(nft.Saddr, r.Prefix), nft.AddrIn(nft.Daddr, set), nft.Iif(Tunnel),
+				nft.Accept),
+			nft.NewRule("", nft.AddrWithin(nft.Saddr, r.Prefix), nft.Return))
 	}
 	return to, from
 }
 
 // viaGateway returns the chain that lets this host's containers and clients, but no other host, use accepted routes.
-func (c *Config) viaGateway() chain {
-	rules := []rule{newRule("", oif(Tunnel), iif(Bridge), goTo("to-tunnel"))}
+func (c *Config) viaGateway() nft.Chain {
+	rules := []nft.Rule{nft.NewRule("", nft.Oif(Tunnel), nft.Iif(Bridge), nft.GoTo("to-tunnel"))}
 	if len(c.Clients.Addrs) > 0 {
-		rules = append(rules, newRule("", oif(Tunnel), addrIn(saddr, setClients), goTo("to-tunnel")))
+		rules = append(rules,
+			nft.NewRule("", nft.Oif(Tunnel), nft.AddrIn(nft.Saddr, setClients), nft.GoTo("to-tunnel")))
 	}
-	return chain{name: "via-gateway", rules: append(rules, newRule("other subnet, spoofed or to outside", drop))}
+	return nft.Chain{Name: "via-gateway",
+		Rules: append(rules, nft.NewRule("other subnet, spoofed or to outside", nft.Drop))}
 }
 
 // exportChains returns the chains that only a gateway has.
 //
 // In the main table, an exposure or an overlapping network of the host would capture the replies, and fail the reverse
 // path check of the requests. So both get the mark that selects the containers' tables.
-func (c *Config) exportChains() []chain {
-	mark := match{nil, []expr.Any{
-		&expr.Immediate{Register: reg1, Data: binary.NativeEndian.AppendUint32(nil, errorMark)}, setMark,
+func (c *Config) exportChains() []nft.Chain {
+	mark := nft.Match{Exprs: []expr.Any{
+		&expr.Immediate{Register: nft.Reg1, Data: binary.NativeEndian.AppendUint32(nil, errorMark)}, nft.SetMark,
 	}}
-	reply := []match{linkIn(expr.MetaKeyIIFNAME, setExits), addrIn(daddr, setMesh), isReply()}
-	var marks []rule
+	reply := []nft.Match{linkIn(expr.MetaKeyIIFNAME, setExits), nft.AddrIn(nft.Daddr, setMesh), nft.IsReply()}
+	var marks []nft.Rule
 	for _, p := range prefixesOf(c.Routes.Exported) { // nft(8) cannot load a set lookup of the quoted address
-		quotes := addrWithin(daddr, p)
-		quotes.exprs[0] = payload(expr.PayloadBaseTransportHeader, 8+daddr, 4, reg1)
-		marks = append(marks, newRule("other hosts accept only sources in the prefix",
-			slices.Concat([]match{icmpIs(unreachable), quotes}, reply, []match{fromQuoted()})...))
+		quotes := nft.AddrWithin(nft.Daddr, p)
+		quotes.Exprs[0] = nft.Payload(expr.PayloadBaseTransportHeader, 8+nft.Daddr, 4, nft.Reg1)
+		marks = append(marks, nft.NewRule("other hosts accept only sources in the prefix",
+			slices.Concat([]nft.Match{nft.ICMPIs(nft.ICMPUnreachable), quotes}, reply,
+				[]nft.Match{nft.FromQuoted()})...))
 	}
-	marks = append(marks, newRule("", append(reply, addrIn(saddr, setExported), mark)...))
-	var nat []rule
+	marks = append(marks, nft.NewRule("", append(reply, nft.AddrIn(nft.Saddr, setExported), mark)...))
+	var nat []nft.Rule
 	for _, link := range []string{Bridge, Tunnel} {
-		marks = append(marks, newRule("", iif(link), addrIn(daddr, setExported), mark))
+		marks = append(marks, nft.NewRule("", nft.Iif(link), nft.AddrIn(nft.Daddr, setExported), mark))
 		nat = append(nat,
-			newRule("", iif(link), addrIn(daddr, setExported), linkIn(expr.MetaKeyOIFNAME, setExits), masquerade))
+			nft.NewRule("", nft.Iif(link), nft.AddrIn(nft.Daddr, setExported), linkIn(expr.MetaKeyOIFNAME, setExits),
+				nft.Masquerade))
 	}
-	return []chain{
+	return []nft.Chain{
 		{
-			name:     "export-marks",
-			hook:     nftables.ChainHookPrerouting,
-			priority: *nftables.ChainPriorityNATDest + 10, // replies have their mesh address again
-			rules:    marks,
+			Name:     "export-marks",
+			Hook:     nftables.ChainHookPrerouting,
+			Priority: *nftables.ChainPriorityNATDest + 10, // replies have their mesh address again
+			Rules:    marks,
 		},
-		{name: "masqueraded", rules: []rule{
-			newRule("invalid, so not masqueraded", ctState(expr.CtStateBitINVALID|expr.CtStateBitUNTRACKED), drop),
-			newRule("", clampMSS()),
-			newRule("", unmark, accept),
+		{Name: "masqueraded", Rules: []nft.Rule{
+			nft.NewRule("invalid, so not masqueraded", nft.CtState(expr.CtStateBitINVALID|expr.CtStateBitUNTRACKED),
+				nft.Drop),
+			nft.NewRule("", nft.ClampMSS()),
+			nft.NewRule("", nft.Unmark, nft.Accept),
 		}},
 		{
-			name:     "export-nat",
-			nat:      true,
-			hook:     nftables.ChainHookPostrouting,
-			priority: *nftables.ChainPriorityNATSource + beforeFilter,
-			rules:    nat,
+			Name:     "export-nat",
+			NAT:      true,
+			Hook:     nftables.ChainHookPostrouting,
+			Priority: *nftables.ChainPriorityNATSource + beforeFilter,
+			Rules:    nat,
 		},
 		// Docker may enable forwarding while no router runs, and its containers must not lose their traffic then.
-		{name: "from-opened", rules: []rule{
-			newRule("", established(), back),
-			newRule("", translated(), back),
-			newRule("", oifPrefix(namePrefix), back),
-			newRule("the host is not a router", drop),
+		{Name: "from-opened", Rules: []nft.Rule{
+			nft.NewRule("", nft.Established(), nft.Return),
+			nft.NewRule("", nft.Translated(), nft.Return),
+			nft.NewRule("", nft.OifPrefix(namePrefix), nft.Return),
+			nft.NewRule("the host is not a router", nft.Drop),
 		}},
 	}
 }
 
 // linkIn looks up the name of the incoming or outgoing interface.
-func linkIn(key expr.MetaKey, set string) match {
-	return match{nil, []expr.Any{meta(key, reg1), lookup(set)}}
+func linkIn(key expr.MetaKey, set string) nft.Match {
+	return nft.Match{Exprs: []expr.Any{nft.Meta(key, nft.Reg1), nft.Lookup(set)}}
 }
 
 // notRoutable matches destinations that are not other machines: the host's own and broadcast addresses.
-func notRoutable() match {
-	return match{nil, []expr.Any{
-		&expr.Fib{Register: reg1, FlagDADDR: true, ResultADDRTYPE: true},
-		notEqual(binary.NativeEndian.AppendUint32(nil, unix.RTN_UNICAST)...),
+func notRoutable() nft.Match {
+	return nft.Match{Exprs: []expr.Any{
+		&expr.Fib{Register: nft.Reg1, FlagDADDR: true, ResultADDRTYPE: true},
+		nft.NotEqual(binary.NativeEndian.AppendUint32(nil, unix.RTN_UNICAST)...),
 	}}
 }

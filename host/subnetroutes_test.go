@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+
+	"weft/host/internal/nft"
 )
 
 // The packets of routes are tested with real tunnels in package integration.
@@ -44,7 +46,7 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 	}
 	h.sh("nft list table inet weft | sed 's/table inet weft/table inet copy/' | nft -c -f -")
 	written := func() (n uint32) {
-		h.in(func() { n, _ = generation() })
+		h.in(func() { n, _ = nft.Generation() })
 		return n
 	}
 	n := written()

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/google/nftables"
+
+	"weft/host/internal/nft"
 )
 
 // A host's part of the range can change arbitrarily: adjacent blocks are added and removed, and so
@@ -24,15 +26,15 @@ func TestOwnedRangesChange(t *testing.T) {
 		if err := h.trySet(); err != nil {
 			t.Fatalf("%v is not taken after %s: %v", h.c.Part, had, err)
 		}
-		want := table{family: nftables.TableFamilyINet, sets: []set{prefixSet(setPart, h.c.Part)}}
+		want := nft.Table{Family: nftables.TableFamilyINet, Sets: []nft.Set{prefixSet(setPart, h.c.Part)}}
 		h.in(func() {
-			have, err := want.read(newNft())
+			have, err := want.Read(nft.NewConn())
 			if err != nil {
 				t.Fatal(err)
 			}
-			have.sets = map[string]kernelSet{setPart: have.sets[setPart]}
-			have.chains = nil
-			if changed, err := want.write(newNft(), have); changed || err != nil {
+			have.Sets = map[string]nft.KernelSet{setPart: have.Sets[setPart]}
+			have.Chains = nil
+			if changed, err := want.Write(nft.NewConn(), have); changed || err != nil {
 				t.Fatalf("%v was set and is changed: %v", h.c.Part, err)
 			}
 		})
@@ -46,12 +48,12 @@ func TestSubnetOfAddressChanges(t *testing.T) {
 		c := Config{Local: []Local{{Veth: "vwe0000000001", Addrs: prefixes(a)}}}
 		for _, want := range []bool{true, false} {
 			h.in(func() {
-				conn := newNft()
-				have, err := c.bridgeTable().read(conn)
+				conn := nft.NewConn()
+				have, err := c.bridgeTable().Read(conn)
 				if err != nil {
 					t.Fatal(err)
 				}
-				if changed, err := c.bridgeTable().write(conn, have); changed != want || err != nil {
+				if changed, err := c.bridgeTable().Write(conn, have); changed != want || err != nil {
 					t.Errorf("%s: changed %t, want %t: %v", a, changed, want, err)
 				}
 			})

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // tap is a packet socket on the host's end of a container's veth pair. It receives the TCP SYNs and
@@ -126,8 +128,8 @@ func parseSegment(packet []byte) (segment, bool) {
 	}
 	tcp := packet[start:]
 	return segment{
-		from:  netip.AddrPortFrom(netip.AddrFrom4([4]byte(packet[saddr:])), binary.BigEndian.Uint16(tcp)),
-		to:    netip.AddrPortFrom(netip.AddrFrom4([4]byte(packet[daddr:])), binary.BigEndian.Uint16(tcp[2:])),
+		from:  netip.AddrPortFrom(netip.AddrFrom4([4]byte(packet[nft.Saddr:])), binary.BigEndian.Uint16(tcp)),
+		to:    netip.AddrPortFrom(netip.AddrFrom4([4]byte(packet[nft.Daddr:])), binary.BigEndian.Uint16(tcp[2:])),
 		flags: tcp[13],
 	}, true
 }
@@ -137,15 +139,15 @@ func (s segment) packet(seq uint32) []byte {
 	p := make([]byte, 2*headerSize)
 	ip, tcp := p[:headerSize], p[headerSize:]
 	ip[0], ip[3], ip[8], ip[9] = 0x45, byte(len(p)), 64, unix.IPPROTO_TCP
-	copy(ip[saddr:], s.from.Addr().AsSlice())
-	copy(ip[daddr:], s.to.Addr().AsSlice())
+	copy(ip[nft.Saddr:], s.from.Addr().AsSlice())
+	copy(ip[nft.Daddr:], s.to.Addr().AsSlice())
 	binary.BigEndian.PutUint16(ip[10:], internetChecksum(ip, 0))
 	binary.BigEndian.PutUint16(tcp, s.from.Port())
 	binary.BigEndian.PutUint16(tcp[2:], s.to.Port())
 	binary.BigEndian.PutUint32(tcp[4:], seq)
 	tcp[12], tcp[13], tcp[14] = headerSize/4<<4, s.flags, 0xff // data offset, flags, window
 	// The pseudo-header consists of both addresses, the protocol and the length.
-	binary.BigEndian.PutUint16(tcp[16:], internetChecksum(p[saddr:], unix.IPPROTO_TCP+headerSize))
+	binary.BigEndian.PutUint16(tcp[16:], internetChecksum(p[nft.Saddr:], unix.IPPROTO_TCP+headerSize))
 	return p
 }
 

@@ -10,6 +10,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // Mesh traffic bypasses conntrack unless a feature needs NAT or stateful filtering for one of its addresses. This file
@@ -36,11 +38,11 @@ func (c *Config) tracksSome() bool { return !c.tracksAll() && len(c.tracked()) >
 func (c *Config) mayTranslate() bool { return c.tracksAll() || c.tracksSome() }
 
 // trackedSets returns the sets that notrackRules refers to.
-func (c *Config) trackedSets() []set {
+func (c *Config) trackedSets() []nft.Set {
 	if !c.tracksSome() {
 		return nil
 	}
-	return []set{addrSet(setTracked, c.tracked())}
+	return []nft.Set{nft.AddrSet(setTracked, c.tracked())}
 }
 
 // without returns the addresses of a that are not in b.
@@ -54,49 +56,49 @@ func without(a, b []netip.Addr) []netip.Addr {
 
 // notrackRules exempt traffic between containers from conntrack and NAT. Traffic to the host is not mesh traffic.
 // They end the chain, whose later rules are about gossip and DNS.
-func (c *Config) notrackRules() (rs []rule) {
+func (c *Config) notrackRules() (rs []nft.Rule) {
 	if c.tracksAll() {
 		return nil
 	}
 	for _, link := range []string{Bridge, Tunnel} {
-		parts := []match{iif(link), c.inMesh(saddr), c.inMesh(daddr)}
+		parts := []nft.Match{nft.Iif(link), c.inMesh(nft.Saddr), c.inMesh(nft.Daddr)}
 		if c.tracksSome() {
-			parts = append(parts, addrNotIn(saddr, setTracked), addrNotIn(daddr, setTracked))
+			parts = append(parts, nft.AddrNotIn(nft.Saddr, setTracked), nft.AddrNotIn(nft.Daddr, setTracked))
 		}
-		rs = append(rs, newRule("", append(parts, notrack, accept)...))
+		rs = append(rs, nft.NewRule("", append(parts, nft.NoTrack, nft.Accept)...))
 	}
 	return rs
 }
 
 // inMesh matches the addresses of setMesh. Most meshes have one prefix, and a mask is much cheaper than a lookup.
-func (c *Config) inMesh(offset uint32) match {
+func (c *Config) inMesh(offset uint32) nft.Match {
 	if prefixes := merged(c.Covered); len(prefixes) == 1 {
-		return addrWithin(offset, prefixes[0])
+		return nft.AddrWithin(offset, prefixes[0])
 	}
-	return addrIn(offset, setMesh)
+	return nft.AddrIn(offset, setMesh)
 }
 
 const unicastIsRouted = "unicast is routed"
 
 // unicastOnArrival returns the first rules of the bridge's prerouting chain. If translated frames may be bridged,
 // frames that a container addresses to another port must be dropped before NAT, while the two still differ.
-func (c *Config) unicastOnArrival() []rule {
+func (c *Config) unicastOnArrival() []nft.Rule {
 	if !c.mayTranslate() {
 		return nil
 	}
-	forAnotherPort := metaIs(expr.MetaKeyPKTTYPE, unix.PACKET_OTHERHOST)
-	return []rule{newRule(unicastIsRouted, forAnotherPort, iifPrefix(vethPrefix), drop)}
+	forAnotherPort := nft.MetaIs(expr.MetaKeyPKTTYPE, unix.PACKET_OTHERHOST)
+	return []nft.Rule{nft.NewRule(unicastIsRouted, forAnotherPort, nft.IifPrefix(vethPrefix), nft.Drop)}
 }
 
 // unicastBetweenPorts returns the first rules for frames that the bridge forwards.
-func (c *Config) unicastBetweenPorts() []rule {
+func (c *Config) unicastBetweenPorts() []nft.Rule {
 	if !c.mayTranslate() {
-		return []rule{newRule(unicastIsRouted, unicastFrame(), drop)}
+		return []nft.Rule{nft.NewRule(unicastIsRouted, nft.UnicastFrame(), nft.Drop)}
 	}
-	return []rule{
-		newRule("translated", unicastFrame(), iifPrefix(vethPrefix), accept),
-		newRule(unicastIsRouted, unicastFrame(), drop),
-		newRule("own multicast, by hairpin", returnsToSender(setSenders), drop),
+	return []nft.Rule{
+		nft.NewRule("translated", nft.UnicastFrame(), nft.IifPrefix(vethPrefix), nft.Accept),
+		nft.NewRule(unicastIsRouted, nft.UnicastFrame(), nft.Drop),
+		nft.NewRule("own multicast, by hairpin", nft.ReturnsToSender(setSenders), nft.Drop),
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+
+	"weft/host/internal/nft"
 )
 
 func addresses(s ...string) (out []netip.Addr) {
@@ -105,7 +107,7 @@ func TestOnlyTrackedAddressesUseConntrack(t *testing.T) {
 	// The incremental path, which Set takes while Watch runs.
 	was := h.c
 	h.h.cache.config = &was
-	h.in(func() { h.h.cache.rules, _ = generation() })
+	h.in(func() { h.h.cache.rules, _ = nft.Generation() })
 	h.c.Tracked = addresses("10.32.0.2")
 	h.in(func() {
 		if done, err := h.h.setLocal(h.c); !done || err != nil {
@@ -146,28 +148,28 @@ func TestMeshTrafficBypassesConntrack(t *testing.T) {
 
 func TestExtraTable(t *testing.T) {
 	h := newTestHost(t)
-	empty := table{family: nftables.TableFamilyINet, suffix: "extra"}
+	empty := nft.Table{Family: nftables.TableFamilyINet, Suffix: "extra"}
 	small := empty
-	small.chains = []chain{{name: "post", nat: true, hook: nftables.ChainHookPostrouting, rules: []rule{
-		newRule("", translated(), isReply(), natTo(expr.NATTypeSourceNAT, Gateway)), newRule("", l4proto("tcp"), masquerade),
+	small.Chains = []nft.Chain{{Name: "post", NAT: true, Hook: nftables.ChainHookPostrouting, Rules: []nft.Rule{
+		nft.NewRule("", nft.Translated(), nft.IsReply(), nft.NATTo(expr.NATTypeSourceNAT, Gateway)), nft.NewRule("", nft.L4Proto("tcp"), nft.Masquerade),
 	}}}
 	large := empty
-	large.sets = []set{addrSet("some", addresses("10.32.0.1"))}
-	large.chains = []chain{
-		{name: "post", nat: true, hook: nftables.ChainHookPostrouting, rules: []rule{newRule("", jump("more"))}},
-		{name: "more", rules: []rule{newRule("", addrIn(saddr, "some"), back)}},
+	large.Sets = []nft.Set{nft.AddrSet("some", addresses("10.32.0.1"))}
+	large.Chains = []nft.Chain{
+		{Name: "post", NAT: true, Hook: nftables.ChainHookPostrouting, Rules: []nft.Rule{nft.NewRule("", nft.Jump("more"))}},
+		{Name: "more", Rules: []nft.Rule{nft.NewRule("", nft.AddrIn(nft.Saddr, "some"), nft.Return)}},
 	}
-	for i, want := range []table{small, large, small, empty, large} {
+	for i, want := range []nft.Table{small, large, small, empty, large} {
 		h.in(func() {
 			for _, differs := range []bool{true, false} {
-				conn := newNft()
-				have, err := want.read(conn)
-				if changed, werr := want.write(conn, have); changed != differs || err != nil || werr != nil {
+				conn := nft.NewConn()
+				have, err := want.Read(conn)
+				if changed, werr := want.Write(conn, have); changed != differs || err != nil || werr != nil {
 					t.Errorf("step %d: changed %t, want %t: %v, %v", i, changed, differs, err, werr)
 				}
 			}
 		})
-		if exists := strings.Contains(h.run("nft", "list", "tables"), "weft-extra"); exists != (want.chains != nil) {
+		if exists := strings.Contains(h.run("nft", "list", "tables"), "weft-extra"); exists != (want.Chains != nil) {
 			t.Errorf("step %d: the table exists: %t", i, exists)
 		}
 	}

@@ -9,6 +9,8 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // MaxBackends is the limit for Service.Backends.
@@ -77,82 +79,84 @@ const (
 )
 
 // serviceTable returns the table that translates virtual IPs. Its chains are the same for any number of services.
-func (c *Config) serviceTable() table {
+func (c *Config) serviceTable() nft.Table {
 	if len(c.balancing.tracked()) == 0 {
 		return emptyServiceTable
 	}
 	// A service with n backends has the indexes below n. Each rule either misses or picks one of those with equal
 	// probability, and rule n cannot miss.
-	var pick []rule
+	var pick []nft.Rule
 	for n := uint32(MaxBackends); n > 0; n-- {
-		pick = append(pick, newRule("", randomBackend(n), toBackend))
+		pick = append(pick, nft.NewRule("", randomBackend(n), toBackend))
 	}
 	t := c.serviceSets(c.balancing.services)
 	if c.balancing.usesAffinity() {
-		t.sets, t.chains = append(t.sets, pinMap()), []chain{pinChain()}
-		pick = slices.Insert(pick, 0, newRule("", addrIn(daddr, setAffinity), jump("pin")))
+		t.Sets, t.Chains = append(t.Sets, pinMap()), []nft.Chain{pinChain()}
+		pick = slices.Insert(pick, 0, nft.NewRule("", nft.AddrIn(nft.Daddr, setAffinity), nft.Jump("pin")))
 	}
-	t.chains = slices.Concat(t.chains, invalidSegmentChains(), []chain{
+	t.Chains = slices.Concat(t.Chains, invalidSegmentChains(), []nft.Chain{
 		{
-			name:     "prerouting",
-			nat:      true,
-			hook:     nftables.ChainHookPrerouting,
-			priority: *nftables.ChainPriorityNATDest + beforeFilter,
-			rules:    []rule{newRule("", iif(Bridge), addrWithin(daddr, VirtualRange), goTo("pick"))},
+			Name:     "prerouting",
+			NAT:      true,
+			Hook:     nftables.ChainHookPrerouting,
+			Priority: *nftables.ChainPriorityNATDest + beforeFilter,
+			Rules: []nft.Rule{nft.NewRule("", nft.Iif(Bridge), nft.AddrWithin(nft.Daddr, VirtualRange),
+				nft.GoTo("pick"))},
 		},
-		{name: "pick", rules: pick},
+		{Name: "pick", Rules: pick},
 		{
-			name:     "postrouting",
-			nat:      true,
-			hook:     nftables.ChainHookPostrouting,
-			priority: *nftables.ChainPriorityNATSource + beforeFilter,
+			Name:     "postrouting",
+			NAT:      true,
+			Hook:     nftables.ChainHookPostrouting,
+			Priority: *nftables.ChainPriorityNATSource + beforeFilter,
 			// A container would drop a packet from its own address.
-			rules: []rule{newRule("hairpin", pairIn(saddr, daddr, setSelf), natTo(expr.NATTypeSourceNAT, Gateway))},
+			Rules: []nft.Rule{nft.NewRule("hairpin",
+				nft.PairIn(nft.Saddr, nft.Daddr, setSelf), nft.NATTo(expr.NATTypeSourceNAT, Gateway))},
 		},
 	})
 	return t
 }
 
-var emptyServiceTable = table{family: nftables.TableFamilyINet, suffix: "services"}
+var emptyServiceTable = nft.Table{Family: nftables.TableFamilyINet, Suffix: "services"}
 
 // serviceSets returns the sets of the service table that weft fills, for some of the services.
-func (c *Config) serviceSets(services []Service) table {
-	self := newSet(setSelf, false, nftables.TypeIPAddr, nftables.TypeIPAddr)
+func (c *Config) serviceSets(services []Service) nft.Table {
+	self := nft.NewSet(setSelf, false, nftables.TypeIPAddr, nftables.TypeIPAddr)
 	for _, a := range c.localReplicas() {
-		self.put(nftables.SetElement{Key: slices.Concat(a.AsSlice(), a.AsSlice())})
+		self.Put(nftables.SetElement{Key: slices.Concat(a.AsSlice(), a.AsSlice())})
 	}
 	t := emptyServiceTable
-	t.sets = []set{backendMap(services), self}
+	t.Sets = []nft.Set{backendMap(services), self}
 	if c.balancing.usesAffinity() {
-		t.sets = append(t.sets, affinitySet(services))
+		t.Sets = append(t.Sets, affinitySet(services))
 	}
 	return t
 }
 
-func backendMap(services []Service) set {
-	backends := newSet(mapBackends, false, nftables.TypeIPAddr, nftables.TypeMark)
-	backends.data = nftables.TypeIPAddr
+func backendMap(services []Service) nft.Set {
+	backends := nft.NewSet(mapBackends, false, nftables.TypeIPAddr, nftables.TypeMark)
+	backends.Data = nftables.TypeIPAddr
 	for _, s := range services {
 		for i, b := range s.Backends {
 			key := binary.NativeEndian.AppendUint32(s.Addr.AsSlice(), uint32(i))
-			backends.put(nftables.SetElement{Key: key, Val: b.AsSlice()})
+			backends.Put(nftables.SetElement{Key: key, Val: b.AsSlice()})
 		}
 	}
 	return backends
 }
 
 // randomBackend loads the backend with a random index below n into reg1. It matches if the destination has one.
-func randomBackend(n uint32) match {
-	return match{[]string{"ip"}, []expr.Any{
-		network(daddr, 4, reg1),
-		&expr.Numgen{Register: afterWord, Modulus: n, Type: unix.NFT_NG_RANDOM},
-		&expr.Lookup{SourceRegister: reg1, DestRegister: reg1, IsDestRegSet: true, SetName: mapBackends},
+func randomBackend(n uint32) nft.Match {
+	return nft.Match{Needs: []string{"ip"}, Exprs: []expr.Any{
+		nft.Network(nft.Daddr, 4, nft.Reg1),
+		&expr.Numgen{Register: nft.AfterWord, Modulus: n, Type: unix.NFT_NG_RANDOM},
+		&expr.Lookup{SourceRegister: nft.Reg1, DestRegister: nft.Reg1, IsDestRegSet: true, SetName: mapBackends},
 	}}
 }
 
 // toBackend applies DNAT to the address in reg1.
-var toBackend = match{nil, []expr.Any{
-	&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: reg1},
+var toBackend = nft.Match{Exprs: []expr.Any{
+	&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: nft.Reg1},
 }}
 
 // localReplicas returns the replicas on this host, possibly with duplicates.
@@ -174,7 +178,7 @@ func (h *Host) changeServices(was, c Config) (written uint32, err error) {
 	}
 	old, now := was.balancing.services, c.balancing.services
 	before, after := changedServices(old, now), changedServices(now, old)
-	changed, err := h.tables.change(c.serviceSets(after), was.serviceSets(before).kernel())
+	changed, err := h.tables.Change(c.serviceSets(after), was.serviceSets(before).Kernel())
 	if err != nil || !slices.ContainsFunc(before, hasAffinity) {
 		return uint32(boolInt(changed)), err
 	}
@@ -207,25 +211,26 @@ func (c *Config) serviceRoutes() []route {
 }
 
 // refuseUnserved returns the rules that reject such packets. TCP gets a reset, because ICMP is rate-limited.
-func (c *Config) refuseUnserved() []rule {
+func (c *Config) refuseUnserved() []nft.Rule {
 	if c.balancing == nil {
 		return nil
 	}
 	const comment, portUnreachable = "service without backends", 3
-	reject := func(how expr.Reject) match { return match{nil, []expr.Any{&expr.Counter{}, &how}} }
-	virtual := addrWithin(daddr, VirtualRange)
-	return []rule{
-		newRule(comment, virtual, l4proto("tcp"), reject(expr.Reject{Type: unix.NFT_REJECT_TCP_RST})),
-		newRule(comment, virtual, reject(expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: portUnreachable})),
+	reject := func(how expr.Reject) nft.Match { return nft.Match{Exprs: []expr.Any{&expr.Counter{}, &how}} }
+	virtual := nft.AddrWithin(nft.Daddr, VirtualRange)
+	return []nft.Rule{
+		nft.NewRule(comment, virtual, nft.L4Proto("tcp"), reject(expr.Reject{Type: unix.NFT_REJECT_TCP_RST})),
+		nft.NewRule(comment, virtual, reject(expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: portUnreachable})),
 	}
 }
 
 // acceptResets lets the resets of refuseUnserved reach containers.
-func (c *Config) acceptResets() []rule {
+func (c *Config) acceptResets() []nft.Rule {
 	if c.balancing == nil {
 		return nil
 	}
-	return []rule{newRule("reset from a virtual IP", addrWithin(saddr, VirtualRange), l4proto("tcp"), accept)}
+	return []nft.Rule{nft.NewRule("reset from a virtual IP",
+		nft.AddrWithin(nft.Saddr, VirtualRange), nft.L4Proto("tcp"), nft.Accept)}
 }
 
 // resetPolicy returns the policy rule that routes those resets, given the one for local containers.

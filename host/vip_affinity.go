@@ -8,6 +8,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // With client affinity, the kernel pins a client to a random backend at its first connection, and weft only removes
@@ -26,45 +28,47 @@ func (b *balancing) usesAffinity() bool {
 	return b != nil && slices.ContainsFunc(b.services, hasAffinity)
 }
 
-func affinitySet(services []Service) set {
-	s := addrSet(setAffinity, nil)
+func affinitySet(services []Service) nft.Set {
+	s := nft.AddrSet(setAffinity, nil)
 	for _, service := range services {
 		if service.Affinity {
-			s.put(nftables.SetElement{Key: service.Addr.AsSlice()})
+			s.Put(nftables.SetElement{Key: service.Addr.AsSlice()})
 		}
 	}
 	return s
 }
 
-func pinMap() set {
-	s := newSet(mapPins, false, nftables.TypeIPAddr, nftables.TypeIPAddr)
-	s.data, s.dynamic = nftables.TypeIPAddr, true
+func pinMap() nft.Set {
+	s := nft.NewSet(mapPins, false, nftables.TypeIPAddr, nftables.TypeIPAddr)
+	s.Data, s.Dynamic = nftables.TypeIPAddr, true
 	return s
 }
 
 // pinChain translates to the client's pinned backend. It returns if there is no backend, or no room for the pin.
-func pinChain() chain {
-	toPinned := newRule("", match{[]string{"ip"}, []expr.Any{
-		network(saddr, 4, reg1),
-		network(daddr, 4, afterWord),
-		&expr.Lookup{SourceRegister: reg1, DestRegister: reg1, IsDestRegSet: true, SetName: mapPins},
+func pinChain() nft.Chain {
+	toPinned := nft.NewRule("", nft.Match{Needs: []string{"ip"}, Exprs: []expr.Any{
+		nft.Network(nft.Saddr, 4, nft.Reg1),
+		nft.Network(nft.Daddr, 4, nft.AfterWord),
+		&expr.Lookup{SourceRegister: nft.Reg1, DestRegister: nft.Reg1, IsDestRegSet: true, SetName: mapPins},
 	}}, toBackend)
-	rules := []rule{toPinned}
+	rules := []nft.Rule{toPinned}
 	// The backend passes through the packet's priority, which forwarding overwrites anyway, because nft 1.0.6 crashes
 	// when it lists a rule that stores the result of a lookup directly.
-	setPriority := &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: reg1, SourceRegister: true}
+	setPriority := &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: nft.Reg1, SourceRegister: true}
 	// As in the chain pick. Only the first addition has an effect, so concurrent first connections agree.
 	for n := uint32(MaxBackends); n > 0; n-- {
-		rules = append(rules, newRule("", randomBackend(n), match{nil, []expr.Any{
+		rules = append(rules, nft.NewRule("", randomBackend(n), nft.Match{Exprs: []expr.Any{
 			setPriority,
-			network(saddr, 4, reg1),
-			network(daddr, 4, afterWord),
-			meta(expr.MetaKeyPRIORITY, reg2),
-			&expr.Dynset{SrcRegKey: reg1, SrcRegData: reg2, SetName: mapPins, Operation: unix.NFT_DYNSET_OP_ADD},
+			nft.Network(nft.Saddr, 4, nft.Reg1),
+			nft.Network(nft.Daddr, 4, nft.AfterWord),
+			nft.Meta(expr.MetaKeyPRIORITY, nft.Reg2),
+			&expr.Dynset{SrcRegKey: nft.Reg1, SrcRegData: nft.Reg2, SetName: mapPins,
+				Operation: unix.NFT_DYNSET_OP_ADD},
 		}}))
 	}
-	resetPriority := match{nil, []expr.Any{&expr.Immediate{Register: reg1, Data: make([]byte, 4)}, setPriority}}
-	return chain{name: "pin", rules: append(rules, newRule("", resetPriority), toPinned)}
+	resetPriority := nft.Match{Exprs: []expr.Any{&expr.Immediate{Register: nft.Reg1, Data: make([]byte, 4)},
+		setPriority}}
+	return nft.Chain{Name: "pin", Rules: append(rules, nft.NewRule("", resetPriority), toPinned)}
 }
 
 // prunePins removes the pins whose backend is no longer healthy or whose client is gone. It reports whether that took
@@ -90,20 +94,20 @@ func (h *Host) prunePins(c Config) (changed bool, err error) {
 // keepPins removes all other pins.
 func (h *Host) keepPins(keep func(client, virtual, backend netip.Addr) bool) (changed bool, err error) {
 	have, want := emptyServiceTable, emptyServiceTable
-	have.sets, want.sets = []set{pinMap()}, []set{pinMap()}
-	pins, err := newNft().GetSetElements(pinMap().kernel(have.id()))
+	have.Sets, want.Sets = []nft.Set{pinMap()}, []nft.Set{pinMap()}
+	pins, err := nft.NewConn().GetSetElements(pinMap().Kernel(have.ID()))
 	if err != nil {
 		return false, fmt.Errorf("list elements of map %s: %w", mapPins, err)
 	}
 	for _, e := range pins {
 		e = nftables.SetElement{Key: e.Key, Val: e.Val}
-		have.sets[0].put(e)
+		have.Sets[0].Put(e)
 		if keep(addrOf(e.Key[:4]), addrOf(e.Key[4:]), addrOf(e.Val)) {
-			want.sets[0].put(e)
+			want.Sets[0].Put(e)
 		}
 	}
-	if len(want.sets[0].elements) >= maxPins {
+	if len(want.Sets[0].Elements) >= maxPins {
 		h.log.Warn("too many clients for weft.balance.affinity; further ones get random replicas", "limit", maxPins)
 	}
-	return h.tables.change(want, have.kernel())
+	return h.tables.Change(want, have.Kernel())
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // EndFlows ends flows through virtual IPs. UDP flows and unanswered TCP connection attempts whose backend is stale
@@ -85,29 +87,21 @@ const flagFIN, flagACK = 0x01, 0x10
 // would ignore it, but conntrack marks it invalid and does not translate it, so it provokes a valid reset.
 //
 // Dropping every invalid segment would harm direct connections that were opened before their address was tracked.
-func invalidSegmentChains() []chain {
+func invalidSegmentChains() []nft.Chain {
 	const comment = "invalid TCP segment"
-	return []chain{
-		{name: "segments", hook: nftables.ChainHookPrerouting, priority: *nftables.ChainPriorityMangle, rules: []rule{
-			newRule("", ctState(expr.CtStateBitINVALID), iif(Bridge), goTo("invalid")),
-		}},
-		{name: "invalid", rules: []rule{
+	return []nft.Chain{
+		{Name: "segments",
+			Hook: nftables.ChainHookPrerouting, Priority: *nftables.ChainPriorityMangle, Rules: []nft.Rule{
+				nft.NewRule("", nft.CtState(expr.CtStateBitINVALID), nft.Iif(Bridge), nft.GoTo("invalid")),
+			}},
+		{Name: "invalid", Rules: []nft.Rule{
 			// A FIN is also invalid if its connection has no entry, and then the client needs the reset.
-			newRule(comment, addrWithin(daddr, VirtualRange), tcpFlags(flagFIN, 0), drop),
+			nft.NewRule(comment, nft.AddrWithin(nft.Daddr, VirtualRange), nft.TCPFlags(flagFIN, 0), nft.Drop),
 			// The client's answer to a segment that kept the replica's address. An abort would also have ACK set.
-			newRule(comment, tcpFlags(flagRST|flagACK, flagRST), drop),
+			nft.NewRule(comment, nft.TCPFlags(flagRST|flagACK, flagRST), nft.Drop),
 			// From a replica that has connected to itself. A node would answer it.
-			newRule(comment, addrIs(daddr, Gateway), pairIn(saddr, saddr, setSelf), l4proto("tcp"), drop),
+			nft.NewRule(comment, nft.AddrIs(nft.Daddr, Gateway), nft.PairIn(nft.Saddr, nft.Saddr, setSelf),
+				nft.L4Proto("tcp"), nft.Drop),
 		}},
 	}
-}
-
-// tcpFlags matches segments in which, of the flags in mask, exactly those in want are set.
-func tcpFlags(mask, want byte) match {
-	const offset = 13
-	return match{[]string{"tcp"}, []expr.Any{
-		payload(expr.PayloadBaseTransportHeader, offset, 1, reg1),
-		&expr.Bitwise{SourceRegister: reg1, DestRegister: reg1, Len: 1, Mask: []byte{mask}, Xor: []byte{0}},
-		equal(want),
-	}}
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 func expectReset(t *testing.T, what string, c net.Conn) {
@@ -93,7 +95,7 @@ func sendOutOfWindow(t *testing.T, s *space, c, peer net.Conn) {
 	tcp := p[headerSize:]
 	binary.BigEndian.PutUint32(tcp[8:], seq+1)
 	binary.BigEndian.PutUint16(tcp[16:], 0)
-	binary.BigEndian.PutUint16(tcp[16:], internetChecksum(p[saddr:], unix.IPPROTO_TCP+uint32(len(tcp))))
+	binary.BigEndian.PutUint16(tcp[16:], internetChecksum(p[nft.Saddr:], unix.IPPROTO_TCP+uint32(len(tcp))))
 	if _, err := raw.WriteTo(tcp, &net.IPAddr{IP: to.Addr().AsSlice()}); err != nil {
 		t.Fatal(err)
 	}

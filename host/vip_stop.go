@@ -6,16 +6,18 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+
+	"weft/host/internal/nft"
 )
 
 // keepLocalReplicas restricts the virtual IPs to the replicas on this host, and ends the flows to all others. It
 // works from the kernel's table, because Stop may run in a process that has never called Set. mu is held.
 func (h *Host) keepLocalReplicas() error {
-	have, err := emptyServiceTable.read(newNft())
+	have, err := emptyServiceTable.Read(nft.NewConn())
 	if err != nil {
-		return fmt.Errorf("read table %s: %w", emptyServiceTable.name(), err)
+		return fmt.Errorf("read table %s: %w", emptyServiceTable.Name(), err)
 	}
-	backends, ok := have.sets[mapBackends]
+	backends, ok := have.Sets[mapBackends]
 	if !ok {
 		return nil
 	}
@@ -23,13 +25,13 @@ func (h *Host) keepLocalReplicas() error {
 		h.balancing = newBalancing(servicesOf(backends))
 	}
 	local := map[netip.Addr]bool{}
-	for _, e := range have.sets[setSelf].elements {
+	for _, e := range have.Sets[setSelf].Elements {
 		local[addrOf(e[0].Key[:4])] = true
 	}
 	want := emptyServiceTable
-	want.sets = []set{backendMap(h.balancing.onlyLocal(local))}
-	_, err = h.tables.change(want, kernelTable{sets: map[string]kernelSet{mapBackends: backends}})
-	if _, ok := have.sets[mapPins]; ok && err == nil {
+	want.Sets = []nft.Set{backendMap(h.balancing.onlyLocal(local))}
+	_, err = h.tables.Change(want, nft.KernelTable{Sets: map[string]nft.KernelSet{mapBackends: backends}})
+	if _, ok := have.Sets[mapPins]; ok && err == nil {
 		_, err = h.keepPins(func(_, _, backend netip.Addr) bool { return local[backend] })
 	}
 	remote := func(_, backend netip.Addr) bool { return !local[backend] }
@@ -37,9 +39,9 @@ func (h *Host) keepLocalReplicas() error {
 }
 
 // servicesOf is the inverse of backendMap.
-func servicesOf(backends kernelSet) (out []Service) {
+func servicesOf(backends nft.KernelSet) (out []Service) {
 	of := map[netip.Addr][]netip.Addr{}
-	for _, e := range backends.elements {
+	for _, e := range backends.Elements {
 		virtual := addrOf(e[0].Key[:4])
 		of[virtual] = append(of[virtual], addrOf(e[0].Val))
 	}

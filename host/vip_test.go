@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 const testVIP = "250.32.0.7"
@@ -101,16 +103,16 @@ func (h *testHost) setService(s Service) {
 		if !restarted {
 			was := *h.h.applied
 			was.balancing, h.h.cache.config = h.h.balancing, &was // as while Watch runs
-			h.h.cache.rules, _ = generation()
+			h.h.cache.rules, _ = nft.Generation()
 		}
 		if err := h.h.SetServices([]Service{s}); err != nil {
 			h.t.Error(err)
 		}
-		before, _ := generation()
+		before, _ := nft.Generation()
 		if err := h.h.Set(h.c); err != nil {
 			h.t.Error(err)
 		}
-		if after, _ := generation(); after != before && !restarted {
+		if after, _ := nft.Generation(); after != before && !restarted {
 			h.t.Errorf("Set changed the firewall after SetServices with %v", s)
 		}
 	})

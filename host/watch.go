@@ -13,6 +13,8 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // Watch calls poke when something changes that Set, Endpoints, Guests or UnderlayMTUs depend on: weft's
@@ -223,7 +225,7 @@ func ofFirewall(m syscall.NetlinkMessage) bool {
 	case unix.NFT_MSG_NEWTABLE, unix.NFT_MSG_DELTABLE, unix.NFT_MSG_NEWRULE, unix.NFT_MSG_DELRULE, unix.NFT_MSG_NEWSET,
 		unix.NFT_MSG_DELSET, unix.NFT_MSG_NEWSETELEM, unix.NFT_MSG_DELSETELEM:
 		table := firstString(m.Data)
-		return isOwnTable(table) || table == "filter" || table == "firewalld"
+		return nft.IsOwnTable(table) || table == "filter" || table == "firewalld"
 	}
 	return false
 }

@@ -1,4 +1,4 @@
-package host
+package nft
 
 import (
 	"encoding/binary"
@@ -34,20 +34,20 @@ type owner struct {
 	socket *netlink.Conn // of conn
 }
 
-// own makes this process the owner of the tables that w writes from now on. The error matches
+// Own makes this process the owner of the tables that w writes from now on. The error matches
 // [errors.ErrUnsupported] before Linux 6.9. It is idempotent.
-func (w *tableWriter) own() error {
+func (w *Writer) Own() error {
 	if w.owner != nil {
 		return nil
 	}
 	o := new(owner)
 	keep := func(c *netlink.Conn) error { o.socket = c; return nil }
 	var err error
-	if o.conn, err = nftables.New(nftables.AsLasting(), nftables.WithSockOptions(growBuffers, keep)); err != nil {
+	if o.conn, err = nftables.New(nftables.AsLasting(), nftables.WithSockOptions(GrowBuffers, keep)); err != nil {
 		return fmt.Errorf("open nftables: %w", err)
 	}
-	probe := table{family: nftables.TableFamilyINet, suffix: "check"}
-	err = o.transact(probe.id(), unix.NFT_MSG_NEWTABLE, unix.NFT_MSG_DELTABLE)
+	probe := Table{Family: nftables.TableFamilyINet, Suffix: "check"}
+	err = o.transact(probe.ID(), unix.NFT_MSG_NEWTABLE, unix.NFT_MSG_DELTABLE)
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) { // of flags that the kernel does not know
 		err = errors.ErrUnsupported
 	}
@@ -59,8 +59,8 @@ func (w *tableWriter) own() error {
 	return nil
 }
 
-// release gives up the ownership, and leaves the tables in place. It is idempotent.
-func (w *tableWriter) release() error {
+// Release gives up the ownership, and leaves the tables in place. It is idempotent.
+func (w *Writer) Release() error {
 	o := w.owner
 	if o == nil {
 		return nil
@@ -69,18 +69,18 @@ func (w *tableWriter) release() error {
 	return o.conn.CloseLasting()
 }
 
-// conn returns a connection that may change weft's tables, for one transaction.
-func (w *tableWriter) conn() *nftables.Conn {
+// Conn returns a connection that may change weft's tables, for one transaction.
+func (w *Writer) Conn() *nftables.Conn {
 	if w.owner == nil {
-		return newNft()
+		return NewConn()
 	}
 	_, _ = w.owner.drain() // after some errors, the library leaves replies unread
 	return w.owner.conn
 }
 
 // claim creates an empty table, or adopts one whose owner has exited. It is idempotent.
-func (o *owner) claim(t table) error {
-	err := o.transact(t.id(), unix.NFT_MSG_NEWTABLE)
+func (o *owner) claim(t Table) error {
+	err := o.transact(t.ID(), unix.NFT_MSG_NEWTABLE)
 	switch {
 	case errors.Is(err, unix.EOPNOTSUPP):
 		return errNotPersistent
@@ -93,46 +93,46 @@ func (o *owner) claim(t table) error {
 // standInSuffix ends the name of a table that filters while another is being replaced.
 const standInSuffix = "-next"
 
-// deleteStandIns deletes the copies that a process left behind when it died while replacing a table.
-func (w *tableWriter) deleteStandIns() error {
+// DeleteStandIns deletes the copies that a process left behind when it died while replacing a table.
+func (w *Writer) DeleteStandIns() error {
 	return w.deleteMatching(func(name string) bool { return strings.HasSuffix(name, standInSuffix) })
 }
 
 // replaceOwned recreates a table as an owned one. That takes several transactions, so a copy filters meanwhile. If
-// this process dies first, the next one deletes the copy: see deleteStandIns.
-func (w *tableWriter) replaceOwned(t table) error {
+// this process dies first, the next one deletes the copy: see DeleteStandIns.
+func (w *Writer) replaceOwned(t Table) error {
 	standIn := t
-	standIn.suffix = strings.TrimPrefix(t.suffix+standInSuffix, "-")
+	standIn.Suffix = strings.TrimPrefix(t.Suffix+standInSuffix, "-")
 	if err := w.fillOwned(standIn); err != nil {
 		return err
 	}
-	if err := w.delete(t.id()); err != nil {
+	if err := w.delete(t.ID()); err != nil {
 		return err
 	}
 	if err := w.fillOwned(t); err != nil {
 		return err
 	}
-	return w.delete(standIn.id())
+	return w.delete(standIn.ID())
 }
 
 // fillOwned claims and writes a table. The sets come first, because the kernel may activate new rules before the
 // elements that are added with them.
-func (w *tableWriter) fillOwned(t table) error {
-	have, err := t.read(newNft())
-	if err == nil && t.kernel().misfits(have) {
-		have, err = kernelTable{}, w.delete(t.id())
+func (w *Writer) fillOwned(t Table) error {
+	have, err := t.Read(NewConn())
+	if err == nil && t.Kernel().misfits(have) {
+		have, err = KernelTable{}, w.delete(t.ID())
 	}
 	if err == nil {
 		err = w.owner.claim(t)
 	}
-	if err == nil && len(have.chains) == 0 && len(t.sets) > 0 {
+	if err == nil && len(have.Chains) == 0 && len(t.Sets) > 0 {
 		sets := t
-		sets.chains = nil
-		_, err = sets.update(w.conn(), sets.kernel(), have)
-		have = sets.kernel()
+		sets.Chains = nil
+		_, err = sets.update(w.Conn(), sets.Kernel(), have)
+		have = sets.Kernel()
 	}
 	if err == nil {
-		_, err = t.update(w.conn(), t.kernel(), have)
+		_, err = t.update(w.Conn(), t.Kernel(), have)
 	}
 	return err
 }

@@ -1,0 +1,398 @@
+package nft
+
+import (
+	"encoding/binary"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+)
+
+// Rule is one nftables rule. host/testdata/ruleset.nft shows all as nft(8) lists them.
+type Rule struct {
+	Comment string
+	Exprs   []expr.Any
+}
+
+// Match is a part of a rule. Needs are protocol checks that must come first for
+// the offsets to mean what they should; a rule holds each only once.
+type Match struct {
+	Needs []string
+	Exprs []expr.Any
+}
+
+// NewRule joins matches; the last one is a verdict.
+func NewRule(comment string, parts ...Match) Rule {
+	r := Rule{Comment: comment}
+	var done []string
+	for _, p := range parts {
+		for _, n := range p.Needs {
+			if !slices.Contains(done, n) {
+				done = append(done, n)
+				r.Exprs = append(r.Exprs, protocols[n]...)
+			}
+		}
+		r.Exprs = append(r.Exprs, p.Exprs...)
+	}
+	return r
+}
+
+// Registers as nft(8) numbers them: 1 to 4 are 16 bytes each; 9 and 14 are the
+// second word of the first and the third of the second, where the next part of a
+// concatenation goes (each part is padded to words of 4 bytes).
+const (
+	Reg1      = unix.NFT_REG_1
+	Reg2      = unix.NFT_REG_2
+	AfterWord = unix.NFT_REG32_01
+	afterMAC  = unix.NFT_REG32_06
+)
+
+var protocols = map[string][]expr.Any{
+	"ip":     {Meta(expr.MetaKeyNFPROTO, Reg1), Equal(unix.NFPROTO_IPV4)},
+	"ip6":    {Meta(expr.MetaKeyNFPROTO, Reg1), Equal(unix.NFPROTO_IPV6)},
+	"tcp":    {Meta(expr.MetaKeyL4PROTO, Reg1), Equal(unix.IPPROTO_TCP)},
+	"udp":    {Meta(expr.MetaKeyL4PROTO, Reg1), Equal(unix.IPPROTO_UDP)},
+	"icmp":   {Meta(expr.MetaKeyL4PROTO, Reg1), Equal(unix.IPPROTO_ICMP)},
+	"icmpv6": {Meta(expr.MetaKeyL4PROTO, Reg1), Equal(unix.IPPROTO_ICMPV6)},
+	// In the bridge family a frame says by itself what it carries.
+	"frame arp": {Payload(expr.PayloadBaseLLHeader, 12, 2, Reg1), Equal(0x08, 0x06)},
+	"frame ip":  {Meta(expr.MetaKeyPROTOCOL, Reg1), Equal(0x08, 0x00)},
+}
+
+// Meta loads packet metadata into a register.
+func Meta(key expr.MetaKey, reg uint32) expr.Any { return &expr.Meta{Key: key, Register: reg} }
+
+// Payload loads bytes of a header into a register.
+func Payload(base expr.PayloadBase, offset, length, reg uint32) expr.Any {
+	return &expr.Payload{OperationType: expr.PayloadLoad, DestRegister: reg, Base: base, Offset: offset, Len: length}
+}
+
+// Equal ends the rule unless Reg1 holds data.
+func Equal(data ...byte) expr.Any {
+	return &expr.Cmp{Op: expr.CmpOpEq, Register: Reg1, Data: data}
+}
+
+// NotEqual ends the rule if Reg1 holds data.
+func NotEqual(data ...byte) expr.Any {
+	return &expr.Cmp{Op: expr.CmpOpNeq, Register: Reg1, Data: data}
+}
+
+// Lookup ends the rule unless the key that starts at Reg1 is in a set.
+func Lookup(set string) expr.Any { return &expr.Lookup{SourceRegister: Reg1, SetName: set} }
+
+// IfName is an interface's name as the kernel compares it.
+func IfName(name string) []byte { return append([]byte(name), make([]byte, 16-len(name))...) }
+
+// MetaIs matches packet metadata.
+func MetaIs(key expr.MetaKey, value ...byte) Match {
+	return Match{nil, []expr.Any{Meta(key, Reg1), Equal(value...)}}
+}
+
+// Iif matches the incoming interface by name.
+func Iif(name string) Match { return MetaIs(expr.MetaKeyIIFNAME, IfName(name)...) }
+
+// Oif matches the outgoing interface by name.
+func Oif(name string) Match { return MetaIs(expr.MetaKeyOIFNAME, IfName(name)...) }
+
+// IifPrefix matches the incoming interface by the start of its name.
+func IifPrefix(p string) Match { return MetaIs(expr.MetaKeyIIFNAME, []byte(p)...) }
+
+// OifPrefix matches the outgoing interface by the start of its name.
+func OifPrefix(p string) Match { return MetaIs(expr.MetaKeyOIFNAME, []byte(p)...) }
+
+// IifKind matches what came by an interface of a kind, as "bridge". The key is NFT_META_IIFKIND of
+// linux/netfilter/nf_tables.h.
+func IifKind(kind string) Match { return MetaIs(expr.MetaKey(26), IfName(kind)...) }
+
+// OifKind is like IifKind, for NFT_META_OIFKIND.
+func OifKind(kind string) Match { return MetaIs(expr.MetaKey(27), IfName(kind)...) }
+
+// Offsets of the addresses in the IPv4 and IPv6 headers.
+const (
+	Saddr, Daddr   = 12, 16
+	Saddr6, Daddr6 = 8, 24
+)
+
+// Network loads bytes of the IP header into a register.
+func Network(offset, length, reg uint32) expr.Any {
+	return Payload(expr.PayloadBaseNetworkHeader, offset, length, reg)
+}
+
+// NetworkIs compares bytes of the header of IPv4 or IPv6.
+func NetworkIs(proto string, offset uint32, value []byte) Match {
+	return Match{[]string{proto}, []expr.Any{Network(offset, uint32(len(value)), Reg1), Equal(value...)}}
+}
+
+// AddrIs matches an address of either family at an offset such as Saddr or Daddr6.
+func AddrIs(offset uint32, a netip.Addr) Match {
+	if a.Is6() {
+		return NetworkIs("ip6", offset, a.AsSlice())
+	}
+	return NetworkIs("ip", offset, a.AsSlice())
+}
+
+// AddrIsNot matches any other IPv4 address.
+func AddrIsNot(offset uint32, a netip.Addr) Match {
+	return Match{[]string{"ip"}, []expr.Any{Network(offset, 4, Reg1), NotEqual(a.AsSlice()...)}}
+}
+
+// AddrWithin matches an IPv4 prefix.
+func AddrWithin(offset uint32, p netip.Prefix) Match {
+	return Match{
+		[]string{"ip"},
+		[]expr.Any{
+			Network(offset, 4, Reg1),
+			&expr.Bitwise{
+				SourceRegister: Reg1,
+				DestRegister:   Reg1,
+				Len:            4,
+				Mask:           net.CIDRMask(p.Bits(), 32),
+				Xor:            make([]byte, 4),
+			},
+			Equal(p.Masked().Addr().AsSlice()...),
+		},
+	}
+}
+
+// NATTo applies source or destination NAT.
+func NATTo(which expr.NATType, a netip.Addr) Match {
+	return Match{nil, []expr.Any{
+		&expr.Immediate{Register: Reg1, Data: a.AsSlice()},
+		&expr.NAT{Type: which, Family: unix.NFPROTO_IPV4, RegAddrMin: Reg1}}}
+}
+
+// Addr6In matches an IPv6 prefix of whole bytes, as nft does it: by a shorter load.
+func Addr6In(offset uint32, p netip.Prefix) Match {
+	return NetworkIs("ip6", offset, p.Addr().AsSlice()[:p.Bits()/8])
+}
+
+// AddrIn matches an IPv4 address that is in a set.
+func AddrIn(offset uint32, set string) Match {
+	return Match{[]string{"ip"}, []expr.Any{Network(offset, 4, Reg1), Lookup(set)}}
+}
+
+// AddrNotIn matches an IPv4 address that is not in a set.
+func AddrNotIn(offset uint32, set string) Match {
+	return Match{
+		[]string{"ip"},
+		[]expr.Any{Network(offset, 4, Reg1), &expr.Lookup{SourceRegister: Reg1, SetName: set, Invert: true}},
+	}
+}
+
+// PairIn looks a concatenation of two addresses up.
+func PairIn(first, second uint32, set string) Match {
+	return Match{[]string{"ip"}, []expr.Any{Network(first, 4, Reg1), Network(second, 4, AfterWord), Lookup(set)}}
+}
+
+// TransportIs compares bytes of the header behind that of IP; protocols says which it is.
+func TransportIs(offset uint32, value []byte, protocols ...string) Match {
+	return Match{
+		protocols,
+		[]expr.Any{Payload(expr.PayloadBaseTransportHeader, offset, uint32(len(value)), Reg1), Equal(value...)},
+	}
+}
+
+// PortBytes returns a port in network byte order.
+func PortBytes(port int) []byte { return binary.BigEndian.AppendUint16(nil, uint16(port)) }
+
+// Sport matches the source port of "tcp" or "udp".
+func Sport(proto string, port int) Match { return TransportIs(0, PortBytes(port), proto) }
+
+// Dport matches the destination port of "tcp" or "udp".
+func Dport(proto string, port int) Match { return TransportIs(2, PortBytes(port), proto) }
+
+// SetDport rewrites the destination port statelessly and updates the checksum. Unlike with NAT, two hosts that
+// use the same source and destination port do not create colliding conntrack entries.
+func SetDport(proto string, port int) Match { return writePort(proto, 2, port) }
+
+// SetSport is SetDport for the source port.
+func SetSport(proto string, port int) Match { return writePort(proto, 0, port) }
+
+func writePort(proto string, offset uint32, port int) Match {
+	checksum := map[string]uint32{"udp": 6, "tcp": 16}[proto]
+	return Match{[]string{proto}, []expr.Any{
+		&expr.Immediate{Register: Reg1, Data: PortBytes(port)},
+		&expr.Payload{OperationType: expr.PayloadWrite, SourceRegister: Reg1, Base: expr.PayloadBaseTransportHeader,
+			Offset: offset, Len: 2, CsumType: expr.CsumTypeInet, CsumOffset: checksum}}}
+}
+
+// Types of ICMP. Path MTU discovery needs unreachable.
+const (
+	ICMPUnreachable  = 3
+	ICMPEchoRequest  = 8
+	ICMPTimeExceeded = 11
+	ICMP6EchoRequest = 128
+)
+
+// ICMPIs matches a type of ICMP.
+func ICMPIs(typ byte) Match { return TransportIs(0, []byte{typ}, "ip", "icmp") }
+
+// ICMP6Is matches a type of ICMPv6.
+func ICMP6Is(typ byte) Match { return TransportIs(0, []byte{typ}, "ip6", "icmpv6") }
+
+// FromQuoted sets an ICMP error's source address to the destination of the packet that it quotes.
+func FromQuoted() Match {
+	return Match{
+		[]string{"ip", "icmp"},
+		[]expr.Any{
+			Payload(expr.PayloadBaseTransportHeader, 8+Daddr, 4, Reg1),
+			&expr.Payload{
+				OperationType:  expr.PayloadWrite,
+				SourceRegister: Reg1,
+				Base:           expr.PayloadBaseNetworkHeader,
+				Offset:         Saddr,
+				Len:            4,
+				CsumType:       expr.CsumTypeInet,
+				CsumOffset:     10,
+				CsumFlags:      unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR,
+			},
+		},
+	}
+}
+
+// ClampMSS clamps the MSS of new TCP connections to the route's MTU, so that neither end depends on ICMP errors.
+func ClampMSS() Match {
+	const flags, syn, mss = 13, 2, 2 // offset and bit in the TCP header; kind of the option
+	return Match{[]string{"tcp"}, []expr.Any{
+		Payload(expr.PayloadBaseTransportHeader, flags, 1, Reg1),
+		&expr.Bitwise{SourceRegister: Reg1, DestRegister: Reg1, Len: 1, Mask: []byte{syn}, Xor: []byte{0}},
+		NotEqual(0),
+		&expr.Rt{Register: Reg1, Key: expr.RtTCPMSS},
+		&expr.Byteorder{SourceRegister: Reg1, DestRegister: Reg1, Op: expr.ByteorderHton, Len: 2, Size: 2},
+		&expr.Exthdr{SourceRegister: Reg1, Type: mss, Offset: 2, Len: 2, Op: expr.ExthdrOpTcpopt}}}
+}
+
+// TCPFlags matches segments in which, of the flags in mask, exactly those in want are set.
+func TCPFlags(mask, want byte) Match {
+	const offset = 13
+	return Match{[]string{"tcp"}, []expr.Any{
+		Payload(expr.PayloadBaseTransportHeader, offset, 1, Reg1),
+		&expr.Bitwise{SourceRegister: Reg1, DestRegister: Reg1, Len: 1, Mask: []byte{mask}, Xor: []byte{0}},
+		Equal(want),
+	}}
+}
+
+// L4Proto matches a transport protocol: "tcp", "udp" or "icmp".
+func L4Proto(name string) Match { return Match{Needs: []string{name}} }
+
+// ctHas matches if any of the bits is set in a conntrack field.
+func ctHas(key expr.CtKey, bits uint32) Match {
+	mask := binary.NativeEndian.AppendUint32(nil, bits)
+	return Match{nil, []expr.Any{
+		&expr.Ct{Key: key, Register: Reg1},
+		&expr.Bitwise{SourceRegister: Reg1, DestRegister: Reg1, Len: 4, Mask: mask, Xor: make([]byte, 4)},
+		NotEqual(0, 0, 0, 0)}}
+}
+
+// CtState matches any of the states in bits, such as expr.CtStateBitRELATED.
+func CtState(bits uint32) Match { return ctHas(expr.CtKeySTATE, bits) }
+
+// Established matches packets that belong or are related to a tracked connection.
+func Established() Match { return CtState(expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED) }
+
+// statusDNAT is IPS_DST_NAT of linux/netfilter/nf_conntrack_common.h.
+const statusDNAT = 1 << 5
+
+// Translated matches both directions of connections to which DNAT was applied.
+func Translated() Match { return ctHas(expr.CtKeySTATUS, statusDNAT) }
+
+// IsReply matches packets in the reply direction of their connection.
+func IsReply() Match {
+	return Match{nil, []expr.Any{&expr.Ct{Key: expr.CtKeyDIRECTION, Register: Reg1}, Equal(1)}}
+}
+
+// NotRoot matches packets from sockets of users other than root. Packets generated by the kernel have no socket.
+func NotRoot() Match {
+	return Match{nil, []expr.Any{Meta(expr.MetaKeySKUID, Reg1), NotEqual(0, 0, 0, 0)}}
+}
+
+// NotForUs matches broadcast and multicast frames, which are bridged rather than routed.
+func NotForUs() Match {
+	return Match{nil, []expr.Any{Meta(expr.MetaKeyPKTTYPE, Reg1), NotEqual(unix.PACKET_HOST)}}
+}
+
+// UnicastFrame has the group bit of the destination MAC clear.
+func UnicastFrame() Match {
+	return Match{
+		nil,
+		[]expr.Any{
+			Payload(expr.PayloadBaseLLHeader, 0, 6, Reg1),
+			&expr.Bitwise{
+				SourceRegister: Reg1,
+				DestRegister:   Reg1,
+				Len:            6,
+				Mask:           []byte{1, 0, 0, 0, 0, 0},
+				Xor:            make([]byte, 6),
+			},
+			Equal(0, 0, 0, 0, 0, 0),
+		},
+	}
+}
+
+// SenderIn looks up the port, the MAC and the IPv4 address that a frame (ARP or
+// IPv4, by proto) claims to come from.
+func SenderIn(proto, set string) Match {
+	offset := map[string]uint32{"arp": 14, "ip": Saddr}[proto]
+	return Match{
+		[]string{"frame " + proto},
+		[]expr.Any{
+			Meta(expr.MetaKeyIIFNAME,
+				Reg1),
+			Payload(expr.PayloadBaseLLHeader, 6, 6, Reg2),
+			Network(offset, 4, afterMAC),
+			Lookup(set),
+		},
+	}
+}
+
+// ReturnsToSender matches an IPv4 frame that is about to leave by the port from which it came.
+func ReturnsToSender(senders string) Match {
+	m := SenderIn("ip", senders)
+	m.Exprs[0] = Meta(expr.MetaKeyOIFNAME, Reg1)
+	return m
+}
+
+// MarkFrom gives a frame the mark that a map has for its source.
+func MarkFrom(mapName string) Match {
+	return Match{[]string{"frame ip"}, []expr.Any{Network(Saddr, 4, Reg1),
+		&expr.Lookup{SourceRegister: Reg1, DestRegister: Reg1, IsDestRegSet: true, SetName: mapName}, SetMark}}
+}
+
+// ReceiverIn looks up the port that a frame leaves by, with its mark.
+func ReceiverIn(set string) Match {
+	return Match{nil, []expr.Any{Meta(expr.MetaKeyOIFNAME, Reg1), Meta(expr.MetaKeyMARK, Reg2), Lookup(set)}}
+}
+
+// Statements that change the packet mark.
+var (
+	SetMark = &expr.Meta{Key: expr.MetaKeyMARK, Register: Reg1, SourceRegister: true}
+	// Unmark clears the mark, so that other programs' rules do not see it.
+	Unmark = Match{nil, []expr.Any{&expr.Immediate{Register: Reg1, Data: make([]byte, 4)}, SetMark}}
+)
+
+// Verdicts and other final statements.
+var (
+	Accept  = Match{nil, []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}}}
+	Drop    = Match{nil, []expr.Any{&expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop}}} // see Host.Dropped
+	NoTrack = Match{nil, []expr.Any{&expr.Notrack{}}}
+	// Refuse rejects with ICMP host unreachable. An unreachable route would be rate-limited to half as many
+	// errors.
+	Refuse = Match{
+		[]string{"ip"},
+		[]expr.Any{&expr.Counter{}, &expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: 1}},
+	}
+	Return     = Match{nil, []expr.Any{&expr.Verdict{Kind: expr.VerdictReturn}}} // to the rule after the jump
+	Masquerade = Match{nil, []expr.Any{&expr.Masq{}}}
+)
+
+// GoTo continues in a chain, and does not come back.
+func GoTo(chain string) Match {
+	return Match{nil, []expr.Any{&expr.Verdict{Kind: expr.VerdictGoto, Chain: chain}}}
+}
+
+// Jump continues in a chain, and comes back if that has no verdict.
+func Jump(chain string) Match {
+	return Match{nil, []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: chain}}}
+}

@@ -1,0 +1,90 @@
+package nft
+
+import (
+	"net/netip"
+	"sync/atomic"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
+)
+
+// Set is a wanted nftables set.
+type Set struct {
+	Name     string
+	interval bool
+	Types    []nftables.SetDatatype // more than one: a concatenation
+	Data     nftables.SetDatatype   // of a map
+	Elements map[string]Element     // by KeyOf
+	// Packed lists the fields of a key that is declared as a single value of their total size.
+	Packed []nftables.SetDatatype
+	// Dynamic marks a set that rules fill. Its elements are neither read nor reconciled, and the kernel limits them
+	// to size, or to 65,535 if that is 0.
+	Dynamic bool
+	Size    uint32
+	Timeout time.Duration // after which an element that no rule has updated expires; 0: never
+}
+
+// Element is one element, as the kernel has it: an interval of a single field is two there.
+type Element []nftables.SetElement
+
+// KeyOf is the same for elements of one set that are the same.
+func KeyOf(e Element) string {
+	b := make([]byte, 0, 64)
+	for _, part := range e {
+		b = append(append(append(b, part.Key...), part.KeyEnd...), part.Val...)
+		b = append(b, byte(boolInt(part.IntervalEnd)))
+	}
+	return string(b)
+}
+
+// NewSet returns an empty set. With interval, its elements are ranges.
+func NewSet(name string, interval bool, types ...nftables.SetDatatype) Set {
+	return Set{Name: name, interval: interval, Types: types, Elements: map[string]Element{}}
+}
+
+// Put adds one element.
+func (s Set) Put(e ...nftables.SetElement) { s.Elements[KeyOf(e)] = e }
+
+// Kernel returns the set's definition in t, without its elements.
+func (s Set) Kernel(t *nftables.Table) *nftables.Set {
+	k := &nftables.Set{
+		Table:         t,
+		Name:          s.Name,
+		KeyType:       s.Types[0],
+		Interval:      s.interval,
+		Concatenation: len(s.Types) > 1,
+		Dynamic:       s.Dynamic,
+		Size:          s.Size,
+		HasTimeout:    s.Timeout > 0,
+		Timeout:       s.Timeout,
+	}
+	if k.Concatenation {
+		k.KeyType = nftables.MustConcatSetType(s.Types...)
+	}
+	if k.KeyType.Name == nftables.TypeIFName.Name { // otherwise nft(8) lists the names as empty
+		k.KeyByteOrder = binaryutil.NativeEndian
+	}
+	if s.Data.Bytes > 0 {
+		k.IsMap, k.DataType = true, s.Data
+	}
+	return k
+}
+
+// lastSetID numbers new sets. The library's own counter is not safe for concurrent use.
+var lastSetID atomic.Uint32
+
+// AddSet adds the creation of an empty set to the connection's batch.
+func AddSet(conn *nftables.Conn, s *nftables.Set) error {
+	s.ID = lastSetID.Add(1)
+	return conn.AddSet(s, nil)
+}
+
+// AddrSet holds single IPv4 addresses.
+func AddrSet(name string, addrs []netip.Addr) Set {
+	s := NewSet(name, false, nftables.TypeIPAddr)
+	for _, a := range addrs {
+		s.Put(nftables.SetElement{Key: a.AsSlice()})
+	}
+	return s
+}

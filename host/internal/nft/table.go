@@ -1,0 +1,399 @@
+package nft
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"hash/maphash"
+	"slices"
+	"strings"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/google/nftables/userdata"
+	"golang.org/x/sys/unix"
+)
+
+// Table is a wanted nftables table.
+type Table struct {
+	Family nftables.TableFamily
+	Suffix string // the table is named weft-SUFFIX; empty: weft
+	Sets   []Set
+	Chains []Chain
+	// Objects are stateful objects that rules refer to. They are created with the table, and never compared.
+	Objects []nftables.NamedObj
+}
+
+// Chain is a chain with its rules; hook nil: only reached by goto or jump.
+type Chain struct {
+	Name     string
+	NAT      bool // of type nat: sees only the first packet of each tracked connection
+	Route    bool // of type route: a packet whose addresses or mark it changes is routed again
+	Hook     *nftables.ChainHook
+	Priority nftables.ChainPriority
+	Rules    []Rule
+}
+
+// Kernel returns the chain's definition in t, without its rules.
+func (c Chain) Kernel(t *nftables.Table) *nftables.Chain {
+	k := &nftables.Chain{Table: t, Name: c.Name}
+	if c.Hook != nil {
+		policy := nftables.ChainPolicyAccept
+		k.Type, k.Hooknum, k.Priority, k.Policy = nftables.ChainTypeFilter, c.Hook, &c.Priority, &policy
+		if c.NAT {
+			k.Type = nftables.ChainTypeNAT
+		} else if c.Route {
+			k.Type = nftables.ChainTypeRoute
+		}
+	}
+	return k
+}
+
+// TableName is the name of the two main tables, and the prefix of the others.
+const TableName = "weft"
+
+// IsOwnTable reports whether a table belongs to weft.
+func IsOwnTable(name string) bool { return name == TableName || strings.HasPrefix(name, TableName+"-") }
+
+// FamilyNames has the families that weft uses, as nft(8) names them.
+var FamilyNames = map[nftables.TableFamily]string{nftables.TableFamilyIPv4: "ip", nftables.TableFamilyIPv6: "ip6",
+	nftables.TableFamilyINet: "inet", nftables.TableFamilyBridge: "bridge"}
+
+// ID identifies the table to the kernel.
+func (t Table) ID() *nftables.Table {
+	if t.Suffix == "" {
+		return &nftables.Table{Family: t.Family, Name: TableName}
+	}
+	return &nftables.Table{Family: t.Family, Name: TableName + "-" + t.Suffix}
+}
+
+// Name returns the table's family and name, as nft(8) lists them.
+func (t Table) Name() string { return FamilyNames[t.Family] + " " + t.ID().Name }
+
+// KernelTable is a table as the kernel has it, in a form to compare.
+type KernelTable struct {
+	Chains map[string]kernelChain
+	Sets   map[string]KernelSet
+}
+
+type kernelChain struct {
+	base  string   // baseOf
+	rules []string // RuleKey of each
+}
+
+// KernelSet is a set as the kernel has it.
+type KernelSet struct {
+	Def      string // DefOf
+	Elements map[string]Element
+}
+
+// Kernel is the table as the kernel has it once it is written.
+func (t Table) Kernel() KernelTable {
+	k := KernelTable{map[string]kernelChain{}, map[string]KernelSet{}}
+	for _, c := range t.Chains {
+		kc := kernelChain{base: baseOf(c.Kernel(nil))}
+		for _, r := range c.Rules {
+			kc.rules = append(kc.rules, RuleKey(t.Family, r.Exprs))
+		}
+		k.Chains[c.Name] = kc
+	}
+	for _, s := range t.Sets {
+		k.Sets[s.Name] = KernelSet{DefOf(s.Kernel(nil)), s.Elements}
+	}
+	return k
+}
+
+func (k KernelTable) isEmpty() bool { return len(k.Chains)+len(k.Sets) == 0 }
+
+var digestSeed = maphash.MakeSeed()
+
+// digest summarizes a table. It has a sum of hashes for each set, by name, and one for the chains, under "". Adding
+// or deleting an element changes its set's sum by the element's hash, so partial updates can maintain a digest.
+type digest map[string]uint64
+
+// change updates d for a change of some parts of its table.
+func (d digest) change(from, to digest) {
+	for part, sum := range to {
+		d[part] += sum
+	}
+	for part, sum := range from {
+		if d[part] -= sum; d[part] == 0 {
+			delete(d, part)
+		}
+	}
+}
+
+// digest returns the digest of k, a state of t or of some of its sets. The elements of dynamic sets do not count.
+func (t Table) digest(k KernelTable) digest {
+	d := digest{}
+	hash := func(s string) uint64 { return maphash.String(digestSeed, s) }
+	for name, c := range k.Chains {
+		d[""] += hash(name + " " + c.base + " " + strings.Join(c.rules, " "))
+	}
+	dynamic := map[string]bool{}
+	for _, s := range t.Sets {
+		dynamic[s.Name] = s.Dynamic
+	}
+	for name, s := range k.Sets {
+		sum := hash(s.Def)
+		if !dynamic[name] {
+			for key := range s.Elements {
+				sum += hash(key)
+			}
+		}
+		d[name] = sum
+	}
+	return d
+}
+
+// Read returns what the kernel has in t's place; it is empty if there is no such table.
+func (t Table) Read(conn *nftables.Conn) (KernelTable, error) { return t.readExcept(conn, nil) }
+
+// readExcept is Read, but takes some sets from known, because listing a large set is slow.
+func (t Table) readExcept(conn *nftables.Conn, known map[string]KernelSet) (KernelTable, error) {
+	id, family := t.ID(), t.Family
+	k := KernelTable{map[string]kernelChain{}, map[string]KernelSet{}}
+	if _, err := conn.ListTableOfFamily(id.Name, family); errors.Is(err, unix.ENOENT) {
+		return k, nil
+	}
+	chains, err := ReadChains(conn, func(c *nftables.Chain) bool {
+		return c.Table.Name == id.Name && c.Table.Family == family
+	})
+	if err != nil {
+		return k, err
+	}
+	for _, c := range chains {
+		kc := kernelChain{base: baseOf(c.Chain)}
+		for _, r := range c.Rules {
+			kc.rules = append(kc.rules, RuleKey(family, r.Exprs))
+		}
+		k.Chains[c.Name] = kc
+	}
+	sets, err := conn.GetSets(id)
+	if err != nil {
+		return k, fmt.Errorf("list sets: %w", err)
+	}
+	for _, s := range sets {
+		if s.Anonymous {
+			continue // part of a rule that is not ours
+		}
+		if s.Dynamic {
+			k.Sets[s.Name] = KernelSet{Def: DefOf(s)}
+			continue
+		}
+		if same, ok := known[s.Name]; ok {
+			k.Sets[s.Name] = same
+			continue
+		}
+		es, err := conn.GetSetElements(s)
+		if err != nil {
+			return k, fmt.Errorf("list elements of set %s: %w", s.Name, err)
+		}
+		k.Sets[s.Name] = KernelSet{DefOf(s), whole(es)}
+	}
+	return k, nil
+}
+
+// whole groups the start and end of each single-field interval, which must be added and deleted together: the
+// kernel treats an insertion at a leftover end as an overlap.
+func whole(es []nftables.SetElement) map[string]Element {
+	size := 1
+	if slices.ContainsFunc(es, func(e nftables.SetElement) bool { return e.IntervalEnd }) {
+		size = 2
+		slices.SortFunc(es, func(a, b nftables.SetElement) int { // neighbours share a key
+			return cmp.Or(bytes.Compare(a.Key, b.Key), boolInt(b.IntervalEnd)-boolInt(a.IntervalEnd))
+		})
+	}
+	out := make(map[string]Element, len(es))
+	for e := range slices.Chunk(es, size) {
+		out[KeyOf(e)] = e
+	}
+	return out
+}
+
+// elementsPerMessage keeps a message's list of elements below the 64 KiB that a
+// netlink attribute can hold. It is even, for intervals.
+const elementsPerMessage = 200
+
+// Write reconciles a table without an owner in one atomic transaction, and reports whether anything changed. A table
+// without chains and sets is deleted.
+func (t Table) Write(conn *nftables.Conn, have KernelTable) (changed bool, err error) {
+	want := t.Kernel()
+	if want.misfits(have) {
+		conn.DelTable(t.ID())
+		if have = (KernelTable{}); want.isEmpty() {
+			return true, conn.Flush()
+		}
+	}
+	if have.isEmpty() && !want.isEmpty() {
+		conn.AddTable(t.ID())
+	}
+	return t.update(conn, want, have)
+}
+
+// update is Write for a table that exists, and whose chains and sets are of the right kinds. want is t.Kernel().
+//
+// Set elements are updated individually. Recreating a set would drop packets, because the kernel (pipapo) fills it
+// only after switching to the new rules.
+func (t Table) update(conn *nftables.Conn, want, have KernelTable) (changed bool, err error) {
+	in := t.ID()
+	if have.isEmpty() {
+		for _, o := range t.Objects {
+			o.Table = in
+			conn.AddObj(&o)
+		}
+	}
+	var errs []error
+	for _, s := range t.Sets {
+		was, exists := have.Sets[s.Name]
+		if !exists {
+			errs = append(errs, AddSet(conn, s.Kernel(in)))
+		}
+		gone, more := missing(was.Elements, s.Elements), missing(s.Elements, was.Elements)
+		for part := range slices.Chunk(gone, elementsPerMessage) {
+			errs = append(errs, conn.SetDeleteElements(s.Kernel(in), part))
+		}
+		for part := range slices.Chunk(more, elementsPerMessage) {
+			errs = append(errs, conn.SetAddElements(s.Kernel(in), part))
+		}
+		changed = changed || !exists || len(gone)+len(more) > 0
+	}
+	for _, c := range t.Chains { // all before any rule: rules name chains
+		if _, exists := have.Chains[c.Name]; !exists {
+			conn.AddChain(c.Kernel(in))
+			changed = true
+		}
+	}
+	for _, c := range t.Chains {
+		if !slices.Equal(have.Chains[c.Name].rules, want.Chains[c.Name].rules) {
+			c.Fill(conn, in)
+			changed = true
+		}
+	}
+	changed = want.deleteOthers(conn, in, have) || changed
+	if err := errors.Join(errs...); err != nil || !changed {
+		return false, err
+	}
+	return true, conn.Flush()
+}
+
+// deleteOthers deletes the chains and sets of have that are not in want, and reports whether there are any.
+func (want KernelTable) deleteOthers(conn *nftables.Conn, in *nftables.Table, have KernelTable) (found bool) {
+	var chains []*nftables.Chain
+	for name := range have.Chains {
+		if _, ok := want.Chains[name]; !ok {
+			chains = append(chains, &nftables.Chain{Table: in, Name: name})
+		}
+	}
+	for _, c := range chains { // first, because rules refer to sets and chains
+		conn.FlushChain(c)
+	}
+	for name := range have.Sets {
+		if _, ok := want.Sets[name]; !ok {
+			conn.DelSet(&nftables.Set{Table: in, Name: name})
+			found = true
+		}
+	}
+	for _, c := range chains {
+		conn.DelChain(c)
+	}
+	return found || len(chains) > 0
+}
+
+// misfits reports whether have must be deleted as a whole: it is not wanted, or a chain or set is of another kind.
+func (want KernelTable) misfits(have KernelTable) bool {
+	for name, c := range have.Chains {
+		if w, ok := want.Chains[name]; ok && w.base != c.base {
+			return true
+		}
+	}
+	for name, s := range have.Sets {
+		if w, ok := want.Sets[name]; ok && w.Def != s.Def {
+			return true
+		}
+	}
+	return want.isEmpty() && !have.isEmpty()
+}
+
+// missing are the parts of the elements of a that b lacks, in order: nft(8) lists them in the order
+// in which they came.
+func missing(a, b map[string]Element) (out []nftables.SetElement) {
+	var keys []string
+	for key := range a {
+		if _, ok := b[key]; !ok {
+			keys = append(keys, key)
+		}
+	}
+	slices.Sort(keys)
+	for _, key := range keys {
+		out = append(out, a[key]...)
+	}
+	return out
+}
+
+// Fill replaces the chain's rules.
+func (c Chain) Fill(conn *nftables.Conn, in *nftables.Table) {
+	conn.FlushChain(c.Kernel(in))
+	for _, r := range c.Rules {
+		k := &nftables.Rule{Table: in, Chain: c.Kernel(in), Exprs: r.Exprs}
+		if r.Comment != "" {
+			k.UserData = userdata.AppendString(nil, userdata.TypeComment, r.Comment)
+		}
+		conn.AddRule(k)
+	}
+}
+
+func baseOf(c *nftables.Chain) string {
+	if c.Hooknum == nil {
+		return ""
+	}
+	return fmt.Sprintf("type %s hook %d priority %d policy %d", c.Type, *c.Hooknum, *c.Priority, *c.Policy)
+}
+
+// DefOf is equal for sets whose keys have the same type.
+func DefOf(s *nftables.Set) string {
+	return fmt.Sprintf("type %x length %d interval %t", s.KeyType.GetNFTMagic(), s.KeyType.Bytes, s.Interval)
+}
+
+// RuleKey is equal for rules that do the same: the expressions as they go over
+// netlink, without what counters have counted, the numbers that sets have inside a transaction, and
+// what the library writes but does not read.
+func RuleKey(family nftables.TableFamily, exprs []expr.Any) string {
+	var b bytes.Buffer
+	for _, e := range exprs {
+		switch x := e.(type) {
+		case *expr.Rt, *expr.Byteorder:
+			continue
+		case *expr.Counter:
+			e = &expr.Counter{}
+		case *expr.Lookup:
+			y := *x
+			y.SetID = 0
+			e = &y
+		case *expr.Dynset:
+			y := *x
+			y.SetID = 0
+			e = &y
+		case *expr.NAT: // the kernel completes ranges, and flags that a port is given
+			y := *x
+			y.RegAddrMax, y.RegProtoMax = cmp.Or(y.RegAddrMax, y.RegAddrMin), cmp.Or(y.RegProtoMax, y.RegProtoMin)
+			y.Specified = y.RegProtoMin != 0
+			e = &y
+		}
+		raw, err := expr.Marshal(byte(family), e)
+		if err != nil {
+			raw = fmt.Appendf(nil, "?%v", err)
+		}
+		b.Write(raw)
+	}
+	return hex.EncodeToString(b.Bytes())
+}
+
+func boolInt(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
+}

@@ -1,0 +1,129 @@
+package nft
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+
+	"github.com/google/nftables"
+	"golang.org/x/sys/unix"
+)
+
+// Writer writes weft's tables, and remembers how it has left them. It is not safe for concurrent use.
+type Writer struct {
+	log     *slog.Logger
+	existed func(Table) bool
+	owner   *owner            // nil: other programs can change the tables
+	written map[string]digest // by name
+}
+
+// NewWriter returns a Writer. existed reports whether an earlier process must have written a table, so that its
+// absence is logged as a repair.
+func NewWriter(log *slog.Logger, existed func(Table) bool) *Writer {
+	return &Writer{log: log, existed: existed, written: map[string]digest{}}
+}
+
+// Forget notes that the caller changes a table through Conn.
+func (w *Writer) Forget(t Table) { delete(w.written, t.Name()) }
+
+// Reconcile reconciles a whole table, and logs if another program has changed it.
+func (w *Writer) Reconcile(t Table) error {
+	want := t.Kernel()
+	wanted := t.digest(want)
+	written, known := w.written[t.Name()]
+	unchanged := map[string]KernelSet{}
+	if known && w.owner != nil && !want.isEmpty() { // no other program can have changed it
+		if maps.Equal(written, wanted) {
+			return nil
+		}
+		for name, s := range want.Sets {
+			if written[name] == wanted[name] {
+				unchanged[name] = s
+			}
+		}
+	}
+	have, err := t.readExcept(NewConn(), unchanged)
+	if err != nil {
+		return fmt.Errorf("read table %s: %w", t.Name(), err)
+	}
+	damaged := known && !maps.Equal(t.digest(have), written)
+	if !known && have.isEmpty() { // it may have been deleted while no router ran
+		damaged = w.existed(t)
+	}
+	changed, err := w.apply(t, want, have, true)
+	if err != nil {
+		return err
+	}
+	if w.written[t.Name()] = wanted; damaged && changed {
+		w.log.Warn("repaired a firewall table that another program changed; denied traffic may have passed meanwhile",
+			"table", t.Name(), "deleted", have.isEmpty())
+	}
+	return nil
+}
+
+// Change changes a table, or some of its sets, from have to t without reading the kernel.
+func (w *Writer) Change(t Table, have KernelTable) (changed bool, err error) {
+	want := t.Kernel()
+	changed, err = w.apply(t, want, have, have.isEmpty())
+	if written, known := w.written[t.Name()]; known && changed {
+		written.change(t.digest(have), t.digest(want))
+	}
+	return changed, err
+}
+
+// apply writes a table. unclaimed means that it may not exist or have this process as its owner.
+func (w *Writer) apply(t Table, want, have KernelTable, unclaimed bool) (changed bool, err error) {
+	if w.owner != nil && unclaimed && !want.isEmpty() {
+		err = w.owner.claim(t)
+	}
+	switch {
+	case w.owner == nil || want.isEmpty():
+		changed, err = t.Write(w.Conn(), have)
+	case errors.Is(err, errNotPersistent) || err == nil && want.misfits(have):
+		changed, err = true, w.replaceOwned(t)
+	case err == nil:
+		changed, err = t.update(w.Conn(), want, have)
+	}
+	if err != nil {
+		if w.owner != nil { // the next Set must read the table
+			delete(w.written, t.Name())
+		}
+		return false, fmt.Errorf("write table %s: %w", t.Name(), err)
+	}
+	if changed {
+		w.log.Debug("firewall changed", "table", t.Name())
+	}
+	return changed, nil
+}
+
+// DeleteAll deletes weft's tables.
+func (w *Writer) DeleteAll() error {
+	clear(w.written)
+	return w.deleteMatching(func(string) bool { return true })
+}
+
+// deleteMatching deletes those of weft's tables whose names match.
+func (w *Writer) deleteMatching(match func(name string) bool) error {
+	tables, err := w.Conn().ListTables()
+	if err != nil {
+		return fmt.Errorf("list tables: %w", err)
+	}
+	var errs []error
+	for _, t := range tables {
+		if IsOwnTable(t.Name) && match(t.Name) {
+			errs = append(errs, w.delete(t))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// delete succeeds if the table does not exist.
+func (w *Writer) delete(t *nftables.Table) error {
+	conn := w.Conn()
+	conn.DelTable(t)
+	if err := conn.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
+		return fmt.Errorf("delete table %s %s: %w", FamilyNames[t.Family], t.Name, err)
+	}
+	return nil
+}
