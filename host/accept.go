@@ -10,11 +10,9 @@ import (
 	"github.com/google/nftables/xt"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/foreign"
 	"weft/host/internal/nft"
 )
-
-// acceptComment marks weft's rules in tables that it does not own.
-const acceptComment = "weft"
 
 // iptablesChain names a chain of iptables-nft's tables called filter.
 type iptablesChain struct {
@@ -76,7 +74,7 @@ func xtAccept(parts ...nft.Match) (exprs []expr.Any) {
 	for _, p := range parts {
 		exprs = append(exprs, p.Exprs...)
 	}
-	comment := xt.Comment(acceptComment)
+	comment := xt.Comment(foreign.AcceptComment)
 	return append(exprs, &expr.Match{Name: "comment", Info: &comment}, &expr.Counter{}, nft.Accept.Exprs[0])
 }
 
@@ -115,7 +113,7 @@ func (h *Host) setAccepts(c Config) error {
 
 func (h *Host) writeAccepts(want map[iptablesChain][][]expr.Any, node bool) error {
 	conn := nft.NewConn()
-	chains, err := nft.ReadChains(conn, isIptables)
+	chains, err := nft.ReadChains(conn, foreign.IsIptables)
 	errs := []error{err}
 	for _, c := range chains {
 		mine := want[iptablesChain{c.Table.Family, c.Name}]
@@ -137,7 +135,7 @@ func (h *Host) writeAccepts(want map[iptablesChain][][]expr.Any, node bool) erro
 func holds(c nft.ListedChain, want [][]expr.Any) bool {
 	var have, keys []string
 	for _, r := range c.Rules {
-		if isOurs(r) {
+		if foreign.IsOurs(r) {
 			have = append(have, nft.RuleKey(c.Table.Family, r.Exprs))
 		}
 	}
@@ -155,14 +153,14 @@ func holds(c nft.ListedChain, want [][]expr.Any) bool {
 //
 // The rules get a second comment, so that they differ from those for the top and move when node mode ends.
 func lastResort(c nft.ListedChain, want [][]expr.Any) (mine [][]expr.Any, after *nftables.Rule, misplaced bool) {
-	end := slices.IndexFunc(c.Rules, isRefusal)
+	end := slices.IndexFunc(c.Rules, foreign.IsRefusal)
 	if end < 0 {
 		if end = len(c.Rules); *c.Policy != nftables.ChainPolicyDrop {
 			return nil, nil, false
 		}
 	}
 	start := end
-	for start > 0 && isOurs(c.Rules[start-1]) {
+	for start > 0 && foreign.IsOurs(c.Rules[start-1]) {
 		start--
 	}
 	if start > 0 {
@@ -174,13 +172,14 @@ func lastResort(c nft.ListedChain, want [][]expr.Any) (mine [][]expr.Any, after 
 		mine = append(mine,
 			slices.Insert(slices.Clone(r), len(r)-tail, expr.Any(&expr.Match{Name: "comment", Info: &comment})))
 	}
-	return mine, after, slices.ContainsFunc(c.Rules[:start], isOurs) || slices.ContainsFunc(c.Rules[end:], isOurs)
+	return mine, after, slices.ContainsFunc(c.Rules[:start], foreign.IsOurs) || slices.ContainsFunc(c.Rules[end:],
+		foreign.IsOurs)
 }
 
 // replaceOurs replaces all of our rules in one transaction. They follow the rule after, or go first if it is nil.
 func replaceOurs(conn *nftables.Conn, c nft.ListedChain, want [][]expr.Any, after *nftables.Rule) error {
 	for _, r := range c.Rules {
-		if !isOurs(r) {
+		if !foreign.IsOurs(r) {
 			continue
 		}
 		if err := conn.DelRule(&nftables.Rule{Table: c.Table, Chain: c.Chain, Handle: r.Handle}); err != nil {
@@ -200,22 +199,4 @@ func replaceOurs(conn *nftables.Conn, c nft.ListedChain, want [][]expr.Any, afte
 		return fmt.Errorf("write accept rules to chain %s of table %s: %w", c.Name, c.Table.Name, err)
 	}
 	return nil
-}
-
-// isIptables reports whether setAccepts writes into a chain.
-func isIptables(c *nftables.Chain) bool {
-	return c.Table.Name == "filter" && c.Hooknum != nil &&
-		(c.Name == "FORWARD" || c.Name == "INPUT" || c.Name == "OUTPUT") &&
-		(c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyIPv6)
-}
-
-func isOurs(r *nftables.Rule) bool {
-	return slices.ContainsFunc(r.Exprs, func(e expr.Any) bool {
-		m, ok := e.(*expr.Match)
-		if !ok || m.Name != "comment" {
-			return false
-		}
-		c, ok := m.Info.(*xt.Comment)
-		return ok && *c == acceptComment
-	})
 }

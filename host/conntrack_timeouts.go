@@ -10,6 +10,7 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 )
 
@@ -45,7 +46,7 @@ func (c *Config) timeoutTable() nft.Table {
 		Name:     "prerouting",
 		Hook:     nftables.ChainHookPrerouting,
 		Priority: *nftables.ChainPriorityMangle, // after conntrack
-		Rules:    []nft.Rule{nft.NewRule("", nft.CtState(expr.CtStateBitNEW), nft.IifPrefix(namePrefix), assign)},
+		Rules:    []nft.Rule{nft.NewRule("", nft.CtState(expr.CtStateBitNEW), nft.IifPrefix(linkname.Prefix), assign)},
 	}}
 	return t.DualStack(c.IPv6) // the kernel applies a policy whatever its family
 }

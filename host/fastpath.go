@@ -16,6 +16,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 	"weft/internal/flowcache"
 )
@@ -169,7 +170,7 @@ func (c *Config) withFastPath(t nft.Table) nft.Table {
 	}}
 	// Every cache miss pays for each match.
 	rules := []nft.Rule{nft.NewRule("",
-		nft.CtState(expr.CtStateBitUNTRACKED), nft.IifPrefix(namePrefix), nft.MetaIs(expr.MetaKeyMARK, 0, 0, 0,
+		nft.CtState(expr.CtStateBitUNTRACKED), nft.IifPrefix(linkname.Prefix), nft.MetaIs(expr.MetaKeyMARK, 0, 0, 0,
 			0), mark)}
 	t.Chains = append(t.Chains,
 		nft.Chain{Name: fastPathChain, Hook: nftables.ChainHookForward, Priority: math.MaxInt16, Rules: rules})

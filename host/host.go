@@ -10,6 +10,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 )
 
@@ -19,14 +20,13 @@ var Gateway = netip.MustParseAddr("169.254.53.1")
 
 // The names of the bridge and of the tunnel's interface.
 const (
-	Bridge = "weft"
-	Tunnel = "weftwg"
+	Bridge = linkname.Bridge
+	Tunnel = linkname.Tunnel
 )
 
 const (
 	containerLink = "ethwe" // the interface inside a container
 	vethPrefix    = "vwe"   // starts the names of the host's ends
-	namePrefix    = "weft"  // starts the names of bridge and tunnel
 	routeProtocol = 87      // marks our routes, as `proto 87` (free in iproute2's rt_protos)
 )
 

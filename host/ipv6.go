@@ -12,6 +12,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/linkname"
 	"weft/internal/dualstack"
 )
 
@@ -57,7 +58,7 @@ func checkForwarding(conf fs.FS) error {
 	for _, l := range links {
 		// Docker's networks must not start to accept router advertisements from containers.
 		name := l.Name()
-		internal := isOwnName(name) || isDockerBridge(name) || strings.HasPrefix(name, "veth")
+		internal := isOwnName(name) || linkname.IsDockerBridge(name) || strings.HasPrefix(name, "veth")
 		if !internal && !slices.Contains([]string{"all", "default", "lo"}, name) && read(name+"/accept_ra") == "1" {
 			command += " net/ipv6/conf/" + name + "/accept_ra=2" // with slashes, because a name may contain dots
 		}

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/vishvananda/netlink"
+
+	"weft/host/internal/linkname"
 )
 
 // Guests returns the host-local networks: those of bridges without an uplink, such as Docker's, and each of the
@@ -62,13 +64,5 @@ func isNICName(name string) bool {
 }
 
 func isOwnName(name string) bool {
-	return strings.HasPrefix(name, namePrefix) || strings.HasPrefix(name, vethPrefix)
-}
-
-// isDockerBridge reports whether a name is one that Docker gives, with 12 digits of the network's
-// ID.
-func isDockerBridge(name string) bool {
-	id, ok := strings.CutPrefix(name, "br-")
-	return name == "docker0" || name == "docker_gwbridge" ||
-		ok && len(id) == 12 && strings.Trim(id, "0123456789abcdef") == ""
+	return strings.HasPrefix(name, linkname.Prefix) || strings.HasPrefix(name, vethPrefix)
 }

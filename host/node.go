@@ -8,6 +8,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 )
 
@@ -168,7 +169,7 @@ func (n Node) chains() []nft.Chain {
 			Priority: beforeFilter,
 			Rules: n.addrRules(func(_ netip.Addr, subnet netip.Prefix) []nft.Rule {
 				return []nft.Rule{
-					nft.NewRule("", nft.OifPrefix(namePrefix), nft.Accept),
+					nft.NewRule("", nft.OifPrefix(linkname.Prefix), nft.Accept),
 					nft.NewRule(toMesh, notOif("lo"), nft.AddrWithin(nft.Daddr, subnet),
 						nft.AddrNotIn(nft.Daddr, setOwn), nft.Drop),
 				}

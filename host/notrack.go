@@ -5,10 +5,9 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
 
-	"weft/host/internal/nft"
+	"weft/host/internal/foreign"
 )
 
 // dnsListener is an IPv4 address and port of the DNS server, and the interface on which queries arrive.
@@ -58,7 +57,7 @@ func (c *Config) dnsListeners(links map[netip.Addr]string) []dnsListener {
 //
 // A short ct timeout would not help: it must outlast the slowest reply, and shed queries get none.
 func (h *Host) untracked(c Config) (free []dnsListener, statefulChain string, err error) {
-	if statefulChain, err = findStatefulChain(); err != nil || statefulChain != "" {
+	if statefulChain, err = foreign.StatefulChain(); err != nil || statefulChain != "" {
 		return nil, statefulChain, err
 	}
 	all, err := h.dnsListeners(c)
@@ -70,7 +69,7 @@ func (h *Host) untracked(c Config) (free []dnsListener, statefulChain string, er
 	return free, "", err
 }
 
-// setStatefulChain records the result of findStatefulChain, and logs changes.
+// setStatefulChain records the result of foreign.StatefulChain, and logs changes.
 func (h *Host) setStatefulChain(statefulChain string) {
 	switch {
 	case statefulChain == h.statefulChain:
@@ -81,61 +80,6 @@ func (h *Host) setStatefulChain(statefulChain string) {
 		h.log.Info("DNS queries now bypass conntrack")
 	}
 	h.statefulChain = statefulChain
-}
-
-// dnsHooks are the netfilter hooks that a DNS query to this host and its reply traverse.
-var dnsHooks = []nftables.ChainHook{
-	*nftables.ChainHookPrerouting,
-	*nftables.ChainHookInput,
-	*nftables.ChainHookOutput,
-	*nftables.ChainHookPostrouting,
-}
-
-// findStatefulChain names a chain at one of those hooks that may drop untracked packets, or returns "".
-func findStatefulChain() (string, error) {
-	chains, err := nft.ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
-		f := c.Table.Family
-		return (f == nftables.TableFamilyIPv4 || f == nftables.TableFamilyINet) &&
-			!nft.IsOwnTable(c.Table.Name) && c.Type != nftables.ChainTypeNAT &&
-			c.Hooknum != nil &&
-			slices.Contains(dnsHooks, *c.Hooknum)
-	})
-	if err != nil {
-		return "", fmt.Errorf("look for other firewalls: %w", err)
-	}
-	for _, c := range chains {
-		if mayRefuse(c.Chain, c.Rules) {
-			return fmt.Sprintf("%s of table %s", c.Name, c.Table.Name), nil
-		}
-	}
-	legacy, err := legacyFilter()
-	if legacy != nil && !(legacy.accepts(hookInput) && legacy.accepts(hookOutput)) {
-		return "of iptables-legacy", err
-	}
-	return "", err
-}
-
-// mayRefuse reports whether a chain may drop untracked packets. Jumps are not followed, and count as yes.
-func mayRefuse(c *nftables.Chain, rules []*nftables.Rule) bool {
-	if beforeConntrack(c) { // what it drops, it drops whatever conntrack is to know
-		return false
-	}
-	for _, r := range rules {
-		if isOurs(r) {
-			return false // accepted, whatever comes behind
-		}
-		if a := decodeRule(r).action; a != actionNone && a != actionAccept {
-			return true
-		}
-	}
-	return c.Policy != nil && *c.Policy == nftables.ChainPolicyDrop
-}
-
-// beforeConntrack reports whether a chain sees packets before conntrack does (NF_IP_PRI_CONNTRACK
-// of linux/netfilter_ipv4.h, at two hooks). Docker's drops from release 28 on are in such chains.
-func beforeConntrack(c *nftables.Chain) bool {
-	first := *c.Hooknum == *nftables.ChainHookPrerouting || *c.Hooknum == *nftables.ChainHookOutput
-	return first && c.Priority != nil && *c.Priority < -200
 }
 
 // linksOf returns the interface that has each address.

@@ -13,6 +13,7 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
 
+	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 )
 
@@ -31,7 +32,7 @@ const openedByWeft = "87"
 func (h *Host) CanExport(p netip.Prefix) bool {
 	works := func(l netlink.Link) bool {
 		return l != nil && l.Attrs().Flags&(net.FlagRunning|net.FlagLoopback) == net.FlagRunning &&
-			!isOwnName(l.Attrs().Name) && !isDockerBridge(l.Attrs().Name)
+			!isOwnName(l.Attrs().Name) && !linkname.IsDockerBridge(l.Attrs().Name)
 	}
 	if slices.ContainsFunc(samples(p), func(a netip.Addr) bool { return works(linkTowards(a)) }) {
 		return true
@@ -87,7 +88,7 @@ func (h *Host) findExits(exported []Route) (e exits, err error) {
 	inside := h.inside(links, uplinks)
 	for _, l := range links {
 		a := l.Attrs()
-		if !used[a.Name] || inside[a.Index] || a.Flags&net.FlagLoopback != 0 || isDockerBridge(a.Name) {
+		if !used[a.Name] || inside[a.Index] || a.Flags&net.FlagLoopback != 0 || linkname.IsDockerBridge(a.Name) {
 			continue
 		}
 		e.all = append(e.all, a.Name)

@@ -11,6 +11,7 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 )
 
@@ -161,7 +162,7 @@ func (c *Config) exportChains() []nft.Chain {
 		{Name: "from-opened", Rules: []nft.Rule{
 			nft.NewRule("", nft.Established(), nft.Return),
 			nft.NewRule("", nft.Translated(), nft.Return),
-			nft.NewRule("", nft.OifPrefix(namePrefix), nft.Return),
+			nft.NewRule("", nft.OifPrefix(linkname.Prefix), nft.Return),
 			nft.NewRule("the host is not a router", nft.Drop),
 		}},
 	}

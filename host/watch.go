@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 )
 
@@ -158,7 +159,7 @@ func (h *Host) ofNetwork(m syscall.NetlinkMessage) bool {
 		name := l.Attrs().Name
 		// Containers' interfaces and Docker's bridges come and go all the time. Any other interface
 		// may make a bridge lead out of this host, whatever its name.
-		return isOwnName(name) || !isDockerBridge(name) && !strings.HasPrefix(name, "veth") ||
+		return isOwnName(name) || !linkname.IsDockerBridge(name) && !strings.HasPrefix(name, "veth") ||
 			!isGuestPort(l) && l.Type() != "bridge"
 	case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
 		if len(m.Data) < unix.SizeofRtMsg {

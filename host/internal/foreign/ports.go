@@ -1,4 +1,4 @@
-package host
+package foreign
 
 import (
 	"fmt"
@@ -9,12 +9,9 @@ import (
 	"weft/host/internal/nft"
 )
 
-// Closing describes a host firewall that may drop incoming traffic to a port, and the command that opens the port.
-type Closing struct{ What, Open string }
-
-// ClosingUDP returns the chains that may drop incoming traffic to a UDP port. It evaluates neither jumps nor
+// UDPObstacles returns the chains that may drop incoming traffic to a UDP port. It evaluates neither jumps nor
 // conditions, so the result is meaningful only if the port is known to be unreachable.
-func (h *Host) ClosingUDP(port int) (out []Closing, err error) {
+func UDPObstacles(port int) (out []obstacle, err error) {
 	chains, err := nft.ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
 		return c.Hooknum != nil && *c.Hooknum == *nftables.ChainHookInput && c.Type == nftables.ChainTypeFilter &&
 			!nft.IsOwnTable(c.Table.Name) &&
@@ -25,18 +22,18 @@ func (h *Host) ClosingUDP(port int) (out []Closing, err error) {
 			continue
 		}
 		table := nft.FamilyNames[c.Table.Family] + " " + c.Table.Name
-		f := Closing{
+		f := obstacle{
 			fmt.Sprintf("chain %s of table %s (nftables)", c.Name, table),
 			fmt.Sprintf("nft insert rule %s %s udp dport %d accept", table, c.Name, port),
 		}
 		switch {
 		case c.Table.Name == "firewalld":
-			f = Closing{
+			f = obstacle{
 				"firewalld",
 				fmt.Sprintf("firewall-cmd --permanent --add-port=%d/udp && firewall-cmd --reload", port),
 			}
-		case isIptables(c.Chain):
-			f = Closing{
+		case IsIptables(c.Chain):
+			f = obstacle{
 				"chain " + c.Name + " of iptables",
 				fmt.Sprintf("iptables -I %s -p udp --dport %d -j ACCEPT", c.Name, port),
 			}
@@ -57,7 +54,7 @@ func closes(c nft.ListedChain, port uint16) bool {
 			return false
 		case d.namesUDPPort(port) && d.action == actionRefuse:
 			return true
-		case i == len(c.Rules)-1 && isRefusal(r):
+		case i == len(c.Rules)-1 && IsRefusal(r):
 			return true
 		}
 	}

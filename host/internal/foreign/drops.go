@@ -1,4 +1,4 @@
-package host
+package foreign
 
 import (
 	"bytes"
@@ -9,18 +9,16 @@ import (
 
 	"github.com/google/nftables"
 
+	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 )
 
-// obstacle is a chain that blocks mesh traffic, and the command that root can run to allow it.
-type obstacle struct{ what, command string }
+// obstacle is a chain that blocks traffic, and the command that root can run to allow it.
+type obstacle struct{ What, Command string }
 
-// ErrBlocked indicates that another firewall drops mesh traffic.
-var ErrBlocked = errors.New("container packets are dropped")
-
-// blocked reports firewalls that drop mesh traffic and that weft cannot open itself. ipv6 means that the
-// mesh forwards it.
-func blocked(node, ipv6 bool) error {
+// MeshObstacles returns the chains that drop mesh traffic and that weft cannot open itself, even after an error. node
+// means that traffic also passes between weft's interfaces and others, and ipv6 that the mesh forwards IPv6.
+func MeshObstacles(node, ipv6 bool) ([]obstacle, error) {
 	found, err := nftObstacles(node, ipv6)
 	legacy, lerr := legacyObstacles(node)
 	errs := []error{err, lerr}
@@ -28,25 +26,15 @@ func blocked(node, ipv6 bool) error {
 		more, err := legacyObstacles6(node)
 		legacy, errs = append(legacy, more...), append(errs, err)
 	}
-	var what, commands []string
-	for _, o := range append(found, legacy...) {
-		if !slices.Contains(commands, o.command) { // chains of firewalld have one
-			what, commands = append(what, o.what), append(commands, o.command)
-		}
-	}
-	if len(what) > 0 {
-		errs = append(errs,
-			&hintError{fmt.Errorf("%w by %s", ErrBlocked, strings.Join(what, ", ")), strings.Join(commands, " && ")})
-	}
-	return errors.Join(errs...)
+	return append(found, legacy...), errors.Join(errs...)
 }
 
 // isForeign reports whether mesh traffic traverses a chain that another program owns. It excludes the chains of
-// iptables-nft, which setAccepts has opened.
+// iptables-nft, which weft opens itself.
 func isForeign(c *nftables.Chain, ipv6 bool) bool {
 	if c.Table.Family == nftables.TableFamilyBridge || nft.FamilyNames[c.Table.Family] == "" ||
 		nft.IsOwnTable(c.Table.Name) ||
-		isIptables(c) ||
+		IsIptables(c) ||
 		c.Hooknum == nil ||
 		c.Type != nftables.ChainTypeFilter {
 		return false
@@ -59,7 +47,7 @@ func nftObstacles(node, ipv6 bool) (out []obstacle, err error) {
 	conn := nft.NewConn()
 	chains, err := nft.ReadChains(conn, func(c *nftables.Chain) bool { return isForeign(c, ipv6) })
 	for _, c := range chains {
-		last := len(c.Rules) > 0 && isRefusal(c.Rules[len(c.Rules)-1])
+		last := len(c.Rules) > 0 && IsRefusal(c.Rules[len(c.Rules)-1])
 		if !last && *c.Policy != nftables.ChainPolicyDrop {
 			continue
 		}
@@ -78,10 +66,11 @@ func nftObstacles(node, ipv6 bool) (out []obstacle, err error) {
 func obstacleOf(c *nftables.Chain, node bool) obstacle {
 	if c.Table.Name == "firewalld" {
 		const add = "firewall-cmd --permanent --zone=trusted --add-interface="
-		return obstacle{"firewalld", add + Bridge + " && " + add + Tunnel + " && firewall-cmd --reload"}
+		return obstacle{"firewalld",
+			add + linkname.Bridge + " && " + add + linkname.Tunnel + " && firewall-cmd --reload"}
 	}
 	// weft's own table still filters what this rule accepts.
-	const in, out = `iifname "` + namePrefix + `*"`, `oifname "` + namePrefix + `*"`
+	const in, out = `iifname "` + linkname.Prefix + `*"`, `oifname "` + linkname.Prefix + `*"`
 	table := nft.FamilyNames[c.Table.Family] + " " + c.Table.Name
 	insert := func(match string) string { return fmt.Sprintf("insert rule %s %s %s accept", table, c.Name, match) }
 	var command string
@@ -109,7 +98,7 @@ func matchesWeft(conn *nftables.Conn, c *nftables.Chain, node bool) (bool, error
 	for _, o := range chains {
 		for _, r := range o.Rules {
 			d := decodeRule(r)
-			if node && strings.HasPrefix(d.out, namePrefix) {
+			if node && strings.HasPrefix(d.out, linkname.Prefix) {
 				continue
 			}
 			names := []nftables.SetElement{{Key: []byte(d.in)}}
@@ -119,7 +108,7 @@ func matchesWeft(conn *nftables.Conn, c *nftables.Chain, node bool) (bool, error
 				}
 			}
 			if slices.ContainsFunc(names, func(e nftables.SetElement) bool {
-				return bytes.HasPrefix(e.Key, []byte(namePrefix))
+				return bytes.HasPrefix(e.Key, []byte(linkname.Prefix))
 			}) {
 				return true, nil
 			}

@@ -1,4 +1,4 @@
-package host
+package foreign
 
 import (
 	"encoding/binary"
@@ -149,8 +149,8 @@ func (d foreignRule) namesUDPPort(port uint16) bool {
 		slices.ContainsFunc(d.ports, func(r [2]uint16) bool { return r[0] <= port && port <= r[1] })
 }
 
-// isRefusal reports whether a rule drops or rejects without a condition.
-func isRefusal(r *nftables.Rule) bool {
+// IsRefusal reports whether a rule drops or rejects without a condition.
+func IsRefusal(r *nftables.Rule) bool {
 	d := decodeRule(r)
 	return d.action == actionRefuse && !d.conditional
 }

@@ -1,4 +1,4 @@
-package host
+package foreign
 
 import (
 	"bytes"
@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 )
 
@@ -53,7 +54,7 @@ func legacyObstacles6(node bool) ([]obstacle, error) {
 	var out []obstacle
 	for _, o := range t.obstacles(node) {
 		rename := strings.NewReplacer("iptables", "ip6tables").Replace
-		out = append(out, obstacle{rename(o.what), rename(o.command)})
+		out = append(out, obstacle{rename(o.What), rename(o.Command)})
 	}
 	return out, nil
 }
@@ -62,17 +63,18 @@ func (t *legacyTable) obstacles(node bool) (out []obstacle) {
 	if node {
 		return t.nodeObstacles()
 	}
-	if t.drops(hookForward, Bridge, Tunnel) || t.drops(hookForward, Bridge, Bridge) ||
-		t.drops(hookForward, Tunnel, Bridge) {
+	if t.drops(hookForward, linkname.Bridge, linkname.Tunnel) || t.drops(hookForward, linkname.Bridge,
+		linkname.Bridge) ||
+		t.drops(hookForward, linkname.Tunnel, linkname.Bridge) {
 		out = append(out, obstacle{"chain FORWARD of iptables-legacy",
-			fmt.Sprintf("iptables-legacy -I FORWARD -i %[1]s+ -o %[1]s+ -j ACCEPT", namePrefix)})
+			fmt.Sprintf("iptables-legacy -I FORWARD -i %[1]s+ -o %[1]s+ -j ACCEPT", linkname.Prefix)})
 	}
-	if !t.ipv6 && t.drops(hookInput, Bridge, "") { // DNS is IPv4 only
+	if !t.ipv6 && t.drops(hookInput, linkname.Bridge, "") { // DNS is IPv4 only
 		out = append(
 			out,
 			obstacle{
 				"chain INPUT of iptables-legacy",
-				fmt.Sprintf("iptables-legacy -I INPUT -i %s+ -j ACCEPT", namePrefix),
+				fmt.Sprintf("iptables-legacy -I INPUT -i %s+ -j ACCEPT", linkname.Prefix),
 			},
 		)
 	}
@@ -83,9 +85,10 @@ func (t *legacyTable) obstacles(node bool) (out []obstacle) {
 // bypass no NetworkPolicy controller.
 func (t *legacyTable) nodeObstacles() (out []obstacle) {
 	const uplink = "?" // any interface that no rule names
-	const insert = "iptables-legacy -I %s %d %s " + namePrefix + "+ -j ACCEPT"
+	const insert = "iptables-legacy -I %s %d %s " + linkname.Prefix + "+ -j ACCEPT"
 	var at []int
-	for _, p := range [][2]string{{Bridge, Bridge}, {Bridge, Tunnel}, {Tunnel, Bridge}, {Bridge, uplink}} {
+	for _, p := range [][2]string{{linkname.Bridge, linkname.Bridge}, {linkname.Bridge, linkname.Tunnel},
+		{linkname.Tunnel, linkname.Bridge}, {linkname.Bridge, uplink}} {
 		if n := t.droppedBy(hookForward, p[0], p[1]); n > 0 {
 			at = append(at, n)
 		}
@@ -95,7 +98,7 @@ func (t *legacyTable) nodeObstacles() (out []obstacle) {
 		out = append(out, obstacle{"chain FORWARD of iptables-legacy",
 			fmt.Sprintf(insert+" && "+insert, "FORWARD", n, "-i", "FORWARD", n, "-o")})
 	}
-	if n := t.droppedBy(hookInput, Bridge, ""); n > 0 {
+	if n := t.droppedBy(hookInput, linkname.Bridge, ""); n > 0 {
 		out = append(out, obstacle{"chain INPUT of iptables-legacy", fmt.Sprintf(insert, "INPUT", n, "-i")})
 	}
 	return out

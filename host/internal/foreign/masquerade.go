@@ -1,4 +1,4 @@
-package host
+package foreign
 
 import (
 	"encoding/binary"
@@ -12,13 +12,14 @@ import (
 
 	"github.com/google/nftables"
 
+	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 )
 
 // MayMasquerade reports whether any source NAT rule, of nftables or either iptables, may apply to
 // packets that leave this host from an IPv4 address. Conditions that it does not understand count as
 // met, so false is certain.
-func (h *Host) MayMasquerade(source netip.Addr) (bool, error) {
+func MayMasquerade(source netip.Addr) (bool, error) {
 	chains, err := nft.ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
 		ipv4 := c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyINet
 		return ipv4 && !nft.IsOwnTable(c.Table.Name) && (c.Hooknum == nil || c.Type == nftables.ChainTypeNAT)
@@ -28,7 +29,7 @@ func (h *Host) MayMasquerade(source netip.Addr) (bool, error) {
 	}
 	for _, c := range chains {
 		for _, r := range c.Rules {
-			if d := decodeRule(r); d.action == actionSNAT && d.matchesSource(source) && !isDockerBridge(d.out) {
+			if d := decodeRule(r); d.action == actionSNAT && d.matchesSource(source) && !linkname.IsDockerBridge(d.out) {
 				return true, nil
 			}
 		}
@@ -49,7 +50,7 @@ func isSourceNAT(target string) bool {
 	return target == "MASQUERADE" || target == "SNAT" || target == "NETMAP"
 }
 
-// mayMasquerade is Host.MayMasquerade for the nat table of iptables-legacy.
+// MayMasquerade examines the nat table of iptables-legacy.
 func (t *legacyTable) mayMasquerade(source netip.Addr) bool {
 	const sourceMask, outgoing = 8, entryIn + 16 // offsets in struct ipt_ip
 	const invertOutgoing, invertSource = 0x02, 0x08
@@ -62,7 +63,7 @@ func (t *legacyTable) mayMasquerade(source netip.Addr) bool {
 		_, name := standardTarget(e[target:next])
 		link, _, _ := strings.Cut(string(e[outgoing:outgoing+16]), "\x00")
 		inSubnet := addr&binary.BigEndian.Uint32(e[sourceMask:]) == binary.BigEndian.Uint32(e)
-		leaves := e[entryInverse]&invertOutgoing != 0 || !isDockerBridge(link)
+		leaves := e[entryInverse]&invertOutgoing != 0 || !linkname.IsDockerBridge(link)
 		if isSourceNAT(name) && leaves && inSubnet == (e[entryInverse]&invertSource == 0) {
 			return true
 		}

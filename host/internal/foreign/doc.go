@@ -1,0 +1,10 @@
+// Package foreign reads the firewalls of other programs: nftables, iptables-nft and iptables-legacy. It never changes
+// them.
+//
+//   - drops.go and ports.go find chains that block mesh traffic or a UDP port, and the commands that open them.
+//   - stateful.go finds chains that may depend on conntrack, and masquerade.go rules that apply source NAT.
+//   - rule.go decodes an nftables rule, and legacy.go a table of iptables-legacy.
+//   - iptables.go recognizes the accept rules that package host inserts into the chains of iptables-nft.
+//
+// Functions operate in the calling thread's network namespace, and keep no state.
+package foreign

@@ -1,0 +1,31 @@
+package foreign
+
+import (
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/google/nftables/xt"
+)
+
+// AcceptComment marks weft's rules in tables that it does not own.
+const AcceptComment = "weft"
+
+// IsIptables reports whether a chain is one of those of iptables-nft into which weft inserts accept rules.
+func IsIptables(c *nftables.Chain) bool {
+	return c.Table.Name == "filter" && c.Hooknum != nil &&
+		(c.Name == "FORWARD" || c.Name == "INPUT" || c.Name == "OUTPUT") &&
+		(c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyIPv6)
+}
+
+// IsOurs reports whether a rule has the comment [AcceptComment].
+func IsOurs(r *nftables.Rule) bool {
+	return slices.ContainsFunc(r.Exprs, func(e expr.Any) bool {
+		m, ok := e.(*expr.Match)
+		if !ok || m.Name != "comment" {
+			return false
+		}
+		c, ok := m.Info.(*xt.Comment)
+		return ok && *c == AcceptComment
+	})
+}

@@ -1,0 +1,65 @@
+package foreign
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/google/nftables"
+
+	"weft/host/internal/nft"
+)
+
+// dnsHooks are the netfilter hooks that a DNS query to this host and its reply traverse.
+var dnsHooks = []nftables.ChainHook{
+	*nftables.ChainHookPrerouting,
+	*nftables.ChainHookInput,
+	*nftables.ChainHookOutput,
+	*nftables.ChainHookPostrouting,
+}
+
+// StatefulChain names a chain at one of dnsHooks that may drop untracked packets, or returns "".
+func StatefulChain() (string, error) {
+	chains, err := nft.ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
+		f := c.Table.Family
+		return (f == nftables.TableFamilyIPv4 || f == nftables.TableFamilyINet) &&
+			!nft.IsOwnTable(c.Table.Name) && c.Type != nftables.ChainTypeNAT &&
+			c.Hooknum != nil &&
+			slices.Contains(dnsHooks, *c.Hooknum)
+	})
+	if err != nil {
+		return "", fmt.Errorf("look for other firewalls: %w", err)
+	}
+	for _, c := range chains {
+		if mayRefuse(c.Chain, c.Rules) {
+			return fmt.Sprintf("%s of table %s", c.Name, c.Table.Name), nil
+		}
+	}
+	legacy, err := legacyFilter()
+	if legacy != nil && !(legacy.accepts(hookInput) && legacy.accepts(hookOutput)) {
+		return "of iptables-legacy", err
+	}
+	return "", err
+}
+
+// mayRefuse reports whether a chain may drop untracked packets. Jumps are not followed, and count as yes.
+func mayRefuse(c *nftables.Chain, rules []*nftables.Rule) bool {
+	if beforeConntrack(c) { // what it drops, it drops whatever conntrack is to know
+		return false
+	}
+	for _, r := range rules {
+		if IsOurs(r) {
+			return false // accepted, whatever comes behind
+		}
+		if a := decodeRule(r).action; a != actionNone && a != actionAccept {
+			return true
+		}
+	}
+	return c.Policy != nil && *c.Policy == nftables.ChainPolicyDrop
+}
+
+// beforeConntrack reports whether a chain sees packets before conntrack does (NF_IP_PRI_CONNTRACK
+// of linux/netfilter_ipv4.h, at two hooks). Docker's drops from release 28 on are in such chains.
+func beforeConntrack(c *nftables.Chain) bool {
+	first := *c.Hooknum == *nftables.ChainHookPrerouting || *c.Hooknum == *nftables.ChainHookOutput
+	return first && c.Priority != nil && *c.Priority < -200
+}
