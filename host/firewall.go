@@ -13,11 +13,15 @@ import (
 
 // tables returns weft's tables in the order in which they are written. That of an unused feature is empty.
 func (c *Config) tables(free []dnsListener) []nft.Table {
-	return append(policyTables(c.Policy, c.IPv6),
-		c.withFastPath(c.withRoutes(c.withClients(c.inetTable(free), free))),
-		c.bridgeTable(),
-		c.serviceTable(),
-	)
+	// The order of the first three steps matters. inetTable has derived its IPv6 twins, so the rules of the later steps
+	// stay IPv4. Each step puts its rules in front, so those for routes precede those for clients, which would drop a
+	// client's packet to another network.
+	inet := c.inetTable(free)
+	inet = c.withClients(inet, free)
+	inet = c.withRoutes(inet)
+	inet = c.withFastPath(inet) // only adds a chain
+	// Policies come first, so that a pod is filtered before the other tables admit it.
+	return append(policyTables(c.Policy, c.IPv6), inet, c.bridgeTable(), c.serviceTable())
 }
 
 // setTables reconciles weft's tables. Queries to the listeners in free bypass conntrack.
