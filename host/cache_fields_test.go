@@ -1,0 +1,61 @@
+package host
+
+import (
+	"net/netip"
+	"reflect"
+	"testing"
+)
+
+// eachFieldChanged calls check with a copy of base for each field, in which only that field differs. It fails unless
+// check reports a difference exactly for the fields that are not exempt. exempt gives the reason for each.
+func eachFieldChanged[T any](t *testing.T, base T, exempt map[string]string, differs func(T) bool) {
+	t.Helper()
+	if differs(base) {
+		t.Fatalf("an unchanged %T counts as changed", base)
+	}
+	for i := range reflect.TypeFor[T]().NumField() {
+		changed, name := base, reflect.TypeFor[T]().Field(i).Name
+		switch f := reflect.ValueOf(&changed).Elem().Field(i); f.Kind() {
+		case reflect.String:
+			f.SetString(f.String() + "x")
+		case reflect.Int:
+			f.SetInt(f.Int() + 1)
+		case reflect.Bool:
+			f.SetBool(!f.Bool())
+		case reflect.Slice:
+			f.Set(reflect.Append(f, reflect.Zero(f.Type().Elem())))
+		default:
+			t.Fatalf("this test cannot change %T.%s: add a case for %v", base, name, f.Kind())
+		}
+		switch noticed := differs(changed); {
+		case !noticed && exempt[name] == "":
+			t.Errorf("a change of %T.%s is not noticed: compare the field, or list it as exempt", base, name)
+		case noticed && exempt[name] != "":
+			t.Errorf("a change of %T.%s is noticed, but the field is listed as exempt", base, name)
+		}
+	}
+}
+
+func TestHasComparesEveryFieldOfPort(t *testing.T) {
+	base := Port{Key: "a", NetNS: "/run/netns/a", Addrs: prefixes("10.32.0.1/12")}
+	h := New(nil)
+	h.cache.ports = map[string]Port{VethName(base.Key): base}
+	const ownAttach = "it changes only when the container joins or leaves a network, which calls Attach"
+	eachFieldChanged(t, base, map[string]string{
+		"Name":       "it applies only when the interface is created",
+		"Existing":   "it is an option of the call, not state",
+		"NoFastPath": "it depends only on the runtime, which is part of Key",
+		"MaxMTU":     ownAttach,
+		"Sysctls":    ownAttach,
+	}, func(p Port) bool { return !h.Has(p) })
+}
+
+func TestDifferComparesEveryFieldOfLocal(t *testing.T) {
+	base := Local{Veth: VethName("a"), Addrs: []netip.Prefix{netip.MustParsePrefix("10.32.0.1/12")}}
+	eachFieldChanged(t, base, map[string]string{
+		"NetNS": "no set, route or neighbour entry depends on it",
+	}, func(l Local) bool {
+		before, after, _ := differ([]Local{base}, []Local{l})
+		return len(before.Local)+len(after.Local) > 0
+	})
+}
