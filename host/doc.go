@@ -15,12 +15,30 @@
 //
 // It knows nothing about mesh membership, allocates no addresses and starts no processes.
 //
+// # Files
+//
+// host.go has [Host.Set] and the order of its steps, config.go its input, and cache.go and watch.go what it knows of
+// the kernel. The other files are named by feature:
+//
+//   - firewall*: the main tables. firewall_rules.go has their rules, including those that drop spoofed packets.
+//   - access_*, networkpolicy*: access rules and Kubernetes NetworkPolicy.
+//   - conntrack*: which flows are tracked, and their entries.
+//   - attach*: a container's interface. netns* opens network namespaces, and containerfile.go reads files in one.
+//   - link*, route*: the bridge and the tunnel interface; routes and policy rules.
+//   - dns_*, hold*: DNS interception in containers; ports that stay silent while the router restarts.
+//   - vip*, subnetroutes*, exposure*, clients.go, node.go, catalog.go, fastpath*, ipv6*: optional features.
+//   - underlay*, probe*: read-only questions about the host's other networks; doctor's TCP probes.
+//
+// The layers below know nothing of [Config]: internal/nft builds and writes nftables tables, internal/foreign reads
+// other programs' firewalls, and internal/linkname has the interface names that they share with this package.
+//
 // # Packet flow
 //
 // A container has no connected route to its subnet. It reaches the subnet via 169.254.53.1, which is on every
 // host's bridge, so the host routes every unicast packet. These chains filter the traffic:
 //
 //   - bridge prerouting: a frame from a container, including ARP, must carry its MAC and one of its addresses.
+//     Otherwise it is dropped as spoofed: see Config.bridgeTable.
 //   - bridge forward: only IPv4 multicast and broadcast from the receiver's subnet pass between ports.
 //   - inet forward: packets may go from `weft` to `weft` or `weftwg`, and from `weftwg` to `weft`, if the other
 //     end is in the local container's subnet. They bypass conntrack. Anything else that would enter or leave the
@@ -37,7 +55,7 @@
 // # IPv6
 //
 // With [Config.IPv6], addresses, routes, neighbour entries, rules and sets each get a twin in the mesh's /96 (ipv6.go).
-// Write new rules for IPv4 only: ipv6_firewall.go derives their twins.
+// Write new rules for IPv4 only: internal/nft derives their twins.
 // Routes to other networks (subnetroutes.go) admit traffic to their prefixes, and its replies.
 //
 // # Other firewalls
@@ -46,7 +64,7 @@
 // inserts iptables-nft compatible accept rules into FORWARD, INPUT and OUTPUT of `ip filter` and FORWARD and
 // INPUT of `ip6 filter`, if those chains exist. Firewalls that it cannot open (iptables-legacy, firewalld, other
 // nftables chains) are reported with the command that opens them. DNS queries bypass conntrack unless another
-// firewall might depend on it (notrack.go).
+// firewall might depend on it (conntrack_dns.go).
 //
 // After [Host.OwnTables], other programs can neither change nor flush weft's tables. Otherwise Set repairs them.
 //
@@ -59,7 +77,7 @@
 //
 // Each covered prefix has a route to `weftwg` and an unreachable route with a higher metric, so nothing leaks to
 // the default route while the tunnel is down. Container traffic uses a separate routing table, which takes
-// precedence over an overlapping VPN or LAN (iprule.go). The host's own traffic uses the main table.
+// precedence over an overlapping VPN or LAN (route_iprule.go). The host's own traffic uses the main table.
 //
 // Paths with a lower MTU than `weftwg` get routes with that MTU, and the TCP MSS is clamped to it.
 //
