@@ -170,8 +170,8 @@ func (c *Config) withFastPath(t nft.Table) nft.Table {
 	}}
 	// Every cache miss pays for each match.
 	rules := []nft.Rule{nft.NewRule("",
-		nft.CtState(expr.CtStateBitUNTRACKED), nft.IifPrefix(linkname.Prefix), nft.MetaIs(expr.MetaKeyMARK, 0, 0, 0,
-			0), mark)}
+		nft.CtState(expr.CtStateBitUNTRACKED), nft.IifPrefix(linkname.Prefix),
+		nft.MetaIs(expr.MetaKeyMARK, 0, 0, 0, 0), mark)}
 	t.Chains = append(t.Chains,
 		nft.Chain{Name: fastPathChain, Hook: nftables.ChainHookForward, Priority: math.MaxInt16, Rules: rules})
 	return t

@@ -82,8 +82,8 @@ func (n Node) forward() []nft.Rule {
 func (n Node) fromTunnel() []nft.Rule {
 	return n.addrRules(func(_ netip.Addr, subnet netip.Prefix) []nft.Rule {
 		return []nft.Rule{nft.NewRule("NodePort from the mesh",
-			nft.Oif(Tunnel), nft.Translated(), nft.AddrWithin(nft.Saddr, subnet), nft.AddrWithin(nft.Daddr,
-				subnet), nft.GoTo("to-tunnel"))}
+			nft.Oif(Tunnel), nft.Translated(), nft.AddrWithin(nft.Saddr, subnet), nft.AddrWithin(nft.Daddr, subnet),
+			nft.GoTo("to-tunnel"))}
 	})
 }
 
