@@ -29,7 +29,8 @@ func MayMasquerade(source netip.Addr) (bool, error) {
 	}
 	for _, c := range chains {
 		for _, r := range c.Rules {
-			if d := decodeRule(r); d.action == actionSNAT && d.matchesSource(source) && !linkname.IsDockerBridge(d.out) {
+			if d := decodeRule(r); d.action == actionSNAT && d.matchesSource(source) &&
+				!linkname.IsDockerBridge(d.out) {
 				return true, nil
 			}
 		}
