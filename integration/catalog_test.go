@@ -32,6 +32,8 @@ func TestCatalog(t *testing.T) {
 	start(b, "shop-api-1", "weft", "--network-alias", "api", "--label", "weft.service=http=8080",
 		"--label", "traefik.enable=true", "--label", "traefik.http.middlewares.m.basicauth.users="+secret)
 	start(b, "huge", "weft", "--label", "traefik.enable=true", "--label", "traefik.x="+strings.Repeat(secret, 1000))
+	leavesBroken(a, "services", "container stranger: label weft.service")
+	leavesBroken(b, "services", "container huge: its traefik.* labels")
 	get := func(container, path string) string {
 		out, stderr, _ := a.Run("docker", "exec", container, "wget", "-qO-", catalog+path)
 		return out + stderr

@@ -77,6 +77,7 @@ func TestDNSOutage(t *testing.T) {
 		eventually(t, 15*time.Second, "Docker answers "+c.name, func() error { return resolvesOn(kept[i], c.container, time.Second) })
 	}
 	for i, c := range clients {
+		leavesBroken(c.host, "router", "the router was stopped")
 		for _, end := range []func(){
 			func() { do(t, c.host, "stop") },
 			func() { endRouter(t, c.host, syscall.SIGTERM); do(t, c.host, "stop") },

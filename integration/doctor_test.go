@@ -265,6 +265,7 @@ func TestDoctorOnDockerHosts(t *testing.T) {
 		t.Fatal(err)
 	}
 	finds(t, hs[0], []string{"host2"}, "host2", "engine", "Docker is not responding", "systemctl start docker")
+	leavesBroken(hs[1], "engine", "Docker is not responding")
 }
 
 // Hosts of earlier releases are mesh members but cannot be diagnosed remotely. Doctor also detects a running router

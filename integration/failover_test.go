@@ -76,6 +76,7 @@ func TestFailover(t *testing.T) {
 	if err := first.Kill(); err != nil {
 		t.Fatal(err)
 	}
+	leavesBroken(first, "router", "was killed")
 
 	// A new network, usually before the failure is detected.
 	createNetwork(t, second, "blog")

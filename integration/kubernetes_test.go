@@ -85,6 +85,7 @@ func TestKubernetesNftables(t *testing.T) {
 		}
 		return nil
 	})
+	leavesBroken(c.nodes[0], "links", "node2 is not responding")
 	if got := ownerNames(t, c.nodes[0]); !slices.Contains(got, "node2") {
 		t.Errorf("the addresses of node2 were reclaimed without a quorum: the owners are %v", got)
 	}
@@ -137,6 +138,7 @@ func (c *cluster) deleteNode(t *testing.T, voters int) string {
 	if err := c.nodes[1].Kill(); err != nil {
 		t.Fatal(err)
 	}
+	leavesBroken(c.nodes[1], "router", "was killed")
 	c.await(t, "delete", "node", "node2", "--ignore-not-found")
 	return id
 }

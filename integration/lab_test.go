@@ -64,7 +64,7 @@ func run(m *testing.M) (int, error) {
 }
 
 // newLab creates a lab that is closed when the test ends. If the test failed, all logs are printed first, and
-// WEFT_KEEP_LAB leaves the lab running.
+// WEFT_KEEP_LAB leaves the lab running. A test that has passed ends with checkHealth.
 func newLab(t *testing.T) *netlab.Lab {
 	t.Helper()
 	netlab.Require(t, "root")
@@ -76,10 +76,12 @@ func newLab(t *testing.T) *netlab.Lab {
 	t.Cleanup(func() {
 		if t.Failed() {
 			printLogs(t, lab)
-			if testenv.KeepsLab() {
-				keepLab(t, lab)
-				return
-			}
+		} else if !t.Skipped() {
+			checkHealth(t, lab)
+		}
+		if t.Failed() && testenv.KeepsLab() {
+			keepLab(t, lab)
+			return
 		}
 		if err := lab.Close(); err != nil {
 			t.Errorf("close lab: %v", err)

@@ -99,6 +99,10 @@ func TestNetworksByName(t *testing.T) {
 		doctorReports(t, hs[1], "the network staging is split")
 		createNetwork(t, hs[0], "--subnet", prod.String(), "twin")
 		doctorReports(t, hs[1], "the networks prod, twin share the subnet "+prod.String())
+		for _, h := range hs {
+			leavesBroken(h, "mesh", "the network staging is split")
+			leavesBroken(h, "mesh", "the networks prod, twin share the subnet")
+		}
 	})
 }
 
@@ -118,6 +122,9 @@ func TestNetworksByNameInUpgrade(t *testing.T) {
 
 	upgrade(t, hs[1])
 	doctorReports(t, hs[1], "the networks prod, weft share the subnet")
+	for _, h := range hs {
+		leavesBroken(h, "mesh", "the networks prod, weft share the subnet")
+	}
 	waitPeers(t, hs...)
 	docker(t, hs[1], "restart", "db")
 	app.fetches(t, db)

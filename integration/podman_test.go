@@ -119,6 +119,7 @@ func TestPodman(t *testing.T) {
 	}
 	pod := newPod(t, remote, "pod")
 	podAddr := podCall(pod.Workload).expect(t, remote, "ADD", 0).addr()
+	leavesBroken(remote, "node", "node mode is off")
 	if err := remote.ImportImage("busybox"); err != nil {
 		t.Fatal(err)
 	}

@@ -64,6 +64,7 @@ func TestNetworkIsolation(t *testing.T) {
 	// A static IP inside another network's subnet is allowed, and reported.
 	docker(t, hs[1], "run", "-d", "--stop-timeout", "1", "--name", "guest", "--network", "weft", "--ip", "10.32.8.200", "busybox", "sleep", "1d")
 	pings(hs[1], "guest", db, true)
+	leavesBroken(hs[1], "mesh", "guest is in subnet 10.32.0.0/12")
 	if out := do(t, hs[1], "status"); !strings.Contains(out, "guest is in subnet 10.32.0.0/12, but can also reach containers in 10.32.8.0/24") {
 		t.Errorf("the status does not name the container that is in two subnets:\n%s", out)
 	}
@@ -83,6 +84,7 @@ func TestSameNameInTwoNetworks(t *testing.T) {
 		"shop": docker(t, hs[0], "inspect", "-f", "{{.NetworkSettings.Networks.shop.IPAddress}}", "db"),
 		"weft": onNetwork(t, hs[1], "db", "--ip", "10.32.8.200").addr, // this address is also inside shop's subnet
 	}
+	leavesBroken(hs[1], "mesh", "db is in subnet 10.32.0.0/12")
 	both := []string{db["weft"], db["shop"]}
 	for _, h := range hs { // hosts are in no subnet, so they get both
 		resolves(t, h, 10*time.Second, "db.weft.local", both...)

@@ -162,6 +162,8 @@ func TestVirtualIP(t *testing.T) {
 			t.Errorf("%s resolves api to %q, want %s", name, got, want)
 		}
 	}
+	leavesBroken(hs[0], "node", "node mode is off")
+	leavesBroken(hs[0], "services", "container client: label weft.balance")
 	eventually(t, 30*time.Second, "status reports the malformed label", func() error {
 		if out := do(t, hs[0], "status"); !strings.Contains(out, "client") || !strings.Contains(out, "weft.balance=NAME") {
 			return errText(out)
@@ -301,6 +303,8 @@ func TestVirtualIPConnectionsNeverHang(t *testing.T) {
 	if _, stderr, err := hs[1].Run("ip", "link", "set", "eth0", "down"); err != nil {
 		t.Fatal(err, stderr)
 	}
+	leavesBroken(hs[0], "links", "host2 is not responding")
+	leavesBroken(hs[1], "links", "host1 is not responding")
 	if err := read(remote); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("after its replica's host has failed: %v, want a reset", err)
 	}
@@ -340,6 +344,7 @@ func TestVirtualIPAffinity(t *testing.T) {
 	}
 
 	t.Cleanup(func() { hs[1].KillDocker() })
+	leavesBroken(hs[1], "engine", "Docker is not responding")
 	if err := hs[1].SignalDocker(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}

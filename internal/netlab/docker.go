@@ -115,6 +115,13 @@ func pingEngine() error {
 	return err
 }
 
+// HasRunDocker reports whether Docker was ever started on the host.
+func (h *Host) HasRunDocker() bool {
+	h.engineMu.Lock()
+	defer h.engineMu.Unlock()
+	return h.engine != nil
+}
+
 // StopDocker stops Docker as a service manager would: dockerd stops the containers and exits, and any remaining
 // processes are killed.
 func (h *Host) StopDocker() error {
