@@ -30,6 +30,7 @@ func TestAdoptsContainers(t *testing.T) {
 	token := do(t, h, "token")
 	before := do(t, h, "ps", "web")
 
+	leavesBroken(h, "mesh", "the state file was damaged")
 	for _, c := range []struct {
 		name string
 		harm func(state []byte) []byte // nil: the file is removed

@@ -36,7 +36,7 @@ func checkHealth(t *testing.T, lab *netlab.Lab) {
 	if !slices.ContainsFunc(hosts, (*netlab.Host).HasRunDocker) {
 		return
 	}
-	const within = 45 * time.Second // a dead host is detected within about 15 s, and a dead router within 30 s
+	const within = 30 * time.Second // a dead host is detected within about 15 s
 	begin := time.Now()
 	tick := time.NewTicker(2 * time.Second) // doctor reconciles and probes
 	defer tick.Stop()

@@ -128,7 +128,7 @@ func TestHintForDroppedEndpoint(t *testing.T) {
 		proxy.ServeHTTP(w, r)
 	})
 	leavesBroken(h, "engine", "Docker is not responding") // the proxy closes with the test
-	killRouter(t, h) // this also closes Docker's connections to the driver
+	killRouter(t, h)                                      // this also closes Docker's connections to the driver
 	do(t, h, "launch", "--no-port-mapping", "--docker-api", "unix:///run/quiet.sock")
 	healthy(t, h)
 
