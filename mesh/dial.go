@@ -166,7 +166,7 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	next := t.next
 	d.unlock(true)
 	if first {
-		d.log.Warn("target failed", "target", t.addr, "err", err, "next", next)
+		d.log.Warn("cannot connect to a peer", "target", t.addr, "err", err, "next", next)
 	}
 	if !gone {
 		d.noticeRefusal("out "+t.addr, text, err)

@@ -165,10 +165,14 @@ func (r *Router) postReset(ctx context.Context, q *api.Request) (any, error) {
 
 func (r *Router) resetAnswer(ctx context.Context, force bool) (any, error) {
 	warn, err := r.reset(ctx, force)
-	if err != nil || len(warn) == 0 {
+	out := struct {
+		Warnings []string `json:"warnings,omitempty"`
+		Networks []string `json:"networks,omitempty"` // those that Docker keeps
+	}{warn, r.containers.Networks().Names()}
+	if err != nil || len(out.Warnings)+len(out.Networks) == 0 {
 		return nil, err
 	}
-	return map[string][]string{"warnings": warn}, nil
+	return out, nil
 }
 
 // changeTargets persists the targets for a restart after a crash, even if part of a change was rejected.

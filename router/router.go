@@ -26,6 +26,7 @@ import (
 	"weft/router/internal/guard"
 	"weft/router/internal/ipv6"
 	"weft/router/internal/networks"
+	"weft/router/internal/peerlog"
 	"weft/router/internal/policy"
 	"weft/router/internal/replicated"
 	"weft/router/internal/routes"
@@ -153,11 +154,11 @@ func New(o Options) (_ *Router, err error) {
 	}
 	r := &Router{
 		o:     o,
-		log:   o.Log,
 		poke:  make(chan struct{}, 1),
 		ready: make(chan struct{}),
 		done:  ending{c: make(chan struct{})},
 	}
+	r.log = peerlog.New(o.Log, r.nicknameOf)
 	defer func() {
 		if err == nil {
 			return
@@ -209,8 +210,20 @@ func New(o Options) (_ *Router, err error) {
 	if err := r.makeParts(init); err != nil {
 		return nil, err
 	}
-	r.log.Info("router made", "peer", r.id.ID().String(), "name", o.Nickname, "new_identity", r.launch.fresh)
+	// `weft doctor` finds a start in the log by "new_identity", and that of release 0.2.0 by "router made".
+	r.log.Info("starting weft on this host (router made)",
+		"version", o.Version, "peer", r.id.ID().String(), "name", o.Nickname, "new_identity", r.launch.fresh)
 	return r, nil
+}
+
+// nicknameOf returns a host's nickname as of the last reconciliation, or "". It takes no lock.
+func (r *Router) nicknameOf(id peer.ID) string {
+	v := r.view.Load()
+	if v == nil {
+		return ""
+	}
+	h, _ := v.State.Host(id)
+	return h.Record.Nickname
 }
 
 // openState loads the host's identity and mesh membership. crashed is true if the last router did not exit cleanly.

@@ -232,7 +232,7 @@ func (r *Router) newNetwork() *dockersetup.Network {
 		DockerPending: r.o.DockerPending,
 		Log:           r.log,
 		Docker:        r.docker,
-		Driver:        r.containers.Networks(),
+		Driver:        attach.TrackedDriver{Networks: r.containers.Networks()},
 		Space:         r.space,
 		Passes:        &r.passes,
 	})

@@ -78,7 +78,7 @@ func (n *Networks) join(
 	}
 	if s.Root == "" {
 		return j, &api.Error{
-			Msg:  "weft cannot see Docker's processes",
+			Err:  hostFault{errors.New("weft cannot see Docker's processes")},
 			Tip:  "run weft's container with --pid host",
 			Code: 409,
 		}
@@ -107,9 +107,14 @@ func (n *Networks) wire(ctx context.Context, e endpoint, nsid string, offer bool
 		return "", err
 	}
 	defer unlock()
-	a, err := n.take(key, e, pidNetNS(pid), nsid, n.joinAccess(ctx, key))
+	rules, name := n.joinAccess(ctx, key)
+	a, err := n.take(key, e, pidNetNS(pid), nsid, rules)
 	if err != nil {
 		return "", err
+	}
+	if name != "" {
+		a.listedName = name
+		n.store.mark(n.store.get(key), func(stored *attachment) { stored.listedName = name })
 	}
 	defer n.cs.watcher.inspectLater(key)
 	if offer && !a.running {

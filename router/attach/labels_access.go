@@ -117,10 +117,10 @@ func checkRules(rules, setting, domain string) error {
 const labelTimeout = 5 * time.Second
 
 // joinAccess returns the rules of a Docker container that is joining a network, so that they apply to its first
-// packet. Docker blocks inspections of that container, but still lists it.
-func (n *Networks) joinAccess(ctx context.Context, key string) Access {
+// packet. Docker blocks inspections of that container, but still lists it. name is set if it was listed.
+func (n *Networks) joinAccess(ctx context.Context, key string) (_ Access, name string) {
 	if a := n.store.get(key); a != nil && a.Access.From != "" && a.Access.From != AccessUnread {
-		return a.Access
+		return a.Access, ""
 	}
 	limit := labelTimeout
 	if !n.EngineAnswers() { // at startup, Docker starts containers before serving its API
@@ -128,13 +128,13 @@ func (n *Networks) joinAccess(ctx context.Context, key string) Access {
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	labels, err := n.cs.o.Docker.Labels(ctx, key)
+	name, labels, err := n.cs.o.Docker.NameAndLabels(ctx, key)
 	if err != nil {
 		n.cs.o.Log.Info("the container accepts no mesh connections until Docker provides its labels",
 			"container", shortKey(key), "err", err)
-		return Access{From: AccessUnread}
+		return Access{From: AccessUnread}, ""
 	}
-	return Access{}.withLabels(key, labels)
+	return Access{}.withLabels(key, labels), name
 }
 
 // keepGuardedLocked keeps containers closed if the firewall has rules for them that a stale or new state file lacks.

@@ -3,6 +3,7 @@ package attach
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -42,8 +43,23 @@ func (cs *Containers) WorkloadRoutes() []api.Route {
 	return []api.Route{
 		{Method: "GET", Path: "/workloads", Read: true, Handle: cs.listWorkloads},
 		{Method: "GET", Path: "/workloads/{key}", Handle: cs.checkWorkload},
-		{Method: "POST", Path: "/workloads/{key}", Handle: cs.addWorkload},
-		{Method: "DELETE", Path: "/workloads/{key}", Handle: cs.deleteWorkload},
+		{Method: "POST", Path: "/workloads/{key}", Handle: cs.tracked(actionConnect, cs.addWorkload)},
+		{Method: "DELETE", Path: "/workloads/{key}", Handle: cs.tracked(actionDisconnect, cs.deleteWorkload)},
+	}
+}
+
+// tracked has a handler's failures reported: see failedCalls.
+func (cs *Containers) tracked(action string, handle api.Handler) api.Handler {
+	return func(ctx context.Context, q *api.Request) (out any, err error) {
+		key := q.Path("key")
+		if !runtimeOf(key).isWorkload() { // the handler rejects it
+			return handle(ctx, q)
+		}
+		err = cs.failedCalls.track(runtimeCall{runtimeOf(key), action}, func() (err error) {
+			out, err = handle(ctx, q)
+			return err
+		})
+		return out, err
 	}
 }
 
@@ -133,8 +149,12 @@ func (cs *Containers) workloadSpec(key string, req workload.Request) (Spec, erro
 	}
 	t.NSID, _ = host.NetNSID(t.NetNS)
 	if t.NSID == "" || t.NSID != req.NSID {
+		why := errors.New("the router cannot see the network namespace " + t.NetNS)
+		if req.NSID != "" { // the plugin can
+			why = hostFault{why}
+		}
 		return t, &api.Error{
-			Msg:  "the router cannot see the network namespace " + t.NetNS,
+			Err:  why,
 			Tip:  "if the router runs in a container, mount the namespace's directory there with rslave propagation",
 			Code: workload.StatusNamespace,
 		}

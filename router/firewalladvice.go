@@ -1,0 +1,46 @@
+package router
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"weft/api"
+	"weft/host"
+	"weft/mesh"
+)
+
+// firewallAdvice returns the lines of the launch message that name the firewalls in weft's way, each followed by the
+// command that opens it.
+func (r *Router) firewallAdvice(st *mesh.State) (lines []string) {
+	advise := func(problem, command string) { lines = append(lines, problem+"; run:", "    "+command) }
+	for _, err := range causes(r.lastPassError()) {
+		if errors.Is(err, host.ErrBlocked) {
+			advise(err.Error(), strings.Join(api.Hints(err), " && "))
+		}
+	}
+	if slices.ContainsFunc(st.Hosts, func(h mesh.Host) bool { return !h.Self && h.Liveness == mesh.Alive }) {
+		return lines // doctor reports a closed port once it keeps a tunnel down
+	}
+	closing, err := r.host.ClosingUDP(r.o.Port)
+	if err != nil {
+		r.log.Debug("cannot inspect the host's firewalls", "err", err)
+	}
+	for _, c := range closing {
+		advise(fmt.Sprintf("%s may keep other hosts from reaching port %d", c.What, r.o.Port), c.Open)
+	}
+	return lines
+}
+
+// causes splits joined errors.
+func causes(err error) (all []error) {
+	joined, ok := err.(interface{ Unwrap() []error })
+	if !ok {
+		return []error{err}
+	}
+	for _, e := range joined.Unwrap() {
+		all = append(all, causes(e)...)
+	}
+	return all
+}
