@@ -112,6 +112,9 @@ func (o *Options) extensions() []wire.TLV {
 	if o.Ephemeral > 0 {
 		ts = append(ts, ephemeralExtension(o.Ephemeral))
 	}
+	if o.Release != "" {
+		ts = append(ts, releaseExtension(o.Release))
+	}
 	if f := o.features(); f != 0 {
 		ts = append(ts, wire.TLV{Type: extFeatures, Value: []byte{byte(f)}})
 	}

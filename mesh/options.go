@@ -45,6 +45,8 @@ type Options struct {
 	// returns 0, nothing is advertised.
 	Device func() uint64
 
+	// Release is the version of weft that this host advertises, cut to 32 bytes. Empty: none.
+	Release string
 	// Features are advertised in this host's record.
 	Features Features
 	// VaryingFeatures returns further ones, which may change. It is called like Device, and may be nil.

@@ -66,6 +66,7 @@ func SignRecord(id *peer.Identity, s secret.Secret, r Record) ([]byte, error) {
 		slices.DeleteFunc(slices.Clone(r.Ext), func(x wire.TLV) bool { return x.Type == extKeyProof }),
 		wire.TLV{Type: extKeyProof, Value: id.KeyProof()},
 	)
+	r.fitRelease()
 	b, err := r.encode()
 	if err == nil {
 		err = r.check(s.MeshID())

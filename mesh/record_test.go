@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/hashicorp/memberlist"
 
@@ -196,13 +197,18 @@ func TestInvalidRecordIsRejected(t *testing.T) {
 func TestLargestRecordFits(t *testing.T) {
 	r := wireRecord()
 	r.Nickname, r.Endpoints = strings.Repeat("n", 32), nil
-	r.Ext = append((&Options{Port: DefaultPort, Device: func() uint64 { return math.MaxUint64 }}).extensions(), wire.TLV{Type: extLeft})
+	o := Options{Port: DefaultPort, Device: func() uint64 { return math.MaxUint64 }, Ephemeral: time.Hour, Features: FeatureRoutes,
+		Release: strings.Repeat("v", 100)}
+	r.Ext = append(o.extensions(), wire.TLV{Type: extLeft}, wire.TLV{Type: extSecretProof, Value: make([]byte, len(r.Admission))})
 	for range maxEndpoints {
 		r.Endpoints = append(r.Endpoints, netip.MustParseAddrPort("[2001:db8:1111:2222:3333:4444:5555:6666]:65535"))
 	}
 	b := wireSigned(t, newIdentity(t), r)
 	if len(b) > maxRecord || maxRecord > memberlist.MetaMaxSize {
 		t.Errorf("full record has %d bytes of %d, memberlist takes %d", len(b), maxRecord, memberlist.MetaMaxSize)
+	}
+	if parsed, err := ParseRecord(b); err != nil || parsed.Release() != "" {
+		t.Errorf("a full record has the release %q: %v", parsed.Release(), err)
 	}
 	if _, err := (hello{Record: b, Founding: make([]byte, maxRecord), Observed: r.Endpoints[0]}).encode(); err != nil {
 		t.Error(err)

@@ -1,0 +1,45 @@
+package mesh
+
+import (
+	"crypto/ed25519"
+
+	"weft/mesh/wire"
+)
+
+// extRelease is the record extension that holds Options.Release as text.
+const extRelease uint8 = 18
+
+// maxRelease limits it, in bytes.
+const maxRelease = 32
+
+// Release returns the version of weft that the host runs, for display, or "" if its record has no room for it.
+// Releases up to 0.4.0 do not announce theirs, and are recognized by the newest capability that they advertise.
+func (r Record) Release() string {
+	if b, ok := r.ext(extRelease); ok {
+		return printable(string(b), maxRelease, '-', '-')
+	}
+	switch {
+	case r.Has(FeatureRoutes):
+		return "0.4.0"
+	case r.Has(FeatureAccess):
+		return "0.3.0"
+	case r.FollowsSecrets():
+		return "0.2.0"
+	}
+	return "0.1.0"
+}
+
+func releaseExtension(release string) wire.TLV {
+	return wire.TLV{Type: extRelease, Value: []byte(printable(release, maxRelease, '-', '-'))}
+}
+
+// fitRelease empties the release of a record that would be too long with it, as with six IPv6 endpoints. It modifies
+// r.Ext.
+func (r Record) fitRelease() {
+	b, _ := r.encode() // the caller reports the error
+	for i, x := range r.Ext {
+		if x.Type == extRelease && len(b)+ed25519.SignatureSize > maxRecord {
+			r.Ext[i].Value = nil
+		}
+	}
+}
