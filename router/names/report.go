@@ -28,7 +28,9 @@ func (nk *Names) Report() *report.DNS {
 		hosts[h.ID] = h
 	}
 	checks := nk.checks.All()
-	for _, n := range withoutMarkers(nk.zone.all()) {
+	all := nk.zone.all()
+	isCanonical := canonical(all)
+	for _, n := range withoutMarkers(all) {
 		var check health.Status
 		if n.Host == nk.o.Self && n.Owner() == "" {
 			check = checks[checkTarget(n.NameKey)]
@@ -45,6 +47,7 @@ func (nk *Names) Report() *report.DNS {
 			Check:      check.Check.String(),
 			CheckError: check.Reason,
 			Subnet:     n.subnet(st.Founding.Subnet),
+			Canonical:  isCanonical(n),
 		})
 	}
 	slices.SortFunc(rep.Entries, func(a, b report.DNSEntry) int {
@@ -69,6 +72,18 @@ func (n announcedName) subnet(usual netip.Prefix) netip.Prefix {
 		return usual
 	}
 	return netip.Prefix{}
+}
+
+// canonical returns a test for the address records that an ID.NAME record marks as their container's main name.
+func canonical(all []announcedName) func(announcedName) bool {
+	type key struct{ container, name string }
+	marked := map[key]bool{}
+	for _, n := range all {
+		if id, name, _ := strings.Cut(n.Name, "."); id == n.Container {
+			marked[key{id, name}] = true
+		}
+	}
+	return func(n announcedName) bool { return n.Addr.IsValid() && marked[key{n.Container, n.Name}] }
 }
 
 // withoutMarkers removes the ID.NAME records that no SRV record points to. They only mark a

@@ -1,6 +1,7 @@
 package names
 
 import (
+	"net/netip"
 	"slices"
 	"testing"
 
@@ -17,5 +18,17 @@ func TestMarkersAreNotListed(t *testing.T) {
 	marker := announcedName{NameKey: payload.NameKey{Name: "c1.web.weft.local.", Container: "c1"}}
 	if got := withoutMarkers(append(slices.Clone(listed), marker)); !slices.Equal(got, listed) {
 		t.Errorf("got %v, want %v", got, listed)
+	}
+}
+
+func TestCanonicalNames(t *testing.T) {
+	name := func(container, name string) announcedName {
+		return announcedName{NameKey: payload.NameKey{Name: name + ".weft.local.", Container: container, Addr: netip.IPv6Loopback()}}
+	}
+	all := []announcedName{name("c1", "shop-web-1"), name("c1", "web"), name("c1", "c1.shop-web-1"), name("c2", "shop-web-1")}
+	for i, n := range all {
+		if got := canonical(all)(n); got != (i == 0) {
+			t.Errorf("%s of %s: got %t", n.Name, n.Container, got)
+		}
 	}
 }

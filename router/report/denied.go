@@ -134,6 +134,10 @@ func RenderDenied(d Denied, now time.Time) string {
 			c.DeniedBy,
 		})
 	}
+	if len(d.Connections) == 0 {
+		return renderRows(rows) + "This host has denied nothing in the last 10 minutes. " +
+			"Denials are recorded on the target's host.\n"
+	}
 	if d.Incomplete {
 		return renderRows(rows) + "The list is full: further connections are denied, but not recorded.\n"
 	}

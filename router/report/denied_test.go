@@ -2,6 +2,7 @@ package report
 
 import (
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
@@ -51,6 +52,13 @@ The list is full: further connections are denied, but not recorded.
 `
 	if diff := cmp.Diff(want, RenderDenied(d, now)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+func TestNoDenialsPointToTheTargetsHost(t *testing.T) {
+	header, note, _ := strings.Cut(RenderDenied(Denied{}, time.Now()), "\n")
+	if !strings.HasPrefix(header, "SOURCE ") || !strings.Contains(note, "recorded on the target's host") {
+		t.Errorf("got %q and %q", header, note)
 	}
 }
 

@@ -163,6 +163,14 @@ type Peer struct {
 	RouterDown  bool   `json:",omitempty"` // its tunnel answers, but its router has not for about 30 s
 	Established bool   // the tunnel from here has a live session
 	Error       string `json:",omitempty"` // why no tunnel is possible, although the host is up
+
+	Version string `json:",omitempty"` // of weft
+	// Ambiguous means that commands need its ID, because another host has its nickname or a shell would misread it.
+	Ambiguous bool `json:",omitempty"`
+	// LastContact is when its tunnel last received something, unless it is established. It is zero if that is unknown.
+	LastContact time.Time      `json:",omitzero"`
+	Networks    []Network      `json:",omitempty"` // one of this host's may have no subnet yet
+	DualStack   []netip.Prefix `json:",omitempty"` // the IPv4 subnets that also have IPv6 there
 }
 
 // Name returns the peer ID, for templates written for Weave Net.
@@ -222,6 +230,8 @@ type DNSEntry struct {
 	Subnet netip.Prefix `json:",omitzero"`
 	// IPv6Address is the counterpart of Address, if the container is dual-stack.
 	IPv6Address netip.Addr `json:",omitzero"`
+	// Canonical marks the main name of a container that has several.
+	Canonical bool `json:",omitempty"`
 }
 
 // Attachment describes a container's connection to the mesh.
@@ -235,4 +245,5 @@ type Attachment struct {
 	Running   bool
 
 	IPv6Addresses []netip.Prefix `json:",omitempty"` // the counterparts of the dual-stack Addresses
+	Access        *Access        `json:",omitempty"` // only in the whole report, and while it runs
 }

@@ -324,29 +324,3 @@ func portList(ports []Port) string {
 	}
 	return shortList(words)
 }
-
-// shortList joins the first few words, and counts the rest.
-func shortList(words []string) string {
-	const most = 6
-	if len(words) > most {
-		return fmt.Sprintf("%s,+%d", strings.Join(words[:most], ","), len(words)-most)
-	}
-	return strings.Join(words, ",")
-}
-
-// renderRows aligns columns, and shows an empty cell as a dash.
-func renderRows(rows [][]string) string {
-	var widths []int
-	for i := range rows[0] {
-		widths = append(widths, widest(1, rows, func(row []string) string { return row[i] }))
-	}
-	var b strings.Builder
-	for _, row := range rows {
-		line := ""
-		for i, cell := range row {
-			line += column(cmp.Or(cell, "-"), widths[i]+2)
-		}
-		b.WriteString(strings.TrimRight(OneLine(line), " ") + "\n")
-	}
-	return b.String()
-}

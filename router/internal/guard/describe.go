@@ -1,0 +1,45 @@
+package guard
+
+import (
+	"cmp"
+	"slices"
+
+	"weft/host"
+	"weft/router/report"
+)
+
+// Describe sets Access in the running attachments, from the plan that the firewall enforces.
+func (g *Guard) Describe(attachments []report.Attachment) {
+	p, policy := g.plan.Load(), new(host.Policy)
+	if g.o.Host != nil {
+		policy = cmp.Or(g.o.Host().Policy, policy)
+	}
+	for i, a := range attachments {
+		for _, addr := range a.Addresses { // all have the same rules
+			t := p.targets[addr.Addr()]
+			if t == nil || t.key != a.Container {
+				continue
+			}
+			access := t.describe()
+			pod := policy.Pod(addr.Addr())
+			access.Policies = slices.Concat(policy.Filters[pod.Ingress].Policies, policy.Filters[pod.Egress].Policies)
+			slices.Sort(access.Policies)
+			access.Policies, attachments[i].Access = slices.Compact(access.Policies), access
+			break
+		}
+	}
+}
+
+func (t *target) describe() *report.Access {
+	access := &report.Access{Restricted: t.Restricted()}
+	if access.Problem, _ = t.closedBecause(); access.Problem != "" {
+		return access
+	}
+	for _, r := range t.rules {
+		if r.Text == ruleSelf { // the user's rules precede it
+			break
+		}
+		access.Rules = append(access.Rules, r.Text)
+	}
+	return access
+}

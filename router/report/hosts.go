@@ -1,0 +1,154 @@
+package report
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+	"time"
+)
+
+// Host is a row of `weft hosts`: a member of the mesh, as this host sees it.
+type Host struct {
+	Name    string // its nickname, or ID(nickname) if that is ambiguous
+	ID      string
+	State   string     // one of the Host constants
+	Address netip.Addr `json:",omitzero"`  // on the underlay: that of a direct path, or else the first that it advertises
+	Path    string     `json:",omitempty"` // "self", "direct", "relay" or "tcp"; empty without a tunnel
+	Via     string     `json:",omitempty"` // the relay
+	// RTT is 0 if it has not been measured.
+	RTT     time.Duration `json:",omitempty"`
+	Version string
+	// Containers counts its rows in [Workloads], except the stopped ones. It is nil if they are unknown.
+	Containers *int `json:",omitempty"`
+	// LastContact is set only for a host without a working tunnel: see Peer.LastContact.
+	LastContact time.Time `json:",omitzero"`
+}
+
+// The values of Host.State.
+const (
+	HostUp          = "up"
+	HostRouterDown  = "router-down" // its tunnel works, but its router does not respond
+	HostStopped     = "stopped"     // it has announced its stop
+	HostUnreachable = "unreachable" // it has failed, or this host has no path to it
+)
+
+// Argument names the host in a command: by its nickname, unless that is ambiguous.
+func (p Peer) Argument() string {
+	if p.Ambiguous {
+		return p.ID
+	}
+	return cmp.Or(p.Nickname, p.ID)
+}
+
+// displayName names the host in a table.
+func (p Peer) displayName() string {
+	if p.Ambiguous {
+		return Label(p.ID, p.Nickname)
+	}
+	return p.Argument()
+}
+
+// Hosts returns the members of the mesh, sorted by nickname. It omits removed and evicted hosts.
+func Hosts(r Report) []Host {
+	containers := map[string]int{}
+	for _, w := range Workloads(r) {
+		if w.Health != WorkloadStopped {
+			containers[w.HostID]++
+		}
+	}
+	hosts := hostPaths(r)
+	for i, h := range hosts {
+		if r.DNS != nil || h.ID == r.Router.ID {
+			hosts[i].Containers = new(containers[h.ID])
+		}
+	}
+	return hosts
+}
+
+// hostPaths is Hosts without the containers.
+func hostPaths(r Report) []Host {
+	links := map[string]Connection{}
+	for _, c := range r.Router.Connections {
+		links[c.Peer] = c
+	}
+	hosts := []Host{}
+	for _, p := range sortedMembers(r) {
+		h, link := Host{Name: p.displayName(), ID: p.ID, State: HostUp, Version: p.Version}, links[p.ID]
+		endpoints := p.Endpoints
+		switch {
+		case p.Self:
+			h.Path = "self"
+		case p.State == "left":
+			h.State, h.LastContact = HostStopped, p.LastContact
+		case link.State != "established":
+			h.State, h.LastContact = HostUnreachable, p.LastContact
+		default:
+			if h.Path, h.Via, h.RTT = link.Path, link.Via, link.RTT; link.Path == "direct" {
+				endpoints = []string{link.Endpoint}
+			}
+			if p.RouterDown {
+				h.State = HostRouterDown
+			}
+		}
+		if len(endpoints) > 0 {
+			endpoint, _ := netip.ParseAddrPort(endpoints[0]) // an invalid one leaves the address unknown
+			h.Address = endpoint.Addr()
+		}
+		hosts = append(hosts, h)
+	}
+	return hosts
+}
+
+// sortedMembers returns the result of membersOf, sorted by nickname.
+func sortedMembers(r Report) (members []Peer) {
+	for _, p := range membersOf(r) {
+		members = append(members, p)
+	}
+	slices.SortFunc(members, func(a, b Peer) int {
+		return cmp.Or(cmp.Compare(a.Nickname, b.Nickname), cmp.Compare(a.ID, b.ID))
+	})
+	return members
+}
+
+// RenderHosts formats the table that `weft hosts` prints.
+func RenderHosts(hosts []Host, now time.Time) string {
+	rows := [][]string{{"NAME", "STATE", "ADDRESS", "PATH", "LATENCY", "VERSION", "CONTAINERS", "LAST CONTACT"}}
+	for _, h := range hosts {
+		path, latency, containers, contact := h.Path, "", "", "unknown"
+		if h.Via != "" {
+			path += ":" + h.Via
+		}
+		if h.RTT > 0 {
+			latency = fmt.Sprintf("%.1fms", float64(h.RTT)/float64(time.Millisecond))
+		}
+		if h.Containers != nil {
+			containers = strconv.Itoa(*h.Containers)
+		}
+		if h.Path != "" {
+			contact = "now"
+		} else if !h.LastContact.IsZero() {
+			contact = roughDuration(now.Sub(h.LastContact)) + " ago"
+		}
+		rows = append(rows, []string{h.Name, h.State, ifValid(h.Address), path, latency, h.Version, containers, contact})
+	}
+	return renderRows(rows)
+}
+
+// unreachable writes a line for each member to which this host has no working tunnel.
+func (f *form) unreachable(r Report) {
+	for _, h := range hostPaths(r) {
+		if h.Path != "" {
+			continue
+		}
+		text := h.Name
+		if h.State == HostStopped {
+			text += " (stopped)"
+		}
+		if !h.LastContact.IsZero() {
+			text += ", last contact " + h.LastContact.UTC().Format("2006-01-02 15:04:05 MST")
+		}
+		f.line("Unreachable", "%s", text)
+	}
+}

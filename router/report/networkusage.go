@@ -1,0 +1,129 @@
+package report
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+)
+
+// NetworkUsage is a row of `weft networks`. A network has several rows while its hosts disagree about its subnet.
+type NetworkUsage struct {
+	Name       string       `json:",omitempty"` // empty for a subnet that workloads use without a network
+	Subnet     netip.Prefix `json:",omitzero"`  // invalid until the network's first container starts
+	IPv6Subnet netip.Prefix `json:",omitzero"`  // valid if it is dual-stack on any host
+	// InUse counts the addresses that are assigned on this host, and those with a DNS name on the others.
+	InUse int
+	Size  int      // how many addresses can be assigned
+	Hosts []string // that have the network or an address in it, as in Host.Name
+}
+
+// hostAddr is an address on a host. Two hosts can have the same one after a partition.
+type hostAddr struct {
+	host string
+	addr netip.Addr
+}
+
+type usedAddr struct {
+	hostAddr
+	subnet netip.Prefix // invalid if unknown
+}
+
+// addressesInUse lists the addresses that the report knows of, possibly more than once.
+func addressesInUse(r Report) (all []usedAddr) {
+	if r.DNS != nil {
+		for _, e := range r.DNS.Entries {
+			if e.Container != "" && e.Address.IsValid() {
+				all = append(all, usedAddr{hostAddr{e.Peer, e.Address}, e.Subnet})
+			}
+		}
+	}
+	addLocal := func(addrs []netip.Prefix) {
+		for _, p := range addrs {
+			all = append(all, usedAddr{hostAddr{r.Router.ID, p.Addr()}, p.Masked()})
+		}
+	}
+	for _, a := range r.Attachments {
+		addLocal(a.Addresses)
+	}
+	for _, c := range r.Clients {
+		addLocal(c.Addresses)
+	}
+	return all
+}
+
+// Networks returns the networks of all members, sorted by name and subnet. Unnamed subnets come last.
+func Networks(r Report) []NetworkUsage {
+	index, members := r.networks(), sortedMembers(r)
+	type use struct {
+		network Network // without a name, it stands for all networks with that subnet
+		host    string
+	}
+	isMember, uses, dualStack := membersOf(r), map[use]bool{}, map[netip.Prefix]bool{}
+	all, addrs := map[Network]bool{}, map[netip.Prefix]map[netip.Addr]bool{}
+	for _, n := range index.All() {
+		all[Network(n)] = true
+	}
+	for _, a := range addressesInUse(r) {
+		if _, member := isMember[a.host]; !member || !a.subnet.IsValid() {
+			continue
+		}
+		if addrs[a.subnet] == nil {
+			addrs[a.subnet] = map[netip.Addr]bool{}
+			all[Network{index.Name(a.subnet), a.subnet}] = true
+		}
+		addrs[a.subnet][a.addr], uses[use{Network{Subnet: a.subnet}, a.host}] = true, true
+	}
+	for _, p := range members {
+		for _, n := range p.Networks {
+			if known := index.Subnets(n.Name); !n.Subnet.IsValid() && len(known) > 0 {
+				n.Subnet = known[0] // its first container will get this one
+			}
+			all[n], uses[use{n, p.ID}] = true, true
+		}
+		for _, subnet := range p.DualStack {
+			dualStack[subnet] = true
+		}
+	}
+	out := []NetworkUsage{}
+	for n := range all {
+		u := NetworkUsage{Name: n.Name, Subnet: n.Subnet, InUse: len(addrs[n.Subnet]), Hosts: []string{}}
+		if n.Subnet.Addr().Is4() {
+			u.Size = max(1<<(32-n.Subnet.Bits())-2, u.InUse)
+			if dualStack[n.Subnet] {
+				u.IPv6Subnet = ipv6Subnet(r.Router.IPv6Range, n.Subnet)
+			}
+		}
+		for _, p := range members {
+			if uses[use{n, p.ID}] || uses[use{Network{Subnet: n.Subnet}, p.ID}] {
+				u.Hosts = append(u.Hosts, p.displayName())
+			}
+		}
+		out = append(out, u)
+	}
+	slices.SortFunc(out, func(a, b NetworkUsage) int {
+		return cmp.Or(cmp.Compare(cmp.Or(a.Name, "\xff"), cmp.Or(b.Name, "\xff")), a.Subnet.Compare(b.Subnet))
+	})
+	return out
+}
+
+// ipv6Subnet returns the counterpart of an IPv4 subnet in the mesh's /96.
+func ipv6Subnet(mesh, subnet netip.Prefix) netip.Prefix {
+	b := mesh.Addr().As16()
+	copy(b[12:], subnet.Addr().AsSlice())
+	return netip.PrefixFrom(netip.AddrFrom16(b), 96+subnet.Bits())
+}
+
+// RenderNetworks formats the table that `weft networks` prints.
+func RenderNetworks(networks []NetworkUsage) string {
+	rows, hosts := [][]string{{"NAME", "SUBNET", "IPV6", "IN USE"}}, [][]string{{"HOSTS"}}
+	for _, n := range networks {
+		subnet, inUse := "unassigned", ""
+		if n.Subnet.IsValid() {
+			subnet, inUse = n.Subnet.String(), fmt.Sprintf("%d/%d", n.InUse, n.Size)
+		}
+		rows = append(rows, []string{n.Name, subnet, ifValid(n.IPv6Subnet), inUse})
+		hosts = append(hosts, n.Hosts)
+	}
+	return renderWithLists(rows, hosts)
+}

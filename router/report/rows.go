@@ -1,0 +1,66 @@
+package report
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"unicode/utf8"
+)
+
+// This file formats the tables that have a header.
+
+// shortList joins the first few words, and counts the rest.
+func shortList(words []string) string {
+	const most = 6
+	if len(words) > most {
+		return fmt.Sprintf("%s,+%d", strings.Join(words[:most], ","), len(words)-most)
+	}
+	return strings.Join(words, ",")
+}
+
+// renderRows aligns columns, and shows an empty cell as a dash.
+func renderRows(rows [][]string) string {
+	var widths []int
+	for i := range rows[0] {
+		widths = append(widths, widest(1, rows, func(row []string) string { return row[i] }))
+	}
+	var b strings.Builder
+	for _, row := range rows {
+		line := ""
+		for i, cell := range row {
+			line += column(cmp.Or(cell, "-"), widths[i]+2)
+		}
+		b.WriteString(strings.TrimRight(OneLine(line), " ") + "\n")
+	}
+	return b.String()
+}
+
+// tableWidth is the number of terminal columns that a table should fit into.
+const tableWidth = 100
+
+// roomAfter returns the width that is left for another column.
+func roomAfter(rows [][]string) int {
+	room := tableWidth
+	for i := range rows[0] {
+		room -= widest(1, rows, func(row []string) string { return row[i] }) + 2
+	}
+	return room
+}
+
+// renderWithLists is renderRows with a last column of lists, which it shortens to the remaining width.
+func renderWithLists(rows, lists [][]string) string {
+	room := roomAfter(rows)
+	for i, words := range lists {
+		rows[i] = append(rows[i], fitList(words, room))
+	}
+	return renderRows(rows)
+}
+
+// fitList joins as many words as fit into width, but at least one, and counts the rest.
+func fitList(words []string, width int) string {
+	list := strings.Join(words, ",")
+	for n := min(len(words)-1, tableWidth); n > 0 && utf8.RuneCountInString(list) > width; n-- {
+		list = fmt.Sprintf("%s,+%d", strings.Join(words[:n], ","), len(words)-n)
+	}
+	return list
+}

@@ -1,0 +1,152 @@
+package report
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// Workload is a row of `weft containers`: a container, pod or network namespace. Those on other hosts are known only
+// from their DNS records.
+type Workload struct {
+	Name   string // the runtime's name for it on this host, or else its canonical DNS name, or else ID
+	ID     string // as in Container
+	Host   string // as in Host.Name
+	HostID string
+	// Networks holds the names of its networks, or their subnets if they have none, in the order of Addresses.
+	Networks      []string
+	Addresses     []netip.Addr
+	IPv6Addresses []netip.Addr `json:",omitempty"`
+	Names         []string     // its DNS names, without the mesh domain
+	Health        string       // one of the Replica constants, or WorkloadStopped
+	Access        *Access      `json:",omitempty"` // known only for this host's running workloads
+}
+
+// WorkloadStopped is the Health of a workload on this host that keeps its addresses while it is not running.
+const WorkloadStopped = "stopped"
+
+// Access describes what the firewall enforces for a workload.
+type Access struct {
+	Restricted bool     // it accepts only the connections that Rules allow
+	Rules      []string `json:",omitempty"`
+	Problem    string   `json:",omitempty"` // why its rules are not applied, so that it accepts nothing
+	Policies   []string `json:",omitempty"` // the NetworkPolicies that isolate it, as NAMESPACE/NAME
+}
+
+// Words returns the entries of the column ACCESS.
+func (a *Access) Words() (words []string) {
+	switch {
+	case a == nil:
+		return nil
+	case !a.Restricted && len(a.Policies) == 0:
+		return []string{"(open)"}
+	case a.Restricted && len(a.Rules) == 0:
+		return []string{"(closed)"}
+	}
+	for _, p := range a.Policies {
+		words = append(words, "policy("+p+")")
+	}
+	return append(words, a.Rules...)
+}
+
+// isInfrastructure reports whether a key holds addresses without being a workload: it belongs to a namespace of the
+// router, such as that of published ports, or to a reservation or a WireGuard client.
+func isInfrastructure(key string) bool {
+	return strings.HasPrefix(key, "weft:") || strings.HasPrefix(key, "held:") || strings.HasPrefix(key, ClientPrefix)
+}
+
+// Workloads returns the workloads of all members, sorted by name and host.
+func Workloads(r Report) []Workload {
+	members, networks := membersOf(r), r.networks()
+	local, canonical, subnets := map[containerKey]Attachment{}, map[containerKey]string{}, map[hostAddr]netip.Prefix{}
+	for _, a := range r.Attachments {
+		local[containerKey{r.Router.ID, ShortContainer(a.Container)}] = a
+	}
+	for _, a := range addressesInUse(r) {
+		subnets[a.hostAddr] = a.subnet
+	}
+	domain := ""
+	if r.DNS != nil {
+		domain = "." + strings.TrimSuffix(r.DNS.Domain, ".")
+		for _, e := range r.DNS.Entries {
+			if e.Canonical {
+				canonical[containerKey{e.Peer, ShortContainer(e.Container)}] = strings.TrimSuffix(e.Name, ".")
+			}
+		}
+	}
+	all := []Workload{}
+	for _, c := range Containers(r) {
+		host, member := members[c.Host]
+		if !member || isInfrastructure(c.Container) {
+			continue
+		}
+		k := containerKey{c.Host, c.Container}
+		w := Workload{
+			ID:            c.Container,
+			Host:          host.displayName(),
+			HostID:        c.Host,
+			Addresses:     slices.SortedFunc(slices.Values(c.Addresses), netip.Addr.Compare),
+			IPv6Addresses: slices.SortedFunc(slices.Values(c.IPv6Addresses), netip.Addr.Compare),
+			Health:        healthOf(c, host),
+			Access:        local[k].Access,
+		}
+		for _, a := range w.Addresses {
+			subnet := subnets[hostAddr{c.Host, a}]
+			if name := cmp.Or(networks.Name(subnet), ifValid(subnet)); name != "" && !slices.Contains(w.Networks, name) {
+				w.Networks = append(w.Networks, name)
+			}
+		}
+		plain := ""
+		for _, name := range c.Names {
+			if strings.HasPrefix(name, c.Container+".") { // only the target of its SRV records
+				continue
+			}
+			name = strings.TrimSuffix(strings.TrimSuffix(name, "."), domain)
+			if w.Names = append(w.Names, name); plain == "" && !strings.HasPrefix(name, "*") {
+				plain = name
+			}
+		}
+		w.Name = cmp.Or(local[k].Name, canonical[k], plain, w.ID)
+		all = append(all, w)
+	}
+	slices.SortStableFunc(all, func(a, b Workload) int { return cmp.Compare(a.Name, b.Name) })
+	return all
+}
+
+func healthOf(c Container, host Peer) string {
+	switch {
+	case c.State != "running":
+		return c.State
+	case host.RouterDown:
+		return ReplicaUnknown
+	}
+	return ReplicaHealthy
+}
+
+// RenderWorkloads formats the table that `weft containers` prints. If the networks leave too little room for the
+// access rules, it shows only the first of each workload.
+func RenderWorkloads(workloads []Workload) string {
+	const accessWidth = 20
+	access := [][]string{{"ACCESS"}}
+	for _, w := range workloads {
+		access = append(access, w.Access.Words())
+	}
+	rows := workloadRows(workloads, shortList)
+	if roomAfter(rows) < widest(0, access, func(words []string) string { return fitList(words, accessWidth) }) {
+		rows = workloadRows(workloads, func(words []string) string { return fitList(words, 0) })
+	}
+	return renderWithLists(rows, access)
+}
+
+func workloadRows(workloads []Workload, list func([]string) string) [][]string {
+	rows := [][]string{{"NAME", "HOST", "NETWORKS", "ADDRESSES", "HEALTH"}}
+	for _, w := range workloads {
+		var addrs []string
+		for _, a := range w.Addresses {
+			addrs = append(addrs, a.String())
+		}
+		rows = append(rows, []string{w.Name, w.Host, list(w.Networks), list(addrs), w.Health})
+	}
+	return rows
+}
