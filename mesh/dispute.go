@@ -37,8 +37,8 @@ func (m *Mesh) UndoEviction(id peer.ID) error {
 func (m *members) evictedTextLocked(id peer.ID, name string) string {
 	if m.keyring.IsDisputed(id) {
 		return fmt.Sprintf("%s was evicted on %s only, by a host that is no longer trusted: "+
-			"if that was wrong, run `weft evict --undo %v` there",
-			name, m.nameLocked(m.id), id)
+			"if that was wrong, run `weft evict --undo %s` there",
+			name, m.nameLocked(m.id), m.argumentsLocked(id))
 	}
 	const advice = ": to readmit it, run `weft reset --force` on it and launch it with a new token"
 	if by := m.evictorLocked(id); !by.IsZero() {
@@ -152,7 +152,7 @@ func (m *members) disputesLocked() (notices []string) {
 		notices = append(notices, fmt.Sprintf("disputed eviction: this host refuses %s, evicted by %s, "+
 			"which other hosts did not trust at the time. "+
 			"Run `weft evict %s` to evict on all hosts, or `weft evict --undo %[3]s` here to readmit",
-			m.namesLocked(hosts), m.namesLocked(authors), joinIDs(hosts)))
+			m.namesLocked(hosts), m.namesLocked(authors), m.argumentsLocked(hosts...)))
 	}
 	var conflicts []string
 	for id, h := range m.hosts {
@@ -183,7 +183,7 @@ func (m *members) conflictLocked(id peer.ID, rejected []secret.Eviction) string 
 	return fmt.Sprintf("%s eviction: %s refuses %s, evicted by %s, which this host does not trust, "+
 		"so the two keep separate secrets. "+
 		"If that eviction is right, run `weft evict %s` here. If not, %s",
-		kind, name, m.namesLocked(hosts), m.namesLocked(authors), joinIDs(hosts), recovery)
+		kind, name, m.namesLocked(hosts), m.namesLocked(authors), m.argumentsLocked(hosts...), recovery)
 }
 
 // partiesOf returns the sorted hosts and authors of evictions.
@@ -205,4 +205,6 @@ func (m *members) namesLocked(ids []peer.ID) string {
 	return strings.Join(names, ", ")
 }
 
+// joinIDs names hosts in a command for the other side of a dispute, which may have refused their records and so not
+// know their nicknames.
 func joinIDs(ids []peer.ID) string { return strings.Trim(fmt.Sprint(ids), "[]") }

@@ -35,6 +35,11 @@ func (b *box) runAdvice(notice, marker string) {
 		ids, undo := strings.CutPrefix(strings.TrimPrefix(command, "weft evict "), "--undo ")
 		for text := range strings.FieldsSeq(ids) {
 			id, err := peer.ParseID(text)
+			for _, h := range b.mesh.State().Hosts {
+				if h.Record.Nickname == text {
+					id, err = h.ID, nil
+				}
+			}
 			if err == nil && undo {
 				err = b.mesh.UndoEviction(id)
 			} else if err == nil {

@@ -96,9 +96,13 @@ func hasLeft(r report.Report, id string) bool {
 func (a *Agent) takeOver(ctx context.Context, r report.Report, f formerNode) {
 	problem := fmt.Sprintf("node %s is gone, but its addresses cannot be reclaimed", f.name)
 	if voters := len(r.IPAM.Electors); r.IPAM.ReachableElectors <= voters/2 {
+		argument := f.id
+		if i := slices.IndexFunc(r.Router.Peers, func(p report.Peer) bool { return p.ID == f.id }); i >= 0 {
+			argument = r.Router.Peers[i].Argument()
+		}
 		a.warn(ctx, "ReclaimBlocked", fmt.Sprintf("%s: %d of %d voters are reachable, which is no quorum; "+
 			"if the machine is off for good, run: weft rmpeer --force %s",
-			problem, r.IPAM.ReachableElectors, voters, f.id))
+			problem, r.IPAM.ReachableElectors, voters, argument))
 		return
 	}
 	var removed struct{ IPs uint64 }

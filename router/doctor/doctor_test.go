@@ -88,10 +88,10 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 		"UDP, by TCP": {func(f *Facts) { f.Report.Router.Connections[0].Path = "tcp" }, "", "udp", "falls back to TCP", "open UDP port 6783"},
 		"dead host": {func(f *Facts) {
 			f.Report.Router.Peers[1].State, f.Report.Router.Connections[0].State = "failed", "failed"
-		}, "", "links", "host2 is not responding", "weft rmpeer b2"},
+		}, "", "links", "host2 is not responding", "weft rmpeer host2"},
 		"a host that was dead at the start": {func(f *Facts) {
 			f.Report.Router.Peers[1].State, f.Report.Router.Connections[0].State, f.Report.Router.Connections[0].Error = "unseen", "connecting", "no handshake yet"
-		}, "", "links", "host2 is not responding", "weft rmpeer b2"},
+		}, "", "links", "host2 is not responding", "weft rmpeer host2"},
 		"no path": {func(f *Facts) {
 			c := &f.Report.Router.Connections[0]
 			c.State, c.Error, c.Tried = "connecting", "no path", []string{"192.0.2.2:7000"}

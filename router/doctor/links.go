@@ -102,10 +102,10 @@ func (f Facts) link(c report.Connection) []Result {
 	case there.State == stoppedHost, there.TakenBy != "", c.State == "connecting" && c.Error == "":
 		return nil
 	case f.isDead(c):
-		// by ID: a host chooses its own nickname
-		text, remove := host+" is not responding", "after a minute, run weft rmpeer "+c.Peer
+		argument := cmp.Or(there.Argument(), c.Peer)
+		text, remove := host+" is not responding", "after a minute, run weft rmpeer "+argument
 		if i := f.Report.IPAM; i != nil && len(i.Electors) > 0 && i.ReachableElectors <= len(i.Electors)/2 {
-			text, remove = text+", and the remaining voters have no quorum", "weft rmpeer --force "+c.Peer
+			text, remove = text+", and the remaining voters have no quorum", "weft rmpeer --force "+argument
 		}
 		return []Result{bad("links", text, "start it and run `weft doctor` there; if it is permanently gone: "+remove)}
 	case c.State != "established":

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 // Path is the result of pinging another host.
 type Path struct {
 	Host           string
+	Argument       string // names the host in a command; empty: its peer ID
 	Connection     report.Connection
 	Sent, Answered int
 	RTT            time.Duration
@@ -23,7 +25,7 @@ func ExaminePath(p Path) Result {
 		return bad("path", fmt.Sprintf("no ping replies from %s", p.Host), "weft status connections")
 	case lost > p.Sent/20: // some networks lose a packet now and then
 		return bad("path", fmt.Sprintf("%d of %d pings to %s were lost", lost, p.Sent, p.Host),
-			"weft ping "+p.Connection.Peer+"; then check the network between the hosts")
+			"weft ping "+cmp.Or(p.Argument, p.Connection.Peer)+"; then check the network between the hosts")
 	}
 	c := p.Connection
 	route := "direct"

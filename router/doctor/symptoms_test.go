@@ -45,7 +45,7 @@ func TestSymptomsAreOmitted(t *testing.T) {
 			notice(f, report.NoticeQuorumAtRisk, "one more")
 			notice(f, report.NoticeSpaceAtRisk, "no space")
 			block(f, report.IPAMOwnersUnreachable)
-		}, "links", "host2 is not responding", "weft rmpeer b2"},
+		}, "links", "host2 is not responding", "weft rmpeer host2"},
 		"this host in its own peer list, and a wrong target": {func(f *Facts) {
 			f.Report.Router.Connections = append(f.Report.Router.Connections,
 				report.Connection{Endpoint: "host1:6783", State: "self"})
@@ -54,7 +54,7 @@ func TestSymptomsAreOmitted(t *testing.T) {
 		"a dead host that leaves no quorum": {func(f *Facts) {
 			fail(f, 0)
 			f.Report.IPAM.Electors, f.Report.IPAM.ReachableElectors = []string{"a1", "b2"}, 1
-		}, "links", "no quorum", "weft rmpeer --force b2"},
+		}, "links", "no quorum", "weft rmpeer --force host2"},
 		"a stopped voter": {func(f *Facts) {
 			notice(f, report.NoticeQuorumAtRisk, "one more")
 		}, "mesh", "one more", "fix quorum-at-risk"},

@@ -62,7 +62,7 @@ func (b *ringView) reclaimHint(absent []ipam.Owner) string {
 	if slices.ContainsFunc(b.State.NoticeDetails, isRefusal) { // the owners only seem dead from here
 		return "the mesh no longer accepts this host; `weft doctor` shows why, and how to rejoin"
 	}
-	command := b.removeByID(absent...)
+	command := b.removeNamed(absent...)
 	if len(absent) > 1 {
 		return "restart or reconnect those hosts; if they are gone for good: " + command
 	}

@@ -92,7 +92,7 @@ func (sp *Space) checkTakeoversLocked() error {
 			return &api.Error{
 				Msg: fmt.Sprintf("this host cannot take over from %s yet: %s", show(b.State, t.From), why),
 				Tip: fmt.Sprintf("%s; or reset anyway, and then run `weft rmpeer %v` on another "+
-					"host: weft reset --force", tip, b.State.Self),
+					"host: weft reset --force", tip, b.argument(b.State.Self)),
 				Code: 409,
 			}
 		}
@@ -102,7 +102,8 @@ func (sp *Space) checkTakeoversLocked() error {
 			Msg: fmt.Sprintf("this host cannot reclaim the ranges orphaned by takeovers (%s) until all hosts "+
 				"have confirmed those takeovers", prefixList(ps)),
 			Tip: fmt.Sprintf("make those hosts reachable, or remove them (weft rmpeer) if they are dead; "+
-				"or reset anyway, and then run `weft rmpeer %v` on another host: weft reset --force", b.State.Self),
+				"or reset anyway, and then run `weft rmpeer %v` on another host: weft reset --force",
+				b.argument(b.State.Self)),
 			Code: 409,
 		}
 	}

@@ -237,14 +237,14 @@ func (sp *Space) NoticeDetails(shown func(container string) string) (out []repor
 			add(report.NoticeOrphanedRange,
 				fmt.Sprintf("%s has left the mesh, and its ranges (%s) are orphaned",
 					show(st, ipam.Owner(h.ID)), prefixList(ps)),
-				b.removeByID(ipam.Owner(h.ID)))
+				b.removeNamed(ipam.Owner(h.ID)))
 		}
 	}
 	if ps, newOwner := b.Ledger.LeftOver(); len(ps) > 0 && !e.Alive(newOwner) {
 		add(report.NoticeOrphanedRange,
 			fmt.Sprintf("%s is unreachable or has left, so it cannot reclaim the ranges orphaned by takeovers (%s)",
 				show(st, newOwner), prefixList(ps)),
-			"if it does not come back: "+b.removeByID(newOwner))
+			"if it does not come back: "+b.removeNamed(newOwner))
 	}
 	return slices.Concat(out, b.pendingNotices(e), sp.riskNotices(b, e))
 }

@@ -40,19 +40,19 @@ func (b *ringView) removeCommand(absent []ipam.Owner) string {
 		return !b.hasFailed(h)
 	})
 	if skipped || !majority(b.Ledger.Electors(), b.reachable) {
-		return b.removeByID(absent...)
+		return b.removeNamed(absent...)
 	}
 	return "weft rmpeer --dead --older-than 1m"
 }
 
-// removeByID returns the command that removes the given hosts, by force if there is no quorum.
-func (b *ringView) removeByID(absent ...ipam.Owner) string {
+// removeNamed returns the command that removes the given hosts, by force if there is no quorum.
+func (b *ringView) removeNamed(absent ...ipam.Owner) string {
 	command := "weft rmpeer"
 	if !majority(b.Ledger.Electors(), b.reachable) {
 		command += " --force"
 	}
 	for _, o := range absent[:min(len(absent), maxHostsShown)] {
-		command += " " + peer.ID(o).String()
+		command += " " + b.argument(peer.ID(o))
 	}
 	return command
 }
@@ -92,7 +92,7 @@ func (b *ringView) quorumNotice(e ipam.Env) []report.Notice {
 		Code: report.NoticeQuorumAtRisk,
 		Message: fmt.Sprintf("the IPAM quorum %s: it needs %d of %d voters and has %d (unreachable: %s)",
 			state, quorum, len(voters), left, showAll(b.State, absent)),
-		Hint: "restart those hosts; if they are gone for good: " + b.removeByID(absent...),
+		Hint: "restart those hosts; if they are gone for good: " + b.removeNamed(absent...),
 	}}
 }
 

@@ -41,38 +41,6 @@ type removed struct {
 	Forced   bool   `json:"forced,omitempty"`
 }
 
-// FindPeer finds a host by ID or nickname. An evicted host matches a nickname only if no other host does.
-func FindPeer(st *mesh.State, name string) (mesh.Host, error) {
-	var found []mesh.Host
-	for _, h := range st.Hosts {
-		if h.ID.String() == name {
-			return h, nil
-		}
-		if h.Record.Nickname == name && name != "" {
-			found = append(found, h)
-		}
-	}
-	evicted := func(h mesh.Host) bool { return h.Liveness == mesh.Evicted }
-	if in := slices.DeleteFunc(slices.Clone(found), evicted); len(in) > 0 {
-		found = in
-	}
-	switch len(found) {
-	case 1:
-		return found[0], nil
-	case 0:
-		return mesh.Host{}, &api.Error{
-			Msg:  fmt.Sprintf("no host %q is known", name),
-			Tip:  "`weft status ipam` and `weft status peers` list them",
-			Code: 404,
-		}
-	}
-	return mesh.Host{}, &api.Error{
-		Msg:  fmt.Sprintf("%d hosts have the nickname %q", len(found), name),
-		Tip:  "specify the peer ID instead: `weft status peers`",
-		Code: 409,
-	}
-}
-
 // removal is one `weft rmpeer`.
 type removal struct {
 	*Space
@@ -91,7 +59,7 @@ func (sp *Space) RemovePeer(ctx context.Context, name string, force bool) (remov
 	if err != nil {
 		return removed{}, errNotJoined
 	}
-	h, err := FindPeer(b.State, name)
+	h, err := b.find(b.State, name)
 	if err != nil {
 		return removed{}, err
 	}
@@ -120,7 +88,7 @@ func (sp *Space) RemovePeer(ctx context.Context, name string, force bool) (remov
 	case !b.Ledger.Mortal(dead):
 		return r.again(ctx, b)
 	case !gone && !force && away < deadAfter:
-		return out, tooSoon(shown, name, away, seen)
+		return out, tooSoon(shown, b.argument(h.ID), away, seen)
 	}
 	decide := r.propose
 	if force {
@@ -291,19 +259,19 @@ func (r *removal) propose(ctx context.Context, b *ringView) error {
 		}
 		refusals = append(refusals, fmt.Sprintf("%s: %v", show(b.State, o), err))
 	}
-	return notProposed(dead, r.shown, refusals)
+	return notProposed(b.argument(dead), r.shown, refusals)
 }
 
 // notProposed returns the error for a takeover that no voter proposed. refusals holds their replies.
-func notProposed(dead peer.ID, shown string, refusals []string) error {
+func notProposed(argument, shown string, refusals []string) error {
 	e := &api.Error{
 		Msg:  fmt.Sprintf("cannot propose the removal of %s: no voter is reachable", shown),
 		Code: 409,
-		Tip:  "`weft status peers` shows which hosts are reachable",
+		Tip:  "`weft hosts` shows which hosts are reachable",
 	}
 	if len(refusals) > 0 {
 		e.Msg = fmt.Sprintf("cannot propose the removal of %s: %s", shown, strings.Join(refusals, "; "))
-		e.Tip = fmt.Sprintf("try again in a minute: weft rmpeer %v", dead)
+		e.Tip = "try again in a minute: weft rmpeer " + argument
 	}
 	return e
 }
@@ -464,7 +432,7 @@ func (r *removal) whyNot(b *ringView) error {
 			Msg: fmt.Sprintf("%d of the %d voters must consider %s dead; enough are reachable, "+
 				"but not all of them have missed it for %v yet: their routers may have restarted recently",
 				quorum, len(voters), r.shown, deadAfter),
-			Tip:  fmt.Sprintf("try again in a minute: weft rmpeer %s", r.host.ID),
+			Tip:  "try again in a minute: weft rmpeer " + b.argument(r.host.ID),
 			Code: 409,
 		}
 	}
@@ -473,7 +441,7 @@ func (r *removal) whyNot(b *ringView) error {
 			"and %d are reachable (unreachable: %s)",
 			r.shown, quorum, len(voters), len(voters)-len(missing), showAll(b.State, missing)),
 		Tip: fmt.Sprintf("bring more of them back; or, if you are certain that %s will never return: "+
-			"weft rmpeer --force %s", r.shown, r.host.ID),
+			"weft rmpeer --force %s", r.shown, b.argument(r.host.ID)),
 		Code: 409,
 	}
 }
@@ -482,11 +450,11 @@ func (r *removal) whyNot(b *ringView) error {
 func waitsFor(b *ringView, e ipam.Env, t ipam.Takeover) (why, tip string) {
 	if e.Gone(t.To) {
 		return show(b.State, t.To) + " has left the mesh",
-			"reclaim the space that it was due to receive: " + b.removeByID(t.To)
+			"reclaim the space that it was due to receive: " + b.removeNamed(t.To)
 	}
 	if !e.Alive(t.To) {
 		return show(b.State, t.To) + " is itself unreachable",
-			"the takeover completes when that host is reachable again; if it is dead too: " + b.removeByID(t.To)
+			"the takeover completes when that host is reachable again; if it is dead too: " + b.removeNamed(t.To)
 	}
 	if t.Forced {
 		return "the new owner has not accepted the space yet", "try again in a moment"

@@ -71,20 +71,20 @@ func TestPendingTakeoverExplanation(t *testing.T) {
 			[]string{"(host3) may have received grants", "if they are dead too: weft rmpeer --dead --older-than 1m"}},
 		"a stopped host has not heard": {slices.Concat(seen(1, 5), seen(2, 5)),
 			func(b *ringView) { b.State.Hosts[2].Liveness = mesh.Left }, 0,
-			[]string{"(host3) may have received grants", "if they are dead too: weft rmpeer " + peer.ID{3}.String()}},
+			[]string{"(host3) may have received grants", "if they are dead too: weft rmpeer host3"}},
 		"an earlier one": {all, nil, 1,
 			[]string{"(host2) must first take over from ", "(host5)", "the new owner has not accepted"}},
 		"an earlier one whose taker is out of reach": {all, func(b *ringView) { b.State.Hosts[1].Liveness = mesh.Failed }, 1,
-			[]string{"(host2) must first take over", "(host2) is itself unreachable", "if it is dead too: weft rmpeer " + peer.ID{2}.String()}},
+			[]string{"(host2) must first take over", "(host2) is itself unreachable", "if it is dead too: weft rmpeer host2"}},
 		"not an earlier one by force": {all, func(b *ringView) {
 			b.Ledger = ipam.NewLedger(ipam.Owner{1}, ipam.Owner{1}, pfx("10.0.0.0/24"), append(b.Folded.Facts, forced))
 		}, 2, []string{"first", "(host5): the new owner has not accepted"}},
 		"a taker that is out of reach": {all, func(b *ringView) { b.State.Hosts[1].Liveness = mesh.Failed }, 0,
-			[]string{"(host2) is itself unreachable", "weft rmpeer " + peer.ID{2}.String()}},
+			[]string{"(host2) is itself unreachable", "weft rmpeer host2"}},
 		"a taker that has left": {all, func(b *ringView) { b.Folded.Gone[peer.ID{2}] = true }, 0,
-			[]string{"(host2) has left the mesh", "weft rmpeer " + peer.ID{2}.String()}},
+			[]string{"(host2) has left the mesh", "weft rmpeer host2"}},
 		"an earlier one whose taker has left": {all, func(b *ringView) { b.Folded.Gone[peer.ID{2}] = true }, 1,
-			[]string{"(host2) must first take over", "(host2) has left the mesh", "weft rmpeer " + peer.ID{2}.String()}},
+			[]string{"(host2) must first take over", "(host2) has left the mesh", "weft rmpeer host2"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			sp, b := pendingTakeoverOfFive(t, c.more...)
@@ -254,7 +254,7 @@ func TestOrphanedRanges(t *testing.T) {
 		t.Errorf("notices %q", s)
 	}
 	b.State.Hosts[0].Liveness, b.State.Hosts[0].Self = mesh.Failed, false // as another host sees it
-	if s := notices(); !strings.Contains(s, "host1) is unreachable or has left, so it cannot reclaim the ranges orphaned by takeovers (10.0.0.192/26)") || !strings.Contains(s, "weft rmpeer --force "+peer.ID{1}.String()) {
+	if s := notices(); !strings.Contains(s, "host1) is unreachable or has left, so it cannot reclaim the ranges orphaned by takeovers (10.0.0.192/26)") || !strings.Contains(s, "weft rmpeer --force host1") {
 		t.Errorf("notices %q", s)
 	}
 }

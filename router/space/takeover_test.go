@@ -45,6 +45,29 @@ func TestFindPeer(t *testing.T) {
 	}
 }
 
+// A reinstalled host has the nickname of its former identity, which keeps it only while it must still be removed.
+func TestReplacedHostYieldsItsNickname(t *testing.T) {
+	sp, b := pendingTakeoverOfFive(t)
+	b.State.Hosts = append(b.State.Hosts, mesh.Host{ID: peer.ID{6}, Record: mesh.Record{Nickname: "host2"}, Liveness: mesh.Left})
+	check := func(want peer.ID) {
+		t.Helper()
+		if h, err := sp.Find(b.State, "host2"); h.ID != want || want.IsZero() && !strings.Contains(api.Describe(err), peer.ID{6}.String()) {
+			t.Errorf("host2 is %v, want %v: %v", h.ID, want, err)
+		}
+		for _, id := range []peer.ID{{2}, {6}} {
+			argument := sp.Arguments(b.State)(id)
+			if h, err := sp.Find(b.State, argument); h.ID != id || (argument == "host2") != (id == want) {
+				t.Errorf("hints call %v %q, which means %v: %v", id, argument, h.ID, err)
+			}
+		}
+	}
+	check(peer.ID{})
+	b.Folded.Gone[peer.ID{2}] = true // it owns space
+	check(peer.ID{})
+	b.Folded.Gone[peer.ID{2}], b.Folded.Gone[peer.ID{6}] = false, true
+	check(peer.ID{2})
+}
+
 func TestWhichTakeoverIsProposed(t *testing.T) {
 	now := time.Now()
 	self, other := peer.ID{1}, peer.ID{7}
@@ -111,11 +134,10 @@ func TestTakeoversAreProposedRoundRobin(t *testing.T) {
 
 func TestNoProposerExplanation(t *testing.T) {
 	for want, refusals := range map[string][]string{
-		"cannot propose the removal of x(host4): no voter is reachable; try: `weft status peers` shows which hosts are reachable": nil,
-		"cannot propose the removal of x(host4): y(host1): x(host4) was seen here 30s ago; z(host2): 8 takeovers are already queued; try: try again in a minute: weft rmpeer " +
-			peer.ID{4}.String(): {"y(host1): x(host4) was seen here 30s ago", "z(host2): 8 takeovers are already queued"},
+		"cannot propose the removal of x(host4): no voter is reachable; try: `weft hosts` shows which hosts are reachable":                                                          nil,
+		"cannot propose the removal of x(host4): y(host1): x(host4) was seen here 30s ago; z(host2): 8 takeovers are already queued; try: try again in a minute: weft rmpeer host4": {"y(host1): x(host4) was seen here 30s ago", "z(host2): 8 takeovers are already queued"},
 	} {
-		if got := api.Describe(notProposed(peer.ID{4}, "x(host4)", refusals)); got != want {
+		if got := api.Describe(notProposed("host4", "x(host4)", refusals)); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}

@@ -336,6 +336,7 @@ func (s *Service) path(ctx context.Context, id, nickname string) doctor.Result {
 	defer cancel()
 	trips := s.RoundTrips(within, tablePings, to)[to]
 	p := doctor.Path{Host: nickname, Sent: tablePings, Answered: trips.Answered, RTT: trips.Fastest}
+	p.Argument = s.o.Mesh.State().Arguments()(to)
 	for _, c := range s.o.Report().Router.Connections {
 		if c.Peer == id {
 			p.Connection = c

@@ -143,10 +143,14 @@ func pingable(rep report.Report, names directory.Directory, name string) (to pin
 	if i := slices.IndexFunc(found, func(p report.Peer) bool { return p.ID == name }); i >= 0 {
 		found = found[i : i+1]
 	}
+	replaced := func(p report.Peer) bool { return p.TakenBy != "" }
+	if members := slices.DeleteFunc(slices.Clone(found), replaced); len(members) > 0 {
+		found = members
+	}
 	if len(found) > 1 {
 		return to, &api.Error{
 			Msg:  fmt.Sprintf("%d hosts have the nickname %q", len(found), name),
-			Tip:  "use its peer ID, which `weft status peers` lists",
+			Tip:  "use its peer ID, which `weft hosts` shows",
 			Code: 409,
 		}
 	}
@@ -161,14 +165,14 @@ func pingable(rep report.Report, names directory.Directory, name string) (to pin
 	if len(found) == 0 {
 		return to, &api.Error{
 			Msg:  fmt.Sprintf("no host or container is named %q", name),
-			Tip:  "`weft status peers` lists the hosts, `weft ps --all` the containers",
+			Tip:  "`weft hosts` and `weft containers` list them",
 			Code: 404,
 		}
 	}
 	if found[0].Self {
 		return to, &api.Error{
 			Msg:  name + " is on this host: there is no path to measure",
-			Tip:  "`weft status connections` lists the paths to others",
+			Tip:  "`weft hosts` lists the paths to others",
 			Code: 409,
 		}
 	}

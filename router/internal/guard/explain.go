@@ -270,10 +270,7 @@ func (g *Guard) ask(ctx context.Context, to peer.ID, q query) (v verdict, err er
 	return v, err
 }
 
-func nickname(st *mesh.State, id peer.ID) string {
-	h, _ := st.Host(id)
-	return cmp.Or(h.Record.Nickname, id.String())
-}
+func nickname(st *mesh.State, id peer.ID) string { return st.Arguments()(id) }
 
 // results describes a verdict, with one result for the sources that share an outcome. open is why a target has no
 // rules, if there is a special reason.

@@ -73,7 +73,7 @@ func MakePlan(in Inputs) Plan {
 		case len(e.addrs) == 0:
 			suspend("this host no longer owns its address")
 		default:
-			p.refuseClaimants(c)
+			p.refuseClaimants(c, in.Hosts)
 			p.admit(e)
 		}
 		p.entries = append(p.entries, e)
@@ -85,18 +85,19 @@ func MakePlan(in Inputs) Plan {
 }
 
 // refuseClaimants removes the hosts that name a client's key. It adds one notice, unless all are evicted.
-func (p *Plan) refuseClaimants(c Client) {
+func (p *Plan) refuseClaimants(c Client, all []mesh.Host) {
 	claims := func(h mesh.Host) bool { return h.Record.WireGuard == c.PublicKey }
 	p.Hosts = slices.DeleteFunc(p.Hosts, func(h mesh.Host) bool { return claims(h) && h.Liveness == mesh.Evicted })
 	i := slices.IndexFunc(p.Hosts, claims)
 	if i < 0 {
 		return
 	}
+	claimant := (&mesh.State{Hosts: all}).Arguments()(p.Hosts[i].ID)
 	p.Notices = append(p.Notices, report.Notice{
 		Code: report.NoticeKeyConflict,
 		Message: fmt.Sprintf("host %s names the WireGuard key of client %s without proof, so it gets no tunnel",
 			label(p.Hosts[i]), c.Name),
-		Hint: fmt.Sprintf("weft evict %v, or if the key is that host's: weft client rm %s", p.Hosts[i].ID, c.Name),
+		Hint: fmt.Sprintf("weft evict %s, or if the key is that host's: weft client rm %s", claimant, c.Name),
 	})
 	p.Hosts = slices.DeleteFunc(p.Hosts, claims)
 }

@@ -1,0 +1,88 @@
+package space
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"weft/api"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+)
+
+// FindPeer finds a host by ID or nickname. An evicted host matches a nickname only if no other host does.
+func FindPeer(st *mesh.State, name string) (mesh.Host, error) {
+	var found []mesh.Host
+	for _, h := range st.Hosts {
+		if h.ID.String() == name {
+			return h, nil
+		}
+		if h.Record.Nickname == name && name != "" {
+			found = append(found, h)
+		}
+	}
+	evicted := func(h mesh.Host) bool { return h.Liveness == mesh.Evicted }
+	if in := slices.DeleteFunc(slices.Clone(found), evicted); len(in) > 0 {
+		found = in
+	}
+	switch len(found) {
+	case 1:
+		return found[0], nil
+	case 0:
+		return mesh.Host{}, &api.Error{
+			Msg:  fmt.Sprintf("no host %q is known", name),
+			Tip:  "`weft hosts` lists them",
+			Code: 404,
+		}
+	}
+	var ids []string
+	for _, h := range found[:min(len(found), maxHostsShown)] {
+		ids = append(ids, fmt.Sprintf("%v (%v)", h.ID, h.Liveness))
+	}
+	return mesh.Host{}, &api.Error{
+		Msg:  fmt.Sprintf("%d hosts have the nickname %q", len(found), name),
+		Tip:  "specify the peer ID instead: " + strings.Join(ids, ", "),
+		Code: 409,
+	}
+}
+
+// Find is FindPeer, except that a former member yields its nickname to a host that has replaced it.
+func (sp *Space) Find(st *mesh.State, name string) (mesh.Host, error) {
+	return sp.ring.Load().find(st, name)
+}
+
+func (b *ringView) find(st *mesh.State, name string) (mesh.Host, error) {
+	if id, err := peer.ParseID(name); err == nil {
+		if h, ok := st.Host(id); ok {
+			return h, nil
+		}
+	}
+	return FindPeer(b.withoutReplaced(st), name)
+}
+
+// Arguments is mesh.State.Arguments for the names that Find resolves.
+func (sp *Space) Arguments(st *mesh.State) func(peer.ID) string {
+	return sp.ring.Load().withoutReplaced(st).Arguments()
+}
+
+// argument names a host in the command of a hint.
+func (b *ringView) argument(id peer.ID) string { return b.withoutReplaced(b.State).Arguments()(id) }
+
+// withoutReplaced returns the hosts of st, except the former members whose nickname a current one has. A host that
+// still owns address space counts as current, because it must be removed. b may be nil.
+func (b *ringView) withoutReplaced(st *mesh.State) *mesh.State {
+	if b == nil {
+		return st
+	}
+	left := func(h mesh.Host) bool {
+		return b.Folded.Gone[h.ID] || h.Liveness != mesh.Alive && !b.Ledger.Mortal(ipam.Owner(h.ID))
+	}
+	taken := map[string]bool{}
+	for _, h := range st.Hosts {
+		taken[h.Record.Nickname] = taken[h.Record.Nickname] || !left(h) && h.Liveness != mesh.Evicted
+	}
+	return &mesh.State{Hosts: slices.DeleteFunc(slices.Clone(st.Hosts), func(h mesh.Host) bool {
+		return left(h) && taken[h.Record.Nickname] && len(b.Ledger.Ring().Owned(ipam.Owner(h.ID))) == 0
+	})}
+}
