@@ -14,7 +14,7 @@ type Host struct {
 	Name    string // its nickname, or ID(nickname) if that is ambiguous
 	ID      string
 	State   string     // one of the Host constants
-	Address netip.Addr `json:",omitzero"`  // on the underlay: that of a direct path, or else the first that it advertises
+	Address netip.Addr `json:",omitzero"`  // of a direct path, or else its first endpoint
 	Path    string     `json:",omitempty"` // "self", "direct", "relay" or "tcp"; empty without a tunnel
 	Via     string     `json:",omitempty"` // the relay
 	// RTT is 0 if it has not been measured.
@@ -131,7 +131,9 @@ func RenderHosts(hosts []Host, now time.Time) string {
 		} else if !h.LastContact.IsZero() {
 			contact = roughDuration(now.Sub(h.LastContact)) + " ago"
 		}
-		rows = append(rows, []string{h.Name, h.State, ifValid(h.Address), path, latency, h.Version, containers, contact})
+		rows = append(rows, []string{
+			h.Name, h.State, ifValid(h.Address), path, latency, h.Version, containers, contact,
+		})
 	}
 	return renderRows(rows)
 }

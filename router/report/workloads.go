@@ -93,7 +93,8 @@ func Workloads(r Report) []Workload {
 		}
 		for _, a := range w.Addresses {
 			subnet := subnets[hostAddr{c.Host, a}]
-			if name := cmp.Or(networks.Name(subnet), ifValid(subnet)); name != "" && !slices.Contains(w.Networks, name) {
+			name := cmp.Or(networks.Name(subnet), ifValid(subnet))
+			if name != "" && !slices.Contains(w.Networks, name) {
 				w.Networks = append(w.Networks, name)
 			}
 		}
