@@ -2,7 +2,6 @@ package host
 
 import (
 	"net/netip"
-	"os"
 	"strings"
 	"testing"
 
@@ -10,6 +9,7 @@ import (
 	"github.com/google/nftables/expr"
 
 	"weft/host/internal/nft"
+	"weft/internal/dev/testenv"
 )
 
 func addresses(s ...string) (out []netip.Addr) {
@@ -186,9 +186,5 @@ func TestExtraTable(t *testing.T) {
 // withoutBridgeNetfilter skips a test that could not enable br_netfilter, or fails it in CI.
 func withoutBridgeNetfilter(t *testing.T, err error) {
 	t.Helper()
-	stop := t.Skipf
-	if os.Getenv("CI") == "true" {
-		stop = t.Fatalf
-	}
-	stop("this test needs the kernel module br_netfilter: %v", err)
+	testenv.Missing(t, "the kernel module br_netfilter: "+err.Error())
 }

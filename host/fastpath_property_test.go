@@ -5,14 +5,14 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"weft/internal/dev/testenv"
 )
 
 func oneOf[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len(choices))] }
@@ -142,8 +142,7 @@ const changeKinds = 9
 // change that fails to flush them shows. WEFT_SEEDS is the number of seeds.
 func TestFastPathProperty(t *testing.T) {
 	t.Parallel()
-	seeds, _ := strconv.Atoi(os.Getenv("WEFT_SEEDS"))
-	for seed := range uint64(max(seeds, 1)) {
+	for _, seed := range testenv.Seeds(t, 1) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 0))
 			on, off := newFlowLab(t, time.Hour), newFlowLab(t, 0)

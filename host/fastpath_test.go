@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"weft/internal/dev/testenv"
 )
 
 // loadFastPath loads the fast path, whatever the kernel.
@@ -187,7 +189,7 @@ func TestFastPathForgetsFailureOfDepartedContainer(t *testing.T) {
 
 func TestFastPathOnOldKernels(t *testing.T) {
 	t.Parallel()
-	needRoot(t)
+	testenv.NeedRoot(t)
 	for _, c := range []struct {
 		mode    FastPathMode
 		release string

@@ -18,19 +18,9 @@ import (
 
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
-)
 
-// needRoot skips the test without root, or fails it in CI.
-func needRoot(t *testing.T) {
-	t.Helper()
-	if os.Geteuid() == 0 {
-		return
-	}
-	if os.Getenv("CI") == "true" {
-		t.Fatal("needs root")
-	}
-	t.Skip("needs root")
-}
+	"weft/internal/dev/testenv"
+)
 
 // space is a network namespace that only an open file keeps alive, so nothing is left behind however the test ends.
 type space struct {
@@ -40,7 +30,7 @@ type space struct {
 
 func newSpace(t *testing.T) *space {
 	t.Helper()
-	needRoot(t)
+	testenv.NeedRoot(t)
 	s := &space{t: t}
 	done := make(chan error, 1)
 	go func() {
