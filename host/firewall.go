@@ -19,7 +19,8 @@ func (c *Config) tables(free []dnsListener) []nft.Table {
 	inet := c.inetTable(free)
 	inet = c.withClients(inet, free)
 	inet = c.withRoutes(inet)
-	inet = c.withFastPath(inet) // only adds a chain
+	inet = c.withVirtualRange(inet) // this step and the next only add a chain
+	inet = c.withFastPath(inet)
 	// Policies come first, so that a pod is filtered before the other tables admit it.
 	return append(policyTables(c.Policy, c.IPv6), inet, c.bridgeTable(), c.serviceTable())
 }

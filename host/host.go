@@ -93,6 +93,7 @@ func (h *Host) setLocked(c Config) error {
 		defer h.adoptConnections(containers) // those that were opened meanwhile
 	}
 	defer h.flushFastPath()
+	defer h.endReroutedFlows(h.applied, c)
 	h.applied = &c
 	if done, err := h.setLocal(c); done || err != nil {
 		return err

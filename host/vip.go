@@ -224,6 +224,21 @@ func (c *Config) refuseUnserved() []nft.Rule {
 	}
 }
 
+// withVirtualRange adds the chain that keeps an untranslated packet from leaving in plain text. A container that has
+// left a network sends to its virtual IPs by its default route, and so does the host itself.
+func (c *Config) withVirtualRange(t nft.Table) nft.Table {
+	if c.balancing == nil {
+		return t
+	}
+	t.Chains = append(t.Chains, nft.Chain{
+		Name:     "virtual-range",
+		Hook:     nftables.ChainHookPostrouting,
+		Priority: beforeFilter,
+		Rules:    []nft.Rule{nft.NewRule(toMesh, nft.AddrWithin(nft.Daddr, VirtualRange), notOif("lo"), nft.Drop)},
+	})
+	return t
+}
+
 // acceptResets lets the resets of refuseUnserved reach containers.
 func (c *Config) acceptResets() []nft.Rule {
 	if c.balancing == nil {

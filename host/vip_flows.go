@@ -31,7 +31,7 @@ func (h *Host) EndFlows(stale, gone func(virtual, backend netip.Addr) bool) erro
 		switch {
 		case f.Forward.Protocol == unix.IPPROTO_UDP || isTCP && tcp.State == nl.TCP_CONNTRACK_SYN_SENT:
 			return stale(virtual, backend)
-		case isTCP && tcp.State < nl.TCP_CONNTRACK_TIME_WAIT && gone(virtual, backend):
+		case isTCP && isOpen(tcp) && gone(virtual, backend):
 			broken = append(broken, c)
 			return true
 		}

@@ -1,0 +1,150 @@
+package host
+
+import (
+	"net"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+)
+
+// release ends the flows of an address.
+func (h *testHost) release(addr string, reused bool) {
+	h.t.Helper()
+	r := Released{
+		Has:    func(a netip.Addr) bool { return a.String() == addr },
+		Reused: func(netip.Addr) bool { return reused },
+		IPv6:   testRange,
+	}
+	h.in(func() {
+		if err := h.h.EndReleasedFlows(r); err != nil {
+			h.t.Errorf("EndReleasedFlows(%s): %v", addr, err)
+		}
+	})
+}
+
+// udpFlow opens a socket, and returns a function that reports whether an echo server answers on it.
+func (s *space) udpFlow(to string) (answers func(time.Duration) bool) {
+	s.t.Helper()
+	var c net.Conn
+	var err error
+	if s.in(func() { c, err = net.Dial("udp", to) }); err != nil {
+		s.t.Fatal(err)
+	}
+	s.t.Cleanup(func() { c.Close() })
+	return func(wait time.Duration) bool {
+		c.SetDeadline(time.Now().Add(wait))
+		c.Write([]byte("hello"))
+		_, err := c.Read(make([]byte, 10))
+		return err == nil
+	}
+}
+
+func TestDualStackReleasedAddressLosesItsFlows(t *testing.T) {
+	l := newNodeLab(t)
+	l.a.echo(7)
+	l.c.echo(7)
+	for _, egress := range []bool{false, true} {
+		client, to := l.c, "10.32.1.2:7"
+		if egress {
+			client, to = l.a, "10.32.2.2:7"
+		}
+		// The flows of a, which the policy isolates, end when either it or its peer c releases its address.
+		for _, released := range []string{"10.32.1.2", "10.32.2.2"} {
+			l.one.enforce(new(Policy))
+			flows := map[string]func(time.Duration) bool{}
+			for _, to := range client.families(to) {
+				if flows[to] = client.udpFlow(to); !flows[to](patience) {
+					t.Fatalf("%s does not answer without a policy", to)
+				}
+			}
+			l.one.enforce(isolating("10.32.1.2", egress))
+			l.one.release("10.32.1.3", false)
+			for to, answers := range flows {
+				if !answers(patience) {
+					t.Errorf("the flow to %s ended when an unrelated address was released", to)
+				}
+			}
+			l.one.release(released, false)
+			for to, answers := range flows {
+				if answers(moment) {
+					t.Errorf("the denied flow to %s continues after %s was released", to, released)
+				}
+			}
+		}
+	}
+}
+
+// If a host learns of a release late, the next holder may have connections.
+func TestReusedAddressKeepsAllowedConnections(t *testing.T) {
+	l := newNodeLab(t)
+	l.one.enforce(isolating("10.32.1.2", false, PolicyRule{Peers: "c"}))
+	client, server := tcpPair(t, l.c, l.a, "10.32.1.2")
+	l.one.enforce(isolating("10.32.1.2", true)) // without an entry, the server could not send first
+	l.one.release("10.32.2.2", true)
+	if err := deliver(server, client, patience); err != nil {
+		t.Errorf("an allowed connection of the next holder: %v", err)
+	}
+	l.one.enforce(isolating("10.32.1.2", false))
+	l.one.release("10.32.2.2", true)
+	if deliver(client, server, moment) == nil {
+		t.Error("a denied connection continues after its address was reused")
+	}
+}
+
+func TestClientsOfReleasedReplicaAreReset(t *testing.T) {
+	h := newTestHost(t)
+	h.set()
+	client, replica := h.container("client", "10.32.0.1/16"), h.container("replica", "10.32.0.2/16")
+	h.serve(addresses("10.32.0.2"), nil)
+	waiting, _ := tcpPair(t, client, replica, testVIP)
+	h.release("10.32.0.2", false)
+	expectReset(t, "a waiting client", waiting)
+}
+
+// countOutside returns a function that reports whether a packet that matches has reached the machine outside.
+func (l *nodeLab) countOutside(match string) (arrived func() bool) {
+	l.outside.sh("nft 'table ip tap { chain in { type filter hook prerouting priority 0; " + match + " counter; }; }'")
+	return func() bool { return !strings.Contains(l.outside.sh("nft list table ip tap"), "packets 0 ") }
+}
+
+func TestVirtualIPsNeverLeaveTheHost(t *testing.T) {
+	l := newNodeLab(t)
+	l.outside.echo(7)
+	arrived, other := l.countOutside("ip daddr "+VirtualRange.String()), newSpace(t)
+	l.one.sh("ip link add lan type veth peer eth0 netns " + other.path() +
+		"; ip addr add 172.18.0.1/24 dev lan; ip link set lan up")
+	other.sh("ip addr add 172.18.0.2/24 dev eth0; ip link set eth0 up; ip route add default via 172.18.0.1")
+	l.one.serve(nil, nil)
+	for name, from := range map[string]*space{"another network": other, "the host": l.one.space, "a pod": l.a} {
+		from.send("", testVIP+":7")
+		from.reaches("192.0.2.9:7") // sent later, on the same path
+		if arrived() {
+			t.Fatalf("a packet from %s for a virtual IP has left the host", name)
+		}
+	}
+}
+
+func TestNodeMasqueradesFlowsOfWithdrawnRoute(t *testing.T) {
+	l := newNodeLab(t)
+	l.outside.sh("ip addr add 198.51.100.1/32 dev eth0")
+	l.outside.echoAt("198.51.100.1:7")
+	leaked := l.countOutside("ip saddr 10.32.0.0/12")
+	answers := l.a.udpFlow("198.51.100.1:7")
+	if !answers(patience) {
+		t.Fatal("no answer by the default route")
+	}
+	l.one.c.Routes.Accepted = []Route{{Prefix: netip.MustParsePrefix("198.51.100.0/24"), Sources: l.one.c.Covered}}
+	l.one.set()
+	l.two.sh("nft 'table ip tap { chain in { type filter hook prerouting priority -400; ip saddr 10.32.1.2 udp dport 7 counter; }; }'")
+	answers(moment)
+	checkNodePaths(t, nodePath{"later, on the same path", l.a, "10.32.2.2:80", "10.32.1.2"})
+	if strings.Contains(l.two.sh("nft list table ip tap"), "packets 0 ") {
+		t.Error("the flow does not enter the tunnel with its mesh address")
+	}
+	l.one.c.Routes = Routes{}
+	l.one.set()
+	if !answers(patience) || leaked() {
+		t.Errorf("after the route was withdrawn, the flow is not masqueraded (mesh address seen outside: %t)", leaked())
+	}
+}
