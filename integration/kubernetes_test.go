@@ -387,4 +387,5 @@ func (w *deployment) checkRestartAlone(t *testing.T) {
 	if log := podLogs(h, "weft-system"); !strings.Contains(log, "starting from the saved state alone") {
 		t.Errorf("the API server was still reachable:\n%s", log)
 	}
+	leavesBroken(h, "kubernetes", "cannot reach the Kubernetes API server")
 }

@@ -30,12 +30,20 @@ func serveSocket(ctx context.Context, o kube.Options, enforcer *kube.Enforcer) e
 		}
 		return nil, enforcer.Admit(ctx, pod)
 	}
-	problems := func(context.Context, *api.Request) (any, error) { return o.Reporter.Problems(), nil }
+	problems := func(ctx context.Context, _ *api.Request) (any, error) { return o.Reporter.Examine(ctx), nil }
+	service := func(ctx context.Context, r *api.Request) (any, error) {
+		var q workload.ServiceQuery
+		if err := r.JSON(&q); err != nil {
+			return nil, err
+		}
+		return kube.FindService(ctx, o.Get, q)
+	}
 	server, err := api.New(api.Options{
 		Socket: filepath.Join(o.RunDir, workload.KubeSocket),
 		Routes: []api.Route{
 			{Method: "POST", Path: "/admit", Handle: admit},
 			{Method: "GET", Path: "/doctor", Handle: problems},
+			{Method: "POST", Path: "/service", Handle: service},
 		},
 	})
 	if err := cmp.Or(err, os.MkdirAll(o.RunDir, 0o700)); err != nil {

@@ -99,10 +99,14 @@ func cniDoctorFlags(cmd *cobra.Command, s *cni.Site) {
 func (a *app) examineCNI(ctx context.Context, s cni.Site) (found []doctor.Result) {
 	ask, cancel := context.WithTimeout(ctx, answerLimit)
 	defer cancel()
-	kube := api.NewClient(filepath.Join(a.runDir, workload.KubeSocket))
-	s.DaemonSet = kube.Do(ask, "GET", "/doctor", nil, &found) == nil
+	socket := filepath.Join(a.runDir, workload.KubeSocket)
+	err := api.NewClient(socket).Do(ask, "GET", "/doctor", nil, &found)
+	s.DaemonSet = err == nil
+	if errors.Is(err, api.ErrNotRunning) || errors.Is(err, context.DeadlineExceeded) {
+		found = a.examineSilentKube(ctx, socket)
+	}
 	s.Runtime, _ = cni.FindRuntime(ctx) // without it, the flags say where to look
-	err := s.Runtime.Within(func() error {
+	err = s.Runtime.Within(func() error {
 		found = append(found, a.examineCNIFiles(ctx, s)...)
 		return nil
 	})
@@ -111,6 +115,22 @@ func (a *app) examineCNI(ctx context.Context, s cni.Site) (found []doctor.Result
 		found = append(found, doctor.Result{Host: host, Check: "cni", Text: err.Error(), Try: "run this on the host"})
 	}
 	return found
+}
+
+// examineSilentKube reports a socket of weft-kube that does not answer, unless the router is down with it.
+func (a *app) examineSilentKube(ctx context.Context, socket string) []doctor.Result {
+	ask, cancel := context.WithTimeout(ctx, answerLimit)
+	defer cancel()
+	var r struct{ Router struct{ Nickname string } }
+	if _, err := os.Lstat(socket); err != nil || a.client().Do(ask, "GET", "/report", nil, &r) != nil {
+		return nil
+	}
+	return []doctor.Result{{
+		Host:  r.Router.Nickname,
+		Check: "kubernetes",
+		Text:  "weft-kube is not responding, so no pod can start on this node",
+		Try:   "check weft's pod on this node; if you have removed the DaemonSet, delete " + socket,
+	}}
 }
 
 // examineCNIFiles compares the installation with the running router. It returns nothing if there is no router, which

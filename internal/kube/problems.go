@@ -2,6 +2,7 @@ package kube
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -37,7 +38,33 @@ func NewReporter(node string, cluster Cluster, log *slog.Logger) *Reporter {
 	}
 }
 
-// Problems returns the current problems.
+// probeTimeout is how long the API server may take to answer Examine. `weft doctor` waits a little longer.
+const probeTimeout = 4 * time.Second
+
+// Examine returns the findings for `weft doctor`. It probes the API server, and reports nothing else if that fails,
+// because the other problems are then symptoms or outdated.
+func (r *Reporter) Examine(ctx context.Context) []doctor.Result {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	_, err := r.cluster.Roster(ctx)
+	if err == nil {
+		return r.Problems()
+	}
+	problem := doctor.Result{
+		Host:  r.node,
+		Check: "kubernetes",
+		Text: "this node cannot reach the Kubernetes API server, so it follows no changes of network policies " +
+			"or nodes: " + err.Error(),
+		Try: "check the API server, kube-proxy on this node, and the network between them",
+	}
+	if errors.Is(err, ErrForbidden) {
+		problem.Text = "the Kubernetes API server refuses this node's requests: " + err.Error()
+		problem.Try = ErrForbidden.Error()
+	}
+	return []doctor.Result{problem}
+}
+
+// Problems returns the problems that were last found.
 func (r *Reporter) Problems() []doctor.Result {
 	r.mu.Lock()
 	defer r.mu.Unlock()

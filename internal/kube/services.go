@@ -1,0 +1,102 @@
+package kube
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"net/url"
+	"slices"
+
+	"weft/internal/kube/netpol"
+	"weft/internal/workload"
+)
+
+type serviceObject struct {
+	netpol.Meta `json:"metadata"`
+
+	Spec struct {
+		ClusterIPs, ExternalIPs []string
+		Ports                   []servicePort
+	}
+	Status struct {
+		LoadBalancer struct{ Ingress []struct{ IP, IPMode string } }
+	}
+}
+
+type servicePort struct {
+	Name, Protocol string
+	Port, NodePort uint16
+}
+
+type endpointSlice struct {
+	netpol.Meta `json:"metadata"`
+
+	Ports     []servicePort
+	Endpoints []struct {
+		Addresses  []string
+		Conditions struct{ Ready *bool } // nil: ready
+	}
+}
+
+// FindService returns the Service that a destination belongs to, for `weft doctor`. Policies judge a connection after
+// kube-proxy has translated it, so only the endpoints tell whether it is allowed.
+func FindService(ctx context.Context, get Getter, q workload.ServiceQuery) (workload.Service, error) {
+	services, _, err := list[serviceObject](ctx, get, "/api/v1/services")
+	if err != nil {
+		return workload.Service{}, err
+	}
+	var found workload.Service
+	for key, s := range services {
+		if port, ok := s.portAt(q); ok {
+			found.Name = key
+			found.Backends, err = s.backends(ctx, get, port, q.To.Addr().Is6())
+			return found, err
+		}
+		if slices.Contains(s.Spec.ClusterIPs, q.To.Addr().String()) { // on a port that it does not have
+			found.Name = key
+		}
+	}
+	return found, nil
+}
+
+// portAt returns the port of the Service to which a destination leads.
+func (s *serviceObject) portAt(q workload.ServiceQuery) (servicePort, bool) {
+	addrs := slices.Concat(s.Spec.ClusterIPs, s.Spec.ExternalIPs)
+	for _, balancer := range s.Status.LoadBalancer.Ingress {
+		if balancer.IPMode != "Proxy" { // kube-proxy leaves those to the load balancer
+			addrs = append(addrs, balancer.IP)
+		}
+	}
+	hasAddr := slices.Contains(addrs, q.To.Addr().String())
+	for _, p := range s.Spec.Ports {
+		if cmp.Or(p.Protocol, "TCP") == q.Protocol &&
+			(hasAddr && p.Port == q.To.Port() || q.Local && p.NodePort == q.To.Port()) {
+			return p, true
+		}
+	}
+	return servicePort{}, false
+}
+
+// backends returns the ready endpoints of a port in one address family.
+func (s *serviceObject) backends(
+	ctx context.Context, get Getter, port servicePort, ipv6 bool,
+) (found []netip.AddrPort, err error) {
+	path := "/apis/discovery.k8s.io/v1/namespaces/" + url.PathEscape(s.Namespace) + "/endpointslices"
+	all, _, err := list[endpointSlice](ctx, get, path)
+	for _, slice := range all {
+		i := slices.IndexFunc(slice.Ports, func(p servicePort) bool { return p.Name == port.Name })
+		if i < 0 || slice.Labels["kubernetes.io/service-name"] != s.Name {
+			continue
+		}
+		for _, e := range slice.Endpoints {
+			if ready := e.Conditions.Ready; len(e.Addresses) == 0 || ready != nil && !*ready {
+				continue
+			}
+			if a, err := netip.ParseAddr(e.Addresses[0]); err == nil && a.Is6() == ipv6 { // kube-proxy uses the first
+				found = append(found, netip.AddrPortFrom(a, slice.Ports[i].Port))
+			}
+		}
+	}
+	slices.SortFunc(found, netip.AddrPort.Compare)
+	return slices.Compact(found), err
+}
