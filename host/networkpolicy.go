@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"slices"
 	"sync"
+
+	"weft/internal/dualstack"
 )
 
 // Policy is Kubernetes NetworkPolicy, compiled for one node. It filters the new connections that the node forwards
@@ -40,6 +42,8 @@ type PolicyRule struct {
 	Peers               string `json:",omitempty"` // the name of a group; empty: all addresses
 	Proto               uint8  `json:",omitempty"` // IP protocol number; 0: all protocols and ports
 	FirstPort, LastPort uint16 `json:",omitempty"`
+
+	By string `json:",omitempty"` // the NetworkPolicy that it comes from, for diagnostics
 }
 
 // PolicyGroup is a set of addresses. It has either Addrs, which are IPv4 and stand for their IPv6 twins too, or
@@ -111,8 +115,9 @@ func (g PolicyGroup) valid() bool {
 	return true
 }
 
-func (g PolicyGroup) contains(a netip.Addr) bool {
-	_, found := slices.BinarySearchFunc(g.Addrs, a, netip.Addr.Compare)
+func (g PolicyGroup) contains(a netip.Addr, ipv6 dualstack.Range) bool {
+	ipv4, _ := ipv6.IPv4(a)
+	_, found := slices.BinarySearchFunc(g.Addrs, ipv4, netip.Addr.Compare)
 	return found || slices.ContainsFunc(g.Ranges, func(r [2]netip.Addr) bool { return !a.Less(r[0]) && !r[1].Less(a) })
 }
 
@@ -127,20 +132,43 @@ func (p *Policy) Pod(a netip.Addr) PolicyPod {
 	return PolicyPod{Addr: a}
 }
 
-// Denies returns the filter that denies a new connection, as the kernel would decide on this node. p may be nil.
-func (p *Policy) Denies(from, to netip.Addr, proto uint8, port uint16) (by PolicyFilter, denied bool) {
-	allows := func(filter string, peer netip.Addr) bool {
+// PolicyDecision is how the filter of one end judges a new connection. It is zero if that end is not isolated.
+type PolicyDecision struct {
+	Filter PolicyFilter
+	Denied bool
+	By     string // PolicyRule.By of the rule that allows the connection
+}
+
+// Decide judges a new connection as the kernel would on this node. An address in the range ipv6, which may be zero,
+// belongs to the pod that has its IPv4 twin. p may be nil.
+func (p *Policy) Decide(
+	from, to netip.Addr, ipv6 dualstack.Range, proto uint8, port uint16,
+) (egress, ingress PolicyDecision) {
+	decide := func(filter string, peer netip.Addr) PolicyDecision {
 		if filter == "" || from == to {
-			return true
+			return PolicyDecision{}
 		}
-		by = p.Filters[filter]
-		return slices.ContainsFunc(by.Rules, func(r PolicyRule) bool {
-			return (r.Proto == 0 || r.Proto == proto && r.FirstPort <= port && port <= r.LastPort) &&
-				(r.Peers == "" || p.Groups[r.Peers].contains(peer))
-		})
+		f := p.Filters[filter]
+		for _, r := range f.Rules {
+			if (r.Proto == 0 || r.Proto == proto && r.FirstPort <= port && port <= r.LastPort) &&
+				(r.Peers == "" || p.Groups[r.Peers].contains(peer, ipv6)) {
+				return PolicyDecision{Filter: f, By: r.By}
+			}
+		}
+		return PolicyDecision{Filter: f, Denied: true}
 	}
-	if allows(p.Pod(from).Egress, to) && allows(p.Pod(to).Ingress, from) {
-		return PolicyFilter{}, false
+	source, _ := ipv6.IPv4(from)
+	target, _ := ipv6.IPv4(to)
+	return decide(p.Pod(source).Egress, to), decide(p.Pod(target).Ingress, from)
+}
+
+// Denies returns the filter that denies a new IPv4 connection, as the kernel would decide on this node. p may be nil.
+func (p *Policy) Denies(from, to netip.Addr, proto uint8, port uint16) (by PolicyFilter, denied bool) {
+	switch egress, ingress := p.Decide(from, to, dualstack.Range{}, proto, port); {
+	case egress.Denied:
+		return egress.Filter, true
+	case ingress.Denied:
+		return ingress.Filter, true
 	}
-	return by, true
+	return PolicyFilter{}, false
 }

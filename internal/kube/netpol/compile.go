@@ -153,15 +153,19 @@ func (c *compiler) filter(pod *Pod, selecting []*Policy, egress bool) string {
 	for _, p := range selecting {
 		if rules, applies := p.rules(egress); applies && pod.known() {
 			for i := range rules {
-				f.Rules = append(f.Rules, c.rules(p, &rules[i], pod, egress)...)
+				for _, r := range c.rules(p, &rules[i], pod, egress) {
+					r.By = p.Key()
+					f.Rules = append(f.Rules, r)
+				}
 			}
 		}
 	}
-	slices.SortFunc(f.Rules, func(a, b host.PolicyRule) int {
+	compare := func(a, b host.PolicyRule) int {
 		return cmp.Or(cmp.Compare(a.Proto, b.Proto), cmp.Compare(a.FirstPort, b.FirstPort),
 			cmp.Compare(a.LastPort, b.LastPort), cmp.Compare(a.Peers, b.Peers))
-	})
-	f.Rules = slices.Compact(f.Rules)
+	}
+	slices.SortStableFunc(f.Rules, compare) // of equal rules, the first policy's remains
+	f.Rules = slices.CompactFunc(f.Rules, func(a, b host.PolicyRule) bool { return compare(a, b) == 0 })
 	c.out.Filters[name] = f
 	return name
 }
