@@ -51,11 +51,14 @@ type Space interface {
 
 // Network serves the network driver and maintains the default Docker network, "weft".
 type Network struct {
-	o        NetworkOptions
-	changed  wait.Broadcast // woken when Docker reconnects or its networks change
-	retired  atomic.Bool    // the host is being reset, so the network must not come back
-	created  atomic.Bool    // Docker has had the network
-	createMu sync.Mutex     // old Docker releases create duplicate networks on concurrent requests
+	o       NetworkOptions
+	changed wait.Broadcast // woken when Docker reconnects or its networks change
+	created atomic.Bool    // Docker has had the network
+
+	// createMu is held while a network is created, because old Docker releases create duplicates on concurrent
+	// requests. It guards the field below.
+	createMu sync.Mutex
+	retired  bool // the host is being reset, so no network may come back
 }
 
 // NewNetwork returns a Network. It does nothing until Listen and Serve are called.
@@ -122,7 +125,7 @@ const (
 
 // create ensures that the default network exists, and returns the delay before the next attempt.
 func (nw *Network) create(ctx context.Context) time.Duration {
-	if nw.retired.Load() || !nw.o.Driver.EngineAnswers() {
+	if !nw.o.Driver.EngineAnswers() {
 		return never
 	}
 	subnet := nw.o.Space.DefaultSubnet()
@@ -148,6 +151,9 @@ func (nw *Network) create(ctx context.Context) time.Duration {
 func (nw *Network) ensure(ctx context.Context, name string, subnet netip.Prefix) (made bool, err error) {
 	nw.createMu.Lock()
 	defer nw.createMu.Unlock()
+	if nw.retired {
+		return false, nil
+	}
 	made, err = nw.o.Docker.MakeNetwork(ctx, name, driverName, subnet)
 	if made || err != nil {
 		return made, err
@@ -198,7 +204,10 @@ func IsOwnNetwork(name string, subnet netip.Prefix) bool {
 
 // Remove removes the unused networks that weft created, and stops recreating the default network.
 func (nw *Network) Remove(ctx context.Context) {
-	nw.retired.Store(true)
+	// A user who has just removed the default network has triggered its creation, which Docker may not list yet.
+	nw.createMu.Lock()
+	nw.retired = true
+	nw.createMu.Unlock()
 	if nw.o.NoPlugin || !nw.o.Driver.EngineAnswers() {
 		return
 	}
