@@ -100,6 +100,9 @@ func (l *Lab) ID() string { return l.record.ID }
 // Dir is the lab's directory, removed by Close. It is seen by all hosts.
 func (l *Lab) Dir() string { return l.dir }
 
+// Cgroup is the path of the lab's cgroup in every hierarchy. Close kills all processes below it, and removes it.
+func (l *Lab) Cgroup() string { return l.record.cgroup() }
+
 // Close stops every process in the lab with SIGTERM, followed after half a second by SIGKILL, and removes
 // everything that the lab created. It is idempotent, and does nothing after Keep.
 func (l *Lab) Close() error {
