@@ -19,5 +19,10 @@ scripts:
   postinstall: packaging/postinst
   preremove: packaging/prerm
 overrides:
+  deb:
+    scripts:
+      postinstall: packaging/postinst
+      preremove: packaging/prerm
+      postremove: packaging/postrm # only dpkg can purge
   rpm:
     depends: [/bin/sh] # for the scripts
