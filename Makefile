@@ -5,8 +5,8 @@ GO ?= go
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 LDFLAGS := -s -w -X main.version=$(VERSION)
 GOLANGCI := v2.12.2
-# Releases 0.2.0 and 0.3.0, whose exported Go API must keep compiling.
-API_RELEASES := a7a6ca9 aa8df6f
+# Releases 0.2.0, 0.3.0 and 0.4.0, whose exported Go API must keep compiling.
+API_RELEASES := a7a6ca9 aa8df6f 709c80af
 FUZZTIME ?= 4000x
 BENCH_HOSTS ?= 3 10 25 50 200
 TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh
@@ -30,7 +30,7 @@ PKGARCH ?= amd64 arm64 arm
 deb: ## build Debian packages for amd64, arm64 and armv7 into dist/ (`make deb PKGARCH=amd64`)
 	./scripts/package.sh deb $(VERSION) $(PKGARCH)
 
-packages: ## build .deb, .rpm and .tar.gz packages into dist/
+packages: ## build .deb, .rpm and .tar.gz packages and their checksums into dist/
 	./scripts/package.sh "deb rpm tar" $(VERSION) $(PKGARCH)
 
 demo: deps-demo build ## run a three-host mesh on this machine, with DNS names and a packet capture (root)
@@ -54,6 +54,7 @@ test-long: deps-test-long build sim sim-ipam bench bench-smoke bench-hosts bench
 	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestNomad$$' ./integration
 	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -parallel 1 -run '^TestKubernetes(DualStack|Nftables|Join)$$' ./integration
 	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -parallel 2 -run '^TestHint' ./router/space ./integration
+	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 2h -v -parallel 2 -run '^TestQuickStart(InVM|Beside)$$' ./integration
 	./scripts/fuzz.sh 2m
 
 KERNEL_TESTS ?= default
@@ -165,10 +166,12 @@ deps-test: ## install what `make test` needs
 
 deps-test-system: ## install what `make test-system` needs
 	@./scripts/deps.sh test-system
+	@printf '%s\n' bookworm trixie | xargs -P 2 -n 1 ./scripts/debian.sh
 	@./scripts/conda.sh traefik kubernetes podman
 
 deps-test-long: deps-test-system
 	@./scripts/deps.sh test-long
+	@./scripts/debian.sh trixie-full
 	@./scripts/conda.sh nomad
 
 deps-bench-dns:
