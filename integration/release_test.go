@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -18,14 +19,16 @@ const (
 	release010 = "0.1.0"
 	release020 = "0.2.0"
 	release030 = "0.3.0"
+	release040 = "0.4.0"
 )
 
-var releases = []string{release010, release020, release030}
+var releases = []string{release010, release020, release030, release040}
 
 var releaseCommits = map[string]string{
 	release010: "39c4ce50b058cefcd240f2f02e9c6457741bfca1",
 	release020: "a7a6ca95031a87f1e17110408d558b04c608aa6b",
 	release030: "aa8df6f887bfba7b2ba5cf5ba0596bfc8cc26ff0",
+	release040: "709c80afbabb850c088b3db25c50d6fa70a9da83",
 }
 
 // withOneSecret are the releases that support neither secret rotation nor remote `weft doctor`.
@@ -37,10 +40,6 @@ var building sync.Mutex // one release at a time, each once
 // in bin/ until `make clean`. Without that history the test is skipped, except in CI.
 func released(t *testing.T, release string) string {
 	t.Helper()
-	commit, ok := releaseCommits[release]
-	if !ok {
-		t.Fatalf("unknown release %q: use one of %q", release, releases)
-	}
 	building.Lock()
 	defer building.Unlock()
 	root, err := filepath.Abs("..")
@@ -51,14 +50,7 @@ func released(t *testing.T, release string) string {
 	if _, err := os.Stat(binary); err == nil {
 		return binary
 	}
-	source := t.TempDir()
-	archive := filepath.Join(source, "source.tar")
-	if out, err := command(root, "git", "archive", "--output", archive, commit); err != nil {
-		testenv.Missing(t, fmt.Sprintf("release %s (commit %.7s) in the Git history; try `git fetch --unshallow`: %s", release, commit, lastLine(string(out))))
-	}
-	if out, err := command(source, "tar", "-xf", archive); err != nil {
-		t.Fatalf("unpack release %s: %v\n%s", release, err, out)
-	}
+	source := releaseSource(t, release)
 	// Build under a temporary name and rename, so that an interrupted build leaves no partial binary.
 	built := binary + ".new"
 	if out, err := command(source, "go", "build", "-trimpath", "-ldflags", "-s -w -X main.version=released-"+release, "-o", built, "./cmd/weft"); err != nil {
@@ -68,6 +60,48 @@ func released(t *testing.T, release string) string {
 		t.Fatal(err)
 	}
 	return binary
+}
+
+// releasedPackage returns the Debian package of a release, as its own scripts build it. It is kept like the binary.
+func releasedPackage(t *testing.T, release string) string {
+	t.Helper()
+	building.Lock()
+	defer building.Unlock()
+	deb := filepath.Join("..", "bin", "released", release, "weft.deb")
+	if _, err := os.Stat(deb); err == nil {
+		return deb
+	}
+	source := releaseSource(t, release)
+	// With the flags of today's script, nfpm comes from the build cache.
+	out, err := command(source, "env", "GOFLAGS=-trimpath", "scripts/package.sh", "deb", "released-"+release, runtime.GOARCH)
+	if err == nil {
+		out, err = command(".", "install", "-D", onlyFile(t, source+"/dist/*.deb"), deb+".new")
+	}
+	if err == nil {
+		err = os.Rename(deb+".new", deb)
+	}
+	if err != nil {
+		t.Fatalf("package release %s: %v\n%s", release, err, out)
+	}
+	return deb
+}
+
+// releaseSource unpacks a release from the Git history into a temporary directory.
+func releaseSource(t *testing.T, release string) string {
+	t.Helper()
+	commit, ok := releaseCommits[release]
+	if !ok {
+		t.Fatalf("unknown release %q: use one of %q", release, releases)
+	}
+	source := t.TempDir()
+	archive := filepath.Join(source, "source.tar")
+	if out, err := command("..", "git", "archive", "--output", archive, commit); err != nil {
+		testenv.Missing(t, fmt.Sprintf("release %s (commit %.7s) in the Git history; try `git fetch --unshallow`: %s", release, commit, lastLine(string(out))))
+	}
+	if out, err := command(source, "tar", "-xf", archive); err != nil {
+		t.Fatalf("unpack release %s: %v\n%s", release, err, out)
+	}
+	return source
 }
 
 func command(dir, name string, args ...string) (output []byte, err error) {

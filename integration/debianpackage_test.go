@@ -1,0 +1,51 @@
+package integration
+
+import (
+	"strings"
+	"testing"
+
+	"weft/internal/dev/debianlab"
+)
+
+// TestPackageUpgrade upgrades two hosts from the previous release's package while their containers exchange pings.
+func TestPackageUpgrade(t *testing.T) {
+	eachDebian(t, func(t *testing.T, root string) {
+		hs := debianHosts(t, root, 2)
+		for _, h := range hs {
+			copyTo(t, h, releasedPackage(t, release040), "previous.deb")
+		}
+		// That release's unit needs a drop-in, which must be gone when the new router starts.
+		notes := section(t, "docs/upgrading.md", "From 0.4.0")
+		quickStart(t, hs,
+			"apt install", "apt install ./previous.deb\n"+quoted(t, notes, firstBlock),
+			"weft hosts", "true", "weft containers", "true")
+		on(t, hs[1], "docker run -d --name ping --network weft busybox ping -i 0.01 web")
+		passes(t, hs[1], "docker logs ping | grep seq=100")
+
+		for _, h := range hs {
+			on(t, h, quoted(t, notes, "`(rm /etc/systemd.*?)`"))
+			on(t, h, quoted(t, section(t, "docs/upgrading.md", "Upgrade"), "`(apt install .*?)`"))
+			if report := on(t, h, "systemctl is-active weft; weft report"); strings.Contains(report, "released-") {
+				t.Errorf("%s still runs the previous release:\n%s", h.Name(), report)
+			}
+		}
+		fetchesWeb(t, hs[1])
+		on(t, hs[0], "docker run --rm --network weft busybox ping -c 1 ping")
+		pings := on(t, hs[1], "docker kill --signal INT ping >/dev/null; docker wait ping >/dev/null; docker logs ping")
+		allAnswered(t, strings.ReplaceAll(pings, " seq=", " icmp_seq="), 100)
+	})
+}
+
+// TestUnitAndMaintainerScripts runs the scenarios in testdata/systemd, with a reboot between them.
+func TestUnitAndMaintainerScripts(t *testing.T) {
+	h := debianHosts(t, debianlab.Debian12, 1)[0]
+	copyTo(t, h, packaged(t, ".deb"), "weft.deb")
+	copyTo(t, h, packaged(t, ".rpm"), "weft.rpm")
+	for _, script := range []string{"checks.sh", "launch.sh", "remove.sh"} {
+		copyTo(t, h, "testdata/systemd/"+script, script)
+	}
+	on(t, h, "bash -eux launch.sh")
+	reboot(t, h)
+	neverWaitedForDriver(t, h)
+	on(t, h, "bash -eux remove.sh")
+}

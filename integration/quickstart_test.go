@@ -1,0 +1,174 @@
+package integration
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"weft/internal/dev/debianlab"
+)
+
+// eachDebian runs a scenario as a subtest for each supported release of Debian.
+func eachDebian(t *testing.T, scenario func(t *testing.T, root string)) {
+	t.Parallel()
+	for name, root := range debianReleases {
+		t.Run(name, func(t *testing.T) { scenario(t, root) })
+	}
+}
+
+// quickStart runs the README's quick start on two hosts, in which a container on host2 fetches a page from one on
+// host1. replacements are pairs of a command's beginning and the command to run instead.
+func quickStart(t *testing.T, hs []*debianlab.Host, replacements ...string) {
+	t.Helper()
+	steps := transcript(section(t, "README.md", "Quick start"))
+	for i, step := range steps {
+		for pair := range slices.Chunk(replacements, 2) {
+			if strings.HasPrefix(step.command, pair[0]) {
+				steps[i].command = pair[1]
+			}
+		}
+	}
+	if outputs := follow(t, hs, steps); !slices.Contains(outputs, nginxPage) {
+		t.Fatalf("no command of the quick start fetched the page: %q", outputs)
+	}
+}
+
+// fetchesWeb waits until a new container on a host fetches the quick start's page.
+func fetchesWeb(t *testing.T, h *debianlab.Host) {
+	t.Helper()
+	answers(t, h, "^"+nginxPage+"$", append([]string{"docker", "run", "--rm", "--network", "weft", "busybox"}, httpGet("web")...)...)
+}
+
+// passes waits until a script succeeds on a whole host.
+func passes(t *testing.T, h *debianlab.Host, script string) {
+	t.Helper()
+	eventually(t, time.Minute, script, func() error {
+		out, _, err := h.Run("bash", "-ec", script)
+		if err != nil {
+			return errText(err.Error() + out)
+		}
+		return nil
+	})
+}
+
+// TestQuickStart follows the README on whole hosts, reboots them, and uninstalls weft as docs/install.md describes.
+func TestQuickStart(t *testing.T) {
+	eachDebian(t, func(t *testing.T, root string) {
+		hs := debianHosts(t, root, 2)
+		quickStart(t, hs)
+		for _, h := range hs {
+			on(t, h, "systemctl is-active weft")
+			passes(t, h, "weft doctor")
+		}
+
+		on(t, hs[0], `docker update --restart always web
+			docker network create -d weft --ipam-driver weft shop
+			docker run -d --name till --restart always --network shop nginx`)
+		reboot(t, hs...)
+		fetchesWeb(t, hs[1])
+		on(t, hs[0], "docker exec till true")
+		neverWaitedForDriver(t, hs[0])
+
+		on(t, hs[0], "docker rm -f web till")
+		for _, h := range slices.Backward(hs) {
+			uninstall(t, h)
+		}
+	})
+}
+
+// uninstall follows docs/install.md, and checks that nothing of weft is left.
+func uninstall(t *testing.T, h *debianlab.Host) {
+	t.Helper()
+	steps := quoted(t, section(t, "docs/install.md", "Uninstall"), firstBlock)
+	if out := on(t, h, "exec 2>&1; yes | {\n"+steps+"}"); strings.Contains(out, "weft: warning") {
+		t.Errorf("%s: the uninstallation warns:\n%s", h.Name(), out)
+	}
+	left := on(t, h, `systemctl restart docker
+		docker run --rm busybox true
+		{
+			docker network ls; ip link; ip route show table all; nft list tables; ps -eo comm
+			find /etc/systemd /var/lib /usr/bin /run/docker/plugins -maxdepth 3
+		} | grep weft || true`)
+	if left != "" {
+		t.Errorf("%s: left after the uninstallation:\n%s", h.Name(), left)
+	}
+	neverWaitedForDriver(t, h)
+}
+
+// neverWaitedForDriver checks that Docker has not logged one of its 15 s waits for a plugin since the boot.
+func neverWaitedForDriver(t *testing.T, h *debianlab.Host) {
+	t.Helper()
+	log := on(t, h, "journalctl --sync; journalctl --boot --unit docker --grep 'API listen on|plugin'")
+	if !strings.Contains(log, "API listen on") || strings.Contains(log, "retrying in") {
+		t.Errorf("%s: Docker has not started, or has waited for a plugin:\n%s", h.Name(), log)
+	}
+}
+
+// TestTutorial runs the commands of docs/tutorial.md on whole hosts, and checks the output that it shows.
+func TestTutorial(t *testing.T) {
+	eachDebian(t, func(t *testing.T, root string) {
+		hs := installedHosts(t, root, 3)
+		page := section(t, "docs/tutorial.md", "")
+		for _, h := range hs {
+			if err := h.WriteFile("shop/compose.yaml", []byte(quoted(t, page, "(?s)```yaml\n(.*?)```")), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if root == debianlab.Debian12 { // as the tutorial says
+			page = strings.ReplaceAll(page, "docker compose", "docker-compose")
+		}
+		steps := transcript(page)
+		for i := range steps {
+			steps[i].command = "cd shop; " + steps[i].command
+		}
+		if !slices.Contains(follow(t, hs, steps), "12 apples") {
+			t.Error("the tutorial shows no output to check")
+		}
+	})
+}
+
+// TestTarball runs the quick start with the archive instead of the package.
+func TestTarball(t *testing.T) {
+	hs := debianHosts(t, debianlab.Debian13, 2)
+	for _, h := range hs {
+		copyTo(t, h, packaged(t, ".gz"), "/root/")
+	}
+	quickStart(t, hs, "apt install", quoted(t, section(t, "docs/install.md", "Install"), "`(tar .*?)`"))
+	reboot(t, hs[1])
+	fetchesWeb(t, hs[1])
+	if exe := on(t, hs[1], "readlink /proc/$(systemctl show --value --property MainPID weft)/exe"); exe != "/usr/local/bin/weft" {
+		t.Errorf("the unit runs %s", exe)
+	}
+}
+
+// TestImage runs the quick start with the routers in containers, as docs/install.md describes.
+func TestImage(t *testing.T) {
+	hs := debianHosts(t, debianlab.Debian13, 2)
+	for _, h := range hs {
+		// As for `make image`, but with a placeholder for weft-kube, which TestKubernetes covers.
+		copyTo(t, h, weft, "image/bin/weft")
+		copyTo(t, h, os.DevNull, "image/bin/weft-kube")
+		copyTo(t, h, "../Dockerfile", "image/")
+	}
+	docs := section(t, "docs/install.md", "Run in a container")
+	launch := quoted(t, docs, `(?ms)^(docker run .*?^docker exec .*?)$`)
+	quickStart(t, hs,
+		"apt install", "docker build --target binary -t weft:latest image",
+		"weft launch", launch,
+		"ssh host1 weft token", quoted(t, docs, "`(export WEFT_TOKEN=.*?)`")+"\n"+launch,
+		"weft ", "true") // the other commands only show the mesh
+
+	h := hs[0]
+	on(t, h, `docker exec weft /weft attach "$(docker run -d nginx)"`)
+	// The router sees namespaces that are created after it starts.
+	on(t, h, "ip netns add later; docker exec weft /weft attach netns:/run/netns/later")
+	on(t, h, "docker exec weft /weft status | grep -E 'FastPath: (active$|.*off by default)'")
+	// It logs to the container's log.
+	on(t, h, `image/bin/weft logs --tail 1000 | grep -F "$(docker logs weft 2>&1 | grep -m1 level=INFO)" | grep level=INFO`)
+	on(t, h, "docker exec weft /weft logs 2>&1 | grep 'docker logs weft'")
+	// It stays down after `weft stop`, even though the container's restart policy is "always".
+	on(t, h, "docker exec weft /weft stop && ! docker exec weft /weft status && ! ip link show weftwg && docker restart weft")
+	fetchesWeb(t, hs[1])
+}

@@ -1,0 +1,53 @@
+# After launch.sh and a reboot: what the packages do when they are removed from a member.
+. ./checks.sh
+
+# The router has the flags of the manual launch.
+says keeper weft status
+says trial.local weft status
+says :7783 ss -ltn
+docker exec web true
+docker rm -f web
+identity=$(sha256sum /var/lib/weft/identity)
+
+# A removal takes the tunnels down and says what remains. A new installation resumes from there.
+says 'still a member.*/var/lib/weft' dpkg --remove weft
+not ip link show weftwg
+says 'systemctl start weft' dpkg --install weft.deb
+systemctl is-enabled weft
+systemctl start weft
+sha256sum --check <<<"$identity"
+
+# A purge keeps the state of a router that it could not stop, and that of another installation.
+printf '#!/bin/sh\nexit 101\n' | install /dev/stdin /usr/sbin/policy-rc.d
+says 'kept, because a router is still running' dpkg --purge weft
+rm /usr/sbin/policy-rc.d
+dpkg --install weft.deb
+cp /usr/bin/weft /usr/local/bin/
+says 'kept for /usr/local/bin/weft' dpkg --purge weft
+rm /usr/local/bin/weft
+sha256sum --check <<<"$identity"
+
+# The RPM package behaves the same. Its only unmet dependency is /bin/sh, which no RPM provides here.
+[ "$(rpm --install weft.rpm 2>&1 | awk '/is needed by/ { print $1 }')" = /bin/sh ]
+rpm --install --nodeps weft.rpm
+systemctl is-enabled weft
+systemctl start weft
+says keeper weft status
+old=$(process)
+rpm --upgrade --nodeps --replacepkgs weft.rpm
+[ "$(state)" = running ]
+[ "$(process)" != "$old" ]
+says 'still a member' rpm --erase weft
+not ip link show weftwg
+[ ! -L /etc/systemd/system/multi-user.target.wants/weft.service ]
+
+# While a machine image is built, systemd does not run, and the package enables the unit anyway.
+unshare --mount sh -ec 'mount -t tmpfs tmpfs /run; dpkg --install weft.deb'
+systemctl daemon-reload
+systemctl is-enabled weft
+
+# Otherwise a purge deletes the keys, but not the user's settings.
+says "deleting this host's keys" dpkg --purge weft
+[ ! -e /var/lib/weft ]
+[ ! -L /etc/systemd/system/multi-user.target.wants/weft.service ]
+[ -e /etc/default/weft ]

@@ -1,0 +1,100 @@
+package integration
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"weft/internal/dev/debianlab"
+)
+
+// section returns the text of a page of the docs from a heading to the next one. Without a heading, it returns the page.
+func section(t *testing.T, page, heading string) string {
+	t.Helper()
+	b, err := os.ReadFile("../" + page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if heading == "" {
+		return string(b)
+	}
+	_, text, found := strings.Cut(string(b), "# "+heading+"\n")
+	if !found {
+		t.Fatalf("%s has no heading %q", page, heading)
+	}
+	text, _, _ = strings.Cut(text, "\n##")
+	return text
+}
+
+// quoted returns the first group of a pattern's first match in a text from the docs.
+func quoted(t *testing.T, text, pattern string) string {
+	t.Helper()
+	m := regexp.MustCompile(pattern).FindStringSubmatch(text)
+	if m == nil {
+		t.Fatalf("nothing matches %s in:\n%s", pattern, text)
+	}
+	return m[1]
+}
+
+// firstBlock is the pattern for the contents of a code block.
+const firstBlock = "(?s)```\\w*\n(.*?)```"
+
+// transcriptStep is a command that the docs show after a host's prompt.
+type transcriptStep struct {
+	host    int // 0 for host1
+	command string
+	output  string // empty if the docs show none
+}
+
+var hostPrompt = regexp.MustCompile(`(?m)^host(\d)# (.*)\n`)
+
+// transcript returns the steps in a text from the docs.
+func transcript(text string) (steps []transcriptStep) {
+	following := hostPrompt.Split(text, -1)[1:]
+	for i, m := range hostPrompt.FindAllStringSubmatch(text, -1) {
+		output, _, _ := strings.Cut(following[i], "```")
+		steps = append(steps, transcriptStep{int(m[1][0] - '1'), m[2], strings.TrimSpace(output)})
+	}
+	return steps
+}
+
+// follow runs the steps and returns what they printed. It repeats a step that shows output until that matches, because
+// such steps only read, and an application may still be starting. Every other step must succeed at once.
+func follow(t *testing.T, hs []*debianlab.Host, steps []transcriptStep) (outputs []string) {
+	t.Helper()
+	for _, step := range steps {
+		h := hs[step.host]
+		if step.output == "" {
+			outputs = append(outputs, on(t, h, step.command))
+			continue
+		}
+		eventually(t, 20*time.Second, h.Name()+"# "+step.command, func() error {
+			out, _, err := h.Run("bash", "-ec", step.command)
+			if err == nil && !slices.Equal(stableParts(out), stableParts(step.output)) {
+				err = fmt.Errorf("got\n%swant\n%s", out, step.output)
+			}
+			return err
+		})
+		outputs = append(outputs, step.output)
+	}
+	return outputs
+}
+
+// stableParts returns the lines of a command's output. Of a table, whose addresses and times vary, it returns only the
+// header and the first column.
+func stableParts(output string) []string {
+	lines := strings.Split(strings.TrimSpace(output), "\n")
+	if !regexp.MustCompile(`^[A-Z]+  [A-Z0-9 -]+$`).MatchString(lines[0]) {
+		return lines
+	}
+	parts := strings.Fields(lines[0])
+	for _, row := range lines[1:] {
+		first, _, _ := strings.Cut(row, " ")
+		parts = append(parts, first)
+	}
+	return parts
+}
