@@ -153,7 +153,7 @@ func TestImage(t *testing.T) {
 		copyTo(t, h, "../Dockerfile", "image/")
 	}
 	docs := section(t, "docs/install.md", "Run in a container")
-	launch := quoted(t, docs, `(?ms)^(docker run .*?^docker exec .*?)$`)
+	launch := quoted(t, docs, firstBlock)
 	quickStart(t, hs,
 		"apt install", "docker build --target binary -t weft:latest image",
 		"weft launch", launch,

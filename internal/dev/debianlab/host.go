@@ -135,7 +135,8 @@ func (h *Host) ReadFile(path string) ([]byte, error) {
 
 // WriteFile writes a file on the host, and creates its directory if necessary.
 func (h *Host) WriteFile(path string, data []byte, mode os.FileMode) error {
-	_, _, err := h.run(bytes.NewReader(data), []string{"install", "-D", fmt.Sprintf("--mode=%o", mode), "/dev/stdin", path})
+	install := []string{"install", "-D", fmt.Sprintf("--mode=%o", mode), "/dev/stdin", path}
+	_, _, err := h.run(bytes.NewReader(data), install)
 	return err
 }
 

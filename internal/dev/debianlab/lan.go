@@ -70,8 +70,8 @@ func NewLAN(lab *netlab.Lab) (*LAN, error) {
 	dnsmasq := []string{
 		"dnsmasq", "--keep-in-foreground", "--log-facility=-", "--conf-file=/dev/null", "--pid-file=", "--user=root",
 		"--no-resolv", "--no-hosts", "--local=/#/", "--domain=lan", "--host-record=gateway.lan,192.168.77.1",
-		"--quiet-dhcp", "--quiet-ra", "--no-ping", "--dhcp-authoritative", "--dhcp-leasefile=/run/leases", "--dhcp-range=192.168.77.0,static",
-		"--dhcp-range=fd77::,ra-only", "--dhcp-option=option6:dns-server",
+		"--quiet-dhcp", "--quiet-ra", "--no-ping", "--dhcp-authoritative", "--dhcp-leasefile=/run/leases",
+		"--dhcp-range=192.168.77.0,static", "--dhcp-range=fd77::,ra-only", "--dhcp-option=option6:dns-server",
 	}
 	for n := range byte(maxHosts) {
 		dnsmasq = append(dnsmasq, fmt.Sprintf("--dhcp-host=%s,%v", macOf(n+1), addrOf(n+1)))

@@ -37,9 +37,9 @@ func (v vm) start(console io.Writer) (*netlab.Cmd, error) {
 func (v vm) command(ctx context.Context, args []string) (*netlab.Cmd, func(), error) {
 	ssh := []string{"-F", "none", "-i", filepath.Join(v.lan.dir, "id_ed25519")}
 	for _, option := range []string{
-		"BatchMode=yes", "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "LogLevel=ERROR", "ConnectTimeout=60",
+		"BatchMode=yes", "StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "LogLevel=ERROR",
 		"ControlMaster=auto", "ControlPersist=yes", "ControlPath=/run/ssh-%h", // a login takes seconds
-		"ServerAliveInterval=30",
+		"ConnectTimeout=60", "ServerAliveInterval=30",
 	} {
 		ssh = append(ssh, "-o", option)
 	}
