@@ -17,8 +17,11 @@ const (
 	localTable = 87 // routes to local containers, and IPv6 routes to other hosts
 	meshTable  = 88 // routes to the mesh and unreachable routes, for containers only
 
-	// rulePriority is after the local table (0) and before the rules of VPNs: Tailscale uses 5210, wg-quick 32764.
+	// rulePriority and the next one are after the local table (0) and before the rules of VPNs: Tailscale uses 5210,
+	// and wg-quick 32764 if it starts first. See aheadOfOthers for one that starts later.
 	rulePriority = 87
+	// minRulePriority leaves room before weft's rules. Rules that the kernel has to put at 0 end up in reverse order.
+	minRulePriority = 10
 )
 
 // inTables assigns each route to its table, and copies most to the main table so that the host's own traffic to
@@ -97,6 +100,23 @@ func (h *Host) policyRules(servers []netip.AddrPort) []netlink.Rule {
 	return rules
 }
 
+// aheadOfOthers moves the rules in want before those of other programs, as far as minRulePriority allows. The kernel
+// puts a rule without a priority, such as wg-quick's, before the first existing one, and thus before weft's. Overtaking
+// takes nothing from the other program, because weft's tables have only the mesh's prefixes and accepted routes.
+func aheadOfOthers(want, have []netlink.Rule) []netlink.Rule {
+	const priorities = 2   // that weft uses
+	shift := map[int]int{} // by family
+	for _, r := range have {
+		if r.Protocol != routeProtocol && r.Table != unix.RT_TABLE_LOCAL && r.Priority-priorities >= minRulePriority {
+			shift[r.Family] = min(shift[r.Family], r.Priority-priorities-rulePriority)
+		}
+	}
+	for i, r := range want {
+		want[i].Priority += shift[r.Family]
+	}
+	return want
+}
+
 // listRules reads the policy rules of these families. No rules without an error mean that the
 // kernel has none for one of them.
 func listRules(families ...int) ([]netlink.Rule, error) {
@@ -167,7 +187,7 @@ func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope route
 				lead = append(lead, clientRule())
 			}
 		}
-		errs = append(errs, setPolicy(rules, lead), applyRoutes(hostNL, plan[old:]))
+		errs = append(errs, setPolicy(rules, aheadOfOthers(lead, rules)), applyRoutes(hostNL, plan[old:]))
 	}
 	return errors.Join(errs...)
 }

@@ -36,6 +36,31 @@ for v in -4 -6; do ip $v route add default dev tun7 table 52; ip $v rule add pre
 	h.reaches("[fd57:4e1f:aa01:2::2]:7946")
 }
 
+// wg-quick adds its rules without a priority, so the kernel puts each before all others, also before weft's.
+func TestRulesStayAheadOfLaterVPN(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.tunnel()
+	h.set()
+	for _, ip := range []string{"ip -4", "ip -6"} {
+		before := h.sh(ip + " rule")
+		h.sh(ip + " rule add not fwmark 51820 table 51820")
+		h.set() // the router may react between the two
+		h.sh(ip + " rule add table main suppress_prefixlength 0")
+		h.set()
+		rules := h.sh(ip + " rule")
+		weft, suppress := strings.LastIndex(rules, "proto 87"), strings.Index(rules, "suppress")
+		if weft > suppress || suppress > strings.Index(rules, "51820") ||
+			strings.Count(rules, "proto 87") != strings.Count(before, "proto 87") {
+			t.Errorf("%s rule: want weft's rules, then the VPN's second, then its first:\n%s", ip, rules)
+		}
+		h.sh(ip + " rule del table 51820; " + ip + " rule del table main suppress_prefixlength 0")
+		if h.set(); h.sh(ip+" rule") != before {
+			t.Errorf("%s rule after the VPN has stopped:\n%s\nwant:\n%s", ip, h.sh(ip+" rule"), before)
+		}
+	}
+}
+
 // Such a kernel puts the routes of all tables into the main table, where it rejects the second of two duplicates.
 func TestKernelWithoutPolicyRouting(t *testing.T) {
 	h := newTestHost(t)
