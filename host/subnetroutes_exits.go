@@ -1,6 +1,7 @@
 package host
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,6 +13,7 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
@@ -21,6 +23,8 @@ import (
 type exits struct {
 	all    []string
 	opened []string // those that forward only because of weft, and so must forward nothing else
+	// bridges has those of opened that are bridges, each with the MAC addresses at which it receives packets to route.
+	bridges map[string][]net.HardwareAddr
 }
 
 // openedByWeft is the value that weft gives an interface's forwarding sysctl. The kernel treats it like 1, and it tells
@@ -86,6 +90,7 @@ func (h *Host) findExits(exported []Route) (e exits, err error) {
 	}
 	links, uplinks, err := interfaces()
 	inside := h.inside(links, uplinks)
+	e.bridges = map[string][]net.HardwareAddr{}
 	for _, l := range links {
 		a := l.Attrs()
 		if !used[a.Name] || inside[a.Index] || a.Flags&net.FlagLoopback != 0 || linkname.IsDockerBridge(a.Name) {
@@ -94,9 +99,45 @@ func (h *Host) findExits(exported []Route) (e exits, err error) {
 		e.all = append(e.all, a.Name)
 		if v := h.forwarding(a.Name); v == "0" || v == openedByWeft {
 			e.opened = append(e.opened, a.Name)
+			if l.Type() == "bridge" {
+				e.bridges[a.Name] = ownMACs(l, links)
+			}
 		}
 	}
 	return e, err
+}
+
+// ownMACs returns the MAC addresses of a bridge and of its ports to other machines.
+func ownMACs(bridge netlink.Link, all []netlink.Link) []net.HardwareAddr {
+	macs := []net.HardwareAddr{bridge.Attrs().HardwareAddr}
+	for _, l := range all {
+		if a := l.Attrs(); a.MasterIndex == bridge.Attrs().Index && !isGuestPort(l) && len(a.HardwareAddr) == 6 {
+			macs = append(macs, a.HardwareAddr)
+		}
+	}
+	return macs
+}
+
+// confine returns the rules of the forward chain that check all that arrives on an opened exit.
+func (e exits) confine() (rules []nft.Rule) {
+	check := func(name string, only ...nft.Match) {
+		rules = append(rules, nft.NewRule("", slices.Concat(
+			[]nft.Match{nft.Iif(name), {Needs: []string{"ip"}}}, only, []nft.Match{nft.Jump("from-opened")})...))
+	}
+	for _, name := range e.opened {
+		macs, isBridge := e.bridges[name]
+		if !isBridge {
+			check(name)
+			continue
+		}
+		// With br_netfilter, bridged frames pass here too. Only their destination MAC tells them from routed ones.
+		check(name, notOif(name))
+		for _, mac := range macs {
+			check(name, nft.MetaIs(expr.MetaKeyIIFTYPE, binary.NativeEndian.AppendUint16(nil, unix.ARPHRD_ETHER)...),
+				nft.Match{Exprs: []expr.Any{nft.Payload(expr.PayloadBaseLLHeader, 0, 6, nft.Reg1), nft.Equal(mac...)}})
+		}
+	}
+	return rules
 }
 
 // forwarding returns an interface's IPv4 forwarding sysctl, or "" if the interface is gone.

@@ -65,10 +65,7 @@ func (c *Config) withRoutes(t nft.Table) nft.Table {
 			nft.NewRule("no other service of the host",
 				nft.Iif(Tunnel), nft.AddrIn(nft.Daddr, setExported), notRoutable(), nft.Drop),
 		}
-		for _, name := range c.exits.opened {
-			first["forward"] = append(first["forward"],
-				nft.NewRule("", nft.Iif(name), notOif(name), nft.Match{Needs: []string{"ip"}}, nft.Jump("from-opened")))
-		}
+		first["forward"] = append(first["forward"], c.exits.confine()...)
 	}
 	for i, ch := range t.Chains {
 		t.Chains[i].Rules = slices.Concat(first[ch.Name], ch.Rules)

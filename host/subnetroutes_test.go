@@ -1,6 +1,7 @@
 package host
 
 import (
+	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
@@ -77,5 +78,43 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 	h.c.Routes = Routes{}
 	if h.set(); !strings.Contains(state(), "eth1/forwarding:1") {
 		t.Errorf("forwarding was disabled:\n%s", state())
+	}
+}
+
+// A gateway on which weft has enabled forwarding must not route between two networks on the same LAN. A bridge must
+// still switch their frames.
+func TestGatewayDoesNotRouteBackToLAN(t *testing.T) {
+	t.Parallel()
+	for _, exit := range []string{"eth1", "br0"} {
+		t.Run(exit, func(t *testing.T) {
+			h, lan, far := newTestHost(t), newTestHost(t), newTestHost(t)
+			h.tunnel()
+			h.sh("sysctl -qw net.ipv4.ip_forward=0")
+			// With eth1, the LAN machine switches between the other two. With br0, the gateway does.
+			hub := map[string]*testHost{"eth1": lan, "br0": h}[exit]
+			hub.sh("ip link add br0 up type bridge; sysctl -eqw net.bridge.bridge-nf-call-iptables=1")
+			for i, m := range []*testHost{h, lan, far} {
+				dev := "br0"
+				if m != hub {
+					dev = "eth1"
+					hub.sh(fmt.Sprintf("ip link add enp%d up master br0 type veth peer name eth1 netns %s", i, m.path()))
+				}
+				m.sh(fmt.Sprintf("ip link set %s up; ip addr add 192.168.1.%d/24 dev %[1]s", dev, i+1))
+			}
+			far.sh("ip addr add 192.168.2.3/32 dev lo")
+			far.echoAt("192.168.1.3:9")
+			far.echoAt("192.168.2.3:9")
+			h.sh("ip route add 192.168.2.0/24 via 192.168.1.3; sysctl -qw net.ipv4.conf." + exit + ".send_redirects=0")
+			lan.sh("ip route add 192.168.2.0/24 via 192.168.1.1")
+			h.c.Routes.Exported = []Route{{Prefix: netip.MustParsePrefix("192.168.1.0/24"), Sources: h.c.Covered}}
+			h.set()
+			lan.reaches("192.168.1.3:9")
+			lan.misses("192.168.2.3:9")
+			h.sh("nft list table inet weft | sed 's/table inet weft/table inet copy/' | nft -c -f -")
+
+			h.sh("sysctl -qw net.ipv4.ip_forward=1") // the administrator's choice
+			h.set()
+			lan.reaches("192.168.2.3:9")
+		})
 	}
 }
