@@ -104,6 +104,19 @@ func (f *Feature) change(req request, change edit) (out changed, err error) {
 func (f *Feature) advertise(
 	own map[netip.Prefix]stored, prefixes []netip.Prefix, names []string,
 ) (warnings []string, err error) {
+	total := len(own)
+	for _, prefix := range prefixes {
+		if _, exists := own[prefix]; !exists {
+			total++
+		}
+	}
+	if total > maxAdvertised { // first, because each prefix costs kernel queries
+		return nil, &api.Error{
+			Msg:  fmt.Sprintf("a host can advertise at most %d routes", maxAdvertised),
+			Tip:  "combine adjacent prefixes, or advertise some on another host",
+			Code: 409,
+		}
+	}
 	meshRange, snapshot := f.o.State().Founding.Range, f.o.Subnets()
 	if !meshRange.IsValid() {
 		return nil, &api.Error{
@@ -140,13 +153,6 @@ func (f *Feature) advertise(
 			own[prefix] = stored{networks}
 		} else if _, exists := own[prefix]; !exists {
 			own[prefix] = stored{[]string{directory.DefaultNetwork}}
-		}
-	}
-	if len(own) > maxAdvertised {
-		return nil, &api.Error{
-			Msg:  fmt.Sprintf("a host can advertise at most %d routes", maxAdvertised),
-			Tip:  "combine adjacent prefixes, or advertise some on another host",
-			Code: 409,
 		}
 	}
 	return warnings, nil

@@ -159,3 +159,16 @@ func TestTunnelDecidesWhetherGatewayIsUp(t *testing.T) {
 		}
 	}
 }
+
+// Each prefix costs kernel queries under the lock. A Feature without a Kernel panics at the first.
+func TestTooManyPrefixesAreRefusedFirst(t *testing.T) {
+	f := (&machine{}).start(t)
+	f.o.Kernel = nil
+	var req request
+	for i := range maxAdvertised + 1 {
+		req.Prefixes = append(req.Prefixes, fmt.Sprintf("10.1.%d.0/24", i))
+	}
+	if _, err := f.change(req, f.advertise); err == nil || !strings.Contains(err.Error(), "at most 64") {
+		t.Errorf("advertising %d prefixes: got %v, want the limit", len(req.Prefixes), err)
+	}
+}
