@@ -26,7 +26,13 @@ type Route struct {
 	Prefix  netip.Prefix
 	Sources []netip.Prefix // the mesh addresses that may use it
 	MTU     int            // of the path to an accepted route's gateway, if it is below Config.MTU; otherwise 0
+	// Aliases translates the sources that the gateway of an accepted route would not admit.
+	Aliases []Alias
 }
+
+// Alias makes a WireGuard client's packets from one of its addresses appear to come from another. Both must be among
+// Route.Sources.
+type Alias struct{ From, To netip.Addr }
 
 // PortRoute is a container's route to a prefix outside the mesh.
 type PortRoute struct {

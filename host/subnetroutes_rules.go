@@ -51,7 +51,7 @@ func (c *Config) withRoutes(t nft.Table) nft.Table {
 	}}
 	t.Chains = append(t.Chains, nft.Chain{Name: "to-route", Rules: to}, nft.Chain{Name: "from-route", Rules: from})
 	if len(c.Routes.Accepted) > 0 {
-		t.Chains = append(t.Chains, c.viaGateway())
+		t.Chains = append(append(t.Chains, c.viaGateway()), c.aliasChains()...)
 		first["node-nat"] = []nft.Rule{
 			nft.NewRule("the gateway checks the source",
 				nft.Iif(Bridge), nft.Oif(Tunnel), nft.AddrIn(nft.Daddr, setRouted), nft.Accept),
@@ -85,8 +85,7 @@ func (c *Config) routeRules(sources *sourceSets) (to, from []nft.Rule) {
 		from = append(from, nft.NewRule("", nft.AddrWithin(nft.Saddr, r.Prefix), nft.AddrIn(nft.Daddr, set),
 			linkIn(expr.MetaKeyIIFNAME, setExits), nft.GoTo("masqueraded")))
 	}
-	longestFirst := func(a, b Route) int { return cmp.Compare(b.Prefix.Bits(), a.Prefix.Bits()) }
-	for _, r := range slices.SortedStableFunc(slices.Values(c.Routes.Accepted), longestFirst) {
+	for _, r := range longestFirst(c.Routes.Accepted) {
 		set := sources.name(r.Sources)
 		to = append(to,
 			nft.NewRule("", nft.AddrWithin(nft.Daddr, r.Prefix), nft.AddrIn(nft.Saddr, set), nft.GoTo("via-gateway")),
@@ -97,6 +96,34 @@ func (c *Config) routeRules(sources *sourceSets) (to, from []nft.Rule) {
 			nft.NewRule("", nft.AddrWithin(nft.Saddr, r.Prefix), nft.Return))
 	}
 	return to, from
+}
+
+func longestFirst(rs []Route) []Route {
+	return slices.SortedStableFunc(slices.Values(rs), func(a, b Route) int {
+		return cmp.Compare(b.Prefix.Bits(), a.Prefix.Bits())
+	})
+}
+
+// aliasChains returns the chain that applies Route.Aliases, if there are any.
+func (c *Config) aliasChains() []nft.Chain {
+	if !slices.ContainsFunc(c.Routes.Accepted, func(r Route) bool { return len(r.Aliases) > 0 }) {
+		return nil
+	}
+	rules := []nft.Rule{nft.NewRule("", notIif(Tunnel), nft.Return)}
+	for _, r := range longestFirst(c.Routes.Accepted) {
+		for _, a := range r.Aliases {
+			rules = append(rules, nft.NewRule("", nft.AddrWithin(nft.Daddr, r.Prefix), nft.AddrIs(nft.Saddr, a.From),
+				nft.NATTo(expr.NATTypeSourceNAT, a.To)))
+		}
+		rules = append(rules, nft.NewRule("", nft.AddrWithin(nft.Daddr, r.Prefix), nft.Return))
+	}
+	return []nft.Chain{{
+		Name:     "route-aliases",
+		NAT:      true,
+		Hook:     nftables.ChainHookPostrouting,
+		Priority: *nftables.ChainPriorityNATSource + beforeFilter,
+		Rules:    rules,
+	}}
 }
 
 // viaGateway returns the chain that lets this host's containers and clients, but no other host, use accepted routes.

@@ -29,13 +29,15 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 
 	wide, sources := netip.MustParsePrefix("192.168.0.0/20"), prefixes("10.32.0.0/13")
 	h.c.Routes = Routes{
-		Accepted: []Route{{Prefix: netip.MustParsePrefix("10.1.0.0/16"), Sources: sources, MTU: 1300}},
+		Accepted: []Route{{Prefix: netip.MustParsePrefix("10.1.0.0/16"), Sources: sources, MTU: 1300,
+			Aliases: []Alias{{netip.MustParseAddr("10.32.0.7"), netip.MustParseAddr("10.33.0.7")}}}},
 		Exported: []Route{{Prefix: wide, Sources: sources}},
 	}
 	h.set()
 	with := state()
 	for _, want := range []string{
 		"10.1.0.0/16 dev weftwg proto 87 scope link mtu 1300", "unreachable 10.1.0.0/16",
+		"ip saddr 10.32.0.7 snat ip to 10.33.0.7",
 		`elements = { "eth1" }`, "eth1/forwarding:87", "docker0/forwarding:0", "jump from-opened",
 	} {
 		if !strings.Contains(with, want) {

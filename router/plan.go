@@ -121,11 +121,11 @@ func makePlan(in inputs) plan {
 	p.Host.Clients, p.Host.Access = p.Clients.Host, p.Access.Host()
 	p.Host.IPv6, p.IPv6Hosts = in.IPv6.Range, ipv6.AddToPeers(p.Peers, in.IPv6, in.Self, in.Hosts, in.Local)
 	// Routes come last: the steps above take a peer's allowed IPs for addresses that the peer owns.
-	addrs := slices.Clone(p.Host.Clients.Addrs)
+	var addrs []netip.Prefix
 	for _, l := range in.Local {
 		addrs = append(addrs, l.Addrs...)
 	}
-	p.Routes = routes.MakePlan(in.Routes.WithPeers(p.Peers, addrs, p.Host.MTU))
+	p.Routes = routes.MakePlan(in.Routes.WithPeers(p.Peers, addrs, p.Clients.Addrs(), p.Host.MTU))
 	p.Routes.AddToPeers(p.Peers)
 	p.Host.Routes = p.Routes.Host
 	return p

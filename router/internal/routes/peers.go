@@ -8,13 +8,14 @@ import (
 	"weft/router/tunnel"
 )
 
-// WithPeers completes the inputs from the rest of the host's plan. local are the addresses of its containers and
-// clients, and mtu is that of the WireGuard device.
-func (in Inputs) WithPeers(peers []tunnel.Peer, local []netip.Prefix, mtu int) Inputs {
+// WithPeers completes the inputs from the rest of the host's plan. containers are the addresses of its containers,
+// clients those of each WireGuard client, and mtu is that of the WireGuard device.
+func (in Inputs) WithPeers(peers []tunnel.Peer, containers []netip.Prefix, clients [][]netip.Prefix, mtu int) Inputs {
 	if len(in.Gateways) == 0 {
 		return in
 	}
-	for _, a := range local {
+	in.Clients = clients
+	for _, a := range append(slices.Concat(clients...), containers...) {
 		if !slices.Contains(in.Local, a.Masked()) {
 			in.Local = append(in.Local, a.Masked())
 		}

@@ -44,9 +44,10 @@ type Inputs struct {
 	Range   netip.Prefix // of the mesh
 	Subnets networks.Snapshot
 
-	Local   []netip.Prefix  // subnets of this host's containers and clients
-	Claimed []netip.Prefix  // addresses of other hosts' containers outside Range, which would override a route
-	MTUs    map[peer.ID]int // by host that has a tunnel: the path's MTU, or 0 if it is not lower than the device's
+	Local   []netip.Prefix   // subnets of this host's containers and clients
+	Clients [][]netip.Prefix // the addresses of each of its clients
+	Claimed []netip.Prefix   // addresses of other hosts' containers outside Range, which would override a route
+	MTUs    map[peer.ID]int  // by host that has a tunnel: the path's MTU, or 0 if it is not lower than the device's
 }
 
 // Plan is the desired state of the routes. It is immutable.
@@ -67,7 +68,8 @@ type route struct {
 	offered []string       // the networks that the gateway in use has named for it
 	served  []netip.Prefix // the subnets that it forwards
 	subnets []netip.Prefix // served, followed by those of other gateways; their containers get the route
-	sources []netip.Prefix // the addresses of served
+	sources []netip.Prefix // the addresses of served, and those in aliases
+	aliases []host.Alias
 }
 
 // offer is one gateway's advertisement of a prefix.
@@ -118,7 +120,7 @@ func MakePlan(in Inputs) Plan {
 	for _, r := range p.routes {
 		one := host.Route{Prefix: r.Prefix, Sources: r.sources}
 		if id, accepted := p.Via[r.Prefix]; accepted {
-			one.MTU = in.MTUs[id]
+			one.MTU, one.Aliases = in.MTUs[id], r.aliases
 			p.Host.Accepted = append(p.Host.Accepted, one)
 		} else if r.State != report.RouteRefused {
 			p.Host.Exported = append(p.Host.Exported, one)
@@ -309,7 +311,23 @@ func (pl *planner) use(r *route, o offer) {
 		}
 		r.sources = append(r.sources, pl.members[subnet]...)
 	}
+	for _, addrs := range pl.Clients {
+		r.admitClient(addrs)
+	}
 	r.sources = prefixes.Sorted(r.sources)
+}
+
+// admitClient lets a client use the route from all of its addresses if one of them may. A WireGuard configuration has
+// no source address per route, so wg-quick sends from the first.
+func (r *route) admitClient(addrs []netip.Prefix) {
+	admitted := func(a netip.Prefix) bool { return prefixes.AnyContains(r.sources, a.Addr()) }
+	i := slices.IndexFunc(addrs, admitted)
+	for _, a := range addrs {
+		if i >= 0 && !admitted(a) {
+			r.sources = append(r.sources, netip.PrefixFrom(a.Addr(), a.Addr().BitLen()))
+			r.aliases = append(r.aliases, host.Alias{From: a.Addr(), To: addrs[i].Addr()})
+		}
+	}
 }
 
 func count(b bool) int {

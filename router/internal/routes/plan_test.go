@@ -112,6 +112,20 @@ func TestDecisions(t *testing.T) {
 	}
 }
 
+func TestClientUsesRoutesOfAllItsNetworks(t *testing.T) {
+	in := inputs(gateway(1, "192.168.1.0/24 shop", "192.168.2.0/24 10.41.0.0/24"))
+	usual, inShop, alone := prefix("10.32.0.7/12"), prefix("10.40.0.7/22"), prefix("10.32.0.8/12")
+	in.Clients = [][]netip.Prefix{{usual, inShop}, {alone}}
+	want := []host.Route{{
+		Prefix:  lan,
+		Sources: []netip.Prefix{prefix("10.32.0.7/32"), shop},
+		Aliases: []host.Alias{{From: usual.Addr(), To: inShop.Addr()}},
+	}, {Prefix: prefix("192.168.2.0/24"), Sources: []netip.Prefix{unnamed}}}
+	if got := MakePlan(in).Host.Accepted; !reflect.DeepEqual(got, want) {
+		t.Errorf("accepted routes: got %v, want %v", got, want)
+	}
+}
+
 func TestLimits(t *testing.T) {
 	var gateways []Gateway
 	for n := range byte(6) {
