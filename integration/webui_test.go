@@ -53,7 +53,7 @@ func TestWebUI(t *testing.T) {
 	browser.Do(t, ctx, chromedp.Navigate(pageOf(t, hs[0])), chromedp.Click("#hosts tbody tr:nth-child(2) a"))
 	browser.Await(t, ctx, `document.querySelector("#card-name").innerText === "host2"`)
 	// host2 owns its first grant and a reserve.
-	for _, text := range []string{"direct", hs[1].Addr().String() + ":6783", "of the range: 65,792", "web", web.addr, "running"} {
+	for _, text := range []string{"direct", hs[1].Addr().String() + ":6783", "owns 65,792 addresses", "web", web.addr, "healthy"} {
 		browser.Await(t, ctx, `document.querySelector("#card").innerText.includes("`+text+`")`)
 	}
 	browser.Await(t, ctx, `document.querySelector("#card-links tr.direct")?.innerText.includes("host1")`) // as reported by host2

@@ -92,6 +92,14 @@ func TestPage(t *testing.T) {
 	r.report.Store(&begun)
 	browser.Await(t, ctx, row("hosts", "fra-02")+`?.includes("1.0 ms")`)
 	browser.Await(t, ctx, `document.querySelector("#notices").innerText.includes("10.33.0.0/16")`)
+	browser.Await(t, ctx, `document.querySelector("#notices").innerText.endsWith("; try: weft doctor there")`)
+	browser.Await(t, ctx, `document.querySelector("#notices code").innerText === "weft doctor"`)
+	// The namespace of published ports is no container, and a host's share of the range is not shown as its usage.
+	browser.Await(t, ctx, `document.querySelector("#summary").innerText.includes(" 60 containers")`)
+	browser.Await(t, ctx, `!document.querySelector("#hosts").innerText.includes("%")`)
+	browser.Do(t, ctx, chromedp.Click(`#tabs .networks`))
+	browser.Await(t, ctx, row("networks", "10.32.0.0/12")+`?.includes("61 of 1,048,574")`)
+	browser.Do(t, ctx, chromedp.Click(`#tabs .hosts`))
 	browser.Await(t, ctx, `document.querySelectorAll("#picture circle").length === 12`)
 	// One of the 11 other hosts is unreachable.
 	browser.Await(t, ctx, `document.querySelectorAll("#picture title").length === 10 * 9 / 2 + 10`)
@@ -158,7 +166,7 @@ func TestNamesAreEscaped(t *testing.T) {
 	ctx := browser.Start(t, browser.Window{Width: 390, Height: 800})
 	const hostile = `"><img src=x onerror="document.title='run'"><script>document.title='run'</script>`
 	report := generated(4, 4, 0)
-	report.Router.Notices = []string{hostile}
+	report.Router.Notices = []string{hostile, "`" + hostile + "`"}
 	for i := range report.Router.Peers {
 		report.Router.Peers[i].Nickname = hostile
 	}
@@ -167,13 +175,13 @@ func TestNamesAreEscaped(t *testing.T) {
 	}
 	report.DNS.Entries = append(report.DNS.Entries, report.DNS.Entries[0])
 	report.DNS.Entries[4].Type, report.DNS.Entries[4].Data = "TXT", hostile
-	report.Attachments[0].Names = []string{hostile}
+	report.Attachments[0].Name = hostile
 	r := newRouter(t, report)
 	r.run(t)
 	defer func() { r.stop() }()
 	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr))
-	for _, list := range []string{"hosts", "containers", "services", "names"} {
-		browser.Await(t, ctx, `document.querySelectorAll("#tabs button").length === 4`)
+	for _, list := range []string{"hosts", "networks", "containers", "services", "names"} {
+		browser.Await(t, ctx, `document.querySelectorAll("#tabs button").length === 5`)
 		browser.Do(t, ctx, chromedp.Click(`#tabs .`+list))
 		browser.Await(t, ctx, row(list, `<img src=x onerror=`))
 		browser.Await(t, ctx, `document.documentElement.scrollWidth <= innerWidth`) // even on a phone

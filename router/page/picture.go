@@ -18,14 +18,15 @@ type picture struct {
 	FastPath   string // of this host
 	Waiting    []string
 	Notices    []string
-	Targets    []report.Connection           // configured targets at which no member has been reached
-	Clients    map[string]report.Client      // this host's WireGuard clients, by name
-	Routes     map[string]report.Route       // by prefix
-	Hosts      map[string]host               // by peer ID
-	Containers map[string][]report.Container // by peer ID
-	Names      map[string][]report.DNSEntry  // by name
-	Services   map[string][]report.Service   // by name
-	Denied     map[string]report.Denial      // by source, target, port and filter
+	Targets    []report.Connection            // configured targets at which no member has been reached
+	Clients    map[string]report.Client       // this host's WireGuard clients, by name
+	Routes     map[string]report.Route        // by prefix
+	Hosts      map[string]host                // by peer ID
+	Containers map[string][]container         // by peer ID
+	Networks   map[string]report.NetworkUsage // by name and subnet
+	Names      map[string][]report.DNSEntry   // by name
+	Services   map[string][]report.Service    // by name
+	Denied     map[string]report.Denial       // by source, target, port and filter
 }
 
 // maxDenials limits the denied connections in a picture, because a port scan changes thousands of them every second.
@@ -49,6 +50,12 @@ type host struct {
 	Share *report.Owner      `json:",omitempty"` // its share of the address range
 }
 
+// container is a row of `weft containers`.
+type container struct {
+	report.Workload
+	Allows []string // the column ACCESS
+}
+
 func pictureOf(r report.Report) picture {
 	p := picture{
 		Version:    r.Version,
@@ -59,7 +66,8 @@ func pictureOf(r report.Report) picture {
 		Hosts:      map[string]host{},
 		Clients:    map[string]report.Client{},
 		Routes:     map[string]report.Route{},
-		Containers: map[string][]report.Container{},
+		Containers: map[string][]container{},
+		Networks:   map[string]report.NetworkUsage{},
 		Names:      map[string][]report.DNSEntry{},
 		Services:   map[string][]report.Service{},
 		Denied:     map[string]report.Denial{},
@@ -87,6 +95,10 @@ func pictureOf(r report.Report) picture {
 		}
 	}
 	for _, m := range r.Router.Peers {
+		if m.TakenBy != "" { // as in `weft hosts`
+			continue
+		}
+		m.Networks, m.DualStack = nil, nil // see picture.Networks
 		p.Hosts[m.ID] = host{Way: pathKind(m, links[m.ID]), Peer: m, Link: links[m.ID], Share: shares[m.ID]}
 	}
 	for _, c := range r.Clients {
@@ -95,8 +107,11 @@ func pictureOf(r report.Report) picture {
 	for _, route := range r.Routes {
 		p.Routes[route.Prefix.String()] = route
 	}
-	for _, c := range report.Containers(r) {
-		p.Containers[c.Host] = append(p.Containers[c.Host], c)
+	for _, w := range report.Workloads(r) {
+		p.Containers[w.HostID] = append(p.Containers[w.HostID], container{w, w.Access.Words()})
+	}
+	for _, n := range report.Networks(r) {
+		p.Networks[fmt.Sprintln(n.Name, n.Subnet)] = n
 	}
 	for _, s := range report.Services(r) {
 		p.Services[s.Name] = append(p.Services[s.Name], s)

@@ -1,4 +1,4 @@
-// Converts the router's snapshot into searchable lists of hosts, containers, names, services, clients, routes and denials.
+// Converts the router's snapshot into searchable lists of hosts, networks, containers, names, services, clients, routes and denials.
 
 export const ways = {
   direct: "direct",
@@ -39,18 +39,22 @@ export class Traffic {
 }
 
 export function lists(picture, traffic, now) {
-  const domain = "." + (picture.Domain ?? "");
-  const short = (name) => (name.endsWith(domain) ? name.slice(0, -domain.length) : name.replace(/\.$/, ""));
-  const nameOf = (id) => picture.Hosts[id]?.Peer.Nickname || id;
+  const nameOf = (id) => {
+    const { Nickname: nickname, Ambiguous: ambiguous } = picture.Hosts[id]?.Peer ?? {};
+    return ambiguous ? `${id}(${nickname})` : nickname || id;
+  };
 
   const containers = Object.entries(picture.Containers).flatMap(([host, all]) => all.map((c) => ({
-    key: host + " " + c.Container,
+    key: host + " " + c.ID,
     host,
     hostName: nameOf(host),
-    id: c.Container,
-    names: (c.Names ?? []).map(short).join(", "),
+    id: c.ID,
+    name: c.Name,
+    names: (c.Names ?? []).join(", "),
+    networks: (c.Networks ?? []).join(", "),
     addresses: (c.Addresses ?? []).join(", "),
-    state: c.State,
+    state: c.Health,
+    access: (c.Allows ?? []).join(", "),
   })));
   const names = Object.entries(picture.Names).flatMap(([name, entries]) => entries.map((e) => ({
     key: [name, e.Type, e.Address, e.Data, e.Container, e.Peer].join(" "),
@@ -70,22 +74,41 @@ export function lists(picture, traffic, now) {
       hostName: nameOf(id),
       here: id === picture.Self,
       ...reached(h.Way, h.Link, why, traffic.of(id, h.Link, now)),
-      containers: (picture.Containers[id] ?? []).length,
+      containers: (picture.Containers[id] ?? []).filter((c) => c.Health !== "stopped").length,
+      version: h.Peer.Version ?? "",
+      lastContact: Date.parse(h.Peer.LastContact) > 0 ? new Date(h.Peer.LastContact).toLocaleString() : "",
       percent: h.Share?.Percent ?? 0,
       endpoints: (h.Peer.Endpoints ?? []).join(" "),
     };
   });
   const text = (fields) => fields.join(" ").toLowerCase();
-  for (const c of containers) c.text = text([c.id, c.names, c.addresses, c.hostName]);
+  for (const c of containers) c.text = text([c.id, c.name, c.names, c.networks, c.addresses, c.hostName]);
   for (const n of names) n.text = text([n.name, n.says, n.container, n.hostName]);
   const services = Map.groupBy(containers, (c) => c.host);
-  for (const h of hosts) h.services = (services.get(h.host) ?? []).map((c) => c.names.split(",")[0] || c.id).join(", ");
+  for (const h of hosts) h.services = (services.get(h.host) ?? []).map((c) => c.name).join(", ");
   for (const h of hosts) h.text = text([h.host, h.hostName, h.endpoints]);
   hosts.sort((a, b) => compare(a.hostName, b.hostName));
   const clients = Object.values(picture.Clients).map((c) => client(c, picture.Self));
   const denied = Object.entries(picture.Denied).map(([key, d]) => denial(key, d, picture.Self));
   const routes = Object.values(picture.Routes).map((r) => route(r, picture.Self));
-  return { hosts, containers, names, clients, routes, denied, services: Object.values(picture.Services).flat().flatMap(replicas) };
+  const networks = Object.entries(picture.Networks).map(([key, n]) => network(key, n, picture.Self));
+  return { hosts, networks, containers, names, clients, routes, denied, services: Object.values(picture.Services).flat().flatMap(replicas) };
+}
+
+// network returns a row of `weft networks`.
+function network(key, n, host) {
+  const row = {
+    key,
+    host,
+    name: n.Name ?? "",
+    subnet: n.Subnet || "unassigned",
+    ipv6: n.IPv6Subnet ?? "",
+    inUse: n.InUse,
+    size: n.Size,
+    hosts: n.Hosts,
+  };
+  row.text = [row.name, row.subnet, row.ipv6, ...row.hosts].join(" ").toLowerCase();
+  return row;
 }
 
 // route returns the row of a prefix outside the mesh, as this host treats it.

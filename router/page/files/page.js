@@ -11,10 +11,18 @@ const chosenHost = () => location.hash.slice(1);
 const host = { title: "Host", text: (x) => x.hostName, link: (x) => "#" + x.host, class: "host" };
 const state = { title: "State", text: (x) => x.state };
 const ofContainer = [
-  { title: "Names", text: (c) => c.names },
+  { title: "Name", text: (c) => c.name },
+  { title: "Networks", text: (c) => c.networks, class: "minor" },
   { title: "Addresses", text: (c) => c.addresses },
-  { title: "ID", text: (c) => c.id, class: "id minor" },
-  state,
+  { title: "Health", text: (c) => c.state },
+  { title: "Access", text: (c) => c.access, class: "minor" },
+];
+const ofNetwork = [
+  { title: "Network", text: (n) => n.name },
+  { title: "Subnet", text: (n) => n.subnet },
+  { title: "IPv6", text: (n) => n.ipv6, class: "minor" },
+  { title: "In use", text: (n) => (n.size ? `${n.inUse} of ${n.size.toLocaleString("en")}` : ""), value: (n) => n.inUse, class: "figure" },
+  { title: "Hosts", text: (n) => n.hosts.slice(0, 6).join(", ") + (n.hosts.length > 6 ? `, +${n.hosts.length - 6}` : "") },
 ];
 const ofName = [
   { title: "Name", text: (n) => n.name },
@@ -67,8 +75,9 @@ const tables = {
   hosts: new Table(at("hosts"), [
     ...ofLink,
     { title: "Containers", text: (h) => String(h.containers), value: (h) => h.containers, class: "figure minor" },
-    { title: "Addresses", text: (h) => percent(h.percent), value: (h) => h.percent, class: "figure minor" },
+    { title: "Version", text: (h) => h.version, class: "minor" },
   ], render),
+  networks: new Table(at("networks"), ofNetwork, render),
   containers: new Table(at("containers"), [...ofContainer, host], render),
   names: new Table(at("names"), [...ofName, host], render),
   services: new Table(at("services"), [...ofReplica, host], render),
@@ -90,6 +99,7 @@ let list = "hosts"; // the selected table
 let way = ""; // the path filter; "": all hosts
 let pointed = ""; // the host under the mouse
 let asked = {}; // see ask
+let shownNotices = "";
 
 follow("page/watch", (now) => {
   if (picture && picture.Version !== now.Version) location.reload(); // the router was upgraded
@@ -171,13 +181,19 @@ function header() {
   text(at("self"), "weft on " + self);
   if (document.title !== "weft on " + self) document.title = "weft on " + self;
   const sum = (key) => rate(all.hosts.reduce((n, h) => n + h[key], 0)) || "0";
-  text(at("summary"), `${count(all.hosts.length, "host")}, ${count(all.containers.length, "container")}, ${sum("in")} in, ${sum("out")} out`);
+  text(at("summary"), `${count(all.hosts.length, "host")}, ${count(all.hosts.reduce((n, h) => n + h.containers, 0), "container")}, ${sum("in")} in, ${sum("out")} out`);
   const targets = (picture.Targets ?? []).map((t) => `${t.Endpoint}: ${t.Error || t.State}`);
   const notices = [...(picture.Waiting ?? []).map((w) => "Waiting " + w), ...targets, ...(picture.Notices ?? [])];
   at("notices").hidden = notices.length === 0;
-  if (notices.join("\n") !== [...at("notices").children].map((e) => e.textContent).join("\n")) {
-    at("notices").replaceChildren(...notices.map((notice) => make("li", notice)));
+  if (notices.join("\n") !== shownNotices) {
+    shownNotices = notices.join("\n");
+    at("notices").replaceChildren(...notices.map((notice) => make("li", ...withCode(notice))));
   }
+}
+
+// withCode returns the parts of a message, with each command in backticks as a code element.
+function withCode(message) {
+  return message.split(/`([^`]+)`/).map((part, i) => (i % 2 ? make("code", part) : part));
 }
 
 // buttons shows a choice of [key, title, count], one of them pressed.
@@ -197,7 +213,7 @@ function buttons(id, choices, pressed, press) {
 
 // shares draws the address range, divided among its owners.
 function shares(chosen) {
-  text(at("range"), picture.Range ? `Addresses: ${picture.Range}` + (picture.Addresses ? `, ${picture.Addresses}` : "") : "");
+  text(at("range"), picture.Range ? `Owners of the address range ${picture.Range}` + (picture.Addresses ? `, ${picture.Addresses}` : "") : "");
   const owners = all.hosts.filter((h) => h.percent > 0);
   const bar = at("bar");
   while (bar.children.length > owners.length) bar.lastChild.remove();
@@ -206,7 +222,7 @@ function shares(chosen) {
     part.dataset.host = h.host;
     part.style.width = h.percent + "%";
     text(part, h.percent > h.hostName.length * 1.6 ? h.hostName : "");
-    part.title = `${h.hostName}: ${percent(h.percent)}`;
+    part.title = `${h.hostName} owns ${percent(h.percent)} of the range`;
     part.className = h.host === chosen || h.host === pointed ? "selected" : "";
   });
 }
@@ -219,12 +235,14 @@ function card(h) {
     Path: wayText(h),
     Endpoint: h.way === "direct" ? link.Endpoint : "",
     RTT: ms(h.rtt),
+    "Last contact": h.lastContact,
+    Version: h.version,
     Traffic: link && `${rate(h.in) || "0"} in, ${rate(h.out) || "0"} out; total ${bytes(link.RxBytes)} in, ${bytes(link.TxBytes)} out`,
     MTU: link?.MTU ? link.MTU + " bytes" : "",
     "Fast path": h.here ? picture.FastPath : "",
     "No answer from": (link?.Tried ?? []).join(", "),
     "Advertised endpoints": (peer.Endpoints ?? []).join(", "),
-    Addresses: share && `${percent(share.Percent) || "none"} of the range: ${share.IPs.toLocaleString("en")}` + (share.Active >= 0 ? `, ${share.Active} in use` : ""),
+    "Address space": share && `owns ${share.IPs.toLocaleString("en")} addresses` + (share.Active >= 0 ? `, of which ${share.Active} are in use` : ""),
     "Allowed IPs": (peer.AllowedIPs ?? []).join(", "),
     "Peer ID": h.host,
   };
