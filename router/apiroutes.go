@@ -41,6 +41,9 @@ func (r *Router) readRoutes() []api.Route {
 		read("/report", func(context.Context, *api.Request) (any, error) { return r.Report(), nil }),
 		read("/dead-peers", r.getDeadPeers),
 		read("/ps", r.getPS),
+		read("/hosts", r.getHosts),
+		read("/networks", r.getNetworks),
+		read("/containers", r.getContainers),
 		read("/services", r.getServices),
 		read("/domain", func(context.Context, *api.Request) (any, error) { return r.o.Domain + ".\n", nil }),
 		read("/dns-address", func(context.Context, *api.Request) (any, error) {
@@ -199,6 +202,7 @@ func (r *Router) admission() admission.Service {
 	return admission.Service{
 		Mesh:        r.mesh,
 		Diagnostics: r.diagnostics,
+		Find:        r.space.Find,
 		Token:       r.token,
 		Endpoints:   r.endpoints,
 		HasLeft:     hasLeft,

@@ -32,6 +32,7 @@ func (r *Router) Report() report.Report {
 	rep.Networks = v.networkReport()
 	rep.Attachments = r.containers.Report(nil)
 	rep.SetNetworks(rep.Attachments)
+	r.guard.Describe(rep.Attachments)
 	rep.Exposed = r.exposer.Report()
 	rep.Clients = r.clients.Report()
 	rep.Routes = v.Plan.Routes.Report()
@@ -126,6 +127,7 @@ func (r *Router) routerReport(v *view, st *mesh.State, names map[peer.ID]string)
 		rr.Founded = report.Label(st.Founding.Founder.String(), names[st.Founding.Founder])
 	}
 	r.addPeers(&rr, v, st, names)
+	r.describePeers(rr.Peers, st)
 	return rr
 }
 

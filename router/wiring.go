@@ -353,6 +353,7 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		Ephemeral:    o.ephemeralTimeout(),
 		Log:          r.log,
 
+		Release:         o.Version,
 		VaryingFeatures: r.ipv6.Features,
 
 		Founding:  r.member.Founding,

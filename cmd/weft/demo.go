@@ -52,7 +52,6 @@ Everything is removed afterwards.
 The demo requires root but not Docker, and does not change this machine's network.`,
 		Example: `  sudo weft demo
   sudo weft demo --keep     # leave it running, and print how to enter it`,
-		GroupID: groupRouter,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				return usageHint(

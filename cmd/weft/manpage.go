@@ -57,18 +57,15 @@ func manPage(root *cobra.Command) string {
 	b.WriteString(manText(root.Long) + manExample(root.Example) + manOptions)
 	for _, group := range root.Groups() {
 		fmt.Fprintf(&b, ".SH %s\n", strings.ToUpper(roff(strings.TrimSuffix(group.Title, ":"))))
+		if note := root.Annotations[group.ID]; note != "" {
+			b.WriteString(manText(note))
+		}
 		for _, c := range root.Commands() {
 			if c.GroupID == group.ID && !c.Hidden {
 				for _, c := range withSubcommands(c) {
 					b.WriteString(manCommand(c))
 				}
 			}
-		}
-	}
-	b.WriteString(".SH ADDITIONAL COMMANDS\n")
-	for _, c := range root.Commands() {
-		if c.GroupID == "" && c.IsAvailableCommand() {
-			b.WriteString(manCommand(c))
 		}
 	}
 	return b.String() + manPageEnd

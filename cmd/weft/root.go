@@ -11,13 +11,6 @@ import (
 	"weft/router"
 )
 
-// Command groups in the help text.
-const (
-	groupRouter     = "router"
-	groupContainers = "containers"
-	groupNames      = "names"
-)
-
 // newRootCmd builds the command tree.
 func newRootCmd(a *app) *cobra.Command {
 	root := &cobra.Command{
@@ -29,10 +22,12 @@ form a mesh.
 
 Every flag can also be set by an environment variable, such as WEFT_RUN_DIR for
 --run-dir.`,
-		Example: `  weft launch                                 # on the first host: prints the join command
-  weft launch weft1-…                         # on every other host
+		Example: `  weft launch                   # on the first host: prints the join command
+  weft launch weft1-…           # on every other host
   docker run -d --name web --network weft nginx
-  weft status`,
+  weft hosts                    # which hosts are up?
+  weft set --ipv6               # enable IPv6 on the network weft, on each host
+  docker network create -d weft --ipam-driver weft --ipv6 shop   # a network with IPv6`,
 		SilenceErrors: true, // run prints them
 		SilenceUsage:  true,
 		// cobra would append its suggestions to the error text; weft prints them as hints.
@@ -51,67 +46,11 @@ Every flag can also be set by an environment variable, such as WEFT_RUN_DIR for
 	root.Version = version
 	root.SetVersionTemplate("weft {{.Version}}\n")
 	root.SetFlagErrorFunc(flagError)
-	root.SetUsageTemplate(strings.NewReplacer(
-		`{{.CommandPath}} [command] --help`, `weft help COMMAND`,
-		`{{.CommandPath}} [command]`, `{{.CommandPath}} COMMAND`,
-	).Replace(root.UsageTemplate()))
-	root.AddGroup(
-		&cobra.Group{ID: groupRouter, Title: "Router Commands:"},
-		&cobra.Group{ID: groupContainers, Title: "Container Commands:"},
-		&cobra.Group{ID: groupNames, Title: "DNS Commands:"},
-	)
-	add := func(group string, cmds ...*cobra.Command) {
-		for _, c := range cmds {
-			c.GroupID = group
-			c.DisableFlagsInUseLine = true
-			root.AddCommand(c)
-		}
-	}
-	add(groupRouter,
-		newLaunchCmd(a), newSetCmd(a), newSettingsCmd(a), newStopCmd(a), newResetCmd(a), newRestoreCmd(a),
-		newStatusCmd(a), newReportCmd(a), newDoctorCmd(a), newLogsCmd(a), newPingCmd(a),
-		newConnectCmd(a), newForgetCmd(a), newRmpeerCmd(a), newEvictCmd(a), newTokenCmd(a),
-		newClientCmd(a), newPrimeCmd(a), newDemoCmd(a))
-	add(groupContainers,
-		newAttachCmd(a), newDetachCmd(a), newPsCmd(a), newDeniedCmd(a),
-		newExposeCmd(a), newHideCmd(a), newEnvCmd(a), newConfigCmd(a), newDockerBridgeIPCmd(a))
-	add(groupNames, newDNSArgsCmd(a), newDNSAddCmd(a), newDNSRemoveCmd(a), newDNSLookupCmd(a), newServicesCmd(a))
-	add(groupContainers, newCNICmd(a))
-	add("", newVersionCmd(a), newNetavarkCmd(a))
-	add("", newDeviceCmd(a), newRouterCmd(a), newDemoRespondCmd(), newDemoFetchCmd(a), newManPageCmd(a))
-	root.SetHelpCommand(newHelpCmd())
+	addCommandGroups(root, commandGroups(a))
+	root.AddCommand( // hidden
+		newNetavarkCmd(a), newDeviceCmd(a), newRouterCmd(a), newDemoRespondCmd(), newDemoFetchCmd(a), newManPageCmd(a))
 	describeCompletion(root)
 	return root
-}
-
-// newHelpCmd replaces cobra's help command, which reports an unknown command on stdout and exits with status 0.
-func newHelpCmd() *cobra.Command {
-	return &cobra.Command{
-		Use:                   "help [command]",
-		Short:                 "Show help for a command",
-		Example:               "  weft help attach",
-		DisableFlagsInUseLine: true,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			root := cmd.Root()
-			found, rest, err := root.Find(args)
-			if err != nil || len(rest) > 0 {
-				return unknownCommand(found, args[len(args)-max(1, len(rest))])
-			}
-			found.InitDefaultHelpFlag()
-			return found.Help()
-		},
-		ValidArgsFunction: func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
-			var names []string
-			if len(args) == 0 {
-				for _, c := range cmd.Root().Commands() {
-					if c.IsAvailableCommand() {
-						names = append(names, c.Name()+"\t"+c.Short)
-					}
-				}
-			}
-			return names, cobra.ShellCompDirectiveNoFileComp
-		},
-	}
 }
 
 // withSubcommands returns commands, each followed by its subcommands. Those of completion are cobra's, and omitted.

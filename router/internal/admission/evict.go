@@ -12,7 +12,6 @@ import (
 	"weft/peer"
 	"weft/router/internal/diagnostics"
 	"weft/router/report"
-	"weft/router/space"
 )
 
 // followFor is how long to wait for reachable hosts to adopt a new secret.
@@ -99,9 +98,9 @@ func (s Service) deleteEvict(_ context.Context, q *api.Request) (any, error) {
 	return evicted{Peer: h.ID.String(), Nickname: h.Record.Nickname}, nil
 }
 
-// findListed is space.FindPeer, extended to the IDs that only the keyring knows.
+// findListed is Find, extended to the IDs that only the keyring knows.
 func (s Service) findListed(name string) (mesh.Host, error) {
-	h, err := space.FindPeer(s.Mesh.State(), name)
+	h, err := s.Find(s.Mesh.State(), name)
 	if id, invalid := peer.ParseID(name); err != nil && invalid == nil && !id.IsZero() {
 		k := s.Mesh.Keyring()
 		signedByIt := func(e secret.Eviction) bool { return e.By() == id }

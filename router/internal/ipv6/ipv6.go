@@ -118,12 +118,15 @@ func (f *Feature) WithReverseZone(ranges []netip.Prefix) []netip.Prefix {
 	return append(slices.Clone(ranges), f.o.Range.Prefix())
 }
 
-// AddToReport adds the mesh's IPv6 prefix and the IPv6 addresses of names to a report.
+// AddToReport adds the mesh's IPv6 prefix, each host's dual-stack subnets and the IPv6 addresses of names to a report.
 func (f *Feature) AddToReport(rep *report.Report) {
 	if !f.registry.InUse() {
 		return
 	}
 	rep.Router.IPv6Range = f.o.Range.Prefix()
+	for i, p := range rep.Router.Peers {
+		rep.Router.Peers[i].DualStack = f.registry.Subnets(p.ID)
+	}
 	if rep.DNS == nil {
 		return
 	}

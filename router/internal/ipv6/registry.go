@@ -2,6 +2,7 @@ package ipv6
 
 import (
 	"net/netip"
+	"slices"
 	"sync/atomic"
 
 	"weft/mesh"
@@ -86,6 +87,17 @@ func (r *registry) Local(addr netip.Prefix) bool { return r.current.Load().self.
 // Has is like Local for an address on any host.
 func (r *registry) Has(host string, addr netip.Prefix) bool {
 	return r.current.Load().hosts[host].has(addr)
+}
+
+// Subnets returns the sorted dual-stack subnets of a host.
+func (r *registry) Subnets(host string) (subnets []netip.Prefix) {
+	for v := range r.current.Load().hosts[host].values {
+		if !v.Except {
+			subnets = append(subnets, v.Prefix)
+		}
+	}
+	slices.SortFunc(subnets, netip.Prefix.Compare)
+	return subnets
 }
 
 // Reaches reports whether local workloads can use IPv6 with the dual-stack workloads of a host.
