@@ -1,6 +1,8 @@
 package mesh
 
-import "weft/mesh/oplog"
+import (
+	"weft/mesh/oplog"
+)
 
 // Aliases for callers that append or read oplog entries.
 type (
@@ -23,6 +25,7 @@ const (
 	KindRole        = oplog.KindRole
 	KindRoute       = oplog.KindRoute
 	KindIPv6        = oplog.KindIPv6
+	KindPool        = oplog.KindPool
 
 	MaxSnapshot = oplog.MaxSnapshot
 )

@@ -12,6 +12,7 @@ import (
 	"weft/docker/proxy"
 	"weft/host"
 	"weft/internal/portmap"
+	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
@@ -122,6 +123,7 @@ func (r *Router) newSpace(init space.Init) *space.Space {
 		Recovery:      r.recoveryHint,
 		InUse:         func() []netip.Prefix { return r.networks.Snapshot().WithReserved() },
 		Networks:      func() []netip.Prefix { return r.networks.Snapshot().Local },
+		Pools:         func() []ipam.Pool { return r.networks.Snapshot().Pools },
 	})
 }
 

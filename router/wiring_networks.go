@@ -45,6 +45,7 @@ func (r *Router) newNetworks() (*networks.Tracker, error) {
 		InUse:        func() []netip.Prefix { return r.names.InUse() },
 		Local:        local,
 		LocalSubnets: func() ([]netip.Prefix, []string) { return r.containers.Networks().Subnets() },
+		LocalPools:   func() []payload.Pool { return r.containers.Networks().Pools() },
 		Holders:      func() map[netip.Prefix][]string { return r.containers.Holders() },
 		Space:        addresses,
 		Owned:        func(id peer.ID) []netip.Prefix { return r.view.Load().Ring.Owned(ipam.Owner(id)) },

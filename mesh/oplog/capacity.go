@@ -30,6 +30,7 @@ var optionalKinds = []Kind{
 	KindRole,
 	KindRoute,
 	KindIPv6,
+	KindPool,
 }
 
 // hasRoom reports whether lasting drafts still fit behind entries of that size. Withdrawn names

@@ -46,6 +46,9 @@ const (
 
 	// KindIPv6 sets or deletes one of the author's dual-stack subnets, or an address there that has no IPv6.
 	KindIPv6 Kind = 16
+
+	// KindPool sets or deletes the part of a subnet from which one of the author's networks allocates.
+	KindPool Kind = 17
 )
 
 // Entry is one entry of one host's log, signed by that host.

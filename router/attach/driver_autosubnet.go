@@ -1,6 +1,7 @@
 package attach
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 
 	"weft/api"
 	"weft/docker/plugin"
+	"weft/internal/prefixes"
 	"weft/router/payload"
 )
 
@@ -131,13 +133,25 @@ func (n *Networks) Named() (out []payload.Network) {
 	return out
 }
 
-// Subnets returns the sorted subnets of this host's Docker networks, and the names of those that have none yet.
+// Pools returns the ranges of this host's Docker networks that were created with --ip-range. That includes removed
+// networks, as long as their subnet stays in use.
+func (n *Networks) Pools() (pools []payload.Pool) {
+	for _, w := range n.store.allNetworks() {
+		if w.Range != w.Subnet && prefixes.Contains(w.Subnet, w.Range) {
+			pools = append(pools, payload.Pool{Subnet: w.Subnet, Range: w.Range})
+		}
+	}
+	return pools
+}
+
+// Subnets returns the sorted subnets of this host's Docker networks, or their --ip-range, and the names of those that
+// have no subnet yet.
 func (n *Networks) Subnets() (subnets []netip.Prefix, unassigned []string) {
 	for _, w := range n.store.allNetworks() {
 		switch {
 		case !w.live():
 		case w.Subnet.IsValid():
-			subnets = append(subnets, w.Subnet)
+			subnets = append(subnets, cmp.Or(w.Range, w.Subnet))
 		default:
 			unassigned = append(unassigned, w.Name)
 		}

@@ -22,12 +22,13 @@ import (
 type networkRecord struct {
 	Internal bool         `json:",omitempty"`
 	Subnet   netip.Prefix // invalid until a network with a token gets its first container
+	Range    netip.Prefix `json:",omitzero"`  // from --ip-range
 	Name     string       `json:",omitempty"` // empty until Docker lists the network
 	Token    netip.Addr   `json:",omitzero"`  // valid if it was created without --subnet
 	MTU      int          `json:",omitempty"`
 	Reserved []netip.Addr `json:",omitempty"` // from --aux-address
 	IPv6     bool         `json:",omitempty"` // created with --ipv6
-	// Removed is when the network was removed. Only its subnet remains: see retire.
+	// Removed is when the network was removed. Only its subnet and range remain: see retire.
 	Removed time.Time `json:",omitzero"`
 
 	made time.Time // when this router created it; zero if an earlier one did
@@ -61,6 +62,7 @@ func (n *Networks) AddNetwork(ctx context.Context, w plugin.Network) error {
 		made[w.ID] = networkRecord{
 			Internal: w.Internal,
 			Subnet:   w.Subnet,
+			Range:    w.Range,
 			Token:    w.Token,
 			MTU:      w.MTU,
 			Reserved: w.Reserved,
@@ -91,7 +93,7 @@ func retire(made map[string]networkRecord, id string) {
 	case w.Token.IsValid():
 		delete(made, id)
 	default:
-		made[id] = networkRecord{Subnet: w.Subnet, Removed: time.Now()}
+		made[id] = networkRecord{Subnet: w.Subnet, Range: w.Range, Removed: time.Now()}
 	}
 }
 
@@ -208,6 +210,7 @@ func (n *Networks) follow(all []docker.NetworkConfig) error {
 				}
 			}
 			w.Name, w.Reserved, w.IPv6, w.made = c.Name, c.Reserved, c.IPv6, time.Time{}
+			w.Range = c.Range
 			w.MTU, _ = plugin.ParseNetworkOptions(c.Options) // an earlier release accepted any option
 			made[c.ID] = w
 		}

@@ -128,3 +128,27 @@ func TestAutoSubnet(t *testing.T) {
 		t.Errorf("subnets were assigned for %q", got)
 	}
 }
+
+// Keepers must stay inside the range between `docker compose down` and `up` too.
+func TestRangeOutlastsItsNetwork(t *testing.T) {
+	h := joined(t)
+	subnet, part := pfx("10.32.8.0/24"), pfx("10.32.8.64/26")
+	if err := h.Networks().AddNetwork(t.Context(), plugin.Network{ID: "shop", Subnet: subnet, Range: part}); err != nil {
+		t.Fatal(err)
+	}
+	if got, _ := h.Networks().Subnets(); !slices.Equal(got, []netip.Prefix{part}) {
+		t.Errorf("the host keeps a stock in %v, want %v", got, part)
+	}
+	if err := h.Networks().DeleteNetwork(t.Context(), "shop"); err != nil {
+		t.Fatal(err)
+	}
+	h.reload(func() {})
+	h.look()
+	if got := h.Networks().Pools(); len(got) != 1 || got[0].Subnet != subnet || got[0].Range != part {
+		t.Errorf("the pools after the removal and a restart are %v", got)
+	}
+	h.createNetwork("again", subnet.String(), false)
+	if got := h.Networks().Pools(); len(got) > 0 {
+		t.Errorf("the network was recreated without a range, but the pools are %v", got)
+	}
+}

@@ -74,10 +74,11 @@ type testSpace struct {
 	slept    atomic.Int64 // a time.Duration: see sleep
 	inUse    atomic.Pointer[[]netip.Prefix]
 	networks atomic.Pointer[[]netip.Prefix]
+	pools    atomic.Pointer[[]ipam.Pool]
 }
 
-func loader(p *atomic.Pointer[[]netip.Prefix]) func() []netip.Prefix {
-	return func() []netip.Prefix {
+func loader[T any](p *atomic.Pointer[[]T]) func() []T {
+	return func() []T {
 		if ps := p.Load(); ps != nil {
 			return *ps
 		}
@@ -105,7 +106,7 @@ func (f *testHost) start() *testSpace {
 		Ephemeral: f.ephemeral > 0,
 		Passes:    sp.passes, Poke: poke, Pass: func(context.Context) error { sp.look(); return nil },
 		Check: func(netip.Prefix) error { return nil }, Overlaps: func(netip.Prefix) error { return nil },
-		InUse: loader(&sp.inUse), Networks: loader(&sp.networks),
+		InUse: loader(&sp.inUse), Networks: loader(&sp.networks), Pools: loader(&sp.pools),
 		Silent: func(peer.ID) bool { return false },
 	})
 	var store mesh.Store = file

@@ -121,6 +121,9 @@ func (sp *Space) spaceNowLocked() (*ringView, error) {
 		sp.alloc.Expire(time.Now())
 		sp.alloc.SetSpace(b.Ledger.Ring(), b.Ledger.Usable())
 		sp.alloc.SetInUse(sp.o.InUse())
+		if sp.o.Pools != nil {
+			sp.alloc.SetPools(sp.o.Pools())
+		}
 	}
 	return b, err
 }

@@ -42,6 +42,36 @@ func TestSurvivorsAllocateWithoutTheFirstHost(t *testing.T) {
 	})
 }
 
+// Only a worker has the network. The keepers take their reserves from its range, and the rest stays with its owner.
+func TestReservesComeFromTheIPRange(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		keeper, worker := f.join(0), f.join(time.Hour)
+		hosts := []*member{f.first, keeper, worker}
+		pool := ipam.Pool{Subnet: pfx("10.40.1.0/24"), Range: pfx("10.40.1.64/26")}
+		for _, m := range hosts {
+			m.pools.Store(&[]ipam.Pool{pool})
+		}
+		announce(hosts, pool.Subnet)
+		worker.networks.Store(&[]netip.Prefix{pool.Range})
+		time.Sleep(10 * time.Second)
+		for i, m := range hosts {
+			in := slices.DeleteFunc(slices.Clone(m.owned()), func(p netip.Prefix) bool { return !p.Overlaps(pool.Subnet) })
+			outside := func(p netip.Prefix) bool { return !p.Overlaps(pool.Range) }
+			if !slices.ContainsFunc(in, pool.Range.Overlaps) || i > 0 && slices.ContainsFunc(in, outside) {
+				t.Errorf("host %d owns %v, want a share of %v", i, in, pool.Range)
+			}
+		}
+		before := f.calls.Load()
+		time.Sleep(2 * time.Minute)
+		if n := f.calls.Load() - before; n > 0 {
+			t.Errorf("%d requests in an idle mesh", n)
+		}
+		f.first.kill()
+		worker.allocates(t, pool.Range, 0, 8)
+	})
+}
+
 func TestOnlyKeepersHoldReserves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFleet(t)

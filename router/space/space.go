@@ -44,7 +44,8 @@ type Options struct {
 	Check    func(netip.Prefix) error    // rejects addresses that containers cannot use
 	Overlaps func(netip.Prefix) error    // rejects addresses in the host's own networks
 	InUse    func() []netip.Prefix       // the subnets known to be in use anywhere in the mesh
-	Networks func() []netip.Prefix       // the subnets of this host's networks; nil: it has none
+	Networks func() []netip.Prefix       // the subnets of this host's networks, or their ranges; nil: none
+	Pools    func() []ipam.Pool          // the ranges of networks anywhere in the mesh; nil: none
 	// Recovery returns the hint for an address that a takeover has cost a local workload, or "" if the loss needs no
 	// notice. It may be nil.
 	Recovery func(ipam.Allocation) string

@@ -6,6 +6,7 @@ import (
 
 	"weft/internal/prefixes"
 	"weft/router/internal/directory"
+	"weft/router/payload"
 )
 
 // Snapshot says which subnets exist. It is immutable, and its zero value is empty.
@@ -20,8 +21,11 @@ type Snapshot struct {
 	// Reserved are the subnets that weft has assigned to networks, including removed ones.
 	Reserved []netip.Prefix
 	// Local are the subnets of this host's Docker networks, in which the allocator keeps a stock of addresses. A
-	// network that has had no container here counts with the subnet that its name has in the mesh.
+	// network that has had no container here counts with the subnet that its name has in the mesh, and one with
+	// --ip-range with that range.
 	Local []netip.Prefix
+	// Pools are the ranges of all members' networks that were created with --ip-range.
+	Pools []payload.Pool
 	// ByName has the networks of all members, and the default one.
 	ByName directory.Networks
 }

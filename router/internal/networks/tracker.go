@@ -37,8 +37,10 @@ type Options struct {
 	InUse func() []netip.Prefix
 	// Local returns this host's Docker networks whose name and subnet are known.
 	Local func() []payload.Network
-	// LocalSubnets returns the subnets of all its Docker networks, and the names of those that have none yet.
+	// LocalSubnets returns where all its Docker networks allocate, and the names of those that have no subnet yet.
 	LocalSubnets func() (subnets []netip.Prefix, unassigned []string)
+	// LocalPools returns the pools of its Docker networks, including removed ones whose subnet stays in use.
+	LocalPools func() []payload.Pool
 	// Holders returns, by subnet, the names of what has an address on this host without being on a Docker network.
 	Holders func() map[netip.Prefix][]string
 	// Space describes the mesh's addresses. The Tracker sets InUse, Reachable and Reserved.
@@ -54,6 +56,8 @@ type Tracker struct {
 	o       Options
 	set     *replicated.Set[payload.Network]
 	current atomic.Pointer[state]
+	poolSet *replicated.Set[payload.Pool]
+	pools   atomic.Pointer[[]payload.Pool]
 
 	mu       sync.Mutex // serializes update; guards the fields below
 	stored   history
@@ -96,6 +100,8 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 		t.stored[key{name, p}] = r
 	}
 	t.current.Store(newState(t.stored))
+	t.pools.Store(new([]payload.Pool))
+	t.poolSet = replicated.Register(entries, poolKind, t.updatePools)
 	t.set = replicated.Register(entries, Kind, t.update)
 	return t, nil
 }
@@ -104,7 +110,7 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 // lock, so the allocator may call it while it holds its own.
 func (t *Tracker) Snapshot() Snapshot {
 	s := t.current.Load().subnets
-	s.InUse = t.o.InUse()
+	s.InUse, s.Pools = t.o.InUse(), *t.pools.Load()
 	return s
 }
 

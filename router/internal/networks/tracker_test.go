@@ -31,6 +31,7 @@ type testHost struct {
 	entries    *replicated.Registry
 	docker     []payload.Network
 	unassigned []string
+	ownPools   []payload.Pool
 	holders    map[netip.Prefix][]string
 	started    bool
 }
@@ -73,6 +74,7 @@ func (h *testHost) restart() {
 	var err error
 	h.Tracker, err = NewTracker(h.entries, Options{
 		Self:         h.id,
+		LocalPools:   func() []payload.Pool { return h.ownPools },
 		File:         h,
 		Log:          slog.New(slog.NewTextHandler(h.m.t.Output(), nil)),
 		State:        h.State,
@@ -241,6 +243,19 @@ func TestAssignAvoidsAnOwnerThatDoesNotRespond(t *testing.T) {
 		second.o.Responds = func(peer.ID) bool { return responds }
 		if p, err := second.Assign("prod"); err != nil || !slices.ContainsFunc(owned[owner], p.Overlaps) {
 			t.Errorf("the first host responds: %v; the network gets %v, %v", responds, p, err)
+		}
+	}
+}
+
+func TestPoolsReachHostsWithoutTheNetwork(t *testing.T) {
+	m := newTestMesh(t, netip.MustParsePrefix("10.32.0.0/12"))
+	a, b, keeper := m.join(), m.join(), m.join()
+	pool := payload.Pool{Subnet: netip.MustParsePrefix("10.40.1.0/24"), Range: netip.MustParsePrefix("10.40.1.0/26")}
+	for _, want := range [][]payload.Pool{{pool}, nil} {
+		a.ownPools, b.ownPools = want, want
+		m.reconcile()
+		if got := keeper.Snapshot().Pools; !slices.Equal(got, want) {
+			t.Errorf("the keeper knows the pools %v, want %v", got, want)
 		}
 	}
 }
