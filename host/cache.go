@@ -236,6 +236,8 @@ func (h *Host) networkChanged(m syscall.NetlinkMessage) bool {
 // container's interface, which Attach repairs.
 func (h *Host) isChange(m syscall.NetlinkMessage) (news, port bool) {
 	switch m.Header.Type {
+	case unix.RTM_NEWQDISC, unix.RTM_DELQDISC:
+		return h.rootQdiscChanged(m.Data), true
 	case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
 		if h.cache.config == nil {
 			return true, false

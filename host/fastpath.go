@@ -202,7 +202,14 @@ func (h *Host) attachFastPath(l netlink.Link, kind flowcache.Link) {
 	name := l.Attrs().Name
 	h.fast.removed = false
 	ingress, egress := h.fast.flows.Programs(kind)
-	switch err := ignoreGone(setFilters(l, ingress, egress)); {
+	var err error
+	if kind == flowcache.Veth {
+		err = yieldToQdisc(l)
+	}
+	if err == nil {
+		err = setFilters(l, ingress, egress)
+	}
+	switch err = ignoreGone(err); {
 	case err == nil:
 		delete(h.fast.failed, name)
 	case errors.Is(err, errNoModule):

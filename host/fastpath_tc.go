@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 )
 
@@ -70,6 +71,54 @@ func setFilters(l netlink.Link, ingress, egress int) error {
 // another kind.
 func hasIngressQdisc(l netlink.Link) bool {
 	return errors.Is(netlink.QdiscChange(clsact(l)), unix.EINVAL)
+}
+
+// yieldToQdisc removes weft's filters from a container's interface that has a root qdisc, and returns that as an
+// error. The fast path delivers packets straight into the container, past the qdisc.
+func yieldToQdisc(l netlink.Link) error {
+	kind, err := rootQdisc(l)
+	if err != nil || kind == "" {
+		return err
+	}
+	if err := removeFilters(l); err != nil {
+		return fmt.Errorf("make way for the %s qdisc: %w", kind, err)
+	}
+	return fmt.Errorf("another program has added a %s qdisc", kind)
+}
+
+// rootQdisc returns the kind of an interface's root qdisc, or "" for a veth's default. It reads the interface, because
+// listing qdiscs takes time linear in the number of interfaces.
+func rootQdisc(l netlink.Link) (string, error) {
+	req, msg := nl.NewNetlinkRequest(unix.RTM_GETLINK, unix.NLM_F_ACK), nl.NewIfInfomsg(unix.AF_UNSPEC)
+	msg.Index = int32(l.Attrs().Index)
+	req.AddData(msg)
+	replies, err := req.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWLINK)
+	if err != nil || len(replies) == 0 || len(replies[0]) < unix.SizeofIfInfomsg {
+		return "", err
+	}
+	attrs, err := routeAttrs(replies[0][unix.SizeofIfInfomsg:])
+	for _, a := range attrs {
+		kind := unix.ByteSliceToString(a.Value)
+		if a.Attr.Type == unix.IFLA_QDISC && kind != "noqueue" && kind != "noop" {
+			return kind, nil
+		}
+	}
+	return "", err
+}
+
+// rootQdiscChanged handles the event of a root qdisc. It evicts a container's interface from the cache, so that the
+// next Attach removes or restores the fast path, and reports whether it has. mu is held.
+func (h *Host) rootQdiscChanged(event []byte) bool {
+	if h.fast.flows == nil {
+		return false
+	}
+	l, err := h.cache.watch.LinkByIndex(int(nl.DeserializeTcMsg(event).Ifindex))
+	if err != nil { // it is gone
+		return false
+	}
+	_, attached := h.cache.ports[l.Attrs().Name]
+	delete(h.cache.ports, l.Attrs().Name)
+	return attached
 }
 
 // linksWithClsact returns those of weft's interfaces that have the qdisc.

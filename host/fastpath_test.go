@@ -167,6 +167,36 @@ func TestFastPathSharesInterfaces(t *testing.T) {
 	}
 }
 
+// The fast path would deliver local packets past the qdisc.
+func TestFastPathYieldsToRootQdisc(t *testing.T) {
+	t.Parallel()
+	h := newWatchedHost(t)
+	h.loadFastPath()
+	h.set()
+	shaped, veth := h.container("shaped", "10.32.0.1/12"), VethName("shaped")
+	h.container("other", "10.32.0.2/12")
+	for _, step := range []struct {
+		command, reason string
+		filters         int
+	}{
+		{"add dev " + veth + " root pfifo", "attach to " + veth + ": another program has added a pfifo qdisc", 0},
+		{"del dev " + veth + " root", "", 2},
+	} {
+		h.settle()
+		h.sh("tc qdisc " + step.command)
+		if !h.news() || h.h.Has(h.port(shaped, "shaped", "10.32.0.1/12")) {
+			t.Fatalf("tc qdisc %s went unnoticed", step.command)
+		}
+		h.attach(shaped, "shaped", "10.32.0.1/12")
+		if n, s := h.filters(veth), h.h.FastPath(); n != step.filters || s != (FastPathStatus{true, step.reason}) {
+			t.Errorf("after tc qdisc %s: %d filters and status %+v, want %d and %q", step.command, n, s, step.filters, step.reason)
+		}
+		if n := h.filters(VethName("other")); n != 2 {
+			t.Errorf("after tc qdisc %s, another container has %d filters, want 2", step.command, n)
+		}
+	}
+}
+
 // A container's departure usually takes the incremental path of Set.
 func TestFastPathForgetsFailureOfDepartedContainer(t *testing.T) {
 	t.Parallel()

@@ -56,7 +56,8 @@ func (h *Host) Watch(ctx context.Context, poke func()) error {
 func subscribeNetwork() (*nl.NetlinkSocket, error) {
 	return nl.Subscribe(unix.NETLINK_ROUTE,
 		unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR, unix.RTNLGRP_IPV4_ROUTE,
-		unix.RTNLGRP_IPV6_ROUTE, unix.RTNLGRP_IPV4_RULE, unix.RTNLGRP_IPV6_RULE, unix.RTNLGRP_IPV4_NETCONF)
+		unix.RTNLGRP_IPV6_ROUTE, unix.RTNLGRP_IPV4_RULE, unix.RTNLGRP_IPV6_RULE, unix.RTNLGRP_IPV4_NETCONF,
+		unix.RTNLGRP_TC)
 }
 
 // watched resets the cache, when Watch starts or ends and after lost events. It reloads the
@@ -146,6 +147,8 @@ func (h *Host) ofNetwork(m syscall.NetlinkMessage) bool {
 		return !ownLink(m.Data, unix.SizeofIfAddrmsg, unix.IFA_ADDRESS)
 	case unix.RTM_NEWRULE, unix.RTM_DELRULE:
 		return true
+	case unix.RTM_NEWQDISC, unix.RTM_DELQDISC:
+		return len(m.Data) >= nl.SizeofTcMsg && nl.DeserializeTcMsg(m.Data).Parent == netlink.HANDLE_ROOT
 	case unix.RTM_NEWNETCONF:
 		return isSysctl(m.Data)
 	case unix.RTM_NEWLINK, unix.RTM_DELLINK:
