@@ -21,7 +21,8 @@ type Access struct {
 	Grants []Grant
 }
 
-// Grant allows a range of IPv4 source addresses to reach a range of ports of a guarded address.
+// Grant allows a range of IPv4 source addresses to reach a range of ports of a guarded address. On a dual-stack
+// host it also allows their IPv6 counterparts, and the range of all IPv4 addresses allows all IPv6 addresses.
 type Grant struct {
 	To                      netip.Addr
 	FirstSource, LastSource netip.Addr
@@ -45,8 +46,9 @@ func (c *Config) accessSets() []nft.Set {
 	if !c.Access.inUse() {
 		return nil
 	}
-	return slices.Concat([]nft.Set{nft.AddrSet(setGuarded, c.Access.Guarded)}, c.grants.updated(c.Access).sets,
-		deniedSets())
+	grants := c.grants.updated(c.Access)
+	return slices.Concat([]nft.Set{nft.AddrSet(setGuarded, c.Access.Guarded)}, grants.sets,
+		grants.anySourceTwin(c.IPv6), deniedSets())
 }
 
 // chains returns the chains that enforce a. They have a hook of their own, so no accept in the forward chain can

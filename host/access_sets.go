@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/internal/dualstack"
 )
 
 // Grants for one source go into hash sets where possible, whose lookups take constant time. The others go into
@@ -141,6 +142,26 @@ func (r rangeSet) match() nft.Match {
 		}))
 	}
 	return m
+}
+
+// anySourceTwin returns the IPv6 twin of the unpacked set for the sources 0.0.0.0/0, if there is one. It covers all
+// IPv6 sources, whereas a derived twin would cover only the mesh's. A packed set needs none: its rule masks the whole
+// source.
+func (s *grantSets) anySourceTwin(r dualstack.Range) []nft.Set {
+	name := rangeSet{}.name()
+	i := slices.IndexFunc(s.sets, func(set nft.Set) bool { return set.Name == name })
+	if i < 0 || !r.IsValid() {
+		return nil
+	}
+	twin := s.sets[i].Twin(r)
+	derived := twin.Elements
+	twin.Elements = make(map[string]nft.Element, len(derived))
+	for _, e := range derived {
+		copy(e[0].Key, net.IPv6zero)
+		copy(e[0].KeyEnd, net.CIDRMask(128, 128))
+		twin.Put(e...)
+	}
+	return []nft.Set{twin}
 }
 
 // grantSets holds the sets of some grants. Building large ones is slow, so each is derived from its predecessor. It is

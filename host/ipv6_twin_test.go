@@ -23,6 +23,7 @@ func TestDualStack(t *testing.T) {
 		"removal":       TestRemoveLeavesNothing,
 		"grants":        TestGrantsInTheKernel,
 		"node":          TestNodeTraffic,
+		"any source":    TestNodeAdmitsAnySource,
 		"NetworkPolicy": TestPolicyPaths,
 	} {
 		t.Run(name, test)

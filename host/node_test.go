@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"weft/host/internal/nft"
 )
 
@@ -179,6 +181,31 @@ func TestNodeTraffic(t *testing.T) {
 				t.Errorf("from the LAN address: the server saw %q (%v)", got, err)
 			}
 		})
+	}
+}
+
+// A grant for every source admits a node's outside clients in both families, and a narrower one in neither.
+func TestNodeAdmitsAnySource(t *testing.T) {
+	t.Parallel()
+	l := newNodeLab(t)
+	l.one.shBoth(serviceProxy)
+	pod := netip.MustParseAddr("10.32.1.2")
+	allow := func(source string, firstPort uint16, ports int) {
+		l.one.c.Access = Access{Guarded: []netip.Addr{pod}}
+		for i := range uint16(ports) {
+			g := grant(source, unix.IPPROTO_TCP, firstPort+2*i, firstPort+2*i)
+			g.To = pod
+			l.one.c.Access.Grants = append(l.one.c.Access.Grants, g)
+		}
+		l.one.set()
+	}
+	for _, ports := range []int{1, maxUnpacked + 1} {
+		allow("0.0.0.0/0", 80, ports)
+		checkNodePaths(t, nodePath{"every source", l.outside, "192.0.2.1:30081", "192.0.2.9"})
+		allow("0.0.0.0/0", 81, ports)
+		checkNodePaths(t, nodePath{"other ports", l.outside, "192.0.2.1:30081", ""})
+		allow("0.0.0.0/1", 80, ports)
+		checkNodePaths(t, nodePath{"other sources", l.outside, "192.0.2.1:30081", ""})
 	}
 }
 

@@ -165,6 +165,9 @@ func (t *translation) expression(e expr.Any) expr.Any {
 		if y := *x; t.loaded == addrField {
 			t.loaded = maskedAddrField
 			y.Len, y.Mask, y.Xor = 16, append(bytes.Repeat([]byte{0xff}, 12), x.Mask...), make([]byte, 16)
+			if bytes.Equal(x.Mask, make([]byte, 4)) { // 0.0.0.0/0 stands for every address, also outside the /96
+				y.Mask, y.Xor = make([]byte, 16), t.to.Addr(netip.IPv4Unspecified()).AsSlice()
+			}
 			return &y
 		}
 	case *expr.Lookup:
