@@ -56,7 +56,9 @@ func TestUpgrade(t *testing.T) {
 		}
 		ended(t, "ping", ping)
 		allAnswered(t, ping.Log(), 100)
-		wantNoFilters(t, hs[0]) // attaching them would have dropped packets, though rarely one of these pings
+		if old != released(t, release040) { // the first release with a fast path
+			wantNoFilters(t, hs[0]) // attaching them would have dropped packets, though rarely one of these pings
+		}
 
 		join(t, hs[3], do(t, hs[2], "token"), hs[2].Addr().String())
 		d := attachWorkload(t, hs[3], "d")
