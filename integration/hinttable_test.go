@@ -63,6 +63,20 @@ func TestHintsForStartingTheRouter(t *testing.T) {
 			problem: "restored", start: "weft launch", fixed: keptFlags},
 		hintCase{name: "no proxy", setup: "weft stop && weft launch --proxy=false --plugin=false",
 			check: "weft env", problem: "proxy is not running", start: "weft set"},
+		hintCase{name: "lookup without DNS", setup: "weft set --no-dns", check: "weft dns-lookup web",
+			problem: "without DNS", start: "weft set", fixed: "weft dns-args | grep dns"},
+		hintCase{name: "services without DNS", setup: "weft set --no-dns", check: "weft services",
+			problem: "without DNS", start: "weft set"},
+		hintCase{name: "ignored IPAM mode", setup: "weft reset --force && weft launch && weft stop && weft launch --ipalloc-init consensus=3",
+			check: "weft status", problem: "--ipalloc-init is ignored", start: "weft set"},
+		hintCase{name: "port in use", setup: "weft stop && (busybox nc -l -p 6784 >/dev/null 2>&1 &)",
+			check: "weft doctor", problem: "is in use by", start: "weft set", fill: []string{"VALUE", "127.0.0.1:6785"},
+			then: "weft launch --resume && busybox nc 127.0.0.1 6784 </dev/null", fixed: "weft status --web | grep 6785"},
+		hintCase{name: "the first host is an observer",
+			setup: "weft reset && WEFT_PASSWORD=gravel-pigeon-orbit-47-lantern weft launch --ipalloc-init observer " +
+				h.Addr().String(),
+			check: "weft status", problem: "an observer cannot create a mesh", start: "weft set",
+			fixed: "weft prime && weft status"},
 		hintCase{name: "internal command", setup: "weft stop", check: "weft router", problem: "internal command",
 			start: "hint: weft launch", end: ",", fill: []string{"hint: ", ""}, fixed: "weft status"},
 		hintCase{name: "another datapath",
@@ -180,7 +194,7 @@ func TestHintsForWorkloads(t *testing.T) {
 	runHint(t, h, commandIn(string(check.run(t, h, "CHECK").raw), "weft launch"))
 	check.expect(t, h, "CHECK", 0)
 	followHints(t, h, hintCase{name: "CNI without node mode", check: "weft doctor", problem: "node mode is off",
-		start: "weft stop", end: ",", then: "weft launch --node", fixed: "weft doctor | grep 'routes its workloads'"})
+		start: "weft set", fixed: "weft doctor | grep 'routes its workloads'"})
 }
 
 func TestHintsForDockerContainers(t *testing.T) {
@@ -235,9 +249,12 @@ func TestHintsForDockerContainers(t *testing.T) {
 			problem: "another network called", start: "docker network rm", end: ")"},
 		hintCase{name: "another IPAM driver", check: "docker network create -d weft shop", problem: "other IPAM drivers",
 			start: "docker network create", fill: []string{"NAME", "shop"}, fixed: "docker network inspect shop"},
-		hintCase{name: "Docker's socket is elsewhere", setup: "weft stop && weft launch --docker-api unix:///run/none",
-			check: "weft attach plain", problem: "Docker is not responding", start: "weft stop", end: ",",
-			then: "weft launch --docker-api unix:///run/docker.sock"},
+		hintCase{name: "Docker's socket is elsewhere", setup: "weft set --docker-api unix:///run/none",
+			check: "weft attach plain", problem: "Docker is not responding", start: "weft set",
+			fill: []string{"PATH", "run/docker.sock"}},
+		hintCase{name: "doctor cannot reach Docker", setup: "weft set --docker-api unix:///run/none",
+			check: "weft doctor", problem: "Docker is not responding", start: "weft set",
+			fill: []string{"PATH", "run/docker.sock"}, fixed: "weft doctor | grep 'Docker is responding'"},
 	)
 }
 

@@ -13,7 +13,7 @@ func (r *Router) found() (mesh.Founding, error) {
 	if r.space.IsObserver() {
 		return mesh.Founding{}, fmt.Errorf("an observer cannot create a mesh, " +
 			"because no host would own its addresses: " +
-			"launch this host, the first one listed, without --ipalloc-init observer")
+			"run `weft set --ipalloc-init consensus` on this host, the first one listed")
 	}
 	f, err := newFounding(r.o)
 	if err == nil {

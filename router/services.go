@@ -15,7 +15,7 @@ func (r *Router) getServices(_ context.Context, q *api.Request) (any, error) {
 	if r.o.NoDNS {
 		return nil, &api.Error{
 			Msg:  "this router was launched without DNS",
-			Tip:  "run `weft services` on another host, or launch without --no-dns",
+			Tip:  "run `weft services` on another host, or `weft set --no-dns=false` here",
 			Code: 409,
 		}
 	}

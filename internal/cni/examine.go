@@ -70,7 +70,7 @@ func Examine(ctx context.Context, s Site) (results []doctor.Result) {
 				problem("Kubernetes uses "+files[0]+" instead, because it sorts first", "remove that file")
 			case !s.Node && (i == 0 || !kubernetes):
 				problem("the router is not in node mode, so containers have no default route, "+
-					"and services, host ports and health checks do not work", "relaunch the router with --node")
+					"and services, host ports and health checks do not work", "weft set --node")
 			}
 			if len(results) == before {
 				add(true, path+" and its plugins are in order", "")

@@ -79,7 +79,7 @@ func dockerError(name string, err error) error {
 			Msg: "Docker is not responding",
 			Err: err,
 			Tip: "start Docker, or attach netns:/path or pid:N; if its socket is elsewhere: " +
-				"weft stop, then launch again with the same flags and --docker-api",
+				"weft set --docker-api unix:///PATH",
 			Code: 503,
 		}
 	}

@@ -142,8 +142,7 @@ func engine(f Facts) []Result {
 		return []Result{good("engine", "Docker is responding, API "+e.API)}
 	case e.Wanted:
 		return []Result{bad("engine", "Docker is not responding: "+e.Error,
-			"systemctl start docker; if Docker uses another socket, "+
-				"relaunch with the same flags and --docker-api unix:///PATH")}
+			"systemctl start docker; if Docker uses another socket: weft set --docker-api unix:///PATH")}
 	}
 	return []Result{good("engine", "Docker is not in use on this host")}
 }

@@ -46,5 +46,5 @@ func notNode(f Facts) []Result {
 	}
 	return []Result{bad("node",
 		fmt.Sprintf("node mode is off, so health checks, services and egress fail for CNI workloads (%d here)", n),
-		"weft stop, then launch again with the same flags and --node")}
+		"weft set --node")}
 }

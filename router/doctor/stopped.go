@@ -34,9 +34,11 @@ func ExamineStopped(s Stopped) []Result {
 		if holder == "" {
 			holder = "another program"
 		}
-		out = append(out,
-			bad("port", fmt.Sprintf("%s is in use by %s", t.At, holder),
-				fmt.Sprintf("stop that program, or launch with a different --%s", t.Flag)))
+		try := "stop that program, or launch with a different --" + t.Flag
+		if s.Launched {
+			try = "stop that program, or choose another: weft set --" + t.Flag + "=VALUE"
+		}
+		out = append(out, bad("port", fmt.Sprintf("%s is in use by %s", t.At, holder), try))
 	}
 	if s.Kernel != "" {
 		out = append(out, bad("kernel", s.Kernel, "weft requires Linux 5.6 or later with nftables"))

@@ -41,7 +41,7 @@ func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix
 		return nil, &api.Error{
 			Msg:  "this router was launched without DNS",
 			Code: 409,
-			Tip:  "run `weft status dns` on another host, or launch without --no-dns",
+			Tip:  "run `weft status dns` on another host, or `weft set --no-dns=false` here",
 		}
 	}
 	fqdn := strings.ToLower(strings.TrimSuffix(name, ".")) + "."

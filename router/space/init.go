@@ -80,10 +80,11 @@ func (b Init) owners(st *mesh.State) (known []ipam.Owner, missing []string) {
 			missing = append(missing, name)
 		case len(found) > 1:
 			missing = append(missing,
-				fmt.Sprintf("one of the %d hosts named %s: relaunch with peer IDs", len(found), name))
+				fmt.Sprintf("one of the %d hosts named %s: give peer IDs to weft set --ipalloc-init", len(found), name))
 		case by[found[0]] != "":
 			missing = append(missing,
-				fmt.Sprintf("a host other than %s, which is the same host as %s: relaunch", name, by[found[0]]))
+				fmt.Sprintf("a host other than %s, which is the same host as %s: "+
+					"correct the list with weft set --ipalloc-init", name, by[found[0]]))
 		default:
 			by[found[0]] = name
 			known = append(known, found[0])
@@ -108,7 +109,7 @@ func (b Init) differs(l *ipam.Ledger) string {
 		applied = fmt.Sprintf("used consensus=%d", first)
 	}
 	return "this host's --ipalloc-init is ignored because it differs from that of the bootstrap host, which " +
-		applied + " (launch with --ipalloc-init consensus to silence this notice)"
+		applied + " (`weft set --ipalloc-init consensus` silences this notice)"
 }
 
 // Base returns the IPAM entries for a new epoch of this host's oplog: all existing ones and, on the bootstrap

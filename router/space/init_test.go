@@ -39,9 +39,9 @@ func TestSeedHosts(t *testing.T) {
 	}{
 		{[]string{"host2", "host1"}, []ipam.Owner{{1}, {2}}, nil},
 		{[]string{"host1", "host9"}, []ipam.Owner{{1}}, []string{"host9"}},
-		{[]string{"host1", "twin"}, []ipam.Owner{{1}}, []string{"one of the 2 hosts named twin: relaunch with peer IDs"}},
+		{[]string{"host1", "twin"}, []ipam.Owner{{1}}, []string{"one of the 2 hosts named twin: give peer IDs to weft set --ipalloc-init"}},
 		{[]string{"host1", id(3), id(4)}, []ipam.Owner{{1}, {3}, {4}}, nil},
-		{[]string{"host1", id(1)}, []ipam.Owner{{1}}, []string{"a host other than " + id(1) + ", which is the same host as host1: relaunch"}},
+		{[]string{"host1", id(1)}, []ipam.Owner{{1}}, []string{"a host other than " + id(1) + ", which is the same host as host1: correct the list with weft set --ipalloc-init"}},
 	} {
 		known, missing := Init{seeds: c.seeds}.owners(st)
 		if !slices.Equal(known, c.known) || !slices.Equal(missing, c.missing) {

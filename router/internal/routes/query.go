@@ -101,7 +101,7 @@ func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, via peer
 	case !found:
 	case r.State == report.RouteRefused:
 		result.Text = fmt.Sprintf("does not use the route %v: %s", r.Prefix, r.Reason)
-		result.Try = "see --accept-routes in `weft help launch`, or advertise a prefix that overlaps nothing"
+		result.Try = "weft set --accept-routes=PREFIX,…, or advertise a prefix that overlaps nothing"
 	case r.State == report.RouteDown:
 		result.Text, result.Try = fmt.Sprintf("is rejected: the route %v is down: %s", r.Prefix, r.Reason), r.downHint()
 	case slices.ContainsFunc(r.sources, has):
