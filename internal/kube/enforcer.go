@@ -54,8 +54,11 @@ type Enforcer struct {
 	policies   mirror[netpol.Policy, *netpol.Policy]
 	state      atomic.Int32
 
-	mu      sync.Mutex // one update at a time; guards applied
-	applied bool       // the router has read the file since it last changed
+	changes changes
+
+	mu           sync.Mutex           // one update at a time; guards the fields below
+	dependencies *netpol.Dependencies // of the applied rules; nil unless the last update succeeded
+	applied      bool                 // the router has read the file since it last changed
 }
 
 // NewEnforcer returns an enforcer. One serves all launches of the router.
@@ -63,6 +66,7 @@ func NewEnforcer(o Options) *Enforcer {
 	e := &Enforcer{o: o}
 	e.namespaces.get, e.namespaces.path = o.Get, "/api/v1/namespaces"
 	e.pods.get, e.pods.path = o.Get, "/api/v1/pods"
+	e.pods.cached = true // the other lists are small, and Admit needs the latest policies
 	e.policies.get, e.policies.path = o.Get, policiesPath
 	return e
 }
@@ -133,23 +137,31 @@ func (e *Enforcer) enforce(ctx context.Context) {
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
 	changed := make(chan struct{}, 1)
-	poke := func() { wait.Signal(changed) }
-	watchers.Go(func() { e.namespaces.run(ctx, poke) })
+	poke := func(before, after *netpol.Pod) {
+		e.changes.add(before, after)
+		wait.Signal(changed)
+	}
+	watchers.Go(func() { e.namespaces.run(ctx, func(_, _ *netpol.Namespace) { poke(nil, nil) }) })
 	watchers.Go(func() { e.pods.run(ctx, poke) })
-	watchers.Go(func() { e.policies.run(ctx, poke) })
+	watchers.Go(func() { e.policies.run(ctx, func(_, _ *netpol.Policy) { poke(nil, nil) }) })
 	e.o.Log.Info("enforcing network policies")
-	for resync := time.Second; ; {
+	resync := time.NewTimer(time.Second)
+	defer resync.Stop()
+	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case <-time.After(resync):
+			if !e.outdated() {
+				continue
+			}
+		case <-resync.C:
 		}
 		began := time.Now()
 		malformed, err := e.update(ctx)
 		pause := min(time.Since(began), maxPause)
-		if resync = resyncPolicies; errors.Is(err, api.ErrNotRunning) || errors.Is(err, api.ErrHungUp) {
-			resync = firstRetry
+		if resync.Reset(resyncPolicies); errors.Is(err, api.ErrNotRunning) || errors.Is(err, api.ErrHungUp) {
+			resync.Reset(firstRetry)
 		} else if !errors.Is(err, errLoading) {
 			e.report(ctx, malformed, cmp.Or(err, e.policies.failure(), e.pods.failure(), e.namespaces.failure()))
 		}
@@ -174,10 +186,18 @@ func (e *Enforcer) report(ctx context.Context, malformed []string, err error) {
 	e.o.Reporter.set(ctx, "PolicyProblem", problems...)
 }
 
+// outdated reports whether the changes since its last call require an update.
+func (e *Enforcer) outdated() bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.changes.take(e.dependencies)
+}
+
 // update compiles the current state and applies it.
 func (e *Enforcer) update(ctx context.Context) (malformed []string, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	e.dependencies = nil
 	in := netpol.Input{Node: e.o.Node}
 	var errs [3]error
 	in.Policies, errs[0] = e.policies.snapshot()
@@ -199,7 +219,10 @@ func (e *Enforcer) update(ctx context.Context) (malformed []string, err error) {
 	if err != nil {
 		return malformed, err
 	}
-	return malformed, e.install(ctx, content)
+	if err = e.install(ctx, content); err == nil {
+		e.dependencies = netpol.NewDependencies(in, compiled)
+	}
+	return malformed, err
 }
 
 // podAddrs returns the addresses of pods by key. The CNI plugin names a pod POD.NAMESPACE, and only POD can have dots.

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math/rand/v2"
 	"net/url"
 	"slices"
 	"sync"
@@ -23,9 +24,13 @@ type Getter func(ctx context.Context, path string, query url.Values) (io.ReadClo
 const (
 	pageSize    = "500"
 	pageTimeout = time.Minute
-	// watchSeconds is how long the API server keeps a watch open, and watchTimeout how long the client does.
-	watchSeconds = "300"
-	watchTimeout = 6 * time.Minute
+	// watchTime is how long the API server keeps a watch open, on average. The client waits for watchGrace longer.
+	watchTime  = 5 * time.Minute
+	watchGrace = time.Minute
+	// An outage makes all nodes list again. Each waits for a random part of relistPerObject for each object, up to
+	// maxRelistDelay, so a small cluster loses no time.
+	relistPerObject = time.Millisecond
+	maxRelistDelay  = 30 * time.Second
 )
 
 var errLoading = errors.New("the cluster's pods and policies have not been read yet")
@@ -38,11 +43,13 @@ type object[T any] interface {
 
 // mirror is a copy of all objects of one kind. It keeps its content while the API server is unreachable.
 type mirror[T any, P object[T]] struct {
-	path string
-	get  Getter
+	path   string
+	get    Getter
+	cached bool // list from the API server's cache, which spares etcd
 
 	mu      sync.Mutex    // guards the fields below
 	objects map[string]*T // by key; nil before the first list. The objects are immutable.
+	version string        // of the last change to objects
 	err     error         // of the last request
 }
 
@@ -75,20 +82,17 @@ func (m *mirror[T, P]) setFailure(err error) {
 	m.err = err
 }
 
-// run lists and watches until ctx is done, and calls changed after each change.
-func (m *mirror[T, P]) run(ctx context.Context, changed func()) {
+// run lists and watches until ctx is done, and calls changed after each change. before is nil for a new object, after
+// for a deleted one, and both are after a list.
+func (m *mirror[T, P]) run(ctx context.Context, changed func(before, after *T)) {
 	version := ""
 	retry := wait.Backoff{First: firstRetry, Max: maxJoinRetry}
 	for {
 		began := time.Now()
 		var err error
 		if version == "" {
-			var objects map[string]*T
-			if objects, version, err = list[T, P](ctx, m.get, m.path); err == nil {
-				m.mu.Lock()
-				m.objects, m.err = objects, nil
-				m.mu.Unlock()
-				changed()
+			if version, err = m.relist(ctx); err == nil {
+				changed(nil, nil)
 			}
 		}
 		if err == nil {
@@ -97,16 +101,82 @@ func (m *mirror[T, P]) run(ctx context.Context, changed func()) {
 		if m.setFailure(err); time.Since(began) > syncInterval {
 			retry = wait.Backoff{First: admitRetry, Max: maxJoinRetry}
 		}
-		if retry.Sleep(ctx) != nil {
+		if wait.Sleep(ctx, jitter(retry.Next())) != nil {
 			return
 		}
 	}
 }
 
+// jitter returns a random duration between a half and one and a half times d.
+func jitter(d time.Duration) time.Duration { return d/2 + rand.N(d) }
+
+// relist replaces the objects, and returns their resource version.
+func (m *mirror[T, P]) relist(ctx context.Context) (string, error) {
+	m.mu.Lock()
+	spread, known := min(time.Duration(len(m.objects))*relistPerObject, maxRelistDelay), m.version
+	m.mu.Unlock()
+	if err := wait.Sleep(ctx, rand.N(spread+1)); err != nil {
+		return "", err
+	}
+	query := url.Values{}
+	if m.cached {
+		query.Set("resourceVersion", "0")
+	}
+	objects, version, err := listWith[T, P](ctx, m.get, m.path, query)
+	if err == nil && m.cached && older(version, known) { // a lagging cache must not undo changes
+		objects, version, err = list[T, P](ctx, m.get, m.path)
+	}
+	if err == nil {
+		m.mu.Lock()
+		m.objects, m.version, m.err = objects, version, nil
+		m.mu.Unlock()
+	}
+	return version, err
+}
+
+// older compares resource versions, which are decimal numbers.
+func older(a, b string) bool { return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b)) < 0 }
+
 // page is one part of a list.
 type page[T any] struct {
 	Metadata struct{ ResourceVersion, Continue string }
 	Items    []T
+}
+
+// decode reads one item at a time. A list from the cache has no pages, and would not fit into memory as JSON.
+func (p *page[T]) decode(d *json.Decoder) error {
+	_, err := d.Token()
+	for err == nil && d.More() {
+		var key json.Token
+		switch key, err = d.Token(); {
+		case err != nil:
+		case key == "metadata":
+			err = d.Decode(&p.Metadata)
+		case key == "items":
+			err = p.decodeItems(d)
+		default:
+			err = d.Decode(new(json.RawMessage))
+		}
+	}
+	if err == nil {
+		_, err = d.Token() // fails if the response is truncated
+	}
+	return err
+}
+
+func (p *page[T]) decodeItems(d *json.Decoder) error {
+	if start, err := d.Token(); err != nil || start == nil {
+		return err
+	}
+	for d.More() {
+		var item T
+		if err := d.Decode(&item); err != nil {
+			return err
+		}
+		p.Items = append(p.Items, item)
+	}
+	_, err := d.Token()
+	return err
 }
 
 func getPage[T any](ctx context.Context, get Getter, path string, query url.Values) (p page[T], err error) {
@@ -115,7 +185,7 @@ func getPage[T any](ctx context.Context, get Getter, path string, query url.Valu
 	body, err := get(ctx, path, query)
 	if err == nil {
 		defer body.Close()
-		err = json.NewDecoder(body).Decode(&p)
+		err = p.decode(json.NewDecoder(body))
 	}
 	if err != nil {
 		return p, fmt.Errorf("list %s: %w", path, err)
@@ -125,7 +195,15 @@ func getPage[T any](ctx context.Context, get Getter, path string, query url.Valu
 
 // list reads a consistent list, and returns it with its resource version.
 func list[T any, P object[T]](ctx context.Context, get Getter, path string) (map[string]*T, string, error) {
-	objects, query := map[string]*T{}, url.Values{"limit": {pageSize}}
+	return listWith[T, P](ctx, get, path, url.Values{})
+}
+
+// listWith is list with parameters for the first request.
+func listWith[T any, P object[T]](
+	ctx context.Context, get Getter, path string, query url.Values,
+) (map[string]*T, string, error) {
+	objects := map[string]*T{}
+	query.Set("limit", pageSize)
 	for {
 		p, err := getPage[T](ctx, get, path, query)
 		if err != nil {
@@ -137,20 +215,21 @@ func list[T any, P object[T]](ctx context.Context, get Getter, path string) (map
 		if p.Metadata.Continue == "" {
 			return objects, p.Metadata.ResourceVersion, nil
 		}
-		query.Set("continue", p.Metadata.Continue)
+		query = url.Values{"limit": {pageSize}, "continue": {p.Metadata.Continue}}
 	}
 }
 
 // watch applies the changes after a resource version until the stream ends. It returns the version reached, or "" if
 // the objects must be listed again.
-func (m *mirror[T, P]) watch(ctx context.Context, version string, changed func()) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, watchTimeout)
+func (m *mirror[T, P]) watch(ctx context.Context, version string, changed func(before, after *T)) (string, error) {
+	open := jitter(watchTime)
+	ctx, cancel := context.WithTimeout(ctx, open+watchGrace)
 	defer cancel()
 	body, err := m.get(ctx, m.path, url.Values{
 		"watch":               {"true"},
 		"resourceVersion":     {version},
 		"allowWatchBookmarks": {"true"},
-		"timeoutSeconds":      {watchSeconds},
+		"timeoutSeconds":      {fmt.Sprint(int(open.Seconds()))},
 	})
 	if errors.Is(err, ErrGone) {
 		return "", nil
@@ -177,10 +256,12 @@ func (m *mirror[T, P]) watch(ctx context.Context, version string, changed func()
 			continue
 		}
 		m.mu.Lock()
-		if m.objects[meta.Key()] = o; event.Type == "DELETED" {
+		before := m.objects[meta.Key()]
+		if m.objects[meta.Key()], m.version = o, version; event.Type == "DELETED" {
 			delete(m.objects, meta.Key())
+			o = nil
 		}
 		m.mu.Unlock()
-		changed()
+		changed(before, o)
 	}
 }

@@ -1,0 +1,114 @@
+package netpol
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+
+	"weft/host"
+)
+
+// Dependencies tells which changes of pods can alter a result of [Compile]. It is immutable, and holds until a
+// namespace or a policy changes, or a change of a pod affects it.
+type Dependencies struct {
+	node      string
+	hasPolicy bool
+	selectors []func(*Pod) bool // of the peers in the policies that isolate the node's pods
+	// addrs are those that the result names, and those that several pods have: a pod can hide an older one.
+	addrs map[netip.Addr]bool
+}
+
+// NewDependencies describes out, which is the result of compiling in.
+func NewDependencies(in Input, out *host.Policy) *Dependencies {
+	d := &Dependencies{node: in.Node, hasPolicy: len(in.Policies) > 0, addrs: map[netip.Addr]bool{}}
+	applied, namespaces := map[string]bool{}, map[string]*Namespace{}
+	for _, f := range out.Filters {
+		for _, key := range f.Policies {
+			applied[key] = true
+		}
+	}
+	for _, n := range in.Namespaces {
+		namespaces[n.Name] = n
+	}
+	for _, p := range in.Policies {
+		if !applied[p.Key()] {
+			continue
+		}
+		for _, r := range slices.Concat(p.Spec.Ingress, p.Spec.Egress) {
+			for _, peer := range slices.Concat(r.From, r.To) {
+				d.addPeer(p.Namespace, peer, namespaces)
+			}
+		}
+		for _, r := range p.Spec.Egress {
+			d.addNamedPorts(r)
+		}
+	}
+	if len(d.selectors) == 0 {
+		return d
+	}
+	for _, g := range out.Groups {
+		for _, a := range g.Addrs {
+			d.addrs[a] = true
+		}
+	}
+	seen := make(map[netip.Addr]bool, len(in.Pods))
+	for _, p := range in.Pods {
+		if seen[p.Addr] {
+			d.addrs[p.Addr] = true
+		}
+		seen[p.Addr] = p.Addr.IsValid()
+	}
+	return d
+}
+
+// addPeer adds the pods that a peer of a policy in the namespace own selects.
+func (d *Dependencies) addPeer(own string, peer Peer, namespaces map[string]*Namespace) {
+	podMatches, namespaceMatches := peer.PodSelector.matcher(), peer.NamespaceSelector.matcher()
+	switch {
+	case peer.NamespaceSelector != nil:
+		d.selectors = append(d.selectors, func(p *Pod) bool {
+			n := namespaces[p.Namespace]
+			return n != nil && namespaceMatches(n.Labels) && podMatches(p.Labels)
+		})
+	case peer.PodSelector != nil:
+		d.selectors = append(d.selectors, func(p *Pod) bool { return p.Namespace == own && podMatches(p.Labels) })
+	}
+}
+
+// addNamedPorts adds the pods that have a named port of an egress rule, if the rule can reach unselected pods.
+func (d *Dependencies) addNamedPorts(r Rule) {
+	if len(r.To) > 0 && !slices.ContainsFunc(r.To, func(peer Peer) bool { return peer.IPBlock != nil }) {
+		return
+	}
+	for _, port := range r.Ports {
+		if name, named := port.Port.(string); named {
+			d.selectors = append(d.selectors, func(p *Pod) bool {
+				return len(p.portsNamed(protocols[port.Protocol], name)) > 0
+			})
+		}
+	}
+}
+
+// Affects reports whether a change of a pod can alter the result. before is nil for a new pod, and after for a deleted
+// one. Any change of a local pod counts, because the router may have changed its addresses.
+func (d *Dependencies) Affects(before, after *Pod) bool {
+	local := func(p *Pod) bool { return p != nil && p.Node == d.node }
+	if local(before) || local(after) {
+		return d.hasPolicy
+	}
+	if before != nil && after != nil && before.sameToPolicies(after) {
+		return false
+	}
+	return d.includes(before) || d.includes(after)
+}
+
+func (d *Dependencies) includes(p *Pod) bool {
+	return p != nil &&
+		(d.addrs[p.Addr] || slices.ContainsFunc(d.selectors, func(selects func(*Pod) bool) bool { return selects(p) }))
+}
+
+// sameToPolicies reports whether two versions of a pod differ only in what policies ignore, such as readiness.
+func (p *Pod) sameToPolicies(o *Pod) bool {
+	return p.UID == o.UID && p.Node == o.Node && p.Addr == o.Addr && p.CreationTimestamp.Equal(o.CreationTimestamp) &&
+		maps.Equal(p.Labels, o.Labels) && slices.Equal(p.Ports, o.Ports)
+}
