@@ -2,6 +2,7 @@ package integration
 
 import (
 	"encoding/json"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -37,6 +38,10 @@ func TestCLI(t *testing.T) {
 		}
 		return nil
 	})
+	release := regexp.QuoteMeta(strings.TrimPrefix(do(t, hs[0], "version"), "weft "))
+	answers(t, hs[0], `host2 +up +`+hs[1].Addr().String()+` +direct +[0-9.]+ms +`+release+` +1 +now`, weft, "hosts")
+	answers(t, hs[0], `weft +10.32.0.0/12 +- +2/1048574 +host1,host2`, weft, "networks")
+	answers(t, hs[0], `host1 +weft +`+a.addr+` +healthy +\(open\)`, weft, "containers")
 	contains("status peers", do(t, hs[0], "status", "peers"), "(host1)", "(host2)")
 	says(t, hs[0], 30*time.Second, []string{"status", "ipam"}, "(host1)", "982784 IPs (93.7% of total)", " 65792 IPs")
 	contains("status dns", do(t, hs[0], "status", "dns"), "a ", a.addr, "b ", b.addr)
@@ -83,6 +88,8 @@ func TestCLI(t *testing.T) {
 	do(t, hs[0], "dns-add", "192.0.2.7", "-h", "printer.weft.local")
 	resolves(t, hs[1], 5*time.Second, "printer.weft.local", "192.0.2.7")
 	do(t, hs[0], "stop")
+	answers(t, hs[1], `host1 +stopped .* ago`, weft, "hosts")
+	answers(t, hs[1], `Unreachable: host1 \(stopped\), last contact 2`, weft, "status")
 	do(t, hs[0], "launch")
 	resolves(t, hs[1], 10*time.Second, "printer.weft.local", "192.0.2.7")
 	do(t, hs[0], "dns-remove", "192.0.2.7", "-h", "printer.weft.local")
@@ -111,6 +118,9 @@ func jsonOfCommands(t *testing.T, h *netlab.Host, a *workload) {
 		{"status peers", `"host2"`},
 		{"status dns", `"b"`},
 		{"status ipam", `"10.32.0.0/12"`},
+		{"hosts", `"Name": "host2"`},
+		{"networks", `"Subnet": "10.32.0.0/12"`},
+		{"containers", `"Name": "b"`},
 		{"report", `"Mesh"`},
 		{"ps", a.addr},
 		{"ps " + a.container, a.addr},

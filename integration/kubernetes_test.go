@@ -77,10 +77,10 @@ func TestKubernetesNftables(t *testing.T) {
 	answers(t, w.client, "^from ", httpGet(w.far.ip+"/cgi-bin/client")...)
 	policies.checkMatrix(t, "")
 
-	id := c.deleteNode(t, 2)
+	c.deleteNode(t, 2)
 	eventually(t, 2*clusterWait, "an Event reports the deleted node", func() error {
 		out, err := c.kubectl("-n", "weft-system", "get", "events", "--field-selector", "reason=ReclaimBlocked")
-		if !strings.Contains(out, "weft rmpeer --force "+id) {
+		if !strings.Contains(out, "weft rmpeer --force node2") {
 			return errors.Join(err, errors.New(out))
 		}
 		return nil

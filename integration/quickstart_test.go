@@ -117,7 +117,8 @@ func TestTutorial(t *testing.T) {
 			}
 		}
 		if root == debianlab.Debian12 { // as the tutorial says
-			page = strings.ReplaceAll(page, "docker compose", "docker-compose")
+			page = strings.NewReplacer("docker compose", "docker-compose",
+				"shop-stock-1", "shop_stock_1", "shop-web-1", "shop_web_1").Replace(page)
 		}
 		steps := transcript(page)
 		for i := range steps {

@@ -23,7 +23,7 @@ func (r *Router) getPS(_ context.Context, q *api.Request) (any, error) {
 		if q.Query("strict") == "true" && len(r.containers.Report([]string{name})) == 0 {
 			return nil, &api.Error{
 				Msg:  name + " is not attached here",
-				Tip:  "`weft ps --all` lists the containers of all hosts",
+				Tip:  "`weft containers` lists the containers of all hosts",
 				Code: 404,
 			}
 		}

@@ -66,10 +66,11 @@ func (r *Router) reset(ctx context.Context, force bool) (warn []string, err erro
 		return nil, err
 	}
 	var newOwner peer.ID
+	self := r.space.Arguments(r.mesh.State())(r.id.ID())
 	if force && space.InDoubt() { // it may no longer own these ranges
 		warn = append(warn,
 			fmt.Sprintf("this host's state may be stale, so it has handed no address space over; "+
-				"run `weft rmpeer %v` on another host to reclaim it", r.id.ID()))
+				"run `weft rmpeer %v` on another host to reclaim it", self))
 	} else {
 		newOwner, err = space.FindTaker(ctx)
 	}
@@ -91,7 +92,7 @@ func (r *Router) reset(ctx context.Context, force bool) (warn []string, err erro
 		newOwner = peer.ID{}
 		warn = append(warn,
 			fmt.Sprintf("some containers could not be detached, so this host has handed no address space over; "+
-				"run `weft rmpeer %v` on another host to reclaim it", r.id.ID()))
+				"run `weft rmpeer %v` on another host to reclaim it", self))
 	}
 	if err := space.Finish(ctx, newOwner); err != nil {
 		r.log.Warn("cannot hand over the address space", "peer", newOwner.String(), "err", err)

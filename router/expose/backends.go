@@ -146,7 +146,7 @@ func (f finder) backends(p publication, joined []netip.Prefix) ([]netip.AddrPort
 	case len(s.Workloads) > 0:
 		return nil, &api.Error{
 			Msg: p.Name + " is on a host that has stopped or is unreachable",
-			Tip: "`weft status peers`",
+			Tip: "`weft hosts`",
 		}
 	case f.pinned(p, nil).Subnet != p.Pin.Subnet:
 		return nil, errJoining
