@@ -22,7 +22,7 @@ var ours = map[string][]string{
 	"internal/kube/netpol": {"host"},
 	"internal/kube":        {"api", "internal/kube/netpol", "internal/workload", "router/doctor", "mesh/secret", "router/report", "internal/wait"},
 	"router": {"router/internal/policy", "internal/dualstack", "internal/workload", "router/internal/directory", "api", "dns", "docker", "docker/plugin", "docker/proxy", "host", "ipam", "mesh", "mesh/secret", "peer", "internal/overload", "internal/portmap", "internal/statedb", "internal/textinput", "internal/wait",
-		"router/internal/ipv6", "router/internal/peerlog", "router/attach", "router/doctor", "router/expose", "router/internal/admission", "router/internal/dnsapi", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/networks", "router/internal/replicated", "router/internal/routes", "router/internal/targets", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
+		"router/internal/ipv6", "router/internal/peerlog", "router/attach", "router/doctor", "router/expose", "router/internal/admission", "router/internal/dnsapi", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/holders", "router/internal/networks", "router/internal/replicated", "router/internal/routes", "router/internal/targets", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
 	// The feature packages do not import each other: the router passes them what they need.
 	"router/attach":    {"router/internal/networks", "internal/dualstack", "api", "dns", "docker", "docker/plugin", "host", "ipam", "internal/statedb", "internal/textinput", "internal/wait", "internal/workload", "router/doctor", "router/internal/access", "router/payload", "router/report", "router/statefile"},
 	"router/expose":    {"router/internal/directory", "api", "dns", "host", "internal/wait", "router/report", "internal/limit"},
@@ -49,6 +49,7 @@ var ours = map[string][]string{
 	"router/internal/targets":     {"mesh", "peer"},
 	"router/internal/peerlog":     {"peer"},
 	"router/internal/policy":      {"api", "host", "internal/workload", "mesh"},
+	"router/internal/holders":     {"host", "internal/dualstack", "internal/wait", "ipam", "mesh", "peer", "router/internal/replicated", "router/payload"},
 	"router/internal/health":      {"internal/wait"},
 	"router/internal/replicated":  {"mesh", "peer", "router/payload"},
 	// These packages are shared by the feature packages.
@@ -70,7 +71,10 @@ var ours = map[string][]string{
 	"docker":                      {"internal/wait"},
 	"docker/plugin":               {"internal/httplog", "internal/limit"},
 	"docker/proxy":                {"internal/httplog", "internal/limit"},
-	"host":                        {"internal/flowcache", "internal/dualstack"},
+	"host/internal/nft":           {"internal/dualstack"},
+	"host/internal/foreign":       {"host/internal/linkname", "host/internal/nft"},
+	"host/internal/linkname":      {},
+	"host":                        {"host/internal/foreign", "host/internal/linkname", "host/internal/nft", "internal/flowcache", "internal/dualstack"},
 	"api":                         {"internal/httplog", "internal/limit"},
 	"integration":                 {"internal/dev/browser", "internal/dev/debianlab", "internal/dev/kernellab", "internal/netlab"},
 	"internal/dev/bench/datapath": {"internal/netlab", "internal/dev/bench/measure"},
@@ -123,6 +127,7 @@ var inTests = map[string][]string{
 	"router/space":              {"internal/dev/overloadtest", "mesh/oplog", "internal/dev/oplogtest", "internal/dev/simnet", "internal/statedb"},
 	"router/tunnel":             {"internal/dev/overloadtest", "mesh/wire"},
 	"internal/statedb":          {"internal/netlab"}, // to check the tests' requirements
+	"router/internal/holders":   {"mesh/wire"},
 	"router/internal/wgclients": {"mesh/wire"},
 	"internal/dev/kernellab":    {"internal/netlab"},
 	"peer":                      {"internal/dev/bench/measure"},
@@ -141,9 +146,9 @@ var importers = map[string][]string{
 	"github.com/pires/go-proxyproto":      {"router/expose"},
 	"github.com/miekg/dns":                {"dns"},
 	"github.com/moby/moby":                {"docker"},
-	"github.com/vishvananda":              {"host", "internal/netlab"}, // tests do not build their hosts with the code under test
+	"github.com/vishvananda":              {"host", "host/internal/nft", "internal/netlab"}, // tests do not build their hosts with the code under test
 	"github.com/cilium/ebpf":              {"internal/flowcache"},
-	"github.com/google/nftables":          {"host", "internal/netlab"},
+	"github.com/google/nftables":          {"host", "host/internal/foreign", "host/internal/nft", "internal/netlab"},
 	"github.com/prometheus/client_golang": {"api"},
 	"go.etcd.io/bbolt":                    {"internal/statedb"},
 	"github.com/skip2/go-qrcode":          {"cmd/weft"},
