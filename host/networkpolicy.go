@@ -51,6 +51,9 @@ type PolicyRule struct {
 type PolicyGroup struct {
 	Addrs  []netip.Addr    `json:",omitempty"` // sorted
 	Ranges [][2]netip.Addr `json:",omitempty"` // first and last address; sorted and disjoint
+	// Pods holds the sorted UIDs of the pods that Addrs stands for, including those that had no address yet. The router
+	// corrects Addrs by them; package host ignores them.
+	Pods []string `json:",omitempty"`
 }
 
 // The limits keep a Policy within one nftables transaction.

@@ -33,7 +33,7 @@ type Input struct {
 	Local map[string][]netip.Addr
 }
 
-// endpoint is an address of a pod.
+// endpoint is an address of a pod. It is invalid for a pod whose address only the router can know.
 type endpoint struct {
 	*Pod
 	addr netip.Addr
@@ -126,6 +126,11 @@ func (c *compiler) index(in Input) (local []endpoint) {
 	for a, p := range owners {
 		if p.known() {
 			c.endpoints[p.Namespace] = append(c.endpoints[p.Namespace], endpoint{p, a})
+		}
+	}
+	for _, p := range in.Pods {
+		if p.known() && !p.Detached && p.UID != "" && owners[p.Addr] != p {
+			c.endpoints[p.Namespace] = append(c.endpoints[p.Namespace], endpoint{Pod: p})
 		}
 	}
 	slices.SortFunc(local, func(a, b endpoint) int { return a.addr.Compare(b.addr) })
@@ -325,12 +330,19 @@ func (c *compiler) groups(s *selection) (names []string) {
 }
 
 func groupOf(pods []endpoint) host.PolicyGroup {
-	addrs := make([]netip.Addr, len(pods))
-	for i, e := range pods {
-		addrs[i] = e.addr
+	var addrs []netip.Addr
+	var uids []string
+	for _, e := range pods {
+		if e.addr.IsValid() {
+			addrs = append(addrs, e.addr)
+		}
+		if e.UID != "" {
+			uids = append(uids, e.UID)
+		}
 	}
 	slices.SortFunc(addrs, netip.Addr.Compare)
-	return host.PolicyGroup{Addrs: slices.Compact(addrs)}
+	slices.Sort(uids)
+	return host.PolicyGroup{Addrs: slices.Compact(addrs), Pods: slices.Compact(uids)}
 }
 
 // nameOf returns a name that identifies its arguments. Tenants choose those, so it is long enough to resist a search

@@ -35,6 +35,8 @@ type Pod struct {
 	// Addr is the IPv4 address in its status. It is invalid if the pod has finished or uses the host's network.
 	Addr  netip.Addr
 	Ports []NamedPort
+	// Detached is set if it has finished or uses the host's network, so that no address in the mesh stands for it.
+	Detached bool
 }
 
 // NamedPort is a container port that policies can refer to.
@@ -77,6 +79,7 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 		p.Ports = append(p.Ports, slices.DeleteFunc(c.Ports, func(port NamedPort) bool { return port.Name == "" })...)
 	}
 	if o.Spec.HostNetwork || o.Status.Phase == "Succeeded" || o.Status.Phase == "Failed" {
+		p.Detached = true
 		return nil
 	}
 	for _, ip := range o.Status.PodIPs {
