@@ -21,6 +21,8 @@ func (c *config) request(netNS, cniArgs string) (workload.Request, error) {
 	req.Name = args["K8S_POD_NAME"] // Podman 4 passes its container's name, without a namespace
 	if ns := args["K8S_POD_NAMESPACE"]; ns != "" && req.Name != "" {
 		req.Name += "." + ns
+	} else {
+		req.NoPod = strings.Contains(req.Name, ".")
 	}
 	req.UID = args["K8S_POD_UID"]
 	req.MAC = cmp.Or(c.RuntimeConfig.MAC, c.Args.CNI.MAC, args["MAC"])

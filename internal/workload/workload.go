@@ -49,6 +49,8 @@ type Request struct {
 	Ports  []Port            `json:"ports,omitempty"` // exposed ports, in ascending order
 	// UID identifies a workload that outlives its container ID, as a pod outlives its sandbox.
 	UID string `json:"uid,omitempty"`
+	// NoPod is set if Name only looks like the POD.NAMESPACE of a Kubernetes pod.
+	NoPod bool `json:"no_pod,omitempty"`
 }
 
 // Port is a port that a workload exposes.

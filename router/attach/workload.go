@@ -24,6 +24,7 @@ import (
 type workloadInfo struct {
 	Network  string
 	UID      string            `json:",omitempty"` // see workload.Request
+	NoPod    bool              `json:",omitempty"` // likewise
 	Labels   map[string]string `json:",omitempty"`
 	MAC      string            `json:",omitempty"` // if the user chose one
 	Internal bool              `json:",omitempty"`
@@ -120,7 +121,7 @@ func (cs *Containers) addWorkload(ctx context.Context, q *api.Request) (any, err
 // workloadSpec validates a request.
 func (cs *Containers) workloadSpec(key string, req workload.Request) (Spec, error) {
 	t := Spec{Key: key, Name: req.Name, NetNS: req.NetNS, Labels: req.Labels, aliases: req.Aliases}
-	t.workload = workloadInfo{Network: req.Network, UID: req.UID, Internal: req.Internal}
+	t.workload = workloadInfo{Network: req.Network, UID: req.UID, NoPod: req.NoPod, Internal: req.Internal}
 	for _, p := range req.Ports {
 		t.Ports = append(t.Ports, Port(p))
 	}
