@@ -22,6 +22,9 @@ const FeatureIPv6 Features = 1 << 4
 // FeatureRoutes means that the host forwards the routes in its oplog. An older release keeps those entries, too.
 const FeatureRoutes Features = 1 << 5
 
+// FeatureHolders means that the host keeps the holders of its addresses up to date in its oplog.
+const FeatureHolders Features = 1 << 6
+
 // extFeatures is the record extension that holds Features in one byte. It is absent if they are empty.
 const extFeatures uint8 = 16
 

@@ -1,0 +1,28 @@
+package attach
+
+import (
+	"strings"
+
+	"weft/router/payload"
+)
+
+// AddrHolders returns the holder of each of this host's addresses. An address that Docker has requested has none until
+// a container takes it.
+func (cs *Containers) AddrHolders() (all []payload.Holder) {
+	for _, a := range cs.store.all() {
+		if strings.HasPrefix(a.Key, heldPrefix+endpointPrefix) {
+			continue
+		}
+		h := payload.Holder{ID: payload.HolderID(a.Key)}
+		if a.isPod() && !a.Workload.NoPod {
+			if h.Pod = a.Workload.UID; h.Pod == "" || len(h.Pod) > payload.MaxPodUID {
+				h.Pod = payload.UnknownPod
+			}
+		}
+		for _, p := range a.Addrs {
+			h.Addr = p.Addr()
+			all = append(all, h)
+		}
+	}
+	return all
+}
