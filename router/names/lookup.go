@@ -55,7 +55,7 @@ func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix
 			if e.Hidden && (e.Name == strings.TrimSuffix(fqdn, "."+nk.o.Domain+".") || e.Name+"." == fqdn) {
 				return nil, &api.Error{
 					Msg:  fmt.Sprintf("%s is on host %s, which has stopped or is unreachable", name, e.Peer),
-					Tip:  "`weft status peers`",
+					Tip:  "`weft hosts`",
 					Code: 404,
 				}
 			}
