@@ -34,18 +34,25 @@ const openedByWeft = "87"
 // CanExport reports whether the host has a route to some of p by an interface that has a carrier, other than weft's and
 // Docker's. A default route counts.
 func (h *Host) CanExport(p netip.Prefix) bool {
-	works := func(l netlink.Link) bool {
-		return l != nil && l.Attrs().Flags&(net.FlagRunning|net.FlagLoopback) == net.FlagRunning &&
-			!isOwnName(l.Attrs().Name) && !linkname.IsDockerBridge(l.Attrs().Name)
-	}
-	if slices.ContainsFunc(samples(p), func(a netip.Addr) bool { return works(linkTowards(a)) }) {
+	if slices.ContainsFunc(samples(p), func(a netip.Addr) bool { return canExit(linkTowards(a)) }) {
 		return true
 	}
 	networks, err := readNetworks() // which is slow with many containers
 	return err == nil && slices.ContainsFunc(networks.overlaps(p), func(o Overlap) bool {
 		l, _ := findLink(hostNL, o.Dev)
-		return o.Route.Bits() > p.Bits() && !o.Route.IsSingleIP() && works(l)
+		return o.Route.Bits() > p.Bits() && !o.Route.IsSingleIP() && canExit(l)
 	})
+}
+
+// CanExportBy reports whether an interface has a carrier, and is neither weft's nor Docker's.
+func (h *Host) CanExportBy(dev string) bool {
+	l, _ := findLink(hostNL, dev) // nil after an error
+	return canExit(l)
+}
+
+func canExit(l netlink.Link) bool {
+	return l != nil && l.Attrs().Flags&(net.FlagRunning|net.FlagLoopback) == net.FlagRunning &&
+		!isOwnName(l.Attrs().Name) && !linkname.IsDockerBridge(l.Attrs().Name)
 }
 
 // samples returns an address from the start, the middle and the end of a prefix.

@@ -3,6 +3,7 @@ package host
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 
@@ -119,4 +120,26 @@ func TestGatewayDoesNotRouteBackToLAN(t *testing.T) {
 			lan.reaches("192.168.2.3:9")
 		})
 	}
+}
+
+// A wide route must not hide the network of its own interface.
+func TestNetworks(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.tunnel()
+	h.set()
+	h.sh(`ip link add eth1 up type veth peer name end; ip addr add 192.168.48.2/24 dev eth1
+		ip link add docker0 up type bridge; ip addr add 172.17.0.1/16 dev docker0
+		ip route add 192.168.0.0/16 via 192.168.48.1; ip route add default via 192.168.48.1`)
+	h.in(func() {
+		all, err := h.h.Networks()
+		all = slices.DeleteFunc(all, func(n Network) bool { return n.Dev == "lo" || n.Prefix.IsSingleIP() })
+		const want = "[{172.17.0.0/16 docker0 false true} {192.168.0.0/16 eth1 true false} {192.168.48.0/24 eth1 false false}]"
+		if got := fmt.Sprint(all); got != want || err != nil {
+			t.Errorf("Networks() = %s, %v; want %s", got, err, want)
+		}
+		if h.h.CanExportBy("eth1") || h.h.CanExportBy("absent") {
+			t.Error("CanExportBy accepts an interface that has no carrier or does not exist")
+		}
+	})
 }

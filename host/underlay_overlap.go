@@ -8,6 +8,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/linkname"
 )
 
 // Overlap is a network that this host has a route to or an address in, and that overlaps a given range.
@@ -31,6 +33,29 @@ func (h *Host) Overlaps(p netip.Prefix) ([]Overlap, error) {
 		return nil, err
 	}
 	return outermost(n.overlaps(p), p), nil
+}
+
+// Network is a prefix that this host has a route to or an address in.
+type Network struct {
+	Prefix  netip.Prefix
+	Dev     string // its interface; empty: none, the route refuses
+	NextHop bool   // the route leads through a router, so it does not put the host into the network
+	Docker  bool   // Dev is one of Docker's bridges
+}
+
+// Networks returns all of the host's other IPv4 networks but the default routes. Unlike Overlaps, it includes nested
+// ones, each after those that contain it.
+func (h *Host) Networks() ([]Network, error) {
+	n, err := readNetworks()
+	if err != nil {
+		return nil, err
+	}
+	var all []Network
+	for _, o := range n.overlaps(netip.PrefixFrom(netip.IPv4Unspecified(), 0)) {
+		all = append(all, Network{o.Route, o.Dev, n.nextHop[o], linkname.IsDockerBridge(o.Dev)})
+	}
+	slices.SortStableFunc(all, func(a, b Network) int { return a.Prefix.Compare(b.Prefix) })
+	return all, nil
 }
 
 func (n *hostNetworks) overlaps(p netip.Prefix) []Overlap {
@@ -68,14 +93,15 @@ func (h *Host) Reaches(a netip.Addr) bool {
 
 // hostNetworks is what a host reaches by IPv4 without weft.
 type hostNetworks struct {
-	name   func(index int) string // of an interface
-	main   []Overlap              // routes of the main table, and own addresses
-	tables []netip.Prefix         // destinations of the routes of other tables
-	rules  []netip.Prefix         // and of policy rules
+	name    func(index int) string // of an interface
+	main    []Overlap              // routes of the main table, and own addresses
+	tables  []netip.Prefix         // destinations of the routes of other tables
+	rules   []netip.Prefix         // and of policy rules
+	nextHop map[Overlap]bool       // whether all such routes lead through a router
 }
 
 func readNetworks() (*hostNetworks, error) {
-	n := &hostNetworks{name: linkNames(hostNL)}
+	n := &hostNetworks{name: linkNames(hostNL), nextHop: map[Overlap]bool{}}
 	routes, err := dump(func() ([]netlink.Route, error) {
 		return netlink.RouteListFiltered(netlink.FAMILY_V4,
 			&netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
@@ -90,11 +116,14 @@ func readNetworks() (*hostNetworks, error) {
 		default:
 			continue // broadcast addresses, and what sends back to the rules
 		}
-		switch {
-		case r.Protocol == routeProtocol || isOwnName(o.Dev):
-		case o.Table == 0:
+		if r.Protocol == routeProtocol || isOwnName(o.Dev) {
+			continue
+		}
+		others, seen := n.nextHop[o]
+		n.nextHop[o] = (others || !seen) && (r.Gw != nil || r.Via != nil || len(r.MultiPath) > 0)
+		if o.Table == 0 {
 			n.main = append(n.main, o)
-		default:
+		} else {
 			n.tables = append(n.tables, o.Route)
 		}
 	}

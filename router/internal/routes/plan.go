@@ -37,7 +37,7 @@ type Inputs struct {
 	Self     peer.ID
 	Gateways []Gateway      // sorted by ID
 	Accept   []netip.Prefix // this host accepts prefixes within these
-	Own      []host.Overlap // this host's other networks
+	Own      []host.Network // this host's other networks
 	// Current has the prefixes that this host accepts now, with the gateway in use or the zero ID.
 	Current map[netip.Prefix]peer.ID
 
@@ -70,6 +70,7 @@ type route struct {
 	subnets []netip.Prefix // served, followed by those of other gateways; their containers get the route
 	sources []netip.Prefix // the addresses of served, and those in aliases
 	aliases []host.Alias
+	refusal refusal
 }
 
 // offer is one gateway's advertisement of a prefix.
@@ -106,9 +107,9 @@ func MakePlan(in Inputs) Plan {
 	}
 	for _, prefix := range append(kept, added...) {
 		r := pl.describe(prefix)
-		switch r.Reason = pl.refusal(prefix, r.own, len(p.Via)); {
-		case r.Reason != "":
-			r.State = report.RouteRefused
+		switch r.refusal = pl.refuse(prefix, r.own, len(p.Via)); {
+		case r.refusal.why != "":
+			r.State, r.Reason = report.RouteRefused, r.refusal.why
 		case r.own:
 			pl.export(&r)
 		default:
@@ -200,48 +201,6 @@ func (pl *planner) describe(prefix netip.Prefix) route {
 	slices.Sort(r.Networks)
 	r.Networks = slices.Compact(r.Networks)
 	return r
-}
-
-// refusal returns why this host does not use a prefix, or "". accepted is the number of those that it accepts so far.
-func (pl *planner) refusal(prefix netip.Prefix, own bool, accepted int) string {
-	if why := conflict(prefix, pl.Range, pl.subnets); why != "" {
-		return "it " + why
-	}
-	if own {
-		return ""
-	}
-	if len(pl.Accept) == 0 {
-		return "this host was launched without --accept-routes"
-	}
-	for _, o := range pl.Own {
-		if o.Route.Overlaps(prefix) {
-			return strings.TrimSuffix(fmt.Sprintf("it overlaps this host's network %v on %s", o.Route, o.Dev), " on ")
-		}
-	}
-	if i := slices.IndexFunc(pl.own, prefix.Overlaps); i >= 0 {
-		return fmt.Sprintf("it overlaps %v, which this host advertises", pl.own[i])
-	}
-	if len(Subtract(prefix, pl.Accept)) > 0 {
-		return "it is not within the prefixes of --accept-routes: " + join(pl.Accept)
-	}
-	if accepted == maxAccepted {
-		return fmt.Sprintf("this host accepts %d routes, which is the limit", maxAccepted)
-	}
-	return ""
-}
-
-// conflict returns why no host can use a prefix, or "". The text completes a sentence about the prefix.
-func conflict(prefix, meshRange netip.Prefix, subnets []netip.Prefix) string {
-	if err := host.CheckRoute(prefix); err != nil {
-		return err.Error()
-	}
-	if meshRange.Overlaps(prefix) {
-		return fmt.Sprintf("overlaps the mesh's range %v", meshRange)
-	}
-	if i := slices.IndexFunc(subnets, prefix.Overlaps); i >= 0 {
-		return fmt.Sprintf("overlaps the mesh's subnet %v", subnets[i])
-	}
-	return ""
 }
 
 // export completes a route that this host advertises. It keeps forwarding while the prefix seems unreachable.

@@ -53,7 +53,7 @@ func inputs(gateways ...Gateway) Inputs {
 			InUse:  []netip.Prefix{unnamed, prefix("10.200.0.0/24")},
 		},
 		Local: []netip.Prefix{meshRange},
-		Own:   []host.Overlap{{Route: prefix("172.17.0.0/16"), Dev: "docker0"}},
+		Own:   []host.Network{{Prefix: prefix("172.17.0.0/16"), Dev: "docker0", Docker: true}},
 		MTUs:  map[peer.ID]int{},
 	}
 	for _, g := range gateways {
@@ -108,6 +108,38 @@ func TestDecisions(t *testing.T) {
 		}
 		if got := MakePlan(in).Report()[0].String(); !strings.Contains(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
+		}
+	}
+}
+
+func TestOwnNetworksAndListedPrefixes(t *testing.T) {
+	wide := host.Network{Prefix: prefix("192.168.0.0/16"), Dev: "eth0", NextHop: true}
+	onLink := host.Network{Prefix: wide.Prefix, Dev: "eth0"}
+	bridge := host.Network{Prefix: prefix("192.168.0.0/20"), Dev: "br-0123456789ab", Docker: true}
+	exact := []netip.Prefix{lan}
+	for _, c := range []struct {
+		name         string
+		accept       []netip.Prefix
+		own          []host.Network
+		hint, notice string // no hint: accepted
+	}{
+		{"listed, in a wider route", exact, []host.Network{wide}, "", ""},
+		{"not listed", private[2:], []host.Network{wide}, "weft set --accept-routes=192.168.0.0/16,192.168.1.0/24", ""},
+		{"in a wider link", exact, []host.Network{onLink}, "default route", ""},
+		{"a link inside both", exact, []host.Network{wide, {Prefix: prefix("192.168.1.0/25")}}, "default route", ""},
+		{"an equal route", exact, []host.Network{{Prefix: lan, NextHop: true}}, "default route", ""},
+		{"taken by Docker", exact, []host.Network{wide, bridge}, "docker network rm 0123456789ab", "192.168.0.0/20"},
+		{"unwanted, and in Docker's", private[:1], []host.Network{bridge}, "weft set", ""},
+	} {
+		in := inputs(gateway(1, "192.168.1.0/24 weft"))
+		in.Accept, in.Own = c.accept, c.own
+		p := MakePlan(in)
+		r, _, _ := p.Explain(addr("10.32.0.1"), addr("192.168.1.20"))
+		if r.OK != (c.hint == "") || !strings.Contains(r.Try, c.hint) {
+			t.Errorf("%s: Explain = %+v, want the hint %q", c.name, r, c.hint)
+		}
+		if got := p.Notices(); (len(got) > 0) != (c.notice != "") || !strings.Contains(fmt.Sprint(got), c.notice) {
+			t.Errorf("%s: Notices = %v, want %q", c.name, got, c.notice)
 		}
 	}
 }
@@ -222,7 +254,7 @@ func carries(g Gateway, p netip.Prefix) bool {
 
 // acceptable restates the rules for the prefixes of randomInputs.
 func acceptable(in Inputs, p netip.Prefix) bool {
-	forbidden := []netip.Prefix{prefix("127.0.0.0/8"), prefix("169.254.0.0/16"), meshRange, in.Own[0].Route}
+	forbidden := []netip.Prefix{prefix("127.0.0.0/8"), prefix("169.254.0.0/16"), meshRange, in.Own[0].Prefix}
 	for _, r := range in.Gateways[3].Routes {
 		forbidden = append(forbidden, r.Prefix)
 	}

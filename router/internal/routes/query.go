@@ -62,6 +62,8 @@ func (p Plan) Notices() (out []report.Notice) {
 		switch {
 		case r.own && r.State == report.RouteRefused:
 			n.Hint = "weft hide --route " + r.Prefix.String()
+		case r.refusal.lost:
+			n.Hint = r.refusal.hint
 		case r.State == report.RouteDown:
 			n.Hint = r.downHint()
 		case r.State == report.RouteAccepted && r.Reason != "":
@@ -101,7 +103,7 @@ func (p Plan) Explain(source, target netip.Addr) (result doctor.Result, via peer
 	case !found:
 	case r.State == report.RouteRefused:
 		result.Text = fmt.Sprintf("does not use the route %v: %s", r.Prefix, r.Reason)
-		result.Try = "weft set --accept-routes=PREFIX,…, or advertise a prefix that overlaps nothing"
+		result.Try = r.refusal.hint
 	case r.State == report.RouteDown:
 		result.Text, result.Try = fmt.Sprintf("is rejected: the route %v is down: %s", r.Prefix, r.Reason), r.downHint()
 	case slices.ContainsFunc(r.sources, has):

@@ -42,7 +42,7 @@ type stored struct {
 
 // Kernel is the part of host.Host that a Feature reads.
 type Kernel interface {
-	Overlaps(netip.Prefix) ([]host.Overlap, error)
+	Networks() ([]host.Network, error)
 	Guests() ([]netip.Prefix, error)
 	CanExport(netip.Prefix) bool
 }
@@ -161,8 +161,8 @@ func (f *Feature) Observe(st *mesh.State, members []mesh.Host) Inputs {
 }
 
 // ownNetworks returns the host's networks, or those of the last pass if they cannot be read.
-func (f *Feature) ownNetworks() []host.Overlap {
-	own, err := f.o.Kernel.Overlaps(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
+func (f *Feature) ownNetworks() []host.Network {
+	own, err := f.o.Kernel.Networks()
 	if err == nil {
 		return own
 	}

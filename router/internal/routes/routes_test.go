@@ -20,8 +20,9 @@ import (
 
 // machine models the state file and the kernel of a host that reaches every prefix except 10.9.0.0/16.
 type machine struct {
-	values map[string][]byte
-	full   bool
+	values   map[string][]byte
+	full     bool
+	networks []host.Network
 }
 
 func (m *machine) Load(string) (map[string][]byte, error) { return m.values, nil }
@@ -37,8 +38,8 @@ func (m *machine) Apply(_ string, put map[string][]byte, del []string) error {
 	return nil
 }
 
-func (*machine) Overlaps(netip.Prefix) ([]host.Overlap, error) { return nil, nil }
-func (*machine) CanExport(p netip.Prefix) bool                 { return p != prefix("10.9.0.0/16") }
+func (m *machine) Networks() ([]host.Network, error) { return m.networks, nil }
+func (*machine) CanExport(p netip.Prefix) bool       { return p != prefix("10.9.0.0/16") }
 
 func (*machine) Guests() ([]netip.Prefix, error) {
 	return []netip.Prefix{prefix("172.17.0.0/16"), prefix("192.168.1.1/32")}, nil

@@ -1,0 +1,98 @@
+package routes
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/host"
+)
+
+// refusal says why a host does not use a prefix. The zero value means that it does.
+type refusal struct {
+	why, hint string
+	// lost means that the host should accept the prefix, but that one of its Docker networks has taken the addresses.
+	lost bool
+}
+
+const narrower = "advertise a narrower prefix that does not overlap it"
+
+// refuse decides about a prefix. accepted is the number of those that this host accepts so far.
+func (pl *planner) refuse(prefix netip.Prefix, own bool, accepted int) refusal {
+	if why := conflict(prefix, pl.Range, pl.subnets); why != "" {
+		return refusal{why: "it " + why, hint: narrower}
+	}
+	switch {
+	case own:
+		return refusal{}
+	case len(pl.Accept) == 0:
+		return refusal{why: "this host was launched without --accept-routes", hint: pl.listHint(prefix)}
+	case len(Subtract(prefix, pl.Accept)) > 0:
+		return refusal{
+			why:  "it is not within the prefixes of --accept-routes: " + join(pl.Accept),
+			hint: pl.listHint(prefix),
+		}
+	}
+	if r := pl.refuseLocal(prefix); r.why != "" {
+		return r
+	}
+	if i := slices.IndexFunc(pl.own, prefix.Overlaps); i >= 0 {
+		return refusal{why: fmt.Sprintf("it overlaps %v, which this host advertises", pl.own[i]), hint: narrower}
+	}
+	if accepted == maxAccepted {
+		return refusal{
+			why:  fmt.Sprintf("this host accepts %d routes, which is the limit", maxAccepted),
+			hint: "combine adjacent prefixes on their gateways",
+		}
+	}
+	return refusal{}
+}
+
+// refuseLocal checks a prefix against the host's own networks. A wider route through a next hop, such as a company's
+// 10.0.0.0/8, yields to a prefix that the operator has listed exactly.
+func (pl *planner) refuseLocal(prefix netip.Prefix) (r refusal) {
+	for _, n := range pl.Own {
+		if !n.Prefix.Overlaps(prefix) {
+			continue
+		}
+		why := strings.TrimSuffix(fmt.Sprintf("it overlaps this host's network %v on %s", n.Prefix, n.Dev), " on ")
+		switch {
+		case n.Docker:
+			return refusal{why: why, hint: dockerHint(n.Dev, prefix), lost: true}
+		case !n.NextHop || n.Prefix.Bits() >= prefix.Bits():
+			return refusal{why: why, hint: "let containers reach that network by their default route, or " + narrower}
+		case !slices.Contains(pl.Accept, prefix):
+			r = refusal{why: why + ", and --accept-routes does not list it exactly", hint: pl.listHint(prefix)}
+		}
+	}
+	return r
+}
+
+// listHint returns the command that adds a prefix to the accepted ones.
+func (pl *planner) listHint(prefix netip.Prefix) string {
+	return "weft set --accept-routes=" + strings.ReplaceAll(join(append(slices.Clip(pl.Accept), prefix)), " ", "")
+}
+
+// dockerHint says how to take a prefix back from one of Docker's bridges.
+func dockerHint(bridge string, prefix netip.Prefix) string {
+	move := fmt.Sprintf("give %s another subnet", bridge)
+	if id, ok := strings.CutPrefix(bridge, "br-"); ok {
+		move = "stop its containers, run `docker network rm " + id + "`, and recreate it with another subnet"
+	}
+	return fmt.Sprintf("%s; keep %v out of default-address-pools in /etc/docker/daemon.json", move, prefix)
+}
+
+// conflict returns why no host can use a prefix, or "". The text completes a sentence about the prefix.
+func conflict(prefix, meshRange netip.Prefix, subnets []netip.Prefix) string {
+	if err := host.CheckRoute(prefix); err != nil {
+		return err.Error()
+	}
+	if meshRange.Overlaps(prefix) {
+		return fmt.Sprintf("overlaps the mesh's range %v", meshRange)
+	}
+	if i := slices.IndexFunc(subnets, prefix.Overlaps); i >= 0 {
+		return fmt.Sprintf("overlaps the mesh's subnet %v", subnets[i])
+	}
+	return ""
+}
