@@ -24,6 +24,7 @@ const (
 	KindCatalog     = oplog.KindCatalog
 	KindRole        = oplog.KindRole
 	KindRoute       = oplog.KindRoute
+	KindStandby     = oplog.KindStandby
 	KindIPv6        = oplog.KindIPv6
 	KindPool        = oplog.KindPool
 

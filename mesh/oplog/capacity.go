@@ -29,6 +29,7 @@ var optionalKinds = []Kind{
 	KindCatalog,
 	KindRole,
 	KindRoute,
+	KindStandby,
 	KindIPv6,
 	KindPool,
 }

@@ -49,6 +49,9 @@ const (
 
 	// KindPool sets or deletes the part of a subnet from which one of the author's networks allocates.
 	KindPool Kind = 17
+
+	// KindStandby sets or deletes a prefix of KindRoute for which other gateways should be preferred to the author.
+	KindStandby Kind = 19
 )
 
 // Entry is one entry of one host's log, signed by that host.

@@ -30,6 +30,8 @@ type Gateway struct {
 	Up         bool            // this host's tunnel to it works; true for this host
 	RouterDown bool            // it still forwards, but cannot follow changes
 	Routes     []payload.Route // sorted
+	// Standby has the prefixes for which other gateways are preferred. Only those of this host have a reason.
+	Standby map[netip.Prefix]string
 }
 
 // Inputs is everything that the routes depend on.
@@ -214,6 +216,8 @@ func (pl *planner) export(r *route) {
 	switch {
 	case o.unreachable:
 		r.State, r.Reason = report.RouteDown, "this host has no route to it, or the interface has no carrier"
+	case o.Standby[r.Prefix] != "":
+		r.Reason = o.Standby[r.Prefix] + ", so other gateways are preferred"
 	case len(unused) > 0:
 		r.Reason = "the mesh's range has no network " + strings.Join(unused, ", ") + " at present"
 	}
@@ -221,7 +225,8 @@ func (pl *planner) export(r *route) {
 
 // accept completes a route that other hosts advertise, and returns its gateway, or the zero ID if none is up.
 //
-// A change of gateway ends all connections, so the one in use stays unless another serves more of the local subnets.
+// A change of gateway ends all connections, so the one in use stays unless it is a standby and another is not, or
+// another serves more of the local subnets.
 func (pl *planner) accept(r *route) peer.ID {
 	var best offer
 	var bestRank []int
@@ -237,7 +242,11 @@ func (pl *planner) accept(r *route) peer.ID {
 			problems = append(problems, o.Name+" has no route to it")
 			continue
 		}
-		rank := []int{len(common(o.subnets, pl.Local)), count(o.ID == pl.Current[r.Prefix]), count(!o.RouterDown)}
+		_, standby := o.Standby[r.Prefix]
+		rank := []int{
+			count(!standby), len(common(o.subnets, pl.Local)),
+			count(o.ID == pl.Current[r.Prefix]), count(!o.RouterDown),
+		}
 		if slices.Compare(rank, bestRank) > 0 {
 			best, bestRank = o, rank
 		}

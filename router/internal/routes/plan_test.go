@@ -64,6 +64,7 @@ func inputs(gateways ...Gateway) Inputs {
 
 func TestDecisions(t *testing.T) {
 	const office = "192.168.1.0/24 weft"
+	standby := map[netip.Prefix]string{lan: ""}
 	two := func(in *Inputs) {
 		*in = inputs(gateway(1, office), gateway(2, office))
 		in.Current = map[netip.Prefix]peer.ID{lan: {2}}
@@ -89,6 +90,9 @@ func TestDecisions(t *testing.T) {
 		{office, func(in *Inputs) { clear(in.MTUs) }, "h1 is unreachable"},
 		{office + " !", nil, "no gateway is up: h1 has no route to it"},
 		{office, two, "via h2"},
+		{office, func(in *Inputs) { two(in); in.Gateways[1].Standby = standby }, "via h1"},
+		{office, func(in *Inputs) { two(in); in.Gateways[0].Standby, in.Gateways[1].Standby = standby, standby }, "via h2"},
+		{office, func(in *Inputs) { two(in); in.Gateways[0].Up, in.Gateways[1].Standby = false, standby }, "via h2"},
 		{office, func(in *Inputs) { two(in); in.Gateways[1].RouterDown = true }, "via h2"},
 		{office, func(in *Inputs) { two(in); in.Gateways[1].Up = false }, "via h1"},
 		{office, func(in *Inputs) { two(in); in.Current, in.Gateways[0].RouterDown = nil, true }, "via h2"},

@@ -17,6 +17,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -45,6 +46,7 @@ type Kernel interface {
 	Networks() ([]host.Network, error)
 	Guests() ([]netip.Prefix, error)
 	CanExport(netip.Prefix) bool
+	CanExportBy(dev string) bool
 }
 
 // Tunnels is the part of tunnel.Tunnels that a Feature reads.
@@ -71,15 +73,18 @@ type Options struct {
 
 // Feature holds this host's routes and its current plan. It is safe for concurrent use.
 type Feature struct {
-	o       Options
-	started time.Time
-	entries *replicated.Set[payload.Route]
+	o        Options
+	started  time.Time
+	entries  *replicated.Set[payload.Route]
+	standbys *replicated.Set[payload.Route]
 
 	mu  sync.Mutex // serializes writes to own and to the state file
 	own atomic.Pointer[map[netip.Prefix]stored]
 
-	inputs atomic.Pointer[Inputs] // of the last Observe
-	plan   atomic.Pointer[Plan]   // nil before the first Adopt
+	blocked  atomic.Bool                    // see SetBlocked
+	networks atomic.Pointer[[]host.Network] // of the last readNetworks
+	inputs   atomic.Pointer[Inputs]         // of the last Observe
+	plan     atomic.Pointer[Plan]           // nil before the first Adopt
 }
 
 var kind = replicated.Kind[payload.Route]{
@@ -113,7 +118,9 @@ func New(o Options) (*Feature, error) {
 	}
 	f := &Feature{o: o, started: time.Now()}
 	f.own.Store(&own)
+	f.networks.Store(new([]host.Network))
 	f.entries = replicated.Register(o.Entries, kind, f.announced)
+	f.standbys = replicated.Register(o.Entries, standbyKind, f.announcedStandby)
 	return f, nil
 }
 
@@ -135,7 +142,7 @@ func (f *Feature) announced() (all []payload.Route) {
 // still belong to the mesh. Calls must not be concurrent.
 func (f *Feature) Observe(st *mesh.State, members []mesh.Host) Inputs {
 	in := Inputs{Self: st.Self, Accept: f.o.Accept, Range: st.Founding.Range, Subnets: f.o.Subnets()}
-	all := f.entries.All(st)
+	all, standbys := f.entries.All(st), f.standbys.All(st)
 	for _, h := range members {
 		if routes := all[h.ID]; len(routes) > 0 {
 			in.Gateways = append(in.Gateways, Gateway{
@@ -144,33 +151,32 @@ func (f *Feature) Observe(st *mesh.State, members []mesh.Host) Inputs {
 				Up:         f.isUp(h),
 				RouterDown: h.RouterDown,
 				Routes:     routes,
+				Standby:    standbyOf(standbys[h.ID]),
 			})
 		}
 	}
 	if len(in.Gateways) > 0 && len(in.Accept) > 0 {
-		in.Own, in.Current = f.ownNetworks(), f.current(members)
+		in.Own, in.Current = f.readNetworks(), f.current(members)
 	}
 	if routes := f.announced(); len(routes) > 0 { // not from the oplog, which may be full
 		self, _ := st.Host(st.Self)
 		name := cmp.Or(self.Record.Nickname, "this host")
-		in.Gateways = append(in.Gateways, Gateway{ID: st.Self, Name: name, Up: true, Routes: routes})
+		in.Gateways = append(in.Gateways,
+			Gateway{ID: st.Self, Name: name, Up: true, Routes: routes, Standby: f.standby()})
 	}
 	slices.SortFunc(in.Gateways, func(a, b Gateway) int { return a.ID.Compare(b.ID) })
 	f.inputs.Store(new(in))
 	return in
 }
 
-// ownNetworks returns the host's networks, or those of the last pass if they cannot be read.
-func (f *Feature) ownNetworks() []host.Network {
-	own, err := f.o.Kernel.Networks()
-	if err == nil {
-		return own
+// readNetworks returns the host's networks, or the previous ones if they cannot be read.
+func (f *Feature) readNetworks() []host.Network {
+	if all, err := f.o.Kernel.Networks(); err == nil {
+		f.networks.Store(&all)
+	} else {
+		f.o.Log.Warn("cannot check the routes against this host's networks", "err", err)
 	}
-	f.o.Log.Warn("cannot check the routes against this host's networks", "err", err)
-	if last := f.inputs.Load(); last != nil {
-		return last.Own
-	}
-	return nil
+	return *f.networks.Load()
 }
 
 // current returns Inputs.Current. A new router takes it from the WireGuard device, so that a restart moves no traffic.
@@ -269,7 +275,7 @@ func (f *Feature) outdated() bool {
 	}
 	return slices.ContainsFunc(in.Gateways, func(g Gateway) bool {
 		if g.ID == in.Self {
-			return !slices.Equal(g.Routes, f.announced())
+			return !slices.Equal(g.Routes, f.announced()) || !maps.Equal(g.Standby, f.standby())
 		}
 		h, _ := st.Host(g.ID)
 		return f.isUp(h) != g.Up

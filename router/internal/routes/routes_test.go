@@ -41,6 +41,8 @@ func (m *machine) Apply(_ string, put map[string][]byte, del []string) error {
 func (m *machine) Networks() ([]host.Network, error) { return m.networks, nil }
 func (*machine) CanExport(p netip.Prefix) bool       { return p != prefix("10.9.0.0/16") }
 
+func (*machine) CanExportBy(dev string) bool { return dev == "eth1" }
+
 func (*machine) Guests() ([]netip.Prefix, error) {
 	return []netip.Prefix{prefix("172.17.0.0/16"), prefix("192.168.1.1/32")}, nil
 }
@@ -171,5 +173,28 @@ func TestTooManyPrefixesAreRefusedFirst(t *testing.T) {
 	}
 	if _, err := f.change(req, f.advertise); err == nil || !strings.Contains(err.Error(), "at most 64") {
 		t.Errorf("advertising %d prefixes: got %v, want the limit", len(req.Prefixes), err)
+	}
+}
+
+func TestStandby(t *testing.T) {
+	for _, c := range []struct {
+		name             string
+		network          host.Network
+		blocked, standby bool
+	}{
+		{"on the LAN", host.Network{Prefix: lan, Dev: "eth1"}, false, false},
+		{"a wider route", host.Network{Prefix: private[2], Dev: "eth1", NextHop: true}, false, false},
+		{"a firewall", host.Network{Prefix: lan, Dev: "eth1"}, true, true},
+		{"no carrier", host.Network{Prefix: lan, Dev: "eth2"}, false, true},
+		{"only an address", host.Network{Prefix: prefix("192.168.1.1/32"), Dev: "eth1"}, false, true},
+		{"only the default route", host.Network{Prefix: private[1], Dev: "eth1"}, false, true},
+	} {
+		m := &machine{values: map[string][]byte{lan.String(): []byte(`{"Networks":["weft"]}`)}}
+		m.networks = []host.Network{c.network}
+		f := m.start(t)
+		f.SetBlocked(c.blocked)
+		if got := f.announcedStandby(); (len(got) == 1) != c.standby {
+			t.Errorf("%s: announces the standby entries %v, want standby=%t", c.name, got, c.standby)
+		}
 	}
 }

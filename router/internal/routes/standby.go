@@ -1,0 +1,62 @@
+package routes
+
+import (
+	"net/netip"
+	"slices"
+
+	"weft/host"
+	"weft/mesh"
+	"weft/router/internal/replicated"
+	"weft/router/payload"
+)
+
+// A gateway is a standby for a prefix if it probably cannot deliver the traffic, but may: one that has lost its LAN
+// address looks just like one that reaches a VPC by its default route. The entries have a kind of their own, because
+// release 0.4.0 would take any further route entry for a network or an outage.
+var standbyKind = replicated.Kind[payload.Route]{
+	ID:      mesh.KindStandby,
+	Name:    "standby routes",
+	Encode:  payload.EncodeRoute,
+	Parse:   payload.ParseRoute,
+	Compare: payload.Route.Compare,
+}
+
+// SetBlocked records whether another firewall drops this host's mesh traffic: see host.ErrBlocked.
+func (f *Feature) SetBlocked(blocked bool) { f.blocked.Store(blocked) }
+
+// announcedStandby reads the host's networks again, and returns the oplog entries of its standby prefixes.
+func (f *Feature) announcedStandby() (all []payload.Route) {
+	if len(*f.own.Load()) > 0 {
+		f.readNetworks()
+	}
+	for prefix := range f.standby() {
+		all = append(all, payload.Route{Prefix: prefix})
+	}
+	return all
+}
+
+// standby returns the prefixes for which this host is a standby, each with the reason.
+func (f *Feature) standby() map[netip.Prefix]string {
+	all := map[netip.Prefix]string{}
+	for prefix := range *f.own.Load() {
+		leadsThere := func(n host.Network) bool {
+			isAddress := n.Prefix.IsSingleIP() && !prefix.IsSingleIP()
+			return n.Prefix.Overlaps(prefix) && !isAddress && f.o.Kernel.CanExportBy(n.Dev)
+		}
+		if f.blocked.Load() {
+			all[prefix] = "another firewall on this host drops mesh traffic"
+		} else if !slices.ContainsFunc(*f.networks.Load(), leadsThere) {
+			all[prefix] = "only this host's default route leads to it"
+		}
+	}
+	return all
+}
+
+// standbyOf is standby for the entries of another host, which give no reasons.
+func standbyOf(entries []payload.Route) map[netip.Prefix]string {
+	all := map[netip.Prefix]string{}
+	for _, r := range entries {
+		all[r.Prefix] = ""
+	}
+	return all
+}
