@@ -75,6 +75,8 @@ type app struct {
 	settings  settings
 	started   bool // the command line passed validation
 
+	keptNetworks []string // the Docker networks that a reset has left
+
 	// These belong to the router that runs in this process.
 	logLevel  slog.LevelVar
 	startedBy startCommand // zero for a background router
@@ -98,7 +100,7 @@ type daemon interface {
 
 func newApp() *app {
 	return &app{
-		stdin: os.Stdin, stdout: os.Stdout, stderr: os.Stderr,
+		stdin: os.Stdin, stdout: os.Stdout, stderr: standardError(),
 		euid:         os.Geteuid,
 		newDaemon:    func(o router.Options) (daemon, error) { return router.New(o) },
 		stopOffline:  router.StopOffline,

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -19,6 +20,7 @@ import (
 
 	"weft/router"
 	"weft/router/attach"
+	"weft/router/statefile"
 )
 
 // handoverLimit is how long `weft reset` may run a router of its own.
@@ -41,6 +43,7 @@ identity. It does not ask for confirmation. Run it before you uninstall weft.
 
 It names the workloads whose weft attach --allow rules it discards, and leaves a
 list of them in the state directory, so that the next launch keeps them closed.
+It also names the Docker networks that it keeps: yours, and any that are in use.
 
 If no router is running, it starts one for at most 45 seconds to transfer the
 ranges and announce the departure. On a copy of another host's disk, prevent that
@@ -54,11 +57,7 @@ state may be stale. The ranges are then unusable until weft rmpeer reclaims them
 			if err := a.reset(cmd.Context(), stateDir, force, noStart); err != nil {
 				return err
 			}
-			except, kept := "", filepath.Join(stateDir, attach.KeptRulesFile)
-			if _, err := os.Stat(kept); err == nil {
-				except = ", except " + kept
-			}
-			fmt.Fprintln(a.stderr, "weft: nothing of weft is left on this host"+except)
+			a.reportLeftovers(stateDir)
 			return nil
 		},
 	}
@@ -68,11 +67,48 @@ state may be stale. The ranges are then unusable until weft rmpeer reclaims them
 	return a.socketFlags(cmd)
 }
 
+// reportLeftovers prints what a reset has left on this host.
+func (a *app) reportLeftovers(stateDir string) {
+	var left []string
+	kept := filepath.Join(stateDir, attach.KeptRulesFile)
+	if _, err := os.Stat(kept); err == nil {
+		left = append(left, kept)
+	}
+	if len(a.keptNetworks) > 0 {
+		left = append(left, "these Docker networks: "+strings.Join(a.keptNetworks, ", "))
+	}
+	except := ""
+	if len(left) > 0 {
+		except = ", except " + strings.Join(left, " and ")
+	}
+	fmt.Fprintln(a.stderr, "weft: nothing of weft is left on this host"+except)
+	if len(a.keptNetworks) == 0 {
+		return
+	}
+	// The reset itself removes the network weft once no container uses it.
+	steps := []string{"weft launch --no-port-mapping", "weft reset"}
+	var users []string
+	for _, name := range a.keptNetworks {
+		if name != attach.Driver {
+			users = append(users, shellWord(name))
+		}
+	}
+	if len(users) > 0 {
+		steps = slices.Insert(steps, 1, "docker network rm "+strings.Join(users, " "))
+	}
+	fmt.Fprintln(a.stderr, "weft: warning: they work again after the next launch; "+
+		"until then Docker cannot remove them, and waits 15 s for each when it starts")
+	fmt.Fprintln(a.stderr, "weft: hint: to remove them, remove their containers, and before you uninstall weft run: "+
+		strings.Join(steps, " && "))
+}
+
 // reset has the running router reset the host. Without one, it starts a router if there is a mesh to leave, and
 // otherwise removes everything itself.
 func (a *app) reset(ctx context.Context, stateDir string, force, noStart bool) error {
 	attempt := func(mayStart bool) error {
 		return a.shutdown(ctx, "reset", resetRequest{force}, stateDir, func(o router.Options) error {
+			// An unreadable state file must not prevent the reset.
+			a.keptNetworks, _ = attach.StoredNetworks(filepath.Join(stateDir, statefile.Name))
 			if mayStart { // even with --force, a member tries to leave properly first
 				if err := a.resetOffline(o, false); err == nil || !force || errors.Is(err, router.ErrMember) {
 					return err

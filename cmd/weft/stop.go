@@ -117,6 +117,11 @@ func (a *app) request(ctx context.Context, command string, in any) error {
 		return err
 	}
 	a.warn(raw)
+	var reset struct {
+		Networks []string `json:"networks"`
+	}
+	_ = json.Unmarshal(raw, &reset) // most responses are empty
+	a.keptNetworks = reset.Networks
 	return nil
 }
 
