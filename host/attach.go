@@ -231,13 +231,13 @@ func (s *sandbox) checkName(p Port) error {
 			for _, a := range addrs {
 				command += fmt.Sprintf("ip:%v ", prefixOf(a.IPNet))
 			}
-			return &hintError{fmt.Errorf("%s is already attached as %s", p.NetNS, by), command + by}
+			return requestError{&hintError{fmt.Errorf("%s is already attached as %s", p.NetNS, by), command + by}}
 		}
 		if l.Attrs().Name == p.name() {
-			return &hintError{
+			return requestError{&hintError{
 				fmt.Errorf("interface %s exists in %s and was not created by weft", p.name(), p.NetNS),
 				"remove or rename that interface",
-			}
+			}}
 		}
 	}
 	return nil

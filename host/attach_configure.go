@@ -119,7 +119,7 @@ func (s sysctls) setByUser(link, setting string) error {
 		err = setSysctl(dir, link+"/"+name, value)
 	}
 	if err != nil {
-		return fmt.Errorf("set sysctl %s: %w", setting, err)
+		return requestError{fmt.Errorf("set sysctl %s: %w", setting, err)}
 	}
 	return nil
 }

@@ -72,13 +72,15 @@ func TestOtherFirewallsAreReported(t *testing.T) {
 			"chain transit of table inet filter (nftables)", `nft 'insert rule inet filter transit iifname "weft*" oifname "weft*" accept'`},
 		"nftables, last rule": {
 			`nft 'add table ip my; add chain ip my in { type filter hook input priority 5; }; add rule ip my in ct state established accept; add rule ip my in counter reject'`,
-			"chain in of table ip my (nftables)", `nft 'insert rule ip my in iifname "weft*" accept'`},
+			"chain in of table ip my (nftables)", `nft 'insert rule ip my in iifname "weft*" accept; insert rule ip my in ip daddr 169.254.53.1 meta l4proto { tcp, udp } th dport 53 accept'`},
 		"iptables-legacy": {
 			`iptables-legacy -P FORWARD DROP; iptables-legacy -A FORWARD -i docker0 -j ACCEPT`,
 			"chain FORWARD of iptables-legacy", "iptables-legacy -I FORWARD -i weft+ -o weft+ -j ACCEPT"},
 		"iptables-legacy, last rule": {
 			`iptables-legacy -A INPUT -i lo -j ACCEPT; iptables-legacy -A INPUT -j REJECT`,
-			"chain INPUT of iptables-legacy", "iptables-legacy -I INPUT -i weft+ -j ACCEPT"},
+			"chain INPUT of iptables-legacy", "iptables-legacy -I INPUT -i weft+ -j ACCEPT && " +
+				"iptables-legacy -I INPUT -d 169.254.53.1 -p udp --dport 53 -j ACCEPT && " +
+				"iptables-legacy -I INPUT -d 169.254.53.1 -p tcp --dport 53 -j ACCEPT"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newTestHost(t)
@@ -96,7 +98,7 @@ func TestOtherFirewallsAreReported(t *testing.T) {
 			h.sh(test.setup)
 			err := h.trySet()
 			blocked, ok := errors.AsType[*hintError](err)
-			if !ok || !strings.Contains(err.Error(), test.what) || blocked.Hint() != test.hint {
+			if !ok || !strings.Contains(err.Error(), test.what) || !strings.HasPrefix(blocked.Hint(), test.hint+" # add this") {
 				t.Fatalf("got %v, %+v; want %q and the hint %q", err, blocked, test.what, test.hint)
 			}
 			if works(moment) {

@@ -17,15 +17,16 @@ var ErrBlocked = errors.New("container packets are dropped")
 // mesh forwards it.
 func blocked(node, ipv6 bool) error {
 	found, err := foreign.MeshObstacles(node, ipv6)
-	var what, commands []string
+	var what []string
+	var distinct []foreign.Obstacle
 	for _, o := range found {
-		if !slices.Contains(commands, o.Command) { // chains of firewalld have one
-			what, commands = append(what, o.What), append(commands, o.Command)
+		if !slices.Contains(distinct, o) { // all chains of firewalld have the same
+			what, distinct = append(what, o.What), append(distinct, o)
 		}
 	}
 	if len(what) > 0 {
 		return errors.Join(err,
-			&hintError{fmt.Errorf("%w by %s", ErrBlocked, strings.Join(what, ", ")), strings.Join(commands, " && ")})
+			&hintError{fmt.Errorf("%w by %s", ErrBlocked, strings.Join(what, ", ")), foreign.Advice(distinct...)})
 	}
 	return err
 }
@@ -34,11 +35,11 @@ func blocked(node, ipv6 bool) error {
 type Closing struct{ What, Open string }
 
 // ClosingUDP returns the chains that may drop incoming traffic to a UDP port. It evaluates neither jumps nor
-// conditions, so the result is meaningful only if the port is known to be unreachable.
+// conditions, so the port may be reachable anyway.
 func (h *Host) ClosingUDP(port int) (out []Closing, err error) {
 	found, err := foreign.UDPObstacles(port)
 	for _, o := range found {
-		out = append(out, Closing{o.What, o.Command})
+		out = append(out, Closing{o.What, foreign.Advice(o)})
 	}
 	return out, err
 }

@@ -41,6 +41,14 @@ func (e *hintError) Hint() string { return e.hint }
 
 func (e *hintError) Unwrap() error { return e.error }
 
+// requestError is an error that the caller's request has caused, rather than a fault of this host.
+type requestError struct{ error }
+
+func (e requestError) Unwrap() error { return e.error }
+
+// Status returns the HTTP status of a conflict.
+func (requestError) Status() int { return 409 }
+
 // Host configures the network of the local machine. See the package comment.
 type Host struct {
 	log           *slog.Logger

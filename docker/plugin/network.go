@@ -147,7 +147,8 @@ func (s *Server) createEndpoint(ctx context.Context, q createEndpointRequest) (a
 	var mac net.HardwareAddr
 	if q.Interface.MacAddress != "" {
 		var err error
-		if mac, err = net.ParseMAC(q.Interface.MacAddress); err != nil || len(mac) != 6 || mac[0]&1 != 0 {
+		mac, err = net.ParseMAC(q.Interface.MacAddress)
+		if err != nil || len(mac) != 6 || mac[0]&1 != 0 || [6]byte(mac) == [6]byte{} {
 			return nil, fmt.Errorf("--mac-address %s is not a unicast Ethernet address", q.Interface.MacAddress)
 		}
 	}

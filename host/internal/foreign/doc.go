@@ -1,7 +1,8 @@
 // Package foreign reads the firewalls of other programs: nftables, iptables-nft and iptables-legacy. It never changes
 // them.
 //
-//   - drops.go and ports.go find chains that block mesh traffic or a UDP port, and the commands that open them.
+//   - drops.go and ports.go find chains that block mesh traffic or a UDP port.
+//   - advice.go writes the commands that open them, and reads their configuration files to make those last.
 //   - stateful.go finds chains that may depend on conntrack, and masquerade.go rules that apply source NAT.
 //   - rule.go decodes an nftables rule, and legacy.go a table of iptables-legacy.
 //   - iptables.go recognizes the accept rules that package host inserts into the chains of iptables-nft.

@@ -13,12 +13,16 @@ import (
 	"weft/host/internal/nft"
 )
 
-// obstacle is a chain that blocks traffic, and the command that root can run to allow it.
-type obstacle struct{ What, Command string }
+// dnsAddress is where containers reach weft's DNS server. Docker also gives it to those on its own bridges, if
+// systemd-resolved has it as a server.
+const dnsAddress = "169.254.53.1"
+
+// dnsMatch matches DNS queries to that address, in nftables.
+const dnsMatch = "ip daddr " + dnsAddress + " meta l4proto { tcp, udp } th dport 53"
 
 // MeshObstacles returns the chains that drop mesh traffic and that weft cannot open itself, even after an error. node
 // means that traffic also passes between weft's interfaces and others, and ipv6 that the mesh forwards IPv6.
-func MeshObstacles(node, ipv6 bool) ([]obstacle, error) {
+func MeshObstacles(node, ipv6 bool) ([]Obstacle, error) {
 	found, err := nftObstacles(node, ipv6)
 	legacy, lerr := legacyObstacles(node)
 	errs := []error{err, lerr}
@@ -43,7 +47,7 @@ func isForeign(c *nftables.Chain, ipv6 bool) bool {
 	return forwards || *c.Hooknum == *nftables.ChainHookInput
 }
 
-func nftObstacles(node, ipv6 bool) (out []obstacle, err error) {
+func nftObstacles(node, ipv6 bool) (out []Obstacle, err error) {
 	conn := nft.NewConn()
 	chains, err := nft.ReadChains(conn, func(c *nftables.Chain) bool { return isForeign(c, ipv6) })
 	for _, c := range chains {
@@ -63,26 +67,26 @@ func nftObstacles(node, ipv6 bool) (out []obstacle, err error) {
 }
 
 // obstacleOf describes a blocking chain and how to open it.
-func obstacleOf(c *nftables.Chain, node bool) obstacle {
+func obstacleOf(c *nftables.Chain, node bool) Obstacle {
 	if c.Table.Name == "firewalld" {
 		const add = "firewall-cmd --permanent --zone=trusted --add-interface="
-		return obstacle{"firewalld",
-			add + linkname.Bridge + " && " + add + linkname.Tunnel + " && firewall-cmd --reload"}
+		return Obstacle{"firewalld",
+			add + linkname.Bridge + " && " + add + linkname.Tunnel + " && firewall-cmd --reload", true}
 	}
-	// weft's own table still filters what this rule accepts.
+	// weft's own table still filters what these rules accept.
 	const in, out = `iifname "` + linkname.Prefix + `*"`, `oifname "` + linkname.Prefix + `*"`
-	table := nft.FamilyNames[c.Table.Family] + " " + c.Table.Name
-	insert := func(match string) string { return fmt.Sprintf("insert rule %s %s %s accept", table, c.Name, match) }
-	var command string
-	switch {
-	case *c.Hooknum != *nftables.ChainHookForward:
-		command = insert(in)
-	case node:
-		command = insert(in) + "; " + insert(out)
+	var matches []string
+	switch forward := *c.Hooknum == *nftables.ChainHookForward; {
+	case forward && node:
+		matches = []string{in, out}
+	case forward:
+		matches = []string{in + " " + out}
+	case c.Table.Family == nftables.TableFamilyIPv6:
+		matches = []string{in}
 	default:
-		command = insert(in + " " + out)
+		matches = []string{in, dnsMatch}
 	}
-	return obstacle{fmt.Sprintf("chain %s of table %s (nftables)", c.Name, table), "nft '" + command + "'"}
+	return hostConfig().nftObstacle(nft.FamilyNames[c.Table.Family]+" "+c.Table.Name, c.Name, matches...)
 }
 
 // matchesWeft reports whether a rule matches an incoming interface with weft's name prefix, either in c or in another

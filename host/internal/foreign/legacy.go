@@ -37,7 +37,7 @@ type legacyTable struct {
 }
 
 // legacyObstacles finds chains of iptables-legacy that drop our packets.
-func legacyObstacles(node bool) ([]obstacle, error) {
+func legacyObstacles(node bool) ([]Obstacle, error) {
 	t, err := legacyFilter()
 	if t == nil {
 		return nil, err
@@ -46,46 +46,44 @@ func legacyObstacles(node bool) ([]obstacle, error) {
 }
 
 // legacyObstacles6 is legacyObstacles for ip6tables-legacy.
-func legacyObstacles6(node bool) ([]obstacle, error) {
+func legacyObstacles6(node bool) ([]Obstacle, error) {
 	t, err := legacyFilterOf(true)
 	if t == nil {
 		return nil, err
 	}
-	var out []obstacle
-	for _, o := range t.obstacles(node) {
-		rename := strings.NewReplacer("iptables", "ip6tables").Replace
-		out = append(out, obstacle{rename(o.What), rename(o.Command)})
-	}
-	return out, nil
+	return t.obstacles(node), nil
 }
 
-func (t *legacyTable) obstacles(node bool) (out []obstacle) {
+// program returns the command that changes the table.
+func (t *legacyTable) program() string {
+	if t.ipv6 {
+		return "ip6tables-legacy"
+	}
+	return "iptables-legacy"
+}
+
+func (t *legacyTable) obstacles(node bool) (out []Obstacle) {
 	if node {
 		return t.nodeObstacles()
 	}
-	if t.drops(hookForward, linkname.Bridge, linkname.Tunnel) || t.drops(hookForward, linkname.Bridge,
-		linkname.Bridge) ||
-		t.drops(hookForward, linkname.Tunnel, linkname.Bridge) {
-		out = append(out, obstacle{"chain FORWARD of iptables-legacy",
-			fmt.Sprintf("iptables-legacy -I FORWARD -i %[1]s+ -o %[1]s+ -j ACCEPT", linkname.Prefix)})
+	const bridge, tunnel, both = linkname.Bridge, linkname.Tunnel, linkname.Prefix + "+"
+	if t.drops(hookForward, bridge, tunnel) || t.drops(hookForward, bridge, bridge) ||
+		t.drops(hookForward, tunnel, bridge) {
+		out = append(out, hostConfig().iptablesObstacle(t.program(), "FORWARD", "-i "+both+" -o "+both))
 	}
-	if !t.ipv6 && t.drops(hookInput, linkname.Bridge, "") { // DNS is IPv4 only
-		out = append(
-			out,
-			obstacle{
-				"chain INPUT of iptables-legacy",
-				fmt.Sprintf("iptables-legacy -I INPUT -i %s+ -j ACCEPT", linkname.Prefix),
-			},
-		)
+	if !t.ipv6 && t.drops(hookInput, bridge, "") { // DNS is IPv4 only
+		const dns = "-d " + dnsAddress + " -p %s --dport 53"
+		out = append(out, hostConfig().iptablesObstacle(t.program(), "INPUT",
+			"-i "+both, fmt.Sprintf(dns, "udp"), fmt.Sprintf(dns, "tcp")))
 	}
 	return out
 }
 
 // nodeObstacles is legacyObstacles for node mode. Its commands insert rules just before the drop, so that they
-// bypass no NetworkPolicy controller.
-func (t *legacyTable) nodeObstacles() (out []obstacle) {
+// bypass no NetworkPolicy controller. That position cannot be saved: other programs determine it.
+func (t *legacyTable) nodeObstacles() (out []Obstacle) {
 	const uplink = "?" // any interface that no rule names
-	const insert = "iptables-legacy -I %s %d %s " + linkname.Prefix + "+ -j ACCEPT"
+	insert := t.program() + " -I %s %d %s " + linkname.Prefix + "+ -j ACCEPT"
 	var at []int
 	for _, p := range [][2]string{{linkname.Bridge, linkname.Bridge}, {linkname.Bridge, linkname.Tunnel},
 		{linkname.Tunnel, linkname.Bridge}, {linkname.Bridge, uplink}} {
@@ -95,11 +93,16 @@ func (t *legacyTable) nodeObstacles() (out []obstacle) {
 	}
 	if len(at) > 0 {
 		n := slices.Min(at)
-		out = append(out, obstacle{"chain FORWARD of iptables-legacy",
-			fmt.Sprintf(insert+" && "+insert, "FORWARD", n, "-i", "FORWARD", n, "-o")})
+		out = append(out, Obstacle{
+			What:    "chain FORWARD of " + t.program(),
+			Command: fmt.Sprintf(insert, "FORWARD", n, "-i") + " && " + fmt.Sprintf(insert, "FORWARD", n, "-o"),
+		})
 	}
 	if n := t.droppedBy(hookInput, linkname.Bridge, ""); n > 0 {
-		out = append(out, obstacle{"chain INPUT of iptables-legacy", fmt.Sprintf(insert, "INPUT", n, "-i")})
+		out = append(out, Obstacle{
+			What:    "chain INPUT of " + t.program(),
+			Command: fmt.Sprintf(insert, "INPUT", n, "-i"),
+		})
 	}
 	return out
 }

@@ -1,0 +1,157 @@
+package foreign
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+)
+
+// Obstacle is a chain that blocks traffic, and the command that root can run to allow it.
+type Obstacle struct {
+	What, Command string
+	Saves         bool // the command's effect survives a reload of the firewall and a reboot
+}
+
+// Advice returns one shell command that removes the obstacles. It ends in a comment if their rules must still be saved.
+func Advice(obstacles ...Obstacle) string {
+	var commands []string
+	comment := ""
+	for _, o := range obstacles {
+		commands = append(commands, o.Command)
+		if !o.Saves {
+			comment = " # add this to the firewall configuration too, or a reload or reboot undoes it"
+		}
+	}
+	return strings.Join(commands, " && ") + comment
+}
+
+// config reads the files from which the host's firewalls load their rules. Its zero value finds none.
+type config struct{ root fs.FS }
+
+// hostConfig returns the files as PID 1 sees them, which also works in a container that shares the host's processes.
+// They do not apply to any other network namespace.
+func hostConfig() config {
+	ours, err := os.Stat("/proc/thread-self/ns/net")
+	hosts, herr := os.Stat("/proc/1/ns/net")
+	if err != nil || herr != nil || !os.SameFile(ours, hosts) {
+		return config{}
+	}
+	return config{os.DirFS("/proc/1/root")}
+}
+
+// maxConfig is the size in bytes above which a file is ignored.
+const maxConfig = 16 << 20
+
+// read returns the contents of the file at an absolute path, or "" if it cannot be read.
+func (c config) read(path string) string {
+	if c.root == nil {
+		return ""
+	}
+	path = strings.TrimPrefix(path, "/")
+	if info, err := fs.Stat(c.root, path); err != nil || !info.Mode().IsRegular() || info.Size() > maxConfig {
+		return ""
+	}
+	b, _ := fs.ReadFile(c.root, path) // the advice then does without the file
+	return string(b)
+}
+
+func (c config) hasLine(path, line string) bool {
+	return slices.Contains(strings.Split(c.read(path), "\n"), line)
+}
+
+func (c config) usesUFW() bool { return c.hasLine("/etc/ufw/ufw.conf", "ENABLED=yes") }
+
+// nftObstacle returns the obstacle of an nftables chain that accept rules for these matches remove. table includes the
+// family. The rules are appended to the file of nftables.service only if that defines the chain, because otherwise the
+// whole file would fail to load. They are applied without a reload, which would flush Docker's rules.
+func (c config) nftObstacle(table, chain string, matches ...string) Obstacle {
+	var rules []string
+	for _, m := range matches {
+		rules = append(rules, fmt.Sprintf("insert rule %s %s %s accept", table, chain, m))
+	}
+	script := "'" + strings.Join(rules, "; ") + "'"
+	o := Obstacle{What: fmt.Sprintf("chain %s of table %s (nftables)", chain, table), Command: "nft " + script}
+	for _, path := range []string{"/etc/nftables.conf", "/etc/sysconfig/nftables.conf"} {
+		if !definesChain(c.withIncludes(path), table, chain) {
+			continue
+		}
+		o.Command, o.Saves = "echo "+script+" | tee -a "+path+" | nft -f -", true
+		if !strings.HasSuffix(c.read(path), "\n") {
+			o.Command = "echo >>" + path + " && " + o.Command
+		}
+		break
+	}
+	return o
+}
+
+// withIncludes returns an nftables script, followed by the files that it includes directly by an absolute path.
+func (c config) withIncludes(path string) string {
+	scripts := []string{c.read(path)}
+	for line := range strings.Lines(scripts[0]) {
+		if rest, ok := strings.CutPrefix(line, `include "/`); ok {
+			pattern, _, _ := strings.Cut(rest, `"`)
+			files, _ := fs.Glob(c.root, pattern) // a malformed pattern includes nothing
+			for _, f := range files {
+				scripts = append(scripts, c.read(f))
+			}
+		}
+	}
+	return strings.Join(scripts, "\n")
+}
+
+// definesChain reports whether an nftables script has a block for a table with a block for a chain in it.
+func definesChain(script, table, chain string) bool {
+	heads := []string{"table " + table, "table " + strings.TrimPrefix(table, "ip ")} // ip is the default family
+	depth, current := 0, ""
+	spaced := strings.NewReplacer("{", " { ", "}", " } ", ";", " ; ")
+	for line := range strings.Lines(script) {
+		line, _, _ = strings.Cut(line, "#")
+		var statement []string
+		for word := range strings.FieldsSeq(spaced.Replace(line)) {
+			switch head := strings.Join(statement, " "); {
+			case word == "{" && depth == 1 && head == "chain "+chain && slices.Contains(heads, current):
+				return true
+			case word == "{":
+				if depth++; depth == 1 {
+					current = head
+				}
+			case word == "}":
+				depth--
+			case word != ";":
+				if len(statement) < 4 { // longer than any head that matters
+					statement = append(statement, word)
+				}
+				continue
+			}
+			statement = nil
+		}
+	}
+	return false
+}
+
+// iptablesObstacle returns the obstacle of a chain of the table filter that accept rules for these matches remove.
+// program is a variant of iptables or ip6tables. The rules are inserted into the file that ufw or iptables-restore
+// loads, rather than saved with all others, which include Docker's.
+func (c config) iptablesObstacle(program, chain string, matches ...string) Obstacle {
+	files := []string{"/etc/iptables/rules.v4", "/etc/sysconfig/iptables"}
+	ufw := "/etc/ufw/before.rules"
+	if strings.HasPrefix(program, "ip6") {
+		files, ufw = []string{"/etc/iptables/rules.v6", "/etc/sysconfig/ip6tables"}, "/etc/ufw/before6.rules"
+	}
+	if c.usesUFW() {
+		files = []string{ufw}
+	}
+	var commands []string
+	edit := "sed -i"
+	for _, m := range matches {
+		rule := fmt.Sprintf("-I %s %s -j ACCEPT", chain, m)
+		commands, edit = append(commands, program+" "+rule), edit+" -e '/^.filter$/a "+rule+"'"
+	}
+	i := slices.IndexFunc(files, func(path string) bool { return c.hasLine(path, "*filter") })
+	if i >= 0 {
+		commands = append(commands, edit+" "+files[i])
+	}
+	return Obstacle{"chain " + chain + " of " + program, strings.Join(commands, " && "), i >= 0}
+}
