@@ -28,9 +28,9 @@ const (
 	watchTime  = 5 * time.Minute
 	watchGrace = time.Minute
 	// An outage makes all nodes list again. Each waits for a random part of relistPerObject for each object, up to
-	// maxRelistDelay, so a small cluster loses no time.
+	// maxRelistDelay, so a small cluster loses no time, and a new pod is admitted before workload.AdmitTimeout.
 	relistPerObject = time.Millisecond
-	maxRelistDelay  = 30 * time.Second
+	maxRelistDelay  = 10 * time.Second
 )
 
 var errLoading = errors.New("the cluster's pods and policies have not been read yet")
