@@ -27,6 +27,7 @@ func quickStart(t *testing.T, hs []*debianlab.Host, replacements ...string) {
 		for pair := range slices.Chunk(replacements, 2) {
 			if strings.HasPrefix(step.command, pair[0]) {
 				steps[i].command = pair[1]
+				break
 			}
 		}
 	}
