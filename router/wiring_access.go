@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/netip"
 
+	"weft/internal/workload"
 	"weft/peer"
 	"weft/router/doctor"
 	"weft/router/internal/guard"
@@ -13,6 +14,9 @@ import (
 func (r *Router) newGuard() *guard.Guard {
 	call := func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error) {
 		return r.mesh.Call(ctx, to, method, body) // the mesh is created later
+	}
+	service := func(ctx context.Context, q workload.ServiceQuery) (workload.Service, error) {
+		return workload.FindService(ctx, r.o.RunDir, q)
 	}
 	return guard.New(guard.Options{
 		Self:          r.id.ID(),
@@ -29,6 +33,9 @@ func (r *Router) newGuard() *guard.Guard {
 		State:         r.meshState,
 		Call:          call,
 		Poke:          r.Poke,
+		IPv6:          r.ipv6Range(),
+		VirtualIPs:    r.balancer.Report,
+		Service:       service,
 		DockerAnswers: r.containers.Networks().EngineAnswers,
 	})
 }

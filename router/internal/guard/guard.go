@@ -18,6 +18,8 @@ import (
 
 	"weft/dns"
 	"weft/host"
+	"weft/internal/dualstack"
+	"weft/internal/workload"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
@@ -51,6 +53,11 @@ type Options struct {
 	// HostLocal returns this host's addresses and the networks of its local bridges. Route requires it.
 	HostLocal func() ([]netip.Prefix, error)
 
+	IPv6       dualstack.Range           // the mesh's
+	VirtualIPs func() []report.VirtualIP // of this host
+	// Service returns the Kubernetes Service to which this node translates a destination, if any.
+	Service func(context.Context, workload.ServiceQuery) (workload.Service, error)
+
 	DockerAnswers func() bool
 }
 
@@ -67,6 +74,8 @@ type Guard struct {
 	roles *replicated.Set[payload.Role]
 	plan  atomic.Pointer[plan]
 
+	sourceAddr func(netNS string, to netip.Addr) (netip.Addr, error) // replaced in tests
+
 	// Only Observe uses these.
 	started bool
 	kept    map[netip.Addr]inherited // nil once this router has synced with another host
@@ -74,7 +83,7 @@ type Guard struct {
 
 // New returns a Guard, and registers its oplog entries. It starts no goroutines.
 func New(o Options) *Guard {
-	g := &Guard{o: o}
+	g := &Guard{sourceAddr: sourceAddr, o: o}
 	g.plan.Store(new(plan))
 	g.roles = replicated.Register(o.Entries, replicated.Kind[payload.Role]{
 		ID:      mesh.KindRole,

@@ -71,6 +71,7 @@ func (w *world) restart(t *testing.T) {
 		State:         func() *mesh.State { return st },
 		Poke:          func() { w.pokes++ },
 		DockerAnswers: func() bool { return false },
+		VirtualIPs:    func() []report.VirtualIP { return nil },
 	})
 }
 
@@ -270,9 +271,9 @@ func TestExplain(t *testing.T) {
 		"web 250.32.0.1:80":        {"250.32.0.1 is a virtual IP"},
 		"nobody db:80":             {`nothing on the mesh is named "nobody"`},
 		"api db":                   {`the target "db" has no port`},
-		"api [fd00::a20:1]:80":     {"cannot check the IPv6 address"},
-		"api fd00::a20:1":          {"cannot check the IPv6 address"},
-		"fd00::a20:2 db:80":        {"cannot check the IPv6 address"},
+		"api fd00::a20:1":          {`the target "fd00::a20:1" has no port`},
+		"10.33.0.1 [fd00::1]:80":   {"10.33.0.1 cannot connect to fd00::1"},
+		"192.0.2.1 web:80":         {"!! 192.0.2.1 to web (10.32.0.2) port 80 is denied: the source is not on the mesh"},
 		"api db:1-2":               {`target "db:1-2": expected one port`},
 	} {
 		source, target, _ := strings.Cut(question, " ")

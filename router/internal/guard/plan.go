@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"weft/host"
+	"weft/internal/dualstack"
 	"weft/peer"
 	"weft/router/attach"
 	"weft/router/internal/access"
@@ -58,7 +59,7 @@ func MakePlan(in Inputs) Plan {
 	p := makePlan(in.Observed, d, in.Local)
 	for _, a := range slices.Concat(in.Clients...) {
 		if p.targets[a.Addr()] == nil {
-			p.targets[a.Addr()] = &target{subnet: a.Masked()} // a client has no rules
+			p.targets[a.Addr()] = &target{subnet: a.Masked(), client: true} // a client has no rules
 		}
 	}
 	return Plan{p}
@@ -77,8 +78,11 @@ type plan struct {
 
 // target is one address of a running local container.
 type target struct {
-	key    string
-	subnet netip.Prefix
+	key       string
+	subnet    netip.Prefix
+	netNS     string
+	dualStack bool
+	client    bool // it is a WireGuard client
 	attach.Access
 	rules   access.Rules
 	resolve access.Resolver
@@ -134,6 +138,10 @@ func makePlan(o Observed, d sources, local []attach.Local) *plan {
 		for _, a := range l.Addrs {
 			to := a.Addr()
 			t := &target{key: l.Key, subnet: a.Masked(), Access: l.Access, resolve: everywhere, problem: problem}
+			t.netNS = l.NetNS
+			t.dualStack = slices.ContainsFunc(l.IPv6, func(twin netip.Prefix) bool {
+				return dualstack.RangeOf(twin.Addr()).Addr(to) == twin.Addr()
+			})
 			if p.targets[to] = t; !t.Restricted() {
 				continue
 			}

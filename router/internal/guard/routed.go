@@ -44,14 +44,15 @@ func (g *Guard) endsAtGateway(ctx context.Context, p *plan, gateway peer.ID, q q
 	case peer.ID{}:
 		return false
 	case g.o.Self:
-		return g.judge(p, q).HostLocal
+		return g.judge(ctx, p, q).HostLocal
 	}
 	v, err := g.ask(ctx, gateway, q)
 	return err == nil && v.HostLocal
 }
 
 // explainRouted asks the host of each source about a connection to a routed address. A container on several networks
-// needs the route on only one of them.
+// needs the route on only one of them. A WireGuard client does not choose its source by the route, so each of its
+// addresses is reported.
 func (g *Guard) explainRouted(ctx context.Context, p *plan, st *mesh.State, c connection) []doctor.Result {
 	sources := c.sources[:min(len(c.sources), maxExplained)]
 	out := make([]doctor.Result, len(sources))
@@ -62,7 +63,7 @@ func (g *Guard) explainRouted(ctx context.Context, p *plan, st *mesh.State, c co
 			q.Sources = []netip.Addr{s.addr}
 			out[i] = g.routeOf(ctx, p, st, q)
 			out[i].Text = fmt.Sprintf("%s to %s port %s %s",
-				withAddrs(c.source, s.addr.String()), c.target, c.port, out[i].Text)
+				withAddrs(c.source, s.addr.String()), withAddrs(c.target, c.Target.String()), c.port(), out[i].Text)
 		})
 	}
 	all.Wait()
@@ -91,19 +92,21 @@ func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (
 	var err error
 	h := st.Hosts[i]
 	if h.Self {
-		v = g.judge(p, q)
+		v = g.judge(ctx, p, q)
 	} else if h.Record.Has(mesh.FeatureRoutes) {
 		v, err = g.ask(ctx, h.ID, q)
 	}
 	r.Check = "route"
-	switch denial, denied := v.Denied[0]; {
+	source := v.source(0)
+	switch {
 	case !h.Self && !h.Record.Has(mesh.FeatureRoutes):
 		r.Text, r.Try = "uses no route: this host's release does not support routes", "upgrade it"
 	case err != nil:
 		r.Text = fmt.Sprintf("cannot be checked, because the source's host does not answer: %v", err)
 		r.Try = "weft doctor " + nickname(st, h.ID)
-	case denied:
-		r = denial.result()
+	case source.Egress[ipv4].Denied:
+		r = byPolicies(r, "", source.Egress[ipv4], ruling{})
+		r.Check = "access"
 	case len(v.Routes) != 1:
 		r.Text, r.Try = "uses no route: this host has not learned of it", "weft doctor "+nickname(st, h.ID)
 	case v.Routes[0].OK && g.endsAtGateway(ctx, p, v.Via, q):
@@ -112,6 +115,13 @@ func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (
 		r.Try = "import that service on the gateway: see --import in `weft help expose`"
 	default:
 		r.OK, r.Text, r.Try = v.Routes[0].OK, shorten(v.Routes[0].Text), shorten(v.Routes[0].Try)
+	}
+	if by := source.Egress[ipv4].Policies; r.OK && by != "" {
+		r.Text += ", and is allowed by an egress rule of NetworkPolicy " + shorten(by)
+	}
+	if !r.OK && source.Client {
+		r.Check = "client"
+		r.Text += "; wg-quick sends to routed networks from the first address of the client's Address line"
 	}
 	r.Host = nickname(st, h.ID)
 	return r

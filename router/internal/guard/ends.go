@@ -1,0 +1,153 @@
+package guard
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/api"
+	"weft/host"
+	"weft/internal/prefixes"
+	"weft/mesh"
+	"weft/router/internal/access"
+	"weft/router/internal/directory"
+	"weft/router/report"
+)
+
+// end is one end of a connection.
+type end struct {
+	addr    netip.Addr   // IPv4, unless it is outside the mesh
+	subnet  netip.Prefix // invalid if unknown
+	outside bool         // it is not on the mesh
+	// service is set if it was given by a name that rules can use.
+	service directory.Service
+}
+
+// reaches reports whether the subnets of two ends, as far as they are known, contain each other's address.
+func (e end) reaches(o end) bool {
+	return (!e.subnet.IsValid() || e.subnet.Contains(o.addr)) && (!o.subnet.IsValid() || o.subnet.Contains(e.addr))
+}
+
+// parseAddr returns the address in an argument, or the zero Addr if that is a name.
+func parseAddr(text string) netip.Addr {
+	a, _ := netip.ParseAddr(strings.Trim(text, "[]"))
+	return a.Unmap().WithZone("")
+}
+
+// hostOf returns the host that owns an address.
+func (p *plan) hostOf(st *mesh.State, a netip.Addr) (mesh.Host, bool) {
+	i := slices.IndexFunc(st.Hosts, func(h mesh.Host) bool { return p.owns(h.ID.String(), a) })
+	if i < 0 {
+		return mesh.Host{}, false
+	}
+	return st.Hosts[i], true
+}
+
+// endAt returns the end that has an address.
+func (g *Guard) endAt(p *plan, st *mesh.State, a netip.Addr) end {
+	a, _ = g.o.IPv6.IPv4(a)
+	_, inside := p.hostOf(st, a)
+	inside = inside || g.o.Host != nil && prefixes.AnyContains(g.o.Host().Covered, a)
+	e := end{addr: a, outside: !inside}
+	if t := p.targets[a]; t != nil {
+		e.subnet = t.subnet
+	}
+	return e
+}
+
+// finder is the method of the directory that resolves a source or a target.
+type finder func(directory.Directory, string, ...netip.Prefix) directory.Match
+
+// ends resolves an address, a mesh name, or a container of this host.
+func (g *Guard) ends(p *plan, st *mesh.State, name string, find finder) (found []end, err error) {
+	if a := parseAddr(name); a.IsValid() {
+		return []end{g.endAt(p, st, a)}, nil
+	}
+	d := p.names
+	d.Table, _ = g.o.Names() // the plan follows only the names in local rules
+	d.Counts = p.counts
+	m := find(d, name)
+	if strings.EqualFold(name, access.Published) {
+		m = p.match(access.Published, nil)
+	}
+	for _, s := range m.Services {
+		for _, w := range s.Workloads {
+			e := end{addr: w.Addr, subnet: w.Subnet, service: s}
+			e.outside = w.ID == "" && g.endAt(p, st, w.Addr).outside // a static record
+			found = append(found, e)
+		}
+	}
+	if len(found) == 0 && name != "" {
+		for _, a := range g.o.Containers.Report([]string{name}) {
+			for _, addr := range a.Addresses {
+				found = append(found, end{addr: addr.Addr(), subnet: addr.Masked()})
+			}
+		}
+	}
+	for i, e := range found {
+		if t := p.targets[e.addr]; t != nil {
+			found[i].subnet = t.subnet
+		}
+	}
+	if len(found) == 0 {
+		return nil, &api.Error{
+			Msg:  fmt.Sprintf("nothing on the mesh is named %q", name),
+			Tip:  "`weft status dns` lists the names; an address works too",
+			Code: 404,
+		}
+	}
+	slices.SortFunc(found, func(a, b end) int { return a.addr.Compare(b.addr) })
+	return slices.CompactFunc(found, func(a, b end) bool { return a.addr == b.addr }), nil
+}
+
+// sourceEnds is ends for a source. A host's nickname or LAN address stands for the mesh addresses from which its own
+// processes connect, if it has any.
+func (g *Guard) sourceEnds(ctx context.Context, p *plan, st *mesh.State, name string) ([]end, error) {
+	found, err := g.ends(p, st, name, directory.Directory.Sources)
+	if err == nil && !found[0].outside {
+		return found, nil
+	}
+	hasAddr := func(e netip.AddrPort) bool { return e.Addr() == parseAddr(name) }
+	for _, h := range st.Hosts {
+		named := h.Record.Nickname == name && name != "" || slices.ContainsFunc(h.Record.Endpoints, hasAddr)
+		if !named || !h.Self && (h.Liveness != mesh.Alive || !h.Record.Has(mesh.FeatureAccess)) {
+			continue
+		}
+		v, err := g.verdictOf(ctx, p, h, query{})
+		if err != nil {
+			return nil, &api.Error{Msg: "cannot query " + name, Err: err, Tip: "weft doctor " + name, Code: 503}
+		}
+		var own []end
+		for _, a := range v.Own[:min(len(v.Own), maxExplained)] {
+			own = append(own, end{addr: a.Addr(), subnet: a.Masked()})
+		}
+		if len(own) > 0 {
+			return own, nil
+		}
+	}
+	return found, err
+}
+
+// targetEnds is ends for a target. A virtual IP stands for the replicas that get new connections.
+func (g *Guard) targetEnds(p *plan, st *mesh.State, c connection) (found []end, err error) {
+	a := parseAddr(c.target)
+	if !host.VirtualRange.Contains(a) {
+		return g.ends(p, st, c.target, directory.Directory.Find)
+	}
+	const byName = "use its name, which `weft services` lists"
+	if slices.ContainsFunc(c.sources, func(s end) bool { return !p.owns(g.o.Self.String(), s.addr) }) {
+		return nil, api.BadRequest(byName, "%v is a virtual IP, which only the source's host can translate", a)
+	}
+	all := g.o.VirtualIPs()
+	if i := slices.IndexFunc(all, func(v report.VirtualIP) bool { return v.Address == a }); i >= 0 {
+		for _, backend := range all[i].Backends {
+			found = append(found, end{addr: backend, subnet: all[i].Subnet})
+		}
+	}
+	if len(found) == 0 {
+		return nil, api.BadRequest(byName, "%v is a virtual IP without a reachable replica", a)
+	}
+	return found, nil
+}

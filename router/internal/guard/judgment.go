@@ -1,0 +1,132 @@
+package guard
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"weft/mesh"
+	"weft/router/doctor"
+)
+
+// judgment combines the verdicts of both ends about connections to one address on the mesh. It is pure. The texts of
+// its outcomes complete a sentence about the connection.
+type judgment struct {
+	connection
+	state   *mesh.State
+	host    mesh.Host // of the target
+	verdict verdict   // of that host
+	origins []origin  // by source
+	open    string    // why the target has no rules, if there is a special reason
+}
+
+func allowed(text string) doctor.Result    { return doctor.Result{OK: true, Text: text} }
+func fails(text, try string) doctor.Result { return doctor.Result{Text: text, Try: try} }
+
+// unknown is the outcome for a connection whose fate weft cannot know.
+func unknown(why string) doctor.Result {
+	return fails("cannot be checked: "+why, "try the connection, then run `weft denied` on the hosts of both ends")
+}
+
+var ownNode = allowed("is allowed: weft does not filter traffic between a workload and its own node")
+
+// results describes the outcomes, with one result for the sources that share one.
+func (j judgment) results() (out []doctor.Result) {
+	j.sources = slices.Clone(j.sources)
+	for i, o := range j.origins {
+		if o.host.ID == j.host.ID {
+			j.origins[i].verdict = j.verdict
+		}
+		j.sources[i].subnet = cmp.Or(j.origins[i].verdict.source(i).Subnet, j.sources[i].subnet)
+	}
+	var first []doctor.Result
+	for _, family := range j.families {
+		results := make([]doctor.Result, len(j.sources))
+		for i, o := range j.origins {
+			if first == nil {
+				results[i] = j.outcome(i, family)
+			} else if r := j.outcome(i, family); j.verdict.IPv6 && o.verdict.source(i).IPv6 && r.OK != first[i].OK {
+				results[i] = r
+			}
+		}
+		first, out = results, append(out, j.describe(results, family)...)
+	}
+	return out
+}
+
+// outcome returns what becomes of the connection from one source. It is zero for an address that the source does not
+// use for this target.
+func (j judgment) outcome(i, family int) doctor.Result {
+	v, o, s := j.verdict, j.origins[i], j.sources[i]
+	from, target := o.verdict.source(i), end{addr: j.Target, subnet: v.Subnet}
+	switch {
+	case !v.Subnet.IsValid():
+		return fails("fails: no running container has that address", "weft ps --all")
+	case o.err != nil && (family == ipv6 || o.host.Record.Has(mesh.FeaturePolicy)):
+		return o.silent(j.state)
+	case v.old && (family == ipv6 || s.outside), family == ipv6 && o.verdict.old && !s.outside:
+		return unknown("one of the hosts runs an older release, or is down")
+	case family == ipv6 && !v.IPv6:
+		return fails("fails: the target has no IPv6 address", "see docs/ipv6.md")
+	case family == ipv6 && !from.IPv6 && !s.outside:
+		return fails("fails: the source has no IPv6 address", "see docs/ipv6.md")
+	case s.outside && (!v.Node || v.isNode(j.Target)):
+		return fails("is denied: the source is not on the mesh, so it needs a published port or a masquerading host",
+			"see docs/expose.md")
+	case s.outside:
+		r := j.byRules(i, family)
+		r.Text += " (through a NodePort, load balancer or hostPort of this node; through another node, " +
+			"the source is that node)"
+		return r
+	case v.isNode(s.addr), v.isNode(j.Target) && o.host.ID == j.host.ID && !from.Client:
+		return ownNode
+	case target.reaches(s):
+		return j.byRules(i, family)
+	case slices.ContainsFunc(j.sources, target.reaches): // its address on another network
+		return doctor.Result{}
+	}
+	return fails("is denied: they are in different subnets", "connect both to the same network")
+}
+
+// byRules applies the target's access rules, and then the network policies of both ends.
+func (j judgment) byRules(i, family int) doctor.Result {
+	v, rule := j.verdict, ""
+	r := allowed("is allowed: " + cmp.Or(j.open, j.target+" has no access rules"))
+	switch {
+	case !v.Guarded && v.Node:
+		r.Text += ", and no NetworkPolicy restricts the connection"
+	case !v.Guarded:
+	case v.Closed != "":
+		return fails("is denied: "+shorten(v.Closed), "run `weft status` on this host")
+	case v.Allowed[i] == "":
+		return fails(fmt.Sprintf("is denied: no rule matches in %q", shorten(v.Rules)), j.ruleHint(j.sources[i]))
+	default:
+		rule = "the rule " + shorten(v.Allowed[i])
+	}
+	return byPolicies(r, rule, j.origins[i].verdict.source(i).Egress[family], v.source(i).Ingress[family])
+}
+
+// byPolicies names the network policies that deny a connection, or those that allow it together with an access rule,
+// which may be empty. If there are none, it returns open.
+func byPolicies(open doctor.Result, rule string, egress, ingress ruling) doctor.Result {
+	var by []string
+	if rule != "" {
+		by = append(by, rule)
+	}
+	for i, r := range []ruling{egress, ingress} {
+		direction := [...]string{"egress", "ingress"}[i]
+		if r.Denied {
+			return fails(
+				fmt.Sprintf("is denied by NetworkPolicy: no %s rule matches in %s", direction, shorten(r.Policies)),
+				fmt.Sprintf("add an %s rule to one of these policies, or to a new one", direction))
+		}
+		if r.Policies != "" {
+			by = append(by, fmt.Sprintf("an %s rule of NetworkPolicy %s", direction, shorten(r.Policies)))
+		}
+	}
+	if len(by) == 0 {
+		return open
+	}
+	return allowed("is allowed by " + strings.Join(by, " and "))
+}

@@ -1,0 +1,153 @@
+package guard
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"syscall"
+	"time"
+
+	"weft/host"
+	"weft/internal/workload"
+	"weft/mesh"
+	"weft/router/doctor"
+	"weft/router/internal/access"
+)
+
+// serviceTimeout leaves time for the reply to another host's query.
+const serviceTimeout = explainTimeout - time.Second
+
+// sourceAddr returns the address from which a network namespace would connect to a target. It sends no packet.
+func sourceAddr(netNS string, to netip.Addr) (from netip.Addr, err error) {
+	err = host.RunInside(netNS, func() error {
+		c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, 9)))
+		if err != nil {
+			return err
+		}
+		from = c.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
+		return c.Close()
+	})
+	return from, err
+}
+
+// judgeExits completes the verdict for a target outside the mesh.
+func (g *Guard) judgeExits(ctx context.Context, p *plan, c host.Config, q query, v *verdict) {
+	var atNode []int
+	for i, source := range q.Sources {
+		if !v.isNode(source) {
+			v.Sources[i].Exit = g.exitOf(p, c, q, source)
+		}
+		if v.Sources[i].Exit.Text == "" {
+			atNode = append(atNode, i)
+		}
+	}
+	if len(atNode) == 0 {
+		return
+	}
+	local, err := g.o.HostLocal()
+	within := slices.IndexFunc(local, func(l netip.Prefix) bool { return l.Contains(q.Target) })
+	own := q.Target == host.Gateway || slices.Contains(local, netip.PrefixFrom(q.Target, q.Target.BitLen()))
+	if err == nil && !q.Backend {
+		ctx, cancel := context.WithTimeout(ctx, serviceTimeout)
+		defer cancel()
+		name := map[uint8]string{access.TCP: "TCP", access.UDP: "UDP", sctp: "SCTP"}[q.Proto]
+		to := netip.AddrPortFrom(q.Target, q.Port)
+		v.Service, err = g.o.Service(ctx, workload.ServiceQuery{To: to, Protocol: name, Local: own})
+	}
+	for _, i := range atNode {
+		switch exit := &v.Sources[i].Exit; {
+		case err != nil:
+			*exit = unknown(fmt.Sprintf("the node cannot tell whether it translates that address: %v", err))
+		case v.Service.Name != "":
+		case own:
+			*exit = ownNode
+		case within >= 0 && !v.isNode(q.Sources[i]):
+			*exit = unknown(fmt.Sprintf("that address is on a local bridge of the node (%v)", local[within]))
+		}
+	}
+}
+
+// exitOf follows a connection from a workload as far as its host. The result is zero if that is a node, which
+// receives it.
+func (g *Guard) exitOf(p *plan, c host.Config, q query, source netip.Addr) doctor.Result {
+	const routes = "advertise a route to it: see docs/routes.md"
+	s := p.targets[source]
+	switch {
+	case s == nil:
+		return fails("fails: no running container has the source address", "weft ps --all")
+	case s.client:
+		return fails("does not use the mesh, which has no route to that address", routes)
+	}
+	from, err := g.sourceAddr(s.netNS, q.Target)
+	from, _ = g.o.IPv6.IPv4(from)
+	to := netip.AddrPortFrom(q.Target, q.Port)
+	switch {
+	case errors.Is(err, syscall.ENETUNREACH), errors.Is(err, syscall.EADDRNOTAVAIL):
+		return fails("fails: the source has no route to that address", "give it a default route, or "+routes)
+	case err != nil:
+		return unknown(fmt.Sprintf("the source's routes are unreadable: %v", err))
+	case p.targets[from] == nil || p.targets[from].key != s.key:
+		return allowed(fmt.Sprintf("leaves from %v, outside the mesh, so weft does not filter it; "+
+			"other firewalls were not checked", from))
+	case c.Node.Enabled:
+		return doctor.Result{}
+	case slices.Contains(c.DNS, to), q.Target == host.Gateway && int(q.Port) == c.CatalogPort && q.Proto == access.TCP:
+		return allowed("is allowed: it is a service of weft")
+	}
+	return fails("is denied: only nodes forward from the mesh to other addresses", routes)
+}
+
+// explainOutside asks the hosts of the sources about a target outside the mesh, and follows a Service to its endpoints.
+func (g *Guard) explainOutside(ctx context.Context, p *plan, st *mesh.State, c connection) (out []doctor.Result) {
+	c.Outside = true
+	origins := g.origins(ctx, p, st, c.query)
+	results := make([]doctor.Result, len(origins))
+	var service workload.Service
+	var translated []end
+	for i, o := range origins {
+		s := o.verdict.source(i)
+		switch {
+		case o.host.ID.IsZero():
+			results[i] = fails("does not use the mesh: neither address is on it", "weft ps --all")
+		case o.err != nil:
+			results[i] = o.silent(st)
+		case o.verdict.old:
+			results[i] = unknown("the source's host runs an older release")
+		case s.Exit.Text != "":
+			results[i] = doctor.Result{OK: s.Exit.OK, Text: shorten(s.Exit.Text), Try: shorten(s.Exit.Try)}
+		case o.verdict.Service.Name != "" && len(o.verdict.Service.Backends) == 0:
+			results[i] = fails("fails: the Service "+shorten(o.verdict.Service.Name)+
+				" has no ready endpoint for that port", "check the Service's ports and its pods")
+		case o.verdict.Service.Name != "" && !c.Backend:
+			service, translated = o.verdict.Service, append(translated, c.sources[i])
+			continue
+		default:
+			results[i] = byPolicies(allowed("is allowed to leave the node: no NetworkPolicy restricts it"), "",
+				s.Egress[c.families[0]], ruling{})
+		}
+		if results[i].Host = nickname(st, g.o.Self); !o.host.ID.IsZero() {
+			results[i].Host = nickname(st, o.host.ID)
+		}
+	}
+	out = c.describe(results, c.families[0])
+	if len(translated) > 0 {
+		c.sources, c.Outside = translated, false
+		out = append(out, g.explainService(ctx, p, st, c, service)...)
+	}
+	return out
+}
+
+// explainService explains the connections to the endpoints of a Kubernetes Service.
+func (g *Guard) explainService(
+	ctx context.Context, p *plan, st *mesh.State, c connection, s workload.Service,
+) []doctor.Result {
+	c.target, c.Backend = "Service "+shorten(s.Name), true
+	var targets []end
+	for _, b := range s.Backends {
+		targets = append(targets, g.endAt(p, st, b.Addr()))
+	}
+	return g.explainEach(ctx, p, st, c, targets, func(c *connection, i int) { c.Port = s.Backends[i].Port() })
+}

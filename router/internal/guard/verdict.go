@@ -1,0 +1,221 @@
+package guard
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"weft/host"
+	"weft/internal/workload"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/doctor"
+)
+
+// MethodExplain is the RPC that asks a host how it treats a connection to or from one of its workloads. Its request
+// and reply are a query and a verdict, as JSON.
+const MethodExplain = "access.explain"
+
+// query describes connections. Addresses on the mesh are IPv4, and stand for their IPv6 twins too.
+type query struct {
+	Sources []netip.Addr
+	Target  netip.Addr
+	Proto   uint8
+	Port    uint16
+	Outside bool `json:",omitempty"` // the target is not on the mesh, and no route to it is advertised
+	Backend bool `json:",omitempty"` // it is an endpoint of a Kubernetes Service, and so is not translated again
+}
+
+type verdict struct {
+	Subnet  netip.Prefix // of the target; invalid if no running container has the address
+	Guarded bool         // the target has access rules
+	Rules   string       // as written, shortened
+	Closed  string       // why everything is denied, whatever the rules say
+	Allowed []string     // the rule that allows each source, or ""
+	// Denied has the sources, by index, that the network policies of this host's pods deny over IPv4.
+	Denied map[int]policyDenial `json:",omitempty"`
+	// Routes has a result for each source if the target is outside the mesh, and a host advertises a route to it.
+	Routes []doctor.Result `json:",omitempty"`
+	Via    peer.ID         `json:",omitzero"` // the gateway of that route, if it is another host
+	// HostLocal means that such a target is on this host or one of its local bridges, where routes never lead.
+	HostLocal bool `json:",omitempty"`
+
+	// Release 0.4.0 and earlier omit the remaining fields.
+	Sources []sourceVerdict  `json:",omitempty"`
+	IPv6    bool             `json:",omitempty"` // the target is dual-stack
+	Node    bool             `json:",omitempty"` // the host is in node mode
+	Own     []netip.Prefix   `json:",omitempty"` // the mesh addresses of the host's own processes
+	Service workload.Service `json:",omitzero"`  // to which this node translates a target outside the mesh
+
+	old bool // the reply lacked those fields
+}
+
+// The address families, as indexes.
+const ipv4, ipv6 = 0, 1
+
+// sourceVerdict is the part of a verdict about one source.
+type sourceVerdict struct {
+	Subnet netip.Prefix // invalid unless the source runs on this host
+	IPv6   bool         `json:",omitempty"` // it is dual-stack
+	Client bool         `json:",omitempty"` // it is a WireGuard client
+	// Egress and Ingress are the rulings of this host's network policies, by family.
+	Egress, Ingress [2]ruling
+	// Exit is what becomes of its connection to a target outside the mesh, unless that is up to Egress or Service.
+	Exit doctor.Result `json:",omitzero"`
+}
+
+// ruling is how the network policies of a pod judge a connection. It is zero if none isolates the pod.
+type ruling struct {
+	Denied   bool   `json:",omitempty"`
+	Policies string `json:",omitempty"` // the one that allows it, or all that isolate the pod
+}
+
+// policyDenial names the Kubernetes network policies that isolate a pod, if none of them allows a connection.
+type policyDenial struct {
+	Egress   bool   `json:",omitempty"` // the pod is the source
+	Policies string `json:",omitempty"`
+}
+
+const (
+	maxExplained   = 32 // sources, and targets
+	maxText        = 300
+	explainTimeout = 5 * time.Second
+)
+
+// HandleExplain answers MethodExplain.
+func (g *Guard) HandleExplain(ctx context.Context, _ peer.ID, body []byte) ([]byte, error) {
+	var q query
+	if err := json.Unmarshal(body, &q); err != nil {
+		return nil, fmt.Errorf("parse request: %w", err)
+	}
+	if len(q.Sources) > maxExplained {
+		return nil, fmt.Errorf("more than %d sources", maxExplained)
+	}
+	return json.Marshal(g.judge(ctx, g.plan.Load(), q))
+}
+
+// judge returns the verdict of the access rules.
+func (p *plan) judge(q query) verdict {
+	v := verdict{Allowed: make([]string, len(q.Sources)), Sources: make([]sourceVerdict, len(q.Sources))}
+	for i, source := range q.Sources {
+		if s := p.targets[source]; s != nil {
+			v.Sources[i] = sourceVerdict{Subnet: s.subnet, IPv6: s.dualStack, Client: s.client}
+		}
+	}
+	t := p.targets[q.Target]
+	if t == nil {
+		return v
+	}
+	v.Subnet, v.IPv6, v.Guarded, v.Rules = t.subnet, t.dualStack, t.Restricted(), shorten(t.Rules)
+	if v.Closed, _ = t.closedBecause(); v.Closed != "" {
+		return v
+	}
+	for i, source := range q.Sources {
+		rule, _ := t.rules.Match(t.resolve, source, q.Proto, q.Port)
+		v.Allowed[i] = rule.Text
+	}
+	return v
+}
+
+// judge returns this host's whole verdict.
+func (g *Guard) judge(ctx context.Context, p *plan, q query) verdict {
+	v := p.judge(q)
+	g.judgeRoutes(q, &v)
+	if g.o.Host == nil {
+		return v
+	}
+	c := g.o.Host()
+	node := c.Node.Addr
+	if v.Node, v.Own = c.Node.Enabled, c.Exposure.Addrs; node.IsValid() {
+		v.Own = []netip.Prefix{node}
+		if q.Target == node.Addr() {
+			v.Subnet, v.IPv6 = node.Masked(), c.IPv6.IsValid()
+		}
+	}
+	for i, source := range q.Sources {
+		if source == node.Addr() {
+			v.Sources[i].Subnet, v.Sources[i].IPv6 = node.Masked(), c.IPv6.IsValid()
+		} else if q.Target != node.Addr() {
+			v.judgePolicies(c, q, i)
+		}
+	}
+	if q.Outside {
+		g.judgeExits(ctx, p, c, q, &v)
+	}
+	return v
+}
+
+// judgePolicies adds the rulings of the network policies for one source.
+func (v *verdict) judgePolicies(c host.Config, q query, i int) {
+	twin := func(a netip.Addr) netip.Addr { return cmp.Or(c.IPv6.Addr(a), a) }
+	s, source := &v.Sources[i], q.Sources[i]
+	for family, ends := range [][2]netip.Addr{ipv4: {source, q.Target}, ipv6: {twin(source), twin(q.Target)}} {
+		egress, ingress := c.Policy.Decide(ends[0], ends[1], c.IPv6, q.Proto, q.Port)
+		s.Egress[family], s.Ingress[family] = rulingOf(egress), rulingOf(ingress)
+	}
+	if by, denied := c.Policy.Denies(source, q.Target, q.Proto, q.Port); denied {
+		if v.Denied == nil {
+			v.Denied = map[int]policyDenial{}
+		}
+		v.Denied[i] = policyDenial{by.Egress, shorten(strings.Join(by.Policies, ", "))}
+	}
+}
+
+func rulingOf(d host.PolicyDecision) ruling {
+	return ruling{d.Denied, shorten(cmp.Or(d.By, strings.Join(d.Filter.Policies, ", ")))}
+}
+
+// verdictOf returns the verdict of a host, which may be this one. Its Allowed and Sources are complete.
+func (g *Guard) verdictOf(ctx context.Context, p *plan, h mesh.Host, q query) (verdict, error) {
+	if h.Self {
+		return g.judge(ctx, p, q), nil
+	}
+	return g.ask(ctx, h.ID, q)
+}
+
+func (g *Guard) ask(ctx context.Context, to peer.ID, q query) (v verdict, err error) {
+	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
+	defer cancel()
+	body, err := json.Marshal(q)
+	if err == nil {
+		body, err = g.o.Call(ctx, to, MethodExplain, body)
+	}
+	if err == nil {
+		err = json.Unmarshal(body, &v)
+	}
+	if err != nil {
+		return v, err
+	}
+	if v.old = len(v.Sources) == 0; v.old {
+		v.Sources = make([]sourceVerdict, len(q.Sources))
+		for i := range v.Sources {
+			if d, denied := v.Denied[i]; denied && d.Egress {
+				v.Sources[i].Egress[ipv4] = ruling{true, d.Policies}
+			} else if denied {
+				v.Sources[i].Ingress[ipv4] = ruling{true, d.Policies}
+			}
+		}
+	}
+	if len(v.Allowed) != len(q.Sources) || len(v.Sources) != len(q.Sources) {
+		err = errors.New("malformed reply")
+	}
+	return v, err
+}
+
+// isNode reports whether an address is that of the node that gave the verdict.
+func (v verdict) isNode(a netip.Addr) bool {
+	return v.Node && slices.ContainsFunc(v.Own, func(own netip.Prefix) bool { return own.Addr() == a })
+}
+
+func shorten(s string) string {
+	if len(s) > maxText {
+		return strings.ToValidUTF8(s[:maxText], "") + "…"
+	}
+	return s
+}
