@@ -51,7 +51,7 @@ func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 	}
 	b.quota = 0
 	if n := b.answer(t.Context()); n != 3 {
-		t.Errorf("%d sources are answered that have a third of a batch each", n)
+		t.Errorf("answered %d sources that each sent a third of a batch", n)
 	}
 	// Once the queue has drained, a quota of zero is raised immediately, and an idle socket restores the full quota.
 	b.fairness()
@@ -128,7 +128,7 @@ func TestMixedBatch(t *testing.T) {
 			t.Errorf("question %d: %s, want %s", m.Id, got, want[m.Id])
 		}
 		if b.out[i].hdr.Name != b.in[m.Id].hdr.Name {
-			t.Errorf("the reply to question %d goes to somebody else", m.Id)
+			t.Errorf("the reply to query %d was sent to the wrong client", m.Id)
 		}
 	}
 	if c := s.Counters(); c.Refused != 5 || c.Malformed != 6 || c.Forwarded != 5 || c.Queries != uint64(len(want))+c.Forwarded {
@@ -215,10 +215,10 @@ func TestAnswersAllocateNothing(t *testing.T) {
 		q, buf := new(query), make([]byte, 0, maxUDP)
 		if n := testing.AllocsPerRun(100, func() {
 			if !q.parse(packet) {
-				t.Fatal("not parsed")
+				t.Fatal("the query was not parsed")
 			}
 			if _, _, ok := table.answer(buf[:0], q, 1); !ok {
-				t.Fatal("not answered")
+				t.Fatal("the query was not answered")
 			}
 		}); n != 0 {
 			t.Errorf("%s: %v allocations", c.name, n)

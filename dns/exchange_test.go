@@ -60,7 +60,7 @@ func TestUpstreamIDsAndPortsAreUnpredictable(t *testing.T) {
 	}
 	for what, xs := range different {
 		if len(xs) < n*3/4 {
-			t.Errorf("%d different %s in %d questions", len(xs), what, n)
+			t.Errorf("only %d distinct %s in %d queries", len(xs), what, n)
 		}
 	}
 }

@@ -77,7 +77,7 @@ func interceptClient(t *testing.T, s *Server, engine netip.AddrPort, source Clie
 				t.Errorf("Intercept: %v", err)
 			}
 		case <-time.After(30 * time.Second):
-			t.Error("Intercept does not end")
+			t.Error("Intercept did not return")
 		}
 	}
 	t.Cleanup(stop)
@@ -125,7 +125,7 @@ func servingBoth(t *testing.T, f func(q *miekg.Msg) *miekg.Msg) netip.AddrPort {
 		t.Cleanup(func() { srv.Shutdown(); <-done })
 		return addr
 	}
-	t.Fatal("no port is free for both")
+	t.Fatal("found no port that is free for both TCP and UDP")
 	return netip.AddrPort{}
 }
 

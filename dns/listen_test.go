@@ -48,7 +48,7 @@ func TestSetListenReplacesListeners(t *testing.T) {
 	}
 	// The second listener's port is free again, for both UDP and TCP.
 	if err := s.SetListen([]netip.AddrPort{one, both[1]}); err != nil || !slices.Equal(s.Listening(), both) {
-		t.Errorf("bound anew: %v, listening on %v", err, s.Listening())
+		t.Errorf("SetListen after removing the address = %v, listening on %v; want it bound again", err, s.Listening())
 	}
 	if err := s.SetListen(nil); err != nil || len(s.Listening()) != 0 {
 		t.Errorf("nothing: %v, listening on %v", err, s.Listening())
@@ -145,7 +145,7 @@ func TestListenBeforeRunAndAfter(t *testing.T) {
 	}
 	stop := run(t, s)
 	if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
-		t.Errorf("asked before Run: %v %v", m, err)
+		t.Errorf("a query sent before Run got %v, %v; want an answer", m, err)
 	}
 	stop()
 	if len(s.Listening()) != 0 {
@@ -155,7 +155,7 @@ func TestListenBeforeRunAndAfter(t *testing.T) {
 		t.Errorf("SetListen after Run: %v", err)
 	}
 	if err := s.Run(context.Background()); err == nil {
-		t.Error("runs twice")
+		t.Error("a second Run succeeded, want an error")
 	}
 }
 

@@ -24,7 +24,7 @@ func TestForwardingLoopIsDetected(t *testing.T) {
 		t.Errorf("%v", m)
 	}
 	if one.Counters().Forwarded > 30 || two.Counters().Forwarded > 30 {
-		t.Errorf("went round: %+v %+v", one.Counters(), two.Counters())
+		t.Errorf("the query looped between the servers: %+v %+v", one.Counters(), two.Counters())
 	}
 	// One server's probe comes back to it and reveals the loop. From then on, that server has no upstream.
 	found := func() (n int) {
@@ -39,7 +39,7 @@ func TestForwardingLoopIsDetected(t *testing.T) {
 	}
 	await(t, "the loop is found", func() bool { return found() > 0 })
 	if m := ask(t, "udp", oneAddr.String(), question("other.", miekg.TypeA)); m.Rcode != miekg.RcodeNameError {
-		t.Errorf("with nobody to ask: %v", m)
+		t.Errorf("unexpected reply without a usable upstream server: %v", m)
 	}
 }
 
@@ -80,11 +80,11 @@ func TestTransientForwardingLoop(t *testing.T) {
 	await(t, "it was probed", func() bool { p := knownLoops(s)[probeTarget{".", up}]; return !p.inFlight && time.Now().Before(p.due) })
 	asksUs.Store(true)
 	if m := ask(t, "udp", addr, question("other.example.com.", miekg.TypeA)); m.Rcode != miekg.RcodeServerFailure {
-		t.Errorf("in a loop: %v", m)
+		t.Errorf("unexpected reply with a forwarding loop: %v", m)
 	}
 	await(t, "the loop is found", func() bool { return knownLoops(s)[probeTarget{".", up}].isLoop })
 	if m := ask(t, "udp", addr, question("other.", miekg.TypeA)); m.Rcode != miekg.RcodeNameError {
-		t.Errorf("with nobody to ask: %v", m)
+		t.Errorf("unexpected reply without a usable upstream server: %v", m)
 	}
 	asksUs.Store(false)
 	await(t, "the probe ends", func() bool { return !knownLoops(s)[probeTarget{".", up}].inFlight })
@@ -120,7 +120,7 @@ func TestForwardingLoopInSplitDomain(t *testing.T) {
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}, Forward: map[string][]netip.AddrPort{"Corp.example": {up}}, FallbackTimeout: 300 * time.Millisecond})
 	to.Store(&addr)
 	if m := ask(t, "udp", addr, question("a.corp.example.", miekg.TypeA)); m.Rcode != miekg.RcodeServerFailure {
-		t.Errorf("in a loop: %v", m)
+		t.Errorf("unexpected reply with a forwarding loop: %v", m)
 	}
 	await(t, "the loop is found", func() bool { return knownLoops(s)[probeTarget{"corp.example.", up}].isLoop })
 	if m := ask(t, "udp", addr, question("www.example.", miekg.TypeA)); len(m.Answer) != 1 {
@@ -160,7 +160,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	isLoop := func() bool { return l.known[probeTarget{".", answers}].isLoop }
 	l.known[probeTarget{".", answers}].isLoop = true
 	if l.probe(over, probeTarget{".", answers}); !isLoop() {
-		t.Error("a loop has ended with a lost probe")
+		t.Error("a lost probe cleared the loop verdict")
 	}
 	fails := probeTarget{".", serving(t, func(q *miekg.Msg) *miekg.Msg {
 		return new(miekg.Msg).SetRcode(q, miekg.RcodeServerFailure)
@@ -170,7 +170,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 		t.Error("SERVFAIL from a server that skips this one ended the loop")
 	}
 	if l.probe(t.Context(), probeTarget{".", answers}); isLoop() {
-		t.Error("the server answers, and is a loop")
+		t.Error("a server that answers is still marked as a loop")
 	}
 	for a, want := range map[string]bool{"127.0.0.53": true, "10.0.0.1": true, "100.100.100.100": true, "fe80::1%lo": true,
 		"fd00::1": true, "198.51.100.1": false, "2001:db8::1": false} {

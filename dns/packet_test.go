@@ -104,7 +104,7 @@ func FuzzPacket(f *testing.F) {
 		for client.out.Len() > 0 {
 			p, err := readMessage(&client.out, nil)
 			if err != nil {
-				t.Fatalf("%x: half a reply: %v", packet, err)
+				t.Fatalf("%x: incomplete reply: %v", packet, err)
 			}
 			if len(p) > 1 && binary.BigEndian.Uint16(p) == sentinel.Id {
 				next = true
@@ -113,7 +113,7 @@ func FuzzPacket(f *testing.F) {
 			replies = append(replies, p)
 		}
 		if !next {
-			t.Fatalf("%x: no reply to the next question", packet)
+			t.Fatalf("%x: no reply to the next query", packet)
 		}
 		checkPacket(t, packet, replies, false)
 

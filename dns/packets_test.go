@@ -38,7 +38,7 @@ func TestPendingUDPQueriesAreLimited(t *testing.T) {
 			sent++
 		}
 		if got := p.pending.Open(); got != want || int(s.Counters().Shed) != sent-want {
-			t.Errorf("of %d packets from %d clients %d are in hand, and %d were dropped", sent, i+1, got, s.Counters().Shed)
+			t.Errorf("of %d packets from %d clients, %d are pending and %d were dropped", sent, i+1, got, s.Counters().Shed)
 		}
 	}
 	cancel()

@@ -65,7 +65,7 @@ func TestPick(t *testing.T) {
 			for _, p := range table.pick(nil, es, client, most) {
 				r, is := left[es[p.at].data]
 				if !is {
-					t.Fatalf("%+v is picked, again or of what is to be left out", es[p.at])
+					t.Fatalf("picked %+v, which is a duplicate or excluded", es[p.at])
 				}
 				delete(left, es[p.at].data)
 				got = append(got, r)
@@ -198,10 +198,10 @@ func BenchmarkService(b *testing.B) {
 				q, buf := new(query), make([]byte, 0, maxUDP)
 				for b.Loop() {
 					if !q.parse(packet) {
-						b.Fatal("not parsed")
+						b.Fatal("the query was not parsed")
 					}
 					if reply, _, ok := table.answer(buf, q, 1); !ok || reply[7] == 0 {
-						b.Fatal("not answered")
+						b.Fatal("the query was not answered")
 					}
 				}
 			})

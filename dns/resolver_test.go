@@ -123,14 +123,14 @@ func TestCache(t *testing.T) {
 		t.Errorf("%d entries of %d bytes", c.entries.Len(), c.bytes)
 	}
 	if !c.entries.Contains(keyOf(question("n0.", miekg.TypeA))) || c.entries.Contains(keyOf(question("n1.", miekg.TypeA))) {
-		t.Error("it is not the one asked for least recently that goes")
+		t.Error("the cache did not evict the least recently used entry")
 	}
 	if m, _, _ := c.get(keyOf(question("n0.", miekg.TypeA)), time.Now().Add(stale+2*time.Minute)); m != nil {
-		t.Error("kept for ever")
+		t.Error("the cache entry never expired")
 	}
 	c.clear()
 	if m, _, _ := c.get(keyOf(question("n0.", miekg.TypeA)), time.Now()); m != nil || c.bytes != 0 {
-		t.Error("cleared, and still there")
+		t.Error("the entry is still cached after the cache was cleared")
 	}
 }
 
@@ -199,7 +199,7 @@ func TestCachedAnswers(t *testing.T) {
 		}
 	}
 	if n := asked.Load(); n != 1 {
-		t.Errorf("asked upstream %d times for one name", n)
+		t.Errorf("sent %d upstream queries for one name", n)
 	}
 	// The entry has expired and upstream is silent, so the stale answer is served. Once upstream is
 	// back, its answer is served.
@@ -270,7 +270,7 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 			}
 		}
 		if got := asked.Load(); got != n {
-			t.Errorf("%s: asked upstream %d times again", miekg.RcodeToString[code], got-n)
+			t.Errorf("%s: sent %d more upstream queries", miekg.RcodeToString[code], got-n)
 		}
 		if m := ask(t, "udp", addr, kept); len(m.Answer) != 1 || m.Answer[0].Header().Ttl != staleTTL {
 			t.Errorf("%s, and a stale answer is there: %v", miekg.RcodeToString[code], m)
@@ -278,7 +278,7 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 		since(0)
 		n = asked.Load()
 		if ask(t, "udp", addr, broken); asked.Load() == n {
-			t.Errorf("%s: remembered for ever", miekg.RcodeToString[code])
+			t.Errorf("%s: the cached failure never expired", miekg.RcodeToString[code])
 		}
 		// The entry is about to expire and its prefetch fails. It is prefetched again anyway.
 		for range 2 {
@@ -332,7 +332,7 @@ func TestSplitDomainsAndRebinding(t *testing.T) {
 		}
 	}
 	if _, err := New(Options{Forward: map[string][]netip.AddrPort{"a..b": {corp}}}); err == nil {
-		t.Error("a domain that can not be was taken")
+		t.Error("accepted an invalid domain")
 	}
 }
 
@@ -500,7 +500,7 @@ func await(t *testing.T, what string, ok func() bool) {
 		select {
 		case <-tick.C:
 		case <-deadline:
-			t.Fatalf("waited in vain until %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }

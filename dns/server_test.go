@@ -103,7 +103,7 @@ func run(t testing.TB, s *Server) (stop func()) {
 				t.Errorf("Run: %v", err)
 			}
 		case <-time.After(30 * time.Second):
-			t.Error("Run does not end")
+			t.Error("Run did not return")
 		}
 	}
 	t.Cleanup(stop)
@@ -302,7 +302,7 @@ func TestUnsupportedMessages(t *testing.T) {
 	q = question("web.weft.local.", miekg.TypeA)
 	q.Question = append(q.Question, q.Question[0])
 	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeFormatError {
-		t.Errorf("two questions: %v", m)
+		t.Errorf("unexpected reply to a query with two questions: %v", m)
 	}
 	if c := s.Counters(); c.Malformed != 3 || c.Queries != 1 {
 		t.Errorf("counters %+v", c)
@@ -312,7 +312,7 @@ func TestUnsupportedMessages(t *testing.T) {
 func TestEDNS(t *testing.T) {
 	_, addr := start(t, Options{})
 	if m := ask(t, "udp", addr, question("db.weft.local.", miekg.TypeA)); m.IsEdns0() != nil {
-		t.Errorf("EDNS unasked: %v", m)
+		t.Errorf("the reply to a query without EDNS has EDNS: %v", m)
 	}
 	q := question("db.weft.local.", miekg.TypeA).SetEdns0(4096, true)
 	q.IsEdns0().Option = []miekg.EDNS0{
@@ -373,11 +373,11 @@ func TestShuffledWithinRank(t *testing.T) {
 		m := ask(t, "tcp", addr, question("many.weft.local.", miekg.TypeA))
 		firsts[m.Answer[0].String()] = true
 		if got := tell(ask(t, "udp", addr, question("web.weft.local.", miekg.TypeA))); !strings.HasSuffix(got, "10.32.0.1 web.weft.local. A 10.40.0.1") {
-			t.Fatalf("the near one is not the first: %s", got)
+			t.Fatalf("the nearest address is not first: %s", got)
 		}
 	}
 	if len(firsts) < 2 {
-		t.Error("always the same order")
+		t.Error("the answers were never shuffled")
 	}
 }
 
@@ -440,7 +440,7 @@ func TestUnauthorizedClientsAreRefused(t *testing.T) {
 		defer c.Close()
 		c.SetDeadline(time.Now().Add(time.Second)) // shorter than the timeout for the first query
 		if n, err := c.Read(make([]byte, 1)); n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Fatalf("a stranger's connection stays: %v", err)
+			t.Fatalf("the connection of an unauthorized client was not closed: %v", err)
 		}
 		if got := s.Counters().Refused; got != 2+i {
 			t.Errorf("%d were refused", got)
@@ -448,7 +448,7 @@ func TestUnauthorizedClientsAreRefused(t *testing.T) {
 	}
 	d := miekg.Client{Net: "tcp", Timeout: 30 * time.Second, Dialer: &net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(friend, 0))}}
 	if m, _, err := d.Exchange(question("db.weft.local.", miekg.TypeA), addr); err != nil || m.Rcode != miekg.RcodeSuccess {
-		t.Errorf("who may ask, beside strangers: %v, %v", m, err)
+		t.Errorf("an authorized client got %v, %v; want an answer despite unauthorized ones", m, err)
 	}
 }
 

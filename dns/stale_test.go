@@ -74,13 +74,13 @@ func TestStaleAnswersAreImmediateDuringOutage(t *testing.T) {
 		ask(0) // this query refreshes the entry for the next one
 		synctest.Wait()
 		if ttl, took := ask(0); ttl != 60 || took != 0 {
-			t.Errorf("they answer again: TTL %d after %v", ttl, took)
+			t.Errorf("after the upstream servers recovered: TTL %d after %v", ttl, took)
 		}
 		// Upstream works again, so a slow answer is now waited for.
 		time.Sleep(time.Hour)
 		dead.Store(true)
 		if ttl, took := ask(0); took != staleDelay || ttl != staleTTL {
-			t.Errorf("silent anew: TTL %d after %v", ttl, took)
+			t.Errorf("after the upstream servers failed again: TTL %d after %v", ttl, took)
 		}
 	})
 }

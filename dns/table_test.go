@@ -141,7 +141,7 @@ func TestInvalidRecordsAreRejected(t *testing.T) {
 		{Name: "*.example.com", Addr: one},
 	} {
 		if e.Add(r) == nil {
-			t.Errorf("%+v was taken", r)
+			t.Errorf("accepted the invalid record %+v", r)
 		}
 	}
 	if err := e.Add(Record{Name: "*.weft.local", Addr: one}); err != nil {
@@ -285,7 +285,7 @@ func TestTooManyHosts(t *testing.T) {
 	}
 	other.Host = "one more"
 	if err := e.Add(other); err == nil {
-		t.Error("one host too many was taken")
+		t.Error("accepted a host beyond the limit")
 	}
 	e.SetHost(other.Host, HostState{Hidden: true})
 	table := e.Done()
@@ -369,7 +369,7 @@ func TestIncrementalEditsMatchRebuild(t *testing.T) {
 			}
 			table.names.all(func(name string, _ *node) {
 				if fresh.names.get([]byte(name)) == nil {
-					t.Fatalf("%s is left", fromWire(name))
+					t.Fatalf("%s was not removed", fromWire(name))
 				}
 			})
 			maps.DeleteFunc(shown, func(_, r Record) bool { return hidden && r.Host == "h2" })
@@ -408,7 +408,7 @@ func TestEmptyNonTerminalsExist(t *testing.T) {
 	})
 	inner := []byte(toWire("4.1.32.10.in-addr.arpa."))
 	if table.names.get([]byte(toWire("32.10.in-addr.arpa."))) == nil || string(inner[table.zoneOf(inner):]) != toWire("1.32.10.in-addr.arpa.") {
-		t.Error("the inner zone hangs in the air")
+		t.Error("the inner zone is not linked to its parent")
 	}
 }
 
@@ -428,13 +428,13 @@ func TestIDNameIsCanonicalOnlyAsLastResort(t *testing.T) {
 		t.Errorf("back lead %q, want %q", got, want)
 	}
 	if len(tab.At("c1.web.weft.local.")) != 1 {
-		t.Error("the ID does not lead to the container")
+		t.Error("the ID does not resolve to the container")
 	}
 	e := tab.Edit()
 	for _, r := range rs {
 		e.Remove(r)
 	}
 	if tab = e.Done(); tab.names.get([]byte(toWire(reverseOf(addr)))) != nil {
-		t.Errorf("%q is left", back())
+		t.Errorf("%q was not removed", back())
 	}
 }

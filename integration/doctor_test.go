@@ -103,7 +103,7 @@ func TestDoctorFindsCauses(t *testing.T) {
 	t.Run("a firewall on the remote host", func(t *testing.T) {
 		sh(t, h, `nft 'add table inet filter; add chain inet filter transit { type filter hook forward priority 0; policy drop; }'`)
 		finds(t, hs[0], []string{"b"}, "host2", "firewall", "dropped by chain transit of table inet filter", "nft 'insert rule")
-		typeWhatItSays(t, hs[0], h, "firewall", "b")
+		runDoctorAdvice(t, hs[0], h, "firewall", "b")
 		healthy(t, hs[0], "b")
 		a.eventuallyPings(t, b.addr, 1)
 	})
@@ -167,8 +167,8 @@ func TestDoctorFindsCauses(t *testing.T) {
 	})
 }
 
-// typeWhatItSays runs doctor on the host from, and then runs the commands that it suggests for the host at.
-func typeWhatItSays(t *testing.T, from, at *netlab.Host, check string, args ...string) {
+// runDoctorAdvice runs doctor on the host from, and then runs the commands that it suggests for the host at.
+func runDoctorAdvice(t *testing.T, from, at *netlab.Host, check string, args ...string) {
 	t.Helper()
 	d, text := doctor(t, from, args...)
 	typed := false
@@ -225,7 +225,7 @@ func TestDoctorFindsBlockedUDP(t *testing.T) {
 	launchMesh(t, hs)
 	finds(t, hs[0], nil, "host1", "udp", "UDP to host2 is blocked", "open UDP port 6783 here and 6783 on host2")
 	finds(t, hs[0], []string{"host2"}, "host2", "firewall", "chain in of table inet site (nftables) may drop packets to UDP port 6783", "udp dport 6783 accept")
-	typeWhatItSays(t, hs[0], hs[1], "firewall", "host2")
+	runDoctorAdvice(t, hs[0], hs[1], "firewall", "host2")
 	if d, shown := doctor(t, hs[0], "host2"); slices.Contains(d.wrong(), "host2 firewall") {
 		t.Errorf("the port is open, but doctor still reports the firewall:\n%s", shown)
 	}
@@ -255,7 +255,7 @@ func TestDoctorOnDockerHosts(t *testing.T) {
 
 	docker(t, hs[0], "run", "-d", "--stop-timeout", "0", "--name", "plain", "--dns", "192.0.2.53", "busybox", "sleep", "1000")
 	finds(t, hs[0], []string{"plain"}, "host1", "container", "plain is not on the mesh", "weft attach plain")
-	typeWhatItSays(t, hs[0], hs[0], "container", "plain")
+	runDoctorAdvice(t, hs[0], hs[0], "container", "plain")
 	finds(t, hs[0], []string{"plain"}, "host1", "names", "its DNS server 192.0.2.53 does not answer", "docker run --network weft")
 	docker(t, hs[0], "stop", "plain")
 	finds(t, hs[0], []string{"plain"}, "host1", "container", "plain is not running", "docker start plain")

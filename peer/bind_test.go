@@ -72,7 +72,7 @@ func next(t *testing.T, got <-chan received) received {
 	case r := <-got:
 		return r
 	case <-time.After(10 * time.Second):
-		t.Fatal("nothing arrives")
+		t.Fatal("no packet arrived")
 		return received{}
 	}
 }
@@ -224,7 +224,7 @@ func TestBindRepliesFromDestinationAddress(t *testing.T) {
 		answer := func() netip.AddrPort {
 			t.Helper()
 			if err := b.Send([][]byte{[]byte("answer"), []byte("answer")}, asked.from); err != nil {
-				t.Fatalf("answer a question to %v: %v", at, err)
+				t.Fatalf("reply to a request for %v: %v", at, err)
 			}
 			var from netip.AddrPort
 			for range 2 {
@@ -232,7 +232,7 @@ func TestBindRepliesFromDestinationAddress(t *testing.T) {
 				peer.SetReadDeadline(time.Now().Add(10 * time.Second))
 				n, f, err := peer.ReadFromUDPAddrPort(buf)
 				if err != nil || string(buf[:n]) != "answer" {
-					t.Fatalf("the answer to a question to %v: %q, %v", at, buf[:n], err)
+					t.Fatalf("unexpected reply to a request for %v: %q, %v", at, buf[:n], err)
 				}
 				from = unmapped(f)
 			}

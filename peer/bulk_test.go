@@ -66,7 +66,7 @@ func exchange(t *testing.T, c net.Conn, text []byte) {
 	})
 	got := make([]byte, len(text))
 	if _, err := io.ReadFull(c, got); err != nil || !bytes.Equal(got, text) {
-		t.Errorf("another text arrives: %v", err)
+		t.Errorf("the received data differs from what was sent: %v", err)
 	}
 }
 

@@ -21,20 +21,20 @@ func TestRemove(t *testing.T) {
 	for range 2 {
 		h.must("remove", func() error { return d.Remove(t.Context()) })
 		if p.alive() {
-			t.Error("the device process lives")
+			t.Error("the device process is still running")
 		}
 		if err := unix.Kill(p.pid, 0); err == nil {
 			t.Error("the device process is a zombie")
 		}
 		h.must("look", func() error {
 			if _, err := net.InterfaceByName("weftwg"); err == nil {
-				t.Error("the link is there")
+				t.Error("the link still exists")
 			}
 			if _, err := os.Stat(socketPath("weftwg")); err == nil {
-				t.Error("the socket is there")
+				t.Error("the socket still exists")
 			}
 			if _, err := os.Stat(pidPath(h.runDir)); err == nil {
-				t.Error("the pid file is there")
+				t.Error("the PID file still exists")
 			}
 			return nil
 		})
@@ -56,10 +56,10 @@ func TestRemoveOffline(t *testing.T) {
 		h.must("remove", func() error { return Remove(t.Context(), h.options()) })
 		h.must("look", func() error {
 			if _, err := net.InterfaceByName("weftwg"); err == nil {
-				t.Error("the link is there")
+				t.Error("the link still exists")
 			}
 			if _, err := os.Stat(socketPath("weftwg")); err == nil {
-				t.Error("the socket is there")
+				t.Error("the socket still exists")
 			}
 			return nil
 		})
@@ -69,7 +69,7 @@ func TestRemoveOffline(t *testing.T) {
 	p := mustProcess(t, h)
 	remove()
 	if p.alive() {
-		t.Error("the device process lives")
+		t.Error("the device process is still running")
 	}
 	h.open().Close()
 	p = mustProcess(t, h)

@@ -30,10 +30,10 @@ func TestIdentityFile(t *testing.T) {
 		t.Error("the second load gives another identity")
 	}
 	if a.ID() != IDOf(a.Public()) || !ed25519.Verify(b.Public(), []byte("m"), a.Sign([]byte("m"))) {
-		t.Error("ID or signature do not fit the public key")
+		t.Error("the ID or the signature does not match the public key")
 	}
 	if a.WireGuardPublic() != a.WireGuardPrivate().public() || a.JoinPublic() != a.JoinPrivate().public() || a.WireGuardPublic() == a.JoinPublic() {
-		t.Error("the X25519 keys do not fit one another")
+		t.Error("the X25519 private and public keys do not match")
 	}
 	for path, want := range map[string]os.FileMode{dir: 0o700, filepath.Join(dir, "identity"): 0o600} {
 		if st, err := os.Stat(path); err != nil || st.Mode().Perm() != want {
@@ -205,7 +205,7 @@ func FuzzIdentityFile(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		id, err := parseIdentity(b)
 		if err == nil && !bytes.Equal(id.encode(), b) {
-			t.Errorf("accepted, but written otherwise: %q", b)
+			t.Errorf("accepted input that does not round-trip: %q", b)
 		}
 	})
 }

@@ -43,7 +43,7 @@ func TestXEdDSAVectors(t *testing.T) {
 			t.Errorf("signature %x, want %x", got, sig)
 		}
 		if !xeddsaVerify(public, msg, sig) {
-			t.Errorf("%x is not taken", sig)
+			t.Errorf("rejected the valid signature %x", sig)
 		}
 	}
 }
@@ -55,11 +55,11 @@ func TestXEdDSAOfLibsignal(t *testing.T) {
 	msg := unhex(t, "05edce9d9c415ca78cb7252e72c2c4a554d3eb29485a0e1d503118d1a82d99fb4a")
 	sig := unhex(t, "5de88ca9a89b4a115da79109c67c9c7464a3e4180274f1cb8c63c2984e286dfbede82deb9dcd9fae0bfbb821569b3d9001bd8130cd11d486cef047bd60b86e88")
 	if xeddsaVerify(public, msg, sig) {
-		t.Error("a signature with another bit in it is taken")
+		t.Error("accepted a signature with a flipped bit")
 	}
 	point, ok := edwardsOf(public)
 	if !ok {
-		t.Fatal("the key is refused")
+		t.Fatal("rejected a valid key")
 	}
 	point[31] |= 0x80
 	sig[63] &= 0x7f
@@ -74,18 +74,18 @@ func TestKeyProof(t *testing.T) {
 		id, other := mustIdentity(t), mustIdentity(t)
 		proof := id.KeyProof()
 		if !VerifyKeyProof(id.Public(), id.WireGuardPublic(), proof) {
-			t.Fatalf("the proof of %v does not hold", id.WireGuardPublic())
+			t.Fatalf("rejected the valid proof of %v", id.WireGuardPublic())
 		}
 		e, _ := edwards25519.NewScalar().SetBytesWithClamping(id.wg[:])
 		signs[new(edwards25519.Point).ScalarBaseMult(e).Bytes()[31]>>7] = true
 		if VerifyKeyProof(other.Public(), id.WireGuardPublic(), proof) {
-			t.Error("another identity shows it for its own")
+			t.Error("accepted the proof for another identity")
 		}
 		if VerifyKeyProof(id.Public(), other.WireGuardPublic(), proof) || VerifyKeyProof(id.Public(), id.JoinPublic(), proof) {
-			t.Error("it proves another key")
+			t.Error("accepted the proof for another key")
 		}
 		if VerifyKeyProof(id.Public(), id.WireGuardPublic(), id.Sign(keyProofText(id.Public()))) {
-			t.Error("the identity's signature is taken for the key's")
+			t.Error("accepted the identity's signature as the key's proof")
 		}
 		proof[0] ^= 1 // a copy
 		if !bytes.Equal(id.KeyProof(), id.KeyProof()) || bytes.Equal(id.KeyProof(), proof) {
@@ -101,12 +101,12 @@ func TestKeyProof(t *testing.T) {
 		bad := slices.Clone(proof)
 		bad[i/8] ^= 1 << (i % 8)
 		if VerifyKeyProof(id.Public(), id.WireGuardPublic(), bad) {
-			t.Errorf("bit %d is not looked at", i)
+			t.Errorf("accepted a proof with bit %d flipped", i)
 		}
 	}
 	for _, bad := range [][]byte{nil, proof[:63], append(slices.Clone(proof), 0)} {
 		if VerifyKeyProof(id.Public(), id.WireGuardPublic(), bad) {
-			t.Errorf("%d bytes are taken", len(bad))
+			t.Errorf("accepted a proof of %d bytes", len(bad))
 		}
 	}
 	again, err := parseIdentity(id.encode())
@@ -122,7 +122,7 @@ func TestKeyProofRejectsNonCanonicalAndLowOrderKeys(t *testing.T) {
 	wg := id.WireGuardPublic()
 	wg[31] |= 0x80 // X25519 ignores this bit
 	if VerifyKeyProof(id.Public(), wg, id.KeyProof()) {
-		t.Error("a key with the highest bit is taken")
+		t.Error("accepted a key with the highest bit set")
 	}
 	p := new(big.Int).Sub(new(big.Int).Lsh(big.NewInt(1), 255), big.NewInt(19))
 	number := func(s string) *big.Int {
@@ -155,7 +155,7 @@ func TestKeyProofRejectsNonCanonicalAndLowOrderKeys(t *testing.T) {
 			continue
 		}
 		if xeddsaVerify(Key{}, msg, sig) {
-			t.Error("a signature of nobody is taken")
+			t.Error("accepted a signature that no private key made")
 		}
 		break
 	}

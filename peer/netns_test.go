@@ -250,7 +250,7 @@ func eventually(t testing.TB, what string, ok func() bool) {
 	defer cancel()
 	for !ok() {
 		if pause(ctx) != nil {
-			t.Fatalf("not in time: %s", what)
+			t.Fatalf("timed out: %s", what)
 		}
 	}
 }

@@ -147,7 +147,7 @@ func say(t *testing.T, st *Status, word string) {
 		st.TxBytes = n
 	case "doubt":
 	default:
-		t.Fatalf("what is %q?", word)
+		t.Fatalf("unknown word %q in the script", word)
 	}
 }
 
@@ -182,7 +182,7 @@ func TestPathSurvivesClockChanges(t *testing.T) {
 	}
 	ahead := Status{Endpoint: endpointOf("a"), RxBytes: 93, LastHandshake: now.Add(time.Hour).Round(0)} // then set back
 	if p.See(now, ahead); !p.Session(now.Add(179*time.Second)) || p.Session(now.Add(180*time.Second)) {
-		t.Error("a handshake from the future does not count as one of now")
+		t.Error("a handshake with a future timestamp was not treated as current")
 	}
 }
 

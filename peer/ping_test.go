@@ -53,6 +53,6 @@ func TestCarriesDetectsLowerMTU(t *testing.T) {
 		}
 	}
 	if _, err := try(netip.MustParseAddr("fd57::c"), 1280, 50*time.Millisecond); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("nobody there: %v", err)
+		t.Errorf("unexpected result of pinging an absent host: %v", err)
 	}
 }

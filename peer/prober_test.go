@@ -48,7 +48,7 @@ func TestProber(t *testing.T) {
 			t.Errorf("got %q from %v", d.body, d.from)
 		}
 	case <-time.After(30 * time.Second):
-		t.Error("no probe has come")
+		t.Error("no probe arrived")
 	}
 	buf := make([]byte, 100)
 	if n, _, err := taken.ReadFromUDPAddrPort(buf); n == 0 || err != nil {
@@ -66,16 +66,16 @@ func TestProbe(t *testing.T) {
 			t.Errorf("tag %x, %v", tag, ok)
 		}
 		if got, ok := ParseProbe(b, shared); !ok || got != p {
-			t.Errorf("%+v came as %+v, %v", p, got, ok)
+			t.Errorf("%+v was decoded as %+v, %v", p, got, ok)
 		}
 		if _, ok := ParseProbe(b, Key{4}); ok {
-			t.Error("taken with another key")
+			t.Error("accepted a probe with the wrong key")
 		}
 		for i := range b {
 			c := append([]byte(nil), b...)
 			c[i] ^= 1
 			if _, ok := ParseProbe(c, shared); ok {
-				t.Errorf("taken with byte %d changed", i)
+				t.Errorf("accepted a probe with byte %d changed", i)
 			}
 		}
 	}
@@ -86,7 +86,7 @@ func FuzzParseProbe(f *testing.F) {
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if p, ok := ParseProbe(b, Key{1}); ok && string(p.Append(nil, Key{1}, Key{2})) != string(b) {
-			t.Errorf("%x is not what was made", b)
+			t.Errorf("%x does not round-trip", b)
 		}
 	})
 }

@@ -135,6 +135,6 @@ func TestParseDatapath(t *testing.T) {
 		}
 	}
 	if _, err := ParseDatapath("fast"); err == nil {
-		t.Error("fast is no datapath")
+		t.Error("accepted the unknown datapath fast")
 	}
 }

@@ -115,7 +115,7 @@ func TestSearch(t *testing.T) {
 		t.Errorf("probes %v after the peer has probed from %v", due, own)
 	}
 	if s.Best(now).IsValid() {
-		t.Error("a way is open before an answer")
+		t.Error("a path is open before any reply")
 	}
 	s.Answered(now, own, 30*time.Millisecond)
 	s.Answered(now, lan, 2*time.Millisecond)
@@ -130,7 +130,7 @@ func TestSearch(t *testing.T) {
 		t.Errorf("after the other was silent, best is %v", best)
 	}
 	if s.Best(now.Add(time.Minute)).IsValid() {
-		t.Error("an old answer counts")
+		t.Error("an expired reply still counts")
 	}
 }
 

@@ -260,7 +260,7 @@ func TestKernel(t *testing.T) {
 	a.must("remove", func() error { return da.Remove(t.Context()) })
 	a.must("look", func() error {
 		if _, err := net.InterfaceByName("weftwg"); err == nil {
-			t.Error("the link is there")
+			t.Error("the link still exists")
 		}
 		return nil
 	})

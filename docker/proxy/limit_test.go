@@ -73,7 +73,7 @@ func TestWhatCountsAsOneClient(t *testing.T) {
 }
 
 func TestTooManyConnections(t *testing.T) {
-	s := serve(t, shout, func(p *Proxy) { p.limits.conns = 1 })
+	s := serve(t, echoUppercase, func(p *Proxy) { p.limits.conns = 1 })
 	_, stream := s.post(t, "/containers/x/attach", "")
 	defer stream.Body.Close()
 	_, res := s.post(t, "/containers/x/attach", "")

@@ -11,8 +11,8 @@ import (
 	"testing"
 )
 
-// shout is a fake Docker daemon that hijacks the connection, and echoes the body and then the input in upper case.
-func shout(w http.ResponseWriter, r *http.Request) {
+// echoUppercase is a fake Docker daemon that hijacks the connection, and echoes the body and then the input in upper case.
+func echoUppercase(w http.ResponseWriter, r *http.Request) {
 	if strings.Contains(r.URL.Path, "gone") {
 		http.Error(w, "no such container", http.StatusNotFound)
 		return
@@ -45,7 +45,7 @@ func (s *served) post(t *testing.T, path, body string) (*net.UnixConn, *http.Res
 }
 
 func TestStreamWithoutUpgrade(t *testing.T) {
-	s := serve(t, shout)
+	s := serve(t, echoUppercase)
 	for path, body := range map[string]string{"/containers/x/attach?stream=1&stdin=1": "", "/v1.41/exec/x/start": `{"Tty":true}`} {
 		c, res := s.post(t, path, body)
 		fmt.Fprint(c, "hi")
@@ -61,7 +61,7 @@ func TestStreamWithoutUpgrade(t *testing.T) {
 
 // A connection that stayed open would give direct access to Docker.
 func TestRefusedStreamCloses(t *testing.T) {
-	_, res := serve(t, shout).post(t, "/containers/gone/attach", "")
+	_, res := serve(t, echoUppercase).post(t, "/containers/gone/attach", "")
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusNotFound || !res.Close {
 		t.Errorf("%s, close: %v", res.Status, res.Close)
@@ -69,7 +69,7 @@ func TestRefusedStreamCloses(t *testing.T) {
 }
 
 func TestStreamEndsWithProxy(t *testing.T) {
-	s := serve(t, shout)
+	s := serve(t, echoUppercase)
 	_, res := s.post(t, "/containers/x/attach", "")
 	defer res.Body.Close()
 	s.stop()

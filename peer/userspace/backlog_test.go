@@ -29,7 +29,7 @@ func TestBacklog(t *testing.T) {
 	few := drops(&b, time.Hour+2*backlogFor, time.Hour+12*backlogFor, always)
 	more := drops(&b, time.Hour+12*backlogFor, time.Hour+22*backlogFor, always)
 	if few < 11 || more <= few {
-		t.Errorf("%d packets and then %d are dropped while the queue stands", few, more)
+		t.Errorf("dropped %d and then %d packets from a standing queue", few, more)
 	}
 	b = backlog{}
 	if n := drops(&b, time.Hour, 2*time.Hour, func(now time.Duration) bool { return now%(10*time.Millisecond) != 0 }); n != 0 {
@@ -37,11 +37,11 @@ func TestBacklog(t *testing.T) {
 	}
 	b = backlog{}
 	if n := drops(&b, time.Hour, time.Hour+3*time.Millisecond, always) + drops(&b, 2*time.Hour, 2*time.Hour+3*time.Millisecond, always); n != 0 {
-		t.Errorf("%d packets are dropped because the thread stood still", n)
+		t.Errorf("dropped %d packets because the thread was stalled", n)
 	}
 	b = backlog{looked: time.Hour, due: true}
 	if b.drops(time.Hour + time.Second) {
-		t.Error("a packet is dropped that comes after the queue is gone")
+		t.Error("dropped a packet that arrived after the queue had drained")
 	}
 	b = backlog{}
 	b.look(time.Hour, true)

@@ -26,7 +26,7 @@ func TestBurst(t *testing.T) {
 			t.Errorf("%s: burst: %v, want %v", c.name, got, c.want)
 		}
 		if b.lasts(now + time.Millisecond) {
-			t.Errorf("%s: it lasts for ever", c.name)
+			t.Errorf("%s: the burst never ended", c.name)
 		}
 	}
 }

@@ -102,7 +102,7 @@ func TestFragmentationIsTemporary(t *testing.T) {
 	}
 	for deadline := time.Now().Add(time.Minute); socket.frag.Load(); time.Sleep(stepEvery / 10) {
 		if time.Now().After(deadline) {
-			t.Fatal("packets travel in fragments for ever")
+			t.Fatal("fragmentation was never turned off")
 		}
 	}
 	if how, err := unix.GetsockoptInt(socket.fd, unix.IPPROTO_IP, unix.IP_MTU_DISCOVER); err != nil || how != unix.IP_PMTUDISC_PROBE {
@@ -140,7 +140,7 @@ func TestDevices(t *testing.T) {
 				text = append(text, got[ipv4Header+32:]...)
 			}
 			if !bytes.Equal(text, large[ipv4Header+32:]) {
-				t.Error("another text arrives")
+				t.Error("the received data differs from what was sent")
 			}
 			if state := ask(t, b.control, "get=1"); !strings.Contains(state, fmt.Sprintf("endpoint=%v\n", at(a))) {
 				t.Errorf("the peer is at %v, not as in\n%s", at(a), state)
@@ -172,7 +172,7 @@ func TestRekeyUnderLoad(t *testing.T) {
 			_, got := b.receive()
 			got = got[ipv4Header+udpHeader:]
 			if i := binary.BigEndian.Uint64(got); !missing[i] {
-				t.Fatalf("packet %d comes twice", i)
+				t.Fatalf("packet %d arrived twice", i)
 			} else {
 				delete(missing, i)
 			}
@@ -214,7 +214,7 @@ func TestFullSocketDoesNotBlock(t *testing.T) {
 			t.Error(err)
 		}
 	case <-time.After(10 * time.Second):
-		t.Error("it waits for ever")
+		t.Error("the call never returned")
 	}
 	unix.Close(fds[0])
 	unix.Close(fds[1])

@@ -159,7 +159,7 @@ func TestKnownHandshake(t *testing.T) {
 	for i, got := range [][]byte{ours.send.Seal(nil, make([]byte, 12), hello, nil), theirs.receive.Seal(nil, make([]byte, 12), hello, nil),
 		ours.receive.Seal(nil, make([]byte, 12), hello, nil), theirs.send.Seal(nil, make([]byte, 12), hello, nil)} {
 		if want := x.seal([][]byte{there, back}[i/2], hello, nil); !bytes.Equal(got, want) {
-			t.Errorf("key %d is another one", i)
+			t.Errorf("key %d differs from the expected one", i)
 		}
 	}
 }

@@ -119,7 +119,7 @@ func TestHandshakeOutlivesOldKeys(t *testing.T) {
 	w.lost = nil
 	w.pass(10 * time.Second)
 	if !b.heard("y") {
-		t.Error("the packet that waited is lost")
+		t.Error("the queued packet was lost")
 	}
 }
 
@@ -140,7 +140,7 @@ func TestUnreachablePeerIsRetried(t *testing.T) {
 	w.lost = nil
 	w.pass(30 * time.Second)
 	if a.peers[b.pub].handshake.IsZero() {
-		t.Error("it is back and was not found")
+		t.Error("the peer was not reached after it returned")
 	}
 }
 
@@ -155,7 +155,7 @@ func TestInvalidPeerKeyIsRetriedAtNormalRate(t *testing.T) {
 	first := p.initiation
 	a.step(w.now + stepEvery)
 	if first == nil || p.initiation != first {
-		t.Errorf("tried again at once: %v", first)
+		t.Errorf("retried immediately: %v", first)
 	}
 }
 
@@ -201,10 +201,10 @@ func TestClockJumps(t *testing.T) {
 	a.says(b, "y")
 	w.pass(30 * time.Second)
 	if b.heard("y") {
-		t.Error("an initiation with an older timestamp was taken")
+		t.Error("accepted an initiation with an older timestamp")
 	}
 	w.pass(40 * time.Second)
 	if !b.heard("y") {
-		t.Error("it never comes through again")
+		t.Error("traffic never recovered")
 	}
 }

@@ -137,7 +137,7 @@ func TestKernelDevice(t *testing.T) {
 		x.other.renew()
 		x.carry(1, 1)
 		if !x.session().begun {
-			t.Error("an initiation with an older timestamp was taken")
+			t.Error("accepted an initiation with an older timestamp")
 		}
 	})
 }

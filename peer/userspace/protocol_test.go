@@ -82,7 +82,7 @@ func TestLossReorderingAndDuplication(t *testing.T) {
 	for _, p := range b.got {
 		text := string(p[ipv4Header:])
 		if !said[text] {
-			t.Fatalf("%x came twice, or was never said", text)
+			t.Fatalf("%x arrived twice, or was never sent", text)
 		}
 		delete(said, text)
 	}
@@ -104,9 +104,9 @@ func TestSealAndOpenDoNotAllocate(t *testing.T) {
 		copy(m[headerSize:], text)
 		a.toSend(w.now, p).seal(m, &a.n)
 		if b.open(w.now, m, &from, &b.n) == nil {
-			t.Fatal("it does not arrive")
+			t.Fatal("the packet did not arrive")
 		}
 	}); n > 0 {
-		t.Errorf("%v allocations a packet", n)
+		t.Errorf("%v allocations per packet", n)
 	}
 }

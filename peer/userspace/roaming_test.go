@@ -56,6 +56,6 @@ func TestReceivedPacketRestoresSourceAddress(t *testing.T) {
 	a.says(b, "y")
 	w.pass(time.Second)
 	if b.peers[a.pub].endpoint.Load().lost.Load() {
-		t.Error("the address counts as lost for ever")
+		t.Error("the address was never used again")
 	}
 }

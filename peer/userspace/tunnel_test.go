@@ -170,7 +170,7 @@ func (x *tunnel) flow(there, back int, more func() bool) {
 		case text := <-x.heard:
 			end, ok := missing[text]
 			if !ok {
-				x.t.Fatalf("%q comes twice, or was never said", text)
+				x.t.Fatalf("%q arrived twice, or was never sent", text)
 			}
 			if delete(missing, text); more() {
 				say(end)
@@ -213,7 +213,7 @@ func (x *tunnel) replaced(old *session, by int) {
 		return carried < 100
 	})
 	if x.session().begun != (by == this) {
-		x.t.Error("the wrong end has begun the session")
+		x.t.Error("the wrong side initiated the session")
 	}
 }
 

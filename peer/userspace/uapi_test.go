@@ -86,7 +86,7 @@ func TestSet(t *testing.T) {
 		}
 	}
 	if strings.Contains(got, "fd00") {
-		t.Errorf("%s has what was taken away", got)
+		t.Errorf("%s still has what was removed", got)
 	}
 	ask(t, c, "set=1\npublic_key="+other+"\nremove=true\nupdate_only=true")
 	ask(t, c, "set=1\nprivate_key="+hex32(0)) // removes the key

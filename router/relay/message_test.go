@@ -13,12 +13,12 @@ func TestObservedEndpointEncoding(t *testing.T) {
 	for _, text := range []string{"203.0.113.9:40000", "[2001:db8::1]:6783", "10.0.0.1:1"} {
 		at := netip.MustParseAddrPort(text)
 		if got, err := parseSeen(seenBody(at)); got != at || err != nil {
-			t.Errorf("%v came as %v, %v", at, got, err)
+			t.Errorf("%v was decoded as %v, %v", at, got, err)
 		}
 	}
 	for _, text := range []string{"127.0.0.1:5", "0.0.0.0:5", "224.0.0.1:5", "[fe80::1]:5", "203.0.113.9:0"} {
 		if _, err := parseSeen(seenBody(netip.MustParseAddrPort(text))); err == nil {
-			t.Errorf("%s was taken: no other host is there", text)
+			t.Errorf("accepted %s, which cannot be another host's address", text)
 		}
 	}
 }

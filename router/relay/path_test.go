@@ -26,28 +26,28 @@ func TestRelaySelection(t *testing.T) {
 	}
 	ask() // the path is not needed yet
 	if !w.want(now) || w.want(now) {
-		t.Error("relays are to be asked at once, and then every second")
+		t.Error("relays were not probed immediately and then every second")
 	}
 	ask(near, far)
 	const ms = time.Millisecond
 	if !w.heard(now, far, 40*ms) || w.heard(now, far, 40*ms) || w.heard(now, near, 0) || w.heard(now, near, 35*ms) {
-		t.Error("the way is to begin with the first answer")
+		t.Error("the path did not open with the first reply")
 	}
 	ask(far, near) // checks whether another relay is much faster
 	ask(far)
 	if w.heard(now, near, 20*ms) || w.heard(now, near, 19*ms) {
-		t.Error("replaced by a relay that was faster once")
+		t.Error("switched to a relay that was faster only once")
 	}
 	now = now.Add(compareEvery)
 	w.heard(now, far, 40*ms)
 	if !w.heard(now, near, 20*ms) {
-		t.Error("a relay that was much faster twice is to replace the first")
+		t.Error("did not switch to a relay that was much faster twice")
 	}
 	for range 3 { // the link is briefly faster via both relays
 		now = now.Add(compareEvery)
 		w.heard(now, near, 5*ms)
 		if w.heard(now, far, 5*ms) {
-			t.Error("replaced by one that is no faster")
+			t.Error("switched to a relay that is no faster")
 		}
 	}
 	if now = now.Add(compareEvery); !w.heard(now, far, 5*ms) {
@@ -63,7 +63,7 @@ func TestRelaySelection(t *testing.T) {
 		t.Error("a silent relay still counts")
 	}
 	if !w.heard(now, near, 0) {
-		t.Error("another relay is no news")
+		t.Error("a change of relay was not reported")
 	}
 	w.refused(now, far)
 	ask(near)
@@ -74,16 +74,16 @@ func TestRelaySelection(t *testing.T) {
 		t.Error("what was sent before the way was left is dropped for a moment")
 	}
 	if w.needsTCP(now) {
-		t.Error("connects by TCP before relays had their time")
+		t.Error("connected over TCP before the relays had timed out")
 	}
 	now = now.Add(tcpAfter)
 	w.want(now)
 	if !w.needsTCP(now) || w.needsTCP(now) {
-		t.Error("is to connect by TCP once")
+		t.Error("did not connect over TCP exactly once")
 	}
 	now = now.Add(unusedAfter + time.Second)
 	if _, unused := w.ask(now, nil); !unused {
-		t.Error("a way that carries nothing stays open")
+		t.Error("an idle path stayed open")
 	}
 }
 
@@ -98,7 +98,7 @@ func TestBothHostsSwitchToFasterRelay(t *testing.T) {
 			return
 		}
 		if second > 4*compareEvery {
-			t.Fatalf("still at the slow one after %v", second)
+			t.Fatalf("still using the slow relay after %v", second)
 		}
 	}
 }
@@ -118,10 +118,10 @@ func TestEndpointsObservedBySeveralRelays(t *testing.T) {
 		now = now.Add(compareEvery)
 	}
 	if news != askAtOnce {
-		t.Errorf("%d news of %d relays", news, askAtOnce)
+		t.Errorf("%d changes reported for %d relays", news, askAtOnce)
 	}
 	if _, seen, _ := w.state(); len(seen) != maxPlaces {
-		t.Errorf("%d places are tried", len(seen))
+		t.Errorf("%d endpoints were tried", len(seen))
 	}
 	for n := range 100 { // one that reports a different endpoint each time
 		if w.sees(now, peer.ID{99}, at(1000+n)) {
@@ -130,7 +130,7 @@ func TestEndpointsObservedBySeveralRelays(t *testing.T) {
 		now = now.Add(100 * time.Millisecond)
 	}
 	if news != askAtOnce+1 {
-		t.Errorf("%d news of one relay in 10 s", news-askAtOnce)
+		t.Errorf("%d changes reported for one relay in 10 s", news-askAtOnce)
 	}
 }
 
@@ -158,7 +158,7 @@ func TestRelayInsteadOfTCP(t *testing.T) {
 		t.Error("leaves TCP for a relay that may be reached by TCP itself, or that the other host has chosen")
 	}
 	if !w.heard(now, fast, time.Millisecond) || !tcp.closed {
-		t.Error("stays with TCP")
+		t.Error("did not switch from TCP to the relay")
 	}
 }
 
@@ -172,7 +172,7 @@ func TestSimultaneousTCPConnections(t *testing.T) {
 			w.connect(now, tcp, tcp == one)
 		}
 		if w.tcp != one {
-			t.Error("the second one is kept")
+			t.Error("the second connection was kept")
 		}
 		w.disconnect(now, two)
 		now = now.Add(time.Minute)
@@ -199,16 +199,16 @@ func TestRelayCandidatesRotate(t *testing.T) {
 		due, _ := w.ask(now, nearest)
 		for len(due) > 0 {
 			if asked++; second == 0 && asked > relays {
-				t.Fatal("one is asked twice in a second")
+				t.Fatal("a relay was probed twice within a second")
 			}
 			due = append(due[1:], w.refused(now, due[0])...)
 		}
 		if second == 0 && asked != relays {
-			t.Errorf("%d relays were asked at once, of %d", asked, relays)
+			t.Errorf("probed %d of %d relays concurrently", asked, relays)
 		}
 		now = now.Add(time.Second)
 	}
 	if most := 60 * askAtOnce * 5 / 4; asked > most {
-		t.Errorf("%d questions in a minute, more than %d", asked, most)
+		t.Errorf("%d probes in a minute, want at most %d", asked, most)
 	}
 }

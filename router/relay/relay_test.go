@@ -79,14 +79,14 @@ func TestForward(t *testing.T) {
 		return r.Counts()
 	}
 	if passed, dropped := send(true, ada, bob); passed != burst/size || dropped != burst/size {
-		t.Errorf("%d datagrams were passed on at once, %d were not", passed, dropped)
+		t.Errorf("forwarded %d datagrams of a burst, and dropped %d", passed, dropped)
 	}
 	for _, c := range []struct {
 		forwards bool
 		from, to peer.ID
 	}{{true, eve, bob}, {true, ada, eve}, {false, ada, bob}} {
 		if passed, _ := send(c.forwards, c.from, c.to); passed > 0 {
-			t.Errorf("passed on: %+v", c)
+			t.Errorf("unexpected forwarding counters: %+v", c)
 		}
 	}
 }
