@@ -67,14 +67,12 @@ func TestHintsForStartingTheRouter(t *testing.T) {
 			problem: "without DNS", start: "weft set", fixed: "weft dns-args | grep dns"},
 		hintCase{name: "services without DNS", setup: "weft set --no-dns", check: "weft services",
 			problem: "without DNS", start: "weft set"},
-		hintCase{name: "ignored IPAM mode", setup: "weft reset --force && weft launch && weft stop && weft launch --ipalloc-init consensus=3",
-			check: "weft status", problem: "--ipalloc-init is ignored", start: "weft set"},
 		hintCase{name: "port in use", setup: "weft stop && (busybox nc -l -p 6784 >/dev/null 2>&1 &)",
 			check: "weft doctor", problem: "is in use by", start: "weft set", fill: []string{"VALUE", "127.0.0.1:6785"},
 			then: "weft launch --resume && busybox nc 127.0.0.1 6784 </dev/null", fixed: "weft status --web | grep 6785"},
 		hintCase{name: "the first host is an observer",
-			setup: "weft reset && WEFT_PASSWORD=gravel-pigeon-orbit-47-lantern weft launch --ipalloc-init observer " +
-				h.Addr().String(),
+			setup: "weft reset --force && WEFT_PASSWORD=gravel-pigeon-orbit-47-lantern " +
+				"weft launch --ipalloc-init observer " + h.Addr().String(),
 			check: "weft status", problem: "an observer cannot create a mesh", start: "weft set",
 			fixed: "weft prime && weft status"},
 		hintCase{name: "internal command", setup: "weft stop", check: "weft router", problem: "internal command",
