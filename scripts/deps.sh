@@ -18,7 +18,8 @@ test)
 test-system) wanted=("${tests[@]}" "${debian_docker[@]}" tcpdump:tcpdump miniupnpd:miniupnpd-nftables
 	kdig:knot-dnsutils drill:ldnsutils python3:python3 git:git musl-gcc:musl-tools chromium:chromium rpm:rpm
 	nginx:nginx haproxy:haproxy curl:curl openssl:openssl /usr/bin/containerd:containerd
-	mmdebstrap:mmdebstrap dnsmasq:dnsmasq-base ssh:openssh-client setpriv:util-linux) ;;
+	mmdebstrap:mmdebstrap dnsmasq:dnsmasq-base ssh:openssh-client setpriv:util-linux
+	ansible-playbook:ansible-core) ;;
 test-long) wanted=(mke2fs:e2fsprogs dbus-daemon:dbus-daemon /usr/lib/python3/dist-packages/dbus:python3-dbus
 	/usr/lib/python3/dist-packages/gi:python3-gi) ;; # for firewalld
 bench-dns) wanted=(dnsperf:dnsperf dnsmasq:dnsmasq-base unbound:unbound dig:dnsutils) ;;
