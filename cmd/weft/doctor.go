@@ -28,9 +28,9 @@ endpoints. With a host, it also tests the path in both directions and checks tha
 With a container, it also tests DNS and TCP from inside the container's namespace.
 If no router is running, it reports why, and what would prevent one from starting.
 
-With a source and a target, it reports only whether the access rules allow that connection,
-and by which rule. Both are names or addresses on any host; add /udp for a UDP port.
-For an address outside the mesh, it reports the route and gateway that the source uses.
+With a source and a target, it reports only whether weft allows that connection, and by which
+rule or NetworkPolicy. Both are names or addresses on any host; add /udp or /sctp to the port.
+For an address outside the mesh, it reports the route, gateway or Service that the source uses.
 Wherever a container is expected, NAME.NETWORK selects a service on one network.
 
 The exit code is 0 if nothing is wrong, and 1 otherwise.`,

@@ -38,7 +38,7 @@ var ours = map[string][]string{
 	"router/internal/wgclients":   {"router/internal/networks", "internal/statedb", "router/internal/directory", "api", "dns", "host", "mesh", "peer", "internal/wait", "router/payload", "router/report"},
 	"router/internal/routes":      {"router/internal/networks", "internal/statedb", "router/tunnel", "internal/wait", "router/internal/directory", "api", "host", "mesh", "peer", "router/doctor", "router/internal/replicated", "router/payload", "router/report"},
 	"router/internal/access":      {"router/internal/directory", "dns", "host", "internal/textinput"},
-	"router/internal/guard":       {"router/internal/directory", "api", "dns", "host", "mesh", "peer", "router/attach", "router/doctor", "router/internal/access", "router/internal/replicated", "router/payload", "router/report"},
+	"router/internal/guard":       {"internal/dualstack", "internal/workload", "router/internal/directory", "api", "dns", "host", "mesh", "peer", "router/attach", "router/doctor", "router/internal/access", "router/internal/replicated", "router/payload", "router/report"},
 	"router/internal/diagnostics": {"router/internal/directory", "api", "dns", "docker", "host", "mesh", "peer", "router/attach", "router/doctor", "router/page", "router/report", "internal/wait"},
 	"router/internal/dockersetup": {"api", "docker", "docker/plugin", "docker/proxy", "ipam", "internal/wait", "router/attach"},
 	"router/internal/networks":    {"internal/statedb", "router/internal/directory", "api", "mesh", "peer", "router/internal/replicated", "router/payload"},
