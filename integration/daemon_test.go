@@ -1,0 +1,106 @@
+package integration
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+
+	"weft/internal/dev/debianlab"
+)
+
+const defaultDrop = `#!/usr/sbin/nft -f
+flush ruleset
+table inet filter {
+	chain input {
+		type filter hook input priority filter; policy drop;
+		iif lo accept
+		ct state established,related accept
+		meta l4proto ipv6-icmp accept
+		udp dport 68 accept
+	}
+	chain forward {
+		type filter hook forward priority filter; policy drop;
+	}
+}
+`
+
+// TestSystemService checks how the router treats systemd's other services: nftables, resolved, the journal and Docker.
+func TestSystemService(t *testing.T) {
+	h := installedHosts(t, debianlab.Debian13, 1)[0]
+	for path, text := range map[string]string{
+		"/etc/nftables.conf":         defaultDrop,
+		"/etc/systemd/resolved.conf": "[Resolve]\nDNS=169.254.53.1\nDomains=~weft.local ~32.10.in-addr.arpa\n",
+	} {
+		if err := h.WriteFile(path, []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	on(t, h, "systemctl enable --now nftables; systemctl restart systemd-resolved docker")
+
+	// The launch's advice opens the firewall for good, also for DNS queries from Docker's own bridge.
+	said := on(t, h, "weft launch --no-port-mapping 2>&1")
+	commands := regexp.MustCompile(`; run:\n +(.+)`).FindAllStringSubmatch(said, -1)
+	if len(commands) != 2 {
+		t.Fatalf("want commands for container traffic and for the port:\n%s", said)
+	}
+	on(t, h, commands[0][1]+"\n"+commands[1][1])
+	const run = "docker run -d --restart always --stop-timeout 0 "
+	on(t, h, `docker network create -d weft --ipam-driver weft shop
+		`+run+`--name web --network weft --network-alias www nginx
+		`+run+`--name app --network weft busybox sleep 1000
+		`+run+`--name plain busybox sleep 1000`)
+	const works = `docker exec app wget -T 3 -qO- http://www
+		docker exec plain grep -m 1 ^nameserver /etc/resolv.conf | grep 169.254.53.1
+		docker exec plain nslookup -type=a web.weft.local 169.254.53.1 | grep ^Name
+		nft list chain inet filter input | grep 'udp dport 6783 accept'
+		if weft status | grep 'are dropped'; then false; fi`
+	passes(t, h, works)
+
+	const journal = "journalctl --sync; journalctl -u weft -o cat "
+	log := on(t, h, journal)
+	if lines := regexp.MustCompile(`(?m)^.*\b(web|www)\b.*$`).FindAllString(log, -1); len(lines) != 1 ||
+		!strings.HasPrefix(lines[0], `level=INFO msg="container joined the mesh"`) {
+		t.Errorf("want one line without a timestamp for the start of web:\n%s", log)
+	}
+	if got := on(t, h, journal+"-p warning"); !strings.Contains(got, "are dropped") || strings.Contains(got, "level=INFO") {
+		t.Errorf("the journal's warnings are:\n%s", got)
+	}
+	on(t, h, `weft logs | grep '^time=.* level=INFO .* name=web '`)
+
+	on(t, h, "systemctl reload nftables")
+	passes(t, h, works)
+	reboot(t, h)
+	passes(t, h, works)
+
+	// A connection that weft makes while Docker stops, or afterwards, would start it again.
+	on(t, h, "systemctl stop docker")
+	passes(t, h, journal+"-b | grep 'lost the connection to Docker'")
+	on(t, h, "systemctl restart weft; weft attach plain || true")
+	if state := on(t, h, "systemctl show --value --property ActiveState docker"); state != "inactive" {
+		t.Errorf("after systemctl stop, Docker is %s", state)
+	}
+	on(t, h, "systemctl start docker")
+	passes(t, h, works+"\nweft doctor")
+
+	// A fault of the host that only a container's start reveals.
+	on(t, h, `docker rm -f web app plain
+		mkdir /etc/systemd/system/weft.service.d
+		printf '[Service]\nRestrictSUIDSGID=yes\n' >/etc/systemd/system/weft.service.d/broken.conf
+		systemctl daemon-reload; systemctl restart weft
+		if docker run --rm --network weft busybox true; then false; fi
+		weft status | grep 'failed to connect a container for Docker'
+		weft doctor | grep 'failed to connect a container for Docker'`)
+
+	// The reset names the user's network, and its advice works without the driver.
+	said = on(t, h, "weft reset 2>&1")
+	_, advice, _ := strings.Cut(said, " run: ")
+	if !strings.Contains(said, "these Docker networks: shop\n") || advice == "" {
+		t.Fatalf("weft reset does not name the network that it keeps:\n%s", said)
+	}
+	if said := on(t, h, "exec 2>&1; "+advice); !strings.HasSuffix(said, "nothing of weft is left on this host") {
+		t.Errorf("%s:\n%s", advice, said)
+	}
+	if left := on(t, h, "docker network ls --quiet --filter driver=weft"); left != "" {
+		t.Errorf("networks are left: %s", left)
+	}
+}
