@@ -31,6 +31,7 @@ var optionalKinds = []Kind{
 	KindRoute,
 	KindStandby,
 	KindIPv6,
+	KindHolder,
 	KindPool,
 }
 

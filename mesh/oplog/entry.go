@@ -52,6 +52,9 @@ const (
 
 	// KindStandby sets or deletes a prefix of KindRoute for which other gateways should be preferred to the author.
 	KindStandby Kind = 19
+
+	// KindHolder sets or deletes which of the author's workloads has an address.
+	KindHolder Kind = 18
 )
 
 // Entry is one entry of one host's log, signed by that host.

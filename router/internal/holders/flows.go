@@ -1,0 +1,160 @@
+package holders
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"weft/host"
+	"weft/internal/prefixes"
+	"weft/internal/wait"
+)
+
+// flows is the queue of addresses whose flows are still to be ended. Listing the conntrack table takes milliseconds,
+// so that happens soon after a release, and a container's start waits for it only if it reuses the address before then.
+type flows struct {
+	wake   chan struct{} // capacity 1
+	ending sync.Mutex    // held while the kernel ends flows; guards lastErr
+
+	lastErr string
+
+	// mu guards the fields below. Registry.held and Registry.local change only while it is held.
+	mu      sync.Mutex
+	learned []netip.Addr // released by other hosts; the firewall may still admit their holders
+	due     batch
+	current batch // what the kernel is ending
+	urgent  bool  // a new local holder has an address of due or current
+}
+
+// batch is a set of addresses whose flows are to be ended.
+type batch struct {
+	local, remote map[netip.Addr]bool // by the host that released them
+	// gained are parts of the range whose history is unknown: this host's at startup, and then each new one. They
+	// count except for the addresses in use.
+	gained []netip.Prefix
+}
+
+func (b batch) isEmpty() bool { return len(b.local)+len(b.remote)+len(b.gained) == 0 }
+
+func (b batch) has(a netip.Addr) bool {
+	return b.local[a] || b.remote[a] || prefixes.AnyContains(b.gained, a)
+}
+
+func add(set *map[netip.Addr]bool, a netip.Addr) {
+	if *set == nil {
+		*set = map[netip.Addr]bool{}
+	}
+	(*set)[a] = true
+}
+
+func (f *flows) releaseLocked(a netip.Addr, local bool) {
+	if local {
+		add(&f.due.local, a)
+	} else {
+		f.learned = append(f.learned, a)
+	}
+}
+
+// gainLocked notes a change of this host's part of the range.
+func (f *flows) gainLocked(was, is []netip.Prefix) {
+	for _, p := range is {
+		if !slices.ContainsFunc(was, func(old netip.Prefix) bool { return prefixes.Contains(old, p) }) {
+			f.due.gained = append(f.due.gained, p)
+		}
+	}
+}
+
+// reuseLocked notes that an address has a new local holder, which the firewall does not admit yet.
+func (f *flows) reuseLocked(a netip.Addr) {
+	learned := slices.Contains(f.learned, a)
+	if f.due.has(a) || f.current.has(a) || learned {
+		add(&f.due.local, a)
+		delete(f.due.remote, a)
+		f.learned = slices.DeleteFunc(f.learned, func(b netip.Addr) bool { return a == b })
+		f.urgent = true
+	}
+}
+
+// BeforeFirewall returns once no new local holder can inherit a flow. Call it between Update and changing the firewall.
+func (r *Registry) BeforeFirewall() {
+	r.flows.mu.Lock()
+	urgent := r.flows.urgent
+	r.flows.urgent = false
+	r.flows.mu.Unlock()
+	if urgent {
+		r.endFlows()
+	}
+}
+
+// AfterFirewall has Run end the remaining flows, now that the rules for their former holders cannot admit them again.
+func (r *Registry) AfterFirewall() {
+	f := &r.flows
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.learned) > 0 && r.o.Kernel.TracksOtherHosts() {
+		for _, a := range f.learned {
+			add(&f.due.remote, a)
+		}
+	}
+	if f.learned = nil; !f.due.isEmpty() {
+		wait.Signal(f.wake)
+	}
+}
+
+// After ending flows, Run pauses for pauseFactor times as long as that took, but at most for maxPause. That bounds its
+// CPU time in a busy mesh, and stays well below the time for which a released address is held.
+const (
+	pauseFactor = 20
+	maxPause    = 5 * time.Second
+)
+
+// Run ends the flows of released addresses until ctx is canceled.
+func (r *Registry) Run(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-r.flows.wake:
+		}
+		began := time.Now()
+		r.endFlows()
+		_ = wait.Sleep(ctx, min(pauseFactor*time.Since(began), maxPause)) // the select notices when ctx is done
+	}
+}
+
+// endFlows ends the flows that are due. It does not retry, because by then they may be those of the next holder.
+func (r *Registry) endFlows() {
+	f := &r.flows
+	f.ending.Lock()
+	defer f.ending.Unlock()
+	f.mu.Lock()
+	b := f.due
+	f.due, f.current = batch{}, b
+	inUse := r.local
+	f.mu.Unlock()
+	if b.isEmpty() {
+		return
+	}
+	err := r.o.Kernel.EndReleasedFlows(host.Released{
+		Has: func(a netip.Addr) bool {
+			_, used := inUse[a]
+			return b.local[a] || b.remote[a] || !used && prefixes.AnyContains(b.gained, a)
+		},
+		Reused: func(a netip.Addr) bool {
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			now, held := r.held[a]
+			return held && now.host != r.o.Self // a local holder is admitted only afterwards
+		},
+		IPv6: r.o.IPv6,
+	})
+	f.mu.Lock()
+	f.current = batch{}
+	f.mu.Unlock()
+	if err != nil && err.Error() != f.lastErr {
+		f.lastErr = err.Error()
+		r.o.Log.Warn("cannot end the flows of released addresses; their next holders may inherit them", "err", err)
+	}
+}

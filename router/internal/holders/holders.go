@@ -1,0 +1,249 @@
+// Package holders tracks which workload has each mesh address, so that an address carries nothing over to its next
+// holder.
+//
+// Each host publishes the holders of its addresses in its oplog. A record counts only while its author owns the
+// address. Two things follow from the records:
+//
+//   - When an address loses its holder, every host ends its flows (flows.go). Its own host does so before the next
+//     holder can send or receive.
+//   - NetworkPolicy selects a pod by its UID, at the addresses that its own attachment has (pods.go).
+//
+// Only evidence ends a holder: the deletion of its record, another holder's record, or another owner of the address. A
+// host that is silent, or an oplog that merely lacks the record, ends nothing. So restarts, upgrades and partitions
+// leave live connections alone. Hosts on earlier releases publish no records.
+//
+// Reconciliation calls all methods but [Registry.Run], and never concurrently. Run ends the flows in the background.
+package holders
+
+import (
+	"log/slog"
+	"net/netip"
+
+	"weft/host"
+	"weft/internal/dualstack"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/internal/replicated"
+	"weft/router/payload"
+)
+
+var kind = replicated.Kind[payload.Holder]{
+	ID:      mesh.KindHolder,
+	Name:    "address holders",
+	Encode:  payload.EncodeHolder,
+	Parse:   payload.ParseHolder,
+	Compare: payload.Holder.Compare,
+}
+
+// Kernel is the part of [host.Host] that ends flows.
+type Kernel interface {
+	EndReleasedFlows(host.Released) error
+	TracksOtherHosts() bool
+}
+
+// Options are the dependencies of a Registry.
+type Options struct {
+	Self   peer.ID
+	IPv6   dualstack.Range
+	Kernel Kernel
+	Log    *slog.Logger
+	Local  func() []payload.Holder // returns the holders on this host
+}
+
+// Inputs is the state of the mesh at one reconciliation.
+type Inputs struct {
+	State  *mesh.State
+	Ring   *ipam.Ring             // nil while it is not known
+	Claims map[netip.Addr]peer.ID // the owners of addresses outside the range
+}
+
+// owner returns the host that may use an address, or the zero ID.
+func (in Inputs) owner(a netip.Addr) peer.ID {
+	if in.Ring.Whole().Contains(a) {
+		return peer.ID(in.Ring.Owner(a))
+	}
+	return in.Claims[a]
+}
+
+// Registry follows the holders on all hosts.
+type Registry struct {
+	o     Options
+	in    Inputs
+	logs  map[peer.ID]*hostLog
+	local map[netip.Addr]payload.Holder
+	held  map[netip.Addr]record // the last holder that counted, on any host
+	// unowned are the records whose author was not known to own the address when they were read. Its grant may follow.
+	unowned map[recordKey]bool
+
+	version  int // increases when anything changes that Resolve depends on
+	resolved resolution
+	flows    flows
+}
+
+// hostLog is what has been read of another host's oplog.
+type hostLog struct {
+	cursor  replicated.Cursor
+	holders map[netip.Addr]payload.Holder
+}
+
+type record struct {
+	host peer.ID
+	payload.Holder
+}
+
+type recordKey struct {
+	host peer.ID
+	addr netip.Addr
+}
+
+// New registers the oplog entries. The first Update must precede all contact with other hosts, so that it can tell
+// what has changed while the router was down.
+func New(entries *replicated.Registry, o Options) *Registry {
+	replicated.Register(entries, kind, o.Local)
+	return &Registry{
+		o:       o,
+		logs:    map[peer.ID]*hostLog{},
+		held:    map[netip.Addr]record{},
+		unowned: map[recordKey]bool{},
+		flows:   flows{wake: make(chan struct{}, 1)},
+	}
+}
+
+// Update follows the changes since the last call. Its cost does not grow with the workloads of other hosts, unless
+// the ring has changed.
+func (r *Registry) Update(in Inputs) {
+	r.flows.mu.Lock()
+	defer r.flows.mu.Unlock()
+	old := r.in.Ring
+	r.in = in
+	if in.Ring != old {
+		r.followRingLocked(old)
+	}
+	r.followLocalLocked()
+	r.readLogsLocked()
+	for k := range r.unowned {
+		h, listed := r.logs[k.host].holder(k.addr)
+		if _, here := r.local[k.addr]; listed && (here || in.owner(k.addr) != k.host) {
+			continue
+		}
+		if delete(r.unowned, k); listed {
+			r.holdLocked(record{k.host, h})
+		}
+	}
+}
+
+func (l *hostLog) holder(a netip.Addr) (h payload.Holder, listed bool) {
+	if l != nil {
+		h, listed = l.holders[a]
+	}
+	return h, listed
+}
+
+// followRingLocked ends the holders whose addresses another host has taken over.
+func (r *Registry) followRingLocked(old *ipam.Ring) {
+	r.version++
+	for a, was := range r.held {
+		if was.host != r.o.Self && r.ownedByAnother(a, was.host) {
+			r.releaseLocked(a)
+			r.unowned[recordKey{was.host, a}] = true
+		}
+	}
+	self := ipam.Owner(r.o.Self)
+	r.flows.gainLocked(old.Owned(self), r.in.Ring.Owned(self))
+}
+
+func (r *Registry) ownedByAnother(a netip.Addr, than peer.ID) bool {
+	owner := r.in.owner(a)
+	return owner != peer.ID{} && owner != than
+}
+
+// followLocalLocked reads this host's holders from their source, because its oplog may lag.
+func (r *Registry) followLocalLocked() {
+	was := r.local
+	r.local = make(map[netip.Addr]payload.Holder, len(was))
+	for _, h := range r.o.Local() {
+		if r.ownedByAnother(h.Addr, r.o.Self) {
+			continue
+		}
+		r.local[h.Addr] = h
+		old, had := was[h.Addr]
+		if r.holdLocked(record{r.o.Self, h}); was != nil && (!had || old.ID != h.ID) {
+			r.flows.reuseLocked(h.Addr)
+		}
+	}
+	for a := range was {
+		if _, still := r.local[a]; !still {
+			r.releaseLocked(a)
+		}
+	}
+}
+
+// readLogsLocked reads the new entries of the other hosts. The records that a downgraded host has left do not count.
+func (r *Registry) readLogsLocked() {
+	st := r.in.State
+	for id := range r.logs {
+		if h, _ := st.Host(id); st.Logs[id] == nil || !h.Record.Has(mesh.FeatureHolders) {
+			delete(r.logs, id)
+			r.version++
+		}
+	}
+	for _, h := range st.Hosts {
+		if h.ID != r.o.Self && h.Record.Has(mesh.FeatureHolders) && st.Logs[h.ID] != nil {
+			r.readLogLocked(h.ID, st.Logs[h.ID])
+		}
+	}
+}
+
+func (r *Registry) readLogLocked(id peer.ID, log []mesh.Entry) {
+	l := r.logs[id]
+	if l == nil {
+		l = new(hostLog)
+		r.logs[id] = l
+	}
+	entries, restarted := l.cursor.Advance(log)
+	if restarted {
+		l.holders = map[netip.Addr]payload.Holder{}
+		r.version++
+	}
+	var deleted []payload.Holder
+	for _, e := range entries {
+		if e.Kind != kind.ID {
+			continue
+		}
+		switch op, h, err := kind.Parse(e.Payload); {
+		case err != nil: // a newer version, or malformed and already reported
+		case op == payload.Set:
+			l.holders[h.Addr], r.unowned[recordKey{id, h.Addr}] = h, true
+			r.version++
+		case l.holders[h.Addr] == h:
+			delete(l.holders, h.Addr)
+			deleted = append(deleted, h)
+			r.version++
+		}
+	}
+	for _, h := range deleted { // only the result counts, because a log may be read again from its start
+		if _, again := l.holders[h.Addr]; !again && r.held[h.Addr] == (record{id, h}) {
+			r.releaseLocked(h.Addr)
+		}
+	}
+}
+
+// holdLocked records the holder of an address, which ends any other.
+func (r *Registry) holdLocked(now record) {
+	was, had := r.held[now.Addr]
+	if was == now {
+		return
+	}
+	if had && was.ID != now.ID {
+		r.releaseLocked(now.Addr)
+	}
+	r.held[now.Addr] = now
+	r.version++
+}
+
+func (r *Registry) releaseLocked(a netip.Addr) {
+	r.flows.releaseLocked(a, r.held[a].host == r.o.Self)
+	delete(r.held, a)
+	r.version++
+}

@@ -1,0 +1,97 @@
+package holders
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+
+	"weft/host"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+// resolution is the last call of Resolve.
+type resolution struct {
+	from, to *host.Policy
+	version  int
+}
+
+// Resolve returns p with the addresses that its groups' pods have now. p may be nil. The result is the same pointer
+// for as long as p is, and none of those addresses changes.
+//
+// weft-kube compiles the addresses in the Pods' status, which is late for a new pod, and stale while the API server is
+// unreachable. One of those remains only where the mesh does not know better.
+func (r *Registry) Resolve(p *host.Policy) *host.Policy {
+	last := r.resolved
+	if p == nil || len(p.Groups) == 0 {
+		return p
+	}
+	if last.from == p && last.version == r.version {
+		return last.to
+	}
+	pods, out := r.podAddrs(), *p
+	out.Groups = maps.Clone(p.Groups)
+	same := last.from == p
+	for name, g := range p.Groups {
+		if len(g.Pods) > 0 {
+			g.Addrs = r.members(g, pods)
+			out.Groups[name] = g
+			same = same && slices.Equal(g.Addrs, last.to.Groups[name].Addrs)
+		}
+	}
+	if r.resolved = (resolution{p, &out, r.version}); same {
+		r.resolved.to = last.to
+	}
+	return r.resolved.to
+}
+
+// podAddrs returns the records of each pod, by UID.
+func (r *Registry) podAddrs() map[string][]record {
+	pods := map[string][]record{}
+	for _, h := range r.held {
+		if h.Pod != "" && h.Pod != payload.UnknownPod && r.isListed(h) {
+			pods[h.Pod] = append(pods[h.Pod], h)
+		}
+	}
+	return pods
+}
+
+// isListed reports whether a record is still in its author's oplog.
+func (r *Registry) isListed(h record) bool {
+	now, _ := r.logs[h.host].holder(h.Addr)
+	return h.host == r.o.Self || now == h.Holder
+}
+
+// members returns the sorted addresses of a group's pods.
+func (r *Registry) members(g host.PolicyGroup, pods map[string][]record) (addrs []netip.Addr) {
+	for _, a := range g.Addrs {
+		if r.trustsStatus(a) {
+			addrs = append(addrs, a)
+		}
+	}
+	for _, uid := range g.Pods {
+		records := pods[uid]
+		// Any member can read a UID in the oplog. If two hosts claim it, the Pod's status decides.
+		disputed := slices.ContainsFunc(records, func(h record) bool { return h.host != records[0].host })
+		for _, h := range records {
+			if !disputed || slices.Contains(g.Addrs, h.Addr) {
+				addrs = append(addrs, h.Addr)
+			}
+		}
+	}
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	return slices.Compact(addrs)
+}
+
+// trustsStatus reports whether the mesh cannot tell which pod has an address.
+func (r *Registry) trustsStatus(a netip.Addr) bool {
+	if h, held := r.held[a]; held && r.isListed(h) {
+		return h.Pod == payload.UnknownPod
+	}
+	return !r.publishes(r.in.owner(a))
+}
+
+// publishes reports whether a host's holders are known. A node has at least one, for its own address.
+func (r *Registry) publishes(id peer.ID) bool {
+	return id == r.o.Self || r.logs[id] != nil && len(r.logs[id].holders) > 0
+}
