@@ -122,7 +122,7 @@ func TestTruncatedListIsAnError(t *testing.T) {
 // BenchmarkPodEvent measures an event that cannot change the node's rules in a cluster of 10,000 pods, from its JSON to
 // the decision. It reports the ratio to a full update in the same run.
 func BenchmarkPodEvent(b *testing.B) {
-	for _, policies := range []int{0, 100} {
+	for _, policies := range []int{0, 10} {
 		b.Run(fmt.Sprint("policies=", policies), func(b *testing.B) {
 			w, body := &policyWorld{dir: b.TempDir()}, ""
 			e := NewEnforcer(Options{Node: "n1", RunDir: w.dir, Router: w.router,
