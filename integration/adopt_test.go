@@ -27,6 +27,8 @@ func TestAdoptsContainers(t *testing.T) {
 	web := runContainer(t, h, "web")
 	other := attachWorkload(t, hs[1], "other")
 	other.eventuallyPings(t, web.addr, 2)
+	hasNetwork(t, h)
+	shop := onNetwork(t, h, "shop", "--network-alias", "store")
 	token := do(t, h, "token")
 	before := do(t, h, "ps", "web")
 
@@ -94,6 +96,12 @@ func TestAdoptsContainers(t *testing.T) {
 				says(t, h, 10*time.Second, []string{"status"}, c.says...)
 			}
 			other.eventuallyPings(t, web.addr, 2)
+			// Docker still knows the aliases of a container on a weft network, which also keeps its DNS.
+			resolves(t, hs[1], 20*time.Second, "store.weft.local", shop.addr)
+			eventually(t, 20*time.Second, "shop resolves a name of the other host", func() error {
+				_, err := shop.exec("nslookup", "-type=a", "other")
+				return err
+			})
 			// No other workload can claim the address, on either host.
 			for _, x := range hs {
 				w, err := x.Workload("rival" + strings.ReplaceAll(c.name, " ", ""))
@@ -103,6 +111,10 @@ func TestAdoptsContainers(t *testing.T) {
 				refused(t, x, []string{"attach", "ip:" + web.addr + "/12", "netns:" + w.NetNSPath()}, web.addr)
 			}
 		})
+	}
+	docker(t, h, "restart", "shop")
+	if out, err := shop.exec("ip", "-4", "-o", "addr", "show", "ethwe"); err != nil || strings.Count(out, " inet ") != 1 {
+		t.Errorf("after a restart, shop must have one address: %v\n%s", err, out)
 	}
 }
 
