@@ -52,9 +52,14 @@ type attachment struct {
 	Labels labelState `json:",omitzero"`
 
 	// The remaining fields are not persisted.
+	running bool
+	transient
+}
+
+// transient holds the details of an attachment that each router learns again.
+type transient struct {
 	stored   []byte // its encoding in the state file
-	running  bool
-	starting bool // it is joining networks, and Docker has not yet reported it as running
+	starting bool   // it is joining networks, and Docker has not yet reported it as running
 	mac      string
 	// listedName stands in for Name in the log, until a new container has been inspected.
 	listedName string

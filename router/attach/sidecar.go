@@ -44,9 +44,9 @@ func (s *sidecars) load(file *statefile.File) error {
 	}
 	s.file, s.all = file, map[string]*attachment{}
 	for key, b := range stored {
-		a := &attachment{stored: b}
+		a := &attachment{transient: transient{stored: b}}
 		if json.Unmarshal(b, a) != nil || a.Key != key {
-			a = &attachment{Key: key, stored: b}
+			a = &attachment{Key: key, transient: transient{stored: b}}
 		}
 		s.all[key] = a
 	}
