@@ -36,6 +36,10 @@ func (l labelState) equal(o labelState) bool {
 // readLabels returns the labelState of a container with these aliases.
 func readLabels(t Spec, aliases []string, domain string) (l labelState) {
 	_, l.Warnings = offers(t, domain)
+	if value, set := t.Labels[LabelWithoutDNS]; set && value != "true" && value != "false" {
+		l.Warnings = append(l.Warnings,
+			"label "+LabelWithoutDNS+" is ignored, because its value is neither true nor false")
+	}
 	l.readTraefik(t, aliases, domain)
 	return l
 }

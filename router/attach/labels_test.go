@@ -82,3 +82,12 @@ func TestHostAddressesHaveNoSubnets(t *testing.T) {
 		}
 	}
 }
+
+func TestMalformedWithoutDNSIsReported(t *testing.T) {
+	for value, want := range map[string]int{"true": 0, "false": 0, "maybe": 1} {
+		l := readLabels(Spec{Labels: map[string]string{LabelWithoutDNS: value}}, nil, "weft.local")
+		if len(l.Warnings) != want {
+			t.Errorf("%s: %q", value, l.Warnings)
+		}
+	}
+}
