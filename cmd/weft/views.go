@@ -23,7 +23,7 @@ The state is one of:
 
   up           its tunnel works
   unreachable  it has failed, or this host has no path to it
-  stopped      weft stop was run there
+  stopped      it was stopped on purpose
   router-down  its tunnel works, but its router does not respond
 
 The path is direct, relay:HOST, or tcp if UDP is blocked. A host whose nickname is
