@@ -62,7 +62,7 @@ func TestPolicyOnMesh(t *testing.T) {
 		})
 		policyDenies(t, node, laptop, address, db, db.addr, 6000+i)
 		policyDenies(t, node, db, db.addr, laptop, address, 6000+i)
-		explains(t, gateway, name, "db:5432", true, "is allowed")
+		explains(t, gateway, name, "db:5432", true, "is allowed by an ingress rule of NetworkPolicy shop/only-sql")
 		explains(t, gateway, name, "db:5432/udp", false, "no ingress rule matches in shop/only-sql")
 		laptop.wgQuick(t, "down", name)
 	}

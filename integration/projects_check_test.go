@@ -120,7 +120,15 @@ func (l *projectLab) compare() error {
 	if err := concurrently(names); err != nil {
 		return err
 	}
-	return concurrently(traffic)
+	if err := concurrently(traffic); err != nil {
+		return err
+	}
+	for checks := range slices.Chunk(l.verdictChecks(), 4) { // a host limits its concurrent calls
+		if err := concurrently(checks); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // reachesOnly checks that an address answers as the container to if it should, and not at all otherwise.
