@@ -169,9 +169,13 @@ func withoutComposeNames(all []Service) []Service {
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(all), func(s Service) bool {
-		rest, numbered := strings.CutSuffix(strings.TrimRight(s.Name, "0123456789"), "-")
+		stem, separator := strings.TrimRight(s.Name, "0123456789"), "-"
+		if strings.HasSuffix(stem, "_") { // Compose 1
+			separator = "_"
+		}
+		rest, numbered := strings.CutSuffix(stem, separator)
 		for numbered && !s.VirtualIP.IsValid() {
-			_, rest, numbered = strings.Cut(rest, "-") // the project's name may contain hyphens too
+			_, rest, numbered = strings.Cut(rest, separator) // the project's name may contain it too
 			lacksName := func(r Replica) bool { return !named[key{rest, r.Host, r.Address}] }
 			if numbered && !slices.ContainsFunc(s.Replicas, lacksName) {
 				return true

@@ -108,3 +108,11 @@ func TestOwnHostShowsTheSameHealth(t *testing.T) {
 		}
 	}
 }
+
+func TestContainerNamesOfCompose1AreNoServices(t *testing.T) {
+	replicas := []Replica{{Host: "1", Container: "a"}, {Host: "2", Container: "b"}}
+	got := MainServices([]Service{{Name: "shop_web_1", Replicas: replicas}, {Name: "web", Replicas: replicas}})
+	if len(got) != 1 || got[0].Name != "web" {
+		t.Errorf("got %+v", got)
+	}
+}
