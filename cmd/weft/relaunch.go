@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -104,12 +106,22 @@ func compareMembership(o router.Options, r report.Router, joined bool, differs f
 		peers = o.Named
 	}
 	missing := slices.DeleteFunc(slices.Clone(peers), func(peer string) bool {
-		return slices.ContainsFunc(r.Targets, func(t report.Target) bool { return t.Address == peer })
+		return slices.ContainsFunc(r.Targets, func(t report.Target) bool {
+			return strings.EqualFold(withPort(t.Address, o.Port), withPort(peer, o.Port))
+		})
 	})
 	if len(missing) > 0 {
 		differs("its peers do not include "+strings.Join(missing, ", "),
 			"to add them: weft connect "+strings.Join(missing, " "))
 	}
+}
+
+// withPort returns a peer as host:port. A peer without a port has this host's.
+func withPort(peer string, port int) string {
+	if _, _, err := net.SplitHostPort(peer); err == nil {
+		return peer
+	}
+	return net.JoinHostPort(strings.Trim(peer, "[]"), strconv.Itoa(port))
 }
 
 // compareSettings reports how the settings of a launch differ from those in force.
