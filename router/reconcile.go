@@ -238,9 +238,8 @@ func (r *Router) applyLocal(v *view) []error {
 	var errs []error
 	// After a restart, all other hosts count as hidden until the tunnels are planned. Their backends must stay.
 	r.names.Refresh()
-	if err := r.host.Set(v.Plan.Host); err != nil {
-		errs = append(errs, err)
-	}
+	errs = append(errs, r.host.Set(v.Plan.Host))
+	r.routes.SetBlocked(errors.Is(errors.Join(errs...), host.ErrBlocked))
 	if err := r.host.HoldDNS(v.Plan.Host.DNS); err != nil {
 		errs = append(errs, err)
 	}
