@@ -23,18 +23,26 @@ const (
 
 var errForged = errors.New("too many mismatched replies")
 
+// dialer opens a connection to an upstream server. network is "udp" or "tcp".
+type dialer func(ctx context.Context, network string, server netip.AddrPort) (net.Conn, error)
+
+// fromHost connects by the host's own routes.
+var fromHost dialer = func(ctx context.Context, network string, server netip.AddrPort) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, network, server.String())
+}
+
 // exchange queries one server over UDP from a fresh port, and retries over TCP if the reply is truncated or
 // spoofing is suspected. It gives up when ctx is cancelled.
-func exchange(ctx context.Context, server netip.AddrPort, q *miekg.Msg) (*miekg.Msg, error) {
+func (d dialer) exchange(ctx context.Context, server netip.AddrPort, q *miekg.Msg) (*miekg.Msg, error) {
 	packed, err := q.Pack()
 	if err != nil {
 		return nil, fmt.Errorf("pack query: %w", err)
 	}
-	m, err := exchangeUDP(ctx, server, q, packed)
+	m, err := d.exchangeUDP(ctx, server, q, packed)
 	if err == nil && !m.Truncated || err != nil && err != errForged {
 		return m, err
 	}
-	whole, tcpErr := exchangeTCP(ctx, server, q, packed)
+	whole, tcpErr := d.exchangeTCP(ctx, server, q, packed)
 	if tcpErr != nil && err == nil && ctx.Err() == nil {
 		return m, nil // TCP failed: return the truncated reply
 	}
@@ -42,8 +50,8 @@ func exchange(ctx context.Context, server netip.AddrPort, q *miekg.Msg) (*miekg.
 }
 
 // dial returns a connection whose I/O fails when ctx is cancelled, and a function that closes it.
-func dial(ctx context.Context, network string, server netip.AddrPort) (net.Conn, func(), error) {
-	conn, err := new(net.Dialer).DialContext(ctx, network, server.String())
+func (d dialer) dial(ctx context.Context, network string, server netip.AddrPort) (net.Conn, func(), error) {
+	conn, err := d(ctx, network, server)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -51,9 +59,11 @@ func dial(ctx context.Context, network string, server netip.AddrPort) (net.Conn,
 	return conn, func() { stop(); conn.Close() }, nil
 }
 
-func exchangeUDP(ctx context.Context, server netip.AddrPort, q *miekg.Msg, packed []byte) (*miekg.Msg, error) {
+func (d dialer) exchangeUDP(
+	ctx context.Context, server netip.AddrPort, q *miekg.Msg, packed []byte,
+) (*miekg.Msg, error) {
 	// A connected socket receives only this server's packets, and reports ICMP port unreachable.
-	conn, done, err := dial(ctx, "udp", server)
+	conn, done, err := d.dial(ctx, "udp", server)
 	if err != nil {
 		return nil, err
 	}
@@ -79,8 +89,10 @@ func exchangeUDP(ctx context.Context, server netip.AddrPort, q *miekg.Msg, packe
 	return nil, errForged
 }
 
-func exchangeTCP(ctx context.Context, server netip.AddrPort, q *miekg.Msg, packed []byte) (*miekg.Msg, error) {
-	conn, done, err := dial(ctx, "tcp", server)
+func (d dialer) exchangeTCP(
+	ctx context.Context, server netip.AddrPort, q *miekg.Msg, packed []byte,
+) (*miekg.Msg, error) {
+	conn, done, err := d.dial(ctx, "tcp", server)
 	if err != nil {
 		return nil, err
 	}

@@ -41,7 +41,7 @@ func newForwarder(timeout time.Duration, servers func() []netip.AddrPort) *forwa
 		// Finish slightly before the client's deadline.
 		timeout:  timeout - timeout/20,
 		servers:  servers,
-		exchange: exchange,
+		exchange: fromHost.exchange,
 		slots:    make(chan struct{}, maxInFlight),
 	}
 }

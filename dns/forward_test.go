@@ -452,7 +452,7 @@ func TestExchangeIsCanceledByContext(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	for _, name := range []string{"silent.example.com.", "cut-no-tcp.example.com."} {
-		if m, err := exchange(ctx, u.addr, question(name, miekg.TypeA)); err == nil {
+		if m, err := fromHost.exchange(ctx, u.addr, question(name, miekg.TypeA)); err == nil {
 			t.Errorf("%s: %v", name, m)
 		}
 	}

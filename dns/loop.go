@@ -117,7 +117,7 @@ func (l *loops) probe(ctx context.Context, a probeTarget) {
 		packed, err := q.Pack()
 		var reply *miekg.Msg
 		if err == nil {
-			reply, err = exchangeUDP(ctx, a.server, q, packed)
+			reply, err = fromHost.exchangeUDP(ctx, a.server, q, packed)
 		}
 		answered = err == nil
 		// SERVFAIL does not prove that a loop has ended: the other server may have detected it too. If both

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -30,6 +31,8 @@ type Options struct {
 	// Forward configures split DNS: it maps domains, with their subdomains, to servers. The domains must be
 	// outside Domain.
 	Forward map[string][]netip.AddrPort
+	// DialForward connects to a server of Forward, over "udp" or "tcp". Nil uses the host's own routes.
+	DialForward func(ctx context.Context, network string, server netip.AddrPort) (net.Conn, error)
 	// RefusePrivate enables DNS rebinding protection. It rejects answers from the default upstream servers
 	// that contain non-global addresses (RFC 6890) or addresses in the table's ranges.
 	RefusePrivate bool
@@ -122,6 +125,9 @@ func New(o Options) (*Server, error) {
 	for d, servers := range split {
 		u := newUpstream(servers, "", s.Listening, o.Log)
 		z := &zoneForwarder{domain: d, forwarder: newForwarder(o.FallbackTimeout, u.servers)}
+		if o.DialForward != nil {
+			z.exchange = dialer(o.DialForward).exchange
+		}
 		forwarders = append(forwarders, z)
 	}
 	var refused func(netip.Addr) bool

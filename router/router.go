@@ -95,6 +95,7 @@ type components struct {
 	exposer     *expose.Exposer
 	clients     *wgclients.Registry
 	routes      *routes.Feature
+	routeDialer *routes.Dialer
 	balancer    *vip.Balancer
 	multicast   *multicast.Multicast
 	tunnels     *tunnel.Tunnels
@@ -341,6 +342,7 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	g.Go(func() error { return r.guard.Run(ctx) })
 	g.Go(func() error { return r.clients.Run(ctx) })
 	g.Go(func() error { return r.routes.Run(ctx) })
+	g.Go(func() error { return r.routeDialer.Run(ctx) })
 	g.Go(func() error { return r.balancer.Run(ctx) })
 	g.Go(func() error { return r.multicast.Run(ctx) })
 	g.Go(func() error { return r.tunnels.Run(ctx) })

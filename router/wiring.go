@@ -68,6 +68,7 @@ func (r *Router) makeParts(init space.Init) (err error) {
 	if r.routes, err = r.newRoutes(); err != nil {
 		return err
 	}
+	r.routeDialer = r.newRouteDialer()
 	r.ports = r.newPorts()
 	if r.mesh, err = r.newMesh(); err != nil {
 		return err
@@ -168,6 +169,7 @@ func (r *Router) namesOptions() names.Options {
 			Upstream:        o.Upstream,
 			FallbackTimeout: o.FallbackTimeout,
 			Forward:         o.DNSForward,
+			DialForward:     r.dialForward,
 			RefusePrivate:   o.DNSRebindProtect,
 			Log:             r.log,
 		}

@@ -1,9 +1,12 @@
 package router
 
 import (
+	"context"
+	"net"
 	"net/netip"
 
 	"weft/peer"
+	"weft/router/attach"
 	"weft/router/doctor"
 	"weft/router/internal/routes"
 )
@@ -25,6 +28,30 @@ func (r *Router) newRoutes() (*routes.Feature, error) {
 		Poke:    r.Poke,
 		Pass:    r.passWarnings,
 	})
+}
+
+func (r *Router) newRouteDialer() *routes.Dialer {
+	var servers []netip.Addr
+	for _, all := range r.o.DNSForward {
+		for _, s := range all {
+			if !r.o.NoDNS {
+				servers = append(servers, s.Addr().Unmap())
+			}
+		}
+	}
+	return routes.NewDialer(routes.DialerOptions{
+		Servers:    servers,
+		Key:        attach.RoutedKey,
+		Namespaces: attach.Own{Containers: r.containers},
+		Plan:       r.routes.Plan,
+		Passes:     &r.passes,
+		Log:        r.log,
+	})
+}
+
+// dialForward is for the DNS server, which is created before the routes.
+func (r *Router) dialForward(ctx context.Context, network string, server netip.AddrPort) (net.Conn, error) {
+	return r.routeDialer.Dial(ctx, network, server)
 }
 
 // explainRoute is for the guard, which is created before the routes.

@@ -14,6 +14,9 @@ import (
 // next router attaches new ones under the same keys.
 type Own struct{ Containers *Containers }
 
+// RoutedKey is the key of the only such namespace that gets the routes to other networks.
+const RoutedKey = "dns-forward"
+
 // Attach attaches a namespace of this process, as [Containers.Attach] does for a container. name is its DNS
 // name without the domain, and may be empty.
 func (o Own) Attach(ctx context.Context, key, name, netns string, addrs []string) error {
@@ -47,10 +50,10 @@ func (o Own) Reattach(ctx context.Context, key, netns string) (had bool, err err
 }
 
 // Keys returns the keys of the router's namespaces that have addresses, including namespaces that no longer
-// exist.
+// exist. It omits RoutedKey, which `weft expose` does not manage.
 func (o Own) Keys() (keys []string) {
 	for k, a := range o.Containers.store.snapshot() {
-		if a.isOwn() {
+		if a.isOwn() && k != ownPrefix+RoutedKey {
 			keys = append(keys, strings.TrimPrefix(k, ownPrefix))
 		}
 	}

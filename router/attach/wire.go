@@ -73,7 +73,8 @@ func (cs *Containers) port(a *attachment) host.Port {
 	if l := cs.links.Load(); l != nil { // otherwise the first reconciliation corrects it
 		p.MTU, p.Multicast, p.DNS = l.MTU, p.Multicast && l.Multicast, l.Servers
 		p.DefaultRoute = l.DefaultRoute && a.isWorkload() && !a.Workload.Internal
-		if l.Routes != nil && !a.isOwn() { // an exposure would carry the host's own traffic there
+		// An exposure would carry the host's own traffic there.
+		if l.Routes != nil && (!a.isOwn() || a.Key == ownPrefix+RoutedKey) {
 			p.Routes = l.Routes(p.Addrs)
 		}
 		// A route to Docker's bridge keeps Docker from connecting the container to it later. So only containers that

@@ -162,6 +162,29 @@ func TestClientUsesRoutesOfAllItsNetworks(t *testing.T) {
 	}
 }
 
+func TestDialerAddresses(t *testing.T) {
+	in := inputs(gateway(1, "192.168.1.0/24 shop", "192.168.2.0/24 weft shop", "100.64.0.0/24 weft"))
+	usual, inShop := prefix("10.32.0.7/12"), prefix("10.40.0.7/22")
+	for _, c := range []struct {
+		server string
+		have   []netip.Prefix
+		want   string
+	}{
+		{"192.168.1.53", nil, "[net:10.40.0.0/22] []"},
+		{"192.168.1.53", []netip.Prefix{usual}, "[net:10.40.0.0/22] [ip:10.32.0.7/12]"},
+		{"192.168.2.53", nil, "[net:10.32.0.0/12] []"},
+		{"192.168.2.53", []netip.Prefix{inShop}, "[] []"},
+		{"100.64.0.53", []netip.Prefix{usual}, "[] [ip:10.32.0.7/12]"}, // refused
+	} {
+		for _, up := range []bool{true, false} {
+			in.Gateways[0].Up = up
+			if got := fmt.Sprint(MakePlan(in).addrsFor([]netip.Addr{addr(c.server)}, c.have)); got != c.want {
+				t.Errorf("gateway up=%t: addrsFor(%s, %v) = %s, want %s", up, c.server, c.have, got, c.want)
+			}
+		}
+	}
+}
+
 func TestLimits(t *testing.T) {
 	var gateways []Gateway
 	for n := range byte(6) {
