@@ -62,7 +62,9 @@ func (cs Examiner) DiagnoseUnattached(ctx context.Context, name string, peers []
 	defer cancel()
 	self, err := cs.o.Docker.Inspect(ask, name)
 	if err == nil && !self.Running {
-		return doctor.Container{Name: name, Problem: "is not running", Try: "docker start " + name}, true
+		c = doctor.Container{Name: name, Problem: "is not running", Try: "docker start " + name}
+		c.Routed = cs.routedNetworks(ctx, self.ID, nil)
+		return c, true
 	}
 	t, err := resolve(ask, cs.o.Docker, name)
 	if e, ok := errors.AsType[*api.Error](err); ok && (e.Code == 404 || e.Code == 503) {
@@ -92,6 +94,7 @@ func (cs Examiner) diagnose(
 	if self.ID != "" && self.ID != a.Key {
 		c.Name, c.Owner = self.Name, c.Name
 	}
+	c.Routed = cs.routedNetworks(ctx, a.Key, a)
 	switch {
 	case a.starting && sameNamespace(a):
 		c.Starting = true

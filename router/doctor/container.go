@@ -27,6 +27,8 @@ type Container struct {
 	// Astray is a mesh address that is routed through another interface, By; empty: none.
 	Astray, By string
 
+	Routed []RoutedNetwork
+
 	NoNames   bool   // this host runs no DNS server
 	FQDN      string // a mesh name that it resolves, or fails to; empty: it has no name
 	Server    string // the DNS server that answered
@@ -69,11 +71,11 @@ const (
 func ExamineContainer(c Container) []Result {
 	switch {
 	case c.Problem != "":
-		return []Result{bad("container", c.Name+" "+c.Problem, c.Try)}
+		return append([]Result{bad("container", c.Name+" "+c.Problem, c.Try)}, c.routedNetworks()...)
 	case c.Starting:
 		return []Result{good("container", c.Name+" is starting, and was not tested")}
 	}
-	out := []Result{c.state(), c.wire()}
+	out := append([]Result{c.state(), c.wire()}, c.routedNetworks()...)
 	if c.NoInterface || c.Down || len(c.Missing) > 0 { // every other test fails for that reason
 		return out
 	}

@@ -1,0 +1,53 @@
+package attach
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+
+	"weft/docker"
+	"weft/router/doctor"
+)
+
+// addresslessDrivers are Docker's drivers for networks in which the host has no address, so that it does not refuse a
+// route that overlaps one.
+var addresslessDrivers = []string{"macvlan", "ipvlan", "overlay"}
+
+// routedNetworks returns the Docker networks that overlap a container's routes to other networks. a is its attachment,
+// and may be nil, as after a failed first start. If Docker does not answer, the result is empty.
+func (cs Examiner) routedNetworks(ctx context.Context, id string, a *attachment) (out []doctor.RoutedNetwork) {
+	links := cs.links.Load()
+	if links == nil || links.Routes == nil ||
+		a != nil && (!a.isDocker() || a.starting || links.Routes(a.Addrs) == nil) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, lookupLimit)
+	defer cancel()
+	c, err := cs.o.Docker.Inspect(ctx, id)
+	if err != nil {
+		return nil
+	}
+	var addrs []netip.Prefix
+	if a != nil {
+		addrs = slices.Clone(a.Addrs)
+	}
+	for _, n := range c.Networks {
+		if subnet := cs.store.network(n.ID).Subnet; subnet.IsValid() {
+			addrs = append(addrs, subnet)
+		}
+	}
+	routes := links.Routes(addrs)
+	for _, driver := range addresslessDrivers {
+		all, _ := cs.o.Docker.Networks(ctx, driver) // none after an error
+		for _, n := range all {
+			joined := slices.ContainsFunc(c.Networks, func(own docker.Network) bool { return own.Name == n.Name })
+			for _, r := range routes {
+				if !r.Fallback && r.Prefix.Overlaps(n.Subnet) { // Docker checks only the main table
+					out = append(out,
+						doctor.RoutedNetwork{Name: n.Name, Subnet: n.Subnet, Route: r.Prefix, Joined: joined})
+				}
+			}
+		}
+	}
+	return out
+}
