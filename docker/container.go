@@ -31,6 +31,10 @@ type Container struct {
 	Unhealthy   bool              // its health check fails; false while it starts, and without a health check
 	Lifecycle   Lifecycle         // zero unless Running
 	Networks    []Network         // sorted by ID
+
+	NoIPv6 bool // it was created with a sysctl that disables IPv6 on all interfaces, or on new ones
+	// PublishedIPv6 are the host's ports that it has published on an IPv6 address other than loopback, sorted.
+	PublishedIPv6 []Port
 }
 
 // Network is a container's connection to a network.
@@ -57,6 +61,10 @@ type Network struct {
 type Port struct {
 	Number uint16
 	Proto  string // "tcp", "udp" or "sctp"
+}
+
+func comparePorts(a, b Port) int {
+	return cmp.Or(cmp.Compare(a.Number, b.Number), strings.Compare(a.Proto, b.Proto))
 }
 
 // HostNetwork reports whether the container uses the host's network namespace.
@@ -115,6 +123,7 @@ func fromInspect(r client.ContainerInspectResult) Container {
 	}
 	if in.HostConfig != nil {
 		c.NetworkMode, c.DNS = string(in.HostConfig.NetworkMode), in.HostConfig.DNS
+		c.NoIPv6 = disablesIPv6(in.HostConfig.Sysctls)
 	}
 	if in.NetworkSettings != nil {
 		for name, n := range in.NetworkSettings.Networks {
@@ -123,15 +132,14 @@ func fromInspect(r client.ContainerInspectResult) Container {
 			}
 		}
 		slices.SortFunc(c.Networks, func(a, b Network) int { return strings.Compare(a.ID, b.ID) })
+		c.PublishedIPv6 = publishedIPv6(in.NetworkSettings.Ports)
 	}
 	if in.Config != nil {
 		c.Labels = in.Config.Labels
 		for p := range in.Config.ExposedPorts {
 			c.Exposed = append(c.Exposed, Port{p.Num(), string(p.Proto())})
 		}
-		slices.SortFunc(c.Exposed, func(a, b Port) int {
-			return cmp.Or(cmp.Compare(a.Number, b.Number), strings.Compare(a.Proto, b.Proto))
-		})
+		slices.SortFunc(c.Exposed, comparePorts)
 		c.Hostname, c.Domainname = splitHostname(in.Config.Hostname, in.Config.Domainname)
 	}
 	return c

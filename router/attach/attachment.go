@@ -46,6 +46,10 @@ type attachment struct {
 	// WithoutDNS is set for a container with LabelWithoutDNS.
 	WithoutDNS bool   `json:",omitempty"`
 	Access     Access `json:",omitzero"`
+	// NoIPv6 is set for a Docker container that has disabled IPv6 with --sysctl.
+	NoIPv6 bool `json:",omitempty"`
+	// PublishedIPv6 holds the ports that Docker has published for it on IPv6, such as "25/tcp".
+	PublishedIPv6 []string `json:",omitempty"`
 	// Workload is what its description had, unless that can be requested from Docker.
 	Workload workloadInfo `json:",omitzero"`
 	// Labels holds its catalog tags, and warnings about its labels.

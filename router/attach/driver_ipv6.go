@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"weft/docker/plugin"
+	"weft/host"
 	"weft/internal/wait"
 )
 
@@ -53,6 +54,19 @@ func (n *Networks) endpointNetwork(ctx context.Context, id string) networkRecord
 func declinesIPv6(e plugin.Endpoint, w networkRecord) bool {
 	disables := func(sysctl string) bool { return strings.HasSuffix(sysctl, ".disable_ipv6=1") }
 	return w.IPv6 && e.IPv4Only || slices.ContainsFunc(e.Sysctls, disables)
+}
+
+// anticipateOptOut keeps IPv6 from a new container that has disabled it, before its process starts. Docker blocks
+// inspections until then, so it judges by the live sysctl, and the first inspection corrects the result. It must not
+// be used for a background join, where that value is Docker's own. The container must be locked.
+func (n *Networks) anticipateOptOut(a *attachment) {
+	if a.Name != "" || len(n.cs.ipv6(a, a.Addrs)) == 0 {
+		return
+	}
+	if disabled, _ := host.IPv6Disabled(a.NetNS); disabled { // after an error, the inspection decides
+		a.NoIPv6 = true
+		n.store.mark(n.store.get(a.Key), func(stored *attachment) { stored.NoIPv6 = true })
+	}
 }
 
 // sandboxSetupLimit bounds awaitSandboxSetup, in case a Docker release starts no resolver.

@@ -118,6 +118,7 @@ func (n *Networks) wire(ctx context.Context, e endpoint, nsid string, offer bool
 	}
 	defer n.cs.watcher.inspectLater(key)
 	if offer && !a.running {
+		n.anticipateOptOut(a)
 		offered, err = n.cs.o.Host.Offer(n.cs.port(a), a.prefixOf(e.Addr))
 	}
 	if offered == "" && err == nil {

@@ -1,11 +1,13 @@
 package attach
 
 import (
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
 	"strings"
 
+	"weft/docker"
 	"weft/internal/dualstack"
 	"weft/router/payload"
 )
@@ -24,10 +26,19 @@ type IPv6Options struct {
 
 func (o *IPv6Options) mapping() dualstack.Range { return dualstack.RangeOf(o.Prefix.Addr()) }
 
+// applyIPv6 copies a Docker container's IPv6 settings.
+func (a *attachment) applyIPv6(c docker.Container) {
+	a.NoIPv6, a.PublishedIPv6 = c.NoIPv6, nil
+	for _, p := range c.PublishedIPv6 {
+		a.PublishedIPv6 = append(a.PublishedIPv6, fmt.Sprintf("%d/%s", p.Number, p.Proto))
+	}
+}
+
 // hasIPv6 reports whether one of an attachment's addresses is dual-stack.
 func (o *IPv6Options) hasIPv6(a *attachment, p netip.Prefix, networks map[string]networkRecord) bool {
 	tooSmall := func(e endpoint) bool { return e.MTU > 0 && e.MTU < dualstack.MinMTU }
-	if a.isOwn() || a.isReservation() || slices.ContainsFunc(a.Networks, tooSmall) { // networks share the interface
+	if a.NoIPv6 || a.isOwn() || a.isReservation() ||
+		slices.ContainsFunc(a.Networks, tooSmall) { // networks share the interface
 		return false
 	}
 	if i := slices.IndexFunc(a.Networks, func(e endpoint) bool { return e.Addr == p.Addr() }); i >= 0 {

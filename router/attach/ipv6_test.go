@@ -35,6 +35,8 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 	add("all", "10.40.1.1/24", endpoint{Network: "shop"})
 	add("all", "10.40.2.1/24", endpoint{Network: "blog"})
 	add("declines", "10.40.1.2/24", endpoint{Network: "shop", NoIPv6: true})
+	add("sysctl", "10.32.0.3/12", endpoint{Network: "weft"})
+	s.attached["sysctl"].NoIPv6 = true
 	add("small", "10.40.1.3/24", endpoint{Network: "shop"})
 	add("small", "10.40.2.3/24", endpoint{Network: "blog", MTU: 1279})
 	add("netns:/shop", "10.40.1.4/24", endpoint{})
@@ -50,7 +52,7 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 	}{
 		{false, "[fd00::a28:101/120 fd00::a28:104/120]", "[" + shop + "]"},
 		{true, "[fd00::a20:1/108 fd00::a28:101/120 fd00::a28:104/120 fd00::a28:901/120]",
-			"[{10.32.0.0/12 false} {10.32.0.2/12 true} " + shop + " {10.40.9.0/24 false}]"},
+			"[{10.32.0.0/12 false} {10.32.0.2/12 true} {10.32.0.3/12 true} " + shop + " {10.40.9.0/24 false}]"},
 	} {
 		cs := &Containers{store: s, o: Options{Space: defaultSubnetOnly{}, IPv6: IPv6Options{
 			Prefix:  p("fd00::/96"),

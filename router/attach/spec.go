@@ -72,6 +72,7 @@ func (a *attachment) applySpec(t Spec, domain string) {
 	a.Access = a.Access.withLabels(t.Key, t.Labels)
 	if t.Runtime() == RuntimeDocker {
 		a.applyDocker(t.container, domain)
+		a.applyIPv6(t.container)
 	} else {
 		a.applyWorkload(t, domain)
 	}
@@ -89,6 +90,7 @@ func (a *attachment) sameDetails(b *attachment) bool {
 		slices.Equal(a.Servers, b.Servers) && slices.Equal(a.Offers, b.Offers) &&
 		slices.Equal(a.Aliases, b.Aliases) && a.Docker.equal(b.Docker) && a.WithoutDNS == b.WithoutDNS &&
 		a.Labels.equal(b.Labels) && slices.Equal(a.Balance, b.Balance) && a.Readiness.equal(b.Readiness) &&
+		a.NoIPv6 == b.NoIPv6 && slices.Equal(a.PublishedIPv6, b.PublishedIPv6) &&
 		a.Affinity == b.Affinity && a.Access == b.Access && slices.Equal(a.OneOff, b.OneOff)
 }
 

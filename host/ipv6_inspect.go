@@ -1,0 +1,41 @@
+package host
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+)
+
+// IPv6Disabled reports whether net.ipv6.conf.all.disable_ipv6 is set in a container's network namespace. Docker
+// before 26 sets it itself in containers to which it has given no IPv6 address.
+func IPv6Disabled(netns string) (disabled bool, err error) {
+	s, err := openSandbox(netns)
+	if err != nil {
+		return false, err
+	}
+	defer s.close()
+	err = s.run(func() error {
+		value, err := os.ReadFile(ipv6Conf + "all/disable_ipv6")
+		disabled = err == nil && !bytes.HasPrefix(value, []byte("0"))
+		return err
+	})
+	return disabled, err
+}
+
+// HasIPv6DefaultRoute reports whether a container can send IPv6 packets to any address.
+func HasIPv6DefaultRoute(netns string) (bool, error) {
+	s, err := openSandbox(netns)
+	if err != nil {
+		return false, err
+	}
+	defer s.close()
+	routes, err := dump(func() ([]netlink.Route, error) { return s.nl.RouteList(nil, netlink.FAMILY_V6) })
+	if err != nil {
+		return false, fmt.Errorf("list the IPv6 routes in %s: %w", netns, err)
+	}
+	isDefault := func(r netlink.Route) bool { return r.Dst == nil || prefixOf(r.Dst).Bits() == 0 }
+	return slices.ContainsFunc(routes, isDefault), nil
+}
