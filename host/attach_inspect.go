@@ -64,6 +64,23 @@ func (h *Host) Inspect(netNS, key string, to []netip.Addr) (in Inside, err error
 	return in, nil
 }
 
+// NamespaceAddrs returns the IPv4 addresses of all interfaces in a container's network namespace.
+func NamespaceAddrs(netNS string) (addrs []netip.Addr, err error) {
+	s, err := openSandbox(netNS)
+	if err != nil {
+		return nil, err
+	}
+	defer s.close()
+	all, err := dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(nil, netlink.FAMILY_V4) })
+	if err != nil {
+		return nil, fmt.Errorf("list the addresses in %s: %w", netNS, err)
+	}
+	for _, a := range all {
+		addrs = append(addrs, prefixOf(a.IPNet).Addr())
+	}
+	return addrs, nil
+}
+
 // RunInside calls f on a thread in a container's network namespace. Sockets that f opens stay in that namespace.
 func RunInside(netNS string, f func() error) error {
 	s, err := openSandbox(netNS)

@@ -20,7 +20,7 @@
 // host.go has [Host.Set] and the order of its steps, config.go its input, and cache.go and watch.go what it knows of
 // the kernel. The other files are named by feature:
 //
-//   - firewall*: the main tables. firewall_rules.go has their rules, including those that drop spoofed packets.
+//   - firewall*: the main tables. firewall_rules.go has their rules, and firewall_spoofed.go drops spoofed packets.
 //   - access_*, networkpolicy*: access rules and Kubernetes NetworkPolicy.
 //   - conntrack*: which flows are tracked, and their entries.
 //   - attach*: a container's interface. netns* opens network namespaces, and containerfile.go reads files in one.

@@ -11,15 +11,15 @@ import (
 )
 
 // Dropped returns how many packets the firewall has dropped or rejected since its rules were written, keyed by
-// rule comment. It excludes bridged frames, because the bridge drops copies of every ARP request. Transmit drops
-// of the tunnel interface are reported as "tunnel full".
+// rule comment. Of bridged frames it counts only those with a spoofed source address, because the bridge drops copies
+// of every ARP request. Transmit drops of the tunnel interface are reported as "tunnel full".
 func (h *Host) Dropped() (map[string]uint64, error) {
 	conn, err := nftables.New(nftables.AsLasting()) // some requests, one after the other
 	if err != nil {
 		return nil, fmt.Errorf("open nftables: %w", err)
 	}
 	defer conn.CloseLasting()
-	chains, err := conn.ListChainsOfTableFamily(nftables.TableFamilyINet)
+	chains, err := conn.ListChains()
 	if err != nil {
 		return nil, fmt.Errorf("list chains: %w", err)
 	}
@@ -34,6 +34,9 @@ func (h *Host) Dropped() (map[string]uint64, error) {
 		}
 		for _, r := range rules {
 			why, _ := userdata.GetString(r.UserData, userdata.TypeComment)
+			if c.Table.Family != nftables.TableFamilyINet && why != spoofedSource {
+				continue
+			}
 			for _, e := range r.Exprs {
 				if counter, ok := e.(*expr.Counter); ok {
 					dropped[why] += counter.Packets

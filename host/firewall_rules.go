@@ -275,12 +275,12 @@ func (c *Config) bridgeTable() nft.Table {
 	prerouting := slices.Concat(c.unicastOnArrival(), []nft.Rule{
 		nft.NewRule("", nft.IifPrefix(vethPrefix), nft.SenderIn("ip", setSenders), nft.Accept),
 		nft.NewRule("", nft.IifPrefix(vethPrefix), nft.SenderIn("arp", setSenders), nft.Accept),
-	}, c.acceptIPv6Senders(), []nft.Rule{
+	}, c.acceptIPv6Senders(), dropSpoofed(), []nft.Rule{
 		nft.NewRule("spoofed, or neither ARP nor IPv4", nft.IifPrefix(vethPrefix), nft.Drop),
 	})
 	return nft.Table{
 		Family: nftables.TableFamilyBridge,
-		Sets:   c.bridgeSets(),
+		Sets:   append(c.bridgeSets(), spoofedSet()),
 		Chains: []nft.Chain{
 			{Name: "prerouting", Hook: nftables.ChainHookPrerouting, Priority: -300, Rules: prerouting},
 			{Name: "forward", Hook: nftables.ChainHookForward, Priority: -200, Rules: []nft.Rule{

@@ -125,6 +125,16 @@ func TestSpoofedSourceIsDropped(t *testing.T) {
 	if heard(moment) {
 		t.Error("a packet with a forged source arrived")
 	}
+	h.in(func() {
+		spoofed, err := h.h.Spoofed()
+		sources := slices.SortedFunc(slices.Values(spoofed[VethName("a")]), netip.Addr.Compare)
+		if err != nil || len(spoofed) != 1 || !slices.Equal(sources, addresses("10.32.0.3", "10.32.9.9", "192.168.7.7")) {
+			t.Errorf("Spoofed() = %v, %v; want the three forged sources of a", spoofed, err)
+		}
+		if counts, err := h.h.Dropped(); err != nil || counts[spoofedSource] != 3 {
+			t.Errorf("Dropped() = %v, %v; want 3 spoofed packets", counts, err)
+		}
+	})
 	for _, to := range a.families("10.32.0.2:99") {
 		if a.send("", to); !heard(patience) {
 			t.Error("the packet with the true source did not arrive")

@@ -120,6 +120,7 @@ func TestIPv6(t *testing.T) {
 	t.Run("compose", func(t *testing.T) { testIPv6Compose(t, lab, hs) })
 	t.Run("launch", func(t *testing.T) { testIPv6Launch(t, hs, old, oldWeft) })
 	t.Run("refusals", func(t *testing.T) { testIPv6Refusals(t, hs[0]) })
+	t.Run("foreign source", func(t *testing.T) { testForeignSource(t, hs[0]) })
 	t.Run("egress", func(t *testing.T) { testIPv6Egress(t, hs[0], old) })
 }
 
@@ -231,6 +232,7 @@ func testIPv6Launch(t *testing.T, hs []*netlab.Host, old *netlab.Host, oldWeft s
 	for _, h := range hs {
 		run(h, "late").startedDualStack(t, prefix)
 	}
+	testIPv6OptOut(t, hs, client)
 	testIPv6Proxy(t, hs[0], prefix)
 	answers(t, hs[0], `"`+twin(server.addr)+`/108"`, weft, "ps", "--json")
 	answers(t, hs[0], `"`+twin(client.ipv4)+`"`, weft, "ps", "--all", "--json")
@@ -251,6 +253,28 @@ func testIPv6Launch(t *testing.T, hs []*netlab.Host, old *netlab.Host, oldWeft s
 	client.resolvesTo(t, "nginx AAAA")
 	answers(t, server, "^$", "ip", "-6", "addr", "show", "ethwe")
 	server.eventuallyPings(t, client.ipv4, 1)
+}
+
+// testIPv6OptOut runs containers that disable IPv6 on hosts with --ipv6.
+func testIPv6OptOut(t *testing.T, hs []*netlab.Host, client inspected) {
+	for i, h := range hs {
+		for _, network := range []string{"weft", "bridge"} {
+			name := fmt.Sprint("ipv4-", network, i)
+			docker(t, h, "run", "-d", "--name", name, "--network", network, "--sysctl", "net.ipv6.conf.all.disable_ipv6=1",
+				"busybox", "sh", "-c", ipv6Server)
+			c := inspect(t, h, name)
+			if network == "bridge" {
+				c.ipv4 = do(t, h, "attach", name)
+			}
+			client.resolvesTo(t, name+" A", c.ipv4)
+			client.resolvesTo(t, name+" AAAA")
+			answers(t, c, "^$", "ip", "-6", "addr", "show", "ethwe")
+			if i == 0 { // an old Docker release reveals the setting only after the start
+				answers(t, c, "^0$", "sh", "-c", "test -e /tmp/index.html && grep inet6 /tmp/addrs | wc -l")
+			}
+			docker(t, h, "rm", "-f", name)
+		}
+	}
 }
 
 // testIPv6Proxy runs a container through the Docker API proxy, on a network that the proxy creates.
@@ -280,15 +304,21 @@ func testIPv6Refusals(t *testing.T, h *netlab.Host) {
 	answers(t, h, "^"+before+"$", weft, "report", "-f", "{{len .Attachments}}")
 }
 
-// testIPv6Egress follows doctor's hint for reaching a server outside the mesh.
+// testIPv6Egress follows doctor's hint for reaching a server outside the mesh, which also reveals IPv6 clients.
 func testIPv6Egress(t *testing.T, h, outside *netlab.Host) {
 	const server = "[2001:db8:48::3]:8000"
 	sh(t, outside, "mkdir /run/www; echo outside >/run/www/index.html")
 	if _, err := outside.Start("httpd", "busybox", "httpd", "-f", "-p", server, "-h", "/run/www"); err != nil {
 		t.Fatal(err)
 	}
-	docker(t, h, "run", "-d", "--name", "out", "--stop-timeout", "0", "--network", "shop_default", "busybox", "sleep", "1d")
+	docker(t, h, "run", "-d", "--name", "out", "--stop-timeout", "0", "--network", "shop_default",
+		"-p", "2525:80", "-p", "0.0.0.0:2526:80", "busybox", "httpd", "-f", "-vv")
 	c := inspect(t, h, "out")
+	const hidden = "container out sees IPv6 clients of the published port 2525/tcp with"
+	answers(t, h, hidden, weft, "status")
+	if out, err := outputOf(h, "weft doctor"); err == nil || !strings.Contains(unwrapped(out), hidden) {
+		t.Errorf("doctor does not fail with %q: %v\n%s", hidden, err, out)
+	}
 	// Without a default route, a client falls back to IPv4 immediately.
 	if _, stderr, _ := c.Run(httpGet(server)...); !strings.Contains(stderr, "Network is unreachable") {
 		t.Errorf("without IPv6 on docker_gwbridge: %s", stderr)
@@ -297,4 +327,27 @@ func testIPv6Egress(t *testing.T, h, outside *netlab.Host) {
 	runHint(t, h, "docker stop out && "+command+" && docker start out")
 	stopsReporting(t, h, "weft doctor", "over IPv4 only")
 	answers(t, c, "^outside$", httpGet(server)...)
+	stopsReporting(t, h, "weft doctor", hidden)
+	answers(t, outside, "404", "sh", "-c", "busybox timeout 10 busybox wget -O- http://[2001:db8:48::1]:2525/ 2>&1; true")
+	answers(t, h, `\[2001:db8:48::3\]`, "sh", "-c", "docker logs out 2>&1")
+}
+
+// testForeignSource runs a VPN server that masquerades its clients only on eth0. A veth pair stands in for the VPN.
+func testForeignSource(t *testing.T, h *netlab.Host) {
+	for _, name := range []string{"vpn", "pihole"} {
+		docker(t, h, "run", "-d", "--name", name, "--network", "weft", "--sysctl", "net.ipv4.ip_forward=1",
+			"busybox", "sleep", "1d")
+	}
+	inVPN := "nsenter -n -t " + inspect(t, h, "vpn").pid + " "
+	sh(t, h, "ip netns add phone && "+inVPN+`sh -ec 'ip link add wg0 type veth peer name tun0 netns phone
+		ip addr add 10.8.0.1/24 dev wg0; ip link set wg0 up' &&
+		ip netns exec phone sh -ec 'ip addr add 10.8.0.2/24 dev tun0; ip link set tun0 up; ip route add default via 10.8.0.1'`)
+	ping := "ip netns exec phone busybox ping -c 1 -W 1 " + inspect(t, h, "pihole").ipv4
+	const dropped = "container vpn has sent packets from 10.8.0.2 into the mesh"
+	answers(t, h, dropped, "sh", "-c", ping+"; "+weft+" status")
+	command := hintFor(t, h, "weft doctor", dropped, "iptables")
+	sh(t, h, inVPN+strings.Replace(command, "CLIENT_SUBNET", "10.8.0.0/24", 1))
+	answers(t, h, " 0% packet loss", "sh", "-c", ping)
+	sh(t, h, "docker rm -f vpn pihole && ip netns del phone")
+	stopsReporting(t, h, "weft doctor", dropped)
 }

@@ -36,6 +36,7 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 		attach.Mixed(r.containers.Local(nil), r.networks.Snapshot().InUse, r.containers.NameOf)...)
 	rr.AddNotices(r.networkNotices()...)
 	rr.AddNotices(r.containers.LabelNotices()...)
+	rr.AddNotices(r.containers.TrafficNotices()...)
 	rr.AddNotices(r.catalog.Notices()...)
 	rr.AddNotices(r.exposer.Notices()...)
 	rr.AddNotices(r.balancer.Notices()...)

@@ -170,11 +170,11 @@ func (cs Examiner) egress(
 	}, err
 }
 
-// proposedIPv6 returns an IPv6 subnet for docker_gwbridge if one of its members is dual-stack: the /64 after the one
-// that contains the mesh's prefix.
+// proposedIPv6 returns an IPv6 subnet for docker_gwbridge if the host and one of the bridge's members are dual-stack:
+// the /64 after the one that contains the mesh's prefix.
 func (cs Examiner) proposedIPv6(members []string, attached map[string]*attachment) netip.Prefix {
 	for _, id := range members {
-		if a := attached[id]; a != nil && len(cs.ipv6(a, a.Addrs)) > 0 {
+		if a := attached[id]; a != nil && len(cs.ipv6(a, a.Addrs)) > 0 && cs.hostHasIPv6() {
 			first := cs.o.IPv6.Prefix.Addr().As16()
 			first[7]++
 			return netip.PrefixFrom(netip.AddrFrom16(first), 64)

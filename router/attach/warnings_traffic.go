@@ -1,0 +1,103 @@
+package attach
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/host"
+	"weft/internal/prefixes"
+	"weft/router/report"
+)
+
+// maxExamples limits the ports and addresses that one notice lists.
+const maxExamples = 4
+
+// TrafficNotices describes the running containers whose traffic fares differently than on a Docker bridge. It reads
+// the kernel, and reports nothing about a container that it cannot read, which has usually just exited.
+func (cs *Containers) TrafficNotices() (out []report.Notice) {
+	running := slices.DeleteFunc(slices.Clone(cs.store.all()), func(a *attachment) bool { return !a.running })
+	if len(running) == 0 {
+		return nil
+	}
+	spoofed, err := cs.o.Host.Spoofed()
+	if err != nil {
+		cs.o.Log.Debug("cannot list spoofed source addresses", "err", err)
+	}
+	for _, a := range running {
+		if cs.hidesIPv6Clients(a) {
+			out = append(out, a.hiddenClientsNotice())
+		}
+		if sources := cs.foreignSources(a, spoofed[host.VethName(a.Key)]); len(sources) > 0 {
+			out = append(out, a.foreignSourceNotice(cmp.Or(cs.port(a).Name, defaultInterface), sources))
+		}
+	}
+	slices.SortFunc(out, report.Notice.Compare)
+	return out
+}
+
+// hidesIPv6Clients reports whether docker-proxy relays IPv6 clients to a dual-stack container over IPv4. Docker does
+// that if the bridge with the container's default route has no IPv6.
+func (cs *Containers) hidesIPv6Clients(a *attachment) bool {
+	if len(a.PublishedIPv6) == 0 || len(cs.ipv6(a, a.Addrs)) == 0 {
+		return false
+	}
+	routed, err := host.HasIPv6DefaultRoute(a.NetNS)
+	return err == nil && !routed && cs.hostHasIPv6()
+}
+
+// hostHasIPv6 reports whether other machines can reach this host over IPv6.
+func (cs *Containers) hostHasIPv6() bool {
+	addrs, err := cs.o.Host.Endpoints()
+	return err == nil && slices.ContainsFunc(addrs, netip.Addr.Is6)
+}
+
+func (a *attachment) hiddenClientsNotice() report.Notice {
+	return report.Notice{
+		Code: report.NoticeIPv6ClientsHidden,
+		Message: fmt.Sprintf("container %s sees IPv6 clients of the published port %s with a private IPv4 source "+
+			"address, so a server that trusts private addresses, such as a mail relay, is open to them",
+			cmp.Or(a.Name, shortKey(a.Key)), examples(a.PublishedIPv6)),
+		Hint: "publish on IPv4 only, as in -p 0.0.0.0:HOSTPORT:PORT, or enable IPv6 on docker_gwbridge and on the " +
+			"container's other bridge networks: see docs/ipv6.md#published-ports",
+	}
+}
+
+// foreignSources returns those of a container's spoofed sources that it has forwarded for other machines. Its own
+// addresses and those of the mesh are dropped for a moment whenever addresses or routes change.
+func (cs *Containers) foreignSources(a *attachment, sources []netip.Addr) (out []string) {
+	if len(sources) == 0 {
+		return nil
+	}
+	own, err := host.NamespaceAddrs(a.NetNS)
+	if err != nil {
+		return nil
+	}
+	inMesh := append(slices.Clone(cs.o.Subnets.InUse()), cs.o.Space.Range(), host.VirtualRange)
+	for _, s := range slices.SortedFunc(slices.Values(sources), netip.Addr.Compare) {
+		if s.IsGlobalUnicast() && !slices.Contains(own, s) && !prefixes.AnyContains(inMesh, s) {
+			out = append(out, s.String())
+		}
+	}
+	return out
+}
+
+func (a *attachment) foreignSourceNotice(link string, sources []string) report.Notice {
+	return report.Notice{
+		Code: report.NoticeForeignSource,
+		Message: fmt.Sprintf("container %s has sent packets from %s into the mesh within the last %.0f minutes, "+
+			"and weft dropped them as spoofed", cmp.Or(a.Name, shortKey(a.Key)), examples(sources),
+			host.SpoofRetention.Minutes()),
+		Hint: fmt.Sprintf("if it is a VPN server or router, masquerade its clients on the mesh interface too, by "+
+			"running in the container: iptables -t nat -A POSTROUTING -s CLIENT_SUBNET -o %s -j MASQUERADE", link),
+	}
+}
+
+func examples(all []string) string {
+	if len(all) <= maxExamples {
+		return strings.Join(all, ", ")
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(all[:maxExamples], ", "), len(all)-maxExamples)
+}
