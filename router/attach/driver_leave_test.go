@@ -39,6 +39,40 @@ func TestDisconnectWhileStopped(t *testing.T) {
 	}
 }
 
+// A starting container has only the addresses of the networks that it has joined, before Docker lists any.
+func TestStartingContainerHasOnlyJoinedNetworks(t *testing.T) {
+	h := newRealHost(t)
+	c, blog, shop := dockerID("c1"), pfx("10.32.6.1/24"), pfx("10.32.7.1/24")
+	h.stored(&attachment{Key: c, Name: "c1", Addrs: []netip.Prefix{blog, shop}, Networks: []endpoint{
+		{Network: "blog", ID: "e1", Addr: blog.Addr()}, {Network: "shop", ID: "e2", Addr: shop.Addr()},
+	}})
+	h.Restore()
+	netns := pidNetNS(h.process())
+	nsid, err := host.NetNSID(netns)
+	if err != nil {
+		t.Fatal(err)
+	}
+	join := func(e endpoint) {
+		t.Helper()
+		a, err := h.Networks().take(c, e, netns, nsid, Access{})
+		if err == nil {
+			err = h.wire(a)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	join(endpoint{Network: "blog", ID: "e3", Addr: blog.Addr()})
+	h.really("c1[10.32.6.1/24]")
+	for _, l := range h.Local(nil) {
+		if l.Running == hasAddr(l.Addrs, shop.Addr()) {
+			t.Errorf("before shop is joined, Local lists %v with Running=%t", l.Addrs, l.Running)
+		}
+	}
+	join(endpoint{Network: "shop", ID: "e4", Addr: shop.Addr()})
+	h.really("c1[10.32.6.1/24 10.32.7.1/24]")
+}
+
 // If Docker cannot publish a port because another container uses it, it rolls back the start. The container then leaves
 // its networks while its process is still alive.
 func TestContainerStartFails(t *testing.T) {

@@ -72,6 +72,11 @@ func (cs *Containers) foundLocked(a *attachment, c docker.Container) {
 		return // it has just exited, and an event will follow
 	}
 	b.running = true
+	for i, e := range b.Networks { // it may have been disconnected while stopped, and started while no router ran
+		if !slices.ContainsFunc(c.Networks, func(n docker.Network) bool { return n.ID == e.Network }) {
+			b.Networks[i].ID = ""
+		}
+	}
 	if b.sameContainer(a) && b.sameDetails(a) {
 		cs.store.setLocked(b)
 	} else if err := cs.store.putLocked(b); err != nil {

@@ -184,7 +184,8 @@ func (o *localNames) follow(
 // default one.
 func (a *attachment) announced(domain string, usual netip.Prefix, others Foreign, f func(payload.NameKey)) {
 	named := false
-	a.found(domain, others.has, func(k payload.NameKey) {
+	omitted := func(addr netip.Addr) bool { return others.has(addr) || a.awaitsJoin(addr) }
+	a.found(domain, omitted, func(k payload.NameKey) {
 		named = true
 		f(k)
 	})
@@ -248,7 +249,8 @@ type Local struct {
 	IPv6 []netip.Prefix
 }
 
-// Local returns the containers that have addresses, omitting the stray addresses that other hosts now own.
+// Local returns the containers that have addresses, omitting the stray addresses that other hosts now own. A
+// starting container is listed a second time, as stopped, with the addresses of the networks that it has yet to join.
 func (cs *Containers) Local(stray []ipam.Allocation) []Local {
 	cs.store.mu.Lock()
 	defer cs.store.mu.Unlock()
@@ -260,6 +262,12 @@ func (cs *Containers) Local(stray []ipam.Allocation) []Local {
 				isStray := func(p netip.Prefix) bool { return p.Addr() == s.Addr.Addr() }
 				addrs = slices.DeleteFunc(slices.Clone(addrs), isStray)
 			}
+		}
+		if a.running && len(a.joined()) < len(a.Addrs) {
+			awaited := slices.DeleteFunc(slices.Clone(addrs),
+				func(p netip.Prefix) bool { return !a.awaitsJoin(p.Addr()) })
+			out = append(out, Local{Key: a.Key, Addrs: awaited, Access: a.Access, IPv6: cs.ipv6Locked(a, awaited)})
+			addrs = slices.DeleteFunc(slices.Clone(addrs), func(p netip.Prefix) bool { return a.awaitsJoin(p.Addr()) })
 		}
 		ipv6 := cs.ipv6Locked(a, addrs)
 		out = append(out, Local{a.Key, addrs, a.running, a.wantedMAC(), a.Access, a.NetNS, a.isPod(), ipv6})

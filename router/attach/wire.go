@@ -53,10 +53,20 @@ func (cs *Containers) rewire(key string) error {
 	return nil
 }
 
+// joined is sorted without the addresses of networks that the container has not joined since it started. Docker may
+// have disconnected it from those while it was stopped.
+func (a *attachment) joined() []netip.Prefix {
+	awaited := func(p netip.Prefix) bool { return a.awaitsJoin(p.Addr()) }
+	if !slices.ContainsFunc(a.Addrs, awaited) {
+		return a.sorted()
+	}
+	return slices.DeleteFunc(slices.Clone(a.sorted()), awaited)
+}
+
 // port returns the desired interface of a container, using the settings of the latest reconciliation. If they
 // change before it is applied, Wire corrects it.
 func (cs *Containers) port(a *attachment) host.Port {
-	p := host.Port{NetNS: a.NetNS, Key: a.Key, Addrs: a.sorted(), Multicast: !a.NoMulticast, MAC: a.wantedMAC()}
+	p := host.Port{NetNS: a.NetNS, Key: a.Key, Addrs: a.joined(), Multicast: !a.NoMulticast, MAC: a.wantedMAC()}
 	p.IPv6 = cs.ipv6(a, p.Addrs)
 	for _, e := range a.Networks {
 		if e.ID == "" { // not joined since the container started
