@@ -196,7 +196,7 @@ func (r *Router) planInputs(v *view, largest mtus, released []netip.Addr) inputs
 		Exposed: r.exposer.Exposure(),
 		Catalog: r.catalog.Port(),
 		Node:    r.o.Node,
-		Policy:  r.policy.Current(),
+		Policy:  r.observeHolders(v),
 
 		Clients:  clients,
 		Reserved: reserved,
@@ -238,7 +238,10 @@ func (r *Router) applyLocal(v *view) []error {
 	var errs []error
 	// After a restart, all other hosts count as hidden until the tunnels are planned. Their backends must stay.
 	r.names.Refresh()
+	r.holders.BeforeFirewall()
 	errs = append(errs, r.host.Set(v.Plan.Host))
+	r.holders.AfterFirewall()
+	r.policy.Applied()
 	r.routes.SetBlocked(errors.Is(errors.Join(errs...), host.ErrBlocked))
 	if err := r.host.HoldDNS(v.Plan.Host.DNS); err != nil {
 		errs = append(errs, err)

@@ -24,6 +24,7 @@ import (
 	"weft/router/internal/directory"
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/guard"
+	"weft/router/internal/holders"
 	"weft/router/internal/ipv6"
 	"weft/router/internal/networks"
 	"weft/router/internal/peerlog"
@@ -104,6 +105,7 @@ type components struct {
 	diagnostics *diagnostics.Service
 	guard       *guard.Guard
 	policy      *policy.Feature
+	holders     *holders.Registry
 	ipv6        *ipv6.Feature
 	catalog     *catalog.Feature
 	targets     *targets.Book
@@ -344,6 +346,7 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	g.Go(func() error { return r.routes.Run(ctx) })
 	g.Go(func() error { return r.routeDialer.Run(ctx) })
 	g.Go(func() error { return r.balancer.Run(ctx) })
+	g.Go(func() error { return r.holders.Run(ctx) })
 	g.Go(func() error { return r.multicast.Run(ctx) })
 	g.Go(func() error { return r.tunnels.Run(ctx) })
 	g.Go(func() error { return r.space.Run(ctx) })

@@ -69,7 +69,7 @@ func (r *Router) makeParts(init space.Init) (err error) {
 		return err
 	}
 	r.routeDialer = r.newRouteDialer()
-	r.ports = r.newPorts()
+	r.ports, r.holders = r.newPorts(), r.newHolders()
 	if r.mesh, err = r.newMesh(); err != nil {
 		return err
 	}
@@ -344,7 +344,7 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 	if err != nil {
 		return nil, err
 	}
-	features := mesh.FeatureNetworks | mesh.FeatureAccess | mesh.FeatureRoutes |
+	features := mesh.FeatureNetworks | mesh.FeatureAccess | mesh.FeatureRoutes | mesh.FeatureHolders |
 		r.space.Features() | r.policy.Features()
 	return mesh.New(mesh.Options{
 		Identity:     r.id,

@@ -38,14 +38,29 @@ type Options struct {
 type Feature struct {
 	o         Options
 	reloading sync.Mutex
-	current   atomic.Pointer[host.Policy]
+	current   atomic.Pointer[host.Policy] // as in the file
+	enforced  atomic.Pointer[host.Policy] // the last value of current that has reached the firewall
+
+	planned, resolved *host.Policy // of the last Plan; only reconciliation uses them
 }
 
 // New returns a Feature that has no policy until Load is called.
 func New(o Options) *Feature { return &Feature{o: o} }
 
-// Current returns the policy to enforce, or nil.
-func (f *Feature) Current() *host.Policy { return f.current.Load() }
+// Plan returns the policy to enforce, or nil. resolve corrects the addresses of its pods. Calls of Plan and Applied
+// must not be concurrent.
+func (f *Feature) Plan(resolve func(*host.Policy) *host.Policy) *host.Policy {
+	f.planned = f.current.Load()
+	f.resolved = resolve(f.planned)
+	return f.resolved
+}
+
+// Applied notes that the result of the last Plan was given to the firewall.
+func (f *Feature) Applied() {
+	if f.o.Enforces(f.resolved) {
+		f.enforced.Store(f.planned)
+	}
+}
 
 // Routes returns the API route by which weft-kube announces a new file.
 func (f *Feature) Routes() []api.Route {
@@ -104,7 +119,7 @@ func (f *Feature) postPolicy(ctx context.Context, _ *api.Request) (any, error) {
 	if err := f.Load(); err != nil {
 		return nil, err
 	}
-	if err := f.o.Pass(ctx); !f.o.Enforces(f.current.Load()) {
+	if err := f.o.Pass(ctx); f.enforced.Load() != f.current.Load() {
 		return nil, &api.Error{Msg: "the firewall was not updated", Err: err, Tip: "weft doctor", Code: 503}
 	}
 	return nil, nil
