@@ -283,6 +283,7 @@ func (r *Router) Close() error {
 		errs = append(errs, r.clearFailure()) // before another launch can begin
 		if r.host != nil {
 			errs = append(errs, r.host.ReleaseTables())
+			r.host.Close()
 		}
 		// A leftover lock file tells the next router that this one crashed.
 		if r.lock.orderly {

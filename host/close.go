@@ -1,0 +1,12 @@
+package host
+
+// Close releases the files that h keeps open, for a process that outlives its Host. It changes nothing in the kernel:
+// the fast path's programs that are attached keep running.
+func (h *Host) Close() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.fast.turnOff("not loaded")
+	h.fast.removed = true // a late Set must leave the programs to the next Host
+	h.sysctls.close()
+	clear(h.sysctls)
+}
