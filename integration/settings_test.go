@@ -1,0 +1,181 @@
+package integration
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"weft/internal/dev/debianlab"
+	"weft/internal/netlab"
+)
+
+// underPings runs f while from pings to, and checks that no ping is lost.
+func underPings(t *testing.T, from *workload, to string, f func()) {
+	t.Helper()
+	ping, err := from.Start("ping", "ping", "-i", "0.02", to)
+	if err != nil {
+		t.Fatal(err)
+	}
+	awaitReplies := func(n int) {
+		t.Helper()
+		want := lastAnswered(ping.Log()) + n
+		eventually(t, time.Minute, "pings are answered", func() error {
+			if got := lastAnswered(ping.Log()); got < want {
+				return fmt.Errorf("the last reply is number %d, want %d", got, want)
+			}
+			return nil
+		})
+	}
+	awaitReplies(1)
+	f()
+	awaitReplies(100)
+	if err := syscall.Kill(ping.Pid(), syscall.SIGINT); err != nil {
+		t.Fatal(err)
+	}
+	ended(t, "ping", ping)
+	allAnswered(t, ping.Log(), 100)
+}
+
+// openFiles lists what the router's file descriptors refer to.
+func openFiles(t *testing.T, h *netlab.Host) (files []string) {
+	t.Helper()
+	dir := fmt.Sprintf("/proc/%d/fd/", routerPID(t, h))
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range entries {
+		if to, err := os.Readlink(dir + e.Name()); err == nil {
+			files = append(files, to)
+		}
+	}
+	return files
+}
+
+// TestSet changes the settings of an unsupervised router, which restarts within its process.
+func TestSet(t *testing.T) {
+	netlab.Require(t, "root", "busybox", "dig", "curl")
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
+	launchMesh(t, hs, "--no-port-mapping", "--datapath", "userspace")
+	h := hs[0]
+	a, b := attachWorkload(t, h, "a"), attachWorkload(t, hs[1], "b")
+	a.eventuallyPings(t, b.addr, 3)
+	do(t, h, "expose", "--publish", "8080:b:80")
+	do(t, h, "set", "--catalog")
+
+	before := openFiles(t, h)
+	underPings(t, a, b.addr, func() {
+		for ttl := 2; ttl <= 9; ttl++ {
+			do(t, h, "set", fmt.Sprint("--dns-ttl=", ttl))
+		}
+		refused(t, h, []string{"set", "--metrics-addr", "127.0.0.1:6784"}, "returned to the old", "address already in use")
+	})
+	eventually(t, 20*time.Second, "the earlier routers' files are closed", func() error {
+		if now := openFiles(t, h); len(now) > len(before)+4 { // a file that each restart leaks would add ten
+			return fmt.Errorf("%d are open, want about %d:\n%v\nbefore:\n%v", len(now), len(before), now, before)
+		}
+		return nil
+	})
+	resolves(t, h, 10*time.Second, "b.weft.local", b.addr)
+	says(t, h, time.Second, []string{"report", "-f", "TTL {{.DNS.TTL}}"}, "TTL 9")
+	sh(t, h, "ss -Hltn sport 8500 | grep . && curl -sf 127.0.0.1:6782/metrics && ss -Hltn sport 8080 | grep .")
+	do(t, h, "hide", "--publish", "8080:b:80")
+
+	// These interrupt traffic, which must then recover. Without kernel WireGuard, the old device returns.
+	if out, _ := outputOf(h, "weft set --datapath kernel"); !strings.Contains(out, "recreates the tunnel device") {
+		t.Errorf("weft set --datapath does not warn about the interruption:\n%s", out)
+	}
+	a.eventuallyPings(t, b.addr, 3)
+	if out, err := outputOf(hs[1], "weft set --port 7783"); err != nil || !strings.Contains(out, "interrupts traffic") {
+		t.Errorf("weft set --port returns %v, want success and a warning:\n%s", err, out)
+	}
+	a.eventuallyPings(t, b.addr, 3)
+	waitPeers(t, hs...)
+
+	// A crash keeps the changes, and a stop still removes the tunnel.
+	killRouter(t, h)
+	do(t, h, "launch", "--resume")
+	says(t, h, time.Second, []string{"report", "-f", "TTL {{.DNS.TTL}}"}, "TTL 9")
+	runHint(t, hs[1], "weft stop && ! ip link show weftwg && weft launch --resume")
+	waitPeers(t, hs...)
+}
+
+// runPlaybook runs the playbook of docs/install.md on the LAN's gateway, and returns Ansible's recap.
+func runPlaybook(t *testing.T, lan *debianlab.LAN, dir string) string {
+	t.Helper()
+	command := quoted(t, section(t, "docs/install.md", "Ansible"), "`(ansible-playbook .*?)`")
+	out, stderr, err := lan.Gateway.Run("sh", "-c", "cd "+dir+" && HOME=$PWD LC_ALL=C.UTF-8 "+command+" </dev/null 2>&1 | cat")
+	_, recap, _ := strings.Cut(out, "PLAY RECAP")
+	if err != nil || strings.Count(recap, "unreachable=0") != 2 || strings.Count(recap, "failed=0") != 2 {
+		t.Fatalf("%s does not succeed on both hosts: %v\n%s%s", command, err, out, stderr)
+	}
+	return recap
+}
+
+// TestAnsibleAndSet runs the documented playbook twice on whole hosts, and then changes settings under systemd.
+func TestAnsibleAndSet(t *testing.T) {
+	netlab.Require(t, "ansible-playbook", "ssh")
+	lan, dir := newDebianLAN(t, debianlab.Debian12), t.TempDir()
+	inventory := "[weft]\n"
+	var hs []*debianlab.Host
+	for _, name := range []string{"host1", "host2"} {
+		hs = append(hs, bootDebian(t, lan, name, debianlab.Options{Root: debianlab.Debian12}))
+		inventory += fmt.Sprintf("%s ansible_host=%v ansible_user=root\n", name, hs[len(hs)-1].Addr())
+	}
+	deb, err := os.ReadFile(packaged(t, ".deb"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, text := range map[string]string{
+		"weft.yaml": quoted(t, section(t, "docs/install.md", "Ansible"), firstBlock),
+		"weft.deb":  string(deb),
+		"inventory": inventory,
+		"ansible.cfg": "[defaults]\nhost_key_checking = false\nprivate_key_file = " + lan.SSHKey() +
+			"\n[ssh_connection]\npipelining = true\nssh_args = -o UserKnownHostsFile=/dev/null\n",
+	} {
+		if err := os.WriteFile(dir+"/"+name, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if recap := runPlaybook(t, lan, dir); strings.Count(recap, "changed=4") != 2 {
+		t.Errorf("the first run does not report four changes on each host:%s", recap)
+	}
+	h := hs[0]
+	const supervised = `[ $(cat /run/weft/weft.lock) = $(systemctl show --value -p MainPID weft) ]; cat /run/weft/weft.lock`
+	pid := on(t, h, supervised)
+	if recap := runPlaybook(t, lan, dir); strings.Count(recap, "changed=0") != 2 || on(t, h, supervised) != pid {
+		t.Errorf("the second run changes something, or replaces the router:%s", recap)
+	}
+
+	on(t, h, "printf 'WEFT_DNS_TTL=5\\nWEFT_NICKNAME=from-file\\n' >/etc/default/weft; systemctl restart weft")
+	on(t, h, "docker run -d --stop-timeout 0 --name web --network weft nginx")
+	passes(t, hs[1], "weft dns-lookup web | grep .")
+	on(t, hs[1], "docker run -d --name ping --network weft busybox ping -i 0.02 web")
+	passes(t, hs[1], "docker logs ping | grep seq=50")
+	on(t, h, "weft set --dns-ttl 9 --ipv6")
+	if out := on(t, h, "weft set --metrics-addr 0.0.0.0:22 2>&1 || echo status $?"); !strings.Contains(out, "status 1") ||
+		!strings.Contains(out, "returned to the old") {
+		t.Errorf("weft set with a port that is in use does not fail and return to the old settings:\n%s", out)
+	}
+	on(t, hs[1], "n=$(docker logs ping | wc -l); timeout 60 sh -c \"until docker logs ping | grep -q seq=$((n + 100)); do sleep 0.2; done\"")
+	pings := on(t, hs[1], "docker kill --signal INT ping >/dev/null; docker wait ping >/dev/null; docker logs ping")
+	// BusyBox numbers its pings from 0, and allAnswered from 1.
+	allAnswered(t, strings.NewReplacer(" seq=0 ", " ", " seq=", " icmp_seq=").Replace(pings), 100)
+	passes(t, h, "docker exec web ip -6 addr show scope global | grep inet6")
+	on(t, h, "docker run --rm --network weft busybox ping -c 1 web")
+
+	const want = "dns-ttl 9 saved ipv6 true saved metrics-addr 127.0.0.1:6782 default nickname from-file file"
+	for _, when := range []string{"before", "after"} {
+		got := on(t, h, "weft settings | grep -E '^(dns-ttl|ipv6|metrics-addr|nickname) ' | xargs; weft status | grep -q 'TTL: 9'")
+		if got != want {
+			t.Errorf("%s the reboot, the settings are %q, want %q", when, got, want)
+		}
+		if on(t, h, supervised); when == "before" {
+			reboot(t, h)
+		}
+	}
+	passes(t, h, "weft doctor")
+}
