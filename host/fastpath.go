@@ -84,7 +84,7 @@ func checkLosslessAttach() error {
 		return err
 	}
 	return errors.New("waiting for a reboot, because attaching it can drop a few packets; " +
-		"to start it now, restart the router with --fast-path or WEFT_FAST_PATH=true")
+		"to start it now: weft set --fast-path")
 }
 
 func loadFlows(mode FastPathMode, release string) (*flowcache.Cache, error) {

@@ -183,7 +183,7 @@ func TestPodman(t *testing.T) {
 
 // podmanIPv6 relaunches both routers with --ipv6, and connects a Docker container to a Podman container over IPv6.
 func podmanIPv6(t *testing.T, p podmanHost, remote *netlab.Host) {
-	p.refuses("network create -d weft --ipv6 six", "launched with --ipv6")
+	p.refuses("network create -d weft --ipv6 six", "weft set --ipv6")
 	allowIPv6Forwarding(t, p.Host, remote)
 	for _, h := range []*netlab.Host{p.Host, remote} {
 		killRouter(t, h)

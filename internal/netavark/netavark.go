@@ -175,7 +175,7 @@ func (n network) validate() error {
 	if len(refused) > 0 {
 		tip := "use only --subnet, --internal, and --opt with run-dir, read-labels or a label such as weft.allow"
 		if n.IPv6 {
-			tip += "; containers are dual-stack if the router was launched with --ipv6"
+			tip += "; containers are dual-stack after `weft set --ipv6`"
 		}
 		return &api.Error{Msg: "weft networks do not support " + strings.Join(refused, ", "), Tip: tip}
 	}

@@ -64,7 +64,7 @@ func TestStatusWithoutSeedList(t *testing.T) {
 			t.Errorf("status %q, want %q", s, await+want)
 		}
 	}
-	status(" - launch this host with --ipalloc-init seed=HOST,… to name them")
+	status(" - name them: weft set --ipalloc-init seed=HOST,…")
 	sp.o.Init.seeds = []string{"host1", "host2"}
 	status(": host1, host2")
 	b, err := sp.currentRing()

@@ -123,7 +123,7 @@ func (n ringNeeds) status(b *ringView, init Init, reachable map[ipam.Owner]bool)
 		case st.Founding.Founder != st.Self:
 			s.Message += " named by " + show(st, ipam.Owner(st.Founding.Founder))
 		case init.seeds == nil: // its state was lost
-			s.Hint = "launch this host with --ipalloc-init seed=HOST,… to name them"
+			s.Hint = "name them: weft set --ipalloc-init seed=HOST,…"
 		case len(missing) > 0:
 			s.Message += ": " + strings.Join(missing, ", ")
 		}
