@@ -122,7 +122,7 @@ type routeLab struct {
 
 // TestRoutes reaches a LAN behind two gateways. It needs no Docker, so that it also runs on kernel WireGuard.
 func TestRoutes(t *testing.T) {
-	netlab.Require(t, "root", "bash", "busybox", "mount", "nft", "ping", "wg", "wg-quick")
+	netlab.Require(t, "root", "bash", "busybox", "dig", "mount", "nft", "ping", "wg", "wg-quick")
 	old := released(t, "0.3.0")
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "cloud", "office1", "office2", "old")
@@ -132,7 +132,8 @@ func TestRoutes(t *testing.T) {
 		sh(t, h, "sysctl -qw net.ipv4.ip_forward=0")
 	}
 	sh(t, l.office2, "nft 'add table ip filter; add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }'")
-	launchMesh(t, hs[:3], "--accept-routes")
+	launchMesh(t, hs[:3], "--accept-routes", "--dns-forward", "office.lan="+lanMachine)
+	serveLANNames(t, l.lan)
 	sh(t, l.old, fmt.Sprintf("%s launch --no-port-mapping --token %s %v", old, do(t, l.cloud, "token"), l.cloud.Addr()))
 	waitPeers(t, hs...)
 	// An exposure diverts the host's own routes to the mesh.
@@ -147,10 +148,14 @@ func TestRoutes(t *testing.T) {
 		run  func(*testing.T)
 	}{
 		{"reaches the LAN", l.reaches},
+		{"forwards DNS queries", l.resolves},
+		{"serves a client in two networks", l.servesBothNetworks},
+		{"works beside a VPN", l.besideVPN},
 		{"forwards nothing else", l.confines},
 		{"keeps the LAN out", l.keepsLANOut},
 		{"survives router restarts", l.survivesRestarts},
 		{"follows the LAN's carrier", l.followsCarrier},
+		{"avoids a standby", l.avoidsStandby},
 		{"fails over", l.failsOver},
 		{"uses a relay", l.usesRelay},
 		{"rejects without a gateway", l.rejects},
@@ -168,7 +173,7 @@ func (l *routeLab) reaches(t *testing.T) {
 	}
 	showsRoute(t, l.cloud, lanPrefix+" accepted via office1 (network weft)")
 	do(t, l.office2, "expose", "--route", lanPrefix)
-	l.laptop.up(t, "laptop", do(t, l.cloud, "client", "add", "laptop"))
+	l.laptop.up(t, "laptop", do(t, l.cloud, "client", "add", "laptop", "--network", "weft,"+apartSubnet))
 	for _, from := range []doer{l.app, l.local, l.laptop} {
 		seenAs(t, from, lanMachine, "192.168.1.1")
 		transfersBulk(t, from, lanMachine)
@@ -272,6 +277,7 @@ func (l *routeLab) survivesRestarts(t *testing.T) {
 			t.Fatalf("after a restart of %s: %v", h.Name(), err)
 		}
 	}
+	l.resolves(t)
 }
 
 func (l *routeLab) followsCarrier(t *testing.T) {
@@ -328,7 +334,8 @@ func (l *routeLab) isWithdrawn(t *testing.T) {
 	do(t, l.cloud, "evict", "office2")
 	eventually(t, 30*time.Second, "the route is gone", func() error {
 		inside, _, err := l.app.Run("ip", "route")
-		if out := inside + sh(t, l.cloud, "ip route show table all; nft list ruleset"); strings.Contains(out, lanPrefix) {
+		out := inside + sh(t, l.cloud, "ip route show table all; nft list ruleset") + do(t, l.cloud, "ps")
+		if strings.Contains(out, lanPrefix) || strings.Contains(out, "dns-forward") {
 			return errText(out)
 		}
 		return err
@@ -404,6 +411,9 @@ func TestRoutesWithDocker(t *testing.T) {
 		}
 	}
 	do(t, office, "hide", "--route", "192.168.0.0/20,172.16.0.0/12")
+
+	reportsDockerNetworksInRoute(t, cloud, office)
+	sees(cloud, fromApp, "192.168.1.1")
 
 	do(t, office, "stop")
 	showsRoute(t, cloud, "no gateway is up")
