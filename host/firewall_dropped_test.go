@@ -1,11 +1,13 @@
 package host
 
 import (
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 )
 
@@ -45,11 +47,23 @@ func TestDropReasonsAreDocumented(t *testing.T) {
 		t.Fatal(err)
 	}
 	c := planConfig()
-	for _, chain := range c.inetTable(nil).Chains {
-		for _, r := range chain.Rules {
-			counts := slices.ContainsFunc(r.Exprs, func(e expr.Any) bool { _, ok := e.(*expr.Counter); return ok })
-			if counts && !strings.Contains(string(manual), "`"+r.Comment+"`") {
-				t.Errorf("docs/metrics.md lacks the reason %q", r.Comment)
+	c.CatalogPort = 8500
+	c.Clients = Clients{Addrs: prefixes("10.32.0.9/12"), DNS: netip.MustParseAddr("10.32.0.10")}
+	route := []Route{{Prefix: netip.MustParsePrefix("192.168.1.0/24"), Sources: prefixes("10.32.0.0/12")}}
+	c.Routes, c.exits = Routes{Accepted: route, Exported: route}, exits{all: []string{"lan"}, opened: []string{"lan"}}
+	for _, node := range []bool{false, true} {
+		c.Node = Node{Enabled: node, Addr: netip.MustParsePrefix("10.32.1.1/12")}
+		for _, table := range c.tables(nil) {
+			if table.Family != nftables.TableFamilyINet {
+				continue
+			}
+			for _, chain := range table.Chains {
+				for _, r := range chain.Rules {
+					counts := slices.ContainsFunc(r.Exprs, func(e expr.Any) bool { _, ok := e.(*expr.Counter); return ok })
+					if counts && !strings.Contains(string(manual), "`"+r.Comment+"`") {
+						t.Errorf("docs/metrics.md lacks the reason %q", r.Comment)
+					}
+				}
 			}
 		}
 	}
