@@ -43,6 +43,7 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 	rr.AddNotices(r.guard.Notices(v.members())...)
 	rr.AddNotices(r.clients.Notices()...)
 	rr.AddNotices(v.Plan.Routes.Notices()...)
+	rr.AddNotices(r.routeDialer.Notices()...)
 	rr.AddNotices(r.nodeNotices(v)...)
 	if p := r.multicast.Problem(); p != "" {
 		rr.AddMessages(report.NoticeMulticastFailed, seeLog, "multicast is not forwarded between hosts: "+p)
