@@ -75,7 +75,7 @@ func TestAdoptionKeepsHolds(t *testing.T) {
 	h.look()
 	h.says("c2[10.32.0.2/12]")
 	if al, err := h.allocate("other", "10.32.0.0/12"); err != nil || al.Addr == pfx("10.32.0.1/12") {
-		t.Errorf("other gets %v, %v at once", al, err)
+		t.Errorf("another ID immediately got %v, %v", al, err)
 	}
 }
 
@@ -107,7 +107,7 @@ func TestNoMarkBeforeContainersAreAdopted(t *testing.T) {
 			h.space.ConfirmAlone()
 			h.reload(func() {})
 			if !h.file.IsAdopted() {
-				t.Error("its mark does not vouch for it then")
+				t.Error("the marker does not show the state to be current")
 			}
 		})
 	}

@@ -52,7 +52,7 @@ func TestStaleStateWithoutDocker(t *testing.T) {
 	h.space.Free(c1)
 	h.engineBack()
 	if a := h.store.attached[c2]; !a.running || a.Name != "c2" || len(a.Names) != 1 || a.Names[0].FQDN != "c2.weft.local." {
-		t.Errorf("c2, when its engine is back: %+v", a)
+		t.Errorf("c2, after Docker has returned: %+v", a)
 	}
 	h.really(want)
 	// A container that Docker reports as exited loses its addresses, even though its process is still alive.
@@ -83,16 +83,16 @@ func TestAdoptionIsRetriedAfterWriteFailure(t *testing.T) {
 		"one out of the range, which may be in use too": func() (ipam.Allocation, error) { return h.claim("other", "192.0.2.1/24") },
 	} {
 		if al, err := get(); !errors.Is(err, errWaits) {
-			t.Errorf("%s: %v, %v", what, al, err)
+			t.Errorf("%s = %v, %v; want it to wait", what, al, err)
 		}
 	}
 	if h.gives() {
-		t.Error("it gives another host addresses")
+		t.Error("the host granted addresses to another host")
 	}
 	waits := func(what string, err error) {
 		t.Helper()
 		if _, ok := errors.AsType[*unadoptedError](err); !ok {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: got %v, want an unadoptedError", what, err)
 		}
 	}
 	waits("a container that starts", h.watcher.followContainer(t.Context(), c1))
@@ -122,7 +122,7 @@ func TestAdoptionIsRetriedAfterWriteFailure(t *testing.T) {
 		}
 	}
 	if !h.gives() {
-		t.Error("it gives another host nothing afterwards")
+		t.Error("afterwards, the host granted nothing to another host")
 	}
 }
 
@@ -200,7 +200,7 @@ func TestReservationsSurviveStaleState(t *testing.T) {
 			}
 		})
 		if !h.inDoubt() {
-			t.Error("the old state is not in doubt")
+			t.Error("the old state is not considered stale")
 		}
 		h.space.ConfirmAlone()
 	}
@@ -227,7 +227,7 @@ func TestReservationsSurviveStaleState(t *testing.T) {
 	gone := func() {
 		files, err := filepath.Glob(filepath.Join(h.runDir, "*"))
 		if err != nil || len(files) == 0 {
-			t.Errorf("%v, %v", files, err)
+			t.Errorf("found the files %v, %v; want at least one", files, err)
 		}
 		for _, f := range files {
 			if err := os.Remove(f); err != nil {

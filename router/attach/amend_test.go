@@ -18,10 +18,10 @@ func TestAllowChangesOnlyTheRules(t *testing.T) {
 		req.Container = "c1"
 		out, err := h.Attach(t.Context(), req)
 		if err != nil || fmt.Sprint(out.Addresses) != "[10.32.9.9]" {
-			t.Fatalf("%+v: %+v, %v", req, out, err)
+			t.Fatalf("request %+v returned %+v, %v; want the address 10.32.9.9", req, out, err)
 		}
 		if a := h.store.get(key); a.Access != want || len(a.Addrs) != 1 || !a.NoMulticast {
-			t.Errorf("%+v: %+v", req, a)
+			t.Errorf("request %+v stored %+v, want only the access rules changed to %+v", req, a, want)
 		}
 	}
 	attach(Request{Addrs: []string{"10.32.9.9/24"}, NoMulticastRoute: true}, Access{From: AccessOpen})
@@ -54,7 +54,7 @@ func TestRulesByAnyName(t *testing.T) {
 		rules := fmt.Sprint("*:", len(name))
 		_, err := h.Attach(t.Context(), Request{Container: name, Allow: &rules})
 		if got := h.store.get(key).Access; err != nil || got.Rules != rules {
-			t.Errorf("%s: %+v, %v", name, got, err)
+			t.Errorf("%s: stored %+v, %v; want the rules %q", name, got, err, rules)
 		}
 		out, err := h.Attach(t.Context(), Request{Container: name, RemoveAllow: true})
 		if got := h.store.get(key).Access; err != nil || (key == pod) != (got.Rules == "web" && len(out.Warnings) == 1) ||

@@ -132,11 +132,11 @@ func TestUnwritableHostsFileDoesNotPreventReattach(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := h.watcher.followContainer(t.Context(), c); err != nil {
-		t.Errorf("it is followed again and again: %v", err)
+		t.Errorf("the container is inspected repeatedly: %v", err)
 	}
 	h.really("c1[10.32.0.1/12]")
 	if !strings.Contains(log.String(), "hosts file was not rewritten") || !strings.Contains(log.String(), "larger than") {
-		t.Errorf("the log says %s", log.String())
+		t.Errorf("unexpected log: %s", log.String())
 	}
 	if err := os.Truncate(path, 0); err != nil {
 		t.Fatal(err)
@@ -145,7 +145,7 @@ func TestUnwritableHostsFileDoesNotPreventReattach(t *testing.T) {
 		t.Error(err)
 	}
 	if b, err := os.ReadFile(path); err != nil || string(b) != "10.32.0.1\tc1 # weft\n" {
-		t.Errorf("%q, %v", b, err)
+		t.Errorf("hosts file = %q, %v; want only the entry of c1", b, err)
 	}
 }
 
@@ -165,7 +165,7 @@ func TestResetDetachesUnadoptedContainers(t *testing.T) {
 	}
 	unprivileged := h.unprivileged()
 	if gone, _, errs := h.DetachAll(t.Context()); gone || errors.Join(errs...) == nil {
-		t.Errorf("nothing is taken off, and it says %v, %v", gone, errs)
+		t.Errorf("a detach that removes nothing returned %v, %v", gone, errs)
 	}
 	unprivileged()
 	h.really("c1[10.32.0.1/12]")

@@ -38,7 +38,7 @@ func TestRollbackKeepsAddressesInUse(t *testing.T) {
 	}
 	h.releaseUnused([]ipam.Allocation{again, other})
 	if got, err := h.allocate("c", "10.32.0.0/12"); err != nil || got.Addr != al.Addr {
-		t.Errorf("after a claim of %v that failed, the container, which has %v, gets %v, %v", again.Addr, al.Addr, got.Addr, err)
+		t.Errorf("after a failed claim of %v, the container with %v got %v, %v", again.Addr, al.Addr, got.Addr, err)
 	}
 	h.allocatorAgrees() // c has its address, and d none
 }
@@ -66,7 +66,7 @@ func TestNoReattachWhileStateMayBeStale(t *testing.T) {
 	h := joined(t, "host2") // which may have declared this host dead
 	doubt := h.space.Withholds()
 	if err := h.wire(&attachment{Key: "c", NetNS: "/nowhere", Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}); doubt == nil || !errors.Is(err, doubt) {
-		t.Errorf("in doubt (%v), it is wired: %v", doubt, err)
+		t.Errorf("with possibly stale state (%v), the container was connected: %v", doubt, err)
 	}
 }
 
@@ -89,13 +89,13 @@ func TestAttachWritesItsRecordOnce(t *testing.T) {
 	}
 	attach := func() error { _, err := h.Attach(t.Context(), Request{Container: c1}); return err }
 	if n := writes(attach); n != 1 {
-		t.Errorf("an attach writes %d times", n)
+		t.Errorf("an attach caused %d state writes", n)
 	}
 	if n := writes(attach); n != 0 {
-		t.Errorf("the same again writes %d times", n)
+		t.Errorf("repeating the request caused %d state writes", n)
 	}
 	if n := writes(func() error { h.watcher.inspect(t.Context(), c1); return nil }); n != 0 {
-		t.Errorf("an event of the engine that tells nothing new writes %d times", n)
+		t.Errorf("a Docker event without a change caused %d state writes", n)
 	}
 	h.says("c1[10.32.0.1/12]")
 }

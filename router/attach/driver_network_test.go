@@ -96,7 +96,7 @@ func TestNetworkAddresses(t *testing.T) {
 	unused := obtain("", netip.MustParseAddr("10.32.1.77"), "other", "10.32.1.77/24")
 	release(unused) // the container did not start
 	if got := h.given(); got != 2 {
-		t.Errorf("%d addresses are given, want 2", got)
+		t.Errorf("allocated %d addresses, want 2", got)
 	}
 
 	a = a.clone()
@@ -113,7 +113,7 @@ func TestNetworkAddresses(t *testing.T) {
 		t.Errorf("with another address: %v", a.Addrs)
 	}
 	if err := n.CreateEndpoint(t.Context(), "net", "e4", pfx("10.32.1.200/24"), ""); !isCode(err, 409) {
-		t.Errorf("an address that nobody obtained: %v", err)
+		t.Errorf("an address that was never allocated: %v", err)
 	}
 	// All of this survives a router restart.
 	h.reload(func() {})
@@ -137,7 +137,7 @@ func TestStoppedContainerKeepsItsAddress(t *testing.T) {
 	h.Restore()
 	h.watcher.connected = false
 	if _, ok := n.kept(t.Context(), wholeRange, netip.Addr{}, "c2"); !ok {
-		t.Error("an engine that starts containers before it serves others is asked about one")
+		t.Error("inspected a container while Docker was still starting")
 	}
 	clear(n.returned)
 	h.watcher.connected = true
@@ -165,12 +165,12 @@ func TestStoppedContainerKeepsItsAddress(t *testing.T) {
 	a.Name = "old"
 	h.stored(a)
 	if got, ok := n.kept(t.Context(), wholeRange, netip.Addr{}, "old"); ok {
-		t.Errorf("one by a name that another one had gets %v", got)
+		t.Errorf("a container with a reused name got %v", got)
 	}
 
 	// Docker's removal event arrives after the container's address has been reassigned.
 	if _, ok := n.kept(t.Context(), wholeRange, netip.MustParseAddr("10.32.0.2"), "c2"); !ok {
-		t.Fatal("not handed on")
+		t.Fatal("the kept address was not reassigned to c2")
 	}
 	h.watcher.inspect(t.Context(), gone)
 	h.allocatorAgrees()
@@ -217,7 +217,7 @@ func TestTwoNetworks(t *testing.T) {
 						t.Fatal(err)
 					}
 					if i := slices.IndexFunc(a.Networks, func(e endpoint) bool { return e.ID == id }); i < 0 || a.Networks[i].Addr != addr.Addr() {
-						t.Errorf("start %d: the engine has %v in %s, and it has %v", start, addr, w.name, a.Networks)
+						t.Errorf("start %d: Docker has %v in %s, but the container has %v", start, addr, w.name, a.Networks)
 					}
 					a.Name = "web"
 					h.stored(a)
@@ -251,7 +251,7 @@ func TestInternalNetworks(t *testing.T) {
 	is := func(id string, want bool) {
 		t.Helper()
 		if got := h.store.network(id).Internal; got != want {
-			t.Errorf("%s: %v", id, got)
+			t.Errorf("network %s: Internal = %v, want %v", id, got, want)
 		}
 	}
 	for id, internal := range map[string]bool{"in": true, "out": false} {
@@ -321,7 +321,7 @@ func TestAliases(t *testing.T) {
 	}
 	a.Networks = nil
 	if got := a.aliases(c, domain); got != nil {
-		t.Errorf("on no network of the engine: %v", got)
+		t.Errorf("on no Docker network: %v", got)
 	}
 }
 

@@ -27,7 +27,7 @@ func FuzzHostsFile(f *testing.F) {
 			t.Errorf("%q became %q, and that %q", old, once, twice)
 		}
 		if back := hostsWith(once, hostname, "", nil); !strings.Contains(old, "\t"+hostname+" "+hostsMark) && !strings.Contains(old, hostsWas) && back != old {
-			t.Errorf("%q came back as %q", old, back)
+			t.Errorf("%q changed to %q in a round trip", old, back)
 		}
 		for line := range strings.Lines(old) {
 			entry, _, _ := strings.Cut(line, "#")

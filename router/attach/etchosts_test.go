@@ -38,7 +38,7 @@ func TestHostsFileKeepsForeignMarkedLines(t *testing.T) {
 		t.Errorf("%q, want %q", got, want)
 	}
 	if back := hostsWith(got, "web", "", nil); back != old {
-		t.Errorf("it came back as %q", back)
+		t.Errorf("a round trip returned %q", back)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestIrregularHostsFileIsSkipped(t *testing.T) {
 		select {
 		case err = <-done:
 		case <-time.After(30 * time.Second):
-			t.Fatalf("%s: it waits", c.what)
+			t.Fatalf("%s: the call blocked", c.what)
 		}
 		if c.want != "" {
 			after, _ := os.Stat(path)
@@ -113,7 +113,7 @@ func TestHostsFileIsReadToALimit(t *testing.T) {
 	defer f.Close()
 	_, err = hostsIn(f)
 	if read, _ := f.Seek(0, io.SeekCurrent); err == nil || read > maxHosts+1 {
-		t.Errorf("%d bytes are read, %v", read, err)
+		t.Errorf("read %d bytes, error %v", read, err)
 	}
 }
 
@@ -159,7 +159,7 @@ func TestHostsFileIsNeverEmpty(t *testing.T) {
 	} {
 		f := &hostsModel{text: c.old, room: c.room, read: func(text string) {
 			if short := strings.TrimRight(text, "\n") + "\n"; short != engines && short != ours {
-				t.Errorf("from %q to %q, somebody reads %q", c.old, c.text, text)
+				t.Errorf("during the change from %q to %q, a reader saw %q", c.old, c.text, text)
 			}
 		}}
 		end := c.text
@@ -226,7 +226,7 @@ func TestHostsFileIsRestored(t *testing.T) {
 			}
 			h.engine.away = false
 			if b, _ := os.ReadFile(path); string(b) != old && !gone {
-				t.Errorf("%s: %q", what, b)
+				t.Errorf("%s: hosts file = %q, want %q", what, b, old)
 			}
 		}
 	}
@@ -235,7 +235,7 @@ func TestHostsFileIsRestored(t *testing.T) {
 		t.Error(errs)
 	}
 	if _, err := os.Stat(none); err == nil {
-		t.Error("a state file is made")
+		t.Error("a state file was created")
 	}
 }
 
@@ -249,11 +249,11 @@ func warned(warn []string) error {
 func TestHostLines(t *testing.T) {
 	got, err := hostLines([]string{"db:10.32.3.7", "db6=[fd00::7]", "db7:fd00::7"})
 	if want := "10.32.3.7\tdb,fd00::7\tdb6,fd00::7\tdb7"; err != nil || strings.Join(got, ",") != want {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("entries = %q, %v; want %q", got, err, want)
 	}
 	for _, bad := range []string{"", "db", "db:", ":10.32.3.7", "db:10.32.3", "db web:10.32.3.7", "#:10.32.3.7", "10.32.3.7 db", "db:fe80::1%eth0", "db:10.32.3.7\n"} {
 		if got, err := hostLines([]string{bad}); err == nil && !strings.HasSuffix(bad, "\n") {
-			t.Errorf("%q was taken as %q", bad, got)
+			t.Errorf("%q was parsed as %q", bad, got)
 		}
 	}
 	const engines = "127.0.0.1\tlocalhost\n172.17.0.2\tweb\n"

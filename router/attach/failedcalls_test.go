@@ -23,7 +23,7 @@ func TestFailedCallIsReportedUntilOneSucceeds(t *testing.T) {
 		got := d.Problems()
 		if !want && len(got) > 0 || want && (len(got) != 1 || got[0].Code != report.NoticeRuntimeCallFailed ||
 			!strings.HasPrefix(got[0].Message, "failed to allocate an address for Docker at ") || got[0].Hint == "") {
-			t.Errorf("%s: %+v", when, got)
+			t.Errorf("%s: notices = %+v, want the failed allocation with a hint", when, got)
 		}
 	}
 	const small = "10.32.1.0/30"

@@ -136,7 +136,7 @@ func TestKeptRulesLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, oldest := k.byID["0"]; oldest || len(k.byID) != maxKeptRules || k.byID["new"].Access != onlyAPI {
-		t.Errorf("%d entries; the oldest is among them: %v", len(k.byID), oldest)
+		t.Errorf("kept %d entries; the oldest was kept: %v", len(k.byID), oldest)
 	}
 }
 

@@ -99,7 +99,7 @@ func TestServiceRecordsAreLimited(t *testing.T) {
 	os, _ := offers(dockerSpec(c), "weft.local")
 	has := func(o offer) bool { return slices.Contains(os, o) }
 	if len(os) != maxOffers || !has(offer{Service: "_rtp._udp", Port: 20000}) || !has(offer{Text: "owner=ops"}) || !has(offer{Port: 49152}) {
-		t.Errorf("%d: %v", len(os), os[:3])
+		t.Errorf("got %d records, starting with %v; want %d, including the labelled ones", len(os), os[:3], maxOffers)
 	}
 }
 

@@ -87,7 +87,7 @@ func TestMalformedWithoutDNSIsReported(t *testing.T) {
 	for value, want := range map[string]int{"true": 0, "false": 0, "maybe": 1} {
 		l := readLabels(Spec{Labels: map[string]string{LabelWithoutDNS: value}}, nil, "weft.local")
 		if len(l.Warnings) != want {
-			t.Errorf("%s: %q", value, l.Warnings)
+			t.Errorf("label value %s: warnings = %q, want %d", value, l.Warnings, want)
 		}
 	}
 }

@@ -25,24 +25,24 @@ func TestRenamedContainer(t *testing.T) {
 		t.Fatal(err)
 	}
 	if want := []attachedName{{FQDN: "new.weft.local.", Addr: addr}, {FQDN: "alias.weft.local.", Addr: addr}}; !slices.Equal(b.Names, want) || b.Default != "new.weft.local." || b.Name != "new" {
-		t.Errorf("%+v", b)
+		t.Errorf("renewed after a rename = %+v, want the names %v", b, want)
 	}
 	if b.sameContainer(a) || a.Names[0].FQDN != "old.weft.local." {
-		t.Errorf("the attachment before was changed: %+v", a)
+		t.Errorf("the previous attachment was modified: %+v", a)
 	}
 	// A container that got its name from -h keeps it, and one without a name gets none.
 	a.Default, a.Names = "host.weft.local.", []attachedName{{FQDN: "host.weft.local.", Addr: addr}}
 	if b, err = renewed(a, docker.Container{ID: "c", Name: "new", Hostname: "host", Domainname: "weft.local", PID: os.Getpid()}, domain); err != nil || !slices.Equal(b.Names, a.Names) {
-		t.Errorf("%+v %v", b, err)
+		t.Errorf("renewed = %+v, %v; want the names unchanged", b, err)
 	}
 	// The exception is a hostname that the API proxy derived from the old name.
 	byProxy := docker.Container{ID: "c", Name: "new", Hostname: "host", Domainname: "weft.local", PID: os.Getpid(), Labels: map[string]string{LabelHostname: "host.weft.local"}}
 	if b, err = renewed(a, byProxy, domain); err != nil || b.Default != "new.weft.local." {
-		t.Errorf("%+v %v", b, err)
+		t.Errorf("renewed = %+v, %v; want the default name new.weft.local.", b, err)
 	}
 	a.Default, a.Names = "", nil
 	if b, err = renewed(a, docker.Container{ID: "c", Name: "new", PID: os.Getpid()}, domain); err != nil || len(b.Names) != 0 || b.Default != "" {
-		t.Errorf("%+v %v", b, err)
+		t.Errorf("renewed = %+v, %v; want no names", b, err)
 	}
 }
 
@@ -75,7 +75,7 @@ func TestHealthOutlivesTheRouter(t *testing.T) {
 			for _, when := range []string{"at once", "after a restart"} {
 				names, _, _ := h.Announced(wholeRange, wholeRange, Foreign{}, true)
 				if got := names[payload.Unhealthy("web")]; got != web.Unhealthy || len(names) == 0 {
-					t.Errorf("%s, %s: announced %v, and that it is unhealthy is to be %v", what, when, names, web.Unhealthy)
+					t.Errorf("%s, %s: announced %v, want unhealthy=%v", what, when, names, web.Unhealthy)
 				}
 				h.restart(func() {})
 			}
@@ -109,7 +109,7 @@ func TestContainersAreLogged(t *testing.T) {
 	}
 	for _, want := range []string{"container attached", "container exited; it keeps its addresses", "container restarted", "container removed; its addresses were released"} {
 		if line := fmt.Sprintf("msg=%q container=%s name=c1 addrs=[10.32.0.1", want, shortKey(c)); strings.Count(log.String(), line) != 1 {
-			t.Errorf("%s is not there once in\n%s", line, log.String())
+			t.Errorf("%s does not occur exactly once in\n%s", line, log.String())
 		}
 	}
 }
@@ -126,12 +126,12 @@ func TestRenamedWhileStopped(t *testing.T) {
 	}
 	for range 20 { // before the event arrives, Docker already knows the new name
 		if key, err := h.KeyOf(t.Context(), "we"); err != nil || key != web {
-			t.Fatalf("it means %s, %v", key, err)
+			t.Fatalf("resolved to %s, error %v", key, err)
 		}
 	}
 	h.engine.away = true
 	if key, err := h.KeyOf(t.Context(), "we"); !isCode(err, 409) || len(api.Hints(err)) == 0 {
-		t.Errorf("without an engine it means %q, %v", key, err)
+		t.Errorf("without Docker, it resolved to %q, error %v", key, err)
 	}
 	h.engine.away = false
 	h.watcher.inspect(t.Context(), old)
@@ -147,7 +147,7 @@ func TestRenamedWhileStopped(t *testing.T) {
 	h.engine.away = true
 	for name, want := range map[string]string{"we": web, "c1": old, old: old, old[:12]: old} {
 		if key, err := h.KeyOf(t.Context(), name); err != nil || key != want {
-			t.Errorf("%s means %s, %v", name, key, err)
+			t.Errorf("%s resolved to %s, error %v", name, key, err)
 		}
 	}
 }

@@ -62,11 +62,11 @@ func TestNamespaceOutlivesMainThread(t *testing.T) {
 		}
 	}
 	if !sameNamespace(a) {
-		t.Errorf("it is taken for dead; threads %v", threads)
+		t.Errorf("the process was considered dead; threads %v", threads)
 	}
 	other := *a
 	if other.NSID, err = host.NetNSID("/proc/self/ns/net"); err != nil || sameNamespace(&other) {
-		t.Errorf("it is taken for another (%v)", err)
+		t.Errorf("a different namespace was accepted as the same (%v)", err)
 	}
 	in.Close()
 	until(t, "its end is seen", func() bool { return !sameNamespace(a) })

@@ -68,7 +68,7 @@ func TestNamesAreWithheldWhileStateMayBeStale(t *testing.T) {
 			t.Errorf("%s, %d names are announced, want %d", c.what, len(names), c.want)
 		}
 		if !slices.ContainsFunc(slices.Collect(maps.Keys(names)), func(k payload.NameKey) bool { return k.Addr == outside.Addr() }) {
-			t.Errorf("%s, the name out of the range is not announced", c.what)
+			t.Errorf("%s, the name of an address outside the range is not announced", c.what)
 		}
 	}
 }

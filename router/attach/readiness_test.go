@@ -76,7 +76,7 @@ func TestLeftOutUntilHealthy(t *testing.T) {
 
 	r.a.starting = true
 	if !r.announcedDown() {
-		t.Error("it is answered while Docker starts it again")
+		t.Error("the container is not announced as down while Docker restarts it")
 	}
 	*pending, r.c.Lifecycle.StartedAt = true, time.Unix(50, 0)
 	r.want(true, "after a restart of the container")

@@ -33,7 +33,7 @@ func freed(t *testing.T, h *testHost, id, ip, want string) {
 		return err
 	})
 	if ended, err := done(); !ended || err != nil || got != want {
-		t.Fatalf("free %s %s: ended %v with %q, %v", id, ip, ended, got, err)
+		t.Fatalf("free %s %s: returned=%v, result %q, error %v", id, ip, ended, got, err)
 	}
 }
 
@@ -44,33 +44,33 @@ func TestFreeingAnIDCancelsPendingRequests(t *testing.T) {
 		defer cancel()
 		nine := ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx("10.32.0.9/12")}
 		if ended, err := holdCall(ctx, h, "x", nine)(); !ended || err != nil {
-			t.Fatalf("ended %v with %v", ended, err)
+			t.Fatalf("returned=%v, error %v", ended, err)
 		}
 		h.giveAway()
 		x := holdCall(ctx, h, "x", ipam.AddrArg{Kind: ipam.ArgNet, Prefix: pfx("10.33.0.0/16")})
 		y := holdCall(ctx, h, "y", ipam.AddrArg{Kind: ipam.ArgDefault})
 		for _, done := range []func() (bool, error){x, y} {
 			if ended, err := done(); ended {
-				t.Fatalf("with no space, it has ended with %v", err)
+				t.Fatalf("without address space, the call returned %v", err)
 			}
 		}
 		freed(t, h, "x", "10.32.0.9", "1\n")
 		if ended, err := x(); ended {
-			t.Fatalf("another address of the ID was released: ended with %v", err)
+			t.Fatalf("after releasing another address of the ID, the call returned %v", err)
 		}
 		freed(t, h, "x", "", "0\n")
 		if ended, err := x(); !ended || !errors.Is(err, errFreed) {
-			t.Errorf("ended %v with %v", ended, err)
+			t.Errorf("returned=%v, error %v", ended, err)
 		}
 		if _, err := h.reservations.free(t.Context(), "x", netip.Addr{}); err == nil {
-			t.Error("what holds nothing and waits for nothing was freed")
+			t.Error("freed an ID that has no address and no pending request")
 		}
 		if ended, err := y(); ended || h.waiting() != 1 {
-			t.Errorf("of another ID: ended %v with %v, and %d wait", ended, err, h.waiting())
+			t.Errorf("for another ID: returned=%v, error %v, with %d requests waiting", ended, err, h.waiting())
 		}
 		cancel()
 		if ended, err := y(); !ended || !errors.Is(err, context.Canceled) || len(h.reservations.calls) != 0 {
-			t.Errorf("after its caller hung up: ended %v with %v, and %d are under way", ended, err, len(h.reservations.calls))
+			t.Errorf("after the caller disconnected: returned=%v, error %v, with %d requests pending", ended, err, len(h.reservations.calls))
 		}
 	})
 }
@@ -88,17 +88,17 @@ func TestSleepDuringReservation(t *testing.T) {
 		}
 		hold := holdCall(t.Context(), h, "x", ipam.AddrArg{Kind: ipam.ArgDefault})
 		if ended, err := hold(); ended || h.given() != 1 {
-			t.Fatalf("ended %v with %v, and it has %d addresses", ended, err, h.given())
+			t.Fatalf("returned=%v, error %v, and the ID has %d addresses", ended, err, h.given())
 		}
 		h.sleep()
 		unlock()
 		if ended, err := hold(); ended || h.given() != 0 || !h.inDoubt() {
-			t.Fatalf("after the sleep: ended %v with %v, and it has %d addresses", ended, err, h.given())
+			t.Fatalf("after the suspension: returned=%v, error %v, and the ID has %d addresses", ended, err, h.given())
 		}
 		h.space.ConfirmAlone()
 		time.Sleep(2 * time.Second)
 		if ended, err := hold(); !ended || err != nil || h.given() != 1 {
-			t.Errorf("ended %v with %v, and it has %d addresses", ended, err, h.given())
+			t.Errorf("returned=%v, error %v, and the ID has %d addresses", ended, err, h.given())
 		}
 	})
 }
@@ -128,7 +128,7 @@ func TestFreedAddressIsHeldForPreviousOwner(t *testing.T) {
 		gets("late", "10.32.0.1/12")
 		cancel()
 		if ended, err := runs(); !ended || err != nil {
-			t.Errorf("ended %v, %v", ended, err)
+			t.Errorf("returned=%v, error %v", ended, err)
 		}
 	})
 }
@@ -139,11 +139,11 @@ func TestFreeingAnAddressCancelsItsClaim(t *testing.T) {
 		h := newcomer(t)
 		claim := holdCall(t.Context(), h, "x", ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx("10.32.0.9/12")})
 		if ended, err := claim(); ended {
-			t.Fatalf("ended with %v", err)
+			t.Fatalf("the call returned %v", err)
 		}
 		freed(t, h, "x", "10.32.0.9", "0\n")
 		if ended, err := claim(); !ended || !errors.Is(err, errFreed) {
-			t.Errorf("ended %v with %v", ended, err)
+			t.Errorf("returned=%v, error %v", ended, err)
 		}
 	})
 }
@@ -171,16 +171,16 @@ func TestReservationRacesWithFreeOrReset(t *testing.T) {
 			}
 			hold := holdCall(t.Context(), h, "x", ipam.AddrArg{Kind: ipam.ArgDefault})
 			if ended, err := hold(); ended || h.given() != 1 {
-				t.Fatalf("%s: ended %v with %v, and it has %d addresses", what, ended, err, h.given())
+				t.Fatalf("%s: returned=%v, error %v, and the ID has %d addresses", what, ended, err, h.given())
 			}
 			done := between.do(t, h)
 			synctest.Wait()
 			unlock()
 			if ended, err := hold(); !ended || err == nil || !strings.Contains(err.Error(), between.want) {
-				t.Errorf("%s: ended %v with %v", what, ended, err)
+				t.Errorf("%s: returned=%v, error %v", what, ended, err)
 			}
 			if ended, err := done(); !ended || err != nil {
-				t.Errorf("%s: ended %v with %v", what, ended, err)
+				t.Errorf("%s: returned=%v, error %v", what, ended, err)
 			}
 			if h.store.attached[key] != nil || h.given() != 0 {
 				t.Errorf("%s: attached as %+v, and it has %d addresses", what, h.store.attached[key], h.given())
@@ -225,7 +225,7 @@ func TestReservationsOverTheAPI(t *testing.T) {
 		err := client.Do(t.Context(), step.method, step.path, nil, &got)
 		e, _ := errors.AsType[*api.Error](err)
 		if step.code == 0 && (err != nil || got != step.want) || step.code != 0 && (e == nil || e.Code != step.code) {
-			t.Errorf("%s %s: %q, %v", step.method, step.path, got, err)
+			t.Errorf("%s %s = %q, %v; want %q or status %d", step.method, step.path, got, err, step.want, step.code)
 		}
 	}
 	// A call is canceled when its caller disconnects, and also by a DELETE.
@@ -241,7 +241,7 @@ func TestReservationsOverTheAPI(t *testing.T) {
 	until(t, "the POST waits", func() bool { return h.waiting() == 1 })
 	var got string
 	if err := client.Do(t.Context(), "DELETE", "/ip/z", nil, &got); err != nil || got != "0\n" {
-		t.Errorf("DELETE of what waits: %q, %v", got, err)
+		t.Errorf("DELETE of a pending reservation returned %q, %v", got, err)
 	}
 	if err := <-wait; err == nil || !strings.Contains(err.Error(), "the ID was released") {
 		t.Errorf("the POST: %v", err)
@@ -258,10 +258,10 @@ func TestAttachedAddressCannotBeFreed(t *testing.T) {
 	}
 	_, err := h.reservations.free(t.Context(), c, netip.Addr{})
 	if hints := api.Hints(err); !isCode(err, 409) || !slices.Contains(hints, "weft detach ip:10.32.0.1/12 "+c) {
-		t.Errorf("%v, %v", err, hints)
+		t.Errorf("got %v with the hints %v, want status 409 and a hint to detach", err, hints)
 	}
 	if _, err := h.reservations.free(t.Context(), "x", netip.Addr{}); !isCode(err, 404) {
-		t.Errorf("of nobody: %v", err)
+		t.Errorf("for an unknown ID: %v", err)
 	}
 	h.says("c1[10.32.0.1/12]")
 }

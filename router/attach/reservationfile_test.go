@@ -20,12 +20,12 @@ func (h *testHost) filesAgree() {
 	}
 	for k, a := range h.store.attached {
 		if a.isReservation() && !slices.Equal(said[k], a.Addrs) {
-			h.t.Errorf("%s: its file says %v, and the state %v", k, said[k], a.Addrs)
+			h.t.Errorf("%s: the reservation file has %v, but the state has %v", k, said[k], a.Addrs)
 		}
 		delete(said, k)
 	}
 	if len(said) > 0 {
-		h.t.Errorf("files of what is not held: %v", said)
+		h.t.Errorf("files remain for released reservations: %v", said)
 	}
 }
 
@@ -92,7 +92,7 @@ func TestConcurrentReservations(t *testing.T) {
 	for k, a := range h.store.attached {
 		for _, p := range a.Addrs {
 			if by := user[p.Addr()]; by != "" {
-				t.Errorf("%v is %s's and %s's", p, by, k)
+				t.Errorf("%v was allocated to both %s and %s", p, by, k)
 			}
 			user[p.Addr()] = k
 		}

@@ -56,7 +56,7 @@ func TestServices(t *testing.T) {
 			t.Errorf("%v:\n got %s\nwant %s", x.labels, got, x.want)
 		}
 		if _, warnings := offers(dockerSpec(c), "weft.local"); len(warnings) != x.warnings {
-			t.Errorf("%v: it complains %q", x.labels, warnings)
+			t.Errorf("%v: got the warning %q", x.labels, warnings)
 		}
 	}
 	c.Labels = nil

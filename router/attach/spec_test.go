@@ -53,11 +53,11 @@ func TestAttachIsCanceledWhenContainerExits(t *testing.T) {
 				}()
 				synctest.Wait()
 				if n := h.waiting(); n != 1 {
-					t.Fatalf("%d wait", n)
+					t.Fatalf("%d requests are waiting", n)
 				}
 				change(t, path)
 				if err := <-ended; err == nil || !strings.Contains(err.Error(), "exited or restarted") || h.waiting() != 0 {
-					t.Errorf("%s: %v, and %d wait", how, err, h.waiting())
+					t.Errorf("%s: error %v, with %d requests waiting", how, err, h.waiting())
 				}
 			})
 		}
@@ -78,12 +78,12 @@ func TestAttachDetectsReplacedContainer(t *testing.T) {
 			return err
 		})
 		if ended, err := done(); ended || h.given() != 1 {
-			t.Fatalf("ended %v with %v, and it has %d addresses", ended, err, h.given())
+			t.Fatalf("returned=%v, error %v, and the ID has %d addresses", ended, err, h.given())
 		}
 		renew(t, path)
 		unlock()
 		if ended, err := done(); !ended || err == nil || !strings.Contains(err.Error(), "exited or restarted") {
-			t.Errorf("ended %v with %v", ended, err)
+			t.Errorf("returned=%v, error %v", ended, err)
 		}
 		if n := h.given(); n != 0 || h.store.attached[key] != nil {
 			t.Errorf("it has %d addresses, attached as %+v", n, h.store.attached[key])
@@ -98,7 +98,7 @@ func TestSameTarget(t *testing.T) {
 	}
 	for _, other := range []Spec{{Key: "2", Name: "web", NSID: "4:7"}, {Key: "1", Name: "web", NSID: "4:8"}, {Key: "1", Name: "web"}} {
 		if e, ok := errors.AsType[*api.Error](web.same(other)); !ok || e.Code != 409 || !strings.HasPrefix(e.Msg, "web ") {
-			t.Errorf("%+v: %v", other, e)
+			t.Errorf("same(%+v) = %v, want status 409 that names web", other, e)
 		}
 	}
 }
@@ -118,7 +118,7 @@ func TestAttachIsCanceledWhenClientDisconnects(t *testing.T) {
 	until(t, "the attach waits", func() bool { return h.waiting() == 1 })
 	hangUp()
 	if err := <-ended; err == nil {
-		t.Error("it is attached")
+		t.Error("an attach succeeded after its caller had disconnected")
 	}
 	until(t, "nobody waits", func() bool { return h.waiting() == 0 })
 	h.space.ConfirmAlone()

@@ -24,7 +24,7 @@ func TestSubnetsInUse(t *testing.T) {
 			}
 		}
 		if slices.Sort(got); !slices.Equal(got, want) {
-			t.Errorf("in use are %v, want %v", got, want)
+			t.Errorf("subnets in use = %v, want %v", got, want)
 		}
 	}
 	create := func(id, subnet string) error {
@@ -43,7 +43,7 @@ func TestSubnetsInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, changed := h.Announced(wholeRange, wholeRange, Foreign{}, false); !changed {
-		t.Error("a network is gone, and nothing new is announced")
+		t.Error("removing a network announced no change")
 	}
 	announced("10.32.8.0/24", "10.32.9.0/24")
 
@@ -52,12 +52,12 @@ func TestSubnetsInUse(t *testing.T) {
 	h.inside = map[netip.Prefix][]string{pfx("10.32.0.0/24"): {"a", "b", "c", "d", "e"}, pfx("10.43.254.0/24"): {"f"}}
 	err := create("new", "10.32.0.0/24")
 	if !isCode(err, 409) || !strings.Contains(err.Error(), "a, b, c, 2 more") {
-		t.Errorf("a network where others are: %v", err)
+		t.Errorf("creating a network around other containers' addresses: %v", err)
 	}
 	h.stored(&attachment{Key: engineID, Name: "web", Addrs: []netip.Prefix{pfx("10.43.253.1/12"), pfx("10.32.0.1/24")}}) // it is stopped
 	err = create("new", "10.43.253.0/24")
 	if !isCode(err, 409) || !strings.Contains(err.Error(), "web (10.43.253.1)") {
-		t.Errorf("a network where a stopped one is: %v", err)
+		t.Errorf("creating a network around a stopped container's address: %v", err)
 	}
 	empty := func(p netip.Prefix) bool { return !h.Occupied(p) }
 	if free := networks.Suggest(24, wholeRange, h.o.Subnets.InUse(), empty); free != pfx("10.43.252.0/24") {
@@ -82,7 +82,7 @@ func TestMixedSubnets(t *testing.T) {
 	s := Subnets{func() []netip.Prefix { return inUse }, func(p netip.Prefix) []string { return map[netip.Prefix][]string{pfx("10.32.9.0/24"): {"web"}}[p] }}
 	for addr, want := range map[string]int{"10.32.7.1/12": 0, "10.32.8.1/12": 1, "10.32.8.1/24": 0, "10.32.9.1/24": 1} {
 		if got := s.warnings("c", []ipam.Allocation{{Addr: pfx(addr)}}); len(got) != want {
-			t.Errorf("%s: %q", addr, got)
+			t.Errorf("warnings for %s = %q, want %d", addr, got, want)
 		}
 	}
 }

@@ -47,6 +47,6 @@ func TestDNSWarnings(t *testing.T) {
 		}
 	}
 	if asks, known := nameServers(docker.Container{ResolvPath: filepath.Join(t.TempDir(), "none")}); known {
-		t.Errorf("a container without a resolv.conf is known to ask %v", asks)
+		t.Errorf("a container without a resolv.conf has the DNS servers %v, want none", asks)
 	}
 }

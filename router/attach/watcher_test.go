@@ -31,7 +31,7 @@ func TestInspector(t *testing.T) {
 			}
 			slices.Sort(got)
 			if !slices.Equal(got, want) {
-				t.Errorf("%s: it looks at %v, want %v", what, got, want)
+				t.Errorf("%s: polled %v, want %v", what, got, want)
 			}
 		}
 		look("a")
@@ -46,14 +46,14 @@ func TestInspector(t *testing.T) {
 		goOn <- struct{}{}
 		l.Wait()
 		if len(l.looks) > 0 {
-			t.Errorf("it looks at %v for ever", l.looks)
+			t.Errorf("polling of %v does not stop", l.looks)
 		}
 		for i := range maxInspections + 10 {
 			l.soon(string(rune('a'+i)), func() { looks <- "x"; <-goOn })
 		}
 		synctest.Wait()
 		if n := len(l.slots); n != maxInspections {
-			t.Errorf("%d at once", n)
+			t.Errorf("%d inspections ran concurrently", n)
 		}
 		go func() {
 			for range looks {
@@ -98,7 +98,7 @@ func TestHungInspectDoesNotBlockOtherContainers(t *testing.T) {
 		say()
 		until(t, what+" is followed", func() bool { return !lives() })
 		if h.engine.waited.Load() {
-			t.Errorf("%s: only when nobody waited for the other any more", what)
+			t.Errorf("%s: it completed only after the other call had timed out", what)
 		}
 	}
 	cancel()
@@ -173,17 +173,17 @@ func TestExitIsDetectedWithoutDockerEvent(t *testing.T) {
 		<-watched
 		h.watcher.inspector.Wait()
 		if !lives(c2) {
-			t.Errorf("%s: another one's has gone, too", c.what)
+			t.Errorf("%s: another container's entry was removed too", c.what)
 		}
 		if !again && c.after == nil {
-			t.Errorf("%s: the engine is not asked again", c.what)
+			t.Errorf("%s: Docker was not queried again", c.what)
 		}
 		h.watcher.connected = true
 		pid = h.process()
 		h.engine.set("", c1, pid)
 		h.watcher.inspect(t.Context(), c1)
 		if !lives(c1) {
-			t.Errorf("%s: its name does not come back", c.what)
+			t.Errorf("%s: the name was not announced again", c.what)
 		}
 		h.says("c1[10.32.0.1/12] c2[10.32.0.2/12]")
 		h.really("c1[10.32.0.1/12] c2[10.32.0.2/12]")

@@ -29,14 +29,14 @@ func TestInterfacesGetTheLatestMTU(t *testing.T) {
 		}
 		select {
 		case <-h.poked:
-			t.Error("a pass was called for while the container was locked")
+			t.Error("a reconciliation was requested while the container was locked")
 		default:
 		}
 		unlock()
 		select {
 		case <-h.poked:
 		default:
-			t.Fatal("no pass was called for behind an operation")
+			t.Fatal("no reconciliation was requested after an operation")
 		}
 		if errs := h.Wire(links); len(errs) > 0 {
 			t.Error(errs)
@@ -58,7 +58,7 @@ func TestBridgeRouteOnlyForItsDNSClients(t *testing.T) {
 		want    int
 	}{{nil, 2}, {[]netip.Addr{bridge}, 1}, {[]netip.Addr{host.Gateway}, 1}, {[]netip.Addr{}, 0}} {
 		if got := cs.port(&attachment{Servers: c.servers}).DNS; len(got) != c.want || len(c.servers) == 1 && got[0] != c.servers[0] {
-			t.Errorf("of a container that asks %v, the port has %v", c.servers, got)
+			t.Errorf("for a container with the DNS servers %v, the port has %v", c.servers, got)
 		}
 	}
 }
