@@ -140,7 +140,7 @@ func TestGrantSources(t *testing.T) {
 		{"10.0.0.3", "10.0.0.9", "10.0.0.3/32", "10.0.0.4/30", "10.0.0.8/31"},
 	} {
 		g := Grant{FirstSource: netip.MustParseAddr(c[0]), LastSource: netip.MustParseAddr(c[1])}
-		if got := slices.Collect(g.sources); !slices.Equal(got, prefixes(c[2:]...)) {
+		if got := slices.Collect(g.sources); !slices.Equal(got, parsePrefixes(c[2:]...)) {
 			t.Errorf("%s to %s: %v", c[0], c[1], got)
 		}
 	}

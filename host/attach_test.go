@@ -197,7 +197,7 @@ func TestReusedAddressIsReachableImmediately(t *testing.T) {
 			h.c.Kept = []netip.Addr{netip.MustParseAddr("10.32.0.2")}
 			h.set()
 			asked := make(chan error)
-			go func() { asked <- client.pour("10.32.0.2:80", 10) }()
+			go func() { asked <- client.sendBytes("10.32.0.2:80", 10) }()
 			for !strings.Contains(client.run("ss", "-tn", "state", "syn-sent"), "10.32.0.2:80") {
 			}
 			server.sink(80)
@@ -208,7 +208,7 @@ func TestReusedAddressIsReachableImmediately(t *testing.T) {
 			}
 			break
 		}
-		client.findsNobody("10.32.0.2:80")
+		client.wantHostUnreachable("10.32.0.2:80")
 		if got := h.run("ip", "neigh", "show", "10.32.0.2"); got != "" {
 			t.Errorf("still known: %s", got)
 		}

@@ -37,7 +37,7 @@ func eachFieldChanged[T any](t *testing.T, base T, exempt map[string]string, dif
 }
 
 func TestHasComparesEveryFieldOfPort(t *testing.T) {
-	base := Port{Key: "a", NetNS: "/run/netns/a", Addrs: prefixes("10.32.0.1/12")}
+	base := Port{Key: "a", NetNS: "/run/netns/a", Addrs: parsePrefixes("10.32.0.1/12")}
 	h := New(nil)
 	h.cache.ports = map[string]Port{VethName(base.Key): base}
 	const ownAttach = "it changes only when the container joins or leaves a network, which calls Attach"

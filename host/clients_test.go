@@ -19,7 +19,7 @@ func TestClientsAreAddedAndRemoved(t *testing.T) {
 	state := func() string { return h.sh("nft -s list table inet weft; ip rule; ip -4 route show table all") }
 	before := state()
 
-	h.c.Clients = Clients{Addrs: prefixes("10.32.0.2/12", "10.33.4.2/22"), DNS: netip.MustParseAddr("10.32.0.3")}
+	h.c.Clients = Clients{Addrs: parsePrefixes("10.32.0.2/12", "10.33.4.2/22"), DNS: netip.MustParseAddr("10.32.0.3")}
 	h.set()
 	with := state()
 	for _, want := range []string{"chain from-client", "iif weftwg lookup 88", "10.32.0.2 dev weftwg table 87 proto 87 scope link"} {
@@ -51,7 +51,7 @@ func TestClientsReachNodeOnlyInItsSubnet(t *testing.T) {
 	h, device := newTestHost(t), newTestHost(t)
 	join(t, h.tunnel(), device.tunnel())
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
-	h.c.Part, h.c.Clients.Addrs = prefixes("10.32.1.0/24"), prefixes("10.32.1.7/12", "10.33.4.2/22")
+	h.c.Part, h.c.Clients.Addrs = parsePrefixes("10.32.1.0/24"), parsePrefixes("10.32.1.7/12", "10.33.4.2/22")
 	h.set()
 	device.sh(`ip addr add 10.32.1.7 dev weftwg; ip addr add 10.33.4.2 dev weftwg
 		ip link set weftwg up; ip route add default dev weftwg`)

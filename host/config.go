@@ -149,20 +149,3 @@ func (c *Config) tunnelMTU() (link, route int) {
 	}
 	return c.MTU, 0
 }
-
-// merged returns the prefixes sorted, omitting those that another one contains.
-func merged(ps []netip.Prefix) []netip.Prefix {
-	all := make([]netip.Prefix, len(ps))
-	for i, p := range ps {
-		all[i] = p.Masked()
-	}
-	slices.SortFunc(all, netip.Prefix.Compare) // a wider prefix before its parts
-	var out []netip.Prefix
-	for _, p := range all {
-		if n := len(out); n > 0 && out[n-1].Overlaps(p) {
-			continue
-		}
-		out = append(out, p)
-	}
-	return out
-}

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/internal/prefixes"
 )
 
 // Mesh traffic bypasses conntrack unless a feature needs NAT or stateful filtering for one of its addresses. This file
@@ -72,8 +73,8 @@ func (c *Config) notrackRules() (rs []nft.Rule) {
 
 // inMesh matches the addresses of setMesh. Most meshes have one prefix, and a mask is much cheaper than a lookup.
 func (c *Config) inMesh(offset uint32) nft.Match {
-	if prefixes := merged(c.Covered); len(prefixes) == 1 {
-		return nft.AddrWithin(offset, prefixes[0])
+	if covered := prefixes.Outermost(c.Covered); len(covered) == 1 {
+		return nft.AddrWithin(offset, covered[0])
 	}
 	return nft.AddrIn(offset, setMesh)
 }

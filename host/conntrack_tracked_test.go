@@ -68,7 +68,7 @@ func TestTranslationOnOneBridge(t *testing.T) {
 
 		atServer, atClient := server.listen("239.1.1.1:9"), client.listen("239.1.1.1:9")
 		server.sh("sysctl -qw net.ipv4.conf.ethwe.accept_local=1 net.ipv4.conf.ethwe.rp_filter=0 net.ipv4.conf.all.rp_filter=0")
-		server.shout("239.1.1.1:9")
+		server.sendToGroup("239.1.1.1:9")
 		if !atClient(patience) || !atServer(patience) || atServer(moment) {
 			t.Error("multicast must reach the other container, and its sender only by the local loopback")
 		}
@@ -129,7 +129,7 @@ func TestMeshTrafficBypassesConntrack(t *testing.T) {
 	count := func() string { return strings.TrimSpace(h.run("cat", "/proc/sys/net/netfilter/nf_conntrack_count")) }
 	a.reaches("10.47.255.254:7")
 
-	h.c.Covered = prefixes("10.32.0.0/12", "10.60.0.0/24")
+	h.c.Covered = parsePrefixes("10.32.0.0/12", "10.60.0.0/24")
 	c := h.container("c", "10.60.0.1/24")
 	h.container("d", "10.60.0.2/24").echo(7)
 	a.reaches("10.47.255.254:7")

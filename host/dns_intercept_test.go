@@ -337,13 +337,13 @@ func TestInterceptNetworks(t *testing.T) {
 		{"ip link add ethwe0 type bridge; ip link set ethwe0 up; ip addr add 10.32.8.1/24 dev ethwe0", nil},
 		{"ip link add eth1 type bridge; ip link set eth1 up; ip addr add 172.18.0.5/16 dev eth1", nil},
 		{"ip link add eth0 type bridge; ip link set eth0 up; ip addr add 172.20.0.3/16 dev eth0; ip addr add fd00:20::3/64 dev eth0",
-			prefixes("172.20.0.0/16", "fd00:20::/64")},
+			parsePrefixes("172.20.0.0/16", "fd00:20::/64")},
 		{"ip link del eth0", nil},
 	} {
 		c.sh(step.do)
 		h.in(func() {
 			mesh, others, err := i.Networks()
-			if err != nil || !slices.Equal(mesh, prefixes("10.32.8.0/24")) || !slices.Equal(others, step.want) {
+			if err != nil || !slices.Equal(mesh, parsePrefixes("10.32.8.0/24")) || !slices.Equal(others, step.want) {
 				t.Errorf("after %q: %v and %v, want %v (%v)", step.do, mesh, others, step.want, err)
 			}
 		})

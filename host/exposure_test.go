@@ -21,7 +21,7 @@ func (h *testHost) expose(masquerade bool, addrs ...string) *Namespace {
 		h.t.Fatal(err)
 	}
 	h.t.Cleanup(n.Close)
-	p := Port{NetNS: n.Path(), Key: "host", MTU: 1420, Addrs: prefixes(addrs...)}
+	p := Port{NetNS: n.Path(), Key: "host", MTU: 1420, Addrs: parsePrefixes(addrs...)}
 	h.c.Local = append(h.c.Local, Local{Veth: VethName("host"), Addrs: p.Addrs})
 	e := Exposure{Addrs: p.Addrs, Masquerade: masquerade}
 	h.in(func() {
@@ -219,7 +219,7 @@ func TestNamespaceDialsWithoutThreads(t *testing.T) {
 // The host's ICMP errors for traffic between containers reach them, and so do those for its own closed ports.
 func TestExposedHostSendsICMPErrors(t *testing.T) {
 	h1, h2 := newTestHost(t), newTestHost(t)
-	h1.c.Part, h2.c.Part = prefixes("10.32.0.0/24", "10.32.8.0/25"), prefixes("10.32.1.0/24")
+	h1.c.Part, h2.c.Part = parsePrefixes("10.32.0.0/24", "10.32.8.0/25"), parsePrefixes("10.32.1.0/24")
 	h2.c.Control = testControl.Next()
 	join(t, h1.tunnel(), h2.tunnel())
 	h1.set()
@@ -227,9 +227,9 @@ func TestExposedHostSendsICMPErrors(t *testing.T) {
 	local, nested := h1.container("a", "10.32.0.1/12"), h1.container("b", "10.32.8.1/24")
 	remote := h2.container("c", "10.32.1.1/12")
 	h1.expose(false, "10.32.0.9/12")
-	local.findsNobody("10.32.0.77:80")
-	nested.findsNobody("10.32.8.77:80")
-	remote.findsNobody("10.32.0.77:80")
+	local.wantHostUnreachable("10.32.0.77:80")
+	nested.wantHostUnreachable("10.32.8.77:80")
+	remote.wantHostUnreachable("10.32.0.77:80")
 	if !local.isRefused("udp", "10.32.0.9:9", patience) {
 		t.Error("a closed port of the host does not refuse")
 	}
@@ -242,7 +242,7 @@ func TestExposedHostSendsICMPErrors(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	local.findsNobody("10.32.0.78:80")
-	nested.findsNobody("10.32.8.78:80")
-	remote.findsNobody("10.32.0.78:80")
+	local.wantHostUnreachable("10.32.0.78:80")
+	nested.wantHostUnreachable("10.32.8.78:80")
+	remote.wantHostUnreachable("10.32.0.78:80")
 }

@@ -44,7 +44,7 @@ func must[T any](v T, err error) T {
 func newFlowLab(t *testing.T, maxAge time.Duration) *flowLab {
 	t.Helper()
 	l := &flowLab{testHost: newTestHost(t), maxAge: maxAge}
-	l.c.Part = prefixes("10.32.0.0/24")
+	l.c.Part = parsePrefixes("10.32.0.0/24")
 	l.in(func() {
 		l.ends[labTunnel] = must(unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0))
 		req := must(unix.NewIfreq(Tunnel))
@@ -65,7 +65,7 @@ func newFlowLab(t *testing.T, maxAge time.Duration) *flowLab {
 	for i := range l.spaces {
 		l.spaces[i] = newSpace(t)
 		l.spaces[i].run("nft", "add table ip mute; add chain ip mute c { type filter hook prerouting priority 0; policy drop; }")
-		l.c.Local = append(l.c.Local, Local{Veth: VethName(labKey(i)), Addrs: prefixes(fmt.Sprintf("10.32.0.%d/16", i+1))})
+		l.c.Local = append(l.c.Local, Local{Veth: VethName(labKey(i)), Addrs: parsePrefixes(fmt.Sprintf("10.32.0.%d/16", i+1))})
 	}
 	l.startRouter()
 	// Nothing may depend on time. The packets have no transport checksums.

@@ -116,7 +116,7 @@ func randomChange(r *rand.Rand, kind int) (string, func(*flowLab)) {
 		}
 	case 5:
 		return fmt.Sprintf("a client joins a /%d", bits), func(l *flowLab) {
-			l.c.Clients.Addrs = prefixes(fmt.Sprintf("10.32.2.1/%d", bits))
+			l.c.Clients.Addrs = parsePrefixes(fmt.Sprintf("10.32.2.1/%d", bits))
 			l.set()
 		}
 	case 6:
@@ -130,7 +130,7 @@ func randomChange(r *rand.Rand, kind int) (string, func(*flowLab)) {
 	return "all changes are undone", func(l *flowLab) {
 		l.c.Access, l.c.Narrow, l.c.Clients, l.h.balancing = Access{}, nil, Clients{}, nil
 		for i := range l.c.Local {
-			l.c.Local[i].Addrs = prefixes(labAddrs[i].addr + "/16")
+			l.c.Local[i].Addrs = parsePrefixes(labAddrs[i].addr + "/16")
 		}
 		l.set()
 	}
@@ -201,7 +201,7 @@ func (l *flowLab) wantDelivery(what string, p craftedPacket, arrived, filtered i
 func TestFastPathCachesOnlyPlainFlows(t *testing.T) {
 	t.Parallel()
 	l := newFlowLab(t, time.Hour)
-	l.c.Clients.Addrs, l.c.Tracked = prefixes("10.32.2.1/16"), []netip.Addr{netip.MustParseAddr("10.32.0.4")}
+	l.c.Clients.Addrs, l.c.Tracked = parsePrefixes("10.32.2.1/16"), []netip.Addr{netip.MustParseAddr("10.32.0.4")}
 	l.set()
 	l.wantDelivery("between containers", labFlow(0, 1), 10, 1)
 	l.wantDelivery("to the tunnel", labFlow(0, 4), 10, 1)

@@ -181,7 +181,7 @@ func TestOwnedTableChangesKind(t *testing.T) {
 			t.Errorf("a rule without its set: %v", err)
 		}
 		extra.Chains = nil
-		for _, s := range []nft.Set{nft.AddrSet("s", addresses("10.0.0.1")), prefixSet("s", prefixes("10.0.0.0/8"))} {
+		for _, s := range []nft.Set{nft.AddrSet("s", addresses("10.0.0.1")), prefixSet("s", parsePrefixes("10.0.0.0/8"))} {
 			extra.Sets = []nft.Set{s}
 			if err := h.h.tables.Reconcile(extra); err != nil {
 				t.Error(err)

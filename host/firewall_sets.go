@@ -8,6 +8,7 @@ import (
 	"github.com/google/nftables"
 
 	"weft/host/internal/nft"
+	"weft/internal/prefixes"
 )
 
 // localSet holds (address, subnet) for each local container. It filters both directions: the container's address
@@ -38,7 +39,7 @@ func (c *Config) subnets() map[netip.Addr]netip.Prefix {
 // prefixSet holds prefixes.
 func prefixSet(name string, ps []netip.Prefix) nft.Set {
 	s := nft.NewSet(name, true, nftables.TypeIPAddr)
-	for _, p := range merged(ps) {
+	for _, p := range prefixes.Outermost(ps) {
 		first, last := bounds(p)
 		next := addrOf(last).Next() // below 240.0.0.0 by validation, so it exists
 		s.Put(nftables.SetElement{Key: first}, nftables.SetElement{Key: next.AsSlice(), IntervalEnd: true})
@@ -93,11 +94,7 @@ func markOf(subnet netip.Prefix) []byte {
 
 // bounds are the first and the last address of an IPv4 prefix.
 func bounds(p netip.Prefix) (first, last []byte) {
-	first, last = p.Masked().Addr().AsSlice(), p.Masked().Addr().AsSlice()
-	for bit := p.Bits(); bit < 32; bit++ {
-		last[bit/8] |= 0x80 >> (bit % 8)
-	}
-	return first, last
+	return p.Masked().Addr().AsSlice(), prefixes.Last(p).AsSlice()
 }
 
 func addrOf(b []byte) netip.Addr {

@@ -45,7 +45,7 @@ func TestOwnedRangesChange(t *testing.T) {
 func TestSubnetOfAddressChanges(t *testing.T) {
 	h := newTestHost(t)
 	for _, a := range []string{"10.32.0.1/12", "10.32.0.1/24", "10.32.0.1/32", "10.32.0.1/12"} {
-		c := Config{Local: []Local{{Veth: "vwe0000000001", Addrs: prefixes(a)}}}
+		c := Config{Local: []Local{{Veth: "vwe0000000001", Addrs: parsePrefixes(a)}}}
 		for _, want := range []bool{true, false} {
 			h.in(func() {
 				conn := nft.NewConn()

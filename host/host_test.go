@@ -31,7 +31,7 @@ func TestContainersInOneSubnetCommunicate(t *testing.T) {
 	b.reaches("10.32.0.1:9")
 	// Bulk traffic travels in segments of 64 KiB, with offloaded checksums.
 	b.sink(80)
-	if err := a.pour("10.32.0.2:80", 8<<20); err != nil {
+	if err := a.sendBytes("10.32.0.2:80", 8<<20); err != nil {
 		t.Errorf("TCP: %v", err)
 	}
 	for _, want := range []string{"10.32.0.0/12 via 169.254.53.1 dev ethwe proto 87 src 10.32.0.1 onlink", "169.254.53.1 dev ethwe proto 87 scope link",
@@ -94,7 +94,7 @@ func TestMulticastStaysInItsSubnet(t *testing.T) {
 	around := h.container("around", "10.32.0.1/12")
 	for _, to := range []string{"239.1.2.3:98", "10.32.1.255:99"} {
 		heard, silent, apart := same.listen(to), other.listen(to), around.listen(to)
-		a.shout(to)
+		a.sendToGroup(to)
 		if !heard(patience) {
 			t.Errorf("%s did not cross to the same subnet", to)
 		}
@@ -180,7 +180,7 @@ func TestRulesChangeUnderTraffic(t *testing.T) {
 			h.c.DNS = append(slices.Clip(dns), netip.MustParseAddrPort("172.17.0.1:53"))
 		}
 		if i%3 == 0 {
-			h.c.Local = append(slices.Clip(local), Local{Veth: "vwe0123456789", Addrs: prefixes("10.32.0.7/12")})
+			h.c.Local = append(slices.Clip(local), Local{Veth: "vwe0123456789", Addrs: parsePrefixes("10.32.0.7/12")})
 		}
 		h.set()
 	}
@@ -207,11 +207,11 @@ func TestContainerReachesOnlyDNSOnHost(t *testing.T) {
 	h.sink(54)
 	for _, host := range []string{"169.254.53.1", "172.17.0.1"} {
 		a.reaches(host + ":53")
-		if err := a.pour(host+":53", 1000); err != nil {
+		if err := a.sendBytes(host+":53", 1000); err != nil {
 			t.Errorf("DNS over TCP at %s: %v", host, err)
 		}
 		a.misses(host + ":54")
-		if err := a.pourFor(host+":54", 1, moment); err == nil {
+		if err := a.sendWithin(host+":54", 1, moment); err == nil {
 			t.Errorf("%s answers on another port", host)
 		}
 	}
@@ -290,7 +290,7 @@ func TestNoTrafficLeaksWithoutTunnel(t *testing.T) {
 		n.echoAt(to)
 		for _, from := range []*space{a, h.space} {
 			// For an unreachable route, ICMPv6 reports "no route" instead of "host unreachable".
-			if err := from.pourOnce(to, 1, patience); !errors.Is(err, syscall.EHOSTUNREACH) &&
+			if err := from.trySend(to, 1, patience); !errors.Is(err, syscall.EHOSTUNREACH) &&
 				(to[0] != '[' || !errors.Is(err, syscall.ENETUNREACH)) {
 				t.Errorf("%s: got %v, want no route to host", to, err)
 			}
@@ -343,7 +343,7 @@ func TestHostWithIPv6Disabled(t *testing.T) {
 func TestTwoHosts(t *testing.T) {
 	h1, h2 := newTestHost(t), newTestHost(t)
 	h2.c.Control = netip.MustParseAddr("fd57:4e1f:aa01:2::2")
-	h1.c.Part, h2.c.Part = prefixes("10.32.0.0/13"), prefixes("10.40.0.0/13")
+	h1.c.Part, h2.c.Part = parsePrefixes("10.32.0.0/13"), parsePrefixes("10.40.0.0/13")
 	carries := join(t, h1.tunnel(), h2.tunnel())
 	for _, h := range []*testHost{h1, h2} {
 		h.run("iptables", "-P", "FORWARD", "DROP")
@@ -357,7 +357,7 @@ func TestTwoHosts(t *testing.T) {
 	sub.echo(9)
 	a.reaches("10.40.0.1:9")
 	b.sink(80)
-	if err := a.pour("10.40.0.1:80", 1<<20); err != nil {
+	if err := a.sendBytes("10.40.0.1:80", 1<<20); err != nil {
 		t.Errorf("TCP between hosts: %v", err)
 	}
 	// The path MTU is lower than the MTU of the hosts' NICs. Start with containers that ignore ICMP errors.
@@ -373,22 +373,22 @@ func TestTwoHosts(t *testing.T) {
 	h2.c.Narrow = []Narrow{{netip.MustParsePrefix("10.32.0.0/16"), 1200}}
 	h1.set()
 	h2.set()
-	if err := errors.Join(a.pour("10.40.0.1:80", 1<<20), b.pour("10.32.0.1:80", 1<<20)); err != nil {
+	if err := errors.Join(a.sendBytes("10.40.0.1:80", 1<<20), b.sendBytes("10.32.0.1:80", 1<<20)); err != nil {
 		t.Errorf("TCP over a narrow path: %v", err)
 	}
 	ignore("-D")
 	h2.c.Narrow = nil // an older release
 	h2.set()
-	if err := errors.Join(a.pour("10.40.0.1:80", 1<<20), b.pour("10.32.0.1:80", 1<<20)); err != nil {
+	if err := errors.Join(a.sendBytes("10.40.0.1:80", 1<<20), b.sendBytes("10.32.0.1:80", 1<<20)); err != nil {
 		t.Errorf("TCP over a narrow path of which one host knows: %v", err)
 	}
 	carries.Store(65535)
-	a.misses("10.40.1.1:9")         // its subnet does not contain a
-	a.misses("10.40.7.7:9")         // unused address: the packet does not come back out of the tunnel
-	a.findsNobody("10.40.7.7:80")   // its host reports it as unreachable
-	a.findsNobody("10.32.7.7:80")   // and so does this host
-	sub.misses("10.32.0.1:9")       // nor does the reply leave its subnet
-	sub.findsNobody("10.40.1.9:80") // within the subnet, the error arrives
+	a.misses("10.40.1.1:9")                 // its subnet does not contain a
+	a.misses("10.40.7.7:9")                 // unused address: the packet does not come back out of the tunnel
+	a.wantHostUnreachable("10.40.7.7:80")   // its host reports it as unreachable
+	a.wantHostUnreachable("10.32.7.7:80")   // and so does this host
+	sub.misses("10.32.0.1:9")               // nor does the reply leave its subnet
+	sub.wantHostUnreachable("10.40.1.9:80") // within the subnet, the error arrives
 
 	// Between hosts, only gossip, joins and pings are allowed.
 	h2.sink(6796)
@@ -400,13 +400,13 @@ func TestTwoHosts(t *testing.T) {
 	h1.misses("[fd57:4e1f:aa01:2::2]:7947")
 	// The gossip port is redirected past whatever listens on it, for any source port, and on
 	// both hosts at the same time.
-	if err := h1.pour("[fd57:4e1f:aa01:2::2]:7946", 100000); err != nil {
+	if err := h1.sendBytes("[fd57:4e1f:aa01:2::2]:7946", 100000); err != nil {
 		t.Errorf("gossip's streams in the tunnel: %v", err)
 	}
-	if err := h1.pour("[fd57:4e1f:aa01:2::2]:6783", 100000); err != nil {
+	if err := h1.sendBytes("[fd57:4e1f:aa01:2::2]:6783", 100000); err != nil {
 		t.Errorf("join port in the tunnel: %v", err)
 	}
-	if err := h1.pourFor("[fd57:4e1f:aa01:2::2]:22", 1, moment); err == nil {
+	if err := h1.sendWithin("[fd57:4e1f:aa01:2::2]:22", 1, moment); err == nil {
 		t.Error("another service of the host answers in the tunnel")
 	}
 	if err := h1.icmp6(h2.c.Control.String(), patience); err != nil {

@@ -14,6 +14,7 @@ import (
 
 	"weft/host/internal/linkname"
 	"weft/internal/dualstack"
+	"weft/internal/prefixes"
 )
 
 // IPv6 mirrors IPv4: each address, route and neighbour entry has a twin in the mesh's /96, and so has Gateway. There is
@@ -154,7 +155,7 @@ func (c *Config) ipv6TunnelRoutes() (rs []route) {
 	for _, n := range c.Narrow {
 		rs = append(rs, route{dst: n.Prefix, dev: Tunnel, mtu: n.MTU}.twin(r))
 	}
-	for _, p := range merged(c.Covered) {
+	for _, p := range prefixes.Outermost(c.Covered) {
 		if !slices.ContainsFunc(c.Narrow, func(n Narrow) bool { return n.Prefix == p }) {
 			rs = append(rs, route{dst: p, dev: Tunnel}.twin(r))
 		}

@@ -26,7 +26,7 @@ func twoHosts(t *testing.T) (one, two *testHost, carries *atomic.Int64) {
 	carries = join(t, one.tunnel(), two.tunnel())
 	for i, h := range []*testHost{one, two} {
 		h.shBoth("iptables -P FORWARD DROP")
-		h.c.Part = prefixes(fmt.Sprintf("10.32.%d.0/24", i+1))
+		h.c.Part = parsePrefixes(fmt.Sprintf("10.32.%d.0/24", i+1))
 		h.set()
 	}
 	return one, two, carries
@@ -38,18 +38,18 @@ func TestDualStackTraffic(t *testing.T) {
 	a, b, c := one.container("a", "10.32.1.2/16"), one.container("b", "10.32.1.3/16"), two.container("c", "10.32.2.2/16")
 	for to, s := range map[string]*space{"10.32.1.2:9": a, "10.32.1.3:9": b, "10.32.2.2:9": c} {
 		s.sink(9)
-		if err := a.pour(to, 200_000); err != nil {
+		if err := a.sendBytes(to, 200_000); err != nil {
 			t.Errorf("TCP to %s: %v", to, err)
 		}
 	}
-	a.findsNobody(twinOf("10.32.1.9:80"))
-	a.findsNobody(twinOf("10.32.2.9:80"))
+	a.wantHostUnreachable(twinOf("10.32.1.9:80"))
+	a.wantHostUnreachable(twinOf("10.32.2.9:80"))
 	one.setChangesNoRule()
 
 	carries.Store(1300)
 	one.c.Narrow = []Narrow{{netip.MustParsePrefix("10.32.2.0/24"), 1300}}
 	one.set()
-	if err := errors.Join(a.pour("10.32.2.2:9", 200_000), c.pour("10.32.1.2:9", 200_000)); err != nil {
+	if err := errors.Join(a.sendBytes("10.32.2.2:9", 200_000), c.sendBytes("10.32.1.2:9", 200_000)); err != nil {
 		t.Errorf("TCP over a path with a lower MTU: %v", err)
 	}
 	b.in(func() { // UDP has no MSS to clamp
@@ -111,7 +111,7 @@ func TestDualStackNodes(t *testing.T) {
 func TestDualStackIsPerAddress(t *testing.T) {
 	t.Parallel()
 	h := newWatchedHost(t)
-	h.c.Part = prefixes("10.32.0.0/16")
+	h.c.Part = parsePrefixes("10.32.0.0/16")
 	h.set()
 	dual, mixed := h.container("dual", "10.32.1.1/24", "10.32.2.1/24"), h.container("mixed", "10.32.1.2/24", "10.32.2.2/24")
 	dual.echo(9)
@@ -128,7 +128,7 @@ func TestDualStackIsPerAddress(t *testing.T) {
 	if mixed.send("", twinOf("10.32.2.1:99")); heard(moment) {
 		t.Error("an address that is not dual-stack sends IPv6")
 	}
-	dual.findsNobody(twinOf("10.32.2.2:9"))
+	dual.wantHostUnreachable(twinOf("10.32.2.2:9"))
 	mixed.reaches("10.32.1.1:9")
 
 	p := h.port(mixed, "mixed", "10.32.1.2/24", "10.32.2.2/24")

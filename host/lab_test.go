@@ -146,7 +146,7 @@ func (h *testHost) container(key string, addrs ...string) *space {
 }
 
 func (h *testHost) port(s *space, key string, addrs ...string) Port {
-	p := Port{NetNS: s.path(), Key: key, MTU: 1420, Multicast: true, Addrs: prefixes(addrs...)}
+	p := Port{NetNS: s.path(), Key: key, MTU: 1420, Multicast: true, Addrs: parsePrefixes(addrs...)}
 	p.IPv6 = h.c.IPv6.Subnets(p.Addrs)
 	for _, d := range h.c.DNS {
 		p.DNS = append(p.DNS, d.Addr())
@@ -310,8 +310,8 @@ func (s *space) misses(to string) {
 	}
 }
 
-// findsNobody checks that a connection fails immediately because the address is unused.
-func (s *space) findsNobody(at string) {
+// wantHostUnreachable checks that a connection fails immediately because the address is unused.
+func (s *space) wantHostUnreachable(at string) {
 	s.t.Helper()
 	s.in(func() {
 		c, err := net.DialTimeout("tcp", at, patience)

@@ -33,7 +33,7 @@ func newNodeLab(t *testing.T) *nodeLab {
 	l.outside.shBoth("ip addr add 192.0.2.9/24 dev eth0; ip link set eth0 up; ip route add default via 192.0.2.1")
 	for i, h := range []*testHost{l.one, l.two} {
 		h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix(fmt.Sprintf("10.32.%d.1/12", i+1))}
-		h.c.Part = prefixes(fmt.Sprintf("10.32.%d.0/24", i+1))
+		h.c.Part = parsePrefixes(fmt.Sprintf("10.32.%d.0/24", i+1))
 		h.set()
 	}
 	l.a, l.b = l.one.pod("a", "10.32.1.2/12"), l.one.pod("b", "10.32.1.3/12")
@@ -234,7 +234,7 @@ func TestNodeReachesItsClients(t *testing.T) {
 	h := newTestHost(t)
 	tun := h.tunnel()
 	h.c.Node = Node{Enabled: true, Addr: netip.MustParsePrefix("10.32.1.1/12")}
-	h.c.Part, h.c.Clients.Addrs = prefixes("10.32.1.0/24"), prefixes("10.32.1.7/12")
+	h.c.Part, h.c.Clients.Addrs = parsePrefixes("10.32.1.0/24"), parsePrefixes("10.32.1.7/12")
 	h.set()
 	h.misses("10.32.1.7:9") // nothing answers behind the tunnel
 	for limit := time.After(patience); ; {

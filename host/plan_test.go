@@ -17,7 +17,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite testdata from what the code says")
 
-func prefixes(s ...string) []netip.Prefix {
+func parsePrefixes(s ...string) []netip.Prefix {
 	var out []netip.Prefix
 	for _, p := range s {
 		out = append(out, netip.MustParsePrefix(p))
@@ -29,12 +29,12 @@ func prefixes(s ...string) []netip.Prefix {
 func planConfig() Config {
 	return Config{
 		Control: testControl, ControlPrefix: testPrefix, GossipPort: 6796, GossipAs: 7946, JoinPort: 6783, RelayPort: 6798, MulticastPort: 6799, ListenPort: 6784, MTU: 1420,
-		Covered: prefixes("10.32.0.0/12", "10.33.0.0/16", "192.168.77.0/24"),
-		Part:    prefixes("10.40.0.0/13"),
+		Covered: parsePrefixes("10.32.0.0/12", "10.33.0.0/16", "192.168.77.0/24"),
+		Part:    parsePrefixes("10.40.0.0/13"),
 		DNS:     []netip.AddrPort{netip.MustParseAddrPort("172.17.0.1:53"), netip.AddrPortFrom(Gateway, 53)},
 		Local: []Local{
-			{Veth: "vwe0000000001", Addrs: prefixes("10.32.0.1/12", "192.168.77.1/24")},
-			{Veth: "vwe0000000002", Addrs: prefixes("10.32.0.2/12", "10.32.0.2/24", "10.32.0.3/32")},
+			{Veth: "vwe0000000001", Addrs: parsePrefixes("10.32.0.1/12", "192.168.77.1/24")},
+			{Veth: "vwe0000000002", Addrs: parsePrefixes("10.32.0.2/12", "10.32.0.2/24", "10.32.0.3/32")},
 		},
 	}
 }
@@ -132,7 +132,7 @@ delete 192.168.77.0/24 dev weftwg proto 87 scope link
 delete 10.32.0.2 dev weft proto 87 scope link src 169.254.53.1
 delete 10.32.0.3 dev weft proto 87 scope link src 169.254.53.1
 `},
-		"inside a container": {nil, containerRoutes(containerLink, prefixes("10.32.0.1/12", "10.32.0.2/12", "192.168.77.1/24", "10.99.0.1/32"), []netip.Addr{netip.MustParseAddr("172.17.0.1")}, true),
+		"inside a container": {nil, containerRoutes(containerLink, parsePrefixes("10.32.0.1/12", "10.32.0.2/12", "192.168.77.1/24", "10.99.0.1/32"), []netip.Addr{netip.MustParseAddr("172.17.0.1")}, true),
 			`add 169.254.53.1 dev ethwe proto 87 scope link
 add 10.32.0.0/12 via 169.254.53.1 dev ethwe proto 87 src 10.32.0.1 onlink
 add 192.168.77.0/24 via 169.254.53.1 dev ethwe proto 87 src 192.168.77.1 onlink
@@ -141,7 +141,7 @@ add 250.168.77.0/24 via 169.254.53.1 dev ethwe proto 87 src 192.168.77.1 onlink
 add 172.17.0.1 via 169.254.53.1 dev ethwe proto 87 src 10.32.0.1 onlink
 add 224.0.0.0/4 dev ethwe proto 87 scope link
 `},
-		"first address of two gone": {containerRoutes(containerLink, prefixes("10.32.0.1/12", "10.32.0.2/12"), nil, false), containerRoutes(containerLink, prefixes("10.32.0.2/12"), nil, false),
+		"first address of two gone": {containerRoutes(containerLink, parsePrefixes("10.32.0.1/12", "10.32.0.2/12"), nil, false), containerRoutes(containerLink, parsePrefixes("10.32.0.2/12"), nil, false),
 			"replace 10.32.0.0/12 via 169.254.53.1 dev ethwe proto 87 src 10.32.0.2 onlink\n" +
 				"replace 250.32.0.0/12 via 169.254.53.1 dev ethwe proto 87 src 10.32.0.2 onlink\n"},
 	} {
@@ -180,7 +180,7 @@ func TestTablePlan(t *testing.T) {
 	listeners := c.dnsListeners(map[netip.Addr]string{netip.MustParseAddr("172.17.0.1"): "docker0"})
 	now := c.inetTable(listeners)
 	less, dns := c, c
-	less.Local = append([]Local{{Veth: "vwe0000000003", Addrs: prefixes("10.32.0.9/24")}}, c.Local[:1]...)
+	less.Local = append([]Local{{Veth: "vwe0000000003", Addrs: parsePrefixes("10.32.0.9/24")}}, c.Local[:1]...)
 	dns.DNS = c.DNS[1:]
 	var all []string
 	for _, c := range now.Chains {
@@ -256,8 +256,8 @@ func TestConfigReportsAllErrors(t *testing.T) {
 	if err := c.validate(); err != nil {
 		t.Errorf("a good one: %v", err)
 	}
-	c.Covered = prefixes("10.32.0.1/12", "169.254.0.0/16", "0.0.0.0/0", "fd00::/64")
-	c.Local = []Local{{Veth: "vwe0000000001", Addrs: prefixes("224.0.0.1/24")}}
+	c.Covered = parsePrefixes("10.32.0.1/12", "169.254.0.0/16", "0.0.0.0/0", "fd00::/64")
+	c.Local = []Local{{Veth: "vwe0000000001", Addrs: parsePrefixes("224.0.0.1/24")}}
 	c.Narrow = []Narrow{{netip.MustParsePrefix("10.32.0.9/16"), 1400}}
 	err := c.validate()
 	for _, want := range []string{"10.32.0.1/12", "169.254.0.0/16", "0.0.0.0/0", "fd00::/64", "224.0.0.1/24", "10.32.0.9/16"} {

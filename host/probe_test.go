@@ -115,7 +115,7 @@ func TestRemovedAddrs(t *testing.T) {
 		t.Helper()
 		var got []netip.Prefix
 		h.in(func() { got = h.h.RemovedAddrs("a") })
-		if !slices.Equal(got, prefixes(want...)) {
+		if !slices.Equal(got, parsePrefixes(want...)) {
 			t.Errorf("%s: %v, want %v", when, got, want)
 		}
 	}

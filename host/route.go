@@ -10,6 +10,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/internal/prefixes"
 )
 
 // unreachableMetric makes a route the last choice. 1024 is what the kernel gives
@@ -35,7 +37,7 @@ type route struct {
 // unreachable returns the fallback routes that keep mesh prefixes from following the default route.
 func (c *Config) unreachable() []route {
 	var rs []route
-	for _, p := range append([]netip.Prefix{c.ControlPrefix}, merged(c.Covered)...) {
+	for _, p := range append([]netip.Prefix{c.ControlPrefix}, prefixes.Outermost(c.Covered)...) {
 		rs = append(rs, route{dst: p, metric: unreachableMetric})
 	}
 	if c.IPv6.IsValid() {
@@ -50,7 +52,7 @@ func (c *Config) routes(tunnelUp bool) []route {
 	_, mtu := c.tunnelMTU()
 	if tunnelUp {
 		rs = append(rs, route{dst: c.ControlPrefix, dev: Tunnel, metric: defaultMetric6})
-		for _, p := range merged(c.Covered) {
+		for _, p := range prefixes.Outermost(c.Covered) {
 			rs = append(rs, route{dst: p, dev: Tunnel, link: true, mtu: mtu})
 		}
 		rs = append(rs, c.ipv6TunnelRoutes()...)

@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"weft/internal/prefixes"
 )
 
 // Routes connects containers and WireGuard clients to IPv4 networks outside the mesh. Only they can open connections,
@@ -86,7 +88,7 @@ func prefixesOf(rs []Route) (ps []netip.Prefix) {
 	for _, r := range rs {
 		ps = append(ps, r.Prefix)
 	}
-	return merged(ps)
+	return prefixes.Outermost(ps)
 }
 
 // acceptedRoutes returns the host's routes to the accepted prefixes. The unreachable ones outlive the tunnel.

@@ -28,7 +28,7 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 	}
 	before := state()
 
-	wide, sources := netip.MustParsePrefix("192.168.0.0/20"), prefixes("10.32.0.0/13")
+	wide, sources := netip.MustParsePrefix("192.168.0.0/20"), parsePrefixes("10.32.0.0/13")
 	h.c.Routes = Routes{
 		Accepted: []Route{{Prefix: netip.MustParsePrefix("10.1.0.0/16"), Sources: sources, MTU: 1300,
 			Aliases: []Alias{{netip.MustParseAddr("10.32.0.7"), netip.MustParseAddr("10.33.0.7")}}}},

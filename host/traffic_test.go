@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// sink is a TCP server that checks that it receives what pour sends. At the end of each connection, it replies with the
+// sink is a TCP server that checks that it receives what sendBytes sends. At the end of each connection, it replies with the
 // number of bytes received.
 func (s *space) sink(port int) {
 	s.t.Helper()
@@ -47,15 +47,15 @@ func (s *space) sink(port int) {
 	s.t.Cleanup(func() { l.Close(); <-done })
 }
 
-// pour sends n bytes to a sink.
-func (s *space) pour(to string, n int) error { return s.pourFor(to, n, patience) }
+// sendBytes sends n bytes to a sink.
+func (s *space) sendBytes(to string, n int) error { return s.sendWithin(to, n, patience) }
 
-func (s *space) pourFor(to string, n int, wait time.Duration) error {
+func (s *space) sendWithin(to string, n int, wait time.Duration) error {
 	s.t.Helper()
-	return s.inBoth("", to, func(_, to string) error { return s.pourOnce(to, n, wait) })
+	return s.inBoth("", to, func(_, to string) error { return s.trySend(to, n, wait) })
 }
 
-func (s *space) pourOnce(to string, n int, wait time.Duration) error {
+func (s *space) trySend(to string, n int, wait time.Duration) error {
 	var err error
 	s.in(func() {
 		var c net.Conn
@@ -128,8 +128,8 @@ func (s *space) send(from, to string) {
 	})
 }
 
-// shout sends to a multicast or broadcast address.
-func (s *space) shout(to string) {
+// sendToGroup sends to a multicast or broadcast address.
+func (s *space) sendToGroup(to string) {
 	s.t.Helper()
 	s.in(func() {
 		c, err := net.ListenPacket("udp4", ":0")

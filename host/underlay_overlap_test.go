@@ -30,7 +30,7 @@ func TestOverlaps(t *testing.T) {
 	h.sh(`ip link add eth0 type bridge; ip link set eth0 up; ip addr add 10.40.1.1/24 dev eth0
 ip route add default via 10.40.1.2; ip route add 0.0.0.0/1 via 10.40.1.3; ip route add unreachable 10.80.0.0/16
 ip addr add 10.90.0.7/32 dev lo; ip route add 172.16.0.0/12 via 10.40.1.4; ip route add 172.30.0.0/16 via 10.40.1.4`)
-	h.c.Covered = prefixes("10.32.0.0/16")
+	h.c.Covered = parsePrefixes("10.32.0.0/16")
 	h.set()
 	h.container("a", "10.32.0.1/16")
 	for p, want := range map[string]string{
@@ -98,7 +98,7 @@ func TestFreeRange(t *testing.T) {
 		{"192.168.48.0/24", 25, "10.64.0.0/25"},
 		{"", 8, "10.128.0.0/9"},
 	} {
-		if got, _ := freeRange(prefixes(strings.Fields(c.taken)...), c.bits); got.String() != c.want {
+		if got, _ := freeRange(parsePrefixes(strings.Fields(c.taken)...), c.bits); got.String() != c.want {
 			t.Errorf("of length %d beside %q: %v, want %s", c.bits, c.taken, got, c.want)
 		}
 	}
@@ -172,7 +172,7 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	if err := a.pour("10.44.0.9:9", 1); !errors.Is(err, syscall.EHOSTUNREACH) {
+	if err := a.sendBytes("10.44.0.9:9", 1); !errors.Is(err, syscall.EHOSTUNREACH) {
 		t.Errorf("stopped: a container is told %v, not at once that there is no way", err)
 	}
 	check("stopped", true, false, false)
@@ -190,7 +190,7 @@ func TestRangeEqualToLANPreservesHostRoute(t *testing.T) {
 		n := h.lan()
 		n.echo(9)
 		h.sh("ip route del 192.0.2.0/24 dev lan0; ip route add 192.0.2.0/24 dev lan0 metric " + metric)
-		h.c.Covered = prefixes("192.0.2.0/24")
+		h.c.Covered = parsePrefixes("192.0.2.0/24")
 		h.set()
 		h.reaches("192.0.2.2:9")
 	}

@@ -156,7 +156,7 @@ func TestClientAffinity(t *testing.T) {
 	// choices returns the replica of each client, as one letter.
 	choices := func() (all string) {
 		h.in(func() { h.h.ForgetFlows(func(_, _ netip.Addr) bool { return true }) }) // a UDP port may be used again
-		for _, p := range prefixes(addrs...) {
+		for _, p := range parsePrefixes(addrs...) {
 			var seen string
 			for _, d := range []net.Dialer{
 				{LocalAddr: &net.TCPAddr{IP: p.Addr().AsSlice()}}, {LocalAddr: &net.UDPAddr{IP: p.Addr().AsSlice()}},
