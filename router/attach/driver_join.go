@@ -282,9 +282,19 @@ func (a *attachment) prefixOf(addr netip.Addr) netip.Prefix {
 	return a.Addrs[slices.IndexFunc(a.Addrs, func(p netip.Prefix) bool { return p.Addr() == addr })]
 }
 
-// awaitsJoin reports whether a starting container has addr from a network that it has not joined yet.
+// awaitsJoin reports whether a starting container has addr only from networks that it has not joined yet. A network
+// that was recreated has two endpoints with the same address, of which the old one is never joined.
 func (a *attachment) awaitsJoin(addr netip.Addr) bool {
-	return slices.ContainsFunc(a.Networks, func(e endpoint) bool { return e.Addr == addr && e.ID == "" })
+	awaits := false
+	for _, e := range a.Networks {
+		if e.Addr == addr {
+			if e.ID != "" {
+				return false
+			}
+			awaits = true
+		}
+	}
+	return awaits
 }
 
 func (e endpoint) interfaceName() string { return cmp.Or(e.Interface, defaultInterface) }

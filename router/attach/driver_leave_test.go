@@ -73,6 +73,17 @@ func TestStartingContainerHasOnlyJoinedNetworks(t *testing.T) {
 	h.really("c1[10.32.6.1/24 10.32.7.1/24]")
 }
 
+// A recreated network has a new ID, so the container's old endpoint is never joined again.
+func TestAddressOnRecreatedNetworkIsJoined(t *testing.T) {
+	addr := pfx("10.32.7.7/12")
+	a := &attachment{Addrs: []netip.Prefix{addr}, Networks: []endpoint{{Network: "old", ID: "e1", Addr: addr.Addr()}}}
+	a.begin()
+	a.enter(endpoint{Network: "new", ID: "e2", Addr: addr.Addr()})
+	if got := a.joined(); len(got) != 1 {
+		t.Errorf("joined() = %v, want %v", got, addr)
+	}
+}
+
 // If Docker cannot publish a port because another container uses it, it rolls back the start. The container then leaves
 // its networks while its process is still alive.
 func TestContainerStartFails(t *testing.T) {
