@@ -103,7 +103,7 @@ func TestFastPathWaitsForStop(t *testing.T) {
 	launch(FastPathOff)
 	if s := launch(FastPathAuto); strings.HasPrefix(s.Reason, "off by default") {
 		t.Skip(s.Reason)
-	} else if s.Active || !strings.Contains(s.Reason, "restart the router with --fast-path") {
+	} else if s.Active || !strings.Contains(s.Reason, "weft set --fast-path") {
 		t.Errorf("status after an upgrade: %+v", s)
 	}
 	h.container("a", "10.32.0.1/12")
