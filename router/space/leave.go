@@ -110,6 +110,13 @@ func (sp *Space) checkTakeoversLocked() error {
 	return nil
 }
 
+// recipients returns the other hosts, except removed ones that have not returned: the last host must not wait for them.
+func (b *ringView) recipients() []mesh.Host {
+	return slices.DeleteFunc(b.others(), func(h mesh.Host) bool {
+		return h.Liveness != mesh.Alive && b.removed[ipam.Owner(h.ID)]
+	})
+}
+
 // FindTaker finds a host that can accept this host's space, trying those with the most space first. It returns the
 // zero ID if there is nothing to hand over or no other host.
 func (sp *Reset) FindTaker(ctx context.Context) (peer.ID, error) {
@@ -120,14 +127,14 @@ func (sp *Reset) FindTaker(ctx context.Context) (peer.ID, error) {
 	if err != nil {
 		return peer.ID{}, err
 	}
-	others := b.others()
+	others := b.recipients()
 	if len(others) == 0 || len(b.Ledger.Usable())+len(b.Ledger.Waiting()) == 0 {
 		return peer.ID{}, nil
 	}
 	wait, cancel := context.WithTimeout(ctx, recipientTimeout)
 	_ = sp.o.Passes.Until(wait, func() bool {
 		if b, err := sp.currentRing(); err == nil {
-			others = b.others()
+			others = b.recipients()
 		}
 		return slices.ContainsFunc(others, func(h mesh.Host) bool { return h.Liveness == mesh.Alive })
 	})

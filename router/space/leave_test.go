@@ -135,6 +135,27 @@ func TestResetWaitsForConfirmation(t *testing.T) {
 	})
 }
 
+func TestLastHostResetsAfterRmpeer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFleet(t)
+		dead := f.join(0)
+		time.Sleep(10 * time.Second)
+		dead.kill()
+		time.Sleep(2 * time.Minute)
+		if _, err := f.first.RemovePeer(t.Context(), dead.o.ID.String(), true); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(10 * time.Second)
+		reset, err := f.first.BeginReset(t.Context(), false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if to, err := reset.FindTaker(t.Context()); err != nil || !to.IsZero() {
+			t.Errorf("FindTaker = %v, %v; want no recipient and no error", to, err)
+		}
+	})
+}
+
 // Just after a launch, no peer is reachable yet.
 func TestResetWaitsForPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
