@@ -81,7 +81,8 @@ func (g *Guard) explain(ctx context.Context, source, target string) ([]doctor.Re
 	if shared := slices.DeleteFunc(slices.Clone(targets), apart); len(shared) > 0 {
 		targets = shared
 	}
-	out := doctor.At(nickname(st, g.o.Self), append(ambiguity(c.source, c.sources), ambiguity(c.target, targets)...))
+	out := doctor.At(nickname(st, g.o.Self),
+		slices.Concat(ambiguity(c.source, c.sources), unconnected(c.sources, targets), ambiguity(c.target, targets)))
 	return append(out, g.explainEach(ctx, p, st, c, targets, func(*connection, int) {})...), nil
 }
 
@@ -250,6 +251,23 @@ func ambiguity(name string, ends []end) []doctor.Result {
 		return nil
 	}
 	text := fmt.Sprintf("%s is ambiguous, so each of these is checked: %s", name, few(services))
+	return []doctor.Result{{Check: "access", OK: true, Text: text}}
+}
+
+// unconnected names those services of an ambiguous source that share no network with a target. They get no other
+// verdict as long as another service of that name does share one.
+func unconnected(sources, targets []end) []doctor.Result {
+	services := unrelated(sources)
+	apart := slices.Clone(services)
+	for _, s := range sources {
+		if slices.ContainsFunc(targets, func(t end) bool { return t.outside || t.reaches(s) }) {
+			apart = slices.DeleteFunc(apart, func(name string) bool { return name == s.service.String() })
+		}
+	}
+	if len(apart) == 0 || len(apart) == len(services) {
+		return nil
+	}
+	text := "of these, the following share no network with the target, and cannot connect: " + few(apart)
 	return []doctor.Result{{Check: "access", OK: true, Text: text}}
 }
 
