@@ -54,7 +54,8 @@ func (n *Networks) newToken() netip.Addr {
 }
 
 // AutoSubnet returns the subnet of a network that was created without one. The first call assigns it by
-// the network's name, which Docker reveals only once the network exists.
+// the network's name, which Docker reveals only once the network exists. The package comment of
+// router/internal/networks explains the choice, also while a host is dead.
 func (n *Networks) AutoSubnet(ctx context.Context, token netip.Addr) (netip.Prefix, error) {
 	_, w := withToken(n.store.allNetworks(), token)
 	if w.Subnet.IsValid() {

@@ -14,7 +14,7 @@ var notDetails = []string{
 	"Key", "Name", "NetNS", "NSID", // sameContainer compares those that can change
 	"Addrs", "Claimed", "Names", "Default", "NoMulticast", "RewriteHosts", "AddHosts", "Networks", // set by requests
 	"Workload", // changes only with a request of its runtime, which is always stored
-	"stored", "running", "mac",
+	"running", "transient", // not stored
 }
 
 // A new field must be compared by sameDetails, or else be listed in notDetails.
