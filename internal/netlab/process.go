@@ -160,7 +160,7 @@ func endMarked(m mark, grace time.Duration) error {
 // endProcesses ends what find finds until it finds nothing: by SIGTERM, and by
 // SIGKILL what still runs after grace (0: SIGKILL at once).
 func endProcesses(find func() ([]process, error), grace time.Duration) error {
-	const limit = 10 * time.Second
+	const limit = time.Minute // on a busy machine, the kernel can take over 20 s to finish an exit
 	start, sig := time.Now(), unix.SIGTERM
 	told := make(map[process]unix.Signal)
 	tick := time.NewTicker(10 * time.Millisecond)
