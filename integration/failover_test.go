@@ -102,7 +102,7 @@ func TestFailover(t *testing.T) {
 	createNetwork(t, second, "--subnet", "10.32.0.0/24", "fixed")
 	out, stderr, err := second.Run("docker", "run", "-d", "--stop-timeout", "0", "--name", "late", "--network", "fixed",
 		"busybox", "sleep", "1000")
-	command := regexp.MustCompile(`weft (rmpeer --force [a-z2-7]+)`).FindStringSubmatch(stderr)
+	command := regexp.MustCompile(`weft (rmpeer --force host1)`).FindStringSubmatch(stderr)
 	if err == nil || !strings.Contains(stderr, "(host1), which this host cannot reach") || command == nil {
 		t.Fatalf("docker run in a subnet of the dead host: %v\n%s%s", err, out, stderr)
 	}
