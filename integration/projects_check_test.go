@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -27,8 +28,16 @@ const (
 	silenceWait = 400 * time.Millisecond
 )
 
-// Do runs f in the container's network namespace.
-func (r *replica) Do(f func() error) error { return netlab.InNetNS(r.netns, f) }
+// Do runs f in the container's network namespace. It fails once the container has exited, even if its process ID has
+// passed to one of this test's many threads, which visit the other containers' namespaces.
+func (r *replica) Do(f func() error) error {
+	return netlab.InNetNS(r.netns, func() error {
+		if id, err := os.Readlink("/proc/thread-self/ns/net"); err != nil || id != r.netnsID {
+			return errors.Join(fmt.Errorf("%v has exited", r), err)
+		}
+		return f()
+	})
+}
 
 // fetchBody returns the body of an HTTP response. addr is an IP address and port.
 func fetchBody(from doer, addr, path string, wait time.Duration) (string, error) {

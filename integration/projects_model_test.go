@@ -22,7 +22,7 @@ func networkOf(project string) string { return project + "_default" }
 type replica struct {
 	id, name         string
 	host             *netlab.Host
-	netns            string
+	netns, netnsID   string
 	project, service string
 	oneOff           bool
 	addrs, ipv6      map[string]netip.Addr // by network

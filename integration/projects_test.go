@@ -174,6 +174,7 @@ func (l *projectLab) readDocker() {
 				ipv6:    map[string]netip.Addr{},
 				aliases: map[string][]string{},
 			}
+			r.netnsID, _ = os.Readlink(r.netns) // empty if it has just exited, and Do then fails
 			for network, n := range c.NetworkSettings.Networks {
 				r.aliases[network], r.ipv6[network] = n.Aliases, n.GlobalIPv6Address
 				if r.addrs[network] = n.IPAddress; !l.subnets[network].IsValid() {
