@@ -13,7 +13,7 @@ import (
 var notDetails = []string{
 	"Key", "Name", "NetNS", "NSID", // sameContainer compares those that can change
 	"Addrs", "Claimed", "Names", "Default", "NoMulticast", "RewriteHosts", "AddHosts", "Networks", // set by requests
-	"Workload", // changes only with a request of its runtime, which is always stored
+	"Workload",             // changes only with a request of its runtime, which is always stored
 	"running", "transient", // not stored
 }
 
