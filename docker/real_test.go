@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -28,6 +29,7 @@ func (e *realEngine) docker(args ...string) string {
 }
 
 func TestRealDocker(t *testing.T) {
+	testenv.Slow(t)
 	netlab.Require(t, "root", "docker")
 	lab, err := netlab.New(netlab.Options{Name: t.Name()})
 	if err != nil {

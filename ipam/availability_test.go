@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/prefixes"
 )
 
@@ -95,6 +96,7 @@ func (w *world) occupied(subnet netip.Prefix) (n uint64) {
 // networks, and a host that is only cut off starts containers in its own networks. For a network with a pool, its
 // range counts as the subnet.
 func TestModelSurvivesAnyOneHost(t *testing.T) {
+	testenv.Slow(t)
 	whole := pfx("10.0.0.0/17")
 	subnets := []netip.Prefix{pfx("10.0.4.0/22"), pfx("10.0.16.0/21"), pfx("10.0.9.0/24"), pfx("10.0.127.0/25")}
 	pools := []Pool{{pfx("10.0.10.0/24"), pfx("10.0.10.0/26")}, {pfx("10.0.12.0/23"), pfx("10.0.13.128/25")}}

@@ -5,6 +5,8 @@ import (
 	"crypto/sha256"
 	"slices"
 	"testing"
+
+	"weft/internal/dev/testenv"
 )
 
 // compactedFacts returns the facts that remain once every oplog is compacted, including the copies that prove the
@@ -247,6 +249,7 @@ func TestBaseWithoutProposerVote(t *testing.T) {
 // A member that is not a voter floods its oplog with bases. That changes nothing, blocks no base and costs little
 // time.
 func TestRogueBaseFlood(t *testing.T) {
+	testenv.Slow(t)
 	w := threeOwners(t, 4)
 	w.baseAt = 1
 	w.converge()

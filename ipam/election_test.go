@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"weft/internal/dev/testenv"
 )
 
 // consensus is a set of hosts that each propose their own value in one instance. Votes are never withdrawn, and a host
@@ -111,6 +113,7 @@ func (w *electionWorld) decided() []Value {
 // one of each other host's votes, or none, regardless of what it saw before. That covers lost, late, duplicated and
 // reordered votes, and crashes after which only the disk remains. Any host may reject others' values at any time.
 func TestElectionExhaustively(t *testing.T) {
+	testenv.Slow(t)
 	accepted := func(vs []Vote) bool { return len(vs) > 0 && vs[len(vs)-1].Accepted != Ballot{} }
 	first := &electionWorld{ballots: ballots}
 	for i := range 3 {

@@ -8,10 +8,12 @@ import (
 
 	"pgregory.net/rapid"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/prefixes"
 )
 
 func TestModel(t *testing.T) {
+	testenv.Slow(t)
 	rapid.Check(t, func(t *rapid.T) {
 		w := &world{whole: pfx("10.0.0.0/27"), now: start}
 		w.failed = func(format string, args ...any) { t.Fatalf(format+"\n%s", append(args, w.dump())...) }

@@ -7,6 +7,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/prefixes"
 )
 
@@ -24,6 +25,7 @@ func seededWorld(hosts int, failed func(string, ...any)) *world {
 // Whichever hosts have a network, no grant or reserve takes the addresses that users keep for static IPs. So those
 // work while every host is down but the user's and the one that has always owned them.
 func TestModelLeavesRoomForStaticIPs(t *testing.T) {
+	testenv.Slow(t)
 	rapid.Check(t, func(t *rapid.T) {
 		w := seededWorld(rapid.IntRange(2, 5).Draw(t, "hosts"), t.Fatalf)
 		pool := rapid.SampledFrom([]Pool{

@@ -3,6 +3,8 @@ package ipam
 import (
 	"slices"
 	"testing"
+
+	"weft/internal/dev/testenv"
 )
 
 // seedingState is a state of three hosts whose bootstrap host was launched with consensus=3: the facts that each has
@@ -128,6 +130,7 @@ func (s *schedules) explore(b seedingState) (ring string) {
 // Three hosts seed at most one ring, in every schedule of up to three ballots, with any loss, delay, reordering and
 // crashes.
 func TestSeedingExhaustively(t *testing.T) {
+	testenv.Slow(t)
 	s := &schedules{
 		t: t, hosts: []Owner{host(1), host(2), host(3)}, ids: map[string]byte{}, known: map[string]bool{},
 		rings: map[string]string{}, acts: map[string]seedingState{},

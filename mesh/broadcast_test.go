@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"weft/internal/dev/testenv"
 )
 
 // numbered returns entries of 200 bytes, with epochs in the given range.
@@ -74,6 +76,7 @@ func TestPackRespectsDatagramSize(t *testing.T) {
 // With more than directMax hosts, entries are forwarded, so a write reaches all hosts promptly without waiting for
 // a sync.
 func TestLargeMeshForwardsEntries(t *testing.T) {
+	testenv.Slow(t)
 	bubble(t, func(t *testing.T, w *world) {
 		w.log = slog.New(slog.DiscardHandler)
 		bs := w.meet(directMax + 16)

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/mesh/secret"
 )
 
@@ -54,6 +55,7 @@ func TestAppendWhileBaseIsComputed(t *testing.T) {
 // A full oplog with obsolete entries is compacted on request, even if an Append fails in the meantime. Once
 // nothing is obsolete, the request opens no epoch.
 func TestFullLogIsCompacted(t *testing.T) {
+	testenv.Slow(t)
 	noRace(t)
 	m := quietMesh(t, secret.New())
 	m.SetBase(func() []Draft { return nil })

@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"testing"
 	"time"
+
+	"weft/internal/dev/testenv"
 )
 
 // holding gives the hosts the oplogs of authors that are no longer running. Each oplog may have up to the maximum
@@ -46,6 +48,7 @@ func TestDuplicateEntriesFromSeveralTargets(t *testing.T) {
 // A member that keeps replaying long superseded epochs changes nothing. The epochs are neither kept nor written to
 // disk, and the member is reported.
 func TestRogueReplaysOldEpochs(t *testing.T) {
+	testenv.Slow(t)
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(2)
 		b := bs[1]

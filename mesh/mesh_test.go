@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/wait"
 	"weft/mesh/oplog"
 	"weft/mesh/secret"
@@ -250,6 +251,7 @@ func TestLogIsBounded(t *testing.T) {
 // If Append accepts entries, the next start can open an epoch with them. Base entries that exceed the limit are
 // omitted, and a notice reports that.
 func TestRestartWithFullLog(t *testing.T) {
+	testenv.Slow(t)
 	noRace(t)
 	for _, kind := range []Kind{KindName, KindGrant} {
 		m := quietMesh(t, secret.New())

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/mesh/oplog"
 	"weft/peer"
 )
@@ -150,6 +151,7 @@ func datagramOf(es ...Entry) []byte {
 // Whatever a member sends in the name of other hosts is rejected. The member is reported, and the other hosts are
 // unaffected.
 func TestRogueMember(t *testing.T) {
+	testenv.Slow(t)
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c, r := fourHosts(t, w)
 		logOf := func(x *box) []Entry { return x.mesh.State().Logs[a.id.ID()] }
@@ -208,6 +210,7 @@ func TestRogueMember(t *testing.T) {
 // A member can neither get a host declared dead nor drown out other hosts. If it signs two entries with the same
 // sequence number, it is reported.
 func TestRogueFloods(t *testing.T) {
+	testenv.Slow(t)
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c, r := fourHosts(t, w)
 		// The rogue declares a dead ten times a second, but a stays alive.

@@ -23,6 +23,7 @@ import (
 // a secret which that host never had. At the end the network heals, the operator follows the notices,
 // and all honest hosts must agree. WEFT_SEEDS=n runs more sequences, and WEFT_SEED=x repeats one with logs.
 func TestEvictionProperties(t *testing.T) {
+	testenv.Slow(t)
 	noRace(t)
 	seeds := testenv.Seeds(t, 12)
 	for _, seed := range seeds {

@@ -38,6 +38,7 @@ const introducedAtMost = 16
 // scenario exactly but the run only approximately, and some failures need several runs with the same seed (go test
 // -count).
 func TestSimulations(t *testing.T) {
+	testenv.Slow(t)
 	noRace(t)
 	seeds := testenv.Seeds(t, simSeeds)
 	var took []time.Duration

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/mesh/oplog"
 	"weft/mesh/secret"
 )
@@ -170,6 +171,7 @@ func TestOverwrittenEntriesAreRecovered(t *testing.T) {
 
 // Withdrawn names take no space in the next epoch, so names can be withdrawn even from a full oplog.
 func TestWithdrawFromAFullLog(t *testing.T) {
+	testenv.Slow(t)
 	m := quietMesh(t, secret.New())
 	m.SetBase(func() []Draft { return nil })
 	var names, back []Draft

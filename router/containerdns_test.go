@@ -16,6 +16,7 @@ import (
 
 	"weft/dns"
 	"weft/host"
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 	"weft/router/names"
 	"weft/router/payload"
@@ -175,6 +176,7 @@ func TestNamesInsideAContainer(t *testing.T) {
 
 // This repeats the previous test with a real Docker daemon. Docker's own names resolve as soon as it has restarted.
 func TestNamesWithRealDocker(t *testing.T) {
+	testenv.Slow(t)
 	netlab.Require(t, "root", "docker", "busybox")
 	h := newHost(t, netlab.HostOptions{Docker: true})
 	if err := h.ImportImage("busybox"); err != nil {

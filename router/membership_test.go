@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/internal/dev/testenv"
 	"weft/mesh"
 	"weft/mesh/secret"
 	"weft/peer"
@@ -92,6 +93,7 @@ func TestLaunchWithoutPeersCreatesMeshOnce(t *testing.T) {
 // A token without its state is the remnant of a member. Its mesh is not created again, and no new
 // mesh overwrites the token.
 func TestLostStateDoesNotCreateMesh(t *testing.T) {
+	testenv.Slow(t)
 	for _, o := range []Options{{}, {Password: testPassword}} {
 		dir := t.TempDir()
 		first, err := launch(t, dir, memory{}, false, o)
@@ -141,6 +143,7 @@ func TestLaunchWithPeersDoesNotCreateMesh(t *testing.T) {
 // Hosts with a peer list create a mesh automatically (mesh/founder.go), even after restarts that omit the list, but not
 // if a member has lost its state file. A host that has waited in vain creates the mesh with its password.
 func TestBootstrapPeersSurviveRestarts(t *testing.T) {
+	testenv.Slow(t)
 	dir, db := t.TempDir(), memory{}
 	line := []string{"host1", "host2"}
 	all := Options{Password: testPassword, Targets: line, Named: line}
@@ -219,6 +222,7 @@ func TestPasswordCreatesAndJoinsTheSameMesh(t *testing.T) {
 // A member of a mesh whose password was read including its quotes still starts with the same file, even if the text
 // between the quotes would be rejected as weak.
 func TestMemberKeepsItsLiteralPassword(t *testing.T) {
+	testenv.Slow(t)
 	dir, db := t.TempDir(), memory{}
 	first, err := launch(t, dir, db, false, Options{Password: `"plum-otter"` + " "})
 	if err != nil {

@@ -6,11 +6,13 @@ import (
 	"strings"
 	"testing"
 
+	"weft/internal/dev/testenv"
 	"weft/router/statefile"
 )
 
 // Restore works in a host's state directory, and not while a router runs.
 func TestRestoreNeedsStateDirAndStoppedRouter(t *testing.T) {
+	testenv.Slow(t)
 	dir, run := t.TempDir(), filepath.Join(t.TempDir(), "run")
 	path := filepath.Join(dir, statefile.Name)
 	if _, err := Restore(run, path); err == nil || !strings.Contains(err.Error(), "not the state directory") {

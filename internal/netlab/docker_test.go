@@ -5,10 +5,13 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"weft/internal/dev/testenv"
 )
 
 // TestDocker runs two Docker daemons concurrently, each of which sees only its own containers.
 func TestDocker(t *testing.T) {
+	testenv.Slow(t)
 	t.Parallel()
 	Require(t, "root", "docker")
 	l := newLab(t)

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"path/filepath"
 	"testing"
+
+	"weft/internal/dev/testenv"
 )
 
 // names returns n values that resemble oplog entries, one name each, and one long value for all of a container's
@@ -20,6 +22,7 @@ func names(n int) map[string][]byte {
 
 // A file of any size reopens with everything that was stored, and also after most of it has been deleted.
 func TestReopenAtAllSizes(t *testing.T) {
+	testenv.Slow(t)
 	for _, n := range []int{10, 100, 1_000, 10_000, 100_000} {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "state.db")

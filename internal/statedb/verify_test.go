@@ -8,11 +8,14 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"weft/internal/dev/testenv"
 )
 
 // A file with a flipped bit or a truncated end is read as it was written, is read as it was one commit earlier and
 // reported as such, or is refused. It never yields other data, and never crashes the program.
 func TestCorruptFileNeverYieldsWrongData(t *testing.T) {
+	testenv.Slow(t)
 	dir := t.TempDir()
 	path := filepath.Join(dir, "state.db")
 	db, err := Open(path)
@@ -114,6 +117,7 @@ func TestCorruptFileNeverYieldsWrongData(t *testing.T) {
 
 // No corrupt page header and no corrupt link between pages makes bbolt panic or loop forever.
 func TestCorruptPagesDoNotCrash(t *testing.T) {
+	testenv.Slow(t)
 	dir := t.TempDir()
 	path, bad := filepath.Join(dir, "state.db"), filepath.Join(dir, "bad.db")
 	db, err := Open(path)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"weft/internal/dev/testenv"
 	"weft/peer"
 )
 
@@ -68,6 +69,7 @@ func TestNewHostReplacesOldestTombstone(t *testing.T) {
 
 // If a new oplog would exceed the total byte limit, it is refused, and the existing oplogs are kept.
 func TestNoRoomForMoreBytes(t *testing.T) {
+	testenv.Slow(t)
 	r := newReplica()
 	size := maxLogBytes / 64
 	full := 0

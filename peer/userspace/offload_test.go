@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"weft/internal/dev/testenv"
 )
 
 // tcpPacket and udpPacket return packets with valid checksums.
@@ -75,6 +77,7 @@ func TestChecksum(t *testing.T) {
 
 // Packets that were coalesced for the other side of the link are segmented into the original packets, byte for byte.
 func TestCoalesceAndSegment(t *testing.T) {
+	testenv.Slow(t)
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 4))

@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"testing"
 	"time"
+
+	"weft/internal/dev/testenv"
 )
 
 func TestFirstPacket(t *testing.T) {
@@ -25,6 +27,7 @@ func TestFirstPacket(t *testing.T) {
 
 // During a day of traffic, every packet arrives, and each session lasts two minutes.
 func TestDayOfTraffic(t *testing.T) {
+	testenv.Slow(t)
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
 	a.with(b, 0)

@@ -12,6 +12,7 @@ import (
 
 	"weft/api"
 	"weft/internal/dev/simnet"
+	"weft/internal/dev/testenv"
 	"weft/ipam"
 	"weft/peer"
 	"weft/router/payload"
@@ -127,6 +128,7 @@ func TestUnrequestedGrantIsRejected(t *testing.T) {
 
 // A grant still counts if it arrives in the donor's oplog before the reply to the request.
 func TestGrantArrivesBeforeReply(t *testing.T) {
+	testenv.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		_, second := newPair(t)
 		ctx, cancel := context.WithCancel(t.Context())
