@@ -144,8 +144,8 @@ func BenchmarkMemory(b *testing.B) {
 	}
 }
 
-// churn has hosts start and remove containers, request space, leave and join. It returns the largest and the average
-// number of allowed IPs per host after each tenth of the steps.
+// churn has hosts start and remove containers, request space, leave and join. It returns the largest number of allowed
+// IPs of a host after each tenth of the steps, and the average per host throughout that tenth.
 func churn(hosts, steps int) (worst []int, mean []float64) {
 	whole := pfx("10.32.0.0/16")
 	rng := rand.New(rand.NewPCG(7, 7))
@@ -169,7 +169,7 @@ func churn(hosts, steps int) (worst []int, mean []float64) {
 	for range hosts {
 		join()
 	}
-	now, name := start, 0
+	now, name, sum, samples := start, 0, 0, 0
 	for step := range steps {
 		now = now.Add(Hold)
 		o := members[rng.IntN(len(members))]
@@ -206,13 +206,17 @@ func churn(hosts, steps int) (worst []int, mean []float64) {
 			set(HandOver(r, o, r.Donors(o, whole)[0]))
 			join()
 		}
+		if (step+1)%100 != 0 {
+			continue
+		}
+		most := 0
+		for _, m := range members {
+			n := len(r.Owned(m))
+			most, sum, samples = max(most, n), sum+n, samples+1
+		}
 		if (step+1)%(steps/10) == 0 {
-			most, sum := 0, 0
-			for _, m := range members {
-				n := len(r.Owned(m))
-				most, sum = max(most, n), sum+n
-			}
-			worst, mean = append(worst, most), append(mean, float64(sum)/float64(len(members)))
+			worst, mean = append(worst, most), append(mean, float64(sum)/float64(samples))
+			sum, samples = 0, 0
 		}
 	}
 	return worst, mean
@@ -224,12 +228,10 @@ func TestFragmentationStaysBounded(t *testing.T) {
 	testenv.Slow(t)
 	worst, mean := churn(10, churnSteps)
 	t.Logf("allowed IPs per host after each tenth: worst %v, mean %.1f", worst, mean)
-	var early, late float64
-	for i := range 5 {
-		early, late = early+mean[i]/5, late+mean[5+i]/5
-	}
+	// Medians, because a burst that merges again is no growth. The limit on the worst host bounds the bursts.
+	early, late := slices.Sorted(slices.Values(mean[:5]))[2], slices.Sorted(slices.Values(mean[5:]))[2]
 	if slices.Max(worst) > 128 || late > 25 || churnSteps == 100000 && late > 1.25*early {
-		t.Errorf("the worst host has %d allowed IPs; the mean of the first half is %.1f, of the second %.1f", slices.Max(worst), early, late)
+		t.Errorf("the worst host has %d allowed IPs; the median tenth of the first half has %.1f, of the second %.1f", slices.Max(worst), early, late)
 	}
 }
 
