@@ -330,8 +330,8 @@ func TestNameOnANetwork(t *testing.T) {
 	w.allows(t, "10.32.2.1", "10.32.1.2", "10.32.1.3")
 
 	results, err := w.explain(t.Context(), "api", "db.blog:80")
-	if err != nil || len(results) != 2 || !strings.HasSuffix(results[0].Text, "checked: api.shop, api.blog") ||
-		!strings.HasPrefix(results[1].Try, "add api.blog:80 ") {
+	if err != nil || len(results) != 3 || !strings.HasSuffix(results[0].Text, "checked: api.shop, api.blog") ||
+		!strings.HasSuffix(results[1].Text, "cannot connect: api.shop") || !strings.HasPrefix(results[2].Try, "add api.blog:80 ") {
 		t.Errorf("doctor: %+v, %v", results, err)
 	}
 
