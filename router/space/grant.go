@@ -316,14 +316,18 @@ func (sp *Space) await(
 			done()
 		}
 	}()
+	var reason error // an attempt that the deadline interrupts does not show why the call has waited
 	if ended := sp.o.Passes.Until(ctx, func() bool {
 		al, isNew, err = try()
+		if reason == nil || ctx.Err() == nil {
+			reason = err
+		}
 		if ipam.Waits(err) && done == nil {
 			done = sp.waitsIn(subnet())
 		}
 		return !ipam.Waits(err)
 	}); ended != nil {
-		return ipam.Allocation{}, false, sp.explainTimeout(ended, subnet(), err)
+		return ipam.Allocation{}, false, sp.explainTimeout(ended, subnet(), reason)
 	}
 	return al, isNew, err
 }
