@@ -1,0 +1,99 @@
+package names
+
+import (
+	"weft/dns"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+// readLocked applies the new entries of one oplog, or all of them in a new epoch. It returns the number of
+// changed records, and whether there were entries of other kinds.
+func (z *zone) readLocked(e *dns.Edit, author peer.ID, h *zoneHost, es []mesh.Entry) (edits int, other bool) {
+	es, restarted := h.cursor.Advance(es)
+	if restarted {
+		z.rereadLocked(e, author, h, es)
+		return 1, true
+	}
+	for _, entry := range es {
+		switch entry.Kind {
+		case mesh.KindName:
+			o, k, err := payload.ParseName(entry.Payload)
+			h.note(err)
+			if err == nil {
+				edits += z.setLocked(e, author, h, k, o == payload.Set)
+			}
+		case mesh.KindDepart:
+			gone := *h
+			gone.gone = true
+			z.replaceLocked(e, author, h, &gone)
+			edits, other = edits+1, true
+		default:
+			other = true
+		}
+	}
+	return edits, other
+}
+
+func (z *zone) rereadLocked(e *dns.Edit, author peer.ID, h *zoneHost, es []mesh.Entry) {
+	to := newZoneHost()
+	to.cursor, to.removed = h.cursor, h.removed
+	for _, entry := range es {
+		switch entry.Kind {
+		case mesh.KindName:
+			o, k, err := payload.ParseName(entry.Payload)
+			to.note(err)
+			if err == nil {
+				to.set(k, o == payload.Set)
+			}
+		case mesh.KindDepart:
+			to.gone = true
+		}
+	}
+	z.replaceLocked(e, author, h, to)
+}
+
+// setLocked adds or removes one record.
+func (z *zone) setLocked(e *dns.Edit, author peer.ID, h *zoneHost, k payload.NameKey, set bool) (edits int) {
+	if !h.set(k, set) {
+		return 0
+	}
+	switch {
+	case k.IsInUse(), k.Type == payload.TypeMember:
+		z.moved = true
+		return 0
+	case k.IsMark():
+		h.shown(func(o payload.NameKey) {
+			if o.Container == k.Container {
+				_ = e.Add(h.record(o, author))
+				edits++
+			}
+		})
+		return edits
+	case h.ignored():
+		return 0
+	case set:
+		_ = e.Add(h.record(k, author)) // invalid records are skipped
+	default:
+		e.Remove(h.record(k, author))
+	}
+	return 1
+}
+
+// replaceLocked replaces a host's records with those of to.
+func (z *zone) replaceLocked(e *dns.Edit, author peer.ID, h, to *zoneHost) {
+	h.shown(func(k payload.NameKey) {
+		if to.ignored() || !to.names[k] {
+			e.Remove(h.record(k, author))
+		}
+	})
+	to.shown(func(k payload.NameKey) {
+		at := containerAddr{k.Container, k.Addr}
+		if h.ignored() || !h.names[k] || h.down[k.Container] != to.down[k.Container] ||
+			h.subnets[at] != to.subnets[at] {
+			_ = e.Add(to.record(k, author))
+		}
+	})
+	z.moved = z.moved || len(h.inUse)+len(to.inUse)+len(h.members)+len(to.members) > 0
+	*h = *to
+}
