@@ -11,7 +11,7 @@ FUZZTIME ?= 4000x
 BENCH_HOSTS ?= 3 10 25 50 200
 TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh
 
-.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-smoke bench-hosts bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
+.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
@@ -110,6 +110,10 @@ bench-hosts: deps-test build ## compare meshes of 30, 60 and 100 real routers wi
 	$(GO) build -o bin/benchhosts ./internal/dev/bench/hosts
 	./bin/benchhosts -baseline bin/weft-baseline $(BENCHHOSTS)
 
+bench-scale: deps-test build ## measure one real router among 100 and 1,000 simulated members (root, five minutes; `make bench-scale BENCHSCALE="-members 300"`)
+	$(GO) build -o bin/benchscale ./internal/dev/bench/scale
+	./bin/benchscale $(BENCHSCALE)
+
 bench-timing: deps-test-system build ## check limits on CPU time and latency; needs an idle machine (root, minutes)
 	WEFT_TIMING=1 WEFT_SIZE=500 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 1 -timeout 1h -run '^(TestIngress|TestAttachWithManyContainers|TestDNSServerKilled|TestTwoHostsWithoutPath)$$' ./integration
 
@@ -140,6 +144,7 @@ bench-smoke: deps-test-system deps-bench-dns build ## run every benchmark once a
 	WEFT_BENCH=1 WEFT_SIZE=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -parallel 3 -run 'Bench$$' ./integration
 	$(GO) run ./internal/dev/bench/dns -sizes 10 -only echo,weft,unbound,dnsmasq -seconds 1 -rounds 1 -limits=false
 	$(GO) run ./internal/dev/bench/hosts -hosts 3 -settle 1s -idle 1s
+	$(GO) run ./internal/dev/bench/scale -members 3,70 -settle 1s -idle 1s -starts 1 -limits=false
 	$(MAKE) bench-data WEFT_SIZE=1 BENCHDATA='-during 200ms -containers 3 -limits=false'
 
 screenshot: deps-test-system build ## regenerate docs/status.png from a mesh on this machine (root)

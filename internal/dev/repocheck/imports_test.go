@@ -106,7 +106,14 @@ var ours = map[string][]string{
 	"internal/dev/testenv":        {},
 	"internal/dev/testlog":        {},
 	"internal/dev/bench/measure":  {},
+
+	"internal/dev/bench/scale": {"api", "host", "internal/netlab", "internal/workload", "router/report",
+		"internal/dev/bench/measure", stubs},
+	stubs: {"ipam", "mesh", "mesh/oplog", "mesh/secret", "mesh/session", "mesh/wire", "peer", "router/payload"},
 }
+
+// stubs simulates other hosts, so it may use the libraries that the product confines to one package.
+const stubs = "internal/dev/bench/scale/stubs"
 
 // anywhere is the package that every package may import.
 const anywhere = "internal/prefixes"
@@ -144,7 +151,7 @@ var importers = map[string][]string{
 	"github.com/jackpal/go-nat-pmp":       {"internal/portmap"},
 	"github.com/containernetworking/cni":  {"internal/cni"},
 	"github.com/pires/go-proxyproto":      {"router/expose"},
-	"github.com/miekg/dns":                {"dns"},
+	"github.com/miekg/dns":                {"dns", "internal/dev/bench/scale"},
 	"github.com/moby/moby":                {"docker"},
 	"github.com/vishvananda":              {"host", "host/internal/nft", "internal/netlab"}, // tests do not build their hosts with the code under test
 	"github.com/cilium/ebpf":              {"internal/flowcache"},
@@ -218,7 +225,7 @@ func TestDependenciesAreConfined(t *testing.T) {
 					continue
 				}
 				used[dep] = true
-				if !slices.Contains(who, name) {
+				if !slices.Contains(who, name) && name != stubs {
 					t.Errorf("%s imports %s, which only %v may import", name, i, who)
 				}
 			}
