@@ -42,7 +42,7 @@ func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 			t.Errorf("quota %d: %d answered, want %d", c.quota, n, c.answered)
 		}
 		if shed := s.shed.Load() - before; shed != uint64(batch-c.answered) {
-			t.Errorf("quota %d: %d counted as shed", c.quota, shed)
+			t.Errorf("quota %d: counted %d queries as shed, want %d", c.quota, shed, batch-c.answered)
 		}
 	}
 	// If many sources fill the queue together, each is answered once per batch.
@@ -51,18 +51,18 @@ func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 	}
 	b.quota = 0
 	if n := b.answer(t.Context()); n != 3 {
-		t.Errorf("answered %d sources that each sent a third of a batch", n)
+		t.Errorf("answered %d queries of three sources that each sent a third of a batch, want 3", n)
 	}
 	// Once the queue has drained, a quota of zero is raised immediately, and an idle socket restores the full quota.
 	b.fairness()
 	if b.quota != 1 {
-		t.Errorf("quota %d when the queue has drained", b.quota)
+		t.Errorf("quota = %d after the queue drained, want 1", b.quota)
 	}
 	for range batch {
 		b.fairness()
 	}
 	if b.quota != batch {
-		t.Errorf("quota %d of an idle socket", b.quota)
+		t.Errorf("quota of an idle socket = %d, want %d", b.quota, batch)
 	}
 }
 
@@ -125,14 +125,14 @@ func TestMixedBatch(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := tell(m); got != want[m.Id] {
-			t.Errorf("question %d: %s, want %s", m.Id, got, want[m.Id])
+			t.Errorf("query %d: got %s, want %s", m.Id, got, want[m.Id])
 		}
 		if b.out[i].hdr.Name != b.in[m.Id].hdr.Name {
 			t.Errorf("the reply to query %d was sent to the wrong client", m.Id)
 		}
 	}
 	if c := s.Counters(); c.Refused != 5 || c.Malformed != 6 || c.Forwarded != 5 || c.Queries != uint64(len(want))+c.Forwarded {
-		t.Errorf("counted %+v", c)
+		t.Errorf("counters = %+v, want 5 refused, 6 malformed, 5 forwarded, and %d other queries", c, len(want))
 	}
 }
 
@@ -167,7 +167,7 @@ func TestQuotaShrinksWhenQueueFills(t *testing.T) {
 	b.fairness()
 	b.fairness()
 	if b.quota != 0 {
-		t.Errorf("quota %d with a queue that stays full", b.quota)
+		t.Errorf("quota = %d with a queue that stays full, want 0", b.quota)
 	}
 }
 
@@ -192,12 +192,12 @@ func TestSingleFastClientIsNotThrottled(t *testing.T) {
 		}
 		for i := range 2 * batch {
 			if _, err := c.Read(buf); err != nil {
-				t.Fatalf("round %d: %d answers: %v; %+v", round, i, err, s.Counters())
+				t.Fatalf("round %d: read failed after %d answers: %v; counters %+v", round, i, err, s.Counters())
 			}
 		}
 	}
 	if n := s.Counters().Shed; n > 0 {
-		t.Errorf("%d are counted as shed", n)
+		t.Errorf("counted %d queries as shed, want 0", n)
 	}
 }
 
@@ -221,7 +221,7 @@ func TestAnswersAllocateNothing(t *testing.T) {
 				t.Fatal("the query was not answered")
 			}
 		}); n != 0 {
-			t.Errorf("%s: %v allocations", c.name, n)
+			t.Errorf("%s: answering took %v allocations, want 0", c.name, n)
 		}
 	}
 }
@@ -261,7 +261,7 @@ func TestConcurrentPacketsOfAllKinds(t *testing.T) {
 				}
 			}
 			if good != 1 {
-				t.Fatalf("%d good answers", good)
+				t.Fatalf("got %d correct answers, want 1", good)
 			}
 		}
 	}
@@ -326,7 +326,7 @@ func TestPacketsAreSteeredBySourceAddress(t *testing.T) {
 		for i := range times {
 			buf := make([]byte, 8)
 			if n, _, err := conn.ReadFrom(buf); err != nil || n != 1 || buf[0] != last {
-				t.Fatalf("packet %d of 127.0.0.%d: %x, %v", i, last, buf[:n], err)
+				t.Fatalf("packet %d from 127.0.0.%d: read %x, %v; want the source's last byte", i, last, buf[:n], err)
 			}
 		}
 	}
@@ -350,7 +350,7 @@ func TestPacketsAreSteeredBySourceAddress(t *testing.T) {
 	}
 	for i := range times {
 		if _, _, err := six[1].ReadFrom(make([]byte, 8)); err != nil {
-			t.Fatalf("packet %d of ::1: %v", i, err)
+			t.Fatalf("packet %d from ::1 did not reach the second socket: %v", i, err)
 		}
 	}
 }

@@ -56,12 +56,12 @@ func TestForward(t *testing.T) {
 				t.Errorf("got %s, want %s", got, c.want)
 			}
 			if m.Question[0] != q.Question[0] || m.IsEdns0() != nil {
-				t.Errorf("reply %v", m)
+				t.Errorf("reply = %v, want the query's question and no EDNS", m)
 			}
 		})
 	}
 	if m := ask(t, "udp", patient, question("www.example.com.", miekg.TypeA)); tell(m) != "NOERROR www.example.com."+good {
-		t.Error(tell(m))
+		t.Errorf("reply with a longer timeout = %s, want NOERROR www.example.com.%s", tell(m), good)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestUpstreamWithoutTCP(t *testing.T) {
 		}
 	}
 	if got := s.Counters().Failed; got != 2 {
-		t.Errorf("%d have failed", got)
+		t.Errorf("counted %d failed queries, want 2", got)
 	}
 }
 
@@ -96,20 +96,20 @@ func TestForwardFlagsAndEDNS(t *testing.T) {
 	q.RecursionDesired, q.CheckingDisabled = false, true
 	m := ask(t, "udp", addr, q)
 	if m.AuthenticatedData || m.RecursionDesired || !m.CheckingDisabled || len(m.Answer) != 1 {
-		t.Errorf("reply %v", m)
+		t.Errorf("reply = %v, want one answer, CD set, and AD and RD clear", m)
 	}
 	if l := u.last.Load(); l.IsEdns0() != nil || l.RecursionDesired || !l.CheckingDisabled {
-		t.Errorf("asked upstream: %v", l)
+		t.Errorf("upstream query = %v, want CD set, RD clear and no EDNS", l)
 	}
 	q.SetEdns0(4096, true)
 	q.IsEdns0().Option = []miekg.EDNS0{&miekg.EDNS0_LOCAL{Code: 65001, Data: []byte("private")}}
 	m = ask(t, "udp", addr, q)
 	if opt := m.IsEdns0(); opt == nil || opt.UDPSize() != maxUDP || len(m.Extra) != 1 {
-		t.Errorf("reply %v", m)
+		t.Errorf("reply = %v, want only an OPT record with the size %d as additional", m, maxUDP)
 	}
 	l := u.last.Load()
 	if opt := l.IsEdns0(); opt == nil || !opt.Do() || opt.UDPSize() != maxUDP || len(opt.Option) != 0 {
-		t.Errorf("asked upstream: %v", l)
+		t.Errorf("upstream query = %v, want EDNS with DO, the size %d and no options", l, maxUDP)
 	}
 	if l.Id == q.Id { // once in 65,536 runs by chance
 		ask(t, "udp", addr, q)
@@ -120,10 +120,10 @@ func TestForwardFlagsAndEDNS(t *testing.T) {
 	// A large answer is truncated to this client's UDP size, and is complete over TCP.
 	large := question("many.example.com.", miekg.TypeA)
 	if m := ask(t, "udp", addr, large); !m.Truncated || len(m.Answer) == 0 {
-		t.Errorf("over UDP: truncated %v, %d answers", m.Truncated, len(m.Answer))
+		t.Errorf("over UDP: truncated %v, %d answers; want a truncated reply with answers", m.Truncated, len(m.Answer))
 	}
 	if m := ask(t, "tcp", addr, large); m.Truncated || len(m.Answer) != 200 {
-		t.Errorf("over TCP: truncated %v, %d answers", m.Truncated, len(m.Answer))
+		t.Errorf("over TCP: truncated %v, %d answers; want all 200", m.Truncated, len(m.Answer))
 	}
 }
 
@@ -141,7 +141,7 @@ func TestHopByHopRecordsAreStripped(t *testing.T) {
 	m := relay(question("x.example.", miekg.TypeA), &miekg.Msg{Answer: section(), Ns: section(), Extra: section()})
 	for name, rrs := range map[string][]miekg.RR{"answer": m.Answer, "authority": m.Ns, "additional": m.Extra} {
 		if len(rrs) != 2 || rrs[0].Header().Rrtype != miekg.TypeA || rrs[1].(*miekg.SIG).TypeCovered != miekg.TypeA {
-			t.Errorf("%s section: %v", name, rrs)
+			t.Errorf("%s section = %v, want only the A record and its SIG", name, rrs)
 		}
 	}
 }
@@ -157,14 +157,14 @@ func TestForwardSkipsDeadUpstream(t *testing.T) {
 	closed := netip.MustParseAddrPort("127.0.0.1:1")
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{silent.LocalAddr().(*net.UDPAddr).AddrPort(), closed, u.addr}})
 	if m := ask(t, "udp", addr, question("www.example.com.", miekg.TypeA)); len(m.Answer) != 1 {
-		t.Fatalf("%v", m)
+		t.Fatalf("reply = %v, want one answer from the live upstream server", m)
 	}
 	if s.resolver.forwarders[0].first.Load() != 2 {
-		t.Errorf("asks server %d first", s.resolver.forwarders[0].first.Load())
+		t.Errorf("server %d is queried first, want the live server 2", s.resolver.forwarders[0].first.Load())
 	}
 	// A failing server is skipped in favor of a working one. Its error is returned only if no server does better.
 	if m := ask(t, "udp", addr, question("nx.example.com.", miekg.TypeA)); m.Rcode != miekg.RcodeNameError {
-		t.Errorf("%v", m)
+		t.Errorf("reply for a nonexistent name = %v, want NXDOMAIN", m)
 	}
 }
 
@@ -189,7 +189,9 @@ func TestForwardPrefersAnswersToErrors(t *testing.T) {
 				begin := time.Now()
 				m, err := f.ask(t.Context(), question("www.example.com.", miekg.TypeA))
 				if err != nil || m.Rcode != second || time.Since(begin) > 0 || f.first.Load() != want {
-					t.Errorf("%s, then %s: %v %v after %v; server %d is asked first", miekg.RcodeToString[code], miekg.RcodeToString[second], m, err, time.Since(begin), f.first.Load())
+					t.Errorf("%s, then %s: got %v, %v after %v, and server %d is first; want the second code immediately, and server %d",
+						miekg.RcodeToString[code], miekg.RcodeToString[second], m, err, time.Since(begin),
+						f.first.Load(), want)
 				}
 			})
 		}
@@ -203,17 +205,17 @@ func TestConcurrentUpstreamQueriesAreLimited(t *testing.T) {
 		s.resolver.forwarders[0].slots <- struct{}{}
 	}
 	if m := ask(t, "udp", addr, question("www.example.com.", miekg.TypeA)); m.Rcode != miekg.RcodeServerFailure {
-		t.Errorf("%v", m)
+		t.Errorf("reply at the limit of upstream queries = %v, want SERVFAIL", m)
 	}
 	if m := ask(t, "udp", addr, question("web.weft.local.", miekg.TypeA)); len(m.Answer) != 2 {
-		t.Errorf("the mesh's own names: %v", m)
+		t.Errorf("reply for a mesh name at the limit = %v, want two answers", m)
 	}
 	<-s.resolver.forwarders[0].slots
 	if m := ask(t, "udp", addr, question("www.example.com.", miekg.TypeA)); len(m.Answer) != 1 {
-		t.Errorf("%v", m)
+		t.Errorf("reply after a slot was freed = %v, want one answer", m)
 	}
 	if u.udp.Load() != 1 {
-		t.Errorf("%d questions upstream", u.udp.Load())
+		t.Errorf("sent %d upstream queries, want 1", u.udp.Load())
 	}
 }
 
@@ -238,7 +240,7 @@ func TestShutdownDoesNotWaitForUpstream(t *testing.T) {
 			select {
 			case <-u.asked:
 			case <-time.After(30 * time.Second):
-				t.Fatal("the questions do not come")
+				t.Fatal("the queries did not reach the upstream server")
 			}
 		}
 		var ended atomic.Bool
@@ -309,7 +311,7 @@ func TestResolvConfIsReadAtMostOnceASecond(t *testing.T) {
 	s.upstream.recheck = time.Hour
 	for range 2 {
 		if got := s.Upstream(); !slices.Equal(got, []string{"192.0.2.1"}) {
-			t.Errorf("upstream %v", got)
+			t.Errorf("Upstream() = %v, want 192.0.2.1", got)
 		}
 		os.WriteFile(conf, []byte("nameserver 192.0.2.2\n"), 0o644)
 	}
@@ -342,7 +344,7 @@ func TestUpstreamChangeDiscardsOldAnswers(t *testing.T) {
 	expect := func(name, want string) {
 		t.Helper()
 		if got := tell(ask(t, "udp", addr, question(name, miekg.TypeA))); got != "NOERROR "+name+" A "+want {
-			t.Errorf("%s, want %s", got, want)
+			t.Errorf("reply for %s = %s, want %s", name, got, want)
 		}
 	}
 	expect("www.example.com.", "203.0.113.1")
@@ -366,11 +368,11 @@ func FuzzParseResolvConf(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		servers := parseResolvConf(raw)
 		if len(servers) > bytes.Count(raw, []byte("nameserver")) {
-			t.Errorf("%q: %v", raw, servers)
+			t.Errorf("parseResolvConf(%q) = %v, want at most one server per nameserver line", raw, servers)
 		}
 		for _, a := range servers {
 			if !a.IsValid() || a.IsUnspecified() || a.IsMulticast() {
-				t.Errorf("%q: %v", raw, a)
+				t.Errorf("parseResolvConf(%q) returned %v, want only unicast addresses", raw, a)
 			}
 		}
 	})
@@ -396,7 +398,7 @@ func FuzzUpstreamReply(f *testing.F) {
 			return
 		}
 		if !up.Response || up.Id != q.Id {
-			t.Errorf("took %v", up)
+			t.Errorf("accepted %v, which is not a response with the query's ID", up)
 		}
 		for _, edns := range []bool{false, true} {
 			r := question("WWW.example.com.", miekg.TypeA)
@@ -423,7 +425,7 @@ func checkReply(t *testing.T, r *miekg.Msg, packed []byte, udp bool) {
 		t.Fatalf("reply does not parse: %v: %x", err, packed)
 	}
 	if m.Id != r.Id || !m.Response || len(m.Question) != 1 || m.Question[0] != r.Question[0] {
-		t.Fatalf("reply to %v: %v", r, m)
+		t.Fatalf("reply to %v = %v, want a response with the same ID and question", r, m)
 	}
 	limit := 65535
 	opt := r.IsEdns0()
@@ -443,7 +445,7 @@ func checkReply(t *testing.T, r *miekg.Msg, packed []byte, udp bool) {
 		}
 	}
 	if want := map[bool]int{true: 1}[opt != nil]; n != want {
-		t.Fatalf("reply to %v has %d OPT: %v", r, n, m)
+		t.Fatalf("reply to %v has %d OPT records, want %d: %v", r, n, want, m)
 	}
 }
 
@@ -453,7 +455,7 @@ func TestExchangeIsCanceledByContext(t *testing.T) {
 	defer cancel()
 	for _, name := range []string{"silent.example.com.", "cut-no-tcp.example.com."} {
 		if m, err := fromHost.exchange(ctx, u.addr, question(name, miekg.TypeA)); err == nil {
-			t.Errorf("%s: %v", name, m)
+			t.Errorf("exchange for %s = %v, want an error when the context expires", name, m)
 		}
 	}
 }

@@ -74,7 +74,7 @@ func interceptClient(t *testing.T, s *Server, engine netip.AddrPort, source Clie
 		select {
 		case err := <-done:
 			if err != nil {
-				t.Errorf("Intercept: %v", err)
+				t.Errorf("Intercept returned %v after cancellation, want nil", err)
 			}
 		case <-time.After(30 * time.Second):
 			t.Error("Intercept did not return")
@@ -300,10 +300,11 @@ func TestInterceptForwardsOtherQueriesUnchanged(t *testing.T) {
 		}
 		n, err := conn.Read(buf)
 		if err != nil {
-			t.Fatalf("%q: %v", packet, err)
+			t.Fatalf("no reply to the packet %q: %v", packet, err)
 		}
 		if !bytes.Equal(*asked.Load(), packet) || !bytes.Equal(*replied.Load(), buf[:n]) {
-			t.Errorf("%q: asked %q, replied %q, heard %q", packet, *asked.Load(), *replied.Load(), buf[:n])
+			t.Errorf("packet %q: Docker got %q and replied %q, the client got %q; want both unchanged",
+				packet, *asked.Load(), *replied.Load(), buf[:n])
 		}
 	}
 }
@@ -328,16 +329,16 @@ func TestInterceptWhileDockerIsDown(t *testing.T) {
 	ask(t, "udp", c.addr("udp"), question("example.com.", miekg.TypeA))
 	for _, network := range []string{"udp", "tcp"} {
 		if got := tell(ask(t, network, c.addr(network), question("example.com.", miekg.TypeA))); got != "SERVFAIL" {
-			t.Errorf("%s: %s", network, got)
+			t.Errorf("external name over %s: got %s, want SERVFAIL", network, got)
 		}
 		if got := tell(ask(t, network, c.addr(network), question("db.", miekg.TypeA))); got != "NOERROR aa db. A 10.32.0.2" {
-			t.Errorf("%s: %s", network, got)
+			t.Errorf("mesh name over %s: got %s, want db. A 10.32.0.2", network, got)
 		}
 	}
 	back := engine(t)
 	c.engine.Store(&back)
 	if got := tell(ask(t, "udp", c.addr("udp"), question("example.com.", miekg.TypeA))); got != "NOERROR example.com. A 203.0.113.9" {
-		t.Error(got)
+		t.Errorf("after Docker returned: got %s, want example.com. A 203.0.113.9", got)
 	}
 }
 
@@ -386,7 +387,7 @@ func TestDockerTimeoutsAreNotAwaitedRepeatedly(t *testing.T) {
 			i.remember(fmt.Appendf(nil, "name%d", n), true)
 		}
 		if len(i.silent) > maxSilent {
-			t.Errorf("%d names are kept", len(i.silent))
+			t.Errorf("%d unanswered names are stored, want at most %d", len(i.silent), maxSilent)
 		}
 	})
 }

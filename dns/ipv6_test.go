@@ -100,11 +100,11 @@ func TestDerivedAAAA(t *testing.T) {
 	m := replyFrom(t, table, queryFrom("api.weft.local", miekg.TypeSRV, back))
 	m.Answer = slices.DeleteFunc(m.Extra, func(rr miekg.RR) bool { return rr.Header().Rrtype != miekg.TypeAAAA })
 	if got := answerOf(m); got != "fd00:1::a28:215" {
-		t.Errorf("the SRV target has the IPv6 addresses %s", got)
+		t.Errorf("the SRV target has the IPv6 addresses %s, want fd00:1::a28:215", got)
 	}
 	q, b := queryFrom("api", miekg.TypeAAAA, back), make([]byte, 0, maxUDP)
 	if n := testing.AllocsPerRun(10, func() { table.answer(b, q, 1) }); n > 0 {
-		t.Errorf("an AAAA answer takes %v allocations", n)
+		t.Errorf("an AAAA answer takes %v allocations, want 0", n)
 	}
 }
 

@@ -25,7 +25,7 @@ func TestSetListenReplacesListeners(t *testing.T) {
 	}
 	both := s.Listening()
 	if len(both) != 2 || both[0].Addr() != one.Addr() || both[1].Addr() != two.Addr() {
-		t.Fatalf("listening on %v", both)
+		t.Fatalf("listening on %v, want %v and %v", both, one.Addr(), two.Addr())
 	}
 	// An open connection stays open, because listeners that are already bound are left alone.
 	c, err := miekg.DialTimeout("tcp", both[0].String(), time.Second)
@@ -34,24 +34,24 @@ func TestSetListenReplacesListeners(t *testing.T) {
 	}
 	defer c.Close()
 	if err := s.SetListen([]netip.AddrPort{two, one}); err != nil || !slices.Equal(s.Listening(), both) {
-		t.Fatalf("set again: %v, listening on %v", err, s.Listening())
+		t.Fatalf("repeated SetListen = %v, listening on %v; want %v", err, s.Listening(), both)
 	}
 	if err := s.SetListen([]netip.AddrPort{one}); err != nil || !slices.Equal(s.Listening(), both[:1]) {
-		t.Fatalf("without the second: %v, listening on %v", err, s.Listening())
+		t.Fatalf("SetListen without the second address = %v, listening on %v; want %v", err, s.Listening(), both[:1])
 	}
 	c.SetDeadline(time.Now().Add(30 * time.Second))
 	if err := c.WriteMsg(question("db.weft.local.", miekg.TypeA)); err != nil {
 		t.Fatal(err)
 	}
 	if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
-		t.Errorf("old connection: %v %v", m, err)
+		t.Errorf("a query on the existing connection got %v, %v; want one answer", m, err)
 	}
 	// The second listener's port is free again, for both UDP and TCP.
 	if err := s.SetListen([]netip.AddrPort{one, both[1]}); err != nil || !slices.Equal(s.Listening(), both) {
 		t.Errorf("SetListen after removing the address = %v, listening on %v; want it bound again", err, s.Listening())
 	}
 	if err := s.SetListen(nil); err != nil || len(s.Listening()) != 0 {
-		t.Errorf("nothing: %v, listening on %v", err, s.Listening())
+		t.Errorf("SetListen(nil) = %v, listening on %v; want no listener", err, s.Listening())
 	}
 }
 
@@ -64,7 +64,7 @@ func TestSetListenFromEphemeralToFixedPort(t *testing.T) {
 	}
 	one := s.Listening()[0]
 	if err := s.SetListen([]netip.AddrPort{one}); err != nil || !slices.Equal(s.Listening(), []netip.AddrPort{one}) {
-		t.Fatalf("%v, listening on %v", err, s.Listening())
+		t.Fatalf("SetListen = %v, listening on %v; want %v", err, s.Listening(), one)
 	}
 	ask(t, "udp", one.String(), question("db.weft.local.", miekg.TypeA))
 	ask(t, "tcp", one.String(), question("db.weft.local.", miekg.TypeA))
@@ -76,7 +76,7 @@ func TestWildcardListenAddressIsRejected(t *testing.T) {
 	for _, at := range []string{"0.0.0.0:0", "[::]:0", "[::ffff:0.0.0.0]:0"} {
 		err := s.SetListen([]netip.AddrPort{netip.MustParseAddrPort(at)})
 		if e, is := errors.AsType[*ListenError](err); !is || !e.Addr.Addr().IsUnspecified() || len(s.Listening()) != 0 {
-			t.Errorf("%s: %v, listening on %v", at, err, s.Listening())
+			t.Errorf("SetListen(%s) = %v, listening on %v; want a ListenError and no listener", at, err, s.Listening())
 		}
 	}
 }
@@ -106,26 +106,27 @@ func TestPortInUseIsReported(t *testing.T) {
 			absent := netip.MustParseAddrPort("198.51.100.77:10053")
 			err := s.SetListen([]netip.AddrPort{taken, absent, {}, other})
 			if got := s.Listening(); len(got) != 1 || got[0].Addr() != other.Addr() {
-				t.Errorf("listening on %v", got)
+				t.Errorf("listening on %v, want only %v", got, other.Addr())
 			}
 			var le *ListenError
 			if !errors.As(err, &le) || le.Addr != taken || le.Network != network || !errors.Is(err, syscall.EADDRINUSE) || !errors.Is(err, syscall.EADDRNOTAVAIL) {
-				t.Fatalf("error %v", err)
+				t.Fatalf("SetListen = %v, want a ListenError for %v, EADDRINUSE and EADDRNOTAVAIL", err, taken)
 			}
 			if !strings.Contains(le.Error(), taken.String()) || !strings.Contains(le.Hint(), "--dns-listen-address") || strings.Contains(le.Error(), "\n") {
-				t.Errorf("error %q, hint %q", le, le.Hint())
+				t.Errorf("error %q, hint %q; want one line with the address, and a hint with --dns-listen-address",
+					le, le.Hint())
 			}
 			if runtime.GOOS == "linux" {
 				comm, _ := os.ReadFile("/proc/self/comm")
 				if !strings.HasPrefix(le.Holder, strings.TrimSpace(string(comm))+" (pid ") {
-					t.Errorf("holder %q", le.Holder)
+					t.Errorf("Holder = %q, want this process's name and PID", le.Holder)
 				}
 			}
 			if n := strings.Count(err.Error(), "\n"); n != 2 {
-				t.Errorf("%d errors: %v", n+1, err)
+				t.Errorf("SetListen returned %d errors, want 3: %v", n+1, err)
 			}
 			if !strings.Contains(err.Error(), "198.51.100.77:10053") {
-				t.Errorf("the absent address is not named: %v", err)
+				t.Errorf("error %v does not name the absent address", err)
 			}
 		})
 	}
@@ -149,10 +150,10 @@ func TestListenBeforeRunAndAfter(t *testing.T) {
 	}
 	stop()
 	if len(s.Listening()) != 0 {
-		t.Errorf("listening on %v after Run", s.Listening())
+		t.Errorf("still listening on %v after Run returned", s.Listening())
 	}
 	if err := s.SetListen([]netip.AddrPort{loopback}); !errors.Is(err, net.ErrClosed) {
-		t.Errorf("SetListen after Run: %v", err)
+		t.Errorf("SetListen after Run = %v, want net.ErrClosed", err)
 	}
 	if err := s.Run(context.Background()); err == nil {
 		t.Error("a second Run succeeded, want an error")

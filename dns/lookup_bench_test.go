@@ -79,14 +79,14 @@ func benchmarkScattered(b *testing.B, size, questions int, others []byte) {
 		n := in.answer(b.Context())
 		took += threadTime(b) - begin
 		if n != questions {
-			b.Fatalf("%d answers", n)
+			b.Fatalf("answered %d queries, want %d", n, questions)
 		}
 		rounds++
 	}
 	b.ReportMetric(float64(took)/float64(rounds*questions), "cpu-ns/question")
 	b.ReportMetric(0, "ns/op")
 	if s.Counters().Failed > 0 || len(in.reply[0]) != len(packet)+16 {
-		b.Fatalf("the last answer is %x", in.reply[0])
+		b.Fatalf("a query failed, or the last reply %x does not have exactly one A record", in.reply[0])
 	}
 }
 

@@ -21,7 +21,7 @@ func TestForwardingLoopIsDetected(t *testing.T) {
 	run(t, one)
 	run(t, two)
 	if m := ask(t, "udp", oneAddr.String(), question("www.example.com.", miekg.TypeA)); m.Rcode == miekg.RcodeSuccess {
-		t.Errorf("%v", m)
+		t.Errorf("reply with a forwarding loop = %v, want a failure", m)
 	}
 	if one.Counters().Forwarded > 30 || two.Counters().Forwarded > 30 {
 		t.Errorf("the query looped between the servers: %+v %+v", one.Counters(), two.Counters())
@@ -39,7 +39,7 @@ func TestForwardingLoopIsDetected(t *testing.T) {
 	}
 	await(t, "the loop is found", func() bool { return found() > 0 })
 	if m := ask(t, "udp", oneAddr.String(), question("other.", miekg.TypeA)); m.Rcode != miekg.RcodeNameError {
-		t.Errorf("unexpected reply without a usable upstream server: %v", m)
+		t.Errorf("reply without a usable upstream server = %v, want NXDOMAIN", m)
 	}
 }
 
@@ -75,16 +75,16 @@ func TestTransientForwardingLoop(t *testing.T) {
 	})
 	s, addr = start(t, Options{Upstream: []netip.AddrPort{up}, FallbackTimeout: 300 * time.Millisecond})
 	if m := ask(t, "udp", addr, question("www.example.com.", miekg.TypeA)); len(m.Answer) != 1 {
-		t.Fatalf("%v", m)
+		t.Fatalf("reply despite a transient loop = %v, want one answer", m)
 	}
 	await(t, "it was probed", func() bool { p := knownLoops(s)[probeTarget{".", up}]; return !p.inFlight && time.Now().Before(p.due) })
 	asksUs.Store(true)
 	if m := ask(t, "udp", addr, question("other.example.com.", miekg.TypeA)); m.Rcode != miekg.RcodeServerFailure {
-		t.Errorf("unexpected reply with a forwarding loop: %v", m)
+		t.Errorf("reply with a forwarding loop = %v, want SERVFAIL", m)
 	}
 	await(t, "the loop is found", func() bool { return knownLoops(s)[probeTarget{".", up}].isLoop })
 	if m := ask(t, "udp", addr, question("other.", miekg.TypeA)); m.Rcode != miekg.RcodeNameError {
-		t.Errorf("unexpected reply without a usable upstream server: %v", m)
+		t.Errorf("reply without a usable upstream server = %v, want NXDOMAIN", m)
 	}
 	asksUs.Store(false)
 	await(t, "the probe ends", func() bool { return !knownLoops(s)[probeTarget{".", up}].inFlight })
@@ -120,11 +120,11 @@ func TestForwardingLoopInSplitDomain(t *testing.T) {
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}, Forward: map[string][]netip.AddrPort{"Corp.example": {up}}, FallbackTimeout: 300 * time.Millisecond})
 	to.Store(&addr)
 	if m := ask(t, "udp", addr, question("a.corp.example.", miekg.TypeA)); m.Rcode != miekg.RcodeServerFailure {
-		t.Errorf("unexpected reply with a forwarding loop: %v", m)
+		t.Errorf("reply with a forwarding loop = %v, want SERVFAIL", m)
 	}
 	await(t, "the loop is found", func() bool { return knownLoops(s)[probeTarget{"corp.example.", up}].isLoop })
 	if m := ask(t, "udp", addr, question("www.example.", miekg.TypeA)); len(m.Answer) != 1 {
-		t.Errorf("another name: %v", m)
+		t.Errorf("reply for a name outside the looping domain = %v, want one answer", m)
 	}
 }
 
@@ -135,7 +135,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	due := func() bool {
 		good, probe := l.without(".", []netip.AddrPort{answers})
 		if len(good) != 1 {
-			t.Errorf("left out")
+			t.Error("excluded a server that does not loop")
 		}
 		return len(probe) == 1
 	}
@@ -149,12 +149,12 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 			l.probe(step.ctx, probeTarget{".", answers})
 		}
 		if got := due(); got != step.want {
-			t.Errorf("%+v: due %v", step, got)
+			t.Errorf("step %+v: probe due = %v, want %v", step, got, step.want)
 		}
 	}
 	l.suspect()
 	if !due() {
-		t.Error("no server answers, and none is probed")
+		t.Error("no probe is due although no server answers")
 	}
 	// A lost probe does not prove that a loop is gone, but an answer does.
 	isLoop := func() bool { return l.known[probeTarget{".", answers}].isLoop }
@@ -167,7 +167,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	})}
 	l.known[fails] = &probed{isLoop: true}
 	if l.probe(t.Context(), fails); !l.known[fails].isLoop {
-		t.Error("SERVFAIL from a server that skips this one ended the loop")
+		t.Error("SERVFAIL from a server that skips this one cleared the loop verdict")
 	}
 	if l.probe(t.Context(), probeTarget{".", answers}); isLoop() {
 		t.Error("a server that answers is still marked as a loop")
@@ -175,7 +175,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	for a, want := range map[string]bool{"127.0.0.53": true, "10.0.0.1": true, "100.100.100.100": true, "fe80::1%lo": true,
 		"fd00::1": true, "198.51.100.1": false, "2001:db8::1": false} {
 		if got := nearby(netip.MustParseAddr(a)); got != want {
-			t.Errorf("%s nearby: %v", a, got)
+			t.Errorf("nearby(%s) = %v, want %v", a, got, want)
 		}
 	}
 }

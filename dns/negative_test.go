@@ -50,7 +50,7 @@ func TestNegativeAnswersFromUpstream(t *testing.T) {
 				}
 			}
 			if len(m.Ns) == 0 {
-				t.Errorf("%s %s: %v", c.name, when, m)
+				t.Errorf("%s %s: reply = %v, want an authority section", c.name, when, m)
 			}
 		}
 	}

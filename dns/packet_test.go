@@ -34,7 +34,7 @@ func facts(t *testing.T, packet []byte) string {
 	t.Helper()
 	m := new(miekg.Msg)
 	if err := m.Unpack(packet); err != nil {
-		t.Fatalf("%x: %v", packet, err)
+		t.Fatalf("the packet %x does not parse: %v", packet, err)
 	}
 	var lines []string
 	for _, rrs := range [][]miekg.RR{m.Answer, m.Ns, m.Extra} {
@@ -140,7 +140,7 @@ func FuzzPacket(f *testing.F) {
 		}
 		checkPacket(t, packet, [][]byte{reply}, true)
 		if a, b := facts(t, reply), facts(t, replies[0]); a != b {
-			t.Fatalf("%x: by hand\n%s\nby the library\n%s", packet, a, b)
+			t.Fatalf("packet %x: the replies differ; weft's encoder:\n%s\nmiekg/dns:\n%s", packet, a, b)
 		}
 	})
 }
@@ -149,21 +149,22 @@ func checkPacket(t *testing.T, packet []byte, replies [][]byte, udp bool) {
 	t.Helper()
 	if len(packet) < 12 || packet[2]&0x80 != 0 {
 		if len(replies) != 0 {
-			t.Fatalf("%x: not a query, and answered: %x", packet, replies)
+			t.Fatalf("packet %x is not a query, but got the replies %x", packet, replies)
 		}
 		return
 	}
 	if len(replies) != 1 {
-		t.Fatalf("%x: %d replies: %x", packet, len(replies), replies)
+		t.Fatalf("packet %x got %d replies, want 1: %x", packet, len(replies), replies)
 	}
 	q, m := new(miekg.Msg), new(miekg.Msg)
 	if err := m.Unpack(replies[0]); err != nil || !m.Response || m.Id != binary.BigEndian.Uint16(packet) {
-		t.Fatalf("%x: reply %v: %x", packet, err, replies[0])
+		t.Fatalf("packet %x: unpack error %v for the reply %x; want a response with the query's ID",
+			packet, err, replies[0])
 	}
 	// A query that cannot be parsed, or does not have exactly one question, cannot be echoed in the reply.
 	if q.Unpack(packet) != nil || len(q.Question) != 1 {
 		if m.Rcode != miekg.RcodeFormatError && m.Rcode != miekg.RcodeNotImplemented {
-			t.Fatalf("%x: reply %v", packet, m)
+			t.Fatalf("malformed packet %x: reply = %v, want FORMERR or NOTIMP", packet, m)
 		}
 		return
 	}
@@ -191,6 +192,6 @@ func TestTruncatedQueries(t *testing.T) {
 		}
 	}
 	if got := tell(ask(t, "udp", addr, q)); got != "NOERROR aa web.weft.local. A 10.32.0.1 web.weft.local. A 10.40.0.1" {
-		t.Errorf("%s, %+v", got, s.Counters())
+		t.Errorf("the complete query got %s, want both addresses of web; counters %+v", got, s.Counters())
 	}
 }

@@ -38,7 +38,8 @@ func TestPendingUDPQueriesAreLimited(t *testing.T) {
 			sent++
 		}
 		if got := p.pending.Open(); got != want || int(s.Counters().Shed) != sent-want {
-			t.Errorf("of %d packets from %d clients, %d are pending and %d were dropped", sent, i+1, got, s.Counters().Shed)
+			t.Errorf("after %d packets from %d clients, %d are pending and %d were dropped; want %d pending",
+				sent, i+1, got, s.Counters().Shed, want)
 		}
 	}
 	cancel()

@@ -71,7 +71,7 @@ func TestPick(t *testing.T) {
 				got = append(got, r)
 			}
 			if !slices.Equal(got, want) {
-				t.Fatalf("picked are entries of ranks %v, want %v", got, want)
+				t.Fatalf("picked entries of the ranks %v, want %v", got, want)
 			}
 		}
 	})
@@ -100,7 +100,8 @@ func TestPickIsFair(t *testing.T) {
 					want, far = share, 7*math.Sqrt(share) // exceeded by chance once in 10^11 runs
 				}
 				if got := float64(at[i][place]); math.Abs(got-want) > far {
-					t.Errorf("%d of %d: entry %d was at place %d %v times, of %d, want about %v", most, n, i, place, got, rounds, want)
+					t.Errorf("picking %d of %d: entry %d was at position %d %v times in %d rounds, want about %v",
+						most, n, i, place, got, rounds, want)
 				}
 			}
 		}
@@ -114,7 +115,7 @@ func TestReplyWithNoRoomIsTruncated(t *testing.T) {
 	for limit := range 3 {
 		w := writer{limit: limit}
 		if !w.all(table, &query{qtype: miekg.TypeA}, f.node, toQuestion) || !w.truncated {
-			t.Errorf("room for %d bytes: cut %v, %d answers", limit, w.truncated, w.an)
+			t.Errorf("limit of %d bytes: truncated %v, %d answers; want a truncated reply", limit, w.truncated, w.an)
 		}
 	}
 }
@@ -136,7 +137,8 @@ func TestManyShortRecordsSetTruncationFlag(t *testing.T) {
 		reply, _, _ := e.Done().answer(make([]byte, 0, maxUDP), q, 1)
 		m := new(miekg.Msg)
 		if err := m.Unpack(reply); err != nil || m.Truncated != (len(m.Answer) < n) || len(m.Answer) < min(n, 80) {
-			t.Errorf("%d of %d records, cut: %v; %v", len(m.Answer), n, m.Truncated, err)
+			t.Errorf("got %d of %d records, truncated %v, error %v; want all, or at least 80 and TC",
+				len(m.Answer), n, m.Truncated, err)
 		}
 	}
 }
@@ -171,7 +173,8 @@ func TestAddressesOfManyTargets(t *testing.T) {
 		s.SetTable(tableOfService(t, n))
 		m := ask(t, "tcp", addr, question("_http._tcp.weft.local.", miekg.TypeSRV))
 		if m.Truncated || len(m.Answer) != n || len(m.Extra) != most {
-			t.Fatalf("of %d: truncated %v, %d answers, %d addresses", n, m.Truncated, len(m.Answer), len(m.Extra))
+			t.Fatalf("%d SRV records: truncated %v, %d answers, %d addresses; want all answers and %d addresses",
+				n, m.Truncated, len(m.Answer), len(m.Extra), most)
 		}
 		for i, rr := range m.Extra {
 			if target := m.Answer[i].(*miekg.SRV).Target; rr.Header().Name != target {

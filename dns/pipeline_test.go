@@ -51,7 +51,7 @@ func TestConnectionsOfOneClientAreSerialized(t *testing.T) {
 			t.Fatal(err)
 		}
 		if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
-			t.Errorf("who has the turn or asks over UDP: %v %v", m, err)
+			t.Errorf("a query that need not wait for its turn got %v, %v; want one answer", m, err)
 		}
 	}
 	for i, c := range waiting {
@@ -65,7 +65,7 @@ func TestConnectionsOfOneClientAreSerialized(t *testing.T) {
 	s.clients.leave(one)
 	for i, c := range waiting {
 		if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
-			t.Errorf("connection %d: %v %v", i, m, err)
+			t.Errorf("waiting connection %d got %v, %v; want one answer", i, m, err)
 		}
 		c.Close()
 	}
@@ -102,7 +102,7 @@ func TestUnreadConnectionDoesNotBlockOthers(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
-		t.Errorf("another connection of the client: %v %v", m, err)
+		t.Errorf("another connection of the client got %v, %v; want one answer", m, err)
 	}
 	// Read up to and beyond the reply that did not fit. All replies have the same length, and
 	// start with the query's ID.
@@ -112,10 +112,11 @@ func TestUnreadConnectionDoesNotBlockOthers(t *testing.T) {
 	for i := range min(sent/len(asked), 10000) {
 		var err error
 		if packet, err = readMessage(r, packet); err != nil {
-			t.Fatalf("answer %d: %v", i, err)
+			t.Fatalf("read of the queued answer %d failed: %v", i, err)
 		}
 		if length = cmp.Or(length, len(packet)); len(packet) != length || !bytes.Equal(packet[:2], asked[2:4]) {
-			t.Fatalf("answer %d has %d bytes and the ID %x", i, len(packet), packet[:2])
+			t.Fatalf("answer %d has %d bytes and the ID %x, want %d and %x",
+				i, len(packet), packet[:2], length, asked[2:4])
 		}
 	}
 }

@@ -56,7 +56,7 @@ func TestCacheLifetime(t *testing.T) {
 		{nx, 60}, {bare, 0}, {reply("x."), 0}, {cut, 0}, {fails, 0},
 	} {
 		if got, ok := lifetime(c.m); ok != (c.want > 0) || ok && got != c.want {
-			t.Errorf("%d: %d %v, want %d", i, got, ok, c.want)
+			t.Errorf("case %d: cache lifetime = %d, %v; want %d", i, got, ok, c.want)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func TestCache(t *testing.T) {
 			m, fresh, _ := c.get(k, now)
 			p, has := model[name]
 			if (m != nil) != has {
-				t.Fatalf("%s: %v, want one: %v", name, m, has)
+				t.Fatalf("%s: cached reply = %v, want cached = %v", name, m, has)
 			}
 			if !has {
 				continue
@@ -96,7 +96,7 @@ func TestCache(t *testing.T) {
 				want = uint32(left / time.Second)
 			}
 			if fresh != (left > 0) || m.Answer[0].Header().Ttl != want || m.Answer[0].(*miekg.A).A.String() != p.ip {
-				t.Fatalf("%v fresh %v, want %s for %d s", m, fresh, p.ip, want)
+				t.Fatalf("cached reply = %v, fresh %v; want %s for %d s", m, fresh, p.ip, want)
 			}
 		}
 	})
@@ -110,7 +110,8 @@ func TestCache(t *testing.T) {
 		c.put(newCached(k, m, now))
 		m, fresh, _ := c.get(k, now.Add(299*time.Second))
 		if _, still, _ := c.get(k, now.Add(300*time.Second)); !fresh || still || m.Ns[0].Header().Ttl != 1 {
-			t.Errorf("after 299 of 300 s fresh %v, then %v: %v", fresh, still, m)
+			t.Errorf("fresh = %v after 299 s and %v after 300 s, reply %v; want true, false and the TTL 1",
+				fresh, still, m)
 		}
 	}
 	c = newCache()
@@ -120,7 +121,8 @@ func TestCache(t *testing.T) {
 		c.get(keyOf(question("n0.", miekg.TypeA)), time.Now()) // frequently used, so it is not evicted
 	}
 	if c.entries.Len() > maxCached || c.bytes > maxCachedBytes {
-		t.Errorf("%d entries of %d bytes", c.entries.Len(), c.bytes)
+		t.Errorf("the cache has %d entries and %d bytes, want at most %d and %d",
+			c.entries.Len(), c.bytes, maxCached, maxCachedBytes)
 	}
 	if !c.entries.Contains(keyOf(question("n0.", miekg.TypeA))) || c.entries.Contains(keyOf(question("n1.", miekg.TypeA))) {
 		t.Error("the cache did not evict the least recently used entry")
@@ -195,11 +197,11 @@ func TestCachedAnswers(t *testing.T) {
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}, FallbackTimeout: 300 * time.Millisecond})
 	for _, name := range []string{"www.example.com.", "WWW.example.com.", "www.EXAMPLE.com."} {
 		if got := tell(ask(t, "udp", addr, question(name, miekg.TypeA))); got != "NOERROR "+name+" A 203.0.113.1" {
-			t.Error(got)
+			t.Errorf("got %s, want NOERROR %s A 203.0.113.1", got, name)
 		}
 	}
 	if n := asked.Load(); n != 1 {
-		t.Errorf("sent %d upstream queries for one name", n)
+		t.Errorf("sent %d upstream queries for one name, want 1", n)
 	}
 	// The entry has expired and upstream is silent, so the stale answer is served. Once upstream is
 	// back, its answer is served.
@@ -211,10 +213,10 @@ func TestCachedAnswers(t *testing.T) {
 	s.resolver.cache.mu.Unlock()
 	m := ask(t, "udp", addr, question("www.example.com.", miekg.TypeA))
 	if len(m.Answer) != 1 || m.Answer[0].Header().Ttl != staleTTL {
-		t.Errorf("stale: %v", m)
+		t.Errorf("reply for an expired entry = %v, want one stale answer with the TTL %d", m, staleTTL)
 	}
 	if m := ask(t, "udp", addr, question("other.example.com.", miekg.TypeA)); m.Rcode != miekg.RcodeServerFailure {
-		t.Errorf("never known: %v", m)
+		t.Errorf("reply for an uncached name = %v, want SERVFAIL", m)
 	}
 	dead.Store(false)
 	s.resolver.mu.Lock()
@@ -266,14 +268,14 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 		s.resolver.mu.Unlock()
 		for range 5 {
 			if m := ask(t, "udp", addr, broken); m.Rcode != code {
-				t.Errorf("%v", m)
+				t.Errorf("reply = %v, want %s", m, miekg.RcodeToString[code])
 			}
 		}
 		if got := asked.Load(); got != n {
-			t.Errorf("%s: sent %d more upstream queries", miekg.RcodeToString[code], got-n)
+			t.Errorf("%s: sent %d more upstream queries, want 0", miekg.RcodeToString[code], got-n)
 		}
 		if m := ask(t, "udp", addr, kept); len(m.Answer) != 1 || m.Answer[0].Header().Ttl != staleTTL {
-			t.Errorf("%s, and a stale answer is there: %v", miekg.RcodeToString[code], m)
+			t.Errorf("upstream returns %s: reply = %v, want the stale answer", miekg.RcodeToString[code], m)
 		}
 		since(0)
 		n = asked.Load()
@@ -286,7 +288,7 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 			n = asked.Load()
 			await(t, "it is fetched again", func() bool {
 				if m := ask(t, "udp", addr, kept); len(m.Answer) != 1 {
-					t.Fatalf("%v", m)
+					t.Fatalf("reply for the cached name = %v, want one answer", m)
 				}
 				return asked.Load() > n
 			})
@@ -305,7 +307,7 @@ func TestHotNamesArePrefetched(t *testing.T) {
 	s.resolver.cache.mu.Unlock()
 	for range hot {
 		if m := ask(t, "udp", addr, q); len(m.Answer) != 1 || m.Answer[0].Header().Ttl > 5 && asked.Load() < 2 {
-			t.Errorf("%v", m)
+			t.Errorf("reply = %v, want one answer, with a TTL of at most 5 until it is prefetched", m)
 		}
 	}
 	await(t, "it is fetched again", func() bool { return asked.Load() >= 2 })
@@ -344,7 +346,7 @@ func TestRebindProtection(t *testing.T) {
 		m := new(miekg.Msg).SetReply(q)
 		rr, err := miekg.NewRR(q.Question[0].Name + " 60 IN " + *data.Load())
 		if err != nil {
-			t.Errorf("%q: %v", *data.Load(), err)
+			t.Errorf("the test's record %q does not parse: %v", *data.Load(), err)
 			return m
 		}
 		m.Answer = append(m.Answer, rr)
@@ -373,7 +375,7 @@ func TestRebindProtection(t *testing.T) {
 		n++
 		m := ask(t, "udp", addr, question(fmt.Sprintf("n%d.example.", n), miekg.StringToType[qtype]))
 		if got := m.Rcode == miekg.RcodeRefused; got != refused || !got && len(m.Answer) != 1 {
-			t.Errorf("%s: refused %v: %v", text, got, m)
+			t.Errorf("%s: refused = %v, want %v, and one answer unless refused: %v", text, got, refused, m)
 		}
 	}
 }
@@ -388,7 +390,7 @@ func TestQueriesAreCoalescedAndLimitedPerClient(t *testing.T) {
 	for range 20 {
 		clients.Go(func() {
 			if m := ask(t, "udp", addr, question("www.example.com.", miekg.TypeA)); len(m.Answer) != 1 {
-				t.Errorf("%v", m)
+				t.Errorf("reply to a coalesced query = %v, want one answer", m)
 			}
 		})
 	}
@@ -398,12 +400,12 @@ func TestQueriesAreCoalescedAndLimitedPerClient(t *testing.T) {
 	s.resolver.sources[src] = maxPerSource
 	s.resolver.mu.Unlock()
 	if _, err := s.resolver.ask(context.Background(), question("greedy.example.com.", miekg.TypeA), src); err != errBusy {
-		t.Errorf("one with all its share in hand: %v", err)
+		t.Errorf("a query of a client at its limit returned %v, want errBusy", err)
 	}
 	close(release)
 	clients.Wait()
 	if n := asked.Load(); n != 1 {
-		t.Errorf("asked upstream %d times", n)
+		t.Errorf("sent %d upstream queries, want 1", n)
 	}
 }
 
@@ -435,7 +437,7 @@ func FuzzCache(f *testing.F) {
 		}
 		ttl, _ := lifetime(m)
 		if fresh != (age%(2*86400) < ttl) {
-			t.Errorf("after %d s of %d s: fresh %v", age, ttl, fresh)
+			t.Errorf("at the age %d s with the TTL %d s: fresh = %v, want %v", age, ttl, fresh, !fresh)
 		}
 		p, err := finish(relay(q, got), q, true)
 		if err != nil {
@@ -480,11 +482,11 @@ func TestTricklingUpstreamTimesOut(t *testing.T) {
 	for range 2 {
 		m := ask(t, "tcp", addr, question("www.example.com.", miekg.TypeA))
 		if len(m.Answer) != 0 || m.Rcode == miekg.RcodeSuccess && !m.Truncated {
-			t.Errorf("%v", m)
+			t.Errorf("reply = %v, want a failure or a truncated reply, without answers", m)
 		}
 	}
 	if n := s.Counters().Forwarded; n != 2 {
-		t.Errorf("%d forwarded", n)
+		t.Errorf("counted %d forwarded queries, want 2", n)
 	}
 	l.Close()
 	conns.Wait()
@@ -527,10 +529,10 @@ func TestCacheIsBoundedInMemory(t *testing.T) {
 		c.put(newCached(cacheKey{name: fmt.Sprint(i), qtype: miekg.TypeA}, m, now))
 	}
 	if c.entries.Len() < 10 {
-		t.Errorf("only %d replies are kept", c.entries.Len())
+		t.Errorf("only %d replies are cached, want at least 10", c.entries.Len())
 	}
 	if got := int64(heap() - before); got > 2*maxCachedBytes {
-		t.Errorf("%d replies take %d bytes", c.entries.Len(), got)
+		t.Errorf("%d cached replies take %d bytes, want at most %d", c.entries.Len(), got, 2*maxCachedBytes)
 	}
 	runtime.KeepAlive(c)
 }

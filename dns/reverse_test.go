@@ -41,10 +41,10 @@ func TestFirstReverseNameIsUnique(t *testing.T) {
 		}
 		forward := ask(t, "udp", server, question(names[0], miekg.TypeA)).Answer
 		if len(forward) != 1 || forward[0].(*miekg.A).A.String() != "10.32.0.1" {
-			t.Errorf("%s resolves to %v", names[0], forward)
+			t.Errorf("%s resolves to %v, want only 10.32.0.1", names[0], forward)
 		}
 	}
 	if m := ask(t, "udp", server, question("cccccccccccc.db.weft.local.", miekg.TypeA)); m.Rcode != miekg.RcodeNameError {
-		t.Errorf("an unknown ID gets %v", m)
+		t.Errorf("reply for an unknown ID = %v, want NXDOMAIN", m)
 	}
 }

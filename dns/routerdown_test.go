@@ -16,9 +16,9 @@ func TestPickAvoidsHostsWithoutRouter(t *testing.T) {
 		return es
 	}
 	if ps := table.pick(nil, on(1, 0, 1), nil, 10); len(ps) != 1 || ps[0].at != 1 {
-		t.Errorf("with a replica elsewhere: %v", ps)
+		t.Errorf("with a replica on another host, picked %v, want only that replica", ps)
 	}
 	if ps := table.pick(nil, on(1, 1), nil, 10); len(ps) != 2 {
-		t.Errorf("without a replica elsewhere: %v", ps)
+		t.Errorf("without a replica on another host, picked %v, want both", ps)
 	}
 }

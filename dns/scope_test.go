@@ -185,7 +185,7 @@ func TestShortNamesAtServer(t *testing.T) {
 			q := question("secret.", miekg.TypeA)
 			subnets.Store(&[]netip.Prefix{front.Addr})
 			if got := answerOf(ask(t, network, server, q)); got != "NXDOMAIN" {
-				t.Errorf("from another subnet over %s: %s", network, got)
+				t.Errorf("from another subnet over %s: got %s, want NXDOMAIN", network, got)
 			}
 			subnets.Store(new([]netip.Prefix))
 			if got := answerOf(ask(t, network, server, q)); got != want {
@@ -194,7 +194,7 @@ func TestShortNamesAtServer(t *testing.T) {
 		}
 		in, stop := serveClient(t, s, netip.MustParseAddrPort(server), clientOn(front))
 		if got := answerOf(ask(t, "udp", in.addr("udp"), question("secret.", miekg.TypeA))); got != "NXDOMAIN" {
-			t.Errorf("via Docker's resolver: %s", got)
+			t.Errorf("via Docker's resolver: got %s, want NXDOMAIN", got)
 		}
 		stop()
 	}
@@ -206,7 +206,7 @@ func TestShortIDFollowsNames(t *testing.T) {
 	table := NewTable("weft.local", nil, names)
 	for _, r := range names {
 		if table.withID([]byte(labelsOf(webID))) == nil {
-			t.Errorf("the ID is gone before %s", r.Name)
+			t.Errorf("the ID was removed before its name %s", r.Name)
 		}
 		e := table.Edit()
 		e.Remove(r)
@@ -217,7 +217,7 @@ func TestShortIDFollowsNames(t *testing.T) {
 		table = next
 	}
 	if table.withID([]byte(labelsOf(webID))) != nil || table.subnetted != 0 {
-		t.Error("the ID outlives the names")
+		t.Error("the ID remains after all its names were removed")
 	}
 }
 
@@ -275,7 +275,7 @@ func TestInternalClients(t *testing.T) {
 		}
 	}
 	if n := asked.Load(); n != 0 {
-		t.Errorf("%d queries went upstream", n)
+		t.Errorf("sent %d upstream queries, want 0", n)
 	}
 
 	expect := func(c *Client, want string) {
@@ -329,14 +329,14 @@ func TestVerdictsExpire(t *testing.T) {
 		want bool
 	}{{0, true}, {verdictTTL / 2, false}, {verdictTTL / 2, true}, {verdictTTL, false}} { // one caller refreshes it
 		if _, ok := vs.get(name, miekg.TypeA, stamp{at: began.Add(c.age)}); ok != c.want {
-			t.Errorf("after %v: %v, want %v", c.age, ok, c.want)
+			t.Errorf("verdict cached after %v = %v, want %v", c.age, ok, c.want)
 		}
 	}
 	for n := range 2 * maxVerdicts {
 		vs.put(fmt.Append(nil, n), miekg.TypeA, verdict{})
 	}
 	if len(vs.of) > maxVerdicts {
-		t.Errorf("%d verdicts are kept", len(vs.of))
+		t.Errorf("%d verdicts are cached, want at most %d", len(vs.of), maxVerdicts)
 	}
 }
 
@@ -364,7 +364,8 @@ func TestFirstLookupWaits(t *testing.T) {
 		began := time.Now()
 		for range 2 {
 			if got := <-lookUp(stuck); got != "NXDOMAIN" || time.Since(began) != startLimit {
-				t.Errorf("without names: %s after %v", got, time.Since(began))
+				t.Errorf("lookup by a client that never gets names = %s after %v, want NXDOMAIN after %v",
+					got, time.Since(began), startLimit)
 			}
 		}
 
@@ -376,7 +377,7 @@ func TestFirstLookupWaits(t *testing.T) {
 		began = time.Now()
 		d.set(clientOn(front))
 		if got := <-got; got != "10.40.1.1" || time.Since(began) != 0 {
-			t.Errorf("%s after %v", got, time.Since(began))
+			t.Errorf("lookup = %s after %v, want 10.40.1.1 as soon as the client is known", got, time.Since(began))
 		}
 	})
 }

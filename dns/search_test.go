@@ -17,7 +17,7 @@ func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 				t.Fatalf("%s: found %+v, want %+v", fromWire(string(s.name)), s.node, want)
 			}
 			if s.node != nil && s.node.name != string(s.name) {
-				t.Fatalf("%s: found %s", fromWire(string(s.name)), fromWire(s.node.name))
+				t.Fatalf("a lookup of %s found %s instead", fromWire(string(s.name)), fromWire(s.node.name))
 			}
 			if s.node != nil {
 				found++
@@ -32,12 +32,12 @@ func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 		ss[i].name = []byte(toWire(strconv.Itoa(i) + ".weft.local."))
 	}
 	if n := check(names, ss); n != 0 {
-		t.Errorf("%d found in nothing", n)
+		t.Errorf("found %d names in an empty trie, want 0", n)
 	}
 	for i := range size {
 		if i == 10 {
 			if n := check(names, ss); n != 10 {
-				t.Errorf("%d of 10 found", n)
+				t.Errorf("the batch found %d names, want 10", n)
 			}
 		}
 		names = names.set(toWire(strconv.Itoa(i)+".weft.local."), &node{entries: []entry{{data: "\x0a\x00\x00\x01"}}}, by)
@@ -52,13 +52,13 @@ func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 			ss[i].name = []byte(toWire(strconv.Itoa(n) + ".weft.local."))
 		}
 		if n := check(names, ss); n != want {
-			t.Errorf("%d found of %d", n, want)
+			t.Errorf("the batch found %d names, want %d", n, want)
 		}
 	}
 	check(names, nil)
 	empty := slices.Clone(ss)
 	if n := check(newTrie(), empty); n != 0 {
-		t.Errorf("%d found in nothing after others", n)
+		t.Errorf("found %d names in an empty trie with reused searches, want 0", n)
 	}
 }
 
@@ -72,10 +72,10 @@ func TestLookupsWithHashCollisions(t *testing.T) {
 	*chain = &node{hash: first.hash, name: toWire("b.weft.local."), next: first}
 	ss := []search{{name: []byte(name)}}
 	if names.getAll(ss); ss[0].node != first {
-		t.Errorf("found %+v", ss[0].node)
+		t.Errorf("lookup behind a colliding node found %+v, want %+v", ss[0].node, first)
 	}
 	*chain = (*chain).without(name)
 	if names.getAll(ss); ss[0].node != nil {
-		t.Errorf("found %+v", ss[0].node)
+		t.Errorf("lookup of a removed name found %+v, want nil", ss[0].node)
 	}
 }

@@ -100,7 +100,7 @@ func run(t testing.TB, s *Server) (stop func()) {
 		select {
 		case err := <-done:
 			if err != nil {
-				t.Errorf("Run: %v", err)
+				t.Errorf("Run returned %v after cancellation, want nil", err)
 			}
 		case <-time.After(30 * time.Second):
 			t.Error("Run did not return")
@@ -130,7 +130,7 @@ func ask(t testing.TB, network, addr string, q *miekg.Msg) *miekg.Msg {
 	c := miekg.Client{Net: network, Timeout: 30 * time.Second, UDPSize: 4096}
 	m, _, err := c.Exchange(q, addr)
 	if err != nil {
-		t.Fatalf("ask %s %v: %v", network, q.Question, err)
+		t.Fatalf("query over %s for %v failed: %v", network, q.Question, err)
 	}
 	return m
 }
@@ -235,11 +235,11 @@ func TestAnswers(t *testing.T) {
 				t.Errorf("%s %s over %s:\n got %s\nwant %s", c.name, c.qtype, network, got, c.want)
 			}
 			if !m.RecursionAvailable || !m.RecursionDesired || m.Question[0] != q.Question[0] {
-				t.Errorf("%s %s: flags or question: %v", c.name, c.qtype, m)
+				t.Errorf("%s %s: reply = %v, want RA, RD and the query's question", c.name, c.qtype, m)
 			}
 			for _, rr := range append(m.Answer, m.Ns...) {
 				if rr.Header().Ttl != 1 {
-					t.Errorf("%s %s: TTL of %v", c.name, c.qtype, rr)
+					t.Errorf("%s %s: got %v, want the TTL 1", c.name, c.qtype, rr)
 				}
 			}
 			if m.Rcode == miekg.RcodeServerFailure {
@@ -248,7 +248,7 @@ func TestAnswers(t *testing.T) {
 		}
 	}
 	if got := s.Counters().Failed; got != failed {
-		t.Errorf("counted %d that failed, want %d", got, failed)
+		t.Errorf("counted %d failed queries, want %d", got, failed)
 	}
 }
 
@@ -282,7 +282,7 @@ func TestSecondDomain(t *testing.T) {
 	for domain, want := range map[string]string{"weft.local": "NXDOMAIN", "my.local": "NXDOMAIN", "weft.example": "SERVFAIL", "notlocal": "SERVFAIL"} {
 		s.SetTable(NewTable(domain, nil, nil))
 		if m := ask(t, "udp", addr, question("web.weft.internal.", miekg.TypeA)); miekg.RcodeToString[m.Rcode] != want {
-			t.Errorf("beside %s: %v", domain, m)
+			t.Errorf("with the domain %s: reply = %v, want %s", domain, m, want)
 		}
 	}
 }
@@ -292,20 +292,20 @@ func TestUnsupportedMessages(t *testing.T) {
 	q := question("web.weft.local.", miekg.TypeA)
 	q.Question[0].Qclass = miekg.ClassCHAOS
 	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeRefused {
-		t.Errorf("class CH: %v", m)
+		t.Errorf("reply for class CH = %v, want REFUSED", m)
 	}
 	q = question("web.weft.local.", miekg.TypeA)
 	q.Opcode = miekg.OpcodeUpdate
 	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeNotImplemented || m.Opcode != miekg.OpcodeUpdate {
-		t.Errorf("update: %v", m)
+		t.Errorf("reply to an UPDATE = %v, want NOTIMP with the same opcode", m)
 	}
 	q = question("web.weft.local.", miekg.TypeA)
 	q.Question = append(q.Question, q.Question[0])
 	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeFormatError {
-		t.Errorf("unexpected reply to a query with two questions: %v", m)
+		t.Errorf("reply to a query with two questions = %v, want FORMERR", m)
 	}
 	if c := s.Counters(); c.Malformed != 3 || c.Queries != 1 {
-		t.Errorf("counters %+v", c)
+		t.Errorf("counters = %+v, want 3 malformed and 1 query", c)
 	}
 }
 
@@ -322,17 +322,17 @@ func TestEDNS(t *testing.T) {
 	m := ask(t, "udp", addr, q)
 	opt := m.IsEdns0()
 	if opt == nil || opt.UDPSize() != maxUDP || !opt.Do() || opt.Version() != 0 || len(opt.Option) != 0 || len(m.Answer) != 1 {
-		t.Errorf("reply %v", m)
+		t.Errorf("reply = %v, want one answer, and EDNS version 0 with DO, the size %d and no options", m, maxUDP)
 	}
 	q = question("db.weft.local.", miekg.TypeA).SetEdns0(4096, false)
 	q.IsEdns0().SetVersion(3)
 	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeBadVers || m.IsEdns0() == nil || m.IsEdns0().Version() != 0 || len(m.Answer) != 0 {
-		t.Errorf("version 3: %v", m)
+		t.Errorf("reply for EDNS version 3 = %v, want BADVERS with version 0 and no answer", m)
 	}
 	q = question("db.weft.local.", miekg.TypeA).SetEdns0(4096, false)
 	q.SetEdns0(512, false)
 	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeFormatError {
-		t.Errorf("two OPT: %v", m)
+		t.Errorf("reply to a query with two OPT records = %v, want FORMERR", m)
 	}
 }
 
@@ -358,11 +358,11 @@ func TestTruncation(t *testing.T) {
 	}
 	srv := ask(t, "udp", addr, question("_http._tcp.web.weft.local.", miekg.TypeSRV))
 	if len(srv.Answer) != 1 || srv.Answer[0].(*miekg.SRV).Port != 8080 || len(srv.Extra) != 2 || srv.Extra[0].Header().Name != "web.weft.local." {
-		t.Errorf("SRV without the addresses of its target: %v", srv)
+		t.Errorf("SRV reply = %v, want port 8080 and both addresses of the target", srv)
 	}
 	m := ask(t, "tcp", addr, question("many.weft.local.", miekg.TypeA))
 	if m.Truncated || len(m.Answer) != 200 {
-		t.Errorf("over TCP: truncated %v, %d answers", m.Truncated, len(m.Answer))
+		t.Errorf("over TCP: truncated %v, %d answers; want all 200", m.Truncated, len(m.Answer))
 	}
 }
 
@@ -385,10 +385,10 @@ func TestSetTable(t *testing.T) {
 	s, addr := start(t, Options{})
 	s.SetTable(NewTable("weft.local", nil, records("h1", "web.weft.local.", "10.32.7.7")))
 	if got := tell(ask(t, "udp", addr, question("web.weft.local.", miekg.TypeA))); got != "NOERROR aa web.weft.local. A 10.32.7.7" {
-		t.Error(got)
+		t.Errorf("name in the new table: got %s, want A 10.32.7.7", got)
 	}
 	if got := tell(ask(t, "udp", addr, question("db.weft.local.", miekg.TypeA))); got != "NXDOMAIN aa ns weft.local. SOA" {
-		t.Error(got)
+		t.Errorf("name only in the old table: got %s, want NXDOMAIN with the SOA", got)
 	}
 }
 
@@ -409,7 +409,7 @@ func TestAnswersDoNotMixTables(t *testing.T) {
 					t.Error(err)
 				}
 				if len(m.Answer) != 2 || m.Answer[0].(*miekg.A).A[1] != m.Answer[1].(*miekg.A).A[1] {
-					t.Errorf("%v", m)
+					t.Errorf("reply = %v, want two addresses from the same table", m)
 				}
 			}
 		})
@@ -430,7 +430,7 @@ func TestUnauthorizedClientsAreRefused(t *testing.T) {
 	run(t, s)
 	m := ask(t, "udp", addr, question("db.weft.local.", miekg.TypeA))
 	if m.Rcode != miekg.RcodeRefused || len(m.Answer) != 0 || s.Counters().Refused != 1 {
-		t.Errorf("%v, counters %+v", m, s.Counters())
+		t.Errorf("reply = %v, counters %+v; want REFUSED, counted once", m, s.Counters())
 	}
 	for i := range uint64(5) {
 		c, err := net.Dial("tcp", addr)
@@ -443,7 +443,7 @@ func TestUnauthorizedClientsAreRefused(t *testing.T) {
 			t.Fatalf("the connection of an unauthorized client was not closed: %v", err)
 		}
 		if got := s.Counters().Refused; got != 2+i {
-			t.Errorf("%d were refused", got)
+			t.Errorf("counted %d refusals, want %d", got, 2+i)
 		}
 	}
 	d := miekg.Client{Net: "tcp", Timeout: 30 * time.Second, Dialer: &net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(friend, 0))}}
@@ -475,7 +475,7 @@ func TestLargeAndShortPackets(t *testing.T) {
 		}
 		m, err := (&miekg.Conn{Conn: c, UDPSize: 65535}).ReadMsg()
 		if err != nil || m.Id != q.Id || m.Rcode != rcode || (len(m.Answer) == 1) != (rcode == miekg.RcodeSuccess) {
-			t.Errorf("%d bytes: %v %v", size, m, err)
+			t.Errorf("a query of %d bytes got %v, %v; want %s", size, m, err, miekg.RcodeToString[rcode])
 		}
 	}
 }
@@ -500,7 +500,7 @@ func TestDig(t *testing.T) {
 		args := append([]string{"@" + ap.Addr().String(), "-p", fmt.Sprint(ap.Port()), "+time=5", "+tries=1"}, strings.Fields(c.args)...)
 		out, err := exec.CommandContext(t.Context(), dig, args...).CombinedOutput()
 		if err != nil || !strings.Contains(string(out), c.want) || strings.Contains(string(out), ";; Warning") {
-			t.Errorf("dig %s: %v\n%s", c.args, err, out)
+			t.Errorf("dig %s: error %v; want %q and no warning in:\n%s", c.args, err, c.want, out)
 		}
 	}
 }
@@ -509,11 +509,11 @@ func TestOptions(t *testing.T) {
 	_, err := New(Options{Domain: "-bad.", TTL: 1 << 31, FallbackTimeout: -1, Upstream: []netip.AddrPort{{}}})
 	for _, want := range []string{"domain", "TTL", "fallback timeout", "upstream"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("error %v does not tell of the %s", err, want)
+			t.Errorf("error %v does not mention the %s", err, want)
 		}
 	}
 	s, err := New(Options{Domain: "Mesh.Example"})
 	if err != nil || s.Table().domain != "mesh.example." {
-		t.Errorf("%v %v", s.Table().domain, err)
+		t.Errorf("New: domain %v, error %v; want mesh.example.", s.Table().domain, err)
 	}
 }

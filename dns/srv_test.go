@@ -43,7 +43,7 @@ func TestSRVTargets(t *testing.T) {
 		for _, rr := range m.Answer {
 			srv := rr.(*miekg.SRV)
 			if got := fmt.Sprint(srv.Priority, srv.Weight, srv.Port); got != "0 1 80" {
-				t.Errorf("priority, weight and port: %s", got)
+				t.Errorf("priority, weight and port = %s, want 0 1 80", got)
 			}
 			targets = append(targets, srv.Target)
 		}
@@ -51,7 +51,7 @@ func TestSRVTargets(t *testing.T) {
 			glued = append(glued, rr.Header().Name)
 		}
 		if !slices.Equal(targets, glued) {
-			t.Errorf("targets %v come with addresses of %v", targets, glued)
+			t.Errorf("the targets are %v, but the additional records are for %v", targets, glued)
 		}
 		slices.Sort(targets)
 		if got := strings.ReplaceAll(strings.Join(targets, " "), ".weft.local.", ""); got != c.want {

@@ -41,7 +41,7 @@ func TestStaleAnswersAreImmediateDuringOutage(t *testing.T) {
 			at := time.Now()
 			m, err := r.ask(t.Context(), question(fmt.Sprintf("n%d.example.com.", n), miekg.TypeA), client{})
 			if err != nil || len(m.Answer) != 1 {
-				t.Fatalf("%v %v", m, err)
+				t.Fatalf("query = %v, %v; want one answer", m, err)
 			}
 			return m.Answer[0].Header().Ttl, time.Since(at)
 		}
@@ -62,25 +62,26 @@ func TestStaleAnswersAreImmediateDuringOutage(t *testing.T) {
 		for range 600 {
 			time.Sleep(200 * time.Millisecond)
 			if ttl, took := ask(0); took != 0 || ttl != staleTTL {
-				t.Fatalf("again: TTL %d after %v", ttl, took)
+				t.Fatalf("repeated query: TTL %d after %v, want the stale TTL immediately", ttl, took)
 			}
 		}
 		// A name that is queried after more than staleFor waits briefly for upstream again.
 		if _, took := ask(1); took != staleDelaySilent {
-			t.Errorf("after two minutes: %v", took)
+			t.Errorf("after two minutes, a query took %v, want %v", took, staleDelaySilent)
 		}
 		dead.Store(false)
 		time.Sleep(6 * time.Second)
 		ask(0) // this query refreshes the entry for the next one
 		synctest.Wait()
 		if ttl, took := ask(0); ttl != 60 || took != 0 {
-			t.Errorf("after the upstream servers recovered: TTL %d after %v", ttl, took)
+			t.Errorf("after the upstream servers recovered: TTL %d after %v, want 60 immediately", ttl, took)
 		}
 		// Upstream works again, so a slow answer is now waited for.
 		time.Sleep(time.Hour)
 		dead.Store(true)
 		if ttl, took := ask(0); took != staleDelay || ttl != staleTTL {
-			t.Errorf("after the upstream servers failed again: TTL %d after %v", ttl, took)
+			t.Errorf("after the upstream servers failed again: TTL %d after %v, want the stale TTL after %v",
+				ttl, took, staleDelay)
 		}
 	})
 }
@@ -106,7 +107,7 @@ func TestOneSlowNameDoesNotMakeOthersStale(t *testing.T) {
 		ask := func(name string) uint32 {
 			m, err := r.ask(t.Context(), question(name, miekg.TypeA), client{})
 			if err != nil || len(m.Answer) != 1 {
-				t.Fatalf("%v %v", m, err)
+				t.Fatalf("query = %v, %v; want one answer", m, err)
 			}
 			return m.Answer[0].Header().Ttl
 		}
@@ -118,13 +119,13 @@ func TestOneSlowNameDoesNotMakeOthersStale(t *testing.T) {
 		done := make(chan uint32)
 		go func() { done <- ask("slow.example.com.") }()
 		if ttl := ask("a.example.com."); ttl != 60 {
-			t.Errorf("a: TTL %d", ttl)
+			t.Errorf("TTL of a = %d, want a fresh 60", ttl)
 		}
 		if ttl := <-done; ttl != staleTTL {
-			t.Errorf("slow: TTL %d", ttl)
+			t.Errorf("TTL of the slow name = %d, want the stale TTL %d", ttl, staleTTL)
 		}
 		if ttl := ask("b.example.com."); ttl != 60 {
-			t.Errorf("b, after it: TTL %d", ttl)
+			t.Errorf("TTL of b after the slow query = %d, want a fresh 60", ttl)
 		}
 	})
 }
@@ -139,13 +140,13 @@ func TestRejectedAnswerIsNotReplacedByStaleOne(t *testing.T) {
 		defer r.close()
 		q := question("www.example.com.", miekg.TypeA)
 		if m, err := r.ask(t.Context(), q, client{}); err != nil || len(m.Answer) != 1 {
-			t.Fatalf("%v %v", m, err)
+			t.Fatalf("query for a public address = %v, %v; want one answer", m, err)
 		}
 		time.Sleep(time.Hour)
 		ip = "10.0.0.1"
 		for range 5 {
 			if m, err := r.ask(t.Context(), q, client{}); !errors.Is(err, errRebind) {
-				t.Errorf("%v %v", m, err)
+				t.Errorf("query after the address became private = %v, %v; want errRebind", m, err)
 			}
 			time.Sleep(time.Second)
 		}
@@ -189,7 +190,7 @@ func TestNewerReplyInvalidatesCachedAnswer(t *testing.T) {
 				q := question("www.example.com.", miekg.TypeA)
 				for range hot {
 					if m, err := r.ask(t.Context(), q, client{}); err != nil || len(m.Answer) != 1 {
-						t.Fatalf("%v %v", m, err)
+						t.Fatalf("query = %v, %v; want one answer", m, err)
 					}
 				}
 				says = c.says
@@ -204,7 +205,7 @@ func TestNewerReplyInvalidatesCachedAnswer(t *testing.T) {
 				says = nil
 				m, err := r.ask(t.Context(), q, client{})
 				if ends := err != nil; ends != c.ends {
-					t.Errorf("when upstream is dead: %v %v", m, err)
+					t.Errorf("query with a dead upstream server = %v, %v; want failure = %v", m, err, c.ends)
 				}
 			}
 			t.Run(fmt.Sprintf("%s, asked before its end: %v", what, fresh), func(t *testing.T) { synctest.Test(t, run) })

@@ -51,16 +51,16 @@ func TestTCPConnections(t *testing.T) {
 		got = append(got, len(m.Answer))
 	}
 	if !slices.Equal(got, []int{1, 0, 2}) {
-		t.Errorf("answers %v", got)
+		t.Errorf("the replies have %v answers, want [1 0 2]", got)
 	}
 	if _, err := c.Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("idle connection: %v, want end", err)
+		t.Errorf("read on an idle connection: %v, want it closed", err)
 	}
 	// One client cannot use up all connections.
 	a, b, third := open(), open(), open()
 	_, _ = a, b
 	if _, err := third.Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("third connection: %v, want end", err)
+		t.Errorf("read on the third connection: %v, want it closed", err)
 	}
 }
 
@@ -124,7 +124,7 @@ func TestPipeliningIsConcurrent(t *testing.T) {
 	answerMany()
 	for range names {
 		if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
-			t.Fatalf("one of many at once: %v %v", m, err)
+			t.Fatalf("a pipelined query got %v, %v; want one answer", m, err)
 		}
 	}
 }
@@ -171,14 +171,14 @@ func TestManyConnectionsOfOneClient(t *testing.T) {
 		clients.Go(func() {
 			for j := range each {
 				if _, err := c.Conn.Write(large(each*i + j)); err != nil {
-					t.Errorf("connection %d: %v", i, err)
+					t.Errorf("write on connection %d failed: %v", i, err)
 				}
 			}
 		})
 		clients.Go(func() {
 			for range each {
 				if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
-					t.Errorf("connection %d: %v %v", i, m, err)
+					t.Errorf("connection %d got %v, %v; want one answer", i, m, err)
 					return
 				}
 			}
@@ -191,7 +191,7 @@ func TestManyConnectionsOfOneClient(t *testing.T) {
 	})
 	s.resolver.mu.Lock()
 	if got := len(s.resolver.flights); got != maxPipelined {
-		t.Errorf("%d questions in hand, want %d", got, maxPipelined)
+		t.Errorf("%d queries are in flight, want %d", got, maxPipelined)
 	}
 	s.resolver.mu.Unlock()
 	await(t, "what is in hand takes little, when all have come to rest", func() bool { return heap()-before < maxPipelined*65000/2 })
@@ -259,7 +259,7 @@ func TestListenerSurvivesAcceptErrors(t *testing.T) {
 				conn.Close()
 			}
 			if (err != nil) != c.ends {
-				t.Errorf("%v: %v", c.errs, err)
+				t.Errorf("after the errors %v, Accept returned %v; want failure = %v", c.errs, err, c.ends)
 			}
 		})
 	}

@@ -13,7 +13,7 @@ func TestClientServers(t *testing.T) {
 		"nameserver 192.0.2.1\nnameserver x\nnameserver ::1\nnameserver 192.0.2.3\nnameserver 192.0.2.4": "[192.0.2.1 ::1 192.0.2.3]",
 	} {
 		if got := fmt.Sprint(ClientServers([]byte(conf))); got != want {
-			t.Errorf("%q: %s, want %s", conf, got, want)
+			t.Errorf("ClientServers(%q) = %s, want %s", conf, got, want)
 		}
 	}
 }

@@ -36,7 +36,7 @@ func TestValidName(t *testing.T) {
 	} {
 		got, err := ValidName(c.name, "weft.local")
 		if got != c.want || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
-			t.Errorf("%q: %q, %v", c.name, got, err)
+			t.Errorf("ValidName(%q) = %q, %v; want %q and the error %q", c.name, got, err, c.want, c.err)
 		}
 	}
 }
@@ -47,7 +47,7 @@ func TestValidPattern(t *testing.T) {
 		"*": "", "*x": "", "a.*.weft.local": "", "*.*.weft.local": "", "*.example.com": "", "*.": "",
 	} {
 		if got, err := ValidPattern(name, "weft.local"); got != want || (err == nil) != (want != "") {
-			t.Errorf("%q: %q, %v", name, got, err)
+			t.Errorf("ValidPattern(%q) = %q, %v; want %q, or an error if that is empty", name, got, err, want)
 		}
 	}
 }
@@ -62,10 +62,10 @@ func FuzzValidName(f *testing.F) {
 			return
 		}
 		if again, err := ValidName(fqdn, "weft.local."); err != nil || again != fqdn {
-			t.Errorf("%q: %q, then %q, %v", s, fqdn, again, err)
+			t.Errorf("ValidName is not idempotent: %q became %q, then %q, %v", s, fqdn, again, err)
 		}
 		if _, err := question(fqdn, miekg.TypeA).Pack(); err != nil {
-			t.Errorf("%q: pack %q: %v", s, fqdn, err)
+			t.Errorf("ValidName(%q) = %q, which cannot be packed: %v", s, fqdn, err)
 		}
 	})
 }
@@ -95,11 +95,11 @@ func TestTable(t *testing.T) {
 	}
 	for _, name := range []string{"", ".", "weft.local", "nosuch", "local", "web.example.com", "8.0.32.10.in-addr.arpa"} {
 		if got := table.Lookup(name); got != nil {
-			t.Errorf("%q: %v", name, got)
+			t.Errorf("Lookup(%q) = %v, want nil", name, got)
 		}
 	}
 	if got := table.Records(); len(got) != 4 || got[0].Owner != "c2" || got[2].Host != "far" || got[3].Name != "web.weft.local." {
-		t.Errorf("records %+v", got)
+		t.Errorf("Records() = %+v, want the 4 records in sorted order", got)
 	}
 	if rs[0].Name != "Web.Weft.Local." {
 		t.Error("the caller's records were changed")
@@ -123,7 +123,7 @@ func TestLookupFrom(t *testing.T) {
 		}
 	}
 	if got := table.Lookup("db"); len(got) != 2 {
-		t.Errorf("from nowhere: %v", got)
+		t.Errorf("Lookup without a client = %v, want 2 addresses", got)
 	}
 }
 
@@ -148,7 +148,7 @@ func TestInvalidRecordsAreRejected(t *testing.T) {
 		t.Error(err)
 	}
 	if got := e.Done().Records(); len(got) != 1 {
-		t.Errorf("%+v", got)
+		t.Errorf("Records() = %+v, want only the valid wildcard", got)
 	}
 }
 
@@ -181,7 +181,7 @@ func TestHealthAndHiding(t *testing.T) {
 	edit(func(e *Edit) { e.SetHost("h2", HostState{Hidden: true}); e.SetHost("h1", HostState{Hidden: true}) })
 	check("both hosts have failed")
 	if f := table.find([]byte(toWire("web.weft.local."))); f.node != nil {
-		t.Error("a name that all its hosts hide exists")
+		t.Error("a name exists although all its hosts are hidden")
 	}
 	edit(func(e *Edit) { a.Down = false; e.Remove(a); e.SetHost("h1", HostState{}); e.SetHost("h2", HostState{}) })
 	check("one is gone", b.Addr)
@@ -202,7 +202,7 @@ func TestReverseZones(t *testing.T) {
 		}
 	}
 	if n := len(reverseZones(netip.MustParsePrefix("0.0.0.0/0"))); n != 256 {
-		t.Errorf("%d zones", n)
+		t.Errorf("0.0.0.0/0 has %d reverse zones, want 256", n)
 	}
 }
 
@@ -236,10 +236,10 @@ func TestReverseZonesMatchRanges(t *testing.T) {
 		table := NewTable("weft.local", []netip.Prefix{p}, records("h", "x.weft.local", a.String()))
 		wire := []byte(toWire(rev))
 		if in := table.zoneOf(wire) >= 0; in != p.Contains(a) {
-			t.Fatalf("%v in %v: zone says %v", a, p, in)
+			t.Fatalf("%v with the range %v: in a reverse zone = %v, want %v", a, p, in, !in)
 		}
 		if n := table.names.get(wire); p.Contains(a) && (n == nil || len(n.entries) != 1 || n.entries[0].data != toWire("x.weft.local.")) {
-			t.Fatalf("PTR of %v: %+v", a, n)
+			t.Fatalf("PTR of %v = %+v, want only x.weft.local.", a, n)
 		}
 	})
 }
@@ -290,7 +290,8 @@ func TestTooManyHosts(t *testing.T) {
 	e.SetHost(other.Host, HostState{Hidden: true})
 	table := e.Done()
 	if rs := table.At("web.weft.local."); table.Hosts() != maxHosts || len(rs) != 2 || rs[0].Host != "" || rs[1].Host != "the last" {
-		t.Errorf("%d hosts, %+v", table.Hosts(), rs)
+		t.Errorf("got %d hosts and the records %+v, want %d hosts and one record each of no host and the last",
+			table.Hosts(), rs, maxHosts)
 	}
 }
 
@@ -308,10 +309,10 @@ func TestHostEditsDoNotAffectOtherTables(t *testing.T) {
 		}
 		e.SetHost(host, HostState{Rank: 1})
 		if got := e.Done().Records(); len(got) != 1 || got[0].Host != host {
-			t.Errorf("%s: %+v", host, got)
+			t.Errorf("edit for %s: Records() = %+v, want only that host's record", host, got)
 		}
 		if got := old.Records(); len(got) != 1 || got[0].Host != "h1" {
-			t.Errorf("before: %+v", got)
+			t.Errorf("the original table has %+v, want only the record of h1", got)
 		}
 	}
 }
@@ -362,10 +363,10 @@ func TestIncrementalEditsMatchRebuild(t *testing.T) {
 			e.SetHost("h2", HostState{Hidden: hidden})
 			fresh = e.Done()
 			if got, want := table.Records(), fresh.Records(); !slices.Equal(got, want) {
-				t.Fatalf("edited\n%+v\nmade\n%+v", got, want)
+				t.Fatalf("the edited table has\n%+v\nwant, as after a rebuild,\n%+v", got, want)
 			}
 			if table.wildcards != fresh.wildcards {
-				t.Fatalf("%d stars, want %d", table.wildcards, fresh.wildcards)
+				t.Fatalf("the table counts %d wildcards, want %d", table.wildcards, fresh.wildcards)
 			}
 			table.names.all(func(name string, _ *node) {
 				if fresh.names.get([]byte(name)) == nil {
@@ -389,7 +390,7 @@ func TestIncrementalEditsMatchRebuild(t *testing.T) {
 			told = append(told, came...)
 			slices.SortFunc(told, Record.compare)
 			if want := table.Records(); !slices.Equal(told, want) {
-				t.Fatalf("by changes\n%+v\nwant\n%+v", told, want)
+				t.Fatalf("the reported changes add up to\n%+v\nwant\n%+v", told, want)
 			}
 		}
 	})
@@ -402,7 +403,7 @@ func TestEmptyNonTerminalsExist(t *testing.T) {
 	table.names.all(func(name string, _ *node) {
 		for name = name[1+name[0]:]; len(name) > 1 && table.zoneOf([]byte(name)) >= 0; name = name[1+name[0]:] {
 			if table.names.get([]byte(name)) == nil {
-				t.Errorf("%s is missing", fromWire(name))
+				t.Errorf("the empty non-terminal %s is missing", fromWire(name))
 			}
 		}
 	})
@@ -425,7 +426,7 @@ func TestIDNameIsCanonicalOnlyAsLastResort(t *testing.T) {
 		return names
 	}
 	if got, want := back(), []string{toWire("c1.weft.local."), toWire("web.weft.local.")}; !slices.Equal(got, want) {
-		t.Errorf("back lead %q, want %q", got, want)
+		t.Errorf("reverse names = %q, want %q", got, want)
 	}
 	if len(tab.At("c1.web.weft.local.")) != 1 {
 		t.Error("the ID does not resolve to the container")

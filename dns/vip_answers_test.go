@@ -86,11 +86,11 @@ func TestVirtualIPAnswers(t *testing.T) {
 		reply, _, _ := table.answer(nil, &q, 1)
 		m := new(miekg.Msg)
 		if err := m.Unpack(reply); err != nil || m.Rcode != 0 || len(m.Ns) != 1 || m.Ns[0].Header().Name != zone {
-			t.Errorf("AAAA of %s: %v, %v", name, m, err)
+			t.Errorf("AAAA of %s = %v, %v; want NOERROR with the SOA of %s", name, m, err, zone)
 		}
 	}
 	if got := table.Lookup("tasks.db.weft.local"); len(got) != 3 {
-		t.Errorf("Lookup of tasks.db: %v", got)
+		t.Errorf("Lookup(tasks.db) = %v, want the 3 replicas", got)
 	}
 }
 
@@ -118,7 +118,7 @@ func TestBackendsAgreeWithAnswers(t *testing.T) {
 		table := e.Done()
 		services, few := table.Services("api.weft.local.", 32), table.Services("api.weft.local.", 2)
 		if len(services) != len(all) {
-			t.Fatalf("services %v for replicas in %v", services, all)
+			t.Fatalf("got the services %v, want one for each subnet with replicas: %v", services, all)
 		}
 		for i, s := range services {
 			var want []netip.Addr // nearest first
@@ -129,13 +129,13 @@ func TestBackendsAgreeWithAnswers(t *testing.T) {
 			}
 			sorted := slices.SortedFunc(slices.Values(want), netip.Addr.Compare)
 			if !slices.Equal(s.Backends, sorted) || len(s.Backends)+len(s.Others) != all[s.Subnet] {
-				t.Fatalf("%v, but DNS answers %v of %v", s, want, table.Records())
+				t.Fatalf("service %v differs from the DNS answer %v; records: %v", s, want, table.Records())
 			}
 			near := few[i].Backends
 			tooFar := func(a netip.Addr) bool { return ranks[a] > ranks[want[len(near)-1]] }
 			if len(near) != min(2, len(want)) || slices.ContainsFunc(near, tooFar) ||
 				!slices.Equal(near, table.Services(s.Name, 2)[i].Backends) {
-				t.Fatalf("%v are not a fixed choice of the nearest of %v", near, want)
+				t.Fatalf("backends %v are not a deterministic choice of the nearest of %v", near, want)
 			}
 		}
 	}

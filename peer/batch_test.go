@@ -40,7 +40,8 @@ func TestSocketPreservesDatagramBoundaries(t *testing.T) {
 					t.Fatalf("datagrams of %d bytes, %d bytes left: %v", size, len(rest), err)
 				}
 				if n != min(size, len(rest)) || by != from.LocalAddr().(*net.UDPAddr).AddrPort() || !bytes.HasPrefix(rest, got) {
-					t.Fatalf("datagrams of %d bytes: got %d of %d bytes from %v", size, len(got), n, by)
+					t.Fatalf("datagrams of %d bytes: got %d of %d bytes from %v, want the next datagram from the sender",
+						size, len(got), n, by)
 				}
 				rest = rest[len(got):]
 			}

@@ -138,7 +138,7 @@ func TestBindMixedFamilies(t *testing.T) {
 		for i := range addrs {
 			text := fmt.Sprintf("%d for %s", round, addrs[i])
 			if err := b.Send([][]byte{[]byte(text)}, ends[i]); err != nil {
-				t.Fatalf("send %s: %v", text, err)
+				t.Fatalf("Send(%q) failed: %v", text, err)
 			}
 			buf := make([]byte, 100)
 			peers[i].SetReadDeadline(time.Now().Add(10 * time.Second))
@@ -166,11 +166,12 @@ func TestBindBatches(t *testing.T) {
 				batch = append(batch, bytes.Repeat([]byte{byte(i + 1)}, n))
 			}
 			if err := from.Send(batch, to); err != nil {
-				t.Fatalf("send %v to %s: %v", sizes, addr, err)
+				t.Fatalf("Send of packets of %v bytes to %s failed: %v", sizes, addr, err)
 			}
 			for i := range batch {
 				if r := next(t, got); !bytes.Equal(r.packet, batch[i]) {
-					t.Fatalf("packet %d of %v over %s: %d bytes %v…", i, sizes, addr, len(r.packet), r.packet[:1])
+					t.Fatalf("packet %d of %v over %s differs from what was sent: %d bytes, starting with %v",
+						i, sizes, addr, len(r.packet), r.packet[:1])
 				}
 			}
 		}
@@ -193,11 +194,11 @@ func TestBindSendsPacketsAboveNICMTU(t *testing.T) {
 	for _, addr := range []string{"127.0.0.1", "::1"} {
 		for range 2 {
 			if err := from.Send([][]byte{make([]byte, 3000), make([]byte, 3000), make([]byte, 100)}, mustEndpoint(t, from, addr, port)); err != nil {
-				t.Fatalf("send to %s: %v", addr, err)
+				t.Fatalf("Send of packets above the MTU to %s failed: %v", addr, err)
 			}
 			for _, want := range []int{3000, 3000, 100} {
 				if r := next(t, got); len(r.packet) != want {
-					t.Fatalf("over %s came %d bytes, want %d", addr, len(r.packet), want)
+					t.Fatalf("received %[2]d bytes over %[1]s, want %[3]d", addr, len(r.packet), want)
 				}
 			}
 		}
@@ -218,7 +219,7 @@ func TestBindRepliesFromDestinationAddress(t *testing.T) {
 		at := netip.AddrPortFrom(netip.MustParseAddr(second), port)
 		peer := h.listen(netip.AddrPortFrom(netip.MustParseAddr(from), 0))
 		if _, err := peer.WriteToUDPAddrPort([]byte("question"), at); err != nil {
-			t.Fatalf("ask %v: %v", at, err)
+			t.Fatalf("sending a request to %v failed: %v", at, err)
 		}
 		asked := next(t, got)
 		answer := func() netip.AddrPort {
@@ -239,11 +240,11 @@ func TestBindRepliesFromDestinationAddress(t *testing.T) {
 			return from
 		}
 		if from := answer(); from != at {
-			t.Errorf("%v answers for %v", from, at)
+			t.Errorf("the reply came from %v, want %v", from, at)
 		}
 		h.loopback(false, single(second))
 		if from := answer(); from == at || from.Port() != port {
-			t.Errorf("%v answers for %v, which is gone", from, at)
+			t.Errorf("the reply came from %v, want another address than the removed %v, with the same port", from, at)
 		}
 	}
 }

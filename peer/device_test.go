@@ -99,11 +99,11 @@ func TestDeviceDies(t *testing.T) {
 		a.must(c.name, c.harm)
 		eventually(t, c.name+": ErrGone", func() bool { _, err := a.status(da); return errors.Is(err, ErrGone) })
 		if err := a.do(func() error { return da.Set(nil) }); !errors.Is(err, ErrGone) {
-			t.Errorf("%s: Set: %v", c.name, err)
+			t.Errorf("%s: Set = %v, want ErrGone", c.name, err)
 		}
 		d := a.open()
 		if now := mustProcess(t, a); now == p {
-			t.Errorf("%s: process %v again", c.name, p)
+			t.Errorf("%s: Open reused the dead process %v, want a new one", c.name, p)
 		}
 		a.must("close", da.Close)
 		*da = Device{o: d.o, kind: d.kind, control: d.control, child: d.child}
@@ -134,7 +134,7 @@ func TestOpenErrors(t *testing.T) {
 	h.do(func() error { pid, err = startProcess(t.Context(), h.options()); return nil })
 	mustHint(t, err, "create interface weftwg: it already exists", "ip link delete weftwg")
 	if pid != 0 {
-		t.Errorf("pid %d", pid)
+		t.Errorf("startProcess returned the PID %d with its error, want 0", pid)
 	}
 	h.must("no bridge", func() error { return netlink.LinkDel(foreign) })
 
@@ -162,7 +162,7 @@ func TestOpenErrors(t *testing.T) {
 	o.Datapath, o.Links = Auto, noKernel{}
 	d, err := h.try(o)
 	if err != nil || d.Kind() != Userspace {
-		t.Fatalf("auto: %v", err)
+		t.Fatalf("Open without kernel WireGuard: error %v, want a userspace device", err)
 	}
 	d.Close()
 	o.Datapath = Kernel
@@ -187,7 +187,7 @@ func TestOpenReconfiguresAdoptedDevice(t *testing.T) {
 	h.must("look", func() error {
 		dev, err := d.control.client.Device("weftwg")
 		if err == nil && (Key(dev.PrivateKey) != o.PrivateKey || dev.ListenPort != 6784) {
-			t.Errorf("port %d, or another key", dev.ListenPort)
+			t.Errorf("the adopted device has the port %d, want 6784 and the new key", dev.ListenPort)
 		}
 		return err
 	})
@@ -197,7 +197,7 @@ func TestOpenReconfiguresAdoptedDevice(t *testing.T) {
 			return err
 		}
 		if got := link.Attrs().MTU; got != o.MTU {
-			t.Errorf("MTU %d", got)
+			t.Errorf("MTU = %d, want %d", got, o.MTU)
 		}
 		return netlink.LinkSetMTU(link, 1300)
 	})
@@ -231,7 +231,7 @@ func TestDeviceHangs(t *testing.T) {
 	mustHint(t, err, "has not responded for 3s", "fuser -k")
 	h.must("remove", func() error { return d.Remove(t.Context()) })
 	if p.alive() {
-		t.Error("it survived Remove")
+		t.Error("the device process survived Remove")
 	}
 }
 
@@ -257,7 +257,7 @@ func TestStartHangs(t *testing.T) {
 	})
 	_, err := readProcess(h.runDir)
 	if !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("a pid file: %v", err)
+		t.Errorf("readProcess after a failed start = %v, want os.ErrNotExist", err)
 	}
 }
 
@@ -268,13 +268,13 @@ func TestCallHangs(t *testing.T) {
 	free, ended := make(chan struct{}), make(chan struct{})
 	err := c.call(func() error { defer close(ended); <-free; return nil })
 	mustHint(t, err, "has not responded for 3s", "fuser -k")
-	err = c.call(func() error { t.Error("a second call while the first hangs"); return nil })
+	err = c.call(func() error { t.Error("a second call ran while the first hung"); return nil })
 	mustHint(t, err, "has not responded for 3s", "fuser -k")
 	close(free)
 	<-ended
 	eventually(t, "calls are made again", func() bool { return c.call(func() error { return nil }) == nil })
 	if err := c.call(func() error { return unix.ECONNREFUSED }); !errors.Is(err, ErrGone) {
-		t.Errorf("connection refused: %v", err)
+		t.Errorf("a call that gets ECONNREFUSED returned %v, want ErrGone", err)
 	}
 }
 

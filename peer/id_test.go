@@ -18,17 +18,17 @@ func TestIDText(t *testing.T) {
 	}
 	for _, s := range []string{id.String(), strings.ToUpper(id.String())} {
 		if back, err := ParseID(s); err != nil || back != id {
-			t.Errorf("ParseID(%q) = %v, %v", s, back, err)
+			t.Errorf("ParseID(%q) = %v, %v; want %v", s, back, err, id)
 		}
 	}
 	type doc struct{ Peer ID }
 	b, err := json.Marshal(doc{id})
 	if err != nil || string(b) != `{"Peer":"`+id.String()+`"}` {
-		t.Errorf("JSON %s, %v", b, err)
+		t.Errorf("Marshal = %s, %v; want the ID %v as a string", b, err, id)
 	}
 	var back doc
 	if err := json.Unmarshal(b, &back); err != nil || back.Peer != id {
-		t.Errorf("from JSON: %v, %v", back, err)
+		t.Errorf("Unmarshal = %v, %v; want %v", back, err, id)
 	}
 	if id.IsZero() || !(ID{}).IsZero() || id.Compare(id) != 0 || id.Compare(ID{}) != 1 || (ID{}).Compare(id) != -1 {
 		t.Error("IsZero or Compare is wrong")
@@ -40,9 +40,9 @@ func TestParseIDRejectsInvalidInput(t *testing.T) {
 		"aaaaaaaa\naaaaaaa", "aaaaaaaaaaaaaa\r\n", "äaaaaaaaaaaaaaa", strings.Repeat("x", 1000)} {
 		id, err := ParseID(s)
 		if err == nil {
-			t.Errorf("ParseID(%q) = %v", s, id)
+			t.Errorf("ParseID(%q) = %v, want an error", s, id)
 		} else if len(err.Error()) > 200 {
-			t.Errorf("ParseID of %d bytes: error of %d bytes", len(s), len(err.Error()))
+			t.Errorf("ParseID of %d bytes returned an error of %d bytes, want at most 200", len(s), len(err.Error()))
 		}
 	}
 }
@@ -54,7 +54,7 @@ func FuzzParseID(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		id, err := ParseID(s)
 		if err == nil && id.String() != strings.ToLower(s) {
-			t.Errorf("%q is read as %s", s, id)
+			t.Errorf("ParseID(%q) = %s, which does not round-trip", s, id)
 		}
 	})
 }
@@ -67,7 +67,7 @@ func TestControlAddr(t *testing.T) {
 	}
 	p := ControlPrefix(mesh)
 	if p != netip.MustParsePrefix("fd01:203:405::/48") || !p.Contains(ControlAddr(mesh, id)) || !p.Addr().IsPrivate() {
-		t.Errorf("prefix %s", p)
+		t.Errorf("ControlPrefix = %s, want the private fd01:203:405::/48, containing the control address", p)
 	}
 }
 

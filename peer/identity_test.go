@@ -20,14 +20,14 @@ func TestIdentityFile(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "state")
 	a, created, err := LoadIdentity(dir)
 	if err != nil || !created {
-		t.Fatalf("first: created %v, %v", created, err)
+		t.Fatalf("first LoadIdentity: created %v, error %v; want a new identity", created, err)
 	}
 	b, created, err := LoadIdentity(dir)
 	if err != nil || created {
-		t.Fatalf("second: created %v, %v", created, err)
+		t.Fatalf("second LoadIdentity: created %v, error %v; want the stored identity", created, err)
 	}
 	if a.ID() != b.ID() || a.WireGuardPrivate() != b.WireGuardPrivate() || a.JoinPrivate() != b.JoinPrivate() {
-		t.Error("the second load gives another identity")
+		t.Error("the second load returned another identity")
 	}
 	if a.ID() != IDOf(a.Public()) || !ed25519.Verify(b.Public(), []byte("m"), a.Sign([]byte("m"))) {
 		t.Error("the ID or the signature does not match the public key")
@@ -41,7 +41,7 @@ func TestIdentityFile(t *testing.T) {
 		}
 	}
 	if names := list(t, dir); len(names) != 1 {
-		t.Errorf("files left: %v", names)
+		t.Errorf("the directory has %v, want one file", names)
 	}
 }
 
@@ -52,10 +52,10 @@ func TestIdentityCrash(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, created, err := LoadIdentity(dir); err != nil || !created {
-		t.Fatalf("created %v, %v", created, err)
+		t.Fatalf("LoadIdentity beside a partial file: created %v, error %v; want a new identity", created, err)
 	}
 	if names := list(t, dir); len(names) != 1 || names[0] != "identity" {
-		t.Errorf("files left: %v", names)
+		t.Errorf("the directory has %v, want only identity", names)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestIdentityCreatedOnce(t *testing.T) {
 	}
 	wg.Wait()
 	if len(ids) != 1 || made != 1 {
-		t.Errorf("%d identities, created %d times", len(ids), made)
+		t.Errorf("got %d identities, created %d times; want one, created once", len(ids), made)
 	}
 }
 
@@ -123,7 +123,7 @@ func TestInvalidIdentityFilesAreRejected(t *testing.T) {
 			}
 			id, created, err := LoadIdentity(dir)
 			if err == nil || id != nil || created {
-				t.Fatalf("LoadIdentity = %v, %v, %v", id, created, err)
+				t.Fatalf("LoadIdentity = %v, %v, %v; want only an error", id, created, err)
 			}
 			if !strings.Contains(err.Error(), c.err) || !strings.Contains(err.Error(), path) {
 				t.Errorf("error %q: want it to name the file and say %q", err, c.err)
@@ -149,14 +149,14 @@ func TestIdentityIsNotARegularFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := LoadIdentity(dir); err == nil || !strings.Contains(err.Error(), "symbolic link") {
-		t.Errorf("symbolic link: %v", err)
+		t.Errorf("LoadIdentity = %v, want an error that names the symbolic link", err)
 	}
 	os.Remove(path)
 	if err := os.Mkdir(path, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if _, _, err := LoadIdentity(dir); err == nil || !strings.Contains(err.Error(), "is a directory") {
-		t.Errorf("directory: %v", err)
+		t.Errorf("LoadIdentity = %v, want \"is a directory\"", err)
 	}
 }
 
@@ -177,7 +177,7 @@ func TestIdentityDoesNotPrintSecrets(t *testing.T) {
 	}
 	b, err := json.Marshal(holder{id})
 	if err != nil || string(b) != `{"Identity":"`+id.String()+`"}` {
-		t.Errorf("JSON: %s, %v", b, err)
+		t.Errorf("Marshal = %s, %v; want only the ID", b, err)
 	}
 	for name, secret := range map[string]Key{"seed": Key(id.sign.Seed()), "wireguard": id.wg, "join": id.join} {
 		for _, text := range []string{

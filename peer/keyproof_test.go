@@ -37,7 +37,7 @@ func TestXEdDSAVectors(t *testing.T) {
 	} {
 		private, public, sig := Key(unhex(t, v.private)), Key(unhex(t, v.public)), unhex(t, v.sig)
 		if private.public() != public {
-			t.Errorf("public key %x", private.public())
+			t.Errorf("public key = %x, want %x", private.public(), public)
 		}
 		if got := xeddsaSign(private, msg, random); !bytes.Equal(got, sig) {
 			t.Errorf("signature %x, want %x", got, sig)
@@ -93,7 +93,7 @@ func TestKeyProof(t *testing.T) {
 		}
 	}
 	if len(signs) != 2 {
-		t.Errorf("only points of signs %v were there", signs)
+		t.Errorf("the generated points have only the signs %v, want both", signs)
 	}
 	id := mustIdentity(t)
 	proof := id.KeyProof()
@@ -111,7 +111,7 @@ func TestKeyProof(t *testing.T) {
 	}
 	again, err := parseIdentity(id.encode())
 	if err != nil || !VerifyKeyProof(id.Public(), id.WireGuardPublic(), again.KeyProof()) {
-		t.Errorf("after a restart: %v", err)
+		t.Errorf("the proof of a reloaded identity does not verify (parse error: %v)", err)
 	}
 }
 
@@ -128,7 +128,7 @@ func TestKeyProofRejectsNonCanonicalAndLowOrderKeys(t *testing.T) {
 	number := func(s string) *big.Int {
 		n, ok := new(big.Int).SetString(s, 10)
 		if !ok {
-			t.Fatal(s)
+			t.Fatalf("%q is not a decimal number", s)
 		}
 		return n
 	}
@@ -140,7 +140,7 @@ func TestKeyProofRejectsNonCanonicalAndLowOrderKeys(t *testing.T) {
 		k := Key(u.FillBytes(make([]byte, 32)))
 		slices.Reverse(k[:])
 		if point, ok := edwardsOf(k); ok {
-			t.Errorf("u = %v is a point: %x", u, point)
+			t.Errorf("edwardsOf accepted u = %v as the point %x", u, point)
 		}
 	}
 
@@ -173,7 +173,7 @@ func FuzzKeyProof(f *testing.F) {
 			return
 		}
 		if VerifyKeyProof(identity, Key(key), sig) && (!bytes.Equal(identity, id.Public()) || Key(key) != wg || !bytes.Equal(sig, proof)) {
-			t.Errorf("%x proves %x to be of %x", sig, key, identity)
+			t.Errorf("accepted the forged proof %x of the key %x for the identity %x", sig, key, identity)
 		}
 	})
 }

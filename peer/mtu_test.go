@@ -31,12 +31,13 @@ func TestSearchMTU(t *testing.T) {
 			asks := 0
 			got, err := SearchMTU(c.guess, c.largest, func(size int) (bool, error) {
 				if asks++; size > c.largest {
-					t.Errorf("asked for %d of %d bytes", size, c.largest)
+					t.Errorf("probed %d bytes, want at most %d", size, c.largest)
 				}
 				return size <= c.path, nil
 			})
 			if got != c.expect || err != nil || asks > c.asks {
-				t.Errorf("%d, %v after %d questions: want %d after %d", got, err, asks, c.expect, c.asks)
+				t.Errorf("SearchMTU = %d, %v after %d probes; want %d after at most %d",
+					got, err, asks, c.expect, c.asks)
 			}
 		})
 	}
@@ -62,10 +63,10 @@ func TestSearchMTULoss(t *testing.T) {
 		}
 	}
 	if wrong > runs/1000 {
-		t.Errorf("%d of %d searches went wrong while a fifth of the pings was lost (seed %d)", wrong, runs, seed)
+		t.Errorf("%d of %d searches found a wrong MTU at 20%% loss, want at most 0.1%% (seed %d)", wrong, runs, seed)
 	}
 	if _, err := SearchMTU(1420, 1420, func(int) (bool, error) { return false, silent }); !errors.Is(err, silent) {
-		t.Errorf("a silent peer: %v", err)
+		t.Errorf("SearchMTU with a silent peer = %v, want the probe's error", err)
 	}
 }
 
@@ -89,7 +90,7 @@ func TestConfirmTooBig(t *testing.T) {
 			return yes, nil
 		})
 		if got != c.want {
-			t.Errorf("%s: confirmed = %v", c.name, got)
+			t.Errorf("%s: confirmed = %v, want %v", c.name, got, c.want)
 		}
 	}
 }
@@ -160,7 +161,7 @@ func TestPathMTU(t *testing.T) {
 			t.Errorf("%+v: a path was probed before it carried traffic", c)
 		}
 		if p.run(time.Minute, 1<<20); a.probes != 30 {
-			t.Errorf("%+v: %d probes in a busy minute", c, a.probes)
+			t.Errorf("%+v: %d probes in a busy minute, want 30", c, a.probes)
 		}
 		idle("after a transfer")
 
@@ -168,7 +169,7 @@ func TestPathMTU(t *testing.T) {
 		p.run(mtuPackets*time.Second, int64(c.device))
 		expect("after retransmissions of one segment", c.lower)
 		if p.run(time.Hour, 1<<20); a.searches < 5 || a.searches > 15 {
-			t.Errorf("%+v: %d searches for a larger MTU in an hour", c, a.searches)
+			t.Errorf("%+v: %d searches for a larger MTU in an hour, want 5 to 15", c, a.searches)
 		}
 		idle("with a lower MTU")
 
@@ -190,10 +191,10 @@ func TestPathMTUIsKept(t *testing.T) {
 	var p PathMTU
 	now := time.Unix(1_000_000, 0)
 	if !p.Set(now, 1328, 1420) || p.Set(now, 1320, 1320) || p.MTU(1320) != 1320 {
-		t.Errorf("MTU %d while the kernel has cached 1320", p.MTU(1320))
+		t.Errorf("MTU = %d while the kernel has cached 1320, want 1320 and no reported change", p.MTU(1320))
 	}
 	if p.Measured(now, 0, errors.New("silent")) || p.MTU(1420) != 1328 {
-		t.Errorf("MTU %d afterwards", p.MTU(1420))
+		t.Errorf("MTU after a failed measurement = %d, want 1328 and no change", p.MTU(1420))
 	}
 }
 
@@ -208,7 +209,7 @@ func TestIdlePathIsProbedOncePerEndpoint(t *testing.T) {
 		st := Status{Endpoint: netip.MustParseAddrPort(step.endpoint)}
 		p.ProbeIfNew(st.Endpoint)
 		if _, _, due := p.Due(now, st, 1420); due != step.due {
-			t.Errorf("step %d: due is %t", i, due)
+			t.Errorf("step %d: due = %t, want %t", i, due, step.due)
 		}
 		p.Measured(now, 1420, nil)
 	}

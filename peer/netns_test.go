@@ -71,7 +71,7 @@ func newHost(t testing.TB, name string) *testHost {
 		<-ended
 	})
 	if err != nil {
-		t.Fatalf("make namespaces of %s: %v", name, err)
+		t.Fatalf("create the namespaces of %s: %v", name, err)
 	}
 	return h
 }
@@ -250,7 +250,7 @@ func eventually(t testing.TB, what string, ok func() bool) {
 	defer cancel()
 	for !ok() {
 		if pause(ctx) != nil {
-			t.Fatalf("timed out: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }
@@ -302,7 +302,7 @@ func load(t testing.TB, a, b *testHost) (stop func() (sent, lost int)) {
 				continue
 			}
 			if _, err := conn.WriteToUDPAddrPort(fmt.Appendf(nil, "%08d", sent.Load()), to); err != nil {
-				t.Errorf("send: %v", err)
+				t.Errorf("sending the test traffic failed: %v", err)
 				return
 			}
 			sent.Add(1)

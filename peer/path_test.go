@@ -123,7 +123,7 @@ func TestPath(t *testing.T) {
 						got += " " + letterOf(p.Next([]netip.AddrPort{endpointOf("a"), endpointOf("b")}))
 					}
 					if got != strings.TrimSpace(want) {
-						t.Fatalf("%s: %s at %v", strings.TrimSpace(line), got, now.Sub(epoch))
+						t.Fatalf("step %s: got %s at %v", strings.TrimSpace(line), got, now.Sub(epoch))
 					}
 				}
 			}
@@ -175,10 +175,10 @@ func TestPathSurvivesClockChanges(t *testing.T) {
 	var p Path
 	p.See(now, Status{Endpoint: endpointOf("a"), RxBytes: 92, LastHandshake: now.Add(-time.Minute).Round(0)})
 	if !p.Session(now.Add(119 * time.Second)) {
-		t.Error("no session within 180 s")
+		t.Error("the session expired before 180 s")
 	}
 	if p.Session(now.Add(120 * time.Second)) {
-		t.Error("a session after 180 s")
+		t.Error("the session outlived 180 s")
 	}
 	ahead := Status{Endpoint: endpointOf("a"), RxBytes: 93, LastHandshake: now.Add(time.Hour).Round(0)} // then set back
 	if p.See(now, ahead); !p.Session(now.Add(179*time.Second)) || p.Session(now.Add(180*time.Second)) {
@@ -288,7 +288,7 @@ func TestIdlePathsKeepTheirEndpoints(t *testing.T) {
 			w.second()
 		}
 		if w.moved > 0 {
-			t.Errorf("%+v: endpoints moved %d times", tt, w.moved)
+			t.Errorf("%+v: endpoints changed %d times, want 0", tt, w.moved)
 		}
 	}
 }
@@ -320,7 +320,7 @@ func TestMovedHostsReconnect(t *testing.T) {
 				for i := range w.ends {
 					for j := range w.ends[i] {
 						if e := w.ends[i][j]; i != j && e.st.Endpoint != w.at[j] {
-							t.Errorf("host %d looks for host %d at %v", i, j, e.st.Endpoint)
+							t.Errorf("host %d has host %d at the endpoint %v, want %v", i, j, e.st.Endpoint, w.at[j])
 						}
 					}
 				}
@@ -353,7 +353,7 @@ func FuzzPath(f *testing.F) {
 			}
 			p.See(now, st)
 			if got := p.Next(cs); got.IsValid() && (!known[got] || got == st.Endpoint) {
-				t.Fatalf("%s is next, after %s", got, st.Endpoint)
+				t.Fatalf("Next = %s, want a candidate other than the current %s", got, st.Endpoint)
 			}
 		}
 	})

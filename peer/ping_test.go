@@ -49,10 +49,10 @@ func TestCarriesDetectsLowerMTU(t *testing.T) {
 		1501: false, // not sent
 	} {
 		if yes, err := try(to, size, 10*time.Second); yes != want || err != nil {
-			t.Errorf("%d bytes: %v, %v", size, yes, err)
+			t.Errorf("probe of %d bytes = %v, %v; want %v", size, yes, err, want)
 		}
 	}
 	if _, err := try(netip.MustParseAddr("fd57::c"), 1280, 50*time.Millisecond); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("unexpected result of pinging an absent host: %v", err)
+		t.Errorf("ping of an absent host = %v, want context.DeadlineExceeded", err)
 	}
 }

@@ -92,7 +92,7 @@ func TestPlan(t *testing.T) {
 				got = append(got, words(s.String()))
 			}
 			if d := cmp.Diff(c.steps, strings.Join(got, "\n")); d != "" {
-				t.Error(d)
+				t.Errorf("plan (-want +got):\n%s", d)
 			}
 		})
 	}
@@ -186,7 +186,7 @@ func TestPlanModel(t *testing.T) {
 				// A third peer may own it briefly: one that gets a prefix, part of which another
 				// peer gets in a later step.
 				if now.IsZero() && !old.IsZero() && !new.IsZero() {
-					t.Fatalf("%s: %s went from %v over nobody to %v", words(s.String()), a, old, new)
+					t.Fatalf("%s: %s had no peer while it moved from %v to %v", words(s.String()), a, old, new)
 				}
 			}
 		}
@@ -201,10 +201,10 @@ func TestPlanModel(t *testing.T) {
 		}
 		if d := cmp.Diff(want, states, cmp.AllowUnexported(peerState{}), cmp.Comparer(func(a, b netip.Prefix) bool { return a == b }),
 			cmp.Comparer(func(a, b netip.AddrPort) bool { return a == b }), cmp.Comparer(func(a, b []netip.Prefix) bool { return slices.Equal(a, b) })); d != "" {
-			t.Fatal(words(d))
+			t.Fatalf("peers after applying the plan (-want +got):\n%s", words(d))
 		}
 		if steps := plan(states, want); len(steps) > 0 {
-			t.Fatalf("second plan: %v", steps)
+			t.Fatalf("a second plan has the steps %v, want none", steps)
 		}
 	})
 }

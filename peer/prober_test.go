@@ -45,14 +45,14 @@ func TestProber(t *testing.T) {
 	select {
 	case d := <-got:
 		if d != (datagram{"hello", netip.AddrPortFrom(a.addr, 6783)}) {
-			t.Errorf("got %q from %v", d.body, d.from)
+			t.Errorf("received %q from %v, want hello from port 6783 of %v", d.body, d.from, a.addr)
 		}
 	case <-time.After(30 * time.Second):
 		t.Error("no probe arrived")
 	}
 	buf := make([]byte, 100)
 	if n, _, err := taken.ReadFromUDPAddrPort(buf); n == 0 || err != nil {
-		t.Errorf("the device's socket: %d bytes, %v", n, err)
+		t.Errorf("the device's socket read %d bytes, %v; want a packet", n, err)
 	}
 	pb.Close()
 	<-ended
@@ -63,7 +63,7 @@ func TestProbe(t *testing.T) {
 	for _, p := range []Probe{{Nonce: 7}, {Answer: true, Nonce: 1 << 63}} {
 		b := p.Append(nil, shared, a)
 		if tag, ok := CutProbeTag(b); !ok || tag != ProbeTag(shared, a) || tag == ProbeTag(shared, Key{3}) {
-			t.Errorf("tag %x, %v", tag, ok)
+			t.Errorf("CutProbeTag = %x, %v; want the tag of this key and no other", tag, ok)
 		}
 		if got, ok := ParseProbe(b, shared); !ok || got != p {
 			t.Errorf("%+v was decoded as %+v, %v", p, got, ok)

@@ -13,7 +13,7 @@ import (
 func TestProcess(t *testing.T) {
 	dir := t.TempDir()
 	if _, err := readProcess(dir); !os.IsNotExist(err) {
-		t.Errorf("no pid file: %v", err)
+		t.Errorf("readProcess without a PID file = %v, want os.ErrNotExist", err)
 	}
 	cmd := exec.Command("cat") // reads until its input is closed
 	in, err := cmd.StdinPipe()
@@ -33,21 +33,21 @@ func TestProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	if back, err := readProcess(dir); err != nil || back != p {
-		t.Errorf("read back %v, %v", back, err)
+		t.Errorf("readProcess = %v, %v; want %v", back, err, p)
 	}
 	if !p.alive() || (process{p.pid, p.start + 1}).alive() {
-		t.Error("alive must tell a process from another with its pid")
+		t.Error("alive does not distinguish a process from another with the same PID")
 	}
 	// Another process with the same pid is left alone.
 	if err := (process{p.pid, p.start + 1}).stop(t.Context()); err != nil || !p.alive() {
-		t.Errorf("stop of an old pid: %v", err)
+		t.Errorf("stop of an earlier process with the same PID = %v, want nil and this process alive", err)
 	}
 	if err := p.stop(t.Context()); err != nil || p.alive() {
-		t.Errorf("stop: %v, alive %v", err, p.alive())
+		t.Errorf("stop = %v, alive %v; want the process stopped", err, p.alive())
 	}
 	// It is a zombie now, because nothing has waited for it.
 	if err := cmd.Wait(); err == nil {
-		t.Error("cat ended without a signal")
+		t.Error("cat exited normally, want it killed by a signal")
 	}
 }
 
@@ -55,7 +55,7 @@ func TestParseStat(t *testing.T) {
 	line := "4711 (a) b) (c\n) S 1 4711 4711 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 3 0 987654 1 2 3"
 	st, err := parseStat([]byte(line))
 	if err != nil || st != (stat{'S', 3, 987654}) {
-		t.Errorf("%+v, %v", st, err)
+		t.Errorf("parseStat = %+v, %v; want {S 3 987654}", st, err)
 	}
 }
 
@@ -66,7 +66,7 @@ func FuzzParseStat(f *testing.F) {
 	f.Add([]byte("\x00 0 0 0 0 0 5 0 4 4 3 1 4 1 1 0 0 0 0 0 21434 159 0 0 0 17 1"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if st, err := parseStat(b); err == nil && st.state == 0 {
-			t.Error("no state")
+			t.Errorf("parseStat accepted %q without a state", b)
 		}
 	})
 }
@@ -84,7 +84,7 @@ func FuzzParseProcess(f *testing.F) {
 			t.Errorf("pid %d must never be signalled", p.pid)
 		}
 		if back, err := parseProcess(fmt.Appendf(nil, "%d %d\n", p.pid, p.start)); err != nil || back != p {
-			t.Errorf("%v becomes %v, %v", p, back, err)
+			t.Errorf("%v does not round-trip: got %v, %v", p, back, err)
 		}
 	})
 }
@@ -95,7 +95,7 @@ func TestDeviceEnvHasNoSecrets(t *testing.T) {
 	t.Setenv("WEFT_LOG_LEVEL", "debug")
 	env := strings.Join(deviceEnv(), "\n")
 	if strings.Contains(env, "hunter2") || strings.Contains(env, "weft1-") || !strings.Contains(env, "WEFT_LOG_LEVEL=debug") {
-		t.Errorf("environment:\n%s", env)
+		t.Errorf("want WEFT_LOG_LEVEL and no secret in the environment:\n%s", env)
 	}
 }
 
@@ -110,10 +110,10 @@ func TestOpenLogRotatesLargeFile(t *testing.T) {
 	}
 	defer f.Close()
 	if st, err := f.Stat(); err != nil || st.Size() != 0 || st.Mode().Perm() != 0o600 {
-		t.Errorf("new log: %v, %v", st, err)
+		t.Errorf("Stat of the new log = %v, %v; want an empty file with mode 0600", st, err)
 	}
 	if st, err := os.Stat(path + ".old"); err != nil || st.Size() != maxLog+1 {
-		t.Errorf("old log: %v, %v", st, err)
+		t.Errorf("Stat of the rotated log = %v, %v; want %d bytes", st, err, maxLog+1)
 	}
 }
 
@@ -124,14 +124,14 @@ func TestWireGuardLog(t *testing.T) {
 	log.Errorf("send to %s", "a")
 	log.Errorf("send to %s", "b")
 	if s := out.String(); strings.Contains(s, "chatter") || strings.Count(s, "level=WARN") != 1 || !strings.Contains(s, "send to a") {
-		t.Errorf("logged:\n%s", s)
+		t.Errorf("want one warning, for the first error, and no verbose line in the log:\n%s", s)
 	}
 }
 
 func TestParseDatapath(t *testing.T) {
 	for in, want := range map[string]Datapath{"": Auto, "auto": Auto, "kernel": Kernel, "userspace": Userspace, "wireguard-go": WireGuardGo} {
 		if got, err := ParseDatapath(in); err != nil || got != want {
-			t.Errorf("%q: %q, %v", in, got, err)
+			t.Errorf("ParseDatapath(%q) = %q, %v; want %q", in, got, err, want)
 		}
 	}
 	if _, err := ParseDatapath("fast"); err == nil {

@@ -42,9 +42,9 @@ func TestRoundTrips(t *testing.T) {
 	}
 	begun := time.Now()
 	if took := ask(time.Minute, there); took[there].Answered != pings || took[there].Fastest <= 0 || took[there].Fastest > time.Since(begun) {
-		t.Errorf("a host that is there: %v", took)
+		t.Errorf("RTTs of a live host = %v, want all %d pings answered and a plausible minimum", took, pings)
 	}
 	if took := ask(2*time.Second, nobody, there); len(took) != 1 || took[there].Answered != pings {
-		t.Errorf("one of two: %v", took)
+		t.Errorf("RTTs of an absent and a live host = %v, want only the live one, with %d answers", took, pings)
 	}
 }

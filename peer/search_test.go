@@ -52,12 +52,12 @@ func TestPathRecoversWhenProbesSucceed(t *testing.T) {
 	relay, direct := netip.MustParseAddrPort("127.0.0.1:5000"), endpointOf("a")
 	var s Search
 	if got := s.Choose(epoch, direct, relay, true, true); got != relay {
-		t.Errorf("lost: %v", got)
+		t.Errorf("Choose after the direct path was lost = %v, want the relay", got)
 	}
 	now := epoch.Add(time.Second)
 	s.Answered(now, direct, time.Millisecond)
 	if got := s.Choose(now, relay, relay, false, false); got != direct {
-		t.Errorf("open again: %v", got)
+		t.Errorf("Choose after a probe was answered = %v, want the direct path", got)
 	}
 }
 
@@ -80,11 +80,11 @@ func TestRelayIsKeptIfOnlyProbesPass(t *testing.T) {
 				moves++
 			}
 			if moves > 3 && s.Ended(now) {
-				t.Fatal("what the search knows would be forgotten")
+				t.Fatal("the search ended while the path still changes, which would discard its state")
 			}
 		}
 		if moves < 2 || moves > 20 {
-			t.Errorf("hears it: %v: the path has changed %d times in an hour", hears, moves)
+			t.Errorf("peer receives = %v: the path changed %d times in an hour, want 2 to 20", hears, moves)
 		}
 	}
 }
@@ -100,19 +100,19 @@ func TestSearch(t *testing.T) {
 		if due := s.Due(now, candidates); len(due) > 0 {
 			probes++
 			if len(due) != 2 || due[0] != lan || due[1] != nat {
-				t.Fatalf("probes %v", due)
+				t.Fatalf("Due = %v, want %v and %v", due, lan, nat)
 			}
 		}
 		now = now.Add(time.Second)
 	}
 	if probes < 33 || probes > 36 {
-		t.Errorf("%d rounds in two minutes", probes)
+		t.Errorf("%d rounds of probes in two minutes, want 33 to 36", probes)
 	}
 	s.Restart(now)
 	s.Probed(own)
 	s.Probed(own)
 	if due := s.Due(now, candidates); len(due) != 3 || due[2] != own {
-		t.Errorf("probes %v after the peer has probed from %v", due, own)
+		t.Errorf("Due = %v after the peer probed from %v, want that as the third endpoint", due, own)
 	}
 	if s.Best(now).IsValid() {
 		t.Error("a path is open before any reply")
@@ -120,14 +120,14 @@ func TestSearch(t *testing.T) {
 	s.Answered(now, own, 30*time.Millisecond)
 	s.Answered(now, lan, 2*time.Millisecond)
 	if silent := s.Unanswered(now); len(silent) != 1 || silent[0] != nat {
-		t.Errorf("no answer from %v", silent)
+		t.Errorf("Unanswered = %v, want only %v", silent, nat)
 	}
 	if best := s.Best(now); best != lan {
-		t.Errorf("best is %v", best)
+		t.Errorf("Best = %v, want %v", best, lan)
 	}
 	s.Answered(now.Add(4*time.Second), own, 30*time.Millisecond)
 	if best := s.Best(now.Add(6 * time.Second)); best != own {
-		t.Errorf("after the other was silent, best is %v", best)
+		t.Errorf("Best after the other endpoint went silent = %v, want %v", best, own)
 	}
 	if s.Best(now.Add(time.Minute)).IsValid() {
 		t.Error("an expired reply still counts")
@@ -200,7 +200,7 @@ func TestHolePunching(t *testing.T) {
 			}
 			meet := !hosts[0].at.Addr().IsLoopback() || !hosts[1].at.Addr().IsLoopback() // the other host roams to the source of what it receives
 			if want := i+j < 5; meet != want {
-				t.Errorf("kinds %d and %d meet: %v", i, j, meet)
+				t.Errorf("NAT kinds %d and %d: connected = %v, want %v", i, j, meet, want)
 			}
 		}
 	}

@@ -57,7 +57,7 @@ func FuzzParseTooBig(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		e, ok := parseTooBig(b, 6783)
 		if ok && (e.MTU < smallestMTU || e.MTU%mtuStep != 0 || !e.Endpoint.IsValid()) {
-			t.Errorf("%x: %v", b, e)
+			t.Errorf("parseTooBig(%x) = %v, want a valid endpoint and a rounded MTU of at least the minimum", b, e)
 		}
 	})
 }
@@ -86,7 +86,7 @@ func TestWatchTooBig(t *testing.T) {
 		sender.Wait()
 		c.Close()
 		if got.Endpoint != to {
-			t.Errorf("%s: got %v", network, got)
+			t.Errorf("%s: reported %v, want the endpoint %v", network, got, to)
 		}
 	}
 }

@@ -69,18 +69,18 @@ func TestTunnel(t *testing.T) {
 	}
 	st, err := a.status(da)
 	if err != nil || len(st) != 1 {
-		t.Fatalf("status: %v, %v", st, err)
+		t.Fatalf("Status = %v, %v; want one peer", st, err)
 	}
 	s := st[0]
 	if s.PublicKey != b.id.WireGuardPublic() || s.Endpoint != netip.AddrPortFrom(b.addr, 6783) || time.Since(s.LastHandshake) > time.Minute ||
 		s.RxBytes < 92 || s.TxBytes < 148 || !slices.Equal(s.AllowedIPs, b.peerOf().AllowedIPs) {
-		t.Errorf("status: %+v", s)
+		t.Errorf("peer status = %+v, want b's key, endpoint and allowed IPs, a recent handshake and its bytes", s)
 	}
 	if wg, err := exec.LookPath("wg"); err == nil {
 		a.must("wg show", func() error {
 			out, err := exec.Command(wg, "show", "weftwg").CombinedOutput()
 			if !bytes.Contains(out, []byte("peer: "+s.PublicKey.String())) || !bytes.Contains(out, []byte("listening port: 6783")) {
-				t.Errorf("wg show:\n%s", out)
+				t.Errorf("want the peer and port 6783 in the output of wg show:\n%s", out)
 			}
 			return err
 		})
@@ -104,7 +104,7 @@ func TestRestart(t *testing.T) {
 	for range 5 {
 		a.must("close", da.Close)
 		if _, err := a.status(da); !errors.Is(err, os.ErrClosed) {
-			t.Errorf("status of a closed device: %v", err)
+			t.Errorf("Status of a closed device = %v, want os.ErrClosed", err)
 		}
 		d := a.open()
 		a.must("set", func() error { return d.Set([]Config{b.peerOf()}) })
@@ -113,7 +113,7 @@ func TestRestart(t *testing.T) {
 	noLoss(t, stop)
 	sameSession(t, a, b, before, handshake(t, a, da, pub))
 	if now := mustProcess(t, a); now != pid {
-		t.Errorf("process %v, before %v", now, pid)
+		t.Errorf("the device process is %v after the restart, want %v", now, pid)
 	}
 }
 
@@ -142,7 +142,7 @@ func TestDeviceOutlivesTheRouter(t *testing.T) {
 	defer router.Wait()
 	defer unix.Kill(-router.Process.Pid, unix.SIGKILL)
 	if line, _ := bufio.NewReader(out).ReadString('\n'); line != "up\n" {
-		t.Fatalf("router: %s", line)
+		t.Fatalf("the router printed %q, want up", line)
 	}
 	a.up()
 	stop := load(t, a, b)
@@ -163,11 +163,11 @@ func TestDeviceOutlivesTheRouter(t *testing.T) {
 	for _, f := range []string{"cmdline", "environ"} {
 		text, err := os.ReadFile("/proc/" + strconv.Itoa(p.pid) + "/" + f)
 		if err != nil || bytes.Contains(text, []byte(o.PrivateKey.String())) {
-			t.Errorf("%s of the device process: %q, %v", f, text, err)
+			t.Errorf("%s of the device process = %q, %v; want it without the private key", f, text, err)
 		}
 	}
 	if sid, err := unix.Getsid(p.pid); err != nil || sid != p.pid {
-		t.Errorf("session of the device process: %d, %v", sid, err)
+		t.Errorf("session of the device process = %d, %v; want its own, %d", sid, err, p.pid)
 	}
 }
 
@@ -184,7 +184,7 @@ func sameSession(t *testing.T, a, b *testHost, before, now time.Time) {
 			return
 		}
 	}
-	t.Errorf("handshake at %s, before %s", now, before)
+	t.Errorf("the last handshake is at %s, want it unchanged at %s", now, before)
 }
 
 // The test changes everything around one session, which must survive.
@@ -218,7 +218,7 @@ func changeOthers(t *testing.T, a, b *testHost, da *Device) {
 			a.must("set", func() error { return da.Set(want) })
 			st, err := a.status(da)
 			if err != nil || len(st) != len(want) {
-				t.Fatalf("status: %v, %v", st, err)
+				t.Fatalf("Status = %v, %v; want %d peers", st, err, len(want))
 			}
 			for _, w := range want {
 				i := slices.IndexFunc(st, func(s Status) bool { return s.PublicKey == w.PublicKey })
@@ -242,7 +242,7 @@ func TestKernel(t *testing.T) {
 	a.kind = Auto
 	da, _ := connect(t, a, b)
 	if da.Kind() != Kernel {
-		t.Fatalf("auto made a %s device", da.Kind())
+		t.Fatalf("the datapath auto created a %s device, want a kernel device", da.Kind())
 	}
 	changeOthers(t, a, b, da)
 	stop := load(t, a, b)

@@ -66,7 +66,7 @@ func TestAdoptionKeepsHolds(t *testing.T) {
 	mend()
 	h.space.ConfirmAlone()
 	if h.store.unadopted == nil {
-		t.Fatal("adopted")
+		t.Fatal("the containers were adopted although the state file is not writable")
 	}
 	if _, err := h.Detach(t.Context(), c1, nil); err != nil {
 		t.Fatal(err)
@@ -100,7 +100,7 @@ func TestNoMarkBeforeContainersAreAdopted(t *testing.T) {
 			mend()
 			h.space.ConfirmAlone()
 			if h.store.unadopted == nil {
-				t.Fatal("adopted")
+				t.Fatal("the containers were adopted although the state file is not writable")
 			}
 			h.restart(func() {})
 			h.says("c1[10.32.0.1/12]")

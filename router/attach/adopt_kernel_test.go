@@ -37,7 +37,7 @@ func TestStaleStateWithoutDocker(t *testing.T) {
 	const want = "c2[10.32.0.1/12] c3[10.32.0.2/12 10.33.0.1/16]"
 	h.says(want)
 	if a := h.store.attached[c3]; !a.running || len(a.Names) != 1 || a.Names[0].Addr != pfx("10.33.0.1/16").Addr() {
-		t.Errorf("c3: %+v", a)
+		t.Errorf("c3 = %+v, want it running, with one name at 10.33.0.1", a)
 	}
 	h.space.ConfirmAlone()
 	if errs := h.Wire(Links{}); len(errs) > 0 {
@@ -46,7 +46,7 @@ func TestStaleStateWithoutDocker(t *testing.T) {
 	h.really(want)
 	for _, subnet := range []string{"10.32.0.0/12", "10.33.0.0/16"} {
 		if al, err := h.allocate(c1, subnet); err != nil || al.Addr == pfx("10.32.0.1/12") || al.Addr == pfx("10.33.0.1/16") {
-			t.Errorf("c1 gets %v, %v", al, err)
+			t.Errorf("c1 was allocated %v, %v; want an address that no container has", al, err)
 		}
 	}
 	h.space.Free(c1)
@@ -74,7 +74,7 @@ func TestAdoptionIsRetriedAfterWriteFailure(t *testing.T) {
 	mend := h.broken()
 	h.start()
 	if s := h.space.Report().Status; !strings.HasPrefix(s, "waiting: the addresses of running containers") {
-		t.Errorf("status: %q", s) // not that the state may be stale: that check waits for the adoption
+		t.Errorf("status = %q, want it waiting for the addresses of running containers", s) // not that the state may be stale: that check waits for the adoption
 	}
 	h.space.ConfirmAlone()
 	for what, get := range map[string]func() (ipam.Allocation, error){
@@ -114,11 +114,11 @@ func TestAdoptionIsRetriedAfterWriteFailure(t *testing.T) {
 		h.watcher.inspect(t.Context(), k)
 	}
 	if a := h.store.attached[c2]; a == nil || !a.running || a.Name != "c2" {
-		t.Errorf("c2: %+v", a)
+		t.Errorf("c2 = %+v, want it running and named c2", a)
 	}
 	for _, key := range []string{c1, "other"} {
 		if al, err := h.allocate(key, "10.32.0.0/12"); err != nil || al.Addr == pfx("10.32.0.1/12") {
-			t.Errorf("%s gets %v, %v", key, al, err)
+			t.Errorf("%s was allocated %v, %v; want an address other than 10.32.0.1", key, al, err)
 		}
 	}
 	if !h.gives() {
@@ -139,14 +139,14 @@ func TestProcessesShareANamespace(t *testing.T) {
 	key := fmt.Sprint("pid:", pid)
 	ctx := t.Context()
 	if got, err := h.Attach(ctx, Request{Container: key}); err != nil || len(got.Addresses) != 1 {
-		t.Fatal(got, err)
+		t.Fatalf("Attach = %v, %v; want one address", got, err)
 	}
 	h.says(key + "[10.32.0.1/12]")
 	h.really(key + "[10.32.0.1/12]")
 	other := fmt.Sprintf("netns:/proc/%d/fd/%d", os.Getpid(), ns.Fd())
 	_, err = h.Attach(ctx, Request{Container: other})
 	if hints := api.Hints(err); !slices.Contains(hints, "weft detach ip:10.32.0.1/12 "+key) {
-		t.Errorf("attached twice: %v, %v", err, hints)
+		t.Errorf("a second Attach of the namespace = %v, hints %v; want a hint to detach the first", err, hints)
 	}
 	h.ends[pid]()
 	if err := h.watcher.checkBareNamespace(key); err != nil {
@@ -256,12 +256,12 @@ func TestDetachWithoutDocker(t *testing.T) {
 	h.restart(h.loseMark)
 	const both = "c1[10.32.0.1/12 10.33.0.1/16]"
 	if _, err := h.Detach(t.Context(), c, []string{"10.33.0.1/16"}); err == nil || len(api.Hints(err)) == 0 {
-		t.Errorf("one: %v", err)
+		t.Errorf("Detach of one of two addresses without Docker = %v, want an error with a hint", err)
 	}
 	h.really(both)
 	h.says(both)
 	if _, err := h.Detach(t.Context(), c, []string{"10.32.0.1/12", "10.33.0.1/16"}); err != nil {
-		t.Errorf("both: %v", err)
+		t.Errorf("Detach of both addresses without Docker failed: %v", err)
 	}
 	h.really("")
 	h.says("")

@@ -59,7 +59,8 @@ func TestRulesByAnyName(t *testing.T) {
 		out, err := h.Attach(t.Context(), Request{Container: name, RemoveAllow: true})
 		if got := h.store.get(key).Access; err != nil || (key == pod) != (got.Rules == "web" && len(out.Warnings) == 1) ||
 			key == alloc && got.Restricted() {
-			t.Errorf("%s after the removal: %+v, %+v, %v", name, got, out, err)
+			t.Errorf("%s after the removal: stored %+v, returned %+v, %v; want the rules of the label only",
+				name, got, out, err)
 		}
 	}
 	for want, req := range map[string]Request{

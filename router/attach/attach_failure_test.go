@@ -30,7 +30,7 @@ func TestAttachIsUndoneWhenContainerExits(t *testing.T) {
 	}
 	h.ends[pid]()
 	if _, err = h.attachLocked(target, Request{Container: c}, []ipam.Allocation{al}); !isCode(err, 409) || len(api.Hints(err)) == 0 {
-		t.Errorf("%v; hints %v", err, api.Hints(err))
+		t.Errorf("attach of an exited container = %v, hints %v; want status 409 with a hint", err, api.Hints(err))
 	}
 	h.releaseUnused([]ipam.Allocation{al})
 	h.says("")
@@ -52,7 +52,7 @@ func TestAttachFailsAfterARestart(t *testing.T) {
 	h.within(pid, "ip", "link", "set", "lo", "up")
 	h.within(pid, "ip", "route", "add", "10.33.0.0/16", "dev", "lo") // conflicts with weft's route
 	if got, err := h.Attach(t.Context(), Request{Container: c, Addrs: []string{"10.33.0.1/16"}}); err == nil {
-		t.Fatalf("attached: %v", got)
+		t.Fatalf("Attach with a conflicting route = %v, want an error", got)
 	}
 	h.says("c1[10.32.0.1/12]")
 	h.really("c1[10.32.0.1/12]")
@@ -68,19 +68,19 @@ func TestHostsFileFollowsAttachAndDetach(t *testing.T) {
 	attach := func(warnings int, addrs ...string) {
 		t.Helper()
 		if got, err := h.Attach(t.Context(), Request{Container: c, RewriteHosts: true, Addrs: addrs}); err != nil || len(got.Warnings) != warnings {
-			t.Errorf("attach %v: %v, %v", addrs, got, err)
+			t.Errorf("Attach(%v) = %v, %v; want %d warnings", addrs, got, err, warnings)
 		}
 	}
 	detach := func(warnings int, addrs ...string) {
 		t.Helper()
 		if got, err := h.Detach(t.Context(), c, addrs); err != nil || len(got.Warnings) != warnings {
-			t.Errorf("detach %v: %v, %v", addrs, got, err)
+			t.Errorf("Detach(%v) = %v, %v; want %d warnings", addrs, got, err, warnings)
 		}
 	}
 	has := func(want string) {
 		t.Helper()
 		if b, err := os.ReadFile(path); err != nil || string(b) != want {
-			t.Errorf("%q, want %q; %v", b, want, err)
+			t.Errorf("hosts file = %q, want %q; error %v", b, want, err)
 		}
 	}
 	attach(1, "10.32.0.1/12") // there is no such file
@@ -122,7 +122,7 @@ func TestUnwritableHostsFileDoesNotPreventReattach(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := h.Attach(t.Context(), Request{Container: c, RewriteHosts: true}); err != nil || len(got.Warnings) > 0 {
-		t.Fatal(got, err)
+		t.Fatalf("Attach = %v, %v; want no warnings", got, err)
 	}
 	var log bytes.Buffer
 	h.o.Log = slog.New(slog.NewTextHandler(&log, nil))
@@ -132,11 +132,11 @@ func TestUnwritableHostsFileDoesNotPreventReattach(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := h.watcher.followContainer(t.Context(), c); err != nil {
-		t.Errorf("the container is inspected repeatedly: %v", err)
+		t.Errorf("followContainer = %v, want nil so that the container is not inspected repeatedly", err)
 	}
 	h.really("c1[10.32.0.1/12]")
 	if !strings.Contains(log.String(), "hosts file was not rewritten") || !strings.Contains(log.String(), "larger than") {
-		t.Errorf("unexpected log: %s", log.String())
+		t.Errorf("want a warning that the hosts file is too large to rewrite in the log: %s", log.String())
 	}
 	if err := os.Truncate(path, 0); err != nil {
 		t.Fatal(err)
@@ -161,16 +161,16 @@ func TestResetDetachesUnadoptedContainers(t *testing.T) {
 	mend()
 	h.space.ConfirmAlone()
 	if h.store.unadopted == nil || h.store.attached[c] != nil {
-		t.Fatal(h.store.unadopted)
+		t.Fatalf("unadopted = %v, want the container unadopted and not stored", h.store.unadopted)
 	}
 	unprivileged := h.unprivileged()
 	if gone, _, errs := h.DetachAll(t.Context()); gone || errors.Join(errs...) == nil {
-		t.Errorf("a detach that removes nothing returned %v, %v", gone, errs)
+		t.Errorf("a DetachAll that removes nothing returned %v, %v; want false and an error", gone, errs)
 	}
 	unprivileged()
 	h.really("c1[10.32.0.1/12]")
 	if gone, _, errs := h.DetachAll(t.Context()); !gone || errors.Join(errs...) != nil {
-		t.Error(gone, errs)
+		t.Errorf("DetachAll = %v, %v; want true and no errors", gone, errs)
 	}
 	h.really("")
 }

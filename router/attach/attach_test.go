@@ -57,7 +57,7 @@ func TestConcurrentlyFreedAddressIsNotAttached(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := h.stillHas("c", nil); err == nil || !strings.Contains(err.Error(), "is being reset") {
-		t.Errorf("while resetting: %v", err)
+		t.Errorf("stillHas during a reset = %v, want \"is being reset\"", err)
 	}
 }
 
@@ -83,19 +83,19 @@ func TestAttachWritesItsRecordOnce(t *testing.T) {
 		}
 		after, aerr := h.file.Sequence()
 		if err != nil || aerr != nil {
-			t.Fatal(err, aerr)
+			t.Fatalf("the operation returned %v, and Sequence %v; want no errors", err, aerr)
 		}
 		return after - before
 	}
 	attach := func() error { _, err := h.Attach(t.Context(), Request{Container: c1}); return err }
 	if n := writes(attach); n != 1 {
-		t.Errorf("an attach caused %d state writes", n)
+		t.Errorf("an attach caused %d state writes, want 1", n)
 	}
 	if n := writes(attach); n != 0 {
-		t.Errorf("repeating the request caused %d state writes", n)
+		t.Errorf("repeating the request caused %d state writes, want 0", n)
 	}
 	if n := writes(func() error { h.watcher.inspect(t.Context(), c1); return nil }); n != 0 {
-		t.Errorf("a Docker event without a change caused %d state writes", n)
+		t.Errorf("a Docker event without a change caused %d state writes, want 0", n)
 	}
 	h.says("c1[10.32.0.1/12]")
 }

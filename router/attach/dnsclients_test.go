@@ -58,7 +58,7 @@ func TestClients(t *testing.T) {
 	a.starting = true
 	for _, cs.watcher.connected = range []bool{false, true} {
 		if got := cs.Clients()[a.Key].Starting; got != cs.watcher.connected {
-			t.Errorf("Docker answers: %v, but queries wait: %v", cs.watcher.connected, got)
+			t.Errorf("connected to Docker = %v, but Starting = %v; want them equal", cs.watcher.connected, got)
 		}
 	}
 	client := func() *dns.Client {
@@ -78,7 +78,7 @@ func TestClients(t *testing.T) {
 	for _, other := range []docker.Network{{ID: "closed", Internal: true}, {ID: "open"}} {
 		c.Networks = append(c.Networks, other)
 		if got := client().Internal; got != other.Internal {
-			t.Errorf("with the bridge %s: internal is %v", other.ID, got)
+			t.Errorf("with the bridge %s: Internal = %v, want %v", other.ID, got, other.Internal)
 		}
 	}
 }

@@ -61,7 +61,7 @@ func TestCompareWithDocker(t *testing.T) {
 		}
 	}
 	if found := compare(docker.Inventory{Networks: networks[1:]}, nil, nil); found.Missing != "weft" || found.TakenBy != "" {
-		t.Errorf("without the default network: %+v", found)
+		t.Errorf("audit without the default network = %+v, want weft missing and not taken", found)
 	}
 }
 

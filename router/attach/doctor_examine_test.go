@@ -18,6 +18,6 @@ func TestParseListeningSockets(t *testing.T) {
    6: 0100:0016 00000000:0000 0A
 `
 	if got := fmt.Sprint(listening(strings.NewReader(table))); got != "[127.0.0.1:80 10.32.0.1:8080 [::]:22 10.32.0.1:23]" {
-		t.Error(got)
+		t.Errorf("listening = %s, want [127.0.0.1:80 10.32.0.1:8080 [::]:22 10.32.0.1:23]", got)
 	}
 }

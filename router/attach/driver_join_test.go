@@ -35,17 +35,18 @@ func TestJoinWithSwappedAddresses(t *testing.T) {
 		}
 		for _, i := range order {
 			if _, err := n.take(key(i), endpoint{Network: "weft", ID: key(i), Addr: addr(i + 1).Addr()}, "", "new", Access{}); err != nil {
-				t.Fatalf("order %v: container %d: %v", order, i, err)
+				t.Fatalf("order %v: container %d could not take its address: %v", order, i, err)
 			}
 			h.allocatorAgrees()
 		}
 		for i := range 3 {
 			if got := h.store.attached[key(i)].Addrs; !slices.Equal(got, []netip.Prefix{addr(i + 1)}) {
-				t.Errorf("order %v: container %d has %v", order, i, got)
+				t.Errorf("order %v: container %d has %v, want %v", order, i, got, addr(i+1))
 			}
 		}
 		if len(h.store.attached) != 3 || len(n.returned) > 0 {
-			t.Errorf("order %v leaves %d attachments and the returned addresses %v", order, len(h.store.attached), n.returned)
+			t.Errorf("order %v leaves %d attachments and the returned addresses %v, want 3 and none",
+				order, len(h.store.attached), n.returned)
 		}
 	}
 }
@@ -79,13 +80,13 @@ func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if p := h.port(h.store.attached[engineID]); p.Name != "mesh0" || p.MaxMTU != 1300 || !slices.Equal(p.Sysctls, []string{arp}) {
-		t.Errorf("its interface is %+v", p)
+		t.Errorf("port = %+v, want the name mesh0, the MTU 1300 and the ARP sysctl", p)
 	}
 	if err := join("c", "10.32.3.0/24", 0, ""); err == nil || !strings.Contains(err.Error(), "both mesh0 and ethwe") {
-		t.Errorf("another interface name: %v", err)
+		t.Errorf("join with another interface name = %v, want an error that names both", err)
 	}
 	if err := join("d", "10.32.4.0/24", 0, "mesh0", "net.ipv4.conf.IFNAME.none=1"); err == nil {
-		t.Error("an unknown sysctl is accepted")
+		t.Error("accepted an unknown sysctl")
 	}
 }
 
@@ -102,7 +103,7 @@ func TestFailedLateJoinIsReported(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := n.JoinSandbox(t.Context(), "weft", "e", plugin.Sandbox{Path: "/netns"}); err == nil {
-		t.Error("a join is accepted although Docker's processes are not visible")
+		t.Error("accepted a join although Docker's processes are not visible")
 	}
 	testenv.NeedRoot(t)
 	root := t.TempDir()
@@ -114,14 +115,14 @@ func TestFailedLateJoinIsReported(t *testing.T) {
 		t.Fatal(err)
 	}
 	if out, err := exec.Command("unshare", "--net="+root+"/netns", "true").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("unshare: %v\n%s", err, out)
 	}
 	defer unix.Unmount(root+"/netns", unix.MNT_DETACH)
 	until(t, "the failure is reported", func() bool { return len(n.Problems()) > 0 })
 	if got := n.Problems()[0].Message; !strings.Contains(got, addr.Addr().String()+" is not on the mesh") {
-		t.Errorf("reported as %q", got)
+		t.Errorf("problem = %q, want it to say that %v is not on the mesh", got, addr.Addr())
 	}
 	if err := n.Leave(t.Context(), "e"); err != nil || len(n.Problems()) > 0 {
-		t.Errorf("after the container has stopped: %v, %v", err, n.Problems())
+		t.Errorf("Leave = %v, problems %v; want neither", err, n.Problems())
 	}
 }

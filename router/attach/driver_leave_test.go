@@ -32,10 +32,10 @@ func TestDisconnectWhileStopped(t *testing.T) {
 	h.says("c1[10.32.7.1/24]")
 	h.really("c1[10.32.7.1/24]")
 	if got, err := h.o.Host.AttachedAddrs(one); err != nil || len(got) > 0 {
-		t.Errorf("c2 has %v, %v", got, err)
+		t.Errorf("the disconnected c2 has the addresses %v, %v; want none", got, err)
 	}
 	if a := h.store.attached[both]; len(a.Networks) != 1 || a.Networks[0].ID != "e3" || a.NSID == "" {
-		t.Errorf("c1 is in %v", a.Networks)
+		t.Errorf("c1 has the endpoints %v, want only e3, and a namespace", a.Networks)
 	}
 }
 
@@ -123,7 +123,7 @@ func TestContainerStartFails(t *testing.T) {
 	leaves("e3")
 	h.says("c1[10.32.0.1/12]")
 	if a := h.store.attached[c]; a == nil || a.running || len(a.Names) != 1 {
-		t.Errorf("after a start that has failed: %+v", a)
+		t.Errorf("attachment after a failed start = %+v, want it stopped, with its name", a)
 	}
 	end()
 

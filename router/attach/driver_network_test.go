@@ -45,10 +45,10 @@ func TestPools(t *testing.T) {
 func TestSubnetOutsideRange(t *testing.T) {
 	n, subnet := joined(t).Networks(), pfx("10.2.1.0/24")
 	if got, err := n.Obtain(t.Context(), subnet, netip.Prefix{}, netip.MustParseAddr("10.2.1.1"), ""); err != nil || got != pfx("10.2.1.1/24") {
-		t.Errorf("a static address: %v, %v", got, err)
+		t.Errorf("Obtain of a static address = %v, %v; want 10.2.1.1/24", got, err)
 	}
 	if got, err := n.Obtain(t.Context(), subnet, netip.Prefix{}, netip.Addr{}, ""); err == nil || !strings.Contains(err.Error(), "outside the mesh's range") {
-		t.Errorf("any address: %v, %v", got, err)
+		t.Errorf("Obtain of a dynamic address = %v, %v; want \"outside the mesh's range\"", got, err)
 	}
 }
 
@@ -105,22 +105,22 @@ func TestNetworkAddresses(t *testing.T) {
 	release(web)
 	again := obtain("", netip.Addr{}, "", "10.32.1.1/24")
 	if a := start(engineID, "e2", again); len(a.Networks) != 1 || a.Networks[0].ID != "e2" {
-		t.Errorf("after a restart: %+v", a.Networks)
+		t.Errorf("endpoints after a restart = %+v, want only e2", a.Networks)
 	}
 	// A new address for the same container replaces its old one.
 	next := obtain("", netip.MustParseAddr("10.32.1.9"), "", "10.32.1.9/24")
 	if a := start(engineID, "e3", next); !slices.Equal(a.Addrs, []netip.Prefix{next}) {
-		t.Errorf("with another address: %v", a.Addrs)
+		t.Errorf("after a start with another address, the container has %v, want %v", a.Addrs, next)
 	}
 	if err := n.CreateEndpoint(t.Context(), "net", "e4", pfx("10.32.1.200/24"), ""); !isCode(err, 409) {
-		t.Errorf("an address that was never allocated: %v", err)
+		t.Errorf("CreateEndpoint with an unallocated address = %v, want status 409", err)
 	}
 	// All of this survives a router restart.
 	h.reload(func() {})
 	h.Restore()
 	h.allocatorAgrees()
 	if a := h.store.attached[engineID]; a == nil || len(a.Networks) != 1 || a.Networks[0].Addr != next.Addr() {
-		t.Errorf("after a restart of the router: %+v", a)
+		t.Errorf("attachment after a router restart = %+v, want one endpoint at %v", a, next.Addr())
 	}
 }
 
@@ -206,7 +206,7 @@ func TestTwoNetworks(t *testing.T) {
 					wanted, _ := netip.ParseAddr(w.wanted)
 					addr, err := n.Obtain(t.Context(), pfx(w.subnet), netip.Prefix{}, wanted, "web")
 					if err != nil {
-						t.Fatalf("start %d: %v", start, err)
+						t.Fatalf("start %d: Obtain failed: %v", start, err)
 					}
 					id := fmt.Sprint(w.name, start)
 					if err := n.CreateEndpoint(t.Context(), w.name, id, addr, ""); err != nil {
@@ -228,7 +228,7 @@ func TestTwoNetworks(t *testing.T) {
 					had = a.sorted()
 				}
 				if len(had) != 2 || !slices.Equal(a.sorted(), had) {
-					t.Errorf("start %d: it has %v, had %v", start, a.Addrs, had)
+					t.Errorf("start %d: the container has %v, want its two earlier addresses %v", start, a.Addrs, had)
 				}
 				h.allocatorAgrees()
 				a.NSID = "" // it has exited
@@ -299,7 +299,7 @@ func TestNetworksFollowDocker(t *testing.T) {
 	n = h.Networks()
 	follows("forgotten", "stays")
 	if !n.store.network("forgotten").Internal || n.store.network("stays").Internal {
-		t.Error("forgotten alone is internal")
+		t.Error("want the network forgotten to be internal, and stays not")
 	}
 }
 
@@ -321,7 +321,7 @@ func TestAliases(t *testing.T) {
 	}
 	a.Networks = nil
 	if got := a.aliases(c, domain); got != nil {
-		t.Errorf("on no Docker network: %v", got)
+		t.Errorf("aliases without a Docker network = %v, want nil", got)
 	}
 }
 
@@ -335,7 +335,7 @@ func TestContainerOfCgroup(t *testing.T) {
 		"":                 "",
 	} {
 		if got := inCgroup(text); got != want {
-			t.Errorf("%q: got %q", text, got)
+			t.Errorf("inCgroup(%q) = %q, want %q", text, got, want)
 		}
 	}
 }

@@ -64,7 +64,7 @@ func TestSubnetOfRemovedNetworkStaysInUse(t *testing.T) {
 		h.createNetwork(fmt.Sprint("n", i), fmt.Sprintf("10.34.%d.0/24", i), true)
 	}
 	if got := h.inUseHere(); len(got) != maxRetired+1 || slices.Contains(got, "10.34.0.0/24") {
-		t.Errorf("the oldest is not forgotten: %v", got)
+		t.Errorf("subnets in use = %v, want %d, without the oldest, 10.34.0.0/24", got, maxRetired+1)
 	}
 }
 
@@ -74,7 +74,7 @@ func TestAuxiliaryAddresses(t *testing.T) {
 	shop := plugin.Network{ID: "shop", Subnet: subnet, Reserved: []netip.Addr{aux.Addr()}}
 	h.inside = map[netip.Prefix][]string{aux: {"db (10.35.0.1)"}}
 	if err := n.AddNetwork(t.Context(), shop); !isCode(err, 409) {
-		t.Errorf("a container has the address: %v", err)
+		t.Errorf("AddNetwork with an auxiliary address that a container has = %v, want status 409", err)
 	}
 	h.inside = nil
 	if err := n.AddNetwork(t.Context(), shop); err != nil {
@@ -84,7 +84,7 @@ func TestAuxiliaryAddresses(t *testing.T) {
 		t.Errorf("announced %v, want %v", got, want)
 	}
 	if _, err := n.Obtain(t.Context(), subnet, netip.Prefix{}, aux.Addr(), "web"); !isCode(err, 409) {
-		t.Errorf("--ip with the auxiliary address: %v", err)
+		t.Errorf("Obtain of the auxiliary address = %v, want status 409", err)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestAutoSubnet(t *testing.T) {
 	for range 2 { // concurrently: neither exists yet
 		token, _, err := h.Networks().AutoPool(t.Context())
 		if err != nil || !plugin.IsToken(token) || slices.Contains(tokens, token) {
-			t.Fatalf("token %v after %v: %v", token, tokens, err)
+			t.Fatalf("AutoPool = %v after %v, error %v; want a new token", token, tokens, err)
 		}
 		tokens = append(tokens, token)
 	}
@@ -111,7 +111,7 @@ func TestAutoSubnet(t *testing.T) {
 		listed = append(listed, docker.NetworkConfig{DriverNetwork: docker.DriverNetwork{ID: "id-" + name, Name: name}, Gateway: tokens[i]})
 	}
 	if _, err := h.Networks().AutoSubnet(t.Context(), tokens[0]); !isCode(err, 503) {
-		t.Errorf("while Docker does not answer: %v", err)
+		t.Errorf("AutoSubnet while Docker is unreachable = %v, want status 503", err)
 	}
 	if err := h.Networks().follow(listed); err != nil {
 		t.Fatal(err)
@@ -119,13 +119,13 @@ func TestAutoSubnet(t *testing.T) {
 	for range 2 { // the next router needs neither Docker nor the mesh
 		for i, token := range slices.Backward(tokens) {
 			if got, err := h.Networks().AutoSubnet(t.Context(), token); err != nil || got != pfx(fmt.Sprintf("10.33.%d.0/24", 2-i)) {
-				t.Errorf("network %d has %v, %v", i, got, err)
+				t.Errorf("AutoSubnet of network %d = %v, %v; want 10.33.%d.0/24", i, got, err, 2-i)
 			}
 		}
 		h.reload(func() {})
 	}
 	if got := strings.Join(asked, " "); got != "back front" {
-		t.Errorf("subnets were assigned for %q", got)
+		t.Errorf("subnets were assigned for %q, want back and front", got)
 	}
 }
 
@@ -137,7 +137,7 @@ func TestRangeOutlastsItsNetwork(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, _ := h.Networks().Subnets(); !slices.Equal(got, []netip.Prefix{part}) {
-		t.Errorf("the host keeps a stock in %v, want %v", got, part)
+		t.Errorf("the host keeps a reserve in %v, want %v", got, part)
 	}
 	if err := h.Networks().DeleteNetwork(t.Context(), "shop"); err != nil {
 		t.Fatal(err)
@@ -145,7 +145,7 @@ func TestRangeOutlastsItsNetwork(t *testing.T) {
 	h.reload(func() {})
 	h.look()
 	if got := h.Networks().Pools(); len(got) != 1 || got[0].Subnet != subnet || got[0].Range != part {
-		t.Errorf("the pools after the removal and a restart are %v", got)
+		t.Errorf("Pools() after the removal and a restart = %v, want %v with the range %v", got, subnet, part)
 	}
 	h.createNetwork("again", subnet.String(), false)
 	if got := h.Networks().Pools(); len(got) > 0 {

@@ -24,7 +24,7 @@ func FuzzHostsFile(f *testing.F) {
 		addrs := []netip.Addr{netip.MustParseAddr("10.32.0.1")}
 		once := hostsWith(old, hostname, "", addrs)
 		if twice := hostsWith(once, hostname, "", addrs); twice != once {
-			t.Errorf("%q became %q, and that %q", old, once, twice)
+			t.Errorf("hostsWith is not idempotent: %q became %q, then %q", old, once, twice)
 		}
 		if back := hostsWith(once, hostname, "", nil); !strings.Contains(old, "\t"+hostname+" "+hostsMark) && !strings.Contains(old, hostsWas) && back != old {
 			t.Errorf("%q changed to %q in a round trip", old, back)

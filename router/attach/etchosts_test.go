@@ -23,7 +23,7 @@ func TestHostsFile(t *testing.T) {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 	if again := hostsWith(got, "web", "weft.local", []netip.Addr{netip.MustParseAddr("10.32.0.1")}); again != want {
-		t.Errorf("again\n%s", again)
+		t.Errorf("a second rewrite returned\n%s\nwant\n%s", again, want)
 	}
 	if back := hostsWith(got, "web", "weft.local", nil); back != old {
 		t.Errorf("detached, got\n%s\nwant\n%s", back, old)
@@ -38,7 +38,7 @@ func TestHostsFileKeepsForeignMarkedLines(t *testing.T) {
 		t.Errorf("%q, want %q", got, want)
 	}
 	if back := hostsWith(got, "web", "", nil); back != old {
-		t.Errorf("a round trip returned %q", back)
+		t.Errorf("a round trip returned %q, want %q", back, old)
 	}
 }
 
@@ -75,7 +75,7 @@ func TestIrregularHostsFileIsSkipped(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := c.at(path); err != nil {
-			t.Fatalf("%s: %v", c.what, err)
+			t.Fatalf("%s: setup failed: %v", c.what, err)
 		}
 		before, _ := os.Stat(path)
 		done := make(chan error, 1)
@@ -89,13 +89,14 @@ func TestIrregularHostsFileIsSkipped(t *testing.T) {
 		if c.want != "" {
 			after, _ := os.Stat(path)
 			if err == nil || !strings.Contains(err.Error(), c.want) || after.Size() != before.Size() {
-				t.Errorf("%s: %v; %d bytes, and %d afterwards", c.what, err, before.Size(), after.Size())
+				t.Errorf("%s: error %v, size %d before and %d after; want %q and the file unchanged",
+					c.what, err, before.Size(), after.Size(), c.want)
 			}
 			continue
 		}
 		b, _ := os.ReadFile(path)
 		if text := "10.32.0.1\tweb # weft\n" + hostsWas + "172.17.0.2\tweb\n127.0.0.1\tlocalhost\n"; err != nil || !strings.HasPrefix(string(b), text) {
-			t.Errorf("%s: %.100q, %v", c.what, b, err)
+			t.Errorf("%s: hosts file = %.100q, %v; want it to start with %q", c.what, b, err, text)
 		}
 	}
 }
@@ -113,7 +114,7 @@ func TestHostsFileIsReadToALimit(t *testing.T) {
 	defer f.Close()
 	_, err = hostsIn(f)
 	if read, _ := f.Seek(0, io.SeekCurrent); err == nil || read > maxHosts+1 {
-		t.Errorf("read %d bytes, error %v", read, err)
+		t.Errorf("read %d bytes, error %v; want an error after at most %d", read, err, maxHosts+1)
 	}
 }
 
@@ -167,7 +168,7 @@ func TestHostsFileIsNeverEmpty(t *testing.T) {
 			end = c.old
 		}
 		if err := overwrite(f, c.old, c.text); !errors.Is(err, c.want) || f.text != end {
-			t.Errorf("from %q to %q: %v, in the end %q", c.old, c.text, err, f.text)
+			t.Errorf("overwrite from %q to %q = %v, leaving %q; want %v, %q", c.old, c.text, err, f.text, c.want, end)
 		}
 	}
 }
@@ -210,10 +211,10 @@ func TestHostsFileIsRestored(t *testing.T) {
 			}
 			h.engine.hosts = map[string]string{c: path}
 			if got, err := h.Attach(t.Context(), Request{Container: c, Addrs: []string{"ip:10.32.0.1/12"}, RewriteHosts: true}); err != nil || len(got.Warnings) > 0 {
-				t.Fatal(got, err)
+				t.Fatalf("Attach = %v, %v; want no warnings", got, err)
 			}
 			if b, _ := os.ReadFile(path); !strings.HasPrefix(string(b), "10.32.0.1\tc1 # weft\n") {
-				t.Fatalf("attached, it is %q", b)
+				t.Fatalf("hosts file after the attach = %q, want the entry of c1 first", b)
 			}
 			if gone {
 				if err := os.Remove(path); err != nil {
@@ -222,7 +223,7 @@ func TestHostsFileIsRestored(t *testing.T) {
 			}
 			h.engine.away = true
 			if err := end(); err != nil {
-				t.Errorf("%s: %v", what, err)
+				t.Errorf("%s without Docker failed: %v", what, err)
 			}
 			h.engine.away = false
 			if b, _ := os.ReadFile(path); string(b) != old && !gone {
@@ -253,13 +254,13 @@ func TestHostLines(t *testing.T) {
 	}
 	for _, bad := range []string{"", "db", "db:", ":10.32.3.7", "db:10.32.3", "db web:10.32.3.7", "#:10.32.3.7", "10.32.3.7 db", "db:fe80::1%eth0", "db:10.32.3.7\n"} {
 		if got, err := hostLines([]string{bad}); err == nil && !strings.HasSuffix(bad, "\n") {
-			t.Errorf("%q was parsed as %q", bad, got)
+			t.Errorf("hostLines(%q) = %q, want an error", bad, got)
 		}
 	}
 	const engines = "127.0.0.1\tlocalhost\n172.17.0.2\tweb\n"
 	addrs := []netip.Addr{netip.MustParseAddr("10.32.0.1")}
 	with := hostsWith(engines, "web", "", addrs, "10.32.3.7\tdb")
 	if !strings.Contains(with, "\n10.32.3.7\tdb "+hostsAdded+"\n") || hostsWith(with, "web", "", nil) != engines {
-		t.Errorf("hosts file:\n%s", with)
+		t.Errorf("want an entry for db that a detach removes again in the hosts file:\n%s", with)
 	}
 }

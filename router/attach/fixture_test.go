@@ -315,12 +315,12 @@ func (h *testHost) allocatorAgrees() {
 	}
 	h.store.mu.Unlock()
 	if n := h.given(); n != len(has) {
-		h.t.Errorf("for the allocator, containers have %d addresses; for the state %v", n, has)
+		h.t.Errorf("the allocator has %d container addresses, but the state has %v", n, has)
 		return
 	}
 	for _, al := range has { // repeating a claim changes nothing
 		if _, isNew, err := h.obtain(al.Container, ipam.AddrArg{Kind: ipam.ArgIP, Prefix: al.Addr}); isNew || err != nil {
-			h.t.Errorf("for the allocator, %s does not have %v (%v)", al.Container, al.Addr, err)
+			h.t.Errorf("the allocator has not assigned %[2]v to %[1]s (error %[3]v)", al.Container, al.Addr, err)
 		}
 	}
 }
@@ -351,7 +351,7 @@ func until(t *testing.T, what string, is func() bool) {
 	defer tick.Stop()
 	for give := time.Now().Add(10 * time.Second); !is(); <-tick.C {
 		if time.Now().After(give) {
-			t.Fatalf("%s: not within 10 s", what)
+			t.Fatalf("timed out after 10 s waiting until %s", what)
 		}
 	}
 }

@@ -39,7 +39,7 @@ func TestRulesSurviveAnAddressSwap(t *testing.T) {
 		}
 		a, err := h.Networks().take(key, endpoint{Network: "weft", ID: key, Addr: addr(i + 1)}, "", "new", joins)
 		if err != nil || a.Access != rules[i] || h.store.get(key).Access != rules[i] {
-			t.Errorf("container %d joins as %+v, %v", i, a, err)
+			t.Errorf("container %d joined as %+v, %v; want the rules %+v", i, a, err, rules[i])
 		}
 	}
 }
@@ -86,7 +86,8 @@ func TestRemovalForgetsRules(t *testing.T) {
 		}
 		h.watcher.inspect(t.Context(), key)
 		if _, err := os.Stat(filepath.Join(h.stateDir, KeptRulesFile)); errors.Is(err, fs.ErrNotExist) == exists {
-			t.Errorf("container exists: %v; its rules: %v", exists, err)
+			t.Errorf("container exists = %v, but Stat of the kept rules = %v; want the file only while it exists",
+				exists, err)
 		}
 	}
 }
@@ -114,7 +115,8 @@ func TestResetClosesWorkloadsWithRules(t *testing.T) {
 		})
 		if len(warnings) != 2 || !strings.HasSuffix(warnings[0], "rules of db, netns:/run/netns/blue") ||
 			!strings.Contains(warnings[1], "again: db\n") {
-			t.Errorf("offline %v: %q", offline, warnings)
+			t.Errorf("offline %v: warnings = %q, want one that names the dropped rules and one that names db",
+				offline, warnings)
 		}
 		h.stored(withAddr(1, attachment{Key: "a", Access: label}), withAddr(2, attachment{Key: "b", Access: label}))
 		labels := map[string]string{LabelAllow: "*"}
@@ -136,7 +138,8 @@ func TestKeptRulesLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, oldest := k.byID["0"]; oldest || len(k.byID) != maxKeptRules || k.byID["new"].Access != onlyAPI {
-		t.Errorf("kept %d entries; the oldest was kept: %v", len(k.byID), oldest)
+		t.Errorf("kept %d entries, the oldest = %v; want %d, with the newest instead of the oldest",
+			len(k.byID), oldest, maxKeptRules)
 	}
 }
 
@@ -146,6 +149,6 @@ func TestCorruptKeptRulesAreAnError(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := openKeptRules(dir, nil); err == nil || !strings.Contains(err.Error(), KeptRulesFile) {
-		t.Errorf("got %v", err)
+		t.Errorf("openKeptRules = %v, want an error that names the file", err)
 	}
 }

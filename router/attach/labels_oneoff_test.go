@@ -92,9 +92,9 @@ func TestStoredRulesKeepTheirMeaning(t *testing.T) {
 	}
 	labels := map[string]string{LabelAllow: "api.shop:80"}
 	if got := reload(old.withLabels(dockerID("c1"), labels)); !got.Literal || got.Rules != "api.shop:80" {
-		t.Errorf("old rules became %+v", got)
+		t.Errorf("reloaded old rules = %+v, want the literal api.shop:80", got)
 	}
 	if got := reload(Access{}.withLabels(dockerID("c2"), labels)); got.Literal || got.Rules != "api.shop:80" {
-		t.Errorf("new rules became %+v", got)
+		t.Errorf("reloaded new rules = %+v, want api.shop:80, not literal", got)
 	}
 }

@@ -64,11 +64,12 @@ func TestContainerNamedAfterAttach(t *testing.T) {
 	named := attachedTo(nil, to, Request{}, got, "web.weft.local.", "weft.local")
 	later := attachedTo(nil, to, Request{WithoutDNS: true}, got, "web.weft.local.", "weft.local")
 	if got := foundAt(later); got != "" || later.Default != "" {
-		t.Errorf("without a name it is found at %s", got)
+		t.Errorf("a container without a name has the records %s, want none", got)
 	}
 	later.addName(attachedName{FQDN: "web.weft.local.", Addr: got[0].Addr.Addr()})
 	if a, b := foundAt(named), foundAt(later); a != b || !strings.Contains(a, "web:SRV") || !named.Unhealthy || !later.Unhealthy {
-		t.Errorf("named at once: %s, unhealthy %v; later: %s, %v", a, named.Unhealthy, b, later.Unhealthy)
+		t.Errorf("named at the attach: %s, unhealthy %v; named later: %s, %v; want the same SRV records, unhealthy",
+			a, named.Unhealthy, b, later.Unhealthy)
 	}
 }
 
@@ -84,7 +85,7 @@ func TestServiceRecordsAreStored(t *testing.T) {
 		}
 		stored, err := loadAttachments(h.file.Load)
 		if err != nil || stored["c"] == nil || !slices.Equal(stored["c"].Offers, a.Offers) || len(a.Offers) != len(ports) {
-			t.Errorf("%v: stored %+v, %v", ports, stored["c"], err)
+			t.Errorf("ports %v: stored %+v, %v; want one record for each port", ports, stored["c"], err)
 		}
 	}
 }
@@ -119,7 +120,7 @@ func TestRecordLimitPrefersServicesThenTextsThenPorts(t *testing.T) {
 			got[o.rank()]++
 		}
 		if !slices.IsSortedFunc(os, offer.compare) {
-			t.Errorf("%d texts and %d ports: %v", texts, ports, os)
+			t.Errorf("the records of %d texts and %d ports are not sorted: %v", texts, ports, os)
 		}
 		return got
 	}
@@ -128,7 +129,7 @@ func TestRecordLimitPrefersServicesThenTextsThenPorts(t *testing.T) {
 		want         [3]int
 	}{{10, 10, [3]int{2, 10, 10}}, {300, 0, [3]int{2, 254, 0}}, {300, 300, [3]int{2, 254, 0}}, {100, 300, [3]int{2, 100, 154}}} {
 		if got := count(x.texts, x.ports); got != x.want {
-			t.Errorf("of %d texts and %d ports there are %v services, texts and ports, want %v", x.texts, x.ports, got, x.want)
+			t.Errorf("%d texts and %d ports yield %v services, texts and ports, want %v", x.texts, x.ports, got, x.want)
 		}
 	}
 }

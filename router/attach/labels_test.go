@@ -28,7 +28,7 @@ func TestTraefikLabels(t *testing.T) {
 		tags, problem := traefikTags(c.labels)
 		if !slices.Equal(tags, c.tags) || !strings.Contains(problem, c.problem) || (problem == "") != (c.problem == "") ||
 			strings.Contains(problem, "secret") {
-			t.Errorf("%.80v: got %.80v, %q", c.labels, tags, problem)
+			t.Errorf("traefikTags(%.80v) = %.80v, %q; want %.80v, %q", c.labels, tags, problem, c.tags, c.problem)
 		}
 	}
 }
@@ -45,7 +45,7 @@ func TestNameThatCarriesTags(t *testing.T) {
 			Labels:   map[string]string{labelTraefik: "true", labelComposeService: c.compose},
 		}
 		if got := readLabels(spec, strings.Fields(c.aliases), "d").Service; got != c.want {
-			t.Errorf("%v: got %q", c, got)
+			t.Errorf("%v: Service = %q, want %q", c, got, c.want)
 		}
 	}
 }
@@ -68,7 +68,7 @@ func TestHostTagLimit(t *testing.T) {
 	tags, notices := cs.Tags()
 	if len(tags) != fit || tags[0].Service != "c1" || len(notices) != 1 ||
 		!strings.HasPrefix(notices[0].Message, fmt.Sprintf("container c%d: ", fit+1)) {
-		t.Errorf("got %v and %v", tags, notices)
+		t.Errorf("Tags() = %v, %v; want the first %d containers, and a notice for the next", tags, notices, fit)
 	}
 }
 
@@ -78,7 +78,7 @@ func TestHostAddressesHaveNoSubnets(t *testing.T) {
 		a := &attachment{Key: key, Addrs: []netip.Prefix{addr}}
 		cs := &Containers{store: &store{attached: map[string]*attachment{key: a}}}
 		if got := cs.SubnetsOf(addr.Addr()); len(got) != want {
-			t.Errorf("%s: got %v", key, got)
+			t.Errorf("%s: SubnetsOf = %v, want %d subnets", key, got, want)
 		}
 	}
 }

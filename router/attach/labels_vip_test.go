@@ -32,7 +32,8 @@ func TestBalanceLabel(t *testing.T) {
 		got := strings.ReplaceAll(strings.Join(names, " "), ".weft.local.", "")
 		if got != test.names && len(names) != maxBalanced ||
 			len(warnings) != min(1, len(test.warning)) || !strings.Contains(fmt.Sprint(warnings), test.warning) {
-			t.Errorf("%.40q: names %.40q, warnings %q", test.value, got, warnings)
+			t.Errorf("label %.40q: names %.40q, warnings %q; want %.40q, %q",
+				test.value, got, warnings, test.names, test.warning)
 		}
 	}
 }
@@ -56,7 +57,8 @@ func TestAffinityLabel(t *testing.T) {
 		a.each(domain, func(n attachedName) { marked = marked || n.Data == dns.AffinityMark })
 		if marked != test.marked || len(warnings) != min(1, len(test.warning)) ||
 			!strings.Contains(fmt.Sprint(warnings), test.warning) {
-			t.Errorf("%q: marked %t, warnings %q", test.labels, marked, warnings)
+			t.Errorf("labels %q: affinity %t, warnings %q; want %t, %q",
+				test.labels, marked, warnings, test.marked, test.warning)
 		}
 	}
 }
@@ -68,11 +70,11 @@ func FuzzBalanceLabel(f *testing.F) {
 	f.Fuzz(func(t *testing.T, value string) {
 		names, warnings := balancedNames(map[string]string{labelBalance: value}, "weft.local")
 		if len(names)+len(warnings) == 0 || len(names) > maxBalanced {
-			t.Errorf("%q: %d names and no warning", value, len(names))
+			t.Errorf("label %q yields %d names, want 1 to %d or a warning", value, len(names), maxBalanced)
 		}
 		for _, name := range names {
 			if valid, _ := dns.ValidName(name, "weft.local"); valid != name {
-				t.Errorf("%q yields the name %q", value, name)
+				t.Errorf("label %q yields the invalid name %q", value, name)
 			}
 		}
 	})

@@ -105,7 +105,7 @@ func TestContainersAreLogged(t *testing.T) {
 	odd := dockerID("x.")
 	h.engine.pids[odd] = h.process()
 	if _, err := h.Attach(t.Context(), Request{Container: odd}); err != nil || !strings.Contains(log.String(), "container gets no DNS name") {
-		t.Errorf("a Docker name that is no host name: %v\n%s", err, log.String())
+		t.Errorf("Attach with an invalid host name = %v, want success and a warning in the log:\n%s", err, log.String())
 	}
 	for _, want := range []string{"container attached", "container exited; it keeps its addresses", "container restarted", "container removed; its addresses were released"} {
 		if line := fmt.Sprintf("msg=%q container=%s name=c1 addrs=[10.32.0.1", want, shortKey(c)); strings.Count(log.String(), line) != 1 {
@@ -126,12 +126,12 @@ func TestRenamedWhileStopped(t *testing.T) {
 	}
 	for range 20 { // before the event arrives, Docker already knows the new name
 		if key, err := h.KeyOf(t.Context(), "we"); err != nil || key != web {
-			t.Fatalf("resolved to %s, error %v", key, err)
+			t.Fatalf("KeyOf(we) = %s, %v; want %s", key, err, web)
 		}
 	}
 	h.engine.away = true
 	if key, err := h.KeyOf(t.Context(), "we"); !isCode(err, 409) || len(api.Hints(err)) == 0 {
-		t.Errorf("without Docker, it resolved to %q, error %v", key, err)
+		t.Errorf("KeyOf(we) without Docker = %q, %v; want status 409 with a hint", key, err)
 	}
 	h.engine.away = false
 	h.watcher.inspect(t.Context(), old)
@@ -141,13 +141,13 @@ func TestRenamedWhileStopped(t *testing.T) {
 	}
 	for _, a := range []*attachment{h.store.attached[old], stored[old]} {
 		if a.Name != "c1" || a.running || len(a.Names) != 1 || a.Names[0].FQDN != "c1.weft.local." {
-			t.Errorf("afterwards: %+v", a)
+			t.Errorf("attachment after the rename = %+v, want it stopped and named only c1", a)
 		}
 	}
 	h.engine.away = true
 	for name, want := range map[string]string{"we": web, "c1": old, old: old, old[:12]: old} {
 		if key, err := h.KeyOf(t.Context(), name); err != nil || key != want {
-			t.Errorf("%s resolved to %s, error %v", name, key, err)
+			t.Errorf("KeyOf(%s) = %s, %v; want %s", name, key, err, want)
 		}
 	}
 }

@@ -34,7 +34,8 @@ func TestRemoveName(t *testing.T) {
 		h.stored(a.clone())
 		gone, err := h.RemoveName(t.Context(), "c1", c.fqdn, c.ips)
 		if n := len(h.store.attached[a.Key].Names); err != nil || !slices.Equal(gone, c.gone) || n != c.left {
-			t.Errorf("%q of %v: gone from %v, and %d are left; %v", c.fqdn, c.ips, gone, n, err)
+			t.Errorf("removing %q from %v: removed at %v, %d names left, error %v; want %v and %d",
+				c.fqdn, c.ips, gone, n, err, c.gone, c.left)
 		}
 	}
 }

@@ -35,15 +35,16 @@ func TestStateOfAnOlderRelease(t *testing.T) {
 	}
 	defer state.Close()
 	if state.Damaged != "" {
-		t.Fatal(state.Damaged)
+		t.Fatalf("the state file is reported as corrupt: %s", state.Damaged)
 	}
 	all, err := loadAttachments(state.Load)
 	if err != nil || len(all) != 1 {
-		t.Fatalf("%d containers, %v", len(all), err)
+		t.Fatalf("loaded %d containers, %v; want 1", len(all), err)
 	}
 	for _, a := range all {
 		if len(a.Names) < 100 || len(a.Addrs) != 1 {
-			t.Errorf("it has %d names and %v", len(a.Names), a.Addrs)
+			t.Errorf("the container has %d names and the addresses %v, want at least 100 and one address",
+				len(a.Names), a.Addrs)
 		}
 	}
 }

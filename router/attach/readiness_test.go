@@ -116,7 +116,7 @@ func TestStopExpires(t *testing.T) {
 		cs.store.mu.Lock()
 		defer cs.store.mu.Unlock()
 		if len(cs.watcher.dirty) != 1 || !cs.watcher.dirty["survivor"] {
-			t.Errorf("to be inspected: %v", cs.watcher.dirty)
+			t.Errorf("containers to inspect = %v, want only survivor", cs.watcher.dirty)
 		}
 	})
 }

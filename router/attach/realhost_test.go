@@ -101,7 +101,7 @@ func newRealHost(t *testing.T) *realHost {
 		t.Fatal(err)
 	}
 	if out, err := exec.Command("ip", "link", "add", bridgeName, "type", "bridge").CombinedOutput(); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("create the bridge: %v\n%s", err, out)
 	}
 	h := &realHost{testHost: newHost(t), engine: &engine{pids: map[string]int{}}, ends: map[int]func(){}}
 	h.engine.Server = httptest.NewUnstartedServer(h.engine)
@@ -164,7 +164,7 @@ func (h *realHost) wired(key string, pid int, addrs ...string) {
 func (h *realHost) within(pid int, args ...string) {
 	h.t.Helper()
 	if out, err := exec.Command("nsenter", append([]string{"--net=" + pidNetNS(pid)}, args...)...).CombinedOutput(); err != nil {
-		h.t.Fatalf("%v: %v %s", args, err, out)
+		h.t.Fatalf("run %v in the namespace: %v %s", args, err, out)
 	}
 }
 

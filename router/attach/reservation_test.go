@@ -33,7 +33,7 @@ func freed(t *testing.T, h *testHost, id, ip, want string) {
 		return err
 	})
 	if ended, err := done(); !ended || err != nil || got != want {
-		t.Fatalf("free %s %s: returned=%v, result %q, error %v", id, ip, ended, got, err)
+		t.Fatalf("free %s %s: returned=%v, result %q, error %v; want %q", id, ip, ended, got, err, want)
 	}
 }
 
@@ -44,33 +44,35 @@ func TestFreeingAnIDCancelsPendingRequests(t *testing.T) {
 		defer cancel()
 		nine := ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx("10.32.0.9/12")}
 		if ended, err := holdCall(ctx, h, "x", nine)(); !ended || err != nil {
-			t.Fatalf("returned=%v, error %v", ended, err)
+			t.Fatalf("reservation: returned=%v, error %v; want success", ended, err)
 		}
 		h.giveAway()
 		x := holdCall(ctx, h, "x", ipam.AddrArg{Kind: ipam.ArgNet, Prefix: pfx("10.33.0.0/16")})
 		y := holdCall(ctx, h, "y", ipam.AddrArg{Kind: ipam.ArgDefault})
 		for _, done := range []func() (bool, error){x, y} {
 			if ended, err := done(); ended {
-				t.Fatalf("without address space, the call returned %v", err)
+				t.Fatalf("without address space, the call returned %v, want it to wait", err)
 			}
 		}
 		freed(t, h, "x", "10.32.0.9", "1\n")
 		if ended, err := x(); ended {
-			t.Fatalf("after releasing another address of the ID, the call returned %v", err)
+			t.Fatalf("after releasing another address of the ID, the call returned %v, want it to wait", err)
 		}
 		freed(t, h, "x", "", "0\n")
 		if ended, err := x(); !ended || !errors.Is(err, errFreed) {
-			t.Errorf("returned=%v, error %v", ended, err)
+			t.Errorf("request of the freed ID: returned=%v, error %v; want errFreed", ended, err)
 		}
 		if _, err := h.reservations.free(t.Context(), "x", netip.Addr{}); err == nil {
 			t.Error("freed an ID that has no address and no pending request")
 		}
 		if ended, err := y(); ended || h.waiting() != 1 {
-			t.Errorf("for another ID: returned=%v, error %v, with %d requests waiting", ended, err, h.waiting())
+			t.Errorf("another ID's request: returned=%v, error %v, %d waiting; want only it still waiting",
+				ended, err, h.waiting())
 		}
 		cancel()
 		if ended, err := y(); !ended || !errors.Is(err, context.Canceled) || len(h.reservations.calls) != 0 {
-			t.Errorf("after the caller disconnected: returned=%v, error %v, with %d requests pending", ended, err, len(h.reservations.calls))
+			t.Errorf("after the caller disconnected: returned=%v, error %v, %d pending; want it canceled and none pending",
+				ended, err, len(h.reservations.calls))
 		}
 	})
 }
@@ -88,17 +90,18 @@ func TestSleepDuringReservation(t *testing.T) {
 		}
 		hold := holdCall(t.Context(), h, "x", ipam.AddrArg{Kind: ipam.ArgDefault})
 		if ended, err := hold(); ended || h.given() != 1 {
-			t.Fatalf("returned=%v, error %v, and the ID has %d addresses", ended, err, h.given())
+			t.Fatalf("reservation: returned=%v, error %v, %d addresses; want it waiting with 1", ended, err, h.given())
 		}
 		h.sleep()
 		unlock()
 		if ended, err := hold(); ended || h.given() != 0 || !h.inDoubt() {
-			t.Fatalf("after the suspension: returned=%v, error %v, and the ID has %d addresses", ended, err, h.given())
+			t.Fatalf("after the suspension: returned=%v, error %v, %d addresses; want it waiting with 0, and stale state",
+				ended, err, h.given())
 		}
 		h.space.ConfirmAlone()
 		time.Sleep(2 * time.Second)
 		if ended, err := hold(); !ended || err != nil || h.given() != 1 {
-			t.Errorf("returned=%v, error %v, and the ID has %d addresses", ended, err, h.given())
+			t.Errorf("reservation: returned=%v, error %v, %d addresses; want success with 1", ended, err, h.given())
 		}
 	})
 }
@@ -128,7 +131,7 @@ func TestFreedAddressIsHeldForPreviousOwner(t *testing.T) {
 		gets("late", "10.32.0.1/12")
 		cancel()
 		if ended, err := runs(); !ended || err != nil {
-			t.Errorf("returned=%v, error %v", ended, err)
+			t.Errorf("after cancellation: returned=%v, error %v; want a return without error", ended, err)
 		}
 	})
 }
@@ -139,11 +142,11 @@ func TestFreeingAnAddressCancelsItsClaim(t *testing.T) {
 		h := newcomer(t)
 		claim := holdCall(t.Context(), h, "x", ipam.AddrArg{Kind: ipam.ArgIP, Prefix: pfx("10.32.0.9/12")})
 		if ended, err := claim(); ended {
-			t.Fatalf("the call returned %v", err)
+			t.Fatalf("the claim returned %v, want it to wait", err)
 		}
 		freed(t, h, "x", "10.32.0.9", "0\n")
 		if ended, err := claim(); !ended || !errors.Is(err, errFreed) {
-			t.Errorf("returned=%v, error %v", ended, err)
+			t.Errorf("claim of the freed address: returned=%v, error %v; want errFreed", ended, err)
 		}
 	})
 }
@@ -171,19 +174,19 @@ func TestReservationRacesWithFreeOrReset(t *testing.T) {
 			}
 			hold := holdCall(t.Context(), h, "x", ipam.AddrArg{Kind: ipam.ArgDefault})
 			if ended, err := hold(); ended || h.given() != 1 {
-				t.Fatalf("%s: returned=%v, error %v, and the ID has %d addresses", what, ended, err, h.given())
+				t.Fatalf("%s: returned=%v, error %v, %d addresses; want it waiting with 1", what, ended, err, h.given())
 			}
 			done := between.do(t, h)
 			synctest.Wait()
 			unlock()
 			if ended, err := hold(); !ended || err == nil || !strings.Contains(err.Error(), between.want) {
-				t.Errorf("%s: returned=%v, error %v", what, ended, err)
+				t.Errorf("reservation during %s: returned=%v, error %v; want %q", what, ended, err, between.want)
 			}
 			if ended, err := done(); !ended || err != nil {
-				t.Errorf("%s: returned=%v, error %v", what, ended, err)
+				t.Errorf("%s: returned=%v, error %v; want success", what, ended, err)
 			}
 			if h.store.attached[key] != nil || h.given() != 0 {
-				t.Errorf("%s: attached as %+v, and it has %d addresses", what, h.store.attached[key], h.given())
+				t.Errorf("%s: attached as %+v with %d addresses, want neither", what, h.store.attached[key], h.given())
 			}
 		})
 	}
@@ -241,10 +244,10 @@ func TestReservationsOverTheAPI(t *testing.T) {
 	until(t, "the POST waits", func() bool { return h.waiting() == 1 })
 	var got string
 	if err := client.Do(t.Context(), "DELETE", "/ip/z", nil, &got); err != nil || got != "0\n" {
-		t.Errorf("DELETE of a pending reservation returned %q, %v", got, err)
+		t.Errorf("DELETE of a pending reservation returned %q, %v; want 0", got, err)
 	}
 	if err := <-wait; err == nil || !strings.Contains(err.Error(), "the ID was released") {
-		t.Errorf("the POST: %v", err)
+		t.Errorf("the pending POST returned %v, want \"the ID was released\"", err)
 	}
 }
 
@@ -261,7 +264,7 @@ func TestAttachedAddressCannotBeFreed(t *testing.T) {
 		t.Errorf("got %v with the hints %v, want status 409 and a hint to detach", err, hints)
 	}
 	if _, err := h.reservations.free(t.Context(), "x", netip.Addr{}); !isCode(err, 404) {
-		t.Errorf("for an unknown ID: %v", err)
+		t.Errorf("free of an unknown ID = %v, want status 404", err)
 	}
 	h.says("c1[10.32.0.1/12]")
 }

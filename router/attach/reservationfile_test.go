@@ -43,11 +43,11 @@ func TestReservationWriteFailureChangesNothing(t *testing.T) {
 	const before = "held:x[10.32.0.1/12 10.32.0.2/12]"
 	mend := h.broken()
 	if hold("y", "10.32.0.3/12") == nil || hold("x", "10.32.0.3/12") == nil {
-		t.Error("held")
+		t.Error("a reservation succeeded although it could not be written")
 	}
 	for _, ip := range []netip.Addr{pfx("10.32.0.2/12").Addr(), {}} {
 		if got, err := h.reservations.free(t.Context(), "x", ip); err == nil {
-			t.Errorf("freed: %s", got)
+			t.Errorf("free = %s although it could not be written, want an error", got)
 		}
 	}
 	mend()

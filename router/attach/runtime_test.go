@@ -18,7 +18,8 @@ func TestRuntimeOfKey(t *testing.T) {
 	} {
 		runtime, netns, short := runtimeOf(c.key), namespaceOf(c.key), shortKey(c.key)
 		if runtime != c.runtime || netns != c.netns || short != c.short {
-			t.Errorf("%s: runtime %d, namespace %q, short key %q", c.key, runtime, netns, short)
+			t.Errorf("%s: runtime %d, namespace %q, short key %q; want %d, %q, %q",
+				c.key, runtime, netns, short, c.runtime, c.netns, c.short)
 		}
 	}
 }

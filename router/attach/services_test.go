@@ -56,12 +56,12 @@ func TestServices(t *testing.T) {
 			t.Errorf("%v:\n got %s\nwant %s", x.labels, got, x.want)
 		}
 		if _, warnings := offers(dockerSpec(c), "weft.local"); len(warnings) != x.warnings {
-			t.Errorf("%v: got the warning %q", x.labels, warnings)
+			t.Errorf("labels %v: warnings = %q, want %d", x.labels, warnings, x.warnings)
 		}
 	}
 	c.Labels = nil
 	if got := served(c); len(got) != 3 || got[0].Port != 53 || got[0].Data != "c.web.weft.local." {
-		t.Errorf("exposed ports: %+v", got)
+		t.Errorf("records of exposed ports = %+v, want 3, the first for port 53 at c.web.weft.local.", got)
 	}
 }
 
@@ -73,7 +73,7 @@ func TestServicesAtAliases(t *testing.T) {
 	a.Offers = []offer{{Text: "x"}, {Port: 80}, {Service: "_http._tcp", Port: 80}}
 	const want = "_http._tcp.api:SRV _http._tcp.web:SRV _http._tcp:SRV api api:SRV c.web web web:SRV web:TXT"
 	if got := foundAt(a); got != want {
-		t.Errorf("found at %s\nwant     %s", got, want)
+		t.Errorf("records:\n got %s\nwant %s", got, want)
 	}
 	for i := range 50 {
 		a.Aliases = append(a.Aliases, fmt.Sprintf("alias%d.weft.local.", i))
@@ -81,6 +81,6 @@ func TestServicesAtAliases(t *testing.T) {
 	}
 	got := foundAt(a)
 	if n := strings.Count(got, ":SRV"); n != 53+maxOffers || !strings.Contains(got, "_http._tcp.alias49:SRV") {
-		t.Errorf("%d SRV records: %s", n, got)
+		t.Errorf("got %d SRV records, want %d, including alias49's: %s", n, 53+maxOffers, got)
 	}
 }

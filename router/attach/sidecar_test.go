@@ -59,7 +59,7 @@ func TestSidecarTags(t *testing.T) {
 				got = append(got, struct{ A, B, C any }{x.Container, x.Service, x.List})
 			}
 			if fmt.Sprint(got) != c.tags || (len(notices) > 0) != (c.notice != "") || !strings.Contains(fmt.Sprint(notices), c.notice) {
-				t.Errorf("tags %v, notices %v", got, notices)
+				t.Errorf("tags %v, notices %v; want %s, %q", got, notices, c.tags, c.notice)
 			}
 		})
 	}
@@ -68,7 +68,7 @@ func TestSidecarTags(t *testing.T) {
 func TestNoTraefikIsSetOnlyWithoutTraefikLabels(t *testing.T) {
 	for key, want := range map[string]bool{"other": true, "traefik.http.routers.a.rule": false, labelTraefik: false} {
 		if got := readLabels(Spec{Labels: map[string]string{key: "false"}}, nil, "d").NoTraefik; got != want {
-			t.Errorf("with the label %s: %v", key, got)
+			t.Errorf("with the label %s: NoTraefik = %v, want %v", key, got, want)
 		}
 	}
 }

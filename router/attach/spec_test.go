@@ -53,11 +53,12 @@ func TestAttachIsCanceledWhenContainerExits(t *testing.T) {
 				}()
 				synctest.Wait()
 				if n := h.waiting(); n != 1 {
-					t.Fatalf("%d requests are waiting", n)
+					t.Fatalf("%d requests are waiting, want 1", n)
 				}
 				change(t, path)
 				if err := <-ended; err == nil || !strings.Contains(err.Error(), "exited or restarted") || h.waiting() != 0 {
-					t.Errorf("%s: error %v, with %d requests waiting", how, err, h.waiting())
+					t.Errorf("%s: error %v, %d requests waiting; want \"exited or restarted\" and none",
+						how, err, h.waiting())
 				}
 			})
 		}
@@ -78,15 +79,15 @@ func TestAttachDetectsReplacedContainer(t *testing.T) {
 			return err
 		})
 		if ended, err := done(); ended || h.given() != 1 {
-			t.Fatalf("returned=%v, error %v, and the ID has %d addresses", ended, err, h.given())
+			t.Fatalf("Attach: returned=%v, error %v, %d addresses; want it waiting with 1", ended, err, h.given())
 		}
 		renew(t, path)
 		unlock()
 		if ended, err := done(); !ended || err == nil || !strings.Contains(err.Error(), "exited or restarted") {
-			t.Errorf("returned=%v, error %v", ended, err)
+			t.Errorf("Attach: returned=%v, error %v; want \"exited or restarted\"", ended, err)
 		}
 		if n := h.given(); n != 0 || h.store.attached[key] != nil {
-			t.Errorf("it has %d addresses, attached as %+v", n, h.store.attached[key])
+			t.Errorf("the container has %d addresses and is attached as %+v, want neither", n, h.store.attached[key])
 		}
 	})
 }
@@ -94,7 +95,7 @@ func TestAttachDetectsReplacedContainer(t *testing.T) {
 func TestSameTarget(t *testing.T) {
 	web := Spec{Key: "1", Name: "web", NSID: "4:7"}
 	if err := web.same(Spec{Key: "1", Name: "shop", NSID: "4:7"}); err != nil {
-		t.Errorf("a new name: %v", err)
+		t.Errorf("same with only a new name = %v, want nil", err)
 	}
 	for _, other := range []Spec{{Key: "2", Name: "web", NSID: "4:7"}, {Key: "1", Name: "web", NSID: "4:8"}, {Key: "1", Name: "web"}} {
 		if e, ok := errors.AsType[*api.Error](web.same(other)); !ok || e.Code != 409 || !strings.HasPrefix(e.Msg, "web ") {

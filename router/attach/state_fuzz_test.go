@@ -25,7 +25,7 @@ func FuzzStateFile(f *testing.F) {
 			a.each("weft.local", func(attachedName) {})
 		}
 		if a, err := loadBridge(load); err == nil && !a.IsValid() && len(b) > 0 {
-			t.Errorf("%q is read as the address %v", b, a)
+			t.Errorf("loadBridge accepted %q as the invalid address %v", b, a)
 		}
 	})
 }

@@ -52,16 +52,16 @@ func TestSubnetsInUse(t *testing.T) {
 	h.inside = map[netip.Prefix][]string{pfx("10.32.0.0/24"): {"a", "b", "c", "d", "e"}, pfx("10.43.254.0/24"): {"f"}}
 	err := create("new", "10.32.0.0/24")
 	if !isCode(err, 409) || !strings.Contains(err.Error(), "a, b, c, 2 more") {
-		t.Errorf("creating a network around other containers' addresses: %v", err)
+		t.Errorf("network around other containers' addresses: error %v, want status 409 that lists them", err)
 	}
 	h.stored(&attachment{Key: engineID, Name: "web", Addrs: []netip.Prefix{pfx("10.43.253.1/12"), pfx("10.32.0.1/24")}}) // it is stopped
 	err = create("new", "10.43.253.0/24")
 	if !isCode(err, 409) || !strings.Contains(err.Error(), "web (10.43.253.1)") {
-		t.Errorf("creating a network around a stopped container's address: %v", err)
+		t.Errorf("network around a stopped container's address: error %v, want status 409 that names web", err)
 	}
 	empty := func(p netip.Prefix) bool { return !h.Occupied(p) }
 	if free := networks.Suggest(24, wholeRange, h.o.Subnets.InUse(), empty); free != pfx("10.43.252.0/24") {
-		t.Errorf("%v is recommended", free)
+		t.Errorf("Suggest = %v, want 10.43.252.0/24", free)
 	}
 	h.stored(&attachment{Key: engineID})
 	announced("10.32.8.0/24", "10.32.9.0/24")
@@ -77,7 +77,7 @@ func TestMixedSubnets(t *testing.T) {
 	ls := []Local{{Key: "in", Addrs: []netip.Prefix{pfx("10.32.7.1/12"), pfx("10.32.8.1/12")}}, {Key: "out", Addrs: []netip.Prefix{pfx("10.32.7.9/12"), pfx("10.32.8.2/24"), pfx("10.32.8.3/25")}}}
 	got := Mixed(ls, inUse, func(key string) string { return key })
 	if len(got) != 1 || !strings.HasPrefix(got[0], "in ") || !strings.Contains(got[0], "10.32.8.1 ") {
-		t.Errorf("mixed are %q", got)
+		t.Errorf("Mixed = %q, want only 10.32.8.1 of the container in", got)
 	}
 	s := Subnets{func() []netip.Prefix { return inUse }, func(p netip.Prefix) []string { return map[netip.Prefix][]string{pfx("10.32.9.0/24"): {"web"}}[p] }}
 	for addr, want := range map[string]int{"10.32.7.1/12": 0, "10.32.8.1/12": 1, "10.32.8.1/24": 0, "10.32.9.1/24": 1} {

@@ -53,7 +53,7 @@ func TestInspector(t *testing.T) {
 		}
 		synctest.Wait()
 		if n := len(l.slots); n != maxInspections {
-			t.Errorf("%d inspections ran concurrently", n)
+			t.Errorf("%d inspections ran concurrently, want %d", n, maxInspections)
 		}
 		go func() {
 			for range looks {

@@ -33,7 +33,7 @@ func FuzzParse(f *testing.F) {
 			return
 		}
 		if again := m.append(nil); !bytes.Equal(again, b) {
-			t.Errorf("%x is written as %x", b, again)
+			t.Errorf("%x does not round-trip: encoded as %x", b, again)
 		}
 		_, _ = parseSeen(m.body)
 	})

@@ -21,7 +21,7 @@ func TestRelaySelection(t *testing.T) {
 	ask := func(want ...peer.ID) {
 		t.Helper()
 		if got, unused := w.ask(now, []peer.ID{near, there, far}); unused || !slices.Equal(got, want) {
-			t.Errorf("asks %v, unused %v; want %v", got, unused, want)
+			t.Errorf("probed the relays %v, unused %v; want %v", got, unused, want)
 		}
 	}
 	ask() // the path is not needed yet
@@ -71,7 +71,7 @@ func TestRelaySelection(t *testing.T) {
 	ask(near, far)
 
 	if w.leave(now); !w.late(now.Add(leaveTime/2)) || w.late(now.Add(leaveTime)) {
-		t.Error("what was sent before the way was left is dropped for a moment")
+		t.Error("want late datagrams to be dropped for exactly leaveTime after leaving the relay path")
 	}
 	if w.needsTCP(now) {
 		t.Error("connected over TCP before the relays had timed out")
@@ -118,10 +118,10 @@ func TestEndpointsObservedBySeveralRelays(t *testing.T) {
 		now = now.Add(compareEvery)
 	}
 	if news != askAtOnce {
-		t.Errorf("%d changes reported for %d relays", news, askAtOnce)
+		t.Errorf("%d changes reported for %d relays, want one each", news, askAtOnce)
 	}
 	if _, seen, _ := w.state(); len(seen) != maxPlaces {
-		t.Errorf("%d endpoints were tried", len(seen))
+		t.Errorf("%d endpoints were tried, want %d", len(seen), maxPlaces)
 	}
 	for n := range 100 { // one that reports a different endpoint each time
 		if w.sees(now, peer.ID{99}, at(1000+n)) {
@@ -130,7 +130,7 @@ func TestEndpointsObservedBySeveralRelays(t *testing.T) {
 		now = now.Add(100 * time.Millisecond)
 	}
 	if news != askAtOnce+1 {
-		t.Errorf("%d changes reported for one relay in 10 s", news-askAtOnce)
+		t.Errorf("%d changes reported for one relay in 10 s, want 1", news-askAtOnce)
 	}
 }
 
@@ -150,12 +150,12 @@ func TestRelayInsteadOfTCP(t *testing.T) {
 		now = now.Add(time.Second)
 		w.want(now)
 		if asked, _ := w.ask(now, []peer.ID{there, slow, fast}); !slices.Equal(asked, want) {
-			t.Errorf("asks %v, want %v", asked, want)
+			t.Errorf("probed the relays %v, want %v", asked, want)
 		}
 	}
 	w.sees(now, fast, netip.MustParseAddrPort("192.0.2.1:6783"))
 	if w.heard(now, slow, time.Millisecond) || w.heard(now, fast, 0) || tcp.closed {
-		t.Error("leaves TCP for a relay that may be reached by TCP itself, or that the other host has chosen")
+		t.Error("switched from TCP to a relay that may itself use TCP, or that only the other host has chosen")
 	}
 	if !w.heard(now, fast, time.Millisecond) || !tcp.closed {
 		t.Error("did not switch from TCP to the relay")

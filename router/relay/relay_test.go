@@ -79,14 +79,14 @@ func TestForward(t *testing.T) {
 		return r.Counts()
 	}
 	if passed, dropped := send(true, ada, bob); passed != burst/size || dropped != burst/size {
-		t.Errorf("forwarded %d datagrams of a burst, and dropped %d", passed, dropped)
+		t.Errorf("forwarded %d datagrams of a burst and dropped %d, want %d each", passed, dropped, burst/size)
 	}
 	for _, c := range []struct {
 		forwards bool
 		from, to peer.ID
 	}{{true, eve, bob}, {true, ada, eve}, {false, ada, bob}} {
 		if passed, _ := send(c.forwards, c.from, c.to); passed > 0 {
-			t.Errorf("unexpected forwarding counters: %+v", c)
+			t.Errorf("%+v: datagrams were forwarded, want none", c)
 		}
 	}
 }
@@ -106,7 +106,8 @@ func TestOneSenderCannotExhaustRelay(t *testing.T) {
 		send(ada, bob)
 	}
 	if greedy, other := send(ada, bob), send(bob, ada); !greedy || other {
-		t.Errorf("dropped: %v for the sender beyond the limit, %v for the other", greedy, other)
+		t.Errorf("dropped = %v for the sender beyond the limit and %v for the other, want true and false",
+			greedy, other)
 	}
 }
 
