@@ -29,7 +29,7 @@ func start(t *testing.T, o Options) (s *Server, socket string) {
 	t.Cleanup(func() {
 		cancel()
 		if err := await(t, done); err != nil {
-			t.Errorf("Run: %v", err)
+			t.Errorf("Run returned %v after cancellation, want nil", err)
 		}
 	})
 	select {

@@ -49,7 +49,8 @@ func FuzzRequest(f *testing.F) {
 			h.ServeHTTP(w, req)
 			var e errorBody
 			if w.Code >= 500 || w.Code >= 400 && (json.Unmarshal(w.Body.Bytes(), &e) != nil || e.Error == "") {
-				t.Errorf("%s %q: %d %q", method, url, w.Code, w.Body)
+				t.Errorf("%s %q: status %d, body %q; want no 5xx, and a JSON error with any 4xx",
+					method, url, w.Code, w.Body)
 			}
 		}
 	})

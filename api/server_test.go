@@ -67,28 +67,28 @@ func TestResults(t *testing.T) {
 
 	var text string
 	if err := c.Do(ctx, "GET", "/both?a=x%20y", nil, &text); err != nil || text != "text x y" {
-		t.Errorf("text: %q, %v", text, err)
+		t.Errorf("text result = %q, %v; want \"text x y\"", text, err)
 	}
 	var both struct {
 		A string
 		B []string
 	}
 	if err := c.Do(ctx, "GET", "/both?a=1&b=2&b=3", nil, &both); err != nil || both.A != "1" || strings.Join(both.B, " ") != "2 3" {
-		t.Errorf("JSON: %+v, %v", both, err)
+		t.Errorf("JSON result = %+v, %v; want A=1 and B=[2 3]", both, err)
 	}
 	if err := c.Do(ctx, "GET", "/name/netns:%2Frun%2Fnetns%2Fa/10.32.0.1", nil, &text); err != nil || text != "netns:/run/netns/a 10.32.0.1" {
-		t.Errorf("path: %q, %v", text, err)
+		t.Errorf("path parameters = %q, %v; want them unescaped", text, err)
 	}
 	if err := c.Do(ctx, "GET", "/empty", nil, &text); err != nil || text != "" {
-		t.Errorf("empty text: %q, %v", text, err)
+		t.Errorf("empty text result = %q, %v; want an empty string", text, err)
 	}
 	var got body
 	if err := c.Do(ctx, "POST", "/connect", body{Targets: []string{"a"}, Replace: true}, &got); err != nil || !got.Replace || len(got.Targets) != 1 {
-		t.Errorf("body: %+v, %v", got, err)
+		t.Errorf("echoed body = %+v, %v; want Replace and one target", got, err)
 	}
 	var raw json.RawMessage
 	if err := c.Do(ctx, "POST", "/nothing", nil, &raw); err != nil || len(raw) != 0 {
-		t.Errorf("no content: %q, %v", raw, err)
+		t.Errorf("result of a route without content = %q, %v; want none", raw, err)
 	}
 }
 
@@ -125,7 +125,7 @@ func TestTrailingBodyIsRefused(t *testing.T) {
 	_, socket := start(t, Options{Routes: routes()})
 	got := exchange(t, "unix", socket, "POST /connect HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 4\r\n\r\n{}{}")
 	if !strings.HasPrefix(got, "HTTP/1.1 400 ") || !strings.Contains(got, "unexpected data after") {
-		t.Errorf("got %s", got)
+		t.Errorf("want status 400 and \"unexpected data after\", got %s", got)
 	}
 }
 
@@ -151,7 +151,7 @@ func TestClientDisconnectCancelsRequest(t *testing.T) {
 		cancel()
 		await(t, cancelled)
 		if err := await(t, done); !errors.Is(err, context.Canceled) {
-			t.Errorf("%s: %v", path, err)
+			t.Errorf("canceled request for %s returned %v, want context.Canceled", path, err)
 		}
 	}
 }
@@ -176,10 +176,10 @@ func TestShutdownCancelsRequests(t *testing.T) {
 	await(t, entered)
 	cancel()
 	if e, ok := errors.AsType[*Error](await(t, called)); !ok || e.Status() != http.StatusServiceUnavailable || !strings.Contains(e.Error(), "router is stopping") {
-		t.Errorf("call: %v", e)
+		t.Errorf("request during shutdown = %v, want status 503 and \"router is stopping\"", e)
 	}
 	if err := await(t, ran); err != nil {
-		t.Errorf("Run: %v", err)
+		t.Errorf("Run returned %v after cancellation, want nil", err)
 	}
 	if _, err := os.Lstat(socket); err == nil {
 		t.Error("the socket's file is left")
@@ -262,7 +262,7 @@ func TestNewRejectsInvalidOptions(t *testing.T) {
 		"no port": {Socket: "s", HTTPAddr: "127.0.0.1"},
 	} {
 		if _, err := New(o); err == nil {
-			t.Errorf("%s: accepted", name)
+			t.Errorf("%s: New accepted the invalid options", name)
 		}
 	}
 }
@@ -280,7 +280,7 @@ func TestAddressInUse(t *testing.T) {
 	}
 	err = s.Run(t.Context())
 	if e, ok := errors.AsType[*Error](err); !ok || !strings.Contains(e.Error(), "in use") || !strings.Contains(e.Hint(), "--http-addr") {
-		t.Errorf("Run: %v", err)
+		t.Errorf("Run = %v, want \"in use\" with a hint that names --http-addr", err)
 	}
 	if _, err := os.Lstat(socket); err == nil {
 		t.Error("the socket's file is left")
@@ -310,7 +310,7 @@ func TestProfilesRequireTheSocket(t *testing.T) {
 	_, socket := start(t, Options{})
 	var text string
 	if err := NewClient(socket).Do(t.Context(), "GET", "/debug/pprof/goroutine?debug=1", nil, &text); err != nil || !strings.Contains(text, "goroutine profile") {
-		t.Errorf("%.80q, %v", text, err)
+		t.Errorf("goroutine profile over the socket = %.80q, %v; want a profile", text, err)
 	}
 	_, reads := handlers(nil, newMetrics(nil), nil)
 	w := httptest.NewRecorder()

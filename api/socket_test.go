@@ -16,7 +16,7 @@ func TestSocketMode(t *testing.T) {
 	_, socket := start(t, Options{})
 	info, err := os.Stat(socket)
 	if err != nil || info.Mode() != os.ModeSocket|0o660 {
-		t.Errorf("socket: %v, %v", info.Mode(), err)
+		t.Errorf("socket mode = %v, %v; want a socket with 0660", info.Mode(), err)
 	}
 	if e, err := os.ReadDir(filepath.Dir(socket)); err != nil || len(e) != 1 {
 		t.Errorf("beside the socket: %v, %v", e, err)
@@ -46,7 +46,7 @@ func TestLiveSocketIsRefused(t *testing.T) {
 	}
 	err = s.Run(t.Context())
 	if e, ok := errors.AsType[*Error](err); !ok || !strings.Contains(e.Error(), "already running") || e.Hint() == "" {
-		t.Errorf("Run: %v", err)
+		t.Errorf("Run on a live socket = %v, want \"already running\" with a hint", err)
 	}
 	var text string
 	if err := NewClient(socket).Do(t.Context(), "GET", "/both", nil, &text); err != nil {
@@ -82,7 +82,7 @@ func TestClientWithoutRouter(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "weft.sock")
 	err := NewClient(socket).Do(t.Context(), "GET", "/report", nil, nil)
 	if e, ok := errors.AsType[*Error](err); !errors.Is(err, ErrNotRunning) || !ok || !strings.Contains(e.Hint(), "weft launch") {
-		t.Errorf("no socket: %v", err)
+		t.Errorf("request without a socket = %v, want ErrNotRunning with the hint weft launch", err)
 	}
 	l, lerr := net.ListenUnix("unix", &net.UnixAddr{Name: socket, Net: "unix"})
 	if lerr != nil {
@@ -91,7 +91,7 @@ func TestClientWithoutRouter(t *testing.T) {
 	l.SetUnlinkOnClose(false)
 	l.Close()
 	if err := NewClient(socket).Do(t.Context(), "GET", "/report", nil, nil); !errors.Is(err, ErrNotRunning) {
-		t.Errorf("stale socket: %v", err)
+		t.Errorf("request to a stale socket = %v, want ErrNotRunning", err)
 	}
 }
 
@@ -110,7 +110,7 @@ func TestClientOfDyingRouter(t *testing.T) {
 	}()
 	err = NewClient(l.Addr().String()).Do(t.Context(), "GET", "/report", nil, nil)
 	if e, ok := errors.AsType[*Error](err); !ok || !strings.Contains(e.Error(), "closed the connection") {
-		t.Errorf("got %v", err)
+		t.Errorf("request to a dying router = %v, want \"closed the connection\"", err)
 	}
 }
 
@@ -153,7 +153,7 @@ func TestProcessWait(t *testing.T) {
 func TestOpenProcessWhoseIDAThreadHasReused(t *testing.T) {
 	threads, err := os.ReadDir("/proc/self/task")
 	if err != nil || len(threads) < 2 {
-		t.Fatalf("threads: %v, %v", threads, err)
+		t.Fatalf("this process has the threads %v, %v; want at least 2", threads, err)
 	}
 	for _, thread := range threads {
 		id, _ := strconv.Atoi(thread.Name())

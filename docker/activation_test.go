@@ -59,7 +59,7 @@ func TestClientDoesNotConnectToAStoppedDocker(t *testing.T) {
 	c.activation.pidFile = filepath.Join(t.TempDir(), "docker.pid")
 	c.activation.units = func() string { return units.Load().(string) }
 	if _, err := c.List(t.Context()); !errors.Is(err, ErrUnavailable) || !errors.Is(err, errStopped) {
-		t.Errorf("List: %v", err)
+		t.Errorf("List = %v, want ErrUnavailable and errStopped", err)
 	}
 	w := watch(t, c)
 	w.next(Event{Kind: Lost})

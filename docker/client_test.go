@@ -42,19 +42,19 @@ func TestInspect(t *testing.T) {
 	for _, name := range []string{"nobody", "abcd", "", " ", "a b", "../info", "web/../db", "web?x=1", "-web", "\x00"} {
 		_, err := c.Inspect(t.Context(), name)
 		if !errors.Is(err, ErrNotFound) || errors.Is(err, ErrAmbiguous) || errors.Is(err, ErrUnavailable) {
-			t.Errorf("%q: %v", name, err)
+			t.Errorf("Inspect(%q) = %v, want only ErrNotFound", name, err)
 		}
 	}
 	for _, version := range []string{"1.41", "1.47"} { // 500 in the older, 400 in the newer
 		e.set(func() { e.max = version })
 		c := newClient(t, e.socket)
 		if _, err := c.Inspect(t.Context(), "ab"); !errors.Is(err, ErrNotFound) || !errors.Is(err, ErrAmbiguous) {
-			t.Errorf("ambiguous in %s: %v", version, err)
+			t.Errorf("Inspect of an ambiguous prefix with API %s = %v, want ErrNotFound and ErrAmbiguous", version, err)
 		}
 	}
 	e.die(web)
 	if got, err := c.Inspect(t.Context(), "web"); err != nil || got.Running || got.PID != 0 {
-		t.Errorf("stopped: %+v, %v", got, err)
+		t.Errorf("Inspect of a stopped container = %+v, %v; want it not running and without a PID", got, err)
 	}
 }
 
@@ -66,7 +66,8 @@ func TestHealthAndPorts(t *testing.T) {
 	for health, unhealthy := range map[string]bool{"": false, "starting": false, "healthy": false, "unhealthy": true} {
 		e.set(func() { web.Health = health })
 		if got, err := c.Inspect(t.Context(), "web"); err != nil || got.Unhealthy != unhealthy || !slices.Equal(got.Exposed, want) {
-			t.Errorf("health %q: %+v, %v", health, got, err)
+			t.Errorf("health %q: Inspect = %+v, %v; want Unhealthy = %v and the ports %v",
+				health, got, err, unhealthy, want)
 		}
 	}
 }
@@ -84,7 +85,8 @@ func TestSplitHostname(t *testing.T) {
 	} {
 		host, domain := splitHostname(tc.hostname, tc.domainname)
 		if host != tc.host || domain != tc.domain {
-			t.Errorf("%q, %q: %q, %q", tc.hostname, tc.domainname, host, domain)
+			t.Errorf("splitHostname(%q, %q) = %q, %q; want %q, %q",
+				tc.hostname, tc.domainname, host, domain, tc.host, tc.domain)
 		}
 	}
 }
@@ -112,11 +114,11 @@ func TestTarget(t *testing.T) {
 	}
 	for _, name := range []string{"orphan", "nobody"} {
 		if _, err := c.Target(t.Context(), name); !errors.Is(err, ErrNotFound) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("Target(%s) = %v, want ErrNotFound", name, err)
 		}
 	}
 	if _, err := c.Target(t.Context(), "loop"); err == nil || errors.Is(err, ErrNotFound) {
-		t.Errorf("loop: %v", err)
+		t.Errorf("Target of a namespace loop = %v, want an error other than ErrNotFound", err)
 	}
 }
 
@@ -124,7 +126,7 @@ func TestList(t *testing.T) {
 	e := newFakeEngine(t)
 	c := newClient(t, e.socket)
 	if got, err := c.List(t.Context()); err != nil || len(got) != 0 {
-		t.Errorf("%v, %v", got, err)
+		t.Errorf("List without containers = %v, %v; want none", got, err)
 	}
 	e.run(fakeContainer{Name: "web"})
 	e.die(e.run(fakeContainer{Name: "stopped"}))
@@ -132,7 +134,7 @@ func TestList(t *testing.T) {
 	e.set(func() { again.Running, again.Restarting, again.PID = false, true, 0 })
 	got, err := c.List(t.Context())
 	if err != nil || len(got) != 1 || got[0].Name != "web" || got[0].PID == 0 {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("List = %+v, %v; want only the running web, with its PID", got, err)
 	}
 }
 
@@ -144,7 +146,7 @@ func TestNames(t *testing.T) {
 	gone := strings.Repeat("f", 64)
 	got, err := c.Names(t.Context(), db.ID, gone)
 	if diff := cmp.Diff(map[string]string{db.ID: "db"}, got); err != nil || diff != "" {
-		t.Errorf("%v, and not %s: %s", err, web.ID, diff)
+		t.Errorf("Names returned the error %v, want only db and not %s (-want +got):\n%s", err, web.ID, diff)
 	}
 }
 
@@ -165,7 +167,7 @@ func TestListSkipsRemovedContainers(t *testing.T) {
 		}
 	})
 	if got, err := c.List(t.Context()); err != nil || len(got) != 1 || got[0].ID != web.ID {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("List = %+v, %v; want only web", got, err)
 	}
 }
 
@@ -173,14 +175,14 @@ func TestBridgeAddr(t *testing.T) {
 	e := newFakeEngine(t)
 	c := newClient(t, e.socket)
 	if got, err := c.BridgeAddr(t.Context()); err != nil || got != netip.MustParseAddr("172.17.0.1") {
-		t.Errorf("%v, %v", got, err)
+		t.Errorf("BridgeAddr = %v, %v; want 172.17.0.1", got, err)
 	}
 	e.set(func() { // Docker reports no gateway, so the interface's address is used
 		e.bridge["Options"] = map[string]string{"com.docker.network.bridge.name": "lo"}
 		e.bridge["IPAM"] = map[string]any{"Config": []any{map[string]any{"Subnet": "fd00:9::/64"}, map[string]any{"Subnet": "127.0.0.0/8"}}}
 	})
 	if got, err := c.BridgeAddr(t.Context()); err != nil || !got.IsLoopback() {
-		t.Errorf("without a gateway: %v, %v", got, err)
+		t.Errorf("BridgeAddr without a gateway = %v, %v; want the interface's loopback address", got, err)
 	}
 	e.set(func() { e.bridge["Options"] = nil })
 	if got, err := c.BridgeAddr(t.Context()); err != nil || got.IsValid() {
@@ -188,7 +190,7 @@ func TestBridgeAddr(t *testing.T) {
 	}
 	e.set(func() { e.bridge = nil })
 	if got, err := c.BridgeAddr(t.Context()); err != nil || got.IsValid() {
-		t.Errorf("without a bridge: %v, %v", got, err)
+		t.Errorf("BridgeAddr without a bridge = %v, %v; want the zero address", got, err)
 	}
 }
 
@@ -214,7 +216,7 @@ func TestDockerDown(t *testing.T) {
 		broken[name]()
 		for call, f := range calls {
 			if err := f(); !errors.Is(err, ErrUnavailable) && (name != "half a body" || call != "ping") {
-				t.Errorf("engine %s, %s: %v", name, call, err)
+				t.Errorf("Docker %s: %s = %v, want ErrUnavailable", name, call, err)
 			}
 		}
 	}
@@ -276,19 +278,19 @@ func TestAPIVersionNegotiation(t *testing.T) {
 func TestNew(t *testing.T) {
 	for _, host := range []string{"docker.sock", "/var/run/docker.sock", "ssh://somewhere", "unix://", "unix://" + strings.Repeat("/long", 50)} {
 		if _, err := New(Options{Host: host}); err == nil || !strings.Contains(err.Error(), host) {
-			t.Errorf("%s: %v", host, err)
+			t.Errorf("New with the host %s = %v, want an error that names it", host, err)
 		}
 	}
 	t.Setenv("DOCKER_HOST", "unix:///run/elsewhere.sock")
 	if c, err := New(Options{}); err != nil || c.host != "unix:///run/elsewhere.sock" {
-		t.Error(c, err)
+		t.Errorf("New = %v, %v; want the host from DOCKER_HOST", c, err)
 	}
 	if c, err := New(Options{Host: "tcp://127.0.0.1:2375"}); err != nil || c.host != "tcp://127.0.0.1:2375" {
-		t.Error(c, err)
+		t.Errorf("New = %v, %v; want the host from the options", c, err)
 	}
 	t.Setenv("DOCKER_HOST", "")
 	if c, err := New(Options{}); err != nil || c.host != "unix:///var/run/docker.sock" {
-		t.Error(c, err)
+		t.Errorf("New = %v, %v; want the default socket", c, err)
 	}
 	c := newClient(t, filepath.Join(t.TempDir(), "none.sock"))
 	if _, err := c.Ping(t.Context()); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "none.sock") {

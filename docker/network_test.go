@@ -49,7 +49,7 @@ func TestCreateNetworkConcurrently(t *testing.T) {
 			}
 		})
 		if made, err := c.MakeNetwork(t.Context(), "weft", "weft", netip.MustParsePrefix("10.32.0.0/12")); err != nil || made != (code == http.StatusCreated) {
-			t.Errorf("%d: %v, %v", code, made, err)
+			t.Errorf("Docker returns %d: MakeNetwork = %v, %v; want no error, and true only for 201", code, made, err)
 		}
 	}
 }

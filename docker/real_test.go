@@ -77,7 +77,7 @@ func TestRealDocker(t *testing.T) {
 	t.Run("target", func(t *testing.T) { realTarget(t, c) })
 	t.Run("list", func(t *testing.T) {
 		if got, err := c.List(t.Context()); err != nil || len(got) != 5 {
-			t.Errorf("%+v, %v", got, err)
+			t.Errorf("List = %+v, %v; want 5 containers", got, err)
 		}
 	})
 	t.Run("bridge", func(t *testing.T) { realBridge(t, e, c) })
@@ -114,23 +114,23 @@ func realInspect(t *testing.T, c *Client, id string) {
 		t.Fatal(err)
 	}
 	if got.ID != id || got.Name != "web" || got.Hostname != "a" || got.Domainname != "weft.local" || !got.Running || got.Labels["role"] != "web" || got.HostNetwork() {
-		t.Errorf("%+v", got)
+		t.Errorf("Inspect = %+v, want the running web with its hostname, domain and label", got)
 	}
 	mine, _ := os.Readlink("/proc/self/ns/net")
 	if its, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/net", got.PID)); err != nil || its == mine {
 		t.Errorf("network namespace of process %d: %s, %v", got.PID, its, err)
 	}
 	if hosts, err := os.ReadFile(got.HostsPath); err != nil || !bytes.Contains(hosts, []byte("a.weft.local")) {
-		t.Errorf("%s: %s, %v", got.HostsPath, hosts, err)
+		t.Errorf("%s = %s, %v; want it to contain a.weft.local", got.HostsPath, hosts, err)
 	}
 	if again, err := c.Inspect(t.Context(), id[:12]); err != nil || again.ID != id {
-		t.Errorf("by ID: %+v, %v", again, err)
+		t.Errorf("Inspect by short ID = %+v, %v; want %s", again, err, id)
 	}
 	if _, err := c.Inspect(t.Context(), "nobody"); !errors.Is(err, ErrNotFound) {
 		t.Error(err)
 	}
 	if version, err := c.Ping(t.Context()); err != nil || !strings.HasPrefix(version, "1.") {
-		t.Errorf("version %s, %v", version, err)
+		t.Errorf("Ping = %s, %v; want an API version 1.x", version, err)
 	}
 }
 
@@ -138,7 +138,7 @@ func realTarget(t *testing.T, c *Client) {
 	for name, want := range map[string]string{"web": "web", "shared": "web", "chain": "web", "none": "none", "onhost": "onhost"} {
 		got, err := c.Target(t.Context(), name)
 		if err != nil || got.Name != want || got.HostNetwork() != (want == "onhost") || !got.Running {
-			t.Errorf("%s: %+v, %v", name, got, err)
+			t.Errorf("Target(%s) = %+v, %v; want the running %s", name, got, err, want)
 		}
 	}
 }

@@ -64,12 +64,12 @@ func TestStopSignalled(t *testing.T) {
 	for signal, stops := range signals {
 		got, err := c.Inspect(t.Context(), "got"+signal)
 		if err != nil || got.Lifecycle.StopSignalled.Equal(sent) != stops {
-			t.Errorf("after signal %s: %+v, %v", signal, got.Lifecycle, err)
+			t.Errorf("after signal %s: lifecycle %+v, %v; want stop signalled = %v", signal, got.Lifecycle, err, stops)
 		}
 		for _, l := range []Lifecycle{{StopSignal: 3}, {StopSignal: 3, StartedAt: time.Now()}} {
 			want := l.StartedAt.IsZero() && (signal == "3" || signal == "9")
 			if c.signals.apply(got.ID, &l); l.StopSignalled.IsZero() == want {
-				t.Errorf("after signal %s: %+v", signal, l)
+				t.Errorf("after signal %s: lifecycle %+v, want stop signalled = %v", signal, l, want)
 			}
 		}
 	}
@@ -89,7 +89,7 @@ func TestLifecycleNeedsNoRequest(t *testing.T) {
 	sent := time.Now().Add(time.Second)
 	c.signals.record(events.Message{Action: events.ActionKill, Actor: actor, TimeNano: sent.UnixNano()})
 	if l, ok := c.Lifecycle(actor.ID); !ok || !l.StopSignalled.Equal(sent) || l.StopTimeout != defaultStopTimeout {
-		t.Errorf("after SIGTERM: %+v, %t", l, ok)
+		t.Errorf("Lifecycle after SIGTERM = %+v, %t; want the signal's time and the default stop timeout", l, ok)
 	}
 	c.signals.record(events.Message{Action: events.ActionDestroy, Actor: actor})
 	if _, ok := c.Lifecycle(actor.ID); ok {

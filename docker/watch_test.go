@@ -23,7 +23,7 @@ func watch(t *testing.T, c *Client) *watcher {
 	t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {
-			t.Error("Watch:", err)
+			t.Errorf("Watch returned %v after cancellation, want nil", err)
 		}
 	})
 	return w
@@ -90,7 +90,7 @@ func TestWatchReconnects(t *testing.T) {
 	e.start(t)
 	w.next(Event{Kind: Connected})
 	if got, err := c.List(t.Context()); err != nil || len(got) != 1 || got[0].ID != db.ID {
-		t.Errorf("%+v, %v", got, err)
+		t.Errorf("List after reconnecting = %+v, %v; want only db", got, err)
 	}
 	e.remove(web)
 	w.next(Event{Removed, web.ID})
@@ -107,7 +107,7 @@ func TestWatchMissesNothing(t *testing.T) {
 	w.next(Event{Kind: Connected})
 	listed, err := c.List(t.Context())
 	if err != nil || len(listed) != 0 {
-		t.Error(listed, err)
+		t.Errorf("List = %v, %v; want no containers", listed, err)
 	}
 	web := e.run(fakeContainer{Name: "web"}) // after the listing, before the subscription
 	close(goOn)
@@ -143,6 +143,6 @@ func TestWatchStopsWhileDockerIsDown(t *testing.T) {
 		t.Error(err)
 	}
 	if !slices.Equal(got, []Event{{Kind: Lost}}) {
-		t.Error(got)
+		t.Errorf("events = %v, want only Lost", got)
 	}
 }

@@ -141,7 +141,7 @@ func TestGrantSources(t *testing.T) {
 	} {
 		g := Grant{FirstSource: netip.MustParseAddr(c[0]), LastSource: netip.MustParseAddr(c[1])}
 		if got := slices.Collect(g.sources); !slices.Equal(got, parsePrefixes(c[2:]...)) {
-			t.Errorf("%s to %s: %v", c[0], c[1], got)
+			t.Errorf("sources from %s to %s = %v, want %v", c[0], c[1], got, c[2:])
 		}
 	}
 }
@@ -175,7 +175,7 @@ func TestRemovingGrantStopsOpenConnection(t *testing.T) {
 		t.Errorf("without its grant, the connection still read %d bytes (%v)", n, err)
 	}
 	if denials, _ := h.denied(); len(denials) != 1 || denials[0].Port != 80 {
-		t.Errorf("denials: %+v", denials)
+		t.Errorf("denials = %+v, want one for port 80", denials)
 	}
 }
 
@@ -186,7 +186,7 @@ func TestDenied(t *testing.T) {
 	server, client := h.container("server", guardedAddr+"/12"), h.container("client", "10.32.0.1/12")
 	server.echo(9)
 	if denials, full := h.denied(); denials != nil || full {
-		t.Errorf("without rules: %v, %t", denials, full)
+		t.Errorf("denials without rules = %v, full %t; want none", denials, full)
 	}
 	h.guard(grant("10.32.0.1/32", unix.IPPROTO_UDP, 9, 9))
 	heard := server.listen("0.0.0.0:60000")

@@ -98,7 +98,7 @@ func TestInterfaceOptions(t *testing.T) {
 	}
 	for _, bad := range []string{"", "net.ipv4.ip_forward=1", "net.ipv4.conf.all.forwarding=1", "net.ipv4.conf.IFNAME.../all/forwarding=1", "net.ipv4.conf.IFNAME.none=1"} {
 		if CheckSysctl(bad) == nil {
-			t.Errorf("%q is accepted", bad)
+			t.Errorf("CheckSysctl accepted %q", bad)
 		}
 	}
 }

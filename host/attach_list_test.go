@@ -18,7 +18,7 @@ func TestAttached(t *testing.T) {
 		h.in(func() {
 			found, err := h.h.Attached()
 			if err != nil {
-				t.Errorf("%s: %v", what, err)
+				t.Errorf("%s: Attached failed: %v", what, err)
 			}
 			var lines []string
 			for k, as := range found {

@@ -62,7 +62,7 @@ func TestSeveralAddresses(t *testing.T) {
 	a.reaches("10.32.1.2:9")
 	for _, src := range []string{"10.32.1.2", "10.32.1.3"} {
 		if err := b.ask(src, "10.32.1.1:9", patience); err != nil {
-			t.Errorf("from %s: %v", src, err)
+			t.Errorf("no reply to a request from %s: %v", src, err)
 		}
 	}
 	// When the subnet's first address is removed, the second one stays and becomes the primary address.
@@ -70,7 +70,7 @@ func TestSeveralAddresses(t *testing.T) {
 	b.lacksRoute("10.32.2.0/24")
 	b.hasRoute("10.32.1.0/24 via 169.254.53.1 dev ethwe proto 87 src 10.32.1.3 onlink")
 	if got := b.run("ip", "-o", "-4", "addr", "show", "ethwe"); strings.Contains(got, "10.32.1.2/") || !strings.Contains(got, "10.32.1.3/24") {
-		t.Errorf("addresses: %s", got)
+		t.Errorf("addresses after the detach = %s, want 10.32.1.3/24 and not 10.32.1.2", got)
 	}
 	b.reaches("10.32.1.1:9")
 	a.misses("10.32.1.2:9")
@@ -165,14 +165,14 @@ func TestCustomMAC(t *testing.T) {
 	p.MAC = "02:42:ac:11:00:02"
 	h.in(func() {
 		if mac, err := h.h.Attach(p); err != nil || mac != p.MAC {
-			t.Errorf("it has %s, %v", mac, err)
+			t.Errorf("Attach = %s, %v; want the MAC %s", mac, err, p.MAC)
 		}
 	})
 	h.c.Local = append(h.c.Local, Local{Veth: VethName(p.Key), Addrs: p.Addrs, MAC: p.MAC})
 	h.set()
 	client.reaches("10.32.0.2:9")
 	if got := server.run("ip", "-o", "link", "show", "ethwe"); !strings.Contains(got, p.MAC) {
-		t.Errorf("ethwe is %s", got)
+		t.Errorf("ethwe = %s, want the MAC %s", got, p.MAC)
 	}
 }
 
@@ -210,7 +210,7 @@ func TestReusedAddressIsReachableImmediately(t *testing.T) {
 		}
 		client.wantHostUnreachable("10.32.0.2:80")
 		if got := h.run("ip", "neigh", "show", "10.32.0.2"); got != "" {
-			t.Errorf("still known: %s", got)
+			t.Errorf("neighbour entry of the released address = %s, want none", got)
 		}
 	}
 }
@@ -247,10 +247,10 @@ func TestAttachRejectsInvalidRequests(t *testing.T) {
 func TestInterfaceNamesAndNamespaceIDs(t *testing.T) {
 	a, b := VethName("a"), VethName("b")
 	if a == b || len(a) != 13 || !isVethName(a) || a != VethName("a") {
-		t.Errorf("names %s and %s", a, b)
+		t.Errorf("veth names = %s and %s, want distinct, stable and valid names of 13 bytes", a, b)
 	}
 	if got := containerMAC("vwe0123456789").String(); got != "0a:01:23:45:67:89" {
-		t.Errorf("MAC %s", got)
+		t.Errorf("containerMAC = %s, want 0a:01:23:45:67:89", got)
 	}
 	for _, no := range []string{"vwe", "vwe012345678", "vwe01234567zz", "veth0123456789", "vwe01234567890"} {
 		if isVethName(no) {
@@ -259,7 +259,7 @@ func TestInterfaceNamesAndNamespaceIDs(t *testing.T) {
 	}
 	id, err := NetNSID("/proc/self/ns/net")
 	if again, _ := NetNSID(fmt.Sprintf("/proc/%d/ns/net", os.Getpid())); err != nil || id != again || id == "" {
-		t.Errorf("NetNSID: %q, %q, %v", id, again, err)
+		t.Errorf("NetNSID = %q and %q, %v; want the same ID by both paths", id, again, err)
 	}
 	if _, err := NetNSID("/nowhere"); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("NetNSID of nothing: %v", err)

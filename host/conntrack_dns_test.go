@@ -126,7 +126,7 @@ func TestDNSQueriesBypassConntrack(t *testing.T) {
 		for range 3 {
 			for from, to := range map[*space]string{a: "169.254.53.1:53", b: docker.String()} {
 				if err := errors.Join(from.ask("", to, patience), from.askTCP(to)); err != nil {
-					t.Errorf("%s: %s: %v", c.what, to, err)
+					t.Errorf("%s: no reply from %s: %v", c.what, to, err)
 				}
 			}
 		}

@@ -111,7 +111,7 @@ func TestOnlyTrackedAddressesUseConntrack(t *testing.T) {
 	h.c.Tracked = addresses("10.32.0.2")
 	h.in(func() {
 		if done, err := h.h.setLocal(h.c); !done || err != nil {
-			t.Errorf("incremental update: %t, %v", done, err)
+			t.Errorf("setLocal = %t, %v; want an incremental update", done, err)
 		}
 	})
 	a.reaches("10.32.0.2:7")

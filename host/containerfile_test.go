@@ -27,7 +27,7 @@ func TestReadInRoot(t *testing.T) {
 	}
 	for _, name := range []string{"/file", "/absolute", "/relative"} {
 		if got, err := readInRoot(root, name, 10); string(got) != "inside" || err != nil {
-			t.Errorf("%s: %q, %v", name, got, err)
+			t.Errorf("readInRoot(%s) = %q, %v; want inside", name, got, err)
 		}
 	}
 	for name, want := range map[string]error{"/host": fs.ErrNotExist, "/fifo": errNotRegular, "/": errNotRegular} {

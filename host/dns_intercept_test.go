@@ -192,15 +192,15 @@ func TestInterceptDNS(t *testing.T) {
 		c.answeredBy("weft", kept)
 		for _, network := range []string{"udp", "tcp"} {
 			if got := heard(i.Dial(t.Context(), network)); got != "engine" {
-				t.Errorf("%s: we hear %q", network, got)
+				t.Errorf("Dial over %s was answered by %q, want engine", network, got)
 			}
 		}
 		if err := end(i); err != nil {
-			t.Errorf("%s: %v", how, err)
+			t.Errorf("ending the interception by %s failed: %v", how, err)
 		}
 		c.answeredBy("engine", kept)
 		if after := c.run("nft", "list", "ruleset"); after != before {
-			t.Errorf("%s: left behind:\n%s", how, after)
+			t.Errorf("%s: the ruleset was not restored:\n%s", how, after)
 		}
 	}
 	if err := RemoveInterception(c.path()); err != nil {
@@ -281,7 +281,7 @@ func TestInterceptWithoutZones(t *testing.T) {
 	err := i.lease.installLocked()
 	i.lease.mu.Unlock()
 	if rules := c.run("nft", "list", "ruleset"); err != nil || strings.Contains(rules, "zone") {
-		t.Fatalf("%v\n%s", err, rules)
+		t.Fatalf("installLocked = %v, want nil and no zone in the rules:\n%s", err, rules)
 	}
 	for _, network := range []string{"udp", "tcp"} {
 		if got := c.who(network); got != "weft" {
@@ -365,7 +365,7 @@ func TestInterceptDoesNotLeakNamespace(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := heard(i.Dial(t.Context(), "udp")); got != "engine" {
-		t.Errorf("we hear %q", got)
+		t.Errorf("Dial was answered by %q, want engine", got)
 	}
 	if err := i.Close(); err != nil {
 		t.Error(err)

@@ -55,7 +55,7 @@ func TestExposedHost(t *testing.T) {
 	h.reaches("10.32.0.1:9")
 	a.reaches("10.32.0.9:9")
 	if err := h.icmp("0.0.0.0", "10.32.0.1", patience); err != nil {
-		t.Errorf("ping: %v", err)
+		t.Errorf("ping from the exposed host failed: %v", err)
 	}
 	h.reaches("10.32.0.9:9")              // itself, at the address that others use
 	b := h.container("b", "10.32.0.2/12") // attached after the host was exposed
@@ -165,7 +165,7 @@ func TestNamespaceConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	if from := c.LocalAddr().(*net.TCPAddr).IP.String(); from != "10.32.0.9" {
-		t.Errorf("comes from %s", from)
+		t.Errorf("the connection's source is %s, want 10.32.0.9", from)
 	}
 	c.Close()
 	l, err := n.Listen(context.Background(), "81")

@@ -54,7 +54,7 @@ func TestFastPathLifecycle(t *testing.T) {
 			}
 		}
 		if s := h.h.FastPath(); s != (FastPathStatus{Active: true}) {
-			t.Fatalf("status %+v", s)
+			t.Fatalf("FastPath() = %+v, want it active", s)
 		}
 	}
 	start()
@@ -255,7 +255,7 @@ func TestFastPathCannotLoad(t *testing.T) {
 		h.h.LoadFastPath(FastPathOn)
 	})
 	if s := h.h.FastPath(); s.Active || !strings.HasSuffix(s.Reason, ": operation not permitted") {
-		t.Errorf("status %+v", s)
+		t.Errorf("FastPath() = %+v, want it inactive with \"operation not permitted\"", s)
 	}
 	h.set()
 	h.container("a", "10.32.0.1/12").echo(7)

@@ -25,7 +25,7 @@ func TestForwardPolicyDrop(t *testing.T) {
 		t.Helper()
 		out := h.run("iptables", "-S", "FORWARD")
 		if got := strings.Split(strings.TrimSpace(out), "\n")[1:]; strings.Join(got, "\n") != strings.Join(want, "\n") {
-			t.Errorf("FORWARD:\n%s", out)
+			t.Errorf("the FORWARD chain is\n%s\nwant\n%s", out, strings.Join(want, "\n"))
 		}
 		out = h.run("iptables", "-S")
 		for _, rule := range []string{
@@ -143,7 +143,7 @@ END`)
 	err := h.trySet()
 	if blocked, ok := errors.AsType[*hintError](err); !ok || !strings.Contains(err.Error(), "firewalld") ||
 		!strings.Contains(blocked.Hint(), "firewall-cmd --permanent --zone=trusted --add-interface=weft ") {
-		t.Fatalf("got %v", err)
+		t.Fatalf("Set = %v, want an error that names firewalld, with a firewall-cmd hint", err)
 	}
 	// This is what firewalld does when the hint is followed.
 	h.sh(`nft 'add chain inet firewalld filter_FWD_trusted; add rule inet firewalld filter_FWD_trusted accept;

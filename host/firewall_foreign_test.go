@@ -28,12 +28,12 @@ func TestFirewallsThatBlockUDPAreReported(t *testing.T) {
 				return out
 			}
 			if got := closing(); len(got) > 0 {
-				t.Fatalf("without a firewall: %v", got)
+				t.Fatalf("ClosingUDP without a firewall = %v, want none", got)
 			}
 			h.sh(test.setup)
 			got := closing()
 			if len(got) != 1 || got[0].What != test.what {
-				t.Fatalf("found %v", got)
+				t.Fatalf("ClosingUDP = %v, want only %v", got, test.what)
 			}
 			h.sh(got[0].Open)
 			if again := closing(); len(again) > 0 {

@@ -15,7 +15,7 @@ func oldKernel[M any]([]M) ([]M, error) { return nil, unix.EINVAL }
 func TestOldKernel(t *testing.T) {
 	var old *hintError
 	if err := checkKernel(nftables.WithTestDial(oldKernel)); !errors.As(err, &old) || !strings.Contains(old.Hint(), "Linux 5.6") {
-		t.Errorf("%v", err)
+		t.Errorf("checkKernel = %v, want an error whose hint names Linux 5.6", err)
 	}
 	h := newTestHost(t)
 	h.in(func() {
@@ -24,6 +24,6 @@ func TestOldKernel(t *testing.T) {
 		}
 	})
 	if left := h.sh("nft list tables"); left != "" {
-		t.Errorf("left behind: %s", left)
+		t.Errorf("the kernel check left tables behind: %s", left)
 	}
 }

@@ -164,7 +164,7 @@ func TestOwnedTablesCanBeRemoved(t *testing.T) {
 			}
 		})
 		if left := l.run("nft", "list", "tables"); left != "" {
-			t.Errorf("offline: %t, left:\n%s", offline, left)
+			t.Errorf("offline %t: tables remain after Remove:\n%s", offline, left)
 		}
 	}
 }
@@ -190,7 +190,7 @@ func TestOwnedTableChangesKind(t *testing.T) {
 	})
 	if got := h.sh("nft flush ruleset; nft list ruleset"); !strings.Contains(got, "10.0.0.0/8") ||
 		strings.Contains(got, "-next") {
-		t.Errorf("ruleset:\n%s", got)
+		t.Errorf("want the new set and no temporary table in the ruleset after a flush:\n%s", got)
 	}
 }
 

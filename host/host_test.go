@@ -25,14 +25,14 @@ func TestContainersInOneSubnetCommunicate(t *testing.T) {
 	a.echo(9)
 	b.echo(9)
 	if err := a.icmp("10.32.0.1", "10.32.0.2", patience); err != nil {
-		t.Errorf("ping: %v", err)
+		t.Errorf("ping between the containers failed: %v", err)
 	}
 	a.reaches("10.32.0.2:9")
 	b.reaches("10.32.0.1:9")
 	// Bulk traffic travels in segments of 64 KiB, with offloaded checksums.
 	b.sink(80)
 	if err := a.sendBytes("10.32.0.2:80", 8<<20); err != nil {
-		t.Errorf("TCP: %v", err)
+		t.Errorf("bulk TCP transfer failed: %v", err)
 	}
 	for _, want := range []string{"10.32.0.0/12 via 169.254.53.1 dev ethwe proto 87 src 10.32.0.1 onlink", "169.254.53.1 dev ethwe proto 87 scope link",
 		"224.0.0.0/4 dev ethwe"} {
@@ -266,7 +266,7 @@ func TestLANAndMeshAreIsolated(t *testing.T) {
 		return open
 	}
 	if open := inbound(moment); len(open) > 0 {
-		t.Errorf("passes: %v", open)
+		t.Errorf("these paths are open, want none: %v", open)
 	}
 	heard := h.listen("0.0.0.0:99")
 	n.send("10.32.0.77", "192.0.2.1:99")
@@ -456,7 +456,7 @@ func TestAddWireGuard(t *testing.T) {
 	h.in(func() {
 		err := h.h.AddWireGuard("weftwg")
 		if err != nil && !errors.Is(err, errors.ErrUnsupported) {
-			t.Errorf("AddWireGuard: %v", err)
+			t.Errorf("AddWireGuard = %v, want nil or ErrUnsupported", err)
 		}
 		for range 2 {
 			if err := h.h.DeleteLink("weftwg"); err != nil {

@@ -251,7 +251,7 @@ func TestDualStackReportsOtherFirewalls(t *testing.T) {
 		h.sh(setup)
 		blocked, ok := errors.AsType[*hintError](h.trySet())
 		if !ok {
-			t.Fatalf("not reported: %s", setup)
+			t.Fatalf("Set reported no blocking firewall after: %s", setup)
 		}
 		a.misses(twinOf("10.32.0.2:9"))
 		h.sh(blocked.Hint())

@@ -306,7 +306,7 @@ func (s *space) reaches(to string) {
 func (s *space) misses(to string) {
 	s.t.Helper()
 	if err := s.ask("", to, moment); err == nil {
-		s.t.Errorf("%s answers", to)
+		s.t.Errorf("%s is reachable, want no reply", to)
 	}
 }
 

@@ -18,7 +18,7 @@ func TestMainThreadStaysInHostNamespace(t *testing.T) {
 		cmd := exec.Command("/proc/self/exe", "-test.run=^"+t.Name()+"$", "-test.v")
 		cmd.Env = append(os.Environ(), key+"="+newSpace(t).path(), "GOMAXPROCS=1")
 		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Errorf("%v\n%s", err, out)
+			t.Errorf("the test failed in a child process: %v\n%s", err, out)
 		}
 		return
 	}

@@ -80,7 +80,7 @@ func TestPolicyPaths(t *testing.T) {
 	l.one.c.Policy = nil
 	l.one.set()
 	if tables := l.one.run("nft", "list", "tables"); strings.Contains(tables, "weft-policy") {
-		t.Errorf("without a policy: %s", tables)
+		t.Errorf("the table weft-policy remains without a policy: %s", tables)
 	}
 }
 
@@ -178,7 +178,8 @@ func TestPolicyPackets(t *testing.T) {
 				t.Fatal(err)
 			}
 			if arrived := h.arrives(sockets[o.to][o.proto], packet, before); arrived == denied {
-				t.Fatalf("seed %d: %+v arrived: %t\n%s", seed, o, arrived, h.run("nft", "list table inet weft-policy"))
+				t.Fatalf("seed %d: packet %+v arrived = %t, but Denies predicts the opposite:\n%s",
+					seed, o, arrived, h.run("nft", "list table inet weft-policy"))
 			}
 		}
 	}

@@ -367,7 +367,7 @@ func TestNodeReportsOtherFirewalls(t *testing.T) {
 			l.one.sh(setup)
 			blocked, ok := errors.AsType[*hintError](l.one.trySet())
 			if !ok || !strings.Contains(blocked.Error(), name) {
-				t.Fatalf("got %v", blocked)
+				t.Fatalf("Set = %v, want an error that names %s", blocked, name)
 			}
 			l.one.sh(blocked.Hint())
 			l.one.set()

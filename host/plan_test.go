@@ -237,7 +237,7 @@ func TestTablePlan(t *testing.T) {
 		}
 		before := rules()
 		if changed := write(test.want); changed != test.changed {
-			t.Errorf("%s: changed %t", test.what, changed)
+			t.Errorf("%s: changed = %t, want %t", test.what, changed, test.changed)
 		}
 		if write(test.want) {
 			t.Errorf("%s: it was written and differs", test.what)
@@ -254,7 +254,7 @@ func TestTablePlan(t *testing.T) {
 func TestConfigReportsAllErrors(t *testing.T) {
 	c := planConfig()
 	if err := c.validate(); err != nil {
-		t.Errorf("a good one: %v", err)
+		t.Errorf("validate rejected a valid configuration: %v", err)
 	}
 	c.Covered = parsePrefixes("10.32.0.1/12", "169.254.0.0/16", "0.0.0.0/0", "fd00::/64")
 	c.Local = []Local{{Veth: "vwe0000000001", Addrs: parsePrefixes("224.0.0.1/24")}}

@@ -79,11 +79,11 @@ func TestProbeInbound(t *testing.T) {
 	h.in(func() {
 		in, err := h.h.Inspect(a.path(), "a", nil)
 		if err != nil || in.Name != "mesh0" {
-			t.Errorf("Inspect: %+v, %v", in, err)
+			t.Errorf("Inspect = %+v, %v; want the interface mesh0", in, err)
 		}
 		got, err := h.h.ProbeInbound(t.Context(), "a", in.MAC, netip.MustParseAddr("10.32.0.2"), []netip.AddrPort{at(80), at(81), at(82)})
 		if err != nil || got[at(80)] != Answered || got[at(81)] != Unanswered || got[at(82)] != Refused {
-			t.Errorf("outcomes %v, %v", got, err)
+			t.Errorf("ProbeInbound = %v, %v; want port 80 answered, 81 unanswered and 82 refused", got, err)
 		}
 	})
 	if half := a.run("ss", "-Htn", "state", "syn-recv"); half != "" {

@@ -60,7 +60,7 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 	h.in(func() {
 		for p, want := range map[string]bool{wide.String(): true, "192.168.9.0/24": false, "172.30.0.0/16": false} {
 			if got := new(Host).CanExport(netip.MustParsePrefix(p)); got != want {
-				t.Errorf("can export %s: %t", p, got)
+				t.Errorf("CanExport(%s) = %t, want %t", p, got, want)
 			}
 		}
 	})

@@ -197,13 +197,13 @@ func (s *space) counter(group, name string) string {
 func (s *space) hasRoute(want string) {
 	s.t.Helper()
 	if got := s.run("ip", "route"); !strings.Contains(got, want) {
-		s.t.Errorf("no route %q:\n%s", want, got)
+		s.t.Errorf("the route %q is missing:\n%s", want, got)
 	}
 }
 
 func (s *space) lacksRoute(want string) {
 	s.t.Helper()
 	if got := s.run("ip", "route"); strings.Contains(got, want) {
-		s.t.Errorf("route %q:\n%s", want, got)
+		s.t.Errorf("the route %q exists, want it absent:\n%s", want, got)
 	}
 }

@@ -34,7 +34,7 @@ func TestHostLocalBridges(t *testing.T) {
 		{"the default route", nil, []int{2}, false},
 	} {
 		if got := h.inside(append(c.ports, bridge), c.uplinks)[2]; got != c.want {
-			t.Errorf("%s: inside %v", c.what, got)
+			t.Errorf("%s: host-local = %v, want %v", c.what, got, c.want)
 		}
 	}
 }

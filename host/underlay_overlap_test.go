@@ -152,7 +152,7 @@ func TestOverlapPreservesHostRoutes(t *testing.T) {
 				wait = patience
 			}
 			if err := c.from.ask("", c.to, wait); (err == nil) != c.want {
-				t.Errorf("%s: %s: %v", when, c.what, err)
+				t.Errorf("%s: %s: error %v, want reachable = %v", when, c.what, err, c.want)
 			}
 		}
 	}

@@ -42,7 +42,7 @@ func TestEndpointsAndMTU(t *testing.T) {
 	h.in(func() {
 		several := [][]netip.Addr{{netip.MustParseAddr("192.0.0.9")}, {netip.MustParseAddr("203.0.113.1")}, nil}
 		if got, err := h.h.UnderlayMTUs(several); err != nil || !slices.Equal(got, []int{1400, 1300, 1399}) {
-			t.Errorf("UnderlayMTUs %v: %d, %v", several, got, err)
+			t.Errorf("UnderlayMTUs(%v) = %d, %v; want [1400 1300 1399]", several, got, err)
 		}
 	})
 	h.run("ip", "link", "set", "eth1", "down")

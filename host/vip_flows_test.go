@@ -120,7 +120,7 @@ func TestOutOfWindowSegmentsEndNoConnection(t *testing.T) {
 		}
 		h.in(func() {
 			if dropped, err := h.h.Dropped(); dropped["invalid TCP segment"] != 2 {
-				t.Errorf("dropped %v, %v", dropped, err)
+				t.Errorf("Dropped = %v, %v; want 2 invalid TCP segments", dropped, err)
 			}
 		})
 		// Conntrack has not seen this connection, so its reset is invalid too.
@@ -172,7 +172,7 @@ func TestClientAffinity(t *testing.T) {
 				})
 			}
 			if len(seen) != 2 || seen[0] != seen[1] {
-				t.Fatalf("%v reached %q", p.Addr(), seen)
+				t.Fatalf("%v reached the replicas %q, want the same one over TCP and UDP", p.Addr(), seen)
 			}
 			all += seen[:1]
 		}
@@ -187,7 +187,7 @@ func TestClientAffinity(t *testing.T) {
 	serve("a b", "")
 	first := choices()
 	if !strings.Contains(first, "a") || !strings.Contains(first, "b") {
-		t.Errorf("clients use %s", first)
+		t.Errorf("the clients use the replicas %s, want both a and b", first)
 	}
 	serve("a b c", "")
 	expect("with a further replica", first)
@@ -239,7 +239,7 @@ func TestStopKeepsOnlyLocalReplicas(t *testing.T) {
 				}
 			})
 			if got := client.replies("tcp", testVIP, 20); got["a 10.32.0.1"] != 20 {
-				t.Errorf("replies: %v", got)
+				t.Errorf("replies = %v, want all 20 from the local replica a", got)
 			}
 			expectReset(t, "the connection to the other host", open)
 			if err := deliver(localPeer, local, patience); err != nil {

@@ -83,7 +83,7 @@ func (s *space) replies(network, addr string, n int) map[string]int {
 			reply, err = who(c)
 		}
 		if err != nil {
-			s.t.Fatalf("%s to %s: %v", network, addr, err)
+			s.t.Fatalf("no reply over %s from %s: %v", network, addr, err)
 		}
 		counts[reply]++
 	}
@@ -183,11 +183,11 @@ func TestServices(t *testing.T) {
 
 		h.serve(near, nil)
 		if listed := h.run("nft", "list", "table", "inet", "weft-services"); !strings.Contains(listed, testVIP) {
-			t.Errorf("nft lists %s", listed)
+			t.Errorf("the table lacks the virtual IP: %s", listed)
 		}
 		h.in(func() { h.h.SetServices(nil) })
 		if left := h.sh("nft list ruleset; ip rule; ip route show table all"); strings.Contains(left, "250.") {
-			t.Errorf("without services:\n%s", left)
+			t.Errorf("rules or routes for virtual IPs remain without services:\n%s", left)
 		}
 	})
 }

@@ -135,7 +135,7 @@ func TestWatchHealsDrift(t *testing.T) {
 	}
 	cancel()
 	if err := <-ended; err != nil {
-		t.Errorf("Watch: %v", err)
+		t.Errorf("Watch returned %v after cancellation, want nil", err)
 	}
 }
 
@@ -170,7 +170,7 @@ func TestNetlinkEventFilter(t *testing.T) {
 		}
 	}
 	if ofFirewall(syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_NEWGEN}}) {
-		t.Error("a generation matters")
+		t.Error("a new-generation event counts as a firewall change")
 	}
 	cached := make([]byte, unix.SizeofRtMsg)
 	cached[4] = unix.RT_TABLE_LOCAL
@@ -195,7 +195,7 @@ func TestNetlinkEventFilter(t *testing.T) {
 		{"br-port", "vxlan", true}, {"vethport", "", true}, // these may be ports of a bridge
 	} {
 		if got := h.ofNetwork(link(c.name, c.kind)); got != c.want {
-			t.Errorf("%s of kind %q: %t", c.name, c.kind, got)
+			t.Errorf("ofNetwork(%s of kind %q) = %t, want %t", c.name, c.kind, got, c.want)
 		}
 	}
 }
@@ -215,7 +215,7 @@ func FuzzEvents(f *testing.F) {
 		h.ofNetwork(m)
 		ofFirewall(m)
 		if s := firstString(data); strings.Contains(s, "\x00") {
-			t.Errorf("%q", s)
+			t.Errorf("firstString = %q, want no NUL byte", s)
 		}
 	})
 }

@@ -64,7 +64,7 @@ func TestEveryFlagHasAnEnvironmentDefault(t *testing.T) {
 					t.Fatal(err)
 				}
 				if got := strings.Trim(cmd.Flag(f.Name).Value.String(), "[]"); got != value && got != "1m17s" {
-					t.Errorf("%s is %q", f.Name, got)
+					t.Errorf("--%s = %q, want %q from the environment", f.Name, got, value)
 				}
 				if !a.fromEnv[f.Name] || !cmd.Flags().Changed(f.Name) {
 					t.Error("the flag does not know where its value is from")
@@ -133,7 +133,7 @@ func TestUnknownEnvironment(t *testing.T) {
 		"environment variable WEFT_SOMETHING is not a weft setting",
 	}
 	if !reflect.DeepEqual(got, want) {
-		t.Errorf("%q", got)
+		t.Errorf("warnings = %q, want %q", got, want)
 	}
 }
 
@@ -170,7 +170,7 @@ func TestConfigReachesBackgroundRouter(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !reflect.DeepEqual(c, got) {
-		t.Errorf("sent %s", b)
+		t.Errorf("the configuration does not round-trip through %s", b)
 	}
 }
 
@@ -232,7 +232,7 @@ func TestLaunchFlagsReachTheOptions(t *testing.T) {
 	}
 	base := launch()
 	if base.RangeSet || base.Range.IsValid() || base.NoIPAM || base.Version != version || base.RunDir != dir {
-		t.Errorf("without flags: %+v", base)
+		t.Errorf("options without flags = %+v, want no range, IPAM enabled, and this version and run directory", base)
 	}
 	for _, test := range []struct {
 		args string
@@ -321,7 +321,7 @@ func TestPrimeReportsWhatItWaitsFor(t *testing.T) {
 	interrupt()
 	<-cancelled
 	if !said.Scan() || said.Text() != "weft: error: interrupted" {
-		t.Errorf("said %q", said.Text())
+		t.Errorf("after the interrupt, printed %q, want \"weft: error: interrupted\"", said.Text())
 	}
 	if code := <-ended; code != 1 || out.Len() > 0 {
 		t.Errorf("exit code %d, stdout %q", code, &out)
@@ -351,7 +351,7 @@ func TestAttachPrintsItsAddressLast(t *testing.T) {
 	a := newApp()
 	a.stdout, a.stderr = words(said), words(said)
 	if code := a.run(t.Context(), []string{"attach", "--run-dir", dir, "web"}); code != 0 {
-		t.Errorf("exit code %d", code)
+		t.Errorf("exit status = %d, want 0", code)
 	}
 	close(said)
 	last := ""
@@ -402,11 +402,11 @@ func FuzzParsePeers(f *testing.F) {
 			return
 		}
 		if len(p.Tokens) == 0 && len(p.Targets) != 1 {
-			t.Fatalf("%q: %+v", s, p)
+			t.Fatalf("parsePeers(%q) = %+v, want a token or exactly one target", s, p)
 		}
 		for _, x := range p.Targets {
 			if strings.ContainsFunc(x, func(r rune) bool { return r <= ' ' || r == 0x7f }) {
-				t.Errorf("%q passes", x)
+				t.Errorf("accepted the target %q, which has a space or a control character", x)
 			}
 		}
 	})

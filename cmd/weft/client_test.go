@@ -88,7 +88,7 @@ PersistentKeepalive = 25
 		a.stdout, a.stderr = &stdout, &stderr
 		code := a.run(t.Context(), append([]string{"client", "add", "phone", "--run-dir", dir}, flags...))
 		if code != 0 || !strings.Contains(stderr.String(), "weft: warning: mind the gap") {
-			t.Fatalf("%v: exit status %d\n%s", flags, code, &stderr)
+			t.Fatalf("client add %v: exit status %d, want 0 and the router's warning in:\n%s", flags, code, &stderr)
 		}
 		return stdout.String(), <-requests
 	}
@@ -111,6 +111,6 @@ PersistentKeepalive = 25
 	config, in := add("--public-key", gatewayKey, "--network", "shop,weft", "--expires", "8h", "--endpoint", "vpn")
 	if strings.Contains(config, "\nPrivateKey") || in.PublicKey != gatewayKey ||
 		len(in.Networks) != 2 || in.Expires != "8h0m0s" || in.Endpoint != "vpn" {
-		t.Errorf("request %+v, configuration:\n%s", in, config)
+		t.Errorf("request = %+v, want the flags' values, and no private key in the configuration:\n%s", in, config)
 	}
 }

@@ -17,7 +17,7 @@ func FuzzParseContainer(f *testing.F) {
 		}
 		path, netns := strings.CutPrefix(got, "netns:")
 		if netns && !strings.HasPrefix(path, "/") || !netns && strings.Contains(got, "/") || got == "" {
-			t.Errorf("%q became %q", s, got)
+			t.Errorf("%q was parsed as %q, want a name without a slash or netns: with an absolute path", s, got)
 		}
 	})
 }

@@ -27,11 +27,11 @@ func TestOutputIsEscaped(t *testing.T) {
 	a := newApp()
 	a.stdout, a.stderr = &stdout, &stderr
 	if code := a.run(t.Context(), []string{"attach", "--run-dir", dir, "--json", "db"}); code != 0 {
-		t.Fatalf("exit status %d: %s", code, &stderr)
+		t.Fatalf("exit status = %d, want 0: %s", code, &stderr)
 	}
 	for _, out := range []string{stdout.String(), stderr.String()} {
 		if !strings.Contains(out, `weft.\u001b[2J\u009b`) {
-			t.Errorf("got %q", out)
+			t.Errorf("output = %q, want the control characters escaped", out)
 		}
 	}
 }

@@ -43,7 +43,7 @@ func FuzzFromJournal(f *testing.F) {
 		got := fromJournal(line)
 		if _, message, _ := strings.Cut(got, " "); !strings.HasSuffix(line, got) &&
 			(!logTime.MatchString(got) || !strings.HasSuffix(line, message)) {
-			t.Errorf("%q becomes %q", line, got)
+			t.Errorf("fromJournal(%q) = %q, want a suffix of the line, or a timestamp and its message", line, got)
 		}
 	})
 }

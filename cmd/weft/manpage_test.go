@@ -23,7 +23,7 @@ func TestManPage(t *testing.T) {
 	cmd.Stderr = &complaints
 	out, err := cmd.Output()
 	if err != nil || complaints.Len() > 0 {
-		t.Fatalf("man: %v\n%s", err, complaints.String())
+		t.Fatalf("man returned %v, want no error or warning:\n%s", err, complaints.String())
 	}
 	page := string(out)
 	commands(t, func(_ *app, c *cobra.Command) {

@@ -96,6 +96,6 @@ func TestLastHolderRemovesTheProcessLock(t *testing.T) {
 	}
 	unlocks[1]()
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-		t.Errorf("left %v, %v", left, err)
+		t.Errorf("after the last unlock, the directory has %v, %v; want it empty", left, err)
 	}
 }

@@ -54,7 +54,8 @@ func TestRmpeer(t *testing.T) {
 		}
 		said := strings.Join(strings.Fields(out.String()), "")
 		if code != c.code || said != strings.Join(strings.Fields(c.out), "") || !strings.Contains(stderr.String(), c.stderr) || c.stderr == "" && stderr.Len() > 0 {
-			t.Errorf("%s: status %d\n%s---\n%s", c.args, code, &out, &stderr)
+			t.Errorf("rmpeer %s: exit status %d, stdout %q, stderr %q; want %d, %q, %q",
+				c.args, code, &out, &stderr, c.code, c.out, c.stderr)
 		}
 		var got []string
 		for _, name := range strings.Fields(c.args) {

@@ -25,7 +25,7 @@ func FuzzCall(f *testing.F) {
 		w := httptest.NewRecorder()
 		s.Handler().ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/"+path, strings.NewReader(body)))
 		if w.Code != http.StatusOK || !json.Valid(w.Body.Bytes()) {
-			t.Errorf("%s %q: %d %q", path, body, w.Code, w.Body)
+			t.Errorf("%s %q: status %d, body %q; want 200 with JSON", path, body, w.Code, w.Body)
 		}
 	})
 }

@@ -93,7 +93,7 @@ func TestInvalidCreateRequestsAreRejected(t *testing.T) {
 		`{"Env":["WEFT_CIDR=net:default"],"HostConfig":{"NetworkMode":"none"}}`: "omit one of them",
 	} {
 		if got, err := change([]byte(body), "", Options{}, networks); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v\n%s", body, err, got.body)
+			t.Errorf("change(%s) = %v, want the error %q; body:\n%s", body, err, want, got.body)
 		}
 	}
 }
@@ -102,7 +102,8 @@ func TestAdditionalNetworks(t *testing.T) {
 	out, err := change([]byte(`{"Env":["WEFT_CIDR=one  10.32.3.7 two"]}`), "", Options{}, networks)
 	got, further := out.body, out.further
 	if want := []Endpoint{{"fixed", netip.MustParseAddr("10.32.3.7")}, {Network: "two"}}; err != nil || !strings.Contains(string(got), `"NetworkMode":"one"`) || !reflect.DeepEqual(further, want) {
-		t.Errorf("%v\n%s\n%v", err, got, further)
+		t.Errorf("change: error %v, additional networks %v; want %v, and NetworkMode one in\n%s",
+			err, further, want, got)
 	}
 }
 
@@ -116,7 +117,7 @@ func TestNoDefaultIPAlloc(t *testing.T) {
 	} {
 		got, err := change([]byte(body), "web", Options{NoDefaultIPAlloc: true}, networks)
 		if err != nil || (string(got.body) != body) != onMesh {
-			t.Errorf("%s: %v\n%s", body, err, got.body)
+			t.Errorf("change(%s): error %v, want changed = %v; body:\n%s", body, err, onMesh, got.body)
 		}
 	}
 }
@@ -139,11 +140,11 @@ func FuzzChange(f *testing.F) {
 		}
 		after, err := read(got)
 		if err != nil {
-			t.Fatalf("%s\n%s: %v", body, got, err)
+			t.Fatalf("change(%s) = %s, which does not parse: %v", body, got, err)
 		}
 		mode := string(after.HostConfig.NetworkMode)
 		if isDefault(mode) || len(after.NetworkingConfig.EndpointsConfig) != 1 || after.NetworkingConfig.EndpointsConfig[mode] == nil {
-			t.Errorf("%s\n%s", body, got)
+			t.Errorf("change(%s) = %s, want exactly one endpoint, on the network of NetworkMode", body, got)
 		}
 		if before.HostConfig == nil {
 			before.HostConfig = &container.HostConfig{}
@@ -156,7 +157,7 @@ func FuzzChange(f *testing.F) {
 			}
 		}
 		if !reflect.DeepEqual(before, after) {
-			t.Errorf("%s\nbecomes\n%s", body, got)
+			t.Errorf("change(%s) = %s, want the unrelated fields unchanged", body, got)
 		}
 	})
 }

@@ -31,7 +31,7 @@ func TestConnectionAccounting(t *testing.T) {
 		t.Helper()
 		c := &client{ip: ip}
 		if cs.track(c, http.StateNew); c.closed == admitted {
-			t.Fatalf("%s: closed is %v", ip, c.closed)
+			t.Fatalf("connection from %s: closed = %v, want %v", ip, c.closed, !admitted)
 		}
 		if c.closed {
 			cs.track(c, http.StateClosed)
@@ -79,7 +79,7 @@ func TestTooManyConnections(t *testing.T) {
 	_, res := s.post(t, "/containers/x/attach", "")
 	defer res.Body.Close()
 	if got, _ := io.ReadAll(res.Body); res.StatusCode != http.StatusServiceUnavailable || !strings.Contains(string(got), "limit of 1 open") {
-		t.Errorf("%s %s", res.Status, got)
+		t.Errorf("response beyond the limit = %s %s, want 503 that states the limit", res.Status, got)
 	}
 }
 

@@ -132,12 +132,12 @@ func TestFullDuplexRequest(t *testing.T) {
 			fmt.Fprintln(in, word)
 		}
 		if line, err := answer.ReadString('\n'); err != nil || line != "quiet=0;x=%zz "+word+"\n" {
-			t.Fatalf("%q, %v", line, err)
+			t.Fatalf("response line = %q, %v; want the query and %q echoed", line, err, word)
 		}
 	}
 	in.Close()
 	if rest, err := io.ReadAll(answer); err != nil || len(rest) > 0 {
-		t.Errorf("%q, %v", rest, err)
+		t.Errorf("after the request ended, read %q, %v; want EOF", rest, err)
 	}
 }
 
@@ -199,18 +199,18 @@ func TestHijack(t *testing.T) {
 	r := bufio.NewReader(c)
 	a, err := http.ReadResponse(r, nil)
 	if err != nil || a.StatusCode != http.StatusSwitchingProtocols || a.Header.Get("Content-Type") != "application/vnd.docker.raw-stream" {
-		t.Fatalf("%v, %v", a, err)
+		t.Fatalf("attach response = %v, %v; want 101 with a raw stream", a, err)
 	}
 	defer a.Body.Close()
 	if word, err := r.ReadString(' '); err != nil || word != "ready " {
-		t.Errorf("%q, %v", word, err)
+		t.Errorf("start of the stream = %q, %v; want \"ready \"", word, err)
 	}
 	fmt.Fprint(c, "hi")
 	if err := c.(*net.UnixConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
 	if rest, err := io.ReadAll(r); err != nil || string(rest) != "HI <nil>" {
-		t.Errorf("%q, %v", rest, err)
+		t.Errorf("stream after the half-close = %q, %v; want \"HI <nil>\"", rest, err)
 	}
 }
 
@@ -227,7 +227,7 @@ func TestHTTP2(t *testing.T) {
 		a := s.do(t, "POST", "/grpc.health.v1.Health/Check", strings.NewReader("hi"))
 		defer a.Body.Close()
 		if got, err := io.ReadAll(a.Body); err != nil || string(got) != "HTTP/2.0 hi <nil>" {
-			t.Errorf("%q, %v", got, err)
+			t.Errorf("response = %q, %v; want \"HTTP/2.0 hi <nil>\"", got, err)
 		}
 	}
 	s.stop()
@@ -245,7 +245,7 @@ func TestEndlessStream(t *testing.T) {
 	begin := func() *http.Response {
 		a := s.do(t, "GET", "/events", nil)
 		if line, err := bufio.NewReader(a.Body).ReadString('\n'); err != nil || line != "started\n" {
-			t.Errorf("%q, %v", line, err)
+			t.Errorf("first line of the stream = %q, %v; want started", line, err)
 		}
 		return a
 	}
@@ -266,7 +266,7 @@ func TestDockerDown(t *testing.T) {
 	w := httptest.NewRecorder()
 	New(Options{Dial: dialer(path), Log: slog.New(slog.DiscardHandler)}).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/info", nil))
 	if w.Code != http.StatusBadGateway || !strings.HasPrefix(w.Body.String(), `{"message":"no response from Docker: `) {
-		t.Errorf("%d %s", w.Code, w.Body)
+		t.Errorf("response = %d %s, want 502 and \"no response from Docker\"", w.Code, w.Body)
 	}
 }
 

@@ -45,7 +45,7 @@ func TestRewriteInspect(t *testing.T) {
 		"/containers/gone/json":      "no such container",
 	} {
 		if got := s.text(t, "GET", path, ""); !strings.HasSuffix(got, want) {
-			t.Errorf("%s: %s", path, got)
+			t.Errorf("GET %s = %s, want the suffix %s", path, got, want)
 		}
 	}
 	if got := serve(t, engine).text(t, "GET", "/containers/web/json", ""); !strings.Contains(got, "172.17.0.2") {
@@ -60,6 +60,6 @@ func TestCreateWarns(t *testing.T) {
 	}, func(p *Proxy) { p.o.HostnameFromLabel = "role" })
 	got := s.text(t, "POST", "/containers/create", `{"Labels":{"role":"a b"}}`)
 	if !strings.Contains(got, `"Warnings":["no swap","weft did not set the hostname`) {
-		t.Error(got)
+		t.Errorf("response = %s, want weft's warning after Docker's", got)
 	}
 }

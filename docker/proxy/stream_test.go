@@ -53,7 +53,7 @@ func TestStreamWithoutUpgrade(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := io.ReadAll(res.Body); err != nil || string(got) != body+" HI" {
-			t.Errorf("%s: %q, %v", path, got, err)
+			t.Errorf("%s: stream = %q, %v; want %q", path, got, err, body+" HI")
 		}
 		res.Body.Close()
 	}
@@ -64,7 +64,7 @@ func TestRefusedStreamCloses(t *testing.T) {
 	_, res := serve(t, echoUppercase).post(t, "/containers/gone/attach", "")
 	defer res.Body.Close()
 	if res.StatusCode != http.StatusNotFound || !res.Close {
-		t.Errorf("%s, close: %v", res.Status, res.Close)
+		t.Errorf("response = %s, close %v; want 404 and the connection closed", res.Status, res.Close)
 	}
 }
 
@@ -74,6 +74,6 @@ func TestStreamEndsWithProxy(t *testing.T) {
 	defer res.Body.Close()
 	s.stop()
 	if rest, err := io.ReadAll(res.Body); err != nil {
-		t.Errorf("%q, %v", rest, err)
+		t.Errorf("after the proxy stopped, read %q, %v; want EOF", rest, err)
 	}
 }

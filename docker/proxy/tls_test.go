@@ -101,7 +101,7 @@ func TestClientsNeedACertificate(t *testing.T) {
 		got, err := io.ReadAll(c)
 		c.Close()
 		if let := string(got) == "welcome" && err == nil; let != (a == ours) {
-			t.Errorf("%s: %q, %v", who, got, err)
+			t.Errorf("%s: read %q, %v; want admitted = %v", who, got, err, a == ours)
 		}
 	}
 	for want, f := range map[string]TLSFiles{

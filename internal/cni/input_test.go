@@ -12,7 +12,7 @@ import (
 func TestReadConfig(t *testing.T) {
 	for _, text := range []string{"{}", "\uFEFF{}", "\xff\xfe{\x00}\x00"} {
 		if data, err := readConfig(strings.NewReader(text)); err != nil || string(data) != "{}" {
-			t.Errorf("%q: %q, %v", text, data, err)
+			t.Errorf("readConfig(%q) = %q, %v; want {}", text, data, err)
 		}
 	}
 	r := strings.NewReader(strings.Repeat(" ", 2*maxConfig))
@@ -29,7 +29,8 @@ func TestDelAcceptsAnyConfig(t *testing.T) {
 	} {
 		c, err := parseConfig(forDel([]byte(text)))
 		if err != nil || c.runDir() != want || c.CNIVersion != "1.1.0" || c.Name == "" {
-			t.Errorf("%s: %+v, %v", text, c, err)
+			t.Errorf("configuration for DEL of %s = %+v, %v; want version 1.1.0, a name and the run directory %s",
+				text, c, err, want)
 		}
 	}
 }
@@ -53,12 +54,12 @@ func TestRequestLabels(t *testing.T) {
 			t.Fatal(err)
 		}
 		if req, err := conf.request("", c.args); err != nil || fmt.Sprint(req.Labels, req.Aliases) != c.want {
-			t.Errorf("%s with %s: %+v, %v", c.conf, c.args, req, err)
+			t.Errorf("request for %s with %s = %+v, %v; want %s", c.conf, c.args, req, err, c.want)
 		}
 	}
 	for _, args := range []string{"weft.allow=a;weft.allow=b", "weft.allow=a:1;b:2"} {
 		if _, err := new(config).request("", args); codeOf(err) != types.ErrInvalidEnvironmentVariables {
-			t.Errorf("%s: %v", args, err)
+			t.Errorf("request with %s = %v, want ErrInvalidEnvironmentVariables", args, err)
 		}
 	}
 }

@@ -48,7 +48,7 @@ func TestFindRuntime(t *testing.T) {
 		{"", "/opt/cni/config"}: "/opt/cni/bin /opt/cni/config",
 	} {
 		if bin, conf := r.Dirs(given[0], given[1]); bin+" "+conf != want {
-			t.Errorf("%q: got %s and %s", given, bin, conf)
+			t.Errorf("Dirs(%q) = %s %s, want %s", given, bin, conf, want)
 		}
 	}
 	if _, err := findRuntime(t.Context(), []string{fakeRuntime(t, "2", nil)}); err == nil {
@@ -62,7 +62,7 @@ func TestParseStatusSurvivesCorruption(t *testing.T) {
 		b := slices.Clone(debianStatus[:1+rng.IntN(len(debianStatus))])
 		b[rng.IntN(len(b))] = byte(rng.Uint32())
 		if r := parseStatus(b); r.ConfDir != "" && len(r.BinDirs) == 0 {
-			t.Fatalf("%q: %+v", b, r)
+			t.Fatalf("parseStatus(%q) = %+v, want plugin directories with any configuration directory", b, r)
 		}
 	}
 }

@@ -35,7 +35,7 @@ func TestConcurrentNodesCreateOneMesh(t *testing.T) {
 						}
 						text, err := prepare(t, a)
 						if err != nil {
-							t.Errorf("%s: %v", n.Name, err)
+							t.Errorf("Prepare on %s failed: %v", n.Name, err)
 						}
 						if text != "" {
 							if r.token = parse(t, text); len(r.token.Endpoints) == 0 {
@@ -110,10 +110,11 @@ func TestJoinToken(t *testing.T) {
 		c.down = true
 		a, began := newAgent(t, "n1", c, r), time.Now()
 		if token, err := a.Prepare(t.Context(), true); token != "" || err != nil || time.Since(began) > memberPatience {
-			t.Errorf("Prepare took %v: %v", time.Since(began), err)
+			t.Errorf("Prepare took %v, error %v; want no token and no error within %v",
+				time.Since(began), err, memberPatience)
 		}
 		if err := runFor(t, a, time.Minute); err != nil || !a.Ready() || !r.installed {
-			t.Errorf("ready: %v, installed: %v, %v", a.Ready(), r.installed, err)
+			t.Errorf("ready %v, installed %v, error %v; want it ready and installed", a.Ready(), r.installed, err)
 		}
 	})
 	bubbleTest(t, "a corrected token restarts a router that has not joined", func(t *testing.T) {
@@ -123,11 +124,12 @@ func TestJoinToken(t *testing.T) {
 		a := newAgent(t, "n1", c, r)
 		_, err := prepare(t, a)
 		if err = errors.Join(err, runFor(t, a, time.Minute)); err != nil || a.Ready() || r.installed {
-			t.Errorf("ready: %v, installed: %v, %v", a.Ready(), r.installed, err)
+			t.Errorf("with a wrong token: ready %v, installed %v, error %v; want it waiting",
+				a.Ready(), r.installed, err)
 		}
 		c.secret.Token = newToken("right:6783").Encode()
 		if err := runFor(t, a, time.Minute); !errors.Is(err, errNewToken) {
-			t.Errorf("got %v", err)
+			t.Errorf("Run after the token changed = %v, want errNewToken", err)
 		}
 	})
 }

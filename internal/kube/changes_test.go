@@ -114,7 +114,8 @@ func TestTruncatedListIsAnError(t *testing.T) {
 			return io.NopCloser(strings.NewReader(whole[:n])), nil
 		}
 		if all, _, err := list[netpol.Pod](t.Context(), get, ""); (err == nil && len(all) == 2) != (n == len(whole)) || err == nil && n < len(whole) {
-			t.Errorf("%s: %d pods, %v", whole[:n], len(all), err)
+			t.Errorf("list of %s = %d pods, %v; want 2 pods if it is complete, and otherwise an error",
+				whole[:n], len(all), err)
 		}
 	}
 }

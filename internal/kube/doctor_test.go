@@ -29,7 +29,7 @@ func TestUnreachableAPIServerIsOneFinding(t *testing.T) {
 		}
 		c.down = false
 		if found := r.Examine(t.Context()); len(found) != 1 || found[0].Text != "changes are not applied" {
-			t.Errorf("after it: %+v", found)
+			t.Errorf("findings after the outage = %+v, want only \"changes are not applied\"", found)
 		}
 	})
 }

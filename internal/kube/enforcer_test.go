@@ -144,7 +144,7 @@ func TestAdmit(t *testing.T) {
 			}
 			w.change(func() { w.expired = len(w.created) }) // only a new list helps
 			if err := e.Admit(t.Context(), db); err != nil || !w.isolated() {
-				t.Errorf("isolated: %t, %v", w.isolated(), err)
+				t.Errorf("after Admit: isolated %t, error %v; want the pod isolated", w.isolated(), err)
 			}
 		})
 	}
@@ -203,7 +203,8 @@ func TestEnforcementSetting(t *testing.T) {
 			}
 			event := len(w.events) == 1 && strings.Contains(w.events[0], "WEFT_NETWORK_POLICY=enforce")
 			if w.isolated() != tc.isolated || event != tc.event {
-				t.Errorf("isolated: %t, events: %q", w.isolated(), w.events)
+				t.Errorf("isolated %t, events %q; want isolated %t, event %t",
+					w.isolated(), w.events, tc.isolated, tc.event)
 			}
 		})
 	}
@@ -219,7 +220,8 @@ func TestRangeOverlapAtFirstInstall(t *testing.T) {
 			t.Errorf("the mesh is created: %v", err)
 		}
 		if len(c.events) != 1 || !strings.HasPrefix(c.events[0], "RangeOverlap") || len(a.o.Reporter.Problems()) != 1 {
-			t.Errorf("events %q, problems %v", c.events, a.o.Reporter.Problems())
+			t.Errorf("events %q, problems %v; want one RangeOverlap event and one problem",
+				c.events, a.o.Reporter.Problems())
 		}
 	})
 }
@@ -234,11 +236,11 @@ func TestCNIIsReinstalledWhenItsProblemsChange(t *testing.T) {
 				problems = nil
 			}
 			if err := runFor(t, a, time.Minute); err != nil || r.installed != want {
-				t.Errorf("step %d: installed: %t, %v", i, r.installed, err)
+				t.Errorf("step %d: installed %t, error %v; want installed %t", i, r.installed, err, want)
 			}
 		}
 		if len(c.events) != 1 || !strings.HasPrefix(c.events[0], "CNIProblem: no portmap") {
-			t.Errorf("events %q", c.events)
+			t.Errorf("events = %q, want one CNIProblem about portmap", c.events)
 		}
 	})
 }

@@ -31,7 +31,7 @@ func TestFindPeers(t *testing.T) {
 		c, r, a := setUp(t)
 		r.addPeer("b", "alive")
 		if err := runFor(t, a, 5*time.Minute); err != nil || c.nodeLists > 0 {
-			t.Errorf("%d lists: %v", c.nodeLists, err)
+			t.Errorf("listed the Nodes %d times, error %v; want no list", c.nodeLists, err)
 		}
 	})
 }

@@ -26,7 +26,7 @@ func TestCaptureClassifies(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !pings(a, b, 5) {
-		t.Fatal("no way")
+		t.Fatal("a cannot ping b")
 	}
 	send := func(port int, payload string) {
 		t.Helper()
@@ -56,13 +56,13 @@ func TestCaptureClassifies(t *testing.T) {
 		t.Errorf("frames by class: %v", sum.Frames)
 	}
 	if len(sum.Other) != 2 || !strings.Contains(sum.Other[0], "> 192.168.48.12:6783") || !strings.Contains(sum.Other[1], "> 192.168.48.12:53") {
-		t.Errorf("other frames: %q", sum.Other)
+		t.Errorf("other frames = %q, want one to port 6783 and one to port 53", sum.Other)
 	}
 	if sum.Lost != 0 || sum.Err != nil {
 		t.Errorf("lost %d frames, error %v", sum.Lost, sum.Err)
 	}
 	if found, err := c.Contains(marker); !found || err != nil {
-		t.Errorf("marker found: %v, %v", found, err)
+		t.Errorf("Contains(marker) = %v, %v; want true", found, err)
 	}
 	if found, err := c.Contains(absent); found || err != nil {
 		t.Errorf("absent marker found: %v, %v", found, err)
@@ -109,7 +109,7 @@ func TestCaptureKeepsUp(t *testing.T) {
 		t.Errorf("%d frames lost, %d bytes seen", sum.Lost, sum.Bytes)
 	}
 	if found, err := c.Contains(marker); !found || err != nil {
-		t.Errorf("marker found: %v, %v", found, err)
+		t.Errorf("Contains(marker) = %v, %v; want true", found, err)
 	}
 }
 

@@ -81,7 +81,7 @@ func FuzzClassify(f *testing.F) {
 			t.Errorf("class %v with the line %q", class, line)
 		}
 		if len(line) > 200 || strings.ContainsRune(line, '\n') {
-			t.Errorf("line %q", line)
+			t.Errorf("description = %q, want one line of at most 200 bytes", line)
 		}
 	})
 }

@@ -90,7 +90,7 @@ func inChild(t *testing.T, dir string, env ...string) (id string, enter []string
 		case "enter":
 			enter = append(enter, rest)
 		case "error":
-			t.Fatal(rest)
+			t.Fatalf("the child process failed: %s", rest)
 		case "done":
 			return id, enter, child
 		}
@@ -118,7 +118,7 @@ func checkNothingLeft(t *testing.T, id, dir string) {
 		t.Errorf("files are left: %v, %v", entries, err)
 	}
 	if _, err := os.Stat((record{ID: id}).path()); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("the record: %v", err)
+		t.Errorf("Stat of the lab's record = %v, want it removed", err)
 	}
 	if mounts, err := os.ReadFile("/proc/self/mountinfo"); err != nil || strings.Contains(string(mounts), id) {
 		t.Errorf("mounts are left: %v", err)
@@ -173,11 +173,11 @@ func TestKeepAndEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	if ids, err := Kept(); err != nil || !strings.Contains(strings.Join(ids, " "), id) {
-		t.Errorf("kept labs: %v, %v", ids, err)
+		t.Errorf("Kept = %v, %v; want it to include %s", ids, err, id)
 	}
 	out, err := exec.Command("sh", "-c", enter[0]+" busybox ping -c 1 -W 2 b").CombinedOutput()
 	if err != nil {
-		t.Errorf("%s: %v: %s", enter[0], err, out)
+		t.Errorf("ping through %s failed: %v: %s", enter[0], err, out)
 	}
 	if err := End(id); err != nil {
 		t.Fatal(err)
@@ -201,7 +201,7 @@ func TestParseRecord(t *testing.T) {
 	} {
 		var r record
 		if err := parseRecord([]byte(text), id, &r); (err == nil) != want {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("parseRecord(%s) = %v, want valid = %v", text, err, want)
 		}
 	}
 }
@@ -225,7 +225,8 @@ func TestZombiesWithThreads(t *testing.T) {
 		"7 (weft) X 1 7 7 0 -1 4194560 0 0 0 0 0 0 0 0 20 0 0 0 900 0 0": false,
 	} {
 		if p, alive := parseStat(7, stat); alive != want || alive && p.start != 900 {
-			t.Errorf("%s: %v, %+v", stat, alive, p)
+			t.Errorf("parseStat(%s): alive %v, process %+v; want alive %v, and the start time 900 if so",
+				stat, alive, p, want)
 		}
 	}
 }
@@ -233,12 +234,12 @@ func TestZombiesWithThreads(t *testing.T) {
 func TestSignalToProcessWhoseIDAThreadHasReused(t *testing.T) {
 	threads, err := os.ReadDir("/proc/self/task")
 	if err != nil || len(threads) < 2 {
-		t.Fatalf("threads: %v, %v", threads, err)
+		t.Fatalf("this process has the threads %v, %v; want at least 2", threads, err)
 	}
 	for _, thread := range threads {
 		id, _ := strconv.Atoi(thread.Name())
 		if err := (process{pid: id}).signal(0); err != nil {
-			t.Errorf("thread %d: %v", id, err)
+			t.Errorf("signal to the ID of thread %d = %v, want nil", id, err)
 		}
 	}
 }

@@ -21,7 +21,7 @@ func TestImpairmentIsSeeded(t *testing.T) {
 				losses++
 			}
 			if delay < 5*time.Millisecond || delay > 15*time.Millisecond {
-				t.Fatalf("delay %v", delay)
+				t.Fatalf("delay = %v, want 5 to 15 ms", delay)
 			}
 		}
 		return fates, losses
@@ -42,7 +42,7 @@ func TestImpairmentIsSeeded(t *testing.T) {
 	}
 	for _, bad := range []Impairment{{Loss: 1.5}, {Loss: -1}, {Delay: -1}, {Jitter: -1}} {
 		if bad.check() == nil {
-			t.Errorf("%+v was taken", bad)
+			t.Errorf("accepted the invalid impairment %+v", bad)
 		}
 	}
 }
@@ -157,14 +157,14 @@ func TestImpairDelay(t *testing.T) {
 	l := newLab(t)
 	a, b := newHost(t, l, "a"), newHost(t, l, "b")
 	if !pings(a, b, 5) {
-		t.Fatal("no way")
+		t.Fatal("a cannot ping b")
 	}
 	if err := l.Impair(a, b, Impairment{Delay: 30 * time.Millisecond}); err != nil {
 		t.Fatal(err)
 	}
 	start := time.Now()
 	if !pings(a, b, 5) {
-		t.Error("no way")
+		t.Error("a cannot ping b over the impaired link")
 	}
 	if took := time.Since(start); took < 60*time.Millisecond {
 		t.Errorf("a round trip took %v, want at least 60ms", took)

@@ -84,7 +84,7 @@ func TestTwoHostsPing(t *testing.T) {
 	run(t, a, "busybox", "ping", "-c", "1", "-W", "5", "host2")
 	run(t, b, "busybox", "ping", "-c", "1", "-W", "5", a.Addr().String())
 	if got := run(t, a, "hostname"); got != "host1" {
-		t.Errorf("hostname is %q", got)
+		t.Errorf("hostname = %q, want host1", got)
 	}
 	for _, cmd := range []string{"cat /etc/machine-id", "cat /etc/hostname"} {
 		if x, y := run(t, a, "sh", "-c", cmd), run(t, b, "sh", "-c", cmd); x == y {
@@ -182,7 +182,7 @@ func TestWorkload(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := run(t, w, "hostname"); got != "web" {
-		t.Errorf("hostname is %q", got)
+		t.Errorf("hostname = %q, want web", got)
 	}
 	if got := run(t, w, "ls", "/sys/class/net"); got != "lo" {
 		t.Errorf("the workload has the links %q", got)
@@ -250,7 +250,7 @@ func TestCommands(t *testing.T) {
 	// A daemon that keeps the output open does not block Run.
 	out, _, err := h.Run("sh", "-c", "sleep 1000 & echo started")
 	if out != "started\n" || err != nil {
-		t.Errorf("got %q, %v", out, err)
+		t.Errorf("Run = %q, %v; want started", out, err)
 	}
 	_, _, err = h.Run("sh", "-c", "echo reason >&2; exit 3")
 	if err == nil || !strings.Contains(err.Error(), "on host1: exit status 3: reason") {
@@ -277,7 +277,7 @@ func TestCommands(t *testing.T) {
 	cmd := h.Command(t.Context(), "cat")
 	cmd.Stdin = strings.NewReader("through")
 	if b, err := cmd.CombinedOutput(); string(b) != "through" || err != nil {
-		t.Errorf("got %q, %v", b, err)
+		t.Errorf("cat printed %q, %v; want its input", b, err)
 	}
 }
 
@@ -297,7 +297,7 @@ func TestManyHosts(t *testing.T) {
 	t.Logf("a host took %v", time.Since(start)/n)
 	hosts := l.Hosts()
 	if len(hosts) != n {
-		t.Fatalf("%d hosts", len(hosts))
+		t.Fatalf("the lab has %d hosts, want %d", len(hosts), n)
 	}
 	if !pings(hosts[0], hosts[n-1], 5) {
 		t.Error("no way from the first to the last")
@@ -318,13 +318,13 @@ func TestClosedLab(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := l.Host("host2", HostOptions{}); !errors.Is(err, os.ErrClosed) {
-		t.Errorf("new host: %v", err)
+		t.Errorf("Host on a closed lab = %v, want os.ErrClosed", err)
 	}
 	if _, _, err := h.Run("true"); err == nil {
-		t.Error("a command ran")
+		t.Error("Run succeeded on a closed lab")
 	}
 	if _, err := h.Start("x", "true"); err == nil {
-		t.Error("a process started")
+		t.Error("Start succeeded on a closed lab")
 	}
 	if _, err := os.Stat(l.Dir()); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the lab's directory: %v", err)

@@ -14,7 +14,7 @@ func FuzzParseRecord(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var r record
 		if parseRecord(b, id, &r) == nil && filepath.Base(r.Dir) != dirPrefix+id {
-			t.Errorf("%q would remove %q", b, r.Dir)
+			t.Errorf("accepted the record %q, whose directory %q is not the lab's", b, r.Dir)
 		}
 	})
 }

@@ -24,7 +24,7 @@ func TestRequire(t *testing.T) {
 		}
 		Require(&f, "sh", "no-such-program")
 		if !strings.HasPrefix(f.said, want) || !strings.HasSuffix(f.said, "needs the program no-such-program") {
-			t.Errorf("CI=%q: %s", ci, f.said)
+			t.Errorf("CI=%q: Require reported %q, want %q and the missing program", ci, f.said, want)
 		}
 	}
 	var _ TB = t

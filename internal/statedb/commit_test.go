@@ -146,7 +146,7 @@ func TestReadErrorIsNotCorruption(t *testing.T) {
 	child := exec.CommandContext(t.Context(), "strace", "-f", "-o", "/dev/null", "-P", path, "-e", "inject=read:error=EIO", os.Args[0])
 	child.Env = append(os.Environ(), "STATEDB_CHILD="+path)
 	if out, err := child.Output(); err != nil || string(out) != "not opened: false\n" {
-		t.Errorf("%v, got\n%s", err, out)
+		t.Errorf("the child returned %v, want a read error that is not reported as corruption; output:\n%s", err, out)
 	}
 }
 

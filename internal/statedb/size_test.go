@@ -43,7 +43,7 @@ func TestReopenAtAllSizes(t *testing.T) {
 				t.Helper()
 				db, err := Open(path)
 				if err != nil {
-					t.Fatalf("%s: %v", when, err)
+					t.Fatalf("%s: Open failed: %v", when, err)
 				}
 				defer db.Close()
 				got, err := db.Load("log")
@@ -52,7 +52,7 @@ func TestReopenAtAllSizes(t *testing.T) {
 				}
 				for k, v := range want {
 					if !bytes.Equal(got[k], v) {
-						t.Fatalf("%s: %s is %q", when, k, got[k])
+						t.Fatalf("%s: %s = %q, want %q", when, k, got[k], v)
 					}
 				}
 			}

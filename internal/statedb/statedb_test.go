@@ -32,17 +32,17 @@ func TestChangesSurviveReopen(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(got) != 2 || string(got["y"]) != "2" || string(got["z"]) != "3" {
-		t.Fatalf("got %q", got)
+		t.Fatalf("Load after reopening = %q, want y=2 and z=3", got)
 	}
 	if got, err := db.Load("never written"); err != nil || len(got) != 0 {
-		t.Fatalf("unknown bucket: %v, %v", got, err)
+		t.Fatalf("Load of an unknown bucket = %v, %v; want it empty", got, err)
 	}
 	fi, err := os.Stat(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if fi.Mode().Perm() != 0o600 {
-		t.Fatalf("mode %v", fi.Mode())
+		t.Fatalf("file mode = %v, want 0600", fi.Mode())
 	}
 }
 
@@ -54,7 +54,7 @@ func TestSecondOpenIsRefused(t *testing.T) {
 	}
 	defer db.Close()
 	if _, err := Open(path); !errors.Is(err, ErrLocked) {
-		t.Fatalf("second open: %v", err)
+		t.Fatalf("second Open = %v, want ErrLocked", err)
 	}
 }
 
@@ -74,6 +74,6 @@ func TestOpenRestrictsFileMode(t *testing.T) {
 	}
 	defer db.Close()
 	if fi, _ := os.Stat(path); fi.Mode().Perm() != 0o600 {
-		t.Fatalf("mode %v", fi.Mode())
+		t.Fatalf("file mode = %v, want 0600", fi.Mode())
 	}
 }

@@ -37,7 +37,7 @@ func TestCorruptFileNeverYieldsWrongData(t *testing.T) {
 	}
 	seq, err := db.Sequence()
 	if err != nil || seq < 800 {
-		t.Fatalf("sequence %d, %v", seq, err)
+		t.Fatalf("Sequence = %d, %v; want at least 800", seq, err)
 	}
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
@@ -58,7 +58,7 @@ func TestCorruptFileNeverYieldsWrongData(t *testing.T) {
 			db, err := Open(p)
 			if err != nil {
 				if !IsDamaged(err) {
-					t.Fatalf("byte %d: %v", at, err)
+					t.Fatalf("corrupt byte %d: Open = %v, want an error for which IsDamaged holds", at, err)
 				}
 				continue
 			}
@@ -87,7 +87,7 @@ func TestCorruptFileNeverYieldsWrongData(t *testing.T) {
 		db, err := Open(p)
 		if err != nil {
 			if !IsDamaged(err) {
-				t.Errorf("corruption %d: %v", i, err)
+				t.Errorf("corruption %d: Open = %v, want an error for which IsDamaged holds", i, err)
 			}
 			refused++
 			continue
@@ -100,7 +100,7 @@ func TestCorruptFileNeverYieldsWrongData(t *testing.T) {
 			read++
 			for k, v := range want {
 				if string(got[k]) != string(v) {
-					t.Fatalf("corruption %d: %s is %q", i, k, got[k])
+					t.Fatalf("corruption %d: %s = %q, want %q", i, k, got[k], v)
 				}
 			}
 			if err := db.Apply("b", map[string][]byte{"x": []byte("y")}, nil); err != nil {
@@ -148,25 +148,25 @@ func TestCorruptPagesDoNotCrash(t *testing.T) {
 		}
 		if err := verify(bad); err != nil {
 			if !IsDamaged(err) {
-				t.Fatalf("%s: %v", what, err)
+				t.Fatalf("%s: verify = %v, want an error for which IsDamaged holds", what, err)
 			}
 			return
 		}
 		db, err := openWritable(bad)
 		if err != nil {
 			if !IsDamaged(err) {
-				t.Fatalf("%s: %v", what, err)
+				t.Fatalf("%s: openWritable = %v, want an error for which IsDamaged holds", what, err)
 			}
 			return
 		}
 		defer db.Close()
 		got, err := db.Load("a")
 		if err != nil || !maps.EqualFunc(got, want, bytes.Equal) {
-			t.Fatalf("%s: wrong data, %v", what, err)
+			t.Fatalf("%s: Load returned wrong data or the error %v", what, err)
 		}
 		db.b.NoSync, db.b.NoGrowSync = true, true
 		if err := db.Apply("a", want, nil); err != nil {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: Apply failed: %v", what, err)
 		}
 	}
 	for page := 2; page < len(good)/size; page++ {

@@ -45,7 +45,7 @@ func TestNewHostReplacesOldestTombstone(t *testing.T) {
 	r := newReplica()
 	for who := range MaxAuthors {
 		if err := deliver(r, &Change{}, fakeEpoch(who, 1, 200, 0)); err != nil {
-			t.Fatal(who, err)
+			t.Fatalf("the epoch of author %d was rejected: %v", who, err)
 		}
 	}
 	if err := deliver(r, &Change{}, fakeEpoch(MaxAuthors, 1, 200, 0)); !errors.Is(err, ErrTooManyHosts) {
@@ -75,7 +75,7 @@ func TestNoRoomForMoreBytes(t *testing.T) {
 	full := 0
 	for ; full < maxTotalBytes/maxLogBytes; full++ {
 		if err := deliver(r, &Change{}, fakeEpoch(full, 64, size, 0)); err != nil {
-			t.Fatal(full, err)
+			t.Fatalf("the full oplog of author %d was rejected: %v", full, err)
 		}
 	}
 	if err := deliver(r, &Change{}, fakeEpoch(full, 1, 100, 0)); !errors.Is(err, ErrFull) {

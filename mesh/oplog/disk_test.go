@@ -37,7 +37,7 @@ func (d disk) load(t *testing.T, s secret.Secret) *Replica {
 	r, ch := newReplica(), &Change{}
 	es, damaged := r.Restore(d)
 	if len(damaged) > 0 {
-		t.Fatal(damaged)
+		t.Fatalf("Restore reported corrupt values: %v", damaged)
 	}
 	unknown, keys := r.Unknown(es, false)
 	for _, p := range Prove(unknown, keys, s, func(Entry, error) bool { return true }) {
@@ -233,7 +233,7 @@ func TestDetachedTombstonesSurviveRestarts(t *testing.T) {
 				}
 			}
 			if f := r.feeds[id]; len(r.Log(id)) != c.log || (f.tombstone != nil) != c.gone {
-				t.Errorf("%d entries, a tombstone: %v", len(r.Log(id)), f.tombstone != nil)
+				t.Errorf("got %d entries, tombstone %v; want %d, %v", len(r.Log(id)), f.tombstone != nil, c.log, c.gone)
 			}
 		})
 	}

@@ -41,7 +41,8 @@ func TestEntryRoundTrip(t *testing.T) {
 	} {
 		e := wireEntry(t, id, in)
 		if e.Author != id.ID() || len(e.Raw()) > MaxEntry {
-			t.Errorf("author %v, %d bytes", e.Author, len(e.Raw()))
+			t.Errorf("entry has the author %v and %d bytes, want %v and at most %d",
+				e.Author, len(e.Raw()), id.ID(), MaxEntry)
 		}
 		b := bytes.Clone(e.Raw())
 		got, err := ParseEntry(b)
@@ -110,7 +111,7 @@ func TestEntryStream(t *testing.T) {
 		t.Errorf("stream round-tripped to %d entries, %v", len(got), err)
 	}
 	if got, err := SplitEntries(nil); err != nil || got != nil {
-		t.Errorf("empty stream: %v, %v", got, err)
+		t.Errorf("SplitEntries(nil) = %v, %v; want nil", got, err)
 	}
 	if got, err := SplitEntries(b[:len(b)-1]); err == nil || len(got) != 1 {
 		t.Errorf("truncated stream: %d entries, %v", len(got), err)
@@ -151,12 +152,12 @@ func TestEpochHeader(t *testing.T) {
 		"malformed payload":    wireEntry(t, id, Entry{Epoch: 3, Seq: 1, Kind: KindEpochHeader, Payload: []byte("x")}),
 	} {
 		if _, err := VerifyEpochHeader(e, s); err == nil {
-			t.Errorf("%s: verified", name)
+			t.Errorf("%s: accepted an invalid epoch header", name)
 		}
 	}
 	for _, g := range []EpochHeader{{}, {Identity: id.Public()}, {Snapshot: 1}} {
 		if _, err := g.MarshalBinary(); err == nil {
-			t.Errorf("%+v was encoded", g)
+			t.Errorf("encoded the invalid header %+v", g)
 		}
 	}
 }

@@ -140,7 +140,7 @@ func (p *mergePool) play(t *testing.T, r *Replica, steps ...int) {
 	checkReplica(t, r, maxTotalBytes-p.raw)
 	for _, f := range before {
 		if f.tombstone == nil {
-			t.Fatalf("%v is back", peer.IDOf(f.key))
+			t.Fatalf("the removed host %v lost its tombstone", peer.IDOf(f.key))
 		}
 	}
 }

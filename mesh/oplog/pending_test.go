@@ -84,11 +84,11 @@ func TestGrantsAreNotWithdrawn(t *testing.T) {
 	// A host that has only the epoch without the grant is sent the older epoch.
 	two := newReplica()
 	if err := mergeRequested(two, forgot); err != nil || epoch(two) != 20 {
-		t.Fatalf("%v, %d", err, epoch(two))
+		t.Fatalf("merge: error %v, effective epoch %d; want 20", err, epoch(two))
 	}
 	logs := one.Missing(two.Digest(), newIdentity(t).ID())
 	if len(logs) != 1 || logs[0][0].Epoch != 10 {
-		t.Fatalf("sends %v", logs)
+		t.Fatalf("Missing = %v, want one oplog of epoch 10", logs)
 	}
 	mergeRequested(two, before)
 	if epoch(two) != 10 || one.Root() != two.Root() {
@@ -407,10 +407,10 @@ func TestGrantLookupCostIsConstant(t *testing.T) {
 		ep := old.feeds[s.id.ID()].effective
 		if n := testing.AllocsPerRun(10, func() {
 			if ep.coveredBy(own) != c.kept {
-				t.Errorf("%s is kept: %v", c.grant, !c.kept)
+				t.Errorf("grant %s: covered = %v, want %v", c.grant, !c.kept, c.kept)
 			}
 		}); n > 10 {
-			t.Errorf("%v allocations", n)
+			t.Errorf("coveredBy takes %v allocations, want at most 10", n)
 		}
 	}
 	c := own.copy()

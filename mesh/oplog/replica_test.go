@@ -220,7 +220,7 @@ func TestProve(t *testing.T) {
 		return true
 	})
 	if len(out) != 2 || len(rejected) != 3 {
-		t.Errorf("accepted %d, rejected %v", len(out), rejected)
+		t.Errorf("Prove accepted %d entries and rejected %v, want 2 accepted and 3 rejected", len(out), rejected)
 	}
 }
 
@@ -307,7 +307,7 @@ func TestOneSyncConverges(t *testing.T) {
 		send(rs[1], rs[0], a)
 		send(rs[0], rs[1], b)
 		if rs[0].Root() != rs[1].Root() {
-			t.Fatalf("not equal:\n%v\n%v", rs[0].Digest(), rs[1].Digest())
+			t.Fatalf("the replicas differ after one sync:\n%v\n%v", rs[0].Digest(), rs[1].Digest())
 		}
 	})
 }
@@ -349,7 +349,7 @@ func TestForkShowsInDigest(t *testing.T) {
 		t.Error("a third host does not learn of the fork")
 	}
 	if got := a.Missing(b.Digest(), peer.ID{}); len(got) != 0 {
-		t.Errorf("still sends %v", got)
+		t.Errorf("Missing after the fork was settled = %v, want nothing", got)
 	}
 	// The author's next epoch counts as usual.
 	mergeAll(t, a, s.epoch(t, 20, 1, 0))

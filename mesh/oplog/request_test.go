@@ -29,7 +29,7 @@ func TestRequestWantsOnlyMissingEntries(t *testing.T) {
 		{peer.ID{3}, 1, 1, true}, // not known before
 	} {
 		if got := a.wants(Entry{Author: c.author, Epoch: c.epoch, Seq: c.seq}); got != c.want {
-			t.Errorf("entry %d: %v", i, got)
+			t.Errorf("case %d: wants = %v, want %v", i, got, c.want)
 		}
 	}
 }

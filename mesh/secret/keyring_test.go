@@ -41,7 +41,7 @@ func TestKeyringAdmits(t *testing.T) {
 		{"an evicted host that was given the new one", third, 3, third.Proof(keys[3]), false},
 	} {
 		if got := c.k.Admits(keys[c.host], c.proof); got != c.want {
-			t.Errorf("%s: %v", c.name, got)
+			t.Errorf("%s: Admits = %v, want %v", c.name, got, c.want)
 		}
 	}
 }
@@ -118,7 +118,7 @@ func TestConcurrentSecretsNeedSupersedingSecret(t *testing.T) {
 	a, b := Keyring{}.Replace(ids, ids[2:]), Keyring{}.Replace(ids, nil)
 	for _, k := range [][2]Keyring{{a, b}, {b, a}} {
 		if got, rivalry := k[0].Merge(k[1]); !rivalry || !got.Current.Equal(k[0].Current) {
-			t.Errorf("rivalry %v", rivalry)
+			t.Errorf("Merge of concurrent secrets: conflict = %v, want true and the current secret kept", rivalry)
 		}
 	}
 	further := b.Replace(ids, nil) // the other partition has rotated again
@@ -128,10 +128,11 @@ func TestConcurrentSecretsNeedSupersedingSecret(t *testing.T) {
 	}
 	for _, old := range []Keyring{a, b, further} {
 		if got, rivalry := old.Merge(c); rivalry || !got.Current.Equal(c.Current) || got.IsMember(ids[2]) {
-			t.Errorf("%+v, rivalry %v", got, rivalry)
+			t.Errorf("Merge of the superseding secret = %+v, conflict %v; want it adopted and the eviction kept",
+				got, rivalry)
 		}
 		if got, rivalry := c.Merge(old); rivalry || !got.Current.Equal(c.Current) {
-			t.Errorf("%+v, rivalry %v", got, rivalry)
+			t.Errorf("Merge of a superseded secret = %+v, conflict %v; want the current secret kept", got, rivalry)
 		}
 	}
 }
@@ -155,7 +156,7 @@ func TestKeyringNeverPrints(t *testing.T) {
 	for _, s := range append(slices.Clone(k.Former), k.Current) {
 		for _, leak := range wireLeaks(s) {
 			if bytes.Contains(out, []byte(leak)) {
-				t.Errorf("%q is in %s", leak, out)
+				t.Errorf("the secret %q was printed in %s", leak, out)
 			}
 		}
 	}

@@ -41,7 +41,7 @@ func TestSecretFromPassword(t *testing.T) {
 	_, err := FromPassword("password1234", false)
 	weak, ok := errors.AsType[*WeakPasswordError](err)
 	if !ok || !strings.Contains(weak.Hint(), "--weak-password") {
-		t.Errorf("weak password: %v", err)
+		t.Errorf("FromPassword with a weak password = %v, want a WeakPasswordError with the hint --weak-password", err)
 	}
 	if _, err := FromPassword("", true); err == nil {
 		t.Error("an empty password was accepted when forced")
@@ -62,7 +62,7 @@ func FuzzWeakness(f *testing.F) {
 	f.Add("\xff\x00aaa")
 	f.Fuzz(func(t *testing.T, pw string) {
 		if len(pw) < 1000 && weakness(pw) == "" && len(pw) < minPassword {
-			t.Errorf("%q passes", pw)
+			t.Errorf("accepted the short password %q", pw)
 		}
 	})
 }

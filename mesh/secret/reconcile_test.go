@@ -149,7 +149,8 @@ func TestReconcileDistrustsEvictedHost(t *testing.T) {
 			}
 			for _, h := range pair {
 				if h.ring.IsMember(alias.ID()) || x.ring.Includes(h.ring) || !h.ring.HasEvicted(x.ID()) || !h.ring.Current.Equal(a.ring.Current) {
-					t.Errorf("it %s, order %d: %v", name, first, h.ring)
+					t.Errorf("the evicted host %s, order %d: keyring = %v, want it still evicted and its changes ignored",
+						name, first, h.ring)
 				}
 			}
 			if !a.ring.IsMember(b.ID()) {
@@ -169,7 +170,7 @@ func TestEvictionOutlivesItsAuthor(t *testing.T) {
 	away.fetch(t, a)
 	for _, h := range []*holder{a, away} {
 		if len(h.ring.Evicted) != 2 || h.ring.IsDisputed(ids[3]) {
-			t.Errorf("%v", h.ring)
+			t.Errorf("keyring = %v, want both evictions, and the first undisputed", h.ring)
 		}
 	}
 }

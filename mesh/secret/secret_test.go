@@ -77,7 +77,7 @@ func TestSecretNeverPrints(t *testing.T) {
 	for _, leak := range wireLeaks(s) {
 		if strings.Contains(out.String(), leak) {
 			i := strings.Index(out.String(), leak)
-			t.Errorf("%q shows in: %s", leak, out.String()[max(0, i-80):i+80])
+			t.Errorf("the secret %q was printed in: %s", leak, out.String()[max(0, i-80):i+80])
 		}
 	}
 	for _, v := range []interface {
@@ -86,11 +86,11 @@ func TestSecretNeverPrints(t *testing.T) {
 		encoding.TextMarshaler
 	}{s, tok} {
 		if b, err := v.MarshalText(); v.String() != hidden || v.GoString() != hidden || string(b) != hidden || err != nil {
-			t.Errorf("%T prints as %q, %q, %q", v, v.String(), v.GoString(), b)
+			t.Errorf("%T prints as %q, %q, %q; want %q", v, v.String(), v.GoString(), b, hidden)
 		}
 		for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x"} {
 			if got := fmt.Sprintf(verb, v); got != hidden {
-				t.Errorf("%s of %T is %q", verb, v, got)
+				t.Errorf("%s of %T = %q, want %q", verb, v, got, hidden)
 			}
 		}
 		if b, err := json.Marshal(v); err != nil || string(b) != `"(secret)"` {
@@ -115,10 +115,10 @@ func TestParseErrorsNeverQuoteTheSecret(t *testing.T) {
 	}
 	const pw = "hunter2-hunter2-hunter2"
 	if _, err := FromPassword("aaaabbbb", false); err == nil || strings.Contains(err.Error(), "aaaa") {
-		t.Errorf("weak password: %v", err)
+		t.Errorf("FromPassword = %v, want an error that does not quote the weak password", err)
 	}
 	if _, err := FromBytes([]byte(pw)); err == nil || strings.Contains(err.Error(), "hunter") {
-		t.Errorf("short secret: %v", err)
+		t.Errorf("FromBytes = %v, want an error that does not quote the short secret", err)
 	}
 }
 
@@ -128,7 +128,7 @@ func TestDerivedKeysDiffer(t *testing.T) {
 	add := func(name string, b []byte) {
 		t.Helper()
 		if was, ok := seen[string(b[:10])]; ok {
-			t.Errorf("%s equals %s", name, was)
+			t.Errorf("the derived keys %s and %s are equal", name, was)
 		}
 		seen[string(b[:10])] = name
 	}
@@ -168,7 +168,7 @@ func TestSecretZero(t *testing.T) {
 		t.Error("the zero secret yields a predictable key")
 	}
 	if got := fmt.Sprintf("%v %#v", s, s); got != hidden+" "+hidden {
-		t.Error(got)
+		t.Errorf("the zero secret prints as %q, want %q twice", got, hidden)
 	}
 	if _, err := FromBytes(make([]byte, 32)); err == nil {
 		t.Error("32 zero bytes were accepted as a secret")

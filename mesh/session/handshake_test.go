@@ -25,7 +25,7 @@ func TestWrongSecret(t *testing.T) {
 		_, cerr, _, serr := wireHandshake(t, a, tap, newHandshaker(wireIdentity(t), wireSecret(t)), newHandshaker(wireIdentity(t), secret.New()))
 		for side, err := range map[string]error{"client": cerr, "server": serr} {
 			if !errors.Is(err, ErrWrongSecret) || err.Error() != "handshake: wrong secret" {
-				t.Errorf("%s, %s: %v", name, side, err)
+				t.Errorf("%s, %s: error = %v, want ErrWrongSecret", name, side, err)
 			}
 		}
 		if n := tap.out.Len(); n != preambleLen+message2Len {
@@ -59,7 +59,7 @@ func TestServerWithoutSecretIsRejected(t *testing.T) {
 			b.Write(answer)
 		}()
 		if _, err := Client(t.Context(), a, wireIdentity(t), wireSecret(t)); !errors.Is(err, ErrWrongSecret) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Client = %v, want ErrWrongSecret", name, err)
 		}
 	}
 }
@@ -98,10 +98,11 @@ func TestOtherProtocolsAreRejected(t *testing.T) {
 				t.Errorf("%s, %s: %v, want %v", name, side, err, tt.want)
 			}
 			if errors.Is(err, ErrWrongSecret) || !conn.closed {
-				t.Errorf("%s, %s: %v, closed %v", name, side, err, conn.closed)
+				t.Errorf("%s, %s: error %v, closed %v; want the connection closed, and not ErrWrongSecret",
+					name, side, err, conn.closed)
 			}
 			if sent := conn.out.Len(); side == "server" && sent > preambleLen+message2Len || side == "client" && sent != preambleLen+message1Len {
-				t.Errorf("%s, %s: sent %d bytes", name, side, sent)
+				t.Errorf("%s, %s: sent %d bytes, want no more than its first handshake message", name, side, sent)
 			}
 		}
 	}
@@ -151,7 +152,8 @@ func TestVersionNegotiation(t *testing.T) {
 			client, cerr, server, serr := wireHandshake(t, a, b, hc, hs)
 			if tt.proto != 0 {
 				if cerr != nil || serr != nil || client.Proto() != tt.proto || server.Proto() != tt.proto {
-					t.Errorf("%s, %v: %v, %v", name, tt, cerr, serr)
+					t.Errorf("%s, %v: client error %v, server error %v; want both to agree on version %d",
+						name, tt, cerr, serr, tt.proto)
 					continue
 				}
 				client.Close()
@@ -162,7 +164,8 @@ func TestVersionNegotiation(t *testing.T) {
 				if v, ok := errors.AsType[*VersionError](err); !ok || !errors.Is(err, ErrVersion) || err.Error() != want {
 					t.Errorf("%s: %v, want %s", name, err, want)
 				} else if older := v.TheirMin > v.OurMax; (v.Hint() == "upgrade weft on this host") != older {
-					t.Errorf("%s: hint %q for %v", name, v.Hint(), err)
+					t.Errorf("%s: hint %q for %v, want the advice to upgrade this host only if it is the older one",
+						name, v.Hint(), err)
 				}
 			}
 		}
@@ -183,7 +186,7 @@ func TestDowngradeIsDetected(t *testing.T) {
 		}
 		_, cerr, _, serr := wireHandshake(t, ca, cb, hc, hs)
 		if dir == "to server" && (cerr == nil || serr == nil) || cerr == nil {
-			t.Errorf("%s: client %v, server %v", dir, cerr, serr)
+			t.Errorf("downgrade %s was not detected: client error %v, server error %v", dir, cerr, serr)
 		}
 	}
 }
@@ -217,7 +220,7 @@ func TestHandshakeDeadline(t *testing.T) {
 			h.limit = 20 * time.Millisecond
 			_, err := handshake(t.Context(), a, h, run)
 			if !errors.Is(err, os.ErrDeadlineExceeded) || !strings.Contains(err.Error(), "no answer within 20ms") || errors.Is(err, ErrWrongSecret) {
-				t.Errorf("%s, after %q: %v", side, says, err)
+				t.Errorf("%s, after %q: error = %v, want a timeout after 20ms and not ErrWrongSecret", side, says, err)
 			}
 			b.Close()
 		}
@@ -232,7 +235,7 @@ func TestTimeoutAfterProofIsNotWrongSecret(t *testing.T) {
 	go hs.server(b) // does not close
 	_, err := handshake(t.Context(), a, hc, (*handshaker).client)
 	if !errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, ErrWrongSecret) {
-		t.Errorf("%v", err)
+		t.Errorf("handshake = %v, want a timeout and not ErrWrongSecret", err)
 	}
 	b.Close()
 }
@@ -257,7 +260,7 @@ func TestHandshakeCancel(t *testing.T) {
 			select {
 			case err := <-errc:
 				if !errors.Is(err, context.Canceled) {
-					t.Errorf("%s: %v", name, err)
+					t.Errorf("%s: canceled handshake = %v, want context.Canceled", name, err)
 				}
 			case <-time.After(2 * time.Second):
 				t.Errorf("%s does not return when its context is cancelled", name)
@@ -287,7 +290,8 @@ func TestHandshakeCancel(t *testing.T) {
 func TestHandshakeWithoutSecret(t *testing.T) {
 	conn := newWireScript(nil)
 	if _, err := Client(t.Context(), conn, wireIdentity(t), secret.Secret{}); err == nil || !conn.closed || conn.out.Len() > 0 {
-		t.Errorf("%v, %d bytes sent", err, conn.out.Len())
+		t.Errorf("Client without a secret = %v, %d bytes sent; want an error, nothing sent and the connection closed",
+			err, conn.out.Len())
 	}
 }
 
@@ -368,11 +372,11 @@ func TestInviteeHandshake(t *testing.T) {
 			continue
 		}
 		if i, ok := got.s.Invitation(); !ok || i != InvitationOf(key) {
-			t.Errorf("%s: as %x, %v", c.name, i, ok)
+			t.Errorf("%s: Invitation = %x, %v; want that of the invitee's key", c.name, i, ok)
 		}
 		go got.s.WriteMsg([]byte("welcome"))
 		if b, err := guest.ReadMsg(100); string(b) != "welcome" {
-			t.Errorf("%s: %q, %v", c.name, b, err)
+			t.Errorf("%s: the invitee read %q, %v; want welcome", c.name, b, err)
 		}
 		guest.Close()
 		got.s.Close()

@@ -29,7 +29,7 @@ func wirePair(t testing.TB, a, b net.Conn) (client, server *Session) {
 	cid, sid := wireIdentity(t), wireIdentity(t)
 	client, cerr, server, serr := wireHandshake(t, a, b, newHandshaker(cid, s), newHandshaker(sid, s))
 	if cerr != nil || serr != nil {
-		t.Fatalf("client: %v, server: %v", cerr, serr)
+		t.Fatalf("handshake failed: client error %v, server error %v", cerr, serr)
 	}
 	if client.RemoteStatic() != sid.JoinPublic() || server.RemoteStatic() != cid.JoinPublic() {
 		t.Fatal("the remote keys are wrong")
@@ -93,7 +93,7 @@ func TestSessionMessages(t *testing.T) {
 	a, b := wireTCP(t)
 	client, server := wirePair(t, a, b)
 	if client.Proto() != 1 || server.Proto() != 1 {
-		t.Errorf("protocol %d and %d", client.Proto(), server.Proto())
+		t.Errorf("protocol versions = %d and %d, want 1", client.Proto(), server.Proto())
 	}
 	if got := client.RemoteAddr(); got != netip.MustParseAddrPort(b.LocalAddr().String()) || got != server.LocalAddr() {
 		t.Errorf("client sees the server at %v", got)
@@ -129,7 +129,7 @@ func TestSessionMessages(t *testing.T) {
 	}
 	client.Close()
 	if got, err := server.ReadMsg(100); err != nil || string(got) != "after it" {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("ReadMsg after the refused message = %q, %v; want \"after it\"", got, err)
 	}
 	if _, err := server.ReadMsg(100); err != io.EOF {
 		t.Errorf("after the close: %v, want io.EOF", err)
@@ -145,7 +145,7 @@ func TestSessionReadLimit(t *testing.T) {
 	client.WriteMsg([]byte("next"))
 	for range 2 { // the error is permanent
 		if _, err := server.ReadMsg(100); !errors.Is(err, ErrTooBig) {
-			t.Errorf("101 bytes of 100: %v", err)
+			t.Errorf("ReadMsg of 101 bytes with the limit 100 = %v, want ErrTooBig", err)
 		}
 	}
 	if err := server.WriteMsg([]byte("other direction")); err != nil {
@@ -158,7 +158,7 @@ func TestSessionShortReads(t *testing.T) {
 	client, server := wirePair(t, newWireTap(a, iotest.OneByteReader), newWireTap(b, iotest.OneByteReader))
 	go client.WriteMsg([]byte("one byte at a time"))
 	if got, err := server.ReadMsg(100); err != nil || string(got) != "one byte at a time" {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("ReadMsg = %q, %v; want the whole message", got, err)
 	}
 	if client.RemoteAddr().IsValid() {
 		t.Error("a pipe has an address")
@@ -223,7 +223,7 @@ func TestSessionReplayAndTamper(t *testing.T) {
 		}
 		go func() { a.Write(frame); a.Close() }()
 		if msg, err := server.ReadMsg(10); err == nil || err == io.EOF {
-			t.Errorf("%s: got %q, %v", name, msg, err)
+			t.Errorf("%s: ReadMsg = %q, %v; want an error other than EOF", name, msg, err)
 		}
 	}
 }
@@ -278,11 +278,11 @@ func TestSessionDeadlineIsFinal(t *testing.T) {
 	client, server := wirePair(t, a, b)
 	server.SetDeadline(time.Unix(1, 0))
 	if _, err := server.ReadMsg(10); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("%v", err)
+		t.Errorf("ReadMsg after the deadline = %v, want a timeout", err)
 	}
 	server.SetDeadline(time.Time{})
 	if _, err := server.ReadMsg(10); !errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Errorf("after a timeout: %v", err)
+		t.Errorf("ReadMsg after clearing the expired deadline = %v, want the timeout again", err)
 	}
 	server.Close()
 	if err := client.WriteMsg([]byte("x")); err == nil {
@@ -306,7 +306,7 @@ func TestSessionPrintsNoKey(t *testing.T) {
 		}
 	}
 	if got := fmt.Sprint(client); got != "session with "+client.RemoteStatic().String() {
-		t.Error(got)
+		t.Errorf("the session prints as %q, want only the remote public key", got)
 	}
 }
 
@@ -334,7 +334,7 @@ func FuzzSessionFrames(f *testing.F) {
 				return
 			}
 			if len(msg) > 1000 {
-				t.Fatalf("%d bytes", len(msg))
+				t.Fatalf("ReadMsg returned %d bytes, want at most 1000", len(msg))
 			}
 		}
 		t.Error("more messages than bytes")

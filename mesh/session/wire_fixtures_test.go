@@ -41,7 +41,7 @@ func recorded(t *testing.T) map[string][]byte {
 	for l := range strings.Lines(string(text)) {
 		name, data, _ := strings.Cut(strings.TrimSpace(l), " ")
 		if m[name], err = hex.DecodeString(data); err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("the fixture %s is not hexadecimal: %v", name, err)
 		}
 	}
 	return m
@@ -68,12 +68,12 @@ func TestWireV1Session(t *testing.T) {
 		conn := newWireScript(tt.hears)
 		sess, err := tt.side(tt.h, conn)
 		if err != nil || sess.RemoteStatic() != peer.Key(tt.remote) {
-			t.Errorf("%s: %v", tt.name, err)
+			t.Errorf("%s: the handshake failed or has another remote key: %v", tt.name, err)
 			continue
 		}
 		for _, want := range tt.reads {
 			if got, err := sess.ReadMsg(MaxMsg); err != nil || string(got) != want {
-				t.Errorf("%s reads %q, %v", tt.name, got, err)
+				t.Errorf("%s read %q, %v; want %q", tt.name, got, err, want)
 			}
 		}
 		for _, msg := range tt.writes {

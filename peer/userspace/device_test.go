@@ -59,7 +59,7 @@ func newSite(t *testing.T, queues int) *site {
 func (s *site) set(lines string) {
 	s.t.Helper()
 	if got := ask(s.t, s.control, "set=1\n"+lines); got != "errno=0\n" {
-		s.t.Fatalf("%s: %s", lines, got)
+		s.t.Fatalf("set %s returned %s, want errno=0", lines, got)
 	}
 }
 
@@ -83,7 +83,7 @@ func (s *site) receive() (virtio, []byte) {
 			break
 		}
 		if !errors.Is(err, unix.EINTR) { // Go's scheduler preempts by signal
-			s.t.Fatalf("no packet: %v", err)
+			s.t.Fatalf("the device delivered no packet: %v", err)
 		}
 	}
 	n, err := unix.Read(s.link, b)
@@ -127,7 +127,7 @@ func TestDevices(t *testing.T) {
 			first := udpPacket(false, 1, []byte("hello"))
 			a.send(virtio{}, first)
 			if _, got := b.receive(); !bytes.Equal(got, first) {
-				t.Fatalf("%x", got)
+				t.Fatalf("received %x, want %x", got, first)
 			}
 			large := tcpPacket(false, 1, 1, tcpACK, bytes.Repeat([]byte("0123456789"), 3000))
 			a.send(virtio{flags: needsChecksum, kind: gsoTCP4, size: 1368, start: ipv4Header, offset: tcpSum}, large)
@@ -135,7 +135,8 @@ func TestDevices(t *testing.T) {
 			for len(text) < 30000 {
 				v, got := b.receive()
 				if len(got) > 1420 && v.kind != gsoTCP4 {
-					t.Fatalf("%d bytes as %+v", len(got), v)
+					t.Fatalf("received %d bytes with the header %+v, want TCP segmentation offload above the MTU",
+						len(got), v)
 				}
 				text = append(text, got[ipv4Header+32:]...)
 			}
@@ -191,7 +192,7 @@ func TestListenAfterClose(t *testing.T) {
 	var d *Device
 	t.Run("device", func(t *testing.T) { d = newSite(t, 1).d })
 	if err := d.listen(0, 0); err == nil || d.sockets != nil {
-		t.Errorf("it listens: %v", err)
+		t.Errorf("listen after Close = %v, want an error and no sockets", err)
 	}
 }
 
@@ -263,7 +264,7 @@ func TestManySimultaneousInitiations(t *testing.T) {
 		d.later(b, &from)
 	}
 	if len(d.slow) != 1000 {
-		t.Errorf("%d of 1000 wait", len(d.slow))
+		t.Errorf("%d initiations are queued, want 1000", len(d.slow))
 	}
 }
 

@@ -78,7 +78,7 @@ func TestSourceIsChecked(t *testing.T) {
 	a.says(b, "I am c")
 	w.pass(time.Second)
 	if len(b.got) > 0 {
-		t.Errorf("%q", b.got)
+		t.Errorf("delivered %q with a spoofed source, want nothing", b.got)
 	}
 }
 
@@ -95,7 +95,7 @@ func TestCookies(t *testing.T) {
 	}
 	w.flight = w.flight[1:]
 	if w.sent[typeCookie] != 1 || w.sent[typeResponse] != 0 {
-		t.Fatalf("%v", w.sent)
+		t.Fatalf("messages sent by type = %v, want one cookie and no response", w.sent)
 	}
 	w.deliver()
 	for range 30 {
@@ -103,7 +103,7 @@ func TestCookies(t *testing.T) {
 		w.pass(time.Second)
 	}
 	if !b.heard("x") || w.sent[typeCookie] != 1 {
-		t.Errorf("%q, %v", b.got, w.sent)
+		t.Errorf("received %q, messages sent by type %v; want x after one cookie", b.got, w.sent)
 	}
 }
 
@@ -144,7 +144,7 @@ func FuzzMessages(f *testing.F) {
 			}
 		}
 		if c.peers[a.pub].initiation != waits {
-			t.Errorf("%x ends a handshake", m)
+			t.Errorf("the forged message %x ended a pending handshake", m)
 		}
 	})
 }

@@ -145,7 +145,7 @@ func TestKnownHandshake(t *testing.T) {
 	}
 	in, err := responder.readInitiation(b)
 	if err != nil || in.from != initiator.public() || in.at != timestamp(at) || in.sender != 0x01020304 || !responder.hasMAC1(b) {
-		t.Fatalf("%+v, %v", in, err)
+		t.Fatalf("readInitiation = %+v, %v; want the initiator's key, timestamp and index, with a valid MAC1", in, err)
 	}
 	b, theirs, err := in.respond(preshared, 0x05060708)
 	if b = appendMACs(b, initiator.public(), nil); err != nil || !bytes.Equal(b, second) {
@@ -153,7 +153,7 @@ func TestKnownHandshake(t *testing.T) {
 	}
 	ours, sender, err := readResponse(state, b)
 	if err != nil || sender != 0x05060708 {
-		t.Fatalf("%x, %v", sender, err)
+		t.Fatalf("readResponse: sender %x, error %v; want 5060708", sender, err)
 	}
 	hello := []byte("hello")
 	for i, got := range [][]byte{ours.send.Seal(nil, make([]byte, 12), hello, nil), theirs.receive.Seal(nil, make([]byte, 12), hello, nil),
@@ -181,6 +181,6 @@ func TestKnownPacket(t *testing.T) {
 		t.Errorf("%s, want\n%s", got, known)
 	}
 	if got, ok := s.open(b, new(nonce)); !ok || string(got) != text+"\x00\x00\x00\x00" {
-		t.Errorf("%q, %v", got, ok)
+		t.Errorf("open = %q, %v; want %q with padding", got, ok, text)
 	}
 }

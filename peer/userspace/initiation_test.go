@@ -16,7 +16,7 @@ func TestSimultaneousInitiation(t *testing.T) {
 	b.step(w.now)
 	w.deliver()
 	if !b.heard("from a") || !a.heard("from b") {
-		t.Errorf("%q, %q", a.got, b.got)
+		t.Errorf("a received %q and b %q, want each other's packet", a.got, b.got)
 	}
 	for range 100 {
 		a.says(b, "more")
@@ -24,7 +24,7 @@ func TestSimultaneousInitiation(t *testing.T) {
 		w.pass(10 * time.Second)
 	}
 	if len(a.got) != 101 || len(b.got) != 101 {
-		t.Errorf("%d and %d of 101", len(a.got), len(b.got))
+		t.Errorf("a received %d packets and b %d, want 101 each", len(a.got), len(b.got))
 	}
 }
 
@@ -42,7 +42,7 @@ func TestResponderDoesNotInitiate(t *testing.T) {
 	a.step(w.now)
 	w.pass(time.Minute)
 	if w.sent[typeInitiation] != 1 || !b.heard("meanwhile") {
-		t.Errorf("%v", w.sent)
+		t.Errorf("messages sent by type = %v, want one initiation, and the packet delivered", w.sent)
 	}
 	w.lost = func(d datagram) bool { return d.from == b.at } // b stops responding
 	a.mu.Lock()
@@ -72,7 +72,7 @@ func TestRestartAfterHandshake(t *testing.T) {
 		a.says(b, "welcome")
 		w.pass(time.Second)
 		if !a.heard("I am back") || !b.heard("welcome") {
-			t.Errorf("host %d begins: %q, %q", first+1, a.got, b.got)
+			t.Errorf("host %d initiates: a received %q and b %q, want each other's packet", first+1, a.got, b.got)
 		}
 	}
 }
@@ -99,7 +99,7 @@ func TestLatePacketsOfOldSession(t *testing.T) {
 	w.flight = append(w.flight, late[1])
 	w.pass(time.Minute)
 	if !a.heard("late") || w.sent[typeInitiation] != 2 {
-		t.Errorf("%q, %v", a.got, w.sent)
+		t.Errorf("received %q, messages sent by type %v; want the late packet and two initiations", a.got, w.sent)
 	}
 }
 
@@ -133,7 +133,7 @@ func TestUnreachablePeerIsRetried(t *testing.T) {
 	a.says(b, "lost")
 	w.pass(10 * time.Minute)
 	if n := w.sent[typeInitiation]; n < 15 || n > 18 {
-		t.Errorf("asked %d times", n)
+		t.Errorf("sent %d initiations in ten minutes, want 15 to 18", n)
 	}
 	a.peers[b.pub].keepalive = 25 * time.Second
 	w.pass(10 * time.Minute)
@@ -155,7 +155,7 @@ func TestInvalidPeerKeyIsRetriedAtNormalRate(t *testing.T) {
 	first := p.initiation
 	a.step(w.now + stepEvery)
 	if first == nil || p.initiation != first {
-		t.Errorf("retried immediately: %v", first)
+		t.Errorf("first initiation = %v, want one that is not retried at the next step", first)
 	}
 }
 
@@ -181,7 +181,7 @@ func TestManyHandshakes(t *testing.T) {
 		w.deliver()
 	}
 	if w.sent[typeResponse] != n {
-		t.Errorf("%v", w.sent)
+		t.Errorf("messages sent by type = %v, want %d responses", w.sent, n)
 	}
 }
 

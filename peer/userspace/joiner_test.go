@@ -57,7 +57,7 @@ func TestJoinerWriteErrors(t *testing.T) {
 func TestTakesCoalescedTunnels(t *testing.T) {
 	for release, want := range map[string]bool{"6.8.4": false, "6.8.0-45-generic": false, "6.8.5": true, "6.12-rc1": true, "": false} {
 		if got := takesCoalescedTunnels(release); got != want {
-			t.Errorf("%q: %v", release, got)
+			t.Errorf("takesCoalescedTunnels(%q) = %v, want %v", release, got, want)
 		}
 	}
 }

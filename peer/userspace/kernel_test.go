@@ -99,7 +99,7 @@ func pass(t *testing.T, d time.Duration) {
 	t.Helper()
 	script := fmt.Sprintf("kill -STOP %d; sleep %d; kill -CONT %[1]d", os.Getpid(), int(d/time.Second))
 	if out, err := exec.Command("sh", "-c", script).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+		t.Fatalf("suspending the process failed: %v: %s", err, out)
 	}
 }
 

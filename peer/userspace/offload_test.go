@@ -133,7 +133,7 @@ func TestCoalesceAndSegment(t *testing.T) {
 		}
 		end()
 		if len(in) != len(out) {
-			t.Fatalf("%d packets became %d", len(in), len(out))
+			t.Fatalf("%d packets became %d, want the same number", len(in), len(out))
 		}
 		for i := range in {
 			if !bytes.Equal(in[i], out[i]) {

@@ -18,10 +18,10 @@ func TestFirstPacket(t *testing.T) {
 	b.says(a, "and back")
 	w.pass(stepEvery)
 	if !b.heard("hello") || !a.heard("and back") || len(a.got)+len(b.got) != 2 {
-		t.Errorf("%q, %q", b.got, a.got)
+		t.Errorf("b received %q and a %q, want exactly each other's packet", b.got, a.got)
 	}
 	if w.sent[typeInitiation] != 1 || w.sent[typeResponse] != 1 {
-		t.Errorf("%v", w.sent)
+		t.Errorf("messages sent by type = %v, want one initiation and one response", w.sent)
 	}
 }
 
@@ -90,7 +90,7 @@ func TestLossReorderingAndDuplication(t *testing.T) {
 		delete(said, text)
 	}
 	if n := len(b.got); n < 14000 {
-		t.Errorf("%d of 20000 arrive", n)
+		t.Errorf("%d of 20000 packets arrived, want at least 14000", n)
 	}
 }
 

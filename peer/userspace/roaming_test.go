@@ -21,7 +21,7 @@ func TestRoaming(t *testing.T) {
 	b.says(a, "there")
 	w.pass(time.Second)
 	if !a.heard("there") || w.sent[typeInitiation] != 1 {
-		t.Errorf("%q, %v", a.got, w.sent)
+		t.Errorf("received %q, messages sent by type %v; want the packet without a second initiation", a.got, w.sent)
 	}
 }
 

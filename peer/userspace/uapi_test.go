@@ -53,7 +53,7 @@ func TestStalledUAPIReaderDoesNotBlockHandshakes(t *testing.T) {
 		peers += "\npublic_key=" + hex32(i+9)
 	}
 	if got := ask(t, c, peers); got != "errno=0\n" {
-		t.Fatal(got)
+		t.Fatalf("set returned %q, want errno=0", got)
 	}
 	if _, err := fmt.Fprint(c, "get=1\n\n"); err != nil {
 		t.Fatal(err)
@@ -75,14 +75,15 @@ func TestSet(t *testing.T) {
 	d, c := configured(t)
 	own, other := hex32(1), hex32(2)
 	if got := ask(t, c, "set=1\nprivate_key="+own+"\npublic_key="+other+"\nupdate_only=true\nallowed_ip=10.0.0.0/24"); got != "errno=0\n" || len(d.protocol.peers) != 0 {
-		t.Errorf("%q, %d peers", got, len(d.protocol.peers))
+		t.Errorf("set with update_only returned %q and left %d peers, want errno=0 and none",
+			got, len(d.protocol.peers))
 	}
 	ask(t, c, "set=1\npublic_key="+other+"\nendpoint=[fe80::1%lo]:9\nreplace_allowed_ips=true\nallowed_ip=10.0.0.9/24\nallowed_ip=fd00::/8")
 	ask(t, c, "set=1\npublic_key="+other+"\nallowed_ip=-fd00::/8")
 	got := ask(t, c, "get=1")
 	for _, want := range []string{"private_key=" + own + "\n", "endpoint=[fe80::1%lo]:9\n", "allowed_ip=10.0.0.0/24\n"} {
 		if !strings.Contains(got, want) {
-			t.Errorf("%s lacks %s", got, want)
+			t.Errorf("get returned %s, want it to contain %s", got, want)
 		}
 	}
 	if strings.Contains(got, "fd00") {
@@ -91,7 +92,7 @@ func TestSet(t *testing.T) {
 	ask(t, c, "set=1\npublic_key="+other+"\nremove=true\nupdate_only=true")
 	ask(t, c, "set=1\nprivate_key="+hex32(0)) // removes the key
 	if got := ask(t, c, "get=1"); strings.Contains(got, "key=") {
-		t.Errorf("%s has keys", got)
+		t.Errorf("get returned %s, want no keys after their removal", got)
 	}
 	for _, c := range []struct{ line, want string }{{"listen_port=65536", "errno=-22\n"}, {"replace_peers=maybe", "errno=-22\n"}, {"nonsense", "errno=-71\n"},
 		{"public_key=" + other + "\nremove=maybe", "errno=-22\n"}, {"public_key=12", "errno=-22\n"}, {"public_key=" + other + "\nendpoint=example.org:1", "errno=-22\n"}} {
@@ -118,6 +119,6 @@ func TestSetIsAtomic(t *testing.T) {
 	}
 	d.protocol.mu.Unlock()
 	if got := ask(t, c, "_key="+hex32(7)); got != "errno=0\n" || len(d.protocol.peers) != 1 {
-		t.Errorf("%q, %d peers", got, len(d.protocol.peers))
+		t.Errorf("the completed set returned %q and left %d peers, want errno=0 and one", got, len(d.protocol.peers))
 	}
 }

@@ -52,7 +52,7 @@ func TestWaiterWakes(t *testing.T) {
 	for round := range 3000 {
 		data.set()
 		if err := next(); err != nil {
-			t.Fatalf("round %d: %v", round, err)
+			t.Fatalf("round %d: the wait failed: %v", round, err)
 		}
 	}
 	stop.set()

@@ -10,7 +10,7 @@ func TestReplayWindow(t *testing.T) {
 	}{{0, true}, {0, false}, {1, true}, {5, true}, {3, true}, {3, false}, {9000, true}, {5, false}, {800, false}, {8000, true}, {8000, false},
 		{9000, false}, {1 << 40, true}, {9001, false}, {1<<40 - 8000, true}, {1<<40 - 8000, false}, {1<<40 - 8200, false}, {1<<40 + 1, true}} {
 		if got := w.take(c.n); got != c.want {
-			t.Errorf("step %d, %d: %v", i, c.n, got)
+			t.Errorf("step %d: take(%d) = %v, want %v", i, c.n, got, c.want)
 		}
 	}
 }

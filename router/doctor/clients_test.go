@@ -28,6 +28,6 @@ func TestClients(t *testing.T) {
 		}
 	}
 	if got := clients(Facts{Closing: closing}); got != nil {
-		t.Errorf("without clients: %+v", got)
+		t.Errorf("findings without clients = %+v, want none", got)
 	}
 }

@@ -49,7 +49,7 @@ func TestDeadHostTakenOver(t *testing.T) {
 	f.Report.Router.Peers[1].TakenBy = "a1(host1)"
 	f.Report.IPAM.Takeovers = []string{"a1(host1) took over from b2(host2) by force, without a majority"}
 	if rs := Examine(f); Problems(rs) > 0 || !strings.Contains(Render(rs), "1 dead and taken over") {
-		t.Errorf("found\n%s", Render(rs))
+		t.Errorf("want no problem, and \"1 dead and taken over\" in\n%s", Render(rs))
 	}
 }
 
@@ -116,7 +116,8 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 				host = c.host
 			}
 			if len(wrong) != 1 || wrong[0].Host != host || wrong[0].Check != c.check || !strings.Contains(wrong[0].Text, c.text) || !strings.Contains(wrong[0].Try, c.says) {
-				t.Errorf("found\n%s", Render(wrong))
+				t.Errorf("want one problem on %s from the check %s, with %q and the hint %q; got\n%s",
+					host, c.check, c.text, c.says, Render(wrong))
 			}
 		})
 	}
@@ -138,15 +139,15 @@ func TestFirewallIsReportedOnlyIfUDPIsBlocked(t *testing.T) {
 func TestPath(t *testing.T) {
 	p := Path{Host: "host2", Sent: 5, Connection: report.Connection{Path: "relay", Endpoint: "via host3", MTU: 1328}}
 	if r := ExaminePath(p); r.OK || !strings.Contains(r.Text, "no ping replies from host2") {
-		t.Error(r)
+		t.Errorf("ExaminePath without replies = %v, want the problem \"no ping replies from host2\"", r)
 	}
 	p.Answered, p.RTT = 2, 3*time.Millisecond
 	if r := ExaminePath(p); r.OK || !strings.Contains(r.Text, "3 of 5") {
-		t.Error(r)
+		t.Errorf("ExaminePath with 2 replies = %v, want the problem that 3 of 5 were lost", r)
 	}
 	p.Answered = 5
 	if r := ExaminePath(p); !r.OK || r.Text != "to host2: via host3, 3.0 ms, MTU 1328" {
-		t.Error(r)
+		t.Errorf("ExaminePath with all replies = %v, want OK with the relay, RTT and MTU", r)
 	}
 }
 
@@ -174,7 +175,8 @@ func TestStopped(t *testing.T) {
 		if !slices.ContainsFunc(rs, func(r Result) bool {
 			return !r.OK && r.Host == "host1" && r.Check == c.check && strings.Contains(r.Text, c.text) && strings.Contains(r.Try, c.says)
 		}) {
-			t.Errorf("%+v: found\n%s", c.s, Render(rs))
+			t.Errorf("%+v: want a problem from the check %s, with %q and the hint %q; got\n%s",
+				c.s, c.check, c.text, c.says, Render(rs))
 		}
 	}
 }
@@ -188,7 +190,7 @@ func TestRender(t *testing.T) {
 		}
 	}
 	if strings.ContainsAny(got, "\x1b\a") || strings.Contains(got, "\nfoo") || !strings.Contains(got, "try: weft logs\n") {
-		t.Errorf("%q", got)
+		t.Errorf("Render = %q, want the hint, and no control character or injected line", got)
 	}
 }
 
@@ -198,7 +200,7 @@ func FuzzRender(f *testing.F) {
 	f.Fuzz(func(t *testing.T, host, check, text, try string) {
 		got := Render([]Result{{Host: host, Check: check, Text: text, Try: try}, {Host: host, Check: check, OK: true}})
 		if strings.ContainsFunc(got, func(r rune) bool { return r != '\n' && unicode.IsControl(r) }) {
-			t.Errorf("%q", got)
+			t.Errorf("Render = %q, want no control character but newlines", got)
 		}
 	})
 }

@@ -39,7 +39,7 @@ func TestNode(t *testing.T) {
 		}
 		if test.text == "" || len(got) != 1 || got[0].OK != test.ok ||
 			!strings.Contains(got[0].Text+got[0].Try, test.text) {
-			t.Errorf("%s: %+v", name, got)
+			t.Errorf("%s: findings = %+v, want OK = %v and %q, or none if that is empty", name, got, test.ok, test.text)
 		}
 	}
 }

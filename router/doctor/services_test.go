@@ -40,6 +40,6 @@ func TestFailingChecksAreReportedOnce(t *testing.T) {
 	got := services(f)
 	if Problems(got) != 2 || got[0].Text != "api: 192.0.2.2 fails its health check tcp:80: refused" ||
 		got[1].Text != "db: 192.0.2.2 fails its health check tcp:81" {
-		t.Errorf("got %v", got)
+		t.Errorf("findings = %v, want one failing health check each for api and db", got)
 	}
 }

@@ -94,6 +94,6 @@ func TestMissingInterfaceIsTheOnlyFinding(t *testing.T) {
 	}
 	rs := ExamineContainer(c)
 	if Problems(rs) != 1 || !strings.Contains(Render(rs), "try: "+c.Reattach) {
-		t.Errorf("found\n%s", Render(rs))
+		t.Errorf("want one problem, with the hint to reattach; got\n%s", Render(rs))
 	}
 }

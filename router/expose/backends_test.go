@@ -112,7 +112,7 @@ func TestBareNameStaysWithItsNetwork(t *testing.T) {
 	const want = "the name web is ambiguous: port 8080 forwards only to the network prod, and not to staging; try: " +
 		"`weft expose --publish 8080:web.prod:80` confirms this, and `weft expose --publish 8080:web.staging:80` changes it"
 	if got := e.Problems(); !slices.Equal(got, []string{want}) {
-		t.Errorf("got %q", got)
+		t.Errorf("Problems() = %q, want only %q", got, want)
 	}
 
 	moved := meshWith("web 10.33.0.1")
@@ -159,7 +159,7 @@ func TestPortOfOlderReleaseKeepsFirstNetwork(t *testing.T) {
 	e.sees(meshWith("web 10.33.0.1", "web 10.34.0.1"))
 	e.forwardsTo("after the upgrade", "10.34.0.1:80", true)
 	if got := e.surplus(keyPublish, e.needs(e.finder(), e.want)[keyPublish]); !slices.Equal(got, []string{staging.String()}) {
-		t.Errorf("it releases %v", got)
+		t.Errorf("subnets to release = %v, want %v", got, staging)
 	}
 }
 
@@ -178,7 +178,7 @@ func TestPublisherFollowsPorts(t *testing.T) {
 		t.Errorf("it joins %v, want %v", got, want)
 	}
 	if got := e.surplus(keyPublish, needs); len(got) > 0 {
-		t.Errorf("it releases %v", got)
+		t.Errorf("subnets to release = %v, want none", got)
 	}
 }
 
@@ -190,10 +190,10 @@ func TestImportsOnNetworks(t *testing.T) {
 		t.Errorf("stored as %s, %v, with the members %v", b, err, s.members())
 	}
 	if got, err := decodeSettings(b); err != nil || !reflect.DeepEqual(got, s) {
-		t.Errorf("read as %+v, %v", got, err)
+		t.Errorf("decodeSettings = %+v, %v; want %+v", got, err, s)
 	}
 	left, err := removed(s, Request{Import: []string{"db.prod"}}, "weft.local")
 	if err != nil || !slices.Equal(left.Imported, s.Imported[1:]) {
-		t.Errorf("hide leaves %+v, %v", left, err)
+		t.Errorf("settings after hiding db.prod = %+v, %v; want the imports %+v", left, err, s.Imported[1:])
 	}
 }

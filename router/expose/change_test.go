@@ -59,7 +59,7 @@ func TestLeftoverAddressesAreFreedAfterCrash(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !e.restore(t.Context()) || len(cs.keys) > 0 {
-		t.Errorf("%v are left: %v", cs.keys, e.Problems())
+		t.Errorf("after restore, the members %v remain, with the problems %v; want none", cs.keys, e.Problems())
 	}
 	e.close()
 }

@@ -51,6 +51,6 @@ func TestDrain(t *testing.T) {
 	}
 	client.Close()
 	if open, err := drain(t.Context(), []*forward{f}); open != 0 || err != nil {
-		t.Errorf("%d connections remain: %v", open, err)
+		t.Errorf("drain = %d open connections, %v; want 0", open, err)
 	}
 }

@@ -47,7 +47,7 @@ func TestForwardingLoopsAreRefused(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := e.checkLoops(before, next); (err != nil) != c.loops {
-			t.Errorf("%+v: got %v", c, err)
+			t.Errorf("%+v: checkLoops = %v, want loop = %v", c, err, c.loops)
 		}
 		if err := e.checkLoops(next, next); err != nil {
 			t.Errorf("%+v: a stored loop blocks other changes: %v", c, err)

@@ -16,7 +16,7 @@ func TestParsePublishAndImport(t *testing.T) {
 		"443:web.prod.weft.local:80": {Listen: ":443", Name: "web.prod.weft.local", Port: 80},
 	} {
 		if got, err := parsePublication(text); got != want || err != nil {
-			t.Errorf("%s: %+v, %v", text, got, err)
+			t.Errorf("parsePublication(%s) = %+v, %v; want %+v", text, got, err, want)
 		}
 	}
 	for text, want := range map[string]imported{
@@ -27,7 +27,7 @@ func TestParsePublishAndImport(t *testing.T) {
 		"db:5432:[fd00::1]:5432":       {Name: "db", Port: 5432, To: "[fd00::1]:5432"},
 	} {
 		if got, err := parseImported(text); got != want || err != nil {
-			t.Errorf("%s: %+v, %v", text, got, err)
+			t.Errorf("parseImported(%s) = %+v, %v; want %+v", text, got, err, want)
 		}
 	}
 	for text, why := range map[string]string{

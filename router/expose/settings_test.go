@@ -24,7 +24,7 @@ func TestStoredSettings(t *testing.T) {
 		`"Imported":[{"Name":"db","Port":5432,"To":"localhost:5432"}]}`
 	requests := []Request{{Name: "hill"}, {Publish: []string{"53:dns:53"}, Import: []string{"db:5432"}}}
 	if got, err := decodeSettings([]byte(old)); err != nil || !reflect.DeepEqual(got, expose(t, requests...)) {
-		t.Errorf("read %+v, %v", got, err)
+		t.Errorf("decodeSettings = %+v, %v; want the result of the requests %+v", got, err, requests)
 	}
 	s := expose(t, append(requests,
 		Request{Publish: []string{"53:dns:53/udp"}, Import: []string{"db:5432/udp"}},
@@ -41,7 +41,7 @@ func TestStoredSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	if seen, _ := json.Marshal(known); string(seen) != old {
-		t.Errorf("release 0.2.0 sees %s", seen)
+		t.Errorf("release 0.2.0 would read %s, want %s", seen, old)
 	}
 }
 

@@ -64,14 +64,14 @@ func TestParseIGMP(t *testing.T) {
 		}
 	}
 	if got := parseIGMP(raw(t, "16000000"+g)); got != nil {
-		t.Errorf("a wrong checksum: %v", got)
+		t.Errorf("parseIGMP with a wrong checksum = %v, want nil", got)
 	}
 }
 
 func TestQuery(t *testing.T) {
 	p, ok := parsePacket(query(maxResponseTime))
 	if !ok || checksum(p.raw[:24]) != 0xffff || checksum(p.body) != 0xffff || len(p.body) != 12 || p.dst != allSystems || p.body[1] != 5 {
-		t.Errorf("%+v", p)
+		t.Errorf("query = %+v, want a 12-byte IGMP query to all systems, with valid checksums", p)
 	}
 }
 
@@ -90,14 +90,14 @@ func TestFillChecksum(t *testing.T) {
 		b := raw(t, c.packet)
 		p, ok := parsePacket(b)
 		if !ok {
-			t.Fatal(c.what)
+			t.Fatalf("%s: parsePacket rejected the packet", c.what)
 		}
 		p.fillChecksum()
 		if same := bytes.Equal(b, raw(t, c.packet)); same != c.same {
-			t.Errorf("%s: unchanged %v", c.what, same)
+			t.Errorf("%s: unchanged = %v, want %v", c.what, same, c.same)
 		}
 		if !c.same && checksum(b[12:20], []byte{0, 17, 0, 11}, p.body) != 0xffff {
-			t.Errorf("%s: wrong checksum", c.what)
+			t.Errorf("%s: fillChecksum wrote an invalid UDP checksum", c.what)
 		}
 	}
 }
@@ -110,7 +110,8 @@ func TestFragments(t *testing.T) {
 		for f := range p.fragments(mtu) {
 			q, ok := parsePacket(f)
 			if !ok || len(f) > mtu || checksum(f[:20]) != 0xffff && pieces > 0 || q.dst != p.dst || q.raw[5] != 7 {
-				t.Fatalf("fragment %x", f[:20])
+				t.Fatalf("fragment with the header %x is invalid, exceeds the MTU, or has another destination or ID",
+					f[:20])
 			}
 			at := int(q.raw[6]&0x1f)<<8 | int(q.raw[7])
 			if at*8 != len(body) || (q.raw[6]&0x20 != 0) != (at*8+len(q.body) < 3000) {
@@ -123,7 +124,7 @@ func TestFragments(t *testing.T) {
 	}
 	p, ok := parsePacket(whole)
 	if !ok {
-		t.Fatal("no packet")
+		t.Fatal("parsePacket rejected the packet")
 	}
 	for mtu, want := range map[int]int{1420: 3, 1020: 3, 1019: 4, 3020: 1} {
 		if body, n := join(p, mtu); n != want || !bytes.Equal(body, p.body) {
@@ -192,7 +193,7 @@ func TestFilter(t *testing.T) {
 		b[9] = c.protocol
 		copy(b[16:], addr(c.to).AsSlice())
 		if n, err := vm.Run(b); err != nil || (n > 0) != c.want {
-			t.Errorf("%s: passes %d bytes, %v", c.what, n, err)
+			t.Errorf("%s: the filter passes %d bytes, %v; want accepted = %v", c.what, n, err, c.want)
 		}
 	}
 }

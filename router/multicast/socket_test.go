@@ -39,7 +39,7 @@ func TestSmallSocketFilterLimit(t *testing.T) {
 					t.Errorf("a filter for %d groups in %s bytes: %v", maxFilter, room, err)
 				}
 				if err := s.listen(groups); err != nil {
-					t.Errorf("in %s bytes: %v", room, err)
+					t.Errorf("listen with a filter limit of %s bytes failed: %v", room, err)
 				}
 			}
 			if err := s.file.Close(); err != nil {

@@ -11,10 +11,10 @@ func TestNetworkFormat(t *testing.T) {
 	shop := Network{Name: "shop", Subnet: netip.MustParsePrefix("10.32.4.0/22"), Assigned: true}
 	const stored = "\x01\x01\x01\x04\x0a\x20\x04\x00\x16\x04shop"
 	if b, err := EncodeNetwork(Set, shop); err != nil || string(b) != stored {
-		t.Errorf("encoded as %q, %v", b, err)
+		t.Errorf("EncodeNetwork = %q, %v; want %q", b, err, stored)
 	}
 	if o, n, err := ParseNetwork([]byte(stored)); err != nil || o != Set || n != shop {
-		t.Errorf("parsed as %v, %v, %v", o, n, err)
+		t.Errorf("ParseNetwork = %v, %v, %v; want %v, %v", o, n, err, Set, shop)
 	}
 	for _, name := range []string{"", "a\x1b[2J", "\xff", strings.Repeat("n", MaxNetworkName+1)} {
 		if _, err := EncodeNetwork(Set, Network{Name: name, Subnet: shop.Subnet}); err == nil {

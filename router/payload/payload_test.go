@@ -47,7 +47,7 @@ func TestNameRoundTrip(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, _, err := ParseName(b); !errors.Is(err, ErrMalformed) {
-			t.Errorf("%+v was taken: %v", k, err)
+			t.Errorf("ParseName of %+v = %v, want ErrMalformed", k, err)
 		}
 	}
 	if _, _, err := ParseName([]byte{2, 1, 0, 99}); !errors.Is(err, ErrNewer) {
@@ -87,7 +87,7 @@ func TestGrantsRequireTheDonorsSignature(t *testing.T) {
 	}
 	for _, tc := range cases {
 		if _, err := ParseGrant(tc.author, tc.payload, s.MeshID()); (err == nil) != tc.ok {
-			t.Errorf("%s: %v", tc.what, err)
+			t.Errorf("%s: ParseGrant = %v, want valid = %v", tc.what, err, tc.ok)
 		}
 	}
 	if _, err := ParseGrant(b.ID.ID(), carried(a.ID.Public(), good), secret.New().MeshID()); err == nil {
@@ -132,7 +132,7 @@ func TestFoldClaimsAndDeparture(t *testing.T) {
 	}}
 	f := Fold(st, s.MeshID(), new(Cache))
 	if len(f.Claims) != 1 || f.Claims[0].Addr != claim || f.Claims[0].Host != b.ID.ID() {
-		t.Errorf("claims %v", f.Claims)
+		t.Errorf("Claims = %v, want only b's claim of %v", f.Claims, claim)
 	}
 	st.Logs[b.ID.ID()] = append(st.Logs[b.ID.ID()], b.Entry(t, mesh.KindDepart, nil))
 	if f = Fold(st, s.MeshID(), new(Cache)); len(f.Claims) != 0 || !f.Gone[b.ID.ID()] {
@@ -149,7 +149,7 @@ func TestFactEncodings(t *testing.T) {
 		t.Fatal(err)
 	}
 	if src, err := ParseFact(a.ID.ID(), a.Entry(t, mesh.KindGrant, stand), s.MeshID()); err != nil || src.Fact.Kind != ipam.FactStand || src.Fact.By != self {
-		t.Errorf("%+v, %v", src.Fact, err)
+		t.Errorf("ParseFact = %+v, %v; want a FactStand by its author", src.Fact, err)
 	}
 	// Grants have their own encoding. In this one, a grant could arrive without a proof.
 	g := ipam.Fact{By: self, Kind: ipam.FactAccept, Grant: ipam.Grant{Prefix: netip.MustParsePrefix("10.40.0.0/13"), From: ipam.Owner{1}, To: self, Version: 2}}
@@ -162,7 +162,7 @@ func TestFactEncodings(t *testing.T) {
 	}
 	kept := EncodeKept(a.ID.Public(), a.Entry(t, mesh.KindGrant, stand))
 	if src, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: kept}, s.MeshID()); err != nil || src.Fact.By != self || src.Key == nil {
-		t.Errorf("a kept copy: %+v, %v", src, err)
+		t.Errorf("ParseFact of a kept copy = %+v, %v; want the original author and its key", src, err)
 	}
 	twice := EncodeKept(a.ID.Public(), a.Entry(t, mesh.KindGrant, kept))
 	if _, err := ParseFact(peer.ID{9}, mesh.Entry{Payload: twice}, s.MeshID()); err == nil {

@@ -11,10 +11,10 @@ const storedPool = "\x01\x01\x04\x0a\x28\x01\x80\x19\x18"
 func TestPoolFormat(t *testing.T) {
 	pool := Pool{Subnet: netip.MustParsePrefix("10.40.1.0/24"), Range: netip.MustParsePrefix("10.40.1.128/25")}
 	if b, err := EncodePool(Set, pool); err != nil || string(b) != storedPool {
-		t.Errorf("encoded as %q, %v", b, err)
+		t.Errorf("EncodePool = %q, %v; want %q", b, err, storedPool)
 	}
 	if o, p, err := ParsePool([]byte(storedPool)); err != nil || o != Set || p != pool {
-		t.Errorf("parsed as %v, %v, %v", o, p, err)
+		t.Errorf("ParsePool = %v, %v, %v; want %v, %v", o, p, err, Set, pool)
 	}
 	for what, lengths := range map[string]string{
 		"host bits":                 "\x18\x18",

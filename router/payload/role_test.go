@@ -9,10 +9,10 @@ import (
 func TestRoleEncoding(t *testing.T) {
 	role, wire := Role{RoleGuarded, netip.MustParseAddr("10.32.0.9")}, []byte{1, 2, 2, 4, 10, 32, 0, 9}
 	if b, err := EncodeRole(Delete, role); err != nil || !bytes.Equal(b, wire) {
-		t.Errorf("encoded as %v, %v", b, err)
+		t.Errorf("EncodeRole = %v, %v; want %v", b, err, wire)
 	}
 	if o, got, err := ParseRole(wire); err != nil || o != Delete || got != role {
-		t.Errorf("parsed as %v, %v, %v", o, got, err)
+		t.Errorf("ParseRole = %v, %v, %v; want %v, %v", o, got, err, Delete, role)
 	}
 }
 
@@ -26,7 +26,7 @@ func FuzzRole(f *testing.F) {
 			return
 		}
 		if again, err := EncodeRole(o, role); err != nil || !bytes.Equal(again, b) {
-			t.Errorf("%v became %v, %v", b, again, err)
+			t.Errorf("%v does not round-trip: got %v, %v", b, again, err)
 		}
 	})
 }

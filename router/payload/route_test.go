@@ -12,11 +12,11 @@ const storedRoute = "\x01\x01\x04\xc0\xa8\x01\x00\x18\x04shop"
 func TestRouteFormat(t *testing.T) {
 	want := Route{netip.MustParsePrefix("192.168.1.0/24"), "shop"}
 	if o, got, err := ParseRoute([]byte(storedRoute)); err != nil || o != Set || got != want {
-		t.Errorf("got %v, %v, %v", o, got, err)
+		t.Errorf("ParseRoute = %v, %v, %v; want %v, %v", o, got, err, Set, want)
 	}
 	for _, bad := range []Route{{}, {netip.MustParsePrefix("192.168.1.1/24"), "shop"}, {want.Prefix, "a;reboot"}} {
 		if _, err := EncodeRoute(Set, bad); err == nil {
-			t.Errorf("encoded %v", bad)
+			t.Errorf("encoded the invalid route %v", bad)
 		}
 	}
 }

@@ -24,13 +24,13 @@ func TestLargestTagsRoundTrip(t *testing.T) {
 	for _, p := range splitTags(t, tags) {
 		b, err := EncodeTagPart(Set, p)
 		if err != nil || len(b) > 900 {
-			t.Fatalf("%v has %d bytes: %v", p, len(b), err)
+			t.Fatalf("part %v has %d bytes, error %v; want at most 900", p, len(b), err)
 		}
 		_, p, _ = ParseTagPart(b)
 		parsed = append(parsed, p)
 	}
 	if got := JoinTags(parsed); !reflect.DeepEqual(got, []Tags{tags}) {
-		t.Errorf("got %v", got)
+		t.Errorf("JoinTags = %v, want the original tags", got)
 	}
 	tags.List[1] += "y"
 	if _, err := tags.Split(); err == nil || strings.Contains(err.Error(), "xxx") {
@@ -53,7 +53,7 @@ func TestIncompleteTagsAreIgnored(t *testing.T) {
 func TestTagsDoNotPrint(t *testing.T) {
 	tags := Tags{"c1", "api", []string{"users=secret"}}
 	if text := fmt.Sprintf("%v %+v", tags, splitTags(t, tags)); strings.Contains(text, "secret") {
-		t.Error(text)
+		t.Errorf("formatting printed a tag's value: %s", text)
 	}
 }
 

@@ -58,7 +58,7 @@ The list is full: further connections are denied, but not recorded.
 func TestNoDenialsPointToTheTargetsHost(t *testing.T) {
 	header, note, _ := strings.Cut(RenderDenied(Denied{}, time.Now()), "\n")
 	if !strings.HasPrefix(header, "SOURCE ") || !strings.Contains(note, "recorded on the target's host") {
-		t.Errorf("got %q and %q", header, note)
+		t.Errorf("header %q, note %q; want the table's header and a note about the target's host", header, note)
 	}
 }
 
@@ -73,6 +73,6 @@ func TestIPv6DenialsAreNamed(t *testing.T) {
 	}}
 	r.NameDenials(d)
 	if got := d[0].Source.String() + " to " + d[0].Target.String(); got != "2001:db8::a21:101 to db (fd01::a21:101)" {
-		t.Error(got)
+		t.Errorf("denial = %s, want 2001:db8::a21:101 to db (fd01::a21:101)", got)
 	}
 }

@@ -26,7 +26,7 @@ func TestIPAMState(t *testing.T) {
 	var i IPAM
 	i.SetState(IPAMState{IPAMExhausted, "off we go", "free some"})
 	if i.Status != "off we go - free some" || i.State().Code != IPAMExhausted {
-		t.Errorf("%+v", i)
+		t.Errorf("IPAM = %+v, want the text and hint in Status, and the code IPAMExhausted", i)
 	}
 	for status, want := range map[string]IPAMCode{
 		"ready": IPAMReady,
@@ -45,6 +45,6 @@ func TestRouterDownMetric(t *testing.T) {
 	r := Report{Router: Router{Peers: []Peer{{ID: "a", State: "alive"}, {ID: "b", State: "alive", RouterDown: true}}}}
 	down := slices.DeleteFunc(Metrics(r), func(s api.Sample) bool { return s.Name != "weft_peer_router_down" })
 	if len(down) != 1 || down[0].Labels["peer"] != "b" || down[0].Value != 1 {
-		t.Errorf("%+v", down)
+		t.Errorf("weft_peer_router_down = %+v, want one sample of 1, for b", down)
 	}
 }

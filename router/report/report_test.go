@@ -150,11 +150,11 @@ func TestMetrics(t *testing.T) {
 			id += " " + n + "=" + s.Labels[n]
 		}
 		if before, ok := labels[s.Name]; ok && len(before) != len(names) {
-			t.Errorf("%s: labels %v and %v", s.Name, before, names)
+			t.Errorf("the samples of %s have different labels: %v and %v", s.Name, before, names)
 		}
 		labels[s.Name] = names
 		if len(names) < 2 && seen[id] {
-			t.Errorf("%s twice", id)
+			t.Errorf("duplicate sample %s", id)
 		}
 		seen[id] = true
 		if s.Help == "" {

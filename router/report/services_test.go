@@ -104,7 +104,7 @@ func TestOwnHostShowsTheSameHealth(t *testing.T) {
 		all := Containers(r)
 		c := all[slices.IndexFunc(all, func(c Container) bool { return c.Container == "c6" })]
 		if c.State != "unhealthy" || !slices.Equal(c.Networks, []string{"blog"}) {
-			t.Errorf("host %s shows %+v", r.Router.ID, c)
+			t.Errorf("host %s shows %+v, want it unhealthy on the network blog", r.Router.ID, c)
 		}
 	}
 }
@@ -113,6 +113,6 @@ func TestContainerNamesOfCompose1AreNoServices(t *testing.T) {
 	replicas := []Replica{{Host: "1", Container: "a"}, {Host: "2", Container: "b"}}
 	got := MainServices([]Service{{Name: "shop_web_1", Replicas: replicas}, {Name: "web", Replicas: replicas}})
 	if len(got) != 1 || got[0].Name != "web" {
-		t.Errorf("got %+v", got)
+		t.Errorf("MainServices = %+v, want only web", got)
 	}
 }

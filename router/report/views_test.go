@@ -115,7 +115,7 @@ shop-web-1          host2    shop_default     10.44.0.2     healthy      -
 	}
 	for line := range strings.Lines(got) {
 		if len(line) > tableWidth+1 {
-			t.Errorf("too wide: %s", line)
+			t.Errorf("a line exceeds %d columns: %s", tableWidth, line)
 		}
 	}
 }
@@ -123,14 +123,14 @@ shop-web-1          host2    shop_default     10.44.0.2     healthy      -
 func TestAllNetworksOfAWorkloadAreShownIfTheyFit(t *testing.T) {
 	web := slices.DeleteFunc(Workloads(twoProjects()), func(w Workload) bool { return w.Name != "shop-web-1" })
 	if got := RenderWorkloads(web); !strings.Contains(got, " shop_default,shop_backend  10.44.0.1,10.46.0.2 ") {
-		t.Error(got)
+		t.Errorf("want both networks and addresses in the table:\n%s", got)
 	}
 }
 
 func TestStatusNamesUnreachableHosts(t *testing.T) {
 	const want = "    Unreachable: host3, last contact 2026-11-22 09:55:00 UTC\n    Unreachable: 5(twin) (stopped)\n"
 	if got := RenderStatus(twoProjects()); !strings.Contains(got, want) || strings.Count(got, "Unreachable") != 2 {
-		t.Error(got)
+		t.Errorf("want exactly these unreachable hosts:\n%sgot:\n%s", want, got)
 	}
 }
 
@@ -138,6 +138,6 @@ func TestContainersOfOtherHostsAreUnknownWithoutDNS(t *testing.T) {
 	r := twoProjects()
 	r.DNS = nil
 	if hosts := Hosts(r); *hosts[0].Containers != 4 || hosts[1].Containers != nil {
-		t.Error(RenderHosts(hosts, viewedAt))
+		t.Errorf("want 4 containers on this host and an unknown number on the next:\n%s", RenderHosts(hosts, viewedAt))
 	}
 }

@@ -64,7 +64,7 @@ func TestClientsStayWhenAHostIsRecreated(t *testing.T) {
 		}
 	}
 	if !slices.Equal(d.removed, []peer.Key{aHost.PublicKey}) || len(d.peers) != 2 {
-		t.Errorf("removed %v, left %v", d.removed, d.peers)
+		t.Errorf("removed %v, left %v; want only the host removed, and both peers present", d.removed, d.peers)
 	}
 }
 
@@ -74,7 +74,7 @@ func TestClientNeverReplacesAHost(t *testing.T) {
 	tn.PlanClients([]peer.Config{{PublicKey: aHost.PublicKey, AllowedIPs: aClient.AllowedIPs}})
 	tn.Plan([]Peer{{ID: peer.ID{1}, Config: aHost}}, nil)
 	if err := tn.Apply(); err != nil || len(d.peers) != 1 || !slices.Equal(d.peers[0].AllowedIPs, aHost.AllowedIPs) {
-		t.Errorf("peers %v, %v", d.peers, err)
+		t.Errorf("Apply: peers %v, error %v; want only the host, with its allowed IPs", d.peers, err)
 	}
 }
 
@@ -117,7 +117,7 @@ func TestNewDeviceCallsClients(t *testing.T) {
 			}
 			time.Sleep(c.after)
 			if got := tn.withClients(nil)[0]; got.Endpoint != c.endpoint || (got.Keepalive > 0) != c.calls {
-				t.Errorf("%s: %v", c.name, got)
+				t.Errorf("%s: client = %v, want the endpoint %v and keepalive = %v", c.name, got, c.endpoint, c.calls)
 			}
 		})
 	}

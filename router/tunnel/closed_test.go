@@ -40,7 +40,7 @@ func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 		}
 		tt := Tunnels{heard: map[peer.Key]heard{p.Config.PublicKey: tunnel}, observed: map[peer.ID]sighting{p.ID: {st.Endpoint, ago(c.joined)}}}
 		if at, got := tt.closed(now, mesh.Host{ID: p.ID, Liveness: c.live}, p); got != c.want || got && at != st.Endpoint {
-			t.Errorf("%s: %t at %v", c.what, got, at)
+			t.Errorf("%s: closed = %t at %v, want %t at %v", c.what, got, at, c.want, st.Endpoint)
 		}
 	}
 }

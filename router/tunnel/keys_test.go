@@ -67,9 +67,9 @@ func TestDisputeNoticesAreLimited(t *testing.T) {
 	}
 	got := DisputeNotices(ds)
 	if len(got) != maxDisputes+1 || got[maxDisputes] != "96 more hosts name WireGuard keys of others: they get no tunnel" || !strings.Contains(got[0], "neither proves") {
-		t.Errorf("%q", got)
+		t.Errorf("DisputeNotices = %q, want %d notices and a summary of the other 96", got, maxDisputes)
 	}
 	if got := DisputeNotices(nil); got != nil {
-		t.Errorf("%q", got)
+		t.Errorf("DisputeNotices(nil) = %q, want nil", got)
 	}
 }

@@ -86,7 +86,7 @@ func TestPingsAfterABroadcast(t *testing.T) {
 	tunnels.observe(now, before)
 	tunnels.observe(now, after)
 	if ask, _ := tunnels.judge(now, planned); len(ask) != firstPings || ask[0] != (peer.ID{37}) {
-		t.Errorf("pinged %v", ask)
+		t.Errorf("pinged %v, want %d peers, starting with the busiest, 37", ask, firstPings)
 	}
 	pinged := 0
 	for second := 1; second <= 7; second++ { // none of them answers

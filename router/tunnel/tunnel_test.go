@@ -40,7 +40,7 @@ func (fullStore) Apply(string, map[string][]byte, []string) error {
 func TestOpenFailsAfterCreatingDevice(t *testing.T) {
 	tn := New(Options{Store: fullStore{}, Open: func(context.Context) (Device, error) { return emptyDevice{}, nil }})
 	if made, err := tn.Open(t.Context()); err == nil || !made {
-		t.Errorf("made %v, %v", made, err)
+		t.Errorf("Open: created %v, error %v; want true and an error", made, err)
 	}
 	tn = New(Options{Open: func(context.Context) (Device, error) { return nil, errors.New("no such device") }})
 	if made, err := tn.Open(t.Context()); err == nil || made {
