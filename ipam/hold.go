@@ -64,6 +64,12 @@ func (al *Allocator) KeepHolds(old *Allocator) {
 	}
 }
 
+// HasFree reports whether this host has an address in a subnet that is neither allocated nor on hold.
+func (al *Allocator) HasFree(subnet netip.Prefix) bool {
+	_, ok := al.lowestFree(subnet)
+	return ok
+}
+
 // NextRelease returns the held address that first becomes available in a subnet, and when.
 func (al *Allocator) NextRelease(subnet netip.Prefix) (addr netip.Addr, at time.Time, ok bool) {
 	blocks := slices.Collect(room(al.owned, subnet, al.InUse()))

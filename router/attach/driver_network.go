@@ -1,7 +1,6 @@
 package attach
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -150,16 +149,7 @@ func (n *Networks) Obtain(
 			err = errors.Join(err, undo)
 		}
 	}
-	return p, explainTimeout(err)
-}
-
-// explainTimeout describes an allocation that ran out of time, and returns other errors unchanged.
-func explainTimeout(err error) error {
-	if !errors.Is(err, context.DeadlineExceeded) {
-		return err
-	}
-	tip := cmp.Or(strings.Join(api.Hints(err), "; "), "`weft status` shows what this host is waiting for")
-	return &api.Error{Msg: "timed out waiting for an address", Err: err, Tip: tip, Code: 503}
+	return p, err
 }
 
 // startingTimeout is how long to wait for an inspection before concluding that Docker is starting the container.

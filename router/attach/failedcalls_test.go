@@ -41,8 +41,8 @@ func TestFailedCallIsReportedUntilOneSucceeds(t *testing.T) {
 			"a foreign subnet":    obtain(t.Context(), "192.0.2.0/24", netip.Addr{}),
 			"an unknown endpoint": unknown,
 		} {
-			if err == nil {
-				t.Errorf("%s was accepted", what)
+			if err == nil || strings.Contains(err.Error(), context.DeadlineExceeded.Error()) {
+				t.Errorf("%s: error = %v, want an explanation", what, err)
 			}
 		}
 		reports("after the caller's mistakes", want)

@@ -2,6 +2,7 @@ package attach
 
 import (
 	"context"
+	"errors"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -55,13 +56,26 @@ func (r *reservations) reserve(ctx context.Context, id string, arg ipam.AddrArg)
 		got, err = r.reserveOne(ctx, h.key, arg)
 		return !ipam.Waits(err)
 	}); ended != nil {
-		return netip.Prefix{}, ended
+		err = ended
 	}
 	if err != nil {
-		return netip.Prefix{}, err
+		return netip.Prefix{}, explainTimeout(err)
 	}
 	r.o.Poke()
 	return got, nil
+}
+
+// explainTimeout describes an allocation that ran out of time without a stated reason, and returns other errors
+// unchanged.
+func explainTimeout(err error) error {
+	if !errors.Is(err, context.DeadlineExceeded) || len(api.Hints(err)) > 0 {
+		return err
+	}
+	return &api.Error{
+		Msg:  strings.Replace(err.Error(), context.DeadlineExceeded.Error(), "timed out waiting for an address", 1),
+		Tip:  "`weft status` shows what this host is waiting for",
+		Code: 503,
+	}
 }
 
 // reserveOne makes one attempt.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"time"
 
 	"weft/api"
 	"weft/internal/prefixes"
@@ -79,19 +78,25 @@ func (sp *Space) explainTimeout(ended error, subnet netip.Prefix, last error) er
 	if !errors.Is(ended, context.DeadlineExceeded) {
 		return ended
 	}
-	e := &api.Error{Msg: "no address was allocated in time", Err: ended, Code: 503}
-	e.Tip = "`weft status` shows what this host is waiting for"
-	if last != nil {
-		e.Msg = last.Error()
+	why, tip := "no attempt was completed", "`weft status` shows what this host is waiting for"
+	if last != nil && !errors.Is(last, context.DeadlineExceeded) {
+		why = last.Error()
 	}
 	if _, full := errors.AsType[fullError](last); full {
-		e.Tip = fullHint
+		tip = fullHint
 	}
 	if blocked := sp.blockedIn(subnet); blocked != (blockage{}) {
-		e.Msg, e.Tip = blocked.why, blocked.hint
+		why, tip = blocked.why, blocked.hint
 	}
-	return e
+	return &api.Error{Msg: "timed out waiting for an address", Err: timeoutError(why), Tip: tip, Code: 503}
 }
+
+// timeoutError is a context.DeadlineExceeded whose text is the reason for the wait.
+type timeoutError string
+
+func (e timeoutError) Error() string { return string(e) }
+
+func (timeoutError) Unwrap() error { return context.DeadlineExceeded }
 
 // blockedIn is blockedBy for one subnet and the newest ring.
 func (sp *Space) blockedIn(subnet netip.Prefix) blockage {
@@ -101,39 +106,6 @@ func (sp *Space) blockedIn(subnet netip.Prefix) blockage {
 	}
 	return sp.blockedBy(b, []netip.Prefix{subnet})
 }
-
-// fullError means that no reachable host has a free address in a subnet. The allocation keeps waiting.
-type fullError struct{ subnet netip.Prefix }
-
-const fullHint = "remove a container, or use a larger subnet or --ip-range"
-
-func (e fullError) Error() string {
-	return fmt.Sprintf("%v is full: every address is in use, or is held for %v after its release", e.subnet, ipam.Hold)
-}
-
-func (fullError) Unwrap() error { return ipam.ErrNoSpace }
-
-// exhausted returns the result of an attempt to allocate in a subnet in which no reachable host has granted space.
-// It ends the wait if the caller would give up before a held address becomes available, as Docker does when it
-// replaces a container.
-func (sp *Space) exhausted(ctx context.Context, subnet netip.Prefix) error {
-	sp.mu.Lock()
-	addr, at, held := sp.alloc.NextRelease(subnet)
-	sp.mu.Unlock()
-	deadline, limited := ctx.Deadline()
-	if !held || !limited || at.Add(retryAllowance).Before(deadline) || sp.blockedIn(subnet) != (blockage{}) {
-		return fullError{subnet}
-	}
-	left := max(time.Until(at)+time.Second-1, time.Second).Truncate(time.Second) // rounded up
-	return &api.Error{
-		Msg:  fmt.Sprintf("%v is full, and the released address %v is held for another %v", subnet, addr, left),
-		Tip:  fmt.Sprintf("try again in %v, or use a larger subnet or --ip-range", left),
-		Code: 503,
-	}
-}
-
-// retryAllowance is the time that a waiting allocation needs to notice a free address and store it.
-const retryAllowance = 2 * time.Second
 
 // waitsIn records that a call waits for an address in subnet, until done is called.
 func (sp *Space) waitsIn(subnet netip.Prefix) (done func()) {

@@ -38,6 +38,13 @@ func (sp *Space) Handle(ctx context.Context, from peer.ID, method string, body [
 			return sp.giveReserve(from, subnet)
 		}
 		return sp.give(from, subnet)
+	case methodOccupancy:
+		subnet, err := payload.ParsePrefix(body)
+		if err != nil {
+			return nil, err
+		}
+		o, err := sp.occupancy(subnet)
+		return o.Encode(), err
 	case methodPing:
 		return nil, nil
 	case methodTake:
@@ -271,7 +278,7 @@ func (sp *Space) accept(key []byte, g payload.Gift, leaver peer.ID) error {
 }
 
 // allocate assigns a container an address in subnet, or in the default subnet if subnet is invalid. If this host
-// has none left, it requests space from peers and waits until ctx is done.
+// has none left, it requests space from peers and waits until ctx is done, or until waiting is known to be futile.
 func (sp *Space) allocate(ctx context.Context, key string, subnet netip.Prefix) (ipam.Allocation, bool, error) {
 	if sp.o.Off {
 		return ipam.Allocation{}, false, &api.Error{

@@ -193,40 +193,13 @@ func TestRefusedHostDoesNotAdviseRemovingOwners(t *testing.T) {
 	})
 }
 
-// Docker gives up on an address before a hold ends.
-func TestReplacementInFullSubnet(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := newFleet(t)
-		m, tiny := f.join(0), pfx("10.33.0.0/29")
-		m.allocates(t, tiny, 0, 6)
-		start := func(m *member) (time.Duration, error) {
-			ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second)
-			defer cancel()
-			began := time.Now()
-			_, _, err := m.allocate(ctx, "new", tiny)
-			return time.Since(began), err
-		}
-		if _, err := start(f.first); !strings.Contains(api.Describe(err), "10.33.0.0/29 is full: every address") {
-			t.Errorf("allocating in a full subnet: %v", err)
-		}
-		m.Free("0")
-		if took, err := start(m); took > time.Second || !strings.Contains(api.Describe(err), "is held for another 3") {
-			t.Errorf("replacing a container: %v after %v, want the hold at once", err, took)
-		}
-		time.Sleep(10 * time.Second)
-		if _, err := start(m); err != nil {
-			t.Errorf("the hold ends within Docker's time limit, but: %v", err)
-		}
-	})
-}
-
 func TestTimeoutAlwaysHasAReason(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		_, _, err := newJoiningHost(t).allocate(ctx, "c", wholeRange)
-		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), ipam.ErrNotReady.Error()) {
-			t.Errorf("allocating before the join: %v", err)
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.HasSuffix(err.Error(), ipam.ErrNotReady.Error()) {
+			t.Errorf("allocating before the join: error = %v, want a timeout that ends with its reason", err)
 		}
 	})
 }

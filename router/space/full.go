@@ -1,0 +1,120 @@
+package space
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"weft/api"
+	"weft/internal/prefixes"
+	"weft/ipam"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+// A refused request for space does not prove that a subnet is full: the owner may be starting, or its hold on an
+// address may be about to end. So before an allocation gives up early, it asks each owner for its occupancy.
+const methodOccupancy = "space.occupancy"
+
+// retryAllowance is the time that a waiting allocation needs to notice a free address and store it.
+const retryAllowance = 2 * time.Second
+
+// fullError means that no reachable host has granted an address in a subnet. The allocation keeps waiting.
+type fullError struct{ subnet netip.Prefix }
+
+const fullHint = "remove a container, since stopped ones keep their addresses too, or use a larger subnet or --ip-range"
+
+func (e fullError) Error() string {
+	return fmt.Sprintf("%v is full: every address is in use, or is held for %v after its release", e.subnet, ipam.Hold)
+}
+
+func (fullError) Unwrap() error { return ipam.ErrNoSpace }
+
+// exhausted returns the result of an attempt to allocate in a subnet in which no reachable host has granted space.
+// It ends the wait if no address can become available before the caller gives up. Container runtimes give up within
+// less than a hold, so they cannot get an address that is released while they wait.
+func (sp *Space) exhausted(ctx context.Context, subnet netip.Prefix) error {
+	deadline, limited := ctx.Deadline()
+	suffices := func(wait time.Duration) bool { return !limited || wait+retryAllowance < time.Until(deadline) }
+	if suffices(ipam.Hold) {
+		return fullError{subnet}
+	}
+	switch all, known := sp.meshOccupancy(ctx, subnet); {
+	case !known || all.Held.IsValid() && suffices(all.For):
+		return fullError{subnet}
+	case all.Held.IsValid():
+		left := max(all.For+time.Second-1, time.Second).Truncate(time.Second) // rounded up
+		return &api.Error{
+			Msg:  fmt.Sprintf("%v is full, and the released address %v is held for another %v", subnet, all.Held, left),
+			Tip:  fmt.Sprintf("try again in %v, or use a larger subnet or --ip-range", left),
+			Code: 503,
+		}
+	}
+	return &api.Error{Msg: fmt.Sprintf("%v is full: every address is in use", subnet), Tip: fullHint, Code: 503}
+}
+
+// meshOccupancy combines the occupancies of a subnet's owners. known is false unless they account for all of its
+// addresses, which they do not while space is moving, or an owner is unreachable or runs an earlier release.
+func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (all payload.Occupancy, known bool) {
+	ring, err := sp.ringNow()
+	if err != nil {
+		return all, false
+	}
+	if all, err = sp.occupancy(subnet); err != nil {
+		return all, false
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	for _, owner := range ring.Donors(ipam.Owner(sp.o.ID), subnet) {
+		if !sp.isReachable(peer.ID(owner)) {
+			return all, false
+		}
+		reply, err := sp.mesh.Call(ctx, peer.ID(owner), methodOccupancy, payload.EncodePrefix(subnet))
+		if err != nil {
+			return all, false
+		}
+		o, err := payload.ParseOccupancy(reply)
+		if err != nil {
+			return all, false
+		}
+		if all.Owned += o.Owned; o.Held.IsValid() && (!all.Held.IsValid() || o.For < all.For) {
+			all.Held, all.For = o.Held, o.For
+		}
+	}
+	return all, all.Owned == countIn(subnet, ring.Whole())
+}
+
+var errNotFull = errors.New("this host has a free address in the subnet")
+
+// occupancy describes this host's part of a subnet. It fails if that has a free address, or may have one.
+func (sp *Space) occupancy(subnet netip.Prefix) (payload.Occupancy, error) {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	if err := sp.mayGiveLocked(); err != nil {
+		return payload.Occupancy{}, err
+	}
+	b, err := sp.spaceNowLocked()
+	if err != nil {
+		return payload.Occupancy{}, err
+	}
+	if sp.alloc.HasFree(subnet) {
+		return payload.Occupancy{}, errNotFull
+	}
+	o := payload.Occupancy{Owned: countIn(subnet, b.Ledger.Usable()...)}
+	if addr, at, held := sp.alloc.NextRelease(subnet); held {
+		o.Held, o.For = addr, time.Until(at)
+	}
+	return o, nil
+}
+
+// countIn returns how many addresses of some disjoint blocks are in a subnet.
+func countIn(subnet netip.Prefix, blocks ...netip.Prefix) (n uint32) {
+	for _, p := range blocks {
+		if p.Overlaps(subnet) {
+			n += uint32(min(prefixes.Size(p), prefixes.Size(subnet)))
+		}
+	}
+	return n
+}
