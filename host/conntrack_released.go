@@ -25,7 +25,8 @@ type Released struct {
 }
 
 // EndReleasedFlows deletes the conntrack entries that have a released address at either end, in both families, before
-// or after translation. Clients that were connected to such an address through a virtual IP are reset.
+// or after translation. Clients that were connected to such an address through a virtual IP are reset, and
+// client affinity from or to it ends.
 //
 // An entry does not tell which holder it belongs to. So for a reused address, and one that is also in a network of
 // the host, established TCP connections stay unless the Policy denies them.
@@ -34,6 +35,7 @@ type Released struct {
 func (h *Host) EndReleasedFlows(r Released) error {
 	h.mu.Lock()
 	policy, own := h.policy, h.cache.own
+	unpinned := h.unpin(r.Has) // first, or the next packet of an ended flow would follow its pin
 	h.mu.Unlock()
 	var broken []connection
 	ends := func(f *netlink.ConntrackFlow) bool {
@@ -59,7 +61,7 @@ func (h *Host) EndReleasedFlows(r Released) error {
 		}
 		return true
 	}
-	return errors.Join(deleteFlows(ends), deleteFlowsOf(unix.AF_INET6, ends), resetClients(broken))
+	return errors.Join(unpinned, deleteFlows(ends), deleteFlowsOf(unix.AF_INET6, ends), resetClients(broken))
 }
 
 // isOpen reports whether the handshake of a connection has been answered, and its close is not complete.

@@ -102,6 +102,24 @@ func TestClientsOfReleasedReplicaAreReset(t *testing.T) {
 	expectReset(t, "a waiting client", waiting)
 }
 
+// The next holder may be a client or a backend of the same virtual IP, so that the services never change.
+func TestAffinityEndsWithTheAddress(t *testing.T) {
+	h := newTestHost(t)
+	h.set()
+	client, replica := h.container("client", "10.32.0.1/16"), h.container("replica", "10.32.0.2/16")
+	h.setService(Service{Addr: netip.MustParseAddr(testVIP), Backends: addresses("10.32.0.2"), Affinity: true})
+	replica.echo(7)
+	for addr, want := range map[string]bool{"10.32.0.1": false, "10.32.0.2": false, "10.32.0.3": true} {
+		if !client.udpFlow(testVIP + ":7")(patience) {
+			t.Fatal("the virtual IP does not answer")
+		}
+		h.release(addr, true)
+		if got := strings.Contains(h.run("nft", "list", "ruleset"), "10.32.0.1 . "+testVIP); got != want {
+			t.Errorf("after %s was released: the client is pinned = %t, want %t", addr, got, want)
+		}
+	}
+}
+
 // countOutside returns a function that reports whether a packet that matches has reached the machine outside.
 func (l *nodeLab) countOutside(match string) (arrived func() bool) {
 	l.outside.sh("nft 'table ip tap { chain in { type filter hook prerouting priority 0; " + match + " counter; }; }'")

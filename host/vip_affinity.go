@@ -91,6 +91,16 @@ func (h *Host) prunePins(c Config) (changed bool, err error) {
 	})
 }
 
+// unpin removes the pins whose client or backend has released its address. prunePins misses those if the next holder
+// has already taken the same role.
+func (h *Host) unpin(released func(netip.Addr) bool) error {
+	if c := h.applied; c == nil || !c.balancing.usesAffinity() || len(c.balancing.tracked()) == 0 {
+		return nil
+	}
+	_, err := h.keepPins(func(client, _, backend netip.Addr) bool { return !released(client) && !released(backend) })
+	return err
+}
+
 // keepPins removes all other pins.
 func (h *Host) keepPins(keep func(client, virtual, backend netip.Addr) bool) (changed bool, err error) {
 	have, want := emptyServiceTable, emptyServiceTable
