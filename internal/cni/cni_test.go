@@ -103,6 +103,19 @@ func TestRequest(t *testing.T) {
 	}
 }
 
+// Podman 4 passes a container's name, which its user chooses, as K8S_POD_NAME.
+func TestRequestMarksNamesThatOnlyLookLikePods(t *testing.T) {
+	for args, want := range map[string]bool{
+		"K8S_POD_NAME=web;K8S_POD_NAMESPACE=shop": false,
+		"K8S_POD_NAME=web.shop":                   true,
+		"K8S_POD_NAME=web.shop;K8S_POD_UID=1":     true,
+	} {
+		if req, err := new(config).request("", args); err != nil || req.Name != "web.shop" || req.NoPod != want {
+			t.Errorf("%s: request = %+v (%v), want the name web.shop and NoPod = %t", args, req, err, want)
+		}
+	}
+}
+
 func TestResultExtendsThePreviousOne(t *testing.T) {
 	c, err := parseConfig([]byte(`{"cniVersion":"0.4.0","prevResult":{"interfaces":[{"name":"lo"}],
 		"ips":[{"version":"4","address":"127.0.0.1/8","interface":0}]}}`))
