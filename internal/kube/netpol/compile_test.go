@@ -286,6 +286,41 @@ func TestUncertaintyDenies(t *testing.T) {
 	}
 }
 
+// The router finds a pod's address by its UID, so a group lists every selected pod that may have one in the mesh.
+func TestGroupsListPodUIDs(t *testing.T) {
+	pod := func(uid, app, spec, status string) string {
+		return fmt.Sprintf(`{"metadata":{"namespace":"x","name":%q,"uid":%[1]q,"labels":{"app":%q}},
+			"spec":{%s},"status":{%s}}`, uid, app, spec, status)
+	}
+	const here, there = `"nodeName":"n1"`, `"nodeName":"n2"`
+	out, _ := Compile(Input{
+		Node: "n1",
+		Pods: decode[Pod](t,
+			pod("db", "db", here, ""),
+			pod("local", "web", here, ""),
+			pod("running", "web", there, `"podIPs":[{"ip":"10.32.0.3"}]`),
+			pod("in-its-hook", "web", there, ""),
+			pod("unscheduled", "web", "", ""),
+			pod("finished", "web", there, `"phase":"Succeeded","podIPs":[{"ip":"10.32.0.4"}]`),
+			pod("host-network", "web", there+`,"hostNetwork":true`, `"podIPs":[{"ip":"192.0.2.1"}]`),
+			pod("unselected", "other", there, `"podIPs":[{"ip":"10.32.0.5"}]`)),
+		Policies: decode[Policy](t, `{"metadata":{"namespace":"x","name":"p"},"spec":{"policyTypes":["Ingress"],
+			"podSelector":{"matchLabels":{"app":"db"}},
+			"ingress":[{"from":[{"podSelector":{"matchLabels":{"app":"web"}}}]}]}}`),
+		Local: map[string][]netip.Addr{
+			"x/db":    {netip.MustParseAddr("10.32.0.1")},
+			"x/local": {netip.MustParseAddr("10.32.0.2")},
+		},
+	})
+	var got []string
+	for _, g := range out.Groups {
+		got = append(got, fmt.Sprint(g.Addrs, g.Pods))
+	}
+	if want := []string{"[10.32.0.2 10.32.0.3] [in-its-hook local running]"}; !slices.Equal(got, want) {
+		t.Errorf("groups = %q, want %q", got, want)
+	}
+}
+
 // Two namespaces with the same manifests have equal selectors, which select different pods.
 func TestEqualPoliciesKeepNamespacesApart(t *testing.T) {
 	for name, peers := range map[string]string{

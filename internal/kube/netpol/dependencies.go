@@ -109,6 +109,7 @@ func (d *Dependencies) includes(p *Pod) bool {
 
 // sameToPolicies reports whether two versions of a pod differ only in what policies ignore, such as readiness.
 func (p *Pod) sameToPolicies(o *Pod) bool {
-	return p.UID == o.UID && p.Node == o.Node && p.Addr == o.Addr && p.CreationTimestamp.Equal(o.CreationTimestamp) &&
+	return p.UID == o.UID && p.Node == o.Node && p.Addr == o.Addr && p.Detached == o.Detached &&
+		p.CreationTimestamp.Equal(o.CreationTimestamp) &&
 		maps.Equal(p.Labels, o.Labels) && slices.Equal(p.Ports, o.Ports)
 }

@@ -3,6 +3,7 @@ package netpol
 import (
 	"fmt"
 	"math/rand/v2"
+	"net/netip"
 	"reflect"
 	"slices"
 	"testing"
@@ -24,9 +25,10 @@ func TestIgnoredChangesDoNotAlterTheResult(t *testing.T) {
 			if i := g.IntN(2 * len(in.Pods)); i < len(in.Pods) && in.Pods[i].Node != "n1" {
 				before = in.Pods[i]
 				in.Pods = slices.Delete(in.Pods, i, i+1)
-				relabeled, moved := *before, *before
+				relabeled, moved, pending, finished := *before, *before, *before, *before
 				relabeled.Labels, moved.Addr = after.Labels, after.Addr
-				after = pick(g, nil, &relabeled, &moved)
+				pending.Addr, finished.Addr, finished.Detached = netip.Addr{}, netip.Addr{}, true
+				after = pick(g, nil, &relabeled, &moved, &pending, &finished)
 			}
 			if after != nil {
 				in.Pods = append(in.Pods, after)
