@@ -294,7 +294,7 @@ func TestAccessLifecycle(t *testing.T) {
 	t.Log("a lost state file")
 	killRouter(t, hs[1])
 	if _, stderr, err := hs[1].Run("rm", stateFile); err != nil {
-		t.Fatal(err, stderr)
+		t.Fatalf("remove the state file: %v\n%s", err, stderr)
 	}
 	do(t, hs[1], "launch", "--resume", hs[0].Addr().String())
 	statusWarns(t, hs[1], "its access rules were lost with the state file")

@@ -53,7 +53,7 @@ func TestWorkloadLabels(t *testing.T) {
 	resolves(t, h, 20*time.Second, "tasks.data.weft.local", bareAddr, allocAddr, addr)
 	do(t, h, "dns-add", "cni:5d3c1b7e-0000:eth0", "-h", "alloc.weft.local")
 	if srv := cniOutput(t, api, "dig", "+short", "SRV", "_http._tcp.weft.local"); !strings.Contains(srv, " 80 alloc.weft.local.") {
-		t.Errorf("SRV records: %s", srv)
+		t.Errorf("SRV records = %q, want port 80 of alloc.weft.local.", srv)
 	}
 
 	t.Log("--allow outlives the pod's sandbox")
@@ -93,7 +93,7 @@ func TestAllowBelongsToTheContainer(t *testing.T) {
 		_, stderr, err := h.Run(weft, "reset")
 		if err != nil || !strings.Contains(stderr, "discarded the `weft attach --allow` rules of db\n") ||
 			!strings.Contains(stderr, "is left on this host, except ") {
-			t.Fatalf("weft reset: %v\n%s", err, stderr)
+			t.Fatalf("weft reset: %v; want it to name the discarded rules and what it leaves:\n%s", err, stderr)
 		}
 		do(t, h, "launch")
 		statusWarns(t, h, "db accepts no mesh connections: `weft reset` has discarded its access rules")

@@ -56,7 +56,7 @@ func TestAdoptsContainers(t *testing.T) {
 			killRouter(t, h)
 			if c.harm == nil {
 				if out, stderr, err := h.Run("rm", stateFile); err != nil {
-					t.Fatalf("%v\n%s%s", err, out, stderr)
+					t.Fatalf("remove the state file: %v\n%s%s", err, out, stderr)
 				}
 			} else {
 				b, err := h.ReadFile(stateFile)
@@ -133,7 +133,7 @@ func TestStaleStateWhileDockerIsUnresponsive(t *testing.T) {
 	waitPeers(t, hs...)
 	c1, c3 := runContainer(t, h, "c1"), runContainer(t, h, "c3")
 	if out, err := h.Docker("run", "-d", "--stop-timeout", "1", "--name", "c2", "busybox", "sleep", "1000"); err != nil {
-		t.Fatalf("%v %s", err, out)
+		t.Fatalf("docker run c2: %v\n%s", err, out)
 	}
 	old, err := h.ReadFile(stateFile)
 	if err != nil {
@@ -146,7 +146,7 @@ func TestStaleStateWhileDockerIsUnresponsive(t *testing.T) {
 		t.Helper()
 		out, err := h.Docker("exec", container, "ip", "-4", "-o", "addr", "show", "dev", "ethwe")
 		if err != nil && len(want) > 0 {
-			t.Fatalf("%v %s", err, out)
+			t.Fatalf("list the addresses of %s: %v\n%s", container, err, out)
 		}
 		var got []string
 		for f := range strings.FieldsSeq(out) {
@@ -194,6 +194,6 @@ func TestStaleStateWhileDockerIsUnresponsive(t *testing.T) {
 	other := attachWorkload(t, hs[1], "other")
 	other.eventuallyPings(t, c1.addr, 2)
 	if out, stderr, err := h.Run(weft, "dns-lookup", "c2"); err != nil || strings.TrimSpace(out) != c1.addr {
-		t.Errorf("c2 resolves to %q, %q, %v", out, stderr, err)
+		t.Errorf("weft dns-lookup c2 = %q, %q, %v; want %s", out, stderr, err, c1.addr)
 	}
 }

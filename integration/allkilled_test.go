@@ -61,7 +61,7 @@ func TestAllHostsKilled(t *testing.T) {
 		for _, h := range hs {
 			all.Go(func() {
 				if out, stderr, err := h.Run(weft, "stop"); err != nil {
-					t.Errorf("%v: %s%s", err, out, stderr)
+					t.Errorf("weft stop: %v\n%s%s", err, out, stderr)
 				}
 			})
 		}
@@ -100,7 +100,7 @@ func TestAllHostsKilled(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := fmt.Sprint(r.Attachments); len(r.Attachments) != 1 || !strings.Contains(got, "["+w.addr+"/12]") {
-			t.Errorf("%s has %s, had %s", hs[i].Name(), got, w.addr)
+			t.Errorf("%s has the attachments %s, want only %s as before", hs[i].Name(), got, w.addr)
 		}
 	}
 }
@@ -113,7 +113,7 @@ func cutPower(t *testing.T, hs []*netlab.Host) {
 			t.Fatal(err)
 		}
 		if out, stderr, err := h.Run("rm", "-rf", "/run/weft"); err != nil {
-			t.Fatal(out, stderr)
+			t.Fatalf("remove /run/weft: %v\n%s%s", err, out, stderr)
 		}
 	}
 }

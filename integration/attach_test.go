@@ -32,7 +32,7 @@ func networkModes(t *testing.T, h *netlab.Host, to *container) {
 	for _, name := range []string{"usernet", "nonet"} {
 		c := &container{host: h, name: name, addr: do(t, h, "attach", name)}
 		if _, stderr, _ := h.Run(weft, "attach", name); stderr != "" {
-			t.Errorf("weft attach %s: %s", name, stderr)
+			t.Errorf("repeated weft attach %s printed %q, want no warning", name, stderr)
 		}
 		for _, at := range []string{to.addr, to.fqdn()} {
 			if out, err := c.exec("ping", "-c", "1", "-W", "8", at); err != nil {
@@ -133,7 +133,7 @@ func attachFlags(t *testing.T, h *netlab.Host, plain, remote *container) {
 	}
 	// Docker recreates the file on every start.
 	if out, err := h.Docker("restart", "quiet"); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("docker restart: %v\n%s", err, out)
 	}
 	eventually(t, 20*time.Second, "/etc/hosts is rewritten again", rewritten)
 	if out := do(t, h, "status", "dns"); strings.Contains(out, c.addr) || !strings.Contains(out, plain.addr) {

@@ -25,7 +25,7 @@ func TestBlockedUDPIsReported(t *testing.T) {
 	token := do(t, hs[0], "token")
 	_, said, err := hs[1].Run(weft, "launch", token)
 	if err != nil || !strings.Contains(said, "host1): ") || !strings.Contains(said, want+hs[0].Addr().String()) {
-		t.Errorf("launch: %v\n%s", err, said)
+		t.Errorf("weft launch: %v; want success, and the advice to open the UDP port:\n%s", err, said)
 	}
 	for i, h := range hs {
 		eventually(t, 20*time.Second, h.Name()+" reports the blocked port", func() error {

@@ -24,7 +24,7 @@ func TestContainerChurnLeaksNothing(t *testing.T) {
 		t.Helper()
 		run := fmt.Sprintf("seq %d | xargs -P 4 -I{} docker run --rm --name c{} --network weft busybox true", n)
 		if out, stderr, err := h.RunContext(t.Context(), "sh", "-c", run); err != nil {
-			t.Fatalf("%v\n%s%s", err, out, stderr)
+			t.Fatalf("start %d containers: %v\n%s%s", n, err, out, stderr)
 		}
 	}
 	storm(8) // warms up, so that one-time resources are in the baseline

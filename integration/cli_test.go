@@ -53,7 +53,7 @@ func TestCLI(t *testing.T) {
 		t.Errorf("dns-args without Docker: %q", got)
 	}
 	if got := do(t, hs[0], "dns-lookup", "b"); got != b.addr {
-		t.Errorf("dns-lookup b: %q", got)
+		t.Errorf("weft dns-lookup b = %q, want %s", got, b.addr)
 	}
 	refused(t, hs[0], []string{"dns-lookup", "nobody"}, "nobody")
 
@@ -204,7 +204,7 @@ func secrets(t *testing.T, h *netlab.Host) {
 	}
 	for _, l := range strings.Split(strings.TrimSpace(out), "\n") {
 		if !strings.HasPrefix(l, "600 ") && !strings.HasPrefix(l, "700 ") {
-			t.Errorf("mode of %s", l)
+			t.Errorf("mode and file = %s, want 600 or 700", l)
 		}
 	}
 }

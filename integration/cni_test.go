@@ -162,7 +162,7 @@ func TestCNI(t *testing.T) {
 	added := call.expect(t, h, "ADD", 0)
 	if in := added.Interfaces[1]; in.Name != "eth0" || in.Sandbox != call.netns || len(added.Routes) != 1 ||
 		!strings.Contains(cniOutput(t, web, "ip", "addr", "show", "eth0"), in.Mac) {
-		t.Errorf("ADD returned %s", added.raw)
+		t.Errorf("ADD returned %s, want eth0 with its namespace and MAC address, and one route", added.raw)
 	}
 	resolves(t, hs[1], 20*time.Second, "web.default.weft.local", added.addr())
 	resolves(t, h, 20*time.Second, "other.weft.local", other.addr)
@@ -175,7 +175,7 @@ func TestCNI(t *testing.T) {
 		t.Errorf("weft ps --all on another host:\n%s", ps)
 	}
 	if out, _, _ := h.Run(weft, "doctor", "web.default"); !strings.Contains(out, "eth0 is up and routes to the mesh") {
-		t.Errorf("weft doctor:\n%s", out)
+		t.Errorf("weft doctor does not say that eth0 routes to the mesh:\n%s", out)
 	}
 	cniOutput(t, h, "tc", "qdisc", "add", "dev", added.Interfaces[0].Name, "ingress") // the fast path would prevent that
 	call.expect(t, h, "ADD", 999)                                                     // the interface exists
@@ -206,7 +206,7 @@ func TestCNI(t *testing.T) {
 	do(t, h, "launch", "--resume")
 	awaitAttached(t, h, "web.default")
 	if links := cniOutput(t, db, "ip", "link"); strings.Contains(links, "eth0") {
-		t.Errorf("after DEL:\n%s", links)
+		t.Errorf("eth0 still exists after DEL:\n%s", links)
 	}
 
 	// A missed DEL.
@@ -254,7 +254,7 @@ func cniAddresses(t *testing.T, h *netlab.Host) {
 	for _, version := range []string{"0.3.0", "0.3.1"} { // they have no CHECK
 		c := call.with("cniVersion", version)
 		if r := c.expect(t, h, "ADD", 0); r.Version != version || !strings.HasPrefix(r.addr(), "10.32.7.") {
-			t.Errorf("ADD returned %s", r.raw)
+			t.Errorf("ADD returned %s, want version %s and an address in 10.32.7.0/24", r.raw, version)
 		}
 		c.expect(t, h, "DEL", 0)
 	}
@@ -268,7 +268,8 @@ func cniAddresses(t *testing.T, h *netlab.Host) {
 		static := r.IPs[0].Address == "10.32.7.77/24" && strings.Contains(link, "02:00:00:00:00:77")
 		if r.Version != version || (r.IPs[0].Version == "4") != (version == "0.4.0") || static == (version == "0.4.0") ||
 			!strings.HasPrefix(r.addr(), "10.32.7.") || !strings.Contains(link, r.IPs[0].Address) {
-			t.Errorf("ADD returned %s\n%s", r.raw, link)
+			t.Errorf("ADD returned %s, want the format of version %s and the interface's address:\n%s",
+				r.raw, version, link)
 		}
 		c = c.with("prevResult", r.raw)
 		c.expect(t, h, "CHECK", 0)
@@ -318,7 +319,7 @@ func TestCNIPortmap(t *testing.T) {
 	}
 	tool("add")
 	if routes := cniOutput(t, pod, "ip", "route"); !strings.Contains(routes, "default via 169.254.53.1 dev eth0 proto 87 src 10.32.0.80") {
-		t.Errorf("routes:\n%s", routes)
+		t.Errorf("the pod has no default route through weft:\n%s", routes)
 	}
 	if _, err := pod.Start("httpd", "busybox", "httpd", "-f", "-h", "/etc"); err != nil {
 		t.Fatal(err)
@@ -333,7 +334,7 @@ func TestCNIPortmap(t *testing.T) {
 	tool("del")
 	awaitAttached(t, h)
 	if rules := cniOutput(t, h, "iptables", "-t", "nat", "-S"); strings.Contains(rules, "8080") {
-		t.Errorf("after DEL:\n%s", rules)
+		t.Errorf("the rule for port 8080 remains after DEL:\n%s", rules)
 	}
 }
 
@@ -375,7 +376,7 @@ func TestCNIKilledRouters(t *testing.T) {
 			case verb == "ADD" && verb == victim && r.Code == 11:
 				failed++
 			case r.Code != 0 || verb == "ADD" && r.addr() == kept.addr():
-				t.Fatalf("cycle %d: %s: %s", i, verb, r.raw)
+				t.Fatalf("cycle %d: %s returned %s, want success without reusing a held address", i, verb, r.raw)
 			}
 		}
 		if err := pod.Close(); err != nil {

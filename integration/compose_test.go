@@ -124,7 +124,7 @@ func testCompose(t *testing.T, hs []*netlab.Host) {
 		for _, h := range hs[1:] {
 			resolves(t, h, 5*time.Second, "stock.weft.local", addrs...)
 			if got := compose(t, h, file, "run", "--rm", "order"); got != "12 apples" {
-				t.Errorf("%s: %q", h.Name(), got)
+				t.Errorf("the service order on %s printed %q, want \"12 apples\"", h.Name(), got)
 			}
 		}
 		for network, want := range map[string]string{"weft": "100% packet loss", "own": " 0% packet loss"} {

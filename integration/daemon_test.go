@@ -98,7 +98,7 @@ func TestSystemService(t *testing.T) {
 		t.Fatalf("weft reset does not name the network that it keeps:\n%s", said)
 	}
 	if said := on(t, h, "exec 2>&1; "+advice); !strings.HasSuffix(said, "nothing of weft is left on this host") {
-		t.Errorf("%s:\n%s", advice, said)
+		t.Errorf("%s did not finish the reset:\n%s", advice, said)
 	}
 	if left := on(t, h, "docker network ls --quiet --filter driver=weft"); left != "" {
 		t.Errorf("networks are left: %s", left)

@@ -124,7 +124,7 @@ func (d *demonstration) gone(t *testing.T) {
 func TestDemo(t *testing.T) {
 	d := startDemo(t, []string{"PATH=/nonexistent", "DOCKER_HOST=unix:///nonexistent"})
 	if err := d.cmd.Wait(); err != nil {
-		t.Fatalf("%v\n%s", err, d.out.String())
+		t.Fatalf("weft demo: %v\n%s", err, d.out.String())
 	}
 	out := d.out.String()
 	for _, want := range []string{"created the mesh", "24 pages", "WireGuard", "no unencrypted page", "taken down"} {
@@ -150,7 +150,7 @@ func TestMakeDemo(t *testing.T) {
 			continue
 		}
 		if out, err := exec.Command("cp", "-r", f, src).CombinedOutput(); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("copy the source: %v\n%s", err, out)
 		}
 	}
 	cmd := exec.CommandContext(t.Context(), "make", "--no-print-directory", "demo")
@@ -207,7 +207,7 @@ func TestDemoKept(t *testing.T) {
 	d := startDemo(t, nil, "--keep")
 	t.Cleanup(func() { _ = exec.Command(weft, "demo", "--end", d.lab).Run() }) // fails if the test has already ended the demo
 	if err := d.cmd.Wait(); err != nil {
-		t.Fatalf("%v\n%s", err, d.out.String())
+		t.Fatalf("weft demo --keep: %v\n%s", err, d.out.String())
 	}
 	out := d.out.String()
 	enter, end := enterLine.FindStringSubmatch(out), endLine.FindStringSubmatch(out)
@@ -235,7 +235,7 @@ func TestDemoKept(t *testing.T) {
 		t.Error("no process of the kept demo was found, so the check for leftovers would prove nothing")
 	}
 	if out := sh(end[1]); !strings.Contains(out, "taken down") {
-		t.Errorf("demo --end:\n%s", out)
+		t.Errorf("weft demo --end does not confirm the removal:\n%s", out)
 	}
 	d.gone(t)
 }

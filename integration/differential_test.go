@@ -258,7 +258,7 @@ func TestSameAsDockerBridge(t *testing.T) {
 		for addr := range named("shop-web-1").addrs {
 			out, err := named("shop-proxy-1").dig("@127.0.0.11", "+short", "-x", addr)
 			if err != nil || !strings.HasPrefix(out, "shop-web-1.weft.local.\n") {
-				t.Errorf("%s: %v\n%s", addr, err, out)
+				t.Errorf("reverse lookup of %s: %v; want shop-web-1.weft.local. first:\n%s", addr, err, out)
 			}
 		}
 	})

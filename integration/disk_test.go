@@ -19,7 +19,7 @@ func fillDisk(t *testing.T, h *netlab.Host) (room func()) {
 	return func() {
 		t.Helper()
 		if out, stderr, err := h.Run("rm", "/var/lib/weft/filler"); err != nil {
-			t.Fatalf("%v\n%s%s", err, out, stderr)
+			t.Fatalf("free the disk: %v\n%s%s", err, out, stderr)
 		}
 	}
 }

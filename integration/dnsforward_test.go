@@ -111,7 +111,7 @@ func TestDNSFlags(t *testing.T) {
 	}{{hs[0], "www.example.net", true}, {hs[1], "www.example.net", false}, {hs[1], "www.corp.example", true}} {
 		out := ask(c.host, c.name)
 		if c.answer != strings.Contains(out, upstreamAnswer) || !c.answer && !strings.Contains(out, "status: REFUSED") {
-			t.Errorf("%s queries %s:\n%s", c.host.Name(), c.name, out)
+			t.Errorf("%s queries %s: want an answer (%v), or else REFUSED:\n%s", c.host.Name(), c.name, c.answer, out)
 		}
 	}
 	addrs := []string{"192.0.2.1", "192.0.2.2"}

@@ -193,13 +193,13 @@ func TestThreeHosts(t *testing.T) {
 
 	t.Run("a container's name is withdrawn on stop and restored on start", func(t *testing.T) {
 		if out, err := hs[1].Docker("stop", "-t", "0", "bee"); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("docker stop: %v\n%s", err, out)
 		}
 		for _, h := range hs {
 			resolves(t, h, 5*time.Second, cs[1].fqdn())
 		}
 		if out, err := hs[1].Docker("start", "bee"); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("docker start: %v\n%s", err, out)
 		}
 		for _, h := range hs {
 			resolves(t, h, 5*time.Second, cs[1].fqdn(), cs[1].addr)
@@ -218,7 +218,7 @@ func TestThreeHosts(t *testing.T) {
 			resolves(t, h, 10*time.Second, cs[2].fqdn())
 		}
 		if out, err := hs[2].Docker("start", "cat"); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("docker start: %v\n%s", err, out)
 		}
 		for _, h := range hs {
 			resolves(t, h, 10*time.Second, cs[2].fqdn(), cs[2].addr)
@@ -246,7 +246,7 @@ func TestThreeHosts(t *testing.T) {
 	t.Run("a container restarts while the router is down", func(t *testing.T) {
 		killed(t, routerPID(t, hs[2]))
 		if out, err := hs[2].Docker("restart", "-t", "0", "cat"); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("docker restart: %v\n%s", err, out)
 		}
 		do(t, hs[2], "launch")
 		for _, h := range hs {
@@ -278,7 +278,7 @@ func TestThreeHosts(t *testing.T) {
 		}
 		do(t, hs[1], "launch")
 		if out, err := hs[1].Docker("start", "bee"); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("docker start: %v\n%s", err, out)
 		}
 		for _, h := range hs {
 			resolves(t, h, 30*time.Second, cs[1].fqdn(), cs[1].addr)
@@ -289,7 +289,7 @@ func TestThreeHosts(t *testing.T) {
 
 	t.Run("removing a container releases it", func(t *testing.T) {
 		if out, err := hs[0].Docker("rm", "-f", "ant"); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("docker rm: %v\n%s", err, out)
 		}
 		eventually(t, 5*time.Second, "weft ps no longer lists it", func() error {
 			if out := do(t, hs[0], "ps"); strings.Contains(out, cs[0].addr) {

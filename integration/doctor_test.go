@@ -121,7 +121,7 @@ func TestDoctorFindsCauses(t *testing.T) {
 	})
 	t.Run("a container's other network", func(t *testing.T) {
 		if out, stderr, err := b.Run("sh", "-c", "ip tuntap add dev other mode tun && ip link set other up && ip route add "+a.addr+"/32 dev other"); err != nil {
-			t.Fatalf("%v\n%s%s", err, out, stderr)
+			t.Fatalf("add a conflicting route: %v\n%s%s", err, out, stderr)
 		}
 		finds(t, hs[0], []string{"b"}, "host2", "interface", "packets to "+a.addr+" are routed through other", "other addresses")
 		if _, stderr, err := b.Run("ip", "link", "del", "other"); err != nil {

@@ -35,7 +35,8 @@ func TestEvict(t *testing.T) {
 	// Its address space is taken over under the rules of `weft rmpeer`, so the takeover waits for the offline host.
 	if err != nil || !strings.Contains(out, " is evicted") || !strings.Contains(stderr, " keeps its addresses for now: ") ||
 		!strings.Contains(stderr, "(away) will get the new secret on reconnecting") {
-		t.Errorf("weft evict: %v\n%s%s", err, out, stderr)
+		t.Errorf("weft evict: %v; want success, with notes on the kept addresses and the offline host:\n%s%s",
+			err, out, stderr)
 	}
 	for _, w := range []*workload{a, b} {
 		eventually(t, 5*time.Second, w.Name()+" does not reach the evicted host", func() error {
@@ -107,7 +108,7 @@ func TestEvictWithoutARouter(t *testing.T) {
 	_, stderr, err := hs[0].Run(weft, "evict", "--force", "lost")
 	if err != nil || strings.Count(stderr, "the router of ") != 1 ||
 		!strings.Contains(stderr, "(host2) is down or rejects the new secret: that host may keep exchanging packets with lost; run `weft doctor` there\n") {
-		t.Errorf("weft evict: %v\n%s", err, stderr)
+		t.Errorf("weft evict: %v; want success, with one warning about the router of host2:\n%s", err, stderr)
 	}
 	c.eventuallyPings(t, l.addr, 1)
 	do(t, hs[1], "launch")
@@ -169,7 +170,7 @@ func TestInvitation(t *testing.T) {
 	invitation := do(t, hs[0], "token", "--uses", "1")
 	// A launch that fails after consuming the invitation can be retried.
 	if _, stderr, err := hs[1].Run("ip", "addr", "add", "10.33.0.1/16", "dev", "lo"); err != nil {
-		t.Fatalf("%v\n%s", err, stderr)
+		t.Fatalf("add an overlapping address: %v\n%s", err, stderr)
 	}
 	refused(t, hs[1], []string{"launch", invitation}, "overlaps")
 	do(t, hs[1], "launch", "--allow-overlap", invitation)

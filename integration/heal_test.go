@@ -152,7 +152,7 @@ func steady(t *testing.T, d time.Duration, hs ...*netlab.Host) {
 			}
 			for _, p := range r.Router.Peers {
 				if p.State != "alive" {
-					t.Fatalf("%s considers %s %s", h.Name(), p.Nickname, p.State)
+					t.Fatalf("%s reports %s as %s, want alive", h.Name(), p.Nickname, p.State)
 				}
 			}
 		}

@@ -108,7 +108,7 @@ func TestFinalDoctorComparesBothWays(t *testing.T) {
 	dead := finding{"links", "host2"}
 	for want, declarations := range map[int][]finding{0: {dead}, 1: nil, 2: {{"disk", "free"}}} {
 		if got := d.surprises(declarations); len(got) != want {
-			t.Errorf("with %v declared: %q", declarations, got)
+			t.Errorf("with %v declared, the surprises are %q, want %d", declarations, got, want)
 		}
 	}
 }

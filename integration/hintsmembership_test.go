@@ -124,7 +124,7 @@ func TestHintsAfterPartialRestore(t *testing.T) {
 	out, _ := outputOf(h, "weft restore "+stateFile)
 	_, hints, ok := strings.Cut(out, "partially restored")
 	if !ok {
-		t.Fatal(out)
+		t.Fatalf("weft restore does not report a partial restore:\n%s", out)
 	}
 	runHint(t, h, commandIn(hints, "weft launch"))
 	statusWarns(t, h, "may be stale")
@@ -230,7 +230,7 @@ func withoutKeyProof(t *testing.T) string {
 		}
 	}
 	if out, err := command("..", "go", "build", "-overlay", dir+"/overlay.json", "-o", dir+"/weft", "./cmd/weft"); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("build weft without the key proof: %v\n%s", err, out)
 	}
 	return dir + "/weft"
 }

@@ -208,7 +208,7 @@ func TestContainersAreUnreachableFromOutside(t *testing.T) {
 	closed := func(who string, run func(...string) (string, string, error), to string) {
 		t.Helper()
 		if out, _, err := run("busybox", "ping", "-c", "2", "-W", "1", to); err == nil {
-			t.Errorf("%s reaches %s:\n%s", who, to, out)
+			t.Errorf("%s reaches %s, want no reply:\n%s", who, to, out)
 		}
 	}
 	// The container has a return route to the LAN.

@@ -36,7 +36,7 @@ func TestPackages(t *testing.T) {
 		}
 	}
 	if out, err := command(dir, dir+"/bin/weft", "version"); err != nil {
-		t.Errorf("%v\n%s", err, out)
+		t.Errorf("run the unpacked binary: %v\n%s", err, out)
 	}
 	unit, err := os.ReadFile(dir + "/lib/systemd/system/weft.service")
 	if !strings.Contains(string(unit), "ExecStart=/usr/local/bin/weft ") {
@@ -76,7 +76,7 @@ func TestUnitJustifiesItsPrivileges(t *testing.T) {
 	out, err := command(".", "systemd-analyze", "security", "--offline=true", "--no-pager", file)
 	open := regexp.MustCompile(`(?m)^✗ (?:(?:CapabilityBoundingSet|RestrictAddressFamilies|SystemCallFilter)=~)?(\S+?)=?(?:/\S+)? `).FindAllStringSubmatch(string(out), -1)
 	if err != nil || len(open) == 0 {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("systemd-analyze security: %v; want a list of the open settings:\n%s", err, out)
 	}
 	reasons := strings.Join(regexp.MustCompile(`(?m)^#   .*`).FindAllString(string(unit), -1), " ")
 	for _, item := range open {
@@ -92,7 +92,7 @@ func TestMakeInstall(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	if out, err := command("..", "make", "install", "DESTDIR="+dir, "PREFIX=/opt/weft"); err != nil {
-		t.Fatalf("%v\n%s", err, out)
+		t.Fatalf("make install: %v\n%s", err, out)
 	}
 	unit, err := os.ReadFile(dir + "/lib/systemd/system/weft.service")
 	if err != nil {
@@ -103,7 +103,7 @@ func TestMakeInstall(t *testing.T) {
 		t.Fatalf("the unit has no ExecStart:\n%s", unit)
 	}
 	if out, err := command(dir, dir+program[1], "version"); err != nil {
-		t.Errorf("%v\n%s", err, out)
+		t.Errorf("run the installed binary: %v\n%s", err, out)
 	}
 	// After a `git pull`, `make install` must rebuild the binary instead of installing the old one.
 	if out, err := command("..", "make", "--dry-run", "--what-if=./cmd/weft/main.go", "install"); err != nil || !strings.Contains(string(out), "go build") {

@@ -72,7 +72,7 @@ func TestInterfaceAfterDockerRestart(t *testing.T) {
 			}
 			const hide = `mkdir -p /run/docker/netns && mount -t tmpfs none /run/docker/netns && exec "$0" launch`
 			if _, stderr, err := h.Run("unshare", "--mount", "sh", "-c", hide, weft); err != nil {
-				t.Fatalf("%v\n%s", err, stderr)
+				t.Fatalf("launch in a private mount namespace: %v\n%s", err, stderr)
 			}
 			hasNetwork(t, h)
 			var all []*container

@@ -134,7 +134,7 @@ func TestUnreachableTarget(t *testing.T) {
 	}
 	_, stderr, err := hs[1].Run(weft, "launch", "--token-file", "/run/token", hs[0].Addr().String())
 	if err != nil || !strings.Contains(stderr, "waiting for "+hs[0].Addr().String()) {
-		t.Errorf("launch: %v\n%s", err, stderr)
+		t.Errorf("weft launch: %v; want success, and a note that it waits for the target:\n%s", err, stderr)
 	}
 	if err := lab.Heal(hs[0], hs[1]); err != nil {
 		t.Fatal(err)

@@ -19,7 +19,7 @@ func TestKeyringWithoutStateFile(t *testing.T) {
 
 	// This host has only the original secret, and has never joined the mesh.
 	if _, stderr, err := hs[2].Run("mkdir", "-p", "/var/lib/weft"); err != nil {
-		t.Fatalf("%v\n%s", err, stderr)
+		t.Fatalf("create the state directory: %v\n%s", err, stderr)
 	}
 	if err := hs[2].WriteFile("/var/lib/weft/token", []byte(old), 0o600); err != nil {
 		t.Fatal(err)
@@ -33,7 +33,7 @@ func TestKeyringWithoutStateFile(t *testing.T) {
 	do(t, hs[2], "stop")
 	do(t, hs[0], "stop")
 	if _, stderr, err := hs[0].Run("rm", "/var/lib/weft/state.db"); err != nil {
-		t.Fatalf("%v\n%s", err, stderr)
+		t.Fatalf("remove the state file: %v\n%s", err, stderr)
 	}
 	refused(t, hs[0], []string{"launch", hs[1].Addr().String()}, "(lost) was evicted from this mesh")
 	if err := hs[0].WriteFile("/run/token", []byte(old), 0o600); err != nil {

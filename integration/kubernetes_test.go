@@ -257,7 +257,7 @@ func (w *deployment) checkPaths(t *testing.T) {
 	t.Run("API server to a pod", func(t *testing.T) {
 		const path = "/api/v1/namespaces/default/pods/far/proxy/cgi-bin/client"
 		if out := w.await(t, "get", "--request-timeout", "10s", "--raw", path); !strings.HasPrefix(out, "from ") {
-			t.Errorf("got %q", out)
+			t.Errorf("the API server's proxy returned %q, want the pod's response", out)
 		}
 	})
 	t.Run("UDP service", func(t *testing.T) {

@@ -23,7 +23,7 @@ func TestBootstrapOutputAndPresharedKeys(t *testing.T) {
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")
 	out, stderr, err := hs[0].Run(weft, "launch")
 	if err != nil || out != "" {
-		t.Fatalf("launch: %v, stdout %q\n%s", err, out, stderr)
+		t.Fatalf("weft launch: %v, stdout %q; want success and no output\n%s", err, out, stderr)
 	}
 	for _, want := range []string{"created mesh", "10.32.0.0/12", "weft token", "weft launch TOKEN"} {
 		if !strings.Contains(stderr, want) {
@@ -335,7 +335,7 @@ func TestBlockingFirewallIsReported(t *testing.T) {
 		t.Helper()
 		out, stderr, err := h.Run(weft, "attach", "netns:"+w.NetNSPath())
 		if err != nil || !strings.HasPrefix(out, "10.") {
-			t.Fatalf("attach: %v %q\n%s", err, out, stderr)
+			t.Fatalf("weft attach: %v, stdout %q; want an address\n%s", err, out, stderr)
 		}
 		return stderr
 	}

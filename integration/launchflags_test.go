@@ -43,7 +43,7 @@ func TestLaunchFlags(t *testing.T) {
 		for l := range strings.Lines(listens()) {
 			// The control address, which begins with fd, is inside the tunnels.
 			if f := strings.Fields(l); f[0] == "tcp" && strings.HasSuffix(f[3], ":6783") && f[3] != addr+":6783" && !strings.HasPrefix(f[3], "fd") {
-				t.Errorf("with --host %s: %s", addr, l)
+				t.Errorf("with --host %s, the router also listens on %s", addr, l)
 			}
 		}
 		if out := listens(); !strings.Contains(out, addr+":6783 ") {
@@ -54,20 +54,20 @@ func TestLaunchFlags(t *testing.T) {
 
 	t.Run("--no-dns", func(t *testing.T) {
 		if out := do(t, h, "launch", "--no-dns", "--json"); !json.Valid([]byte(out)) || !strings.Contains(out, "created mesh") {
-			t.Errorf("launch --json: %q", out)
+			t.Errorf("weft launch --json = %q, want JSON that says \"created mesh\"", out)
 		}
 		if out := do(t, h, "dns-args"); out != "" {
-			t.Errorf("dns-args: %q", out)
+			t.Errorf("weft dns-args = %q, want nothing", out)
 		}
 		if out := listens(); strings.Contains(out, ":53 ") {
 			t.Errorf("a DNS server is listening:\n%s", out)
 		}
 		if out := do(t, h, "status"); strings.Contains(out, "Service: dns") || !strings.Contains(out, "Service: ipam") {
-			t.Errorf("status:\n%s", out)
+			t.Errorf("weft status should list the service ipam, but not dns:\n%s", out)
 		}
 		refused(t, h, []string{"dns-lookup", "web"}, "without DNS")
 		if out := do(t, h, "attach", workload("nodns")); !strings.HasPrefix(out, "10.") {
-			t.Errorf("attach: %q", out)
+			t.Errorf("weft attach = %q, want an address", out)
 		}
 		do(t, h, "reset")
 	})
@@ -76,7 +76,7 @@ func TestLaunchFlags(t *testing.T) {
 		do(t, h, "launch", "--ipalloc-range", "10.32.1.0/24", "--ipalloc-default-subnet", "10.32.0.0/16")
 		c := workload("narrow")
 		if out := do(t, h, "attach", c, "--json"); !strings.Contains(out, "10.32.1.") {
-			t.Errorf("attach: %q", out)
+			t.Errorf("weft attach = %q, want an address in 10.32.1.0/24", out)
 		}
 		if out := do(t, h, "ps"); !strings.Contains(out, "/16") {
 			t.Errorf("the container is not in the default subnet: %s", out)
@@ -124,7 +124,7 @@ func TestLaunchFlagsOnTwoHosts(t *testing.T) {
 			t.Errorf("%s has %s, which is outside the default subnet", w.Name(), w.addr)
 		}
 		if out := do(t, w.host, "status"); !strings.Contains(out, "DefaultSubnet: 10.33.7.0/24") || !strings.Contains(out, "Range: 10.32.0.0/12") {
-			t.Errorf("status on %s:\n%s", w.host.Name(), out)
+			t.Errorf("weft status on %s lacks the default subnet or the range:\n%s", w.host.Name(), out)
 		}
 	}
 	crosses(t, a, b, 10*time.Second)

@@ -115,7 +115,7 @@ func gone(t *testing.T, from, to *workload) {
 	t.Helper()
 	for _, p := range [][2]*workload{{from, to}, {to, from}} {
 		if out, _, err := p[0].Run("busybox", "ping", "-c", "2", "-W", "1", p[1].addr); err == nil {
-			t.Errorf("%s reaches %s:\n%s", p[0].Name(), p[1].Name(), out)
+			t.Errorf("%s reaches %s, want no reply:\n%s", p[0].Name(), p[1].Name(), out)
 		}
 	}
 }

@@ -39,7 +39,7 @@ func TestLoneHostsConnect(t *testing.T) {
 
 	do(t, hs[2], "attach", "ip:192.0.2.7/24", "netns:"+boxOn(t, hs[2])) // outside the range, so it does not prevent the merge
 	if _, stderr, err := hs[2].Run(weft, "connect", "host1"); err != nil || strings.Contains(stderr, "warning") {
-		t.Fatalf("weft connect: %v\n%s", err, stderr)
+		t.Fatalf("weft connect: %v; want success without a warning\n%s", err, stderr)
 	}
 	crosses(t, a, attachWorkload(t, hs[2], "c"), 20*time.Second)
 	killRouter(t, hs[2])
@@ -90,7 +90,7 @@ func TestStopAndResetDuringRestart(t *testing.T) {
 func boxOn(t *testing.T, h *netlab.Host) string {
 	t.Helper()
 	if _, stderr, err := h.Run("ip", "netns", "add", "box"); err != nil {
-		t.Fatalf("%v\n%s", err, stderr)
+		t.Fatalf("create a network namespace: %v\n%s", err, stderr)
 	}
 	return "/run/netns/box"
 }

@@ -82,7 +82,7 @@ func TestJumboFrames(t *testing.T) {
 	})
 	for line := range strings.Lines(changes.Log()) {
 		if strings.Contains(line, "weftwg") && !strings.Contains(line, "mtu 8920") {
-			t.Error(line)
+			t.Errorf("the tunnel's MTU changed from 8920: %s", line)
 		}
 	}
 }

@@ -167,7 +167,7 @@ func TestMulticast(t *testing.T) {
 			const networkd = `dir=/run/systemd/netif/links; mkdir -p $dir
 printf 'ADMIN_STATE=configured\nOPER_STATE=routable\nMDNS=yes\n' >$dir/$(cat /sys/class/net/ethwe/ifindex)`
 			if out, stderr, err := w.Run("sh", "-c", networkd); err != nil {
-				t.Fatalf("%v\n%s%s", err, out, stderr)
+				t.Fatalf("enable mDNS: %v\n%s%s", err, out, stderr)
 			}
 			startResolved(t, w, "MulticastDNS=yes\nLLMNR=no\n")
 		}
@@ -191,7 +191,8 @@ printf 'ADMIN_STATE=configured\nOPER_STATE=routable\nMDNS=yes\n' >$dir/$(cat /sy
 	for _, h := range []*netlab.Host{ada, bob} {
 		r, err := reportOf(h)
 		if err != nil || r.count("multicast_sent") == 0 || r.count("multicast_received") == 0 || r.count("multicast_refused") > 0 {
-			t.Errorf("%s counts %+v, %v", h.Name(), r.Router.Counters, err)
+			t.Errorf("the counters of %s are %+v, %v; want multicast sent and received, and none refused",
+				h.Name(), r.Router.Counters, err)
 		}
 	}
 }

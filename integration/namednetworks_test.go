@@ -64,7 +64,7 @@ func TestNetworksByName(t *testing.T) {
 	app.fetches(t, db)
 	for _, c := range []*container{app, db} {
 		if out, err := c.exec("ping", "-c", "1", "-W", "1", other.addr); err == nil {
-			t.Errorf("%s reaches staging:\n%s", c.name, out)
+			t.Errorf("%s reaches the network staging, want no reply:\n%s", c.name, out)
 		}
 	}
 
@@ -78,7 +78,7 @@ func TestNetworksByName(t *testing.T) {
 		for i, h := range hs {
 			c, got := serveOn(t, h, "shop", fmt.Sprint("shop", i))
 			if got.String() != subnet || c.addr == "10.35.0.1" || c.addr == "10.35.0.4" {
-				t.Errorf("%s has %s in %v", c.name, c.addr, got)
+				t.Errorf("%s has %s in %v, want an unused address in %s", c.name, c.addr, got, subnet)
 			}
 		}
 	})

@@ -57,7 +57,7 @@ func TestDNSServerKilled(t *testing.T) {
 		most = 3 * 300 // the VM's clock is virtual: each kill loses 0.2 s of queries, and never 0.3 s
 	}
 	if s.Empty > 0 || s.Sent < 100 || (testenv.ChecksTiming() || testenv.InVM()) && lost > most {
-		t.Errorf("%+v", s)
+		t.Errorf("queries = %+v, want at least 100 sent, no empty answer, and at most %d lost", s, most)
 	}
 	// `weft stop` releases the port, so another program can bind it.
 	do(t, h, "stop")
@@ -105,7 +105,7 @@ func TestDNSServerFlooded(t *testing.T) {
 		flooder.Wait()
 		t.Logf("during a flood of %d queries over %s: %d sent, %d answered, median %.1f ms, maximum %.0f ms", f.Sent, c.network, s.Sent, s.Answered, s.MedianMS, s.LongestMS)
 		if s.Answered != s.Sent || s.Empty > 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("queries = %+v, want all answered and no empty answer", s)
 		}
 	}
 }
@@ -160,19 +160,19 @@ func TestNames(t *testing.T) {
 
 	t.Run("unhealthy containers are omitted unless all are unhealthy", func(t *testing.T) {
 		if out, err := one.exec("touch", "/sick"); err != nil {
-			t.Fatal(out)
+			t.Fatalf("make the container unhealthy: %v\n%s", err, out)
 		}
 		seen.until(t, "host2", two.addr)
 		if out, err := hs[0].Docker("stop", "-t", "0", "two"); err != nil {
-			t.Fatal(out)
+			t.Fatalf("docker stop: %v\n%s", err, out)
 		}
 		seen.until(t, "host2", one.addr)
 		if out, err := hs[0].Docker("start", "two"); err != nil {
-			t.Fatal(out)
+			t.Fatalf("docker start: %v\n%s", err, out)
 		}
 		seen.until(t, "host2", two.addr)
 		if out, err := one.exec("rm", "/sick"); err != nil {
-			t.Fatal(out)
+			t.Fatalf("make the container healthy: %v\n%s", err, out)
 		}
 		seen.until(t, "host2", both...)
 	})

@@ -112,13 +112,13 @@ func testNetwork(t *testing.T, hs []*netlab.Host) {
 	t.Run("names", func(t *testing.T) {
 		for _, name := range []string{"queen.weft.local", "queen", "ant"} {
 			if out := docker(t, hs[1], "run", "--rm", "--network", "weft", "busybox", "wget", "-q", "-O", "-", "http://"+name+"/index.html"); !strings.Contains(out, " ant") {
-				t.Errorf("%s: %s", name, out)
+				t.Errorf("the page at %s is %q, want that of ant", name, out)
 			}
 		}
 		startUpstream(t, hs[0])
 		of := "nslookup -type=a www.example.com | grep " + upstreamAnswer + " && wget -q -O - http://queen/index.html"
 		if out := docker(t, hs[1], "run", "--rm", "--network", "weft", "--dns", hs[0].Addr().String(), "busybox", "sh", "-c", of); !strings.Contains(out, " ant") {
-			t.Errorf("with --dns: %s", out)
+			t.Errorf("with --dns, the output is %q, want the page of ant", out)
 		}
 	})
 
@@ -367,7 +367,7 @@ func TestNetworkOptions(t *testing.T) {
 			docker(t, hs[i], "run", "-d", "--stop-timeout", "1", "--name", name, "--network", "inner", "busybox", "sh", "-c", "mkdir -p /www && echo "+marker+" "+name+" >/www/index.html && exec httpd -f -h /www")
 			in[i] = &container{host: hs[i], name: name, addr: docker(t, hs[i], "inspect", "-f", "{{.NetworkSettings.Networks.inner.IPAddress}}", name)}
 			if !strings.HasPrefix(in[i].addr, "10.32.7.") {
-				t.Errorf("%s has %s", name, in[i].addr)
+				t.Errorf("%s has %s, want an address in 10.32.7.0/24", name, in[i].addr)
 			}
 			resolves(t, hs[0], 5*time.Second, name+".weft.local", in[i].addr)
 		}

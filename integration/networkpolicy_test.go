@@ -310,7 +310,7 @@ func (l *policyLab) checkServices(t *testing.T) {
 	} {
 		all.Go(func() {
 			if out, _, _ := from.Run("busybox", "timeout", "1", "busybox", "wget", "-qO-", to+"/cgi-bin/client"); out != "" {
-				t.Errorf("%s answers: %s", to, out)
+				t.Errorf("%s responded with %q, want the connection denied", to, out)
 			}
 		})
 	}
@@ -335,7 +335,7 @@ func (l *policyLab) checkNewPod(t *testing.T) {
 		return nil
 	})
 	if !strings.Contains(log, "denied= allowed=from ") {
-		t.Error(log)
+		t.Errorf("the new pod logged %q, want its first connections denied and allowed as the policy says", log)
 	}
 }
 
@@ -343,7 +343,7 @@ func (l *policyLab) checkNewPod(t *testing.T) {
 func (l *policyLab) checkDiagnostics(t *testing.T) {
 	refused := func(source, target, want string) {
 		if out, _, err := l.nodes[0].Run(weft, "doctor", "--json", source, target); err == nil || !strings.Contains(out, want) {
-			t.Errorf("doctor %s %s: %v\n%s", source, target, err, out)
+			t.Errorf("weft doctor %s %s: %v; want a failure with %q:\n%s", source, target, err, want, out)
 		}
 	}
 	refused("legacy", "b.x:80", "denied by NetworkPolicy: no ingress rule matches in x/p0")
@@ -383,7 +383,7 @@ func (l *policyLab) checkMulticast(t *testing.T) {
 	})
 	for _, pair := range [][2]string{{"za", "xb"}, {"zb", "xb"}, {"ya", "za"}, {"ya", "zb"}} {
 		if got(pair[0], pair[1]) {
-			t.Errorf("%s reaches %s", pair[0], pair[1])
+			t.Errorf("multicast from %s reaches %s, want it denied", pair[0], pair[1])
 		}
 	}
 }

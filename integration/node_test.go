@@ -50,7 +50,7 @@ func TestNodeMode(t *testing.T) {
 	closed(plain, far.addr)
 	closed(far, outside.Addr().String())
 	if out, _, _ := node.Run(weft, "doctor"); !strings.Contains(out, "this host is "+own+"/12") {
-		t.Errorf("weft doctor:\n%s", out)
+		t.Errorf("weft doctor does not name the host's address %s:\n%s", own, out)
 	}
 	refused(t, node, []string{"expose"}, "node mode")
 

@@ -71,7 +71,7 @@ func TestOplogCompaction(t *testing.T) {
 	// In one of the subnets, new allocations on each host must not collide with the address that host2 holds.
 	held, stderr, err := hs[1].Run("busybox", "wget", "-q", "-O", "-", "http://127.0.0.1:6784/ip/x7")
 	if err != nil {
-		t.Fatalf("%v: %s", err, stderr)
+		t.Fatalf("look up the address of x7: %v\n%s", err, stderr)
 	}
 	held, _, _ = strings.Cut(held, "/")
 	given := map[string]bool{held: true}

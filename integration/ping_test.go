@@ -41,7 +41,7 @@ func TestPing(t *testing.T) {
 	}
 	out, stderr, err := ada.Run("timeout", "--preserve-status", "--signal", "INT", "3", weft, "ping", "hub")
 	if err != nil || !strings.Contains(out, " sent, 0 lost, ") {
-		t.Errorf("interrupted: %v\n%s%s", err, out, stderr)
+		t.Errorf("interrupted weft ping: %v; want success and a summary without loss:\n%s%s", err, out, stderr)
 	}
 	refused(t, ada, []string{"ping", "ada"}, "on this host")
 	refused(t, ada, []string{"ping", "nobody"}, "nobody")
@@ -50,6 +50,6 @@ func TestPing(t *testing.T) {
 		t.Fatal(err)
 	}
 	if stdout, _, err := ada.Run(weft, "ping", "-c", "1", "hub"); exitCode(err) != 1 || !strings.Contains(stdout, "1 sent, 1 lost") {
-		t.Errorf("a dead host: %v\n%s", err, stdout)
+		t.Errorf("weft ping to a dead host: %v; want exit code 1 and one lost ping:\n%s", err, stdout)
 	}
 }

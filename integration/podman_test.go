@@ -115,7 +115,7 @@ func TestPodman(t *testing.T) {
 	resolves(t, remote, 20*time.Second, "web.weft.local", web)
 	resolves(t, remote, 20*time.Second, "shop.weft.local", web)
 	if ps := do(t, h, "ps"); !strings.HasPrefix(ps, "web ") || !strings.Contains(ps, web+"/12") {
-		t.Errorf("weft ps: %s", ps)
+		t.Errorf("weft ps = %q, want web with %s", ps, web)
 	}
 	pod := newPod(t, remote, "pod")
 	podAddr := podCall(pod.Workload).expect(t, remote, "ADD", 0).addr()
@@ -250,7 +250,7 @@ func podmanAccess(t *testing.T, p podmanHost, remote *netlab.Host) {
 	p.refuses("run --rm --network weft:mtu=1400 BUSYBOX sleep 0", "do not support the container option mtu")
 	p.refuses("run --rm --network weft --label weft.allow=api:http BUSYBOX sleep 0", "invalid access rules")
 	if out := p.must("run --rm --network weft --label weft.alow=api BUSYBOX sleep 0"); !strings.Contains(out, "did you mean weft.allow?") {
-		t.Errorf("a misspelled label: %s", out)
+		t.Errorf("the output %q does not suggest the correct label", out)
 	}
 	p.must("rm -f -t0 network label option again")
 }

@@ -68,7 +68,7 @@ func TestProxy(t *testing.T) {
 			"mkdir -p /tmp/b; printf 'FROM busybox\nRUN echo built >/f\n' >/tmp/b/Dockerfile; DOCKER_BUILDKIT=0 docker build -q -t own /tmp/b >/dev/null; docker run --rm own cat /f": "built",
 		} {
 			if out := said(t, hs[0], with+text); out != want {
-				t.Errorf("%s: %q", text, out)
+				t.Errorf("%s printed %q, want %q", text, out, want)
 			}
 		}
 	})
@@ -83,7 +83,7 @@ func TestProxy(t *testing.T) {
 		} {
 			out := said(t, hs[0], with+"docker run --rm -e "+env+` busybox sh -c 'ip -o -4 addr | grep -o "10\.32\.[^ ]*/[0-9]*" | sort | xargs'`)
 			if !strings.Contains(out, want) || want == "" && out != "" {
-				t.Errorf("%s: %q", env, out)
+				t.Errorf("with %s, the addresses are %q, want %q", env, out, want)
 			}
 		}
 		if _, stderr, err := script(hs[0], with+"docker run --rm -e WEFT_CIDR=10.32.3.7 busybox true"); err == nil || !strings.Contains(stderr, "as in ip:10.32.3.7/24") {
@@ -95,7 +95,7 @@ func TestProxy(t *testing.T) {
 		said(t, hs[0], with+"docker run -d --stop-timeout 0 -e WEAVE_CIDR=10.2.1.1/24 busybox sleep 1d")
 		out := said(t, hs[1], with+"docker run --rm -e WEAVE_CIDR=10.2.1.2/24 busybox sh -c 'ip -o -4 addr show ethwe && ping -c 1 -w 20 10.2.1.1'")
 		if !strings.Contains(out, "10.2.1.2/24") {
-			t.Errorf("%s", out)
+			t.Errorf("the container lacks 10.2.1.2/24:\n%s", out)
 		}
 	})
 
@@ -104,22 +104,22 @@ func TestProxy(t *testing.T) {
 			said(t, hs[0], with+"docker run --rm --network "+mode+" busybox true")
 		}
 		if out := said(t, hs[0], with+"docker network create own >/dev/null; docker run --rm --network own busybox ip -o -4 addr"); strings.Contains(out, "ethwe") {
-			t.Errorf("%s", out)
+			t.Errorf("a container on another network has a mesh interface:\n%s", out)
 		}
 	})
 
 	t.Run("links", func(t *testing.T) {
 		if out := said(t, hs[0], with+"docker run --rm --link ant:server busybox wget -q -O - http://server"); out != "from ant" {
-			t.Errorf("%q", out)
+			t.Errorf("the page at the link's alias is %q, want \"from ant\"", out)
 		}
 	})
 
 	t.Run("weft env restores DOCKER_HOST", func(t *testing.T) {
 		if out := said(t, hs[0], `export DOCKER_HOST=unix:///var/run/docker.sock; `+with+with+`eval $(weft env --restore); echo "$DOCKER_HOST $ORIG_DOCKER_HOST"`); out != "unix:///var/run/docker.sock" {
-			t.Errorf("%q", out)
+			t.Errorf("DOCKER_HOST and ORIG_DOCKER_HOST are %q, want only the original socket", out)
 		}
 		if out := said(t, hs[0], with+`eval $(weft env --restore); echo "${DOCKER_HOST-none}"; weft env --restore; docker $(weft config) run --rm busybox hostname -i`); !strings.HasPrefix(out, "none\n10.32.") {
-			t.Errorf("%q", out)
+			t.Errorf("output = %q, want DOCKER_HOST unset, and then a mesh address", out)
 		}
 	})
 
@@ -138,7 +138,7 @@ func TestProxy(t *testing.T) {
 			t.Errorf("the socket's mode, owner and group are %s", out)
 		}
 		if out := said(t, hs[0], "docker -H tcp://127.0.0.1:12375 --tlsverify "+files+" run --rm busybox wget -q -O - http://ant"); out != "from ant" {
-			t.Errorf("over TCP: %q", out)
+			t.Errorf("through the TCP listener, the page is %q, want \"from ant\"", out)
 		}
 		if out, stderr, err := script(hs[0], "docker -H tcp://127.0.0.1:12375 --tlsverify --tlscacert /run/cert.pem ps"); err == nil {
 			t.Errorf("a client without a certificate is accepted: %s%s", out, stderr)
@@ -150,7 +150,7 @@ func TestProxy(t *testing.T) {
 	t.Run("reset removes the networks that the proxy created", func(t *testing.T) {
 		said(t, hs[0], "docker rm -f $(docker ps -aq); weft reset")
 		if out := said(t, hs[0], "docker network ls"); strings.Contains(out, "weft") {
-			t.Errorf("%s", out)
+			t.Errorf("a weft network remains after the reset:\n%s", out)
 		}
 	})
 }

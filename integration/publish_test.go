@@ -94,7 +94,7 @@ func TestPublishTwoProjects(t *testing.T) {
 	addr := do(t, gateway, "expose", "net:prod")
 	status := do(t, gateway, "status")
 	if strings.Contains(status, "ambiguous") || !strings.Contains(status, addr+"/22 (network prod)") {
-		t.Errorf("status:\n%s", status)
+		t.Errorf("weft status should list %s on prod, and no ambiguous name:\n%s", addr, status)
 	}
 	for line := range strings.Lines(do(t, gateway, "ps")) {
 		if strings.Contains(line, "weft:publish") && strings.Contains(line, "staging") {

@@ -174,7 +174,7 @@ func TestResetKeepsUnrelatedFiles(t *testing.T) {
 		t.Helper()
 		out, stderr, err := h.Run("sh", "-c", "find /var/lib/state /run/run ! -type d | LC_ALL=C sort | xargs -r grep -H .")
 		if err != nil && !strings.Contains(stderr, "grep") {
-			t.Fatalf("%v\n%s", err, stderr)
+			t.Fatalf("list the files: %v\n%s", err, stderr)
 		}
 		return out
 	}
@@ -239,7 +239,7 @@ func TestResetWithStaleState(t *testing.T) {
 	join(t, hs[1], do(t, hs[0], "token"), hs[0].Addr().String())
 	unproven()
 	if out, stderr, err = hs[1].Run(weft, "reset", "--force"); err != nil || !strings.Contains(stderr, "weft: warning: this host's state may be stale, so it has handed no address space over; run `weft rmpeer ") {
-		t.Fatalf("reset --force: %v\n%s%s", err, out, stderr)
+		t.Fatalf("weft reset --force: %v; want success with a warning about stale state\n%s%s", err, out, stderr)
 	}
 	do(t, hs[0], "launch")
 	do(t, hs[0], "prime", "--alone")

@@ -110,12 +110,13 @@ for a in sorted({x[4][0] for x in socket.getaddrinfo(sys.argv[1], None, family, 
 			}
 			for _, name := range names {
 				if got, err := ask(name); err != nil || !slices.Equal(got, []string{w.addr}) {
-					t.Errorf("%s: %v, %v", name, got, err)
+					t.Errorf("%s resolves to %v, %v; want %s", name, got, err, w.addr)
 				}
 			}
 			got, err := ask("many.weft.local")
 			if err != nil || !c.some && !slices.Equal(got, many) || len(got) < 20 {
-				t.Errorf("200 addresses: %d, %v", len(got), err)
+				t.Errorf("a name with 200 addresses resolves to %d, %v; want all, or at least 20 where truncated",
+					len(got), err)
 			}
 			if got, err := ask("six.weft.local", "AAAA"); err != nil || !slices.Equal(got, []string{"fd00::6"}) {
 				t.Errorf("an IPv6 address: %v, %v", got, err)
@@ -130,7 +131,7 @@ for a in sorted({x[4][0] for x in socket.getaddrinfo(sys.argv[1], None, family, 
 					t.Errorf("%s %s: no %q:\n%s%s", none.name, none.family, none.want, out, stderr)
 				}
 				if got, _ := ask(strings.Fields(none.name + " " + none.family)...); none.want != "" && len(got) > 0 {
-					t.Errorf("%s %s: %v", none.name, none.family, got)
+					t.Errorf("%s %s resolves to %v, want nothing", none.name, none.family, got)
 				}
 			}
 		})

@@ -65,7 +65,7 @@ func TestConsensus(t *testing.T) {
 	do(t, hs[1], "prime")
 	ended(t, "attach", early)
 	if log := early.Log(); !strings.Contains(log, "\n10.") {
-		t.Errorf("attach printed %q", log)
+		t.Errorf("weft attach printed %q, want an address", log)
 	}
 	says(t, hs[0], 20*time.Second, []string{"status", "ipam"}, "IPs (50.0% of total) (1 active)")
 	// Later hosts request space from a peer, which needs no quorum.
@@ -132,7 +132,7 @@ func TestConsensusOfThree(t *testing.T) {
 		says(t, hs[1], 40*time.Second, []string{"status"}, "host1) started it and is unreachable - 'rmpeer --force' if it is dead")
 		out := do(t, hs[1], "rmpeer", "--force", "host1")
 		if !strings.HasPrefix(out, "0 IPs taken over from ") {
-			t.Errorf("rmpeer printed %q", out)
+			t.Errorf("weft rmpeer printed %q, want 0 IPs taken over", out)
 		}
 		for _, h := range hs[1:] {
 			do(t, h, "prime")
@@ -263,7 +263,7 @@ func TestTakeoverByForce(t *testing.T) {
 	refused(t, hs[1], []string{"rmpeer", "host1"}, "no majority of the voters has confirmed that ", ": 2 of 2 are needed, and 1 are reachable (unreachable: ", "host1)")
 	out, stderr, err := hs[1].Run(weft, "rmpeer", "--force", "host1")
 	if err != nil || !strings.Contains(out, "982784 IPs taken over from ") || !strings.Contains(stderr, "its addresses are allocated twice") {
-		t.Fatalf("rmpeer --force: %v\n%s%s", err, out, stderr)
+		t.Fatalf("weft rmpeer --force: %v; want 982784 IPs taken over, with a warning\n%s%s", err, out, stderr)
 	}
 	says(t, hs[1], 10*time.Second, []string{"status"}, "by force, without a majority")
 	says(t, hs[1], 10*time.Second, []string{"status", "ipam"}, "1048576 IPs (100.0% of total)")

@@ -131,7 +131,7 @@ func TestStateFiles(t *testing.T) {
 		do(t, h, "prime", "--alone")
 		ended(t, "attach", p)
 		if log := p.Log(); !strings.Contains(log, "\n10.") {
-			t.Errorf("attach printed %q", log)
+			t.Errorf("weft attach printed %q, want an address", log)
 		}
 	})
 }

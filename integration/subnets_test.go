@@ -34,12 +34,12 @@ func TestNetworkIsolation(t *testing.T) {
 		t.Helper()
 		out, err := h.Docker("exec", from, "ping", "-c", "2", "-W", "1", to)
 		if (err == nil) != want {
-			t.Errorf("%s: %s pings %s: %v\n%s", h.Name(), from, to, err, out)
+			t.Errorf("%s: %s pings %s: %v; want a reply: %v\n%s", h.Name(), from, to, err, want, out)
 		}
 	}
 	for _, h := range hs {
 		if out, err := create(h, shop.String(), "shop"); err != nil {
-			t.Fatal(err, out)
+			t.Fatalf("create the network shop: %v\n%s", err, out)
 		}
 	}
 	db, till := run(hs[0], "shop", "db"), run(hs[1], "shop", "till")
@@ -59,7 +59,7 @@ func TestNetworkIsolation(t *testing.T) {
 	taken := netip.MustParsePrefix(web + "/24").Masked()
 	_, err := create(hs[0], taken.String(), "x")
 	if text := fmt.Sprint(err); !strings.Contains(text, "web ("+web+")") || !strings.Contains(text, "such as 10.43.255.0/24") {
-		t.Errorf("a network %v: %v", taken, err)
+		t.Errorf("create a network with %v: %v; want a refusal that names web and a free subnet", taken, err)
 	}
 	// A static IP inside another network's subnet is allowed, and reported.
 	docker(t, hs[1], "run", "-d", "--stop-timeout", "1", "--name", "guest", "--network", "weft", "--ip", "10.32.8.200", "busybox", "sleep", "1d")

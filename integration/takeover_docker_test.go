@@ -43,7 +43,7 @@ func TestContainerReturnsAfterTakeover(t *testing.T) {
 	probe := attachWorkload(t, h, "probe")
 	for _, how := range []string{"start", "restart"} {
 		if out, err := h.Docker(how, "web"); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+			t.Fatalf("docker %s: %v\n%s", how, err, out)
 		}
 		says(t, h, 20*time.Second, []string{"status"}, "web is unreachable: its address "+web.addr+" belongs to ", "host2), which took over while this host was away; try: weft attach net:")
 		for _, x := range hs {

@@ -136,7 +136,7 @@ func TestJoinAfterTakeover(t *testing.T) {
 		eventually(t, 30*time.Second, h.Name()+" is a member", func() error {
 			switch log := launches[h].Log(); {
 			case strings.Contains(log, "weft: error: "):
-				t.Fatal(log)
+				t.Fatalf("weft launch failed:\n%s", log)
 			case !strings.Contains(log, "weft is running"):
 				return fmt.Errorf("launch printed %q", log)
 			}

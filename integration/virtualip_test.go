@@ -191,7 +191,8 @@ func TestVirtualIP(t *testing.T) {
 				return
 			}
 		}
-		t.Errorf("%d connections from %s: %v", n, from.name, counts)
+		t.Errorf("%d connections from %s are spread as %v, want %d to %d for each replica",
+			n, from.name, counts, least, most)
 	}
 	even(client, 3000, 900, 1110)
 	for _, value := range []string{"0", "1"} {
@@ -301,7 +302,7 @@ func TestVirtualIPConnectionsNeverHang(t *testing.T) {
 	}
 
 	if _, stderr, err := hs[1].Run("ip", "link", "set", "eth0", "down"); err != nil {
-		t.Fatal(err, stderr)
+		t.Fatalf("take the link down: %v\n%s", err, stderr)
 	}
 	leavesBroken(hs[0], "links", "host2 is not responding")
 	leavesBroken(hs[1], "links", "host1 is not responding")

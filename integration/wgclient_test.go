@@ -237,7 +237,7 @@ func (l *clientLab) isListed(t *testing.T) {
 		return nil
 	})
 	if out, stderr, _ := l.gateway.Run(weft, "doctor", "laptop"); !strings.Contains(out, "1 (1 connected)") {
-		t.Errorf("weft doctor:\n%s%s", out, stderr)
+		t.Errorf("weft doctor does not report one connected client:\n%s%s", out, stderr)
 	}
 	if out := do(t, l.gateway, "services"); strings.Contains(out, "laptop") {
 		t.Errorf("the client is a service:\n%s", out)
@@ -367,7 +367,7 @@ func (l *clientLab) losesEndpoint(t *testing.T) {
 	out, _, _ := l.gateway.Run(weft, "doctor")
 	hint := regexp.MustCompile(`weft client rm tablet && .* > tablet.conf`).FindString(out)
 	if !strings.Contains(out, "client tablet names the endpoint "+spare+":6783") || hint == "" {
-		t.Fatalf("weft doctor:\n%s", out)
+		t.Fatalf("weft doctor does not report the lost endpoint with a hint:\n%s", out)
 	}
 	sh(t, l.gateway, "cd /run && "+strings.ReplaceAll(hint, "weft client", weft+" client"))
 	if out, _, _ := l.gateway.Run(weft, "doctor"); strings.Contains(out, spare) {
