@@ -20,7 +20,7 @@ func TestParseAddrArg(t *testing.T) {
 		"net:fd00::/64":       {ArgNet, pfx("fd00::/64")},
 	} {
 		if got, err := ParseAddrArg(in); err != nil || got != want {
-			t.Errorf("%s: %v, %v", in, got, err)
+			t.Errorf("ParseAddrArg(%q) = %v, %v; want %v", in, got, err, want)
 		}
 	}
 	for in, want := range map[string]string{
@@ -91,7 +91,7 @@ func FuzzParseAddrArg(f *testing.F) {
 			got, _, err = al.Allocate("c", a.Prefix)
 		}
 		if err == nil && a.Kind == ArgIP && got.Addr != a.Prefix || err == nil && a.Kind == ArgNet && got.Addr.Masked() != a.Prefix {
-			t.Fatalf("%q gave %v", s, got.Addr)
+			t.Fatalf("the argument %q allocated %v, want that address or one in that subnet", s, got.Addr)
 		}
 	})
 }

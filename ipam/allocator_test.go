@@ -76,7 +76,8 @@ func TestAllocateFillsTheSubnet(t *testing.T) {
 				break
 			}
 			if err != nil || !isNew || a.Addr.Masked() != pfx(tc.subnet) || i > 99 {
-				t.Fatalf("%s: %v, %v, %v", tc.ring, a, isNew, err)
+				t.Fatalf("ring %s: Allocate = %v, new: %v, %v; want a new address in the subnet",
+					tc.ring, a, isNew, err)
 			}
 			got = append(got, a.Addr.Addr().String())
 		}
@@ -131,10 +132,10 @@ func TestClaim(t *testing.T) {
 	}
 	for _, addr := range []string{"10.32.0.5/12", "192.168.77.7/24", "fd00::1/64"} {
 		if isNew, err := claim("c", addr); !isNew || err != nil {
-			t.Error(addr, isNew, err)
+			t.Errorf("claim of %s: new: %v, %v; want a new allocation", addr, isNew, err)
 		}
 		if isNew, err := claim("c", addr); isNew || err != nil {
-			t.Error("again", addr, isNew, err)
+			t.Errorf("repeated claim of %s: new: %v, %v; want the existing allocation", addr, isNew, err)
 		}
 		var used *InUseError
 		if _, err := claim("d", addr); !errors.As(err, &used) || used.By != "c" {
@@ -153,7 +154,7 @@ func TestClaim(t *testing.T) {
 	}
 	for _, addr := range []string{"127.0.0.1/8", "224.0.0.1/24", "169.254.1.1/16", "10.32.0.0/12", "10.47.255.255/12", "fe80::1/64", "0.0.0.0/0"} {
 		if _, err := claim("c", addr); err == nil {
-			t.Error(addr, "was claimed")
+			t.Errorf("the claim of %s succeeded, want an error", addr)
 		}
 	}
 	if _, _, err := al.Claim("c", netip.Prefix{}); err == nil {
@@ -164,24 +165,24 @@ func TestClaim(t *testing.T) {
 	}
 	// Allocation skips static IPs. A static IP in the requested subnet counts as the container's address there.
 	if got := mustAllocate(t, al, "e", ""); got != pfx("10.32.0.1/12") {
-		t.Error(got)
+		t.Errorf("e got %v, want 10.32.0.1/12", got)
 	}
 	if _, err := claim("f", "10.32.0.2/12"); err != nil {
 		t.Error(err)
 	}
 	if got := mustAllocate(t, al, "g", ""); got != pfx("10.32.0.3/12") {
-		t.Error(got)
+		t.Errorf("g got %v, want 10.32.0.3/12, after the static IP", got)
 	}
 	if got := mustAllocate(t, al, "f", ""); got != pfx("10.32.0.2/12") {
-		t.Error(got)
+		t.Errorf("f got %v, want its static IP 10.32.0.2/12", got)
 	}
 	// A container keeps its address even if the owner changes.
 	al.SetRing(nil)
 	if isNew, err := claim("f", "10.32.0.2/12"); isNew || err != nil {
-		t.Error(isNew, err)
+		t.Errorf("repeated claim without a ring: new: %v, %v; want the existing allocation", isNew, err)
 	}
 	if a, isNew, err := al.Allocate("f", netip.Prefix{}); isNew || err != nil || a.Addr != pfx("10.32.0.2/12") {
-		t.Error(a, isNew, err)
+		t.Errorf("Allocate without a ring = %v, new: %v, %v; want the existing 10.32.0.2/12", a, isNew, err)
 	}
 }
 
@@ -193,13 +194,13 @@ func TestHold(t *testing.T) {
 		t.Error("d freed c's address")
 	}
 	if got := al.FreeAll(start, "c"); len(got) != 2 || len(al.All()) != 0 || al.Lookup("c") != nil {
-		t.Error("freed", got, "left", al.All())
+		t.Errorf("FreeAll freed %v and left %v, want two freed and none left", got, al.All())
 	}
 	if _, ok := al.Free(start, "c", a.Addr()); ok {
-		t.Error("freed twice")
+		t.Error("Free succeeded for an address that was already freed")
 	}
 	if held := al.Held(); !slices.Equal(held, []netip.Addr{a.Addr()}) {
-		t.Error("held", held)
+		t.Errorf("held addresses = %v, want %v", held, a.Addr())
 	}
 	if !al.Used(netip.PrefixFrom(a.Addr(), 32)) || al.Used(pfx("192.168.0.0/24")) {
 		t.Error("the hold must apply only to addresses in the range")
@@ -245,16 +246,16 @@ func TestKeepHolds(t *testing.T) {
 	al.Restore([]Allocation{{Container: "x", Addr: b}})
 	al.KeepHolds(old)
 	if all := al.All(); len(all) != 1 || all[0].Container != "x" {
-		t.Error(all)
+		t.Errorf("allocations = %v, want only the restored one of x", all)
 	}
 	if got := mustAllocate(t, al, "d", ""); got != c {
-		t.Errorf("d gets %v", got)
+		t.Errorf("d got %v, want %v", got, c)
 	}
 	if al.Expire(start.Add(Hold - 1)); !al.Used(netip.PrefixFrom(a.Addr(), 32)) {
 		t.Error("the hold ended early")
 	}
 	if got := mustAllocate(t, al, "a", ""); got != a {
-		t.Errorf("a gets %v", got)
+		t.Errorf("a got %v, want its held address %v", got, a)
 	}
 }
 
@@ -281,7 +282,7 @@ func TestRestore(t *testing.T) {
 		{Container: "x", Addr: pfx("127.0.0.1/8")}, {Container: "x"}, {Container: "x", Addr: pfx("10.32.0.10/12")},
 	})
 	if len(errs) != 4 || len(again.Lookup("x")) != 1 {
-		t.Error(errs, again.Lookup("x"))
+		t.Errorf("Restore returned %v and kept %v, want four errors and one allocation", errs, again.Lookup("x"))
 	}
 }
 
@@ -292,7 +293,7 @@ func TestUsed(t *testing.T) {
 		"10.32.0.5/32": true, "10.32.0.4/30": true, "10.32.0.0/12": true, "10.32.0.0/30": false, "10.32.0.6/31": false, "10.40.0.0/13": false, "fd00::/8": false,
 	} {
 		if got := al.Used(pfx(p)); got != want {
-			t.Errorf("%s used: %v", p, got)
+			t.Errorf("Used(%s) = %v, want %v", p, got, want)
 		}
 	}
 }

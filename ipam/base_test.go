@@ -97,7 +97,7 @@ func TestForgedBasesAreIgnored(t *testing.T) {
 	w.baseAt = 1
 	w.converge()
 	if w.ledger(host(1)).Base() == nil {
-		t.Fatal("no base")
+		t.Fatal("the hosts did not decide a base")
 	}
 	for i, f := range w.facts { // the host that stores it cannot alter it
 		if f.Kind == FactBase {
@@ -125,7 +125,7 @@ func TestBaseInChunks(t *testing.T) {
 	for _, f := range fs {
 		p, err := f.AppendBinary(nil)
 		if err != nil || len(p) > 800 {
-			t.Fatalf("%d bytes, %v", len(p), err)
+			t.Fatalf("a chunk encodes to %d bytes, %v; want at most 800", len(p), err)
 		}
 	}
 	slices.Reverse(fs)
@@ -238,7 +238,7 @@ func TestBaseWithoutProposerVote(t *testing.T) {
 	}
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return f.By == s.ballot.By && votes(f) })
 	if w.ledger(host(3)).Base() == nil {
-		t.Fatal("no base")
+		t.Fatal("the base is not recognized without the proposer's vote")
 	}
 	w.facts = w.compactedFacts()
 	if w.ledger(host(4)).Base() == nil {
@@ -357,7 +357,7 @@ func TestBaseWaitsForTakeovers(t *testing.T) {
 	w.baseAt = 1
 	w.converge()
 	if l := w.ledger(host(1)); len(l.Takeovers()) != 1 || l.Base() != nil {
-		t.Fatalf("takeovers %v, base %v", l.Takeovers(), l.Base())
+		t.Fatalf("takeovers %v, base %v; want one takeover and no base", l.Takeovers(), l.Base())
 	}
 	w.dead[host(5)] = false
 	w.converge()
@@ -387,7 +387,7 @@ func TestCompactionKeepsConfirmations(t *testing.T) {
 	w.converge()
 	w.baseAt = 0
 	if l := w.ledger(host(1)); l.Base() == nil || len(l.Takeovers()) != 2 {
-		t.Fatalf("base %v, takeovers %v", l.Base(), l.Takeovers())
+		t.Fatalf("base %v, takeovers %v; want a base and two takeovers", l.Base(), l.Takeovers())
 	}
 	w.facts = w.compactedFacts()
 	n := len(w.facts)
@@ -405,7 +405,7 @@ func TestUnprovableBaseIsIgnored(t *testing.T) {
 	w.converge()
 	l := w.ledger(host(4))
 	if l.Base() == nil {
-		t.Fatal("no base")
+		t.Fatal("the hosts did not decide a base")
 	}
 	last := l.Base().Instance - 1 // its votes are missing
 	consensus := l.steps[last].voters

@@ -58,7 +58,7 @@ func TestDonate(t *testing.T) {
 				got += fmt.Sprintf("%v v%d\n", g.Prefix, g.Version)
 			}
 			if diff := cmp.Diff(lines(normalizePrefixes(tc.want)), lines(got)); diff != "" {
-				t.Error(diff)
+				t.Errorf("grants differ (-want +got):\n%s", diff)
 			}
 		})
 	}
@@ -82,7 +82,7 @@ func TestDonateToOneself(t *testing.T) {
 		Donate(r, Owner{}, host(2), none, netip.Prefix{}), HandOver(r, host(1), host(1)), HandOver(r, host(1), Owner{}), HandOver(r, host(2), host(1)),
 	} {
 		if gs != nil {
-			t.Errorf("gave %v", gs)
+			t.Errorf("granted %v, want nothing", gs)
 		}
 	}
 }
@@ -146,7 +146,7 @@ func TestDonateGrantsOnlyFreeSpace(t *testing.T) {
 		}
 		after, conflicts := NewRing(whole, append(gs, gift...))
 		if len(conflicts) > 0 {
-			t.Fatal(conflicts)
+			t.Fatalf("the grants conflict: %v", conflicts)
 		}
 		for _, g := range gift {
 			for _, a := range addrs(g.Prefix) {

@@ -44,7 +44,7 @@ func TestForcePreservesAcceptedGrants(t *testing.T) {
 		w.converge()
 		w.want(c.name, w.usable(host(1), host(3), host(4)), c.want)
 		if w.ledger(host(1)).Base() == nil {
-			t.Errorf("%s: no base", c.name)
+			t.Errorf("%s: the hosts did not decide a base", c.name)
 		}
 	}
 }
@@ -101,7 +101,7 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 	for _, p := range a.Usable() {
 		for _, q := range e.Usable() {
 			if p.Overlaps(q) {
-				t.Errorf("A uses %v, E %v: takeovers %v", a.Usable(), e.Usable(), a.Takeovers())
+				t.Errorf("A uses %v and E uses %v, which overlap; takeovers %v", a.Usable(), e.Usable(), a.Takeovers())
 			}
 		}
 	}
@@ -125,7 +125,7 @@ func TestForceByHostThatIsTakenOver(t *testing.T) {
 	w.converge()
 	delete(w.take, host(1))
 	if n := len(w.ledger(host(1)).Takeovers()); n != 1 {
-		t.Fatal("takeovers", n)
+		t.Fatalf("got %d takeovers, want 1", n)
 	}
 	w.whileIsolated(host(3), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(3)).Force(host(5)))
@@ -157,6 +157,6 @@ func TestForceByHostThatIsTakenOver(t *testing.T) {
 	w.converge()
 	w.want("all", w.usable(host(1), host(2)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] ")
 	if w.ledger(host(1)).Base() == nil {
-		t.Error("no base")
+		t.Error("the hosts did not decide a base")
 	}
 }

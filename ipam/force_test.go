@@ -27,7 +27,7 @@ func TestForceSurvivesConcurrentDecision(t *testing.T) {
 	w.dead[host(3)] = true // partitioned
 	w.converge()           // A, B and D make E a voter, and D dies
 	if n := len(w.ledger(host(1)).Electors()); n != 5 {
-		t.Fatalf("%d voters", n)
+		t.Fatalf("got %d voters, want 5", n)
 	}
 	w.dead[host(4)] = true
 	w.whileIsolated(host(3), heard, func() {
@@ -46,7 +46,7 @@ func TestForceSurvivesConcurrentDecision(t *testing.T) {
 	}
 	// The dead host eventually stops counting towards the quorum.
 	if es := w.ledger(host(1)).Electors(); len(es) != 4 || slices.Contains(es, host(4)) {
-		t.Errorf("voters %v", es)
+		t.Errorf("voters = %v, want four, without D", es)
 	}
 	// It returns and learns of the takeover.
 	w.dead[host(4)] = false
@@ -56,7 +56,7 @@ func TestForceSurvivesConcurrentDecision(t *testing.T) {
 	w.converge()
 	w.want("usable", w.usable(host(1), host(4)), "A[10.0.0.16/28] D[10.0.0.0/28] ")
 	if es := w.ledger(host(1)).Electors(); len(es) != 5 {
-		t.Errorf("voters %v", es)
+		t.Errorf("voters = %v, want five", es)
 	}
 }
 
@@ -86,13 +86,13 @@ func TestForceOnBothSidesOfPartition(t *testing.T) {
 		if same {
 			w.want("usable", w.usable(host(2), host(3)), "B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.192/26] ")
 			if len(over) != 1 || over[0].From != host(4) {
-				t.Errorf("overruled: %v", over)
+				t.Errorf("overruled takeovers = %v, want only that of D", over)
 			}
 			continue
 		}
 		w.want("usable", w.usable(host(2), host(3)), "B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.0/26 10.0.0.192/26] ")
 		if len(over) > 0 || len(w.ledger(host(1)).Takeovers()) != 2 {
-			t.Errorf("overruled: %v of %v", over, w.ledger(host(1)).Takeovers())
+			t.Errorf("overruled %v of %v, want none of two takeovers", over, w.ledger(host(1)).Takeovers())
 		}
 	}
 }
@@ -123,13 +123,13 @@ func TestForceYieldsToCompletedDecision(t *testing.T) {
 		if !inForce {
 			w.want("usable", w.usable(host(1), host(3), host(4)), "A[10.0.0.0/27] C[10.0.0.64/26 10.0.0.192/26] D[] ")
 			if len(over) > 0 {
-				t.Errorf("overruled: %v", over)
+				t.Errorf("overruled takeovers = %v, want none", over)
 			}
 			continue
 		}
 		w.want("usable", w.usable(host(1), host(3), host(4)), "A[10.0.0.0/27 10.0.0.64/26 10.0.0.192/26] C[] D[] ")
 		if len(over) != 1 || over[0].From != host(4) {
-			t.Errorf("overruled: %v", over)
+			t.Errorf("overruled takeovers = %v, want only that of D", over)
 		}
 	}
 }
@@ -151,7 +151,7 @@ func TestTwoForcesInOneInstance(t *testing.T) {
 	})
 	ts := w.ledger(host(1)).Takeovers()
 	if len(ts) != 2 || ts[0].ID != ts[1].ID {
-		t.Fatalf("takeovers: %v", ts)
+		t.Fatalf("takeovers = %v, want two with the same ID", ts)
 	}
 	l, e := w.ledger(host(1)), w.env(host(1))
 	if l.sees(host(5), ts[1]) || !l.idle(e, host(5)) || slices.Contains(l.Unheard(ts[0], e), host(5)) {
@@ -179,7 +179,7 @@ func TestIncompleteForceBlocksNothing(t *testing.T) {
 	w.converge()
 	l := w.ledger(host(1))
 	if ts := l.Takeovers(); len(ts) != 2 || !l.Pending(ts[0]) || l.Pending(ts[1]) {
-		t.Fatalf("takeovers %v", ts)
+		t.Fatalf("takeovers = %v, want two, of which only the first is pending", ts)
 	}
 	w.want("usable", w.usable(host(1), host(2)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] ")
 	w.baseAt = 1
@@ -231,7 +231,7 @@ func TestForceCompletesBeforeConfirmations(t *testing.T) {
 	w.rmpeer(1, 4)
 	w.converge() // decided by A, C and E; B has not confirmed
 	if n := len(w.ledger(host(1)).Takeovers()); n != 1 {
-		t.Fatalf("%d takeovers", n)
+		t.Fatalf("got %d takeovers, want 1", n)
 	}
 	w.whileIsolated(host(2), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(5)))
@@ -400,11 +400,11 @@ func TestForceBehindTheOpenInstance(t *testing.T) {
 	w.want("the returning host", w.usable(host(1), host(3)), "A[10.0.0.0/25 10.0.0.128/26] C[10.0.0.192/26] ")
 	// B votes with A again and is dead, so it can be taken over again.
 	if !l.Mortal(host(2)) || l.Mortal(host(5)) {
-		t.Errorf("mortal: B %v, E %v", l.Mortal(host(2)), l.Mortal(host(5)))
+		t.Errorf("Mortal(B) = %v, Mortal(E) = %v; want true and false", l.Mortal(host(2)), l.Mortal(host(5)))
 	}
 	force(2)
 	if es := w.ledger(host(1)).Electors(); len(es) != 2 || es[1] != host(3) {
-		t.Errorf("voters %v", es)
+		t.Errorf("voters = %v, want two, the second being C", es)
 	}
 	w.want("in the end", w.usable(w.hosts...), "A[10.0.0.0/25 10.0.0.128/26] B[] C[10.0.0.192/26] D[] E[] ")
 }
@@ -445,7 +445,8 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 		}
 		w.converge()
 		if !slices.ContainsFunc(w.ledger(host(2)).Usable(), pfx("10.0.0.64/26").Overlaps) {
-			t.Errorf("far %v: usable %v", far, w.usable(host(1), host(2)))
+			t.Errorf("far %v: usable space is %v, want B to have a part of 10.0.0.64/26",
+				far, w.usable(host(1), host(2)))
 		}
 	}
 }

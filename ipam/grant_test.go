@@ -50,7 +50,7 @@ func TestParseGrantErrors(t *testing.T) {
 		"to nobody":                   append(bytes.Clone(good[:17]), append(make([]byte, 10), good[27:]...)...),
 	} {
 		if g, err := ParseGrant(b); err == nil || !strings.Contains(err.Error(), name) {
-			t.Errorf("%s: got %v, %v", name, g, err)
+			t.Errorf("ParseGrant = %[2]v, %[3]v; want an error with %[1]q", name, g, err)
 		}
 	}
 	mapped := Grant{Prefix: netip.PrefixFrom(netip.MustParseAddr("::ffff:10.0.0.0"), 104), To: host(1), Version: 1}
@@ -77,17 +77,17 @@ func TestGrantAuthorship(t *testing.T) {
 		{Fact{Kind: FactGrant, By: host(1)}, false},
 	} {
 		if err := tc.f.check(); (err == nil) != tc.good {
-			t.Errorf("%v by %v: %v", tc.f.Grant, letter(tc.f.By), err)
+			t.Errorf("check of %v by %v = %v, want valid: %v", tc.f.Grant, letter(tc.f.By), err, tc.good)
 		}
 	}
 }
 
 func TestOwnerText(t *testing.T) {
 	if s := (Owner{}).String(); s != "aaaaaaaaaaaaaaaa" {
-		t.Error(s)
+		t.Errorf("the zero Owner prints as %q, want aaaaaaaaaaaaaaaa", s)
 	}
 	if s := host(1).String(); len(s) != 16 || s != strings.ToLower(s) {
-		t.Error(s)
+		t.Errorf("an Owner prints as %q, want 16 lowercase characters", s)
 	}
 }
 

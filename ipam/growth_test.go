@@ -54,7 +54,7 @@ func (f *fleet) allocate(o Owner, subnet netip.Prefix, n int) {
 	for range n {
 		a, _, err := al.Allocate(fmt.Sprint(len(f.given)), subnet)
 		if err != nil || f.given[a.Addr.Addr()] {
-			f.t.Fatalf("%v allocates %v: %v", o, a.Addr, err)
+			f.t.Fatalf("%v allocated %v, %v; want an unused address", o, a.Addr, err)
 		}
 		f.given[a.Addr.Addr()] = true
 	}
@@ -105,7 +105,8 @@ func TestThousandWorkersVanish(t *testing.T) {
 	f.allocate(first, f.whole, 100)
 	e.Take = Value{Op: OpTake, Hosts: []Owner{owner1000(2), first}}
 	if l := settle(Owner{}); !slices.Equal(l.Electors(), []Owner{first}) || !l.Removed()[owner1000(2)] {
-		t.Errorf("voters: %v, removed: %v", l.Electors(), l.Removed())
+		t.Errorf("voters %v, removed %v; want only the first host as voter, and the second removed",
+			l.Electors(), l.Removed())
 	}
 }
 
@@ -128,7 +129,7 @@ func TestGrantsGrowAheadOfUse(t *testing.T) {
 			f.allocate(w, pfx(subnet), 1)
 			usage := f.allocator(w).Usage()
 			if u := usage[len(usage)-1]; u.Subnet != pfx(subnet) || u.Owned > 256 && u.Owned > 4*u.Used {
-				t.Fatalf("usage in %s: %+v", subnet, u)
+				t.Fatalf("usage in %s = %+v, want at most 256 addresses or four times those used", subnet, u)
 			} else if u.Low() {
 				f.request(w, pfx(subnet))
 			}
@@ -142,6 +143,6 @@ func TestGrantsGrowAheadOfUse(t *testing.T) {
 func TestAmpleDonorsComeFirst(t *testing.T) {
 	r, _ := NewRing(pfx("10.32.0.0/12"), grants(t, "10.32.0.0/12 v1 - A\n10.47.255.0/24 v2 A B"))
 	if got := r.AmpleFirst([]Owner{host(2), host(1)}, host(3), r.Whole()); !slices.Equal(got, []Owner{host(1), host(2)}) {
-		t.Errorf("order: %v", got)
+		t.Errorf("AmpleFirst = %v, want A before B", got)
 	}
 }

@@ -144,14 +144,15 @@ func TestSeedByConsensus(t *testing.T) {
 	w.converge()
 	l := w.ledger(host(4))
 	if !slices.Equal(l.seeds, []Owner{host(1), host(2), host(3)}) {
-		t.Errorf("seeds are %v", l.seeds)
+		t.Errorf("seeds = %v, want A, B and C", l.seeds)
 	}
 	// Host 4 may vote too once it owns space. A seed written by the bootstrap host alone is ignored.
 	w.facts = append(w.facts, Fact{By: host(1), Kind: FactGrant, Grant: Seed(w.whole, host(1))})
 	w.give(host(1), host(4), "10.0.0.64/28")
 	w.converge()
 	if l := w.ledger(host(2)); len(l.Electors()) != 4 || letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.70"))) != "D" || len(l.Conflicts()) > 0 {
-		t.Errorf("voters %v\n%s%v", l.Electors(), show(l.Ring()), l.Conflicts())
+		t.Errorf("want four voters, D as owner of its grant, and no conflict; got %v\n%s%v",
+			l.Electors(), show(l.Ring()), l.Conflicts())
 	}
 }
 
@@ -248,7 +249,7 @@ func TestVoterByForceCanLeave(t *testing.T) {
 	w.leaving[host(3)] = true // so, like an observer, it never offers to vote
 	w.facts = append(w.facts, w.ledger(host(3)).Next(w.env(host(3)))...)
 	if l := w.ledger(host(3)); !slices.Equal(l.Electors(), []Owner{host(3)}) || l.standing[host(3)] > 0 {
-		t.Fatalf("voters %v, standing %v", l.Electors(), l.standing)
+		t.Fatalf("voters %v, standing %v; want only C, which does not offer to vote", l.Electors(), l.standing)
 	}
 	w.facts = append(w.facts, Fact{By: host(2), Kind: FactStand, Count: 1})
 	w.leaving[host(3)] = false
@@ -257,7 +258,7 @@ func TestVoterByForceCanLeave(t *testing.T) {
 	w.leaving[host(3)] = true
 	w.converge()
 	if es := w.ledger(host(2)).Electors(); !slices.Equal(es, []Owner{host(2)}) {
-		t.Errorf("voters %v", es)
+		t.Errorf("voters = %v, want only B", es)
 	}
 }
 
@@ -266,7 +267,7 @@ func TestDepartedVoters(t *testing.T) {
 	w.gone[host(2)] = true
 	w.converge()
 	if e := w.ledger(host(1)).Electors(); !slices.Equal(e, []Owner{host(1), host(3)}) {
-		t.Errorf("voters are %v", e)
+		t.Errorf("voters = %v, want A and C", e)
 	}
 }
 
@@ -284,7 +285,7 @@ func TestFactWireFormat(t *testing.T) {
 	} {
 		wire, err := f.AppendBinary(nil)
 		if err != nil {
-			t.Errorf("%+v: %v", f, err)
+			t.Errorf("encode %+v: %v", f, err)
 			continue
 		}
 		got, err := ParseFact(f.By, wire)
@@ -312,7 +313,7 @@ func TestFactWireFormat(t *testing.T) {
 		"a kind that nobody knows (writes)": {By: a, Kind: 99},
 	} {
 		if _, err := f.AppendBinary(nil); err == nil {
-			t.Errorf("%s was encoded", what)
+			t.Errorf("%s was encoded, want an error", what)
 		}
 	}
 }
@@ -361,7 +362,7 @@ func TestGrantsAreUsedWhenAccepted(t *testing.T) {
 	g := w.give(host(1), host(4), "10.0.0.64/26")
 	w.want("before", w.usable(host(1), host(4)), "A[10.0.0.0/26] D[] ")
 	if got := w.ledger(host(4)).Waiting(); !slices.Equal(got, []Grant{g}) {
-		t.Errorf("waiting: %v", got)
+		t.Errorf("Waiting = %v, want %v", got, g)
 	}
 	w.converge()
 	w.want("after", w.usable(host(1), host(4)), "A[10.0.0.0/26] D[10.0.0.64/26] ")

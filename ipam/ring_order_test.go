@@ -114,7 +114,7 @@ func checkConflicts(t *rapid.T, whole netip.Prefix, valid []Grant, got []Conflic
 			return c.Prefix == g.Prefix && c.Version == g.Version && c.From == g.From && c.B == g.To
 		})
 		if prefixes.Contains(whole, g.Prefix) && lost != reported {
-			t.Fatalf("%v lost: %v, reported: %v", g, lost, reported)
+			t.Fatalf("grant %v is lost: %v, but reported as a conflict: %v", g, lost, reported)
 		}
 	}
 }

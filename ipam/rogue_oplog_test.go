@@ -93,7 +93,7 @@ func TestRogueVotesAheadBeforeCompaction(t *testing.T) {
 		w.baseAt = 0
 		l := w.ledger(c)
 		if l.Base() == nil {
-			t.Fatal("no base")
+			t.Fatal("the hosts did not decide a base")
 		}
 		ring := show(l.Ring())
 		w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return l.Obsolete(f) && !l.Needs(f) })
@@ -146,7 +146,7 @@ func TestRogueOmitsAcceptedValue(t *testing.T) {
 	log = append(log, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: b2, Accepted: b2, Value: y}})
 	lb := NewLedger(b, a, w.whole, slices.Concat(base, log, vb))
 	if y := lb.steps[at].value; y.Op != 0 && !y.equal(la.steps[at].value) {
-		t.Errorf("A decided %v; B decided %v", la.steps[at].value, y)
+		t.Errorf("A decided %v, but B decided %v in the same instance", la.steps[at].value, y)
 	}
 }
 

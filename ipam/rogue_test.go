@@ -20,7 +20,7 @@ func TestRogueCannotDropLiveVoters(t *testing.T) {
 	}
 	l := w.ledger(host(1))
 	if len(l.Electors()) != 3 {
-		t.Errorf("voters %v", l.Electors())
+		t.Errorf("voters = %v, want all three", l.Electors())
 	}
 	for k, h := range []int{1, 2} { // all hosts recognize what it decides now
 		at, v := at+1+uint32(k), Value{Op: OpTake, Hosts: []Owner{host(h), r}}
@@ -28,7 +28,7 @@ func TestRogueCannotDropLiveVoters(t *testing.T) {
 	}
 	w.converge()
 	if l := w.ledger(host(1)); len(l.Takeovers()) > 0 {
-		t.Errorf("takeovers %v\n%s", l.Takeovers(), w.usable(w.hosts...))
+		t.Errorf("takeovers = %v, want none\n%s", l.Takeovers(), w.usable(w.hosts...))
 	}
 }
 
@@ -57,7 +57,7 @@ func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 		next(1)
 		mine := w.ledger(host(1)).open.latest[host(1)].Promised
 		if (mine.By == r) == outbid {
-			t.Fatalf("A has promised %v", mine)
+			t.Fatalf("A has promised %v, want the rogue's ballot unless it is outbid", mine)
 		}
 		if outbid {
 			say(Vote{Promised: mine, Accepted: first})
@@ -73,7 +73,7 @@ func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 		w.baseAt = 0
 		w.converge()
 		if es := w.ledger(host(1)).Electors(); len(es) != 3 {
-			t.Errorf("outbid: %v; voters %v", outbid, es)
+			t.Errorf("outbid %v: voters = %v, want all three", outbid, es)
 		}
 	}
 }
@@ -89,7 +89,7 @@ func TestRogueCannotAddUnknownVoters(t *testing.T) {
 		w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
 	}
 	if l := w.ledger(host(1)); len(l.Electors()) != 3 {
-		t.Errorf("voters %v", l.Electors())
+		t.Errorf("voters = %v, want the original three", l.Electors())
 	}
 }
 
@@ -105,7 +105,7 @@ func TestRogueCannotTakeOverForUnknownHost(t *testing.T) {
 		w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
 	}
 	if ts := w.ledger(host(1)).Takeovers(); len(ts) > 0 {
-		t.Errorf("takeovers %v", ts)
+		t.Errorf("takeovers = %v, want none", ts)
 	}
 }
 
@@ -121,7 +121,7 @@ func TestRogueVotesAgainstADecision(t *testing.T) {
 	l := w.ledger(host(1))
 	s := l.steps[at]
 	if s.value.Op != OpAdd || l.Instance() != at+1 {
-		t.Fatalf("%+v", s)
+		t.Fatalf("step = %+v, want a decision to add a voter", s)
 	}
 	before := show(l.Ring())
 	v := Value{Op: OpTake, Hosts: []Owner{host(1), r}}
@@ -164,7 +164,7 @@ func TestRogueCannotBecomeSoleVoterByBase(t *testing.T) {
 	w.facts = append(append(w.facts, chunks(r, d, wire)...), Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at + 5, Promised: b, Intent: v, Accepted: b, Value: v}})
 	for i := 1; i <= 4; i++ {
 		if got := show(w.ledger(host(i)).Ring()); got != ring {
-			t.Errorf("%d sees\n%s", i, got)
+			t.Errorf("host %d has the ring\n%s\nwant\n%s", i, got, ring)
 		}
 	}
 }
@@ -185,7 +185,7 @@ func TestRogueCannotRollBackBase(t *testing.T) {
 	w.baseAt = 0
 	l := w.ledger(host(1))
 	if l.Base() == nil {
-		t.Fatal("no base")
+		t.Fatal("the hosts did not decide a base")
 	}
 	ring := show(l.Ring())
 	// C keeps its acceptance of .192/26. Everything else is compacted.
@@ -309,7 +309,7 @@ func TestRogueRepeatsVotes(t *testing.T) {
 			}
 		}
 		if len(all) != often || endorsed != c.endorsed {
-			t.Errorf("%s: %d bases, %d endorsed", what, len(all), endorsed)
+			t.Errorf("%s: got %d bases, %d endorsed; want %d and %d", what, len(all), endorsed, often, c.endorsed)
 		}
 	}
 }

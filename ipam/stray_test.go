@@ -19,7 +19,7 @@ func TestStray(t *testing.T) {
 	}
 	al.SetSpace(r, r.Owned(host(1)))
 	if s := al.Stray(); len(s) != 1 || s[0].Container != "c" {
-		t.Errorf("stray: %v", s)
+		t.Errorf("Stray = %v, want only the address of c", s)
 	}
 	var foreign *NotOwnedError
 	if _, _, err := al.Claim("c", pfx("10.0.0.5/24")); !errors.As(err, &foreign) || foreign.Owner != host(2) {
@@ -31,7 +31,7 @@ func TestStray(t *testing.T) {
 	}
 	al.SetSpace(r, nil) // the ring shows the rest as this host's, but it is not usable
 	if s := al.Stray(); len(s) != 3 {
-		t.Errorf("stray: %v", s)
+		t.Errorf("Stray = %v, want three addresses", s)
 	}
 }
 
@@ -46,13 +46,13 @@ func TestSuspend(t *testing.T) {
 	}
 	al.Suspend(true)
 	if a, isNew, err := al.Allocate("c", netip.Prefix{}); err != nil || isNew || a.Addr != pfx("10.0.0.1/24") {
-		t.Errorf("%v %v %v", a, isNew, err)
+		t.Errorf("Allocate while suspended = %v, new: %v, %v; want the existing 10.0.0.1/24", a, isNew, err)
 	}
 	if _, _, err := al.Allocate("d", netip.Prefix{}); !errors.Is(err, ErrUnproven) {
-		t.Errorf("a new allocation: %v", err)
+		t.Errorf("a new allocation while suspended returned %v, want ErrUnproven", err)
 	}
 	if _, _, err := al.Claim("d", pfx("10.0.0.9/24")); !errors.Is(err, ErrUnproven) {
-		t.Errorf("a new claim: %v", err)
+		t.Errorf("a new claim while suspended returned %v, want ErrUnproven", err)
 	}
 	if _, _, err := al.Claim("d", pfx("192.0.2.9/24")); err != nil {
 		t.Errorf("outside the range: %v", err)

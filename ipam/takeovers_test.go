@@ -14,7 +14,7 @@ func threeOwners(t *testing.T, n int) *cluster {
 	w.give(host(2), host(3), "10.0.0.192/26")
 	w.converge()
 	if l := w.ledger(host(1)); len(l.Electors()) != 3 {
-		t.Fatalf("voters are %v", l.Electors())
+		t.Fatalf("voters = %v, want three", l.Electors())
 	}
 	return w
 }
@@ -35,7 +35,7 @@ func TestTakeover(t *testing.T) {
 	w.converge()
 	l := w.ledger(host(1))
 	if len(l.Takeovers()) != 1 || len(l.Electors()) != 2 {
-		t.Fatalf("takeovers %v, voters %v", l.Takeovers(), l.Electors())
+		t.Fatalf("takeovers %v, voters %v; want one takeover and two voters", l.Takeovers(), l.Electors())
 	}
 	w.want("the dead host's part", letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.200"))), letter(l.Takeovers()[0].To))
 	// It returns, learns what it has lost, and receives a valid new grant.
@@ -90,7 +90,7 @@ func TestWithdrawnTakeoverIsNotDecided(t *testing.T) {
 		w.converge()
 		w.want("usable", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/26] B[10.0.0.128/25] D[10.0.0.64/26] ")
 		if n := len(w.ledger(host(1)).Electors()); n != 3 {
-			t.Errorf("C back: %v; %d voters", back, n)
+			t.Errorf("C back %v: got %d voters, want 3", back, n)
 		}
 	}
 }
@@ -144,7 +144,7 @@ func TestPossiblyDecidedTakeoverCompletes(t *testing.T) {
 	want := func() {
 		t.Helper()
 		if l := w.ledger(host(1)); len(l.Takeovers()) != 1 || l.Takeovers()[0].From != host(3) {
-			t.Fatalf("takeovers %v, voters %v", l.Takeovers(), l.Electors())
+			t.Fatalf("takeovers %v, voters %v; want only the takeover of C", l.Takeovers(), l.Electors())
 		}
 	}
 	want()
@@ -159,7 +159,7 @@ func TestPossiblyDecidedTakeoverCompletes(t *testing.T) {
 	w.converge()
 	want()
 	if l := w.ledger(host(1)); !slices.Contains(l.Electors(), host(4)) {
-		t.Errorf("voters %v", l.Electors())
+		t.Errorf("voters = %v, want D among them", l.Electors())
 	}
 }
 
@@ -197,11 +197,11 @@ func TestAcceptedTakeoverWaitsForReachableVoters(t *testing.T) {
 			}
 		}
 		if n := len(w.ledger(host(1)).Takeovers()); silent != (n == 1) {
-			t.Errorf("silent: %v; %d takeovers", silent, n)
+			t.Errorf("silent %v: got %d takeovers, want one only if the voter is silent", silent, n)
 		}
 		w.converge()
 		if n := len(w.ledger(host(1)).Electors()); !silent && n != 4 {
-			t.Errorf("%d voters", n)
+			t.Errorf("got %d voters, want 4", n)
 		}
 	}
 }
@@ -218,7 +218,7 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	w.converge()
 	w.want("before the fourth host has confirmed", w.usable(host(1)), "A[10.0.0.0/25] ")
 	if u := w.ledger(host(1)).Unheard(w.ledger(host(1)).Takeovers()[0], w.env(host(1))); !slices.Equal(u, []Owner{host(4)}) {
-		t.Errorf("unheard: %v", u)
+		t.Errorf("Unheard = %v, want only D", u)
 	}
 	w.dead[host(3)] = false
 	w.want("the dead host, if it came back now", w.usable(host(3)), "C[] ")
@@ -307,7 +307,7 @@ func TestTakeoverOfNewOwner(t *testing.T) {
 	w.baseAt = 1
 	w.converge()
 	if l := w.ledger(host(1)); l.Base() == nil || slices.ContainsFunc(l.Takeovers(), l.Pending) {
-		t.Errorf("base %v, takeovers %v", l.Base(), l.Takeovers())
+		t.Errorf("base %v, takeovers %v; want a base and no pending takeover", l.Base(), l.Takeovers())
 	}
 }
 
@@ -353,7 +353,7 @@ func grantFromDeadHost(t *testing.T, knows int, taken, giverFirst bool) (w *clus
 		}
 	}
 	if l := w.ledger(host(1)); len(l.Takeovers()) != 2 || l.Pending(l.takeovers.all[0]) || l.Pending(l.takeovers.all[1]) {
-		t.Fatalf("takeovers %v", l.Takeovers())
+		t.Fatalf("takeovers = %v, want two complete ones", l.Takeovers())
 	}
 	return w, late
 }

@@ -21,7 +21,7 @@ func TestVotersRejectUnknownHosts(t *testing.T) {
 		"a seed by who is no elector": {Op: OpSeed, Hosts: []Owner{a, b}},
 	} {
 		if l.agree(e, b, v) {
-			t.Errorf("to %s", what)
+			t.Errorf("the voter agreed to %s, want a refusal", what)
 		}
 	}
 	begun := NewLedger(a, a, pfx("10.0.0.0/24"), []Fact{{By: a, Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), a)}})
@@ -54,7 +54,7 @@ func TestGrantVersionsAreBounded(t *testing.T) {
 		}
 		for _, g := range l.HandOver(a) {
 			if _, err := g.AppendBinary(nil); err != nil {
-				t.Errorf("handed over: %v", err)
+				t.Errorf("a grant of the handover cannot be encoded: %v", err)
 			}
 		}
 	}

@@ -74,7 +74,7 @@ func TestJoinsShareAnUplink(t *testing.T) {
 				}
 				for _, x := range w.boxes { // no host is blamed for the shared uplink
 					for _, o := range x.mesh.Rejections() {
-						t.Errorf("%s: %+v", x.name, o)
+						t.Errorf("%s recorded the rejection %+v, want none", x.name, o)
 					}
 				}
 			})

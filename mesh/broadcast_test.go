@@ -97,7 +97,7 @@ func TestLargeMeshForwardsEntries(t *testing.T) {
 		}
 		t.Logf("p50 %v, worst %v", quantile(all, 50), quantile(all, 100))
 		if quantile(all, 50) > 100*time.Millisecond {
-			t.Errorf("p50 %v", quantile(all, 50))
+			t.Errorf("the median delay is %v of virtual time, want at most 100ms", quantile(all, 50))
 		}
 	})
 }

@@ -59,7 +59,7 @@ func TestBulkSyncWaitsForDisk(t *testing.T) {
 			n += len(es)
 		}
 		if n < records {
-			t.Errorf("%d records", n)
+			t.Errorf("got %d records, want at least %d", n, records)
 		}
 	})
 }

@@ -68,7 +68,7 @@ func TestCloneChecksCannotBeStarved(t *testing.T) {
 				}
 				t.Logf("back after %v", all)
 				if slices.Max(all) > 20*time.Second {
-					t.Errorf("back after %v", all)
+					t.Errorf("the host was back after %v of virtual time, want at most 20s each", all)
 				}
 			})
 		})

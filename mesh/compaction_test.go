@@ -73,7 +73,7 @@ func TestCompactedGrantsAreNotRecovered(t *testing.T) {
 		up = bs
 		same("two hosts return", want...)
 		if rs := a.mesh.Rejections(); len(rs) > 0 {
-			t.Errorf("rejections: %v", rs)
+			t.Errorf("rejections = %v, want none", rs)
 		}
 
 		after := b.disk.copy()

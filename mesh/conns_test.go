@@ -43,7 +43,7 @@ func TestAddressLossCancelsDials(t *testing.T) {
 				o.moved(c.before, c.now)
 				synctest.Wait()
 				if ended != c.ends {
-					t.Errorf("dial cancelled: %v", ended)
+					t.Errorf("dial cancelled: %v, want %v", ended, c.ends)
 				}
 			})
 		})

@@ -44,7 +44,7 @@ func TestDatagrams(t *testing.T) {
 				t.Error(err)
 			}
 			if got, err := d.Receive(); string(got) != "echo of hello" {
-				t.Errorf("%q, %v", got, err)
+				t.Errorf("Receive = %q, %v; want \"echo of hello\"", got, err)
 			}
 			d.Close()
 		}

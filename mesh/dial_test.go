@@ -49,6 +49,6 @@ func TestStoppedHostsAreDialledLast(t *testing.T) {
 	}
 	m.mu.Lock()
 	if slices.Contains(picked, ids["stopped"]) || !slices.Contains(picked, ids["lost"]) || !slices.Contains(picked, ids["stopped before the start"]) {
-		t.Errorf("picked %v of %v", picked, ids)
+		t.Errorf("picked %v of %v, want all but the host that is known to be stopped", picked, ids)
 	}
 }

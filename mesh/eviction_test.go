@@ -239,7 +239,7 @@ func TestKeyringAfterDowngrade(t *testing.T) {
 		a.stop()
 		old, err := secret.ParseKeyring(a.disk.buckets[bucketMesh][keyKeyring])
 		if err != nil || !old.HasEvicted(bs[1].id.ID()) {
-			t.Fatalf("release 0.2.0 reads %v, %v", old, err)
+			t.Fatalf("release 0.2.0 reads the keyring %v, %v; want it to list the eviction", old, err)
 		}
 		old = old.Replace(old.Members, []peer.ID{bs[2].id.ID()})
 		a.disk.buckets[bucketMesh][keyKeyring] = old.Encode()

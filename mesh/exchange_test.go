@@ -39,7 +39,7 @@ func TestDuplicateEntriesFromSeveralTargets(t *testing.T) {
 		}
 		for _, x := range n.mesh.Targets() {
 			if x.State != stateEstablished {
-				t.Errorf("target %+v", x)
+				t.Errorf("target = %+v, want established", x)
 			}
 		}
 	})
@@ -73,7 +73,7 @@ func TestRogueReplaysOldEpochs(t *testing.T) {
 			t.Fatal(err)
 		}
 		if s := b.mesh.Stats(); s.LogBytes != before.LogBytes || s.Entries != before.Entries || s.DiskQueue != 0 {
-			t.Errorf("before %+v, then %+v", before, s)
+			t.Errorf("replayed epochs changed the statistics from %+v to %+v", before, s)
 		}
 		if got := b.rejected(r); len(got) > 0 { // an honest host may simply be out of date
 			t.Errorf("a single replay was rejected: %v", got)

@@ -69,7 +69,7 @@ func TestElectFounder(t *testing.T) {
 		}
 		p, founds := electFounder(id("h1"), named)
 		if founds != tc.founds || p.Soon() != tc.soon || p.Hosts != tc.hosts || p.There != tc.there || strings.Join(p.Astray, " ") != tc.astray {
-			t.Errorf("%q: bootstraps %v, soon %v, %+v", tc.list, founds, p.Soon(), p)
+			t.Errorf("%q: bootstraps %v, soon %v, %+v; want %+v", tc.list, founds, p.Soon(), p, tc)
 		}
 	}
 }
@@ -237,7 +237,7 @@ func TestBootstrapWaitsForFirstListedHost(t *testing.T) {
 		time.Sleep(time.Minute)
 		for _, x := range []*box{b, c} {
 			if p := x.mesh.State().Prospect; p.First != a.target() || p.Self || p.Met || p.Soon() || p.There != 2 || p.Hosts != 3 {
-				t.Errorf("%s: %+v", x.name, p)
+				t.Errorf("%s: prospect = %+v, want it to wait for the first host, with two of three present", x.name, p)
 			}
 		}
 		a.host.Up()
@@ -245,7 +245,7 @@ func TestBootstrapWaitsForFirstListedHost(t *testing.T) {
 		took := w.within(20*time.Second, "one mesh", func() bool { _, same := founding(line...); return same })
 		t.Logf("after %v", took)
 		if p := b.mesh.State().Prospect; p.Hosts != 0 {
-			t.Errorf("in a mesh: %+v", p)
+			t.Errorf("a member has the prospect %+v, want none", p)
 		}
 	})
 }

@@ -47,7 +47,7 @@ func TestHelloRoundTrip(t *testing.T) {
 		t.Error("an oversized record was encoded")
 	}
 	if got := purposeSync.String() + " " + purpose(77).String(); got != "sync purpose 77" {
-		t.Error(got)
+		t.Errorf("purposes print as %q, want \"sync purpose 77\"", got)
 	}
 }
 

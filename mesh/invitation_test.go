@@ -25,7 +25,7 @@ func TestInvitationUsageLimitAndExpiry(t *testing.T) {
 			}
 			i.Endpoints = []string{a.target()}
 			if i, err = secret.ParseToken(i.Encode()); err != nil || !i.Secret.IsZero() || i.Mesh != a.secret.MeshID() {
-				t.Fatalf("mesh %v, %v", i.Mesh, err)
+				t.Fatalf("the invitation parses to mesh %v, %v; want this mesh, without its secret", i.Mesh, err)
 			}
 			return i
 		}
@@ -39,7 +39,7 @@ func TestInvitationUsageLimitAndExpiry(t *testing.T) {
 				return
 			}
 			if got, e := secret.ParseToken(text); err != nil || e != nil || !got.Secret.Equal(a.secret) {
-				t.Errorf("%s: %v, %v", b.name, err, e)
+				t.Errorf("%s: joining returned %v, and parsing the token %v; want the mesh's secret", b.name, err, e)
 			}
 		}
 		time.Sleep(time.Second)
@@ -96,7 +96,7 @@ func TestUsedInvitationsDoNotCount(t *testing.T) {
 	for i := range maxUsedUp + maxInvitations + 10 {
 		made, err := v.make(now.Add(time.Duration(i)), time.Hour, 1)
 		if err != nil {
-			t.Fatalf("invitation %d: %v", i, err)
+			t.Fatalf("create invitation %d: %v", i, err)
 		}
 		if i < maxUsedUp+10 {
 			last = session.InvitationOf(made.Invitation)
@@ -109,7 +109,7 @@ func TestUsedInvitationsDoNotCount(t *testing.T) {
 		t.Errorf("%d invitations are kept, and one more gives %v", len(v.all), err)
 	}
 	if err := v.use(last, guest, now); err != nil {
-		t.Errorf("retry: %v", err)
+		t.Errorf("the same guest cannot retry its invitation: %v", err)
 	}
 }
 

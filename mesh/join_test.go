@@ -38,10 +38,10 @@ func TestThreeHostsJoin(t *testing.T) {
 		t.Logf("name everywhere after %v", took)
 		out, err := c.mesh.Call(t.Context(), a.id.ID(), "say", []byte("hello"))
 		if err != nil || !strings.HasPrefix(string(out), "hello to host1 from "+c.id.ID().String()) {
-			t.Errorf("call: %q, %v", out, err)
+			t.Errorf("Call = %q, %v; want a greeting that names both hosts", out, err)
 		}
 		if _, err := c.mesh.Call(t.Context(), a.id.ID(), "fail", nil); err == nil || err.Error() != "no such thing" {
-			t.Errorf("failing call: %v", err)
+			t.Errorf("a failing call returned %v, want \"no such thing\"", err)
 		}
 	})
 }
@@ -100,7 +100,7 @@ func TestUnreachableTarget(t *testing.T) {
 			return len(ts) == 1 && strings.Contains(ts[0].Err, "no such host")
 		})
 		if err := b.mesh.Forget([]string{"no.such.host:1"}); err != nil || len(b.mesh.Targets()) != 0 {
-			t.Errorf("forget: %v, targets %v", err, b.mesh.Targets())
+			t.Errorf("Forget returned %v and left %v, want no targets", err, b.mesh.Targets())
 		}
 		if err := b.mesh.Forget([]string{"no.such.host:1"}); err == nil {
 			t.Error("forgetting an unknown target succeeds")
@@ -293,7 +293,7 @@ func TestTargetWithSeveralAddresses(t *testing.T) {
 		}
 		w.within(5*time.Second, "one mesh", func() bool { return oneMesh(a, b) })
 		if x := a.mesh.Targets()[0]; x.State != stateEstablished || x.Peer != b.id.ID() {
-			t.Errorf("the target: %+v", x)
+			t.Errorf("target = %+v, want established with the second host", x)
 		}
 	})
 }
@@ -362,7 +362,7 @@ func TestSelfAsTarget(t *testing.T) {
 		a.found(func(o *Options) { o.Targets = []string{a.target()} })
 		w.within(2*time.Second, "itself", func() bool { return a.mesh.Targets()[0].State == stateSelf })
 		if s := a.mesh.State(); len(s.Notices) != 0 || len(s.Hosts) != 1 || a.mesh.Targets()[0].Err != "" {
-			t.Errorf("%+v", s)
+			t.Errorf("state = %+v, want one host, and no notice or target error", s)
 		}
 	})
 }
@@ -381,7 +381,7 @@ func TestWrongSecretIsReportedOnBothSides(t *testing.T) {
 		for _, x := range w.boxes {
 			n := x.mesh.State().Notices
 			if len(n) != 1 || !strings.Contains(n[0], "wrong secret") {
-				t.Errorf("%s: notices %q", x.name, n)
+				t.Errorf("%s: notices = %q, want one about the wrong secret", x.name, n)
 			}
 			if len(x.mesh.State().Hosts) != 1 {
 				t.Errorf("%s admitted the other host", x.name)
@@ -404,7 +404,7 @@ func TestOtherRangeRefused(t *testing.T) {
 		for _, x := range w.boxes {
 			n := x.mesh.State().Notices
 			if len(n) != 1 || !strings.Contains(n[0], "10.40.0.0/16") || !strings.Contains(n[0], "10.32.0.0/12") {
-				t.Errorf("%s: notices %q", x.name, n)
+				t.Errorf("%s: notices = %q, want one that names both ranges", x.name, n)
 			}
 			if len(x.mesh.State().Hosts) != 1 {
 				t.Errorf("%s admitted the other host", x.name)
@@ -434,7 +434,7 @@ func TestSeparateMeshesDoNotMerge(t *testing.T) {
 			}
 		}
 		if !strings.Contains(c.mesh.Targets()[0].Err, "weft reset") {
-			t.Errorf("target: %q", c.mesh.Targets()[0].Err)
+			t.Errorf("the target's error is %q, want it to suggest weft reset", c.mesh.Targets()[0].Err)
 		}
 	})
 }

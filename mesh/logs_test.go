@@ -64,6 +64,6 @@ func TestOlderEpochIsStored(t *testing.T) {
 		t.Fatal(err)
 	}
 	if es := again.State().Logs[s.id.ID()]; len(es) != 3 || es[0].Epoch != 10 {
-		t.Errorf("after a restart: %v", es)
+		t.Errorf("entries after a restart = %v, want three of epoch 10", es)
 	}
 }

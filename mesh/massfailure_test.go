@@ -87,7 +87,7 @@ func TestFewRollCallsAfterOneFailure(t *testing.T) {
 			rollCalls += int(b.mesh.Counters()["roll_calls"])
 		}
 		if rollCalls >= len(all)/2 || !oneMesh(all[1:]...) {
-			t.Errorf("%d roll calls\n%s", rollCalls, w.dump())
+			t.Errorf("got %d roll calls, want fewer than half of the hosts, and one mesh\n%s", rollCalls, w.dump())
 		}
 	})
 }

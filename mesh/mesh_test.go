@@ -70,16 +70,16 @@ func TestBackoff(t *testing.T) {
 		last = wait
 	}
 	if last < backoffMax*3/4 || tg.state != stateRetrying {
-		t.Errorf("%v, %s", last, tg.state)
+		t.Errorf("the last wait is %v in state %s, want the maximum and retrying", last, tg.state)
 	}
 	tg.ended(peer.ID{1}, nil, now)
 	tg.lost(now)
 	if tg.state != stateFailed || !tg.next.Equal(now) {
-		t.Errorf("%+v", tg)
+		t.Errorf("target after a loss = %+v, want failed and due immediately", tg)
 	}
 	tg.ended(peer.ID{}, io.EOF, now)
 	if tg.state != stateFailed || tg.peer != (peer.ID{1}) || tg.next.Sub(now) > 2*backoffMin {
-		t.Errorf("%+v", tg)
+		t.Errorf("target after an error = %+v, want failed, the same peer and a short backoff", tg)
 	}
 	for range 12 { // a target that was reached before is retried as often as any known host
 		if tg.ended(peer.ID{}, io.EOF, now); tg.next.Sub(now) > redialEvery {
@@ -99,7 +99,7 @@ func TestRateLimit(t *testing.T) {
 		return k
 	}
 	if k := allowed("192.0.2.1", 100); k != joinBurst {
-		t.Errorf("burst of %d", k)
+		t.Errorf("a burst allowed %d joins, want %d", k, joinBurst)
 	}
 	if k := allowed("2001:db8::1", 20) + allowed("2001:db8::2", 20); k != joinBurst {
 		t.Errorf("a /64 has a burst of %d", k)
@@ -109,7 +109,7 @@ func TestRateLimit(t *testing.T) {
 	}
 	now = now.Add(time.Second)
 	if k := allowed("192.0.2.1", 100); k != joinsPerSecond {
-		t.Errorf("%d a second", k)
+		t.Errorf("a second allowed %d joins, want %d", k, joinsPerSecond)
 	}
 	for i := range 3 * maxSources {
 		s.allow(netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)}), now)
@@ -125,16 +125,16 @@ func TestNotices(t *testing.T) {
 		t.Error("set misreports whether a notice changed")
 	}
 	if got := n.texts(); !slices.Equal(got, []string{"one", "two"}) {
-		t.Errorf("%q", got)
+		t.Errorf("texts = %q, want one and two", got)
 	}
 	if !n.expire(now.Add(noticeAge+30*time.Second)) || len(n) != 1 {
-		t.Errorf("%v", n)
+		t.Errorf("notices after expiry = %v, want only the refreshed one", n)
 	}
 	for i := range 3 * maxNotices {
 		n.set(string(rune('c'+i)), "x", now.Add(time.Duration(i)))
 	}
 	if len(n) != maxNotices {
-		t.Errorf("%d notices", len(n))
+		t.Errorf("kept %d notices, want %d", len(n), maxNotices)
 	}
 }
 
@@ -168,7 +168,7 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 		{{Kind: KindName, Payload: []byte("fits")}, {Kind: KindName, Payload: make([]byte, maxPayload+1)}},
 	} {
 		if _, err := m.Append(ds...); err == nil {
-			t.Errorf("append accepts %v", ds)
+			t.Errorf("Append accepted %v, want an error", ds)
 		}
 	}
 	if root() != before {
@@ -176,7 +176,7 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 	}
 	es, err := m.Append(Draft{Kind: KindName, Payload: []byte("three")}, Draft{Kind: KindName, Payload: []byte("four")})
 	if err != nil || len(es) != 2 || es[0].Seq != 4 {
-		t.Errorf("%v, %v", es, err)
+		t.Errorf("Append = %v, %v; want two entries from sequence number 4", es, err)
 	}
 
 	// After a restart on the same disk, all entries are present, in a higher epoch.
@@ -296,7 +296,7 @@ func TestRestartWithFullLog(t *testing.T) {
 		case kind == KindName && (len(log) != 2+maxLasting-reserved || log[2].Kind != KindGrant):
 			t.Errorf("opens with %d entries, the first of kind %d", len(log), log[2].Kind)
 		case kind == KindName && (len(ns) != 1 || !strings.Contains(ns[0], "11 names")):
-			t.Errorf("notices: %q", ns)
+			t.Errorf("notices = %q, want one about 11 names", ns)
 		case kind == KindGrant && (len(log) != 2+maxLasting || len(ns) != 0):
 			t.Errorf("opens with %d entries, notices %q", len(log), ns)
 		}
@@ -332,7 +332,7 @@ func TestSetFounding(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	f := Founding{Founder: m.id, Nonce: 1, Range: pfx("10.32.0.0/12")}
 	if err := errors.Join(m.founder.set(f), m.founder.set(f)); err != nil || m.State().Founding != f {
-		t.Errorf("%v", err)
+		t.Errorf("setting the same founding twice returned %v, want it stored", err)
 	}
 	f.Nonce = 2
 	if err := m.founder.set(f); err == nil {
@@ -376,10 +376,10 @@ func TestThreeHostsInRealTime(t *testing.T) {
 func TestInvalidCallsFail(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	if _, err := m.Call(t.Context(), peer.ID{1}, "x", make([]byte, maxBody+1)); !errors.Is(err, session.ErrTooBig) {
-		t.Errorf("big body: %v", err)
+		t.Errorf("Call with an oversized body returned %v, want ErrTooBig", err)
 	}
 	if _, err := m.Call(t.Context(), peer.ID{1}, "x", nil); err == nil || !strings.Contains(err.Error(), "unknown host") {
-		t.Errorf("unknown host: %v", err)
+		t.Errorf("Call to an unknown host returned %v, want \"unknown host\"", err)
 	}
 	if _, err := m.Call(t.Context(), m.id, "x", nil); err == nil {
 		t.Error("a call to oneself without a handler succeeds")
@@ -407,7 +407,7 @@ func TestCallerDisconnectCancelsHandler(t *testing.T) {
 			cancel()
 		}()
 		if _, err := b.mesh.Call(ctx, a.id.ID(), "wait", nil); !errors.Is(err, context.Canceled) {
-			t.Errorf("call: %v", err)
+			t.Errorf("the cancelled call returned %v, want context.Canceled", err)
 		}
 		<-ended
 	})
@@ -433,7 +433,8 @@ func TestUnauthenticatedConnectionsAreLimited(t *testing.T) {
 		w.within(2*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 		n := a.mesh.Counters()
 		if n["join_refused_rate"] == 0 || n["join_failed"] == 0 || n["join_failed"] > joinBurst+5 || len(a.mesh.State().Notices) != 0 {
-			t.Errorf("%v %q", n, a.mesh.State().Notices)
+			t.Errorf("counters %v, notices %q; want rate-limited and a few failed joins, and no notice",
+				n, a.mesh.State().Notices)
 		}
 	})
 }
@@ -454,7 +455,7 @@ func TestPortInUse(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := m.Run(t.Context()); err == nil || !strings.Contains(err.Error(), "TCP port 6783 is in use") {
-			t.Errorf("run: %v", err)
+			t.Errorf("Run returned %v, want an error that the port is in use", err)
 		}
 	})
 }
@@ -489,7 +490,7 @@ func TestHostNetwork(t *testing.T) {
 		t.Errorf("dial a closed port: %v", err)
 	}
 	if as, err := n.Resolve(t.Context(), "192.0.2.1"); err != nil || len(as) != 1 {
-		t.Errorf("resolve: %v, %v", as, err)
+		t.Errorf("Resolve of a literal address = %v, %v; want one address", as, err)
 	}
 }
 
@@ -539,7 +540,7 @@ func TestLocalDatagramsAreDropped(t *testing.T) {
 		}
 	}
 	if c := m.Counters(); c["gossip_from_here"] != 20_000 || len(c) != 1 {
-		t.Errorf("counters %v", c)
+		t.Errorf("counters = %v, want only gossip_from_here at 20000", c)
 	}
 }
 
@@ -550,7 +551,7 @@ func TestReconfirmOwnLog(t *testing.T) {
 		heard := func(want bool, when string) {
 			t.Helper()
 			if got := m.State().OwnLogConfirmed; got != want {
-				t.Errorf("%s: confirmed = %v", when, got)
+				t.Errorf("%s: OwnLogConfirmed = %v, want %v", when, got, want)
 			}
 		}
 		m.logs.confirmOwn(peer.ID{9}, nil)

@@ -189,7 +189,7 @@ func TestIdleHostIsPingedBeforeItFails(t *testing.T) {
 				// The reply must arrive before host2 can refute the rumour through gossip.
 				answered = answered || silent < time.Second && ms < 100
 				if a.sees(b) != Alive {
-					t.Fatalf("host2 is %v", a.sees(b))
+					t.Fatalf("host2 is %v, want alive", a.sees(b))
 				}
 			}
 			if !gone || !answered {

@@ -47,10 +47,10 @@ func TestRecordRoundTrip(t *testing.T) {
 		t.Errorf("record round-tripped to %+v, want %+v", got, want)
 	}
 	if got.ID() != id.ID() || got.Name() != id.ID().String()+"/fedcba9876543210" {
-		t.Errorf("ID %v, name %q", got.ID(), got.Name())
+		t.Errorf("the record has ID %v and name %q, want its identity and boot nonce", got.ID(), got.Name())
 	}
 	if parsed, err := ParseRecord(b); err != nil || !reflect.DeepEqual(parsed, got) {
-		t.Errorf("ParseRecord gives %+v, %v", parsed, err)
+		t.Errorf("ParseRecord = %+v, %v; want %+v", parsed, err, got)
 	}
 
 	if _, err := VerifyRecord(b, secret.New()); err == nil || !strings.Contains(err.Error(), "admission") {
@@ -81,7 +81,7 @@ func TestForgedRecordIsRejected(t *testing.T) {
 	r, _ := ParseRecord(wireSigned(t, victim, wireRecord()))
 	r.WireGuard = attacker.WireGuardPublic()
 	if _, err := VerifyRecord(sealed(t, attacker, r), wireSecret(t)); err == nil || !strings.Contains(err.Error(), "signature") {
-		t.Errorf("forged record: %v", err)
+		t.Errorf("VerifyRecord of a forged record returned %v, want a signature error", err)
 	}
 }
 
@@ -94,7 +94,7 @@ func TestRecordProvesItsKey(t *testing.T) {
 	}
 	again, err := ParseRecord(wireSigned(t, id, own))
 	if err != nil || !reflect.DeepEqual(again, own) {
-		t.Errorf("signed again: %+v, %v", again, err)
+		t.Errorf("the record signed again = %+v, %v; want it unchanged", again, err)
 	}
 	proof := func(b []byte) []wire.TLV { return []wire.TLV{{Type: extKeyProof, Value: b}} }
 	for _, tt := range []struct {
@@ -119,7 +119,8 @@ func TestRecordProvesItsKey(t *testing.T) {
 		r.WireGuard, r.Ext = tt.key, tt.ext
 		got, err := VerifyRecord(sealed(t, id, r), s)
 		if (err == nil) != tt.taken || got.ProvesKey() != tt.proven || err != nil && !strings.Contains(err.Error(), "WireGuard key") {
-			t.Errorf("%s: proof %v, %v", tt.name, got.ProvesKey(), err)
+			t.Errorf("%s: ProvesKey = %v, %v; want proven: %v, accepted: %v",
+				tt.name, got.ProvesKey(), err, tt.proven, tt.taken)
 		}
 	}
 }

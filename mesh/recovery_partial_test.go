@@ -202,7 +202,7 @@ func TestReplayedEpochsDoNotBlockRecovery(t *testing.T) {
 			t.Error("the last epoch is not recovered")
 		}
 		if gs := grantsIn(m); len(gs) != 2 || !m.State().OwnLogConfirmed {
-			t.Errorf("grants %q, confirmed = %v", gs, m.State().OwnLogConfirmed)
+			t.Errorf("grants %q, confirmed %v; want two grants and a confirmed oplog", gs, m.State().OwnLogConfirmed)
 		}
 	})
 }

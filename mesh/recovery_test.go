@@ -194,7 +194,7 @@ func TestPartialEpochRecovered(t *testing.T) {
 	heard := func(want bool, when string) {
 		t.Helper()
 		if got := m.State().OwnLogConfirmed; got != want {
-			t.Errorf("%s: confirmed = %v", when, got)
+			t.Errorf("%s: OwnLogConfirmed = %v, want %v", when, got, want)
 		}
 	}
 	m.logs.confirmOwn(other, nil)
@@ -327,7 +327,7 @@ func TestRecoveredEntriesAreMergedOnce(t *testing.T) {
 	}
 	for _, e := range m.State().Logs[m.id] {
 		if e.Kind == KindName {
-			t.Errorf("%q is back", e.Payload)
+			t.Errorf("the withdrawn name %q is back in the oplog", e.Payload)
 		}
 	}
 }

@@ -49,7 +49,7 @@ func TestCloneRefused(t *testing.T) {
 				texts = append(texts, strings.Join(clone.mesh.State().Notices, "\n"), strings.Join(target.mesh.State().Notices, "\n"))
 				for _, text := range texts {
 					if !strings.Contains(text, b.id.ID().String()) || !strings.Contains(text, "weft reset --force") {
-						t.Errorf("unclear: %q", text)
+						t.Errorf("the message %q lacks the peer ID or weft reset --force", text)
 					}
 				}
 				if clone.mesh.State().Copied == "" {
@@ -93,7 +93,7 @@ func TestImmediateRestartIsNotAClone(t *testing.T) {
 				t.Errorf("names of host2: %q", n)
 			}
 			if n := append(a.mesh.State().Notices, b.mesh.State().Notices...); len(n) > 0 {
-				t.Errorf("notices %q", n)
+				t.Errorf("notices = %q, want none", n)
 			}
 		}
 		// Gossip declares the previous instances dead, but the host's liveness does not flap.
@@ -228,7 +228,7 @@ func TestTunnelTrafficKeepsHostAlive(t *testing.T) {
 		for range 600 {
 			time.Sleep(100 * time.Millisecond)
 			if a.sees(b) != Alive {
-				t.Fatalf("host2 is %v", a.sees(b))
+				t.Fatalf("host2 is %v, want alive while its tunnel responds", a.sees(b))
 			}
 		}
 		b.host.Crash()
@@ -430,7 +430,7 @@ func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 				return oneMesh(bs...)
 			})
 			if ns := strings.Join(b.mesh.State().Notices, "\n"); !strings.Contains(ns, "restored from a") {
-				t.Errorf("notices: %q", ns)
+				t.Errorf("notices = %q, want one about the restored snapshot", ns)
 			}
 			ns := strings.Join(a.mesh.State().Notices, "\n")
 			if named := strings.Contains(ns, "while running, restart weft there"); named != forked || !forked && len(a.mesh.Rejections()) > 0 {
@@ -463,7 +463,7 @@ func TestAppendWaitsForRecovery(t *testing.T) {
 	}
 	more, err := m.Append(Draft{Kind: KindName, Payload: []byte("two")})
 	if err != nil || more[0].Epoch <= es[0].Epoch {
-		t.Fatalf("%v, %v", more, err)
+		t.Fatalf("Append = %v, %v; want an entry in a later epoch", more, err)
 	}
 	var said []string
 	for _, e := range m.State().Logs[m.id] {
@@ -501,7 +501,7 @@ func TestReplicationUnderPacketLoss(t *testing.T) {
 		for range 300 {
 			time.Sleep(100 * time.Millisecond)
 			if !oneMesh(bs...) {
-				t.Fatalf("a false failure\n%s", w.dump())
+				t.Fatalf("a live host was marked failed\n%s", w.dump())
 			}
 		}
 	})

@@ -62,7 +62,7 @@ func TestRogueCannotClaimAnotherWireGuardKey(t *testing.T) {
 			}
 		}
 		if got := b.mesh.Counters(); got["node_rejected_record"] < 4 || got["join_failed"] < 4 {
-			t.Errorf("counted: %v", got)
+			t.Errorf("counters = %v, want at least four rejected records and failed joins", got)
 		}
 		b.quit()
 		b.launch()

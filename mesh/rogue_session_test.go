@@ -44,12 +44,12 @@ func TestRogueCannotBypassRateLimitOnUnderlay(t *testing.T) {
 		}
 		for _, at := range []netip.Addr{a.control(), a.addr} {
 			if got := try(purposeJoin, at); got != RefusedBusy {
-				t.Errorf("a join at %v: %d", at, got)
+				t.Errorf("a join at %v got code %d, want RefusedBusy", at, got)
 			}
 		}
 		time.Sleep(2 * datagramBurst / datagramsPerSecond * time.Second)
 		if got := try(purposeJoin, a.addr); got != Accepted {
-			t.Errorf("a join later: %d", got)
+			t.Errorf("a later join got code %d, want Accepted", got)
 		}
 	})
 }

@@ -138,7 +138,7 @@ func keeps(t *testing.T, bs ...*box) (unharmed func(what string)) {
 		time.Sleep(time.Second)
 		for _, x := range bs {
 			if x.root() != root || slices.ContainsFunc(bs, func(y *box) bool { return x.sees(y) != Alive }) {
-				t.Fatalf("%s: %s was affected\n%s", what, x.name, x.w.dump())
+				t.Fatalf("%s: the oplogs or members of %s changed\n%s", what, x.name, x.w.dump())
 			}
 		}
 	}
@@ -190,7 +190,7 @@ func TestRogueMember(t *testing.T) {
 		r.say(b, []byte{gossipMagic, gossipRoot, 1})
 		unharmed("malformed and out of range")
 		if got := b.rejected(r); got[reasonQuota] != 1 || got[reasonMalformed] != 2 {
-			t.Errorf("rejected: %v", got)
+			t.Errorf("rejections = %v, want one over quota and two malformed", got)
 		}
 
 		r.say(b, r.seal(bomb(1<<20), nil))
@@ -389,7 +389,7 @@ func TestRogueCannotFrameOthers(t *testing.T) {
 		}
 		for _, x := range b.mesh.Rejections() {
 			if x.Peer != r.id.ID() && x.Peer != (peer.ID{}) {
-				t.Errorf("%v is blamed: %+v", x.Peer, x)
+				t.Errorf("%v is blamed for the rogue's entries: %+v", x.Peer, x)
 			}
 		}
 		a.append("still heard")

@@ -76,7 +76,7 @@ func TestEvictedHostStaysOut(t *testing.T) {
 		time.Sleep(time.Minute)
 		for _, x := range []*box{a, b, away} {
 			if x.sees(lost) != Evicted || x.sees(thief) == Alive || x.mesh.Keyring().Number != 1 {
-				t.Errorf("%s is misled\n%s", x.name, w.dump())
+				t.Errorf("%s has a wrong view of the evicted hosts or the secret\n%s", x.name, w.dump())
 			}
 		}
 		codes := map[NoticeCode]int{}
@@ -132,7 +132,7 @@ func TestRotatedSecretReachesAllMembers(t *testing.T) {
 		w.within(20*time.Second, "the host that was away", func() bool { return oneMesh(a, b, late, away) && haveSecret(2, a, b, late, away) })
 		for _, x := range []*box{a, b, late, away} {
 			if k := x.mesh.Keyring(); len(k.Members) != 4 {
-				t.Errorf("%s knows %d members", x.name, len(k.Members))
+				t.Errorf("%s knows %d members, want 4", x.name, len(k.Members))
 			}
 		}
 	})

@@ -81,7 +81,7 @@ func TestRestartedRouterKeepsHearingHostWithoutRouter(t *testing.T) {
 		for range 180 {
 			time.Sleep(time.Second)
 			if age, ok := a.LastReceive(b.id.ID()); !ok || age > 4*time.Second || a.sees(b) != Unseen {
-				t.Fatalf("silent for %v\n%s", age, w.dump())
+				t.Fatalf("the tunnel was silent for %v, want traffic within 4s and the host unseen\n%s", age, w.dump())
 			}
 		}
 	})

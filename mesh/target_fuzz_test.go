@@ -16,7 +16,7 @@ func FuzzParseTarget(f *testing.F) {
 			return
 		}
 		if _, _, err := net.SplitHostPort(got); err != nil {
-			t.Errorf("%q became %q: %v", s, got, err)
+			t.Errorf("parseTarget(%q) = %q, which is not a host and port: %v", s, got, err)
 		}
 		if again, err := parseTarget(got, DefaultPort); err != nil || again != got {
 			t.Errorf("%q became %q, and that %q (%v)", s, got, again, err)

@@ -37,7 +37,7 @@ func readWire(t *testing.T, file string) map[string][]byte {
 		name, data, _ := strings.Cut(strings.TrimSpace(l), " ")
 		b, err := hex.DecodeString(data)
 		if err != nil {
-			t.Fatalf("%s: %v", name, err)
+			t.Fatalf("decode fixture %s: %v", name, err)
 		}
 		m[name] = b
 	}
@@ -99,7 +99,7 @@ func TestWireV1Gossip(t *testing.T) {
 	}
 	if ms, err := oplog.ParseDigest(m["digest"]); err != nil || len(ms) != 1 || ms[0].Author != author || ms[0].Epoch != 7 || ms[0].Seq != 2 ||
 		!bytes.Equal(oplog.AppendDigest(nil, r.Digest()), m["digest"]) || len(r.Missing(ms, author)) != 0 {
-		t.Errorf("digest: %+v, %v", ms, err)
+		t.Errorf("the digest fixture parses to %+v, %v; want epoch 7 and sequence number 2", ms, err)
 	}
 	for _, name := range []string{"datagram", "datagram-relay"} {
 		host := quietMesh(t, s)
@@ -116,7 +116,7 @@ func TestWireV1Gossip(t *testing.T) {
 			t.Errorf("%s: its author is not known", name)
 		}
 		if l := <-host.gossip.inbox; l.kind != gossipRoot || !bytes.Equal(l.body, m["root"]) {
-			t.Errorf("root datagram: %+v", l)
+			t.Errorf("root datagram = %+v, want the fixture's root", l)
 		}
 	}
 }
@@ -129,17 +129,17 @@ func TestWireV1(t *testing.T) {
 
 	tok, err := secret.ParseToken(string(m["token"]))
 	if err != nil || !tok.Secret.Equal(s) || !slices.Equal(tok.Endpoints, []string{"192.0.2.1:6783", "host2"}) || tok.Encode() != string(m["token"]) {
-		t.Errorf("token: %q, %v", tok.Endpoints, err)
+		t.Errorf("the token fixture has the endpoints %q, %v; want two, and an unchanged encoding", tok.Endpoints, err)
 	}
 	if f, err := ParseFounding(m["founding"]); err != nil || f != wireFounding() {
-		t.Errorf("founding: %v, %v", f, err)
+		t.Errorf("ParseFounding = %v, %v; want %v", f, err, wireFounding())
 	}
 
 	r, err := VerifyRecord(m["record"], s)
 	want := wireRecord()
 	want.Identity, want.WireGuard, want.Join, want.Admission = r.Identity, r.WireGuard, r.Join, r.Admission
 	if err != nil || !reflect.DeepEqual(r, want) {
-		t.Errorf("record: %+v, %v", r, err)
+		t.Errorf("VerifyRecord = %+v, %v; want %+v", r, err, want)
 	}
 	if b, err := r.encode(); err != nil || !bytes.HasPrefix(m["record"], b) {
 		t.Errorf("record is written as %x, %v", b, err)
@@ -149,26 +149,26 @@ func TestWireV1(t *testing.T) {
 	wantHello := hello{Proto: 1, Purpose: purposeProbe, ProbeNonce: 0x1122334455667788, Observed: netip.MustParseAddrPort("192.0.2.7:40000"),
 		Record: m["record"], Founding: m["founding"], Ext: []wire.TLV{{Type: 3, Value: []byte("later")}}}
 	if err != nil || !reflect.DeepEqual(h, wantHello) {
-		t.Errorf("hello: %+v, %v", h, err)
+		t.Errorf("parseHello = %+v, %v; want %+v", h, err, wantHello)
 	}
 	if b, err := h.encode(); err != nil || !bytes.Equal(b, m["hello"]) {
 		t.Errorf("hello is written as %x, %v", b, err)
 	}
 	if e, err := parseRefusal(m["refusal"]); err != nil || e != (Refusal{RefusedClone, "the same identity runs elsewhere"}) {
-		t.Errorf("refusal: %+v, %v", e, err)
+		t.Errorf("parseRefusal = %+v, %v; want RefusedClone with its text", e, err)
 	}
 
 	es, err := oplog.SplitEntries(m["entries"])
 	if err != nil || len(es) != 2 {
-		t.Fatalf("entries: %d, %v", len(es), err)
+		t.Fatalf("SplitEntries returned %d entries, %v; want 2", len(es), err)
 	}
 	begin, err := oplog.VerifyEpochHeader(es[0], s)
 	if err != nil || begin.BootNonce != 0xfedcba9876543210 || begin.Snapshot != 2 || es[0].Epoch != 7 || es[0].Seq != 1 {
-		t.Errorf("begin: %+v, %v", begin, err)
+		t.Errorf("VerifyEpochHeader = %+v, %v; want the fixture's nonce, snapshot and epoch", begin, err)
 	}
 	if err := es[1].Verify(begin.Identity, s.MeshID()); err != nil || es[1].Kind != 999 || es[1].Seq != 2 || string(es[1].Payload) != "of a later release" ||
 		es[1].Author != r.ID() || !bytes.Equal(oplog.AppendEntries(nil, es...), m["entries"]) {
-		t.Errorf("entry: %+v, %v", es[1], err)
+		t.Errorf("the second entry = %+v, %v; want the fixture's unknown kind, unchanged", es[1], err)
 	}
 }
 

@@ -386,7 +386,7 @@ func recordScene(t *testing.T, m map[string][]byte, x wireScene, serverID, clien
 		toClient, cerr := session.Server(context.Background(), ab, serverID, wireSecret(t), nil)
 		toServer, serr := session.Client(context.Background(), ba, clientID, wireSecret(t))
 		if cerr != nil || serr != nil {
-			t.Error(cerr, serr)
+			t.Errorf("handshakes with the client and the server: %v, %v", cerr, serr)
 			_ = ab.Close()
 			_ = ba.Close()
 			return

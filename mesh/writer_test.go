@@ -95,7 +95,7 @@ func TestRepeatedRecoveryBacksOff(t *testing.T) {
 		for i := range oplog.FreeRecoveries {
 			injectNextEntry(t, m)
 			if err := write(); err != nil {
-				t.Fatalf("after %d times: %v", i, err)
+				t.Fatalf("Append after %d recoveries: %v", i, err)
 			}
 		}
 		for i := range 8 {
@@ -111,7 +111,7 @@ func TestRepeatedRecoveryBacksOff(t *testing.T) {
 			}
 		}
 		if ns := m.State().Notices; !slices.ContainsFunc(ns, func(n string) bool { return strings.Contains(n, "reset --force") }) {
-			t.Errorf("notices: %q", ns)
+			t.Errorf("notices = %q, want one that suggests reset --force", ns)
 		}
 		if err := m.writer.openEpoch(); err != nil || write() != nil {
 			t.Errorf("an epoch for another reason: %v", err)
@@ -128,7 +128,7 @@ func TestFullDiskIsNotMistakenForClone(t *testing.T) {
 	d.refuse(full)
 	for range 2 * oplog.FreeRecoveries {
 		if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("two")}); !errors.Is(err, full) {
-			t.Fatalf("append: %v", err)
+			t.Fatalf("Append returned %v, want the disk's error", err)
 		}
 	}
 	d.refuse(nil)
@@ -137,7 +137,7 @@ func TestFullDiskIsNotMistakenForClone(t *testing.T) {
 	}
 	for _, n := range m.State().Notices {
 		if strings.Contains(n, "copy") {
-			t.Errorf("notice: %q", n)
+			t.Errorf("a full disk is reported as a clone: %q", n)
 		}
 	}
 }
@@ -187,7 +187,7 @@ func TestWithdrawFromAFullLog(t *testing.T) {
 	}
 	before := len(m.State().Logs[m.id])
 	if _, err := m.Withdraw(back...); err != nil || len(m.State().Logs[m.id]) != before+len(back) {
-		t.Fatalf("withdraw: %v", err)
+		t.Fatalf("Withdraw returned %v, want every entry appended", err)
 	}
 	if _, err := m.Withdraw(names...); !errors.Is(err, ErrLogFull) { // peers would not store it
 		t.Errorf("more than an epoch holds: %v", err)

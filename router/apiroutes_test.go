@@ -52,7 +52,7 @@ func TestNamesOverTheAPI(t *testing.T) {
 		err := client.Do(t.Context(), "GET", "/name/"+step.path, nil, &got)
 		e, _ := errors.AsType[*api.Error](err)
 		if step.code == 0 && (err != nil || got != step.want) || step.code != 0 && (e == nil || e.Code != step.code) {
-			t.Errorf("%s: %q, %v", step.path, got, err)
+			t.Errorf("GET /name/%s = %q, %v; want %q or status %d", step.path, got, err, step.want, step.code)
 		}
 	}
 }
@@ -86,7 +86,7 @@ func TestNameRemoveReportsAddresses(t *testing.T) {
 	} {
 		var got struct{ Addresses []netip.Addr }
 		if err := client.Do(t.Context(), "POST", "/dns/remove", q, &got); err != nil || !slices.Equal(got.Addresses, []netip.Addr{has}) {
-			t.Errorf("%s: %+v, %v", what, got, err)
+			t.Errorf("%s: /dns/remove returned %+v, %v; want only %v", what, got, err, has)
 		}
 	}
 }

@@ -57,7 +57,7 @@ func TestCheckEntry(t *testing.T) {
 		{"a later release's kind", mesh.Kind(900), []byte("whatever"), true},
 	} {
 		if err := r.checkEntry(author, c.kind, c.body); (err == nil) != c.ok {
-			t.Errorf("%s: %v", c.name, err)
+			t.Errorf("checkEntry of %s = %v, want valid: %v", c.name, err, c.ok)
 		}
 	}
 }

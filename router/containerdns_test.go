@@ -142,7 +142,7 @@ func TestNamesInsideAContainer(t *testing.T) {
 	c := newHost(t, netlab.HostOptions{})
 	const toNeighbours = "ip link add eth1 type bridge; ip link set eth1 up; ip addr add 172.20.0.2/16 dev eth1"
 	if out, stderr, err := c.Run("sh", "-ec", toNeighbours); err != nil {
-		t.Fatal(out, stderr)
+		t.Fatalf("add an interface: %v\n%s%s", err, out, stderr)
 	}
 	startEngine(t, c, map[string]string{"db.": "172.20.0.3", "cache.": "172.20.0.4"})
 	n := newNames(t)

@@ -10,7 +10,7 @@ import (
 
 func TestDNSArgs(t *testing.T) {
 	if got := dnsArgs(host.Gateway, "weft.local", []string{"corp.example", "weft.local", "example.org."}); got != "--dns=169.254.53.1 --dns-search=weft.local --dns-search=corp.example --dns-search=example.org\n" {
-		t.Errorf("got %q", got)
+		t.Errorf("dnsArgs = %q, want each search domain once, with weft.local first", got)
 	}
 	if got := dnsArgs(netip.Addr{}, "weft.local", []string{"corp.example"}); got != "" {
 		t.Errorf("without a name server: %q", got)

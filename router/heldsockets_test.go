@@ -42,7 +42,7 @@ func TestHeldSocketsAreDropped(t *testing.T) {
 	l.Close()
 	served.Wait()
 	if len(held) > 0 {
-		t.Errorf("still held: %v", held)
+		t.Errorf("the sockets %v are still held, want none", held)
 	}
 	dropHeldSockets(dir) // returns immediately if there is no holder
 }

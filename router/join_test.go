@@ -159,10 +159,10 @@ func TestJoinWithAnotherHostsKeyFails(t *testing.T) {
 			t.Errorf("a host with the key of %v: %v, want %s", tt.of, err, want)
 		}
 		if got := tunnel.DisputeNotices(j.observe().Plan.KeyDisputes); !slices.Equal(got, []string{want}) {
-			t.Errorf("status says %q", got)
+			t.Errorf("dispute notices = %q, want %q", got, want)
 		}
 		if err := j.comes(newIdentities(t, 1)[0]); err != nil {
-			t.Errorf("another newcomer: %v", err)
+			t.Errorf("an unrelated host cannot join: %v", err)
 		}
 		if o := j.owner(key, made, victim); o != victim.ID() || j.dev.added[key] != 1 {
 			t.Errorf("the key of %v is %v's, and was added %d times", victim.ID(), o, j.dev.added[key])
@@ -173,7 +173,7 @@ func TestJoinWithAnotherHostsKeyFails(t *testing.T) {
 		}
 	}
 	if got := j.mesh.Rejections(); len(got) != 1 || got[0] != (mesh.Rejection{Peer: made.ID(), Reason: "key", Count: 3}) {
-		t.Errorf("counted: %+v", got)
+		t.Errorf("rejections = %+v, want three for the key of the forged host", got)
 	}
 	if err := j.comes(made, ofDevice(10)); err != nil {
 		t.Errorf("with its own key: %v", err)
@@ -192,7 +192,7 @@ func TestJoinWithProvenKeyDisplacesUnprovenOne(t *testing.T) {
 		t.Error("two hosts have one key")
 	}
 	if err := j.comes(victim, proves, ofDevice(1)); err != nil {
-		t.Errorf("with a proof: %v", err)
+		t.Errorf("the host that proves its key cannot join: %v", err)
 	}
 	if o := j.owner(victim.WireGuardPublic(), made, victim); o != victim.ID() {
 		t.Errorf("the key is %v's", o)
@@ -212,7 +212,7 @@ func TestFailingPeerDoesNotAffectOthers(t *testing.T) {
 		t.Error("a host without a peer has joined")
 	}
 	if err := j.comes(fresh); err != nil {
-		t.Errorf("another: %v", err)
+		t.Errorf("an unrelated host cannot join: %v", err)
 	}
 	key := anew.WireGuardPublic()
 	if err := j.comes(anew, ofDevice(2)); err != nil || j.dev.added[key] != 2 {

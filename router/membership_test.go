@@ -73,17 +73,17 @@ func TestLaunchWithoutPeersCreatesMeshOnce(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
 	first, err := launch(t, dir, db, false, Options{Range: pfx("10.96.0.0/16"), RangeSet: true})
 	if err != nil || !first.Founded || first.Founding.Founder != (peer.ID{1}) || first.Founding.Range != pfx("10.96.0.0/16") {
-		t.Fatalf("%+v %v", first, err)
+		t.Fatalf("the first launch = %+v, %v; want a new mesh with the given range", first, err)
 	}
 	again, err := launch(t, dir, db, false, Options{})
 	if err != nil || again.Founded || !again.Founding.Equal(first.Founding) || !again.Secret.Equal(first.Secret) {
 		t.Errorf("the second launch: %+v %v", again, err)
 	}
 	if fi, err := os.Stat(filepath.Join(dir, tokenFile)); err != nil || fi.Mode().Perm() != 0o600 {
-		t.Errorf("token file %v %v", fi.Mode(), err)
+		t.Errorf("the token file has mode %v, %v; want 0600", fi.Mode(), err)
 	}
 	if _, err := launch(t, dir, db, false, Options{Range: pfx("10.97.0.0/16"), RangeSet: true}); err == nil || !strings.Contains(err.Error(), "10.96.0.0/16") {
-		t.Errorf("another range: %v", err)
+		t.Errorf("a launch with another range returned %v, want an error that names the stored one", err)
 	}
 	if _, err := launch(t, dir, db, false, Options{Token: secret.Token{Secret: secret.New(), Endpoints: []string{"h"}}.Encode()}); err == nil || !strings.Contains(err.Error(), "belongs to mesh") {
 		t.Errorf("another mesh's token: %v", err)
@@ -103,7 +103,8 @@ func TestLostStateDoesNotCreateMesh(t *testing.T) {
 		for _, again := range []Options{{}, {Resume: true}, {Password: testPassword}} {
 			for _, crashed := range []bool{false, true} {
 				if _, err := launch(t, dir, memory{}, crashed, again); err == nil || !strings.Contains(err.Error(), "this host belongs to mesh "+first.Secret.MeshID().String()) {
-					t.Errorf("with %+v, crashed %v: %v", again, crashed, err)
+					t.Errorf("launch with %+v, crashed %v, returned %v; want an error that names the mesh",
+						again, crashed, err)
 				}
 			}
 		}
@@ -120,20 +121,20 @@ func TestLostStateDoesNotCreateMesh(t *testing.T) {
 func TestLaunchWithPeersDoesNotCreateMesh(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
 	if _, err := launch(t, dir, db, false, Options{Targets: []string{"h"}}); err == nil || !strings.Contains(err.Error(), "requires its secret") {
-		t.Errorf("without a secret: %v", err)
+		t.Errorf("a launch with peers but no secret returned %v, want \"requires its secret\"", err)
 	}
 	right := secret.New()
 	for _, s := range []secret.Secret{secret.New(), right} { // a wrong secret can be corrected
 		m, err := launch(t, dir, db, false, Options{Token: secret.Token{Secret: s, Endpoints: []string{"192.0.2.1:6783"}}.Encode(), Targets: []string{"h"}})
 		if err != nil || m.Founded || !m.Founding.IsZero() || !m.Secret.Equal(s) || !slices.Equal(m.Targets, []string{"h", "192.0.2.1:6783"}) {
-			t.Fatalf("%+v %v", m, err)
+			t.Fatalf("launch = %+v, %v; want it to join with the token's secret and both targets", m, err)
 		}
 	}
 	if m, err := launch(t, dir, db, true, Options{}); err != nil || m.Founded || !m.Secret.Equal(right) || len(m.Targets) != 2 {
-		t.Errorf("after a crash: %+v %v", m, err)
+		t.Errorf("launch after a crash = %+v, %v; want the stored secret and both targets", m, err)
 	}
 	if m, err := launch(t, dir, db, false, Options{Resume: true}); err != nil || m.Founded || len(m.Targets) != 2 {
-		t.Errorf("--resume: %+v %v", m, err)
+		t.Errorf("launch --resume = %+v, %v; want both stored targets", m, err)
 	}
 	if _, err := launch(t, dir, db, false, Options{Token: secret.Token{Secret: right}.Encode()}); err == nil || !strings.Contains(err.Error(), "contains no host") {
 		t.Errorf("a token without hosts must not found a second mesh: %v", err)
@@ -150,7 +151,7 @@ func TestBootstrapPeersSurviveRestarts(t *testing.T) {
 	for _, o := range []Options{all, {}, {Resume: true}, all} {
 		for _, crashed := range []bool{false, true} {
 			if m, err := launch(t, dir, db, crashed, o); err != nil || m.Founded || !slices.Equal(m.Named, line) {
-				t.Errorf("%+v, crashed %v: %+v %v", o, crashed, m, err)
+				t.Errorf("launch with %+v, crashed %v = %+v, %v; want the bootstrap peers kept", o, crashed, m, err)
 			}
 		}
 	}
@@ -188,7 +189,7 @@ func TestAwaitedPeersAreReported(t *testing.T) {
 			}
 		}
 		if tc.want == nil && got != "" {
-			t.Errorf("%+v: %s", tc.p, got)
+			t.Errorf("%+v is reported as %q, want nothing", tc.p, got)
 		}
 	}
 }
@@ -198,7 +199,7 @@ func TestLaunchWithoutInitKeepsStoredMode(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
 	for _, c := range []struct{ said, is string }{{"seed=a,b", "seed=a,b"}, {"", "seed=a,b"}, {"consensus", "consensus"}, {"", "consensus"}} {
 		if m, err := launch(t, dir, db, false, Options{Init: c.said}); err != nil || m.Init != c.is {
-			t.Errorf("%q: %+v %v", c.said, m, err)
+			t.Errorf("launch with mode %q = %+v, %v; want %q", c.said, m, err, c.is)
 		}
 	}
 }
@@ -210,12 +211,12 @@ func TestPasswordCreatesAndJoinsTheSameMesh(t *testing.T) {
 	}
 	b, err := launch(t, t.TempDir(), memory{}, false, Options{Password: testPassword, Targets: []string{"h"}})
 	if err != nil || b.Founded || b.Secret.MeshID() != a.Secret.MeshID() {
-		t.Errorf("%+v %v", b, err)
+		t.Errorf("launch with a peer = %+v, %v; want it to join the first host's mesh", b, err)
 	}
 	_, err = launch(t, t.TempDir(), memory{}, false, Options{Password: "123456"})
 	var e interface{ Hint() string }
 	if !errors.As(err, &e) || e.Hint() == "" {
-		t.Errorf("a weak password: %v", err)
+		t.Errorf("a weak password returned %v, want an error with a hint", err)
 	}
 }
 
@@ -230,10 +231,10 @@ func TestMemberKeepsItsLiteralPassword(t *testing.T) {
 	}
 	again, err := launch(t, dir, db, false, Options{Password: "plum-otter", LiteralPassword: `"plum-otter"` + " "})
 	if err != nil || again.Founded || !again.Secret.Equal(first.Secret) {
-		t.Errorf("founded %v, %v", again.Founded, err)
+		t.Errorf("the second launch: founded %v, %v; want the existing mesh", again.Founded, err)
 	}
 	if _, err := launch(t, dir, db, false, Options{Password: testPassword, LiteralPassword: testPassword + " "}); err == nil || !strings.Contains(err.Error(), "belongs to mesh") {
-		t.Errorf("another password: %v", err)
+		t.Errorf("a launch with another password returned %v, want \"belongs to mesh\"", err)
 	}
 }
 
@@ -252,7 +253,7 @@ func TestCorruptTokenFileIsNotReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := launch(t, dir, db, false, Options{}); err == nil || strings.Contains(err.Error(), string(b[10:20])) {
-		t.Errorf("a damaged token: %v", err)
+		t.Errorf("a corrupt token returned %v, want an error that does not quote it", err)
 	}
 	if now, _ := os.ReadFile(path); string(now) != string(b) {
 		t.Error("the damaged file was replaced")

@@ -15,6 +15,6 @@ func TestOverloadNotices(t *testing.T) {
 	got := overloadNotices(60*time.Millisecond, 5*time.Second)
 	if len(got) != 1 || got[0].Code != report.NoticeOverloaded || !strings.Contains(got[0].Message, "60ms for a CPU") ||
 		!strings.Contains(got[0].Message, "5s later") {
-		t.Errorf("got %v", got)
+		t.Errorf("overloadNotices = %v, want one with both delays", got)
 	}
 }

@@ -23,7 +23,7 @@ func TestProxyRequiresTLSOnTCP(t *testing.T) {
 		{Options{ProxyHosts: []string{"127.0.0.1:2376"}}, false},
 	} {
 		if _, err := c.o.withDefaults(); (err == nil) != c.good {
-			t.Errorf("%q, %+v: %v", c.o.ProxyListen, c.o.ProxyTLS, err)
+			t.Errorf("listeners %q with TLS %+v: %v, want valid: %v", c.o.ProxyListen, c.o.ProxyTLS, err, c.good)
 		}
 	}
 }

@@ -16,7 +16,7 @@ func TestRestoreNeedsStateDirAndStoppedRouter(t *testing.T) {
 	dir, run := t.TempDir(), filepath.Join(t.TempDir(), "run")
 	path := filepath.Join(dir, statefile.Name)
 	if _, err := Restore(run, path); err == nil || !strings.Contains(err.Error(), "not the state directory") {
-		t.Errorf("elsewhere: %v", err)
+		t.Errorf("Restore outside the state directory returned %v, want a refusal", err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, "identity"), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -46,6 +46,6 @@ func TestRestoreNeedsStateDirAndStoppedRouter(t *testing.T) {
 		t.Fatal(err)
 	}
 	if whole, err := Restore(run, path); err != nil || !whole {
-		t.Errorf("whole: %v, %v", whole, err)
+		t.Errorf("Restore = %v, %v; want a complete restore", whole, err)
 	}
 }

@@ -29,7 +29,7 @@ func TestRemoveFiles(t *testing.T) {
 	}
 	for _, dir := range []string{o.StateDir, o.RunDir} {
 		if left, err := os.ReadDir(dir); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("%s has %v, %v", dir, left, err)
+			t.Errorf("%s still has %v, %v; want it removed", dir, left, err)
 		}
 	}
 }

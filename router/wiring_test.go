@@ -21,7 +21,7 @@ func TestRPCDispatch(t *testing.T) {
 	} {
 		_, err := r.handleRPC(t.Context(), peer.ID{}, method, []byte("{}"))
 		if unknown := err != nil && strings.HasPrefix(err.Error(), "unknown call"); unknown == known {
-			t.Errorf("%q: %v", method, err)
+			t.Errorf("handleRPC(%q) returned %v, want known: %v", method, err, known)
 		}
 	}
 }

@@ -58,7 +58,7 @@ func TestConfigErrorCodes(t *testing.T) {
 		}
 	}
 	if _, err := parseConfig([]byte("{}" + strings.Repeat(" ", maxConfig))); codeOf(err) != types.ErrInvalidNetworkConfig {
-		t.Errorf("oversized configuration: %v", err)
+		t.Errorf("parseConfig of an oversized configuration = %v, want ErrInvalidNetworkConfig", err)
 	}
 }
 
@@ -95,7 +95,7 @@ func TestRequest(t *testing.T) {
 			t.Fatal(err)
 		}
 		if req, err := conf.request("", c.args); err != nil || fmt.Sprint(req.Name, " ", req.IPs) != c.want {
-			t.Errorf("%s with %s: %+v, %v", c.conf, c.args, req, err)
+			t.Errorf("request for %s with %s = %+v, %v; want %s", c.conf, c.args, req, err, c.want)
 		}
 	}
 	if _, err := new(config).request("", "IP"); codeOf(err) != types.ErrInvalidEnvironmentVariables {
@@ -134,7 +134,8 @@ func TestResultExtendsThePreviousOne(t *testing.T) {
 	routes, _ := json.Marshal(r.Routes)
 	if len(r.IPs) != 2 || r.Interfaces[*r.IPs[0].Interface].Name != "lo" || r.Interfaces[*r.IPs[1].Interface].Name != "eth0" ||
 		string(routes) != `[{"dst":"10.32.0.0/12","gw":"169.254.53.1"},{"dst":"0.0.0.0/0","gw":"169.254.53.1"}]` {
-		t.Errorf("%+v with routes %s", r, routes)
+		t.Errorf("result = %+v with the routes %s, want addresses on lo and eth0, and the mesh and default routes",
+			r, routes)
 	}
 }
 
@@ -210,7 +211,7 @@ func TestInstallIsIdempotent(t *testing.T) {
 		t.Error("an invalid subnet was accepted")
 	}
 	if left, _ := filepath.Glob(in.RunDir + "/*/*"); len(left) > 0 || site.InUse() {
-		t.Errorf("left behind: %v", left)
+		t.Errorf("a failed Install left the files %v or the site in use", left)
 	}
 }
 

@@ -32,7 +32,7 @@ func TestACLFollowsLocalNetworks(t *testing.T) {
 			before := looks.Load()
 			for addr, want := range want {
 				if got := g.allow(netip.MustParseAddr(addr)); got != want {
-					t.Errorf("%s: %s may ask: %v", when, addr, got)
+					t.Errorf("%s: queries from %s allowed: %v, want %v", when, addr, got, want)
 				}
 			}
 			synctest.Wait()

@@ -115,7 +115,7 @@ func TestNamesAreWithdrawnWhenDiskIsFull(t *testing.T) {
 	refreshHosts := func(what, want string, fails bool) {
 		t.Helper()
 		if err := errors.Join(r.Announce()...); (err != nil) != fails {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s: Announce returned %v, want an error: %v", what, err, fails)
 		}
 		if got := answers(); got != want {
 			t.Errorf("%s: %q is answered, want %q", what, got, want)
@@ -244,12 +244,12 @@ func TestSilentHostIsHiddenWithoutAnEvent(t *testing.T) {
 		e.Add(dns.Record{Name: "web.weft.local.", Addr: netip.MustParseAddr("10.32.0.2"), Host: id.String()})
 		r.zone.table.Store(e.Done())
 		if got := r.zone.table.Load().Lookup("web"); len(got) != 1 {
-			t.Fatalf("at first: %v", got)
+			t.Fatalf("web initially resolves to %v, want one address", got)
 		}
 		time.Sleep(time.Second)
 		synctest.Wait()
 		if got := r.zone.table.Load().Lookup("web"); len(got) != 0 {
-			t.Errorf("after a second: %v", got)
+			t.Errorf("web resolves to %v after a second of silence, want nothing", got)
 		}
 	})
 }
@@ -266,11 +266,11 @@ func TestRemovedStaticNamesStayRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := remove(); !errors.Is(err, ErrNoSuchName) {
-		t.Errorf("removed twice: %v", err)
+		t.Errorf("the second removal returned %v, want ErrNoSuchName", err)
 	}
 	stored, err := loadStatic(r.disk.Load, r.checks)
 	if want := map[payload.NameKey]bool{db: true}; err != nil || !maps.Equal(r.static, want) || !maps.Equal(stored, want) {
-		t.Errorf("left %v, stored %v, %v", r.static, stored, err)
+		t.Errorf("static names %v, stored %v, %v; want only db in both", r.static, stored, err)
 	}
 }
 

@@ -75,6 +75,6 @@ func TestTooManyChecks(t *testing.T) {
 	}
 	_, err := newAnnouncer(t).AddChecked(t.Context(), keys, "tcp:9")
 	if err == nil || !strings.Contains(err.Error(), "at most 256 health checks") {
-		t.Errorf("got %v", err)
+		t.Errorf("AddChecked returned %v, want an error that names the limit", err)
 	}
 }

@@ -516,14 +516,14 @@ func TestUnknownAndInvalidEntriesAreSkipped(t *testing.T) {
 	z := newZone("weft.local.", gateway, true)
 	z.sync(stateIs(st), func(mesh.Host) bool { return false })
 	if got := z.all(); len(got) != 1 || got[0].Name != "y.weft.local." || z.bad.Load() != 1 {
-		t.Errorf("names %v, bad %d", got, z.bad.Load())
+		t.Errorf("names %v with %d invalid entries, want only y.weft.local. and one invalid", got, z.bad.Load())
 	}
 	y, w := z.all()[0].NameKey, payload.NameKey{Name: "w.weft.local.", Addr: netip.MustParseAddr("10.32.0.9")}
 	if gone, come := z.diff(st.Self, map[payload.NameKey]bool{y: true}); len(gone)+len(come) > 0 {
 		t.Errorf("what is the same differs: %v %v", gone, come)
 	}
 	if gone, come := z.diff(st.Self, map[payload.NameKey]bool{w: true}); !slices.Equal(gone, []payload.NameKey{y}) || !slices.Equal(come, []payload.NameKey{w}) {
-		t.Errorf("withdrawn %v, announced %v", gone, come)
+		t.Errorf("diff withdraws %v and announces %v, want y and w", gone, come)
 	}
 }
 

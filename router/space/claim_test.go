@@ -33,10 +33,10 @@ func TestClaimWaits(t *testing.T) {
 		given := func(what, key, addr string, done func() (bool, error)) {
 			t.Helper()
 			if ended, err := done(); !ended || err != nil {
-				t.Errorf("%s: ended %v, with %v", what, ended, err)
+				t.Errorf("%s: ended %v with %v, want success", what, ended, err)
 			}
 			if got := sp.holds(key); len(got) != 1 || got[0].Addr != pfx(addr) {
-				t.Errorf("%s: %s has %v", what, key, got)
+				t.Errorf("%s: %s holds %v, want only %s", what, key, got, addr)
 			}
 		}
 		impatient, hangUp := context.WithCancel(t.Context())
@@ -91,7 +91,7 @@ func TestClaimAsksTheOwner(t *testing.T) {
 				ended, err = done()
 			}
 			if !ended || err == nil {
-				t.Fatalf("%s: ended %v with %v", addr, ended, err)
+				t.Fatalf("claim of %s: ended %v with %v, want an error", addr, ended, err)
 			}
 			for _, text := range texts {
 				if !strings.Contains(api.Describe(err), text) {
@@ -128,10 +128,10 @@ func TestClaimAsksTheOwner(t *testing.T) {
 		refused("10.32.0.13/12", "the request for it failed", errRingLogFull.Error())
 		refused("10.32.0.0/12", "is the network address")
 		if ended, err := claim("10.32.0.11/12")(); !ended || err != nil {
-			t.Errorf("ended %v with %v", ended, err)
+			t.Errorf("claim of a released address: ended %v with %v, want success", ended, err)
 		}
 		if got := sp.holds("c"); len(got) != 1 || got[0].Addr != pfx("10.32.0.11/12") {
-			t.Errorf("c has %v", got)
+			t.Errorf("c holds %v, want only 10.32.0.11/12", got)
 		}
 		var want []string
 		for _, a := range []string{"12", "13", "11"} {
@@ -160,7 +160,7 @@ func TestResetCancelsWaitingCalls(t *testing.T) {
 			}
 			sp.passes.Wake()
 			if ended, err := done(); !ended || !errors.Is(err, errResetting) {
-				t.Errorf("ended %v with %v", ended, err)
+				t.Errorf("the waiting call: ended %v with %v, want errResetting", ended, err)
 			}
 			(&Reset{sp.Space}).Cancel()
 		}

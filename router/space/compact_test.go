@@ -70,7 +70,7 @@ func TestCompactionAfterChurn(t *testing.T) {
 		speak()
 		b, err := sp.currentRing()
 		if err != nil || b.Ledger.Base() == nil {
-			t.Fatalf("no base (%v)", err)
+			t.Fatalf("no base was decided: %v", err)
 		}
 		if got := said(); got < before || got > before+minObsolete {
 			t.Errorf("round %d: %d entries, then %d: a base is decided once", round, before, got)
@@ -144,12 +144,12 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	}
 	give(b, c, "10.46.0.0/15", 3+minObsolete)
 	if es := ringOf(c.ID.ID(), logs).Ledger.Electors(); len(es) != 2 {
-		t.Fatalf("voters %v", es)
+		t.Fatalf("voters = %v, want two", es)
 	}
 	talk(1, a, b)
 	bk := ringOf(c.ID.ID(), logs)
 	if bk.Ledger.Base() == nil {
-		t.Fatal("no base")
+		t.Fatal("the hosts did not decide a base")
 	}
 	want := fmt.Sprint(bk.Ledger.Ring().Parts(), bk.Ledger.Electors())
 	if ps := bk.proofs([]netip.Prefix{pfx("10.44.0.0/14")}, peer.ID{9}, peer.ID{}); len(ps) > 2 { // the last grant and its acceptance
@@ -157,14 +157,14 @@ func TestCompactedOplogProvesBase(t *testing.T) {
 	}
 	ds, ok := bk.lacks()
 	if !ok || len(ds) < 3 { // two votes and the base, at least
-		t.Fatalf("%d copies, %v", len(ds), ok)
+		t.Fatalf("lacks returned %d copies, %v; want at least 3", len(ds), ok)
 	}
 	for _, d := range ds {
 		write(c, d.Payload, nil)
 	}
 	bk = ringOf(c.ID.ID(), logs)
 	if ds, ok := bk.lacks(); !ok || len(ds) > 0 {
-		t.Errorf("%d copies again, %v", len(ds), ok)
+		t.Errorf("lacks returned %d copies, %v after they were written; want none", len(ds), ok)
 	}
 	kept := slices.DeleteFunc(slices.Clone(logs[c.ID.ID()]), func(e mesh.Entry) bool {
 		src, err := payload.ParseFact(c.ID.ID(), e, s.MeshID())

@@ -186,7 +186,7 @@ func TestHintNamesStoppedOwner(t *testing.T) {
 		f.first.kill()
 		f.until("status warns", func() bool { return m.notice(report.NoticeSpaceAtRisk) != "" })
 		if n := m.notice(report.NoticeSpaceAtRisk); !strings.HasSuffix(n, "weft rmpeer --force "+f.first.o.ID.String()) {
-			t.Error(n)
+			t.Errorf("the notice %q does not end with weft rmpeer --force for the owner", n)
 		}
 	})
 }
@@ -216,7 +216,7 @@ func TestRemoveDeadWorkers(t *testing.T) {
 		time.Sleep(deadAfter + 10*time.Second)
 		out, err := remover.RemoveDead(t.Context(), time.Minute, false)
 		if err != nil || out.Error != "" || len(out.Removed) != 4 || out.Removed[0].Peer != third.o.ID.String() || out.Removed[3].IPs != 256 {
-			t.Fatalf("%+v, %s", out, api.Describe(err))
+			t.Fatalf("RemoveDead = %+v, %s; want four hosts removed", out, api.Describe(err))
 		}
 		f.until("the warning ends", func() bool { return second.notice(report.NoticeQuorumAtRisk) == "" })
 
@@ -248,7 +248,7 @@ func TestEphemeralHostsExpire(t *testing.T) {
 		}
 		f.until("all space is back", func() bool { return len(f.first.Report().Owners) == 1 })
 		if may, ok := f.first.Removed(f.first.mesh.State().Hosts)[slow.o.ID]; !ok || may.Rejoining {
-			t.Errorf("removed: %v, %+v", ok, may)
+			t.Errorf("the expired host is removed: %v, %+v; want it removed and not rejoining", ok, may)
 		}
 	})
 }
@@ -262,7 +262,7 @@ func TestUnseenHostIsNotAbsentSinceTheStart(t *testing.T) {
 		h := mesh.Host{ID: peer.ID{1}}
 		p.note(&mesh.State{Hosts: []mesh.Host{h}})
 		if got := p.absence(h); got != 0 {
-			t.Errorf("absent for %v", got)
+			t.Errorf("a newly seen host is absent for %v, want 0", got)
 		}
 	})
 }
@@ -291,9 +291,9 @@ func TestRemovalsLeaveRoomInTheOplog(t *testing.T) {
 	self := ipam.Owner(sp.o.ID)
 	sp.setView(hosts, self, wholeRange, []ipam.Fact{{By: self, Kind: ipam.FactGrant, Grant: ipam.Seed(wholeRange, self)}})
 	if n := (&member{testSpace: sp}).notice(report.NoticeDeadHosts); !strings.HasPrefix(n, "1000 hosts") {
-		t.Errorf("notice: %q", n)
+		t.Errorf("notice = %q, want it to begin with \"1000 hosts\"", n)
 	}
 	if _, err := sp.RemoveDead(t.Context(), time.Hour, false); !strings.Contains(api.Describe(err), "room to remove 768") {
-		t.Errorf("removing 1,000 hosts: %v", err)
+		t.Errorf("removing 1,000 hosts returned %v, want \"room to remove 768\"", err)
 	}
 }

@@ -49,12 +49,12 @@ func TestSoleHostNeedsNoConfirmation(t *testing.T) {
 	}
 	restore := f.copyState()
 	if sp = f.restart(sp, func() {}); sp.doubt() != "" {
-		t.Errorf("after a restart: %s", sp.doubt())
+		t.Errorf("the state is in doubt after a restart: %s", sp.doubt())
 	}
 	sp.sleep(-2 * statefile.MaxPause)
 	sp.file.Confirm() // so that the marker is from that time
 	if sp = f.restart(sp, func() {}); sp.doubt() != "" {
-		t.Errorf("after a while: %s", sp.doubt())
+		t.Errorf("the state is in doubt after a long pause: %s", sp.doubt())
 	}
 	if sp = f.restart(sp, f.reboot); sp.doubt() != statefile.Rebooted {
 		t.Errorf("after a reboot, which may have restored an old state: %q", sp.doubt())
@@ -79,7 +79,7 @@ func TestStaleStateWithholdsAddresses(t *testing.T) {
 			t.Helper()
 			foreign := sp.Foreign().Doubt
 			if got := foreign == wholeRange; got != want || foreign.IsValid() != want || (sp.Withholds() != nil) != want {
-				t.Errorf("%s, %v is withheld", when, foreign)
+				t.Errorf("%s, %v is withheld; want the whole range withheld: %v", when, foreign, want)
 			}
 		}
 		withholds("in doubt", true)
@@ -174,7 +174,7 @@ func TestSuspendMakesStateStale(t *testing.T) {
 		}
 		sp.sleep(statefile.MaxPause + time.Second)
 		if err := try(sp); !errors.Is(err, ipam.ErrUnproven) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("%s after a suspend returned %v, want ErrUnproven", what, err)
 		}
 		if sp.doubt() != statefile.Asleep {
 			t.Errorf("%s: the state is possibly stale because %q", what, sp.doubt())
@@ -254,7 +254,7 @@ func TestUnknownContainersBlockAllocation(t *testing.T) {
 		sp.passes.Wake()
 		for what, done := range map[string]func() (bool, error){"prime": primed, "attach": allocated} {
 			if ended, err := done(); !ended || err != nil {
-				t.Errorf("%s: ended %v, %v", what, ended, err)
+				t.Errorf("%s: ended %v with %v, want success after unblocking", what, ended, err)
 			}
 		}
 		if err := grantRefusal(sp); err != nil {

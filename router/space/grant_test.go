@@ -47,7 +47,7 @@ func grantOneAddress(t *testing.T, first, second *testSpace, addr string) payloa
 	}
 	g, err := payload.ParseGift(answer)
 	if err != nil || len(g.Grants) != 1 {
-		t.Fatal(g, err)
+		t.Fatalf("ParseGift = %v, %v; want one grant", g, err)
 	}
 	return g
 }
@@ -65,7 +65,7 @@ func TestStaticIPMovesBetweenHosts(t *testing.T) {
 			first, second := newPair(t)
 			second.o.Off = off
 			if err := claim(t.Context(), second, "10.32.0.9/12"); err != nil {
-				t.Fatal(api.Describe(err))
+				t.Fatalf("claim on the second host: %s", api.Describe(err))
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
@@ -81,7 +81,7 @@ func TestStaticIPMovesBetweenHosts(t *testing.T) {
 			second.alloc.Expire(time.Now())
 			second.mu.Unlock()
 			if err := claim(ctx, first, "10.32.0.9/12"); err != nil {
-				t.Error(api.Describe(err))
+				t.Errorf("claim on the first host after the hold: %s", api.Describe(err))
 			}
 		})
 	}
@@ -143,7 +143,7 @@ func TestGrantArrivesBeforeReply(t *testing.T) {
 		a := netip.MustParseAddr("10.32.0.9")
 		for range 50 {
 			if err := claim(t.Context(), second, a.String()+"/12"); err != nil {
-				t.Error(api.Describe(err))
+				t.Errorf("claim: %s", api.Describe(err))
 			}
 			a = a.Next().Next()
 			time.Sleep(time.Second)
@@ -207,7 +207,7 @@ func TestUselessGrantsAreBounded(t *testing.T) {
 		sp.asks.call = func(context.Context, peer.ID, want) (bool, error) { calls++; return true, nil }
 		start := time.Now()
 		if err := claim(t.Context(), sp, "10.32.0.11/12"); err == nil || !strings.Contains(err.Error(), "did not release it") || time.Since(start) > 2*ownerTimeout {
-			t.Errorf("after %v: %v", time.Since(start), err)
+			t.Errorf("claim returned after %v with %v, want a prompt \"did not release it\"", time.Since(start), err)
 		}
 		if calls > 20 {
 			t.Errorf("it was asked %d times for the claim", calls)
@@ -222,7 +222,7 @@ func TestUselessGrantsAreBounded(t *testing.T) {
 		}
 		time.Sleep(6 * time.Second)
 		if ended, err := done(); !ended || !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("ended %v: %v", ended, err)
+			t.Errorf("ended %v with %v, want context.DeadlineExceeded", ended, err)
 		}
 		if calls > 11*maxGrantAttempts {
 			t.Errorf("it was asked %d times in 10 s", calls)
@@ -248,7 +248,7 @@ func TestCanceledClaimReturnsCause(t *testing.T) {
 		}
 		cancel(cause)
 		if ended, err := done(); !ended || !errors.Is(err, cause) {
-			t.Errorf("ended %v: %v", ended, err)
+			t.Errorf("ended %v with %v, want the cause of the cancellation", ended, err)
 		}
 	})
 }
@@ -269,7 +269,7 @@ func TestOwnerTimeoutStartsWithKnownOwner(t *testing.T) {
 		}
 		time.Sleep(ownerTimeout + askEvery)
 		if ended, err := done(); !ended || err == nil || !strings.Contains(err.Error(), "is unreachable") {
-			t.Errorf("ended %v: %v", ended, err)
+			t.Errorf("ended %v with %v, want \"is unreachable\"", ended, err)
 		}
 	})
 }
@@ -280,14 +280,14 @@ func TestClaimBeforeFirstGrant(t *testing.T) {
 		_, second := newPair(t)
 		for _, addr := range []string{"10.32.0.8/12", "10.32.0.9/12"} { // adjacent
 			if err := claim(t.Context(), second, addr); err != nil {
-				t.Fatal(api.Describe(err))
+				t.Fatalf("claim of %s: %s", addr, api.Describe(err))
 			}
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		second.gatherSpace(ctx)
 		if owns := second.owns(t); len(owns) < 2 {
-			t.Errorf("it has %v", owns)
+			t.Errorf("the host owns %v, want a grant besides its static IPs", owns)
 		}
 	})
 }
@@ -351,7 +351,7 @@ func TestLastFreeAddressDoesNotMove(t *testing.T) {
 		first, second := newPair(t)
 		grantAllExcept(t, first, pfx("10.45.0.16/28"))
 		if got, err := second.askOne(t.Context(), first.o.ID, want{subnet: wholeRange}); err != nil || !got {
-			t.Fatal(got, err)
+			t.Fatalf("askOne = %v, %v; want a grant", got, err)
 		}
 		second.look()
 		time.Sleep(5 * time.Second)
@@ -369,7 +369,7 @@ func TestLastFreeAddressDoesNotMove(t *testing.T) {
 			}
 		}
 		if first.alloc.IsFull() || !second.alloc.IsFull() {
-			t.Errorf("full: %v, %v", first.alloc.IsFull(), second.alloc.IsFull())
+			t.Errorf("IsFull = %v and %v, want only the second host full", first.alloc.IsFull(), second.alloc.IsFull())
 		}
 		if n := requestSpaceFor(t, 10*time.Minute, first, second); n > 4 {
 			t.Errorf("%d entries in ten minutes", n)
@@ -401,7 +401,7 @@ func TestClaimsAreNotStarved(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		start := time.Now()
 		if err := claim(ctx, sp, "10.32.0.11/12"); err == nil || !strings.Contains(err.Error(), "did not release it") || time.Since(start) > 5*time.Second {
-			t.Errorf("after %v: %v", time.Since(start), err)
+			t.Errorf("claim returned after %v with %v, want \"did not release it\" within 5s", time.Since(start), err)
 		}
 		cancel()
 		time.Sleep(time.Second) // the call in progress
@@ -429,7 +429,8 @@ func TestClaimsWaitBehindSlowHosts(t *testing.T) {
 		}
 		start := time.Now()
 		if err := claim(ctx, sp, "10.32.0.11/12"); err == nil || !strings.Contains(err.Error(), "did not release it") || time.Since(start) > time.Minute {
-			t.Errorf("after %v: %v", time.Since(start), err)
+			t.Errorf("claim returned after %v with %v, want \"did not release it\" within a minute",
+				time.Since(start), err)
 		}
 		cancel()
 		time.Sleep(time.Minute) // the calls in progress
@@ -490,7 +491,8 @@ func TestClaimFollowsNewOwner(t *testing.T) {
 		end()
 		time.Sleep(3 * requestTimeout)
 		if ended, err := done(); !ended || err == nil || !strings.Contains(err.Error(), peer.ID{8}.String()) || asked != "98" {
-			t.Errorf("ended %v: %v; asked %s", ended, err, asked)
+			t.Errorf("ended %v with %v after asking %s, want an error that names host 8 after asking 98",
+				ended, err, asked)
 		}
 	})
 }
@@ -529,7 +531,7 @@ func TestGrantsToEvictedHostAreReclaimed(t *testing.T) {
 		})
 		passes()
 		if done, err := removed(); !done || err != nil || owned() != 0 {
-			t.Fatal("taken over:", done, err, owned())
+			t.Fatalf("RemovePeer: ended %v with %v, and the host owns %v; want success and nothing", done, err, owned())
 		}
 		grantOneAddress(t, first, second, "10.32.0.77") // as a host would that has not learned of the eviction
 		time.Sleep(takeoverTimeout)

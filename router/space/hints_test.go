@@ -167,7 +167,7 @@ func TestHintsForResetDuringTakeover(t *testing.T) {
 				_, err := m.BeginReset(t.Context(), false)
 				complete, reset, ok := strings.Cut(api.Describe(err), "or reset anyway")
 				if !ok {
-					t.Fatalf("the reset: %v", err)
+					t.Fatalf("BeginReset returned %v, want a hint with \"or reset anyway\"", err)
 				}
 				if anyway {
 					m.resetByForce(t, reset)
@@ -209,7 +209,7 @@ func TestHintForRemovalsThatDoNotFit(t *testing.T) {
 		synctest.Wait()
 		_, err := f.first.RemoveDead(t.Context(), time.Hour, false)
 		if !strings.Contains(api.Describe(err), "room to remove 1 by majority") {
-			t.Fatalf("the removal: %v", err)
+			t.Fatalf("RemoveDead returned %v, want \"room to remove 1 by majority\"", err)
 		}
 		f.first.rmpeer(t, api.Describe(err))
 		f.reclaimed(f.first)

@@ -16,12 +16,12 @@ func TestParseInit(t *testing.T) {
 		"": {}, "consensus": {}, "consensus=3": {first: 3}, "observer": {Observer: true}, "seed=a,b": {first: 2, seeds: []string{"a", "b"}},
 	} {
 		if got, err := ParseInit(in); err != nil || got.first != want.first || got.Observer != want.Observer || len(got.seeds) != len(want.seeds) {
-			t.Errorf("%q is %+v, %v", in, got, err)
+			t.Errorf("ParseInit(%q) = %+v, %v; want %+v", in, got, err, want)
 		}
 	}
 	for _, in := range []string{"consensus=", "consensus=x", "consensus=33", "seed", "seed=", "seed=a,a", "Observer", "observer=1"} {
 		if b, err := ParseInit(in); err == nil {
-			t.Errorf("%q is %+v", in, b)
+			t.Errorf("ParseInit(%q) = %+v, want an error", in, b)
 		}
 	}
 }
@@ -45,7 +45,7 @@ func TestSeedHosts(t *testing.T) {
 	} {
 		known, missing := Init{seeds: c.seeds}.owners(st)
 		if !slices.Equal(known, c.known) || !slices.Equal(missing, c.missing) {
-			t.Errorf("%v: %v, missing %q", c.seeds, known, missing)
+			t.Errorf("owners of %v = %v, missing %q; want %v and %q", c.seeds, known, missing, c.known, c.missing)
 		}
 	}
 }

@@ -57,7 +57,7 @@ func TestHandoverRecipientRefusesReset(t *testing.T) {
 			t.Errorf("a host that is being reset is ready: %v", err)
 		}
 		if _, err := sp.BeginReset(t.Context(), false); !errors.Is(err, errResetting) {
-			t.Errorf("a second reset: %v", err)
+			t.Errorf("a second reset returned %v, want errResetting", err)
 		}
 		unproven := newHost(t, secret.New()).start()
 		if _, err := unproven.Handle(t.Context(), peer.ID{2}, methodReady, nil); !errors.Is(err, ipam.ErrUnproven) {
@@ -68,7 +68,7 @@ func TestHandoverRecipientRefusesReset(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := forced.BeginReset(t.Context(), true); err != nil {
-			t.Errorf("a forced reset: %v", err)
+			t.Errorf("a forced reset failed: %v", err)
 		}
 	})
 }
@@ -130,7 +130,7 @@ func TestResetWaitsForConfirmation(t *testing.T) {
 		}
 		forced := newHost(t, secret.New()).start()
 		if _, err := forced.BeginReset(t.Context(), true); err != nil {
-			t.Errorf("a forced reset: %v", err)
+			t.Errorf("a forced reset failed: %v", err)
 		}
 	})
 }

@@ -163,7 +163,7 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	vote(a, ipam.Vote{Instance: 9, Promised: ipam.Ballot{Round: 9, By: owner(a)}, Intent: ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{owner(b)}}}) // irrelevant to any decision
 	want := ringOf(c).Ledger
 	if !slices.Equal(want.Electors(), []ipam.Owner{owner(b)}) || len(want.Takeovers()) != 1 {
-		t.Fatalf("voters %v, takeovers %v", want.Electors(), want.Takeovers())
+		t.Fatalf("voters %v, takeovers %v; want only B and one takeover", want.Electors(), want.Takeovers())
 	}
 	inherited := func(x *oplogtest.Signer) []mesh.Draft {
 		b := ringOf(x)
@@ -178,13 +178,13 @@ func TestDecisionsOutliveVoters(t *testing.T) {
 	}
 	ds := inherited(b)
 	if len(ds) != 3 { // the accepting vote of each instance
-		t.Errorf("%d copies", len(ds))
+		t.Errorf("the voter inherits %d copies, want 3", len(ds))
 	}
 	for _, x := range ds {
 		write(b, x.Kind, x.Payload)
 	}
 	if again := inherited(b); len(again) > 0 {
-		t.Errorf("%d copies again", len(again))
+		t.Errorf("the voter inherits %d copies after writing them, want 0", len(again))
 	}
 	same := func(when string) {
 		t.Helper()

@@ -181,7 +181,7 @@ func TestForcedTakeoverInStatus(t *testing.T) {
 			t.Errorf("%s it is taken by %q, want %q", when, got, takenBy)
 		}
 		if ts := sp.Report().Takeovers; len(ts) != takeovers {
-			t.Errorf("%s: takeovers %q", when, ts)
+			t.Errorf("%s: takeovers = %q, want %d", when, ts, takeovers)
 		}
 		return b
 	}
@@ -190,7 +190,7 @@ func TestForcedTakeoverInStatus(t *testing.T) {
 	facts = append(facts, b.Ledger.Next(sp.env(b))...) // it now owns the dead host's space
 	check("in force", sp.o.ID.String()+"(host)", 1)
 	if n := sp.Notices(nil); len(n) > 0 {
-		t.Errorf("notices %q", n)
+		t.Errorf("notices = %q, want none", n)
 	}
 	facts = append(facts, ipam.Fact{By: ipam.Owner(dead), Kind: ipam.FactSeen, Count: b.Ledger.Takeovers()[0].ID, Host: ipam.Owner(dead)})
 	check("when it has come back", "", 1)

@@ -120,7 +120,7 @@ func TestRequestRound(t *testing.T) {
 			t.Errorf("no donor responds: %v, %v after %v", got, err, took)
 		}
 		if want := []peer.ID{{2}, {3}, {4}}; !slices.Equal(d.asked, want) {
-			t.Errorf("asked %v", d.asked)
+			t.Errorf("asked %v, want %v", d.asked, want)
 		}
 		// A host that dies during the request to another is skipped.
 		d.asked = nil
@@ -133,7 +133,7 @@ func TestRequestRound(t *testing.T) {
 		})
 		_, _ = d.ask(t.Context(), want{subnet: wholeRange}, 0)
 		if want := []peer.ID{{2}, {9}}; !slices.Equal(d.asked, want) {
-			t.Errorf("asked %v", d.asked)
+			t.Errorf("asked %v, want %v", d.asked, want)
 		}
 		d.asked, d.no = nil, errResetting
 		if got, err := d.ask(t.Context(), want{subnet: wholeRange}, 0); got || !errors.Is(err, errResetting) || len(d.asked) > 0 {
@@ -181,10 +181,10 @@ func TestResetPausesRequests(t *testing.T) {
 			t.Fatal(err)
 		}
 		if took := time.Since(start); took != d.after {
-			t.Errorf("it waited %v", took)
+			t.Errorf("BeginReset waited %v, want %v", took, d.after)
 		}
 		if err := <-ended; !errors.Is(err, errResetting) || len(d.asked) != 1 {
-			t.Errorf("%v, after %d calls", err, len(d.asked))
+			t.Errorf("the request returned %v after %d calls, want errResetting after 1", err, len(d.asked))
 		}
 		impatient, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
@@ -195,7 +195,7 @@ func TestResetPausesRequests(t *testing.T) {
 		}()
 		synctest.Wait()
 		if _, err := sp.asks.pause(impatient); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("a canceled reset: %v", err)
+			t.Errorf("a canceled reset returned %v, want context.DeadlineExceeded", err)
 		}
 		if err := <-ended; errors.Is(err, errResetting) || len(d.asked) < 5 {
 			t.Errorf("requests must resume: %v, %d calls", err, len(d.asked))

@@ -124,7 +124,7 @@ func TestWaitNamesTheUnreachableOwner(t *testing.T) {
 		owner, command := f.first.o.ID.String()+"(host)", "weft rmpeer --force "+f.first.o.ID.String()
 		explains := func(what, text string) {
 			if !strings.Contains(text, owner) || !strings.HasSuffix(text, command) {
-				t.Errorf("%s: %s", what, text)
+				t.Errorf("%s is %q, want it to name the owner and end with the command", what, text)
 			}
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
@@ -133,12 +133,12 @@ func TestWaitNamesTheUnreachableOwner(t *testing.T) {
 		synctest.Wait()
 		state := m.Report().State()
 		if explains("status", state.String()); state.Code != report.IPAMOwnersUnreachable {
-			t.Errorf("status code %q", state.Code)
+			t.Errorf("status code = %q, want IPAMOwnersUnreachable", state.Code)
 		}
 		time.Sleep(5 * time.Second)
 		_, err := done()
 		if explains("timeout", api.Describe(err)); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("error %v", err)
+			t.Errorf("the allocation returned %v, want context.DeadlineExceeded", err)
 		}
 		_, _, err = m.claim(t.Context(), "c", pfx("10.33.0.7/24"))
 		explains("static IP", api.Describe(err))

@@ -30,7 +30,7 @@ func (f *testHost) forceTakeover(sp *testSpace, dead ipam.Owner) *ringView {
 	}
 	sp.appendFact(f.t, payload.EncodeKept(by.ID.Public(), by.Entry(f.t, mesh.KindGrant, p)), nil)
 	if b, err = sp.currentRing(); err != nil || len(b.Ledger.Takeovers()) != 1 {
-		f.t.Fatalf("takeovers %v, %v", b.Ledger.Takeovers(), err)
+		f.t.Fatalf("takeovers = %v, %v; want one", b.Ledger.Takeovers(), err)
 	}
 	return b
 }
@@ -86,7 +86,7 @@ func TestAllocatorNeverGetsOlderRing(t *testing.T) {
 	}
 	given, err := payload.ParseGift(answer)
 	if err != nil || len(given.Grants) != 1 {
-		t.Fatalf("%d grants, %v", len(given.Grants), err)
+		t.Fatalf("got %d grants, %v; want 1", len(given.Grants), err)
 	}
 	for _, err := range sp.appendFacts(b, e) {
 		t.Error(err)

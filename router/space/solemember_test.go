@@ -19,7 +19,7 @@ func TestSoleMember(t *testing.T) {
 		{[]string{"host1", "host2"}, []mesh.Target{self, other}, false},
 	} {
 		if got := onlySelf(tc.given, tc.ts); got != tc.want {
-			t.Errorf("%v %+v: %v", tc.given, tc.ts, got)
+			t.Errorf("onlySelf(%v, %+v) = %v, want %v", tc.given, tc.ts, got, tc.want)
 		}
 	}
 }

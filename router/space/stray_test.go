@@ -24,7 +24,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	sp.appendFact(t, payload.EncodeCarried(dead.ID.Public(), dead.Grant(t, ipam.Grant{Prefix: pfx("10.44.0.0/14"), From: d, To: self, Version: 3})), nil)
 	b, _, _ := sp.Refresh()
 	if !slices.Contains(b.Ledger.Usable(), pfx("10.44.0.0/14")) {
-		t.Fatal(b.Ledger.Usable())
+		t.Fatalf("usable space = %v, want it to include 10.44.0.0/14", b.Ledger.Usable())
 	}
 	if _, _, err := sp.tryClaim("c", pfx("10.44.0.9/12")); err != nil {
 		t.Fatal(err)
@@ -35,7 +35,7 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	b, _ = sp.currentRing()
 	ts := b.Ledger.Takeovers()
 	if len(ts) != 1 {
-		t.Fatal(ts)
+		t.Fatalf("takeovers = %v, want one", ts)
 	}
 	p, err = payload.EncodeFact(ipam.Fact{By: to, Kind: ipam.FactAccept, Grant: ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: d, To: to, Version: ts[0].ID << 13}}) // see ipam.Takeover.Brings
 	if err != nil {

@@ -25,7 +25,7 @@ func TestFreeSpaceOnlyInOtherSubnets(t *testing.T) {
 		}
 		till, err := obtain(second, "till", ipam.AddrArg{Kind: ipam.ArgNet, Prefix: shop})
 		if err != nil || !shop.Contains(till) {
-			t.Fatal(till, err)
+			t.Fatalf("till got %v, %v; want an address in the subnet of shop", till, err)
 		}
 		first.inUse.Store(&[]netip.Prefix{shop})
 		for _, sp := range []*testSpace{second, first} {
@@ -43,7 +43,7 @@ func TestFreeSpaceOnlyInOtherSubnets(t *testing.T) {
 			t.Fatal("the call returned instead of waiting:", err)
 		}
 		if got := second.Report().Status; !strings.Contains(got, "remaining addresses are reserved for the subnets") || !strings.Contains(got, "10.40.0.0/13") {
-			t.Errorf("status %q", got)
+			t.Errorf("status = %q, want it to name the subnet that has the remaining addresses", got)
 		}
 		second.inUse.Store(nil)
 		time.Sleep(5 * time.Second)

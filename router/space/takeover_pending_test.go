@@ -45,7 +45,7 @@ func pendingTakeoverOfFive(t *testing.T, more ...ipam.Fact) (*testSpace, *ringVi
 	sp.o.ID, sp.presence.began = peer.ID{1}, time.Now().Add(-time.Hour)
 	b := sp.setView(hosts, o(1), whole, facts)
 	if n := len(b.Ledger.Takeovers()); n != 2 {
-		t.Fatalf("%d takeovers", n)
+		t.Fatalf("got %d takeovers, want 2", n)
 	}
 	return sp, b
 }
@@ -119,7 +119,7 @@ func TestPendingTakeoverBlocksReset(t *testing.T) {
 		t.Errorf("a reset of the new owner: %v", err)
 	}
 	if _, err := sp.BeginReset(t.Context(), true); err != nil || !sp.resetting {
-		t.Errorf("a forced reset: %v", err)
+		t.Errorf("a forced reset returned %v, want it to begin", err)
 	}
 	(&Reset{sp.Space}).Cancel()
 	took := append(slices.Clone(b.Folded.Facts), ipam.Fact{By: ipam.Owner{2}, Kind: ipam.FactTook, Count: b.Ledger.Takeovers()[0].ID})
@@ -174,7 +174,7 @@ func TestWaitForDecidedTakeover(t *testing.T) {
 			sp.passes.Wake()
 		})
 		if b, took := wait(); b != done || took != time.Second {
-			t.Errorf("continued after %v", took)
+			t.Errorf("continued after %v, want 1s and the new view", took)
 		}
 	})
 }
@@ -194,11 +194,11 @@ func TestSecondTakeoverExplanation(t *testing.T) {
 	sp.ring.Store(b)
 	h, _ := b.State.Host(peer.ID{5})
 	if taken, _ := takenBefore(b.Ledger, o(5)); taken.To != o(1) || !b.Ledger.Pending(taken) {
-		t.Fatal(b.Ledger.Takeovers())
+		t.Fatalf("takeovers = %v, want a pending one of host 5 by host 1", b.Ledger.Takeovers())
 	}
 	err := (&removal{Space: sp.Space, host: h, shown: "host5"}).whyNot(b)
 	if strings.Contains(err.Error(), "left the mesh") || !strings.Contains(err.Error(), "may have received grants") {
-		t.Errorf("%v", err)
+		t.Errorf("whyNot = %v, want \"may have received grants\", and not \"left the mesh\"", err)
 	}
 }
 
@@ -210,11 +210,11 @@ func TestReachableQuorumHintsToWait(t *testing.T) {
 	err := (&removal{Space: sp.Space, host: h, shown: "host3"}).whyNot(b)
 	var e *api.Error
 	if !errors.As(err, &e) || !strings.Contains(e.Msg, "1 of the 1 voters must consider host3 dead; enough are reachable") || strings.Contains(e.Tip, "force") || !strings.Contains(e.Tip, "try again in a minute") {
-		t.Errorf("%v", err)
+		t.Errorf("whyNot = %v, want the advice to try again, without --force", err)
 	}
 	b.State.Hosts[0].Liveness, b.State.Hosts[0].Self = mesh.Failed, false // the only voter
 	if err := (&removal{Space: sp.Space, host: h, shown: "host3"}).whyNot(b); !errors.As(err, &e) || !strings.Contains(e.Msg, "1 of 1 are needed, and 0 are reachable (unreachable: ") || !strings.Contains(e.Tip, "--force") {
-		t.Errorf("%v", err)
+		t.Errorf("whyNot = %v, want the unreachable voters and the advice to use --force", err)
 	}
 }
 
@@ -245,16 +245,16 @@ func TestOrphanedRanges(t *testing.T) {
 	}
 	var e *api.Error
 	if err := sp.checkTakeoversLocked(); !errors.As(err, &e) || !strings.Contains(e.Msg, "this host cannot reclaim the ranges orphaned by takeovers (10.0.0.192/26)") || !strings.Contains(e.Tip, "weft reset --force") {
-		t.Errorf("a reset: %v", err)
+		t.Errorf("a reset returned %v, want the orphaned ranges and the advice to use --force", err)
 	}
 	notices := func() string {
 		return strings.Join(sp.Notices(func(container string) string { return container }), "\n")
 	}
 	if s := notices(); strings.Contains(s, "orphaned by takeovers") {
-		t.Errorf("notices %q", s)
+		t.Errorf("notices = %q, want none about orphaned ranges", s)
 	}
 	b.State.Hosts[0].Liveness, b.State.Hosts[0].Self = mesh.Failed, false // as another host sees it
 	if s := notices(); !strings.Contains(s, "host1) is unreachable or has left, so it cannot reclaim the ranges orphaned by takeovers (10.0.0.192/26)") || !strings.Contains(s, "weft rmpeer --force host1") {
-		t.Errorf("notices %q", s)
+		t.Errorf("notices = %q, want the orphaned ranges and weft rmpeer --force", s)
 	}
 }

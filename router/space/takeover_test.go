@@ -22,11 +22,11 @@ func TestInvalidTakeoverRequests(t *testing.T) {
 	sp.presence.began = time.Now().Add(-2 * deadAfter)
 	for _, dead := range []peer.ID{{9}, f.id.ID()} {
 		if _, err := sp.Handle(t.Context(), peer.ID{7}, methodTake, dead[:]); err == nil || !strings.Contains(err.Error(), "no other host") {
-			t.Errorf("%v: %v", dead, err)
+			t.Errorf("a request to take over %v returned %v, want \"no other host\"", dead, err)
 		}
 	}
 	if len(sp.proposer.taking) > 0 {
-		t.Errorf("wishes: %v", sp.proposer.taking)
+		t.Errorf("queued takeovers = %v, want none", sp.proposer.taking)
 	}
 }
 
@@ -40,7 +40,7 @@ func TestFindPeer(t *testing.T) {
 	}}
 	for name, want := range map[string]peer.ID{"lost": {1}, "again": {3}, peer.ID{2}.String(): {2}, "two": {}, "none": {}, "": {}} {
 		if h, err := FindPeer(st, name); h.ID != want || (err == nil) == want.IsZero() {
-			t.Errorf("%q: %v, %v", name, h.ID, err)
+			t.Errorf("FindPeer(%q) = %v, %v; want %v, or an error if that is zero", name, h.ID, err, want)
 		}
 	}
 }
@@ -128,7 +128,7 @@ func TestTakeoversAreProposedRoundRobin(t *testing.T) {
 	}
 	// The last ballot was for host 3, whose takeover is decided.
 	if v := c.wish(self, func(o ipam.Owner) bool { return o != ipam.Owner{3} }); v.Hosts[0] != (ipam.Owner{2}) {
-		t.Errorf("then %v", v)
+		t.Errorf("the next proposal is %v, want the takeover of host 2", v)
 	}
 }
 
@@ -163,7 +163,7 @@ func TestTakeoverRequestsAreLimited(t *testing.T) {
 	}
 	for i := range byte(maxQueuedTakeovers) {
 		if err := ask(i + 1); err != nil {
-			t.Fatal(i, err)
+			t.Fatalf("request %d within the limit: %v", i, err)
 		}
 	}
 	if err := ask(maxQueuedTakeovers + 1); err == nil || !strings.Contains(err.Error(), "8 takeovers are already queued") {
@@ -199,7 +199,7 @@ func TestTakenOverByAnother(t *testing.T) {
 		sp.setView(hosts, self, wholeRange, facts)
 		_, err := sp.RemovePeer(t.Context(), peer.ID(dead).String(), false)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
-			t.Errorf("%v: %v", l, err)
+			t.Errorf("RemovePeer of a host that is %v returned %v, want %q", l, err, want)
 		}
 	}
 }
@@ -236,7 +236,7 @@ func TestMajority(t *testing.T) {
 	es := []ipam.Owner{{1}, {2}, {3}, {4}}
 	for n, want := range map[int]bool{0: false, 2: false, 3: true, 4: true} {
 		if got := majority(es, func(o ipam.Owner) bool { return int(o[0]) <= n }); got != want {
-			t.Errorf("%d of 4: %v", n, got)
+			t.Errorf("majority of %d of 4 = %v, want %v", n, got, want)
 		}
 	}
 }
@@ -253,10 +253,10 @@ func TestTakeoverTooSoon(t *testing.T) {
 	} {
 		err := tooSoon("host3", "host3", c.away, c.seen)
 		if !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), c.not) {
-			t.Errorf("%v", err)
+			t.Errorf("tooSoon = %v, want %q and not %q", err, c.want, c.not)
 		}
 		if e, ok := errors.AsType[*api.Error](err); !ok || e.Tip != "try again in 55s: weft rmpeer host3" {
-			t.Errorf("%#v", err)
+			t.Errorf("tooSoon = %#v, want the hint to try again in 55s", err)
 		}
 	}
 }
