@@ -311,6 +311,11 @@ func testIPv6Egress(t *testing.T, h, outside *netlab.Host) {
 	if _, err := outside.Start("httpd", "busybox", "httpd", "-f", "-p", server, "-h", "/run/www"); err != nil {
 		t.Fatal(err)
 	}
+	docker(t, h, "run", "-d", "--name", "ipv4", "--network", "shop_default", "-p", "0.0.0.0:2524:80", "busybox", "sleep", "1d")
+	if out := do(t, h, "doctor"); !strings.Contains(unwrapped(out), "over IPv4 only") || strings.Contains(out, "try:") {
+		t.Errorf("with a port on IPv4 only, want IPv4-only egress without advice, got:\n%s", out)
+	}
+	docker(t, h, "rm", "-f", "ipv4")
 	docker(t, h, "run", "-d", "--name", "out", "--stop-timeout", "0", "--network", "shop_default",
 		"-p", "2525:80", "-p", "0.0.0.0:2526:80", "busybox", "httpd", "-f", "-vv")
 	c := inspect(t, h, "out")

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"weft/router/report"
 )
 
 // oneFinding checks that there is exactly one finding, with these words; an empty check means none.
@@ -99,6 +101,23 @@ func TestDockerNetworks(t *testing.T) {
 	f.Removed = slices.Repeat(f.Removed, maxListed+5)
 	if rs := Examine(f); Problems(rs) != maxListed+1 || !strings.Contains(Render(rs), "5 more findings") {
 		t.Errorf("too many findings:\n%s", Render(rs))
+	}
+}
+
+func TestEgressAdvisesIPv6OnlyForHiddenClients(t *testing.T) {
+	f := healthy()
+	f.Networks.Egress = Egress{
+		Subnet:       netip.MustParsePrefix("172.18.0.0/16"),
+		ProposedIPv6: netip.MustParsePrefix("fd00:0:0:1::/64"),
+	}
+	if out := Render(Examine(f)); !strings.Contains(out, "over IPv4 only\n") || strings.Contains(out, "try:") {
+		t.Errorf("on a healthy dual-stack host, want IPv4-only egress without advice, got:\n%s", out)
+	}
+	f.Report.Router.AddMessages(report.NoticeIPv6ClientsHidden, "publish on IPv4 only", "mail hides its clients")
+	rs := Examine(f)
+	oneFinding(t, rs, "mesh", "mail hides its clients", "publish on IPv4 only")
+	if out, want := Render(rs), "--ipv6 --subnet fd00:0:0:1::/64"; !strings.Contains(out, want) {
+		t.Errorf("with hidden clients, want a command with %q, got:\n%s", want, out)
 	}
 }
 

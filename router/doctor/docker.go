@@ -3,6 +3,8 @@ package doctor
 import (
 	"fmt"
 	"net/netip"
+
+	"weft/router/report"
 )
 
 // Networks is the result of comparing Docker's networks and endpoints with weft's attachments.
@@ -187,10 +189,13 @@ func egress(f Facts) (out []Result) {
 	switch {
 	case e.IPv6.IsValid():
 		r.Text += fmt.Sprintf(", with IPv6 (%v)", e.IPv6)
-	case e.ProposedIPv6.IsValid(): // not a fault: many hosts have no IPv6 uplink
-		r.Text += ", over IPv4 only. Containers on weft networks need IPv6 on that bridge to reach IPv6 servers " +
-			"outside the mesh; docs/ipv6.md#egress explains how that affects the host"
+	case !e.ProposedIPv6.IsValid():
+	case f.Report.Router.HasNotice(report.NoticeIPv6ClientsHidden): // that notice is the finding
+		r.Text += ", over IPv4 only, which hides the IPv6 clients of published ports. Before you enable IPv6 there, " +
+			"see docs/ipv6.md#egress for its effect on the host"
 		r.Try = e.recreate(e.ProposedIPv6, e.MTU)
+	default:
+		r.Text += ", over IPv4 only"
 	}
 	return []Result{r}
 }
