@@ -144,6 +144,19 @@ func wantNoFilters(t *testing.T, h *netlab.Host) {
 	}
 }
 
+// wantShaped gives a workload's host-side interface a root qdisc, and checks that a local sender cannot bypass it.
+func wantShaped(t *testing.T, from, to *workload) {
+	t.Helper()
+	h := to.host
+	veth := strings.TrimSpace(sh(t, h, "ip -o link | grep 'alias "+to.container+"$' | grep -o 'vwe[0-9a-f]*'"))
+	sh(t, h, "tc qdisc add dev "+veth+" root pfifo limit 1000")
+	answers(t, h, "FastPath: partly active: .*"+veth, weft, "status")
+	wantCached(t, false, from, to)
+	sh(t, h, "tc qdisc del dev "+veth+" root")
+	answers(t, h, "FastPath: active", weft, "status")
+	wantCached(t, true, from, to)
+}
+
 // The flag is explicit, so that this test also covers the virtual machine's kernel.
 func TestFastPath(t *testing.T) {
 	netlab.Require(t, "root", "nft", "tc")
@@ -163,6 +176,7 @@ func TestFastPath(t *testing.T) {
 	}
 	wantFastPath(t, h, "active")
 	everywhere(true)
+	wantShaped(t, a, b)
 
 	killRouter(t, h)
 	everywhere(true)

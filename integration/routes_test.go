@@ -149,6 +149,8 @@ func TestRoutes(t *testing.T) {
 	}{
 		{"reaches the LAN", l.reaches},
 		{"forwards DNS queries", l.resolves},
+		{"reports a DNS server that it cannot query", l.reportsUnreachableDNSServer},
+		{"accepts a listed prefix in a wider route", l.acceptsListedPrefix},
 		{"serves a client in two networks", l.servesBothNetworks},
 		{"works beside a VPN", l.besideVPN},
 		{"forwards nothing else", l.confines},

@@ -40,6 +40,37 @@ func (l *routeLab) resolves(t *testing.T) {
 	}
 }
 
+// reportsUnreachableDNSServer offers the route only to a subnet that has no address for the DNS server.
+func (l *routeLab) reportsUnreachableDNSServer(t *testing.T) {
+	const notice = "cannot query the routed servers of --dns-forward"
+	do(t, l.office2, "hide", "--route", lanPrefix)
+	defer do(t, l.office2, "expose", "--route", lanPrefix)
+	do(t, l.office1, "expose", "--route", lanPrefix, "--network", "10.41.9.0/31")
+	showsRoute(t, l.cloud, notice)
+	if out, err := outputOf(l.cloud, "weft doctor"); err == nil || !strings.Contains(unwrapped(out), notice) {
+		t.Errorf("weft doctor: got %v, want a failure with %q:\n%s", err, notice, out)
+	}
+	do(t, l.office1, "expose", "--route", lanPrefix, "--network", "weft")
+	stopsReporting(t, l.cloud, "weft status", notice)
+	l.resolves(t)
+}
+
+// acceptsListedPrefix gives cloud a wider route, on which the LAN machine sees cloud's own address.
+func (l *routeLab) acceptsListedPrefix(t *testing.T) {
+	do(t, l.office2, "hide", "--route", lanPrefix) // after a refusal, the router could choose either gateway
+	defer do(t, l.office2, "expose", "--route", lanPrefix)
+	wide := fmt.Sprint("192.168.0.0/16 via ", l.lan.Addr())
+	sh(t, l.cloud, "ip route add "+wide)
+	followHint(t, l.cloud, "weft doctor app "+lanMachine+":80", "does not list it exactly", "weft set")
+	seenAs(t, l.app, lanMachine, "192.168.1.1")
+	seenAs(t, l.cloud, lanMachine, l.cloud.Addr().String())
+
+	sh(t, l.cloud, "ip addr add 192.168.0.99/23 dev eth0")
+	showsRoute(t, l.cloud, lanPrefix+" refused (network weft): it overlaps this host's network 192.168.0.0/23 on eth0")
+	sh(t, l.cloud, "ip addr del 192.168.0.99/23 dev eth0; ip route del "+wide)
+	seenAs(t, l.app, lanMachine, "192.168.1.1")
+}
+
 // servesBothNetworks offers the route to each of the laptop's networks in turn. wg-quick sends from one address.
 func (l *routeLab) servesBothNetworks(t *testing.T) {
 	for _, network := range []string{apartSubnet, "weft"} {
