@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
+	"sync"
 
 	"weft/internal/prefixes"
 )
@@ -13,6 +14,9 @@ type Ring struct {
 	whole netip.Prefix
 	parts []Part
 	links map[Owner]bool // donors and recipients of the grants that took effect
+
+	index sync.Once
+	owned map[Owner][]netip.Prefix // the result of Owned; built at its first call
 }
 
 // Part is an aligned block with a single owner and grant version.
@@ -113,13 +117,19 @@ func (r *Ring) Parts() []Part {
 
 // Owned returns what o owns in the fewest aligned blocks, sorted by address: o's allowed IPs.
 func (r *Ring) Owned(o Owner) []netip.Prefix {
-	var out []netip.Prefix
-	for _, p := range r.Parts() {
-		if p.Owner == o {
-			out = append(out, p.Prefix)
-		}
+	if r == nil {
+		return nil
 	}
-	return merge(out)
+	r.index.Do(func() { // callers ask about every host
+		r.owned = map[Owner][]netip.Prefix{}
+		for _, p := range r.parts {
+			r.owned[p.Owner] = append(r.owned[p.Owner], p.Prefix)
+		}
+		for owner, ps := range r.owned {
+			r.owned[owner] = merge(ps)
+		}
+	})
+	return slices.Clone(r.owned[o])
 }
 
 // version returns the highest version of the parts within p.
