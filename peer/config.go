@@ -35,10 +35,12 @@ type Status struct {
 	AllowedIPs       []netip.Prefix // sorted
 }
 
-// peerState is the actual or desired state of a peer, in the form that plan compares.
-type peerState struct {
-	Config
-	allowed map[netip.Prefix]bool // AllowedIPs
+// peerState is the actual or desired state of a peer, in the form that plan compares: its allowed IPs are sorted.
+type peerState struct{ Config }
+
+func (p peerState) allows(a netip.Prefix) bool {
+	_, found := slices.BinarySearchFunc(p.AllowedIPs, a, netip.Prefix.Compare)
+	return found
 }
 
 // statesOf sorts by key.
@@ -46,11 +48,10 @@ func statesOf(cs []Config) []peerState {
 	out := make([]peerState, len(cs))
 	for i, c := range cs {
 		c.Endpoint = unmapped(c.Endpoint)
-		c.AllowedIPs = slices.SortedFunc(slices.Values(c.AllowedIPs), netip.Prefix.Compare)
-		out[i] = peerState{c, make(map[netip.Prefix]bool, len(c.AllowedIPs))}
-		for _, p := range c.AllowedIPs {
-			out[i].allowed[p] = true
+		if !slices.IsSortedFunc(c.AllowedIPs, netip.Prefix.Compare) {
+			c.AllowedIPs = slices.SortedFunc(slices.Values(c.AllowedIPs), netip.Prefix.Compare)
 		}
+		out[i] = peerState{c}
 	}
 	slices.SortFunc(out, func(a, b peerState) int { return slices.Compare(a.PublicKey[:], b.PublicKey[:]) })
 	return out

@@ -27,11 +27,15 @@ type Device struct {
 func (d *Device) Kind() Datapath { return d.kind }
 
 // readLocked reads the device, and restores its private key and port if they were changed.
-func (d *Device) readLocked() (*wgtypes.Device, error) {
+func (d *Device) readLocked() (*snapshot, error) {
 	if d.control == nil {
 		return nil, os.ErrClosed
 	}
-	kind, dev, err := d.control.find()
+	find := d.control.find
+	if d.kind == Userspace {
+		find = d.control.findUserspace
+	}
+	kind, dev, err := find()
 	if err != nil {
 		return nil, err
 	}
@@ -40,10 +44,10 @@ func (d *Device) readLocked() (*wgtypes.Device, error) {
 		return nil, ErrGone
 	}
 	var cfg wgtypes.Config
-	if Key(dev.PrivateKey) != d.o.PrivateKey {
+	if dev.private != d.o.PrivateKey {
 		cfg.PrivateKey = (*wgtypes.Key)(&d.o.PrivateKey)
 	}
-	if dev.ListenPort != d.o.ListenPort {
+	if dev.port != d.o.ListenPort {
 		if err := checkPort(d.o.ListenPort); err != nil {
 			return nil, err
 		}
@@ -69,7 +73,7 @@ func (d *Device) Set(want []Config) error {
 		return fmt.Errorf("set peers: %w", err)
 	}
 	var errs []error
-	for _, s := range plan(states(dev), statesOf(want)) {
+	for _, s := range plan(dev.states(), statesOf(want)) {
 		d.o.Log.Debug("change device", "step", s.String())
 		if err := d.control.do(s); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", s, err))
@@ -89,17 +93,12 @@ func (d *Device) Status() ([]Status, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read peers: %w", err)
 	}
-	counters := make(map[Key]wgtypes.Peer, len(dev.Peers))
-	for _, p := range dev.Peers {
-		counters[Key(p.PublicKey)] = p
-	}
-	out := make([]Status, 0, len(dev.Peers))
-	for _, s := range states(dev) {
-		p := counters[s.PublicKey]
-		out = append(out, Status{
-			PublicKey: s.PublicKey, Endpoint: s.Endpoint, AllowedIPs: s.AllowedIPs,
-			LastHandshake: p.LastHandshakeTime, RxBytes: p.ReceiveBytes, TxBytes: p.TransmitBytes,
-		})
+	out := make([]Status, len(dev.peers))
+	for i, p := range dev.peers {
+		out[i] = Status{
+			PublicKey: p.PublicKey, Endpoint: p.Endpoint, AllowedIPs: p.AllowedIPs,
+			LastHandshake: p.handshake, RxBytes: p.rx, TxBytes: p.tx,
+		}
 	}
 	return out, nil
 }
@@ -114,7 +113,7 @@ func (d *Device) Renew(pub Key) error {
 	if err != nil {
 		return fmt.Errorf("renew peer %s: %w", pub, err)
 	}
-	for _, h := range states(dev) {
+	for _, h := range dev.states() {
 		if h.PublicKey != pub {
 			continue
 		}

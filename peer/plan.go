@@ -1,9 +1,11 @@
 package peer
 
 import (
+	"bytes"
 	"fmt"
 	"net/netip"
 	"slices"
+	"sort"
 	"strings"
 	"time"
 )
@@ -71,35 +73,26 @@ func (s step) String() string {
 //
 // A step that fails leaves its IPs where they were; the next Set tries again.
 func plan(have, want []peerState) []step {
-	current := make(map[Key]peerState, len(have))
-	for _, p := range have {
-		current[p.PublicKey] = p
-	}
-	var (
-		steps  []step
-		stays  = make(map[Key]bool, len(want))
-		wanted = make(map[netip.Prefix]bool)
-	)
+	var steps, remove []step
+	given := map[netip.Prefix]bool{}
 	for _, w := range want {
-		stays[w.PublicKey] = true
-		for p := range w.allowed {
-			wanted[p] = true
-		}
-		if s, ok := change(current, w); ok {
+		h, exists := findPeer(have, w.PublicKey)
+		if s, ok := change(h, exists, w); ok {
 			steps = append(steps, s)
+			for _, p := range s.allowed {
+				given[p] = true
+			}
 		}
 	}
-	var (
-		drop   []netip.Prefix
-		remove []step
-	)
+	var drop []netip.Prefix
 	for _, h := range have {
-		if !stays[h.PublicKey] {
+		w, stays := findPeer(want, h.PublicKey)
+		if !stays {
 			remove = append(remove, step{verb: stepRemove, key: h.PublicKey})
 			continue
 		}
-		for p := range h.allowed {
-			if !wanted[p] {
+		for _, p := range h.AllowedIPs {
+			if !w.allows(p) && !given[p] {
 				drop = append(drop, p)
 			}
 		}
@@ -111,24 +104,32 @@ func plan(have, want []peerState) []step {
 	return append(steps, remove...)
 }
 
-// change is the step that makes one peer as wanted; false: it is so already.
-func change(current map[Key]peerState, w peerState) (step, bool) {
-	h, exists := current[w.PublicKey]
+// findPeer searches peers that are sorted by key.
+func findPeer(ps []peerState, k Key) (peerState, bool) {
+	i, found := sort.Find(len(ps), func(i int) int { return bytes.Compare(k[:], ps[i].PublicKey[:]) })
+	if !found {
+		return peerState{}, false
+	}
+	return ps[i], true
+}
+
+// change is the step that makes one peer as wanted; false: it is so already. h is zero unless the peer exists.
+func change(h peerState, exists bool, w peerState) (step, bool) {
 	s := step{verb: stepUpdate, key: w.PublicKey}
 	if !exists {
 		s.verb = stepAdd
 	}
 	if w.PresharedKey != h.PresharedKey {
-		s.psk = &w.PresharedKey
+		s.psk = new(w.PresharedKey)
 	}
 	if w.Endpoint.IsValid() && w.Endpoint != h.Endpoint {
 		s.endpoint = w.Endpoint
 	}
 	if w.Keepalive != h.Keepalive {
-		s.keepalive = &w.Keepalive
+		s.keepalive = new(w.Keepalive)
 	}
 	for _, p := range w.AllowedIPs {
-		if !h.allowed[p] {
+		if !h.allows(p) {
 			s.allowed = append(s.allowed, p)
 		}
 	}
@@ -138,7 +139,7 @@ func change(current map[Key]peerState, w peerState) (step, bool) {
 
 // renewal is a peer's configuration as the device has it, to add it again.
 func renewal(h peerState) step {
-	s, _ := change(nil, h)
+	s, _ := change(peerState{}, false, h)
 	return s
 }
 

@@ -25,6 +25,7 @@ type control struct {
 	name   string
 	client *wgctrl.Client
 	hung   atomic.Bool // a call that did not come back in time is still under way
+	buffer []byte      // for readUserspace
 	inline bool        // for tests, whose namespaces belong to a thread: no goroutine, no time limit
 }
 
@@ -38,26 +39,45 @@ func newControl(name string, inline bool) (*control, error) {
 
 // find asks which device has the name: "" for none. It fails when something has
 // it that does not answer.
-func (c *control) find() (Datapath, *wgtypes.Device, error) {
-	if c.inline { // such calls have no timeout
-		if err := probe(c.name); err != nil && !errors.Is(err, ErrGone) {
-			return "", nil, err
-		}
-	}
+func (c *control) find() (Datapath, *snapshot, error) {
 	var d *wgtypes.Device
-	err := c.call(func() (err error) {
+	found, err := c.read(func() (err error) {
 		d, err = c.client.Device(c.name)
 		return err
 	})
 	switch {
-	case err == nil && d.Type == wgtypes.LinuxKernel:
-		return Kernel, d, nil
-	case err == nil:
-		return Userspace, d, nil
-	case errors.Is(err, ErrGone):
-		return "", nil, nil
+	case !found:
+		return "", nil, err
+	case d.Type == wgtypes.LinuxKernel:
+		return Kernel, snapshotOf(d), nil
 	}
-	return "", nil, fmt.Errorf("read WireGuard device %s: %w", c.name, err)
+	return Userspace, snapshotOf(d), nil
+}
+
+// findUserspace is like find for a device that is known not to be the kernel's.
+func (c *control) findUserspace() (Datapath, *snapshot, error) {
+	var s *snapshot
+	found, err := c.read(func() (err error) {
+		s, err = c.readUserspace()
+		return err
+	})
+	if !found {
+		return "", nil, err
+	}
+	return Userspace, s, nil
+}
+
+// read runs f, which reads the device, and reports whether it has. A device that is gone is no error.
+func (c *control) read(f func() error) (found bool, err error) {
+	if c.inline { // such calls have no timeout
+		if err := probe(c.name); err != nil && !errors.Is(err, ErrGone) {
+			return false, err
+		}
+	}
+	if err = c.call(f); err != nil && !errors.Is(err, ErrGone) {
+		return false, fmt.Errorf("read WireGuard device %s: %w", c.name, err)
+	}
+	return err == nil, nil
 }
 
 // set changes the device.
@@ -163,18 +183,4 @@ func prefixes(ns []net.IPNet) []netip.Prefix {
 		}
 	}
 	return out
-}
-
-// states are the device's peers for plan.
-func states(d *wgtypes.Device) []peerState {
-	cs := make([]Config, 0, len(d.Peers))
-	for _, p := range d.Peers {
-		c := Config{PublicKey: Key(p.PublicKey), PresharedKey: Key(p.PresharedKey),
-			Keepalive: p.PersistentKeepaliveInterval.Truncate(time.Second), AllowedIPs: prefixes(p.AllowedIPs)}
-		if p.Endpoint != nil {
-			c.Endpoint = p.Endpoint.AddrPort()
-		}
-		cs = append(cs, c)
-	}
-	return statesOf(cs)
 }

@@ -1,0 +1,170 @@
+package peer
+
+import (
+	"bytes"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+)
+
+// maxSnapshot limits a userspace device's description of itself, in bytes. A peer takes about 400.
+const maxSnapshot = 64 << 20
+
+// snapshot is a device's configuration and counters at one moment.
+type snapshot struct {
+	private Key
+	port    int
+	peers   []peerSnapshot // sorted by key
+}
+
+type peerSnapshot struct {
+	peerState
+	handshake time.Time
+	rx, tx    int64
+}
+
+// states returns the peers for plan.
+func (s *snapshot) states() []peerState {
+	out := make([]peerState, len(s.peers))
+	for i, p := range s.peers {
+		out[i] = p.peerState
+	}
+	return out
+}
+
+// sort orders the peers and their allowed IPs.
+func (s *snapshot) sort() {
+	for i := range s.peers {
+		slices.SortFunc(s.peers[i].AllowedIPs, netip.Prefix.Compare)
+	}
+	slices.SortFunc(s.peers, func(a, b peerSnapshot) int { return bytes.Compare(a.PublicKey[:], b.PublicKey[:]) })
+}
+
+// snapshotOf converts what wgctrl has read.
+func snapshotOf(d *wgtypes.Device) *snapshot {
+	s := &snapshot{private: Key(d.PrivateKey), port: d.ListenPort, peers: make([]peerSnapshot, len(d.Peers))}
+	for i, p := range d.Peers {
+		c := Config{PublicKey: Key(p.PublicKey), PresharedKey: Key(p.PresharedKey),
+			Keepalive: p.PersistentKeepaliveInterval.Truncate(time.Second), AllowedIPs: prefixes(p.AllowedIPs)}
+		if p.Endpoint != nil {
+			c.Endpoint = unmapped(p.Endpoint.AddrPort())
+		}
+		s.peers[i] = peerSnapshot{peerState{c}, p.LastHandshakeTime, p.ReceiveBytes, p.TransmitBytes}
+	}
+	s.sort()
+	return s
+}
+
+// readUserspace reads a userspace device through its control socket. The router does that every second, and with
+// wgctrl's parser, which allocates for every line, it would be the largest cost of an idle host in a large mesh.
+func (c *control) readUserspace() (*snapshot, error) {
+	conn, err := net.Dial("unix", socketPath(c.name))
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	if _, err := conn.Write([]byte("get=1\n\n")); err != nil {
+		return nil, err
+	}
+	b := c.buffer[:0]
+	defer func() { clear(b); c.buffer = b }() // it has held keys
+	for !bytes.HasSuffix(b, []byte("\n\n")) {
+		if len(b) >= maxSnapshot {
+			return nil, fmt.Errorf("its state exceeds %d bytes", maxSnapshot)
+		}
+		b = slices.Grow(b, 4096)
+		n, err := conn.Read(b[len(b):cap(b)])
+		if b = b[:len(b)+n]; err != nil {
+			return nil, err
+		}
+	}
+	return parseSnapshot(b)
+}
+
+// parseSnapshot parses the response to a get operation (https://www.wireguard.com/xplatform/). It ignores unknown
+// fields. Its errors name a field but never a value, which may be a key.
+func parseSnapshot(b []byte) (*snapshot, error) {
+	s := &snapshot{peers: make([]peerSnapshot, 0, bytes.Count(b, []byte("public_key=")))}
+	for line := range bytes.Lines(b) {
+		name, value, ok := bytes.Cut(bytes.TrimSuffix(line, []byte("\n")), []byte("="))
+		switch {
+		case !ok && len(name) == 0:
+		case !ok:
+			return nil, errors.New("its state has a line without a value")
+		case string(name) == "errno" && string(value) != "0":
+			n, _ := strconv.Atoi(string(value))
+			return nil, fmt.Errorf("it failed: %w", unix.Errno(max(n, -n)))
+		case s.set(name, value) != nil:
+			return nil, fmt.Errorf("its state has an invalid %.32q", name)
+		}
+	}
+	s.sort()
+	return s, nil
+}
+
+func (s *snapshot) set(name, value []byte) (err error) {
+	switch string(name) {
+	case "private_key":
+		return decodeKey(&s.private, value)
+	case "listen_port":
+		s.port, err = strconv.Atoi(string(value))
+		return err
+	case "public_key":
+		s.peers = append(s.peers, peerSnapshot{})
+	}
+	if len(s.peers) == 0 {
+		return nil
+	}
+	return s.peers[len(s.peers)-1].set(name, value)
+}
+
+func (p *peerSnapshot) set(name, value []byte) (err error) {
+	number := func() (n int64) {
+		n, err = strconv.ParseInt(string(value), 10, 64)
+		return n
+	}
+	switch string(name) {
+	case "public_key":
+		err = decodeKey(&p.PublicKey, value)
+	case "preshared_key":
+		err = decodeKey(&p.PresharedKey, value)
+	case "endpoint":
+		p.Endpoint, err = netip.ParseAddrPort(string(value))
+		p.Endpoint = unmapped(p.Endpoint)
+	case "allowed_ip":
+		var a netip.Prefix
+		a, err = netip.ParsePrefix(string(value))
+		p.AllowedIPs = append(p.AllowedIPs, a)
+	case "persistent_keepalive_interval":
+		p.Keepalive = time.Duration(number()) * time.Second
+	case "rx_bytes":
+		p.rx = number()
+	case "tx_bytes":
+		p.tx = number()
+	case "last_handshake_time_sec":
+		if n := number(); n != 0 {
+			p.handshake = time.Unix(n, 0)
+		}
+	case "last_handshake_time_nsec": // follows the seconds
+		if n := number(); !p.handshake.IsZero() {
+			p.handshake = p.handshake.Add(time.Duration(n))
+		}
+	}
+	return err
+}
+
+func decodeKey(k *Key, text []byte) error {
+	if len(text) != hex.EncodedLen(len(k)) {
+		return hex.ErrLength
+	}
+	_, err := hex.Decode(k[:], text)
+	return err
+}
