@@ -28,6 +28,9 @@ func (t *Tunnels) ClosedWays(st *mesh.State) map[peer.ID]string {
 	now := time.Now()
 	planned := t.plan()
 	for _, p := range planned {
+		if t.answers(now, p) {
+			continue
+		}
 		h, _ := st.Host(p.ID)
 		if at, closed := t.closed(now, h, p); closed {
 			if at.Addr().Unmap().IsLoopback() && len(p.Try) > 0 { // by a relay
@@ -54,6 +57,14 @@ func (t *Tunnels) ClosedNotices(st *mesh.State) (out []string) {
 	}
 	slices.Sort(out)
 	return out
+}
+
+// answers reports whether a peer has no unanswered probe.
+func (t *Tunnels) answers(now time.Time, p Peer) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	asked, _ := t.heard[p.Config.PublicKey].path.Unanswered(now)
+	return asked == 0
 }
 
 // closed returns the endpoint last probed, and reports whether a host is alive but its tunnel is silent.

@@ -32,19 +32,20 @@ func (d Dispute) Error() string {
 func KeyOwners(
 	hs []mesh.Host, self peer.ID, own peer.Key, holds func(peer.Key, peer.ID) bool,
 ) (map[peer.Key]peer.ID, []Dispute) {
-	before := func(a, b mesh.Host) bool {
+	before := func(a, b *mesh.Host) bool {
 		if p := a.Record.ProvesKey(); p != b.Record.ProvesKey() {
 			return p
 		}
-		for _, h := range []mesh.Host{a, b} {
+		for _, h := range []*mesh.Host{a, b} {
 			if holds(h.Record.WireGuard, h.ID) {
 				return h.ID == a.ID
 			}
 		}
 		return a.ID.Compare(b.ID) < 0
 	}
-	best := make(map[peer.Key]mesh.Host, len(hs))
-	for _, h := range hs {
+	best := make(map[peer.Key]*mesh.Host, len(hs))
+	for i := range hs {
+		h := &hs[i]
 		if b, taken := best[h.Record.WireGuard]; !taken || before(h, b) {
 			best[h.Record.WireGuard] = h
 		}

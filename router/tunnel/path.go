@@ -17,21 +17,24 @@ const firstPings = 2
 func (t *Tunnels) judge(now time.Time, ps []Peer) (ask []peer.ID, move bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	// A broadcast goes unanswered by every peer. Those with the most unanswered traffic are pinged first.
-	ps = slices.SortedStableFunc(slices.Values(ps), func(a, b Peer) int {
-		return cmp.Compare(t.heard[b.Config.PublicKey].path.Owed(), t.heard[a.Config.PublicKey].path.Owed())
-	})
 	budget := firstPings
 	for _, h := range t.heard {
 		if silent, _ := h.path.Unanswered(now); silent > 0 && silent < lostAfter+2*time.Second {
 			budget++
 		}
 	}
+	var due []Peer
 	for _, p := range ps {
-		h, ok := t.heard[p.Config.PublicKey]
-		if !ok {
-			continue
+		if h, ok := t.heard[p.Config.PublicKey]; ok && h.path.Step(now) != peer.Stay {
+			due = append(due, p)
 		}
+	}
+	// A broadcast goes unanswered by every peer. Those with the most unanswered traffic are pinged first.
+	slices.SortStableFunc(due, func(a, b Peer) int {
+		return cmp.Compare(t.heard[b.Config.PublicKey].path.Owed(), t.heard[a.Config.PublicKey].path.Owed())
+	})
+	for _, p := range due {
+		h := t.heard[p.Config.PublicKey]
 		step := h.path.Step(now)
 		if step == peer.Ask && h.path.Owed() > 0 {
 			if budget--; budget < 0 {
@@ -41,15 +44,12 @@ func (t *Tunnels) judge(now time.Time, ps []Peer) (ask []peer.ID, move bool) {
 		switch {
 		case step == peer.Next && !h.held && h.path.Next(p.Try).IsValid():
 			move = true
-		case step == peer.Stay:
 		case h.path.Session(now): // otherwise the device's handshakes act as probes
 			ask = append(ask, p.ID)
 		}
 		// Record the probe even if there is no next endpoint: a suspended host may not have probed before.
-		if step != peer.Stay {
-			h.path.Asked(now)
-			t.heard[p.Config.PublicKey] = h
-		}
+		h.path.Asked(now)
+		t.heard[p.Config.PublicKey] = h
 	}
 	return ask, move
 }

@@ -63,9 +63,9 @@ func (t *Tunnels) MTU(k peer.Key, largest int) int {
 func (t *Tunnels) measurePaths(ctx context.Context, wg *sync.WaitGroup, ss []peer.Status) {
 	m := &t.pathMTUs
 	planned := t.plan()
-	byKey := make(map[peer.Key]peer.Status, len(ss))
-	for _, s := range ss {
-		byKey[s.PublicKey] = s
+	byKey := make(map[peer.Key]*peer.Status, len(ss))
+	for i := range ss {
+		byKey[ss[i].PublicKey] = &ss[i]
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -88,7 +88,7 @@ func (t *Tunnels) measurePaths(ctx context.Context, wg *sync.WaitGroup, ss []pee
 		if p.IPv6 {
 			path.ProbeIfNew(st.Endpoint)
 		}
-		guess, upTo, due := path.Due(time.Now(), st, p.Largest)
+		guess, upTo, due := path.Due(time.Now(), *st, p.Largest)
 		if !due {
 			continue
 		}

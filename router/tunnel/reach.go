@@ -38,7 +38,9 @@ func (t *Tunnels) reachOthers(now time.Time, planned []Peer) {
 		// Without a session, switching paths loses nothing.
 		lost := asked >= lostAfter || !at.IsValid() || !h.path.Session(now)
 		if direct || lost && !t.isThere(now, st, p.ID) {
-			t.note(k, func(h *heard) { h.held = false })
+			if h.held {
+				t.note(k, func(h *heard) { h.held = false })
+			}
 			t.reach.endSearch(now, k)
 			if direct && !lost {
 				t.reach.searchDelay.answered(now, k, at)

@@ -8,6 +8,7 @@ package tunnel
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -165,7 +166,9 @@ func (t *Tunnels) LastReceive(id peer.ID) (time.Duration, bool) {
 func (t *Tunnels) observe(now time.Time, ss []peer.Status) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	fresh := make(map[peer.Key]heard, len(ss))
+	if t.heard == nil {
+		t.heard = map[peer.Key]heard{}
+	}
 	for _, s := range ss {
 		h, known := t.heard[s.PublicKey]
 		if known && s.RxBytes != h.RxBytes {
@@ -173,15 +176,24 @@ func (t *Tunnels) observe(now time.Time, ss []peer.Status) {
 		}
 		h.path.See(now, s)
 		h.Status = s
-		fresh[s.PublicKey] = h
+		t.heard[s.PublicKey] = h
 	}
-	t.heard = fresh
+	if len(t.heard) > len(ss) {
+		there := make(map[peer.Key]bool, len(ss))
+		for _, s := range ss {
+			there[s.PublicKey] = true
+		}
+		maps.DeleteFunc(t.heard, func(k peer.Key, _ heard) bool { return !there[k] })
+	}
 }
 
-// WithIntroduced returns hosts plus those known only from the join port.
+// WithIntroduced returns hosts plus those known only from the join port. The result may be hosts itself.
 func (t *Tunnels) WithIntroduced(hosts []mesh.Host) []mesh.Host {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if len(t.introduced) == 0 {
+		return hosts
+	}
 	all := slices.Clone(hosts)
 	known := map[peer.ID]int{}
 	for i, h := range all {
