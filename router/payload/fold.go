@@ -116,7 +116,8 @@ func FoldsAlike(a, b *mesh.State) bool {
 		if len(x) > len(y) {
 			return false
 		}
-		for i := range x {
+		shared := len(x) > 0 && &x[0] == &y[0] // an oplog grows in place, and its entries never change
+		for i := 0; i < len(x) && !shared; i++ {
 			if (folds(x[i]) || folds(y[i])) && !bytes.Equal(x[i].Raw(), y[i].Raw()) {
 				return false
 			}

@@ -115,13 +115,15 @@ func New(entries *replicated.Registry, o Options) *Registry {
 func (r *Registry) Update(in Inputs) {
 	r.flows.mu.Lock()
 	defer r.flows.mu.Unlock()
-	old := r.in.Ring
+	old := r.in
 	r.in = in
-	if in.Ring != old {
-		r.followRingLocked(old)
+	if in.Ring != old.Ring {
+		r.followRingLocked(old.Ring)
 	}
 	r.followLocalLocked()
-	r.readLogsLocked()
+	if in.State != old.State {
+		r.readLogsLocked()
+	}
 	for k := range r.unowned {
 		h, listed := r.logs[k.host].holder(k.addr)
 		if _, here := r.local[k.addr]; listed && (here || in.owner(k.addr) != k.host) {

@@ -88,11 +88,17 @@ func (w *world) EndReleasedFlows(r host.Released) error {
 	return nil
 }
 
+// update passes a new state, as the mesh does after every change.
+func (w *world) update() {
+	w.in.State = new(*w.in.State)
+	w.r.Update(w.in)
+}
+
 // pass reconciles, and checks whose flows end before and after the firewall changes.
 func (w *world) pass(when, before, after string) {
 	w.t.Helper()
 	w.ended = nil
-	w.r.Update(w.in)
+	w.update()
 	w.r.BeforeFirewall()
 	w.ended = append(w.ended, "|")
 	w.r.AfterFirewall()
@@ -152,7 +158,7 @@ func TestPodsAreSelectedByTheirOwnAttachment(t *testing.T) {
 	}}
 	expect := func(when string, want ...string) *host.Policy {
 		t.Helper()
-		w.r.Update(w.in)
+		w.update()
 		out := w.r.Resolve(p)
 		same := func(a netip.Addr, s string) bool { return a == addr(s) }
 		if got := out.Groups["g"].Addrs; !slices.EqualFunc(got, want, same) {

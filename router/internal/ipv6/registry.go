@@ -1,6 +1,7 @@
 package ipv6
 
 import (
+	"maps"
 	"net/netip"
 	"slices"
 	"sync/atomic"
@@ -66,7 +67,7 @@ func newRegistry(entries *replicated.Registry, o registryOptions) *registry {
 
 // Update reads the other hosts' oplogs and this host's workloads. Calls must not be concurrent.
 func (r *registry) Update(st *mesh.State) {
-	all := r.set.All(st)
+	all := maps.Clone(r.set.All(st))
 	all[r.o.Self] = r.o.Local() // its oplog may lag
 	s := &snapshot{hosts: map[string]host{}}
 	for id, values := range all {

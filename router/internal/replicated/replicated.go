@@ -122,33 +122,44 @@ type Set[T comparable] struct {
 	desired func() []T
 	latest  atomic.Pointer[map[T]bool] // the last result of desired
 
-	mu    sync.Mutex // guards hosts
+	mu    sync.Mutex // guards the fields below
 	hosts map[peer.ID]*hostValues[T]
+	state *mesh.State     // of the last call of All
+	all   map[peer.ID][]T // its result
 }
 
 // hostValues is the state that one host's oplog describes.
 type hostValues[T comparable] struct {
 	cursor Cursor
 	values map[T]bool
+	sorted []T // values; nil if they have changed since All
 }
 
-// All returns the sorted values of each host that has any. It parses only entries that are new since the
-// last call. The caller decides whether hosts that were reset or evicted count.
+// All returns the sorted values of each host that has any. The caller must not modify them. All parses only entries
+// that are new since the last call. The caller decides whether hosts that were reset or evicted count.
 func (s *Set[T]) All(st *mesh.State) map[peer.ID][]T {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.DeleteFunc(s.hosts, func(id peer.ID, _ *hostValues[T]) bool { return st.Logs[id] == nil })
-	all := map[peer.ID][]T{}
+	if st == s.state {
+		return s.all
+	}
+	s.state, s.all = st, make(map[peer.ID][]T, len(s.all))
 	for id, log := range st.Logs {
-		if values := s.readLocked(id, log); len(values) > 0 {
-			all[id] = slices.SortedFunc(maps.Keys(values), s.kind.Compare)
+		if h := s.readLocked(id, log); len(h.values) > 0 {
+			if h.sorted == nil {
+				h.sorted = slices.Clip(slices.SortedFunc(maps.Keys(h.values), s.kind.Compare))
+			}
+			s.all[id] = h.sorted
 		}
 	}
-	return all
+	if len(s.hosts) > len(st.Logs) {
+		maps.DeleteFunc(s.hosts, func(id peer.ID, _ *hostValues[T]) bool { return st.Logs[id] == nil })
+	}
+	return s.all
 }
 
 // readLocked applies the new entries of a host's oplog and returns its values.
-func (s *Set[T]) readLocked(id peer.ID, log []mesh.Entry) map[T]bool {
+func (s *Set[T]) readLocked(id peer.ID, log []mesh.Entry) *hostValues[T] {
 	if s.hosts == nil {
 		s.hosts = map[peer.ID]*hostValues[T]{}
 	}
@@ -159,12 +170,13 @@ func (s *Set[T]) readLocked(id peer.ID, log []mesh.Entry) map[T]bool {
 	}
 	entries, restarted := h.cursor.Advance(log)
 	if restarted {
-		h.values = map[T]bool{}
+		h.values, h.sorted = map[T]bool{}, nil
 	}
 	for _, e := range entries {
 		if e.Kind != s.kind.ID {
 			continue
 		}
+		h.sorted = nil
 		switch op, v, err := s.kind.Parse(e.Payload); {
 		case err != nil: // a newer version, or malformed and already reported by Check
 		case op == payload.Set:
@@ -173,7 +185,7 @@ func (s *Set[T]) readLocked(id peer.ID, log []mesh.Entry) map[T]bool {
 			delete(h.values, v)
 		}
 	}
-	return h.values
+	return h
 }
 
 func (s *Set[T]) publish(log Log) error {
@@ -184,7 +196,7 @@ func (s *Set[T]) publish(log Log) error {
 	s.latest.Store(&desired)
 	st := log.State()
 	s.mu.Lock()
-	drafts, err := s.kind.Drafts(s.readLocked(st.Self, st.Logs[st.Self]), desired)
+	drafts, err := s.kind.Drafts(s.readLocked(st.Self, st.Logs[st.Self]).values, desired)
 	s.mu.Unlock()
 	if len(drafts) > 0 {
 		_, appendErr := log.Append(drafts...)

@@ -122,6 +122,17 @@ func TestAll(t *testing.T) {
 	}
 }
 
+// Views keep the result of All, and may be older than the newest state.
+func TestAllKeepsEarlierResults(t *testing.T) {
+	set := Register(new(Registry), words, nil)
+	older := &mesh.State{Logs: map[peer.ID][]mesh.Entry{other: logOf(1, "+b", "+c")}}
+	newer := &mesh.State{Logs: map[peer.ID][]mesh.Entry{other: logOf(1, "+b", "+c", "-c", "+a")}}
+	got := [][]string{set.All(older)[other], set.All(newer)[other], set.All(newer)[other], set.All(older)[other]}
+	if want := [][]string{{"b", "c"}, {"a", "b"}, {"a", "b"}, {"b", "c"}}; !slices.EqualFunc(got, want, slices.Equal) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
 func TestCheck(t *testing.T) {
 	var r Registry
 	Register(&r, words, nil)
