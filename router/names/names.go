@@ -161,8 +161,13 @@ func (nk *Names) Apply(
 
 // Refresh decides again which hosts are hidden, and passes the table to Options.Balance even if it is unchanged.
 func (nk *Names) Refresh() {
+	nk.zone.refreshHosts(nk.mesh.State, nk.o.Hidden)
+	nk.Republish()
+}
+
+// Republish passes the table to Options.Balance even if it is unchanged.
+func (nk *Names) Republish() {
 	z := nk.zone
-	z.refreshHosts(nk.mesh.State, nk.o.Hidden)
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	if z.publish != nil {

@@ -29,16 +29,24 @@ func rankOf(had uint16, rtt time.Duration) uint16 {
 	return class(rtt)
 }
 
-// rankLocked updates a host's rank and visibility in the table.
-func (z *zone) rankLocked(e *dns.Edit, id peer.ID, st *mesh.State, hidden func(mesh.Host) bool) {
-	h, _ := st.Host(id)
-	s := dns.HostState{Hidden: hidden(h), RouterDown: h.RouterDown}
+// ranked is what was last decided about a host.
+type ranked struct {
+	byRTT uint16        // its rank unless it is silent
+	state dns.HostState // as the table has it
+}
+
+// rankLocked updates a host's rank and visibility in the table. h is zero if the host's record is unknown.
+func (z *zone) rankLocked(e *dns.Edit, id peer.ID, h *mesh.Host, hidden func(mesh.Host) bool) {
+	was, known := z.ranks[id]
+	is := ranked{state: dns.HostState{Hidden: hidden(*h), RouterDown: h.RouterDown}}
 	if z.nearest && !h.Self {
-		s.Rank = rankOf(z.ranks[id], h.RTT)
-		z.ranks[id] = s.Rank
+		is.byRTT = rankOf(was.byRTT, h.RTT)
 	}
-	if !h.Self && z.silent != nil && z.silent(id) {
-		s.Rank = silentRank
+	if is.state.Rank = is.byRTT; !h.Self && z.silent != nil && z.silent(id) {
+		is.state.Rank = silentRank
 	}
-	e.SetHost(id.String(), s)
+	if !known || is != was {
+		z.ranks[id] = is
+		e.SetHost(id.String(), is.state)
+	}
 }

@@ -25,7 +25,7 @@ type zone struct {
 
 	mu    sync.Mutex // guards the fields below
 	hosts map[peer.ID]*zoneHost
-	ranks map[peer.ID]uint16
+	ranks map[peer.ID]ranked
 	// The state at the last sync, for detecting other changes.
 	last      *mesh.State
 	ranges    []netip.Prefix
@@ -48,7 +48,7 @@ func newZone(domain string, server netip.Addr, nearest bool) *zone {
 		server:  server,
 		nearest: nearest,
 		hosts:   map[peer.ID]*zoneHost{},
-		ranks:   map[peer.ID]uint16{},
+		ranks:   map[peer.ID]ranked{},
 	}
 	z.table.Store(z.empty())
 	return z
@@ -106,8 +106,9 @@ func (z *zone) sync(state func() *mesh.State, hidden func(mesh.Host) bool) (othe
 	}
 	for _, author := range moved {
 		if z.hosts[author] != nil {
-			edits += z.followRemovalLocked(e, author, st)
-			z.rankLocked(e, author, st, hidden)
+			member, _ := st.Host(author)
+			edits += z.followRemovalLocked(e, author, &member)
+			z.rankLocked(e, author, &member, hidden)
 		}
 	}
 	after := e.Done()
@@ -136,9 +137,21 @@ func (z *zone) refreshHosts(state func() *mesh.State, hidden func(mesh.Host) boo
 	before := z.table.Load()
 	e := before.Edit()
 	edits := 0
-	for author := range z.hosts {
-		edits += z.followRemovalLocked(e, author, st)
-		z.rankLocked(e, author, st, hidden)
+	known := 0
+	for i := range st.Hosts { // cheaper than searching for each author
+		if member := &st.Hosts[i]; z.hosts[member.ID] != nil {
+			known++
+			edits += z.followRemovalLocked(e, member.ID, member)
+			z.rankLocked(e, member.ID, member, hidden)
+		}
+	}
+	if known < len(z.hosts) {
+		for author := range z.hosts {
+			if member, ok := st.Host(author); !ok {
+				edits += z.followRemovalLocked(e, author, &member)
+				z.rankLocked(e, author, &member, hidden)
+			}
+		}
 	}
 	if after := e.Done(); edits > 0 || !after.SameHosts(before) {
 		z.storeLocked(after)
@@ -146,13 +159,15 @@ func (z *zone) refreshHosts(state func() *mesh.State, hidden func(mesh.Host) boo
 }
 
 // followRemovalLocked drops the records of a host that was removed, and restores those of one that has returned.
-func (z *zone) followRemovalLocked(e *dns.Edit, author peer.ID, st *mesh.State) (edits int) {
-	member, known := st.Host(author)
+// member is zero if the host's record is unknown.
+func (z *zone) followRemovalLocked(e *dns.Edit, author peer.ID, member *mesh.Host) (edits int) {
 	h := z.hosts[author]
-	to := *h
-	if to.removed = known && z.removed != nil && z.removed(member); to.removed == h.removed {
+	removed := member.ID == author && z.removed != nil && z.removed(*member)
+	if removed == h.removed {
 		return 0
 	}
+	to := *h
+	to.removed = removed
 	z.replaceLocked(e, author, h, &to)
 	return 1
 }
@@ -226,7 +241,9 @@ func (z *zone) rebuildLocked(st *mesh.State, hidden func(mesh.Host) bool) {
 				}
 			}
 		}
-		z.rankLocked(e, author, st, hidden)
+		member, _ := st.Host(author)
+		z.rankLocked(e, author, &member, hidden)
+		e.SetHost(author.String(), z.ranks[author].state) // even if it is unchanged
 	}
 	z.storeLocked(e.Done())
 }
