@@ -126,11 +126,18 @@ func (h *Host) UnderlayMTUs(hosts [][]netip.Addr) ([]int, error) {
 			towards[netip.Addr{}] = otherwise
 		}
 	}
+	nl := new(netlink.Handle) // opens a socket for each request, which costs more than the request
+	if len(hosts) > len(towards) {
+		if shared, err := netlink.NewHandle(unix.NETLINK_ROUTE); err == nil {
+			nl = shared
+			defer nl.Close()
+		}
+	}
 	mtus := make([]int, len(hosts))
 	for i, addrs := range hosts {
 		for _, a := range addrs {
 			if _, cached := towards[a]; !cached {
-				towards[a] = mtuTowards(a, known)
+				towards[a] = mtuTowards(nl, a, known)
 			}
 			mtus[i] = smaller(mtus[i], towards[a])
 		}
@@ -140,8 +147,8 @@ func (h *Host) UnderlayMTUs(hosts [][]netip.Addr) ([]int, error) {
 }
 
 // mtuTowards returns the lowest MTU of the routes to an address, or 0 if there is none.
-func mtuTowards(a netip.Addr, known map[egress]int) (mtu int) {
-	routes, _ := netlink.RouteGet(a.AsSlice())
+func mtuTowards(nl *netlink.Handle, a netip.Addr, known map[egress]int) (mtu int) {
+	routes, _ := nl.RouteGet(a.AsSlice())
 	for _, r := range routes {
 		mtu = smaller(mtu, egress{r.LinkIndex, r.MTU}.mtuOf(known))
 	}
