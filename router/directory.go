@@ -9,10 +9,7 @@ import (
 	"weft/router/space"
 )
 
-// members returns the other hosts that may still run containers: those not reset, evicted or removed.
-func (v *view) members() []mesh.Host { return v.membersOf(v.State) }
-
-// membersOf is members for a state that may be newer than the view.
+// membersOf returns view.members for a state that may be newer than the view.
 func (v *view) membersOf(st *mesh.State) []mesh.Host {
 	return slices.DeleteFunc(slices.Clone(st.Hosts), func(h mesh.Host) bool { return h.Self || v.isFormerMember(h) })
 }
@@ -39,7 +36,7 @@ func (r *Router) directory() (d directory.Directory) {
 // observeDirectory returns the networks and members of a view, without the names.
 func (r *Router) observeDirectory(v *view) directory.Directory {
 	members := map[string]bool{r.id.ID().String(): true}
-	for _, h := range v.members() {
+	for _, h := range v.members {
 		members[h.ID.String()] = true
 	}
 	return directory.Directory{

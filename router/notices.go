@@ -40,7 +40,7 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 	rr.AddNotices(r.catalog.Notices()...)
 	rr.AddNotices(r.exposer.Notices()...)
 	rr.AddNotices(r.balancer.Notices()...)
-	rr.AddNotices(r.guard.Notices(v.members())...)
+	rr.AddNotices(r.guard.Notices(v.members)...)
 	rr.AddNotices(r.clients.Notices()...)
 	rr.AddNotices(v.Plan.Routes.Notices()...)
 	rr.AddNotices(r.routeDialer.Notices()...)

@@ -28,7 +28,7 @@ import (
 // them after 30 s.
 const keepalive = 25 * time.Second
 
-// inputs is everything that the host's desired state depends on. makePlan is a pure function of it.
+// inputs is everything that the host's desired state depends on. planMesh and makePlan are pure functions of it.
 type inputs struct {
 	Self    peer.ID
 	Key     peer.Key // of this host's own device
@@ -84,29 +84,57 @@ type plan struct {
 	IPv6Hosts map[peer.ID]bool
 }
 
-// makePlan computes the desired state. Its outputs are sorted, so that equal inputs give equal plans.
-func makePlan(in inputs) plan {
-	var p plan
-	p.Clients = wgclients.MakePlan(wgclients.Inputs{
+// meshPlan is the part of a plan that does not depend on this host's containers. It takes most of the time in a large
+// mesh.
+type meshPlan struct {
+	clients   wgclients.Plan
+	hosts     []mesh.Host               // that may get a tunnel
+	peers     []tunnel.Peer             // without IPv6 and routes
+	sources   map[string][]netip.Prefix // the allowed IPs of peers, by host ID
+	disputes  []tunnel.Dispute
+	conflicts []string
+}
+
+// planMesh computes the first part of the desired state. It does not read what Router.completeView sets.
+func planMesh(in inputs) meshPlan {
+	var m meshPlan
+	m.clients = wgclients.MakePlan(wgclients.Inputs{
 		Clients:   in.Clients,
 		Reserved:  in.Reserved,
 		Hosts:     in.Hosts,
 		ServesDNS: wgclients.ServesDNS(in.DNS),
 	})
-	in.Hosts, p.Clients.Hosts = p.Clients.Hosts, nil // unsorted, so they are not part of the plan
+	m.hosts, m.clients.Hosts = m.clients.Hosts, nil // unsorted, so they are not part of the plan
+	in.Hosts = m.hosts
 	prefix := peer.ControlPrefix(in.MeshID.Control())
+	evicted := map[peer.ID]bool{}
+	for _, h := range in.Hosts {
+		if h.Liveness == mesh.Evicted {
+			evicted[h.ID] = true
+		}
+	}
 	// The ring alone decides about addresses of the range: a claim inside it
 	// would let a member take another's address.
 	claims := slices.DeleteFunc(slices.Clone(in.Claims), func(c payload.Claim) bool {
 		_, removed := in.Removed[c.Host]
-		return removed || in.evicted(c.Host) || in.Range.IsValid() && in.Range.Contains(c.Addr.Addr()) ||
+		return removed || evicted[c.Host] || in.Range.IsValid() && in.Range.Contains(c.Addr.Addr()) ||
 			prefix.Contains(c.Addr.Addr()) || dualstack.ForMesh(in.MeshID.Control()).Prefix().Contains(c.Addr.Addr())
 	})
 	owner, conflicts := resolveClaims(claims)
-	p.ClaimConflicts = conflicts
+	m.conflicts = conflicts
+	m.peers, m.disputes = planPeers(in, owner, prefix)
+	m.sources = make(map[string][]netip.Prefix, len(m.peers))
+	for _, x := range m.peers {
+		m.sources[x.ID.String()] = x.Config.AllowedIPs
+	}
+	return m
+}
 
-	p.Peers, p.KeyDisputes = planPeers(in, owner, prefix)
-	p.Host = planHost(in, p.Peers, prefix)
+// makePlan completes the desired state. Its outputs are sorted, so that equal inputs give equal plans.
+func makePlan(in inputs, m meshPlan) plan {
+	p := plan{Peers: slices.Clone(m.peers), Clients: m.clients, ClaimConflicts: m.conflicts, KeyDisputes: m.disputes}
+	in.Hosts = m.hosts
+	p.Host = planHost(in, p.Peers, peer.ControlPrefix(in.MeshID.Control()))
 	if in.Node {
 		planNode(&p.Host, in.Local)
 		policy.AddToHost(&p.Host, in.Policy)
@@ -116,7 +144,8 @@ func makePlan(in inputs) plan {
 		Observed: in.Access,
 		Local:    in.Local,
 		Clients:  p.Clients.Addrs(),
-		Owners:   sourceOwners(in, p),
+		Own:      ownSources(p.Host.Part, in.Local),
+		Others:   m.sources,
 	})
 	p.Host.Clients, p.Host.Access = p.Clients.Host, p.Access.Host()
 	p.Host.IPv6, p.IPv6Hosts = in.IPv6.Range, ipv6.AddToPeers(p.Peers, in.IPv6, in.Self, in.Hosts, in.Local)
@@ -131,25 +160,17 @@ func makePlan(in inputs) plan {
 	return p
 }
 
-// sourceOwners returns the addresses from which each host may send: for other hosts, those that WireGuard accepts.
-func sourceOwners(in inputs, p plan) map[peer.ID][]netip.Prefix {
-	own := slices.Clone(p.Host.Part)
-	for _, l := range in.Local {
+// ownSources returns the addresses from which this host may send: its part of the range, and those of its containers.
+func ownSources(part []netip.Prefix, local []attach.Local) []netip.Prefix {
+	own := slices.Clone(part)
+	for _, l := range local {
 		for _, a := range l.Addrs {
-			if !prefixes.AnyContains(p.Host.Part, a.Addr()) {
+			if !prefixes.AnyContains(part, a.Addr()) {
 				own = append(own, host128(a.Addr()))
 			}
 		}
 	}
-	owners := map[peer.ID][]netip.Prefix{in.Self: own}
-	for _, x := range p.Peers {
-		owners[x.ID] = x.Config.AllowedIPs
-	}
-	return owners
-}
-
-func (in inputs) evicted(id peer.ID) bool {
-	return slices.ContainsFunc(in.Hosts, func(h mesh.Host) bool { return h.ID == id && h.Liveness == mesh.Evicted })
+	return own
 }
 
 // planPeers returns the WireGuard peers. A peer's allowed IPs are its control address, its ranges in the ring, and
@@ -163,6 +184,11 @@ func planPeers(
 			h.Record.WireGuard.IsZero()
 	})
 	whose, disputes := tunnel.KeyOwners(hosts, in.Self, in.Key, in.Holds)
+	claimed := map[peer.ID][]netip.Prefix{}
+	for addr, id := range owner {
+		claimed[id] = append(claimed[id], host128(addr))
+	}
+	peers = slices.Grow(peers, len(hosts))
 	for _, h := range hosts {
 		largest := in.MTUs.of(h.ID)
 		if whose[h.Record.WireGuard] != h.ID {
@@ -174,11 +200,7 @@ func planPeers(
 		} else if in.Ring != nil {
 			allowed = append(allowed, in.Ring.Owned(ipam.Owner(h.ID))...)
 		}
-		for addr, id := range owner {
-			if id == h.ID {
-				allowed = append(allowed, netip.PrefixFrom(addr, addr.BitLen()))
-			}
-		}
+		allowed = append(allowed, claimed[h.ID]...)
 		slices.SortFunc(allowed, netip.Prefix.Compare)
 		endpoints := slices.Concat(h.Record.Endpoints, in.Observe(h.ID))
 		peers = append(peers, tunnel.Peer{
@@ -251,9 +273,12 @@ func planHost(in inputs, peers []tunnel.Peer, prefix netip.Prefix) host.Config {
 	slices.SortFunc(c.Kept, netip.Addr.Compare)
 	c.Covered = prefixes.Outermost(c.Covered)
 	for _, x := range peers {
+		if x.MTU >= in.MTUs.device {
+			continue
+		}
 		for _, a := range x.Config.AllowedIPs {
 			covers := func(p netip.Prefix) bool { return prefixes.Contains(p, a) }
-			if x.MTU < in.MTUs.device && slices.ContainsFunc(c.Covered, covers) {
+			if slices.ContainsFunc(c.Covered, covers) {
 				c.Narrow = append(c.Narrow, host.Narrow{Prefix: a, MTU: x.MTU})
 			}
 		}

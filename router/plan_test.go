@@ -46,7 +46,7 @@ func planOf(n int, change func(*inputs)) plan {
 	if change != nil {
 		change(&in)
 	}
-	return makePlan(in)
+	return makePlan(in, planMesh(in))
 }
 
 func TestPlanPeers(t *testing.T) {

@@ -75,14 +75,16 @@ func (r *Router) passWarnings(ctx context.Context) []string {
 }
 
 // passLocal is passWarnings for a new container whose runtime is waiting. It applies the container's routes,
-// firewall entries and local DNS records, and leaves the oplog write and the WireGuard device to the loop: the
-// attachment is on disk, and other hosts learn of it asynchronously anyway.
+// firewall entries and local DNS records, and leaves the oplog write, the WireGuard device and all news from other
+// hosts to the loop: the attachment is on disk, and other hosts learn of it asynchronously anyway. So it takes hardly
+// longer in a large mesh.
 func (r *Router) passLocal(ctx context.Context) []string {
 	r.applyMu.Lock()
 	done := !r.stopped && r.passErr == nil && r.names.Stage()
 	if done {
-		was, v := r.plannedHost().IPv6, r.observe()
+		was, v := r.plannedHost().IPv6, r.observeLocal()
 		r.publishView(v)
+		r.names.Republish()
 		// The first dual-stack container also changes the allowed IPs of the peers.
 		done = was == v.Plan.Host.IPv6 && errors.Join(r.applyLocal(v)...) == nil
 	}
@@ -122,17 +124,51 @@ func (r *Router) observe() *view {
 			}
 		}
 	}
+	v.members = v.membersOf(v.State)
 	v.Directory = r.observeDirectory(v)
-	v.Plan = makePlan(r.planInputs(v, largest, released))
-	for _, s := range v.Plan.Host.DNS {
-		v.Servers = append(v.Servers, s.Addr())
+	v.inputs = r.meshInputs(v, largest)
+	v.meshPlan = planMesh(v.inputs)
+	r.completeView(v, released)
+	v.allowed = make(map[peer.ID][]netip.Prefix, len(v.Plan.Peers))
+	for _, p := range v.Plan.Peers {
+		v.allowed[p.ID] = p.Config.AllowedIPs
 	}
 	r.clients.Adopt(v.Plan.Clients)
-	r.guard.Adopt(v.Plan.Access)
-	r.routes.Adopt(v.Plan.Routes)
 	r.tunnels.Plan(v.Plan.Peers, v.Plan.KeyDisputes)
 	r.tunnels.PlanClients(v.Plan.Clients.Peers)
 	return v
+}
+
+// observeLocal is observe for a change of this host's containers. It takes the mesh as it was last observed, unless
+// the ownership of addresses has changed since, and leaves the tunnels' plan as it is. applyMu must be held.
+func (r *Router) observeLocal() *view {
+	last := r.observed
+	ring, stray, released := r.space.Refresh()
+	if last == nil || ring == nil || ring.Ledger != last.Ledger || !slices.Equal(stray, last.Stray) {
+		return r.observe()
+	}
+	v := *last
+	v.Directory.Networks = r.networks.Snapshot().ByName
+	r.completeView(&v, released)
+	return &v
+}
+
+// completeView adds this host's containers to a view of the mesh, and computes its plan. applyMu must be held.
+func (r *Router) completeView(v *view, released []netip.Addr) {
+	st, in := v.State, &v.inputs
+	in.Local, in.Held, in.Exposed = r.containers.Local(v.Stray), released, r.exposer.Exposure()
+	in.Policy = r.observeHolders(v)
+	in.IPv6 = r.ipv6.Observe(st, in.Local, v.MTU)
+	synced := st.OwnLogConfirmed || !st.Founding.IsZero() && len(v.members) == 0
+	in.Access = r.guard.Observe(in.Local, v.Directory.Networks, synced)
+	in.Routes = r.routes.Observe(st, v.members)
+	v.Plan, v.Servers = makePlan(v.inputs, v.meshPlan), nil
+	for _, s := range v.Plan.Host.DNS {
+		v.Servers = append(v.Servers, s.Addr())
+	}
+	r.guard.Adopt(v.Plan.Access)
+	r.routes.Adopt(v.Plan.Routes)
+	r.observed = v
 }
 
 // publishView makes operations use a new view.
@@ -151,29 +187,27 @@ func (r *Router) plannedHost() (c host.Config) {
 	return c
 }
 
-// planInputs collects what the plan depends on. applyMu must be held.
-func (r *Router) planInputs(v *view, largest mtus, released []netip.Addr) inputs {
+// meshInputs collects what the plan depends on, except for what completeView adds. applyMu must be held.
+func (r *Router) meshInputs(v *view, largest mtus) inputs {
 	st, whole := v.State, v.State.Founding.Range
 	known := st.Hosts
 	if !r.tunnels.Admitted() {
 		known = nil
 	}
-	local := r.containers.Local(v.Stray)
-	listen := r.names.Listening()
-
 	var own []netip.AddrPort
 	if h, ok := st.Host(r.id.ID()); ok && len(r.o.Advertise) == 0 { // advertised addresses may be a NAT gateway's
 		own = h.Record.Endpoints
 	}
-	self := r.id.WireGuardPublic()
+	if r.preshared == nil || len(r.preshared) > 2*len(st.Hosts) { // forget former peers
+		r.preshared = map[peer.Key]peer.Key{}
+	}
 	clients, reserved := r.clients.Active(time.Now()), map[string][]netip.Prefix(nil)
 	if len(clients) > 0 {
 		reserved = attach.Remote{Containers: r.containers}.Reserved(attach.Foreign{Stray: v.Stray})
 	}
-	synced := st.OwnLogConfirmed || !st.Founding.IsZero() && len(v.members()) == 0
 	return inputs{
 		Self:    r.id.ID(),
-		Key:     self,
+		Key:     r.id.WireGuardPublic(),
 		MeshID:  r.member.Secret.MeshID(),
 		Hosts:   r.tunnels.WithIntroduced(known),
 		Gone:    v.Folded.Gone,
@@ -184,26 +218,27 @@ func (r *Router) planInputs(v *view, largest mtus, released []netip.Addr) inputs
 		MTUs:    largest,
 		Removed: r.space.Removed(known),
 		PathMTU: r.tunnels.MTU,
-		PSK:     func(k peer.Key) peer.Key { return r.member.Secret.WireGuardPSK(self, k) },
+		PSK:     r.presharedKey,
 		Claims:  v.Folded.Claims,
-		Local:   local,
-		Held:    released,
-		DNS:     listen,
+		DNS:     r.names.Listening(),
 		Own:     own,
 		Observe: r.tunnels.SeenAt,
 		Reaches: r.host.Reaches,
 		Holds:   r.tunnels.HasKey,
-		Exposed: r.exposer.Exposure(),
 		Catalog: r.catalog.Port(),
 		Node:    r.o.Node,
-		Policy:  r.observeHolders(v),
 
 		Clients:  clients,
 		Reserved: reserved,
-		IPv6:     r.ipv6.Observe(st, local, largest.device),
-		Access:   r.guard.Observe(local, v.Directory.Networks, synced),
-		Routes:   r.routes.Observe(st, v.members()),
 	}
+}
+
+// presharedKey returns the preshared key of the tunnel to a peer, and derives it only once. applyMu must be held.
+func (r *Router) presharedKey(k peer.Key) peer.Key {
+	if _, known := r.preshared[k]; !known {
+		r.preshared[k] = r.member.Secret.WireGuardPSK(r.id.WireGuardPublic(), k)
+	}
+	return r.preshared[k]
 }
 
 // hidden reports whether a host's names are left out of DNS answers. After a restart, a host that gossip has not
@@ -230,14 +265,14 @@ const sessionGrace = 10 * time.Second
 // apply applies the plan to the host. applyMu must be held.
 func (r *Router) apply(v *view) []error {
 	err := r.tunnels.Apply()
+	// After a restart, all other hosts count as hidden until the tunnels are planned. Their backends must stay.
+	r.names.Refresh()
 	return append([]error{err}, r.applyLocal(v)...)
 }
 
 // applyLocal applies all of the plan but the tunnels. applyMu must be held.
 func (r *Router) applyLocal(v *view) []error {
 	var errs []error
-	// After a restart, all other hosts count as hidden until the tunnels are planned. Their backends must stay.
-	r.names.Refresh()
 	r.holders.BeforeFirewall()
 	errs = append(errs, r.host.Set(v.Plan.Host))
 	r.holders.AfterFirewall()
@@ -254,11 +289,7 @@ func (r *Router) applyLocal(v *view) []error {
 		DefaultRoute: r.o.Node,
 		Routes:       v.Plan.Routes.PortRoutes,
 	})...)
-	allowed := map[peer.ID][]netip.Prefix{}
-	for _, p := range v.Plan.Peers {
-		allowed[p.ID] = p.Config.AllowedIPs
-	}
-	r.multicast.Set(v.Plan.Host.Local, allowed)
+	r.multicast.Set(v.Plan.Host.Local, v.allowed)
 	if len(v.Plan.Clients.Peers)+len(v.Plan.Clients.Notices) > 0 {
 		r.names.Wake() // a client may have been suspended or resumed
 	}

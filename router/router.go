@@ -85,6 +85,9 @@ type Router struct {
 	applyMu sync.Mutex // one pass at a time; guards the fields below
 	stopped bool       // the tunnels were taken down, so nothing is applied any more
 	passErr error      // of the last pass; each is logged once
+	// observed is the last result of observe. It is newer than view after a host has joined.
+	observed  *view
+	preshared map[peer.Key]peer.Key // see presharedKey
 }
 
 // components are the features of a router, which makeParts creates.
@@ -144,6 +147,14 @@ type view struct {
 	Servers []netip.Addr
 	// Directory has the networks and members. Router.directory adds the current names.
 	Directory directory.Directory
+
+	// Plan follows from these.
+	inputs   inputs
+	meshPlan meshPlan
+	// members are the other hosts that may still run containers: those not reset, evicted or removed.
+	members []mesh.Host
+	// allowed are the allowed IPs of each peer, as the tunnels have them.
+	allowed map[peer.ID][]netip.Prefix
 }
 
 // New validates the options, locks the run directory and opens the state. It does not change the host's network or

@@ -48,7 +48,8 @@ func (*world) Restricted() []netip.Addr            { return nil }
 
 func newWorld(t *testing.T) *world {
 	w := &world{table: dns.NewTable("weft.local.", nil, nil), synced: true, in: Inputs{
-		Owners: map[peer.ID][]netip.Prefix{here: {prefix("10.32.0.0/16")}, there: {prefix("10.33.0.0/16")}},
+		Own:    []netip.Prefix{prefix("10.32.0.0/16")},
+		Others: map[string][]netip.Prefix{there.String(): {prefix("10.33.0.0/16")}},
 	}}
 	e := w.table.Edit()
 	e.SetSubnet(prefix("10.32.0.0/12"))
@@ -360,7 +361,7 @@ func TestOnlyChangedRulesAreCompiled(t *testing.T) {
 		{"another container", func() { w.run("cache", "10.32.0.8/12", attach.AccessLabel, "web") }, false},
 		{"a new replica", func() { w.add(t, named("api", "10.33.0.3", there)) }, true},
 		{"another port", func() { w.in.Local[0].Access.Rules = "api:5433" }, true},
-		{"the source's host is gone", func() { delete(w.in.Owners, there) }, true},
+		{"the source's host is gone", func() { w.in.Others = nil }, true},
 	} {
 		before := w.plan.Load().compiled[db]
 		c.do()

@@ -37,8 +37,10 @@ type Inputs struct {
 	Local []attach.Local
 	// Clients lists the addresses of each WireGuard client of this host.
 	Clients [][]netip.Prefix
-	// Owners lists the addresses from which each member may send, including this host. A name counts only for these.
-	Owners map[peer.ID][]netip.Prefix
+	// Own lists the addresses from which this host may send, and Others those of each other member, by host ID. A
+	// name counts only for these.
+	Own    []netip.Prefix
+	Others map[string][]netip.Prefix
 }
 
 // Plan is the compiled access rules of one host.
@@ -49,9 +51,12 @@ func (p Plan) Host() host.Access { return p.plan.access }
 
 // MakePlan resolves and compiles the rules of the local containers. It is a pure function.
 func MakePlan(in Inputs) Plan {
-	d := sources{names: in.Names, owners: map[string][]netip.Prefix{}, roles: map[string][]payload.Role{}}
-	for id, owned := range in.Owners {
-		d.owners[id.String()] = owned
+	d := sources{
+		names:  in.Names,
+		self:   in.Self.String(),
+		own:    in.Own,
+		others: in.Others,
+		roles:  map[string][]payload.Role{},
 	}
 	for id, roles := range in.Roles {
 		d.roles[id.String()] = roles

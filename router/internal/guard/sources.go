@@ -13,7 +13,9 @@ import (
 // reason to interrupt connections.
 type sources struct {
 	names  directory.Directory
-	owners map[string][]netip.Prefix // the addresses from which each member may send, by host ID
+	self   string                    // this host's ID
+	own    []netip.Prefix            // see Inputs
+	others map[string][]netip.Prefix // likewise
 	roles  map[string][]payload.Role // by host ID
 }
 
@@ -31,7 +33,7 @@ func (s sources) match(name string, from []netip.Prefix) directory.Match {
 // counts accepts a container's record only while its host owns the address, so that a dead host's names grant nothing
 // to the next owner. A member's static record may name any address.
 func (s sources) counts(w directory.Workload) bool {
-	_, member := s.owners[w.Host]
+	_, member := s.addressesOf(w.Host)
 	return member && !w.Addr.Is6() && (w.ID == "" || !w.Addr.IsValid() || s.owns(w.Host, w.Addr))
 }
 
@@ -47,5 +49,15 @@ func (s sources) withRole(kind payload.RoleKind) (found []directory.Workload) {
 }
 
 func (s sources) owns(host string, a netip.Addr) bool {
-	return slices.ContainsFunc(s.owners[host], func(p netip.Prefix) bool { return p.Contains(a) })
+	owned, _ := s.addressesOf(host)
+	return slices.ContainsFunc(owned, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+// addressesOf returns the addresses from which a host may send.
+func (s sources) addressesOf(host string) (_ []netip.Prefix, member bool) {
+	if host == s.self {
+		return s.own, true
+	}
+	owned, member := s.others[host]
+	return owned, member
 }
