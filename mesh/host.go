@@ -20,6 +20,7 @@ type host struct {
 	fromDisk bool   // rec was loaded from disk
 	restored bool   // it was known before this router started
 
+	evidence     evidence       // as of the last call of gatherEvidenceLocked
 	met          bool           // seen in gossip since this router started
 	gossip       bool           // the start of rec is alive in gossip
 	restartNonce uint64         // boot nonce that proved to be a restart

@@ -66,8 +66,9 @@ func (v *livenessWatch) update() (ask []suspect) {
 	grace, patience := grace+late, suspectPatience+late
 	var absent []peer.ID
 	evicted := false
-	for id, s := range v.evidenceLocked() {
-		h := v.members.hosts[id]
+	v.gatherEvidenceLocked()
+	for id, h := range v.members.hosts {
+		s := h.evidence
 		if at, ok := heard[id]; ok {
 			s.silent, s.received = max(0, now.Sub(at)-late), true
 		}
@@ -128,35 +129,37 @@ func (m *members) setLivenessLocked(id peer.ID, h *host, live Liveness, now time
 // lastReceived is when this host's tunnel last received something from each host that is not in
 // gossip. Mostly there is none. The tunnel has locks of its own, so mu is not held.
 func (v *livenessWatch) lastReceived() map[peer.ID]time.Time {
+	var missing []peer.ID
 	v.mu.Lock()
-	all := v.evidenceLocked()
+	v.gatherEvidenceLocked()
+	for id, h := range v.members.hosts {
+		if h.evidence.nodes == 0 && !h.left {
+			missing = append(missing, id)
+		}
+	}
 	v.mu.Unlock()
 	heard := make(map[peer.ID]time.Time)
-	for id, s := range all {
-		if s.nodes == 0 && !s.left {
-			if silent, ok := v.o.Tunnel.LastReceive(id); ok {
-				heard[id] = time.Now().Add(-silent)
-			}
+	for _, id := range missing {
+		if silent, ok := v.o.Tunnel.LastReceive(id); ok {
+			heard[id] = time.Now().Add(-silent)
 		}
 	}
 	return heard
 }
 
-// evidenceLocked is what is known of each other host, without that of the tunnel.
-func (v *livenessWatch) evidenceLocked() map[peer.ID]*evidence {
-	all := make(map[peer.ID]*evidence, len(v.members.hosts))
-	for id, h := range v.members.hosts {
-		all[id] = &evidence{evicted: !v.members.belongsLocked(h.rec), left: h.left, met: h.met}
+// gatherEvidenceLocked stores in each other host what is known of it, without that of the tunnel.
+func (v *livenessWatch) gatherEvidenceLocked() {
+	for _, h := range v.members.hosts {
+		h.evidence = evidence{evicted: !v.members.belongsLocked(h.rec), left: h.left, met: h.met}
 	}
 	for name, n := range v.members.nodes {
-		if s := all[n.id]; s != nil {
+		if h := v.members.hosts[n.id]; h != nil {
 			if !v.rollCall.silent[name] {
-				s.nodes++
+				h.evidence.nodes++
 			}
-			s.current = s.current || n.nonce == v.members.hosts[n.id].rec.BootNonce
+			h.evidence.current = h.evidence.current || n.nonce == h.rec.BootNonce
 		}
 	}
-	return all
 }
 
 // grace is how long after its last packet a host that gossip declared dead still counts as alive.

@@ -2,8 +2,10 @@ package mesh
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
+	"sort"
 	"time"
 
 	"weft/mesh/oplog"
@@ -47,7 +49,7 @@ type Host struct {
 
 // Host returns the host with that ID.
 func (s *State) Host(id peer.ID) (Host, bool) {
-	i, ok := slices.BinarySearchFunc(s.Hosts, id, func(h Host, id peer.ID) int { return h.ID.Compare(id) })
+	i, ok := sort.Find(len(s.Hosts), func(i int) int { return id.Compare(s.Hosts[i].ID) }) // copies no Host
 	if !ok {
 		return Host{}, false
 	}
@@ -124,12 +126,16 @@ func (m *Mesh) snapshotLocked() *State {
 		s.Notices = append(s.Notices, text)
 		s.NoticeDetails = append(s.NoticeDetails, Notice{Code: NoticeEvictionDisputed, Message: text})
 	}
-	s.Hosts = append(s.Hosts, Host{ID: m.id, Record: m.writer.rec, Self: true, Liveness: Alive})
-	for id, h := range m.members.hosts {
-		down := m.liveness.absences[id].down
+	ids := slices.AppendSeq(append(make([]peer.ID, 0, cap(s.Hosts)), m.id), maps.Keys(m.members.hosts))
+	slices.SortFunc(ids, peer.ID.Compare) // much smaller than the hosts
+	for _, id := range ids {
+		if id == m.id {
+			s.Hosts = append(s.Hosts, Host{ID: id, Record: m.writer.rec, Self: true, Liveness: Alive})
+			continue
+		}
+		h, down := m.members.hosts[id], m.liveness.absences[id].down
 		s.Hosts = append(s.Hosts, Host{ID: id, Record: h.rec, Liveness: h.live, RTT: h.rtt, RouterDown: down})
 	}
-	slices.SortFunc(s.Hosts, func(a, b Host) int { return a.ID.Compare(b.ID) })
 	for _, id := range m.logs.replica.IDs() {
 		if es := m.logs.replica.Log(id); len(es) > 0 {
 			s.Logs[id] = es

@@ -45,14 +45,11 @@ func (k Keyring) Proof(identity ed25519.PublicKey) []byte {
 
 // Admits reports whether a host belongs to the mesh. proof is the proof it presents, if any.
 func (k Keyring) Admits(identity ed25519.PublicKey, proof []byte) bool {
-	id := peer.IDOf(identity)
-	switch {
-	case k.Number == 0:
+	if k.Number == 0 {
 		return true
-	case k.HasEvicted(id):
-		return false
 	}
-	return k.IsMember(id) || hmac.Equal(proof, k.Proof(identity))
+	id := peer.IDOf(identity)
+	return !k.HasEvicted(id) && (k.IsMember(id) || hmac.Equal(proof, k.Proof(identity)))
 }
 
 // IsMember reports whether a host is known to belong to the mesh, without a proof.
