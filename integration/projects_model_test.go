@@ -23,8 +23,9 @@ type replica struct {
 	id, name         string
 	host             *netlab.Host
 	netns, netnsID   string
-	project, service string
+	project, service string // empty if Compose has not started it
 	oneOff           bool
+	allow            string                // the source in its label weft.allow
 	addrs, ipv6      map[string]netip.Addr // by network
 	aliases          map[string][]string   // by network; Compose gives the service's name and the container's first one
 }
@@ -92,10 +93,7 @@ func (w world) rule(r *replica) string {
 	if source, ok := w.allow[r.id]; ok {
 		return source
 	}
-	if r.service == "db" {
-		return "web." + networkOf(r.project)
-	}
-	return ""
+	return r.allow
 }
 
 // permits reports whether isolation and access rules let a container connect to another's address on a network.

@@ -12,7 +12,7 @@ import (
 // operations returns the events of TestProjects. Each picks its own targets, and has one or more steps.
 func (l *projectLab) operations() []func() {
 	return []func(){
-		l.up, l.downAndUp, l.runJob, l.scale, l.rename, l.connect,
+		l.up, l.downAndUp, l.runJob, l.scale, l.rename, l.connect, l.inherit,
 		l.restartRouter, l.crashRouter, l.restartDocker,
 		l.replaceRules, l.flushFirewall, l.resetHost,
 		l.killHost, l.cutOffHost,
@@ -47,7 +47,10 @@ func (l *projectLab) downAndUp() {
 	project := pickOne(l, projects)
 	l.step("down "+project, func() {
 		for _, r := range l.replicas { // or its network would stay
-			if _, on := r.addrs[networkOf(project)]; on && r.project != project {
+			switch _, on := r.addrs[networkOf(project)]; {
+			case on && r.project == "":
+				docker(l.t, r.host, "rm", "-f", r.name)
+			case on && r.project != project:
 				docker(l.t, r.host, "network", "disconnect", networkOf(project), r.name)
 			}
 		}
@@ -97,6 +100,39 @@ func (l *projectLab) connect() {
 		l.compose(r.host, other, "up", "-d", "db") // creates the network on this host
 		docker(l.t, r.host, "network", "connect", networkOf(other), r.name)
 	})
+}
+
+// inherit gives the address of a container without rules to one with rules, without waiting for the hold to end.
+func (l *projectLab) inherit() {
+	network := networkOf("blog")
+	r := pickOne(l, slices.DeleteFunc(slices.Clone(l.replicas), func(r *replica) bool {
+		return r.project != "blog" || r.service != "web"
+	}))
+	l.step(fmt.Sprintf("remove %v", r), func() { docker(l.t, r.host, "rm", "-f", r.name) })
+	l.static++
+	l.runGuarded(r.host, "--ip", r.addrs[network].String())
+	l.step(fmt.Sprintf("up blog on %s", r.host.Name()), func() { l.compose(r.host, "blog", "up", "-d") })
+}
+
+// runGuarded starts a container on the network of blog that admits only its web.
+func (l *projectLab) runGuarded(h *netlab.Host, flags ...string) {
+	name, network := fmt.Sprint("guarded-", l.random.Uint32()), networkOf("blog")
+	l.step(fmt.Sprintf("run %s on %s %v", name, h.Name(), flags), func() {
+		docker(l.t, h, slices.Concat([]string{"run", "-d", "--rm", "--stop-timeout", "0", "--name", name,
+			"--network", network, "--label", "weft.allow=web." + network + ":80"}, flags,
+			[]string{"busybox", "sh", "-c", "hostname >/tmp/index.html; exec httpd -f -h /tmp"})...)
+	})
+}
+
+// exhaustFreshAddresses starts containers until weft has allocated an address again, unless it already has.
+func (l *projectLab) exhaustFreshAddresses() {
+	for i := 0; l.flows.reused <= l.static; i++ {
+		if i == 16 {
+			l.t.Fatal("weft has not allocated any address twice; use a smaller subnet")
+		}
+		l.compose(l.hosts[1], "blog", "up", "--no-start", "db") // creates the network on this host
+		l.runGuarded(l.hosts[1])
+	}
 }
 
 func (l *projectLab) restartRouter() {

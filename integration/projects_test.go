@@ -36,13 +36,20 @@ networks:
   default: {driver: weft, ipam: {driver: weft}, enable_ipv6: true}
 `
 
+// smallSubnet is that of the project blog. weft assigns the one of shop.
+const smallSubnet = `
+networks:
+  default: {ipam: {config: [{subnet: 10.40.1.0/26}]}}
+`
+
 func publishedPort(project string) string {
 	return strconv.Itoa(8080 + slices.Index(projects, project))
 }
 
 // Two dual-stack Compose projects with the same service names share three hosts, with virtual IPs, access rules,
 // published ports, the catalog and a WireGuard client. After each random operation, who resolves and reaches whom must
-// match a model in both IP versions, and no denied connection may succeed during one.
+// match a model in both IP versions, and no denied connection may succeed during one. Addresses are reused, and
+// the UDP and TCP flows of their former holders stay open throughout.
 //
 // WEFT_SEED selects the first seed, WEFT_SEEDS how many run, and WEFT_SIZE the rounds of all operations in each.
 func TestProjects(t *testing.T) {
@@ -57,6 +64,10 @@ func TestProjects(t *testing.T) {
 				for _, i := range l.random.Perm(len(operations)) {
 					operations[i]()
 				}
+			}
+			l.exhaustFreshAddresses()
+			if t.Logf("%d of %d flows were denied to a new holder", l.flows.tested, len(l.flows.all)); l.flows.tested == 0 {
+				t.Error("no flow has outlived its container")
 			}
 			if t.Logf("%d denied connections were tried during the operations", l.tried); l.tried == 0 {
 				t.Error("the model denies nothing")
@@ -79,6 +90,8 @@ type projectLab struct {
 	subnets map[string]netip.Prefix // by network, as first assigned
 	renamed []string                // all names that `docker rename` has given
 	tried   int
+	flows   *openFlows
+	static  int // how many addresses were reused as static IPs
 }
 
 func newProjectLab(t *testing.T, seed uint64) *projectLab {
@@ -86,9 +99,9 @@ func newProjectLab(t *testing.T, seed uint64) *projectLab {
 	l.allow = map[string]string{}
 	l.hosts = catalogHosts(t, l.lab, "host1", "host2", "host3")
 	l.gateway, l.file = l.hosts[1], filepath.Join(l.lab.Dir(), "compose.yaml")
-	if err := os.WriteFile(l.file, []byte(projectFile), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	l.must(os.WriteFile(l.file, []byte(projectFile), 0o600))
+	l.must(os.WriteFile(l.file+".blog", []byte(smallSubnet), 0o600))
+	l.flows = l.newFlows()
 	for i, project := range projects {
 		l.compose(l.hosts[i], project, "up", "-d")
 		l.compose(l.hosts[i+1], project, "up", "-d")
@@ -97,12 +110,19 @@ func newProjectLab(t *testing.T, seed uint64) *projectLab {
 	l.laptop = newDevice(t, newHosts(t, l.lab, netlab.HostOptions{}, "laptop")[0], l.gateway)
 	l.laptop.up(t, "laptop", do(t, l.gateway, "client", "add", "laptop", "--network", networkOf("shop")))
 	l.step("start", func() {})
+	l.step("recreate web of blog on host2", func() { // early, so that the hold on its address ends during the test
+		l.compose(l.hosts[1], "blog", "up", "-d", "--force-recreate", "web")
+	})
 	return l
 }
 
 func (l *projectLab) compose(h *netlab.Host, project string, args ...string) {
 	l.t.Helper()
-	if out, stderr, err := h.Run(append([]string{"docker-compose", "-p", project, "-f", l.file}, args...)...); err != nil {
+	command := []string{"docker-compose", "-p", project, "-f", l.file}
+	if project == "blog" {
+		command = append(command, "-f", l.file+".blog")
+	}
+	if out, stderr, err := h.Run(append(command, args...)...); err != nil {
 		l.t.Fatalf("%s: docker-compose -p %s %s: %v\n%s%s", h.Name(), project, strings.Join(args, " "), err, out, stderr)
 	}
 }
@@ -121,6 +141,7 @@ func (l *projectLab) step(what string, operation func()) {
 	l.t.Log(what)
 	operation()
 	l.readDocker()
+	l.followFlows()
 	took := eventually(l.t, time.Minute, "after "+what, l.compare)
 	breaches, tried := stop()
 	l.tried += tried
@@ -130,6 +151,8 @@ func (l *projectLab) step(what string, operation func()) {
 			l.t.Fatalf("during %s, %v reached %s (%v) in %s", what, from, b.to, cmp.Or(to, before.byID(b.to)), b.network)
 		}
 	}
+	l.checkFlows(what, before)
+	l.openNewFlows()
 	l.t.Logf("  %d containers; took %.1f s, and matched after %.1f s",
 		len(l.replicas), (time.Since(began) - took).Seconds(), took.Seconds())
 }
@@ -169,7 +192,8 @@ func (l *projectLab) readDocker() {
 				netns:   fmt.Sprintf("/proc/%d/ns/net", c.State.Pid),
 				project: c.Config.Labels["com.docker.compose.project"],
 				service: c.Config.Labels["com.docker.compose.service"],
-				oneOff:  c.Config.Labels["com.docker.compose.oneoff"] == "True",
+				oneOff:  c.Config.Labels["com.docker.compose.oneoff"] != "False",
+				allow:   strings.TrimSuffix(c.Config.Labels["weft.allow"], ":80"),
 				addrs:   map[string]netip.Addr{},
 				ipv6:    map[string]netip.Addr{},
 				aliases: map[string][]string{},

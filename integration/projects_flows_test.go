@@ -1,0 +1,329 @@
+package integration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// This file keeps flows open in TestProjects while the containers at their ends are replaced.
+//
+// A container opens a flow to one without access rules, on a port of its own that no rule allows. So a container with
+// rules may receive only the replies in flows that it has opened itself, and only from the container that it chose.
+
+const (
+	firstFlowPort = 10000 // below the ephemeral ports
+	flowPeriod    = 250 * time.Millisecond
+)
+
+// openFlows is all flows of a lab.
+type openFlows struct {
+	all    []*openFlow
+	opened map[[2]*holding]bool    // by client and server
+	now    map[netip.Addr]*holding // by address, in both IP versions
+	last   map[netip.Addr]string   // the container that had each IPv4 address last
+	reused int                     // how often an address has passed to another container
+	tested int                     // how often a flow was pointed at a container that must not get it
+
+	running sync.WaitGroup
+	mu      sync.Mutex // guards arrivals
+	// arrivals are the packets that have reached a container in a flow of other containers.
+	arrivals map[flowArrival]bool
+}
+
+// holding is one run of a container at one address. Its sockets are closed when it ends, since they would keep the
+// network namespace alive.
+type holding struct {
+	*replica
+	addr    netip.Addr
+	sockets []net.Conn
+}
+
+// openFlow is a UDP flow and a TCP connection.
+//
+// In the UDP flow, the client sends one datagram. From then on, whichever container has the server's address keeps
+// sending replies, and whichever has the client's address listens. In the TCP connection, both original ends keep
+// sending keepalives, to which another container would respond with a reset.
+type openFlow struct {
+	port           uint16
+	client, server flowEnd
+}
+
+type flowEnd struct {
+	addr    netip.Addr
+	first   string   // the container that had the address when the flow was opened
+	current *holding // has the UDP socket; nil if there is none
+}
+
+// flowArrival is a packet that has arrived at one end of a flow.
+type flowArrival struct {
+	protocol string
+	flow     *openFlow
+	at       *flowEnd
+	receiver string // the container; empty if only the sender has noticed
+}
+
+func (f *openFlows) note(a flowArrival) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.arrivals[a] = true
+}
+
+func (l *projectLab) newFlows() *openFlows {
+	f := &openFlows{opened: map[[2]*holding]bool{}, last: map[netip.Addr]string{}, arrivals: map[flowArrival]bool{}}
+	l.t.Cleanup(func() {
+		for _, h := range f.now {
+			h.close()
+		}
+		f.running.Wait()
+	})
+	return f
+}
+
+// close closes the sockets without telling their peers, like a container that is killed and loses its interface.
+func (h *holding) close() {
+	for _, c := range h.sockets {
+		if tcp, ok := c.(*net.TCPConn); ok {
+			_ = setTCPOption(tcp, unix.TCP_REPAIR, 1) // fails only for a connection that has ended
+		}
+		c.Close()
+	}
+}
+
+func setTCPOption(c *net.TCPConn, option, value int) error {
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var set error
+	err = raw.Control(func(fd uintptr) { set = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, option, value) })
+	return errors.Join(err, set)
+}
+
+// followFlows moves the ends of all flows to the containers that have their addresses now.
+func (l *projectLab) followFlows() {
+	f, was := l.flows, l.flows.now
+	f.now = map[netip.Addr]*holding{}
+	for _, r := range l.replicas {
+		for network, addr := range r.addrs {
+			if id := f.last[addr]; id != "" && id != r.id {
+				f.reused++
+				l.t.Logf("  %v reuses %v", r, addr)
+			}
+			f.last[addr] = r.id
+			for _, a := range []netip.Addr{addr, r.ipv6[network]} {
+				h := was[a]
+				if h == nil || h.id != r.id || h.netns != r.netns {
+					h = &holding{replica: r, addr: a}
+				}
+				f.now[a] = h
+			}
+		}
+	}
+	for a, h := range was {
+		if f.now[a] != h {
+			h.close()
+		}
+	}
+	for _, flow := range f.all {
+		client, server := f.now[flow.client.addr], f.now[flow.server.addr]
+		if client == flow.client.current && server == flow.server.current {
+			continue
+		}
+		l.must(f.bind(l.t.Context(), flow))
+		if client != nil && server != nil && flow.isInherited() && l.rule(client.replica) != "" {
+			f.tested++
+		}
+	}
+}
+
+// openNewFlows opens a flow on each new path to a container without rules. The hosts must match the model.
+func (l *projectLab) openNewFlows() {
+	f := l.flows
+	for _, p := range l.paths() {
+		if l.rule(p.to) != "" || !l.permits(p.from, p.to, p.network) || !l.connected(p.from.host, p.to.host) {
+			continue
+		}
+		for _, ipv6 := range []bool{false, true} {
+			ends := [2]*holding{f.now[p.from.addr(p.network, ipv6)], f.now[p.to.addr(p.network, ipv6)]}
+			if f.opened[ends] {
+				continue
+			}
+			f.opened[ends] = true
+			if err := f.open(l.t.Context(), ends[0], ends[1]); err != nil {
+				l.t.Fatalf("open a flow from %v: %v", p, err)
+			}
+		}
+	}
+}
+
+// isInherited reports whether a flow, whose ends must both be bound, has another container at either of them.
+func (flow *openFlow) isInherited() bool {
+	return flow.client.current.id != flow.client.first || flow.server.current.id != flow.server.first
+}
+
+func (flow *openFlow) at(e *flowEnd) netip.AddrPort { return netip.AddrPortFrom(e.addr, flow.port) }
+
+func (f *openFlows) open(ctx context.Context, client, server *holding) error {
+	flow := &openFlow{
+		port:   uint16(firstFlowPort + len(f.all)),
+		client: flowEnd{addr: client.addr, first: client.id},
+		server: flowEnd{addr: server.addr, first: server.id, current: server},
+	}
+	f.all = append(f.all, flow)
+	answering, err := server.listenUDP(flow.port)
+	if err != nil {
+		return err
+	}
+	asking, err := client.listenUDP(flow.port)
+	if err != nil {
+		return err
+	}
+	// The server waits for the request, or conntrack would take its reply for the start of the flow.
+	if _, err := asking.WriteToUDPAddrPort([]byte(client.id), flow.at(&flow.server)); err != nil {
+		return err
+	}
+	answering.SetReadDeadline(time.Now().Add(stretched(answerWait)))
+	if _, err := answering.Read(make([]byte, 64)); err != nil {
+		return err
+	}
+	flow.client.current = client
+	f.running.Go(func() { f.receive(flow, asking, client.id) })
+	f.running.Go(func() { keepReplying(ctx, answering, flow.at(&flow.client), server.id) })
+	return f.connect(flow, client, server)
+}
+
+func (h *holding) listenUDP(port uint16) (c *net.UDPConn, err error) {
+	if err := h.Do(func() (err error) {
+		c, err = net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(h.addr, port)))
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	h.sockets = append(h.sockets, c)
+	return c, nil
+}
+
+// bind gives each end of a UDP flow a socket in the container that has its address.
+func (f *openFlows) bind(ctx context.Context, flow *openFlow) error {
+	for _, e := range []*flowEnd{&flow.client, &flow.server} {
+		h := f.now[e.addr]
+		if h == e.current {
+			continue
+		}
+		if e.current = h; h == nil {
+			continue
+		}
+		c, err := h.listenUDP(flow.port)
+		if err != nil {
+			return fmt.Errorf("continue a flow in %v: %w", h.replica, err)
+		}
+		if e == &flow.client {
+			f.running.Go(func() { f.receive(flow, c, h.id) })
+		} else {
+			f.running.Go(func() { keepReplying(ctx, c, flow.at(&flow.client), h.id) })
+		}
+	}
+	return nil
+}
+
+func keepReplying(ctx context.Context, c *net.UDPConn, to netip.AddrPort, id string) {
+	tick := time.NewTicker(flowPeriod)
+	defer tick.Stop()
+	for {
+		if _, err := c.WriteToUDPAddrPort([]byte(id), to); errors.Is(err, net.ErrClosed) {
+			return
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+func (f *openFlows) receive(flow *openFlow, c *net.UDPConn, id string) {
+	for b := make([]byte, 64); ; {
+		n, err := c.Read(b)
+		if err != nil {
+			return
+		}
+		if id != flow.client.first || string(b[:n]) != flow.server.first {
+			f.note(flowArrival{"UDP", flow, &flow.client, id})
+		}
+	}
+}
+
+// connect opens the TCP connection of a flow.
+func (f *openFlows) connect(flow *openFlow, client, server *holding) error {
+	var listener *net.TCPListener
+	if err := server.Do(func() (err error) {
+		listener, err = net.ListenTCP("tcp", net.TCPAddrFromAddrPort(flow.at(&flow.server)))
+		return err
+	}); err != nil {
+		return err
+	}
+	defer listener.Close()
+	var dialed net.Conn
+	if err := client.Do(func() (err error) {
+		d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(flow.at(&flow.client)), Timeout: stretched(answerWait)}
+		dialed, err = d.Dial("tcp", flow.at(&flow.server).String())
+		return err
+	}); err != nil {
+		return err
+	}
+	client.sockets = append(client.sockets, dialed)
+	listener.SetDeadline(time.Now().Add(stretched(answerWait)))
+	accepted, err := listener.AcceptTCP()
+	if err != nil {
+		return err
+	}
+	server.sockets = append(server.sockets, accepted)
+	return errors.Join(f.keepAlive(flow, dialed.(*net.TCPConn), &flow.server), f.keepAlive(flow, accepted, &flow.client))
+}
+
+// keepAlive probes the other end of a connection every second, without backoff, until that end resets it.
+func (f *openFlows) keepAlive(flow *openFlow, c *net.TCPConn, other *flowEnd) error {
+	f.running.Go(func() {
+		if _, err := c.Read(make([]byte, 1)); errors.Is(err, syscall.ECONNRESET) {
+			f.note(flowArrival{"TCP", flow, other, ""})
+		}
+	})
+	return errors.Join(
+		c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: time.Second, Interval: time.Second}),
+		setTCPOption(c, unix.TCP_USER_TIMEOUT, int(time.Hour.Milliseconds())))
+}
+
+// checkFlows fails the test if a container with rules has received a packet in a flow of other containers.
+func (l *projectLab) checkFlows(what string, before world) {
+	l.t.Helper()
+	f := l.flows
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var wrong []string
+	for a := range f.arrivals {
+		to := before.byID(a.receiver)
+		if h := f.now[a.at.addr]; a.protocol == "TCP" && h != nil && h.id != a.at.first {
+			to = h.replica
+		} else if now := l.byID(a.receiver); now != nil {
+			to = now
+		}
+		if to != nil && l.rule(to) != "" {
+			wrong = append(wrong, fmt.Sprintf("%v has received %s at %v, in the flow that %s opened to %s at %v",
+				to, a.protocol, a.flow.at(a.at), a.flow.client.first, a.flow.server.first, a.flow.server.addr))
+		}
+	}
+	if clear(f.arrivals); len(wrong) > 0 {
+		slices.Sort(wrong)
+		l.t.Fatalf("during %s, flows have outlived the holders of their addresses:\n%s", what, strings.Join(wrong, "\n"))
+	}
+}
