@@ -44,6 +44,32 @@ func TestOffer(t *testing.T) {
 	}
 }
 
+// Each step of a handover, and of the removal, is applied without reading the whole host again.
+func TestHandoverIsIncremental(t *testing.T) {
+	h := newWatchedHost(t)
+	h.in(func() { _ = h.h.OwnTables() }) // where the kernel can, as the router does
+	t.Cleanup(func() { _ = h.h.tables.Release() })
+	h.set()
+	h.container("first", "10.32.0.2/12") // creates what all containers share
+	h.settle()
+	after := func(step string) {
+		t.Helper()
+		if h.news() || h.h.cache.config == nil {
+			t.Errorf("%s causes a full reconciliation", step)
+			h.settle()
+		}
+	}
+	a := newSpace(t)
+	offered := h.offer(h.port(a, "a", "10.32.0.1/12"))
+	after("an offer")
+	h.run("ip", "link", "set", offered, "netns", a.path())
+	after("Docker's move")
+	h.attach(a, "a", "10.32.0.1/12")
+	after("the attach")
+	h.detach(a, "a")
+	after("the removal")
+}
+
 func TestNoOfferThatDockerWouldReject(t *testing.T) {
 	h := newTestHost(t)
 	h.set()

@@ -160,6 +160,9 @@ func (h *Host) ofNetwork(m syscall.NetlinkMessage) bool {
 			return true
 		}
 		name := l.Attrs().Name
+		if l.Type() == "veth" && strings.HasPrefix(name, offeredPrefix) {
+			return false // on its way into a container, or back
+		}
 		// Containers' interfaces and Docker's bridges come and go all the time. Any other interface
 		// may make a bridge lead out of this host, whatever its name.
 		return isOwnName(name) || !linkname.IsDockerBridge(name) && !strings.HasPrefix(name, "veth") ||
