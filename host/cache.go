@@ -113,7 +113,7 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 		previous.Policy == c.Policy {
 		return true, nil
 	}
-	rules, err := nft.Generation()
+	rules, err := h.tables.Generation()
 	if err != nil || rules != h.cache.rules { // another program's change is still unprocessed
 		return false, nil
 	}
@@ -142,7 +142,7 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 	); err != nil {
 		return true, err
 	}
-	if now, err := nft.Generation(); err == nil && now == rules+policies+written+services {
+	if now, err := h.tables.Generation(); err == nil && now == rules+policies+written+services {
 		h.remember(c, now)
 	}
 	return true, nil

@@ -164,7 +164,8 @@ func (l *ruleLease) end(keep bool) (err error) {
 	} else {
 		err = l.delete(conn)
 	}
-	return errors.Join(err, conn.CloseLasting())
+	go func() { _ = conn.CloseLasting() }() // it waits for an RCU grace period, and nothing is buffered
+	return err
 }
 
 func (s leaseScope) delete(conn *nftables.Conn) error {

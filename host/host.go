@@ -107,7 +107,7 @@ func (h *Host) setLocked(c Config) error {
 		return err
 	}
 	h.cache.config = nil
-	rules, unknown := nft.Generation()
+	rules, unknown := h.tables.Generation()
 	err := h.setAll(c)
 	if err == nil && unknown == nil {
 		h.remember(c, rules) // Watch reports this change, and the next Set finds nothing to do

@@ -71,7 +71,30 @@ func Generation() (uint32, error) {
 			return id, nil
 		}
 	}
-	return 0, fmt.Errorf("read the nftables generation: %w", errors.Join(err, errors.New("no answer")))
+	return 0, errNoGeneration(err)
+}
+
+// Generation is like the function, but uses the owner's socket if there is one. Closing any netfilter socket after a
+// transaction that deleted something waits for an RCU grace period, and blocks other programs' transactions meanwhile.
+func (w *Writer) Generation() (uint32, error) {
+	if w.owner == nil {
+		return Generation()
+	}
+	_, _ = w.owner.drain() // see Conn
+	answer, err := w.owner.socket.Execute(netlink.Message{
+		Header: netlink.Header{Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_GETGEN, Flags: netlink.Request},
+		Data:   new(nl.Nfgenmsg).Serialize(),
+	})
+	if err == nil && len(answer) == 1 {
+		if id, ok := GenerationOf(answer[0].Data); ok {
+			return id, nil
+		}
+	}
+	return 0, errNoGeneration(err)
+}
+
+func errNoGeneration(cause error) error {
+	return fmt.Errorf("read the nftables generation: %w", errors.Join(cause, errors.New("no answer")))
 }
 
 // GenerationOf reads NFTA_GEN_ID, the first attribute after a header of 4 bytes.
