@@ -292,7 +292,7 @@ func (h *Host) Detach(p Port) error {
 	defer h.mu.Unlock()
 	delete(h.cache.ports, VethName(p.Key))
 	if len(p.Addrs) == 0 {
-		return deleteLink(VethName(p.Key))
+		return deleteVeth(VethName(p.Key))
 	}
 	outer, err := findLink(hostNL, VethName(p.Key))
 	if outer == nil || err != nil {

@@ -123,6 +123,9 @@ func TestDetach(t *testing.T) {
 		if err := h.h.Detach(Port{Key: "never"}); err != nil {
 			t.Errorf("Detach of what never was: %v", err)
 		}
+		if err := unregisterLink(1); !errors.Is(err, errors.ErrUnsupported) {
+			t.Errorf("deleting lo returns %v, want the kernel's refusal", err)
+		}
 		if _, err := h.h.Attach(gone); !errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("Attach to a namespace that is gone: %v", err)
 		}
