@@ -29,6 +29,15 @@ type Driver interface {
 	Moved(ctx context.Context, endpoint string) error
 }
 
+// ExitDriver is a Driver that can tell whether a container has exited. For such a container, a Server calls Leave
+// before Docker takes the interface back, which saves moving it, and once more afterwards.
+type ExitDriver interface {
+	Driver
+
+	// HasExited reports whether the process of the container with that endpoint is gone.
+	HasExited(endpoint string) bool
+}
+
 // Tokens is the link-local range from which Driver.AutoPool takes its tokens. It contains neither the
 // containers' next hop nor an address of a cloud metadata service.
 func Tokens() netip.Prefix { return netip.MustParsePrefix("169.254.64.0/18") }

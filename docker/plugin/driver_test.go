@@ -24,6 +24,7 @@ func (d *fakeDriver) AutoSubnet(context.Context, netip.Addr) (netip.Prefix, erro
 func (d *fakeDriver) AddNetwork(_ context.Context, n Network) error   { return d.say("network %v", n) }
 func (d *fakeDriver) AddEndpoint(_ context.Context, e Endpoint) error { return d.say("endpoint %v", e) }
 func (d *fakeDriver) Moved(_ context.Context, id string) error        { return d.say("moved %s", id) }
+func (d *fakeDriver) HasExited(id string) bool                        { return id == "exited" }
 
 func (d *fakeDriver) JoinSandbox(_ context.Context, _, _ string, s Sandbox) (Joined, error) {
 	return Joined{Offered: "vwp1", Name: "mesh0"}, d.say("join %v", s)
@@ -68,6 +69,11 @@ func TestDriverCalls(t *testing.T) {
 		{"NetworkDriver.Join", `{"NetworkID":"n","EndpointID":"e","SandboxKey":"/run/x"}`, "join {/run/x /}",
 			`"InterfaceName":{"DstName":"mesh0","DstPrefix":"ethwe","SrcName":"vwp1"}`},
 		{"NetworkDriver.EndpointOperInfo", `{"EndpointID":"e"}`, "moved e", `{"Value":{}}`},
+
+		// Docker takes the interface of a running container back between these two calls.
+		{"NetworkDriver.Leave", `{"EndpointID":"e"}`, "", `{}`},
+		{"NetworkDriver.DeleteEndpoint", `{"EndpointID":"e"}`, "leave e", `{}`},
+		{"NetworkDriver.Leave", `{"EndpointID":"exited"}`, "leave exited", `{}`},
 	} {
 		d.said = ""
 		w := httptest.NewRecorder()

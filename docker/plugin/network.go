@@ -30,6 +30,7 @@ func (s *Server) calls() map[string]call {
 		"NetworkDriver.CreateEndpoint":   on("Err", s.createEndpoint),
 		"NetworkDriver.Join":             on("Err", s.join),
 		"NetworkDriver.EndpointOperInfo": on("Err", s.endpointInfo),
+		"NetworkDriver.Leave":            on("Err", s.leave),
 		"NetworkDriver.DeleteEndpoint":   on("Err", s.deleteEndpoint),
 
 		"IpamDriver.GetCapabilities": on("Error", func(context.Context, struct{}) (any, error) {
@@ -48,7 +49,7 @@ func (s *Server) calls() map[string]call {
 		"IpamDriver.ReleaseAddress": on("Error", s.releaseAddress),
 	}
 	// These need no action.
-	for _, path := range []string{"AllocateNetwork", "FreeNetwork", "Leave", "DiscoverNew", "DiscoverDelete",
+	for _, path := range []string{"AllocateNetwork", "FreeNetwork", "DiscoverNew", "DiscoverDelete",
 		"ProgramExternalConnectivity", "RevokeExternalConnectivity"} {
 		m["NetworkDriver."+path] = on("Err", done)
 	}
@@ -189,8 +190,17 @@ func (s *Server) endpointInfo(ctx context.Context, q struct{ EndpointID string }
 	return map[string]any{"Value": struct{}{}}, s.driver().Moved(ctx, q.EndpointID)
 }
 
-// deleteEndpoint does the work of Docker's Leave call, which always precedes it: between the two,
-// Docker takes back the interface that it moved into the container, and must still find it there.
+// leave disconnects a container that has exited. Docker is about to discard its sandbox, so it does not matter that the
+// interface is missing, whereas moving it back to the host would take an RCU barrier.
+func (s *Server) leave(ctx context.Context, q struct{ EndpointID string }) (any, error) {
+	if d, ok := s.Backend.(ExitDriver); ok && q.EndpointID != "" && d.HasExited(q.EndpointID) {
+		return nil, d.Leave(ctx, q.EndpointID)
+	}
+	return nil, nil
+}
+
+// deleteEndpoint does the work of Docker's Leave call, which always precedes it: between the two, Docker takes back
+// the interface that it moved into a running container, and must still find it there.
 func (s *Server) deleteEndpoint(ctx context.Context, q struct{ EndpointID string }) (any, error) {
 	if q.EndpointID == "" {
 		return nil, errNoEndpoint

@@ -7,8 +7,17 @@ import (
 	"slices"
 
 	"weft/docker"
+	"weft/docker/plugin"
 	"weft/host"
 )
+
+var _ plugin.ExitDriver = (*Networks)(nil)
+
+// HasExited implements [plugin.ExitDriver].
+func (n *Networks) HasExited(id string) bool {
+	a := n.store.get(n.store.keyOfEndpoint(id))
+	return a != nil && !sameNamespace(a)
+}
 
 // Leave undoes Join. A container that has exited keeps its address, whereas a running one is disconnected from
 // the network and loses it.
@@ -50,7 +59,7 @@ func (n *Networks) leave(key, id string) error {
 		if a != nil && a.starting {
 			n.cs.watcher.inspectLater(key) // it may be running after all, if it was connected a moment ago
 		}
-		return cs.o.Host.Detach(host.Port{Key: key}) // Docker has moved the interface back to the host
+		return cs.o.Host.Detach(host.Port{Key: key}) // the interface outlives the process
 	}
 	if err := n.remain(a, func(e endpoint) bool { return e.ID != id }); err != nil {
 		return err

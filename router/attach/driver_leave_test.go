@@ -118,7 +118,16 @@ func TestContainerStartFails(t *testing.T) {
 	}
 	end := starts("e2")
 	h.watcher.inspect(t.Context(), c)
+	if n.HasExited("e2") || n.HasExited("unknown") {
+		t.Error("a running container, or an unknown one, counts as exited")
+	}
 	end()
+	if !n.HasExited("e2") {
+		t.Error("a container without a process does not count as exited")
+	}
+	leaves("e2") // at Docker's Leave
+	leaves("e2") // and at its DeleteEndpoint
+	h.says("c1[10.32.0.1/12]")
 	end = starts("e3")
 	leaves("e3")
 	h.says("c1[10.32.0.1/12]")
