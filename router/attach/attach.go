@@ -136,8 +136,8 @@ func (cs *Containers) attachAs(
 	}
 	given = nil
 	a, pass := cs.store.get(t.Key), cs.o.Pass
-	if a != nil && a.isWorkload() && cs.o.PassLocal != nil {
-		pass = cs.o.PassLocal
+	if a != nil && a.isWorkload() {
+		pass = cs.passLocal
 	}
 	warn = append(warn, pass(ctx)...)
 	a = cs.store.get(t.Key)

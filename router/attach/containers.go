@@ -140,3 +140,11 @@ func (cs *Containers) Run(ctx context.Context) error {
 	g.Go(func() error { return cs.rejoiner.run(ctx) })
 	return g.Wait()
 }
+
+// passLocal applies a new container for which a runtime is waiting. See Options.PassLocal.
+func (cs *Containers) passLocal(ctx context.Context) []string {
+	if cs.o.PassLocal == nil {
+		return cs.o.Pass(ctx)
+	}
+	return cs.o.PassLocal(ctx)
+}

@@ -123,11 +123,11 @@ func (cs *Containers) wire(a *attachment) error {
 // be locked.
 func (cs *Containers) containerDied(key string) {
 	cs.store.mu.Lock()
+	defer cs.store.mu.Unlock()
 	if a := cs.store.attached[key]; a != nil && a.running {
 		cs.diedLocked(a)
+		cs.o.Poke()
 	}
-	cs.store.mu.Unlock()
-	cs.o.Poke()
 }
 
 func (cs *Containers) diedLocked(a *attachment) {

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"sync"
 	"time"
-
-	"weft/internal/wait"
 )
 
 // pendingInspects tracks the inspections that are made while holding a container's lock. Docker holds its own
@@ -46,11 +44,16 @@ func (q *pendingInspects) abort(key string) {
 
 // lock locks a container for a driver call, aborting any inspection that holds the lock.
 func (n *Networks) lock(ctx context.Context, key string) (unlock func(), err error) {
-	for range wait.Poll(ctx, 5*time.Millisecond) {
-		if unlock, ok := n.cs.ops.Try(key); ok {
+	for {
+		n.cs.watcher.pending.abort(key)
+		attempt, cancel := context.WithTimeout(ctx, 5*time.Millisecond) // the holder may not have begun to inspect
+		unlock, err := n.cs.ops.Lock(attempt, key)
+		cancel()
+		if err == nil {
 			return unlock, nil
 		}
-		n.cs.watcher.pending.abort(key)
+		if ctx.Err() != nil {
+			return nil, context.Cause(ctx)
+		}
 	}
-	return nil, context.Cause(ctx)
 }

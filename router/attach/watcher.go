@@ -64,6 +64,7 @@ func (w *watcher) onEvent(ctx context.Context) func(docker.Event) {
 			w.inspector.soon(networksKey, func() { w.networksChanged(ctx) })
 		default:
 			w.inspectSoon(ctx, e.Container)
+			return // the inspection requests a reconciliation
 		}
 		w.o.Poke()
 	}
