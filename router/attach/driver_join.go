@@ -183,7 +183,7 @@ func (n *Networks) connect(ctx context.Context, a *attachment) (err error) {
 		cs.o.Log.Info("container joined a network", a.logAttrs()...)
 	}
 	routes := cs.port(a).Routes
-	cs.passLocal(ctx)
+	n.applyJoin(ctx)
 	if !slices.Equal(routes, cs.port(a).Routes) { // the pass has learned of the network, and Wire skips this container
 		return cs.rewire(a.Key)
 	}

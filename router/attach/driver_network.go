@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"weft/api"
@@ -29,6 +30,8 @@ type Networks struct {
 	listing   sync.Mutex // serializes sync
 	assigning sync.Mutex // serializes assign; locked before changing
 	changing  sync.Mutex // serializes changes to store.networks; locked before store.mu
+
+	reconciled atomic.Bool // a full reconciliation has begun since store.networks last changed
 
 	mu        sync.Mutex          // guards the fields below; never held together with store.mu
 	endpoints map[string]endpoint // created but not yet joined, by ID

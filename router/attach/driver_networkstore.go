@@ -127,8 +127,10 @@ func trimRetired(made map[string]networkRecord, usual netip.Prefix, inUse []neti
 	}
 }
 
-// Trim forgets the subnets of removed networks that now lie inside another host's network.
+// Trim forgets the subnets of removed networks that now lie inside another host's network. Each full reconciliation
+// must call it before it reads the networks.
 func (n *Networks) Trim() error {
+	n.reconciled.Store(true)
 	return n.change(func(map[string]networkRecord) error { return nil })
 }
 
@@ -162,8 +164,19 @@ func (n *Networks) change(edit func(made map[string]networkRecord) error) error 
 	n.store.mu.Lock()
 	n.store.networks, n.cs.names = made, localNames{}
 	n.store.mu.Unlock()
+	n.reconciled.Store(false)
 	n.cs.o.Poke()
 	return nil
+}
+
+// applyJoin applies a container that has joined a network. Routes and access rules refer to networks by name, and only
+// a full reconciliation takes note of a new one.
+func (n *Networks) applyJoin(ctx context.Context) {
+	if n.reconciled.Load() {
+		n.cs.passLocal(ctx)
+	} else {
+		n.cs.o.Pass(ctx)
+	}
 }
 
 // listLimit is how long after CreateNetwork Docker may take to list the network.

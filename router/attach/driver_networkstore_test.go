@@ -1,6 +1,7 @@
 package attach
 
 import (
+	"context"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -150,5 +151,29 @@ func TestRangeOutlastsItsNetwork(t *testing.T) {
 	h.createNetwork("again", subnet.String(), false)
 	if got := h.Networks().Pools(); len(got) > 0 {
 		t.Errorf("the network was recreated without a range, but the pools are %v", got)
+	}
+}
+
+func TestJoinWaitsForFullPassOnlyAfterNetworksChange(t *testing.T) {
+	h := joined(t)
+	h.createNetwork("shop", "10.32.8.0/24", false)
+	n := h.Networks()
+	var passes []string
+	h.o.PassLocal = func(context.Context) []string { passes = append(passes, "local"); return nil }
+	h.o.Pass = func(context.Context) []string {
+		passes = append(passes, "full")
+		if err := n.Trim(); err != nil {
+			t.Error(err)
+		}
+		return nil
+	}
+	n.applyJoin(t.Context())
+	n.applyJoin(t.Context())
+	if err := n.follow([]docker.NetworkConfig{{DriverNetwork: docker.DriverNetwork{ID: "shop", Name: "shop_default"}}}); err != nil {
+		t.Fatal(err)
+	}
+	n.applyJoin(t.Context())
+	if want := []string{"full", "local", "full"}; !slices.Equal(passes, want) {
+		t.Errorf("passes = %v, want %v", passes, want)
 	}
 }
