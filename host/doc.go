@@ -88,6 +88,6 @@
 // the kernel unless another program has changed something (cache.go).
 //
 // Methods operate in the calling thread's network namespace and are safe for concurrent use. A mutex serializes
-// Set, Attach, Detach and Remove. Only Watch starts goroutines, which exit before it returns; timers renew the
-// leases of the DNS rules.
+// Set, Attach, Detach and Remove. Watch's goroutines exit before it returns. Deleting a veth pair and ending a lease
+// each leave one behind for an RCU grace period. Timers renew the leases of the DNS rules.
 package host
