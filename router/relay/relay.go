@@ -53,10 +53,10 @@ type Options struct {
 type Relay struct {
 	o       Options
 	began   time.Time
-	direct  atomic.Pointer[directHosts]
-	limit   *limit.Bandwidth[peer.ID] // of what is forwarded
-	byTCP   *limit.Bandwidth[peer.ID] // of what arrives by TCP
-	instead *rate.Limiter             // limits probes of the next relay after a refusal
+	direct  atomic.Pointer[directHosts] // nil while nothing is relayed; see reachable
+	limit   *limit.Bandwidth[peer.ID]   // of what is forwarded
+	byTCP   *limit.Bandwidth[peer.ID]   // of what arrives by TCP
+	instead *rate.Limiter               // limits probes of the next relay after a refusal
 	conn    atomic.Pointer[peer.Socket]
 
 	forwarded, dropped atomic.Uint64 // datagrams for other hosts
@@ -72,6 +72,7 @@ type Relay struct {
 type directHosts struct {
 	nearest []peer.ID
 	at      map[peer.ID]Host
+	used    atomic.Bool
 }
 
 const (
@@ -139,8 +140,20 @@ func (r *Relay) closePaths() {
 	r.others.Wait()
 }
 
-// look refreshes the directly reachable hosts and probes the relay paths.
-func (r *Relay) look(ctx context.Context, now time.Time) {
+// reachable returns the directly reachable hosts, as of the last look. mu must not be held.
+func (r *Relay) reachable() *directHosts {
+	d := r.direct.Load()
+	if d == nil {
+		d = r.listDirect()
+	}
+	if !d.used.Load() {
+		d.used.Store(true)
+	}
+	return d
+}
+
+// listDirect refreshes the directly reachable hosts.
+func (r *Relay) listDirect() *directHosts {
 	d := &directHosts{at: map[peer.ID]Host{}}
 	for _, h := range r.o.Direct() {
 		d.nearest = append(d.nearest, h.ID)
@@ -148,11 +161,6 @@ func (r *Relay) look(ctx context.Context, now time.Time) {
 	}
 	r.mu.Lock()
 	all := slices.Collect(maps.Values(r.paths))
-	for pair, at := range r.told {
-		if now.Sub(at) > unusedAfter {
-			delete(r.told, pair)
-		}
-	}
 	r.mu.Unlock()
 	// A relay that reaches one host usually reaches others too, so it is probed first.
 	used := map[peer.ID]bool{}
@@ -169,6 +177,25 @@ func (r *Relay) look(ctx context.Context, now time.Time) {
 	}
 	slices.SortStableFunc(d.nearest, func(a, b peer.ID) int { return rank(a) - rank(b) })
 	r.direct.Store(d)
+	return d
+}
+
+// look probes the relay paths. It refreshes the directly reachable hosts only while they are in use: most hosts never
+// relay.
+func (r *Relay) look(ctx context.Context, now time.Time) {
+	if d := r.direct.Load(); d != nil && d.used.Load() {
+		r.listDirect()
+	} else {
+		r.direct.Store(nil)
+	}
+	r.mu.Lock()
+	all := slices.Collect(maps.Values(r.paths))
+	for pair, at := range r.told {
+		if now.Sub(at) > unusedAfter {
+			delete(r.told, pair)
+		}
+	}
+	r.mu.Unlock()
 	for _, w := range all {
 		if r.ask(now, w) || !r.o.Member(w.id) {
 			r.mu.Lock()
@@ -183,7 +210,7 @@ func (r *Relay) look(ctx context.Context, now time.Time) {
 
 // ask probes relays for a path.
 func (r *Relay) ask(now time.Time, w *relayPath) (unused bool) {
-	relays, unused := w.ask(now, r.direct.Load().nearest)
+	relays, unused := w.ask(now, r.reachable().nearest)
 	r.ping(w.id, relays)
 	return unused
 }
@@ -208,7 +235,7 @@ func (r *Relay) sendBatch(to peer.ID, batch []byte, size int) {
 	if conn == nil {
 		return
 	}
-	if h, ok := r.direct.Load().at[to]; ok {
+	if h, ok := r.reachable().at[to]; ok {
 		if batch, size = carried(batch, size, h.MTU); size == 0 {
 			return
 		}
@@ -262,7 +289,7 @@ func (r *Relay) read(conn *peer.Socket) {
 
 // forward relays part of a batch; m is its first message.
 func (r *Relay) forward(now time.Time, from peer.ID, m message, part []byte, size int) {
-	d := r.direct.Load()
+	d := r.reachable()
 	sender, here := d.at[from]
 	receiver, there := d.at[m.id]
 	if m.kind == kindPing && here && there {

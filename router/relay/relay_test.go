@@ -91,6 +91,26 @@ func TestForward(t *testing.T) {
 	}
 }
 
+// The directly reachable hosts are listed every second while they are in use, and otherwise only on demand.
+func TestDirectHostsAreListedOnlyWhileInUse(t *testing.T) {
+	lists := 0
+	r := New(Options{Direct: func() []Host { lists++; return []Host{{ID: peer.ID{1}}} }})
+	look := func() { r.look(t.Context(), time.Now()) }
+	use := func() {
+		if got := r.reachable().nearest; len(got) != 1 {
+			t.Errorf("the reachable hosts are %v, want one", got)
+		}
+	}
+	for i, step := range []struct {
+		do    func()
+		lists int
+	}{{look, 0}, {look, 0}, {use, 1}, {use, 1}, {look, 2}, {use, 2}, {look, 3}, {look, 3}, {use, 4}} {
+		if step.do(); lists != step.lists {
+			t.Fatalf("step %d: listed the hosts %d times, want %d", i, lists, step.lists)
+		}
+	}
+}
+
 func TestOneSenderCannotExhaustRelay(t *testing.T) {
 	ada, bob := peer.ID{1}, peer.ID{2}
 	r, now := New(Options{Forward: true}), time.Now()
