@@ -160,7 +160,7 @@ func (r *Router) completeView(v *view, released []netip.Addr) {
 	in.Policy = r.observeHolders(v)
 	in.IPv6 = r.ipv6.Observe(st, in.Local, v.MTU)
 	synced := st.OwnLogConfirmed || !st.Founding.IsZero() && len(v.members) == 0
-	in.Access = r.guard.Observe(in.Local, v.Directory.Networks, synced)
+	in.Access = r.guard.Observe(st, in.Local, v.Directory.Networks, synced)
 	in.Routes = r.routes.Observe(st, v.members)
 	v.Plan, v.Servers = makePlan(v.inputs, v.meshPlan), nil
 	for _, s := range v.Plan.Host.DNS {

@@ -107,7 +107,7 @@ func (g *Guard) localRoles() (roles []payload.Role) {
 
 // Observe returns what a Guard contributes to the inputs of [MakePlan]. synced means that this router has compared
 // oplogs with another host, or has none to compare with. Calls must not be concurrent.
-func (g *Guard) Observe(local []attach.Local, networks directory.Networks, synced bool) Observed {
+func (g *Guard) Observe(st *mesh.State, local []attach.Local, networks directory.Networks, synced bool) Observed {
 	switch {
 	case synced:
 		g.kept = nil
@@ -115,7 +115,7 @@ func (g *Guard) Observe(local []attach.Local, networks directory.Networks, synce
 		g.kept = g.inherit(local)
 	}
 	g.started = true
-	o := Observed{Self: g.o.Self, Domain: g.o.Domain, Roles: g.roles.All(g.o.State()), kept: g.kept}
+	o := Observed{Self: g.o.Self, Domain: g.o.Domain, Roles: g.roles.All(st), kept: g.kept}
 	o.compiled, o.Names.Networks = g.plan.Load().compiled, networks
 	o.Names.Table, _ = g.o.Names()
 	return o

@@ -77,7 +77,7 @@ func (w *world) restart(t *testing.T) {
 }
 
 func (w *world) reconcile() host.Access {
-	w.in.Observed = w.Observe(w.in.Local, networks, w.synced)
+	w.in.Observed = w.Observe(w.o.State(), w.in.Local, networks, w.synced)
 	p := MakePlan(w.in)
 	w.Adopt(p)
 	return p.Host()
