@@ -25,6 +25,9 @@ const FeatureRoutes Features = 1 << 5
 // FeatureHolders means that the host keeps the holders of its addresses up to date in its oplog.
 const FeatureHolders Features = 1 << 6
 
+// FeatureArbiter means that the host asks one member for the subnet of a new network, and answers such requests.
+const FeatureArbiter Features = 1 << 7
+
 // extFeatures is the record extension that holds Features in one byte. It is absent if they are empty.
 const extFeatures uint8 = 16
 

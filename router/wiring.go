@@ -19,6 +19,7 @@ import (
 	"weft/router/internal/diagnostics"
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/guard"
+	"weft/router/internal/networks"
 	"weft/router/internal/targets"
 	"weft/router/multicast"
 	"weft/router/names"
@@ -88,6 +89,7 @@ func (r *Router) handleRPC(ctx context.Context, from peer.ID, method string, bod
 		diagnostics.MethodExamine: r.diagnostics.HandleExamine,
 		diagnostics.MethodLinks:   r.diagnostics.HandleLinks,
 		guard.MethodExplain:       r.guard.HandleExplain,
+		networks.MethodChoose:     r.networks.HandleChoose,
 		"space.*": func(ctx context.Context, from peer.ID, body []byte) ([]byte, error) {
 			return r.space.Handle(ctx, from, method, body)
 		},
@@ -345,7 +347,7 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		return nil, err
 	}
 	features := mesh.FeatureNetworks | mesh.FeatureAccess | mesh.FeatureRoutes | mesh.FeatureHolders |
-		r.space.Features() | r.policy.Features()
+		mesh.FeatureArbiter | r.space.Features() | r.policy.Features()
 	return mesh.New(mesh.Options{
 		Identity:     r.id,
 		Secret:       r.member.Secret,

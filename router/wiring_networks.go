@@ -1,6 +1,7 @@
 package router
 
 import (
+	"context"
 	"net/netip"
 	"slices"
 
@@ -29,11 +30,14 @@ func (r *Router) newNetworks() (*networks.Tracker, error) {
 	}
 	addresses := func() networks.Space {
 		hosts, _ := members()
+		legacy := func(h mesh.Host) bool { return !h.Record.Has(mesh.FeatureNetworks) }
+		choosesAlone := func(h mesh.Host) bool { return h.Liveness == mesh.Alive && !h.Record.Has(mesh.FeatureArbiter) }
 		return networks.Space{
-			Legacy:   slices.ContainsFunc(hosts, func(h mesh.Host) bool { return !h.Record.Has(mesh.FeatureNetworks) }),
-			Range:    r.space.Range(),
-			Default:  r.space.DefaultSubnet(),
-			Occupied: r.containers.Occupied,
+			Legacy:     slices.ContainsFunc(hosts, legacy),
+			Arbitrated: !slices.ContainsFunc(hosts, choosesAlone),
+			Range:      r.space.Range(),
+			Default:    r.space.DefaultSubnet(),
+			Occupied:   r.containers.Occupied,
 		}
 	}
 	return networks.NewTracker(&r.entries, networks.Options{
@@ -50,6 +54,9 @@ func (r *Router) newNetworks() (*networks.Tracker, error) {
 		Space:        addresses,
 		Owned:        func(id peer.ID) []netip.Prefix { return r.view.Load().Ring.Owned(ipam.Owner(id)) },
 		Responds:     func(id peer.ID) bool { return r.space.Responds(id) },
+		Call: func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error) {
+			return r.mesh.Call(ctx, to, method, body)
+		},
 	})
 }
 

@@ -1,6 +1,7 @@
 package networks
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -29,13 +30,52 @@ type Space struct {
 	Legacy bool
 	// Reserved are the subnets that were assigned to networks, which may have been removed since.
 	Reserved []payload.Network
+	// Arbitrated is set while all hosts that are alive ask the arbiter for the subnets of new networks.
+	Arbitrated bool
+	// Spare yields the subnets to reuse, best first. It is nil, except for the arbiter.
+	Spare iter.Seq[netip.Prefix]
 }
 
 // Assign returns the subnet for a Docker network that was created without one. A host that has just failed still
 // counts as alive, so Assign checks that the main owner of a new subnet responds, which may take seconds.
 func (t *Tracker) Assign(name string) (netip.Prefix, error) {
-	s := t.space()
-	s.Reserved = t.current.Load().reserved
+	s, owned := t.reachableSpace()
+	responded := map[peer.ID]bool{t.o.Self: true}
+	responds := func(id peer.ID) bool {
+		if responded[id] = responded[id] || t.o.Responds == nil || t.o.Responds(id); !responded[id] {
+			delete(owned, id)
+			s.Reachable = slices.Concat(slices.Collect(maps.Values(owned))...)
+		}
+		return responded[id]
+	}
+	for probes := 0; ; probes++ {
+		all := t.Registry()
+		p, err := all.Assign(name, s)
+		if err != nil || s.Legacy || all.subnetOf(name).IsValid() || probes == maxProbes {
+			return p, err
+		}
+		returns := slices.Contains(s.Reserved, payload.Network{Name: name, Subnet: p, Assigned: true})
+		if probes == 0 && s.Arbitrated && !returns {
+			arbiter := mainOwner(owned, s.Range)
+			if !responds(arbiter) {
+				continue
+			}
+			p = cmp.Or(t.askArbiter(arbiter, name, s), p)
+			if announced := t.Registry().subnetOf(name); announced.IsValid() {
+				return announced, nil
+			}
+		}
+		if overlap(s.Reachable, p) == 0 || responds(mainOwner(owned, p)) {
+			return p, nil
+		}
+	}
+}
+
+// maxProbes lets a host that has just been cut off rule out every keeper, within Docker's time limit.
+const maxProbes = 3
+
+// reachableSpace returns the Space to assign from, and what this host and each one that is alive own.
+func (t *Tracker) reachableSpace() (Space, map[peer.ID][]netip.Prefix) {
 	owned := map[peer.ID][]netip.Prefix{t.o.Self: t.o.Owned(t.o.Self)}
 	members, _ := t.o.Members()
 	for _, h := range members {
@@ -43,29 +83,16 @@ func (t *Tracker) Assign(name string) (netip.Prefix, error) {
 			owned[h.ID] = t.o.Owned(h.ID)
 		}
 	}
-	for probes := 0; ; probes++ {
-		s.Reachable = slices.Concat(slices.Collect(maps.Values(owned))...)
-		all := t.Registry()
-		p, err := all.Assign(name, s)
-		if err != nil || s.Legacy || all.subnetOf(name).IsValid() || t.o.Responds == nil || probes == maxProbes {
-			return p, err
-		}
-		owner := mainOwner(owned, p, t.o.Self)
-		if owner == t.o.Self || t.o.Responds(owner) {
-			return p, nil
-		}
-		delete(owned, owner)
-	}
+	s := t.space()
+	s.Reserved, s.Reachable = t.current.Load().reserved, slices.Concat(slices.Collect(maps.Values(owned))...)
+	return s, owned
 }
 
-// maxProbes lets a host that has just been cut off rule out every keeper, within Docker's time limit.
-const maxProbes = 3
-
-// mainOwner returns the host that owns most of a subnet, or self if none owns more.
-func mainOwner(owned map[peer.ID][]netip.Prefix, p netip.Prefix, self peer.ID) peer.ID {
-	owner, most := self, overlap(owned[self], p)
+// mainOwner returns the host that owns most of a prefix; among equals, the one with the lowest ID.
+func mainOwner(owned map[peer.ID][]netip.Prefix, p netip.Prefix) (owner peer.ID) {
+	most := int64(-1)
 	for id, blocks := range owned {
-		if n := overlap(blocks, p); n > most {
+		if n := overlap(blocks, p); n > most || n == most && id.Compare(owner) < 0 {
 			owner, most = id, n
 		}
 	}
@@ -104,6 +131,13 @@ func (r Registry) Assign(name string, s Space) (netip.Prefix, error) {
 	a := newAvailability(s, slices.Concat(taken, ofOthers))
 	if own.IsValid() && a.reserved(own) && free(own) {
 		return own, nil
+	}
+	if s.Spare != nil {
+		for p := range s.Spare {
+			if a.ample(p) && free(p) {
+				return p, nil
+			}
+		}
 	}
 	// A network that waits for an unreachable owner is better than one that leaves the default subnet nothing.
 	for _, fits := range []func(netip.Prefix) bool{a.ample, a.absent, netip.Prefix.IsValid} {

@@ -8,8 +8,10 @@
 //
 //  1. If a member announces the name, even a dead one, the network takes that subnet.
 //  2. Otherwise it takes the subnet that is reserved for the name, if reachable hosts own enough of it.
-//  3. Otherwise it takes the first free candidate, in an order that depends only on the name. Hosts that create the
-//     same network concurrently therefore agree without a vote.
+//  3. Otherwise it asks the arbiter (arbiter.go), which is the largest owner that is alive. The arbiter reuses a spare
+//     subnet or applies step 4, and remembers its choice until the network is announced.
+//  4. Without an answer, or beside a release that does not ask, it takes the first free candidate, in an order that
+//     depends only on the name. Hosts that create the same network concurrently therefore still agree.
 //
 // attach stores the result and reconciles, which announces the network and updates the Snapshot. So the allocator knows
 // the subnet before the container gets its address. Hosts that disagree, for example after a partition, keep their
@@ -17,7 +19,7 @@
 //
 // # While a host is dead
 //
-// A dead host keeps its part of the range until `weft rmpeer`, and only an owner can grant addresses. So step 3 prefers
+// A dead host keeps its part of the range until `weft rmpeer`, and only an owner can grant addresses. So step 4 prefers
 // a candidate that reachable hosts own for the most part, and that the default subnet can spare (available.go). Failure
 // detection takes seconds, so Assign also probes the main owner, and chooses again without it if it does not respond.
 // If no candidate qualifies, the network takes one of the dead host's, and its containers wait for that host.
@@ -28,11 +30,13 @@
 // # Removed networks
 //
 // A network keeps its subnet when it is removed from all hosts and created again, as by `docker compose down` and
-// `up`. Each host stores a history of the networks that it has seen, and applies two rules:
+// `up`. Each host stores a history of the networks that it has seen, and applies three rules:
 //
 //   - A host that has an address in a network's subnet, such as a WireGuard client's, announces the network too, until
 //     another network has that name or subnet.
 //   - The subnets of the most recently removed networks are reserved for their names, unless no other is free.
+//   - Older ones are spare. Hosts never return their grants and reserves, so reusing those subnets keeps the ring from
+//     growing. There are few of them, so hosts that chose among them independently would collide: hence the arbiter.
 //
 // [Registry] is pure. [Tracker] connects it to the oplog and the state file, and starts no goroutine.
 package networks

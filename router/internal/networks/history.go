@@ -17,6 +17,9 @@ const (
 	reservedShare = 8 // they cover at most one part in this many of the addresses
 )
 
+// maxSpare limits the subnets that a host remembers for reuse, after they have dropped out of the quota.
+const maxSpare = 256
+
 // Quota limits the subnets that are kept for removed networks. Callers offer it the most recently removed one first.
 type Quota struct {
 	subnets   int
@@ -51,6 +54,8 @@ type record struct {
 	// Superseded is set once the name had another subnet, or the subnet another name. It is cleared only if another
 	// host or Docker has the network again, so that two hosts never take turns in announcing rival ones.
 	Superseded bool `json:",omitempty"`
+	// Spare is set, with Superseded, once the subnet is no longer reserved for the name. A new network reuses it.
+	Spare bool `json:",omitempty"`
 }
 
 // history holds the networks that this host has seen in the mesh, including removed ones.
@@ -87,6 +92,10 @@ func (h history) next(o observation) history {
 		}
 		r.Superseded = r.Superseded || hasRival(k)
 		switch {
+		case r.Spare:
+			if len(names[k.Subnet])+len(o.held[k.Subnet]) == 0 && !o.overlapsOther(k.Subnet) {
+				out[k], removed = r, append(removed, k)
+			}
 		case len(o.held[k.Subnet]) > 0:
 			r.Removed = time.Time{}
 			out[k] = r
@@ -95,13 +104,31 @@ func (h history) next(o observation) history {
 			out[k], removed = r, append(removed, k)
 		}
 	}
-	slices.SortFunc(removed, func(a, b key) int {
-		return cmp.Or(out[b].Removed.Compare(out[a].Removed), a.Subnet.Compare(b.Subnet))
-	})
-	quota := QuotaOf(o.Range)
+	slices.SortFunc(removed, out.newestFirst)
+	quota, spare := QuotaOf(o.Range), 0
 	for _, k := range removed {
-		if !quota.Take(k.Subnet) {
+		switch r := out[k]; {
+		case !r.Spare && quota.Take(k.Subnet):
+		case spare == maxSpare:
 			delete(out, k)
+		default:
+			r.Spare, r.Superseded = true, true
+			out[k], spare = r, spare+1
+		}
+	}
+	return out
+}
+
+// newestFirst orders removed networks.
+func (h history) newestFirst(a, b key) int {
+	return cmp.Or(h[b].Removed.Compare(h[a].Removed), a.Subnet.Compare(b.Subnet))
+}
+
+// spare returns the spare subnets, the longest unused first.
+func (h history) spare() (out []netip.Prefix) {
+	for _, k := range slices.Backward(slices.SortedFunc(maps.Keys(h), h.newestFirst)) {
+		if h[k].Spare {
+			out = append(out, k.Subnet)
 		}
 	}
 	return out

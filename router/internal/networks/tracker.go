@@ -2,6 +2,7 @@ package networks
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"log/slog"
@@ -49,6 +50,8 @@ type Options struct {
 	Owned func(peer.ID) []netip.Prefix
 	// Responds reports whether a host answers now, and may block for seconds. If nil, all hosts that are alive do.
 	Responds func(peer.ID) bool
+	// Call sends an RPC to a host, which may be this one.
+	Call func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error)
 }
 
 // Tracker announces this host's networks and follows those of the mesh. It is safe for concurrent use.
@@ -58,6 +61,8 @@ type Tracker struct {
 	current atomic.Pointer[state]
 	poolSet *replicated.Set[payload.Pool]
 	pools   atomic.Pointer[[]payload.Pool]
+
+	promises promises // locked after mu
 
 	mu       sync.Mutex // serializes update; guards the fields below
 	stored   history
@@ -89,7 +94,7 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load the history of networks: %w", err)
 	}
-	t := &Tracker{o: o, stored: history{}}
+	t := &Tracker{o: o, stored: history{}, promises: promises{byName: map[string]promise{}}}
 	for text, r := range stored {
 		subnet, name, _ := strings.Cut(text, " ")
 		p, _ := netip.ParsePrefix(subnet) // an invalid one fails Valid
@@ -133,6 +138,7 @@ func (t *Tracker) update() []payload.Network {
 	}
 	all[t.o.Self] = withHeld(all[t.o.Self], h, held)
 	t.publish(h, all)
+	t.promises.kept(all)
 	return slices.DeleteFunc(all[t.o.Self], func(n payload.Network) bool { return !n.Valid() })
 }
 

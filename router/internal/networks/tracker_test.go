@@ -1,6 +1,7 @@
 package networks
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -21,6 +22,8 @@ type testMesh struct {
 	whole netip.Prefix
 	logs  map[peer.ID][]mesh.Entry
 	hosts []*testHost
+	owned map[peer.ID][]netip.Prefix // at first, the first host owns the range
+	mixed bool                       // with a release that does not ask the arbiter
 }
 
 type testHost struct {
@@ -37,7 +40,7 @@ type testHost struct {
 }
 
 func newTestMesh(t *testing.T, whole netip.Prefix) *testMesh {
-	return &testMesh{t: t, whole: whole, logs: map[peer.ID][]mesh.Entry{}}
+	return &testMesh{t: t, whole: whole, logs: map[peer.ID][]mesh.Entry{}, owned: map[peer.ID][]netip.Prefix{one: {whole}}}
 }
 
 func (m *testMesh) join() *testHost {
@@ -60,6 +63,7 @@ func (m *testMesh) reconcile() {
 
 func (m *testMesh) space() Space {
 	s := empty(m.whole)
+	s.Arbitrated = !m.mixed
 	for _, h := range m.hosts {
 		s.InUse = slices.AppendSeq(s.InUse, maps.Keys(h.holders))
 		for _, n := range h.docker {
@@ -84,7 +88,10 @@ func (h *testHost) restart() {
 		Space:        h.m.space,
 		InUse:        func() []netip.Prefix { return h.m.space().InUse },
 		LocalSubnets: func() ([]netip.Prefix, []string) { return nil, h.unassigned },
-		Owned:        func(peer.ID) []netip.Prefix { return []netip.Prefix{h.m.whole} },
+		Owned:        func(id peer.ID) []netip.Prefix { return h.m.owned[id] },
+		Call: func(ctx context.Context, to peer.ID, _ string, body []byte) ([]byte, error) {
+			return h.m.hosts[to[0]-1].HandleChoose(ctx, h.id, body)
+		},
 	})
 	if err != nil {
 		h.m.t.Fatal(err)
@@ -209,7 +216,7 @@ func TestRemovedNetworkKeepsSubnet(t *testing.T) {
 	for i := range 16 {
 		a.down(fmt.Sprint("net", i))
 	}
-	if got := b.Snapshot().Reserved; len(got) != 16/reservedShare || len(b.file) != len(got) {
+	if got := b.Snapshot().Reserved; len(got) != 16/reservedShare || len(b.file) != 16 {
 		t.Errorf("%v is reserved, and %d records are stored", got, len(b.file))
 	}
 }
@@ -238,7 +245,7 @@ func TestAssignAvoidsAnOwnerThatDoesNotRespond(t *testing.T) {
 	m := newTestMesh(t, whole)
 	first, second := m.join(), m.join()
 	owned := map[peer.ID][]netip.Prefix{first.id: {pfx("10.32.0.0/13"), pfx("10.40.0.0/14")}, second.id: {pfx("10.46.0.0/16")}}
-	second.o.Owned = func(id peer.ID) []netip.Prefix { return owned[id] }
+	m.owned = owned
 	for responds, owner := range map[bool]peer.ID{true: first.id, false: second.id} {
 		second.o.Responds = func(peer.ID) bool { return responds }
 		if p, err := second.Assign("prod"); err != nil || !slices.ContainsFunc(owned[owner], p.Overlaps) {
