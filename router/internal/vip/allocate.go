@@ -22,6 +22,9 @@ const (
 	bucket = "virtualips"
 	// maxLeases limits the stored addresses, and thus the services of a host.
 	maxLeases = 16384
+	// maxIdle is the number of leases without replicas from which each new service evicts one. So services that come
+	// and go leave a bounded number behind, but an outage alone costs no service its address.
+	maxIdle = 256
 )
 
 // key identifies a service.
@@ -119,7 +122,7 @@ func (s *search) find(k key) (netip.Addr, error) {
 	}
 	addr, ok := s.free(k, mirror, visible)
 	switch {
-	case ok && len(s.at) < s.limit:
+	case ok && len(s.at) < s.limit && len(s.idle) < maxIdle:
 		return addr, nil
 	case ok:
 		if !s.evict(func(netip.Addr) bool { return true }).IsValid() {

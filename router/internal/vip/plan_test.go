@@ -144,3 +144,15 @@ func TestBackendsAreTheNearest(t *testing.T) {
 		t.Errorf("backends %v, standby %v", s.backends, s.standby)
 	}
 }
+
+func TestIdleLeasesAreBounded(t *testing.T) {
+	in := inputs{limit: maxLeases}
+	for i := range maxIdle + 20 {
+		in.live, in.now = liveOf(t, fmt.Sprint("job", i, " 10.33.0.1/22 h1")), time.Unix(int64(i), 0)
+		in.leases = makePlan(in).leases
+	}
+	oldest := slices.MinFunc(in.leases, func(a, b lease) int { return a.Used.Compare(b.Used) })
+	if len(in.leases) != maxIdle || oldest.Name != "job20.weft.local." {
+		t.Errorf("%d leases remain, and the oldest is that of %s", len(in.leases), oldest.Name)
+	}
+}
