@@ -256,3 +256,28 @@ func TestMinorOwnerFillsItsHighestBlockFirst(t *testing.T) {
 		}
 	}
 }
+
+// A network that exists on more hosts than it has first grants leaves the keepers their minimum.
+func TestFirstGrantsSpareTheReserves(t *testing.T) {
+	whole, subnet := pfx("10.32.0.0/12"), pfx("10.33.0.0/22")
+	all := grants(t, `
+		10.32.0.0/12 v1 - A
+		10.33.1.0/25 v2 A B
+		10.33.2.0/25 v2 A C`)
+	ring, _ := NewRing(whole, all)
+	for n := MaxKeepers + 1; n <= 100; n++ {
+		al := NewAllocator(host(n), whole, netip.Prefix{})
+		al.SetRing(ring)
+		suppliers := al.Suppliers(Stock{subnet, ForNetwork})
+		if len(suppliers) == 0 {
+			t.Fatalf("host %d gets no first grant", n)
+		}
+		all = append(all, Donate(ring, suppliers[0], host(n), none, subnet)...)
+		ring, _ = NewRing(whole, all)
+	}
+	for n := 1; n <= MaxKeepers; n++ {
+		if has := ring.sums(subnet)[host(n)]; has < ring.lowWater(subnet) {
+			t.Errorf("keeper %d has %v addresses left", n, has)
+		}
+	}
+}

@@ -111,13 +111,22 @@ func (al *Allocator) Lacks(s Stock) bool {
 }
 
 // Suppliers returns the hosts that own enough of a subnet to supply a stock, largest first. In a subnet that is
-// divided among many hosts there are none, so no requests are sent.
+// divided among many hosts there are none, so no requests are sent. First grants leave the MaxKeepers largest owners
+// a keeper's minimum, or a network on many hosts would use up the reserves before it has a container.
 func (al *Allocator) Suppliers(s Stock) []Owner {
 	sums, enough := al.ring.sums(s.Subnet), float64(minFirstGrant)
 	if s.Purpose == ForReserve {
 		enough = al.ring.lowWater(s.Subnet) + al.ring.smallestReserveBlock(s.Subnet)
 	}
-	return slices.DeleteFunc(al.ring.Donors(al.self, s.Subnet), func(o Owner) bool { return sums[o] < enough })
+	owners := al.ring.Donors(Owner{}, s.Subnet)
+	var spared []Owner
+	if s.Purpose == ForNetwork {
+		plenty := al.ring.lowWater(s.Subnet) + al.ring.grantLimit(al.self, s.Subnet, nil)
+		spared = slices.DeleteFunc(slices.Clone(owners[:min(len(owners), MaxKeepers)]),
+			func(o Owner) bool { return sums[o] >= plenty })
+	}
+	return slices.DeleteFunc(owners,
+		func(o Owner) bool { return o == al.self || sums[o] < enough || slices.Contains(spared, o) })
 }
 
 // smallestReserveBlock keeps a crowded subnet from being passed on address by address, each with its own route.
