@@ -9,6 +9,7 @@ import (
 	"weft/internal/overload"
 	"weft/internal/wait"
 	"weft/ipam"
+	"weft/peer"
 )
 
 const (
@@ -59,9 +60,15 @@ func (sp *Space) askFirst(ctx context.Context) {
 type grower struct {
 	view    *ringView // from which keeper was computed
 	keeper  bool
-	counted stockInputs  // from which low was computed
-	low     []ipam.Stock // the stocks that lack addresses
+	counted stockInputs // from which low was computed
+	low     []lowStock
 	retries map[ipam.Stock]retry
+}
+
+// lowStock is a stock that lacks addresses.
+type lowStock struct {
+	ipam.Stock
+	suppliers []ipam.Owner // as of stockInputs; not used for growth, which any donor supplies
 }
 
 // stockInputs is what the level of a host's stocks depends on. An idle host only compares it.
@@ -89,14 +96,15 @@ func (sp *Space) grow(ctx context.Context, b *ringView, g *grower) {
 		g.view, g.keeper = b, b.isKeeper(sp.o.ID)
 	}
 	sp.countStocks(g)
-	retries := map[ipam.Stock]retry{}
+	retries, reachable := map[ipam.Stock]retry{}, func(o ipam.Owner) bool { return sp.isReachable(peer.ID(o)) }
 	for _, s := range g.low {
-		r := g.retries[s]
-		if !time.Now().Before(r.at) && sp.mayTake() == nil && ctx.Err() == nil && sp.refill(ctx, s) {
+		// A stock without a reachable supplier does not back off, so that it is filled as soon as one returns.
+		r, supplied := g.retries[s.Stock], s.Purpose == ipam.ForGrowth || slices.ContainsFunc(s.suppliers, reachable)
+		if supplied && !time.Now().Before(r.at) && sp.mayTake() == nil && ctx.Err() == nil && sp.refill(ctx, s.Stock) {
 			r.pause = min(max(2*r.pause, askEvery), regrowAfter)
 			r.at = time.Now().Add(r.pause)
 		}
-		retries[s] = r
+		retries[s.Stock] = r
 	}
 	g.retries = retries
 }
@@ -119,9 +127,14 @@ func (sp *Space) countStocks(g *grower) {
 		inUse:   sp.alloc.InUse(),
 		entries: len(sp.alloc.All()) + len(sp.alloc.Held()),
 	}
-	if !in.equal(g.counted) {
-		g.counted = in
-		g.low = slices.DeleteFunc(slices.Clone(in.stocks), func(s ipam.Stock) bool { return !sp.alloc.Lacks(s) })
+	if in.equal(g.counted) {
+		return
+	}
+	g.counted, g.low = in, nil
+	for _, s := range in.stocks {
+		if sp.alloc.Lacks(s) {
+			g.low = append(g.low, lowStock{s, sp.alloc.Suppliers(s)})
+		}
 	}
 }
 
