@@ -107,6 +107,8 @@ var ours = map[string][]string{
 	"internal/dev/testlog":        {},
 	"internal/dev/bench/measure":  {},
 
+	"internal/dev/bench/churn": {"api", "docker/plugin", "host", "internal/netlab", "internal/workload", "router/report",
+		"internal/dev/bench/measure"},
 	"internal/dev/bench/scale": {"api", "host", "internal/netlab", "internal/workload", "router/report",
 		"internal/dev/bench/measure", stubs},
 	stubs: {"ipam", "mesh", "mesh/oplog", "mesh/secret", "mesh/session", "mesh/wire", "peer", "router/payload"},
@@ -157,7 +159,7 @@ var importers = map[string][]string{
 	"github.com/cilium/ebpf":              {"internal/flowcache"},
 	"github.com/google/nftables":          {"host", "host/internal/foreign", "host/internal/nft", "internal/netlab"},
 	"github.com/prometheus/client_golang": {"api"},
-	"go.etcd.io/bbolt":                    {"internal/statedb"},
+	"go.etcd.io/bbolt":                    {"internal/statedb", "internal/dev/bench/churn"},
 	"github.com/skip2/go-qrcode":          {"cmd/weft"},
 	"github.com/spf13/cobra":              {"cmd/weft"},
 	"github.com/chromedp":                 {"internal/dev/browser"},

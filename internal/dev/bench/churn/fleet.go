@@ -1,0 +1,185 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"weft/internal/netlab"
+	"weft/router/report"
+)
+
+const (
+	hosts     = 3
+	restarted = 1 // the index of the host whose router is restarted
+
+	// patience limits each wait. It is also how long Docker waits for the driver.
+	patience = 30 * time.Second
+)
+
+// fleet is the mesh under test.
+type fleet struct {
+	lab      *netlab.Lab
+	nodes    []*node
+	projects int          // started so far
+	lasting  netip.Prefix // the subnet of the network that all hosts have from the start
+}
+
+const lastingName = "lasting"
+
+func newFleet(ctx context.Context, lab *netlab.Lab, binary string) (*fleet, error) {
+	f := &fleet{lab: lab}
+	var token string
+	for i := range hosts {
+		h, err := lab.Host(fmt.Sprint("host", i+1), netlab.HostOptions{Docker: true})
+		if err != nil {
+			return nil, err
+		}
+		n := &node{Host: h, binary: binary}
+		f.nodes = append(f.nodes, n)
+		if i == 0 {
+			if err = n.launch(ctx); err == nil {
+				token, err = n.weft(ctx, "token")
+			}
+		} else if err = n.WriteFile("/run/token", []byte(token), 0o600); err == nil {
+			err = n.launch(ctx, "--token-file", "/run/token")
+		}
+		if err == nil {
+			f.lasting, err = n.createNetwork(ctx, lastingName)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return f, f.awaitConnected(ctx)
+}
+
+// await polls until done reports true.
+func await(what string, done func() (bool, error)) error {
+	for began := time.Now(); time.Since(began) < patience; time.Sleep(20 * time.Millisecond) {
+		if ok, err := done(); ok || err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("waited %v for %s", patience, what)
+}
+
+// each runs do for 0 to n-1 concurrently.
+func each(n int, do func(i int) error) error {
+	var g errgroup.Group
+	for i := range n {
+		g.Go(func() error { return do(i) })
+	}
+	return g.Wait()
+}
+
+func (n *node) peers(ctx context.Context) ([]report.Peer, error) {
+	var r struct{ Router struct{ Peers []report.Peer } }
+	err := n.call(ctx, routerSocket, "GET", "/report", nil, &r)
+	return r.Router.Peers, err
+}
+
+// awaitConnected waits until every host has a tunnel to the others, and knows that they are alive.
+func (f *fleet) awaitConnected(ctx context.Context) error {
+	return each(hosts, func(i int) error {
+		return await(f.nodes[i].Name()+" to connect", func() (bool, error) {
+			peers, err := f.nodes[i].peers(ctx)
+			down := func(p report.Peer) bool { return !p.Self && (p.State != "alive" || !p.Established) }
+			return len(peers) == hosts && !slices.ContainsFunc(peers, down), err
+		})
+	})
+}
+
+// runHalf runs half of the projects, and then restarts a router.
+func (f *fleet) runHalf(ctx context.Context, o options) (half, error) {
+	h, began := half{peaks: costs{}}, time.Now()
+	rounds := (o.networks + 2*hosts - 1) / (2 * hosts)
+	for round := 1; round <= rounds; round++ {
+		next := time.Now().Add(o.pace)
+		projects := make([]*project, hosts)
+		for i := range projects {
+			projects[i] = f.newProject(f.nodes[i], f.nodes[(i+1)%hosts])
+		}
+		if err := each(hosts, func(i int) error { return projects[i].up(ctx, o.workloads) }); err != nil {
+			return h, err
+		}
+		if err := checkDistinct(projects); err != nil {
+			return h, err
+		}
+		if (rounds-round)%max(rounds/o.samples, 1) == 0 {
+			if err := f.sample(ctx, h.peaks); err != nil {
+				return h, err
+			}
+		}
+		if err := each(hosts, func(i int) error { return projects[i].down(ctx) }); err != nil {
+			return h, err
+		}
+		h.addStarts(projects)
+		if round%max(rounds/5, 1) == 0 {
+			fmt.Fprintf(os.Stderr, "%d networks, %.0f s into this half: %v\n",
+				f.projects, time.Since(began).Seconds(), h.peaks)
+		}
+		time.Sleep(time.Until(next))
+	}
+	for range o.restarts {
+		took, err := f.nodes[restarted].restart(ctx)
+		if err == nil {
+			err = f.awaitConnected(ctx)
+		}
+		if err != nil {
+			return h, err
+		}
+		h.restarts = append(h.restarts, milliseconds(took))
+	}
+	return h, nil
+}
+
+// survivesAnyHost cuts off each host in turn. Before they can have noticed, the others start workloads in the default
+// subnet, in an old network and in a new one.
+func (f *fleet) survivesAnyHost(ctx context.Context) error {
+	for i, lost := range f.nodes {
+		others := slices.Delete(slices.Clone(f.nodes), i, i+1)
+		if err := each(len(others), func(j int) error { return f.lab.Cut(lost.Host, others[j].Host) }); err != nil {
+			return err
+		}
+		began, p := time.Now(), f.newProject(others...)
+		err := each(len(others), func(j int) error {
+			for network, subnet := range map[string]netip.Prefix{"weft": {}, lastingName: f.lasting} {
+				if _, err := others[j].start(ctx, fmt.Sprint(network, "-", i), network, subnet); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		if err == nil {
+			err = p.up(ctx, len(others))
+		}
+		if err != nil {
+			return fmt.Errorf("without %s: %w", lost.Name(), err)
+		}
+		fmt.Printf("without %s, the others started their workloads in %.1f s\n",
+			lost.Name(), time.Since(began).Seconds())
+		if err := each(len(others), func(j int) error { return f.lab.Heal(lost.Host, others[j].Host) }); err != nil {
+			return err
+		}
+		if err := f.awaitConnected(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// printLogs prints the end of each router's log.
+func (f *fleet) printLogs() {
+	for _, n := range f.nodes {
+		log, _, _ := n.Run(n.binary, "logs") // the caller has an error to report already
+		lines := strings.Split(log, "\n")
+		fmt.Fprintf(os.Stderr, "%s:\n%s\n", n.Name(), strings.Join(lines[max(0, len(lines)-30):], "\n"))
+	}
+}

@@ -1,0 +1,88 @@
+// Command benchchurn checks that a mesh costs no more after many networks than after half as many; see
+// `make bench-churn`.
+//
+// Three real routers run projects in rounds, three at a time. A project is a Docker network with a new name and without
+// --subnet, which two hosts create concurrently. Its workloads are bare network namespaces that are attached as by the
+// CNI plugin; they have names, and share a virtual IP. The project checks their addresses and a connection between the
+// hosts, and removes everything again.
+//
+// Costs are sampled while a round's workloads run. At the end of each half, one router is killed and launched several
+// times. Its memory is not sampled, since a restart would hide a leak. Finally, each host is cut off in turn while the
+// others start workloads.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"weft/internal/netlab"
+)
+
+// options are the command's flags.
+type options struct {
+	binary              string
+	networks, workloads int
+	samples, restarts   int // in each half
+	pace                time.Duration
+	limits              bool
+}
+
+func main() {
+	var o options
+	flag.StringVar(&o.binary, "weft", "bin/weft", "the build under test")
+	flag.IntVar(&o.networks, "networks", 2000, "number of networks, rounded up to a multiple of 6")
+	flag.IntVar(&o.workloads, "workloads", 10, "workloads in each network")
+	flag.IntVar(&o.samples, "samples", 100, "samples of the costs in each half")
+	flag.IntVar(&o.restarts, "restarts", 5, "restarts of a router after each half")
+	flag.DurationVar(&o.pace, "pace", 0,
+		"least time per round; released addresses are held for 30 s, so their number depends on the rate")
+	flag.BoolVar(&o.limits, "limits", true, "fail if a cost grows by more than a tenth")
+	flag.Parse()
+	if o.networks < 1 || o.workloads < 2 || o.samples < 1 || o.restarts < 1 {
+		fmt.Fprintln(os.Stderr, "benchchurn: -networks, -samples and -restarts must be at least 1, and -workloads 2")
+		os.Exit(2)
+	}
+	if err := run(context.Background(), o); err != nil {
+		fmt.Fprintln(os.Stderr, "benchchurn:", err)
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context, o options) (err error) {
+	if o.binary, err = filepath.Abs(o.binary); err != nil {
+		return err
+	}
+	if err := netlab.Sweep(); err != nil { // what an interrupted run has left
+		return err
+	}
+	lab, err := netlab.New(netlab.Options{Name: "benchchurn"})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, lab.Close()) }()
+	f, err := newFleet(ctx, lab, o.binary)
+	if err != nil {
+		return err
+	}
+	var halves [2]half
+	for i := range halves {
+		if halves[i], err = f.runHalf(ctx, o); err != nil {
+			f.printLogs()
+			return err
+		}
+	}
+	grown := printHalves(halves[0], halves[1])
+	if err := f.survivesAnyHost(ctx); err != nil {
+		f.printLogs()
+		return err
+	}
+	if o.limits && len(grown) > 0 {
+		return fmt.Errorf("grew by more than a tenth: %q", grown)
+	}
+	return nil
+}
