@@ -11,7 +11,7 @@ FUZZTIME ?= 4000x
 BENCH_HOSTS ?= 3 10 25 50 200
 TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh
 
-.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
+.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-churn bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
@@ -114,6 +114,10 @@ bench-scale: deps-test build ## measure one real router among 100 and 1,000 simu
 	$(GO) build -o bin/benchscale ./internal/dev/bench/scale
 	./bin/benchscale $(BENCHSCALE)
 
+bench-churn: deps-test build ## check that 2,000 networks and 20,000 workloads leave three routers no more costly than half as many (root, 20 minutes; `make bench-churn BENCHCHURN="-networks 600"`)
+	$(GO) build -o bin/benchchurn ./internal/dev/bench/churn
+	./bin/benchchurn $(BENCHCHURN)
+
 bench-timing: deps-test-system build ## check limits on CPU time and latency; needs an idle machine (root, minutes)
 	WEFT_TIMING=1 WEFT_SIZE=500 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 1 -timeout 1h -run '^(TestIngress|TestAttachWithManyContainers|TestDNSServerKilled|TestTwoHostsWithoutPath)$$' ./integration
 
@@ -145,6 +149,7 @@ bench-smoke: deps-test-system deps-bench-dns build ## run every benchmark once a
 	$(GO) run ./internal/dev/bench/dns -sizes 10 -only echo,weft,unbound,dnsmasq -seconds 1 -rounds 1 -limits=false
 	$(GO) run ./internal/dev/bench/hosts -hosts 3 -settle 1s -idle 1s
 	$(GO) run ./internal/dev/bench/scale -members 3,70 -settle 1s -idle 1s -starts 1 -limits=false
+	$(GO) run ./internal/dev/bench/churn -networks 6 -workloads 2 -restarts 1 -limits=false
 	$(MAKE) bench-data WEFT_SIZE=1 BENCHDATA='-during 200ms -containers 3 -limits=false'
 
 screenshot: deps-test-system build ## regenerate docs/status.png from a mesh on this machine (root)

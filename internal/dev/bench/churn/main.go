@@ -39,7 +39,7 @@ func main() {
 	flag.IntVar(&o.workloads, "workloads", 10, "workloads in each network")
 	flag.IntVar(&o.samples, "samples", 100, "samples of the costs in each half")
 	flag.IntVar(&o.restarts, "restarts", 5, "restarts of a router after each half")
-	flag.DurationVar(&o.pace, "pace", 0,
+	flag.DurationVar(&o.pace, "pace", 1500*time.Millisecond,
 		"least time per round; released addresses are held for 30 s, so their number depends on the rate")
 	flag.BoolVar(&o.limits, "limits", true, "fail if a cost grows by more than a tenth")
 	flag.Parse()
