@@ -96,12 +96,13 @@ func (f *fleet) awaitConnected(ctx context.Context) error {
 	})
 }
 
-// runHalf runs half of the projects, and then restarts a router.
+// runHalf runs half of the projects. Restarts are spread over it, because oplogs grow and shrink in cycles.
 func (f *fleet) runHalf(ctx context.Context, o options) (half, error) {
 	h, began := half{peaks: costs{}}, time.Now()
 	rounds := (o.networks + 2*hosts - 1) / (2 * hosts)
 	for round := 1; round <= rounds; round++ {
 		next := time.Now().Add(o.pace)
+		due := func(times int) bool { return (rounds-round)%max(rounds/times, 1) == 0 }
 		projects := make([]*project, hosts)
 		for i := range projects {
 			projects[i] = f.newProject(f.nodes[i], f.nodes[(i+1)%hosts])
@@ -112,7 +113,7 @@ func (f *fleet) runHalf(ctx context.Context, o options) (half, error) {
 		if err := checkDistinct(projects); err != nil {
 			return h, err
 		}
-		if (rounds-round)%max(rounds/o.samples, 1) == 0 {
+		if due(o.samples) {
 			if err := f.sample(ctx, h.peaks); err != nil {
 				return h, err
 			}
@@ -121,13 +122,14 @@ func (f *fleet) runHalf(ctx context.Context, o options) (half, error) {
 			return h, err
 		}
 		h.addStarts(projects)
-		if round%max(rounds/5, 1) == 0 {
+		if due(5) {
 			fmt.Fprintf(os.Stderr, "%d networks, %.0f s into this half: %v\n",
 				f.projects, time.Since(began).Seconds(), h.peaks)
 		}
 		time.Sleep(time.Until(next))
-	}
-	for range o.restarts {
+		if !due(o.restarts) {
+			continue
+		}
 		took, err := f.nodes[restarted].restart(ctx)
 		if err == nil {
 			err = f.awaitConnected(ctx)

@@ -6,9 +6,9 @@
 // CNI plugin; they have names, and share a virtual IP. The project checks their addresses and a connection between the
 // hosts, and removes everything again.
 //
-// Costs are sampled while a round's workloads run. At the end of each half, one router is killed and launched several
-// times. Its memory is not sampled, since a restart would hide a leak. Finally, each host is cut off in turn while the
-// others start workloads.
+// Costs are sampled while a round's workloads run. Between some rounds, one router is killed and launched again. Its
+// memory is not sampled, since a restart would hide a leak. Finally, each host is cut off in turn while the others
+// start workloads.
 package main
 
 import (
@@ -38,7 +38,7 @@ func main() {
 	flag.IntVar(&o.networks, "networks", 2000, "number of networks, rounded up to a multiple of 6")
 	flag.IntVar(&o.workloads, "workloads", 10, "workloads in each network")
 	flag.IntVar(&o.samples, "samples", 100, "samples of the costs in each half")
-	flag.IntVar(&o.restarts, "restarts", 5, "restarts of a router after each half")
+	flag.IntVar(&o.restarts, "restarts", 15, "restarts of a router in each half")
 	flag.DurationVar(&o.pace, "pace", 1500*time.Millisecond,
 		"least time per round; released addresses are held for 30 s, so their number depends on the rate")
 	flag.BoolVar(&o.limits, "limits", true, "fail if a cost grows by more than a tenth")
