@@ -3,12 +3,13 @@
 // The router and the userspace device spend most of their lives handling single small packets. For each one, Go's
 // scheduler wakes a second thread to look for more work, and a monitor thread that then polls every 20 µs. That
 // costs more than the packet. So while a process uses little CPU, it runs goroutines on one thread and lets the
-// kernel coalesce its timers.
+// kernel coalesce its timers. When it becomes idle, it also returns its unused memory.
 package idle
 
 import (
 	"context"
 	"runtime"
+	"runtime/debug"
 	"syscall"
 	"time"
 
@@ -49,7 +50,11 @@ func Run(ctx context.Context, procs int) {
 		case busy && !was:
 			configure(procs, busySlack)
 		case was && !busy:
+			debug.FreeOSMemory() // the runtime would keep the heap of a burst, such as a join, for minutes
 			configure(1, idleSlack)
+			// That collection counts as neither load nor lateness.
+			l = load{at: time.Now(), cpu: cpuTime()}
+			tick.Reset(interval)
 		}
 	}
 }
