@@ -15,7 +15,7 @@ import (
 // user-defined bridges of the same host.
 func TestRunBench(t *testing.T) {
 	testenv.Bench(t, "bench-docker")
-	rounds := testenv.Size(t, 21)
+	rounds := testenv.Size(t, 20)
 	netlab.Require(t, "root", "docker")
 	hs := networkHosts(t, newLab(t), "host1", "host2")
 	h := hs[0]
