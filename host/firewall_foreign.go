@@ -48,3 +48,6 @@ func (h *Host) ClosingUDP(port int) (out []Closing, err error) {
 // packets that leave this host from an IPv4 address. Conditions that it does not understand count as
 // met, so false is certain.
 func (h *Host) MayMasquerade(source netip.Addr) (bool, error) { return foreign.MayMasquerade(source) }
+
+// DockerHasIPv6NAT reports whether Docker may translate IPv6 addresses. Before version 27, it does not by default.
+func (h *Host) DockerHasIPv6NAT() (bool, error) { return foreign.DockerHasIPv6NAT() }

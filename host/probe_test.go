@@ -139,6 +139,29 @@ func TestAssignedAddressStaysInPlace(t *testing.T) {
 		ip -o addr | grep 10.32.0.9/12 && ! ip route | grep 'proto kernel'`)
 }
 
+func TestDockerHasIPv6NAT(t *testing.T) {
+	h := newTestHost(t)
+	h.set()
+	for _, step := range []struct {
+		command string
+		want    bool
+	}{
+		{"iptables-nft -t nat -N DOCKER; ip6tables-nft -N DOCKER; ip6tables-nft -t nat -N OTHER", false},
+		{"ip6tables-nft -t nat -N DOCKER", true},
+		{"nft delete table ip6 nat", false},
+		{"nft 'add table ip6 docker-bridges; add chain ip6 docker-bridges nat-PREROUTING'", true},
+		{"nft delete table ip6 docker-bridges", false},
+		{"ip6tables-legacy -t nat -N DOCKER", true},
+	} {
+		h.sh(step.command)
+		h.in(func() {
+			if got, err := h.h.DockerHasIPv6NAT(); got != step.want || err != nil {
+				t.Errorf("after %s: DockerHasIPv6NAT() = %v, %v; want %v", step.command, got, err, step.want)
+			}
+		})
+	}
+}
+
 func TestMayMasquerade(t *testing.T) {
 	h := newTestHost(t)
 	h.set()

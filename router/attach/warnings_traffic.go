@@ -27,8 +27,8 @@ func (cs *Containers) TrafficNotices() (out []report.Notice) {
 		cs.o.Log.Debug("cannot list spoofed source addresses", "err", err)
 	}
 	for _, a := range running {
-		if cs.hidesIPv6Clients(a) {
-			out = append(out, a.hiddenClientsNotice())
+		if remedy := cs.hidesIPv6Clients(a); remedy != "" {
+			out = append(out, a.hiddenClientsNotice(remedy))
 		}
 		if sources := cs.foreignSources(a, spoofed[host.VethName(a.Key)]); len(sources) > 0 {
 			out = append(out, a.foreignSourceNotice(cmp.Or(cs.port(a).Name, defaultInterface), sources))
@@ -38,14 +38,25 @@ func (cs *Containers) TrafficNotices() (out []report.Notice) {
 	return out
 }
 
-// hidesIPv6Clients reports whether docker-proxy relays IPv6 clients to a dual-stack container over IPv4. Docker does
-// that if the bridge with the container's default route has no IPv6.
-func (cs *Containers) hidesIPv6Clients(a *attachment) bool {
-	if len(a.PublishedIPv6) == 0 || len(cs.ipv6(a, a.Addrs)) == 0 {
-		return false
+// hidesIPv6Clients returns a remedy if docker-proxy relays IPv6 clients to a dual-stack container, and otherwise "".
+// Docker does that if the bridge with the container's default route has no IPv6, or if it has no NAT for IPv6.
+func (cs *Containers) hidesIPv6Clients(a *attachment) (remedy string) {
+	if len(a.PublishedIPv6) == 0 || len(cs.ipv6(a, a.Addrs)) == 0 || !cs.hostHasIPv6() {
+		return ""
+	}
+	var missing []string
+	if nat, err := cs.o.Host.DockerHasIPv6NAT(); err == nil && !nat {
+		missing = append(missing, `set "ip6tables": true in /etc/docker/daemon.json `+
+			`(before Docker 27, also "experimental": true) and restart Docker`)
 	}
 	routed, err := host.HasIPv6DefaultRoute(a.NetNS)
-	return err == nil && !routed && cs.hostHasIPv6()
+	if err != nil {
+		return ""
+	}
+	if !routed {
+		missing = append(missing, "enable IPv6 on docker_gwbridge and on the container's other bridge networks")
+	}
+	return strings.Join(missing, ", then ")
 }
 
 // hostHasIPv6 reports whether other machines can reach this host over IPv6.
@@ -54,14 +65,14 @@ func (cs *Containers) hostHasIPv6() bool {
 	return err == nil && slices.ContainsFunc(addrs, netip.Addr.Is6)
 }
 
-func (a *attachment) hiddenClientsNotice() report.Notice {
+func (a *attachment) hiddenClientsNotice(remedy string) report.Notice {
 	return report.Notice{
 		Code: report.NoticeIPv6ClientsHidden,
-		Message: fmt.Sprintf("container %s sees IPv6 clients of the published port %s with a private IPv4 source "+
+		Message: fmt.Sprintf("container %s sees IPv6 clients of the published port %s with a private source "+
 			"address, so a server that trusts private addresses, such as a mail relay, is open to them",
 			cmp.Or(a.Name, shortKey(a.Key)), examples(a.PublishedIPv6)),
-		Hint: "publish on IPv4 only, as in -p 0.0.0.0:HOSTPORT:PORT, or enable IPv6 on docker_gwbridge and on the " +
-			"container's other bridge networks: see docs/ipv6.md#published-ports",
+		Hint: "publish on IPv4 only, as in -p 0.0.0.0:HOSTPORT:PORT, or " + remedy +
+			": see docs/ipv6.md#published-ports",
 	}
 }
 

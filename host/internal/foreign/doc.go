@@ -4,6 +4,7 @@
 //   - drops.go and ports.go find chains that block mesh traffic or a UDP port.
 //   - advice.go writes the commands that open them, and reads their configuration files to make those last.
 //   - stateful.go finds chains that may depend on conntrack, and masquerade.go rules that apply source NAT.
+//   - docker.go finds out whether Docker applies NAT to IPv6.
 //   - rule.go decodes an nftables rule, and legacy.go a table of iptables-legacy.
 //   - iptables.go recognizes the accept rules that package host inserts into the chains of iptables-nft.
 //

@@ -1,0 +1,33 @@
+package foreign
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/google/nftables"
+
+	"weft/host/internal/nft"
+)
+
+// DockerHasIPv6NAT reports whether Docker may translate IPv6 addresses, with either of its firewall backends. Any nat
+// table of ip6tables-legacy counts, so false is certain.
+func DockerHasIPv6NAT() (bool, error) {
+	chains, err := nft.NewConn().ListChainsOfTableFamily(nftables.TableFamilyIPv6)
+	if err != nil {
+		return false, fmt.Errorf("list chains: %w", err)
+	}
+	if slices.ContainsFunc(chains, func(c *nftables.Chain) bool {
+		return c.Table.Name == "nat" && c.Name == "DOCKER" || c.Table.Name == "docker-bridges"
+	}) {
+		return true, nil
+	}
+	names, err := os.ReadFile("/proc/thread-self/net/ip6_tables_names")
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return false, fmt.Errorf("look for ip6tables-legacy: %w", err)
+	}
+	return slices.Contains(strings.Fields(string(names)), "nat"), nil
+}
