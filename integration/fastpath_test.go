@@ -140,7 +140,7 @@ func fastPathOf(t *testing.T, h *netlab.Host) string {
 func wantNoFilters(t *testing.T, h *netlab.Host) {
 	t.Helper()
 	if out, _, err := h.Run("tc", "qdisc"); err != nil || strings.Contains(out, "clsact") {
-		t.Errorf("tc qdisc: %v\n%s", err, out)
+		t.Errorf("tc qdisc: %v; want no clsact:\n%s", err, out)
 	}
 }
 

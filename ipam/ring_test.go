@@ -169,21 +169,21 @@ func TestRingOwnerAndOwned(t *testing.T) {
 		t.Errorf("A owns %v, want %v: versions do not matter", got, want)
 	}
 	if got := r.Owned(host(3)); got != nil {
-		t.Errorf("C owns %v", got)
+		t.Errorf("C owns %v, want nothing", got)
 	}
 	want := []Share{{host(1), 3 << 18, 0.75}, {host(2), 1 << 18, 0.25}}
 	if diff := cmp.Diff(want, r.Shares()); diff != "" {
-		t.Error(diff)
+		t.Errorf("Shares differ (-want +got):\n%s", diff)
 	}
 	if got := r.Donors(host(3), pfx("10.32.0.0/12")); !slices.Equal(got, []Owner{host(1), host(2)}) {
-		t.Errorf("donors: %v", got)
+		t.Errorf("Donors = %v, want A and B", got)
 	}
 	first := map[Owner]int{}
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 10000 {
 		got := r.Asked(host(3), pfx("10.32.0.0/12"), rng.Float64)
 		if len(got) != 2 {
-			t.Fatalf("asked: %v", got)
+			t.Fatalf("Asked = %v, want two hosts", got)
 		}
 		first[got[0]]++
 	}
@@ -212,7 +212,7 @@ func TestSharesOfIPv6(t *testing.T) {
 	r, _ := NewRing(pfx("fd00::/48"), grants(t, "fd00::/48 v1 - A\nfd00:0:0:8000::/49 v2 A B"))
 	for _, s := range r.Shares() {
 		if s.Addresses != 1<<64-1 || s.Fraction != 0.5 {
-			t.Errorf("%+v", s)
+			t.Errorf("share = %+v, want half of the range, with a saturated count", s)
 		}
 	}
 }
@@ -264,7 +264,7 @@ func TestManyGrants(t *testing.T) {
 	whole, gs := pingPong(40000)
 	r, conflicts := NewRing(whole, gs)
 	if len(conflicts) > 0 || len(r.Owned(host(3))) != 20000 {
-		t.Errorf("%d conflicts, %d blocks", len(conflicts), len(r.Owned(host(3))))
+		t.Errorf("got %d conflicts and %d blocks, want 0 and 20000", len(conflicts), len(r.Owned(host(3))))
 	}
 	whole, gs = manyGrants(40000)
 	r, conflicts = NewRing(whole, gs)

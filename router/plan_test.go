@@ -65,14 +65,14 @@ func TestPlanPeers(t *testing.T) {
 			t.Errorf("peer %d: allowed IPs %v, want %v", i+2, c.AllowedIPs, want)
 		}
 		if c.PresharedKey != (peer.Key{byte(i + 2), 77}) || c.Keepalive != keepalive || c.PublicKey != (peer.Key{byte(i + 2)}) {
-			t.Errorf("peer %d: %+v", i+2, c)
+			t.Errorf("peer %d = %+v, want its public key, preshared key and the keepalive", i+2, c)
 		}
 	}
 	if own := pfx("10.32.0.0/13"); !slices.Equal(p.Host.Part, []netip.Prefix{own}) {
 		t.Errorf("own part %v, want %v", p.Host.Part, own)
 	}
 	if len(p.ClaimConflicts) != 1 || !strings.Contains(p.ClaimConflicts[0], "172.30.5.2") {
-		t.Errorf("conflicts %q", p.ClaimConflicts)
+		t.Errorf("claim conflicts = %q, want one for 172.30.5.2", p.ClaimConflicts)
 	}
 }
 
@@ -163,11 +163,11 @@ func TestPlanRefusesRemovedHosts(t *testing.T) {
 		})
 	}
 	if p := planWith(space.RemovedHost{}); len(p.Peers) != 0 {
-		t.Errorf("peers: %v", p.Peers)
+		t.Errorf("peers = %v, want none for a removed host", p.Peers)
 	}
 	p := planWith(space.RemovedHost{Rejoining: true, Regranted: []netip.Prefix{regranted}})
 	if allowed := p.Peers[0].Config.AllowedIPs; len(allowed) != 2 || allowed[0] != regranted || !allowed[1].Addr().Is6() {
-		t.Errorf("allowed IPs: %v", allowed)
+		t.Errorf("allowed IPs = %v, want the regranted range and the control address", allowed)
 	}
 }
 

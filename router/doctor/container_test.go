@@ -125,7 +125,7 @@ func TestPortsMentionAccessRules(t *testing.T) {
 	for _, guarded := range []bool{false, true} {
 		r := Container{Ports: []string{"80"}, Guarded: guarded}.listens()
 		if !r.OK || strings.Contains(r.Text, "access rules") != guarded {
-			t.Errorf("guarded %v: %+v", guarded, r)
+			t.Errorf("guarded %v: result = %+v, want OK, mentioning access rules only if guarded", guarded, r)
 		}
 	}
 }
