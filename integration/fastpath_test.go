@@ -148,11 +148,17 @@ func wantNoFilters(t *testing.T, h *netlab.Host) {
 func wantShaped(t *testing.T, from, to *workload) {
 	t.Helper()
 	h := to.host
-	veth := strings.TrimSpace(sh(t, h, "ip -o link | grep 'alias "+to.container+"$' | grep -o 'vwe[0-9a-f]*'"))
-	sh(t, h, "tc qdisc add dev "+veth+" root pfifo limit 1000")
+	// No shell: the virtual machine's runs BusyBox's ip and tc.
+	links := cniOutput(t, h, "ip", "-o", "link")
+	found := regexp.MustCompile(`(?m)(vwe[0-9a-f]+).* alias ` + regexp.QuoteMeta(to.container) + `$`).FindStringSubmatch(links)
+	if found == nil {
+		t.Fatalf("no interface has the alias %s:\n%s", to.container, links)
+	}
+	veth := found[1]
+	cniOutput(t, h, "tc", "qdisc", "add", "dev", veth, "root", "pfifo", "limit", "1000")
 	answers(t, h, "FastPath: partly active: .*"+veth, weft, "status")
 	wantCached(t, false, from, to)
-	sh(t, h, "tc qdisc del dev "+veth+" root")
+	cniOutput(t, h, "tc", "qdisc", "del", "dev", veth, "root")
 	answers(t, h, "FastPath: active", weft, "status")
 	wantCached(t, true, from, to)
 }
