@@ -57,6 +57,17 @@ func benchCluster(t *testing.T, policies int, client, server string) netpol.Inpu
 	return in
 }
 
+// attachBenchPod attaches a pod of benchCluster through the CNI plugin, because policies select a pod by its UID.
+func attachBenchPod(t *testing.T, h *netlab.Host, i int) *workload {
+	w, err := h.Workload(fmt.Sprint("pod", i))
+	if err != nil {
+		t.Fatal(err)
+	}
+	call := podCall(w)
+	call.args = fmt.Sprintf("K8S_POD_NAMESPACE=ns0;K8S_POD_NAME=pod%d;K8S_POD_UID=%[1]d", i)
+	return &workload{Workload: w, host: h, addr: call.expect(t, h, "ADD", 0).addr()}
+}
+
 // applyPolicies does what weft-kube does after a change, and returns the time that it took and the size of the rules.
 func applyPolicies(t *testing.T, h *netlab.Host, in netpol.Input) (took time.Duration, size int) {
 	began := time.Now()
@@ -86,7 +97,7 @@ func TestPolicyBench(t *testing.T) {
 	testenv.Bench(t, "bench-policy")
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "node")[0]
 	do(t, h, "launch", "--node")
-	client, server := attachWorkload(t, h, "client"), attachWorkload(t, h, "server")
+	client, server := attachBenchPod(t, h, 0), attachBenchPod(t, h, 1)
 
 	t.Log("policies | pods | objects, KiB | rules, KiB | first load | a pod's labels change | a policy changes")
 	var in netpol.Input
