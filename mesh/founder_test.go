@@ -69,7 +69,7 @@ func TestElectFounder(t *testing.T) {
 		}
 		p, founds := electFounder(id("h1"), named)
 		if founds != tc.founds || p.Soon() != tc.soon || p.Hosts != tc.hosts || p.There != tc.there || strings.Join(p.Astray, " ") != tc.astray {
-			t.Errorf("%q: bootstraps %v, soon %v, %+v; want %+v", tc.list, founds, p.Soon(), p, tc)
+			t.Errorf("electFounder(%q): creates the mesh = %v, Soon() = %v, prospect = %+v; want %+v", tc.list, founds, p.Soon(), p, tc)
 		}
 	}
 }
