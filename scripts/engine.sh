@@ -7,7 +7,8 @@ release=29.8.1 # the Docker release that the module's version of moby belongs to
 runc=1.4.1 cli=29.5.2 compose=5.5.1
 cd "$(dirname "$0")/../internal/netlab/engine"
 cache=/var/cache/weft-test
-dir=$cache/engine-$release-$({ echo $runc $cli $compose; cat go.sum; } | sha256sum | cut -c-12)
+ldflags="-s -w -X github.com/moby/moby/v2/dockerversion.Version=$release"
+dir=$cache/engine-$release-$({ echo $runc $cli $compose "$ldflags"; cat go.sum; } | sha256sum | cut -c-12)
 
 [ "$(readlink $cache/engine)" = "$dir" ] && [ -x "$dir/bin/dockerd" ] && exit
 if ! command -v micromamba >/dev/null; then
@@ -22,10 +23,8 @@ if ! [ -x "$dir/bin/dockerd" ]; then
 	echo "building Docker $release for the tests" >&2
 	rm -rf "$dir"
 	micromamba create -y -q -p "$dir" -c conda-forge runc=$runc docker-cli=$cli docker-compose=$compose >&2
-	# Compiling without optimization is a fifth faster. The standard library keeps the default flags,
-	# so that it shares the build cache with weft.
-	CGO_ENABLED=0 go build '-gcflags=all=-N -l -dwarf=false' -gcflags=std= -buildvcs=false -o "$dir/built/" \
-		-ldflags "-s -w -X github.com/moby/moby/v2/dockerversion.Version=$release" tool \
+	# With the default optimization, like Docker's own packages: the benchmarks use this daemon as their baseline.
+	CGO_ENABLED=0 go build -buildvcs=false -o "$dir/built/" -ldflags "$ldflags" tool \
 		2>&1 | sed '/^go: downloading/d' >&2
 	mv "$dir"/built/{docker-proxy,containerd-shim-runc-v2} "$dir/bin/"
 	ln -s /usr/bin/tini-static "$dir/bin/docker-init" # for `docker run --init`
