@@ -1,6 +1,6 @@
 // Package netlab builds test hosts from Linux namespaces. Each host has network, mount and UTS namespaces, a
 // private /run, /etc, /var/lib and /sys, and one link (eth0) to the lab's switch. Links can be partitioned,
-// captured, and given seeded loss and latency. A host can run a real dockerd.
+// captured, and given seeded loss, latency and a rate limit. A host can run a real dockerd.
 //
 // Close stops all of a lab's processes and removes its files. Only processes and the lab's open files keep the
 // namespaces alive, so a crashed lab leaves only child processes and files, which Sweep removes at the start of

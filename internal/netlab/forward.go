@@ -127,15 +127,15 @@ func (f *forwarder) start() {
 }
 
 func (f *forwarder) toHost(frame []byte) {
-	if len(frame) < 14 {
+	if len(frame) < frameHeader {
 		return
 	}
+	now := time.Now()
 	var lost bool
 	var delay time.Duration
 	f.mu.Lock()
 	if d := f.dice[[6]byte(frame[6:12])]; d != nil {
-		lost, delay = d.next()
-		lost = lost || d.i.MTU > 0 && len(frame)-14 > d.i.MTU
+		lost, delay = d.fate(now, frame)
 	}
 	f.mu.Unlock()
 	switch {
@@ -143,7 +143,7 @@ func (f *forwarder) toHost(frame []byte) {
 	case delay == 0:
 		f.host.send(frame)
 	default:
-		f.line.add(frame, time.Now().Add(delay))
+		f.line.add(frame, now.Add(delay))
 	}
 }
 

@@ -1,24 +1,31 @@
 package netlab
 
 import (
+	"cmp"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/fnv"
 	"math/rand/v2"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
-// Impairment describes the loss and latency between two hosts.
+// Impairment describes the link between two hosts, in each direction. ARP and neighbor discovery never cross a WAN, so
+// they can be lost but are not delayed.
 type Impairment struct {
 	Loss   float64       // share of frames lost, 0 to 1
 	Delay  time.Duration // added to every frame
 	Jitter time.Duration // varies each delay by up to this much in either direction, which reorders frames
 	MTU    int           // larger packets are dropped silently, in bytes; 0: no limit
+	Rate   float64       // bit/s, including Ethernet headers; 0: unlimited
+	Queue  time.Duration // the tail-drop queue holds the bytes that Rate sends in this time; 0: 100 ms
 	Seed   uint64        // the same seed and frame order give the same losses and delays
 }
 
 func (i Impairment) check() error {
-	if i.Loss < 0 || i.Loss > 1 || i.Delay < 0 || i.Jitter < 0 || i.MTU < 0 {
+	if i.Loss < 0 || i.Loss > 1 || i.Delay < 0 || i.Jitter < 0 || i.MTU < 0 || i.Rate < 0 || i.Queue < 0 {
 		return fmt.Errorf("impairment %+v: want a loss from 0 to 1 and nothing negative", i)
 	}
 	return nil
@@ -26,8 +33,9 @@ func (i Impairment) check() error {
 
 // dice draws the losses and delays for one direction.
 type dice struct {
-	i   Impairment
-	rnd *rand.Rand
+	i    Impairment
+	rnd  *rand.Rand
+	idle time.Time // when the queue will be empty
 }
 
 // newDice returns the dice for frames between two named hosts. The same seed and names give the same sequence in
@@ -43,6 +51,51 @@ func newDice(i Impairment, from, to string) *dice {
 func (d *dice) next() (lost bool, delay time.Duration) {
 	fate, shift := d.rnd.Float64(), 2*d.rnd.Float64()-1
 	return fate < d.i.Loss, max(0, d.i.Delay+time.Duration(shift*float64(d.i.Jitter)))
+}
+
+// enqueue returns how long a frame of size bytes takes to pass the rate limit, and false if the queue has no room.
+func (d *dice) enqueue(now time.Time, size int) (time.Duration, bool) {
+	if d.i.Rate == 0 {
+		return 0, true
+	}
+	wait := max(0, d.idle.Sub(now)) + time.Duration(float64(8*size)/d.i.Rate*float64(time.Second))
+	if wait > cmp.Or(d.i.Queue, 100*time.Millisecond) {
+		return 0, false
+	}
+	d.idle = now.Add(wait)
+	return wait, true
+}
+
+// fate decides whether an Ethernet frame is lost, and otherwise how long it is delayed.
+func (d *dice) fate(now time.Time, frame []byte) (lost bool, delay time.Duration) {
+	lost, delay = d.next()
+	tooBig := d.i.MTU > 0 && len(frame)-frameHeader > d.i.MTU
+	if lost || tooBig {
+		return true, 0
+	}
+	if resolvesNeighbor(frame) {
+		return false, 0
+	}
+	wait, queued := d.enqueue(now, len(frame))
+	return !queued, wait + delay
+}
+
+// frameHeader is the size of an Ethernet header.
+const frameHeader = 14
+
+// resolvesNeighbor reports whether an Ethernet frame is ARP, or a neighbor solicitation or advertisement (RFC 4861).
+func resolvesNeighbor(frame []byte) bool {
+	const nextHeader, icmpType = 6, 40 // offsets in an IPv6 packet
+	const solicitation, advertisement = 135, 136
+	packet := frame[frameHeader:]
+	switch binary.BigEndian.Uint16(frame[12:]) {
+	case unix.ETH_P_ARP:
+		return true
+	case unix.ETH_P_IPV6:
+		icmp := len(packet) > icmpType && packet[nextHeader] == unix.IPPROTO_ICMPV6
+		return icmp && (packet[icmpType] == solicitation || packet[icmpType] == advertisement)
+	}
+	return false
 }
 
 // Impair sets the impairment between a and b in both directions, replacing any earlier one and restarting the

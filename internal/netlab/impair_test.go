@@ -181,3 +181,31 @@ func TestImpairDelay(t *testing.T) {
 		t.Error("no way after the impairment")
 	}
 }
+
+// A full queue drops large frames while it still admits small ones, and ARP bypasses it.
+func TestRateLimit(t *testing.T) {
+	d := newDice(Impairment{Delay: time.Second, Rate: 8e6, Queue: 2500 * time.Microsecond}, "a", "b")
+	large, small, arp := make([]byte, 1000), make([]byte, 125), make([]byte, 42)
+	arp[12], arp[13] = 0x08, 0x06
+	start := time.Now()
+	for i, step := range []struct {
+		after time.Duration
+		frame []byte
+		want  time.Duration // -1: dropped
+	}{
+		{0, large, 1001 * time.Millisecond},
+		{0, large, 1002 * time.Millisecond},
+		{0, large, -1},
+		{0, small, 1002125 * time.Microsecond},
+		{0, arp, 0},
+		{time.Minute, large, 1001 * time.Millisecond},
+	} {
+		lost, got := d.fate(start.Add(step.after), step.frame)
+		if lost {
+			got = -1
+		}
+		if got != step.want {
+			t.Errorf("frame %d: delay = %v, want %v", i, got, step.want)
+		}
+	}
+}
