@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/hashicorp/golang-lru/simplelru"
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 	miekg "github.com/miekg/dns"
 )
 
@@ -43,8 +43,8 @@ func keyOf(r *miekg.Msg) cacheKey {
 // cache is an LRU cache of upstream replies. It keeps them past their TTL, to serve stale answers when no
 // upstream server responds.
 type cache struct {
-	mu      sync.Mutex     // guards the fields below
-	entries *simplelru.LRU // *cached by cacheKey
+	mu      sync.Mutex // guards the fields below
+	entries *simplelru.LRU[cacheKey, *cached]
 	bytes   int
 }
 
@@ -59,7 +59,7 @@ type cached struct {
 
 func newCache() *cache {
 	c := new(cache)
-	onEvict := func(_, e any) { c.bytes -= e.(*cached).size }
+	onEvict := func(_ cacheKey, e *cached) { c.bytes -= e.size }
 	c.entries, _ = simplelru.NewLRU(maxCached, onEvict) // fails only for a size of zero
 	return c
 }
@@ -69,11 +69,10 @@ func newCache() *cache {
 func (c *cache) get(k cacheKey, now time.Time) (reply *miekg.Msg, fresh, again bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	kept, has := c.entries.Get(k)
+	e, has := c.entries.Get(k)
 	if !has {
 		return nil, false, false
 	}
-	e := kept.(*cached)
 	age := now.Sub(e.since)
 	if age < 0 || age >= e.fresh+stale {
 		c.entries.Remove(k)

@@ -140,7 +140,7 @@ func TestCache(t *testing.T) {
 func kept(c *cache) (es []*cached) {
 	for _, k := range c.entries.Keys() {
 		e, _ := c.entries.Peek(k)
-		es = append(es, e.(*cached))
+		es = append(es, e)
 	}
 	return es
 }
