@@ -1,8 +1,15 @@
 package mesh
 
+import (
+	"bytes"
+	"encoding/binary"
+
+	"weft/mesh/wire"
+)
+
 // Features is a set of capabilities that a host advertises in its record, so that others can keep an
 // older behaviour until every member has them.
-type Features uint8
+type Features uint64
 
 // FeatureNetworks means that the host announces its Docker networks and assigns subnets by name.
 const FeatureNetworks Features = 1 << 0
@@ -28,17 +35,23 @@ const FeatureHolders Features = 1 << 6
 // FeatureArbiter means that the host asks one member for the subnet of a new network, and answers such requests.
 const FeatureArbiter Features = 1 << 7
 
-// extFeatures is the record extension that holds Features in one byte. It is absent if they are empty.
+// extFeatures is the record extension that holds Features, low byte first and without trailing zeros. It is absent if
+// they are empty. Releases up to 0.5.0 read only the first byte.
 const extFeatures uint8 = 16
 
 // Has reports whether the host advertises all of the given features.
 func (r Record) Has(f Features) bool { return r.features() != 0 && r.features()&f == f }
 
 func (r Record) features() Features {
-	if b, _ := r.ext(extFeatures); len(b) > 0 {
-		return Features(b[0])
-	}
-	return 0
+	value, _ := r.ext(extFeatures)
+	var known [8]byte
+	copy(known[:], value)
+	return Features(binary.LittleEndian.Uint64(known[:]))
+}
+
+func featuresExtension(f Features) wire.TLV {
+	value := binary.LittleEndian.AppendUint64(nil, uint64(f))
+	return wire.TLV{Type: extFeatures, Value: bytes.TrimRight(value, "\x00")}
 }
 
 // features returns what this host advertises now.

@@ -117,7 +117,7 @@ func (o *Options) extensions() []wire.TLV {
 		ts = append(ts, releaseExtension(o.Release))
 	}
 	if f := o.features(); f != 0 {
-		ts = append(ts, wire.TLV{Type: extFeatures, Value: []byte{byte(f)}})
+		ts = append(ts, featuresExtension(f))
 	}
 	return ts
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"weft/mesh/secret"
 	"weft/mesh/wire"
@@ -66,7 +67,7 @@ func SignRecord(id *peer.Identity, s secret.Secret, r Record) ([]byte, error) {
 		slices.DeleteFunc(slices.Clone(r.Ext), func(x wire.TLV) bool { return x.Type == extKeyProof }),
 		wire.TLV{Type: extKeyProof, Value: id.KeyProof()},
 	)
-	r.fitRelease()
+	r.fit()
 	b, err := r.encode()
 	if err == nil {
 		err = r.check(s.MeshID())
@@ -79,6 +80,29 @@ func SignRecord(id *peer.Identity, s secret.Secret, r Record) ([]byte, error) {
 		return nil, fmt.Errorf("sign host record: %d bytes, more than %d", len(b), maxRecord)
 	}
 	return b, nil
+}
+
+// fit shortens the display text of a record that would be too long, as with six IPv6 endpoints: first the release,
+// then the end of a long nickname. It modifies r.Ext.
+func (r *Record) fit() {
+	if r.excess() <= 0 {
+		return
+	}
+	for i, x := range r.Ext {
+		if x.Type == extRelease {
+			r.Ext[i].Value = nil
+		}
+	}
+	excess := r.excess()
+	if excess > 0 && excess < len(r.Nickname) {
+		r.Nickname = strings.ToValidUTF8(r.Nickname[:len(r.Nickname)-excess], "")
+	}
+}
+
+// excess returns the number of bytes by which the signed record would exceed maxRecord.
+func (r Record) excess() int {
+	b, _ := r.encode() // SignRecord reports the error
+	return len(b) + ed25519.SignatureSize - maxRecord
 }
 
 // encode is all but the signature.

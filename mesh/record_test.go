@@ -198,7 +198,7 @@ func TestInvalidRecordIsRejected(t *testing.T) {
 func TestLargestRecordFits(t *testing.T) {
 	r := wireRecord()
 	r.Nickname, r.Endpoints = strings.Repeat("n", 32), nil
-	o := Options{Port: DefaultPort, Device: func() uint64 { return math.MaxUint64 }, Ephemeral: time.Hour, Features: FeatureRoutes,
+	o := Options{Port: DefaultPort, Device: func() uint64 { return math.MaxUint64 }, Ephemeral: time.Hour, Features: math.MaxUint64,
 		Release: strings.Repeat("v", 100)}
 	r.Ext = append(o.extensions(), wire.TLV{Type: extLeft}, wire.TLV{Type: extSecretProof, Value: make([]byte, len(r.Admission))})
 	for range maxEndpoints {
@@ -210,6 +210,8 @@ func TestLargestRecordFits(t *testing.T) {
 	}
 	if parsed, err := ParseRecord(b); err != nil || parsed.Release() != "" {
 		t.Errorf("a full record has the release %q: %v", parsed.Release(), err)
+	} else if parsed.features() != math.MaxUint64 || len(parsed.Endpoints) != maxEndpoints {
+		t.Errorf("a full record has the features %#x and the endpoints %v, want all", parsed.features(), parsed.Endpoints)
 	}
 	if _, err := (hello{Record: b, Founding: make([]byte, maxRecord), Observed: r.Endpoints[0]}).encode(); err != nil {
 		t.Error(err)

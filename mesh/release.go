@@ -1,10 +1,6 @@
 package mesh
 
-import (
-	"crypto/ed25519"
-
-	"weft/mesh/wire"
-)
+import "weft/mesh/wire"
 
 // extRelease is the record extension that holds Options.Release as text.
 const extRelease uint8 = 18
@@ -31,15 +27,4 @@ func (r Record) Release() string {
 
 func releaseExtension(release string) wire.TLV {
 	return wire.TLV{Type: extRelease, Value: []byte(printable(release, maxRelease, '-', '-'))}
-}
-
-// fitRelease empties the release of a record that would be too long with it, as with six IPv6 endpoints. It modifies
-// r.Ext.
-func (r Record) fitRelease() {
-	b, _ := r.encode() // the caller reports the error
-	for i, x := range r.Ext {
-		if x.Type == extRelease && len(b)+ed25519.SignatureSize > maxRecord {
-			r.Ext[i].Value = nil
-		}
-	}
 }
