@@ -5,8 +5,8 @@ GO ?= go
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
 LDFLAGS := -s -w -X main.version=$(VERSION)
 GOLANGCI := v2.12.2
-# Releases 0.2.0, 0.3.0 and 0.4.0, whose exported Go API must keep compiling.
-API_RELEASES := a7a6ca9 aa8df6f 709c80af
+# Releases 0.2.0 to 0.5.0, whose exported Go API must keep compiling.
+API_RELEASES := a7a6ca9 aa8df6f 709c80af 8521160e
 FUZZTIME ?= 4000x
 BENCH_HOSTS ?= 3 10 25 50 200
 TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh

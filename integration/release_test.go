@@ -20,15 +20,17 @@ const (
 	release020 = "0.2.0"
 	release030 = "0.3.0"
 	release040 = "0.4.0"
+	release050 = "0.5.0"
 )
 
-var releases = []string{release010, release020, release030, release040}
+var releases = []string{release010, release020, release030, release040, release050}
 
 var releaseCommits = map[string]string{
 	release010: "39c4ce50b058cefcd240f2f02e9c6457741bfca1",
 	release020: "a7a6ca95031a87f1e17110408d558b04c608aa6b",
 	release030: "aa8df6f887bfba7b2ba5cf5ba0596bfc8cc26ff0",
 	release040: "709c80afbabb850c088b3db25c50d6fa70a9da83",
+	release050: "8521160e91135be98673c367cad99520d38bb977",
 }
 
 // withOneSecret are the releases that support neither secret rotation nor remote `weft doctor`.

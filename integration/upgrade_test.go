@@ -56,7 +56,8 @@ func TestUpgrade(t *testing.T) {
 		}
 		ended(t, "ping", ping)
 		allAnswered(t, ping.Log(), 100)
-		if old != released(t, release040) { // the first release with a fast path
+		hadFastPath := old == released(t, release040) || old == released(t, release050)
+		if !hadFastPath {
 			wantNoFilters(t, hs[0]) // attaching them would have dropped packets, though rarely one of these pings
 		}
 
