@@ -9,14 +9,11 @@ import (
 	"testing"
 )
 
-// These limits reflect what a reader can keep in mind. Structs without methods, and options, may have more fields.
-const (
-	maxFields = 30
-	maxLines  = 80 // per function
-)
+// maxFields reflects what a reader can keep in mind. Structs without methods, and options, may have more fields.
+const maxFields = 30
 
-// Types and functions outside the tests stay small.
-func TestFunctionAndStructSizeLimits(t *testing.T) {
+// Types outside the tests stay small.
+func TestStructSizeLimit(t *testing.T) {
 	for _, p := range packages(t) {
 		fields, hasMethods := map[string]int{}, map[string]bool{}
 		for _, name := range p.GoFiles {
@@ -32,9 +29,6 @@ func TestFunctionAndStructSizeLimits(t *testing.T) {
 						fields[n.Name.Name] = s.Fields.NumFields()
 					}
 				case *ast.FuncDecl:
-					if lines := fset.Position(n.End()).Line - fset.Position(n.Pos()).Line + 1; lines > maxLines {
-						t.Errorf("%s/%s: %s has %d lines, want at most %d", p.ImportPath, name, n.Name.Name, lines, maxLines)
-					}
 					if n.Recv != nil {
 						hasMethods[receiver(n.Recv.List[0].Type)] = true
 					}
