@@ -115,7 +115,7 @@ func TestErrors(t *testing.T) {
 	} {
 		err := c.Do(t.Context(), test.method, test.path, test.in, nil)
 		e, ok := errors.AsType[*Error](err)
-		if !ok || e.Status() != test.code || !strings.Contains(e.Error(), test.want) || !strings.Contains(e.Hint(), test.hint) || test.hint == "" && e.Hint() != "" {
+		if !ok || e.Status() != test.code || !strings.Contains(e.Error(), test.want) || !strings.Contains(e.Hint(), test.hint) || (test.hint == "" && e.Hint() != "") {
 			t.Errorf("%s %s: %v (%+v), want %d %q hint %q", test.method, test.path, err, e, test.code, test.want, test.hint)
 		}
 	}

@@ -122,7 +122,8 @@ func (i *interceptor) datagrams(ctx context.Context, conn *net.UDPConn) error {
 	for failures := 0; ; {
 		n, src, err := conn.ReadFromUDPAddrPort(packet)
 		if err != nil {
-			if failures++; failures > maxFailures || errors.Is(err, net.ErrClosed) {
+			failures++
+			if failures > maxFailures || errors.Is(err, net.ErrClosed) {
 				return err
 			}
 			continue

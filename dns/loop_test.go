@@ -159,17 +159,20 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	// A lost probe does not prove that a loop is gone, but an answer does.
 	isLoop := func() bool { return l.known[probeTarget{".", answers}].isLoop }
 	l.known[probeTarget{".", answers}].isLoop = true
-	if l.probe(over, probeTarget{".", answers}); !isLoop() {
+	l.probe(over, probeTarget{".", answers})
+	if !isLoop() {
 		t.Error("a lost probe cleared the loop verdict")
 	}
 	fails := probeTarget{".", serving(t, func(q *miekg.Msg) *miekg.Msg {
 		return new(miekg.Msg).SetRcode(q, miekg.RcodeServerFailure)
 	})}
 	l.known[fails] = &probed{isLoop: true}
-	if l.probe(t.Context(), fails); !l.known[fails].isLoop {
+	l.probe(t.Context(), fails)
+	if !l.known[fails].isLoop {
 		t.Error("SERVFAIL from a server that skips this one cleared the loop verdict")
 	}
-	if l.probe(t.Context(), probeTarget{".", answers}); isLoop() {
+	l.probe(t.Context(), probeTarget{".", answers})
+	if isLoop() {
 		t.Error("a server that answers is still marked as a loop")
 	}
 	for a, want := range map[string]bool{"127.0.0.53": true, "10.0.0.1": true, "100.100.100.100": true, "fe80::1%lo": true,

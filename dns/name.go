@@ -15,7 +15,8 @@ const DefaultDomain = "weft.local."
 // ".local" for multicast DNS (RFC 6762), so such a domain is mirrored under ".internal", which is reserved
 // for private use.
 func SecondDomain(domain string) string {
-	if domain = "." + miekg.CanonicalName(domain); !strings.HasSuffix(domain, ".local.") {
+	domain = "." + miekg.CanonicalName(domain)
+	if !strings.HasSuffix(domain, ".local.") {
 		return ""
 	}
 	return "weft.internal."

@@ -114,7 +114,8 @@ func TestUnreadConnectionDoesNotBlockOthers(t *testing.T) {
 		if packet, err = readMessage(r, packet); err != nil {
 			t.Fatalf("read of the queued answer %d failed: %v", i, err)
 		}
-		if length = cmp.Or(length, len(packet)); len(packet) != length || !bytes.Equal(packet[:2], asked[2:4]) {
+		length = cmp.Or(length, len(packet))
+		if len(packet) != length || !bytes.Equal(packet[:2], asked[2:4]) {
 			t.Fatalf("answer %d has %d bytes and the ID %x, want %d and %x",
 				i, len(packet), packet[:2], length, asked[2:4])
 		}

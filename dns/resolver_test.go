@@ -55,7 +55,7 @@ func TestCacheLifetime(t *testing.T) {
 		{reply("x.example.com.", "x.example.com. 20 IN CNAME y.example.com.", soa), 20},
 		{nx, 60}, {bare, 0}, {reply("x."), 0}, {cut, 0}, {fails, 0},
 	} {
-		if got, ok := lifetime(c.m); ok != (c.want > 0) || ok && got != c.want {
+		if got, ok := lifetime(c.m); ok != (c.want > 0) || (ok && got != c.want) {
 			t.Errorf("case %d: cache lifetime = %d, %v; want %d", i, got, ok, c.want)
 		}
 	}
@@ -235,7 +235,8 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 	live := answering("203.0.113.1", 100)
 	up, asked := scripted(t, func(q *miekg.Msg) *miekg.Msg {
 		m := live(q)
-		if m.Rcode = int(rcode.Load()); m.Rcode != miekg.RcodeSuccess {
+		m.Rcode = int(rcode.Load())
+		if m.Rcode != miekg.RcodeSuccess {
 			m.Answer = nil
 		}
 		return m
@@ -279,7 +280,8 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 		}
 		since(0)
 		n = asked.Load()
-		if ask(t, "udp", addr, broken); asked.Load() == n {
+		ask(t, "udp", addr, broken)
+		if asked.Load() == n {
 			t.Errorf("%s: the cached failure never expired", miekg.RcodeToString[code])
 		}
 		// The entry is about to expire and its prefetch fails. It is prefetched again anyway.
@@ -306,7 +308,7 @@ func TestHotNamesArePrefetched(t *testing.T) {
 	kept(s.resolver.cache)[0].since = time.Now().Add(-95 * time.Second)
 	s.resolver.cache.mu.Unlock()
 	for range hot {
-		if m := ask(t, "udp", addr, q); len(m.Answer) != 1 || m.Answer[0].Header().Ttl > 5 && asked.Load() < 2 {
+		if m := ask(t, "udp", addr, q); len(m.Answer) != 1 || (m.Answer[0].Header().Ttl > 5 && asked.Load() < 2) {
 			t.Errorf("reply = %v, want one answer, with a TTL of at most 5 until it is prefetched", m)
 		}
 	}
@@ -374,7 +376,7 @@ func TestRebindProtection(t *testing.T) {
 		qtype, _, _ := strings.Cut(text, " ")
 		n++
 		m := ask(t, "udp", addr, question(fmt.Sprintf("n%d.example.", n), miekg.StringToType[qtype]))
-		if got := m.Rcode == miekg.RcodeRefused; got != refused || !got && len(m.Answer) != 1 {
+		if got := m.Rcode == miekg.RcodeRefused; got != refused || (!got && len(m.Answer) != 1) {
 			t.Errorf("%s: refused = %v, want %v, and one answer unless refused: %v", text, got, refused, m)
 		}
 	}
@@ -481,7 +483,7 @@ func TestTricklingUpstreamTimesOut(t *testing.T) {
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}, FallbackTimeout: 400 * time.Millisecond})
 	for range 2 {
 		m := ask(t, "tcp", addr, question("www.example.com.", miekg.TypeA))
-		if len(m.Answer) != 0 || m.Rcode == miekg.RcodeSuccess && !m.Truncated {
+		if len(m.Answer) != 0 || (m.Rcode == miekg.RcodeSuccess && !m.Truncated) {
 			t.Errorf("reply = %v, want a failure or a truncated reply, without answers", m)
 		}
 	}

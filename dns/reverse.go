@@ -106,7 +106,8 @@ func (t *Table) findReplica(q *query) (found, bool) {
 		}
 	}
 	q.view.name, q.view.entries = "", es // without a name, it has no virtual IP
-	if f.node = &q.view; f.zone != unknownZone {
+	f.node = &q.view
+	if f.zone != unknownZone {
 		f.zone += 1 + shortIDLen
 	}
 	return f, len(es) > 0

@@ -192,7 +192,8 @@ func (t *Table) resolve(name string) *node {
 			return nil
 		}
 		var is bool
-		if name, is = t.cname(n); !is {
+		name, is = t.cname(n)
+		if !is {
 			return n
 		}
 	}

@@ -71,11 +71,13 @@ func TestLookupsWithHashCollisions(t *testing.T) {
 	chain := &names.branches[first.hash%rootSize].chains[first.hash/rootSize%branchSize]
 	*chain = &node{hash: first.hash, name: toWire("b.weft.local."), next: first}
 	ss := []search{{name: []byte(name)}}
-	if names.getAll(ss); ss[0].node != first {
+	names.getAll(ss)
+	if ss[0].node != first {
 		t.Errorf("lookup behind a colliding node found %+v, want %+v", ss[0].node, first)
 	}
 	*chain = (*chain).without(name)
-	if names.getAll(ss); ss[0].node != nil {
+	names.getAll(ss)
+	if ss[0].node != nil {
 		t.Errorf("lookup of a removed name found %+v, want nil", ss[0].node)
 	}
 }

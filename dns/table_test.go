@@ -35,7 +35,7 @@ func TestValidName(t *testing.T) {
 		{strings.Repeat("a.", 130) + "weft.local", "", "longer than 253"},
 	} {
 		got, err := ValidName(c.name, "weft.local")
-		if got != c.want || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
+		if got != c.want || (err == nil) != (c.err == "") || (err != nil && !strings.Contains(err.Error(), c.err)) {
 			t.Errorf("ValidName(%q) = %q, %v; want %q and the error %q", c.name, got, err, c.want, c.err)
 		}
 	}
@@ -435,7 +435,8 @@ func TestIDNameIsCanonicalOnlyAsLastResort(t *testing.T) {
 	for _, r := range rs {
 		e.Remove(r)
 	}
-	if tab = e.Done(); tab.names.get([]byte(toWire(reverseOf(addr)))) != nil {
+	tab = e.Done()
+	if tab.names.get([]byte(toWire(reverseOf(addr)))) != nil {
 		t.Errorf("%q was not removed", back())
 	}
 }

@@ -35,7 +35,8 @@ func newModel(t testing.TB) *model {
 		u.addr = pc.LocalAddr().(*net.UDPAddr).AddrPort()
 		if l, err = net.Listen("tcp4", u.addr.String()); err != nil {
 			pc.Close()
-			if l = nil; try == 20 {
+			l = nil
+			if try == 20 {
 				t.Fatal(err)
 			}
 		}

@@ -104,7 +104,8 @@ func (w *writer) balanced(t *Table, q *query, owner uint16, es []entry, ps []pic
 		subnet, _ := t.subnetOf(&es[p.at])
 		i := slices.IndexFunc(vs, func(v virtualIP) bool { return v.subnet == subnet })
 		if i >= 0 && slices.ContainsFunc(q.subnets, func(s netip.Prefix) bool { return s.Masked() == subnet }) {
-			if data = vs[i].data; slices.Contains(written, data) {
+			data = vs[i].data
+			if slices.Contains(written, data) {
 				continue
 			}
 			written = append(written, data)
@@ -143,7 +144,8 @@ func (t *Table) findFirst(q *query, n *node) found {
 	q.lower = rest
 	service := t.findFor(q, t.names.get(rest))
 	q.lower = whole
-	if q.tasks = service.node.balanced(); !q.tasks {
+	q.tasks = service.node.balanced()
+	if !q.tasks {
 		return f
 	}
 	return service.asTasks()

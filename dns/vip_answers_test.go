@@ -75,7 +75,8 @@ func TestVirtualIPAnswers(t *testing.T) {
 				}
 			}
 		}
-		if slices.Sort(got); fmt.Sprint(got) != test.want {
+		slices.Sort(got)
+		if fmt.Sprint(got) != test.want {
 			t.Errorf("%s on %v: got %v, want %s", test.name, c.Addrs, got, test.want)
 		}
 	}

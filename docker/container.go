@@ -219,7 +219,8 @@ func (c *Client) Names(ctx context.Context, ids ...string) (map[string]string, e
 		r, err := api.ContainerList(ctx, client.ContainerListOptions{All: true, Filters: filters})
 		for _, s := range r.Items {
 			for _, name := range s.Names {
-				if name = strings.TrimPrefix(name, "/"); !strings.Contains(name, "/") { // otherwise the alias of a link
+				name = strings.TrimPrefix(name, "/")
+				if !strings.Contains(name, "/") { // otherwise the alias of a link
 					names[s.ID] = name
 				}
 			}

@@ -15,7 +15,7 @@ func FuzzSplitHostname(f *testing.F) {
 		if strings.Contains(host, ".") {
 			t.Errorf("%q, %q: host %q has a dot", hostname, domainname, host)
 		}
-		if h, d := splitHostname(host, domain); host != "" && h != host || domain != "" && !strings.HasPrefix(domain, ".") && d != strings.Trim(domain, ".") && host != "" {
+		if h, d := splitHostname(host, domain); (host != "" && h != host) || (domain != "" && !strings.HasPrefix(domain, ".") && d != strings.Trim(domain, ".") && host != "") {
 			t.Errorf("%q, %q: %q and %q, again %q and %q", hostname, domainname, host, domain, h, d)
 		}
 	})

@@ -93,7 +93,8 @@ func listedContainer(s container.Summary) ListedContainer {
 	l := ListedContainer{ID: s.ID, Name: s.ID}
 	l.Running = s.State == container.StateRunning || s.State == container.StatePaused
 	for _, name := range s.Names {
-		if name = strings.TrimPrefix(name, "/"); !strings.Contains(name, "/") { // else the alias of a link
+		name = strings.TrimPrefix(name, "/")
+		if !strings.Contains(name, "/") { // else the alias of a link
 			l.Name = name
 		}
 	}
@@ -126,7 +127,8 @@ func (c *Client) Endpoint(ctx context.Context, id, networkName string) (e Endpoi
 			return err
 		}
 		s := r.Container.NetworkSettings.Networks[networkName]
-		if e = listedEndpoint(networkName, s); s != nil {
+		e = listedEndpoint(networkName, s)
+		if s != nil {
 			// Before version 26, Docker adds the short ID itself.
 			isShortID := func(a string) bool { return len(a) == 12 && strings.HasPrefix(id, a) }
 			e.Aliases, e.Options = slices.DeleteFunc(s.Aliases, isShortID), s.DriverOpts

@@ -68,7 +68,8 @@ func TestStopSignalled(t *testing.T) {
 		}
 		for _, l := range []Lifecycle{{StopSignal: 3}, {StopSignal: 3, StartedAt: time.Now()}} {
 			want := l.StartedAt.IsZero() && (signal == "3" || signal == "9")
-			if c.signals.apply(got.ID, &l); l.StopSignalled.IsZero() == want {
+			c.signals.apply(got.ID, &l)
+			if l.StopSignalled.IsZero() == want {
 				t.Errorf("after signal %s: lifecycle %+v, want stop signalled = %v", signal, l, want)
 			}
 		}

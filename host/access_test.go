@@ -37,7 +37,8 @@ func (h *testHost) guard(grants ...Grant) {
 func (h *testHost) denied() (denials []Denial, full bool) {
 	h.t.Helper()
 	var err error
-	if h.in(func() { denials, full, err = h.h.Denied() }); err != nil {
+	h.in(func() { denials, full, err = h.h.Denied() })
+	if err != nil {
 		h.t.Fatal(err)
 	}
 	return denials, full
@@ -89,7 +90,7 @@ func TestGrantsInTheKernel(t *testing.T) {
 			for _, port := range ports {
 				want := slices.ContainsFunc(grants, func(g Grant) bool {
 					return !source.Less(g.FirstSource) && !g.LastSource.Less(source) &&
-						(g.Proto == 0 || g.Proto == udp && g.FirstPort <= port && port <= g.LastPort)
+						(g.Proto == 0 || (g.Proto == udp && g.FirstPort <= port && port <= g.LastPort))
 				})
 				wait := map[bool]time.Duration{true: patience, false: moment / 5}[want]
 				err := client.ask(source.String(), fmt.Sprint(guardedAddr, ":", port), wait)

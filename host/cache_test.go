@@ -158,7 +158,8 @@ func TestRecheckVisitsEveryInterface(t *testing.T) {
 		for i := range few {
 			h.cache.ports[VethName(fmt.Sprint(i))] = Port{}
 		}
-		if h.Recheck(); len(h.cache.ports) > 0 {
+		h.Recheck()
+		if len(h.cache.ports) > 0 {
 			t.Errorf("of %d interfaces, %d were not looked at", few, len(h.cache.ports))
 		}
 	}

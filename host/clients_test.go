@@ -35,12 +35,14 @@ func TestClientsAreAddedAndRemoved(t *testing.T) {
 		return n
 	}
 	n := written()
-	if h.set(); written() != n {
+	h.set()
+	if written() != n {
 		t.Error("unchanged rules were written again")
 	}
 
 	h.c.Clients = Clients{}
-	if h.set(); state() != before {
+	h.set()
+	if state() != before {
 		t.Errorf("after the last client:\n%s\nwant:\n%s", state(), before)
 	}
 }

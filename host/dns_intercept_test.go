@@ -160,7 +160,7 @@ func (s *space) queriesGet(server string, dropped bool) {
 		if err == nil {
 			_, err = exchange(c, wait)
 		}
-		if dropped && !os.IsTimeout(err) || !dropped && !errors.Is(err, unix.ECONNREFUSED) {
+		if (dropped && !os.IsTimeout(err)) || (!dropped && !errors.Is(err, unix.ECONNREFUSED)) {
 			s.t.Errorf("%s query to %s: %v; should be dropped: %t", network, server, err, dropped)
 		}
 	}

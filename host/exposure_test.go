@@ -209,7 +209,8 @@ func TestNamespaceDialsWithoutThreads(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if threads = len(all); waiting == many && threads < many/2 {
+		threads = len(all)
+		if waiting == many && threads < many/2 {
 			return
 		}
 	}

@@ -169,7 +169,8 @@ func TestFastPathProperty(t *testing.T) {
 				change(off)
 			}
 			with, without := on.filtered(), off.filtered()
-			if t.Logf("the firewall saw %d packets with the cache, and %d without", with, without); with > without*3/4 {
+			t.Logf("the firewall saw %d packets with the cache, and %d without", with, without)
+			if with > without*3/4 {
 				t.Error("too few packets took the fast path")
 			}
 		})

@@ -50,7 +50,8 @@ func (l *firewallLab) restart() {
 func (h *testHost) ownTables() {
 	h.t.Helper()
 	var err error
-	if h.in(func() { err = h.h.OwnTables() }); errors.Is(err, errors.ErrUnsupported) {
+	h.in(func() { err = h.h.OwnTables() })
+	if errors.Is(err, errors.ErrUnsupported) {
 		h.t.Skip("needs Linux 6.9")
 	} else if err != nil {
 		h.t.Fatal(err)
@@ -70,7 +71,8 @@ func (l *firewallLab) staysClosed(during func()) {
 	heard := l.server.listen("0.0.0.0:9")
 	var c net.Conn
 	var err error
-	if l.client.in(func() { c, err = net.Dial("udp", guardedAddr+":9") }); err != nil {
+	l.client.in(func() { c, err = net.Dial("udp", guardedAddr+":9") })
+	if err != nil {
 		l.t.Fatal(err)
 	}
 	defer c.Close()
@@ -216,13 +218,15 @@ func TestRepairsAreLogged(t *testing.T) {
 	} {
 		l.run("nft", c.change)
 		l.h.Recheck()
-		if l.set(); l.repairs() != c.want {
+		l.set()
+		if l.repairs() != c.want {
 			t.Errorf("%s: want %d repairs", c.change, c.want)
 		}
 	}
 	l.restart()
 	l.run("nft", "flush ruleset")
-	if l.set(); l.repairs() == 0 {
+	l.set()
+	if l.repairs() == 0 {
 		t.Error("a flush while no router ran is not logged")
 	}
 }

@@ -33,7 +33,8 @@ func TestHoldPorts(t *testing.T) {
 	do := func(f func() error) {
 		t.Helper()
 		var err error
-		if h.in(func() { err = f() }); err != nil {
+		h.in(func() { err = f() })
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -144,7 +144,8 @@ func (h *Host) setAll(c Config) error {
 	do(h.setHostRoutes(slices.Concat(c.withoutExposed(routes), c.exposedRoutes(), c.serviceRoutes()), c.DNS, allRoutes))
 	do(h.setAccepts(c))
 	now, statefulChain, err := h.untracked(c)
-	if do(err); !slices.Equal(now, free) { // the accepts are there now
+	do(err)
+	if !slices.Equal(now, free) { // the accepts are there now
 		do(h.setTables(c, now))
 	}
 	h.setStatefulChain(statefulChain)

@@ -136,13 +136,15 @@ func TestSpoofedSourceIsDropped(t *testing.T) {
 		}
 	})
 	for _, to := range a.families("10.32.0.2:99") {
-		if a.send("", to); !heard(patience) {
+		a.send("", to)
+		if !heard(patience) {
 			t.Error("the packet with the true source did not arrive")
 		}
 	}
 	a.run("ip", "link", "set", "ethwe", "address", containerMAC(VethName("c")).String())
 	for _, to := range a.families("10.32.0.2:99") {
-		if a.send("", to); heard(moment) {
+		a.send("", to)
+		if heard(moment) {
 			t.Error("a frame with a forged MAC arrived")
 		}
 	}

@@ -81,7 +81,8 @@ func TestDualStackReachesNoServiceOfTheHost(t *testing.T) {
 			a.misses(fmt.Sprintf("[%v]:%d", h.c.Control, h.c.GossipPort))
 		}
 		one.reaches(fmt.Sprintf("[%v]:%d", two.c.Control, two.c.GossipAs))
-		if one.echo(53); !node { // another program's, because weft's DNS server has no IPv6 address
+		one.echo(53)
+		if !node { // another program's, because weft's DNS server has no IPv6 address
 			a.misses(twinOf("169.254.53.1:53"))
 		}
 	}
@@ -121,11 +122,13 @@ func TestDualStackIsPerAddress(t *testing.T) {
 	// The container keeps the address that it is no longer entitled to.
 	h.settle()
 	h.c.Local[1].IPv6 = h.c.Local[1].IPv6[:1]
-	if h.set(); h.news() {
+	h.set()
+	if h.news() {
 		t.Error("Watch reports the changes that Set has made")
 	}
 	heard := dual.listen("0.0.0.0:99")
-	if mixed.send("", twinOf("10.32.2.1:99")); heard(moment) {
+	mixed.send("", twinOf("10.32.2.1:99"))
+	if heard(moment) {
 		t.Error("an address that is not dual-stack sends IPv6")
 	}
 	dual.wantHostUnreachable(twinOf("10.32.2.2:9"))
@@ -175,11 +178,13 @@ func TestDualStackDropsRouterAdvertisements(t *testing.T) {
 		rogue.reaches("10.32.0.2:9") // sent after the advertisements
 		return strings.Fields(victim.sh("grep InRouterAdvertisements /proc/net/snmp6"))[1]
 	}
-	if advertise(); received() != "0" {
+	advertise()
+	if received() != "0" {
 		t.Error("a router advertisement passed between containers")
 	}
 	h.sh("nft delete table bridge weft")
-	if advertise(); received() == "0" {
+	advertise()
+	if received() == "0" {
 		t.Error("none passes without the firewall either: the test shows nothing")
 	}
 }
@@ -208,7 +213,8 @@ func TestDualStackEnds(t *testing.T) {
 	h.set()
 	a.reaches("10.32.0.2:9")
 	h.c.IPv6, h.c.Local = dualstack.Range{}, nil
-	if h.set(); state() != before {
+	h.set()
+	if state() != before {
 		t.Errorf("before IPv6:\n%s\nafter it:\n%s", before, state())
 	}
 }

@@ -39,7 +39,8 @@ func unregisterLink(index int) error {
 	go func() { // the kernel does all the work within the system call
 		defer s.Close()
 		err := s.Send(req)
-		if sent <- err; err == nil {
+		sent <- err
+		if err == nil {
 			<-received
 		}
 	}()

@@ -68,7 +68,8 @@ var policyName = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompil
 func (p *Policy) Validate() error {
 	rules, addrs := 0, 0
 	for name, g := range p.Groups {
-		if addrs += len(g.Addrs) + 2*len(g.Ranges); !policyName().MatchString(name) || !g.valid() {
+		addrs += len(g.Addrs) + 2*len(g.Ranges)
+		if !policyName().MatchString(name) || !g.valid() {
 			return fmt.Errorf("the group %q is malformed", name)
 		}
 	}

@@ -157,7 +157,8 @@ func TestPolicyPackets(t *testing.T) {
 		h.container(fmt.Sprint(i), addrs[i].String()+"/12").in(func() {
 			for _, proto := range protos {
 				c, err := net.ListenIP(fmt.Sprint("ip4:", proto), nil)
-				if sockets[i][proto] = c; err != nil {
+				sockets[i][proto] = c
+				if err != nil {
 					t.Error(err)
 				}
 				t.Cleanup(func() { c.Close() })
@@ -222,7 +223,8 @@ func TestPolicyStopsBroadcast(t *testing.T) {
 	l := newNodeLab(t)
 	listen := func(s *space) (c net.PacketConn) {
 		var err error
-		if s.in(func() { c, err = net.ListenPacket("udp4", ":9") }); err != nil {
+		s.in(func() { c, err = net.ListenPacket("udp4", ":9") })
+		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { c.Close() })
@@ -238,10 +240,12 @@ func TestPolicyStopsBroadcast(t *testing.T) {
 			_, _, err := receiver.ReadFrom(make([]byte, 10))
 			return err
 		}
-		if l.one.enforce(isolating("10.32.1.9", true)); send(patience) != nil {
+		l.one.enforce(isolating("10.32.1.9", true))
+		if send(patience) != nil {
 			t.Errorf("%s is not delivered for a pod that is not isolated", to)
 		}
-		if l.one.enforce(isolating("10.32.1.2", true)); send(moment) == nil {
+		l.one.enforce(isolating("10.32.1.2", true))
+		if send(moment) == nil {
 			t.Errorf("%s bypasses the egress filter", to)
 		}
 	}
@@ -260,7 +264,8 @@ func TestPolicyValidate(t *testing.T) {
 		func(p *Policy) { p.Filters["g"] = PolicyFilter{Rules: make([]PolicyRule, maxPolicyRules)} },
 	} {
 		p := isolating("10.32.1.2", false, PolicyRule{Peers: "c"})
-		if change(p); p.Validate() == nil {
+		change(p)
+		if p.Validate() == nil {
 			t.Errorf("change %d was accepted", i)
 		}
 	}

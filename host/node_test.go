@@ -59,7 +59,8 @@ func (s *space) tellsSource() {
 	s.t.Helper()
 	var l net.Listener
 	var err error
-	if s.in(func() { l, err = net.Listen("tcp", ":80") }); err != nil {
+	s.in(func() { l, err = net.Listen("tcp", ":80") })
+	if err != nil {
 		s.t.Fatal(err)
 	}
 	done := make(chan struct{})

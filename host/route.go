@@ -65,7 +65,8 @@ func (c *Config) localRoutes() (rs []route) {
 	seen, ipv6 := map[netip.Addr]bool{}, c.linkRange()
 	add := func(r route, dualStack bool) {
 		seen[r.dst.Addr()] = true
-		if rs = append(rs, r); dualStack && ipv6.IsValid() {
+		rs = append(rs, r)
+		if dualStack && ipv6.IsValid() {
 			rs = append(rs, r.twin(ipv6))
 		}
 	}

@@ -55,7 +55,8 @@ func TestRulesStayAheadOfLaterVPN(t *testing.T) {
 			t.Errorf("%s rule: want weft's rules, then the VPN's second, then its first:\n%s", ip, rules)
 		}
 		h.sh(ip + " rule del table 51820; " + ip + " rule del table main suppress_prefixlength 0")
-		if h.set(); h.sh(ip+" rule") != before {
+		h.set()
+		if h.sh(ip+" rule") != before {
 			t.Errorf("%s rule after the VPN has stopped:\n%s\nwant:\n%s", ip, h.sh(ip+" rule"), before)
 		}
 	}

@@ -54,7 +54,8 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 		return n
 	}
 	n := written()
-	if h.set(); written() != n {
+	h.set()
+	if written() != n {
 		t.Error("unchanged rules were written again")
 	}
 	h.in(func() {
@@ -67,7 +68,8 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 
 	routes := h.c.Routes
 	h.c.Routes = Routes{}
-	if h.set(); state() != before {
+	h.set()
+	if state() != before {
 		t.Errorf("after the last route:\n%s\nwant:\n%s", state(), before)
 	}
 
@@ -75,11 +77,13 @@ func TestRoutesAreAddedAndRemoved(t *testing.T) {
 	h.c.Routes = routes
 	h.set()
 	h.sh("sysctl -qw net.ipv4.ip_forward=1")
-	if h.set(); strings.Contains(state(), "jump from-opened") {
+	h.set()
+	if strings.Contains(state(), "jump from-opened") {
 		t.Errorf("forwarding is still restricted:\n%s", state())
 	}
 	h.c.Routes = Routes{}
-	if h.set(); !strings.Contains(state(), "eth1/forwarding:1") {
+	h.set()
+	if !strings.Contains(state(), "eth1/forwarding:1") {
 		t.Errorf("forwarding was disabled:\n%s", state())
 	}
 }

@@ -54,13 +54,15 @@ func TestConnectionsOfGoneReplicasAreReset(t *testing.T) {
 		var l net.Listener
 		var err error
 		_, port, _ := net.SplitHostPort(waiting.RemoteAddr().String())
-		if b.in(func() { l, err = net.Listen("tcp", ":"+port) }); err != nil {
+		b.in(func() { l, err = net.Listen("tcp", ":"+port) })
+		if err != nil {
 			t.Fatal(err)
 		}
 		defer l.Close()
 		waiting.Close()
 		d := net.Dialer{LocalAddr: waiting.LocalAddr(), Timeout: patience}
-		if client.in(func() { _, err = d.Dial("tcp", waiting.RemoteAddr().String()) }); err != nil {
+		client.in(func() { _, err = d.Dial("tcp", waiting.RemoteAddr().String()) })
+		if err != nil {
 			t.Errorf("a new connection with the same ports: %v", err)
 		}
 
@@ -76,7 +78,8 @@ func sendOutOfWindow(t *testing.T, s *space, c, peer net.Conn) {
 	from, to := netip.MustParseAddrPort(c.LocalAddr().String()), netip.MustParseAddrPort(c.RemoteAddr().String())
 	var raw net.PacketConn
 	var err error
-	if s.in(func() { raw, err = net.ListenPacket("ip4:tcp", from.Addr().String()) }); err != nil {
+	s.in(func() { raw, err = net.ListenPacket("ip4:tcp", from.Addr().String()) })
+	if err != nil {
 		t.Fatal(err)
 	}
 	defer raw.Close()

@@ -67,7 +67,8 @@ func newAccessContender(t *testing.T, lab *netlab.Lab, name, rule string, source
 	}
 	var server *workload
 	for i := range targets {
-		if server = attachWorkload(t, h, fmt.Sprint("db", i)); rule != "" {
+		server = attachWorkload(t, h, fmt.Sprint("db", i))
+		if rule != "" {
 			do(t, h, "attach", "--allow", rule, server.container)
 		}
 	}

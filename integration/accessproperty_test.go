@@ -63,7 +63,8 @@ func (m *accessModel) rule() (r modelRule) {
 	r.port = func(network string, port int) bool {
 		return cmp.Or(only, network) == network && first <= port && port <= last
 	}
-	if r.text = strings.Join(parts, []string{"", "", " "}[m.IntN(3)]); m.IntN(3) == 0 {
+	r.text = strings.Join(parts, []string{"", "", " "}[m.IntN(3)])
+	if m.IntN(3) == 0 {
 		r.text = strings.ToUpper(r.text)
 	}
 	return r

@@ -29,7 +29,8 @@ func TestAccessThroughVirtualIPsAndClients(t *testing.T) {
 		resolves(t, h, 20*time.Second, "store.weft.local", db.addr)
 		eventually(t, 30*time.Second, "the virtual IP on "+h.Name(), func() error {
 			out, _, _ := api.Run("dig", "+short", "@169.254.53.1", "store.weft.local")
-			if virtual = regexp.MustCompile(`250\.\d+\.\d+\.\d+`).FindString(out); virtual == "" {
+			virtual = regexp.MustCompile(`250\.\d+\.\d+\.\d+`).FindString(out)
+			if virtual == "" {
 				return errText(out)
 			}
 			return nil

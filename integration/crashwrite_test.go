@@ -126,7 +126,8 @@ func TestCrashAtDiskWrites(t *testing.T) {
 		})
 		do(t, h, "prime")
 		ended(t, "the other host's attach", asks)
-		if holds[two] = lastLine(asks.Log()); !strings.HasPrefix(holds[two], fmt.Sprintf("10.33.%d.", round)) {
+		holds[two] = lastLine(asks.Log())
+		if !strings.HasPrefix(holds[two], fmt.Sprintf("10.33.%d.", round)) {
 			t.Fatalf("round %d: the other host's attach: %s", round, asks.Log())
 		}
 		eventually(t, 10*time.Second, fmt.Sprintf("after a kill before write %d, the state matches the replies and no address is duplicated", n), func() error {

@@ -222,7 +222,8 @@ func TestSameAsDockerBridge(t *testing.T) {
 			s.up(t, hs[1], "weft", s.second)
 		})
 	}
-	if wg.Wait(); t.Failed() {
+	wg.Wait()
+	if t.Failed() {
 		return
 	}
 

@@ -69,7 +69,8 @@ func answer(q []byte) (reply []byte, name string) {
 		labels = append(labels, string(q[end+1:next]))
 		end = next
 	}
-	if end += 5; end > len(q) {
+	end += 5
+	if end > len(q) {
 		return nil, ""
 	}
 	reply = append(reply, q[:end]...)
@@ -110,7 +111,7 @@ func TestDNSFlags(t *testing.T) {
 		answer bool
 	}{{hs[0], "www.example.net", true}, {hs[1], "www.example.net", false}, {hs[1], "www.corp.example", true}} {
 		out := ask(c.host, c.name)
-		if c.answer != strings.Contains(out, upstreamAnswer) || !c.answer && !strings.Contains(out, "status: REFUSED") {
+		if c.answer != strings.Contains(out, upstreamAnswer) || (!c.answer && !strings.Contains(out, "status: REFUSED")) {
 			t.Errorf("%s queries %s: want an answer (%v), or else REFUSED:\n%s", c.host.Name(), c.name, c.answer, out)
 		}
 	}

@@ -62,7 +62,8 @@ func healthy(t *testing.T, h *netlab.Host, args ...string) (text string) {
 	t.Helper()
 	eventually(t, 30*time.Second, fmt.Sprintf("%s finds nothing wrong with %v", h.Name(), args), func() error {
 		d, shown := doctor(t, h, args...)
-		if text = shown; len(d.wrong()) > 0 {
+		text = shown
+		if len(d.wrong()) > 0 {
 			return errText(shown)
 		}
 		return nil

@@ -141,7 +141,8 @@ func TestFailoverAfterUpgrade(t *testing.T) {
 		}
 		addrs = append(addrs, strings.Fields(out)...)
 	}
-	if slices.Sort(addrs); len(slices.Compact(addrs)) != 90 {
+	slices.Sort(addrs)
+	if len(slices.Compact(addrs)) != 90 {
 		t.Errorf("the three hosts do not have 90 distinct addresses: %v", addrs)
 	}
 }

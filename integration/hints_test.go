@@ -33,7 +33,8 @@ func hintFor(t *testing.T, h *netlab.Host, check, problem, start string) (comman
 	eventually(t, 30*time.Second, fmt.Sprintf("%s reports %q and advises %q", check, problem, start), func() error {
 		out, _ := outputOf(h, check)
 		_, rest, _ := strings.Cut(unwrapped(out), problem)
-		if command = commandIn(rest, start); command == "" {
+		command = commandIn(rest, start)
+		if command == "" {
 			return errText(out)
 		}
 		return nil

@@ -218,7 +218,8 @@ func TestHintsForKubernetes(t *testing.T) {
 		eventually(t, 2*clusterWait, "the Event "+reason, func() error {
 			out := c.await(t, "-n", "weft-system", "get", "events", "--field-selector", "reason="+reason, "-o",
 				`jsonpath={range .items[*]}{.message}{"\n"}{end}`)
-			if command = commandIn(out, start); command == "" {
+			command = commandIn(out, start)
+			if command == "" {
 				<-retry.C
 				return errText(out)
 			}

@@ -301,7 +301,7 @@ func TestSameCommandLineEverywhere(t *testing.T) {
 	do(t, hs[0], "reset", "--force") // discards all of its state
 	launch(hs[0])
 	eventually(t, 30*time.Second, "host1 is in the mesh again", func() error {
-		if r, err := reportOf(hs[0]); err != nil || r.Router.Founded != first && !strings.HasPrefix(first, r.Router.Founded) || r.Router.Founded == "" {
+		if r, err := reportOf(hs[0]); err != nil || (r.Router.Founded != first && !strings.HasPrefix(first, r.Router.Founded)) || r.Router.Founded == "" {
 			return fmt.Errorf("the bootstrap host is %q, %v", r.Router.Founded, err)
 		}
 		return nil

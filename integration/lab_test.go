@@ -45,7 +45,8 @@ func run(m *testing.M) (int, error) {
 			return 0, err
 		}
 	}
-	if weft = os.Getenv("WEFT_BINARY"); weft == "" {
+	weft = os.Getenv("WEFT_BINARY")
+	if weft == "" {
 		dir, err := os.MkdirTemp("", "weft-integration-")
 		if err != nil {
 			return 0, err
@@ -347,7 +348,7 @@ func waitPeers(t *testing.T, hs ...*netlab.Host) {
 			}
 			alive := 0
 			for _, p := range r.Router.Peers {
-				if p.Self || p.State == "alive" && p.Established {
+				if p.Self || (p.State == "alive" && p.Established) {
 					alive++
 				}
 			}

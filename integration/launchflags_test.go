@@ -135,7 +135,8 @@ func TestLaunchFlagsOnTwoHosts(t *testing.T) {
 		t.Errorf("the advertised address is not known to others:\n%s", out)
 	}
 	_, endpoints, _ := strings.Cut(out, "endpoints: ")
-	if endpoints, _, _ = strings.Cut(endpoints, "\n"); endpoints != elsewhere {
+	endpoints, _, _ = strings.Cut(endpoints, "\n")
+	if endpoints != elsewhere {
 		t.Errorf("host1 has the endpoints %q for host2, want only %s", endpoints, elsewhere)
 	}
 
@@ -197,7 +198,8 @@ func TestNoDiscovery(t *testing.T) {
 		if now && !dialling {
 			began++
 		}
-		if dialling = now; began < 2 {
+		dialling = now
+		if began < 2 {
 			return fmt.Errorf("%d times", began)
 		}
 		return nil

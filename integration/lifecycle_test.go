@@ -35,7 +35,8 @@ func TestFleetLifecycle(t *testing.T) {
 				t.Fatal(err)
 			}
 			ended(t, "ping", ping)
-			if allAnswered(t, ping.Log(), 1000); t.Failed() {
+			allAnswered(t, ping.Log(), 1000)
+			if t.Failed() {
 				t.FailNow() // the hosts' logs show the cause
 			}
 		}

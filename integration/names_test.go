@@ -56,7 +56,7 @@ func TestDNSServerKilled(t *testing.T) {
 	if testenv.InVM() {
 		most = 3 * 300 // the VM's clock is virtual: each kill loses 0.2 s of queries, and never 0.3 s
 	}
-	if s.Empty > 0 || s.Sent < 100 || (testenv.ChecksTiming() || testenv.InVM()) && lost > most {
+	if s.Empty > 0 || s.Sent < 100 || ((testenv.ChecksTiming() || testenv.InVM()) && lost > most) {
 		t.Errorf("queries = %+v, want at least 100 sent, no empty answer, and at most %d lost", s, most)
 	}
 	// `weft stop` releases the port, so another program can bind it.

@@ -172,7 +172,7 @@ func testNetwork(t *testing.T, hs []*netlab.Host) {
 		all.Wait()
 		slices.Sort(seen)
 		for i, s := range seen {
-			if !strings.HasPrefix(s, "10.32.0.") || i > 0 && s == seen[i-1] {
+			if !strings.HasPrefix(s, "10.32.0.") || (i > 0 && s == seen[i-1]) {
 				t.Errorf("a container started with %q", s)
 			}
 		}

@@ -114,7 +114,8 @@ func (l *policyLab) listen(t *testing.T, name string, e *policyEnd) error {
 		if err != nil {
 			return err
 		}
-		if t.Cleanup(func() { c.Close() }); port == "sctp80" {
+		t.Cleanup(func() { c.Close() })
+		if port == "sctp80" {
 			e.sctp = c
 		}
 		go func() {
@@ -195,7 +196,8 @@ func (l *policyLab) checkMatrix(t *testing.T, expectation string) {
 					if name == to || expects(expectation, name, to, port) != want {
 						continue
 					}
-					if f(from, to, port); l.arrived[from.ip+" "+to+" "+port] != want {
+					f(from, to, port)
+					if l.arrived[from.ip+" "+to+" "+port] != want {
 						wrong = append(wrong, name+" "+to+" "+port)
 					}
 				}
@@ -329,7 +331,8 @@ func (l *policyLab) checkNewPod(t *testing.T) {
 		l.near.ip, l.far.ip)))
 	var log string
 	eventually(t, clusterWait, "the pod has tried both", func() error {
-		if log = podLogs(l.nodes[0], "z"); !strings.Contains(log, "allowed=") {
+		log = podLogs(l.nodes[0], "z")
+		if !strings.Contains(log, "allowed=") {
 			return errors.New(log)
 		}
 		return nil

@@ -44,13 +44,14 @@ func benchCluster(t *testing.T, policies int, client, server string) netpol.Inpu
 		if i < 2 {
 			addr = []string{client, server}[i]
 		}
-		if i < 2 || i%(pods/108) == 2 && len(in.Local) < 110 {
+		if i < 2 || (i%(pods/108) == 2 && len(in.Local) < 110) {
 			node = "here"
 		}
 		decode(p, `{"metadata":{"namespace":"ns%d","name":"pod%d","uid":"%[2]d","labels":{"app":"%d"}},"spec":{"nodeName":%q,
 			"containers":[{"ports":[{"name":"web","containerPort":8080}]}]},"status":{"podIPs":[{"ip":%q}]}}`,
 			i/100, i, i%20, node, addr)
-		if in.Pods = append(in.Pods, p); node == "here" {
+		in.Pods = append(in.Pods, p)
+		if node == "here" {
 			in.Local[p.Key()] = []netip.Addr{p.Addr}
 		}
 	}

@@ -70,7 +70,8 @@ func TestNodeMode(t *testing.T) {
 	}
 	do(t, node, "attach", "net:"+subnet.String(), "netns:"+other.NetNSPath())
 	eventually(t, 30*time.Second, "the node leaves the subnet", func() error {
-		if own = nodeAddress(t, node); subnet.Contains(netip.MustParseAddr(own)) {
+		own = nodeAddress(t, node)
+		if subnet.Contains(netip.MustParseAddr(own)) {
 			return fmt.Errorf("it has %s", own)
 		}
 		return nil

@@ -167,7 +167,8 @@ func probeStream(name string) error {
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	if slices.Sort(took); len(took) > 0 {
+	slices.Sort(took)
+	if len(took) > 0 {
 		s.MedianMS, s.LongestMS = took[len(took)/2], took[len(took)-1]
 	}
 	return json.NewEncoder(os.Stdout).Encode(s)

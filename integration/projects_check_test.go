@@ -147,7 +147,7 @@ func reachesOnly(from doer, what string, addr netip.Addr, to *replica, want bool
 		wait = answerWait
 	}
 	id, err := fetchBody(from, netip.AddrPortFrom(addr, 80).String(), "/", wait)
-	if want && id != to.id || !want && err == nil {
+	if (want && id != to.id) || (!want && err == nil) {
 		return fmt.Errorf("%s: answered by %q (%v), but the model says allowed=%t", what, id, err, want)
 	}
 	return nil
@@ -176,7 +176,7 @@ func (l *projectLab) checkVirtualIP(r *replica, network string) error {
 		return fmt.Errorf("%v resolves web.%s to %v (%v), which bypasses the virtual IP", r, network, addrs, err)
 	}
 	addrs, err := r.lookUp("web."+network, false)
-	if err != nil || len(addrs) != min(len(replicas), 1) || len(addrs) == 1 && !strings.HasPrefix(addrs[0], "250.") {
+	if err != nil || len(addrs) != min(len(replicas), 1) || (len(addrs) == 1 && !strings.HasPrefix(addrs[0], "250.")) {
 		return fmt.Errorf("%v resolves web.%s to %v (%v), with %d replicas", r, network, addrs, err, len(replicas))
 	}
 	if len(addrs) == 0 {
@@ -245,13 +245,15 @@ func (l *projectLab) checkServices(h *netlab.Host) error {
 	}
 	for network, subnet := range l.subnets {
 		for _, r := range l.named(h, "web", network) {
-			if want = append(want, network+" "+r.addrs[network].String()); !subnet.Contains(r.addrs[network]) {
+			want = append(want, network+" "+r.addrs[network].String())
+			if !subnet.Contains(r.addrs[network]) {
 				return fmt.Errorf("%v has %v, but %s had the subnet %v", r, r.addrs[network], network, subnet)
 			}
 		}
 	}
 	slices.Sort(got)
-	if slices.Sort(want); !slices.Equal(got, want) {
+	slices.Sort(want)
+	if !slices.Equal(got, want) {
 		return fmt.Errorf("%s lists the replicas %v of web, want %v", h.Name(), got, want)
 	}
 	return nil
@@ -286,7 +288,8 @@ func watchDenied(ctx context.Context, w world) (stop func() (map[breach]bool, in
 				to := netip.AddrPortFrom(p.to.addr(p.network, ipv6), 80)
 				id, err := fetchBody(p.from, to.String(), "/", silenceWait)
 				mu.Lock()
-				if tried++; err == nil {
+				tried++
+				if err == nil {
 					seen[breach{p.from.id, id, p.network}] = true
 				}
 				mu.Unlock()

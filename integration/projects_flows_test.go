@@ -220,7 +220,8 @@ func (f *openFlows) bind(ctx context.Context, flow *openFlow) error {
 		if h == e.current {
 			continue
 		}
-		if e.current = h; h == nil {
+		e.current = h
+		if h == nil {
 			continue
 		}
 		c, err := h.listenUDP(flow.port)
@@ -322,7 +323,8 @@ func (l *projectLab) checkFlows(what string, before world) {
 				to, a.protocol, a.flow.at(a.at), a.flow.client.first, a.flow.server.first, a.flow.server.addr))
 		}
 	}
-	if clear(f.arrivals); len(wrong) > 0 {
+	clear(f.arrivals)
+	if len(wrong) > 0 {
 		slices.Sort(wrong)
 		l.t.Fatalf("during %s, flows have outlived the holders of their addresses:\n%s", what, strings.Join(wrong, "\n"))
 	}

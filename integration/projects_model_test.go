@@ -62,7 +62,7 @@ func (w world) clone() world {
 	return w
 }
 
-func (w world) connected(a, b *netlab.Host) bool { return a == b || a != w.away && b != w.away }
+func (w world) connected(a, b *netlab.Host) bool { return a == b || (a != w.away && b != w.away) }
 
 // named returns the containers that have a name on a network, as far as a host can reach them.
 func (w world) named(from *netlab.Host, name, network string) (found []*replica) {
@@ -101,7 +101,7 @@ func (w world) permits(from, to *replica, network string) bool {
 	_, shared := from.addrs[network]
 	if rule := w.rule(to); shared && rule != "" {
 		name, on, _ := strings.Cut(rule, ".")
-		return on == network && (from.hasName(name, network) || from.oneOff && from.service == name)
+		return on == network && (from.hasName(name, network) || (from.oneOff && from.service == name))
 	}
 	return shared
 }

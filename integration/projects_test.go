@@ -66,10 +66,12 @@ func TestProjects(t *testing.T) {
 				}
 			}
 			l.exhaustFreshAddresses()
-			if t.Logf("%d of %d flows were denied to a new holder", l.flows.tested, len(l.flows.all)); l.flows.tested == 0 {
+			t.Logf("%d of %d flows were denied to a new holder", l.flows.tested, len(l.flows.all))
+			if l.flows.tested == 0 {
 				t.Error("no flow has outlived its container")
 			}
-			if t.Logf("%d denied connections were tried during the operations", l.tried); l.tried == 0 {
+			t.Logf("%d denied connections were tried during the operations", l.tried)
+			if l.tried == 0 {
 				t.Error("the model denies nothing")
 			}
 		})
@@ -201,7 +203,8 @@ func (l *projectLab) readDocker() {
 			r.netnsID, _ = os.Readlink(r.netns) // empty if it has just exited, and Do then fails
 			for network, n := range c.NetworkSettings.Networks {
 				r.aliases[network], r.ipv6[network] = n.Aliases, n.GlobalIPv6Address
-				if r.addrs[network] = n.IPAddress; !l.subnets[network].IsValid() {
+				r.addrs[network] = n.IPAddress
+				if !l.subnets[network].IsValid() {
 					l.subnets[network] = netip.PrefixFrom(n.IPAddress, n.IPPrefixLen).Masked()
 				}
 			}

@@ -82,7 +82,7 @@ func TestProxy(t *testing.T) {
 			"WEAVE_CIDR=none":                             "",
 		} {
 			out := said(t, hs[0], with+"docker run --rm -e "+env+` busybox sh -c 'ip -o -4 addr | grep -o "10\.32\.[^ ]*/[0-9]*" | sort | xargs'`)
-			if !strings.Contains(out, want) || want == "" && out != "" {
+			if !strings.Contains(out, want) || (want == "" && out != "") {
 				t.Errorf("with %s, the addresses are %q, want %q", env, out, want)
 			}
 		}

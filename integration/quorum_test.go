@@ -49,7 +49,8 @@ func TestTwoDeadHosts(t *testing.T) {
 	}
 	says(t, hs[1], 10*time.Second, []string{"status"}, "host4)", "host5)")
 	for range 2 { // rmpeer is idempotent
-		if out = do(t, hs[0], "rmpeer", "host4", "host5"); strings.Count(out, " IPs taken over from ") != 2 {
+		out = do(t, hs[0], "rmpeer", "host4", "host5")
+		if strings.Count(out, " IPs taken over from ") != 2 {
 			t.Errorf("rmpeer does not report both takeovers:\n%s", out)
 		}
 	}

@@ -114,7 +114,7 @@ for a in sorted({x[4][0] for x in socket.getaddrinfo(sys.argv[1], None, family, 
 				}
 			}
 			got, err := ask("many.weft.local")
-			if err != nil || !c.some && !slices.Equal(got, many) || len(got) < 20 {
+			if err != nil || (!c.some && !slices.Equal(got, many)) || len(got) < 20 {
 				t.Errorf("a name with 200 addresses resolves to %d, %v; want all, or at least 20 where truncated",
 					len(got), err)
 			}

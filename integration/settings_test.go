@@ -173,7 +173,8 @@ func TestAnsibleAndSet(t *testing.T) {
 		if got != want {
 			t.Errorf("%s the reboot, the settings are %q, want %q", when, got, want)
 		}
-		if on(t, h, supervised); when == "before" {
+		on(t, h, supervised)
+		if when == "before" {
 			reboot(t, h)
 		}
 	}

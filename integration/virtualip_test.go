@@ -98,7 +98,8 @@ func (c *container) addresses(t *testing.T, name, prefix string, n int) (got []s
 	pid := docker(t, c.host, "inspect", "-f", "{{.State.Pid}}", c.name)
 	eventually(t, time.Minute, c.name+" resolves "+name, func() error {
 		out, _, err := c.host.Run("nsenter", "-n", "-t", pid, "dig", "+short", "@127.0.0.11", name)
-		if got = strings.Fields(out); err != nil || len(got) != n || !strings.HasPrefix(out, prefix) {
+		got = strings.Fields(out)
+		if err != nil || len(got) != n || !strings.HasPrefix(out, prefix) {
 			return fmt.Errorf("got %q: %v", out, err)
 		}
 		return nil
@@ -180,7 +181,8 @@ func TestVirtualIP(t *testing.T) {
 			from.inside(t, func() error {
 				for range n {
 					name, err := greeting(virtual)
-					if counts[name]++; err != nil {
+					counts[name]++
+					if err != nil {
 						return err
 					}
 				}

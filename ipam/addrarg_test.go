@@ -90,7 +90,7 @@ func FuzzParseAddrArg(f *testing.F) {
 		} else {
 			got, _, err = al.Allocate("c", a.Prefix)
 		}
-		if err == nil && a.Kind == ArgIP && got.Addr != a.Prefix || err == nil && a.Kind == ArgNet && got.Addr.Masked() != a.Prefix {
+		if (err == nil && a.Kind == ArgIP && got.Addr != a.Prefix) || (err == nil && a.Kind == ArgNet && got.Addr.Masked() != a.Prefix) {
 			t.Fatalf("the argument %q allocated %v, want that address or one in that subnet", s, got.Addr)
 		}
 	})

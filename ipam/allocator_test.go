@@ -212,10 +212,12 @@ func TestHold(t *testing.T) {
 		t.Error("the same container did not get its held address back", got)
 	}
 	al.Free(start, "c", a.Addr())
-	if al.Expire(start.Add(Hold - 1)); !al.Used(netip.PrefixFrom(a.Addr(), 32)) {
+	al.Expire(start.Add(Hold - 1))
+	if !al.Used(netip.PrefixFrom(a.Addr(), 32)) {
 		t.Error("the hold ended early")
 	}
-	if al.Expire(start.Add(Hold)); al.Used(netip.PrefixFrom(a.Addr(), 32)) {
+	al.Expire(start.Add(Hold))
+	if al.Used(netip.PrefixFrom(a.Addr(), 32)) {
 		t.Error("the hold did not end")
 	}
 	b := mustAllocate(t, al, "e", "")
@@ -223,7 +225,8 @@ func TestHold(t *testing.T) {
 	if got, isNew, err := al.Claim("f", b); err != nil || !isNew || got.Container != "f" {
 		t.Error("a held address could not be claimed", got, isNew, err)
 	}
-	if al.Expire(start.Add(time.Hour)); len(al.Lookup("f")) != 1 {
+	al.Expire(start.Add(time.Hour))
+	if len(al.Lookup("f")) != 1 {
 		t.Error("a claimed address was still on hold")
 	}
 	// An address on hold is not returned to its container once it has been granted to another host.
@@ -251,7 +254,8 @@ func TestKeepHolds(t *testing.T) {
 	if got := mustAllocate(t, al, "d", ""); got != c {
 		t.Errorf("d got %v, want %v", got, c)
 	}
-	if al.Expire(start.Add(Hold - 1)); !al.Used(netip.PrefixFrom(a.Addr(), 32)) {
+	al.Expire(start.Add(Hold - 1))
+	if !al.Used(netip.PrefixFrom(a.Addr(), 32)) {
 		t.Error("the hold ended early")
 	}
 	if got := mustAllocate(t, al, "a", ""); got != a {
@@ -328,7 +332,7 @@ func TestAllocateAvoidsMoreSpecificSubnets(t *testing.T) {
 			s = pfx(subnet)
 		}
 		a, _, err := al.Allocate(container, s)
-		if want == "" && !errors.Is(err, ErrNoSpace) || want != "" && (err != nil || a.Addr != pfx(want)) {
+		if (want == "" && !errors.Is(err, ErrNoSpace)) || (want != "" && (err != nil || a.Addr != pfx(want))) {
 			t.Errorf("%s gets %v in %q, want %s; %v", container, a.Addr, subnet, want, err)
 		}
 	}

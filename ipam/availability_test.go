@@ -40,7 +40,7 @@ func (w *world) restock(m *member, answered bool) (granted bool) {
 			return w.connected(m, d) && d.proven && w.isKeeper(d, m) &&
 				w.transfer(d, m, d.led.DonateReserve(m.id, d.al, s.Subnet), answered)
 		}
-		granted = m.al.Lacks(s) && slices.ContainsFunc(donors, supplies) || granted
+		granted = (m.al.Lacks(s) && slices.ContainsFunc(donors, supplies)) || granted
 	}
 	return granted
 }

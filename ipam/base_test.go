@@ -410,7 +410,7 @@ func TestUnprovableBaseIsIgnored(t *testing.T) {
 	last := l.Base().Instance - 1 // its votes are missing
 	consensus := l.steps[last].voters
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool {
-		return f.Kind == FactBase || f.Kind == FactVote && f.Vote.Instance == last
+		return f.Kind == FactBase || (f.Kind == FactVote && f.Vote.Instance == last)
 	})
 	if l := w.ledger(host(4)); l.Instance() != last || !slices.Equal(l.Electors(), consensus) || len(l.steps) != int(last) {
 		t.Errorf("instance %d, voters %v; want %d, %v", l.Instance(), l.Electors(), last, consensus)

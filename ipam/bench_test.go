@@ -230,7 +230,7 @@ func TestFragmentationStaysBounded(t *testing.T) {
 	t.Logf("allowed IPs per host after each tenth: worst %v, mean %.1f", worst, mean)
 	// Medians, because a burst that merges again is no growth. The limit on the worst host bounds the bursts.
 	early, late := slices.Sorted(slices.Values(mean[:5]))[2], slices.Sorted(slices.Values(mean[5:]))[2]
-	if slices.Max(worst) > 128 || late > 25 || churnSteps == 100000 && late > 1.25*early {
+	if slices.Max(worst) > 128 || late > 25 || (churnSteps == 100000 && late > 1.25*early) {
 		t.Errorf("the worst host has %d allowed IPs; the median tenth of the first half has %.1f, of the second %.1f", slices.Max(worst), early, late)
 	}
 }

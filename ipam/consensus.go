@@ -119,7 +119,8 @@ func (c *consensus) walk(limit uint32) (deadEnd uint32) {
 		}
 		e := newElection(i, c.voters, c.votes[i], c.self)
 		var decided bool
-		if s.value, s.ballot, decided = e.outcome(); !decided {
+		s.value, s.ballot, decided = e.outcome()
+		if !decided {
 			if to, base := c.jumpFrom(i, limit, jumps); to != nil {
 				i, c.voters = to.instance, to.voters
 				if base != nil {
@@ -181,7 +182,8 @@ func (c *consensus) apply(v Value) {
 		voters = slices.DeleteFunc(voters, func(h Owner) bool { return h == v.Hosts[0] })
 	}
 	if len(voters) == 0 { // the last voter has left: start a new voter set
-		if voters = []Owner{c.founder}; v.Op == OpTake {
+		voters = []Owner{c.founder}
+		if v.Op == OpTake {
 			voters = []Owner{v.Hosts[1]}
 		}
 	}

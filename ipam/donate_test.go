@@ -136,7 +136,7 @@ func TestDonateGrantsOnlyFreeSpace(t *testing.T) {
 		for _, g := range gift {
 			for _, a := range addrs(g.Prefix) {
 				given++
-				if taken[a] || r.Owner(a) != host(1) || subnet.IsValid() && !subnet.Contains(a) {
+				if taken[a] || r.Owner(a) != host(1) || (subnet.IsValid() && !subnet.Contains(a)) {
 					t.Fatalf("granted %v: used %v, owner %s", a, taken[a], letter(r.Owner(a)))
 				}
 			}

@@ -210,7 +210,7 @@ func TestElectionAtRandom(t *testing.T) {
 			}
 		}
 		after := w.decided()
-		if len(after) != 1 || len(before) == 1 && !before[0].equal(after[0]) {
+		if len(after) != 1 || (len(before) == 1 && !before[0].equal(after[0])) {
 			t.Fatalf("decided %v at first, and %v in the end", before, after)
 		}
 	})
@@ -252,7 +252,8 @@ func TestElectionWithoutAgreement(t *testing.T) {
 	w.step(0, false, false)
 	w.seen[1][0] = len(w.cast[0])
 	w.step(1, false, false)
-	if v = w.cast[1][len(w.cast[1])-1]; v.Accepted.By != host(2) || v.Value.Hosts[0] != host(2) {
+	v = w.cast[1][len(w.cast[1])-1]
+	if v.Accepted.By != host(2) || v.Value.Hosts[0] != host(2) {
 		t.Errorf("the other's value was not proposed: %v", fmt.Sprint(v))
 	}
 }

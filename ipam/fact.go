@@ -63,7 +63,8 @@ func (f Fact) AppendBinary(b []byte) ([]byte, error) {
 	case FactInit:
 		return append(b, f.First, boolByte(f.Named)), nil
 	case FactStand, FactSeen, FactTook:
-		if b = binary.BigEndian.AppendUint32(b, f.Count); !f.Host.IsZero() {
+		b = binary.BigEndian.AppendUint32(b, f.Count)
+		if !f.Host.IsZero() {
 			b = append(b, f.Host[:]...)
 		}
 		return b, nil
@@ -132,7 +133,8 @@ func ParseFact(by Owner, b []byte) (Fact, error) {
 		named := in.u8()
 		f.Named, in.bad = named == 1, in.bad || named > 1
 	case FactStand, FactSeen, FactTook:
-		if f.Count = in.u32(); f.Kind == FactSeen && isForced(f.Count) {
+		f.Count = in.u32()
+		if f.Kind == FactSeen && isForced(f.Count) {
 			f.Host = Owner(in.take(10))
 		}
 	case FactVote:

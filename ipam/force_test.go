@@ -275,7 +275,8 @@ func TestForceOfLiveHost(t *testing.T) {
 			w.converge()
 		}
 		for i, p := range c.on {
-			if w.give(host(3), host(4), p); i == 0 {
+			w.give(host(3), host(4), p)
+			if i == 0 {
 				w.converge()
 			}
 		}
@@ -429,7 +430,8 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 		if w.ledger(host(4)).MayAccept(g) == far {
 			t.Errorf("far %v: version %d may be accepted: %v", far, g.Version, far)
 		}
-		if g.Version = 2*(at+2)*takeoverStep + 1; w.ledger(host(4)).MayAccept(g) {
+		g.Version = 2*(at+2)*takeoverStep + 1
+		if w.ledger(host(4)).MayAccept(g) {
 			t.Errorf("far %v: version %d may be accepted", far, g.Version)
 		}
 		// Grants between other hosts do not outrank it, so the next decision can take them over.

@@ -27,7 +27,8 @@ func (g Grant) Takeover() bool { return g.Version > 0 && g.Version%takeoverStep 
 
 // after is the version of a grant that follows one of version v.
 func after(v uint32) uint32 {
-	if v++; v%takeoverStep == 0 {
+	v++
+	if v%takeoverStep == 0 {
 		v++ // skip the versions reserved for takeovers
 	}
 	return v

@@ -88,7 +88,8 @@ func TestThousandWorkersVanish(t *testing.T) {
 	}
 	for n := range workers {
 		w := owner1000(n + 2)
-		if f.add(Donate(f.ring, first, w, none, f.whole)...); len(f.grants) != n+2 {
+		f.add(Donate(f.ring, first, w, none, f.whole)...)
+		if len(f.grants) != n+2 {
 			t.Fatalf("worker %d did not get exactly one block", n)
 		}
 		f.allocate(w, f.whole, 3)
@@ -128,7 +129,7 @@ func TestGrantsGrowAheadOfUse(t *testing.T) {
 		for range containers {
 			f.allocate(w, pfx(subnet), 1)
 			usage := f.allocator(w).Usage()
-			if u := usage[len(usage)-1]; u.Subnet != pfx(subnet) || u.Owned > 256 && u.Owned > 4*u.Used {
+			if u := usage[len(usage)-1]; u.Subnet != pfx(subnet) || (u.Owned > 256 && u.Owned > 4*u.Used) {
 				t.Fatalf("usage in %s = %+v, want at most 256 addresses or four times those used", subnet, u)
 			} else if u.Low() {
 				f.request(w, pfx(subnet))

@@ -58,7 +58,8 @@ func show(r *Ring) string {
 func lines(s string) string {
 	var out []string
 	for l := range strings.Lines(s) {
-		if l = strings.TrimSpace(l); l != "" {
+		l = strings.TrimSpace(l)
+		if l != "" {
 			out = append(out, l)
 		}
 	}
@@ -97,7 +98,8 @@ func usedIn(as ...string) func(netip.Prefix) bool {
 func lineSeq(s string) func(func(string) bool) {
 	return func(yield func(string) bool) {
 		for l := range strings.Lines(s) {
-			if l = strings.TrimSpace(l); l != "" && !yield(l) {
+			l = strings.TrimSpace(l)
+			if l != "" && !yield(l) {
 				return
 			}
 		}

@@ -46,7 +46,8 @@ func NewLedger(self, founder Owner, whole netip.Prefix, facts []Fact) *Ledger {
 	l.decide()
 	l.collect(given)
 	l.ring, l.conflicts = newRing(l.whole, l.base.Parts, append(slices.Clip(l.grants), l.void...))
-	if l.own = l.ring; len(l.void) > 0 {
+	l.own = l.ring
+	if len(l.void) > 0 {
 		l.own, _ = newRing(l.whole, l.base.Parts, l.grants)
 	}
 	if lost := l.outranked(self); lost > 0 { // what self took by force in the same instance stays

@@ -102,7 +102,8 @@ func (l *Ledger) orphanedParts() []Part {
 	left := slices.ContainsFunc(l.ring.parts, func(p Part) bool { return forced(p.Owner, p.Version) })
 	var gifts []Grant
 	for _, g := range slices.Concat(l.grants, l.void) {
-		if left = left || forced(g.From, g.Version) && !l.accepts[g]; lost(g.From, g.Version) && lost(g.To, g.Version) {
+		left = left || forced(g.From, g.Version) && !l.accepts[g]
+		if lost(g.From, g.Version) && lost(g.To, g.Version) {
 			gifts = append(gifts, g)
 		}
 	}

@@ -33,7 +33,8 @@ func (r *Ring) Keepers(willing, reachable func(Owner) bool) (keepers []Owner) {
 	sums, mark := r.sums(r.Whole()), r.lowWater(r.Whole())
 	for _, o := range r.Donors(Owner{}, r.Whole()) {
 		if willing(o) && (reachable(o) || sums[o] >= mark) {
-			if keepers = append(keepers, o); len(keepers) == MaxKeepers {
+			keepers = append(keepers, o)
+			if len(keepers) == MaxKeepers {
 				break
 			}
 		}
@@ -74,7 +75,8 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 	if keeper {
 		var reserves []netip.Prefix
 		for _, p := range prefixes.Sorted(append(al.excluded(), al.whole)) {
-			if reserves = append(reserves, al.ranges(p)...); al.confinedTo(p) == nil {
+			reserves = append(reserves, al.ranges(p)...)
+			if al.confinedTo(p) == nil {
 				reserves = append(reserves, p)
 			}
 		}

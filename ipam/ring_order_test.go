@@ -70,7 +70,7 @@ func TestRingIsOrderIndependent(t *testing.T) {
 func checkParts(t *rapid.T, r *Ring, valid []Grant) {
 	var owned []netip.Addr
 	for i, p := range r.Parts() {
-		if p.Prefix != p.Prefix.Masked() || i > 0 && r.parts[i-1].Prefix.Overlaps(p.Prefix) {
+		if p.Prefix != p.Prefix.Masked() || (i > 0 && r.parts[i-1].Prefix.Overlaps(p.Prefix)) {
 			t.Fatalf("parts are not aligned and disjoint:\n%s", show(r))
 		}
 		for _, a := range addrs(p.Prefix) {
@@ -108,7 +108,7 @@ func checkConflicts(t *rapid.T, whole netip.Prefix, valid []Grant, got []Conflic
 			upTo := slices.DeleteFunc(slices.Clone(valid), func(o Grant) bool { return o.Version > g.Version })
 			owner, _ := chain(a, older)
 			winner, _ := chain(a, upTo)
-			lost = lost || owner == g.From && winner != g.To
+			lost = lost || (owner == g.From && winner != g.To)
 		}
 		reported := slices.ContainsFunc(got, func(c Conflict) bool {
 			return c.Prefix == g.Prefix && c.Version == g.Version && c.From == g.From && c.B == g.To

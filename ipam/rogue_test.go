@@ -190,7 +190,7 @@ func TestRogueCannotRollBackBase(t *testing.T) {
 	ring := show(l.Ring())
 	// C keeps its acceptance of .192/26. Everything else is compacted.
 	keep := func(f Fact) bool {
-		return f.By == host(3) && f.Kind == FactAccept || f.By == host(2) && f.Kind == FactGrant
+		return (f.By == host(3) && f.Kind == FactAccept) || (f.By == host(2) && f.Kind == FactGrant)
 	}
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return l.Obsolete(f) && !l.Needs(f) && !keep(f) })
 	l = w.ledger(host(1))

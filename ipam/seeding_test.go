@@ -106,11 +106,11 @@ func (s *schedules) explore(b seedingState) (ring string) {
 				}
 				for how := range 12 {
 					alive, start, wanted := how&3, how>>2 > 0, how>>2 == 2
-					if start && b.ballots == 0 || !start && alive > 0 { // reachability matters only for ballots
+					if (start && b.ballots == 0) || (!start && alive > 0) { // reachability matters only for ballots
 						continue
 					}
 					reach := func(o Owner) bool {
-						return o == s.hosts[i] || o == s.hosts[x] && alive&1 != 0 || o == s.hosts[y] && alive&2 != 0
+						return o == s.hosts[i] || (o == s.hosts[x] && alive&1 != 0) || (o == s.hosts[y] && alive&2 != 0)
 					}
 					got := s.act(i, view, b.logs[i], setBase, reach, start, wanted, string(byte(how)))
 					if len(got.logs[i]) == 0 {

@@ -61,7 +61,8 @@ func (ts *takeovers) Takeovers() []Takeover { return slices.Clone(ts.all) }
 func (ts *takeovers) Removed() map[Owner]bool {
 	removed := map[Owner]bool{}
 	for _, t := range ts.all {
-		if removed[t.From] = true; ts.sees(t.From, t) {
+		removed[t.From] = true
+		if ts.sees(t.From, t) {
 			delete(removed, t.From)
 		}
 	}
@@ -105,7 +106,8 @@ func (ts *takeovers) confirmations(e Env) (confirmations []Fact) {
 		back := t.From != ts.self && !ts.sees(t.From, t) && !e.Dead(t.From)
 		switch {
 		case !t.Forced:
-			if late = late || back; !late {
+			late = late || back
+			if !late {
 				last = t.ID
 			}
 		case !back && !ts.sees(ts.self, t):

@@ -272,7 +272,7 @@ func TestHostReturnsDuringTakeover(t *testing.T) {
 	}
 	w.dead[host(3)] = false // it has not learned of the takeover yet
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool {
-		return f.Kind == FactSeen || f.Kind == FactTook || f.Kind == FactAccept && f.Grant.Takeover()
+		return f.Kind == FactSeen || f.Kind == FactTook || (f.Kind == FactAccept && f.Grant.Takeover())
 	})
 	for range 5 {
 		for _, h := range w.hosts[:2] {
@@ -374,7 +374,7 @@ func TestTakeoversWithDifferentViews(t *testing.T) {
 			}
 		}
 		l := w.ledger(host(1))
-		if users != "A" && users != "B" || users != letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.96"))) || len(l.Conflicts()) > 0 {
+		if (users != "A" && users != "B") || users != letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.96"))) || len(l.Conflicts()) > 0 {
 			t.Errorf("new owner %d knows the grant (accepted: %v), donor first %v, back %v: the grant is used by %q\n%s", knows, taken, giverFirst, back, users, show(l.Ring()))
 		}
 		if !back && (l.Mortal(host(4)) || l.Mortal(host(5))) {
@@ -542,7 +542,8 @@ func TestTwoTakeoversByOneHost(t *testing.T) {
 	var taken []netip.Prefix
 	for range 6 {
 		for _, f := range w.ledger(host(1)).Next(w.env(host(1))) {
-			if w.facts = append(w.facts, f); f.Kind == FactAccept {
+			w.facts = append(w.facts, f)
+			if f.Kind == FactAccept {
 				if slices.ContainsFunc(taken, f.Grant.Prefix.Overlaps) {
 					t.Errorf("takes over %v again, from %s", f.Grant.Prefix, letter(f.Grant.From))
 				}

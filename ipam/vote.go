@@ -99,7 +99,8 @@ func (e *election) outcome() (decided Value, first Ballot, ok bool) {
 				continue
 			}
 			last[a] = by
-			if count[a]++; count[a] < e.quorum() {
+			count[a]++
+			if count[a] < e.quorum() {
 				continue
 			}
 			// If several ballots reach a quorum, they are all for the same value.
@@ -132,7 +133,8 @@ func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self O
 	var rounds []uint32
 	for _, by := range voters {
 		for _, v := range votes[by] {
-			if rounds = append(rounds, v.Promised.Round); by == self {
+			rounds = append(rounds, v.Promised.Round)
+			if by == self {
 				highest = max(highest, v.Promised.Round)
 			}
 		}
@@ -149,11 +151,13 @@ func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self O
 			if w, known := first[v.Accepted]; known && !w.equal(v.Value) {
 				continue
 			}
-			if first[v.Accepted] = v.Value; v.Promised.Round > highest {
+			first[v.Accepted] = v.Value
+			if v.Promised.Round > highest {
 				e.beyond[by] = append(e.beyond[by], v)
 				continue
 			}
-			if e.all[by] = append(e.all[by], v); v.after(e.latest[by]) {
+			e.all[by] = append(e.all[by], v)
+			if v.after(e.latest[by]) {
 				e.latest[by] = v
 			}
 		}
@@ -258,7 +262,8 @@ func (e *election) promised(self Owner, mine Vote) (free bool, bound Value) {
 				}
 			}
 		}
-		if ps = append(ps, v); highest.less(v.Accepted) {
+		ps = append(ps, v)
+		if highest.less(v.Accepted) {
 			highest, bound = v.Accepted, v.Value
 		}
 	}

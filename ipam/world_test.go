@@ -18,7 +18,7 @@ type hostLog struct {
 }
 
 func (l hostLog) newer(o hostLog) bool {
-	return l.epoch > o.epoch || l.epoch == o.epoch && (len(l.facts) > len(o.facts) || len(l.facts) == len(o.facts) && l.departed && !o.departed)
+	return l.epoch > o.epoch || (l.epoch == o.epoch && (len(l.facts) > len(o.facts) || (len(l.facts) == len(o.facts) && l.departed && !o.departed)))
 }
 
 // disk is a host's persistent state: its copies of all oplogs, including its own, and its allocations.
@@ -312,13 +312,13 @@ func (w *world) boot(m *member) {
 func (w *world) env(m *member) Env {
 	e := Env{
 		Alive: func(o Owner) bool {
-			return o == m.id || w.connected(m, w.member(o)) && w.member(o).proven && !m.deaf[o]
+			return o == m.id || (w.connected(m, w.member(o)) && w.member(o).proven && !m.deaf[o])
 		},
 		// The operator's judgment and the one-minute wait: a host that is declared dead is dead, or else one host is
 		// wrong and is not the only voter.
 		Dead: func(o Owner) bool {
 			x := w.member(o)
-			return (!x.up || !x.proven) && !m.unaware[o] || m.deaf[o] && len(m.led.Electors()) > 1
+			return ((!x.up || !x.proven) && !m.unaware[o]) || (m.deaf[o] && len(m.led.Electors()) > 1)
 		},
 		Gone:     func(o Owner) bool { return m.disk.logs[o].departed },
 		Leaving:  m.leaving,

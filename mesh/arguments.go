@@ -13,7 +13,8 @@ func (s *State) Arguments() func(peer.ID) string {
 	nicknames, users := make(map[peer.ID]string, len(s.Hosts)), make(map[string]int, 2*len(s.Hosts))
 	for _, evicted := range []bool{false, true} {
 		for _, h := range s.Hosts {
-			if users[h.ID.String()] = 2; (h.Liveness == Evicted) == evicted { // an ID hides an equal nickname
+			users[h.ID.String()] = 2
+			if (h.Liveness == Evicted) == evicted { // an ID hides an equal nickname
 				users[h.Record.Nickname]++
 			}
 		}

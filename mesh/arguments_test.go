@@ -32,7 +32,7 @@ func TestArguments(t *testing.T) {
 	argument := st.Arguments()
 	for i, c := range cases {
 		id := st.Hosts[i].ID
-		if got := argument(id); c.usable && got != c.nickname || !c.usable && got != id.String() {
+		if got := argument(id); (c.usable && got != c.nickname) || (!c.usable && got != id.String()) {
 			t.Errorf("the %v host %q is named %q", c.live, c.nickname, got)
 		}
 	}

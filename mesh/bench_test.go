@@ -263,7 +263,7 @@ func (b *box) has(e Entry) bool {
 	b.mesh.mu.Lock()
 	defer b.mesh.mu.Unlock()
 	log := b.mesh.logs.replica.Log(e.Author)
-	return len(log) > 0 && (log[0].Epoch > e.Epoch || log[0].Epoch == e.Epoch && uint64(len(log)) >= e.Seq)
+	return len(log) > 0 && (log[0].Epoch > e.Epoch || (log[0].Epoch == e.Epoch && uint64(len(log)) >= e.Seq))
 }
 
 // joins measures the time until all hosts see a new host as alive and have the same oplogs.

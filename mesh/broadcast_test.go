@@ -47,7 +47,8 @@ func TestOutboxOrderAndRetransmission(t *testing.T) {
 			t.Errorf("retransmission %d: %v, next flush after %v", i, numbers(own), wait)
 		}
 	}
-	if own, relay, wait = o.next(now.Add(time.Hour)); len(own)+len(relay) != 0 || wait != 0 {
+	own, relay, wait = o.next(now.Add(time.Hour))
+	if len(own)+len(relay) != 0 || wait != 0 {
 		t.Errorf("the outbox never drains: %v, %v, %v", own, relay, wait)
 	}
 

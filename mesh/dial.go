@@ -134,7 +134,8 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	var id peer.ID
 	addrs, err := resolve(ctx, d.o.Network, t.addr)
 	d.mu.Lock()
-	if t.first = (netip.AddrPort{}); len(addrs) > 0 {
+	t.first = (netip.AddrPort{})
+	if len(addrs) > 0 {
 		t.first = addrs[0]
 	}
 	d.mu.Unlock()

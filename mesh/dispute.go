@@ -198,7 +198,8 @@ func partiesOf(evictions []secret.Eviction) (hosts, authors []peer.ID) {
 func (m *members) namesLocked(ids []peer.ID) string {
 	names := make([]string, len(ids))
 	for i, id := range ids {
-		if names[i] = m.nameLocked(id); id.IsZero() {
+		names[i] = m.nameLocked(id)
+		if id.IsZero() {
 			names[i] = "an unidentified host"
 		}
 	}

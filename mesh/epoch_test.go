@@ -109,7 +109,8 @@ func TestFullLogIsCompacted(t *testing.T) {
 		t.Fatal("the oplog lists no compacted epoch")
 	}
 	before := m.logs.own.Epoch()
-	if overflow(votes(2)); m.logs.own.Epoch() != before {
+	overflow(votes(2))
+	if m.logs.own.Epoch() != before {
 		t.Error("opened an epoch that frees no space")
 	}
 }

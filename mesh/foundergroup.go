@@ -93,7 +93,8 @@ func (fr *founder) askGroup(ctx context.Context) bool {
 	}
 	next := 0
 	for ; ids[next] != fr.id; next++ { // one at a time: usually the first answer rules this host out
-		if ask(next); stands[next].able || stands[next].group != own.group {
+		ask(next)
+		if stands[next].able || stands[next].group != own.group {
 			return false
 		}
 	}

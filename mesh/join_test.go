@@ -62,7 +62,7 @@ func TestTargetsThatStartLater(t *testing.T) {
 			t.Errorf("host2 waits for %q", got)
 		}
 		ts := b.mesh.Targets()
-		if ts[0].State != stateRetrying && ts[0].State != stateConnecting || ts[0].Reason != Unreachable || !strings.Contains(ts[0].Err, "nothing listens there") {
+		if (ts[0].State != stateRetrying && ts[0].State != stateConnecting) || ts[0].Reason != Unreachable || !strings.Contains(ts[0].Err, "nothing listens there") {
 			t.Errorf("target that is not up: %+v", ts[0])
 		}
 		time.Sleep(3 * time.Minute) // the backoff has reached its maximum by now
@@ -153,7 +153,8 @@ func TestAllUnresponsiveEndpointsAreDialled(t *testing.T) {
 				var bs []*box
 				for i := range maxEndpoints {
 					b := w.box(fmt.Sprint("dead", i))
-					if bs = append(bs, b); accepts {
+					bs = append(bs, b)
+					if accepts {
 						b.listen()
 					} else {
 						b.host.Crash()
@@ -189,7 +190,8 @@ func TestDeadHostsDoNotDelayEachOther(t *testing.T) {
 		time.Sleep(maxSpread + 10*time.Second) // the first dials are staggered, and the dial window grows
 		var before []int
 		for _, addr := range dead {
-			if before = append(before, dials.of(addr)); dials.of(addr) == 0 {
+			before = append(before, dials.of(addr))
+			if dials.of(addr) == 0 {
 				t.Fatalf("%v was never dialled", addr)
 			}
 		}
@@ -314,7 +316,8 @@ func TestJoinPortWithoutTunnel(t *testing.T) {
 			t.Error("a join that is waiting for its tunnel holds a sync slot")
 		}
 		before := served()
-		if time.Sleep(time.Minute); served()-before < 10 {
+		time.Sleep(time.Minute)
+		if served()-before < 10 {
 			t.Errorf("%d joins in a minute", served()-before)
 		}
 		w.net.SetGate(w.gate)

@@ -105,7 +105,8 @@ func (k *keyrings) changed() {
 	out := make(map[peer.ID]bool)
 	evicted := false
 	for id, h := range k.members.hosts {
-		if out[id] = !k.members.belongsLocked(h.rec); out[id] && h.live != Evicted {
+		out[id] = !k.members.belongsLocked(h.rec)
+		if out[id] && h.live != Evicted {
 			k.members.setLivenessLocked(id, h, Evicted, time.Now())
 			evicted = true
 		}

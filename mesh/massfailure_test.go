@@ -36,7 +36,8 @@ func TestMassFailure(t *testing.T) {
 		}
 		t.Log(w.within(30*time.Second, "all failures are detected", detected))
 		for range 200 { // gossip takes over from the roll call
-			if time.Sleep(time.Second); !detected() {
+			time.Sleep(time.Second)
+			if !detected() {
 				t.Fatalf("a failed host counts as alive again\n%s", w.dump())
 			}
 		}

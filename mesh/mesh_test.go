@@ -82,7 +82,8 @@ func TestBackoff(t *testing.T) {
 		t.Errorf("target after an error = %+v, want failed, the same peer and a short backoff", tg)
 	}
 	for range 12 { // a target that was reached before is retried as often as any known host
-		if tg.ended(peer.ID{}, io.EOF, now); tg.next.Sub(now) > redialEvery {
+		tg.ended(peer.ID{}, io.EOF, now)
+		if tg.next.Sub(now) > redialEvery {
 			t.Errorf("a previously reached target waits %v", tg.next.Sub(now))
 		}
 	}
@@ -269,7 +270,7 @@ func TestRestartWithFullLog(t *testing.T) {
 			}
 			ds = append(ds, d)
 		}
-		if kind == KindName && len(ds) != maxLasting-reserved || kind == KindGrant && len(ds) != maxLasting {
+		if (kind == KindName && len(ds) != maxLasting-reserved) || (kind == KindGrant && len(ds) != maxLasting) {
 			t.Errorf("%d entries of kind %d were accepted", len(ds), kind)
 		}
 		if kind == KindName {

@@ -23,7 +23,8 @@ func TestOverloadDelaysFailureDetection(t *testing.T) {
 		overloadtest.Saturate(t)
 		b.crash()
 		for range 40 { // a healthy mesh of this size needs about 9 s
-			if time.Sleep(time.Second); a.sees(b) != Alive {
+			time.Sleep(time.Second)
+			if a.sees(b) != Alive {
 				t.Fatalf("an overloaded host gave up on a silent one too early\n%s", w.dump())
 			}
 		}
@@ -66,7 +67,8 @@ func TestEvictionIgnoresOverload(t *testing.T) {
 			t.Error("the evicting host still counts the evicted one as a member")
 		}
 		w.within(time.Second, "all hosts have evicted it", func() bool { return seeAll(members, stolen, Evicted) })
-		if synctest.Wait(); evictions.Load() != 1 {
+		synctest.Wait()
+		if evictions.Load() != 1 {
 			t.Errorf("OnEvict was called %d times, want once", evictions.Load())
 		}
 	})

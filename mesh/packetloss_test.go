@@ -85,7 +85,7 @@ func TestPacketLossCausesNoFalseFailures(t *testing.T) {
 				w.net.SetDefault(simnet.Link{Delay: 5 * time.Millisecond, Jitter: 10 * time.Millisecond, Loss: c.loss})
 				n, worst := w.falseFailures(c.long, bs...)
 				t.Logf("%d false failures, undone within %v", n, worst)
-				if worst > c.worst || c.worst == 0 && n > 0 {
+				if worst > c.worst || (c.worst == 0 && n > 0) {
 					t.Errorf("a healthy host was declared failed %d times, for up to %v\n%s", n, worst, w.dump())
 				}
 				w.net.SetDefault(simnet.Link{Delay: time.Millisecond})
@@ -187,7 +187,7 @@ func TestIdleHostIsPingedBeforeItFails(t *testing.T) {
 				gone = gone || len(a.mesh.members.live(directMax)) < 3
 				silent, _ := a.LastReceive(b.id.ID())
 				// The reply must arrive before host2 can refute the rumour through gossip.
-				answered = answered || silent < time.Second && ms < 100
+				answered = answered || (silent < time.Second && ms < 100)
 				if a.sees(b) != Alive {
 					t.Fatalf("host2 is %v, want alive", a.sees(b))
 				}

@@ -118,7 +118,7 @@ func TestRecordProvesItsKey(t *testing.T) {
 		r.Identity, r.Join, r.Admission = id.Public(), id.JoinPublic(), s.Admission(0, id.Public())
 		r.WireGuard, r.Ext = tt.key, tt.ext
 		got, err := VerifyRecord(sealed(t, id, r), s)
-		if (err == nil) != tt.taken || got.ProvesKey() != tt.proven || err != nil && !strings.Contains(err.Error(), "WireGuard key") {
+		if (err == nil) != tt.taken || got.ProvesKey() != tt.proven || (err != nil && !strings.Contains(err.Error(), "WireGuard key")) {
 			t.Errorf("%s: ProvesKey = %v, %v; want proven: %v, accepted: %v",
 				tt.name, got.ProvesKey(), err, tt.proven, tt.taken)
 		}

@@ -303,10 +303,12 @@ func TestConfirmedByPeerWithPreviousEpoch(t *testing.T) {
 	}
 	other := slices.Clone(before)
 	other[0].Sum[0]++
-	if m.logs.confirmOwn(peer.ID{1}, other); m.State().OwnLogConfirmed {
+	m.logs.confirmOwn(peer.ID{1}, other)
+	if m.State().OwnLogConfirmed {
 		t.Error("confirmed by a peer with different entries at the same sequence numbers")
 	}
-	if m.logs.confirmOwn(peer.ID{1}, before); !m.State().OwnLogConfirmed {
+	m.logs.confirmOwn(peer.ID{1}, before)
+	if !m.State().OwnLogConfirmed {
 		t.Error("not confirmed by a peer that has no further entries")
 	}
 }

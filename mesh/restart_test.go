@@ -433,7 +433,7 @@ func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 				t.Errorf("notices = %q, want one about the restored snapshot", ns)
 			}
 			ns := strings.Join(a.mesh.State().Notices, "\n")
-			if named := strings.Contains(ns, "while running, restart weft there"); named != forked || !forked && len(a.mesh.Rejections()) > 0 {
+			if named := strings.Contains(ns, "while running, restart weft there"); named != forked || (!forked && len(a.mesh.Rejections()) > 0) {
 				t.Errorf("forked %v: the peer's notices are %q, rejections %v", forked, ns, a.mesh.Rejections())
 			}
 		}

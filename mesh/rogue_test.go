@@ -232,7 +232,8 @@ func TestRogueFloods(t *testing.T) {
 		// Other hosts' entries still arrive during a flood.
 		flood := func(b *box, what []byte) {
 			for i := range 5 * datagramBurst {
-				if r.say(b, what); i%100 == 99 {
+				r.say(b, what)
+				if i%100 == 99 {
 					time.Sleep(time.Millisecond) // or the socket's queue would drop most of them
 				}
 			}

@@ -24,7 +24,8 @@ func TestRouterDown(t *testing.T) {
 		}
 		w.within(20*time.Second, "reported", func() bool { return down(a) && down(c) })
 		for range 120 {
-			if time.Sleep(time.Second); !down(a) || a.sees(b) != Alive {
+			time.Sleep(time.Second)
+			if !down(a) || a.sees(b) != Alive {
 				t.Fatalf("the verdict does not last\n%s", w.dump())
 			}
 		}
@@ -34,7 +35,8 @@ func TestRouterDown(t *testing.T) {
 
 		b.crash()
 		for range 60 {
-			if time.Sleep(time.Second); down(a) {
+			time.Sleep(time.Second)
+			if down(a) {
 				t.Fatal("a host without power is reported as a dead router")
 			}
 		}

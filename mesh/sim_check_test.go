@@ -146,7 +146,7 @@ func (s *sim) heal() time.Duration {
 	took := time.Duration(0)
 	for apart, gone := s.differ(), s.ghost(); apart+gone != ""; apart, gone = s.differ(), s.ghost() {
 		now := time.Since(start)
-		if apart != "" && now > limit || gone != "" && now > goneWithin {
+		if (apart != "" && now > limit) || (gone != "" && now > goneWithin) {
 			s.fail("%v after the network was healed: %s %s", now, apart, gone)
 		}
 		time.Sleep(100 * time.Millisecond)
@@ -315,7 +315,7 @@ func (a *actor) knows(b *actor, stopped bool) bool {
 	defer a.mesh.mu.Unlock()
 	h := a.mesh.members.hosts[b.id.ID()]
 	return h != nil && slices.Contains(h.rec.Endpoints, netip.AddrPortFrom(b.addr, DefaultPort)) &&
-		(!h.left || (stopped || h.fromDisk) && !a.mesh.logs.replica.HasDeparted(b.id.ID()))
+		(!h.left || ((stopped || h.fromDisk) && !a.mesh.logs.replica.HasDeparted(b.id.ID())))
 }
 
 // refuse makes every write fail with err. If err is nil, writes succeed again.

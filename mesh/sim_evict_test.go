@@ -196,13 +196,14 @@ func (s *evictionSim) converge() {
 	done := func() bool {
 		return haveSecret(honest[0].mesh.Keyring().Number, honest...) && !slices.ContainsFunc(honest, func(b *box) bool {
 			return slices.ContainsFunc(s.boxes, func(x *box) bool {
-				return s.stolen[x] != b.mesh.Keyring().HasEvicted(x.id.ID()) || !s.stolen[x] && b.sees(x) != Alive
+				return s.stolen[x] != b.mesh.Keyring().HasEvicted(x.id.ID()) || (!s.stolen[x] && b.sees(x) != Alive)
 			})
 		})
 	}
 	for round := range 5 {
 		for range 70 {
-			if s.pass(time.Second); done() {
+			s.pass(time.Second)
+			if done() {
 				s.t.Logf("converged after %d interventions", round)
 				s.pass(10 * time.Second)
 				return

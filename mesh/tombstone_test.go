@@ -112,7 +112,8 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if come(); !told() {
+	come()
+	if !told() {
 		t.Error("there is no notice")
 	}
 	// As the hint says, only a reset frees a place, and only after a day.
@@ -126,7 +127,8 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 	m.logs.expireDepartedLocked(time.Now().Add(departKeep))
 	m.publishLocked()
 	m.mu.Unlock()
-	if come(); told() || !m.logs.replica.Knows(rec.ID()) {
+	come()
+	if told() || !m.logs.replica.Knows(rec.ID()) {
 		t.Error("the tombstone's slot was not reused")
 	}
 	if n := m.Counters()["graves_forgotten"]; n != 1 {

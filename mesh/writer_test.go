@@ -163,7 +163,8 @@ func TestOverwrittenEntriesAreRecovered(t *testing.T) {
 				grants = append(grants, string(e.Payload))
 			}
 		}
-		if slices.Sort(grants); !slices.Equal(grants, []string{"before 1", "before 2", "since", "then"}) {
+		slices.Sort(grants)
+		if !slices.Equal(grants, []string{"before 1", "before 2", "since", "then"}) {
 			t.Errorf("received in the order %v: %q", order, grants)
 		}
 	}

@@ -32,7 +32,8 @@ func (s *Socket) Read(b []byte) (batch []byte, size int, from netip.AddrPort, er
 	if err != nil {
 		return nil, 0, from, err
 	}
-	if _, size = parseControl(control[:m]); size == 0 {
+	_, size = parseControl(control[:m])
+	if size == 0 {
 		size = n
 	}
 	return b[:n], size, from, nil

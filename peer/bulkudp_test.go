@@ -32,7 +32,7 @@ func TestUDPBatchesArriveIntact(t *testing.T) {
 				if err != nil {
 					t.Fatalf("%s, try %d: %d of %d bytes: %v", name, try, got, len(batch), err)
 				}
-				if n != size && n != size-100 || !bytes.Equal(part, batch[got:got+len(part)]) {
+				if (n != size && n != size-100) || !bytes.Equal(part, batch[got:got+len(part)]) {
 					t.Fatalf("%s, try %d: received %d bytes of datagrams of %d at offset %d, which differ from what was sent",
 						name, try, len(part), n, got)
 				}

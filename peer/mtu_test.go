@@ -30,7 +30,8 @@ func TestSearchMTU(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			asks := 0
 			got, err := SearchMTU(c.guess, c.largest, func(size int) (bool, error) {
-				if asks++; size > c.largest {
+				asks++
+				if size > c.largest {
 					t.Errorf("probed %d bytes, want at most %d", size, c.largest)
 				}
 				return size <= c.path, nil
@@ -121,7 +122,8 @@ func (p *pmtuPath) run(d time.Duration, perSecond int64) {
 			if !due {
 				continue
 			}
-			if e.probes++; upTo > guess {
+			e.probes++
+			if upTo > guess {
 				e.searches++
 			}
 			mtu, err := SearchMTU(guess, upTo, func(size int) (bool, error) {
@@ -147,7 +149,8 @@ func TestPathMTU(t *testing.T) {
 			t.Helper()
 			p.run(time.Minute, 0)
 			before := a.probes + b.probes
-			if p.run(24*time.Hour, 0); a.probes+b.probes != before {
+			p.run(24*time.Hour, 0)
+			if a.probes+b.probes != before {
 				t.Errorf("%+v: %d probes of an idle path %s", c, a.probes+b.probes-before, when)
 			}
 		}
@@ -157,10 +160,12 @@ func TestPathMTU(t *testing.T) {
 				t.Errorf("%+v: MTU %d %s, want %d", c, got, when, want)
 			}
 		}
-		if idle("at first"); a.probes > 0 {
+		idle("at first")
+		if a.probes > 0 {
 			t.Errorf("%+v: a path was probed before it carried traffic", c)
 		}
-		if p.run(time.Minute, 1<<20); a.probes != 30 {
+		p.run(time.Minute, 1<<20)
+		if a.probes != 30 {
 			t.Errorf("%+v: %d probes in a busy minute, want 30", c, a.probes)
 		}
 		idle("after a transfer")
@@ -168,7 +173,8 @@ func TestPathMTU(t *testing.T) {
 		p.mtu = c.lower
 		p.run(mtuPackets*time.Second, int64(c.device))
 		expect("after retransmissions of one segment", c.lower)
-		if p.run(time.Hour, 1<<20); a.searches < 5 || a.searches > 15 {
+		p.run(time.Hour, 1<<20)
+		if a.searches < 5 || a.searches > 15 {
 			t.Errorf("%+v: %d searches for a larger MTU in an hour, want 5 to 15", c, a.searches)
 		}
 		idle("with a lower MTU")

@@ -33,7 +33,8 @@ func config(s string) Config {
 
 func configs(lines string) (out []Config) {
 	for l := range strings.Lines(lines) {
-		if l = strings.TrimSpace(l); l != "" {
+		l = strings.TrimSpace(l)
+		if l != "" {
 			out = append(out, config(l))
 		}
 	}

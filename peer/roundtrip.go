@@ -89,7 +89,8 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 		if trips.Answered == pings || took <= 0 || took > now { // an invented one
 			continue
 		}
-		if trips.Answered++; trips.Answered == 1 || took < trips.Fastest {
+		trips.Answered++
+		if trips.Answered == 1 || took < trips.Fastest {
 			trips.Fastest = took
 		}
 		out[a] = trips

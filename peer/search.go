@@ -61,7 +61,8 @@ func (s *Search) Due(now time.Time, candidates []netip.AddrPort) []netip.AddrPor
 	s.last = now
 	var out []netip.AddrPort
 	for _, a := range append(slices.Clip(candidates), s.found...) {
-		if a = unmapped(a); a.IsValid() && !a.Addr().IsLoopback() && !slices.Contains(out, a) {
+		a = unmapped(a)
+		if a.IsValid() && !a.Addr().IsLoopback() && !slices.Contains(out, a) {
 			out = append(out, a)
 		}
 	}
@@ -84,7 +85,8 @@ func (s *Search) Restart(now time.Time) { s.begun, s.last = now, time.Time{} }
 
 // Probed records a probe received from the peer.
 func (s *Search) Probed(from netip.AddrPort) {
-	if from = unmapped(from); !slices.Contains(s.found, from) {
+	from = unmapped(from)
+	if !slices.Contains(s.found, from) {
 		s.found = append(s.found, from)
 		s.found = s.found[max(0, len(s.found)-maxFound):]
 	}
@@ -142,7 +144,8 @@ func (s *Search) Choose(now time.Time, at, relay netip.AddrPort, lost, over bool
 		if s.led == nil {
 			s.led = map[netip.AddrPort]int{}
 		}
-		if s.led[best]++; s.led[best] > maxSwitches {
+		s.led[best]++
+		if s.led[best] > maxSwitches {
 			s.fail(now, best)
 			return cmp.Or(relay, at)
 		}

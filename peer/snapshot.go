@@ -82,7 +82,8 @@ func (c *control) readUserspace() (*snapshot, error) {
 		}
 		b = slices.Grow(b, 4096)
 		n, err := conn.Read(b[len(b):cap(b)])
-		if b = b[:len(b)+n]; err != nil {
+		b = b[:len(b)+n]
+		if err != nil {
 			return nil, err
 		}
 	}

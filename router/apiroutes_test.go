@@ -51,7 +51,7 @@ func TestNamesOverTheAPI(t *testing.T) {
 		var got string
 		err := client.Do(t.Context(), "GET", "/name/"+step.path, nil, &got)
 		e, _ := errors.AsType[*api.Error](err)
-		if step.code == 0 && (err != nil || got != step.want) || step.code != 0 && (e == nil || e.Code != step.code) {
+		if (step.code == 0 && (err != nil || got != step.want)) || (step.code != 0 && (e == nil || e.Code != step.code)) {
 			t.Errorf("GET /name/%s = %q, %v; want %q or status %d", step.path, got, err, step.want, step.code)
 		}
 	}

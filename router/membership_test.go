@@ -59,7 +59,7 @@ func TestForwardingRulesForMeshRangeAreRejected(t *testing.T) {
 		"32.10.in-addr.arpa": "10.32.0.0/12", "1.47.10.in-addr.arpa": "10.32.0.0/12", "10.in-addr.arpa": "", "48.10.in-addr.arpa": "", "132.10.in-addr.arpa": "", "corp.example": "",
 	} {
 		o := Options{DNSForward: map[string][]netip.AddrPort{domain: {netip.MustParseAddrPort("10.1.1.1:53")}}}
-		if _, err := launch(t, t.TempDir(), memory{}, false, o); (err != nil) != (want != "") || err != nil && !strings.Contains(err.Error(), want) {
+		if _, err := launch(t, t.TempDir(), memory{}, false, o); (err != nil) != (want != "") || (err != nil && !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s, with the default range: %v", domain, err)
 		}
 		o.Range, o.RangeSet = pfx("10.96.0.0/12"), true

@@ -100,7 +100,8 @@ func (r *Router) routerReport(v *view, st *mesh.State, names map[peer.ID]string)
 	if r.o.HTTPAddr != "" {
 		rr.Page = "http://" + r.o.HTTPAddr + "/"
 	}
-	if rr.SecretsReplaced = r.mesh.Keyring().Number; rr.SecretsReplaced > 0 {
+	rr.SecretsReplaced = r.mesh.Keyring().Number
+	if rr.SecretsReplaced > 0 {
 		for _, h := range r.admission().WithOldSecret() {
 			name := report.Label(h.ID.String(), h.Record.Nickname)
 			if h.Liveness == mesh.Alive && !h.Record.FollowsSecrets() {

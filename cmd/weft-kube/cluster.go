@@ -203,7 +203,8 @@ func (c *cluster) Roster(ctx context.Context) (kube.Roster, error) {
 func (c *cluster) PatchRoster(ctx context.Context, entries kube.Roster) error {
 	data := map[string]any{}
 	for node, ids := range entries {
-		if data[node] = nil; ids != nil {
+		data[node] = nil
+		if ids != nil {
 			data[node] = strings.Join(ids, " ")
 		}
 	}

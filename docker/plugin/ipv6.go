@@ -97,7 +97,8 @@ func (s *Server) addEndpoint(ctx context.Context, e Endpoint, given string) (any
 		return nil, s.driver().AddEndpoint(ctx, e)
 	}
 	addr := d.IPv6Of(e.Addr).String()
-	if e.IPv4Only = given == ""; !e.IPv4Only && given != addr {
+	e.IPv4Only = given == ""
+	if !e.IPv4Only && given != addr {
 		return nil, errUnpaired
 	}
 	if err := d.AddEndpoint(ctx, e); err != nil || !e.IPv4Only || !d.EndpointHasIPv6(e.ID) {
@@ -147,7 +148,8 @@ func (p *pairing) take() netip.Prefix {
 }
 
 func (p *pairing) takeLocked() (addr netip.Prefix) {
-	if addr, p.addr = p.addr, addr; addr.IsValid() {
+	addr, p.addr = p.addr, addr
+	if addr.IsValid() {
 		close(p.done)
 	}
 	return addr

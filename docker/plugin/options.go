@@ -73,7 +73,8 @@ var interfaceName = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,14}$`)
 
 // readOptions takes the interface's name and sysctls from an endpoint's options.
 func (e *Endpoint) readOptions(options map[string]string) error {
-	if e.Interface = options[optionInterface]; e.Interface != "" && !interfaceName.MatchString(e.Interface) {
+	e.Interface = options[optionInterface]
+	if e.Interface != "" && !interfaceName.MatchString(e.Interface) {
 		return fmt.Errorf("invalid interface name %q: "+
 			"use up to 15 letters, digits, dots, hyphens and underscores", e.Interface)
 	}

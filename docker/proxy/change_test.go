@@ -152,7 +152,8 @@ func FuzzChange(f *testing.F) {
 		after.HostConfig.NetworkMode, after.NetworkingConfig = before.HostConfig.NetworkMode, before.NetworkingConfig
 		if before.Hostname == "" && before.Domainname == "" {
 			after.Hostname, after.Domainname = "", ""
-			if delete(after.Labels, "made"); before.Labels == nil && len(after.Labels) == 0 {
+			delete(after.Labels, "made")
+			if before.Labels == nil && len(after.Labels) == 0 {
 				after.Labels = nil
 			}
 		}

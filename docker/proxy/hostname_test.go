@@ -42,8 +42,8 @@ func TestHostname(t *testing.T) {
 			t.Fatalf("%s %s: change returned %v, want valid JSON:\n%s", c.name, c.body, err, out.body)
 		}
 		delete(got.Labels, "role")
-		labelled := len(got.Labels) == 0 && c.label == "" || len(got.Labels) == 1 && got.Labels[c.label] != nil
-		warned := out.warning == nil && c.warns == "" || out.warning != nil && c.warns != "" && strings.Contains(out.warning.Error(), c.warns)
+		labelled := (len(got.Labels) == 0 && c.label == "") || (len(got.Labels) == 1 && got.Labels[c.label] != nil)
+		warned := (out.warning == nil && c.warns == "") || (out.warning != nil && c.warns != "" && strings.Contains(out.warning.Error(), c.warns))
 		if got.Hostname != c.want || !labelled || !warned {
 			t.Errorf("%q %s: warning %v, body %s; want the hostname %q, the label %q and the warning %q",
 				c.name, c.body, out.warning, out.body, c.want, c.label, c.warns)

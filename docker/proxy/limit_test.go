@@ -30,7 +30,8 @@ func TestConnectionAccounting(t *testing.T) {
 	open := func(ip string, admitted bool) *client {
 		t.Helper()
 		c := &client{ip: ip}
-		if cs.track(c, http.StateNew); c.closed == admitted {
+		cs.track(c, http.StateNew)
+		if c.closed == admitted {
 			t.Fatalf("connection from %s: closed = %v, want %v", ip, c.closed, !admitted)
 		}
 		if c.closed {

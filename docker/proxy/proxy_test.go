@@ -84,7 +84,8 @@ func serve(t *testing.T, engine http.HandlerFunc, configure ...func(*Proxy)) *se
 	ended := make(chan error, 1)
 	go func() { ended <- p.Serve(ctx, l) }()
 	s.stop = func() {
-		if cancel(); ended != nil {
+		cancel()
+		if ended != nil {
 			if err := <-ended; err != nil {
 				t.Error(err)
 			}
@@ -274,7 +275,8 @@ func TestCreate(t *testing.T) {
 	var got string
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 		b, err := io.ReadAll(r.Body)
-		if got = string(b); err != nil || r.ContentLength != int64(len(b)) {
+		got = string(b)
+		if err != nil || r.ContentLength != int64(len(b)) {
 			t.Errorf("the engine got %d of %d bytes, %v", len(b), r.ContentLength, err)
 		}
 		if strings.Contains(got, "nosuch") {
@@ -302,7 +304,7 @@ func TestCreate(t *testing.T) {
 		a := s.do(t, "POST", c.path, strings.NewReader(c.body))
 		b, err := io.ReadAll(a.Body)
 		a.Body.Close()
-		if answer := string(b); err != nil || a.StatusCode != c.code || !strings.Contains(answer, c.answer) || !strings.Contains(got, c.sent) || c.sent == "" && got != "" || !slices.Equal(s.backend.did, c.did) {
+		if answer := string(b); err != nil || a.StatusCode != c.code || !strings.Contains(answer, c.answer) || !strings.Contains(got, c.sent) || (c.sent == "" && got != "") || !slices.Equal(s.backend.did, c.did) {
 			t.Errorf("%s %.100s: %d %s\nthe engine got %.300s\nthen %v", c.path, c.body, a.StatusCode, answer, got, s.backend.did)
 		}
 	}

@@ -38,7 +38,8 @@ func (in Installation) chain(ctx context.Context, own json.RawMessage) (l stored
 				"install the CNI reference plugins and run this command again")
 			continue
 		}
-		if kept = append(kept, plugin); problem != "" {
+		kept = append(kept, plugin)
+		if problem != "" {
 			warnings = append(warnings, problem+", so containers will not start: "+
 				"install it, or remove it from "+in.ConfPath())
 		}
@@ -69,7 +70,8 @@ func (l *storedList) limitVersions(ctx context.Context, path string) (problem st
 	if len(common) == 0 {
 		return path + " is too old"
 	}
-	if l.Versions = common; !slices.Contains(common, l.Version) {
+	l.Versions = common
+	if !slices.Contains(common, l.Version) {
 		l.Version = common[len(common)-1]
 	}
 	return ""

@@ -89,8 +89,10 @@ func (a *Agent) Run(ctx context.Context) error {
 		}
 		wasReady = a.Ready()
 		delay := syncInterval
-		if a.logOnce(ctx, err); err != nil {
-			if delay = retry.Next(); !a.installed {
+		a.logOnce(ctx, err)
+		if err != nil {
+			delay = retry.Next()
+			if !a.installed {
 				delay = min(delay, maxJoinRetry)
 			}
 		} else {

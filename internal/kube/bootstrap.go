@@ -127,7 +127,8 @@ func (a *Agent) joinToken(s Secret, roster Roster, nodes []Node) (string, error)
 		return s.Token, nil
 	}
 	a.targets, a.roster = chooseTargets(a.o.Node, a.o.Port, roster, nodes), roster
-	if t.Endpoints = slices.Concat(a.targets, t.Endpoints); len(t.Endpoints) == 0 {
+	t.Endpoints = slices.Concat(a.targets, t.Endpoints)
+	if len(t.Endpoints) == 0 {
 		return "", errors.New("waiting for another node to be in the mesh, because the token names no host; " +
 			"if no member is left, delete the manifest and apply it again")
 	}

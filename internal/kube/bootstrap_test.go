@@ -38,7 +38,8 @@ func TestConcurrentNodesCreateOneMesh(t *testing.T) {
 							t.Errorf("Prepare on %s failed: %v", n.Name, err)
 						}
 						if text != "" {
-							if r.token = parse(t, text); len(r.token.Endpoints) == 0 {
+							r.token = parse(t, text)
+							if len(r.token.Endpoints) == 0 {
 								t.Errorf("%s has no host to join", n.Name)
 							}
 						}

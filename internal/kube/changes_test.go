@@ -62,7 +62,8 @@ func TestOnlyRelevantPodEventsAreCompiled(t *testing.T) {
 			compiles.Store(0)
 			applies.Store(0)
 			fmt.Fprintf(send, `{"type":%q,"object":{"metadata":{%s}}`, c.event, c.pod)
-			if synctest.Wait(); compiles.Load() != c.want || applies.Load() != c.want {
+			synctest.Wait()
+			if compiles.Load() != c.want || applies.Load() != c.want {
 				t.Errorf("%s: compiled %d times and applied %d times, want %d", c.what, compiles.Load(), applies.Load(), c.want)
 			}
 		}
@@ -101,7 +102,8 @@ func TestRelist(t *testing.T) {
 				}
 			})
 		}
-		if all.Wait(); len(seconds) < 5 {
+		all.Wait()
+		if len(seconds) < 5 {
 			t.Errorf("100 nodes listed within %d seconds", len(seconds))
 		}
 	})
@@ -113,7 +115,7 @@ func TestTruncatedListIsAnError(t *testing.T) {
 		get := func(context.Context, string, url.Values) (io.ReadCloser, error) {
 			return io.NopCloser(strings.NewReader(whole[:n])), nil
 		}
-		if all, _, err := list[netpol.Pod](t.Context(), get, ""); (err == nil && len(all) == 2) != (n == len(whole)) || err == nil && n < len(whole) {
+		if all, _, err := list[netpol.Pod](t.Context(), get, ""); (err == nil && len(all) == 2) != (n == len(whole)) || (err == nil && n < len(whole)) {
 			t.Errorf("list of %s = %d pods, %v; want 2 pods if it is complete, and otherwise an error",
 				whole[:n], len(all), err)
 		}
@@ -145,7 +147,8 @@ func BenchmarkPodEvent(b *testing.B) {
 			}
 			load(e.namespaces.relist, `"name":"x"}`)
 			load(e.pods.relist, pods...)
-			if e.policies.objects = map[string]*netpol.Policy{}; policies > 0 {
+			e.policies.objects = map[string]*netpol.Policy{}
+			if policies > 0 {
 				load(e.policies.relist, rules...)
 			}
 			const updates = 5

@@ -95,7 +95,8 @@ func (e *Enforcer) Run(ctx context.Context) {
 		}
 	}
 	for e.o.Policy == "" {
-		if e.warnIgnored(ctx); wait.Sleep(ctx, syncInterval) != nil {
+		e.warnIgnored(ctx)
+		if wait.Sleep(ctx, syncInterval) != nil {
 			return
 		}
 	}
@@ -160,7 +161,8 @@ func (e *Enforcer) enforce(ctx context.Context) {
 		began := time.Now()
 		malformed, err := e.update(ctx)
 		pause := min(time.Since(began), maxPause)
-		if resync.Reset(resyncPolicies); errors.Is(err, api.ErrNotRunning) || errors.Is(err, api.ErrHungUp) {
+		resync.Reset(resyncPolicies)
+		if errors.Is(err, api.ErrNotRunning) || errors.Is(err, api.ErrHungUp) {
 			resync.Reset(firstRetry)
 		} else if !errors.Is(err, errLoading) {
 			e.report(ctx, malformed, cmp.Or(err, e.policies.failure(), e.pods.failure(), e.namespaces.failure()))

@@ -74,7 +74,8 @@ func (w *policyWorld) get(ctx context.Context, path string, q url.Values) (io.Re
 	from, _ := strconv.Atoi(q.Get("resourceVersion") + q.Get("continue"))
 	body := fmt.Sprintf(`{"metadata":{"resourceVersion":"%d"}}`, len(w.created))
 	if q.Has("watch") {
-		if body = ""; from < w.expired {
+		body = ""
+		if from < w.expired {
 			return io.NopCloser(strings.NewReader(`{"type":"ERROR","object":{"code":410}}`)), nil
 		}
 	}
@@ -232,7 +233,8 @@ func TestCNIIsReinstalledWhenItsProblemsChange(t *testing.T) {
 		a, problems := newAgent(t, "n1", c, r), []doctor.Result{{Text: "no portmap"}}
 		a.o.ExamineCNI = func(context.Context, netip.Prefix) []doctor.Result { return problems }
 		for i, want := range []bool{true, false, true, false} {
-			if r.installed = false; i == 2 {
+			r.installed = false
+			if i == 2 {
 				problems = nil
 			}
 			if err := runFor(t, a, time.Minute); err != nil || r.installed != want {

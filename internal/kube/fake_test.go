@@ -98,7 +98,8 @@ func (c *fakeCluster) Roster(ctx context.Context) (r Roster, err error) {
 func (c *fakeCluster) PatchRoster(ctx context.Context, entries Roster) error {
 	return c.request(ctx, func() {
 		for node, ids := range entries {
-			if c.roster[node] = slices.Clip(ids); ids == nil {
+			c.roster[node] = slices.Clip(ids)
+			if ids == nil {
 				delete(c.roster, node)
 			}
 		}

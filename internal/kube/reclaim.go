@@ -72,7 +72,8 @@ func (a *Agent) reclaim(ctx context.Context, r report.Report, roster Roster) err
 			if _, ok := patch[f.name]; !ok {
 				patch[f.name] = roster[f.name]
 			}
-			if patch[f.name] = without(patch[f.name], []string{f.id}); len(patch[f.name]) == 0 {
+			patch[f.name] = without(patch[f.name], []string{f.id})
+			if len(patch[f.name]) == 0 {
 				patch[f.name] = nil
 			}
 		}

@@ -71,7 +71,8 @@ func TestReclaim(t *testing.T) {
 				t.Errorf("removed %v, want %v", r.removed, tc.removed)
 			}
 			want := Roster{"n1": {"b"}, "n2": {"c"}}
-			if maps.Copy(want, tc.left); tc.left == nil {
+			maps.Copy(want, tc.left)
+			if tc.left == nil {
 				maps.Copy(want, tc.roster)
 			}
 			if !maps.EqualFunc(c.roster, want, slices.Equal) {

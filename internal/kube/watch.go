@@ -98,7 +98,8 @@ func (m *mirror[T, P]) run(ctx context.Context, changed func(before, after *T)) 
 		if err == nil {
 			version, err = m.watch(ctx, version, changed)
 		}
-		if m.setFailure(err); time.Since(began) > syncInterval {
+		m.setFailure(err)
+		if time.Since(began) > syncInterval {
 			retry = wait.Backoff{First: admitRetry, Max: maxJoinRetry}
 		}
 		if wait.Sleep(ctx, jitter(retry.Next())) != nil {
@@ -252,12 +253,14 @@ func (m *mirror[T, P]) watch(ctx context.Context, version string, changed func(b
 			return "", nil
 		}
 		meta := P(o).Metadata()
-		if version = meta.ResourceVersion; event.Type == "BOOKMARK" {
+		version = meta.ResourceVersion
+		if event.Type == "BOOKMARK" {
 			continue
 		}
 		m.mu.Lock()
 		before := m.objects[meta.Key()]
-		if m.objects[meta.Key()], m.version = o, version; event.Type == "DELETED" {
+		m.objects[meta.Key()], m.version = o, version
+		if event.Type == "DELETED" {
 			delete(m.objects, meta.Key())
 			o = nil
 		}

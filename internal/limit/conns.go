@@ -68,7 +68,8 @@ func (c *Conns) Release(client netip.Addr) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.open--
-	if c.byClient[client]--; c.byClient[client] == 0 {
+	c.byClient[client]--
+	if c.byClient[client] == 0 {
 		delete(c.byClient, client)
 	}
 }
@@ -89,7 +90,8 @@ func clientOf(remote net.Addr) netip.Addr {
 
 // Client returns the client that an address counts as: the IPv4 address itself, or its IPv6 /64.
 func Client(a netip.Addr) netip.Addr {
-	if a = a.Unmap(); a.Is6() { // one machine can have a whole /64
+	a = a.Unmap()
+	if a.Is6() { // one machine can have a whole /64
 		return netip.PrefixFrom(a, 64).Masked().Addr()
 	}
 	return a

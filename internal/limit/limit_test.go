@@ -78,7 +78,8 @@ func TestBandwidthIsShared(t *testing.T) {
 				total += size
 			}
 		}
-		if total += size; !b.Allow(now, "modest", size) {
+		total += size
+		if !b.Allow(now, "modest", size) {
 			t.Fatal("a sender within its share was refused")
 		}
 	}

@@ -64,7 +64,7 @@ func FuzzCreate(f *testing.F) {
 		f.Add(in)
 	}
 	f.Fuzz(func(t *testing.T, in string) {
-		if out, err := call(t, false, in, "create"); !json.Valid([]byte(out)) || err != nil && !strings.HasPrefix(out, `{"error":`) {
+		if out, err := call(t, false, in, "create"); !json.Valid([]byte(out)) || (err != nil && !strings.HasPrefix(out, `{"error":`)) {
 			t.Errorf("%s, %v", out, err)
 		}
 	})

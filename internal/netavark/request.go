@@ -92,7 +92,8 @@ func optionLabels(options map[string]string) (map[string]string, error) {
 					"separate a label's items with a plus sign, as in weft.allow=api:80+web:80",
 			}
 		}
-		if labels[key] = options[key]; slices.Contains(listLabels, key) {
+		labels[key] = options[key]
+		if slices.Contains(listLabels, key) {
 			labels[key] = strings.ReplaceAll(options[key], "+", ",")
 		}
 	}

@@ -224,7 +224,7 @@ func TestZombiesWithThreads(t *testing.T) {
 		"7 (weft) Z 1 7 7 0 -1 4194560 0 0 0 0 0 0 0 0 20 0 1 0 900 0 0": false,
 		"7 (weft) X 1 7 7 0 -1 4194560 0 0 0 0 0 0 0 0 20 0 0 0 900 0 0": false,
 	} {
-		if p, alive := parseStat(7, stat); alive != want || alive && p.start != 900 {
+		if p, alive := parseStat(7, stat); alive != want || (alive && p.start != 900) {
 			t.Errorf("parseStat(%s): alive %v, process %+v; want alive %v, and the start time 900 if so",
 				stat, alive, p, want)
 		}

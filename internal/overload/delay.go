@@ -67,7 +67,8 @@ func Pause(ctx context.Context, d time.Duration, requests <-chan struct{}, urgen
 		case <-over.C:
 			return requested
 		case <-requests:
-			if requested = true; urgent() {
+			requested = true
+			if urgent() {
 				return true
 			}
 		}

@@ -77,7 +77,7 @@ func TestUPnPDescriptionsAreValidated(t *testing.T) {
 			}
 			local := netip.MustParseAddr("127.0.0.1")
 			_, outside, err := service(t.Context(), Place{local, local}, u, 6783)
-			if tt.want == "" && err == nil || tt.want != "" && (err != nil || outside.String() != tt.want) {
+			if (tt.want == "" && err == nil) || (tt.want != "" && (err != nil || outside.String() != tt.want)) {
 				t.Errorf("%v, %v; want %s", outside, err, tt.want)
 			}
 		})

@@ -65,7 +65,7 @@ func TestCorruptFileNeverYieldsWrongData(t *testing.T) {
 			if !db.MayLack() {
 				t.Fatalf("byte %d: the possible loss is not reported", at)
 			}
-			if got, err := db.Sequence(); err != nil || got != seq && got != seq-1 {
+			if got, err := db.Sequence(); err != nil || (got != seq && got != seq-1) {
 				t.Fatalf("byte %d: sequence %d of %d, %v", at, got, seq, err)
 			}
 			db.Close()

@@ -44,7 +44,8 @@ func EnvFile(b []byte) (all []Assignment, ignored []int, err error) {
 		if m := assignmentStart.FindStringSubmatch(first); m != nil {
 			a := Assignment{Name: m[1], Line: line}
 			var closed bool
-			if rest, closed = a.readValue(start[len(m[0]):]); !closed {
+			rest, closed = a.readValue(start[len(m[0]):])
+			if !closed {
 				return nil, nil, fmt.Errorf("line %d: the value of %s has no closing quote", line, a.Name)
 			}
 			if !utf8.ValidString(a.Value) {

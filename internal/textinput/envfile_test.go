@@ -58,7 +58,8 @@ func FuzzEnvFile(f *testing.F) {
 			quoted := a.Name + `="` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(a.Value) + `"`
 			a.LooksCommented = false // it is quoted now
 			again, _, err := EnvFile([]byte(quoted))
-			if a.Line = 1; len(quoted) <= MaxEnvFile && !reflect.DeepEqual(again, []Assignment{a}) {
+			a.Line = 1
+			if len(quoted) <= MaxEnvFile && !reflect.DeepEqual(again, []Assignment{a}) {
 				t.Errorf("%q: %+v became %+v, %v", b, a, again, err)
 			}
 		}

@@ -44,7 +44,8 @@ func TestPollAndTicks(t *testing.T) {
 				began := time.Now()
 				var got []time.Duration
 				for now := range c.loop(ctx, 10) {
-					if got = append(got, now.Sub(began)); len(got) == 4 {
+					got = append(got, now.Sub(began))
+					if len(got) == 4 {
 						break
 					}
 					time.Sleep(3 * time.Nanosecond) // the body's duration does not delay the next tick

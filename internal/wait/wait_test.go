@@ -51,7 +51,8 @@ func TestUntil(t *testing.T) {
 		b.Wake()
 	}()
 	if err := b.Until(t.Context(), func() bool {
-		if tries++; tries == 1 {
+		tries++
+		if tries == 1 {
 			close(first)
 		}
 		return tries == 2

@@ -53,7 +53,8 @@ func FuzzCheckLabel(f *testing.F) {
 
 func TestAddLabels(t *testing.T) {
 	var r Request
-	if r.AddLabels(map[string]string{"K8S_POD_NAME": "a"}); r.Labels != nil {
+	r.AddLabels(map[string]string{"K8S_POD_NAME": "a"})
+	if r.Labels != nil {
 		t.Errorf("an older router would refuse %v", r.Labels)
 	}
 	r.AddLabels(map[string]string{"weft.allow": "*", "weft.alow": "a", "traefik.enable": "true", "password": "x"})

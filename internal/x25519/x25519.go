@@ -61,7 +61,8 @@ func (d *DH) parse(private []byte) (*ecdh.PrivateKey, error) {
 		}
 		b := key.Bytes()
 		same := subtle.ConstantTimeCompare(b, private) == 1
-		if clear(b); same {
+		clear(b)
+		if same {
 			return key, nil
 		}
 	}

@@ -26,7 +26,8 @@ func (d disk) apply(t *testing.T, r *Replica, ch *Change) {
 }
 
 func (d disk) set(w Write) {
-	if delete(d, w.Key); w.Value != nil {
+	delete(d, w.Key)
+	if w.Value != nil {
 		d[w.Key] = w.Value
 	}
 }

@@ -189,7 +189,7 @@ func FuzzSplitEntries(f *testing.F) {
 	f.Fuzz(func(t *testing.T, in []byte) {
 		es, err := SplitEntries(in)
 		out := AppendEntries(nil, es...)
-		if !bytes.HasPrefix(in, out) || err == nil && len(out) != len(in) {
+		if !bytes.HasPrefix(in, out) || (err == nil && len(out) != len(in)) {
 			t.Errorf("%x is encoded to %x", in, out)
 		}
 	})

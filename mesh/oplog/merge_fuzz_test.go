@@ -214,7 +214,7 @@ func FuzzMerge(f *testing.F) {
 		p.play(t, b, shuffled()[:rng.IntN(len(rest)+1)]...)
 		// Each round may reveal to a host that an epoch is incomplete, or fill the gap before the next entries
 		// that it holds.
-		for i := 0; i < 3 || i < maxAfterGap && a.Root() != b.Root(); i++ {
+		for i := 0; i < 3 || (i < maxAfterGap && a.Root() != b.Root()); i++ {
 			if err := errors.Join(harmless(syncTo(t, p.secret, a, b)), harmless(syncTo(t, p.secret, b, a))); err != nil {
 				t.Fatal(err)
 			}

@@ -241,7 +241,7 @@ func FuzzCompacted(f *testing.F) {
 	f.Fuzz(func(t *testing.T, payload []byte, n uint8) {
 		later := &epoch{number: 11, snapshot: 2, entries: []Entry{{Kind: KindEpochHeader}, {Kind: KindCompacted, Payload: payload}}}
 		marks := later.compacted()
-		if len(payload)%compactedLen == 0 && len(marks) != len(payload)/compactedLen || len(payload)%compactedLen != 0 && marks != nil {
+		if (len(payload)%compactedLen == 0 && len(marks) != len(payload)/compactedLen) || (len(payload)%compactedLen != 0 && marks != nil) {
 			t.Fatalf("%d marks of %d bytes", len(marks), len(payload))
 		}
 		ep := &epoch{number: 10}
@@ -414,7 +414,8 @@ func TestGrantLookupCostIsConstant(t *testing.T) {
 		}
 	}
 	c := own.copy()
-	if c.grants[1] = true; own.grants[1] {
+	c.grants[1] = true
+	if own.grants[1] {
 		t.Error("a copy writes to the same set")
 	}
 }

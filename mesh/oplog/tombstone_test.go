@@ -80,10 +80,12 @@ func TestDepartedLogsAreRemoved(t *testing.T) {
 	}
 	now := time.Now()
 	away.Expire(now, noneRequired, ch)
-	if away.Expire(now.Add(tombstoneKeep-1), noneRequired, ch); !away.Knows(id) {
+	away.Expire(now.Add(tombstoneKeep-1), noneRequired, ch)
+	if !away.Knows(id) {
 		t.Error("the tombstone was removed too early")
 	}
-	if away.Expire(now.Add(tombstoneKeep), noneRequired, ch); away.Knows(id) {
+	away.Expire(now.Add(tombstoneKeep), noneRequired, ch)
+	if away.Knows(id) {
 		t.Error("the tombstone does not expire")
 	}
 }
@@ -138,7 +140,8 @@ func TestDepartureIsPermanent(t *testing.T) {
 			t.Errorf("%s: a host that has the tombstone is sent later entries: %v", name, logs)
 		}
 		mended := s.departedLog(t, 30, "a")
-		if mergeRequested(r, mended); len(r.Log(id)) != len(mended) || r.feeds[id].detachedTombstone != nil || r.Root() != newReplica().Root() {
+		mergeRequested(r, mended)
+		if len(r.Log(id)) != len(mended) || r.feeds[id].detachedTombstone != nil || r.Root() != newReplica().Root() {
 			t.Errorf("%s: it holds %d entries of an epoch that knows of the departure", name, len(r.Log(id)))
 		}
 		checkReplica(t, r, 0)

@@ -170,7 +170,8 @@ func parseKeyring(b []byte) (k Keyring, err error) {
 	if v := r.U8(); r.Err == nil && v != keyringVersion {
 		return k, fmt.Errorf("unsupported format version %d", v)
 	}
-	if k.Number = r.U32(); k.Number == 0 {
+	k.Number = r.U32()
+	if k.Number == 0 {
 		return k, r.End()
 	}
 	if k.Current, err = readSecret(&r); err != nil {

@@ -92,7 +92,7 @@ func TestReconcileConverges(t *testing.T) {
 				}
 			}
 			for i, h := range honest {
-				if !h.ring.Current.Equal(honest[0].ring.Current) || len(h.ring.Members) != len(hs)-len(evicted) && h.ring.Number > 0 {
+				if !h.ring.Current.Equal(honest[0].ring.Current) || (len(h.ring.Members) != len(hs)-len(evicted) && h.ring.Number > 0) {
 					t.Errorf("host %d has %v, host 0 has %v", i, h.ring, honest[0].ring)
 				}
 				for x := range evicted {

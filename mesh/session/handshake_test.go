@@ -101,7 +101,7 @@ func TestOtherProtocolsAreRejected(t *testing.T) {
 				t.Errorf("%s, %s: error %v, closed %v; want the connection closed, and not ErrWrongSecret",
 					name, side, err, conn.closed)
 			}
-			if sent := conn.out.Len(); side == "server" && sent > preambleLen+message2Len || side == "client" && sent != preambleLen+message1Len {
+			if sent := conn.out.Len(); (side == "server" && sent > preambleLen+message2Len) || (side == "client" && sent != preambleLen+message1Len) {
 				t.Errorf("%s, %s: sent %d bytes, want no more than its first handshake message", name, side, sent)
 			}
 		}
@@ -185,7 +185,7 @@ func TestDowngradeIsDetected(t *testing.T) {
 			ca = newWireTap(a, func(r io.Reader) io.Reader { lower.r = r; return lower })
 		}
 		_, cerr, _, serr := wireHandshake(t, ca, cb, hc, hs)
-		if dir == "to server" && (cerr == nil || serr == nil) || cerr == nil {
+		if (dir == "to server" && (cerr == nil || serr == nil)) || cerr == nil {
 			t.Errorf("downgrade %s was not detected: client error %v, server error %v", dir, cerr, serr)
 		}
 	}

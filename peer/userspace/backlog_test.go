@@ -48,7 +48,8 @@ func TestBacklog(t *testing.T) {
 	for now := time.Hour; now < time.Hour+time.Second; now += time.Millisecond {
 		b.pass(now)
 	}
-	if b.look(time.Hour+time.Second, true); b.due {
+	b.look(time.Hour+time.Second, true)
+	if b.due {
 		t.Error("a packet is dropped for the time that others have taken")
 	}
 }

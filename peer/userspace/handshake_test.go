@@ -140,7 +140,8 @@ func TestKnownHandshake(t *testing.T) {
 	rand.Reader = bytes.NewReader(append(privateOnce[:], otherOnce[:]...))
 
 	state, b, err := initiator.initiate(responder.public(), preshared, 0x01020304, timestampOf(time.Unix(1e9, 123456789)))
-	if b = appendMACs(b, responder.public(), nil); err != nil || !bytes.Equal(b, first) {
+	b = appendMACs(b, responder.public(), nil)
+	if err != nil || !bytes.Equal(b, first) {
 		t.Fatalf("initiation %x, %v, want\n%x", b, err, first)
 	}
 	in, err := responder.readInitiation(b)
@@ -148,7 +149,8 @@ func TestKnownHandshake(t *testing.T) {
 		t.Fatalf("readInitiation = %+v, %v; want the initiator's key, timestamp and index, with a valid MAC1", in, err)
 	}
 	b, theirs, err := in.respond(preshared, 0x05060708)
-	if b = appendMACs(b, initiator.public(), nil); err != nil || !bytes.Equal(b, second) {
+	b = appendMACs(b, initiator.public(), nil)
+	if err != nil || !bytes.Equal(b, second) {
 		t.Fatalf("response %x, %v, want\n%x", b, err, second)
 	}
 	ours, sender, err := readResponse(state, b)

@@ -29,7 +29,8 @@ func TestJoinerWriteErrors(t *testing.T) {
 			writes := 0
 			w := newJoiner(&link{}, slog.New(slog.NewTextHandler(&log, nil)))
 			w.write = func(vs []unix.Iovec) unix.Errno {
-				if writes++; len(vs) > 2 {
+				writes++
+				if len(vs) > 2 {
 					return c.coalesced
 				}
 				if c.single == 0 {
@@ -40,7 +41,8 @@ func TestJoinerWriteErrors(t *testing.T) {
 			for i := range 6 {
 				p := tcpPacket(false, uint16(i), uint32(100*i), tcpACK, bytes.Repeat([]byte{byte(i)}, 100))
 				sent = append(sent, bytes.Clone(p))
-				if w.add(p); i%3 == 2 {
+				w.add(p)
+				if i%3 == 2 {
 					w.flush()
 				}
 			}

@@ -53,7 +53,8 @@ func slowSum(b []byte) uint16 {
 		if i+1 < len(b) {
 			word |= uint32(b[i+1])
 		}
-		if s += word; s > 0xffff {
+		s += word
+		if s > 0xffff {
 			s -= 0xffff
 		}
 	}

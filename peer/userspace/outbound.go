@@ -109,7 +109,8 @@ func (o *sealer) room(n int) []byte {
 	b := o.out.room(o.size)
 	if b == nil {
 		o.flush()
-		if b = o.out.room(o.size); b == nil {
+		b = o.out.room(o.size)
+		if b == nil {
 			return nil
 		}
 	}

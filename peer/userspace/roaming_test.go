@@ -37,10 +37,12 @@ func TestSilentPeerResetsSourceAddress(t *testing.T) {
 	w.pass(time.Second)
 	w.lost = func(datagram) bool { return true }
 	a.says(b, "z")
-	if w.pass(silenceAfter / 2); p.endpoint.Load().lost.Load() {
+	w.pass(silenceAfter / 2)
+	if p.endpoint.Load().lost.Load() {
 		t.Error("it is given up at once")
 	}
-	if w.pass(silenceAfter); !p.endpoint.Load().lost.Load() {
+	w.pass(silenceAfter)
+	if !p.endpoint.Load().lost.Load() {
 		t.Error("it is kept")
 	}
 }

@@ -27,7 +27,8 @@ func (a number) compare(b number) int {
 }
 
 func (a number) next() number {
-	if a.low++; a.low == 0 {
+	a.low++
+	if a.low == 0 {
 		a.high++
 	}
 	return a

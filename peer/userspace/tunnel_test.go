@@ -172,7 +172,8 @@ func (x *tunnel) flow(there, back int, more func() bool) {
 			if !ok {
 				x.t.Fatalf("%q arrived twice, or was never sent", text)
 			}
-			if delete(missing, text); more() {
+			delete(missing, text)
+			if more() {
 				say(end)
 			}
 		case <-late:

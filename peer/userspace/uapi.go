@@ -210,7 +210,8 @@ func (s *setting) device(key, value string) error {
 		if p.identity != nil && k == p.identity.public() {
 			return nil // a device has no tunnel to itself
 		}
-		if s.fresh = s.peer == nil; s.fresh {
+		s.fresh = s.peer == nil
+		if s.fresh {
 			s.peer = &peer{key: k}
 			p.peers[k] = s.peer
 		}
@@ -263,7 +264,8 @@ func (s *setting) ofPeer(key, value string) error {
 		if err != nil {
 			return unix.EINVAL
 		}
-		if s.changed = true; less {
+		s.changed = true
+		if less {
 			p.disallow(x, a.Masked())
 		} else {
 			p.allow(x, a.Masked())

@@ -65,7 +65,8 @@ func (w *waiter) wait() error {
 		if w.parked {
 			w.leavePoller()
 		}
-		if there = w.raw(streamGap / 2); !there {
+		there = w.raw(streamGap / 2)
+		if !there {
 			n, _ := unix.Poll(w.fds, 0) // an ordinary call gives the scheduler its turn
 			there = n > 0
 		}
@@ -74,7 +75,8 @@ func (w *waiter) wait() error {
 		w.park()
 		w.parked = true
 	}
-	if w.streak = min(w.streak+1, streamAfter); time.Since(began) >= streamGap {
+	w.streak = min(w.streak+1, streamAfter)
+	if time.Since(began) >= streamGap {
 		w.streak = 0
 	}
 	if w.fds[0].Revents != 0 {

@@ -36,7 +36,8 @@ func TestWaiterWakes(t *testing.T) {
 			if err == nil {
 				_, err = unix.Read(int(data), make([]byte, 8))
 			}
-			if woken <- err; err != nil {
+			woken <- err
+			if err != nil {
 				return
 			}
 		}

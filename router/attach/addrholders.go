@@ -15,7 +15,8 @@ func (cs *Containers) AddrHolders() (all []payload.Holder) {
 		}
 		h := payload.Holder{ID: payload.HolderID(a.Key)}
 		if a.isPod() && !a.Workload.NoPod {
-			if h.Pod = a.Workload.UID; h.Pod == "" || len(h.Pod) > payload.MaxPodUID {
+			h.Pod = a.Workload.UID
+			if h.Pod == "" || len(h.Pod) > payload.MaxPodUID {
 				h.Pod = payload.UnknownPod
 			}
 		}

@@ -89,7 +89,8 @@ func TestNoMarkBeforeContainersAreAdopted(t *testing.T) {
 			h.engine.pids[c] = h.process()
 			h.wired(c, h.engine.pids[c], "10.32.0.1/12")
 			h.reload(func() {
-				if h.loseMark(); loss == "state" {
+				h.loseMark()
+				if loss == "state" {
 					if err := os.Remove(h.stateFile()); err != nil {
 						t.Error(err)
 					}

@@ -168,7 +168,8 @@ func (cs *Containers) setRules(ctx context.Context, a *attachment, req Request) 
 		return out, err
 	}
 	defer unlock()
-	if a = cs.store.get(a.Key); a == nil {
+	a = cs.store.get(a.Key)
+	if a == nil {
 		return out, notAttached(req.Container)
 	}
 	if err := cs.store.update(a.Key, func(a *attachment) { a.Access = rules }); err != nil {

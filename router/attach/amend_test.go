@@ -58,7 +58,7 @@ func TestRulesByAnyName(t *testing.T) {
 		}
 		out, err := h.Attach(t.Context(), Request{Container: name, RemoveAllow: true})
 		if got := h.store.get(key).Access; err != nil || (key == pod) != (got.Rules == "web" && len(out.Warnings) == 1) ||
-			key == alloc && got.Restricted() {
+			(key == alloc && got.Restricted()) {
 			t.Errorf("%s after the removal: stored %+v, returned %+v, %v; want the rules of the label only",
 				name, got, out, err)
 		}

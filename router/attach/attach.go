@@ -278,7 +278,8 @@ func attachedTo(before *attachment, t Spec, req Request, got []ipam.Allocation, 
 		a.Access = Access{}
 	}
 	if t.Runtime().isBare() {
-		if t.Labels = req.Labels; t.Labels == nil {
+		t.Labels = req.Labels
+		if t.Labels == nil {
 			t.Labels = a.Workload.Labels
 		}
 	}

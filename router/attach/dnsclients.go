@@ -102,7 +102,8 @@ func (cs *Containers) clientLocked(a *attachment) *dns.Client {
 		to := dns.Network{Name: n.Name, Addr: n.Addr, Links: n.Links}
 		if i := slices.IndexFunc(a.Networks, func(e endpoint) bool { return e.Network == n.ID }); i >= 0 {
 			at := slices.IndexFunc(a.Addrs, func(p netip.Prefix) bool { return p.Addr() == a.Networks[i].Addr })
-			if to.Mesh = at >= 0; to.Mesh {
+			to.Mesh = at >= 0
+			if to.Mesh {
 				to.Addr = a.Addrs[at]
 			}
 		} else if !n.Internal {

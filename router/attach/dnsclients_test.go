@@ -35,7 +35,8 @@ func TestAliasesBelongToTheirNetwork(t *testing.T) {
 		a.each(domain, func(n attachedName) { got = append(got, fmt.Sprint(n.FQDN, " ", n.Addr)) })
 		want = append(want, "web.weft.local. 10.32.1.1", "web.weft.local. 10.32.2.1")
 		slices.Sort(got)
-		if slices.Sort(want); !slices.Equal(got, want) {
+		slices.Sort(want)
+		if !slices.Equal(got, want) {
 			t.Errorf("%s:\n got %q\nwant %q", when, got, want)
 		}
 	}

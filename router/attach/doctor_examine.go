@@ -111,7 +111,8 @@ func (cs Examiner) diagnose(
 		c.Try = a.recovery(p, cs.o.Domain, cs.o.RunDir)
 		return c
 	}
-	if c.Reattach = a.repairCommand(); !a.isDocker() {
+	c.Reattach = a.repairCommand()
+	if !a.isDocker() {
 		c.NetNS = a.NetNS
 	}
 	c.Unhealthy, c.Guarded = a.Unhealthy, a.Access.Restricted()

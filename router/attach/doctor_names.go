@@ -33,11 +33,13 @@ var dockerResolver = netip.MustParseAddr("127.0.0.11")
 func (cs Examiner) testNames(
 	ctx context.Context, a *attachment, self docker.Container, peers []Peer, c *doctor.Container,
 ) {
-	if c.NoNames = cs.o.Server == nil; c.NoNames {
+	c.NoNames = cs.o.Server == nil
+	if c.NoNames {
 		return
 	}
 	var named bool
-	if c.FQDN, named = a.mainName(); !named {
+	c.FQDN, named = a.mainName()
+	if !named {
 		return
 	}
 	servers, err := cs.dnsServers(ctx, a, self)

@@ -126,7 +126,8 @@ type hostsModel struct {
 }
 
 func (m *hostsModel) WriteAt(b []byte, off int64) (n int, err error) {
-	if n = min(len(b), m.room-int(off)); n < len(b) {
+	n = min(len(b), m.room-int(off))
+	if n < len(b) {
 		err = unix.ENOSPC
 	}
 	end := min(len(m.text), int(off)+n)

@@ -21,8 +21,8 @@ func TestFailedCallIsReportedUntilOneSucceeds(t *testing.T) {
 	reports := func(when string, want bool) {
 		t.Helper()
 		got := d.Problems()
-		if !want && len(got) > 0 || want && (len(got) != 1 || got[0].Code != report.NoticeRuntimeCallFailed ||
-			!strings.HasPrefix(got[0].Message, "failed to allocate an address for Docker at ") || got[0].Hint == "") {
+		if (!want && len(got) > 0) || (want && (len(got) != 1 || got[0].Code != report.NoticeRuntimeCallFailed ||
+			!strings.HasPrefix(got[0].Message, "failed to allocate an address for Docker at ") || got[0].Hint == "")) {
 			t.Errorf("%s: notices = %+v, want the failed allocation with a hint", when, got)
 		}
 	}

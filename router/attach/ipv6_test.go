@@ -26,7 +26,8 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 			s.attached[key] = &attachment{Key: key}
 		}
 		a := s.attached[key]
-		if a.addAddr(p(addr), false); e.Network != "" {
+		a.addAddr(p(addr), false)
+		if e.Network != "" {
 			e.Addr = p(addr).Addr()
 			a.Networks = append(a.Networks, e)
 		}
@@ -63,11 +64,13 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 		for _, l := range cs.Local(nil) {
 			addrs = append(addrs, l.IPv6...)
 		}
-		if slices.SortFunc(addrs, netip.Prefix.Compare); fmt.Sprint(addrs) != test.addrs {
+		slices.SortFunc(addrs, netip.Prefix.Compare)
+		if fmt.Sprint(addrs) != test.addrs {
 			t.Errorf("--ipv6=%t: the addresses are %v, want %s", test.flag, addrs, test.addrs)
 		}
 		announced := cs.DualStack()
-		if slices.SortFunc(announced, payload.DualStack.Compare); fmt.Sprint(announced) != test.announced {
+		slices.SortFunc(announced, payload.DualStack.Compare)
+		if fmt.Sprint(announced) != test.announced {
 			t.Errorf("--ipv6=%t: announced %v, want %s", test.flag, announced, test.announced)
 		}
 	}

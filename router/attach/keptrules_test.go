@@ -81,7 +81,8 @@ func TestRemovalForgetsRules(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, exists := range []bool{true, false} {
-		if h.engine.set("", key, 0); !exists {
+		h.engine.set("", key, 0)
+		if !exists {
 			delete(h.engine.pids, key)
 		}
 		h.watcher.inspect(t.Context(), key)

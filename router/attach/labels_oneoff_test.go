@@ -71,7 +71,8 @@ func TestOneOffIsNoReplicaByHostname(t *testing.T) {
 		a.applySpec(spec, "weft.local")
 		var got []string
 		a.each("weft.local", func(n attachedName) { got = append(got, n.FQDN[:len(n.FQDN)-len(".weft.local.")]) })
-		if slices.Sort(got); !slices.Equal(got, c.want) {
+		slices.Sort(got)
+		if !slices.Equal(got, c.want) {
 			t.Errorf("hostname %s with aliases %v has the names %v, want %v", c.hostname, c.aliases, got, c.want)
 		}
 	}

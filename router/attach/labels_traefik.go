@@ -19,7 +19,8 @@ const (
 
 // readTraefik sets the fields that describe the Traefik labels of a container with these aliases.
 func (l *labelState) readTraefik(t Spec, aliases []string, domain string) {
-	if l.Tags, l.TagProblem = traefikTags(t.Labels); len(l.Tags) == 0 {
+	l.Tags, l.TagProblem = traefikTags(t.Labels)
+	if len(l.Tags) == 0 {
 		l.NoTraefik = true
 		for k := range t.Labels {
 			l.NoTraefik = l.NoTraefik && !strings.HasPrefix(strings.ToLower(k), traefikPrefix)

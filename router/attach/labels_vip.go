@@ -63,7 +63,8 @@ func balancedNames(labels map[string]string, domain string) (names, warnings []s
 		invalid(value)
 	}
 	slices.Sort(names)
-	if names = slices.Compact(names); len(names) > maxBalanced {
+	names = slices.Compact(names)
+	if len(names) > maxBalanced {
 		names = names[:maxBalanced]
 		warnings = append(warnings,
 			fmt.Sprintf("label %s has more than %d names: the rest are ignored", labelBalance, maxBalanced))

@@ -30,7 +30,7 @@ func TestBalanceLabel(t *testing.T) {
 		names, _ := balancedNames(spec.Labels, "weft.local")
 		_, warnings := offers(spec, "weft.local")
 		got := strings.ReplaceAll(strings.Join(names, " "), ".weft.local.", "")
-		if got != test.names && len(names) != maxBalanced ||
+		if (got != test.names && len(names) != maxBalanced) ||
 			len(warnings) != min(1, len(test.warning)) || !strings.Contains(fmt.Sprint(warnings), test.warning) {
 			t.Errorf("label %.40q: names %.40q, warnings %q; want %.40q, %q",
 				test.value, got, warnings, test.names, test.warning)

@@ -68,7 +68,8 @@ func (w *watcher) applyStopSignal(key string) error {
 		return nil
 	}
 	b := a.clone()
-	if b.Readiness.readStop(l.StopSignalled, l.StopTimeout, time.Now()); b.Readiness.equal(a.Readiness) {
+	b.Readiness.readStop(l.StopSignalled, l.StopTimeout, time.Now())
+	if b.Readiness.equal(a.Readiness) {
 		return nil
 	}
 	defer w.o.Poke()

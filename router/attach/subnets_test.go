@@ -23,7 +23,8 @@ func TestSubnetsInUse(t *testing.T) {
 				got = append(got, k.Data)
 			}
 		}
-		if slices.Sort(got); !slices.Equal(got, want) {
+		slices.Sort(got)
+		if !slices.Equal(got, want) {
 			t.Errorf("subnets in use = %v, want %v", got, want)
 		}
 	}

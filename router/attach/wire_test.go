@@ -57,7 +57,7 @@ func TestBridgeRouteOnlyForItsDNSClients(t *testing.T) {
 		servers []netip.Addr
 		want    int
 	}{{nil, 2}, {[]netip.Addr{bridge}, 1}, {[]netip.Addr{host.Gateway}, 1}, {[]netip.Addr{}, 0}} {
-		if got := cs.port(&attachment{Servers: c.servers}).DNS; len(got) != c.want || len(c.servers) == 1 && got[0] != c.servers[0] {
+		if got := cs.port(&attachment{Servers: c.servers}).DNS; len(got) != c.want || (len(c.servers) == 1 && got[0] != c.servers[0]) {
 			t.Errorf("with the DNS servers %v, the port has %v, want %d of them", c.servers, got, c.want)
 		}
 	}

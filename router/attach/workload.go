@@ -315,7 +315,8 @@ func (cs *Containers) followWorkload(a *attachment) error {
 		return nil
 	}
 	defer unlock()
-	if a = cs.store.get(a.Key); a == nil {
+	a = cs.store.get(a.Key)
+	if a == nil {
 		return nil
 	}
 	if host.VethGone(a.Key) {

@@ -240,7 +240,8 @@ func (e *Exposer) publication(text, proxyVersion string) (p publication, err err
 	if _, err := netip.ParseAddr(p.Name); err == nil {
 		return p, nil
 	}
-	if p.Relative = e.mayBeRelative(p.Name); p.Relative {
+	p.Relative = e.mayBeRelative(p.Name)
+	if p.Relative {
 		_, err = e.shortName(p.Name + "." + e.o.Domain)
 	} else {
 		p.Name, err = e.shortName(p.Name)

@@ -129,7 +129,8 @@ func (t *flowTable) removeLocked(f *flow) {
 	client := limit.Client(f.client.Addr())
 	delete(t.byKey, f.flowKey)
 	t.byUse.Remove(f.inPort)
-	if t.byClient[client].Remove(f.inClient); t.byClient[client].Len() == 0 {
+	t.byClient[client].Remove(f.inClient)
+	if t.byClient[client].Len() == 0 {
 		delete(t.byClient, client)
 	}
 	f.conn.Close()

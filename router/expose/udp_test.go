@@ -170,10 +170,12 @@ func TestUDPFlowsExpire(t *testing.T) {
 	if _, err := p.open(t.Context(), flowKey{client: netip.MustParseAddrPort("127.0.0.1:9")}); err != nil {
 		t.Fatal(err)
 	}
-	if p.change(flowIdleTime/2, a); p.openFlows() != 1 {
+	p.change(flowIdleTime/2, a)
+	if p.openFlows() != 1 {
 		t.Error("a flow expired early")
 	}
-	if p.change(flowIdleTime, a); p.openFlows() != 0 {
+	p.change(flowIdleTime, a)
+	if p.openFlows() != 0 {
 		t.Error("an idle flow remains")
 	}
 }
@@ -214,7 +216,8 @@ func TestFlowLimits(t *testing.T) {
 		for k := range table.byKey {
 			got = append(got, string([]byte{k.client.Addr().As4()[3], byte(k.client.Port())}))
 		}
-		if slices.Sort(got); strings.Join(got, " ") != want {
+		slices.Sort(got)
+		if strings.Join(got, " ") != want {
 			t.Errorf("after %s: flows %v, want %s", names, got, want)
 		}
 	}

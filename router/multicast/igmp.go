@@ -38,7 +38,8 @@ type report struct {
 // parseIGMP returns the group reports in a message. Source filtering is left to the container's kernel.
 func parseIGMP(b []byte) (rs []report) {
 	add := func(group []byte, r report) {
-		if r.group = netip.AddrFrom4([4]byte(group)); r.group.IsMulticast() && r.group != allSystems {
+		r.group = netip.AddrFrom4([4]byte(group))
+		if r.group.IsMulticast() && r.group != allSystems {
 			rs = append(rs, r)
 		}
 	}

@@ -109,7 +109,7 @@ func TestFragments(t *testing.T) {
 	join := func(p packet, mtu int) (body []byte, pieces int) {
 		for f := range p.fragments(mtu) {
 			q, ok := parsePacket(f)
-			if !ok || len(f) > mtu || checksum(f[:20]) != 0xffff && pieces > 0 || q.dst != p.dst || q.raw[5] != 7 {
+			if !ok || len(f) > mtu || (checksum(f[:20]) != 0xffff && pieces > 0) || q.dst != p.dst || q.raw[5] != 7 {
 				t.Fatalf("fragment with the header %x is invalid, exceeds the MTU, or has another destination or ID",
 					f[:20])
 			}

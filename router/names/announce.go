@@ -61,7 +61,8 @@ func (nk *Names) followNames(ctx context.Context) error {
 				changed, resume = nil, time.Now().Add(backoff)
 			}
 			// Usually another host's oplog has changed, and there is nothing to publish.
-			if nk.syncNames(); nk.zone.position(nk.o.Self) == at {
+			nk.syncNames()
+			if nk.zone.position(nk.o.Self) == at {
 				continue
 			}
 		}

@@ -165,13 +165,15 @@ func TestStage(t *testing.T) {
 	}
 	r.run(true, numbered(0))
 	announce()
-	if r.run(true, web); !r.Stage() {
+	r.run(true, web)
+	if !r.Stage() {
 		t.Error("a new record was not staged")
 	}
 	expect("staged", 1, 1)
 	announce()
 	expect("announced", 1, 0)
-	if r.run(false, web); r.Stage() {
+	r.run(false, web)
+	if r.Stage() {
 		t.Error("a withdrawal was staged")
 	}
 	announce()
@@ -182,7 +184,8 @@ func TestStage(t *testing.T) {
 	r.run(false, web)
 	announce()
 	expect("removed before it was written", 0, 0)
-	if r.run(true, payload.InUse(pfx("10.32.1.0/24"))); r.Stage() {
+	r.run(true, payload.InUse(pfx("10.32.1.0/24")))
+	if r.Stage() {
 		t.Error("a subnet mark was staged")
 	}
 }

@@ -106,7 +106,8 @@ func (nk *Names) announceStaticLocked(names map[payload.NameKey]bool) {
 	checks := nk.checks.All()
 	for k := range nk.static {
 		if s, checked := checks[checkTarget(k)]; checked {
-			if k = k.Checked(); !s.Healthy {
+			k = k.Checked()
+			if !s.Healthy {
 				names[payload.Unhealthy(k.Container)] = true
 			}
 		}

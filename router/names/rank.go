@@ -42,7 +42,8 @@ func (z *zone) rankLocked(e *dns.Edit, id peer.ID, h *mesh.Host, hidden func(mes
 	if z.nearest && !h.Self {
 		is.byRTT = rankOf(was.byRTT, h.RTT)
 	}
-	if is.state.Rank = is.byRTT; !h.Self && z.silent != nil && z.silent(id) {
+	is.state.Rank = is.byRTT
+	if !h.Self && z.silent != nil && z.silent(id) {
 		is.state.Rank = silentRank
 	}
 	if !known || is != was {

@@ -49,7 +49,8 @@ func (nk *Names) Serve(netns, container string) (stop func(), err error) {
 	return sync.OnceFunc(func() {
 		unlock, _ := nk.interceptions.changing.Lock(context.Background(), id)
 		defer unlock()
-		if in.users--; in.users == 0 {
+		in.users--
+		if in.users == 0 {
 			in.stop()
 			<-in.done
 		}

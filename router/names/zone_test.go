@@ -283,7 +283,8 @@ func TestZoneHidesHosts(t *testing.T) {
 	change(func(hs []mesh.Host) []mesh.Host { hs[2].Liveness = mesh.Left; return hs })
 
 	silent = true
-	if z.sync(stateIs(st), hidden); len(z.table.Load().Lookup("web")) != 2 {
+	z.sync(stateIs(st), hidden)
+	if len(z.table.Load().Lookup("web")) != 2 {
 		t.Error("a call that brings nothing new looks at hosts")
 	}
 	z.refreshHosts(stateIs(st), hidden)
@@ -331,7 +332,8 @@ func TestZoneTracksSubnets(t *testing.T) {
 		st := &mesh.State{Founding: mesh.Founding{Range: whole, Subnet: whole}, Logs: map[peer.ID][]mesh.Entry{a.ID.ID(): es}}
 		z.sync(stateIs(st), shown)
 		got, err := resolver.LookupHost(t.Context(), "db.weft.local.")
-		if slices.Sort(got); err != nil || !slices.Equal(got, want) {
+		slices.Sort(got)
+		if err != nil || !slices.Equal(got, want) {
 			t.Errorf("a client at %v gets %v, want %v; %v", from, got, want, err)
 		}
 	}

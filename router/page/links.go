@@ -67,7 +67,8 @@ func watchLinks(ask func(context.Context, string) ([]Link, error), ids []string)
 			for i, id := range ids {
 				asking.Go(func() {
 					links, err := ask(ctx, id)
-					if answers[i].Links = links; err != nil {
+					answers[i].Links = links
+					if err != nil {
 						answers[i].Error = err.Error()
 					}
 				})

@@ -89,7 +89,8 @@ func watch(now func() report.Report) api.Stream {
 			}
 			began = time.Now()
 			next := pictureOf(now())
-			if event = mergePatch(reflect.ValueOf(shown), reflect.ValueOf(next)); event == nil {
+			event = mergePatch(reflect.ValueOf(shown), reflect.ValueOf(next))
+			if event == nil {
 				event = struct{}{}
 			}
 			shown = next

@@ -120,7 +120,8 @@ func TestWatchSendsChanges(t *testing.T) {
 		err := watch(now)(ctx, func(v any) error {
 			time.Sleep(10 * time.Second) // a slow reader
 			b, err := json.Marshal(v)
-			if got = append(got, string(b)); len(got) == 4 {
+			got = append(got, string(b))
+			if len(got) == 4 {
 				cancel()
 			}
 			return err

@@ -135,7 +135,8 @@ func TestFoldClaimsAndDeparture(t *testing.T) {
 		t.Errorf("Claims = %v, want only b's claim of %v", f.Claims, claim)
 	}
 	st.Logs[b.ID.ID()] = append(st.Logs[b.ID.ID()], b.Entry(t, mesh.KindDepart, nil))
-	if f = Fold(st, s.MeshID(), new(Cache)); len(f.Claims) != 0 || !f.Gone[b.ID.ID()] {
+	f = Fold(st, s.MeshID(), new(Cache))
+	if len(f.Claims) != 0 || !f.Gone[b.ID.ID()] {
 		t.Errorf("a departed host still claims %v", f.Claims)
 	}
 }

@@ -50,7 +50,8 @@ func TestRelaySelection(t *testing.T) {
 			t.Error("switched to a relay that is no faster")
 		}
 	}
-	if now = now.Add(compareEvery); !w.heard(now, far, 5*ms) {
+	now = now.Add(compareEvery)
+	if !w.heard(now, far, 5*ms) {
 		t.Error("a silent relay is not replaced")
 	}
 	w.want(now)
@@ -70,7 +71,8 @@ func TestRelaySelection(t *testing.T) {
 	w.refused(now, near)
 	ask(near, far)
 
-	if w.leave(now); !w.late(now.Add(leaveTime/2)) || w.late(now.Add(leaveTime)) {
+	w.leave(now)
+	if !w.late(now.Add(leaveTime/2)) || w.late(now.Add(leaveTime)) {
 		t.Error("want late datagrams to be dropped for exactly leaveTime after leaving the relay path")
 	}
 	if w.needsTCP(now) {
@@ -198,7 +200,8 @@ func TestRelayCandidatesRotate(t *testing.T) {
 		w.want(now)
 		due, _ := w.ask(now, nearest)
 		for len(due) > 0 {
-			if asked++; second == 0 && asked > relays {
+			asked++
+			if second == 0 && asked > relays {
 				t.Fatal("a relay was probed twice within a second")
 			}
 			due = append(due[1:], w.refused(now, due[0])...)

@@ -236,7 +236,8 @@ func (r *Relay) sendBatch(to peer.ID, batch []byte, size int) {
 		return
 	}
 	if h, ok := r.reachable().at[to]; ok {
-		if batch, size = carried(batch, size, h.MTU); size == 0 {
+		batch, size = carried(batch, size, h.MTU)
+		if size == 0 {
 			return
 		}
 	}

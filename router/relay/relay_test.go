@@ -105,7 +105,8 @@ func TestDirectHostsAreListedOnlyWhileInUse(t *testing.T) {
 		do    func()
 		lists int
 	}{{look, 0}, {look, 0}, {use, 1}, {use, 1}, {look, 2}, {use, 2}, {look, 3}, {look, 3}, {use, 4}} {
-		if step.do(); lists != step.lists {
+		step.do()
+		if lists != step.lists {
 			t.Fatalf("step %d: listed the hosts %d times, want %d", i, lists, step.lists)
 		}
 	}
@@ -137,7 +138,8 @@ type finite struct{ left int }
 func (*finite) Send([]byte) error { return nil }
 func (*finite) Close()            {}
 func (f *finite) Receive() ([]byte, error) {
-	if f.left--; f.left < 0 {
+	f.left--
+	if f.left < 0 {
 		return nil, io.EOF
 	}
 	return make([]byte, 1000), nil

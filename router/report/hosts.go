@@ -85,7 +85,8 @@ func hostPaths(r Report) []Host {
 		case link.State != "established":
 			h.State, h.LastContact = HostUnreachable, p.LastContact
 		default:
-			if h.Path, h.Via, h.RTT = link.Path, link.Via, link.RTT; link.Path == "direct" {
+			h.Path, h.Via, h.RTT = link.Path, link.Via, link.RTT
+			if link.Path == "direct" {
 				endpoints = []string{link.Endpoint}
 			}
 			if p.RouterDown {

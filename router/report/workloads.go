@@ -104,7 +104,8 @@ func Workloads(r Report) []Workload {
 				continue
 			}
 			name = strings.TrimSuffix(strings.TrimSuffix(name, "."), domain)
-			if w.Names = append(w.Names, name); plain == "" && !strings.HasPrefix(name, "*") {
+			w.Names = append(w.Names, name)
+			if plain == "" && !strings.HasPrefix(name, "*") {
 				plain = name
 			}
 		}

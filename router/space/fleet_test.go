@@ -101,7 +101,8 @@ func (f *fleet) run(h *testHost) *member {
 func (f *fleet) until(what string, ok func() bool) {
 	f.t.Helper()
 	for range 300 {
-		if synctest.Wait(); ok() {
+		synctest.Wait()
+		if ok() {
 			return
 		}
 		time.Sleep(time.Second)

@@ -48,22 +48,26 @@ func TestSoleHostNeedsNoConfirmation(t *testing.T) {
 		t.Errorf("the bootstrap host starts with a possibly stale state: %s", d)
 	}
 	restore := f.copyState()
-	if sp = f.restart(sp, func() {}); sp.doubt() != "" {
+	sp = f.restart(sp, func() {})
+	if sp.doubt() != "" {
 		t.Errorf("the state is in doubt after a restart: %s", sp.doubt())
 	}
 	sp.sleep(-2 * statefile.MaxPause)
 	sp.file.Confirm() // so that the marker is from that time
-	if sp = f.restart(sp, func() {}); sp.doubt() != "" {
+	sp = f.restart(sp, func() {})
+	if sp.doubt() != "" {
 		t.Errorf("the state is in doubt after a long pause: %s", sp.doubt())
 	}
-	if sp = f.restart(sp, f.reboot); sp.doubt() != statefile.Rebooted {
+	sp = f.restart(sp, f.reboot)
+	if sp.doubt() != statefile.Rebooted {
 		t.Errorf("after a reboot, which may have restored an old state: %q", sp.doubt())
 	}
 	if _, _, err := sp.tryAllocate("c", netip.Prefix{}); !errors.Is(err, ipam.ErrUnproven) {
 		t.Errorf("allocation with a possibly stale state: %v", err)
 	}
 	sp.ConfirmAlone()
-	if sp = f.restart(sp, restore); sp.doubt() == "" {
+	sp = f.restart(sp, restore)
+	if sp.doubt() == "" {
 		t.Error("a state from before the others joined counts as current")
 	}
 }
@@ -104,7 +108,8 @@ func TestRestoredStateStaysStale(t *testing.T) {
 		what   string
 		before func()
 	}{{"an older copy", restore}, {"the next start", func() {}}, {"the same copy", restore}, {"after a reboot", f.reboot}} {
-		if sp = f.restart(sp, start.before); !strings.Contains(string(sp.doubt()), "older copy") {
+		sp = f.restart(sp, start.before)
+		if !strings.Contains(string(sp.doubt()), "older copy") {
 			t.Errorf("%s: the state is possibly stale because %q", start.what, sp.doubt())
 		}
 		sp.sleep(2 * statefile.MaxPause)
@@ -113,7 +118,8 @@ func TestRestoredStateStaysStale(t *testing.T) {
 		}
 	}
 	sp.ConfirmAlone()
-	if sp = f.restart(sp, func() {}); sp.doubt() != "" {
+	sp = f.restart(sp, func() {})
+	if sp.doubt() != "" {
 		t.Errorf("after the operator's confirmation: %q", sp.doubt())
 	}
 }
@@ -137,7 +143,8 @@ func TestSuspendMakesStateStale(t *testing.T) {
 	}
 	sp.file.Touch()
 	sp.sleep(statefile.MaxPause + time.Second)
-	if sp = f.restart(sp, func() {}); sp.doubt() != statefile.Away {
+	sp = f.restart(sp, func() {})
+	if sp.doubt() != statefile.Away {
 		t.Errorf("a start after a sleep: %q", sp.doubt())
 	}
 	if err := sp.file.Close(); err != nil {

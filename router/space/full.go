@@ -79,7 +79,8 @@ func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (all pa
 		if err != nil {
 			return all, false
 		}
-		if all.Owned += o.Owned; o.Held.IsValid() && (!all.Held.IsValid() || o.For < all.For) {
+		all.Owned += o.Owned
+		if o.Held.IsValid() && (!all.Held.IsValid() || o.For < all.For) {
 			all.Held, all.For = o.Held, o.For
 		}
 	}

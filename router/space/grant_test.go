@@ -299,7 +299,8 @@ func grantAllExcept(t *testing.T, first *testSpace, part netip.Prefix) {
 		low, high := netip.PrefixFrom(p.Addr(), p.Bits()+1), p.Addr().As4()
 		high[p.Bits()/8] |= 0x80 >> (p.Bits() % 8)
 		rest := netip.PrefixFrom(netip.AddrFrom4(high), p.Bits()+1)
-		if p = low; !low.Contains(part.Addr()) {
+		p = low
+		if !low.Contains(part.Addr()) {
 			p, rest = rest, low
 		}
 		first.grants(t, peer.ID{1}, rest.String())
@@ -360,7 +361,8 @@ func TestLastFreeAddressDoesNotMove(t *testing.T) {
 		for _, sp := range []*testSpace{first, second} {
 			for _, p := range sp.owns(t) {
 				for a := p.Addr(); p.Contains(a); a = a.Next() {
-					if free--; free < 0 {
+					free--
+					if free < 0 {
 						if err := claim(t.Context(), sp, a.String()+"/12"); err != nil {
 							t.Fatal(err)
 						}

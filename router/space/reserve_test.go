@@ -58,7 +58,7 @@ func TestReservesComeFromTheIPRange(t *testing.T) {
 		for i, m := range hosts {
 			in := slices.DeleteFunc(slices.Clone(m.owned()), func(p netip.Prefix) bool { return !p.Overlaps(pool.Subnet) })
 			outside := func(p netip.Prefix) bool { return !p.Overlaps(pool.Range) }
-			if !slices.ContainsFunc(in, pool.Range.Overlaps) || i > 0 && slices.ContainsFunc(in, outside) {
+			if !slices.ContainsFunc(in, pool.Range.Overlaps) || (i > 0 && slices.ContainsFunc(in, outside)) {
 				t.Errorf("host %d owns %v, want a share of %v", i, in, pool.Range)
 			}
 		}
@@ -87,11 +87,13 @@ func TestOnlyKeepersHoldReserves(t *testing.T) {
 		for i, want := range [][]uint64{1: {256}, 2: {128, 256, 65536}, 3: {128, 256, 65536}, 4: {256}, 5: {16, 256}} {
 			var sizes []uint64
 			for _, p := range hosts[i].owned() {
-				if sizes = append(sizes, ipam.Size(p)); i > 0 && !shop.Overlaps(p) && !pfx("10.44.0.0/14").Overlaps(p) {
+				sizes = append(sizes, ipam.Size(p))
+				if i > 0 && !shop.Overlaps(p) && !pfx("10.44.0.0/14").Overlaps(p) {
 					t.Errorf("host %d owns %v, where users choose their subnets", i, p)
 				}
 			}
-			if slices.Sort(sizes); i > 0 && !slices.Equal(sizes, want) {
+			slices.Sort(sizes)
+			if i > 0 && !slices.Equal(sizes, want) {
 				t.Errorf("host %d owns %v, want blocks of %v", i, hosts[i].owned(), want)
 			}
 		}
@@ -132,12 +134,14 @@ func TestWaitNamesTheUnreachableOwner(t *testing.T) {
 		done := call(func() error { _, _, err := m.allocate(ctx, "c", subnet); return err })
 		synctest.Wait()
 		state := m.Report().State()
-		if explains("status", state.String()); state.Code != report.IPAMOwnersUnreachable {
+		explains("status", state.String())
+		if state.Code != report.IPAMOwnersUnreachable {
 			t.Errorf("status code = %q, want IPAMOwnersUnreachable", state.Code)
 		}
 		time.Sleep(5 * time.Second)
 		_, err := done()
-		if explains("timeout", api.Describe(err)); !errors.Is(err, context.DeadlineExceeded) {
+		explains("timeout", api.Describe(err))
+		if !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("the allocation returned %v, want context.DeadlineExceeded", err)
 		}
 		_, _, err = m.claim(t.Context(), "c", pfx("10.33.0.7/24"))

@@ -51,7 +51,7 @@ func TestReplacedHostYieldsItsNickname(t *testing.T) {
 	b.State.Hosts = append(b.State.Hosts, mesh.Host{ID: peer.ID{6}, Record: mesh.Record{Nickname: "host2"}, Liveness: mesh.Left})
 	check := func(want peer.ID) {
 		t.Helper()
-		if h, err := sp.Find(b.State, "host2"); h.ID != want || want.IsZero() && !strings.Contains(api.Describe(err), peer.ID{6}.String()) {
+		if h, err := sp.Find(b.State, "host2"); h.ID != want || (want.IsZero() && !strings.Contains(api.Describe(err), peer.ID{6}.String())) {
 			t.Errorf("host2 is %v, want %v: %v", h.ID, want, err)
 		}
 		for _, id := range []peer.ID{{2}, {6}} {
@@ -198,7 +198,7 @@ func TestTakenOverByAnother(t *testing.T) {
 		sortHosts(hosts)
 		sp.setView(hosts, self, wholeRange, facts)
 		_, err := sp.RemovePeer(t.Context(), peer.ID(dead).String(), false)
-		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		if (err == nil) != (want == "") || (err != nil && !strings.Contains(err.Error(), want)) {
 			t.Errorf("RemovePeer of a host that is %v returned %v, want %q", l, err, want)
 		}
 	}

@@ -55,7 +55,7 @@ func change(t *testing.T, f *File, v string) {
 // wantDoubt checks the reason why the state is possibly stale. An empty reason means that it is current.
 func wantDoubt(t *testing.T, what string, f *File, want string) {
 	t.Helper()
-	if d, _ := f.Doubt(); want == "" && d != "" || !strings.Contains(string(d), want) {
+	if d, _ := f.Doubt(); (want == "" && d != "") || !strings.Contains(string(d), want) {
 		t.Errorf("%s: in doubt by %q, want %q", what, d, want)
 	}
 }
@@ -137,7 +137,8 @@ func TestCorruptFileIsSetAside(t *testing.T) {
 	f.Close()
 	b := d.read(path)
 	d.write(path, b[:len(b)/3])
-	if f = d.open(); !strings.Contains(f.Damaged, "was damaged") {
+	f = d.open()
+	if !strings.Contains(f.Damaged, "was damaged") {
 		t.Errorf("it is said that %q", f.Damaged)
 	}
 	wantDoubt(t, "instead of a damaged file", f, "new")

@@ -55,7 +55,8 @@ func TestRestore(t *testing.T) {
 			file := path
 			if !c.whole {
 				command := RestoreTip(dir)
-				if _, file, _ = strings.Cut(command, "weft restore "); !strings.Contains(said, filepath.Base(file)) {
+				_, file, _ = strings.Cut(command, "weft restore ")
+				if !strings.Contains(said, filepath.Base(file)) {
 					t.Fatalf("%q names another file than %q", said, command)
 				}
 			}

@@ -112,7 +112,8 @@ func TestNewDeviceCallsClients(t *testing.T) {
 			if c.isNew {
 				tn.withClients(nil)
 			}
-			if c.status.PublicKey = planned.PublicKey; c.status.Endpoint.IsValid() {
+			c.status.PublicKey = planned.PublicKey
+			if c.status.Endpoint.IsValid() {
 				tn.observe(time.Now(), []peer.Status{c.status})
 			}
 			time.Sleep(c.after)

@@ -31,7 +31,8 @@ func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 		p := Peer{ID: peer.ID{1}, Config: peer.Config{PublicKey: peer.Key{1}}}
 		st := peer.Status{PublicKey: p.Config.PublicKey, Endpoint: netip.MustParseAddrPort("192.0.2.2:6783")}
 		tunnel := heard{Status: st}
-		if tunnel.path.See(ago(100), st); c.heard > 0 {
+		tunnel.path.See(ago(100), st)
+		if c.heard > 0 {
 			st.LastHandshake, st.RxBytes = ago(c.heard), 92
 			tunnel.path.See(ago(c.heard), st)
 		}
@@ -39,7 +40,7 @@ func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 			tunnel.path.Asked(ago(c.asked))
 		}
 		tt := Tunnels{heard: map[peer.Key]heard{p.Config.PublicKey: tunnel}, observed: map[peer.ID]sighting{p.ID: {st.Endpoint, ago(c.joined)}}}
-		if at, got := tt.closed(now, mesh.Host{ID: p.ID, Liveness: c.live}, p); got != c.want || got && at != st.Endpoint {
+		if at, got := tt.closed(now, mesh.Host{ID: p.ID, Liveness: c.live}, p); got != c.want || (got && at != st.Endpoint) {
 			t.Errorf("%s: closed = %t at %v, want %t at %v", c.what, got, at, c.want, st.Endpoint)
 		}
 	}

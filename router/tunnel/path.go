@@ -37,7 +37,8 @@ func (t *Tunnels) judge(now time.Time, ps []Peer) (ask []peer.ID, move bool) {
 		h := t.heard[p.Config.PublicKey]
 		step := h.path.Step(now)
 		if step == peer.Ask && h.path.Owed() > 0 {
-			if budget--; budget < 0 {
+			budget--
+			if budget < 0 {
 				continue
 			}
 		}

@@ -62,7 +62,8 @@ func TestSourceAddressIsResetAfterAddressChange(t *testing.T) {
 	at := netip.MustParseAddrPort("192.0.2.1:6783")
 	tn, planned, dev := searcher(t, at)
 	tn.observe(time.Now(), []peer.Status{{PublicKey: planned[0].Config.PublicKey, Endpoint: at}})
-	if tn.Doubt(time.Now()); dev.points != 1 {
+	tn.Doubt(time.Now())
+	if dev.points != 1 {
 		t.Errorf("%d peers are pointed to", dev.points)
 	}
 }

@@ -78,7 +78,8 @@ func TestPingsAfterABroadcast(t *testing.T) {
 		planned = append(planned, Peer{ID: peer.ID{byte(i)}, Config: peer.Config{PublicKey: k}})
 		s := peer.Status{PublicKey: k, Endpoint: lan, LastHandshake: now, RxBytes: 92, TxBytes: 148}
 		before = append(before, s)
-		if s.TxBytes += 900; i == 37 {
+		s.TxBytes += 900
+		if i == 37 {
 			s.TxBytes += 1500
 		}
 		after = append(after, s)

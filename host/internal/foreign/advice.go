@@ -114,7 +114,8 @@ func definesChain(script, table, chain string) bool {
 			case word == "{" && depth == 1 && head == "chain "+chain && slices.Contains(heads, current):
 				return true
 			case word == "{":
-				if depth++; depth == 1 {
+				depth++
+				if depth == 1 {
 					current = head
 				}
 			case word == "}":

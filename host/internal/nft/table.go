@@ -119,7 +119,8 @@ func (d digest) change(from, to digest) {
 		d[part] += sum
 	}
 	for part, sum := range from {
-		if d[part] -= sum; d[part] == 0 {
+		d[part] -= sum
+		if d[part] == 0 {
 			delete(d, part)
 		}
 	}
@@ -223,7 +224,8 @@ func (t Table) Write(conn *nftables.Conn, have KernelTable) (changed bool, err e
 	want := t.Kernel()
 	if want.misfits(have) {
 		conn.DelTable(t.ID())
-		if have = (KernelTable{}); want.isEmpty() {
+		have = (KernelTable{})
+		if want.isEmpty() {
 			return true, conn.Flush()
 		}
 	}

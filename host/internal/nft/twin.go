@@ -204,7 +204,8 @@ func (t *translation) load(f field, register uint32) uint32 {
 		t.grown = 0
 	}
 	word += t.grown
-	if t.loaded = f; f == addrField {
+	t.loaded = f
+	if f == addrField {
 		t.grown += 3
 	}
 	if word%4 == 0 {
@@ -284,7 +285,8 @@ func (t *translation) comparison(c expr.Cmp) expr.Any {
 // nat translates the expressions of NATTo.
 func (t *translation) nat(n expr.NAT) expr.Any {
 	target, ok := t.out[len(t.out)-1].(*expr.Immediate)
-	if t.impossible = t.impossible || !ok || n.RegProtoMin != 0; !t.impossible {
+	t.impossible = t.impossible || !ok || n.RegProtoMin != 0
+	if !t.impossible {
 		t.out[len(t.out)-1] = &expr.Immediate{Register: Reg1, Data: t.to.Addr(addrOf(target.Data)).AsSlice()}
 	}
 	n.Family = unix.NFPROTO_IPV6

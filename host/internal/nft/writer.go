@@ -55,7 +55,8 @@ func (w *Writer) Reconcile(t Table) error {
 	if err != nil {
 		return err
 	}
-	if w.written[t.Name()] = wanted; damaged && changed {
+	w.written[t.Name()] = wanted
+	if damaged && changed {
 		w.log.Warn("repaired a firewall table that another program changed; denied traffic may have passed meanwhile",
 			"table", t.Name(), "deleted", have.isEmpty())
 	}

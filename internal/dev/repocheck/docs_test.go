@@ -20,7 +20,7 @@ func repository(t *testing.T) map[string]string {
 			return err
 		case d.IsDir() && (path == ".git" || path == "bin" || path == "dist" || path == "shared"):
 			return fs.SkipDir
-		case d.IsDir() || !strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, ".md"):
+		case d.IsDir() || (!strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, ".md")):
 			return nil
 		}
 		b, err := fs.ReadFile(root, path)
@@ -52,7 +52,8 @@ func TestIdentifiersInDocsExist(t *testing.T) {
 			for _, q := range quoted.FindAllStringSubmatch(line, -1) {
 				switch s := q[1]; {
 				case goFile.MatchString(s):
-					if paths = append(paths, s); files[s] == "" {
+					paths = append(paths, s)
+					if files[s] == "" {
 						t.Errorf("%s: there is no %s", page, s)
 					}
 				case ours[s] != nil:
@@ -84,7 +85,7 @@ func declared(files map[string]string, name string, in []string) bool {
 		}
 		here := len(in) == 0
 		for _, p := range in {
-			here = here || path == p || strings.HasSuffix(p, "/") && filepath.Dir(path)+"/" == p
+			here = here || path == p || (strings.HasSuffix(p, "/") && filepath.Dir(path)+"/" == p)
 		}
 		if here && declaration.MatchString(text) {
 			return true

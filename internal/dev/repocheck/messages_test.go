@@ -22,7 +22,7 @@ func TestDocReferencesInCodeExist(t *testing.T) {
 				path, anchor, _ := strings.Cut(link, "#")
 				text, err := os.ReadFile(filepath.Join("..", "..", "..", path))
 				title := "# " + strings.ReplaceAll(anchor, "-", " ") + "\n"
-				if err != nil || anchor != "" && !strings.Contains(strings.ToLower(string(text)), title) {
+				if err != nil || (anchor != "" && !strings.Contains(strings.ToLower(string(text)), title)) {
 					t.Errorf("%s/%s refers to %s, which does not exist", p.ImportPath, f, link)
 				}
 			}

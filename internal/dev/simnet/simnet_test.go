@@ -149,10 +149,12 @@ func TestAcknowledgementsUseReversePath(t *testing.T) {
 		if _, err := c.Write([]byte("x")); err != nil {
 			t.Fatal(err)
 		}
-		if time.Sleep(900 * time.Millisecond); silent() < time.Minute {
+		time.Sleep(900 * time.Millisecond)
+		if silent() < time.Minute {
 			t.Errorf("an acknowledgement took %v less than a second", silent())
 		}
-		if time.Sleep(200 * time.Millisecond); silent() > 100*time.Millisecond {
+		time.Sleep(200 * time.Millisecond)
+		if silent() > 100*time.Millisecond {
 			t.Errorf("no acknowledgement for %v", silent())
 		}
 
@@ -313,7 +315,8 @@ func TestDatagrams(t *testing.T) {
 		if len(got) != 400 || slices.IsSorted(got) {
 			t.Errorf("%d arrive, in order %v", len(got), slices.IsSorted(got))
 		}
-		if got, _, _ = exchange(t, 1, Link{Delay: 10 * time.Millisecond}, nil); !slices.IsSorted(got) {
+		got, _, _ = exchange(t, 1, Link{Delay: 10 * time.Millisecond}, nil)
+		if !slices.IsSorted(got) {
 			t.Error("reordered without jitter")
 		}
 	})

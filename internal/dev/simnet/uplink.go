@@ -47,7 +47,8 @@ func (h *Host) upload(of *half, bytes int, gone func()) {
 			return
 		}
 	}
-	if u.queue = append(u.queue, &flow{of, []load{l}}); len(u.queue) == 1 {
+	u.queue = append(u.queue, &flow{of, []load{l}})
+	if len(u.queue) == 1 {
 		u.turnLocked(h)
 	}
 }
@@ -66,10 +67,12 @@ func (u *uplink) turnLocked(h *Host) {
 	time.AfterFunc(wait, func() {
 		gone := func() {}
 		h.net.mu.Lock()
-		if f.loads[0].bytes -= n; n == 0 || f.loads[0].bytes == 0 {
+		f.loads[0].bytes -= n
+		if n == 0 || f.loads[0].bytes == 0 {
 			gone, f.loads = f.loads[0].gone, f.loads[1:]
 		}
-		if u.queue = u.queue[1:]; len(f.loads) > 0 {
+		u.queue = u.queue[1:]
+		if len(f.loads) > 0 {
 			u.queue = append(u.queue, f)
 		}
 		if len(u.queue) > 0 {

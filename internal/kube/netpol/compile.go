@@ -276,7 +276,8 @@ func (c *compiler) selection(p *Policy, peers []Peer) *selection {
 	for _, peer := range peers {
 		if peer.IPBlock != nil {
 			more, err := peer.IPBlock.spans()
-			if spans = append(spans, more...); err != nil {
+			spans = append(spans, more...)
+			if err != nil {
 				c.problems[fmt.Sprintf("%s: ipBlock: %v", p.Key(), err)] = true
 			}
 		}

@@ -50,7 +50,7 @@ func (in Input) isPeer(policy *Policy, peer Peer, a netip.Addr) bool {
 		return contains(b.CIDR) && !slices.ContainsFunc(b.Except, contains)
 	}
 	pod := in.podAt(a)
-	if pod == nil || peer.PodSelector != nil && !selects(peer.PodSelector, pod.Labels) {
+	if pod == nil || (peer.PodSelector != nil && !selects(peer.PodSelector, pod.Labels)) {
 		return false
 	}
 	if peer.NamespaceSelector == nil {
@@ -70,7 +70,7 @@ func (in Input) isPort(p Port, c connection) bool {
 		target := in.podAt(c.to)
 		return target != nil && slices.Contains(target.Ports, NamedPort{port, c.protocol, c.port})
 	case float64:
-		return c.port == uint16(port) || c.port > uint16(port) && c.port <= p.EndPort
+		return c.port == uint16(port) || (c.port > uint16(port) && c.port <= p.EndPort)
 	}
 	return true
 }
@@ -197,11 +197,12 @@ func TestCompileAgreesWithReference(t *testing.T) {
 		}
 		for range 400 {
 			c := connection{pick(g, addrs...), pick(g, addrs...), pick(g, "TCP", "UDP", "SCTP"), uint16(79 + g.IntN(5))}
-			want := c.from == c.to || in.sideAllows(c, "Egress") && in.sideAllows(c, "Ingress")
+			want := c.from == c.to || (in.sideAllows(c, "Egress") && in.sideAllows(c, "Ingress"))
 			proto := map[string]uint8{"TCP": 6, "UDP": 17, "SCTP": 132}[c.protocol]
 			_, byOne := one.Denies(c.from, c.to, proto, c.port)
 			_, byTwo := two.Denies(c.from, c.to, proto, c.port)
-			if outcomes[want]++; want != (!byOne && !byTwo) {
+			outcomes[want]++
+			if want != (!byOne && !byTwo) {
 				text, _ := json.Marshal(in)
 				t.Fatalf("seed %d: %v must be allowed: %t\n%s", seed, c, want, text)
 			}

@@ -14,7 +14,8 @@ func TestBlocksOfBothFamilies(t *testing.T) {
 		{"::/128", nil},
 	} {
 		more, err := b.spans()
-		if spans = append(spans, more...); err != nil {
+		spans = append(spans, more...)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

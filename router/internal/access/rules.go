@@ -82,7 +82,8 @@ func Parse(text, domain string) (Rules, error) {
 	}
 	var rules Rules
 	for item := range strings.SplitSeq(textinput.Value(text), ",") {
-		if item = strings.TrimSpace(item); item == "" {
+		item = strings.TrimSpace(item)
+		if item == "" {
 			continue
 		}
 		if len(rules) == MaxRules {

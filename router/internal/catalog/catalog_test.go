@@ -173,7 +173,7 @@ func TestResponses(t *testing.T) {
 		method, path, _ := strings.Cut(c.request, " ")
 		w := newFixture().request(t.Context(), c.client, method, path)
 		got := w.Body.String()
-		if w.Code != c.code || !strings.Contains(got, c.body) || c.body == "[]\n" && got != c.body {
+		if w.Code != c.code || !strings.Contains(got, c.body) || (c.body == "[]\n" && got != c.body) {
 			t.Errorf("%s from %s: %d %s\nwant %d %s", c.request, c.client, w.Code, got, c.code, c.body)
 		}
 	}
@@ -190,7 +190,8 @@ func TestBlockingQueries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture()
 		done := f.watch(t, inShop, "health/service/api?wait=1h")
-		if f.change(func() {}); len(done) > 0 || f.Report().Watchers != 1 {
+		f.change(func() {})
+		if len(done) > 0 || f.Report().Watchers != 1 {
 			t.Fatal("the query ended without a change")
 		}
 		f.change(func() { f.apiState = report.ReplicaUnhealthy })
@@ -236,7 +237,8 @@ func TestWatcherLimits(t *testing.T) {
 		}
 		refused(inBoth, maxWatchers)
 		f.change(func() { f.apiState = report.ReplicaUnhealthy })
-		if f.watch(t, inShop, "catalog/services?"); f.Report().Watchers != 1 || f.Report().Refused != 2 {
+		f.watch(t, inShop, "catalog/services?")
+		if f.Report().Watchers != 1 || f.Report().Refused != 2 {
 			t.Errorf("after all queries have ended: %+v", f.Report())
 		}
 	})

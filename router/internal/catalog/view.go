@@ -52,7 +52,8 @@ func newView(s State, subnets []netip.Prefix) *view {
 			i := instance{Replica: r, service: service.Name, network: service.Network, subnet: service.Subnet}
 			// Names arrive before tags, and some hosts publish no tags. Until its host says otherwise, a container
 			// may have labels that protect it.
-			if i.tags = sortedSet(r.Text); r.Container != "" && !unlabelled[i.key()] {
+			i.tags = sortedSet(r.Text)
+			if r.Container != "" && !unlabelled[i.key()] {
 				i.disableTraefik()
 			}
 			v.instances[i.service] = append(v.instances[i.service], i)

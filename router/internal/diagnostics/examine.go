@@ -119,7 +119,8 @@ func (s *Service) settled(ctx context.Context) report.Report {
 	connecting := func(c report.Connection) bool { return c.State == "connecting" }
 	var rep report.Report
 	for range wait.Poll(ctx, 100*time.Millisecond) {
-		if rep = s.o.Report(); !slices.ContainsFunc(rep.Router.Connections, connecting) {
+		rep = s.o.Report()
+		if !slices.ContainsFunc(rep.Router.Connections, connecting) {
 			break
 		}
 	}

@@ -47,7 +47,7 @@ func TestPingable(t *testing.T) {
 	} {
 		got, err := pingable(rep, names, name)
 		e, _ := errors.AsType[*api.Error](err)
-		if got.Peer != want.host || want.code == 0 && err != nil || want.code != 0 && (e == nil || e.Code != want.code || e.Tip == "") {
+		if got.Peer != want.host || (want.code == 0 && err != nil) || (want.code != 0 && (e == nil || e.Code != want.code || e.Tip == "")) {
 			t.Errorf("%q: %+v, %v", name, got, err)
 		}
 	}

@@ -105,7 +105,7 @@ func TestNetworkOfProxy(t *testing.T) {
 		nw := NewNetwork(NetworkOptions{Log: log, Docker: client, Driver: anyPool{}, Space: defaultSpace{}})
 		got, err := NewProxy(nw, ProxyOptions{}).network(t.Context(), netip.MustParsePrefix(c.subnet))
 		_, conflict := errors.AsType[*otherNetworkError](err)
-		if conflict != c.conflict || err == nil && got != c.want || err != nil && !conflict || strings.Join(e.made, " ") != c.made {
+		if conflict != c.conflict || (err == nil && got != c.want) || (err != nil && !conflict) || strings.Join(e.made, " ") != c.made {
 			t.Errorf("%s: %q, %v, made %v; want %q, made %q", c.what, got, err, e.made, c.want, c.made)
 		}
 		server.Close()

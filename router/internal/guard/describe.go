@@ -32,7 +32,8 @@ func (g *Guard) Describe(attachments []report.Attachment) {
 
 func (t *target) describe() *report.Access {
 	access := &report.Access{Restricted: t.Restricted()}
-	if access.Problem, _ = t.closedBecause(); access.Problem != "" {
+	access.Problem, _ = t.closedBecause()
+	if access.Problem != "" {
 		return access
 	}
 	for _, r := range t.rules {

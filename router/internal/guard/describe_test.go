@@ -31,7 +31,8 @@ func TestDescribe(t *testing.T) {
 		{"stopped", "10.32.0.5/12", ""},
 	} {
 		all := []report.Attachment{{Container: c.key, Addresses: []netip.Prefix{prefix(c.addr)}}}
-		if w.Describe(all); strings.Join(all[0].Access.Words(), " ") != c.want {
+		w.Describe(all)
+		if strings.Join(all[0].Access.Words(), " ") != c.want {
 			t.Errorf("%s: got %+v, want %q", c.key, all[0].Access, c.want)
 		}
 	}

@@ -141,7 +141,8 @@ func (g *Guard) origins(ctx context.Context, p *plan, st *mesh.State, q query) [
 	var all sync.WaitGroup
 	for i, source := range q.Sources {
 		h, known := p.hostOf(st, source)
-		if of[i] = byHost[h.ID]; of[i] != nil {
+		of[i] = byHost[h.ID]
+		if of[i] != nil {
 			continue
 		}
 		o := &origin{host: h, verdict: verdict{old: true}}
@@ -150,7 +151,8 @@ func (g *Guard) origins(ctx context.Context, p *plan, st *mesh.State, q query) [
 		needed := q.Outside || h.Record.Has(mesh.FeaturePolicy) || h.Liveness == mesh.Alive && !h.RouterDown
 		if known && !p.owns(h.ID.String(), q.Target) && (h.Self || needed && h.Record.Has(mesh.FeatureAccess)) {
 			all.Go(func() {
-				if o.verdict, o.err = g.verdictOf(ctx, p, h, q); o.err != nil {
+				o.verdict, o.err = g.verdictOf(ctx, p, h, q)
+				if o.err != nil {
 					o.verdict = verdict{old: true}
 				}
 			})

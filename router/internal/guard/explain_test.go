@@ -23,7 +23,8 @@ func newNode(t *testing.T) *world {
 		a := netip.AddrFrom4([4]byte{10, 32, 0, byte(i + 1)})
 		w.run(name, a.String()+"/12", attach.AccessOpen, "")
 		w.add(t, named(name, a.String(), here))
-		if w.in.Local[i].NetNS = a.String(); name != "docker" {
+		w.in.Local[i].NetNS = a.String()
+		if name != "docker" {
 			w.in.Local[i].IPv6 = twins.Subnets(w.in.Local[i].Addrs)
 		}
 	}

@@ -153,7 +153,8 @@ func TestTasksOfABalancedName(t *testing.T) {
 	w.add(t, named("api", "10.33.0.1", there))
 	w.allows(t, "10.32.0.1")
 	w.add(t, dns.Record{Name: "api.weft.local.", Text: dns.BalanceMark, Owner: "c", Host: there.String()})
-	if w.checkNames(); w.pokes != 1 {
+	w.checkNames()
+	if w.pokes != 1 {
 		t.Errorf("%d reconciliations, want 1", w.pokes)
 	}
 	w.allows(t, "10.32.0.1", "10.33.0.1")
@@ -177,7 +178,8 @@ func TestOnlyNamesInRulesTriggerReconciliation(t *testing.T) {
 	} {
 		w.pokes = 0
 		step.change()
-		if w.checkNames(); w.pokes != step.pokes {
+		w.checkNames()
+		if w.pokes != step.pokes {
 			t.Errorf("step %d: %d reconciliations, want %d", i, w.pokes, step.pokes)
 		}
 	}

@@ -128,7 +128,8 @@ func (g *Guard) explainOutside(ctx context.Context, p *plan, st *mesh.State, c c
 			results[i] = byPolicies(allowed("is allowed to leave the node: no NetworkPolicy restricts it"), "",
 				s.Egress[c.families[0]], ruling{})
 		}
-		if results[i].Host = nickname(st, g.o.Self); !o.host.ID.IsZero() {
+		results[i].Host = nickname(st, g.o.Self)
+		if !o.host.ID.IsZero() {
 			results[i].Host = nickname(st, o.host.ID)
 		}
 	}

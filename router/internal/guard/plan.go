@@ -147,7 +147,8 @@ func makePlan(o Observed, d sources, local []attach.Local) *plan {
 			t.dualStack = slices.ContainsFunc(l.IPv6, func(twin netip.Prefix) bool {
 				return dualstack.RangeOf(twin.Addr()).Addr(to) == twin.Addr()
 			})
-			if p.targets[to] = t; !t.Restricted() {
+			p.targets[to] = t
+			if !t.Restricted() {
 				continue
 			}
 			p.access.Guarded = append(p.access.Guarded, to)
@@ -164,7 +165,8 @@ func makePlan(o Observed, d sources, local []attach.Local) *plan {
 				c = t.compile(to, o.compiled[to])
 				p.compiled[to] = c
 			}
-			if grants[to] = c.grants; !c.fits {
+			grants[to] = c.grants
+			if !c.fits {
 				t.problem = errTooMany
 			}
 		}

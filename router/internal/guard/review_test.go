@@ -37,7 +37,7 @@ func TestNoticesAboutNamesInRules(t *testing.T) {
 		w.in.Local[0].Access.Literal = c.literal
 		w.reconcile()
 		got := w.Notices(nil)
-		if c.want == "" && len(got) > 0 || c.want != "" && (len(got) != 1 || !strings.HasSuffix(got[0].Message, c.want)) {
+		if (c.want == "" && len(got) > 0) || (c.want != "" && (len(got) != 1 || !strings.HasSuffix(got[0].Message, c.want))) {
 			t.Errorf("%s: %v, want %q", c.rules, got, c.want)
 		}
 	}

@@ -113,7 +113,8 @@ func (p *plan) judge(q query) verdict {
 		return v
 	}
 	v.Subnet, v.IPv6, v.Guarded, v.Rules = t.subnet, t.dualStack, t.Restricted(), shorten(t.Rules)
-	if v.Closed, _ = t.closedBecause(); v.Closed != "" {
+	v.Closed, _ = t.closedBecause()
+	if v.Closed != "" {
 		return v
 	}
 	for i, source := range q.Sources {
@@ -132,7 +133,8 @@ func (g *Guard) judge(ctx context.Context, p *plan, q query) verdict {
 	}
 	c := g.o.Host()
 	node := c.Node.Addr
-	if v.Node, v.Own = c.Node.Enabled, c.Exposure.Addrs; node.IsValid() {
+	v.Node, v.Own = c.Node.Enabled, c.Exposure.Addrs
+	if node.IsValid() {
 		v.Own = []netip.Prefix{node}
 		if q.Target == node.Addr() {
 			v.Subnet, v.IPv6 = node.Masked(), c.IPv6.IsValid()
@@ -192,7 +194,8 @@ func (g *Guard) ask(ctx context.Context, to peer.ID, q query) (v verdict, err er
 	if err != nil {
 		return v, err
 	}
-	if v.old = len(v.Sources) == 0; v.old {
+	v.old = len(v.Sources) == 0
+	if v.old {
 		v.Sources = make([]sourceVerdict, len(q.Sources))
 		for i := range v.Sources {
 			if d, denied := v.Denied[i]; denied && d.Egress {

@@ -32,7 +32,7 @@ func TestParse(t *testing.T) {
 		"http:80/" + strings.Repeat("a", maxCheckLen): "limited to 256 bytes",
 	} {
 		c, err := Parse(text)
-		if err == nil && c.String() != want || err != nil && !strings.Contains(err.Error(), want) {
+		if (err == nil && c.String() != want) || (err != nil && !strings.Contains(err.Error(), want)) {
 			t.Errorf("%q: %v, %v; want %s", text, c, err, want)
 		}
 	}
@@ -112,7 +112,8 @@ func TestVerdicts(t *testing.T) {
 		m := NewMonitor(func(_ Target, s Status) { changes = append(changes, fmt.Sprint(probes, s.Healthy)) })
 		ctx, cancel := context.WithCancel(t.Context())
 		m.probe = func(Check, context.Context, Target, time.Duration) string {
-			if probes++; probes == len(results) {
+			probes++
+			if probes == len(results) {
 				cancel()
 			}
 			return strings.Trim(results[probes-1:probes], "+")
@@ -143,14 +144,16 @@ func TestConcurrency(t *testing.T) {
 		}
 		go func() { _ = m.Run(t.Context()) }()
 		go func() { _, _ = m.Try(t.Context(), Check{port: 2}, targets) }()
-		if synctest.Wait(); started.Load() != maxConcurrent {
+		synctest.Wait()
+		if started.Load() != maxConcurrent {
 			t.Errorf("%d probes run at a time", started.Load())
 		}
 		for _, tg := range targets {
 			m.Set(tg, Status{})
 		}
 		close(finish)
-		if synctest.Wait(); started.Load() != 2*MaxTargets || len(m.All()) > 0 {
+		synctest.Wait()
+		if started.Load() != 2*MaxTargets || len(m.All()) > 0 {
 			t.Errorf("%d probes ran, and %d targets remain", started.Load(), len(m.All()))
 		}
 	})

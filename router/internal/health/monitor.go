@@ -80,7 +80,8 @@ func (m *Monitor) All() map[Target]Status {
 func (m *Monitor) Try(ctx context.Context, c Check, targets []Target) (map[Target]Status, error) {
 	known, initial := m.All(), map[Target]Status{}
 	for _, t := range targets {
-		if initial[t] = known[t]; known[t].Check != c {
+		initial[t] = known[t]
+		if known[t].Check != c {
 			initial[t] = Status{Check: c}
 		}
 	}

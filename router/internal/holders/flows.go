@@ -98,7 +98,8 @@ func (r *Registry) AfterFirewall() {
 			add(&f.due.remote, a)
 		}
 	}
-	if f.learned = nil; !f.due.isEmpty() {
+	f.learned = nil
+	if !f.due.isEmpty() {
 		wait.Signal(f.wake)
 	}
 }

@@ -129,7 +129,8 @@ func (r *Registry) Update(in Inputs) {
 		if _, here := r.local[k.addr]; listed && (here || in.owner(k.addr) != k.host) {
 			continue
 		}
-		if delete(r.unowned, k); listed {
+		delete(r.unowned, k)
+		if listed {
 			r.holdLocked(record{k.host, h})
 		}
 	}
@@ -170,7 +171,8 @@ func (r *Registry) followLocalLocked() {
 		}
 		r.local[h.Addr] = h
 		old, had := was[h.Addr]
-		if r.holdLocked(record{r.o.Self, h}); was != nil && (!had || old.ID != h.ID) {
+		r.holdLocked(record{r.o.Self, h})
+		if was != nil && (!had || old.ID != h.ID) {
 			r.flows.reuseLocked(h.Addr)
 		}
 	}

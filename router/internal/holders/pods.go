@@ -39,7 +39,8 @@ func (r *Registry) Resolve(p *host.Policy) *host.Policy {
 			same = same && slices.Equal(g.Addrs, last.to.Groups[name].Addrs)
 		}
 	}
-	if r.resolved = (resolution{p, &out, r.version}); same {
+	r.resolved = (resolution{p, &out, r.version})
+	if same {
 		r.resolved.to = last.to
 	}
 	return r.resolved.to

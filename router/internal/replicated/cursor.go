@@ -20,7 +20,8 @@ func (c *Cursor) Advance(log []mesh.Entry) (entries []mesh.Entry, restarted bool
 	if restarted {
 		*c = Cursor{}
 	}
-	if entries = log[c.read:]; len(entries) > 0 {
+	entries = log[c.read:]
+	if len(entries) > 0 {
 		c.read, c.last = len(log), log[len(log)-1]
 	}
 	return entries, restarted

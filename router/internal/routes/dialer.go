@@ -151,7 +151,8 @@ func (p Plan) subnetsFor(target netip.Addr) (subnets []netip.Prefix) {
 		if _, accepted := p.Via[r.Prefix]; !accepted || !r.Prefix.Contains(target) {
 			continue
 		}
-		if subnets = r.served; len(subnets) == 0 { // it is down
+		subnets = r.served
+		if len(subnets) == 0 { // it is down
 			subnets = r.subnets
 		}
 	}

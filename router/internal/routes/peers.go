@@ -27,7 +27,8 @@ func (in Inputs) WithPeers(peers []tunnel.Peer, containers []netip.Prefix, clien
 				in.Claimed = append(in.Claimed, a)
 			}
 		}
-		if in.MTUs[x.ID] = 0; x.MTU < mtu {
+		in.MTUs[x.ID] = 0
+		if x.MTU < mtu {
 			in.MTUs[x.ID] = x.MTU
 		}
 	}

@@ -323,7 +323,8 @@ func checkPlan(t *testing.T, in Inputs, p Plan) {
 	for _, r := range p.Host.Accepted {
 		var g Gateway
 		if via := p.Via[r.Prefix]; !via.IsZero() {
-			if g = in.Gateways[via[0]-1]; !carries(g, r.Prefix) {
+			g = in.Gateways[via[0]-1]
+			if !carries(g, r.Prefix) {
 				t.Errorf("%v goes through %s, which does not carry it", r.Prefix, g.Name)
 			}
 		}

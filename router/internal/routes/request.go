@@ -207,7 +207,8 @@ func parseNetworks(
 		networks = append(networks, name)
 	}
 	slices.Sort(networks)
-	if networks = slices.Compact(networks); len(networks) > maxNetworks {
+	networks = slices.Compact(networks)
+	if len(networks) > maxNetworks {
 		return nil, nil, api.BadRequest("select fewer", "a route can serve at most %d networks", maxNetworks)
 	}
 	return networks, warnings, nil

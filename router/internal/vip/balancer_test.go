@@ -136,7 +136,7 @@ func (f *fixture) expect(when, want string) {
 
 func (f *fixture) expectNotice(want string) {
 	f.t.Helper()
-	if got := f.Notices(); want == "" && got != nil || !strings.Contains(fmt.Sprint(got), want) {
+	if got := f.Notices(); (want == "" && got != nil) || !strings.Contains(fmt.Sprint(got), want) {
 		f.t.Errorf("notices: %v, want %q", got, want)
 	}
 }
@@ -203,12 +203,14 @@ func TestLongestIdleAddressIsReusedWhenFull(t *testing.T) {
 			f.restart()
 			f.limit = 3
 			f.start(replica, "e")
-			if f.start(replica, "a"); f.address("a") != a || !f.address("e").IsValid() {
+			f.start(replica, "a")
+			if f.address("a") != a || !f.address("e").IsValid() {
 				t.Errorf("a had %v; now: %v", a, f.Report())
 			}
 			f.start(replica, "d")
 			f.expectNotice(notice)
-			if f.stop(replica, "c"); !f.address("d").IsValid() {
+			f.stop(replica, "c")
+			if !f.address("d").IsValid() {
 				t.Errorf("d has no address, although c is gone: %v", f.Report())
 			}
 			f.expectNotice("")

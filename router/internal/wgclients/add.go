@@ -112,7 +112,8 @@ func (r *Registry) reserve(ctx context.Context, g Gateway, s spec) (Added, error
 		return out, nil
 	}
 	out.Domain = g.searchDomain()
-	if out.DNS = dnsAddress(r.o.Reserved()); !out.DNS.IsValid() {
+	out.DNS = dnsAddress(r.o.Reserved())
+	if !out.DNS.IsValid() {
 		server, err := r.o.Addresses.Reserve(ctx, dnsReservation, g.DefaultSubnet)
 		if err != nil {
 			return out, fmt.Errorf("reserve the clients' DNS address: %w", err)

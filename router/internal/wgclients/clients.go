@@ -186,7 +186,8 @@ func (r *Registry) Run(ctx context.Context) error {
 		err := r.sweep(ctx, time.Now())
 		if time.Since(remembered) >= rememberEvery {
 			wrote, notStored := r.remember(time.Now())
-			if err = errors.Join(err, notStored); wrote {
+			err = errors.Join(err, notStored)
+			if wrote {
 				remembered = time.Now()
 			}
 		}

@@ -202,7 +202,8 @@ func TestLeftoversOfACrash(t *testing.T) {
 	m := newModel(t)
 	m.reserved["laptop"] = []netip.Prefix{prefix("10.33.4.9/22")}
 	m.reserved["gone"] = []netip.Prefix{prefix("10.32.0.9/12")}
-	if m.add(t, "laptop"); len(m.reserved["laptop"]) != 1 {
+	m.add(t, "laptop")
+	if len(m.reserved["laptop"]) != 1 {
 		t.Errorf("the new client inherits a network: %v", m.reserved["laptop"])
 	}
 	if err := m.sweep(t.Context(), time.Now()); err != nil {

@@ -59,7 +59,8 @@ func TestLostEndpoints(t *testing.T) {
 		}
 	}
 	m.restart(t)
-	if m.replan(); len(m.Notices()) > 0 {
+	m.replan()
+	if len(m.Notices()) > 0 {
 		t.Errorf("before the move: %v", m.Notices())
 	}
 	if got := fmt.Sprint(m.Report()[1].Networks, m.Report()[2].Networks); got != "[shop 10.40.0.0/24] [weft]" {

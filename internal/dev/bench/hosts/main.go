@@ -111,7 +111,8 @@ func ratios(ours, theirs []float64) []float64 {
 func row(values []float64) string {
 	cells := make([]string, len(values))
 	for i, v := range values {
-		if cells[i] = "-"; v > 0 {
+		cells[i] = "-"
+		if v > 0 {
 			cells[i] = strconv.FormatFloat(v, 'g', 3, 64)
 		}
 	}

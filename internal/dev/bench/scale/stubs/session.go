@@ -92,12 +92,14 @@ func (f *Fleet) serveSession(m *member, c net.Conn) error {
 		return err
 	}
 	v := &conversation{f: f, m: m, s: s}
-	if v.greet(); v.err != nil {
+	v.greet()
+	if v.err != nil {
 		return v.err
 	}
 	switch v.purpose {
 	case purposeJoin, purposeSync:
-		if v.sync(); v.err == nil {
+		v.sync()
+		if v.err == nil {
 			f.introduce(v.host, m)
 		}
 		v.write(msgReady, accepted)
@@ -169,7 +171,8 @@ func (v *conversation) sendEntries(digest []byte) {
 	v.err = errors.Join(v.err, err)
 	var b []byte
 	for _, e := range slices.Concat(logs...) {
-		if b = oplog.AppendEntries(b, e); len(b) >= chunk {
+		b = oplog.AppendEntries(b, e)
+		if len(b) >= chunk {
 			v.write(msgEntries, b)
 			b = b[:0]
 		}
@@ -182,7 +185,8 @@ func (v *conversation) sendEntries(digest []byte) {
 
 func (v *conversation) receiveEntries() {
 	for b := v.receive(); !bytes.Equal(b, []byte{msgDone}); b = v.receive() {
-		if b = v.body(b, msgEntries); v.err != nil {
+		b = v.body(b, msgEntries)
+		if v.err != nil {
 			return
 		}
 		_, v.err = v.f.logs.receive(b, true)

@@ -163,7 +163,8 @@ func (f *Fleet) hostAddr() netip.Addr {
 // random returns a member that can reach the real host, or any if none is found quickly.
 func (f *Fleet) random() (m *member) {
 	for range 8 {
-		if m = f.members[rand.N(len(f.members))]; m.tunnel.established() {
+		m = f.members[rand.N(len(f.members))]
+		if m.tunnel.established() {
 			break
 		}
 	}
