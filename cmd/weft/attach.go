@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"weft/cmd/weft/internal/settings"
 	"weft/ipam"
-	"weft/router"
 )
 
 // addrForms describes the addr and container arguments in help texts.
@@ -190,7 +190,7 @@ func misplaced(cmd *cobra.Command, args []string) error {
 		}
 		meant := s
 		if a, err := netip.ParseAddr(s); err == nil {
-			meant = fmt.Sprintf("%v/%d", a, usualBits(a))
+			meant = fmt.Sprintf("%v/%d", a, settings.UsualBits(a))
 			text += "; and an address needs its prefix length: " + meant
 		} else if _, err := ipam.ParseAddrArg(s); err != nil {
 			if p, perr := netip.ParsePrefix(s); perr == nil && p == p.Masked() {
@@ -208,17 +208,6 @@ func misplaced(cmd *cobra.Command, args []string) error {
 		"%s",
 		text,
 	)
-}
-
-// usualBits guesses the prefix length of an address that was given without one.
-func usualBits(a netip.Addr) int {
-	switch {
-	case router.DefaultRange.Contains(a):
-		return router.DefaultRange.Bits()
-	case a.Is4():
-		return 24
-	}
-	return 64
 }
 
 // psKey matches the IDs with a colon that `weft ps` shows, besides those of bare namespaces.

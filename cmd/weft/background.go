@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"weft/cmd/weft/internal/settings"
 )
 
 // launchFD is the background router's end of the socket pair for the launch handshake.
@@ -20,7 +22,7 @@ const launchFD = 3
 const giveUpTimeout = 15 * time.Second
 
 // background starts the router in a new process and session, and returns once it is ready.
-func (a *app) background(ctx context.Context, c launchConfig) (greeting []string, err error) {
+func (a *app) background(ctx context.Context, c settings.Config) (greeting []string, err error) {
 	log, err := openLog(c.Options.RunDir)
 	if err != nil {
 		return nil, err

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"weft/cmd/weft/internal/settings"
 	"weft/docker"
 )
 
@@ -21,10 +22,10 @@ address is the same on every host. This command needs Docker, but no router.`,
 		Example: "  docker run --dns $(weft docker-bridge-ip) -d --name web nginx",
 		Args:    args(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := checkDockerAPI(engine); err != nil {
+			if err := settings.CheckDockerAPI(engine); err != nil {
 				return err
 			}
-			saved, _ := a.settings.value("docker-api")
+			saved, _ := a.layers.File.Value("docker-api")
 			client, err := docker.New(docker.Options{Host: cmp.Or(engine, saved)})
 			if err != nil {
 				return err

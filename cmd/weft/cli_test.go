@@ -19,6 +19,7 @@ import (
 	"go.uber.org/goleak"
 
 	"weft/api"
+	"weft/cmd/weft/internal/settings"
 	"weft/router"
 	"weft/router/report"
 )
@@ -66,13 +67,13 @@ func TestEveryFlagHasAnEnvironmentDefault(t *testing.T) {
 				if got := strings.Trim(cmd.Flag(f.Name).Value.String(), "[]"); got != value && got != "1m17s" {
 					t.Errorf("--%s = %q, want %q from the environment", f.Name, got, value)
 				}
-				if !a.fromEnv[f.Name] || !cmd.Flags().Changed(f.Name) {
+				if !a.layers.FromEnv[f.Name] || !cmd.Flags().Changed(f.Name) {
 					t.Error("the flag does not know where its value is from")
 				}
 				a = newApp()
 				cmd, _, _ = newRootCmd(a).Find(strings.Fields(commandName(probe)))
 				if err := cmd.Flags().Set(f.Name, f.DefValue); err == nil { // as on the command line
-					if err := a.applyEnv(cmd); err != nil || a.fromEnv[f.Name] {
+					if err := a.applyEnv(cmd); err != nil || a.layers.FromEnv[f.Name] {
 						t.Errorf("the environment overrides what was typed: %v", err)
 					}
 				}
@@ -90,7 +91,7 @@ func TestEnvironmentValuesAreNormalized(t *testing.T) {
 		{"log-level", "", "info"}, {"dns-upstream", `'9.9.9.9,1.1.1.1'`, "[9.9.9.9,1.1.1.1]"}, {"foreground", "true\r", "true"},
 	} {
 		t.Run(c.flag+"="+c.value, func(t *testing.T) {
-			t.Setenv(envName(c.flag), c.value)
+			t.Setenv(settings.EnvName(c.flag), c.value)
 			a := newApp()
 			cmd, _, err := newRootCmd(a).Find([]string{"launch"})
 			if err != nil {
@@ -158,14 +159,14 @@ func TestEveryCommandHasHelp(t *testing.T) {
 
 // Every option must survive being passed to the background router.
 func TestConfigReachesBackgroundRouter(t *testing.T) {
-	var c launchConfig
+	var c settings.Config
 	fill(reflect.ValueOf(&c).Elem())
 	c.Options.Log = nil // the background router creates its own
 	b, err := json.Marshal(c)
 	if err != nil {
 		t.Fatal(err)
 	}
-	var got launchConfig
+	var got settings.Config
 	if err := json.Unmarshal(b, &got); err != nil {
 		t.Fatal(err)
 	}

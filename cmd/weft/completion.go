@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"weft/cmd/weft/internal/typo"
 )
 
 // completionSetup explains how to load the completion script in each shell.
@@ -62,7 +64,7 @@ func describeCompletion(root *cobra.Command) {
 		if len(args) == 0 {
 			return usageHint(cmd, hint, "a shell is required: the supported shells are %s", list)
 		}
-		if meant := didYouMean(args[0], shells); meant != "" {
+		if meant := typo.Hint(args[0], shells); meant != "" {
 			hint = meant
 		}
 		return usageHint(cmd, hint, "no completion for %q: the supported shells are %s", args[0], list)

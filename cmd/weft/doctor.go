@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"weft/api"
+	"weft/cmd/weft/internal/settings"
 	"weft/internal/cni"
 	"weft/router"
 	"weft/router/doctor"
@@ -130,17 +131,15 @@ func (a *app) hangs(ctx context.Context) bool {
 
 // lastOptions returns the options that `weft launch --resume` would use.
 func lastOptions(a *app, stateDir string) (router.Options, error) {
-	launch := new(cobra.Command)
-	var f launchFlags
-	f.define(launch)
-	if err := a.applySettings(launch, true); err != nil {
+	launch, f := settings.Blank()
+	if err := a.layers.ApplyFile(launch, true); err != nil {
 		return router.Options{}, err
 	}
-	if err := a.resumeFlags(launch, stateDir); err != nil {
+	if err := a.layers.ApplySaved(launch, stateDir); err != nil {
 		return router.Options{}, err
 	}
-	f.o.StateDir, f.o.RunDir = stateDir, a.runDir
-	return f.o, nil
+	f.Options.StateDir, f.Options.RunDir = stateDir, a.runDir
+	return f.Options, nil
 }
 
 // hasUnit reports whether systemd runs here and has weft's unit.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -13,6 +12,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"weft/api"
+	"weft/cmd/weft/internal/settings"
+	"weft/cmd/weft/internal/typo"
 )
 
 // failure is an error with hints for resolving it. [api.Hints] finds them through the Hint method.
@@ -75,13 +76,13 @@ func unknownCommand(cmd *cobra.Command, name string) error {
 			names = append(names, c.Name())
 		}
 	}
-	return usageHint(cmd, didYouMean(name, names), "unknown command %q", name)
+	return usageHint(cmd, typo.Hint(name, names), "unknown command %q", name)
 }
 
 // flagError converts a flag parsing error into a usage error.
 func flagError(cmd *cobra.Command, err error) error {
 	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
-		return usage(cmd, "--%s: %w", bad.GetFlag().Name, badValue(bad))
+		return usage(cmd, "--%s: %w", bad.GetFlag().Name, settings.BadValue(bad))
 	}
 	if empty, ok := errors.AsType[*pflag.ValueRequiredError](err); ok {
 		return usage(cmd, "%s requires a value", dashed(empty.GetSpecifiedName()))
@@ -103,42 +104,7 @@ func flagError(cmd *cobra.Command, err error) error {
 			names = append(names, "--"+f.Name)
 		}
 	})
-	return usageHint(cmd, didYouMean("--"+name, names), "%w", err)
-}
-
-// badValue replaces strconv's error with one that describes the expected value.
-func badValue(bad *pflag.InvalidValueError) error {
-	value := bad.GetValue()
-	switch kind := bad.GetFlag().Value.Type(); {
-	case errors.Is(bad, strconv.ErrRange):
-		return fmt.Errorf("%s is too large", value)
-	case kind == "int":
-		return fmt.Errorf("%q is not an integer", value)
-	case kind == "uint32":
-		return fmt.Errorf("%q is not a non-negative integer", value)
-	case kind == "bool":
-		return fmt.Errorf("%q is neither true nor false", value)
-	case kind == "duration":
-		return fmt.Errorf("%q is not a duration such as 5s or 1m30s", value)
-	case kind == "stringSlice":
-		return fmt.Errorf("%q is not a comma-separated list", value)
-	}
-	return errors.Unwrap(bad)
-}
-
-// didYouMean returns "did you mean x?" for the closest name, or "". It borrows cobra's command suggestions.
-func didYouMean(typed string, names []string) string {
-	all := new(cobra.Command)
-	for _, n := range slices.Sorted(slices.Values(names)) {
-		all.AddCommand(&cobra.Command{Use: n, Run: func(*cobra.Command, []string) {}})
-	}
-	for distance := 1; len(typed) > 2 && distance <= 2; distance++ {
-		all.SuggestionsMinimumDistance = distance
-		if near := all.SuggestionsFor(typed); len(near) > 0 {
-			return "did you mean " + near[0] + "?"
-		}
-	}
-	return ""
+	return usageHint(cmd, typo.Hint("--"+name, names), "%w", err)
 }
 
 // exitCode returns 2 for a usage error and 1 for any other error.

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/api"
+	"weft/cmd/weft/internal/settings"
 )
 
 // Where the systemd unit is installed, `weft launch` has systemd start the router, so that it is
@@ -27,12 +28,12 @@ func handoverSocket(runDir string) string { return filepath.Join(runDir, "launch
 var errUnitSkipped = errors.New("the unit lacks ConditionPathExists=|/run/weft/launch.sock")
 
 // start starts a router that outlives this process: under systemd if possible, otherwise in the background.
-func (a *app) start(ctx context.Context, c launchConfig) (greeting []string, err error) {
+func (a *app) start(ctx context.Context, c settings.Config) (greeting []string, err error) {
 	u, installed := findUnit(ctx)
 	if !installed {
 		return a.background(ctx, c)
 	}
-	why := u.cannotSupervise("/proc/self/exe", c.Options, a.settings)
+	why := u.cannotSupervise("/proc/self/exe", c.Options, a.layers.File)
 	if why == "" {
 		if greeting, err = a.supervised(ctx, c); !errors.Is(err, errUnitSkipped) {
 			return greeting, err
@@ -46,7 +47,7 @@ func (a *app) start(ctx context.Context, c launchConfig) (greeting []string, err
 }
 
 // supervised starts the unit, sends it the configuration, and returns once its router is ready.
-func (a *app) supervised(ctx context.Context, c launchConfig) (greeting []string, err error) {
+func (a *app) supervised(ctx context.Context, c settings.Config) (greeting []string, err error) {
 	unlock, err := lockLaunch(c.Options.RunDir)
 	if err != nil {
 		return nil, err

@@ -10,12 +10,13 @@ import (
 	"strings"
 
 	"weft/api"
+	"weft/cmd/weft/internal/settings"
 )
 
 // A launch hands its configuration to the router's process over a socket, whether it has started that process itself
 // (background.go) or through systemd (handover.go):
 //
-//	launch → router   launchConfig
+//	launch → router   settings.Config
 //	router → launch   launchResult
 //	launch → router   true, to confirm the launch
 //
@@ -32,7 +33,7 @@ type launchResult struct {
 var errRouterExited = errors.New("the router exited during startup")
 
 // handOver is the launch's side of the handshake. It closes conn.
-func handOver(ctx context.Context, conn io.ReadWriteCloser, c launchConfig) (greeting []string, err error) {
+func handOver(ctx context.Context, conn io.ReadWriteCloser, c settings.Config) (greeting []string, err error) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	var r launchResult
@@ -57,7 +58,7 @@ func handOver(ctx context.Context, conn io.ReadWriteCloser, c launchConfig) (gre
 // confirmed or exited.
 func (a *app) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error {
 	decoder := json.NewDecoder(conn)
-	var c launchConfig
+	var c settings.Config
 	if err := decoder.Decode(&c); err != nil {
 		return fmt.Errorf("read configuration: %w", err)
 	}

@@ -3,43 +3,16 @@ package main
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
-	"weft/router"
+	"weft/cmd/weft/internal/settings"
 )
 
-// launchFlags holds the unparsed flags of launch.
-type launchFlags struct {
-	secretFlags
-	o                      router.Options // flags that need no parsing
-	ipallocRange, subnet   string
-	dnsListen, dnsUpstream []string
-	dnsForward             []string
-	logLevel, logFormat    string
-	foreground             bool
-	plugin, proxy          bool
-	fastPath               bool
-	relay                  string
-	proxyListen            []string
-}
-
-// launchConfig is the complete configuration of a router process. It contains the secret, so a background router
-// receives it as JSON through a pipe.
-type launchConfig struct {
-	Options   router.Options
-	Settings  settingValues // from which Options and the log's fields were parsed
-	LogLevel  slog.Level
-	LogFormat string   // "text" or "json"
-	Env       []string // NAME=VALUE for a router that does not inherit the launch's environment
-}
-
 func newLaunchCmd(a *app) *cobra.Command {
-	var f launchFlags
+	var f settings.Flags
 	cmd := &cobra.Command{
 		Use:   "launch [flags] [peer…]",
 		Short: "Start this host's router",
@@ -95,25 +68,25 @@ environment over that file.`,
   weft launch --foreground --resume`,
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runLaunch(cmd, &f, args) },
 	}
-	f.define(cmd)
+	f.Define(cmd.Flags())
 	return a.socketFlags(a.jsonFlag(cmd))
 }
 
 // runLaunch completes the flags and peers of a launch from their other sources, and performs it.
-func (a *app) runLaunch(cmd *cobra.Command, f *launchFlags, args []string) error {
-	if err := a.settings.export(); err != nil {
+func (a *app) runLaunch(cmd *cobra.Command, f *settings.Flags, args []string) error {
+	if err := a.layers.File.Export(); err != nil {
 		return err
 	}
-	if f.foreground {
-		a.startedBy = a.newStartCommand(cmd, f.o.Resume)
+	if f.Foreground {
+		a.startedBy = a.newStartCommand(cmd, f.Options.Resume)
 	}
-	if f.o.Resume && f.foreground {
+	if f.Options.Resume && f.Foreground {
 		if waiting, err := a.serveHandover(cmd.Context()); waiting {
 			return err
 		}
 	}
-	if f.o.Resume {
-		if err := a.resumeFlags(cmd, f.o.StateDir); err != nil {
+	if f.Options.Resume {
+		if err := a.layers.ApplySaved(cmd.Flags(), f.Options.StateDir); err != nil {
 			return err
 		}
 	}
@@ -121,102 +94,6 @@ func (a *app) runLaunch(cmd *cobra.Command, f *launchFlags, args []string) error
 		args = a.defaultPeers()
 	}
 	return a.launch(cmd, *f, args)
-}
-
-func (f *launchFlags) define(cmd *cobra.Command) {
-	fs := cmd.Flags()
-	fs.StringVar(&f.password, "password", "", "password from which the mesh secret is derived, or - to prompt")
-	fs.StringVar(&f.passwordFile, "password-file", "", "file containing the password, or - for stdin")
-	fs.StringVar(&f.token, "token", "", "join token of the mesh")
-	fs.StringVar(&f.tokenFile, "token-file", "", "file containing the join token, or - for stdin")
-	fs.BoolVar(&f.o.WeakPassword, "weak-password", false, "accept a password that is easy to guess")
-	fs.StringVar(&f.o.PeerName, "name", "", "display name of this host; overrides --nickname")
-	fs.StringVar(&f.o.Nickname, "nickname", "", "nickname of this host (default the hostname)")
-	fs.StringVar(&f.o.Host, "host", "", "IP address to listen on for joining hosts (default all)")
-	fs.IntVar(&f.o.Port, "port", router.DefaultPort, "port for joins (TCP) and tunnels (UDP)")
-	fs.StringSliceVar(&f.o.Advertise, "advertise-address", nil,
-		"address[:port] at which peers can reach this host (default autodetected)")
-	fs.StringVar(&f.ipallocRange, "ipalloc-range", router.DefaultRange.String(),
-		"CIDR range for container addresses; empty disables IPAM")
-	fs.BoolVar(&f.o.AllowOverlap, "allow-overlap", false, "allow an address range that overlaps this host's networks")
-	fs.StringVar(&f.subnet, "ipalloc-default-subnet", "",
-		"subnet for containers that do not specify one (default the whole range)")
-	fs.StringVar(&f.o.Init, "ipalloc-init", "",
-		"IPAM mode: consensus[=N], seed=HOST,… or observer (default the last mode used)")
-	fs.BoolVar(&f.o.Ephemeral, "ephemeral", false,
-		"never vote, and be removed from the mesh automatically after --ephemeral-timeout")
-	fs.DurationVar(&f.o.EphemeralTimeout, "ephemeral-timeout", router.DefaultEphemeralTimeout,
-		"absence after which an --ephemeral host is removed, at least 1m")
-	fs.BoolVar(&f.o.Node, "node", false,
-		"node mode for Kubernetes, Nomad and Podman: connect the host to its workloads, and NAT their egress")
-	fs.StringSliceVar(&f.o.AcceptRoutes, "accept-routes", nil,
-		"use other hosts' routes within these comma-separated `prefixes`; private means RFC 1918")
-	fs.Lookup("accept-routes").NoOptDefVal = "private"
-	fs.BoolVar(&f.o.IPv6, "ipv6", false,
-		"also give IPv6 addresses to containers on the network weft, and to those of attach, CNI and Podman")
-	fs.BoolVar(&f.o.NoDiscovery, "no-discovery", false, "connect only to the given peers, not to every known host")
-	fs.BoolVar(&f.o.Resume, "resume", false, "reuse the flags and peers of the last launch")
-	fs.BoolVar(&f.o.NoDNS, "no-dns", false, "disable the DNS server")
-	fs.StringVar(&f.o.Domain, "dns-domain", router.DefaultDomain, "DNS domain for container names")
-	fs.StringSliceVar(&f.dnsListen, "dns-listen-address", nil,
-		"address[:port] for the DNS server (default 169.254.53.1 and the Docker bridge)")
-	fs.Uint32Var(&f.o.DNSTTL, "dns-ttl", router.DefaultTTL, "TTL of mesh DNS records, in seconds")
-	fs.StringVar(&f.o.DNSOrder, "dns-order", router.OrderNearest,
-		"order of DNS answers, for load balancing: nearest or shuffle")
-	fs.StringSliceVar(&f.dnsUpstream, "dns-upstream", nil,
-		"address[:port] of upstream DNS servers (default from resolv.conf)")
-	fs.StringSliceVar(&f.dnsForward, "dns-forward", nil,
-		"split DNS: forward a domain to other servers, as domain=address[:port][,address…]")
-	fs.BoolVar(&f.o.DNSRebindProtect, "dns-rebind-protect", false,
-		"reject private addresses in upstream DNS answers (DNS rebinding protection)")
-	fs.DurationVar(&f.o.FallbackTimeout, "dns-fallback-timeout", router.DefaultFallbackTimeout,
-		"timeout for upstream DNS queries")
-	fs.BoolVar(&f.o.Catalog, "catalog", false,
-		"serve a Consul-compatible catalog at 169.254.53.1:8500, and publish traefik.* labels")
-	fs.BoolVar(&f.o.NoRewriteHosts, "no-rewrite-hosts", false, "do not modify /etc/hosts in containers")
-	fs.BoolVar(&f.o.NoMulticastRoute, "no-multicast-route", false, "do not route multicast over the mesh")
-	fs.IntVar(&f.o.MTU, "mtu", 0, "MTU of the tunnels, in bytes (default autodetected)")
-	fs.StringVar(&f.o.Datapath, "datapath", "auto", "WireGuard implementation: auto, kernel, userspace or wireguard-go")
-	fs.BoolVar(&f.fastPath, "fast-path", true,
-		"forward container traffic with an eBPF flow cache; before Linux 6.12, only if set explicitly")
-	fs.StringVar(&f.o.HTTPAddr, "http-addr", "127.0.0.1:6784",
-		"loopback address for the web UI and read-only API; empty disables them")
-	fs.StringVar(&f.o.MetricsAddr, "metrics-addr", "127.0.0.1:6782",
-		"address for Prometheus metrics; empty disables them")
-	fs.StringVar(&f.o.StateDir, "state-dir", router.DefaultStateDir, "directory of the router's state")
-	fs.StringVar(&f.o.DockerAPI, "docker-api", "",
-		"address of the Docker API (default DOCKER_HOST, or the Docker socket)")
-	fs.IntVar(&f.o.ConnLimit, "conn-limit", 200, "maximum number of concurrent joins and RPCs from other hosts")
-	fs.StringVar(&f.logLevel, "log-level", "info", "log level: debug, info, warn or error")
-	fs.StringVar(&f.logFormat, "log-format", "text", "log format: text or json")
-	fs.BoolVar(&f.o.NoPortMapping, "no-port-mapping", false, "do not request a port mapping from the NAT gateway")
-	fs.StringVar(&f.relay, "relay", "on", "relay encrypted traffic between hosts that have no direct path: on or off")
-	fs.BoolVar(&f.plugin, "plugin", true, "serve the Docker network plugin, for docker run --network weft")
-	fs.BoolVar(&f.foreground, "foreground", false,
-		"stay in the foreground, for systemd and containers; a signal leaves the tunnels up")
-	f.defineProxy(fs)
-}
-
-// defineProxy defines the flags of the Docker API proxy.
-func (f *launchFlags) defineProxy(fs *pflag.FlagSet) {
-	fs.BoolVar(&f.proxy, "proxy", true,
-		"serve the Docker API proxy for weft env, whose containers need no --network weft")
-	fs.StringSliceVarP(&f.proxyListen, "proxy-listen", "H", nil,
-		"also serve the API proxy at unix:///path or, with TLS, tcp://address:port")
-	fs.StringVar(&f.o.ProxyTLS.CA, "tlscacert", "", "CA certificate file for verifying API proxy clients")
-	fs.StringVar(&f.o.ProxyTLS.Cert, "tlscert", "", "TLS certificate file of the API proxy")
-	fs.StringVar(&f.o.ProxyTLS.Key, "tlskey", "", "TLS key file of the API proxy")
-	fs.BoolVar(&f.o.NoDefaultIPAlloc, "no-default-ipalloc", false,
-		"API proxy: attach only containers that set WEFT_CIDR or WEAVE_CIDR")
-	fs.BoolVar(&f.o.WithoutDNS, "without-dns", false, "API proxy: containers neither register nor resolve mesh names")
-	fs.BoolVar(&f.o.RewriteInspect, "rewrite-inspect", false,
-		"API proxy: report the mesh address as NetworkSettings.IPAddress")
-	fs.StringVar(&f.o.HostnameFromLabel, "hostname-from-label", "",
-		"API proxy: take the hostname from this label instead of the container name")
-	fs.StringVar(&f.o.HostnameMatch, "hostname-match", "(.*)",
-		"API proxy: regular expression to replace in the hostname")
-	fs.StringVar(&f.o.HostnameReplacement, "hostname-replacement", "$1",
-		"API proxy: replacement for --hostname-match; $1 is its first group")
 }
 
 // proxyOnlyFlags have no effect without the API proxy.
@@ -230,14 +107,14 @@ var proxyOnlyFlags = []string{
 }
 
 // launch validates the configuration and starts the router, or runs it in this process with --foreground.
-func (a *app) launch(cmd *cobra.Command, f launchFlags, args []string) error {
-	f.o.RunDir = a.runDir
+func (a *app) launch(cmd *cobra.Command, f settings.Flags, args []string) error {
+	f.Options.RunDir = a.runDir
 	p, peersErr := parsePeers(args)
-	c, configErr := f.config(cmd.Flags())
-	source, secretErr := a.chooseSecret(f.secretFlags, len(p.Tokens) > 0)
+	c, configErr := f.Config(cmd.Flags())
+	source, secretErr := a.chooseSecret(f.SecretFlags, len(p.Tokens) > 0)
 	if err := errors.Join(peersErr, checkAcceptRoutes(cmd, args), secretErr, configErr); err != nil {
-		if len(a.settings.vars) > 0 {
-			hint := "settings were also read from " + settingsFile + ", where a comment needs a line of its own"
+		if len(a.layers.File.Vars) > 0 {
+			hint := "settings were also read from " + settings.FilePath + ", where a comment needs a line of its own"
 			return usageHint(cmd, hint, "%w", err)
 		}
 		return usage(cmd, "%w", err)
@@ -254,8 +131,8 @@ func (a *app) launch(cmd *cobra.Command, f launchFlags, args []string) error {
 	}
 	c.Options.Targets, c.Options.Named = p.Targets, p.Hosts
 	forgetSecrets()
-	c.Settings = a.givenSettings(cmd, !f.o.Resume && !f.foreground)
-	if f.foreground {
+	c.Settings = a.layers.Given(cmd.Flags(), !f.Options.Resume && !f.Foreground)
+	if f.Foreground {
 		return a.foreground(ctx, c, a.recordLaunch(cmd, c, true))
 	}
 	running, err := a.stayingRouter(ctx)
@@ -276,18 +153,19 @@ func (a *app) launch(cmd *cobra.Command, f launchFlags, args []string) error {
 
 // launchWarnings lists the settings that have no effect. source is the secret that was chosen, if it is
 // not a token among the peers.
-func (a *app) launchWarnings(cmd *cobra.Command, c launchConfig, source secretSource, tokenPeer bool) []string {
-	warnings := append(unknownEnv(cmd.Root(), os.Environ()), a.settings.warnings(cmd.Root())...)
+func (a *app) launchWarnings(cmd *cobra.Command, c settings.Config, source secretSource, tokenPeer bool) []string {
+	warnings := unknownEnv(cmd.Root(), os.Environ())
+	warnings = append(warnings, a.layers.File.Warnings(knownVariables(cmd.Root()))...)
 	for _, name := range proxyOnlyFlags {
 		if c.Options.NoProxy && cmd.Flags().Changed(name) {
 			warnings = append(warnings, "--"+name+" has no effect, because the API proxy is disabled")
 		}
 	}
-	other := tokenPeer || source.flag != "" && !a.fromFile[source.flag]
+	other := tokenPeer || source.flag != "" && !a.layers.FromFile[source.flag]
 	for _, name := range []string{"password", "password-file", "token", "token-file"} {
-		if value, set := a.settings.value(name); set && other && source != (secretSource{name, value}) {
+		if value, set := a.layers.File.Value(name); set && other && source != (secretSource{name, value}) {
 			warnings = append(warnings, fmt.Sprintf("%s in %s is overridden for this launch only: "+
-				"remove it unless it is for the same mesh", envName(name), settingsFile))
+				"remove it unless it is for the same mesh", settings.EnvName(name), settings.FilePath))
 		}
 	}
 	return warnings
@@ -304,6 +182,3 @@ func (a *app) greet(greeting []string, changed bool) error {
 	_, err := fmt.Fprintln(a.stderr, strings.Join(greeting, "\n")) // stdout is reserved for data
 	return err
 }
-
-// Format keeps the secret out of logs if a launchConfig is ever printed.
-func (launchConfig) Format(f fmt.State, _ rune) { fmt.Fprint(f, "(launch configuration)") }

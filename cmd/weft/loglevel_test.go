@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"weft/api"
+	"weft/cmd/weft/internal/settings"
 )
 
 // A new log level takes effect in a running router immediately, without a restart.
@@ -15,7 +16,7 @@ func TestLogLevelOfARunningRouter(t *testing.T) {
 	var out strings.Builder
 	a := newApp()
 	a.stderr = &out
-	log := a.newLogger(launchConfig{LogLevel: slog.LevelInfo})
+	log := a.newLogger(settings.Config{LogLevel: slog.LevelInfo})
 	socket := filepath.Join(t.TempDir(), "weft.sock")
 	srv, err := api.New(api.Options{Socket: socket, Routes: logLevelRoutes(&a.logLevel)})
 	if err != nil {

@@ -22,6 +22,7 @@ import (
 	"syscall"
 
 	"weft/api"
+	"weft/cmd/weft/internal/settings"
 	"weft/internal/cni"
 	"weft/internal/terminal"
 	"weft/router"
@@ -67,13 +68,10 @@ type app struct {
 	resetOffline   func(o router.Options, force bool) error
 	stopped        func(router.Options) (doctor.Stopped, error)
 
-	runDir    string          // --run-dir
-	asJSON    bool            // --json
-	fromEnv   map[string]bool // flags whose value came from the environment
-	fromFile  map[string]bool // flags whose value came from the settings file
-	fromSaved map[string]bool // flags whose value came from the saved flags
-	settings  settings
-	started   bool // the command line passed validation
+	runDir  string          // --run-dir
+	asJSON  bool            // --json
+	layers  settings.Layers // where the flags got their values
+	started bool            // the command line passed validation
 
 	keptNetworks []string // the Docker networks that a reset has left
 

@@ -8,14 +8,16 @@ import (
 	"testing"
 
 	"github.com/rogpeppe/go-internal/testscript"
+
+	"weft/cmd/weft/internal/settings"
 )
 
 // TestMain provides two programs for the scripts. weft is the real one. weft-fake has a fake router, which is a working
 // model without a network, and acts as if it were root.
 func TestMain(m *testing.M) {
-	settingsFile = "default-weft"         // in the script's directory
+	settings.FilePath = "default-weft"    // in the script's directory
 	if dir, _ := os.Getwd(); dir == "/" { // a background router
-		settingsFile = filepath.Join(os.Getenv("WORK"), settingsFile)
+		settings.FilePath = filepath.Join(os.Getenv("WORK"), settings.FilePath)
 	}
 	testscript.Main(m, map[string]func(){
 		"weft": main,

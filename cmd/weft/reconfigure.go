@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"weft/api"
+	"weft/cmd/weft/internal/settings"
 	"weft/router"
 )
 
@@ -21,14 +22,14 @@ import (
 
 // settingsReport is the response to GET /settings.
 type settingsReport struct {
-	Settings  []setting     `json:"settings"`
-	Inherited settingValues `json:"inherited"` // the values that replace the defaults on this host
-	StateDir  string        `json:"stateDir"`
-	Change    changeStatus  `json:"change,omitzero"` // the last one that needed a restart
+	Settings  []settings.Setting `json:"settings"`
+	Inherited settings.Values    `json:"inherited"` // the values that replace the defaults on this host
+	StateDir  string             `json:"stateDir"`
+	Change    changeStatus       `json:"change,omitzero"` // the last one that needed a restart
 }
 
-func (r settingsReport) inForce() settingValues {
-	v := settingValues{}
+func (r settingsReport) inForce() settings.Values {
+	v := settings.Values{}
 	for _, s := range r.Settings {
 		v[s.Name] = s
 	}
@@ -45,15 +46,15 @@ type changeStatus struct {
 
 // changeResult is the response to POST /settings.
 type changeResult struct {
-	Changed  bool      `json:"changed"`
-	Settings []setting `json:"settings"`          // those that the request names, after the change
-	Restart  string    `json:"restart,omitempty"` // the ID of the changeStatus to wait for
-	Warnings []string  `json:"warnings,omitempty"`
+	Changed  bool               `json:"changed"`
+	Settings []settings.Setting `json:"settings"`          // those that the request names, after the change
+	Restart  string             `json:"restart,omitempty"` // the ID of the changeStatus to wait for
+	Warnings []string           `json:"warnings,omitempty"`
 }
 
 // trial is a change whose router has not yet proved that it starts.
 type trial struct {
-	config    launchConfig
+	config    settings.Config
 	newTunnel bool // the tunnel device is of another kind
 	save      func() error
 }
@@ -74,8 +75,8 @@ func isRestarting(err error) bool {
 type reconfigurer struct {
 	a *app
 
-	mu       sync.Mutex   // guards the fields below
-	config   launchConfig // in force, or to return to
+	mu       sync.Mutex      // guards the fields below
+	config   settings.Config // in force, or to return to
 	trial    *trial
 	status   changeStatus
 	stopping int // stop and reset requests in progress, which no restart may undo
@@ -110,7 +111,7 @@ func (r *reconfigurer) routes(run routerRun) []api.Route {
 		return r.report(run), nil
 	}}
 	post := api.Route{Method: "POST", Path: "/settings", Handle: func(_ context.Context, q *api.Request) (any, error) {
-		var c change
+		var c settings.Change
 		if err := q.JSON(&c); err != nil {
 			return nil, err
 		}
@@ -138,20 +139,24 @@ func (r *reconfigurer) excludeRestart(run routerRun, handle api.Handler) api.Han
 }
 
 // givenLocked returns the settings of the configuration in force, and a log level that the API has changed since.
-func (r *reconfigurer) givenLocked() settingValues {
-	given := r.config.Settings.over(nil)
+func (r *reconfigurer) givenLocked() settings.Values {
+	given := r.config.Settings.Over(nil)
 	if level := r.a.logLevel.Level(); level != r.config.LogLevel && r.trial == nil {
-		given["log-level"] = setting{"log-level", strings.ToLower(level.String()), sourceAPI}
+		given["log-level"] = settings.Setting{
+			Name:   "log-level",
+			Value:  strings.ToLower(level.String()),
+			Source: settings.SourceAPI,
+		}
 	}
 	return given
 }
 
 func (r *reconfigurer) report(run routerRun) settingsReport {
-	inherited := inheritedSettings(run.Inherited())
+	inherited := settings.Inherited(run.Inherited())
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return settingsReport{
-		Settings:  r.givenLocked().over(inherited).list(settingNames()),
+		Settings:  r.givenLocked().Over(inherited).List(settings.Names()),
 		Inherited: inherited,
 		StateDir:  r.config.Options.StateDir,
 		Change:    r.status,
@@ -159,7 +164,7 @@ func (r *reconfigurer) report(run routerRun) settingsReport {
 }
 
 // request validates a change, and either completes it or begins the restart.
-func (r *reconfigurer) request(run routerRun, c change) (changeResult, error) {
+func (r *reconfigurer) request(run routerRun, c settings.Change) (changeResult, error) {
 	in, datapath := run.Inherited(), run.Measured().Router.Datapath
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -170,26 +175,26 @@ func (r *reconfigurer) request(run routerRun, c change) (changeResult, error) {
 		return changeResult{}, &api.Error{Msg: "the router is stopping", Tip: errReconfiguring.Tip, Code: 503}
 	}
 	o, given := r.config.Options, r.givenLocked()
-	file, err := readSettings() // it may have been edited since the launch
+	file, err := settings.ReadFile() // it may have been edited since the launch
 	if err != nil {
 		return changeResult{}, err
 	}
-	next, err := c.apply(given, file, in)
+	next, err := c.Apply(given, file, in)
 	if err != nil {
 		return changeResult{}, badChange(err)
 	}
-	config, err := next.resumeConfig(o.StateDir, o.RunDir)
+	config, err := next.ResumeConfig(o.StateDir, o.RunDir)
 	if err = cmp.Or(err, r.a.startedBy.permits(c)); err != nil {
 		return changeResult{}, badChange(err)
 	}
-	if _, err := readSavedFlags(o.StateDir); err != nil { // do not restart for a change that cannot be saved
+	if _, err := settings.ReadSaved(o.StateDir); err != nil { // do not restart for a change that cannot be saved
 		return changeResult{}, err
 	}
-	save := func() error { return c.save(next, file, o.StateDir) }
-	was, will := given.over(inheritedSettings(in)), next.over(inheritedSettings(in))
-	result := changeResult{Settings: will.list(c.names())}
-	result.Changed = !slices.Equal(result.Settings, was.list(c.names()))
-	differing := slices.DeleteFunc(was.differences(will), func(name string) bool { return name == "log-level" })
+	save := func() error { return c.Save(next, file, o.StateDir) }
+	was, will := given.Over(settings.Inherited(in)), next.Over(settings.Inherited(in))
+	result := changeResult{Settings: will.List(c.Names())}
+	result.Changed = !slices.Equal(result.Settings, was.List(c.Names()))
+	differing := slices.DeleteFunc(was.Differences(will), func(name string) bool { return name == "log-level" })
 	if len(differing) == 0 {
 		if err := save(); err != nil {
 			return changeResult{}, err
@@ -199,16 +204,16 @@ func (r *reconfigurer) request(run routerRun, c change) (changeResult, error) {
 		return result, nil
 	}
 	// The router that returns after a failure resumes too, and must undo an IPAM mode that the trial has stored.
-	old, err := given.resumeConfig(o.StateDir, o.RunDir)
+	old, err := given.ResumeConfig(o.StateDir, o.RunDir)
 	if err != nil {
 		return changeResult{}, err
 	}
-	old.Options.Init = was.get("ipalloc-init").effect()
+	old.Options.Init = was.Get("ipalloc-init").Effect()
 	wanted := config.Options.Datapath
 	newTunnel := wanted != "auto" && (wanted == "kernel") != (datapath == "kernel")
 	r.config, r.trial = old, &trial{config, newTunnel, save}
 	r.status = changeStatus{ID: rand.Text(), Pending: true}
-	result.Restart, result.Warnings = r.status.ID, interruptions(was, will, newTunnel)
+	result.Restart, result.Warnings = r.status.ID, settings.Interruptions(was, will, newTunnel)
 	run.end()
 	return result, nil
 }
@@ -218,7 +223,7 @@ func badChange(err error) error {
 }
 
 // next returns the configuration of the next router, and the trial that it belongs to, if any.
-func (r *reconfigurer) next() (launchConfig, *trial) {
+func (r *reconfigurer) next() (settings.Config, *trial) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.trial != nil {

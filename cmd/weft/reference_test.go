@@ -12,6 +12,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"weft/cmd/weft/internal/settings"
 )
 
 var updateReference = flag.Bool("update-reference", false, "regenerate docs/cli.md")
@@ -93,7 +95,7 @@ func reference(root *cobra.Command) string {
 		}
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, strings.ReplaceAll(referenceIntro, "'", "`"), variableList(dirFlags), variableList(emptyDisables))
+	fmt.Fprintf(&b, strings.ReplaceAll(referenceIntro, "'", "`"), variableList(settings.DirFlags), variableList(settings.EmptyDisables))
 	for _, c := range commands {
 		fmt.Fprintf(&b, "| [`weft %s`](#weft-%s) | %s |\n",
 			commandName(c), strings.ReplaceAll(commandName(c), " ", "-"), markdown(c.Short))
@@ -121,7 +123,7 @@ func reference(root *cobra.Command) string {
 func variableList(flags []string) string {
 	var names []string
 	for _, f := range flags {
-		names = append(names, "`"+envName(f)+"`")
+		names = append(names, "`"+settings.EnvName(f)+"`")
 	}
 	return strings.Join(names[:len(names)-1], ", ") + " and " + names[len(names)-1]
 }
@@ -143,7 +145,7 @@ func flagTable(c *cobra.Command) string {
 		} else if before, after, ok := strings.Cut(usage, " (default "); ok {
 			usage, def = before, markdown(strings.TrimSuffix(after, ")"))
 		}
-		fmt.Fprintf(&rows, "| `%s` | `%s` | %s | %s |\n", name, envName(f.Name), def, markdown(usage))
+		fmt.Fprintf(&rows, "| `%s` | `%s` | %s | %s |\n", name, settings.EnvName(f.Name), def, markdown(usage))
 	})
 	if rows.Len() == 0 {
 		return ""

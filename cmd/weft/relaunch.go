@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/cmd/weft/internal/settings"
 	"weft/mesh/secret"
 	"weft/router"
 	"weft/router/report"
@@ -42,7 +43,7 @@ func (a *app) stayingRouter(ctx context.Context) (running *failure, err error) {
 
 // repeatLaunch handles a launch that finds a router running. It changes nothing, and succeeds only if that router is
 // what the launch asks for.
-func (a *app) repeatLaunch(ctx context.Context, c launchConfig, running *failure) error {
+func (a *app) repeatLaunch(ctx context.Context, c settings.Config, running *failure) error {
 	if a.hangs(ctx) {
 		return fail("`weft doctor` shows what to do", "%w, but it is not responding", running.err)
 	}
@@ -72,8 +73,8 @@ func (a *app) repeatLaunch(ctx context.Context, c launchConfig, running *failure
 		return conflict
 	}
 	for _, s := range now.Settings {
-		if s.Source == sourceCommandLine && c.Settings[s.Name].Source == sourceSaved {
-			fmt.Fprintf(a.stderr, "weft: warning: %s is in force, but not saved\n", s.flag())
+		if s.Source == settings.SourceCommandLine && c.Settings[s.Name].Source == settings.SourceSaved {
+			fmt.Fprintf(a.stderr, "weft: warning: %s is in force, but not saved\n", s.Flag())
 		}
 	}
 	return a.greet([]string{"weft is already running with these settings: nothing changed"}, false)
@@ -125,17 +126,17 @@ func withPort(peer string, port int) string {
 }
 
 // compareSettings reports how the settings of a launch differ from those in force.
-func compareSettings(given settingValues, now settingsReport, differs func(problem, hint string)) {
+func compareSettings(given settings.Values, now settingsReport, differs func(problem, hint string)) {
 	inForce := now.inForce()
-	var set []setting
+	var set []settings.Setting
 	var names, reset []string
-	for _, name := range given.over(now.Inherited).differences(inForce) {
+	for _, name := range given.Over(now.Inherited).Differences(inForce) {
 		switch s, ok := given[name]; {
-		case ok && s.fixedByMesh():
-			err := errFixedByMesh(name)
+		case ok && s.FixedByMesh():
+			err := settings.FixedByMeshError(name)
 			differs(fmt.Sprintf("%v at %s", err, inForce[name].Value), api.Hints(err)[0])
 			continue
-		case ok && s.Source != sourceFile:
+		case ok && s.Source != settings.SourceFile:
 			set = append(set, s)
 		default:
 			reset = append(reset, name)
@@ -145,7 +146,7 @@ func compareSettings(given settingValues, now settingsReport, differs func(probl
 	if len(names) == 0 {
 		return
 	}
-	command := strings.TrimSpace("weft set " + flagsOf(set))
+	command := strings.TrimSpace("weft set " + settings.FlagsOf(set))
 	if len(reset) > 0 {
 		command += " --reset " + strings.Join(reset, ",")
 	}

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/term"
 
+	"weft/cmd/weft/internal/settings"
 	"weft/internal/textinput"
 	"weft/mesh/secret"
 	"weft/router"
@@ -20,11 +21,6 @@ import (
 
 // maxSecretFile is the maximum size of a password or token file, in bytes.
 const maxSecretFile = 64 << 10
-
-// secretFlags are the flags that supply the mesh secret. A token among the peers supplies it too.
-type secretFlags struct {
-	password, passwordFile, token, tokenFile string
-}
 
 // secretSource is the flag that was chosen to supply the secret.
 type secretSource struct {
@@ -35,16 +31,16 @@ type secretSource struct {
 // chooseSecret selects the source of the secret. The command line, including a token among the peers, takes
 // precedence over the environment, and the environment over the settings file. Two sources of the same precedence
 // are an error.
-func (a *app) chooseSecret(f secretFlags, tokenPeer bool) (secretSource, error) {
+func (a *app) chooseSecret(f settings.SecretFlags, tokenPeer bool) (secretSource, error) {
 	var typed, env, file []secretSource
 	for _, s := range []secretSource{
-		{"password", f.password}, {"password-file", f.passwordFile}, {"token", f.token}, {"token-file", f.tokenFile},
+		{"password", f.Password}, {"password-file", f.PasswordFile}, {"token", f.Token}, {"token-file", f.TokenFile},
 	} {
 		switch {
 		case s.value == "":
-		case a.fromFile[s.flag]:
+		case a.layers.FromFile[s.flag]:
 			file = append(file, s)
-		case a.fromEnv[s.flag]:
+		case a.layers.FromEnv[s.flag]:
 			env = append(env, s)
 		default:
 			typed = append(typed, s)
@@ -74,8 +70,8 @@ func (a *app) chooseSecret(f secretFlags, tokenPeer bool) (secretSource, error) 
 	var names []string
 	for _, s := range typed {
 		name := "--" + s.flag
-		if a.fromEnv[s.flag] || a.fromFile[s.flag] {
-			name = envName(s.flag)
+		if a.layers.FromEnv[s.flag] || a.layers.FromFile[s.flag] {
+			name = settings.EnvName(s.flag)
 		}
 		names = append(names, name)
 	}
@@ -135,18 +131,18 @@ func (a *app) usePassword(text, literal string, o *router.Options) {
 			"hosts that store it in another encoding derive a different secret")
 		clean = string([]rune(literal)) // as a background router would decode it from JSON
 	}
-	o.Password = textinput.Variable(clean, envName("password"))
+	o.Password = textinput.Variable(clean, settings.EnvName("password"))
 	if o.Password != literal {
 		o.LiteralPassword = literal
 	}
 	if strings.Contains(o.Password, "\n") {
 		fmt.Fprintf(a.stderr, "weft: warning: the password has several lines: "+
-			"using the entire text, because no line starts with %s=\n", envName("password"))
+			"using the entire text, because no line starts with %s=\n", settings.EnvName("password"))
 	}
 }
 
 func (a *app) useToken(text string, p *peerArgs, o *router.Options) error {
-	text = textinput.Variable(text, envName("token"))
+	text = textinput.Variable(text, settings.EnvName("token"))
 	if i := strings.Index(strings.ToLower(text), tokenPrefix); i > 0 { // after a comment or `weft launch`
 		text = text[i:]
 	}
@@ -241,7 +237,7 @@ func (a *app) prompt(ctx context.Context, twice bool) (string, error) {
 }
 
 // secretEnv are the variables that hold a secret.
-var secretEnv = []string{envName("password"), envName("token")}
+var secretEnv = []string{settings.EnvName("password"), settings.EnvName("token")}
 
 // forgetSecrets removes the secrets from the environment, so that child processes do not inherit them.
 func forgetSecrets() {

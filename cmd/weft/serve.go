@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"weft/api"
+	"weft/cmd/weft/internal/settings"
 	"weft/internal/idle"
 	"weft/router"
 	"weft/router/report"
@@ -25,7 +26,7 @@ const tunnelLink = "weftwg"
 var notifyOnce = sync.OnceValue(notifyReady)
 
 // foreground runs the router in this process, for systemd and containers.
-func (a *app) foreground(ctx context.Context, c launchConfig, launched func()) error {
+func (a *app) foreground(ctx context.Context, c settings.Config, launched func()) error {
 	if err := a.takeOver(ctx); err != nil {
 		return err
 	}
@@ -46,7 +47,7 @@ func (a *app) foreground(ctx context.Context, c launchConfig, launched func()) e
 	return err
 }
 
-func (a *app) newLogger(c launchConfig) *slog.Logger {
+func (a *app) newLogger(c settings.Config) *slog.Logger {
 	a.logLevel.Set(c.LogLevel)
 	o := &slog.HandlerOptions{Level: &a.logLevel}
 	if c.LogFormat == "json" {
@@ -59,7 +60,7 @@ func (a *app) newLogger(c launchConfig) *slog.Logger {
 // quotes, which release 0.1.0 did not strip.
 func (a *app) serve(
 	ctx context.Context,
-	c launchConfig,
+	c settings.Config,
 	log *slog.Logger,
 	started func(greeting []string) error,
 ) error {
@@ -88,13 +89,13 @@ func (a *app) serve(
 // reconfigure.go). It calls started once.
 func (a *app) serveMesh(
 	ctx context.Context,
-	c launchConfig,
+	c settings.Config,
 	log *slog.Logger,
 	started func(greeting []string) error,
 ) error {
-	settings, greeted := &reconfigurer{a: a, config: c}, false
+	changes, greeted := &reconfigurer{a: a, config: c}, false
 	for {
-		c, trying := settings.next()
+		c, trying := changes.next()
 		if greeted {
 			log = a.newLogger(c)
 		}
@@ -102,24 +103,24 @@ func (a *app) serveMesh(
 			o := c.Options
 			o.Log = log
 			if err := a.stopOffline(o); err != nil {
-				settings.revert(err)
+				changes.revert(err)
 				continue
 			}
 		}
-		err := a.serveOnce(ctx, c, log, settings, func(greeting []string) error {
+		err := a.serveOnce(ctx, c, log, changes, func(greeting []string) error {
 			if greeted {
-				return settings.started()
+				return changes.started()
 			}
 			greeted = true
 			return started(greeting)
 		})
-		switch _, pending := settings.next(); {
+		switch _, pending := changes.next(); {
 		case ctx.Err() != nil && trying != nil && errors.Is(err, context.Canceled):
 			return nil
 		case ctx.Err() != nil:
 			return err
 		case errors.Is(err, router.ErrRestart):
-			settings.resume()
+			changes.resume()
 		case pending != nil && pending != trying:
 			log.Info("restarting with new settings")
 			if err != nil {
@@ -127,7 +128,7 @@ func (a *app) serveMesh(
 			}
 		case pending != nil && err != nil:
 			log.Error("cannot start with the new settings; returning to the old ones", "err", err)
-			settings.revert(err)
+			changes.revert(err)
 		default:
 			return err
 		}
@@ -139,14 +140,15 @@ func (a *app) serveMesh(
 // If the launch fails, a tunnel device that it created is removed.
 func (a *app) serveOnce(
 	ctx context.Context,
-	c launchConfig,
+	c settings.Config,
 	log *slog.Logger,
-	settings *reconfigurer,
+	changes *reconfigurer,
 	started func(greeting []string) error,
 ) error {
 	ctx, end := context.WithCancel(ctx)
 	defer end()
 	o := c.Options
+	o.Version = version
 	o.Log, o.DockerPending = log, dockerPending(ctx, o)
 	exe, err := os.Executable()
 	if err != nil {
@@ -167,7 +169,7 @@ func (a *app) serveOnce(
 		return err
 	}
 	launched := make(chan struct{})
-	routes := settings.routes(routerRun{d, launched, ctx.Done(), end})
+	routes := changes.routes(routerRun{d, launched, ctx.Done(), end})
 	srv, err := api.New(api.Options{
 		Socket:      socketPath(o.RunDir),
 		HTTPAddr:    o.HTTPAddr,

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/api"
+	"weft/cmd/weft/internal/settings"
 	"weft/internal/wait"
 	"weft/router"
 )
@@ -62,13 +63,13 @@ prints what to change there.`,
 			return a.set(cmd.Context(), c, stateDir)
 		},
 	}
-	launch, _ := blankLaunch()
-	launch.Flags().VisitAll(func(f *pflag.Flag) {
+	launch, _ := settings.Blank()
+	launch.VisitAll(func(f *pflag.Flag) {
 		if f.Name == "state-dir" {
 			return
 		}
 		// Those that cannot be changed are accepted in order to explain that.
-		f.Hidden = settingFlags()[f.Name] == nil || slices.Contains(meshSettings, f.Name)
+		f.Hidden = !settings.Exists(f.Name) || slices.Contains(settings.MeshNames, f.Name)
 		f.Annotations = map[string][]string{asInLaunch: nil}
 		cmd.Flags().AddFlag(f)
 	})
@@ -79,36 +80,36 @@ prints what to change there.`,
 
 // changeOf returns the change on the command line. A variable in the caller's environment must not change a setting
 // that the caller has not named.
-func (a *app) changeOf(cmd *cobra.Command, reset []string) (c change, err error) {
+func (a *app) changeOf(cmd *cobra.Command, reset []string) (c settings.Change, err error) {
 	c.Set = map[string]string{}
 	cmd.Flags().Visit(func(f *pflag.Flag) {
-		if _, ok := f.Annotations[asInLaunch]; ok && !a.fromEnv[f.Name] {
-			c.Set[f.Name] = flagText(f)
+		if _, ok := f.Annotations[asInLaunch]; ok && !a.layers.FromEnv[f.Name] {
+			c.Set[f.Name] = settings.FlagText(f)
 		}
 	})
-	for _, name := range pathFlags {
+	for _, name := range settings.PathFlags {
 		if c.Set[name] != "" {
 			if c.Set[name], err = filepath.Abs(c.Set[name]); err != nil {
 				return c, fmt.Errorf("--%s: %w", name, err)
 			}
 		}
 	}
-	if !a.fromEnv["reset"] {
+	if !a.layers.FromEnv["reset"] {
 		for _, name := range reset {
 			c.Reset = append(c.Reset, strings.TrimPrefix(strings.TrimSpace(name), "--"))
 		}
 	}
-	if len(c.names()) == 0 {
+	if len(c.Names()) == 0 {
 		return c, usageHint(cmd, "`weft settings` lists them", "weft set takes one or more settings, such as --ipv6")
 	}
-	if err := c.check(); err != nil {
+	if err := c.Check(); err != nil {
 		return c, usage(cmd, "%w", err)
 	}
 	return c, nil
 }
 
 // set has the router make a change, or saves it if there is none. It waits for a router that is starting or exiting.
-func (a *app) set(ctx context.Context, c change, stateDir string) error {
+func (a *app) set(ctx context.Context, c settings.Change, stateDir string) error {
 	if a.hangs(ctx) {
 		return fail("`weft doctor` shows what to do", "%w", errHung)
 	}
@@ -139,7 +140,7 @@ func (a *app) printChange(result changeResult) error {
 	return a.printSettings(result.Settings)
 }
 
-func (a *app) setRunning(ctx context.Context, c change) (result changeResult, err error) {
+func (a *app) setRunning(ctx context.Context, c settings.Change) (result changeResult, err error) {
 	if err := a.client().Do(ctx, "POST", "/settings", c, &result); err != nil {
 		return result, explainOlderRouter(err)
 	}
@@ -170,7 +171,7 @@ func (a *app) awaitChange(parent context.Context, result changeResult) error {
 				return exited
 			}
 		case now.Change.ID != result.Restart: // another change has followed, or a supervisor has replaced the process
-			if slices.ContainsFunc(result.Settings, func(s setting) bool { return inForce[s.Name] != s }) {
+			if slices.ContainsFunc(result.Settings, func(s settings.Setting) bool { return inForce[s.Name] != s }) {
 				return exited
 			}
 			return nil
@@ -192,7 +193,7 @@ func (a *app) awaitChange(parent context.Context, result changeResult) error {
 }
 
 // setStopped saves a change while no router can start. It returns errLocked if there is one after all.
-func (a *app) setStopped(c change, stateDir string) (result changeResult, err error) {
+func (a *app) setStopped(c settings.Change, stateDir string) (result changeResult, err error) {
 	if err := a.needRoot("set"); err != nil {
 		return result, err
 	}
@@ -207,20 +208,20 @@ func (a *app) setStopped(c change, stateDir string) (result changeResult, err er
 	if !launchedBefore(stateDir) {
 		return result, errNeverLaunched
 	}
-	now, err := resumedSettings(stateDir, a.settings)
+	now, err := settings.Resumed(stateDir, a.layers.File)
 	if err != nil {
 		return result, err
 	}
-	next, err := c.apply(now, a.settings, router.Inherited{})
+	next, err := c.Apply(now, a.layers.File, router.Inherited{})
 	if err != nil {
 		return result, err
 	}
-	if _, err := next.resumeConfig(stateDir, a.runDir); err != nil {
+	if _, err := next.ResumeConfig(stateDir, a.runDir); err != nil {
 		return result, err
 	}
-	if err := c.save(next, a.settings, stateDir); err != nil {
+	if err := c.Save(next, a.layers.File, stateDir); err != nil {
 		return result, err
 	}
 	fmt.Fprintln(a.stderr, "weft: no router is running; the settings are saved for `weft launch --resume`")
-	return changeResult{Changed: !maps.Equal(now, next), Settings: next.list(c.names())}, nil
+	return changeResult{Changed: !maps.Equal(now, next), Settings: next.List(c.Names())}, nil
 }

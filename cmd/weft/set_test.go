@@ -7,6 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"weft/cmd/weft/internal/settings"
 )
 
 func TestEveryBooleanFlagRefusesASeparateValue(t *testing.T) {
@@ -24,18 +26,20 @@ func TestEveryBooleanFlagRefusesASeparateValue(t *testing.T) {
 func TestEverySettingSurvivesItsFlag(t *testing.T) {
 	values := map[string]string{"string": "x", "bool": "false", "int": "77", "uint32": "77", "duration": "1m17s",
 		"stringSlice": "a,b"}
-	for name, f := range settingFlags() {
-		want := setting{name, values[f.Value.Type()], sourceSaved}
+	launch, _ := settings.Blank()
+	for _, name := range settings.Names() {
+		f := launch.Lookup(name)
+		want := settings.Setting{Name: name, Value: values[f.Value.Type()], Source: settings.SourceSaved}
 		set := newSetCmd(newApp())
-		if err := set.ParseFlags([]string{want.flag()}); err != nil {
-			t.Fatalf("weft set %s: %v", want.flag(), err)
+		if err := set.ParseFlags([]string{want.Flag()}); err != nil {
+			t.Fatalf("weft set %s: %v", want.Flag(), err)
 		}
-		c, dir := change{Set: map[string]string{name: flagText(set.Flag(name))}}, t.TempDir()
-		if err := c.save(settingValues{name: {name, c.Set[name], sourceSaved}}, settings{}, dir); err != nil {
+		c, dir := settings.Change{Set: map[string]string{name: settings.FlagText(set.Flag(name))}}, t.TempDir()
+		if err := c.Save(settings.Values{name: {Name: name, Value: c.Set[name], Source: settings.SourceSaved}}, settings.File{}, dir); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := resumedSettings(dir, settings{}); err != nil || got[name] != want {
-			t.Errorf("after weft set %s, a resumed router has %v, %v; want %v", want.flag(), got[name], err, want)
+		if got, err := settings.Resumed(dir, settings.File{}); err != nil || got[name] != want {
+			t.Errorf("after weft set %s, a resumed router has %v, %v; want %v", want.Flag(), got[name], err, want)
 		}
 	}
 }

@@ -1,17 +1,16 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/http"
-	"strings"
 	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
 	"weft/api"
+	"weft/cmd/weft/internal/settings"
 	"weft/router"
 	"weft/router/doctor"
 )
@@ -72,41 +71,31 @@ func explainOlderRouter(err error) error {
 	return err
 }
 
-func (a *app) stoppedSettings(stateDir string) ([]setting, error) {
+func (a *app) stoppedSettings(stateDir string) ([]settings.Setting, error) {
 	if err := a.needRoot("settings"); err != nil {
 		return nil, err
 	}
-	if !launchedBefore(stateDir) && len(a.settings.vars) == 0 {
+	if !launchedBefore(stateDir) && len(a.layers.File.Vars) == 0 {
 		return nil, errNeverLaunched
 	}
-	v, err := resumedSettings(stateDir, a.settings)
+	v, err := settings.Resumed(stateDir, a.layers.File)
 	if err != nil {
 		return nil, err
 	}
 	fmt.Fprintln(a.stderr, "weft: no router is running; `weft launch --resume` uses these settings")
-	for _, name := range meshSettings {
+	for _, name := range settings.MeshNames {
 		if _, given := v[name]; !given { // only a router reads the mesh's value
-			v[name] = setting{Name: name, Source: sourceMesh}
+			v[name] = settings.Setting{Name: name, Source: settings.SourceMesh}
 		}
 	}
-	return v.list(settingNames()), nil
+	return v.List(settings.Names()), nil
 }
 
-func (a *app) printSettings(list []setting) error {
+func (a *app) printSettings(list []settings.Setting) error {
 	w := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "SETTING\tVALUE\tSOURCE")
 	for _, s := range list {
-		fmt.Fprintf(w, "%s\t%s\t%s\n", s.Name, s.shown(), s.Source)
+		fmt.Fprintf(w, "%s\t%s\t%s\n", s.Name, s.Shown(), s.Source)
 	}
 	return w.Flush()
-}
-
-// shown returns the value for a table. A default that the router computes is described as in the flag's help.
-func (s setting) shown() string {
-	if f := settingFlags()[s.Name]; f != nil && s.Source == sourceDefault {
-		if _, described, ok := strings.Cut(f.Usage, " (default "); ok {
-			return "(" + described
-		}
-	}
-	return cmp.Or(s.Value, "-")
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"weft/cmd/weft/internal/typo"
 	"weft/router/report"
 )
 
@@ -41,7 +42,7 @@ listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,
 				return usage(cmd, "weft status shows one table at a time")
 			}
 			if len(args) == 1 && !slices.Contains(statusTables, args[0]) {
-				return usageHint(cmd, didYouMean(args[0], statusTables), "unknown table %q", args[0])
+				return usageHint(cmd, typo.Hint(args[0], statusTables), "unknown table %q", args[0])
 			}
 			if len(args) == 1 && web {
 				return usage(cmd, "weft status --web takes no table: the web UI shows all of them")

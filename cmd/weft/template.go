@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"weft/cmd/weft/internal/typo"
 	"weft/router/report"
 )
 
@@ -52,7 +53,7 @@ func execTemplateError(cmd *cobra.Command, err error) error {
 		if len(fields) > 0 {
 			hint = "the available fields are " + strings.Join(fields, ", ")
 		}
-		if meant := didYouMean(field, fields); meant != "" {
+		if meant := typo.Hint(field, fields); meant != "" {
 			hint = meant + "\n" + hint
 		}
 		return usageHint(cmd, hint, "-f: the report has no field %s", path)

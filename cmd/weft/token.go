@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"weft/cmd/weft/internal/typo"
 	"weft/mesh/secret"
 )
 
@@ -46,7 +47,7 @@ connect. No connection is interrupted.`,
 			if len(args) > 1 || len(args) == 1 && args[0] != "show" {
 				return usageHint(
 					cmd,
-					didYouMean(args[0], []string{"show"}),
+					typo.Hint(args[0], []string{"show"}),
 					"weft token takes no argument other than show",
 				)
 			}

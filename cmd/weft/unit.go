@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"weft/cmd/weft/internal/settings"
 	"weft/docker"
 	"weft/router"
 )
@@ -83,8 +84,8 @@ func parseUnit(out string) (unit, bool) {
 }
 
 // usesDir reports whether the unit's router has dir as its run-dir or state-dir.
-func (s settings) usesDir(flag, dir string) bool {
-	want, set := s.value(flag)
+func usesDir(s settings.File, flag, dir string) bool {
+	want, set := s.Value(flag)
 	if !set {
 		want = map[string]string{"run-dir": router.DefaultRunDir, "state-dir": router.DefaultStateDir}[flag]
 	}
@@ -92,16 +93,16 @@ func (s settings) usesDir(flag, dir string) bool {
 }
 
 // cannotSupervise returns why the unit could not run and restart a router with these options, or "".
-func (u unit) cannotSupervise(program string, o router.Options, s settings) string {
+func (u unit) cannotSupervise(program string, o router.Options, s settings.File) string {
 	switch {
 	case !sameFile(u.argv[0], program):
 		return fmt.Sprintf("%s runs another program, %s", u.file, u.argv[0])
 	case !u.notifies || !slices.Contains(u.argv, "--foreground") || !slices.Contains(u.argv, "--resume"):
 		return u.file + " is not of Type=notify with weft launch --foreground --resume"
-	case !s.usesDir("run-dir", o.RunDir):
-		return "--run-dir differs from WEFT_RUN_DIR in " + settingsFile
-	case !s.usesDir("state-dir", o.StateDir):
-		return "--state-dir differs from WEFT_STATE_DIR in " + settingsFile
+	case !usesDir(s, "run-dir", o.RunDir):
+		return "--run-dir differs from WEFT_RUN_DIR in " + settings.FilePath
+	case !usesDir(s, "state-dir", o.StateDir):
+		return "--state-dir differs from WEFT_STATE_DIR in " + settings.FilePath
 	}
 	return ""
 }
@@ -118,7 +119,7 @@ func stopUnit(ctx context.Context) error {
 // endRestarts keeps systemd from restarting a router that the operator has stopped. The states exclude
 // a unit that is itself running this command, as ExecStartPre or ExecStop.
 func (a *app) endRestarts(ctx context.Context) error {
-	if !a.settings.usesDir("run-dir", a.runDir) {
+	if !usesDir(a.layers.File, "run-dir", a.runDir) {
 		return nil
 	}
 	u, ok := findUnit(ctx)

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/cmd/weft/internal/settings"
 	"weft/internal/textinput"
 	"weft/router"
 )
@@ -24,7 +25,7 @@ func TestCannotSupervise(t *testing.T) {
 		{old: " --foreground", want: "is not of Type=notify"},
 	} {
 		u, ok := parseUnit(strings.ReplaceAll(shown, c.old, c.replacement))
-		s := settings{vars: map[string]textinput.Assignment{"WEFT_STATE_DIR": {Value: c.inFile}}}
+		s := settings.File{Vars: map[string]textinput.Assignment{"WEFT_STATE_DIR": {Value: c.inFile}}}
 		got := u.cannotSupervise("/proc/self/exe", router.Options{RunDir: router.DefaultRunDir, StateDir: c.stateDir}, s)
 		if !ok || !strings.Contains(got, c.want) || c.want == "" && got != "" {
 			t.Errorf("%+v: cannotSupervise = %q, want %q", c, got, c.want)

@@ -17,10 +17,12 @@ import (
 // ours lists the packages of this module that each package, including its tests, may import. Paths omit the
 // "weft/" prefix. A package that is missing here fails the test.
 var ours = map[string][]string{
-	"cmd/weft":             {"*"},
-	"cmd/weft-kube":        {"api", "internal/cni", "internal/workload", "router/doctor", "internal/kube", "internal/wait"},
-	"internal/kube/netpol": {"host"},
-	"internal/kube":        {"api", "internal/kube/netpol", "internal/workload", "router/doctor", "mesh/secret", "router/report", "internal/wait"},
+	"cmd/weft":                   {"*"},
+	"cmd/weft/internal/settings": {"api", "cmd/weft/internal/typo", "internal/textinput", "router"},
+	"cmd/weft/internal/typo":     {},
+	"cmd/weft-kube":              {"api", "internal/cni", "internal/workload", "router/doctor", "internal/kube", "internal/wait"},
+	"internal/kube/netpol":       {"host"},
+	"internal/kube":              {"api", "internal/kube/netpol", "internal/workload", "router/doctor", "mesh/secret", "router/report", "internal/wait"},
 	"router": {"router/internal/policy", "internal/dualstack", "internal/workload", "router/internal/directory", "api", "dns", "docker", "docker/plugin", "docker/proxy", "host", "ipam", "mesh", "mesh/secret", "peer", "internal/overload", "internal/portmap", "internal/statedb", "internal/textinput", "internal/wait",
 		"router/internal/ipv6", "router/internal/peerlog", "router/attach", "router/doctor", "router/expose", "router/internal/admission", "router/internal/dnsapi", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/holders", "router/internal/networks", "router/internal/replicated", "router/internal/routes", "router/internal/targets", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
 	// The feature packages do not import each other: the router passes them what they need.
@@ -161,7 +163,7 @@ var importers = map[string][]string{
 	"github.com/prometheus/client_golang": {"api"},
 	"go.etcd.io/bbolt":                    {"internal/statedb", "internal/dev/bench/churn"},
 	"github.com/skip2/go-qrcode":          {"cmd/weft"},
-	"github.com/spf13/cobra":              {"cmd/weft"},
+	"github.com/spf13/cobra":              {"cmd/weft", "cmd/weft/internal/typo"},
 	"github.com/chromedp":                 {"internal/dev/browser"},
 	"github.com/coreos/go-systemd":        {"cmd/weft"},
 	"k8s.io":                              {"cmd/weft-kube"},

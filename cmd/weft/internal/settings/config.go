@@ -1,8 +1,9 @@
-package main
+package settings
 
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
 	"net/url"
@@ -17,9 +18,22 @@ import (
 	"weft/router"
 )
 
-// config parses and validates the flags, and reports all errors together. given distinguishes flags that were set
+// Config is the complete configuration of a router process. It contains the secret, so a background router
+// receives it as JSON through a pipe.
+type Config struct {
+	Options   router.Options
+	Settings  Values // from which Options and the log's fields were parsed
+	LogLevel  slog.Level
+	LogFormat string   // "text" or "json"
+	Env       []string // NAME=VALUE for a router that does not inherit the launch's environment
+}
+
+// Format keeps the secret out of logs if a Config is ever printed.
+func (Config) Format(f fmt.State, _ rune) { fmt.Fprint(f, "(launch configuration)") }
+
+// Config parses and validates the flags, and reports all errors together. given distinguishes flags that were set
 // to their default from flags that were not set.
-func (f *launchFlags) config(given *pflag.FlagSet) (launchConfig, error) {
+func (f *Flags) Config(given *pflag.FlagSet) (Config, error) {
 	o := f.switches(given)
 	var wrong []error
 	note := func(flag string, err error) {
@@ -63,7 +77,7 @@ func (f *launchFlags) config(given *pflag.FlagSet) (launchConfig, error) {
 	}
 	_, err = addrPorts(o.Advertise, router.DefaultPort)
 	note("advertise-address", err)
-	note("docker-api", checkDockerAPI(o.DockerAPI))
+	note("docker-api", CheckDockerAPI(o.DockerAPI))
 	o.ProxyHosts, err = parseProxyListen(f.proxyListen)
 	note("proxy-listen", err)
 	tlsFiles := map[string]*string{"tlscacert": &o.ProxyTLS.CA, "tlscert": &o.ProxyTLS.Cert, "tlskey": &o.ProxyTLS.Key}
@@ -75,7 +89,7 @@ func (f *launchFlags) config(given *pflag.FlagSet) (launchConfig, error) {
 	}
 	note("http-addr", api.CheckLoopback(o.HTTPAddr))
 	note("metrics-addr", checkListen(o.MetricsAddr))
-	c := launchConfig{Options: o, LogFormat: f.logFormat}
+	c := Config{Options: o, LogFormat: f.logFormat}
 	if err := c.LogLevel.UnmarshalText([]byte(f.logLevel)); err != nil {
 		note("log-level", fmt.Errorf("%q is not debug, info, warn or error", f.logLevel))
 	}
@@ -100,17 +114,18 @@ func (f *launchFlags) config(given *pflag.FlagSet) (launchConfig, error) {
 }
 
 // switches returns the options, including those of the flags that turn a default feature off.
-func (f *launchFlags) switches(given *pflag.FlagSet) router.Options {
-	o := f.o
-	o.Version, o.NoPlugin, o.NoProxy = version, !f.plugin, !f.proxy || !f.plugin
+func (f *Flags) switches(given *pflag.FlagSet) router.Options {
+	o := f.Options
+	o.NoPlugin = !f.plugin
+	o.NoProxy = !f.proxy || !f.plugin
 	o.NoFastPath, o.ForceFastPath = !f.fastPath, f.fastPath && given.Changed("fast-path")
 	return o
 }
 
 // checkEphemeral rejects an --ephemeral-timeout that the router would silently ignore.
-func (f *launchFlags) checkEphemeral(given *pflag.FlagSet) error {
+func (f *Flags) checkEphemeral(given *pflag.FlagSet) error {
 	switch {
-	case f.o.EphemeralTimeout == 0:
+	case f.Options.EphemeralTimeout == 0:
 		return errors.New("0s is below the minimum of 1m0s")
 	case given.Changed("ephemeral-timeout") && !given.Changed("ephemeral"):
 		return errors.New("requires --ephemeral")
@@ -125,7 +140,7 @@ func parseRange(s string) (netip.Prefix, error) {
 		return p, nil
 	}
 	if a, err := netip.ParseAddr(s); err == nil {
-		return netip.Prefix{}, fmt.Errorf("%q lacks its prefix length, as in %v/%d", s, a, usualBits(a))
+		return netip.Prefix{}, fmt.Errorf("%q lacks its prefix length, as in %v/%d", s, a, UsualBits(a))
 	}
 	return netip.Prefix{}, fmt.Errorf("%q is not a CIDR range such as %v", s, router.DefaultRange)
 }
@@ -174,8 +189,8 @@ func parseForwards(ss []string) (map[string][]netip.AddrPort, error) {
 	return out, errors.Join(errs...)
 }
 
-// checkDockerAPI validates the value of --docker-api.
-func checkDockerAPI(s string) error {
+// CheckDockerAPI validates the value of --docker-api.
+func CheckDockerAPI(s string) error {
 	if s == "" {
 		return nil
 	}
@@ -215,4 +230,28 @@ func checkListen(s string) error {
 		return fmt.Errorf("%q is not host:port", s)
 	}
 	return nil
+}
+
+// ResumeConfig validates the settings, and returns the configuration of a router that resumes with them. Like one that
+// starts at boot, it takes its secret and its peers from the state.
+func (v Values) ResumeConfig(stateDir, runDir string) (Config, error) {
+	flags, f, err := v.parse()
+	if err != nil {
+		return Config{}, err
+	}
+	f.Options.StateDir, f.Options.RunDir, f.Options.Resume = stateDir, runDir, true
+	c, err := f.Config(flags)
+	c.Settings = v
+	return c, err
+}
+
+// UsualBits guesses the prefix length of an address that was given without one.
+func UsualBits(a netip.Addr) int {
+	switch {
+	case router.DefaultRange.Contains(a):
+		return router.DefaultRange.Bits()
+	case a.Is4():
+		return 24
+	}
+	return 64
 }

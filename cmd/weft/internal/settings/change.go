@@ -1,0 +1,137 @@
+package settings
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"weft/cmd/weft/internal/typo"
+	"weft/router"
+)
+
+// Change is a request of weft set, and the body of POST /settings.
+type Change struct {
+	Set   map[string]string `json:"set"`   // values as on the command line, by name
+	Reset []string          `json:"reset"` // these return to the settings file's value, or else to the default
+}
+
+// Names returns the settings that the change sets or resets, sorted.
+func (c Change) Names() []string {
+	return slices.Compact(slices.Sorted(slices.Values(slices.AppendSeq(slices.Clone(c.Reset), maps.Keys(c.Set)))))
+}
+
+// Check rejects a change that names no setting, or one twice.
+func (c Change) Check() error {
+	var errs []error
+	for _, name := range c.Names() {
+		_, set := c.Set[name]
+		switch {
+		case slices.Contains(notSettings, name):
+			errs = append(errs, fmt.Errorf("--%s is not a setting: it applies to one launch", name))
+		case settingFlags()[name] == nil:
+			errs = append(errs, fail(typo.Hint(name, Names()), "there is no setting %q", name))
+		case set && slices.Contains(c.Reset, name):
+			errs = append(errs, fmt.Errorf("--%s is both set and reset", name))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// Apply returns the settings after the change. It refuses what the mesh has fixed.
+func (c Change) Apply(now Values, file File, in router.Inherited) (Values, error) {
+	if err := c.Check(); err != nil {
+		return nil, err
+	}
+	asked := Values{}
+	for name, value := range c.Set {
+		asked[name] = Setting{name, value, SourceSaved}
+	}
+	for _, name := range c.Reset {
+		if value, set := file.Value(name); set {
+			asked[name] = Setting{name, value, SourceFile}
+		} else if name == "ipalloc-init" { // without a value, the router would keep its last mode
+			asked[name] = Setting{name, "consensus", SourceSaved}
+		}
+	}
+	parsed, _, err := asked.parse()
+	if err != nil {
+		return nil, err
+	}
+	next, inForce := now.Over(nil), now.Over(Inherited(in))
+	for _, name := range c.Reset {
+		delete(next, name)
+	}
+	for name, s := range asked {
+		s.Value = FlagText(parsed.Lookup(name))
+		switch current := inForce.Get(name); {
+		case s.Value == current.Value && current.Source != SourceDefault:
+		case s.FixedByMesh():
+			return nil, FixedByMeshError(name)
+		case name == "ipalloc-init" && strings.Contains(s.Value, "=") && in.Divided:
+			return nil, fail("only consensus and observer apply to an existing mesh",
+				"%s is fixed by the mesh, whose range is already divided", s.Flag())
+		}
+		next[name] = s
+	}
+	return next, nil
+}
+
+// FixedByMeshError returns the error for an attempt to change one of [MeshNames].
+func FixedByMeshError(name string) error {
+	return fail("a mesh keeps the range and the default subnet that it was created with; "+
+		"a network can have any subnet of that range", "--%s is fixed by the mesh", name)
+}
+
+// Save records in the saved flags what the change has made of the settings that it names.
+func (c Change) Save(next Values, file File, stateDir string) error {
+	saved, err := ReadSaved(stateDir)
+	if err != nil {
+		return err
+	}
+	parsed, _, err := next.parse()
+	if err != nil {
+		return err
+	}
+	for _, name := range c.Names() {
+		if saved.remove(name); next[name].Source == SourceSaved {
+			saved.put(parsed.Lookup(name), file)
+		}
+	}
+	return saved.Write(stateDir)
+}
+
+// Interruptions warns about the traffic that the step between two sets of settings interrupts, beyond what any
+// restart does.
+func Interruptions(old, next Values, newTunnel bool) (warnings []string) {
+	for _, name := range old.Differences(next) {
+		var text string
+		switch was, is := old.Get(name).Value, next.Get(name).Value; {
+		case name == "datapath" && newTunnel:
+			text = "recreates the tunnel device: traffic to other hosts stops until the new one has connected"
+		case name == "port":
+			text = "interrupts traffic until the other hosts have learned the new port, which firewalls must allow"
+		case name == "fast-path":
+			text = "can cost running containers a few packets"
+		case name == "node":
+			text = "replaces the firewall rules, which can end open connections"
+		case name == "dns-domain":
+			text = "can break lookups of mesh names until all hosts have the same domain and containers are restarted"
+		case name == "ipv6" && is == "false":
+			text = "removes the IPv6 addresses that it gave to containers, which ends their connections"
+		case name == "accept-routes" && was != "":
+			text = "ends connections through routes that are no longer accepted"
+		case name == "relay" && is == "off":
+			text = "interrupts the traffic that this host relays"
+		case name == "no-dns" && is == "true":
+			text = "stops mesh names from resolving on this host"
+		case name == "plugin" && is == "false":
+			text = "stops Docker from starting containers on weft networks"
+		default:
+			continue
+		}
+		warnings = append(warnings, "changing --"+name+" "+text)
+	}
+	return warnings
+}

@@ -1,0 +1,36 @@
+package settings
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"weft/internal/textinput"
+)
+
+// EnvName returns the environment variable that sets a flag.
+func EnvName(flag string) string {
+	return "WEFT_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+}
+
+// EmptyDisables lists the flags for which an empty value disables the feature. For other flags, an empty variable
+// counts as unset.
+var EmptyDisables = []string{"ipalloc-range", "http-addr", "metrics-addr"}
+
+// flagValue normalizes a variable's value for a flag, and reports whether it counts as set.
+func flagValue(flag, value string, set bool) (string, bool) {
+	if flag != "password" { // readSecret needs it verbatim
+		value = textinput.Value(value)
+	}
+	return value, set && flag != "help" && (value != "" || slices.Contains(EmptyDisables, flag))
+}
+
+// linkVariable matches the variables that Docker links and Kubernetes inject for a container or service named
+// weft.
+var linkVariable = regexp.MustCompile(`^WEFT_(ENV_.+|SERVICE_(HOST|PORT.*)|PORT_[0-9]+_(TCP|UDP|SCTP).*)$`)
+
+// IsLinkVariable reports whether a variable describes such a container or service, rather than a weft setting.
+func IsLinkVariable(name, value string) bool {
+	return linkVariable.MatchString(name) || name == EnvName("port") && strings.Contains(value, "://") ||
+		name == EnvName("name") && strings.HasPrefix(value, "/")
+}

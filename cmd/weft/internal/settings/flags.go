@@ -1,0 +1,204 @@
+package settings
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/spf13/pflag"
+
+	"weft/router"
+)
+
+// Flags holds the unparsed flags of launch.
+type Flags struct {
+	SecretFlags
+	Options                router.Options // flags that need no parsing
+	ipallocRange, subnet   string
+	dnsListen, dnsUpstream []string
+	dnsForward             []string
+	logLevel, logFormat    string
+	Foreground             bool
+	plugin, proxy          bool
+	fastPath               bool
+	relay                  string
+	proxyListen            []string
+}
+
+// SecretFlags are the flags that supply the mesh secret. A token among the peers supplies it too.
+type SecretFlags struct {
+	Password, PasswordFile, Token, TokenFile string
+}
+
+// Define adds the flags of launch to fs.
+func (f *Flags) Define(fs *pflag.FlagSet) {
+	o := &f.Options
+	fs.StringVar(&f.Password, "password", "", "password from which the mesh secret is derived, or - to prompt")
+	fs.StringVar(&f.PasswordFile, "password-file", "", "file containing the password, or - for stdin")
+	fs.StringVar(&f.Token, "token", "", "join token of the mesh")
+	fs.StringVar(&f.TokenFile, "token-file", "", "file containing the join token, or - for stdin")
+	fs.BoolVar(&o.WeakPassword, "weak-password", false, "accept a password that is easy to guess")
+	fs.StringVar(&o.PeerName, "name", "", "display name of this host; overrides --nickname")
+	fs.StringVar(&o.Nickname, "nickname", "", "nickname of this host (default the hostname)")
+	fs.StringVar(&o.Host, "host", "", "IP address to listen on for joining hosts (default all)")
+	fs.IntVar(&o.Port, "port", router.DefaultPort, "port for joins (TCP) and tunnels (UDP)")
+	fs.StringSliceVar(&o.Advertise, "advertise-address", nil,
+		"address[:port] at which peers can reach this host (default autodetected)")
+	fs.StringVar(&f.ipallocRange, "ipalloc-range", router.DefaultRange.String(),
+		"CIDR range for container addresses; empty disables IPAM")
+	fs.BoolVar(&o.AllowOverlap, "allow-overlap", false, "allow an address range that overlaps this host's networks")
+	fs.StringVar(&f.subnet, "ipalloc-default-subnet", "",
+		"subnet for containers that do not specify one (default the whole range)")
+	fs.StringVar(&o.Init, "ipalloc-init", "",
+		"IPAM mode: consensus[=N], seed=HOST,… or observer (default the last mode used)")
+	fs.BoolVar(&o.Ephemeral, "ephemeral", false,
+		"never vote, and be removed from the mesh automatically after --ephemeral-timeout")
+	fs.DurationVar(&o.EphemeralTimeout, "ephemeral-timeout", router.DefaultEphemeralTimeout,
+		"absence after which an --ephemeral host is removed, at least 1m")
+	fs.BoolVar(&o.Node, "node", false,
+		"node mode for Kubernetes, Nomad and Podman: connect the host to its workloads, and NAT their egress")
+	fs.StringSliceVar(&o.AcceptRoutes, "accept-routes", nil,
+		"use other hosts' routes within these comma-separated `prefixes`; private means RFC 1918")
+	fs.Lookup("accept-routes").NoOptDefVal = "private"
+	fs.BoolVar(&o.IPv6, "ipv6", false,
+		"also give IPv6 addresses to containers on the network weft, and to those of attach, CNI and Podman")
+	fs.BoolVar(&o.NoDiscovery, "no-discovery", false, "connect only to the given peers, not to every known host")
+	fs.BoolVar(&o.Resume, "resume", false, "reuse the flags and peers of the last launch")
+	fs.BoolVar(&o.NoDNS, "no-dns", false, "disable the DNS server")
+	fs.StringVar(&o.Domain, "dns-domain", router.DefaultDomain, "DNS domain for container names")
+	fs.StringSliceVar(&f.dnsListen, "dns-listen-address", nil,
+		"address[:port] for the DNS server (default 169.254.53.1 and the Docker bridge)")
+	fs.Uint32Var(&o.DNSTTL, "dns-ttl", router.DefaultTTL, "TTL of mesh DNS records, in seconds")
+	fs.StringVar(&o.DNSOrder, "dns-order", router.OrderNearest,
+		"order of DNS answers, for load balancing: nearest or shuffle")
+	fs.StringSliceVar(&f.dnsUpstream, "dns-upstream", nil,
+		"address[:port] of upstream DNS servers (default from resolv.conf)")
+	fs.StringSliceVar(&f.dnsForward, "dns-forward", nil,
+		"split DNS: forward a domain to other servers, as domain=address[:port][,address…]")
+	fs.BoolVar(&o.DNSRebindProtect, "dns-rebind-protect", false,
+		"reject private addresses in upstream DNS answers (DNS rebinding protection)")
+	fs.DurationVar(&o.FallbackTimeout, "dns-fallback-timeout", router.DefaultFallbackTimeout,
+		"timeout for upstream DNS queries")
+	fs.BoolVar(&o.Catalog, "catalog", false,
+		"serve a Consul-compatible catalog at 169.254.53.1:8500, and publish traefik.* labels")
+	fs.BoolVar(&o.NoRewriteHosts, "no-rewrite-hosts", false, "do not modify /etc/hosts in containers")
+	fs.BoolVar(&o.NoMulticastRoute, "no-multicast-route", false, "do not route multicast over the mesh")
+	fs.IntVar(&o.MTU, "mtu", 0, "MTU of the tunnels, in bytes (default autodetected)")
+	fs.StringVar(&o.Datapath, "datapath", "auto", "WireGuard implementation: auto, kernel, userspace or wireguard-go")
+	fs.BoolVar(&f.fastPath, "fast-path", true,
+		"forward container traffic with an eBPF flow cache; before Linux 6.12, only if set explicitly")
+	fs.StringVar(&o.HTTPAddr, "http-addr", "127.0.0.1:6784",
+		"loopback address for the web UI and read-only API; empty disables them")
+	fs.StringVar(&o.MetricsAddr, "metrics-addr", "127.0.0.1:6782",
+		"address for Prometheus metrics; empty disables them")
+	fs.StringVar(&o.StateDir, "state-dir", router.DefaultStateDir, "directory of the router's state")
+	fs.StringVar(&o.DockerAPI, "docker-api", "",
+		"address of the Docker API (default DOCKER_HOST, or the Docker socket)")
+	fs.IntVar(&o.ConnLimit, "conn-limit", 200, "maximum number of concurrent joins and RPCs from other hosts")
+	fs.StringVar(&f.logLevel, "log-level", "info", "log level: debug, info, warn or error")
+	fs.StringVar(&f.logFormat, "log-format", "text", "log format: text or json")
+	fs.BoolVar(&o.NoPortMapping, "no-port-mapping", false, "do not request a port mapping from the NAT gateway")
+	fs.StringVar(&f.relay, "relay", "on", "relay encrypted traffic between hosts that have no direct path: on or off")
+	fs.BoolVar(&f.plugin, "plugin", true, "serve the Docker network plugin, for docker run --network weft")
+	fs.BoolVar(&f.Foreground, "foreground", false,
+		"stay in the foreground, for systemd and containers; a signal leaves the tunnels up")
+	f.defineProxy(fs)
+}
+
+// defineProxy defines the flags of the Docker API proxy.
+func (f *Flags) defineProxy(fs *pflag.FlagSet) {
+	o := &f.Options
+	fs.BoolVar(&f.proxy, "proxy", true,
+		"serve the Docker API proxy for weft env, whose containers need no --network weft")
+	fs.StringSliceVarP(&f.proxyListen, "proxy-listen", "H", nil,
+		"also serve the API proxy at unix:///path or, with TLS, tcp://address:port")
+	fs.StringVar(&o.ProxyTLS.CA, "tlscacert", "", "CA certificate file for verifying API proxy clients")
+	fs.StringVar(&o.ProxyTLS.Cert, "tlscert", "", "TLS certificate file of the API proxy")
+	fs.StringVar(&o.ProxyTLS.Key, "tlskey", "", "TLS key file of the API proxy")
+	fs.BoolVar(&o.NoDefaultIPAlloc, "no-default-ipalloc", false,
+		"API proxy: attach only containers that set WEFT_CIDR or WEAVE_CIDR")
+	fs.BoolVar(&o.WithoutDNS, "without-dns", false, "API proxy: containers neither register nor resolve mesh names")
+	fs.BoolVar(&o.RewriteInspect, "rewrite-inspect", false,
+		"API proxy: report the mesh address as NetworkSettings.IPAddress")
+	fs.StringVar(&o.HostnameFromLabel, "hostname-from-label", "",
+		"API proxy: take the hostname from this label instead of the container name")
+	fs.StringVar(&o.HostnameMatch, "hostname-match", "(.*)",
+		"API proxy: regular expression to replace in the hostname")
+	fs.StringVar(&o.HostnameReplacement, "hostname-replacement", "$1",
+		"API proxy: replacement for --hostname-match; $1 is its first group")
+}
+
+// notSettings lists the other flags of launch: they apply to one launch only, locate the saved flags themselves, or
+// hold the mesh secret, which is already in the state.
+var notSettings = []string{"password", "password-file", "token", "token-file", "weak-password",
+	"resume", "foreground", "json", "help", "state-dir", "run-dir"}
+
+// MeshNames are chosen when the mesh is created.
+var MeshNames = []string{"ipalloc-range", "ipalloc-default-subnet"}
+
+// Blank returns the flags of launch, none of them set.
+func Blank() (*pflag.FlagSet, *Flags) {
+	flags := pflag.NewFlagSet("launch", pflag.ContinueOnError)
+	f := new(Flags)
+	f.Define(flags)
+	return flags, f
+}
+
+// settingFlags returns the flag of each setting, with its default value. Callers must not change them.
+var settingFlags = sync.OnceValue(func() map[string]*pflag.Flag {
+	all, _ := Blank()
+	flags := map[string]*pflag.Flag{}
+	all.VisitAll(func(f *pflag.Flag) {
+		if !slices.Contains(notSettings, f.Name) {
+			flags[f.Name] = f
+		}
+	})
+	return flags
+})
+
+// Exists reports whether a flag of launch is a setting.
+func Exists(name string) bool { return settingFlags()[name] != nil }
+
+// Names returns the names of all settings, sorted.
+func Names() []string { return slices.Sorted(maps.Keys(settingFlags())) }
+
+// FlagText returns a flag's value as it is written on the command line.
+func FlagText(f *pflag.Flag) string {
+	text := f.Value.String()
+	if _, list := f.Value.(pflag.SliceValue); list {
+		return text[1 : len(text)-1] // CSV in brackets
+	}
+	return text
+}
+
+// setFlag sets a flag that was not given on the command line.
+func setFlag(flags *pflag.FlagSet, name, value string) error {
+	err := flags.Set(name, value)
+	if bad, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
+		return BadValue(bad)
+	}
+	return err
+}
+
+// BadValue replaces strconv's error with one that describes the expected value.
+func BadValue(bad *pflag.InvalidValueError) error {
+	value := bad.GetValue()
+	switch kind := bad.GetFlag().Value.Type(); {
+	case errors.Is(bad, strconv.ErrRange):
+		return fmt.Errorf("%s is too large", value)
+	case kind == "int":
+		return fmt.Errorf("%q is not an integer", value)
+	case kind == "uint32":
+		return fmt.Errorf("%q is not a non-negative integer", value)
+	case kind == "bool":
+		return fmt.Errorf("%q is neither true nor false", value)
+	case kind == "duration":
+		return fmt.Errorf("%q is not a duration such as 5s or 1m30s", value)
+	case kind == "stringSlice":
+		return fmt.Errorf("%q is not a comma-separated list", value)
+	}
+	return errors.Unwrap(bad)
+}

@@ -1,0 +1,135 @@
+package settings
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+
+	"github.com/spf13/pflag"
+)
+
+// Layers fills in the flags that are not on the command line, and records where each value came from.
+type Layers struct {
+	File      File
+	FromEnv   map[string]bool // flags whose value came from the environment
+	FromFile  map[string]bool // flags whose value came from the settings file
+	FromSaved map[string]bool // flags whose value came from the saved flags
+}
+
+// ApplyEnv sets the flags that are still unset from the environment.
+func (l *Layers) ApplyEnv(flags *pflag.FlagSet) error {
+	l.FromEnv = map[string]bool{}
+	var errs []error
+	flags.VisitAll(func(f *pflag.Flag) {
+		value, set := os.LookupEnv(EnvName(f.Name))
+		value, set = flagValue(f.Name, value, set)
+		if !set || f.Changed || IsLinkVariable(EnvName(f.Name), value) {
+			return
+		}
+		if err := setFlag(flags, f.Name, value); err != nil {
+			errs = append(errs, fmt.Errorf("environment variable %s: %w", EnvName(f.Name), err))
+			return
+		}
+		l.FromEnv[f.Name] = true
+	})
+	return errors.Join(errs...)
+}
+
+// ApplyFile sets the flags that are still unset from the file: all flags, or only DirFlags.
+func (l *Layers) ApplyFile(flags *pflag.FlagSet, all bool) error {
+	l.FromFile = map[string]bool{}
+	var errs []error
+	flags.VisitAll(func(f *pflag.Flag) {
+		value, set := l.File.Value(f.Name)
+		if !set || f.Changed || !all && !slices.Contains(DirFlags, f.Name) {
+			return
+		}
+		if err := setFlag(flags, f.Name, value); err != nil {
+			v := l.File.Vars[EnvName(f.Name)]
+			errs = append(errs, fmt.Errorf("%s: line %d: %s: %w", FilePath, v.Line, v.Name, err))
+			return
+		}
+		l.FromFile[f.Name] = true
+	})
+	return errors.Join(errs...)
+}
+
+// ApplySaved restores the saved flags, except those that are set for this launch.
+func (l *Layers) ApplySaved(flags *pflag.FlagSet, stateDir string) error {
+	saved, err := ReadSaved(stateDir)
+	if errors.Is(err, fs.ErrPermission) { // launch reports that it needs root
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	l.FromSaved = map[string]bool{}
+	for name, values := range saved {
+		f := flags.Lookup(name)
+		inFile, _ := l.File.Value(name)
+		overrides := l.FromFile[name] && slices.Contains(saved[overridesKey], name+"="+inFile)
+		if settingFlags()[name] == nil || f.Changed && !overrides {
+			continue // saved by another release, or set for this launch
+		}
+		if list, ok := f.Value.(pflag.SliceValue); ok {
+			err = list.Replace(values)
+			f.Changed = true
+		} else if len(values) > 0 {
+			err = flags.Set(name, values[0])
+		}
+		if err != nil {
+			return fail(relaunchHint, "--%s of the last launch, in %s: %w", name, SavedPath(stateDir), err)
+		}
+		l.FromSaved[name] = true
+	}
+	return nil
+}
+
+// Save replaces the saved flags with those from the command line and the environment.
+func (l *Layers) Save(flags *pflag.FlagSet, stateDir string) error {
+	saved := Saved{}
+	flags.Visit(func(f *pflag.Flag) {
+		if settingFlags()[f.Name] != nil && !l.FromFile[f.Name] {
+			saved.put(f, l.File)
+		}
+	})
+	return saved.Write(stateDir)
+}
+
+// Given returns the settings of a launch command. saved tells whether the router's next start will find those
+// from the command line and the environment among the saved flags.
+func (l *Layers) Given(flags *pflag.FlagSet, saved bool) Values {
+	given := Values{}
+	for name := range settingFlags() {
+		f := flags.Lookup(name)
+		if !f.Changed {
+			continue
+		}
+		source := SourceCommandLine
+		switch {
+		case l.FromFile[name] && !l.FromSaved[name]:
+			source = SourceFile
+		case saved || l.FromSaved[name]:
+			source = SourceSaved
+		case l.FromEnv[name]:
+			source = SourceEnvironment
+		}
+		given[name] = Setting{name, FlagText(f), source}
+	}
+	return given
+}
+
+// Resumed returns the settings that `weft launch --resume` would use without flags and variables.
+func Resumed(stateDir string, file File) (Values, error) {
+	boot := &Layers{File: file}
+	flags, _ := Blank()
+	if err := boot.ApplyFile(flags, true); err != nil {
+		return nil, err
+	}
+	if err := boot.ApplySaved(flags, stateDir); err != nil {
+		return nil, err
+	}
+	return boot.Given(flags, false), nil
+}

@@ -1,0 +1,78 @@
+package settings
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"weft/router"
+)
+
+// Saved is the content of STATE-DIR/launch.json: the values of each flag, by name. A launch without --resume
+// replaces the file, weft set edits it, and a launch with --resume, as at boot, reuses it.
+type Saved map[string][]string
+
+// overridesKey lists in launch.json, as FLAG=VALUE, the entries of the settings file that saved flags
+// overrode. The saved flag keeps winning until that entry is edited.
+const overridesKey = "overrides"
+
+const relaunchHint = "launch once without --resume, with all the flags you need, to recreate the file"
+
+// SavedPath returns the path of the saved flags.
+func SavedPath(stateDir string) string { return filepath.Join(stateDir, router.LaunchFile) }
+
+// ReadSaved reads the saved flags. A missing file holds none.
+func ReadSaved(stateDir string) (Saved, error) {
+	var read Saved
+	b, err := os.ReadFile(SavedPath(stateDir))
+	if err == nil {
+		err = json.Unmarshal(b, &read)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fail(relaunchHint, "read the flags of the last launch, %s: %w", SavedPath(stateDir), err)
+	}
+	saved := Saved{} // the file may hold null
+	maps.Copy(saved, read)
+	return saved, nil
+}
+
+// Write replaces the file atomically.
+func (s Saved) Write(stateDir string) error {
+	b, err := json.Marshal(s)
+	if err == nil {
+		err = router.WriteFileDurable(SavedPath(stateDir), append(b, '\n'))
+	}
+	if err != nil {
+		return fmt.Errorf("save the flags for --resume: %w", err)
+	}
+	return nil
+}
+
+// put saves a flag, so that it overrides the present entry of the settings file.
+func (s Saved) put(f *pflag.Flag, file File) {
+	s.remove(f.Name)
+	if value, set := file.Value(f.Name); set {
+		s[overridesKey] = append(s[overridesKey], f.Name+"="+value)
+	}
+	if list, ok := f.Value.(pflag.SliceValue); ok {
+		s[f.Name] = append([]string{}, list.GetSlice()...)
+	} else {
+		s[f.Name] = []string{f.Value.String()}
+	}
+}
+
+func (s Saved) remove(name string) {
+	delete(s, name)
+	s[overridesKey] = slices.DeleteFunc(s[overridesKey], func(o string) bool { return strings.HasPrefix(o, name+"=") })
+	if len(s[overridesKey]) == 0 {
+		delete(s, overridesKey)
+	}
+}

@@ -1,0 +1,66 @@
+package main
+
+import (
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"weft/cmd/weft/internal/settings"
+)
+
+// startCommand describes the command that runs a router in the foreground. Whatever supervises the router repeats that
+// command, so weft set must not change what the command decides: the next restart would undo it.
+type startCommand struct {
+	ignoresSaved bool            // it lacks --resume
+	own          settings.Values // its own, without the saved flags
+}
+
+func (a *app) newStartCommand(cmd *cobra.Command, resume bool) startCommand {
+	return startCommand{ignoresSaved: !resume, own: a.layers.Given(cmd.Flags(), false)}
+}
+
+// permits returns an error, with the place to make the change instead, if the command fixes one of its settings.
+func (s startCommand) permits(c settings.Change) error {
+	for _, name := range c.Names() {
+		if s.own[name].Source == settings.SourceCommandLine {
+			return fail("change the flag in the unit, container or script that starts the router",
+				"--%s is fixed by the router's command line", name)
+		}
+	}
+	for _, name := range c.Names() {
+		if s.ignoresSaved || s.own[name].Source == settings.SourceEnvironment {
+			return fail(environmentHint(c), "--%s is fixed by the router's environment", name)
+		}
+	}
+	return nil
+}
+
+// environmentHint explains how to make a change in the environment of the router that runs in this process.
+func environmentHint(c settings.Change) string {
+	var set, unset, kubectl []string
+	for _, name := range c.Names() {
+		if value, ok := c.Set[name]; ok {
+			set = append(set, settings.EnvName(name)+"="+settings.ShellValue(value))
+		} else {
+			unset, kubectl = append(unset, settings.EnvName(name)), append(kubectl, settings.EnvName(name)+"-")
+		}
+	}
+	edits := func(option string) string {
+		var parts []string
+		if len(set) > 0 {
+			parts = append(parts, "with "+option+strings.Join(set, " "+option))
+		}
+		if len(unset) > 0 {
+			parts = append(parts, "without "+strings.Join(unset, ", "))
+		}
+		return strings.Join(parts, " and ")
+	}
+	switch namespace := os.Getenv("POD_NAMESPACE"); { // see packaging/kubernetes.yaml
+	case namespace != "":
+		return "kubectl -n " + namespace + " set env daemonset/weft " + strings.Join(append(set, kubectl...), " ")
+	case inImage():
+		return "recreate the router's container " + edits("-e ")
+	}
+	return "restart the router " + edits("") + " in the environment of its unit or script"
+}
