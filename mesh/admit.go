@@ -96,7 +96,7 @@ func (ss *sessions) admitFounding(l *link, h hello) *Refusal {
 
 // clientHello exchanges hellos and verdicts as the client.
 func (ss *sessions) clientHello(ctx context.Context, l *link) error {
-	_ = l.s.SetDeadline(time.Now().Add(linkTimeout))
+	l.extendDeadline(linkTimeout)
 	h, err := ss.readHello(l)
 	if err != nil {
 		return err
@@ -125,7 +125,7 @@ func (ss *sessions) clientHello(ctx context.Context, l *link) error {
 
 // serverHello exchanges hellos and verdicts as the server.
 func (ss *sessions) serverHello(ctx context.Context, l *link) error {
-	_ = l.s.SetDeadline(time.Now().Add(linkTimeout))
+	l.extendDeadline(linkTimeout)
 	if err := ss.writeHello(l, hello{}); err != nil {
 		return err
 	}
@@ -145,7 +145,7 @@ func (ss *sessions) serverHello(ctx context.Context, l *link) error {
 	if err := ss.writeVerdict(l, ours); err != nil {
 		return err
 	}
-	_ = l.s.SetDeadline(time.Now().Add(linkTimeout))
+	l.extendDeadline(linkTimeout)
 	if err := readVerdict(l); err != nil {
 		return ss.explainEviction(l, err)
 	}
@@ -183,6 +183,7 @@ func (ss *sessions) accept(l *link, h hello) error {
 		wait.Signal(ss.members.foundingLearned)
 	}
 	ss.unlock(news)
+	ss.members.noteRTT(l.id, l.rtt)
 	return nil
 }
 
@@ -249,7 +250,7 @@ func readVerdict(l *link) error {
 }
 
 func (ss *sessions) writeVerdict(l *link, v *Refusal) error {
-	_ = l.s.SetDeadline(time.Now().Add(linkTimeout))
+	l.extendDeadline(linkTimeout)
 	if v == nil {
 		return l.s.WriteMsg(Refusal{}.encode())
 	}

@@ -16,7 +16,7 @@ const (
 	maxMethod = 64
 	maxBody   = session.MaxMsg - 256
 
-	// callTimeout applies to calls whose context has no deadline.
+	// callTimeout applies to calls whose context has no deadline. It grows with the RTT.
 	callTimeout = 30 * time.Second
 )
 
@@ -35,7 +35,7 @@ type calls struct {
 
 // Call invokes another host's Handler through the tunnel and returns the reply. Handler errors are returned
 // as *CallError. A call to the local host goes directly to its own Handler. If ctx has no deadline, Call
-// times out after 30 s.
+// times out after Timeout(30 s). Use WithTimeout for a shorter limit.
 func (m *Mesh) Call(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error) {
 	if len(method) == 0 || len(method) > maxMethod || len(body) > maxBody {
 		return nil, fmt.Errorf("call %v: method of %d bytes with a body of %d: %w",
@@ -43,7 +43,7 @@ func (m *Mesh) Call(ctx context.Context, to peer.ID, method string, body []byte)
 	}
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, callTimeout)
+		ctx, cancel = m.WithTimeout(ctx, callTimeout, to)
 		defer cancel()
 	}
 	if to == m.id {
@@ -59,7 +59,7 @@ func (m *Mesh) Call(ctx context.Context, to peer.ID, method string, body []byte)
 	var ce *CallError
 	if err != nil && !errors.As(err, &ce) {
 		if ctx.Err() != nil {
-			err = ctx.Err()
+			err = context.Cause(ctx)
 		}
 		return nil, fmt.Errorf("call %s of %s: %w", method, name, err)
 	}

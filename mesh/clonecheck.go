@@ -61,7 +61,8 @@ func (ss *sessions) stillRuns(
 	newNonce uint64,
 	alive bool,
 ) (at netip.AddrPort, still bool) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	began, rtt := time.Now(), ss.members.latestRTT(old.ID())
+	ctx, cancel := context.WithTimeout(ctx, scale(probeTimeout, rtt))
 	defer cancel()
 	// the TCP port has the same number as the WireGuard port
 	addrs := append([]netip.AddrPort(nil), old.Endpoints...)
@@ -91,8 +92,8 @@ func (ss *sessions) stillRuns(
 		case r.nonce == newNonce && !replaced:
 			replaced = true
 			// The new instance holds an old address, so the previous one, if alive, responds promptly at
-			// another.
-			time.AfterFunc(probeTimeout/5, cancel)
+			// another. A probe takes four round trips.
+			time.AfterFunc(max(probeTimeout/5, 5*rtt-time.Since(began)), cancel)
 		}
 	}
 	return at, still
@@ -100,7 +101,7 @@ func (ss *sessions) stillRuns(
 
 // probe asks a join port which instance of the host is running there.
 func (ss *sessions) probe(ctx context.Context, at netip.AddrPort, old Record) (nonce uint64, err error) {
-	l, err := ss.dial(ctx, purposeProbe, at)
+	l, err := ss.dial(ctx, purposeProbe, old.ID(), at)
 	if err != nil {
 		return 0, err
 	}

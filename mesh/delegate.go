@@ -142,6 +142,7 @@ func (d *delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, _ [
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if h := d.members.hosts[id]; h != nil {
+		h.latestRTT = rtt
 		h.pings++
 		switch h.pings {
 		case 1:

@@ -78,7 +78,7 @@ func (d *dialler) run(ctx context.Context) {
 		d.dialHosts(ctx, startHost)
 		if id, ok := d.seek(time.Now()); ok {
 			start(func() {
-				ctx, cancel := context.WithTimeout(ctx, insideTry)
+				ctx, cancel := d.members.withTimeout(ctx, insideTry, id)
 				defer cancel()
 				_ = d.gossip.join(ctx, id)
 			})

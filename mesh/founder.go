@@ -189,8 +189,6 @@ func (fr *founder) retryNamedLocked(met int) int {
 
 // askNamed asks the listed hosts which host they are waiting for, and reports whether this host is elected.
 func (fr *founder) askNamed(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, insideTry)
-	defer cancel()
 	fr.mu.Lock()
 	named := fr.namedLocked()
 	fr.mu.Unlock()
@@ -202,7 +200,7 @@ func (fr *founder) askNamed(ctx context.Context) bool {
 			continue
 		}
 		wg.Go(func() {
-			b, err := fr.calls.call(ctx, h.id, callFounder, nil)
+			b, err := fr.ask(ctx, h.id, nil)
 			mu.Lock()
 			defer mu.Unlock()
 			if ce := (*CallError)(nil); errors.As(err, &ce) {
@@ -221,6 +219,13 @@ func (fr *founder) askNamed(ctx context.Context) bool {
 	fr.publishLocked()
 	fr.mu.Unlock()
 	return founds
+}
+
+// ask sends a callFounder request.
+func (fr *founder) ask(ctx context.Context, id peer.ID, body []byte) ([]byte, error) {
+	ctx, cancel := fr.members.withTimeout(ctx, insideTry, id)
+	defer cancel()
+	return fr.calls.call(ctx, id, callFounder, body)
 }
 
 // found creates the mesh and notifies the waiting hosts.

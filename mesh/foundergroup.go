@@ -74,8 +74,6 @@ func (fr *founder) groupVoteLocked() groupVote {
 // askGroup reports whether this host is to create the mesh for its group. If no host of the group is
 // able to, the lowest tries anyway, which reports why it cannot.
 func (fr *founder) askGroup(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, insideTry)
-	defer cancel()
 	fr.mu.Lock()
 	ids, own := fr.groupLocked(), fr.groupVoteLocked()
 	fr.mu.Unlock()
@@ -86,8 +84,7 @@ func (fr *founder) askGroup(ctx context.Context) bool {
 	ask := func(i int) {
 		if ids[i] == fr.id {
 			stands[i] = own
-		} else if b, err := fr.calls.call(ctx, ids[i], callFounder, askGroupBody); err == nil &&
-			len(b) == sha256.Size+1 {
+		} else if b, err := fr.ask(ctx, ids[i], askGroupBody); err == nil && len(b) == sha256.Size+1 {
 			stands[i] = groupVote{[sha256.Size]byte(b), b[sha256.Size] == 1}
 		}
 	}

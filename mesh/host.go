@@ -32,6 +32,7 @@ type host struct {
 	rtt          time.Duration
 	pings        int           // measured since this router started
 	shown        time.Duration // rtt in the newest State
+	latestRTT    time.Duration // from a ping or a session; see Mesh.RTT
 
 	knowsUs     bool      // it has sent its root, so it has this host in its gossip
 	recordSince time.Time // when a newer record came, if gossip does not know the host yet

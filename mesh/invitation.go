@@ -216,6 +216,17 @@ func (v *invitations) serve(s *session.Session, id session.Invitation) error {
 // Redeem exchanges an invitation for a token at one of the invitation's addresses. It tries them
 // concurrently, since some may be unreachable or belong to other hosts.
 func Redeem(ctx context.Context, n Network, id *peer.Identity, t secret.Token) (text string, err error) {
+	return RedeemWithin(ctx, n, id, t, linkTimeout)
+}
+
+// RedeemWithin is like Redeem, but waits only for the given time plus that of some round trips.
+func RedeemWithin(
+	ctx context.Context,
+	n Network,
+	id *peer.Identity,
+	t secret.Token,
+	least time.Duration,
+) (text string, err error) {
 	if n == nil {
 		n = hostNetwork{}
 	}
@@ -233,7 +244,7 @@ func Redeem(ctx context.Context, n Network, id *peer.Identity, t secret.Token) (
 	defer cancel()
 	for _, at := range t.Endpoints {
 		wg.Go(func() {
-			text, err := redeemAt(ctx, n, id, t.Invitation, at)
+			text, err := redeemAt(ctx, n, id, t.Invitation, at, least)
 			if err != nil {
 				err = fmt.Errorf("%s: %w", at, err)
 			}
@@ -254,30 +265,43 @@ func Redeem(ctx context.Context, n Network, id *peer.Identity, t secret.Token) (
 	return "", fmt.Errorf("use the invitation: %w", errors.Join(errs...))
 }
 
-func redeemAt(ctx context.Context, n Network, id *peer.Identity, key secret.Secret, at string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, linkTimeout)
+func redeemAt(
+	ctx context.Context,
+	n Network,
+	id *peer.Identity,
+	key secret.Secret,
+	at string,
+	least time.Duration,
+) (string, error) {
+	dialling, cancel := context.WithTimeout(ctx, least)
 	defer cancel()
 	target, err := parseTarget(at, DefaultPort)
 	if err != nil {
 		return "", err
 	}
-	addrs, err := resolve(ctx, n, target)
+	addrs, err := resolve(dialling, n, target)
 	if err != nil {
 		return "", err
 	}
 	for _, a := range addrs {
-		conn, e := n.Dial(ctx, a)
+		began := time.Now()
+		conn, e := n.Dial(dialling, a)
 		if e != nil {
 			err = dialError(e)
 			continue
 		}
-		return redeemOver(ctx, conn, id, key)
+		rtt := time.Since(began)
+		ctx, cancel := context.WithTimeout(ctx, scale(least, rtt))
+		d := session.Dialer{Identity: id, Secret: key, Timeout: scale(handshakeTimeout, rtt)}
+		text, err := redeemOver(ctx, conn, d)
+		cancel()
+		return text, err
 	}
 	return "", err
 }
 
-func redeemOver(ctx context.Context, conn net.Conn, id *peer.Identity, key secret.Secret) (string, error) {
-	s, err := session.Guest(ctx, conn, id, key)
+func redeemOver(ctx context.Context, conn net.Conn, d session.Dialer) (string, error) {
+	s, err := d.Guest(ctx, conn)
 	switch {
 	case errors.Is(err, session.ErrWrongSecret):
 		return "", errors.New("this host does not know the invitation: it was created elsewhere or has expired")

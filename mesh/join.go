@@ -32,7 +32,7 @@ func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs
 	if !want.IsZero() { // a known host is dialled again soon, so this does not wait long
 		opening, gossip = dialTimeout, dialTimeout
 	}
-	soon, done := context.WithTimeout(ctx, opening)
+	soon, done := j.members.withTimeout(ctx, opening, want)
 	defer done()
 	l, err := j.sessions.open(soon, purposeJoin, want, addrs...)
 	if err != nil {
@@ -50,7 +50,7 @@ func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs
 	if err != nil {
 		return l.id, fmt.Errorf("join %v: %w", l.id, err)
 	}
-	ctx, cancel = context.WithTimeout(ctx, gossip)
+	ctx, cancel = j.members.withTimeout(ctx, gossip, l.id)
 	defer cancel()
 	if err := j.gossip.join(ctx, l.id); err != nil {
 		return l.id, fmt.Errorf("join %v: %w", l.id, err)

@@ -85,13 +85,15 @@ func (k *keyrings) replace(ctx context.Context, evicted []peer.ID) error {
 // askForHosts syncs with a few reachable hosts first, because members unknown here would not get the new
 // secret.
 func (k *keyrings) askForHosts(ctx context.Context, evicted []peer.ID) {
-	ctx, cancel := context.WithTimeout(ctx, evictSyncTimeout)
-	defer cancel()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for _, id := range k.members.live(3) {
 		if !slices.Contains(evicted, id) {
-			wg.Go(func() { k.exchanges.trySync(ctx, id) })
+			wg.Go(func() {
+				ctx, cancel := k.members.withTimeout(ctx, evictSyncTimeout, id)
+				defer cancel()
+				k.exchanges.trySync(ctx, id)
+			})
 		}
 	}
 }
@@ -194,7 +196,7 @@ func (k *keyrings) follow(ctx context.Context, id peer.ID) {
 
 // ask returns the keyring of another host. passive means that the host runs release 0.2.0.
 func (k *keyrings) ask(ctx context.Context, id peer.ID) (_ secret.Keyring, passive bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, insideTry)
+	ctx, cancel := k.members.withTimeout(ctx, insideTry, id)
 	defer cancel()
 	b, err := k.calls.call(ctx, id, callKeyring, []byte{secret.SignedFormat})
 	if err != nil {

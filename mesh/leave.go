@@ -15,10 +15,8 @@ const (
 
 // Leave announces that this host is stopping, so that peers mark it Left immediately instead of Failed a few
 // seconds later. Call it while Run is active. It returns when some peers have confirmed, when ctx is
-// cancelled, or after 3 s, and immediately if there is no live peer.
+// cancelled, or after the nearest one's Timeout(3 s), and immediately if there is no live peer.
 func (m *Mesh) Leave(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, leaveTimeout)
-	defer cancel()
 	m.mu.Lock()
 	m.leaving = true
 	m.mu.Unlock()
@@ -30,6 +28,12 @@ func (m *Mesh) Leave(ctx context.Context) error {
 		return nil
 	}
 	ids := m.members.live(leavePush)
+	nearest := maxRTT
+	for _, id := range ids {
+		nearest = min(nearest, m.RTT(id))
+	}
+	ctx, cancel := context.WithTimeout(ctx, scale(leaveTimeout, nearest))
+	defer cancel()
 	var wg sync.WaitGroup
 	errs := make([]error, len(ids))
 	for i, id := range ids {

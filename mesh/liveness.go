@@ -63,11 +63,12 @@ func (v *livenessWatch) update() (ask []suspect) {
 	v.members.stateChanged = false
 	delay := v.members.delayLocked
 	late, renewal := delay(overload.Failure), 2*delay(overload.LivenessUpdate)
-	grace, patience := grace+late, suspectPatience+late
 	var absent []peer.ID
 	evicted := false
 	v.gatherEvidenceLocked()
 	for id, h := range v.members.hosts {
+		late := late + slowReplies(h.latestRTT)
+		grace, patience := grace+late, suspectPatience+late
 		s := h.evidence
 		if at, ok := heard[id]; ok {
 			s.silent, s.received = max(0, now.Sub(at)-late), true

@@ -16,9 +16,11 @@ const (
 	maxJoins  = 32 // joins that this host has started, while they exchange logs or make a tunnel
 	maxServed = 8  // exchanges served through the tunnel, and as many on the underlay
 	turnWait  = linkTimeout / 2
-	// after this time without progress, the other side may have ended an exchange unnoticed
+	// after this time and two round trips without progress, the other side may have ended an exchange unnoticed
 	staleAfter = time.Second
 	syncWait   = 2 * time.Second // for a host that only compares logs: it can ask another one
+	// exchangeTrips is how many round trips an exchange takes. A wait for another one to end grows by as many.
+	exchangeTrips = 3
 )
 
 // schedule decides which exchanges of logs may run.
@@ -98,6 +100,9 @@ func (t *turn) begin(ctx context.Context, wait time.Duration) bool {
 	if t.endStaleLocked() {
 		wait = max(wait, staleAfter) // until those have ended
 	}
+	if wait > 0 {
+		wait += exchangeTrips * min(t.link.rtt, maxRTT)
+	}
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	s.waiting++
@@ -128,7 +133,7 @@ func (t *turn) endStaleLocked() (some bool) {
 		return false
 	}
 	for _, o := range []*turn{t.schedule.serving[t.link.id], t.schedule.own[t.link.id]} {
-		if o != nil && (!o.mine || o.link.rec.BootNonce != t.link.rec.BootNonce || o.link.idle() >= staleAfter) {
+		if o != nil && (!o.mine || o.link.rec.BootNonce != t.link.rec.BootNonce || o.link.stalled()) {
 			_ = o.link.s.Close()
 			some = true
 		}

@@ -156,6 +156,7 @@ func (sv *server) handle(ctx context.Context, accepted net.Conn) {
 	conn := sv.sessions.conns.accepted(accepted)
 	defer conn.Close()
 	from := session.AddrPortOf(conn.RemoteAddr())
+	began := time.Now()
 	s, err := session.Server(ctx, conn, sv.o.Identity, sv.o.Secret, sv.invitations.key)
 	if err != nil {
 		sv.reportRefused(from, peer.ID{}, err)
@@ -171,7 +172,7 @@ func (sv *server) handle(ctx context.Context, accepted net.Conn) {
 	// Any session but a call ends in time, even if the other side is slow.
 	limited, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	l := &link{s: s, conn: conn, stop: context.AfterFunc(limited, func() { _ = s.Close() })}
+	l := &link{s: s, conn: conn, rtt: time.Since(began), stop: context.AfterFunc(limited, func() { _ = s.Close() })}
 	defer l.close()
 	if err := sv.sessions.serverHello(ctx, l); err != nil {
 		sv.reportRefused(from, l.id, err)

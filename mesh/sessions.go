@@ -38,9 +38,10 @@ type link struct {
 	rec          Record
 	raw          []byte // rec as signed
 	purpose      purpose
-	inside       bool         // through the tunnel
-	sent         int          // bytes sent since the last read; they may still be on their way
-	lastProgress atomic.Int64 // when a message was last sent or received, in Unix nanoseconds
+	inside       bool          // through the tunnel
+	rtt          time.Duration // as measured by the handshake
+	sent         int           // bytes sent since the last read; they may still be on their way
+	lastProgress atomic.Int64  // when a message was last sent or received, in Unix nanoseconds
 	stop         func() bool
 }
 
@@ -51,6 +52,8 @@ const (
 	minSpeed = 4 << 10
 	// so a silent host is dialled as often as one that refuses
 	dialTimeout = redialEvery - redialTick
+	// handshakeTimeout limits the client's handshake.
+	handshakeTimeout = 5 * time.Second
 )
 
 // extFounder is an extension of the hello: the founder's nickname, for the text of a refusal.
@@ -96,9 +99,12 @@ func (l *link) noteProgress(err error) {
 // idle is the time since the last progress.
 func (l *link) idle() time.Duration { return time.Since(time.Unix(0, l.lastProgress.Load())) }
 
-// extendDeadline sets the deadline to d from now, and later if much was sent over a slow link.
+// stalled reports whether the other side may have abandoned an exchange.
+func (l *link) stalled() bool { return l.idle() >= staleAfter+2*min(l.rtt, maxRTT) }
+
+// extendDeadline sets the deadline to d from now, and later if the link is slow or much was sent.
 func (l *link) extendDeadline(d time.Duration) {
-	_ = l.s.SetDeadline(time.Now().Add(d + time.Duration(l.sent)*time.Second/minSpeed))
+	_ = l.s.SetDeadline(time.Now().Add(scale(d, l.rtt) + time.Duration(l.sent)*time.Second/minSpeed))
 }
 
 func readMsg(s *session.Session, limit int, want ...msgType) (msgType, []byte, error) {
@@ -168,7 +174,7 @@ func (ss *sessions) open(ctx context.Context, p purpose, want peer.ID, addrs ...
 }
 
 func (ss *sessions) openOne(ctx context.Context, p purpose, want peer.ID, addr netip.AddrPort) (*link, error) {
-	l, err := ss.dial(ctx, p, addr)
+	l, err := ss.dial(ctx, p, want, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -184,23 +190,46 @@ func (ss *sessions) openOne(ctx context.Context, p purpose, want peer.ID, addr n
 	return l, nil
 }
 
-// dial opens an encrypted session with any host at an address that has the secret.
-func (ss *sessions) dial(ctx context.Context, p purpose, addr netip.AddrPort) (*link, error) {
-	soon, cancel := context.WithTimeout(ctx, dialTimeout)
+// connect opens a TCP connection, and returns how long that took. want is the expected host, or zero.
+func (ss *sessions) connect(ctx context.Context, want peer.ID, addr netip.AddrPort) (*conn, time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, scale(dialTimeout, ss.members.latestRTT(want)))
 	defer cancel()
-	conn, err := ss.conns.dial(soon, ss.o.Network, addr, "")
+	began := time.Now()
+	conn, err := ss.conns.dial(ctx, ss.o.Network, addr, "")
+	if errors.Is(err, context.Canceled) && errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
+		err = context.DeadlineExceeded // see withTimeout
+	}
 	if err != nil {
-		return nil, dialError(err)
+		return nil, 0, dialError(err)
+	}
+	took := time.Since(began)
+	ss.members.noteConnect(want, took)
+	return conn, took, nil
+}
+
+// dial opens an encrypted session with any host at an address that has the secret.
+func (ss *sessions) dial(ctx context.Context, p purpose, want peer.ID, addr netip.AddrPort) (*link, error) {
+	conn, rtt, err := ss.connect(ctx, want, addr)
+	if err != nil {
+		return nil, err
 	}
 	var counted net.Conn = conn
 	if p == purposeJoin {
 		counted = ss.window.count(conn)
 	}
-	s, err := session.Client(ctx, counted, ss.o.Identity, ss.o.Secret)
+	began := time.Now()
+	s, err := ss.dialer(rtt).Client(ctx, counted)
 	if err != nil {
 		return nil, err
 	}
-	return &link{s: s, conn: conn, purpose: p, stop: context.AfterFunc(ctx, func() { _ = s.Close() })}, nil
+	rtt = min(rtt, time.Since(began)/2) // either may include a retransmission
+	stop := context.AfterFunc(ctx, func() { _ = s.Close() })
+	return &link{s: s, conn: conn, purpose: p, rtt: rtt, stop: stop}, nil
+}
+
+// dialer returns the client side of the handshakes for a path with the given RTT.
+func (ss *sessions) dialer(rtt time.Duration) session.Dialer {
+	return session.Dialer{Identity: ss.o.Identity, Secret: ss.o.Secret, Timeout: scale(handshakeTimeout, rtt)}
 }
 
 // otherHostError means that another host than the wanted one has answered.

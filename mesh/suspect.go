@@ -20,6 +20,9 @@ const (
 	maxSuspects      = 64 // hosts pinged at a time; beyond that, a silent tunnel is enough
 )
 
+// slowReplies returns how much longer than suspectPatience to wait for the replies of a distant host.
+func slowReplies(rtt time.Duration) time.Duration { return max(0, 2*min(rtt, maxRTT)-suspectPatience) }
+
 // suspect is a host that gossip calls dead but that still counts as alive.
 type suspect struct {
 	id   peer.ID

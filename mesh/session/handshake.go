@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -90,7 +91,32 @@ func (e *VersionError) Hint() string {
 // Client performs the client handshake over conn. It takes ownership of conn and closes it on error. The
 // handshake is aborted when ctx is cancelled or after 5 s; ctx does not affect the returned session.
 func Client(ctx context.Context, conn net.Conn, id *peer.Identity, s secret.Secret) (*Session, error) {
-	return handshake(ctx, conn, newHandshaker(id, s), (*handshaker).client)
+	return Dialer{Identity: id, Secret: s}.Client(ctx, conn)
+}
+
+// Dialer performs the client side of handshakes.
+type Dialer struct {
+	Identity *peer.Identity
+	Secret   secret.Secret // for Guest, the invitation key
+	Timeout  time.Duration // of a handshake; zero: 5 s
+}
+
+// Client is like the function Client.
+func (d Dialer) Client(ctx context.Context, conn net.Conn) (*Session, error) {
+	return handshake(ctx, conn, d.handshaker(), (*handshaker).client)
+}
+
+// Guest is like the function Guest.
+func (d Dialer) Guest(ctx context.Context, conn net.Conn) (*Session, error) {
+	h := d.handshaker()
+	h.guest(InvitationOf(d.Secret))
+	return handshake(ctx, conn, h, (*handshaker).client)
+}
+
+func (d Dialer) handshaker() *handshaker {
+	h := newHandshaker(d.Identity, d.Secret)
+	h.limit = cmp.Or(d.Timeout, h.limit)
+	return h
 }
 
 // Server performs the server handshake over conn; see Client. invited returns the key of an invitation, and
@@ -118,9 +144,7 @@ func InvitationOf(key secret.Secret) Invitation {
 
 // Guest is like Client, but authenticates with an invitation key instead of the secret.
 func Guest(ctx context.Context, conn net.Conn, id *peer.Identity, key secret.Secret) (*Session, error) {
-	h := newHandshaker(id, key)
-	h.guest(InvitationOf(key))
-	return handshake(ctx, conn, h, (*handshaker).client)
+	return Dialer{Identity: id, Secret: key}.Guest(ctx, conn)
 }
 
 // handshaker has what one side needs for a handshake.

@@ -1,0 +1,96 @@
+package mesh
+
+import (
+	"context"
+	"time"
+
+	"weft/peer"
+)
+
+const (
+	// timeoutTrips is how many round trips are added to a timeout. A sync takes seven, and a call to an earlier
+	// release five. The rest is for retransmissions.
+	timeoutTrips = 8
+	// maxRTT limits how far a slow or malicious peer can extend a timeout.
+	maxRTT = 3 * time.Second
+)
+
+// scale returns the timeout for a path with the given RTT. least is the timeout on a LAN.
+func scale(least, rtt time.Duration) time.Duration { return least + timeoutTrips*min(rtt, maxRTT) }
+
+// RTT returns the latest round-trip time measured to the slowest of some hosts, up to 3 s, or 0 if there is none.
+// Unlike Host.RTT, it is not smoothed and is known as soon as a session has been opened, so it suits timeouts.
+func (m *Mesh) RTT(hosts ...peer.ID) time.Duration { return m.members.latestRTT(hosts...) }
+
+// Timeout returns how long to wait for some hosts: least, which suffices on a LAN, plus eight times their RTT.
+func (m *Mesh) Timeout(least time.Duration, hosts ...peer.ID) time.Duration {
+	return scale(least, m.RTT(hosts...))
+}
+
+// WithTimeout returns a context that ends after Timeout. The timeout grows if the hosts prove slower in the meantime,
+// for example while a Call connects. The context therefore has no deadline of its own, and reports the expiry as its
+// cause, context.DeadlineExceeded.
+func (m *Mesh) WithTimeout(
+	ctx context.Context,
+	least time.Duration,
+	hosts ...peer.ID,
+) (context.Context, context.CancelFunc) {
+	return m.members.withTimeout(ctx, least, hosts...)
+}
+
+func (m *members) withTimeout(
+	ctx context.Context,
+	least time.Duration,
+	hosts ...peer.ID,
+) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	began := time.Now()
+	go func() { // ends with ctx
+		timer := time.NewTimer(least)
+		defer timer.Stop()
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-timer.C:
+			}
+			left := scale(least, m.latestRTT(hosts...)) - time.Since(began)
+			if left <= 0 {
+				cancel(context.DeadlineExceeded)
+				return
+			}
+			timer.Reset(left)
+		}
+	}()
+	return ctx, func() { cancel(nil) }
+}
+
+func (m *members) latestRTT(hosts ...peer.ID) (slowest time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, id := range hosts {
+		if h := m.hosts[id]; h != nil {
+			slowest = max(slowest, h.latestRTT)
+		}
+	}
+	return min(slowest, maxRTT)
+}
+
+// noteRTT records a measurement for timeouts.
+func (m *members) noteRTT(id peer.ID, rtt time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if h := m.hosts[id]; h != nil {
+		h.latestRTT = rtt
+	}
+}
+
+// noteConnect records how long a TCP connection took to open. That can only raise the RTT, because another host may
+// have answered.
+func (m *members) noteConnect(id peer.ID, took time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if h := m.hosts[id]; h != nil {
+		h.latestRTT = max(h.latestRTT, took)
+	}
+}
