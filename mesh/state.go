@@ -56,6 +56,18 @@ func (s *State) Host(id peer.ID) (Host, bool) {
 	return s.Hosts[i], true
 }
 
+// Peers returns the IDs of the other hosts, except those that have stopped, failed or been evicted.
+func (s *State) Peers() []peer.ID {
+	var ids []peer.ID
+	for i := range s.Hosts {
+		h := &s.Hosts[i]
+		if !h.Self && (h.Liveness == Alive || h.Liveness == Unseen) {
+			ids = append(ids, h.ID)
+		}
+	}
+	return ids
+}
+
 // Liveness is this host's view of whether another host is running.
 type Liveness int
 

@@ -59,9 +59,7 @@ func refreshToken(ctx context.Context, o Options, t secret.Token) (Options, erro
 	if err != nil {
 		return o, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, refreshFor)
-	defer cancel()
-	if o.Token, err = mesh.Redeem(ctx, nil, id, t); err != nil {
+	if o.Token, err = mesh.RedeemWithin(ctx, nil, id, t, refreshFor); err != nil {
 		cmp.Or(o.Log, slog.Default()).Info("the invitation was not accepted; starting with the stored secret",
 			"err", err)
 	}

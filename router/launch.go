@@ -30,6 +30,14 @@ const copyTip = "this host is a clone of another: run `weft reset --force` here 
 // settleFor is how long a launch waits for the first contact with a target.
 const settleFor = 10 * time.Second
 
+// settleTrips is how many round trips are added to settleFor: ten for a join, and as many to create a mesh together.
+const settleTrips = 20
+
+// settling reports whether a launch or a connect that began at the given time should keep waiting for its targets.
+func (r *Router) settling(began time.Time) bool {
+	return time.Since(began) < settleFor+settleTrips*r.mesh.RTT(r.mesh.State().Peers()...)
+}
+
 // startContainers finds the containers that are running. If Docker cannot answer yet, they are found
 // by their network namespaces without waiting for it.
 func (r *Router) startContainers(ctx context.Context) {
@@ -56,13 +64,14 @@ func (r *Router) WaitJoined(ctx context.Context) error {
 }
 
 func (r *Router) waitJoined(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, settleFor)
-	defer cancel()
 	began := time.Now()
 	tried := func(t mesh.Target) bool { return t.State != "connecting" && t.State != "" }
 	seen := refusals{}
 	mayAccept := func(t mesh.Target) bool { return !isPermanent(t.Reason) || seen.once(t) }
 	for range wait.Poll(ctx, 50*time.Millisecond) {
+		if !r.settling(began) {
+			break
+		}
 		ts := slices.DeleteFunc(r.mesh.Targets(), func(t mesh.Target) bool { return t.State == "self" })
 		for _, t := range ts {
 			seen.note(t)
@@ -80,7 +89,7 @@ func (r *Router) waitJoined(ctx context.Context) error {
 		case st.Prospect.Soon(): // the mesh is about to be created
 		case len(ts) == 0 && (r.tunnels.Admitted() || !r.hasPeers(st)), met && !st.Founding.IsZero():
 			return nil
-		case len(ts) == 0 && time.Since(began) > rejoinFor:
+		case len(ts) == 0 && time.Since(began) > r.mesh.Timeout(rejoinFor, st.Peers()...):
 			return nil // no known peer responds
 		case len(ts) == 0:
 		case len(ts) > 0 && st.Founding.IsZero() && !met && !slices.ContainsFunc(ts, mayAccept):
@@ -156,8 +165,7 @@ func (e *WrongSecretError) Unwrap() error { return e.Refusal }
 // unreachedPeers waits up to settleFor until each given target has been tried, and returns a warning for each that
 // could not be reached.
 func (r *Router) unreachedPeers(ctx context.Context, given []string) []string {
-	ctx, cancel := context.WithTimeout(ctx, settleFor)
-	defer cancel()
+	began := time.Now()
 	var out []string
 	for range wait.Poll(ctx, 100*time.Millisecond) {
 		out = nil
@@ -174,7 +182,7 @@ func (r *Router) unreachedPeers(ctx context.Context, given []string) []string {
 				waits = true
 			}
 		}
-		if !waits {
+		if !waits || !r.settling(began) {
 			return out
 		}
 	}

@@ -13,7 +13,9 @@ import (
 
 func (r *Router) newGuard() *guard.Guard {
 	call := func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error) {
-		return r.mesh.Call(ctx, to, method, body) // the mesh is created later
+		ctx, cancel := r.mesh.WithTimeout(ctx, guard.ExplainTimeout, to) // the mesh is created later
+		defer cancel()
+		return r.mesh.Call(ctx, to, method, body)
 	}
 	service := func(ctx context.Context, q workload.ServiceQuery) (workload.Service, error) {
 		return workload.FindService(ctx, r.o.RunDir, q)

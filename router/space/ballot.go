@@ -21,6 +21,10 @@ func ballotWait(n int) time.Duration {
 	return 400*time.Millisecond<<min(n, silentBallots) + rand.N(800*time.Millisecond)
 }
 
+// ballotTravel returns the time to add to ballotWait on a slow path. A ballot takes two round trips, and the jitter
+// must be longer than that to separate two proposers.
+func ballotTravel(rtt time.Duration) time.Duration { return 3*rtt + rand.N(4*rtt+1) }
+
 // proposer holds the takeovers that this host proposes, and paces their ballots. Space.mu guards it.
 type proposer struct {
 	taking   map[peer.ID]wish // dead hosts whose space is to be taken over
@@ -28,6 +32,7 @@ type proposer struct {
 	instance uint32           // the Paxos instance of the ballots
 	ballots  int              // number of failed ballots; see ballotWait
 	answers  int              // number of votes by other hosts at the last check
+	rtt      time.Duration    // to the slowest voter
 	next     time.Time        // when the next ballot may begin
 	hastened time.Time        // when another host's request last reset the backoff
 }
@@ -48,7 +53,7 @@ func (c *proposer) begins(l *ipam.Ledger, e ipam.Env, now time.Time) (wait time.
 	if now.Before(c.next) || !majority(l.Electors(), e.Alive) {
 		return 0, false
 	}
-	wait = ballotWait(c.ballots)
+	wait = ballotWait(c.ballots) + ballotTravel(c.rtt)
 	c.ballots++
 	if e.Take.Op == ipam.OpTake {
 		c.trying = peer.ID(e.Take.Hosts[0])

@@ -54,7 +54,7 @@ func (sp *Space) claim(ctx context.Context, key string, p netip.Prefix) (ipam.Al
 			if begun.IsZero() {
 				begun = time.Now()
 			}
-			err = sp.notGiven(foreign, p, asked, time.Since(begun) < ownerTimeout)
+			err = sp.notGiven(foreign, p, asked, time.Since(begun) < meshTimeout(sp.mesh, ownerTimeout))
 		}
 		return ipam.Allocation{}, false, err
 	})

@@ -168,7 +168,7 @@ func (sp *Space) decideRemoval(ctx context.Context, id peer.ID, force bool) (*re
 		return nil, err
 	}
 	defer r.withdraw()
-	ctx, cancel := context.WithTimeout(ctx, takeoverTimeout)
+	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, takeoverTimeout))
 	defer cancel()
 	if sp.o.Passes.Until(ctx, func() bool {
 		if now, err := sp.currentRing(); err == nil {
@@ -187,7 +187,7 @@ func (sp *Space) decideRemoval(ctx context.Context, id peer.ID, force bool) (*re
 func (sp *Space) awaitTakeovers(ctx context.Context) *ringView {
 	b := sp.ring.Load()
 	for left := len(b.pending()); left > 0; left = len(b.pending()) {
-		wait, cancel := context.WithTimeout(ctx, takeoverTimeout)
+		wait, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, takeoverTimeout))
 		stalled := sp.o.Passes.Until(wait, func() bool {
 			if now, err := sp.currentRing(); err == nil {
 				b = now

@@ -51,9 +51,19 @@ func (f *freshness) start() {
 
 // tell logs that the state may be stale, and schedules a reconciliation for when holdBack expires.
 func (f *freshness) tell(d statefile.Doubt) {
-	time.AfterFunc(holdBack+10*time.Millisecond, f.o.Poke)
+	f.pokeAfterHoldBack(time.Now())
 	f.o.Log.Warn("this host's state may be stale; not allocating addresses until a peer confirms it",
 		"why", string(d))
+}
+
+// pokeAfterHoldBack schedules a reconciliation for the end of holdBack, which grows as distant peers respond.
+func (f *freshness) pokeAfterHoldBack(since time.Time) {
+	left := meshTimeout(f.mesh, holdBack) - time.Since(since)
+	if left < 0 {
+		f.o.Poke()
+		return
+	}
+	time.AfterFunc(min(left, holdBack)+10*time.Millisecond, func() { f.pokeAfterHoldBack(since) })
 }
 
 // isSoleMember reports whether this host is the only member of the mesh, according to its own state.
@@ -143,7 +153,7 @@ func (sp *Space) withholdsLocked() bool {
 		return false
 	}
 	_, since := sp.o.File.Doubt() // read after doubtLocked: a suspend restarts the period
-	return time.Since(since) < holdBack
+	return time.Since(since) < meshTimeout(sp.mesh, holdBack)
 }
 
 // confirm marks the state as up to date. how is logged.

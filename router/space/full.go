@@ -65,7 +65,7 @@ func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (all pa
 	if all, err = sp.occupancy(subnet); err != nil {
 		return all, false
 	}
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, requestTimeout))
 	defer cancel()
 	for _, owner := range ring.Donors(ipam.Owner(sp.o.ID), subnet) {
 		if !sp.isReachable(peer.ID(owner)) {

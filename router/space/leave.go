@@ -38,7 +38,7 @@ type Reset struct{ *Space }
 // orphan address space.
 func (sp *Space) BeginReset(ctx context.Context, force bool) (*Reset, error) {
 	if !force {
-		wait, cancel := context.WithTimeout(ctx, confirmTimeout)
+		wait, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, confirmTimeout))
 		_ = sp.o.Passes.Until(wait, func() bool { return !sp.InDoubt() })
 		cancel()
 	}
@@ -131,7 +131,7 @@ func (sp *Reset) FindTaker(ctx context.Context) (peer.ID, error) {
 	if len(others) == 0 || len(b.Ledger.Usable())+len(b.Ledger.Waiting()) == 0 {
 		return peer.ID{}, nil
 	}
-	wait, cancel := context.WithTimeout(ctx, recipientTimeout)
+	wait, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, recipientTimeout))
 	_ = sp.o.Passes.Until(wait, func() bool {
 		if b, err := sp.currentRing(); err == nil {
 			others = b.recipients()
@@ -144,7 +144,7 @@ func (sp *Reset) FindTaker(ctx context.Context) (peer.ID, error) {
 		if h.Liveness != mesh.Alive {
 			continue
 		}
-		call, cancel := context.WithTimeout(ctx, 3*time.Second)
+		call, cancel := sp.mesh.WithTimeout(ctx, 3*time.Second, h.ID)
 		_, err := sp.mesh.Call(call, h.ID, methodReady, nil)
 		cancel()
 		if err == nil {
@@ -173,7 +173,7 @@ func (sp *Reset) Finish(ctx context.Context, to peer.ID) error {
 	if err != nil || len(g.Grants) == 0 {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	ctx, cancel := sp.mesh.WithTimeout(ctx, 5*time.Second, to)
 	defer cancel()
 	_, err = sp.mesh.Call(ctx, to, methodHand, g.Encode())
 	return err
@@ -210,7 +210,7 @@ func (sp *Reset) stopVoting(ctx context.Context) {
 	sp.mu.Lock()
 	sp.leaving = true
 	sp.mu.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, 3*time.Second))
 	defer cancel()
 	_ = sp.o.Passes.Until(ctx, func() bool {
 		b, err := sp.currentRing()
@@ -288,6 +288,7 @@ func (sp *Space) promise(to peer.ID) error {
 	if err := sp.mayTake(); err != nil {
 		return err
 	}
+	lasts := sp.mesh.Timeout(promiseFor, to)
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if sp.resetting {
@@ -296,10 +297,10 @@ func (sp *Space) promise(to peer.ID) error {
 	if sp.promised == nil {
 		sp.promised = promises{}
 	}
-	return sp.promised.make(to, time.Now())
+	return sp.promised.make(to, time.Now(), lasts)
 }
 
-func (ps promises) make(to peer.ID, now time.Time) error {
+func (ps promises) make(to peer.ID, now time.Time, lasts time.Duration) error {
 	p, ok := ps[to]
 	switch age := now.Sub(p.first); {
 	case !ok || age >= promiseAgain:
@@ -308,7 +309,7 @@ func (ps promises) make(to peer.ID, now time.Time) error {
 		return fmt.Errorf("the previous handover to this host timed out: try again in %v",
 			(promiseAgain - age).Round(time.Second))
 	}
-	p.until = now.Add(promiseFor)
+	p.until = now.Add(lasts)
 	ps[to] = p
 	return nil
 }

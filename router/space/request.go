@@ -12,6 +12,7 @@ import (
 	"weft/peer"
 )
 
+// Timeouts on a LAN. They grow with the RTT.
 const (
 	requestTimeout = 4 * time.Second  // for a request to one host
 	roundTimeout   = 10 * time.Second // for a whole round of requests
@@ -30,6 +31,8 @@ type asker struct {
 	order func(w want) ([]peer.ID, error) // the hosts to try, in order
 	may   func(id peer.ID) (bool, error)  // whether a host is reachable; an error forbids all requests for now
 	call  func(ctx context.Context, id peer.ID, w want) (got bool, err error)
+	// withTimeout is mesh.Mesh.WithTimeout.
+	withTimeout func(ctx context.Context, least time.Duration, hosts ...peer.ID) (context.Context, context.CancelFunc)
 
 	given atomic.Uint64 // number of requests that yielded space
 
@@ -102,7 +105,7 @@ func (a *asker) callFor(w want) rpc {
 
 // each tries hosts in order until one grants space or it is no longer wanted, for at most roundTimeout.
 func (a *asker) each(ctx context.Context, ids []peer.ID, wanted func() bool, call rpc) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
+	ctx, cancel := a.withTimeout(ctx, roundTimeout, ids...)
 	defer cancel()
 	var errs []error
 	for _, id := range ids {
@@ -143,7 +146,7 @@ func (a *asker) send(ctx context.Context, id peer.ID, wanted func() bool, call r
 	if there, err := a.may(id); !there || err != nil {
 		return false, err != nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	ctx, cancel := a.withTimeout(ctx, requestTimeout, id)
 	defer cancel()
 	if got, err = call(ctx, id); err != nil {
 		return false, false, fmt.Errorf("request address space from %v: %w", id, err)

@@ -32,6 +32,9 @@ func newDonors(n int, after time.Duration) *donors {
 	for i := range n {
 		d.hosts = append(d.hosts, peer.ID{byte(i + 1)})
 	}
+	d.withTimeout = func(ctx context.Context, least time.Duration, _ ...peer.ID) (context.Context, context.CancelFunc) {
+		return context.WithTimeout(ctx, least)
+	}
 	d.order = func(want) ([]peer.ID, error) { return d.hosts, nil }
 	d.may = func(id peer.ID) (bool, error) {
 		d.mu.Lock()

@@ -99,7 +99,7 @@ func (sp *Space) Responds(id peer.ID) bool {
 	if !sp.isReachable(id) {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	ctx, cancel := sp.mesh.WithTimeout(context.Background(), requestTimeout, id)
 	defer cancel()
 	_, err := sp.mesh.Call(ctx, id, methodPing, nil)
 	_, refused := errors.AsType[*mesh.CallError](err) // by an older release

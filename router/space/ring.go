@@ -162,6 +162,7 @@ func (sp *Space) Propose() []error {
 		return nil
 	}
 	e := sp.envLocked(b)
+	sp.proposer.rtt = sp.votersRTT(b.Ledger)
 	var again time.Duration
 	again, e.Start = sp.proposer.begins(b.Ledger, e, time.Now())
 	if e.Start {

@@ -105,6 +105,7 @@ func New(o Options) *Space {
 // Start sets the mesh. It must be called before any other method.
 func (sp *Space) Start(m *mesh.Mesh) {
 	sp.mesh, sp.fresh.mesh = m, m
+	sp.asks.withTimeout = m.WithTimeout
 	sp.fresh.start()
 }
 

@@ -141,7 +141,7 @@ func (r *removal) again(ctx context.Context, b *ringView) (removed, error) {
 
 // await waits until this host or another one has taken over from the dead one.
 func (r *removal) await(ctx context.Context) (removed, error) {
-	ctx, cancel := context.WithTimeout(ctx, takeoverTimeout)
+	ctx, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, takeoverTimeout))
 	defer cancel()
 	for {
 		again := r.o.Passes.Next()
@@ -185,7 +185,7 @@ func (r *removal) carriedOut(
 	t ipam.Takeover,
 	look func() (*ringView, error),
 ) *ringView {
-	ctx, cancel := context.WithTimeout(ctx, completionTimeout)
+	ctx, cancel := context.WithTimeout(ctx, meshTimeout(r.mesh, completionTimeout))
 	defer cancel()
 	_ = r.o.Passes.Until(ctx, func() bool {
 		if now, err := look(); err == nil {
@@ -251,7 +251,7 @@ func (r *removal) propose(ctx context.Context, b *ringView) error {
 		if h, ok := b.State.Host(peer.ID(o)); !ok || h.Liveness != mesh.Alive {
 			continue
 		}
-		call, cancel := context.WithTimeout(ctx, 5*time.Second)
+		call, cancel := r.mesh.WithTimeout(ctx, 5*time.Second, peer.ID(o))
 		_, err := r.mesh.Call(call, peer.ID(o), methodTake, dead[:])
 		cancel()
 		if err == nil {

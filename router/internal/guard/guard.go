@@ -44,8 +44,9 @@ type Options struct {
 	Enforced func() (host.Access, error) // reads the firewall
 	Host     func() host.Config          // as last planned, for its network policies; may be nil
 	State    func() *mesh.State
-	Call     func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error)
-	Poke     func() // requests a reconciliation
+	// Call is mesh.Mesh.Call, limited to ExplainTimeout plus some round trips.
+	Call func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error)
+	Poke func() // requests a reconciliation
 
 	// Route explains a connection to an address outside the mesh, if a host advertises a route to it. via is the other
 	// host that would forward it, if any. Route may be nil.

@@ -18,7 +18,7 @@ import (
 )
 
 // serviceTimeout leaves time for the reply to another host's query.
-const serviceTimeout = explainTimeout - time.Second
+const serviceTimeout = ExplainTimeout - time.Second
 
 // sourceAddr returns the address from which a network namespace would connect to a target. It sends no packet.
 func sourceAddr(netNS string, to netip.Addr) (from netip.Addr, err error) {

@@ -83,10 +83,12 @@ type policyDenial struct {
 }
 
 const (
-	maxExplained   = 32 // sources, and targets
-	maxText        = 300
-	explainTimeout = 5 * time.Second
+	maxExplained = 32 // sources, and targets
+	maxText      = 300
 )
+
+// ExplainTimeout limits a call of MethodExplain on a LAN.
+const ExplainTimeout = 5 * time.Second
 
 // HandleExplain answers MethodExplain.
 func (g *Guard) HandleExplain(ctx context.Context, _ peer.ID, body []byte) ([]byte, error) {
@@ -182,8 +184,6 @@ func (g *Guard) verdictOf(ctx context.Context, p *plan, h mesh.Host, q query) (v
 }
 
 func (g *Guard) ask(ctx context.Context, to peer.ID, q query) (v verdict, err error) {
-	ctx, cancel := context.WithTimeout(ctx, explainTimeout)
-	defer cancel()
 	body, err := json.Marshal(q)
 	if err == nil {
 		body, err = g.o.Call(ctx, to, MethodExplain, body)
