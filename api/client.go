@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -158,7 +159,7 @@ func remoteError(status int, body []byte) error {
 	if json.Unmarshal(body, &e) != nil || e.Error == "" {
 		e.Error = fmt.Sprintf("router answered %d: %s", status, strings.TrimSpace(string(body[:min(len(body), 200)])))
 	}
-	return &Error{Code: status, Tip: e.Hint, Err: errors.New(e.Error)}
+	return &Error{Code: status, Tip: e.Hint, Err: errors.New(e.Error), Reason: cmp.Or(e.Code, legacyCode(e.Error))}
 }
 
 // explain converts a connection error into a user-facing error.

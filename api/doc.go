@@ -5,8 +5,9 @@
 // router supplies [Route] values, and the CLI calls them through [Client].
 //
 // The protocol is HTTP/1.1 with JSON request bodies of at most 1 MiB. Without Accept: application/json, a route
-// may respond with text. Errors have a 4xx or 5xx status and the body {"error": "…", "hint": "…"}. Fields and
-// routes may be added but are never renamed. A request with an unknown field is rejected.
+// may respond with text. Errors have a 4xx or 5xx status and the body {"error": "…", "hint": "…"}, and some
+// also an [ErrorCode]. Fields and routes may be added but are never renamed. A request with an unknown field is
+// rejected.
 //
 // There is no authentication: access to the UNIX socket grants full control. Any local user can read from the
 // loopback address, so it serves no secrets, and it validates the Host header to prevent DNS rebinding. A content

@@ -12,6 +12,8 @@ type Error struct {
 	Tip  string // how to resolve the error, often a command; may be empty
 	Err  error  // the cause; may be nil
 	Code int    // HTTP status; 0 counts as 500
+
+	Reason ErrorCode // the response's field "code"; may be empty
 }
 
 // BadRequest returns an [Error] with status 400.

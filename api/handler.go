@@ -22,8 +22,9 @@ const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; 
 
 // errorBody is the JSON body of an error response.
 type errorBody struct {
-	Error string `json:"error"`
-	Hint  string `json:"hint,omitempty"`
+	Error string    `json:"error"`
+	Hint  string    `json:"hint,omitempty"`
+	Code  ErrorCode `json:"code,omitempty"`
 }
 
 // serve runs one handler, writes its result, and returns the HTTP status.
@@ -92,9 +93,10 @@ func call(h Handler, r *Request, log *slog.Logger) (result any, err error) {
 
 // errStopping is the response to a request that was canceled by the router's shutdown.
 var errStopping = &Error{
-	Msg:  "the router is stopping",
-	Tip:  "retry the command after `weft launch --resume`",
-	Code: http.StatusServiceUnavailable,
+	Msg:    "the router is stopping",
+	Tip:    "retry the command after `weft launch --resume`",
+	Code:   http.StatusServiceUnavailable,
+	Reason: CodeStopping,
 }
 
 // encode converts a handler's result into a response.
@@ -129,13 +131,13 @@ func encode(result any, err error) (code int, contentType string, body []byte) {
 	if code < 400 || code > 599 {
 		code = http.StatusInternalServerError
 	}
-	e := errorBody{Error: err.Error()}
+	e := errorBody{Error: err.Error(), Code: CodeOf(err)}
 	if h, ok := errors.AsType[interface {
 		error
 		Hint() string
 	}](err); ok {
 		e.Hint = h.Hint()
 	}
-	body, _ = json.Marshal(e) // two strings: cannot fail
+	body, _ = json.Marshal(e) // only strings: cannot fail
 	return code, "application/json", append(body, '\n')
 }

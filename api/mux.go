@@ -50,18 +50,21 @@ func handle(h Handler, pattern string, m *metrics, log *slog.Logger) http.Handle
 	})
 }
 
+// unknown answers a request that matches no route. Earlier clients match the text.
 func unknown(_ context.Context, r *Request) (any, error) {
 	return nil, &Error{
-		Code: http.StatusNotFound,
-		Msg:  fmt.Sprintf("there is no operation %s %s", r.r.Method, r.r.URL.Path),
+		Code:   http.StatusNotFound,
+		Msg:    fmt.Sprintf("there is no operation %s %s", r.r.Method, r.r.URL.Path),
+		Reason: CodeUnknownOperation,
 	}
 }
 
 func socketOnly(_ context.Context, r *Request) (any, error) {
 	return nil, &Error{
-		Code: http.StatusForbidden,
-		Tip:  "use the UNIX socket, weft.sock in the router's run directory",
-		Err:  fmt.Errorf("%s %s is not served on this address, which is read-only", r.r.Method, r.r.URL.Path),
+		Code:   http.StatusForbidden,
+		Tip:    "use the UNIX socket, weft.sock in the router's run directory",
+		Err:    fmt.Errorf("%s %s is not served on this address, which is read-only", r.r.Method, r.r.URL.Path),
+		Reason: CodeSocketOnly,
 	}
 }
 

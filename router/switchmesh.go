@@ -65,7 +65,12 @@ func (r *Router) holdRestart() (release func(), err error) {
 	r.done.connecting.RLock()
 	if r.done.switching.Load() {
 		r.done.connecting.RUnlock()
-		return nil, &api.Error{Err: ErrRestart, Tip: errSwitching.Tip, Code: errSwitching.Code}
+		return nil, &api.Error{
+			Err:    ErrRestart,
+			Tip:    errSwitching.Tip,
+			Code:   errSwitching.Code,
+			Reason: api.CodeRestarting,
+		}
 	}
 	return r.done.connecting.RUnlock, nil
 }

@@ -87,9 +87,7 @@ func (a *app) examine(cmd *cobra.Command, name, stateDir string) (found []doctor
 		err = a.client().Do(ctx, "GET", "/doctor?"+q.Encode(), nil, &found)
 		hangs = errors.Is(err, context.DeadlineExceeded)
 	}
-	// Release 0.1.0 has no /doctor route.
-	e, ok := errors.AsType[*api.Error](err)
-	if ok && e.Code == 404 && strings.HasPrefix(e.Error(), "there is no operation") {
+	if api.CodeOf(err) == api.CodeUnknownOperation { // release 0.1.0
 		host, _ := os.Hostname()
 		return []doctor.Result{{
 			Host:  host,

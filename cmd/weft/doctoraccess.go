@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"net/url"
 	"strings"
 
@@ -21,7 +20,7 @@ func (a *app) examineAccess(cmd *cobra.Command, source, target string) (found []
 	defer cancel()
 	q := url.Values{"source": {source}, "target": {target}}
 	err = a.client().Do(ctx, "GET", "/doctor/access?"+q.Encode(), nil, &found)
-	if e, ok := errors.AsType[*api.Error](err); ok && strings.HasPrefix(e.Error(), "there is no operation") {
+	if api.CodeOf(err) == api.CodeUnknownOperation {
 		return nil, fail(doctor.Restart, "the running router is from an earlier release that enforces no access rules")
 	}
 	return found, err

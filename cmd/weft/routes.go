@@ -2,7 +2,6 @@ package main
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -47,7 +46,7 @@ func orRoutes(
 		}
 		var raw json.RawMessage
 		err := a.client().Do(cmd.Context(), "POST", path, in, &raw)
-		if e, ok := errors.AsType[*api.Error](err); ok && strings.HasPrefix(e.Error(), "there is no operation") {
+		if api.CodeOf(err) == api.CodeUnknownOperation {
 			return fail(doctor.Restart, "the running router is from an earlier release that does not support routes")
 		}
 		if err != nil {

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"net/url"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"weft/api"
@@ -88,7 +87,7 @@ func (c Client) call(ctx context.Context, limit time.Duration, method, path stri
 		return later("the weft router exited during the request", "weft logs")
 	case errors.Is(err, context.DeadlineExceeded):
 		return later("the weft router did not respond within "+limit.String()+", or has no free address", "weft doctor")
-	case strings.HasPrefix(err.Error(), "there is no operation"):
+	case api.CodeOf(err) == api.CodeUnknownOperation:
 		return later("the running weft router is older than this plugin", "restart the router")
 	}
 	return err
