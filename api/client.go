@@ -29,16 +29,23 @@ var ErrNotRunning error = &Error{
 // ErrHungUp means that the router exited, or was killed, during a request.
 var ErrHungUp = errors.New("the router closed the connection without responding")
 
+// errSocketDenied means that this user may not open the socket.
+var errSocketDenied = errors.New("permission denied")
+
 // Client calls a router's API over its UNIX socket. It keeps no connection open between calls, and is safe for
 // concurrent use.
 type Client struct {
-	socket string
-	http   *http.Client
+	network string // "unix", or "tcp" for the read-only routes
+	socket  string // a path or host:port
+	host    string // for the Host header
+	http    *http.Client
 }
 
 // NewClient returns a client for the router at socket. It does not connect yet.
-func NewClient(socket string) *Client {
-	c := &Client{socket: socket}
+func NewClient(socket string) *Client { return newClient("unix", socket, "weft") }
+
+func newClient(network, socket, host string) *Client {
+	c := &Client{network: network, socket: socket, host: host}
 	c.http = &http.Client{Transport: &http.Transport{
 		DialContext:       func(ctx context.Context, _, _ string) (net.Conn, error) { return c.dial(ctx) },
 		DisableKeepAlives: true,
@@ -48,7 +55,7 @@ func NewClient(socket string) *Client {
 
 func (c *Client) dial(ctx context.Context) (net.Conn, error) {
 	d := net.Dialer{Timeout: 5 * time.Second}
-	return d.DialContext(ctx, "unix", c.socket)
+	return d.DialContext(ctx, c.network, c.socket)
 }
 
 // Do sends one request and blocks until the router responds. Canceling ctx cancels the operation in the router.
@@ -107,7 +114,7 @@ func (c *Client) send(ctx context.Context, method, path, accept string, in any) 
 		}
 		body = bytes.NewReader(b)
 	}
-	req, err := http.NewRequestWithContext(ctx, method, "http://weft"+path, body)
+	req, err := http.NewRequestWithContext(ctx, method, "http://"+c.host+path, body)
 	if err != nil {
 		return nil, fmt.Errorf("create request: %w", err)
 	}
@@ -172,7 +179,7 @@ func (c *Client) explain(ctx context.Context, err error) error {
 	case errors.Is(err, fs.ErrPermission):
 		return &Error{
 			Tip: "run it as root, for instance with sudo",
-			Err: fmt.Errorf("open %s: permission denied", c.socket),
+			Err: fmt.Errorf("open %s: %w", c.socket, errSocketDenied),
 		}
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF),
 		errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):

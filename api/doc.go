@@ -2,7 +2,8 @@
 //
 // The server has three listeners: a UNIX socket (mode 0660) with all routes, a loopback TCP address with the
 // read-only routes, and an address for Prometheus metrics. The package is independent of what the routes do: the
-// router supplies [Route] values, and the CLI calls them through [Client].
+// router supplies [Route] values, and the CLI calls them through [Client]. The file http-addr beside the socket
+// names the loopback address for [Client.Read].
 //
 // The protocol is HTTP/1.1 with JSON request bodies of at most 1 MiB. Without Accept: application/json, a route
 // may respond with text. Errors have a 4xx or 5xx status and the body {"error": "…", "hint": "…"}, and some

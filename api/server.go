@@ -84,6 +84,8 @@ func (s *Server) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.withdrawReads()
+	defer s.withdrawReads()
 	services := map[net.Listener]http.Handler{
 		limit.Listener(u, limit.NewConns(maxSocketConns, maxSocketConns), s.o.Log): s.all,
 	}
@@ -105,6 +107,9 @@ func (s *Server) Run(ctx context.Context) error {
 				Tip: fmt.Sprintf("set %s to another address, or to an empty value to disable it", x.flag),
 				Err: err,
 			}
+		}
+		if x.flag == "--http-addr" {
+			s.announceReads(l)
 		}
 		services[limit.Listener(l, limit.NewConns(maxTCPConns, maxClientConns), s.o.Log)] = x.h
 	}

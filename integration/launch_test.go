@@ -1,6 +1,7 @@
 package integration
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -360,7 +361,7 @@ func TestBlockingFirewallIsReported(t *testing.T) {
 	}
 }
 
-// Commands run by a user other than root fail with a clear error, and change nothing.
+// Users other than root can look at the mesh. Other commands fail with a clear error, and change nothing.
 func TestNotRoot(t *testing.T) {
 	lab := newLab(t)
 	netlab.Require(t, "setpriv")
@@ -386,8 +387,25 @@ func TestNotRoot(t *testing.T) {
 	if ps := processesOf(t, h); strings.Contains(strings.Join(ps, " "), public) {
 		t.Errorf("left running: %q", ps)
 	}
-	do(t, h, "launch")
-	refusedCommand(t, h, nobody("status"), "permission")
-	refusedCommand(t, h, nobody("stop"), "permission")
-	do(t, h, "status") // it was not stopped
+	do(t, h, "launch", "--http-addr", "127.0.0.1:7784")
+	for verb, want := range map[string]string{
+		"status":     "(host1)",
+		"hosts":      "host1",
+		"networks":   "10.32.0.0/12",
+		"containers": "ADDRESSES",
+		"services":   "VIRTUAL IP",
+		"denied":     "denied",
+	} {
+		if out, stderr, err := h.Run(nobody(verb)...); err != nil || !strings.Contains(out, want) {
+			t.Errorf("weft %s as nobody: %v, want output with %q\n%s%s", verb, err, want, out, stderr)
+		}
+		if out, stderr, err := h.Run(nobody(verb, "--json")...); err != nil || !json.Valid([]byte(out)) {
+			t.Errorf("weft %s --json as nobody: %v\n%s%s", verb, err, out, stderr)
+		}
+	}
+	for _, verb := range []string{"token", "doctor", "stop"} {
+		refusedCommand(t, h, nobody(verb), "permission")
+	}
+	do(t, h, "set", "--http-addr=") // it was not stopped
+	refusedCommand(t, h, nobody("status"), "permission", "--http-addr")
 }

@@ -135,7 +135,7 @@ func removeFiles(o Options) error {
 		},
 		o.RunDir: {
 			"identity", "identity.tmp*",
-			"weft.lock", ProcessLockFile, "weft.sock", ".s*", proxySocket,
+			"weft.lock", ProcessLockFile, "weft.sock", "http-addr", ".s*", proxySocket,
 			"router.log*", "device.log*", "device.pid*",
 			dnsArgsFile, statefile.MarkName, attach.ReservedPrefix + "*",
 			workload.PolicyFile + "*", workload.KubeSocket,

@@ -72,11 +72,11 @@ func withoutNulls(raw []byte) []byte {
 	})
 }
 
-// print writes the response to a GET request, as text or JSON.
+// print writes the response of a read-only route, as text or JSON.
 func (a *app) print(ctx context.Context, path string) error {
 	if a.asJSON {
 		var raw json.RawMessage
-		if err := a.client().Do(ctx, "GET", path, nil, &raw); err != nil {
+		if err := a.client().Read(ctx, path, &raw); err != nil {
 			return err
 		}
 		if isNull := string(bytes.TrimSpace(raw)) == "null"; isNull && slices.Contains(listPaths, path) {
@@ -85,7 +85,7 @@ func (a *app) print(ctx context.Context, path string) error {
 		return a.printJSON(raw)
 	}
 	var text string
-	if err := a.client().Do(ctx, "GET", path, nil, &text); err != nil {
+	if err := a.client().Read(ctx, path, &text); err != nil {
 		return err
 	}
 	if text != "" && !strings.HasSuffix(text, "\n") {
