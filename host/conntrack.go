@@ -6,25 +6,18 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
 )
 
-// connection is a TCP connection, as its client addresses it.
+// connection holds the two ends of a flow. Its methods for conntrack assume TCP.
 type connection struct{ client, server netip.AddrPort }
 
 func (c connection) reversed() connection { return connection{c.server, c.client} }
 
-// connectionOf returns the original direction of a conntrack entry.
-func connectionOf(f *netlink.ConntrackFlow) connection {
-	return connection{
-		client: netip.AddrPortFrom(addrOf(f.Forward.SrcIP).Unmap(), f.Forward.SrcPort),
-		server: netip.AddrPortFrom(addrOf(f.Forward.DstIP).Unmap(), f.Forward.DstPort),
-	}
-}
+func (c connection) isValid() bool { return c.client.IsValid() && c.server.IsValid() }
 
 // idleTimeout is the kernel's default for nf_conntrack_tcp_timeout_established.
 const idleTimeout = 5 * 24 * time.Hour
@@ -46,9 +39,8 @@ func (c connection) track(state uint8, timeout time.Duration) error {
 	tcp.AddRtAttr(nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, []byte{flags, flags}) // value and mask
 	tcp.AddRtAttr(nl.CTA_PROTOINFO_TCP_FLAGS_REPLY, []byte{flags, flags})
 
-	req := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_CTNETLINK<<8|nl.IPCTNL_MSG_CT_NEW,
-		unix.NLM_F_ACK|unix.NLM_F_CREATE|unix.NLM_F_EXCL)
-	req.AddData(&nl.Nfgenmsg{NfgenFamily: uint8(nl.GetIPFamily(c.client.Addr().AsSlice()))})
+	family := uint8(nl.GetIPFamily(c.client.Addr().AsSlice()))
+	req := conntrackRequest(family, nl.IPCTNL_MSG_CT_NEW, unix.NLM_F_ACK|unix.NLM_F_CREATE|unix.NLM_F_EXCL)
 	req.AddData(c.tuple(nl.CTA_TUPLE_ORIG))
 	req.AddData(c.reversed().tuple(nl.CTA_TUPLE_REPLY))
 	req.AddData(nl.NewRtAttr(nl.CTA_STATUS, nl.BEUint32Attr(seenReply|assured|confirmed)))
@@ -75,20 +67,3 @@ func (c connection) tuple(kind int) *nl.RtAttr {
 	proto.AddRtAttr(nl.CTA_PROTO_DST_PORT, nft.PortBytes(int(c.server.Port())))
 	return tuple
 }
-
-// deleteFlows deletes the IPv4 conntrack entries that match.
-func deleteFlows(match func(*netlink.ConntrackFlow) bool) error {
-	return deleteFlowsOf(unix.AF_INET, match)
-}
-
-func deleteFlowsOf(family netlink.InetFamily, match func(*netlink.ConntrackFlow) bool) error {
-	if _, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, family, flowFilter(match)); err != nil {
-		return fmt.Errorf("delete conntrack entries: %w", err)
-	}
-	return nil
-}
-
-type flowFilter func(*netlink.ConntrackFlow) bool
-
-// MatchConntrackFlow implements netlink.CustomConntrackFilter.
-func (match flowFilter) MatchConntrackFlow(f *netlink.ConntrackFlow) bool { return match(f) }

@@ -68,8 +68,8 @@ func (h *Host) adoptConnections(containers []Local) {
 		families[nl.GetIPFamily(c.client.Addr().AsSlice())] = true
 	}
 	for family := range families {
-		errs = append(errs, deleteFlowsOf(netlink.InetFamily(family), func(f *netlink.ConntrackFlow) bool {
-			return f.Forward.Protocol == unix.IPPROTO_TCP && open[connectionOf(f).reversed()]
+		errs = append(errs, deleteFlows(uint8(family), func(f flow) bool {
+			return f.protocol == unix.IPPROTO_TCP && open[f.original.reversed()]
 		}))
 	}
 	for c := range open {

@@ -5,11 +5,11 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"weft/internal/dualstack"
+	"weft/internal/prefixes"
 )
 
 // A conntrack entry holds a verdict and a translation for as long as either end keeps sending. This file deletes the
@@ -18,6 +18,8 @@ import (
 // Released describes mesh addresses that a workload has given up. Its functions are called with IPv4 addresses.
 type Released struct {
 	Has func(netip.Addr) bool
+	// Only is valid if Has is false for every other address. The kernel can then skip unrelated entries.
+	Only netip.Addr
 	// Reused reports whether the next holder of a released address may have connections already.
 	Reused func(netip.Addr) bool
 	// IPv6 is the mesh's /96, even if this host has no dual-stack workload any more.
@@ -38,39 +40,41 @@ func (h *Host) EndReleasedFlows(r Released) error {
 	unpinned := h.unpin(r.Has) // first, or the next packet of an ended flow would follow its pin
 	h.mu.Unlock()
 	var broken []connection
-	ends := func(f *netlink.ConntrackFlow) bool {
+	ends := func(f flow) bool {
 		var addrs [4]netip.Addr // client and server, as the client and then as the server sees them
 		var found, certain bool
-		for i, ip := range [4][]byte{f.Forward.SrcIP, f.Forward.DstIP, f.Reverse.DstIP, f.Reverse.SrcIP} {
-			a, _ := r.IPv6.IPv4(addrOf(ip).Unmap())
-			if addrs[i] = a; a.Is4() && r.Has(a) {
-				found, certain = true, certain || !r.Reused(a) && !anyContains(own, a)
+		for i, end := range [4]netip.AddrPort{f.original.client, f.original.server, f.final.client, f.final.server} {
+			a, _ := r.IPv6.IPv4(end.Addr())
+			addrs[i] = a
+			if !a.Is4() || !r.Has(a) {
+				continue
+			}
+			found = true
+			if !r.Reused(a) && !prefixes.AnyContains(own, a) {
+				certain = true
 			}
 		}
 		if !found {
 			return false
 		}
-		tcp, isTCP := f.ProtoInfo.(*netlink.ProtoInfoTCP)
-		if !certain && isTCP && tcp.State == nl.TCP_CONNTRACK_ESTABLISHED {
-			if _, denied := policy.Denies(addrs[0], addrs[3], unix.IPPROTO_TCP, f.Reverse.SrcPort); !denied {
+		if !certain && f.tcpState == nl.TCP_CONNTRACK_ESTABLISHED {
+			if _, denied := policy.Denies(addrs[0], addrs[3], unix.IPPROTO_TCP, f.final.server.Port()); !denied {
 				return false
 			}
 		}
-		if isTCP && isOpen(tcp) && VirtualRange.Contains(addrs[1]) && !r.Has(addrs[0]) {
-			broken = append(broken, connectionOf(f))
+		if f.isOpen() && VirtualRange.Contains(addrs[1]) && !r.Has(addrs[0]) {
+			broken = append(broken, f.original)
 		}
 		return true
 	}
-	return errors.Join(unpinned, deleteFlows(ends), deleteFlowsOf(unix.AF_INET6, ends), resetClients(broken))
-}
-
-// isOpen reports whether the handshake of a connection has been answered, and its close is not complete.
-func isOpen(tcp *netlink.ProtoInfoTCP) bool {
-	return tcp.State > nl.TCP_CONNTRACK_SYN_SENT && tcp.State < nl.TCP_CONNTRACK_TIME_WAIT
-}
-
-func anyContains(ps []netip.Prefix, a netip.Addr) bool {
-	return slices.ContainsFunc(ps, func(p netip.Prefix) bool { return p.Contains(a) })
+	var ipv4 error
+	if r.Only.IsValid() && kernelFiltersFlows() && countFlows() >= manyFlows {
+		ipv4 = deleteFlowsAt(r.Only, ends)
+	} else {
+		ipv4 = deleteFlows(unix.AF_INET, ends)
+	}
+	// The kernel's filters for IPv6 addresses do not work in all releases.
+	return errors.Join(unpinned, ipv4, deleteFlows(unix.AF_INET6, ends), resetClients(broken))
 }
 
 // TracksOtherHosts reports whether conntrack may have entries for the workloads of other hosts.
@@ -92,10 +96,11 @@ func (h *Host) endReroutedFlows(was *Config, c Config) {
 		return
 	}
 	local := c.subnets()
-	err := deleteFlows(func(f *netlink.ConntrackFlow) bool {
-		from, to := addrOf(f.Forward.SrcIP).Unmap(), addrOf(f.Reverse.SrcIP).Unmap()
-		routed, masqueraded := anyContains(after, to), !f.Forward.SrcIP.Equal(f.Reverse.DstIP)
-		return local[from].IsValid() && routed != anyContains(before, to) && routed == masqueraded
+	err := deleteFlows(unix.AF_INET, func(f flow) bool {
+		from, to := f.original.client.Addr(), f.final.server.Addr()
+		routed := prefixes.AnyContains(after, to)
+		masqueraded := from != f.final.client.Addr()
+		return local[from].IsValid() && routed != prefixes.AnyContains(before, to) && routed == masqueraded
 	})
 	if err != nil {
 		h.log.Warn("cannot move open flows to their new route; they fail until they are reopened", "err", err)

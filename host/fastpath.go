@@ -59,9 +59,7 @@ const fastPathMajor, fastPathMinor = 6, 12
 func (h *Host) LoadFastPath(mode FastPathMode) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	var u unix.Utsname
-	_ = unix.Uname(&u) // fails only for a bad pointer
-	flows, err := loadFlows(mode, unix.ByteSliceToString(u.Release[:]))
+	flows, err := loadFlows(mode, kernelRelease())
 	h.fast.flows, h.fast.failed = flows, map[string]error{}
 	if err == nil && mode == FastPathAuto {
 		err = checkLosslessAttach()
@@ -88,12 +86,10 @@ func checkLosslessAttach() error {
 }
 
 func loadFlows(mode FastPathMode, release string) (*flowcache.Cache, error) {
-	var major, minor int
-	_, _ = fmt.Sscanf(release, "%d.%d", &major, &minor) // an unknown format counts as old
 	switch {
 	case mode == FastPathOff:
 		return nil, errors.New("disabled by --fast-path=false")
-	case mode == FastPathAuto && slices.Compare([]int{major, minor}, []int{fastPathMajor, fastPathMinor}) < 0:
+	case mode == FastPathAuto && !releaseAtLeast(release, fastPathMajor, fastPathMinor):
 		return nil, fmt.Errorf("off by default before Linux %d.%d, and this is %s",
 			fastPathMajor, fastPathMinor, release)
 	}

@@ -23,13 +23,25 @@ func checkKernel(o ...nftables.ConnOption) error {
 	}
 	conn.DelTable(t)
 	if err := conn.Flush(); errors.Is(err, unix.EINVAL) { // of flags that it does not know
-		var u unix.Utsname
-		_ = unix.Uname(&u)
 		return &hintError{
 			fmt.Errorf("the kernel, Linux %s, is too old: its nftables lacks sets with concatenated ranges",
-				unix.ByteSliceToString(u.Release[:])),
+				kernelRelease()),
 			"use Linux 5.6 or later, or a distribution kernel with that feature backported",
 		}
 	}
 	return nil // Set reports any other problem
+}
+
+// kernelRelease returns the output of uname -r.
+func kernelRelease() string {
+	var u unix.Utsname
+	_ = unix.Uname(&u) // fails only for a bad pointer
+	return unix.ByteSliceToString(u.Release[:])
+}
+
+// releaseAtLeast reports whether a kernel release is major.minor or later. An unknown format counts as old.
+func releaseAtLeast(release string, major, minor int) bool {
+	var hasMajor, hasMinor int
+	_, _ = fmt.Sscanf(release, "%d.%d", &hasMajor, &hasMinor)
+	return hasMajor > major || (hasMajor == major && hasMinor >= minor)
 }

@@ -21,18 +21,15 @@ import (
 // concurrently with any method.
 func (h *Host) EndFlows(stale, gone func(virtual, backend netip.Addr) bool) error {
 	var broken []connection
-	err := deleteFlows(func(f *netlink.ConntrackFlow) bool {
-		c, backend := connectionOf(f), addrOf(f.Reverse.SrcIP).Unmap()
-		virtual := c.server.Addr()
-		if !VirtualRange.Contains(virtual) {
-			return false
-		}
-		tcp, isTCP := f.ProtoInfo.(*netlink.ProtoInfoTCP)
+	err := deleteFlows(unix.AF_INET, func(f flow) bool {
+		virtual, backend := f.original.server.Addr(), f.final.server.Addr()
 		switch {
-		case f.Forward.Protocol == unix.IPPROTO_UDP || isTCP && tcp.State == nl.TCP_CONNTRACK_SYN_SENT:
+		case !VirtualRange.Contains(virtual):
+			return false
+		case f.protocol == unix.IPPROTO_UDP || f.tcpState == nl.TCP_CONNTRACK_SYN_SENT:
 			return stale(virtual, backend)
-		case isTCP && isOpen(tcp) && gone(virtual, backend):
-			broken = append(broken, c)
+		case f.isOpen() && gone(virtual, backend):
+			broken = append(broken, f.original)
 			return true
 		}
 		return false

@@ -2,6 +2,7 @@ package holders
 
 import (
 	"context"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -40,6 +41,14 @@ func (b batch) isEmpty() bool { return len(b.local)+len(b.remote)+len(b.gained) 
 
 func (b batch) has(a netip.Addr) bool {
 	return b.local[a] || b.remote[a] || prefixes.AnyContains(b.gained, a)
+}
+
+// only returns the address of a batch that has exactly one, and otherwise the zero value.
+func (b batch) only() netip.Addr {
+	if len(b.gained) > 0 || len(b.local)+len(b.remote) != 1 {
+		return netip.Addr{}
+	}
+	return slices.AppendSeq(slices.Collect(maps.Keys(b.local)), maps.Keys(b.remote))[0]
 }
 
 func add(set *map[netip.Addr]bool, a netip.Addr) {
@@ -143,6 +152,7 @@ func (r *Registry) endFlows() {
 			_, used := inUse[a]
 			return b.local[a] || b.remote[a] || !used && prefixes.AnyContains(b.gained, a)
 		},
+		Only: b.only(),
 		Reused: func(a netip.Addr) bool {
 			f.mu.Lock()
 			defer f.mu.Unlock()

@@ -81,7 +81,8 @@ func (w *world) TracksOtherHosts() bool { return true }
 // EndReleasedFlows notes the addresses, with a star if their next holder may have connections.
 func (w *world) EndReleasedFlows(r host.Released) error {
 	for _, s := range []string{"0.1", "0.2", "1.1", "1.2", "2.1"} {
-		if r.Has(addr(s)) {
+		skipped := r.Only.IsValid() && r.Only != addr(s)
+		if r.Has(addr(s)) && !skipped {
 			w.ended = append(w.ended, s+map[bool]string{true: "*"}[r.Reused(addr(s))])
 		}
 	}
