@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"weft/internal/walltime"
 )
 
 // Step is the next action for the path to a peer.
@@ -32,6 +34,10 @@ const (
 	freeBytes = 128
 	// sessionLife is the age at which WireGuard drops a session's keys (REJECT_AFTER_TIME).
 	sessionLife = 180 * time.Second
+	// rekeyOverdue is the age by which a session in use is replaced: REKEY_AFTER_TIME, plus one keepalive interval.
+	rekeyOverdue = 150 * time.Second
+	// seeSlack is how much older than the previous call of See a new handshake may appear without a step of the clock.
+	seeSlack = 2 * time.Second
 )
 
 // Path tracks the health of the path to one peer, from the device's counters. It reads no clock and does no I/O.
@@ -50,6 +56,7 @@ type Path struct {
 	rx, tx int64
 	shake  time.Time // last handshake, by the device's clock …
 	shaken time.Time // … and by a clock that does not jump; zero: none
+	seen   time.Time // the last call of See
 }
 
 // Step decides whether to keep, probe or change the peer's endpoint.
@@ -77,11 +84,13 @@ func (p Path) Step(now time.Time) Step {
 // See records the device's current status of the peer.
 func (p *Path) See(now time.Time, st Status) {
 	if !st.LastHandshake.Equal(p.shake) {
-		p.shake, p.shaken = st.LastHandshake, time.Time{}
-		if !p.shake.IsZero() {
-			p.shaken = now.Add(-max(0, now.Sub(p.shake)))
+		p.shake = st.LastHandshake
+		p.shaken = walltime.Anchor(p.shake, now)
+		if !p.shake.IsZero() && p.shaken.Before(p.seen.Add(-seeSlack)) { // the clock was stepped forward just after it
+			p.shaken = p.seen
 		}
 	}
+	p.seen = now
 	at := unmapped(st.Endpoint)
 	switch {
 	case st.RxBytes != p.rx && p.Session(now): // else it was a handshake, which may not have got its answer
@@ -138,6 +147,17 @@ func (p Path) Session(now time.Time) bool {
 
 // SessionAge returns the time since the last handshake. It is undefined if there was none.
 func (p Path) SessionAge(now time.Time) time.Duration { return now.Sub(p.shaken) }
+
+// LastHandshake returns the time of the last handshake, or zero if there was none. Unlike the device's, it has a
+// monotonic reading, and is corrected for steps of the wall clock.
+func (p Path) LastHandshake(now time.Time) time.Time { return walltime.Rebase(p.shaken, now) }
+
+// RekeyFailed reports whether a session has expired although the peer was still using it. WireGuard rejects the
+// handshakes of a peer whose clock was set back: see [Device.Renew].
+func (p Path) RekeyFailed(now time.Time) bool {
+	expired := !p.shaken.IsZero() && p.SessionAge(now) >= sessionLife+time.Second // the expiry prompts one more try
+	return expired && p.heard.Sub(p.shaken) >= rekeyOverdue
+}
 
 // Next returns the endpoint to try after the current one, or zero if there is no other. It cycles through the
 // candidates, in order of preference, and the endpoint where the peer was last heard from.

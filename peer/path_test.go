@@ -186,6 +186,17 @@ func TestPathSurvivesClockChanges(t *testing.T) {
 	}
 }
 
+// The clock is stepped forward between a handshake and the poll that reports it.
+func TestHandshakeJustBeforeStep(t *testing.T) {
+	now := time.Now()
+	var p Path
+	p.See(now.Add(-time.Second), Status{Endpoint: endpointOf("a")})
+	p.See(now, Status{Endpoint: endpointOf("a"), RxBytes: 92, LastHandshake: time.Unix(20, 0)})
+	if age := now.Sub(p.LastHandshake(now)); age != time.Second || !p.Session(now) {
+		t.Errorf("the session's age is %v, want 1s", age)
+	}
+}
+
 // wire simulates hosts with WireGuard devices, one second at a time. Sessions never expire, and endpoints roam to
 // the sender's address. A device sends a keepalive when a tunnel has been idle for 25 s, or when received data has
 // gone unanswered for 10 s.

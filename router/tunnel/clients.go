@@ -38,7 +38,7 @@ func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
 		} else {
 			since = time.Now()
 		}
-		if h.LastHandshake.Unix() <= 0 && time.Since(since) < callFor {
+		if h.LastHandshake.IsZero() && time.Since(since) < callFor {
 			calling[c.PublicKey] = since
 		} else {
 			c.Keepalive = 0
@@ -49,11 +49,14 @@ func (t *Tunnels) withClients(hosts []peer.Config) []peer.Config {
 	return hosts
 }
 
-// PeerStatus returns the last polled status of the device's peer with key k. It is zero if there is none.
+// PeerStatus returns the last polled status of the device's peer with key k. It is zero if there is none. Steps of
+// the wall clock do not change the age of its LastHandshake.
 func (t *Tunnels) PeerStatus(k peer.Key) peer.Status {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.heard[k].Status
+	h := t.heard[k]
+	h.LastHandshake = h.path.LastHandshake(time.Now())
+	return h.Status
 }
 
 // isHost reports whether a peer of the device is a host. Unlike a client, it has a control address, which is IPv6.

@@ -3,6 +3,7 @@ package tunnel
 import (
 	"time"
 
+	"weft/internal/walltime"
 	"weft/peer"
 )
 
@@ -21,8 +22,29 @@ func (t *Tunnels) LastContact(id peer.ID) time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	h := t.heard[t.keys[id]]
-	if h.at.After(h.LastHandshake) {
-		return h.at
+	now := time.Now()
+	handshake := h.path.LastHandshake(now)
+	if h.at.After(handshake) {
+		return walltime.Rebase(h.at, now)
 	}
-	return h.LastHandshake
+	return handshake
+}
+
+// renewRejected recreates the hosts and clients whose session has expired while in use, so that the device accepts
+// their handshakes even if their clock was set back. apply is held, and the device has just been read.
+func (t *Tunnels) renewRejected(now time.Time) {
+	var rejected []peer.Key
+	t.mu.Lock()
+	for k, h := range t.heard {
+		if h.path.RekeyFailed(now) {
+			rejected = append(rejected, k)
+		}
+	}
+	t.mu.Unlock()
+	for _, k := range rejected {
+		t.o.Log.Info("a session has expired while in use, as after a clock is set back; resetting the peer", "key", k)
+		if err := t.dev.Renew(k); err != nil {
+			t.o.Log.Warn("cannot reset a peer; retrying", "key", k, "err", err)
+		}
+	}
 }

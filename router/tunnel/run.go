@@ -107,6 +107,7 @@ func (t *Tunnels) status(ctx context.Context) (ss []peer.Status, err error) {
 	defer func() {
 		if err == nil {
 			t.observe(time.Now(), ss)
+			t.renewRejected(time.Now())
 		}
 	}()
 	if t.removed {

@@ -81,6 +81,7 @@ type Tunnels struct {
 	keys       map[peer.ID]peer.Key    // as planned last: a key has one host only, whatever records say
 	owners     map[peer.Key]peer.ID    // inverse of keys
 	heard      map[peer.Key]heard
+	polled     time.Time // when heard was last updated
 }
 
 // New returns Tunnels without a device. Call Open to get one.
@@ -171,6 +172,9 @@ func (t *Tunnels) observe(now time.Time, ss []peer.Status) {
 	}
 	for _, s := range ss {
 		h, known := t.heard[s.PublicKey]
+		if !known {
+			h.path.See(t.polled, peer.Status{}) // its first handshake came later, whatever the wall clock says
+		}
 		if known && s.RxBytes != h.RxBytes {
 			h.at = now
 		}
@@ -178,6 +182,7 @@ func (t *Tunnels) observe(now time.Time, ss []peer.Status) {
 		h.Status = s
 		t.heard[s.PublicKey] = h
 	}
+	t.polled = now
 	if len(t.heard) > len(ss) {
 		there := make(map[peer.Key]bool, len(ss))
 		for _, s := range ss {

@@ -104,6 +104,7 @@ var ours = map[string][]string{
 	"internal/terminal":           {},
 	"internal/textinput":          {},
 	"internal/wait":               {},
+	"internal/walltime":           {},
 	"internal/dev/repocheck":      {},
 	"internal/dev/testenv":        {},
 	"internal/dev/testlog":        {},
@@ -119,8 +120,8 @@ var ours = map[string][]string{
 // stubs simulates other hosts, so it may use the libraries that the product confines to one package.
 const stubs = "internal/dev/bench/scale/stubs"
 
-// anywhere is the package that every package may import.
-const anywhere = "internal/prefixes"
+// anywhere lists the packages that every package may import.
+var anywhere = []string{"internal/prefixes", "internal/walltime"}
 
 // inTests lists the additional imports that only test files may use. All tests may import testenv.
 var inTests = map[string][]string{
@@ -209,7 +210,7 @@ func TestImportRule(t *testing.T) {
 		check := func(imports []string, allowed []string, where string) {
 			for _, i := range imports {
 				mine, ok := strings.CutPrefix(i, "weft/")
-				if ok && mine != name && mine != anywhere && !slices.Contains(allowed, "*") && !slices.Contains(allowed, mine) {
+				if ok && mine != name && !slices.Contains(anywhere, mine) && !slices.Contains(allowed, "*") && !slices.Contains(allowed, mine) {
 					t.Errorf("%s%s imports %s, which the import rule forbids", name, where, i)
 				}
 			}

@@ -208,7 +208,8 @@ func (f *Feature) isUp(h mesh.Host) bool {
 }
 
 func (f *Feature) tunnelWorks(h mesh.Host) bool {
-	if time.Since(f.o.Tunnels.PeerStatus(h.Record.WireGuard).LastHandshake) >= sessionLifetime {
+	// If one host's clock was set back, the next handshake succeeds only when the session expires.
+	if time.Since(f.o.Tunnels.PeerStatus(h.Record.WireGuard).LastHandshake) >= sessionLifetime+failAfter {
 		return false
 	}
 	silence, heard := f.o.Tunnels.LastReceive(h.ID)

@@ -150,11 +150,12 @@ func (x fakeTunnel) LastReceive(peer.ID) (time.Duration, bool) { return x.packet
 
 func TestTunnelDecidesWhetherGatewayIsUp(t *testing.T) {
 	for state, want := range map[fakeTunnel]bool{
-		{}:                                      true,
-		{packet: time.Minute}:                   true, // idle
-		{packet: time.Second, unanswered: true}: true,
-		{packet: failAfter, unanswered: true}:   false,
-		{handshake: sessionLifetime}:            false,
+		{}:                                       true,
+		{packet: time.Minute}:                    true, // idle
+		{packet: time.Second, unanswered: true}:  true,
+		{packet: failAfter, unanswered: true}:    false,
+		{handshake: sessionLifetime}:             true,
+		{handshake: sessionLifetime + failAfter}: false,
 	} {
 		f := &Feature{o: Options{Tunnels: state}}
 		if got := f.tunnelWorks(mesh.Host{}); got != want {

@@ -170,7 +170,7 @@ func (p Plan) Report(now time.Time, status func(peer.Key) peer.Status) (out []re
 		if len(e.addrs) > 0 {
 			s := status(e.PublicKey)
 			c.State, c.RxBytes, c.TxBytes = report.ClientOffline, s.RxBytes, s.TxBytes
-			if s.LastHandshake.Unix() > 0 {
+			if !s.LastHandshake.IsZero() {
 				c.LastHandshake = s.LastHandshake.UTC()
 				c.Endpoint = netip.AddrPortFrom(s.Endpoint.Addr().Unmap(), s.Endpoint.Port()).String()
 			}

@@ -1,0 +1,42 @@
+package tunnel
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"weft/peer"
+)
+
+func TestOnlySessionsThatExpireInUseAreReset(t *testing.T) {
+	for _, c := range []struct {
+		name       string
+		heard, now time.Duration // after the handshake
+		renewals   int
+	}{
+		{"the peer has left", 100 * time.Second, time.Hour, 0},
+		{"the session is still valid", 170 * time.Second, 179 * time.Second, 0},
+		{"its handshakes are rejected", 170 * time.Second, 182 * time.Second, 1},
+	} {
+		tn, _, dev := searcher(t)
+		began := time.Now()
+		s := peer.Status{PublicKey: peer.Key{2}, Endpoint: netip.MustParseAddrPort("192.0.2.1:6783"), LastHandshake: began}
+		tn.observe(began, []peer.Status{s})
+		s.RxBytes = 32
+		tn.observe(began.Add(c.heard), []peer.Status{s})
+		tn.renewRejected(began.Add(c.now))
+		if dev.renewals != c.renewals {
+			t.Errorf("%s: reset %d times, want %d", c.name, dev.renewals, c.renewals)
+		}
+	}
+}
+
+func TestNewPeersHandshakeJustBeforeStep(t *testing.T) {
+	tn, _, _ := searcher(t)
+	polled := time.Now().Add(-time.Second)
+	tn.observe(polled, nil)
+	tn.observe(time.Now(), []peer.Status{{PublicKey: peer.Key{2}, LastHandshake: time.Unix(20, 0)}})
+	if got := tn.PeerStatus(peer.Key{2}).LastHandshake; !got.Equal(polled) {
+		t.Errorf("the handshake was at %v, want the previous poll at %v", got, polled)
+	}
+}
