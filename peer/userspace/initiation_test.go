@@ -185,7 +185,27 @@ func TestManyHandshakes(t *testing.T) {
 	}
 }
 
-// A host's clock was ahead and has been corrected. As WireGuard specifies, its handshakes are accepted again once their
+// A running device's handshakes are accepted after its clock is set back.
+func TestTimestampsNeverGoBack(t *testing.T) {
+	w := newTestWorld(t)
+	a, b := w.host(1), w.host(2)
+	a.with(b, 0)
+	b.with(a, 0)
+	for _, text := range []string{"before", "after", "again"} {
+		a.says(b, text)
+		w.pass(time.Second)
+		if !b.heard(text) {
+			t.Errorf("%q was lost", text)
+		}
+		a.skew = -time.Hour
+		a.mu.Lock()
+		a.forget(a.peers[b.pub])
+		a.mu.Unlock()
+		w.pass(6 * time.Second)
+	}
+}
+
+// A host has restarted with an earlier time. As WireGuard specifies, its handshakes are accepted again once their
 // timestamps exceed the old ones.
 func TestClockJumps(t *testing.T) {
 	w := newTestWorld(t)
@@ -196,6 +216,7 @@ func TestClockJumps(t *testing.T) {
 	w.pass(time.Second)
 	a.skew = 0
 	a.mu.Lock()
+	a.stamp = time.Time{}
 	a.forget(a.peers[b.pub])
 	a.mu.Unlock()
 	a.says(b, "y")

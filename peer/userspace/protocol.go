@@ -11,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"weft/internal/walltime"
 )
 
 // startTime is the device's time at startup, so that 0 can mean never and precedes every other time.
@@ -34,6 +36,8 @@ type protocol struct {
 	peers    map[Key]*peer
 	allowed  map[netip.Prefix]*peer
 	guard    guard
+	stamp    time.Time     // of the last initiation
+	stampAt  time.Duration // when that was
 }
 
 func newProtocol(log *slog.Logger, wall func() time.Time, send func(*endpoint, []byte), wake func()) *protocol {
@@ -379,7 +383,7 @@ func (d *protocol) initiate(now time.Duration, p *peer, began time.Duration) boo
 	}
 	p.endInitiation()
 	index := d.newIndex()
-	state, b, err := d.identity.initiate(p.key, p.preshared, index, timestampOf(d.wall()))
+	state, b, err := d.identity.initiate(p.key, p.preshared, index, d.nextTimestamp(now))
 	// Jitter keeps simultaneous initiations from colliding again.
 	wait := retryAfter + rand.N(time.Second/3)
 	p.initiation = &initiation{state: state, index: index, began: began, at: now, wait: wait}
@@ -389,6 +393,14 @@ func (d *protocol) initiate(now time.Duration, p *peer, began time.Duration) boo
 	}
 	d.sendHandshake(now, p, b)
 	return true
+}
+
+// nextTimestamp returns the timestamp of an initiation. Peers reject one that does not exceed the last, so after the
+// wall clock is set back, timestamps advance at half speed until it has caught up. mu is held.
+func (d *protocol) nextTimestamp(now time.Duration) timestamp {
+	d.stamp = walltime.NotBefore(d.stamp.Add((now-d.stampAt)/2), d.wall())
+	d.stampAt = now
+	return timestampOf(d.stamp)
 }
 
 // forget discards a peer's sessions and handshake state. mu is held.
