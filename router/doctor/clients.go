@@ -15,10 +15,14 @@ func clients(f Facts) []Result {
 	if len(all) == 0 {
 		return nil
 	}
-	var never []string
+	var never, left []string
 	for _, c := range all {
-		if c.State == report.ClientOffline && c.LastHandshake.IsZero() {
+		switch {
+		case c.State != report.ClientOffline:
+		case c.LastHandshake.IsZero():
 			never = append(never, c.Name)
+		default:
+			left = append(left, c.Name)
 		}
 	}
 	reached := slices.ContainsFunc(all, func(c report.Client) bool { return !c.LastHandshake.IsZero() })
@@ -33,6 +37,10 @@ func clients(f Facts) []Result {
 	if len(never) > 0 {
 		text += fmt.Sprintf("; no handshake yet from %s: the Endpoint line must lead to UDP port %d of this host",
 			strings.Join(never, ", "), f.Report.Router.Port)
+	}
+	if len(left) > 0 { // the device does not report the handshakes that it rejects
+		text += fmt.Sprintf("; if %s cannot reconnect after a clock was set back, correct the client's clock, "+
+			"or remove the client and add it again", few(left))
 	}
 	return []Result{good("clients", text)}
 }

@@ -11,6 +11,7 @@ import (
 func TestClients(t *testing.T) {
 	phone := report.Client{Name: "phone", State: report.ClientOffline}
 	laptop := report.Client{Name: "laptop", State: report.ClientConnected, LastHandshake: time.Unix(1e9, 0)}
+	pi := report.Client{Name: "pi", State: report.ClientOffline, LastHandshake: time.Unix(1e9, 0)}
 	closing := []Result{{Text: "ufw may drop packets to UDP port 6783", Try: "ufw allow 6783"}}
 	for _, tt := range []struct {
 		clients []report.Client
@@ -21,6 +22,7 @@ func TestClients(t *testing.T) {
 		{[]report.Client{phone}, nil, true, "1 (1 offline); no handshake yet from phone"},
 		{[]report.Client{phone}, closing, false, "no client has connected yet, and ufw may drop"},
 		{[]report.Client{laptop, phone}, closing, true, "2 (1 connected, 1 offline)"},
+		{[]report.Client{laptop, pi}, nil, true, "if pi cannot reconnect after a clock was set back"},
 	} {
 		got := clients(Facts{Report: report.Report{Clients: tt.clients}, Closing: tt.closing})
 		if len(got) != 1 || got[0].OK != tt.ok || !strings.Contains(got[0].Text, tt.text) {
