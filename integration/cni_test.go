@@ -189,7 +189,7 @@ func TestCNI(t *testing.T) {
 	cniOutput(t, h, "umount", "-l", call.netns)
 	killRouter(t, h)
 	call.expect(t, h, "STATUS", 0)
-	cniOutput(t, h, "touch", "-d", fmt.Sprint("@", time.Now().Add(-2*time.Minute).Unix()), "/run/weft/cni-outage")
+	sh(t, h, "printf %s -120 >/run/weft/cni-outage") // it began two minutes before boot
 	call.expect(t, h, "STATUS", 50)
 	do(t, h, "launch", "--resume")
 	resolves(t, h, 20*time.Second, "web.default.weft.local", added.addr())

@@ -2,15 +2,17 @@ package cni
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/containernetworking/cni/pkg/skel"
 	"github.com/containernetworking/cni/pkg/types"
+	"golang.org/x/sys/unix"
 
 	"weft/api"
 	"weft/host"
@@ -26,7 +28,8 @@ const (
 // a restart of the router must not do.
 const statusGrace = time.Minute
 
-// outageFile is created in the run directory by the first STATUS call of an outage.
+// outageFile is created in the run directory by the first STATUS call of an outage. It holds that time in seconds
+// since boot, which a step of the wall clock does not change.
 const outageFile = "cni-outage"
 
 func status(ctx context.Context, args *skel.CmdArgs) error {
@@ -57,14 +60,19 @@ func status(ctx context.Context, args *skel.CmdArgs) error {
 
 // outageAge returns the age of the marker, which it creates if necessary. If that fails, there is no grace period.
 func outageAge(marker string) time.Duration {
-	info, err := os.Stat(marker)
-	switch {
-	case err == nil:
-		return time.Since(info.ModTime())
-	case errors.Is(err, os.ErrNotExist) && os.WriteFile(marker, nil, 0o600) == nil:
-		return 0
+	var now unix.Timespec
+	if unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) != nil {
+		return statusGrace
 	}
-	return statusGrace
+	seconds, _ := now.Unix()
+	text, _ := os.ReadFile(marker) // an unreadable one is replaced
+	if began, err := strconv.ParseInt(string(text), 10, 32); err == nil && began <= seconds {
+		return time.Duration(seconds-began) * time.Second
+	}
+	if os.WriteFile(marker, fmt.Append(nil, seconds), 0o600) != nil {
+		return statusGrace
+	}
+	return 0
 }
 
 func hasInterface(name string) bool {
