@@ -9,6 +9,8 @@ import (
 	"github.com/moby/moby/api/types/container"
 	"github.com/moby/moby/api/types/events"
 	"golang.org/x/sys/unix"
+
+	"weft/internal/walltime"
 )
 
 // Lifecycle holds the details, besides its health, that decide whether a running container is ready for
@@ -41,7 +43,14 @@ const signalReplay = time.Hour
 type signalLog struct {
 	mu        sync.Mutex                   // guards the fields below
 	sent      map[string]map[int]time.Time // by container ID and signal
-	inspected map[string]Lifecycle         // by container ID, as of its last inspection
+	inspected map[string]inspection        // by container ID, as of its last inspection
+}
+
+// inspection is a container's Lifecycle. Signals are compared with started rather than StartedAt, by the monotonic
+// clock, so that they stay with their run when the wall clock is stepped.
+type inspection struct {
+	Lifecycle
+	started time.Time
 }
 
 // record updates the log from an event.
@@ -56,7 +65,7 @@ func (s *signalLog) record(m events.Message) {
 		if s.sent[id] == nil {
 			s.sent[id] = map[int]time.Time{}
 		}
-		s.sent[id][signalNumber(m.Actor.Attributes["signal"])] = time.Unix(0, m.TimeNano)
+		s.sent[id][signalNumber(m.Actor.Attributes["signal"])] = walltime.Anchor(time.Unix(0, m.TimeNano), time.Now())
 	case events.ActionDestroy:
 		delete(s.sent, id)
 		delete(s.inspected, id)
@@ -70,7 +79,11 @@ func (s *signalLog) apply(id string, l *Lifecycle) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.inspected[id] = *l
+	last := s.inspected[id]
+	if !last.StartedAt.Equal(l.StartedAt) {
+		last.started = walltime.Anchor(l.StartedAt, time.Now())
+	}
+	s.inspected[id] = inspection{*l, last.started}
 	s.applyLocked(id, l)
 }
 
@@ -83,15 +96,16 @@ func (c *Client) Lifecycle(id string) (l Lifecycle, ok bool) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if l, ok = s.inspected[id]; ok {
-		s.applyLocked(id, &l)
+	last, ok := s.inspected[id]
+	if ok {
+		s.applyLocked(id, &last.Lifecycle)
 	}
-	return l, ok
+	return last.Lifecycle, ok
 }
 
 func (s *signalLog) applyLocked(id string, l *Lifecycle) {
 	for _, signal := range []int{l.StopSignal, int(unix.SIGKILL)} {
-		if at := s.sent[id][signal]; at.After(l.StartedAt) && at.After(l.StopSignalled) {
+		if at := s.sent[id][signal]; at.After(s.inspected[id].started) && at.After(l.StopSignalled) {
 			l.StopSignalled = at
 		}
 	}

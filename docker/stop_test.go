@@ -3,6 +3,7 @@ package docker
 import (
 	"encoding/json"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/moby/moby/api/types/container"
@@ -87,7 +88,7 @@ func TestLifecycleNeedsNoRequest(t *testing.T) {
 	if _, err := c.Inspect(t.Context(), "web"); err != nil {
 		t.Fatal(err)
 	}
-	sent := time.Now().Add(time.Second)
+	sent := time.Now()
 	c.signals.record(events.Message{Action: events.ActionKill, Actor: actor, TimeNano: sent.UnixNano()})
 	if l, ok := c.Lifecycle(actor.ID); !ok || !l.StopSignalled.Equal(sent) || l.StopTimeout != defaultStopTimeout {
 		t.Errorf("Lifecycle after SIGTERM = %+v, %t; want the signal's time and the default stop timeout", l, ok)
@@ -96,4 +97,33 @@ func TestLifecycleNeedsNoRequest(t *testing.T) {
 	if _, ok := c.Lifecycle(actor.ID); ok {
 		t.Error("a removed container is remembered")
 	}
+}
+
+// After the clock is set back, the times of an earlier start or signal lie in the future.
+func TestSignalsStayWithTheirRun(t *testing.T) {
+	s := &signalLog{sent: map[string]map[int]time.Time{}, inspected: map[string]inspection{}}
+	signal := func(at time.Time) {
+		actor := events.Actor{ID: "web", Attributes: map[string]string{"signal": "15"}}
+		s.record(events.Message{Action: events.ActionKill, Actor: actor, TimeNano: at.UnixNano()})
+	}
+	stopping := func(started time.Time) bool {
+		time.Sleep(time.Second)
+		l := Lifecycle{StartedAt: started.Round(0), StopSignal: 15}
+		s.apply("web", &l)
+		time.Sleep(time.Second)
+		return !l.StopSignalled.IsZero()
+	}
+	synctest.Test(t, func(t *testing.T) {
+		future := time.Now().Add(time.Hour)
+		stopping(future)
+		signal(time.Now())
+		if !stopping(future) {
+			t.Error("a signal after the step was ignored")
+		}
+		signal(future)
+		time.Sleep(time.Second)
+		if stopping(time.Now()) {
+			t.Error("a signal before the step counts for the next run")
+		}
+	})
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"weft/internal/walltime"
 	"weft/peer"
 )
 
@@ -23,7 +24,8 @@ func (m *Mesh) Arrivals(since time.Time) (out []Arrival) {
 	defer m.mu.Unlock()
 	for id, h := range m.members.hosts {
 		if h.joined.After(since) && m.members.belongsLocked(h.rec) {
-			out = append(out, Arrival{ID: id, Nickname: h.rec.Nickname, At: h.joined})
+			at := walltime.Rebase(h.joined, time.Now()).Truncate(time.Second)
+			out = append(out, Arrival{ID: id, Nickname: h.rec.Nickname, At: at})
 		}
 	}
 	for _, id := range m.members.keyring.Members {
@@ -40,7 +42,7 @@ func (m *members) noteJoinLocked(id peer.ID, h *host) {
 	if m.restoring || !m.complete {
 		return
 	}
-	h.joined = time.Now().Truncate(time.Second)
+	h.joined = time.Now()
 	m.disk.put(bucketMesh, joinedKey(id), binary.BigEndian.AppendUint64(nil, uint64(h.joined.Unix())), false)
 }
 

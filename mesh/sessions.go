@@ -38,10 +38,10 @@ type link struct {
 	rec          Record
 	raw          []byte // rec as signed
 	purpose      purpose
-	inside       bool          // through the tunnel
-	rtt          time.Duration // as measured by the handshake
-	sent         int           // bytes sent since the last read; they may still be on their way
-	lastProgress atomic.Int64  // when a message was last sent or received, in Unix nanoseconds
+	inside       bool                      // through the tunnel
+	rtt          time.Duration             // as measured by the handshake
+	sent         int                       // bytes sent since the last read; they may still be on their way
+	lastProgress atomic.Pointer[time.Time] // when a message was last sent or received; nil: never
 	stop         func() bool
 }
 
@@ -92,12 +92,14 @@ func (l *link) read(limit int, want ...msgType) (t msgType, b []byte, err error)
 
 func (l *link) noteProgress(err error) {
 	if err == nil {
-		l.lastProgress.Store(time.Now().UnixNano())
+		l.lastProgress.Store(new(time.Now()))
 	}
 }
 
 // idle is the time since the last progress.
-func (l *link) idle() time.Duration { return time.Since(time.Unix(0, l.lastProgress.Load())) }
+func (l *link) idle() time.Duration {
+	return time.Since(*cmp.Or(l.lastProgress.Load(), &time.Time{}))
+}
 
 // stalled reports whether the other side may have abandoned an exchange.
 func (l *link) stalled() bool { return l.idle() >= staleAfter+2*min(l.rtt, maxRTT) }

@@ -14,6 +14,7 @@ import (
 	"weft/api"
 	"weft/docker"
 	"weft/docker/plugin"
+	"weft/internal/walltime"
 	"weft/router/internal/networks"
 )
 
@@ -93,7 +94,11 @@ func retire(made map[string]networkRecord, id string) {
 	case w.Token.IsValid():
 		delete(made, id)
 	default:
-		made[id] = networkRecord{Subnet: w.Subnet, Range: w.Range, Removed: time.Now()}
+		now := time.Now()
+		for _, other := range made {
+			now = walltime.NotBefore(other.Removed, now)
+		}
+		made[id] = networkRecord{Subnet: w.Subnet, Range: w.Range, Removed: now}
 	}
 }
 

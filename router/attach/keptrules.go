@@ -16,6 +16,7 @@ import (
 
 	"weft/api"
 	"weft/internal/statedb"
+	"weft/internal/walltime"
 	"weft/internal/workload"
 	"weft/router/statefile"
 )
@@ -108,7 +109,11 @@ func (k *keptRules) keep(a *attachment) error {
 		return k.forget(a.identity())
 	}
 	return k.change(func(all map[string]keptRule) {
-		all[a.identity()] = keptRule{a.displayName(), a.Access, time.Now()}
+		now := time.Now()
+		for _, r := range all {
+			now = walltime.NotBefore(r.Since, now)
+		}
+		all[a.identity()] = keptRule{a.displayName(), a.Access, now}
 		if len(all) <= maxKeptRules {
 			return
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"weft/internal/prefixes"
+	"weft/internal/walltime"
 	"weft/router/payload"
 )
 
@@ -84,6 +85,9 @@ func (h history) next(o observation) history {
 		if k := (key{n.Name, n.Subnet}); n.Subnet != o.Default && n.Subnet.Addr().Is4() && n.Valid() {
 			out[k] = record{Assigned: n.Assigned || out[k].Assigned, Superseded: hasRival(k)}
 		}
+	}
+	for _, r := range h {
+		o.now = walltime.NotBefore(r.Removed, o.now)
 	}
 	var removed []key
 	for k, r := range h {

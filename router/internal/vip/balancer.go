@@ -21,6 +21,7 @@ import (
 	"weft/host"
 	"weft/internal/statedb"
 	"weft/internal/wait"
+	"weft/internal/walltime"
 	"weft/router/internal/networks"
 	"weft/router/report"
 )
@@ -117,7 +118,11 @@ func (b *Balancer) readLocked(names []string) (went []key, changed bool) {
 // planLocked replaces the plan, and stores its leases. If that fails, it plans again with the stored ones.
 func (b *Balancer) planLocked(went []key) {
 	inUse := b.o.Subnets().WithReserved()
-	in := inputs{live: b.live, went: went, leases: b.plan.leases, inUse: inUse, limit: b.limit, now: time.Now()}
+	now := time.Now()
+	for _, l := range b.plan.leases {
+		now = walltime.NotBefore(l.Used, now)
+	}
+	in := inputs{live: b.live, went: went, leases: b.plan.leases, inUse: inUse, limit: b.limit, now: now}
 	p := makePlan(in)
 	if in.readOnly = storeLeases(b.o.File, p); in.readOnly != nil {
 		p = makePlan(in)
