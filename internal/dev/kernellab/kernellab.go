@@ -30,6 +30,15 @@ const kernelDir = "/var/cache/weft-test/kernel"
 // Image is the kernel's file, as a pattern: its name ends with the version.
 const Image = kernelDir + "/boot/vmlinuz-*"
 
+// marker is on the command line of a guest's kernel.
+const marker = "weft.kernellab"
+
+// Inside reports whether this process runs in a guest, whose clock it may set.
+func Inside() bool {
+	line, err := os.ReadFile("/proc/cmdline")
+	return err == nil && strings.Contains(string(line), marker)
+}
+
 // Guest is a virtual machine and what it is to do.
 type Guest struct {
 	Programs []string          // copied to /usr/local/bin with their libraries; busybox has the rest
@@ -113,7 +122,7 @@ func Run(ctx context.Context, g Guest) (err error) {
 		"-cpu", "Nehalem", // wider vectors than its are slow to emulate
 		"-smp", "1", "-m", fmt.Sprint(g.MiB), "-nodefaults", "-no-reboot", "-display", "none",
 		"-serial", "stdio", "-serial", "file:"+status,
-		"-kernel", kernels[0], "-initrd", initrd, "-append", "console=ttyS0 quiet panic=-1 mitigations=off")
+		"-kernel", kernels[0], "-initrd", initrd, "-append", "console=ttyS0 quiet panic=-1 mitigations=off "+marker)
 	cmd.Stdout, cmd.Stderr = g.Output, g.Output
 	cmd.WaitDelay = 5 * time.Second
 	// The signal comes when the thread ends that has started the process: also when a

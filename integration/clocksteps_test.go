@@ -1,0 +1,155 @@
+package integration
+
+import (
+	"fmt"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"weft/internal/dev/kernellab"
+	"weft/internal/netlab"
+)
+
+// clockLab has a workload and a client on cloud, which reach a workload on office and the LAN behind it.
+type clockLab struct {
+	cloud, office, lan *netlab.Host
+	app, db            *workload
+	laptop             *device
+}
+
+// TestClockSteps steps the wall clock under a running mesh. It runs itself in a VM, on kernel WireGuard. All hosts
+// share the VM's clock, which is the worst case: after a step back, each side rejects the other's handshakes.
+func TestClockSteps(t *testing.T) {
+	if !kernellab.Inside() {
+		runClockStepsInGuest(t)
+		return
+	}
+	lab := newLab(t)
+	hs := newHosts(t, lab, netlab.HostOptions{}, "cloud", "office", "laptop")
+	l := &clockLab{cloud: hs[0], office: hs[1], lan: newLAN(t, lab, hs[1])}
+	launchMesh(t, hs[:2], "--accept-routes")
+	l.app = attachWorkload(t, l.cloud, "app")
+	l.db = attachWorkload(t, l.office, "db")
+	do(t, l.office, "expose", "--route", lanPrefix)
+	l.laptop = newDevice(t, hs[2], l.cloud)
+	l.laptop.up(t, "laptop", do(t, l.cloud, "client", "add", "laptop"))
+	do(t, l.cloud, "client", "add", "visitor", "--expires", "8h")
+	l.works(t)
+
+	const week = 7 * 24 * time.Hour
+	present := time.Now().Round(0)
+	t.Log("a step forward, which only the visitor notices")
+	l.ignoresStep(t, present.Add(week))
+
+	t.Log("a step back")
+	l.ignoresStep(t, present.Add(-week))
+	for path, loss := range l.lossOver(180) { // the sessions expire meanwhile
+		t.Logf("%s: %d%% of 180 pings were lost", path, loss)
+		if loss > 10 {
+			t.Errorf("%s did not recover promptly", path)
+		}
+	}
+	l.works(t)
+
+	t.Log("a boot in 1970, and a step to the present")
+	cutPower(t, []*netlab.Host{l.cloud})
+	sh(t, l.cloud, "ip link del weftwg || true; ip link del weft; nft delete table inet weft")
+	setClock(t, time.Unix(3600, 0)) // the kernel refuses a time below its uptime
+	do(t, l.cloud, "launch", "--accept-routes")
+	late := attachWorkload(t, l.cloud, "late")
+	if late.addr == l.app.addr || late.addr == l.db.addr {
+		t.Errorf("%s was allocated twice", late.addr)
+	}
+	l.works(t)
+	l.ignoresStep(t, present)
+}
+
+func runClockStepsInGuest(t *testing.T) {
+	if runtime.GOARCH != "amd64" {
+		t.Skip("the virtual machine requires x86-64")
+	}
+	programs := []string{"bash", "dig", "ip", "mount", "nft", "ping", "tc", "wg", "wg-quick"}
+	netlab.Require(t, append(programs, "qemu-system-x86_64", kernellab.Image, "busybox")...)
+	t.Parallel()
+	runInGuest(t, kernellab.Guest{Programs: programs, Files: map[string]string{}, ContainerHost: true}, []string{t.Name()})
+}
+
+func setClock(t *testing.T, to time.Time) {
+	t.Helper()
+	if !kernellab.Inside() {
+		t.Fatal("only the clock of a VM may be set")
+	}
+	at := unix.NsecToTimespec(to.UnixNano())
+	if err := unix.ClockSettime(unix.CLOCK_REALTIME, &at); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// works waits until all paths carry traffic.
+func (l *clockLab) works(t *testing.T) {
+	t.Helper()
+	eventually(t, 90*time.Second, "all paths work", func() error {
+		for path, loss := range l.lossOver(3) {
+			if loss > 0 {
+				return fmt.Errorf("%s loses %d%%", path, loss)
+			}
+		}
+		return nil
+	})
+}
+
+// lossOver pings over all paths concurrently, once a second, and returns the loss of each in percent.
+func (l *clockLab) lossOver(seconds int) map[string]int {
+	var mu sync.Mutex
+	var pings sync.WaitGroup
+	losses := map[string]int{}
+	for name, from := range map[string]machine{"app": l.app, "laptop": l.laptop} {
+		for _, to := range []string{l.db.addr, lanMachine} {
+			pings.Go(func() {
+				out, _, _ := from.Run("busybox", "ping", "-q", "-c", strconv.Itoa(seconds), "-W", "2", to)
+				loss, err := strconv.Atoi(lossOf(out))
+				if err != nil {
+					loss = 100
+				}
+				mu.Lock()
+				defer mu.Unlock()
+				losses[name+" to "+to] = loss
+			})
+		}
+	}
+	pings.Wait()
+	return losses
+}
+
+// ignoresStep sets the clock, and checks that traffic, routes, names and the client's state stay as they are.
+func (l *clockLab) ignoresStep(t *testing.T, to time.Time) {
+	t.Helper()
+	routeChanges := func() int { return strings.Count(sh(t, l.cloud, "cat /run/weft/router.log"), "route changed") }
+	before := routeChanges()
+	echo := openEcho(t, l.lan, l.app)
+	setClock(t, to)
+	for path, loss := range l.lossOver(15) {
+		if loss > 0 {
+			t.Errorf("%s lost %d%%", path, loss)
+		}
+	}
+	if err := echo(5 * time.Second); err != nil {
+		t.Errorf("an open connection to the LAN: %v", err)
+	}
+	if after := routeChanges(); before == 0 || after != before {
+		t.Errorf("the log has %d changes of routes, and had %d", after, before)
+	}
+	resolves(t, l.cloud, 0, "db.weft.local", l.db.addr)
+	clients := listClients(t, l.cloud)
+	if len(clients) != 1 || clients[0].State != "connected" {
+		t.Fatalf("clients: %+v, want only the connected laptop", clients)
+	}
+	if age := time.Since(clients[0].LastHandshake); age < 0 || age > 3*time.Minute {
+		t.Errorf("the laptop's handshake is listed as %v old", age)
+	}
+}
