@@ -77,6 +77,7 @@ func Compile(in Input) (out *host.Policy, problems []string) {
 	for _, p := range slices.SortedFunc(slices.Values(in.Policies), byName) {
 		policies[p.Namespace] = append(policies[p.Namespace], p)
 	}
+	in.Pods = withoutBorrowedUIDs(in.Pods)
 	for _, e := range c.index(in) {
 		selecting := slices.DeleteFunc(slices.Clone(policies[e.Namespace]), func(p *Policy) bool {
 			return e.known() && !p.Spec.PodSelector.matcher()(e.Labels)
@@ -98,6 +99,41 @@ func (p *Pod) known() bool { return p.Node != "" }
 
 func (p *Pod) newerThan(o *Pod) bool {
 	return cmp.Or(p.CreationTimestamp.Compare(o.CreationTimestamp), cmp.Compare(p.UID, o.UID)) > 0
+}
+
+// withoutBorrowedUIDs clears the UID of each mirror pod that names an ordinary pod or an older mirror. Otherwise its
+// labels would apply to that pod's addresses.
+func withoutBorrowedUIDs(pods []*Pod) []*Pod {
+	owners := map[string]*Pod{}
+	for _, p := range pods {
+		if p.Mirror {
+			owners[p.UID] = p
+		}
+	}
+	if len(owners) == 0 {
+		return pods
+	}
+	for _, p := range pods {
+		if other := owners[p.UID]; other != nil && p.precedes(other) {
+			owners[p.UID] = p
+		}
+	}
+	pods = slices.Clone(pods)
+	for i, p := range pods {
+		if p.Mirror && owners[p.UID] != p {
+			pods[i] = new(*p)
+			pods[i].UID = ""
+		}
+	}
+	return pods
+}
+
+// precedes reports whether p has a better claim than o to the UID that both have.
+func (p *Pod) precedes(o *Pod) bool {
+	if p.Mirror != o.Mirror {
+		return o.Mirror
+	}
+	return cmp.Or(p.CreationTimestamp.Compare(o.CreationTimestamp), cmp.Compare(p.Key(), o.Key())) < 0
 }
 
 // index gives each address to one pod, and returns the local ones in the order of their addresses. The object of a

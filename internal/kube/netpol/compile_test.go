@@ -287,6 +287,36 @@ func TestUncertaintyDenies(t *testing.T) {
 	}
 }
 
+// A tenant's Pod must not lend its labels to another pod by naming that pod's UID in the mirror annotation.
+func TestMirrorCannotBorrowUID(t *testing.T) {
+	pod := func(name, app, mirror string, year int) string {
+		return fmt.Sprintf(`{"metadata":{"namespace":"x","name":%q,"uid":%[1]q,"labels":{"app":%q},
+			"annotations":{"kubernetes.io/config.mirror":%q},"creationTimestamp":"%d-01-01T00:00:00Z"},
+			"spec":{"nodeName":"n2"}}`, name, app, mirror, year)
+	}
+	in := Input{
+		Node: "n1",
+		Pods: decode[Pod](t, `{"metadata":{"namespace":"x","name":"db"},"spec":{"nodeName":"n1"}}`,
+			pod("ordinary", "other", "", 2021), pod("borrower1", "web", "ordinary", 2020),
+			pod("static", "other", "hash1", 2020), pod("borrower2", "web", "hash1", 2021),
+			pod("honest", "web", "hash2", 2020), pod("borrower3", "other", "hash2", 2021)),
+		Policies: decode[Policy](t, `{"metadata":{"namespace":"x","name":"p"},"spec":{"policyTypes":["Ingress"],
+			"ingress":[{"from":[{"podSelector":{"matchLabels":{"app":"web"}}}]}]}}`),
+		Local: map[string][]netip.Addr{"x/db": {netip.MustParseAddr("10.32.0.1")}},
+	}
+	out, _ := Compile(in)
+	var uids []string
+	for _, g := range out.Groups {
+		uids = append(uids, g.Pods...)
+	}
+	if got := fmt.Sprint(uids); got != "[hash2]" {
+		t.Errorf("the policy selects the UIDs %s, want [hash2]", got)
+	}
+	if !NewDependencies(in, out).Affects(in.Pods[3], nil) {
+		t.Error("the deletion of a UID's owner causes no compilation")
+	}
+}
+
 // The router finds a pod's address by its UID, so a group lists every selected pod that may have one in the mesh.
 func TestGroupsListPodUIDs(t *testing.T) {
 	pod := func(uid, app, spec, status string) string {

@@ -51,13 +51,18 @@ func NewDependencies(in Input, out *host.Policy) *Dependencies {
 			d.addrs[a] = true
 		}
 	}
+	mirrored := map[string]bool{} // UIDs that another pod may take from a selected mirror, or give up
 	seen := make(map[netip.Addr]bool, len(in.Pods))
 	for _, p := range in.Pods {
+		if p.Mirror && d.includes(p) {
+			mirrored[p.UID] = true
+		}
 		if seen[p.Addr] {
 			d.addrs[p.Addr] = true
 		}
 		seen[p.Addr] = p.Addr.IsValid()
 	}
+	d.selectors = append(d.selectors, func(p *Pod) bool { return mirrored[p.UID] })
 	return d
 }
 
@@ -110,6 +115,6 @@ func (d *Dependencies) includes(p *Pod) bool {
 // sameToPolicies reports whether two versions of a pod differ only in what policies ignore, such as readiness.
 func (p *Pod) sameToPolicies(o *Pod) bool {
 	return p.UID == o.UID && p.Node == o.Node && p.Addr == o.Addr && p.Detached == o.Detached &&
-		p.CreationTimestamp.Equal(o.CreationTimestamp) &&
+		p.Mirror == o.Mirror && p.CreationTimestamp.Equal(o.CreationTimestamp) &&
 		maps.Equal(p.Labels, o.Labels) && slices.Equal(p.Ports, o.Ports)
 }

@@ -37,6 +37,8 @@ type Pod struct {
 	Ports []NamedPort
 	// Detached is set if it has finished or uses the host's network, so that no address in the mesh stands for it.
 	Detached bool
+	// Mirror is set if UID comes from the annotation of a static pod's mirror, which any creator of a Pod can write.
+	Mirror bool
 }
 
 // NamedPort is a container port that policies can refer to.
@@ -72,7 +74,7 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 	if err := json.Unmarshal(data, &o); err != nil {
 		return err
 	}
-	*p = Pod{Meta: o.Metadata.Meta, Node: o.Spec.NodeName}
+	*p = Pod{Meta: o.Metadata.Meta, Node: o.Spec.NodeName, Mirror: o.Metadata.Annotations.Mirror != ""}
 	p.UID = cmp.Or(o.Metadata.Annotations.Mirror, p.UID)
 	sidecars := slices.DeleteFunc(o.Spec.InitContainers, func(c container) bool { return c.RestartPolicy != "Always" })
 	for _, c := range append(o.Spec.Containers, sidecars...) {
