@@ -102,13 +102,9 @@ bench-data: deps-bench-data build ## compare weft's data path with wireguard-go,
 	GOBIN=$(CURDIR)/bin $(GO) install github.com/slackhq/nebula/cmd/{nebula,nebula-cert}@$(NEBULA)
 	./bin/benchdata -rounds $(or $(WEFT_SIZE),5) $(BENCHDATA)
 
-BASELINE := 39c4ce5
-bench-hosts: deps-test build ## compare meshes of 30, 60 and 100 real routers with release 0.1.0 (root, 25 minutes; `make bench-hosts BENCHHOSTS="-hosts 30"`)
-	rm -rf bin/baseline && mkdir bin/baseline && git archive $(BASELINE) | tar -x -C bin/baseline
-	cd bin/baseline && CGO_ENABLED=0 $(GO) build -trimpath -o ../weft-baseline ./cmd/weft
-	rm -r bin/baseline
+bench-hosts: deps-test build ## measure meshes of 30, 60 and 100 real routers (root, 20 minutes; `make bench-hosts BENCHHOSTS="-hosts 30"`)
 	$(GO) build -o bin/benchhosts ./internal/dev/bench/hosts
-	./bin/benchhosts -baseline bin/weft-baseline $(BENCHHOSTS)
+	./bin/benchhosts $(BENCHHOSTS)
 
 bench-scale: deps-test build ## measure one real router among 100 and 1,000 simulated members (root, five minutes; `make bench-scale BENCHSCALE="-members 300"`)
 	$(GO) build -o bin/benchscale ./internal/dev/bench/scale

@@ -5,8 +5,6 @@
 // namespace. A mesh has converged when every host has an address, knows all names, reaches its
 // neighbour's namespace, and reports every other host as alive over a direct, established tunnel. Idle
 // cost is averaged over all hosts. Finally all routers are killed and launched again at once.
-//
-// The baseline release runs the same steps in the same run, after the build under test.
 package main
 
 import (
@@ -25,25 +23,22 @@ import (
 
 // options are the command's flags.
 type options struct {
-	binary, baseline string
-	sizes            []int
-	baselineMax      int
-	limit            time.Duration // for one convergence
-	settle, idle     time.Duration
-	restart          bool
+	binary       string
+	sizes        []int
+	limit        time.Duration // for one convergence
+	settle, idle time.Duration
+	restart      bool
 }
 
 func main() {
 	var o options
 	flag.StringVar(&o.binary, "weft", "bin/weft", "the build under test")
-	flag.StringVar(&o.baseline, "baseline", "", "a release to compare with")
 	sizes := flag.String("hosts", "30,60,100", "mesh sizes, comma-separated")
-	flag.IntVar(&o.baselineMax, "baseline-max", 60, "largest mesh to run with the baseline")
 	flag.DurationVar(&o.limit, "limit", 8*time.Minute, "time after which a mesh counts as not converging")
 	flag.DurationVar(&o.settle, "settle", 45*time.Second, "pause before the idle measurement")
 	flag.DurationVar(&o.idle, "idle", 2*time.Minute,
 		"length of the idle measurement, by default one WireGuard rekey interval; 0 skips it")
-	flag.BoolVar(&o.restart, "restart", true, "restart all routers of the build under test at once")
+	flag.BoolVar(&o.restart, "restart", true, "restart all routers at once")
 	flag.Parse()
 	for text := range strings.SplitSeq(*sizes, ",") {
 		n, err := strconv.Atoi(text)
@@ -64,22 +59,13 @@ func run(o options) error {
 		return err
 	}
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(table, "hosts\tbuild\tconverged (s)\tCPU until then (s)\tidle CPU (% of a core)\t"+
+	fmt.Fprintln(table, "hosts\tconverged (s)\tCPU until then (s)\tidle CPU (% of a core)\t"+
 		"idle traffic (kbit/s)\trouter heap (MiB)\twith device (MiB)\tafter restart (s)")
 	var errs []error
 	for _, n := range o.sizes {
-		ours, err := measureFleet(o, o.binary, n, o.restart)
+		r, err := measureFleet(o, n)
 		errs = append(errs, err)
-		fmt.Fprintf(table, "%d\tweft\t%s\n", n, row(ours.values()))
-		if o.baseline == "" || n > o.baselineMax {
-			continue
-		}
-		theirs, err := measureFleet(o, o.baseline, n, false)
-		if err != nil { // a result, not a failure of this build
-			fmt.Fprintln(os.Stderr, "baseline:", err)
-		}
-		fmt.Fprintf(table, "%d\tbaseline\t%s\n", n, row(theirs.values()))
-		fmt.Fprintf(table, "%d\tratio\t%s\n", n, row(ratios(ours.values(), theirs.values())))
+		fmt.Fprintf(table, "%d\t%s\n", n, row(r.values()))
 	}
 	return errors.Join(append(errs, table.Flush())...)
 }
@@ -98,16 +84,6 @@ func (r result) values() []float64 {
 	}
 }
 
-func ratios(ours, theirs []float64) []float64 {
-	out := make([]float64, len(ours))
-	for i := range ours {
-		if theirs[i] > 0 {
-			out[i] = ours[i] / theirs[i]
-		}
-	}
-	return out
-}
-
 func row(values []float64) string {
 	cells := make([]string, len(values))
 	for i, v := range values {
@@ -120,8 +96,9 @@ func row(values []float64) string {
 }
 
 // measureFleet runs one mesh. After an error the result has what was measured until then.
-func measureFleet(o options, binary string, n int, restart bool) (r result, err error) {
-	if binary, err = filepath.Abs(binary); err != nil {
+func measureFleet(o options, n int) (r result, err error) {
+	binary, err := filepath.Abs(o.binary)
+	if err != nil {
 		return r, err
 	}
 	f, err := newFleet(binary, n)
@@ -147,7 +124,7 @@ func measureFleet(o options, binary string, n int, restart bool) (r result, err 
 			return r, err
 		}
 	}
-	if restart {
+	if o.restart {
 		r.restarted, err = f.converge(o.limit, f.restart)
 	}
 	return r, err
