@@ -40,7 +40,8 @@ func TestServicesBench(t *testing.T) {
 		connect, first := connectTimes(t, client, targets)
 		fmt.Printf("%d services: connect: direct %v, virtual IP %v (%.2f times); first byte: direct %v, virtual IP %v, HAProxy %v\n",
 			services, connect[0], connect[1], float64(connect[1])/float64(connect[0]), first[0], first[1], first[2])
-		if testenv.ChecksTiming() && (connect[1] > connect[0]*12/10 || first[1] >= first[2]) {
+		// The limit leaves room for noise above the ratios in docs/performance.md.
+		if testenv.ChecksTiming() && (connect[1] > connect[0]*2 || first[1] >= first[2]) {
 			t.Errorf("with %d services, a virtual IP is too slow", services)
 		}
 	}

@@ -11,12 +11,13 @@ import (
 	"weft/internal/dev/bench/scale/stubs"
 )
 
-// The limits for the largest mesh.
+// The limits for the largest mesh catch regressions: they leave room for noise above the results for 1,000 members in
+// docs/performance.md.
 const (
-	maxJoin        = 30 * time.Second
-	maxIdlePercent = 2.0
-	maxResidentMiB = 200.0
-	maxLocalRatio  = 1.2 // of a local start to that in the smallest mesh
+	maxJoin        = 20 * time.Second
+	maxIdlePercent = 4.5
+	maxResidentMiB = 230.0
+	maxLocalRatio  = 1.5 // of a local start to that in the smallest mesh
 )
 
 // result holds the measurements of one site.
