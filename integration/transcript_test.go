@@ -84,17 +84,24 @@ func follow(t *testing.T, hs []*debianlab.Host, steps []transcriptStep) (outputs
 	return outputs
 }
 
-// stableParts returns the lines of a command's output. Of a table, whose addresses and times vary, it returns only the
-// header and the first column.
+// varyingColumns differ between runs.
+var varyingColumns = []string{"ADDRESS", "ADDRESSES", "LATENCY", "VERSION"}
+
+// stableParts returns the lines of a command's output. Of a table, it returns all cells but those of varyingColumns.
 func stableParts(output string) []string {
 	lines := strings.Split(strings.TrimSpace(output), "\n")
 	if !regexp.MustCompile(`^[A-Z]+  [A-Z0-9 -]+$`).MatchString(lines[0]) {
 		return lines
 	}
-	parts := strings.Fields(lines[0])
+	gap := regexp.MustCompile(`  +`)
+	parts := gap.Split(lines[0], -1)
+	header := slices.Clone(parts)
 	for _, row := range lines[1:] {
-		first, _, _ := strings.Cut(row, " ")
-		parts = append(parts, first)
+		for i, cell := range gap.Split(strings.TrimSpace(row), -1) {
+			if i >= len(header) || !slices.Contains(varyingColumns, header[i]) {
+				parts = append(parts, cell)
+			}
+		}
 	}
 	return parts
 }
