@@ -44,7 +44,7 @@ func TestStopSignalled(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	sent := time.Now().Add(-time.Minute)
+	sent := time.Now().Add(-time.Minute).Round(0)
 	signals := map[string]bool{"1": false, "3": false, "15": true, "9": true}
 	for signal := range signals {
 		ev := fakeEvent{Type: "container", Action: "kill", TimeNano: sent.UnixNano()}
@@ -88,7 +88,7 @@ func TestLifecycleNeedsNoRequest(t *testing.T) {
 	if _, err := c.Inspect(t.Context(), "web"); err != nil {
 		t.Fatal(err)
 	}
-	sent := time.Now()
+	sent := time.Now().Round(0)
 	c.signals.record(events.Message{Action: events.ActionKill, Actor: actor, TimeNano: sent.UnixNano()})
 	if l, ok := c.Lifecycle(actor.ID); !ok || !l.StopSignalled.Equal(sent) || l.StopTimeout != defaultStopTimeout {
 		t.Errorf("Lifecycle after SIGTERM = %+v, %t; want the signal's time and the default stop timeout", l, ok)
