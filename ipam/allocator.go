@@ -229,7 +229,10 @@ func (al *Allocator) Held() []netip.Addr {
 func (al *Allocator) Used(p netip.Prefix) bool {
 	p = p.Masked()
 	i, found := al.find(p.Addr())
-	return found || i < len(al.entries) && p.Contains(al.entries[i].Addr.Addr())
+	if found {
+		return true
+	}
+	return i < len(al.entries) && p.Contains(al.entries[i].Addr.Addr())
 }
 
 // find returns the index at which an address's entry is or would be inserted.

@@ -149,7 +149,8 @@ func TestModelSurvivesAnyOneHost(t *testing.T) {
 				if len(m.networks) > 0 {
 					s := rapid.SampledFrom(m.networks).Draw(t, "network")
 					subnet := w.subnetOf(s)
-					if a := rapid.SampledFrom(addrs(subnet)).Draw(t, "address"); m.al.usage(s, nil).Owned > 0 {
+					a := rapid.SampledFrom(addrs(subnet)).Draw(t, "address")
+					if m.al.usage(s, nil).Owned > 0 {
 						_ = w.claim(m, netip.PrefixFrom(a, subnet.Bits())) // it may be in use, or its owner unreachable
 					}
 				}

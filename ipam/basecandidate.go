@@ -77,7 +77,8 @@ func (l *Ledger) plausible(v Value) bool {
 		// Reject ownership that the current base has superseded, even though the intervening facts are gone, and
 		// ownership that lost a conflict in it.
 		if slices.ContainsFunc(overlapping(l.base.Parts, p.Prefix), func(o Part) bool {
-			return p.Version < o.Version || p.Version == o.Version && p.Owner != o.Owner
+			lostConflict := p.Version == o.Version && p.Owner != o.Owner
+			return p.Version < o.Version || lostConflict
 		}) {
 			return false
 		}

@@ -242,10 +242,12 @@ func (c *consensus) Stands(h Owner) bool { return c.standing[h]%2 == 1 }
 // idle reports whether a voter should be dropped: it has left or is leaving, or it is dead and was taken over by
 // force.
 func (c *consensus) idle(e Env, h Owner) bool {
-	return e.Gone(h) || c.standing[h] > 0 && !c.Stands(h) ||
-		e.Dead(h) &&
-			slices.ContainsFunc(c.takeovers.all,
-				func(t Takeover) bool { return t.Forced && t.From == h && !c.sees(h, t) })
+	leaving := c.standing[h] > 0 && !c.Stands(h)
+	if e.Gone(h) || leaving {
+		return true
+	}
+	forcedOut := func(t Takeover) bool { return t.Forced && t.From == h && !c.sees(h, t) }
+	return e.Dead(h) && slices.ContainsFunc(c.takeovers.all, forcedOut)
 }
 
 // Beginning returns the number of seed hosts (0 if the bootstrap host starts with the whole range), and whether

@@ -289,10 +289,11 @@ func (v Value) check() error {
 		}
 	}
 	n := len(v.Hosts)
+	unpaired := v.Op == OpTake && n != 2
 	switch {
 	case v.Op < OpSeed || v.Op > OpBase:
 		return fmt.Errorf("unknown operation %d", v.Op)
-	case n == 0 || n > MaxElectors || v.Op == OpTake && n != 2:
+	case n == 0 || n > MaxElectors || unpaired:
 		return fmt.Errorf("operation %d with %d hosts", v.Op, n)
 	case v.Op != OpBase && v.Digest != Digest{}:
 		return errors.New("unexpected digest")

@@ -23,8 +23,9 @@ type state struct {
 
 // step returns the state after a grant, and the competing recipient that won over the grant's, if any.
 func (s state) step(g Grant) (next state, rival Owner) {
+	takesOver := g.Takeover() && s.version > 0
 	switch {
-	case s.version < g.Version && (s.owner == g.From || g.Takeover() && s.version > 0):
+	case s.version < g.Version && (s.owner == g.From || takesOver):
 		return state{version: g.Version, owner: g.To, from: g.From}, rival
 	case s.version == g.Version && s.from == g.From && s.owner != g.To:
 		return s, s.owner

@@ -136,11 +136,15 @@ func (l *Ledger) wish(e Env) Value {
 	slices.SortFunc(add, Owner.Compare)
 	// Before seeding, all candidates become voters together once there are enough, so that a majority can continue
 	// if any of them fails.
-	enough := func(n int) bool { return n >= l.first || n > l.first/2 && e.Wanted }
+	enough := func(n int) bool {
+		majority := n > l.first/2
+		return n >= l.first || (majority && e.Wanted)
+	}
+	canBegin := !l.named && enough(len(ready)+len(add))
 	switch {
 	case len(gone) > 0 && len(gone) < len(l.voters):
 		return Value{Op: OpDrop, Hosts: gone}
-	case len(add) > 0 && (begun || !l.named && enough(len(ready)+len(add))):
+	case len(add) > 0 && (begun || canBegin):
 		return Value{Op: OpAdd, Hosts: add}
 	case !begun && !l.named && len(ready) > l.first/2 && enough(len(ready)):
 		return Value{Op: OpSeed, Hosts: ready}
@@ -201,8 +205,15 @@ func (l *Ledger) agree(e Env, by Owner, v Value) bool {
 // takeover. A host that owns nothing can also be taken over, so that others stop waiting for it.
 func (l *Ledger) Mortal(h Owner) bool {
 	t, before := l.lastOf(h)
-	return !before || l.sees(h, t) || t.Forced && slices.Contains(l.voters, h) ||
-		slices.ContainsFunc(l.ring.parts,
-			func(p Part) bool { return p.Owner == h && (p.Version > t.version() || !l.Pending(t)) }) ||
-		slices.ContainsFunc(l.takeovers.all, func(u Takeover) bool { return u.To == h && u.ID > t.ID && l.Pending(u) })
+	if !before || l.sees(h, t) {
+		return true
+	}
+	votesAgain := t.Forced && slices.Contains(l.voters, h)
+	ownsSpace := slices.ContainsFunc(l.ring.parts, func(p Part) bool {
+		return p.Owner == h && (p.Version > t.version() || !l.Pending(t))
+	})
+	inherits := slices.ContainsFunc(l.takeovers.all, func(u Takeover) bool {
+		return u.To == h && u.ID > t.ID && l.Pending(u)
+	})
+	return votesAgain || ownsSpace || inherits
 }

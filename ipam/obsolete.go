@@ -53,7 +53,8 @@ func (c *consensus) votedFor(d Digest) bool {
 func (c *consensus) provesBase(f Fact) bool {
 	i := f.Vote.Instance
 	s := c.steps[i]
-	if s.value.Op == 0 || i > c.endorser || i == c.endorser && !s.jumped {
+	pastEndorser := i > c.endorser || (i == c.endorser && !s.jumped)
+	if s.value.Op == 0 || pastEndorser {
 		return false
 	}
 	if f.Kind == FactForce {
@@ -70,7 +71,8 @@ func (c *consensus) Needs(f Fact) bool {
 	}
 	switch f.Kind {
 	case FactVote:
-		return f.Vote.Instance == c.base.Instance && c.steps[c.base.Instance].accepted(f.Vote) || c.provesBase(f)
+		decidesBase := f.Vote.Instance == c.base.Instance && c.steps[c.base.Instance].accepted(f.Vote)
+		return decidesBase || c.provesBase(f)
 	case FactForce:
 		return c.provesBase(f)
 	case FactBase:

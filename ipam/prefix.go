@@ -53,7 +53,8 @@ func reserved(a netip.Addr, subnet netip.Prefix) bool {
 	if subnet.Bits() >= a.BitLen()-1 {
 		return false
 	}
-	return a == subnet.Masked().Addr() || a.Is4() && a == prefixes.Last(subnet)
+	isBroadcast := a.Is4() && a == prefixes.Last(subnet)
+	return a == subnet.Masked().Addr() || isBroadcast
 }
 
 // countOf is how many addresses a prefix has. The numbers of large IPv6 ranges are rounded.

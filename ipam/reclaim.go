@@ -20,7 +20,8 @@ func (ts *takeovers) holdings(i int) (all []holding) {
 	e := holding{of: t.From, below: t.version()}
 	for k, before := range slices.Backward(ts.all[:i]) {
 		if before.From == t.From {
-			if ts.Pending(before) || t.Forced && before.Forced {
+			bothForced := t.Forced && before.Forced
+			if ts.Pending(before) || bothForced {
 				// Anything older belongs to the earlier takeover, or is orphaned.
 				e.above = before.version()
 			}
@@ -102,7 +103,9 @@ func (l *Ledger) orphanedParts() []Part {
 	left := slices.ContainsFunc(l.ring.parts, func(p Part) bool { return forced(p.Owner, p.Version) })
 	var gifts []Grant
 	for _, g := range slices.Concat(l.grants, l.void) {
-		left = left || forced(g.From, g.Version) && !l.accepts[g]
+		if forced(g.From, g.Version) && !l.accepts[g] {
+			left = true
+		}
 		if lost(g.From, g.Version) && lost(g.To, g.Version) {
 			gifts = append(gifts, g)
 		}

@@ -125,7 +125,8 @@ func (ts *takeovers) confirmations(e Env) (confirmations []Fact) {
 func (ts *takeovers) Unheard(of Takeover, e Env) []Owner {
 	var out []Owner
 	for _, h := range e.Hosts {
-		if h == ts.self || ts.sees(h, of) || h == of.From && e.Dead(h) {
+		stillDead := h == of.From && e.Dead(h)
+		if h == ts.self || ts.sees(h, of) || stillDead {
 			continue
 		}
 		if h == of.From || !e.Dead(h) || !ts.silentSince(h) {

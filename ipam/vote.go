@@ -104,7 +104,8 @@ func (e *election) outcome() (decided Value, first Ballot, ok bool) {
 				continue
 			}
 			// If several ballots reach a quorum, they are all for the same value.
-			if !ok || v.Accepted.less(first) || v.Accepted == first && v.Value.compare(decided) < 0 {
+			winsTie := v.Accepted == first && v.Value.compare(decided) < 0
+			if !ok || v.Accepted.less(first) || winsTie {
 				decided, first, ok = v.Value, v.Accepted, true
 			}
 		}
@@ -199,8 +200,13 @@ func (e *election) step(self Owner, wish Value, start bool, o votePolicy) (Vote,
 		v := e.latest[by]
 		proposed := by != self && v.Accepted.By == by && mine.Accepted.less(v.Accepted) &&
 			!v.Accepted.less(mine.Promised)
-		if proposed && (o.agree(by, v.Value) || e.mustPropose(by, v) && carry(v.Accepted, v.Value)) {
-			mine.Promised, mine.Intent, mine.Accepted, mine.Value = v.Accepted, Value{}, v.Accepted, v.Value
+		if !proposed {
+			continue
+		}
+		carried := func() bool { return e.mustPropose(by, v) && carry(v.Accepted, v.Value) }
+		if o.agree(by, v.Value) || carried() {
+			mine.Promised, mine.Intent = v.Accepted, Value{}
+			mine.Accepted, mine.Value = v.Accepted, v.Value
 		}
 	}
 	for _, by := range e.voters { // promise the highest ballot
@@ -212,8 +218,9 @@ func (e *election) step(self Owner, wish Value, start bool, o votePolicy) (Vote,
 	if mine.Promised.By == self && mine.Accepted != mine.Promised { // propose, once a majority has promised
 		free, bound := e.promised(self, mine)
 		wanted := o.agree(self, mine.Intent) && (mine.Intent.Op != OpTake || mine.Intent.equal(wish))
+		carried := func() bool { return !free && carry(mine.Promised, bound) }
 		switch {
-		case bound.Op != 0 && (o.agree(self, bound) || !free && carry(mine.Promised, bound)):
+		case bound.Op != 0 && (o.agree(self, bound) || carried()):
 			mine.Accepted, mine.Value = mine.Promised, bound
 		case free && wanted:
 			mine.Accepted, mine.Value = mine.Promised, mine.Intent

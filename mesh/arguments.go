@@ -10,18 +10,26 @@ import (
 // Arguments returns a function that names a host in the command of a hint. That is its nickname if commands resolve
 // it to this host, and else its peer ID. An evicted host yields its nickname to a member.
 func (s *State) Arguments() func(peer.ID) string {
-	nicknames, users := make(map[peer.ID]string, len(s.Hosts)), make(map[string]int, 2*len(s.Hosts))
-	for _, evicted := range []bool{false, true} {
-		for _, h := range s.Hosts {
-			users[h.ID.String()] = 2
-			if (h.Liveness == Evicted) == evicted { // an ID hides an equal nickname
-				users[h.Record.Nickname]++
-			}
+	isID := make(map[string]bool, len(s.Hosts))
+	members := make(map[string]int, len(s.Hosts)) // by nickname
+	all := make(map[string]int, len(s.Hosts))     // the same, with the evicted hosts
+	for _, h := range s.Hosts {
+		isID[h.ID.String()] = true
+		all[h.Record.Nickname]++
+		if h.Liveness != Evicted {
+			members[h.Record.Nickname]++
 		}
-		for _, h := range s.Hosts {
-			if name := h.Record.Nickname; (h.Liveness == Evicted) == evicted && users[name] == 1 && isShellWord(name) {
-				nicknames[h.ID] = name
-			}
+	}
+	nicknames := make(map[peer.ID]string, len(s.Hosts))
+	for _, h := range s.Hosts {
+		name := h.Record.Nickname
+		users := members[name]
+		if h.Liveness == Evicted {
+			users = all[name]
+		}
+		unique := users == 1 && !isID[name] // an ID hides an equal nickname
+		if unique && isShellWord(name) {
+			nicknames[h.ID] = name
 		}
 	}
 	return func(id peer.ID) string {

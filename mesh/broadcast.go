@@ -136,7 +136,7 @@ func (g *gossip) rejectStream(from netip.Addr, err error) {
 func (g *gossip) receive(from netip.Addr, b []byte) {
 	id := idOfControlAddr(from)
 	switch {
-	case len(b) < 2 || len(b) > maxGossip || b[1] == gossipRoot && len(b) < 34:
+	case len(b) < 2, len(b) > maxGossip, b[1] == gossipRoot && len(b) < 34:
 		g.rejectSent(id, reasonMalformed, wire.ErrShort)
 		return
 	case !g.memberRate.allow(from, time.Now()):

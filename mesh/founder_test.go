@@ -148,7 +148,8 @@ func runSamePeerList(t *testing.T, seed uint64, quiet bool) {
 			if b.cancel == nil {
 				continue
 			}
-			if f := b.mesh.State().Founding; known.IsZero() {
+			f := b.mesh.State().Founding
+			if known.IsZero() {
 				known = f
 			} else if !f.IsZero() && f != known {
 				t.Fatalf("two meshes: %v and %v\n%s", known, f, w.dump())

@@ -55,7 +55,9 @@ func (l *logs) merge(es []Entry, from peer.ID, in *oplog.Request) (news []Entry,
 		}
 		if err := l.replica.Merge(p, asked, ch); err != nil {
 			l.rejectEntry(p.Entry, from, err)
-			changed = errors.Is(err, oplog.ErrFork) && l.noticeForkLocked(p.Author) || changed
+			if errors.Is(err, oplog.ErrFork) {
+				changed = l.noticeForkLocked(p.Author) || changed
+			}
 		}
 	}
 	if own {
@@ -96,7 +98,8 @@ func (l *logs) checkPayloads(es []Entry) {
 func (l *logs) recordsOf(ps []oplog.Proven) map[string]Record {
 	out := make(map[string]Record)
 	for _, p := range ps {
-		if p.Kind != KindHost || p.Author == l.id || len(p.Payload) > 0 && p.Payload[0] > recordVersion {
+		laterFormat := len(p.Payload) > 0 && p.Payload[0] > recordVersion
+		if p.Kind != KindHost || p.Author == l.id || laterFormat {
 			continue // made for later releases
 		}
 		rec, err := l.members.verifyRecord(p.Payload)

@@ -239,7 +239,8 @@ func FuzzParseRecord(f *testing.F) {
 	f.Add(wireSigned(f, newIdentity(f), Record{ProtoMin: 1, ProtoMax: 1}))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		r, err := ParseRecord(in)
-		if _, verr := VerifyRecord(in, s); err != nil {
+		_, verr := VerifyRecord(in, s)
+		if err != nil {
 			if verr == nil {
 				t.Error("verified what does not parse")
 			}

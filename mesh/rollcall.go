@@ -84,7 +84,9 @@ func (v *livenessWatch) silentNodes() map[string]bool {
 	for _, h := range all[:min(len(all), maxRollCall)] {
 		wg.Go(func() {
 			for range rollCallPings {
-				if age, ok := v.o.Tunnel.LastReceive(h.id); ok && age < grace || v.gossip.ping(h.id, h.name) {
+				age, ok := v.o.Tunnel.LastReceive(h.id)
+				heard := ok && age < grace
+				if heard || v.gossip.ping(h.id, h.name) {
 					return
 				}
 			}

@@ -28,7 +28,8 @@ type absence struct {
 
 // absentRouter reports whether a host with that liveness answers only through its tunnel.
 func (s evidence) absentRouter(live Liveness) bool {
-	return s.nodes == 0 && (live == Alive || live == Unseen && s.received && s.silent < unseenSilence)
+	heardRecently := live == Unseen && s.received && s.silent < unseenSilence
+	return s.nodes == 0 && (live == Alive || heardRecently)
 }
 
 // needsPing reports whether to ping an unseen host, uptime after this router's start. If only its router is down,
@@ -54,7 +55,8 @@ func (a absences) next(absent []peer.ID, now time.Time, late time.Duration) (nex
 		next[id], changed = x, changed || x.down != a[id].down
 	}
 	for id, x := range a {
-		changed = changed || x.down && !next[id].down
+		recovered := x.down && !next[id].down
+		changed = changed || recovered
 	}
 	return next, changed
 }

@@ -38,8 +38,9 @@ var optionalKinds = []Kind{
 // hasRoom reports whether lasting drafts still fit behind entries of that size. Withdrawn names
 // count until the next epoch, since only the base knows that they are withdrawn.
 func hasRoom(es []Entry, size int, ds []Draft) bool {
+	fits := len(es)+len(ds) <= maxLasting-reserved && size+sizeOf(ds) <= maxLastingBytes-reserved*MaxEntry
 	if !slices.ContainsFunc(ds, func(d Draft) bool { return isLasting(d.Kind) }) ||
-		len(es)+len(ds) <= maxLasting-reserved && size+sizeOf(ds) <= maxLastingBytes-reserved*MaxEntry {
+		fits {
 		return true // enough room even if nothing is obsolete
 	}
 	all := makeSnapshot(ds, false, es)

@@ -168,7 +168,8 @@ func (f *feed) missing(m Mark, known, isAuthor bool) (first, last [][]Entry) {
 		}
 	}
 	if tomb := f.tombstone; tomb != nil {
-		if known && (isAuthor || m.Epoch < tomb.Epoch || m.Epoch == tomb.Epoch && m.Seq < tomb.Seq) {
+		behind := m.Epoch < tomb.Epoch || (m.Epoch == tomb.Epoch && m.Seq < tomb.Seq)
+		if known && (isAuthor || behind) {
 			first = append(first, []Entry{*tomb})
 		}
 		return first, last
@@ -184,8 +185,9 @@ func (f *feed) missing(m Mark, known, isAuthor bool) (first, last [][]Entry) {
 		return first, last
 	}
 	from, n, same := uint64(0), uint64(len(cur.entries)), m.Epoch == cur.number
+	knowsDeparture := cur.departed != nil && m.Seq >= cur.departed.Seq
 	switch {
-	case same && (m.Sum == forkedSum || cur.departed != nil && m.Seq >= cur.departed.Seq):
+	case same && (m.Sum == forkedSum || knowsDeparture):
 		// The peer knows that, or has deleted the log.
 		return first, last
 	case same && cur.fork != nil:

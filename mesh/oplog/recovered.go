@@ -37,7 +37,7 @@ func (e *recoveredEpoch) receive(p Proven, from peer.ID) (news bool) {
 			return false
 		}
 		e.duplicates = append(e.duplicates, p.Entry)
-	case err != nil || len(e.entries) == n && e.afterGapBytes == waiting:
+	case err != nil, len(e.entries) == n && e.afterGapBytes == waiting:
 		return false
 	}
 	e.version++

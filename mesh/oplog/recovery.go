@@ -108,7 +108,9 @@ func (r *Recovery) current() *epoch {
 // The entry may even belong to the open epoch, because weft does not restart when a virtual machine is
 // restored with its memory. The two oplogs then share a prefix, and this host stops writing to that epoch.
 func (r *Recovery) Receive(p Proven, from peer.ID, in *Request) (news bool) {
-	if p.Epoch < r.number && in == nil || p.header != nil && p.header.Snapshot > MaxSnapshot {
+	oldGossip := p.Epoch < r.number && in == nil
+	oversized := p.header != nil && p.header.Snapshot > MaxSnapshot
+	if oldGossip || oversized {
 		return false
 	}
 	e := r.epochs[p.Epoch]
@@ -154,8 +156,10 @@ func (r *Recovery) open(number uint64) *recoveredEpoch {
 		spare := false // the victim adds nothing
 		for n, e := range r.epochs {
 			adds := !e.isMerged() && !e.isRedundant(own)
+			isOwn := own != nil && n == own.number
+			needed := adds && !e.isPartial()
 			switch {
-			case own != nil && n == own.number || adds && !e.isPartial():
+			case isOwn || needed:
 			case victim == nil,
 				!adds && !spare,
 				!adds && e.lastTick < victim.lastTick,
@@ -254,7 +258,7 @@ func (r *Recovery) dropPartial(from peer.ID) {
 	for n, e := range r.epochs {
 		switch {
 		case n == r.number || !e.isPartial() || !e.sources[from] || r.exchanges[n] > 0:
-		case own == nil || e.hasNews() && !e.coveredBy(own):
+		case own == nil, e.hasNews() && !e.coveredBy(own):
 			r.mergePartial = true
 		case e.complete():
 			clear(e.afterGap)

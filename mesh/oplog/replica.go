@@ -173,8 +173,10 @@ func (r *Replica) isKnown(e Entry, asked bool) bool {
 
 // ignores reports whether an epoch is out of date, so that nothing of it is taken.
 func (f *feed) ignores(number uint64, asked bool) bool {
-	return f.tombstone != nil && number <= f.tombstone.Epoch ||
-		f.effective != nil && number < f.effective.number && !asked
+	buried := f.tombstone != nil && number <= f.tombstone.Epoch
+	superseded := f.effective != nil && number < f.effective.number && !asked
+	return buried ||
+		superseded
 }
 
 // find returns the epoch with that number, or nil.
@@ -320,7 +322,8 @@ func (r *Replica) selectEffective(f *feed, ch *Change) (err error) {
 			continue
 		}
 		lacks := func(low *epoch) bool { return low.complete() && !low.coveredBy(ep) }
-		if f.effective != nil && lacks(f.effective) || slices.ContainsFunc(f.pending[:i], lacks) {
+		lacksEffective := f.effective != nil && lacks(f.effective)
+		if lacksEffective || slices.ContainsFunc(f.pending[:i], lacks) {
 			ep.blocked = true
 			err = ErrWithdrawal
 			continue

@@ -64,10 +64,11 @@ func (a *Request) wants(e Entry) bool {
 	}
 	a.received[e.Author] = place{e.Epoch, e.Seq}
 	k, known := a.marks[e.Author]
+	upToMark := e.Epoch < k.Epoch || (e.Epoch == k.Epoch && e.Seq <= k.Seq)
 	switch {
 	case again && (e.Epoch != last.epoch || e.Seq <= last.seq): // an author has only a few epochs
 		return false
-	case known && (e.Epoch < k.Epoch || e.Epoch == k.Epoch && e.Seq <= k.Seq):
+	case known && upToMark:
 		return false
 	}
 	return true

@@ -127,7 +127,8 @@ func (r *Replica) SettleDepartures(es []Entry, stored bool, ch *Change) (news bo
 			continue
 		}
 		ep := f.find(e.Epoch)
-		if stored || ep != nil && string(ep.afterGap[e.Seq].raw) == string(e.raw) {
+		waiting := ep != nil && string(ep.afterGap[e.Seq].raw) == string(e.raw)
+		if stored || waiting {
 			news = r.addDetached(e, ch) || news
 		}
 	}

@@ -186,7 +186,8 @@ func ParseSignedKeyring(b []byte) (Keyring, error) {
 		return Keyring{}, err
 	}
 	count := int(r.U16())
-	if count > MaxEvictions || count > 0 && k.Number == 0 {
+	withoutRotation := count > 0 && k.Number == 0
+	if count > MaxEvictions || withoutRotation {
 		r.Fail("%d evictions with secret number %d", count, k.Number)
 	}
 	for i := 0; i < count && r.Err == nil; i++ {

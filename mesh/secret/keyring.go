@@ -96,8 +96,9 @@ const maxAhead = 1 << 16
 //
 // This is the rule of release 0.2.0, which can lose an eviction. The mesh uses Reconcile.
 func (k Keyring) Merge(o Keyring) (_ Keyring, rivalry bool) {
+	tooFarAhead := o.Number > k.Number && o.Number-k.Number > maxAhead
 	switch {
-	case o.Number == 0 || o.Number > k.Number && o.Number-k.Number > maxAhead:
+	case o.Number == 0 || tooFarAhead:
 		return k, false
 	case k.Number == 0 || o.knows(k.Current):
 		return o, false

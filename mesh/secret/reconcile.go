@@ -51,7 +51,8 @@ func (k Keyring) IsFormerProof(identity ed25519.PublicKey, number uint32, proof 
 // rejected are the evictions of o whose authors are not trusted here. While there are any, secrets and
 // members of o are not taken, because this host would share them with hosts that o has evicted.
 func (k Keyring) Reconcile(self peer.ID, o Keyring, passive bool) (_ Keyring, rejected []Eviction) {
-	if o.Number == 0 || o.Number > k.Number && o.Number-k.Number > maxAhead || o.upholds(self) {
+	tooFarAhead := o.Number > k.Number && o.Number-k.Number > maxAhead
+	if o.Number == 0 || tooFarAhead || o.upholds(self) {
 		return k, nil
 	}
 	k, o = k.withEvictions(), o.withEvictions()
@@ -62,8 +63,9 @@ func (k Keyring) Reconcile(self peer.ID, o Keyring, passive bool) (_ Keyring, re
 	if learned { // members that the evicting side has never seen may be the evicted host under another identity
 		n.Members = o.listed(n.Members)
 	}
+	behind := !o.Includes(k) && o.Number <= k.Number
 	switch provisional := k.IsProvisional(self); {
-	case provisional && (len(rejected) > 0 || !o.Includes(k) && o.Number <= k.Number):
+	case provisional && (len(rejected) > 0 || behind):
 	case len(rejected) > 0 && learned:
 		n = n.Replace(append(n.Members, self), nil)
 	case len(rejected) == 0:
@@ -84,8 +86,9 @@ func (k Keyring) judge(o Keyring) (accepted, rejected []Eviction) {
 	informed := o.reflectsAll(k)
 	for _, e := range o.Evictions {
 		by := e.By()
+		redundant := !e.signed() && k.upholds(e.Host)
 		switch {
-		case e.Disputed || slices.Contains(k.EvictionsOf(e.Host), e) || !e.signed() && k.upholds(e.Host):
+		case e.Disputed || slices.Contains(k.EvictionsOf(e.Host), e) || redundant:
 		case !k.HasEvicted(by) && (informed || k.IsMember(by)):
 			accepted = append(accepted, e)
 		case !k.reflects(e, o):
@@ -100,7 +103,9 @@ func (k Keyring) judge(o Keyring) (accepted, rejected []Eviction) {
 func (k *Keyring) dispute(before, o Keyring, learned bool) {
 	for i, e := range k.Evictions {
 		by := e.By()
-		excluded := o.HasEvicted(by) && k.HasEvicted(by) || learned && !o.lists(by)
+		evictedByBoth := o.HasEvicted(by) && k.HasEvicted(by)
+		unlisted := learned && !o.lists(by)
+		excluded := evictedByBoth || unlisted
 		if excluded && !o.reflects(e, before) {
 			k.Evictions[i].Disputed = true
 		}
@@ -111,21 +116,25 @@ func (k *Keyring) dispute(before, o Keyring, learned bool) {
 func (k Keyring) settle(o Keyring, learned, provisional, passive bool) Keyring {
 	safe := o.reflectsAll(k) // no evicted host knows the secret of o or has chosen its members
 	same, follows, stale := k.Current.Equal(o.Current), o.Includes(k), k.knows(o.Current)
-	ahead := o.Number > k.Number || o.Number == k.Number && bytes.Compare(o.Current.Bytes(), k.Current.Bytes()) > 0
+	winsTie := o.Number == k.Number && bytes.Compare(o.Current.Bytes(), k.Current.Bytes()) > 0
+	ahead := o.Number > k.Number || winsTie
 	if provisional && !follows {
 		k.Current = Secret{} // the mesh has moved on without the token's secret, which stays unshared
 	}
-	if safe && (provisional || follows && ahead) {
+	succeeds := follows && ahead
+	if safe && (provisional || succeeds) {
 		k.Members = o.listed(k.Members) // hosts that joined here with a replaced secret do not belong
 	}
 	if safe && (ahead || !stale) {
 		k = k.With(o.Members...).withEvictions()
 	}
+	adopts := ahead && (follows || learned || provisional)
+	yields := ahead && (follows || passive)
 	switch {
-	case safe && (same || ahead && (follows || learned || provisional)):
+	case safe && (same || adopts):
 		k.Former = withSecrets(o.Former, o.Current, append(slices.Clone(k.Former), k.Current)...)
 		k.Number, k.Current = max(k.Number, o.Number), o.Current
-	case learned || provisional || ahead && (follows || passive):
+	case learned || provisional || yields:
 		k = k.Replace(k.Members, nil, o)
 	case !ahead: // o adopts this secret once it finds its own among the former ones
 		k.Former = withSecrets(k.Former, k.Current, append(slices.Clone(o.Former), o.Current)...)
@@ -147,7 +156,10 @@ func (k Keyring) upholds(id peer.ID) bool { return k.HasEvicted(id) && !k.IsDisp
 // reflects reports whether k already accounts for e, an eviction in keyring from. Naming the host is
 // not enough, since an evicted host can name itself: k needs the signature, or a secret made after it.
 func (k Keyring) reflects(e Eviction, from Keyring) bool {
-	return slices.Contains(k.EvictionsOf(e.Host), e) || k.upholds(e.Host) && (!e.signed() || k.Includes(from))
+	if slices.Contains(k.EvictionsOf(e.Host), e) {
+		return true
+	}
+	return k.upholds(e.Host) && (!e.signed() || k.Includes(from))
 }
 
 func (k Keyring) reflectsAll(o Keyring) bool {

@@ -117,7 +117,12 @@ func ParseToken(text string) (Token, error) {
 		t.Current, wrong = readSecret(&r)
 		err = errors.Join(err, wrong)
 	}
-	if v == 0 || err != nil || v != tokenInvitation && t.Mesh != s.MeshID() || v == tokenReplaced && t.Number == 0 {
+	if v == 0 || err != nil {
+		return Token{}, errCorruptToken
+	}
+	wrongMesh := v != tokenInvitation && t.Mesh != s.MeshID()
+	unnumbered := v == tokenReplaced && t.Number == 0
+	if wrongMesh || unnumbered {
 		return Token{}, errCorruptToken
 	}
 	n := int(r.U8())

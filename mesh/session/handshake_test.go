@@ -179,7 +179,8 @@ func TestDowngradeIsDetected(t *testing.T) {
 		hc.hi, hs.hi = 2, 2
 		a, b := net.Pipe()
 		var ca, cb net.Conn = a, b
-		if lower := (&lowerVersion{}); dir == "to server" {
+		lower := &lowerVersion{}
+		if dir == "to server" {
 			cb = newWireTap(b, func(r io.Reader) io.Reader { lower.r = r; return lower })
 		} else {
 			ca = newWireTap(a, func(r io.Reader) io.Reader { lower.r = r; return lower })
