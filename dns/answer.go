@@ -193,7 +193,8 @@ func (w *writer) all(t *Table, q *query, n *node, owner uint16) bool {
 				break
 			}
 		}
-		if q.qtype == miekg.TypeAAAA && w.derived(t, q, n, owner) || len(ps) > 0 {
+		derived := q.qtype == miekg.TypeAAAA && w.derived(t, q, n, owner)
+		if derived || len(ps) > 0 {
 			return true
 		}
 	}

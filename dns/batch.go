@@ -139,8 +139,9 @@ func (b *batched) answer(ctx context.Context) (n int) {
 		i := b.from[j]
 		b.q[j].subnets = nil
 		// Otherwise the client's subnets make no difference.
+		mayNeedIPv6 := table.ipv6 != nil && b.q[j].qtype != miekg.TypeA
 		if table.subnetted > 0 || table.virtual.of != nil || oneLabel(b.q[j].lower) ||
-			table.ipv6 != nil && b.q[j].qtype != miekg.TypeA {
+			mayNeedIPv6 {
 			b.q[j].subnets = s.subnets(b.source(i).Addr())
 		}
 		reply, _, ok := table.answerAt(b.reply[n][:0], &b.q[j], b.searches[j].node, s.ttl)

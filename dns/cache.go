@@ -153,7 +153,8 @@ func (c *cache) clear() {
 // lifetime returns how many seconds a reply may be cached: its lowest TTL or, if it is negative, that of its
 // SOA (RFC 2308, 5). ok is false if it is not cacheable.
 func lifetime(m *miekg.Msg) (seconds uint32, ok bool) {
-	if m.Truncated || m.Rcode != miekg.RcodeSuccess && m.Rcode != miekg.RcodeNameError {
+	failed := m.Rcode != miekg.RcodeSuccess && m.Rcode != miekg.RcodeNameError
+	if m.Truncated || failed {
 		return 0, false
 	}
 	seconds = maxFresh

@@ -39,7 +39,9 @@ func (d dialer) exchange(ctx context.Context, server netip.AddrPort, q *miekg.Ms
 		return nil, fmt.Errorf("pack query: %w", err)
 	}
 	m, err := d.exchangeUDP(ctx, server, q, packed)
-	if err == nil && !m.Truncated || err != nil && err != errForged {
+	complete := err == nil && !m.Truncated
+	failed := err != nil && err != errForged
+	if complete || failed {
 		return m, err
 	}
 	whole, tcpErr := d.exchangeTCP(ctx, server, q, packed)

@@ -29,7 +29,8 @@ func (t *Table) find(name []byte) found { return t.findAt(name, t.names.get(name
 
 // findAt is find for a name whose node has already been looked up.
 func (t *Table) findAt(name []byte, n *node) found {
-	if n != nil && t.anyShown(n.entries) || t.exists(n) { // the first is inlined, and nearly always enough
+	shown := n != nil && t.anyShown(n.entries) // inlined, and nearly always enough
+	if shown || t.exists(n) {
 		return found{node: n, zone: unknownZone}
 	}
 	zone := t.zoneOf(name)

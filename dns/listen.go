@@ -172,7 +172,8 @@ func (s *Server) serve(b *socket) {
 	b.cancel = cancel
 	run := func(f func() error) {
 		b.serving.Go(func() {
-			if err := f(); ctx.Err() == nil {
+			err := f()
+			if ctx.Err() == nil {
 				s.log.Warn("DNS socket failed", "addr", b.bound, "err", err)
 				b.lost.Store(true)
 				b.close() // the remaining sockets would prevent rebinding

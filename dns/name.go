@@ -108,7 +108,9 @@ func checkLabels(full string) error {
 			return fmt.Errorf("label %q begins or ends with a hyphen", label)
 		}
 		for _, c := range []byte(label) {
-			if !('a' <= c && c <= 'z' || '0' <= c && c <= '9' || c == '-' || c == '_') {
+			isLetter := 'a' <= c && c <= 'z'
+			isDigit := '0' <= c && c <= '9'
+			if !isLetter && !isDigit && c != '-' && c != '_' {
 				return fmt.Errorf("label %q contains %q; use only letters, digits, hyphens and underscores",
 					label, rune(c))
 			}

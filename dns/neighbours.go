@@ -110,7 +110,8 @@ func (v *verdict) reply(b []byte, q *query) []byte {
 // learn caches a reply of Docker's resolver for a neighbour's name, if it has only addresses.
 func (i *interceptor) learn(q *query, reply []byte, asked stamp) {
 	m := new(miekg.Msg)
-	if q.qtype != miekg.TypeA && q.qtype != miekg.TypeAAAA ||
+	otherType := q.qtype != miekg.TypeA && q.qtype != miekg.TypeAAAA
+	if otherType ||
 		m.Unpack(reply) != nil || m.Rcode != miekg.RcodeSuccess || m.Truncated || len(m.Ns) > 0 {
 		return
 	}

@@ -115,7 +115,10 @@ func (s *tcpServer) serveConn(ctx context.Context, by answerer, conn net.Conn, s
 
 // answerInline implements answerer.
 func (s *Server) answerInline(b []byte, q *query, packet []byte, src netip.Addr) ([]byte, bool) {
-	if !q.parse(packet) || s.allow != nil && !s.allow(src) {
+	if !q.parse(packet) {
+		return b, false
+	}
+	if s.allow != nil && !s.allow(src) {
 		return b, false
 	}
 	q.size, q.subnets = miekg.MaxMsgSize, s.subnets(src)

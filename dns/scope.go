@@ -26,7 +26,8 @@ func (t *Table) findFor(q *query, n *node) found {
 		}
 	}
 	f := t.findAt(q.lower, n)
-	if len(q.subnets) == 0 || f.zone >= 0 && !f.short {
+	qualified := f.zone >= 0 && !f.short
+	if len(q.subnets) == 0 || qualified {
 		return f
 	}
 	name := q.lower[:len(q.lower)-1]
@@ -132,7 +133,8 @@ func (t *Table) visible(q *query, n *node, subnets []netip.Prefix, containersOnl
 	es, addressed := q.view.entries[:0], false
 	for i := range n.entries {
 		e := &n.entries[i]
-		if t.hosts.list[e.host].Hidden || containersOnly && e.owner == "" {
+		excluded := containersOnly && e.owner == ""
+		if t.hosts.list[e.host].Hidden || excluded {
 			continue
 		}
 		addressed = addressed || e.rtype == miekg.TypeA
@@ -141,8 +143,11 @@ func (t *Table) visible(q *query, n *node, subnets []netip.Prefix, containersOnl
 		}
 	}
 	q.view.name, q.view.entries = n.name, es
-	if len(es) == 0 ||
-		(addressed || containersOnly) && len(q.view.of(miekg.TypeA))+len(q.view.of(miekg.TypeAAAA)) == 0 {
+	if len(es) == 0 {
+		return nil
+	}
+	needsAddress := addressed || containersOnly
+	if needsAddress && len(q.view.of(miekg.TypeA))+len(q.view.of(miekg.TypeAAAA)) == 0 {
 		return nil
 	}
 	return &q.view

@@ -45,7 +45,10 @@ func (t *Table) BalancedSince(old *Table) (names []string) {
 
 // subnetOf returns the subnet of an A record, if it is that of a container with neighbours.
 func (t *Table) subnetOf(e *entry) (netip.Prefix, bool) {
-	if e.owner == "" || e.bits == 0 && !t.subnet.Contains(e.addr()) {
+	if e.owner == "" {
+		return netip.Prefix{}, false
+	}
+	if e.bits == 0 && !t.subnet.Contains(e.addr()) {
 		return netip.Prefix{}, false
 	}
 	p := netip.PrefixFrom(e.addr(), t.subnetBits(e)).Masked()

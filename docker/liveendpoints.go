@@ -34,7 +34,8 @@ func (c *Client) LiveEndpoints(ctx context.Context) (all []LiveEndpoint, err err
 	for _, s := range list.Items {
 		listed := listedContainer(s)
 		for _, e := range listed.Endpoints {
-			if settings := s.NetworkSettings.Networks[e.Network]; listed.Running && e.Addr.IsValid() {
+			if listed.Running && e.Addr.IsValid() {
+				settings := s.NetworkSettings.Networks[e.Network]
 				all = append(all, LiveEndpoint{
 					ID:        settings.EndpointID,
 					Network:   e.Network,

@@ -202,7 +202,10 @@ func (old *grantSets) updated(a Access) *grantSets {
 
 // sameRules reports whether two states differ only in set elements. Either may be nil.
 func (s *grantSets) sameRules(o *grantSets) bool {
-	return s == o || s != nil && o != nil && slices.Equal(s.kinds, o.kinds)
+	if s == nil || o == nil {
+		return s == o
+	}
+	return slices.Equal(s.kinds, o.kinds)
 }
 
 // eachElement calls do with each element of some grants, and the set that it belongs in.

@@ -236,7 +236,8 @@ func setAddrs(nl *netlink.Handle, l netlink.Link, family int, want []wantedAddr)
 	for _, a := range have {
 		p := prefixOf(a.IPNet)
 		wanted := slices.ContainsFunc(want, func(w wantedAddr) bool { return w.prefix == p })
-		if wanted || p.Addr().Is6() && p.Addr().IsLinkLocalUnicast() {
+		linkLocal := p.Addr().Is6() && p.Addr().IsLinkLocalUnicast()
+		if wanted || linkLocal {
 			continue
 		}
 		if err := nl.AddrDel(l, &a); err != nil && !errors.Is(err, syscall.EADDRNOTAVAIL) {

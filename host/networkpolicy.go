@@ -77,17 +77,20 @@ func (p *Policy) Validate() error {
 		rules += len(f.Rules)
 		if !policyName().MatchString(name) || slices.ContainsFunc(f.Rules, func(r PolicyRule) bool {
 			_, known := p.Groups[r.Peers]
-			return !known && r.Peers != "" || r.FirstPort > r.LastPort
+			unknownPeers := !known && r.Peers != ""
+			return unknownPeers || r.FirstPort > r.LastPort
 		}) {
 			return fmt.Errorf("the filter %q is malformed", name)
 		}
 	}
 	fits := func(name string, egress bool) bool {
 		f, known := p.Filters[name]
-		return name == "" || known && f.Egress == egress
+		matches := known && f.Egress == egress
+		return name == "" || matches
 	}
 	for i, pod := range p.Pods {
-		if !pod.Addr.Is4() || i > 0 && !p.Pods[i-1].Addr.Less(pod.Addr) {
+		unsorted := i > 0 && !p.Pods[i-1].Addr.Less(pod.Addr)
+		if !pod.Addr.Is4() || unsorted {
 			return errors.New("the pods' addresses are not sorted IPv4 addresses")
 		}
 		if !fits(pod.Ingress, false) || !fits(pod.Egress, true) {
@@ -154,7 +157,8 @@ func (p *Policy) Decide(
 		}
 		f := p.Filters[filter]
 		for _, r := range f.Rules {
-			if (r.Proto == 0 || r.Proto == proto && r.FirstPort <= port && port <= r.LastPort) &&
+			inRange := r.Proto == proto && r.FirstPort <= port && port <= r.LastPort
+			if (r.Proto == 0 || inRange) &&
 				(r.Peers == "" || p.Groups[r.Peers].contains(peer, ipv6)) {
 				return PolicyDecision{Filter: f, By: r.By}
 			}

@@ -40,8 +40,10 @@ func (h *Host) inside(links []netlink.Link, uplinks []int) map[int]bool {
 	in := map[int]bool{}
 	for _, l := range links {
 		a := l.Attrs()
-		guests := l.Type() == "bridge" && !isNICName(a.Name) || strings.HasPrefix(a.Name, "veth")
-		in[a.Index] = isOwnName(a.Name) || guests && !slices.Contains(uplinks, a.Index)
+		virtualBridge := l.Type() == "bridge" && !isNICName(a.Name)
+		guests := virtualBridge || strings.HasPrefix(a.Name, "veth")
+		onlyGuests := guests && !slices.Contains(uplinks, a.Index)
+		in[a.Index] = isOwnName(a.Name) || onlyGuests
 	}
 	for _, l := range links {
 		if m := l.Attrs().MasterIndex; m != 0 && !isGuestPort(l) {

@@ -165,8 +165,10 @@ func (h *Host) ofNetwork(m syscall.NetlinkMessage) bool {
 		}
 		// Containers' interfaces and Docker's bridges come and go all the time. Any other interface
 		// may make a bridge lead out of this host, whatever its name.
-		return isOwnName(name) || !linkname.IsDockerBridge(name) && !strings.HasPrefix(name, "veth") ||
-			!isGuestPort(l) && l.Type() != "bridge"
+		otherName := !linkname.IsDockerBridge(name) && !strings.HasPrefix(name, "veth")
+		otherKind := !isGuestPort(l) && l.Type() != "bridge"
+		return isOwnName(name) || otherName ||
+			otherKind
 	case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
 		if len(m.Data) < unix.SizeofRtMsg {
 			return false

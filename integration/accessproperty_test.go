@@ -80,7 +80,8 @@ func (m *accessModel) attempts(rules map[*workload][]modelRule) (all []attempt) 
 				for _, network := range []string{"tcp", "udp"} {
 					allows := func(r modelRule) bool { return r.source(from) && r.port(network, port) }
 					for _, addr := range []string{to.addr, to.overIPv6(m.ipv6).addr} {
-						if target := net.JoinHostPort(addr, strconv.Itoa(port)); from != to {
+						if from != to {
+							target := net.JoinHostPort(addr, strconv.Itoa(port))
 							all = append(all, attempt{from, network, target, !guarded || slices.ContainsFunc(list, allows)})
 						}
 					}

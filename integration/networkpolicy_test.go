@@ -245,7 +245,8 @@ func (l *policyLab) request(t *testing.T, method, namespace, name, body string) 
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	if text, _ := io.ReadAll(resp.Body); resp.StatusCode > 299 {
+	text, _ := io.ReadAll(resp.Body)
+	if resp.StatusCode > 299 {
 		t.Fatalf("%s %s %s: %s", method, url, body, text)
 	}
 }

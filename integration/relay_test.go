@@ -52,7 +52,8 @@ func TestRelayCannotReadTraffic(t *testing.T) {
 	}
 	eventually(t, 10*time.Second, "the relay forwards ada's request", func() error {
 		r, err := reportOf(hub)
-		if n := r.Router.Counters; err == nil && r.count("relay_forwarded") == 0 {
+		if err == nil && r.count("relay_forwarded") == 0 {
+			n := r.Router.Counters
 			err = fmt.Errorf("%+v", n)
 		}
 		if r.count("relay_forwarded") >= 100 {

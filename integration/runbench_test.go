@@ -63,7 +63,8 @@ func alternate(rounds int, trials ...trial) [][]time.Duration {
 	took := make([][]time.Duration, len(trials))
 	for round := range rounds + 1 {
 		for i, run := range trials {
-			if d := run(); round > 0 {
+			d := run()
+			if round > 0 {
 				took[i] = append(took[i], d)
 			}
 		}

@@ -164,7 +164,8 @@ func (p process) write(runDir string) error {
 // hold the interface and the socket.
 func (p process) alive() bool {
 	st, err := statOf(p.pid)
-	return err == nil && st.start == p.start && (st.state != 'Z' && st.state != 'X' || st.threads > 1)
+	running := st.state != 'Z' && st.state != 'X'
+	return err == nil && st.start == p.start && (running || st.threads > 1)
 }
 
 // stop terminates p, kills it after half of changeTimeout, and waits for it to exit.

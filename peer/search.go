@@ -121,7 +121,8 @@ func (s *Search) Best(now time.Time) (best netip.AddrPort) {
 			continue
 		}
 		b := s.answers[best]
-		if !best.IsValid() || a.took < b.took || a.took == b.took && at.Compare(best) < 0 {
+		winsTie := a.took == b.took && at.Compare(best) < 0
+		if !best.IsValid() || a.took < b.took || winsTie {
 			best = at
 		}
 	}

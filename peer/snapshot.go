@@ -155,7 +155,8 @@ func (p *peerSnapshot) set(name, value []byte) (err error) {
 			p.handshake = time.Unix(n, 0)
 		}
 	case "last_handshake_time_nsec": // follows the seconds
-		if n := number(); !p.handshake.IsZero() {
+		n := number()
+		if !p.handshake.IsZero() {
 			p.handshake = p.handshake.Add(time.Duration(n))
 		}
 	}

@@ -259,8 +259,9 @@ func segments(packets [][]byte) int {
 	total := 0
 	for i, p := range packets {
 		total += len(p)
+		afterShort := i > 0 && len(packets[i-1]) < len(packets[0])
 		if i == udpmsg.MaxSegments || total > udpmsg.MaxPayload || len(p) > len(packets[0]) ||
-			i > 0 && len(packets[i-1]) < len(packets[0]) {
+			afterShort {
 			return max(i, 1)
 		}
 	}

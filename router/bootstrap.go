@@ -32,7 +32,8 @@ func withHint(err error) error {
 
 // foundedHere reports whether this launch created the mesh.
 func (r *Router) foundedHere(st *mesh.State) bool {
-	return r.member.Founded || r.member.Founding.IsZero() && !st.Founding.IsZero() && st.Founding.Founder == st.Self
+	justFounded := r.member.Founding.IsZero() && !st.Founding.IsZero() && st.Founding.Founder == st.Self
+	return r.member.Founded || justFounded
 }
 
 // awaited describes which host will create the mesh, what it is waiting for, and what to do if that never happens.

@@ -68,7 +68,10 @@ func waitLock(path string) (*os.File, error) {
 		}
 		f.Close()
 		late := time.Since(give)
-		if !errors.Is(err, unix.EWOULDBLOCK) || late > exitTime || late > 0 && servesAPI(filepath.Dir(path)) {
+		if !errors.Is(err, unix.EWOULDBLOCK) || late > exitTime {
+			return nil, err
+		}
+		if late > 0 && servesAPI(filepath.Dir(path)) {
 			return nil, err
 		}
 	}

@@ -117,7 +117,8 @@ func planMesh(in inputs) meshPlan {
 	// would let a member take another's address.
 	claims := slices.DeleteFunc(slices.Clone(in.Claims), func(c payload.Claim) bool {
 		_, removed := in.Removed[c.Host]
-		return removed || evicted[c.Host] || in.Range.IsValid() && in.Range.Contains(c.Addr.Addr()) ||
+		inRange := in.Range.IsValid() && in.Range.Contains(c.Addr.Addr())
+		return removed || evicted[c.Host] || inRange ||
 			prefix.Contains(c.Addr.Addr()) || dualstack.ForMesh(in.MeshID.Control()).Prefix().Contains(c.Addr.Addr())
 	})
 	owner, conflicts := resolveClaims(claims)
@@ -180,7 +181,8 @@ func planPeers(
 ) (peers []tunnel.Peer, disputes []tunnel.Dispute) {
 	hosts := slices.DeleteFunc(slices.Clone(in.Hosts), func(h mesh.Host) bool {
 		may, removed := in.Removed[h.ID]
-		return h.Self || in.Gone[h.ID] || removed && !may.Rejoining || h.Liveness == mesh.Evicted ||
+		staysRemoved := removed && !may.Rejoining
+		return h.Self || in.Gone[h.ID] || staysRemoved || h.Liveness == mesh.Evicted ||
 			h.Record.WireGuard.IsZero()
 	})
 	whose, disputes := tunnel.KeyOwners(hosts, in.Self, in.Key, in.Holds)
@@ -311,8 +313,10 @@ func resolveClaims(claims []payload.Claim) (map[netip.Addr]peer.ID, []string) {
 func usableEndpoints(es []netip.AddrPort, control, whole netip.Prefix, reaches func(netip.Addr) bool) []netip.AddrPort {
 	var out []netip.AddrPort
 	for _, e := range es {
-		if !e.IsValid() || control.Contains(e.Addr()) || slices.Contains(out, e) ||
-			whole.IsValid() && whole.Contains(e.Addr().Unmap()) && !reaches(e.Addr().Unmap()) {
+		if !e.IsValid() || control.Contains(e.Addr()) || slices.Contains(out, e) {
+			continue
+		}
+		if whole.IsValid() && whole.Contains(e.Addr().Unmap()) && !reaches(e.Addr().Unmap()) {
 			continue
 		}
 		out = append(out, e)

@@ -34,7 +34,8 @@ func (o Options) proxyHosts() []string {
 // the API proxy itself, as it does after `weft env`.
 func (o Options) engineHost() string {
 	host := cmp.Or(o.DockerAPI, os.Getenv("DOCKER_HOST"))
-	if isSocketAt(host, ProxySocket(o.RunDir)) || o.DockerAPI == "" && slices.Contains(o.proxyHosts(), host) {
+	inheritedProxy := o.DockerAPI == "" && slices.Contains(o.proxyHosts(), host)
+	if isSocketAt(host, ProxySocket(o.RunDir)) || inheritedProxy {
 		return cmp.Or(os.Getenv("ORIG_DOCKER_HOST"), docker.DefaultHost)
 	}
 	return o.DockerAPI

@@ -159,7 +159,8 @@ func (r *Router) completeView(v *view, released []netip.Addr) {
 	in.Local, in.Held, in.Exposed = r.containers.Local(v.Stray), released, r.exposer.Exposure()
 	in.Policy = r.observeHolders(v)
 	in.IPv6 = r.ipv6.Observe(st, in.Local, v.MTU)
-	synced := st.OwnLogConfirmed || !st.Founding.IsZero() && len(v.members) == 0
+	alone := !st.Founding.IsZero() && len(v.members) == 0
+	synced := st.OwnLogConfirmed || alone
 	in.Access = r.guard.Observe(st, in.Local, v.Directory.Networks, synced)
 	in.Routes = r.routes.Observe(st, v.members)
 	v.Plan, v.Servers = makePlan(v.inputs, v.meshPlan), nil

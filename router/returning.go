@@ -17,7 +17,8 @@ const maxReturnDelay = 10 * time.Second
 func (r *Router) hiddenUntilReachable() func(mesh.Host) bool {
 	var as absences
 	return func(h mesh.Host) bool {
-		return !h.Self && h.Liveness != mesh.Unseen && as.absent(h, r.tunnels) || r.hidden(h)
+		absent := !h.Self && h.Liveness != mesh.Unseen && as.absent(h, r.tunnels)
+		return absent || r.hidden(h)
 	}
 }
 
@@ -67,7 +68,9 @@ func (as *absences) absent(h mesh.Host, tunnels tunnelAges) bool {
 	if h.Record.Device() != a.device { // the last packets of the old device prove nothing
 		proof = tunnels.LastHandshake
 	}
-	if age, ok := proof(h.ID); ok && age < time.Since(a.since) || time.Since(a.back) >= maxReturnDelay {
+	age, ok := proof(h.ID)
+	reachable := ok && age < time.Since(a.since)
+	if reachable || time.Since(a.back) >= maxReturnDelay {
 		delete(as.hosts, h.ID)
 		return false
 	}

@@ -381,7 +381,8 @@ func (r *Router) Run(ctx context.Context) (err error) {
 // clearFailure removes what a failed first launch wrote, so that the next launch starts afresh. Earlier state is
 // kept.
 func (r *Router) clearFailure() error {
-	if !r.launch.fresh && !r.member.Newcomer || r.launch.kept.Load() {
+	hadState := !r.launch.fresh && !r.member.Newcomer
+	if hadState || r.launch.kept.Load() {
 		return nil
 	}
 	if !r.launch.fresh {

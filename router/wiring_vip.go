@@ -12,7 +12,8 @@ func (r *Router) newBalancer() (*vip.Balancer, error) {
 	// server, whose answers reach pods on other hosts.
 	needsReplicas := func(a netip.Addr) bool {
 		v := r.view.Load()
-		return r.clients.HasAddr(a) || v != nil && v.Plan.Pods[a]
+		isPod := v != nil && v.Plan.Pods[a]
+		return r.clients.HasAddr(a) || isPod
 	}
 	return vip.New(vip.Options{
 		Kernel:  r.host,

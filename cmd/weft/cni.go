@@ -47,7 +47,8 @@ uninstall removes both files. Stop the containers that use the plugin first.`,
 			if err != nil && (in.BinDir == "" || in.ConfDir == "") {
 				return &api.Error{Err: err, Tip: "try again, or give both directories with --bin-dir and --conf-dir"}
 			}
-			if in.BinDir, in.ConfDir = runtime.Dirs(in.BinDir, in.ConfDir); in.ConfDir == runtime.ConfDir {
+			in.BinDir, in.ConfDir = runtime.Dirs(in.BinDir, in.ConfDir)
+			if in.ConfDir == runtime.ConfDir {
 				in.OtherBinDirs = runtime.BinDirs
 			}
 			if verb[0] == "install" {

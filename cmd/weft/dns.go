@@ -105,7 +105,8 @@ func newNameCmd(a *app, in *nameRequest, cmd *cobra.Command, path string) *cobra
 		if err := a.client().Do(cmd.Context(), "POST", path, in, &raw); err != nil {
 			return err
 		}
-		if a.warn(raw); !a.asJSON {
+		a.warn(raw)
+		if !a.asJSON {
 			return nil
 		}
 		return a.printJSON(raw)

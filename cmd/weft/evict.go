@@ -121,7 +121,8 @@ func (a *app) undoEviction(ctx context.Context, names []string) error {
 			errs = append(errs, err)
 			continue
 		}
-		if out = append(out, h); !a.asJSON {
+		out = append(out, h)
+		if !a.asJSON {
 			fmt.Fprintf(a.stdout, "%s is a member again on this host\n", h.Peer)
 		}
 	}

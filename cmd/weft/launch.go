@@ -161,7 +161,8 @@ func (a *app) launchWarnings(cmd *cobra.Command, c settings.Config, source secre
 			warnings = append(warnings, "--"+name+" has no effect, because the API proxy is disabled")
 		}
 	}
-	other := tokenPeer || source.flag != "" && !a.layers.FromFile[source.flag]
+	notFromFile := source.flag != "" && !a.layers.FromFile[source.flag]
+	other := tokenPeer || notFromFile
 	for _, name := range []string{"password", "password-file", "token", "token-file"} {
 		if value, set := a.layers.File.Value(name); set && other && source != (secretSource{name, value}) {
 			warnings = append(warnings, fmt.Sprintf("%s in %s is overridden for this launch only: "+

@@ -238,7 +238,8 @@ func printFile(ctx context.Context, path string, f logFlags, to io.Writer) error
 			_, err := fmt.Fprintln(out, s)
 			return err
 		default:
-			if last = append(last, s); len(last) > f.tail {
+			last = append(last, s)
+			if len(last) > f.tail {
 				last = last[1:]
 			}
 		}

@@ -112,7 +112,8 @@ func withoutReturns(args []string) []string {
 	out := []string{} // cobra treats nil as os.Args
 	for i, arg := range args {
 		// readSecret needs the password verbatim.
-		if strings.HasPrefix(arg, "--password=") || i > 0 && args[i-1] == "--password" {
+		isPassword := i > 0 && args[i-1] == "--password"
+		if strings.HasPrefix(arg, "--password=") || isPassword {
 			out = append(out, arg)
 		} else if clean := strings.TrimSuffix(arg, "\r"); clean != "" || arg == "" {
 			out = append(out, clean)

@@ -107,7 +107,9 @@ func isAddr(s string) bool {
 }
 
 func notInHostname(r rune) bool {
-	return !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '-' || r == '_' || r == '.')
+	isLetter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z')
+	isDigit := r >= '0' && r <= '9'
+	return !isLetter && !isDigit && r != '-' && r != '_' && r != '.'
 }
 
 func newConnectCmd(a *app) *cobra.Command {

@@ -144,7 +144,8 @@ func describePath(path, endpoint string) string {
 // printSummary prints the final statistics.
 func (p *pinger) printSummary() error {
 	s := pingSummary{Sent: p.sent, Lost: p.sent - len(p.rtts)}
-	if slices.Sort(p.rtts); len(p.rtts) > 0 {
+	slices.Sort(p.rtts)
+	if len(p.rtts) > 0 {
 		s.Min, s.Median, s.Max = p.rtts[0], p.rtts[len(p.rtts)/2], p.rtts[len(p.rtts)-1]
 	}
 	if p.asJSON {

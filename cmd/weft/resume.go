@@ -40,7 +40,8 @@ func (a *app) recordLaunch(cmd *cobra.Command, c settings.Config, foreground boo
 			return
 		}
 		text := problem + ": " + settings.FlagsOf(lost)
-		if lost = slices.DeleteFunc(lost, settings.Setting.FixedByMesh); len(lost) > 0 && !foreground {
+		lost = slices.DeleteFunc(lost, settings.Setting.FixedByMesh)
+		if len(lost) > 0 && !foreground {
 			text += "; " + remedy + ": weft set " + settings.FlagsOf(lost)
 		}
 		fmt.Fprintln(a.stderr, "weft: warning: "+text)

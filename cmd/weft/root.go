@@ -56,7 +56,8 @@ Every flag can also be set by an environment variable, such as WEFT_RUN_DIR for
 // withSubcommands returns commands, each followed by its subcommands. Those of completion are cobra's, and omitted.
 func withSubcommands(cmds ...*cobra.Command) (all []*cobra.Command) {
 	for _, c := range cmds {
-		if all = append(all, c); c.Name() != "completion" {
+		all = append(all, c)
+		if c.Name() != "completion" {
 			all = append(all, c.Commands()...)
 		}
 	}
@@ -90,7 +91,8 @@ func (a *app) needRoot(command string) error {
 // args validates the number of arguments; a negative most means no limit. wanted describes them in the error.
 func args(least, most int, wanted string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
-		if len(args) < least || most >= 0 && len(args) > most {
+		tooMany := most >= 0 && len(args) > most
+		if len(args) < least || tooMany {
 			return usage(cmd, "weft %s takes %s", commandName(cmd), wanted)
 		}
 		return nil

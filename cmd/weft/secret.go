@@ -57,7 +57,8 @@ func (a *app) chooseSecret(f settings.SecretFlags, tokenPeer bool) (secretSource
 		}
 	}
 	if len(typed) == 0 && !tokenPeer {
-		if typed = env; len(env) == 0 {
+		typed = env
+		if len(env) == 0 {
 			typed = file
 		}
 	}

@@ -121,7 +121,8 @@ func (a *app) set(ctx context.Context, c settings.Change, stateDir string) error
 		if err == nil {
 			return a.printChange(result)
 		}
-		if !errors.Is(err, errLocked) && !isRestarting(err) || time.Now().After(deadline) {
+		temporary := errors.Is(err, errLocked) || isRestarting(err)
+		if !temporary || time.Now().After(deadline) {
 			return err
 		}
 		if err := wait.Sleep(ctx, switchPoll); err != nil {

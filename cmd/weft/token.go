@@ -44,7 +44,8 @@ connect. No connection is interrupted.`,
   weft token --rotate`,
 		ValidArgs: []string{"show"},
 		Args: func(cmd *cobra.Command, args []string) error {
-			if len(args) > 1 || len(args) == 1 && args[0] != "show" {
+			unknown := len(args) == 1 && args[0] != "show"
+			if len(args) > 1 || unknown {
 				return usageHint(
 					cmd,
 					typo.Hint(args[0], []string{"show"}),

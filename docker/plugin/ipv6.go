@@ -47,7 +47,8 @@ func (s *Server) requestIPv6Pool(q requestPool) (any, error) {
 		return nil, errNoIPv6
 	}
 	whole := d.IPv6Of(netip.PrefixFrom(netip.IPv4Unspecified(), 0))
-	if q.Pool != "" && q.Pool != whole.String() || q.SubPool != "" {
+	customPool := q.Pool != "" && q.Pool != whole.String()
+	if customPool || q.SubPool != "" {
 		return nil, fmt.Errorf("weft networks do not support a custom IPv6 subnet, because %s: "+
 			"omit it, and the network will use %v", derivation, whole)
 	}

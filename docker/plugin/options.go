@@ -40,7 +40,9 @@ func ParseNetworkOptions(options map[string]string) (mtu int, err error) {
 	if !set {
 		return 0, nil
 	}
-	if mtu, err = strconv.Atoi(text); err != nil || mtu != 0 && (mtu < minMTU || mtu > maxMTU) {
+	mtu, err = strconv.Atoi(text)
+	outOfRange := mtu != 0 && (mtu < minMTU || mtu > maxMTU)
+	if err != nil || outOfRange {
 		return 0, fmt.Errorf("%s=%q is not an MTU between %d and %d", optionMTU, text, minMTU, maxMTU)
 	}
 	return mtu, nil

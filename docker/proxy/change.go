@@ -48,11 +48,12 @@ func change(body []byte, name string, o Options, networks func(cidrs string) ([]
 	var q request
 	unread := json.Unmarshal(body, &q) // on an error, q has the fields that could be decoded
 	cidrs, set := q.cidrs()
+	optedOut := cidrs == cidrNone || (o.NoDefaultIPAlloc && !set)
 	switch {
 	case q.HostConfig.NetworkMode == "none" && cidrs != "" && cidrs != cidrNone:
 		return changed{}, errors.New("WEFT_CIDR requests a mesh address, which conflicts with --network none: " +
 			"omit one of them")
-	case !q.wantsDefault(), unread == nil && (cidrs == cidrNone || o.NoDefaultIPAlloc && !set):
+	case !q.wantsDefault(), unread == nil && optedOut:
 		return changed{body: body}, nil
 	case unread != nil:
 		return changed{}, unclear(unread)

@@ -95,7 +95,8 @@ func TestSilentClientsAreClosed(t *testing.T) {
 		}
 		fmt.Fprint(c, request)
 		watchdog := time.AfterFunc(time.Minute, func() { c.Close() })
-		if _, err := io.ReadAll(c); !watchdog.Stop() {
+		_, err := io.ReadAll(c)
+		if !watchdog.Stop() {
 			t.Errorf("%q: the connection stayed open: %v", request, err)
 		}
 		c.Close()

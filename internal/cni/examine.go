@@ -148,7 +148,8 @@ func (s Site) examinePodPlugins(l storedList, confDir string, problem func(text,
 	if !s.DaemonSet {
 		try += ", then run: " + reinstall
 	}
-	forPods := ofRuntime || s.DaemonSet && s.Runtime.ConfDir == "" && confDir != NomadConfDir
+	byDaemonSet := s.DaemonSet && s.Runtime.ConfDir == "" && confDir != NomadConfDir
+	forPods := ofRuntime || byDaemonSet
 	if forPods && !slices.ContainsFunc(l.Plugins, isPortmap) && !isExecutable(findPlugin(dirs, "portmap")) {
 		problem(`host ports do not work, because the plugin "portmap" is not in `+dirs[0], try)
 	}

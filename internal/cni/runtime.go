@@ -199,7 +199,8 @@ func (r Runtime) Within(f func() error) error {
 // Dirs returns the directories to install into: the given ones, or else the runtime's, or else the defaults. Another
 // configuration directory than the runtime's means that the installation is for another program, such as Nomad.
 func (r Runtime) Dirs(binDir, confDir string) (bin, conf string) {
-	if r.ConfDir == "" || confDir != "" && filepath.Clean(confDir) != r.ConfDir {
+	forAnother := confDir != "" && filepath.Clean(confDir) != r.ConfDir
+	if r.ConfDir == "" || forAnother {
 		return cmp.Or(binDir, DefaultBinDir), cmp.Or(confDir, DefaultConfDir)
 	}
 	return cmp.Or(binDir, r.BinDirs[0]), r.ConfDir

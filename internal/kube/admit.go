@@ -50,7 +50,9 @@ func (e *Enforcer) knows(ctx context.Context, pod workload.Pod) error {
 		return cmp.Or(err, nsErr)
 	}
 	key := netpol.Meta{Namespace: pod.Namespace, Name: pod.Name}.Key()
-	if p := e.pods.lookup(key); p == nil || p.Node != e.o.Node || pod.UID != "" && p.UID != pod.UID {
+	p := e.pods.lookup(key)
+	listed := p != nil && p.Node == e.o.Node && (pod.UID == "" || p.UID == pod.UID)
+	if !listed {
 		return cmp.Or(e.pods.failure(), fmt.Errorf("the API server does not list the pod %s on this node", key))
 	}
 	// The watch of policies may lag behind that of pods, and miss a policy that was created just before the pod.

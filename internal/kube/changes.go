@@ -22,7 +22,8 @@ type changes struct {
 func (c *changes) add(before, after *netpol.Pod) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.all = c.all || before == nil && after == nil || len(c.pods) == maxChanges
+	unspecified := before == nil && after == nil
+	c.all = c.all || unspecified || len(c.pods) == maxChanges
 	if !c.all {
 		c.pods = append(c.pods, [2]*netpol.Pod{before, after})
 	}

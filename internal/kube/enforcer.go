@@ -249,7 +249,8 @@ func (e *Enforcer) install(ctx context.Context, content []byte) error {
 	}
 	if !bytes.Equal(old, content) {
 		e.applied = false
-		if temporary := e.file() + ".tmp"; content == nil {
+		temporary := e.file() + ".tmp"
+		if content == nil {
 			err = os.Remove(e.file())
 		} else if err = os.WriteFile(temporary, content, 0o600); err == nil {
 			err = os.Rename(temporary, e.file())

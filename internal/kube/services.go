@@ -69,8 +69,10 @@ func (s *serviceObject) portAt(q workload.ServiceQuery) (servicePort, bool) {
 	}
 	hasAddr := slices.Contains(addrs, q.To.Addr().String())
 	for _, p := range s.Spec.Ports {
+		isServicePort := hasAddr && p.Port == q.To.Port()
+		isNodePort := q.Local && p.NodePort == q.To.Port()
 		if cmp.Or(p.Protocol, "TCP") == q.Protocol &&
-			(hasAddr && p.Port == q.To.Port() || q.Local && p.NodePort == q.To.Port()) {
+			(isServicePort || isNodePort) {
 			return p, true
 		}
 	}
@@ -89,7 +91,8 @@ func (s *serviceObject) backends(
 			continue
 		}
 		for _, e := range slice.Endpoints {
-			if ready := e.Conditions.Ready; len(e.Addresses) == 0 || ready != nil && !*ready {
+			unready := e.Conditions.Ready != nil && !*e.Conditions.Ready
+			if len(e.Addresses) == 0 || unready {
 				continue
 			}
 			if a, err := netip.ParseAddr(e.Addresses[0]); err == nil && a.Is6() == ipv6 { // kube-proxy uses the first

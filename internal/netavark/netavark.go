@@ -44,7 +44,8 @@ type Plugin struct {
 // Rootless reports whether rootless Podman has started this process. Its user namespace may make it look like root.
 func Rootless() bool {
 	uid := os.Getenv("_CONTAINERS_ROOTLESS_UID")
-	return os.Geteuid() != 0 || uid != "" && uid != "0"
+	mappedUser := uid != "" && uid != "0"
+	return os.Geteuid() != 0 || mappedUser
 }
 
 // network is the part of Podman's network definition that weft uses.

@@ -112,7 +112,11 @@ func parseStat(pid int, stat string) (process, bool) {
 	// The name, in parentheses, may hold anything, also parentheses.
 	_, rest, ok := cutLast(stat, ") ")
 	f := strings.Fields(rest)
-	if !ok || len(f) < 20 || f[0] == "Z" && (f[17] == "1" || f[17] == "0") || f[0] == "X" {
+	if !ok || len(f) < 20 {
+		return process{}, false
+	}
+	zombie := f[0] == "Z" && (f[17] == "1" || f[17] == "0")
+	if zombie || f[0] == "X" {
 		return process{}, false
 	}
 	parent, err1 := strconv.Atoi(f[1])

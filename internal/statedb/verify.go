@@ -67,7 +67,9 @@ func metas(f io.ReaderAt, size int64) error {
 // verify checks the whole file at path, if it exists, without changing it. The file is still usable after
 // errOneMeta.
 func verify(path string) error {
-	if fi, err := os.Stat(path); errors.Is(err, os.ErrNotExist) || err == nil && fi.Size() == 0 {
+	fi, err := os.Stat(path)
+	empty := err == nil && fi.Size() == 0
+	if empty || errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
 	return read(path, true, func(f *os.File, size int64, tx *bbolt.Tx) error {
@@ -101,7 +103,8 @@ func verify(path string) error {
 		if err != nil {
 			return err
 		}
-		if buckets != sums || sums == 0 && tx.ID() > 1 { // the first transaction creates a checksum
+		lostAll := sums == 0 && tx.ID() > 1
+		if buckets != sums || lostAll { // the first transaction creates a checksum
 			return errors.New("a bucket is missing")
 		}
 		if err := ps.freeList(); err != nil {

@@ -10,7 +10,8 @@ import (
 )
 
 func isUnsafe(r rune) bool {
-	return unicode.IsControl(r) && r != '\n' && r != '\t' || unicode.Is(unicode.Bidi_Control, r)
+	isControl := unicode.IsControl(r) && r != '\n' && r != '\t'
+	return isControl || unicode.Is(unicode.Bidi_Control, r)
 }
 
 // Escape writes control characters other than newline and tab, and those that reorder text, as \uXXXX. Inside a JSON

@@ -145,7 +145,9 @@ func cutLarge(v virtio, b []byte, room func(size int) []byte, done func()) error
 		return errOffload
 	}
 	ip4 := len(b) > 0 && b[0]>>4 == 4
-	if size == 0 || len(b) < headers || ip4 && start < ipv4Header || !ip4 && start < ipv6Header {
+	shortIPv4 := ip4 && start < ipv4Header
+	shortIPv6 := !ip4 && start < ipv6Header
+	if size == 0 || len(b) < headers || shortIPv4 || shortIPv6 {
 		return errOffload
 	}
 	payload := b[headers:]

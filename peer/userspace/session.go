@@ -36,7 +36,8 @@ func (s *session) usable(now time.Duration) bool {
 
 // old reports whether this device has to begin the next session.
 func (s *session) old(now time.Duration) bool {
-	return s.begun && now-s.made >= rekeyAfter || s.sent.Load() > rekeyPackets
+	aged := s.begun && now-s.made >= rekeyAfter
+	return aged || s.sent.Load() > rekeyPackets
 }
 
 // sealedSize returns the datagram size for a packet of n bytes. Packets are padded to a multiple of 16, but not

@@ -164,7 +164,8 @@ func (d *Device) setSocket(l line) error {
 		return nil
 	}
 	n, err := strconv.ParseUint(l.value, 0, 32)
-	if err != nil || l.key == "listen_port" && n > 65535 {
+	badPort := l.key == "listen_port" && n > 65535
+	if err != nil || badPort {
 		return unix.EINVAL
 	}
 	port, mark := d.listens()

@@ -151,7 +151,8 @@ func adopted(stored map[string]*attachment, real map[string][]netip.Prefix) []*a
 	for _, k := range keys {
 		a := all[k].clone()
 		for _, p := range all[k].Addrs {
-			if user[p.Addr()] != k || len(real[k]) > 0 && !hasAddr(real[k], p.Addr()) {
+			missing := len(real[k]) > 0 && !hasAddr(real[k], p.Addr())
+			if user[p.Addr()] != k || missing {
 				a.dropAddr(p.Addr())
 			}
 		}

@@ -59,13 +59,15 @@ func (req Request) checkLabels() (Request, error) {
 
 // isCalled reports whether name is the attachment's name, its container's ID, or a prefix of that ID.
 func (a *attachment) isCalled(name string) bool {
-	return a.Name == name && name != "" && !a.isOwn() || a.hasID(name)
+	hasName := a.Name == name && name != "" && !a.isOwn()
+	return hasName || a.hasID(name)
 }
 
 // hasID reports whether id is at least the first four characters of the container's ID.
 func (a *attachment) hasID(id string) bool {
 	if a.isWorkload() {
-		return id == workload.Container(a.Key) || len(id) >= 4 && strings.HasPrefix(workload.Container(a.Key), id)
+		isPrefix := len(id) >= 4 && strings.HasPrefix(workload.Container(a.Key), id)
+		return id == workload.Container(a.Key) || isPrefix
 	}
 	return a.isDocker() && len(id) >= 4 && strings.HasPrefix(a.Key, id)
 }

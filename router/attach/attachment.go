@@ -108,7 +108,10 @@ func (a *attachment) each(domain string, f func(attachedName)) {
 	a.oneOffRecords(domain, f)
 	// ID.NAME is the target of SRV records, and tells all hosts which of several names is canonical.
 	main, ok := a.mainName()
-	if !ok || len(a.Offers) == 0 && !a.hasNameBesides(main) {
+	if !ok {
+		return
+	}
+	if len(a.Offers) == 0 && !a.hasNameBesides(main) {
 		return
 	}
 	target := serviceTarget(a.Key, main)

@@ -37,7 +37,8 @@ func containerIn(nsid string) (id string, pid int) {
 			continue // it has just exited
 		}
 		found, began := inCgroup(string(cgroup)), startOf(process)
-		if found == "" || id != "" && began >= first {
+		later := id != "" && began >= first
+		if found == "" || later {
 			continue
 		}
 		id, pid, first = found, n, began

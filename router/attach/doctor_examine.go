@@ -42,12 +42,14 @@ func (cs Examiner) named(name string) *attachment {
 	addr, _ := netip.ParseAddr(name)
 	hasName := func(n attachedName) bool { return n.FQDN == fqdn || n.FQDN == fqdn+cs.o.Domain+"." }
 	is := func(a *attachment) bool {
-		return a.Key == name || a.Name == name || shortKey(a.Key) == name || addr.IsValid() && hasAddr(a.Addrs, addr) ||
+		atAddr := addr.IsValid() && hasAddr(a.Addrs, addr)
+		return a.Key == name || a.Name == name || shortKey(a.Key) == name || atAddr ||
 			slices.ContainsFunc(a.Names, hasName)
 	}
 	var best *attachment
 	for _, a := range cs.store.all() {
-		if is(a) && (best == nil || a.running && !best.running) {
+		better := best == nil || (a.running && !best.running)
+		if is(a) && better {
 			best = a
 		}
 	}

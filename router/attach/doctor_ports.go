@@ -109,7 +109,8 @@ func listening(table io.Reader) (out []netip.AddrPort) {
 		}
 		hex, port, _ := strings.Cut(f[1], ":")
 		p, err := strconv.ParseUint(port, 16, 16)
-		if err != nil || len(hex) != 8 && len(hex) != 32 {
+		isAddress := len(hex) == 8 || len(hex) == 32
+		if err != nil || !isAddress {
 			continue
 		}
 		var b []byte

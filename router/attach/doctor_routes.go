@@ -17,8 +17,10 @@ var addresslessDrivers = []string{"macvlan", "ipvlan", "overlay"}
 // and may be nil, as after a failed first start. If Docker does not answer, the result is empty.
 func (cs Examiner) routedNetworks(ctx context.Context, id string, a *attachment) (out []doctor.RoutedNetwork) {
 	links := cs.links.Load()
-	if links == nil || links.Routes == nil ||
-		a != nil && (!a.isDocker() || a.starting || links.Routes(a.Addrs) == nil) {
+	if links == nil || links.Routes == nil {
+		return nil
+	}
+	if a != nil && (!a.isDocker() || a.starting || links.Routes(a.Addrs) == nil) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, lookupLimit)

@@ -198,7 +198,9 @@ func hostsWith(old, hostname, domain string, addrs []netip.Addr, more ...string)
 		}
 		text := strings.TrimRight(line, "\n")
 		// Match the whole line, because other programs may use hostsMark, too.
-		if a, ok := strings.CutSuffix(text, end); ok && isAddr(a) || strings.HasSuffix(text, hostsAdded) {
+		addr, marked := strings.CutSuffix(text, end)
+		isOwn := marked && isAddr(addr)
+		if isOwn || strings.HasSuffix(text, hostsAdded) {
 			continue
 		}
 		entry, _, _ := strings.Cut(line, "#")

@@ -144,7 +144,8 @@ type Foreign struct {
 
 // has reports whether a is a foreign address.
 func (f Foreign) has(a netip.Addr) bool {
-	return f.Doubt.IsValid() && f.Doubt.Contains(a) ||
+	doubted := f.Doubt.IsValid() && f.Doubt.Contains(a)
+	return doubted ||
 		slices.ContainsFunc(f.Stray, func(s ipam.Allocation) bool { return s.Addr.Addr() == a })
 }
 

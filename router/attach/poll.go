@@ -81,7 +81,10 @@ func (w *watcher) checkBareNamespace(key string) error {
 	}
 	defer unlock()
 	a := w.store.get(key)
-	if a == nil || sameNamespace(a) && a.running {
+	if a == nil {
+		return nil
+	}
+	if sameNamespace(a) && a.running {
 		return nil
 	}
 	id, err := host.NetNSID(a.NetNS)

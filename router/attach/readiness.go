@@ -27,7 +27,8 @@ const (
 func (a *attachment) leftOut() bool {
 	r := a.Readiness
 	// While Docker starts a container again, the stored health is that of its previous run.
-	return a.Unhealthy || r.Pending || !r.StopBy.IsZero() || a.starting && r.HealthCheck
+	staleHealth := a.starting && r.HealthCheck
+	return a.Unhealthy || r.Pending || !r.StopBy.IsZero() || staleHealth
 }
 
 // readReadiness updates the readiness from the runtime's report. A Docker restart with live-restore resets the

@@ -18,8 +18,9 @@ func (cs *Containers) Report(only []string) []report.Attachment {
 			continue
 		}
 		if len(only) > 0 && !slices.ContainsFunc(only, func(s string) bool {
+			isPrefix := len(s) >= 4 && len(s) < len(a.Key) && a.Key[:len(s)] == s
 			return s == a.Key || s == a.Name || s == shortKey(a.Key) ||
-				len(s) >= 4 && len(s) < len(a.Key) && a.Key[:len(s)] == s
+				isPrefix
 		}) {
 			continue
 		}

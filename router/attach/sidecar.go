@@ -138,7 +138,8 @@ func describeSidecar(c docker.Container, had *attachment, domain string) *attach
 	a.applyOneOff(t, domain)
 	a.Labels.readTraefik(t, nil, domain)
 	a.Labels.Warnings = sidecarWarnings(t.Labels)
-	if len(a.OneOff) > 0 || !a.Labels.hasTraefik() && a.Labels.Warnings == nil {
+	unlabelled := !a.Labels.hasTraefik() && a.Labels.Warnings == nil
+	if len(a.OneOff) > 0 || unlabelled {
 		return nil
 	}
 	a.readReadiness(t.Health, time.Now())

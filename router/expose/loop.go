@@ -66,8 +66,9 @@ func (g portGraph) next(p publication) (out []publication) {
 	isTarget := func(key, name string) bool {
 		network, qualified := strings.CutPrefix(p.Name, name+".")
 		return p.Name == name || slices.ContainsFunc(g.addrsOf(key), func(a netip.Prefix) bool {
+			onNetwork := qualified && p.Relative && slices.Contains(g.networks.Subnets(network), a.Masked())
 			return a.Addr().String() == p.Name ||
-				qualified && p.Relative && slices.Contains(g.networks.Subnets(network), a.Masked())
+				onNetwork
 		})
 	}
 	if g.Host != nil && isTarget(keyHost, g.Host.Name) {
@@ -104,7 +105,8 @@ func (g portGraph) localAddrs(name string) []netip.Addr {
 func (g portGraph) listening(to netip.Addr, port uint16, udp bool) (out []publication) {
 	for _, p := range g.Published {
 		at, n := splitListen(p.Listen)
-		wildcard := !at.IsValid() || at.IsUnspecified() && (at.Is6() || to.Is4())
+		anyAddress := at.IsUnspecified() && (at.Is6() || to.Is4())
+		wildcard := !at.IsValid() || anyAddress
 		if p.UDP == udp && n == port && (wildcard || at == to) {
 			out = append(out, p)
 		}

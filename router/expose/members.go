@@ -26,7 +26,8 @@ func (e *Exposer) join(ctx context.Context, key, name string, addrs []string) er
 			return err
 		}
 	}
-	if addrs != nil || !had && len(e.o.Containers.Addrs(key)) == 0 {
+	needsDefault := !had && len(e.o.Containers.Addrs(key)) == 0
+	if addrs != nil || needsDefault {
 		err = e.o.Containers.Attach(ctx, key, name, ns.Path(), addrs)
 	}
 	if err != nil && e.members[key] == nil && !had {

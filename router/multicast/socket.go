@@ -126,7 +126,8 @@ func (s *ports) write(index int, p packet) error {
 		Halen:    6,
 		Addr:     [8]byte{0xff, 0xff, 0xff, 0xff, 0xff, 0xff},
 	}
-	if g := p.dst.As4(); p.dst.IsMulticast() { // RFC 1112, section 6.4
+	if p.dst.IsMulticast() { // RFC 1112, section 6.4
+		g := p.dst.As4()
 		to.Addr = [8]byte{0x01, 0x00, 0x5e, g[1] & 0x7f, g[2], g[3]}
 	}
 	return s.control(func(fd int) error {

@@ -186,8 +186,11 @@ func (nk *Names) logNames(what string, names []payload.NameKey) {
 		name := strings.TrimSuffix(k.Name, ".")
 		if k.Owner() != "" {
 			nk.o.Log.Debug(what, "name", name, "value", value, "container", report.ShortContainer(k.Owner()))
-		} else if lines++; lines <= maxNameLines {
-			nk.o.Log.Info(what, "name", name, "value", value)
+		} else {
+			lines++
+			if lines <= maxNameLines {
+				nk.o.Log.Info(what, "name", name, "value", value)
+			}
 		}
 	}
 	if lines > maxNameLines {

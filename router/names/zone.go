@@ -181,7 +181,7 @@ func changedHosts(a, b *mesh.State) (ids []peer.ID) {
 	is := b.Hosts
 	for len(was)+len(is) > 0 {
 		switch {
-		case len(is) == 0 || len(was) > 0 && was[0].ID.Compare(is[0].ID) < 0:
+		case len(is) == 0, len(was) > 0 && was[0].ID.Compare(is[0].ID) < 0:
 			ids, was = append(ids, was[0].ID), was[1:]
 		case len(was) == 0 || was[0].ID != is[0].ID:
 			ids, is = append(ids, is[0].ID), is[1:]

@@ -30,8 +30,8 @@ func (k NameKey) Membership() (m Membership, err error) {
 	if err == nil {
 		m.Group, err = netip.ParseAddr(group)
 	}
-	if err != nil || m.Name().Data != k.Data || m.Subnet != m.Subnet.Masked() || !m.Group.Is4() ||
-		!m.Group.IsMulticast() && m.Group != Broadcast {
+	isGroup := m.Group.Is4() && (m.Group.IsMulticast() || m.Group == Broadcast)
+	if err != nil || m.Name().Data != k.Data || m.Subnet != m.Subnet.Masked() || !isGroup {
 		return Membership{}, ErrMalformed
 	}
 	return m, nil

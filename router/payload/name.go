@@ -166,7 +166,8 @@ func cutOp(b []byte) (Op, []byte, error) {
 
 // EncodeName returns the payload that sets or deletes a name.
 func EncodeName(o Op, k NameKey) ([]byte, error) {
-	if len(k.Container) > 255 || len(k.Name) > 255 || len(k.Data) > 255 || k.Type == TypeAddr && !k.Addr.IsValid() {
+	lacksAddr := k.Type == TypeAddr && !k.Addr.IsValid()
+	if len(k.Container) > 255 || len(k.Name) > 255 || len(k.Data) > 255 || lacksAddr {
 		return nil, fmt.Errorf("encode name %q of container %q: too long", k.Name, k.Container)
 	}
 	if k.Type != TypeAddr {

@@ -59,8 +59,10 @@ func parse(b []byte) (m message, err error) {
 		id:     peer.ID(b[2:headerSize]),
 		body:   b[headerSize:],
 	}
-	if m.kind < kindData || m.kind > kindRefuse || m.onward && m.kind > kindPong ||
-		m.kind == kindData && len(m.body) == 0 {
+	notForwardable := m.onward && m.kind > kindPong
+	empty := m.kind == kindData && len(m.body) == 0
+	if m.kind < kindData || m.kind > kindRefuse || notForwardable ||
+		empty {
 		return m, errMalformed
 	}
 	return m, nil

@@ -56,7 +56,8 @@ func (r Report) NameDenials(denials []Denial) {
 	ends := r.addressUsers()
 	describe := func(denied netip.Addr) DenialEnd {
 		a := denied
-		if b := a.As16(); r.Router.IPv6Range.Contains(a) { // a workload is known by its IPv4 address
+		if r.Router.IPv6Range.Contains(a) { // a workload is known by its IPv4 address
+			b := a.As16()
 			a = netip.AddrFrom4([4]byte(b[12:]))
 		}
 		end, ok := ends[a]
@@ -93,7 +94,8 @@ func (r Report) addressUsers() map[netip.Addr]DenialEnd {
 	}
 	for _, s := range Services(r) {
 		for _, replica := range s.Replicas {
-			if a := replica.Address; replica.Container != "" {
+			a := replica.Address
+			if replica.Container != "" {
 				ends[a] = DenialEnd{a, s.Name, s.Network, cmp.Or(replica.Nickname, replica.Host)}
 			} else if _, known := ends[a]; !known { // a static record may name any address
 				ends[a] = DenialEnd{Address: a, Name: s.Name, Host: r.hostOf(a)}

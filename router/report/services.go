@@ -145,7 +145,9 @@ func MainServices(all []Service) []Service {
 	best := map[key]Service{}
 	for _, s := range all {
 		for _, r := range s.Replicas {
-			if was, ok := best[keyOf(r)]; !ok || shared(s) || !shared(was) && len(s.Name) < len(was.Name) {
+			was, ok := best[keyOf(r)]
+			shorter := ok && !shared(was) && len(s.Name) < len(was.Name)
+			if !ok || shared(s) || shorter {
 				best[keyOf(r)] = s
 			}
 		}
@@ -231,7 +233,8 @@ var balanceMarks = []string{"weft.balance", "weft.balance.affinity=client"}
 func detailsOf(entries []DNSEntry) map[containerKey]Replica {
 	details := map[containerKey]Replica{}
 	for _, e := range entries {
-		if e.Container == "" || e.Type != "SRV" && e.Type != "TXT" || slices.Contains(balanceMarks, e.Data) {
+		otherType := e.Type != "SRV" && e.Type != "TXT"
+		if e.Container == "" || otherType || slices.Contains(balanceMarks, e.Data) {
 			continue
 		}
 		k := containerKey{e.Peer, e.Container}

@@ -48,7 +48,11 @@ func (sp *Space) askFirst(ctx context.Context) {
 	need := sp.need
 	sp.mu.Unlock()
 	b, err := sp.currentRing()
-	if err != nil || hasSpace(b, nil) || !b.Ledger.Ring().Seeded() && !need.wanted(time.Now()) || sp.mayTake() != nil {
+	if err != nil || hasSpace(b, nil) {
+		return
+	}
+	tooEarly := !b.Ledger.Ring().Seeded() && !need.wanted(time.Now())
+	if tooEarly || sp.mayTake() != nil {
 		return
 	}
 	if _, err := sp.asks.ask(ctx, want{sp.DefaultSubnet(), need.priming > 0}, seen); err != nil && ctx.Err() == nil {

@@ -76,11 +76,13 @@ func (b *ringView) withoutReplaced(st *mesh.State) *mesh.State {
 		return st
 	}
 	left := func(h mesh.Host) bool {
-		return b.Folded.Gone[h.ID] || h.Liveness != mesh.Alive && !b.Ledger.Mortal(ipam.Owner(h.ID))
+		takenOver := h.Liveness != mesh.Alive && !b.Ledger.Mortal(ipam.Owner(h.ID))
+		return b.Folded.Gone[h.ID] || takenOver
 	}
 	taken := map[string]bool{}
 	for _, h := range st.Hosts {
-		taken[h.Record.Nickname] = taken[h.Record.Nickname] || !left(h) && h.Liveness != mesh.Evicted
+		isMember := !left(h) && h.Liveness != mesh.Evicted
+		taken[h.Record.Nickname] = taken[h.Record.Nickname] || isMember
 	}
 	return &mesh.State{Hosts: slices.DeleteFunc(slices.Clone(st.Hosts), func(h mesh.Host) bool {
 		return left(h) && taken[h.Record.Nickname] && len(b.Ledger.Ring().Owned(ipam.Owner(h.ID))) == 0

@@ -146,6 +146,7 @@ func (sp *Space) Base() (ds []mesh.Draft) {
 // begins reports whether an entry of the bootstrap host's oplog initializes the ring.
 func begins(e mesh.Entry, id secret.MeshID) bool {
 	s, err := payload.ParseFact(e.Author, e, id)
+	firstGrant := s.Fact.Kind == ipam.FactGrant && s.Fact.Grant.Version == 1
 	return err == nil && s.Key == nil &&
-		(s.Fact.Kind == ipam.FactInit || s.Fact.Kind == ipam.FactGrant && s.Fact.Grant.Version == 1)
+		(s.Fact.Kind == ipam.FactInit || firstGrant)
 }

@@ -46,8 +46,9 @@ func (sp *Space) loadMemberSince() {
 func (sp *Space) abstainsLocked(l *ipam.Ledger) bool {
 	first, _ := l.Beginning()
 	bootstraps := first > 0 && !l.Ring().Seeded() // the first hosts have to vote on how to divide the range
+	tooNew := !bootstraps && !l.Stands(ipam.Owner(sp.o.ID)) && time.Since(sp.presence.began) < standAfter
 	return sp.o.Init.Observer || sp.o.Ephemeral ||
-		!bootstraps && !l.Stands(ipam.Owner(sp.o.ID)) && time.Since(sp.presence.began) < standAfter
+		tooNew
 }
 
 // onProbationLocked reports whether a host has not been reachable for long enough to vote. mu is held.

@@ -68,8 +68,10 @@ func (p *searchDelay) exhausted(now time.Time, k peer.Key, at netip.AddrPort, gr
 		s = silence{since: now, endpoint: at}
 	}
 	// A peer that has moved to a relay needs the search to come back.
-	s.searching = s.searching || at.Addr().IsLoopback() ||
-		now.Sub(s.since) >= grace+p.extra(now) && p.begin.AllowN(now, 1)
+	s.searching = s.searching || at.Addr().IsLoopback()
+	if !s.searching && now.Sub(s.since) >= grace+p.extra(now) {
+		s.searching = p.begin.AllowN(now, 1)
+	}
 	p.silent[k] = s
 	return s.searching
 }

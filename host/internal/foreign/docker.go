@@ -21,7 +21,8 @@ func DockerHasIPv6NAT() (bool, error) {
 		return false, fmt.Errorf("list chains: %w", err)
 	}
 	if slices.ContainsFunc(chains, func(c *nftables.Chain) bool {
-		return c.Table.Name == "nat" && c.Name == "DOCKER" || c.Table.Name == "docker-bridges"
+		isIptables := c.Table.Name == "nat" && c.Name == "DOCKER"
+		return isIptables || c.Table.Name == "docker-bridges"
 	}) {
 		return true, nil
 	}

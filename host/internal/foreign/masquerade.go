@@ -37,7 +37,8 @@ func MayMasquerade(source netip.Addr) (bool, error) {
 	}
 	// Asking for a legacy table creates it.
 	names, err := os.ReadFile("/proc/thread-self/net/ip_tables_names")
-	if errors.Is(err, fs.ErrNotExist) || err == nil && !slices.Contains(strings.Fields(string(names)), "nat") {
+	lacksNAT := err == nil && !slices.Contains(strings.Fields(string(names)), "nat")
+	if errors.Is(err, fs.ErrNotExist) || lacksNAT {
 		return false, nil
 	}
 	t, readErr := readLegacy("nat")

@@ -14,6 +14,7 @@ const (
 // ID.
 func IsDockerBridge(name string) bool {
 	id, ok := strings.CutPrefix(name, "br-")
+	userDefined := ok && len(id) == 12 && strings.Trim(id, "0123456789abcdef") == ""
 	return name == "docker0" || name == "docker_gwbridge" ||
-		ok && len(id) == 12 && strings.Trim(id, "0123456789abcdef") == ""
+		userDefined
 }

@@ -162,7 +162,8 @@ func (t *translation) expression(e expr.Any) expr.Any {
 	case *expr.Cmp:
 		return t.comparison(*x)
 	case *expr.Bitwise:
-		if y := *x; t.loaded == addrField {
+		if t.loaded == addrField {
+			y := *x
 			t.loaded = maskedAddrField
 			y.Len, y.Mask, y.Xor = 16, append(bytes.Repeat([]byte{0xff}, 12), x.Mask...), make([]byte, 16)
 			if bytes.Equal(x.Mask, make([]byte, 4)) { // 0.0.0.0/0 stands for every address, also outside the /96
@@ -171,12 +172,14 @@ func (t *translation) expression(e expr.Any) expr.Any {
 			return &y
 		}
 	case *expr.Lookup:
-		if y := *x; t.grown > 0 {
+		if t.grown > 0 {
+			y := *x
 			y.SetName += TwinSuffix
 			return &y
 		}
 	case *expr.Dynset:
-		if y := *x; t.grown > 0 {
+		if t.grown > 0 {
+			y := *x
 			y.SetName += TwinSuffix
 			return &y
 		}

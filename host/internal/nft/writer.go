@@ -81,7 +81,7 @@ func (w *Writer) apply(t Table, want, have KernelTable, unclaimed bool) (changed
 	switch {
 	case w.owner == nil || want.isEmpty():
 		changed, err = t.Write(w.Conn(), have)
-	case errors.Is(err, errNotPersistent) || err == nil && want.misfits(have):
+	case errors.Is(err, errNotPersistent), err == nil && want.misfits(have):
 		changed, err = true, w.replaceOwned(t)
 	case err == nil:
 		changed, err = t.update(w.Conn(), want, have)

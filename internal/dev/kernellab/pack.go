@@ -133,8 +133,9 @@ func (a *archive) program(name string) error {
 // libraries adds the shared libraries that a program of this machine loads.
 func (a *archive) libraries(here string) error {
 	out, err := exec.Command("ldd", here).CombinedOutput()
-	if text := string(out); strings.Contains(text, "not found") ||
-		err != nil && !strings.Contains(text, "not a dynamic executable") {
+	text := string(out)
+	failed := err != nil && !strings.Contains(text, "not a dynamic executable")
+	if failed || strings.Contains(text, "not found") {
 		return fmt.Errorf("libraries of %s: %w: %s", here, err, text)
 	}
 	var errs []error

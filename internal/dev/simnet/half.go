@@ -149,7 +149,8 @@ func (h *half) acknowledge(upTo int) {
 func (h *half) settled(s *segment) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.dead || s.there && h.acked >= s.end
+	acknowledged := s.there && h.acked >= s.end
+	return h.dead || acknowledged
 }
 
 // isDead tells that nobody reads this, or nobody sends it.

@@ -79,8 +79,8 @@ func (s *summary) handle(e event) {
 			s.passed[name] = e
 		}
 	case "skip":
-		if lines := s.output[name]; e.Test != "" {
-			s.skipped[name] = skipReason(lines)
+		if e.Test != "" {
+			s.skipped[name] = skipReason(s.output[name])
 		}
 	case "fail":
 		if e.Test == "" { // after a timeout or a crash, running tests get no result of their own

@@ -37,7 +37,10 @@ func TestIgnoredChangesDoNotAlterTheResult(t *testing.T) {
 			if dependencies.Affects(before, after) {
 				out, dependencies = want, NewDependencies(in, want)
 				compiled++
-			} else if ignored++; !reflect.DeepEqual(out, want) {
+				continue
+			}
+			ignored++
+			if !reflect.DeepEqual(out, want) {
 				t.Fatalf("seed %d, step %d: the change from %+v to %+v alters the result", seed, step, before, after)
 			}
 		}

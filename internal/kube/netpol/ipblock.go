@@ -58,7 +58,8 @@ func union(spans []span) (ranges []span) {
 	slices.SortFunc(spans, byStart)
 	for _, s := range spans {
 		n := len(ranges) - 1
-		if n < 0 || ranges[n][1].Less(s[0]) && ranges[n][1].Next() != s[0] {
+		afterGap := n >= 0 && ranges[n][1].Less(s[0]) && ranges[n][1].Next() != s[0]
+		if n < 0 || afterGap {
 			ranges = append(ranges, s)
 		} else if ranges[n][1].Less(s[1]) {
 			ranges[n][1] = s[1]

@@ -46,7 +46,8 @@ func (rs Rules) bySource(resolve Resolver) map[netip.Prefix][][]Ports {
 	for name, ports := range named {
 		ports = union(ports)
 		for _, a := range resolve(name) {
-			if p := netip.PrefixFrom(a, 32); a.Is4() {
+			if a.Is4() {
+				p := netip.PrefixFrom(a, 32)
 				sources[p] = append(sources[p], ports)
 			}
 		}

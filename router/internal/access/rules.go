@@ -54,7 +54,8 @@ type Ports struct {
 
 // Contains reports whether p includes a port.
 func (p Ports) Contains(proto uint8, port uint16) bool {
-	return p.Proto == 0 || p.Proto == proto && p.First <= port && port <= p.Last
+	inRange := p.Proto == proto && p.First <= port && port <= p.Last
+	return p.Proto == 0 || inRange
 }
 
 // Rules are the rules of one container. Whatever they do not allow is denied.
@@ -66,8 +67,11 @@ type Resolver func(name string) []netip.Addr
 // Match returns the first rule that allows a connection.
 func (rs Rules) Match(resolve Resolver, source netip.Addr, proto uint8, port uint16) (Rule, bool) {
 	for _, r := range rs {
-		if r.Contains(proto, port) &&
-			(r.Net.Contains(source) || r.Name != "" && slices.Contains(resolve(r.Name), source)) {
+		if !r.Contains(proto, port) {
+			continue
+		}
+		byName := r.Name != "" && slices.Contains(resolve(r.Name), source)
+		if byName || r.Net.Contains(source) {
 			return r, true
 		}
 	}

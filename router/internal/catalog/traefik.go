@@ -67,7 +67,8 @@ func nameServices(all []*routed) {
 		if c.origin.Compose {
 			first = composed
 		}
-		if g := group(c); c.dockerName != "" {
+		if c.dockerName != "" {
+			g := group(c)
 			first[g] = min(cmp.Or(first[g], c.dockerName), c.dockerName)
 		}
 	}

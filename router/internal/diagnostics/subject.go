@@ -32,7 +32,8 @@ func replicaOf(m directory.Match, self string) directory.Workload {
 func hostOf(rep report.Report, container string) (id string) {
 	addr, _ := netip.ParseAddr(container)
 	for _, c := range report.Containers(rep) {
-		is := c.Container == container || addr.IsValid() && slices.Contains(c.Addresses, addr)
+		atAddr := addr.IsValid() && slices.Contains(c.Addresses, addr)
+		is := c.Container == container || atAddr
 		if is && (id == "" || c.State == "running") {
 			id = c.Host
 		}

@@ -107,9 +107,10 @@ func Qualify(name, domain string) (string, error) {
 // IsLiteral reports whether a name cannot be NAME.NETWORK.
 func IsLiteral(name, domain string) bool {
 	full, mirror := strings.ToLower(name)+".", dns.SecondDomain(domain)
+	inMirror := mirror != "" && strings.HasSuffix(full, "."+mirror)
 	return !strings.Contains(name, ".") || strings.HasSuffix(name, ".") ||
 		strings.HasSuffix(full, "."+strings.TrimSuffix(domain, ".")+".") ||
-		mirror != "" && strings.HasSuffix(full, "."+mirror)
+		inMirror
 }
 
 // search is one call of Find or Sources.
@@ -168,7 +169,8 @@ func (s *search) services(fqdn string) []Service {
 		for _, r := range records {
 			w := s.workload(r)
 			switch {
-			case r.Host == "" || s.Counts != nil && !s.Counts(w): // the DNS server's own record has no host
+			case r.Host == "": // the DNS server's own record
+			case s.Counts != nil && !s.Counts(w):
 			case r.Addr.IsValid():
 				entries = append(entries, Entry{name, w})
 			case r.Type() == "CNAME" && fqdn == "": // DNS takes the first too

@@ -55,7 +55,8 @@ func StateOf(unhealthy bool, host dns.HostState) State {
 func (s Service) Ready() []Workload {
 	anyHealthy := slices.ContainsFunc(s.Workloads, func(w Workload) bool { return w.State == Healthy })
 	return slices.DeleteFunc(slices.Clone(s.Workloads), func(w Workload) bool {
-		return w.State == Unreachable || anyHealthy && w.State != Healthy
+		passedOver := anyHealthy && w.State != Healthy
+		return w.State == Unreachable || passedOver
 	})
 }
 

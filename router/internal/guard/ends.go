@@ -49,7 +49,8 @@ func (p *plan) hostOf(st *mesh.State, a netip.Addr) (mesh.Host, bool) {
 func (g *Guard) endAt(p *plan, st *mesh.State, a netip.Addr) end {
 	a, _ = g.o.IPv6.IPv4(a)
 	_, inside := p.hostOf(st, a)
-	inside = inside || g.o.Host != nil && prefixes.AnyContains(g.o.Host().Covered, a)
+	covered := g.o.Host != nil && prefixes.AnyContains(g.o.Host().Covered, a)
+	inside = inside || covered
 	e := end{addr: a, outside: !inside}
 	if t := p.targets[a]; t != nil {
 		e.subnet = t.subnet
@@ -111,8 +112,10 @@ func (g *Guard) sourceEnds(ctx context.Context, p *plan, st *mesh.State, name st
 	}
 	hasAddr := func(e netip.AddrPort) bool { return e.Addr() == parseAddr(name) }
 	for _, h := range st.Hosts {
-		named := h.Record.Nickname == name && name != "" || slices.ContainsFunc(h.Record.Endpoints, hasAddr)
-		if !named || !h.Self && (h.Liveness != mesh.Alive || !h.Record.Has(mesh.FeatureAccess)) {
+		hasName := h.Record.Nickname == name && name != ""
+		named := hasName || slices.ContainsFunc(h.Record.Endpoints, hasAddr)
+		canAnswer := h.Self || (h.Liveness == mesh.Alive && h.Record.Has(mesh.FeatureAccess))
+		if !named || !canAnswer {
 			continue
 		}
 		v, err := g.verdictOf(ctx, p, h, query{})

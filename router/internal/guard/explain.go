@@ -47,7 +47,8 @@ func parseConnection(source, target string) (c connection, err error) {
 	if c.Proto, c.Port, err = access.ParsePort(port); err != nil {
 		return c, api.BadRequest(example, "target %q: %v", target, err)
 	}
-	if _, proto, found := strings.Cut(port, "/"); isSCTP {
+	_, proto, found := strings.Cut(port, "/")
+	if isSCTP {
 		c.Proto, c.suffix = sctp, "/sctp"
 	} else if found {
 		c.suffix = "/" + proto
@@ -148,8 +149,10 @@ func (g *Guard) origins(ctx context.Context, p *plan, st *mesh.State, q query) [
 		o := &origin{host: h, verdict: verdict{old: true}}
 		byHost[h.ID], of[i] = o, o
 		// Within the mesh, only a node has rules for outgoing connections.
-		needed := q.Outside || h.Record.Has(mesh.FeaturePolicy) || h.Liveness == mesh.Alive && !h.RouterDown
-		if known && !p.owns(h.ID.String(), q.Target) && (h.Self || needed && h.Record.Has(mesh.FeatureAccess)) {
+		responds := h.Liveness == mesh.Alive && !h.RouterDown
+		needed := q.Outside || h.Record.Has(mesh.FeaturePolicy) || responds
+		askPeer := needed && h.Record.Has(mesh.FeatureAccess)
+		if known && !p.owns(h.ID.String(), q.Target) && (h.Self || askPeer) {
 			all.Go(func() {
 				o.verdict, o.err = g.verdictOf(ctx, p, h, q)
 				if o.err != nil {

@@ -37,7 +37,8 @@ func Parse(text string) (Check, error) {
 	kind, rest, _ := strings.Cut(text, ":")
 	portText, path, hasPath := strings.Cut(rest, "/")
 	port, err := strconv.ParseUint(portText, 10, 16)
-	if err != nil || port == 0 || kind != "http" && (kind != "tcp" || hasPath) {
+	known := kind == "http" || (kind == "tcp" && !hasPath)
+	if err != nil || port == 0 || !known {
 		return Check{}, fmt.Errorf("invalid health check %q: expected tcp:PORT or http:PORT/PATH", text)
 	}
 	c := Check{port: uint16(port)}

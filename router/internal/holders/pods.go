@@ -94,5 +94,6 @@ func (r *Registry) trustsStatus(a netip.Addr) bool {
 
 // publishes reports whether a host's holders are known. A node has at least one, for its own address.
 func (r *Registry) publishes(id peer.ID) bool {
-	return id == r.o.Self || r.logs[id] != nil && len(r.logs[id].holders) > 0
+	hasHolders := r.logs[id] != nil && len(r.logs[id].holders) > 0
+	return id == r.o.Self || hasHolders
 }

@@ -119,7 +119,8 @@ func (f *Feature) postPolicy(ctx context.Context, _ *api.Request) (any, error) {
 	if err := f.Load(); err != nil {
 		return nil, err
 	}
-	if err := f.o.Pass(ctx); f.enforced.Load() != f.current.Load() {
+	err := f.o.Pass(ctx)
+	if f.enforced.Load() != f.current.Load() {
 		return nil, &api.Error{Msg: "the firewall was not updated", Err: err, Tip: "weft doctor", Code: 503}
 	}
 	return nil, nil

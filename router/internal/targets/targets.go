@@ -84,7 +84,8 @@ func isOtherMesh(r mesh.Reason) bool {
 func memberAt(t mesh.Target, st *mesh.State, last peer.ID) (found peer.ID) {
 	name, _, _ := net.SplitHostPort(t.Addr)
 	for _, h := range st.Hosts {
-		matches := slices.Contains(h.Record.Endpoints, t.Resolved) || !t.Resolved.IsValid() && h.Record.Nickname == name
+		byName := !t.Resolved.IsValid() && h.Record.Nickname == name
+		matches := slices.Contains(h.Record.Endpoints, t.Resolved) || byName
 		switch {
 		case h.Self:
 		case matches && h.Liveness == mesh.Alive:

@@ -95,7 +95,8 @@ func (c Change) Save(next Values, file File, stateDir string) error {
 		return err
 	}
 	for _, name := range c.Names() {
-		if saved.remove(name); next[name].Source == SourceSaved {
+		saved.remove(name)
+		if next[name].Source == SourceSaved {
 			saved.put(parsed.Lookup(name), file)
 		}
 	}

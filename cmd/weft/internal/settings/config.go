@@ -195,7 +195,9 @@ func CheckDockerAPI(s string) error {
 		return nil
 	}
 	u, err := url.Parse(s)
-	if err == nil && (u.Scheme == "unix" && u.Path != "" && u.Host == "" || u.Scheme == "tcp" && u.Host != "") {
+	isSocket := err == nil && u.Scheme == "unix" && u.Path != "" && u.Host == ""
+	isTCP := err == nil && u.Scheme == "tcp" && u.Host != ""
+	if isSocket || isTCP {
 		return nil
 	}
 	return fail("--docker-api unix:///var/run/docker.sock, or tcp://HOST:PORT; the default is DOCKER_HOST",

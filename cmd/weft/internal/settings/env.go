@@ -31,6 +31,8 @@ var linkVariable = regexp.MustCompile(`^WEFT_(ENV_.+|SERVICE_(HOST|PORT.*)|PORT_
 
 // IsLinkVariable reports whether a variable describes such a container or service, rather than a weft setting.
 func IsLinkVariable(name, value string) bool {
-	return linkVariable.MatchString(name) || name == EnvName("port") && strings.Contains(value, "://") ||
-		name == EnvName("name") && strings.HasPrefix(value, "/")
+	linkPort := name == EnvName("port") && strings.Contains(value, "://")
+	linkName := name == EnvName("name") && strings.HasPrefix(value, "/")
+	return linkVariable.MatchString(name) || linkPort ||
+		linkName
 }

@@ -43,7 +43,8 @@ func (l *Layers) ApplyFile(flags *pflag.FlagSet, all bool) error {
 	var errs []error
 	flags.VisitAll(func(f *pflag.Flag) {
 		value, set := l.File.Value(f.Name)
-		if !set || f.Changed || !all && !slices.Contains(DirFlags, f.Name) {
+		wanted := all || slices.Contains(DirFlags, f.Name)
+		if !set || f.Changed || !wanted {
 			return
 		}
 		if err := setFlag(flags, f.Name, value); err != nil {
@@ -70,8 +71,11 @@ func (l *Layers) ApplySaved(flags *pflag.FlagSet, stateDir string) error {
 		f := flags.Lookup(name)
 		inFile, _ := l.File.Value(name)
 		overrides := l.FromFile[name] && slices.Contains(saved[overridesKey], name+"="+inFile)
-		if settingFlags()[name] == nil || f.Changed && !overrides {
-			continue // saved by another release, or set for this launch
+		if settingFlags()[name] == nil {
+			continue // saved by another release
+		}
+		if f.Changed && !overrides {
+			continue // set for this launch
 		}
 		if list, ok := f.Value.(pflag.SliceValue); ok {
 			err = list.Replace(values)
