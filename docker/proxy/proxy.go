@@ -89,7 +89,7 @@ func (p *Proxy) dial(ctx context.Context) (net.Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("no response from Docker: %w", err)
 	}
-	return c, nil
+	return engineConn{c}, nil
 }
 
 // connKey is the context key of a request's connection.

@@ -54,7 +54,8 @@ func TestRewriteInspect(t *testing.T) {
 }
 
 func TestCreateWarns(t *testing.T) {
-	s := serve(t, func(w http.ResponseWriter, _ *http.Request) {
+	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body) // as Docker does before it creates a container
 		w.WriteHeader(http.StatusCreated)
 		fmt.Fprint(w, `{"Id":"c1","Warnings":["no swap"]}`)
 	}, func(p *Proxy) { p.o.HostnameFromLabel = "role" })
