@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/foreign"
+	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 )
 
@@ -49,6 +50,10 @@ func (c *Config) accepts(listeners []dnsListener) map[iptablesChain][][]expr.Any
 	if c.IPv6.IsValid() {
 		rules[iptablesChain{nftables.TableFamilyIPv6, "FORWARD"}] = slices.Clone(rules[forward])
 	}
+	rules[iptablesChain{nftables.TableFamilyIPv4, foreign.DockerUser}] = c.dockerUserReturns()
+	if c.IPv6.IsValid() {
+		rules[iptablesChain{nftables.TableFamilyIPv6, foreign.DockerUser}] = c.dockerUserReturns()
+	}
 	if c.Exposure.Masquerade {
 		rules[forward] = append(rules[forward], xtAccept(xtOut(hostLink)), xtAccept(xtIn(hostLink)))
 	}
@@ -68,6 +73,29 @@ func (c *Config) accepts(listeners []dnsListener) map[iptablesChain][][]expr.Any
 		}
 	}
 	return rules
+}
+
+// dockerUserReturns returns the rules that exempt mesh traffic from DOCKER-USER. Accept rules in FORWARD cannot do
+// that, because Docker moves its jump ahead of them whenever it starts or creates a network. These rules only return,
+// so the rest of FORWARD still applies.
+func (c *Config) dockerUserReturns() (rules [][]expr.Any) {
+	own := []byte(linkname.Prefix) // without a NUL, it matches as a prefix
+	rules = append(rules, xtAccept(nft.MetaIs(expr.MetaKeyIIFNAME, own...), nft.MetaIs(expr.MetaKeyOIFNAME, own...)))
+	rules = append(rules, c.exits.accepts()...)
+	for _, r := range rules {
+		r[len(r)-1] = &expr.Verdict{Kind: expr.VerdictReturn}
+	}
+	return rules
+}
+
+// aheadOfDrops returns the rules for DOCKER-USER, which needs none unless it may drop packets. misplaced reports
+// whether one of ours follows a rule that may.
+func aheadOfDrops(c nft.ListedChain, want [][]expr.Any) (mine [][]expr.Any, misplaced bool) {
+	first := slices.IndexFunc(c.Rules, foreign.MayDrop)
+	if first < 0 {
+		return nil, false
+	}
+	return want, slices.ContainsFunc(c.Rules[first:], foreign.IsOurs)
 }
 
 func xtAccept(parts ...nft.Match) (exprs []expr.Any) {
@@ -99,7 +127,8 @@ func xtPort(proto byte, from, to [2]uint16) nft.Match {
 }
 
 // setAccepts inserts weft's rules at the top of each chain where they are missing or outdated. If all are present
-// they stay in place, even if another program, such as Docker at startup, has inserted rules before them.
+// they stay in place, even if another program has inserted rules before them: see blocked. Only in DOCKER-USER do they
+// move back to the top.
 //
 // On a node, the rules for containers go last instead, so that they never bypass a NetworkPolicy controller: see
 // lastResort.
@@ -113,13 +142,18 @@ func (h *Host) setAccepts(c Config) error {
 
 func (h *Host) writeAccepts(want map[iptablesChain][][]expr.Any, node bool) error {
 	conn := nft.NewConn()
-	chains, err := nft.ReadChains(conn, foreign.IsIptables)
+	chains, err := nft.ReadChains(conn, func(c *nftables.Chain) bool {
+		return foreign.IsIptables(c) || foreign.IsDockerUser(c)
+	})
 	errs := []error{err}
 	for _, c := range chains {
 		mine := want[iptablesChain{c.Table.Family, c.Name}]
 		last, misplaced := node && (c.Table.Family == nftables.TableFamilyIPv4 || c.Name == "FORWARD"), false
 		var after *nftables.Rule
-		if last {
+		if foreign.IsDockerUser(c.Chain) {
+			last = false
+			mine, misplaced = aheadOfDrops(c, mine)
+		} else if last {
 			mine, after, misplaced = lastResort(c, mine)
 		}
 		if misplaced || !holds(c, mine) {

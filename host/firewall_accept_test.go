@@ -65,6 +65,80 @@ func TestForwardPolicyDrop(t *testing.T) {
 	check()
 }
 
+// Docker puts its jump to DOCKER-USER first in FORWARD, and hardening scripts end that chain with a drop.
+func TestDockerUserDoesNotFilterTheMesh(t *testing.T) {
+	h := newTestHost(t)
+	h.sh("iptables -P FORWARD DROP; iptables -N DOCKER-USER; iptables -A DOCKER-USER -j RETURN")
+	h.set()
+	a := h.container("a", "10.32.0.1/12")
+	h.container("b", "10.32.0.2/12").echo(9)
+	const ours = "-A DOCKER-USER -i weft+ -o weft+ -m comment --comment weft -j RETURN\n"
+	const drop = "-A DOCKER-USER -j DROP\n"
+	check := func(want string) {
+		t.Helper()
+		if got := h.run("iptables", "-S", "DOCKER-USER"); got != "-N DOCKER-USER\n"+want {
+			t.Errorf("DOCKER-USER is\n%swant\n%s", got, want)
+		}
+		a.reaches("10.32.0.2:9")
+	}
+	check("-A DOCKER-USER -j RETURN\n")
+	h.sh("iptables -F DOCKER-USER; iptables -A DOCKER-USER -j DROP")
+	h.set()
+	h.sh("iptables -I FORWARD -j DOCKER-USER") // needs no repair, so the router may be down
+	check(ours + drop)
+	h.sh("iptables -I DOCKER-USER -j DROP")
+	h.set()
+	check(ours + drop + drop)
+	h.sh("iptables-save | iptables-restore")
+	h.set()
+	check(ours + drop + drop)
+
+	var err error
+	h.in(func() { err = h.h.Remove() })
+	if out := h.run("iptables", "-S"); err != nil || strings.Contains(out, "weft") {
+		t.Errorf("Remove = %v, and left:\n%s", err, out)
+	}
+}
+
+// hardened returns commands that put a chain with these rules and a final drop at the top of FORWARD.
+func hardened(program, chain string, rules ...string) string {
+	script := program + " -N " + chain
+	for _, r := range append(rules, "-j DROP") {
+		script += "; " + program + " -A " + chain + " " + r
+	}
+	return script + "; " + program + " -I FORWARD -j " + chain
+}
+
+// usualExceptions are rules of a hardening script that do not admit mesh traffic.
+var usualExceptions = []string{
+	"-m conntrack --ctstate RELATED,ESTABLISHED -j RETURN",
+	"-s 172.16.0.0/12 -m comment --comment bridges -j RETURN",
+	"-p tcp -m multiport --dports 80,443 -j ACCEPT",
+	"-p tcp --dport 22 -j ACCEPT",
+	"-i docker0 ! -o docker0 -j ACCEPT",
+	"-j LOG",
+}
+
+func TestChainsThatAdmitTheMeshAreNotReported(t *testing.T) {
+	h := newTestHost(t)
+	h.set()
+	for _, program := range []string{"iptables", "iptables-legacy"} {
+		for _, rule := range []string{
+			"-s 10.0.0.0/8 -j RETURN",
+			"-s 10.32.0.0/24 -j ACCEPT",
+			"! -i eth0 -j RETURN",
+			"-m mark --mark 1 -j ACCEPT",
+			"-i weft+ -p tcp --dport 80 -j ACCEPT",
+		} {
+			h.sh(hardened(program, "SITE", rule))
+			if err := h.trySet(); err != nil {
+				t.Errorf("%s with %s: %v", program, rule, err)
+			}
+			h.sh(program + " -F; " + program + " -X")
+		}
+	}
+}
+
 func TestOtherFirewallsAreReported(t *testing.T) {
 	for name, test := range map[string]struct{ setup, what, hint string }{
 		"nftables, policy": {
@@ -76,6 +150,17 @@ func TestOtherFirewallsAreReported(t *testing.T) {
 		"iptables-legacy": {
 			`iptables-legacy -P FORWARD DROP; iptables-legacy -A FORWARD -i docker0 -j ACCEPT`,
 			"chain FORWARD of iptables-legacy", "iptables-legacy -I FORWARD -i weft+ -o weft+ -j ACCEPT"},
+		"iptables-legacy, DOCKER-USER": {
+			hardened("iptables-legacy", "DOCKER-USER", usualExceptions...),
+			"chain DOCKER-USER of iptables-legacy", "iptables-legacy -I DOCKER-USER -i weft+ -o weft+ -j RETURN"},
+		"iptables, a chain ahead of weft's rules": {
+			"iptables -P FORWARD DROP; " + hardened("iptables", "SITE", usualExceptions...),
+			"chain SITE of iptables", "iptables -I SITE -i weft+ -o weft+ -j RETURN"},
+		"nftables, a subchain": {
+			`nft 'add table inet my; add chain inet my private; add rule inet my private ct state established accept;
+				add rule inet my private ip daddr 10.0.0.0/8 drop;
+				add chain inet my transit { type filter hook forward priority 0; }; add rule inet my transit jump private'`,
+			"chain private of table inet my (nftables)", `nft 'insert rule inet my private iifname "weft*" oifname "weft*" accept'`},
 		"iptables-legacy, last rule": {
 			`iptables-legacy -A INPUT -i lo -j ACCEPT; iptables-legacy -A INPUT -j REJECT`,
 			"chain INPUT of iptables-legacy", "iptables-legacy -I INPUT -i weft+ -j ACCEPT && " +
@@ -84,6 +169,7 @@ func TestOtherFirewallsAreReported(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newTestHost(t)
+			h.sh("iptables -A FORWARD -i eth9 -j DROP") // a chain for weft's rules
 			h.set()
 			a := h.container("a", "10.32.0.1/12")
 			b := h.container("b", "10.32.0.2/12")

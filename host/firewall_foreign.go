@@ -13,29 +13,29 @@ import (
 // ErrBlocked indicates that another firewall drops mesh traffic.
 var ErrBlocked = errors.New("container packets are dropped")
 
-// blocked reports firewalls that drop mesh traffic and that weft cannot open itself. ipv6 means that the
-// mesh forwards it.
-func blocked(node, ipv6 bool) error {
-	found, err := foreign.MeshObstacles(node, ipv6)
+// blocked reports firewalls that drop mesh traffic and that weft cannot open itself.
+func blocked(c Config) error {
+	ipv4 := netip.PrefixFrom(netip.IPv4Unspecified(), 0)
+	if len(c.Covered) > 0 {
+		ipv4 = slices.MinFunc(c.Covered, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
+	}
+	found, err := foreign.MeshObstacles(c.Node.Enabled || len(c.exits.all) > 0, ipv4, c.IPv6.Prefix())
+	if len(found) == 0 {
+		return err
+	}
 	var what []string
-	var distinct []foreign.Obstacle
 	for _, o := range found {
-		if !slices.Contains(distinct, o) { // all chains of firewalld have the same
-			what, distinct = append(what, o.What), append(distinct, o)
-		}
+		what = append(what, o.What)
 	}
-	if len(what) > 0 {
-		return errors.Join(err,
-			&hintError{fmt.Errorf("%w by %s", ErrBlocked, strings.Join(what, ", ")), foreign.Advice(distinct...)})
-	}
-	return err
+	return errors.Join(err,
+		&hintError{fmt.Errorf("%w by %s", ErrBlocked, strings.Join(what, ", ")), foreign.Advice(found...)})
 }
 
 // Closing describes a host firewall that may drop incoming traffic to a port, and the command that opens the port.
 type Closing struct{ What, Open string }
 
-// ClosingUDP returns the chains that may drop incoming traffic to a UDP port. It evaluates neither jumps nor
-// conditions, so the port may be reachable anyway.
+// ClosingUDP returns the chains that may drop incoming traffic to a UDP port. It evaluates only conditions on
+// ports, so the port may be reachable anyway.
 func (h *Host) ClosingUDP(port int) (out []Closing, err error) {
 	found, err := foreign.UDPObstacles(port)
 	for _, o := range found {

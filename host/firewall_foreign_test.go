@@ -44,12 +44,16 @@ func TestFirewallsThatBlockUDPAreReported(t *testing.T) {
 }
 
 // The router listens on the same port for TCP and UDP, so a rule for TCP must neither open nor close the UDP port.
+// A rule may name the port in a set or a range.
 func TestOnlyUDPRulesDecideWhetherUDPIsBlocked(t *testing.T) {
 	h := newTestHost(t)
 	nft := func(policy, rule string) string {
 		return "nft 'add table inet site; add chain inet site in { type filter hook input priority 0; policy " +
 			policy + "; }; add rule inet site in " + rule + "'"
 	}
+	const multiport = "-p udp -m multiport --dports "
+	const inSubchain = "add set inet site open { type inet_service; elements = { 6783 }; }; " +
+		"add rule inet site wan udp dport @open accept; add rule inet site in jump wan"
 	for setup, blocked := range map[string]bool{
 		nft("drop", "tcp dport 6783 accept"):                                      true,
 		nft("drop", "ip protocol tcp th dport 6783 accept"):                       true,
@@ -59,6 +63,27 @@ func TestOnlyUDPRulesDecideWhetherUDPIsBlocked(t *testing.T) {
 		nft("accept", "tcp dport 6783 drop"):                                      false,
 		nft("accept", "th dport 6783 drop"):                                       true,
 		"iptables -P INPUT DROP; iptables -A INPUT -p tcp --dport 6783 -j ACCEPT": true,
+
+		nft("drop", "udp dport { 53, 6783 } accept"):                                        false,
+		nft("drop", "udp dport { 53, 6784 } accept"):                                        true,
+		nft("drop", "tcp dport { 22, 6783 } accept"):                                        true,
+		nft("drop", "udp dport 6780-6790 accept"):                                           false,
+		nft("drop", "udp dport 6000-6782 accept"):                                           true,
+		nft("drop", "udp dport > 1023 accept"):                                              false,
+		nft("drop", "udp dport { 53, 6000-7000 } accept"):                                   false,
+		nft("drop", "udp dport { 53, 6000-65535 } accept"):                                  false,
+		nft("drop", "udp dport { 6000-6782, 6784-7000 } accept"):                            true,
+		nft("drop", "udp dport 53 ip saddr { 26.127.0.1, 10.0.0.1 } accept"):                true,
+		nft("drop", "udp dport vmap { 53 : drop, 6783 : accept }"):                          false,
+		nft("accept", "udp dport vmap { 53 : accept, 6783 : drop }"):                        true,
+		nft("drop", "meta l4proto . th dport { tcp . 22, udp . 6783 } accept"):              false,
+		nft("drop", "meta l4proto . th dport { tcp . 6783, udp . 53 } accept"):              true,
+		nft("drop", "ip saddr . udp dport { 10.0.0.0/8 . 6780-6790 } accept"):               false,
+		nft("drop", "counter; add chain inet site wan; "+inSubchain):                        false,
+		"iptables -P INPUT DROP; iptables -A INPUT -p udp --dport 6000:7000 -j ACCEPT":      false,
+		"iptables -P INPUT DROP; iptables -A INPUT -p udp --sport 53 -j ACCEPT":             true,
+		"iptables -P INPUT DROP; iptables -A INPUT " + multiport + "53,6780:6790 -j ACCEPT": false,
+		"iptables -P INPUT DROP; iptables -A INPUT " + multiport + "53,6784:6790 -j ACCEPT": true,
 	} {
 		h.sh("nft flush ruleset; " + setup)
 		var got []Closing

@@ -149,7 +149,7 @@ func (h *Host) setAll(c Config) error {
 		do(h.setTables(c, now))
 	}
 	h.setStatefulChain(statefulChain)
-	do(blocked(c.Node.Enabled || len(c.exits.all) > 0, c.IPv6.IsValid()))
+	do(blocked(c))
 	return errors.Join(errs...)
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -21,16 +22,31 @@ const dnsAddress = "169.254.53.1"
 const dnsMatch = "ip daddr " + dnsAddress + " meta l4proto { tcp, udp } th dport 53"
 
 // MeshObstacles returns the chains that drop mesh traffic and that weft cannot open itself, even after an error. node
-// means that traffic also passes between weft's interfaces and others, and ipv6 that the mesh forwards IPv6.
-func MeshObstacles(node, ipv6 bool) ([]Obstacle, error) {
-	found, err := nftObstacles(node, ipv6)
-	legacy, lerr := legacyObstacles(node)
-	errs := []error{err, lerr}
-	if ipv6 {
-		more, err := legacyObstacles6(node)
-		legacy, errs = append(legacy, more...), append(errs, err)
+// means that traffic also passes between weft's interfaces and others. ipv4 and ipv6 contain the containers'
+// addresses; ipv6 is invalid unless the mesh forwards it.
+func MeshObstacles(node bool, ipv4, ipv6 netip.Prefix) ([]Obstacle, error) {
+	packets := meshPackets(ipv4, ipv6)
+	found, err := nftObstacles(node, ipv6.IsValid())
+	traced, terr := traceNFT(packets, node)
+	errs := []error{err, terr}
+	for _, isIPv6 := range []bool{false, true} {
+		if isIPv6 && !ipv6.IsValid() {
+			continue
+		}
+		t, err := legacyFilterOf(isIPv6)
+		errs = append(errs, err)
+		if t != nil {
+			found = append(found, t.obstacles(node)...)
+			traced = append(traced, t.trace(packets)...)
+		}
 	}
-	return append(found, legacy...), errors.Join(errs...)
+	var distinct []Obstacle
+	for _, o := range slices.Concat(found, traced) {
+		if !slices.ContainsFunc(distinct, func(d Obstacle) bool { return d.What == o.What }) {
+			distinct = append(distinct, o)
+		}
+	}
+	return distinct, errors.Join(errs...)
 }
 
 // isForeign reports whether mesh traffic traverses a chain that another program owns. It excludes the chains of
@@ -87,6 +103,34 @@ func obstacleOf(c *nftables.Chain, node bool) Obstacle {
 		matches = []string{in, dnsMatch}
 	}
 	return hostConfig().nftObstacle(nft.FamilyNames[c.Table.Family]+" "+c.Table.Name, c.Name, matches...)
+}
+
+// iptablesObstacle describes a chain of a variant of iptables that drops the packet, and how to open it.
+func (p packet) iptablesObstacle(program, chain string) Obstacle {
+	const both = linkname.Prefix + "+"
+	const dns = "-d " + dnsAddress + " -p %s --dport 53"
+	matches := []string{"-i " + both, fmt.Sprintf(dns, "udp"), fmt.Sprintf(dns, "tcp")}
+	if p.isForwarded() {
+		matches = []string{"-i " + both + " -o " + both}
+	}
+	if chain == "FORWARD" || chain == "INPUT" {
+		return hostConfig().iptablesObstacle(program, chain, matches...)
+	}
+	// Returning bypasses no other chain. The rules cannot be saved: the file may not define this chain.
+	var commands []string
+	for _, m := range matches {
+		commands = append(commands, fmt.Sprintf("%s -I %s %s -j RETURN", program, shellWord(chain), m))
+	}
+	return Obstacle{What: "chain " + chain + " of " + program, Command: strings.Join(commands, " && ")}
+}
+
+// shellWord quotes the name of a chain if necessary. iptables allows any character but white space.
+func shellWord(name string) string {
+	const plain = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789_-."
+	if strings.Trim(name, plain) == "" {
+		return name
+	}
+	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
 }
 
 // matchesWeft reports whether a rule matches an incoming interface with weft's name prefix, either in c or in another

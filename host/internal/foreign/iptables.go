@@ -11,11 +11,26 @@ import (
 // AcceptComment marks weft's rules in tables that it does not own.
 const AcceptComment = "weft"
 
+// DockerUser is the chain that Docker reserves for the administrator's rules.
+const DockerUser = "DOCKER-USER"
+
 // IsIptables reports whether a chain is one of those of iptables-nft into which weft inserts accept rules.
 func IsIptables(c *nftables.Chain) bool {
 	return c.Table.Name == "filter" && c.Hooknum != nil &&
 		(c.Name == "FORWARD" || c.Name == "INPUT" || c.Name == "OUTPUT") &&
 		(c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyIPv6)
+}
+
+// IsDockerUser reports whether a chain is DOCKER-USER of iptables-nft, which Docker puts ahead of all rules in FORWARD.
+func IsDockerUser(c *nftables.Chain) bool {
+	return c.Table.Name == "filter" && c.Name == DockerUser &&
+		(c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyIPv6)
+}
+
+// MayDrop reports whether a rule drops or rejects some packets, or leaves that to another chain or program.
+func MayDrop(r *nftables.Rule) bool {
+	a := decodeRule(r).action
+	return a == actionRefuse || a == actionUnknown
 }
 
 // IsOurs reports whether a rule has the comment [AcceptComment].

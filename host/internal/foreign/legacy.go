@@ -36,24 +36,6 @@ type legacyTable struct {
 	ipv6             bool // of ip6_tables
 }
 
-// legacyObstacles finds chains of iptables-legacy that drop our packets.
-func legacyObstacles(node bool) ([]Obstacle, error) {
-	t, err := legacyFilter()
-	if t == nil {
-		return nil, err
-	}
-	return t.obstacles(node), nil
-}
-
-// legacyObstacles6 is legacyObstacles for ip6tables-legacy.
-func legacyObstacles6(node bool) ([]Obstacle, error) {
-	t, err := legacyFilterOf(true)
-	if t == nil {
-		return nil, err
-	}
-	return t.obstacles(node), nil
-}
-
 // program returns the command that changes the table.
 func (t *legacyTable) program() string {
 	if t.ipv6 {
@@ -62,24 +44,23 @@ func (t *legacyTable) program() string {
 	return "iptables-legacy"
 }
 
+// obstacles returns the built-in chains that drop mesh traffic.
 func (t *legacyTable) obstacles(node bool) (out []Obstacle) {
 	if node {
 		return t.nodeObstacles()
 	}
-	const bridge, tunnel, both = linkname.Bridge, linkname.Tunnel, linkname.Prefix + "+"
+	const bridge, tunnel = linkname.Bridge, linkname.Tunnel
 	if t.drops(hookForward, bridge, tunnel) || t.drops(hookForward, bridge, bridge) ||
 		t.drops(hookForward, tunnel, bridge) {
-		out = append(out, hostConfig().iptablesObstacle(t.program(), "FORWARD", "-i "+both+" -o "+both))
+		out = append(out, packet{in: bridge, out: tunnel}.iptablesObstacle(t.program(), "FORWARD"))
 	}
 	if !t.ipv6 && t.drops(hookInput, bridge, "") { // DNS is IPv4 only
-		const dns = "-d " + dnsAddress + " -p %s --dport 53"
-		out = append(out, hostConfig().iptablesObstacle(t.program(), "INPUT",
-			"-i "+both, fmt.Sprintf(dns, "udp"), fmt.Sprintf(dns, "tcp")))
+		out = append(out, packet{in: bridge}.iptablesObstacle(t.program(), "INPUT"))
 	}
 	return out
 }
 
-// nodeObstacles is legacyObstacles for node mode. Its commands insert rules just before the drop, so that they
+// nodeObstacles is obstacles for node mode. Its commands insert rules just before the drop, so that they
 // bypass no NetworkPolicy controller. That position cannot be saved: other programs determine it.
 func (t *legacyTable) nodeObstacles() (out []Obstacle) {
 	const uplink = "?" // any interface that no rule names

@@ -2,6 +2,7 @@ package foreign
 
 import (
 	"encoding/binary"
+	"net/netip"
 	"testing"
 )
 
@@ -55,5 +56,9 @@ func FuzzLegacyTable(f *testing.F) {
 		l.entry[hookForward], l.underflow[hookForward] = entry, underflow
 		l.drops(hookForward, "weft", "weftwg")
 		l.drops(hookForward, "weft", "")
+		packets := meshPackets(netip.MustParsePrefix("10.32.0.0/12"), netip.MustParsePrefix("fd00::/96"))
+		l.trace(packets)
+		l.ipv6 = true
+		l.trace(packets)
 	})
 }

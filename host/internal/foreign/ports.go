@@ -1,18 +1,20 @@
 package foreign
 
 import (
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
 )
 
-// UDPObstacles returns the chains that may drop incoming traffic to a UDP port. It evaluates neither jumps nor
-// conditions, so the port may be reachable anyway. The commands also open the TCP port, which the router needs too.
+// UDPObstacles returns the chains that may drop incoming traffic to a UDP port. It evaluates only conditions on
+// ports, so the port may be reachable anyway. The commands also open the TCP port, which the router needs too.
 func UDPObstacles(port int) (out []Obstacle, err error) {
 	conn := nft.NewConn()
 	chains, err := nft.ReadChains(conn, func(c *nftables.Chain) bool {
@@ -21,15 +23,12 @@ func UDPObstacles(port int) (out []Obstacle, err error) {
 			(c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyINet)
 	})
 	for _, c := range chains {
-		if !closes(c, uint16(port)) {
-			continue
+		closed, err := closes(conn, c, uint16(port))
+		if err != nil {
+			return nil, err
 		}
-		if c.Table.Name == "firewalld" || jumpsToUFW(c) {
-			if opened, err := opensInSubchain(conn, c.Table, uint16(port)); err != nil {
-				return nil, err
-			} else if opened {
-				continue
-			}
+		if !closed {
+			continue
 		}
 		if o := portObstacle(c, port); !slices.Contains(out, o) {
 			out = append(out, o)
@@ -64,33 +63,94 @@ func jumpsToUFW(c nft.ListedChain) bool {
 	})
 }
 
-// opensInSubchain reports whether a table has a chain without a hook that accepts a UDP port. ufw and firewalld keep
-// their rules in such chains.
-func opensInSubchain(conn *nftables.Conn, t *nftables.Table, port uint16) (bool, error) {
-	chains, err := nft.ReadChains(conn, func(c *nftables.Chain) bool {
-		return c.Hooknum == nil && c.Table.Family == t.Family && c.Table.Name == t.Name
+// closes reports whether a chain drops a UDP port explicitly, or drops by default while neither it nor, if it has
+// jumps, a subchain of its table accepts the port.
+func closes(conn *nftables.Conn, c nft.ListedChain, port uint16) (bool, error) {
+	if a, err := firstAction(conn, c, port); a != actionNone || err != nil {
+		return a == actionRefuse, err
+	}
+	endsInDrop := len(c.Rules) > 0 && IsRefusal(c.Rules[len(c.Rules)-1])
+	if !endsInDrop && *c.Policy != nftables.ChainPolicyDrop {
+		return false, nil
+	}
+	if !slices.ContainsFunc(c.Rules, func(r *nftables.Rule) bool { return decodeRule(r).action == actionUnknown }) {
+		return true, nil
+	}
+	subchains, err := nft.ReadChains(conn, func(o *nftables.Chain) bool {
+		return o.Hooknum == nil && o.Table.Family == c.Table.Family && o.Table.Name == c.Table.Name
 	})
-	return slices.ContainsFunc(chains, func(c nft.ListedChain) bool {
-		return slices.ContainsFunc(c.Rules, func(r *nftables.Rule) bool {
-			// Ranges are left out, because iptables gives a rule without a destination port the widest one.
-			d := decodeRule(r)
-			return d.action == actionAccept && d.namesUDPPort(port) && slices.Contains(d.ports, [2]uint16{port, port})
-		})
-	}), err
-}
-
-// closes reports whether a chain drops a UDP port explicitly, or drops by default and has no rule that accepts the
-// port.
-func closes(c nft.ListedChain, port uint16) bool {
-	for i, r := range c.Rules {
-		switch d := decodeRule(r); {
-		case d.namesUDPPort(port) && d.action == actionAccept:
-			return false
-		case d.namesUDPPort(port) && d.action == actionRefuse:
-			return true
-		case i == len(c.Rules)-1 && IsRefusal(r):
-			return true
+	if err != nil {
+		return false, err
+	}
+	for _, o := range subchains {
+		if a, err := firstAction(conn, o, port); a == actionAccept || err != nil {
+			return false, err
 		}
 	}
-	return c.Policy != nil && *c.Policy == nftables.ChainPolicyDrop
+	return true, nil
+}
+
+// firstAction returns actionAccept or actionRefuse for the first rule that names a UDP port and decides about it, and
+// otherwise actionNone. A jump for that port counts as accepting it, usually from some sources.
+func firstAction(conn *nftables.Conn, c nft.ListedChain, port uint16) (action, error) {
+	for _, r := range c.Rules {
+		d := decodeRule(r)
+		if d.action == actionNone || (d.proto != 0 && d.proto != unix.IPPROTO_UDP) {
+			continue
+		}
+		named := inRanges(d.ports, port)
+		if d.portSet.name != "" {
+			elements, err := conn.GetSetElements(&nftables.Set{Table: c.Table, Name: d.portSet.name})
+			if err != nil {
+				return actionNone, fmt.Errorf("list elements of set %s: %w", d.portSet.name, err)
+			}
+			var e nftables.SetElement
+			e, named = d.portSet.find(elements, port)
+			if d.portSet.isVerdictMap && isDrop(e.Val) {
+				d.action = actionRefuse
+			}
+		}
+		switch {
+		case named && d.action == actionRefuse:
+			return actionRefuse, nil
+		case named:
+			return actionAccept, nil
+		}
+	}
+	return actionNone, nil
+}
+
+// find returns the element that contains a UDP port. An interval of a concatenation is one element with two keys. Any
+// other interval is an element for its start, and one for the first key after it unless it ends at the maximum.
+func (s portSet) find(elements []nftables.SetElement, port uint16) (found nftables.SetElement, ok bool) {
+	intervals := slices.ContainsFunc(elements, func(e nftables.SetElement) bool { return e.IntervalEnd })
+	nearest := -1
+	for _, e := range elements {
+		last := e.KeyEnd
+		if last == nil {
+			last = e.Key
+		}
+		if min(len(e.Key), len(last)) < max(s.port+2, s.proto+1) {
+			continue
+		}
+		if s.proto >= 0 && (e.Key[s.proto] > unix.IPPROTO_UDP || last[s.proto] < unix.IPPROTO_UDP) {
+			continue
+		}
+		from, to := binary.BigEndian.Uint16(e.Key[s.port:]), binary.BigEndian.Uint16(last[s.port:])
+		isNearer := int(from) > nearest || (int(from) == nearest && !e.IntervalEnd)
+		switch {
+		case from > port:
+		case !intervals && port <= to:
+			return e, true
+		case intervals && isNearer:
+			nearest = int(from)
+			found, ok = e, !e.IntervalEnd
+		}
+	}
+	return found, ok
+}
+
+// isDrop reports whether the value of a verdict map's element, whose first attribute is NFTA_VERDICT_CODE, is a drop.
+func isDrop(value []byte) bool {
+	return len(value) >= 8 && binary.BigEndian.Uint32(value[4:]) == unixNFDrop
 }

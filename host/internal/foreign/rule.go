@@ -2,6 +2,7 @@ package foreign
 
 import (
 	"encoding/binary"
+	"math"
 	"net/netip"
 	"slices"
 	"strings"
@@ -22,8 +23,16 @@ type foreignRule struct {
 	sources     []sourceMatch // conditions on the IPv4 source address
 	proto       uint8         // the required IP protocol; 0: any
 	ports       [][2]uint16   // ranges of destination ports
+	portSet     portSet       // the set or verdict map in which it looks up the destination port
 	conditional bool          // it has any condition other than a rate limit, known or not
 	action      action
+}
+
+// portSet locates the destination port and the protocol in the keys of a set, which may be concatenations.
+type portSet struct {
+	name         string // empty: none
+	port, proto  int    // offsets in bytes; proto is negative if the key lacks it
+	isVerdictMap bool
 }
 
 // action is what a rule does with the packets that it matches.
@@ -44,6 +53,8 @@ type sourceMatch struct{ mask, value []byte }
 func decodeRule(r *nftables.Rule) (d foreignRule) {
 	var field expr.Any // the expression that has loaded the register
 	var mask []byte
+	var lowest uint16         // the lower bound of a range of ports
+	portAt, protoAt := -1, -1 // where the registers hold these fields
 	for _, e := range r.Exprs {
 		switch x := e.(type) {
 		case *expr.Counter, *expr.Log, *expr.Limit:
@@ -56,25 +67,137 @@ func decodeRule(r *nftables.Rule) (d foreignRule) {
 		case *expr.Cmp:
 			if x.Op == expr.CmpOpEq {
 				d.require(field, mask, x.Data)
+			} else if isDestPort(field) && len(x.Data) == 2 {
+				lowest = d.boundPorts(x.Op, lowest, binary.BigEndian.Uint16(x.Data))
+			}
+		case *expr.Range:
+			if isDestPort(field) && x.Op == expr.CmpOpEq && len(x.FromData) == 2 && len(x.ToData) == 2 {
+				from, to := binary.BigEndian.Uint16(x.FromData), binary.BigEndian.Uint16(x.ToData)
+				d.ports = append(d.ports, [2]uint16{from, to})
 			}
 		case *expr.Lookup:
 			if m, ok := field.(*expr.Meta); ok && m.Key == expr.MetaKeyIIFNAME && !x.Invert {
 				d.inSet = x.SetName
 			}
-			if x.IsDestRegSet && x.DestRegister == unix.NFT_REG_VERDICT {
+			if key := registerOffset(x.SourceRegister); portAt >= key && !x.Invert {
+				d.portSet = portSet{x.SetName, portAt - key, protoAt - key, isVerdictMap(x)}
+			}
+			if isVerdictMap(x) {
 				d.action = actionUnknown
 			}
 			field = nil
 		case *expr.Match:
-			if udp, ok := x.Info.(*xt.Udp); ok {
-				d.ports = append(d.ports, udp.DstPorts)
+			if _, isTCP := x.Info.(*xt.Tcp); !isTCP {
+				d.ports = append(d.ports, extensionPorts(x.Name, x.Info)...)
 			}
 		default:
 			field, mask = e, nil
+			if isDestPort(e) {
+				portAt = loadedAt(e)
+			} else if isProtocol(e) {
+				protoAt = loadedAt(e)
+			}
+		}
+		switch e.(type) {
+		case *expr.Cmp, *expr.Range, *expr.Lookup: // the next condition loads its own fields
+			portAt, protoAt = -1, -1
 		}
 		d.conditional = true
 	}
 	return d
+}
+
+// boundPorts records one side of a range of ports, and returns the lower bound so far. Older versions of nft write a
+// range as two comparisons.
+func (d *foreignRule) boundPorts(op expr.CmpOp, lowest, port uint16) uint16 {
+	switch op {
+	case expr.CmpOpGt:
+		return d.boundPorts(expr.CmpOpGte, lowest, port+1)
+	case expr.CmpOpLt:
+		return d.boundPorts(expr.CmpOpLte, lowest, port-1)
+	case expr.CmpOpGte:
+		d.ports = append(d.ports, [2]uint16{port, math.MaxUint16})
+		return port
+	case expr.CmpOpLte:
+		d.ports = slices.DeleteFunc(d.ports, func(r [2]uint16) bool { return r[0] == lowest })
+		d.ports = append(d.ports, [2]uint16{lowest, port})
+	}
+	return lowest
+}
+
+// extensionPorts returns the ranges of destination ports that a match extension of iptables requires, if any.
+func extensionPorts(name string, info xt.InfoAny) (ranges [][2]uint16) {
+	all := [2]uint16{0, math.MaxUint16}
+	switch x := info.(type) {
+	case *xt.Udp:
+		if x.DstPorts != all && x.InvFlags&xt.UdpInvDestPorts == 0 {
+			return [][2]uint16{x.DstPorts}
+		}
+	case *xt.Tcp:
+		if x.DstPorts != all && x.InvFlags&xt.TcpInvDestPorts == 0 {
+			return [][2]uint16{x.DstPorts}
+		}
+	case *xt.Unknown:
+		if name == "multiport" {
+			return multiportRanges(*x)
+		}
+	}
+	return nil
+}
+
+// multiportRanges reads the destination ports of a struct xt_multiport_v1.
+func multiportRanges(b []byte) (ranges [][2]uint16) {
+	const ports, startsRange, inverted, maxPorts, forDestination = 2, 32, 47, 15, 1
+	if len(b) <= inverted || b[0] != forDestination || b[inverted] != 0 {
+		return nil
+	}
+	count := min(int(b[1]), maxPorts)
+	for i := 0; i < count; i++ {
+		from := binary.NativeEndian.Uint16(b[ports+2*i:])
+		if b[startsRange+i] != 0 && i+1 < count {
+			i++
+		}
+		ranges = append(ranges, [2]uint16{from, binary.NativeEndian.Uint16(b[ports+2*i:])})
+	}
+	return ranges
+}
+
+func inRanges(ranges [][2]uint16, port uint16) bool {
+	return slices.ContainsFunc(ranges, func(r [2]uint16) bool { return r[0] <= port && port <= r[1] })
+}
+
+func isDestPort(e expr.Any) bool {
+	p, ok := e.(*expr.Payload)
+	return ok && p.Base == expr.PayloadBaseTransportHeader && p.Offset == 2 && p.Len == 2
+}
+
+// isProtocol reports whether an expression loads the IP protocol.
+func isProtocol(e expr.Any) bool {
+	if m, ok := e.(*expr.Meta); ok {
+		return m.Key == expr.MetaKeyL4PROTO
+	}
+	p, ok := e.(*expr.Payload)
+	return ok && p.Base == expr.PayloadBaseNetworkHeader && p.Offset == 9 && p.Len == 1
+}
+
+func isVerdictMap(l *expr.Lookup) bool {
+	return l.IsDestRegSet && l.DestRegister == unix.NFT_REG_VERDICT
+}
+
+// loadedAt returns the registerOffset that a Meta or Payload expression loads into.
+func loadedAt(e expr.Any) int {
+	if m, ok := e.(*expr.Meta); ok {
+		return registerOffset(m.Register)
+	}
+	return registerOffset(e.(*expr.Payload).DestRegister)
+}
+
+// registerOffset returns the position in bytes of a register. Those of 16 and of 4 bytes share their memory.
+func registerOffset(register uint32) int {
+	if register >= unix.NFT_REG32_00 {
+		return int(register-unix.NFT_REG32_00) * 4
+	}
+	return (int(register) - unix.NFT_REG_1) * 16
 }
 
 // require records that a field must have a value.
@@ -141,12 +264,6 @@ func (d foreignRule) matchesSource(source netip.Addr) bool {
 		}
 		return !slices.Equal(addr, m.value)
 	})
-}
-
-// namesUDPPort reports whether the rule applies to UDP and has a condition on the destination port that port meets.
-func (d foreignRule) namesUDPPort(port uint16) bool {
-	return (d.proto == 0 || d.proto == unix.IPPROTO_UDP) &&
-		slices.ContainsFunc(d.ports, func(r [2]uint16) bool { return r[0] <= port && port <= r[1] })
 }
 
 // IsRefusal reports whether a rule drops or rejects without a condition.

@@ -1,0 +1,195 @@
+package foreign
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables/xt"
+	"golang.org/x/sys/unix"
+
+	"weft/host/internal/linkname"
+)
+
+// packet stands for a class of mesh traffic.
+type packet struct {
+	in, out      string       // interface names; out is empty for a packet to this host
+	source, dest netip.Prefix // the addresses can be any of these
+	proto        uint8        // 0: unknown, like the port
+	port         uint16       // destination port
+}
+
+func (p packet) isForwarded() bool { return p.out != "" }
+func (p packet) isIPv6() bool      { return p.source.Addr().Is6() }
+
+// meshPackets returns the traffic that containers with addresses in these ranges depend on. ipv6 may be invalid.
+func meshPackets(ipv4, ipv6 netip.Prefix) []packet {
+	const bridge, tunnel = linkname.Bridge, linkname.Tunnel
+	const anyService = 9 // the discard port, for which no firewall has a rule
+	server := netip.MustParsePrefix(dnsAddress + "/32")
+	all := []packet{{in: bridge, source: ipv4, dest: server, proto: unix.IPPROTO_UDP, port: 53}}
+	for _, addrs := range []netip.Prefix{ipv4, ipv6} {
+		if !addrs.IsValid() {
+			continue
+		}
+		for _, path := range [][2]string{{bridge, tunnel}, {tunnel, bridge}, {bridge, bridge}} {
+			all = append(all, packet{path[0], path[1], addrs, addrs, unix.IPPROTO_TCP, anyService})
+		}
+	}
+	return all
+}
+
+// certainty is whether a condition holds for a packet. That of several conditions is their minimum.
+type certainty int
+
+const (
+	never certainty = iota
+	maybe
+	always
+)
+
+func certain(holds bool) certainty {
+	if holds {
+		return always
+	}
+	return never
+}
+
+func (c certainty) invertedIf(inverted bool) certainty {
+	if inverted {
+		return always - c
+	}
+	return c
+}
+
+// field is a value of which only the bits in known are known. The zero field is entirely unknown.
+type field struct{ value, known []byte }
+
+func exactly(value ...byte) field { return field{value, slices.Repeat([]byte{0xff}, len(value))} }
+
+func addressIn(p netip.Prefix) field {
+	f := field{value: p.Addr().AsSlice(), known: make([]byte, p.Addr().BitLen()/8)}
+	for bit := range max(p.Bits(), 0) {
+		f.known[bit/8] |= 0x80 >> (bit % 8)
+	}
+	return f
+}
+
+// masked returns the field with the bits outside mask cleared.
+func (f field) masked(mask []byte) field {
+	if len(mask) > len(f.value) {
+		return field{}
+	}
+	out := field{make([]byte, len(mask)), make([]byte, len(mask))}
+	for i, m := range mask {
+		out.value[i] = f.value[i] & m
+		out.known[i] = f.known[i] | ^m
+	}
+	return out
+}
+
+// startsWith compares the first bytes of the field.
+func (f field) startsWith(value []byte) certainty {
+	if len(value) > len(f.value) {
+		return maybe
+	}
+	result := always
+	for i, b := range value {
+		if (b^f.value[i])&f.known[i] != 0 {
+			return never
+		}
+		if f.known[i] != 0xff {
+			result = maybe
+		}
+	}
+	return result
+}
+
+// meetsExtension evaluates a match extension of iptables.
+func (p packet) meetsExtension(name string, info xt.InfoAny) certainty {
+	if name == "comment" {
+		return always
+	}
+	if c, ok := info.(*xt.ConntrackMtinfo3); ok {
+		const isNew, isUntracked = 1 << 3, 1 << 8 // linux/netfilter/xt_conntrack.h
+		hasState := c.MatchFlags&uint16(xt.ConntrackState) != 0 && c.InvertFlags == 0
+		if hasState && c.StateMask&(isNew|isUntracked) == 0 {
+			return never
+		}
+	}
+	ranges := extensionPorts(name, info)
+	if p.proto != 0 && len(ranges) > 0 && !inRanges(ranges, p.port) {
+		return never
+	}
+	return maybe
+}
+
+// effect is what a rule does to the traversal of a chain.
+type effect int
+
+const (
+	continues effect = iota
+	passes           // accepts the packet, or decides in a way that weft cannot follow
+	refuses
+	returns
+	jumps
+	goesTo
+)
+
+// step is a rule, evaluated for one packet.
+type step struct {
+	applies certainty
+	effect  effect
+	chain   string // the target of a jump or goto
+}
+
+// Limits of one trace. It finds no drop beyond them.
+const (
+	maxTraceDepth = 16 // the kernel's limit for nftables
+	maxTraceSteps = 100_000
+)
+
+// tracer follows one packet through the chains of a table.
+type tracer struct {
+	steps func(chain string) []step
+	taken int
+}
+
+// droppedIn returns the chain with the rule that is certain to drop the packet, or "". Policies do not count.
+func (t *tracer) droppedIn(chain string) string {
+	_, where := t.follow(chain, 0)
+	return where
+}
+
+// follow returns passes if a chain may accept the packet, refuses and the deciding chain if it must drop it, and
+// otherwise returns.
+func (t *tracer) follow(chain string, depth int) (effect, string) {
+	if depth > maxTraceDepth {
+		return passes, ""
+	}
+	mayReturn := false
+	for _, s := range t.steps(chain) {
+		t.taken++
+		if t.taken > maxTraceSteps {
+			return passes, ""
+		}
+		if s.applies == never || s.effect == continues {
+			continue
+		}
+		result, where := s.effect, chain
+		if s.effect == jumps || s.effect == goesTo {
+			result, where = t.follow(s.chain, depth+1)
+		}
+		switch {
+		case result == passes:
+			return passes, ""
+		case result == returns && s.effect == jumps: // continue with the next rule
+		case s.applies == maybe:
+			mayReturn = mayReturn || result == returns
+		case result == refuses && !mayReturn:
+			return refuses, where
+		default:
+			return returns, ""
+		}
+	}
+	return returns, ""
+}

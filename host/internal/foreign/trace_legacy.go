@@ -1,0 +1,167 @@
+package foreign
+
+import (
+	"encoding/binary"
+	"strings"
+
+	"github.com/google/nftables/xt"
+	"golang.org/x/sys/unix"
+
+	"weft/host/internal/linkname"
+	"weft/host/internal/nft"
+)
+
+// legacyRule is an entry of a table of ip_tables.
+type legacyRule struct {
+	head, matches []byte // the fixed part, and the match extensions
+	effect        effect
+	chain         string // the target of a jump or goto
+}
+
+// trace returns the chains with a rule that drops one of the packets.
+func (t *legacyTable) trace(packets []packet) (out []Obstacle) {
+	chains := t.chains()
+	for _, p := range packets {
+		if p.isIPv6() != t.ipv6 {
+			continue
+		}
+		tr := tracer{steps: func(chain string) (steps []step) {
+			for _, r := range chains[chain] {
+				steps = append(steps, step{t.applies(r, p), r.effect, r.chain})
+			}
+			return steps
+		}}
+		base := "INPUT"
+		if p.isForwarded() {
+			base = "FORWARD"
+		}
+		if chain := tr.droppedIn(base); chain != "" {
+			out = append(out, p.iptablesObstacle(t.program(), chain))
+		}
+	}
+	return out
+}
+
+// chains splits the table into chains, without their policies. A user's chain follows an entry whose target is called
+// ERROR and holds its name. A jump is the offset of the next entry.
+func (t *legacyTable) chains() map[string][]legacyRule {
+	const verdictReturn = -5
+	names := map[uint32]string{}
+	for hook, name := range map[int]string{hookInput: "INPUT", hookOutput: "OUTPUT"} {
+		if t.entry[hook] != t.entry[hookForward] {
+			names[t.entry[hook]] = name
+		}
+	}
+	names[t.entry[hookForward]] = "FORWARD"
+	entries := t.entries()
+	for _, e := range entries {
+		if _, name := standardTarget(e.target); name == "ERROR" {
+			names[e.next], _, _ = strings.Cut(string(e.target[targetSize:]), "\x00")
+		}
+	}
+	chains := map[string][]legacyRule{}
+	current := ""
+	for _, e := range entries {
+		if name, ok := names[e.at]; ok {
+			current = name
+		}
+		r := legacyRule{head: e.head, matches: e.matches}
+		switch verdict, name := standardTarget(e.target); {
+		case name == "ERROR", e.at == t.underflow[hookInput] && current == "INPUT", e.at == t.underflow[hookForward]:
+			continue
+		case name != "":
+			r.effect = targetEffect(name)
+		case verdict == -unixNFDrop-1:
+			r.effect = refuses
+		case verdict == verdictReturn:
+			r.effect = returns
+		case verdict < 0:
+			r.effect = passes
+		case uint32(verdict) == e.next: // a rule without a target
+		case t.isGoto(e.head):
+			r.effect, r.chain = goesTo, names[uint32(verdict)]
+		default:
+			r.effect, r.chain = jumps, names[uint32(verdict)]
+		}
+		chains[current] = append(chains[current], r)
+	}
+	return chains
+}
+
+// rawEntry is an entry with its offset, and that of the next one.
+type rawEntry struct {
+	at, next              uint32
+	head, matches, target []byte
+}
+
+// entries returns the entries up to the first malformed one.
+func (t *legacyTable) entries() (all []rawEntry) {
+	size, targetAt := entrySize, entryTarget
+	if t.ipv6 {
+		size, targetAt = entrySize6, entryTarget6
+	}
+	for at := 0; at+size <= len(t.blob); {
+		e := t.blob[at:]
+		target := int(binary.NativeEndian.Uint16(e[targetAt:]))
+		length := int(binary.NativeEndian.Uint16(e[targetAt+2:]))
+		if target < size || target+targetSize > length || length > len(e) {
+			break
+		}
+		all = append(all, rawEntry{uint32(at), uint32(at + length), e[:size], e[size:target], e[target:length]})
+		at += length
+	}
+	return all
+}
+
+func (t *legacyTable) isGoto(head []byte) bool {
+	if t.ipv6 {
+		return head[entryInverse6-1]&0x04 != 0 // IP6T_F_GOTO
+	}
+	return head[entryInverse-1]&0x02 != 0 // IPT_F_GOTO
+}
+
+// applies evaluates the conditions of a rule.
+func (t *legacyTable) applies(r legacyRule, p packet) certainty {
+	const invertIn, invertOut, invertSource, invertDest, invertProto = 0x01, 0x02, 0x08, 0x10, 0x40
+	width, inverse, family := 4, r.head[entryInverse], xt.TableFamily(unix.NFPROTO_IPV4)
+	if t.ipv6 {
+		width, inverse, family = 16, r.head[entryInverse6], unix.NFPROTO_IPV6
+	}
+	// The head has two addresses, their masks, two interface names, their masks, and the protocol.
+	addrs, links := r.head[:4*width], r.head[4*width:]
+	if strings.HasPrefix(string(links), linkname.Prefix) && inverse&invertIn == 0 {
+		p.proto = 0 // a rule for some of weft's ports is a deliberate filter
+	}
+	compare := func(f field, pair []byte, i, n int, invert byte) certainty {
+		value, mask := pair[i*n:][:n], pair[(i+2)*n:][:n]
+		return f.masked(mask).startsWith(exactly(value...).masked(mask).value).invertedIf(inverse&invert != 0)
+	}
+	result := min(
+		compare(addressIn(p.source), addrs, 0, width, invertSource),
+		compare(addressIn(p.dest), addrs, 1, width, invertDest),
+		compare(exactly(nft.IfName(p.in)...), links, 0, unix.IFNAMSIZ, invertIn),
+		compare(exactly(nft.IfName(p.out)...), links, 1, unix.IFNAMSIZ, invertOut),
+	)
+	switch proto := binary.NativeEndian.Uint16(links[4*unix.IFNAMSIZ:]); {
+	case proto == 0:
+	case p.proto == 0:
+		result = min(result, maybe)
+	default:
+		result = min(result, certain(proto == uint16(p.proto)).invertedIf(inverse&invertProto != 0))
+	}
+	if !t.ipv6 && r.head[entryInverse-1]&0x01 != 0 { // IPT_F_FRAG
+		result = min(result, maybe)
+	}
+	for m := r.matches; len(m) >= targetSize; { // a match has the same header as a target
+		length := int(binary.NativeEndian.Uint16(m))
+		if length < targetSize || length > len(m) {
+			return maybe
+		}
+		_, name := standardTarget(m[:length])
+		revision := uint32(m[targetSize-1])
+		info, _ := xt.Unmarshal(name, family, revision, m[targetSize:length]) // a malformed one counts as unknown
+		result = min(result, p.meetsExtension(name, info))
+		m = m[length:]
+	}
+	return result
+}
