@@ -55,6 +55,10 @@ type Network struct {
 	MAC      string            // empty if Docker does not know it
 	HasIPv6  bool              // Docker has an IPv6 address for the endpoint
 	Options  map[string]string // from --driver-opt
+
+	LinkLocal       []netip.Addr // from --link-local-ip
+	HasGateway      bool         // the network can provide the default route
+	GatewayPriority int          // from gw-priority
 }
 
 // Port is a port that a container exposes.

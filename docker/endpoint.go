@@ -22,6 +22,12 @@ func fromEndpoint(name string, e *network.EndpointSettings) Network {
 		MAC:      e.MacAddress.String(),
 		HasIPv6:  e.GlobalIPv6Address.IsValid(),
 		Options:  e.DriverOpts,
+
+		HasGateway:      e.Gateway.IsValid(),
+		GatewayPriority: e.GwPriority,
+	}
+	if e.IPAMConfig != nil {
+		n.LinkLocal = e.IPAMConfig.LinkLocalIPs
 	}
 	if e.IPAddress.IsValid() {
 		n.Addr = netip.PrefixFrom(e.IPAddress, e.IPPrefixLen)

@@ -27,6 +27,7 @@ func (cs *Containers) TrafficNotices() (out []report.Notice) {
 		cs.o.Log.Debug("cannot list spoofed source addresses", "err", err)
 	}
 	for _, a := range running {
+		out = append(out, a.optionNotices()...)
 		if remedy := cs.hidesIPv6Clients(a); remedy != "" {
 			out = append(out, a.hiddenClientsNotice(remedy))
 		}
