@@ -39,6 +39,9 @@ type Client struct {
 
 	activation *activation // unused for a TCP host
 
+	connection  atomic.Uint64 // see Connection
+	connections atomic.Uint64 // the highest value that it has had
+
 	mu  sync.Mutex // guards the field below
 	api *engine
 }

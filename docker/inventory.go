@@ -29,6 +29,7 @@ type ListedNetwork struct {
 	IPv6             netip.Prefix // its IPv6 subnet; invalid: none
 	MTU              int          // from the driver option; 0: not set
 	Routed           bool         // a bridge that is configured to route IPv4 without NAT
+	Binding          netip.Addr   // a bridge's default address for published ports; invalid: not set
 }
 
 // ListedContainer is a container in any state.
@@ -78,6 +79,10 @@ func (c *Client) Inventory(ctx context.Context) (inv Inventory, err error) {
 func listedNetwork(n network.Network) ListedNetwork {
 	l := ListedNetwork{ID: n.ID, Name: n.Name, Driver: n.Driver}
 	l.Routed = n.Options["com.docker.network.bridge.gateway_mode_ipv4"] == "routed"
+	if nat, err := strconv.ParseBool(n.Options["com.docker.network.bridge.enable_ip_masquerade"]); err == nil && !nat {
+		l.Routed = true
+	}
+	l.Binding, _ = netip.ParseAddr(n.Options["com.docker.network.bridge.host_binding_ipv4"])
 	l.MTU, _ = strconv.Atoi(n.Options["com.docker.network.driver.mtu"])
 	for _, conf := range n.IPAM.Config {
 		if conf.Subnet.Addr().Is4() {

@@ -90,6 +90,10 @@ func (c *Client) Watch(ctx context.Context, f func(Event)) error {
 	}
 }
 
+// Connection returns a number that identifies Watch's current connection, and so changes whenever Docker restarts. It
+// is 0 while there is none.
+func (c *Client) Connection() uint64 { return c.connection.Load() }
+
 // follow forwards one event stream until it closes, and reports whether the subscription succeeded.
 func (c *Client) follow(ctx context.Context, f func(Event)) (connected bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -129,6 +133,8 @@ func (c *Client) follow(ctx context.Context, f func(Event)) (connected bool, err
 		return false, translate(ctx, <-stream.Err)
 	}
 	c.log.Info("connected to Docker", "host", c.host, "version", api.ClientVersion())
+	c.connection.Store(c.connections.Add(1))
+	defer c.connection.Store(0)
 	f(Event{Kind: Connected})
 	for {
 		select {

@@ -37,6 +37,7 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 	rr.AddNotices(r.networkNotices()...)
 	rr.AddNotices(r.containers.LabelNotices()...)
 	rr.AddNotices(r.containers.TrafficNotices()...)
+	rr.AddNotices(r.network.Notices()...)
 	rr.AddNotices(r.catalog.Notices()...)
 	rr.AddNotices(r.exposer.Notices()...)
 	rr.AddNotices(r.balancer.Notices()...)

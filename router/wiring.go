@@ -238,7 +238,7 @@ func (r *Router) newNetwork() *dockersetup.Network {
 		DockerPending: r.o.DockerPending,
 		Log:           r.log,
 		Docker:        r.docker,
-		Driver:        attach.TrackedDriver{Networks: r.containers.Networks()},
+		Driver:        gatewayDriver{attach.TrackedDriver{Networks: r.containers.Networks()}, r},
 		Space:         r.space,
 		Passes:        &r.passes,
 	})

@@ -160,14 +160,17 @@ func (cs Examiner) egress(
 	}
 	// The bridge's own address stands for the subnet: rules for published ports match single containers.
 	nat, err := cs.o.Host.MayMasquerade(gateway.Subnet.Addr().Next())
+	hairpin, herr := cs.o.Host.IsHairpinBridge(gatewayBridge)
 	return doctor.Egress{
+		NoProxy:       hairpin,
+		Binding:       gateway.Binding,
 		IPv6:          gateway.IPv6,
 		ProposedIPv6:  cs.proposedIPv6(members, attached),
 		Subnet:        gateway.Subnet,
 		NoNAT:         err == nil && !nat && !gateway.Routed,
 		MTU:           cmp.Or(gateway.MTU, dockerMTU),
 		ConfiguredMTU: bridge.MTU,
-	}, err
+	}, cmp.Or(err, herr)
 }
 
 // proposedIPv6 returns an IPv6 subnet for docker_gwbridge if the host and one of the bridge's members are dual-stack:
@@ -190,6 +193,9 @@ func (cs Examiner) Removed() (out []doctor.RemovedAddress) {
 	for _, key := range slices.Sorted(maps.Keys(attached)) {
 		if a := attached[key]; a.running {
 			for _, p := range cs.o.Host.RemovedAddrs(key) {
+				if p.Addr().IsLinkLocalUnicast() && len(a.IgnoredOptions) > 0 {
+					continue // Docker has added it for --link-local-ip, which a notice reports
+				}
 				// Programs often add a /32, which as an attachment would be a subnet of its own.
 				if i := slices.IndexFunc(a.Addrs, func(in netip.Prefix) bool { return in.Contains(p.Addr()) }); i >= 0 {
 					p = netip.PrefixFrom(p.Addr(), a.Addrs[i].Bits())

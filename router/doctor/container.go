@@ -125,8 +125,8 @@ func (c Container) wire() Result {
 }
 
 func (c Container) names() Result {
-	const keepServer = "configure the program that rewrites its /etc/resolv.conf (often a VPN client) to keep " +
-		"Docker's nameserver line first, or to forward the mesh domain there"
+	const keepServer = "configure the program that rewrites its /etc/resolv.conf (often a VPN client, or " +
+		"the entrypoint of a kind node) to keep Docker's nameserver line first, or to forward the mesh domain there"
 	switch {
 	case c.FQDN == "":
 		return good("names", "it has no mesh name; `weft dns-add` gives it one")

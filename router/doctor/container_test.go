@@ -90,6 +90,8 @@ func TestDockerNetworks(t *testing.T) {
 		{Networks{Egress: Egress{Subnet: subnet, MTU: 1500, ConfiguredMTU: 9000}}, "", "MTU 1500", ""},
 		{Networks{Egress: Egress{Subnet: subnet, MTU: 1500, ConfiguredMTU: 1400}}, "egress", "configured for 1400", "mtu=1400"},
 		{Networks{Egress: Egress{Subnet: subnet, NoNAT: true}}, "egress", "no NAT rule", "-s 172.18.0.0/16"},
+		{Networks{Egress: Egress{Subnet: subnet, NoProxy: true}}, "", "userland-proxy=false", ""},
+		{Networks{Egress: Egress{Subnet: subnet, MTU: 1500, ConfiguredMTU: 1400, Binding: addr}}, "egress", "1400", "ipv4=10.32.0.1"},
 	} {
 		f := healthy()
 		f.Networks = c.n

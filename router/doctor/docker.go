@@ -61,6 +61,9 @@ type Egress struct {
 	MTU           int
 	ConfiguredMTU int // of Docker's default bridge (dockerd --mtu); 0: unknown
 
+	NoProxy bool       // Docker runs with userland-proxy=false
+	Binding netip.Addr // the default address of published ports; invalid: not set
+
 	IPv6         netip.Prefix // its IPv6 subnet; invalid: none
 	ProposedIPv6 netip.Prefix // a free IPv6 subnet; invalid unless a dual-stack container uses the bridge
 }
@@ -182,9 +185,21 @@ func egress(f Facts) (out []Result) {
 				"containers on weft networks and the outside may hang", e.MTU, e.ConfiguredMTU),
 			e.recreate(e.IPv6, e.ConfiguredMTU)))
 	}
-	if len(out) > 0 {
-		return out
+	if len(out) == 0 {
+		out = append(out, e.summary(f))
 	}
+	if e.NoProxy { // no fault unless an application depends on it, which doctor cannot know
+		r := good("egress", "containers on weft networks cannot reach each other's published ports, or their own, at "+
+			"this host's address: with userland-proxy=false that traffic stays on docker_gwbridge, where "+
+			"enable_icc=false drops it to keep networks apart")
+		r.Try = `if they need to, use the mesh name and the container's port, or set "userland-proxy": true in ` +
+			"/etc/docker/daemon.json and restart Docker"
+		out = append(out, r)
+	}
+	return out
+}
+
+func (e Egress) summary(f Facts) Result {
 	r := good("egress", fmt.Sprintf("through docker_gwbridge (%v), MTU %d", e.Subnet, e.MTU))
 	switch {
 	case e.IPv6.IsValid():
@@ -197,17 +212,20 @@ func egress(f Facts) (out []Result) {
 	default:
 		r.Text += ", over IPv4 only"
 	}
-	return []Result{r}
+	return r
 }
 
 // recreate is the hint that replaces docker_gwbridge. ipv6 may be invalid.
 func (e Egress) recreate(ipv6 netip.Prefix, mtu int) string {
-	subnets := fmt.Sprintf("--subnet %v", e.Subnet)
+	kept := fmt.Sprintf("--subnet %v", e.Subnet)
 	if ipv6.IsValid() {
-		subnets += fmt.Sprintf(" --ipv6 --subnet %v", ipv6)
+		kept += fmt.Sprintf(" --ipv6 --subnet %v", ipv6)
+	}
+	if e.Binding.IsValid() {
+		kept += fmt.Sprintf(" -o com.docker.network.bridge.host_binding_ipv4=%v", e.Binding)
 	}
 	return fmt.Sprintf("stop those containers, then: docker network rm docker_gwbridge && "+
 		"docker network create %s "+
 		"-o com.docker.network.bridge.name=docker_gwbridge -o com.docker.network.bridge.enable_icc=false "+
-		"-o com.docker.network.driver.mtu=%d docker_gwbridge", subnets, mtu)
+		"-o com.docker.network.driver.mtu=%d docker_gwbridge", kept, mtu)
 }

@@ -1,5 +1,5 @@
 // Package dockersetup connects the router to Docker: it serves the network driver and the Docker API proxy, and
-// creates the Docker networks that they rely on.
+// creates the Docker networks that they rely on, including docker_gwbridge if Docker has default options for bridges.
 package dockersetup
 
 import (
@@ -54,6 +54,7 @@ type Network struct {
 	o       NetworkOptions
 	changed wait.Broadcast // woken when Docker reconnects or its networks change
 	created atomic.Bool    // Docker has had the network
+	gateway gateway
 
 	// createMu is held while a network is created, because old Docker releases create duplicates on concurrent
 	// requests. It guards the field below.
@@ -62,7 +63,9 @@ type Network struct {
 }
 
 // NewNetwork returns a Network. It does nothing until Listen and Serve are called.
-func NewNetwork(o NetworkOptions) *Network { return &Network{o: o} }
+func NewNetwork(o NetworkOptions) *Network {
+	return &Network{o: o, gateway: gateway{docker: o.Docker, log: o.Log}}
+}
 
 // DockerChanged signals that Docker has reconnected or that its networks have changed.
 func (nw *Network) DockerChanged() { nw.changed.Wake() }
@@ -95,6 +98,10 @@ func (nw *Network) Serve(ctx context.Context, l net.Listener) error {
 	})
 	g.Go(func() error {
 		nw.keep(ctx)
+		return nil
+	})
+	g.Go(func() error {
+		nw.watchGateway(ctx)
 		return nil
 	})
 	return g.Wait()

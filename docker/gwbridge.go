@@ -1,0 +1,173 @@
+package docker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+
+	"github.com/containerd/errdefs"
+	"github.com/moby/moby/api/types/container"
+	"github.com/moby/moby/api/types/network"
+	"github.com/moby/moby/client"
+	"github.com/moby/moby/client/pkg/versions"
+)
+
+const (
+	gatewayBridge = "docker_gwbridge"
+	// defaultsProbe is the name of the network that BridgeDefaults creates for a moment.
+	defaultsProbe = "weft-bridge-defaults"
+)
+
+// BridgeDefaults returns the options that Docker gives to new bridge networks: default-network-opts in daemon.json. The
+// API does not report them, so it creates, inspects and removes a config-only network, which has no interface, subnet
+// or rules. Calls must not overlap. Errors: ErrUnavailable.
+func (c *Client) BridgeDefaults(ctx context.Context) (options map[string]string, err error) {
+	err = c.do(ctx, func(api *engine) error {
+		ping, err := api.Ping(ctx, client.PingOptions{})
+		if err != nil || versions.LessThan(ping.APIVersion, "1.43") { // Docker 24 added the setting
+			return err
+		}
+		remove := func(id string) error {
+			_, err := api.NetworkRemove(ctx, id, client.NetworkRemoveOptions{})
+			return err
+		}
+		left, err := api.NetworkInspect(ctx, defaultsProbe, client.NetworkInspectOptions{})
+		if err == nil && left.Network.ConfigOnly { // of an interrupted call
+			err = remove(left.Network.ID)
+		}
+		if err != nil && !errdefs.IsNotFound(err) {
+			return err
+		}
+		configOnly := client.NetworkCreateOptions{Driver: "bridge", ConfigOnly: true}
+		probe, err := api.NetworkCreate(ctx, defaultsProbe, configOnly)
+		if err != nil {
+			return err
+		}
+		r, err := api.NetworkInspect(ctx, probe.ID, client.NetworkInspectOptions{})
+		options = r.Network.Options
+		return errors.Join(err, remove(probe.ID))
+	})
+	if err != nil {
+		return nil, fmt.Errorf("read Docker's default options for bridges: %w", err)
+	}
+	return options, nil
+}
+
+// GatewayBridge is docker_gwbridge, which Docker adds for egress and published ports to containers whose networks have
+// no gateway.
+type GatewayBridge struct {
+	ID      string            // empty if it does not exist
+	Options map[string]string // of the bridge driver
+	Members []string          // IDs of containers, and names of Swarm's sandboxes
+
+	network network.Network
+}
+
+// GatewayBridge inspects docker_gwbridge. Errors: ErrUnavailable.
+func (c *Client) GatewayBridge(ctx context.Context) (b GatewayBridge, err error) {
+	err = c.do(ctx, func(api *engine) error {
+		r, err := api.NetworkInspect(ctx, gatewayBridge, client.NetworkInspectOptions{})
+		n := r.Network
+		b = GatewayBridge{n.ID, n.Options, slices.Sorted(maps.Keys(n.Containers)), n.Network}
+		return err
+	})
+	if err != nil && !errors.Is(err, ErrNotFound) {
+		return b, fmt.Errorf("inspect network %s: %w", gatewayBridge, err)
+	}
+	return b, nil
+}
+
+// CreateGatewayBridge creates docker_gwbridge through the API, which applies BridgeDefaults. Docker does not when it
+// creates that network itself. If old exists, it must have no members: it is replaced, and the new one keeps its
+// subnets, labels and old.Options. Errors: ErrUnavailable.
+func (c *Client) CreateGatewayBridge(ctx context.Context, old GatewayBridge) error {
+	o := client.NetworkCreateOptions{Driver: "bridge", Options: map[string]string{
+		"com.docker.network.bridge.name":       gatewayBridge,
+		"com.docker.network.bridge.enable_icc": "false", // it separates the containers of different networks
+	}}
+	maps.Copy(o.Options, old.Options)
+	err := c.do(ctx, func(api *engine) error {
+		if n := old.network; old.ID != "" {
+			o.IPAM, o.Labels = &n.IPAM, n.Labels
+			if n.EnableIPv6 {
+				o.EnableIPv6 = &n.EnableIPv6
+			}
+			if _, err := api.NetworkRemove(ctx, old.ID, client.NetworkRemoveOptions{}); err != nil {
+				return err
+			}
+		}
+		_, err := api.NetworkCreate(ctx, gatewayBridge, o)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("create the network %s: %w", gatewayBridge, err)
+	}
+	return nil
+}
+
+// GatewayUser is a container on docker_gwbridge.
+type GatewayUser struct {
+	Name string
+	// Defaulted lists where it has published ports without choosing an address, such as 0.0.0.0:80/tcp.
+	Defaulted []string
+}
+
+// GatewayUsers returns the members of b that are on a network of the given driver, sorted by name. Errors:
+// ErrUnavailable.
+func (c *Client) GatewayUsers(ctx context.Context, b GatewayBridge, driver string) (users []GatewayUser, err error) {
+	networks, err := c.Networks(ctx, driver)
+	if err != nil {
+		return nil, err
+	}
+	usesDriver := func(e Endpoint) bool {
+		return slices.ContainsFunc(networks, func(n DriverNetwork) bool { return n.ID == e.NetworkID })
+	}
+	err = c.do(ctx, func(api *engine) error {
+		users = nil
+		running, err := api.ContainerList(ctx, client.ContainerListOptions{})
+		for _, s := range running.Items {
+			l := listedContainer(s)
+			if !slices.Contains(b.Members, s.ID) || !slices.ContainsFunc(l.Endpoints, usesDriver) {
+				continue
+			}
+			u := GatewayUser{Name: l.Name}
+			if slices.ContainsFunc(s.Ports, func(p container.PortSummary) bool { return p.PublicPort != 0 }) {
+				r, err := api.ContainerInspect(ctx, s.ID, client.ContainerInspectOptions{})
+				if err != nil && !errdefs.IsNotFound(err) {
+					return err
+				}
+				u.Defaulted = defaultedPorts(r.Container)
+			}
+			users = append(users, u)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("list the containers on %s: %w", gatewayBridge, err)
+	}
+	slices.SortFunc(users, func(a, b GatewayUser) int { return strings.Compare(a.Name, b.Name) })
+	return users, nil
+}
+
+func defaultedPorts(in container.InspectResponse) (out []string) {
+	if in.NetworkSettings == nil || in.HostConfig == nil {
+		return nil
+	}
+	for port, bindings := range in.NetworkSettings.Ports {
+		for _, b := range bindings {
+			chosen := slices.ContainsFunc(in.HostConfig.PortBindings[port], func(asked network.PortBinding) bool {
+				anyPort := asked.HostPort == "" || asked.HostPort == "0" || strings.Contains(asked.HostPort, "-")
+				return asked.HostIP == b.HostIP && (anyPort || asked.HostPort == b.HostPort)
+			})
+			if !chosen && b.HostIP.IsValid() {
+				out = append(out, net.JoinHostPort(b.HostIP.String(), b.HostPort)+"/"+string(port.Proto()))
+			}
+		}
+	}
+	slices.Sort(out)
+	return out
+}

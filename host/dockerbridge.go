@@ -1,0 +1,29 @@
+package host
+
+import (
+	"fmt"
+
+	"github.com/vishvananda/netlink"
+)
+
+// IsHairpinBridge reports whether a bridge's ports are in hairpin mode, which Docker enables if it runs with
+// userland-proxy=false. It reports false for a bridge that is missing or has no ports.
+func (h *Host) IsHairpinBridge(name string) (bool, error) {
+	bridge, err := findLink(hostNL, name)
+	if bridge == nil {
+		return false, err
+	}
+	links, err := dump(netlink.LinkList)
+	if err != nil {
+		return false, fmt.Errorf("list interfaces: %w", err)
+	}
+	for _, l := range links {
+		if l.Attrs().MasterIndex != bridge.Attrs().Index {
+			continue
+		}
+		if info, err := netlink.LinkGetProtinfo(l); err == nil && info.Hairpin { // else the container has just exited
+			return true, nil
+		}
+	}
+	return false, nil
+}

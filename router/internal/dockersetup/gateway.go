@@ -1,0 +1,197 @@
+package dockersetup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"sync/atomic"
+	"time"
+
+	"weft/docker"
+	"weft/internal/wait"
+	"weft/router/report"
+)
+
+const (
+	// gatewayTimeout bounds the work for one container's start. Docker allows a driver call 30 s.
+	gatewayTimeout = 15 * time.Second
+	// startingTimeout is how long a start waits to find out whether Docker serves its API. Docker starts the containers
+	// that have a restart policy before it does.
+	startingTimeout = 250 * time.Millisecond
+	// connectDelay is how long Docker may take to connect a container to the bridge after the driver's Join.
+	connectDelay = time.Second
+	// checkInterval limits how often the bridge is compared with the defaults.
+	checkInterval = 500 * time.Millisecond
+)
+
+// gatewayDocker is the part of docker.Client that a gateway uses.
+type gatewayDocker interface {
+	Connection() uint64
+	Ping(context.Context) (string, error)
+	BridgeDefaults(context.Context) (map[string]string, error)
+	GatewayBridge(context.Context) (docker.GatewayBridge, error)
+	CreateGatewayBridge(context.Context, docker.GatewayBridge) error
+	GatewayUsers(context.Context, docker.GatewayBridge, string) ([]docker.GatewayUser, error)
+}
+
+// gateway gives docker_gwbridge Docker's default options for bridges, which Docker omits when it creates that network
+// itself. If there are no such defaults, it leaves the network to Docker.
+type gateway struct {
+	docker  gatewayDocker
+	log     *slog.Logger
+	notices atomic.Pointer[[]report.Notice]
+
+	lock       wait.Keyed // guards the fields below; unlike a mutex, it lets a driver call time out
+	defaults   map[string]string
+	connection uint64    // the docker.Client.Connection that defaults were read in; 0: unknown
+	admitted   time.Time // when a container was last left to join an outdated bridge
+}
+
+// defaultsLocked returns Docker's defaults, which change only when it restarts.
+func (g *gateway) defaultsLocked(ctx context.Context) (map[string]string, error) {
+	connection := g.docker.Connection()
+	if connection != 0 && connection == g.connection {
+		return g.defaults, nil
+	}
+	defaults, err := g.docker.BridgeDefaults(ctx)
+	if err != nil {
+		return nil, err
+	}
+	g.defaults, g.connection = defaults, connection
+	return defaults, nil
+}
+
+// prepare creates the bridge if it is missing, and replaces it if it is outdated and unused. Docker is about to connect
+// a container to it. Doing this only then leaves users free to recreate the bridge themselves.
+func (g *gateway) prepare(ctx context.Context) error {
+	if g.docker.Connection() == 0 {
+		ping, cancel := context.WithTimeout(ctx, startingTimeout)
+		defer cancel()
+		if _, err := g.docker.Ping(ping); err != nil {
+			return nil // check reports the outcome
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, gatewayTimeout)
+	defer cancel()
+	unlock, err := g.lock.Lock(ctx, "")
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	defaults, err := g.defaultsLocked(ctx)
+	if len(defaults) == 0 {
+		return err
+	}
+	for {
+		b, err := g.docker.GatewayBridge(ctx)
+		if err != nil {
+			return err
+		}
+		outdated := outdatedOptions(b.Options, defaults)
+		switch pending := connectDelay - time.Since(g.admitted); {
+		case b.ID == "":
+		case len(outdated) == 0:
+			return nil
+		case len(b.Members) > 0:
+			g.admitted = time.Now()
+			return nil
+		case pending > 0: // removing the bridge now could fail that container's start
+			if err := wait.Sleep(ctx, pending); err != nil {
+				return err
+			}
+			continue
+		}
+		b.Options = maps.Clone(b.Options)
+		for _, name := range outdated {
+			delete(b.Options, name)
+		}
+		if err := g.docker.CreateGatewayBridge(ctx, b); err != nil {
+			return err
+		}
+		g.log.Info("created docker_gwbridge with Docker's default options for bridges", "replaced", b.ID != "")
+		return nil
+	}
+}
+
+// check updates the notices. It reports whether Docker has no defaults, so that nothing can change until it restarts.
+func (g *gateway) check(ctx context.Context) (settled bool) {
+	if g.docker.Connection() == 0 {
+		return true // the containers may still run, so the notices stay
+	}
+	ctx, cancel := context.WithTimeout(ctx, gatewayTimeout)
+	defer cancel()
+	unlock, err := g.lock.Lock(ctx, "")
+	if err != nil {
+		return false
+	}
+	defaults, err := g.defaultsLocked(ctx)
+	unlock()
+	var notices []report.Notice
+	if len(defaults) > 0 {
+		notices, err = g.compare(ctx, defaults)
+	}
+	if errors.Is(err, docker.ErrUnavailable) || (err != nil && ctx.Err() != nil) {
+		return false
+	}
+	if err != nil {
+		notices = []report.Notice{{
+			Code:    report.NoticeBridgeDefaults,
+			Message: fmt.Sprintf("ports published on weft networks may ignore Docker's default-network-opts: %v", err),
+			Hint:    "allow weft to create and remove Docker networks: see docs/containers.md#dockers-configuration",
+		}}
+	}
+	g.notices.Store(&notices)
+	return err == nil && len(defaults) == 0
+}
+
+func (g *gateway) compare(ctx context.Context, defaults map[string]string) ([]report.Notice, error) {
+	b, err := g.docker.GatewayBridge(ctx)
+	if err != nil || len(b.Members) == 0 || len(outdatedOptions(b.Options, defaults)) == 0 {
+		return nil, err
+	}
+	users, err := g.docker.GatewayUsers(ctx, b, driverName)
+	return gatewayNotices(b, defaults, users), err
+}
+
+// watchGateway keeps the notices about docker_gwbridge current until ctx is canceled.
+func (nw *Network) watchGateway(ctx context.Context) {
+	for ctx.Err() == nil {
+		changed, passed := nw.changed.Next(), nw.o.Passes.Next() // a pass follows each start and stop of a container
+		if nw.checkGateway(ctx) {
+			passed = nil
+		} else {
+			changed = nil // a check that fails halfway causes such a change itself
+			_ = wait.Sleep(ctx, checkInterval)
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-passed:
+		}
+	}
+}
+
+// checkGateway is gateway.check, unless the host is being reset: it may create a network for a moment.
+func (nw *Network) checkGateway(ctx context.Context) (settled bool) {
+	nw.createMu.Lock()
+	defer nw.createMu.Unlock()
+	return nw.retired || nw.gateway.check(ctx)
+}
+
+// PrepareGateway applies Docker's defaults for bridges to docker_gwbridge. The driver calls it before Docker connects a
+// container to that bridge. A failure does not prevent the container's start: Notices reports its consequences.
+func (nw *Network) PrepareGateway(ctx context.Context) {
+	if err := nw.gateway.prepare(ctx); err != nil {
+		nw.o.Log.Warn("cannot apply Docker's default options for bridges to docker_gwbridge", "err", err)
+	}
+}
+
+// Notices describes how docker_gwbridge departs from Docker's defaults for bridges while weft's containers use it.
+func (nw *Network) Notices() []report.Notice {
+	if notices := nw.gateway.notices.Load(); notices != nil {
+		return *notices
+	}
+	return nil
+}
