@@ -233,6 +233,7 @@ END`)
 	}
 	// This is what firewalld does when the hint is followed.
 	h.sh(`nft 'add chain inet firewalld filter_FWD_trusted; add rule inet firewalld filter_FWD_trusted accept;
-		insert rule inet firewalld filter_FORWARD_ZONES iifname "weft" goto filter_FWD_trusted'`)
+		insert rule inet firewalld filter_FORWARD_ZONES iifname "weft" goto filter_FWD_trusted;
+		insert rule inet firewalld filter_FORWARD_ZONES iifname "weftwg" goto filter_FWD_trusted'`)
 	h.set()
 }
