@@ -2,8 +2,9 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -o pipefail -c
 GO ?= go
-VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
-LDFLAGS := -s -w -X main.version=$(VERSION)
+# The version is in cmd/weft/VERSION. Outside a Git checkout, no commit follows it.
+COMMIT ?= $(shell git describe --always --dirty --abbrev=8 --exclude '*' 2>/dev/null)
+LDFLAGS := -s -w -X main.commit=$(COMMIT)
 GOLANGCI := v2.12.2
 # Releases 0.2.0 to 0.5.0, whose exported Go API must keep compiling.
 API_RELEASES := a7a6ca9 aa8df6f 709c80af 8521160e
@@ -20,7 +21,7 @@ build: ## build bin/weft, a static binary
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/weft ./cmd/weft
 
 # An up-to-date binary is not rebuilt, because root may not have Go installed.
-bin/weft: $(shell find . -name '*.go' ! -name '*_test.go') $(wildcard router/page/files/*) go.mod go.sum
+bin/weft: $(shell find . -name '*.go' ! -name '*_test.go') $(wildcard router/page/files/*) cmd/weft/VERSION go.mod go.sum
 	@$(MAKE) build
 
 install: bin/weft ## install bin/weft, its systemd unit, man page and shell completion (PREFIX, DESTDIR)
@@ -28,10 +29,10 @@ install: bin/weft ## install bin/weft, its systemd unit, man page and shell comp
 
 PKGARCH ?= amd64 arm64 arm
 deb: ## build Debian packages for amd64, arm64 and armv7 into dist/ (`make deb PKGARCH=amd64`)
-	./scripts/package.sh deb $(VERSION) $(PKGARCH)
+	./scripts/package.sh deb '$(COMMIT)' $(PKGARCH)
 
 packages: ## build .deb, .rpm and .tar.gz packages and their checksums into dist/
-	./scripts/package.sh "deb rpm tar" $(VERSION) $(PKGARCH)
+	./scripts/package.sh "deb rpm tar" '$(COMMIT)' $(PKGARCH)
 
 demo: deps-demo build ## run a three-host mesh on this machine, with DNS names and a packet capture (root)
 	./bin/weft demo

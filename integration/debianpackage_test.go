@@ -7,23 +7,28 @@ import (
 	"weft/internal/dev/debianlab"
 )
 
-// TestPackageUpgrade upgrades two hosts from the previous release's package while their containers exchange pings.
+// TestPackageUpgrade upgrades two hosts from an earlier release's package while their containers exchange pings:
+// from 0.4.0 on Debian 12, and from 0.5.0 on Debian 13.
 func TestPackageUpgrade(t *testing.T) {
 	eachDebian(t, func(t *testing.T, root string) {
+		previous, afterInstall, beforeUpgrade := release050, "true", "true"
+		if root == debianlab.Debian12 {
+			// That release's unit needs a drop-in, which must be gone when the new router starts.
+			notes := section(t, "docs/upgrading.md", "From 0.4.0")
+			previous = release040
+			afterInstall = quoted(t, notes, firstBlock)
+			beforeUpgrade = quoted(t, notes, "`(rm /etc/systemd.*?)`")
+		}
 		hs := debianHosts(t, root, 2)
 		for _, h := range hs {
-			copyTo(t, h, releasedPackage(t, release040), "previous.deb")
+			copyTo(t, h, releasedPackage(t, previous), "previous.deb")
 		}
-		// That release's unit needs a drop-in, which must be gone when the new router starts.
-		notes := section(t, "docs/upgrading.md", "From 0.4.0")
-		quickStart(t, hs,
-			"apt install", "apt install ./previous.deb\n"+quoted(t, notes, firstBlock),
-			"weft hosts", "true", "weft containers", "true")
+		quickStart(t, hs, "apt install", "apt install ./previous.deb\n"+afterInstall)
 		on(t, hs[1], "docker run -d --name ping --network weft busybox ping -i 0.01 web")
 		passes(t, hs[1], "docker logs ping | grep seq=100")
 
 		for _, h := range hs {
-			on(t, h, quoted(t, notes, "`(rm /etc/systemd.*?)`"))
+			on(t, h, beforeUpgrade)
 			on(t, h, quoted(t, section(t, "docs/upgrading.md", "Upgrade"), "`(apt install .*?)`"))
 			if report := on(t, h, "systemctl is-active weft; weft report"); strings.Contains(report, "released-") {
 				t.Errorf("%s still runs the previous release:\n%s", h.Name(), report)

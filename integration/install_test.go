@@ -29,37 +29,48 @@ func TestPackages(t *testing.T) {
 			t.Fatalf("%v: %v\n%s", list, err, files)
 		}
 		for _, want := range []string{"bin/weft", "libexec/netavark/weft", "lib/systemd/system/weft.service", "share/man/man8/weft.8.gz", "share/bash-completion/completions/weft",
-			"share/doc/weft/docs/operations.md", "share/doc/weft/examples/monitoring/alerts.yml"} { // error messages refer to the docs
+			"share/doc/weft/SECURITY.md", "share/doc/weft/CHANGELOG.md", "share/doc/weft/docs/operations.md", "share/doc/weft/examples/monitoring/alerts.yml"} { // error messages refer to the docs
 			if !strings.Contains(string(files), want+"\n") {
 				t.Errorf("%s lacks %s:\n%s", file, want, files)
 			}
 		}
 	}
-	if out, err := command(dir, dir+"/bin/weft", "version"); err != nil {
-		t.Errorf("run the unpacked binary: %v\n%s", err, out)
+	if out, err := command(dir, dir+"/bin/weft", "version"); err != nil || !strings.HasPrefix(string(out), "weft "+thisRelease(t)) {
+		t.Errorf("the unpacked binary does not call itself %s: %v\n%s", thisRelease(t), err, out)
 	}
+	onlyFile(t, dist+"/weft_"+thisRelease(t)+"*.deb")
 	unit, err := os.ReadFile(dir + "/lib/systemd/system/weft.service")
 	if !strings.Contains(string(unit), "ExecStart=/usr/local/bin/weft ") {
 		t.Errorf("the archive's unit has the wrong ExecStart: %v\n%s", err, unit)
 	}
 }
 
-// TestPackageVersions checks that package managers sort the versions of successive builds in build order.
+// thisRelease returns the version number of the source under test.
+func thisRelease(t *testing.T) string {
+	t.Helper()
+	return strings.TrimSpace(section(t, "cmd/weft/VERSION", ""))
+}
+
+// TestPackageVersions checks that the packages sort after those of every earlier release, and before later ones.
 func TestPackageVersions(t *testing.T) {
 	netlab.Require(t, "dpkg")
 	t.Parallel()
-	previous := "0~git20991231235959.709c80af" // the scheme up to 0.4.0
-	for _, described := range []string{"v" + releases[len(releases)-1], "357bb82", "v0.99.0", "v1.0.0-beta-2", "v1.0.0-rc1",
-		"v1.0.0-rc1-5-g357bb82", "v1.0.0-rc2", "v1.0.0", "v1.0.0-5-g357bb82", "v1.0.0-12-g0a6ca9f-dirty", "v1.0.1-rc.1", "v1.0.1", "v1.0.1-dirty"} {
-		out, err := command("..", "scripts/package-version.sh", described)
-		if err != nil {
-			t.Fatalf("%s: %v\n%s", described, err, out)
-		}
+	earlier := []string{"0~git20991231235959.709c80af", "0.4.0+git20991231235959.8521160e", releases[len(releases)-1]}
+	for _, commit := range []string{"", "357bb820", "357bb820-dirty"} {
+		out, err := command("..", "scripts/package-version.sh", commit)
 		version := strings.TrimSpace(string(out))
-		if _, err := command(".", "dpkg", "--compare-versions", previous, "lt", version); err != nil {
-			t.Errorf("%s does not sort before %s", previous, version)
+		if err != nil || !strings.HasPrefix(version, thisRelease(t)) {
+			t.Fatalf("commit %q has the version %q, want it to start with %s: %v", commit, version, thisRelease(t), err)
 		}
-		previous = version
+		for _, previous := range earlier {
+			if _, err := command(".", "dpkg", "--compare-versions", previous, "lt", version); err != nil {
+				t.Errorf("%s does not sort before %s", previous, version)
+			}
+		}
+		if _, err := command(".", "dpkg", "--compare-versions", version, "lt", thisRelease(t)+".1"); err != nil {
+			t.Errorf("%s does not sort before a later release", version)
+		}
+		earlier = append(earlier, version)
 	}
 }
 

@@ -22,5 +22,5 @@ chmod 755 "$root$prefix/libexec/netavark/weft"
 "$twin" completion bash >"$share/bash-completion/completions/weft"
 "$twin" completion fish >"$share/fish/vendor_completions.d/weft.fish"
 "$twin" completion zsh >"$zsh/_weft"
-cp -r README.md docs examples "$share/doc/weft/" # error messages refer to these
+cp -r {README,SECURITY,CHANGELOG,ARCHITECTURE,CONTRIBUTING}.md docs examples "$share/doc/weft/" # messages and pages link to these
 cp LICENSE "$share/doc/weft/copyright"

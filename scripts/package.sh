@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Builds packages and their SHA256SUMS: package.sh "deb rpm tar" VERSION ARCH… (GOARCH names).
+# Builds packages and their SHA256SUMS: package.sh "deb rpm tar" COMMIT ARCH… (GOARCH names).
 # DIST sets the directory, dist by default. PROGRAM packages an existing native binary instead of compiling one.
 set -euo pipefail
 nfpm_version=v2.48.0
 formats=$1
-release=$2
+commit=$2
 shift 2
-version=$(./scripts/package-version.sh "$release")
+version=$(./scripts/package-version.sh "$commit")
 dist=${DIST:-dist}
 
 build=$(mktemp -d)
@@ -18,7 +18,7 @@ compile() {
 	if [ -n "${PROGRAM:-}" ]; then
 		cp "$PROGRAM" "$1"
 	else
-		CGO_ENABLED=0 go build -trimpath -ldflags "-s -w -X main.version=$release" -o "$1" ./cmd/weft
+		CGO_ENABLED=0 go build -trimpath -ldflags "-s -w -X main.commit=$commit" -o "$1" ./cmd/weft
 	fi
 }
 compile "$build/twin"

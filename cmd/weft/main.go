@@ -30,9 +30,6 @@ import (
 	"weft/router/report"
 )
 
-// version is set by `make build`: -ldflags "-X main.version=…". The default marks a plain `go build` after 0.3.0.
-var version = "0.3.0+dev"
-
 func main() {
 	if cni.Invoked() {
 		os.Exit(cni.Main(context.Background()))
