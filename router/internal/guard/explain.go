@@ -129,11 +129,11 @@ type origin struct {
 }
 
 // source returns the verdict about a source, which is zero if there is none.
-func (v verdict) source(i int) sourceVerdict {
+func (v verdict) source(i int) sourceDetails {
 	if i < len(v.Sources) {
 		return v.Sources[i]
 	}
-	return sourceVerdict{}
+	return sourceDetails{}
 }
 
 // origins asks each source's host about a connection. It omits the target's host, which the caller asks.
@@ -181,12 +181,12 @@ func (g *Guard) explainAt(ctx context.Context, p *plan, st *mesh.State, c connec
 	if !known {
 		h = mesh.Host{ID: g.o.Self, Self: true}
 	}
-	j := judgment{connection: c, state: st, host: h, origins: g.origins(ctx, p, st, c.query)}
+	x := explanation{connection: c, state: st, host: h, origins: g.origins(ctx, p, st, c.query)}
 	var err error
 	if !h.Self && !h.Record.Has(mesh.FeatureAccess) {
-		j.verdict = verdict{Subnet: cmp.Or(t.subnet, netip.PrefixFrom(t.addr, 0).Masked()), old: true}
-		j.open = "this host's release does not enforce access rules"
-	} else if j.verdict, err = g.verdictOf(ctx, p, h, c.query); err != nil {
+		x.verdict = verdict{Subnet: cmp.Or(t.subnet, netip.PrefixFrom(t.addr, 0).Masked()), old: true}
+		x.open = "this host's release does not enforce access rules"
+	} else if x.verdict, err = g.verdictOf(ctx, p, h, c.query); err != nil {
 		return []doctor.Result{{
 			Host:  nickname(st, h.ID),
 			Check: "access",
@@ -194,7 +194,7 @@ func (g *Guard) explainAt(ctx context.Context, p *plan, st *mesh.State, c connec
 			Try:   "weft doctor " + nickname(st, h.ID),
 		}}
 	}
-	return doctor.At(nickname(st, h.ID), j.results())
+	return doctor.At(nickname(st, h.ID), x.results())
 }
 
 func nickname(st *mesh.State, id peer.ID) string { return st.Arguments()(id) }

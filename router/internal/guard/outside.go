@@ -126,7 +126,7 @@ func (g *Guard) explainOutside(ctx context.Context, p *plan, st *mesh.State, c c
 			continue
 		default:
 			results[i] = byPolicies(allowed("is allowed to leave the node: no NetworkPolicy restricts it"), "",
-				s.Egress[c.families[0]], ruling{})
+				s.Egress[c.families[0]], policyEffect{})
 		}
 		results[i].Host = nickname(st, g.o.Self)
 		if !o.host.ID.IsZero() {

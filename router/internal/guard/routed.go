@@ -105,7 +105,7 @@ func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (
 		r.Text = fmt.Sprintf("cannot be checked, because the source's host does not answer: %v", err)
 		r.Try = "weft doctor " + nickname(st, h.ID)
 	case source.Egress[ipv4].Denied:
-		r = byPolicies(r, "", source.Egress[ipv4], ruling{})
+		r = byPolicies(r, "", source.Egress[ipv4], policyEffect{})
 		r.Check = "access"
 	case len(v.Routes) != 1:
 		r.Text, r.Try = "uses no route: this host has not learned of it", "weft doctor "+nickname(st, h.ID)

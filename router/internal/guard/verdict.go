@@ -39,7 +39,7 @@ type verdict struct {
 	Closed  string       // why everything is denied, whatever the rules say
 	Allowed []string     // the rule that allows each source, or ""
 	// Denied has the sources, by index, that the network policies of this host's pods deny over IPv4.
-	Denied map[int]policyDenial `json:",omitempty"`
+	Denied map[int]legacyDenial `json:",omitempty"`
 	// Routes has a result for each source if the target is outside the mesh, and a host advertises a route to it.
 	Routes []doctor.Result `json:",omitempty"`
 	Via    peer.ID         `json:",omitzero"` // the gateway of that route, if it is another host
@@ -47,7 +47,7 @@ type verdict struct {
 	HostLocal bool `json:",omitempty"`
 
 	// Release 0.4.0 and earlier omit the remaining fields.
-	Sources []sourceVerdict  `json:",omitempty"`
+	Sources []sourceDetails  `json:",omitempty"`
 	IPv6    bool             `json:",omitempty"` // the target is dual-stack
 	Node    bool             `json:",omitempty"` // the host is in node mode
 	Own     []netip.Prefix   `json:",omitempty"` // the mesh addresses of the host's own processes
@@ -59,25 +59,25 @@ type verdict struct {
 // The address families, as indexes.
 const ipv4, ipv6 = 0, 1
 
-// sourceVerdict is the part of a verdict about one source.
-type sourceVerdict struct {
+// sourceDetails is the part of a verdict about one source.
+type sourceDetails struct {
 	Subnet netip.Prefix // invalid unless the source runs on this host
 	IPv6   bool         `json:",omitempty"` // it is dual-stack
 	Client bool         `json:",omitempty"` // it is a WireGuard client
-	// Egress and Ingress are the rulings of this host's network policies, by family.
-	Egress, Ingress [2]ruling
+	// Egress and Ingress are the effects of this host's network policies, by family.
+	Egress, Ingress [2]policyEffect
 	// Exit is what becomes of its connection to a target outside the mesh, unless that is up to Egress or Service.
 	Exit doctor.Result `json:",omitzero"`
 }
 
-// ruling is how the network policies of a pod judge a connection. It is zero if none isolates the pod.
-type ruling struct {
+// policyEffect is how the network policies of a pod judge a connection. It is zero if none isolates the pod.
+type policyEffect struct {
 	Denied   bool   `json:",omitempty"`
 	Policies string `json:",omitempty"` // the one that allows it, or all that isolate the pod
 }
 
-// policyDenial names the Kubernetes network policies that isolate a pod, if none of them allows a connection.
-type policyDenial struct {
+// legacyDenial is a denying policyEffect in the form that earlier releases use.
+type legacyDenial struct {
 	Egress   bool   `json:",omitempty"` // the pod is the source
 	Policies string `json:",omitempty"`
 }
@@ -104,10 +104,10 @@ func (g *Guard) HandleExplain(ctx context.Context, _ peer.ID, body []byte) ([]by
 
 // judge returns the verdict of the access rules.
 func (p *plan) judge(q query) verdict {
-	v := verdict{Allowed: make([]string, len(q.Sources)), Sources: make([]sourceVerdict, len(q.Sources))}
+	v := verdict{Allowed: make([]string, len(q.Sources)), Sources: make([]sourceDetails, len(q.Sources))}
 	for i, source := range q.Sources {
 		if s := p.targets[source]; s != nil {
-			v.Sources[i] = sourceVerdict{Subnet: s.subnet, IPv6: s.dualStack, Client: s.client}
+			v.Sources[i] = sourceDetails{Subnet: s.subnet, IPv6: s.dualStack, Client: s.client}
 		}
 	}
 	t := p.targets[q.Target]
@@ -155,24 +155,24 @@ func (g *Guard) judge(ctx context.Context, p *plan, q query) verdict {
 	return v
 }
 
-// judgePolicies adds the rulings of the network policies for one source.
+// judgePolicies adds the effects of the network policies for one source.
 func (v *verdict) judgePolicies(c host.Config, q query, i int) {
 	twin := func(a netip.Addr) netip.Addr { return cmp.Or(c.IPv6.Addr(a), a) }
 	s, source := &v.Sources[i], q.Sources[i]
 	for family, ends := range [][2]netip.Addr{ipv4: {source, q.Target}, ipv6: {twin(source), twin(q.Target)}} {
 		egress, ingress := c.Policy.Decide(ends[0], ends[1], c.IPv6, q.Proto, q.Port)
-		s.Egress[family], s.Ingress[family] = rulingOf(egress), rulingOf(ingress)
+		s.Egress[family], s.Ingress[family] = policyEffectOf(egress), policyEffectOf(ingress)
 	}
 	if by, denied := c.Policy.Denies(source, q.Target, q.Proto, q.Port); denied {
 		if v.Denied == nil {
-			v.Denied = map[int]policyDenial{}
+			v.Denied = map[int]legacyDenial{}
 		}
-		v.Denied[i] = policyDenial{by.Egress, shorten(strings.Join(by.Policies, ", "))}
+		v.Denied[i] = legacyDenial{by.Egress, shorten(strings.Join(by.Policies, ", "))}
 	}
 }
 
-func rulingOf(d host.PolicyDecision) ruling {
-	return ruling{d.Denied, shorten(cmp.Or(d.By, strings.Join(d.Filter.Policies, ", ")))}
+func policyEffectOf(d host.PolicyDecision) policyEffect {
+	return policyEffect{d.Denied, shorten(cmp.Or(d.By, strings.Join(d.Filter.Policies, ", ")))}
 }
 
 // verdictOf returns the verdict of a host, which may be this one. Its Allowed and Sources are complete.
@@ -196,12 +196,12 @@ func (g *Guard) ask(ctx context.Context, to peer.ID, q query) (v verdict, err er
 	}
 	v.old = len(v.Sources) == 0
 	if v.old {
-		v.Sources = make([]sourceVerdict, len(q.Sources))
+		v.Sources = make([]sourceDetails, len(q.Sources))
 		for i := range v.Sources {
 			if d, denied := v.Denied[i]; denied && d.Egress {
-				v.Sources[i].Egress[ipv4] = ruling{true, d.Policies}
+				v.Sources[i].Egress[ipv4] = policyEffect{true, d.Policies}
 			} else if denied {
-				v.Sources[i].Ingress[ipv4] = ruling{true, d.Policies}
+				v.Sources[i].Ingress[ipv4] = policyEffect{true, d.Policies}
 			}
 		}
 	}

@@ -10,9 +10,9 @@ import (
 	"weft/router/doctor"
 )
 
-// judgment combines the verdicts of both ends about connections to one address on the mesh. It is pure. The texts of
+// explanation combines the verdicts of both ends about connections to one address on the mesh. It is pure. The texts of
 // its outcomes complete a sentence about the connection.
-type judgment struct {
+type explanation struct {
 	connection
 	state   *mesh.State
 	host    mesh.Host // of the target
@@ -32,67 +32,67 @@ func unknown(why string) doctor.Result {
 var ownNode = allowed("is allowed: weft does not filter traffic between a workload and its own node")
 
 // results describes the outcomes, with one result for the sources that share one.
-func (j judgment) results() (out []doctor.Result) {
-	j.sources = slices.Clone(j.sources)
-	for i, o := range j.origins {
-		if o.host.ID == j.host.ID {
-			j.origins[i].verdict = j.verdict
+func (x explanation) results() (out []doctor.Result) {
+	x.sources = slices.Clone(x.sources)
+	for i, o := range x.origins {
+		if o.host.ID == x.host.ID {
+			x.origins[i].verdict = x.verdict
 		}
-		j.sources[i].subnet = cmp.Or(j.origins[i].verdict.source(i).Subnet, j.sources[i].subnet)
+		x.sources[i].subnet = cmp.Or(x.origins[i].verdict.source(i).Subnet, x.sources[i].subnet)
 	}
 	var first []doctor.Result
-	for _, family := range j.families {
-		results := make([]doctor.Result, len(j.sources))
-		for i, o := range j.origins {
+	for _, family := range x.families {
+		results := make([]doctor.Result, len(x.sources))
+		for i, o := range x.origins {
 			if first == nil {
-				results[i] = j.outcome(i, family)
-			} else if r := j.outcome(i, family); j.verdict.IPv6 && o.verdict.source(i).IPv6 && r.OK != first[i].OK {
+				results[i] = x.outcome(i, family)
+			} else if r := x.outcome(i, family); x.verdict.IPv6 && o.verdict.source(i).IPv6 && r.OK != first[i].OK {
 				results[i] = r
 			}
 		}
-		first, out = results, append(out, j.describe(results, family)...)
+		first, out = results, append(out, x.describe(results, family)...)
 	}
 	return out
 }
 
 // outcome returns what becomes of the connection from one source. It is zero for an address that the source does not
 // use for this target.
-func (j judgment) outcome(i, family int) doctor.Result {
-	v, o, s := j.verdict, j.origins[i], j.sources[i]
-	from, target := o.verdict.source(i), end{addr: j.Target, subnet: v.Subnet}
+func (x explanation) outcome(i, family int) doctor.Result {
+	v, o, s := x.verdict, x.origins[i], x.sources[i]
+	from, target := o.verdict.source(i), end{addr: x.Target, subnet: v.Subnet}
 	switch {
 	case !v.Subnet.IsValid():
 		return fails("fails: no running container has that address", "weft ps --all")
 	case o.err != nil && (family == ipv6 || o.host.Record.Has(mesh.FeaturePolicy)):
-		return o.silent(j.state)
+		return o.silent(x.state)
 	case v.old && (family == ipv6 || s.outside), family == ipv6 && o.verdict.old && !s.outside:
 		return unknown("one of the hosts runs an older release, or is down")
 	case family == ipv6 && !v.IPv6:
 		return fails("fails: the target has no IPv6 address", "see docs/ipv6.md")
 	case family == ipv6 && !from.IPv6 && !s.outside:
 		return fails("fails: the source has no IPv6 address", "see docs/ipv6.md")
-	case s.outside && (!v.Node || v.isNode(j.Target)):
+	case s.outside && (!v.Node || v.isNode(x.Target)):
 		return fails("is denied: the source is not on the mesh, so it needs a published port or a masquerading host",
 			"see docs/expose.md")
 	case s.outside:
-		r := j.byRules(i, family)
+		r := x.byRules(i, family)
 		r.Text += " (through a NodePort, load balancer or hostPort of this node; through another node, " +
 			"the source is that node)"
 		return r
-	case v.isNode(s.addr), v.isNode(j.Target) && o.host.ID == j.host.ID && !from.Client:
+	case v.isNode(s.addr), v.isNode(x.Target) && o.host.ID == x.host.ID && !from.Client:
 		return ownNode
 	case target.reaches(s):
-		return j.byRules(i, family)
-	case slices.ContainsFunc(j.sources, target.reaches): // its address on another network
+		return x.byRules(i, family)
+	case slices.ContainsFunc(x.sources, target.reaches): // its address on another network
 		return doctor.Result{}
 	}
 	return fails("is denied: they are in different subnets", "connect both to the same network")
 }
 
 // byRules applies the target's access rules, and then the network policies of both ends.
-func (j judgment) byRules(i, family int) doctor.Result {
-	v, rule := j.verdict, ""
-	r := allowed("is allowed: " + cmp.Or(j.open, j.target+" has no access rules"))
+func (x explanation) byRules(i, family int) doctor.Result {
+	v, rule := x.verdict, ""
+	r := allowed("is allowed: " + cmp.Or(x.open, x.target+" has no access rules"))
 	switch {
 	case !v.Guarded && v.Node:
 		r.Text += ", and no NetworkPolicy restricts the connection"
@@ -100,21 +100,21 @@ func (j judgment) byRules(i, family int) doctor.Result {
 	case v.Closed != "":
 		return fails("is denied: "+shorten(v.Closed), "run `weft status` on this host")
 	case v.Allowed[i] == "":
-		return fails(fmt.Sprintf("is denied: no rule matches in %q", shorten(v.Rules)), j.ruleHint(j.sources[i]))
+		return fails(fmt.Sprintf("is denied: no rule matches in %q", shorten(v.Rules)), x.ruleHint(x.sources[i]))
 	default:
 		rule = "the rule " + shorten(v.Allowed[i])
 	}
-	return byPolicies(r, rule, j.origins[i].verdict.source(i).Egress[family], v.source(i).Ingress[family])
+	return byPolicies(r, rule, x.origins[i].verdict.source(i).Egress[family], v.source(i).Ingress[family])
 }
 
 // byPolicies names the network policies that deny a connection, or those that allow it together with an access rule,
 // which may be empty. If there are none, it returns open.
-func byPolicies(open doctor.Result, rule string, egress, ingress ruling) doctor.Result {
+func byPolicies(open doctor.Result, rule string, egress, ingress policyEffect) doctor.Result {
 	var by []string
 	if rule != "" {
 		by = append(by, rule)
 	}
-	for i, r := range []ruling{egress, ingress} {
+	for i, r := range []policyEffect{egress, ingress} {
 		direction := [...]string{"egress", "ingress"}[i]
 		if r.Denied {
 			return fails(
