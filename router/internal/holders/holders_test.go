@@ -95,8 +95,11 @@ func (w *world) update() {
 	w.r.Update(w.in)
 }
 
-// pass reconciles, and checks whose flows end before and after the firewall changes.
-func (w *world) pass(when, before, after string) {
+// endedFlows lists the addresses whose flows end before and after the firewall changes.
+type endedFlows struct{ beforeFirewall, afterFirewall string }
+
+// pass reconciles, and checks whose flows end.
+func (w *world) pass(when string, flows endedFlows) {
 	w.t.Helper()
 	w.ended = nil
 	w.update()
@@ -104,7 +107,9 @@ func (w *world) pass(when, before, after string) {
 	w.ended = append(w.ended, "|")
 	w.r.AfterFirewall()
 	w.r.endFlows()
-	if got, want := strings.Join(w.ended, " "), strings.TrimSpace(before+" | "+after); got != want {
+	got := strings.Join(w.ended, " ")
+	want := strings.TrimSpace(flows.beforeFirewall + " | " + flows.afterFirewall)
+	if got != want {
 		w.t.Errorf("%s: ended the flows of %q, want %q", when, got, want)
 	}
 }
@@ -112,16 +117,16 @@ func (w *world) pass(when, before, after string) {
 func TestLocalFlowsEndBeforeReuse(t *testing.T) {
 	w := newWorld(t)
 	w.local = []payload.Holder{holder("0.1", "a", "")}
-	w.pass("at startup", "", "0.2")
+	w.pass("at startup", endedFlows{afterFirewall: "0.2"})
 	w.local = append(w.local, holder("0.2", "b", ""))
-	w.pass("a new container", "", "")
+	w.pass("a new container", endedFlows{})
 	w.local[1] = holder("0.2", "c", "")
-	w.pass("immediate reuse", "0.2", "")
+	w.pass("immediate reuse", endedFlows{beforeFirewall: "0.2"})
 	w.local = w.local[:1]
-	w.pass("a release", "", "0.2")
+	w.pass("a release", endedFlows{afterFirewall: "0.2"})
 	w.grant("1.0", 1, 0, 3)
 	w.local = append(w.local, holder("1.1", "d", ""))
-	w.pass("a container in a new part of the range", "0.2 1.1 1.2", "")
+	w.pass("a container in a new part of the range", endedFlows{beforeFirewall: "0.2 1.1 1.2"})
 }
 
 func TestOnlyEvidenceEndsRemoteFlows(t *testing.T) {
@@ -130,25 +135,25 @@ func TestOnlyEvidenceEndsRemoteFlows(t *testing.T) {
 	w.write(1, payload.Delete, holder("1.1", "old", ""))
 	w.write(1, payload.Set, a)
 	w.write(1, payload.Set, b)
-	w.pass("history at startup", "", "0.1 0.2")
+	w.pass("history at startup", endedFlows{afterFirewall: "0.1 0.2"})
 	w.in.State.Hosts[1].Liveness = mesh.Failed
-	w.pass("the host is suspected dead", "", "")
+	w.pass("the host is suspected dead", endedFlows{})
 	w.newEpoch(1)
-	w.pass("its router restarts", "", "")
+	w.pass("its router restarts", endedFlows{})
 	w.write(1, payload.Set, a)
 	w.write(1, payload.Set, b)
-	w.pass("it publishes again", "", "")
+	w.pass("it publishes again", endedFlows{})
 	w.write(2, payload.Set, holder("1.1", "x", ""))
-	w.pass("another host claims the address", "", "")
+	w.pass("another host claims the address", endedFlows{})
 	w.write(2, payload.Delete, holder("1.1", "x", ""))
-	w.pass("and releases it", "", "")
+	w.pass("and releases it", endedFlows{})
 	w.write(1, payload.Delete, b)
-	w.pass("a release", "", "1.2")
+	w.pass("a release", endedFlows{afterFirewall: "1.2"})
 	w.newEpoch(1)
 	w.write(1, payload.Set, holder("1.1", "c", ""))
-	w.pass("a missed release", "", "1.1*")
+	w.pass("a missed release", endedFlows{afterFirewall: "1.1*"})
 	w.grant("1.0", 1, 2, 3)
-	w.pass("another owner", "", "1.1")
+	w.pass("another owner", endedFlows{afterFirewall: "1.1"})
 }
 
 func TestPodsAreSelectedByTheirOwnAttachment(t *testing.T) {
