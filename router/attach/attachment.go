@@ -50,8 +50,6 @@ type attachment struct {
 	NoIPv6 bool `json:",omitempty"`
 	// PublishedIPv6 holds the ports that Docker has published for it on IPv6, such as "25/tcp".
 	PublishedIPv6 []string `json:",omitempty"`
-	// IgnoredOptions describes the options of its endpoints that have no effect.
-	IgnoredOptions []string `json:",omitempty"`
 	// Workload is what its description had, unless that can be requested from Docker.
 	Workload workloadInfo `json:",omitzero"`
 	// Labels holds its catalog tags, and warnings about its labels.

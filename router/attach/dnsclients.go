@@ -9,10 +9,12 @@ import (
 	"weft/docker"
 )
 
-// dockerView is what Docker last reported about a container's networks, as far as DNS depends on it.
+// dockerView is what Docker last reported about a container's networks, as far as DNS and status depend on it.
 type dockerView struct {
 	Networks   []dockerNetwork `json:",omitempty"`
 	OwnServers bool            `json:",omitempty"` // it was created with --dns
+	// IgnoredOptions describes the options of its endpoints that have no effect.
+	IgnoredOptions []string `json:",omitempty"`
 }
 
 // dockerNetwork is one of a container's Docker networks, with any driver.
@@ -30,7 +32,7 @@ func (a *attachment) dockerViewOf(c docker.Container, domain string) dockerView 
 	if len(a.Networks) == 0 {
 		return dockerView{}
 	}
-	v := dockerView{OwnServers: len(c.DNS) > 0}
+	v := dockerView{OwnServers: len(c.DNS) > 0, IgnoredOptions: a.ignoredOptions(c)}
 	for _, n := range c.Networks {
 		alone := c
 		alone.Networks = []docker.Network{n}
@@ -47,7 +49,10 @@ func (a *attachment) dockerViewOf(c docker.Container, domain string) dockerView 
 }
 
 func (v dockerView) equal(o dockerView) bool {
-	return v.OwnServers == o.OwnServers && slices.EqualFunc(v.Networks, o.Networks, func(a, b dockerNetwork) bool {
+	if v.OwnServers != o.OwnServers || !slices.Equal(v.IgnoredOptions, o.IgnoredOptions) {
+		return false
+	}
+	return slices.EqualFunc(v.Networks, o.Networks, func(a, b dockerNetwork) bool {
 		return a.ID == b.ID && a.Name == b.Name && a.Addr == b.Addr && a.Internal == b.Internal &&
 			slices.Equal(a.Aliases, b.Aliases) && maps.Equal(a.Links, b.Links)
 	})

@@ -90,7 +90,6 @@ func dockerError(name string, err error) error {
 func (a *attachment) applyDocker(c docker.Container, domain string) {
 	a.Servers, _ = nameServers(c)
 	a.Aliases, a.Docker = a.aliases(c, domain), a.dockerViewOf(c, domain)
-	a.IgnoredOptions = a.ignoredOptions(c)
 	if a.WithoutDNS {
 		a.Aliases = nil
 	}

@@ -193,7 +193,7 @@ func (cs Examiner) Removed() (out []doctor.RemovedAddress) {
 	for _, key := range slices.Sorted(maps.Keys(attached)) {
 		if a := attached[key]; a.running {
 			for _, p := range cs.o.Host.RemovedAddrs(key) {
-				if p.Addr().IsLinkLocalUnicast() && len(a.IgnoredOptions) > 0 {
+				if p.Addr().IsLinkLocalUnicast() && len(a.Docker.IgnoredOptions) > 0 {
 					continue // Docker has added it for --link-local-ip, which a notice reports
 				}
 				// Programs often add a /32, which as an attachment would be a subnet of its own.

@@ -91,8 +91,7 @@ func (a *attachment) sameDetails(b *attachment) bool {
 		slices.Equal(a.Aliases, b.Aliases) && a.Docker.equal(b.Docker) && a.WithoutDNS == b.WithoutDNS &&
 		a.Labels.equal(b.Labels) && slices.Equal(a.Balance, b.Balance) && a.Readiness.equal(b.Readiness) &&
 		a.NoIPv6 == b.NoIPv6 && slices.Equal(a.PublishedIPv6, b.PublishedIPv6) &&
-		a.Affinity == b.Affinity && a.Access == b.Access && slices.Equal(a.OneOff, b.OneOff) &&
-		slices.Equal(a.IgnoredOptions, b.IgnoredOptions)
+		a.Affinity == b.Affinity && a.Access == b.Access && slices.Equal(a.OneOff, b.OneOff)
 }
 
 // resolve builds the Spec for a Docker name or ID, netns:/path or pid:N. The container must be running.

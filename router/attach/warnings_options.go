@@ -57,7 +57,7 @@ func (a *attachment) ignoredOptions(c docker.Container) (out []string) {
 }
 
 func (a *attachment) optionNotices() (out []report.Notice) {
-	for _, text := range a.IgnoredOptions {
+	for _, text := range a.Docker.IgnoredOptions {
 		out = append(out, report.Notice{
 			Code:    report.NoticeOptionIgnored,
 			Message: "container " + cmp.Or(a.Name, shortKey(a.Key)) + ": " + text,

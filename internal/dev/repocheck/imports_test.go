@@ -42,7 +42,7 @@ var ours = map[string][]string{
 	"router/internal/access":      {"router/internal/directory", "dns", "host", "internal/textinput"},
 	"router/internal/guard":       {"internal/dualstack", "internal/workload", "router/internal/directory", "api", "dns", "host", "mesh", "peer", "router/attach", "router/doctor", "router/internal/access", "router/internal/replicated", "router/payload", "router/report"},
 	"router/internal/diagnostics": {"router/internal/directory", "api", "dns", "docker", "host", "mesh", "peer", "router/attach", "router/doctor", "router/page", "router/report", "internal/wait"},
-	"router/internal/dockersetup": {"api", "docker", "docker/plugin", "docker/proxy", "ipam", "internal/wait", "router/attach"},
+	"router/internal/dockersetup": {"api", "docker", "docker/plugin", "docker/proxy", "ipam", "internal/wait", "router/attach", "router/report"},
 	"router/internal/networks":    {"internal/statedb", "router/internal/directory", "api", "mesh", "peer", "router/internal/replicated", "router/payload"},
 	"router/internal/directory":   {"dns"},
 	"router/internal/admission":   {"api", "mesh", "mesh/secret", "peer", "internal/wait", "router/internal/diagnostics", "router/report", "router/space"},
