@@ -1,6 +1,7 @@
 package host
 
 import (
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -8,10 +9,17 @@ import (
 	"strings"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 )
 
 // offeredPrefix begins the name of a container's interface while it is still on the host.
 const offeredPrefix = "vwp"
+
+// offeredName returns a name that no earlier offer had. Docker keeps an interface on the sandbox's list if it cannot
+// take it back, and finds it there by this name. Docker 28.0 to 29.6 panic if they find it a second time.
+func offeredName() string {
+	return (offeredPrefix + strings.ToLower(rand.Text()))[:unix.IFNAMSIZ-1]
+}
 
 // Offer creates the container's veth pair with both ends on the host, and returns the name of the end
 // that Docker is to move into the container and configure with addr. Docker counts traffic only on
@@ -43,7 +51,7 @@ func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
 	}
 	veth := VethName(p.Key)
 	delete(h.cache.ports, veth)
-	name = offeredPrefix + strings.TrimPrefix(veth, vethPrefix)
+	name = offeredName()
 	if err := addPair(p, name, nil); err != nil {
 		return "", err
 	}
@@ -72,7 +80,7 @@ func (h *Host) prepareOffered(outer netlink.Link, p Port) error {
 }
 
 // claimName gives an interface that Docker has moved into the sandbox the name that p asks for. Docker
-// versions that ignore the driver's choice append a number, and keep looking the interface up by that
+// versions that ignore the driver's choice generate a name, and keep looking the interface up by that
 // name, so it stays as an alternative name.
 func (s *sandbox) claimName(inner netlink.Link, p Port) (netlink.Link, error) {
 	given := inner.Attrs().Name

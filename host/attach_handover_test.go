@@ -150,3 +150,22 @@ func TestFindNetNS(t *testing.T) {
 	defer unix.Unmount(root+"/run/key", unix.MNT_DETACH)
 	finds("through an absolute link", want)
 }
+
+// Docker 28.0 to 29.6 panic if a sandbox is offered the name of an interface that they have failed to take back.
+func TestOfferedNamesAreNeverReused(t *testing.T) {
+	h := newTestHost(t)
+	h.set()
+	a := newSpace(t)
+	p := h.port(a, "a", "10.32.0.1/12")
+	seen := map[string]bool{}
+	for range 3 {
+		name := h.offer(p)
+		if name == "" || seen[name] {
+			t.Fatalf("offered %q after %v, want a new name", name, seen)
+		}
+		seen[name] = true
+		h.run("ip", "link", "set", name, "netns", a.path())
+		h.attach(a, "a", "10.32.0.1/12")
+		h.detach(a, "a")
+	}
+}

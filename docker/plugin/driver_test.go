@@ -67,7 +67,10 @@ func TestDriverCalls(t *testing.T) {
 			"endpoint {n e 10.32.4.1/22  mesh0 [a=1 b=2] false}", `{}`},
 		{"NetworkDriver.CreateEndpoint", endpoint(`"com.docker.network.endpoint.ifname":"../all"`), "", "invalid interface name"},
 		{"NetworkDriver.Join", `{"NetworkID":"n","EndpointID":"e","SandboxKey":"/run/x"}`, "join {/run/x /}",
-			`"InterfaceName":{"DstName":"mesh0","DstPrefix":"ethwe","SrcName":"vwp1"}`},
+			`"InterfaceName":{"DstName":"mesh0","DstPrefix":"ethwee_","SrcName":"vwp1"}`},
+		// The generated name must be unique on the host, and fit into 15 bytes with its number.
+		{"NetworkDriver.Join", `{"NetworkID":"n","EndpointID":"0123456789abcdef","SandboxKey":"/run/x"}`, "join {/run/x /}",
+			`"DstPrefix":"ethwe0123456_"`},
 		{"NetworkDriver.EndpointOperInfo", `{"EndpointID":"e"}`, "moved e", `{"Value":{}}`},
 
 		// Docker takes the interface of a running container back between these two calls.

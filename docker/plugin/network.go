@@ -179,10 +179,19 @@ func (s *Server) join(ctx context.Context, q joinRequest) (any, error) {
 	}
 	answer := map[string]any{"DisableGatewayService": j.Internal}
 	if j.Offered != "" {
-		answer["InterfaceName"] = map[string]string{"SrcName": j.Offered, "DstPrefix": "ethwe", "DstName": j.Name}
+		answer["InterfaceName"] = map[string]string{
+			"SrcName":   j.Offered,
+			"DstPrefix": namePrefix(q.EndpointID),
+			"DstName":   j.Name,
+		}
 	}
 	return answer, nil
 }
+
+// namePrefix returns the prefix from which Docker generates an interface's name if it ignores DstName, as it does
+// before 29.8. The interface still has that name as an alternative when Docker moves it back to the host, where a
+// duplicate would make the move fail. So each endpoint has its own.
+func namePrefix(endpoint string) string { return fmt.Sprintf("ethwe%.7s_", endpoint) }
 
 // endpointInfo is the one call that Docker makes after it has moved an offered interface into the
 // container, and before it starts the container's process.
