@@ -1,8 +1,6 @@
 package attach
 
 import (
-	"strings"
-
 	"weft/router/payload"
 )
 
@@ -10,7 +8,7 @@ import (
 // a container takes it.
 func (cs *Containers) AddrHolders() (all []payload.Holder) {
 	for _, a := range cs.store.all() {
-		if strings.HasPrefix(a.Key, heldPrefix+endpointPrefix) {
+		if isDockerReservation(a.Key) {
 			continue
 		}
 		h := payload.Holder{ID: payload.HolderID(a.Key)}

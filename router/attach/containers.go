@@ -113,14 +113,8 @@ func New(o Options) (*Containers, error) {
 	}
 	cs.watcher = newWatcher(cs)
 	cs.reservations = &reservations{cs: cs, store: s, o: &cs.o}
-	cs.networks = &Networks{
-		cs:        cs,
-		store:     s,
-		endpoints: map[string]endpoint{},
-		joining:   map[string]*joining{},
-		offered:   map[string]string{},
-		returned:  map[netip.Addr]bool{},
-	}
+	cs.networks = &Networks{cs: cs, store: s, joining: map[string]*joining{}}
+	cs.networks.recoverReservations()
 	cs.rejoiner = rejoiner{
 		cs:       cs,
 		fresh:    len(s.networks) == 0,
@@ -137,6 +131,7 @@ func (cs *Containers) Run(ctx context.Context) error {
 	g.Go(func() error { return cs.o.Docker.Watch(ctx, cs.watcher.onEvent(ctx)) })
 	g.Go(func() error { return cs.watcher.watchNamespaces(ctx) })
 	g.Go(func() error { return cs.networks.resume(ctx) })
+	g.Go(func() error { return cs.networks.sweep(ctx) })
 	g.Go(func() error { return cs.rejoiner.run(ctx) })
 	return g.Wait()
 }

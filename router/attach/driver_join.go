@@ -13,6 +13,7 @@ import (
 	"weft/docker/plugin"
 	"weft/host"
 	"weft/ipam"
+	"weft/router/attach/internal/endpoints"
 )
 
 // connectTimeout is how long a container's start waits while another host may own its address. After a reboot,
@@ -37,10 +38,31 @@ func (n *Networks) AddEndpoint(ctx context.Context, e plugin.Endpoint) error {
 		}
 	}
 	w := n.endpointNetwork(ctx, e.Network)
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.endpoints[e.ID] = newEndpoint(e, w)
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	if err := n.ledger.Create(newEndpoint(e, w), time.Now()); err != nil {
+		return &api.Error{
+			Msg:  fmt.Sprintf("cannot use address %v", e.Addr.Addr()),
+			Err:  err,
+			Tip:  "start the container again",
+			Code: 409,
+		}
+	}
 	return nil
+}
+
+// pendingEndpoint returns an endpoint that was created and has not joined yet, or the zero value.
+func (n *Networks) pendingEndpoint(id string) endpoint {
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	return n.ledger.Endpoint(id)
+}
+
+// abandon undoes an AddEndpoint that did not come from Docker, unless the endpoint has joined.
+func (n *Networks) abandon(id string) {
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	n.ledger.Abandon(id)
 }
 
 func newEndpoint(e plugin.Endpoint, w networkRecord) endpoint {
@@ -66,9 +88,9 @@ func (n *Networks) JoinSandbox(ctx context.Context, network, id string, s plugin
 func (n *Networks) join(
 	ctx context.Context, network, id string, s plugin.Sandbox, offer bool,
 ) (j plugin.Joined, err error) {
-	n.mu.Lock()
-	e, known := n.endpoints[id]
-	n.mu.Unlock()
+	n.store.mu.Lock()
+	e, known := n.ledger.Join(id)
+	n.store.mu.Unlock()
 	if !known || e.Network != network {
 		return j, &api.Error{
 			Msg:  "weft was restarted while the container was being started",
@@ -83,7 +105,7 @@ func (n *Networks) join(
 			Code: 409,
 		}
 	}
-	j.Internal, j.Name = n.store.network(network).Internal, e.interfaceName()
+	j.Internal, j.Name = n.store.network(network).Internal, interfaceName(e)
 	nsid, err := host.FindNetNS(s.Root, s.Path)
 	switch {
 	case err != nil:
@@ -127,21 +149,29 @@ func (n *Networks) wire(ctx context.Context, e endpoint, nsid string, offer bool
 	if err != nil {
 		return "", err
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	delete(n.endpoints, e.ID)
 	if offered != "" {
-		n.offered[e.ID] = key
+		n.setOffered(e.ID, key)
 	}
 	return offered, nil
 }
 
+// offered returns the container into which Docker is moving an endpoint's interface, or "".
+func (n *Networks) offered(id string) (key string) {
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	return n.ledger.Offered(id)
+}
+
+func (n *Networks) setOffered(id, key string) {
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	n.ledger.Offer(id, key)
+}
+
 // Moved connects a container whose interface Docker has moved and configured.
 func (n *Networks) Moved(ctx context.Context, id string) error {
-	n.mu.Lock()
-	key := n.offered[id]
-	delete(n.offered, id)
-	n.mu.Unlock()
+	key := n.offered(id)
+	n.setOffered(id, "")
 	if key == "" {
 		return nil
 	}
@@ -243,7 +273,7 @@ func (n *Networks) take(key string, e endpoint, netns, nsid string, rules Access
 	p := from.prefixOf(e.Addr)
 	claimed := slices.Contains(from.Claimed, e.Addr)
 	had := a.clone()
-	old := a.enter(e)
+	a.enter(e)
 	a.addAddr(p, claimed)
 	if a.Default != "" {
 		a.addName(attachedName{FQDN: a.Default, Addr: e.Addr})
@@ -254,25 +284,12 @@ func (n *Networks) take(key string, e endpoint, netns, nsid string, rules Access
 		b.dropAddr(e.Addr)
 		change = append(change, b)
 	}
-	// Docker before 29 does not say which container it starts, so the address that this one had may
-	// already have been returned for another.
-	passOn := n.reservationLocked(had, old)
-	if passOn != nil {
-		change = append(change, passOn)
-	}
-	if err := n.store.putLocked(change...); err != nil {
+	if err := n.shrinkLocked(had, change...); err != nil {
 		return nil, err
 	}
-	delete(n.returned, e.Addr)
+	n.ledger.Taken(e.ID)
 	if from.Key != key {
 		cs.o.Space.Move(e.Addr, from.Key, key)
-	}
-	switch {
-	case passOn != nil:
-		delete(n.returned, old)
-		cs.o.Space.Move(old, key, passOn.Key)
-	case old.IsValid():
-		cs.o.Space.Free(key, old)
 	}
 	return a.clone(), nil
 }
@@ -282,22 +299,10 @@ func (a *attachment) prefixOf(addr netip.Addr) netip.Prefix {
 	return a.Addrs[slices.IndexFunc(a.Addrs, func(p netip.Prefix) bool { return p.Addr() == addr })]
 }
 
-// awaitsJoin reports whether a starting container has addr only from networks that it has not joined yet. A network
-// that was recreated has two endpoints with the same address, of which the old one is never joined.
-func (a *attachment) awaitsJoin(addr netip.Addr) bool {
-	awaits := false
-	for _, e := range a.Networks {
-		if e.Addr == addr {
-			if e.ID != "" {
-				return false
-			}
-			awaits = true
-		}
-	}
-	return awaits
-}
+// awaitsJoin reports whether a container has addr only from networks that it has not joined since it started.
+func (a *attachment) awaitsJoin(addr netip.Addr) bool { return endpoints.Awaits(a.Networks, addr) }
 
-func (e endpoint) interfaceName() string { return cmp.Or(e.Interface, defaultInterface) }
+func interfaceName(e endpoint) string { return cmp.Or(e.Interface, defaultInterface) }
 
 // checkInterface returns an error if e asks for another interface name than the container has.
 func (a *attachment) checkInterface(e endpoint) error {
@@ -306,42 +311,29 @@ func (a *attachment) checkInterface(e endpoint) error {
 		has = defaultInterface // from `weft attach`, unless an endpoint names it
 	}
 	for _, other := range a.Networks {
-		if other.ID != "" {
-			has = other.interfaceName()
+		if other.Joined() {
+			has = interfaceName(other)
 		}
 	}
-	if has == "" || has == e.interfaceName() {
+	if has == "" || has == interfaceName(e) {
 		return nil
 	}
 	return api.BadRequest("set the same interface name on all of the container's weft networks",
 		"a container has one interface for all weft networks, and it cannot be named both %s and %s",
-		has, e.interfaceName())
+		has, interfaceName(e))
 }
 
-// begin marks the container as starting, with none of its networks joined. Docker joins them one at a time, and
-// may request the address for the next one only then.
+// begin marks the container as starting, with none of its networks joined.
 func (a *attachment) begin() {
 	a.starting, a.running = true, false
-	for i := range a.Networks {
-		a.Networks[i].ID = ""
-	}
+	endpoints.Begin(a.Networks)
 }
 
-// enter adds an endpoint, and returns the container's previous address on that network if it must be released.
-func (a *attachment) enter(e endpoint) (old netip.Addr) {
-	if i := slices.IndexFunc(a.Networks, func(was endpoint) bool { return was.Network == e.Network }); i >= 0 {
-		was := a.Networks[i].Addr
-		a.Networks = slices.Delete(a.Networks, i, i+1)
-		other := slices.IndexFunc(a.Networks, func(o endpoint) bool { return o.Addr == e.Addr })
-		switch {
-		case was == e.Addr:
-		case other >= 0: // Docker requests the addresses of one subnet in any order
-			a.Networks[other].Addr = was
-		default:
-			a.dropAddr(was)
-			old = was
-		}
+// enter adds an endpoint, and drops the container's previous address on that network.
+func (a *attachment) enter(e endpoint) {
+	var unused netip.Addr
+	a.Networks, unused = endpoints.Enter(a.Networks, e)
+	if unused.IsValid() {
+		a.dropAddr(unused)
 	}
-	a.Networks = append(a.Networks, e)
-	return old
 }

@@ -14,6 +14,7 @@ import (
 	"weft/docker/plugin"
 	"weft/host"
 	"weft/internal/dev/testenv"
+	"weft/router/attach/internal/endpoints"
 )
 
 // Docker before 29 starts containers concurrently without naming them, so each may get another's
@@ -29,12 +30,15 @@ func TestJoinWithSwappedAddresses(t *testing.T) {
 		}
 		h.Restore()
 		for range 3 {
-			if _, ok := n.kept(t.Context(), wholeRange, netip.Addr{}, ""); !ok {
+			if _, ok := n.lend(t.Context(), wholeRange, endpoints.Request{}); !ok {
 				t.Fatal("a stopped container's address is not returned")
 			}
 		}
 		for _, i := range order {
-			if _, err := n.take(key(i), endpoint{Network: "weft", ID: key(i), Addr: addr(i + 1).Addr()}, "", "new", Access{}); err != nil {
+			if err := n.CreateEndpoint(t.Context(), "weft", key(i), addr(i+1), ""); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := n.take(key(i), n.pendingEndpoint(key(i)), "", "new", Access{}); err != nil {
 				t.Fatalf("order %v: container %d could not take its address: %v", order, i, err)
 			}
 			h.allocatorAgrees()
@@ -44,9 +48,8 @@ func TestJoinWithSwappedAddresses(t *testing.T) {
 				t.Errorf("order %v: container %d has %v, want %v", order, i, got, addr(i+1))
 			}
 		}
-		if len(h.store.attached) != 3 || len(n.returned) > 0 {
-			t.Errorf("order %v leaves %d attachments and the returned addresses %v, want 3 and none",
-				order, len(h.store.attached), n.returned)
+		if len(h.store.attached) != 3 {
+			t.Errorf("order %v leaves %d attachments, want 3", order, len(h.store.attached))
 		}
 	}
 }
@@ -68,7 +71,7 @@ func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 			err = n.AddEndpoint(t.Context(), plugin.Endpoint{Network: id, ID: id, Addr: addr, Interface: name, Sysctls: sysctls})
 		}
 		if err == nil {
-			_, err = n.take(engineID, n.endpoints[id], ownNetNS, nsid, Access{})
+			_, err = n.take(engineID, n.pendingEndpoint(id), ownNetNS, nsid, Access{})
 		}
 		return err
 	}

@@ -8,18 +8,18 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"weft/api"
 	"weft/host"
 	"weft/internal/wait"
+	"weft/router/attach/internal/endpoints"
 	"weft/router/report"
 )
 
 const (
 	// startLimit is how long after Join Docker may take to create the container's namespace.
-	startLimit = 2 * time.Minute
+	startLimit = endpoints.Limit
 	// namespaceWait is the polling interval until then. The container's process starts soon after.
 	namespaceWait = 2 * time.Millisecond
 	joinRetry     = time.Second
@@ -142,8 +142,7 @@ func (n *Networks) Problems() []report.Notice {
 	return out
 }
 
-// resume continues the joins that the last router did not finish. It frees the addresses that were
-// reserved then and that no container has taken after startLimit: Docker has forgotten them too.
+// resume continues the joins that the last router did not finish.
 func (n *Networks) resume(ctx context.Context) error {
 	all, err := n.cs.o.File.Load(bucketJoin)
 	if err != nil {
@@ -155,26 +154,14 @@ func (n *Networks) resume(ctx context.Context) error {
 			n.cs.o.Log.Error("failed to read an unfinished join from the state file", "err", err)
 			continue
 		}
-		n.mu.Lock()
-		n.endpoints[id] = u.Endpoint
-		n.mu.Unlock()
+		n.store.mu.Lock()
+		err := n.ledger.Create(u.Endpoint, time.Now())
+		n.ledger.Join(id)
+		n.store.mu.Unlock()
+		if err != nil { // the join fails too, and status reports it
+			n.cs.o.Log.Warn("failed to resume a join", "addr", u.Endpoint.Addr, "err", err)
+		}
 		n.joinLater(context.WithoutCancel(ctx), u)
-	}
-	n.store.mu.Lock()
-	var unused []string
-	for key := range n.store.attached {
-		if id, ok := strings.CutPrefix(key, heldPrefix); ok && strings.HasPrefix(id, endpointPrefix) {
-			unused = append(unused, id)
-		}
-	}
-	n.store.mu.Unlock()
-	if wait.Sleep(ctx, startLimit) != nil {
-		return nil
-	}
-	for _, id := range unused {
-		if _, err := n.cs.reservations.free(ctx, id, netip.Addr{}); err != nil && !isNotReserved(err) {
-			n.cs.o.Log.Warn("failed to release an address that Docker no longer uses", "err", err)
-		}
 	}
 	return nil
 }

@@ -2,13 +2,14 @@ package attach
 
 import (
 	"context"
-	"crypto/rand"
 	"net/netip"
 	"slices"
+	"time"
 
 	"weft/docker"
 	"weft/docker/plugin"
 	"weft/host"
+	"weft/router/attach/internal/endpoints"
 )
 
 var _ plugin.ExitDriver = (*Networks)(nil)
@@ -24,8 +25,6 @@ func (n *Networks) HasExited(id string) bool {
 func (n *Networks) Leave(ctx context.Context, id string) error {
 	n.mu.Lock()
 	j := n.joining[id]
-	delete(n.endpoints, id)
-	delete(n.offered, id)
 	n.mu.Unlock()
 	if j != nil {
 		j.cancel()
@@ -36,7 +35,7 @@ func (n *Networks) Leave(ctx context.Context, id string) error {
 		}
 	}
 	defer n.serve()
-	key := n.store.keyOfEndpoint(id)
+	key := n.deleteEndpoint(id)
 	if key == "" {
 		return nil
 	}
@@ -48,27 +47,56 @@ func (n *Networks) Leave(ctx context.Context, id string) error {
 	return n.leave(key, id)
 }
 
-// leave disconnects a running container from a network. If a start fails, for example on a port conflict,
-// Docker calls Leave while the process still exists; such a container keeps its addresses. The container must
-// be locked.
+// deleteEndpoint updates the ledger, and returns the container that has joined with the endpoint, or "".
+func (n *Networks) deleteEndpoint(id string) (key string) {
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	key, e := n.store.findEndpointLocked(id)
+	n.ledger.Delete(id, e.Addr, time.Now())
+	return key
+}
+
+// leave disconnects a container from a network. The container must be locked.
 func (n *Networks) leave(key, id string) error {
 	cs := n.cs
 	a := n.store.get(key)
-	if a == nil || a.starting || !sameNamespace(a) {
+	var err error
+	switch {
+	case a == nil || !sameNamespace(a):
 		cs.containerDied(key)
-		if a != nil && a.starting {
-			n.cs.watcher.inspectLater(key) // it may be running after all, if it was connected a moment ago
-		}
 		return cs.o.Host.Detach(host.Port{Key: key}) // the interface outlives the process
+	case a.starting:
+		err = n.leaveStarting(a, id)
+	default:
+		err = n.remain(a, func(e endpoint) bool { return e.ID != id })
 	}
-	if err := n.remain(a, func(e endpoint) bool { return e.ID != id }); err != nil {
+	if err != nil {
 		return err
 	}
 	return cs.rewire(key) // its other networks need the interface that Docker may have taken back
 }
 
-// leftWhileStopped removes a running container from the networks that Docker no longer lists for it. Docker
-// does not call the driver when a stopped container is disconnected. The container must be locked.
+// leaveStarting takes an address out of use, but lets the container keep it. Either the start has failed, for example
+// on a port conflict, while the process still exists, or the container was disconnected just after it had started. The
+// next inspection tells which. The container must be locked.
+func (n *Networks) leaveStarting(a *attachment, id string) error {
+	cs := n.cs
+	defer cs.watcher.inspectLater(a.Key)
+	b := a.clone()
+	endpoints.Leave(b.Networks, id)
+	if len(b.joined()) == 0 {
+		cs.containerDied(a.Key)
+		b.running, b.mac = false, ""
+	}
+	if err := cs.o.Host.Detach(cs.port(b)); err != nil {
+		return err
+	}
+	defer cs.o.Poke()
+	return n.store.putCopy(b)
+}
+
+// leftWhileStopped removes a container from the networks that Docker no longer lists for it. Docker does not call the
+// driver when a stopped container is disconnected. The container must be locked.
 func (n *Networks) leftWhileStopped(c docker.Container) error {
 	a := n.store.get(c.ID)
 	if a == nil {
@@ -83,50 +111,41 @@ func (n *Networks) leftWhileStopped(c docker.Container) error {
 // The container must be locked.
 func (n *Networks) remain(a *attachment, stays func(endpoint) bool) error {
 	cs := n.cs
-	b := a.clone()
-	b.Networks = slices.DeleteFunc(b.Networks, func(e endpoint) bool { return !stays(e) })
+	b, gone := a.onlyOn(stays)
 	if len(b.Networks) == len(a.Networks) {
 		return nil
 	}
-	var gone []netip.Addr
+	port := cs.port(b)
+	if !sameNamespace(a) { // its PID may be another process's by now
+		port = host.Port{Key: a.Key}
+	}
+	if err := cs.o.Host.Detach(port); err != nil { // an address must be out of use before it is released
+		return err
+	}
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	if a = n.store.attached[a.Key]; a == nil { // other containers have taken its addresses in the meantime
+		return nil
+	}
+	b, _ = a.onlyOn(stays)
+	if err := n.shrinkLocked(a, b); err != nil || len(gone) == 0 {
+		return err
+	}
+	cs.o.Log.Info("container left a network", "container", shortKey(a.Key), "name", a.Name, "addrs", gone)
+	cs.o.Poke()
+	return nil
+}
+
+// onlyOn returns a copy of the attachment with only the endpoints for which stays returns true, and the addresses that
+// it lacks as a result.
+func (a *attachment) onlyOn(stays func(endpoint) bool) (b *attachment, gone []netip.Addr) {
+	b = a.clone()
+	b.Networks = slices.DeleteFunc(b.Networks, func(e endpoint) bool { return !stays(e) })
 	for _, e := range a.Networks {
 		if !slices.ContainsFunc(b.Networks, func(other endpoint) bool { return other.Addr == e.Addr }) {
 			gone = append(gone, e.Addr)
 			b.dropAddr(e.Addr)
 		}
 	}
-	if err := cs.o.Host.Detach(cs.port(b)); err != nil { // an address must be out of use before it is released
-		return err
-	}
-	err := n.store.put(b)
-	if err != nil || len(gone) == 0 {
-		return err
-	}
-	cs.o.Space.Free(a.Key, gone...)
-	cs.o.Log.Info("container left a network", "container", shortKey(a.Key), "name", a.Name, "addrs", gone)
-	cs.o.Poke()
-	return nil
-}
-
-// passOnLocked returns reservations for those addresses of a removed container that were already returned to
-// Docker for a container that is about to join.
-func (n *Networks) passOnLocked(a *attachment) (reserved []*attachment) {
-	for _, p := range a.Addrs {
-		if r := n.reservationLocked(a, p.Addr()); r != nil {
-			reserved = append(reserved, r)
-			delete(n.returned, p.Addr())
-		}
-	}
-	return reserved
-}
-
-// reservationLocked returns a reservation for an address that a is losing, if Docker was given that
-// address for a container that has not joined yet. Otherwise it returns nil.
-func (n *Networks) reservationLocked(a *attachment, addr netip.Addr) *attachment {
-	if !n.returned[addr] {
-		return nil
-	}
-	r := &attachment{Key: heldPrefix + endpointPrefix + rand.Text()}
-	r.addAddr(a.prefixOf(addr), slices.Contains(a.Claimed, addr))
-	return r
+	return b, gone
 }

@@ -24,7 +24,7 @@ func TestDisconnectWhileStopped(t *testing.T) {
 	}
 	h.Restore()
 	h.watcher.inspect(t.Context(), both)
-	h.says("c1[10.32.0.1/12 10.32.7.1/24] c2[10.32.0.2/12]") // until it starts
+	h.says("c1[10.32.7.1/24] c2[10.32.0.2/12]")
 	for _, key := range []string{both, one} {
 		h.engine.pids[key] = h.process()
 		h.watcher.inspect(t.Context(), key)

@@ -10,6 +10,7 @@ import (
 
 	"weft/docker"
 	"weft/host"
+	"weft/router/attach/internal/endpoints"
 )
 
 const (
@@ -76,7 +77,7 @@ func TestNetworkAddresses(t *testing.T) {
 		if err := n.CreateEndpoint(t.Context(), "net", id, addr, ""); err != nil {
 			t.Fatal(err)
 		}
-		a, err := n.take(key, n.endpoints[id], ownNetNS, nsid, Access{})
+		a, err := n.take(key, n.pendingEndpoint(id), ownNetNS, nsid, Access{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -102,6 +103,7 @@ func TestNetworkAddresses(t *testing.T) {
 	a = a.clone()
 	a.NSID = "" // it has exited
 	h.stored(a)
+	n.deleteEndpoint("e1")
 	release(web)
 	again := obtain("", netip.Addr{}, "", "10.32.1.1/24")
 	if a := start(engineID, "e2", again); len(a.Networks) != 1 || a.Networks[0].ID != "e2" {
@@ -131,15 +133,16 @@ func TestStoppedContainerKeepsItsAddress(t *testing.T) {
 	n := h.Networks()
 	stays, gone := dockerID("c1"), dockerID("c2")
 	h.engine.pids[stays] = 0
+	h.engine.nets = map[string]string{stays: "weft"}
 	for key, addr := range map[string]string{stays: "10.32.0.1/12", gone: "10.32.0.2/12"} {
 		h.stored(&attachment{Key: key, Name: key[:2], Addrs: []netip.Prefix{pfx(addr)}, Networks: []endpoint{{Network: "weft", ID: key, Addr: pfx(addr).Addr()}}})
 	}
 	h.Restore()
 	h.watcher.connected = false
-	if _, ok := n.kept(t.Context(), wholeRange, netip.Addr{}, "c2"); !ok {
+	if _, ok := n.lend(t.Context(), wholeRange, endpoints.Request{Name: "c2"}); !ok {
 		t.Error("inspected a container while Docker was still starting")
 	}
-	clear(n.returned)
+	n.ledger = endpoints.Ledger{}
 	h.watcher.connected = true
 	for _, c := range []struct{ what, name, silent, wanted, want string }{
 		{what: "it is started again", name: "c1", want: "10.32.0.1"},
@@ -154,22 +157,22 @@ func TestStoppedContainerKeepsItsAddress(t *testing.T) {
 	} {
 		h.engine.set(c.silent, stays, 0)
 		wanted, _ := netip.ParseAddr(c.wanted)
-		got, ok := n.kept(t.Context(), wholeRange, wanted, c.name)
+		got, ok := n.lend(t.Context(), wholeRange, endpoints.Request{Wanted: wanted, Name: c.name})
 		if ok != (c.want != "") || ok && got != pfx(c.want+"/12") {
 			t.Errorf("%s: %v, %v; want %q", c.what, got, ok, c.want)
 		}
-		clear(n.returned)
+		n.ledger = endpoints.Ledger{}
 	}
 	// `docker rename c1 old`, and then a new c1.
 	a := h.store.attached[stays].clone()
 	a.Name = "old"
 	h.stored(a)
-	if got, ok := n.kept(t.Context(), wholeRange, netip.Addr{}, "old"); ok {
+	if got, ok := n.lend(t.Context(), wholeRange, endpoints.Request{Name: "old"}); ok {
 		t.Errorf("a container with a reused name got %v", got)
 	}
 
 	// Docker's removal event arrives after the container's address has been reassigned.
-	if _, ok := n.kept(t.Context(), wholeRange, netip.MustParseAddr("10.32.0.2"), "c2"); !ok {
+	if _, ok := n.lend(t.Context(), wholeRange, endpoints.Request{Wanted: netip.MustParseAddr("10.32.0.2"), Name: "c2"}); !ok {
 		t.Fatal("the kept address was not reassigned to c2")
 	}
 	h.watcher.inspect(t.Context(), gone)
@@ -177,7 +180,7 @@ func TestStoppedContainerKeepsItsAddress(t *testing.T) {
 	if err := n.CreateEndpoint(t.Context(), "weft", "e", pfx("10.32.0.2/12"), ""); err != nil {
 		t.Error(err)
 	}
-	if _, err := n.take(dockerID("c3"), n.endpoints["e"], "", "", Access{}); err != nil {
+	if _, err := n.take(dockerID("c3"), n.pendingEndpoint("e"), "", "", Access{}); err != nil {
 		t.Error(err)
 	}
 	h.says("c1[10.32.0.1/12] c3[10.32.0.2/12]")
@@ -212,7 +215,7 @@ func TestTwoNetworks(t *testing.T) {
 					if err := n.CreateEndpoint(t.Context(), w.name, id, addr, ""); err != nil {
 						t.Fatal(err)
 					}
-					a, err := n.take(engineID, n.endpoints[id], ownNetNS, nsid, Access{})
+					a, err := n.take(engineID, n.pendingEndpoint(id), ownNetNS, nsid, Access{})
 					if err != nil {
 						t.Fatal(err)
 					}
@@ -221,7 +224,6 @@ func TestTwoNetworks(t *testing.T) {
 					}
 					a.Name = "web"
 					h.stored(a)
-					delete(n.returned, addr.Addr())
 				}
 				a := h.store.attached[engineID].clone()
 				if start == 0 {
@@ -234,6 +236,7 @@ func TestTwoNetworks(t *testing.T) {
 				a.NSID = "" // it has exited
 				h.stored(a)
 				for _, e := range a.Networks {
+					n.deleteEndpoint(e.ID)
 					if err := n.Release(t.Context(), e.Addr); err != nil {
 						t.Error(err)
 					}

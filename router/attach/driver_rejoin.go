@@ -171,9 +171,7 @@ func (r *rejoiner) reconnect(ctx context.Context, live docker.LiveEndpoint) (err
 		return err
 	}
 	defer func() {
-		n.mu.Lock()
-		delete(n.endpoints, e.ID)
-		n.mu.Unlock()
+		n.abandon(e.ID)
 		_, undo := cs.reservations.free(context.WithoutCancel(ctx), reservation, netip.Addr{})
 		if !isNotReserved(undo) {
 			err = errors.Join(err, undo)
@@ -196,12 +194,6 @@ func (r *rejoiner) reconnect(ctx context.Context, live docker.LiveEndpoint) (err
 		_, err = n.wire(ctx, n.pendingEndpoint(e.ID), nsid, false)
 	}
 	return err
-}
-
-func (n *Networks) pendingEndpoint(id string) endpoint {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.endpoints[id]
 }
 
 // note records why an endpoint is still disconnected, or removes its notice if why is nil.

@@ -69,10 +69,7 @@ func (d TrackedDriver) JoinSandbox(
 
 // Moved implements [plugin.Driver]. A call that completes no join proves nothing.
 func (d TrackedDriver) Moved(ctx context.Context, id string) error {
-	d.mu.Lock()
-	_, offered := d.offered[id]
-	d.mu.Unlock()
-	if !offered {
+	if d.offered(id) == "" {
 		return nil
 	}
 	return d.track("configure a container's interface", func() error { return d.Networks.Moved(ctx, id) })

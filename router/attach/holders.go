@@ -13,7 +13,7 @@ import (
 func (cs *Containers) Holders() map[netip.Prefix][]string {
 	all := map[netip.Prefix][]string{}
 	for key, a := range cs.store.snapshot() {
-		if strings.HasPrefix(key, heldPrefix+endpointPrefix) {
+		if isDockerReservation(key) {
 			continue
 		}
 		for _, p := range a.Addrs {

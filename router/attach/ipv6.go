@@ -5,8 +5,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
-
 	"weft/docker"
 	"weft/internal/dualstack"
 	"weft/router/payload"
@@ -116,7 +114,7 @@ func (cs *Containers) DualStack() []payload.DualStack {
 			switch {
 			case o.hasIPv6(a, p, cs.store.networks):
 				values[payload.DualStack{Prefix: p.Masked()}] = true
-			case !strings.HasPrefix(key, heldPrefix+endpointPrefix): // else a container is about to take it
+			case !isDockerReservation(key): // else a container is about to take it
 				without = append(without, p)
 			}
 		}

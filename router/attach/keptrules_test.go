@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"weft/router/attach/internal/endpoints"
 )
 
 var onlyAPI = Access{From: AccessFlag, Rules: "api:80"}
@@ -30,7 +32,7 @@ func TestRulesSurviveAnAddressSwap(t *testing.T) {
 	}
 	h.Restore()
 	for range keys {
-		h.Networks().kept(t.Context(), wholeRange, netip.Addr{}, "")
+		h.Networks().lend(t.Context(), wholeRange, endpoints.Request{})
 	}
 	for i, key := range keys {
 		joins := Access{From: AccessOpen} // what its labels say

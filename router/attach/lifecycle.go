@@ -116,7 +116,7 @@ func (cs *Containers) wire(a *attachment) error {
 		return fmt.Errorf("attach %s: %w", shortKey(a.Key), err)
 	}
 	a.mac, a.running = mac, true
-	return cs.store.put(a)
+	return cs.store.putCopy(a)
 }
 
 // containerDied withdraws the names of a container that has exited. It keeps its addresses. The container must
@@ -156,15 +156,11 @@ func (cs *Containers) containerRemoved(key string) error {
 	if a == nil {
 		return forget()
 	}
-	passOn := cs.networks.passOnLocked(a)
-	if err := cs.store.putLocked(append(passOn, &attachment{Key: key})...); err != nil {
+	if err := cs.networks.shrinkLocked(a, &attachment{Key: key}); err != nil {
 		return err
 	}
 	cs.o.Log.Info("container removed; its addresses were released", a.logAttrs()...)
-	for _, r := range passOn {
-		cs.o.Space.Move(r.Addrs[0].Addr(), key, r.Key)
-	}
-	cs.o.Space.Free(key)
+	cs.o.Space.Free(key) // also what an attach in progress has allocated
 	cs.o.Poke()
 	return forget()
 }

@@ -47,7 +47,7 @@ func (a *attachment) recovery(lost netip.Prefix, domain, runDir string) string {
 	name, static := a.argument(), slices.Contains(a.Claimed, lost.Addr())
 	on := slices.IndexFunc(a.Networks, func(e endpoint) bool { return e.Addr == lost.Addr() })
 	switch {
-	case a.isOwn(), a.isRemote(), a.Key == NodeKey, strings.HasPrefix(a.Key, heldPrefix+endpointPrefix):
+	case a.isOwn(), a.isRemote(), a.Key == NodeKey, isDockerReservation(a.Key):
 		return ""
 	case a.isReservation():
 		path := fmt.Sprintf("http://weft/ip/%s/%v", strings.TrimPrefix(a.Key, heldPrefix), lost.Addr())

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"weft/docker"
 )
 
 // pendingInspects tracks the inspections that are made while holding a container's lock. Docker holds its own
@@ -40,6 +42,36 @@ func (q *pendingInspects) abort(key string) {
 	if cancel := q.cancels[key]; cancel != nil {
 		cancel(errPreempted)
 	}
+}
+
+// inspectToEnd inspects a container. If ctx is canceled with errPreempted, it returns immediately, but leaves the
+// request open for up to dockerTimeout: Docker logs an error for each response that it cannot deliver.
+func inspectToEnd(ctx context.Context, engine *docker.Client, key string) (docker.Container, error) {
+	limit := dockerTimeout
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline))
+	}
+	request, cancel := context.WithTimeout(context.WithoutCancel(ctx), limit)
+	var c docker.Container
+	var err error
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer cancel()
+		c, err = engine.Inspect(request, key)
+	}()
+	select {
+	case <-done:
+	case <-ctx.Done():
+		if context.Cause(ctx) == errPreempted {
+			return docker.Container{}, errPreempted
+		}
+		if errors.Is(ctx.Err(), context.Canceled) { // otherwise the request times out too
+			cancel()
+		}
+		<-done
+	}
+	return c, err
 }
 
 // lock locks a container for a driver call, aborting any inspection that holds the lock.

@@ -42,6 +42,15 @@ func (e *engine) set(silent, id string, pid int) {
 	e.silent, e.pids[id] = silent, pid
 }
 
+// networks returns the network settings of a container.
+func (e *engine) networks(id string) map[string]any {
+	networks := map[string]any{}
+	if net := e.nets[id]; net != "" {
+		networks[net] = map[string]any{"NetworkID": net}
+	}
+	return map[string]any{"Networks": networks}
+}
+
 func (e *engine) ServeHTTP(w http.ResponseWriter, q *http.Request) {
 	w.Header().Set("Api-Version", "1.44")
 	w.Header().Set("Content-Type", "application/json")
@@ -68,16 +77,12 @@ func (e *engine) ServeHTTP(w http.ResponseWriter, q *http.Request) {
 	case id == "json":
 		var list []map[string]any
 		for id := range pids {
-			list = append(list, map[string]any{"Id": id, "Names": []string{"/" + id[:2]}})
+			list = append(list, map[string]any{"Id": id, "Names": []string{"/" + id[:2]}, "NetworkSettings": e.networks(id)})
 		}
 		answer = list
 	case known:
-		networks := map[string]any{}
-		if net := e.nets[id]; net != "" {
-			networks[net] = map[string]any{"NetworkID": net}
-		}
 		answer = map[string]any{"Id": id, "Name": "/" + id[:2], "HostsPath": e.hosts[id], "State": map[string]any{"Running": pids[id] != 0, "Pid": pids[id]},
-			"Config": map[string]any{"Hostname": id[:2]}, "HostConfig": map[string]any{"NetworkMode": "bridge"}, "NetworkSettings": map[string]any{"Networks": networks}}
+			"Config": map[string]any{"Hostname": id[:2]}, "HostConfig": map[string]any{"NetworkMode": "bridge"}, "NetworkSettings": e.networks(id)}
 	default:
 		http.Error(w, `{"message":"no such container"}`, http.StatusNotFound)
 		return
@@ -112,6 +117,7 @@ func newRealHost(t *testing.T) *realHost {
 	}
 	h.engine.Start()
 	t.Cleanup(h.engine.Close)
+	t.Cleanup(h.engine.CloseClientConnections) // see inspectToEnd
 	h.found()
 	h.load()
 	h.start()

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"weft/api"
 	"weft/ipam"
@@ -113,7 +114,13 @@ func (r *reservations) commit(ctx context.Context, al ipam.Allocation) error {
 		a = have.clone()
 	}
 	a.addAddr(al.Addr, al.Claimed)
-	return r.store.putLocked(a)
+	if err := r.store.putLocked(a); err != nil {
+		return err
+	}
+	if isDockerReservation(a.Key) { // in the same step, or a late release of the address would free it
+		r.cs.networks.ledger.Grant(al.Addr.Addr(), time.Now())
+	}
+	return nil
 }
 
 func notReserved(id string) error {

@@ -97,12 +97,17 @@ func (s *store) ownerLocked(addr netip.Addr) *attachment {
 func (s *store) keyOfEndpoint(id string) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	key, _ := s.findEndpointLocked(id)
+	return key
+}
+
+func (s *store) findEndpointLocked(id string) (key string, _ endpoint) {
 	for key, a := range s.attached {
-		if slices.ContainsFunc(a.Networks, func(e endpoint) bool { return e.ID == id }) {
-			return key
+		if i := slices.IndexFunc(a.Networks, func(e endpoint) bool { return e.ID == id }); i >= 0 {
+			return key, a.Networks[i]
 		}
 	}
-	return ""
+	return "", endpoint{}
 }
 
 // network returns the Docker network with the given ID, or the zero value.
@@ -126,6 +131,14 @@ func (s *store) put(a *attachment) error {
 	return s.putLocked(a)
 }
 
+// putCopy is put for a copy that was made before mu was last unlocked. The container must be locked.
+func (s *store) putCopy(a *attachment) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.dropTakenLocked(a)
+	return s.putLocked(a)
+}
+
 // drop removes an attachment.
 func (s *store) drop(key string) error { return s.put(&attachment{Key: key}) }
 
@@ -146,6 +159,7 @@ func (s *store) updateNames(a *attachment) error {
 	if had == nil || had.sameDetails(a) {
 		return nil
 	}
+	s.dropTakenLocked(a)
 	return s.putLocked(a)
 }
 

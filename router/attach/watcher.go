@@ -56,7 +56,7 @@ func (w *watcher) onEvent(ctx context.Context) func(docker.Event) {
 			// Docker has forgotten what it was about to start. If it never answered, it may instead
 			// be starting its containers, which it does before it serves its API.
 			if w.connected {
-				clear(w.cs.networks.returned)
+				w.cs.networks.ledger.DockerLost()
 			}
 			w.connected = false
 			w.store.mu.Unlock()
@@ -168,7 +168,7 @@ func (w *watcher) followContainer(ctx context.Context, key string) error {
 		return err
 	}
 	ask, answered := w.pending.begin(ctx, key)
-	c, err := w.o.Docker.Inspect(ask, key)
+	c, err := inspectToEnd(ask, w.o.Docker, key)
 	if context.Cause(ask) == errPreempted {
 		err = errPreempted
 	}
@@ -221,10 +221,13 @@ func (w *watcher) containerStarted(c docker.Container) error {
 	return nil
 }
 
-// containerStopped withdraws the names of a stopped container and applies any rename, because another container
-// may now have its old name. The container must be locked.
+// containerStopped withdraws the names of a stopped container, and releases its addresses on the networks that it has
+// left. It also applies any rename, because another container may now have its old name. The container must be locked.
 func (w *watcher) containerStopped(c docker.Container) error {
 	w.cs.containerDied(c.ID)
+	if err := w.cs.networks.leftWhileStopped(c); err != nil {
+		return err
+	}
 	w.store.mu.Lock()
 	defer w.store.mu.Unlock()
 	a := w.store.attached[c.ID]

@@ -1,0 +1,41 @@
+package docker
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+
+	"github.com/moby/moby/api/types/container"
+	"github.com/moby/moby/client"
+)
+
+// Summaries returns the containers with the given full IDs, except those that do not exist or are being removed. Unlike
+// Inspect, it does not block while a container starts or exits. Errors: ErrUnavailable.
+func (c *Client) Summaries(ctx context.Context, ids ...string) ([]ListedContainer, error) {
+	if len(ids) == 0 { // an empty filter would match all
+		return nil, nil
+	}
+	return c.summaries(ctx, make(client.Filters).Add("id", ids...))
+}
+
+// SummariesNamed is Summaries for the container with that name.
+func (c *Client) SummariesNamed(ctx context.Context, name string) ([]ListedContainer, error) {
+	return c.summaries(ctx, make(client.Filters).Add("name", "^/?"+regexp.QuoteMeta(name)+"$"))
+}
+
+func (c *Client) summaries(ctx context.Context, filters client.Filters) (found []ListedContainer, err error) {
+	var listed client.ContainerListResult
+	err = c.do(ctx, func(api *engine) (err error) {
+		listed, err = api.ContainerList(ctx, client.ContainerListOptions{All: true, Filters: filters})
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("list containers: %w", err)
+	}
+	for _, s := range listed.Items {
+		if s.State != container.StateRemoving && s.State != container.StateDead {
+			found = append(found, listedContainer(s))
+		}
+	}
+	return found, nil
+}

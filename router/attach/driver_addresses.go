@@ -1,0 +1,296 @@
+package attach
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"weft/docker"
+	"weft/internal/wait"
+	"weft/router/attach/internal/endpoints"
+)
+
+// This file applies the decisions of package endpoints to the store and the address space.
+
+// isDockerReservation reports whether a key holds an address until Docker identifies the container.
+func isDockerReservation(key string) bool { return strings.HasPrefix(key, heldPrefix+endpointPrefix) }
+
+// lend returns an address that weft keeps for a container, if the request is entitled to it.
+func (n *Networks) lend(ctx context.Context, subnet netip.Prefix, r endpoints.Request) (netip.Prefix, bool) {
+	n.store.mu.Lock()
+	kept := n.ledger.Available(r, n.keptLocked(subnet, r.Wanted))
+	answers := n.cs.watcher.connected // at startup, Docker starts containers before serving its API
+	n.store.mu.Unlock()
+	if len(kept) == 0 {
+		return netip.Prefix{}, false
+	}
+	var listed map[string]endpoints.Listed
+	if answers {
+		listed = n.list(ctx, r, kept)
+	}
+	matched, ifStarting := r.Match(kept, listed)
+	switch {
+	case len(matched) > 0:
+	case answers:
+		matched = n.starting(ctx, ifStarting)
+	default:
+		matched = ifStarting
+	}
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	still := n.keptLocked(subnet, r.Wanted)
+	matched = slices.DeleteFunc(matched, func(k endpoints.Kept) bool {
+		return !slices.ContainsFunc(still, func(s endpoints.Kept) bool {
+			return s.Addr == k.Addr && s.Container == k.Container
+		})
+	})
+	addr, ok := n.ledger.Lend(r, matched, time.Now())
+	if !ok {
+		return netip.Prefix{}, false
+	}
+	return netip.PrefixFrom(addr, subnet.Bits()), true
+}
+
+// keptLocked returns the addresses in subnet that containers keep for networks that they are not on, and those of
+// Docker's reservations. If wanted is valid, it returns only that one.
+func (n *Networks) keptLocked(subnet netip.Prefix, wanted netip.Addr) (kept []endpoints.Kept) {
+	for _, a := range n.store.attached {
+		qualifies := func(addr netip.Addr) bool {
+			if !subnet.Contains(addr) || !slices.Contains(a.Addrs, netip.PrefixFrom(addr, subnet.Bits())) {
+				return false
+			}
+			if wanted.IsValid() {
+				return addr == wanted
+			}
+			return !n.cs.lostLocked(addr) // after a takeover, a container gets a new one unless it insists
+		}
+		if isDockerReservation(a.Key) && qualifies(wanted) {
+			kept = append(kept, endpoints.Kept{Addr: wanted})
+		}
+		for _, e := range a.Networks {
+			if !qualifies(e.Addr) || (e.Joined() && sameNamespace(a)) {
+				continue
+			}
+			kept = append(kept, endpoints.Kept{
+				Addr:      e.Addr,
+				Container: a.Key,
+				Name:      a.Name,
+				Network:   e.Network,
+				Static:    slices.Contains(a.Claimed, e.Addr),
+			})
+		}
+	}
+	return kept
+}
+
+// list returns Docker's current view of the containers that matter to a request, or nil if Docker does not respond.
+func (n *Networks) list(ctx context.Context, r endpoints.Request, kept []endpoints.Kept) map[string]endpoints.Listed {
+	ctx, cancel := context.WithTimeout(ctx, labelTimeout)
+	defer cancel()
+	var found []docker.ListedContainer
+	var err error
+	if r.Name != "" && !r.Wanted.IsValid() {
+		found, err = n.cs.o.Docker.SummariesNamed(ctx, r.Name)
+	} else {
+		var ids []string
+		for _, k := range kept {
+			if k.Container != "" {
+				ids = append(ids, k.Container)
+			}
+		}
+		found, err = n.cs.o.Docker.Summaries(ctx, ids...)
+	}
+	if err != nil {
+		n.cs.o.Log.Info("choosing an address without Docker's list of containers", "err", err)
+		return nil
+	}
+	listed := map[string]endpoints.Listed{}
+	for _, c := range found {
+		networks := map[string]netip.Addr{}
+		for _, e := range c.Endpoints {
+			networks[e.NetworkID] = e.Static
+		}
+		listed[c.ID] = endpoints.Listed{Name: c.Name, Running: c.Running, Networks: networks}
+	}
+	return listed
+}
+
+// startingTimeout is how long to wait for an inspection before concluding that Docker is starting the container.
+// Docker responds within milliseconds for other containers.
+const startingTimeout = 300 * time.Millisecond
+
+// starting returns the addresses of the containers that Docker is starting, which it reveals by not responding to
+// inspections. It modifies kept.
+func (n *Networks) starting(ctx context.Context, kept []endpoints.Kept) []endpoints.Kept {
+	ask, abandon := context.WithCancelCause(ctx)
+	defer abandon(errPreempted)
+	answers := make(chan string, len(kept)) // a container, or "" after an error
+	for _, k := range kept {
+		go func() {
+			if _, err := inspectToEnd(ask, n.cs.o.Docker, k.Container); err != nil && !isGone(err) {
+				k.Container = ""
+			}
+			answers <- k.Container
+		}()
+	}
+	patience, confirmed := startingTimeout, false
+	for waiting := len(kept); waiting > 0; {
+		select {
+		case key := <-answers:
+			waiting--
+			kept = slices.DeleteFunc(kept, func(k endpoints.Kept) bool { return k.Container == key })
+		case <-time.After(patience):
+			if confirmed {
+				return kept
+			}
+			patience = n.latency(ctx) // on a busy host, silence may only mean that Docker is slow
+			confirmed = true
+		}
+	}
+	return kept
+}
+
+// latency returns how long Docker takes to respond now, up to labelTimeout.
+func (n *Networks) latency(ctx context.Context) time.Duration {
+	ctx, cancel := context.WithTimeout(ctx, labelTimeout)
+	defer cancel()
+	began := time.Now()
+	_, _ = n.cs.o.Docker.Ping(ctx) // a failure is a measurement too
+	return time.Since(began)
+}
+
+// isGone reports whether err means that Docker no longer knows a container.
+func isGone(err error) bool { return errors.Is(err, docker.ErrNotFound) }
+
+// Release records that Docker no longer uses an address. A container keeps its address until it is removed or
+// disconnected.
+func (n *Networks) Release(_ context.Context, addr netip.Addr) error {
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	if !n.ledger.Release(addr) {
+		return nil
+	}
+	return n.unreserveLocked(addr)
+}
+
+// unreserveLocked frees an address if it is only reserved for Docker.
+func (n *Networks) unreserveLocked(addr netip.Addr) error {
+	a := n.store.ownerLocked(addr)
+	if a == nil || !isDockerReservation(a.Key) {
+		return nil
+	}
+	if err := n.store.putLocked(&attachment{Key: a.Key}); err != nil {
+		n.ledger.Recover(addr, time.Now()) // so that sweep retries
+		return err
+	}
+	n.cs.o.Space.Free(a.Key)
+	n.cs.o.Poke()
+	return nil
+}
+
+// shrinkLocked stores changed attachments, of which the first may lack addresses that was had. It frees those, except
+// that one which Docker has obtained for another container in the meantime moves to a reservation.
+func (n *Networks) shrinkLocked(was *attachment, changed ...*attachment) error {
+	var gone []netip.Addr
+	var reserved []*attachment
+	for _, p := range was.Addrs {
+		switch addr := p.Addr(); {
+		case hasAddr(changed[0].Addrs, addr):
+		case n.ledger.Pending(addr):
+			r := &attachment{Key: heldPrefix + endpointPrefix + rand.Text()}
+			r.addAddr(p, slices.Contains(was.Claimed, addr))
+			reserved = append(reserved, r)
+		default:
+			gone = append(gone, addr)
+		}
+	}
+	if err := n.store.putLocked(append(changed, reserved...)...); err != nil {
+		return err
+	}
+	for _, r := range reserved {
+		n.cs.o.Space.Move(r.Addrs[0].Addr(), was.Key, r.Key)
+	}
+	if len(gone) > 0 {
+		n.cs.o.Space.Free(was.Key, gone...)
+	}
+	return nil
+}
+
+// dropTakenLocked removes from a copy of an attachment the addresses that other containers have taken since it was
+// made. They do that without locking this container, but only with an address that it keeps for a network that it is
+// not on.
+func (s *store) dropTakenLocked(a *attachment) {
+	now := s.attached[a.Key]
+	for _, p := range slices.Clone(a.Addrs) {
+		if a.awaitsJoin(p.Addr()) && (now == nil || !hasAddr(now.Addrs, p.Addr())) {
+			a.dropAddr(p.Addr())
+		}
+	}
+}
+
+// recoverReservations enters the addresses that the last router reserved for Docker into the ledger.
+func (n *Networks) recoverReservations() {
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	for key, a := range n.store.attached {
+		if isDockerReservation(key) {
+			n.ledger.Recover(a.Addrs[0].Addr(), time.Now())
+		}
+	}
+}
+
+// sweepInterval is how often sweep runs.
+const sweepInterval = 10 * time.Second
+
+// sweep frees the addresses that Docker has given up without a call or an event, until ctx is canceled.
+func (n *Networks) sweep(ctx context.Context) error {
+	for range wait.Ticks(ctx, sweepInterval) {
+		n.expire(time.Now())
+		n.findDisconnected(ctx)
+	}
+	return nil
+}
+
+// expire frees the reservations that Docker has forgotten.
+func (n *Networks) expire(now time.Time) {
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	for _, addr := range n.ledger.Expire(now) {
+		if err := n.unreserveLocked(addr); err != nil {
+			n.cs.o.Log.Warn("failed to release an address that Docker no longer uses", "addr", addr, "err", err)
+		}
+	}
+}
+
+// findDisconnected schedules an inspection of each stopped container that has a static address on a network that it
+// was disconnected from, so that other hosts can have that address.
+func (n *Networks) findDisconnected(ctx context.Context) {
+	var ids []string
+	all := n.store.snapshot()
+	for key, a := range all {
+		if !a.running && len(a.Networks) > 0 && len(a.Claimed) > 0 {
+			ids = append(ids, key)
+		}
+	}
+	if len(ids) == 0 || !n.EngineAnswers() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
+	defer cancel()
+	listed, err := n.cs.o.Docker.Summaries(ctx, ids...)
+	if err != nil {
+		n.cs.o.Log.Debug("failed to list stopped containers; retrying", "err", err)
+	}
+	for _, c := range listed {
+		left := func(e endpoint) bool {
+			return !slices.ContainsFunc(c.Endpoints, func(l docker.Endpoint) bool { return l.NetworkID == e.Network })
+		}
+		if a := all[c.ID]; a != nil && slices.ContainsFunc(a.Networks, left) {
+			n.cs.watcher.inspectLater(c.ID)
+		}
+	}
+}

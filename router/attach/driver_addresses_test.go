@@ -1,0 +1,147 @@
+package attach
+
+import (
+	"context"
+	"net/netip"
+	"testing"
+	"time"
+
+	"weft/host"
+	"weft/router/attach/internal/endpoints"
+)
+
+// stoppedOn stores a stopped container with a static address on the network weft, which Docker lists if it is connected.
+func (h *realHost) stoppedOn(key string, addr netip.Prefix, connected bool) {
+	h.t.Helper()
+	a := &attachment{Key: key, Name: key[:2], Networks: []endpoint{{Network: "weft", ID: "old-" + key, Addr: addr.Addr()}}}
+	a.addAddr(addr, true)
+	h.stored(a)
+	h.Restore()
+	h.look()
+	h.engine.pids[key] = 0
+	if connected {
+		h.engine.nets = map[string]string{key: "weft"}
+	}
+}
+
+// requests obtains a static address for a container.
+func (h *realHost) requests(name string, addr netip.Prefix) {
+	h.t.Helper()
+	ctx, cancel := context.WithTimeout(h.t.Context(), 20*time.Second)
+	defer cancel()
+	if _, err := h.Networks().Obtain(ctx, wholeRange, netip.Prefix{}, addr.Addr(), name); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// takes creates an endpoint, and gives its address to a running container.
+func (h *realHost) takes(key, id string, addr netip.Prefix) *attachment {
+	h.t.Helper()
+	n := h.Networks()
+	if err := n.CreateEndpoint(h.t.Context(), id, id, addr, ""); err != nil {
+		h.t.Fatal(err)
+	}
+	if h.engine.pids[key] == 0 {
+		h.engine.set("", key, h.process())
+	}
+	netns := pidNetNS(h.engine.pids[key])
+	nsid, err := host.NetNSID(netns)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	a, err := n.take(key, n.pendingEndpoint(id), netns, nsid, Access{})
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	return a
+}
+
+// Docker may release the address of a removed container after it has obtained it for the next one.
+func TestLateRelease(t *testing.T) {
+	h := newRealHost(t)
+	n, old, addr := h.Networks(), dockerID("c1"), pfx("10.32.0.9/12")
+	h.stoppedOn(old, addr, false)
+	if err := n.Leave(t.Context(), "old-"+old); err != nil {
+		t.Fatal(err)
+	}
+	h.requests("", addr)
+	h.watcher.inspect(t.Context(), old) // moves the address to a reservation
+	if err := n.Release(t.Context(), addr.Addr()); err != nil {
+		t.Fatal(err)
+	}
+	h.takes(dockerID("c2"), "new", addr)
+	h.says("c2[10.32.0.9/12]")
+}
+
+func TestDisconnectFreesStaticAddress(t *testing.T) {
+	old, addr := dockerID("c1"), pfx("10.32.0.9/12")
+	t.Run("for this host", func(t *testing.T) {
+		h := newRealHost(t)
+		h.stoppedOn(old, addr, false)
+		h.requests("c2", addr)
+		h.takes(dockerID("c2"), "new", addr)
+		h.says("c2[10.32.0.9/12]")
+	})
+	t.Run("for other hosts", func(t *testing.T) {
+		h := newRealHost(t)
+		h.stoppedOn(old, addr, false)
+		h.stoppedOn(dockerID("c2"), pfx("10.32.0.10/12"), true)
+		h.Networks().findDisconnected(t.Context())
+		if len(h.watcher.dirty) != 1 || !h.watcher.dirty[old] {
+			t.Errorf("containers to inspect: %v, want only c1", h.watcher.dirty)
+		}
+		h.engineBack()
+		h.says("c2[10.32.0.10/12]")
+	})
+}
+
+// Docker repeats a request whose response was lost, and forgets one if it crashes.
+func TestReservationsOfEarlierRouter(t *testing.T) {
+	h := newRealHost(t)
+	repeated := pfx("10.32.0.9/12")
+	h.requests("c1", repeated)
+	h.requests("c2", pfx("10.32.0.10/12"))
+	h.restart(func() {})
+	h.requests("c1", repeated)
+	h.takes(dockerID("c1"), "new", repeated)
+	h.Networks().expire(time.Now())
+	if got := h.given(); got != 2 {
+		t.Errorf("%d addresses are allocated while Docker may still use both, want 2", got)
+	}
+	h.Networks().expire(time.Now().Add(2 * endpoints.Limit))
+	h.says("c1[10.32.0.9/12]")
+}
+
+// While a container joins one network, another may take the address that it has kept on a second one.
+func TestTakenAddressDoesNotReturn(t *testing.T) {
+	h := newRealHost(t)
+	c, kept, other := dockerID("c1"), pfx("10.32.0.9/12"), pfx("10.32.0.10/12")
+	h.stoppedOn(c, kept, false)
+	h.requests("c1", other)
+	joining := h.takes(c, "other", other)
+	h.requests("c2", kept)
+	h.takes(dockerID("c2"), "new", kept)
+	if err := h.wire(joining); err != nil {
+		t.Fatal(err)
+	}
+	h.says("c1[10.32.0.10/12] c2[10.32.0.9/12]")
+}
+
+// A container that is disconnected before weft has seen it running stays on its other networks.
+func TestDisconnectJustAfterStart(t *testing.T) {
+	h := newRealHost(t)
+	c, leaves, stays := dockerID("c1"), pfx("10.32.0.9/12"), pfx("10.32.0.10/12")
+	for id, addr := range map[string]netip.Prefix{"leaves": leaves, "stays": stays} {
+		h.requests("c1", addr)
+		if err := h.wire(h.takes(c, id, addr)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := h.Networks().Leave(t.Context(), "leaves"); err != nil {
+		t.Fatal(err)
+	}
+	h.really("c1[10.32.0.10/12]")
+	h.requests("c2", leaves)
+	h.takes(dockerID("c2"), "new", leaves)
+	h.says("c1[10.32.0.10/12] c2[10.32.0.9/12]")
+}

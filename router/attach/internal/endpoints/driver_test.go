@@ -1,0 +1,181 @@
+package endpoints
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// reserved is the owner of an address that is held for Docker.
+const reserved = "reservation"
+
+// Dynamic addresses come from this range, and static ones from outside it.
+var dynamicRange = netip.MustParsePrefix("10.32.128.0/17")
+
+// driver is a model of what package attach does around a Ledger. Everything but the ledger survives a restart.
+type driver struct {
+	ledger Ledger
+	now    time.Time
+	last   netip.Addr            // the latest dynamic address; they are never reused
+	owners map[netip.Addr]string // a container, or reserved
+	lists  map[string][]Endpoint // by container
+	alive  map[string]bool       // containers whose network namespace is the one that they joined with
+}
+
+func newDriver() *driver {
+	return &driver{
+		last:   dynamicRange.Addr(),
+		owners: map[netip.Addr]string{},
+		lists:  map[string][]Endpoint{},
+		alive:  map[string]bool{},
+	}
+}
+
+func (d *driver) kept() (kept []Kept) {
+	for _, addr := range slices.SortedFunc(maps.Keys(d.owners), netip.Addr.Compare) {
+		c := d.owners[addr]
+		if c == reserved {
+			kept = append(kept, Kept{Addr: addr})
+		}
+		for _, e := range d.lists[c] {
+			if e.Addr == addr && (!e.Joined() || !d.alive[c]) {
+				kept = append(kept, Kept{addr, c, c, e.Network, !dynamicRange.Contains(addr)})
+			}
+		}
+	}
+	return kept
+}
+
+// obtain completes a request, given what it matched some time ago.
+func (d *driver) obtain(r Request, matched []Kept) (netip.Addr, error) {
+	still := d.kept()
+	matched = slices.DeleteFunc(matched, func(k Kept) bool { return !slices.Contains(still, k) })
+	if addr, ok := d.ledger.Lend(r, matched, d.now); ok {
+		return addr, nil
+	}
+	addr := r.Wanted
+	if !addr.IsValid() {
+		d.last = d.last.Next()
+		addr = d.last
+	}
+	if owner := d.owners[addr]; owner != "" {
+		return addr, fmt.Errorf("%v is in use by %s", addr, owner)
+	}
+	d.owners[addr] = reserved
+	d.ledger.Grant(addr, d.now)
+	return addr, nil
+}
+
+func (d *driver) create(e Endpoint) error {
+	if d.owners[e.Addr] == "" {
+		return fmt.Errorf("%v is not allocated", e.Addr)
+	}
+	return d.ledger.Create(e, d.now)
+}
+
+func (d *driver) join(id string) error {
+	if _, known := d.ledger.Join(id); !known {
+		return errors.New("unknown endpoint")
+	}
+	return nil
+}
+
+// take gives a container the address of its endpoint.
+func (d *driver) take(c string, e Endpoint) error {
+	from := d.owners[e.Addr]
+	if from == "" {
+		return fmt.Errorf("%v was released", e.Addr)
+	}
+	if from != c && d.alive[from] && !Awaits(d.lists[from], e.Addr) {
+		return fmt.Errorf("%v is in use by %s", e.Addr, from)
+	}
+	if from != c && from != reserved {
+		d.lists[from] = slices.DeleteFunc(d.lists[from], func(o Endpoint) bool { return o.Addr == e.Addr })
+	}
+	if !d.alive[c] {
+		Begin(d.lists[c])
+		d.alive[c] = true
+	}
+	list, unused := Enter(d.lists[c], e)
+	d.lists[c] = list
+	d.owners[e.Addr] = c
+	d.ledger.Taken(e.ID)
+	if unused.IsValid() {
+		d.giveUp(unused)
+	}
+	return nil
+}
+
+// giveUp takes an address from its container.
+func (d *driver) giveUp(addr netip.Addr) {
+	delete(d.owners, addr)
+	if d.ledger.Pending(addr) {
+		d.owners[addr] = reserved
+	}
+}
+
+// remain keeps a container only on the networks for which stays returns true.
+func (d *driver) remain(c string, stays func(Endpoint) bool) {
+	var list []Endpoint
+	for _, e := range d.lists[c] {
+		if stays(e) {
+			list = append(list, e)
+		} else {
+			d.giveUp(e.Addr)
+		}
+	}
+	d.lists[c] = list
+}
+
+// delete handles DeleteEndpoint. A container that is still starting keeps the address.
+func (d *driver) delete(c, id string, starting bool) {
+	var stored netip.Addr
+	if i := slices.IndexFunc(d.lists[c], func(e Endpoint) bool { return e.ID == id }); i >= 0 {
+		stored = d.lists[c][i].Addr
+	}
+	d.ledger.Delete(id, stored, d.now)
+	switch {
+	case !d.alive[c]:
+	case starting:
+		Leave(d.lists[c], id)
+	default:
+		d.remain(c, func(e Endpoint) bool { return e.ID != id })
+	}
+}
+
+func (d *driver) release(addr netip.Addr) {
+	if d.ledger.Release(addr) {
+		d.unreserve(addr)
+	}
+}
+
+func (d *driver) unreserve(addr netip.Addr) {
+	if d.owners[addr] == reserved {
+		delete(d.owners, addr)
+	}
+}
+
+// wait lets every overdue lease expire.
+func (d *driver) wait() {
+	d.now = d.now.Add(2 * Limit)
+	for _, addr := range d.ledger.Expire(d.now) {
+		d.unreserve(addr)
+	}
+}
+
+// restart replaces the ledger. unfinished are the joins that were stored.
+func (d *driver) restart(unfinished []Endpoint) {
+	d.ledger = Ledger{}
+	for _, k := range d.kept() {
+		if k.Container == "" {
+			d.ledger.Recover(k.Addr, d.now)
+		}
+	}
+	for _, e := range unfinished {
+		_ = d.ledger.Create(e, d.now) // if it is contended, take fails
+		d.ledger.Join(e.ID)
+	}
+}

@@ -1,0 +1,101 @@
+package endpoints
+
+import "net/netip"
+
+// Request is what Docker reveals when it requests an address.
+type Request struct {
+	Wanted netip.Addr   // from --ip; invalid for any address
+	Range  netip.Prefix // from --ip-range; invalid for the whole subnet
+	Name   string       // the container's name; empty before Docker 29
+}
+
+// Kept is an address that weft keeps for a container while that is not on the network.
+type Kept struct {
+	Addr      netip.Addr
+	Container string // its ID; empty for the reservation of a start that was abandoned
+	Name      string // its last known name
+	Network   string
+	Static    bool // it was once requested explicitly
+}
+
+// Listed is a container in Docker's list. One that is being removed does not count as listed.
+type Listed struct {
+	Name    string
+	Running bool // Docker has not finished cleaning up after its process
+	// Networks has an entry for each network that the container is connected to, by ID: the address from --ip, or
+	// the zero value.
+	Networks map[string]netip.Addr
+}
+
+// needs reports whether the container is still entitled to the address that is kept for it.
+func (c Listed) needs(k Kept) bool {
+	static, connected := c.Networks[k.Network]
+	if static.IsValid() || k.Static { // it may have been reconnected with another address
+		return static == k.Addr
+	}
+	return connected
+}
+
+// Match selects the kept addresses that a request may get. Those in ifStarting qualify only if Docker is starting their
+// container, which it does not say. listed is Docker's list of containers by ID, or nil if that is unavailable.
+//
+// A container gets its own address back. A request for a specific address also gets that of a container that was
+// removed or disconnected, because weft may not have heard of that yet: Docker reports nothing when it disconnects a
+// stopped container.
+func (r Request) Match(kept []Kept, listed map[string]Listed) (certain, ifStarting []Kept) {
+	for _, k := range kept {
+		switch r.match(k, listed) {
+		case always:
+			certain = append(certain, k)
+		case whileStarting:
+			ifStarting = append(ifStarting, k)
+		case never:
+		}
+	}
+	return certain, ifStarting
+}
+
+// eligibility is when a request may get a kept address.
+type eligibility int
+
+const (
+	never eligibility = iota
+	whileStarting
+	always
+)
+
+func (r Request) match(k Kept, listed map[string]Listed) eligibility {
+	owner, exists := listed[k.Container]
+	if r.Wanted.IsValid() {
+		switch {
+		case r.Wanted != k.Addr:
+			return never
+		case !exists || !owner.needs(k):
+			return always
+		}
+		return r.matchOwner(owner)
+	}
+	fixed, connected := owner.Networks[k.Network]
+	static := fixed.IsValid()
+	if listed == nil {
+		owner = Listed{Name: k.Name}
+		connected = k.Container != ""
+		static = k.Static && r.Name == ""
+	}
+	outside := r.Range.IsValid() && !r.Range.Contains(k.Addr)
+	if !connected || static || outside { // Docker requests a static address explicitly
+		return never
+	}
+	return r.matchOwner(owner)
+}
+
+// matchOwner decides whether the request is for that container.
+func (r Request) matchOwner(owner Listed) eligibility {
+	switch {
+	case r.Name != "" && r.Name == owner.Name:
+		return always
+	case r.Name == "" && (r.Wanted.IsValid() || !owner.Running): // a running one may be reconnecting with --ip
+		return whileStarting
+	}
+	return never
+}
