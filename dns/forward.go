@@ -32,6 +32,7 @@ type forwarder struct {
 	timeout  time.Duration
 	servers  func() []netip.AddrPort
 	exchange func(context.Context, netip.AddrPort, *miekg.Msg) (*miekg.Msg, error) // asks one server
+	dial     dialer                                                                // of exchange, for loop probes
 	slots    chan struct{}
 	first    atomic.Uint32 // index of the server that answered last, which is tried first
 }
@@ -42,6 +43,7 @@ func newForwarder(timeout time.Duration, servers func() []netip.AddrPort) *forwa
 		timeout:  timeout - timeout/20,
 		servers:  servers,
 		exchange: fromHost.exchange,
+		dial:     fromHost,
 		slots:    make(chan struct{}, maxInFlight),
 	}
 }

@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	probeTimeout = 2 * time.Second
+	// probeTimeout allows for a server behind a route whose gateway is 2 s away, and for its query back.
+	probeTimeout = 5 * time.Second
 	// probeInterval is the time between a conclusive probe and the next.
 	probeInterval = time.Minute
 )
@@ -100,8 +101,9 @@ func (l *loops) suspect() {
 	}
 }
 
-// probe queries a server for a unique name and records whether it loops.
-func (l *loops) probe(ctx context.Context, a probeTarget) {
+// probe queries a server for a unique name and records whether it loops. dial must be the one that
+// forwarded queries use.
+func (l *loops) probe(ctx context.Context, dial dialer, a probeTarget) {
 	var nonce [16]byte
 	rand.Read(nonce[:])
 	name := fmt.Sprintf("%x.%x.%s", nonce[:8], nonce[8:], strings.TrimPrefix(a.domain, "."))
@@ -117,7 +119,7 @@ func (l *loops) probe(ctx context.Context, a probeTarget) {
 		packed, err := q.Pack()
 		var reply *miekg.Msg
 		if err == nil {
-			reply, err = fromHost.exchangeUDP(ctx, a.server, q, packed)
+			reply, err = dial.exchangeUDP(ctx, a.server, q, packed)
 		}
 		answered = err == nil
 		// SERVFAIL does not prove that a loop has ended: the other server may have detected it too. If both

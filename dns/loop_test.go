@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/netip"
 	"sync/atomic"
 	"testing"
@@ -146,7 +147,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 		want bool
 	}{{nil, true}, {nil, false}, {over, true}, {t.Context(), false}} {
 		if step.ctx != nil {
-			l.probe(step.ctx, probeTarget{".", answers})
+			l.probe(step.ctx, fromHost, probeTarget{".", answers})
 		}
 		if got := due(); got != step.want {
 			t.Errorf("step %+v: probe due = %v, want %v", step, got, step.want)
@@ -159,7 +160,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	// A lost probe does not prove that a loop is gone, but an answer does.
 	isLoop := func() bool { return l.known[probeTarget{".", answers}].isLoop }
 	l.known[probeTarget{".", answers}].isLoop = true
-	l.probe(over, probeTarget{".", answers})
+	l.probe(over, fromHost, probeTarget{".", answers})
 	if !isLoop() {
 		t.Error("a lost probe cleared the loop verdict")
 	}
@@ -167,11 +168,11 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 		return new(miekg.Msg).SetRcode(q, miekg.RcodeServerFailure)
 	})}
 	l.known[fails] = &probed{isLoop: true}
-	l.probe(t.Context(), fails)
+	l.probe(t.Context(), fromHost, fails)
 	if !l.known[fails].isLoop {
 		t.Error("SERVFAIL from a server that skips this one cleared the loop verdict")
 	}
-	l.probe(t.Context(), probeTarget{".", answers})
+	l.probe(t.Context(), fromHost, probeTarget{".", answers})
 	if isLoop() {
 		t.Error("a server that answers is still marked as a loop")
 	}
@@ -180,5 +181,31 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 		if got := nearby(netip.MustParseAddr(a)); got != want {
 			t.Errorf("nearby(%s) = %v, want %v", a, got, want)
 		}
+	}
+}
+
+// The probe of a server behind a route takes that route, like the queries, and not the host's default route.
+func TestLoopProbeUsesForwardDialer(t *testing.T) {
+	var direct, routed atomic.Bool
+	server := func(probed *atomic.Bool) netip.AddrPort {
+		return serving(t, func(q *miekg.Msg) *miekg.Msg {
+			if q.Question[0].Qtype == miekg.TypeHINFO && miekg.IsSubDomain("corp.example.", q.Question[0].Name) {
+				probed.Store(true)
+			}
+			return new(miekg.Msg).SetRcode(q, miekg.RcodeNameError)
+		})
+	}
+	byDefault, byRoute := server(&direct), server(&routed)
+	_, addr := start(t, Options{
+		Upstream: []netip.AddrPort{byDefault},
+		Forward:  map[string][]netip.AddrPort{"corp.example": {byDefault}},
+		DialForward: func(ctx context.Context, network string, _ netip.AddrPort) (net.Conn, error) {
+			return fromHost(ctx, network, byRoute)
+		},
+	})
+	ask(t, "udp", addr, question("a.corp.example.", miekg.TypeA))
+	await(t, "the server is probed", func() bool { return direct.Load() || routed.Load() })
+	if direct.Load() {
+		t.Error("the probe bypassed the route")
 	}
 }

@@ -100,7 +100,7 @@ func newResolver(forwarders []*zoneForwarder, refused func(netip.Addr) bool, log
 		z.servers = func() []netip.AddrPort {
 			good, probe := r.loops.without(z.domain, servers())
 			for _, s := range probe {
-				r.spawn(func() { r.loops.probe(r.running, s) })
+				r.spawn(func() { r.loops.probe(r.running, z.dial, s) })
 			}
 			return good
 		}

@@ -126,7 +126,8 @@ func New(o Options) (*Server, error) {
 		u := newUpstream(servers, "", s.Listening, o.Log)
 		z := &zoneForwarder{domain: d, forwarder: newForwarder(o.FallbackTimeout, u.servers)}
 		if o.DialForward != nil {
-			z.exchange = dialer(o.DialForward).exchange
+			z.dial = o.DialForward
+			z.exchange = z.dial.exchange
 		}
 		forwarders = append(forwarders, z)
 	}
