@@ -20,8 +20,8 @@ const (
 )
 
 // SearchMTU finds the path MTU, up to largest, starting from guess, the MTU in use. carries sends one probe, like
-// [Carries]. Occasional packet loss does not lower the result below a correct guess. If carries keeps failing,
-// SearchMTU returns its error.
+// [Carries]. Neither occasional packet loss nor congestion lowers the result below a correct guess. If carries keeps
+// failing, SearchMTU returns its error.
 func SearchMTU(guess, largest int, carries func(size int) (bool, error)) (int, error) {
 	low, high := min(smallestMTU, largest), largest // low is carried; nothing above high is
 	try := min(max(guess, low), high)

@@ -132,8 +132,12 @@ func (p *pmtuPath) run(d time.Duration, perSecond int64) {
 				other.st.TxBytes += small
 				if size <= p.mtu {
 					other.st.TxBytes += int64(size + 32)
+					return true, nil
 				}
-				return size <= p.mtu, nil
+				fillers := int64(fillersFor(size)*(fillerPing+32) + small/2)
+				e.st.TxBytes += int64(size+32) + fillers
+				other.st.TxBytes += fillers
+				return false, nil
 			})
 			e.Measured(p.now, mtu, err)
 		}

@@ -22,11 +22,22 @@ const (
 	smallPing    = ip6Header + icmp6Header + nonceLen
 	// reorderWindow is how much reordering is tolerated between a large probe and the small ones that follow it.
 	reorderWindow = 100 * time.Millisecond
+	// fillerPing is a size that fits a tunnel over any path: smallestMTU less the tunnel's headers and padding.
+	fillerPing = 480
+	// minOverhead is the least that the tunnel adds to a packet: the IPv4, UDP and WireGuard headers.
+	minOverhead = 20 + 8 + 32
 )
 
-// Carries probes once whether the tunnel to a host carries packets of size bytes. It pings the host's control
-// address with one such packet, followed by small ones. False means that only a small one was answered, which
-// packet loss can also cause. On error the result is unknown. It requires root.
+// errCongested means that a large probe may have been dropped by a full queue.
+var errCongested = errors.New("the path is congested")
+
+// Carries probes once whether the tunnel to a host carries packets of size bytes. On error the result is unknown. It
+// requires root.
+//
+// It pings the host's control address with one such packet, followed by small ones. A full queue that is limited in
+// bytes also drops the large packet and admits the small ones. So if a small one is answered first, Carries repeats the
+// large one, followed by fillers that together have as many bytes. False means that all fillers were answered and
+// neither large packet was, which random loss can also cause.
 func Carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 	yes, err := carries(ctx, from, to, max(size, smallPing))
 	if err != nil {
@@ -47,37 +58,60 @@ func carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 	}
 	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
 
-	request := make([]byte, size-ip6Header) // the kernel fills in the checksum
+	request := make([]byte, max(size, fillerPing)-ip6Header) // the kernel fills in the checksum
 	request[0] = icmp6Request
 	nonce := request[icmp6Header:][:nonceLen]
 	rand.Read(nonce)
-	_, _ = conn.Write(request) // what this host's own tunnel device does not take is not answered either
-	// UDP segmentation offload can join the first small packet to the large one, and a hop then drops
-	// both. A batch ends with its first shorter packet, so the second one always travels apart.
-	for range 2 {
-		if _, err := conn.Write(request[:smallPing-ip6Header]); err != nil {
-			return false, err
+	send := func(followers, followerSize int) error {
+		_, _ = conn.Write(request[:size-ip6Header]) // what this host's own device does not take is not answered either
+		// UDP segmentation offload can join the next packet to the large one, and a hop then drops both. A batch ends
+		// with its first shorter packet, so the followers always travel apart.
+		_, err := conn.Write(request[:smallPing-ip6Header])
+		for i := 0; i < followers && err == nil; i++ {
+			_, err = conn.Write(request[:followerSize-ip6Header])
 		}
+		return err
 	}
-	reply, control := make([]byte, size), make([]byte, unix.CmsgSpace(4))
-	for small := false; ; {
+	if err := send(1, smallPing); err != nil {
+		return false, err
+	}
+	fillers := fillersFor(size)
+	repeated, filled := false, 0
+	reply, control := make([]byte, len(request)), make([]byte, unix.CmsgSpace(4))
+	for {
 		n, fragment, _, _, err := conn.ReadMsgIP(reply, control)
+		timedOut := errors.Is(err, os.ErrDeadlineExceeded)
 		switch {
-		case errors.Is(err, os.ErrDeadlineExceeded) && small:
+		case timedOut && filled >= fillers:
 			return false, nil
-		case errors.Is(err, os.ErrDeadlineExceeded):
+		case timedOut && filled > 0:
+			return false, errCongested
+		case timedOut:
 			return false, context.Cause(ctx)
 		case err != nil:
 			return false, err
 		case n < smallPing-ip6Header || string(reply[icmp6Header:][:nonceLen]) != string(nonce):
-		case n == len(request):
+		case n == size-ip6Header:
 			// In fragments, it was too big for the other host's tunnel device.
 			return fragment == 0, nil
-		case !small:
-			small = true
-			_ = conn.SetReadDeadline(time.Now().Add(reorderWindow))
+		case n == fillerPing-ip6Header:
+			filled++
+			if filled <= fillers { // further replies must not extend the wait
+				_ = conn.SetReadDeadline(time.Now().Add(reorderWindow))
+			}
+		case !repeated:
+			repeated = true
+			if err := send(fillers, fillerPing); err != nil {
+				return false, err
+			}
 		}
 	}
+}
+
+// fillersFor returns how many fillers take at least as much room in a queue as a packet of size bytes.
+func fillersFor(size int) int {
+	const each = fillerPing + minOverhead
+	return (size + minOverhead + each - 1) / each
 }
 
 // pingSocket makes the socket receive only echo replies, report whether they were fragmented, and never fragment,
