@@ -12,14 +12,16 @@ import (
 )
 
 const (
-	// goodFor is how long a reply via a relay stays valid. Probes are sent every second.
+	// goodFor is the minimum time that a reply via a relay stays valid. Probes are sent every second.
 	goodFor = 2500 * time.Millisecond
 	// wantedFor is how long probing continues after the last call to Want.
 	wantedFor = 5 * time.Second
 	// unusedAfter is the idle timeout of a path. WireGuard sends keepalives every 25 s.
 	unusedAfter = time.Minute
-	// leaveTime is how long relayed packets may remain in flight after both hosts switch to a direct path.
+	// leaveTime is the minimum time that relayed packets may remain in flight after a switch to a direct path.
 	leaveTime = 500 * time.Millisecond
+	// maxRTT bounds the RTT from which timeouts are derived.
+	maxRTT = 8 * time.Second
 	// askAtOnce is how many relays are probed concurrently, nearest first. Each refusal triggers a probe of the next.
 	askAtOnce = 8
 	// maxSeen limits the observed endpoints kept. Behind a symmetric NAT, each relay observes a different one.
@@ -28,9 +30,10 @@ const (
 	maxPlaces = 4
 	// seenFor is the minimum time before a relay may replace the endpoint it reported.
 	seenFor = 10 * time.Second
-	// compareEvery is how often other relays are probed while one works. Another takes over if its RTT is lower by a
-	// quarter, and by muchFaster, twice in a row. Any relay is preferred to TCP.
+	// compareEvery is how often other relays are probed while one works. Another takes over if the RTT to the
+	// host via it is lower by a quarter, and by muchFaster, in all probes for confirmFor. Any relay is preferred to TCP.
 	compareEvery = 30 * time.Second
+	confirmFor   = 5 * time.Second
 	muchFaster   = 3 * time.Millisecond
 )
 
@@ -47,6 +50,7 @@ type relayPath struct {
 	last  time.Duration // latest RTT sample
 	rival rival
 	other time.Time          // when other relays were last asked beside it
+	turn  int                // index of the relay with which the next comparison begins
 	used  time.Time          // when the path was last used or requested
 	wants time.Time          // when it was last requested
 	seen  []observedEndpoint // relays in the host's own network observe a different one
@@ -67,11 +71,14 @@ type observedEndpoint struct {
 	when time.Time
 }
 
-// rival is a relay that was much faster than the one in use when it was last asked.
+// rival is a relay that has been much faster than the one in use since some time.
 type rival struct {
 	id   peer.ID
 	when time.Time
 }
+
+// pending reports whether the rival is still being probed.
+func (r rival) pending(now time.Time) bool { return now.Sub(r.when) < 3*confirmFor }
 
 // Stream is a direct TCP connection to a host, used when UDP is blocked.
 type Stream interface {
@@ -81,7 +88,7 @@ type Stream interface {
 }
 
 const (
-	// tcpAfter is how long relays are probed before falling back to TCP, which is slow on lossy links.
+	// tcpAfter is the minimum time that relays are probed before falling back to TCP, which is slow on lossy links.
 	tcpAfter = 4 * time.Second
 	tcpEvery = 15 * time.Second
 )
@@ -106,19 +113,14 @@ func (w *relayPath) ask(now time.Time, nearest []peer.ID) (relays []peer.ID, unu
 	if now.Sub(w.used) > unusedAfter {
 		return nil, true
 	}
-	answers := now.Sub(w.good) < goodFor && slices.Contains(nearest, w.via)
+	answers := w.goodLocked(now) && slices.Contains(nearest, w.via)
 	wanted := now.Sub(w.wants) <= wantedFor
 	if answers && wanted {
 		relays = []peer.ID{w.via}
 	}
 	if answers || w.tcp != nil {
-		if wanted && now.Sub(w.other) >= compareEvery {
-			w.other = now
-			for _, id := range nearest[:min(len(nearest), askAtOnce)] {
-				if id != w.via && id != w.id {
-					relays = append(relays, id)
-				}
-			}
+		if wanted {
+			relays = append(relays, w.alternativesLocked(now, nearest)...)
 		}
 		return relays, false
 	}
@@ -135,6 +137,28 @@ func (w *relayPath) ask(now time.Time, nearest []peer.ID) (relays []peer.ID, unu
 	return w.nextLocked(askAtOnce), false
 }
 
+// goodLocked reports whether something has recently arrived via the relay in use.
+func (w *relayPath) goodLocked(now time.Time) bool { return now.Sub(w.good) < max(goodFor, 2*w.rtt) }
+
+// alternativesLocked returns the relays to compare with the one in use now. All get their turn, because a relay that is
+// near this host may be far from the other.
+func (w *relayPath) alternativesLocked(now time.Time, nearest []peer.ID) []peer.ID {
+	if w.rival.pending(now) {
+		return []peer.ID{w.rival.id}
+	}
+	if now.Sub(w.other) < compareEvery {
+		return nil
+	}
+	w.other = now
+	others := slices.DeleteFunc(slices.Clone(nearest), func(id peer.ID) bool { return id == w.via || id == w.id })
+	if w.turn >= len(others) {
+		w.turn = 0
+	}
+	others = others[w.turn:]
+	w.turn += askAtOnce
+	return others[:min(len(others), askAtOnce)]
+}
+
 func (w *relayPath) nextLocked(n int) []peer.ID {
 	next := slices.Clip(w.rest[:min(n, len(w.rest))])
 	w.rest = w.rest[len(next):]
@@ -146,8 +170,12 @@ func (w *relayPath) nextLocked(n int) []peer.ID {
 func (w *relayPath) heard(now time.Time, via peer.ID, rtt time.Duration) (news bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	works := w.works && now.Sub(w.good) < goodFor
-	if works && via != w.via && !w.beatenLocked(now, via, rtt) || w.tcp != nil && (!w.byUDP[via] || rtt == 0) {
+	rtt = min(rtt, maxRTT)
+	works := w.works && w.goodLocked(now)
+	if works && via != w.via && w.tcp == nil && !w.beatenLocked(now, via, rtt) {
+		return false
+	}
+	if w.tcp != nil && (!w.byUDP[via] || rtt == 0) {
 		return false
 	}
 	if w.tcp != nil { // the slowest path
@@ -157,6 +185,7 @@ func (w *relayPath) heard(now time.Time, via peer.ID, rtt time.Duration) (news b
 	news = !w.works || via != w.via
 	if news {
 		w.rtt, w.last = rtt, rtt
+		w.rival = rival{}
 	} else if rtt > 0 { // one late reply does not make a relay slow
 		w.rtt = cmp.Or(w.rtt, rtt)
 		w.rtt += (rtt - w.rtt) / 4
@@ -166,8 +195,8 @@ func (w *relayPath) heard(now time.Time, via peer.ID, rtt time.Duration) (news b
 	return news
 }
 
-// beatenLocked reports whether another relay is much faster than the one in use, now and when it was
-// last asked: a link may be faster for a moment, by all relays.
+// beatenLocked reports whether another relay has been much faster than the one in use for
+// confirmFor: a link may be faster for a moment, by all relays.
 func (w *relayPath) beatenLocked(now time.Time, via peer.ID, rtt time.Duration) bool {
 	if rtt == 0 { // the other host may have changed to that relay already
 		return false
@@ -179,15 +208,10 @@ func (w *relayPath) beatenLocked(now time.Time, via peer.ID, rtt time.Duration) 
 		}
 		return false
 	}
-	since := now.Sub(w.rival.when)
-	if w.rival.id == via && since >= compareEvery/2 {
-		w.rival = rival{}
-		return true
-	}
-	if since > 2*compareEvery {
+	if !w.rival.pending(now) { // the fastest relay answers first
 		w.rival = rival{via, now}
 	}
-	return false
+	return w.rival.id == via && now.Sub(w.rival.when) >= confirmFor
 }
 
 // refused records that a relay cannot reach the host, and returns the relays to probe instead.
@@ -246,7 +270,7 @@ func (w *relayPath) leave(now time.Time) {
 func (w *relayPath) late(now time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return now.Sub(w.left) < leaveTime
+	return now.Sub(w.left) < max(leaveTime, w.rtt)
 }
 
 func (w *relayPath) use(now time.Time) (via peer.ID, tcp Stream) {
@@ -256,11 +280,12 @@ func (w *relayPath) use(now time.Time) (via peer.ID, tcp Stream) {
 	return w.via, w.tcp
 }
 
-// needsTCP reports whether to connect by TCP now.
-func (w *relayPath) needsTCP(now time.Time) bool {
+// needsTCP reports whether to connect by TCP now. relayRTT is the RTT to the most distant relay.
+func (w *relayPath) needsTCP(now time.Time, relayRTT time.Duration) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.works || w.tcp != nil || now.Sub(w.wants) > wantedFor || now.Sub(w.began) < tcpAfter || now.Before(w.dial) {
+	patience := max(tcpAfter, 4*relayRTT) // two probes, if the relay is equally far from both hosts
+	if w.works || w.tcp != nil || now.Sub(w.wants) > wantedFor || now.Sub(w.began) < patience || now.Before(w.dial) {
 		return false
 	}
 	w.dial = now.Add(tcpEvery)

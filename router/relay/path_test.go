@@ -38,10 +38,11 @@ func TestRelaySelection(t *testing.T) {
 	if w.heard(now, near, 20*ms) || w.heard(now, near, 19*ms) {
 		t.Error("switched to a relay that was faster only once")
 	}
-	now = now.Add(compareEvery)
+	ask(far, near) // until it is confirmed
+	now = now.Add(confirmFor)
 	w.heard(now, far, 40*ms)
 	if !w.heard(now, near, 20*ms) {
-		t.Error("did not switch to a relay that was much faster twice")
+		t.Error("did not switch to a relay that was much faster for several seconds")
 	}
 	for range 3 { // the link is briefly faster via both relays
 		now = now.Add(compareEvery)
@@ -75,12 +76,12 @@ func TestRelaySelection(t *testing.T) {
 	if !w.late(now.Add(leaveTime/2)) || w.late(now.Add(leaveTime)) {
 		t.Error("want late datagrams to be dropped for exactly leaveTime after leaving the relay path")
 	}
-	if w.needsTCP(now) {
+	if w.needsTCP(now, 0) {
 		t.Error("connected over TCP before the relays had timed out")
 	}
 	now = now.Add(tcpAfter)
 	w.want(now)
-	if !w.needsTCP(now) || w.needsTCP(now) {
+	if !w.needsTCP(now, 0) || w.needsTCP(now, 0) {
 		t.Error("did not connect over TCP exactly once")
 	}
 	now = now.Add(unusedAfter + time.Second)
@@ -96,7 +97,8 @@ func TestBothHostsSwitchToFasterRelay(t *testing.T) {
 	for second := time.Duration(0); ; second += time.Second {
 		w.heard(now.Add(second), slow, 100*time.Millisecond)
 		w.heard(now.Add(second), fast, 0)
-		if second%compareEvery == 0 && w.heard(now.Add(second), fast, 10*time.Millisecond) {
+		probed := second%compareEvery == 0 || w.rival.pending(now.Add(second))
+		if probed && w.heard(now.Add(second), fast, 10*time.Millisecond) {
 			return
 		}
 		if second > 4*compareEvery {
@@ -213,5 +215,53 @@ func TestRelayCandidatesRotate(t *testing.T) {
 	}
 	if most := 60 * askAtOnce * 5 / 4; asked > most {
 		t.Errorf("%d probes in a minute, want at most %d", asked, most)
+	}
+}
+
+// The relay with the shortest total path is found, even if all others are nearer to this host.
+func TestShortestTotalPath(t *testing.T) {
+	var nearest []peer.ID
+	for n := range byte(3 * askAtOnce) {
+		nearest = append(nearest, peer.ID{n + 1})
+	}
+	best := nearest[len(nearest)-1]
+	now := time.Now()
+	var w relayPath
+	changes := 0
+	for range 10 * compareEvery / time.Second {
+		now = now.Add(time.Second)
+		w.want(now)
+		asked, _ := w.ask(now, nearest)
+		for _, via := range asked {
+			rtt := 300 * time.Millisecond
+			if via == best {
+				rtt = 80 * time.Millisecond
+			}
+			if w.heard(now, via, rtt) {
+				changes++
+			}
+		}
+	}
+	if via, _, _ := w.state(); via != best || changes != 2 {
+		t.Errorf("relay = %v after %d choices, want %v after 2", via, changes, best)
+	}
+}
+
+func TestTimeoutsGrowWithRTT(t *testing.T) {
+	const leg = 2 * time.Second
+	now, via := time.Now(), peer.ID{2}
+	var w relayPath
+	w.want(now)
+	now = now.Add(2*leg + time.Second)
+	if w.needsTCP(now, leg) {
+		t.Error("connected over TCP before a distant relay could answer")
+	}
+	w.heard(now, via, 2*leg)
+	if w.heard(now.Add(2*leg), peer.ID{3}, 0) {
+		t.Error("gave up a relay within its RTT")
+	}
+	w.leave(now)
+	if !w.late(now.Add(leg)) {
+		t.Error("accepted a relayed packet that was in flight during the switch to a direct path")
 	}
 }

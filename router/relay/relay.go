@@ -33,6 +33,7 @@ type Host struct {
 	ID  peer.ID
 	At  netip.AddrPort // its WireGuard endpoint; zero if it is reached over TCP
 	MTU int            // of the path to it, in bytes
+	RTT time.Duration  // zero if it is unknown
 }
 
 // Options configures a Relay.
@@ -72,6 +73,7 @@ type Relay struct {
 type directHosts struct {
 	nearest []peer.ID
 	at      map[peer.ID]Host
+	slowest time.Duration // the longest RTT
 	used    atomic.Bool
 }
 
@@ -158,6 +160,7 @@ func (r *Relay) listDirect() *directHosts {
 	for _, h := range r.o.Direct() {
 		d.nearest = append(d.nearest, h.ID)
 		d.at[h.ID] = h
+		d.slowest = max(d.slowest, h.RTT)
 	}
 	r.mu.Lock()
 	all := slices.Collect(maps.Values(r.paths))
@@ -202,7 +205,7 @@ func (r *Relay) look(ctx context.Context, now time.Time) {
 			delete(r.paths, w.id)
 			r.mu.Unlock()
 			w.close()
-		} else if w.needsTCP(now) {
+		} else if w.needsTCP(now, r.reachable().slowest) {
 			r.others.Go(func() { r.connect(ctx, w) })
 		}
 	}
