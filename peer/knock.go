@@ -8,6 +8,8 @@ import (
 
 // Knock sends an ICMPv6 echo request through the tunnel to each of the given control addresses. It does not wait
 // for replies, which show up in the counters of Status. It requires root.
+//
+// Deprecated: Use [RoundTrips], which also measures the RTT.
 func Knock(from netip.Addr, to ...netip.Addr) error {
 	conn, err := net.ListenIP("ip6:ipv6-icmp", &net.IPAddr{IP: from.AsSlice()})
 	if err != nil {

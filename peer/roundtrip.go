@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"net/netip"
 	"os"
@@ -16,8 +17,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// pingGap is the time between two pings to the same host.
-const pingGap = 10 * time.Millisecond
+const (
+	// pingGap is the time between two pings to the same host.
+	pingGap = 10 * time.Millisecond
+	// minStragglerWait is the minimum time from the first ping until the remaining replies count as lost.
+	minStragglerWait = 1200 * time.Millisecond
+)
 
 // Trips summarizes a host's replies to pings.
 type Trips struct {
@@ -26,7 +31,8 @@ type Trips struct {
 }
 
 // RoundTrips measures the RTT through the tunnel by sending the given number of pings to each control address. It
-// waits for all replies, or until ctx is done. It requires root.
+// waits for all replies, or until ctx is done. Once every host has replied, the remaining replies are awaited for twice
+// the longest RTT, or at least 1.2 s. It requires root.
 func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Addr) (map[netip.Addr]Trips, error) {
 	conn, err := net.ListenIP("ip6:ipv6-icmp", &net.IPAddr{IP: from.AsSlice()})
 	if err != nil {
@@ -55,7 +61,8 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 		}
 		return sent
 	}
-	missing := send() * pings
+	hosts := send()
+	missing := hosts * pings
 	var later sync.WaitGroup
 	defer later.Wait()
 	defer cancel()
@@ -72,6 +79,9 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 		}
 	})
 	out := map[netip.Addr]Trips{}
+	var slowest time.Duration
+	overdue := time.AfterFunc(math.MaxInt64, cancel)
+	defer overdue.Stop()
 	for reply := make([]byte, len(request)); missing > 0; {
 		n, _, _, at, err := conn.ReadMsgIP(reply, make([]byte, unix.CmsgSpace(4)))
 		if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -95,6 +105,10 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 		}
 		out[a] = trips
 		missing--
+		slowest = max(slowest, took)
+		if len(out) >= hosts {
+			overdue.Reset(max(minStragglerWait, time.Duration(pings)*pingGap+2*slowest) - now)
+		}
 	}
 	return out, nil
 }

@@ -53,7 +53,7 @@ func (r *Router) Report() report.Report {
 	return rep
 }
 
-// Measured is Report with freshly measured RTT and packet loss for each host. It takes about a second if a host
+// Measured is Report with freshly measured RTT and packet loss for each host. It takes 3 s or more if a host
 // does not reply.
 func (r *Router) Measured() report.Report {
 	return r.diagnostics.Measured(context.Background(), diagnostics.MetricPings)

@@ -302,6 +302,7 @@ func (r *Router) newTunnels(open func(context.Context) (tunnel.Device, error)) *
 		State:   r.meshState,
 		Refresh: r.refreshRecord,
 		Reject:  r.rejectKey,
+		RTT:     r.meshRTT,
 	})
 }
 
@@ -393,8 +394,6 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 
 func (r *Router) newDiagnostics() *diagnostics.Service {
 	return diagnostics.New(diagnostics.Options{
-		Self:           r.id.ID(),
-		Control:        r.member.Secret.MeshID().Control(),
 		Nickname:       r.o.Nickname,
 		Version:        r.o.Version,
 		StateDir:       r.o.StateDir,

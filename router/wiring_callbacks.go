@@ -3,6 +3,7 @@ package router
 import (
 	"context"
 	"net/netip"
+	"time"
 
 	"weft/dns"
 	"weft/ipam"
@@ -31,6 +32,8 @@ func (r *Router) plannedMTU() int               { return r.view.Load().MTU }
 func (r *Router) meshState() *mesh.State          { return r.mesh.State() }
 func (r *Router) refreshRecord()                  { r.mesh.Refresh() }
 func (r *Router) rejectKey(id peer.ID, why error) { r.mesh.RejectKey(id, why) }
+
+func (r *Router) meshRTT(id peer.ID) time.Duration { return r.mesh.RTT(id) }
 
 func (r *Router) openRelayStream(ctx context.Context, id peer.ID) (relay.Stream, error) {
 	return r.mesh.OpenDatagrams(ctx, id, r.tunnels.Endpoints(id)...)

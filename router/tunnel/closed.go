@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// closedAfter is how long probes of a host that joined over TCP go unanswered before UDP counts as blocked.
+	// closedAfter is the minimum time that probes of a host that joined over TCP go unanswered before UDP counts as blocked.
 	closedAfter = 4 * time.Second
 	// closedToSelf applies instead if only gossip reports the host alive. Gossip takes 16 s to detect a crash.
 	closedToSelf = 30 * time.Second
@@ -69,6 +69,7 @@ func (t *Tunnels) answers(now time.Time, p Peer) bool {
 
 // closed returns the endpoint last probed, and reports whether a host is alive but its tunnel is silent.
 func (t *Tunnels) closed(now time.Time, h mesh.Host, p Peer) (netip.AddrPort, bool) {
+	patience := t.Timeout(p.ID, closedAfter, 5) // a handshake, a ping, and one loss
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	tunnel := t.heard[p.Config.PublicKey]
@@ -79,7 +80,7 @@ func (t *Tunnels) closed(now time.Time, h mesh.Host, p Peer) (netip.AddrPort, bo
 	case !tunnel.Endpoint.IsValid(), h.Liveness == mesh.Left:
 		return netip.AddrPort{}, false
 	case joined.After(heard) && now.Sub(joined) < joinedLately:
-		return tunnel.Endpoint, asked >= closedAfter
+		return tunnel.Endpoint, asked >= patience
 	}
 	return tunnel.Endpoint, h.Liveness == mesh.Alive && asked >= closedToSelf
 }

@@ -16,10 +16,12 @@ type pendingHandshake struct {
 	fresh bool // the device did not have the peer before
 	begin bool // this side initiates
 	tries int  // restarts so far
+	// turn is how long the other side has to begin.
+	turn time.Duration
 }
 
 const (
-	// initiatorDelay is how long one of two new peers waits for the other to begin the first
+	// initiatorDelay is the minimum time that one of two new peers waits for the other to begin the first
 	// handshake.
 	initiatorDelay = 400 * time.Millisecond
 	// stale is the age from which a pending handshake has another problem than a lost packet:
@@ -45,15 +47,16 @@ func (t *Tunnels) waitsForPeer(k peer.Key) bool {
 	if !met {
 		m = t.expectHandshake(k, bytes.Compare(self[:], k[:]) < 0)
 	}
-	return m.fresh && !m.begin && time.Since(m.since) < initiatorDelay
+	return m.fresh && !m.begin && time.Since(m.since) < m.turn
 }
 
 // expectHandshake notes that a peer has no session from now on.
 func (t *Tunnels) expectHandshake(k peer.Key, begin bool) pendingHandshake {
 	m := pendingHandshake{since: time.Now(), fresh: !t.has(k), begin: begin}
+	m.turn = t.Timeout(t.owner(k), initiatorDelay, 2.5) // the news, the initiation, and the first packet
 	t.handshakes[k] = m
 	if m.fresh && !begin {
-		time.AfterFunc(initiatorDelay, t.o.Poke)
+		time.AfterFunc(m.turn, t.o.Poke)
 	}
 	return m
 }
@@ -62,9 +65,14 @@ func (t *Tunnels) expectHandshake(k peer.Key, begin bool) pendingHandshake {
 // apply is held.
 func (t *Tunnels) restartHandshakes() error {
 	var errs []error
-	wait := retryAfter + graceOf(len(t.plan()), false) // a retry discards a handshake that is merely slow
+	grace := graceOf(len(t.plan()), false)
 	for k, m := range t.handshakes {
-		if !m.fresh || !m.begin || m.tries >= maxRetries || time.Since(m.since) < wait*time.Duration(m.tries+1) {
+		if !m.fresh || !m.begin || m.tries >= maxRetries {
+			continue
+		}
+		// A retry discards a handshake that is merely slow.
+		wait := t.Timeout(t.owner(k), retryAfter, 2) + grace
+		if time.Since(m.since) < wait*time.Duration(m.tries+1) {
 			continue
 		}
 		m.tries++

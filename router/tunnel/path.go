@@ -92,17 +92,3 @@ func (t *Tunnels) Doubt(now time.Time) {
 		}
 	}
 }
-
-// ask pings hosts through their tunnels. That they answer shows in the device's counters.
-func (t *Tunnels) ask(ids []peer.ID) {
-	if len(ids) == 0 {
-		return
-	}
-	to := make([]netip.Addr, len(ids))
-	for i, id := range ids {
-		to[i] = t.control(id).Addr()
-	}
-	if err := peer.Knock(t.control(t.o.ID).Addr(), to...); err != nil {
-		t.o.Log.Debug("cannot ping silent peers", "err", err)
-	}
-}

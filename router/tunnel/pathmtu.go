@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// pingWait is how long a host has to answer an MTU probe.
+	// pingWait is the minimum time that a host has to answer an MTU probe, which takes up to two round trips.
 	pingWait = 2 * time.Second
 	// measureAtOnce bounds the scheduled searches in progress, and so those that begin each second. It also
 	// bounds the ICMP errors that are being confirmed.
@@ -169,7 +169,7 @@ func (t *Tunnels) mtuProbe(ctx context.Context, id peer.ID) func(size int) (bool
 		if err := ctx.Err(); err != nil {
 			return false, err
 		}
-		ctx, cancel := context.WithTimeout(ctx, pingWait)
+		ctx, cancel := context.WithTimeout(ctx, t.Timeout(id, pingWait, 3))
 		defer cancel()
 		return t.carries(ctx, t.control(t.o.ID).Addr(), t.control(id).Addr(), size)
 	}

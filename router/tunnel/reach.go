@@ -3,6 +3,7 @@ package tunnel
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"net/netip"
 	"slices"
 	"time"
@@ -20,12 +21,22 @@ const (
 	lostAfter  = 1900 * time.Millisecond
 )
 
+// overdue returns how long a host has been probed without a reply, less the time that a slow path needs beyond
+// doubtAfter. mu must not be held.
+func (t *Tunnels) overdue(now time.Time, id peer.ID, path peer.Path) time.Duration {
+	asked, _ := path.Unanswered(now)
+	if asked < doubtAfter {
+		return asked
+	}
+	return max(0, asked-(t.Timeout(id, doubtAfter, 1.5)-doubtAfter))
+}
+
 // Found signals that a new path is available.
 func (t *Tunnels) Found() { wait.Signal(t.reach.news) }
 
 // reachOthers handles peers that may not be directly reachable: it requests a relay path, probes for a direct one, and
 // selects the best. Only traffic received by the device confirms that a path works.
-func (t *Tunnels) reachOthers(now time.Time, planned []Peer) {
+func (t *Tunnels) reachOthers(ctx context.Context, now time.Time, planned []Peer) {
 	st := t.o.State()
 	for _, p := range planned {
 		k := p.Config.PublicKey
@@ -33,7 +44,8 @@ func (t *Tunnels) reachOthers(now time.Time, planned []Peer) {
 		h := t.heard[k]
 		t.mu.Unlock()
 		at := h.endpoint()
-		asked, last := h.path.Unanswered(now)
+		asked := t.overdue(now, p.ID, h.path)
+		_, last := h.path.Unanswered(now)
 		direct := at.IsValid() && !at.Addr().IsLoopback() && asked < doubtAfter
 		// Without a session, switching paths loses nothing.
 		lost := asked >= lostAfter || !at.IsValid() || !h.path.Session(now)
@@ -61,7 +73,7 @@ func (t *Tunnels) reachOthers(now time.Time, planned []Peer) {
 		t.send(p, probes)
 		t.note(k, func(h *heard) { h.held = to.IsValid() && to == device }) // a relay that answers, from now on
 		if to != at {
-			t.point(p, to)
+			t.point(ctx, p, to)
 		}
 	}
 	t.mu.Lock()
@@ -92,17 +104,16 @@ func (t *Tunnels) isThere(now time.Time, st *mesh.State, id peer.ID) bool {
 }
 
 // outOfReach reports whether a peer is relayed or unreachable, and returns its endpoint.
-func (t *Tunnels) outOfReach(now time.Time, k peer.Key) (relayed, lost bool, at netip.AddrPort) {
+func (t *Tunnels) outOfReach(now time.Time, id peer.ID, k peer.Key) (relayed, lost bool, at netip.AddrPort) {
 	t.mu.Lock()
-	defer t.mu.Unlock()
 	h := t.heard[k]
-	asked, _ := h.path.Unanswered(now)
+	t.mu.Unlock()
 	at = h.endpoint()
-	return at.Addr().IsLoopback(), asked >= lostAfter || !at.IsValid(), at
+	return at.Addr().IsLoopback(), t.overdue(now, id, h.path) >= lostAfter || !at.IsValid(), at
 }
 
 // point sets a peer's endpoint. Without a session, the host with the lower key initiates a handshake immediately.
-func (t *Tunnels) point(p Peer, at netip.AddrPort) {
+func (t *Tunnels) point(ctx context.Context, p Peer, at netip.AddrPort) {
 	t.apply.Lock()
 	defer t.apply.Unlock()
 	k, self := p.Config.PublicKey, t.o.Key
@@ -129,7 +140,7 @@ func (t *Tunnels) point(p Peer, at netip.AddrPort) {
 		h.path.See(time.Now(), h.Status)
 	})
 	if session {
-		t.ask([]peer.ID{p.ID}) // the other host roams to the source of the ping
+		t.ask(ctx, p.ID) // the other host roams to the source of the ping
 	}
 }
 
@@ -156,21 +167,18 @@ func (t *Tunnels) Planned(id peer.ID) bool {
 // Direct returns the directly reachable hosts, lowest RTT first.
 func (t *Tunnels) Direct() []relay.Host {
 	planned := t.plan()
-	st, now := t.o.State(), time.Now()
-	rtt := map[peer.ID]time.Duration{}
-	for _, h := range st.Hosts {
-		rtt[h.ID] = h.RTT
-	}
+	now := time.Now()
 	var out []relay.Host
 	for _, p := range planned {
-		relayed, lost, at := t.outOfReach(now, p.Config.PublicKey)
+		relayed, lost, at := t.outOfReach(now, p.ID, p.Config.PublicKey)
 		if _, via, _ := t.o.Relays.Way(p.ID); relayed && via == p.ID { // over TCP, without a relay
 			relayed, at = false, netip.AddrPort{}
 		}
 		if _, session := t.session(p.Config.PublicKey); session && !relayed && !lost {
-			out = append(out, relay.Host{ID: p.ID, At: at, MTU: t.MTU(p.Config.PublicKey, p.Largest)})
+			mtu := t.MTU(p.Config.PublicKey, p.Largest)
+			out = append(out, relay.Host{ID: p.ID, At: at, MTU: mtu, RTT: t.expectedRTT(p.ID)})
 		}
 	}
-	slices.SortStableFunc(out, func(a, b relay.Host) int { return cmp.Compare(rtt[a.ID], rtt[b.ID]) })
+	slices.SortStableFunc(out, func(a, b relay.Host) int { return cmp.Compare(a.RTT, b.RTT) })
 	return out
 }

@@ -47,10 +47,10 @@ func TestEndpointIsSetOnceWhilePathOpens(t *testing.T) {
 	now, k := time.Now(), planned[0].Config.PublicKey
 	tn.observe(now.Add(-10*time.Second), []peer.Status{{PublicKey: k, Endpoint: old}})
 	tn.judge(now.Add(-9*time.Second), planned) // there has been no reply from there since then
-	tn.reachOthers(now, planned)
+	tn.reachOthers(t.Context(), now, planned)
 	tn.reach.searches[k].Answered(now, found, time.Millisecond)
 	for range 3 {
-		tn.reachOthers(now, planned)
+		tn.reachOthers(t.Context(), now, planned)
 	}
 	if dev.points != 1 || dev.renewals != 1 || tn.reach.searches[k].Best(now) != found {
 		t.Errorf("the device was led %d times, %d handshakes were begun", dev.points, dev.renewals)
@@ -77,7 +77,7 @@ func TestSearchContinuesAfterStall(t *testing.T) {
 	for range 3 {
 		now = now.Add(10 * time.Second)
 		tn.judge(now, planned)
-		tn.reachOthers(now, planned)
+		tn.reachOthers(t.Context(), now, planned)
 	}
 	if tn.reach.searches[k] == nil {
 		t.Error("no way is looked for")
@@ -107,7 +107,7 @@ func TestStalledPeerKeepsItsPath(t *testing.T) {
 		dev.status.TxBytes = 1000
 		tn.observe(now.Add(-4*time.Second), []peer.Status{dev.status})
 		tn.judge(now.Add(-3*time.Second), planned) // no reply since then
-		tn.reachOthers(now, planned)
+		tn.reachOthers(t.Context(), now, planned)
 		tn.reach.searches[k].Answered(time.Now(), found, time.Millisecond)
 
 		dev.status.RxBytes += c.received
@@ -116,6 +116,36 @@ func TestStalledPeerKeepsItsPath(t *testing.T) {
 		}
 		if dev.points != c.switches {
 			t.Errorf("after receiving %d bytes: %d path switches, want %d", c.received, dev.points, c.switches)
+		}
+	}
+}
+
+// A peer is not silent, and no other path is searched for, while a reply may still be on its way.
+func TestSlowPeerIsNotLost(t *testing.T) {
+	at := netip.MustParseAddrPort("192.0.2.1:6783")
+	for _, c := range []struct {
+		rtt, asked time.Duration
+		lost       bool
+	}{
+		{time.Millisecond, 2 * time.Second, true},
+		{600 * time.Millisecond, 2 * time.Second, true},
+		{2 * time.Second, 2 * time.Second, false},
+		{2 * time.Second, 4 * time.Second, true},
+		{time.Hour, 7 * time.Second, true},
+	} {
+		tn, planned, _ := searcher(t, at)
+		now, p := time.Now(), planned[0]
+		st := peer.Status{PublicKey: p.Config.PublicKey, Endpoint: at, LastHandshake: now.Add(-time.Minute), RxBytes: 1}
+		tn.observe(now.Add(-20*time.Second), []peer.Status{st})
+		st.TxBytes = 1000
+		tn.observe(now.Add(-19*time.Second), []peer.Status{st})
+		tn.judge(now.Add(-c.asked), planned)
+		tn.recordRTT(p.ID, c.rtt)
+		tn.reachOthers(t.Context(), now, planned)
+		_, lost, _ := tn.outOfReach(now, p.ID, st.PublicKey)
+		searching := tn.reach.searches[st.PublicKey] != nil
+		if lost != c.lost || searching != c.lost {
+			t.Errorf("RTT %v, silent for %v: lost = %t, searching = %t; want %t", c.rtt, c.asked, lost, searching, c.lost)
 		}
 	}
 }

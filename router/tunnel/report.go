@@ -24,7 +24,7 @@ func (t *Tunnels) Connection(p Peer, st *mesh.State, closed string) report.Conne
 	}
 	stopped := false
 	if i := slices.IndexFunc(st.Hosts, func(x mesh.Host) bool { return x.ID == p.ID }); i >= 0 {
-		c.RTT = st.Hosts[i].RTT
+		c.RTT = cmp.Or(t.pingedRTT(p.ID), st.Hosts[i].RTT)
 		switch st.Hosts[i].Liveness {
 		case mesh.Left:
 			c.State, c.Error, stopped = "failed", "stopped", true
@@ -32,7 +32,7 @@ func (t *Tunnels) Connection(p Peer, st *mesh.State, closed string) report.Conne
 			c.State, c.Error = "failed", "no sign of life"
 		}
 	}
-	relayed, lost, _ := t.outOfReach(time.Now(), p.Config.PublicKey)
+	relayed, lost, _ := t.outOfReach(time.Now(), p.ID, p.Config.PublicKey)
 	switch {
 	case closed != "":
 		c.State, c.Error = "failed", closed

@@ -17,6 +17,7 @@ import (
 func (t *Tunnels) Run(ctx context.Context) error {
 	var measurements sync.WaitGroup
 	defer measurements.Wait()
+	defer t.pings.Wait()
 	measurements.Go(func() {
 		if err := t.o.Relays.Run(ctx); err != nil {
 			t.o.Log.Error("relaying failed: this host is reachable only over direct paths", "err", err)
@@ -68,9 +69,9 @@ func (t *Tunnels) poll(ctx context.Context, measurements *sync.WaitGroup) error 
 	}
 	t.measurePaths(ctx, measurements, ss)
 	planned := t.plan()
-	t.reachOthers(time.Now(), planned)
+	t.reachOthers(ctx, time.Now(), planned)
 	silent, move := t.judge(time.Now(), planned)
-	t.ask(silent)
+	t.ask(ctx, silent...)
 	if err := t.retry(planned, move); err != nil {
 		t.o.Log.Debug("cannot try other endpoints", "err", err)
 	}
@@ -83,7 +84,7 @@ func (t *Tunnels) considerNewPaths(ctx context.Context) error {
 	if _, err := t.status(ctx); err != nil {
 		return err
 	}
-	t.reachOthers(time.Now(), t.plan())
+	t.reachOthers(ctx, time.Now(), t.plan())
 	return nil
 }
 

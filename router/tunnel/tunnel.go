@@ -38,6 +38,8 @@ type Options struct {
 	Refresh func()               // advertises a new device generation
 	Reject  func(peer.ID, error) // reports a host that claims another's key
 	Relays  *relay.Relay
+	// RTT returns the latest RTT that the mesh has measured to a host, which may predate its tunnel. It may be nil.
+	RTT func(peer.ID) time.Duration
 }
 
 // Peer is a desired WireGuard peer and its candidate endpoints.
@@ -63,6 +65,7 @@ type Tunnels struct {
 	pathMTUs pathMTUs
 	carries  func(ctx context.Context, from, to netip.Addr, size int) (bool, error) // peer.Carries, except in tests
 	reach    reach
+	pings    sync.WaitGroup // see ask
 
 	apply      sync.Mutex // one change of the device at a time; guards the fields below; locked before mu
 	dev        Device
@@ -82,6 +85,7 @@ type Tunnels struct {
 	owners     map[peer.Key]peer.ID    // inverse of keys
 	heard      map[peer.Key]heard
 	polled     time.Time // when heard was last updated
+	rtts       map[peer.ID]rttSample
 }
 
 // New returns Tunnels without a device. Call Open to get one.
@@ -90,6 +94,7 @@ func New(o Options) *Tunnels {
 		o:          o,
 		handshakes: map[peer.Key]pendingHandshake{},
 		devices:    map[peer.Key]uint64{},
+		rtts:       map[peer.ID]rttSample{},
 		carries:    peer.Carries,
 		byTag:      func() map[[8]byte]Peer { return nil },
 		reach: reach{
@@ -229,6 +234,10 @@ func (t *Tunnels) Plan(ps []Peer, disputes []Dispute) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.planned, t.keys, t.owners = ps, keys, owners
+	maps.DeleteFunc(t.rtts, func(id peer.ID, _ rttSample) bool {
+		_, planned := keys[id]
+		return !planned
+	})
 	t.byTag = sync.OnceValue(func() map[[8]byte]Peer { return tagged(ps) })
 }
 
@@ -293,7 +302,7 @@ func (t *Tunnels) Silent(id peer.ID) bool {
 	t.mu.Lock()
 	k, known := t.keys[id]
 	t.mu.Unlock()
-	_, lost, _ := t.outOfReach(time.Now(), k)
+	_, lost, _ := t.outOfReach(time.Now(), id, k)
 	return known && lost
 }
 
@@ -310,4 +319,11 @@ func (t *Tunnels) has(k peer.Key) bool {
 	defer t.mu.Unlock()
 	_, ok := t.heard[k]
 	return ok
+}
+
+// owner returns the planned host with this key, or the zero ID.
+func (t *Tunnels) owner(k peer.Key) peer.ID {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.owners[k]
 }

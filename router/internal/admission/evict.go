@@ -119,8 +119,6 @@ func (s Service) withoutRouter(ctx context.Context) (out []string) {
 	for _, h := range members {
 		ids = append(ids, h.ID)
 	}
-	ctx, cancel := context.WithTimeout(ctx, diagnostics.ProbeTimeout)
-	defer cancel()
 	answer := s.Diagnostics.RoundTrips(ctx, diagnostics.MetricPings, ids...)
 	for _, h := range members {
 		if answer[h.ID].Answered > 0 {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"time"
 
 	"weft/docker"
 	"weft/host"
@@ -19,8 +20,6 @@ import (
 
 // Options are the settings and dependencies of a Service.
 type Options struct {
-	Self     peer.ID
-	Control  [5]byte // identifies the mesh's control prefix: see peer.ControlAddr
 	Nickname string
 	Version  string
 	StateDir string
@@ -58,6 +57,8 @@ type Mesh interface {
 // Tunnels is the part of tunnel.Tunnels that diagnostics use.
 type Tunnels interface {
 	Path(peer.ID) (path, endpoint string)
+	Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer.ID]peer.Trips, error)
+	Timeout(id peer.ID, minimum time.Duration, roundTrips float64) time.Duration
 	ProbeMTU(context.Context, peer.ID) (mtu, largest int, err error)
 }
 

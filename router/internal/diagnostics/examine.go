@@ -43,17 +43,25 @@ type examineReply struct {
 }
 
 const (
-	// peerTimeout limits an RPC to another host, and dockerTimeout a request to Docker.
-	peerTimeout   = 5 * time.Second
+	// minPeerTimeout limits an RPC to a nearby host, and examineTimeout is added for a full examination, because a
+	// faulty host may be slow.
+	minPeerTimeout = 5 * time.Second
+	examineTimeout = 15 * time.Second
+	// dockerTimeout limits a request to Docker.
 	dockerTimeout = 2 * time.Second
 	// maxPeers limits how many hosts are queried or probed.
 	maxPeers = 32
 	// maxResults and maxText limit the size of another host's reply.
 	maxResults = 128
 	maxText    = 1000
-	// settleTimeout is how long to wait for new connections to be established.
+	// settleTimeout is the minimum time to wait for new connections to be established.
 	settleTimeout = 4 * time.Second
 )
+
+// peerTimeout limits an RPC to a host. A call to an older release takes four round trips, and a lost packet two more.
+func (s *Service) peerTimeout(id peer.ID) time.Duration {
+	return s.o.Tunnels.Timeout(id, minPeerTimeout, 8)
+}
 
 // GetDoctor handles GET /doctor. It examines this host and, if the request names a host or container, that target
 // and the path to it.
@@ -64,6 +72,7 @@ func (s *Service) GetDoctor(ctx context.Context, q *api.Request) (any, error) {
 		return nil, err
 	}
 	s.o.Host.Recheck()
+	s.refreshRTTs(ctx, rep)
 	mtus := s.probeMTUs(ctx, rep) // first: the facts then have the results
 	f := s.facts(ctx)
 	f.Program, f.Others = q.Query("program"), s.queryPeers(ctx, rep)
@@ -114,17 +123,25 @@ func (s *Service) subject(
 
 // settled returns the report once no connection is still being established.
 func (s *Service) settled(ctx context.Context) report.Report {
-	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
-	defer cancel()
-	connecting := func(c report.Connection) bool { return c.State == "connecting" }
+	began := time.Now()
+	awaited := func(c report.Connection) bool {
+		id, _ := peer.ParseID(c.Peer) // a target that has not answered yet has neither an ID nor an RTT
+		return c.State == "connecting" && time.Since(began) < s.o.Tunnels.Timeout(id, settleTimeout, 4)
+	}
 	var rep report.Report
 	for range wait.Poll(ctx, 100*time.Millisecond) {
 		rep = s.o.Report()
-		if !slices.ContainsFunc(rep.Router.Connections, connecting) {
+		if !slices.ContainsFunc(rep.Router.Connections, awaited) {
 			break
 		}
 	}
 	return rep
+}
+
+// refreshRTTs pings the hosts that will be probed and queried, so that the timeouts fit their present RTTs.
+func (s *Service) refreshRTTs(ctx context.Context, rep report.Report) {
+	ids := establishedPeers(rep)
+	s.RoundTrips(ctx, 3, ids[:min(len(ids), maxPeers)]...)
 }
 
 // facts gathers the facts about this host.
@@ -256,9 +273,9 @@ func (s *Service) queryPeer(
 		o.Error = err.Error()
 		return o, nil
 	}
-	limit := peerTimeout
-	if q.Whole { // a faulty host may be slow
-		limit *= 4
+	limit := s.peerTimeout(to)
+	if q.Whole {
+		limit += examineTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -269,7 +286,7 @@ func (s *Service) queryPeer(
 		o.Old = strings.HasPrefix(refused.Text, "unknown call") // release 0.1.0 sends only this text
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("no reply within %v", limit)
+		err = fmt.Errorf("no reply within %v", limit.Round(time.Second))
 	}
 	var a examineReply
 	if err == nil {
@@ -333,9 +350,7 @@ func (s *Service) path(ctx context.Context, id, nickname string) doctor.Result {
 	if err != nil {
 		return doctor.Result{Check: "path", Text: err.Error()}
 	}
-	within, cancel := context.WithTimeout(ctx, ProbeTimeout)
-	defer cancel()
-	trips := s.RoundTrips(within, tablePings, to)[to]
+	trips := s.RoundTrips(ctx, tablePings, to)[to]
 	p := doctor.Path{Host: nickname, Sent: tablePings, Answered: trips.Answered, RTT: trips.Fastest}
 	p.Argument = s.o.Mesh.State().Arguments()(to)
 	for _, c := range s.o.Report().Router.Connections {

@@ -24,7 +24,7 @@ func (s *Service) LinksOf(ctx context.Context, id string) ([]page.Link, error) {
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	ctx, cancel := context.WithTimeout(ctx, s.peerTimeout(to))
 	defer cancel()
 	reply, err := s.o.Mesh.Call(ctx, to, MethodLinks, nil)
 	if _, refused := errors.AsType[*mesh.CallError](err); refused {

@@ -30,11 +30,11 @@ func (s *Service) probeMTUs(ctx context.Context, rep report.Report) []doctor.Res
 
 // probeMTU probes the path MTU of one tunnel, and applies the result.
 func (s *Service) probeMTU(ctx context.Context, c report.Connection) doctor.MTUProbe {
-	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
-	defer cancel()
 	p := doctor.MTUProbe{Host: cmp.Or(c.Nickname, c.Peer)}
 	id, err := peer.ParseID(c.Peer)
 	if err == nil {
+		ctx, cancel := context.WithTimeout(ctx, s.peerTimeout(id))
+		defer cancel()
 		p.MTU, p.Largest, err = s.o.Tunnels.ProbeMTU(ctx, id)
 	}
 	if err != nil {

@@ -1,7 +1,6 @@
 package diagnostics
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -16,10 +15,6 @@ import (
 
 const (
 	pingEvery = time.Second
-	// pingTimeout is how long `weft ping` waits for each reply.
-	pingTimeout = 2 * time.Second
-	// ProbeTimeout is how long a batch of pings waits for replies.
-	ProbeTimeout = 1200 * time.Millisecond
 	// tablePings is how many pings measure the packet loss of each path for status and doctor output.
 	tablePings = 20
 	// MetricPings is how many pings measure it for each metrics scrape.
@@ -59,9 +54,7 @@ func (s *Service) GetPing(_ context.Context, q *api.Request) (any, error) {
 		}
 		for seq := 1; ; seq++ {
 			next := time.After(pingEvery)
-			within, cancel := context.WithTimeout(ctx, pingTimeout)
-			rtt := s.RoundTrips(within, 1, id)[id].Fastest
-			cancel()
+			rtt := s.RoundTrips(ctx, 1, id)[id].Fastest
 			path, endpoint := s.o.Tunnels.Path(id)
 			if err := write(pingResult{seq, float64(rtt.Microseconds()) / 1000, path, endpoint}); err != nil {
 				return err
@@ -77,21 +70,11 @@ func (s *Service) GetPing(_ context.Context, q *api.Request) (any, error) {
 
 // RoundTrips pings hosts concurrently through their tunnels. Hosts that do not reply are omitted.
 func (s *Service) RoundTrips(ctx context.Context, pings int, ids ...peer.ID) map[peer.ID]peer.Trips {
-	to := make([]netip.Addr, len(ids))
-	for i, id := range ids {
-		to[i] = peer.ControlAddr(s.o.Control, id)
-	}
-	took, err := peer.RoundTrips(ctx, peer.ControlAddr(s.o.Control, s.o.Self), pings, to...)
+	took, err := s.o.Tunnels.Ping(ctx, pings, ids...)
 	if err != nil {
 		s.o.Log.Warn("cannot measure RTTs", "err", err)
 	}
-	out := map[peer.ID]peer.Trips{}
-	for i, id := range ids {
-		if trips, ok := took[to[i]]; ok {
-			out[id] = trips
-		}
-	}
-	return out
+	return took
 }
 
 // GetConnections handles GET /status/connections. It sends more pings than a metrics scrape, whose results are
@@ -109,17 +92,7 @@ func (s *Service) GetConnections(ctx context.Context, q *api.Request) (any, erro
 func (s *Service) Measured(ctx context.Context, pings int) report.Report {
 	rep := s.o.Report()
 	cs := rep.Router.Connections
-	var ids []peer.ID
-	for _, c := range cs {
-		if id, err := peer.ParseID(c.Peer); err == nil && c.State == "established" {
-			ids = append(ids, id)
-		}
-	}
-	if len(ids) == 0 {
-		return rep
-	}
-	ctx, cancel := context.WithTimeout(ctx, ProbeTimeout)
-	defer cancel()
+	ids := establishedPeers(rep)
 	took := s.RoundTrips(ctx, pings, ids...)
 	for i, c := range cs {
 		id, err := peer.ParseID(c.Peer)
@@ -127,9 +100,20 @@ func (s *Service) Measured(ctx context.Context, pings int) report.Report {
 			continue
 		}
 		trips := took[id]
-		cs[i].RTT, cs[i].Loss = cmp.Or(trips.Fastest, c.RTT), new(1-float64(trips.Answered)/float64(pings))
+		cs[i].RTT = trips.Fastest
+		cs[i].Loss = new(1 - float64(trips.Answered)/float64(pings))
 	}
 	return rep
+}
+
+// establishedPeers returns the hosts whose tunnels work.
+func establishedPeers(rep report.Report) (ids []peer.ID) {
+	for _, c := range rep.Router.Connections {
+		if id, err := peer.ParseID(c.Peer); err == nil && c.State == "established" {
+			ids = append(ids, id)
+		}
+	}
+	return ids
 }
 
 // pingable finds a host by its nickname or ID, or by the name or address of a container on it.

@@ -1,0 +1,94 @@
+package tunnel
+
+import (
+	"context"
+	"net/netip"
+	"time"
+
+	"weft/peer"
+)
+
+const (
+	// minPingWait is how long a host has to answer a ping, unless it is known to be slow. It covers a sudden rise of
+	// the RTT to 2 s, as when an upload fills a queue.
+	minPingWait = 3 * time.Second
+	// rttValid is how long a ping's RTT is remembered.
+	rttValid = time.Minute
+	// maxRTT bounds the RTT from which timeouts are derived, so that a peer cannot prolong them indefinitely.
+	maxRTT = 4 * time.Second
+)
+
+// rttSample is the result of the latest answered ping.
+type rttSample struct {
+	rtt time.Duration
+	at  time.Time
+}
+
+// Ping sends the given number of pings through the tunnel to each host, concurrently, and waits for the replies. Hosts
+// that do not reply are omitted.
+func (t *Tunnels) Ping(ctx context.Context, pings int, ids ...peer.ID) (map[peer.ID]peer.Trips, error) {
+	if len(ids) == 0 {
+		return nil, nil
+	}
+	limit := minPingWait
+	to := make([]netip.Addr, len(ids))
+	for i, id := range ids {
+		to[i] = t.control(id).Addr()
+		limit = max(limit, t.Timeout(id, minPingWait, 2))
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	took, err := peer.RoundTrips(ctx, t.control(t.o.ID).Addr(), pings, to...)
+	out := make(map[peer.ID]peer.Trips, len(took))
+	for i, id := range ids {
+		if trips, ok := took[to[i]]; ok {
+			out[id] = trips
+			t.recordRTT(id, trips.Fastest)
+		}
+	}
+	return out, err
+}
+
+func (t *Tunnels) recordRTT(id peer.ID, rtt time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if _, planned := t.keys[id]; planned {
+		t.rtts[id] = rttSample{rtt, time.Now()}
+	}
+}
+
+// pingedRTT returns the RTT of a recent ping to a host, or zero.
+func (t *Tunnels) pingedRTT(id peer.ID) time.Duration {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if sample := t.rtts[id]; time.Since(sample.at) < rttValid {
+		return sample.rtt
+	}
+	return 0
+}
+
+// expectedRTT returns the RTT to allow for, or zero if none is known. mu must not be held.
+func (t *Tunnels) expectedRTT(id peer.ID) time.Duration {
+	rtt := t.pingedRTT(id)
+	if t.o.RTT != nil {
+		rtt = max(rtt, t.o.RTT(id))
+	}
+	return min(rtt, maxRTT)
+}
+
+// Timeout returns how long to wait for a host: the time of so many round trips, but at least minimum.
+func (t *Tunnels) Timeout(id peer.ID, minimum time.Duration, roundTrips float64) time.Duration {
+	return max(minimum, time.Duration(roundTrips*float64(t.expectedRTT(id))))
+}
+
+// ask pings hosts in the background. That they answer shows in the device's counters. Only Run's goroutine calls it.
+func (t *Tunnels) ask(ctx context.Context, ids ...peer.ID) {
+	if len(ids) == 0 {
+		return
+	}
+	t.pings.Go(func() {
+		if _, err := t.Ping(ctx, 1, ids...); err != nil {
+			t.o.Log.Debug("cannot ping silent peers", "err", err)
+		}
+	})
+}
