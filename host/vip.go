@@ -25,7 +25,7 @@ type Service struct {
 	Others []netip.Addr
 	// Affinity keeps each client on one replica while that is among Backends or Standby.
 	Affinity bool
-	// Standby are those of Others that are as healthy as Backends, but exceed MaxBackends.
+	// Standby are those of Others that are as healthy as Backends, but more distant, or exceed MaxBackends.
 	Standby []netip.Addr
 }
 

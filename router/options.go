@@ -69,6 +69,12 @@ const (
 	OrderShuffle = "shuffle"
 )
 
+// Values of Options.Balance, the replicas among which this host's virtual IPs spread new connections.
+const (
+	BalanceAll  = "all"
+	BalanceNear = "near" // those within about 5 ms of the nearest
+)
+
 // DefaultRange is the address range for containers, unless the mesh was created with another.
 var DefaultRange = netip.MustParsePrefix("10.32.0.0/12")
 
@@ -111,6 +117,7 @@ type Options struct {
 	DNSListen []netip.AddrPort // empty: port 53 on the bridge and on Docker's bridge
 	DNSTTL    uint32           // seconds; 0 disables caching
 	DNSOrder  string           // OrderNearest or OrderShuffle; empty: the former
+	Balance   string           // BalanceAll or BalanceNear; empty: the former
 	Upstream  []netip.AddrPort // empty: resolv.conf
 	// DNSForward maps domains to their own upstream servers (split DNS). DNSRebindProtect rejects private addresses
 	// from all other upstream servers.
@@ -187,6 +194,7 @@ func (o Options) withDefaults() (Options, error) {
 	o.StateDir, o.RunDir = cmp.Or(o.StateDir, DefaultStateDir), cmp.Or(o.RunDir, DefaultRunDir)
 	o.Port, o.ConnLimit = cmp.Or(o.Port, DefaultPort), cmp.Or(o.ConnLimit, 200)
 	o.Domain, o.DNSOrder = cmp.Or(o.Domain, DefaultDomain), cmp.Or(o.DNSOrder, OrderNearest)
+	o.Balance = cmp.Or(o.Balance, BalanceAll)
 	o.FallbackTimeout = cmp.Or(o.FallbackTimeout, DefaultFallbackTimeout)
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
@@ -268,6 +276,9 @@ func (o Options) validateDNS() (errs []error) {
 	}
 	if o.DNSOrder != OrderNearest && o.DNSOrder != OrderShuffle {
 		bad("--dns-order %q is neither %s nor %s", o.DNSOrder, OrderNearest, OrderShuffle)
+	}
+	if o.Balance != BalanceAll && o.Balance != BalanceNear {
+		bad("--balance %q is neither %s nor %s", o.Balance, BalanceAll, BalanceNear)
 	}
 	for _, d := range slices.Sorted(maps.Keys(o.DNSForward)) {
 		full, err := dns.ValidDomain(d)

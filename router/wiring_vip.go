@@ -1,8 +1,11 @@
 package router
 
 import (
+	"context"
 	"net/netip"
+	"time"
 
+	"weft/peer"
 	"weft/router/attach"
 	"weft/router/internal/vip"
 )
@@ -15,7 +18,7 @@ func (r *Router) newBalancer() (*vip.Balancer, error) {
 		isPod := v != nil && v.Plan.Pods[a]
 		return r.clients.HasAddr(a) || isPod
 	}
-	return vip.New(vip.Options{
+	o := vip.Options{
 		Kernel:  r.host,
 		File:    r.db,
 		Log:     r.log,
@@ -23,7 +26,28 @@ func (r *Router) newBalancer() (*vip.Balancer, error) {
 		Subnets: r.networks.Snapshot,
 		Poke:    r.Poke,
 		Remote:  needsReplicas,
-	})
+		Self:    r.id.ID().String(),
+	}
+	if r.o.Balance == BalanceNear {
+		o.Ping = r.pingReplicaHosts
+	}
+	return vip.New(o)
+}
+
+// pingReplicaHosts implements vip.Options.Ping.
+func (r *Router) pingReplicaHosts(ctx context.Context, hosts []string) map[string]time.Duration {
+	const pings = 3 // so that a lost one does not make a host distant
+	var ids []peer.ID
+	for _, host := range hosts {
+		if id, err := peer.ParseID(host); err == nil {
+			ids = append(ids, id)
+		}
+	}
+	rtts := map[string]time.Duration{}
+	for id, trips := range r.diagnostics.RoundTrips(ctx, pings, ids...) {
+		rtts[id.String()] = trips.Fastest
+	}
+	return rtts
 }
 
 // podAddrs returns the addresses of the Kubernetes pods among local.

@@ -255,6 +255,7 @@ func TestLaunchFlagsReachTheOptions(t *testing.T) {
 		{"--dns-upstream [fd00::1]:54 --dns-upstream 8.8.8.8", func(o *router.Options) {
 			o.Upstream = []netip.AddrPort{netip.MustParseAddrPort("[fd00::1]:54"), netip.MustParseAddrPort("8.8.8.8:53")}
 		}},
+		{"--balance near", func(o *router.Options) { o.Balance = router.BalanceNear }},
 		{"--dns-ttl 9", func(o *router.Options) { o.DNSTTL = 9 }},
 		{"--dns-fallback-timeout 1s", func(o *router.Options) { o.FallbackTimeout = time.Second }},
 		{"--no-rewrite-hosts", func(o *router.Options) { o.NoRewriteHosts = true }},

@@ -18,13 +18,14 @@ type service struct {
 	others   []netip.Addr // all remaining replicas
 	standby  []netip.Addr // those of others that are ready
 	failed   []netip.Addr // those of others whose host has failed or stopped
+	hosts    []string     // of the reachable replicas
 	affinity bool
 }
 
 func (s service) equal(o service) bool {
 	return s.key == o.key && s.affinity == o.affinity &&
 		slices.Equal(s.backends, o.backends) && slices.Equal(s.others, o.others) &&
-		slices.Equal(s.standby, o.standby) && slices.Equal(s.failed, o.failed)
+		slices.Equal(s.standby, o.standby) && slices.Equal(s.failed, o.failed) && slices.Equal(s.hosts, o.hosts)
 }
 
 // accepts reports whether a replica may get new flows.
@@ -38,7 +39,7 @@ func (s service) serves(a netip.Addr) bool {
 }
 
 // servicesOf returns the services of a fully qualified name that ask for a virtual IP, sorted by subnet.
-func servicesOf(t *dns.Table, name string) (out []service) {
+func servicesOf(t *dns.Table, name string, d distances) (out []service) {
 	type owner struct{ host, id string }
 	sticky := map[owner]bool{}
 	for _, r := range t.Registered(name) {
@@ -48,17 +49,24 @@ func servicesOf(t *dns.Table, name string) (out []service) {
 	}
 	for _, found := range (directory.Directory{Table: t}).Balanced(name) {
 		s := service{key: key{name, found.Subnet}}
-		ready := nearestFirst(found.Ready())
-		n := min(len(ready), host.MaxBackends)
-		s.backends, s.standby = sorted(ready[:n]), sorted(ready[n:])
+		ready := found.Ready()
+		near := nearestFirst(d.near(ready))
+		s.backends = sorted(near[:min(len(near), host.MaxBackends)])
+		isBackend := func(a netip.Addr) bool { return slices.Contains(s.backends, a) }
+		s.standby = sorted(slices.DeleteFunc(nearestFirst(ready), isBackend))
 		reachable := map[netip.Addr]bool{} // after a takeover, two hosts have records with the same address
 		for _, w := range found.Workloads {
 			s.affinity = s.affinity || sticky[owner{w.Host, w.ID}]
 			reachable[w.Addr] = reachable[w.Addr] || w.State != directory.Unreachable
-			if !slices.Contains(s.backends, w.Addr) {
+			if w.State != directory.Unreachable {
+				s.hosts = append(s.hosts, w.Host)
+			}
+			if !isBackend(w.Addr) {
 				s.others = append(s.others, w.Addr)
 			}
 		}
+		slices.Sort(s.hosts)
+		s.hosts = slices.Compact(s.hosts)
 		s.others = slices.Compact(s.others)
 		s.failed = slices.DeleteFunc(slices.Clone(s.others), func(a netip.Addr) bool { return reachable[a] })
 		out = append(out, s)

@@ -41,12 +41,16 @@ type Options struct {
 	Subnets func() networks.Snapshot
 	Remote  func(netip.Addr) bool // see dns.VirtualIPs
 	Poke    func()                // triggers a reconciliation, which retries and reports failed kernel changes
+	Self    string                // this host, as in DNS records
+	// Ping returns the RTTs to those of the hosts that answer. If it is set, only near replicas get new connections.
+	Ping func(ctx context.Context, hosts []string) map[string]time.Duration
 }
 
 // Balancer follows the services in the DNS table. It is safe for concurrent use.
 type Balancer struct {
-	o     Options
-	moved chan struct{} // capacity 1; backends have changed
+	o       Options
+	moved   chan struct{} // capacity 1; backends have changed
+	newHost chan struct{} // capacity 1; a replica is on a host that has not been pinged
 
 	restarted bool // there were stored addresses, so connections may predate this router
 
@@ -55,6 +59,9 @@ type Balancer struct {
 	table *dns.Table           // of the last Update
 	live  map[string][]service // of table, by name
 	plan  plan                 // its leases are on disk
+
+	distances distances
+	pinged    map[string]bool // the hosts of the latest measurement
 }
 
 // New loads the stored addresses.
@@ -62,6 +69,10 @@ func New(o Options) (*Balancer, error) {
 	leases, err := loadLeases(o.File)
 	if err != nil {
 		return nil, err
+	}
+	var near distances
+	if o.Ping != nil {
+		near = distances{o.Self: {}}
 	}
 	return &Balancer{
 		o:     o,
@@ -71,6 +82,9 @@ func New(o Options) (*Balancer, error) {
 		plan:  plan{leases: leases},
 
 		restarted: len(leases) > 0,
+		newHost:   make(chan struct{}, 1),
+		distances: near,
+		pinged:    map[string]bool{},
 	}, nil
 }
 
@@ -98,11 +112,12 @@ func (b *Balancer) Update(t *dns.Table) *dns.Table {
 // changed.
 func (b *Balancer) readLocked(names []string) (went []key, changed bool) {
 	for _, name := range names {
-		was, is := b.live[name], servicesOf(b.table, name)
+		was, is := b.live[name], servicesOf(b.table, name, b.distances)
 		if slices.EqualFunc(was, is, service.equal) {
 			continue
 		}
 		changed = true
+		b.noteHostsLocked(is)
 		for _, old := range was {
 			if !slices.ContainsFunc(is, func(s service) bool { return s.key == old.key }) {
 				went = append(went, old.key)
@@ -155,8 +170,13 @@ const forgetDelay = 500 * time.Millisecond
 const restartGrace = 15 * time.Second
 
 // Run moves UDP flows and unanswered connection attempts away from former backends, and resets the connections of
-// replicas that have lost their name or their host, until ctx is canceled.
+// replicas that have lost their name or their host, until ctx is canceled. It also follows the RTTs to the replicas.
 func (b *Balancer) Run(ctx context.Context) error {
+	var measuring sync.WaitGroup
+	defer measuring.Wait()
+	if b.o.Ping != nil {
+		measuring.Go(func() { b.followDistances(ctx) })
+	}
 	var graceEnds <-chan time.Time
 	if b.restarted {
 		graceEnds = time.After(restartGrace)

@@ -25,6 +25,7 @@ type fixture struct {
 	table    *dns.Table
 	stored   map[string][]byte
 	diskErr  error
+	ping     func(context.Context, []string) map[string]time.Duration
 	inUse    []netip.Prefix
 	services []host.Service
 	writes   int                                            // to the kernel
@@ -72,6 +73,8 @@ func (f *fixture) restart() {
 		File:    f,
 		Log:     slog.New(slog.DiscardHandler),
 		Domain:  "weft.local",
+		Self:    "h1",
+		Ping:    f.ping,
 		Subnets: func() networks.Snapshot { return networks.Snapshot{InUse: f.inUse} },
 	})
 	if err != nil {

@@ -43,7 +43,7 @@ func liveOf(t *testing.T, replicas ...string) map[string][]service {
 	}
 	table, live := e.Done(), map[string][]service{}
 	for _, name := range table.BalancedSince(nil) {
-		live[name] = servicesOf(table, name)
+		live[name] = servicesOf(table, name, nil)
 	}
 	return live
 }

@@ -74,6 +74,8 @@ func (f *Flags) Define(fs *pflag.FlagSet) {
 	fs.Uint32Var(&o.DNSTTL, "dns-ttl", router.DefaultTTL, "TTL of mesh DNS records, in seconds")
 	fs.StringVar(&o.DNSOrder, "dns-order", router.OrderNearest,
 		"order of DNS answers, for load balancing: nearest or shuffle")
+	fs.StringVar(&o.Balance, "balance", router.BalanceAll,
+		"replicas that this host's virtual IPs use: all, or near for those within about 5 ms of the nearest")
 	fs.StringSliceVar(&f.dnsUpstream, "dns-upstream", nil,
 		"address[:port] of upstream DNS servers (default from resolv.conf)")
 	fs.StringSliceVar(&f.dnsForward, "dns-forward", nil,

@@ -1,0 +1,131 @@
+package vip
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"weft/internal/wait"
+	"weft/router/internal/directory"
+)
+
+const (
+	// nearMargin is how much longer than that of the nearest replica the RTT of a near replica may be.
+	nearMargin = 5 * time.Millisecond
+	// rttRounds is how many measurements of a host are kept. The lowest counts, so that a brief queue moves nothing.
+	rttRounds = 3
+	// rttJitter is the largest change of an RTT that is ignored.
+	rttJitter = time.Millisecond
+	// The pause between two measurements is measureEvery, plus measurePerHost for each host.
+	measureEvery   = 2 * time.Second
+	measurePerHost = 50 * time.Millisecond
+)
+
+// distances holds the RTT to each host that answers, including this one. It is immutable. If it is nil, all replicas
+// count as near.
+type distances map[string]distance
+
+type distance struct {
+	rtt    time.Duration
+	recent []time.Duration // the last rttRounds measurements
+}
+
+// next returns the distances after a measurement, which omits the hosts that did not answer.
+func (d distances) next(measured map[string]time.Duration) distances {
+	out := make(distances, len(measured))
+	for host, rtt := range measured {
+		old, known := d[host]
+		recent := append(slices.Clone(old.recent[max(0, len(old.recent)-rttRounds+1):]), rtt)
+		rtt = slices.Min(recent)
+		if known && (rtt-old.rtt).Abs() <= rttJitter {
+			rtt = old.rtt
+		}
+		out[host] = distance{rtt, recent}
+	}
+	return out
+}
+
+// near returns the workloads within nearMargin of the nearest one, or all if none of their hosts answers.
+func (d distances) near(ws []directory.Workload) []directory.Workload {
+	var rtts []time.Duration
+	for _, w := range ws {
+		if to, known := d[w.Host]; known {
+			rtts = append(rtts, to.rtt)
+		}
+	}
+	if len(rtts) == 0 {
+		return ws
+	}
+	limit := slices.Min(rtts) + nearMargin
+	return slices.DeleteFunc(slices.Clone(ws), func(w directory.Workload) bool {
+		to, known := d[w.Host]
+		return !known || to.rtt > limit
+	})
+}
+
+// followDistances measures the RTTs to the hosts of all replicas until ctx is canceled. Gossip's RTTs would not do: in
+// a large mesh they take many minutes to follow a change.
+func (b *Balancer) followDistances(ctx context.Context) {
+	for {
+		hosts := b.replicaHosts()
+		var later <-chan time.Time
+		if len(hosts) > 0 {
+			measured := b.o.Ping(ctx, hosts)
+			if ctx.Err() != nil {
+				return
+			}
+			b.setDistances(measured)
+			later = time.After(measureEvery + time.Duration(len(hosts))*measurePerHost)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-later:
+		case <-b.newHost:
+		}
+	}
+}
+
+// replicaHosts returns the other hosts that have reachable replicas.
+func (b *Balancer) replicaHosts() []string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	clear(b.pinged)
+	for _, services := range b.live {
+		for _, s := range services {
+			for _, host := range s.hosts {
+				b.pinged[host] = true
+			}
+		}
+	}
+	delete(b.pinged, b.o.Self)
+	return slices.Sorted(maps.Keys(b.pinged))
+}
+
+// noteHostsLocked triggers a measurement if a service has replicas on a host that the last one did not cover.
+func (b *Balancer) noteHostsLocked(services []service) {
+	isNew := func(host string) bool { return host != b.o.Self && !b.pinged[host] }
+	for _, s := range services {
+		if slices.ContainsFunc(s.hosts, isNew) {
+			wait.Signal(b.newHost)
+		}
+	}
+}
+
+// setDistances applies a measurement. It changes only which of the ready replicas are backends, and so neither an
+// address nor a DNS answer.
+func (b *Balancer) setDistances(measured map[string]time.Duration) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	was := b.distances
+	b.distances = was.next(measured)
+	b.distances[b.o.Self] = distance{}
+	if maps.EqualFunc(was, b.distances, func(x, y distance) bool { return x.rtt == y.rtt }) {
+		return
+	}
+	if _, changed := b.readLocked(slices.Collect(maps.Keys(b.live))); changed {
+		b.planLocked(nil)
+		b.applyLocked()
+	}
+}
