@@ -31,7 +31,7 @@ const (
 	// seenFor is the minimum time before a relay may replace the endpoint it reported.
 	seenFor = 10 * time.Second
 	// compareEvery is how often other relays are probed while one works. Another takes over if the RTT to the
-	// host via it is lower by a quarter, and by muchFaster, in all probes for confirmFor. Any relay is preferred to TCP.
+	// host via it stays lower by a quarter, and by muchFaster, for confirmFor. Any relay is preferred to TCP.
 	compareEvery = 30 * time.Second
 	confirmFor   = 5 * time.Second
 	muchFaster   = 3 * time.Millisecond
