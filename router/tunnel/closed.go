@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// closedAfter is the minimum time that probes of a host that joined over TCP go unanswered before UDP counts as blocked.
+	// closedAfter is the minimum time that a host that joined over TCP ignores probes before UDP counts as blocked.
 	closedAfter = 4 * time.Second
 	// closedToSelf applies instead if only gossip reports the host alive. Gossip takes 16 s to detect a crash.
 	closedToSelf = 30 * time.Second
