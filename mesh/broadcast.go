@@ -2,6 +2,7 @@ package mesh
 
 import (
 	"context"
+	"crypto/sha256"
 	"net/netip"
 	"time"
 
@@ -21,7 +22,21 @@ const (
 	gossipDirect byte = 1 // entries; the sender sends them to all hosts itself
 	gossipRelay  byte = 2 // entries to forward if they are new
 	gossipRoot   byte = 3 // SHA-256 of the sender's digest, 32 bytes
+
+	gossipEcho      byte = 4 // see echo.go
+	gossipEchoReply byte = 5
 )
+
+// minBody returns the smallest valid size of a datagram's body.
+func minBody(kind byte) int {
+	switch kind {
+	case gossipRoot:
+		return sha256.Size
+	case gossipEcho, gossipEchoReply:
+		return echoLen
+	}
+	return 0
+}
 
 const (
 	// maxGossip is the maximum datagram size. With tunnel headers it fits the minimum IPv6 MTU, and it holds
@@ -136,13 +151,13 @@ func (g *gossip) rejectStream(from netip.Addr, err error) {
 func (g *gossip) receive(from netip.Addr, b []byte) {
 	id := idOfControlAddr(from)
 	switch {
-	case len(b) < 2, len(b) > maxGossip, b[1] == gossipRoot && len(b) < 34:
+	case len(b) < 2 || len(b) > maxGossip || len(b) < 2+minBody(b[1]):
 		g.rejectSent(id, reasonMalformed, wire.ErrShort)
 		return
 	case !g.memberRate.allow(from, time.Now()):
 		g.reject(id, reasonFlood, errFlood)
 		return
-	case b[1] < gossipDirect || b[1] > gossipRoot:
+	case b[1] < gossipDirect || b[1] > gossipEchoReply:
 		g.count.add("gossip_unknown_kind")
 		return
 	}
@@ -178,9 +193,16 @@ func (g *gossip) readInbox(ctx context.Context) {
 }
 
 func (m *Mesh) handleDatagram(l datagram) {
-	if l.kind == gossipRoot {
+	switch l.kind {
+	case gossipRoot:
 		m.dialler.noteSender(l.from)
 		m.exchanges.compareRoot(l.from, [32]byte(l.body))
+		return
+	case gossipEcho:
+		m.gossip.answerEcho(l.from, l.body)
+		return
+	case gossipEchoReply:
+		m.gossip.noteEchoReply(l.from, l.body)
 		return
 	}
 	es, err := oplog.SplitEntries(l.body)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"weft/mesh/session"
@@ -31,6 +32,7 @@ type calls struct {
 	members  *members
 	sessions *sessions
 	own      map[string]func(*link, []byte) ([]byte, error) // built-in RPCs
+	sent     atomic.Uint64                                  // the sequence number of the last quick call
 }
 
 // Call invokes another host's Handler through the tunnel and returns the reply. Handler errors are returned
@@ -55,7 +57,10 @@ func (m *Mesh) Call(ctx context.Context, to peer.ID, method string, body []byte)
 	if h == nil {
 		return nil, fmt.Errorf("call %v: unknown host", to)
 	}
-	out, err := m.calls.call(ctx, to, method, body)
+	out, err := m.calls.quick(ctx, to, encodeCall(method, body))
+	if errors.Is(err, session.ErrDeclined) {
+		out, err = m.calls.call(ctx, to, method, body)
+	}
 	var ce *CallError
 	if err != nil && !errors.As(err, &ce) {
 		if ctx.Err() != nil {
@@ -66,6 +71,12 @@ func (m *Mesh) Call(ctx context.Context, to peer.ID, method string, body []byte)
 	return out, err
 }
 
+// encodeCall returns the body of a msgCall.
+func encodeCall(method string, body []byte) []byte {
+	return append(append([]byte{uint8(len(method))}, method...), body...)
+}
+
+// call makes a call in an ordinary session, whose hellos also exchange the hosts' records and Foundings.
 func (c *calls) call(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error) {
 	l, err := c.sessions.open(ctx, purposeCall, to, c.members.inside(to))
 	if err != nil {
@@ -75,12 +86,17 @@ func (c *calls) call(ctx context.Context, to peer.ID, method string, body []byte
 	if l.id != to {
 		return nil, fmt.Errorf("a different host (%v) answered", l.id)
 	}
-	if err := l.write(msgCall, append(append([]byte{uint8(len(method))}, method...), body...)); err != nil {
+	if err := l.write(msgCall, encodeCall(method, body)); err != nil {
 		return nil, err
 	}
+	return readReply(ctx, l.s)
+}
+
+// readReply waits for the reply to a call. The caller closes the session when ctx ends.
+func readReply(ctx context.Context, s *session.Session) ([]byte, error) {
 	deadline, _ := ctx.Deadline()
-	_ = l.s.SetDeadline(deadline)
-	_, b, err := readMsg(l.s, session.MaxMsg, msgReply)
+	_ = s.SetDeadline(deadline)
+	_, b, err := readMsg(s, session.MaxMsg, msgReply)
 	if err != nil {
 		return nil, err
 	}
@@ -93,13 +109,18 @@ func (c *calls) call(ctx context.Context, to peer.ID, method string, body []byte
 	return b[1:], nil
 }
 
-// serve handles one call. The handler's context is cancelled when the caller disconnects.
+// serve handles the call of an ordinary session.
 func (c *calls) serve(ctx context.Context, l *link) error {
 	_, b, err := l.read(session.MaxMsg, msgCall)
 	if err != nil {
 		return err
 	}
-	r := wire.Reader{Rest: b}
+	return c.answer(ctx, l, b)
+}
+
+// answer runs a call's handler and sends the reply. The handler's context is cancelled when the caller disconnects.
+func (c *calls) answer(ctx context.Context, l *link, call []byte) (err error) {
+	r := wire.Reader{Rest: call}
 	method := string(r.Take(int(r.U8())))
 	if r.Err != nil || method == "" || len(method) > maxMethod {
 		c.count.add("call_malformed")

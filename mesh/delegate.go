@@ -133,7 +133,7 @@ func (d *delegate) NotifyLeave(n *memberlist.Node) {
 // AckPayload is empty.
 func (d *delegate) AckPayload() []byte { return nil }
 
-// NotifyPingComplete smooths the measured RTT as TCP does (RFC 6298).
+// NotifyPingComplete notes the measured RTT.
 func (d *delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, _ []byte) {
 	id, _, ok := parseName(n.Name)
 	if !ok || rtt <= 0 {
@@ -143,19 +143,24 @@ func (d *delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, _ [
 	defer d.mu.Unlock()
 	if h := d.members.hosts[id]; h != nil {
 		h.latestRTT = rtt
+		h.slowSince = time.Time{}
 		h.pings++
 		switch h.pings {
 		case 1:
 			return // it may include the tunnel's handshake
 		case 2:
 			h.rtt = rtt
-		default:
-			h.rtt += (rtt - h.rtt) / 8
 		}
-		if change := (h.rtt - h.shown).Abs(); change > h.shown/8 {
-			h.shown = h.rtt
-			d.members.stateChanged = true // the next liveness tick publishes it
-		}
+		d.members.smoothRTTLocked(h, rtt)
+	}
+}
+
+// smoothRTTLocked averages the RTT as TCP does (RFC 6298).
+func (m *members) smoothRTTLocked(h *host, rtt time.Duration) {
+	h.rtt += (rtt - h.rtt) / 8
+	if change := (h.rtt - h.shown).Abs(); change > h.shown/8 {
+		h.shown = h.rtt
+		m.stateChanged = true // the next liveness tick publishes it
 	}
 }
 

@@ -35,6 +35,9 @@ const FeatureHolders Features = 1 << 6
 // FeatureArbiter means that the host asks one member for the subnet of a new network, and answers such requests.
 const FeatureArbiter Features = 1 << 7
 
+// FeatureQuickCalls means that the host serves calls in two round trips, and answers echo requests.
+const FeatureQuickCalls Features = 1 << 9
+
 // extFeatures is the record extension that holds Features, low byte first and without trailing zeros. It is absent if
 // they are empty. Releases up to 0.5.0 read only the first byte.
 const extFeatures uint8 = 16

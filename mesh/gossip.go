@@ -39,6 +39,7 @@ type gossip struct {
 	writer     *writer
 	outbox     *outbox
 	onDatagram func(datagram)
+	started    time.Time // the origin of the times in echo requests
 
 	list     atomic.Pointer[list] // nil unless Mesh.Run has started it
 	tries    atomic.Uint64        // counts calls of join
@@ -85,8 +86,16 @@ func (g *gossip) start(ctx context.Context) error {
 	// memberlist probes one host at a time, and more slowly while probes fail. With its default of eight times slower,
 	// it would drop only one host every 8 s after a mass failure. See also rollcall.go.
 	c.AwarenessMaxMultiplier = 3
-	// A probe over TCP takes several more packets, and on an overloaded host would be just as late.
-	c.DisableTcpPingsForNode = func(string) bool { return g.members.delay(overload.Reply) > c.ProbeTimeout }
+	c.ProbeTimeout = slowProbe
+	// memberlist calls this when a probe has timed out. On an overloaded host, a probe over TCP would be just as
+	// late, and an echo would measure the load.
+	c.DisableTcpPingsForNode = func(name string) bool {
+		overloaded := g.members.delay(overload.Reply) > slowProbe
+		if !overloaded {
+			g.sendEcho(name)
+		}
+		return overloaded
+	}
 	c.Logger = log.New(debugWriter{g.log}, "", 0)
 	d := &delegate{g.shared, g.members, g.writer}
 	c.Delegate, c.Events, c.Alive, c.Ping = d, d, d, d

@@ -22,6 +22,9 @@ func FuzzGossip(f *testing.F) {
 	}
 	other := newLogAuthor(f, secret.New())
 	f.Add(append([]byte{gossipMagic, gossipRoot}, make([]byte, 32)...))
+	f.Add(append([]byte{gossipMagic, gossipEcho}, make([]byte, echoLen)...))
+	f.Add(append([]byte{gossipMagic, gossipEchoReply}, make([]byte, echoLen)...))
+	f.Add([]byte{gossipMagic, gossipEchoReply, 1})
 	f.Add(oplog.AppendEntries([]byte{gossipMagic, gossipRelay}, other.epoch(f, 5, 1, 0)[0]))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m.memberRate = newRateLimit(datagramBurst, datagramsPerSecond)

@@ -32,7 +32,10 @@ type host struct {
 	rtt          time.Duration
 	pings        int           // measured since this router started
 	shown        time.Duration // rtt in the newest State
+	slowSince    time.Time     // when an echo first showed a slow path; zero after a fast ping
 	latestRTT    time.Duration // from a ping or a session; see Mesh.RTT
+
+	quickCalls replayWindow
 
 	knowsUs     bool      // it has sent its root, so it has this host in its gossip
 	recordSince time.Time // when a newer record came, if gossip does not know the host yet

@@ -124,6 +124,7 @@ func (m *Mesh) assembleGossip() {
 		writer:     m.writer,
 		outbox:     m.outbox,
 		onDatagram: m.handleDatagram,
+		started:    time.Now(),
 		inbox:      make(chan datagram, inboxLen),
 		inboxShare: limit.NewConns(inboxLen, inboxLen/8),
 		rate:       newRateLimit(datagramBurst, datagramsPerSecond),

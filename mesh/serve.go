@@ -157,9 +157,24 @@ func (sv *server) handle(ctx context.Context, accepted net.Conn) {
 	defer conn.Close()
 	from := session.AddrPortOf(conn.RemoteAddr())
 	began := time.Now()
-	s, err := session.Server(ctx, conn, sv.o.Identity, sv.o.Secret, sv.invitations.key)
+	quick := quickCall{calls: sv.calls, conn: conn, from: from.Addr()}
+	responder := session.Responder{
+		Identity: sv.o.Identity,
+		Secret:   sv.o.Secret,
+		Invited:  sv.invitations.key,
+		Caller:   quick.caller,
+	}
+	s, err := responder.Accept(ctx, conn)
+	if errors.Is(err, session.ErrDeclined) {
+		sv.count.add("quick_calls_declined")
+		return
+	}
 	if err != nil {
 		sv.reportRefused(from, peer.ID{}, err)
+		return
+	}
+	if quick.admitted {
+		quick.serve(ctx, s)
 		return
 	}
 	if id, ok := s.Invitation(); ok {

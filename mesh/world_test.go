@@ -178,6 +178,7 @@ func (b *box) launch(edit ...func(*Options)) {
 		Identity: b.id, Secret: b.secret, Nickname: b.name,
 		Endpoints: func() []netip.AddrPort { return []netip.AddrPort{netip.AddrPortFrom(b.addr, DefaultPort)} },
 		Discovery: true,
+		Features:  FeatureQuickCalls,
 		Store:     b.disk, Tunnel: b, Network: b.host, Log: b.log,
 		Handle: func(_ context.Context, from peer.ID, method string, body []byte) ([]byte, error) {
 			if method == "fail" {

@@ -348,7 +348,7 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		return nil, err
 	}
 	features := mesh.FeatureNetworks | mesh.FeatureAccess | mesh.FeatureRoutes | mesh.FeatureHolders |
-		mesh.FeatureArbiter | r.space.Features() | r.policy.Features()
+		mesh.FeatureArbiter | mesh.FeatureQuickCalls | r.space.Features() | r.policy.Features()
 	return mesh.New(mesh.Options{
 		Identity:     r.id,
 		Secret:       r.member.Secret,

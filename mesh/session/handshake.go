@@ -128,9 +128,7 @@ func Server(
 	s secret.Secret,
 	invited func(Invitation) secret.Secret,
 ) (*Session, error) {
-	h := newHandshaker(id, s)
-	h.invited = invited
-	return handshake(ctx, conn, h, (*handshaker).server)
+	return Responder{Identity: id, Secret: s, Invited: invited}.Accept(ctx, conn)
 }
 
 // Invitation identifies to the server which invitation key a client holds.
@@ -153,6 +151,7 @@ type handshaker struct {
 	secret  secret.Secret
 	lo, hi  uint8                          // protocol versions that this side speaks
 	invited func(Invitation) secret.Secret // see Server
+	caller  func() (Known, bool)           // see Responder
 	as      *Invitation                    // not nil: one side is a guest
 	rand    io.Reader                      // nil: crypto/rand
 	limit   time.Duration
@@ -264,6 +263,9 @@ func (h *handshaker) server(conn net.Conn) (*Session, error) {
 	theirs, proto, verr := h.readPreamble(conn)
 	if verr != nil && !errors.Is(verr, ErrVersion) {
 		return nil, verr
+	}
+	if verr != nil && theirs[4] == protoRequest {
+		return h.receiveRequest(conn)
 	}
 	if verr != nil && theirs[4] == protoGuest && h.invited != nil {
 		var i Invitation

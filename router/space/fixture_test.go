@@ -122,7 +122,7 @@ func (f *testHost) start() *testSpace {
 	m, err := mesh.New(mesh.Options{
 		Identity: f.id, Secret: f.secret, Nickname: "host", Founding: f.founding, Store: store, Tunnel: noTunnel{}, Network: f.network,
 		Endpoints: func() []netip.AddrPort { return nil }, OnChange: poke, Obsolete: sp.Obsolete, Handle: handle, Log: log,
-		Ephemeral: f.ephemeral, IsRemoved: sp.IsRemoved, Features: sp.Features(),
+		Ephemeral: f.ephemeral, IsRemoved: sp.IsRemoved, Features: sp.Features() | mesh.FeatureQuickCalls,
 	})
 	if err != nil {
 		f.t.Fatal(err)

@@ -151,7 +151,7 @@ func (s Service) replaceSecret(ctx context.Context, evict ...peer.ID) (away []st
 	if err := s.Mesh.ReplaceSecret(ctx, evict...); err != nil {
 		return nil, &api.Error{Err: err, Code: 409}
 	}
-	ctx, cancel := context.WithTimeout(ctx, followFor)
+	ctx, cancel := s.Mesh.WithTimeout(ctx, followFor, st.Peers()...)
 	defer cancel()
 	_ = s.Passes.Until(ctx, func() bool {
 		return !slices.ContainsFunc(s.WithOldSecret(), func(h mesh.Host) bool { return h.Liveness == mesh.Alive })

@@ -1,0 +1,152 @@
+package mesh
+
+import (
+	"context"
+	"encoding/binary"
+	"net/netip"
+	"time"
+
+	"weft/mesh/session"
+	"weft/peer"
+)
+
+// A quick call takes two round trips instead of five, because the first message of the handshake carries it: see
+// session.Dialer.Request. Its request is a sequence number u64 and the body of a msgCall, and a msgReply follows.
+//
+// It replaces the hellos only if they would tell neither side anything that bears on admission: both hosts know each
+// other as members, by the boot nonces that they run with, and have the same Founding. Otherwise the server declines,
+// and the client opens an ordinary session, which admits or refuses it as usual.
+
+// seqLen is the size of a quick call's sequence number.
+const seqLen = 8
+
+// quick makes a quick call. It returns session.ErrDeclined if the call needs an ordinary session.
+func (c *calls) quick(ctx context.Context, to peer.ID, call []byte) ([]byte, error) {
+	rec, founding, ok := c.member(to)
+	if !ok || !rec.Has(FeatureQuickCalls) || seqLen+len(call) > session.MaxRequest {
+		return nil, session.ErrDeclined
+	}
+	conn, rtt, err := c.sessions.connect(ctx, to, c.members.inside(to))
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	conn.with(to)
+	if c.sessions.admitSecret(&link{rec: rec}) != nil { // from here on, an eviction closes the connection
+		return nil, session.ErrDeclined
+	}
+	server := session.Known{Key: rec.Join, Context: quickContext(c.nonce, rec.BootNonce, founding)}
+	request := append(binary.BigEndian.AppendUint64(nil, c.sent.Add(1)), call...)
+	began := time.Now()
+	s, err := c.sessions.dialer(rtt).Request(ctx, conn, server, request)
+	if err != nil {
+		return nil, err
+	}
+	c.members.noteRTT(to, min(rtt, time.Since(began)))
+	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
+	return readReply(ctx, s)
+}
+
+// member returns the record of a host and the encoded Founding. ok is false unless the host belongs to the mesh, and
+// this host knows which mesh that is.
+func (c *calls) member(id peer.ID) (rec Record, founding []byte, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	h := c.members.hosts[id]
+	if h == nil || !c.members.belongsLocked(h.rec) || c.members.founding.IsZero() {
+		return Record{}, nil, false
+	}
+	founding, err := c.members.founding.MarshalBinary()
+	return h.rec, founding, err == nil
+}
+
+// quickContext is the client's boot nonce 8 | the server's 8 | Founding.
+func quickContext(client, server uint64, founding []byte) []byte {
+	b := binary.BigEndian.AppendUint64(nil, client)
+	b = binary.BigEndian.AppendUint64(b, server)
+	return append(b, founding...)
+}
+
+// quickCall is the server's state of a connection that may bring a quick call.
+type quickCall struct {
+	calls *calls
+	conn  *conn
+	from  netip.Addr
+
+	rec      Record // of the caller
+	admitted bool
+	call     []byte
+}
+
+// caller returns the member from whose tunnel the connection comes.
+func (q *quickCall) caller() (session.Known, bool) {
+	id := idOfControlAddr(q.from)
+	if q.from != q.calls.controlAddr(id) {
+		return session.Known{}, false
+	}
+	rec, founding, ok := q.calls.member(id)
+	q.rec = rec
+	return session.Known{
+		Key:     rec.Join,
+		Context: quickContext(rec.BootNonce, q.calls.nonce, founding),
+		Admit:   q.admit,
+	}, ok
+}
+
+// admit accepts an authenticated request, unless it is a replay or its sender has just been evicted.
+func (q *quickCall) admit(request []byte) bool {
+	if len(request) < seqLen {
+		return false
+	}
+	id := q.rec.ID()
+	q.conn.with(id) // from here on, an eviction closes the connection
+	q.calls.mu.Lock()
+	defer q.calls.mu.Unlock()
+	h := q.calls.members.hosts[id]
+	if h == nil || h.rec.BootNonce != q.rec.BootNonce || !q.calls.members.belongsLocked(h.rec) {
+		return false
+	}
+	q.admitted = h.quickCalls.accept(q.rec.BootNonce, binary.BigEndian.Uint64(request))
+	q.call = request[seqLen:]
+	return q.admitted
+}
+
+// serve answers the admitted call.
+func (q *quickCall) serve(ctx context.Context, s *session.Session) {
+	l := &link{
+		s:       s,
+		conn:    q.conn,
+		id:      q.rec.ID(),
+		rec:     q.rec,
+		purpose: purposeCall,
+		inside:  true,
+		rtt:     q.calls.members.latestRTT(q.rec.ID()),
+		stop:    context.AfterFunc(ctx, func() { _ = s.Close() }),
+	}
+	defer l.close()
+	if err := q.calls.answer(ctx, l, q.call); err != nil && ctx.Err() == nil {
+		q.calls.log.Debug("session ended", "purpose", l.purpose.String(), "peer", l.id, "err", err)
+	}
+}
+
+// replayWindow remembers the latest sequence numbers from one start of a host (RFC 4303, section 3.4.3).
+type replayWindow struct {
+	nonce   uint64
+	highest uint64
+	seen    uint64 // bit i: highest-i has been accepted
+}
+
+// accept reports whether a number is new. One that is 64 or more behind the highest is not.
+func (w *replayWindow) accept(nonce, seq uint64) bool {
+	if nonce != w.nonce {
+		*w = replayWindow{nonce: nonce}
+	}
+	if seq > w.highest {
+		w.seen <<= seq - w.highest
+		w.highest = seq
+	}
+	bit := uint64(1) << (w.highest - seq)
+	fresh := bit != 0 && w.seen&bit == 0
+	w.seen |= bit
+	return fresh
+}

@@ -1,0 +1,172 @@
+package session
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+
+	"github.com/flynn/noise"
+
+	"weft/internal/x25519"
+	"weft/mesh/secret"
+	"weft/peer"
+)
+
+// Hosts that already know each other's keys can use a shorter handshake, which carries a request in its first
+// message: Noise_KKpsk0_25519_ChaChaPoly_BLAKE2s.
+//
+//	client: preamble 6 | length u16 | message 1, with the request    -> psk, e, es, ss
+//	server: preamble 6 | message 2, 48 bytes                         <- e, ee, se
+//
+// Both preambles have the version protoRequest. Frames follow as in any session. A server that declines the request,
+// for whatever reason, sends its usual preamble instead and closes the connection. So does an earlier release.
+//
+// The request has no forward secrecy, and the handshake does not detect a replay of it. It is meant for use inside a
+// tunnel, with a sequence number that Known.Admit checks.
+const (
+	protoRequest    = 254
+	requestPrologue = "weft request v1"
+
+	// MaxRequest is the size limit of a request, in bytes.
+	MaxRequest = 4 << 10
+)
+
+// ErrDeclined means that the server has not accepted a request, and will not act on it.
+var ErrDeclined = errors.New("the request was declined")
+
+// Known describes the other side of a handshake with a request.
+type Known struct {
+	Key peer.Key // its join key
+	// Context is what both sides must agree on. It is authenticated, but not sent.
+	Context []byte
+	// Admit is called by the server with the authenticated request, which it may retain. If it returns false, the
+	// request is declined.
+	Admit func(request []byte) bool
+}
+
+// Request performs the client side of a handshake that carries a request; see Client. It returns once the server has
+// admitted the request.
+func (d Dialer) Request(ctx context.Context, conn net.Conn, server Known, request []byte) (*Session, error) {
+	return handshake(ctx, conn, d.handshaker(), func(h *handshaker, conn net.Conn) (*Session, error) {
+		return h.sendRequest(conn, server, request)
+	})
+}
+
+// Responder performs the server side of handshakes.
+type Responder struct {
+	Identity *peer.Identity
+	Secret   secret.Secret
+	Invited  func(Invitation) secret.Secret // see Server
+	// Caller returns the only host that may send a request over the connection. If it is nil or returns false,
+	// requests are declined.
+	Caller func() (Known, bool)
+}
+
+// Accept is like Server, but also accepts a handshake with a request.
+func (r Responder) Accept(ctx context.Context, conn net.Conn) (*Session, error) {
+	h := newHandshaker(r.Identity, r.Secret)
+	h.invited = r.Invited
+	h.caller = r.Caller
+	return handshake(ctx, conn, h, (*handshaker).server)
+}
+
+func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*Session, error) {
+	if len(request) > MaxRequest {
+		return nil, fmt.Errorf("request of %d bytes: %w", len(request), ErrTooBig)
+	}
+	hs, err := h.knownNoise(true, server)
+	if err != nil {
+		return nil, err
+	}
+	h.lo, h.hi = protoRequest, protoRequest
+	head := binary.BigEndian.AppendUint16(h.preamble(), uint16(message1Len+len(request)))
+	msg, _, _, err := hs.WriteMessage(head, request)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := conn.Write(msg); err != nil {
+		return nil, err
+	}
+
+	_, _, err = h.readPreamble(conn)
+	if errors.Is(err, ErrVersion) {
+		return nil, ErrDeclined
+	}
+	if err != nil {
+		return nil, err
+	}
+	msg = make([]byte, message1Len)
+	if _, err := io.ReadFull(conn, msg); err != nil {
+		return nil, fmt.Errorf("read answer: %w", cut(err))
+	}
+	_, out, in, err := hs.ReadMessage(nil, msg)
+	if err != nil {
+		return nil, fmt.Errorf("%w: its answer does not decrypt", ErrNotWeft)
+	}
+	return &Session{conn: conn, remote: server.Key, proto: ProtoMin, in: in, out: out}, nil
+}
+
+// receiveRequest is the server side, after the client's preamble.
+func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
+	var length [2]byte
+	if _, err := io.ReadFull(conn, length[:]); err != nil {
+		return nil, fmt.Errorf("read request: %w", cut(err))
+	}
+	n := int(binary.BigEndian.Uint16(length[:]))
+	if n > message1Len+MaxRequest {
+		return nil, fmt.Errorf("request of %d bytes: %w", n, ErrTooBig)
+	}
+	msg := make([]byte, n)
+	if _, err := io.ReadFull(conn, msg); err != nil {
+		return nil, fmt.Errorf("read request: %w", cut(err))
+	}
+	hs, ok := h.admitRequest(msg)
+	if !ok {
+		_, _ = conn.Write(h.preamble())
+		return nil, ErrDeclined
+	}
+	h.lo, h.hi = protoRequest, protoRequest
+	msg, in, out, err := hs.WriteMessage(h.preamble(), nil)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := conn.Write(msg); err != nil {
+		return nil, err
+	}
+	return &Session{conn: conn, remote: peer.Key(hs.PeerStatic()), proto: ProtoMin, in: in, out: out}, nil
+}
+
+// admitRequest authenticates message 1, and passes its request to Known.Admit.
+func (h *handshaker) admitRequest(msg []byte) (*noise.HandshakeState, bool) {
+	if h.caller == nil {
+		return nil, false
+	}
+	client, ok := h.caller()
+	if !ok {
+		return nil, false
+	}
+	hs, err := h.knownNoise(false, client)
+	if err != nil {
+		return nil, false
+	}
+	request, _, _, err := hs.ReadMessage(nil, msg)
+	return hs, err == nil && client.Admit(request)
+}
+
+func (h *handshaker) knownNoise(initiator bool, other Known) (*noise.HandshakeState, error) {
+	psk := h.secret.JoinKey(0)
+	return noise.NewHandshakeState(noise.Config{
+		CipherSuite:           noise.NewCipherSuite(x25519.New(nil), noise.CipherChaChaPoly, noise.HashBLAKE2s),
+		Random:                h.rand,
+		Pattern:               noise.HandshakeKK,
+		Initiator:             initiator,
+		Prologue:              append([]byte(requestPrologue), other.Context...),
+		PresharedKey:          psk[:],
+		PresharedKeyPlacement: 0,
+		StaticKeypair:         h.static,
+		PeerStatic:            other.Key[:],
+	})
+}

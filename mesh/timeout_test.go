@@ -1,0 +1,134 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"weft/internal/dev/simnet"
+)
+
+// setRTT gives all links the same round-trip time.
+func (w *world) setRTT(rtt time.Duration) { w.net.SetDefault(simnet.Link{Delay: rtt / 2}) }
+
+func TestSlowLink(t *testing.T) {
+	for _, rtt := range []time.Duration{600 * time.Millisecond, 2 * time.Second} {
+		t.Run(fmt.Sprint(rtt), func(t *testing.T) {
+			bubble(t, func(t *testing.T, w *world) {
+				w.setRTT(rtt)
+				a, b, c := w.box("host1"), w.box("host2"), w.box("host3")
+				a.found()
+				b.join(a)
+				c.join(a)
+				patience := 5*time.Second + 25*rtt
+				took := w.within(patience, "three hosts", func() bool { return oneMesh(a, b, c) })
+				t.Logf("joined after %v", took)
+				for range 120 {
+					time.Sleep(time.Second)
+					if !oneMesh(a, b, c) {
+						t.Fatalf("the mesh fell apart\n%s", w.dump())
+					}
+				}
+				if h, _ := a.mesh.State().Host(b.id.ID()); h.RTT != rtt {
+					t.Errorf("the RTT is shown as %v", h.RTT)
+				}
+
+				// Neither side has a target, and the restarted host has measured nothing yet.
+				b.crash()
+				w.within(time.Minute+patience, "the failure", func() bool { return a.sees(b) == Failed })
+				b.host.Up()
+				b.launch()
+				w.within(patience, "a redial", func() bool { return oneMesh(a, b, c) })
+
+				if err := a.mesh.ReplaceSecret(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				w.within(patience, "the new secret", func() bool { return agree(a, b, c) })
+				c.stop()
+			})
+		})
+	}
+}
+
+// A queue that fills suddenly extends the timeout of the call that first meets it.
+func TestTimeoutGrowsDuringACall(t *testing.T) {
+	for name, server := range map[string]func(*Options){"quick": func(*Options) {}, "ordinary": withoutQuickCalls} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T, w *world) {
+				a, b := w.box("host1"), w.box("host2")
+				a.found(server)
+				b.join(a)
+				w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+				call := func() error {
+					ctx, cancel := b.mesh.WithTimeout(t.Context(), 3*time.Second, a.id.ID())
+					defer cancel()
+					_, err := b.mesh.Call(ctx, a.id.ID(), "say", nil)
+					return err
+				}
+				w.setRTT(2 * time.Second)
+				if err := call(); err != nil {
+					t.Errorf("on the slow link: %v", err)
+				}
+
+				w.setRTT(time.Millisecond)
+				w.within(30*time.Second, "a short timeout", func() bool {
+					return b.mesh.Timeout(time.Second, a.id.ID()) == time.Second+timeoutTrips*time.Millisecond
+				})
+				a.crash()
+				began := time.Now()
+				if err := call(); !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > 4*time.Second {
+					t.Errorf("the call to a crashed host returned %v after %v, want a timeout after 3 s", err, time.Since(began))
+				}
+			})
+		})
+	}
+}
+
+func TestCloneIsRefusedOnASlowLink(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		w.setRTT(2 * time.Second)
+		a, b := w.box("host1"), w.box("host2")
+		a.found()
+		b.join(a)
+		w.within(time.Minute, "two hosts", func() bool { return oneMesh(a, b) })
+		clone := w.boxAs("clone", b.id, b.secret)
+		clone.host.RemoveAddr(b.control())
+		b.host.AddAddr(b.control())
+		clone.disk = b.disk.copy()
+		clone.join(a)
+		w.within(30*time.Second, "a refusal", func() bool { return clone.mesh.Targets()[0].Reason == Clone })
+	})
+}
+
+func TestBootstrapOnASlowLink(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		w.setRTT(2 * time.Second)
+		line := []*box{w.box("host1"), w.box("host2"), w.box("host3")}
+		for _, b := range line {
+			b.named(line)
+		}
+		w.within(2*time.Minute, "one mesh", func() bool {
+			_, same := founding(line...)
+			return same && oneMesh(line...)
+		})
+	})
+}
+
+func TestInvitationOnASlowLink(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		w.setRTT(3 * time.Second)
+		a, b := w.box("host1"), w.box("host2")
+		a.found(func(o *Options) { o.Token = func() string { return "token" } })
+		<-a.mesh.Ready()
+		invitation, err := a.mesh.Invite(time.Hour, 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		invitation.Endpoints = []string{a.target()}
+		if token, err := RedeemWithin(t.Context(), b.host, b.id, invitation, 4*time.Second); token != "token" {
+			t.Errorf("the invitation yields %q, %v", token, err)
+		}
+	})
+}
