@@ -36,11 +36,9 @@ func (r *Router) stop(ctx context.Context) error {
 
 func (r *Router) takeDown(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx) // finish even if the client disconnects
-	leave, cancel := context.WithTimeout(ctx, 3*time.Second)
-	defer cancel()
 	r.done.stopped.Store(true)
 	r.names.Silence()
-	if err := r.mesh.Leave(leave); err != nil {
+	if err := r.mesh.Leave(ctx); err != nil {
 		r.log.Warn("cannot announce the stop", "err", err)
 	}
 	r.ports.Remove()
@@ -108,7 +106,8 @@ func (r *Router) reset(ctx context.Context, force bool) (warn []string, err erro
 
 // awaitFirstPeer gives a router that has just started the time to meet a peer, which can then learn of a departure.
 func (r *Router) awaitFirstPeer(ctx context.Context) {
-	ctx, cancel := context.WithDeadline(ctx, r.launch.began.Add(rejoinFor))
+	limit := r.mesh.Timeout(rejoinFor, r.mesh.State().Peers()...)
+	ctx, cancel := context.WithDeadline(ctx, r.launch.began.Add(limit))
 	defer cancel()
 	_ = r.passes.Until(ctx, func() bool {
 		st := r.mesh.State()
