@@ -3,6 +3,7 @@ package integration
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -249,6 +250,44 @@ func TestClonedIdentity(t *testing.T) {
 	a.eventuallyPings(t, b.addr, 3)
 }
 
+// expectNoWarning checks that status shows a mesh of the given size in which all is well. The web UI takes its warnings
+// from the same connections and notices.
+func expectNoWarning(t *testing.T, h *netlab.Host, size int) {
+	t.Helper()
+	connections := fmt.Sprintf("Connections: %d (%[1]d established)", size-1)
+	peers := fmt.Sprintf("Peers: %d (", size)
+	eventually(t, 30*time.Second, h.Name()+" shows no warning", func() error {
+		status := do(t, h, "status")
+		warns := regexp.MustCompile(`(Notice|Waiting|Unreachable|Conflict):`).MatchString(status)
+		if warns || !strings.Contains(status, connections) || !strings.Contains(status, peers) {
+			return errText(status)
+		}
+		return nil
+	})
+}
+
+// A host that was removed no longer counts, and a launch that still lists it can be repeated.
+func TestRepeatedLaunchAfterRemoval(t *testing.T) {
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2", "host3")
+	launchMesh(t, hs)
+	waitPeers(t, hs...)
+	for _, h := range hs {
+		do(t, h, "prime")
+	}
+	do(t, hs[0], "connect", "host2", "host3")
+	do(t, hs[2], "stop")
+	eventually(t, 30*time.Second, "host3 is removed", func() error {
+		_, stderr, err := hs[0].Run(weft, "rmpeer", "--force", "host3")
+		if err != nil {
+			return errText(stderr)
+		}
+		return nil
+	})
+	expectNoWarning(t, hs[0], 2)
+	do(t, hs[0], "launch", "host2", "host3")
+	healthy(t, hs[0])
+}
+
 // Running the same launch command on all hosts concurrently produces a single mesh, whatever their state. This holds
 // even if the first host resolves its own name to 127.0.1.1, as Debian configures it, and after that host loses its
 // disk.
@@ -297,6 +336,10 @@ func TestSameCommandLineEverywhere(t *testing.T) {
 	first := founded()
 	if !strings.Contains(first, "(host1)") {
 		t.Errorf("the bootstrap host is %s", first)
+	}
+	for _, h := range hs {
+		healthy(t, h)
+		expectNoWarning(t, h, 3)
 	}
 	do(t, hs[0], "reset", "--force") // discards all of its state
 	launch(hs[0])

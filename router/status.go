@@ -142,6 +142,7 @@ func (r *Router) addPeers(rr *report.Router, v *view, st *mesh.State, names map[
 	}
 	for _, t := range r.targets.List() {
 		if isFormer(t.Peer) { // still dialed, so that the host can return, but not expected to answer
+			rr.RemovedTargets = append(rr.RemovedTargets, t.Given)
 			continue
 		}
 		tr := report.Target{Address: t.Given, State: t.State, Error: t.Err, Retry: t.NextTry}
@@ -151,7 +152,7 @@ func (r *Router) addPeers(rr *report.Router, v *view, st *mesh.State, names map[
 			isTarget[t.Peer] = true
 		}
 		rr.Targets = append(rr.Targets, tr)
-		if t.Peer.IsZero() {
+		if t.Peer.IsZero() && t.State != "self" { // every host may be launched with the same list of peers
 			rr.Connections = append(rr.Connections, report.Connection{
 				Outbound: true,
 				Endpoint: t.Addr,

@@ -106,9 +106,13 @@ func compareMembership(o router.Options, r report.Router, joined bool, differs f
 	if joined { // the addresses in a token vary, and have served their purpose
 		peers = o.Named
 	}
+	targets := slices.Clone(r.RemovedTargets)
+	for _, t := range r.Targets {
+		targets = append(targets, t.Address)
+	}
 	missing := slices.DeleteFunc(slices.Clone(peers), func(peer string) bool {
-		return slices.ContainsFunc(r.Targets, func(t report.Target) bool {
-			return strings.EqualFold(withPort(t.Address, o.Port), withPort(peer, o.Port))
+		return slices.ContainsFunc(targets, func(target string) bool {
+			return strings.EqualFold(withPort(target, o.Port), withPort(peer, o.Port))
 		})
 	})
 	if len(missing) > 0 {

@@ -81,7 +81,7 @@ func member(f Facts) []Result {
 		return out
 	}
 	hosts := "alone in its mesh"
-	if n := len(f.Report.Router.Peers); n > 1 {
+	if n := len(f.Report.Router.Members()); n > 1 {
 		hosts = fmt.Sprintf("in a mesh of %d hosts", n)
 	}
 	return []Result{good("mesh", hosts)}

@@ -51,6 +51,9 @@ func TestDeadHostTakenOver(t *testing.T) {
 	if rs := Examine(f); Problems(rs) > 0 || !strings.Contains(Render(rs), "1 dead and taken over") {
 		t.Errorf("want no problem, and \"1 dead and taken over\" in\n%s", Render(rs))
 	}
+	if text := Render(Examine(f)); !strings.Contains(text, "in a mesh of 2 hosts") {
+		t.Errorf("the removed host still counts:\n%s", text)
+	}
 }
 
 // Each cause gives a single finding, on the affected host, with a hint.
@@ -89,6 +92,12 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 		"dead host": {func(f *Facts) {
 			f.Report.Router.Peers[1].State, f.Report.Router.Connections[0].State = "failed", "failed"
 		}, "", "links", "host2 is not responding", "weft rmpeer host2"},
+		"a dead host with a live namesake": {func(f *Facts) {
+			r := &f.Report.Router
+			r.Peers[1].State = "failed"
+			r.Peers[1].Ambiguous = true
+			r.Connections[0].State = "failed"
+		}, "", "links", "b2(host2) is not responding", "weft rmpeer b2"},
 		"a host that was dead at the start": {func(f *Facts) {
 			f.Report.Router.Peers[1].State, f.Report.Router.Connections[0].State, f.Report.Router.Connections[0].Error = "unseen", "connecting", "no handshake yet"
 		}, "", "links", "host2 is not responding", "weft rmpeer host2"},

@@ -44,7 +44,7 @@ func links(f Facts) []Result {
 		case f.peer(c.Peer).State == stoppedHost:
 			stopped++
 		case c.Path == "relay":
-			relayed = append(relayed, displayName(c))
+			relayed = append(relayed, f.displayName(c))
 		case c.State == "established":
 			direct++
 		}
@@ -76,14 +76,19 @@ func few(names []string) string {
 // stoppedHost is the state of a peer after `weft stop`.
 const stoppedHost = "left"
 
-// displayName is the name by which an operator knows the other host.
-func displayName(c report.Connection) string { return cmp.Or(c.Nickname, c.Peer, c.Endpoint) }
+// displayName is the name by which an operator knows the other host, as in `weft hosts`.
+func (f Facts) displayName(c report.Connection) string {
+	if f.peer(c.Peer).Ambiguous {
+		return report.Label(c.Peer, c.Nickname)
+	}
+	return cmp.Or(c.Nickname, c.Peer, c.Endpoint)
+}
 
 // link returns the problems of the path to one host.
 func (f Facts) link(c report.Connection) []Result {
-	host, there := displayName(c), f.peer(c.Peer)
+	host, there := f.displayName(c), f.peer(c.Peer)
 	switch {
-	case c.State == "self": // every host may be launched with the same list of peers
+	case c.State == "self": // earlier releases list such a target as a connection
 		return nil
 	case noUDP(f)(c):
 		effect := "there is no tunnel"
@@ -156,7 +161,7 @@ func (f Facts) openUDP(c report.Connection) string {
 	}
 	return fmt.Sprintf(
 		"open UDP port %s here and %s on %s, and in any firewall between them: see docs/firewall.md#ports-to-open",
-		here, there, displayName(c))
+		here, there, f.displayName(c))
 }
 
 // clockLimit is the tolerated clock skew. Invitations expire by the clock, and WireGuard rejects handshakes from a

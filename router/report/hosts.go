@@ -42,6 +42,13 @@ func (p Peer) Argument() string {
 	return cmp.Or(p.Nickname, p.ID)
 }
 
+// Members returns Peers without the removed and evicted hosts.
+func (r Router) Members() []Peer {
+	return slices.DeleteFunc(slices.Clone(r.Peers), func(p Peer) bool {
+		return p.State == "evicted" || p.TakenBy != ""
+	})
+}
+
 // displayName names the host in a table.
 func (p Peer) displayName() string {
 	if p.Ambiguous {

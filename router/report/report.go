@@ -79,6 +79,9 @@ type Router struct {
 	Waiting     []string // descriptions of what the router is waiting for
 	Notices     []string // NoticeDetails as text
 
+	// RemovedTargets lead to hosts that were removed or have left. They are still dialed, but omitted from Targets.
+	RemovedTargets []string `json:",omitempty"`
+
 	NoticeDetails []Notice `json:",omitempty"` // what needs an operator's attention
 
 	Counters []Counter   // event counts since startup
@@ -123,7 +126,7 @@ type Counter struct {
 // Target is an address that the operator configured this host to stay connected to.
 type Target struct {
 	Address string // as given
-	State   string // "connecting", "established", "retrying", "failed"
+	State   string // "connecting", "established", "retrying", "failed", or "self" if it is this host
 	Peer    string // peer ID, once known
 	Error   string
 	Retry   time.Time // zero: no retry is scheduled

@@ -193,10 +193,8 @@ type containerKey struct{ host, container string }
 // membersOf returns the hosts that may still run containers, by peer ID.
 func membersOf(r Report) map[string]Peer {
 	members := map[string]Peer{}
-	for _, p := range r.Router.Peers {
-		if p.State != "evicted" && p.TakenBy == "" {
-			members[p.ID] = p
-		}
+	for _, p := range r.Router.Members() {
+		members[p.ID] = p
 	}
 	return members
 }

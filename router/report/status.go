@@ -25,7 +25,7 @@ func RenderStatus(r Report) string {
 	f.line("Targets", "%d", len(r.Router.Targets))
 	f.line("Connections", "%s",
 		count(r.Router.Connections, func(c Connection) string { return c.State }, connectionStates))
-	f.line("Peers", "%s", peers(r.Router.Peers))
+	f.line("Peers", "%s", peers(r.Router.Members()))
 	f.unreachable(r)
 	if len(r.Clients) > 0 {
 		f.line("Clients", "%s", CountClients(r.Clients))
