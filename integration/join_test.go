@@ -276,6 +276,13 @@ func TestRepeatedLaunchAfterRemoval(t *testing.T) {
 	}
 	do(t, hs[0], "connect", "host2", "host3")
 	do(t, hs[2], "stop")
+	eventually(t, 30*time.Second, "the log names the host that cannot be dialed", func() error {
+		log := do(t, hs[0], "logs")
+		if !regexp.MustCompile(`cannot connect to a peer.* nickname=host3`).MatchString(log) {
+			return errText(log)
+		}
+		return nil
+	})
 	eventually(t, 30*time.Second, "host3 is removed", func() error {
 		_, stderr, err := hs[0].Run(weft, "rmpeer", "--force", "host3")
 		if err != nil {

@@ -164,14 +164,30 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 			text = fmt.Sprintf("target %s: %v", t.addr, err)
 		}
 	}
-	next := t.next
+	details := []any{"target", t.addr, "err", err, "next", t.next}
+	if id := d.memberAtLocked(t); !id.IsZero() {
+		details = append(details, "peer", id.String())
+	}
 	d.unlock(true)
 	if first {
-		d.log.Warn("cannot connect to a peer", "target", t.addr, "err", err, "next", next)
+		d.log.Warn("cannot connect to a peer", details...)
 	}
 	if !gone {
 		d.noticeRefusal("out "+t.addr, text, err)
 	}
+}
+
+// memberAtLocked returns the member that last answered at a target, or else one that advertises its address, or zero.
+func (d *dialler) memberAtLocked(t *target) peer.ID {
+	if !t.peer.IsZero() {
+		return t.peer
+	}
+	for id, h := range d.members.hosts {
+		if slices.Contains(h.rec.Endpoints, t.first) {
+			return id
+		}
+	}
+	return peer.ID{}
 }
 
 func resolve(ctx context.Context, by Network, addr string) ([]netip.AddrPort, error) {
