@@ -278,7 +278,7 @@ func distinctPorts(ports []Port) (out []Port) {
 
 // RenderServices formats one line per service.
 func RenderServices(services []Service) string {
-	rows := [][]string{{"NAME", "NETWORK", "VIRTUAL IP", "HEALTHY", "PORTS", "HOSTS", "NETWORK NAME"}}
+	rows := [][]string{{"NAME", "SUBNET", "VIRTUAL IP", "HEALTHY", "PORTS", "HOSTS", "NETWORK"}}
 	for _, s := range services {
 		var ports []Port
 		hosts := map[string]bool{}
