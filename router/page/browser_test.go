@@ -101,6 +101,10 @@ func TestPage(t *testing.T) {
 	browser.Await(t, ctx, row("networks", "10.32.0.0/12")+`?.includes("61 of 1,048,574")`)
 	browser.Do(t, ctx, chromedp.Click(`#tabs .hosts`))
 	browser.Await(t, ctx, `document.querySelectorAll("#picture circle").length === 12`)
+	// The table has the columns of `weft hosts`, and more room than the diagram.
+	browser.Await(t, ctx, `/\tup\t192.0.2.6\tdirect\t.*\tnow$/.test(`+row("hosts", "fra-02")+`)`)
+	browser.Await(t, ctx, `/\tunreachable\t192.0.2.12\t.*\tunknown$/.test(`+row("hosts", "waw-03")+`)`)
+	browser.Await(t, ctx, `document.querySelector("#lists").offsetWidth > 2 * document.querySelector("#mesh").offsetWidth`)
 	// One of the 11 other hosts is unreachable.
 	browser.Await(t, ctx, `document.querySelectorAll("#picture title").length === 10 * 9 / 2 + 10`)
 	gone := generated(12, 60, 0)
@@ -145,7 +149,7 @@ func TestPage(t *testing.T) {
 	browser.Await(t, ctx, row("hosts", "par-03")+`?.includes("Mbit/s")`)
 	// The busiest host is listed first, even after another host becomes the busiest.
 	top := `document.querySelector("#hosts tbody tr").innerText`
-	browser.Do(t, ctx, chromedp.Click(`#hosts th:nth-child(4) button`))
+	browser.Do(t, ctx, chromedp.Click(`#hosts th:nth-child(6) button`))
 	browser.Await(t, ctx, top+`.includes("par-03")`)
 	busy := later
 	busy.Router.Connections = slices.Clone(later.Router.Connections)

@@ -1,7 +1,9 @@
 package page
 
 import (
+	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 
 	"weft/router/report"
@@ -44,10 +46,12 @@ func (p *picture) addDenied(d report.Denied) {
 
 // host collects what the report contains about one host.
 type host struct {
-	Way   string // see pathKind
-	Peer  report.Peer
-	Link  *report.Connection `json:",omitempty"` // the tunnel from here
-	Share *report.Owner      `json:",omitempty"` // its share of the address range
+	Way     string     // see pathKind
+	State   string     // as in `weft hosts`, or "evicted"
+	Address netip.Addr // as in `weft hosts`
+	Peer    report.Peer
+	Link    *report.Connection `json:",omitempty"` // the tunnel from here
+	Share   *report.Owner      `json:",omitempty"` // its share of the address range
 }
 
 // container is a row of `weft containers`.
@@ -94,12 +98,23 @@ func pictureOf(r report.Report) picture {
 			shares[o.ID] = &r.IPAM.Owners[i]
 		}
 	}
+	rows := map[string]report.Host{}
+	for _, h := range report.Hosts(report.Report{Router: r.Router}) { // without counting the containers
+		rows[h.ID] = h
+	}
 	for _, m := range r.Router.Peers {
 		if m.TakenBy != "" { // as in `weft hosts`
 			continue
 		}
 		m.Networks, m.DualStack = nil, nil // see picture.Networks
-		p.Hosts[m.ID] = host{Way: pathKind(m, links[m.ID]), Peer: m, Link: links[m.ID], Share: shares[m.ID]}
+		p.Hosts[m.ID] = host{
+			Way:     pathKind(m, links[m.ID]),
+			State:   cmp.Or(rows[m.ID].State, m.State),
+			Address: rows[m.ID].Address,
+			Peer:    m,
+			Link:    links[m.ID],
+			Share:   shares[m.ID],
+		}
 	}
 	for _, c := range r.Clients {
 		p.Clients[c.Name] = c

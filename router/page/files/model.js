@@ -73,10 +73,12 @@ export function lists(picture, traffic, now) {
       host: id,
       hostName: nameOf(id),
       here: id === picture.Self,
+      state: h.State,
+      address: h.Address,
       ...reached(h.Way, h.Link, why, traffic.of(id, h.Link, now)),
       containers: (picture.Containers[id] ?? []).filter((c) => c.Health !== "stopped").length,
       version: h.Peer.Version ?? "",
-      lastContact: Date.parse(h.Peer.LastContact) > 0 ? new Date(h.Peer.LastContact).toLocaleString() : "",
+      ...contact(h),
       percent: h.Share?.Percent ?? 0,
       endpoints: (h.Peer.Endpoints ?? []).join(" "),
     };
@@ -86,13 +88,21 @@ export function lists(picture, traffic, now) {
   for (const n of names) n.text = text([n.name, n.says, n.container, n.hostName]);
   const services = Map.groupBy(containers, (c) => c.host);
   for (const h of hosts) h.services = (services.get(h.host) ?? []).map((c) => c.name).join(", ");
-  for (const h of hosts) h.text = text([h.host, h.hostName, h.endpoints]);
+  for (const h of hosts) h.text = text([h.host, h.hostName, h.address, h.endpoints]);
   hosts.sort((a, b) => compare(a.hostName, b.hostName));
   const clients = Object.values(picture.Clients).map((c) => client(c, picture.Self));
   const denied = Object.entries(picture.Denied).map(([key, d]) => denial(key, d, picture.Self));
   const routes = Object.values(picture.Routes).map((r) => route(r, picture.Self));
   const networks = Object.entries(picture.Networks).map(([key, n]) => network(key, n, picture.Self));
   return { hosts, networks, containers, names, clients, routes, denied, services: Object.values(picture.Services).flat().flatMap(replicas) };
+}
+
+// contact returns when a host was last heard from, as text and for sorting.
+function contact(h) {
+  if (h.State === "up" || h.State === "router-down") return { lastContact: "now", lastContactAt: Number.MAX_SAFE_INTEGER };
+  const at = Date.parse(h.Peer.LastContact);
+  if (!(at > 0)) return { lastContact: "unknown", lastContactAt: 0 };
+  return { lastContact: new Date(at).toLocaleString([], { dateStyle: "short", timeStyle: "short" }), lastContactAt: at };
 }
 
 // network returns a row of `weft networks`.

@@ -64,18 +64,25 @@ const ofDenial = [
   { title: "Last", text: (d) => new Date(d.last).toLocaleTimeString(), value: (d) => d.last, class: "figure minor" },
   { title: "Denied by", text: (d) => d.by, class: "minor" },
 ];
-const ofLink = [
-  host,
+const ofPath = [
   { title: "Path", text: wayText, class: "way" },
   { title: "RTT", text: (h) => ms(h.rtt), value: (h) => h.rtt, class: "figure" },
-  { title: "In", text: (h) => rate(h.in), value: (h) => h.in, class: "figure" },
-  { title: "Out", text: (h) => rate(h.out), value: (h) => h.out, class: "figure" },
 ];
+const ofTraffic = (kind) => [
+  { title: "In", text: (h) => rate(h.in), value: (h) => h.in, class: kind },
+  { title: "Out", text: (h) => rate(h.out), value: (h) => h.out, class: kind },
+];
+const ofLink = [host, ...ofPath, ...ofTraffic("figure")];
 const tables = {
   hosts: new Table(at("hosts"), [
-    ...ofLink,
-    { title: "Containers", text: (h) => String(h.containers), value: (h) => h.containers, class: "figure minor" },
-    { title: "Version", text: (h) => h.version, class: "minor" },
+    host,
+    { ...state, class: "state" },
+    { title: "Address", text: (h) => h.address, class: "address minor" },
+    ...ofPath,
+    ...ofTraffic("figure extra"),
+    { title: "Containers", text: (h) => String(h.containers), value: (h) => h.containers, class: "figure extra" },
+    { title: "Version", text: (h) => h.version, class: "extra" },
+    { title: "Last contact", text: (h) => h.lastContact, value: (h) => h.lastContactAt, class: "contact minor" },
   ], render),
   networks: new Table(at("networks"), ofNetwork, render),
   containers: new Table(at("containers"), [...ofContainer, host], render),
@@ -232,6 +239,7 @@ function card(h) {
   const { Peer: peer, Link: link, Share: share } = picture.Hosts[h.host];
   text(at("card-name"), h.hostName);
   const facts = {
+    State: h.state,
     Path: wayText(h),
     Endpoint: h.way === "direct" ? link.Endpoint : "",
     RTT: ms(h.rtt),
