@@ -155,3 +155,31 @@ func RenderContainers(cs []Container) string {
 	}
 	return b.String()
 }
+
+// RenderPS formats one line per running container: ID, MAC address and CIDRs.
+func RenderPS(r Report) string {
+	return RenderAttachments(slices.DeleteFunc(slices.Clone(r.Attachments), func(a Attachment) bool {
+		return !a.Running
+	}))
+}
+
+// RenderAttachments is like RenderPS, but includes stopped containers, whose MAC address is "-".
+func RenderAttachments(as []Attachment) string {
+	var b strings.Builder
+	for _, a := range as {
+		mac := a.MAC
+		if mac == "" {
+			mac = "-"
+		}
+		line := ShortContainer(a.Container)
+		if isWorkload(a.Container) && a.Name != "" { // kubectl does not show the ID of a pod's sandbox
+			line = a.Name
+		}
+		line += " " + mac
+		for _, p := range a.Addresses {
+			line += " " + p.String()
+		}
+		b.WriteString(OneLine(line) + "\n")
+	}
+	return b.String()
+}
