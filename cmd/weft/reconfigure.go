@@ -12,7 +12,6 @@ import (
 
 	"weft/api"
 	"weft/cmd/weft/internal/settings"
-	"weft/router"
 )
 
 // The router's process changes its own settings, so that weft set works alike under every supervisor. POST /settings
@@ -61,15 +60,14 @@ type trial struct {
 
 // errReconfiguring is the answer to a request that the next router must handle.
 var errReconfiguring = &api.Error{
-	Msg:  "the router is restarting with new settings",
-	Tip:  "try again in a moment",
-	Code: http.StatusServiceUnavailable,
+	Msg:    "the router is restarting with new settings",
+	Tip:    "try again in a moment",
+	Code:   http.StatusServiceUnavailable,
+	Reason: api.CodeRestarting,
 }
 
-// isRestarting reports whether a router has refused a request because it is restarting. The API carries only the text.
-func isRestarting(err error) bool {
-	return err != nil && (err.Error() == router.ErrRestart.Error() || err.Error() == errReconfiguring.Error())
-}
+// isRestarting reports whether a router has refused a request because it is restarting.
+func isRestarting(err error) bool { return api.CodeOf(err) == api.CodeRestarting }
 
 // reconfigurer holds the settings of the routers that this process runs, one after the other.
 type reconfigurer struct {
@@ -172,7 +170,12 @@ func (r *reconfigurer) request(run routerRun, c settings.Change) (changeResult, 
 	case r.trial != nil:
 		return changeResult{}, errReconfiguring
 	case r.stopping > 0 || closed(run.Done()) || closed(run.ending):
-		return changeResult{}, &api.Error{Msg: "the router is stopping", Tip: errReconfiguring.Tip, Code: 503}
+		return changeResult{}, &api.Error{
+			Msg:    "the router is stopping",
+			Tip:    errReconfiguring.Tip,
+			Code:   503,
+			Reason: api.CodeStopping,
+		}
 	}
 	o, given := r.config.Options, r.givenLocked()
 	file, err := settings.ReadFile() // it may have been edited since the launch

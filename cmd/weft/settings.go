@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"text/tabwriter"
 
 	"github.com/spf13/cobra"
@@ -65,7 +64,7 @@ func (a *app) runningSettings(ctx context.Context) (r settingsReport, err error)
 
 // explainOlderRouter translates the error of a router that lacks the route /settings.
 func explainOlderRouter(err error) error {
-	if e, ok := errors.AsType[*api.Error](err); ok && e.Code == http.StatusNotFound {
+	if api.CodeOf(err) == api.CodeUnknownOperation {
 		return errOlderRouter
 	}
 	return err
