@@ -387,7 +387,7 @@ func TestNotRoot(t *testing.T) {
 	if ps := processesOf(t, h); strings.Contains(strings.Join(ps, " "), public) {
 		t.Errorf("left running: %q", ps)
 	}
-	do(t, h, "launch", "--http-addr", "127.0.0.1:7784")
+	sh(t, h, "umask 077; "+public+" launch --http-addr 127.0.0.1:7784")
 	for verb, want := range map[string]string{
 		"status":     "(host1)",
 		"hosts":      "host1",

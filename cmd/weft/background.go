@@ -84,7 +84,7 @@ const maxLog = 1 << 20
 
 // openLog opens RUN-DIR/router.log, which only root may read.
 func openLog(runDir string) (*os.File, error) {
-	if err := os.MkdirAll(runDir, 0o755); err != nil {
+	if err := makeRunDir(runDir); err != nil {
 		return nil, fmt.Errorf("create the run directory: %w", err)
 	}
 	path := filepath.Join(runDir, "router.log")

@@ -86,7 +86,7 @@ func (a *app) supervised(ctx context.Context, c settings.Config) (greeting []str
 
 // lockLaunch excludes other launches from the handover socket.
 func lockLaunch(runDir string) (unlock func(), err error) {
-	if err := os.MkdirAll(runDir, 0o755); err != nil {
+	if err := makeRunDir(runDir); err != nil {
 		return nil, fmt.Errorf("create the run directory: %w", err)
 	}
 	path := filepath.Join(runDir, "launch.lock")

@@ -32,7 +32,7 @@ var errLocked = errors.New("another weft process is using the run directory")
 func lockProcess(runDir string, how int) (unlock func(), err error) {
 	_, err = os.Stat(runDir)
 	created := err != nil
-	if err := os.MkdirAll(runDir, 0o755); err != nil {
+	if err := makeRunDir(runDir); err != nil {
 		return nil, fmt.Errorf("create the run directory: %w", err)
 	}
 	path := filepath.Join(runDir, router.ProcessLockFile)

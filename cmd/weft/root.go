@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 
@@ -79,6 +80,18 @@ func (a *app) socketFlags(cmd *cobra.Command) *cobra.Command {
 func (a *app) client() *api.Client { return api.NewClient(socketPath(a.runDir)) }
 
 func socketPath(runDir string) string { return filepath.Join(runDir, "weft.sock") }
+
+// makeRunDir creates the run directory so that all users can find the read-only address in it, whatever the umask. An
+// existing directory keeps its mode.
+func makeRunDir(path string) error {
+	if _, err := os.Stat(path); err == nil {
+		return nil
+	}
+	if err := os.MkdirAll(path, 0o755); err != nil {
+		return err
+	}
+	return os.Chmod(path, 0o755)
+}
 
 // needRoot returns an error unless the process runs as root.
 func (a *app) needRoot(command string) error {

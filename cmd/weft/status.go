@@ -63,7 +63,7 @@ listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,
 // printPage prints the URL of the web UI.
 func (a *app) printPage(ctx context.Context) error {
 	var r report.Report
-	if err := a.client().Do(ctx, "GET", "/report", nil, &r); err != nil {
+	if err := a.client().Read(ctx, "/report", &r); err != nil {
 		return err
 	}
 	if r.Router.Page == "" {
@@ -98,7 +98,7 @@ func newReportCmd(a *app) *cobra.Command {
 				return parseTemplateError(cmd, err)
 			}
 			var r report.Report
-			if err := a.client().Do(cmd.Context(), "GET", "/report", nil, &r); err != nil {
+			if err := a.client().Read(cmd.Context(), "/report", &r); err != nil {
 				return err
 			}
 			var out strings.Builder
