@@ -250,7 +250,7 @@ func TestClaimBeforeJoining(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := "netns:" + other.NetNSPath()
-	refused(t, hs[0], []string{"attach", "ip:10.32.0.9/12", o}, "address 10.32.0.9 belongs to ", "(host2), which did not release it", "weft ps")
+	refused(t, hs[0], []string{"attach", "ip:10.32.0.9/12", o}, "address 10.32.0.9 belongs to ", "(host2), which did not release it", "weft containers")
 	if out := do(t, hs[0], "ps"); strings.Contains(out, "10.32.0.9") {
 		t.Errorf("a claim that was refused is in weft ps:\n%s", out)
 	}

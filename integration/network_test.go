@@ -397,7 +397,7 @@ func TestNetworkOptions(t *testing.T) {
 		for args, want := range map[string]string{
 			"network create -d weft x": "docker network create -d weft --ipam-driver weft NAME",
 			"network create -d weft --ipam-driver weft --ipv6 --subnet 10.32.8.0/24 --subnet fd07::/64 x": "custom IPv6 subnet",
-			"run --rm --network weft --ip " + ant.addr + " busybox true":                                  "weft ps --all",
+			"run --rm --network weft --ip " + ant.addr + " busybox true":                                  "weft containers",
 		} {
 			if out, stderr, err := hs[0].Run(append([]string{"docker"}, strings.Fields(args)...)...); err == nil || !strings.Contains(stderr, want) {
 				t.Errorf("docker %s: %v\n%s%s\nlacks %q", args, err, out, stderr, want)

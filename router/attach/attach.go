@@ -365,7 +365,7 @@ func (cs *Containers) KeyOf(ctx context.Context, name string) (string, error) {
 }
 
 func notAttached(name string) error {
-	return &api.Error{Msg: name + " is not attached", Tip: "`weft ps --all` lists the attached containers", Code: 404}
+	return &api.Error{Msg: name + " is not attached", Tip: "`weft containers` lists the attached containers", Code: 404}
 }
 
 // parseAddrArgs parses address arguments. An empty list means one address in the default subnet.

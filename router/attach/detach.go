@@ -54,7 +54,7 @@ func (cs *Containers) Detach(ctx context.Context, container string, raw []string
 			}
 			return none, &api.Error{
 				Msg:  fmt.Sprintf("%s has no %s", container, what),
-				Tip:  "`weft ps --all` lists its addresses",
+				Tip:  "`weft containers` lists its addresses",
 				Code: 404,
 			}
 		}

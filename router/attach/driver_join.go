@@ -252,7 +252,7 @@ func (n *Networks) take(key string, e endpoint, netns, nsid string, rules Access
 	if from.Key != key && !from.isReservation() && sameNamespace(from) && !from.awaitsJoin(e.Addr) {
 		return nil, &api.Error{
 			Msg:  fmt.Sprintf("address %v is in use by %s", e.Addr, shortKey(from.Key)),
-			Tip:  "`weft ps` lists the addresses in use",
+			Tip:  "`weft containers` lists the addresses in use",
 			Code: 409,
 		}
 	}

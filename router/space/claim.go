@@ -116,7 +116,7 @@ func (sp *Space) notGiven(foreign *ipam.NotOwnedError, p netip.Prefix, asked err
 	return &api.Error{
 		Msg: fmt.Sprintf("%s, which did not release it: a container there uses it or used it within the last %v, "+
 			"or the host has just started", msg, ipam.Hold),
-		Tip:  "`weft ps --all` shows which container uses it; or " + tip,
+		Tip:  "`weft containers` shows which container uses it; or " + tip,
 		Code: 409,
 	}
 }
@@ -146,7 +146,7 @@ func (sp *Space) tryClaim(key string, p netip.Prefix) (ipam.Allocation, bool, er
 		return al, false, &api.Error{
 			Err:  err,
 			Code: 409,
-			Tip:  "`weft ps --all` shows which container uses each address",
+			Tip:  "`weft containers` shows which container uses each address",
 		}
 	case errors.As(err, &foreign) && foreign.Owner == ipam.Owner(sp.o.ID):
 		return al, false, &api.Error{

@@ -62,7 +62,7 @@ func (x explanation) outcome(i, family int) doctor.Result {
 	from, target := o.verdict.source(i), end{addr: x.Target, subnet: v.Subnet}
 	switch {
 	case !v.Subnet.IsValid():
-		return fails("fails: no running container has that address", "weft ps --all")
+		return fails("fails: no running container has that address", "weft containers")
 	case o.err != nil && (family == ipv6 || o.host.Record.Has(mesh.FeaturePolicy)):
 		return o.silent(x.state)
 	case v.old && (family == ipv6 || s.outside), family == ipv6 && o.verdict.old && !s.outside:

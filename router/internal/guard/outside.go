@@ -77,7 +77,7 @@ func (g *Guard) exitOf(p *plan, c host.Config, q query, source netip.Addr) docto
 	s := p.targets[source]
 	switch {
 	case s == nil:
-		return fails("fails: no running container has the source address", "weft ps --all")
+		return fails("fails: no running container has the source address", "weft containers")
 	case s.client:
 		return fails("does not use the mesh, which has no route to that address", routes)
 	}
@@ -111,7 +111,7 @@ func (g *Guard) explainOutside(ctx context.Context, p *plan, st *mesh.State, c c
 		s := o.verdict.source(i)
 		switch {
 		case o.host.ID.IsZero():
-			results[i] = fails("does not use the mesh: neither address is on it", "weft ps --all")
+			results[i] = fails("does not use the mesh: neither address is on it", "weft containers")
 		case o.err != nil:
 			results[i] = o.silent(st)
 		case o.verdict.old:

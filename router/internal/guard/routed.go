@@ -85,7 +85,7 @@ func (g *Guard) routeOf(ctx context.Context, p *plan, st *mesh.State, q query) (
 			Host:  nickname(st, g.o.Self),
 			Check: "route",
 			Text:  "fails: the source is not a mesh address",
-			Try:   "weft ps --all",
+			Try:   "weft containers",
 		}
 	}
 	var v verdict
