@@ -9,6 +9,7 @@ import (
 
 	"weft/api"
 	"weft/ipam"
+	"weft/router/internal/abridge"
 	"weft/router/internal/networks"
 )
 
@@ -91,11 +92,7 @@ func (s Subnets) before(subnet netip.Prefix) string {
 	if slices.Contains(s.InUse(), subnet) {
 		return ""
 	}
-	inside := s.Inside(subnet)
-	if more := len(inside) - 3; more > 0 {
-		inside = append(inside[:3:3], fmt.Sprintf("%d more", more))
-	}
-	return strings.Join(inside, ", ")
+	return abridge.List(s.Inside(subnet), 3, ", ")
 }
 
 // checkNew rejects a new network whose containers would be reachable from other networks.

@@ -9,6 +9,7 @@ import (
 
 	"weft/host"
 	"weft/internal/prefixes"
+	"weft/router/internal/abridge"
 	"weft/router/report"
 )
 
@@ -107,9 +108,4 @@ func (a *attachment) foreignSourceNotice(link string, sources []string) report.N
 	}
 }
 
-func examples(all []string) string {
-	if len(all) <= maxExamples {
-		return strings.Join(all, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(all[:maxExamples], ", "), len(all)-maxExamples)
-}
+func examples(all []string) string { return abridge.List(all, maxExamples, " and ") }

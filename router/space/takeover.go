@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/router/internal/abridge"
 
 	"weft/ipam"
 	"weft/mesh"
@@ -479,11 +480,8 @@ const maxHostsShown = 8
 // showAll is show for several hosts.
 func showAll(st *mesh.State, os []ipam.Owner) string {
 	var s []string
-	for _, o := range os[:min(len(os), maxHostsShown)] {
+	for _, o := range os {
 		s = append(s, show(st, o))
 	}
-	if len(os) > maxHostsShown {
-		s = append(s, fmt.Sprintf("and %d more", len(os)-maxHostsShown))
-	}
-	return strings.Join(s, ", ")
+	return abridge.List(s, maxHostsShown, ", and ")
 }

@@ -24,6 +24,7 @@ import (
 	"weft/peer"
 	"weft/router/attach"
 	"weft/router/doctor"
+	"weft/router/internal/abridge"
 	"weft/router/internal/directory"
 	"weft/router/internal/replicated"
 	"weft/router/payload"
@@ -263,10 +264,4 @@ func oldHostNotices(members []mesh.Host) []report.Notice {
 }
 
 // few joins the first items of a list, and counts the rest.
-func few(items []string) string {
-	const shown = 5
-	if len(items) <= shown {
-		return strings.Join(items, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(items[:shown], ", "), len(items)-shown)
-}
+func few(items []string) string { return abridge.List(items, 5, " and ") }

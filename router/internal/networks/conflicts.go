@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"weft/api"
 	"weft/peer"
+	"weft/router/internal/abridge"
 )
 
 // Conflict is a network of this host that is not the one isolated network that its name suggests.
@@ -76,8 +76,5 @@ func (r Registry) CheckStatic(addr netip.Prefix) error {
 
 func list(items []string) string {
 	slices.Sort(items)
-	if more := len(items) - maxListed; more > 0 {
-		return fmt.Sprintf("%s and %d more", strings.Join(items[:maxListed], ", "), more)
-	}
-	return strings.Join(items, ", ")
+	return abridge.List(items, maxListed, " and ")
 }
