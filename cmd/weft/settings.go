@@ -4,12 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"text/tabwriter"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"weft/api"
 	"weft/cmd/weft/internal/settings"
+	"weft/internal/terminal"
 	"weft/router"
 	"weft/router/doctor"
 )
@@ -91,10 +92,10 @@ func (a *app) stoppedSettings(stateDir string) ([]settings.Setting, error) {
 }
 
 func (a *app) printSettings(list []settings.Setting) error {
-	w := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "SETTING\tVALUE\tSOURCE")
+	rows := [][]string{{"SETTING", "VALUE", "SOURCE"}}
 	for _, s := range list {
-		fmt.Fprintf(w, "%s\t%s\t%s\n", s.Name, s.Shown(), s.Source)
+		rows = append(rows, []string{s.Name, s.Shown(), s.Source})
 	}
-	return w.Flush()
+	_, err := fmt.Fprintln(a.stdout, strings.Join(terminal.Table(rows), "\n"))
+	return err
 }

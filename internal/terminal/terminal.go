@@ -1,4 +1,5 @@
-// Package terminal keeps untrusted text, such as an image's labels, from controlling the terminal that shows it.
+// Package terminal keeps untrusted text, such as an image's labels, from controlling the terminal that shows it,
+// and aligns tables.
 package terminal
 
 import (

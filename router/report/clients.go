@@ -1,11 +1,9 @@
 package report
 
 import (
-	"cmp"
 	"fmt"
 	"net/netip"
 	"strings"
-	"text/tabwriter"
 	"time"
 )
 
@@ -53,9 +51,9 @@ func CountClients(cs []Client) string {
 
 // RenderClients formats the table that `weft client ls` prints.
 func RenderClients(cs []Client, now time.Time) string {
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "NAME\tSTATE\tADDRESSES\tENDPOINT\tHANDSHAKE\tRECEIVED\tSENT\tEXPIRES\tNETWORKS")
+	rows := [][]string{
+		{"NAME", "STATE", "ADDRESSES", "ENDPOINT", "HANDSHAKE", "RECEIVED", "SENT", "EXPIRES", "NETWORKS"},
+	}
 	for _, c := range cs {
 		var addrs []string
 		for _, a := range c.Addresses {
@@ -68,14 +66,12 @@ func RenderClients(cs []Client, now time.Time) string {
 		if !c.Expires.IsZero() {
 			expires = "in " + roughDuration(c.Expires.Sub(now))
 		}
-		fmt.Fprintln(w, strings.Join([]string{
-			c.Name, c.State, cmp.Or(strings.Join(addrs, ","), "-"), cmp.Or(c.Endpoint, "-"),
-			handshake, byteCount(c.RxBytes), byteCount(c.TxBytes), expires,
-			cmp.Or(OneLine(strings.Join(c.Networks, ",")), "-"),
-		}, "\t"))
+		rows = append(rows, []string{
+			c.Name, c.State, strings.Join(addrs, ","), c.Endpoint,
+			handshake, byteCount(c.RxBytes), byteCount(c.TxBytes), expires, strings.Join(c.Networks, ","),
+		})
 	}
-	w.Flush()
-	return b.String()
+	return renderRows(rows)
 }
 
 // roughDuration formats a duration in the largest unit of which it has at least two.

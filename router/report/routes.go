@@ -1,11 +1,9 @@
 package report
 
 import (
-	"cmp"
 	"fmt"
 	"net/netip"
 	"strings"
-	"text/tabwriter"
 )
 
 // NoticeRouteDown reports a route that this host accepts or advertises, but that carries no traffic.
@@ -55,19 +53,12 @@ func (f *form) routes(rs []Route) {
 
 // RenderRoutes formats the table that `weft status routes` prints.
 func RenderRoutes(rs []Route) string {
-	var b strings.Builder
-	w := tabwriter.NewWriter(&b, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "PREFIX\tSTATE\tVIA\tGATEWAYS\tNETWORKS\tREASON")
+	rows := [][]string{{"PREFIX", "STATE", "VIA", "GATEWAYS", "NETWORKS", "REASON"}}
 	for _, r := range rs {
-		cells := []string{
-			r.Prefix.String(), r.State, r.Gateway,
-			strings.Join(r.Gateways, ","), strings.Join(r.Networks, ","), r.Reason,
-		}
-		for i, c := range cells {
-			cells[i] = cmp.Or(OneLine(c), "-")
-		}
-		fmt.Fprintln(w, strings.Join(cells, "\t"))
+		rows = append(rows, []string{
+			r.Prefix.String(), r.State, OneLine(r.Gateway),
+			OneLine(strings.Join(r.Gateways, ",")), OneLine(strings.Join(r.Networks, ",")), r.Reason,
+		})
 	}
-	w.Flush()
-	return b.String()
+	return renderRows(rows)
 }

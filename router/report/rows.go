@@ -1,10 +1,11 @@
 package report
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 	"unicode/utf8"
+
+	"weft/internal/terminal"
 )
 
 // This file formats the tables that have a header.
@@ -18,19 +19,11 @@ func shortList(words []string) string {
 	return strings.Join(words, ",")
 }
 
-// renderRows aligns columns, and shows an empty cell as a dash.
+// renderRows formats a table whose cells may hold untrusted text.
 func renderRows(rows [][]string) string {
-	var widths []int
-	for i := range rows[0] {
-		widths = append(widths, widest(1, rows, func(row []string) string { return row[i] }))
-	}
 	var b strings.Builder
-	for _, row := range rows {
-		line := ""
-		for i, cell := range row {
-			line += column(cmp.Or(cell, "-"), widths[i]+2)
-		}
-		b.WriteString(strings.TrimRight(OneLine(line), " ") + "\n")
+	for _, line := range terminal.Table(rows) {
+		b.WriteString(OneLine(line) + "\n")
 	}
 	return b.String()
 }

@@ -60,7 +60,7 @@ var ours = map[string][]string{
 	// These packages are shared by the feature packages.
 	"router/statefile":            {"api", "internal/statedb"},
 	"router/payload":              {"ipam", "mesh", "mesh/oplog", "mesh/secret", "peer"},
-	"router/report":               {"api", "dns", "router/internal/directory"},
+	"router/report":               {"internal/terminal", "api", "dns", "router/internal/directory"},
 	"router/doctor":               {"router/report"},
 	"internal/dev/oplogtest":      {"ipam", "mesh", "mesh/oplog", "mesh/secret", "peer"},
 	"mesh":                        {"internal/overload", "mesh/oplog", "mesh/secret", "mesh/session", "mesh/wire", "peer", "internal/wait", "internal/limit"},
