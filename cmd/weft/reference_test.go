@@ -153,7 +153,7 @@ func flagTable(c *cobra.Command) string {
 	return "\n| Flag | Variable | Default | Description |\n|---|---|---|---|\n" + rows.String()
 }
 
-var codeWord = regexp.MustCompile(`--[a-z][a-z-]*(=[A-Z]+)?|\b(WEFT|DOCKER)_[A-Z_]+|\{\{.*?\}\}`)
+var codeWord = regexp.MustCompile(`--[a-z][a-z0-9-]*(=[A-Z]+)?|\b(WEFT|DOCKER)_[A-Z_]+|\{\{.*?\}\}`)
 
 // markdown formats flags, variables and templates as code, and escapes Markdown's special characters.
 func markdown(text string) string {
