@@ -48,12 +48,7 @@ func TestClockSteps(t *testing.T) {
 
 	t.Log("a step back")
 	l.ignoresStep(t, present.Add(-week))
-	for path, loss := range l.lossOver(180) { // the sessions expire meanwhile
-		t.Logf("%s: %d%% of 180 pings were lost", path, loss)
-		if loss > 10 {
-			t.Errorf("%s did not recover promptly", path)
-		}
-	}
+	l.outlivesSessions(t)
 	l.works(t)
 
 	t.Log("a boot in 1970, and a step to the present")
@@ -151,5 +146,26 @@ func (l *clockLab) ignoresStep(t *testing.T, to time.Time) {
 	}
 	if age := time.Since(clients[0].LastHandshake); age < 0 || age > 3*time.Minute {
 		t.Errorf("the laptop's handshake is listed as %v old", age)
+	}
+}
+
+// outlivesSessions keeps pinging until the sessions have expired, and the router has had to reset its peers.
+func (l *clockLab) outlivesSessions(t *testing.T) {
+	t.Helper()
+	const rounds, seconds = 4, 40 // a command may run for a minute
+	lost := map[string]int{}
+	for range rounds {
+		for path, loss := range l.lossOver(seconds) {
+			lost[path] += (loss*seconds + 99) / 100
+		}
+	}
+	for path, n := range lost {
+		t.Logf("%s lost %d of %d pings", path, n, rounds*seconds)
+		if n > 15 {
+			t.Errorf("%s did not recover promptly", path)
+		}
+	}
+	if log := sh(t, l.cloud, "cat /run/weft/router.log"); !strings.Contains(log, "resetting the peer") {
+		t.Errorf("no peer was reset:\n%s", log)
 	}
 }
