@@ -35,6 +35,12 @@ type Options struct {
 	Routes      []Route         // /metrics is added automatically
 	Metrics     func() []Sample // called concurrently at each scrape; may be nil
 	Log         *slog.Logger    // nil disables logging
+
+	// Listen wraps the opening of HTTPAddr and MetricsAddr, for example to retry it. flag is "http-addr" or
+	// "metrics-addr". If Listen is nil, a failure ends Run.
+	Listen func(
+		ctx context.Context, flag, addr string, open func(context.Context) (net.Listener, error),
+	) (net.Listener, error)
 }
 
 // Server serves the API. It starts nothing until [Server.Run].
@@ -75,6 +81,14 @@ func CheckLoopback(addr string) error {
 // Ready returns a channel that is closed once all listeners are open.
 func (s *Server) Ready() <-chan struct{} { return s.ready }
 
+func (s *Server) listenTCP(ctx context.Context, flag, addr string) (net.Listener, error) {
+	open := func(ctx context.Context) (net.Listener, error) { return new(net.ListenConfig).Listen(ctx, "tcp", addr) }
+	if s.o.Listen == nil {
+		return open(ctx)
+	}
+	return s.o.Listen(ctx, flag, addr, open)
+}
+
 // Run serves until ctx is done, then cancels in-flight requests and waits a few seconds for them. It must be
 // called only once.
 func (s *Server) Run(ctx context.Context) error {
@@ -97,14 +111,14 @@ func (s *Server) Run(ctx context.Context) error {
 	for _, x := range []struct {
 		addr, flag string
 		h          http.Handler
-	}{{s.o.HTTPAddr, "--http-addr", s.reads}, {s.o.MetricsAddr, "--metrics-addr", metrics}} {
+	}{{s.o.HTTPAddr, "http-addr", s.reads}, {s.o.MetricsAddr, "metrics-addr", metrics}} {
 		if x.addr == "" {
 			continue
 		}
-		l, err := new(net.ListenConfig).Listen(ctx, "tcp", x.addr)
+		l, err := s.listenTCP(ctx, x.flag, x.addr)
 		if err != nil {
 			return &Error{
-				Tip: fmt.Sprintf("set %s to another address, or to an empty value to disable it", x.flag),
+				Tip: fmt.Sprintf("set --%s to another address, or to an empty value to disable it", x.flag),
 				Err: err,
 			}
 		}

@@ -195,6 +195,9 @@ func TestHintsForWorkloads(t *testing.T) {
 		start: "weft set", fixed: "weft doctor | grep 'routes its workloads'"})
 }
 
+// lostDocker leaves a router whose --docker-api does not exist. A running router refuses that change.
+const lostDocker = "weft stop && weft set --docker-api unix:///run/none && weft launch --resume"
+
 func TestHintsForDockerContainers(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox", "curl")
 	h := catalogHosts(t, newLab(t), "host1")[0]
@@ -247,10 +250,10 @@ func TestHintsForDockerContainers(t *testing.T) {
 			problem: "another network called", start: "docker network rm", end: ")"},
 		hintCase{name: "another IPAM driver", check: "docker network create -d weft shop", problem: "other IPAM drivers",
 			start: "docker network create", fill: []string{"NAME", "shop"}, fixed: "docker network inspect shop"},
-		hintCase{name: "Docker's socket is elsewhere", setup: "weft set --docker-api unix:///run/none",
+		hintCase{name: "Docker's socket is elsewhere", setup: lostDocker,
 			check: "weft attach plain", problem: "Docker is not responding", start: "weft set",
 			fill: []string{"PATH", "run/docker.sock"}},
-		hintCase{name: "doctor cannot reach Docker", setup: "weft set --docker-api unix:///run/none",
+		hintCase{name: "doctor cannot reach Docker", setup: lostDocker,
 			check: "weft doctor", problem: "Docker is not responding", start: "weft set",
 			fill: []string{"PATH", "run/docker.sock"}, fixed: "weft doctor | grep 'Docker is responding'"},
 	)

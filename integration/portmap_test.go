@@ -61,6 +61,17 @@ add rule ip fw in udp sport 1900 ct state new drop'`)
 				return nil
 			})
 
+			// A change of settings releases the mapping, also if it is made across a crash.
+			const mapped = "nft list chain inet upnp nat | grep 10.99.1.3"
+			do(t, second, "set", "--port", "7783")
+			awaitScript(t, router, mapped+":7783 && ! "+mapped+":6783")
+			opened(second, "11.0.0.1:7783")
+			killRouter(t, second)
+			do(t, second, "launch", "--resume", "--no-port-mapping")
+			awaitScript(t, router, "! "+mapped)
+			do(t, second, "set", "--reset", "no-port-mapping")
+			opened(second, "11.0.0.1:7783")
+
 			do(t, home, "stop")
 			do(t, second, "reset")
 			if rules := sh(t, router, "nft list chain inet upnp nat"); strings.Contains(rules, "10.99.1.") {

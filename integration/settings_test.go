@@ -84,9 +84,16 @@ func TestSet(t *testing.T) {
 	sh(t, h, "ss -Hltn sport 8500 | grep . && curl -sf 127.0.0.1:6782/metrics && ss -Hltn sport 8080 | grep .")
 	do(t, h, "hide", "--publish", "8080:b:80")
 
-	// These interrupt traffic, which must then recover. Without kernel WireGuard, the old device returns.
-	if out, _ := outputOf(h, "weft set --datapath kernel"); !strings.Contains(out, "recreates the tunnel device") {
-		t.Errorf("weft set --datapath does not warn about the interruption:\n%s", out)
+	// These interrupt traffic, which must then recover. Without kernel WireGuard, the working device stays.
+	if _, err := outputOf(h, "ip link add probe type wireguard && ip link delete probe"); err != nil {
+		underPings(t, a, b.addr, func() {
+			refused(t, h, []string{"set", "--datapath", "kernel"}, "this kernel has no WireGuard")
+		})
+	} else {
+		out, err := outputOf(h, "weft set --datapath kernel && ip -d link show weftwg | grep -w wireguard")
+		if err != nil || !strings.Contains(out, "recreates the tunnel device") {
+			t.Errorf("weft set --datapath kernel returns %v, want a kernel device and a warning:\n%s", err, out)
+		}
 	}
 	a.eventuallyPings(t, b.addr, 3)
 	if out, err := outputOf(hs[1], "weft set --port 7783"); err != nil || !strings.Contains(out, "interrupts traffic") {

@@ -84,6 +84,7 @@ func TestStateFiles(t *testing.T) {
 		if err := h.WriteFile(stateFile, b[:10<<10], 0o600); err != nil {
 			t.Fatal(err)
 		}
+		sh(t, h, "rm /var/lib/weft/recovery.json") // it knows no peer
 		refused(t, h, []string{"launch"}, "the state file was damaged", "set aside")
 		if err := h.WriteFile(stateFile, b[:10<<10], 0o600); err != nil {
 			t.Fatal(err)

@@ -35,6 +35,9 @@ type Options struct {
 	// GossipListen is the port where gossip really listens, if the system redirects GossipPort to
 	// it; zero: GossipPort.
 	GossipListen int
+	// ListenOnHost wraps the opening of the join listener on a specific BindHost, for example to retry it. Members
+	// do not need that listener. If ListenOnHost is nil, a failure ends Run.
+	ListenOnHost func(ctx context.Context, open func(context.Context) (net.Listener, error)) (net.Listener, error)
 
 	// Endpoints returns this host's own WireGuard endpoints on the underlay, best first. It is
 	// called when Run starts and after each Refresh, by a goroutine of Run, with no lock held.

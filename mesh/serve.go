@@ -60,7 +60,7 @@ func (sv *server) listen(ctx context.Context) ([]net.Listener, error) {
 	}
 	var lns []net.Listener
 	for _, a := range addrs {
-		ln, err := sv.o.Network.Listen(ctx, a)
+		ln, err := sv.listenAt(ctx, a)
 		if err != nil {
 			for _, l := range lns {
 				_ = l.Close()
@@ -79,6 +79,15 @@ func (sv *server) listen(ctx context.Context) ([]net.Listener, error) {
 		lns = append(lns, ln)
 	}
 	return lns, nil
+}
+
+func (sv *server) listenAt(ctx context.Context, a netip.AddrPort) (net.Listener, error) {
+	open := func(ctx context.Context) (net.Listener, error) { return sv.o.Network.Listen(ctx, a) }
+	underlayOnly := a.Addr() == sv.o.BindHost && !a.Addr().IsUnspecified()
+	if underlayOnly && sv.o.ListenOnHost != nil {
+		return sv.o.ListenOnHost(ctx, open)
+	}
+	return open(ctx)
 }
 
 // portTakenError means that another process uses a port that the mesh needs.

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"weft/internal/portmap"
 	"weft/peer"
 )
 
@@ -105,15 +104,6 @@ func (r *Router) endpoints() []netip.AddrPort {
 		return append(out[:min(len(out), most-1)], outside)
 	}
 	return out[:min(len(out), most)]
-}
-
-// natGateway returns where to request a port mapping. It is zero if port mapping is disabled, or if the operator has
-// configured this host's address.
-func (r *Router) natGateway() (at portmap.Place) {
-	if !r.o.NoPortMapping && len(r.o.Advertise) == 0 && r.o.Host == "" {
-		at.Host, at.Gateway = r.host.Gateway()
-	}
-	return at
 }
 
 // followAddresses advertises changes of this host's addresses. It also probes every peer, so that each learns the

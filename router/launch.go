@@ -236,6 +236,7 @@ func (r *Router) Summary() []string {
 	out = append(out, awaited(st.Prospect, r.o.Password != "")...)
 	out = append(out, r.tunnels.ClosedNotices(st)...)
 	out = append(out, r.firewallAdvice(st)...)
+	out = append(out, r.startWarnings()...)
 	if elsewhere {
 		out = append(out,
 			"to move this host to another mesh, run `weft reset` here and launch it with a token of that mesh")

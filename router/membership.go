@@ -31,7 +31,9 @@ type membership struct {
 	Founding mesh.Founding  // zero until the host has joined
 	Founded  bool           // this launch created the mesh
 	Newcomer bool           // there was no token file, so any mesh state is from a failed launch
+	Lost     bool           // the host is a member, but its state file is gone
 	Targets  []string
+	Borrowed []string // the Targets that serve only to recover a lost state
 	Named    []string // Options.Named, or its stored value; nil: do not bootstrap with them
 	Init     string   // Options.Init, or its stored value
 }
@@ -45,6 +47,13 @@ const (
 	bucket    = "router"
 	tokenFile = "token"
 )
+
+// ErrNothingToResume is returned by New for Options.Resume on a host that has neither a mesh nor peers to join.
+var ErrNothingToResume error = &api.Error{
+	Msg:  "there is no mesh to resume: this host has not created or joined one",
+	Code: 409,
+	Tip:  "launch once without --resume: `weft launch` creates a mesh, `weft launch TOKEN` joins one",
+}
 
 // store is the part of the state file that membership needs.
 type store interface {
@@ -78,8 +87,15 @@ func resolveMembership(o Options, db store, crashed bool) (membership, error) {
 	if err != nil {
 		return m, err
 	}
-	// A host that is still waiting to join has stored targets; a member that lost its state file has none.
-	waits, lost := len(known) > 0 && m.Founding.IsZero(), !stored.IsZero() && len(kept[keyTargets]) == 0
+	// A host that is still waiting to join has stored targets; a member that lost its state file has none, until its
+	// first attempt to recover.
+	var rec recovery
+	if !stored.IsZero() && m.Founding.IsZero() {
+		rec = readRecovery(o.StateDir, stored.MeshID())
+	}
+	wasMember := len(rec.Peers) > 0
+	waits := len(known) > 0 && m.Founding.IsZero() && !wasMember
+	lost := wasMember || (!stored.IsZero() && len(kept[keyTargets]) == 0)
 
 	m.Init = cmp.Or(o.Init, string(kept[keyInit]))
 	m.Targets = slices.Clone(o.Targets)
@@ -107,6 +123,10 @@ func resolveMembership(o Options, db store, crashed bool) (membership, error) {
 	// A host that has not joined yet keeps waiting for its stored targets, unless it is given new ones.
 	if m.Founding.IsZero() && !stored.IsZero() && given.IsZero() && len(m.Targets) == 0 {
 		m.Targets = uniqueTargets(known)
+	}
+	if wasMember && (given.IsZero() || given.MeshID() == stored.MeshID()) {
+		m.Lost = true
+		m.recoverFrom(rec, o)
 	}
 	err = m.decide(o, stored, given, waits)
 	return m, err
@@ -164,11 +184,7 @@ func (m *membership) decide(o Options, stored, given secret.Secret, waits bool) 
 			Tip:  tip,
 		}
 	case o.Resume:
-		return &api.Error{
-			Msg:  "there is no mesh to resume: this host has not created or joined one",
-			Code: 409,
-			Tip:  "launch once without --resume: `weft launch` creates a mesh, `weft launch TOKEN` joins one",
-		}
+		return ErrNothingToResume
 	}
 
 	// There is no host to join, so create a mesh.
@@ -274,13 +290,18 @@ func (m membership) commit(o Options, db store) error {
 	if err := db.Apply(bucket, put, del); err != nil {
 		return err
 	}
+	if m.Newcomer { // the same password may have been that of an earlier mesh
+		if err := removeRecovery(o.StateDir); err != nil {
+			return err
+		}
+	}
 	return writeToken(o.StateDir, m.Secret)
 }
 
 // forgetMembership discards the state of a rejected join, so that the next launch can use another secret or create
 // a mesh.
 func (r *Router) forgetMembership() error {
-	if len(r.o.Targets) == 0 && r.o.Token == "" {
+	if r.member.Lost || (len(r.o.Targets) == 0 && r.o.Token == "") {
 		return nil // an earlier, successful launch chose this mesh
 	}
 	if err := r.db.Apply(bucket, nil, []string{keyTargets, keyNamed, keyFounding, keyInit}); err != nil {

@@ -38,6 +38,8 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 	rr.AddNotices(r.containers.LabelNotices()...)
 	rr.AddNotices(r.containers.TrafficNotices()...)
 	rr.AddNotices(r.network.Notices()...)
+	rr.AddNotices(r.unavailableNotices()...)
+	rr.AddNotices(r.recoveryNotices()...)
 	rr.AddNotices(r.catalog.Notices()...)
 	rr.AddNotices(r.exposer.Notices()...)
 	rr.AddNotices(r.balancer.Notices()...)

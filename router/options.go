@@ -167,6 +167,12 @@ type Options struct {
 	NoMulticastRoute bool
 	NoRewriteHosts   bool
 
+	// Tolerate names the launch flags, without dashes, whose address, socket or file may be unavailable at startup.
+	// The router then runs without it, reports that, and retries. For other flags, the start fails.
+	Tolerate []string
+	// SecretProblem explains why the file with the mesh secret was not used, if so. Status shows it.
+	SecretProblem string
+
 	HTTPAddr      string
 	MetricsAddr   string
 	DeviceCommand []string // argv of `weft device`

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"weft/internal/portmap"
+	"weft/internal/relisten"
 	"weft/internal/wait"
 	"weft/router/attach"
 	"weft/router/expose"
@@ -73,6 +74,7 @@ type Router struct {
 	docker *docker.Client
 
 	components
+	listeners relisten.Set
 
 	poke   chan struct{} // requests a reconciliation
 	ready  chan struct{}
@@ -121,6 +123,8 @@ type launchState struct {
 	kept       atomic.Bool               // see Keep
 	declined   atomic.Pointer[api.Error] // why this host refused to join a mesh that it contacted
 	began      time.Time
+	dnsErr     error // why the first pass could not open the DNS listeners
+	dockerErr  error // why --docker-api could not be reached at the start
 }
 
 // ending records whether and why the router exits.
@@ -173,6 +177,7 @@ func New(o Options) (_ *Router, err error) {
 		done:  ending{c: make(chan struct{})},
 	}
 	r.log = peerlog.New(o.Log, r.nicknameOf)
+	r.listeners = relisten.Set{Tolerate: o.Tolerate, Log: r.log}
 	defer func() {
 		if err == nil {
 			return
@@ -210,7 +215,7 @@ func New(o Options) (_ *Router, err error) {
 		}
 	}
 	r.host = host.New(r.log)
-	if o.IPv6 { // a low MTU is not fatal, because it depends on the peers and may change
+	if o.IPv6 && !o.tolerates("ipv6") { // a low MTU is not fatal, because it depends on the peers and may change
 		if err := host.CheckIPv6(0); err != nil {
 			return nil, err
 		}
@@ -261,6 +266,9 @@ func (r *Router) openState(crashed bool) error {
 			err = &api.Error{Msg: damaged, Err: err, Code: e.Code, Tip: e.Tip}
 		}
 		return err
+	}
+	if r.member.Lost && damaged == "" {
+		r.log.Error("the state file is gone; recovering from this host's peers")
 	}
 	if r.member.Newcomer {
 		if err := mesh.Forget(r.db); err != nil {
@@ -317,10 +325,16 @@ func (r *Router) Run(ctx context.Context) (err error) {
 		return err
 	}
 	defer r.catalog.Close()
+	if err := r.checkDockerAPI(ctx); err != nil {
+		return err
+	}
 	if err := r.start(ctx); err != nil {
 		return err
 	}
 	defer func() { r.tunnels.Close() }()
+	if err := r.checkDNSListen(); err != nil {
+		return err
+	}
 	proxy, err := r.newProxy()
 	if err != nil {
 		return err
@@ -364,6 +378,7 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	g.Go(func() error { return r.space.Run(ctx) })
 	g.Go(func() error { return r.targets.Run(ctx, r.passes.Next) })
 	g.Go(func() error { return r.adoptFounding(ctx) })
+	g.Go(func() error { return r.keepRecoveryFile(ctx) })
 	g.Go(func() error { return r.awaitSwitch(ctx) })
 	g.Go(func() error { return r.watchDisk(ctx) })
 	g.Go(func() error { return r.keepNodeAddress(ctx) })
@@ -434,8 +449,8 @@ func (r *Router) start(ctx context.Context) error {
 	r.startContainers(ctx)
 	r.names.Start(r.mesh)
 	r.mesh.SetBase(func() []mesh.Draft { return slices.Concat(r.space.Base(), r.names.Base(), r.entries.Base()) })
-	// Errors of the first pass concern single containers or routes; they are logged, and the loop retries.
-	_ = r.pass(ctx)
+	// Other errors of the first pass concern single containers or routes; they are logged, and the loop retries.
+	r.launch.dnsErr = dnsListenError(r.pass(ctx))
 	return nil
 }
 

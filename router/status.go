@@ -97,7 +97,7 @@ func (r *Router) routerReport(v *view, st *mesh.State, names map[peer.ID]string)
 		Waiting:   append(slices.Clone(st.Waiting), awaited(st.Prospect, r.o.Password != "")...),
 		Counters:  r.counters(v),
 	}
-	if r.o.HTTPAddr != "" {
+	if r.o.HTTPAddr != "" && !r.isMissing("http-addr") {
 		rr.Page = "http://" + r.o.HTTPAddr + "/"
 	}
 	rr.SecretsReplaced = r.mesh.Keyring().Number

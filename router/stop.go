@@ -129,6 +129,7 @@ func removeFiles(o Options) error {
 			LaunchFile, "." + LaunchFile + "-*",
 			tokenFile, "." + tokenFile + "-*",
 			keyringFileName, "." + keyringFileName + "-*",
+			recoveryFile, "." + recoveryFile + "-*",
 			statefile.Name, statefile.Name + ".*",
 			"." + attach.KeptRulesFile + "-*", // the file itself keeps workloads closed after a reset
 		},
@@ -137,6 +138,7 @@ func removeFiles(o Options) error {
 			"weft.lock", ProcessLockFile, "weft.sock", "http-addr", ".s*", proxySocket,
 			"router.log*", "device.log*", "device.pid*",
 			dnsArgsFile, statefile.MarkName, attach.ReservedPrefix + "*",
+			portMappingFile + "*",
 			workload.PolicyFile + "*", workload.KubeSocket,
 		},
 	} {
@@ -168,6 +170,7 @@ func StopOffline(o Options) error {
 		return err
 	}
 	restoreResolvers(o)
+	releasePortMapping(o, h)
 	return errors.Join(removeDevice(o, h), h.Stop())
 }
 
@@ -193,6 +196,7 @@ func ResetOffline(o Options, force bool) error {
 		o.Log.Warn("a container's hosts file may still contain mesh addresses", "err", err)
 	}
 	restoreResolvers(o)
+	releasePortMapping(o, h)
 	for _, warning := range attach.DiscardRules(o.StateDir) {
 		o.Log.Warn(warning)
 	}

@@ -10,12 +10,13 @@ import (
 	"strconv"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
+	"weft/api"
 	"weft/dns"
 	"weft/host"
 	"weft/router/doctor"
 	"weft/router/internal/diagnostics"
-
-	"golang.org/x/sys/unix"
 )
 
 // Stopped diagnoses why no router is responding, and what would prevent one with these options from starting. It
@@ -104,23 +105,59 @@ func takenPort(flag, network, addr string) []doctor.Taken {
 	}}
 }
 
-// deviceProblem tests for kernel WireGuard or, failing that, TUN. It leaves no device behind.
-func deviceProblem(h *host.Host) string {
-	const name = "weft-doctor"
-	err := h.AddWireGuard(name)
-	if err == nil {
-		err = h.DeleteLink(name)
-	}
-	if !errors.Is(err, errors.ErrUnsupported) {
-		if err != nil {
-			return err.Error()
-		}
-		return ""
-	}
-	f, err := os.OpenFile("/dev/net/tun", os.O_RDWR, 0)
+// CheckDatapath returns an error if this host cannot create the kind of tunnel device that Options.Datapath demands.
+// It does not disturb a running device.
+func CheckDatapath(o Options) error {
+	o, h, err := offline(o)
 	if err != nil {
+		return err
+	}
+	defer h.Close()
+	switch o.Datapath {
+	case "", "auto":
+		return nil
+	case "kernel":
+		err := probeWireGuard(h)
+		if errors.Is(err, errors.ErrUnsupported) {
+			return api.BadRequest("load it with 'modprobe wireguard', or keep the present --datapath",
+				"this kernel has no WireGuard")
+		}
+		return err
+	}
+	if err := probeTUN(); err != nil {
+		return api.BadRequest("load it with 'modprobe tun', or keep the present --datapath",
+			"userspace WireGuard needs TUN: %v", err)
+	}
+	return nil
+}
+
+// deviceProblem tests for kernel WireGuard or, failing that, TUN.
+func deviceProblem(h *host.Host) string {
+	switch err := probeWireGuard(h); {
+	case err == nil:
+		return ""
+	case !errors.Is(err, errors.ErrUnsupported):
+		return err.Error()
+	}
+	if err := probeTUN(); err != nil {
 		return "this kernel supports neither WireGuard nor TUN: " + err.Error()
 	}
-	f.Close()
 	return ""
+}
+
+// probeWireGuard creates and deletes a kernel WireGuard device.
+func probeWireGuard(h *host.Host) error {
+	const name = "weft-doctor"
+	if err := h.AddWireGuard(name); err != nil {
+		return err
+	}
+	return h.DeleteLink(name)
+}
+
+func probeTUN() error {
+	f, err := os.OpenFile("/dev/net/tun", os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	return f.Close()
 }

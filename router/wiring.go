@@ -11,7 +11,6 @@ import (
 	"weft/docker"
 	"weft/docker/proxy"
 	"weft/host"
-	"weft/internal/portmap"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
@@ -272,6 +271,8 @@ func (r *Router) newProxy() (*dockersetup.Proxy, error) {
 		Hosts:    o.proxyHosts(),
 		TLS:      o.ProxyTLS,
 		Rewrite:  rewrite,
+
+		Listeners: &r.listeners,
 	}), nil
 }
 
@@ -303,15 +304,6 @@ func (r *Router) newTunnels(open func(context.Context) (tunnel.Device, error)) *
 		Refresh: r.refreshRecord,
 		Reject:  r.rejectKey,
 		RTT:     r.meshRTT,
-	})
-}
-
-func (r *Router) newPorts() *portmap.Mapper {
-	return portmap.New(portmap.Options{
-		Port:    r.o.Port,
-		Log:     r.log,
-		Changed: r.refreshRecord,
-		Place:   r.natGateway,
 	})
 }
 
@@ -373,6 +365,7 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		IsRemoved: r.space.IsRemoved,
 
 		BindHost:     bind,
+		ListenOnHost: r.listenOnHost,
 		Port:         o.Port,
 		GossipPort:   DefaultGossipPort,
 		GossipListen: o.gossipPort(),

@@ -12,6 +12,8 @@ func (r *Router) newCatalog() *catalog.Feature {
 		Addr:         host.Gateway,
 		Node:         r.o.Nickname,
 		Log:          r.log,
+		Listeners:    &r.listeners,
+		Poke:         r.Poke,
 		Entries:      &r.entries,
 		Containers:   r.containers,
 		Mesh:         r.meshState,

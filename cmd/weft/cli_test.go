@@ -221,6 +221,9 @@ func TestLaunchFlagsReachTheOptions(t *testing.T) {
 	a.euid = func() int { return 0 }
 	a.newDaemon = func(o router.Options) (daemon, error) {
 		got = o
+		if !o.Resume {
+			got.Tolerate = nil // it depends on whether this machine runs weft
+		}
 		return nil, io.EOF
 	}
 	a.stdout, a.stderr = io.Discard, io.Discard
@@ -248,7 +251,7 @@ func TestLaunchFlagsReachTheOptions(t *testing.T) {
 		{"--ipalloc-range=", func(o *router.Options) { o.NoIPAM = true }},
 		{"--ipalloc-default-subnet 10.32.1.0/24", func(o *router.Options) { o.DefaultSubnet = netip.MustParsePrefix("10.32.1.0/24") }},
 		{"--no-discovery", func(o *router.Options) { o.NoDiscovery = true }},
-		{"--resume", func(o *router.Options) { o.Resume = true }},
+		{"--resume", func(o *router.Options) { o.Resume, o.Tolerate = true, settings.Names() }},
 		{"--no-dns", func(o *router.Options) { o.NoDNS = true }},
 		{"--dns-domain d.", func(o *router.Options) { o.Domain = "d." }},
 		{"--dns-listen-address 127.0.0.1", func(o *router.Options) { o.DNSListen = []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:53")} }},

@@ -15,6 +15,7 @@ import (
 	"syscall"
 
 	"weft/api"
+	"weft/internal/relisten"
 	"weft/router"
 	"weft/router/doctor"
 	"weft/router/report"
@@ -23,7 +24,8 @@ import (
 // fake is a router without a mesh. FAKE selects the outcome of its launch, which succeeds if it is empty. With
 // "refused" New fails, with "fails" Run fails, and with "alien" no mesh admits it. With "crashes" it crashes,
 // with "hangs" it never serves, and with "settling" it never reaches its mesh. With "literal", its mesh has a
-// password that ends in a space. Whatever the mode, Run fails on port 13.
+// password that ends in a space. With "new", it has no mesh to resume. Whatever the mode,
+// Run fails on port 13.
 type fake struct {
 	o           router.Options
 	mode        string
@@ -36,6 +38,9 @@ func newFake(o router.Options) (daemon, error) {
 	f := &fake{o: o, mode: os.Getenv("FAKE"), ready: make(chan struct{}), done: make(chan struct{})}
 	if f.mode == "refused" {
 		return nil, &api.Error{Msg: "the range 10.32.0.0/12 overlaps the route to 10.0.0.0/8 on eth0", Tip: "choose another"}
+	}
+	if f.mode == "new" {
+		return nil, router.ErrNothingToResume
 	}
 	lock, err := os.OpenFile(filepath.Join(o.RunDir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -122,6 +127,10 @@ func (f *fake) Summary() []string {
 }
 
 func (f *fake) Keep() {}
+
+func (f *fake) Listen(ctx context.Context, setting, address string, open relisten.Open) (net.Listener, error) {
+	return (&relisten.Set{Tolerate: f.o.Tolerate, Log: f.o.Log}).Listen(ctx, setting, address, open)
+}
 
 // Routes echo their requests, so that the scripts can see what was sent.
 func (f *fake) Routes() []api.Route {
@@ -262,6 +271,14 @@ func fakePing(_ context.Context, r *api.Request) (any, error) {
 		}
 		return nil
 	}), nil
+}
+
+// fakeCheckDatapath refuses wireguard-go.
+func fakeCheckDatapath(o router.Options) error {
+	if o.Datapath == "wireguard-go" {
+		return &api.Error{Msg: "userspace WireGuard needs TUN"}
+	}
+	return nil
 }
 
 func fakeStopOffline(o router.Options) error {

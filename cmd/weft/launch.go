@@ -47,7 +47,9 @@ host, run weft set --ipalloc-init consensus.
 
 A launch saves its flags, and names any saved flag that it drops. --resume, which
 is used at boot, reuses the saved flags and peers. Flags that you pass with it
-override them, and are not saved. To change a setting, use weft set.
+override them, and are not saved. If a saved address, port or file has become
+unavailable, the router starts without it, reports it in weft status, and retries.
+To change a setting, use weft set.
 
 If the router is already running with the given settings, secret and peers, the
 launch succeeds and changes nothing. Otherwise it fails, and prints the command that
@@ -127,12 +129,19 @@ func (a *app) launch(cmd *cobra.Command, f settings.Flags, args []string) error 
 	}
 	ctx := cmd.Context()
 	if err := a.readSecret(ctx, source, &p, &c.Options); err != nil {
-		return err
+		if !a.mayUseStoredSecret(source, f) {
+			return err
+		}
+		fmt.Fprintln(a.stderr, "weft: warning: using the stored secret:", err)
+		c.Options.Password, c.Options.LiteralPassword, c.Options.Token = "", "", ""
+		c.Options.SecretProblem = err.Error()
 	}
 	c.Options.Targets, c.Options.Named = p.Targets, p.Hosts
 	forgetSecrets()
 	c.Settings = a.layers.Given(cmd.Flags(), !f.Options.Resume && !f.Foreground)
+	c.Options.Tolerate = a.tolerated(c, f.Foreground)
 	if f.Foreground {
+		a.endOverrides(c)
 		return a.foreground(ctx, c, a.recordLaunch(cmd, c, true))
 	}
 	running, err := a.stayingRouter(ctx)
@@ -142,6 +151,7 @@ func (a *app) launch(cmd *cobra.Command, f settings.Flags, args []string) error 
 	if running != nil {
 		return a.repeatLaunch(ctx, c, running)
 	}
+	a.endOverrides(c)
 	launched := a.recordLaunch(cmd, c, false)
 	greeting, err := a.start(ctx, c)
 	if err != nil {

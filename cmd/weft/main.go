@@ -16,6 +16,7 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"net"
 	"os"
 	"os/signal"
 	"strings"
@@ -24,6 +25,7 @@ import (
 	"weft/api"
 	"weft/cmd/weft/internal/settings"
 	"weft/internal/cni"
+	"weft/internal/relisten"
 	"weft/internal/terminal"
 	"weft/router"
 	"weft/router/doctor"
@@ -61,6 +63,7 @@ type app struct {
 	rawStdout      io.Writer // stdout without the escaping of control characters
 	euid           func() int
 	newDaemon      func(router.Options) (daemon, error)
+	checkDatapath  func(router.Options) error
 	stopOffline    func(router.Options) error
 	resetOffline   func(o router.Options, force bool) error
 	stopped        func(router.Options) (doctor.Stopped, error)
@@ -91,16 +94,19 @@ type daemon interface {
 	Measured() report.Report     // for metrics, after Ready
 	Inherited() router.Inherited // after Ready
 	Routes() []api.Route
+	// Listen opens the listener of a setting, or retries if the router may run without it.
+	Listen(ctx context.Context, setting, address string, open relisten.Open) (net.Listener, error)
 }
 
 func newApp() *app {
 	return &app{
 		stdin: os.Stdin, stdout: os.Stdout, stderr: standardError(),
-		euid:         os.Geteuid,
-		newDaemon:    func(o router.Options) (daemon, error) { return router.New(o) },
-		stopOffline:  router.StopOffline,
-		resetOffline: router.ResetOffline,
-		stopped:      router.Stopped,
+		euid:          os.Geteuid,
+		newDaemon:     func(o router.Options) (daemon, error) { return router.New(o) },
+		checkDatapath: router.CheckDatapath,
+		stopOffline:   router.StopOffline,
+		resetOffline:  router.ResetOffline,
+		stopped:       router.Stopped,
 	}
 }
 

@@ -25,6 +25,7 @@ func TestMain(m *testing.M) {
 			a := newApp()
 			a.euid = func() int { return 0 }
 			a.newDaemon = newFake
+			a.checkDatapath = fakeCheckDatapath
 			a.stopOffline = fakeStopOffline
 			a.resetOffline = fakeResetOffline
 			a.stopped = fakeStopped

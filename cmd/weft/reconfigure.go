@@ -214,6 +214,13 @@ func (r *reconfigurer) request(run routerRun, c settings.Change) (changeResult, 
 	old.Options.Init = was.Get("ipalloc-init").Effect()
 	wanted := config.Options.Datapath
 	newTunnel := wanted != "auto" && (wanted == "kernel") != (datapath == "kernel")
+	if newTunnel { // before the working device is removed
+		if err := r.a.checkDatapath(config.Options); err != nil {
+			return changeResult{}, badChange(err)
+		}
+	}
+	old.Options.Tolerate = settings.Names()
+	config.Options.Tolerate = settings.Unchanged(was, will)
 	r.config, r.trial = old, &trial{config, newTunnel, save}
 	r.status = changeStatus{ID: rand.Text(), Pending: true}
 	result.Restart, result.Warnings = r.status.ID, settings.Interruptions(was, will, newTunnel)
@@ -261,4 +268,5 @@ func (r *reconfigurer) resume() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.config.Options.Resume, r.config.Options.Targets, r.config.Options.Named = true, nil, nil
+	r.config.Options.Tolerate = settings.Names()
 }

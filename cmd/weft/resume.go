@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -80,4 +81,46 @@ func (a *app) droppedFlags(ctx context.Context, before, given settings.Values) (
 		}
 	}
 	return dropped
+}
+
+// tolerated returns the settings that need not work for a launch to succeed; see [router.Options.Tolerate].
+func (a *app) tolerated(c settings.Config, foreground bool) []string {
+	dir := c.Options.StateDir
+	switch {
+	case c.Options.Resume && foreground: // as at boot, when nobody reads an error
+		return settings.Names()
+	case !c.Options.Resume && !foreground, !launchedBefore(dir):
+		return nil
+	}
+	// A container's supervisor repeats its launch without --resume.
+	before, err := settings.Resumed(dir, a.layers.File)
+	if err != nil {
+		return nil
+	}
+	return settings.Unchanged(before, c.Settings)
+}
+
+// mayUseStoredSecret reports whether a launch can do without its secret's file: the host has a secret, and the
+// file was not just named by a person.
+func (a *app) mayUseStoredSecret(s secretSource, f settings.Flags) bool {
+	isFile := strings.HasSuffix(s.flag, "-file") && s.value != "-"
+	configured := a.layers.FromFile[s.flag] || a.layers.FromEnv[s.flag]
+	unattended := f.Foreground || (f.Options.Resume && configured)
+	return isFile && unattended && fileExists(filepath.Join(f.Options.StateDir, "token"))
+}
+
+// endOverrides deletes the saved flags that the settings file has replaced. Call it before a resumed router starts.
+func (a *app) endOverrides(c settings.Config) {
+	if !c.Options.Resume {
+		return
+	}
+	dropped, err := settings.DropSuperseded(c.Options.StateDir, a.layers.File)
+	if err != nil {
+		fmt.Fprintln(a.stderr, "weft: warning:", err)
+		return
+	}
+	for _, name := range dropped {
+		fmt.Fprintf(a.stderr, "weft: %s in %s has replaced the saved --%s\n",
+			settings.EnvName(name), settings.FilePath, name)
+	}
 }

@@ -113,7 +113,7 @@ func scriptManager(ts *testscript.TestScript, _ bool, args []string) {
 	cmd := exec.Command(program, args[1:]...)
 	cmd.Dir = ts.MkAbs(".")
 	cmd.Env = []string{notifyVariable + "=" + path}
-	for _, name := range []string{"PATH", "HOME", "WEFT_RUN_DIR", "WEFT_STATE_DIR", "GORACE"} {
+	for _, name := range []string{"PATH", "HOME", "WEFT_RUN_DIR", "WEFT_STATE_DIR", "GORACE", "FAKE"} {
 		cmd.Env = append(cmd.Env, name+"="+ts.Getenv(name))
 	}
 	cmd.Env = append(cmd.Env, "WEFT_HTTP_ADDR=", "WEFT_METRICS_ADDR=")

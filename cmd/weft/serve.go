@@ -37,6 +37,10 @@ func (a *app) foreground(ctx context.Context, c settings.Config, launched func()
 		return nil
 	})
 	switch {
+	case errors.Is(err, router.ErrNothingToResume) && awaitsFirstLaunch(c.Options.StateDir):
+		log.Warn("not starting: this host has no mesh yet, and " + peersVariable + " names no peers; " +
+			"`weft launch` creates a mesh, and `weft launch TOKEN` joins one")
+		return notifyOnce() // systemd restarts a unit that exits before it is ready
 	case err != nil:
 	case ctx.Err() != nil: // a signal; weft stop does not cancel ctx
 		log.Info("the router exited and its tunnel stays up: `weft stop` takes it down")
@@ -176,6 +180,7 @@ func (a *app) serveOnce(
 		MetricsAddr: o.MetricsAddr,
 		Routes:      append(routes, logLevelRoutes(&a.logLevel)...),
 		Metrics:     samples(d),
+		Listen:      d.Listen,
 		Log:         log,
 	})
 	if err != nil {

@@ -23,6 +23,9 @@ import (
 // changeLimit is how long a router may take to restart with new settings, and again with the old ones.
 const changeLimit = 3 * time.Minute
 
+var errChangeInterrupted = fail("`weft settings` shows what is in force",
+	"interrupted, but the router does not cancel a change: the new settings may still take effect")
+
 // asInLaunch annotates the flags of weft set that the reference describes under weft launch.
 const asInLaunch = "as-in-launch"
 
@@ -143,6 +146,9 @@ func (a *app) printChange(result changeResult) error {
 
 func (a *app) setRunning(ctx context.Context, c settings.Change) (result changeResult, err error) {
 	if err := a.client().Do(ctx, "POST", "/settings", c, &result); err != nil {
+		if ctx.Err() != nil { // the request may have arrived
+			return result, errChangeInterrupted
+		}
 		return result, explainOlderRouter(err)
 	}
 	if result.Restart == "" {
@@ -164,6 +170,8 @@ func (a *app) awaitChange(parent context.Context, result changeResult) error {
 	for range wait.Poll(ctx, switchPoll) {
 		now, err := a.runningSettings(ctx)
 		switch inForce := now.inForce(); {
+		case err != nil && parent.Err() != nil:
+			return errChangeInterrupted
 		case err != nil:
 			p, err := lockingRouter(a.runDir)
 			if p != nil {
@@ -188,7 +196,7 @@ func (a *app) awaitChange(parent context.Context, result changeResult) error {
 		}
 	}
 	if parent.Err() != nil {
-		return parent.Err()
+		return errChangeInterrupted
 	}
 	return fail("`weft logs` shows what it is doing", "the router did not restart within %v", changeLimit)
 }

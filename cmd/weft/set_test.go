@@ -2,12 +2,14 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"weft/api"
 	"weft/cmd/weft/internal/settings"
 )
 
@@ -41,6 +43,28 @@ func TestEverySettingSurvivesItsFlag(t *testing.T) {
 		if got, err := settings.Resumed(dir, settings.File{}); err != nil || got[name] != want {
 			t.Errorf("after weft set %s, a resumed router has %v, %v; want %v", want.Flag(), got[name], err, want)
 		}
+	}
+}
+
+func TestInterruptedSetSaysThatTheChangeContinues(t *testing.T) {
+	dir := t.TempDir()
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	restart := func(context.Context, *api.Request) (any, error) { return changeResult{Restart: "1"}, nil }
+	pending := func(context.Context, *api.Request) (any, error) {
+		interrupt()
+		return settingsReport{Change: changeStatus{ID: "1", Pending: true}}, nil
+	}
+	defer serveRoutes(t, dir, []api.Route{
+		{Method: "POST", Path: "/settings", Handle: restart},
+		{Method: "GET", Path: "/settings", Handle: pending},
+	})()
+	var stderr bytes.Buffer
+	a := newApp()
+	a.stderr = &stderr
+	code := a.run(ctx, []string{"set", "--ipv6", "--run-dir", dir})
+	if code != 1 || !strings.Contains(stderr.String(), "may still take effect") {
+		t.Errorf("weft set exits with %d, want 1 and that the change continues:\n%s", code, &stderr)
 	}
 }
 

@@ -43,3 +43,9 @@ func (a *app) takeOver(ctx context.Context) error {
 	defer cancel()
 	return p.Wait(ctx)
 }
+
+// awaitsFirstLaunch reports whether a service manager has started this process on a host that was never launched, as it
+// does for a settings file without peers. Retrying would not help.
+func awaitsFirstLaunch(stateDir string) bool {
+	return os.Getenv(notifyVariable) != "" && !launchedBefore(stateDir)
+}

@@ -36,6 +36,7 @@ var errTaken = errors.New("the port is forwarded to another host")
 type lease struct {
 	at      Place
 	by      protocol
+	speaker int // index of the speaker that began by
 	outside netip.AddrPort
 	until   time.Time
 }
@@ -44,8 +45,9 @@ type lease struct {
 // refuse mappings by it.
 func (m *Mapper) ask(ctx context.Context, at Place, first uint16) (lease, error) {
 	var errs []error
-	for _, speak := range m.speakers {
+	for i, speak := range m.speakers {
 		l, err := m.askBy(ctx, speak, at, first)
+		l.speaker = i
 		if err == nil || ctx.Err() != nil {
 			return l, err
 		}
@@ -74,7 +76,8 @@ func (m *Mapper) askBy(ctx context.Context, speak speaker, at Place, first uint1
 		}
 		tcp, tcpTime, err := p.open(ctx, "tcp", udp)
 		if err == nil && tcp == udp && udp != 0 {
-			return lease{at, p, netip.AddrPortFrom(outside, udp), now.Add(min(udpTime, tcpTime, leaseTime))}, nil
+			until := now.Add(min(udpTime, tcpTime, leaseTime))
+			return lease{at: at, by: p, outside: netip.AddrPortFrom(outside, udp), until: until}, nil
 		}
 		failed := err != nil && !errors.Is(err, errTaken)
 		if renewal := m.held.at == at && m.held.outside.Port() == udp; !failed || !renewal { // else tunnels use it

@@ -34,6 +34,8 @@ const (
 	retryMax   = 2 * time.Hour
 	// endTime is the timeout for releasing a lease.
 	endTime = 2 * time.Second
+	// releaseTime is the timeout for finding the gateway of an earlier lease again.
+	releaseTime = 5 * time.Second
 )
 
 // Place is where this host is in a private network.
@@ -41,12 +43,17 @@ type Place struct {
 	Host, Gateway netip.Addr // IPv4; invalid: there is no such network
 }
 
-// Options configures a Mapper. All fields are required.
+// Options configures a Mapper. Place, Changed and Log are required.
 type Options struct {
 	Port    int // for both TCP and UDP
 	Place   func() Place
 	Changed func() // called when Endpoint changes
 	Log     *slog.Logger
+
+	// File records the lease, so that the next Mapper can release it if Port or Disabled has changed. Empty: none.
+	File string
+	// Disabled means that no mapping is requested.
+	Disabled bool
 }
 
 // Mapper keeps a port open. Create it with New.
@@ -157,8 +164,16 @@ func (m *Mapper) renew(ctx context.Context) (lease, bool) {
 	}
 	at := m.o.Place()
 	var got lease
-	if at.Host.IsPrivate() && at.Gateway.IsValid() {
-		port := uint16(m.o.Port)
+	port := uint16(m.o.Port)
+	earlier, inherited := m.earlier(at)
+	if inherited && (m.o.Disabled || earlier.Port != m.o.Port) {
+		m.release(earlier)
+		inherited = false
+	}
+	if inherited {
+		port = earlier.Outside.Port()
+	}
+	if !m.o.Disabled && at.Host.IsPrivate() && at.Gateway.IsValid() {
 		if m.held.at == at {
 			port = cmp.Or(m.held.outside.Port(), port)
 		}
@@ -177,6 +192,9 @@ func (m *Mapper) renew(ctx context.Context) (lease, bool) {
 		return m.held, false // it has not expired yet
 	}
 	m.held = got
+	if ok || !inherited { // an earlier lease that could not be renewed still has to be released
+		m.save()
+	}
 	m.mu.Lock()
 	changed := m.shown != got.outside
 	m.shown = got.outside
@@ -188,13 +206,18 @@ func (m *Mapper) renew(ctx context.Context) (lease, bool) {
 	return got, ok
 }
 
-// Remove stops Run and releases the lease.
+// Remove stops Run and releases the lease, or that of an earlier Mapper. It does not need Run.
 func (m *Mapper) Remove() {
 	m.end()
 	m.asking.Lock()
 	defer m.asking.Unlock()
-	if m.held.outside.IsValid() && m.held.at == m.o.Place() {
+	at := m.o.Place()
+	if earlier, ok := m.earlier(at); ok {
+		m.release(earlier)
+	}
+	if m.held.outside.IsValid() && m.held.at == at {
 		m.giveBack(m.held.by, m.held.outside.Port(), transports...)
 	}
 	m.held = lease{}
+	m.save()
 }

@@ -15,6 +15,7 @@ var ignoredNotices = []report.NoticeCode{
 	report.NoticeUDPBlocked,
 	report.NoticeRouteOverlap,
 	report.NoticeReconcileFailed,
+	report.NoticeDockerUnreachable,
 	report.NoticeNodeAddress,
 	report.NoticeNodeExposed,
 	report.NoticeLabelInvalid,

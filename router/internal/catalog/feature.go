@@ -7,10 +7,12 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"weft/internal/relisten"
 	"weft/internal/wait"
 	"weft/mesh"
 	"weft/router/internal/directory"
@@ -32,11 +34,13 @@ type FeatureOptions struct {
 	Node    string     // this host's nickname
 	Log     *slog.Logger
 
+	Listeners  *relisten.Set
 	Entries    *replicated.Registry
 	Containers Containers
 	Mesh       func() *mesh.State
 	Services   func() []report.Service // see State.Services
 	Directory  func() directory.Directory
+	Poke       func() // requests a reconciliation
 	// NamesChanged and Reconciled return channels that are closed at the next such event.
 	NamesChanged, Reconciled func() <-chan struct{}
 }
@@ -48,6 +52,7 @@ type Feature struct {
 	tags     *replicated.Set[payload.TagPart]
 	server   *Catalog
 	listener net.Listener // nil before Listen, and while disabled
+	bound    atomic.Bool  // the port is open
 }
 
 // NewFeature returns a Feature, and registers its oplog entries. It starts nothing.
@@ -64,9 +69,9 @@ func NewFeature(o FeatureOptions) *Feature {
 	return f
 }
 
-// Port returns the port that the firewall opens for containers, or 0.
+// Port returns the port that the firewall opens for containers, or 0. It stays closed while another program has it.
 func (f *Feature) Port() int {
-	if f.o.Enabled {
+	if f.bound.Load() {
 		return Port
 	}
 	return 0
@@ -100,9 +105,19 @@ func (f *Feature) allTags(st *mesh.State) map[string][]payload.Tags {
 
 // Listen binds the catalog's port. The caller must call Close unless it fails.
 func (f *Feature) Listen(ctx context.Context) (err error) {
-	if f.o.Enabled {
-		f.listener, err = listen(ctx, netip.AddrPortFrom(f.o.Addr, Port))
+	if !f.o.Enabled {
+		return nil
 	}
+	addr := netip.AddrPortFrom(f.o.Addr, Port)
+	open := func(ctx context.Context) (net.Listener, error) {
+		l, err := listen(ctx, addr)
+		if err == nil {
+			f.bound.Store(true)
+			f.o.Poke()
+		}
+		return l, err
+	}
+	f.listener, err = f.o.Listeners.Listen(ctx, "catalog", addr.String(), open)
 	return err
 }
 

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 
 	"golang.org/x/sync/errgroup"
@@ -20,6 +21,7 @@ import (
 	"weft/api"
 	"weft/docker"
 	"weft/docker/proxy"
+	"weft/internal/relisten"
 	"weft/ipam"
 )
 
@@ -30,6 +32,8 @@ type ProxyOptions struct {
 	Hosts    []string // additional listeners: tcp://address:port or unix:///path
 	TLS      proxy.TLSFiles
 	Rewrite  proxy.Options // how requests are rewritten; Dial, Backend and Log are filled in
+
+	Listeners *relisten.Set // opens Hosts
 }
 
 // Proxy serves the Docker API to clients whose containers should join the mesh. It implements proxy.Backend.
@@ -39,6 +43,9 @@ type Proxy struct {
 	docker   *docker.Client
 	space    Space
 	networks *Network
+
+	mu      sync.Mutex // guards sockets
+	sockets []string   // the UNIX sockets that this proxy has created
 }
 
 // NewProxy returns a Proxy that creates Docker networks through nw, and shares its Docker client.
@@ -52,7 +59,8 @@ func (p *Proxy) Listen(ctx context.Context) (ls []net.Listener, err error) {
 		return nil, nil
 	}
 	for _, host := range p.o.Hosts {
-		l, err := p.listenOn(ctx, host)
+		open := func(ctx context.Context) (net.Listener, error) { return p.listenOn(ctx, host) }
+		l, err := p.o.Listeners.Listen(ctx, "proxy-listen", host, open)
 		if err != nil {
 			for _, l := range ls {
 				l.Close()
@@ -61,12 +69,11 @@ func (p *Proxy) Listen(ctx context.Context) (ls []net.Listener, err error) {
 		}
 		ls = append(ls, l)
 	}
-	if l, err := api.ListenUnix(ctx, p.o.Socket); err != nil {
+	if l, err := p.listenUnix(ctx, p.o.Socket); err != nil {
 		p.log.Error("cannot serve the Docker API proxy; `weft env` will not work", "err", err)
 	} else {
 		ls = append(ls, l)
 	}
-	p.adoptOwner(ls)
 	return ls, nil
 }
 
@@ -83,7 +90,7 @@ func (p *Proxy) listenOn(ctx context.Context, host string) (net.Listener, error)
 	if !isSocket {
 		conf, err := proxy.TLSConfig(p.o.TLS)
 		if err != nil {
-			return nil, err
+			return nil, &api.Error{Err: err, Tip: "check the files of --tlscacert, --tlscert and --tlskey", Code: 409}
 		}
 		l, err := new(net.ListenConfig).Listen(ctx, "tcp", strings.TrimPrefix(host, "tcp://"))
 		if err != nil {
@@ -101,27 +108,38 @@ func (p *Proxy) listenOn(ctx context.Context, host string) (net.Listener, error)
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, failed(err.Error())
 	}
-	l, err := api.ListenUnix(ctx, path)
+	l, err := p.listenUnix(ctx, path)
 	if err != nil {
 		return nil, failed(err.Error())
 	}
 	return l, nil
 }
 
-// adoptOwner gives the UNIX sockets among ls the owner and mode of Docker's socket.
-func (p *Proxy) adoptOwner(ls []net.Listener) {
+// listenUnix creates a socket for the users of Docker's own.
+func (p *Proxy) listenUnix(ctx context.Context, path string) (net.Listener, error) {
+	l, err := api.ListenUnix(ctx, path)
+	if err != nil {
+		return nil, err
+	}
+	p.mu.Lock()
+	p.sockets = append(p.sockets, path)
+	p.mu.Unlock()
+	p.adoptOwner()
+	return l, nil
+}
+
+// adoptOwner gives the proxy's UNIX sockets the owner and mode of Docker's socket.
+func (p *Proxy) adoptOwner() {
 	info, err := os.Stat(p.docker.Socket())
 	if err != nil { // it is not there yet, or not a socket of this host
 		return
 	}
-	for _, l := range ls {
-		socket, ok := l.Addr().(*net.UnixAddr)
-		if !ok {
-			continue
-		}
-		err = os.Chmod(socket.Name, info.Mode().Perm()&0o660)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, socket := range p.sockets {
+		err = os.Chmod(socket, info.Mode().Perm()&0o660)
 		if own, ok := info.Sys().(*syscall.Stat_t); ok && err == nil {
-			err = os.Chown(socket.Name, int(own.Uid), int(own.Gid))
+			err = os.Chown(socket, int(own.Uid), int(own.Gid))
 		}
 		if err != nil {
 			p.log.Warn("cannot give Docker's users access to the API proxy", "err", err)
@@ -144,7 +162,7 @@ func (p *Proxy) Serve(ctx context.Context, ls []net.Listener) error {
 	g.Go(func() error {
 		for ctx.Err() == nil { // Docker recreates its socket when it starts
 			again := p.networks.changed.Next()
-			p.adoptOwner(ls)
+			p.adoptOwner()
 			select {
 			case <-ctx.Done():
 			case <-again:

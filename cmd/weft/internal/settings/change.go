@@ -136,3 +136,23 @@ func Interruptions(old, next Values, newTunnel bool) (warnings []string) {
 	}
 	return warnings
 }
+
+// listenerOf maps a setting to the one whose listener it also configures.
+var listenerOf = map[string]string{
+	"tlscacert": "proxy-listen",
+	"tlscert":   "proxy-listen",
+	"tlskey":    "proxy-listen",
+	"port":      "host",
+}
+
+// Unchanged returns the settings that next takes over from old, for [router.Options.Tolerate]: a router must prove that
+// a new value works, but starts although an old one no longer does.
+func Unchanged(old, next Values) []string {
+	changed := old.Differences(next)
+	for setting, listener := range listenerOf {
+		if slices.Contains(changed, setting) {
+			changed = append(changed, listener)
+		}
+	}
+	return slices.DeleteFunc(Names(), func(name string) bool { return slices.Contains(changed, name) })
+}

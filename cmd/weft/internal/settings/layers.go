@@ -69,8 +69,7 @@ func (l *Layers) ApplySaved(flags *pflag.FlagSet, stateDir string) error {
 	l.FromSaved = map[string]bool{}
 	for name, values := range saved {
 		f := flags.Lookup(name)
-		inFile, _ := l.File.Value(name)
-		overrides := l.FromFile[name] && slices.Contains(saved[overridesKey], name+"="+inFile)
+		overrides := l.FromFile[name] && saved.overrides(name, l.File)
 		if settingFlags()[name] == nil {
 			continue // saved by another release
 		}

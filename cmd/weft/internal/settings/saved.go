@@ -76,3 +76,30 @@ func (s Saved) remove(name string) {
 		delete(s, overridesKey)
 	}
 }
+
+// DropSuperseded deletes the saved flags that an added or edited entry of the settings file has replaced, so that they
+// do not return when the entry is changed back. It returns their names.
+func DropSuperseded(stateDir string, file File) (dropped []string, err error) {
+	saved, err := ReadSaved(stateDir)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range Names() {
+		_, isSaved := saved[name]
+		_, inFile := file.Value(name)
+		if isSaved && inFile && !saved.overrides(name, file) {
+			saved.remove(name)
+			dropped = append(dropped, name)
+		}
+	}
+	if len(dropped) == 0 {
+		return nil, nil
+	}
+	return dropped, saved.Write(stateDir)
+}
+
+// overrides reports whether a flag was saved while the settings file had its present entry.
+func (s Saved) overrides(name string, file File) bool {
+	value, set := file.Value(name)
+	return set && slices.Contains(s[overridesKey], name+"="+value)
+}

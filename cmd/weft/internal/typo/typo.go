@@ -1,4 +1,4 @@
-// Package typo suggests the name that a user probably meant.
+// Package typo suggests the name that a user probably meant by a misspelled command, flag or setting.
 package typo
 
 import (

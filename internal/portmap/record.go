@@ -1,0 +1,72 @@
+package portmap
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"net/netip"
+	"os"
+	"time"
+)
+
+// record is the content of Options.File: a lease, described so that a later process can renew or release it.
+type record struct {
+	At      Place
+	Port    int // of this host
+	Outside netip.AddrPort
+	Speaker int // index into Mapper.speakers
+	Until   time.Time
+}
+
+// save records the held lease, or removes the file if there is none. m.asking must be held.
+func (m *Mapper) save() {
+	if m.o.File == "" {
+		return
+	}
+	var err error
+	if l := m.held; l.outside.IsValid() {
+		b, _ := json.Marshal(record{l.at, m.o.Port, l.outside, l.speaker, l.until}) // these types always encode
+		err = errors.Join(os.WriteFile(m.o.File+".new", b, 0o600), os.Rename(m.o.File+".new", m.o.File))
+	} else {
+		err = os.Remove(m.o.File)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		m.o.Log.Warn("cannot record the port mapping, so it may outlive a change of settings", "err", err)
+	}
+}
+
+// load returns the lease of an earlier Mapper, or the zero record. A damaged file is ignored: the lease runs out.
+func (m *Mapper) load() (r record) {
+	b, err := os.ReadFile(m.o.File)
+	if err != nil || json.Unmarshal(b, &r) != nil || r.Speaker < 0 || r.Speaker >= len(m.speakers) {
+		return record{}
+	}
+	return r
+}
+
+// earlier returns the lease that an earlier Mapper holds at this place, if any. After it has run out, the port may
+// be another host's. m.asking must be held.
+func (m *Mapper) earlier(at Place) (r record, ok bool) {
+	if m.held.outside.IsValid() { // the file describes this Mapper's own lease
+		return record{}, false
+	}
+	r = m.load()
+	return r, r.Outside.IsValid() && r.At == at && time.Now().Before(r.Until)
+}
+
+// release closes the ports of an earlier Mapper's lease.
+func (m *Mapper) release(r record) {
+	ctx, cancel := context.WithTimeout(context.Background(), releaseTime)
+	defer cancel()
+	p, _, err := m.speakers[r.Speaker](ctx, r.At, r.Port)
+	if err != nil {
+		m.o.Log.Warn("cannot release the earlier port mapping, which will run out",
+			"endpoint", r.Outside, "until", r.Until, "err", err)
+		return
+	}
+	if p.intact(ctx, r.Outside) {
+		m.giveBack(p, r.Outside.Port(), transports...)
+		m.o.Log.Info("released the earlier port mapping", "endpoint", r.Outside)
+	}
+}

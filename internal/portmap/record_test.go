@@ -1,0 +1,73 @@
+package portmap
+
+import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestNextMapperTakesOver(t *testing.T) {
+	elsewhere := Place{Host: home.Host.Next(), Gateway: home.Gateway}
+	for name, c := range map[string]struct {
+		next    Options
+		at      Place
+		removes bool // it only calls Remove
+		damaged bool
+		want    string
+	}{
+		"same settings":  {next: Options{Port: 6783}, at: home, want: "tcp6784 udp6784"},
+		"another port":   {next: Options{Port: 7783}, at: home, want: "tcp7783 udp7783"},
+		"disabled":       {next: Options{Port: 6783, Disabled: true}, at: home},
+		"stopped":        {next: Options{Port: 6783}, at: home, removes: true},
+		"moved":          {next: Options{Port: 6783, Disabled: true}, at: elsewhere, want: "tcp6784 udp6784"},
+		"a damaged file": {next: Options{Port: 6783, Disabled: true}, at: home, damaged: true, want: "tcp6784 udp6784"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			file := filepath.Join(t.TempDir(), "lease")
+			b := &box{address: "11.0.0.1", taken: []uint16{6783}, until: map[string]time.Time{}}
+			recordingMapper(b, Options{Port: 6783}, file, home).renew(t.Context())
+			b.taken = nil
+			if c.damaged {
+				if err := os.WriteFile(file, []byte(`{"Speaker":7}`), 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if next := recordingMapper(b, c.next, file, c.at); c.removes {
+				next.Remove()
+			} else {
+				next.renew(t.Context())
+			}
+			if got := b.ports(); got != c.want {
+				t.Errorf("open ports: %q, want %q", got, c.want)
+			}
+		})
+	}
+}
+
+// After a lease has run out, its port may be another host's.
+func TestExpiredLeaseIsNotReleased(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		file := filepath.Join(t.TempDir(), "lease")
+		b := &box{address: "11.0.0.1", until: map[string]time.Time{}}
+		recordingMapper(b, Options{Port: 6783}, file, home).renew(t.Context())
+		time.Sleep(leaseTime)
+		recordingMapper(b, Options{Port: 6783}, "", home).renew(t.Context()) // the other host
+		recordingMapper(b, Options{Port: 6783}, file, home).Remove()
+		if got := b.ports(); got != "tcp6783 udp6783" {
+			t.Errorf("open ports: %q, want those of the other host", got)
+		}
+	})
+}
+
+func recordingMapper(b *box, o Options, file string, at Place) *Mapper {
+	o.File = file
+	o.Place = func() Place { return at }
+	o.Changed = func() {}
+	o.Log = slog.New(slog.DiscardHandler)
+	m := New(o)
+	m.speakers = []speaker{b.speak}
+	return m
+}

@@ -1,0 +1,123 @@
+// Package relisten keeps trying to open listeners that a program can run without.
+//
+// A listener that cannot be opened yet is replaced by one whose Accept repeats the same attempt until it succeeds.
+// There is no fallback to another address. The package starts no goroutines.
+package relisten
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"weft/internal/wait"
+)
+
+// retryEvery is the interval between attempts to open a listener.
+const retryEvery = 2 * time.Second
+
+// Open makes one attempt to open a listener.
+type Open = func(context.Context) (net.Listener, error)
+
+// Missing describes a listener that is not open yet.
+type Missing struct {
+	Setting string // the flag that asks for it, without dashes
+	Err     error  // of the last attempt
+}
+
+// Set opens listeners and tracks the missing ones. It is safe for concurrent use.
+type Set struct {
+	Tolerate []string     // the settings whose listeners may be missing
+	Log      *slog.Logger // required if Tolerate is not empty
+
+	mu      sync.Mutex // guards waiting, and err of its elements
+	waiting []*listener
+}
+
+// Listen calls open. If that fails for a tolerated setting, it returns a listener that retries until it is closed.
+// address is host:port, tcp://host:port or unix:///path, and serves only as that listener's Addr.
+func (s *Set) Listen(ctx context.Context, setting, address string, open Open) (net.Listener, error) {
+	opened, err := open(ctx)
+	if err == nil || !slices.Contains(s.Tolerate, setting) {
+		return opened, err
+	}
+	s.Log.Warn("starting without a listener; retrying", "setting", setting, "address", address, "err", err)
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // like any listener, it ends only with Close
+	l := &listener{set: s, setting: setting, address: address, cancel: cancel, err: err}
+	l.await = sync.OnceValue(func() net.Listener { return l.retry(ctx, open) })
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.waiting = append(s.waiting, l)
+	return l, nil
+}
+
+// Missing lists the listeners that are still being retried.
+func (s *Set) Missing() (missing []Missing) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range s.waiting {
+		if l.err != nil {
+			missing = append(missing, Missing{l.setting, l.err})
+		}
+	}
+	return missing
+}
+
+// listener stands in for one that could not be opened.
+type listener struct {
+	set              *Set
+	setting, address string
+	await            func() net.Listener // blocks until the listener is open; nil: it was closed first
+	cancel           context.CancelFunc
+
+	err error // nil once it is open or closed
+}
+
+// retry returns the open listener, or nil when ctx is done.
+func (l *listener) retry(ctx context.Context, open Open) net.Listener {
+	for wait.Sleep(ctx, retryEvery) == nil {
+		opened, err := open(ctx)
+		l.setErr(err)
+		if err == nil {
+			l.set.Log.Info("the missing listener is open now", "setting", l.setting, "address", l.address)
+			return opened
+		}
+	}
+	l.setErr(nil)
+	return nil
+}
+
+func (l *listener) setErr(err error) {
+	l.set.mu.Lock()
+	defer l.set.mu.Unlock()
+	l.err = err
+}
+
+func (l *listener) Accept() (net.Conn, error) {
+	opened := l.await()
+	if opened == nil {
+		return nil, net.ErrClosed
+	}
+	return opened.Accept()
+}
+
+// Close waits for an attempt in progress, so that no socket outlives it.
+func (l *listener) Close() error {
+	l.cancel()
+	if opened := l.await(); opened != nil {
+		return opened.Close()
+	}
+	return nil
+}
+
+func (l *listener) Addr() net.Addr {
+	if path, ok := strings.CutPrefix(l.address, "unix://"); ok {
+		return &net.UnixAddr{Net: "unix", Name: path}
+	}
+	at, _ := netip.ParseAddrPort(strings.TrimPrefix(l.address, "tcp://")) // a host name has no address yet
+	return net.TCPAddrFromAddrPort(at)
+}

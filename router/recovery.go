@@ -1,0 +1,190 @@
+package router
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"weft/mesh"
+	"weft/mesh/secret"
+	"weft/router/report"
+	"weft/router/statefile"
+)
+
+const (
+	recoveryFile = "recovery.json"
+	// recoveryHosts is how many other hosts the file lists. One that answers is enough.
+	recoveryHosts = 8
+	// maxRecoveryFile is the size in bytes above which the file counts as damaged.
+	maxRecoveryFile = 1 << 20
+)
+
+// recovery is the content of recoveryFile: what a member needs to find its mesh again without its state file. The file
+// exists only while the host knows another member. It holds no secret, and peers are authenticated as in any join.
+type recovery struct {
+	Mesh    string   `json:"mesh"`
+	Targets []string `json:"targets,omitempty"` // the host's own join targets
+	Peers   []string `json:"peers"`             // address:port of recently seen members
+	Init    string   `json:"init,omitempty"`    // see membership.Init
+}
+
+// readRecovery returns the recovery data for a mesh. It has no peers if the file is missing, damaged or another mesh's.
+func readRecovery(dir string, id secret.MeshID) recovery {
+	f, err := os.Open(filepath.Join(dir, recoveryFile))
+	if err != nil {
+		return recovery{}
+	}
+	defer f.Close()
+	var rec recovery
+	if json.NewDecoder(io.LimitReader(f, maxRecoveryFile)).Decode(&rec) != nil || rec.Mesh != id.String() {
+		return recovery{}
+	}
+	rec.Peers = slices.DeleteFunc(rec.Peers, func(peer string) bool {
+		at, err := netip.ParseAddrPort(peer)
+		return err != nil || at.Port() == 0
+	})
+	return rec
+}
+
+func removeRecovery(dir string) error {
+	if err := os.Remove(filepath.Join(dir, recoveryFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("remove the peers' addresses: %w", err)
+	}
+	return nil
+}
+
+// recoverFrom completes the membership of a host that has lost its state file.
+func (m *membership) recoverFrom(rec recovery, o Options) {
+	if m.Init == "" {
+		m.Init = rec.Init
+	}
+	if len(m.Targets) > 0 && !o.Resume { // the operator has chosen the peers
+		return
+	}
+	m.Targets = uniqueTargets(slices.Concat(m.Targets, rec.Targets))
+	if o.NoDiscovery && len(m.Targets) > 0 {
+		return
+	}
+	for _, peer := range rec.Peers {
+		isOwnTarget := slices.Contains(rec.Targets, peer) || slices.Contains(o.Targets, peer)
+		if !isOwnTarget {
+			m.Borrowed = append(m.Borrowed, peer)
+		}
+	}
+	m.Targets = uniqueTargets(slices.Concat(m.Targets, m.Borrowed))
+}
+
+// keepRecoveryFile updates the file after each pass that changes it, until ctx is canceled.
+func (r *Router) keepRecoveryFile(ctx context.Context) error {
+	written, _ := os.ReadFile(filepath.Join(r.o.StateDir, recoveryFile)) // otherwise it is replaced
+	borrowed, failing := r.member.Borrowed, false
+	// While the state may be stale, the file may know more.
+	current := func() bool {
+		doubt, _ := r.db.Doubt()
+		return doubt == "" && !r.view.Load().State.Founding.IsZero()
+	}
+	for r.passes.Until(ctx, current) == nil {
+		again := r.passes.Next()
+		if len(borrowed) > 0 {
+			r.dropTargets(borrowed)
+			borrowed = nil
+		}
+		if content := r.recoveryContent(r.view.Load()); !bytes.Equal(content, written) {
+			err := r.writeRecovery(content)
+			if err == nil {
+				written = content
+			} else if !failing {
+				r.log.Warn("cannot save the peers' addresses for recovery; retrying", "err", err)
+			}
+			failing = err != nil
+		}
+		select {
+		case <-ctx.Done():
+		case <-again:
+		}
+	}
+	return nil
+}
+
+// dropTargets forgets the addresses that were only needed for a recovery.
+func (r *Router) dropTargets(addrs []string) {
+	_ = r.mesh.Forget(addrs) // the operator may have been faster
+	if err := r.changeTargets(nil); err != nil {
+		r.log.Warn("cannot save the targets", "err", err)
+	}
+}
+
+// recoveryContent returns what the file should hold, or nil if this host knows no other.
+func (r *Router) recoveryContent(v *view) []byte {
+	rec := recovery{Mesh: r.member.Secret.MeshID().String(), Init: r.member.Init}
+	inUse := func(h mesh.Host) netip.Addr { return r.tunnels.Endpoint(h.Record.WireGuard).Addr() }
+	rec.Peers = recentPeers(v.members, inUse)
+	if len(rec.Peers) == 0 {
+		return nil
+	}
+	for _, t := range r.mesh.Targets() {
+		rec.Targets = append(rec.Targets, t.Given)
+	}
+	b, _ := json.Marshal(rec) // strings always encode
+	return append(b, '\n')
+}
+
+// recentPeers returns one join address each for a few members, preferring live ones. inUse returns the address of a
+// member's tunnel endpoint, which is known to be reachable. The result is sorted, so that it rarely changes.
+func recentPeers(members []mesh.Host, inUse func(mesh.Host) netip.Addr) (peers []string) {
+	var alive, away []mesh.Host
+	for _, h := range members {
+		if h.Liveness == mesh.Alive {
+			alive = append(alive, h)
+		} else {
+			away = append(away, h)
+		}
+	}
+	for _, h := range append(alive, away...) {
+		addrs := h.Record.JoinAddrs()
+		if len(addrs) == 0 {
+			continue
+		}
+		used := inUse(h)
+		i := slices.IndexFunc(addrs, func(a netip.AddrPort) bool { return a.Addr() == used })
+		peers = append(peers, addrs[max(i, 0)].String())
+		if len(peers) == recoveryHosts {
+			break
+		}
+	}
+	slices.Sort(peers)
+	return slices.Compact(peers)
+}
+
+// writeRecovery replaces the file, or removes it if content is nil.
+func (r *Router) writeRecovery(content []byte) error {
+	r.applyMu.Lock() // a reset must leave no file behind
+	defer r.applyMu.Unlock()
+	switch {
+	case r.stopped:
+		return nil
+	case content == nil:
+		return removeRecovery(r.o.StateDir)
+	}
+	return WriteFileDurable(filepath.Join(r.o.StateDir, recoveryFile), content)
+}
+
+// recoveryNotices reports a state file that was missing. Package space reports one that was damaged.
+func (r *Router) recoveryNotices() []report.Notice {
+	if !r.member.Lost || r.db.Damaged != "" {
+		return nil
+	}
+	return []report.Notice{{
+		Code:    report.NoticeStateLost,
+		Message: "this host started without its state file: " + statefile.Unrecoverable,
+		Hint:    "add those that it had again; this notice ends when the router restarts",
+	}}
+}

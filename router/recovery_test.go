@@ -1,0 +1,97 @@
+package router
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"weft/mesh/secret"
+)
+
+// formerMember returns the state directory of a member whose state file is gone.
+func formerMember(t testing.TB) (dir string, s secret.Secret, file []byte) {
+	t.Helper()
+	dir, s = t.TempDir(), secret.New()
+	file, err := json.Marshal(recovery{
+		Mesh:    s.MeshID().String(),
+		Targets: []string{"own"},
+		Peers:   []string{"192.0.2.1:6783"},
+		Init:    "observer",
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := writeToken(dir, s); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, recoveryFile), file, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return dir, s, file
+}
+
+func TestLostStateRecoversFromRecentPeers(t *testing.T) {
+	listed := []string{"host1", "host2"}
+	for name, c := range map[string]struct {
+		o    Options
+		want string
+	}{
+		"resume":       {Options{Resume: true}, "own 192.0.2.1:6783"},
+		"plain launch": {Options{}, "own 192.0.2.1:6783"},
+		"no discovery": {Options{Resume: true, NoDiscovery: true}, "own"},
+		"a given peer": {Options{Targets: listed[:1], Named: listed[:1]}, "host1"},
+		"WEFT_PEERS":   {Options{Resume: true, Targets: listed, Named: listed}, "host1 host2 own 192.0.2.1:6783"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir, _, _ := formerMember(t)
+			db := memory{}
+			for attempt := range 2 { // the second follows a restart before any peer has answered
+				m, err := launch(t, dir, db, false, c.o)
+				if got := strings.Join(m.Targets, " "); err != nil || got != c.want {
+					t.Fatalf("attempt %d has the targets %q, %v; want %q", attempt, got, err, c.want)
+				}
+				if m.Founded || m.Named != nil {
+					t.Errorf("attempt %d may create a mesh: founded %v, bootstrap peers %v", attempt, m.Founded, m.Named)
+				}
+				if !m.Lost || m.Init != "observer" || slices.Contains(m.Borrowed, "own") {
+					t.Errorf("attempt %d: lost %v, mode %q, borrowed %v", attempt, m.Lost, m.Init, m.Borrowed)
+				}
+			}
+		})
+	}
+}
+
+func TestUnusableRecoveryFileCreatesNoMesh(t *testing.T) {
+	dir, s, file := formerMember(t)
+	for name, text := range map[string]string{
+		"empty":        "",
+		"truncated":    string(file[:len(file)/2]),
+		"another mesh": strings.Replace(string(file), s.MeshID().String(), secret.New().MeshID().String(), 1),
+		"no address":   strings.Replace(string(file), "192.0.2.1:6783", "192.0.2.1:0", 1),
+	} {
+		if err := os.WriteFile(filepath.Join(dir, recoveryFile), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		_, err := launch(t, dir, memory{}, false, Options{Resume: true})
+		if err == nil || !strings.Contains(err.Error(), "its state file is gone") {
+			t.Errorf("%s: launch returns %v, want a refusal", name, err)
+		}
+	}
+}
+
+// Removing the token file is the documented way to start again. The old peers must not return with the old password.
+func TestNewMeshForgetsRecentPeers(t *testing.T) {
+	dir, _, _ := formerMember(t)
+	if err := removeToken(dir); err != nil {
+		t.Fatal(err)
+	}
+	if m, err := launch(t, dir, memory{}, false, Options{}); err != nil || !m.Founded {
+		t.Fatalf("launch: founded %v, %v; want a new mesh", m.Founded, err)
+	}
+	if _, err := os.Stat(filepath.Join(dir, recoveryFile)); err == nil {
+		t.Error("the file of the old mesh remains")
+	}
+}
