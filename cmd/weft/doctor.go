@@ -115,7 +115,7 @@ func (a *app) examine(cmd *cobra.Command, name, stateDir string) (found []doctor
 }
 
 // examineLimit is the timeout for a diagnosis, which waits for other hosts and for Docker.
-const examineLimit = time.Minute
+const examineLimit = 2 * time.Minute
 
 // answerLimit is the timeout for a trivial request.
 const answerLimit = 5 * time.Second
