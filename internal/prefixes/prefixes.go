@@ -65,3 +65,33 @@ func Size(p netip.Prefix) uint64 {
 	}
 	return 1 << hostBits
 }
+
+// CountIn returns how many addresses of some disjoint IPv4 blocks are in a subnet.
+func CountIn(subnet netip.Prefix, blocks ...netip.Prefix) (n uint64) {
+	for _, b := range blocks {
+		if b.Overlaps(subnet) {
+			n += min(Size(b), Size(subnet))
+		}
+	}
+	return n
+}
+
+// Subtract returns the fewest prefixes that cover the addresses of the IPv4 prefix p outside holes, in order.
+func Subtract(p netip.Prefix, holes []netip.Prefix) []netip.Prefix {
+	var inside []netip.Prefix
+	for _, h := range holes {
+		if Contains(h, p) {
+			return nil
+		}
+		if h.Overlaps(p) {
+			inside = append(inside, h)
+		}
+	}
+	if len(inside) == 0 {
+		return []netip.Prefix{p}
+	}
+	upper := p.Addr().As4()
+	upper[p.Bits()/8] |= 0x80 >> (p.Bits() % 8)
+	return append(Subtract(netip.PrefixFrom(p.Addr(), p.Bits()+1), inside),
+		Subtract(netip.PrefixFrom(netip.AddrFrom4(upper), p.Bits()+1), inside)...)
+}

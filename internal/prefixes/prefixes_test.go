@@ -2,6 +2,7 @@ package prefixes
 
 import (
 	"math"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
@@ -67,6 +68,24 @@ func TestLastAndSize(t *testing.T) {
 		p := netip.MustParsePrefix(c.prefix)
 		if last, size := Last(p), Size(p); last.String() != c.last || size != c.size {
 			t.Errorf("%v ends at %v with %d addresses, want %s and %d", p, last, size, c.last, c.size)
+		}
+	}
+}
+
+func TestSubtract(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	at := func(n int) netip.Addr { return netip.AddrFrom4([4]byte{192, 168, 1, byte(n)}) }
+	for range 200 {
+		var holes []netip.Prefix
+		for range random.IntN(6) {
+			holes = append(holes, netip.PrefixFrom(at(random.IntN(256)), 23+random.IntN(10)).Masked())
+		}
+		rest := Subtract(netip.MustParsePrefix("192.168.1.0/24"), holes)
+		for n := range 256 {
+			has := func(p netip.Prefix) bool { return p.Contains(at(n)) }
+			if slices.ContainsFunc(rest, has) == slices.ContainsFunc(holes, has) {
+				t.Fatalf("without %v, got %v: wrong for %v", holes, rest, at(n))
+			}
 		}
 	}
 }

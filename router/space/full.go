@@ -84,7 +84,7 @@ func (sp *Space) meshOccupancy(ctx context.Context, subnet netip.Prefix) (all pa
 			all.Held, all.For = o.Held, o.For
 		}
 	}
-	return all, all.Owned == countIn(subnet, ring.Whole())
+	return all, uint64(all.Owned) == prefixes.CountIn(subnet, ring.Whole())
 }
 
 var errNotFull = errors.New("this host has a free address in the subnet")
@@ -103,19 +103,9 @@ func (sp *Space) occupancy(subnet netip.Prefix) (payload.Occupancy, error) {
 	if sp.alloc.HasFree(subnet) {
 		return payload.Occupancy{}, errNotFull
 	}
-	o := payload.Occupancy{Owned: countIn(subnet, b.Ledger.Usable()...)}
+	o := payload.Occupancy{Owned: uint32(prefixes.CountIn(subnet, b.Ledger.Usable()...))}
 	if addr, at, held := sp.alloc.NextRelease(subnet); held {
 		o.Held, o.For = addr, time.Until(at)
 	}
 	return o, nil
-}
-
-// countIn returns how many addresses of some disjoint blocks are in a subnet.
-func countIn(subnet netip.Prefix, blocks ...netip.Prefix) (n uint32) {
-	for _, p := range blocks {
-		if p.Overlaps(subnet) {
-			n += uint32(min(prefixes.Size(p), prefixes.Size(subnet)))
-		}
-	}
-	return n
 }

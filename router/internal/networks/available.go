@@ -43,12 +43,7 @@ func (a availability) absent(p netip.Prefix) bool { return overlap(a.reachable, 
 // size is signed, because the spare addresses can be negative.
 func size(p netip.Prefix) int64 { return int64(prefixes.Size(p)) }
 
-// overlap counts the addresses of disjoint blocks that lie in p.
-func overlap(blocks []netip.Prefix, p netip.Prefix) (n int64) {
-	for _, b := range blocks {
-		if b.Overlaps(p) {
-			n += min(size(b), size(p))
-		}
-	}
-	return n
+// overlap is signed like size.
+func overlap(blocks []netip.Prefix, p netip.Prefix) int64 {
+	return int64(prefixes.CountIn(p, blocks...))
 }

@@ -275,7 +275,7 @@ func (pl *planner) use(r *route, o offer) {
 	for _, subnet := range o.subnets {
 		if _, known := pl.members[subnet]; !known {
 			notInside := func(s netip.Prefix) bool { return s.Bits() <= subnet.Bits() }
-			pl.members[subnet] = Subtract(subnet, slices.DeleteFunc(slices.Clone(pl.subnets), notInside))
+			pl.members[subnet] = prefixes.Subtract(subnet, slices.DeleteFunc(slices.Clone(pl.subnets), notInside))
 		}
 		r.sources = append(r.sources, pl.members[subnet]...)
 	}

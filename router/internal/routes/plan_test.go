@@ -362,21 +362,3 @@ func TestPlanProperties(t *testing.T) {
 		t.Errorf("only %d routes were accepted", accepted)
 	}
 }
-
-func TestSubtract(t *testing.T) {
-	random := rand.New(rand.NewPCG(1, 2))
-	at := func(n int) netip.Addr { return netip.AddrFrom4([4]byte{192, 168, 1, byte(n)}) }
-	for range 200 {
-		var holes []netip.Prefix
-		for range random.IntN(6) {
-			holes = append(holes, netip.PrefixFrom(at(random.IntN(256)), 23+random.IntN(10)).Masked())
-		}
-		rest := Subtract(lan, holes)
-		for n := range 256 {
-			has := func(p netip.Prefix) bool { return p.Contains(at(n)) }
-			if slices.ContainsFunc(rest, has) == slices.ContainsFunc(holes, has) {
-				t.Fatalf("without %v, got %v: wrong for %v", holes, rest, at(n))
-			}
-		}
-	}
-}

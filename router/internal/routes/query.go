@@ -35,7 +35,7 @@ func (p Plan) PortRoutes(addrs []netip.Prefix) (out []host.PortRoute) {
 // endpoint, which may be invalid, because the tunnel would be routed through itself.
 func (p Plan) ClientPrefixes(subnets []netip.Prefix, endpoint netip.Addr) (out []netip.Prefix, warnings []string) {
 	for _, r := range p.PortRoutes(subnets) {
-		out = append(out, Subtract(r.Prefix, []netip.Prefix{netip.PrefixFrom(endpoint, endpoint.BitLen())})...)
+		out = append(out, prefixes.Subtract(r.Prefix, []netip.Prefix{netip.PrefixFrom(endpoint, endpoint.BitLen())})...)
 		if r.Prefix.Contains(endpoint) {
 			warnings = append(warnings,
 				fmt.Sprintf("the route %v contains the endpoint, so AllowedIPs omits %v", r.Prefix, endpoint))

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"weft/host"
+	"weft/internal/prefixes"
 )
 
 // refusal says why a host does not use a prefix. The zero value means that it does.
@@ -28,7 +29,7 @@ func (pl *planner) refuse(prefix netip.Prefix, own bool, accepted int) refusal {
 		return refusal{}
 	case len(pl.Accept) == 0:
 		return refusal{why: "this host was launched without --accept-routes", hint: pl.listHint(prefix)}
-	case len(Subtract(prefix, pl.Accept)) > 0:
+	case len(prefixes.Subtract(prefix, pl.Accept)) > 0:
 		return refusal{
 			why:  "it is not within the prefixes of --accept-routes: " + join(pl.Accept),
 			hint: pl.listHint(prefix),

@@ -102,10 +102,10 @@ func (f *Feature) change(req request, change edit) (out changed, err error) {
 }
 
 func (f *Feature) advertise(
-	own map[netip.Prefix]stored, prefixes []netip.Prefix, names []string,
+	own map[netip.Prefix]stored, routes []netip.Prefix, names []string,
 ) (warnings []string, err error) {
 	total := len(own)
-	for _, prefix := range prefixes {
+	for _, prefix := range routes {
 		if _, exists := own[prefix]; !exists {
 			total++
 		}
@@ -134,15 +134,15 @@ func (f *Feature) advertise(
 		return nil, err
 	}
 	subnets := snapshot.All()
-	for _, prefix := range prefixes {
+	for _, prefix := range routes {
 		if why := conflict(prefix, meshRange, subnets); why != "" {
 			return nil, api.BadRequest("advertise a narrower prefix", "the route %v %s", prefix, why)
 		}
-		if len(Subtract(prefix, local)) == 0 {
+		if len(prefixes.Subtract(prefix, local)) == 0 {
 			return nil, api.BadRequest("use --import for a service of this host, or attach the containers to the mesh",
 				"%v is an address of this host or on one of its local bridges, to which routes never lead", prefix)
 		}
-		if len(Subtract(prefix, private)) > 0 {
+		if len(prefixes.Subtract(prefix, private)) > 0 {
 			warnings = append(warnings,
 				fmt.Sprintf("%v is not private (RFC 1918), so other hosts must list it in --accept-routes", prefix))
 		}
