@@ -28,6 +28,8 @@ const (
 	KindHolder      = oplog.KindHolder
 	KindIPv6        = oplog.KindIPv6
 	KindPool        = oplog.KindPool
+	KindSubnetUse   = oplog.KindSubnetUse
+	KindOccupied    = oplog.KindOccupied
 
 	MaxSnapshot = oplog.MaxSnapshot
 )

@@ -33,7 +33,7 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 	}
 	rr.AddNotices(r.space.NoticeDetails(r.containers.NameOf)...)
 	rr.AddMessages(report.NoticeSubnetOverlap, "",
-		attach.Mixed(r.containers.Local(nil), r.networks.Snapshot().InUse, r.containers.NameOf)...)
+		attach.Mixed(r.containers.Local(r.withMisplaced(nil)), r.networks.Snapshot().InUse, r.containers.NameOf)...)
 	rr.AddNotices(r.networkNotices()...)
 	rr.AddNotices(r.containers.LabelNotices()...)
 	rr.AddNotices(r.containers.TrafficNotices()...)

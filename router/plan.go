@@ -36,6 +36,7 @@ type inputs struct {
 	Hosts   []mesh.Host
 	Gone    map[peer.ID]bool              // of Hosts: reset, no tunnel is kept for them
 	Removed map[peer.ID]space.RemovedHost // ephemeral hosts whose former addresses are refused
+	Refused func(peer.ID) []netip.Prefix  // the subnets in which a host's addresses are refused; nil: none
 	Ring    *ipam.Ring                    // nil without IPAM or before the ring is known
 	Range   netip.Prefix
 	Port    int // for joins and tunnels
@@ -175,7 +176,7 @@ func ownSources(part []netip.Prefix, local []attach.Local) []netip.Prefix {
 }
 
 // planPeers returns the WireGuard peers. A peer's allowed IPs are its control address, its ranges in the ring, and
-// its claims outside the mesh's range.
+// its claims outside the mesh's range, without the subnets that it may use for another network.
 func planPeers(
 	in inputs, owner map[netip.Addr]peer.ID, prefix netip.Prefix,
 ) (peers []tunnel.Peer, disputes []tunnel.Dispute) {
@@ -202,6 +203,9 @@ func planPeers(
 		} else if in.Ring != nil {
 			allowed = append(allowed, in.Ring.Owned(ipam.Owner(h.ID))...)
 		}
+		if in.Refused != nil {
+			allowed = without(allowed, in.Refused(h.ID))
+		}
 		allowed = append(allowed, claimed[h.ID]...)
 		slices.SortFunc(allowed, netip.Prefix.Compare)
 		endpoints := slices.Concat(h.Record.Endpoints, in.Observe(h.ID))
@@ -221,6 +225,18 @@ func planPeers(
 	}
 	slices.SortFunc(peers, func(a, b tunnel.Peer) int { return a.ID.Compare(b.ID) })
 	return peers, disputes
+}
+
+// without returns the parts of some blocks that are outside the refused IPv4 subnets.
+func without(blocks, refused []netip.Prefix) []netip.Prefix {
+	if len(refused) == 0 {
+		return blocks
+	}
+	var rest []netip.Prefix
+	for _, b := range blocks {
+		rest = append(rest, prefixes.Subtract(b, refused)...)
+	}
+	return rest
 }
 
 // planHost returns the configuration of the host's routes, firewall and bridge.

@@ -45,7 +45,7 @@ func (r *Router) pass(ctx context.Context) error {
 		return nil
 	}
 	errs := append(r.space.Propose(), r.names.Announce()...)
-	errs = append(errs, r.containers.Networks().Trim(), r.entries.Publish(r.mesh))
+	errs = append(errs, r.yieldSubnets(), r.containers.Networks().Trim(), r.entries.Publish(r.mesh))
 	v := r.observe()
 	r.publishView(v)
 	errs = append(errs, r.apply(v)...)
@@ -108,6 +108,7 @@ func (r *Router) observe() *view {
 	}
 	v.MTU = largest.device
 	ring, stray, released := r.space.Refresh()
+	stray = r.withMisplaced(stray)
 	if ring != nil {
 		v.State, v.Folded, v.Ledger, v.Ring = ring.State, ring.Folded, ring.Ledger, ring.Ledger.Ring()
 	} else { // the range is not known yet
@@ -118,7 +119,12 @@ func (r *Router) observe() *view {
 	if old := r.view.Load(); old == nil || !slices.Equal(old.Stray, stray) {
 		r.names.Wake() // stop answering with those addresses
 		for _, s := range stray {
-			if old == nil || !slices.Contains(old.Stray, s) {
+			switch {
+			case old != nil && slices.Contains(old.Stray, s):
+			case slices.Contains(r.withMisplaced(nil), s):
+				r.log.Warn("disconnecting an address that is outside its network",
+					"container", s.Container, "address", s.Addr)
+			default:
 				r.log.Warn("removing a container's address, which this host no longer owns",
 					"container", s.Container, "address", s.Addr)
 			}
@@ -144,6 +150,7 @@ func (r *Router) observe() *view {
 func (r *Router) observeLocal() *view {
 	last := r.observed
 	ring, stray, released := r.space.Refresh()
+	stray = r.withMisplaced(stray)
 	if last == nil || ring == nil || ring.Ledger != last.Ledger || !slices.Equal(stray, last.Stray) {
 		return r.observe()
 	}
@@ -218,6 +225,7 @@ func (r *Router) meshInputs(v *view, largest mtus) inputs {
 		Gossip:  r.o.gossipPort(),
 		MTUs:    largest,
 		Removed: r.space.Removed(known),
+		Refused: r.networks.Refused,
 		PathMTU: r.tunnels.MTU,
 		PSK:     r.presharedKey,
 		Claims:  v.Folded.Claims,

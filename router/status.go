@@ -29,7 +29,7 @@ func (r *Router) Report() report.Report {
 	rep.DNS = r.names.Report()
 	r.ipv6.AddToReport(&rep)
 	rep.VirtualIPs = r.balancer.Report()
-	rep.Networks = v.networkReport()
+	rep.Networks, rep.RetainedNetworks = v.networkReport(), r.retainedNetworks()
 	rep.Attachments = r.containers.Report(nil)
 	rep.SetNetworks(rep.Attachments)
 	r.guard.Describe(rep.Attachments)

@@ -153,6 +153,7 @@ func (r *Router) namesOptions() names.Options {
 		Guests:     r.host.Guests,
 		Hidden:     r.hiddenUntilReachable(),
 		Removed:    func(h mesh.Host) bool { return r.view.Load().isTakenOver(h) },
+		Refused:    r.networks.Refused,
 		Poke:       r.Poke,
 		Silent:     r.tunnelSilent,
 		Urgent:     r.enforcesRules,
@@ -186,7 +187,7 @@ func (r *Router) servedTable(t *dns.Table) *dns.Table { return r.ipv6.WithAAAA(r
 func (r *Router) localRecords(must bool) (map[payload.NameKey]bool, map[netip.Prefix]bool, bool) {
 	f := r.mesh.State().Founding
 	members, news := r.multicast.Announced()
-	others := attach.Foreign(r.space.Foreign())
+	others := r.foreign()
 	ofClients, clientNews := r.clients.Announced(r.o.Domain, f.Subnet, others.Doubt)
 	all, claims, changed := r.containers.Announced(f.Range, f.Subnet, others, must || news || clientNews)
 	if changed {
@@ -222,6 +223,7 @@ func (r *Router) newContainers() (*attach.Containers, error) {
 	if !r.o.NoPlugin {
 		o.AssignSubnet = r.networks.Assign
 		o.CheckStatic = r.networks.CheckStatic
+		o.CheckReturning = r.networks.CheckReturning
 		o.EngineConnected = r.dockerChanged
 	}
 	if !r.o.NoDNS {
@@ -340,7 +342,7 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		return nil, err
 	}
 	features := mesh.FeatureNetworks | mesh.FeatureAccess | mesh.FeatureRoutes | mesh.FeatureHolders |
-		mesh.FeatureArbiter | mesh.FeatureQuickCalls | r.space.Features() | r.policy.Features()
+		mesh.FeatureNameCheck | mesh.FeatureQuickCalls | r.space.Features() | r.policy.Features()
 	return mesh.New(mesh.Options{
 		Identity:     r.id,
 		Secret:       r.member.Secret,

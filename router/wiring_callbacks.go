@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"weft/dns"
-	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/relay"
@@ -20,8 +19,6 @@ func (r *Router) wakeNames() { r.names.Wake() }
 func (r *Router) dockerBridge() netip.Addr           { return r.containers.Bridge() }
 func (r *Router) dnsClients() map[string]*dns.Client { return r.containers.Clients() }
 func (r *Router) dockerChanged()                     { r.network.DockerChanged() }
-
-func (r *Router) recoveryHint(lost ipam.Allocation) string { return r.containers.Recovery(lost) }
 
 func (r *Router) tunnelSilent(id peer.ID) bool  { return r.tunnels.Silent(id) }
 func (r *Router) tunnelPlanned(id peer.ID) bool { return r.tunnels.Planned(id) }

@@ -13,7 +13,7 @@ import (
 func (r *Router) newClients() (*wgclients.Registry, error) {
 	remote := attach.Remote{Containers: r.containers}
 	reserved := func() map[string][]netip.Prefix {
-		return remote.Reserved(attach.Foreign{Stray: r.space.Foreign().Stray})
+		return remote.Reserved(attach.Foreign{Stray: r.foreign().Stray})
 	}
 	pass := func(ctx context.Context) []string {
 		defer r.names.Announce() // the names of the new plan; the names loop reports errors and retries

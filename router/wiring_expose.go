@@ -10,7 +10,7 @@ import (
 
 func (r *Router) newExposer() (*expose.Exposer, error) {
 	lost := func() (addrs []netip.Addr) {
-		for _, s := range r.space.Foreign().Stray {
+		for _, s := range r.foreign().Stray {
 			addrs = append(addrs, s.Addr.Addr())
 		}
 		return addrs
@@ -20,17 +20,18 @@ func (r *Router) newExposer() (*expose.Exposer, error) {
 		return names, r.passes.Next()
 	}
 	return expose.New(expose.Options{
-		Host:       r.host,
-		Containers: attach.Own{Containers: r.containers},
-		File:       r.db,
-		Log:        r.log,
-		Domain:     r.o.Domain,
-		Node:       r.o.Node,
-		Directory:  r.directory,
-		Lost:       lost,
-		Changes:    changes,
-		MTU:        r.plannedMTU,
-		Pass:       r.passWarnings,
+		Host:        r.host,
+		Containers:  attach.Own{Containers: r.containers},
+		File:        r.db,
+		Log:         r.log,
+		Domain:      r.o.Domain,
+		Node:        r.o.Node,
+		Directory:   r.directory,
+		Lost:        lost,
+		Replacement: r.networks.Replacement,
+		Changes:     changes,
+		MTU:         r.plannedMTU,
+		Pass:        r.passWarnings,
 	})
 }
 

@@ -4,21 +4,28 @@ import (
 	"context"
 	"net/netip"
 	"slices"
+	"time"
 
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
+	"weft/router/attach"
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/networks"
 	"weft/router/payload"
 	"weft/router/report"
+	"weft/router/space"
+	"weft/router/statefile"
 )
 
 // newNetworks creates the first component, so its callbacks must not be method values of the others.
 func (r *Router) newNetworks() (*networks.Tracker, error) {
 	members := func() ([]mesh.Host, bool) {
 		if v := r.view.Load(); v != nil {
-			return v.membersOf(r.mesh.State()), true
+			st := r.mesh.State()
+			// A removed host that has just returned still announces the subnets that were freed.
+			unaware := func(h mesh.Host) bool { return checksNames(h) && space.TakenBy(v.State, v.Ledger, h.ID) != "" }
+			return slices.DeleteFunc(v.membersOf(st), unaware), true
 		}
 		return slices.DeleteFunc(slices.Clone(r.mesh.State().Hosts), func(h mesh.Host) bool { return h.Self }), false
 	}
@@ -31,7 +38,7 @@ func (r *Router) newNetworks() (*networks.Tracker, error) {
 	addresses := func() networks.Space {
 		hosts, _ := members()
 		legacy := func(h mesh.Host) bool { return !h.Record.Has(mesh.FeatureNetworks) }
-		choosesAlone := func(h mesh.Host) bool { return h.Liveness == mesh.Alive && !h.Record.Has(mesh.FeatureArbiter) }
+		choosesAlone := func(h mesh.Host) bool { return h.Liveness == mesh.Alive && !checksNames(h) }
 		return networks.Space{
 			Legacy:     slices.ContainsFunc(hosts, legacy),
 			Arbitrated: !slices.ContainsFunc(hosts, choosesAlone),
@@ -50,19 +57,84 @@ func (r *Router) newNetworks() (*networks.Tracker, error) {
 		Local:        local,
 		LocalSubnets: func() ([]netip.Prefix, []string) { return r.containers.Networks().Subnets() },
 		LocalPools:   func() []payload.Pool { return r.containers.Networks().Pools() },
-		Holders:      func() map[netip.Prefix][]string { return r.containers.Holders() },
+		Addresses:    func() []networks.Address { return r.containers.Addresses() },
+		Checks:       checksNames,
+		Stale:        r.mayBeRestored,
+		Retained:     func() map[peer.ID][]netip.Prefix { return r.names.Retained() },
 		Space:        addresses,
 		Owned:        func(id peer.ID) []netip.Prefix { return r.view.Load().Ring.Owned(ipam.Owner(id)) },
 		Responds:     func(id peer.ID) bool { return r.space.Responds(id) },
-		Call: func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error) {
-			return r.mesh.Call(ctx, to, method, body)
-		},
+		Call:         r.callWithin,
 	})
 }
 
-// networkNotices describes failed joins and unintended conflicts between networks.
+// callWithin implements networks.Options.Call.
+func (r *Router) callWithin(timeout time.Duration, to peer.ID, method string, body []byte) ([]byte, error) {
+	ctx, cancel := r.mesh.WithTimeout(context.Background(), timeout, to)
+	defer cancel()
+	return r.mesh.Call(ctx, to, method, body)
+}
+
+func checksNames(h mesh.Host) bool { return h.Record.Has(mesh.FeatureNameCheck) }
+
+// mayBeRestored implements networks.Options.Stale. It excludes a router that has merely been away, because its
+// containers' traffic has kept flowing.
+func (r *Router) mayBeRestored() bool {
+	switch doubt, _ := r.db.Doubt(); doubt {
+	case "", statefile.Away, statefile.Asleep:
+		return false
+	case statefile.Rebooted: // or only the run directory is new
+		return r.launch.madeDevice
+	}
+	return true
+}
+
+// yieldSubnets takes contested subnets from this host's idle Docker networks.
+func (r *Router) yieldSubnets() error {
+	return r.containers.Networks().Yield(r.networks.Yielding(func() []ipam.Allocation {
+		_, lost, _ := r.space.Refresh()
+		return lost
+	}))
+}
+
+// withMisplaced adds the addresses that would reach another network to those that other hosts have taken over. Both
+// kinds stay disconnected and unnamed until they are replaced.
+func (r *Router) withMisplaced(stray []ipam.Allocation) []ipam.Allocation {
+	for _, m := range r.networks.Misplaced() {
+		if !slices.Contains(stray, m.Allocation) {
+			stray = append(stray, m.Allocation)
+		}
+	}
+	return stray
+}
+
+// foreign returns the addresses that this host must not announce now.
+func (r *Router) foreign() attach.Foreign {
+	f := attach.Foreign(r.space.Foreign())
+	f.Stray = r.withMisplaced(f.Stray)
+	return f
+}
+
+// recoveryHint implements space.Options.Recovery. A misplaced address has its own notice.
+func (r *Router) recoveryHint(lost ipam.Allocation) string {
+	if slices.Contains(r.withMisplaced(nil), lost) {
+		return ""
+	}
+	return r.containers.Recovery(lost)
+}
+
+// retainedNetworks lists the subnets that only removed hosts keep in use.
+func (r *Router) retainedNetworks() (out []report.RetainedNetwork) {
+	for _, n := range r.networks.Retained() {
+		out = append(out, report.RetainedNetwork{Name: n.Name, Subnet: n.Subnet, Host: n.Host})
+	}
+	return out
+}
+
+// networkNotices describes failed joins, misplaced addresses and unintended conflicts between networks.
 func (r *Router) networkNotices() []report.Notice {
 	out := r.containers.Networks().Problems()
+	out = append(out, r.containers.MisplacedNotices(r.networks.Misplaced())...)
 	for _, c := range r.networks.Conflicts() {
 		if c.Hint != "" {
 			out = append(out, report.Notice{Code: report.NoticeNetworkConflict, Message: c.Text, Hint: c.Hint})

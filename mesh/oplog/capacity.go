@@ -33,6 +33,8 @@ var optionalKinds = []Kind{
 	KindIPv6,
 	KindHolder,
 	KindPool,
+	KindSubnetUse,
+	KindOccupied,
 }
 
 // hasRoom reports whether lasting drafts still fit behind entries of that size. Withdrawn names

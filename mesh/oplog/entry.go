@@ -55,6 +55,12 @@ const (
 
 	// KindHolder sets or deletes which of the author's workloads has an address.
 	KindHolder Kind = 18
+
+	// KindSubnetUse sets or deletes the network that the author's addresses in a subnet belong to.
+	KindSubnetUse Kind = 20
+
+	// KindOccupied sets or deletes an assignable subnet in which the author has addresses of a wider one.
+	KindOccupied Kind = 21
 )
 
 // Entry is one entry of one host's log, signed by that host.

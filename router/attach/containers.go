@@ -12,6 +12,7 @@ import (
 	"weft/host"
 	"weft/internal/wait"
 	"weft/ipam"
+	"weft/router/payload"
 	"weft/router/report"
 	"weft/router/statefile"
 )
@@ -42,6 +43,9 @@ type Options struct {
 	AssignSubnet func(network string) (netip.Prefix, error)
 	// CheckStatic returns an error if a Docker endpoint must not get the given static address. It may be nil.
 	CheckStatic func(addr netip.Prefix) error
+	// CheckReturning returns an error if a container must not get back the address that it had on a Docker network
+	// before this host was reset. It may be nil.
+	CheckReturning func(network payload.Network, addr netip.Prefix) error
 
 	// Guarded returns the addresses that have access rules, on all hosts. It may be nil.
 	Guarded func() map[netip.Addr]bool

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"time"
 
 	"weft/api"
 	"weft/docker/plugin"
@@ -108,7 +109,7 @@ func (n *Networks) assign(token netip.Addr) (netip.Prefix, error) {
 		if id == "" {
 			return unlisted
 		}
-		w.Subnet = subnet
+		w.Subnet, w.assigned = subnet, time.Now()
 		made[id] = w
 		n.cs.o.Log.Info("assigned a subnet to a network", "network", w.Name, "subnet", subnet)
 		return nil

@@ -24,7 +24,8 @@ type Networks struct {
 	cs    *Containers
 	store *store
 
-	listing   sync.Mutex // serializes sync
+	listing   sync.Mutex // serializes sync; guards listed
+	listed    bool       // sync has succeeded before
 	assigning sync.Mutex // serializes assign; locked before changing
 	changing  sync.Mutex // serializes changes to store.networks; locked before store.mu
 

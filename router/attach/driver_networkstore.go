@@ -29,10 +29,13 @@ type networkRecord struct {
 	MTU      int          `json:",omitempty"`
 	Reserved []netip.Addr `json:",omitempty"` // from --aux-address
 	IPv6     bool         `json:",omitempty"` // created with --ipv6
+	// Yielded is set once the network has given up an assigned subnet, in which containers may still have addresses.
+	Yielded bool `json:",omitempty"`
 	// Removed is when the network was removed. Only its subnet and range remain: see retire.
 	Removed time.Time `json:",omitzero"`
 
-	made time.Time // when this router created it; zero if an earlier one did
+	made     time.Time // when this router created it; zero if an earlier one did
+	assigned time.Time // likewise, when it assigned the subnet
 }
 
 func (w networkRecord) live() bool { return w.Removed.IsZero() }
@@ -202,15 +205,21 @@ func (n *Networks) sync(ctx context.Context) error {
 		if !plugin.IsToken(c.Gateway) {
 			continue
 		}
-		// Docker's subnet is a placeholder. If the state file was lost, containers still have the real one.
+		// Docker's subnet is a placeholder. If the state file was lost or restored, containers still have the real one.
 		all[i].Subnet = netip.Prefix{}
-		if !n.store.network(c.ID).Token.IsValid() {
+		w := n.store.network(c.ID)
+		forgotten := !n.listed && !w.Subnet.IsValid() && !w.Yielded
+		if forgotten || !w.Token.IsValid() {
 			if all[i].Subnet, err = n.cs.o.Docker.EndpointSubnet(ctx, c.ID); err != nil {
 				return err
 			}
 		}
 	}
-	return n.follow(all)
+	if err := n.follow(all); err != nil {
+		return err
+	}
+	n.listed = true
+	return nil
 }
 
 // follow updates the known networks from Docker's list. Only the list has their names. Networks may
@@ -228,7 +237,7 @@ func (n *Networks) follow(all []docker.NetworkConfig) error {
 				}
 			}
 			w.Name, w.Reserved, w.IPv6, w.made = c.Name, c.Reserved, c.IPv6, time.Time{}
-			w.Range = c.Range
+			w.Subnet, w.Range = cmp.Or(w.Subnet, c.Subnet), c.Range
 			w.MTU, _ = plugin.ParseNetworkOptions(c.Options) // an earlier release accepted any option
 			made[c.ID] = w
 		}

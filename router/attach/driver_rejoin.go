@@ -151,7 +151,9 @@ func (r *rejoiner) disconnected(ctx context.Context) ([]docker.LiveEndpoint, err
 	all, err := r.cs.o.Docker.LiveEndpoints(ctx)
 	return slices.DeleteFunc(all, func(e docker.LiveEndpoint) bool {
 		owner := n.store.owner(e.Addr.Addr())
-		return !n.store.network(e.NetworkID).Subnet.IsValid() || owner != nil && owner.Key == e.Container
+		w := n.store.network(e.NetworkID)
+		onWeft := w.Subnet.IsValid() || w.Yielded
+		return !onWeft || (owner != nil && owner.Key == e.Container)
 	}), err
 }
 
@@ -163,6 +165,9 @@ func (r *rejoiner) reconnect(ctx context.Context, live docker.LiveEndpoint) (err
 	e := plugin.Endpoint{Network: live.NetworkID, ID: live.ID, Addr: live.Addr, MAC: live.MAC}
 	e, err = e.WithOptions(live.Options)
 	if err != nil {
+		return err
+	}
+	if err := n.checkReturning(live.NetworkID, live.Addr); err != nil {
 		return err
 	}
 	reservation := endpointPrefix + rand.Text()
@@ -186,6 +191,9 @@ func (r *rejoiner) reconnect(ctx context.Context, live docker.LiveEndpoint) (err
 	if err != nil || !slices.ContainsFunc(now, func(o docker.LiveEndpoint) bool { return o.ID == live.ID }) {
 		return err
 	}
+	if err := n.checkReturning(live.NetworkID, live.Addr); err != nil { // more oplogs may have arrived
+		return err
+	}
 	nsid, err := host.NetNSID(pidNetNS(c.PID))
 	if err == nil {
 		err = n.AddEndpoint(ctx, e)
@@ -206,6 +214,9 @@ func (r *rejoiner) note(e docker.LiveEndpoint, hint string, why error) {
 	}
 	if refusal, ok := errors.AsType[*api.Error](why); ok && refusal.Msg != "" {
 		why = errors.New(refusal.Msg) // its hint is about `weft attach`
+	}
+	if _, ok := errors.AsType[explicitSubnetError](why); ok {
+		hint = "remove the network " + e.Network + ", and create it again with another subnet"
 	}
 	r.problems[e.ID] = report.Notice{
 		Code: report.NoticeNetworkJoinFailed,

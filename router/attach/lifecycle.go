@@ -29,6 +29,10 @@ func (cs *Containers) Start(ctx context.Context) {
 	if bridge, err := cs.o.Docker.BridgeAddr(ctx); err == nil {
 		cs.setBridge(bridge)
 	}
+	// A restored state file may have an address in a subnet that one of Docker's networks has now.
+	if err == nil && !cs.o.File.IsAdopted() && len(cs.store.all()) > 0 {
+		_ = cs.networks.sync(ctx) // the watcher repeats it, and logs a failure
+	}
 	cs.adopt()
 	cs.store.mu.Lock()
 	cs.watcher.connected = err == nil

@@ -19,7 +19,9 @@ import (
 type pin struct {
 	Subnet  netip.Prefix
 	Network string `json:",omitempty"` // its name, if it has one; followed if the user gives it another subnet
-	Chosen  bool   `json:",omitempty"` // by the user, rather than by where the name was first found
+	// Assigned is set if weft chose the subnet. Under another name, it is then another network.
+	Assigned bool `json:",omitempty"`
+	Chosen   bool `json:",omitempty"` // by the user, rather than by where the name was first found
 }
 
 func (p pin) String() string { return cmp.Or(p.Network, p.Subnet.String()) }
@@ -79,16 +81,47 @@ func (f finder) pinned(p publication, preferred []netip.Prefix) pin {
 		}
 	}
 	switch {
+	case f.isDisplaced(out) && len(named) == 0:
+		return out
 	case len(named) == 0:
 		out.Network = cmp.Or(f.networks.Name(out.Subnet), out.Network)
 	case !slices.Contains(named, out.Subnet):
 		out.Subnet = named[0]
 	}
+	if f.networks.Name(out.Subnet) != "" {
+		out.Assigned = f.networks.IsAssigned(out.Subnet)
+	}
 	return out
+}
+
+// isDisplaced reports whether a pin's subnet has passed to another network.
+func (f finder) isDisplaced(p pin) bool {
+	if p.Network == "" || f.networks.Name(p.Subnet) == "" {
+		return false
+	}
+	stillThere := slices.Contains(f.networks.All(), directory.Network{Name: p.Network, Subnet: p.Subnet})
+	return !stillThere && (p.Assigned || f.networks.IsAssigned(p.Subnet))
+}
+
+// displacement returns a notice if a port is closed, because its network has lost its subnet and has no other.
+func (f finder) displacement(p publication) (_ report.Notice, found bool) {
+	if !f.isDisplaced(f.pinned(p, nil)) {
+		return report.Notice{}, false
+	}
+	return report.Notice{
+		Code: report.NoticeNetworkConflict,
+		Message: fmt.Sprintf("port %s forwards nothing: %v was the subnet of its network %s, and is now that of %s",
+			p.hostPort(), p.Pin.Subnet, p.Pin.Network, f.networks.Name(p.Pin.Subnet)),
+		Hint: fmt.Sprintf("start a container on %s, or remove the port: weft hide --publish %s",
+			p.Pin.Network, p.hostPort()),
+	}, true
 }
 
 // service returns the workloads that a port forwards to: those on its network, and static records.
 func (f finder) service(p publication) (s directory.Service) {
+	if f.isDisplaced(p.Pin) {
+		return s
+	}
 	m := f.match(p)
 	subnet := p.Pin.Subnet
 	onPin := func(s directory.Service) bool { return s.Subnet == subnet }
@@ -126,6 +159,9 @@ func (f finder) subnetOf(w directory.Workload, joined []netip.Prefix) (subnet ne
 
 // needs returns the subnets in which the publishing member, which is in joined, needs an address for a port.
 func (f finder) needs(p publication, joined []netip.Prefix) []netip.Prefix {
+	if f.isDisplaced(p.Pin) {
+		return nil
+	}
 	all := []netip.Prefix{p.Pin.Subnet}
 	for _, w := range f.service(p).Workloads {
 		all = append(all, f.subnetOf(w, joined))
@@ -175,7 +211,7 @@ func (f finder) backends(p publication, joined []netip.Prefix) ([]netip.AddrPort
 // ambiguity returns a notice if weft chose the port's network, and its name means other workloads on another.
 func (f finder) ambiguity(p publication) (_ report.Notice, found bool) {
 	m := f.match(p)
-	if p.Pin.Chosen || !p.Pin.Subnet.IsValid() || m.Qualified {
+	if p.Pin.Chosen || !p.Pin.Subnet.IsValid() || m.Qualified || f.isDisplaced(p.Pin) {
 		return report.Notice{}, false
 	}
 	own := map[[2]string]bool{}

@@ -197,3 +197,28 @@ func TestImportsOnNetworks(t *testing.T) {
 		t.Errorf("settings after hiding db.prod = %+v, %v; want the imports %+v", left, err, s.Imported[1:])
 	}
 }
+
+func TestPortDoesNotFollowItsSubnetToAnotherNetwork(t *testing.T) {
+	with := func(name string, subnet netip.Prefix, assigned ...netip.Prefix) directory.Directory {
+		d := meshWith("web " + subnet.Addr().Next().String())
+		d.Networks = directory.NewNetworks(usual, []directory.Network{{Name: name, Subnet: subnet}}).WithAssigned(assigned)
+		return d
+	}
+	for _, c := range []struct{ before, after []netip.Prefix }{{all, all}, {all, nil}, {nil, all}} {
+		e := newPortTest(t)
+		e.sees(with("blog", prod, c.before...))
+		e.publish("8080:web:80")
+		e.sees(with("shop", prod, c.after...))
+		e.forwardsTo("after shop has got the subnet", "", true)
+		if needs := e.finder().needs(e.want.Published[0], nil); len(needs) > 0 {
+			t.Errorf("the port needs an address in %v", needs)
+		}
+		e.sees(with("blog", staging, staging))
+		e.forwardsTo("after blog has returned", "10.33.0.1:80", false)
+	}
+	e := newPortTest(t)
+	e.sees(with("blog", prod))
+	e.publish("8080:web:80")
+	e.sees(with("shop", prod))
+	e.forwardsTo("with the same explicit subnet", "10.34.0.1:80", false)
+}

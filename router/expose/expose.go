@@ -39,8 +39,12 @@ type Options struct {
 	MTU        func() int                     // of the mesh
 	Pass       func(context.Context) []string // reconciles now, and returns warnings
 	Directory  func() directory.Directory     // returns the current names and networks
-	// Lost returns this host's addresses that other hosts now own. Nil means that there are none.
+	// Lost returns this host's addresses that are disconnected, because other hosts own them now or they would reach
+	// another network. Nil means that there are none.
 	Lost func() []netip.Addr
+	// Replacement returns the subnet that a lost address's network has now, or an invalid one if it has none. Nil means
+	// the address's own subnet.
+	Replacement func(lost netip.Prefix) netip.Prefix
 	// Changes returns channels that are closed at the next change of the names, and after the next reconciliation. If
 	// it is nil, only the periodic check follows them.
 	Changes func() (names, pass <-chan struct{})
@@ -192,7 +196,7 @@ func (e *Exposer) outdated() bool {
 		}
 	}
 	for key := range want.members() {
-		if len(e.lost(key)) > 0 {
+		if slices.ContainsFunc(e.lost(key), func(p netip.Prefix) bool { return e.isReplaceable(key, p) }) {
 			return true
 		}
 	}

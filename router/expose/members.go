@@ -1,6 +1,7 @@
 package expose
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -127,7 +128,7 @@ func (e *Exposer) leaveOthers(ctx context.Context, key string, subnets []netip.P
 	return err
 }
 
-// lost returns the addresses of a member that other hosts took over while this one was removed from the mesh.
+// lost returns the addresses of a member that are among Options.Lost.
 func (e *Exposer) lost(key string) []netip.Prefix {
 	if e.o.Lost == nil {
 		return nil
@@ -138,22 +139,57 @@ func (e *Exposer) lost(key string) []netip.Prefix {
 	})
 }
 
-// replaceLost gives a member a new address for each lost one, in the same subnet. It requests a static one back.
+// replacement implements Options.Replacement.
+func (e *Exposer) replacement(lost netip.Prefix) netip.Prefix {
+	if e.o.Replacement == nil {
+		return lost.Masked()
+	}
+	return e.o.Replacement(lost)
+}
+
+// isReplaceable reports whether weft can do something about a lost address. Otherwise the member keeps it, as the only
+// record of its network. Published ports have their pins for that.
+func (e *Exposer) isReplaceable(key string, lost netip.Prefix) bool {
+	subnet := e.replacement(lost)
+	if _, static := e.containers().Joined(key); slices.Contains(static, lost.Addr()) {
+		return subnet == lost.Masked()
+	}
+	return subnet.IsValid() || key == keyPublish
+}
+
+// replaceLost gives a member a new address for each lost one, in the same network. It requests a static one back.
 func (e *Exposer) replaceLost(ctx context.Context, key, name string) error {
 	var errs []error
 	for _, p := range e.lost(key) {
-		var err error
-		if _, static := e.containers().Joined(key); slices.Contains(static, p.Addr()) {
-			err = e.join(ctx, key, name, []string{p.String()})
-		} else if err = e.join(ctx, key, name, []string{"net:" + p.Masked().String()}); err == nil &&
-			slices.Contains(e.lost(key), p) { // a new grant may have included it
-			_, err = e.o.Containers.Detach(ctx, key, []string{p.String()})
+		if !e.isReplaceable(key, p) {
+			continue
 		}
-		if err != nil {
+		if err := e.replace(ctx, key, name, p); err != nil {
 			errs = append(errs, fmt.Errorf("replace the lost address %v of weft:%s: %w", p.Addr(), key, err))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+func (e *Exposer) replace(ctx context.Context, key, name string, lost netip.Prefix) error {
+	if _, static := e.containers().Joined(key); slices.Contains(static, lost.Addr()) {
+		return e.join(ctx, key, name, []string{lost.String()})
+	}
+	subnet := cmp.Or(e.replacement(lost), e.o.Containers.DefaultSubnet())
+	args := []string{"net:" + subnet.String()}
+	if err := e.join(ctx, key, name, args); err != nil {
+		return err
+	}
+	if !slices.Contains(e.lost(key), lost) { // a new grant has included it
+		return nil
+	}
+	if _, err := e.o.Containers.Detach(ctx, key, []string{lost.String()}); err != nil {
+		return err
+	}
+	if slices.Contains(e.subnets(key), subnet) {
+		return nil
+	}
+	return e.join(ctx, key, name, args) // this host owns the lost address, so the first request has returned that
 }
 
 // networkArg returns NAME if an address argument is net:NAME.

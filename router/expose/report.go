@@ -53,7 +53,8 @@ func (e *Exposer) Problems() (out []string) {
 	return out
 }
 
-// Notices describe what could not be restored, and the published ports whose name is ambiguous.
+// Notices describe what could not be restored, and the published ports whose name is ambiguous or whose subnet
+// has passed to another network.
 func (e *Exposer) Notices() []report.Notice {
 	e.mu.Lock()
 	out, want := slices.Clone(e.problems), e.want
@@ -61,6 +62,9 @@ func (e *Exposer) Notices() []report.Notice {
 	f := e.finder()
 	for _, p := range want.Published {
 		if n, found := f.ambiguity(p); found {
+			out = append(out, n)
+		}
+		if n, found := f.displacement(p); found {
 			out = append(out, n)
 		}
 	}

@@ -50,6 +50,8 @@ type Options struct {
 	Hidden     func(mesh.Host) bool // reports whether a host's records are withheld
 	// Removed reports whether a host's records are dropped until it returns. It may be nil.
 	Removed func(mesh.Host) bool
+	// Refused returns the sorted subnets in which a host's containers are not served. It may be nil.
+	Refused func(peer.ID) []netip.Prefix
 	// Members receives the multicast memberships of all hosts whenever they change. It must not call back
 	// into Names.
 	Members func(map[peer.ID][]payload.Membership)
@@ -98,6 +100,7 @@ func New(o Options) (_ *Names, err error) {
 	}
 	nk.clients.list = o.Clients
 	nk.zone.silent, nk.zone.members, nk.zone.removed = o.Silent, o.Members, o.Removed
+	nk.zone.refused = o.Refused
 	nk.checks = health.NewMonitor(nk.checkChanged)
 	if nk.static, err = loadStatic(o.File.Load, nk.checks); err != nil || o.DNS == nil {
 		return nk, err
@@ -178,13 +181,17 @@ func (nk *Names) Republish() {
 // GuestsChanged schedules a reload of this host's container networks. It never blocks.
 func (nk *Names) GuestsChanged() { nk.acl.poke() }
 
-// InUse returns the sorted subnets that any host, including this one, has announced as in use.
+// InUse returns the sorted subnets that any host, including this one, has announced as in use. It omits those of
+// removed hosts that cannot reconnect them unchecked.
 func (nk *Names) InUse() []netip.Prefix {
 	if ps := nk.zone.inUse.Load(); ps != nil {
 		return *ps
 	}
 	return nil
 }
+
+// Retained returns the sorted subnets of InUse that only removed hosts announce, by host.
+func (nk *Names) Retained() map[peer.ID][]netip.Prefix { return nk.zone.retained() }
 
 // Inside returns the containers on any host whose address lies in subnet but belongs to a wider one,
 // formatted as "NAME (ADDRESS)".

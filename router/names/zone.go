@@ -17,11 +17,12 @@ import (
 // is independent of the number of records and nearly so of the number of hosts. The records of one Append
 // change atomically.
 type zone struct {
-	domain  string               // with the trailing dot
-	server  netip.Addr           // the DNS server's address
-	nearest bool                 // rank hosts by RTT
-	silent  func(peer.ID) bool   // see Options; may be nil
-	removed func(mesh.Host) bool // likewise
+	domain  string                       // with the trailing dot
+	server  netip.Addr                   // the DNS server's address
+	nearest bool                         // rank hosts by RTT
+	silent  func(peer.ID) bool           // see Options; may be nil
+	removed func(mesh.Host) bool         // likewise
+	refused func(peer.ID) []netip.Prefix // likewise
 
 	mu    sync.Mutex // guards the fields below
 	hosts map[peer.ID]*zoneHost
@@ -81,6 +82,7 @@ func (z *zone) sync(state func() *mesh.State, hidden func(mesh.Host) bool) (othe
 		h := z.hosts[author]
 		if h == nil {
 			h = newZoneHost()
+			h.refuse(z.refusedOf(author))
 			z.hosts[author] = h
 			moved = append(moved, author)
 		}
@@ -107,7 +109,7 @@ func (z *zone) sync(state func() *mesh.State, hidden func(mesh.Host) bool) (othe
 	for _, author := range moved {
 		if z.hosts[author] != nil {
 			member, _ := st.Host(author)
-			edits += z.followRemovalLocked(e, author, &member)
+			edits += z.followStandingLocked(e, author, &member)
 			z.rankLocked(e, author, &member, hidden)
 		}
 	}
@@ -118,12 +120,17 @@ func (z *zone) sync(state func() *mesh.State, hidden func(mesh.Host) bool) (othe
 	case edits > 0 || !after.SameHosts(before):
 		z.storeLocked(after)
 	}
+	z.collectLocked()
+	return other
+}
+
+// collectLocked updates the subnets in use and the multicast memberships, if they have changed.
+func (z *zone) collectLocked() {
 	if z.moved {
 		z.collectInUseLocked()
 		z.collectMembersLocked()
 		z.moved = false
 	}
-	return other
 }
 
 // maxForgotten is how many departed hosts a table may hold before it is rebuilt; it cannot drop a host.
@@ -141,14 +148,14 @@ func (z *zone) refreshHosts(state func() *mesh.State, hidden func(mesh.Host) boo
 	for i := range st.Hosts { // cheaper than searching for each author
 		if member := &st.Hosts[i]; z.hosts[member.ID] != nil {
 			known++
-			edits += z.followRemovalLocked(e, member.ID, member)
+			edits += z.followStandingLocked(e, member.ID, member)
 			z.rankLocked(e, member.ID, member, hidden)
 		}
 	}
 	if known < len(z.hosts) {
 		for author := range z.hosts {
 			if member, ok := st.Host(author); !ok {
-				edits += z.followRemovalLocked(e, author, &member)
+				edits += z.followStandingLocked(e, author, &member)
 				z.rankLocked(e, author, &member, hidden)
 			}
 		}
@@ -156,20 +163,31 @@ func (z *zone) refreshHosts(state func() *mesh.State, hidden func(mesh.Host) boo
 	if after := e.Done(); edits > 0 || !after.SameHosts(before) {
 		z.storeLocked(after)
 	}
+	z.collectLocked()
 }
 
-// followRemovalLocked drops the records of a host that was removed, and restores those of one that has returned.
-// member is zero if the host's record is unknown.
-func (z *zone) followRemovalLocked(e *dns.Edit, author peer.ID, member *mesh.Host) (edits int) {
+// followStandingLocked drops the records of a host that was removed or that are in refused subnets, and restores them
+// when that ends. member is zero if the host's record is unknown.
+func (z *zone) followStandingLocked(e *dns.Edit, author peer.ID, member *mesh.Host) (edits int) {
 	h := z.hosts[author]
 	removed := member.ID == author && z.removed != nil && z.removed(*member)
-	if removed == h.removed {
+	released := removed && (member.Liveness == mesh.Evicted || member.Record.Has(mesh.FeatureNameCheck))
+	refused := z.refusedOf(author)
+	if removed == h.removed && released == h.released && slices.Equal(refused, h.refused) {
 		return 0
 	}
 	to := *h
-	to.removed = removed
+	to.removed, to.released = removed, released
+	to.refuse(refused)
 	z.replaceLocked(e, author, h, &to)
 	return 1
+}
+
+func (z *zone) refusedOf(author peer.ID) []netip.Prefix {
+	if z.refused == nil {
+		return nil
+	}
+	return z.refused(author)
 }
 
 // changedHosts returns the hosts that differ between two states. a may be nil.

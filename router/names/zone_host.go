@@ -4,6 +4,7 @@ import (
 	"net/netip"
 
 	"weft/dns"
+	"weft/internal/prefixes"
 	"weft/peer"
 	"weft/router/internal/replicated"
 	"weft/router/payload"
@@ -19,7 +20,48 @@ type zoneHost struct {
 	members map[payload.Membership]bool
 	gone    bool // the host was reset, so its records are ignored
 	removed bool // its addresses were taken over, so its records are ignored until it returns
-	bad     int
+	// released is set if its subnets are free too: it cannot return, or checks them when it does.
+	released bool
+	bad      int
+
+	refused []netip.Prefix // see Options.Refused
+	// inRefused has the containers with an address in those subnets. The value is true if they have no other.
+	inRefused map[string]bool
+}
+
+// refuse sets the refused subnets. It must be called again when an address that they concern changes.
+func (h *zoneHost) refuse(subnets []netip.Prefix) {
+	h.refused, h.inRefused = subnets, nil
+	if len(subnets) == 0 {
+		return
+	}
+	h.inRefused = map[string]bool{}
+	for k := range h.names {
+		if h.isRefused(k) {
+			h.inRefused[k.Container] = true
+		}
+	}
+	for k := range h.names {
+		if k.Type == payload.TypeAddr && h.inRefused[k.Container] && !h.isRefused(k) {
+			h.inRefused[k.Container] = false
+		}
+	}
+}
+
+// isRefused reports whether a record is a container's address in a refused subnet.
+func (h *zoneHost) isRefused(k payload.NameKey) bool {
+	return k.Type == payload.TypeAddr && prefixes.AnyContains(h.refused, k.Addr) && k.Owner() != ""
+}
+
+// changesRefusal reports whether setting or deleting a record may change inRefused.
+func (h *zoneHost) changesRefusal(k payload.NameKey) bool {
+	_, concerned := h.inRefused[k.Container]
+	return h.isRefused(k) || (concerned && k.Type == payload.TypeAddr)
+}
+
+// hides reports whether one of the host's records is left out of the table.
+func (h *zoneHost) hides(k payload.NameKey) bool {
+	return h.ignored() || h.isRefused(k) || h.inRefused[k.Container]
 }
 
 // ignored reports whether the host's records are left out of the table.
@@ -53,7 +95,7 @@ func (h *zoneHost) shown(f func(k payload.NameKey)) {
 		return
 	}
 	for k := range h.names {
-		if !k.IsMark() {
+		if !k.IsMark() && !h.hides(k) {
 			f(k)
 		}
 	}

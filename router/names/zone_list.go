@@ -14,13 +14,33 @@ import (
 func (z *zone) collectInUseLocked() {
 	var all []netip.Prefix
 	for _, h := range z.hosts {
-		if !h.gone {
+		if !h.gone && !h.released {
 			all = slices.AppendSeq(all, maps.Keys(h.inUse))
 		}
 	}
 	slices.SortFunc(all, netip.Prefix.Compare)
 	all = slices.Compact(all)
 	z.inUse.Store(&all)
+}
+
+// retained implements Names.Retained.
+func (z *zone) retained() map[peer.ID][]netip.Prefix {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	ofMembers := map[netip.Prefix]bool{}
+	for _, h := range z.hosts {
+		if !h.ignored() {
+			maps.Copy(ofMembers, h.inUse)
+		}
+	}
+	all := map[peer.ID][]netip.Prefix{}
+	for id, h := range z.hosts {
+		if h.removed && !h.released && !h.gone {
+			subnets := slices.SortedFunc(maps.Keys(h.inUse), netip.Prefix.Compare)
+			all[id] = slices.DeleteFunc(subnets, func(p netip.Prefix) bool { return ofMembers[p] })
+		}
+	}
+	return all
 }
 
 func (z *zone) collectMembersLocked() {

@@ -10,16 +10,20 @@ import (
 // readLocked applies the new entries of one oplog, or all of them in a new epoch. It returns the number of
 // changed records, and whether there were entries of other kinds.
 func (z *zone) readLocked(e *dns.Edit, author peer.ID, h *zoneHost, es []mesh.Entry) (edits int, other bool) {
-	es, restarted := h.cursor.Advance(es)
+	fresh, restarted := h.cursor.Advance(es)
 	if restarted {
-		z.rereadLocked(e, author, h, es)
+		z.rereadLocked(e, author, h, fresh)
 		return 1, true
 	}
-	for _, entry := range es {
+	for _, entry := range fresh {
 		switch entry.Kind {
 		case mesh.KindName:
 			o, k, err := payload.ParseName(entry.Payload)
 			h.note(err)
+			if err == nil && h.changesRefusal(k) {
+				z.rereadLocked(e, author, h, es)
+				return edits + 1, true
+			}
 			if err == nil {
 				edits += z.setLocked(e, author, h, k, o == payload.Set)
 			}
@@ -37,7 +41,7 @@ func (z *zone) readLocked(e *dns.Edit, author peer.ID, h *zoneHost, es []mesh.En
 
 func (z *zone) rereadLocked(e *dns.Edit, author peer.ID, h *zoneHost, es []mesh.Entry) {
 	to := newZoneHost()
-	to.cursor, to.removed = h.cursor, h.removed
+	to.cursor, to.removed, to.released = h.cursor, h.removed, h.released
 	for _, entry := range es {
 		switch entry.Kind {
 		case mesh.KindName:
@@ -50,6 +54,7 @@ func (z *zone) rereadLocked(e *dns.Edit, author peer.ID, h *zoneHost, es []mesh.
 			to.gone = true
 		}
 	}
+	to.refuse(h.refused)
 	z.replaceLocked(e, author, h, to)
 }
 
@@ -70,7 +75,7 @@ func (z *zone) setLocked(e *dns.Edit, author peer.ID, h *zoneHost, k payload.Nam
 			}
 		})
 		return edits
-	case h.ignored():
+	case h.hides(k):
 		return 0
 	case set:
 		_ = e.Add(h.record(k, author)) // invalid records are skipped
@@ -83,13 +88,13 @@ func (z *zone) setLocked(e *dns.Edit, author peer.ID, h *zoneHost, k payload.Nam
 // replaceLocked replaces a host's records with those of to.
 func (z *zone) replaceLocked(e *dns.Edit, author peer.ID, h, to *zoneHost) {
 	h.shown(func(k payload.NameKey) {
-		if to.ignored() || !to.names[k] {
+		if to.hides(k) || !to.names[k] {
 			e.Remove(h.record(k, author))
 		}
 	})
 	to.shown(func(k payload.NameKey) {
 		at := containerAddr{k.Container, k.Addr}
-		if h.ignored() || !h.names[k] || h.down[k.Container] != to.down[k.Container] ||
+		if h.hides(k) || !h.names[k] || h.down[k.Container] != to.down[k.Container] ||
 			h.subnets[at] != to.subnets[at] {
 			_ = e.Add(to.record(k, author))
 		}

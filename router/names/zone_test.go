@@ -55,6 +55,8 @@ func TestZoneFollowsLogs(t *testing.T) {
 		seqs := map[peer.ID]uint64{}
 		epoch := uint64(1)
 		z := newZone("weft.local.", gateway, true)
+		var refused []netip.Prefix
+		z.refused = func(peer.ID) []netip.Prefix { return refused }
 		for range rapid.IntRange(1, 12).Draw(rt, "steps") {
 			h := rapid.SampledFrom(hosts).Draw(rt, "host")
 			id := h.ID.ID()
@@ -84,8 +86,11 @@ func TestZoneFollowsLogs(t *testing.T) {
 			logs[id] = es
 			st := &mesh.State{Self: hosts[0].ID.ID(), Logs: logs}
 			z.sync(stateIs(st), shown)
+			refused = rapid.SampledFrom([][]netip.Prefix{nil, {netip.MustParsePrefix("10.32.0.2/31")}}).Draw(rt, "refused")
+			z.refreshHosts(stateIs(st), shown)
 
 			whole := newZone("weft.local.", gateway, true)
+			whole.refused = z.refused
 			whole.sync(stateIs(st), shown)
 			if got, want := z.all(), whole.all(); !slices.Equal(got, want) {
 				rt.Fatalf("followed\n%+v\nread at once\n%+v", got, want)

@@ -12,6 +12,13 @@ type Network struct {
 	Subnet netip.Prefix
 }
 
+// RetainedNetwork is a subnet that no network can take, because a removed host of release 0.5.0 or earlier had it.
+type RetainedNetwork struct {
+	Name   string `json:",omitempty"` // of the network that had it
+	Subnet netip.Prefix
+	Host   string
+}
+
 // networks returns the index of r.Networks.
 func (r Report) networks() directory.Networks {
 	var usual netip.Prefix

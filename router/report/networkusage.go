@@ -52,7 +52,8 @@ func addressesInUse(r Report) (all []usedAddr) {
 	return all
 }
 
-// Networks returns the networks of all members, sorted by name and subnet. Unnamed subnets come last.
+// Networks returns the networks of all members and those that removed hosts retain, sorted by name and subnet. Unnamed
+// subnets come last.
 func Networks(r Report) []NetworkUsage {
 	index, members := r.networks(), sortedMembers(r)
 	type use struct {
@@ -101,7 +102,15 @@ func Networks(r Report) []NetworkUsage {
 		}
 		out = append(out, u)
 	}
-	slices.SortFunc(out, func(a, b NetworkUsage) int {
+	for _, n := range r.RetainedNetworks {
+		out = append(out, NetworkUsage{
+			Name:   n.Name,
+			Subnet: n.Subnet,
+			Size:   max(1<<(32-n.Subnet.Bits())-2, 0),
+			Hosts:  []string{n.Host + " (removed)"},
+		})
+	}
+	slices.SortStableFunc(out, func(a, b NetworkUsage) int {
 		return cmp.Or(cmp.Compare(cmp.Or(a.Name, "\xff"), cmp.Or(b.Name, "\xff")), a.Subnet.Compare(b.Subnet))
 	})
 	return out

@@ -24,7 +24,9 @@ type Report struct {
 	VirtualIPs  []VirtualIP `json:",omitempty"`
 	Multicast   []Group     `json:",omitempty"`
 	Networks    []Network   `json:",omitempty"` // of all hosts
-	Denied      *Denied     `json:",omitempty"` // only for the web UI
+	// RetainedNetworks are the subnets that only removed hosts keep in use.
+	RetainedNetworks []RetainedNetwork `json:",omitempty"`
+	Denied           *Denied           `json:",omitempty"` // only for the web UI
 }
 
 // Group is a multicast group that containers in a subnet have joined.

@@ -19,9 +19,10 @@ type Network struct {
 // Networks maps the names of the mesh's networks to their subnets and back. It is immutable, and its zero value is
 // empty. Several names may share a subnet, and a name has several subnets while its hosts disagree.
 type Networks struct {
-	all     []Network
-	names   map[netip.Prefix]string
-	subnets map[string][]netip.Prefix // by lower-case name
+	all      []Network
+	names    map[netip.Prefix]string
+	subnets  map[string][]netip.Prefix // by lower-case name
+	assigned []netip.Prefix
 }
 
 // NewNetworks indexes the networks of all hosts. It adds DefaultNetwork with the subnet usual, if that is valid.
@@ -41,6 +42,16 @@ func NewNetworks(usual netip.Prefix, all []Network) Networks {
 	}
 	return n
 }
+
+// WithAssigned returns a copy that knows which subnets weft has chosen.
+func (n Networks) WithAssigned(subnets []netip.Prefix) Networks {
+	n.assigned = subnets
+	return n
+}
+
+// IsAssigned reports whether weft has chosen a subnet for its network. Such a subnet is one network only under one
+// name, whereas an explicit subnet is one network under any.
+func (n Networks) IsAssigned(subnet netip.Prefix) bool { return slices.Contains(n.assigned, subnet) }
 
 // All returns the networks, sorted by name and subnet. The caller must not modify them.
 func (n Networks) All() []Network { return n.all }

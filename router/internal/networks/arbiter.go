@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"weft/internal/prefixes"
+	"weft/mesh"
 	"weft/peer"
 	"weft/router/payload"
 )
@@ -19,7 +20,7 @@ import (
 const MethodChoose = "networks.choose"
 
 const (
-	chooseTimeout = 4 * time.Second
+	chooseTimeout = 4 * time.Second // on a fast link
 	// promiseTime outlasts Docker's request, within which the caller announces the network or gives up.
 	promiseTime = 30 * time.Second
 	maxPromises = 256
@@ -87,21 +88,21 @@ func reusable(p netip.Prefix, s Space, owned map[peer.ID][]netip.Prefix) bool {
 		4*overlap(owned[mainOwner(owned, p)], p) >= size(p)
 }
 
-// askArbiter returns the arbiter's choice for a network, which is invalid if there is none that this host can use.
-func (t *Tracker) askArbiter(arbiter peer.ID, name string, s Space) netip.Prefix {
-	ctx, cancel := context.WithTimeout(context.Background(), chooseTimeout)
-	defer cancel()
-	var p netip.Prefix
-	reply, err := t.o.Call(ctx, arbiter, MethodChoose, []byte(name))
+// askArbiter returns the arbiter's choice for a network, which is invalid if there is none that this host can use, and
+// whether the arbiter has answered at all.
+func (t *Tracker) askArbiter(arbiter peer.ID, name string, s Space) (p netip.Prefix, answered bool) {
+	reply, err := t.o.Call(chooseTimeout, arbiter, MethodChoose, []byte(name))
+	_, refused := errors.AsType[*mesh.CallError](err)
+	answered = err == nil || refused
 	if err == nil {
 		p, err = payload.ParsePrefix(reply)
 	}
 	if err != nil || !t.Registry().accepts(name, p, s) {
-		t.o.Log.Info("choosing a network's subnet without the arbiter",
+		t.o.Log.Warn("choosing a network's subnet without the arbiter",
 			"network", name, "peer", arbiter.String(), "prefix", p, "err", err)
-		return netip.Prefix{}
+		return netip.Prefix{}, answered
 	}
-	return p
+	return p, true
 }
 
 // accepts checks the arbiter's choice against what this host knows. The subnet itself may be in use already, because

@@ -1,7 +1,6 @@
 package networks
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -112,7 +111,7 @@ func TestSpareSubnetIsNotReused(t *testing.T) {
 		},
 		"a client is in it": func(h *testHost, p netip.Prefix) { h.holders[p] = []string{"client:laptop"} },
 		"the arbiter fails": func(h *testHost, _ netip.Prefix) {
-			h.o.Call = func(context.Context, peer.ID, string, []byte) ([]byte, error) { return nil, errors.New("lost") }
+			h.o.Call = func(time.Duration, peer.ID, string, []byte) ([]byte, error) { return nil, errors.New("lost") }
 		},
 	} {
 		_, caller, spare := withSpare(t)
@@ -142,7 +141,7 @@ func TestUnusableChoicesAreRefused(t *testing.T) {
 		replies = append(replies, payload.EncodePrefix(p))
 	}
 	for _, reply := range replies {
-		h.o.Call = func(context.Context, peer.ID, string, []byte) ([]byte, error) { return reply, nil }
+		h.o.Call = func(time.Duration, peer.ID, string, []byte) ([]byte, error) { return reply, nil }
 		if got := h.choice("shop"); got != want {
 			t.Errorf("after the reply %v, the network gets %v, want %v", reply, got, want)
 		}

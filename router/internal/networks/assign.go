@@ -34,19 +34,27 @@ type Space struct {
 	Arbitrated bool
 	// Spare yields the subnets to reuse, best first. It is nil, except for the arbiter.
 	Spare iter.Seq[netip.Prefix]
+
+	retained func() []Retained // may be nil
 }
 
-// Assign returns the subnet for a Docker network that was created without one. A host that has just failed still
-// counts as alive, so Assign checks that the main owner of a new subnet responds, which may take seconds.
+// Assign returns the subnet for a Docker network that was created without one. It may wait seconds for other hosts.
 func (t *Tracker) Assign(name string) (netip.Prefix, error) {
+	subnet, err := t.choose(name)
+	if err != nil {
+		return subnet, err
+	}
+	return subnet, t.checkLocal(name, subnet)
+}
+
+// choose picks a network's subnet. A host that has just failed still counts as alive, so it checks that the main owner
+// of a new subnet responds.
+func (t *Tracker) choose(name string) (netip.Prefix, error) {
 	s, owned := t.reachableSpace()
 	responded := map[peer.ID]bool{t.o.Self: true}
-	responds := func(id peer.ID) bool {
-		if responded[id] = responded[id] || t.o.Responds == nil || t.o.Responds(id); !responded[id] {
-			delete(owned, id)
-			s.Reachable = slices.Concat(slices.Collect(maps.Values(owned))...)
-		}
-		return responded[id]
+	ruleOut := func(id peer.ID) {
+		delete(owned, id)
+		s.Reachable = slices.Concat(slices.Collect(maps.Values(owned))...)
 	}
 	for probes := 0; ; probes++ {
 		all := t.Registry()
@@ -57,17 +65,22 @@ func (t *Tracker) Assign(name string) (netip.Prefix, error) {
 		returns := slices.Contains(s.Reserved, payload.Network{Name: name, Subnet: p, Assigned: true})
 		if probes == 0 && s.Arbitrated && !returns {
 			arbiter := mainOwner(owned, s.Range)
-			if !responds(arbiter) {
+			choice, answered := t.askArbiter(arbiter, name, s)
+			if !answered && arbiter != t.o.Self {
+				ruleOut(arbiter)
 				continue
 			}
-			p = cmp.Or(t.askArbiter(arbiter, name, s), p)
 			if announced := t.Registry().subnetOf(name); announced.IsValid() {
 				return announced, nil
 			}
+			responded[arbiter] = true
+			p = cmp.Or(choice, p)
 		}
-		if overlap(s.Reachable, p) == 0 || responds(mainOwner(owned, p)) {
+		owner := mainOwner(owned, p)
+		if overlap(s.Reachable, p) == 0 || responded[owner] || t.o.Responds == nil || t.o.Responds(owner) {
 			return p, nil
 		}
+		ruleOut(owner)
 	}
 }
 
@@ -85,6 +98,9 @@ func (t *Tracker) reachableSpace() (Space, map[peer.ID][]netip.Prefix) {
 	}
 	s := t.space()
 	s.Reserved, s.Reachable = t.current.Load().reserved, slices.Concat(slices.Collect(maps.Values(owned))...)
+	inside, elsewhere := s.Occupied, t.occupiedElsewhere()
+	s.Occupied = func(p netip.Prefix) bool { return elsewhere[p] || inside(p) }
+	s.retained = t.Retained
 	return s, owned
 }
 
@@ -153,11 +169,25 @@ func (r Registry) Assign(name string, s Space) (netip.Prefix, error) {
 		}
 	}
 	return netip.Prefix{}, &api.Error{
-		Msg: fmt.Sprintf("the mesh's range %v has no free /%d subnet for the network %s",
-			s.Range, subnetBits(s.Range), name),
+		Msg: fmt.Sprintf("the mesh's range %v has no free /%d subnet for the network %s%s",
+			s.Range, subnetBits(s.Range), name, s.describeRetained()),
 		Tip:  "remove unused networks, or " + explicit,
 		Code: 409,
 	}
+}
+
+// describeRetained returns a clause that names the subnets that removed hosts keep in use, or "" if there are none.
+func (s Space) describeRetained() string {
+	var held []string
+	if s.retained != nil {
+		for _, r := range s.retained() {
+			held = append(held, fmt.Sprintf("%v (%s)", r.Subnet, r.Host))
+		}
+	}
+	if len(held) == 0 {
+		return ""
+	}
+	return "; removed hosts of release 0.5.0 or earlier still hold " + list(held)
 }
 
 // subnetBits returns the prefix length of assigned subnets: /22 in the default range, /24 in a /14 to

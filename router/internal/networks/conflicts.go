@@ -14,6 +14,8 @@ import (
 type Conflict struct {
 	Text string
 	Hint string // how to resolve it; empty if the user chose this setup
+
+	shared netip.Prefix // valid if the conflict is that networks share this subnet
 }
 
 // maxListed is how many hosts or networks a message names.
@@ -49,7 +51,8 @@ func (r Registry) Conflicts(self peer.ID, usual netip.Prefix, label func(peer.ID
 		}
 		reported[own.Subnet] = true
 		c := Conflict{
-			Text: fmt.Sprintf("the networks %s share the subnet %v and are not isolated", list(names), own.Subnet),
+			Text:   fmt.Sprintf("the networks %s share the subnet %v and are not isolated", list(names), own.Subnet),
+			shared: own.Subnet,
 		}
 		if unintended {
 			c.Hint = "remove all but one of them from every host, and create them again without --subnet " +

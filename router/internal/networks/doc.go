@@ -1,6 +1,24 @@
 // Package networks owns the mesh's subnets. It makes a Docker network's name mean the same subnet on every host,
 // assigns subnets to networks that have none, and tells all other components which subnets exist: see [Snapshot].
 //
+// # The rule
+//
+// An address that was given for one network is never connected to a network of another name. The firewall knows a
+// network only by its subnet, and subnets are reused, so each host checks names itself (verdict.go). Networks with the
+// same explicit subnet are one network, and an address that was requested by CIDR joins the network that has the
+// subnet at that time. Two networks are rivals if they have one subnet and different names, and weft assigned either.
+//
+//   - On each host, a subnet means one network. Its rivals have no subnet there, so no route, access rule or published
+//     port resolves to them.
+//   - Each local address remembers its network. It is misplaced, and stays disconnected, if its subnet means a rival,
+//     if its Docker network has given up the subnet, or if it is of the default network and lies in an assigned subnet.
+//   - A host accepts another's addresses and names in an assigned subnet only while that host announces the same name
+//     for it: see [Tracker.Refused]. Earlier releases do not announce all, and are refused only if they disagree.
+//   - A Docker network without a connected container gives up an assigned subnet that is contested, and its next
+//     container gets the current one: see [Tracker.Yielding]. That moves the networks of a host that returns.
+//   - The default network gets no address in a reserved or spare subnet, and hosts announce the subnets in which it has
+//     one, which no network then takes.
+//
 // # How a network gets its subnet
 //
 // Compose creates its networks without --subnet. Docker reveals a network's name only after that, so package attach
@@ -10,12 +28,12 @@
 //  2. Otherwise it takes the subnet that is reserved for the name, if reachable hosts own enough of it.
 //  3. Otherwise it asks the arbiter (arbiter.go), which is the largest owner that is alive. The arbiter reuses a spare
 //     subnet or applies step 4, and remembers its choice until the network is announced.
-//  4. Without an answer, or beside a release that does not ask, it takes the first free candidate, in an order that
+//  4. Without an answer, or beside an earlier release, it takes the first free candidate, in an order that
 //     depends only on the name. Hosts that create the same network concurrently therefore still agree.
 //
 // attach stores the result and reconciles, which announces the network and updates the Snapshot. So the allocator knows
 // the subnet before the container gets its address. Hosts that disagree, for example after a partition, keep their
-// subnets, and [Registry.Conflicts] reports them.
+// subnets while their containers run, and [Tracker.Conflicts] reports them.
 //
 // # While a host is dead
 //
@@ -37,6 +55,8 @@
 //   - The subnets of the most recently removed networks are reserved for their names, unless no other is free.
 //   - Older ones are spare. Hosts never return their grants and reserves, so reusing those subnets keeps the ring from
 //     growing. There are few of them, so hosts that chose among them independently would collide: hence the arbiter.
+//
+// The networks of a removed host count as removed, unless it lacks mesh.FeatureNameCheck: see [Tracker.Retained].
 //
 // [Registry] is pure. [Tracker] connects it to the oplog and the state file, and starts no goroutine.
 package networks

@@ -21,6 +21,9 @@ const (
 // maxSpare limits the subnets that a host remembers for reuse, after they have dropped out of the quota.
 const maxSpare = 256
 
+// defaultShare is the part of the range, one in this many addresses, that spare subnets leave to the default network.
+const defaultShare = 4
+
 // Quota limits the subnets that are kept for removed networks. Callers offer it the most recently removed one first.
 type Quota struct {
 	subnets   int
@@ -48,6 +51,10 @@ type key struct {
 	Subnet netip.Prefix
 }
 
+func (k key) compare(o key) int {
+	return cmp.Or(cmp.Compare(k.Name, o.Name), k.Subnet.Compare(o.Subnet))
+}
+
 // record is what the history holds of a network.
 type record struct {
 	Assigned bool      `json:",omitempty"`
@@ -66,7 +73,7 @@ type history map[key]record
 type observation struct {
 	Space
 	live []payload.Network         // of Docker on this host, and announced by other hosts
-	held map[netip.Prefix][]string // see Options.Holders
+	held map[netip.Prefix][]string // see verdict.holders
 	now  time.Time
 }
 
@@ -110,10 +117,14 @@ func (h history) next(o observation) history {
 	}
 	slices.SortFunc(removed, out.newestFirst)
 	quota, spare := QuotaOf(o.Range), 0
+	room := size(o.Range) - size(o.Range)/defaultShare - overlap(o.narrower(), o.Range)
 	for _, k := range removed {
+		if !slices.Contains(o.InUse, k.Subnet) {
+			room -= size(k.Subnet)
+		}
 		switch r := out[k]; {
 		case !r.Spare && quota.Take(k.Subnet):
-		case spare == maxSpare:
+		case spare == maxSpare || room < 0:
 			delete(out, k)
 		default:
 			r.Spare, r.Superseded = true, true
@@ -138,6 +149,12 @@ func (h history) spare() (out []netip.Prefix) {
 	return out
 }
 
+// narrower returns the outermost subnets in use that are narrower than the range.
+func (s Space) narrower() []netip.Prefix {
+	isWide := func(p netip.Prefix) bool { return p.Bits() <= s.Range.Bits() }
+	return prefixes.Outermost(slices.DeleteFunc(slices.Clone(s.InUse), isWide))
+}
+
 // overlapsOther reports whether a different subnet in use, narrower than the range, overlaps p.
 func (s Space) overlapsOther(p netip.Prefix) bool {
 	return slices.ContainsFunc(s.InUse, func(o netip.Prefix) bool {
@@ -158,9 +175,8 @@ func (h history) matching(keep func(payload.Network) bool) (out []payload.Networ
 
 // stranded returns a conflict for each network that now has another subnet, while addresses remain in the old one.
 func (h history) stranded(r Registry, held map[netip.Prefix][]string) (out []Conflict) {
-	byName := func(a, b key) int { return cmp.Or(cmp.Compare(a.Name, b.Name), a.Subnet.Compare(b.Subnet)) }
 	all := r.networks()
-	for _, k := range slices.SortedFunc(maps.Keys(h), byName) {
+	for _, k := range slices.SortedFunc(maps.Keys(h), key.compare) {
 		exists := slices.ContainsFunc(all, func(n payload.Network) bool { return k == key{n.Name, n.Subnet} })
 		if now := r.subnetOf(k.Name); now.IsValid() && !exists && len(held[k.Subnet]) > 0 {
 			out = append(out, Conflict{

@@ -12,13 +12,13 @@ import (
 // Snapshot says which subnets exist. It is immutable, and its zero value is empty.
 //
 // Whoever hands out addresses, that is the allocator and virtual IPs, must use WithReserved: an address of a wider
-// subnet in a reserved one would keep the removed network from returning. Everything else asks about isolation or
+// subnet in a reserved one would keep every network from taking that. Everything else asks about isolation or
 // routing, where a subnet without members has no effect, and uses InUse or All.
 type Snapshot struct {
 	// InUse are the sorted subnets that any host announces among its DNS records: those of containers and Docker
 	// networks, and each auxiliary address as a subnet of its own.
 	InUse []netip.Prefix
-	// Reserved are the subnets that weft has assigned to networks, including removed ones.
+	// Reserved are the subnets that weft has assigned to networks, including removed ones and spare ones.
 	Reserved []netip.Prefix
 	// Local are the subnets of this host's Docker networks, in which the allocator keeps a stock of addresses. A
 	// network that has had no container here counts with the subnet that its name has in the mesh, and one with
@@ -26,7 +26,8 @@ type Snapshot struct {
 	Local []netip.Prefix
 	// Pools are the ranges of all members' networks that were created with --ip-range.
 	Pools []payload.Pool
-	// ByName has the networks of all members, and the default one.
+	// ByName has the networks of all members, and the default one. Of rivals, it has only the one that the subnet
+	// means on this host.
 	ByName directory.Networks
 }
 

@@ -2,8 +2,8 @@ package networks
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -42,16 +42,22 @@ type Options struct {
 	LocalSubnets func() (subnets []netip.Prefix, unassigned []string)
 	// LocalPools returns the pools of its Docker networks, including removed ones whose subnet stays in use.
 	LocalPools func() []payload.Pool
-	// Holders returns, by subnet, the names of what has an address on this host without being on a Docker network.
-	Holders func() map[netip.Prefix][]string
+	// Addresses returns this host's addresses.
+	Addresses func() []Address
+	// Checks reports whether a host advertises mesh.FeatureNameCheck.
+	Checks func(mesh.Host) bool
+	// Stale reports whether this host's state may have been restored from the past, and no peer has updated it yet.
+	Stale func() bool
+	// Retained returns the subnets of InUse that only removed hosts announce, by host.
+	Retained func() map[peer.ID][]netip.Prefix
 	// Space describes the mesh's addresses. The Tracker sets InUse, Reachable and Reserved.
 	Space func() Space
 	// Owned returns the parts of the range that a host owns.
 	Owned func(peer.ID) []netip.Prefix
 	// Responds reports whether a host answers now, and may block for seconds. If nil, all hosts that are alive do.
 	Responds func(peer.ID) bool
-	// Call sends an RPC to a host, which may be this one.
-	Call func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error)
+	// Call sends an RPC to a host, which may be this one. The timeout grows with the RTT to it.
+	Call func(timeout time.Duration, to peer.ID, method string, body []byte) ([]byte, error)
 }
 
 // Tracker announces this host's networks and follows those of the mesh. It is safe for concurrent use.
@@ -62,22 +68,31 @@ type Tracker struct {
 	poolSet *replicated.Set[payload.Pool]
 	pools   atomic.Pointer[[]payload.Pool]
 
+	useSet      *replicated.Set[payload.Network]
+	occupiedSet *replicated.Set[payload.Pool]
+
 	promises promises // locked after mu
 
-	mu       sync.Mutex // serializes update; guards the fields below
-	stored   history
-	storeErr string // the last failure to store, so that it is logged once
+	mu          sync.Mutex // serializes update; guards the fields below
+	stored      history
+	storedGiven map[netip.Prefix]payload.Network
+	occupied    map[payload.Pool]time.Time // when each last had an address
+	storeErr    string                     // the last failure to store, so that it is logged once
 }
 
 // state is the immutable result of an update.
 type state struct {
+	verdict
+	refusals refusals
+	uses     []payload.Network // the entries of useKind
 	history  history
 	reserved []payload.Network
 	subnets  Snapshot // without InUse
 }
 
-func newState(h history) *state {
-	s := &state{history: h, reserved: h.matching(func(n payload.Network) bool { return n.Assigned })}
+func newState(h history, v verdict) *state {
+	s := &state{verdict: v, history: h, reserved: h.matching(func(n payload.Network) bool { return n.Assigned })}
+	s.subnets.Reserved = h.spare()
 	for _, n := range s.reserved {
 		s.subnets.Reserved = append(s.subnets.Reserved, n.Subnet)
 	}
@@ -94,7 +109,12 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load the history of networks: %w", err)
 	}
-	t := &Tracker{o: o, stored: history{}, promises: promises{byName: map[string]promise{}}}
+	t := &Tracker{
+		o:        o,
+		stored:   history{},
+		occupied: map[payload.Pool]time.Time{},
+		promises: promises{byName: map[string]promise{}},
+	}
 	for text, r := range stored {
 		subnet, name, _ := strings.Cut(text, " ")
 		p, _ := netip.ParsePrefix(subnet) // an invalid one fails Valid
@@ -104,10 +124,17 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 		}
 		t.stored[key{name, p}] = r
 	}
-	t.current.Store(newState(t.stored))
+	last, err := loadVerdict(o.File, t.stored, ignore)
+	if err != nil {
+		return nil, err
+	}
+	t.storedGiven = last.given
+	t.current.Store(newState(t.stored, last))
 	t.pools.Store(new([]payload.Pool))
 	t.poolSet = replicated.Register(entries, poolKind, t.updatePools)
 	t.set = replicated.Register(entries, Kind, t.update)
+	t.useSet = replicated.Register(entries, useKind, func() []payload.Network { return t.current.Load().uses })
+	t.occupiedSet = replicated.Register(entries, occupiedKind, t.updateOccupied)
 	return t, nil
 }
 
@@ -125,42 +152,82 @@ func (t *Tracker) space() Space {
 	return s
 }
 
-// update advances the history, and returns the networks that this host announces. It omits names that cannot be
-// encoded, which only networks with an explicit subnet can have.
+// update judges this host's addresses, advances the history, and returns the networks that this host announces. It
+// omits names that cannot be encoded, which only networks with an explicit subnet can have.
 func (t *Tracker) update() []payload.Network {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	h, held := t.current.Load().history, t.o.Holders()
+	last, s := t.current.Load(), t.space()
 	all, known := t.live()
-	if s := t.space(); known && s.Range.IsValid() {
-		h = h.next(observation{Space: s, live: all.networks(), held: held, now: time.Now().UTC().Round(0)})
-		t.storeLocked(h)
+	c := newChooser(all, s)
+	others := maps.Clone(all)
+	delete(others, t.o.Self)
+	e := evidence{
+		chooser:   c,
+		local:     c.index(all[t.o.Self]),
+		others:    c.index(others.networks()),
+		addresses: t.o.Addresses(),
+		last:      last.verdict,
 	}
-	all[t.o.Self] = withHeld(all[t.o.Self], h, held)
-	t.publish(h, all)
+	v := judge(e)
+	h, held := last.history, v.holders(e.addresses)
+	if known && s.Range.IsValid() {
+		h = h.next(observation{Space: s, live: all.networks(), held: held, now: time.Now().UTC().Round(0)})
+		t.logStoreErrorLocked(errors.Join(t.storeLocked(h), t.storeGivenLocked(v.given)))
+	}
+	all[t.o.Self] = withHeld(all[t.o.Self], h, v, held)
+	for _, n := range all[t.o.Self] {
+		// An address may have revived a removed network.
+		if _, named := v.meaning[n.Subnet]; !named && c.isAssignable(n.Subnet) {
+			v.meaning[n.Subnet] = c.of(n)
+			v.used.add(c.of(n))
+		}
+	}
+	next := newState(h, v)
+	next.refusals, next.uses = t.refuse(v, c), v.uses(e.local)
+	t.publish(next, all, c)
 	t.promises.kept(all)
 	return slices.DeleteFunc(all[t.o.Self], func(n payload.Network) bool { return !n.Valid() })
 }
 
-// publish replaces what Snapshot returns.
-func (t *Tracker) publish(h history, all Registry) {
-	next := newState(h)
+// publish completes a state, and replaces what Snapshot returns.
+func (t *Tracker) publish(next *state, all Registry, c chooser) {
 	local, unassigned := t.o.LocalSubnets()
 	var named []directory.Network
+	var assigned []netip.Prefix
 	for _, n := range all.networks() {
+		n = c.of(n)
+		if next.excludes(n) {
+			continue
+		}
 		named = append(named, directory.Network{Name: n.Name, Subnet: n.Subnet})
+		if n.Assigned {
+			assigned = append(assigned, n.Subnet)
+		}
 		if slices.Contains(unassigned, n.Name) {
 			local = append(local, n.Subnet)
 		}
 	}
-	next.subnets.Local, next.subnets.ByName = local, directory.NewNetworks(t.o.State().Founding.Subnet, named)
+	next.subnets.Local = local
+	next.subnets.ByName = directory.NewNetworks(t.o.State().Founding.Subnet, named).WithAssigned(assigned)
 	t.current.Store(next)
 }
 
-// storeLocked writes the difference to the state file. The next update retries after a failure.
-func (t *Tracker) storeLocked(h history) {
+// logStoreErrorLocked logs each failure to store once. The next update retries.
+func (t *Tracker) logStoreErrorLocked(err error) {
+	switch {
+	case err == nil:
+		t.storeErr = ""
+	case err.Error() != t.storeErr:
+		t.storeErr = err.Error()
+		t.o.Log.Warn("cannot store the history of networks; retrying", "err", err)
+	}
+}
+
+// storeLocked writes the difference to the state file.
+func (t *Tracker) storeLocked(h history) error {
 	if maps.Equal(h, t.stored) {
-		return
+		return nil
 	}
 	text := func(k key) string { return k.Subnet.String() + " " + k.Name }
 	put, del := map[string][]byte{}, []string(nil)
@@ -174,12 +241,11 @@ func (t *Tracker) storeLocked(h history) {
 			del = append(del, text(k))
 		}
 	}
-	if err := t.o.File.Apply(bucket, put, del); err == nil {
-		t.stored, t.storeErr = h, ""
-	} else if err.Error() != t.storeErr {
-		t.storeErr = err.Error()
-		t.o.Log.Warn("cannot store the history of networks; retrying", "err", err)
+	if err := t.o.File.Apply(bucket, put, del); err != nil {
+		return err
 	}
+	t.stored = h
+	return nil
 }
 
 // live returns this host's Docker networks, and what the other members announce.
@@ -194,30 +260,40 @@ func (t *Tracker) live() (_ Registry, known bool) {
 }
 
 // withHeld adds to a host's Docker networks those in which it holds an address.
-func withHeld(local []payload.Network, h history, held map[netip.Prefix][]string) []payload.Network {
+func withHeld(local []payload.Network, h history, v verdict, held map[netip.Prefix][]string) []payload.Network {
 	return slices.Concat(local, h.matching(func(n payload.Network) bool {
 		replaces := func(l payload.Network) bool { return l.Name == n.Name || l.Subnet == n.Subnet }
-		return len(held[n.Subnet]) > 0 && !slices.ContainsFunc(local, replaces)
+		return len(held[n.Subnet]) > 0 && !v.excludes(n) && !slices.ContainsFunc(local, replaces)
 	}))
 }
 
 // Registry returns the current networks of all members.
 func (t *Tracker) Registry() Registry {
 	all, _ := t.live()
-	all[t.o.Self] = withHeld(all[t.o.Self], t.current.Load().history, t.o.Holders())
+	s := t.current.Load()
+	all[t.o.Self] = withHeld(all[t.o.Self], s.history, s.verdict, s.holders(t.o.Addresses()))
 	return all
 }
 
 // CheckStatic rejects a static address that would put a container into another network.
 func (t *Tracker) CheckStatic(addr netip.Prefix) error { return t.Registry().CheckStatic(addr) }
 
-// Conflicts returns this host's networks that are split or not isolated, or have moved away from its addresses.
+// Conflicts returns this host's networks that are split or share their subnet, or have moved away from its addresses.
 func (t *Tracker) Conflicts() []Conflict {
 	all, _ := t.live()
-	label := func(id peer.ID) string {
-		h, _ := t.o.State().Host(id)
-		return cmp.Or(h.Record.Nickname, id.String())
+	s, disputes := t.current.Load(), t.disputes()
+	out := slices.DeleteFunc(all.Conflicts(t.o.Self, t.o.Space().Default, t.label), func(c Conflict) bool {
+		_, separated := disputes[c.shared]
+		return separated
+	})
+	for _, subnet := range slices.SortedFunc(maps.Keys(disputes), netip.Prefix.Compare) {
+		out = append(out, disputes[subnet])
 	}
-	return append(all.Conflicts(t.o.Self, t.o.Space().Default, label),
-		t.current.Load().history.stranded(all, t.o.Holders())...)
+	return append(out, s.history.stranded(all, s.holders(t.o.Addresses()))...)
+}
+
+// label names a host in messages.
+func (t *Tracker) label(id peer.ID) string {
+	h, _ := t.o.State().Host(id)
+	return cmp.Or(h.Record.Nickname, id.String())
 }

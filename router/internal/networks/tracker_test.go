@@ -9,7 +9,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/internal/replicated"
@@ -31,6 +33,11 @@ type testHost struct {
 	m          *testMesh
 	id         peer.ID
 	file       map[string][]byte
+	given      map[string][]byte
+	addresses  []Address // besides those of holders
+	stale      bool
+	old        bool // it does not advertise mesh.FeatureNameCheck
+	removed    bool
 	entries    *replicated.Registry
 	docker     []payload.Network
 	unassigned []string
@@ -45,6 +52,7 @@ func newTestMesh(t *testing.T, whole netip.Prefix) *testMesh {
 
 func (m *testMesh) join() *testHost {
 	h := &testHost{m: m, id: peer.ID{byte(len(m.hosts) + 1)}, file: map[string][]byte{}, holders: map[netip.Prefix][]string{}}
+	h.given = map[string][]byte{}
 	m.hosts = append(m.hosts, h)
 	h.restart()
 	return h
@@ -65,6 +73,9 @@ func (m *testMesh) space() Space {
 	s := empty(m.whole)
 	s.Arbitrated = !m.mixed
 	for _, h := range m.hosts {
+		if h.removed && !h.old {
+			continue
+		}
 		s.InUse = slices.AppendSeq(s.InUse, maps.Keys(h.holders))
 		for _, n := range h.docker {
 			s.InUse = append(s.InUse, n.Subnet)
@@ -84,13 +95,16 @@ func (h *testHost) restart() {
 		State:        h.State,
 		Members:      h.members,
 		Local:        func() []payload.Network { return slices.Clone(h.docker) },
-		Holders:      func() map[netip.Prefix][]string { return h.holders },
+		Addresses:    h.allAddresses,
+		Checks:       func(o mesh.Host) bool { return !h.m.hosts[o.ID[0]-1].old },
+		Stale:        func() bool { return h.stale },
+		Retained:     h.m.retained,
 		Space:        h.m.space,
 		InUse:        func() []netip.Prefix { return h.m.space().InUse },
 		LocalSubnets: func() ([]netip.Prefix, []string) { return nil, h.unassigned },
 		Owned:        func(id peer.ID) []netip.Prefix { return h.m.owned[id] },
-		Call: func(ctx context.Context, to peer.ID, _ string, body []byte) ([]byte, error) {
-			return h.m.hosts[to[0]-1].HandleChoose(ctx, h.id, body)
+		Call: func(_ time.Duration, to peer.ID, _ string, body []byte) ([]byte, error) {
+			return h.m.hosts[to[0]-1].HandleChoose(context.Background(), h.id, body)
 		},
 	})
 	if err != nil {
@@ -101,14 +115,48 @@ func (h *testHost) restart() {
 
 func (h *testHost) members() (out []mesh.Host, known bool) {
 	for _, o := range h.m.hosts {
-		if o != h && h.started {
+		if o != h && h.started && !o.removed {
 			out = append(out, mesh.Host{ID: o.id, Liveness: mesh.Alive})
 		}
 	}
 	return out, h.started
 }
 
-func (h *testHost) State() *mesh.State { return &mesh.State{Self: h.id, Logs: h.m.logs} }
+func (h *testHost) State() *mesh.State {
+	st := &mesh.State{Self: h.id, Logs: h.m.logs}
+	for _, o := range h.m.hosts {
+		st.Hosts = append(st.Hosts, mesh.Host{ID: o.id, Self: o == h})
+	}
+	return st
+}
+
+func (m *testMesh) retained() map[peer.ID][]netip.Prefix {
+	all := map[peer.ID][]netip.Prefix{}
+	for _, h := range m.hosts {
+		for _, n := range h.docker {
+			if h.removed && h.old {
+				all[h.id] = append(all[h.id], n.Subnet)
+			}
+		}
+	}
+	return all
+}
+
+func (h *testHost) allAddresses() []Address {
+	all := slices.Clone(h.addresses)
+	for subnet, names := range h.holders {
+		addr := subnet.Addr()
+		for _, name := range names {
+			addr = addr.Next()
+			all = append(all, address(name, netip.PrefixFrom(addr, subnet.Bits())))
+		}
+	}
+	return all
+}
+
+func address(holder string, addr netip.Prefix) Address {
+	return Address{Allocation: ipam.Allocation{Container: holder, Addr: addr}, Holder: holder}
+}
 
 func (h *testHost) Append(drafts ...mesh.Draft) ([]mesh.Entry, error) {
 	for _, d := range drafts {
@@ -117,12 +165,19 @@ func (h *testHost) Append(drafts ...mesh.Draft) ([]mesh.Entry, error) {
 	return nil, nil
 }
 
-func (h *testHost) Load(string) (map[string][]byte, error) { return h.file, nil }
+func (h *testHost) bucket(name string) map[string][]byte {
+	if name == givenBucket {
+		return h.given
+	}
+	return h.file
+}
 
-func (h *testHost) Apply(_ string, put map[string][]byte, del []string) error {
-	maps.Copy(h.file, put)
+func (h *testHost) Load(name string) (map[string][]byte, error) { return h.bucket(name), nil }
+
+func (h *testHost) Apply(name string, put map[string][]byte, del []string) error {
+	maps.Copy(h.bucket(name), put)
 	for _, k := range del {
-		delete(h.file, k)
+		delete(h.bucket(name), k)
 	}
 	return nil
 }
@@ -216,7 +271,7 @@ func TestRemovedNetworkKeepsSubnet(t *testing.T) {
 	for i := range 16 {
 		a.down(fmt.Sprint("net", i))
 	}
-	if got := b.Snapshot().Reserved; len(got) != 16/reservedShare || len(b.file) != 16 {
+	if got := b.current.Load().reserved; len(got) != 16/reservedShare || len(b.file) != 16-16/defaultShare {
 		t.Errorf("%v is reserved, and %d records are stored", got, len(b.file))
 	}
 }
@@ -247,6 +302,7 @@ func TestAssignAvoidsAnOwnerThatDoesNotRespond(t *testing.T) {
 	owned := map[peer.ID][]netip.Prefix{first.id: {pfx("10.32.0.0/13"), pfx("10.40.0.0/14")}, second.id: {pfx("10.46.0.0/16")}}
 	m.owned = owned
 	for responds, owner := range map[bool]peer.ID{true: first.id, false: second.id} {
+		m.mixed = true
 		second.o.Responds = func(peer.ID) bool { return responds }
 		if p, err := second.Assign("prod"); err != nil || !slices.ContainsFunc(owned[owner], p.Overlaps) {
 			t.Errorf("the first host responds: %v; the network gets %v, %v", responds, p, err)

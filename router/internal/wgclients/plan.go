@@ -71,7 +71,7 @@ func MakePlan(in Inputs) Plan {
 		case owner >= 0:
 			suspend("its key is that of the host " + label(p.Hosts[owner]))
 		case len(e.addrs) == 0:
-			suspend("this host no longer owns its address")
+			suspend("this host no longer owns its address, or that is now in another network")
 		default:
 			p.refuseClaimants(c, in.Hosts)
 			p.admit(e)

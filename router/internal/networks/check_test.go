@@ -1,0 +1,264 @@
+package networks
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"weft/ipam"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+var contested = pfx("10.32.4.0/22")
+
+// has gives a host a Docker network in the contested subnet, without asking the others.
+func (h *testHost) has(name string, assigned bool) *testHost {
+	h.docker = append(h.docker, payload.Network{Name: name, Subnet: contested, Assigned: assigned})
+	h.m.reconcile()
+	return h
+}
+
+// runs gives a host a running container on one of its Docker networks.
+func (h *testHost) runs(network string) Address {
+	addr := contested.Addr()
+	for range 10 + len(h.addresses) {
+		addr = addr.Next()
+	}
+	a := address("web of "+network, netip.PrefixFrom(addr, contested.Bits()))
+	a.OnDocker, a.Network, a.Active = true, network, true
+	h.addresses = append(h.addresses, a)
+	h.m.reconcile()
+	return a
+}
+
+func (h *testHost) refuses(o *testHost) bool { return slices.Contains(h.Refused(o.id), contested) }
+
+func (h *testHost) yields(lost ...ipam.Allocation) bool {
+	return len(h.Yielding(func() []ipam.Allocation { return lost })) > 0
+}
+
+func (h *testHost) misplacedHolders() (names []string) {
+	for _, m := range h.Misplaced() {
+		names = append(names, m.Holder)
+	}
+	return names
+}
+
+func TestHostsThatDisagreeRefuseEachOther(t *testing.T) {
+	m := newTestMesh(t, whole)
+	blog, blog2, gateway := m.join().has("blog", true), m.join().has("blog", true), m.join()
+	gateway.holders[contested] = []string{"client:laptop"}
+	shop, bystander := m.join(), m.join()
+	if !blog.refuses(shop) {
+		t.Error("a host that has announced nothing is accepted, as it would be at the end of a partition")
+	}
+	shop.has("shop", true)
+	gateway.restart()
+	for _, h := range []*testHost{blog, blog2, gateway} {
+		if !h.refuses(shop) || !shop.refuses(h) {
+			t.Errorf("host %d and shop's host do not both refuse each other", h.id[0])
+		}
+		if h.refuses(blog) || blog.refuses(h) || len(h.Misplaced()) > 0 {
+			t.Errorf("host %d is cut off from its own network", h.id[0])
+		}
+	}
+	for h, want := range map[*testHost]string{blog: "blog", gateway: "blog", shop: "shop"} {
+		text := "the networks blog, shop share the subnet 10.32.4.0/22, so this host connects only " + want + " in it"
+		if got := h.Conflicts(); len(got) != 1 || got[0].Text != text || got[0].Hint == "" {
+			t.Errorf("host %d reports %v", h.id[0], got)
+		}
+		if got := h.Snapshot().ByName.All(); len(got) != 1 || got[0].Name != want {
+			t.Errorf("host %d resolves the networks %v", h.id[0], got)
+		}
+	}
+	if len(bystander.Conflicts())+len(bystander.Refused(shop.id)) > 0 {
+		t.Errorf("a host without the subnet reports %v", bystander.Conflicts())
+	}
+	if p, err := shop.Assign("blog"); err == nil {
+		t.Errorf("one host has both networks in %v", p)
+	}
+}
+
+func TestWhoIsRefused(t *testing.T) {
+	for what, c := range map[string]struct {
+		setUp func(here, there *testHost)
+		want  bool
+	}{
+		"one explicit subnet": {func(a, b *testHost) { a.has("a", false); b.has("b", false) }, false},
+		"a name that follows an explicit subnet": {func(a, b *testHost) {
+			a.m.join().has("a", false)
+			a.has("a", true)
+			b.has("b", false)
+		}, false},
+		"a reference by CIDR":                       {func(a, b *testHost) { a.has("a", true); b.holders[contested] = []string{"pod"} }, false},
+		"a network of the API proxy":                {func(a, b *testHost) { a.has("a", true); b.runs("unannounced") }, false},
+		"an explicit subnet beside an assigned one": {func(a, b *testHost) { a.has("a", false); b.has("b", true) }, true},
+		"a silent older host":                       {func(a, b *testHost) { a.has("a", true); b.old = true }, false},
+		"an older host that disagrees":              {func(a, b *testHost) { a.has("a", true); b.has("b", true).old = true }, true},
+		"agreement in a restored state":             {func(a, b *testHost) { a.has("a", true).stale = true; b.has("a", true) }, true},
+		"a network that its host has overruled": {func(a, b *testHost) {
+			b.has("b", true).has("a", false)
+			a.has("a", false)
+		}, true},
+	} {
+		m := newTestMesh(t, whole)
+		here, there := m.join(), m.join()
+		c.setUp(here, there)
+		m.reconcile()
+		if got := here.refuses(there); got != c.want {
+			t.Errorf("%s: refused is %t", what, got)
+		}
+	}
+}
+
+func TestRestoredClientStaysDisconnected(t *testing.T) {
+	for _, format := range []string{"current", "0.5.0"} {
+		m := newTestMesh(t, whole)
+		gateway, worker := m.join(), m.join().has("blog", true)
+		gateway.holders[contested] = []string{"client:laptop"}
+		m.reconcile()
+		history, given := maps.Clone(gateway.file), maps.Clone(gateway.given)
+		if format == "0.5.0" {
+			clear(given)
+		}
+		clear(gateway.holders)
+		worker.down("blog")
+		gateway.has("shop", true).runs("shop")
+
+		gateway.file, gateway.given = history, given
+		gateway.holders[contested] = []string{"client:laptop"}
+		for range 2 {
+			gateway.restart()
+			got := gateway.Misplaced()
+			if len(got) != 1 || got[0].Holder != "client:laptop" || got[0].For != "blog" || got[0].Rival.Name != "shop" {
+				t.Fatalf("%s: the misplaced addresses are %+v", format, got)
+			}
+		}
+		laptop := gateway.Misplaced()[0].Addr
+		if got := gateway.Replacement(laptop); got.IsValid() {
+			t.Errorf("%s: its network has no subnet, and it would move to %v", format, got)
+		}
+		if now := worker.up("blog"); now == contested || gateway.Replacement(laptop) != now {
+			t.Errorf("%s: blog has %v, and it would move to %v", format, now, gateway.Replacement(laptop))
+		}
+	}
+}
+
+func TestRemovedHostReturns(t *testing.T) {
+	m := newTestMesh(t, whole)
+	member, runner := m.join(), m.join().has("blog", true)
+	web := runner.runs("blog")
+	runner.holders[contested] = []string{"weft:expose"}
+	m.reconcile()
+	runner.removed = true
+	m.reconcile()
+	member.has("shop", true).runs("shop")
+	runner.removed = false
+	m.reconcile()
+	if member.yields() || runner.yields() {
+		t.Error("a network with a connected container gives up its subnet")
+	}
+	if !runner.yields(web.Allocation) {
+		t.Fatal("a network keeps a contested subnet although its only address was taken over")
+	}
+	runner.addresses[0].Moved = true
+	runner.down("blog")
+	if got := runner.misplacedHolders(); !slices.Equal(got, []string{"weft:expose", "web of blog"}) {
+		t.Errorf("the misplaced addresses are those of %q", got)
+	}
+	if !member.refuses(runner) || len(member.Conflicts()) > 0 {
+		t.Errorf("the member refuses %v, and reports %v", member.Refused(runner.id), member.Conflicts())
+	}
+}
+
+func TestCheckReturning(t *testing.T) {
+	blog := payload.Network{Name: "blog", Subnet: contested, Assigned: true}
+	for want, setUp := range map[string]func(*testHost){
+		"<nil>":                          func(h *testHost) { h.has("blog", true) },
+		"the subnet of the network shop": func(h *testHost) { h.has("shop", true) },
+		"blog has moved":                 func(h *testHost) { h.up("blog") },
+		"the default network now has":    func(h *testHost) { h.addresses = []Address{address("tool", pfx("10.32.5.1/12"))} },
+	} {
+		m := newTestMesh(t, whole)
+		setUp(m.join())
+		returned := m.join().has("blog", true)
+		err := returned.CheckReturning(blog, pfx("10.32.4.9/22"))
+		if !strings.Contains(fmt.Sprint(err), want) || returned.yields() != (err != nil) {
+			t.Errorf("got %v, want %s; the network yields: %t", err, want, returned.yields())
+		}
+	}
+}
+
+func TestDefaultNetworkAndSubnetsStayApart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		arbiter, other, spare := withSpare(t)
+		if got := other.Snapshot().WithReserved(); !slices.Contains(got, spare) {
+			t.Errorf("the allocator avoids %v, but not the spare subnet %v", got, spare)
+		}
+		other.addresses = []Address{address("stopped", netip.PrefixFrom(spare.Addr().Next(), small.Bits()))}
+		other.m.reconcile()
+		for i := range 15 {
+			if arbiter.up(fmt.Sprint("net", i)) == spare {
+				t.Fatalf("network %d gets the subnet of a stopped container on another host", i)
+			}
+		}
+		other.addresses = nil
+		time.Sleep(occupiedLinger + time.Second)
+		other.m.reconcile()
+		if got := arbiter.up("last"); got != spare {
+			t.Errorf("the last network gets %v, want %v", got, spare)
+		}
+
+		static := address("static", netip.PrefixFrom(spare.Addr().Next().Next(), small.Bits()))
+		static.Claimed = true
+		other.addresses = []Address{static, address("restored", netip.PrefixFrom(spare.Addr().Next(), small.Bits()))}
+		other.m.reconcile()
+		if got := other.misplacedHolders(); !slices.Equal(got, []string{"restored"}) {
+			t.Errorf("the misplaced addresses are those of %q", got)
+		}
+	})
+}
+
+func TestSubnetsOfRemovedHosts(t *testing.T) {
+	for _, old := range []bool{false, true} {
+		m := newTestMesh(t, small)
+		member, runner := m.join(), m.join()
+		runner.old = old
+		job := runner.up("job")
+		runner.removed = true
+		for i := range 15 {
+			member.up(fmt.Sprint("net", i))
+		}
+		got, err := member.Assign("last")
+		named := err != nil && strings.Contains(err.Error(), "still hold "+job.String())
+		if old != named || (!old && got != job) {
+			t.Errorf("the removed host is old: %t; the last network gets %v, %v", old, got, err)
+		}
+	}
+}
+
+// The arbiter's answer proves that it is reachable, and its silence that it is not.
+func TestArbiterIsNotProbed(t *testing.T) {
+	m := newTestMesh(t, whole)
+	arbiter, caller := m.join(), m.join()
+	reserve := pfx("10.46.0.0/16")
+	m.owned = map[peer.ID][]netip.Prefix{arbiter.id: {pfx("10.32.0.0/13"), pfx("10.40.0.0/14")}, caller.id: {reserve}}
+	caller.o.Responds = func(peer.ID) bool {
+		t.Error("the arbiter is probed")
+		return true
+	}
+	if got := caller.choice("prod"); reserve.Overlaps(got) {
+		t.Errorf("the network gets %v, which is not its first choice", got)
+	}
+	caller.o.Call = func(time.Duration, peer.ID, string, []byte) ([]byte, error) { return nil, errors.New("timeout") }
+	if got := caller.choice("prod"); !reserve.Overlaps(got) {
+		t.Errorf("the network gets %v, whose owner does not answer", got)
+	}
+}

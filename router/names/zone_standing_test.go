@@ -1,0 +1,71 @@
+package names
+
+import (
+	"net/netip"
+	"slices"
+	"testing"
+
+	"weft/internal/dev/oplogtest"
+	"weft/mesh"
+	"weft/mesh/secret"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+// stateWith returns a state in which one other host has announced some records.
+func stateWith(t *testing.T, keys ...payload.NameKey) *mesh.State {
+	h := oplogtest.New(t, secret.New())
+	var log []mesh.Entry
+	for i, k := range keys {
+		b, err := payload.EncodeName(payload.Set, k)
+		if err != nil {
+			t.Fatal(err)
+		}
+		log = append(log, h.EntryAt(t, 1, uint64(i+2), mesh.KindName, b))
+	}
+	id := h.ID.ID()
+	return &mesh.State{Hosts: []mesh.Host{{ID: id}}, Logs: map[peer.ID][]mesh.Entry{id: log}}
+}
+
+func TestRefusedSubnetsHaveNoNames(t *testing.T) {
+	record := func(name, container, addr string) payload.NameKey {
+		return payload.NameKey{Name: name + ".weft.local.", Container: container, Addr: netip.MustParseAddr(addr)}
+	}
+	st := stateWith(t,
+		record("db", "c1", "10.32.4.1"),
+		payload.NameKey{Name: "db.weft.local.", Container: "c1", Type: payload.TypeTXT, Data: "text"},
+		record("both", "c2", "10.32.4.2"),
+		record("both", "c2", "10.32.8.2"),
+		record("static", "", "10.32.4.3"))
+	z := newZone("weft.local.", gateway, true)
+	refused := []netip.Prefix{netip.MustParsePrefix("10.32.4.0/22")}
+	z.refused = func(peer.ID) []netip.Prefix { return refused }
+	check := func(db, both int) {
+		t.Helper()
+		for name, want := range map[string]int{"db": db, "both": both, "static": 1} {
+			if got := z.table.Load().At(name + ".weft.local."); len(got) != want {
+				t.Errorf("with %v refused, %s has the records %v, want %d", refused, name, got, want)
+			}
+		}
+	}
+	z.sync(stateIs(st), shown)
+	check(0, 1)
+	refused = nil
+	z.refreshHosts(stateIs(st), shown)
+	check(2, 2)
+}
+
+func TestRemovedHostRetainsSubnetsUnlessItCannotReturnUnchecked(t *testing.T) {
+	subnet := netip.MustParsePrefix("10.32.4.0/22")
+	st := stateWith(t, payload.InUse(subnet))
+	z := newZone("weft.local.", gateway, true)
+	z.removed = func(mesh.Host) bool { return true }
+	for _, liveness := range []mesh.Liveness{mesh.Failed, mesh.Evicted} {
+		st = &mesh.State{Hosts: []mesh.Host{{ID: st.Hosts[0].ID, Liveness: liveness}}, Logs: st.Logs}
+		z.sync(stateIs(st), shown)
+		inUse, retained := *z.inUse.Load(), z.retained()[st.Hosts[0].ID]
+		if slices.Contains(inUse, subnet) != (liveness == mesh.Failed) || !slices.Equal(inUse, retained) {
+			t.Errorf("%v: %v are in use, and %v retained", liveness, inUse, retained)
+		}
+	}
+}
