@@ -107,8 +107,14 @@ func TestIngress(t *testing.T) {
 // catalogHosts is like networkHosts, with the catalog enabled on all hosts.
 func catalogHosts(t *testing.T, lab *netlab.Lab, names ...string) []*netlab.Host {
 	t.Helper()
+	return catalogHostsWith(t, lab, nil, names...)
+}
+
+// catalogHostsWith is catalogHosts with more flags for the host that creates the mesh.
+func catalogHostsWith(t *testing.T, lab *netlab.Lab, flags []string, names ...string) []*netlab.Host {
+	t.Helper()
 	hs := newHosts(t, lab, netlab.HostOptions{Docker: true}, names...)
-	launch := []string{"launch", "--catalog"}
+	launch := append([]string{"launch", "--catalog"}, flags...)
 	for _, h := range hs {
 		if err := h.ImportImage("busybox"); err != nil {
 			t.Fatal(err)

@@ -16,6 +16,7 @@ func (l *projectLab) operations() []func() {
 		l.restartRouter, l.crashRouter, l.restartDocker,
 		l.replaceRules, l.flushFirewall, l.resetHost,
 		l.killHost, l.cutOffHost,
+		l.rejoinAfterReuse, l.returnAfterReuse, l.restoreAfterReuse, l.dispute,
 	}
 }
 

@@ -36,6 +36,9 @@ networks:
   default: {driver: weft, ipam: {driver: weft}, enable_ipv6: true}
 `
 
+// smallRange has 16 subnets, of which two stay reserved for removed networks.
+const smallRange = "10.40.0.0/20"
+
 // smallSubnet is that of the project blog. weft assigns the one of shop.
 const smallSubnet = `
 networks:
@@ -49,7 +52,8 @@ func publishedPort(project string) string {
 // Two dual-stack Compose projects with the same service names share three hosts, with virtual IPs, access rules,
 // published ports, the catalog and a WireGuard client. After each random operation, who resolves and reaches whom must
 // match a model in both IP versions, and no denied connection may succeed during one. Addresses are reused, and
-// the UDP and TCP flows of their former holders stay open throughout.
+// the UDP and TCP flows of their former holders stay open throughout. So are subnets, to which an observer then
+// returns after a reset, a removal and a restore.
 //
 // WEFT_SEED selects the first seed, WEFT_SEEDS how many run, and WEFT_SIZE the rounds of all operations in each.
 func TestProjects(t *testing.T) {
@@ -81,26 +85,31 @@ func TestProjects(t *testing.T) {
 // projectLab is the hosts of TestProjects, and their model.
 type projectLab struct {
 	world
-	t       *testing.T
-	random  *rand.Rand
-	lab     *netlab.Lab
-	hosts   []*netlab.Host
-	gateway *netlab.Host // of the laptop and the published ports
-	dead    *netlab.Host // nil if there is none
-	laptop  *device
-	file    string
-	subnets map[string]netip.Prefix // by network, as first assigned
-	renamed []string                // all names that `docker rename` has given
-	tried   int
-	flows   *openFlows
-	static  int // how many addresses were reused as static IPs
+	t        *testing.T
+	random   *rand.Rand
+	lab      *netlab.Lab
+	hosts    []*netlab.Host
+	gateway  *netlab.Host // of the laptop and the published ports
+	dead     *netlab.Host // nil if there is none
+	observer *netlab.Host // not among hosts
+	visits   int          // how many networks it and the others have created besides the projects'
+	laptop   *device
+	file     string
+	subnets  map[string]netip.Prefix // by network, as first assigned
+	renamed  []string                // all names that `docker rename` has given
+	tried    int
+	flows    *openFlows
+	static   int // how many addresses were reused as static IPs
 }
 
 func newProjectLab(t *testing.T, seed uint64) *projectLab {
 	l := &projectLab{t: t, random: rand.New(rand.NewPCG(seed, 0)), lab: newLab(t), subnets: map[string]netip.Prefix{}}
 	l.allow = map[string]string{}
-	l.hosts = catalogHosts(t, l.lab, "host1", "host2", "host3")
+	l.hosts = catalogHostsWith(t, l.lab, []string{"--ipalloc-range", smallRange}, "host1", "host2", "host3")
 	l.gateway, l.file = l.hosts[1], filepath.Join(l.lab.Dir(), "compose.yaml")
+	l.observer = newHosts(t, l.lab, netlab.HostOptions{Docker: true}, "observer")[0]
+	l.must(l.observer.ImportImage("busybox"))
+	l.joinObserver()
 	l.must(os.WriteFile(l.file, []byte(projectFile), 0o600))
 	l.must(os.WriteFile(l.file+".blog", []byte(smallSubnet), 0o600))
 	l.flows = l.newFlows()
