@@ -274,8 +274,8 @@ func (t *table) targets(now time.Time, p packet) (ids []peer.ID, subnet netip.Pr
 	} else if !isBroadcast(p, subnet) {
 		return nil, subnet, true
 	}
-	for _, h := range candidates {
-		if h.subnet == subnet && t.peers[h.id] != nil && !slices.Contains(ids, h.id) {
+	for _, h := range candidates { // a host without an allowed address in the subnet may use it for another network
+		if h.subnet == subnet && slices.ContainsFunc(t.peers[h.id], subnet.Overlaps) && !slices.Contains(ids, h.id) {
 			ids = append(ids, h.id)
 		}
 	}

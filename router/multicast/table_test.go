@@ -192,8 +192,10 @@ func TestGroupChurnWritesFewEntries(t *testing.T) {
 
 func TestPacketsAreSentOnlyToMembers(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"), local("c", "10.33.0.1/24"))
-	tb.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}, eve: {netip.MustParsePrefix("10.32.8.0/22")}}
+	tb.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}, eve: {netip.MustParsePrefix("10.33.0.128/25")}}
+	tb.peers[peer.ID{8}] = []netip.Prefix{netip.MustParsePrefix("10.34.0.0/22")}
 	tb.setHosts(began, here, map[peer.ID][]payload.Membership{
+		{8}:  {member("10.32.0.0/16", "239.1.1.1")}, // its addresses in that subnet are refused
 		here: {member("10.32.0.0/16", "239.1.1.1")},
 		bob:  {member("10.32.0.0/16", "239.1.1.1"), member("10.32.0.0/12", "239.1.1.1"), member("10.32.0.0/12", "255.255.255.255"), member("10.32.0.0/16", "255.255.255.255")},
 		eve:  {member("10.33.0.0/24", "239.1.1.1"), member("10.33.0.0/24", "224.0.0.0")},
@@ -262,7 +264,7 @@ func TestForwardingStopsAfterLastMemberLeaves(t *testing.T) {
 // A container that floods does not reduce the share of the others.
 func TestFloodIsLimited(t *testing.T) {
 	tb, _ := tableOf(local("a", "10.32.0.1/16"), local("b", "10.32.0.2/16"))
-	tb.peers = map[peer.ID][]netip.Prefix{bob: {}, eve: {}}
+	tb.peers = map[peer.ID][]netip.Prefix{bob: {netip.MustParsePrefix("10.32.4.0/22")}, eve: {netip.MustParsePrefix("10.32.8.0/22")}}
 	tb.setHosts(began, here, map[peer.ID][]payload.Membership{
 		bob: {member("10.32.0.0/16", "239.1.1.1"), member("10.32.0.0/16", "239.1.1.2")}, eve: {member("10.32.0.0/16", "239.1.1.1")}})
 	sends := func(from, to string, n int) (passed int) {
