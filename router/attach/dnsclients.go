@@ -96,8 +96,14 @@ func (cs *Containers) Clients() map[string]*dns.Client {
 
 func (cs *Containers) clientLocked(a *attachment) *dns.Client {
 	external := func(e endpoint) bool { return !cs.store.networks[e.Network].Internal }
+	addrs := slices.Clone(a.Addrs)
+	for i, p := range addrs {
+		if cs.lostLocked(p.Addr()) { // its subnet may be another network's by now
+			addrs[i] = netip.PrefixFrom(p.Addr(), p.Addr().BitLen())
+		}
+	}
 	c := &dns.Client{
-		Addrs: a.Addrs,
+		Addrs: addrs,
 		// While Docker starts, it runs containers before it serves its API. Their names are stored.
 		Starting:   a.starting && cs.watcher.connected,
 		OwnServers: a.Docker.OwnServers,
@@ -109,7 +115,7 @@ func (cs *Containers) clientLocked(a *attachment) *dns.Client {
 			at := slices.IndexFunc(a.Addrs, func(p netip.Prefix) bool { return p.Addr() == a.Networks[i].Addr })
 			to.Mesh = at >= 0
 			if to.Mesh {
-				to.Addr = a.Addrs[at]
+				to.Addr = addrs[at]
 			}
 		} else if !n.Internal {
 			c.Internal = false

@@ -145,6 +145,9 @@ type refusals struct {
 func (t *Tracker) refuse(v verdict, c chooser) refusals {
 	nothing := func(netip.Prefix) []payload.Network { return nil }
 	r := refusals{byHost: map[peer.ID][]netip.Prefix{}, unknown: v.refused(nothing, true)}
+	if len(v.used) == 0 {
+		return r
+	}
 	st, stale := t.o.State(), t.o.Stale()
 	networks, uses := t.set.All(st), t.useSet.All(st)
 	for _, h := range st.Hosts {
