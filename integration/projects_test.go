@@ -42,7 +42,7 @@ const smallRange = "10.40.0.0/20"
 // smallSubnet is that of the project blog. weft assigns the one of shop.
 const smallSubnet = `
 networks:
-  default: {ipam: {config: [{subnet: 10.40.1.0/26}]}}
+  default: {ipam: {config: [{subnet: 10.40.2.0/26}]}}
 `
 
 func publishedPort(project string) string {
