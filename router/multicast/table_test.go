@@ -224,7 +224,7 @@ func TestPacketsAreSentOnlyToMembers(t *testing.T) {
 		}
 	}
 	wants(t, "what is read from the bridge", tb.wanted(), "[224.0.0.0 239.1.1.1 255.255.255.255]")
-	wants(t, "members of a group", tb.members(here)[member("10.32.0.0/16", "239.1.1.1")], []peer.ID{here, bob, {9}})
+	wants(t, "members of a group", tb.members(here)[member("10.32.0.0/16", "239.1.1.1")], []peer.ID{here, bob, {8}, {9}})
 	wants(t, "hosts that get broadcast", tb.members(here)[member("10.32.0.0/16", "255.255.255.255")], []peer.ID{bob})
 	wants(t, "what the log said is kept at first", slices.Collect(maps.Keys(tb.announced)), []payload.Membership{member("10.32.0.0/16", "239.1.1.1")})
 }
