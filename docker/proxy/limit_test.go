@@ -95,7 +95,7 @@ func TestSilentClientsAreClosed(t *testing.T) {
 		}
 		fmt.Fprint(c, request)
 		watchdog := time.AfterFunc(time.Minute, func() { c.Close() })
-		_, err := io.ReadAll(c)
+		_, err = io.ReadAll(c)
 		if !watchdog.Stop() {
 			t.Errorf("%q: the connection stayed open: %v", request, err)
 		}
