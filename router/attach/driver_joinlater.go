@@ -77,6 +77,9 @@ func (n *Networks) joinLater(ctx context.Context, u unfinishedJoin) {
 		err := n.retryJoin(ctx, u, j)
 		if err != nil && !errors.Is(err, context.Canceled) {
 			n.cs.o.Log.Error("failed to connect a container to the mesh", "addr", u.Endpoint.Addr, "err", err)
+			n.store.mu.Lock()
+			n.ledger.GiveUp(id, time.Now())
+			n.store.mu.Unlock()
 		}
 		n.mu.Lock()
 		delete(n.joining, id)

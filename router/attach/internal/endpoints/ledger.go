@@ -158,8 +158,7 @@ func (l *Ledger) Endpoint(id string) Endpoint {
 	return Endpoint{}
 }
 
-// Join begins to connect an endpoint, and returns it. The lease then lasts until the endpoint is deleted. Join may be
-// repeated.
+// Join begins to connect an endpoint, and returns it. The lease no longer expires. Join may be repeated.
 func (l *Ledger) Join(id string) (Endpoint, bool) {
 	s := l.withID(id)
 	if s == nil || s.phase == deleted {
@@ -169,6 +168,14 @@ func (l *Ledger) Join(id string) (Endpoint, bool) {
 		s.phase = joining
 	}
 	return s.Endpoint, true
+}
+
+// GiveUp ends a join that has failed, so that the lease expires if Docker never deletes the endpoint.
+func (l *Ledger) GiveUp(id string, now time.Time) {
+	if s := l.withID(id); s != nil && s.phase == joining {
+		s.phase = created
+		s.since = now
+	}
 }
 
 // Taken records that the endpoint's container has the address.

@@ -23,10 +23,12 @@ type container struct {
 	networks  map[string]netip.Addr // those that it is connected to, with their static addresses
 	endpoints map[string]Endpoint   // by network, from CreateEndpoint to DeleteEndpoint
 	joining   Endpoint              // between Join and the moment at which it gets its address
+	releasing netip.Addr            // between DeleteEndpoint and ReleaseAddress
 	had       map[netip.Addr]bool   // its addresses at the last start, unless it has changed networks since
 
-	steps     []func() // the rest of the operation in progress, for which Docker has locked it
-	disturbed bool     // the router has restarted during the operation, so that may fail
+	steps       []func() // the rest of the operation in progress, for which Docker has locked it
+	interrupted bool     // the router has restarted during the operation
+	disturbed   bool     // the operation overlaps an interrupted one, so it may fail
 }
 
 // model is libnetwork, which runs one operation per container and interleaves their calls to the driver.
@@ -91,7 +93,10 @@ func (m *model) connect(c *container, network string, failed func()) {
 	}
 	fails := func(call string, err error) bool {
 		m.t.Logf("%s: %s %s %v: %v", c.name, call, e.ID, e.Addr, err)
-		if err != nil && !c.disturbed {
+		// As on a bridge, an address may be refused until Docker has released it.
+		releasing := func(o *container) bool { return o.releasing.IsValid() && o.releasing == r.Wanted }
+		refusable := call == "RequestAddress" && slices.ContainsFunc(m.containers, releasing)
+		if err != nil && !c.disturbed && !refusable {
 			m.t.Fatalf("%s: %s failed: %v", c.name, call, err)
 		}
 		if err == nil && !m.chance("fail", 12) {
@@ -146,8 +151,10 @@ func (m *model) disconnect(c *container, network string, starting bool, deleted 
 		m.t.Logf("%s: DeleteEndpoint %s", c.name, e.ID)
 		delete(c.endpoints, network)
 		m.sometimesTwice(func() { m.driver.delete(c.name, e.ID, starting) })
+		c.releasing = e.Addr
 		deleted()
 	}, func() {
+		c.releasing = netip.Addr{}
 		m.t.Logf("%s: ReleaseAddress %v", c.name, e.Addr)
 		if m.chance("the router is down", 40) {
 			m.restartRouter()
@@ -167,7 +174,10 @@ func (m *model) start(c *container) {
 		if m.named && !c.disturbed && c.had != nil && !maps.Equal(has, c.had) {
 			m.t.Fatalf("%s has the addresses %v, but had %v", c.name, has, c.had)
 		}
-		c.had = has
+		c.had = nil
+		if len(m.driver.lists[c.name]) == len(has) { // otherwise it also has an address on a network that it has left
+			c.had = has
+		}
 	})
 	for _, network := range slices.Sorted(maps.Keys(c.networks)) {
 		c.next(func() { m.connect(c, network, func() { m.exit(c) }) })
@@ -187,7 +197,13 @@ func (m *model) exit(c *container) {
 // that had it is deleted.
 func (m *model) toggle(c *container, network string) {
 	c.had = nil
-	leave := func() { delete(c.networks, network) }
+	leave := func() {
+		static := c.networks[network]
+		delete(c.networks, network)
+		if static.IsValid() && m.chance("hand over", 2) {
+			m.handOver(network, static)
+		}
+	}
 	_, connected := c.networks[network]
 	switch {
 	case connected && c.running:
@@ -197,7 +213,7 @@ func (m *model) toggle(c *container, network string) {
 	default:
 		static := rapid.SampledFrom(statics).Draw(m.t, "static")
 		taken := func(o *container) bool { return slices.Contains(slices.Collect(maps.Values(o.networks)), static) }
-		if slices.ContainsFunc(m.containers, taken) || m.chance("dynamic", 2) {
+		if slices.ContainsFunc(m.containers, taken) || m.chance("dynamic", 3) {
 			static = netip.Addr{}
 		}
 		c.networks[network] = static
@@ -220,11 +236,24 @@ func (m *model) remove(c *container) {
 	clear(c.networks)
 }
 
-func (m *model) add() {
+func (m *model) add() *container {
 	m.serial++
 	c := &container{name: fmt.Sprint("c", m.serial), networks: map[string]netip.Addr{}, endpoints: map[string]Endpoint{}}
 	m.containers = append(m.containers, c)
-	m.toggle(c, networks[0])
+	return c
+}
+
+// handOver starts a new container with a static address that has just become free, and lets it make some calls at once.
+func (m *model) handOver(network string, static netip.Addr) {
+	c := m.add()
+	c.disturbed = m.recovering()
+	c.networks[network] = static
+	m.start(c)
+	for range rapid.IntRange(0, 6).Draw(m.t, "head start") {
+		if len(c.steps) > 0 {
+			m.act(c)
+		}
+	}
 }
 
 // act advances a container's operation by one step, or begins another.
@@ -235,8 +264,9 @@ func (m *model) act(c *container) {
 		step()
 		return
 	}
-	c.disturbed = false
-	op := rapid.SampledFrom([]string{"start or stop", "start or stop", "network", "start or stop", "inspect", "remove"}).Draw(m.t, "op")
+	c.interrupted = false
+	c.disturbed = m.recovering()
+	op := rapid.SampledFrom([]string{"start or stop", "network", "start or stop", "network", "inspect", "remove"}).Draw(m.t, "op")
 	m.t.Logf("%s (running: %t, on %v): %s", c.name, c.running, c.networks, op)
 	switch {
 	case c.removed:
@@ -250,10 +280,15 @@ func (m *model) act(c *container) {
 		m.exit(c)
 	case op == "remove":
 		m.remove(c)
-		m.add()
+		m.toggle(m.add(), networks[0])
 	default:
 		m.start(c)
 	}
+}
+
+// recovering reports whether Docker may still owe a call for a lease of an earlier router.
+func (m *model) recovering() bool {
+	return slices.ContainsFunc(m.containers, func(c *container) bool { return c.interrupted && len(c.steps) > 0 })
 }
 
 func (m *model) restartRouter() {
@@ -261,7 +296,7 @@ func (m *model) restartRouter() {
 	m.restarted = true
 	var unfinished []Endpoint
 	for _, c := range m.containers {
-		c.disturbed = true
+		c.interrupted, c.disturbed = len(c.steps) > 0, true
 		if c.joining.ID != "" {
 			unfinished = append(unfinished, c.joining)
 		}
@@ -276,13 +311,14 @@ func (m *model) restartDocker() {
 	m.driver.ledger.DockerLost()
 	for _, c := range m.containers {
 		c.steps = nil
+		c.releasing = netip.Addr{}
 		c.joining = Endpoint{}
 		m.exit(c)
 	}
 	m.finish()
 	m.booting = true
 	for _, c := range m.containers {
-		c.disturbed = false
+		c.interrupted, c.disturbed = false, false
 		if !c.removed && m.chance("restart policy", 2) {
 			m.start(c)
 		}
@@ -317,13 +353,13 @@ func (m *model) check() {
 	}
 }
 
-// In any order of calls, no call fails unless the router restarts during the operation, addresses are unique, a named
-// container gets its addresses back, and nothing remains once the containers are removed.
+// In any order of calls, no call fails unless a restart of the router has interrupted an operation, addresses are unique,
+// a named container gets its addresses back, and nothing remains once the containers are removed.
 func TestCallOrders(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &model{t: t, driver: newDriver(), named: rapid.Bool().Draw(t, "named")}
 		for range 3 {
-			m.add()
+			m.toggle(m.add(), networks[0])
 		}
 		stable := m.chance("few restarts", 2)
 		for range rapid.SampledFrom([]int{30, 100, 400, 400}).Draw(t, "steps") {
