@@ -47,6 +47,8 @@ test-system: deps-test-system build ## all other tests: integration, upgrades, V
 test-long: deps-test-long build sim sim-ipam bench bench-smoke bench-hosts bench-timing freshness test-kernel ## slow variants, and the other benchmarks at their smallest size; not run in CI (root, hours)
 	$(GO) test -timeout 0 ./mesh
 	WEFT_FAST_PATH=false $(TEST) core
+	$(TEST) docker-releases
+	WEFT_SEEDS=5 WEFT_SIZE=50 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 0 -parallel 2 -run '^TestConcurrentDocker$$' ./integration
 	WEFT_SEEDS=100 $(GO) test -count 1 -timeout 1h -run '^TestFastPathProperty$$' ./host
 	WEFT_SEEDS=20 WEFT_SIZE=3 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 0 -v -parallel 2 -run '^TestProjects$$' ./integration
 	WEFT_SIZE=300 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerChurnLeaksNothing$$' ./integration
@@ -174,6 +176,7 @@ deps-test: ## install what `make test` needs
 deps-test-system: ## install what `make test-system` needs
 	@./scripts/deps.sh test-system
 	@printf '%s\n' bookworm trixie | xargs -P 2 -n 1 ./scripts/debian.sh
+	@./scripts/docker-releases.sh
 	@./scripts/conda.sh traefik kubernetes podman
 
 deps-test-long: deps-test-system

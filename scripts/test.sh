@@ -39,6 +39,16 @@ packages_with() { printf 'func %s(\n' "$@" | grep -rlFf - --include '*_test.go' 
 simulations() { RAPID_CHECKS=200 run -short "$@" ./mesh/... ./ipam ./internal/dev/simnet/...; }
 # Never cached, because Go does not know that the results depend on the binary.
 integration() { WEFT_BINARY=$PWD/bin/weft run -count 1 -parallel 6 "$@" ./integration/...; }
+# Runs the tests that accept any Docker release on each one that docker-releases.sh has fetched.
+docker_releases() {
+	local tests dockerd status=0
+	tests=$(awk -F '[ (]' '/^func / { name = $2 } /Require\(.*"docker"/ && name ~ /^Test/ { print name }' integration/*_test.go)
+	for dockerd in /var/cache/weft-test/docker/*/dockerd; do
+		"$dockerd" --version || return
+		WEFT_DOCKER=$(basename "${dockerd%/*}") integration -run "$(any_of $tests)" || status=1
+	done
+	return $status
+}
 
 stage() {
 	case $1 in
@@ -49,6 +59,7 @@ stage() {
 	core) integration -run "$(any_of "${core[@]}")" ;;
 	system) integration -skip "$(any_of "${core[@]}")" ;;
 	uncached) WEFT_FAST_PATH=false integration -run "$(any_of "${uncached[@]}")" ;;
+	docker-releases) docker_releases ;;
 	fuzz) ./scripts/fuzz.sh "${FUZZTIME:-4000x}" ;;
 	*) echo "unknown stage $1" && return 2 ;;
 	esac

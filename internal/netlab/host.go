@@ -24,6 +24,7 @@ const maxHosts = 200
 type HostOptions struct {
 	Docker      bool         // start a Docker engine at once
 	OldDocker   bool         // the host's engine is Debian's 20.10, not the current one of scripts/engine.sh
+	DockerSuite string       // take the engine from this Debian suite instead; empty means $WEFT_DOCKER, if that is set
 	DockerFlags []string     // further flags of dockerd
 	Addr        netip.Prefix // address on the underlay, with its length. Zero: the next of 192.168.48.11/24, …
 	MTU         int          // of its network card and of the port that it is plugged into, in bytes; 0: 1,500
@@ -64,12 +65,10 @@ func (l *Lab) newHost(name string, o HostOptions) (*Host, error) {
 	if err := checkName(name); err != nil {
 		return nil, err
 	}
-	o.OldDocker = o.OldDocker || !hasCurrentEngine()
+	tools := o.chooseEngine()
 	h := &Host{name: name, dir: filepath.Join(l.dir, "hosts", name), options: o}
 	h.place = place{lab: l, label: name, part: name, space: new(space)}
-	if !o.OldDocker {
-		h.tools = []string{engineDir}
-	}
+	h.tools = tools
 	err := l.own(func() error {
 		if slices.ContainsFunc(l.hosts, func(o *Host) bool { return o.name == name }) {
 			return errors.New("the lab has a host of that name")
