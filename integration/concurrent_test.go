@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -96,9 +97,18 @@ func testConcurrentDocker(t *testing.T, hs []*netlab.Host, seed uint64) {
 	first.remove(c)
 	router := routerPID(t, h)
 	var before map[string]string
+	traces := regexp.MustCompile(`vwe[0-9a-f]{10}|\b(` + strings.Join(slices.Collect(maps.Values(c.addrs)), "|") + `)\b`)
 	eventually(t, 10*time.Second, "the first container is gone", func() error {
+		if err := noAttachments(h); err != nil {
+			return err
+		}
 		before = leftoversBesideHold(t, h, router)
-		return noAttachments(h)
+		for what, text := range before {
+			if traces.MatchString(text) {
+				return fmt.Errorf("%s are:\n%s", what, text)
+			}
+		}
+		return nil
 	})
 
 	// Docker 28.0 to 29.6 panic at the last of these steps if they are offered an interface name again.
