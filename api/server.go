@@ -82,7 +82,13 @@ func CheckLoopback(addr string) error {
 func (s *Server) Ready() <-chan struct{} { return s.ready }
 
 func (s *Server) listenTCP(ctx context.Context, flag, addr string) (net.Listener, error) {
-	open := func(ctx context.Context) (net.Listener, error) { return new(net.ListenConfig).Listen(ctx, "tcp", addr) }
+	open := func(ctx context.Context) (net.Listener, error) {
+		l, err := new(net.ListenConfig).Listen(ctx, "tcp", addr)
+		if err == nil && flag == "http-addr" { // not earlier, while another program may have the port
+			s.announceReads(l)
+		}
+		return l, err
+	}
 	if s.o.Listen == nil {
 		return open(ctx)
 	}
@@ -121,9 +127,6 @@ func (s *Server) Run(ctx context.Context) error {
 				Tip: fmt.Sprintf("set --%s to another address, or to an empty value to disable it", x.flag),
 				Err: err,
 			}
-		}
-		if x.flag == "--http-addr" {
-			s.announceReads(l)
 		}
 		services[limit.Listener(l, limit.NewConns(maxTCPConns, maxClientConns), s.o.Log)] = x.h
 	}

@@ -54,6 +54,7 @@ func TestResumeWithUnavailableSettings(t *testing.T) {
 	if out := sh(t, h, "ss -Hltn '( sport 6782 or sport 2376 or sport 6783 )'"); strings.Count(out, "LISTEN") != 1 {
 		t.Errorf("want only the join port inside the tunnel, got:\n%s", out)
 	}
+	sh(t, h, "test ! -e /run/weft/http-addr") // it would send local users to the other program
 	const catalogRule = `nft list ruleset | grep 'dport 8500'`
 	if out, err := outputOf(h, catalogRule); err == nil {
 		t.Errorf("containers may connect to the other program on the catalog's port:\n%s", out)
