@@ -12,7 +12,7 @@ FUZZTIME ?= 4000x
 BENCH_HOSTS ?= 3 10 25 50 200
 TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh
 
-.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-churn bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
+.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-churn bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data bench-wan bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
@@ -105,6 +105,11 @@ bench-data: deps-bench-data build ## compare weft's data path with wireguard-go,
 	GOBIN=$(CURDIR)/bin $(GO) install github.com/slackhq/nebula/cmd/{nebula,nebula-cert}@$(NEBULA)
 	./bin/benchdata -rounds $(or $(WEFT_SIZE),5) $(BENCHDATA)
 
+bench-wan: deps-test build ## measure the round trips of joins and container starts, and throughput, at 40, 150 and 600 ms (root, five minutes; `make bench-wan BENCHWAN="-rtts 2s"`)
+	$(GO) build -o bin/benchdata ./internal/dev/bench/datapath
+	$(GO) build -o bin/wireguard-go golang.zx2c4.com/wireguard
+	./bin/benchdata -cases wan -rounds $(or $(WEFT_SIZE),3) -during 5s $(BENCHWAN)
+
 bench-hosts: deps-test build ## measure meshes of 30, 60 and 100 real routers (root, 20 minutes; `make bench-hosts BENCHHOSTS="-hosts 30"`)
 	$(GO) build -o bin/benchhosts ./internal/dev/bench/hosts
 	./bin/benchhosts $(BENCHHOSTS)
@@ -150,6 +155,7 @@ bench-smoke: deps-test-system deps-bench-dns build ## run every benchmark once a
 	$(GO) run ./internal/dev/bench/scale -members 3,70 -settle 1s -idle 1s -starts 1 -limits=false
 	$(GO) run ./internal/dev/bench/churn -networks 6 -workloads 2 -restarts 1 -limits=false
 	$(MAKE) bench-data WEFT_SIZE=1 BENCHDATA='-during 200ms -containers 3 -limits=false'
+	$(MAKE) bench-wan WEFT_SIZE=1 BENCHWAN='-rtts 40ms -during 200ms -limits=false'
 
 screenshot: deps-test-system build ## regenerate docs/status.png from a mesh on this machine (root)
 	WEFT_SCREENSHOT=$(CURDIR)/docs/status.png WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestScreenshot$$' ./integration

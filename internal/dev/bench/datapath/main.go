@@ -1,6 +1,7 @@
 // Command benchdata compares container data paths. Between hosts these are weft, plain wireguard-go and other overlay
 // networks. Within a host they are weft, a Docker bridge network and routed veth pairs. A third case shows what
-// weft's flow cache costs the traffic that misses it. See `make bench-data`.
+// weft's flow cache costs the traffic that misses it. See `make bench-data`. The case "wan" measures two
+// distant hosts: see `make bench-wan`.
 //
 // Each path has namespace hosts of its own. All are set up once and then measured in interleaved rounds, so that
 // background load affects them equally. Each result is the median of the rounds, with the minimum and maximum. Ratios
@@ -33,6 +34,8 @@ type bench struct {
 	rounds     int
 	during     time.Duration
 	containers int
+	rtts       []time.Duration
+	limits     bool
 }
 
 func main() {
@@ -43,15 +46,29 @@ func main() {
 	flag.DurationVar(&b.during, "during", time.Second, "duration of each measurement")
 	flag.IntVar(&b.containers, "containers", 500, "number of containers on a crowded host")
 	cases := flag.String("cases", "cross-host,same-host,miss", "comma-separated cases to run")
-	limits := flag.Bool("limits", true, "compare the results with the goals, and fail on a regression")
+	b.rtts = []time.Duration{40 * time.Millisecond, 150 * time.Millisecond, 600 * time.Millisecond}
+	flag.Func("rtts", "comma-separated round-trip times of the case wan (default 40ms,150ms,600ms)", b.setRTTs)
+	flag.BoolVar(&b.limits, "limits", true, "compare the results with the goals, and fail on a regression")
 	flag.Parse()
-	if !*limits {
+	if !b.limits {
 		crossHostGoals, sameHostGoals, missGoals = nil, nil, nil
 	}
 	if err := b.run(strings.Split(*cases, ",")); err != nil {
 		fmt.Fprintln(os.Stderr, "benchdata:", err)
 		os.Exit(1)
 	}
+}
+
+func (b *bench) setRTTs(list string) error {
+	b.rtts = nil
+	for text := range strings.SplitSeq(list, ",") {
+		rtt, err := time.ParseDuration(text)
+		if err != nil || rtt <= 0 {
+			return fmt.Errorf("%q is not a positive duration, such as 150ms", text)
+		}
+		b.rtts = append(b.rtts, rtt)
+	}
+	return nil
 }
 
 func (b bench) run(cases []string) (err error) {
@@ -67,12 +84,19 @@ func (b bench) run(cases []string) (err error) {
 	if b.bin, err = filepath.Abs(b.bin); err != nil {
 		return err
 	}
-	known := map[string]func(*netlab.Lab) error{"cross-host": b.crossHost, "same-host": b.sameHost, "miss": b.misses}
-	fmt.Print(legend)
+	known := map[string]func(*netlab.Lab) error{
+		"cross-host": b.crossHost,
+		"same-host":  b.sameHost,
+		"miss":       b.misses,
+		"wan":        b.wan,
+	}
+	if !slices.Equal(cases, []string{"wan"}) { // which has its own
+		fmt.Print(legend)
+	}
 	var errs []error
 	for _, name := range cases {
 		if known[name] == nil {
-			return fmt.Errorf("unknown case %q: use cross-host, same-host or miss", name)
+			return fmt.Errorf("unknown case %q: use cross-host, same-host, miss or wan", name)
 		}
 		lab, err := netlab.New(netlab.Options{Name: "benchdata"})
 		if err != nil {

@@ -15,10 +15,11 @@ type pair struct {
 	bin        string
 	hosts      [2]*netlab.Host // of the containers; may be the same
 	containers [2]container
-	addrs      [2]string // of the containers
-	devices    []int     // process IDs of what encrypts, on both hosts
-	virtualIP  string    // by which UDP reaches the second container; empty: its address
-	service    *pair     // the first container and one with a virtual IP; may be nil
+	addrs      [2]string     // of the containers
+	devices    []int         // process IDs of what encrypts, on both hosts
+	virtualIP  string        // by which UDP reaches the second container; empty: its address
+	service    *pair         // the first container and one with a virtual IP; may be nil
+	slowStart  time.Duration // how long streams run before they are measured
 }
 
 // container is a network namespace on a host.

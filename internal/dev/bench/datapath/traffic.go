@@ -218,6 +218,7 @@ func (p *pair) streams(n int, during time.Duration, beside func() error) (float6
 			}
 		})
 	}
+	time.Sleep(p.slowStart)
 	arrived.Store(0) // what came while the others were being connected
 	begin := time.Now()
 	if beside != nil {
