@@ -33,7 +33,7 @@
 //	exchanges      anti-entropy sync of oplogs
 //	joins          establishes peers
 //	dialler        dials targets and lost hosts (dial.go, target.go)
-//	calls          RPCs between routers
+//	calls          RPCs between routers (call.go, quickcall.go)
 //	founder        bootstraps a new mesh
 //	keyrings       secret rotation and eviction (keyring.go)
 //	invitations    expiring join tokens
@@ -80,18 +80,23 @@
 //
 // Hosts also send datagrams to each other's control addresses, on memberlist's port, of at most
 // 1,100 bytes: 0x77, a kind, and a body. Kind 1 has entries, 2 has entries to forward, both as in
-// message 3; kind 3 has a root.
+// message 3; kind 3 has a root. Kind 4 is an echo request with 8 bytes, which kind 5 returns (echo.go).
 //
 // The node name in memberlist is the ID's 16 characters, a slash, and the boot nonce as 16 hex
 // digits. The node's meta is the Record. Extensions of a Record:
 //
-//	1  the host stops; empty
-//	2  its join port, u16
-//	3  its tunnel device, u64: see Options.Device
-//	4  the proof that it has its WireGuard key, 64 bytes: see peer.VerifyKeyProof
-//	5  the proof that it has the newest secret: see secret.Keyring
+//	1   the host stops; empty
+//	2   its join port, u16
+//	3   its tunnel device, u64: see Options.Device
+//	4   the proof that it has its WireGuard key, 64 bytes: see peer.VerifyKeyProof
+//	5   the proof that it has the newest secret: see secret.Keyring
+//	16  its Features, low byte first
+//	17  its ephemeral timeout, u32 seconds: see Options.Ephemeral
+//	18  its version, as text of up to 32 bytes: see Options.Release
 //
 // A hello has extension 1, the founder's nickname.
+//
+// Members with FeatureQuickCalls skip the hellos of a call, and send it with the handshake (quickcall.go).
 //
 // The mesh serves two RPCs itself. "founder" returns the 10-byte ID of the first host in the launch peer list, or
 // zeros if that host has not been reached; with the body 1, it returns a groupVote instead (foundergroup.go).
@@ -138,6 +143,9 @@
 // is held while this host's own log is written, disk included; it is locked before mu. Queues,
 // limits, the schedule and the transport have locks of their own, which are locked last. State is
 // an immutable snapshot behind an atomic pointer.
+//
+// Timeouts between hosts grow with the measured RTT (timeout.go). Only the server's handshake has a fixed limit,
+// because its client is not authenticated yet.
 //
 // Time is used only for retries, limits and liveness. No decision about content depends on a clock.
 package mesh
