@@ -232,7 +232,8 @@ func (u *dockerUser) randomCommand() {
 		if c.running {
 			commands = append(commands, func() { u.stop(c) })
 		}
-		if len(c.static) > 0 { // otherwise Docker chooses a network
+		// Without a network, Docker chooses one. With --rm, its restart races with the removal, on a bridge too.
+		if len(c.static) > 0 && !c.autoRemove {
 			commands = append(commands, func() { u.start(c) }, func() { u.start(c) })
 		}
 	}
