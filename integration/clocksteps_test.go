@@ -23,7 +23,7 @@ type clockLab struct {
 }
 
 // TestClockSteps steps the wall clock under a running mesh. It runs itself in a VM, on kernel WireGuard. All hosts
-// share the VM's clock, which is the worst case: after a step back, each side rejects the other's handshakes.
+// share the VM's clock, so after a step back each rejects the handshakes of any peer that has initiated one before.
 func TestClockSteps(t *testing.T) {
 	if !kernellab.Inside() {
 		runClockStepsInGuest(t)
@@ -149,10 +149,10 @@ func (l *clockLab) ignoresStep(t *testing.T, to time.Time) {
 	}
 }
 
-// outlivesSessions keeps pinging until the sessions have expired, and the router has had to reset its peers.
+// outlivesSessions keeps pinging until the sessions have expired, and the router has had to reset a peer.
 func (l *clockLab) outlivesSessions(t *testing.T) {
 	t.Helper()
-	const rounds, seconds = 4, 40 // a command may run for a minute
+	const rounds, seconds = 4, 40 // a command is limited to two minutes
 	lost := map[string]int{}
 	for range rounds {
 		for path, loss := range l.lossOver(seconds) {
