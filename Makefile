@@ -14,8 +14,10 @@ TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh
 
 .PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-churn bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data bench-wan bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
 
+##@ Everyday
+
 help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
+	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):.*## /  \1\t/p' $(MAKEFILE_LIST) | expand -t 24
 
 build: ## build bin/weft, a static binary
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/weft ./cmd/weft
@@ -24,25 +26,75 @@ build: ## build bin/weft, a static binary
 bin/weft: $(shell find . -name '*.go' ! -name '*_test.go') $(wildcard router/page/files/*) cmd/weft/VERSION go.mod go.sum
 	@$(MAKE) build
 
-install: bin/weft ## install bin/weft, its systemd unit, man page and shell completion (PREFIX, DESTDIR)
-	./scripts/install.sh bin/weft
-
-PKGARCH ?= amd64 arm64 arm
-deb: ## build Debian packages for amd64, arm64 and armv7 into dist/ (`make deb PKGARCH=amd64`)
-	./scripts/package.sh deb '$(COMMIT)' $(PKGARCH)
-
-packages: ## build .deb, .rpm and .tar.gz packages and their checksums into dist/
-	./scripts/package.sh "deb rpm tar" '$(COMMIT)' $(PKGARCH)
-
 demo: deps-demo build ## run a three-host mesh on this machine, with DNS names and a packet capture (root)
 	./bin/weft demo
+
+check: ## vet, and the quick tests of every package: no root, no Docker
+	$(GO) vet ./...
+	CI= WEFT_QUICK=1 $(GO) test -short $$($(GO) list ./... | grep -v /integration)
 
 # scripts/test.sh decides which test belongs to which of these two.
 test: deps-test build ## unit tests, short simulations, one end-to-end test per core feature (root)
 	@$(TEST) unit simulations core
 
+lint: ## check formatting, go.mod, packed statements, the linters in .golangci.yml, and Go API compatibility
+	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run gofmt -w on these'; exit 1; }
+	$(GO) mod tidy -diff
+	$(GO) test -run '^TestNoPackedStatements$$' ./internal/dev/repocheck
+	$$(./scripts/golangci.sh $(GOLANGCI)) run ./...
+	for release in $(API_RELEASES); do GO='$(GO)' ./scripts/apidiff.sh $$release || exit; done
+
 test-system: deps-test-system build ## all other tests: integration, upgrades, VMs, browser, packages, fuzzing (root)
 	@$(TEST) browser long-simulations fuzz system uncached
+
+PKGARCH ?= amd64 arm64 arm
+deb: ## build Debian packages for amd64, arm64 and armv7 into dist/ (`make deb PKGARCH=amd64`)
+	./scripts/package.sh deb '$(COMMIT)' $(PKGARCH)
+
+install: bin/weft ## install bin/weft, its systemd unit, man page and shell completion (PREFIX, DESTDIR)
+	./scripts/install.sh bin/weft
+
+clean: ## remove build output
+	rm -rf bin dist
+
+##@ Release
+
+packages: ## build .deb, .rpm and .tar.gz packages and their checksums into dist/
+	./scripts/package.sh "deb rpm tar" '$(COMMIT)' $(PKGARCH)
+
+image: build ## build the container image weft:latest from local binaries; needs no registry
+	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w' -o bin/weft-kube ./cmd/weft-kube
+	docker build --target binary -t weft:latest .
+
+cli-reference: ## regenerate docs/cli.md from the command tree
+	$(GO) test -count 1 -run '^TestReference$$' ./cmd/weft -update-reference
+
+screenshot: deps-test-system build ## regenerate docs/status.png from a mesh on this machine (root)
+	WEFT_SCREENSHOT=$(CURDIR)/docs/status.png WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestScreenshot$$' ./integration
+
+##@ More tests
+
+unit: ## unit and kernel tests, with the race detector where there are goroutines (root)
+	@$(TEST) unit
+
+bubbles: ## simulations in virtual time, without the race detector
+	@$(TEST) simulations long-simulations
+
+integration: build ## black-box tests of the binary on hosts with real Docker daemons (root)
+	@$(TEST) core system
+
+fuzz: ## run every fuzz target on 4000 inputs (`make fuzz FUZZTIME=10m` for longer)
+	@./scripts/fuzz.sh $(FUZZTIME)
+
+sim: sim-ipam ## run more random mesh simulations (`make sim WEFT_SEEDS=10000`), or replay one verbosely (`make sim WEFT_SEED=17`)
+	WEFT_SEEDS=$(or $(WEFT_SEEDS),$(if $(WEFT_SEED),,1000)) $(GO) test -timeout 0 -count 1 -v -run '^TestSimulations$$' ./mesh | grep -vE '^ *(=== RUN|--- PASS)'
+
+sim-ipam: ## run more random IPAM simulations; a failure prints how to reproduce it
+	$(GO) test -timeout 0 -count 1 -run '^(TestModel|TestElectionAtRandom)$$' ./ipam -rapid.checks=$(or $(WEFT_SEEDS),1000)
+
+KERNEL_TESTS ?= default
+test-kernel: deps-test-system build ## integration tests in a VM with kernel WireGuard and cgroup v2 (`make test-kernel KERNEL_TESTS="TestCompose TestEvict"`)
+	WEFT_KERNEL_TESTS='$(KERNEL_TESTS)' WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 0 -run '^TestDebianKernel$$' ./integration
 
 test-long: deps-test-long build sim sim-ipam bench bench-smoke bench-hosts bench-timing freshness test-kernel ## slow variants, and the other benchmarks at their smallest size; not run in CI (root, hours)
 	$(GO) test -timeout 0 ./mesh
@@ -60,34 +112,10 @@ test-long: deps-test-long build sim sim-ipam bench bench-smoke bench-hosts bench
 	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 2h -v -parallel 2 -run '^TestQuickStart(InVM|Beside)$$' ./integration
 	./scripts/fuzz.sh 2m
 
-KERNEL_TESTS ?= default
-test-kernel: deps-test-system build ## integration tests in a VM with kernel WireGuard and cgroup v2 (`make test-kernel KERNEL_TESTS="TestCompose TestEvict"`)
-	WEFT_KERNEL_TESTS='$(KERNEL_TESTS)' WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 0 -run '^TestDebianKernel$$' ./integration
-
-check: ## vet, and the quick tests of every package: no root, no Docker
-	$(GO) vet ./...
-	CI= WEFT_QUICK=1 $(GO) test -short $$($(GO) list ./... | grep -v /integration)
-
-unit: ## unit and kernel tests, with the race detector where there are goroutines (root)
-	@$(TEST) unit
-
-bubbles: ## simulations in virtual time, without the race detector
-	@$(TEST) simulations long-simulations
-
-sim: sim-ipam ## run more random mesh simulations (`make sim WEFT_SEEDS=10000`), or replay one verbosely (`make sim WEFT_SEED=17`)
-	WEFT_SEEDS=$(or $(WEFT_SEEDS),$(if $(WEFT_SEED),,1000)) $(GO) test -timeout 0 -count 1 -v -run '^TestSimulations$$' ./mesh | grep -vE '^ *(=== RUN|--- PASS)'
+##@ Benchmarks
 
 bench: ## measure meshes of 3 to 200 hosts in virtual time (`make bench BENCH_HOSTS="3 50"`; 1000 takes 20 minutes and up to 24 GB)
 	@BENCH_HOSTS="$(BENCH_HOSTS)" $(GO) test -timeout 0 -count 1 -v -run '^TestBench$$' ./mesh | grep -vE '^(=== RUN|--- PASS|PASS)'
-
-sim-ipam: ## run more random IPAM simulations; a failure prints how to reproduce it
-	$(GO) test -timeout 0 -count 1 -run '^(TestModel|TestElectionAtRandom)$$' ./ipam -rapid.checks=$(or $(WEFT_SEEDS),1000)
-
-integration: build ## black-box tests of the binary on hosts with real Docker daemons (root)
-	@$(TEST) core system
-
-fuzz: ## run every fuzz target on 4000 inputs (`make fuzz FUZZTIME=10m` for longer)
-	@./scripts/fuzz.sh $(FUZZTIME)
 
 bench-dns-containers: deps-test deps-bench-dns build ## compare the DNS query rate in containers with Docker's resolver (root, two minutes)
 	WEFT_TIMING=1 WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerDNSBench$$' ./integration
@@ -157,21 +185,7 @@ bench-smoke: deps-test-system deps-bench-dns build ## run every benchmark once a
 	$(MAKE) bench-data WEFT_SIZE=1 BENCHDATA='-during 200ms -containers 3 -limits=false'
 	$(MAKE) bench-wan WEFT_SIZE=1 BENCHWAN='-rtts 40ms -during 200ms -limits=false'
 
-screenshot: deps-test-system build ## regenerate docs/status.png from a mesh on this machine (root)
-	WEFT_SCREENSHOT=$(CURDIR)/docs/status.png WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestScreenshot$$' ./integration
-
-lint: ## check formatting, go.mod, the linters in .golangci.yml, and Go API compatibility
-	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run gofmt -w on these'; exit 1; }
-	$(GO) mod tidy -diff
-	$$(./scripts/golangci.sh $(GOLANGCI)) run ./...
-	for release in $(API_RELEASES); do GO='$(GO)' ./scripts/apidiff.sh $$release || exit; done
-
-cli-reference: ## regenerate docs/cli.md from the command tree
-	$(GO) test -count 1 -run '^TestReference$$' ./cmd/weft -update-reference
-
-image: build ## build the container image weft:latest from local binaries; needs no registry
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w' -o bin/weft-kube ./cmd/weft-kube
-	docker build --target binary -t weft:latest .
+##@ Prerequisites
 
 deps-demo: ## install the demo's dependencies with apt
 	@./scripts/deps.sh demo
@@ -195,6 +209,3 @@ deps-bench-dns:
 
 deps-bench-data:
 	@./scripts/deps.sh bench-data
-
-clean: ## remove build output
-	rm -rf bin dist
