@@ -108,7 +108,9 @@ func (t *Tracker) reachableSpace() (Space, map[peer.ID][]netip.Prefix) {
 func mainOwner(owned map[peer.ID][]netip.Prefix, p netip.Prefix) (owner peer.ID) {
 	most := int64(-1)
 	for id, blocks := range owned {
-		if n := overlap(blocks, p); n > most || n == most && id.Compare(owner) < 0 {
+		n := overlap(blocks, p)
+		winsTie := n == most && id.Compare(owner) < 0
+		if n > most || winsTie {
 			owner, most = id, n
 		}
 	}
@@ -128,45 +130,8 @@ func (r Registry) Assign(name string, s Space) (netip.Prefix, error) {
 	if s.Legacy {
 		return s.Default, nil
 	}
-	var own netip.Prefix
-	var ofOthers []netip.Prefix
-	for _, n := range s.Reserved {
-		if n.Name == name {
-			own = n.Subnet
-		} else {
-			ofOthers = append(ofOthers, n.Subnet)
-		}
-	}
-	// What remains in the name's own subnet, such as a client of an older gateway, belongs to this network.
-	taken := append(slices.DeleteFunc(slices.Clone(s.InUse), func(p netip.Prefix) bool { return p == own }), s.Default)
-	for _, n := range r.networks() {
-		taken = append(taken, n.Subnet)
-	}
-	taken = slices.DeleteFunc(taken, func(p netip.Prefix) bool { return p.Bits() <= s.Range.Bits() })
-	free := func(p netip.Prefix) bool { return !slices.ContainsFunc(taken, p.Overlaps) && !s.Occupied(p) }
-	a := newAvailability(s, slices.Concat(taken, ofOthers))
-	if own.IsValid() && a.reserved(own) && free(own) {
-		return own, nil
-	}
-	if s.Spare != nil {
-		for p := range s.Spare {
-			if a.ample(p) && free(p) {
-				return p, nil
-			}
-		}
-	}
-	// A network that waits for an unreachable owner is better than one that leaves the default subnet nothing.
-	for _, fits := range []func(netip.Prefix) bool{a.ample, a.absent, netip.Prefix.IsValid} {
-		if own.IsValid() && fits(own) && free(own) {
-			return own, nil
-		}
-		for _, reserved := range []bool{false, true} {
-			for p := range candidates(name, s.Range) {
-				if slices.ContainsFunc(ofOthers, p.Overlaps) == reserved && fits(p) && free(p) {
-					return p, nil
-				}
-			}
-		}
+	if subnet, ok := r.newChoice(name, s).best(); ok {
+		return subnet, nil
 	}
 	return netip.Prefix{}, &api.Error{
 		Msg: fmt.Sprintf("the mesh's range %v has no free /%d subnet for the network %s%s",
@@ -174,6 +139,86 @@ func (r Registry) Assign(name string, s Space) (netip.Prefix, error) {
 		Tip:  "remove unused networks, or " + explicit,
 		Code: 409,
 	}
+}
+
+// choice is the search for the subnet of a new network.
+type choice struct {
+	name     string
+	space    Space
+	own      netip.Prefix   // reserved for the name; zero if none is
+	ofOthers []netip.Prefix // reserved for other names
+	taken    []netip.Prefix
+}
+
+func (r Registry) newChoice(name string, s Space) choice {
+	c := choice{name: name, space: s}
+	for _, n := range s.Reserved {
+		if n.Name == name {
+			c.own = n.Subnet
+		} else {
+			c.ofOthers = append(c.ofOthers, n.Subnet)
+		}
+	}
+	for _, p := range s.InUse {
+		// What remains in the name's own subnet, such as a client of an older gateway, belongs to this network.
+		if p != c.own {
+			c.taken = append(c.taken, p)
+		}
+	}
+	c.taken = append(c.taken, s.Default)
+	for _, n := range r.networks() {
+		c.taken = append(c.taken, n.Subnet)
+	}
+	c.taken = slices.DeleteFunc(c.taken, func(p netip.Prefix) bool { return p.Bits() <= s.Range.Bits() })
+	return c
+}
+
+// best returns the name's own subnet, or else a spare one, or else the most available candidate.
+func (c choice) best() (subnet netip.Prefix, ok bool) {
+	a := newAvailability(c.space, slices.Concat(c.taken, c.ofOthers))
+	if c.own.IsValid() && a.reserved(c.own) && c.isFree(c.own) {
+		return c.own, true
+	}
+	if c.space.Spare != nil {
+		for p := range c.space.Spare {
+			if a.ample(p) && c.isFree(p) {
+				return p, true
+			}
+		}
+	}
+	if subnet, ok = c.first(a.ample); ok {
+		return subnet, true
+	}
+	// A network that waits for an unreachable owner is better than one that leaves the default subnet nothing.
+	if subnet, ok = c.first(a.absent); ok {
+		return subnet, true
+	}
+	return c.first(netip.Prefix.IsValid)
+}
+
+// first returns a free subnet that fits. The name's own comes first, and those reserved for other names last.
+func (c choice) first(fits func(netip.Prefix) bool) (subnet netip.Prefix, ok bool) {
+	usable := func(p netip.Prefix) bool { return fits(p) && c.isFree(p) }
+	if c.own.IsValid() && usable(c.own) {
+		return c.own, true
+	}
+	for p := range candidates(c.name, c.space.Range) {
+		if !c.isReserved(p) && usable(p) {
+			return p, true
+		}
+	}
+	for p := range candidates(c.name, c.space.Range) {
+		if c.isReserved(p) && usable(p) {
+			return p, true
+		}
+	}
+	return netip.Prefix{}, false
+}
+
+func (c choice) isReserved(p netip.Prefix) bool { return slices.ContainsFunc(c.ofOthers, p.Overlaps) }
+
+func (c choice) isFree(p netip.Prefix) bool {
+	return !slices.ContainsFunc(c.taken, p.Overlaps) && !c.space.Occupied(p)
 }
 
 // describeRetained returns a clause that names the subnets that removed hosts keep in use, or "" if there are none.
