@@ -171,6 +171,7 @@ func endToEnd(rrs []miekg.RR) []miekg.RR {
 	return slices.DeleteFunc(rrs, func(rr miekg.RR) bool {
 		sig, is := rr.(*miekg.SIG)
 		t := rr.Header().Rrtype
-		return t == miekg.TypeOPT || t == miekg.TypeTSIG || is && sig.TypeCovered == miekg.TypeNone // RFC 2931: SIG(0)
+		isSIG0 := is && sig.TypeCovered == miekg.TypeNone // RFC 2931
+		return t == miekg.TypeOPT || t == miekg.TypeTSIG || isSIG0
 	})
 }

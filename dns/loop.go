@@ -130,7 +130,9 @@ func (l *loops) probe(ctx context.Context, dial dialer, a probeTarget) {
 	defer l.mu.Unlock()
 	delete(l.probes, name)
 	is := l.ofLocked(a)
-	is.inFlight, is.isLoop = false, p.looped || is.isLoop && !resolved
+	stillLoops := is.isLoop && !resolved
+	is.isLoop = p.looped || stillLoops
+	is.inFlight = false
 	is.due = time.Time{}
 	if answered || p.looped {
 		is.due = time.Now().Add(probeInterval)

@@ -216,7 +216,10 @@ func (f *flight) finished() bool {
 
 // failed reports whether a finished flight has no reply or an error reply.
 func (f *flight) failed() bool {
-	return f.err != nil || f.reply.Rcode != miekg.RcodeSuccess && f.reply.Rcode != miekg.RcodeNameError
+	if f.err != nil {
+		return true
+	}
+	return f.reply.Rcode != miekg.RcodeSuccess && f.reply.Rcode != miekg.RcodeNameError
 }
 
 // answered reports whether an upstream server answered a finished flight, even if the answer was rejected.

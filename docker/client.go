@@ -64,14 +64,15 @@ func New(o Options) (*Client, error) {
 		c.log = slog.New(slog.DiscardHandler)
 	}
 	switch scheme, addr, _ := strings.Cut(c.host, "://"); {
-	case addr == "" || scheme != "unix" && scheme != "tcp":
+	case addr == "", scheme != "unix" && scheme != "tcp":
 		return nil, fmt.Errorf("docker host %q: use unix:///path or tcp://host:port", c.host)
 	case scheme == "tcp":
 		c.opts = append(c.opts, client.WithTLSClientConfigFromEnv()) // before WithHost: it replaces the transport
 	}
 	c.opts = append(c.opts, client.WithHost(c.host), client.WithAPIVersionFromEnv())
 	c.opts = append(c.opts, client.WithHTTPResponseHook(noteSubscribed))
-	if c.activation = newActivation(c.Socket()); c.Socket() != "" {
+	c.activation = newActivation(c.Socket())
+	if c.Socket() != "" {
 		c.opts = append(c.opts, client.WithDialContext(c.activation.dial))
 	}
 	api, err := c.connect()

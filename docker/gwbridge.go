@@ -91,7 +91,8 @@ func (c *Client) CreateGatewayBridge(ctx context.Context, old GatewayBridge) err
 	}}
 	maps.Copy(o.Options, old.Options)
 	err := c.do(ctx, func(api *engine) error {
-		if n := old.network; old.ID != "" {
+		if old.ID != "" {
+			n := old.network
 			o.IPAM, o.Labels = &n.IPAM, n.Labels
 			if n.EnableIPv6 {
 				o.EnableIPv6 = &n.EnableIPv6

@@ -181,7 +181,9 @@ func (s *sandbox) findPair(key string) (outer, inner netlink.Link, err error) {
 		return nil, nil, err
 	}
 	inner, err = s.nl.LinkByIndex(outer.Attrs().ParentIndex)
-	if _, missing := errors.AsType[netlink.LinkNotFoundError](err); missing || err == nil && !isPair(outer, inner) {
+	_, missing := errors.AsType[netlink.LinkNotFoundError](err)
+	unrelated := err == nil && !isPair(outer, inner)
+	if missing || unrelated {
 		return outer, nil, nil
 	}
 	if err != nil {

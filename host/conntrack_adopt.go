@@ -20,7 +20,8 @@ import (
 // newlyGuarded returns the containers that c guards for the first time and that may have connections, each with only
 // those addresses. mu is held.
 func (h *Host) newlyGuarded(c Config) (out []Local) {
-	if !c.Access.inUse() || h.applied != nil && slices.Equal(h.applied.Access.Guarded, c.Access.Guarded) {
+	unchanged := h.applied != nil && slices.Equal(h.applied.Access.Guarded, c.Access.Guarded)
+	if !c.Access.inUse() || unchanged {
 		return nil
 	}
 	var fresh []netip.Addr

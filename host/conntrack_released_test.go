@@ -28,7 +28,8 @@ func (s *space) udpFlow(to string) (answers func(time.Duration) bool) {
 	s.t.Helper()
 	var c net.Conn
 	var err error
-	if s.in(func() { c, err = net.Dial("udp", to) }); err != nil {
+	s.in(func() { c, err = net.Dial("udp", to) })
+	if err != nil {
 		s.t.Fatal(err)
 	}
 	s.t.Cleanup(func() { c.Close() })
@@ -54,7 +55,8 @@ func TestDualStackReleasedAddressLosesItsFlows(t *testing.T) {
 			l.one.enforce(new(Policy))
 			flows := map[string]func(time.Duration) bool{}
 			for _, to := range client.families(to) {
-				if flows[to] = client.udpFlow(to); !flows[to](patience) {
+				flows[to] = client.udpFlow(to)
+				if !flows[to](patience) {
 					t.Fatalf("%s does not answer without a policy", to)
 				}
 			}

@@ -19,12 +19,14 @@ func tcpPair(t *testing.T, client, server *space, to string) (dialled, accepted 
 	var l net.Listener
 	var c net.Conn
 	var err error
-	if server.in(func() { l, err = net.Listen("tcp", ":0") }); err != nil { // dual-stack
+	server.in(func() { l, err = net.Listen("tcp", ":0") })
+	if err != nil { // dual-stack
 		t.Fatal(err)
 	}
 	defer l.Close()
 	_, port, _ := net.SplitHostPort(l.Addr().String())
-	if client.in(func() { c, err = net.DialTimeout("tcp", net.JoinHostPort(to, port), patience) }); err != nil {
+	client.in(func() { c, err = net.DialTimeout("tcp", net.JoinHostPort(to, port), patience) })
+	if err != nil {
 		t.Fatal(err)
 	}
 	s, err := l.Accept()

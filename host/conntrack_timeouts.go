@@ -59,7 +59,8 @@ func (h *Host) setTimeouts(c Config) error {
 		h.log.Warn("idle half-closed TCP connections may expire, because the kernel lacks conntrack timeout policies; "+
 			"raise net.netfilter.nf_conntrack_tcp_timeout_close_wait", "err", err)
 	}
-	if h.noTimeouts = unsupported; unsupported {
+	h.noTimeouts = unsupported
+	if unsupported {
 		return nil
 	}
 	return err

@@ -189,7 +189,8 @@ func holds(c nft.ListedChain, want [][]expr.Any) bool {
 func lastResort(c nft.ListedChain, want [][]expr.Any) (mine [][]expr.Any, after *nftables.Rule, misplaced bool) {
 	end := slices.IndexFunc(c.Rules, foreign.IsRefusal)
 	if end < 0 {
-		if end = len(c.Rules); *c.Policy != nftables.ChainPolicyDrop {
+		end = len(c.Rules)
+		if *c.Policy != nftables.ChainPolicyDrop {
 			return nil, nil, false
 		}
 	}

@@ -79,7 +79,8 @@ func (c cniCall) run(t *testing.T, h *netlab.Host, verb string) (r cniReply) {
 	var out, stderr bytes.Buffer
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(in), &out, &stderr
 	err := cmd.Run()
-	if r.raw = out.Bytes(); out.Len() > 0 && json.Unmarshal(r.raw, &r) != nil || (err != nil) != (r.Code != 0) {
+	r.raw = out.Bytes()
+	if (out.Len() > 0 && json.Unmarshal(r.raw, &r) != nil) || (err != nil) != (r.Code != 0) {
 		t.Fatalf("%s %s: %v\n%s%s", verb, c.id, err, &out, &stderr)
 	}
 	return r
@@ -131,7 +132,8 @@ func awaitAttached(t *testing.T, h *netlab.Host, want ...string) {
 				got = append(got, cmp.Or(a.Name, a.Container))
 			}
 		}
-		if slices.Sort(got); err == nil && !slices.Equal(got, want) {
+		slices.Sort(got)
+		if err == nil && !slices.Equal(got, want) {
 			return fmt.Errorf("got %v", got)
 		}
 		return err
@@ -375,7 +377,7 @@ func TestCNIKilledRouters(t *testing.T) {
 			switch r := call.run(t, h, verb); {
 			case verb == "ADD" && verb == victim && r.Code == 11:
 				failed++
-			case r.Code != 0 || verb == "ADD" && r.addr() == kept.addr():
+			case r.Code != 0 || (verb == "ADD" && r.addr() == kept.addr()):
 				t.Fatalf("cycle %d: %s returned %s, want success without reusing a held address", i, verb, r.raw)
 			}
 		}

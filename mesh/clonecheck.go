@@ -32,8 +32,11 @@ func (ss *sessions) checkClone(ctx context.Context, rec Record, from netip.Addr)
 		if !copied {
 			return &Refusal{RefusedBusy, "too many duplicate identity checks for this host: retry shortly"}
 		}
-	} else if at, copied = ss.stillRuns(ctx, old, rec.BootNonce, alive); copied {
-		ss.count.add("clone_refused")
+	} else {
+		at, copied = ss.stillRuns(ctx, old, rec.BootNonce, alive)
+		if copied {
+			ss.count.add("clone_refused")
+		}
 	}
 	ss.mu.Lock()
 	defer ss.mu.Unlock()

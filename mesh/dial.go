@@ -109,7 +109,8 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 		if t.busy {
 			continue
 		}
-		if h := d.members.hosts[t.peer]; t.state == stateEstablished {
+		h := d.members.hosts[t.peer]
+		if t.state == stateEstablished {
 			if h != nil && h.live == Alive {
 				continue
 			}
@@ -325,8 +326,10 @@ func (d *dialler) seek(now time.Time) (peer.ID, bool) {
 			d.mu.Unlock()
 			return id, true
 		}
-		want = want || !h.recordSince.IsZero() && now.Sub(h.recordSince) >= seekAfter+backoff ||
-			!d.o.Discovery && now.Sub(d.soughtAt) >= seekEvery
+		overdue := !h.recordSince.IsZero() && now.Sub(h.recordSince) >= seekAfter+backoff
+		periodic := !d.o.Discovery && now.Sub(d.soughtAt) >= seekEvery
+		want = want || overdue ||
+			periodic
 	}
 	if want {
 		d.soughtAt = now
@@ -382,7 +385,8 @@ func (d *dialler) rejoin(ctx context.Context, id peer.ID, addrs ...netip.AddrPor
 func (d *dialler) noticeRefusal(cause, text string, err error) {
 	r, refused := errors.AsType[*Refusal](err)
 	_, here := errors.AsType[*localRefusal](err)
-	if text == "" || !refused || here || r.Code != RefusedEvicted && r.Code != RefusedClone {
+	excluded := refused && !here && (r.Code == RefusedEvicted || r.Code == RefusedClone)
+	if text == "" || !excluded {
 		d.notice(cause, text)
 	} else {
 		d.mu.Lock()

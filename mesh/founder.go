@@ -154,8 +154,13 @@ func (fr *founder) run(ctx context.Context) {
 		}
 		now := time.Now()
 		first := p.Self && p.There >= p.Majority() && (p.Hosts > 1 || now.Sub(began) >= listenFirst)
-		if (first || !p.Self && p.There == p.Hosts) && now.Sub(asked) >= askFounderEvery {
-			if first && fr.askNamed(ctx) || !first && fr.askGroup(ctx) {
+		allPresent := !p.Self && p.There == p.Hosts
+		if (first || allPresent) && now.Sub(asked) >= askFounderEvery {
+			chosen := fr.askGroup
+			if first {
+				chosen = fr.askNamed
+			}
+			if chosen(ctx) {
 				if err := fr.found(); err == nil {
 					return
 				} else if ctx.Err() == nil {

@@ -125,11 +125,13 @@ func (v *invitations) standing(guest peer.Key) (member, evicted bool) {
 }
 
 func (i *invitation) ended(now time.Time, ring secret.Keyring) bool {
-	return now.After(i.Expires) || i.Secret != ring.Number || i.Proof != nil && !bytes.Equal(i.Proof, ring.Proof(nil))
+	otherSecret := i.Proof != nil && !bytes.Equal(i.Proof, ring.Proof(nil))
+	return now.After(i.Expires) || i.Secret != ring.Number || otherSecret
 }
 
 func (i *invitation) usedUp() bool {
-	return i.Uses > 0 && len(i.Guests) >= i.Uses || len(i.Guests) >= maxGuests
+	atLimit := i.Uses > 0 && len(i.Guests) >= i.Uses
+	return atLimit || len(i.Guests) >= maxGuests
 }
 
 func (v *invitations) store(id session.Invitation, i *invitation) error {
@@ -187,7 +189,7 @@ func (v *invitations) use(id session.Invitation, by peer.Key, now time.Time) err
 		return errors.New("this host was evicted from the mesh: run `weft reset --force` on it first")
 	case i == nil || i.ended(now, ring):
 		return errInvitation
-	case slices.Contains(i.Guests, by) || member && !i.usedUp():
+	case slices.Contains(i.Guests, by), member && !i.usedUp():
 		return nil
 	case i.usedUp():
 		return errInvitation

@@ -324,10 +324,11 @@ func (m *members) loadKeyring(plain []byte) error {
 			m.log.Warn("the keyring file is corrupt; using the copy in the state file", "err", err)
 		}
 	}
+	superseded := k.Includes(other) && !k.Current.Equal(other.Current)
 	switch {
 	case k.Number == 0:
 		k = other
-	case bytes.Equal(k.Encode(), plain) || k.Includes(other) && !k.Current.Equal(other.Current):
+	case bytes.Equal(k.Encode(), plain) || superseded:
 	case other.IsProvisional(m.id):
 		k = k.WithToken(m.id, other, other.Members)
 	default:

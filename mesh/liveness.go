@@ -75,8 +75,10 @@ func (v *livenessWatch) update() (ask []suspect) {
 		}
 		live := s.liveness()
 		// Updates are a pause apart, and one of them must see the suspicion expire before it is renewed.
-		if s.dead() && h.live == Alive && now.Sub(h.suspectedAt) >= grace+renewal ||
-			h.restored && s.needsPing(now.Sub(v.began)-late) && now.Sub(h.suspectedAt) >= patience+renewal {
+		seemsDead := s.dead() && h.live == Alive && now.Sub(h.suspectedAt) >= grace+renewal
+		unconfirmed := h.restored && s.needsPing(now.Sub(v.began)-late) && now.Sub(h.suspectedAt) >= patience+renewal
+		if seemsDead ||
+			unconfirmed {
 			h.suspectedAt = now
 			ask = append(ask, suspect{id, h.rec.Name()})
 		}
@@ -100,7 +102,9 @@ func (v *livenessWatch) update() (ask []suspect) {
 			continue
 		}
 		lost = lost || h.live == Alive // some target may have to be dialled
-		v.rollCall.due = v.rollCall.due || live == Failed && h.live == Alive
+		if live == Failed && h.live == Alive {
+			v.rollCall.due = true
+		}
 		v.members.setLivenessLocked(id, h, live, now)
 		changed, evicted = true, evicted || live == Evicted
 	}

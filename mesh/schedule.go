@@ -149,7 +149,10 @@ func (t *turn) mayLocked() bool {
 		return false
 	}
 	o := s.own[t.link.id]
-	return o == nil || !t.mine && !o.answered && t.link.id.Compare(s.self) < 0
+	if o == nil {
+		return true
+	}
+	return !t.mine && !o.answered && t.link.id.Compare(s.self) < 0
 }
 
 // end frees the place. It does nothing for a turn that has not begun.

@@ -138,7 +138,8 @@ func say(t *testing.T, st *Status, word string) {
 	case "at":
 		st.Endpoint = endpointOf(v)
 	case "hs":
-		if st.LastHandshake = (time.Time{}); v != "" {
+		st.LastHandshake = (time.Time{})
+		if v != "" {
 			st.LastHandshake = second(v)
 		}
 	case "rx":
@@ -181,7 +182,8 @@ func TestPathSurvivesClockChanges(t *testing.T) {
 		t.Error("the session outlived 180 s")
 	}
 	ahead := Status{Endpoint: endpointOf("a"), RxBytes: 93, LastHandshake: now.Add(time.Hour).Round(0)} // then set back
-	if p.See(now, ahead); !p.Session(now.Add(179*time.Second)) || p.Session(now.Add(180*time.Second)) {
+	p.See(now, ahead)
+	if !p.Session(now.Add(179*time.Second)) || p.Session(now.Add(180*time.Second)) {
 		t.Error("a handshake with a future timestamp was not treated as current")
 	}
 }
@@ -252,7 +254,8 @@ func (w *wire) ping(from, to int) {
 	if !w.send(from, to) {
 		return
 	}
-	if e := &w.ends[to][from]; !w.deaf {
+	e := &w.ends[to][from]
+	if !w.deaf {
 		w.send(to, from)
 	} else if e.owes.IsZero() {
 		e.owes = w.now
@@ -268,7 +271,7 @@ func (w *wire) second() {
 			if i == j {
 				continue
 			}
-			if w.now.Sub(e.used) >= 25*time.Second || !e.owes.IsZero() && w.now.Sub(e.owes) >= 10*time.Second {
+			if w.now.Sub(e.used) >= 25*time.Second || (!e.owes.IsZero() && w.now.Sub(e.owes) >= 10*time.Second) {
 				w.send(i, j)
 			}
 			e.st.LastHandshake = w.now.Add(-time.Minute)

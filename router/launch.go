@@ -83,7 +83,7 @@ func (r *Router) waitJoined(ctx context.Context) error {
 		if e := r.launch.declined.Load(); e != nil && st.Founding.IsZero() {
 			return errors.Join(e, r.forgetMembership())
 		}
-		pending := func(t mesh.Target) bool { return !tried(t) || st.Founding.IsZero() && seen.once(t) }
+		pending := func(t mesh.Target) bool { return !tried(t) || (st.Founding.IsZero() && seen.once(t)) }
 		met := slices.ContainsFunc(ts, func(t mesh.Target) bool { return t.State == "established" })
 		switch {
 		case st.Prospect.Soon(): // the mesh is about to be created
@@ -192,7 +192,8 @@ func (r *Router) unreachedPeers(ctx context.Context, given []string) []string {
 // isReached reports whether a target is this host, or one that is connected, perhaps at another of its addresses.
 func isReached(t mesh.Target, st *mesh.State) bool {
 	h, _ := st.Host(t.Peer)
-	return t.State == "established" || t.State == "self" || h.Liveness == mesh.Alive && t.Reason == mesh.Unreachable
+	atAnotherAddress := h.Liveness == mesh.Alive && t.Reason == mesh.Unreachable
+	return t.State == "established" || t.State == "self" || atAnotherAddress
 }
 
 // Summary returns the lines that `weft launch` prints once the router is ready: this host's identity, the peers it
@@ -208,7 +209,8 @@ func (r *Router) Summary() []string {
 		if h, known := st.Host(t.Peer); known && v.isTakenOver(h) {
 			continue
 		}
-		elsewhere = elsewhere || !st.Founding.IsZero() && (t.Reason == mesh.WrongSecret || t.Reason == mesh.OtherMesh)
+		inOtherMesh := !st.Founding.IsZero() && (t.Reason == mesh.WrongSecret || t.Reason == mesh.OtherMesh)
+		elsewhere = elsewhere || inOtherMesh
 		if !isReached(t, st) {
 			why := t.Err
 			if why == "" {

@@ -151,7 +151,7 @@ func TestEveryCommandHasHelp(t *testing.T) {
 		if cmd.Flag("json") == nil && !strings.Contains(" "+silent+" ", " "+cmd.Name()+" ") {
 			t.Errorf("%s prints and has no --json", cmd.Name())
 		}
-		if !strings.HasPrefix(cmd.Use, cmd.Name()) || cmd.Args == nil && !strings.Contains(" launch ps expose hide services ", " "+cmd.Name()+" ") {
+		if !strings.HasPrefix(cmd.Use, cmd.Name()) || (cmd.Args == nil && !strings.Contains(" launch ps expose hide services ", " "+cmd.Name()+" ")) {
 			t.Errorf("%s takes any arguments", cmd.Name())
 		}
 	})
@@ -424,7 +424,7 @@ func TestNullIsAnEmptyList(t *testing.T) {
 		for i := range typ.NumField() {
 			f := typ.Field(i)
 			of := f.Type
-			if k := of.Kind(); k == reflect.Map || k == reflect.Interface || k == reflect.Pointer && !strings.Contains(f.Tag.Get("json"), "omitempty") {
+			if k := of.Kind(); k == reflect.Map || k == reflect.Interface || (k == reflect.Pointer && !strings.Contains(f.Tag.Get("json"), "omitempty")) {
 				t.Errorf("%v.%s may be null and is no list", typ, f.Name)
 			}
 			for of.Kind() == reflect.Pointer || of.Kind() == reflect.Slice {

@@ -32,7 +32,7 @@ func scan(t *testing.T, output string) string {
 		}
 		for x := range len(cells) * scale {
 			for y := range 2 * scale {
-				if c := cells[x/scale]; c == '█' || c == '▀' && y < scale || c == '▄' && y >= scale {
+				if c := cells[x/scale]; c == '█' || (c == '▀' && y < scale) || (c == '▄' && y >= scale) {
 					picture.SetGray(x, 2*row*scale+y, color.Gray{Y: 255})
 				}
 			}

@@ -16,7 +16,7 @@ func FuzzParseContainer(f *testing.F) {
 			return
 		}
 		path, netns := strings.CutPrefix(got, "netns:")
-		if netns && !strings.HasPrefix(path, "/") || !netns && strings.Contains(got, "/") || got == "" {
+		if (netns && !strings.HasPrefix(path, "/")) || (!netns && strings.Contains(got, "/")) || got == "" {
 			t.Errorf("%q was parsed as %q, want a name without a slash or netns: with an absolute path", s, got)
 		}
 	})

@@ -16,8 +16,9 @@ import (
 
 // launchedBefore reports whether a launch has succeeded with this state directory.
 func launchedBefore(stateDir string) bool {
+	hasState := fileExists(filepath.Join(stateDir, "token")) && fileExists(filepath.Join(stateDir, statefile.Name))
 	return fileExists(settings.SavedPath(stateDir)) ||
-		fileExists(filepath.Join(stateDir, "token")) && fileExists(filepath.Join(stateDir, statefile.Name))
+		hasState
 }
 
 func fileExists(path string) bool {

@@ -37,7 +37,7 @@ func TestRmpeer(t *testing.T) {
 				asked[id]++
 				n := asked[id]
 				mu.Unlock()
-				if id == "bad" || id == "late" && n == 1 {
+				if id == "bad" || (id == "late" && n == 1) {
 					return nil, &api.Error{Msg: id + " is alive", Tip: "run `weft reset` on it", Code: 409}
 				}
 				return removedPeer{Peer: id, IPs: 4}, nil
@@ -53,7 +53,7 @@ func TestRmpeer(t *testing.T) {
 			stderr = *bytes.NewBufferString(rest)
 		}
 		said := strings.Join(strings.Fields(out.String()), "")
-		if code != c.code || said != strings.Join(strings.Fields(c.out), "") || !strings.Contains(stderr.String(), c.stderr) || c.stderr == "" && stderr.Len() > 0 {
+		if code != c.code || said != strings.Join(strings.Fields(c.out), "") || !strings.Contains(stderr.String(), c.stderr) || (c.stderr == "" && stderr.Len() > 0) {
 			t.Errorf("rmpeer %s: exit status %d, stdout %q, stderr %q; want %d, %q, %q",
 				c.args, code, &out, &stderr, c.code, c.out, c.stderr)
 		}

@@ -35,7 +35,8 @@ func TestNextMapperTakesOver(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if next := recordingMapper(b, c.next, file, c.at); c.removes {
+			next := recordingMapper(b, c.next, file, c.at)
+			if c.removes {
 				next.Remove()
 			} else {
 				next.renew(t.Context())

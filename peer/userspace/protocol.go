@@ -196,7 +196,9 @@ func (d *protocol) newIndex() uint32 {
 		i := randomIndex()
 		taken := (*d.sessions.Load())[i] != nil
 		for _, p := range d.peers {
-			taken = taken || p.initiation != nil && p.initiation.index == i
+			if p.initiation != nil && p.initiation.index == i {
+				taken = true
+			}
 		}
 		if !taken {
 			return i
@@ -216,7 +218,8 @@ func (d *protocol) receive(now time.Duration, b []byte, from origin, busy bool) 
 		d.takeCookie(now, b)
 		return
 	}
-	if kind != typeInitiation && kind != typeResponse || !d.identity.hasMAC1(b) {
+	otherKind := kind != typeInitiation && kind != typeResponse
+	if otherKind || !d.identity.hasMAC1(b) {
 		return
 	}
 	ok, answer := d.guard.admits(now, d.identity, b, from.addrPort(), busy)
@@ -236,7 +239,12 @@ func (d *protocol) takeInitiation(now time.Duration, b []byte, from origin) {
 		return
 	}
 	p := d.peers[in.from]
-	if p == nil || bytes.Compare(in.at[:], p.newest[:]) <= 0 || p.takenAt != 0 && now-p.takenAt < minInitiationGap {
+	if p == nil {
+		return
+	}
+	replayed := bytes.Compare(in.at[:], p.newest[:]) <= 0
+	tooSoon := p.takenAt != 0 && now-p.takenAt < minInitiationGap
+	if replayed || tooSoon {
 		return
 	}
 	index := d.newIndex()
@@ -286,7 +294,9 @@ func (d *protocol) takeCookie(now time.Duration, b []byte) {
 	}
 	index := binary.LittleEndian.Uint32(b[4:])
 	for _, p := range d.peers {
-		if p.initiation != nil && p.initiation.index == index || p.next != nil && p.next.local == index {
+		forInitiation := p.initiation != nil && p.initiation.index == index
+		forResponse := p.next != nil && p.next.local == index
+		if forInitiation || forResponse {
 			if c, err := readCookie(b, p.key, p.mac1); err == nil {
 				p.cookie, p.cookieAt = c, now
 			}
@@ -433,7 +443,8 @@ func (d *protocol) setPrivate(k Key) error {
 	if d.identity != nil {
 		clear(d.identity.static.Private)
 	}
-	if d.identity, d.private = i, k; k == (Key{}) {
+	d.identity, d.private = i, k
+	if k == (Key{}) {
 		d.identity = nil
 	} else if p := d.peers[i.public()]; p != nil {
 		d.remove(p)

@@ -47,7 +47,8 @@ func (n *Networks) newToken() netip.Addr {
 		n.tokens++
 		var a [4]byte
 		binary.BigEndian.PutUint32(a[:], binary.BigEndian.Uint32(first[:])+n.tokens%count)
-		if token = netip.AddrFrom4(a); !taken[token] {
+		token = netip.AddrFrom4(a)
+		if !taken[token] {
 			break
 		}
 	}

@@ -53,7 +53,8 @@ func (n *Networks) endpointNetwork(ctx context.Context, id string) networkRecord
 // declinesIPv6 reports whether the user has disabled IPv6 for an endpoint.
 func declinesIPv6(e plugin.Endpoint, w networkRecord) bool {
 	disables := func(sysctl string) bool { return strings.HasSuffix(sysctl, ".disable_ipv6=1") }
-	return w.IPv6 && e.IPv4Only || slices.ContainsFunc(e.Sysctls, disables)
+	optedOut := w.IPv6 && e.IPv4Only
+	return optedOut || slices.ContainsFunc(e.Sysctls, disables)
 }
 
 // anticipateOptOut keeps IPv6 from a new container that has disabled it, before its process starts. Docker blocks

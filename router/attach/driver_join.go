@@ -201,7 +201,8 @@ func (n *Networks) connect(ctx context.Context, a *attachment) (err error) {
 	})
 	if ended != nil && ctx.Err() == nil {
 		cs.o.Log.Warn("the container starts with its mesh interface disconnected", a.logAttrs("err", err)...)
-		if err = nil; !a.running {
+		err = nil
+		if !a.running {
 			err = cs.o.Host.Park(cs.port(a))
 		}
 	}

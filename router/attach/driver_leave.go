@@ -124,7 +124,8 @@ func (n *Networks) remain(a *attachment, stays func(endpoint) bool) error {
 	}
 	n.store.mu.Lock()
 	defer n.store.mu.Unlock()
-	if a = n.store.attached[a.Key]; a == nil { // other containers have taken its addresses in the meantime
+	a = n.store.attached[a.Key]
+	if a == nil { // other containers have taken its addresses in the meantime
 		return nil
 	}
 	b, _ = a.onlyOn(stays)

@@ -32,7 +32,7 @@ func TestPools(t *testing.T) {
 			asked = pfx(subnet)
 		}
 		got, err := h.Networks().Pool(t.Context(), asked)
-		if err == nil && got.String() != want || err != nil && !strings.Contains(err.Error(), want) {
+		if (err == nil && got.String() != want) || (err != nil && !strings.Contains(err.Error(), want)) {
 			t.Errorf("%q: got %v, %v; want %s", subnet, got, err, want)
 		}
 	}
@@ -158,7 +158,7 @@ func TestStoppedContainerKeepsItsAddress(t *testing.T) {
 		h.engine.set(c.silent, stays, 0)
 		wanted, _ := netip.ParseAddr(c.wanted)
 		got, ok := n.lend(t.Context(), wholeRange, endpoints.Request{Wanted: wanted, Name: c.name})
-		if ok != (c.want != "") || ok && got != pfx(c.want+"/12") {
+		if ok != (c.want != "") || (ok && got != pfx(c.want+"/12")) {
 			t.Errorf("%s: %v, %v; want %q", c.what, got, ok, c.want)
 		}
 		n.ledger = endpoints.Ledger{}

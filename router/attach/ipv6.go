@@ -46,7 +46,8 @@ func (o *IPv6Options) hasIPv6(a *attachment, p netip.Prefix, networks map[string
 }
 
 func (o *IPv6Options) endpointHasIPv6(e endpoint, w networkRecord) bool {
-	return !e.NoIPv6 && (w.IPv6 || o.Default && o.IsOwn(w.Name, w.Subnet))
+	byDefault := o.Default && o.IsOwn(w.Name, w.Subnet)
+	return !e.NoIPv6 && (w.IPv6 || byDefault)
 }
 
 func isDualStack(networks map[string]networkRecord, subnet netip.Prefix) bool {

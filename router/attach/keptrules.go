@@ -137,7 +137,8 @@ func (k *keptRules) follow(present map[string]*attachment, as []*attachment) err
 			}
 		case have == nil && len(a.Addrs) > 0 && a.Access.From != AccessFlag:
 			was := k.previous(present, a)
-			if was.overridesLabel() || was.From == AccessLost && a.Access.From != AccessLabel {
+			stillLost := was.From == AccessLost && a.Access.From != AccessLabel
+			if was.overridesLabel() || stillLost {
 				a.Access = was
 			}
 		}
@@ -163,7 +164,8 @@ func (k *keptRules) discard(attached []*attachment) (warnings []string) {
 	var names, closed []string
 	err := k.change(func(all map[string]keptRule) {
 		for _, a := range attached {
-			if delete(all, a.identity()); a.Access.needsKeeping() {
+			delete(all, a.identity())
+			if a.Access.needsKeeping() {
 				all[a.identity()] = keptRule{a.displayName(), a.Access, time.Now()}
 			}
 		}

@@ -351,7 +351,8 @@ func (r *Relay) deliver(now time.Time, via peer.ID, m message, part []byte, size
 			r.o.Works()
 		}
 	case kindRefuse:
-		if others := w.refused(now, via); r.instead.Allow() {
+		others := w.refused(now, via)
+		if r.instead.Allow() {
 			r.ping(w.id, others)
 		}
 	case kindData, kindPong:

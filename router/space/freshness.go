@@ -86,8 +86,9 @@ func (f *freshness) damaged() string {
 // onlySelf reports whether this host was launched without another host to join. given are the launch arguments,
 // and ts their connection states.
 func onlySelf(given []string, ts []mesh.Target) bool {
+	allSelf := len(ts) > 0 && !slices.ContainsFunc(ts, func(t mesh.Target) bool { return t.State != "self" })
 	return len(given) == 0 ||
-		len(ts) > 0 && !slices.ContainsFunc(ts, func(t mesh.Target) bool { return t.State != "self" })
+		allSelf
 }
 
 // doubt returns why this host's state may be stale, or "" if it is up to date.

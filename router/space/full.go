@@ -42,7 +42,7 @@ func (sp *Space) exhausted(ctx context.Context, subnet netip.Prefix) error {
 		return fullError{subnet}
 	}
 	switch all, known := sp.meshOccupancy(ctx, subnet); {
-	case !known || all.Held.IsValid() && suffices(all.For):
+	case !known, all.Held.IsValid() && suffices(all.For):
 		return fullError{subnet}
 	case all.Held.IsValid():
 		left := max(all.For+time.Second-1, time.Second).Truncate(time.Second) // rounded up

@@ -69,13 +69,15 @@ func (b *ringView) proofs(prefixes []netip.Prefix, to, leaver peer.ID) [][]byte 
 		have[string(e.Payload)] = true
 	}
 	for _, s := range b.Folded.Source {
-		if f := s.Fact; f.Kind == ipam.FactVote && !b.Ledger.Relies(f) || b.Ledger.Obsolete(f) {
+		unusedVote := s.Fact.Kind == ipam.FactVote && !b.Ledger.Relies(s.Fact)
+		if unusedVote || b.Ledger.Obsolete(s.Fact) {
 			continue // a vote that no decision depends on, or a fact that the base covers
 		}
 		link := (s.Fact.Kind == ipam.FactGrant || s.Fact.Kind == ipam.FactAccept) &&
 			slices.ContainsFunc(prefixes, s.Fact.Grant.Prefix.Overlaps)
 		left := !leaver.IsZero() && (s.Entry.Author == leaver || s.Key != nil)
-		if s.Entry.Author == to || !link && !left {
+		relevant := link || left
+		if s.Entry.Author == to || !relevant {
 			continue
 		}
 		switch s.Fact.Kind {
@@ -125,7 +127,8 @@ func (sp *Space) envLocked(b *ringView) ipam.Env {
 		evicted[ipam.Owner(h.ID)] = h.Liveness == mesh.Evicted
 	}
 	for o := range dead { // now, since e is used after the lock is released
-		dead[o] = e.Gone(o) || evicted[o] || !alive[o] && now.Sub(sp.presence.seen(peer.ID(o))) >= deadAfter
+		longAbsent := !alive[o] && now.Sub(sp.presence.seen(peer.ID(o))) >= deadAfter
+		dead[o] = e.Gone(o) || evicted[o] || longAbsent
 	}
 	e.Dead = func(o ipam.Owner) bool { return dead[o] }
 	for _, id := range sp.mesh.Keyring().Evicted {
@@ -157,7 +160,8 @@ func (sp *Space) Propose() []error {
 	}
 	sp.mu.Lock()
 	sp.presence.note(b.State)
-	if sp.doubtLocked() != "" || sp.resetting && !sp.leaving {
+	onlyResetting := sp.resetting && !sp.leaving
+	if sp.doubtLocked() != "" || onlyResetting {
 		sp.mu.Unlock()
 		return nil
 	}

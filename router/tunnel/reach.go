@@ -49,7 +49,8 @@ func (t *Tunnels) reachOthers(ctx context.Context, now time.Time, planned []Peer
 		direct := at.IsValid() && !at.Addr().IsLoopback() && asked < doubtAfter
 		// Without a session, switching paths loses nothing.
 		lost := asked >= lostAfter || !at.IsValid() || !h.path.Session(now)
-		if direct || lost && !t.isThere(now, st, p.ID) {
+		gone := !direct && lost && !t.isThere(now, st, p.ID)
+		if direct || gone {
 			if h.held {
 				t.note(k, func(h *heard) { h.held = false })
 			}

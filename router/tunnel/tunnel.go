@@ -259,7 +259,10 @@ func (t *Tunnels) HasKey(k peer.Key, id peer.ID) bool {
 }
 
 func newer(a, b mesh.Record) bool {
-	return a.Epoch > b.Epoch || a.Epoch == b.Epoch && a.Serial > b.Serial
+	if a.Epoch != b.Epoch {
+		return a.Epoch > b.Epoch
+	}
+	return a.Serial > b.Serial
 }
 
 // SeenAt returns the endpoint observed when a host joined.

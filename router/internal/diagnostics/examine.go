@@ -209,7 +209,8 @@ func (s *Service) dockerFacts(ctx context.Context) doctor.Engine {
 	installed := s.o.Containers.Bridge().IsValid() // stopped containers remain on record after Docker is removed
 	for _, a := range s.o.Containers.Report(nil) {
 		isDocker := !strings.Contains(a.Container, ":")
-		e.Wanted = e.Wanted || isDocker && (a.Running || installed)
+		needsDocker := isDocker && (a.Running || installed)
+		e.Wanted = e.Wanted || needsDocker
 	}
 	return e
 }

@@ -120,7 +120,8 @@ func establishedPeers(rep report.Report) (ids []peer.ID) {
 func pingable(rep report.Report, names directory.Directory, name string) (to pingTarget, err error) {
 	var found []report.Peer
 	for _, p := range rep.Router.Peers {
-		if p.ID == name || p.Nickname == name && p.State != "evicted" {
+		byNickname := p.Nickname == name && p.State != "evicted"
+		if p.ID == name || byNickname {
 			found = append(found, p)
 		}
 	}

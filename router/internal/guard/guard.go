@@ -210,7 +210,8 @@ func (g *Guard) Guarded() map[netip.Addr]bool {
 func (g *Guard) Notices(members []mesh.Host) (out []report.Notice) {
 	for _, t := range g.plan.Load().targets {
 		why, hint := t.closedBecause()
-		if why == "" || t.From == attach.AccessUnread && g.o.DockerAnswers() { // its inspection is under way
+		inspecting := t.From == attach.AccessUnread && g.o.DockerAnswers()
+		if why == "" || inspecting {
 			continue
 		}
 		name := g.o.Containers.NameOf(t.key)

@@ -150,7 +150,8 @@ func (r *Registry) endFlows() {
 	err := r.o.Kernel.EndReleasedFlows(host.Released{
 		Has: func(a netip.Addr) bool {
 			_, used := inUse[a]
-			return b.local[a] || b.remote[a] || !used && prefixes.AnyContains(b.gained, a)
+			gainedFree := !used && prefixes.AnyContains(b.gained, a)
+			return b.local[a] || b.remote[a] || gainedFree
 		},
 		Only: b.only(),
 		Reused: func(a netip.Addr) bool {

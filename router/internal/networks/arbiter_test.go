@@ -54,7 +54,8 @@ func TestChurnUsesABoundedSetOfSubnets(t *testing.T) {
 		for _, h := range hosts {
 			h.docker = nil
 		}
-		if m.reconcile(); round%7 == 0 {
+		m.reconcile()
+		if round%7 == 0 {
 			hosts[0].restart()
 		}
 	}
@@ -73,7 +74,8 @@ func TestHistoryIsBounded(t *testing.T) {
 	}
 	h := history{}.next(o)
 	o.live = nil
-	if h = h.next(o); len(h) != maxReserved+maxSpare || len(h.spare()) != maxSpare {
+	h = h.next(o)
+	if len(h) != maxReserved+maxSpare || len(h.spare()) != maxSpare {
 		t.Errorf("%d records remain, of which %d are spare", len(h), len(h.spare()))
 	}
 }

@@ -46,7 +46,8 @@ func (r Registry) Conflicts(self peer.ID, usual netip.Prefix, label func(peer.ID
 			})
 		}
 		slices.Sort(names)
-		if names = slices.Compact(names); len(names) < 2 || reported[own.Subnet] {
+		names = slices.Compact(names)
+		if len(names) < 2 || reported[own.Subnet] {
 			continue
 		}
 		reported[own.Subnet] = true

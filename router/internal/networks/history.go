@@ -89,7 +89,8 @@ func (h history) next(o observation) history {
 			slices.ContainsFunc(names[k.Subnet], func(name string) bool { return name != k.Name })
 	}
 	for _, n := range o.live {
-		if k := (key{n.Name, n.Subnet}); n.Subnet != o.Default && n.Subnet.Addr().Is4() && n.Valid() {
+		if n.Subnet != o.Default && n.Subnet.Addr().Is4() && n.Valid() {
+			k := key{n.Name, n.Subnet}
 			out[k] = record{Assigned: n.Assigned || out[k].Assigned, Superseded: hasRival(k)}
 		}
 	}

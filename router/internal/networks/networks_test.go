@@ -123,7 +123,7 @@ func TestConflicts(t *testing.T) {
 		{explicit("a", "10.33.0.0/24"), explicit("b", "10.33.0.0/24"), "the networks a, b share the subnet 10.33.0.0/24 and are not isolated", false},
 	} {
 		got := Registry{one: {c.here}, two: {c.there}}.Conflicts(one, whole, func(id peer.ID) string { return fmt.Sprint("host", id[0]) })
-		if c.want == "" && len(got) > 0 || c.want != "" && (len(got) != 1 || got[0].Text != c.want || (got[0].Hint != "") != c.problem) {
+		if (c.want == "" && len(got) > 0) || (c.want != "" && (len(got) != 1 || got[0].Text != c.want || (got[0].Hint != "") != c.problem)) {
 			t.Errorf("%v beside %v: %+v", c.here, c.there, got)
 		}
 	}

@@ -241,7 +241,8 @@ func TestHeldNetworkKeepsSubnet(t *testing.T) {
 		t.Errorf("while the client exists, the networks are %v", got)
 	}
 	clear(gateway.holders)
-	if m.reconcile(); len(worker.Snapshot().ByName.All()) > 0 {
+	m.reconcile()
+	if len(worker.Snapshot().ByName.All()) > 0 {
 		t.Errorf("without the client, the networks are %v", worker.Snapshot().ByName.All())
 	}
 }

@@ -160,7 +160,8 @@ func offersOf(g *Gateway) map[netip.Prefix]offer {
 	offers := map[netip.Prefix]offer{}
 	for _, r := range g.Routes {
 		o, known := offers[r.Prefix]
-		if r.Network == "" || !known && len(offers) == maxAdvertised || len(o.networks) == maxNetworks {
+		tooManyRoutes := !known && len(offers) == maxAdvertised
+		if r.Network == "" || tooManyRoutes || len(o.networks) == maxNetworks {
 			continue
 		}
 		if !known {

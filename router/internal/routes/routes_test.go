@@ -97,7 +97,7 @@ func TestAdvertiseAndWithdraw(t *testing.T) {
 		change := map[string]edit{"expose": f.advertise, "hide": f.withdraw}[c.verb]
 		out, err := f.change(request{strings.Fields(c.prefixes), strings.Fields(c.networks)}, change)
 		says := api.Describe(err) + strings.Join(out.Warnings, "; ")
-		if !strings.Contains(says, c.says) || c.says == "" && says != "" {
+		if !strings.Contains(says, c.says) || (c.says == "" && says != "") {
 			t.Errorf("%s %.40s: got %q, want %q", c.verb, c.prefixes, says, c.says)
 		}
 		for _, f := range []*Feature{f, m.start(t)} {

@@ -35,7 +35,8 @@ func (s service) accepts(a netip.Addr) bool {
 
 // serves reports whether a replica's open connections can continue.
 func (s service) serves(a netip.Addr) bool {
-	return slices.Contains(s.backends, a) || slices.Contains(s.others, a) && !slices.Contains(s.failed, a)
+	draining := slices.Contains(s.others, a) && !slices.Contains(s.failed, a)
+	return slices.Contains(s.backends, a) || draining
 }
 
 // servicesOf returns the services of a fully qualified name that ask for a virtual IP, sorted by subnet.

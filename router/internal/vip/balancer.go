@@ -123,7 +123,8 @@ func (b *Balancer) readLocked(names []string) (went []key, changed bool) {
 				went = append(went, old.key)
 			}
 		}
-		if b.live[name] = is; len(is) == 0 {
+		b.live[name] = is
+		if len(is) == 0 {
 			delete(b.live, name)
 		}
 	}
@@ -139,7 +140,8 @@ func (b *Balancer) planLocked(went []key) {
 	}
 	in := inputs{live: b.live, went: went, leases: b.plan.leases, inUse: inUse, limit: b.limit, now: now}
 	p := makePlan(in)
-	if in.readOnly = storeLeases(b.o.File, p); in.readOnly != nil {
+	in.readOnly = storeLeases(b.o.File, p)
+	if in.readOnly != nil {
 		p = makePlan(in)
 	}
 	for k, err := range p.failed {
