@@ -227,7 +227,7 @@ func (sp *Space) NoticeDetails(shown func(container string) string) (out []repor
 		add(report.NoticeRingNearlyFull,
 			fmt.Sprintf("this host's oplog holds %d of at most %d IPAM entries; at %d it stops accepting address space",
 				n, mesh.MaxSnapshot, fullToTake),
-			"see docs/operations.md#oplog-compaction")
+			"see docs/operations.md#address-history")
 	}
 	for _, h := range st.Hosts {
 		if !b.Folded.Gone[h.ID] {

@@ -259,7 +259,7 @@ func countRingEntries(st *mesh.State) (n int) {
 
 var (
 	errRingLogFull = errors.New("this host's oplog has no room for more IPAM entries: " +
-		"see docs/operations.md#oplog-compaction")
+		"see docs/operations.md#address-history")
 	errNotHeard = errors.New("a proof refers to an entry that this host has not received yet")
 )
 
