@@ -2,6 +2,7 @@ package router
 
 import (
 	"encoding/json"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -94,4 +95,24 @@ func TestNewMeshForgetsRecentPeers(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(dir, recoveryFile)); err == nil {
 		t.Error("the file of the old mesh remains")
 	}
+}
+
+func FuzzReadRecovery(f *testing.F) {
+	dir, s, file := formerMember(f)
+	f.Add(file)
+	f.Add([]byte(`{"mesh":"` + s.MeshID().String() + `","peers":["host1","[2001:db8::1]:0","-x:1"]}`))
+	f.Fuzz(func(t *testing.T, in []byte) {
+		if err := os.WriteFile(filepath.Join(dir, recoveryFile), in, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		rec := readRecovery(dir, s.MeshID())
+		if len(rec.Peers) > 0 && rec.Mesh != s.MeshID().String() {
+			t.Errorf("took the peers %q from a file of mesh %q", rec.Peers, rec.Mesh)
+		}
+		for _, peer := range rec.Peers {
+			if at, err := netip.ParseAddrPort(peer); err != nil || at.Port() == 0 {
+				t.Errorf("took the peer %q, which is no address and port", peer)
+			}
+		}
+	})
 }

@@ -72,3 +72,23 @@ func recordingMapper(b *box, o Options, file string, at Place) *Mapper {
 	m.speakers = []speaker{b.speak}
 	return m
 }
+
+func FuzzLoadRecord(f *testing.F) {
+	file := filepath.Join(f.TempDir(), "lease")
+	m := recordingMapper(&box{address: "11.0.0.1", until: map[string]time.Time{}}, Options{Port: 6783}, file, home)
+	m.renew(f.Context())
+	saved, err := os.ReadFile(file)
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Add(saved)
+	f.Add([]byte(`{"Speaker":-1,"Outside":"11.0.0.1:6783"}`))
+	f.Fuzz(func(t *testing.T, in []byte) {
+		if err := os.WriteFile(file, in, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if r := m.load(); r.Speaker < 0 || r.Speaker >= len(m.speakers) {
+			t.Errorf("loaded protocol %d of %d", r.Speaker, len(m.speakers))
+		}
+	})
+}
