@@ -47,7 +47,7 @@ func (t *Tunnels) ClosedNotices(st *mesh.State) (out []string) {
 	closed := t.ClosedWays(st)
 	planned := t.plan()
 	for _, p := range planned {
-		if _, via, _ := t.o.Relays.Way(p.ID); via == p.ID && len(p.Try) > 0 && closed[p.ID] == "" {
+		if t.needsTCP(p) && len(p.Try) > 0 && closed[p.ID] == "" {
 			closed[p.ID] = "a slow tunnel by TCP, " + openUDP(t.o.Port, p.Try[0])
 		}
 	}
@@ -57,6 +57,17 @@ func (t *Tunnels) ClosedNotices(st *mesh.State) (out []string) {
 	}
 	slices.Sort(out)
 	return out
+}
+
+// needsTCP reports whether a peer has a TCP fallback connection and no working direct path. An unused connection stays
+// open for a while.
+func (t *Tunnels) needsTCP(p Peer) bool {
+	if _, via, _ := t.o.Relays.Way(p.ID); via != p.ID {
+		return false
+	}
+	relayed, lost, _ := t.outOfReach(time.Now(), p.ID, p.Config.PublicKey)
+	_, session := t.session(p.Config.PublicKey)
+	return relayed || lost || !session
 }
 
 // answers reports whether a peer has no unanswered probe.

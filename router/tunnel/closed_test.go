@@ -1,7 +1,9 @@
 package tunnel
 
 import (
+	"io"
 	"net/netip"
+	"sync"
 	"testing"
 	"time"
 
@@ -42,6 +44,42 @@ func TestBlockedUDPIsDistinguishedFromCrash(t *testing.T) {
 		tt := Tunnels{heard: map[peer.Key]heard{p.Config.PublicKey: tunnel}, observed: map[peer.ID]sighting{p.ID: {st.Endpoint, ago(c.joined)}}}
 		if at, got := tt.closed(now, mesh.Host{ID: p.ID, Liveness: c.live}, p); got != c.want || (got && at != st.Endpoint) {
 			t.Errorf("%s: closed = %t at %v, want %t at %v", c.what, got, at, c.want, st.Endpoint)
+		}
+	}
+}
+
+// idleStream is a TCP fallback connection that carries nothing.
+type idleStream struct {
+	reading, ended chan struct{}
+}
+
+func (s idleStream) Send([]byte) error { return nil }
+func (s idleStream) Close()            {}
+
+func (s idleStream) Receive() ([]byte, error) {
+	close(s.reading)
+	<-s.ended
+	return nil, io.EOF
+}
+
+// A peer opens a TCP fallback connection while this host reboots, and the direct path then recovers.
+func TestUnusedTCPFallbackCausesNoNotice(t *testing.T) {
+	direct := netip.MustParseAddrPort("192.0.2.1:6783")
+	tn, planned, _ := searcher(t, direct)
+	p := planned[0]
+	tcp := idleStream{reading: make(chan struct{}), ended: make(chan struct{})}
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	defer close(tcp.ended)
+	serving.Go(func() { tn.Relays().Serve(p.ID, tcp) })
+	<-tcp.reading
+
+	fallback, _, _ := tn.Relays().Way(p.ID)
+	for at, want := range map[netip.AddrPort]int{fallback: 1, direct: 0} {
+		now := time.Now()
+		tn.observe(now, []peer.Status{{PublicKey: p.Config.PublicKey, Endpoint: at, LastHandshake: now, RxBytes: 92}})
+		if got := tn.ClosedNotices(tn.o.State()); len(got) != want {
+			t.Errorf("with a tunnel to %v, the notices are %q, want %d", at, got, want)
 		}
 	}
 }

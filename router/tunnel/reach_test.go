@@ -25,7 +25,12 @@ func (d *renewed) Renew(peer.Key) error                 { d.renewals++; return n
 func searcher(t *testing.T, at ...netip.AddrPort) (*Tunnels, []Peer, *renewed) {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
-	relays := relay.New(relay.Options{Member: func(peer.ID) bool { return true }, Direct: func() []relay.Host { return nil }, Log: log})
+	relays := relay.New(relay.Options{
+		Member: func(peer.ID) bool { return true },
+		Direct: func() []relay.Host { return nil },
+		Works:  func() {},
+		Log:    log,
+	})
 	t.Cleanup(func() {
 		ended, cancel := context.WithCancel(context.Background())
 		cancel()
