@@ -32,6 +32,9 @@ func withHint(err error) error {
 
 // foundedHere reports whether this launch created the mesh.
 func (r *Router) foundedHere(st *mesh.State) bool {
+	if r.member.Lost { // a peer has returned the record of the mesh's creation
+		return false
+	}
 	justFounded := r.member.Founding.IsZero() && !st.Founding.IsZero() && st.Founding.Founder == st.Self
 	return r.member.Founded || justFounded
 }
