@@ -171,7 +171,7 @@ func (m *membership) decide(o Options, stored, given secret.Secret, waits bool) 
 			Code: 400,
 		}
 	case !stored.IsZero() && !waits:
-		tip := "recover the state from another host of the mesh: weft launch HOST; "
+		tip := "recover the state from another host of the mesh: weft launch --resume HOST; "
 		if c := statefile.RestoreTip(o.StateDir); c != "" {
 			tip += "or restore the readable part of the state file: " + c
 		} else {

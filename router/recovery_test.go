@@ -2,6 +2,7 @@ package router
 
 import (
 	"encoding/json"
+	"errors"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -9,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"weft/api"
 	"weft/mesh/secret"
 )
 
@@ -79,6 +81,10 @@ func TestUnusableRecoveryFileCreatesNoMesh(t *testing.T) {
 		_, err := launch(t, dir, memory{}, false, Options{Resume: true})
 		if err == nil || !strings.Contains(err.Error(), "its state file is gone") {
 			t.Errorf("%s: launch returns %v, want a refusal", name, err)
+		}
+		var refusal *api.Error
+		if !errors.As(err, &refusal) || !strings.Contains(refusal.Tip, "weft launch --resume HOST") {
+			t.Errorf("%s: the hint of %#v does not keep the saved settings", name, err)
 		}
 	}
 }
