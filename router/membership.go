@@ -124,8 +124,9 @@ func resolveMembership(o Options, db store, crashed bool) (membership, error) {
 	if m.Founding.IsZero() && !stored.IsZero() && given.IsZero() && len(m.Targets) == 0 {
 		m.Targets = uniqueTargets(known)
 	}
-	if wasMember && (given.IsZero() || given.MeshID() == stored.MeshID()) {
-		m.Lost = true
+	sameMesh := given.IsZero() || given.MeshID() == stored.MeshID()
+	m.Lost = lost && sameMesh && m.Founding.IsZero()
+	if wasMember && sameMesh {
 		m.recoverFrom(rec, o)
 	}
 	err = m.decide(o, stored, given, waits)

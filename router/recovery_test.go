@@ -89,6 +89,17 @@ func TestUnusableRecoveryFileCreatesNoMesh(t *testing.T) {
 	}
 }
 
+func TestManualRecoveryReportsTheLoss(t *testing.T) {
+	dir, _, _ := formerMember(t)
+	if err := removeRecovery(dir); err != nil {
+		t.Fatal(err)
+	}
+	m, err := launch(t, dir, memory{}, false, Options{Resume: true, Targets: []string{"host1"}})
+	if err != nil || !m.Lost || m.Founded {
+		t.Errorf("launch with a peer: lost %v, founded %v, %v; want a recovery", m.Lost, m.Founded, err)
+	}
+}
+
 // Removing the token file is the documented way to start again. The old peers must not return with the old password.
 func TestNewMeshForgetsRecentPeers(t *testing.T) {
 	dir, _, _ := formerMember(t)

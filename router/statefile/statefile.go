@@ -74,7 +74,7 @@ func Restore(file string) (whole bool, err error) {
 	path := filepath.Join(filepath.Dir(file), Name)
 	fresh := path + ".new"
 	if whole, err = statedb.Copy(file, fresh); err != nil {
-		return false, err
+		return false, fmt.Errorf("nothing was restored: %w", err)
 	}
 	if !whole {
 		db, err := statedb.Open(fresh)
