@@ -167,11 +167,23 @@ func isInside(a Address, subnet netip.Prefix) bool {
 func (v verdict) excludes(n payload.Network) bool { return rivals(n, v.meaning[n.Subnet]) }
 
 // remembered returns the networks that the addresses were given for, as far as the last verdict tells. A new address
-// was requested by a name of that time.
+// was requested by a name of that time, unless its holder already has one in the subnet. It then replaces that one, and
+// the subnet may have changed its meaning while the request waited for address space.
 func (e evidence) remembered() map[netip.Prefix]payload.Network {
+	type place struct {
+		holder string
+		subnet netip.Prefix
+	}
+	joined := map[place]payload.Network{}
+	for _, a := range e.addresses {
+		if n, known := e.last.given[a.Addr]; known {
+			joined[place{a.Container, n.Subnet}] = n
+		}
+	}
 	given := map[netip.Prefix]payload.Network{}
 	for _, a := range e.addresses {
-		n := cmp.Or(e.last.given[a.Addr], e.last.meaning[a.Addr.Masked()])
+		subnet := a.Addr.Masked()
+		n := cmp.Or(e.last.given[a.Addr], joined[place{a.Container, subnet}], e.last.meaning[subnet])
 		if e.isAssignable(n.Subnet) && !a.OnDocker {
 			given[a.Addr] = n
 		}
