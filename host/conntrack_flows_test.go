@@ -138,7 +138,7 @@ func TestParseFlow(t *testing.T) {
 	if got, ok := parseFlow(message); !ok || got != want {
 		t.Errorf("parseFlow = %+v, %t; want %+v", got, ok, want)
 	}
-	for size := range len(message) {
+	for size := range message {
 		if got, ok := parseFlow(message[:size]); ok {
 			t.Fatalf("the first %d bytes parse as %+v", size, got)
 		}
