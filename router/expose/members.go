@@ -175,10 +175,17 @@ func (e *Exposer) replace(ctx context.Context, key, name string, lost netip.Pref
 	if _, static := e.containers().Joined(key); slices.Contains(static, lost.Addr()) {
 		return e.join(ctx, key, name, []string{lost.String()})
 	}
-	subnet := cmp.Or(e.replacement(lost), e.o.Containers.DefaultSubnet())
+	wanted := e.replacement(lost)
+	subnet := cmp.Or(wanted, e.o.Containers.DefaultSubnet())
 	args := []string{"net:" + subnet.String()}
+	wasJoined := slices.Contains(e.subnets(key), subnet)
 	if err := e.join(ctx, key, name, args); err != nil {
 		return err
+	}
+	// The request names only the subnet, which may have become another network's while it waited for address space.
+	if wanted.IsValid() && !wasJoined && e.replacement(lost) != wanted {
+		_, err := e.o.Containers.Detach(ctx, key, args)
+		return errors.Join(fmt.Errorf("its network has left %v", subnet), err)
 	}
 	if !slices.Contains(e.lost(key), lost) { // a new grant has included it
 		return nil
