@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"weft/mesh"
@@ -21,9 +22,9 @@ import (
 type memoryDevice struct {
 	own    peer.Key
 	peers  map[peer.Key]peer.Config
-	broken map[peer.Key]bool // changes to these peers fail
-	added  map[peer.Key]int  // how often each peer was added
-	age    time.Duration     // of all sessions
+	broken map[peer.Key]bool      // changes to these peers fail
+	added  map[peer.Key]int       // how often each peer was added
+	shaken map[peer.Key]time.Time // the handshake, which happens when a peer is added
 }
 
 func (d *memoryDevice) Set(want []peer.Config) error {
@@ -39,6 +40,7 @@ func (d *memoryDevice) Set(want []peer.Config) error {
 		default:
 			if _, there := d.peers[k]; !there {
 				d.added[k]++
+				d.shaken[k] = time.Now()
 			}
 			d.peers[k] = c
 		}
@@ -59,7 +61,7 @@ func (d *memoryDevice) Set(want []peer.Config) error {
 func (d *memoryDevice) Status() ([]peer.Status, error) {
 	var out []peer.Status
 	for k, c := range d.peers {
-		out = append(out, peer.Status{PublicKey: k, AllowedIPs: c.AllowedIPs, LastHandshake: time.Now().Add(-d.age)})
+		out = append(out, peer.Status{PublicKey: k, AllowedIPs: c.AllowedIPs, LastHandshake: d.shaken[k]})
 	}
 	slices.SortFunc(out, func(a, b peer.Status) int { return slices.Compare(a.PublicKey[:], b.PublicKey[:]) })
 	return out, nil
@@ -82,7 +84,7 @@ func newJoinPort(t *testing.T) *joinPort {
 	t.Helper()
 	r := newRouter(t)
 	r.launch.began = time.Now()
-	dev := &memoryDevice{own: r.id.WireGuardPublic(), peers: map[peer.Key]peer.Config{}, broken: map[peer.Key]bool{}, added: map[peer.Key]int{}, age: time.Minute}
+	dev := &memoryDevice{own: r.id.WireGuardPublic(), peers: map[peer.Key]peer.Config{}, broken: map[peer.Key]bool{}, added: map[peer.Key]int{}, shaken: map[peer.Key]time.Time{}}
 	r.tunnels = r.newTunnels(func(context.Context) (tunnel.Device, error) { return dev, nil })
 	if _, err := r.tunnels.Open(t.Context()); err != nil {
 		t.Fatal(err)
@@ -200,7 +202,9 @@ func TestJoinWithProvenKeyDisplacesUnprovenOne(t *testing.T) {
 }
 
 // A failure for one peer does not affect the others: they can still join, and their dead sessions are still dropped.
-func TestFailingPeerDoesNotAffectOthers(t *testing.T) {
+func TestFailingPeerDoesNotAffectOthers(t *testing.T) { synctest.Test(t, testFailingPeer) }
+
+func testFailingPeer(t *testing.T) {
 	j := newJoinPort(t)
 	ids := newIdentities(t, 3)
 	broken, anew, fresh := ids[0], ids[1], ids[2]
@@ -215,12 +219,14 @@ func TestFailingPeerDoesNotAffectOthers(t *testing.T) {
 		t.Errorf("an unrelated host cannot join: %v", err)
 	}
 	key := anew.WireGuardPublic()
+	time.Sleep(time.Minute) // a younger session might be with the new device
 	if err := j.comes(anew, ofDevice(2)); err != nil || j.dev.added[key] != 2 {
 		t.Errorf("one whose device was made anew: added %d times, %v", j.dev.added[key], err)
 	}
 	if err := j.comes(fresh); err != nil || j.dev.added[key] != 2 {
 		t.Errorf("in the next pass: added %d times, %v", j.dev.added[key], err)
 	}
+	time.Sleep(time.Minute)
 	j.dev.broken[key] = true // its peer cannot be removed now
 	_ = j.comes(anew, ofDevice(3))
 	j.dev.broken[key] = false
@@ -240,7 +246,6 @@ func TestJoinKeepsSessionOfNewDevice(t *testing.T) {
 		if err := j.comes(id, ofDevice(n+1)); err != nil {
 			t.Fatal(err)
 		}
-		j.dev.age = 0
 	}
 	if n := j.dev.added[id.WireGuardPublic()]; n != 1 {
 		t.Errorf("its peer was added %d times", n)

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+	"time"
 
 	"weft/mesh"
 	"weft/mesh/secret"
@@ -74,7 +75,7 @@ func TestUnprovenKeyStaysWithItsHolder(t *testing.T) {
 		tn.Plan(p.Peers, nil)
 		return p.Peers[0].ID
 	}
-	dev := &memoryDevice{peers: map[peer.Key]peer.Config{}, added: map[peer.Key]int{}}
+	dev := &memoryDevice{peers: map[peer.Key]peer.Config{}, added: map[peer.Key]int{}, shaken: map[peer.Key]time.Time{}}
 	start := func() *tunnel.Tunnels {
 		tn := tunnel.New(tunnel.Options{MeshID: secret.MeshID{9}, Store: noStore{}, Open: func(context.Context) (tunnel.Device, error) { return dev, nil }})
 		if _, err := tn.Open(t.Context()); err != nil {

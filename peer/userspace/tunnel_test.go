@@ -73,8 +73,7 @@ var checks = []struct {
 		x.clock(time.Hour)
 		x.begin(this)
 		x.clock(0)
-		x.site.d.clock.slept.Add(int64(rekeyAfter)) // from now on, its initiations seem older than the last one
-		x.newSessions(that)
+		x.newSessions(this, that) // by the wall clock, its initiation is older than the last one
 	}},
 }
 
