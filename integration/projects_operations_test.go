@@ -240,6 +240,7 @@ func (l *projectLab) killHost() {
 func (l *projectLab) cutOffHost() {
 	h := pickOne(l, l.hosts)
 	others := slices.DeleteFunc(slices.Clone(l.hosts), func(o *netlab.Host) bool { return o == h })
+	others = append(others, l.observer) // or it would relay
 	l.step("cut off "+h.Name(), func() {
 		for _, o := range others {
 			l.must(l.lab.Cut(h, o))
