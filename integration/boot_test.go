@@ -89,13 +89,19 @@ func TestResumeWithoutStateFile(t *testing.T) {
 	do(t, hs[1], "launch", "--no-port-mapping", "--dns-ttl", "7", do(t, hs[0], "token"))
 	a, b := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	a.eventuallyPings(t, b.addr, 1)
-	for i, harm := range []string{"truncate -s 10K ", "rm "} {
-		h := hs[i]
+	for _, c := range []struct {
+		host    *netlab.Host
+		harm    string
+		targets string // its own, without those that it borrows for the recovery
+	}{
+		{host: hs[0], harm: "truncate -s 10K "},
+		{host: hs[1], harm: "rm ", targets: hs[0].Addr().String() + ":6783"},
+	} {
+		h := c.host
 		awaitScript(t, h, "test -s /var/lib/weft/recovery.json")
-		const targets = "weft report -f '{{range .Router.Targets}}{{.Address}} {{end}}' | xargs"
-		attached, hadTargets := do(t, h, "ps"), strings.TrimSpace(sh(t, h, targets))
+		attached := do(t, h, "ps")
 		killRouter(t, h)
-		sh(t, h, harm+stateFile)
+		sh(t, h, c.harm+stateFile)
 		do(t, h, "launch", "--resume")
 		do(t, h, "prime")
 		waitPeers(t, hs...)
@@ -103,7 +109,12 @@ func TestResumeWithoutStateFile(t *testing.T) {
 		if now := do(t, h, "ps"); now != attached {
 			t.Errorf("%s had\n%s\nand has\n%s", h.Name(), attached, now)
 		}
-		awaitScript(t, h, `test "$(`+targets+`)" = "`+hadTargets+`"`)
+		eventually(t, 30*time.Second, h.Name()+" has only its own targets", func() error {
+			if got := do(t, h, "report", "-f", "{{range .Router.Targets}}{{.Address}}{{end}}"); got != c.targets {
+				return fmt.Errorf("got %q, want %q", got, c.targets)
+			}
+			return nil
+		})
 		a.eventuallyPings(t, b.addr, 1)
 	}
 }
