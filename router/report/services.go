@@ -276,9 +276,9 @@ func distinctPorts(ports []Port) (out []Port) {
 	return out
 }
 
-// RenderServices formats one line per service.
+// RenderServices formats one line per service. Scripts rely on the column NETWORK being the subnet.
 func RenderServices(services []Service) string {
-	rows := [][]string{{"NAME", "SUBNET", "VIRTUAL IP", "HEALTHY", "PORTS", "HOSTS", "NETWORK"}}
+	rows := [][]string{{"NAME", "NETWORK", "VIRTUAL IP", "HEALTHY", "PORTS", "HOSTS", "NETWORK NAME"}}
 	for _, s := range services {
 		var ports []Port
 		hosts := map[string]bool{}
