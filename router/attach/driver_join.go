@@ -65,6 +65,13 @@ func (n *Networks) abandon(id string) {
 	n.ledger.Abandon(id)
 }
 
+// giveUp lets the address of a failed join expire, in case Docker never deletes the endpoint.
+func (n *Networks) giveUp(id string) {
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	n.ledger.GiveUp(id, time.Now())
+}
+
 func newEndpoint(e plugin.Endpoint, w networkRecord) endpoint {
 	return endpoint{
 		Network:   e.Network,
@@ -98,6 +105,11 @@ func (n *Networks) join(
 			Code: 409,
 		}
 	}
+	defer func() {
+		if err != nil {
+			n.giveUp(id)
+		}
+	}()
 	if s.Root == "" {
 		return j, &api.Error{
 			Err:  hostFault{errors.New("weft cannot see Docker's processes")},

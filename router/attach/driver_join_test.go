@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -127,5 +128,58 @@ func TestFailedLateJoinIsReported(t *testing.T) {
 	}
 	if err := n.Leave(t.Context(), "e"); err != nil || len(n.Problems()) > 0 {
 		t.Errorf("Leave = %v, problems %v; want neither", err, n.Problems())
+	}
+}
+
+// endpointOnWeft obtains an address, and creates the endpoint e with it.
+func endpointOnWeft(t *testing.T, n *Networks) {
+	t.Helper()
+	addr, err := n.Obtain(t.Context(), wholeRange, netip.Prefix{}, netip.Addr{}, "")
+	if err == nil {
+		err = n.CreateEndpoint(t.Context(), "weft", "e", addr, "")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// Docker repeats a Join whose response was lost, which the next router has also resumed.
+func TestLeaveEndsRepeatedJoin(t *testing.T) {
+	n := joined(t).Networks()
+	defer n.end()
+	endpointOnWeft(t, n)
+	var joins []*joining
+	for range 2 {
+		if _, err := n.JoinSandbox(t.Context(), "weft", "e", plugin.Sandbox{Path: "/netns", Root: t.TempDir()}); err != nil {
+			t.Fatal(err)
+		}
+		n.mu.Lock()
+		joins = append(joins, n.joining["e"])
+		n.mu.Unlock()
+	}
+	if err := n.Leave(t.Context(), "e"); err != nil {
+		t.Fatal(err)
+	}
+	for i, j := range joins {
+		select {
+		case <-j.done:
+		default:
+			t.Errorf("join %d continues after Leave", i+1)
+			j.cancel()
+			<-j.done
+		}
+	}
+}
+
+func TestFailedJoinExpires(t *testing.T) {
+	h := joined(t)
+	n := h.Networks()
+	endpointOnWeft(t, n)
+	if _, err := n.JoinSandbox(t.Context(), "weft", "e", plugin.Sandbox{Path: "/netns"}); err == nil {
+		t.Fatal("accepted a join although Docker's processes are not visible")
+	}
+	n.expire(time.Now().Add(2 * endpoints.Limit))
+	if got := h.given(); got != 0 {
+		t.Errorf("%d addresses remain allocated although Docker never deleted the endpoint, want 0", got)
 	}
 }

@@ -66,7 +66,7 @@ func (n *Networks) joinLater(ctx context.Context, u unfinishedJoin) {
 	j, id := &joining{cancel: cancel, done: make(chan struct{})}, u.Endpoint.ID
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.ended {
+	if n.ended || n.joining[id] != nil { // Docker repeats a Join whose response it has not received
 		cancel()
 		return
 	}
@@ -77,9 +77,7 @@ func (n *Networks) joinLater(ctx context.Context, u unfinishedJoin) {
 		err := n.retryJoin(ctx, u, j)
 		if err != nil && !errors.Is(err, context.Canceled) {
 			n.cs.o.Log.Error("failed to connect a container to the mesh", "addr", u.Endpoint.Addr, "err", err)
-			n.store.mu.Lock()
-			n.ledger.GiveUp(id, time.Now())
-			n.store.mu.Unlock()
+			n.giveUp(id)
 		}
 		n.mu.Lock()
 		delete(n.joining, id)
