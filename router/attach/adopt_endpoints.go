@@ -43,7 +43,7 @@ func (n *Networks) adoptEndpoints(c docker.Container) error {
 	if b == nil {
 		return nil
 	}
-	if err := n.store.put(b); err != nil {
+	if err := n.store.putCopy(b); err != nil {
 		return err
 	}
 	n.cs.o.Log.Info("recovered a container's networks from Docker", "container", shortKey(c.ID), "name", c.Name)

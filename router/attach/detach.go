@@ -74,7 +74,7 @@ func (cs *Containers) Detach(ctx context.Context, container string, raw []string
 			Code: 503,
 		}
 	}
-	err = cs.store.put(a)
+	err = cs.store.putCopy(a)
 	if err != nil {
 		return none, err
 	}

@@ -221,13 +221,13 @@ func (n *Networks) shrinkLocked(was *attachment, changed ...*attachment) error {
 }
 
 // dropTakenLocked removes from a copy of an attachment the addresses that other containers have taken since it was
-// made. They do that without locking this container, but only with an address that it keeps for a network that it is
-// not on.
+// made. They do that without locking this container, but only with the address of an endpoint: one that it has not
+// joined, or any if it has exited.
 func (s *store) dropTakenLocked(a *attachment) {
 	now := s.attached[a.Key]
-	for _, p := range slices.Clone(a.Addrs) {
-		if a.awaitsJoin(p.Addr()) && (now == nil || !hasAddr(now.Addrs, p.Addr())) {
-			a.dropAddr(p.Addr())
+	for _, e := range slices.Clone(a.Networks) {
+		if now == nil || !hasAddr(now.Addrs, e.Addr) {
+			a.dropAddr(e.Addr)
 		}
 	}
 }

@@ -145,3 +145,21 @@ func TestDisconnectJustAfterStart(t *testing.T) {
 	h.takes(dockerID("c2"), "new", leaves)
 	h.says("c1[10.32.0.10/12] c2[10.32.0.9/12]")
 }
+
+// A command may be changing a stopped container while another one takes its address.
+func TestTakenAddressOfStoppedContainer(t *testing.T) {
+	h := newRealHost(t)
+	c, kept := dockerID("c1"), pfx("10.32.0.9/12")
+	h.stoppedOn(c, kept, false)
+	stale := h.store.get(c).clone()
+	h.requests("c2", kept)
+	h.takes(dockerID("c2"), "new", kept)
+	if err := h.store.update(c, func(*attachment) {}); !isNotReserved(err) {
+		t.Errorf("update of a container without addresses = %v, want an error that it is not attached", err)
+	}
+	h.store.mark(h.store.get(c), func(*attachment) { t.Error("marked a missing attachment") })
+	if err := h.store.putCopy(stale); err != nil {
+		t.Fatal(err)
+	}
+	h.says("c2[10.32.0.9/12]")
+}

@@ -146,6 +146,9 @@ func (s *store) drop(key string) error { return s.put(&attachment{Key: key}) }
 func (s *store) update(key string, edit func(*attachment)) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.attached[key] == nil { // see dropTakenLocked
+		return notAttached(shortKey(key))
+	}
 	a := s.attached[key].clone()
 	edit(a)
 	return s.putLocked(a)
@@ -173,11 +176,11 @@ func (s *store) markLocked(a *attachment, edit func(*attachment)) {
 	s.setLocked(b)
 }
 
-// mark is markLocked, unless a has been replaced since the caller got it.
+// mark is markLocked, unless a is nil or has been replaced since the caller got it.
 func (s *store) mark(a *attachment, edit func(*attachment)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.attached[a.Key] == a {
+	if a != nil && s.attached[a.Key] == a {
 		s.markLocked(a, edit)
 	}
 }
