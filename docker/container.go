@@ -216,6 +216,8 @@ func (c *Client) List(ctx context.Context) ([]Container, error) {
 
 // Names returns the names of the given containers by full ID, omitting those that do not exist. Unlike Inspect,
 // it does not block while a container starts. Errors: ErrUnavailable.
+//
+// Deprecated: Use [Client.Summaries], which also returns the names.
 func (c *Client) Names(ctx context.Context, ids ...string) (map[string]string, error) {
 	names := map[string]string{}
 	err := c.do(ctx, func(api *engine) error {
