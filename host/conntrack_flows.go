@@ -49,8 +49,9 @@ func deleteFlowsAt(addr netip.Addr, match func(flow) bool) error {
 	return errors.Join(errs...)
 }
 
-// kernelFiltersFlows reports whether addressFilter works. Linux 5.8 introduced such filters, but until 5.16 those for
-// the reply direction silently matched nothing.
+// kernelFiltersFlows reports whether addressFilter works. Linux 5.8 introduced such filters, but until 5.16 it ignored
+// the address in one for the reply direction, which then silently matched nothing (fixed in commit ad81d4daf6a3). Some
+// earlier releases have a backport, but an unfiltered dump is only slower.
 var kernelFiltersFlows = sync.OnceValue(func() bool { return releaseAtLeast(kernelRelease(), 5, 16) })
 
 // manyFlows is the table size from which deleteFlowsAt is cheaper than deleteFlows. It decodes fewer entries, but has

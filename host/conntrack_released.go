@@ -73,7 +73,7 @@ func (h *Host) EndReleasedFlows(r Released) error {
 	} else {
 		ipv4 = deleteFlows(unix.AF_INET, ends)
 	}
-	// The kernel's filters for IPv6 addresses do not work in all releases.
+	// Many kernels invert a filter for an IPv6 address, and skip exactly its entries: see ctnetlink_filter_match_tuple.
 	return errors.Join(unpinned, ipv4, deleteFlows(unix.AF_INET6, ends), resetClients(broken))
 }
 
