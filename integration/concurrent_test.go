@@ -67,7 +67,10 @@ func testConcurrentDocker(t *testing.T, hs []*netlab.Host, seed uint64) {
 	inUse := new(sync.Map)
 	var users []*dockerUser
 	for i := range 5 {
-		users = append(users, &dockerUser{host: h, id: i, rand: rand.New(rand.NewPCG(seed, uint64(i))), inUse: inUse})
+		u := &dockerUser{host: h, id: i, rand: rand.New(rand.NewPCG(seed, uint64(i))), inUse: inUse}
+		// Docker 20.10 may remove a container with --rm in the middle of its restart, whatever its network.
+		u.restartsAutoRemove = major > 20
+		users = append(users, u)
 	}
 	together := func(phase string, do func(u *dockerUser)) {
 		t.Helper()
@@ -119,6 +122,11 @@ func testConcurrentDocker(t *testing.T, hs []*netlab.Host, seed uint64) {
 	together("disconnect", func(u *dockerUser) { u.disconnect(u.containers[0], "shop") })
 	together("connect", func(u *dockerUser) { u.connect(u.containers[0], "shop", true) })
 	together("recreate", func(u *dockerUser) { u.recreate(u.containers[0]) })
+	together("restart", func(u *dockerUser) {
+		if u.restartsAutoRemove {
+			u.start(u.run("blog", u.id%2 == 0, true))
+		}
+	})
 	together("random", func(u *dockerUser) {
 		for range testenv.Size(u.t, 12) {
 			u.randomCommand()
@@ -173,6 +181,8 @@ type dockerUser struct {
 	inUse      *sync.Map // the running containers of all users, by address
 	containers []*userContainer
 	names      int
+
+	restartsAutoRemove bool // it also restarts containers that were run with --rm
 }
 
 // userContainer is the expected state of a container.
@@ -232,8 +242,8 @@ func (u *dockerUser) randomCommand() {
 		if c.running {
 			commands = append(commands, func() { u.stop(c) })
 		}
-		// Without a network, Docker chooses one. With --rm, its restart races with the removal, on a bridge too.
-		if len(c.static) > 0 && !c.autoRemove {
+		restartable := !c.autoRemove || u.restartsAutoRemove
+		if restartable && len(c.static) > 0 { // without a network, Docker chooses one
 			commands = append(commands, func() { u.start(c) }, func() { u.start(c) })
 		}
 	}
