@@ -139,6 +139,83 @@ func TestChainsThatAdmitTheMeshAreNotReported(t *testing.T) {
 	}
 }
 
+// nftChain returns a command that creates the chain site of table inet my, with these rules.
+func nftChain(hook, policy string, rules ...string) string {
+	return "nft -f - <<'END'\ntable inet my {\nchain site {\ntype filter hook " + hook + " priority 0; policy " + policy +
+		"\n" + strings.Join(rules, "\n") + "\n}\n}\nEND"
+}
+
+// Whether a firewall is reported must agree with whether it lets containers connect.
+func TestReportsAgreeWithTraffic(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.set()
+	a := h.container("a", "10.32.0.1/12")
+	h.container("b", "10.32.0.2/12").echo(9)
+	const legacyDrop = "iptables-legacy -P FORWARD DROP; "
+	for _, test := range []struct {
+		blocks bool
+		setup  string
+	}{
+		{true, nftChain("forward", "accept",
+			"ct state { established, related } accept",
+			"ct state vmap { established : accept, invalid : drop }",
+			`iifname { "lo", "docker0" } accept`,
+			"tcp dport { 22, 8000-9000 } accept",
+			"tcp dport 1000-2000 accept",
+			"ip saddr { 10.0.0.0/11, 10.48.0.0/12 } accept",
+			"ip daddr { 10.0.0.0/8, 192.168.0.0/16 } drop")},
+		{true, nftChain("forward", "accept", `iifname != { "lo", "eth0" } drop`)},
+		{true, nftChain("forward", "drop", `iifname "weftwg" accept`)},
+		{true, nftChain("forward", "drop", "ip saddr vmap { 10.0.0.0/8 : drop, 192.168.0.0/16 : accept }")},
+		{false, nftChain("forward", "accept", "ip daddr { 10.0.0.0/11, 10.48.0.0/12 } drop")},
+		{false, nftChain("forward", "accept", "ip daddr { 10.32.1.0/24, 10.48.0.0/12 } drop")},
+		{false, nftChain("forward", "accept", "ip daddr != { 10.0.0.0/8, 192.168.0.0/16 } drop")},
+		{false, nftChain("forward", "accept", "ip saddr . tcp dport { 10.32.0.0 . 9, 10.32.0.9 . 9 } drop")},
+		{false, nftChain("forward", "accept", "th dport { 1-1023, 8080-65535 } accept", "ip daddr 10.0.0.0/8 drop")},
+		{false, nftChain("forward", "drop", "ip saddr 10.32.0.0/12 ip daddr 10.32.0.0/12 accept")},
+		{false, nftChain("forward", "drop", "ip saddr { 10.0.0.0/8, 192.168.0.0/16 } accept")},
+		{false, legacyDrop + "iptables-legacy -A FORWARD -s 10.0.0.0/8 -j ACCEPT"},
+		{false, legacyDrop + hardened("iptables-legacy", "DOCKER-USER", "-i weft+ -o weft+ -j ACCEPT")},
+		{true, legacyDrop + hardened("iptables-legacy", "DOCKER-USER", "-i weft+ -o weft+ -j RETURN")},
+	} {
+		h.sh(test.setup)
+		err := h.trySet()
+		if errors.Is(err, ErrBlocked) != test.blocks {
+			t.Errorf("Set = %v, want blocked to be %t after:\n%s", err, test.blocks, test.setup)
+		}
+		if test.blocks {
+			a.misses("10.32.0.2:9")
+		} else {
+			a.reaches("10.32.0.2:9")
+		}
+		h.sh("nft 'add table inet my; delete table inet my'; iptables-legacy -P FORWARD ACCEPT; " +
+			"iptables-legacy -F; iptables-legacy -X")
+	}
+}
+
+// Hosts gossip over IPv6 inside the tunnels, even in a mesh without dual-stack networks.
+func TestBlockedGossipIsReported(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.sh("ip6tables -A INPUT -i lo -j ACCEPT") // a chain for weft's rules
+	h.set()
+	for _, test := range []struct{ setup, what string }{
+		{"ip6tables-legacy -P INPUT DROP; ip6tables-legacy -A INPUT -p tcp --dport 22 -j ACCEPT", "INPUT of ip6tables-legacy"},
+		{"ip6tables -I INPUT -j DROP", "INPUT of ip6tables"},
+		{nftChain("input", "drop", `iifname "weft" accept`), "site of table inet my"},
+	} {
+		h.sh(test.setup)
+		err := h.trySet()
+		blocked, ok := errors.AsType[*hintError](err)
+		if !ok || !strings.Contains(err.Error(), test.what) {
+			t.Fatalf("Set = %v, want an error that names %s", err, test.what)
+		}
+		h.sh(blocked.Hint())
+		h.set()
+	}
+}
+
 func TestOtherFirewallsAreReported(t *testing.T) {
 	for name, test := range map[string]struct{ setup, what, hint string }{
 		"nftables, policy": {

@@ -19,7 +19,13 @@ func blocked(c Config) error {
 	if len(c.Covered) > 0 {
 		ipv4 = slices.MinFunc(c.Covered, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
 	}
-	found, err := foreign.MeshObstacles(c.Node.Enabled || len(c.exits.all) > 0, ipv4, c.IPv6.Prefix())
+	found, err := foreign.MeshObstacles(foreign.Mesh{
+		Node:       c.Node.Enabled || len(c.exits.all) > 0,
+		IPv4:       ipv4,
+		IPv6:       c.IPv6.Prefix(),
+		Control:    c.ControlPrefix,
+		GossipPort: uint16(c.GossipPort),
+	})
 	if len(found) == 0 {
 		return err
 	}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 	"strings"
 
@@ -21,24 +20,22 @@ const dnsAddress = "169.254.53.1"
 // dnsMatch matches DNS queries to that address, in nftables.
 const dnsMatch = "ip daddr " + dnsAddress + " meta l4proto { tcp, udp } th dport 53"
 
-// MeshObstacles returns the chains that drop mesh traffic and that weft cannot open itself, even after an error. node
-// means that traffic also passes between weft's interfaces and others. ipv4 and ipv6 contain the containers'
-// addresses; ipv6 is invalid unless the mesh forwards it.
-func MeshObstacles(node bool, ipv4, ipv6 netip.Prefix) ([]Obstacle, error) {
-	packets := meshPackets(ipv4, ipv6)
-	found, err := nftObstacles(node, ipv6.IsValid())
-	traced, terr := traceNFT(packets, node)
+// MeshObstacles returns the chains that drop mesh traffic and that weft cannot open itself, even after an error. Those
+// are the ones that drop by default and make no exception for the mesh, and any that is certain to drop its packets.
+func MeshObstacles(m Mesh) ([]Obstacle, error) {
+	found, err := nftObstacles(m)
+	traced, terr := traceNFT(m)
 	errs := []error{err, terr}
 	for _, isIPv6 := range []bool{false, true} {
-		if isIPv6 && !ipv6.IsValid() {
-			continue
-		}
 		t, err := legacyFilterOf(isIPv6)
 		errs = append(errs, err)
-		if t != nil {
-			found = append(found, t.obstacles(node)...)
-			traced = append(traced, t.trace(packets)...)
+		if t == nil {
+			continue
 		}
+		if !isIPv6 || m.IPv6.IsValid() {
+			found = append(found, t.obstacles(m)...)
+		}
+		traced = append(traced, t.trace(m)...)
 	}
 	var distinct []Obstacle
 	for _, o := range slices.Concat(found, traced) {
@@ -63,20 +60,24 @@ func isForeign(c *nftables.Chain, ipv6 bool) bool {
 	return forwards || *c.Hooknum == *nftables.ChainHookInput
 }
 
-func nftObstacles(node, ipv6 bool) (out []Obstacle, err error) {
+func nftObstacles(m Mesh) (out []Obstacle, err error) {
 	conn := nft.NewConn()
-	chains, err := nft.ReadChains(conn, func(c *nftables.Chain) bool { return isForeign(c, ipv6) })
+	chains, err := nft.ReadChains(conn, func(c *nftables.Chain) bool { return isForeign(c, m.IPv6.IsValid()) })
 	for _, c := range chains {
 		last := len(c.Rules) > 0 && IsRefusal(c.Rules[len(c.Rules)-1])
 		if !last && *c.Policy != nftables.ChainPolicyDrop {
 			continue
 		}
-		opened, err := matchesWeft(conn, c.Chain, node)
+		// The packets do not cover a node's traffic. traceNFT reports a failure to read the table.
+		if !m.Node && admits(c.Name, m.packetsThrough(c.Chain), newNFTTable(conn, c.Table).tracer) {
+			continue
+		}
+		opened, err := matchesWeft(conn, c.Chain, m.Node)
 		if err != nil {
 			return nil, err
 		}
 		if !opened {
-			out = append(out, obstacleOf(c.Chain, node))
+			out = append(out, obstacleOf(c.Chain, m.Node))
 		}
 	}
 	return out, err
@@ -112,6 +113,8 @@ func (p packet) iptablesObstacle(program, chain string) Obstacle {
 	matches := []string{"-i " + both, fmt.Sprintf(dns, "udp"), fmt.Sprintf(dns, "tcp")}
 	if p.isForwarded() {
 		matches = []string{"-i " + both + " -o " + both}
+	} else if p.isIPv6() {
+		matches = matches[:1] // DNS is IPv4 only
 	}
 	if chain == "FORWARD" || chain == "INPUT" {
 		return hostConfig().iptablesObstacle(program, chain, matches...)

@@ -45,16 +45,17 @@ func (t *legacyTable) program() string {
 }
 
 // obstacles returns the built-in chains that drop mesh traffic.
-func (t *legacyTable) obstacles(node bool) (out []Obstacle) {
-	if node {
+func (t *legacyTable) obstacles(m Mesh) (out []Obstacle) {
+	if m.Node {
 		return t.nodeObstacles()
 	}
 	const bridge, tunnel = linkname.Bridge, linkname.Tunnel
-	if t.drops(hookForward, bridge, tunnel) || t.drops(hookForward, bridge, bridge) ||
-		t.drops(hookForward, tunnel, bridge) {
+	dropsForwarded := t.drops(hookForward, bridge, tunnel) || t.drops(hookForward, bridge, bridge) ||
+		t.drops(hookForward, tunnel, bridge)
+	if dropsForwarded && !t.admits(hookForward, m) {
 		out = append(out, packet{in: bridge, out: tunnel}.iptablesObstacle(t.program(), "FORWARD"))
 	}
-	if !t.ipv6 && t.drops(hookInput, bridge, "") { // DNS is IPv4 only
+	if !t.ipv6 && t.drops(hookInput, bridge, "") && !t.admits(hookInput, m) { // DNS is IPv4 only
 		out = append(out, packet{in: bridge}.iptablesObstacle(t.program(), "INPUT"))
 	}
 	return out

@@ -56,9 +56,10 @@ func FuzzLegacyTable(f *testing.F) {
 		l.entry[hookForward], l.underflow[hookForward] = entry, underflow
 		l.drops(hookForward, "weft", "weftwg")
 		l.drops(hookForward, "weft", "")
-		packets := meshPackets(netip.MustParsePrefix("10.32.0.0/12"), netip.MustParsePrefix("fd00::/96"))
-		l.trace(packets)
+		m := Mesh{IPv4: netip.MustParsePrefix("10.32.0.0/12"), IPv6: netip.MustParsePrefix("fd00::/96")}
+		l.trace(m)
+		l.obstacles(m)
 		l.ipv6 = true
-		l.trace(packets)
+		l.trace(m)
 	})
 }

@@ -21,13 +21,24 @@ type packet struct {
 func (p packet) isForwarded() bool { return p.out != "" }
 func (p packet) isIPv6() bool      { return p.source.Addr().Is6() }
 
-// meshPackets returns the traffic that containers with addresses in these ranges depend on. ipv6 may be invalid.
-func meshPackets(ipv4, ipv6 netip.Prefix) []packet {
+// Mesh describes the traffic that other firewalls must admit.
+type Mesh struct {
+	Node       bool         // traffic also passes between weft's interfaces and others
+	IPv4, IPv6 netip.Prefix // contain the containers' addresses; IPv6 is invalid unless the mesh forwards it
+	Control    netip.Prefix // contains the hosts' control addresses
+	GossipPort uint16       // where gossip listens on this host
+}
+
+// packets returns the traffic that the mesh depends on.
+func (m Mesh) packets() []packet {
 	const bridge, tunnel = linkname.Bridge, linkname.Tunnel
 	const anyService = 9 // the discard port, for which no firewall has a rule
 	server := netip.MustParsePrefix(dnsAddress + "/32")
-	all := []packet{{in: bridge, source: ipv4, dest: server, proto: unix.IPPROTO_UDP, port: 53}}
-	for _, addrs := range []netip.Prefix{ipv4, ipv6} {
+	all := []packet{{in: bridge, source: m.IPv4, dest: server, proto: unix.IPPROTO_UDP, port: 53}}
+	if m.Control.IsValid() {
+		all = append(all, packet{tunnel, "", m.Control, m.Control, unix.IPPROTO_TCP, m.GossipPort})
+	}
+	for _, addrs := range []netip.Prefix{m.IPv4, m.IPv6} {
 		if !addrs.IsValid() {
 			continue
 		}
@@ -154,10 +165,49 @@ type tracer struct {
 	taken int
 }
 
-// droppedIn returns the chain with the rule that is certain to drop the packet, or "". Policies do not count.
-func (t *tracer) droppedIn(chain string) string {
-	_, where := t.follow(chain, 0)
+// droppedIn returns the chain that is certain to drop the packet, or "". policyDrops is whether the base chain drops
+// what no rule has decided.
+func (t *tracer) droppedIn(base string, policyDrops bool) string {
+	result, where := t.follow(base, 0)
+	if result == returns && policyDrops {
+		return base
+	}
 	return where
+}
+
+// usualEffect returns what a chain does with the packet if only the rules apply that are certain to.
+func (t *tracer) usualEffect(chain string, depth int) effect {
+	for _, s := range t.steps(chain) {
+		t.taken++
+		if depth > maxTraceDepth || t.taken > maxTraceSteps {
+			return passes
+		}
+		if s.applies != always || s.effect == continues {
+			continue
+		}
+		result := s.effect
+		if s.effect == jumps || s.effect == goesTo {
+			result = t.usualEffect(s.chain, depth+1)
+		}
+		if result != returns || s.effect != jumps {
+			return result
+		}
+	}
+	return returns
+}
+
+// admits reports whether the rules of a base chain accept each of these packets, of which there must be one. For a
+// forwarded packet, they must do so whatever its protocol.
+func admits(base string, packets []packet, tracerOf func(packet) *tracer) bool {
+	for _, p := range packets {
+		if p.isForwarded() {
+			p.proto = 0
+		}
+		if tracerOf(p).usualEffect(base, 0) != passes {
+			return false
+		}
+	}
+	return len(packets) > 0
 }
 
 // follow returns passes if a chain may accept the packet, refuses and the deciding chain if it must drop it, and

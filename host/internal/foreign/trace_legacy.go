@@ -2,6 +2,7 @@ package foreign
 
 import (
 	"encoding/binary"
+	"slices"
 	"strings"
 
 	"github.com/google/nftables/xt"
@@ -18,28 +19,52 @@ type legacyRule struct {
 	chain         string // the target of a jump or goto
 }
 
-// trace returns the chains with a rule that drops one of the packets.
-func (t *legacyTable) trace(packets []packet) (out []Obstacle) {
+// tracers returns a function that creates the tracer of a packet.
+func (t *legacyTable) tracers() func(packet) *tracer {
 	chains := t.chains()
-	for _, p := range packets {
-		if p.isIPv6() != t.ipv6 {
-			continue
-		}
-		tr := tracer{steps: func(chain string) (steps []step) {
+	return func(p packet) *tracer {
+		return &tracer{steps: func(chain string) (steps []step) {
 			for _, r := range chains[chain] {
 				steps = append(steps, step{t.applies(r, p), r.effect, r.chain})
 			}
 			return steps
 		}}
-		base := "INPUT"
-		if p.isForwarded() {
-			base = "FORWARD"
-		}
-		if chain := tr.droppedIn(base); chain != "" {
-			out = append(out, p.iptablesObstacle(t.program(), chain))
+	}
+}
+
+// legacyHooks names the built-in chains that mesh traffic traverses.
+var legacyHooks = map[int]string{hookInput: "INPUT", hookForward: "FORWARD"}
+
+// packetsThrough returns the mesh's packets that a built-in chain filters.
+func (t *legacyTable) packetsThrough(hook int, m Mesh) []packet {
+	return slices.DeleteFunc(m.packets(), func(p packet) bool {
+		return p.isIPv6() != t.ipv6 || p.isForwarded() != (hook == hookForward)
+	})
+}
+
+// trace returns the chains that are certain to drop one of the mesh's packets.
+func (t *legacyTable) trace(m Mesh) (out []Obstacle) {
+	tracerOf := t.tracers()
+	for _, hook := range []int{hookInput, hookForward} {
+		for _, p := range t.packetsThrough(hook, m) {
+			if chain := tracerOf(p).droppedIn(legacyHooks[hook], t.policyDrops(hook)); chain != "" {
+				out = append(out, p.iptablesObstacle(t.program(), chain))
+			}
 		}
 	}
 	return out
+}
+
+// admits reports whether the rules of a built-in chain accept the mesh's packets.
+func (t *legacyTable) admits(hook int, m Mesh) bool {
+	return admits(legacyHooks[hook], t.packetsThrough(hook, m), t.tracers())
+}
+
+func (t *legacyTable) policyDrops(hook int) bool {
+	return slices.ContainsFunc(t.entries(), func(e rawEntry) bool {
+		verdict, name := standardTarget(e.target)
+		return e.at == t.underflow[hook] && name == "" && verdict == -unixNFDrop-1
+	})
 }
 
 // chains splits the table into chains, without their policies. A user's chain follows an entry whose target is called

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/google/nftables"
@@ -14,41 +15,83 @@ import (
 	"weft/host/internal/nft"
 )
 
-// traceNFT returns the chains of nftables and iptables-nft with a rule that drops one of the packets.
-func traceNFT(packets []packet, node bool) (out []Obstacle, err error) {
+// nftTable reads the chains and sets of a table on demand, each once.
+type nftTable struct {
+	conn   *nftables.Conn
+	table  *nftables.Table
+	chains map[string][]*nftables.Rule
+	sets   map[string][]nftables.SetElement
+	err    error // of all reads
+}
+
+func newNFTTable(conn *nftables.Conn, table *nftables.Table) *nftTable {
+	return &nftTable{
+		conn:   conn,
+		table:  table,
+		chains: map[string][]*nftables.Rule{},
+		sets:   map[string][]nftables.SetElement{},
+	}
+}
+
+func (t *nftTable) rules(chain string) []*nftables.Rule {
+	rules, ok := t.chains[chain]
+	if ok {
+		return rules
+	}
+	rules, err := t.conn.GetRules(t.table, &nftables.Chain{Name: chain})
+	if err != nil {
+		t.err = errors.Join(t.err, fmt.Errorf("list rules of chain %s: %w", chain, err))
+		rules = []*nftables.Rule{{Exprs: nft.Accept.Exprs}} // it may accept the packet
+	}
+	t.chains[chain] = rules
+	return rules
+}
+
+// elements returns the elements of a literal set, or nil.
+func (t *nftTable) elements(set string) []nftables.SetElement {
+	elements, ok := t.sets[set]
+	if ok || !isLiteralSet(set) {
+		return elements
+	}
+	// A reload may have removed the set. Without elements, its rule counts as one that may apply.
+	elements, _ = t.conn.GetSetElements(&nftables.Set{Table: t.table, Name: set})
+	t.sets[set] = elements
+	return elements
+}
+
+func (t *nftTable) tracer(p packet) *tracer {
+	return &tracer{steps: func(chain string) (steps []step) {
+		for _, r := range t.rules(chain) {
+			steps = append(steps, p.evaluate(r, t))
+		}
+		return steps
+	}}
+}
+
+// traceNFT returns the chains of nftables and iptables-nft that are certain to drop one of the mesh's packets.
+func traceNFT(m Mesh) (out []Obstacle, err error) {
 	conn := nft.NewConn()
 	chains, err := conn.ListChains()
 	if err != nil {
 		return nil, fmt.Errorf("list chains: %w", err)
 	}
 	for _, base := range chains {
-		read := map[string][]*nftables.Rule{}
-		rulesOf := func(chain string) []*nftables.Rule {
-			if _, ok := read[chain]; !ok {
-				rules, rerr := conn.GetRules(base.Table, &nftables.Chain{Name: chain})
-				if rerr != nil {
-					err = errors.Join(err, fmt.Errorf("list rules of chain %s: %w", chain, rerr))
-				}
-				read[chain] = rules
-			}
-			return read[chain]
-		}
-		for _, p := range packets {
-			if !p.traverses(base) {
-				continue
-			}
-			t := tracer{steps: func(chain string) (steps []step) {
-				for _, r := range rulesOf(chain) {
-					steps = append(steps, p.evaluate(r))
-				}
-				return steps
-			}}
-			if chain := t.droppedIn(base.Name); chain != "" {
-				out = append(out, tracedObstacle(base, chain, p, node))
+		table := newNFTTable(conn, base.Table)
+		// In iptables-nft, weft's own rules override the policy.
+		policyDrops := base.Policy != nil && *base.Policy == nftables.ChainPolicyDrop && !IsIptables(base)
+		for _, p := range m.packetsThrough(base) {
+			if chain := table.tracer(p).droppedIn(base.Name, policyDrops); chain != "" {
+				out = append(out, tracedObstacle(base, chain, p, m.Node))
 			}
 		}
+		err = errors.Join(err, table.err)
 	}
 	return out, err
+}
+
+// packetsThrough returns the packets that another program's base chain filters.
+func (m Mesh) packetsThrough(c *nftables.Chain) []packet {
+	return slices.DeleteFunc(m.packets(), func(p packet) bool { return !p.traverses(c) })
 }
 
 // traverses reports whether another program's base chain filters the packet.
@@ -79,8 +122,8 @@ func tracedObstacle(base *nftables.Chain, chain string, p packet, node bool) Obs
 	return p.iptablesObstacle("iptables", chain)
 }
 
-// evaluate applies a rule to the packet.
-func (p packet) evaluate(r *nftables.Rule) step {
+// evaluate applies a rule of a table to the packet.
+func (p packet) evaluate(r *nftables.Rule, t *nftTable) step {
 	if strings.HasPrefix(decodeRule(r).in, linkname.Prefix) {
 		p.proto = 0 // a rule for some of weft's ports is a deliberate filter
 	}
@@ -97,12 +140,23 @@ func (p packet) evaluate(r *nftables.Rule) step {
 				loaded = field{}
 			}
 		case *expr.Cmp:
-			holds := maybe
-			if x.Op == expr.CmpOpEq || x.Op == expr.CmpOpNeq {
-				holds = loaded.startsWith(x.Data).invertedIf(x.Op == expr.CmpOpNeq)
-			}
-			s.applies = min(s.applies, holds)
+			s.applies = min(s.applies, loaded.compare(x.Op, x.Data))
 			loaded = field{} // the library omits the expressions that it does not know
+		case *expr.Range:
+			within := min(loaded.atLeast(x.FromData), loaded.atMost(x.ToData))
+			s.applies = min(s.applies, within.invertedIf(x.Op == expr.CmpOpNeq))
+			loaded = field{}
+		case *expr.Lookup:
+			found := maybe
+			if s.applies != never && loaded.value != nil {
+				found = loaded.in(t.elements(x.SetName))
+			}
+			s.applies = min(s.applies, found.invertedIf(x.Invert))
+			if isVerdictMap(x) { // its verdict is unknown
+				s.applies = min(s.applies, maybe)
+				s.effect = passes
+			}
+			loaded = field{}
 		case *expr.Match:
 			s.applies = min(s.applies, p.meetsExtension(x.Name, x.Info))
 		case *expr.Verdict:
@@ -114,9 +168,6 @@ func (p packet) evaluate(r *nftables.Rule) step {
 		case *expr.Queue:
 			s.effect = passes
 		default:
-			if l, ok := e.(*expr.Lookup); ok && isVerdictMap(l) {
-				s.effect = passes
-			}
 			s.applies = min(s.applies, maybe)
 			loaded = field{}
 		}
