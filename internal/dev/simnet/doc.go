@@ -8,9 +8,9 @@
 //   - Errors are *net.OpError, wrapping syscall.ECONNREFUSED where a real host would refuse.
 //   - Buffers are bounded: a stream's writer blocks with 256 KiB in flight, and a full datagram queue drops.
 //   - Streams are reliable and react to loss like TCP: a lost packet or SYN is retransmitted with exponential
-//     backoff, and blocks the data behind it. Data written during a partition arrives at the first
-//     retransmission after it heals. Acknowledgements can be lost too: if the return path is cut, a stream
-//     stalls silently when its window is full.
+//     backoff, data no sooner than after two round trips, and blocks the data behind it. Data written during a
+//     partition arrives at the first retransmission after it heals. Acknowledgements can be lost too: if the
+//     return path is cut, a stream stalls silently when its window is full.
 //   - A host's uplink bandwidth can be limited (SetUplink). Its streams share it packet by packet; its
 //     datagrams are not delayed.
 //

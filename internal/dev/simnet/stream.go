@@ -167,6 +167,17 @@ type conn struct {
 func (c *conn) LocalAddr() net.Addr  { return net.TCPAddrFromAddrPort(c.local) }
 func (c *conn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(c.remote) }
 
+// RTT returns the round-trip time of the path without jitter, as TCP would measure it.
+func (c *conn) RTT() time.Duration {
+	if c.host == c.peer.host {
+		return 0
+	}
+	n := c.host.net
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.linkLocked(c.host, c.peer.host).Delay + n.linkLocked(c.peer.host, c.host).Delay
+}
+
 func (c *conn) Read(b []byte) (int, error) {
 	n, err := c.in.read(b)
 	if err != nil && err != io.EOF {
@@ -232,7 +243,8 @@ func (c *conn) depart(s *segment, p parcel, tries int) {
 }
 
 func (c *conn) again(s *segment, p parcel, tries int) {
-	time.AfterFunc(min(retransmit<<tries, maxRetransmit), func() {
+	first := max(retransmit, 2*c.RTT()) // as for a tail loss probe (RFC 8985)
+	time.AfterFunc(min(first<<tries, maxRetransmit), func() {
 		if !c.out.settled(s) {
 			c.travel(s, p, min(tries+1, 16))
 		}
