@@ -3,7 +3,9 @@ package mesh
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"net/netip"
+	"os"
 	"time"
 
 	"weft/mesh/session"
@@ -89,8 +91,17 @@ func (q *quickCall) caller() (session.Known, bool) {
 	return session.Known{
 		Key:     rec.Join,
 		Context: quickContext(rec.BootNonce, q.calls.nonce, founding),
-		Admit:   q.admit,
+		Admit:   func(request []byte) bool { return q.admit(request) && !q.abandoned() },
 	}, ok
+}
+
+// abandoned reports whether the caller has already closed the connection. The kernel queues requests while this
+// process is stopped or overloaded, and their callers may have turned to another host long ago. A caller sends nothing
+// after its request, so the read can only time out or find the end. The handshake resets the deadline.
+func (q *quickCall) abandoned() bool {
+	_ = q.conn.SetReadDeadline(time.Now().Add(time.Millisecond)) // with a deadline in the past, Read does not look
+	_, err := q.conn.Read(make([]byte, 1))
+	return !errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 // admit accepts an authenticated request, unless it is a replay or its sender has just been evicted.

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/wait"
 	"weft/mesh/session"
 	"weft/peer"
 )
@@ -89,7 +90,7 @@ func TestEvictionEndsCalls(t *testing.T) {
 		w.joinsOnly = true // the tunnel outlives the eviction
 		a, b := w.box("host1"), w.box("host2")
 		var running, served atomic.Int32
-		wait := func(o *Options) {
+		block := func(o *Options) {
 			o.Handle = func(ctx context.Context, _ peer.ID, _ string, _ []byte) ([]byte, error) {
 				served.Add(1)
 				running.Add(1)
@@ -98,8 +99,8 @@ func TestEvictionEndsCalls(t *testing.T) {
 				return nil, nil
 			}
 		}
-		a.found(wait)
-		b.launch(wait, func(o *Options) { o.Targets = []string{a.target()} })
+		a.found(block)
+		b.launch(block, func(o *Options) { o.Targets = []string{a.target()} })
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 		var calls sync.WaitGroup
 		callEachOther := func() {
@@ -176,6 +177,79 @@ func TestQuickCallIsServedOnce(t *testing.T) {
 		time.Sleep(time.Second)
 		if n := a.mesh.Counters(); n["calls_served"] != 1 || n["quick_calls_declined"] != 2 {
 			t.Errorf("counters %v, want one call served and two declined", n)
+		}
+	})
+}
+
+// stallingNetwork hands each accepted connection over late, like the kernel of a stopped process.
+type stallingNetwork struct {
+	Network
+	stall atomic.Int64 // a time.Duration
+}
+
+type stallingListener struct {
+	net.Listener
+	of *stallingNetwork
+}
+
+func (n *stallingNetwork) Listen(ctx context.Context, addr netip.AddrPort) (net.Listener, error) {
+	ln, err := n.Network.Listen(ctx, addr)
+	return stallingListener{ln, n}, err
+}
+
+func (l stallingListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	time.Sleep(time.Duration(l.of.stall.Load()))
+	return c, err
+}
+
+func TestAbandonedQuickCallIsNotServed(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		a, b := w.box("host1"), w.box("host2")
+		stalling := &stallingNetwork{Network: a.host}
+		a.found(func(o *Options) { o.Network = stalling })
+		b.join(a)
+		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+		stalling.stall.Store(int64(5 * time.Second))
+		ctx, cancel := b.mesh.WithTimeout(t.Context(), time.Second, a.id.ID())
+		defer cancel()
+		if _, err := b.mesh.Call(ctx, a.id.ID(), "say", nil); !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatalf("the call returned %v, want a timeout", err)
+		}
+		stalling.stall.Store(0)
+		time.Sleep(10 * time.Second)
+		if n := a.mesh.Counters(); n["calls_served"] != 0 || n["quick_calls_declined"] != 1 {
+			t.Errorf("counters %v, want no call served and one declined", n)
+		}
+	})
+}
+
+// A rotation that evicts nobody ends no call, and later ones are still quick.
+func TestCallsOutliveARotation(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		a, b := w.box("host1"), w.box("host2")
+		a.found(func(o *Options) {
+			o.Handle = func(ctx context.Context, _ peer.ID, _ string, _ []byte) ([]byte, error) {
+				return nil, wait.Sleep(ctx, 10*time.Second)
+			}
+		})
+		b.join(a)
+		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+		var rotation sync.WaitGroup
+		defer rotation.Wait()
+		rotation.Go(func() {
+			time.Sleep(time.Second)
+			if err := a.mesh.ReplaceSecret(t.Context()); err != nil {
+				t.Error(err)
+			}
+		})
+		for _, when := range []string{"during", "after"} {
+			if _, err := b.mesh.Call(t.Context(), a.id.ID(), "wait", nil); err != nil {
+				t.Errorf("the call %s the rotation: %v", when, err)
+			}
+		}
+		if n := a.mesh.Counters()["quick_calls_declined"]; n != 0 || !agree(a, b) {
+			t.Errorf("%d calls were declined, or the hosts have different secrets", n)
 		}
 	})
 }
