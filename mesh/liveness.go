@@ -63,7 +63,7 @@ func (v *livenessWatch) update() (ask []suspect) {
 	v.members.stateChanged = false
 	delay := v.members.delayLocked
 	late, renewal := delay(overload.Failure), 2*delay(overload.LivenessUpdate)
-	var absent []peer.ID
+	absent := map[peer.ID]time.Duration{}
 	evicted := false
 	v.gatherEvidenceLocked()
 	for id, h := range v.members.hosts {
@@ -86,7 +86,7 @@ func (v *livenessWatch) update() (ask []suspect) {
 			live = Alive // its first packets or its reply may still be on their way
 		}
 		if s.absentRouter(live) {
-			absent = append(absent, id)
+			absent[id] = scale(routerDownAfter, h.latestRTT) + delay(overload.RouterDown)
 		}
 		if h.gossip && !s.current && !h.left {
 			h.nextDial, lost = now.Add(dialDelay(len(v.members.nodes))+delay(overload.Redial)), true
@@ -108,7 +108,7 @@ func (v *livenessWatch) update() (ask []suspect) {
 		v.members.setLivenessLocked(id, h, live, now)
 		changed, evicted = true, evicted || live == Evicted
 	}
-	absences, verdict := v.absences.next(absent, now, delay(overload.RouterDown))
+	absences, verdict := v.absences.next(absent, now)
 	v.absences, changed = absences, changed || verdict
 	changed = v.logs.tidyLocked(now) || changed
 	changed = v.notices.expire(now) || changed

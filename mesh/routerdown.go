@@ -8,7 +8,8 @@ import (
 
 const (
 	// routerDownAfter is how long a host must be absent from gossip while its tunnel answers. Gossip
-	// needs at least 5 s to lose it, so a dead router is reported after about 30 s.
+	// needs at least 5 s to lose it, so a dead router is reported after about 30 s. It grows with the RTT, because
+	// a restarted router is absent until it has joined again.
 	routerDownAfter = 25 * time.Second
 	// unseenSilence is how long the tunnel of an unseen host may be silent and still count as
 	// answering. After that, the host is no longer pinged, only redialled.
@@ -23,7 +24,7 @@ type absences map[peer.ID]absence
 
 type absence struct {
 	since time.Time
-	down  bool // it has lasted for routerDownAfter
+	down  bool // it has lasted too long
 }
 
 // absentRouter reports whether a host with that liveness answers only through its tunnel.
@@ -42,16 +43,16 @@ func (s evidence) needsPing(uptime time.Duration) bool {
 	return s.liveness() == Unseen && uptime >= unseenPingAfter && silent >= livenessTick && silent < unseenSilence
 }
 
-// next returns the absences of the given hosts now, and whether any host's verdict has changed. late is how
-// much longer than usual this host takes to notice a silent tunnel.
-func (a absences) next(absent []peer.ID, now time.Time, late time.Duration) (next absences, changed bool) {
+// next returns the absences of the given hosts now, and whether any host's verdict has changed. absent has
+// how long each may be absent.
+func (a absences) next(absent map[peer.ID]time.Duration, now time.Time) (next absences, changed bool) {
 	next = absences{}
-	for _, id := range absent {
+	for id, limit := range absent {
 		x, known := a[id]
 		if !known {
 			x.since = now
 		}
-		x.down = x.down || now.Sub(x.since) >= routerDownAfter+late
+		x.down = x.down || now.Sub(x.since) >= limit
 		next[id], changed = x, changed || x.down != a[id].down
 	}
 	for id, x := range a {

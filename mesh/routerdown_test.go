@@ -88,3 +88,29 @@ func TestRestartedRouterKeepsHearingHostWithoutRouter(t *testing.T) {
 		}
 	})
 }
+
+// A restarted router is absent from gossip for a dozen round trips, and longer if packets are lost.
+func TestDistantRouterHasTimeToRejoin(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		w.setRTT(2 * time.Second)
+		a, b := w.box("host1"), w.box("host2")
+		a.found()
+		b.join(a)
+		w.within(time.Minute, "two hosts", func() bool { return oneMesh(a, b) })
+		down := func() bool {
+			h, _ := a.mesh.State().Host(b.id.ID())
+			return h.RouterDown
+		}
+		b.kill()
+		w.within(time.Minute, "lost by gossip", func() bool {
+			a.mesh.mu.Lock()
+			defer a.mesh.mu.Unlock()
+			return len(a.mesh.members.nodes) == 0
+		})
+		time.Sleep(35 * time.Second)
+		if down() {
+			t.Error("a distant router is reported down too early")
+		}
+		w.within(time.Minute, "reported", down)
+	})
+}
