@@ -23,12 +23,14 @@ type Peer struct {
 	Port   uint16 // one that it advertises; 0: none
 	Remote bool   // on another host
 
-	spare bool // the address need not be in use: it only tests the container's own firewall
+	spare bool          // the address need not be in use: it only tests the container's own firewall
+	rtt   time.Duration // to its host
 }
 
 const (
 	maxProbeTargets = 3
-	probeLimit      = 2500 * time.Millisecond // covers one retransmission
+	probeLimit      = 2500 * time.Millisecond // covers one retransmission on a LAN
+	maxProbeRTT     = 3 * time.Second
 	// discardPort is almost always closed. Its reset proves a round trip without a connection to an application.
 	discardPort = 9
 )
@@ -43,6 +45,10 @@ func Peers(rep report.Report) (peers []Peer) {
 	for _, p := range rep.Router.Peers {
 		reachable[p.ID] = p.Established || p.Self
 	}
+	rtts := map[string]time.Duration{}
+	for _, c := range rep.Router.Connections {
+		rtts[c.Peer] = max(rtts[c.Peer], c.RTT)
+	}
 	type container struct{ host, id string }
 	ports := map[container]uint16{}
 	for _, e := range rep.DNS.Entries {
@@ -56,7 +62,12 @@ func Peers(rep report.Report) (peers []Peer) {
 		if !e.Address.Is4() || e.Container == "" || e.Hidden || e.Unhealthy || !reachable[e.Peer] {
 			continue
 		}
-		p := Peer{Addr: e.Address, Port: ports[container{e.Peer, e.Container}], Remote: e.Peer != rep.Router.ID}
+		p := Peer{
+			Addr:   e.Address,
+			Port:   ports[container{e.Peer, e.Container}],
+			Remote: e.Peer != rep.Router.ID,
+			rtt:    rtts[e.Peer],
+		}
 		// Only single labels test DNS. The others may be wildcards, SRV targets or scoped names, but they are all
 		// that a pod has.
 		if strings.ContainsAny(e.Name, "*.") {
@@ -120,10 +131,19 @@ func (cs Examiner) testOutbound(ctx context.Context, a *attachment, peers []Peer
 	return append(probes, more...), err
 }
 
+// probeTimeout returns how long to wait for any of the peers to answer.
+func probeTimeout(peers []Peer) time.Duration {
+	var slowest time.Duration
+	for _, p := range peers {
+		slowest = max(slowest, p.rtt)
+	}
+	return probeLimit + 2*min(slowest, maxProbeRTT)
+}
+
 func (cs Examiner) connect(
 	ctx context.Context, a *attachment, peers []Peer, port func(Peer) uint16,
 ) ([]doctor.Probe, error) {
-	ctx, cancel := context.WithTimeout(ctx, probeLimit)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout(peers))
 	defer cancel()
 	probes, errs := make([]doctor.Probe, len(peers)), make([]error, len(peers))
 	var all sync.WaitGroup

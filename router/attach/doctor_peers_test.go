@@ -1,0 +1,30 @@
+package attach
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"weft/router/report"
+)
+
+func TestProbeTimeoutGrowsWithTheRTT(t *testing.T) {
+	for rtt, want := range map[time.Duration]time.Duration{
+		0:               2500 * time.Millisecond,
+		2 * time.Second: 6500 * time.Millisecond,
+		time.Minute:     8500 * time.Millisecond,
+	} {
+		peers := Peers(report.Report{
+			Router: report.Router{
+				Peers:       []report.Peer{{ID: "far", Established: true}},
+				Connections: []report.Connection{{Peer: "far", RTT: rtt}, {Peer: "other", RTT: time.Second}},
+			},
+			DNS: &report.DNS{Entries: []report.DNSEntry{
+				{Name: "db", Type: "A", Address: netip.MustParseAddr("10.32.0.5"), Container: "db", Peer: "far"},
+			}},
+		})
+		if got := probeTimeout(peers); got != want {
+			t.Errorf("at an RTT of %v, the timeout is %v, want %v", rtt, got, want)
+		}
+	}
+}
