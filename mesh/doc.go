@@ -144,8 +144,8 @@
 // limits, the schedule and the transport have locks of their own, which are locked last. State is
 // an immutable snapshot behind an atomic pointer.
 //
-// Timeouts between hosts grow with the measured RTT (timeout.go). Only the server's handshake has a fixed limit,
-// because its client is not authenticated yet.
+// Timeouts between hosts grow with the measured RTT (timeout.go). memberlist's probes cannot, so it may lose a distant
+// host for a moment, but the tunnel then keeps that host alive (suspect.go).
 //
 // Time is used only for retries, limits and liveness. No decision about content depends on a clock.
 package mesh

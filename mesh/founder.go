@@ -153,7 +153,8 @@ func (fr *founder) run(ctx context.Context) {
 			return
 		}
 		now := time.Now()
-		first := p.Self && p.There >= p.Majority() && (p.Hosts > 1 || now.Sub(began) >= listenFirst)
+		listened := now.Sub(began) >= fr.members.inboundTimeout(listenFirst)
+		first := p.Self && p.There >= p.Majority() && (p.Hosts > 1 || listened)
 		allPresent := !p.Self && p.There == p.Hosts
 		if (first || allPresent) && now.Sub(asked) >= askFounderEvery {
 			chosen := fr.askGroup

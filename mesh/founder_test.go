@@ -323,3 +323,18 @@ func TestFailedBootstrapIsRetried(t *testing.T) {
 		w.within(20*time.Second, "a mesh", func() bool { s := a.mesh.State(); return !s.Founding.IsZero() && len(s.Notices) == 0 })
 	})
 }
+
+// A reinstalled host that lists only itself does not create a mesh while a distant member is connecting.
+func TestBootstrapWaitsForADistantMember(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		w.setRTT(2 * time.Second)
+		member, reinstalled := w.box("host1"), w.box("host2")
+		reinstalled.named([]*box{reinstalled})
+		time.Sleep(2 * time.Second)
+		member.found(func(o *Options) { o.Targets = []string{reinstalled.target()} })
+		w.within(time.Minute, "one mesh", func() bool {
+			_, same := founding(member, reinstalled)
+			return same
+		})
+	})
+}

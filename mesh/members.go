@@ -31,6 +31,7 @@ type members struct {
 	hosts         map[peer.ID]*host
 	nodes         map[string]node // alive in gossip, by name
 	lastDeath     time.Time       // when a node last left gossip
+	inboundRTT    time.Duration   // the highest of any accepted connection; see Mesh.InboundTimeout
 	restoring     bool            // hosts come from this host's disk
 	stateChanged  bool            // State has changed since livenessWatch.update ran last
 	checkLiveness chan struct{}   // wakes livenessWatch

@@ -1,9 +1,11 @@
 package mesh
 
 import (
+	"net"
 	"net/netip"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -25,4 +27,18 @@ func controlSocket(a netip.Addr) func(network, address string, c syscall.RawConn
 		}
 		return err
 	}
+}
+
+// kernelRTT returns the kernel's estimate of a connection's RTT (TCP_INFO in tcp(7)), or 0 if it has none.
+func kernelRTT(c *net.TCPConn) (rtt time.Duration) {
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return 0
+	}
+	_ = raw.Control(func(fd uintptr) { // fails only if c is closed
+		if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+			rtt = time.Duration(info.Rtt) * time.Microsecond
+		}
+	})
+	return rtt
 }

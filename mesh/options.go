@@ -148,7 +148,8 @@ type Tunnel interface {
 type Handler func(ctx context.Context, from peer.ID, method string, body []byte) ([]byte, error)
 
 // Network creates sockets. It must return package net's errors unwrapped, because memberlist type-asserts
-// *net.OpError.
+// *net.OpError. An accepted connection that is not a *net.TCPConn may report its round-trip time with a method
+// RTT() time.Duration, which extends the timeout of its handshake.
 type Network interface {
 	Listen(ctx context.Context, addr netip.AddrPort) (net.Listener, error)
 	ListenPacket(ctx context.Context, addr netip.AddrPort) (net.PacketConn, error)

@@ -166,12 +166,15 @@ func (sv *server) handle(ctx context.Context, accepted net.Conn) {
 	defer conn.Close()
 	from := session.AddrPortOf(conn.RemoteAddr())
 	began := time.Now()
+	rtt := acceptedRTT(accepted)
+	sv.sessions.members.noteAccepted(rtt)
 	quick := quickCall{calls: sv.calls, conn: conn, from: from.Addr()}
 	responder := session.Responder{
 		Identity: sv.o.Identity,
 		Secret:   sv.o.Secret,
 		Invited:  sv.invitations.key,
 		Caller:   quick.caller,
+		Timeout:  scale(handshakeTimeout, rtt),
 	}
 	s, err := responder.Accept(ctx, conn)
 	if errors.Is(err, session.ErrDeclined) {

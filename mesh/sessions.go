@@ -52,7 +52,7 @@ const (
 	minSpeed = 4 << 10
 	// so a silent host is dialled as often as one that refuses
 	dialTimeout = redialEvery - redialTick
-	// handshakeTimeout limits the client's handshake.
+	// handshakeTimeout limits each side's handshake.
 	handshakeTimeout = 5 * time.Second
 )
 

@@ -2,6 +2,7 @@ package mesh
 
 import (
 	"context"
+	"net"
 	"time"
 
 	"weft/peer"
@@ -25,6 +26,18 @@ func (m *Mesh) RTT(hosts ...peer.ID) time.Duration { return m.members.latestRTT(
 // Timeout returns how long to wait for some hosts: least, which suffices on a LAN, plus eight times their RTT.
 func (m *Mesh) Timeout(least time.Duration, hosts ...peer.ID) time.Duration {
 	return scale(least, m.RTT(hosts...))
+}
+
+// InboundTimeout is like Timeout, for hosts that are not known yet and must connect to this one. It uses the highest
+// RTT of the connections accepted so far. Those are not authenticated, so anybody can add up to 24 s.
+func (m *Mesh) InboundTimeout(least time.Duration) time.Duration {
+	return m.members.inboundTimeout(least)
+}
+
+func (m *members) inboundTimeout(least time.Duration) time.Duration {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return least + scale(0, m.inboundRTT).Truncate(time.Second) // callers poll, and would miss a tick on a LAN
 }
 
 // WithTimeout returns a context that ends after Timeout. The timeout grows if the hosts prove slower in the meantime,
@@ -93,4 +106,22 @@ func (m *members) noteConnect(id peer.ID, took time.Duration) {
 	if h := m.hosts[id]; h != nil {
 		h.latestRTT = max(h.latestRTT, took)
 	}
+}
+
+// acceptedRTT returns the RTT that TCP measured while it accepted a connection, or 0 if that is unknown.
+func acceptedRTT(c net.Conn) time.Duration {
+	switch c := c.(type) {
+	case *net.TCPConn:
+		return kernelRTT(c)
+	case interface{ RTT() time.Duration }:
+		return c.RTT()
+	}
+	return 0
+}
+
+// noteAccepted records the RTT of an accepted connection for Mesh.InboundTimeout.
+func (m *members) noteAccepted(rtt time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.inboundRTT = max(m.inboundRTT, rtt)
 }

@@ -4,10 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net/netip"
+	"runtime"
 	"testing"
 	"time"
 
 	"weft/internal/dev/simnet"
+	"weft/mesh/session"
 )
 
 // setRTT gives all links the same round-trip time.
@@ -83,6 +87,72 @@ func TestTimeoutGrowsDuringACall(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+// A server that gave up during the handshake would look to the client like one with another secret.
+func TestHandshakeSurvivesALossOnASlowLink(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		const rtt = 2 * time.Second
+		w.setRTT(rtt)
+		a, b := w.box("host1"), w.box("host2")
+		a.found()
+		<-a.mesh.Ready()
+		conn, err := b.host.Dial(t.Context(), netip.AddrPortFrom(a.addr, DefaultPort))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		// The client sends its proof after one round trip.
+		time.AfterFunc(rtt-time.Millisecond, func() { w.net.Cut(a.host, b.host) })
+		time.AfterFunc(rtt+time.Millisecond, func() { w.net.Heal(a.host, b.host) })
+		dialer := session.Dialer{Identity: b.id, Secret: b.secret, Timeout: time.Minute}
+		if _, err := dialer.Client(t.Context(), conn); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestDistantClientCannotHoldAConnection(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		const rtt = 20 * time.Second
+		w.setRTT(rtt)
+		a, b := w.box("host1"), w.box("host2")
+		a.found()
+		<-a.mesh.Ready()
+		conn, err := b.host.Dial(t.Context(), netip.AddrPortFrom(a.addr, DefaultPort))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		_ = conn.SetDeadline(time.Now().Add(30*time.Second + rtt/2))
+		if _, err := io.ReadAll(conn); err != nil {
+			t.Errorf("the server has not closed a silent connection within 30 s: %v", err)
+		}
+	})
+}
+
+func TestRTTOfAnAcceptedSocket(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("needs TCP_INFO")
+	}
+	ln, err := hostNetwork{}.Listen(t.Context(), netip.MustParseAddrPort("127.0.0.1:0"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	client, err := hostNetwork{}.Dial(t.Context(), session.AddrPortOf(ln.Addr()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	accepted, err := ln.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer accepted.Close()
+	if acceptedRTT(accepted) == 0 {
+		t.Error("the kernel reports no RTT")
 	}
 }
 

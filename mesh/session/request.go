@@ -1,12 +1,14 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"time"
 
 	"github.com/flynn/noise"
 
@@ -62,7 +64,8 @@ type Responder struct {
 	Invited  func(Invitation) secret.Secret // see Server
 	// Caller returns the only host that may send a request over the connection. If it is nil or returns false,
 	// requests are declined.
-	Caller func() (Known, bool)
+	Caller  func() (Known, bool)
+	Timeout time.Duration // of a handshake; zero: 5 s
 }
 
 // Accept is like Server, but also accepts a handshake with a request.
@@ -70,6 +73,7 @@ func (r Responder) Accept(ctx context.Context, conn net.Conn) (*Session, error) 
 	h := newHandshaker(r.Identity, r.Secret)
 	h.invited = r.Invited
 	h.caller = r.Caller
+	h.limit = cmp.Or(r.Timeout, h.limit)
 	return handshake(ctx, conn, h, (*handshaker).server)
 }
 

@@ -14,7 +14,7 @@ import (
 const (
 	lookEvery = 5 * time.Second // how often to check for a suspend and for confirmation by a peer
 	// dialIn is how long a host with no known peers waits for inbound connections after a reboot, in case its
-	// state predates them. Peers retry every 5 s.
+	// state predates them. Peers retry every 5 s, and a distant one then needs five round trips to identify itself.
 	dialIn = 10 * time.Second
 	// holdBack is how long a host with possibly stale state waits for a peer before it restores and announces its
 	// containers' addresses. If no peer is reachable for that long, no reachable host uses them.
@@ -117,7 +117,7 @@ func (f *freshness) look(doubt statefile.Doubt) {
 	case f.mesh.State().OwnLogConfirmed:
 		f.confirm("confirmed by a peer")
 	case slices.Contains([]statefile.Doubt{statefile.New, statefile.Rebooted, statefile.Away}, doubt) &&
-		awake >= dialIn && f.isSoleMember():
+		awake >= f.mesh.InboundTimeout(dialIn) && f.isSoleMember():
 		f.confirm("no peer has connected since the reboot")
 	}
 }

@@ -293,6 +293,35 @@ func TestSoleHostWaitsAfterReboot(t *testing.T) {
 	})
 }
 
+func TestSoleHostWaitsForADistantPeer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		net := simnet.New(1)
+		net.SetDefault(simnet.Link{Delay: time.Second})
+		f := newBootstrapHost(t)
+		if err := f.start().file.Close(); err != nil {
+			t.Fatal(err)
+		}
+		f.reboot()
+		sp := f.startOn(net, netip.MustParseAddr("192.168.1.1"))
+		other := newHost(t, f.secret).startOn(net, netip.MustParseAddr("192.168.1.2"))
+		defer sp.awaitsConfirmation()()
+		time.Sleep(5 * time.Second) // the interval between redials
+		if err := other.mesh.Connect([]string{"192.168.1.1:6783"}, false); err != nil {
+			t.Fatal(err)
+		}
+		for range 60 {
+			if !sp.fresh.isSoleMember() {
+				return
+			}
+			if sp.doubt() == "" {
+				t.Fatal("it trusts its state while a peer is connecting")
+			}
+			time.Sleep(time.Second)
+		}
+		t.Error("the peer has not connected")
+	})
+}
+
 // awaitsConfirmation runs the Space until end is called.
 func (sp *testSpace) awaitsConfirmation() (end func()) {
 	ctx, cancel := context.WithCancel(context.Background())

@@ -38,7 +38,8 @@ type Reset struct{ *Space }
 // orphan address space.
 func (sp *Space) BeginReset(ctx context.Context, force bool) (*Reset, error) {
 	if !force {
-		wait, cancel := context.WithTimeout(ctx, meshTimeout(sp.mesh, confirmTimeout))
+		limit := max(meshTimeout(sp.mesh, confirmTimeout), sp.mesh.InboundTimeout(confirmTimeout))
+		wait, cancel := context.WithTimeout(ctx, limit)
 		_ = sp.o.Passes.Until(wait, func() bool { return !sp.InDoubt() })
 		cancel()
 	}

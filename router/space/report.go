@@ -204,7 +204,7 @@ func (sp *Space) NoticeDetails(shown func(container string) string) (out []repor
 	case doubt == statefile.Rebooted && sp.fresh.isSoleMember():
 		add(report.NoticeStateStale,
 			fmt.Sprintf("this host was rebooted and knows of no peers: it allocates no addresses for %v, "+
-				"in case a peer with newer state connects", dialIn),
+				"in case a peer with newer state connects", sp.mesh.InboundTimeout(dialIn)),
 			"")
 	default:
 		add(report.NoticeStateStale,
