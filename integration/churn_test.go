@@ -47,9 +47,11 @@ func TestContainerChurnLeaksNothing(t *testing.T) {
 func leftovers(t *testing.T, h *netlab.Host, router int) map[string]string {
 	t.Helper()
 	found := map[string]string{}
+	// The kernel adds this route after duplicate address detection, a second or two after the first container.
+	const lateRoute = "^local fe80:.* dev docker_gwbridge "
 	for what, command := range map[string]string{
 		"links":      "ip -o link | cut -d: -f2 | sort",
-		"routes":     "ip route show table all | sort; ip rule",
+		"routes":     "ip route show table all | grep -v '" + lateRoute + "' | sort; ip rule",
 		"rules":      "nft --stateless list ruleset",
 		"neighbours": "ip neigh show dev weft nud permanent",
 		"goroutines": "busybox wget -q -O - http://127.0.0.1:6782/metrics | grep ^go_goroutines",
