@@ -1,6 +1,7 @@
 package portmap
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -36,13 +37,23 @@ func (m *Mapper) save() {
 	}
 }
 
-// load returns the lease of an earlier Mapper, or the zero record. A damaged file is ignored: the lease runs out.
+// load returns the lease of an earlier Mapper, or the zero record. It reports and removes a corrupt file.
 func (m *Mapper) load() (r record) {
 	b, err := os.ReadFile(m.o.File)
-	if err != nil || json.Unmarshal(b, &r) != nil || r.Speaker < 0 || r.Speaker >= len(m.speakers) {
+	if errors.Is(err, fs.ErrNotExist) {
 		return record{}
 	}
-	return r
+	if err == nil {
+		err = json.Unmarshal(b, &r)
+	}
+	knownProtocol := r.Speaker >= 0 && r.Speaker < len(m.speakers)
+	if err == nil && knownProtocol && r.Outside.IsValid() {
+		return r
+	}
+	m.o.Log.Warn("cannot read the earlier port mapping, which will run out",
+		"file", m.o.File, "err", cmp.Or(err, errors.New("it describes no lease")))
+	_ = os.Remove(m.o.File) // otherwise the warning repeats
+	return record{}
 }
 
 // earlier returns the lease that an earlier Mapper holds at this place, if any. After it has run out, the port may

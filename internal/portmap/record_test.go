@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,10 +37,15 @@ func TestNextMapperTakesOver(t *testing.T) {
 				}
 			}
 			next := recordingMapper(b, c.next, file, c.at)
+			var log strings.Builder
+			next.o.Log = slog.New(slog.NewTextHandler(&log, nil))
 			if c.removes {
 				next.Remove()
 			} else {
 				next.renew(t.Context())
+			}
+			if warned := strings.Contains(log.String(), "cannot read"); warned != c.damaged {
+				t.Errorf("warned of a corrupt file: %v, want %v", warned, c.damaged)
 			}
 			if got := b.ports(); got != c.want {
 				t.Errorf("open ports: %q, want %q", got, c.want)
