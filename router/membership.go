@@ -36,6 +36,8 @@ type membership struct {
 	Borrowed []string // the Targets that serve only to recover a lost state
 	Named    []string // Options.Named, or its stored value; nil: do not bootstrap with them
 	Init     string   // Options.Init, or its stored value
+
+	RecoveryErr error // why an existing recovery file is of no use
 }
 
 const (
@@ -91,7 +93,7 @@ func resolveMembership(o Options, db store, crashed bool) (membership, error) {
 	// first attempt to recover.
 	var rec recovery
 	if !stored.IsZero() && m.Founding.IsZero() {
-		rec = readRecovery(o.StateDir, stored.MeshID())
+		rec, m.RecoveryErr = readRecovery(o.StateDir, stored.MeshID())
 	}
 	wasMember := len(rec.Peers) > 0
 	waits := len(known) > 0 && m.Founding.IsZero() && !wasMember
@@ -181,6 +183,7 @@ func (m *membership) decide(o Options, stored, given secret.Secret, waits bool) 
 		}
 		return &api.Error{
 			Msg:  fmt.Sprintf("this host belongs to mesh %v, but its state file is gone", stored.MeshID()),
+			Err:  m.RecoveryErr,
 			Code: 409,
 			Tip:  tip,
 		}

@@ -36,22 +36,31 @@ type recovery struct {
 	Init    string   `json:"init,omitempty"`    // see membership.Init
 }
 
-// readRecovery returns the recovery data for a mesh. It has no peers if the file is missing, damaged or another mesh's.
-func readRecovery(dir string, id secret.MeshID) recovery {
+// readRecovery returns the recovery data for a mesh. It has no peers if the file is missing or there is an error.
+func readRecovery(dir string, id secret.MeshID) (recovery, error) {
 	f, err := os.Open(filepath.Join(dir, recoveryFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return recovery{}, nil
+	}
 	if err != nil {
-		return recovery{}
+		return recovery{}, err
 	}
 	defer f.Close()
 	var rec recovery
-	if json.NewDecoder(io.LimitReader(f, maxRecoveryFile)).Decode(&rec) != nil || rec.Mesh != id.String() {
-		return recovery{}
+	if err := json.NewDecoder(io.LimitReader(f, maxRecoveryFile)).Decode(&rec); err != nil {
+		return recovery{}, fmt.Errorf("%s is corrupt: %w", f.Name(), err)
+	}
+	if rec.Mesh != id.String() {
+		return recovery{}, fmt.Errorf("%s is not for this mesh", f.Name())
 	}
 	rec.Peers = slices.DeleteFunc(rec.Peers, func(peer string) bool {
 		at, err := netip.ParseAddrPort(peer)
 		return err != nil || at.Port() == 0
 	})
-	return rec
+	if len(rec.Peers) == 0 {
+		return recovery{}, fmt.Errorf("%s lists no valid address", f.Name())
+	}
+	return rec, nil
 }
 
 func removeRecovery(dir string) error {

@@ -79,8 +79,8 @@ func TestUnusableRecoveryFileCreatesNoMesh(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := launch(t, dir, memory{}, false, Options{Resume: true})
-		if err == nil || !strings.Contains(err.Error(), "its state file is gone") {
-			t.Errorf("%s: launch returns %v, want a refusal", name, err)
+		if err == nil || !strings.Contains(err.Error(), "its state file is gone: "+filepath.Join(dir, recoveryFile)) {
+			t.Errorf("%s: launch returns %v, want a refusal that names the file", name, err)
 		}
 		var refusal *api.Error
 		if !errors.As(err, &refusal) || !strings.Contains(refusal.Tip, "weft launch --resume HOST") {
@@ -122,7 +122,10 @@ func FuzzReadRecovery(f *testing.F) {
 		if err := os.WriteFile(filepath.Join(dir, recoveryFile), in, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		rec := readRecovery(dir, s.MeshID())
+		rec, err := readRecovery(dir, s.MeshID())
+		if (err == nil) != (len(rec.Peers) > 0) {
+			t.Errorf("got the peers %q and the error %v, want exactly one of them", rec.Peers, err)
+		}
 		if len(rec.Peers) > 0 && rec.Mesh != s.MeshID().String() {
 			t.Errorf("took the peers %q from a file of mesh %q", rec.Peers, rec.Mesh)
 		}
