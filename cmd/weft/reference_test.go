@@ -53,7 +53,7 @@ Every flag has an environment variable, listed next to it below. In order of pre
 2. The environment.
 3. The configuration file, '/etc/default/weft'.
 4. With 'weft launch --resume', the flags saved by the last launch without '--resume', and by 'weft set' since. A saved
-   flag that overrode an entry in the configuration file keeps doing so until that entry is edited.
+   flag that overrode an entry in the configuration file keeps doing so until that entry gets a new value.
 
 'weft settings' shows the result, and 'weft set' changes a setting.
 

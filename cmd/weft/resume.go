@@ -17,8 +17,7 @@ import (
 // launchedBefore reports whether a launch has succeeded with this state directory.
 func launchedBefore(stateDir string) bool {
 	hasState := fileExists(filepath.Join(stateDir, "token")) && fileExists(filepath.Join(stateDir, statefile.Name))
-	return fileExists(settings.SavedPath(stateDir)) ||
-		hasState
+	return fileExists(settings.SavedPath(stateDir)) || hasState
 }
 
 func fileExists(path string) bool {
@@ -115,13 +114,17 @@ func (a *app) endOverrides(c settings.Config) {
 	if !c.Options.Resume {
 		return
 	}
-	dropped, err := settings.DropSuperseded(c.Options.StateDir, a.layers.File)
+	replaced, kept, err := settings.EndOverrides(c.Options.StateDir, a.layers.File)
 	if err != nil {
 		fmt.Fprintln(a.stderr, "weft: warning:", err)
 		return
 	}
-	for _, name := range dropped {
+	for _, name := range replaced {
 		fmt.Fprintf(a.stderr, "weft: %s in %s has replaced the saved --%s\n",
 			settings.EnvName(name), settings.FilePath, name)
+	}
+	for _, name := range kept {
+		fmt.Fprintf(a.stderr, "weft: warning: %s is no longer in %s, but the saved --%s still applies; "+
+			"to return to the default: weft set --reset %[3]s\n", settings.EnvName(name), settings.FilePath, name)
 	}
 }

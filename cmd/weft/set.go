@@ -37,8 +37,8 @@ func newSetCmd(a *app) *cobra.Command {
 		Short: "Change a setting, such as --ipv6 or --accept-routes",
 		Long: `Changes the given settings and keeps all others. The settings are the flags of weft
 launch. A change is saved like a launch flag: it survives a reboot, and overrides
-/etc/default/weft until that file's entry is edited. --reset returns a setting to
-the value in that file, or else to its default. Settings are not read from this
+/etc/default/weft until that file gets a new value for it. --reset returns a setting
+to the value in that file, or else to its default. Settings are not read from this
 command's environment.
 
 The router restarts with its tunnels up, and a warning names any setting that

@@ -33,6 +33,5 @@ var linkVariable = regexp.MustCompile(`^WEFT_(ENV_.+|SERVICE_(HOST|PORT.*)|PORT_
 func IsLinkVariable(name, value string) bool {
 	linkPort := name == EnvName("port") && strings.Contains(value, "://")
 	linkName := name == EnvName("name") && strings.HasPrefix(value, "/")
-	return linkVariable.MatchString(name) || linkPort ||
-		linkName
+	return linkVariable.MatchString(name) || linkPort || linkName
 }

@@ -21,7 +21,7 @@ import (
 type Saved map[string][]string
 
 // overridesKey lists in launch.json, as FLAG=VALUE, the entries of the settings file that saved flags
-// overrode. The saved flag keeps winning until that entry is edited.
+// overrode. The saved flag keeps winning until that entry gets a new value.
 const overridesKey = "overrides"
 
 const relaunchHint = "launch once without --resume, with all the flags you need, to recreate the file"
@@ -71,31 +71,45 @@ func (s Saved) put(f *pflag.Flag, file File) {
 
 func (s Saved) remove(name string) {
 	delete(s, name)
-	s[overridesKey] = slices.DeleteFunc(s[overridesKey], func(o string) bool { return strings.HasPrefix(o, name+"=") })
-	if len(s[overridesKey]) == 0 {
-		delete(s, overridesKey)
-	}
+	s.forgetEntry(name)
 }
 
-// DropSuperseded deletes the saved flags that an added or edited entry of the settings file has replaced, so that they
-// do not return when the entry is changed back. It returns their names.
-func DropSuperseded(stateDir string, file File) (dropped []string, err error) {
+// forgetEntry removes the record of the entry that a flag overrode, and reports whether there was one.
+func (s Saved) forgetEntry(name string) bool {
+	before := s[overridesKey]
+	after := slices.DeleteFunc(before, func(o string) bool { return strings.HasPrefix(o, name+"=") })
+	s[overridesKey] = after
+	if len(after) == 0 {
+		delete(s, overridesKey)
+	}
+	return len(after) < len(before)
+}
+
+// EndOverrides updates the saved flags after edits of the settings file, so that nothing returns when an edit is
+// undone. It deletes the flags that an added or changed entry has replaced. A flag whose entry was deleted is kept,
+// because the default may expose more than either value did, but it no longer overrides that entry.
+func EndOverrides(stateDir string, file File) (replaced, kept []string, err error) {
 	saved, err := ReadSaved(stateDir)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	for _, name := range Names() {
 		_, isSaved := saved[name]
 		_, inFile := file.Value(name)
-		if isSaved && inFile && !saved.overrides(name, file) {
+		if !isSaved || saved.overrides(name, file) {
+			continue
+		}
+		if inFile {
 			saved.remove(name)
-			dropped = append(dropped, name)
+			replaced = append(replaced, name)
+		} else if saved.forgetEntry(name) {
+			kept = append(kept, name)
 		}
 	}
-	if len(dropped) == 0 {
-		return nil, nil
+	if len(replaced) == 0 && len(kept) == 0 {
+		return nil, nil, nil
 	}
-	return dropped, saved.Write(stateDir)
+	return replaced, kept, saved.Write(stateDir)
 }
 
 // overrides reports whether a flag was saved while the settings file had its present entry.
