@@ -24,8 +24,7 @@ import (
 var onKernelWireGuard = []string{"TestDemo", "TestReset", "TestDNSServerKilled", "TestRouterKilled", "TestFastPath", "TestHealing/two_addresses_change_at_once"}
 
 // TestKernelWireGuard runs tests from this test binary in a VM whose kernel has WireGuard but no TUN, so they can
-// only pass with the kernel device. It first runs the tests in peer and peer/userspace that check the userspace
-// device against the kernel's.
+// only pass with the kernel device. It first runs the tests that need both the userspace device and the kernel's.
 func TestKernelWireGuard(t *testing.T) {
 	if runtime.GOARCH != "amd64" {
 		t.Skip("the virtual machine requires x86-64")
@@ -36,15 +35,20 @@ func TestKernelWireGuard(t *testing.T) {
 	if out, err := exec.CommandContext(t.Context(), "go", "test", "-c", "-o", dir+"/", "weft/peer", "weft/peer/userspace").CombinedOutput(); err != nil {
 		t.Fatalf("build the tests of peer: %v\n%s", err, out)
 	}
+	self, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
 	runInGuest(t, kernellab.Guest{
 		Programs: []string{"dig", "ip", "nft", "ping", "tc", "wg", filepath.Join(dir, "peer.test"), filepath.Join(dir, "userspace.test")},
 		Files:    map[string]string{},
 		Script: `userspace.test -test.v -test.run '^TestKernelDevice$' || failed=1
 modprobe tun
 peer.test -test.v -test.run '^TestKernel$' || failed=1
+` + filepath.Base(self) + ` -test.v -test.run '^TestDatapathChange$' || failed=1
 rmmod tun || failed=1
 `,
-	}, onKernelWireGuard, "TestKernel", "TestKernelDevice")
+	}, onKernelWireGuard, "TestKernel", "TestKernelDevice", "TestDatapathChange")
 }
 
 // onDebianKernel are the tests that `make test-kernel` runs by default.

@@ -59,7 +59,7 @@ func openFiles(t *testing.T, h *netlab.Host) (files []string) {
 func TestSet(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig", "curl")
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
-	launchMesh(t, hs, "--no-port-mapping", "--datapath", "userspace")
+	launchMesh(t, hs, "--no-port-mapping")
 	h := hs[0]
 	a, b := attachWorkload(t, h, "a"), attachWorkload(t, hs[1], "b")
 	a.eventuallyPings(t, b.addr, 3)
@@ -84,18 +84,7 @@ func TestSet(t *testing.T) {
 	sh(t, h, "ss -Hltn sport 8500 | grep . && curl -sf 127.0.0.1:6782/metrics && ss -Hltn sport 8080 | grep .")
 	do(t, h, "hide", "--publish", "8080:b:80")
 
-	// These interrupt traffic, which must then recover. Without kernel WireGuard, the working device stays.
-	if _, err := outputOf(h, "ip link add probe type wireguard && ip link delete probe"); err != nil {
-		underPings(t, a, b.addr, func() {
-			refused(t, h, []string{"set", "--datapath", "kernel"}, "this kernel has no WireGuard")
-		})
-	} else {
-		out, err := outputOf(h, "weft set --datapath kernel && ip -d link show weftwg | grep -w wireguard")
-		if err != nil || !strings.Contains(out, "recreates the tunnel device") {
-			t.Errorf("weft set --datapath kernel returns %v, want a kernel device and a warning:\n%s", err, out)
-		}
-	}
-	a.eventuallyPings(t, b.addr, 3)
+	// This interrupts traffic, which must then recover.
 	if out, err := outputOf(hs[1], "weft set --port 7783"); err != nil || !strings.Contains(out, "interrupts traffic") {
 		t.Errorf("weft set --port returns %v, want success and a warning:\n%s", err, out)
 	}
@@ -108,6 +97,41 @@ func TestSet(t *testing.T) {
 	says(t, h, time.Second, []string{"report", "-f", "TTL {{.DNS.TTL}}"}, "TTL 9")
 	runHint(t, hs[1], "weft stop && ! ip link show weftwg && weft launch --resume")
 	waitPeers(t, hs...)
+}
+
+// TestDatapathChange replaces the tunnel device in both directions. Without kernel WireGuard, the working device stays.
+func TestDatapathChange(t *testing.T) {
+	netlab.Require(t, "root", "busybox", "ping")
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
+	launchMesh(t, hs, "--no-port-mapping")
+	h := hs[0]
+	a, b := attachWorkload(t, h, "a"), attachWorkload(t, hs[1], "b")
+	a.eventuallyPings(t, b.addr, 3)
+	datapath := []string{"report", "-f", "{{.Router.Datapath}}"}
+	if !strings.Contains(do(t, h, datapath...), "kernel") {
+		underPings(t, a, b.addr, func() {
+			refused(t, h, []string{"set", "--datapath", "kernel"}, "this kernel has no WireGuard")
+		})
+		return
+	}
+
+	// As after an edit of the settings file: a supervisor would repeat a failed start forever.
+	killRouter(t, h)
+	_, err := h.Start("router", weft, "launch", "--foreground", "--resume", "--datapath", "userspace")
+	if err != nil {
+		t.Fatal(err)
+	}
+	says(t, h, time.Minute, datapath, "userspace")
+	a.eventuallyPings(t, b.addr, 3)
+	do(t, h, "stop")
+	do(t, h, "launch", "--resume", "--datapath", "userspace")
+
+	_, stderr, err := h.Run(weft, "set", "--datapath", "kernel")
+	if err != nil || !strings.Contains(stderr, "recreates the tunnel device") {
+		t.Errorf("weft set --datapath kernel returns %v, want success and a warning:\n%s", err, stderr)
+	}
+	says(t, h, time.Second, datapath, "kernel")
+	a.eventuallyPings(t, b.addr, 3)
 }
 
 // runPlaybook runs the playbook of docs/install.md on the LAN's gateway, and returns Ansible's recap.

@@ -47,6 +47,22 @@ type Options struct {
 	inline bool // see control
 }
 
+// DatapathError is returned by [Open] if the running device is not of the requested kind.
+type DatapathError struct {
+	Interface          string
+	Running, Requested Datapath
+}
+
+func (e *DatapathError) Error() string {
+	return fmt.Sprintf("open WireGuard device: %s is running as a %s device, but a %s device was requested",
+		e.Interface, e.Running, e.Requested)
+}
+
+// Hint returns the suggested remedy.
+func (e *DatapathError) Hint() string {
+	return "remove it with 'weft stop' (tunnels are down until the next launch), or launch with --datapath auto"
+}
+
 // Open adopts the running device with this name without disturbing its sessions, or creates one. It sets the
 // private key and listen port only if they differ, because setting the key ends all sessions and setting the port
 // reopens the sockets. It does not change peers, and leaves a new interface down. Errors with a known remedy have
@@ -62,11 +78,7 @@ func Open(ctx context.Context, o Options) (*Device, error) {
 			return nil, fmt.Errorf("create WireGuard device: %w", err)
 		}
 	} else if o.Datapath != Auto && (o.Datapath == Kernel) != (kind == Kernel) {
-		return nil, withHint(
-			fmt.Errorf("open WireGuard device: %s is running as a %s device, but a %s device was requested",
-				o.Interface, kind, o.Datapath),
-			"remove it with 'weft stop' (tunnels are down until the next launch), or launch with --datapath auto",
-		)
+		return nil, &DatapathError{Interface: o.Interface, Running: kind, Requested: o.Datapath}
 	}
 	err = d.begin()
 	if err == nil {

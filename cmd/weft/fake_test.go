@@ -16,6 +16,7 @@ import (
 
 	"weft/api"
 	"weft/internal/relisten"
+	"weft/peer"
 	"weft/router"
 	"weft/router/doctor"
 	"weft/router/report"
@@ -34,6 +35,9 @@ type fake struct {
 	once        sync.Once
 }
 
+// kernelDevice is the file in the run directory that stands for a kernel device left by an earlier router.
+const kernelDevice = "kernel-device"
+
 func newFake(o router.Options) (daemon, error) {
 	f := &fake{o: o, mode: os.Getenv("FAKE"), ready: make(chan struct{}), done: make(chan struct{})}
 	if f.mode == "refused" {
@@ -41,6 +45,10 @@ func newFake(o router.Options) (daemon, error) {
 	}
 	if f.mode == "new" {
 		return nil, router.ErrNothingToResume
+	}
+	demandsUserspace := o.Datapath != "auto" && o.Datapath != "kernel"
+	if demandsUserspace && fileExists(filepath.Join(o.RunDir, kernelDevice)) {
+		return nil, &peer.DatapathError{Interface: "weftwg", Running: peer.Kernel, Requested: peer.Datapath(o.Datapath)}
 	}
 	lock, err := os.OpenFile(filepath.Join(o.RunDir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -283,6 +291,9 @@ func fakeCheckDatapath(o router.Options) error {
 
 func fakeStopOffline(o router.Options) error {
 	if err := os.MkdirAll(o.RunDir, 0o755); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(filepath.Join(o.RunDir, kernelDevice)); err != nil {
 		return err
 	}
 	return os.WriteFile(filepath.Join(o.RunDir, "stopped-offline"), nil, 0o600)

@@ -76,8 +76,9 @@ type app struct {
 	keptNetworks []string // the Docker networks that a reset has left
 
 	// These belong to the router that runs in this process.
-	logLevel  slog.LevelVar
-	startedBy startCommand // zero for a background router
+	logLevel     slog.LevelVar
+	startedBy    startCommand // zero for a background router
+	inForeground bool         // with --foreground, as under systemd
 }
 
 // daemon is the part of [router.Router] that launch uses.

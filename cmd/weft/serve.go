@@ -15,6 +15,7 @@ import (
 	"weft/api"
 	"weft/cmd/weft/internal/settings"
 	"weft/internal/idle"
+	"weft/peer"
 	"weft/router"
 	"weft/router/report"
 )
@@ -30,6 +31,7 @@ func (a *app) foreground(ctx context.Context, c settings.Config, launched func()
 	if err := a.takeOver(ctx); err != nil {
 		return err
 	}
+	a.inForeground = true
 	log := a.newLogger(c)
 	err := a.serve(ctx, c, log, func(greeting []string) error {
 		_ = a.greet(greeting, true) // a closed stdout must not stop the router
@@ -77,6 +79,13 @@ func (a *app) serve(
 	defer cancel()
 	go idle.Run(adapting, runtime.GOMAXPROCS(0))
 	err = a.serveMesh(ctx, c, log, started)
+	mismatch, hasOtherDevice := errors.AsType[*peer.DatapathError](err)
+	if hasOtherDevice && a.inForeground { // a supervisor would repeat the failed start forever
+		if err := a.removeOtherDevice(c.Options, log, mismatch); err != nil {
+			return err
+		}
+		err = a.serveMesh(ctx, c, log, started)
+	}
 	if _, ok := errors.AsType[*router.WrongSecretError](err); !ok || c.Options.LiteralPassword == "" {
 		return err
 	}
@@ -87,6 +96,16 @@ func (a *app) serve(
 		return err
 	}
 	return again
+}
+
+// removeOtherDevice removes a tunnel device of the wrong kind, unless this host cannot create the requested one.
+func (a *app) removeOtherDevice(o router.Options, log *slog.Logger, mismatch *peer.DatapathError) error {
+	if err := a.checkDatapath(o); err != nil {
+		return err
+	}
+	log.Warn("--datapath has changed: recreating the tunnel device", "from", mismatch.Running, "to", mismatch.Requested)
+	o.Log = log
+	return a.stopOffline(o)
 }
 
 // serveMesh is serveOnce, repeated when the router restarts to join another mesh or to change its settings (see
