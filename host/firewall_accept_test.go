@@ -145,6 +145,9 @@ func nftChain(hook, policy string, rules ...string) string {
 		"\n" + strings.Join(rules, "\n") + "\n}\n}\nEND"
 }
 
+// nftDefine returns a command that adds a set or a chain to table inet my, and a separator.
+func nftDefine(object string) string { return "nft 'table inet my { " + object + "; }'; " }
+
 // Whether a firewall is reported must agree with whether it lets containers connect.
 func TestReportsAgreeWithTraffic(t *testing.T) {
 	t.Parallel()
@@ -153,6 +156,9 @@ func TestReportsAgreeWithTraffic(t *testing.T) {
 	a := h.container("a", "10.32.0.1/12")
 	h.container("b", "10.32.0.2/12").echo(9)
 	const legacyDrop = "iptables-legacy -P FORWARD DROP; "
+	links := nftDefine(`set links { type ifname; elements = { "weft", "weftwg" }; }`)
+	addrs := nftDefine("set addrs { type ipv4_addr; flags interval; elements = { 10.0.0.0/8, 192.168.0.0/16 }; }")
+	zones := nftDefine("chain open { accept; }") + nftDefine("chain closed { reject; }")
 	for _, test := range []struct {
 		blocks bool
 		setup  string
@@ -175,6 +181,16 @@ func TestReportsAgreeWithTraffic(t *testing.T) {
 		{false, nftChain("forward", "accept", "th dport { 1-1023, 8080-65535 } accept", "ip daddr 10.0.0.0/8 drop")},
 		{false, nftChain("forward", "drop", "ip saddr 10.32.0.0/12 ip daddr 10.32.0.0/12 accept")},
 		{false, nftChain("forward", "drop", "ip saddr { 10.0.0.0/8, 192.168.0.0/16 } accept")},
+		{false, nftChain("forward", "drop", "iif { lo, weft } accept", "oif weft accept")},
+		{true, nftChain("forward", "accept", "iif lo accept", "ip daddr 10.0.0.0/8 drop")},
+		{false, addrs + nftChain("forward", "drop", "ip saddr @addrs accept")},
+		{true, addrs + nftChain("forward", "drop", "ip saddr != @addrs accept")},
+		{false, links + nftDefine("chain zone { iifname @links accept; }") + nftChain("forward", "drop", "jump zone")},
+		{true, links + nftChain("forward", "accept", "oifname @links drop")},
+		{false, zones + nftDefine("chain zone { iifname vmap { weft : goto open, weftwg : accept }; goto closed; }") +
+			nftChain("forward", "drop", "jump zone")},
+		{true, zones + nftChain("forward", "accept", "iifname vmap { lo : goto open, weft : jump closed }")},
+		{false, nftChain("forward", "drop", "iifname . oifname { weft . weft, weft . weftwg, weftwg . weft } accept")},
 		{false, legacyDrop + "iptables-legacy -A FORWARD -s 10.0.0.0/8 -j ACCEPT"},
 		{false, legacyDrop + hardened("iptables-legacy", "DOCKER-USER", "-i weft+ -o weft+ -j ACCEPT")},
 		{true, legacyDrop + hardened("iptables-legacy", "DOCKER-USER", "-i weft+ -o weft+ -j RETURN")},

@@ -106,7 +106,7 @@ func firstAction(conn *nftables.Conn, c nft.ListedChain, port uint16) (action, e
 			}
 			var e nftables.SetElement
 			e, named = d.portSet.find(elements, port)
-			if d.portSet.isVerdictMap && isDrop(e.Val) {
+			if mapped, _ := mappedEffect(e.Val); d.portSet.isVerdictMap && mapped == refuses {
 				d.action = actionRefuse
 			}
 		}
@@ -148,9 +148,4 @@ func (s portSet) find(elements []nftables.SetElement, port uint16) (found nftabl
 		}
 	}
 	return found, ok
-}
-
-// isDrop reports whether the value of a verdict map's element, whose first attribute is NFTA_VERDICT_CODE, is a drop.
-func isDrop(value []byte) bool {
-	return len(value) >= 8 && binary.BigEndian.Uint32(value[4:]) == unixNFDrop
 }

@@ -19,7 +19,7 @@ import (
 // that are negated or unknown are left out, so the rule may match fewer packets than these fields do.
 type foreignRule struct {
 	in, out     string        // the required interface names, or their prefixes; empty: any
-	inSet       string        // the set that must contain the incoming interface; empty: none
+	inSet       string        // the set with a key that must start with the incoming interface; empty: none
 	sources     []sourceMatch // conditions on the IPv4 source address
 	proto       uint8         // the required IP protocol; 0: any
 	ports       [][2]uint16   // ranges of destination ports
@@ -53,8 +53,8 @@ type sourceMatch struct{ mask, value []byte }
 func decodeRule(r *nftables.Rule) (d foreignRule) {
 	var field expr.Any // the expression that has loaded the register
 	var mask []byte
-	var lowest uint16         // the lower bound of a range of ports
-	portAt, protoAt := -1, -1 // where the registers hold these fields
+	var lowest uint16                   // the lower bound of a range of ports
+	inAt, portAt, protoAt := -1, -1, -1 // where the registers hold these fields
 	for _, e := range r.Exprs {
 		switch x := e.(type) {
 		case *expr.Counter, *expr.Log, *expr.Limit:
@@ -76,10 +76,11 @@ func decodeRule(r *nftables.Rule) (d foreignRule) {
 				d.ports = append(d.ports, [2]uint16{from, to})
 			}
 		case *expr.Lookup:
-			if m, ok := field.(*expr.Meta); ok && m.Key == expr.MetaKeyIIFNAME && !x.Invert {
+			key := registerOffset(x.SourceRegister)
+			if inAt == key && !x.Invert {
 				d.inSet = x.SetName
 			}
-			if key := registerOffset(x.SourceRegister); portAt >= key && !x.Invert {
+			if portAt >= key && !x.Invert {
 				d.portSet = portSet{x.SetName, portAt - key, protoAt - key, isVerdictMap(x)}
 			}
 			if isVerdictMap(x) {
@@ -96,11 +97,13 @@ func decodeRule(r *nftables.Rule) (d foreignRule) {
 				portAt = loadedAt(e)
 			} else if isProtocol(e) {
 				protoAt = loadedAt(e)
+			} else if m, ok := e.(*expr.Meta); ok && m.Key == expr.MetaKeyIIFNAME {
+				inAt = loadedAt(e)
 			}
 		}
 		switch e.(type) {
 		case *expr.Cmp, *expr.Range, *expr.Lookup: // the next condition loads its own fields
-			portAt, protoAt = -1, -1
+			inAt, portAt, protoAt = -1, -1, -1
 		}
 		d.conditional = true
 	}

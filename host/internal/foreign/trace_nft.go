@@ -9,6 +9,7 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/linkname"
@@ -21,7 +22,8 @@ type nftTable struct {
 	table  *nftables.Table
 	chains map[string][]*nftables.Rule
 	sets   map[string][]nftables.SetElement
-	err    error // of all reads
+	links  map[string]field // the indexes of interfaces
+	err    error            // of all reads
 }
 
 func newNFTTable(conn *nftables.Conn, table *nftables.Table) *nftTable {
@@ -30,6 +32,7 @@ func newNFTTable(conn *nftables.Conn, table *nftables.Table) *nftTable {
 		table:  table,
 		chains: map[string][]*nftables.Rule{},
 		sets:   map[string][]nftables.SetElement{},
+		links:  map[string]field{},
 	}
 }
 
@@ -47,16 +50,29 @@ func (t *nftTable) rules(chain string) []*nftables.Rule {
 	return rules
 }
 
-// elements returns the elements of a literal set, or nil.
+// elements returns the elements of a set, or nil.
 func (t *nftTable) elements(set string) []nftables.SetElement {
 	elements, ok := t.sets[set]
-	if ok || !isLiteralSet(set) {
+	if ok {
 		return elements
 	}
 	// A reload may have removed the set. Without elements, its rule counts as one that may apply.
 	elements, _ = t.conn.GetSetElements(&nftables.Set{Table: t.table, Name: set})
 	t.sets[set] = elements
 	return elements
+}
+
+// linkIndex returns the index of an interface, which is unknown unless it exists.
+func (t *nftTable) linkIndex(name string) field {
+	index, ok := t.links[name]
+	if ok || name == "" {
+		return index
+	}
+	if link, err := netlink.LinkByName(name); err == nil {
+		index = exactly(binary.NativeEndian.AppendUint32(nil, uint32(link.Attrs().Index))...)
+	}
+	t.links[name] = index
+	return index
 }
 
 func (t *nftTable) tracer(p packet) *tracer {
@@ -133,7 +149,7 @@ func (p packet) evaluate(r *nftables.Rule, t *nftTable) step {
 		switch x := e.(type) {
 		case *expr.Counter, *expr.Log:
 		case *expr.Meta, *expr.Payload, *expr.Ct:
-			loaded = p.load(e)
+			loaded = p.load(e, t)
 		case *expr.Bitwise:
 			loaded = loaded.masked(x.Mask)
 			if exactly(x.Xor...).startsWith(make([]byte, len(x.Xor))) != always {
@@ -148,13 +164,13 @@ func (p packet) evaluate(r *nftables.Rule, t *nftTable) step {
 			loaded = field{}
 		case *expr.Lookup:
 			found := maybe
-			if s.applies != never && loaded.value != nil {
-				found = loaded.in(t.elements(x.SetName))
+			var element nftables.SetElement
+			if s.applies != never && loaded.value != nil && !mayBeBlocklist(x, r) {
+				found, element = loaded.in(t.elements(x.SetName))
 			}
 			s.applies = min(s.applies, found.invertedIf(x.Invert))
-			if isVerdictMap(x) { // its verdict is unknown
-				s.applies = min(s.applies, maybe)
-				s.effect = passes
+			if isVerdictMap(x) {
+				s.effect, s.chain = mappedEffect(element.Val)
 			}
 			loaded = field{}
 		case *expr.Match:
@@ -176,7 +192,7 @@ func (p packet) evaluate(r *nftables.Rule, t *nftTable) step {
 }
 
 // load returns what an expression loads from the packet.
-func (p packet) load(e expr.Any) field {
+func (p packet) load(e expr.Any, t *nftTable) field {
 	switch x := e.(type) {
 	case *expr.Meta:
 		switch {
@@ -184,6 +200,10 @@ func (p packet) load(e expr.Any) field {
 			return exactly(nft.IfName(p.in)...)
 		case x.Key == expr.MetaKeyOIFNAME:
 			return exactly(nft.IfName(p.out)...)
+		case x.Key == expr.MetaKeyIIF:
+			return t.linkIndex(p.in)
+		case x.Key == expr.MetaKeyOIF:
+			return t.linkIndex(p.out)
 		case x.Key == expr.MetaKeyL4PROTO && p.proto != 0:
 			return exactly(p.proto)
 		case x.Key == expr.MetaKeyNFPROTO && p.isIPv6():

@@ -2,6 +2,7 @@ package foreign
 
 import (
 	"bytes"
+	"encoding/binary"
 	"slices"
 	"strings"
 
@@ -9,10 +10,29 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// isLiteralSet reports whether a set or map is written inside a rule, as in `tcp dport { 80, 443 }`. A trace reads only
-// those, because a named set can be a blocklist with a million elements.
-func isLiteralSet(name string) bool {
-	return strings.HasPrefix(name, "__set") || strings.HasPrefix(name, "__map")
+// mayBeBlocklist reports whether a rule looks up a named set, tests an address, and does not accept. A trace does not
+// read such a set, which can have a million elements.
+func mayBeBlocklist(l *expr.Lookup, r *nftables.Rule) bool {
+	isLiteral := strings.HasPrefix(l.SetName, "__set") || strings.HasPrefix(l.SetName, "__map")
+	loadsAddress := slices.ContainsFunc(r.Exprs, func(e expr.Any) bool {
+		p, ok := e.(*expr.Payload)
+		return ok && p.Base == expr.PayloadBaseNetworkHeader && !isProtocol(p)
+	})
+	return !isLiteral && loadsAddress && decodeRule(r).action != actionAccept
+}
+
+// mappedEffect decodes the value of a verdict map's element: the attribute NFTA_VERDICT_CODE, and for a jump or goto
+// NFTA_VERDICT_CHAIN. Without a value, the packet may pass.
+func mappedEffect(value []byte) (e effect, chain string) {
+	const codeAt, codeEnd, chainAt = 4, 8, 12
+	if len(value) < codeEnd {
+		return passes, ""
+	}
+	if len(value) > chainAt {
+		chain, _, _ = strings.Cut(string(value[chainAt:]), "\x00")
+	}
+	code := int32(binary.BigEndian.Uint32(value[codeAt:]))
+	return verdictEffect(expr.VerdictKind(code)), chain
 }
 
 // bounds returns the lowest and the highest value that the field can have.
@@ -65,31 +85,38 @@ func (f field) compare(op expr.CmpOp, value []byte) certainty {
 	return maybe
 }
 
-// in looks the field up in a set. The answer is maybe for a concatenation, whose keys are longer than the field, and
-// for a single element, which may start an interval without an end.
-func (f field) in(elements []nftables.SetElement) certainty {
+// in looks the field up in a set, and returns the element too if it is certain. The answer is maybe for a
+// concatenation, whose keys are longer than the field, and for a single other element, which may start an interval
+// without an end.
+func (f field) in(elements []nftables.SetElement) (certainty, nftables.SetElement) {
 	otherLength := func(e nftables.SetElement) bool { return len(e.Key) != len(f.value) }
-	if len(elements) < 2 || slices.ContainsFunc(elements, otherLength) {
-		return maybe
+	if slices.ContainsFunc(elements, otherLength) {
+		return maybe, nftables.SetElement{}
 	}
 	if slices.ContainsFunc(elements, func(e nftables.SetElement) bool { return e.IntervalEnd }) {
 		return f.inIntervals(elements)
 	}
 	result := never
+	if len(elements) < 2 {
+		result = maybe
+	}
 	for _, e := range elements {
 		result = max(result, f.startsWith(e.Key))
+		if result == always {
+			return always, e
+		}
 	}
-	return result
+	return result, nftables.SetElement{}
 }
 
 // inIntervals is in for a set whose elements are the first key of each interval, and the first key after it.
-func (f field) inIntervals(elements []nftables.SetElement) certainty {
+func (f field) inIntervals(elements []nftables.SetElement) (certainty, nftables.SetElement) {
 	nearest := nftables.SetElement{IntervalEnd: true}
 	for _, e := range elements {
 		switch f.atLeast(e.Key) {
 		case never:
 		case maybe:
-			return maybe
+			return maybe, nftables.SetElement{}
 		case always:
 			order := bytes.Compare(e.Key, nearest.Key)
 			if order > 0 || (order == 0 && !e.IntervalEnd) {
@@ -97,5 +124,5 @@ func (f field) inIntervals(elements []nftables.SetElement) certainty {
 			}
 		}
 	}
-	return certain(!nearest.IntervalEnd)
+	return certain(!nearest.IntervalEnd), nearest
 }

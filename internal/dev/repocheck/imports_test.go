@@ -162,7 +162,7 @@ var importers = map[string][]string{
 	"github.com/pires/go-proxyproto":      {"router/expose"},
 	"github.com/miekg/dns":                {"dns", "internal/dev/bench/scale"},
 	"github.com/moby/moby":                {"docker"},
-	"github.com/vishvananda":              {"host", "host/internal/nft", "internal/netlab"}, // tests do not build their hosts with the code under test
+	"github.com/vishvananda":              {"host", "host/internal/foreign", "host/internal/nft", "internal/netlab"}, // tests do not build their hosts with the code under test
 	"github.com/cilium/ebpf":              {"internal/flowcache"},
 	"github.com/google/nftables":          {"host", "host/internal/foreign", "host/internal/nft", "internal/netlab"},
 	"github.com/prometheus/client_golang": {"api"},
