@@ -219,11 +219,14 @@ func (r *Router) newContainers() (*attach.Containers, error) {
 		Poke:      r.pokeBoth,
 		Pass:      r.passWarnings,
 		PassLocal: r.passLocal,
+
+		Reconciling: &r.applyMu,
 	}
 	if !r.o.NoPlugin {
 		o.AssignSubnet = r.networks.Assign
 		o.CheckStatic = r.networks.CheckStatic
 		o.CheckReturning = r.networks.CheckReturning
+		o.CheckNetwork = r.networks.CheckNetwork
 		o.EngineConnected = r.dockerChanged
 	}
 	if !r.o.NoDNS {

@@ -30,7 +30,8 @@ type Request struct {
 	// Labels replaces the labels of a bare namespace. Nil keeps them.
 	Labels map[string]string `json:"labels,omitempty"`
 
-	spec *Spec // set by AttachSpec, instead of Container
+	spec  *Spec        // set by AttachSpec, instead of Container
+	check func() error // see [Own.AttachIf]; may be nil
 }
 
 // find returns the Spec of the container or namespace to attach.
@@ -130,7 +131,7 @@ func (cs *Containers) attachAs(
 	}
 	warn := cs.o.Subnets.warnings(t.Name, got)
 	isNew := cs.store.get(t.Key) == nil
-	addrs, err := cs.attachLocked(t, req, got)
+	addrs, err := cs.attachChecked(t, req, got)
 	if err != nil {
 		return none, err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net/netip"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
@@ -35,6 +36,8 @@ type Options struct {
 	// PassLocal is like Pass, but need not wait for what only other hosts see. If it is nil, Pass is used.
 	PassLocal func(context.Context) []string
 	Server    func() []netip.AddrPort // the DNS server's addresses; nil if it is disabled
+	// Reconciling is held by each reconciliation, and locked after a container. It may be nil.
+	Reconciling sync.Locker
 
 	IPv6    IPv6Options
 	Subnets Subnets
@@ -46,6 +49,8 @@ type Options struct {
 	// CheckReturning returns an error if a container must not get back the address that it had on a Docker network
 	// before this host was reset. It may be nil.
 	CheckReturning func(network payload.Network, addr netip.Prefix) error
+	// CheckNetwork returns an error if a Docker network must get no new container. It may be nil.
+	CheckNetwork func(payload.Network) error
 
 	// Guarded returns the addresses that have access rules, on all hosts. It may be nil.
 	Guarded func() map[netip.Addr]bool

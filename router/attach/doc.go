@@ -14,5 +14,6 @@
 // concurrently. Most other work runs on the caller's goroutine.
 //
 // An operation that changes a container first locks its key in Containers.ops, and may wait for Docker while it
-// holds that lock. The lock order is the key, then store.mu, then the lock of the address space.
+// holds that lock. The lock order is the key, Options.Reconciling, store.mu, and then the lock of the address space.
+// So a reconciliation never waits for a key.
 package attach

@@ -42,10 +42,11 @@ func (n *Networks) EndpointHasIPv6(id string) bool {
 	return n.cs.o.IPv6.endpointHasIPv6(e, n.store.network(e.Network))
 }
 
-// endpointNetwork returns the network of a new endpoint. If IPv6 depends on its name, it tries to learn that first.
+// endpointNetwork returns the network of a new endpoint. If its name matters, it tries to learn that first.
 func (n *Networks) endpointNetwork(ctx context.Context, id string) networkRecord {
-	if n.cs.o.IPv6.Default && n.store.network(id).Name == "" && n.EngineAnswers() {
-		_ = n.sync(ctx) // the watcher retries, and the container then gets its IPv6 address late
+	nameMatters := n.cs.o.IPv6.Default || n.cs.o.CheckNetwork != nil
+	if nameMatters && n.store.network(id).Name == "" && n.EngineAnswers() {
+		_ = n.sync(ctx) // the watcher retries, and the name then takes effect late
 	}
 	return n.store.network(id)
 }

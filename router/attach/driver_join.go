@@ -25,7 +25,8 @@ const defaultInterface = "ethwe"
 
 // AddEndpoint records which endpoint an address was obtained for.
 func (n *Networks) AddEndpoint(ctx context.Context, e plugin.Endpoint) error {
-	if n.store.owner(e.Addr.Addr()) == nil {
+	owner := n.store.owner(e.Addr.Addr())
+	if owner == nil {
 		return &api.Error{
 			Msg:  fmt.Sprintf("address %v was not allocated by this host", e.Addr.Addr()),
 			Tip:  "start the container again",
@@ -38,6 +39,11 @@ func (n *Networks) AddEndpoint(ctx context.Context, e plugin.Endpoint) error {
 		}
 	}
 	w := n.endpointNetwork(ctx, e.Network)
+	if isDockerReservation(owner.Key) { // a container's former address was judged while it was stopped
+		if err := n.checkNewAddress(w, e.Addr); err != nil {
+			return err
+		}
+	}
 	n.store.mu.Lock()
 	defer n.store.mu.Unlock()
 	if err := n.ledger.Create(newEndpoint(e, w), time.Now()); err != nil {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"weft/api"
 	"weft/internal/textinput"
 	"weft/ipam"
 	"weft/router/internal/networks"
@@ -41,13 +42,48 @@ func (cs *Containers) Addresses() (all []networks.Address) {
 				if e.Addr == p.Addr() {
 					w := cs.store.networks[e.Network]
 					one.OnDocker, one.Network = true, w.Name
-					one.Moved = w.Yielded && w.Subnet != p.Masked()
+					one.Moved = w.hasLeft(p)
 				}
 			}
 			all = append(all, one)
 		}
 	}
 	return all
+}
+
+// hasLeft reports whether a network has given up the subnet of an address.
+func (w networkRecord) hasLeft(addr netip.Prefix) bool { return w.Yielded && w.Subnet != addr.Masked() }
+
+// attachChecked is attachLocked after the request's check. The next reconciliation then records for the new addresses
+// the networks that the check has seen.
+func (cs *Containers) attachChecked(t Spec, req Request, got []ipam.Allocation) ([]netip.Addr, error) {
+	if req.check == nil {
+		return cs.attachLocked(t, req, got)
+	}
+	if cs.o.Reconciling != nil {
+		cs.o.Reconciling.Lock()
+		defer cs.o.Reconciling.Unlock()
+	}
+	if err := req.check(); err != nil {
+		return nil, err
+	}
+	return cs.attachLocked(t, req, got)
+}
+
+// checkNewAddress returns an error if an address that Docker has just obtained would lead into another network. The
+// start of a container does not wait for the reconciliation that would find it misplaced.
+func (n *Networks) checkNewAddress(w networkRecord, addr netip.Prefix) error {
+	if w.hasLeft(addr) {
+		return &api.Error{
+			Msg:  fmt.Sprintf("the network %s gave up %v while the container was starting", w.Name, addr.Masked()),
+			Tip:  "start the container again",
+			Code: 409,
+		}
+	}
+	if n.cs.o.CheckNetwork == nil {
+		return nil
+	}
+	return n.cs.o.CheckNetwork(payload.Network{Name: w.Name, Subnet: w.Subnet, Assigned: w.Token.IsValid()})
 }
 
 // firstUseLimit outlasts the request for which a network was assigned its subnet. Until then it yields to no rival.

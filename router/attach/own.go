@@ -20,12 +20,19 @@ const RoutedKey = "dns-forward"
 // Attach attaches a namespace of this process, as [Containers.Attach] does for a container. name is its DNS
 // name without the domain, and may be empty.
 func (o Own) Attach(ctx context.Context, key, name, netns string, addrs []string) error {
+	return o.AttachIf(ctx, key, name, netns, addrs, nil)
+}
+
+// AttachIf is Attach for subnets that stand for networks, which can move while the call waits for address space. Once
+// it has the addresses, it calls check, and attaches nothing if that fails. No reconciliation runs between the check
+// and the attachment, so check must not wait for one. It may be nil.
+func (o Own) AttachIf(ctx context.Context, key, name, netns string, addrs []string, check func() error) error {
 	id, err := host.NetNSID(netns)
 	if err != nil {
 		return err
 	}
 	t := Spec{Key: ownPrefix + key, Name: name, NetNS: netns, NSID: id}
-	_, err = o.Containers.AttachSpec(ctx, t, Request{Addrs: addrs, NoMulticastRoute: true})
+	_, err = o.Containers.AttachSpec(ctx, t, Request{Addrs: addrs, NoMulticastRoute: true, check: check})
 	return err
 }
 

@@ -50,10 +50,11 @@ func (e *Exposer) Expose(ctx context.Context, req Request) (out Changed, err err
 	if err != nil {
 		return out, err
 	}
-	next = e.withPins(e.finder(), e.withChosenNetwork(next, req, addrs[keyPublish]))
+	f := e.finder()
+	next = e.withPins(f, e.withChosenNetwork(next, req, addrs[keyPublish]))
 	names := next.members()
 	for _, key := range members {
-		if err = e.join(ctx, key, names[key], addrs[key]); err != nil {
+		if err = e.join(ctx, key, names[key], addrs[key], e.unmoved(f, addrs[key])); err != nil {
 			break
 		}
 	}
@@ -77,7 +78,7 @@ func (e *Exposer) Expose(ctx context.Context, req Request) (out Changed, err err
 			out.Addresses = append(out.Addresses, addresses(e.o.Containers.Addrs(key))...)
 		}
 	}
-	f := e.finder()
+	f = e.finder()
 	for _, p := range next.Published {
 		if !slices.ContainsFunc(req.Publish, p.isMeantBy) {
 			continue

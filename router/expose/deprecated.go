@@ -33,6 +33,10 @@ func (e *Exposer) containers() networkContainers {
 
 type withoutNetworks struct{ containers }
 
+func (c withoutNetworks) AttachIf(ctx context.Context, key, name, netns string, addrs []string, _ func() error) error {
+	return c.Attach(ctx, key, name, netns, addrs)
+}
+
 func (c withoutNetworks) Joined(key string) ([]netip.Prefix, []netip.Addr) { return c.Addrs(key), nil }
 
 func (withoutNetworks) NetworkSubnet(context.Context, string) (netip.Prefix, error) {

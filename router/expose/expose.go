@@ -70,6 +70,7 @@ type containers interface {
 // earlier releases exported without them.
 type networkContainers interface {
 	containers
+	AttachIf(ctx context.Context, key, name, netns string, addrs []string, check func() error) error
 	Joined(key string) (addrs []netip.Prefix, static []netip.Addr)
 	NetworkSubnet(ctx context.Context, name string) (netip.Prefix, error)
 }
@@ -297,7 +298,7 @@ func (e *Exposer) apply(ctx context.Context, want settings) failures {
 	needs, recreated := e.needs(f, want), false
 	for key, name := range names {
 		recreated = recreated || e.members[key] == nil
-		failed.add(forwarding{member: key}, e.restoreMember(ctx, key, name, needs[key]))
+		failed.add(forwarding{member: key}, e.restoreMember(ctx, f, key, name, needs[key]))
 	}
 	if recreated {
 		e.o.Pass(ctx) // the firewall must know a member before its first connection
@@ -317,7 +318,7 @@ func (e *Exposer) apply(ctx context.Context, want settings) failures {
 	}
 	if e.members[keyPublish] != nil {
 		for _, p := range want.Published {
-			failed.add(p.forwarding(), e.reach(ctx, f.needs(p, e.subnets(keyPublish))))
+			failed.add(p.forwarding(), e.reach(ctx, f, f.needs(p, e.subnets(keyPublish))))
 		}
 	}
 	for key, subnets := range needs {
@@ -325,7 +326,7 @@ func (e *Exposer) apply(ctx context.Context, want settings) failures {
 			continue
 		}
 		if key == keyPublish && len(e.surplus(key, subnets)) == len(e.o.Containers.Addrs(key)) {
-			failed.add(forwarding{member: key}, e.reach(ctx, subnets[:1]))
+			failed.add(forwarding{member: key}, e.reach(ctx, f, subnets[:1]))
 		}
 		failed.add(forwarding{member: key}, e.leaveOthers(ctx, key, subnets))
 	}
@@ -333,14 +334,15 @@ func (e *Exposer) apply(ctx context.Context, want settings) failures {
 }
 
 // restoreMember attaches a member, in the subnets that it needs.
-func (e *Exposer) restoreMember(ctx context.Context, key, name string, needs []netip.Prefix) error {
+func (e *Exposer) restoreMember(ctx context.Context, f finder, key, name string, needs []netip.Prefix) error {
 	if key == keyPublish { // it joins its networks later, so that one cannot delay the ports of all others
-		return e.join(ctx, key, name, nil)
+		return e.join(ctx, key, name, nil, nil)
 	}
 	if _, network, ok := strings.Cut(key, "@"); ok && len(needs)+len(e.o.Containers.Addrs(key)) == 0 {
 		return fmt.Errorf("cannot import %s: the mesh has no network named %q", name, network)
 	}
-	return e.join(ctx, key, name, e.missing(key, needs))
+	args := e.missing(key, needs)
+	return e.join(ctx, key, name, args, e.unmoved(f, args))
 }
 
 // closeOthers closes the forwards that want does not have, and gives the published ports their pins.
@@ -361,10 +363,10 @@ func (e *Exposer) closeOthers(want settings) {
 }
 
 // reach gives the publishing member an address in each of the subnets.
-func (e *Exposer) reach(ctx context.Context, subnets []netip.Prefix) error {
+func (e *Exposer) reach(ctx context.Context, f finder, subnets []netip.Prefix) error {
 	defer e.applied.Wake()
 	if args := e.missing(keyPublish, subnets); len(args) > 0 {
-		return e.join(ctx, keyPublish, "", args)
+		return e.join(ctx, keyPublish, "", args, e.unmoved(f, args))
 	}
 	return nil
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // join attaches a member unless it is attached already. addrs are additional addresses; nil ensures that it has at
-// least one.
-func (e *Exposer) join(ctx context.Context, key, name string, addrs []string) error {
+// least one. check, unless it is nil, can reject them before they are connected: see attach.Own.AttachIf.
+func (e *Exposer) join(ctx context.Context, key, name string, addrs []string, check func() error) error {
 	ns, had := e.members[key], false
 	var err error
 	if ns == nil {
@@ -29,7 +29,7 @@ func (e *Exposer) join(ctx context.Context, key, name string, addrs []string) er
 	}
 	needsDefault := !had && len(e.o.Containers.Addrs(key)) == 0
 	if addrs != nil || needsDefault {
-		err = e.o.Containers.Attach(ctx, key, name, ns.Path(), addrs)
+		err = e.containers().AttachIf(ctx, key, name, ns.Path(), addrs, check)
 	}
 	if err != nil && e.members[key] == nil && !had {
 		ns.Close()
@@ -37,6 +37,30 @@ func (e *Exposer) join(ctx context.Context, key, name string, addrs []string) er
 	}
 	e.members[key] = ns
 	return err
+}
+
+// unmoved returns the check for address arguments that were resolved with f: their subnets must still stand for the
+// same networks.
+func (e *Exposer) unmoved(f finder, args []string) func() error {
+	return func() error {
+		now := e.finder().networks
+		for _, arg := range args {
+			_, cidr, _ := cutLast(arg)
+			p, err := netip.ParsePrefix(cidr)
+			if err == nil && now.HasLost(f.networks, p.Masked()) {
+				return movedError(p.Masked())
+			}
+		}
+		return nil
+	}
+}
+
+func movedError(subnet netip.Prefix) error {
+	return &api.Error{
+		Msg:  fmt.Sprintf("the network gave up %v while weft was obtaining an address there", subnet),
+		Tip:  "`weft networks` lists the current subnets",
+		Code: 409,
+	}
 }
 
 // drop detaches a member.
@@ -173,19 +197,19 @@ func (e *Exposer) replaceLost(ctx context.Context, key, name string) error {
 
 func (e *Exposer) replace(ctx context.Context, key, name string, lost netip.Prefix) error {
 	if _, static := e.containers().Joined(key); slices.Contains(static, lost.Addr()) {
-		return e.join(ctx, key, name, []string{lost.String()})
+		return e.join(ctx, key, name, []string{lost.String()}, nil) // it keeps its network
 	}
 	wanted := e.replacement(lost)
 	subnet := cmp.Or(wanted, e.o.Containers.DefaultSubnet())
 	args := []string{"net:" + subnet.String()}
-	wasJoined := slices.Contains(e.subnets(key), subnet)
-	if err := e.join(ctx, key, name, args); err != nil {
-		return err
+	stillWanted := func() error {
+		if wanted.IsValid() && e.replacement(lost) != wanted {
+			return movedError(wanted)
+		}
+		return nil
 	}
-	// The request names only the subnet, which may have become another network's while it waited for address space.
-	if wanted.IsValid() && !wasJoined && e.replacement(lost) != wanted {
-		_, err := e.o.Containers.Detach(ctx, key, args)
-		return errors.Join(fmt.Errorf("its network has left %v", subnet), err)
+	if err := e.join(ctx, key, name, args, stillWanted); err != nil {
+		return err
 	}
 	if !slices.Contains(e.lost(key), lost) { // a new grant has included it
 		return nil
@@ -196,7 +220,9 @@ func (e *Exposer) replace(ctx context.Context, key, name string, lost netip.Pref
 	if slices.Contains(e.subnets(key), subnet) {
 		return nil
 	}
-	return e.join(ctx, key, name, args) // this host owns the lost address, so the first request has returned that
+	// This host owns the lost address, so the first request has returned that. It was misplaced in a wide subnet,
+	// which passes to no other network.
+	return e.join(ctx, key, name, args, nil)
 }
 
 // networkArg returns NAME if an address argument is net:NAME.

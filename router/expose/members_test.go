@@ -9,62 +9,83 @@ import (
 
 	"weft/host"
 	"weft/internal/dev/testenv"
+	"weft/router/internal/directory"
 )
 
 // slowGrants is one member's addresses. meanwhile runs while a request waits for address space.
 type slowGrants struct {
-	containers
+	networkContainers
 	addrs     []netip.Prefix
+	connected []netip.Prefix // the subnets of all addresses that were ever attached
 	meanwhile func()
 }
 
 func (s *slowGrants) Addrs(string) []netip.Prefix { return slices.Clone(s.addrs) }
 
+func (s *slowGrants) Joined(string) ([]netip.Prefix, []netip.Addr) { return s.addrs, nil }
+
 func (s *slowGrants) DefaultSubnet() netip.Prefix { return netip.MustParsePrefix("10.32.0.0/12") }
 
-func (s *slowGrants) Attach(_ context.Context, _, _, _ string, args []string) error {
+func (s *slowGrants) AttachIf(_ context.Context, _, _, _ string, args []string, check func() error) error {
 	s.meanwhile()
+	if check != nil {
+		if err := check(); err != nil {
+			return err
+		}
+	}
 	subnet := netip.MustParsePrefix(strings.TrimPrefix(args[0], "net:"))
 	s.addrs = append(s.addrs, netip.PrefixFrom(subnet.Addr().Next(), subnet.Bits()))
+	s.connected = append(s.connected, subnet)
 	return nil
 }
 
 func (s *slowGrants) Detach(_ context.Context, _ string, args []string) ([]netip.Addr, error) {
-	s.addrs = slices.DeleteFunc(s.addrs, func(p netip.Prefix) bool {
-		return args[0] == p.String() || args[0] == "net:"+p.Masked().String()
-	})
+	s.addrs = slices.DeleteFunc(s.addrs, func(p netip.Prefix) bool { return args[0] == p.String() })
 	return nil, nil
 }
 
-func TestReplacementStaysOnItsNetwork(t *testing.T) {
+func TestMembersJoinNoOtherNetwork(t *testing.T) {
 	testenv.NeedRoot(t)
 	ns, err := host.NewNamespace()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ns.Close()
+	const keyDB = keyImport + "db@blog"
 	lost := netip.MustParsePrefix("10.40.0.9/22")
-	moved := netip.MustParsePrefix("10.41.0.0/22")
-	for name, c := range map[string]struct {
-		afterWait netip.Prefix // the subnet of the lost address's network
-		want      netip.Prefix
-	}{
-		"the network stays":   {afterWait: moved, want: netip.MustParsePrefix("10.41.0.1/22")},
-		"it loses its subnet": {want: lost},
+	subnet := netip.MustParsePrefix("10.41.0.0/22")
+	blog := []netip.Prefix{subnet}
+	for what, request := range map[string]func(*Exposer) error{
+		"a replacement":    func(e *Exposer) error { return e.replaceLost(t.Context(), keyHost, "host") },
+		"an import":        func(e *Exposer) error { return e.restoreMember(t.Context(), e.finder(), keyDB, "db", blog) },
+		"a published port": func(e *Exposer) error { return e.reach(t.Context(), e.finder(), blog) },
 	} {
-		current := moved
-		member := &slowGrants{addrs: []netip.Prefix{lost}, meanwhile: func() { current = c.afterWait }}
-		e := &Exposer{
-			members: map[string]*host.Namespace{keyHost: ns},
-			o: Options{
-				Containers:  member,
-				Lost:        func() []netip.Addr { return []netip.Addr{lost.Addr()} },
-				Replacement: func(netip.Prefix) netip.Prefix { return current },
-			},
-		}
-		err := e.replaceLost(t.Context(), keyHost, "host")
-		if !slices.Equal(member.addrs, []netip.Prefix{c.want}) || (err != nil) != (c.want == lost) {
-			t.Errorf("%s: the member has %v after %v, want only %v", name, member.addrs, err, c.want)
+		for afterWait, want := range map[string][]netip.Prefix{"blog": blog, "shop": nil} {
+			owner := "blog" // of the subnet
+			member := &slowGrants{addrs: []netip.Prefix{lost}, meanwhile: func() { owner = afterWait }}
+			current := func() directory.Directory {
+				all := []directory.Network{{Name: owner, Subnet: subnet}}
+				return directory.Directory{Networks: directory.NewNetworks(netip.Prefix{}, all).WithAssigned(blog)}
+			}
+			replacement := func(netip.Prefix) netip.Prefix {
+				if owner != "blog" {
+					return netip.Prefix{}
+				}
+				return subnet
+			}
+			err := request(&Exposer{
+				members: map[string]*host.Namespace{keyHost: ns, keyDB: ns, keyPublish: ns},
+				o: Options{
+					Containers:  member,
+					Directory:   current,
+					Lost:        func() []netip.Addr { return []netip.Addr{lost.Addr()} },
+					Replacement: replacement,
+				},
+			})
+			if !slices.Equal(member.connected, want) || (err == nil) != (want != nil) {
+				t.Errorf("%s for blog, whose subnet becomes %s's: connected to %v with error %v, want %v",
+					what, afterWait, member.connected, err, want)
+			}
 		}
 	}
 }

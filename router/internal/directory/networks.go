@@ -53,6 +53,13 @@ func (n Networks) WithAssigned(subnets []netip.Prefix) Networks {
 // name, whereas an explicit subnet is one network under any.
 func (n Networks) IsAssigned(subnet netip.Prefix) bool { return slices.Contains(n.assigned, subnet) }
 
+// HasLost reports whether a subnet no longer stands for the network that it had in an earlier index.
+func (n Networks) HasLost(earlier Networks, subnet netip.Prefix) bool {
+	name := earlier.Name(subnet)
+	assigned := earlier.IsAssigned(subnet) || n.IsAssigned(subnet)
+	return name != "" && assigned && !slices.Contains(n.all, Network{name, subnet})
+}
+
 // All returns the networks, sorted by name and subnet. The caller must not modify them.
 func (n Networks) All() []Network { return n.all }
 

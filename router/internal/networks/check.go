@@ -286,10 +286,32 @@ func (t *Tracker) checkLocal(name string, subnet netip.Prefix) error {
 	return &api.Error{
 		Msg: fmt.Sprintf("the network %s has the subnet %v on other hosts, but this host uses that for %s",
 			name, subnet, rival.Name),
-		Tip:  "remove one of the two networks from every host, and create it again without --subnet",
+		Tip:  removeOneTip,
 		Code: 409,
 	}
 }
+
+// CheckNetwork returns an error if the subnet of a Docker network means another of this host's networks.
+func (t *Tracker) CheckNetwork(n payload.Network) error {
+	meaning, named := t.current.Load().meaning[n.Subnet]
+	if !named || meaning.Name == n.Name {
+		return nil
+	}
+	r, _ := t.live()
+	c := newChooser(r, t.o.Space())
+	local := c.index(r[t.o.Self])[n.Subnet]
+	if !hasName(local, n.Name) || !hasName(local, meaning.Name) || !rivals(c.of(n), c.of(meaning)) {
+		return nil
+	}
+	return &api.Error{
+		Msg: fmt.Sprintf("the network %s has the subnet %v, but this host uses that for %s",
+			n.Name, n.Subnet, meaning.Name),
+		Tip:  removeOneTip,
+		Code: 409,
+	}
+}
+
+const removeOneTip = "remove one of the two networks from every host, and create it again without --subnet"
 
 // disputes returns a conflict for each subnet that this host uses, and for which a member has a rival.
 func (t *Tracker) disputes() map[netip.Prefix]Conflict {

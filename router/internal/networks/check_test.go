@@ -118,6 +118,25 @@ func TestWhoIsRefused(t *testing.T) {
 	}
 }
 
+func TestOverruledNetworkGetsNoContainer(t *testing.T) {
+	m := newTestMesh(t, whole)
+	both, remote := m.join().has("blog", true).has("twin", false), m.join().has("twin", false)
+	for _, c := range []struct {
+		h       *testHost
+		network payload.Network
+		allowed bool
+	}{
+		{both, both.docker[0], true},
+		{both, both.docker[1], false},
+		{both, payload.Network{Subnet: contested}, true}, // a reference by CIDR
+		{remote, remote.docker[0], true},
+	} {
+		if err := c.h.CheckNetwork(c.network); (err == nil) != c.allowed {
+			t.Errorf("host %d, network %q: %v", c.h.id[0], c.network.Name, err)
+		}
+	}
+}
+
 func TestRestoredClientStaysDisconnected(t *testing.T) {
 	for _, format := range []string{"current", "0.5.0"} {
 		m := newTestMesh(t, whole)

@@ -1,0 +1,71 @@
+package attach
+
+import (
+	"errors"
+	"net/netip"
+	"sync"
+	"testing"
+
+	"weft/docker/plugin"
+	"weft/router/payload"
+)
+
+func TestRejectedAddressIsNeverStored(t *testing.T) {
+	h := joined(t)
+	var reconciling sync.Mutex
+	h.o.Reconciling = &reconciling
+	moved := errors.New("moved")
+	check := func() error {
+		if reconciling.TryLock() {
+			t.Error("a reconciliation can run between the check and the attachment")
+		}
+		if h.given() != 1 || h.store.get("weft:expose") != nil {
+			t.Error("the check does not come between the allocation and the attachment")
+		}
+		return moved
+	}
+	err := Own{h.Containers}.AttachIf(t.Context(), "expose", "", ownNetNS, []string{"net:10.32.4.0/22"}, check)
+	if !errors.Is(err, moved) || h.given() != 0 || h.store.get("weft:expose") != nil {
+		t.Errorf("got %v, with %d addresses allocated", err, h.given())
+	}
+}
+
+// withBlog gives a host the Docker network blog, with an assigned subnet.
+func withBlog(t *testing.T) (*testHost, payload.Network) {
+	t.Helper()
+	h, blog := joined(t), payload.Network{Name: "blog", Subnet: pfx("10.32.4.0/22"), Assigned: true}
+	err := h.Networks().change(func(made map[string]networkRecord) error {
+		made["n1"] = networkRecord{Name: blog.Name, Subnet: blog.Subnet, Token: plugin.Tokens().Addr()}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return h, blog
+}
+
+func TestNewEndpointIsChecked(t *testing.T) {
+	for what, meanwhile := range map[string]func(*testHost, payload.Network) error{
+		"nothing happens": nil,
+		"the network gives up its subnet": func(h *testHost, blog payload.Network) error {
+			return h.Networks().Yield([]payload.Network{blog})
+		},
+		"a rival has the subnet": func(h *testHost, _ payload.Network) error {
+			h.o.CheckNetwork = func(payload.Network) error { return errors.New("a rival") }
+			return nil
+		},
+	} {
+		h, blog := withBlog(t)
+		addr, err := h.Networks().Obtain(t.Context(), blog.Subnet, netip.Prefix{}, netip.Addr{}, "web")
+		if err == nil && meanwhile != nil {
+			err = meanwhile(h, blog)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = h.Networks().AddEndpoint(t.Context(), plugin.Endpoint{Network: "n1", ID: "e1", Addr: addr})
+		if (err == nil) != (meanwhile == nil) {
+			t.Errorf("%s: AddEndpoint returns %v", what, err)
+		}
+	}
+}
