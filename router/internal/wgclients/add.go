@@ -67,6 +67,9 @@ func (r *Registry) Add(ctx context.Context, req Request) (Added, error) {
 	r.countAddition(1)
 	out, err := r.reserve(ctx, g, s)
 	if err == nil {
+		err = r.checkNetworks(ctx, g, s)
+	}
+	if err == nil {
 		rand.Read(c.PresharedKey[:]) // never fails (crypto/rand, Go 1.24)
 		c.Created = time.Now().UTC()
 		if s.lifetime > 0 {
@@ -124,6 +127,24 @@ func (r *Registry) reserve(ctx context.Context, g Gateway, s spec) (Added, error
 		out.AllowedIPs = append(out.AllowedIPs, netip.PrefixFrom(out.DNS, 32))
 	}
 	return out, nil
+}
+
+// checkNetworks returns an error if a network has left its subnet while the client waited for addresses. The
+// reconciliation records the networks of those addresses, so any later change disconnects them.
+func (r *Registry) checkNetworks(ctx context.Context, g Gateway, s spec) error {
+	r.o.Pass(ctx) // Add reports the warnings of the next one
+	now := r.o.Subnets().ByName
+	for _, subnet := range s.subnets {
+		if now.HasLost(g.Networks, subnet) {
+			return &api.Error{
+				Msg: fmt.Sprintf("the network %s gave up %v while the client was being added",
+					g.Networks.Name(subnet), subnet),
+				Tip:  "add the client again",
+				Code: 409,
+			}
+		}
+	}
+	return nil
 }
 
 // store persists a new client, unless a concurrent addition conflicts with it.

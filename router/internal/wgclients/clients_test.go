@@ -59,7 +59,8 @@ type model struct {
 	next     int
 	full     netip.Prefix // a subnet without free addresses
 	diskErr  error
-	planned  []string // the clients that the last pass found
+	networks directory.Networks // as of the last pass
+	planned  []string           // the clients that the last pass found
 
 	status    peer.Status // of every client
 	endpoints []netip.AddrPort
@@ -68,6 +69,7 @@ type model struct {
 
 func newModel(t *testing.T) *model {
 	m := &model{stored: map[string][]byte{}, reserved: map[string][]netip.Prefix{}, endpoints: testGateway().Endpoints}
+	m.networks = testGateway().Networks
 	m.restart(t)
 	return m
 }
@@ -83,7 +85,7 @@ func (m *model) restart(t *testing.T) {
 		Gateway:    testGateway,
 		PeerStatus: func(peer.Key) peer.Status { return m.status },
 		Endpoints:  func() []netip.AddrPort { return m.endpoints },
-		Subnets:    func() networks.Snapshot { return networks.Snapshot{ByName: testGateway().Networks} },
+		Subnets:    func() networks.Snapshot { return networks.Snapshot{ByName: m.networks} },
 		Pass: func(context.Context) []string {
 			m.planned = strings.Fields(strings.Trim(fmt.Sprint(m.Active(time.Now())), "[]"))
 			return nil
@@ -167,6 +169,11 @@ func TestFailedAddLeavesNothing(t *testing.T) {
 	for name, breaks := range map[string]func(*model){
 		"a subnet is full": func(m *model) { m.full = prefix("10.33.4.0/22") },
 		"the disk is full": func(m *model) { m.diskErr = errors.New("no space left") },
+		"another network has taken a subnet meanwhile": func(m *model) {
+			blog := directory.Network{Name: "blog", Subnet: prefix("10.33.4.0/22")}
+			m.networks = directory.NewNetworks(prefix("10.32.0.0/12"), []directory.Network{blog}).
+				WithAssigned([]netip.Prefix{blog.Subnet})
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newModel(t)
