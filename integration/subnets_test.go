@@ -64,10 +64,12 @@ func TestNetworkIsolation(t *testing.T) {
 	// A static IP inside another network's subnet is allowed, and reported.
 	docker(t, hs[1], "run", "-d", "--stop-timeout", "1", "--name", "guest", "--network", "weft", "--ip", "10.32.8.200", "busybox", "sleep", "1d")
 	pings(hs[1], "guest", db, true)
-	leavesBroken(hs[1], "mesh", "guest is in subnet 10.32.0.0/12")
-	if out := do(t, hs[1], "status"); !strings.Contains(out, "guest is in subnet 10.32.0.0/12, but can also reach containers in 10.32.8.0/24") {
-		t.Errorf("the status does not name the container that is in two subnets:\n%s", out)
-	}
+	const overlap = " is in subnet 10.32.0.0/12, but can also reach containers in 10.32.8.0/24"
+	followHint(t, hs[1], "weft status", "guest"+overlap, "docker network disconnect")
+	pings(hs[1], "guest", web, true)
+	pings(hs[1], "guest", db, false)
+	do(t, hs[1], "attach", "ip:10.32.8.201/12", "late")
+	followHint(t, hs[1], "weft status", "late"+overlap, "weft detach")
 }
 
 // Two networks each have a container named db, on different hosts. A lookup returns the one that the client can

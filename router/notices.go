@@ -6,7 +6,6 @@ import (
 
 	"weft/internal/overload"
 	"weft/mesh"
-	"weft/router/attach"
 	"weft/router/report"
 	"weft/router/tunnel"
 )
@@ -32,8 +31,7 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 			"cannot announce this host's DNS records, so other hosts may return containers that no longer exist: "+p)
 	}
 	rr.AddNotices(r.space.NoticeDetails(r.containers.NameOf)...)
-	rr.AddMessages(report.NoticeSubnetOverlap, "",
-		attach.Mixed(r.containers.Local(r.withMisplaced(nil)), r.networks.Snapshot().InUse, r.containers.NameOf)...)
+	rr.AddNotices(r.containers.OverlapNotices(r.containers.Local(r.foreign().Stray), r.networks.Snapshot().InUse)...)
 	rr.AddNotices(r.networkNotices()...)
 	rr.AddNotices(r.containers.LabelNotices()...)
 	rr.AddNotices(r.containers.TrafficNotices()...)

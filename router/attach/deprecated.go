@@ -3,6 +3,7 @@ package attach
 import (
 	"context"
 	"net/netip"
+	"slices"
 
 	"weft/docker/plugin"
 	"weft/router/doctor"
@@ -48,4 +49,20 @@ func (n *Networks) CreateEndpoint(ctx context.Context, network, id string, addr 
 func (n *Networks) Join(ctx context.Context, network, id, sandbox string) (internal bool, err error) {
 	j, err := n.join(ctx, network, id, plugin.Sandbox{Path: sandbox, Root: "/"}, false)
 	return j.Internal, err
+}
+
+// Mixed returns a notice for each local address that lies in another subnet in use. shown maps a container's
+// key to its display name.
+//
+// Deprecated: Use [Containers.OverlapNotices].
+func Mixed(ls []Local, inUse []netip.Prefix, shown func(key string) string) (out []string) {
+	for _, l := range ls {
+		for _, p := range l.Addrs {
+			if text := mixed(shown(l.Key), p, inUse); text != "" {
+				out = append(out, text+": detach and reattach it to get another address")
+			}
+		}
+	}
+	slices.Sort(out)
+	return out
 }

@@ -56,7 +56,9 @@ func (a *attachment) recovery(lost netip.Prefix, domain, runDir string) string {
 	case a.isWorkload():
 		return a.restartCommand()
 	case on >= 0 && static:
-		return a.reconnectCommand(a.Networks[on], domain) + anotherIP
+		r := a.reconnection(a.Networks[on], domain)
+		r.IP = lost.Addr().String()
+		return r.Command() + anotherIP
 	case on >= 0 && !a.running: // it gets a new address when it starts
 		return ""
 	case on >= 0:
@@ -120,13 +122,11 @@ func (a *attachment) addrArgs() (args []string) {
 	return args
 }
 
-// reconnectCommand returns the commands that connect a container to a Docker network again, with its static IP, its
-// aliases and its driver options.
-func (a *attachment) reconnectCommand(e endpoint, domain string) string {
+// reconnection describes how to connect a container to a Docker network again, with its aliases and its driver options.
+func (a *attachment) reconnection(e endpoint, domain string) doctor.Reconnect {
 	r := doctor.Reconnect{
 		Network:   shortKey(e.Network),
 		Container: cmp.Or(a.Name, shortKey(a.Key)),
-		IP:        e.Addr.String(),
 		Options:   plugin.Endpoint{Interface: e.Interface, Sysctls: e.Sysctls}.Options(),
 	}
 	for _, n := range a.Docker.Networks {
@@ -138,7 +138,7 @@ func (a *attachment) reconnectCommand(e endpoint, domain string) string {
 			r.Aliases = append(r.Aliases, strings.TrimSuffix(strings.TrimSuffix(fqdn, "."), "."+domain))
 		}
 	}
-	return r.Command()
+	return r
 }
 
 // restartCommand returns the command that makes a workload's runtime set up its network again. CNI does not

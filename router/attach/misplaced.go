@@ -34,7 +34,7 @@ func (cs *Containers) Addresses() (all []networks.Address) {
 		for _, p := range a.Addrs {
 			one := networks.Address{
 				Allocation: ipam.Allocation{Container: key, Addr: p, Claimed: slices.Contains(a.Claimed, p.Addr())},
-				Holder:     cmp.Or(a.Name, strings.TrimPrefix(shortKey(key), heldPrefix)),
+				Holder:     a.holder(),
 				OnDocker:   requested,
 				Active:     a.running || a.starting || requested,
 			}
@@ -49,6 +49,18 @@ func (cs *Containers) Addresses() (all []networks.Address) {
 		}
 	}
 	return all
+}
+
+// holder returns the name by which notices about addresses refer to the attachment.
+func (a *attachment) holder() string {
+	return cmp.Or(a.Name, strings.TrimPrefix(shortKey(a.Key), heldPrefix))
+}
+
+// isLeftBehindLocked reports whether the Docker network of an address has given up its subnet.
+func (s *store) isLeftBehindLocked(a *attachment, addr netip.Prefix) bool {
+	return slices.ContainsFunc(a.Networks, func(e endpoint) bool {
+		return e.Addr == addr.Addr() && s.networks[e.Network].hasLeft(addr)
+	})
 }
 
 // hasLeft reports whether a network has given up the subnet of an address.

@@ -69,3 +69,23 @@ func TestNewEndpointIsChecked(t *testing.T) {
 		}
 	}
 }
+
+// Hosts whose default network has addresses in the subnet would otherwise report that they reach its containers.
+func TestAddressLeftBehindKeepsNoSubnetInUse(t *testing.T) {
+	h, blog := withBlog(t)
+	addr := pfx("10.32.4.9/22")
+	stopped := &attachment{Key: engineID, Addrs: []netip.Prefix{addr}}
+	stopped.Networks = []endpoint{{Network: "n1", Addr: addr.Addr()}}
+	h.stored(stopped)
+	inUse := func() bool {
+		names, _, _ := h.Announced(wholeRange, wholeRange, Foreign{}, true)
+		return names[payload.InUse(blog.Subnet)]
+	}
+	before := inUse()
+	if err := h.Networks().Yield([]payload.Network{blog}); err != nil {
+		t.Fatal(err)
+	}
+	if !before || inUse() {
+		t.Errorf("the subnet is in use: %t before its network gives it up, and %t afterwards", before, inUse())
+	}
+}

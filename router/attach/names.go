@@ -229,7 +229,7 @@ func (cs *Containers) Announced(
 		for _, p := range a.Addrs {
 			if !whole.IsValid() || !whole.Contains(p.Addr()) {
 				claims[p] = true
-			} else {
+			} else if !cs.store.isLeftBehindLocked(a, p) {
 				names[payload.InUse(p.Masked())] = true
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"weft/ipam"
 	"weft/router/internal/abridge"
 	"weft/router/internal/networks"
+	"weft/router/report"
 )
 
 // Subnets describes the mesh's subnets. They isolate containers as long as no address lies inside a subnet
@@ -56,18 +57,42 @@ func mixed(name string, p netip.Prefix, inUse []netip.Prefix) string {
 	return ""
 }
 
-// Mixed returns a notice for each local address that lies in another subnet in use. shown maps a container's
-// key to its display name.
-func Mixed(ls []Local, inUse []netip.Prefix, shown func(key string) string) (out []string) {
-	for _, l := range ls {
+// OverlapNotices describes the addresses of some local containers that lie in another subnet in use.
+func (cs *Containers) OverlapNotices(local []Local, inUse []netip.Prefix) (out []report.Notice) {
+	for _, l := range local {
 		for _, p := range l.Addrs {
-			if text := mixed(shown(l.Key), p, inUse); text != "" {
-				out = append(out, text+": detach and reattach it to get another address")
+			if l.Key == clientDNSKey || mixed("", p, inUse) == "" {
+				continue
 			}
+			a := cs.store.get(l.Key)
+			if a == nil {
+				continue
+			}
+			out = append(out, report.Notice{
+				Code:    report.NoticeSubnetOverlap,
+				Message: mixed(a.holder(), p, inUse),
+				Hint:    a.renumbering(p, cs.o.Domain, cs.o.RunDir),
+			})
 		}
 	}
-	slices.Sort(out)
+	slices.SortFunc(out, func(a, b report.Notice) int { return cmp.Compare(a.Message, b.Message) })
 	return out
+}
+
+// renumbering returns what replaces a connected address with one that weft chooses.
+func (a *attachment) renumbering(p netip.Prefix, domain, runDir string) string {
+	static := slices.Contains(a.Claimed, p.Addr())
+	for _, e := range a.Networks {
+		if e.Addr == p.Addr() { // a restart would keep the address
+			return a.reconnection(e, domain).Command()
+		}
+	}
+	if a.isWorkload() && static {
+		return "remove its static IP, then: " + a.restartCommand()
+	}
+	var m networks.Misplaced
+	m.Addr = p
+	return a.relocation(m, domain, runDir)
 }
 
 // warnings returns the isolation warnings for the addresses that a container is about to get.

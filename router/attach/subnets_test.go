@@ -1,6 +1,7 @@
 package attach
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -84,6 +85,27 @@ func TestMixedSubnets(t *testing.T) {
 	for addr, want := range map[string]int{"10.32.7.1/12": 0, "10.32.8.1/12": 1, "10.32.8.1/24": 0, "10.32.9.1/24": 1} {
 		if got := s.warnings("c", []ipam.Allocation{{Addr: pfx(addr)}}); len(got) != want {
 			t.Errorf("warnings for %s = %q, want %d", addr, got, want)
+		}
+	}
+}
+
+func TestOverlapNotices(t *testing.T) {
+	addr := pfx("10.32.8.1/12")
+	inUse := []netip.Prefix{addr.Masked(), pfx("10.32.8.0/24")}
+	for key, want := range map[string]string{
+		"netns:/a":                "weft detach ip:10.32.8.1/12 netns:/a && weft attach net:10.32.0.0/12 netns:/a",
+		"podman:1:eth0":           "remove its static IP, then: podman restart 1",
+		heldPrefix + "client:tab": "add the client again after: weft client rm tab",
+		clientDNSKey:              "", // it reaches nothing
+	} {
+		h := joined(t)
+		h.stored(&attachment{Key: key, Addrs: []netip.Prefix{addr}, Claimed: []netip.Addr{addr.Addr()}})
+		got := ""
+		for _, n := range h.OverlapNotices(h.Local(nil), inUse) {
+			got += cmp.Or(n.Hint, "no hint")
+		}
+		if got != want {
+			t.Errorf("%s: the hint is %q, want %q", key, got, want)
 		}
 	}
 }
