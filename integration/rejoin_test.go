@@ -29,6 +29,10 @@ func TestRejoinReconnectsContainers(t *testing.T) {
 		})
 	}
 	named(true)
+	out, _ := outputOf(hs[1], "weft doctor")
+	if strings.Count(unwrapped(out), "docker restart loser") != 1 || strings.Contains(out, "agree on all endpoints") {
+		t.Errorf("doctor should report loser once:\n%s", out)
+	}
 	killRouter(t, hs[1])
 	do(t, hs[1], "launch")
 	named(true)

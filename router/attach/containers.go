@@ -14,7 +14,6 @@ import (
 	"weft/internal/wait"
 	"weft/ipam"
 	"weft/router/payload"
-	"weft/router/report"
 	"weft/router/statefile"
 )
 
@@ -127,7 +126,7 @@ func New(o Options) (*Containers, error) {
 	cs.rejoiner = rejoiner{
 		cs:       cs,
 		fresh:    len(s.networks) == 0,
-		problems: map[string]report.Notice{},
+		problems: map[string]rejoinProblem{},
 	}
 	return cs, nil
 }

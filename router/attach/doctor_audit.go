@@ -77,6 +77,10 @@ func (cs Examiner) audit(ctx context.Context) doctor.Networks {
 	}
 	attached := cs.store.snapshot()
 	found := compare(inv, attached, interfaces)
+	if slices.ContainsFunc(found.Mismatches, cs.rejoiner.explains) {
+		found.Mismatches = slices.DeleteFunc(found.Mismatches, cs.rejoiner.explains)
+		found.Compared = false // or doctor would report that all endpoints agree
+	}
 	if !cs.o.Space.DefaultSubnet().IsValid() { // the network is created once this host has joined a mesh
 		found.Missing, found.TakenBy = "", ""
 	}

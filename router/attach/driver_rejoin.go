@@ -38,17 +38,42 @@ type rejoiner struct {
 	fresh bool // the state knew no Docker network at the start, so it is new
 
 	mu       sync.Mutex
-	problems map[string]report.Notice // by endpoint
+	problems map[string]rejoinProblem // by endpoint
+}
+
+// rejoinProblem is an endpoint that is still disconnected.
+type rejoinProblem struct {
+	container string // its name
+	addr      netip.Addr
+	notice    report.Notice
 }
 
 // notices describes the containers that are still disconnected, with the command to run.
-func (r *rejoiner) notices() []report.Notice {
+func (r *rejoiner) notices() (out []report.Notice) {
 	if !r.cs.networks.EngineAnswers() { // they cannot be checked, and may be gone with Docker
 		return nil
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Collect(maps.Values(r.problems))
+	for _, p := range r.problems {
+		out = append(out, p.notice)
+	}
+	return out
+}
+
+// explains reports whether one of the notices covers a mismatch.
+func (r *rejoiner) explains(m doctor.Mismatch) bool {
+	if m.Kind != doctor.NoInterface && m.Kind != doctor.NoAddress {
+		return false
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, p := range r.problems {
+		if p.container == m.Container && p.addr == m.Addr {
+			return true
+		}
+	}
+	return false
 }
 
 // run returns once every such container is reconnected or has stopped. It looks for them only if the
@@ -94,7 +119,7 @@ func (r *rejoiner) round(ctx context.Context, pending map[string][]byte, all boo
 		}
 	}
 	r.mu.Lock()
-	maps.DeleteFunc(r.problems, func(id string, _ report.Notice) bool { return left[id] == nil })
+	maps.DeleteFunc(r.problems, func(id string, _ rejoinProblem) bool { return left[id] == nil })
 	r.mu.Unlock()
 	var g errgroup.Group
 	slots := make(chan struct{}, maxRejoins)
@@ -218,10 +243,11 @@ func (r *rejoiner) note(e docker.LiveEndpoint, hint string, why error) {
 	if _, ok := errors.AsType[explicitSubnetError](why); ok {
 		hint = "remove the network " + e.Network + ", and create it again with another subnet"
 	}
-	r.problems[e.ID] = report.Notice{
+	notice := report.Notice{
 		Code: report.NoticeNetworkJoinFailed,
 		Message: fmt.Sprintf("container %s has been disconnected since this host was reset, "+
 			"and has not regained %v: %v", e.Name, e.Addr.Addr(), why),
 		Hint: hint,
 	}
+	r.problems[e.ID] = rejoinProblem{container: e.Name, addr: e.Addr.Addr(), notice: notice}
 }

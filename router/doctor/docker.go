@@ -9,7 +9,7 @@ import (
 
 // Networks is the result of comparing Docker's networks and endpoints with weft's attachments.
 type Networks struct {
-	Compared bool   // false: there is no Docker, or the driver is disabled
+	Compared bool   // false: there is no Docker, the driver is disabled, or a notice reports a mismatch
 	Error    string // why Docker could not be queried
 
 	// Missing is the name of the default network if Docker lacks it. If another driver's network has
