@@ -30,7 +30,7 @@ func (r *Router) getPS(_ context.Context, q *api.Request) (any, error) {
 	}
 	if q.WantsJSON() {
 		if v := r.view.Load(); v != nil {
-			report.Report{Networks: v.networkReport()}.SetNetworks(rows)
+			report.Report{Networks: v.networkReport(), Misplaced: r.misplacedAddrs()}.SetNetworks(rows)
 		}
 		return append([]report.Attachment{}, rows...), nil
 	}

@@ -31,6 +31,7 @@ func (r *Router) Report() report.Report {
 	rep.VirtualIPs = r.balancer.Report()
 	rep.Networks, rep.RetainedNetworks = v.networkReport(), r.retainedNetworks()
 	rep.Attachments = r.containers.Report(nil)
+	rep.Misplaced = r.misplacedAddrs()
 	rep.SetNetworks(rep.Attachments)
 	r.guard.Describe(rep.Attachments)
 	rep.Exposed = r.exposer.Report()

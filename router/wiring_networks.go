@@ -108,6 +108,14 @@ func (r *Router) withMisplaced(stray []ipam.Allocation) []ipam.Allocation {
 	return stray
 }
 
+// misplacedAddrs returns report.Report.Misplaced.
+func (r *Router) misplacedAddrs() (addrs []netip.Prefix) {
+	for _, m := range r.networks.Misplaced() {
+		addrs = append(addrs, m.Addr)
+	}
+	return addrs
+}
+
 // foreign returns the addresses that this host must not announce now.
 func (r *Router) foreign() attach.Foreign {
 	f := attach.Foreign(r.space.Foreign())

@@ -18,8 +18,13 @@ func (e *Exposer) Report() *report.Exposed {
 	}
 	label := func(subnet netip.Prefix) string { return cmp.Or(f.networks.Name(subnet), subnet.String()) }
 	r := &report.Exposed{Addresses: x.Addrs, Masquerade: x.Masquerade}
+	lost := e.lost(keyHost)
 	for _, a := range x.Addrs {
-		r.Networks = append(r.Networks, f.networks.Name(a))
+		name := f.networks.Name(a)
+		if slices.Contains(lost, a) { // its subnet may be another network's by now
+			name = ""
+		}
+		r.Networks = append(r.Networks, name)
 	}
 	for _, p := range want.Published {
 		out := report.Forward{At: p.hostPort(), To: fmt.Sprintf("%s:%d", p.Name, p.Port)}
@@ -33,8 +38,12 @@ func (e *Exposer) Report() *report.Exposed {
 	}
 	for _, i := range want.Imported {
 		var networks []string
-		for _, subnet := range e.subnets(i.member()) {
-			networks = append(networks, label(subnet))
+		lost := e.lost(i.member())
+		addrs, _ := e.containers().Joined(i.member())
+		for _, a := range addrs {
+			if network := label(a.Masked()); !slices.Contains(lost, a) && !slices.Contains(networks, network) {
+				networks = append(networks, network)
+			}
 		}
 		r.Imported = append(r.Imported, report.Forward{
 			At:      fmt.Sprintf("%s:%d%s", i.qualifiedName(), i.Port, protocolSuffix(i.UDP)),

@@ -40,7 +40,9 @@ func addressesInUse(r Report) (all []usedAddr) {
 	}
 	addLocal := func(addrs []netip.Prefix) {
 		for _, p := range addrs {
-			all = append(all, usedAddr{hostAddr{r.Router.ID, p.Addr()}, p.Masked()})
+			if !slices.Contains(r.Misplaced, p) {
+				all = append(all, usedAddr{hostAddr{r.Router.ID, p.Addr()}, p.Masked()})
+			}
 		}
 	}
 	for _, a := range r.Attachments {
@@ -88,7 +90,12 @@ func Networks(r Report) []NetworkUsage {
 	}
 	out := []NetworkUsage{}
 	for n := range all {
-		u := NetworkUsage{Name: n.Name, Subnet: n.Subnet, InUse: len(addrs[n.Subnet]), Hosts: []string{}}
+		u := NetworkUsage{Name: n.Name, Subnet: n.Subnet, Hosts: []string{}}
+		// The addresses in a disputed subnet are those of the network that this host connects.
+		overruled := index.Name(n.Subnet) != "" && !slices.Contains(index.Subnets(n.Name), n.Subnet)
+		if !overruled {
+			u.InUse = len(addrs[n.Subnet])
+		}
 		if n.Subnet.Addr().Is4() {
 			u.Size = max(1<<(32-n.Subnet.Bits())-2, u.InUse)
 			if dualStack[n.Subnet] {
@@ -96,7 +103,8 @@ func Networks(r Report) []NetworkUsage {
 			}
 		}
 		for _, p := range members {
-			if uses[use{n, p.ID}] || uses[use{Network{Subnet: n.Subnet}, p.ID}] {
+			hasAddress := !overruled && uses[use{Network{Subnet: n.Subnet}, p.ID}]
+			if hasAddress || uses[use{n, p.ID}] {
 				u.Hosts = append(u.Hosts, p.displayName())
 			}
 		}

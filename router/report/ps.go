@@ -22,13 +22,15 @@ type Container struct {
 	IPv6Addresses []netip.Addr `json:",omitempty"` // the counterparts of the dual-stack Addresses
 }
 
-// SetNetworks sets Networks in attachments, from their addresses and r.Networks.
+// SetNetworks sets Networks in attachments, from their addresses, r.Networks and r.Misplaced.
 func (r Report) SetNetworks(attachments []Attachment) {
 	networks := r.networks()
 	for i, a := range attachments {
 		var c Container
 		for _, p := range a.Addresses {
-			c.addNetwork(networks, p)
+			if !slices.Contains(r.Misplaced, p) {
+				c.addNetwork(networks, p)
+			}
 		}
 		attachments[i].Networks = c.Networks
 	}
@@ -63,7 +65,9 @@ func Containers(r Report) []Container {
 		}
 		for _, p := range a.Addresses {
 			c.Addresses = append(c.Addresses, p.Addr())
-			c.addNetwork(networks, p)
+			if !slices.Contains(r.Misplaced, p) {
+				c.addNetwork(networks, p)
+			}
 		}
 		for _, p := range a.IPv6Addresses {
 			c.IPv6Addresses = append(c.IPv6Addresses, p.Addr())

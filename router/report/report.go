@@ -26,7 +26,9 @@ type Report struct {
 	Networks    []Network   `json:",omitempty"` // of all hosts
 	// RetainedNetworks are the subnets that only removed hosts keep in use.
 	RetainedNetworks []RetainedNetwork `json:",omitempty"`
-	Denied           *Denied           `json:",omitempty"` // only for the web UI
+	// Misplaced are the addresses of Attachments that are disconnected, because they lie outside their network.
+	Misplaced []netip.Prefix `json:",omitempty"`
+	Denied    *Denied        `json:",omitempty"` // only for the web UI
 }
 
 // Group is a multicast group that containers in a subnet have joined.

@@ -120,6 +120,26 @@ shop-web-1          host2    shop_default     10.44.0.2     healthy      -
 	}
 }
 
+func TestDisputedSubnetCountsForOneNetwork(t *testing.T) {
+	r := twoProjects()
+	r.Router.Peers[3].Networks = []Network{{"rival", netip.MustParsePrefix("10.44.0.0/22")}}
+	misplaced := netip.MustParsePrefix("10.44.0.9/22")
+	r.Misplaced = []netip.Prefix{misplaced}
+	r.Attachments = append(r.Attachments, Attachment{Container: "c9", Name: "returned", Addresses: r.Misplaced})
+	got := map[string]string{}
+	for _, n := range Networks(r) {
+		got[n.Name] = fmt.Sprint(n.InUse, n.Hosts)
+	}
+	if got["shop_default"] != "3 [host1 host2]" || got["rival"] != "0 [4(twin)]" {
+		t.Errorf("the addresses in use and the hosts are %q", got)
+	}
+	for _, w := range Workloads(r) {
+		if w.Name == "returned" && len(w.Networks) > 0 {
+			t.Errorf("a disconnected container is on %v", w.Networks)
+		}
+	}
+}
+
 func TestAllNetworksOfAWorkloadAreShownIfTheyFit(t *testing.T) {
 	web := slices.DeleteFunc(Workloads(twoProjects()), func(w Workload) bool { return w.Name != "shop-web-1" })
 	if got := RenderWorkloads(web); !strings.Contains(got, " shop_default,shop_backend  10.44.0.1,10.46.0.2 ") {
