@@ -52,18 +52,13 @@ var staticPrefixes = map[string]string{"weft": "", "shop": "10.33.1.", "blog": "
 
 func testConcurrentDocker(t *testing.T, hs []*netlab.Host, seed uint64) {
 	h := withNetwork(t, hs)[0]
-	version := docker(t, h, "version", "-f", "{{.Server.Version}}")
-	t.Log("Docker", version)
 	for name, prefix := range staticPrefixes {
 		if prefix != "" {
 			docker(t, h, "network", "create", "-d", "weft", "--ipam-driver", "weft",
 				"--subnet", prefix+"0/24", "--ip-range", prefix+"128/25", name)
 		}
 	}
-	var major int
-	if _, err := fmt.Sscanf(version, "%d.", &major); err != nil {
-		t.Fatal(err)
-	}
+	major := dockerMajor(t, h)
 	inUse := new(sync.Map)
 	var users []*dockerUser
 	for i := range 5 {

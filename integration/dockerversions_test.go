@@ -1,11 +1,23 @@
 package integration
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
 	"weft/internal/netlab"
 )
+
+// dockerMajor returns the major version of a host's Docker daemon.
+func dockerMajor(t *testing.T, h *netlab.Host) (major int) {
+	t.Helper()
+	version := docker(t, h, "version", "-f", "{{.Server.Version}}")
+	t.Log("Docker", version)
+	if _, err := fmt.Sscanf(version, "%d.", &major); err != nil {
+		t.Fatalf("Docker's version %q: %v", version, err)
+	}
+	return major
+}
 
 // The other tests use a current Docker release. This one checks Debian's package, which is years older.
 func TestOldDocker(t *testing.T) {
@@ -15,7 +27,7 @@ func TestOldDocker(t *testing.T) {
 	t.Run("network", func(t *testing.T) { testNetwork(t, hs[:2]) })
 	docker(t, hs[0], "rm", "-f", "ant")
 	docker(t, hs[1], "rm", "-f", "bee")
-	t.Run("restarts", func(t *testing.T) { testRestarts(t, hs[0], true) })
+	t.Run("restarts", func(t *testing.T) { testRestarts(t, hs[0]) })
 	docker(t, hs[0], "rm", "-f", "ant", "bee")
 	t.Run("compose", func(t *testing.T) { testCompose(t, hs) })
 }

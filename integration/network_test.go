@@ -217,10 +217,11 @@ func (c *container) keeps(t *testing.T) {
 func TestNetworkRestarts(t *testing.T) {
 	netlab.Require(t, "root", "docker", "dig")
 	lab := newLab(t)
-	testRestarts(t, networkHosts(t, lab, "host1")[0], false)
+	testRestarts(t, networkHosts(t, lab, "host1")[0])
 }
 
-func testRestarts(t *testing.T, h *netlab.Host, old bool) {
+func testRestarts(t *testing.T, h *netlab.Host) {
+	old := dockerMajor(t, h) < 29
 	ant := onNetwork(t, h, "ant", "--network-alias", "queen")
 	flags := []string{"--restart", "always"}
 	if old {
