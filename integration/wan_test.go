@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
@@ -72,5 +73,20 @@ func TestNewNetworkOverSlowestLink(t *testing.T) {
 	t.Logf("the first container took %v", time.Since(began).Round(time.Second/10))
 	if !strings.Contains(out, "inet 10.") {
 		t.Errorf("the container has no address of the mesh:\n%s", out)
+	}
+}
+
+// At an RTT of 2 s, a stopped host still hands its address space over when it is reset.
+func TestResetOverSlowestLink(t *testing.T) {
+	testenv.Long(t)
+	lab := newLab(t)
+	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3")
+	launchMesh(t, hs)
+	attachWorkload(t, hs[1], "b")
+	impairAll(t, lab, hs, netlab.Impairment{Delay: time.Second})
+	do(t, hs[1], "stop")
+	do(t, hs[1], "reset")
+	if owners := do(t, hs[0], "status", "ipam"); strings.Contains(owners, "host2") {
+		t.Errorf("the host still owns address space:\n%s", owners)
 	}
 }

@@ -23,8 +23,9 @@ import (
 	"weft/router/statefile"
 )
 
-// handoverLimit is how long `weft reset` may run a router of its own.
-const handoverLimit = 45 * time.Second
+// handoverLimit is how long `weft reset` may run a router of its own. It only ends a hang: each step has its own
+// timeout, which grows with the RTT. At an RTT of 2 s, a reset takes about a minute.
+const handoverLimit = 3 * time.Minute
 
 // resetRequest is the body of POST /reset.
 type resetRequest struct {
@@ -45,7 +46,7 @@ It names the workloads whose weft attach --allow rules it discards, and leaves a
 list of them in the state directory, so that the next launch keeps them closed.
 It also names the Docker networks that it keeps: yours, and any that are in use.
 
-If no router is running, it starts one for at most 45 seconds to transfer the
+If no router is running, it starts one for at most 3 minutes to transfer the
 ranges and announce the departure. On a copy of another host's disk, prevent that
 with --force --no-start: the copy would leave the mesh in the original's name.
 
