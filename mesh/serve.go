@@ -166,7 +166,7 @@ func (sv *server) handle(ctx context.Context, accepted net.Conn) {
 	defer conn.Close()
 	from := session.AddrPortOf(conn.RemoteAddr())
 	began := time.Now()
-	rtt := acceptedRTT(accepted)
+	rtt := tcpRTT(accepted)
 	sv.sessions.members.noteAccepted(rtt)
 	quick := quickCall{calls: sv.calls, conn: conn, from: from.Addr()}
 	responder := session.Responder{

@@ -192,7 +192,7 @@ func (ss *sessions) openOne(ctx context.Context, p purpose, want peer.ID, addr n
 	return l, nil
 }
 
-// connect opens a TCP connection, and returns how long that took. want is the expected host, or zero.
+// connect opens a TCP connection, and returns its RTT. want is the expected host, or zero.
 func (ss *sessions) connect(ctx context.Context, want peer.ID, addr netip.AddrPort) (*conn, time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, scale(dialTimeout, ss.members.latestRTT(want)))
 	defer cancel()
@@ -204,9 +204,9 @@ func (ss *sessions) connect(ctx context.Context, want peer.ID, addr netip.AddrPo
 	if err != nil {
 		return nil, 0, dialError(err)
 	}
-	took := time.Since(began)
-	ss.members.noteConnect(want, took)
-	return conn, took, nil
+	rtt := cmp.Or(tcpRTT(conn.Conn), time.Since(began))
+	ss.members.noteConnect(want, rtt)
+	return conn, rtt, nil
 }
 
 // dial opens an encrypted session with any host at an address that has the secret.

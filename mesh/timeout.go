@@ -98,18 +98,19 @@ func (m *members) noteRTT(id peer.ID, rtt time.Duration) {
 	}
 }
 
-// noteConnect records how long a TCP connection took to open. That can only raise the RTT, because another host may
+// noteConnect records the RTT of a new TCP connection. That can only raise the host's RTT, because another host may
 // have answered.
-func (m *members) noteConnect(id peer.ID, took time.Duration) {
+func (m *members) noteConnect(id peer.ID, rtt time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if h := m.hosts[id]; h != nil {
-		h.latestRTT = max(h.latestRTT, took)
+		h.latestRTT = max(h.latestRTT, rtt)
 	}
 }
 
-// acceptedRTT returns the RTT that TCP measured while it accepted a connection, or 0 if that is unknown.
-func acceptedRTT(c net.Conn) time.Duration {
+// tcpRTT returns the RTT that TCP measured in a connection's handshake, or 0 if that is unknown. Unlike the
+// handshake's duration, it excludes the wait for a retransmission.
+func tcpRTT(c net.Conn) time.Duration {
 	switch c := c.(type) {
 	case *net.TCPConn:
 		return kernelRTT(c)

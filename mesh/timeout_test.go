@@ -90,6 +90,29 @@ func TestTimeoutGrowsDuringACall(t *testing.T) {
 	}
 }
 
+// A dial that outlasts a partition says nothing about the path. Counted as an RTT, it would prolong the next clone
+// check beyond the timeout of the host that is checked.
+func TestRetransmittedSYNDoesNotRaiseTheRTT(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		const rtt = 10 * time.Millisecond
+		w.setRTT(rtt)
+		a, b := w.box("host1"), w.box("host2")
+		a.found()
+		b.join(a)
+		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+		w.net.Cut(a.host, b.host)
+		time.AfterFunc(2*time.Second, func() { w.net.Heal(a.host, b.host) })
+		conn, _, err := b.mesh.sessions.connect(t.Context(), a.id.ID(), netip.AddrPortFrom(a.addr, DefaultPort))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		if got := b.mesh.RTT(a.id.ID()); got != rtt {
+			t.Errorf("the RTT is %v, want %v", got, rtt)
+		}
+	})
+}
+
 // A server that gave up during the handshake would look to the client like one with another secret.
 func TestHandshakeSurvivesALossOnASlowLink(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
@@ -132,7 +155,7 @@ func TestDistantClientCannotHoldAConnection(t *testing.T) {
 	})
 }
 
-func TestRTTOfAnAcceptedSocket(t *testing.T) {
+func TestRTTOfASocket(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("needs TCP_INFO")
 	}
@@ -151,8 +174,8 @@ func TestRTTOfAnAcceptedSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer accepted.Close()
-	if acceptedRTT(accepted) == 0 {
-		t.Error("the kernel reports no RTT")
+	if tcpRTT(accepted) == 0 || tcpRTT(client) == 0 {
+		t.Errorf("the kernel reports an RTT of %v to the server and %v to the client", tcpRTT(accepted), tcpRTT(client))
 	}
 }
 
