@@ -107,7 +107,7 @@ func TestDNSQueriesBypassConntrack(t *testing.T) {
 		{"iptables", strict, false},
 		{"iptables, with a jump before ours", "iptables -N theirs; iptables -A theirs -m conntrack --ctstate ESTABLISHED -j ACCEPT; iptables -A theirs -o weft -j DROP; iptables -I OUTPUT -j theirs", true},
 		{"iptables again", "iptables -D OUTPUT -j theirs", false},
-		{"nftables at the output", "nft 'add table inet my; add chain inet my out { type filter hook output priority 5; policy drop; }; add rule inet my out ct state established accept'", true},
+		{"nftables at the output", "nft 'add table inet my; add chain inet my out { type filter hook output priority 5; policy drop; }; add rule inet my out ct state established accept; add rule inet my out oifname weftwg accept'", true},
 		{"nftables that only counts", "nft 'delete chain inet my out; add chain inet my out { type filter hook output priority 5; }; add rule inet my out ct state established accept; add rule inet my out counter'", false},
 		{"nftables by a map", "nft 'flush chain inet my out; add rule inet my out ct state vmap { established : accept, untracked : drop }'", true},
 		{"nftables at the input", "nft 'delete chain inet my out; add chain inet my in { type filter hook input priority 5; }; add rule inet my in ip daddr { 169.254.53.1, 172.17.0.1 } ct state new,established accept; " +

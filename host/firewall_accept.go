@@ -31,7 +31,8 @@ func (c *Config) accepts(listeners []dnsListener) map[iptablesChain][][]expr.Any
 			xtAccept(xtIn(Bridge), xtOut(Tunnel)),
 			xtAccept(xtIn(Tunnel), xtOut(Bridge)),
 		},
-		{nftables.TableFamilyIPv6, "INPUT"}: {xtAccept(nft.AddrIs(nft.Daddr6, c.Control), xtIn(Tunnel))},
+		{nftables.TableFamilyIPv6, "INPUT"}:  {xtAccept(nft.AddrIs(nft.Daddr6, c.Control), xtIn(Tunnel))},
+		{nftables.TableFamilyIPv6, "OUTPUT"}: {xtAccept(nft.AddrIs(nft.Saddr6, c.Control), xtOut(Tunnel))},
 		input: {
 			xtAccept(nft.AddrIs(nft.Daddr, Gateway), xtIn(Bridge), xtProto(unix.IPPROTO_ICMP)),
 		},

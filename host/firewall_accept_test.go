@@ -214,12 +214,18 @@ func TestReportsAgreeWithTraffic(t *testing.T) {
 func TestBlockedGossipIsReported(t *testing.T) {
 	t.Parallel()
 	h := newTestHost(t)
-	h.sh("ip6tables -A INPUT -i lo -j ACCEPT") // a chain for weft's rules
+	h.sh("ip6tables -A INPUT -i lo -j ACCEPT; ip6tables -P OUTPUT DROP") // chains for weft's rules
 	h.set()
+	if out := h.run("ip6tables", "-S", "OUTPUT"); !strings.Contains(out, "-o weftwg -m comment --comment weft -j ACCEPT") {
+		t.Errorf("OUTPUT does not accept gossip:\n%s", out)
+	}
 	for _, test := range []struct{ setup, what string }{
 		{"ip6tables-legacy -P INPUT DROP; ip6tables-legacy -A INPUT -p tcp --dport 22 -j ACCEPT", "INPUT of ip6tables-legacy"},
 		{"ip6tables -I INPUT -j DROP", "INPUT of ip6tables"},
 		{nftChain("input", "drop", `iifname "weft" accept`), "site of table inet my"},
+		{"ip6tables -I OUTPUT -j DROP", "OUTPUT of ip6tables"},
+		{"nft delete table inet my; " + nftChain("output", "drop", "ct state established accept", `oifname "lo" accept`),
+			"site of table inet my"},
 	} {
 		h.sh(test.setup)
 		err := h.trySet()
@@ -254,6 +260,12 @@ func TestOtherFirewallsAreReported(t *testing.T) {
 				add rule inet my private ip daddr 10.0.0.0/8 drop;
 				add chain inet my transit { type filter hook forward priority 0; }; add rule inet my transit jump private'`,
 			"chain private of table inet my (nftables)", `nft 'insert rule inet my private iifname "weft*" oifname "weft*" accept'`},
+		"nftables, prerouting": {
+			nftChain("prerouting", "accept", "ip saddr 10.0.0.0/8 drop"),
+			"chain site of table inet my (nftables)", `nft 'insert rule inet my site iifname "weft*" accept; insert rule inet my site ip daddr 169.254.53.1 meta l4proto { tcp, udp } th dport 53 accept'`},
+		"iptables, mangle": {
+			"iptables -t mangle -A PREROUTING -s 10.0.0.0/8 -j DROP",
+			"chain PREROUTING of iptables -t mangle", "iptables -t mangle -I PREROUTING -i weft+ -j ACCEPT"},
 		"iptables-legacy, last rule": {
 			`iptables-legacy -A INPUT -i lo -j ACCEPT; iptables-legacy -A INPUT -j REJECT`,
 			"chain INPUT of iptables-legacy", "iptables-legacy -I INPUT -i weft+ -j ACCEPT && " +

@@ -46,12 +46,13 @@ func MeshObstacles(m Mesh) ([]Obstacle, error) {
 	return distinct, errors.Join(errs...)
 }
 
-// isForeign reports whether mesh traffic traverses a chain that another program owns. It excludes the chains of
-// iptables-nft, which weft opens itself.
+// isForeign reports whether mesh traffic traverses an input or forward chain that another program owns. It excludes the
+// chains of iptables-nft, which weft opens itself or traces.
 func isForeign(c *nftables.Chain, ipv6 bool) bool {
 	if c.Table.Family == nftables.TableFamilyBridge || nft.FamilyNames[c.Table.Family] == "" ||
 		nft.IsOwnTable(c.Table.Name) ||
 		IsIptables(c) ||
+		isOtherIptables(c) ||
 		c.Hooknum == nil ||
 		c.Type != nftables.ChainTypeFilter {
 		return false
@@ -98,6 +99,8 @@ func obstacleOf(c *nftables.Chain, node bool) Obstacle {
 		matches = []string{in, out}
 	case forward:
 		matches = []string{in + " " + out}
+	case *c.Hooknum == *nftables.ChainHookOutput:
+		matches = []string{out}
 	case c.Table.Family == nftables.TableFamilyIPv6:
 		matches = []string{in}
 	default:
@@ -111,12 +114,15 @@ func (p packet) iptablesObstacle(program, chain string) Obstacle {
 	const both = linkname.Prefix + "+"
 	const dns = "-d " + dnsAddress + " -p %s --dport 53"
 	matches := []string{"-i " + both, fmt.Sprintf(dns, "udp"), fmt.Sprintf(dns, "tcp")}
-	if p.isForwarded() {
+	switch {
+	case p.isForwarded():
 		matches = []string{"-i " + both + " -o " + both}
-	} else if p.isIPv6() {
+	case p.isOutgoing():
+		matches = []string{"-o " + both}
+	case p.isIPv6():
 		matches = matches[:1] // DNS is IPv4 only
 	}
-	if chain == "FORWARD" || chain == "INPUT" {
+	if chain == "FORWARD" || chain == "INPUT" || chain == "OUTPUT" {
 		return hostConfig().iptablesObstacle(program, chain, matches...)
 	}
 	// Returning bypasses no other chain. The rules cannot be saved: the file may not define this chain.
@@ -125,6 +131,17 @@ func (p packet) iptablesObstacle(program, chain string) Obstacle {
 		commands = append(commands, fmt.Sprintf("%s -I %s %s -j RETURN", program, shellWord(chain), m))
 	}
 	return Obstacle{What: "chain " + chain + " of " + program, Command: strings.Join(commands, " && ")}
+}
+
+// otherTableObstacle is iptablesObstacle for a table other than filter, which still applies to what this one accepts.
+// program includes the option that selects the table.
+func (p packet) otherTableObstacle(program, chain string) Obstacle {
+	direction := "-i"
+	if p.isOutgoing() {
+		direction = "-o"
+	}
+	command := fmt.Sprintf("%s -I %s %s %s+ -j ACCEPT", program, shellWord(chain), direction, linkname.Prefix)
+	return Obstacle{What: "chain " + chain + " of " + program, Command: command}
 }
 
 // shellWord quotes the name of a chain if necessary. iptables allows any character but white space.

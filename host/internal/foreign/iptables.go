@@ -21,6 +21,14 @@ func IsIptables(c *nftables.Chain) bool {
 		(c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyIPv6)
 }
 
+// isOtherIptables reports whether a chain is a built-in one of iptables-nft's tables raw, mangle or security. A rule
+// added to it with nft could make iptables reject the table.
+func isOtherIptables(c *nftables.Chain) bool {
+	return slices.Contains([]string{"raw", "mangle", "security"}, c.Table.Name) &&
+		slices.Contains([]string{"PREROUTING", "INPUT", "FORWARD", "OUTPUT"}, c.Name) &&
+		c.Table.Family != nftables.TableFamilyINet
+}
+
 // IsDockerUser reports whether a chain is DOCKER-USER of iptables-nft, which Docker puts ahead of all rules in FORWARD.
 func IsDockerUser(c *nftables.Chain) bool {
 	return c.Table.Name == "filter" && c.Name == DockerUser &&

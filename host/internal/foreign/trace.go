@@ -12,13 +12,14 @@ import (
 
 // packet stands for a class of mesh traffic.
 type packet struct {
-	in, out      string       // interface names; out is empty for a packet to this host
+	in, out      string       // interface names; out is empty for a packet to this host, and in for one from it
 	source, dest netip.Prefix // the addresses can be any of these
 	proto        uint8        // 0: unknown, like the port
 	port         uint16       // destination port
 }
 
-func (p packet) isForwarded() bool { return p.out != "" }
+func (p packet) isForwarded() bool { return p.in != "" && p.out != "" }
+func (p packet) isOutgoing() bool  { return p.in == "" }
 func (p packet) isIPv6() bool      { return p.source.Addr().Is6() }
 
 // Mesh describes the traffic that other firewalls must admit.
@@ -37,6 +38,7 @@ func (m Mesh) packets() []packet {
 	all := []packet{{in: bridge, source: m.IPv4, dest: server, proto: unix.IPPROTO_UDP, port: 53}}
 	if m.Control.IsValid() {
 		all = append(all, packet{tunnel, "", m.Control, m.Control, unix.IPPROTO_TCP, m.GossipPort})
+		all = append(all, packet{out: tunnel, source: m.Control, dest: m.Control})
 	}
 	for _, addrs := range []netip.Prefix{m.IPv4, m.IPv6} {
 		if !addrs.IsValid() {

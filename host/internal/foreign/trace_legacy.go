@@ -38,7 +38,7 @@ var legacyHooks = map[int]string{hookInput: "INPUT", hookForward: "FORWARD"}
 // packetsThrough returns the mesh's packets that a built-in chain filters.
 func (t *legacyTable) packetsThrough(hook int, m Mesh) []packet {
 	return slices.DeleteFunc(m.packets(), func(p packet) bool {
-		return p.isIPv6() != t.ipv6 || p.isForwarded() != (hook == hookForward)
+		return p.isOutgoing() || p.isIPv6() != t.ipv6 || p.isForwarded() != (hook == hookForward)
 	})
 }
 

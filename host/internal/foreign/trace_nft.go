@@ -115,27 +115,41 @@ func (p packet) traverses(c *nftables.Chain) bool {
 	if c.Hooknum == nil || c.Type != nftables.ChainTypeFilter || nft.IsOwnTable(c.Table.Name) {
 		return false
 	}
-	hook, family := nftables.ChainHookInput, nftables.TableFamilyIPv4
-	if p.isForwarded() {
-		hook = nftables.ChainHookForward
-	}
+	family := nftables.TableFamilyIPv4
 	if p.isIPv6() {
 		family = nftables.TableFamilyIPv6
 	}
-	return *c.Hooknum == *hook && (c.Table.Family == family || c.Table.Family == nftables.TableFamilyINet)
+	if c.Table.Family != family && c.Table.Family != nftables.TableFamilyINet {
+		return false
+	}
+	switch *c.Hooknum {
+	case *nftables.ChainHookPrerouting:
+		return !p.isOutgoing()
+	case *nftables.ChainHookInput:
+		return p.out == ""
+	case *nftables.ChainHookForward:
+		return p.isForwarded()
+	case *nftables.ChainHookOutput:
+		return p.isOutgoing()
+	}
+	return false
 }
 
 // tracedObstacle describes a chain that drops a packet. It is base, or one that base leads to.
 func tracedObstacle(base *nftables.Chain, chain string, p packet, node bool) Obstacle {
-	if !IsIptables(base) {
-		c := *base
-		c.Name = chain
-		return obstacleOf(&c, node)
-	}
+	program := "iptables"
 	if p.isIPv6() {
-		return p.iptablesObstacle("ip6tables", chain)
+		program = "ip6tables"
 	}
-	return p.iptablesObstacle("iptables", chain)
+	switch {
+	case IsIptables(base):
+		return p.iptablesObstacle(program, chain)
+	case isOtherIptables(base):
+		return p.otherTableObstacle(program+" -t "+base.Table.Name, chain)
+	}
+	c := *base
+	c.Name = chain
+	return obstacleOf(&c, node)
 }
 
 // evaluate applies a rule of a table to the packet.
