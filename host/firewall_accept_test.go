@@ -216,7 +216,8 @@ func TestBlockedGossipIsReported(t *testing.T) {
 	h := newTestHost(t)
 	h.sh("ip6tables -A INPUT -i lo -j ACCEPT; ip6tables -P OUTPUT DROP") // chains for weft's rules
 	h.set()
-	if out := h.run("ip6tables", "-S", "OUTPUT"); !strings.Contains(out, "-o weftwg -m comment --comment weft -j ACCEPT") {
+	want := "-A OUTPUT -s " + testControl.String() + "/128 -o weftwg -m comment --comment weft -j ACCEPT"
+	if out := h.run("ip6tables", "-S", "OUTPUT"); !strings.Contains(out, want) {
 		t.Errorf("OUTPUT does not accept gossip:\n%s", out)
 	}
 	for _, test := range []struct{ setup, what string }{
