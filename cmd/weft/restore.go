@@ -16,7 +16,7 @@ func newRestoreCmd(a *app) *cobra.Command {
 in the state directory. FILE is either the state file itself or a corrupt one that
 weft has set aside, as reported by weft status and the log. FILE is kept, and so is
 the previous state file, under another name. The router must be stopped.`,
-		Example: "  weft stop && weft restore /var/lib/weft/state.db.damaged-dh1zk0vbh8g7 && weft launch --resume",
+		Example: "  weft stop && weft restore /var/lib/weft/state.db.damaged-dh1zk0vbh8g7; weft launch --resume",
 		Args:    args(1, 1, "one file"),
 		RunE: func(_ *cobra.Command, args []string) error {
 			if err := a.needRoot("restore"); err != nil {
