@@ -98,8 +98,8 @@ func (m *members) noteRTT(id peer.ID, rtt time.Duration) {
 	}
 }
 
-// noteConnect records the RTT of a new TCP connection. That can only raise the host's RTT, because another host may
-// have answered.
+// noteConnect records the RTT of a new TCP connection. That can only raise the host's RTT, because
+// another host may have answered.
 func (m *members) noteConnect(id peer.ID, rtt time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -90,8 +90,8 @@ func TestTimeoutGrowsDuringACall(t *testing.T) {
 	}
 }
 
-// A dial that outlasts a partition says nothing about the path. Counted as an RTT, it would prolong the next clone
-// check beyond the timeout of the host that is checked.
+// A dial that outlasts a partition says nothing about the path. Counted as an RTT, it would prolong the
+// next clone check beyond the timeout of the host that is checked.
 func TestRetransmittedSYNDoesNotRaiseTheRTT(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		const rtt = 10 * time.Millisecond

@@ -46,8 +46,8 @@ func MeshObstacles(m Mesh) ([]Obstacle, error) {
 	return distinct, errors.Join(errs...)
 }
 
-// isForeign reports whether mesh traffic traverses an input or forward chain that another program owns. It excludes the
-// chains of iptables-nft, which weft opens itself or traces.
+// isForeign reports whether mesh traffic traverses an input or forward chain that another program owns.
+// It excludes the chains of iptables-nft, which weft opens itself or traces.
 func isForeign(c *nftables.Chain, ipv6 bool) bool {
 	if c.Table.Family == nftables.TableFamilyBridge || nft.FamilyNames[c.Table.Family] == "" ||
 		nft.IsOwnTable(c.Table.Name) ||
@@ -133,8 +133,8 @@ func (p packet) iptablesObstacle(program, chain string) Obstacle {
 	return Obstacle{What: "chain " + chain + " of " + program, Command: strings.Join(commands, " && ")}
 }
 
-// otherTableObstacle is iptablesObstacle for a table other than filter, which still applies to what this one accepts.
-// program includes the option that selects the table.
+// otherTableObstacle is like iptablesObstacle, for a table other than filter. The filter table still applies
+// to the packets that its command accepts. program includes the option that selects the table.
 func (p packet) otherTableObstacle(program, chain string) Obstacle {
 	direction := "-i"
 	if p.isOutgoing() {

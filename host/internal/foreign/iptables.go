@@ -21,8 +21,8 @@ func IsIptables(c *nftables.Chain) bool {
 		(c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyIPv6)
 }
 
-// isOtherIptables reports whether a chain is a built-in one of iptables-nft's tables raw, mangle or security. A rule
-// added to it with nft could make iptables reject the table.
+// isOtherIptables reports whether a chain is built into iptables-nft's raw, mangle or security table.
+// A rule added to it with nft could make iptables reject the table.
 func isOtherIptables(c *nftables.Chain) bool {
 	return slices.Contains([]string{"raw", "mangle", "security"}, c.Table.Name) &&
 		slices.Contains([]string{"PREROUTING", "INPUT", "FORWARD", "OUTPUT"}, c.Name) &&
