@@ -78,10 +78,10 @@ func (w *workload) tells(t *testing.T, to, text string, all ...listener) {
 	}
 }
 
-// overheard starts tcpdump on an interface. The process's log contains the captured packets.
+// overheard starts tcpdump on an interface. The process's log contains the captured packets and their payloads.
 func overheard(t *testing.T, in machine, link, filter string) *netlab.Proc {
 	t.Helper()
-	p, err := in.Start("tcpdump-"+link, "tcpdump", "-l", "-n", "-i", link, filter)
+	p, err := in.Start("tcpdump-"+link, "tcpdump", "-l", "-n", "-A", "-i", link, filter)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,7 +108,9 @@ func TestMulticast(t *testing.T) {
 	do(t, bob, "detach", apart.container)
 	do(t, bob, "attach", "net:10.41.9.0/24", apart.container)
 	waitPeers(t, hs...)
-	toEve, toOld, atE := overheard(t, eve, "weftwg", "udp port 6799"), overheard(t, old, "weftwg", "udp port 6799"), overheard(t, e, "ethwe", "arp or ip")
+	toEve := overheard(t, eve, "weftwg", "udp port 6799 or ip6[6] = 44") // 44 is an IPv6 fragment
+	toOld := overheard(t, old, "weftwg", "udp port 6799")
+	atE := overheard(t, e, "ethwe", "arp or ip")
 
 	const group = "239.1.2.3:7000"
 	near, far := a.listens(t, "239.1.2.3", 7000), b.listens(t, "239.1.2.3", 7000)
@@ -135,23 +137,24 @@ func TestMulticast(t *testing.T) {
 	// An ARP request for an unallocated address is broadcast on the local subnet, but does not leave this host.
 	_, _, _ = a.Run("busybox", "arping", "-c", "1", "-w", "1", "-I", "ethwe", "10.47.0.99")
 	all, otherAll := []listener{b.listens(t, "", 7001), e.listens(t, "", 7001)}, apart.listens(t, "", 7001)
-	a.tells(t, "10.47.255.255:7001", "all", all...)
+	a.tells(t, "10.47.255.255:7001", "to the subnet", all...)
 	// Once tcpdump shows this broadcast, it has also written all earlier packets.
 	eventually(t, 10*time.Second, "tcpdump sees broadcast", func() error {
-		if !strings.Contains(toEve.Log(), ".6799") || !strings.Contains(atE.Log(), "10.47.255.255") {
+		if !strings.Contains(toEve.Log(), "to the subnet") || !strings.Contains(atE.Log(), "10.47.255.255") {
 			return errors.New(toEve.Log() + atE.Log())
 		}
 		return nil
 	})
-	for line := range strings.Lines(toEve.Log()) {
-		if strings.Contains(line, ".6799") && !strings.HasSuffix(line, "length 33\n") && !strings.HasSuffix(line, "length 39\n") { // "all" and "everybody", with 30 bytes of headers
-			t.Errorf("a host without group members receives %s", line)
+	// Lengths do not identify datagrams, because the tunnel merges consecutive ones (UDP GRO).
+	for _, text := range []string{"first", "xxxxxxxx", "back", "narrow"} {
+		if out := toEve.Log(); strings.Contains(out, text) {
+			t.Errorf("a host without group members receives %q:\n%s", text, out)
 		}
 	}
 	if out := atE.Log(); strings.Contains(out, "10.47.0.99") || strings.Contains(out, "239.1.2.3") {
 		t.Errorf("a container on another host sees:\n%s", out)
 	}
-	if other.hears("first", 50*time.Millisecond) || otherAll.hears("all", 50*time.Millisecond) {
+	if other.hears("first", 50*time.Millisecond) || otherAll.hears("to the subnet", 50*time.Millisecond) {
 		t.Error("another subnet receives the datagrams")
 	}
 	if out := toOld.Log(); old7.hears("first", 50*time.Millisecond) || strings.Contains(out, ".6799") {
