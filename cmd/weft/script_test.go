@@ -26,10 +26,10 @@ import (
 var update = flag.Bool("update", false, "rewrite what the scripts in testdata expect")
 
 func TestScripts(t *testing.T) {
-	if signal.Ignored(syscall.SIGHUP) { // under nohup; the programs would inherit that, but not a handler
-		hangups := make(chan os.Signal, 1)
-		signal.Notify(hangups, syscall.SIGHUP)
-		t.Cleanup(func() { signal.Stop(hangups) }) // the scripts run after this function
+	// Under nohup, the scripts' programs would inherit an ignored SIGHUP. They do not inherit a handler. It stays
+	// installed for -count, because signal.Ignored reports false from now on.
+	if signal.Ignored(syscall.SIGHUP) {
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	}
 	testscript.Run(t, testscript.Params{
 		Dir: "testdata",
