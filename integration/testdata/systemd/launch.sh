@@ -30,7 +30,8 @@ old=$(process)
 [ "$(cat /run/weft/weft.lock)" = "$old" ]
 not weft launch
 kill -9 "$old"
-restarted() { [ "$(state)" = running ] && [ "$(process)" != "$old" ]; }
+# The PID is read first: until systemd notices the crash, the state is still that of the old process.
+restarted() { [ "$(process)" != "$old" ] && [ "$(state)" = running ]; }
 soon restarted
 says keeper weft status
 says trial.local weft status
