@@ -78,7 +78,7 @@ func (w *workload) tells(t *testing.T, to, text string, all ...listener) {
 	}
 }
 
-// overheard starts tcpdump on an interface. The process's log contains the captured packets and their payloads.
+// overheard starts tcpdump on an interface. Its log contains the captured packets, with their payloads.
 func overheard(t *testing.T, in machine, link, filter string) *netlab.Proc {
 	t.Helper()
 	p, err := in.Start("tcpdump-"+link, "tcpdump", "-l", "-n", "-A", "-i", link, filter)

@@ -26,8 +26,8 @@ import (
 var update = flag.Bool("update", false, "rewrite what the scripts in testdata expect")
 
 func TestScripts(t *testing.T) {
-	// Under nohup, the scripts' programs would inherit an ignored SIGHUP. They do not inherit a handler. It stays
-	// installed for -count, because signal.Ignored reports false from now on.
+	// Under nohup, child processes would inherit the ignored SIGHUP, so install a handler instead.
+	// It is never removed: with -count, later runs would not detect that the signal is ignored again.
 	if signal.Ignored(syscall.SIGHUP) {
 		signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP)
 	}
