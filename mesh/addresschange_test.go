@@ -158,7 +158,7 @@ func TestSimultaneousAddressChanges(t *testing.T) {
 				}
 				go d.follow(t.Context(), bs...)
 				w.within(20*time.Second, "six hosts", func() bool { return oneMesh(bs...) && d.right(bs...) })
-				time.Sleep(time.Minute)
+				advance(time.Minute)
 				d.move(bs[:movers]...)
 				took := w.within(40*time.Second, "tunnels between all", func() bool { return d.right(bs...) })
 				w.within(40*time.Second-took, "one mesh", func() bool { return oneMesh(bs...) })
@@ -178,7 +178,7 @@ func TestAllAddressesChangeSimultaneously(t *testing.T) {
 		b.launch(func(o *Options) { o.Network, o.Targets = dns, []string{"weft.example"} })
 		go d.follow(t.Context(), a, b)
 		w.within(20*time.Second, "two hosts", func() bool { return oneMesh(a, b) && d.right(a, b) })
-		time.Sleep(time.Minute)
+		advance(time.Minute)
 		d.move(a, b)
 		dns.mu.Lock()
 		dns.at = a.addr

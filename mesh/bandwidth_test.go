@@ -15,11 +15,11 @@ func (w *world) longLog(rate int) *box {
 	w.log = slog.New(slog.DiscardHandler)
 	a := w.box("host1")
 	a.found()
-	time.Sleep(time.Second)
+	advance(time.Second)
 	for i := range longNames {
 		a.append(fmt.Sprintf("%d %0800d", i, i))
 	}
-	time.Sleep(5 * time.Second)
+	advance(5 * time.Second)
 	a.host.SetUplink(rate)
 	return a
 }
@@ -109,13 +109,13 @@ func TestInterruptedJoinResumes(t *testing.T) {
 	for name, breaks := range map[string]func(*world, *box, *box){
 		"a crash": func(w *world, a, b *box) {
 			b.crash()
-			time.Sleep(time.Second)
+			advance(time.Second)
 			b.host.Up()
 			b.join(a)
 		},
 		"a partition": func(w *world, a, b *box) {
 			w.net.Cut(a.host, b.host)
-			time.Sleep(30 * time.Second)
+			advance(30 * time.Second)
 			w.net.Heal(a.host, b.host)
 		},
 	} {
@@ -124,7 +124,7 @@ func TestInterruptedJoinResumes(t *testing.T) {
 				const rate = 16 << 10
 				a := w.longLog(rate)
 				bs, whole := w.newcomers(a, 1, rate)
-				time.Sleep(whole / 2)
+				advance(whole / 2)
 				breaks(w, a, bs[0])
 				took := w.within(whole/2+15*time.Second, "the join", func() bool { return haveAll(a, bs) })
 				t.Logf("joined after another %v, at best %v", took, whole/2)

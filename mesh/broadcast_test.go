@@ -81,7 +81,7 @@ func TestLargeMeshForwardsEntries(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		w.log = slog.New(slog.DiscardHandler)
 		bs := w.meet(directMax + 16)
-		time.Sleep(5 * time.Second)
+		advance(5 * time.Second)
 		var all []time.Duration
 		for i := range 15 {
 			x := bs[i]
@@ -91,10 +91,10 @@ func TestLargeMeshForwardsEntries(t *testing.T) {
 			}
 			start := time.Now()
 			for slices.ContainsFunc(bs, func(y *box) bool { return !y.has(es[0]) }) {
-				time.Sleep(2 * time.Millisecond)
+				advance(2 * time.Millisecond)
 			}
 			all = append(all, time.Since(start))
-			time.Sleep(200 * time.Millisecond)
+			advance(200 * time.Millisecond)
 		}
 		t.Logf("p50 %v, worst %v", quantile(all, 50), quantile(all, 100))
 		if quantile(all, 50) > 100*time.Millisecond {

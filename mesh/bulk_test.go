@@ -38,7 +38,7 @@ func TestBulkSyncWaitsForDisk(t *testing.T) {
 		w.log = slog.New(slog.DiscardHandler)
 		a, b := w.box("host1"), w.box("host2")
 		a.found()
-		time.Sleep(time.Second)
+		advance(time.Second)
 		a.mesh.mu.Lock()
 		for i := range records / each {
 			s := newLogAuthor(t, w.secret)

@@ -47,12 +47,12 @@ func TestCloneChecksCannotBeStarved(t *testing.T) {
 							}
 						}()
 					}
-					time.Sleep(10 * time.Second)
+					advance(10 * time.Second)
 				}
 				var all []time.Duration
 				for range 2 {
 					b.crash()
-					time.Sleep(30 * time.Second)
+					advance(30 * time.Second)
 					b.host.Up()
 					w.joinsOnly = true
 					b.disk = newDisk() // reinstalled with the same identity
@@ -62,7 +62,7 @@ func TestCloneChecksCannotBeStarved(t *testing.T) {
 					b.join(a)
 					took := time.Duration(0)
 					for ; took < time.Minute && !oneMesh(a, b); took += time.Second {
-						time.Sleep(time.Second)
+						advance(time.Second)
 					}
 					all = append(all, took)
 				}

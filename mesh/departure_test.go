@@ -30,7 +30,7 @@ func (w *world) depart(b *box, removed bool, others ...*box) {
 		w.t.Errorf("while it leaves: %q", n)
 	}
 	b.stop()
-	time.Sleep(time.Minute)
+	advance(time.Minute)
 	for _, x := range others {
 		if removed { // as the periodic check does after a day
 			x.mesh.mu.Lock()
@@ -69,7 +69,7 @@ func TestRestoredHostStaysDeparted(t *testing.T) {
 				backup := b.disk.copy()
 				for range c.starts {
 					b.kill()
-					time.Sleep(time.Second)
+					advance(time.Second)
 					b.join(a)
 					w.within(20*time.Second, "back", func() bool { return oneMesh(bs...) })
 				}
@@ -80,7 +80,7 @@ func TestRestoredHostStaysDeparted(t *testing.T) {
 					return b.hasResetNotice() && b.seesDeparted(b) && a.seesDeparted(b) && bs[1].seesDeparted(b) && a.root() == b.root() && a.root() == bs[1].root()
 				})
 				epoch := b.mesh.logs.own.Epoch()
-				time.Sleep(noticeAge + time.Minute)
+				advance(noticeAge + time.Minute)
 				if b.mesh.logs.own.Epoch() != epoch {
 					t.Error("the host keeps opening epochs")
 				}
@@ -88,7 +88,7 @@ func TestRestoredHostStaysDeparted(t *testing.T) {
 					t.Error("the notice has expired")
 				}
 				b.kill()
-				time.Sleep(time.Second)
+				advance(time.Second)
 				b.join() // without targets, so no peer informs it
 				w.within(time.Minute, "a notice after a restart", b.hasResetNotice)
 			})
@@ -116,7 +116,7 @@ func TestRestoredDepartedHostJoinsNewHost(t *testing.T) {
 		w.within(30*time.Second, "one root", func() bool { return a.root() == n.root() && bs[1].root() == n.root() })
 		before := n.mesh.Counters()["repairs"]
 		b.kill() // before any other host has reached it
-		time.Sleep(time.Minute)
+		advance(time.Minute)
 		if did := n.mesh.Counters()["repairs"] - before; did > 4 {
 			t.Errorf("%d syncs in a minute without convergence", did)
 		}
@@ -159,10 +159,10 @@ func TestTombstonesSurviveRestarts(t *testing.T) {
 		a.mesh.mu.Unlock()
 		restart("removed")
 		deals(later[:2])
-		time.Sleep(10 * time.Second)
+		advance(10 * time.Second)
 		restart("with part of a later epoch")
 		deals(later[2:])
-		time.Sleep(10 * time.Second)
+		advance(10 * time.Second)
 		restart("with a later epoch")
 		if es := a.mesh.State().Logs[id]; len(es) != 4 || es[3].Kind != KindDepart {
 			t.Errorf("its log has %d entries", len(es))

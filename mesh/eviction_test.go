@@ -61,7 +61,7 @@ func (w *world) staysOut(x *box, bs ...*box) {
 				w.t.Fatalf("%s admits %s or shares its secret\n%s", b.name, x.name, w.dump())
 			}
 		}
-		time.Sleep(time.Second)
+		advance(time.Second)
 	}
 }
 
@@ -204,7 +204,7 @@ func TestEvictionSurvivesStateLoss(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
 				bs := w.meet(3)
 				a, b, lost := bs[0], bs[1], bs[2]
-				time.Sleep(time.Second)
+				advance(time.Second)
 				backup := b.disk.copy()
 				a.replace(lost)
 				w.within(10*time.Second, "the eviction", func() bool { return agree(a, b) })
@@ -213,7 +213,7 @@ func TestEvictionSurvivesStateLoss(t *testing.T) {
 				if how == "upgraded and lost" {
 					delete(b.disk.buckets, bucketKeyring)
 					b.launch()
-					time.Sleep(time.Second)
+					advance(time.Second)
 					b.stop()
 				}
 				b.loseState()
@@ -254,10 +254,10 @@ func TestKeyringAfterDowngrade(t *testing.T) {
 func TestArrivals(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(2)
-		time.Sleep(time.Minute)
+		advance(time.Minute)
 		since := time.Now()
 		for _, name := range []string{"first", "second", "evicted"} {
-			time.Sleep(time.Minute)
+			advance(time.Minute)
 			bs = append(bs, w.box(name))
 			bs[len(bs)-1].join(bs[0])
 			w.within(time.Minute, "the join", func() bool { return oneMesh(bs...) })

@@ -59,7 +59,7 @@ func TestRogueReplaysOldEpochs(t *testing.T) {
 		b.mesh.mu.Lock()
 		hold(t, b.mesh.logs.replica, w.secret, s.epoch(t, 3<<32, 3, 0))
 		b.mesh.mu.Unlock()
-		time.Sleep(5 * time.Second)
+		advance(5 * time.Second)
 		before := b.mesh.Stats()
 		told := func(times int) (es []Entry) {
 			for range times {

@@ -168,7 +168,7 @@ func runSamePeerList(t *testing.T, seed uint64, quiet bool) {
 	for _, i := range rng.Perm(len(line)) {
 		launch(i)
 		for range rng.IntN(3) * rng.IntN(40) {
-			time.Sleep(250 * time.Millisecond)
+			advance(250 * time.Millisecond)
 			check()
 		}
 		if k := rng.IntN(len(line)); rng.IntN(4) == 0 && line[k].cancel != nil {
@@ -178,7 +178,7 @@ func runSamePeerList(t *testing.T, seed uint64, quiet bool) {
 			launch(k)
 		}
 	}
-	time.Sleep(time.Duration(rng.IntN(30)) * time.Second)
+	advance(time.Duration(rng.IntN(30)) * time.Second)
 	check()
 	tell("the network is healed")
 	w.net.SetDefault(simnet.Link{Delay: time.Millisecond})
@@ -203,7 +203,7 @@ func relaunchWiped(t *testing.T, w *world, line []*box, x *box, alone bool) {
 	x.host.Up()
 	// A host launched alone lists only itself, so the others must have detected its failure by then.
 	if alone {
-		time.Sleep(goneWithin)
+		advance(goneWithin)
 	}
 	fresh := w.boxAs(x.name, newIdentity(t), w.secret)
 	fresh.host.RemoveAddr(fresh.addr)
@@ -235,7 +235,7 @@ func TestBootstrapWaitsForFirstListedHost(t *testing.T) {
 		b.named(line)
 		c.named(line)
 		w.within(20*time.Second, "the two", func() bool { return oneMesh(b, c) })
-		time.Sleep(time.Minute)
+		advance(time.Minute)
 		for _, x := range []*box{b, c} {
 			if p := x.mesh.State().Prospect; p.First != a.target() || p.Self || p.Met || p.Soon() || p.There != 2 || p.Hosts != 3 {
 				t.Errorf("%s: prospect = %+v, want it to wait for the first host, with two of three present", x.name, p)
@@ -330,7 +330,7 @@ func TestBootstrapWaitsForADistantMember(t *testing.T) {
 		w.setRTT(2 * time.Second)
 		member, reinstalled := w.box("host1"), w.box("host2")
 		reinstalled.named([]*box{reinstalled})
-		time.Sleep(2 * time.Second)
+		advance(2 * time.Second)
 		member.found(func(o *Options) { o.Targets = []string{reinstalled.target()} })
 		w.within(time.Minute, "one mesh", func() bool {
 			_, same := founding(member, reinstalled)

@@ -36,7 +36,7 @@ func TestBootstrapWhenHostsListEachOther(t *testing.T) {
 					line := without(bs, bs[i])
 					rng.Shuffle(len(line), func(i, j int) { line[i], line[j] = line[j], line[i] })
 					bs[i].named(line)
-					time.Sleep(time.Duration(rng.IntN(3000)) * time.Millisecond)
+					advance(time.Duration(rng.IntN(3000)) * time.Millisecond)
 				}
 				if side > 0 {
 					w.assertNoMesh(bs)
@@ -53,7 +53,7 @@ func TestBootstrapWhenHostsListEachOther(t *testing.T) {
 
 func (w *world) assertNoMesh(bs []*box) {
 	w.t.Helper()
-	time.Sleep(30 * time.Second)
+	advance(30 * time.Second)
 	for _, b := range bs {
 		if f := b.mesh.State().Founding; !f.IsZero() {
 			w.t.Fatalf("%s is in mesh %v", b.name, f)

@@ -42,7 +42,7 @@ func TestInvitationUsageLimitAndExpiry(t *testing.T) {
 				t.Errorf("%s: joining returned %v, and parsing the token %v; want the mesh's secret", b.name, err, e)
 			}
 		}
-		time.Sleep(time.Second)
+		advance(time.Second)
 		b, c := w.box("host2"), w.box("host3")
 		once, day := invite(time.Hour, 1), invite(24*time.Hour, 0)
 		use(b, once, "")
@@ -58,10 +58,10 @@ func TestInvitationUsageLimitAndExpiry(t *testing.T) {
 		use(c, once, "usage limit")
 		a.kill()
 		a.launch(whole)
-		time.Sleep(time.Second)
+		advance(time.Second)
 		use(c, once, "usage limit")
 		use(c, day, "")
-		time.Sleep(25 * time.Hour)
+		advance(25 * time.Hour)
 		use(c, day, "expired")
 		last := invite(time.Hour, 0)
 		a.replace()

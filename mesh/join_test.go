@@ -65,7 +65,7 @@ func TestTargetsThatStartLater(t *testing.T) {
 		if (ts[0].State != stateRetrying && ts[0].State != stateConnecting) || ts[0].Reason != Unreachable || !strings.Contains(ts[0].Err, "nothing listens there") {
 			t.Errorf("target that is not up: %+v", ts[0])
 		}
-		time.Sleep(3 * time.Minute) // the backoff has reached its maximum by now
+		advance(3 * time.Minute) // the backoff has reached its maximum by now
 		a.found()
 		took := w.within(backoffMax+5*time.Second, "one mesh", func() bool { return oneMesh(a, b, c, d) })
 		t.Logf("after %v", took)
@@ -162,7 +162,7 @@ func TestAllUnresponsiveEndpointsAreDialled(t *testing.T) {
 				}
 				last := bs[maxEndpoints-1]
 				a.knows(last, bs[:maxEndpoints-1]...)
-				time.Sleep(61 * time.Second)
+				advance(61 * time.Second)
 				for _, b := range bs {
 					if n := dials.of(b.addr); n < 12 {
 						t.Errorf("%s was dialled %d times in a minute", b.name, n)
@@ -187,7 +187,7 @@ func TestDeadHostsDoNotDelayEachOther(t *testing.T) {
 			a.knows(x)
 			dead = append(dead, x.addr)
 		}
-		time.Sleep(maxSpread + 10*time.Second) // the first dials are staggered, and the dial window grows
+		advance(maxSpread + 10*time.Second) // the first dials are staggered, and the dial window grows
 		var before []int
 		for _, addr := range dead {
 			before = append(before, dials.of(addr))
@@ -195,7 +195,7 @@ func TestDeadHostsDoNotDelayEachOther(t *testing.T) {
 				t.Fatalf("%v was never dialled", addr)
 			}
 		}
-		time.Sleep(61 * time.Second)
+		advance(61 * time.Second)
 		for i, addr := range dead {
 			if n := dials.of(addr) - before[i]; n < 11 {
 				t.Fatalf("dead%d was dialled %d times in a minute", i, n)
@@ -218,7 +218,7 @@ func TestUnresponsiveHostsDoNotDelayJoins(t *testing.T) {
 					x.listen()
 					a.knows(x)
 				}
-				time.Sleep(20 * time.Second)
+				advance(20 * time.Second)
 				if err := a.mesh.Connect([]string{b.target()}, false); err != nil {
 					t.Fatal(err)
 				}
@@ -311,12 +311,12 @@ func TestJoinPortWithoutTunnel(t *testing.T) {
 		a.knows(b)
 		served := func() uint64 { return b.mesh.Counters()["joins_served"] }
 		w.within(10*time.Second, "a join without a tunnel", func() bool { return served() > 0 })
-		time.Sleep(time.Second)
+		advance(time.Second)
 		if now, waiting := a.mesh.exchanges.schedule.count(); now+waiting > 0 {
 			t.Error("a join that is waiting for its tunnel holds a sync slot")
 		}
 		before := served()
-		time.Sleep(time.Minute)
+		advance(time.Minute)
 		if served()-before < 10 {
 			t.Errorf("%d joins in a minute", served()-before)
 		}
@@ -350,7 +350,7 @@ func TestUnresponsiveGossipPort(t *testing.T) {
 		}
 		over := make(chan error, 1)
 		go func() { over <- a.mesh.gossip.join(t.Context(), silent.id.ID()) }()
-		time.Sleep(time.Second)
+		advance(time.Second)
 		start = time.Now()
 		a.quit()
 		if err := <-over; err == nil || time.Since(start) > time.Second {
@@ -518,7 +518,7 @@ func TestCloneChecksAreRateLimited(t *testing.T) {
 				}
 			}()
 			tries++
-			time.Sleep(200 * time.Millisecond)
+			advance(200 * time.Millisecond)
 		}
 		if held := a.mesh.Counters()["clone_check_held_back"]; held < tries/3 {
 			t.Errorf("%d of %d clone checks were rate-limited", held, tries)

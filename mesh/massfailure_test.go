@@ -36,7 +36,7 @@ func TestMassFailure(t *testing.T) {
 		}
 		t.Log(w.within(30*time.Second, "all failures are detected", detected))
 		for range 200 { // gossip takes over from the roll call
-			time.Sleep(time.Second)
+			advance(time.Second)
 			if !detected() {
 				t.Fatalf("a failed host counts as alive again\n%s", w.dump())
 			}
@@ -79,10 +79,10 @@ func TestRollCallAfterPartition(t *testing.T) {
 func TestFewRollCallsAfterOneFailure(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		all := w.meshOf(16)
-		time.Sleep(30 * time.Second) // probes fail while a mesh forms
+		advance(30 * time.Second) // probes fail while a mesh forms
 		all[0].crash()
 		w.within(30*time.Second, "the failure is detected", func() bool { return seeAll(all[1:], all[:1], Failed) })
-		time.Sleep(30 * time.Second)
+		advance(30 * time.Second)
 		rollCalls := 0
 		for _, b := range all[1:] {
 			rollCalls += int(b.mesh.Counters()["roll_calls"])

@@ -352,6 +352,7 @@ func TestThreeHostsInRealTime(t *testing.T) {
 		goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).pushPullTrigger"),
 		goleak.IgnoreAnyFunction("github.com/hashicorp/memberlist.(*Memberlist).handleIndirectPing.func2"))
 	w := newWorld(t)
+	w.sleep = time.Sleep
 	defer func() {
 		for _, b := range w.boxes {
 			b.quit()
@@ -420,7 +421,7 @@ func TestUnauthenticatedConnectionsAreLimited(t *testing.T) {
 		a, b := w.box("host1"), w.box("host2")
 		stranger := w.net.Host("stranger", netip.MustParseAddr("192.168.48.200"))
 		a.found()
-		time.Sleep(time.Second)
+		advance(time.Second)
 		at := netip.MustParseAddrPort(a.target())
 		for range 100 {
 			c, err := stranger.Dial(t.Context(), at)
@@ -508,15 +509,15 @@ func TestRecordUpdatesDuringRecoveryBackoff(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a := w.box("host1")
 		a.found()
-		time.Sleep(time.Second)
+		advance(time.Second)
 		for range oplog.FreeRecoveries {
 			injectTwinEpoch(t, a.mesh)
-			time.Sleep(time.Second)
+			advance(time.Second)
 		}
 		epoch := a.mesh.logs.own.Epoch()
 		injectTwinEpoch(t, a.mesh)
 		wait.Signal(a.mesh.logs.rotate)
-		time.Sleep(time.Second)
+		advance(time.Second)
 		a.addr = netip.MustParseAddr("192.168.48.99")
 		a.mesh.Refresh()
 		own := func() Record { h, _ := a.mesh.State().Host(a.id.ID()); return h.Record }
@@ -561,7 +562,7 @@ func TestReconfirmOwnLog(t *testing.T) {
 		heard(false, "after ReconfirmOwnLog")
 		m.logs.confirmOwn(peer.ID{9}, nil)
 		heard(false, "after a message that was in flight")
-		time.Sleep(oplog.ReconfirmDelay)
+		advance(oplog.ReconfirmDelay)
 		m.logs.confirmOwn(peer.ID{9}, []oplog.Mark{{Author: peer.ID{9}}})
 		heard(false, "after a sync by a peer that does not know this host")
 		m.logs.confirmOwn(peer.ID{9}, nil)

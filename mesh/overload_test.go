@@ -23,7 +23,7 @@ func TestOverloadDelaysFailureDetection(t *testing.T) {
 		overloadtest.Saturate(t)
 		b.crash()
 		for range 40 { // a healthy mesh of this size needs about 9 s
-			time.Sleep(time.Second)
+			advance(time.Second)
 			if a.sees(b) != Alive {
 				t.Fatalf("an overloaded host gave up on a silent one too early\n%s", w.dump())
 			}
@@ -59,7 +59,7 @@ func TestEvictionIgnoresOverload(t *testing.T) {
 		all[1].launch(count)
 		w.within(time.Minute, "one mesh", func() bool { return oneMesh(all...) })
 		overloadtest.Saturate(t)
-		time.Sleep(10 * time.Second) // every host is now pausing between its verdicts
+		advance(10 * time.Second) // every host is now pausing between its verdicts
 
 		members, stolen := all[:15], all[15:]
 		all[0].replace(stolen[0])
@@ -67,7 +67,6 @@ func TestEvictionIgnoresOverload(t *testing.T) {
 			t.Error("the evicting host still counts the evicted one as a member")
 		}
 		w.within(time.Second, "all hosts have evicted it", func() bool { return seeAll(members, stolen, Evicted) })
-		synctest.Wait()
 		if evictions.Load() != 1 {
 			t.Errorf("OnEvict was called %d times, want once", evictions.Load())
 		}

@@ -37,7 +37,7 @@ func (w *world) falseFailures(long time.Duration, bs ...*box) (n int, worst time
 	for _, a := range bs {
 		look(a)
 	}
-	time.Sleep(long)
+	advance(long)
 	mu.Lock()
 	defer mu.Unlock()
 	for _, at := range since {
@@ -183,7 +183,7 @@ func TestIdleHostIsPingedBeforeItFails(t *testing.T) {
 			r.say(a, r.seal(dead(b.mesh.writer.rec.Name(), r.mesh.writer.rec.Name(), uint32(100+i)), nil))
 			gone, answered := false, false
 			for ms := range 5000 {
-				time.Sleep(time.Millisecond)
+				advance(time.Millisecond)
 				gone = gone || len(a.mesh.members.live(directMax)) < 3
 				silent, _ := a.LastReceive(b.id.ID())
 				// The reply must arrive before host2 can refute the rumour through gossip.

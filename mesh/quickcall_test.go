@@ -174,7 +174,7 @@ func TestQuickCallIsServedOnce(t *testing.T) {
 			_, _ = io.ReadAll(conn)
 			_ = conn.Close()
 		}
-		time.Sleep(time.Second)
+		advance(time.Second)
 		if n := a.mesh.Counters(); n["calls_served"] != 1 || n["quick_calls_declined"] != 2 {
 			t.Errorf("counters %v, want one call served and two declined", n)
 		}
@@ -217,7 +217,7 @@ func TestAbandonedQuickCallIsNotServed(t *testing.T) {
 			t.Fatalf("the call returned %v, want a timeout", err)
 		}
 		stalling.stall.Store(0)
-		time.Sleep(10 * time.Second)
+		advance(10 * time.Second)
 		if n := a.mesh.Counters(); n["calls_served"] != 0 || n["quick_calls_declined"] != 1 {
 			t.Errorf("counters %v, want no call served and one declined", n)
 		}

@@ -42,7 +42,7 @@ func (w *world) plant(r, c *box, e Entry) {
 	if err := l.write(msgEntries, oplog.AppendEntries(nil, e)); err != nil {
 		w.t.Fatal(err)
 	}
-	time.Sleep(50 * time.Millisecond)
+	advance(50 * time.Millisecond)
 }
 
 // A peer sends a host a single entry from a very old epoch of the host's own oplog. After a suspend, the host
@@ -55,12 +55,12 @@ func TestPartialOldEpochTimesOutAfterSleep(t *testing.T) {
 		old := c.mesh.State().Logs[c.id.ID()][0]
 		for range 2 {
 			c.kill()
-			time.Sleep(time.Second)
+			advance(time.Second)
 			c.join(bs[0])
 			w.within(20*time.Second, "back", func() bool { return oneMesh(bs...) && c.mesh.State().OwnLogConfirmed })
 		}
 		w.plant(w.box("rogue"), c, old)
-		time.Sleep(6 * time.Hour)
+		advance(6 * time.Hour)
 		c.mesh.ReconfirmOwnLog()
 		changes := 0
 		w.setWatch(func(b *box) {
@@ -96,7 +96,7 @@ func TestPartialEpochsDoNotDisplaceRecoveredEpoch(t *testing.T) {
 		past := s.past(t, 50<<32, []string{"a", "b"}, nil)
 		tell(other, honest, past)
 		m.logs.endExchange(honest)
-		time.Sleep(oplog.ReconfirmDelay)
+		advance(oplog.ReconfirmDelay)
 		m.logs.confirmOwn(other, markOf(t, m, past))
 		if m.State().OwnLogConfirmed {
 			t.Error("confirmed before the recovered epoch was merged")
@@ -104,7 +104,7 @@ func TestPartialEpochsDoNotDisplaceRecoveredEpoch(t *testing.T) {
 		for i := range uint64(2 * maxRecovered) {
 			tell(rogue, endless, s.past(t, 6+i, []string{"old"}, nil)[:1])
 		}
-		time.Sleep(oplog.PartialPatience + time.Second)
+		advance(oplog.PartialPatience + time.Second)
 		select {
 		case <-m.logs.rotate:
 			if err := m.writer.openEpoch(); err != nil {
@@ -126,7 +126,7 @@ func TestPartialEpochIsKeptDuringSync(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, _ *world) {
 				m := quietMesh(t, secret.New())
-				time.Sleep(oplog.ReconfirmDelay)
+				advance(oplog.ReconfirmDelay)
 				s := logAuthor{m.o.Identity, m.o.Secret}
 				rogue, honest := newIdentity(t).ID(), newIdentity(t).ID()
 				var grants []string
@@ -213,7 +213,7 @@ func TestPartialHigherEpochIsAwaited(t *testing.T) {
 		m := quietMesh(t, secret.New())
 		s := logAuthor{m.o.Identity, m.o.Secret}
 		gone, other := newIdentity(t).ID(), newIdentity(t).ID()
-		time.Sleep(oplog.ReconfirmDelay)
+		advance(oplog.ReconfirmDelay)
 		for _, c := range []struct {
 			epoch uint64
 			want  bool
@@ -223,12 +223,12 @@ func TestPartialHigherEpochIsAwaited(t *testing.T) {
 			if m.State().OwnLogConfirmed {
 				t.Errorf("epoch %d: confirmed immediately", c.epoch)
 			}
-			time.Sleep(oplog.PartialPatience + time.Second)
+			advance(oplog.PartialPatience + time.Second)
 			if heard := m.State().OwnLogConfirmed; heard != c.want {
 				t.Errorf("epoch %d: confirmed = %v, want %v", c.epoch, heard, c.want)
 			}
 			m.ReconfirmOwnLog()
-			time.Sleep(oplog.ReconfirmDelay)
+			advance(oplog.ReconfirmDelay)
 		}
 	})
 }

@@ -116,7 +116,7 @@ func TestOwnLogConfirmedOverASlowLink(t *testing.T) {
 		w.within(30*time.Second, "replication", func() bool { return oneMesh(bs...) })
 		a.host.SetUplink(64 << 10)
 		b.crash()
-		time.Sleep(time.Minute)
+		advance(time.Minute)
 		b.host.Up()
 		b.disk = newDisk()
 		b.join(a)

@@ -25,7 +25,7 @@ func TestCloneRefused(t *testing.T) {
 				b.join(a)
 				w.within(2*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 				a.append("web")
-				time.Sleep(time.Second) // the data from peers has reached the disk by now
+				advance(time.Second) // the data from peers has reached the disk by now
 
 				clone := w.boxAs("clone", b.id, w.secret)
 				clone.host.RemoveAddr(clone.control()) // its tunnels do not work yet
@@ -59,7 +59,7 @@ func TestCloneRefused(t *testing.T) {
 				if err := a.mesh.Connect([]string{clone.target()}, false); err != nil {
 					t.Fatal(err)
 				}
-				time.Sleep(20 * time.Second)
+				advance(20 * time.Second)
 				for _, healthy := range []*box{a, b} {
 					if text := healthy.mesh.State().Copied; text != "" {
 						t.Errorf("a healthy host is reported as a clone: %s", text)
@@ -98,7 +98,7 @@ func TestImmediateRestartIsNotAClone(t *testing.T) {
 		}
 		// Gossip declares the previous instances dead, but the host's liveness does not flap.
 		for range 200 {
-			time.Sleep(100 * time.Millisecond)
+			advance(100 * time.Millisecond)
 			if a.sees(b) != Alive || c.sees(b) != Alive {
 				t.Fatalf("the liveness flaps\n%s", w.dump())
 			}
@@ -166,13 +166,13 @@ func TestAddressChangeWhilePeerIsStopped(t *testing.T) {
 		b.join(a)
 		w.within(5*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 		b.stop()
-		time.Sleep(10 * time.Second)
+		advance(10 * time.Second)
 		a.host.RemoveAddr(a.addr)
 		a.addr = netip.MustParseAddr("192.168.48.99")
 		a.host.AddAddr(a.addr)
 		a.mesh.Refresh()
 		before := dials.of(b.addr)
-		time.Sleep(time.Hour)
+		advance(time.Hour)
 		if n := dials.of(b.addr) - before; n < 55 || n > 61 {
 			t.Errorf("a stopped host was dialled %d times in an hour", n)
 		}
@@ -207,7 +207,7 @@ func TestCrashAndStop(t *testing.T) {
 		c.stop()
 		took = w.within(500*time.Millisecond, "left", func() bool { return a.sees(c) == Left && b.sees(c) == Left })
 		t.Logf("stop known after %v", took)
-		time.Sleep(time.Minute)
+		advance(time.Minute)
 		if a.sees(c) != Left || b.sees(c) != Left {
 			t.Errorf("the host does not remain Left\n%s", w.dump())
 		}
@@ -226,7 +226,7 @@ func TestTunnelTrafficKeepsHostAlive(t *testing.T) {
 		w.within(5*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 		b.kill() // the kernel still refuses connections through the tunnel
 		for range 600 {
-			time.Sleep(100 * time.Millisecond)
+			advance(100 * time.Millisecond)
 			if a.sees(b) != Alive {
 				t.Fatalf("host2 is %v, want alive while its tunnel responds", a.sees(b))
 			}
@@ -266,7 +266,7 @@ func partition(t *testing.T, w *world, long time.Duration, left, right []*box) {
 	t.Helper()
 	a, z := left[0], right[0]
 	w.cut(left, right)
-	time.Sleep(long)
+	advance(long)
 	if a.sees(z) != Failed || z.sees(a) != Failed {
 		t.Errorf("the partition is not seen\n%s", w.dump())
 	}
@@ -370,7 +370,7 @@ func TestRecoversLowerEpoch(t *testing.T) {
 		b.base = func() []Draft { return nil }
 		for range 4 {
 			b.join(a)
-			time.Sleep(time.Second)
+			advance(time.Second)
 			b.kill()
 		}
 		b.join(a)
@@ -499,7 +499,7 @@ func TestReplicationUnderPacketLoss(t *testing.T) {
 		}
 		t.Logf("everywhere after %v at worst", worst)
 		for range 300 {
-			time.Sleep(100 * time.Millisecond)
+			advance(100 * time.Millisecond)
 			if !oneMesh(bs...) {
 				t.Fatalf("a live host was marked failed\n%s", w.dump())
 			}
@@ -519,7 +519,7 @@ func TestNoDiscovery(t *testing.T) {
 		a.crash()
 		b.host.Up()
 		b.launch(func(o *Options) { o.Discovery = false })
-		time.Sleep(30 * time.Second) // host3 dials it, or sends it a root hash
+		advance(30 * time.Second) // host3 dials it, or sends it a root hash
 		if b.mesh.Counters()["redial_failed"] != 0 || b.sees(c) != Alive {
 			t.Errorf("the host dials peers that are not targets\n%s", w.dump())
 		}

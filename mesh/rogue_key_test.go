@@ -29,7 +29,7 @@ func TestRogueCannotClaimAnotherWireGuardKey(t *testing.T) {
 		}
 		unmoved := func(what string) {
 			t.Helper()
-			time.Sleep(time.Second)
+			advance(time.Second)
 			for _, at := range bs {
 				for _, x := range []*box{a, b, r.box} {
 					if k, proven := keyOf(at, x); k != x.id.WireGuardPublic() || !proven {

@@ -47,7 +47,7 @@ func TestRogueCannotBypassRateLimitOnUnderlay(t *testing.T) {
 				t.Errorf("a join at %v got code %d, want RefusedBusy", at, got)
 			}
 		}
-		time.Sleep(2 * datagramBurst / datagramsPerSecond * time.Second)
+		advance(2 * datagramBurst / datagramsPerSecond * time.Second)
 		if got := try(purposeJoin, a.addr); got != Accepted {
 			t.Errorf("a later join got code %d, want Accepted", got)
 		}

@@ -135,7 +135,7 @@ func keeps(t *testing.T, bs ...*box) (unharmed func(what string)) {
 	root := bs[0].root()
 	return func(what string) {
 		t.Helper()
-		time.Sleep(time.Second)
+		advance(time.Second)
 		for _, x := range bs {
 			if x.root() != root || slices.ContainsFunc(bs, func(y *box) bool { return x.sees(y) != Alive }) {
 				t.Fatalf("%s: the oplogs or members of %s changed\n%s", what, x.name, x.w.dump())
@@ -220,7 +220,7 @@ func TestRogueFloods(t *testing.T) {
 				r.say(x, r.seal(dead(name, r.mesh.writer.rec.Name(), uint32(1000+i)), nil))
 			}
 			for range 5 {
-				time.Sleep(20 * time.Millisecond)
+				advance(20 * time.Millisecond)
 				if b.sees(a) != Alive || c.sees(a) != Alive {
 					t.Fatalf("killed by gossip after %d tries\n%s", i, w.dump())
 				}
@@ -234,7 +234,7 @@ func TestRogueFloods(t *testing.T) {
 			for i := range 5 * datagramBurst {
 				r.say(b, what)
 				if i%100 == 99 {
-					time.Sleep(time.Millisecond) // or the socket's queue would drop most of them
+					advance(time.Millisecond) // or the socket's queue would drop most of them
 				}
 			}
 		}
@@ -259,7 +259,7 @@ func TestRogueFloods(t *testing.T) {
 		// because it would repair the fork with a new epoch.
 		r.quit()
 		seq := uint64(len(r.mesh.State().Logs[r.id.ID()]) + 1)
-		time.Sleep(10 * time.Second) // the flood has exhausted its rate limit
+		advance(10 * time.Second) // the flood has exhausted its rate limit
 		r.say(a, datagramOf(r.entry(Entry{Epoch: own, Seq: seq, Kind: KindName, Payload: []byte("one")})))
 		r.say(c, datagramOf(r.entry(Entry{Epoch: own, Seq: seq, Kind: KindName, Payload: []byte("two")})))
 		w.within(10*time.Second, "a report of the fork", func() bool { return a.rejected(r)[reasonFork]+c.rejected(r)[reasonFork] > 0 })
@@ -424,7 +424,7 @@ func TestOneMemberCannotExhaustSessions(t *testing.T) {
 				defer conn.Close()
 			}
 		}
-		time.Sleep(time.Second)
+		advance(time.Second)
 		if _, err := b.mesh.Call(t.Context(), a.id.ID(), "say", []byte("x")); err != nil {
 			t.Errorf("another member is locked out: %v", err)
 		}

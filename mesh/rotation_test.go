@@ -73,7 +73,7 @@ func TestEvictedHostStaysOut(t *testing.T) {
 		w.within(time.Minute, "the host that was away", func() bool {
 			return haveSecret(1, a, b, away) && a.sees(away) == Alive && away.sees(lost) == Evicted && away.sees(thief) == Evicted
 		})
-		time.Sleep(time.Minute)
+		advance(time.Minute)
 		for _, x := range []*box{a, b, away} {
 			if x.sees(lost) != Evicted || x.sees(thief) == Alive || x.mesh.Keyring().Number != 1 {
 				t.Errorf("%s has a wrong view of the evicted hosts or the secret\n%s", x.name, w.dump())
@@ -143,11 +143,11 @@ func TestJoiningHostPersistsRotatedSecret(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, n := w.box("host1"), w.box("new")
 		a.found()
-		time.Sleep(time.Second)
+		advance(time.Second)
 		a.replace()
 		w.cut([]*box{a}, []*box{n})
 		n.launch(token(a))
-		time.Sleep(10 * time.Second)
+		advance(10 * time.Second)
 		n.kill()
 		w.heal([]*box{a}, []*box{n})
 		n.join(a)
@@ -189,13 +189,13 @@ func TestRotationIncludesRecentJoins(t *testing.T) {
 		n := w.box("new")
 		n.join(bs[1])
 		for n.mesh.State().Founding.IsZero() {
-			time.Sleep(time.Millisecond)
+			advance(time.Millisecond)
 		}
 		if err := n.mesh.ReplaceSecret(t.Context()); !errors.Is(err, errJustJoined) {
 			t.Errorf("a joining host rotated the secret for %d members: %v", len(n.mesh.Keyring().Members), err)
 		}
 		for bs[1].sees(n) < 0 {
-			time.Sleep(time.Millisecond)
+			advance(time.Millisecond)
 		}
 		bs[4].replace()
 		if !bs[4].mesh.Keyring().IsMember(n.id.ID()) {

@@ -18,13 +18,13 @@ func TestRouterDown(t *testing.T) {
 		}
 
 		b.kill()
-		time.Sleep(25 * time.Second)
+		advance(25 * time.Second)
 		if down(a) || down(c) {
 			t.Error("a router is reported down too early")
 		}
 		w.within(20*time.Second, "reported", func() bool { return down(a) && down(c) })
 		for range 120 {
-			time.Sleep(time.Second)
+			advance(time.Second)
 			if !down(a) || a.sees(b) != Alive {
 				t.Fatalf("the verdict does not last\n%s", w.dump())
 			}
@@ -35,7 +35,7 @@ func TestRouterDown(t *testing.T) {
 
 		b.crash()
 		for range 60 {
-			time.Sleep(time.Second)
+			advance(time.Second)
 			if down(a) {
 				t.Fatal("a host without power is reported as a dead router")
 			}
@@ -56,7 +56,7 @@ func TestRestartedRouterKeepsHearingHostWithoutRouter(t *testing.T) {
 			all = append(all, x)
 		}
 		w.within(10*time.Second, "one mesh", func() bool { return oneMesh(all...) })
-		time.Sleep(10 * time.Second)
+		advance(10 * time.Second)
 		for _, x := range all[2:] {
 			x.crash()
 		}
@@ -77,11 +77,11 @@ func TestRestartedRouterKeepsHearingHostWithoutRouter(t *testing.T) {
 				_, _ = closed.WriteTo([]byte{0}, from)
 			}
 		}()
-		time.Sleep(time.Minute)
+		advance(time.Minute)
 		a.launch()
-		time.Sleep(5 * time.Second)
+		advance(5 * time.Second)
 		for range 180 {
-			time.Sleep(time.Second)
+			advance(time.Second)
 			if age, ok := a.LastReceive(b.id.ID()); !ok || age > 4*time.Second || a.sees(b) != Unseen {
 				t.Fatalf("the tunnel was silent for %v, want traffic within 4s and the host unseen\n%s", age, w.dump())
 			}
@@ -107,7 +107,7 @@ func TestDistantRouterHasTimeToRejoin(t *testing.T) {
 			defer a.mesh.mu.Unlock()
 			return len(a.mesh.members.nodes) == 0
 		})
-		time.Sleep(35 * time.Second)
+		advance(35 * time.Second)
 		if down() {
 			t.Error("a distant router is reported down too early")
 		}

@@ -137,7 +137,7 @@ func (s *sim) heal() time.Duration {
 		s.tell("%s: comes back, as the only one", a.name)
 	}
 	// Healing does not resume a suspended host, so wait for it.
-	time.Sleep(max(10*time.Millisecond, time.Until(s.paused)))
+	advance(max(10*time.Millisecond, time.Until(s.paused)))
 	limit := healWithin
 	if s.introduce() || s.waits() {
 		limit = meetWithin
@@ -149,7 +149,7 @@ func (s *sim) heal() time.Duration {
 		if (apart != "" && now > limit) || (gone != "" && now > goneWithin) {
 			s.fail("%v after the network was healed: %s %s", now, apart, gone)
 		}
-		time.Sleep(100 * time.Millisecond)
+		advance(100 * time.Millisecond)
 		if apart != "" {
 			took = time.Since(start)
 		}
@@ -157,7 +157,7 @@ func (s *sim) heal() time.Duration {
 	s.tell("agreed after %v", took)
 	s.check()
 	s.checkGrants()
-	time.Sleep(15 * time.Second) // long enough for memberlist's suspicions to expire
+	advance(15 * time.Second) // long enough for memberlist's suspicions to expire
 	if why := s.differ() + s.ghost(); why != "" {
 		s.fail("had agreed, and then: %s", why)
 	}

@@ -34,7 +34,7 @@ func TestTargetIsResolvedOnEveryAttempt(t *testing.T) {
 		dns := &movingName{Network: b.host, at: c.addr}
 		a.found()
 		b.launch(func(o *Options) { o.Network, o.Targets = dns, []string{"weft.example"} })
-		time.Sleep(20 * time.Second)
+		advance(20 * time.Second)
 		dns.mu.Lock()
 		dns.at = a.addr
 		dns.mu.Unlock()
@@ -54,7 +54,7 @@ func TestLostHostIsRedialledThroughTunnel(t *testing.T) {
 		b.crash()
 		w.within(time.Minute, "failure detection", func() bool { return a.sees(b) != Alive })
 		before := dials.of(b.control())
-		time.Sleep(time.Minute)
+		advance(time.Minute)
 		if n := dials.of(b.control()) - before; n < 10 || n > 65 { // a single dial may take as long as insideTry
 			t.Errorf("dialled %d times in a minute", n)
 		}

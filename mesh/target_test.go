@@ -38,7 +38,7 @@ func TestTargetResolvesToAllHosts(t *testing.T) {
 		for _, order := range [][]netip.Addr{{a.addr, b.addr}, {b.addr, a.addr}} {
 			dns := &namedNetwork{Network: a.host, name: "weft.example", at: order}
 			a.found(func(o *Options) { o.Network, o.Targets = dns, []string{"weft.example"} })
-			time.Sleep(30 * time.Second)
+			advance(30 * time.Second)
 			if x := a.mesh.Targets()[0]; x.State == stateSelf || x.Err == "" {
 				t.Errorf("with no other host running: %+v", x)
 			}

@@ -30,7 +30,7 @@ func TestSlowLink(t *testing.T) {
 				took := w.within(patience, "three hosts", func() bool { return oneMesh(a, b, c) })
 				t.Logf("joined after %v", took)
 				for range 120 {
-					time.Sleep(time.Second)
+					advance(time.Second)
 					if !oneMesh(a, b, c) {
 						t.Fatalf("the mesh fell apart\n%s", w.dump())
 					}

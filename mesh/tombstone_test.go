@@ -65,7 +65,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 			t.Error("the log of a failed host is gone")
 		}
 		// After a restart, a peer knows only that the host has departed.
-		time.Sleep(time.Second)
+		advance(time.Second)
 		b.kill()
 		b.launch()
 		w.within(10*time.Second, "back", func() bool { return oneMesh(a, b) })

@@ -48,7 +48,8 @@ type world struct {
 	net    *simnet.Net
 	secret secret.Secret
 	boxes  []*box
-	log    *slog.Logger // for the hosts
+	log    *slog.Logger        // for the hosts
+	sleep  func(time.Duration) // advance, or time.Sleep outside a bubble
 
 	joinsOnly bool // only joins create tunnels; learning of a host does not
 
@@ -81,7 +82,7 @@ type box struct {
 func newWorld(t *testing.T) *world {
 	w := &world{
 		t: t, net: simnet.New(1), secret: secret.New(), inside: make(map[netip.Addr][]*box),
-		log: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		log: slog.New(slog.NewTextHandler(t.Output(), nil)), sleep: advance,
 	}
 	w.net.SetGate(w.gate)
 	return w
@@ -347,15 +348,23 @@ func (w *world) each(left, right []*box, f func(a, b *simnet.Host)) {
 	}
 }
 
-// within waits until ok is true, and returns how long that took.
+// advance moves virtual time forward, and waits until the hosts have done all that is due by then. After a bare
+// time.Sleep, a scenario races with every goroutine that wakes at the same instant. Only the scenario's own
+// goroutine may call it.
+func advance(d time.Duration) {
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+// within waits until ok is true, and returns how long that took. In virtual time, it calls ok only while all hosts
+// are idle.
 func (w *world) within(d time.Duration, what string, ok func() bool) time.Duration {
 	w.t.Helper()
 	start := time.Now()
-	for !ok() {
+	for w.sleep(0); !ok(); w.sleep(20 * time.Millisecond) {
 		if time.Since(start) > d {
 			w.t.Fatalf("after %v: still waiting for: %s\n%s", d, what, w.dump())
 		}
-		time.Sleep(20 * time.Millisecond)
 	}
 	return time.Since(start)
 }

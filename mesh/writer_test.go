@@ -43,7 +43,7 @@ func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 			if a.sees(b) != Left || c.sees(b) != Left {
 				t.Fatalf("it is %v and %v", a.sees(b), c.sees(b))
 			}
-			time.Sleep(time.Second)
+			advance(time.Second)
 		}
 
 		c.mesh.mu.Lock()
@@ -101,11 +101,11 @@ func TestRepeatedRecoveryBacksOff(t *testing.T) {
 		for i := range 8 {
 			injectNextEntry(t, m)
 			before := m.logs.own.Epoch()
-			time.Sleep(oplog.RecoveryPause<<min(i, 5) - time.Millisecond)
+			advance(oplog.RecoveryPause<<min(i, 5) - time.Millisecond)
 			if err := write(); !errors.Is(err, errSecondWriter) || m.logs.own.Epoch() != before {
 				t.Fatalf("after %d more times it does not wait: %v", i, err)
 			}
-			time.Sleep(time.Millisecond)
+			advance(time.Millisecond)
 			if err := write(); err != nil || m.logs.own.Epoch() == before {
 				t.Fatalf("it waits longer: %v", err)
 			}
