@@ -183,7 +183,7 @@ func (i *interceptor) view() *view {
 		return v
 	}
 	mesh, others, err := i.c.Networks()
-	if err != nil {
+	if err != nil && !errors.Is(err, net.ErrClosed) {
 		i.s.log.Warn("cannot list a container's networks", "err", err)
 	}
 	v := &view{at: time.Now(), client: c, mesh: mesh, others: others}

@@ -121,6 +121,14 @@ func (i *Interception) Dial(ctx context.Context, network string) (conn net.Conn,
 // Networks returns the container's mesh subnets, and its other user-defined networks, on which Docker resolves
 // names.
 func (i *Interception) Networks() (mesh, others []netip.Prefix, err error) {
+	err = i.sandbox.whileOpen(func() error {
+		mesh, others, err = i.listNetworks()
+		return err
+	})
+	return mesh, others, err
+}
+
+func (i *Interception) listNetworks() (mesh, others []netip.Prefix, err error) {
 	links, err := dump(i.sandbox.nl.LinkList)
 	if err != nil {
 		return nil, nil, fmt.Errorf("list interfaces of a container: %w", err)

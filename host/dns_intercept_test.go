@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -347,6 +348,45 @@ func TestInterceptNetworks(t *testing.T) {
 				t.Errorf("after %q: %v and %v, want %v (%v)", step.do, mesh, others, step.want, err)
 			}
 		})
+	}
+}
+
+// Queries in flight outlive Close. They must not use the closed descriptors, nor see the host's interfaces.
+func TestInterceptCloseDuringQueries(t *testing.T) {
+	c := newSpace(t)
+	i, err := New(slog.New(slog.DiscardHandler)).InterceptDNS(c.path())
+	if err != nil {
+		t.Fatal(err)
+	}
+	calls := map[string]func() error{
+		"Dial": func() error {
+			conn, err := i.Dial(t.Context(), "udp")
+			if err != nil {
+				return err
+			}
+			return conn.Close()
+		},
+		"Networks": func() error {
+			_, _, err := i.Networks()
+			return err
+		},
+	}
+	var queries sync.WaitGroup
+	for name, call := range calls {
+		queries.Go(func() {
+			if err := call(); err != nil && !errors.Is(err, net.ErrClosed) {
+				t.Errorf("%s during Close: %v, want success or net.ErrClosed", name, err)
+			}
+		})
+	}
+	if err := i.Close(); err != nil {
+		t.Error(err)
+	}
+	queries.Wait()
+	for name, call := range calls {
+		if err := call(); !errors.Is(err, net.ErrClosed) {
+			t.Errorf("%s after Close: %v, want net.ErrClosed", name, err)
+		}
 	}
 }
 

@@ -3,8 +3,10 @@ package host
 import (
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"runtime"
+	"sync"
 	"syscall"
 
 	"github.com/vishvananda/netlink"
@@ -58,6 +60,8 @@ func FindNetNS(root, path string) (string, error) {
 type sandbox struct {
 	ns netns.NsHandle
 	nl *netlink.Handle
+
+	closing sync.RWMutex // see whileOpen
 }
 
 // openSandbox opens a container's network namespace. It rejects the host's own.
@@ -83,15 +87,29 @@ func openSandbox(path string) (*sandbox, error) {
 }
 
 func (s *sandbox) close() {
+	s.closing.Lock()
+	defer s.closing.Unlock()
 	s.nl.Close()
 	s.ns.Close()
+}
+
+// whileOpen calls f and delays close until it returns, or fails with net.ErrClosed. Callers that may race with close
+// need it: a closed descriptor can be reused for another namespace, and a closed netlink handle acts on the host.
+func (s *sandbox) whileOpen(f func() error) error {
+	s.closing.RLock()
+	defer s.closing.RUnlock()
+	if !s.ns.IsOpen() {
+		return net.ErrClosed
+	}
+	return f()
 }
 
 // run calls f on a dedicated thread in the sandbox. A namespace's sysctls are accessible only from a thread inside
 // it.
 func (s *sandbox) run(f func() error) error {
 	return onOwnThread(func() error {
-		if err := netns.Set(s.ns); err != nil {
+		enter := func() error { return netns.Set(s.ns) }
+		if err := s.whileOpen(enter); err != nil {
 			return err
 		}
 		return f()

@@ -34,7 +34,7 @@ func NewNamespace() (*Namespace, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open netlink socket in a new network namespace: %w", err), ns.Close())
 	}
-	return &Namespace{&sandbox{ns, nl}}, nil
+	return &Namespace{&sandbox{ns: ns, nl: nl}}, nil
 }
 
 // Path returns a path to the namespace that is valid only in this process.
