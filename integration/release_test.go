@@ -21,9 +21,10 @@ const (
 	release030 = "0.3.0"
 	release040 = "0.4.0"
 	release050 = "0.5.0"
+	release060 = "0.6.0"
 )
 
-var releases = []string{release010, release020, release030, release040, release050}
+var releases = []string{release010, release020, release030, release040, release050, release060}
 
 var releaseCommits = map[string]string{
 	release010: "39c4ce50b058cefcd240f2f02e9c6457741bfca1",
@@ -31,6 +32,7 @@ var releaseCommits = map[string]string{
 	release030: "aa8df6f887bfba7b2ba5cf5ba0596bfc8cc26ff0",
 	release040: "709c80afbabb850c088b3db25c50d6fa70a9da83",
 	release050: "8521160e91135be98673c367cad99520d38bb977",
+	release060: "4c68cdd932fc1cf08129859fb9d9af3fbf633c2f",
 }
 
 // withOneSecret are the releases that support neither secret rotation nor remote `weft doctor`.
