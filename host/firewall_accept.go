@@ -128,12 +128,13 @@ func xtPort(proto byte, from, to [2]uint16) nft.Match {
 }
 
 // setAccepts inserts weft's rules at the top of each chain where they are missing or outdated. If all are present
-// they stay in place, even if another program has inserted rules before them: see blocked. Only in DOCKER-USER do they
+// they stay in place, even if another program has inserted rules before them: see Tracer. Only in DOCKER-USER do they
 // move back to the top.
 //
 // On a node, the rules for containers go last instead, so that they never bypass a NetworkPolicy controller: see
 // lastResort.
 func (h *Host) setAccepts(c Config) error {
+	defer h.tracer.follow(c.traffic())
 	listeners, err := h.dnsListeners(c)
 	if err != nil {
 		return err

@@ -1,41 +1,10 @@
 package host
 
 import (
-	"errors"
-	"fmt"
 	"net/netip"
-	"slices"
-	"strings"
 
 	"weft/host/internal/foreign"
 )
-
-// ErrBlocked indicates that another firewall drops mesh traffic.
-var ErrBlocked = errors.New("container packets are dropped")
-
-// blocked reports firewalls that drop mesh traffic and that weft cannot open itself.
-func blocked(c Config) error {
-	ipv4 := netip.PrefixFrom(netip.IPv4Unspecified(), 0)
-	if len(c.Covered) > 0 {
-		ipv4 = slices.MinFunc(c.Covered, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
-	}
-	found, err := foreign.MeshObstacles(foreign.Mesh{
-		Node:       c.Node.Enabled || len(c.exits.all) > 0,
-		IPv4:       ipv4,
-		IPv6:       c.IPv6.Prefix(),
-		Control:    c.ControlPrefix,
-		GossipPort: uint16(c.GossipPort),
-	})
-	if len(found) == 0 {
-		return err
-	}
-	var what []string
-	for _, o := range found {
-		what = append(what, o.What)
-	}
-	return errors.Join(err,
-		&hintError{fmt.Errorf("%w by %s", ErrBlocked, strings.Join(what, ", ")), foreign.Advice(found...)})
-}
 
 // Closing describes a host firewall that may drop incoming traffic to a port, and the command that opens the port.
 type Closing struct{ What, Open string }

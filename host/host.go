@@ -52,6 +52,7 @@ func (requestError) Status() int { return 409 }
 // Host configures the network of the local machine. See the package comment.
 type Host struct {
 	log           *slog.Logger
+	tracer        *Tracer
 	dnsHold       hold[netip.AddrPort]
 	portHold      hold[HeldPort]
 	mu            sync.Mutex // one change at a time; guards the fields below
@@ -72,12 +73,11 @@ type Host struct {
 
 // New returns a Host. It does not access the kernel.
 func New(log *slog.Logger) *Host {
-	return &Host{log: log, sysctls: sysctls{}, tables: nft.NewWriter(log, tableExisted)}
+	return &Host{log: log, tracer: newTracer(log), sysctls: sysctls{}, tables: nft.NewWriter(log, tableExisted)}
 }
 
-// Set reconciles the host with c, writing only the differences. It continues after errors and returns all of them;
-// [ErrBlocked] means that the configuration was applied, but another firewall drops the traffic. Cached state is
-// not read again: see Recheck.
+// Set reconciles the host with c, writing only the differences. It continues after errors and returns all of them.
+// Cached state is not read again: see Recheck. The [Tracer] reports whether another firewall drops the traffic.
 //
 // If the tunnel interface is missing, the covered prefixes are unreachable until a later Set finds it.
 func (h *Host) Set(c Config) error {
@@ -149,7 +149,6 @@ func (h *Host) setAll(c Config) error {
 		do(h.setTables(c, now))
 	}
 	h.setStatefulChain(statefulChain)
-	do(blocked(c))
 	return errors.Join(errs...)
 }
 

@@ -132,8 +132,9 @@ func (h *testHost) set() {
 	}
 }
 
+// trySet returns the errors of Set, and what a trace of the other firewalls finds afterwards.
 func (h *testHost) trySet() (err error) {
-	h.in(func() { err = h.h.Set(h.c) })
+	h.in(func() { err = errors.Join(h.h.Set(h.c), h.h.Tracer().Trace()) })
 	return err
 }
 

@@ -9,13 +9,14 @@ import (
 	"weft/api"
 	"weft/host"
 	"weft/mesh"
+	"weft/router/report"
 )
 
 // firewallAdvice returns the lines of the launch message that name the firewalls in weft's way, each followed by the
 // command that opens it.
 func (r *Router) firewallAdvice(st *mesh.State) (lines []string) {
 	advise := func(problem, command string) { lines = append(lines, problem+"; run:", "    "+command) }
-	for _, err := range causes(r.lastPassError()) {
+	for _, err := range causes(r.host.Tracer().Trace()) {
 		if errors.Is(err, host.ErrBlocked) {
 			advise(err.Error(), strings.Join(api.Hints(err), " && "))
 		}
@@ -31,6 +32,14 @@ func (r *Router) firewallAdvice(st *mesh.State) (lines []string) {
 		advise(fmt.Sprintf("%s may keep other hosts from reaching port %d", c.What, r.o.Port), c.Open)
 	}
 	return lines
+}
+
+// otherFirewallNotices report what the last trace of other programs' firewalls has found.
+func otherFirewallNotices(t *host.Tracer) (notices []report.Notice) {
+	if err := t.Blocked(); err != nil {
+		notices = append(notices, report.ErrorNotice(report.NoticeReconcileFailed, mismatch, err))
+	}
+	return notices
 }
 
 // causes splits joined errors.

@@ -26,6 +26,7 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 	if err := r.lastPassError(); err != nil {
 		rr.AddNotices(report.ErrorNotice(report.NoticeReconcileFailed, mismatch, err))
 	}
+	rr.AddNotices(otherFirewallNotices(r.host.Tracer())...)
 	if p := r.names.Problem(); p != "" {
 		rr.AddMessages(report.NoticeNamesStale, seeLog,
 			"cannot announce this host's DNS records, so other hosts may return containers that no longer exist: "+p)

@@ -67,11 +67,7 @@ func (r *Router) pass(ctx context.Context) error {
 // passWarnings reconciles and returns any error as a warning: the caller's change is stored, but not yet fully
 // applied.
 func (r *Router) passWarnings(ctx context.Context) []string {
-	err := r.pass(ctx)
-	if err == nil {
-		return nil
-	}
-	return []string{mismatch + api.Describe(err)}
+	return mismatchWarnings(errors.Join(r.pass(ctx), r.host.Tracer().Blocked()))
 }
 
 // passLocal is passWarnings for a new container whose runtime is waiting. It applies the container's routes,
@@ -93,10 +89,17 @@ func (r *Router) passLocal(ctx context.Context) []string {
 		return r.passWarnings(ctx)
 	}
 	r.pokeBoth()
-	return nil
+	return mismatchWarnings(r.host.Tracer().Blocked())
 }
 
 const mismatch = "cannot apply the desired state: "
+
+func mismatchWarnings(err error) []string {
+	if err == nil {
+		return nil
+	}
+	return []string{mismatch + api.Describe(err)}
+}
 
 // observe reads the state, computes the plan, and tells the tunnels which host owns each key. applyMu must be held.
 func (r *Router) observe() *view {
@@ -286,7 +289,6 @@ func (r *Router) applyLocal(v *view) []error {
 	errs = append(errs, r.host.Set(v.Plan.Host))
 	r.holders.AfterFirewall()
 	r.policy.Applied()
-	r.routes.SetBlocked(errors.Is(errors.Join(errs...), host.ErrBlocked))
 	if err := r.host.HoldDNS(v.Plan.Host.DNS); err != nil {
 		errs = append(errs, err)
 	}

@@ -358,6 +358,7 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	})
 	g.Go(func() error { return r.mesh.Run(ctx) })
 	g.Go(func() error { return r.host.Watch(ctx, func() { r.names.GuestsChanged(); r.Poke() }) })
+	g.Go(func() error { return r.host.Tracer().Run(ctx, r.routes.SetBlocked) })
 	g.Go(func() error { return r.followAddresses(ctx) })
 	g.Go(func() error { return r.ports.Run(ctx) })
 	g.Go(func() error { return r.containers.Run(ctx) })

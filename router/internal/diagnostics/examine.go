@@ -147,7 +147,7 @@ func (s *Service) refreshRTTs(ctx context.Context, rep report.Report) {
 // facts gathers the facts about this host.
 func (s *Service) facts(ctx context.Context) doctor.Facts {
 	f := doctor.Facts{
-		Errors: errorsOf(s.o.Reconcile(ctx)),
+		Errors: errorsOf(errors.Join(s.o.Reconcile(ctx), s.o.Host.Tracer().Trace())),
 		Disk:   DiskOf(s.o.StateDir),
 		Engine: s.dockerFacts(ctx),
 		Report: s.o.Report(),

@@ -53,6 +53,7 @@ func (m *machine) start(t *testing.T) *Feature {
 		File:    m,
 		Kernel:  m,
 		Log:     slog.New(slog.DiscardHandler),
+		Poke:    func() {},
 		Entries: new(replicated.Registry),
 		State:   func() *mesh.State { return &mesh.State{Founding: mesh.Founding{Range: meshRange}} },
 		Subnets: func() networks.Snapshot { return networks.Snapshot{ByName: inputs().Subnets.ByName} },

@@ -21,8 +21,12 @@ var standbyKind = replicated.Kind[payload.Route]{
 	Compare: payload.Route.Compare,
 }
 
-// SetBlocked records whether another firewall drops this host's mesh traffic: see host.ErrBlocked.
-func (f *Feature) SetBlocked(blocked bool) { f.blocked.Store(blocked) }
+// SetBlocked records whether another firewall drops this host's mesh traffic: see host.ErrBlocked. It requests a
+// reconciliation, which announces the change.
+func (f *Feature) SetBlocked(blocked bool) {
+	f.blocked.Store(blocked)
+	f.o.Poke()
+}
 
 // announcedStandby reads the host's networks again, and returns the oplog entries of its standby prefixes.
 func (f *Feature) announcedStandby() (all []payload.Route) {
