@@ -108,6 +108,15 @@ func (p *Path) See(now time.Time, st Status) {
 	p.rx, p.tx = st.RxBytes, st.TxBytes
 }
 
+// Direct returns the current endpoint if the peer has been heard there. It is invalid while an endpoint is only being
+// tried, and while the peer is relayed.
+func (p Path) Direct() netip.AddrPort {
+	if !p.works || p.at.Addr().IsLoopback() {
+		return netip.AddrPort{}
+	}
+	return p.at
+}
+
 // Owed returns how many bytes have gone unanswered on a working path that has not been pinged for them.
 func (p Path) Owed() int64 {
 	if !p.works || p.asked > 0 {

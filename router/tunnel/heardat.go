@@ -1,0 +1,22 @@
+package tunnel
+
+import (
+	"net/netip"
+
+	"weft/peer"
+)
+
+// HeardAt returns the IP address at which each host with a direct tunnel was last heard. See mesh.Options.HeardAt.
+func (t *Tunnels) HeardAt() map[peer.ID]netip.Addr {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	out := make(map[peer.ID]netip.Addr, len(t.keys))
+	for id, k := range t.keys {
+		h := t.heard[k]
+		// Until a packet arrives, the endpoint of an adopted device may be one that the last router was only trying.
+		if at := h.path.Direct(); at.IsValid() && !h.at.IsZero() {
+			out[id] = at.Addr()
+		}
+	}
+	return out
+}
