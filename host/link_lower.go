@@ -1,0 +1,43 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"net"
+
+	"github.com/vishvananda/netlink"
+)
+
+// Lower makes a host without a firewall carry no mesh traffic. It sets the bridge and the tunnel interface down, and
+// disables forwarding on them and on the interfaces where Set has enabled it for exported routes. Containers keep their
+// interfaces and addresses, and the next Set whose rules the kernel accepts undoes all of it.
+//
+// Lower does not use nftables, needs no earlier Set, and is idempotent.
+func (h *Host) Lower() error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.lowerLocked()
+}
+
+func (h *Host) lowerLocked() error {
+	defer h.flushFastPath()
+	h.cache.config = nil
+	var errs []error
+	for _, name := range []string{Bridge, Tunnel} {
+		errs = append(errs, setDown(name))
+		errs = append(errs, ignoreGone(h.sysctls.set(name, "ipv4/conf/LINK/forwarding 0")))
+	}
+	return errors.Join(append(errs, h.closeExits(nil))...)
+}
+
+// setDown succeeds if the interface does not exist.
+func setDown(name string) error {
+	l, err := findLink(hostNL, name)
+	if l == nil || err != nil || l.Attrs().Flags&net.FlagUp == 0 {
+		return err
+	}
+	if err := netlink.LinkSetDown(l); err != nil {
+		return ignoreGone(fmt.Errorf("set %s down: %w", name, err))
+	}
+	return nil
+}
