@@ -76,17 +76,49 @@ func (c *Config) accepts(listeners []dnsListener) map[iptablesChain][][]expr.Any
 	return rules
 }
 
-// dockerUserReturns returns the rules that exempt mesh traffic from DOCKER-USER. Accept rules in FORWARD cannot do
-// that, because Docker moves its jump ahead of them whenever it starts or creates a network. These rules only return,
-// so the rest of FORWARD still applies.
+// dockerUserReturns returns the rules that exempt traffic between workloads from DOCKER-USER. Accept rules in FORWARD
+// cannot do that, because Docker moves its jump ahead of them whenever it starts or creates a network. These rules only
+// return, so the rest of FORWARD still applies.
+//
+// Traffic to a gateway's LAN is never exempt, because access rules cannot filter it.
 func (c *Config) dockerUserReturns() (rules [][]expr.Any) {
 	own := []byte(linkname.Prefix) // without a NUL, it matches as a prefix
 	rules = append(rules, xtAccept(nft.MetaIs(expr.MetaKeyIIFNAME, own...), nft.MetaIs(expr.MetaKeyOIFNAME, own...)))
-	rules = append(rules, c.exits.accepts()...)
+	if c.exemptsReplies() {
+		rules = append(rules, slices.DeleteFunc(c.exits.accepts(), foreign.LeavesMesh)...)
+	}
 	for _, r := range rules {
 		r[len(r)-1] = &expr.Verdict{Kind: expr.VerdictReturn}
 	}
 	return rules
+}
+
+// exemptsReplies reports whether packets from a gateway's LAN to the mesh skip DOCKER-USER, where Docker's manual
+// suggests dropping most of what arrives on that interface. Except on a node, weft's own table admits only replies.
+func (c *Config) exemptsReplies() bool { return !c.Node.Enabled }
+
+// placement returns the rule that one of ours must follow, or nil for the top of the chain.
+type placement func(ours []expr.Any) *nftables.Rule
+
+func atTop([]expr.Any) *nftables.Rule { return nil }
+
+// behindDockerUser places the accept rules for traffic to a gateway's LAN after the chain's jump to DOCKER-USER, and
+// all others at the top. Docker only ever moves its jump to the top, so that order lasts while the router is down.
+// misplaced reports whether such a rule now precedes the jump.
+func behindDockerUser(c nft.ListedChain) (place placement, misplaced bool) {
+	jump := slices.IndexFunc(c.Rules, foreign.EntersDockerUser)
+	if jump < 0 {
+		return atTop, false
+	}
+	place = func(ours []expr.Any) *nftables.Rule {
+		if foreign.LeavesMesh(ours) {
+			return c.Rules[jump]
+		}
+		return nil
+	}
+	return place, slices.ContainsFunc(c.Rules[:jump], func(r *nftables.Rule) bool {
+		return foreign.IsOurs(r) && foreign.LeavesMesh(r.Exprs)
+	})
 }
 
 // aheadOfDrops returns the rules for DOCKER-USER, which needs none unless it may drop packets. misplaced reports
@@ -129,7 +161,7 @@ func xtPort(proto byte, from, to [2]uint16) nft.Match {
 
 // setAccepts inserts weft's rules at the top of each chain where they are missing or outdated. If all are present
 // they stay in place, even if another program has inserted rules before them: see Tracer. Only in DOCKER-USER do they
-// move back to the top.
+// move back to the top, and those for a gateway's LAN never precede the jump to that chain.
 //
 // On a node, the rules for containers go last instead, so that they never bypass a NetworkPolicy controller: see
 // lastResort.
@@ -144,24 +176,29 @@ func (h *Host) setAccepts(c Config) error {
 
 func (h *Host) writeAccepts(want map[iptablesChain][][]expr.Any, node bool) error {
 	conn := nft.NewConn()
-	chains, err := nft.ReadChains(conn, func(c *nftables.Chain) bool {
+	chains, err := foreign.ReadChains(conn, func(c *nftables.Chain) bool {
 		return foreign.IsIptables(c) || foreign.IsDockerUser(c)
 	})
 	errs := []error{err}
 	for _, c := range chains {
 		mine := want[iptablesChain{c.Table.Family, c.Name}]
 		last, misplaced := node && (c.Table.Family == nftables.TableFamilyIPv4 || c.Name == "FORWARD"), false
-		var after *nftables.Rule
-		if foreign.IsDockerUser(c.Chain) {
+		place := atTop
+		switch {
+		case foreign.IsDockerUser(c.Chain):
 			last = false
 			mine, misplaced = aheadOfDrops(c, mine)
-		} else if last {
+		case last:
+			var after *nftables.Rule
 			mine, after, misplaced = lastResort(c, mine)
+			place = func([]expr.Any) *nftables.Rule { return after }
+		default:
+			place, misplaced = behindDockerUser(c)
 		}
 		if misplaced || !holds(c, mine) {
 			h.log.Info("writing accept rules to a firewall chain",
 				"table", c.Table.Name, "chain", c.Name, "rules", len(mine), "last", last)
-			errs = append(errs, replaceOurs(conn, c, mine, after))
+			errs = append(errs, replaceOurs(conn, c, mine, place))
 		}
 	}
 	return errors.Join(errs...)
@@ -213,8 +250,8 @@ func lastResort(c nft.ListedChain, want [][]expr.Any) (mine [][]expr.Any, after 
 		foreign.IsOurs)
 }
 
-// replaceOurs replaces all of our rules in one transaction. They follow the rule after, or go first if it is nil.
-func replaceOurs(conn *nftables.Conn, c nft.ListedChain, want [][]expr.Any, after *nftables.Rule) error {
+// replaceOurs replaces all of our rules in one transaction.
+func replaceOurs(conn *nftables.Conn, c nft.ListedChain, want [][]expr.Any, place placement) error {
 	for _, r := range c.Rules {
 		if !foreign.IsOurs(r) {
 			continue
@@ -225,6 +262,7 @@ func replaceOurs(conn *nftables.Conn, c nft.ListedChain, want [][]expr.Any, afte
 	}
 	for _, exprs := range slices.Backward(want) {
 		r := &nftables.Rule{Table: c.Table, Chain: c.Chain, Exprs: exprs}
+		after := place(exprs)
 		if after == nil {
 			conn.InsertRule(r)
 			continue

@@ -184,7 +184,12 @@ func TestReportsAgreeWithTraffic(t *testing.T) {
 		{false, nftChain("forward", "drop", "iif { lo, weft } accept", "oif weft accept")},
 		{true, nftChain("forward", "accept", "iif lo accept", "ip daddr 10.0.0.0/8 drop")},
 		{false, addrs + nftChain("forward", "drop", "ip saddr @addrs accept")},
-		{true, addrs + nftChain("forward", "drop", "ip saddr != @addrs accept")},
+		{false, addrs + nftDefine("chain lan { accept; }") + nftChain("forward", "drop", "ip saddr @addrs jump lan")},
+		{true, addrs + nftChain("forward", "drop", "ip saddr @addrs tcp dport { 22, 443 } accept")},
+		{true, addrs + nftChain("forward", "drop", "ip saddr != @addrs drop")},
+		{true, nftChain("forward", "drop", "ct state established,related accept", `iifname "weft*" ct state new accept`)},
+		{false, nftChain("forward", "drop", `iifname "weft*" ct state new,untracked accept`)},
+		{true, legacyDrop + hardened("iptables-legacy", "SITE", "-i weft+ -m conntrack --ctstate NEW,ESTABLISHED -j ACCEPT")},
 		{false, links + nftDefine("chain zone { iifname @links accept; }") + nftChain("forward", "drop", "jump zone")},
 		{true, links + nftChain("forward", "accept", "oifname @links drop")},
 		{false, zones + nftDefine("chain zone { iifname vmap { weft : goto open, weftwg : accept }; goto closed; }") +

@@ -40,6 +40,18 @@ func (h *Host) Tracer() *Tracer { return h.tracer }
 // follow sets the traffic to trace, and requests a trace.
 func (t *Tracer) follow(traffic foreign.Mesh) {
 	t.traffic.Store(&traffic)
+	t.request()
+}
+
+// rulesChanged requests a trace if the host is blocked. Set ignores the rules of most tables, but the operator who has
+// just opened a chain expects the report to end.
+func (t *Tracer) rulesChanged() {
+	if t.Blocked() != nil {
+		t.request()
+	}
+}
+
+func (t *Tracer) request() {
 	select {
 	case t.wake <- struct{}{}:
 	default:
@@ -116,5 +128,10 @@ func (c *Config) traffic() foreign.Mesh {
 		IPv6:       c.IPv6.Prefix(),
 		Control:    c.ControlPrefix,
 		GossipPort: uint16(c.GossipPort),
+		Tracked:    c.tracksAll(),
+
+		Routes:         prefixesOf(c.Routes.Exported),
+		Exits:          c.exits.all,
+		ExemptsReplies: c.exemptsReplies(),
 	}
 }

@@ -46,7 +46,12 @@ func (h *Host) Watch(ctx context.Context, poke func()) error {
 	defer context.AfterFunc(ctx, func() { routes.Close(); rules.Close() })()
 	lost := func() { h.watched(look); poke() }
 	g.Go(func() error { return receive(ctx, routes, h.networkChanged, poke, lost) })
-	g.Go(func() error { return receive(ctx, rules, h.firewallChanges(), poke, lost) })
+	firewallChanged := h.firewallChanges()
+	rulesChanged := func(m syscall.NetlinkMessage) bool {
+		h.tracer.rulesChanged()
+		return firewallChanged(m)
+	}
+	g.Go(func() error { return receive(ctx, rules, rulesChanged, poke, lost) })
 	// Changes made before subscribing produced no event.
 	poke()
 	return g.Wait()

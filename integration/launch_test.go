@@ -353,11 +353,9 @@ func TestBlockingFirewallIsReported(t *testing.T) {
 			}
 		}
 	}
+	stopsReporting(t, h, "weft status", chain) // the router traces in the background
 	if said := attach(); said != "" {
 		t.Errorf("weft attach still reports:\n%s", said)
-	}
-	if said := do(t, h, "status"); strings.Contains(said, chain) {
-		t.Errorf("weft status still reports:\n%s", said)
 	}
 }
 

@@ -22,10 +22,12 @@ const dnsMatch = "ip daddr " + dnsAddress + " meta l4proto { tcp, udp } th dport
 
 // MeshObstacles returns the chains that drop mesh traffic and that weft cannot open itself, even after an error. Those
 // are the ones that drop by default and make no exception for the mesh, and any that is certain to drop its packets.
+// On a gateway, they include a final drop in DOCKER-USER.
 func MeshObstacles(m Mesh) ([]Obstacle, error) {
 	found, err := nftObstacles(m)
 	traced, terr := traceNFT(m)
-	errs := []error{err, terr}
+	routes, rerr := nftRouteObstacles(m)
+	errs := []error{err, terr, rerr}
 	for _, isIPv6 := range []bool{false, true} {
 		t, err := legacyFilterOf(isIPv6)
 		errs = append(errs, err)
@@ -36,9 +38,12 @@ func MeshObstacles(m Mesh) ([]Obstacle, error) {
 			found = append(found, t.obstacles(m)...)
 		}
 		traced = append(traced, t.trace(m)...)
+		if !isIPv6 {
+			routes = append(routes, routeObstacles(m, t.program(), t.tracers(), true)...)
+		}
 	}
 	var distinct []Obstacle
-	for _, o := range slices.Concat(found, traced) {
+	for _, o := range slices.Concat(routes, found, traced) { // other commands may renumber the rules of DOCKER-USER
 		if !slices.ContainsFunc(distinct, func(d Obstacle) bool { return d.What == o.What }) {
 			distinct = append(distinct, o)
 		}
@@ -63,7 +68,7 @@ func isForeign(c *nftables.Chain, ipv6 bool) bool {
 
 func nftObstacles(m Mesh) (out []Obstacle, err error) {
 	conn := nft.NewConn()
-	chains, err := nft.ReadChains(conn, func(c *nftables.Chain) bool { return isForeign(c, m.IPv6.IsValid()) })
+	chains, err := ReadChains(conn, func(c *nftables.Chain) bool { return isForeign(c, m.IPv6.IsValid()) })
 	for _, c := range chains {
 		last := len(c.Rules) > 0 && IsRefusal(c.Rules[len(c.Rules)-1])
 		if !last && *c.Policy != nftables.ChainPolicyDrop {
@@ -156,7 +161,7 @@ func shellWord(name string) string {
 // matchesWeft reports whether a rule matches an incoming interface with weft's name prefix, either in c or in another
 // chain of firewalld's table. On a node, a rule that applies only between weft's interfaces does not count.
 func matchesWeft(conn *nftables.Conn, c *nftables.Chain, node bool) (bool, error) {
-	chains, err := nft.ReadChains(conn, func(o *nftables.Chain) bool {
+	chains, err := ReadChains(conn, func(o *nftables.Chain) bool {
 		return o.Table.Family == c.Table.Family && o.Table.Name == c.Table.Name &&
 			(o.Name == c.Name || o.Table.Name == "firewalld")
 	})
@@ -170,9 +175,12 @@ func matchesWeft(conn *nftables.Conn, c *nftables.Chain, node bool) (bool, error
 				continue
 			}
 			names := []nftables.SetElement{{Key: []byte(d.in)}}
-			if d.inSet != "" {
-				if names, err = conn.GetSetElements(&nftables.Set{Table: o.Table, Name: d.inSet}); err != nil {
-					return false, fmt.Errorf("list elements of set %s: %w", d.inSet, err)
+			if d.inSet.unread && d.action != actionRefuse {
+				return true, nil // it may name weft's interfaces
+			}
+			if set := d.inSet.name; set != "" && !d.inSet.unread {
+				if names, err = conn.GetSetElements(&nftables.Set{Table: o.Table, Name: set}); err != nil {
+					return false, fmt.Errorf("list elements of set %s: %w", set, err)
 				}
 			}
 			if slices.ContainsFunc(names, func(e nftables.SetElement) bool {

@@ -2,10 +2,13 @@ package foreign
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/xt"
+
+	"weft/host/internal/linkname"
 )
 
 // AcceptComment marks weft's rules in tables that it does not own.
@@ -33,6 +36,20 @@ func isOtherIptables(c *nftables.Chain) bool {
 func IsDockerUser(c *nftables.Chain) bool {
 	return c.Table.Name == "filter" && c.Name == DockerUser &&
 		(c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyIPv6)
+}
+
+// EntersDockerUser reports whether a rule sends every packet to DOCKER-USER.
+func EntersDockerUser(r *nftables.Rule) bool {
+	return hasNoCondition(r) && slices.ContainsFunc(r.Exprs, func(e expr.Any) bool {
+		v, ok := e.(*expr.Verdict)
+		return ok && v.Chain == DockerUser
+	})
+}
+
+// LeavesMesh reports whether a rule matches packets from one of weft's interfaces to a named one that is not weft's.
+func LeavesMesh(exprs []expr.Any) bool {
+	d := decodeRule(&nftables.Rule{Exprs: exprs})
+	return strings.HasPrefix(d.in, linkname.Prefix) && d.out != "" && !strings.HasPrefix(d.out, linkname.Prefix)
 }
 
 // MayDrop reports whether a rule drops or rejects some packets, or leaves that to another chain or program.

@@ -20,7 +20,7 @@ import (
 // packets that leave this host from an IPv4 address. Conditions that it does not understand count as
 // met, so false is certain.
 func MayMasquerade(source netip.Addr) (bool, error) {
-	chains, err := nft.ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
+	chains, err := ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
 		ipv4 := c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyINet
 		return ipv4 && !nft.IsOwnTable(c.Table.Name) && (c.Hooknum == nil || c.Type == nftables.ChainTypeNAT)
 	})
@@ -29,8 +29,9 @@ func MayMasquerade(source netip.Addr) (bool, error) {
 	}
 	for _, c := range chains {
 		for _, r := range c.Rules {
-			if d := decodeRule(r); d.action == actionSNAT && d.matchesSource(source) &&
-				!linkname.IsDockerBridge(d.out) {
+			d := decodeRule(r)
+			mayTranslate := d.action == actionSNAT || (d.undecoded && d.action == actionUnknown)
+			if mayTranslate && d.matchesSource(source) && !linkname.IsDockerBridge(d.out) {
 				return true, nil
 			}
 		}

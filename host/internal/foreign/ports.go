@@ -17,7 +17,7 @@ import (
 // ports, so the port may be reachable anyway. The commands also open the TCP port, which the router needs too.
 func UDPObstacles(port int) (out []Obstacle, err error) {
 	conn := nft.NewConn()
-	chains, err := nft.ReadChains(conn, func(c *nftables.Chain) bool {
+	chains, err := ReadChains(conn, func(c *nftables.Chain) bool {
 		return c.Hooknum != nil && *c.Hooknum == *nftables.ChainHookInput && c.Type == nftables.ChainTypeFilter &&
 			!nft.IsOwnTable(c.Table.Name) &&
 			(c.Table.Family == nftables.TableFamilyIPv4 || c.Table.Family == nftables.TableFamilyINet)
@@ -76,7 +76,7 @@ func closes(conn *nftables.Conn, c nft.ListedChain, port uint16) (bool, error) {
 	if !slices.ContainsFunc(c.Rules, func(r *nftables.Rule) bool { return decodeRule(r).action == actionUnknown }) {
 		return true, nil
 	}
-	subchains, err := nft.ReadChains(conn, func(o *nftables.Chain) bool {
+	subchains, err := ReadChains(conn, func(o *nftables.Chain) bool {
 		return o.Hooknum == nil && o.Table.Family == c.Table.Family && o.Table.Name == c.Table.Name
 	})
 	if err != nil {
@@ -99,7 +99,9 @@ func firstAction(conn *nftables.Conn, c nft.ListedChain, port uint16) (action, e
 			continue
 		}
 		named := inRanges(d.ports, port)
-		if d.portSet.name != "" {
+		if d.portSet.unread {
+			named = d.action != actionRefuse // the set may admit the other hosts
+		} else if d.portSet.name != "" {
 			elements, err := conn.GetSetElements(&nftables.Set{Table: c.Table, Name: d.portSet.name})
 			if err != nil {
 				return actionNone, fmt.Errorf("list elements of set %s: %w", d.portSet.name, err)

@@ -19,19 +19,26 @@ import (
 // that are negated or unknown are left out, so the rule may match fewer packets than these fields do.
 type foreignRule struct {
 	in, out     string        // the required interface names, or their prefixes; empty: any
-	inSet       string        // the set with a key that must start with the incoming interface; empty: none
+	inSet       setRef        // the set with a key that must start with the incoming interface
 	sources     []sourceMatch // conditions on the IPv4 source address
 	proto       uint8         // the required IP protocol; 0: any
 	ports       [][2]uint16   // ranges of destination ports
 	portSet     portSet       // the set or verdict map in which it looks up the destination port
 	conditional bool          // it has any condition other than a rate limit, known or not
+	undecoded   bool          // it has an expression that cannot be decoded
 	action      action
+}
+
+// setRef names a set in which a rule looks up a key.
+type setRef struct {
+	name   string // empty: none
+	unread bool   // see isNamedAddressSet
 }
 
 // portSet locates the destination port and the protocol in the keys of a set, which may be concatenations.
 type portSet struct {
-	name         string // empty: none
-	port, proto  int    // offsets in bytes; proto is negative if the key lacks it
+	setRef
+	port, proto  int // offsets in bytes; proto is negative if the key lacks it
 	isVerdictMap bool
 }
 
@@ -55,7 +62,7 @@ func decodeRule(r *nftables.Rule) (d foreignRule) {
 	var mask []byte
 	var lowest uint16                   // the lower bound of a range of ports
 	inAt, portAt, protoAt := -1, -1, -1 // where the registers hold these fields
-	for _, e := range r.Exprs {
+	for i, e := range r.Exprs {
 		switch x := e.(type) {
 		case *expr.Counter, *expr.Log, *expr.Limit:
 			continue
@@ -77,11 +84,12 @@ func decodeRule(r *nftables.Rule) (d foreignRule) {
 			}
 		case *expr.Lookup:
 			key := registerOffset(x.SourceRegister)
+			unread := isNamedAddressSet(x, r.Exprs[:i])
 			if inAt == key && !x.Invert {
-				d.inSet = x.SetName
+				d.inSet = setRef{x.SetName, unread}
 			}
 			if portAt >= key && !x.Invert {
-				d.portSet = portSet{x.SetName, portAt - key, protoAt - key, isVerdictMap(x)}
+				d.portSet = portSet{setRef{x.SetName, unread}, portAt - key, protoAt - key, isVerdictMap(x)}
 			}
 			if isVerdictMap(x) {
 				d.action = actionUnknown
@@ -90,6 +98,11 @@ func decodeRule(r *nftables.Rule) (d foreignRule) {
 		case *expr.Match:
 			if _, isTCP := x.Info.(*xt.Tcp); !isTCP {
 				d.ports = append(d.ports, extensionPorts(x.Name, x.Info)...)
+			}
+		case *opaque:
+			field, mask = nil, nil
+			if x.undecoded {
+				d.undecoded, d.action = true, actionUnknown // unless a verdict follows
 			}
 		default:
 			field, mask = e, nil
@@ -273,4 +286,17 @@ func (d foreignRule) matchesSource(source netip.Addr) bool {
 func IsRefusal(r *nftables.Rule) bool {
 	d := decodeRule(r)
 	return d.action == actionRefuse && !d.conditional
+}
+
+// hasNoCondition reports whether a rule applies to every packet. It may count, log and have a comment.
+func hasNoCondition(r *nftables.Rule) bool {
+	return !slices.ContainsFunc(r.Exprs, func(e expr.Any) bool {
+		switch x := e.(type) {
+		case *expr.Counter, *expr.Log, *expr.Verdict, *expr.Reject, *expr.Target:
+			return false
+		case *expr.Match:
+			return x.Name != "comment"
+		}
+		return true
+	})
 }

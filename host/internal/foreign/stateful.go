@@ -19,7 +19,7 @@ var dnsHooks = []nftables.ChainHook{
 
 // StatefulChain names a chain at one of dnsHooks that may drop untracked packets, or returns "".
 func StatefulChain() (string, error) {
-	chains, err := nft.ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
+	chains, err := ReadChains(nft.NewConn(), func(c *nftables.Chain) bool {
 		f := c.Table.Family
 		return (f == nftables.TableFamilyIPv4 || f == nftables.TableFamilyINet) &&
 			!nft.IsOwnTable(c.Table.Name) && c.Type != nftables.ChainTypeNAT &&
@@ -41,7 +41,8 @@ func StatefulChain() (string, error) {
 	return "", err
 }
 
-// mayRefuse reports whether a chain may drop untracked packets. Jumps are not followed, and count as yes.
+// mayRefuse reports whether a chain may drop untracked packets. Jumps are not followed, and count as yes, as do rules
+// that cannot be decoded.
 func mayRefuse(c *nftables.Chain, rules []*nftables.Rule) bool {
 	if beforeConntrack(c) { // what it drops, it drops whatever conntrack is to know
 		return false
@@ -50,7 +51,8 @@ func mayRefuse(c *nftables.Chain, rules []*nftables.Rule) bool {
 		if IsOurs(r) {
 			return false // accepted, whatever comes behind
 		}
-		if a := decodeRule(r).action; a != actionNone && a != actionAccept {
+		d := decodeRule(r)
+		if d.undecoded || (d.action != actionNone && d.action != actionAccept) {
 			return true
 		}
 	}

@@ -16,7 +16,11 @@ type packet struct {
 	source, dest netip.Prefix // the addresses can be any of these
 	proto        uint8        // 0: unknown, like the port
 	port         uint16       // destination port
+	untracked    bool         // it bypasses conntrack; otherwise it does that or opens a connection
 }
+
+// anyService is the discard port, for which no firewall has a rule.
+const anyService = 9
 
 func (p packet) isForwarded() bool { return p.in != "" && p.out != "" }
 func (p packet) isOutgoing() bool  { return p.in == "" }
@@ -28,16 +32,21 @@ type Mesh struct {
 	IPv4, IPv6 netip.Prefix // contain the containers' addresses; IPv6 is invalid unless the mesh forwards it
 	Control    netip.Prefix // contains the hosts' control addresses
 	GossipPort uint16       // where gossip listens on this host
+	Tracked    bool         // all traffic between containers uses conntrack
+
+	Routes         []netip.Prefix // those of which this host is a gateway
+	Exits          []string       // the interfaces that lead to them
+	ExemptsReplies bool           // weft's own rules exempt their replies from DOCKER-USER of iptables-nft
 }
 
 // packets returns the traffic that the mesh depends on.
 func (m Mesh) packets() []packet {
 	const bridge, tunnel = linkname.Bridge, linkname.Tunnel
-	const anyService = 9 // the discard port, for which no firewall has a rule
 	server := netip.MustParsePrefix(dnsAddress + "/32")
 	all := []packet{{in: bridge, source: m.IPv4, dest: server, proto: unix.IPPROTO_UDP, port: 53}}
 	if m.Control.IsValid() {
-		all = append(all, packet{tunnel, "", m.Control, m.Control, unix.IPPROTO_TCP, m.GossipPort})
+		all = append(all,
+			packet{in: tunnel, source: m.Control, dest: m.Control, proto: unix.IPPROTO_TCP, port: m.GossipPort})
 		all = append(all, packet{out: tunnel, source: m.Control, dest: m.Control})
 	}
 	for _, addrs := range []netip.Prefix{m.IPv4, m.IPv6} {
@@ -45,7 +54,7 @@ func (m Mesh) packets() []packet {
 			continue
 		}
 		for _, path := range [][2]string{{bridge, tunnel}, {tunnel, bridge}, {bridge, bridge}} {
-			all = append(all, packet{path[0], path[1], addrs, addrs, unix.IPPROTO_TCP, anyService})
+			all = append(all, packet{path[0], path[1], addrs, addrs, unix.IPPROTO_TCP, anyService, !m.Tracked})
 		}
 	}
 	return all
@@ -125,7 +134,11 @@ func (p packet) meetsExtension(name string, info xt.InfoAny) certainty {
 	if c, ok := info.(*xt.ConntrackMtinfo3); ok {
 		const isNew, isUntracked = 1 << 3, 1 << 8 // linux/netfilter/xt_conntrack.h
 		hasState := c.MatchFlags&uint16(xt.ConntrackState) != 0 && c.InvertFlags == 0
-		if hasState && c.StateMask&(isNew|isUntracked) == 0 {
+		states := uint16(isNew | isUntracked)
+		if p.untracked {
+			states = isUntracked
+		}
+		if hasState && c.StateMask&states == 0 {
 			return never
 		}
 	}
@@ -153,6 +166,10 @@ type step struct {
 	applies certainty
 	effect  effect
 	chain   string // the target of a jump or goto
+
+	presumed      bool // it may apply, and usualEffect assumes so unless the packet would then be refused
+	unconditional bool // it applies to every packet
+	namesWeft     bool // it requires one of weft's interfaces as the incoming one
 }
 
 // Limits of one trace. It finds no drop beyond them.
@@ -177,19 +194,23 @@ func (t *tracer) droppedIn(base string, policyDrops bool) string {
 	return where
 }
 
-// usualEffect returns what a chain does with the packet if only the rules apply that are certain to.
+// usualEffect returns what a chain does with the packet if only the rules apply that are certain or presumed to.
 func (t *tracer) usualEffect(chain string, depth int) effect {
 	for _, s := range t.steps(chain) {
 		t.taken++
 		if depth > maxTraceDepth || t.taken > maxTraceSteps {
 			return passes
 		}
-		if s.applies != always || s.effect == continues {
+		applies := s.applies == always || s.presumed
+		if !applies || s.effect == continues {
 			continue
 		}
 		result := s.effect
 		if s.effect == jumps || s.effect == goesTo {
 			result = t.usualEffect(s.chain, depth+1)
+		}
+		if s.presumed && result == refuses {
+			continue
 		}
 		if result != returns || s.effect != jumps {
 			return result

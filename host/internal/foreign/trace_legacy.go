@@ -25,7 +25,13 @@ func (t *legacyTable) tracers() func(packet) *tracer {
 	return func(p packet) *tracer {
 		return &tracer{steps: func(chain string) (steps []step) {
 			for _, r := range chains[chain] {
-				steps = append(steps, step{t.applies(r, p), r.effect, r.chain})
+				steps = append(steps, step{
+					applies:       t.applies(r, p),
+					effect:        r.effect,
+					chain:         r.chain,
+					unconditional: t.hasNoCondition(r),
+					namesWeft:     t.namesWeft(r),
+				})
 			}
 			return steps
 		}}
@@ -145,6 +151,25 @@ func (t *legacyTable) isGoto(head []byte) bool {
 	return head[entryInverse-1]&0x02 != 0 // IPT_F_GOTO
 }
 
+// namesWeft reports whether a rule requires one of weft's interfaces as the incoming one.
+func (t *legacyTable) namesWeft(r legacyRule) bool {
+	const invertIn = 0x01
+	c := t.conditions(r.head)
+	return strings.HasPrefix(string(c[entryIn:]), linkname.Prefix) && c[entryInverse]&invertIn == 0
+}
+
+// hasNoCondition reports whether a rule applies to every packet. It may have a comment.
+func (t *legacyTable) hasNoCondition(r legacyRule) bool {
+	if slices.Max(t.conditions(r.head)[:entryInverse+1]) != 0 {
+		return false
+	}
+	if len(r.matches) < targetSize {
+		return true
+	}
+	_, name := standardTarget(r.matches)
+	return name == "comment" && int(binary.NativeEndian.Uint16(r.matches)) == len(r.matches)
+}
+
 // applies evaluates the conditions of a rule.
 func (t *legacyTable) applies(r legacyRule, p packet) certainty {
 	const invertIn, invertOut, invertSource, invertDest, invertProto = 0x01, 0x02, 0x08, 0x10, 0x40
@@ -154,7 +179,7 @@ func (t *legacyTable) applies(r legacyRule, p packet) certainty {
 	}
 	// The head has two addresses, their masks, two interface names, their masks, and the protocol.
 	addrs, links := r.head[:4*width], r.head[4*width:]
-	if strings.HasPrefix(string(links), linkname.Prefix) && inverse&invertIn == 0 {
+	if t.namesWeft(r) {
 		p.proto = 0 // a rule for some of weft's ports is a deliberate filter
 	}
 	compare := func(f field, pair []byte, i, n int, invert byte) certainty {

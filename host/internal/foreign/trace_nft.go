@@ -41,9 +41,9 @@ func (t *nftTable) rules(chain string) []*nftables.Rule {
 	if ok {
 		return rules
 	}
-	rules, err := t.conn.GetRules(t.table, &nftables.Chain{Name: chain})
+	rules, err := readRules(t.table, chain)
 	if err != nil {
-		t.err = errors.Join(t.err, fmt.Errorf("list rules of chain %s: %w", chain, err))
+		t.err = errors.Join(t.err, err)
 		rules = []*nftables.Rule{{Exprs: nft.Accept.Exprs}} // it may accept the packet
 	}
 	t.chains[chain] = rules
@@ -154,12 +154,17 @@ func tracedObstacle(base *nftables.Chain, chain string, p packet, node bool) Obs
 
 // evaluate applies a rule of a table to the packet.
 func (p packet) evaluate(r *nftables.Rule, t *nftTable) step {
-	if strings.HasPrefix(decodeRule(r).in, linkname.Prefix) {
+	s := step{
+		applies:       always,
+		unconditional: hasNoCondition(r),
+		namesWeft:     strings.HasPrefix(decodeRule(r).in, linkname.Prefix),
+	}
+	if s.namesWeft {
 		p.proto = 0 // a rule for some of weft's ports is a deliberate filter
 	}
-	s := step{applies: always}
 	var loaded field
-	for _, e := range r.Exprs {
+	unreadSet := false
+	for i, e := range r.Exprs {
 		switch x := e.(type) {
 		case *expr.Counter, *expr.Log:
 		case *expr.Meta, *expr.Payload, *expr.Ct:
@@ -171,7 +176,7 @@ func (p packet) evaluate(r *nftables.Rule, t *nftTable) step {
 			}
 		case *expr.Cmp:
 			s.applies = min(s.applies, loaded.compare(x.Op, x.Data))
-			loaded = field{} // the library omits the expressions that it does not know
+			loaded = field{}
 		case *expr.Range:
 			within := min(loaded.atLeast(x.FromData), loaded.atMost(x.ToData))
 			s.applies = min(s.applies, within.invertedIf(x.Op == expr.CmpOpNeq))
@@ -179,7 +184,10 @@ func (p packet) evaluate(r *nftables.Rule, t *nftTable) step {
 		case *expr.Lookup:
 			found := maybe
 			var element nftables.SetElement
-			if s.applies != never && loaded.value != nil && !mayBeBlocklist(x, r) {
+			if isNamedAddressSet(x, r.Exprs[:i]) {
+				unreadSet = true
+				found = always.invertedIf(x.Invert) // the other conditions decide, for now
+			} else if s.applies != never && loaded.value != nil {
 				found, element = loaded.in(t.elements(x.SetName))
 			}
 			s.applies = min(s.applies, found.invertedIf(x.Invert))
@@ -200,7 +208,13 @@ func (p packet) evaluate(r *nftables.Rule, t *nftTable) step {
 		default:
 			s.applies = min(s.applies, maybe)
 			loaded = field{}
+			if o, ok := e.(*opaque); ok && o.undecoded {
+				s.effect = passes // unless a verdict follows
+			}
 		}
+	}
+	if unreadSet && s.applies == always {
+		s.applies, s.presumed = maybe, true
 	}
 	return s
 }
@@ -226,6 +240,9 @@ func (p packet) load(e expr.Any, t *nftTable) field {
 			return exactly(unix.NFPROTO_IPV4)
 		}
 	case *expr.Ct:
+		if x.Key == expr.CtKeySTATE && p.untracked {
+			return exactly(binary.NativeEndian.AppendUint32(nil, expr.CtStateBitUNTRACKED)...)
+		}
 		if x.Key == expr.CtKeySTATE {
 			known := ^(expr.CtStateBitNEW | expr.CtStateBitUNTRACKED)
 			return field{make([]byte, 4), binary.NativeEndian.AppendUint32(nil, known)}

@@ -10,15 +10,31 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// mayBeBlocklist reports whether a rule looks up a named set, tests an address, and does not accept. A trace does not
-// read such a set, which can have a million elements.
-func mayBeBlocklist(l *expr.Lookup, r *nftables.Rule) bool {
-	isLiteral := strings.HasPrefix(l.SetName, "__set") || strings.HasPrefix(l.SetName, "__map")
-	loadsAddress := slices.ContainsFunc(r.Exprs, func(e expr.Any) bool {
-		p, ok := e.(*expr.Payload)
-		return ok && p.Base == expr.PayloadBaseNetworkHeader && !isProtocol(p)
-	})
-	return !isLiteral && loadsAddress && decodeRule(r).action != actionAccept
+// isNamedAddressSet reports whether a lookup uses a named set whose keys may include an address. weft never reads such a
+// set, which can have a million elements. before are the expressions that precede the lookup in its rule.
+func isNamedAddressSet(l *expr.Lookup, before []expr.Any) bool {
+	if strings.HasPrefix(l.SetName, "__set") || strings.HasPrefix(l.SetName, "__map") {
+		return false
+	}
+	for _, e := range slices.Backward(before) {
+		switch x := e.(type) {
+		case *expr.Cmp, *expr.Range:
+			return false // the previous condition
+		case *expr.Lookup:
+			return x.IsDestRegSet // likewise, unless it maps to a part of this key
+		case *expr.Payload:
+			if x.Base != expr.PayloadBaseTransportHeader && !isProtocol(x) {
+				return true
+			}
+		case *expr.Ct:
+			if x.Key != expr.CtKeySTATE {
+				return true
+			}
+		case *opaque:
+			return true
+		}
+	}
+	return false
 }
 
 // mappedEffect decodes the value of a verdict map's element: the attribute NFTA_VERDICT_CODE, and for a jump or goto

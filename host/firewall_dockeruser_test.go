@@ -1,0 +1,125 @@
+package host
+
+import (
+	"errors"
+	"net/netip"
+	"strings"
+	"testing"
+)
+
+// The ports of the LAN machine in a gatewayLab. The administrator closes the second one.
+const (
+	openOnLAN   = "192.168.1.2:9"
+	closedOnLAN = "192.168.1.2:5000"
+	closePort   = "-d 192.168.1.2 -p udp --dport 5000 -j DROP"
+)
+
+// gatewayLab is a gateway with two containers and a machine on its LAN.
+type gatewayLab struct {
+	*testHost
+	app *space
+}
+
+func newGatewayLab(t *testing.T, node bool) gatewayLab {
+	t.Helper()
+	h, lan := newTestHost(t), newSpace(t)
+	h.tunnel()
+	h.sh("ip link add eth1 up type veth peer name eth0 netns " + lan.path() + "; ip addr add 192.168.1.1/24 dev eth1")
+	lan.sh("ip link set eth0 up; ip addr add 192.168.1.2/24 dev eth0")
+	lan.echoAt(openOnLAN)
+	lan.echoAt(closedOnLAN)
+	h.c.Node.Enabled = node
+	h.c.Routes.Exported = []Route{{Prefix: netip.MustParsePrefix("192.168.1.0/24"), Sources: h.c.Covered}}
+	h.set()
+	l := gatewayLab{h, h.container("app", "10.32.0.1/12")}
+	h.container("db", "10.32.0.2/12").echo(9)
+	l.app.sh("ip route add 192.168.1.0/24 via " + Gateway.String())
+	l.app.reaches(closedOnLAN)
+	return l
+}
+
+func (l gatewayLab) wantOnlyPortClosed() {
+	l.t.Helper()
+	l.app.reaches(openOnLAN)
+	l.app.reaches("10.32.0.2:9")
+	l.app.misses(closedOnLAN)
+}
+
+func TestDockerUserFiltersRoutes(t *testing.T) {
+	t.Parallel()
+	l := newGatewayLab(t, false)
+	// The second drop is the one that Docker's manual suggests. It must not stop the replies.
+	l.sh("iptables -P FORWARD DROP; iptables -N DOCKER-USER; iptables -A DOCKER-USER " + closePort +
+		"; iptables -A DOCKER-USER -i eth1 ! -s 192.168.1.99 -j DROP")
+	l.set()
+	const moveOursUp = "iptables -S FORWARD | grep weft | while read -r a rule; do iptables -D $rule; iptables -I $rule; done"
+	for _, step := range []struct {
+		what, script string
+		set          bool
+	}{
+		{"Docker writes last", "iptables -I FORWARD -j DOCKER-USER", false},
+		{"weft writes last", "iptables -F FORWARD; iptables -I FORWARD -j DOCKER-USER", true},
+		{"Docker restarts", "iptables -D FORWARD -j DOCKER-USER; iptables -I FORWARD -j DOCKER-USER", false},
+		{"release 0.6.0 wrote last", moveOursUp +
+			"; iptables -I DOCKER-USER -i weft -o eth1 -m comment --comment weft -j RETURN", true},
+		{"only the order is wrong", moveOursUp, true},
+	} {
+		t.Log(step.what)
+		l.sh(step.script)
+		if step.set {
+			l.set()
+		}
+		l.wantOnlyPortClosed()
+	}
+	before := l.sh("nft -s -a list table ip filter")
+	l.set()
+	if after := l.sh("nft -s -a list table ip filter"); after != before {
+		t.Errorf("unchanged rules were written again:\n%s\nwere:\n%s", after, before)
+	}
+}
+
+// The command must open the route, but not the port that the administrator has closed.
+func TestFinalDropInDockerUserIsReported(t *testing.T) {
+	t.Parallel()
+	for name, test := range map[string]struct {
+		program string
+		node    bool
+	}{
+		"iptables":        {"iptables", false},
+		"node":            {"iptables", true},
+		"iptables-legacy": {"iptables-legacy", false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			l := newGatewayLab(t, test.node)
+			l.sh(strings.ReplaceAll("ipt -N DOCKER-USER; ipt -I FORWARD -j DOCKER-USER; ipt -A DOCKER-USER "+closePort+
+				"; ipt -A DOCKER-USER -m mark --mark 1 -j RETURN; ipt -A DOCKER-USER -p tcp --dport 443 -j ACCEPT"+
+				"; ipt -I DOCKER-USER -i weft+ -o weft+ -j RETURN"+
+				"; ipt -A DOCKER-USER -m comment --comment deny -j DROP; ipt -A DOCKER-USER -j RETURN", "ipt", test.program))
+			blocked, ok := errors.AsType[*hintError](l.trySet())
+			if !ok || !strings.Contains(blocked.Error(), "route to 192.168.1.0/24") {
+				t.Fatalf("got %v, want an error that names the route", blocked)
+			}
+			l.app.misses(openOnLAN)
+			l.sh(blocked.Hint())
+			l.set()
+			l.wantOnlyPortClosed()
+		})
+	}
+}
+
+func TestDeliberateFiltersOfRoutesAreNotReported(t *testing.T) {
+	t.Parallel()
+	l := newGatewayLab(t, false)
+	for _, rule := range []string{
+		"-i weft+ -d 192.168.1.2 -p tcp --dport 443 -j RETURN",
+		"-s 10.0.0.0/8 -j RETURN",
+		"-d 192.168.1.0/24 -j DROP",
+		"-j RETURN",
+	} {
+		l.sh(hardened("iptables", "DOCKER-USER", rule))
+		if err := l.trySet(); err != nil {
+			t.Errorf("with %s: %v", rule, err)
+		}
+		l.sh("iptables -F; iptables -X")
+	}
+}
