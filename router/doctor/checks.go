@@ -161,7 +161,7 @@ func firewall(f Facts) []Result {
 	if len(out) > 0 {
 		return out
 	}
-	return []Result{good("firewall", "allows mesh traffic")}
+	return []Result{good("firewall", "no blocking rule found")}
 }
 
 func routes(f Facts) []Result {
