@@ -63,8 +63,8 @@
 // A drop in any table is final, so an accept in weft's tables cannot override another firewall. weft therefore
 // inserts iptables-nft compatible accept rules into FORWARD, INPUT and OUTPUT of `ip filter` and FORWARD and
 // INPUT of `ip6 filter`, if those chains exist. Firewalls that it cannot open (iptables-legacy, firewalld, other
-// nftables chains) are reported with the command that opens them. DNS queries bypass conntrack unless another
-// firewall might depend on it (conntrack_dns.go).
+// nftables chains) are reported by the [Tracer], with the command that opens them. DNS queries bypass conntrack
+// unless another firewall might depend on it (conntrack_dns.go).
 //
 // After [Host.OwnTables], other programs can neither change nor flush weft's tables. Otherwise Set repairs them.
 //
