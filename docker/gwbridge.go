@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -64,7 +65,8 @@ type GatewayBridge struct {
 	Options map[string]string // of the bridge driver
 	Members []string          // IDs of containers, and names of Swarm's sandboxes
 
-	network network.Network
+	network   network.Network
+	endpoints map[string]network.EndpointResource // by member
 }
 
 // GatewayBridge inspects docker_gwbridge. Errors: ErrUnavailable.
@@ -72,7 +74,7 @@ func (c *Client) GatewayBridge(ctx context.Context) (b GatewayBridge, err error)
 	err = c.do(ctx, func(api *engine) error {
 		r, err := api.NetworkInspect(ctx, gatewayBridge, client.NetworkInspectOptions{})
 		n := r.Network
-		b = GatewayBridge{n.ID, n.Options, slices.Sorted(maps.Keys(n.Containers)), n.Network}
+		b = GatewayBridge{n.ID, n.Options, slices.Sorted(maps.Keys(n.Containers)), n.Network, n.Containers}
 		return err
 	})
 	if err != nil && !errors.Is(err, ErrNotFound) {
@@ -113,6 +115,9 @@ func (c *Client) CreateGatewayBridge(ctx context.Context, old GatewayBridge) err
 // GatewayUser is a container on docker_gwbridge.
 type GatewayUser struct {
 	Name string
+	Addr netip.Addr // its IPv4 address on the bridge
+	// Published lists its own ports that are published, such as 80/tcp.
+	Published []string
 	// Defaulted lists where it has published ports without choosing an address, such as 0.0.0.0:80/tcp.
 	Defaulted []string
 }
@@ -135,8 +140,8 @@ func (c *Client) GatewayUsers(ctx context.Context, b GatewayBridge, driver strin
 			if !slices.Contains(b.Members, s.ID) || !slices.ContainsFunc(l.Endpoints, usesDriver) {
 				continue
 			}
-			u := GatewayUser{Name: l.Name}
-			if slices.ContainsFunc(s.Ports, func(p container.PortSummary) bool { return p.PublicPort != 0 }) {
+			u := GatewayUser{Name: l.Name, Addr: b.endpoints[s.ID].IPv4Address.Addr(), Published: publishedPorts(s)}
+			if len(u.Published) > 0 {
 				r, err := api.ContainerInspect(ctx, s.ID, client.ContainerInspectOptions{})
 				if err != nil && !errdefs.IsNotFound(err) {
 					return err
@@ -152,6 +157,16 @@ func (c *Client) GatewayUsers(ctx context.Context, b GatewayBridge, driver strin
 	}
 	slices.SortFunc(users, func(a, b GatewayUser) int { return strings.Compare(a.Name, b.Name) })
 	return users, nil
+}
+
+func publishedPorts(s container.Summary) (out []string) {
+	for _, p := range s.Ports {
+		if p.PublicPort != 0 {
+			out = append(out, fmt.Sprintf("%d/%s", p.PrivatePort, p.Type))
+		}
+	}
+	slices.Sort(out)
+	return slices.Compact(out)
 }
 
 func defaultedPorts(in container.InspectResponse) (out []string) {
