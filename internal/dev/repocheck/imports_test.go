@@ -45,7 +45,7 @@ var ours = map[string][]string{
 	"router/internal/access":      {"router/internal/directory", "dns", "host", "internal/textinput"},
 	"router/internal/guard":       {"router/internal/abridge", "internal/dualstack", "internal/workload", "router/internal/directory", "api", "dns", "host", "mesh", "peer", "router/attach", "router/doctor", "router/internal/access", "router/internal/replicated", "router/payload", "router/report"},
 	"router/internal/diagnostics": {"router/internal/directory", "api", "dns", "docker", "host", "mesh", "peer", "router/attach", "router/doctor", "router/page", "router/report", "internal/wait"},
-	"router/internal/dockersetup": {"internal/relisten", "api", "docker", "docker/plugin", "docker/proxy", "ipam", "internal/wait", "router/attach", "router/report"},
+	"router/internal/dockersetup": {"router/doctor", "internal/relisten", "api", "docker", "docker/plugin", "docker/proxy", "ipam", "internal/wait", "router/attach", "router/report"},
 	"router/internal/networks":    {"ipam", "router/internal/abridge", "internal/statedb", "router/internal/directory", "api", "mesh", "peer", "router/internal/replicated", "router/payload"},
 	"router/internal/abridge":     {},
 	"router/internal/directory":   {"dns"},
