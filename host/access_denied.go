@@ -75,11 +75,12 @@ func (h *Host) Denied() (denials []Denial, full bool, err error) {
 }
 
 func readDenied() (denials []Denial, full bool, err error) {
-	conn, err := nftables.New(nftables.AsLasting(), nftables.WithSockOptions(nft.GrowBuffers))
+	socket, err := nft.Open()
 	if err != nil {
-		return nil, false, fmt.Errorf("open nftables: %w", err)
+		return nil, false, err
 	}
-	defer conn.CloseLasting()
+	defer socket.Close()
+	conn := socket.Conn()
 	tables, err := conn.ListTablesOfFamily(nftables.TableFamilyINet)
 	if err != nil {
 		return nil, false, fmt.Errorf("list tables: %w", err)

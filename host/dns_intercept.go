@@ -14,6 +14,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/nft"
 )
 
 // dockerResolver is the address of Docker's embedded DNS server in containers on user-defined networks. Docker
@@ -87,8 +89,7 @@ func RemoveInterception(path string) error {
 		return err
 	}
 	defer s.close()
-	conn, _ := nftables.New(nftables.WithNetNSFd(int(s.ns))) // only a lasting one can fail
-	return dnsScope.delete(conn)
+	return dnsScope.delete(nft.NewConn(nftables.WithNetNSFd(int(s.ns))))
 }
 
 func (i *Interception) listen() (err error) {

@@ -63,7 +63,7 @@ type ruleLease struct {
 	mu sync.Mutex // guards the fields below
 	// conn stays open, because closing it right after a transaction waits for an RCU grace period.
 	// Nil once the lease has ended.
-	conn    *nftables.Conn
+	conn    *nft.Socket
 	timer   *time.Timer
 	failing bool // the last renewal failed, and that was logged
 }
@@ -72,11 +72,11 @@ type ruleLease struct {
 func (l *ruleLease) start(options ...nftables.ConnOption) (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.conn, err = nftables.New(append(options, nftables.AsLasting())...); err != nil {
-		return fmt.Errorf("open nftables: %w", err)
+	if l.conn, err = nft.Open(options...); err != nil {
+		return err
 	}
 	if err := l.installLocked(); err != nil {
-		return errors.Join(err, l.conn.CloseLasting())
+		return errors.Join(err, l.conn.Close())
 	}
 	l.timer = time.AfterFunc(untilRenewal(), l.tick)
 	return nil
@@ -88,15 +88,16 @@ func untilRenewal() time.Duration {
 }
 
 func (l *ruleLease) installLocked() error {
-	l.conn.AddTable(l.table)
+	conn := l.conn.Conn()
+	conn.AddTable(l.table)
 	var err error
 	for _, set := range append(slices.Clone(l.sets), nftables.Set{Name: leaseSet, KeyType: l.keyType}) {
 		set.Table, set.HasTimeout, set.Dynamic = l.table, true, true
-		err = errors.Join(err, nft.AddSet(l.conn, &set))
+		err = errors.Join(err, nft.AddSet(conn, &set))
 	}
 	if err == nil {
-		l.write(l.conn, l.renewalRule())
-		err = l.conn.Flush()
+		l.write(conn, l.renewalRule())
+		err = nft.Flush(conn)
 	}
 	if err != nil {
 		return fmt.Errorf("write table %s: %w", l.name(), err)
@@ -162,9 +163,9 @@ func (l *ruleLease) end(keep bool) (err error) {
 	if keep {
 		_, err = l.renew()
 	} else {
-		err = l.delete(conn)
+		err = l.delete(conn.Conn())
 	}
-	go func() { _ = conn.CloseLasting() }() // it waits for an RCU grace period, and nothing is buffered
+	go func() { _ = conn.Close() }() // it waits for an RCU grace period, and nothing is buffered
 	return err
 }
 

@@ -119,10 +119,7 @@ func (h *Host) Hide() error {
 
 // writeRules reconciles the namespace's rules.
 func (e Exposure) writeRules(s *sandbox) error {
-	conn, err := nftables.New(nftables.WithNetNSFd(int(s.ns)))
-	if err != nil {
-		return err
-	}
+	conn := nft.NewConn(nftables.WithNetNSFd(int(s.ns)))
 	t := e.table()
 	have, err := t.Read(conn)
 	if err == nil {

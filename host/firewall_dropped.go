@@ -14,11 +14,12 @@ import (
 // rule comment. Of bridged frames it counts only those with a spoofed source address, because the bridge drops copies
 // of every ARP request. Transmit drops of the tunnel interface are reported as "tunnel full".
 func (h *Host) Dropped() (map[string]uint64, error) {
-	conn, err := nftables.New(nftables.AsLasting()) // some requests, one after the other
+	socket, err := nft.Open() // some requests, one after the other
 	if err != nil {
-		return nil, fmt.Errorf("open nftables: %w", err)
+		return nil, err
 	}
-	defer conn.CloseLasting()
+	defer socket.Close()
+	conn := socket.Conn()
 	chains, err := conn.ListChains()
 	if err != nil {
 		return nil, fmt.Errorf("list chains: %w", err)

@@ -54,12 +54,8 @@ func dropSpoofed() []nft.Rule {
 // SpoofRetention, by [VethName] and in no particular order. That can include a container's own address, if it sent
 // before Set had seen it. Spoofed does not wait for Set.
 func (h *Host) Spoofed() (map[string][]netip.Addr, error) {
-	conn, err := nftables.New()
-	if err != nil {
-		return nil, fmt.Errorf("open nftables: %w", err)
-	}
 	table := nft.Table{Family: nftables.TableFamilyBridge}.ID()
-	elements, err := conn.GetSetElements(&nftables.Set{Table: table, Name: setSpoofed})
+	elements, err := nft.NewConn().GetSetElements(&nftables.Set{Table: table, Name: setSpoofed})
 	if err != nil {
 		return nil, fmt.Errorf("list set %s: %w", setSpoofed, err)
 	}

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/google/nftables"
-
 	"weft/host/internal/nft"
 )
 
@@ -22,7 +20,7 @@ type hold[Listener comparable] struct {
 
 // set replaces the current lease by l, which has the rules for the given listeners, unless those have not changed. It
 // provides the socket and the timeout of l.
-func (h *hold[Listener]) set(listeners []Listener, l *ruleLease, options ...nftables.ConnOption) (err error) {
+func (h *hold[Listener]) set(listeners []Listener, l *ruleLease) (err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if slices.Equal(listeners, h.listeners) {
@@ -33,7 +31,7 @@ func (h *hold[Listener]) set(listeners []Listener, l *ruleLease, options ...nfta
 	}
 	l.timeout = leaseTimeout
 	if l.socket, err = net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)}); err == nil {
-		if err = l.start(options...); err != nil {
+		if err = l.start(); err != nil {
 			l.socket.Close()
 		}
 	}

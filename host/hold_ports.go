@@ -38,7 +38,7 @@ func (h *Host) HoldPorts(ports []HeldPort) error {
 	for _, v := range ipVersions {
 		l.sets = append(l.sets, nftables.Set{Name: v.set, KeyType: v.addrType, Size: maxAdmitted})
 	}
-	return h.portHold.set(ports, l, nftables.WithSockOptions(nft.GrowBuffers))
+	return h.portHold.set(ports, l)
 }
 
 // SuspendPorts starts the 14 s of [Host.HoldPorts] now. It is for a router that exits to be restarted.

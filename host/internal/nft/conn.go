@@ -11,31 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// NewConn returns an nftables client that opens a socket per request, in the calling thread's network namespace.
-func NewConn() *nftables.Conn {
-	c, _ := nftables.New(nftables.WithSockOptions(GrowBuffers)) // only a lasting one can fail
-	return c
-}
-
-// GrowBuffers prepares a socket for large tables. A transaction goes out as one message, which must fit the send
-// buffer, and its replies must fit the other one.
-//
-// For each datagram of a dump, the kernel walks a set from its start. It makes them as large as the largest buffer
-// that the socket has received into, up to 32 KiB, and the library's buffer has only 4 KiB.
-func GrowBuffers(c *netlink.Conn) error {
-	raw, err := c.SyscallConn()
-	if err != nil {
-		return err
-	}
-	noop := netlink.Message{Header: netlink.Header{Type: netlink.Noop, Flags: netlink.Request | netlink.Acknowledge}}
-	if _, err := c.Send(noop); err != nil {
-		return err
-	}
-	ack := make([]byte, 32<<10)
-	control := raw.Control(func(fd uintptr) { _, _, err = unix.Recvfrom(int(fd), ack, unix.MSG_DONTWAIT) })
-	return errors.Join(err, control, c.SetReadBuffer(32<<20), c.SetWriteBuffer(32<<20))
-}
-
 // ListedChain is a chain with its rules.
 type ListedChain struct {
 	*nftables.Chain
@@ -63,15 +38,12 @@ func ReadChains(conn *nftables.Conn, wanted func(*nftables.Chain) bool) (out []L
 
 // Generation returns the nftables ruleset generation, which each transaction increments.
 func Generation() (uint32, error) {
-	req := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_GETGEN, 0)
-	req.AddData(&nl.Nfgenmsg{})
-	answer, err := req.Execute(unix.NETLINK_NETFILTER, 0)
-	if err == nil && len(answer) == 1 {
-		if id, ok := GenerationOf(answer[0]); ok {
-			return id, nil
-		}
+	s, err := Open()
+	if err != nil {
+		return 0, err
 	}
-	return 0, errNoGeneration(err)
+	defer s.Close()
+	return s.Generation()
 }
 
 // Generation is like the function, but uses the owner's socket if there is one. Closing any netfilter socket after a
@@ -80,21 +52,25 @@ func (w *Writer) Generation() (uint32, error) {
 	if w.owner == nil {
 		return Generation()
 	}
-	_, _ = w.owner.drain() // see Conn
-	answer, err := w.owner.socket.Execute(netlink.Message{
+	return w.owner.Generation()
+}
+
+// Generation is like the function. Unlike a transaction, it fails immediately on a kernel without nftables.
+func (s *Socket) Generation() (uint32, error) {
+	s.begin()
+	answer, err := s.netlink.Execute(netlink.Message{
 		Header: netlink.Header{Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_GETGEN, Flags: netlink.Request},
 		Data:   new(nl.Nfgenmsg).Serialize(),
 	})
-	if err == nil && len(answer) == 1 {
+	if err != nil {
+		return 0, fmt.Errorf("read the nftables generation: %w", err)
+	}
+	if len(answer) == 1 {
 		if id, ok := GenerationOf(answer[0].Data); ok {
 			return id, nil
 		}
 	}
-	return 0, errNoGeneration(err)
-}
-
-func errNoGeneration(cause error) error {
-	return fmt.Errorf("read the nftables generation: %w", errors.Join(cause, errors.New("no answer")))
+	return 0, errors.New("read the nftables generation: malformed reply")
 }
 
 // GenerationOf reads NFTA_GEN_ID, the first attribute after a header of 4 bytes.

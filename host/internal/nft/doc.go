@@ -3,6 +3,7 @@
 //
 //   - rule.go builds a [Rule] from matches and a verdict, and set.go a [Set].
 //   - table.go compares a [Table] with the kernel's, and writes the difference in one transaction.
+//   - socket.go opens the sockets, whose requests have a deadline. confirm.go decides a write whose replies were lost.
 //   - writer.go and owner.go hold [Writer], which remembers what it has written and can lock other programs out.
 //   - twin.go derives the IPv6 rules and sets from those for IPv4.
 //

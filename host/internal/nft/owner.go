@@ -29,10 +29,7 @@ func (ownedError) Hint() string { return "stop the other weft router on this hos
 
 // owner is a netlink socket that owns persistent tables. The nftables library cannot set table flags, so owner sends
 // those requests itself.
-type owner struct {
-	conn   *nftables.Conn
-	socket *netlink.Conn // of conn
-}
+type owner struct{ *Socket }
 
 // Own makes this process the owner of the tables that w writes from now on. The error matches
 // [errors.ErrUnsupported] before Linux 6.9. It is idempotent.
@@ -40,19 +37,18 @@ func (w *Writer) Own() error {
 	if w.owner != nil {
 		return nil
 	}
-	o := new(owner)
-	keep := func(c *netlink.Conn) error { o.socket = c; return nil }
-	var err error
-	if o.conn, err = nftables.New(nftables.AsLasting(), nftables.WithSockOptions(GrowBuffers, keep)); err != nil {
-		return fmt.Errorf("open nftables: %w", err)
+	socket, err := Open()
+	if err != nil {
+		return err
 	}
+	o := &owner{socket}
 	probe := Table{Family: nftables.TableFamilyINet, Suffix: "check"}
 	err = o.transact(probe.ID(), unix.NFT_MSG_NEWTABLE, unix.NFT_MSG_DELTABLE)
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) { // of flags that the kernel does not know
 		err = errors.ErrUnsupported
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("create a persistent nftables table: %w", err), o.conn.CloseLasting())
+		return errors.Join(fmt.Errorf("create a persistent nftables table: %w", err), o.Close())
 	}
 	w.owner = o
 	clear(w.written)
@@ -66,7 +62,7 @@ func (w *Writer) Release() error {
 		return nil
 	}
 	w.owner = nil
-	return o.conn.CloseLasting()
+	return o.Close()
 }
 
 // Conn returns a connection that may change weft's tables, for one transaction.
@@ -74,8 +70,7 @@ func (w *Writer) Conn() *nftables.Conn {
 	if w.owner == nil {
 		return NewConn()
 	}
-	_, _ = w.owner.drain() // after some errors, the library leaves replies unread
-	return w.owner.conn
+	return w.owner.Conn()
 }
 
 // claim creates an empty table, or adopts one whose owner has exited. It is idempotent.
@@ -128,11 +123,11 @@ func (w *Writer) fillOwned(t Table) error {
 	if err == nil && len(have.Chains) == 0 && len(t.Sets) > 0 {
 		sets := t
 		sets.Chains = nil
-		_, err = sets.update(w.Conn(), sets.Kernel(), have)
+		_, err = w.update(sets, sets.Kernel(), have)
 		have = sets.Kernel()
 	}
 	if err == nil {
-		_, err = t.update(w.Conn(), t.Kernel(), have)
+		_, err = w.update(t, t.Kernel(), have)
 	}
 	return err
 }
@@ -155,36 +150,11 @@ func (o *owner) transact(t *nftables.Table, requests ...netlink.HeaderType) erro
 		batch = append(batch,
 			message(unix.NFNL_SUBSYS_NFTABLES<<8|r, append([]byte{byte(t.Family), unix.NFNETLINK_V0, 0, 0}, attrs...)))
 	}
-	if _, err := o.drain(); err != nil {
-		return err
-	}
-	if _, err := o.socket.SendMessages(append(batch, message(unix.NFNL_MSG_BATCH_END, subsystem))); err != nil {
+	o.begin()
+	if _, err := o.netlink.SendMessages(append(batch, message(unix.NFNL_MSG_BATCH_END, subsystem))); err != nil {
 		return err
 	}
 	// The kernel has processed the batch by now. No acknowledgements were requested, so it replies only with errors.
 	rejected, err := o.drain()
 	return errors.Join(rejected, err)
-}
-
-// drain discards the queued replies without blocking, and returns the first error among them.
-func (o *owner) drain() (rejected, err error) {
-	raw, err := o.socket.SyscallConn()
-	if err != nil {
-		return nil, err
-	}
-	var reply [unix.SizeofNlMsghdr + 4]byte // up to the code of an error message
-	control := raw.Control(func(fd uintptr) {
-		for err == nil || err == unix.ENOBUFS || err == unix.EINTR {
-			var n int
-			n, _, err = unix.Recvfrom(int(fd), reply[:], unix.MSG_DONTWAIT)
-			kind, code := binary.NativeEndian.Uint16(reply[4:]), binary.NativeEndian.Uint32(reply[unix.SizeofNlMsghdr:])
-			if err == nil && rejected == nil && n == len(reply) && kind == unix.NLMSG_ERROR && code != 0 {
-				rejected = unix.Errno(-int32(code))
-			}
-		}
-	})
-	if err == unix.EAGAIN {
-		err = nil
-	}
-	return rejected, errors.Join(err, control)
 }

@@ -226,7 +226,7 @@ func (t Table) Write(conn *nftables.Conn, have KernelTable) (changed bool, err e
 		conn.DelTable(t.ID())
 		have = (KernelTable{})
 		if want.isEmpty() {
-			return true, conn.Flush()
+			return true, Flush(conn)
 		}
 	}
 	if have.isEmpty() && !want.isEmpty() {
@@ -278,7 +278,7 @@ func (t Table) update(conn *nftables.Conn, want, have KernelTable) (changed bool
 	if err := errors.Join(errs...); err != nil || !changed {
 		return false, err
 	}
-	return true, conn.Flush()
+	return true, Flush(conn)
 }
 
 // deleteOthers deletes the chains and sets of have that are not in want, and reports whether there are any.

@@ -81,10 +81,11 @@ func (w *Writer) apply(t Table, want, have KernelTable, unclaimed bool) (changed
 	switch {
 	case w.owner == nil || want.isEmpty():
 		changed, err = t.Write(w.Conn(), have)
+		err = t.confirm(err, want, have)
 	case errors.Is(err, errNotPersistent), err == nil && want.misfits(have):
 		changed, err = true, w.replaceOwned(t)
 	case err == nil:
-		changed, err = t.update(w.Conn(), want, have)
+		changed, err = w.update(t, want, have)
 	}
 	if err != nil {
 		if w.owner != nil { // the next Set must read the table
@@ -96,6 +97,12 @@ func (w *Writer) apply(t Table, want, have KernelTable, unclaimed bool) (changed
 		w.log.Debug("firewall changed", "table", t.Name())
 	}
 	return changed, nil
+}
+
+// update changes an owned table from have to want.
+func (w *Writer) update(t Table, want, have KernelTable) (changed bool, err error) {
+	changed, err = t.update(w.Conn(), want, have)
+	return changed, t.confirm(err, want, have)
 }
 
 // DeleteAll deletes weft's tables.
@@ -123,7 +130,13 @@ func (w *Writer) deleteMatching(match func(name string) bool) error {
 func (w *Writer) delete(t *nftables.Table) error {
 	conn := w.Conn()
 	conn.DelTable(t)
-	if err := conn.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
+	err := Flush(conn)
+	if repliesLost(err) {
+		if _, read := NewConn().ListTableOfFamily(t.Name, t.Family); errors.Is(read, unix.ENOENT) {
+			return nil
+		}
+	}
+	if err != nil && !errors.Is(err, unix.ENOENT) {
 		return fmt.Errorf("delete table %s %s: %w", FamilyNames[t.Family], t.Name, err)
 	}
 	return nil
