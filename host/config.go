@@ -58,6 +58,10 @@ type Config struct {
 	// IPv6 is the mesh's /96 if this host has dual-stack workloads, and otherwise zero. All other fields but Local.IPv6
 	// hold IPv4 addresses, and apply to their IPv6 twins too. Exposure and Clients stay IPv4.
 	IPv6 dualstack.Range
+	// NoRewrites omits the rules that write to packet headers, none of which is a restriction: see [ForbidsRewrites].
+	// GossipPort must then equal GossipAs, clients cannot query the DNS server, and the ICMP errors that this host
+	// generates reach no other host.
+	NoRewrites bool
 
 	own       []netip.Prefix // networks of the host inside Covered, which Set finds out
 	exits     exits          // of Routes.Exported, which Set finds out

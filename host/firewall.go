@@ -21,6 +21,9 @@ func (c *Config) tables(free []dnsListener) []nft.Table {
 	inet = c.withRoutes(inet)
 	inet = c.withVirtualRange(inet) // this step and the next only add a chain
 	inet = c.withFastPath(inet)
+	if c.NoRewrites {
+		inet = inet.WithoutRewrites()
+	}
 	// Policies come first, so that a pod is filtered before the other tables admit it.
 	return append(policyTables(c.Policy, c.IPv6), inet, c.bridgeTable(), c.serviceTable())
 }

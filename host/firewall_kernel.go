@@ -3,33 +3,155 @@ package host
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 
 	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
 )
 
-// CheckKernel returns an error if the kernel lacks nftables sets with concatenated ranges, which Set requires. It
-// creates and deletes such a set in one transaction instead of checking the version, because distributions
-// backport the feature.
-func (h *Host) CheckKernel() error { return checkKernel() }
-
-func checkKernel(o ...nftables.ConnOption) error {
-	conn, _ := nftables.New(o...) // only a lasting one can fail
-	t := conn.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: nft.TableName + "-check"})
-	if err := nft.AddSet(conn, (&Config{}).localSet().Kernel(t)); err != nil {
-		return fmt.Errorf("check the kernel's nftables: %w", err)
+// CheckKernel writes the rules that every host needs in a scratch network namespace. If the kernel rejects them as
+// unsupported, the error matches [errors.ErrUnsupported] and names what is missing. Any other error means that the
+// check could not run. It does not go by the kernel's version, because distributions backport and omit features.
+func (h *Host) CheckKernel() error {
+	// A transaction would only time out on a kernel without nftables.
+	_, err := nft.Generation()
+	if nft.IsUnsupported(err) {
+		return lacksModule("nf_tables", "CONFIG_NF_TABLES")
 	}
-	conn.DelTable(t)
-	if err := conn.Flush(); errors.Is(err, unix.EINVAL) { // of flags that it does not know
-		return &hintError{
-			fmt.Errorf("the kernel, Linux %s, is too old: its nftables lacks sets with concatenated ranges",
-				kernelRelease()),
+	if err == nil {
+		c := baseConfig()
+		c.NoRewrites = ForbidsRewrites()
+		err = checkTables(c.tables([]dnsListener{{Bridge, c.DNS[0]}}))
+	}
+	if _, unsupported := errors.AsType[unsupportedError](err); err != nil && !unsupported {
+		// Not wrapped, because some error numbers match errors.ErrUnsupported.
+		return fmt.Errorf("cannot check whether the kernel supports weft's firewall: %v", err)
+	}
+	return err
+}
+
+// baseConfig returns the configuration of a host that has one container and uses no optional feature.
+func baseConfig() Config {
+	subnet, control := netip.MustParsePrefix("10.32.0.1/12"), netip.MustParsePrefix("fd00::1/48")
+	return Config{
+		Control:       control.Addr(),
+		ControlPrefix: control.Masked(),
+		Covered:       []netip.Prefix{subnet.Masked()},
+		Part:          []netip.Prefix{subnet.Masked()},
+		Local:         []Local{{Veth: VethName("check"), Addrs: []netip.Prefix{subnet}}},
+		DNS:           []netip.AddrPort{netip.AddrPortFrom(Gateway, dnsPort)},
+	}
+}
+
+// checkTables writes tables in a scratch network namespace.
+func checkTables(tables []nft.Table) error {
+	scratch, err := NewNamespace()
+	if err != nil {
+		return err
+	}
+	defer scratch.Close()
+	socket, err := nft.Open(nftables.WithNetNSFd(int(scratch.sandbox.ns)))
+	if err != nil {
+		return err
+	}
+	defer socket.Close()
+	for _, t := range tables {
+		_, err := t.Write(socket.Conn(), nft.KernelTable{})
+		if nft.IsUnsupported(err) {
+			return lacks(t, t.FirstUnsupported(socket), err)
+		}
+		if err != nil {
+			return fmt.Errorf("write table %s: %w", t.Name(), err)
+		}
+	}
+	return nil
+}
+
+// unsupportedError means that the kernel cannot hold weft's base rules.
+type unsupportedError struct{ problem, hint string }
+
+func (e unsupportedError) Error() string {
+	return fmt.Sprintf("the kernel, Linux %s, %s", kernelRelease(), e.problem)
+}
+
+// Hint returns the suggested remedy.
+func (e unsupportedError) Hint() string { return e.hint }
+
+func (unsupportedError) Unwrap() error { return errors.ErrUnsupported }
+
+const useOtherKernel = "use a kernel with the options that docs/install.md lists"
+
+// lacks explains why the kernel has rejected a part of t with err.
+func lacks(t nft.Table, part nft.Part, err error) error {
+	switch {
+	case part.Family && t.Family == nftables.TableFamilyBridge:
+		return unsupportedError{"lacks the bridge family of nftables (CONFIG_NF_TABLES_BRIDGE)", useOtherKernel}
+	case part.Family:
+		return unsupportedError{"lacks the inet family of nftables (CONFIG_NF_TABLES_INET)", useOtherKernel}
+	case part.Set != nil && len(part.Set.Types) > 1:
+		return unsupportedError{
+			"is too old: its nftables lacks sets with concatenated ranges",
 			"use Linux 5.6 or later, or a distribution kernel with that feature backported",
 		}
 	}
-	return nil // Set reports any other problem
+	switch part.Expr.(type) {
+	case nil:
+		return unsupportedError{fmt.Sprintf("rejects table %s: %v", t.Name(), err), useOtherKernel}
+	case *expr.Ct, *expr.Notrack:
+		return lacksModule("nft_ct", "CONFIG_NFT_CT")
+	case *expr.Reject:
+		return lacksModule("nft_reject_inet", "CONFIG_NFT_REJECT_INET")
+	case *expr.Counter: // a module before Linux 5.17
+		return lacksModule("nft_counter", "CONFIG_NFT_COUNTER")
+	}
+	return unsupportedError{fmt.Sprintf("rejects %T in table %s: %v", part.Expr, t.Name(), err), useOtherKernel}
+}
+
+func lacksModule(module, option string) error {
+	return unsupportedError{
+		fmt.Sprintf("lacks the module %s (%s), which weft's firewall needs", module, option),
+		"load it with 'modprobe " + module + "' (in a container: on its host). If that fails, reboot if the kernel " +
+			"was upgraded, or " + useOtherKernel,
+	}
+}
+
+// LacksRules reports whether the kernel has no nftables, or no chains in one of weft's two main tables. It returns
+// false if it cannot tell.
+func LacksRules() bool {
+	chains, err := nft.NewConn().ListChains()
+	if err != nil {
+		return nft.IsUnsupported(err)
+	}
+	filtered := map[nftables.TableFamily]bool{}
+	for _, c := range chains {
+		if c.Table.Name == nft.TableName {
+			filtered[c.Table.Family] = true
+		}
+	}
+	return !filtered[nftables.TableFamilyINet] || !filtered[nftables.TableFamilyBridge]
+}
+
+// ForbidsRewrites reports whether the kernel refuses rules that write to packet headers in this network namespace, as
+// recent kernels do in an unprivileged system container. See [Config.NoRewrites]. It changes no table.
+func ForbidsRewrites() bool {
+	socket, err := nft.Open()
+	if err != nil {
+		return false
+	}
+	defer socket.Close()
+	if _, err := socket.Generation(); err != nil { // no nftables, or no permission for any rule
+		return false
+	}
+	conn := socket.Conn()
+	table := conn.AddTable(nft.Table{Family: nftables.TableFamilyINet, Suffix: "check"}.ID())
+	chain := nft.Chain{Name: "check", Rules: []nft.Rule{nft.NewRule("", nft.SetDport("udp", dnsPort))}}
+	conn.AddChain(chain.Kernel(table))
+	chain.Fill(conn, table)
+	conn.DelTable(table)
+	return errors.Is(nft.Flush(conn), unix.EPERM)
 }
 
 // kernelRelease returns the output of uname -r.

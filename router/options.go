@@ -46,6 +46,9 @@ const multicastPort = 6799
 // gossipPort returns the port that gossip binds on this host, which may have been launched with --port 6796 under
 // an older release.
 func (o Options) gossipPort() int {
+	if o.noRewrites { // the firewall cannot redirect it
+		return DefaultGossipPort
+	}
 	if o.Port == gossipListen {
 		return gossipListen + 1
 	}
@@ -163,6 +166,8 @@ type Options struct {
 
 	NoFastPath    bool // do not use the eBPF flow cache
 	ForceFastPath bool // use it even on kernels where it is off by default
+
+	noRewrites bool // see host.ForbidsRewrites; New finds it out
 
 	NoMulticastRoute bool
 	NoRewriteHosts   bool

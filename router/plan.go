@@ -57,6 +57,8 @@ type inputs struct {
 	Policy  *host.Policy          // nil: none
 	Reaches func(netip.Addr) bool // an address in the range has a route outside the mesh
 
+	NoRewrites bool // see host.Config.NoRewrites
+
 	Clients  []wgclients.Client        // those that have not expired
 	Reserved map[string][]netip.Prefix // their addresses by name, without those that other hosts own
 	Access   guard.Observed
@@ -103,7 +105,7 @@ func planMesh(in inputs) meshPlan {
 		Clients:   in.Clients,
 		Reserved:  in.Reserved,
 		Hosts:     in.Hosts,
-		ServesDNS: wgclients.ServesDNS(in.DNS),
+		ServesDNS: wgclients.ServesDNS(in.DNS) && !in.NoRewrites,
 	})
 	m.hosts, m.clients.Hosts = m.clients.Hosts, nil // unsorted, so they are not part of the plan
 	in.Hosts = m.hosts
@@ -246,6 +248,7 @@ func planHost(in inputs, peers []tunnel.Peer, prefix netip.Prefix) host.Config {
 		ControlPrefix: prefix,
 		GossipPort:    in.Gossip,
 		GossipAs:      DefaultGossipPort,
+		NoRewrites:    in.NoRewrites,
 		JoinPort:      in.Port,
 		RelayPort:     relayPort,
 		MulticastPort: multicastPort,

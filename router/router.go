@@ -124,6 +124,7 @@ type launchState struct {
 	declined   atomic.Pointer[api.Error] // why this host refused to join a mesh that it contacted
 	began      time.Time
 	dnsErr     error // why the first pass could not open the DNS listeners
+	kernelErr  error // the result of a kernel check that did not prevent the start
 	dockerErr  error // why --docker-api could not be reached at the start
 }
 
@@ -215,6 +216,7 @@ func New(o Options) (_ *Router, err error) {
 		}
 	}
 	r.host = host.New(r.log)
+	r.o.noRewrites = host.ForbidsRewrites()
 	if o.IPv6 && !o.tolerates("ipv6") { // a low MTU is not fatal, because it depends on the peers and may change
 		if err := host.CheckIPv6(0); err != nil {
 			return nil, err
@@ -425,7 +427,7 @@ func emptyState(dir string) bool {
 
 // start creates or adopts the WireGuard device and runs the first pass, before any listener opens.
 func (r *Router) start(ctx context.Context) error {
-	if err := cmp.Or(r.host.CheckKernel(), r.policy.Load()); err != nil {
+	if err := cmp.Or(r.checkKernel(), r.policy.Load()); err != nil {
 		return err
 	}
 	if err := r.host.OwnTables(); errors.Is(err, errors.ErrUnsupported) {

@@ -93,6 +93,7 @@ func (r *Router) routerReport(v *view, st *mesh.State, names map[peer.ID]string)
 		Port:      r.o.Port,
 		Datapath:  string(r.tunnels.Kind()),
 		FastPath:  r.fastPathReport(),
+		Limited:   r.o.limitations(),
 		MTU:       v.MTU,
 		Discovery: !r.o.NoDiscovery,
 		Waiting:   append(slices.Clone(st.Waiting), awaited(st.Prospect, r.o.Password != "")...),

@@ -39,8 +39,10 @@ func Stopped(o Options) (doctor.Stopped, error) {
 		return s, nil
 	}
 	h := host.New(o.Log)
-	if err := h.CheckKernel(); err != nil {
-		s.Kernel = err.Error()
+	if err := h.CheckKernel(); errors.Is(err, errors.ErrUnsupported) {
+		s.Kernel, s.KernelHint = err.Error(), strings.Join(api.Hints(err), "; ")
+	} else if err != nil {
+		s.KernelUnchecked = err.Error()
 	}
 	if _, err := net.InterfaceByName(wireGuardName); err != nil { // otherwise the last router's device holds the port
 		s.Taken = takenPort("port", "udp", ":"+strconv.Itoa(o.Port))

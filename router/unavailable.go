@@ -107,6 +107,9 @@ func (r *Router) startWarnings() (lines []string) {
 	for _, m := range r.listeners.Missing() {
 		lines = append(lines, fmt.Sprintf("warning: running without --%s, and retrying: %v", m.Setting, m.Err))
 	}
+	if r.launch.kernelErr != nil {
+		lines = append(lines, "warning: "+api.Describe(r.launch.kernelErr))
+	}
 	if r.launch.dockerErr != nil {
 		lines = append(lines, fmt.Sprintf("warning: %v; retrying", r.launch.dockerErr))
 	}

@@ -55,7 +55,7 @@ func (r *Router) clientGateway() wgclients.Gateway {
 		Networks:      r.networks.Snapshot().ByName,
 		Routes:        r.routes.Plan().ClientPrefixes,
 		Domain:        r.o.Domain,
-		ServesDNS:     wgclients.ServesDNS(r.names.Listening()),
+		ServesDNS:     wgclients.ServesDNS(r.names.Listening()) && !r.o.noRewrites,
 		Names:         map[string]bool{},
 	}
 	for _, h := range r.tunnels.WithIntroduced(r.mesh.State().Hosts) {

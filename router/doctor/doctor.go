@@ -77,8 +77,8 @@ func bad(check, text, try string) Result { return Result{Check: check, Text: tex
 func Examine(f Facts) []Result {
 	var out []Result
 	checks := []func(Facts) []Result{
-		member, versions, disk, engine, networks, removedAddresses, egress, firewall, routes, addresses, names, links,
-		clock, clients, services, node,
+		member, versions, disk, engine, networks, removedAddresses, egress, kernel, firewall, routes, addresses, names,
+		links, clock, clients, services, node,
 	}
 	f.Report.Router.OmitSymptoms()
 	for _, check := range checks {

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 )
 
@@ -16,6 +17,9 @@ type Stopped struct {
 	Kernel   string // why the kernel is unsupported; empty: it is supported
 	Device   string // why no WireGuard device can be created; empty: one can
 	Disk     Disk
+
+	KernelHint      string // what to do about Kernel
+	KernelUnchecked string // why the kernel check could not run; that is not a problem
 }
 
 // Taken is a port that the router needs but another program is using.
@@ -41,7 +45,10 @@ func ExamineStopped(s Stopped) []Result {
 		out = append(out, bad("port", fmt.Sprintf("%s is in use by %s", t.At, holder), try))
 	}
 	if s.Kernel != "" {
-		out = append(out, bad("kernel", s.Kernel, "weft requires Linux 5.6 or later with nftables"))
+		out = append(out, bad("kernel", s.Kernel, cmp.Or(s.KernelHint, "weft requires Linux 5.6 or later with nftables")))
+	}
+	if s.KernelUnchecked != "" {
+		out = append(out, good("kernel", "warning: "+s.KernelUnchecked))
 	}
 	if s.Device != "" {
 		out = append(out,

@@ -72,6 +72,7 @@ type Router struct {
 	IPv6Range netip.Prefix `json:",omitzero"` // the mesh's /96, if any host has a dual-stack network
 
 	FastPath FastPath `json:",omitzero"`
+	Limited  string   `json:",omitempty"` // what this host cannot do because of its kernel
 
 	SecretsReplaced uint32   `json:",omitempty"` // how often the secret of the mesh was replaced
 	WithOldSecret   []string `json:",omitempty"` // "ID(nickname)" of members that do not have the newest one yet

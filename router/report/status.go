@@ -16,6 +16,7 @@ func RenderStatus(r Report) string {
 	f.line("Name", "%s", Label(r.Router.ID, r.Router.Nickname))
 	f.line("Encryption", "%s", encryption(r.Router.Datapath))
 	f.known("FastPath", r.Router.FastPath.String())
+	f.known("Limited", r.Router.Limited)
 	f.line("PeerDiscovery", "%s", enabled(r.Router.Discovery))
 	f.known("PortMapping", r.Router.Mapped)
 	f.known("Node", r.Node.String())

@@ -98,7 +98,8 @@ func (g Gateway) parse(req Request) (s spec, err error) {
 	switch {
 	case !g.ServesDNS:
 		s.warnings = append(s.warnings,
-			"the client cannot resolve mesh names, because this host runs with --no-dns or --dns-listen-address")
+			"the client cannot resolve mesh names, because this host runs with --no-dns or --dns-listen-address, "+
+				"or in an unprivileged system container")
 	case !g.Forwards:
 		s.warnings = append(s.warnings, "this host has no upstream DNS server, so the client can resolve only "+
 			"mesh names while it is connected; remove the DNS line to keep its own resolver")
