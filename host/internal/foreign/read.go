@@ -67,7 +67,7 @@ func dumpRules(table *nftables.Table, chain string) ([]netlink.Message, error) {
 		return nil, err
 	}
 	defer conn.Close()
-	if err := nft.GrowBuffers(conn); err != nil {
+	if err := nft.Prepare(conn); err != nil {
 		return nil, err
 	}
 	return conn.Execute(netlink.Message{
