@@ -59,6 +59,9 @@ func (cs *Containers) adoptLocked() error {
 		}
 	}
 	if err == nil {
+		err = cs.store.saveRulesLocked()
+	}
+	if err == nil {
 		err = cs.store.files.correct(cs.store.attached, held)
 	}
 	if err != nil {

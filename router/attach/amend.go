@@ -183,7 +183,7 @@ func (cs *Containers) setRules(ctx context.Context, a *attachment, req Request) 
 		out.Warnings = append(out.Warnings,
 			fmt.Sprintf("%s now has the rules of its label %s: %.200q", a.displayName(), LabelAllow, rules.Rules))
 	}
-	return out, cs.store.forgetRules(a.identity())
+	return out, nil
 }
 
 // labelRules returns the rules that a workload has by its labels alone.

@@ -21,26 +21,32 @@ import (
 	"weft/router/statefile"
 )
 
-// KeptRulesFile is the file in the state directory that holds the `weft attach --allow` rules of workloads that have
-// lost their attachment. It exists only while there are such workloads, and outlives `weft reset`.
+// KeptRulesFile is the file in the state directory that holds the `weft attach --allow` rules of all workloads, so that
+// they survive the loss of the state file. It exists only while there are such rules, and outlives `weft reset`.
 const KeptRulesFile = "access-rules.json"
 
-// maxKeptRules limits the workloads in KeptRulesFile. Podman and CNI runtimes do not report a workload's removal.
+// maxKeptRules limits the detached workloads in KeptRulesFile. Podman and CNI runtimes do not report a workload's
+// removal.
 const maxKeptRules = 1024
 
 // keptRules makes rules belong to a workload rather than to its addresses. An attachment ends with its last address,
 // which happens to a workload that restarts, changes networks, or is given another container's address by Docker.
-// Its next attachment inherits the rules.
+// It also ends with the state file. The workload's next attachment inherits the rules.
+//
+// The file is written before the state file, so it is never the older of the two.
 type keptRules struct {
 	path string
 	log  *slog.Logger
-	byID map[string]keptRule // by attachment.identity; guarded by store.mu
+	byID map[string]keptRule // by attachment.identity; guarded by store.mu; replaced, never modified
 }
 
 type keptRule struct {
 	Name   string // for messages
 	Access Access
-	Since  time.Time
+	Since  time.Time // when the rules were set, or the workload was last detached
+	// Key is that of the workload's latest attachment. Releases up to 0.6.0 omit it. They wrote an entry only when an
+	// attachment ended, so the state file may have newer rules than such an entry.
+	Key string `json:",omitempty"`
 }
 
 // identity identifies a workload across its attachments.
@@ -50,6 +56,21 @@ func (a *attachment) identity() string {
 	}
 	runtime, _, _ := strings.Cut(a.Key, ":")
 	return runtime + ":" + cmp.Or(a.Workload.UID, workload.Container(a.Key))
+}
+
+// idOf returns the identity under which an attachment's rules are kept. A pod that was recovered from the kernel has
+// lost its UID, so only its container identifies it.
+func (k *keptRules) idOf(a *attachment) string {
+	own := a.identity()
+	if _, known := k.byID[own]; known || !a.isWorkload() || a.Workload.UID != "" {
+		return own
+	}
+	for id, r := range k.byID {
+		if (&attachment{Key: r.Key}).identity() == own {
+			return id
+		}
+	}
+	return own
 }
 
 func openKeptRules(stateDir string, log *slog.Logger) (*keptRules, error) {
@@ -63,19 +84,25 @@ func openKeptRules(stateDir string, log *slog.Logger) (*keptRules, error) {
 	}
 	if err != nil {
 		return nil, &api.Error{
-			Msg: "cannot read the access rules of detached workloads from " + k.path,
+			Msg: "cannot read the access rules from " + k.path,
 			Err: err,
-			Tip: "restore the file from a backup, or delete it and repeat `weft attach --allow` for those workloads",
+			Tip: "restore the file from a backup; or delete it, " +
+				"and repeat `weft attach --allow` for the workloads that the state file does not list as attached",
 		}
 	}
 	return k, nil
 }
 
 // change lets edit modify a copy of the entries, and writes it.
-func (k *keptRules) change(edit func(map[string]keptRule)) (err error) {
+func (k *keptRules) change(edit func(map[string]keptRule)) error {
 	next := map[string]keptRule{}
 	maps.Copy(next, k.byID)
 	edit(next)
+	return k.replace(next)
+}
+
+// replace writes the entries, unless they are unchanged.
+func (k *keptRules) replace(next map[string]keptRule) (err error) {
 	if maps.Equal(next, k.byID) {
 		return nil
 	}
@@ -103,21 +130,32 @@ func (k *keptRules) forget(id string) error {
 	return k.change(func(all map[string]keptRule) { delete(all, id) })
 }
 
-// keep records the rules of an attachment that ends.
-func (k *keptRules) keep(a *attachment) error {
+// record sets the entry of an attachment's workload in all.
+func (k *keptRules) record(all map[string]keptRule, a *attachment, rules Access) {
+	now := time.Now()
+	for _, r := range all {
+		now = walltime.NotBefore(r.Since, now)
+	}
+	all[k.idOf(a)] = keptRule{Name: a.displayName(), Access: rules, Since: now, Key: a.Key}
+}
+
+// keep records the rules of an attachment that ends. present are the attachments, whose rules are never discarded.
+func (k *keptRules) keep(present map[string]*attachment, a *attachment) error {
 	if !a.Access.needsKeeping() {
-		return k.forget(a.identity())
+		return nil
 	}
 	return k.change(func(all map[string]keptRule) {
-		now := time.Now()
-		for _, r := range all {
-			now = walltime.NotBefore(r.Since, now)
+		k.record(all, a, k.newest(a)) // a pod's new sandbox may have newer rules
+		detached := maps.Clone(all)
+		for _, other := range present {
+			if other.Key != a.Key && other.Access.needsKeeping() {
+				delete(detached, k.idOf(other))
+			}
 		}
-		all[a.identity()] = keptRule{a.displayName(), a.Access, now}
-		if len(all) <= maxKeptRules {
+		if len(detached) <= maxKeptRules {
 			return
 		}
-		oldest := slices.MinFunc(slices.Collect(maps.Keys(all)), func(x, y string) int {
+		oldest := slices.MinFunc(slices.Collect(maps.Keys(detached)), func(x, y string) int {
 			return all[x].Since.Compare(all[y].Since)
 		})
 		k.log.Warn("discarding the access rules of the workload that has been detached the longest",
@@ -126,22 +164,54 @@ func (k *keptRules) keep(a *attachment) error {
 	})
 }
 
-// follow is called before attachments are stored. It keeps the rules of those that end, and passes them on to new
-// ones. An inherited entry stays until its new attachment ends, so a failed commit loses nothing.
+// newest returns the rules that apply to an attachment from the state file, which may be an old copy.
+func (k *keptRules) newest(a *attachment) Access {
+	r := k.byID[k.idOf(a)]
+	if r.Key != "" && r.Access.overridesLabel() {
+		return r.Access
+	}
+	return a.Access.inherit(r.Access)
+}
+
+// inherit returns the rules of a workload that had others before. Those of `weft attach --allow` replace them.
+func (x Access) inherit(was Access) Access {
+	stillLost := was.From == AccessLost && x.From != AccessLabel
+	if !x.overridesLabel() && (was.overridesLabel() || stillLost) {
+		return was
+	}
+	return x
+}
+
+// follow is called before attachments are stored. It passes rules on to new attachments, and writes those that change.
 func (k *keptRules) follow(present map[string]*attachment, as []*attachment) error {
 	for _, a := range as {
+		var err error
 		switch have := present[a.Key]; {
-		case have != nil && len(a.Addrs) == 0:
-			if err := k.keep(have); err != nil {
-				return err
-			}
-		case have == nil && len(a.Addrs) > 0 && a.Access.From != AccessFlag:
+		case len(a.Addrs) > 0 && have != nil:
+			err = k.update(a, have.Access, false)
+		case len(a.Addrs) > 0:
 			was := k.previous(present, a)
-			stillLost := was.From == AccessLost && a.Access.From != AccessLabel
-			if was.overridesLabel() || stillLost {
-				a.Access = was
-			}
+			a.Access = a.Access.inherit(was)
+			err = k.update(a, was, k.byID[k.idOf(a)].Key != a.Key)
+		case have != nil:
+			err = k.keep(present, have)
 		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// update writes an attachment's rules if they differ from those that it had, or if the file lacks them. isNew means that
+// the workload has a new key.
+func (k *keptRules) update(a *attachment, had Access, isNew bool) error {
+	id := k.idOf(a)
+	switch {
+	case a.Access.needsKeeping() && (isNew || a.Access != had || k.byID[id].Key == ""):
+		return k.change(func(all map[string]keptRule) { k.record(all, a, a.Access) })
+	case !a.Access.needsKeeping() && had.needsKeeping():
+		return k.forget(id)
 	}
 	return nil
 }
@@ -155,7 +225,7 @@ func (k *keptRules) previous(present map[string]*attachment, a *attachment) Acce
 			}
 		}
 	}
-	return k.byID[a.identity()].Access
+	return k.byID[k.idOf(a)].Access
 }
 
 // discard replaces all rules with a mark that closes their workloads, for a reset that ends the given attachments.
@@ -164,9 +234,8 @@ func (k *keptRules) discard(attached []*attachment) (warnings []string) {
 	var names, closed []string
 	err := k.change(func(all map[string]keptRule) {
 		for _, a := range attached {
-			delete(all, a.identity())
 			if a.Access.needsKeeping() {
-				all[a.identity()] = keptRule{a.displayName(), a.Access, time.Now()}
+				k.record(all, a, a.Access)
 			}
 		}
 		for id, r := range all {
@@ -175,7 +244,8 @@ func (k *keptRules) discard(attached []*attachment) (warnings []string) {
 				delete(all, id)
 				continue
 			}
-			all[id], closed = keptRule{r.Name, Access{From: AccessReset}, r.Since}, append(closed, r.Name)
+			r.Access = Access{From: AccessReset}
+			all[id], closed = r, append(closed, r.Name)
 		}
 	})
 	list := func(names []string) string { return strings.Join(slices.Sorted(slices.Values(names)), ", ") }
@@ -208,6 +278,20 @@ func DiscardRules(stateDir string) (warnings []string) {
 			"so the next launch may reconnect them without rules: %v", err)}
 	}
 	return append(warnings, k.discard(slices.Collect(maps.Values(all)))...)
+}
+
+// saveRulesLocked makes the state file and KeptRulesFile agree at startup. It writes only after a restore or an upgrade.
+func (s *store) saveRulesLocked() error {
+	var ruled []*attachment
+	for _, a := range s.attached {
+		if a.Access.needsKeeping() {
+			ruled = append(ruled, a.clone())
+		}
+	}
+	if len(ruled) == 0 {
+		return nil
+	}
+	return s.putLocked(ruled...)
 }
 
 // forgetRules deletes the kept rules of a workload, by its identity.

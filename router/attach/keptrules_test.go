@@ -137,12 +137,135 @@ func TestKeptRulesLimit(t *testing.T) {
 	for i := range maxKeptRules {
 		k.byID[fmt.Sprint(i)] = keptRule{Access: onlyAPI, Since: time.Unix(int64(i), 0)}
 	}
-	if err := k.keep(&attachment{Key: "new", Access: onlyAPI}); err != nil {
+	k.byID["attached"] = keptRule{Access: onlyAPI}
+	present := map[string]*attachment{"attached": {Key: "attached", Access: onlyAPI}}
+	if err := k.keep(present, &attachment{Key: "new", Access: onlyAPI}); err != nil {
 		t.Fatal(err)
 	}
-	if _, oldest := k.byID["0"]; oldest || len(k.byID) != maxKeptRules || k.byID["new"].Access != onlyAPI {
-		t.Errorf("kept %d entries, the oldest = %v; want %d, with the newest instead of the oldest",
-			len(k.byID), oldest, maxKeptRules)
+	if _, oldest := k.byID["0"]; oldest || len(k.byID) != maxKeptRules+1 || k.byID["new"].Access != onlyAPI {
+		t.Errorf("kept %d entries, the oldest detached one = %v; want %d, with the newest instead of that one",
+			len(k.byID), oldest, maxKeptRules+1)
+	}
+}
+
+func (h *testHost) setsRules(key string, rules Access) {
+	h.t.Helper()
+	req := Request{Container: key, Allow: &rules.Rules}
+	if rules.From != AccessFlag {
+		req = Request{Container: key, RemoveAllow: true}
+	}
+	if _, err := h.Attach(h.t.Context(), req); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+func (h *testHost) wantRules(when string, want map[string]Access) {
+	h.t.Helper()
+	for key, rules := range want {
+		if got := h.store.get(key).Access; got != rules {
+			h.t.Errorf("%s: %s has %+v, want %+v", when, key, got, rules)
+		}
+	}
+}
+
+func (h *testHost) loseState() {
+	h.t.Helper()
+	if err := os.Remove(h.stateFile()); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+func TestRulesSurviveALostStateFile(t *testing.T) {
+	const pod, opened = "cni:pod:eth0", "podman:opened:eth0"
+	h := joined(t)
+	h.stored(
+		withAddr(1, attachment{Key: "db", Access: Access{From: AccessOpen}}),
+		withAddr(2, attachment{Key: "web", Access: Access{From: AccessOpen}}),
+		withAddr(3, attachment{Key: pod, Workload: workloadInfo{UID: "1"}}),
+		withAddr(4, attachment{Key: opened}),
+	)
+	for _, key := range []string{"db", pod, opened} {
+		h.setsRules(key, onlyAPI)
+	}
+	h.setsRules(opened, Access{})
+	loseAndAdopt := func() {
+		h.reload(h.loseState)
+		for i, key := range []string{"db", "web", pod, opened} { // the kernel knows only their keys
+			h.stored(withAddr(i+1, attachment{Key: key}))
+		}
+	}
+	loseAndAdopt()
+	h.wantRules("after the loss", map[string]Access{"db": onlyAPI, "web": {}, pod: onlyAPI, opened: {}})
+	h.setsRules(pod, Access{})
+	loseAndAdopt()
+	h.wantRules("after the second loss", map[string]Access{"db": onlyAPI, pod: {}})
+}
+
+func TestRulesSurviveARestore(t *testing.T) {
+	h := joined(t)
+	open := Access{From: AccessOpen}
+	h.stored(
+		withAddr(1, attachment{Key: "was open", Access: open}),
+		withAddr(2, attachment{Key: "was wider", Access: Access{From: AccessFlag, Rules: "*"}}),
+		withAddr(3, attachment{Key: "open", Access: open}),
+	)
+	backup := filepath.Join(t.TempDir(), "state.db")
+	copyFile := func(from, to string) {
+		b, err := os.ReadFile(from)
+		if err = errors.Join(err, os.WriteFile(to, b, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	h.reload(func() { copyFile(h.stateFile(), backup) })
+	h.setsRules("was open", onlyAPI)
+	h.setsRules("was wider", onlyAPI)
+	h.reload(func() { copyFile(backup, h.stateFile()) })
+	h.wantRules("after the restore", map[string]Access{"was open": onlyAPI, "was wider": onlyAPI, "open": open})
+}
+
+// Release 0.6.0 wrote no entry for an attached workload, and left an inherited one behind when its rules changed.
+func TestRulesOfAnEarlierReleaseAreCompleted(t *testing.T) {
+	h := newRealHost(t)
+	attached := func(rules Access) {
+		h.stored(withAddr(1, attachment{Key: "a", Access: rules}), withAddr(2, attachment{Key: "b", Access: rules}))
+	}
+	attached(onlyAPI)
+	h.reload(func() {
+		const stale = `{"a": {"Name": "a", "Access": {"From": "flag", "Rules": "*"}, "Since": "2026-01-01T00:00:00Z"}}`
+		if err := os.WriteFile(filepath.Join(h.stateDir, KeptRulesFile), []byte(stale), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	})
+	h.adopt()
+	h.wantRules("after the upgrade", map[string]Access{"a": onlyAPI, "b": onlyAPI})
+	h.reload(h.loseState)
+	attached(Access{})
+	h.wantRules("after a loss", map[string]Access{"a": onlyAPI, "b": onlyAPI})
+}
+
+// A change of rules that one of the two files refuses is in neither.
+func TestUnwrittenRulesDoNotApply(t *testing.T) {
+	for name, breaks := range map[string]func(*testHost) (mend func()){
+		"state file": (*testHost).broken,
+		"rules file": func(h *testHost) func() {
+			h.store.kept.path = filepath.Join(h.stateFile(), "below a file")
+			return func() {}
+		},
+	} {
+		h := joined(t)
+		const key = "podman:db:eth0"
+		h.stored(withAddr(1, attachment{Key: key, Access: onlyAPI}))
+		mend := breaks(h)
+		for _, req := range []Request{{Container: key, Allow: new("*")}, {Container: key, RemoveAllow: true}} {
+			if _, err := h.Attach(t.Context(), req); err == nil {
+				t.Errorf("broken %s: %+v has succeeded", name, req)
+			}
+		}
+		mend()
+		h.wantRules("broken "+name, map[string]Access{key: onlyAPI})
+		h.reload(h.loseState)
+		h.stored(withAddr(1, attachment{Key: key}))
+		h.wantRules("broken "+name+", and then a loss", map[string]Access{key: onlyAPI})
 	}
 }
 

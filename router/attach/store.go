@@ -3,6 +3,7 @@ package attach
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -52,6 +53,9 @@ func openStore(file *statefile.File, files reservationFiles) (_ *store, err erro
 	}
 	if s.attached, err = loadAttachments(file.Load); err != nil {
 		return nil, err
+	}
+	for _, a := range s.attached {
+		a.Access = s.kept.newest(a)
 	}
 	return s, nil
 }
@@ -189,9 +193,19 @@ func (s *store) mark(a *attachment, edit func(*attachment)) {
 // without addresses is removed. Unchanged ones are not rewritten. A new one inherits its workload's earlier access
 // rules: see keptRules.
 func (s *store) putLocked(as ...*attachment) error {
-	if err := s.kept.follow(s.attached, as); err != nil {
-		return err
+	rules := s.kept.byID
+	err := s.kept.follow(s.attached, as)
+	if err == nil {
+		err = s.commitLocked(as)
 	}
+	if err != nil { // or the refused rules would apply after a restart
+		return errors.Join(err, s.kept.replace(rules))
+	}
+	return nil
+}
+
+// commitLocked is putLocked without the access rules.
+func (s *store) commitLocked(as []*attachment) error {
 	put, del := map[string][]byte{}, []string(nil)
 	for _, a := range as {
 		if len(a.Addrs) == 0 {

@@ -23,7 +23,7 @@ const Name = "state.db"
 
 // Unrecoverable tells the operator what only the state file holds.
 const Unrecoverable = "peers cannot restore this host's exposed addresses and published ports, routes, " +
-	"WireGuard clients, static names, invitations or the --allow rules of attached workloads"
+	"WireGuard clients, static names or invitations"
 
 // openDB opens the state file. A corrupt file is set aside and replaced with an empty one, because peers have
 // copies of this host's oplog. damaged is then a message for the operator.
