@@ -35,6 +35,9 @@ type Container struct {
 	NoIPv6 bool // it was created with a sysctl that disables IPv6 on all interfaces, or on new ones
 	// PublishedIPv6 are the host's ports that it has published on an IPv6 address other than loopback, sorted.
 	PublishedIPv6 []Port
+
+	Restarts   bool   // it has a restart policy
+	StartError string // why its last start has failed; empty if it has not
 }
 
 // Network is a container's connection to a network.
@@ -125,7 +128,11 @@ func fromInspect(r client.ContainerInspectResult) Container {
 		c.Running, c.PID, c.Lifecycle = true, in.State.Pid, lifecycleOf(in)
 		c.Unhealthy = in.State.Health != nil && in.State.Health.Status == container.Unhealthy
 	}
+	if in.State != nil {
+		c.StartError = in.State.Error
+	}
 	if in.HostConfig != nil {
+		c.Restarts = !in.HostConfig.RestartPolicy.IsNone()
 		c.NetworkMode, c.DNS = string(in.HostConfig.NetworkMode), in.HostConfig.DNS
 		c.NoIPv6 = disablesIPv6(in.HostConfig.Sysctls)
 	}

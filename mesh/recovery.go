@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"context"
 	"time"
 
 	"weft/internal/wait"
@@ -68,6 +69,10 @@ func (m *Mesh) ReconfirmOwnLog() {
 	m.publishLocked()
 	m.mu.Unlock()
 }
+
+// Sync exchanges oplogs with a host through the tunnel. On success, this host has received everything that the other
+// held. State.OwnLogConfirmed is false until any recovered entries of its own are in its oplog.
+func (m *Mesh) Sync(ctx context.Context, id peer.ID) error { return m.exchanges.syncWith(ctx, id) }
 
 // noticeDepartureLocked raises a notice if this host has left the mesh permanently but runs with older state,
 // in which case peers ignore its entries.

@@ -34,6 +34,8 @@ type recovery struct {
 	Targets []string `json:"targets,omitempty"` // the host's own join targets
 	Peers   []string `json:"peers"`             // address:port of recently seen members
 	Init    string   `json:"init,omitempty"`    // see membership.Init
+
+	LastGrant recordedGrant `json:"lastGrant,omitzero"`
 }
 
 // readRecovery returns the recovery data for a mesh. It has no peers if the file is missing or there is an error.
@@ -134,6 +136,7 @@ func (r *Router) dropTargets(addrs []string) {
 // recoveryContent returns what the file should hold, or nil if this host knows no other.
 func (r *Router) recoveryContent(v *view) []byte {
 	rec := recovery{Mesh: r.member.Secret.MeshID().String(), Init: r.member.Init}
+	rec.LastGrant = recordGrant(r.space.LastGrant())
 	inUse := func(h mesh.Host) netip.Addr { return r.tunnels.Endpoint(h.Record.WireGuard).Addr() }
 	rec.Peers = recentPeers(v.members, inUse)
 	if len(rec.Peers) == 0 {

@@ -130,6 +130,7 @@ func removeFiles(o Options) error {
 			tokenFile, "." + tokenFile + "-*",
 			keyringFileName, "." + keyringFileName + "-*",
 			recoveryFile, "." + recoveryFile + "-*",
+			attach.NetworksFile, "." + attach.NetworksFile + "-*",
 			statefile.Name, statefile.Name + ".*",
 			"." + attach.KeptRulesFile + "-*", // the file itself keeps workloads closed after a reset
 		},

@@ -116,6 +116,7 @@ func (r *Router) newSpace(init space.Init) *space.Space {
 		Founded:       r.member.Founded,
 		Targets:       r.member.Targets,
 		Ephemeral:     r.o.Ephemeral,
+		LastGrant:     r.member.lastGrant(r.o.StateDir, r.id.ID(), r.log),
 		Passes:        &r.passes,
 		Poke:          r.pokeBoth,
 		Pass:          r.pass,
@@ -233,6 +234,7 @@ func (r *Router) newContainers() (*attach.Containers, error) {
 		o.Server = r.names.Listening
 		o.Serve = r.names.Serve
 	}
+	o.StateLost = r.member.Lost
 	return attach.New(o)
 }
 

@@ -28,6 +28,8 @@ type Options struct {
 	RunDir string
 	// KeepHosts disables rewriting /etc/hosts in containers.
 	KeepHosts bool
+	// StateLost is set if this host is a member of a mesh, and File has replaced a lost or corrupt state file.
+	StateLost bool
 
 	Passes *wait.Broadcast                // signaled after each reconciliation
 	Poke   func()                         // requests a reconciliation
@@ -105,6 +107,7 @@ type Containers struct {
 	sidecars     sidecars
 	served       servedContainers
 	failedCalls  failedCalls
+	stranded     stranded
 	names        localNames // guarded by store.mu
 }
 
@@ -128,6 +131,10 @@ func New(o Options) (*Containers, error) {
 		fresh:    len(s.networks) == 0,
 		problems: map[string]rejoinProblem{},
 	}
+	if o.StateLost && len(s.networks) == 0 {
+		cs.networks.recoverNetworks()
+	}
+	cs.stranded = stranded{cs: cs, wake: make(chan struct{}, 1)}
 	return cs, nil
 }
 
@@ -141,6 +148,7 @@ func (cs *Containers) Run(ctx context.Context) error {
 	g.Go(func() error { return cs.networks.resume(ctx) })
 	g.Go(func() error { return cs.networks.sweep(ctx) })
 	g.Go(func() error { return cs.rejoiner.run(ctx) })
+	g.Go(func() error { return cs.stranded.run(ctx) })
 	return g.Wait()
 }
 

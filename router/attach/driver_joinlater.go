@@ -131,7 +131,7 @@ func (n *Networks) noteFailure(j *joining, addr netip.Addr, err error) {
 // Problems describes the containers that Docker has started although their join failed, those that
 // a reset has disconnected, and the failed requests of runtimes, sorted.
 func (n *Networks) Problems() []report.Notice {
-	out := append(n.cs.rejoiner.notices(), n.cs.failedCalls.notices()...)
+	out := slices.Concat(n.cs.rejoiner.notices(), n.cs.failedCalls.notices(), n.cs.stranded.notices())
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, j := range n.joining {

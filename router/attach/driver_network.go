@@ -29,6 +29,7 @@ type Networks struct {
 	assigning sync.Mutex // serializes assign; locked before changing
 	changing  sync.Mutex // serializes changes to store.networks; locked before store.mu
 
+	copied     networksCopy
 	reconciled atomic.Bool // a full reconciliation has begun since store.networks last changed
 
 	// ledger is guarded by store.mu, because it changes together with the attachments.

@@ -135,9 +135,10 @@ func trimRetired(made map[string]networkRecord, usual netip.Prefix, inUse []neti
 	}
 }
 
-// Trim forgets the subnets of removed networks that now lie inside another host's network. Each full reconciliation
-// must call it before it reads the networks.
+// Trim forgets the subnets of removed networks that now lie inside another host's network, and updates NetworksFile.
+// Each full reconciliation must call it before it reads the networks.
 func (n *Networks) Trim() error {
+	defer n.saveCopy()
 	n.reconciled.Store(true)
 	return n.change(func(map[string]networkRecord) error { return nil })
 }
@@ -152,29 +153,38 @@ func (n *Networks) change(edit func(made map[string]networkRecord) error) error 
 		return err
 	}
 	trimRetired(made, n.cs.o.Space.DefaultSubnet(), n.cs.o.Subnets.InUse())
+	changed, err := n.save(before, made)
+	if changed {
+		n.cs.o.Poke()
+	}
+	return err
+}
+
+// save replaces the networks in the state file and in memory. It modifies before, which is what they have now.
+func (n *Networks) save(before, made map[string]networkRecord) (changed bool, err error) {
 	put := map[string][]byte{}
 	for id, w := range made {
 		if was, ok := before[id]; !ok || !reflect.DeepEqual(was, w) {
 			b, err := json.Marshal(w)
 			if err != nil {
-				return err
+				return false, err
 			}
 			put[id] = b
 		}
 		delete(before, id)
 	}
 	if len(put)+len(before) == 0 {
-		return nil
+		return false, nil
 	}
 	if err := n.cs.o.File.Apply(bucketNetwork, put, slices.Collect(maps.Keys(before))); err != nil {
-		return err
+		return false, err
 	}
 	n.store.mu.Lock()
 	n.store.networks, n.cs.names = made, localNames{}
 	n.store.mu.Unlock()
+	n.copied.current = false
 	n.reconciled.Store(false)
-	n.cs.o.Poke()
-	return nil
+	return true, nil
 }
 
 // applyJoin applies a container that has joined a network. Routes and access rules refer to networks by name, and only

@@ -12,7 +12,20 @@ import (
 type TrackedDriver struct{ *Networks }
 
 func (d TrackedDriver) track(action string, request func() error) error {
-	return d.cs.failedCalls.track(runtimeCall{RuntimeDocker, action}, request)
+	return d.noted(d.cs.failedCalls.track(runtimeCall{RuntimeDocker, action}, request))
+}
+
+// noted returns the result of a call. After an error, a container may stay down.
+func (d TrackedDriver) noted(err error) error {
+	if err != nil {
+		d.cs.stranded.refused()
+	}
+	return err
+}
+
+// AddEndpoint implements [plugin.Driver].
+func (d TrackedDriver) AddEndpoint(ctx context.Context, e plugin.Endpoint) error {
+	return d.noted(d.Networks.AddEndpoint(ctx, e))
 }
 
 // The actions that all runtimes request.

@@ -51,6 +51,7 @@ func (w *watcher) onEvent(ctx context.Context) func(docker.Event) {
 		switch e.Kind {
 		case docker.Connected:
 			w.dockerConnected(ctx)
+			w.cs.stranded.dockerConnected()
 		case docker.Lost:
 			w.store.mu.Lock()
 			// Docker has forgotten what it was about to start. If it never answered, it may instead
@@ -63,6 +64,7 @@ func (w *watcher) onEvent(ctx context.Context) func(docker.Event) {
 		case docker.NetworksChanged:
 			w.inspector.soon(networksKey, func() { w.networksChanged(ctx) })
 		default:
+			w.cs.stranded.changed(e.Container)
 			w.inspectSoon(ctx, e.Container)
 			return // the inspection requests a reconciliation
 		}

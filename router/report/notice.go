@@ -28,6 +28,7 @@ const (
 	NoticeAddressLost        NoticeCode = "address-lost"
 	NoticeBootstrapRefused   NoticeCode = "bootstrap-refused"
 	NoticeBridgeDefaults     NoticeCode = "bridge-defaults"
+	NoticeContainerDown      NoticeCode = "container-down"
 	NoticeDeadHosts          NoticeCode = "dead-hosts"
 	NoticeDeparted           NoticeCode = "departed"
 	NoticeDockerUnreachable  NoticeCode = "docker-unreachable"

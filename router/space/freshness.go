@@ -36,13 +36,18 @@ type freshness struct {
 	o     *Options
 	mesh  *mesh.Mesh // set by Space.Start
 	began time.Time
+	ring  func() (*ringView, error)
+
+	lastGrant       ipam.Grant // see lastgrant.go
+	recipientSynced bool       // its recipient has synced with this host while the state was in doubt
 }
 
 // start determines whether this host may allocate addresses immediately.
 func (f *freshness) start() {
 	d, _ := f.o.File.Doubt()
 	nothingElse := (d == statefile.New || d == statefile.Away) && f.isSoleMember() // no peer has newer state
-	if d == "" || f.o.Fresh || nothingElse {
+	if d == "" || f.o.Fresh || (nothingElse && !f.missingGrant()) {
+		f.settleLastGrant()
 		f.o.File.Confirm()
 		return
 	}
@@ -108,12 +113,13 @@ func (f *freshness) doubt() statefile.Doubt {
 	return d
 }
 
-// look marks the state as up to date once a peer has confirmed this host's oplog, or if there are no peers.
+// look marks the state as up to date once a peer has confirmed this host's oplog, or if there are no peers. In
+// both cases, the state must not lack the last grant.
 func (f *freshness) look(doubt statefile.Doubt) {
 	_, since := f.o.File.Doubt()
 	awake := min(time.Since(f.began), time.Since(since))
 	switch {
-	case doubt == "":
+	case doubt == "", f.missingGrant():
 	case f.mesh.State().OwnLogConfirmed:
 		f.confirm("confirmed by a peer")
 	case slices.Contains([]statefile.Doubt{statefile.New, statefile.Rebooted, statefile.Away}, doubt) &&
@@ -162,6 +168,7 @@ func (f *freshness) confirm(how string) {
 	if d, _ := f.o.File.Doubt(); d == "" {
 		return
 	}
+	f.settleLastGrant()
 	f.o.File.Confirm()
 	f.o.Log.Info("this host's state is up to date", "how", how)
 	f.o.Poke()
@@ -184,6 +191,7 @@ func (sp *Space) awaitConfirmation(ctx context.Context) {
 		case <-again:
 		case <-tick.C:
 			sp.o.File.Touch()
+			sp.askRecipient(ctx)
 			if n := sp.deadlinesPassed(); n != deadlines {
 				deadlines = n
 				sp.o.Poke()

@@ -101,6 +101,7 @@ func (sp *Space) grantLocked(b *ringView, to peer.ID, gs []ipam.Grant) ([]byte, 
 	if err != nil {
 		return nil, err
 	}
+	sp.fresh.lastGrant = gs[len(gs)-1]
 	if _, err := sp.spaceNowLocked(); err != nil {
 		return nil, err
 	}

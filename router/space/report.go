@@ -25,6 +25,7 @@ func (sp *Space) reportOf(b *ringView, err error) *report.IPAM {
 	sp.mu.Lock()
 	waiting, priming := sp.need.allocating > 0, sp.need.priming > 0
 	unproven, unadopted := sp.doubtLocked() != "", sp.unadopted
+	awaited := sp.fresh.awaited()
 	waitsIn := slices.Clone(sp.need.subnets)
 	active := 0
 	var kept []netip.Prefix
@@ -82,6 +83,7 @@ func (sp *Space) reportOf(b *ringView, err error) *report.IPAM {
 			waiting:      waiting,
 			priming:      priming,
 			unconfirmed:  unproven,
+			awaited:      awaited,
 			unadopted:    unadopted,
 			mine:         mine,
 			otherInReach: anyOther,
@@ -117,6 +119,10 @@ func (n ringNeeds) status(b *ringView, init Init, reachable map[ipam.Owner]bool)
 		s.Code = report.IPAMAwaitingPeer
 		s.Message = "waiting to hear from another host, because this host's state may be stale"
 		s.Hint = "'prime --alone' continues without waiting"
+		if n.awaited != "" {
+			s.Message += " - it lacks the last grant, to " + n.awaited
+			s.Hint = "start that host; " + s.Hint + ", and may allocate its addresses again"
+		}
 	case !b.Ledger.Ring().Seeded() && named:
 		s.Code, s.Message = report.IPAMAwaitingSeeds, "awaiting the seed hosts"
 		switch _, missing := init.owners(st); {
@@ -199,8 +205,13 @@ func (sp *Space) NoticeDetails(shown func(container string) string) (out []repor
 	if sp.unadopted != nil {
 		out = append(out, report.ErrorNotice(report.NoticeIPAMBlocked, "address allocation is blocked: ", sp.unadopted))
 	}
-	switch doubt := sp.doubtLocked(); {
+	switch doubt, awaited := sp.doubtLocked(), sp.fresh.awaited(); {
 	case doubt == "":
+	case awaited != "":
+		add(report.NoticeStateStale,
+			"this host's state is stale: it has no record of its last grant of address space, to "+awaited+
+				", so it allocates no addresses until it has heard from that host, or from one that knows of the grant",
+			"start that host; only if it is gone for good: `weft prime --alone`")
 	case doubt == statefile.Rebooted && sp.fresh.isSoleMember():
 		add(report.NoticeStateStale,
 			fmt.Sprintf("this host was rebooted and knows of no peers: it allocates no addresses for %v, "+
@@ -300,6 +311,7 @@ func (b *ringView) strayText(name string, a netip.Addr) string {
 type ringNeeds struct {
 	waiting, priming   bool           // calls wait for an address, or in Prime
 	unconfirmed        bool           // this host's state may be stale
+	awaited            string         // see freshness.awaited
 	unadopted          error          // see Space
 	mine, otherInReach bool           // this host has usable space; a reachable peer has space
 	kept               []netip.Prefix // the subnets in use that have its only free addresses

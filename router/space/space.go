@@ -37,6 +37,7 @@ type Options struct {
 	Founded       bool         // this launch created the mesh
 	Ephemeral     bool         // this host never votes
 	Targets       []string     // the hosts to join, as given at the launch
+	LastGrant     ipam.Grant   // what Space.LastGrant of an earlier router returned; zero: there is no record
 
 	Passes   *wait.Broadcast             // signaled after every reconciliation
 	Poke     func()                      // requests a reconciliation without blocking
@@ -97,7 +98,7 @@ func New(o Options) *Space {
 		memberSince: time.Now(),
 		contacts:    map[peer.ID]time.Time{},
 	}
-	sp.fresh = freshness{o: &sp.o, began: time.Now()}
+	sp.fresh = freshness{o: &sp.o, began: time.Now(), ring: sp.currentRing, lastGrant: o.LastGrant}
 	sp.asks.order, sp.asks.may, sp.asks.call = sp.donors, sp.mayAsk, sp.askOne
 	return sp
 }

@@ -1,0 +1,148 @@
+package attach
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"weft/docker"
+	"weft/internal/wait"
+	"weft/router/report"
+)
+
+// strandedInterval is how often stranded looks again after a refusal or a failed search, or while it lists containers.
+// Docker reports neither a failed start nor a change of the restart policy.
+const strandedInterval = 10 * time.Second
+
+// stranded finds the containers with a restart policy that are down because weft could not serve their start. Docker
+// does not try again. weft only reports them: it cannot tell whether the user still wants them to run.
+type stranded struct {
+	cs     *Containers
+	wake   chan struct{}
+	search atomic.Bool // there may be new ones
+
+	mu   sync.Mutex                  // guards byID
+	byID map[string]docker.Container // replaced, never modified
+}
+
+// driverFailure matches Docker's messages for a start that one of weft's drivers has refused or has not answered.
+var driverFailure = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`\bremote: |\b(Ipam|Network)Driver\.|/weft\.sock|(plugin|driver|ipam)\b.{0,12}\bweft\b`)
+})
+
+func isStranded(c docker.Container) bool {
+	return !c.Running && c.Restarts && driverFailure().MatchString(c.StartError)
+}
+
+// refused notes that a call of Docker has failed. Docker records the error only after the reply, so the search waits
+// for the next tick.
+func (s *stranded) refused() { s.search.Store(true) }
+
+// dockerConnected starts a search, because Docker may have started containers without weft.
+func (s *stranded) dockerConnected() {
+	s.search.Store(true)
+	wait.Signal(s.wake)
+}
+
+// changed notes an event of a container.
+func (s *stranded) changed(id string) {
+	if _, listed := s.listed()[id]; listed {
+		wait.Signal(s.wake)
+	}
+}
+
+func (s *stranded) listed() map[string]docker.Container {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.byID
+}
+
+// run keeps the list up to date until ctx is canceled. It sends Docker no request while all is well.
+func (s *stranded) run(ctx context.Context) error {
+	tick := time.NewTicker(strandedInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.wake:
+		case <-tick.C:
+		}
+		if !s.cs.networks.EngineAnswers() {
+			continue
+		}
+		if err := s.update(ctx); err != nil {
+			s.search.Store(true)
+			s.cs.o.Log.Debug("failed to find the containers that Docker could not start; retrying", "err", err)
+		}
+	}
+}
+
+func (s *stranded) update(ctx context.Context) (err error) {
+	ids := slices.Collect(maps.Keys(s.listed()))
+	if s.search.Swap(false) {
+		if ids, err = s.stopped(ctx); err != nil {
+			return err
+		}
+	}
+	found := map[string]docker.Container{}
+	for _, id := range ids {
+		ask, cancel := context.WithTimeout(ctx, dockerTimeout)
+		c, err := s.cs.o.Docker.Inspect(ask, id)
+		cancel()
+		if err != nil && !isGone(err) {
+			return err
+		}
+		if isStranded(c) {
+			found[id] = c
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.byID = found
+	return nil
+}
+
+// stopped returns the IDs of the containers on weft networks that are not running.
+func (s *stranded) stopped(ctx context.Context) (ids []string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
+	defer cancel()
+	all, err := s.cs.o.Docker.Inventory(ctx)
+	onWeft := func(e docker.Endpoint) bool {
+		return slices.ContainsFunc(all.Networks, func(n docker.ListedNetwork) bool {
+			return n.Driver == Driver && (n.ID == e.NetworkID || n.Name == e.Network)
+		})
+	}
+	for _, c := range all.Containers {
+		if !c.Running && slices.ContainsFunc(c.Endpoints, onWeft) {
+			ids = append(ids, c.ID)
+		}
+	}
+	return ids, err
+}
+
+// notices names each container, with the command that starts it.
+func (s *stranded) notices() (out []report.Notice) {
+	if !s.cs.networks.EngineAnswers() { // they cannot be checked
+		return nil
+	}
+	for _, c := range s.listed() {
+		why := c.StartError
+		if _, ours, found := strings.Cut(why, "remote: "); found {
+			why = ours
+		}
+		out = append(out, report.Notice{
+			Code: report.NoticeContainerDown,
+			Message: fmt.Sprintf("container %s is down despite its restart policy, because weft could not serve "+
+				"its last start: %.300s", c.Name, why),
+			Hint: "docker start " + c.Name,
+		})
+	}
+	return out
+}

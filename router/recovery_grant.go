@@ -1,0 +1,48 @@
+package router
+
+import (
+	"log/slog"
+	"net/netip"
+
+	"weft/ipam"
+	"weft/peer"
+)
+
+// recordedGrant is this host's last grant of address space, as recoveryFile holds it: see space.Options.LastGrant.
+type recordedGrant struct {
+	Prefix  netip.Prefix `json:"prefix"`
+	Version uint32       `json:"version"`
+	To      string       `json:"to"`
+}
+
+func recordGrant(g ipam.Grant) recordedGrant {
+	if g.To.IsZero() {
+		return recordedGrant{}
+	}
+	return recordedGrant{Prefix: g.Prefix, Version: g.Version, To: g.To.String()}
+}
+
+// lastGrant returns the grant that the recovery file records, or the zero value. Every start needs it, because the
+// state file may be an old copy, or the result of an unfinished recovery.
+func (m membership) lastGrant(dir string, self peer.ID, log *slog.Logger) ipam.Grant {
+	if m.Newcomer || m.Founded { // the same password may have been that of an earlier mesh
+		return ipam.Grant{}
+	}
+	rec, err := readRecovery(dir, m.Secret.MeshID())
+	var to peer.ID
+	if err == nil && rec.LastGrant != (recordedGrant{}) {
+		to, err = peer.ParseID(rec.LastGrant.To)
+	}
+	if err != nil {
+		log.Warn("cannot read this host's last grant, so any peer can confirm its state", "err", err)
+	}
+	if err != nil || to.IsZero() {
+		return ipam.Grant{}
+	}
+	return ipam.Grant{
+		Prefix:  rec.LastGrant.Prefix,
+		From:    ipam.Owner(self),
+		To:      ipam.Owner(to),
+		Version: rec.LastGrant.Version,
+	}
+}

@@ -1,0 +1,96 @@
+package space
+
+import (
+	"context"
+	"slices"
+
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+)
+
+// A peer that was away when this host last granted space confirms a state without that grant, and this host would then
+// allocate from space that another host uses. So the router records the last grant outside the state file, and a
+// possibly stale state is not confirmed until it has that grant. Oplogs replicate in order, so it then has the earlier
+// ones too.
+
+// LastGrant returns the last grant that this host has made, for Options.LastGrant, or the zero value.
+func (sp *Space) LastGrant() ipam.Grant {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	return sp.fresh.lastGrant
+}
+
+// missingGrant reports whether the state lacks the last grant, while its recipient may still know of it.
+func (f *freshness) missingGrant() bool {
+	g := f.lastGrant
+	if g.To.IsZero() || f.recipientSynced {
+		return false
+	}
+	b, err := f.ring()
+	if err != nil {
+		return true
+	}
+	to := peer.ID(g.To)
+	removed := b.Folded.Gone[to] || b.removed[g.To] || slices.Contains(f.mesh.Keyring().Evicted, to)
+	return !removed && !b.hasSeen(g)
+}
+
+// awaited returns the display name of the host that this host's state waits for, or "" if any peer can confirm it.
+func (f *freshness) awaited() string {
+	if d, _ := f.o.File.Doubt(); d == "" || !f.missingGrant() {
+		return ""
+	}
+	return show(f.mesh.State(), f.lastGrant.To)
+}
+
+// settleLastGrant is called when the state is confirmed. If there is no record, or this host continues without the
+// recorded grant, the last one in this host's oplog takes its place.
+func (f *freshness) settleLastGrant() {
+	f.recipientSynced = false
+	b, err := f.ring()
+	if err == nil && !f.lastGrant.To.IsZero() && b.hasSeen(f.lastGrant) {
+		return
+	}
+	f.lastGrant = ipam.Grant{}
+	if err != nil {
+		return
+	}
+	for _, s := range b.Folded.Source {
+		if s.Keeper == f.o.ID && s.Fact.Kind == ipam.FactGrant && s.Fact.Grant.From == ipam.Owner(f.o.ID) {
+			f.lastGrant = s.Fact.Grant
+		}
+	}
+}
+
+// hasSeen reports whether this host's oplog has one of its grants, or no longer needs it after a compaction. The
+// recipient's copy does not count, because it proves nothing about earlier grants.
+func (b *ringView) hasSeen(g ipam.Grant) bool {
+	written := func(s payload.Source) bool {
+		return s.Keeper == b.State.Self && s.Fact.Kind == ipam.FactGrant && s.Fact.Grant == g
+	}
+	return slices.ContainsFunc(b.Folded.Source, written) ||
+		b.Ledger.Obsolete(ipam.Fact{By: g.From, Kind: ipam.FactGrant, Grant: g})
+}
+
+// askRecipient syncs with the recipient of a missing grant, if it is reachable. If it lacks the grant too, it has never
+// used that space.
+func (sp *Space) askRecipient(ctx context.Context) {
+	sp.mu.Lock()
+	waits := sp.doubtLocked() != "" && sp.fresh.missingGrant()
+	to := peer.ID(sp.fresh.lastGrant.To)
+	sp.mu.Unlock()
+	if h, known := sp.mesh.State().Host(to); !waits || !known || h.Liveness != mesh.Alive {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*lookEvery) // well below statefile.MaxPause; the next sync continues
+	defer cancel()
+	if err := sp.mesh.Sync(ctx, to); err != nil {
+		sp.o.Log.Debug("cannot sync with the recipient of the last grant; retrying", "peer", to.String(), "err", err)
+		return
+	}
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	sp.fresh.recipientSynced = true
+}
