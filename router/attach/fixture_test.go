@@ -63,6 +63,7 @@ type testHost struct {
 	secret           secret.Secret
 	founding         mesh.Founding // zero if it has not joined its mesh
 	targets          []string      // the peers that it is launched with
+	stateLost        bool          // see Options
 	log              *slog.Logger
 
 	file   *statefile.File
@@ -137,7 +138,7 @@ func (h *testHost) load() {
 		InUse: func() []netip.Prefix { return h.inUse },
 	})}
 	h.Containers, err = New(Options{
-		Host: links, Docker: engine, File: file, Space: h.space, Log: h.log, Domain: domain, RunDir: h.runDir,
+		Host: links, Docker: engine, File: file, Space: h.space, Log: h.log, Domain: domain, RunDir: h.runDir, StateLost: h.stateLost,
 		Passes: &h.passes, Poke: h.poke, Pass: func(context.Context) []string { h.look(); return nil },
 		Subnets: Subnets{func() []netip.Prefix { return h.inUse }, func(p netip.Prefix) []string { return h.inside[p] }},
 	})

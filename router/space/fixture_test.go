@@ -40,6 +40,7 @@ type testHost struct {
 	founding         mesh.Founding // zero: it has not joined its mesh yet
 	fresh            bool          // see Options
 	targets          []string
+	lastGrant        ipam.Grant                  // see Options
 	store            func(mesh.Store) mesh.Store // nil: the state file itself
 	network          mesh.Network                // nil: the mesh is not run
 	poke             func()                      // called for pokes and changes of the mesh; nil: nothing is
@@ -103,8 +104,8 @@ func (f *testHost) start() *testSpace {
 	}
 	sp.Space = New(Options{
 		ID: f.id.ID(), MeshID: f.secret.MeshID(), Log: log, File: file, StateDir: f.stateDir, Fresh: f.fresh, Targets: f.targets,
-		Ephemeral: f.ephemeral > 0,
-		Passes:    sp.passes, Poke: poke, Pass: func(context.Context) error { sp.look(); return nil },
+		Ephemeral: f.ephemeral > 0, LastGrant: f.lastGrant,
+		Passes: sp.passes, Poke: poke, Pass: func(context.Context) error { sp.look(); return nil },
 		Check: func(netip.Prefix) error { return nil }, Overlaps: func(netip.Prefix) error { return nil },
 		InUse: loader(&sp.inUse), Networks: loader(&sp.networks), Pools: loader(&sp.pools),
 		Silent: func(peer.ID) bool { return false },
