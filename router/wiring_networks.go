@@ -54,6 +54,7 @@ func (r *Router) newNetworks() (*networks.Tracker, error) {
 		State:        r.meshState,
 		Members:      members,
 		InUse:        func() []netip.Prefix { return r.names.InUse() },
+		InUseOn:      func(id peer.ID) []netip.Prefix { return r.names.InUseOn(id) },
 		Local:        local,
 		LocalSubnets: func() ([]netip.Prefix, []string) { return r.containers.Networks().Subnets() },
 		LocalPools:   func() []payload.Pool { return r.containers.Networks().Pools() },

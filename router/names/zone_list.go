@@ -23,6 +23,18 @@ func (z *zone) collectInUseLocked() {
 	z.inUse.Store(&all)
 }
 
+// InUseOn returns the sorted subnets that one host has announced as in use.
+func (nk *Names) InUseOn(id peer.ID) []netip.Prefix {
+	z := nk.zone
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	h := z.hosts[id]
+	if h == nil || h.gone || h.released {
+		return nil
+	}
+	return slices.SortedFunc(maps.Keys(h.inUse), netip.Prefix.Compare)
+}
+
 // retained implements Names.Retained.
 func (z *zone) retained() map[peer.ID][]netip.Prefix {
 	z.mu.Lock()

@@ -1,6 +1,8 @@
 package names
 
 import (
+	"slices"
+
 	"weft/dns"
 	"weft/mesh"
 	"weft/peer"
@@ -8,7 +10,7 @@ import (
 )
 
 // readLocked applies the new entries of one oplog, or all of them in a new epoch. It returns the number of
-// changed records, and whether there were entries of other kinds.
+// changed records, and whether there were entries that reconciliation depends on.
 func (z *zone) readLocked(e *dns.Edit, author peer.ID, h *zoneHost, es []mesh.Entry) (edits int, other bool) {
 	fresh, restarted := h.cursor.Advance(es)
 	if restarted {
@@ -26,6 +28,7 @@ func (z *zone) readLocked(e *dns.Edit, author peer.ID, h *zoneHost, es []mesh.En
 			}
 			if err == nil {
 				edits += z.setLocked(e, author, h, k, o == payload.Set)
+				other = other || h.concernsRefused(k)
 			}
 		case mesh.KindDepart:
 			gone := *h
@@ -37,6 +40,16 @@ func (z *zone) readLocked(e *dns.Edit, author peer.ID, h *zoneHost, es []mesh.En
 		}
 	}
 	return edits, other
+}
+
+// concernsRefused reports whether a record announces a subnet in use that overlaps a refused one. Which parts of that
+// are refused depends on such subnets.
+func (h *zoneHost) concernsRefused(k payload.NameKey) bool {
+	if !k.IsInUse() {
+		return false
+	}
+	subnet, _ := k.AddrInSubnet() // validated by ParseName
+	return slices.ContainsFunc(h.refused, subnet.Overlaps)
 }
 
 func (z *zone) rereadLocked(e *dns.Edit, author peer.ID, h *zoneHost, es []mesh.Entry) {

@@ -139,10 +139,11 @@ func (t *Tracker) storeGivenLocked(given map[netip.Prefix]payload.Network) error
 type refusals struct {
 	byHost  map[peer.ID][]netip.Prefix
 	unknown []netip.Prefix // for a host that was not known yet
+	cuts    map[cut][]peer.ID
 }
 
 // refuse judges all other hosts. Former members are among them, because they may keep a tunnel.
-func (t *Tracker) refuse(v verdict, c chooser) refusals {
+func (t *Tracker) refuse(v verdict, e evidence) refusals {
 	nothing := func(netip.Prefix) []payload.Network { return nil }
 	r := refusals{byHost: map[peer.ID][]netip.Prefix{}, unknown: v.refused(nothing, true)}
 	if len(v.used) == 0 {
@@ -150,6 +151,7 @@ func (t *Tracker) refuse(v verdict, c chooser) refusals {
 	}
 	st, stale := t.o.State(), t.o.Stale()
 	networks, uses := t.set.All(st), t.useSet.All(st)
+	var checking []peer.ID
 	for _, h := range st.Hosts {
 		switch {
 		case h.Self:
@@ -157,17 +159,31 @@ func (t *Tracker) refuse(v verdict, c chooser) refusals {
 		case stale: // what this host knows of the others may be as old as a backup
 		default:
 			checks := t.o.Checks(h)
-			theirs := c.index(networks[h.ID])
+			theirs := e.index(networks[h.ID])
 			if checks {
-				maps.Copy(theirs, c.index(uses[h.ID]))
+				maps.Copy(theirs, e.index(uses[h.ID]))
+				checking = append(checking, h.ID)
 			}
 			r.byHost[h.ID] = v.refused(func(p netip.Prefix) []payload.Network { return theirs[p] }, checks)
+		}
+	}
+	if !v.hasNested(t.o.InUse()) {
+		return r
+	}
+	n := nesting{whole: e.whole, used: v.used, addresses: e.addresses, own: t.o.InUseOn(t.o.Self)}
+	occupied := t.occupiedSet.All(st)
+	r.cuts = map[cut][]peer.ID{}
+	for _, id := range checking {
+		var cuts []cut
+		r.byHost[id], cuts = n.exempt(r.byHost[id], peerSubnets{t.o.InUseOn(id), occupied[id]})
+		for _, c := range cuts {
+			r.cuts[c] = append(r.cuts[c], id)
 		}
 	}
 	return r
 }
 
-// Refused returns the sorted subnets in which this host exchanges no packets or names with another, as of the last
+// Refused returns the sorted prefixes in which this host exchanges no packets or names with another, as of the last
 // reconciliation. It takes no lock, and the caller must not modify the result.
 func (t *Tracker) Refused(id peer.ID) []netip.Prefix {
 	r := t.current.Load().refusals
@@ -209,18 +225,20 @@ type contest struct {
 	chooser
 	all      bySubnet // of all members, including this host
 	registry Registry
+	self     peer.ID
 	occupied map[netip.Prefix]bool
 }
 
 func (t *Tracker) contest() contest {
 	r, _ := t.live()
-	c := contest{chooser: newChooser(r, t.o.Space()), registry: r, occupied: t.occupiedElsewhere()}
+	c := contest{chooser: newChooser(r, t.o.Space()), registry: r, self: t.o.Self, occupied: t.occupiedElsewhere()}
 	uses := slices.Collect(maps.Values(ofCheckingMembers(t, t.useSet)))
 	c.all = c.index(append(uses, r.networks())...)
 	return c
 }
 
 // check returns an error if a network's subnet is another's too, or weft assigned it and the name has moved on.
+// It has not while another member has the same name and subnet, as on either side of a network that is split.
 func (c contest) check(n payload.Network) error {
 	if rival, found := rivalIn(c.all[n.Subnet], c.of(n)); found {
 		return fmt.Errorf("%v is now the subnet of the network %s", n.Subnet, rival.Name)
@@ -231,14 +249,19 @@ func (c contest) check(n payload.Network) error {
 	if c.occupied[n.Subnet] {
 		return fmt.Errorf("the default network now has addresses in %v", n.Subnet)
 	}
-	for _, all := range c.registry {
+	var moved error
+	for id, all := range c.registry {
 		for _, o := range all {
-			if o.Name == n.Name && o.Subnet != n.Subnet {
-				return fmt.Errorf("the network %s has moved to %v", n.Name, o.Subnet)
+			switch {
+			case o.Name != n.Name:
+			case o.Subnet != n.Subnet:
+				moved = fmt.Errorf("the network %s has moved to %v", n.Name, o.Subnet)
+			case id != c.self:
+				return nil
 			}
 		}
 	}
-	return nil
+	return moved
 }
 
 // CheckReturning returns an error if a container must not be reconnected with the address that it had on a network

@@ -215,6 +215,28 @@ func TestCheckReturning(t *testing.T) {
 	}
 }
 
+// An idle network, as during the restart of its only container, yields unless it has a partner and no rival.
+func TestSideOfSplitNetworkStays(t *testing.T) {
+	m := newTestMesh(t, whole)
+	m.join().up("blog")
+	here, partner := m.join().has("blog", true), m.join().has("blog", true)
+	if here.yields() || partner.yields() {
+		t.Error("a host leaves the subnet that it shares with another")
+	}
+	if got := here.Conflicts(); len(got) != 1 || !strings.Contains(got[0].Text, "blog is split") {
+		t.Errorf("the conflicts are %v", got)
+	}
+	rival := m.join().has("shop", true)
+	if !here.yields() {
+		t.Error("a host stays in a subnet that another network has")
+	}
+	rival.down("shop")
+	partner.down("blog")
+	if !here.yields() {
+		t.Error("a host stays in a subnet that no other has")
+	}
+}
+
 func TestDefaultNetworkAndSubnetsStayApart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		arbiter, other, spare := withSpare(t)

@@ -14,8 +14,10 @@
 //     if its Docker network has given up the subnet, or if it is of the default network and lies in an assigned subnet.
 //   - A host accepts another's addresses and names in an assigned subnet only while that host announces the same name
 //     for it: see [Tracker.Refused]. Earlier releases do not announce all, and are refused only if they disagree.
+//     A subnet that the peer uses inside the assigned one is exempt, unless wider addresses may lie in it (nested.go).
 //   - A Docker network without a connected container gives up an assigned subnet that is contested, and its next
 //     container gets the current one: see [Tracker.Yielding]. That moves the networks of a host that returns.
+//     Another subnet of the same name is no reason while a member agrees with this host.
 //   - The default network gets no address in a reserved or spare subnet, and hosts announce the subnets in which it has
 //     one, which no network then takes.
 //

@@ -36,6 +36,8 @@ type Options struct {
 	Members func() (hosts []mesh.Host, known bool)
 	// InUse returns Snapshot.InUse, which travels among the DNS records. It must take no lock.
 	InUse func() []netip.Prefix
+	// InUseOn returns the sorted part of InUse that one host announces.
+	InUseOn func(peer.ID) []netip.Prefix
 	// Local returns this host's Docker networks whose name and subnet are known.
 	Local func() []payload.Network
 	// LocalSubnets returns where all its Docker networks allocate, and the names of those that have no subnet yet.
@@ -184,7 +186,7 @@ func (t *Tracker) update() []payload.Network {
 		}
 	}
 	next := newState(h, v)
-	next.refusals, next.uses = t.refuse(v, c), v.uses(e.local)
+	next.refusals, next.uses = t.refuse(v, e), v.uses(e.local)
 	t.publish(next, all, c)
 	t.promises.kept(all)
 	return slices.DeleteFunc(all[t.o.Self], func(n payload.Network) bool { return !n.Valid() })
@@ -278,7 +280,8 @@ func (t *Tracker) Registry() Registry {
 // CheckStatic rejects a static address that would put a container into another network.
 func (t *Tracker) CheckStatic(addr netip.Prefix) error { return t.Registry().CheckStatic(addr) }
 
-// Conflicts returns this host's networks that are split or share their subnet, or have moved away from its addresses.
+// Conflicts returns this host's networks that are split, share their subnet, are cut off inside another's, or have
+// moved away from its addresses.
 func (t *Tracker) Conflicts() []Conflict {
 	all, _ := t.live()
 	s, disputes := t.current.Load(), t.disputes()
@@ -289,6 +292,7 @@ func (t *Tracker) Conflicts() []Conflict {
 	for _, subnet := range slices.SortedFunc(maps.Keys(disputes), netip.Prefix.Compare) {
 		out = append(out, disputes[subnet])
 	}
+	out = append(out, s.describeCuts(t.label)...)
 	return append(out, s.history.stranded(all, s.holders(t.o.Addresses()))...)
 }
 

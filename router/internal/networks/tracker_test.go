@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/prefixes"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
@@ -76,12 +77,17 @@ func (m *testMesh) space() Space {
 		if h.removed && !h.old {
 			continue
 		}
-		s.InUse = slices.AppendSeq(s.InUse, maps.Keys(h.holders))
-		for _, n := range h.docker {
-			s.InUse = append(s.InUse, n.Subnet)
-		}
+		s.InUse = append(s.InUse, h.inUse()...)
 	}
 	return s
+}
+
+func (h *testHost) inUse() []netip.Prefix {
+	all := slices.Collect(maps.Keys(h.holders))
+	for _, n := range h.docker {
+		all = append(all, n.Subnet)
+	}
+	return prefixes.Sorted(all)
 }
 
 func (h *testHost) restart() {
@@ -101,6 +107,7 @@ func (h *testHost) restart() {
 		Retained:     h.m.retained,
 		Space:        h.m.space,
 		InUse:        func() []netip.Prefix { return h.m.space().InUse },
+		InUseOn:      func(id peer.ID) []netip.Prefix { return h.m.hosts[id[0]-1].inUse() },
 		LocalSubnets: func() ([]netip.Prefix, []string) { return nil, h.unassigned },
 		Owned:        func(id peer.ID) []netip.Prefix { return h.m.owned[id] },
 		Call: func(_ time.Duration, to peer.ID, _ string, body []byte) ([]byte, error) {
