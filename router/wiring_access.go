@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/netip"
 
+	"weft/internal/prefixes"
 	"weft/internal/workload"
 	"weft/peer"
 	"weft/router/doctor"
@@ -20,6 +21,14 @@ func (r *Router) newGuard() *guard.Guard {
 	service := func(ctx context.Context, q workload.ServiceQuery) (workload.Service, error) {
 		return workload.FindService(ctx, r.o.RunDir, q)
 	}
+	refused := func(a netip.Addr) (peer.ID, bool) {
+		v := r.view.Load()
+		if v == nil {
+			return peer.ID{}, false
+		}
+		owner := peer.ID(v.Ring.Owner(a))
+		return owner, !owner.IsZero() && prefixes.AnyContains(r.networks.Refused(owner), a)
+	}
 	return guard.New(guard.Options{
 		Self:          r.id.ID(),
 		Domain:        r.o.Domain,
@@ -32,6 +41,7 @@ func (r *Router) newGuard() *guard.Guard {
 		Host:          r.plannedHost,
 		Route:         r.explainRoute,
 		HostLocal:     r.host.Guests,
+		Refused:       refused,
 		State:         r.meshState,
 		Call:          call,
 		Poke:          r.Poke,

@@ -11,6 +11,7 @@ import (
 	"weft/host"
 	"weft/internal/prefixes"
 	"weft/mesh"
+	"weft/peer"
 	"weft/router/internal/access"
 	"weft/router/internal/directory"
 	"weft/router/report"
@@ -37,7 +38,10 @@ func parseAddr(text string) netip.Addr {
 }
 
 // hostOf returns the host that owns an address.
-func (p *plan) hostOf(st *mesh.State, a netip.Addr) (mesh.Host, bool) {
+func (g *Guard) hostOf(p *plan, st *mesh.State, a netip.Addr) (mesh.Host, bool) {
+	if owner, refused := g.refused(a); refused { // the plan omits it
+		return st.Host(owner)
+	}
 	i := slices.IndexFunc(st.Hosts, func(h mesh.Host) bool { return p.owns(h.ID.String(), a) })
 	if i < 0 {
 		return mesh.Host{}, false
@@ -45,10 +49,18 @@ func (p *plan) hostOf(st *mesh.State, a netip.Addr) (mesh.Host, bool) {
 	return st.Hosts[i], true
 }
 
+// refused is Options.Refused.
+func (g *Guard) refused(a netip.Addr) (owner peer.ID, refused bool) {
+	if g.o.Refused == nil {
+		return owner, false
+	}
+	return g.o.Refused(a)
+}
+
 // endAt returns the end that has an address.
 func (g *Guard) endAt(p *plan, st *mesh.State, a netip.Addr) end {
 	a, _ = g.o.IPv6.IPv4(a)
-	_, inside := p.hostOf(st, a)
+	_, inside := g.hostOf(p, st, a)
 	covered := g.o.Host != nil && prefixes.AnyContains(g.o.Host().Covered, a)
 	inside = inside || covered
 	e := end{addr: a, outside: !inside}

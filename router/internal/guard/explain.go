@@ -141,7 +141,7 @@ func (g *Guard) origins(ctx context.Context, p *plan, st *mesh.State, q query) [
 	byHost, of := map[peer.ID]*origin{}, make([]*origin, len(q.Sources))
 	var all sync.WaitGroup
 	for i, source := range q.Sources {
-		h, known := p.hostOf(st, source)
+		h, known := g.hostOf(p, st, source)
 		of[i] = byHost[h.ID]
 		if of[i] != nil {
 			continue
@@ -177,7 +177,7 @@ func (o origin) silent(st *mesh.State) doctor.Result {
 
 // explainAt asks the hosts of both ends about a target on the mesh.
 func (g *Guard) explainAt(ctx context.Context, p *plan, st *mesh.State, c connection, t end) []doctor.Result {
-	h, known := p.hostOf(st, t.addr)
+	h, known := g.hostOf(p, st, t.addr)
 	if !known {
 		h = mesh.Host{ID: g.o.Self, Self: true}
 	}

@@ -81,12 +81,23 @@ func (x explanation) outcome(i, family int) doctor.Result {
 		return r
 	case v.isNode(s.addr), v.isNode(x.Target) && o.host.ID == x.host.ID && !from.Client:
 		return ownNode
+	case target.reaches(s) && v.source(i).Refused:
+		return x.refusedBy(x.host)
+	case target.reaches(s) && from.Refused:
+		return x.refusedBy(o.host)
 	case target.reaches(s):
 		return x.byRules(i, family)
 	case slices.ContainsFunc(x.sources, target.reaches): // its address on another network
 		return doctor.Result{}
 	}
 	return fails("is denied: they are in different subnets", "connect both to the same network")
+}
+
+// refusedBy is the outcome for ends whose hosts do not agree on a network.
+func (x explanation) refusedBy(h mesh.Host) doctor.Result {
+	name := nickname(x.state, h.ID)
+	return fails("is denied: "+name+" exchanges no packets with the other host in that subnet, "+
+		"because another network may have addresses there", "run `weft status` on "+name)
 }
 
 // byRules applies the target's access rules, and then the network policies of both ends.

@@ -45,6 +45,9 @@ type Options struct {
 	Enforced func() (host.Access, error) // reads the firewall
 	Host     func() host.Config          // as last planned, for its network policies; may be nil
 	State    func() *mesh.State
+	// Refused reports whether this host exchanges no packets with an address, because it does not agree with the
+	// address's owner on the network there. It may be nil.
+	Refused func(netip.Addr) (owner peer.ID, refused bool)
 	// Call is mesh.Mesh.Call, limited to ExplainTimeout plus some round trips.
 	Call func(ctx context.Context, to peer.ID, method string, body []byte) ([]byte, error)
 	Poke func() // requests a reconciliation

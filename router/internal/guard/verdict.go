@@ -64,6 +64,8 @@ type sourceDetails struct {
 	Subnet netip.Prefix // invalid unless the source runs on this host
 	IPv6   bool         `json:",omitempty"` // it is dual-stack
 	Client bool         `json:",omitempty"` // it is a WireGuard client
+	// Refused means that this host refuses the other host's end: see Options.Refused. Release 0.6.0 omits it.
+	Refused bool `json:",omitempty"`
 	// Egress and Ingress are the effects of this host's network policies, by family.
 	Egress, Ingress [2]policyEffect
 	// Exit is what becomes of its connection to a target outside the mesh, unless that is up to Egress or Service.
@@ -129,6 +131,11 @@ func (p *plan) judge(q query) verdict {
 // judge returns this host's whole verdict.
 func (g *Guard) judge(ctx context.Context, p *plan, q query) verdict {
 	v := p.judge(q)
+	_, refusesTarget := g.refused(q.Target)
+	for i, source := range q.Sources {
+		_, refusesSource := g.refused(source)
+		v.Sources[i].Refused = refusesSource || refusesTarget
+	}
 	g.judgeRoutes(q, &v)
 	if g.o.Host == nil {
 		return v

@@ -1,0 +1,44 @@
+package guard
+
+import (
+	"context"
+	"encoding/json"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"weft/mesh"
+	"weft/mesh/wire"
+	"weft/peer"
+	"weft/router/attach"
+)
+
+// Either host can refuse the other's end, whichever of them is asked.
+func TestExplainRefusedSubnet(t *testing.T) {
+	local, remote := addr("10.32.0.1"), addr("10.33.0.1")
+	for refuser, want := range map[string]string{"": "is allowed", "here": "is denied: here", "there": "is denied: there"} {
+		w := newWorld(t)
+		w.run("web", "10.32.0.1/12", attach.AccessOpen, "")
+		if refuser == "here" {
+			w.in.Others[there.String()] = nil
+			w.o.Refused = func(a netip.Addr) (peer.ID, bool) { return there, a == remote }
+		}
+		w.reconcile()
+		hosts := w.o.State().Hosts
+		hosts[0].Record.Nickname, hosts[1].Record.Nickname = "here", "there"
+		hosts[1].Record.Ext, hosts[1].Liveness = []wire.TLV{{Type: 16, Value: []byte{byte(mesh.FeatureAccess)}}}, mesh.Alive
+		w.o.Call = func(context.Context, peer.ID, string, []byte) ([]byte, error) {
+			return json.Marshal(verdict{
+				Subnet:  prefix("10.32.0.0/12"),
+				Allowed: []string{""},
+				Sources: []sourceDetails{{Refused: refuser == "there"}},
+			})
+		}
+		for _, ends := range [][2]netip.Addr{{local, remote}, {remote, local}} {
+			got, err := w.explain(t.Context(), ends[0].String(), ends[1].String()+":80")
+			if err != nil || len(got) != 1 || got[0].OK != (refuser == "") || !strings.Contains(got[0].Text, want) {
+				t.Errorf("refused by %q, %v: got %+v, %v; want %q", refuser, ends, got, err, want)
+			}
+		}
+	}
+}
