@@ -8,8 +8,10 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/containerd/errdefs"
+	"github.com/moby/moby/api/types/container"
 	"github.com/moby/moby/api/types/network"
 	"github.com/moby/moby/client"
 	"github.com/moby/moby/client/pkg/versions"
@@ -43,17 +45,17 @@ func (c *Client) MakeNetwork(ctx context.Context, name, driver string, subnet ne
 	return true, nil
 }
 
-// RemoveNetwork removes a network with the given driver, unless a running or stopped container uses it. It does
-// nothing if there is no such network. Errors: ErrUnavailable.
+// RemoveNetwork removes a network with the given name or ID and driver, unless a running or stopped container uses it.
+// It does nothing if there is no such network. Errors: ErrUnavailable.
 func (c *Client) RemoveNetwork(ctx context.Context, name, driver string) (removed bool, err error) {
 	err = c.do(ctx, func(api *engine) error {
 		n, err := api.NetworkInspect(ctx, name, client.NetworkInspectOptions{})
 		if err != nil || n.Network.Driver != driver {
 			return err
 		}
-		filters := make(client.Filters).Add("network", n.Network.ID)
-		users, err := api.ContainerList(ctx, client.ContainerListOptions{All: true, Filters: filters})
-		if err != nil || len(users.Items) > 0 {
+		all, err := api.ContainerList(ctx, client.ContainerListOptions{All: true})
+		isUser := func(s container.Summary) bool { return uses(s, n.Network.ID) }
+		if err != nil || slices.ContainsFunc(all.Items, isUser) {
 			return err
 		}
 		_, err = api.NetworkRemove(ctx, n.Network.ID, client.NetworkRemoveOptions{})
@@ -66,6 +68,15 @@ func (c *Client) RemoveNetwork(ctx context.Context, name, driver string) (remove
 	return removed, nil
 }
 
+// uses reports whether a container refers to a network by its ID. Until its first start, its endpoints have only a
+// name, and an ID that the user gave is only in its network mode.
+func uses(s container.Summary, networkID string) bool {
+	if mode := s.HostConfig.NetworkMode; mode != "" && strings.HasPrefix(networkID, mode) {
+		return true
+	}
+	return slices.ContainsFunc(listedContainer(s).Endpoints, func(e Endpoint) bool { return e.NetworkID == networkID })
+}
+
 // DriverNetwork describes a network of a particular driver.
 type DriverNetwork struct {
 	ID, Name string
@@ -76,6 +87,7 @@ type DriverNetwork struct {
 // NetworkConfig is a network with the settings that it was created with.
 type NetworkConfig struct {
 	DriverNetwork
+	Driver   string
 	Gateway  netip.Addr        // IPv4; invalid if it has none
 	Reserved []netip.Addr      // from --aux-address, sorted
 	Options  map[string]string // driver options
@@ -92,13 +104,18 @@ func (c *Client) Networks(ctx context.Context, driver string) (found []DriverNet
 	return found, err
 }
 
-// NetworkConfigs is Networks with each network's settings.
+// NetworkConfigs is Networks with each network's settings. An empty driver selects all networks.
 func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []NetworkConfig, err error) {
 	err = c.do(ctx, func(api *engine) error {
-		all, err := api.NetworkList(ctx, client.NetworkListOptions{Filters: make(client.Filters).Add("driver", driver)})
+		filters := make(client.Filters)
+		if driver != "" {
+			filters.Add("driver", driver)
+		}
+		all, err := api.NetworkList(ctx, client.NetworkListOptions{Filters: filters})
 		for _, n := range all.Items {
 			is := NetworkConfig{
 				DriverNetwork: DriverNetwork{ID: n.ID, Name: n.Name, Internal: n.Internal},
+				Driver:        n.Driver,
 				Options:       n.Options,
 				IPv6:          n.EnableIPv6,
 			}
@@ -113,7 +130,7 @@ func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []Net
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("list the networks of %s: %w", driver, err)
+		return nil, fmt.Errorf("list the networks of %s: %w", cmp.Or(driver, "Docker"), err)
 	}
 	return found, nil
 }

@@ -188,10 +188,14 @@ func (nw *Network) PrepareGateway(ctx context.Context) {
 	}
 }
 
-// Notices describes how docker_gwbridge departs from Docker's defaults for bridges while weft's containers use it.
+// Notices describes duplicate networks, and how docker_gwbridge departs from Docker's defaults for bridges while weft's
+// containers use it.
 func (nw *Network) Notices() []report.Notice {
-	if notices := nw.gateway.notices.Load(); notices != nil {
-		return *notices
+	var all []report.Notice
+	for _, notices := range []*[]report.Notice{nw.gateway.notices.Load(), nw.duplicates.Load()} {
+		if notices != nil {
+			all = append(all, *notices...)
+		}
 	}
-	return nil
+	return all
 }

@@ -20,6 +20,7 @@ import (
 	"weft/docker/plugin"
 	"weft/internal/wait"
 	"weft/router/attach"
+	"weft/router/report"
 )
 
 // driverName is the name of weft's Docker drivers and of the default network.
@@ -55,6 +56,8 @@ type Network struct {
 	changed wait.Broadcast // woken when Docker reconnects or its networks change
 	created atomic.Bool    // Docker has had the network
 	gateway gateway
+
+	duplicates atomic.Pointer[[]report.Notice] // see removeDuplicates
 
 	// createMu is held while a network is created, because old Docker releases create duplicates on concurrent
 	// requests. It guards the field below.
@@ -130,7 +133,7 @@ const (
 	never         = 1<<63 - 1
 )
 
-// create ensures that the default network exists, and returns the delay before the next attempt.
+// create ensures that the default network exists once, and returns the delay before the next attempt.
 func (nw *Network) create(ctx context.Context) time.Duration {
 	if !nw.o.Driver.EngineAnswers() {
 		return never
@@ -138,7 +141,11 @@ func (nw *Network) create(ctx context.Context) time.Duration {
 	subnet := nw.o.Space.DefaultSubnet()
 	ctx, cancel := context.WithTimeout(ctx, createTimeout)
 	defer cancel()
-	made, err := nw.ensure(ctx, driverName, subnet)
+	ambiguous, err := nw.removeDuplicates(ctx)
+	made := false
+	if err == nil && !slices.Contains(ambiguous, driverName) {
+		made, err = nw.ensure(ctx, driverName, subnet)
+	}
 	_, other := errors.AsType[*otherNetworkError](err)
 	switch {
 	case other: // it is left alone
@@ -150,6 +157,9 @@ func (nw *Network) create(ctx context.Context) time.Duration {
 		nw.o.Log.Info("created the Docker network weft", "subnet", subnet)
 	}
 	nw.created.Store(true)
+	if len(ambiguous) > 0 {
+		return duplicateRetry
+	}
 	return never
 }
 
@@ -225,7 +235,7 @@ func (nw *Network) Remove(ctx context.Context) {
 		if !IsOwnNetwork(n.Name, n.Subnet) {
 			continue
 		}
-		_, gone := nw.o.Docker.RemoveNetwork(ctx, n.Name, driverName)
+		_, gone := nw.o.Docker.RemoveNetwork(ctx, n.ID, driverName)
 		err = errors.Join(err, gone)
 	}
 	if err != nil {

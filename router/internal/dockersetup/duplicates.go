@@ -1,0 +1,104 @@
+package dockersetup
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"weft/docker"
+	"weft/router/internal/abridge"
+	"weft/router/report"
+)
+
+// Before version 25, Docker accepts a second network of the same name, and then refuses that name as ambiguous. weft
+// itself causes that if a router exits while Docker holds its request, and the next router repeats the request.
+
+const (
+	// duplicateRetry is how often duplicates are checked again. Removing their last container changes no network.
+	duplicateRetry = 10 * time.Second
+	// maxDuplicates limits the IDs in a notice.
+	maxDuplicates = 8
+	shortID       = 12 // characters, as Docker prints them
+)
+
+// removeDuplicates removes the unused copies of weft's own networks, and reports all other duplicates of weft networks
+// as notices. It returns the names that remain ambiguous.
+func (nw *Network) removeDuplicates(ctx context.Context) (ambiguous []string, err error) {
+	nw.createMu.Lock()
+	defer nw.createMu.Unlock()
+	all, err := nw.o.Docker.NetworkConfigs(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	byName := map[string][]docker.NetworkConfig{}
+	for _, n := range all {
+		byName[n.Name] = append(byName[n.Name], n)
+	}
+	var notices []report.Notice
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		left := nw.removeCopies(ctx, byName[name])
+		isWeft := func(n docker.NetworkConfig) bool { return n.Driver == driverName }
+		if len(left) > 1 && slices.ContainsFunc(left, isWeft) {
+			ambiguous = append(ambiguous, name)
+			notices = append(notices, duplicateNotice(left))
+		}
+	}
+	nw.duplicates.Store(&notices)
+	return ambiguous, nil
+}
+
+// removeCopies takes networks of one name, and returns those that remain. It removes a network only while an equal one
+// remains.
+func (nw *Network) removeCopies(ctx context.Context, namesakes []docker.NetworkConfig) (left []docker.NetworkConfig) {
+	copies := 0
+	for _, n := range namesakes {
+		if nw.isAsCreated(n) {
+			copies++
+		}
+	}
+	for _, n := range namesakes {
+		if copies > 1 && nw.isAsCreated(n) && nw.removeCopy(ctx, n) {
+			copies--
+			continue
+		}
+		left = append(left, n)
+	}
+	return left
+}
+
+// removeCopy removes a network unless a container uses it, and reports whether it did.
+func (nw *Network) removeCopy(ctx context.Context, n docker.NetworkConfig) bool {
+	removed, err := nw.o.Docker.RemoveNetwork(ctx, n.ID, driverName)
+	if err != nil {
+		nw.o.Log.Warn("cannot remove a duplicate Docker network; retrying", "network", n.Name, "id", n.ID, "err", err)
+	}
+	if removed {
+		nw.o.Log.Info("removed a duplicate Docker network", "network", n.Name, "id", n.ID)
+	}
+	return removed
+}
+
+// isAsCreated reports whether a network has exactly the settings that weft gives the network of that name.
+func (nw *Network) isAsCreated(n docker.NetworkConfig) bool {
+	isDefault := n.Name == driverName && n.Subnet == nw.o.Space.DefaultSubnet()
+	isOwn := isDefault || n.Name == NetworkName(n.Subnet)
+	customized := n.Internal || n.IPv6 || n.Range.IsValid() || len(n.Reserved) > 0 || len(n.Options) > 0
+	return n.Driver == driverName && isOwn && !customized
+}
+
+func duplicateNotice(namesakes []docker.NetworkConfig) report.Notice {
+	var ids []string
+	for _, n := range namesakes {
+		ids = append(ids, n.ID[:min(len(n.ID), shortID)])
+	}
+	slices.Sort(ids)
+	return report.Notice{
+		Code: report.NoticeNetworkConflict,
+		Message: fmt.Sprintf("Docker has %d networks named %s, so it refuses that name as ambiguous: %s",
+			len(ids), namesakes[0].Name, abridge.List(ids, maxDuplicates, " and ")),
+		Hint: "choose the one to remove, remove the containers that `docker ps --all --filter network=ID` lists, " +
+			"and then run: docker network rm ID",
+	}
+}
