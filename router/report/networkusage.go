@@ -16,6 +16,8 @@ type NetworkUsage struct {
 	InUse int
 	Size  int      // how many addresses can be assigned
 	Hosts []string // that have the network or an address in it, as in Host.Name
+	// RemovedHosts still hold the subnet, because they run release 0.5.0 or earlier. Hosts is then empty.
+	RemovedHosts []string `json:",omitempty"`
 }
 
 // hostAddr is an address on a host. Two hosts can have the same one after a partition.
@@ -112,10 +114,11 @@ func Networks(r Report) []NetworkUsage {
 	}
 	for _, n := range r.RetainedNetworks {
 		out = append(out, NetworkUsage{
-			Name:   n.Name,
-			Subnet: n.Subnet,
-			Size:   max(1<<(32-n.Subnet.Bits())-2, 0),
-			Hosts:  []string{n.Host + " (removed)"},
+			Name:         n.Name,
+			Subnet:       n.Subnet,
+			Size:         max(1<<(32-n.Subnet.Bits())-2, 0),
+			Hosts:        []string{},
+			RemovedHosts: []string{n.Host},
 		})
 	}
 	slices.SortStableFunc(out, func(a, b NetworkUsage) int {
@@ -140,7 +143,11 @@ func RenderNetworks(networks []NetworkUsage) string {
 			subnet, inUse = n.Subnet.String(), fmt.Sprintf("%d/%d", n.InUse, n.Size)
 		}
 		rows = append(rows, []string{n.Name, subnet, ifValid(n.IPv6Subnet), inUse})
-		hosts = append(hosts, n.Hosts)
+		names := slices.Clone(n.Hosts)
+		for _, name := range n.RemovedHosts {
+			names = append(names, name+" (removed)")
+		}
+		hosts = append(hosts, names)
 	}
 	return renderWithLists(rows, hosts)
 }

@@ -115,7 +115,7 @@ function network(key, n, host) {
     ipv6: n.IPv6Subnet ?? "",
     inUse: n.InUse,
     size: n.Size,
-    hosts: n.Hosts,
+    hosts: [...n.Hosts, ...(n.RemovedHosts ?? []).map((name) => `${name} (removed)`)],
   };
   row.text = [row.name, row.subnet, row.ipv6, ...row.hosts].join(" ").toLowerCase();
   return row;
