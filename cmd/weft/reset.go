@@ -18,6 +18,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"weft/api"
 	"weft/router"
 	"weft/router/attach"
 	"weft/router/statefile"
@@ -56,7 +57,7 @@ state may be stale. The ranges are then unusable until weft rmpeer reclaims them
 		Args:    args(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := a.reset(cmd.Context(), stateDir, force, noStart); err != nil {
-				return err
+				return withCopyHint(err)
 			}
 			a.reportLeftovers(stateDir)
 			return nil
@@ -126,8 +127,10 @@ func (a *app) reset(ctx context.Context, stateDir string, force, noStart bool) e
 	if err = a.resetWithOwnRouter(ctx, stateDir, force); err == nil || !force || ctx.Err() != nil {
 		return err
 	}
-	fmt.Fprintf(a.stderr, "weft: warning: %v; the other hosts keep this one as a dead member "+
-		"until you run `weft rmpeer` on one of them\n", err)
+	if !isClone(err) { // else the member is the original
+		fmt.Fprintf(a.stderr, "weft: warning: %v; the other hosts keep this one as a dead member "+
+			"until you run `weft rmpeer` on one of them\n", err)
+	}
 	return attempt(false)
 }
 
@@ -157,6 +160,25 @@ func (a *app) resetWithOwnRouter(parent context.Context, stateDir string, force 
 }
 
 const abandonHint = "to abandon this host's address space: weft reset --force"
+
+// resetCopy resets a copy of another host. Any other reset may leave the mesh in the original's name.
+const resetCopy = "weft stop && weft reset --force --no-start"
+
+// isClone reports whether a router has failed because another host has its identity.
+func isClone(err error) bool { return strings.Contains(err.Error(), resetCopy) }
+
+// withCopyHint qualifies the advice to force a reset, which is wrong on a copy of another host.
+func withCopyHint(err error) error {
+	forces := func(hint string) bool { return strings.HasSuffix(hint, "weft reset --force") }
+	hints := api.Hints(err)
+	switch {
+	case isClone(err):
+		return fail("on the clone, run: "+resetCopy, "%v", err) // without the other hints
+	case slices.ContainsFunc(hints, forces):
+		return &failure{err, append(hints, "on a copy of another host's disk, run this instead: "+resetCopy)}
+	}
+	return err
+}
 
 // startOwnRouter returns once the router has met its peers or has found them unreachable. end terminates it.
 func (a *app) startOwnRouter(ctx context.Context, stateDir string) (end func(), err error) {
