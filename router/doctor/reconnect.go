@@ -17,7 +17,13 @@ type Reconnect struct {
 }
 
 // Command returns the shell command that disconnects the container and connects it again.
-func (r Reconnect) Command() string {
+func (r Reconnect) Command() string { return r.disconnect() + " && " + r.connect() }
+
+func (r Reconnect) target() string { return shellQuote(r.Network) + " " + shellQuote(r.Container) }
+
+func (r Reconnect) disconnect() string { return "docker network disconnect " + r.target() }
+
+func (r Reconnect) connect() string {
 	flags := ""
 	if r.IP != "" {
 		flags = "--ip " + r.IP + " "
@@ -32,6 +38,5 @@ func (r Reconnect) Command() string {
 		}
 		flags += "--driver-opt " + shellQuote(option) + " "
 	}
-	target := shellQuote(r.Network) + " " + shellQuote(r.Container)
-	return "docker network disconnect " + target + " && docker network connect " + flags + target
+	return "docker network connect " + flags + r.target()
 }
