@@ -153,6 +153,9 @@ func (s *Service) facts(ctx context.Context) doctor.Facts {
 		Report: s.o.Report(),
 		Access: s.o.Access(ctx),
 	}
+	if len(f.Errors) > 0 { // otherwise the kernel has just accepted the host's own rules
+		f.Errors = append(f.Errors, kernelFindings(s.o.Host)...)
+	}
 	if f.Engine.Error == "" && s.o.Plugin {
 		f.Networks = s.o.Containers.Audit(ctx)
 	}
