@@ -19,6 +19,12 @@ func AnyContains(ps []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(ps, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
+// sharedSpace is the range of carrier-grade NAT (RFC 6598).
+var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
+
+// IsPrivate reports whether an address is in a private range (RFC 1918, RFC 4193) or in 100.64.0.0/10.
+func IsPrivate(a netip.Addr) bool { return a.IsPrivate() || sharedSpace.Contains(a.Unmap()) }
+
 // Sorted returns ps without duplicates, ordered by address. A prefix precedes those that it contains.
 func Sorted(ps []netip.Prefix) []netip.Prefix {
 	ps = slices.Clone(ps)

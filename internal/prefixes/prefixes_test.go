@@ -89,3 +89,14 @@ func TestSubtract(t *testing.T) {
 		}
 	}
 }
+
+func TestIsPrivate(t *testing.T) {
+	for addr, want := range map[string]bool{
+		"10.0.0.4": true, "100.64.0.1": true, "::ffff:100.127.0.1": true, "fd00::1": true,
+		"100.128.0.1": false, "198.18.0.1": false, "2001:db8::1": false,
+	} {
+		if got := IsPrivate(netip.MustParseAddr(addr)); got != want {
+			t.Errorf("IsPrivate(%s) = %v, want %v", addr, got, want)
+		}
+	}
+}

@@ -1,0 +1,17 @@
+package host
+
+import (
+	"net/netip"
+
+	"github.com/vishvananda/netlink"
+)
+
+// ViaDefaultRoute reports whether packets to an address take a default route, in any table. It is false if the address
+// has a route of its own, or none.
+func ViaDefaultRoute(a netip.Addr) bool {
+	routes, err := netlink.RouteGetWithOptions(a.AsSlice(), &netlink.RouteGetOptions{FIBMatch: true})
+	if err != nil || len(routes) == 0 {
+		return false
+	}
+	return isDefaultRoute(prefixOf(routes[0].Dst))
+}
