@@ -142,6 +142,9 @@ func (ss *sessions) serverHello(ctx context.Context, l *link) error {
 		return l.s.WriteMsg(v.encode())
 	}
 	ours := ss.admit(ctx, l, h)
+	if ours == nil || ours.Code == RefusedSelf {
+		ss.members.noteDialled(l, h.Observed)
+	}
 	if err := ss.writeVerdict(l, ours); err != nil {
 		return err
 	}
@@ -167,6 +170,9 @@ func (ss *sessions) accept(l *link, h hello) error {
 	}
 	news := ss.members.noteRecordLocked(l.rec, l.raw, true)
 	news = ss.clearRefusalsLocked(l) || news
+	if known := ss.members.hosts[l.id]; known != nil {
+		ss.members.releaseAddressesLocked(known)
+	}
 	if ss.members.hosts[l.id] == nil && l.id != ss.id {
 		news = ss.notices.put("crowded", Notice{
 			Message: fmt.Sprintf("cannot add another host: this host has reached its limit of %d peers",

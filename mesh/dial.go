@@ -5,10 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"net/netip"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -91,6 +89,8 @@ func (d *dialler) run(ctx context.Context) {
 		case <-tick.C:
 		}
 		d.joins.sessions.window.tick()
+		d.members.noteHeard(time.Now())
+		d.members.withhold(time.Now())
 		if id, ok := d.pickLost(); ok {
 			startInside(func() { d.rejoin(ctx, id, d.members.inside(id)) })
 		}
@@ -99,9 +99,9 @@ func (d *dialler) run(ctx context.Context) {
 
 // dialTargets dials the targets that are due.
 func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
-	now := time.Now()
+	now, changed := time.Now(), false
 	d.mu.Lock()
-	defer d.mu.Unlock()
+	defer func() { d.unlock(changed) }()
 	if d.leaving {
 		return
 	}
@@ -109,6 +109,7 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 		if t.busy {
 			continue
 		}
+		changed = d.presumeSelfLocked(t) || changed
 		h := d.members.hosts[t.peer]
 		if t.state == stateEstablished {
 			if h != nil && h.live == Alive {
@@ -133,11 +134,13 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 
 func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	var id peer.ID
-	addrs, err := resolve(ctx, d.o.Network, t.addr)
+	own := false
+	resolved, err := resolve(ctx, d.o.Network, t.addr)
 	d.mu.Lock()
-	t.first = (netip.AddrPort{})
-	if len(addrs) > 0 {
-		t.first = addrs[0]
+	t.resolved = resolved
+	addrs := d.dialableLocked(t, time.Now())
+	if len(addrs) == 0 && len(resolved) > 0 {
+		err = t.err // all are withheld, so the last result stands
 	}
 	d.mu.Unlock()
 	if err == nil {
@@ -146,7 +149,8 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 			t.peer = id
 			d.mu.Unlock()
 		}, addrs...)
-		if reasonOf(err) == Unreachable && d.ownAddresses(addrs) {
+		own = err != nil && d.ownAddresses(resolved)
+		if own && reasonOf(err) == Unreachable {
 			err = &Refusal{Code: RefusedSelf}
 		}
 	}
@@ -157,6 +161,8 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	d.mu.Lock()
 	old := t.err
 	t.ended(id, err, time.Now())
+	t.match = d.matchLocked(t, own)
+	d.presumeSelfLocked(t)
 	gone, first := t.gone, t.err != nil && (old == nil || old.Error() != err.Error())
 	var text string
 	if t.err != nil {
@@ -184,37 +190,12 @@ func (d *dialler) memberAtLocked(t *target) peer.ID {
 		return t.peer
 	}
 	for id, h := range d.members.hosts {
-		if slices.Contains(h.rec.Endpoints, t.first) {
+		if slices.Contains(h.rec.Endpoints, t.first()) {
 			return id
 		}
 	}
 	return peer.ID{}
 }
-
-func resolve(ctx context.Context, by Network, addr string) ([]netip.AddrPort, error) {
-	host, p, _ := net.SplitHostPort(addr) // parseTarget has checked it
-	port, _ := strconv.ParseUint(p, 10, 16)
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	as, err := by.Resolve(ctx, host)
-	if e, ok := errors.AsType[*net.DNSError](err); ok {
-		return nil, &nameError{e}
-	}
-	if err != nil {
-		return nil, fmt.Errorf("resolve %s: %w", host, err)
-	}
-	var out []netip.AddrPort
-	for _, a := range as[:min(len(as), 8)] {
-		out = append(out, netip.AddrPortFrom(a.Unmap(), uint16(port)))
-	}
-	return out, nil
-}
-
-// nameError reports that a target's hostname does not resolve.
-type nameError struct{ *net.DNSError }
-
-func (e *nameError) Error() string { return "cannot resolve the name: " + e.Err }
-func (e *nameError) Unwrap() error { return e.DNSError }
 
 // dialHosts dials the join ports of hosts that are not in gossip and whose time has come. Hosts
 // that have announced a stop come last.
@@ -227,8 +208,7 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 			return
 		}
 		h := d.members.hosts[id]
-		// the TCP port has the same number as the WireGuard port
-		addrs := slices.Clone(h.rec.Endpoints)
+		addrs := h.withheld.take(d.members.addressesLocked(h), now)
 		dial := func() {
 			d.rejoin(ctx, id, addrs...)
 			d.mu.Lock()
@@ -254,9 +234,9 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 func (d *dialler) dueLocked(now time.Time) []peer.ID {
 	var ids, stopped []peer.ID
 	for id, h := range d.members.hosts {
+		nowhere := len(h.rec.Endpoints) == 0 && !h.heard.addr.IsValid()
 		switch {
-		case h.dialling || d.schedule.with(id) || now.Before(h.nextDial) ||
-			len(h.rec.Endpoints) == 0 || !d.wantedLocked(id, h):
+		case h.dialling || d.schedule.with(id) || now.Before(h.nextDial) || nowhere || !d.wantedLocked(id, h):
 		case h.left:
 			stopped = append(stopped, id)
 		default:

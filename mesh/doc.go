@@ -32,7 +32,7 @@
 //	sessions       session setup and admission (sessions.go, admit.go, clonecheck.go)
 //	exchanges      anti-entropy sync of oplogs
 //	joins          establishes peers
-//	dialler        dials targets and lost hosts (dial.go, target.go)
+//	dialler        dials targets and lost hosts (dial.go, target.go; behind NAT: heard.go, dialled.go, withhold.go)
 //	calls          RPCs between routers (call.go, quickcall.go)
 //	founder        bootstraps a new mesh
 //	keyrings       secret rotation and eviction (keyring.go)

@@ -18,6 +18,9 @@ import (
 // for that host. Each host waits for only one host, so two hosts can never both have a majority, even if the
 // network is partitioned or the lists are ordered differently.
 //
+// An address that is forwarded to a host may lead to other hosts too, as that of a load balancer does, and each of
+// them would count itself as the first. So such a host has no vote of its own: it needs more than half of the others.
+//
 // Hosts that each list only the others have no common first host: see foundergroup.go.
 
 const (
@@ -52,6 +55,14 @@ type namedHost struct {
 	tried bool
 	there bool    // currently reachable
 	first peer.ID // the host it is waiting for; zero if unknown
+	// forwarded is the address of an entry that leads to this host, but perhaps to others too. Otherwise it is zero.
+	forwarded netip.AddrPort
+}
+
+// repeats reports whether an entry is certain to be the same host as an earlier one.
+func (h namedHost) repeats(earlier namedHost) bool {
+	sameHost := !h.id.IsZero() && h.id == earlier.id
+	return sameHost && (!h.forwarded.IsValid() || h.forwarded == earlier.forwarded)
 }
 
 // Prospect describes the progress of bootstrapping a mesh from a shared peer list. It is zero on a host that
@@ -67,13 +78,22 @@ type Prospect struct {
 	// different peer list, or run a release that does not report it.
 	Astray []string
 
+	// Forwarded is set if First is this host, but only through a NAT or a proxy, which may lead to other hosts too.
+	Forwarded bool
+
 	// Others is set if this host is not among those named. If each of them names all the others too,
 	// one of them creates the mesh once all are running.
 	Others bool
 }
 
 // Majority returns the number of hosts that must be reachable.
-func (p Prospect) Majority() int { return p.Hosts/2 + 1 }
+func (p Prospect) Majority() int {
+	if p.Forwarded {
+		others := p.Hosts - 1
+		return 1 + others/2 + 1
+	}
+	return p.Hosts/2 + 1
+}
 
 // Soon reports whether the mesh is about to be created.
 func (p Prospect) Soon() bool { return p.Met && p.There >= p.Majority() && len(p.Astray) == 0 }
@@ -85,11 +105,16 @@ func electFounder(self peer.ID, named []namedHost) (p Prospect, founds bool) {
 		return Prospect{}, false
 	}
 	first := named[0]
-	p = Prospect{First: first.addr, Self: first.id == self, Met: !first.id.IsZero()}
+	p = Prospect{
+		First:     first.addr,
+		Self:      first.id == self,
+		Met:       !first.id.IsZero(),
+		Forwarded: first.forwarded.IsValid(),
+	}
 	agree, tried := 0, true
 	for i, h := range named {
 		tried = tried && h.tried
-		if !h.id.IsZero() && slices.ContainsFunc(named[:i], func(o namedHost) bool { return o.id == h.id }) {
+		if slices.ContainsFunc(named[:i], h.repeats) {
 			continue
 		}
 		p.Hosts++
@@ -97,6 +122,7 @@ func electFounder(self peer.ID, named []namedHost) (p Prospect, founds bool) {
 			p.There++
 		}
 		switch {
+		case i > 0 && h.id == self: // for other hosts, this entry may be a further host
 		case h.there && (h.id == self || h.first == self):
 			agree++
 		case h.there && p.Self && !h.first.IsZero():
@@ -119,6 +145,10 @@ func (fr *founder) namedLocked() (hs []namedHost) {
 			}
 			if t.state == stateSelf {
 				h.id, h.tried, h.there = fr.id, true, true
+				// A host that reaches itself at the only entry has no other to ask.
+				if t.match == matchPresumed || (t.match == matchForwarded && len(fr.named) > 1) {
+					h.forwarded = t.first()
+				}
 			}
 			h.first = fr.firstHosts[h.id]
 			hs = append(hs, h)

@@ -21,7 +21,7 @@ import (
 
 // Each case gives the launch peer list from which h1 decides whether to bootstrap the mesh. An element has the
 // form NAME[=WHO][/FIRST]. WHO is the host that responds at that name ("-": none, "?": not dialled yet). FIRST is
-// the host that it is waiting for ("~": one that it has not reached).
+// the host that it is waiting for ("~": one that it has not reached). A NAME that begins with "nat" is forwarded.
 func TestElectFounder(t *testing.T) {
 	for _, tc := range []struct {
 		list   string
@@ -49,6 +49,14 @@ func TestElectFounder(t *testing.T) {
 		{list: "h2=- h1 h3/h1", hosts: 3, there: 2},
 		{list: "h2=-", hosts: 1},
 		{list: "h2", soon: true, hosts: 1, there: 1},
+		{list: "nat=h1", hosts: 1, there: 1},
+		{list: "nat=h1 h2/h1", founds: true, soon: true, hosts: 2, there: 2},
+		{list: "nat=h1 h2/h1 h3=-", hosts: 3, there: 2},
+		{list: "nat=h1 h2/h1 h3/h9", hosts: 3, there: 3, astray: "h3"},
+		{list: "nat=h1 h2/h1 h3/h1 h4=-", founds: true, soon: true, hosts: 4, there: 3},
+		{list: "nat=h1 h2/h1 h3/h1 h4=- h5=-", hosts: 5, there: 3},
+		{list: "nat=h1 nat=h1 h2/h1", founds: true, soon: true, hosts: 2, there: 2},
+		{list: "nat=h1 nat2=h1 nat33=h1 h2/h1", soon: true, hosts: 4, there: 4}, // other hosts may be behind them too
 	} {
 		id := func(name string) (id peer.ID) { copy(id[:], name); return id }
 		var named []namedHost
@@ -64,6 +72,9 @@ func TestElectFounder(t *testing.T) {
 			}
 			if first != "" && first != "~" {
 				h.first = id(first)
+			}
+			if strings.HasPrefix(name, "nat") {
+				h.forwarded = netip.AddrPortFrom(netip.IPv6Loopback(), uint16(len(name)))
 			}
 			named = append(named, h)
 		}

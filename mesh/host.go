@@ -36,6 +36,8 @@ type host struct {
 	latestRTT    time.Duration // from a ping or a session; see Mesh.RTT
 
 	quickCalls replayWindow
+	heard      lastHeard
+	withheld   withholding
 
 	knowsUs     bool      // it has sent its root, so it has this host in its gossip
 	recordSince time.Time // when a newer record came, if gossip does not know the host yet

@@ -129,6 +129,7 @@ func (m *members) setLivenessLocked(id peer.ID, h *host, live Liveness, now time
 		m.notices.clear("host " + id.String())
 	}
 	h.live, h.since = live, now
+	m.releaseAddressesLocked(h)
 }
 
 // lastReceived is when this host's tunnel last received something from each host that is not in

@@ -28,6 +28,8 @@ type members struct {
 	newSecret       chan struct{} // wakes keyrings: a host shows another secret
 	foundingLearned chan struct{} // wakes syncLoop: this host has learned which mesh it is in
 
+	dialled []dialledAddr // where sessions have reached this host, oldest first
+
 	hosts         map[peer.ID]*host
 	nodes         map[string]node // alive in gossip, by name
 	lastDeath     time.Time       // when a node last left gossip
@@ -67,6 +69,7 @@ func (m *members) noteRecordLocked(rec Record, raw []byte, itself bool) bool {
 	case back && !h.left:
 		h.nextDial = h.recordSince.Add(dialDelay(len(m.nodes)) + m.delayLocked(overload.Redial))
 	}
+	m.releaseAddressesLocked(h)
 	m.disk.put(bucketMesh, recordKey(id), h.raw, known)
 	if m.keyring.IsProvisional(m.id) {
 		h.showedToken = h.showedToken || rec.HasSecret(m.keyring)
@@ -130,6 +133,7 @@ func (m *members) forgetHostLocked(id peer.ID) {
 		delete(m.hosts, id)
 		m.disk.put(bucketMesh, recordKey(id), nil, true)
 		m.disk.put(bucketMesh, joinedKey(id), nil, !h.joined.IsZero())
+		m.disk.put(bucketMesh, heardKey(id), nil, h.heard.addr.IsValid())
 	}
 	if m.keyring.IsMember(id) { // or the keyring would grow forever
 		m.setKeyringLocked(m.keyring.Without(id))

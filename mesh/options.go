@@ -43,6 +43,16 @@ type Options struct {
 	// called when Run starts and after each Refresh, by a goroutine of Run, with no lock held.
 	Endpoints func() []netip.AddrPort
 
+	// HeardAt returns the IP address at which each host with a direct tunnel was last heard. The mesh stores it, and
+	// dials it after the host's endpoints. It is called once a second, with no lock held, and may be nil.
+	HeardAt func() map[peer.ID]netip.Addr
+	// ViaDefaultRoute reports whether packets to an address take the default route: see Host.Withheld. It is called
+	// with no lock held. If it is nil, no address is withheld.
+	ViaDefaultRoute func(netip.Addr) bool
+	// OnAddresses, if not nil, is called when Host.Withheld changes, or when Host.LastHeard changes to an address that
+	// the host does not advertise. It must not block or call the Mesh.
+	OnAddresses func()
+
 	// Device returns a number that changes when the tunnel device is recreated, which tells peers that their
 	// WireGuard sessions are dead. It is called like Endpoints, and when an epoch is opened. If it is nil or
 	// returns 0, nothing is advertised.
@@ -189,6 +199,15 @@ func (o *Options) check() error {
 	}
 	if o.Device == nil {
 		o.Device = func() uint64 { return 0 }
+	}
+	if o.HeardAt == nil {
+		o.HeardAt = func() map[peer.ID]netip.Addr { return nil }
+	}
+	if o.ViaDefaultRoute == nil {
+		o.ViaDefaultRoute = func(netip.Addr) bool { return false }
+	}
+	if o.OnAddresses == nil {
+		o.OnAddresses = func() {}
 	}
 	if o.Accept == nil {
 		o.Accept = func(Founding) error { return nil }

@@ -15,7 +15,9 @@ import (
 // Founding; "boots" -> number of epochs opened, u64; "peer/" and the ID as text -> the newest host
 // record; "keyring" -> secret.Keyring, once the secret was replaced; "invitation/" and its ID in
 // hexadecimal -> invitation; "joined/" and the ID as text -> when that host was first seen, Unix seconds
-// as u64. Bucket "keyring" of Options.KeyringStore has "keyring" -> secret.Keyring with its signed evictions.
+// as u64; "heard/" and the ID as text -> the IP address at which its tunnel was last heard, 4 or 16 bytes;
+// "dialled/" and address:port -> u8, 1 if that address of this host is forwarded.
+// Bucket "keyring" of Options.KeyringStore has "keyring" -> secret.Keyring with its signed evictions.
 //
 // This host's own entries, and a founding of its own, are on disk before any other host gets them.
 // What others send is written a moment later, by diskQueue.
@@ -29,6 +31,8 @@ const (
 
 	keyInvitation = "invitation/"
 	keyJoined     = "joined/"
+	keyHeard      = "heard/"
+	keyDialled    = "dialled/"
 	bucketKeyring = "keyring"
 )
 
@@ -105,6 +109,8 @@ func (m *Mesh) load() error {
 	}
 	m.mu.Lock()
 	m.members.loadJoinsLocked(meta)
+	m.members.loadHeardLocked(meta)
+	m.members.loadDialledLocked(meta)
 	m.members.useTokenLocked()
 	m.mu.Unlock()
 	m.disk.forget(bucketMesh, meta) // no need to write what was just read

@@ -45,6 +45,12 @@ type Host struct {
 	RTT      time.Duration // by gossip's probes through the tunnel; 0: not measured
 	// RouterDown means that its tunnel answers, but its router has been out of gossip for about 30 s.
 	RouterDown bool
+	// LastHeard is the IP address at which its direct tunnel was last heard, even before a reboot, with its join
+	// port. It is invalid if there has been no such tunnel.
+	LastHeard netip.AddrPort
+	// Withheld lists the endpoints that its tunnel must not try: private ones behind the default route, once a host
+	// that was last heard at a public address has been down for 30 s. The mesh dials them every five minutes.
+	Withheld []netip.AddrPort
 }
 
 // Host returns the host with that ID.
@@ -103,6 +109,7 @@ type Target struct {
 	Direction string // "out"
 
 	Resolved netip.AddrPort // the first address of Addr at the last attempt; invalid if there was none
+	Refused  bool           // the last attempt reached a machine, but nothing listens on the port
 }
 
 // Reason classifies a failure to connect to a target.
@@ -145,8 +152,16 @@ func (m *Mesh) snapshotLocked() *State {
 			s.Hosts = append(s.Hosts, Host{ID: id, Record: m.writer.rec, Self: true, Liveness: Alive})
 			continue
 		}
-		h, down := m.members.hosts[id], m.liveness.absences[id].down
-		s.Hosts = append(s.Hosts, Host{ID: id, Record: h.rec, Liveness: h.live, RTT: h.rtt, RouterDown: down})
+		h := m.members.hosts[id]
+		s.Hosts = append(s.Hosts, Host{
+			ID:         id,
+			Record:     h.rec,
+			Liveness:   h.live,
+			RTT:        h.rtt,
+			RouterDown: m.liveness.absences[id].down,
+			LastHeard:  m.members.lastHeardLocked(h),
+			Withheld:   h.withheld.addrs,
+		})
 	}
 	for _, id := range m.logs.replica.IDs() {
 		if es := m.logs.replica.Log(id); len(es) > 0 {

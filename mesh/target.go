@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"weft/internal/wait"
@@ -34,16 +35,25 @@ const (
 
 // target is an address to dial. shared.mu guards it.
 type target struct {
-	addr    string         // host:port
-	given   string         // as the operator wrote it
-	first   netip.AddrPort // see Target.Resolved
-	state   string
-	peer    peer.ID
-	err     error
-	next    time.Time
-	backoff time.Duration
-	busy    bool
-	gone    bool // forgotten during a dial
+	addr     string           // host:port
+	given    string           // as the operator wrote it
+	resolved []netip.AddrPort // at the last attempt
+	state    string
+	match    selfMatch // in stateSelf
+	peer     peer.ID
+	err      error
+	next     time.Time
+	backoff  time.Duration
+	busy     bool
+	gone     bool // forgotten during a dial
+}
+
+// first returns Target.Resolved.
+func (t *target) first() netip.AddrPort {
+	if len(t.resolved) == 0 {
+		return netip.AddrPort{}
+	}
+	return t.resolved[0]
 }
 
 // parseTarget reads host[:port]; an IPv6 address with a port stands in brackets.
@@ -171,12 +181,13 @@ func (m *Mesh) Targets() []Target {
 			NextTry:   t.next,
 			Reason:    reasonOf(t.err),
 			Direction: "out",
-			Resolved:  t.first,
+			Resolved:  t.first(),
+			Refused:   errors.Is(t.err, syscall.ECONNREFUSED),
 		}
 		if t.err != nil {
 			x.Err = line(t.err.Error())
 		}
-		if t.busy && t.state != stateEstablished {
+		if t.busy && t.state != stateEstablished && t.state != stateSelf {
 			x.State = stateConnecting
 		}
 		out = append(out, x)

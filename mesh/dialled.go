@@ -1,0 +1,106 @@
+package mesh
+
+import (
+	"bytes"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// A host behind 1:1 NAT often cannot dial its own public address, so it would never find itself in a peer list. But
+// the hello of a client says which address it has dialled. A target that does not answer, and at whose address a
+// member has reached this host, is presumed to be this host.
+//
+// Such an address may lead to other hosts too, as that of a load balancer does. electFounder allows for that.
+
+// maxDialled is how many dialled addresses are kept. A host has few.
+const maxDialled = 16
+
+// dialledAddr is an address at which a session has reached this host.
+type dialledAddr struct {
+	at        netip.AddrPort
+	forwarded bool // a NAT or a proxy has changed it on the way
+}
+
+var forwardedValue = []byte{1}
+
+// noteDialled stores the address that the client of a session has dialled. It is kept on disk, because the client
+// need not dial again after a quick restart.
+func (m *members) noteDialled(l *link, at netip.AddrPort) {
+	if l.inside || checkEndpoint(at, m.mesh) != nil {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	addr := dialledAddr{at: at, forwarded: at != l.s.LocalAddr()}
+	if slices.Contains(m.dialled, addr) {
+		return
+	}
+	m.dialled = slices.DeleteFunc(m.dialled, func(a dialledAddr) bool { return a.at == at })
+	if len(m.dialled) >= maxDialled {
+		m.disk.put(bucketMesh, dialledKey(m.dialled[0].at), nil, true)
+		m.dialled = m.dialled[1:]
+	}
+	m.dialled = append(m.dialled, addr)
+	value := []byte{0}
+	if addr.forwarded {
+		value = forwardedValue
+	}
+	m.disk.put(bucketMesh, dialledKey(at), value, true)
+}
+
+// loadDialledLocked decodes the output of noteDialled.
+func (m *members) loadDialledLocked(meta map[string][]byte) {
+	for key, value := range meta {
+		text, ok := strings.CutPrefix(key, keyDialled)
+		if !ok {
+			continue
+		}
+		if at, err := netip.ParseAddrPort(text); err == nil {
+			m.dialled = append(m.dialled, dialledAddr{at: at, forwarded: bytes.Equal(value, forwardedValue)})
+		}
+	}
+}
+
+func dialledKey(at netip.AddrPort) string { return keyDialled + at.String() }
+
+// wasDialledLocked reports whether sessions have reached this host at all of a name's addresses of one family. One
+// address is not enough, since a name may list several hosts. One family is, since a client uses the first that works.
+func (m *members) wasDialledLocked(addrs []netip.AddrPort) bool {
+	complete := make(map[bool]bool) // by Is4
+	for _, at := range addrs {
+		dialled := slices.ContainsFunc(m.dialled, func(a dialledAddr) bool { return a.at == at })
+		soFar, seen := complete[at.Addr().Is4()]
+		complete[at.Addr().Is4()] = dialled && (soFar || !seen)
+	}
+	return complete[true] || complete[false]
+}
+
+// presumeSelfLocked marks a target as this host if it has never answered and a member has reached this host there. It
+// reports whether it did. The target keeps its schedule, so another host that answers there ends the presumption.
+func (d *dialler) presumeSelfLocked(t *target) bool {
+	unanswered := t.peer.IsZero() && reasonOf(t.err) == Unreachable
+	if !unanswered || !d.members.wasDialledLocked(t.resolved) {
+		return false
+	}
+	t.state, t.err, t.match = stateSelf, nil, matchPresumed
+	return true
+}
+
+// selfMatch is how certain it is that a target in stateSelf leads only to this host.
+type selfMatch int
+
+const (
+	matchOwn       selfMatch = iota // the address is this host's own
+	matchForwarded                  // this host has reached itself there, through a NAT or a proxy
+	matchPresumed                   // only other hosts have reached it there
+)
+
+// matchLocked classifies a target after an attempt. own is the result of ownAddresses.
+func (d *dialler) matchLocked(t *target, own bool) selfMatch {
+	isForwarded := func(a dialledAddr) bool { return a.forwarded && slices.Contains(t.resolved, a.at) }
+	if !own && slices.ContainsFunc(d.members.dialled, isForwarded) {
+		return matchForwarded
+	}
+	return matchOwn
+}
