@@ -391,6 +391,8 @@ func TestRoutesWithDocker(t *testing.T) {
 		t.Errorf("the host's own traffic is seen as %q, %v", got, err)
 	}
 
+	filtersRouteInDockerUser(t, cloud, office, fromApp)
+
 	// A container has the route from its first packet, even on a new network.
 	for range 2 {
 		out := sh(t, cloud, "docker network create -d weft --ipam-driver weft shop >/dev/null; "+

@@ -410,6 +410,7 @@ func (r *Router) newDiagnostics() *diagnostics.Service {
 		Directory:      r.directory,
 		Reconcile:      r.pass,
 		Conflicts:      r.conflicts,
+		Published:      r.network.ExplainPorts,
 		Access:         r.examineAccess,
 	})
 }

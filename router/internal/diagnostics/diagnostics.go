@@ -43,6 +43,8 @@ type Options struct {
 	Reconcile func(context.Context) error
 	// Access returns the findings about access rules.
 	Access func(context.Context) []doctor.Result
+	// Published explains the published ports of the Docker container with this name.
+	Published func(ctx context.Context, container string) []doctor.Result
 	// Conflicts describes the host routes that overlap the mesh, and the Docker networks that deliberately share a
 	// subnet.
 	Conflicts func() (overlaps, shared []string)

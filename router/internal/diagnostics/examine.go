@@ -82,7 +82,7 @@ func (s *Service) GetDoctor(ctx context.Context, q *api.Request) (any, error) {
 		out = append(out, doctor.At(s.o.Nickname, ambiguity(name, s.o.Directory().Find(name)))...)
 	}
 	if container != nil {
-		out = append(out, doctor.At(s.o.Nickname, examineOnce(*container, out))...)
+		out = append(out, doctor.At(s.o.Nickname, s.examineContainer(ctx, *container, out))...)
 	}
 	if there.Peer != "" {
 		out = append(out, s.bothEnds(ctx, there)...)
@@ -368,12 +368,16 @@ func (s *Service) path(ctx context.Context, id, nickname string) doctor.Result {
 	return doctor.ExaminePath(p)
 }
 
-// examineOnce checks a container, unless the host's results already report why it cannot be tested.
-func examineOnce(c doctor.Container, ofHost []doctor.Result) []doctor.Result {
+// examineContainer checks a container, unless the host's results already report why it cannot be tested.
+func (s *Service) examineContainer(ctx context.Context, c doctor.Container, ofHost []doctor.Result) []doctor.Result {
 	if c.Problem != "" && slices.ContainsFunc(ofHost, func(r doctor.Result) bool { return !r.OK && r.Try == c.Try }) {
 		return nil
 	}
-	return doctor.ExamineContainer(c)
+	results := doctor.ExamineContainer(c)
+	if c.Problem != "" || c.Starting || c.NetNS != "" {
+		return results
+	}
+	return append(results, s.o.Published(ctx, cmp.Or(c.Owner, c.Name))...)
 }
 
 // container examines a container of this host.
@@ -401,7 +405,7 @@ func (s *Service) HandleExamine(ctx context.Context, from peer.ID, body []byte) 
 		}
 		if q.Container != "" {
 			if c, found := s.container(ctx, q.Container); found {
-				a.Results = append(a.Results, examineOnce(c, a.Results)...)
+				a.Results = append(a.Results, s.examineContainer(ctx, c, a.Results)...)
 			}
 		}
 	}
