@@ -105,6 +105,8 @@ func containerMAC(veth string) net.HardwareAddr {
 // idempotent. A container that returns in another namespace with the same key gets a new veth pair with the same
 // MAC. Traffic flows once Set, before or after, has seen the container in Config.Local. The caller must not modify
 // p.Addrs or p.DNS afterwards.
+//
+// If [Refusal.Holds] is true for the container, Attach only does what Park does, and Has stays false.
 func (h *Host) Attach(p Port) (mac string, err error) {
 	if err := validAddrs(p.Addrs); err != nil {
 		return "", err
@@ -121,6 +123,9 @@ func (h *Host) Attach(p Port) (mac string, err error) {
 		return "", err
 	}
 	defer s.close()
+	if h.Refusal().Holds(p.Key) {
+		return p.mac().String(), h.parkLocked(s, p)
+	}
 	br, err := findLink(hostNL, Bridge)
 	if err != nil {
 		return "", err

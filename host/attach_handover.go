@@ -26,10 +26,13 @@ func offeredName() string {
 // interfaces that it has moved itself. Attach connects the pair afterwards.
 //
 // Offer returns "" if the container has its interface already, or has a route that would make Docker
-// reject addr. Attach then does all the work.
+// reject addr, or if [Refusal.Holds] is true for it. Attach then does all the work.
 func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	if h.Refusal().Holds(p.Key) {
+		return "", nil
+	}
 	s, err := openSandbox(p.NetNS)
 	if err != nil {
 		return "", err
@@ -114,8 +117,15 @@ func (h *Host) Park(p Port) error {
 		return err
 	}
 	defer s.close()
+	return h.parkLocked(s, p)
+}
+
+func (h *Host) parkLocked(s *sandbox, p Port) error {
 	_, inner, err := h.pair(s, p)
 	if err != nil {
+		return err
+	}
+	if err := setDown(VethName(p.Key)); err != nil { // Offer may have brought it up
 		return err
 	}
 	return s.configure(inner, p)

@@ -84,7 +84,8 @@ func (h *Host) remember(c Config, rules uint32) {
 }
 
 // setLocal applies c incrementally if it differs from the last Config only in its containers, their access, the
-// policy, the tracked addresses and the backends of services. Otherwise it writes nothing and returns false.
+// policy, the tracked addresses and the backends of services. Otherwise it returns false. It also does so if a table
+// cannot be written, because only a full Set knows what may be connected then.
 func (h *Host) setLocal(c Config) (done bool, err error) {
 	if h.cache.config == nil {
 		return false, nil
@@ -120,15 +121,15 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 	h.cache.config = nil // unless all goes well
 	policies, err := h.changePolicy(previous.Policy, c.Policy, c.IPv6)
 	if err != nil {
-		return true, err
+		return false, nil
 	}
 	written, err := h.changeSets(before, after)
 	if err != nil {
-		return true, err
+		return false, nil
 	}
 	services, err := h.changeServices(previous, c) // now that its backends are tracked
 	if err != nil {
-		return true, err
+		return false, nil
 	}
 	br, err := findLink(hostNL, Bridge)
 	if br == nil || err != nil {

@@ -20,16 +20,16 @@ import (
 // newlyGuarded returns the containers that c guards for the first time and that may have connections, each with only
 // those addresses. mu is held.
 func (h *Host) newlyGuarded(c Config) (out []Local) {
-	unchanged := h.applied != nil && slices.Equal(h.applied.Access.Guarded, c.Access.Guarded)
+	unchanged := h.enforced != nil && slices.Equal(h.enforced.Access.Guarded, c.Access.Guarded)
 	if !c.Access.inUse() || unchanged {
 		return nil
 	}
 	var fresh []netip.Addr
-	if h.applied == nil {
+	if h.enforced == nil {
 		fresh = without(c.Access.Guarded, guardedInKernel())
 	} else {
-		fresh = slices.DeleteFunc(without(c.Access.Guarded, h.applied.Access.Guarded), func(a netip.Addr) bool {
-			return !hasLocal(h.applied.Local, a) // it is just being attached
+		fresh = slices.DeleteFunc(without(c.Access.Guarded, h.enforced.Access.Guarded), func(a netip.Addr) bool {
+			return !hasLocal(h.enforced.Local, a) // it is just being attached
 		})
 	}
 	for _, l := range c.Local {

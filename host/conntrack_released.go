@@ -87,7 +87,7 @@ func (h *Host) TracksOtherHosts() bool {
 
 // endReroutedFlows deletes the conntrack entries of a node's flows that move between an accepted route and the host's
 // own routes. Only the latter are masqueraded, and the kernel decides that once per entry.
-func (h *Host) endReroutedFlows(was *Config, c Config) {
+func (h *Host) endReroutedFlows(was, c *Config) {
 	if was == nil || !c.Node.Enabled {
 		return
 	}

@@ -45,6 +45,9 @@ func (h *Host) Expose(n *Namespace, e Exposure, mtu int) error {
 			"use a kernel with CONFIG_IP_MULTIPLE_TABLES"}
 	}
 	s := n.sandbox
+	if err := e.writeRules(s); err != nil { // before the link that they restrict
+		return fmt.Errorf("write the firewall rules that connect the host to the mesh: %w", err)
+	}
 	outer, err := findLink(hostNL, hostLink)
 	if err != nil {
 		return err
@@ -78,9 +81,6 @@ func (h *Host) Expose(n *Namespace, e Exposure, mtu int) error {
 		err = s.nl.RouteReplace(
 			&netlink.Route{LinkIndex: inner.Attrs().Index, Gw: hostEnd.Addr().AsSlice(), Protocol: unix.RTPROT_STATIC},
 		)
-	}
-	if err == nil {
-		err = e.writeRules(s)
 	}
 	if err == nil { // the rules have loaded conntrack
 		err = s.run(relaxConntrack)

@@ -1,7 +1,6 @@
 package host
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 
@@ -13,6 +12,11 @@ import (
 
 // tables returns weft's tables in the order in which they are written. That of an unused feature is empty.
 func (c *Config) tables(free []dnsListener) []nft.Table {
+	return slices.Concat(policyTables(c.Policy, c.IPv6), c.mainTables(free), []nft.Table{c.serviceTable()})
+}
+
+// mainTables returns the tables that every host needs. The bridge's comes last, because it lets a container send.
+func (c *Config) mainTables(free []dnsListener) []nft.Table {
 	// The order of the first three steps matters. inetTable has derived its IPv6 twins, so the rules of the later steps
 	// stay IPv4. Each step puts its rules in front, so those for routes precede those for clients, which would drop a
 	// client's packet to another network.
@@ -24,23 +28,7 @@ func (c *Config) tables(free []dnsListener) []nft.Table {
 	if c.NoRewrites {
 		inet = inet.WithoutRewrites()
 	}
-	// Policies come first, so that a pod is filtered before the other tables admit it.
-	return append(policyTables(c.Policy, c.IPv6), inet, c.bridgeTable(), c.serviceTable())
-}
-
-// setTables reconciles weft's tables. Queries to the listeners in free bypass conntrack.
-func (h *Host) setTables(c Config, free []dnsListener) error {
-	var errs []error
-	for _, t := range c.tables(free) {
-		errs = append(errs, h.tables.Reconcile(t))
-	}
-	if errors.Join(errs...) == nil {
-		h.policy = c.Policy
-	}
-	if err := errors.Join(errs...); err != nil {
-		return err
-	}
-	return h.tables.DeleteStandIns()
+	return []nft.Table{inet, c.bridgeTable()}
 }
 
 // openToHost removes the rules that drop the host's own traffic to and from mesh addresses.

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/vishvananda/netlink"
 
@@ -53,6 +54,7 @@ func (requestError) Status() int { return 409 }
 type Host struct {
 	log           *slog.Logger
 	tracer        *Tracer
+	refusal       atomic.Pointer[Refusal] // of the last Set; nil: none
 	dnsHold       hold[netip.AddrPort]
 	portHold      hold[HeldPort]
 	mu            sync.Mutex // one change at a time; guards the fields below
@@ -65,6 +67,7 @@ type Host struct {
 
 	hairpins  map[string]bool // ports that need hairpin mode; nil before the first Set
 	applied   *Config         // of the last Set; nil before it, and after Stop or Remove
+	enforced  *Config         // what the main tables covered when the kernel last accepted them; nil likewise
 	policy    *Policy         // the last one that was written
 	balancing *balancing      // of the last SetServices
 	fast      fastPath
@@ -78,6 +81,9 @@ func New(log *slog.Logger) *Host {
 
 // Set reconciles the host with c, writing only the differences. It continues after errors and returns all of them.
 // Cached state is not read again: see Recheck. The [Tracer] reports whether another firewall drops the traffic.
+//
+// It connects nothing whose restrictions are not in the kernel. If a filter table cannot be written, the error matches
+// [ErrRefused], and [Host.Refusal] says what is left out until a later Set succeeds.
 //
 // If the tunnel interface is missing, the covered prefixes are unreachable until a later Set finds it.
 func (h *Host) Set(c Config) error {
@@ -101,9 +107,11 @@ func (h *Host) setLocked(c Config) error {
 		defer h.adoptConnections(containers) // those that were opened meanwhile
 	}
 	defer h.flushFastPath()
-	defer h.endReroutedFlows(h.applied, c)
+	was := h.enforced
+	defer func() { h.endReroutedFlows(was, h.enforced) }()
 	h.applied = &c
-	if done, err := h.setLocal(c); done || err != nil {
+	if done, err := h.setLocal(c); done {
+		h.enforced = &c
 		return err
 	}
 	h.cache.config = nil
@@ -127,8 +135,17 @@ func (h *Host) setAll(c Config) error {
 	do(errors.Join(err, h.closeExits(c.exits.opened)))
 	free, _, _ := h.untracked(c) // asked again below
 	do(h.setTimeouts(c))         // before any connection is tracked
-	firewall := h.setTables(c, free)
-	do(firewall)
+	wanted := c
+	c, refusal, err := h.setFilters(wanted, free)
+	do(err)
+	do(h.withhold(wanted, refusal))
+	if refusal.Stale {
+		return errors.Join(errs...)
+	}
+	do(h.tables.Reconcile(c.serviceTable())) // it restricts nothing
+	if !refusal.policy {                     // a stand-in may be all that filters the pods
+		do(h.tables.DeleteStandIns())
+	}
 	_, err = h.prunePins(c)
 	do(err)
 	do(h.setBridge(c))
@@ -137,16 +154,15 @@ func (h *Host) setAll(c Config) error {
 	up, err := h.setTunnel(c)
 	do(err)
 	do(h.setFastPath(c))
-	if firewall == nil {
-		do(h.openExits(c.exits))
-	}
-	routes := append(c.withClientRoutes(c.narrowed(inTables(c.routes(up), own)), up), c.acceptedRoutes(up)...)
+	do(h.openExits(c.exits))
+	// Packets for an accepted route that is left out must reach the firewall, rather than a node's default route.
+	routes := append(c.withClientRoutes(c.narrowed(inTables(c.routes(up), own)), up), wanted.acceptedRoutes(up)...)
 	do(h.setHostRoutes(slices.Concat(c.withoutExposed(routes), c.exposedRoutes(), c.serviceRoutes()), c.DNS, allRoutes))
 	do(h.setAccepts(c))
 	now, statefulChain, err := h.untracked(c)
 	do(err)
 	if !slices.Equal(now, free) { // the accepts are there now
-		do(h.setTables(c, now))
+		do(h.writeFilters(c.mainTables(now)))
 	}
 	h.setStatefulChain(statefulChain)
 	return errors.Join(errs...)
@@ -158,7 +174,8 @@ func (h *Host) setAll(c Config) error {
 func (h *Host) Remove() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.applied, h.cache.config, h.cache.ports = nil, nil, map[string]Port{}
+	h.applied, h.enforced, h.cache.config, h.cache.ports = nil, nil, nil, map[string]Port{}
+	h.refusal.Store(nil)
 
 	var errs []error
 	errs = append(errs, deleteLink(Tunnel), deleteLink(hostLink), h.closeExits(nil))
@@ -184,7 +201,7 @@ func (h *Host) Remove() error {
 func (h *Host) Stop() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.applied, h.cache.config = nil, nil
+	h.applied, h.enforced, h.cache.config = nil, nil, nil
 	return errors.Join(deleteLink(Tunnel), deleteLink(hostLink), h.keepLocalReplicas(), h.leaveToContainers(),
 		h.openToHost(), h.stopFastPath(), h.dnsHold.remove(dnsScope), h.portHold.remove(portScope))
 }

@@ -208,5 +208,6 @@ func (h *Host) changePolicy(was, is *Policy, ipv6 dualstack.Range) (written uint
 func (h *Host) Enforces(p *Policy) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.policy == p
+	r := h.Refusal()
+	return h.policy == p && !r.Stale && !r.policy
 }

@@ -91,7 +91,7 @@ func (w *Writer) apply(t Table, want, have KernelTable, unclaimed bool) (changed
 		if w.owner != nil { // the next Set must read the table
 			delete(w.written, t.Name())
 		}
-		return false, fmt.Errorf("write table %s: %w", t.Name(), err)
+		return false, writeError{fmt.Errorf("write table %s: %w", t.Name(), err)}
 	}
 	if changed {
 		w.log.Debug("firewall changed", "table", t.Name())

@@ -1,0 +1,160 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+)
+
+// ErrRefused matches the errors that say what is affected while the kernel does not accept a filter table.
+var ErrRefused = errors.New("the kernel has not accepted the firewall rules")
+
+// Refusal describes the part of the last Config whose restrictions are not in the kernel. Set and Attach connect
+// nothing of that part. It is zero if there is none, and must not be modified.
+type Refusal struct {
+	Cause error // of the failed writes
+	// Stale means that a main table still has earlier rules, or none. No addition or restriction is in force then.
+	// Otherwise only the Policy or some routes are affected.
+	Stale bool
+	// Lowered means that a main table has no rules, so that Set has done what [Host.Lower] does.
+	Lowered bool
+	// Routes are the prefixes of the routes that are left out.
+	Routes []netip.Prefix
+	// Admitted is Config.Local without the containers and addresses that the rules do not cover. It is valid only if
+	// Cause is set.
+	Admitted []Local
+
+	policy  bool     // the tables of the Policy have earlier rules, or none
+	waiting []string // the veths of Config.Local that are not in Admitted
+}
+
+// Refusal returns what the last Set could not put in force. It does not block.
+func (h *Host) Refusal() Refusal {
+	if r := h.refusal.Load(); r != nil {
+		return *r
+	}
+	return Refusal{}
+}
+
+// Holds reports whether the interface of the container with that key has to stay disconnected.
+func (r Refusal) Holds(key string) bool {
+	if r.Cause == nil {
+		return false
+	}
+	veth := VethName(key)
+	if r.Stale { // earlier rules may grant a new container what they granted the last one with its name or address
+		return !slices.ContainsFunc(r.Admitted, func(l Local) bool { return l.Veth == veth })
+	}
+	return slices.Contains(r.waiting, veth)
+}
+
+// Undone returns the error for an addition that the caller has undone. outcome is a sentence such as "web was not
+// attached". Cause must be set.
+func (r Refusal) Undone(outcome string) error {
+	return refusedError{fmt.Sprintf("%s, because %v", outcome, ErrRefused), r.Cause,
+		"remove the cause, then try again"}
+}
+
+// Unenforced returns the error for a restriction or removal that stays stored. change names it, as in "the removal of
+// web". Cause must be set.
+func (r Refusal) Unenforced(change string) error {
+	return refusedError{fmt.Sprintf("%s is stored but not enforced yet, because %v", change, ErrRefused), r.Cause,
+		keepsRetrying}
+}
+
+const keepsRetrying = "remove the cause; weft keeps retrying"
+
+// refusedError says what a Refusal affects.
+type refusedError struct {
+	text  string
+	cause error
+	hint  string
+}
+
+func (e refusedError) Error() string      { return e.text + ": " + e.cause.Error() }
+func (e refusedError) Unwrap() error      { return e.cause }
+func (refusedError) Is(target error) bool { return target == ErrRefused }
+
+// Hint returns the suggested remedy.
+func (e refusedError) Hint() string {
+	return e.hint + ": see docs/troubleshooting.md#refused-firewall-rules"
+}
+
+// Status returns the HTTP status of an unavailable service.
+func (refusedError) Status() int { return 503 }
+
+// admittedOf returns the containers of local, and those of their addresses, that have been admitted without
+// interruption since the kernel last accepted the main tables. mu is held.
+func (h *Host) admittedOf(local []Local) (admitted []Local) {
+	before := map[string]Local{}
+	for _, l := range h.admittedBefore(local) {
+		before[l.Veth] = l
+	}
+	for _, l := range local {
+		was := before[l.Veth]
+		l.Addrs, l.IPv6 = commonPrefixes(l.Addrs, was.Addrs), commonPrefixes(l.IPv6, was.IPv6)
+		l.UnicastOnly = l.UnicastOnly || was.UnicastOnly
+		if len(l.Addrs) > 0 {
+			admitted = append(admitted, l)
+		}
+	}
+	return admitted
+}
+
+// admittedBefore returns the containers that the last Set has admitted. For a new process, they are those of local that
+// its predecessor has left connected.
+func (h *Host) admittedBefore(local []Local) []Local {
+	if r := h.Refusal(); r.Cause != nil {
+		return r.Admitted
+	}
+	if h.enforced != nil {
+		return h.enforced.Local
+	}
+	return slices.DeleteFunc(slices.Clone(local), func(l Local) bool {
+		link, _ := findLink(hostNL, l.Veth) // nil after an error
+		return link == nil || link.Attrs().Flags&net.FlagUp == 0
+	})
+}
+
+func commonPrefixes(a, b []netip.Prefix) []netip.Prefix {
+	return slices.DeleteFunc(slices.Clone(a), func(p netip.Prefix) bool { return !slices.Contains(b, p) })
+}
+
+// vethsWithout returns the veths of all that are not in some.
+func vethsWithout(all, some []Local) (veths []string) {
+	skip := map[string]bool{}
+	for _, l := range some {
+		skip[l.Veth] = true
+	}
+	for _, l := range all {
+		if !skip[l.Veth] {
+			veths = append(veths, l.Veth)
+		}
+	}
+	return veths
+}
+
+// withhold publishes a Refusal, and disconnects what it does not admit. mu is held.
+func (h *Host) withhold(c Config, r Refusal) error {
+	if r.Cause == nil {
+		h.refusal.Store(nil)
+		return nil
+	}
+	r.waiting = vethsWithout(c.Local, r.Admitted)
+	h.refusal.Store(&r)
+	var errs []error
+	for _, veth := range r.waiting {
+		delete(h.cache.ports, veth)
+		errs = append(errs, setDown(veth))
+	}
+	switch {
+	case r.Lowered:
+		errs = append(errs, h.lowerLocked())
+	case r.Stale: // the bridge would flood the packets for a container that has left to all others
+		c.Local = r.Admitted
+		errs = append(errs, h.setNeighbours(c))
+	}
+	return errors.Join(errs...)
+}
