@@ -144,7 +144,7 @@ func (r *Router) observe() *view {
 	}
 	r.clients.Adopt(v.Plan.Clients)
 	r.tunnels.Plan(v.Plan.Peers, v.Plan.KeyDisputes)
-	r.tunnels.PlanClients(v.Plan.Clients.Peers)
+	r.tunnels.PlanClients(r.clientGate.keep(v.Plan.Clients.Peers, r.tunnels.PeerStatus))
 	return v
 }
 
@@ -283,13 +283,21 @@ func (r *Router) apply(v *view) []error {
 	return append([]error{err}, r.applyLocal(v)...)
 }
 
-// applyLocal applies all of the plan but the tunnels. applyMu must be held.
+// applyLocal applies all of the plan but the tunnels to other hosts. applyMu must be held.
 func (r *Router) applyLocal(v *view) []error {
 	var errs []error
 	r.holders.BeforeFirewall()
 	errs = append(errs, r.host.Set(v.Plan.Host))
 	r.holders.AfterFirewall()
 	r.policy.Applied()
+	refusal, admitted := r.host.Refusal(), v.Plan.Host.Local
+	if refusal.Cause != nil {
+		admitted = refusal.Admitted
+	}
+	if !refusal.Stale && r.clientGate.admit(v.Plan.Clients.Peers) {
+		r.tunnels.PlanClients(v.Plan.Clients.Peers)
+		errs = append(errs, r.tunnels.Apply())
+	}
 	if err := r.host.HoldDNS(v.Plan.Host.DNS); err != nil {
 		errs = append(errs, err)
 	}
@@ -301,7 +309,7 @@ func (r *Router) applyLocal(v *view) []error {
 		DefaultRoute: r.o.Node,
 		Routes:       v.Plan.Routes.PortRoutes,
 	})...)
-	r.multicast.Set(v.Plan.Host.Local, v.allowed)
+	r.multicast.Set(admitted, v.allowed) // it writes to their interfaces directly
 	if len(v.Plan.Clients.Peers)+len(v.Plan.Clients.Notices) > 0 {
 		r.names.Wake() // a client may have been suspended or resumed
 	}

@@ -88,8 +88,9 @@ type Router struct {
 	stopped bool       // the tunnels were taken down, so nothing is applied any more
 	passErr error      // of the last pass; each is logged once
 	// observed is the last result of observe. It is newer than view after a host has joined.
-	observed  *view
-	preshared map[peer.Key]peer.Key // see presharedKey
+	observed   *view
+	clientGate clientGate
+	preshared  map[peer.Key]peer.Key // see presharedKey
 }
 
 // components are the features of a router, which makeParts creates.
@@ -367,6 +368,7 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	g.Go(func() error { return r.network.Serve(ctx, driver) })
 	g.Go(func() error { return proxy.Serve(ctx, clients) })
 	g.Go(func() error { return r.loop(ctx) })
+	g.Go(func() error { return retryRefused(ctx, r.host, &r.passes, r.Poke) })
 	g.Go(func() error { return r.names.Run(ctx) })
 	g.Go(func() error { return r.catalog.Run(ctx) })
 	g.Go(func() error { return r.exposer.Run(ctx) })

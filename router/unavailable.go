@@ -110,6 +110,9 @@ func (r *Router) startWarnings() (lines []string) {
 	if r.launch.kernelErr != nil {
 		lines = append(lines, "warning: "+api.Describe(r.launch.kernelErr))
 	}
+	if r.host.Refusal().Cause != nil {
+		lines = append(lines, "warning: "+api.Describe(r.lastPassError()))
+	}
 	if r.launch.dockerErr != nil {
 		lines = append(lines, fmt.Sprintf("warning: %v; retrying", r.launch.dockerErr))
 	}

@@ -37,6 +37,7 @@ func (r *Router) newClients() (*wgclients.Registry, error) {
 		Log:        r.log,
 		Gateway:    r.clientGateway,
 		Pass:       pass,
+		Refusal:    r.host.Refusal,
 		PeerStatus: status,
 		Endpoints:  endpoints,
 		Subnets:    r.networks.Snapshot,

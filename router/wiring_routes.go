@@ -27,6 +27,7 @@ func (r *Router) newRoutes() (*routes.Feature, error) {
 		Subnets: r.networks.Snapshot,
 		Poke:    r.Poke,
 		Pass:    r.passWarnings,
+		Refusal: r.host.Refusal,
 	})
 }
 

@@ -31,6 +31,9 @@ func (e *Enforcer) Admit(ctx context.Context, pod workload.Pod) error {
 		err := e.knows(ctx, pod)
 		if err == nil {
 			_, err = e.update(ctx)
+			if refused, ok := errors.AsType[refusedPolicy](err); ok && !refused.selects(pod) {
+				return nil
+			}
 			return err
 		}
 		if retry.Sleep(ctx) != nil {
@@ -38,6 +41,19 @@ func (e *Enforcer) Admit(ctx context.Context, pod workload.Pod) error {
 		}
 	}
 	return nil
+}
+
+// refusedPolicy is the error of an update whose rules the router cannot put in force. Pods that they do not select
+// start anyway.
+type refusedPolicy struct {
+	error
+	unselected map[string]bool // the keys of the attached pods that no policy selects
+}
+
+func (r refusedPolicy) Unwrap() error { return r.error }
+
+func (r refusedPolicy) selects(pod workload.Pod) bool {
+	return !r.unselected[netpol.Meta{Namespace: pod.Namespace, Name: pod.Name}.Key()]
 }
 
 // knows returns an error unless the mirrors have the pod and the current policies of its namespace.

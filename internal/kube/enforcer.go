@@ -8,10 +8,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/http"
 	"net/netip"
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -221,8 +223,17 @@ func (e *Enforcer) update(ctx context.Context) (malformed []string, err error) {
 	if err != nil {
 		return malformed, err
 	}
-	if err = e.install(ctx, content); err == nil {
+	err = e.install(ctx, content)
+	if err == nil {
 		e.dependencies = netpol.NewDependencies(in, compiled)
+	}
+	if answer, ok := errors.AsType[*api.Error](err); ok && answer.Code == http.StatusServiceUnavailable {
+		refused := refusedPolicy{err, map[string]bool{}}
+		isolated := func(a netip.Addr) bool { return compiled.Pod(a).Ingress != "" || compiled.Pod(a).Egress != "" }
+		for key, addrs := range in.Local {
+			refused.unselected[key] = !slices.ContainsFunc(addrs, isolated)
+		}
+		return malformed, refused
 	}
 	return malformed, err
 }

@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"weft/api"
 	"weft/host"
 	"weft/internal/workload"
 	"weft/router/doctor"
@@ -32,6 +33,7 @@ type policyWorld struct {
 	lagging  string      // a resource whose watches deliver nothing
 	expired  int         // watches from earlier versions fail
 	enforced *host.Policy
+	refusing bool // the kernel refuses the policy table
 }
 
 func newPolicyWorld(t *testing.T) *policyWorld {
@@ -102,6 +104,9 @@ func (w *policyWorld) router(_ context.Context, _, path string, _, out any) erro
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.refusing {
+		return &api.Error{Msg: "the firewall was not updated", Code: 503}
+	}
 	w.enforced = nil
 	if content, err := os.ReadFile(w.dir + "/" + workload.PolicyFile); err == nil {
 		return json.Unmarshal(content, &w.enforced)
@@ -146,6 +151,23 @@ func TestAdmit(t *testing.T) {
 			w.change(func() { w.expired = len(w.created) }) // only a new list helps
 			if err := e.Admit(t.Context(), db); err != nil || !w.isolated() {
 				t.Errorf("after Admit: isolated %t, error %v; want the pod isolated", w.isolated(), err)
+			}
+		})
+	}
+}
+
+func TestRefusedPolicyStopsOnlySelectedPods(t *testing.T) {
+	for _, selected := range []bool{false, true} {
+		bubbleTest(t, fmt.Sprint("selected ", selected), func(t *testing.T) {
+			w := newPolicyWorld(t)
+			w.refusing = true
+			if selected {
+				w.denyAll()
+			}
+			w.createPod("new")
+			e, _ := w.start(t, "")
+			if err := e.Admit(t.Context(), db); (err != nil) != selected {
+				t.Errorf("Admit returned %v; want an error only for a selected pod", err)
 			}
 		})
 	}

@@ -179,6 +179,9 @@ func (cs *Containers) setRules(ctx context.Context, a *attachment, req Request) 
 	}
 	cs.o.Log.Info("access rules changed", "container", shortKey(a.Key), "name", a.Name, "removed", req.RemoveAllow)
 	out = Changed{a.addresses(), cs.o.Pass(ctx)}
+	if refusal := cs.o.Host.Refusal(); refusal.Stale {
+		return Changed{}, refusal.Unenforced("the change to the access rules of " + a.displayName())
+	}
 	if rules.From == AccessLabel {
 		out.Warnings = append(out.Warnings,
 			fmt.Sprintf("%s now has the rules of its label %s: %.200q", a.displayName(), LabelAllow, rules.Rules))

@@ -130,19 +130,18 @@ func (cs *Containers) attachAs(
 		return none, err
 	}
 	warn := cs.o.Subnets.warnings(t.Name, got)
-	isNew := cs.store.get(t.Key) == nil
+	had, kept := cs.store.get(t.Key), cs.store.keptRulesOf(t)
 	addrs, err := cs.attachChecked(t, req, got)
 	if err != nil {
 		return none, err
 	}
-	given = nil
-	a, pass := cs.store.get(t.Key), cs.o.Pass
-	if a != nil && a.isWorkload() {
-		pass = cs.passLocal
+	pending, err := cs.applyAttached(ctx, t, req, had, kept)
+	if err != nil {
+		return none, err
 	}
-	warn = append(warn, pass(ctx)...)
-	a = cs.store.get(t.Key)
-	if a != nil && isNew && req.Allow == nil {
+	warn = append(warn, pending...)
+	a := cs.store.get(t.Key)
+	if a != nil && had == nil && req.Allow == nil {
 		warn = append(warn, a.inheritedWarning()...)
 	}
 	if a != nil && !a.isDocker() {
@@ -234,15 +233,7 @@ func (cs *Containers) attachLocked(t Spec, req Request, got []ipam.Allocation) (
 		if ended := t.checkAlive(); ended != nil {
 			err = ended
 		}
-		if before != nil {
-			err = errors.Join(err, cs.store.put(before))
-		} else {
-			err = errors.Join(err, cs.store.drop(t.Key))
-			before = &attachment{Key: t.Key, NetNS: t.NetNS}
-		}
-		undo := cs.port(before)
-		undo.NetNS = t.NetNS // the container may have restarted in the meantime
-		return nil, errors.Join(err, cs.o.Host.Detach(undo))
+		return nil, errors.Join(err, cs.undoAttach(t, before))
 	}
 	return addrs, nil
 }

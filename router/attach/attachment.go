@@ -64,6 +64,7 @@ type attachment struct {
 type transient struct {
 	stored   []byte // its encoding in the state file
 	starting bool   // it is joining networks, and Docker has not yet reported it as running
+	held     bool   // it is disconnected, because the kernel refuses its firewall rules
 	mac      string
 	// listedName stands in for Name in the log, until a new container has been inspected.
 	listedName string

@@ -84,6 +84,9 @@ func (cs *Containers) Detach(ctx context.Context, container string, raw []string
 		warn = append(warn, fmt.Sprintf("the hosts file of %s may still contain %v: %s",
 			container, gone, api.Describe(err)))
 	}
+	if refusal := cs.o.Host.Refusal(); refusal.Stale && !a.isOwn() { // `weft hide` has more to remove first
+		return none, refusal.Unenforced(fmt.Sprintf("the removal of %v from %s", gone, container))
+	}
 	return Changed{gone, warn}, nil
 }
 

@@ -208,7 +208,8 @@ func (n *Networks) Moved(ctx context.Context, id string) error {
 
 // connect configures a container's interface and lets its traffic through. If its address may still be
 // another host's after connectTimeout, the interface stays unplugged until that is settled: failing the
-// start would leave containers with a restart policy down for good. The container must be locked.
+// start would leave containers with a restart policy down for good. For the same reason, it stays unplugged
+// without an error while the kernel refuses its firewall rules. The container must be locked.
 func (n *Networks) connect(ctx context.Context, a *attachment) (err error) {
 	cs := n.cs
 	wait, cancel := context.WithTimeout(ctx, connectTimeout)
@@ -231,9 +232,10 @@ func (n *Networks) connect(ctx context.Context, a *attachment) (err error) {
 	if !a.starting { // see logStart
 		cs.o.Log.Info("container joined a network", a.logAttrs()...)
 	}
-	routes := cs.port(a).Routes
+	routes, wasHeld := cs.port(a).Routes, cs.o.Host.Refusal().Holds(a.Key)
 	n.applyJoin(ctx)
-	if !slices.Equal(routes, cs.port(a).Routes) { // the pass has learned of the network, and Wire skips this container
+	// The pass may have learned of the network or written the rules, and Wire skips this container.
+	if wasHeld || !slices.Equal(routes, cs.port(a).Routes) {
 		return cs.rewire(a.Key)
 	}
 	return nil

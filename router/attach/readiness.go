@@ -28,7 +28,7 @@ func (a *attachment) leftOut() bool {
 	r := a.Readiness
 	// While Docker starts a container again, the stored health is that of its previous run.
 	staleHealth := a.starting && r.HealthCheck
-	return a.Unhealthy || r.Pending || !r.StopBy.IsZero() || staleHealth
+	return a.Unhealthy || r.Pending || !r.StopBy.IsZero() || staleHealth || a.held
 }
 
 // readReadiness updates the readiness from the runtime's report. A Docker restart with live-restore resets the

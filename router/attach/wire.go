@@ -16,9 +16,16 @@ func (cs *Containers) Wire(all Links) []error {
 	cs.links.Store(&all)
 	defer cs.networks.serve()
 	as := cs.store.all()
+	refusal := cs.o.Host.Refusal()
 	var errs []error
+	if err := cs.followRefusal(as, refusal); err != nil {
+		errs = append(errs, err)
+	}
 	for _, a := range as {
-		if !a.running || cs.o.Host.Has(cs.port(a)) || !sameNamespace(a) { // the watcher handles exits
+		if !a.running || refusal.Holds(a.Key) {
+			continue
+		}
+		if cs.o.Host.Has(cs.port(a)) || !sameNamespace(a) { // the watcher handles exits
 			continue
 		}
 		unlock, ok := cs.ops.Try(a.Key)

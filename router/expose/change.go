@@ -11,6 +11,7 @@ import (
 
 	"weft/api"
 	"weft/dns"
+	"weft/host"
 	"weft/router/internal/directory"
 )
 
@@ -34,7 +35,8 @@ type Changed struct {
 	Warnings  []string     `json:"warnings,omitempty"`
 }
 
-// Expose applies a request and returns once it is in effect. It is idempotent.
+// Expose applies a request and returns once it is in effect. It is idempotent. A failed call is undone, except that
+// masquerading stays disabled if the request has disabled it.
 func (e *Exposer) Expose(ctx context.Context, req Request) (out Changed, err error) {
 	unlock, err := e.ops.Lock(ctx, "")
 	if err != nil {
@@ -50,12 +52,24 @@ func (e *Exposer) Expose(ctx context.Context, req Request) (out Changed, err err
 	if err != nil {
 		return out, err
 	}
+	restricts := req.aboutHost() && before.Host != nil && before.Host.Masquerade && !next.Host.Masquerade
+	if restricts {
+		if before, err = e.endMasquerading(ctx, before); err != nil {
+			return out, err
+		}
+	}
 	f := e.finder()
 	next = e.withPins(f, e.withChosenNetwork(next, req, addrs[keyPublish]))
-	names := next.members()
+	names, gained := next.members(), map[string][]string{}
 	for _, key := range members {
+		had := e.o.Containers.Addrs(key)
 		if err = e.join(ctx, key, names[key], addrs[key], e.unmoved(f, addrs[key])); err != nil {
 			break
+		}
+		for _, p := range e.o.Containers.Addrs(key) {
+			if len(had) > 0 && !slices.Contains(had, p) { // apply drops a new member as a whole
+				gained[key] = append(gained[key], p.String())
+			}
 		}
 	}
 	if err == nil {
@@ -68,11 +82,23 @@ func (e *Exposer) Expose(ctx context.Context, req Request) (out Changed, err err
 	if err == nil {
 		err = e.store(next)
 	}
-	if err != nil {
-		e.apply(context.WithoutCancel(ctx), before)
-		return out, err
+	if err == nil {
+		out.Warnings = e.o.Pass(ctx)
+		if refusal := e.o.Host.Refusal(); refusal.Stale {
+			err = errors.Join(refusal.Undone("nothing was exposed"), e.store(before))
+		}
 	}
-	out.Warnings = e.o.Pass(ctx)
+	if err != nil {
+		ctx = context.WithoutCancel(ctx)
+		for key, args := range gained {
+			if errors.Is(err, host.ErrRefused) {
+				_, undoErr := e.o.Containers.Detach(ctx, key, args)
+				err = errors.Join(err, undoErr)
+			}
+		}
+		e.apply(ctx, before)
+		return Changed{}, err
+	}
 	for _, key := range members {
 		if key != keyPublish { // its address is internal
 			out.Addresses = append(out.Addresses, addresses(e.o.Containers.Addrs(key))...)
@@ -92,6 +118,28 @@ func (e *Exposer) Expose(ctx context.Context, req Request) (out Changed, err err
 		}
 	}
 	return out, nil
+}
+
+// endMasquerading stores and applies s without masquerading, and returns the result.
+func (e *Exposer) endMasquerading(ctx context.Context, s settings) (settings, error) {
+	s.Host = new(*s.Host)
+	s.Host.Masquerade = false
+	if err := e.store(s); err != nil {
+		return s, err
+	}
+	err := e.apply(ctx, s).of(settings{Host: s.Host})
+	if refusal := e.o.Host.Refusal(); refusal.Stale {
+		return s, refusal.Unenforced("the end of masquerading")
+	}
+	return s, err
+}
+
+// checkRemoved returns an error if the firewall still has the rules from before a removal.
+func (e *Exposer) checkRemoved() error {
+	if refusal := e.o.Host.Refusal(); refusal.Stale {
+		return refusal.Unenforced("the addresses and ports are closed; their removal from the firewall")
+	}
+	return nil
 }
 
 // requestedAddrs returns the address arguments of a request for each of its members, with subnets in place of networks.
@@ -291,7 +339,8 @@ func (e *Exposer) Hide(ctx context.Context, req Request) (out Changed, err error
 			return out, err
 		}
 		if len(e.o.Containers.Addrs(keyHost)) > 0 {
-			return out, e.apply(ctx, before).of(settings{Host: before.Host})
+			err := e.apply(ctx, before).of(settings{Host: before.Host})
+			return out, errors.Join(err, e.checkRemoved())
 		}
 	}
 	next, err := removed(before, req, e.o.Domain)
@@ -317,7 +366,7 @@ func (e *Exposer) Hide(ctx context.Context, req Request) (out Changed, err error
 	for _, w := range gone {
 		err = errors.Join(err, failed[w])
 	}
-	return out, err
+	return out, errors.Join(err, e.checkRemoved())
 }
 
 // removed returns the settings without what a request names.

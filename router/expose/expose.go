@@ -374,13 +374,15 @@ func (e *Exposer) reach(ctx context.Context, f finder, subnets []netip.Prefix) e
 // linkHost routes the host's own traffic into the mesh.
 func (e *Exposer) linkHost(ctx context.Context, masquerade bool) error {
 	x := host.Exposure{Addrs: e.o.Containers.Addrs(keyHost), Masquerade: masquerade}
-	if err := e.o.Host.Expose(e.members[keyHost], x, e.o.MTU()); err != nil {
-		return err
+	err := e.o.Host.Expose(e.members[keyHost], x, e.o.MTU())
+	if err != nil { // add nothing, but let the host's firewall end the masquerading, too
+		x = e.Exposure()
+		x.Masquerade = x.Masquerade && masquerade
 	}
 	if e.setExposure(x) {
 		e.o.Pass(ctx)
 	}
-	return nil
+	return err
 }
 
 func (e *Exposer) setExposure(x host.Exposure) (changed bool) {

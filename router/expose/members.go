@@ -67,8 +67,7 @@ func movedError(subnet netip.Prefix) error {
 func (e *Exposer) drop(ctx context.Context, key string) error {
 	if key == keyHost {
 		e.setExposure(host.Exposure{})
-		e.o.Pass(ctx)
-		if err := e.o.Host.Hide(); err != nil {
+		if err := e.o.Host.Hide(); err != nil { // before the reconciliation, which may wait for nftables
 			return err
 		}
 	}

@@ -43,6 +43,9 @@ type Inputs struct {
 	// Current has the prefixes that this host accepts now, with the gateway in use or the zero ID.
 	Current map[netip.Prefix]peer.ID
 
+	// LeftOut has the prefixes whose firewall rules the kernel has refused. They stay in Plan.Host, to be retried.
+	LeftOut []netip.Prefix
+
 	Range   netip.Prefix // of the mesh
 	Subnets networks.Snapshot
 
@@ -116,6 +119,9 @@ func MakePlan(in Inputs) Plan {
 			pl.export(&r)
 		default:
 			p.Via[prefix] = pl.accept(&r)
+		}
+		if r.State != report.RouteRefused && slices.Contains(in.LeftOut, prefix) {
+			r.State, r.Reason = report.RouteDown, "this host's kernel has not accepted its firewall rules"
 		}
 		p.routes = append(p.routes, r)
 	}

@@ -57,13 +57,47 @@ func (f *Feature) handler(change edit) api.Handler {
 		if err := q.JSON(&req); err != nil {
 			return nil, err
 		}
+		before := *f.own.Load()
 		out, err := f.change(req, change)
 		if err != nil {
 			return nil, err
 		}
-		out.Warnings = append(out.Warnings, f.o.Pass(context.WithoutCancel(ctx))...)
+		ctx = context.WithoutCancel(ctx)
+		out.Warnings = append(out.Warnings, f.o.Pass(ctx)...)
+		if err := f.checkEnforced(ctx, out.Routes, before); err != nil {
+			return nil, err
+		}
 		return out, nil
 	}
+}
+
+// checkEnforced returns an error if the kernel has refused the rules for a change of some routes. It then withdraws
+// those that are not in before. Any other change stays stored, because it may be a restriction.
+func (f *Feature) checkEnforced(ctx context.Context, routes []netip.Prefix, before map[netip.Prefix]stored) error {
+	refusal, own := f.o.Refusal(), *f.own.Load()
+	refused := refusal.Stale
+	var added []string
+	for _, prefix := range routes {
+		_, existed := before[prefix]
+		_, exists := own[prefix]
+		refused = refused || (exists && slices.Contains(refusal.Routes, prefix))
+		if !existed {
+			added = append(added, prefix.String())
+		}
+	}
+	if !refused {
+		return nil
+	}
+	var errs []error
+	if len(added) > 0 {
+		_, err := f.change(request{Prefixes: added}, f.withdraw)
+		f.o.Pass(ctx)
+		errs = append(errs, refusal.Undone("no route to "+strings.Join(added, ", ")+" was added"), err)
+	}
+	if len(added) < len(routes) {
+		errs = append(errs, refusal.Unenforced("the change to this host's existing routes"))
+	}
+	return errors.Join(errs...)
 }
 
 // change stores the result of an edit. It changes all of the prefixes or none.

@@ -69,6 +69,7 @@ type Options struct {
 	Subnets func() networks.Snapshot
 	Poke    func()                         // requests a reconciliation
 	Pass    func(context.Context) []string // reconciles now, and returns warnings
+	Refusal func() host.Refusal            // of the last reconciliation
 }
 
 // Feature holds this host's routes and its current plan. It is safe for concurrent use.
@@ -119,12 +120,18 @@ func New(o Options) (*Feature, error) {
 	f := &Feature{o: o, started: time.Now()}
 	f.own.Store(&own)
 	f.networks.Store(new([]host.Network))
-	f.entries = replicated.Register(o.Entries, kind, f.announced)
+	f.entries = replicated.Register(o.Entries, kind, f.advertised)
 	f.standbys = replicated.Register(o.Entries, standbyKind, f.announcedStandby)
 	return f, nil
 }
 
-// announced returns the oplog entries of this host's routes, sorted.
+// advertised returns the oplog entries of this host's routes, sorted. It omits those whose rules the kernel refuses.
+func (f *Feature) advertised() []payload.Route {
+	leftOut := f.o.Refusal().Routes
+	return slices.DeleteFunc(f.announced(), func(r payload.Route) bool { return slices.Contains(leftOut, r.Prefix) })
+}
+
+// announced is like advertised, but returns all routes, so that the plan retries the refused ones.
 func (f *Feature) announced() (all []payload.Route) {
 	for prefix, s := range *f.own.Load() {
 		if !f.o.Kernel.CanExport(prefix) {
@@ -142,6 +149,7 @@ func (f *Feature) announced() (all []payload.Route) {
 // still belong to the mesh. Calls must not be concurrent.
 func (f *Feature) Observe(st *mesh.State, members []mesh.Host) Inputs {
 	in := Inputs{Self: st.Self, Accept: f.o.Accept, Range: st.Founding.Range, Subnets: f.o.Subnets()}
+	in.LeftOut = f.o.Refusal().Routes
 	all, standbys := f.entries.All(st), f.standbys.All(st)
 	for _, h := range members {
 		if routes := all[h.ID]; len(routes) > 0 {

@@ -54,6 +54,7 @@ func (m *machine) start(t *testing.T) *Feature {
 		Kernel:  m,
 		Log:     slog.New(slog.DiscardHandler),
 		Poke:    func() {},
+		Refusal: func() host.Refusal { return host.Refusal{} },
 		Entries: new(replicated.Registry),
 		State:   func() *mesh.State { return &mesh.State{Founding: mesh.Founding{Range: meshRange}} },
 		Subnets: func() networks.Snapshot { return networks.Snapshot{ByName: inputs().Subnets.ByName} },

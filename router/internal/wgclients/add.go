@@ -84,6 +84,10 @@ func (r *Registry) Add(ctx context.Context, req Request) (Added, error) {
 	r.o.Log.Info("client added", "name", c.Name, "addrs", out.Addresses, "key", c.PublicKey.String())
 	out.PresharedKey, out.Expires = c.PresharedKey.String(), c.Expires
 	out.Warnings = append(s.warnings, r.o.Pass(ctx)...)
+	if refusal := r.o.Refusal(); refusal.Stale {
+		_, err := r.removeLocked(context.WithoutCancel(ctx), c.Name)
+		return Added{}, errors.Join(refusal.Undone("client "+c.Name+" was not added"), err)
+	}
 	return out, nil
 }
 

@@ -29,6 +29,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/host"
 	"weft/internal/statedb"
 	"weft/internal/wait"
 	"weft/peer"
@@ -75,6 +76,7 @@ type Options struct {
 	Log        *slog.Logger
 	Gateway    func() Gateway                 // describes this host now
 	Pass       func(context.Context) []string // reconciles now, and returns warnings
+	Refusal    func() host.Refusal            // of the last reconciliation
 	PeerStatus func(peer.Key) peer.Status     // reads the device
 	Endpoints  func() []netip.AddrPort        // all at which this host is reachable now
 	Subnets    func() networks.Snapshot
@@ -140,7 +142,11 @@ func (r *Registry) Remove(ctx context.Context, name string) (warnings []string, 
 			Code: 404,
 		}
 	}
-	return r.removeLocked(context.WithoutCancel(ctx), name)
+	warnings, err = r.removeLocked(context.WithoutCancel(ctx), name)
+	if refusal := r.o.Refusal(); err == nil && refusal.Stale {
+		return nil, refusal.Unenforced("client " + name + " can no longer connect; its removal from the firewall")
+	}
+	return warnings, err
 }
 
 // removeLocked removes a client whose name is locked.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/host"
 	"weft/mesh"
 	"weft/mesh/wire"
 	"weft/peer"
@@ -86,6 +87,7 @@ func (m *model) restart(t *testing.T) {
 		PeerStatus: func(peer.Key) peer.Status { return m.status },
 		Endpoints:  func() []netip.AddrPort { return m.endpoints },
 		Subnets:    func() networks.Snapshot { return networks.Snapshot{ByName: m.networks} },
+		Refusal:    func() host.Refusal { return host.Refusal{} },
 		Pass: func(context.Context) []string {
 			m.planned = strings.Fields(strings.Trim(fmt.Sprint(m.Active(time.Now())), "[]"))
 			return nil

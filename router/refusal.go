@@ -1,0 +1,67 @@
+package router
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"time"
+
+	"weft/host"
+	"weft/internal/wait"
+	"weft/peer"
+)
+
+// retryRefused requests reconciliations while the kernel refuses a filter table, until ctx is canceled. No event says
+// when it would accept the table.
+func retryRefused(ctx context.Context, h *host.Host, passes *wait.Broadcast, poke func()) error {
+	retry := wait.Backoff{First: time.Second, Max: 8 * time.Second}
+	for {
+		passed := passes.Next()
+		if h.Refusal().Cause == nil {
+			retry.Reset()
+		} else if retry.Sleep(ctx) == nil {
+			passed = passes.Next()
+			poke()
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-passed:
+		}
+	}
+}
+
+// clientGate keeps a WireGuard client off the device until the firewall confines its addresses. Before that, its
+// packets would pass for those of another host, which the firewall trusts to have checked the sender's subnet.
+type clientGate struct {
+	admitted map[peer.Key][]netip.Prefix // the allowed IPs of each client; nil before the first plan
+}
+
+// keep returns the planned clients that are admitted, and forgets the others. A new router admits those that the
+// device has.
+func (g *clientGate) keep(planned []peer.Config, device func(peer.Key) peer.Status) (kept []peer.Config) {
+	for _, c := range planned {
+		had := g.admitted[c.PublicKey]
+		if g.admitted == nil {
+			had = device(c.PublicKey).AllowedIPs
+		}
+		isNew := func(p netip.Prefix) bool { return !slices.Contains(had, p) }
+		c.AllowedIPs = slices.DeleteFunc(slices.Clone(c.AllowedIPs), isNew)
+		if len(c.AllowedIPs) > 0 {
+			kept = append(kept, c)
+		}
+	}
+	g.admit(kept)
+	return kept
+}
+
+// admit replaces the admitted clients, and reports whether any of them or their addresses is new.
+func (g *clientGate) admit(clients []peer.Config) (added bool) {
+	before := g.admitted
+	g.admitted = make(map[peer.Key][]netip.Prefix, len(clients))
+	for _, c := range clients {
+		g.admitted[c.PublicKey] = c.AllowedIPs
+		added = added || !slices.Equal(before[c.PublicKey], c.AllowedIPs)
+	}
+	return added
+}
