@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"weft/internal/prefixes"
 	"weft/mesh"
 )
 
@@ -54,6 +55,8 @@ func awaited(p mesh.Prospect, password bool) []string {
 	switch {
 	case !p.Met:
 		s += ", but has not been reached yet"
+	case p.Forwarded && p.Hosts == 1:
+		s += ", but its address may lead to other hosts too, so list at least one more"
 	case len(p.Astray) > 0:
 		s += fmt.Sprintf(" once %s wait for it, but these do not: %s (launch all hosts with the same peers in the "+
 			"same order, and the same release)",
@@ -63,6 +66,9 @@ func awaited(p mesh.Prospect, password bool) []string {
 	default:
 		return []string{s + " in a moment"}
 	}
+	if p.Forwarded && p.Hosts > 1 {
+		s += "; its address is forwarded and may lead to other hosts too, so it needs more than half of the others"
+	}
 	if p.Others {
 		s += "; if instead each host lists all the others, one of them creates it once all are running"
 	}
@@ -71,4 +77,26 @@ func awaited(p mesh.Prospect, password bool) []string {
 		fallback = "`weft stop`, then `weft launch` with the same password and no peers, creates it here"
 	}
 	return []string{s, "if that never happens: " + fallback}
+}
+
+// waitsForPrivate reports whether this host has not joined, and all targets that do not answer have private addresses.
+// A cloud VM does not know its public address, so its token has only those.
+func waitsForPrivate(targets []mesh.Target, st *mesh.State) bool {
+	if !st.Founding.IsZero() {
+		return false
+	}
+	private := false
+	for _, t := range targets {
+		// Without a peer list, a target is this host only if the token's issuer has the same private address.
+		ownEntry := t.State == "self" && st.Prospect.Hosts > 0
+		answered := !t.Peer.IsZero() || t.Refused || (t.Reason != mesh.NoReason && t.Reason != mesh.Unreachable)
+		switch {
+		case ownEntry, answered:
+		case prefixes.IsPrivate(t.Resolved.Addr()):
+			private = true
+		default:
+			return false
+		}
+	}
+	return private
 }

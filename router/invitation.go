@@ -3,25 +3,35 @@ package router
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"weft/api"
+	"weft/internal/prefixes"
 	"weft/mesh"
 	"weft/mesh/secret"
 	"weft/peer"
+	"weft/router/report"
 )
 
 // UseInvitation redeems an invitation in Options.Token, and replaces it with the token that the inviting host
-// returns. If that fails, a host that already has the mesh's secret starts with the stored one, because its launch
-// command may still contain an expired invitation.
+// returns. It tries Options.Named as well as the invitation's own addresses.
+//
+// If that fails, a host that already has the mesh's secret starts with the stored one, because its launch command
+// may still contain an expired invitation.
 func UseInvitation(ctx context.Context, o Options) (Options, error) {
 	t, err := secret.ParseToken(strings.TrimSpace(o.Token))
 	if err != nil || t.Invitation.IsZero() {
 		return o, nil // New reports the error
 	}
+	t.Endpoints = uniqueTargets(append(withPort(o.Named, o.Port), t.Endpoints...))
 	stored, err := readToken(o.StateDir)
 	if err != nil {
 		return o, err
@@ -39,14 +49,35 @@ func UseInvitation(ctx context.Context, o Options) (Options, error) {
 		return o, err
 	}
 	if o.Token, err = mesh.Redeem(ctx, nil, id, t); err != nil {
-		return o, &api.Error{
-			Err:  err,
-			Code: 409,
-			Tip: "an invitation is valid only at the host that created it, which must be running; " +
-				"`weft token` there prints a token that any host accepts",
-		}
+		return o, &api.Error{Err: err, Tip: invitationTip(t.Endpoints, err), Code: 409}
 	}
 	return o, nil
+}
+
+// withPort adds the port to the hosts that have none. A port of 0 adds nothing.
+func withPort(hosts []string, port int) (out []string) {
+	for _, h := range hosts {
+		if _, _, err := net.SplitHostPort(h); err != nil && port != 0 {
+			h = net.JoinHostPort(strings.Trim(h, "[]"), strconv.Itoa(port))
+		}
+		out = append(out, h)
+	}
+	return out
+}
+
+// invitationTip returns the hint for an invitation that could not be redeemed at any of the endpoints.
+func invitationTip(endpoints []string, err error) string {
+	const tip = "an invitation is valid only at the host that created it, which must be running; "
+	mayBePublic := func(endpoint string) bool {
+		at, err := netip.ParseAddrPort(endpoint)
+		return err != nil || !prefixes.IsPrivate(at.Addr())
+	}
+	_, answered := errors.AsType[*mesh.CallError](err)
+	if answered || len(endpoints) == 0 || slices.ContainsFunc(endpoints, mayBePublic) {
+		return tip + "`weft token` there prints a token that any host accepts"
+	}
+	return tip + report.PrivateAddresses + ", so " + report.OpenPublicPort +
+		", and add its address: weft launch INVITATION PUBLIC-ADDRESS"
 }
 
 // refreshFor is how long an invitation may delay the launch of a host that already has a secret.

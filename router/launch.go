@@ -235,6 +235,9 @@ func (r *Router) Summary() []string {
 	if len(unmet) > 0 {
 		out = append(out, "waiting for "+strings.Join(unmet, ", ")+"; `weft status connections` shows progress")
 	}
+	if waitsForPrivate(r.mesh.Targets(), st) {
+		out = append(out, report.PrivateAddresses+": "+report.ConnectPublic)
+	}
 	out = append(out, awaited(st.Prospect, r.o.Password != "")...)
 	out = append(out, r.tunnels.ClosedNotices(st)...)
 	out = append(out, r.firewallAdvice(st)...)

@@ -210,7 +210,7 @@ func planPeers(
 		}
 		allowed = append(allowed, claimed[h.ID]...)
 		slices.SortFunc(allowed, netip.Prefix.Compare)
-		endpoints := slices.Concat(h.Record.Endpoints, in.Observe(h.ID))
+		endpoints := candidates(h, in.Observe(h.ID))
 		peers = append(peers, tunnel.Peer{
 			ID:      h.ID,
 			Device:  h.Record.Device(),
@@ -227,6 +227,17 @@ func planPeers(
 	}
 	slices.SortFunc(peers, func(a, b tunnel.Peer) int { return a.ID.Compare(b.ID) })
 	return peers, disputes
+}
+
+// candidates returns the endpoints that a host's tunnel may try, best first. While some are withheld, the address at
+// which it was last heard stands in for them, so that the device does not keep sending to one of them.
+func candidates(h mesh.Host, observed []netip.AddrPort) []netip.AddrPort {
+	all := slices.Concat(h.Record.Endpoints, observed)
+	if len(h.Withheld) == 0 {
+		return all
+	}
+	all = slices.DeleteFunc(all, func(at netip.AddrPort) bool { return slices.Contains(h.Withheld, at) })
+	return append(all, h.LastHeard)
 }
 
 // without returns the parts of some blocks that are outside the refused IPv4 subnets.

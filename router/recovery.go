@@ -137,8 +137,7 @@ func (r *Router) dropTargets(addrs []string) {
 func (r *Router) recoveryContent(v *view) []byte {
 	rec := recovery{Mesh: r.member.Secret.MeshID().String(), Init: r.member.Init}
 	rec.LastGrant = recordGrant(r.space.LastGrant())
-	inUse := func(h mesh.Host) netip.Addr { return r.tunnels.Endpoint(h.Record.WireGuard).Addr() }
-	rec.Peers = recentPeers(v.members, inUse)
+	rec.Peers = recentPeers(v.members)
 	if len(rec.Peers) == 0 {
 		return nil
 	}
@@ -149,9 +148,9 @@ func (r *Router) recoveryContent(v *view) []byte {
 	return append(b, '\n')
 }
 
-// recentPeers returns one join address each for a few members, preferring live ones. inUse returns the address of a
-// member's tunnel endpoint, which is known to be reachable. The result is sorted, so that it rarely changes.
-func recentPeers(members []mesh.Host, inUse func(mesh.Host) netip.Addr) (peers []string) {
+// recentPeers returns join addresses of a few members, preferring live ones. The result is sorted, so that it rarely
+// changes.
+func recentPeers(members []mesh.Host) (peers []string) {
 	var alive, away []mesh.Host
 	for _, h := range members {
 		if h.Liveness == mesh.Alive {
@@ -160,20 +159,32 @@ func recentPeers(members []mesh.Host, inUse func(mesh.Host) netip.Addr) (peers [
 			away = append(away, h)
 		}
 	}
+	listed := 0
 	for _, h := range append(alive, away...) {
-		addrs := h.Record.JoinAddrs()
+		addrs := recoveryAddrs(h)
 		if len(addrs) == 0 {
 			continue
 		}
-		used := inUse(h)
-		i := slices.IndexFunc(addrs, func(a netip.AddrPort) bool { return a.Addr() == used })
-		peers = append(peers, addrs[max(i, 0)].String())
-		if len(peers) == recoveryHosts {
+		peers = append(peers, addrs...)
+		listed++
+		if listed == recoveryHosts {
 			break
 		}
 	}
 	slices.Sort(peers)
 	return slices.Compact(peers)
+}
+
+// recoveryAddrs returns the address at which a member was last heard. If the member does not advertise that, it may
+// be one that only sends, so the first advertised address is added.
+func recoveryAddrs(h mesh.Host) (addrs []string) {
+	if h.LastHeard.IsValid() {
+		addrs = append(addrs, h.LastHeard.String())
+	}
+	if advertised := h.Record.JoinAddrs(); len(advertised) > 0 && !h.Record.Advertises(h.LastHeard.Addr()) {
+		addrs = append(addrs, advertised[0].String())
+	}
+	return addrs
 }
 
 // writeRecovery replaces the file, or removes it if content is nil.

@@ -99,6 +99,7 @@ func (r *Router) routerReport(v *view, st *mesh.State, names map[peer.ID]string)
 		Waiting:   append(slices.Clone(st.Waiting), awaited(st.Prospect, r.o.Password != "")...),
 		Counters:  r.counters(v),
 	}
+	rr.WaitsForPrivate = waitsForPrivate(r.mesh.Targets(), st)
 	if r.o.HTTPAddr != "" && !r.isMissing("http-addr") {
 		rr.Page = "http://" + r.o.HTTPAddr + "/"
 	}

@@ -382,6 +382,10 @@ func (r *Router) newMesh() (*mesh.Mesh, error) {
 		Handle:       r.handleRPC,
 		Datagrams:    r.serveRelayStream,
 
+		HeardAt:         r.tunnels.HeardAt,
+		ViaDefaultRoute: host.ViaDefaultRoute,
+		OnAddresses:     r.Poke,
+
 		Store:      r.db,
 		OnChange:   r.names.LogsChanged,
 		OnEvict:    r.pokeBoth,

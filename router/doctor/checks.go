@@ -52,7 +52,9 @@ func (f Facts) blockExplained(code report.IPAMCode) bool {
 }
 
 // isWaiting reports whether this host has not joined a mesh yet.
-func (f Facts) isWaiting() bool { return len(f.Report.Router.Waiting) > 0 }
+func (f Facts) isWaiting() bool {
+	return len(f.Report.Router.Waiting) > 0 || f.Report.Router.WaitsForPrivate
+}
 
 // waiting describes everything that a host without a mesh waits for, as one finding.
 func (f Facts) waiting() Result {
@@ -63,8 +65,25 @@ func (f Facts) waiting() Result {
 			reasons[i] += " (" + c.Error + ")"
 		}
 	}
-	return bad("mesh", "not in a mesh yet, waiting: "+strings.Join(reasons, "; "),
-		"start that host, or connect to another host of the mesh: weft connect HOST")
+	hint := "start that host, or connect to another host of the mesh: weft connect HOST"
+	if r.WaitsForPrivate {
+		reasons = append(reasons, report.PrivateAddresses)
+		hint = "start that host; " + report.ConnectPublic
+	}
+	return bad("mesh", "not in a mesh yet, waiting: "+strings.Join(reasons, "; "), hint)
+}
+
+// connectFirst is the advice for hosts that do not respond. They may be running where this host does not look, so
+// it precedes any advice to remove them or to continue without them.
+const connectFirst = "if a missing host is running at another address: weft connect ADDRESS; "
+
+// noticeHint returns the hint for a notice.
+func (f Facts) noticeHint(n report.Notice) string {
+	givesUp := n.Code == report.NoticeStateStale || strings.Contains(n.Hint, "weft rmpeer")
+	if givesUp && f.hasDeadHosts() {
+		return connectFirst + "otherwise: " + n.Hint
+	}
+	return n.Hint
 }
 
 // member checks the host's mesh membership, and reports the notices that no other check covers.
@@ -75,7 +94,7 @@ func member(f Facts) []Result {
 	}
 	for _, n := range f.Report.Router.AllNotices() {
 		if !slices.Contains(ignoredNotices, n.Code) && !f.isSymptom(n) {
-			out = append(out, bad("mesh", n.Message, n.Hint))
+			out = append(out, bad("mesh", n.Message, f.noticeHint(n)))
 		}
 	}
 	if len(out) > 0 {

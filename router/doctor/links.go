@@ -112,7 +112,8 @@ func (f Facts) link(c report.Connection) []Result {
 		if i := f.Report.IPAM; i != nil && len(i.Electors) > 0 && i.ReachableElectors <= len(i.Electors)/2 {
 			text, remove = text+", and the remaining voters have no quorum", "weft rmpeer --force "+argument
 		}
-		return []Result{bad("links", text, "start it and run `weft doctor` there; if it is permanently gone: "+remove)}
+		return []Result{bad("links", text, "start it and run `weft doctor` there; "+
+			"if it is running at another address: weft connect ADDRESS; if it is permanently gone: "+remove)}
 	case c.State != "established":
 		text := fmt.Sprintf("%s is unreachable: %s", host, c.Error)
 		if len(c.Tried) > 0 {

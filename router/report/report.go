@@ -84,6 +84,9 @@ type Router struct {
 	Waiting     []string // descriptions of what the router is waiting for
 	Notices     []string // NoticeDetails as text
 
+	// WaitsForPrivate means that the host has not joined, and that all addresses that it waits for are private.
+	WaitsForPrivate bool `json:",omitempty"`
+
 	// RemovedTargets lead to hosts that were removed or have left. They are still dialed, but omitted from Targets.
 	RemovedTargets []string `json:",omitempty"`
 
