@@ -2,6 +2,7 @@ package router
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 
@@ -16,6 +17,10 @@ func (r *Router) newRoutes() (*routes.Feature, error) {
 	if err != nil {
 		return nil, err
 	}
+	// A route changes what other firewalls must admit, so the last trace is outdated.
+	passAndTrace := func(ctx context.Context) []string {
+		return mismatchWarnings(errors.Join(r.pass(ctx), r.host.Tracer().Trace()))
+	}
 	return routes.New(routes.Options{
 		Accept:  accept,
 		File:    r.db,
@@ -26,7 +31,7 @@ func (r *Router) newRoutes() (*routes.Feature, error) {
 		State:   r.meshState,
 		Subnets: r.networks.Snapshot,
 		Poke:    r.Poke,
-		Pass:    r.passWarnings,
+		Pass:    passAndTrace,
 		Refusal: r.host.Refusal,
 	})
 }
