@@ -297,6 +297,12 @@ func TestAccessLifecycle(t *testing.T) {
 		t.Fatalf("remove the state file: %v\n%s", err, stderr)
 	}
 	do(t, hs[1], "launch", "--resume", hs[0].Addr().String())
+	settles(t, "the rules have survived", denied(api, port), allowed(far, port), denied(near, port))
+
+	t.Log("the copy of the rules is lost too")
+	killRouter(t, hs[1])
+	sh(t, hs[1], "rm /var/lib/weft/access-rules.json "+stateFile)
+	do(t, hs[1], "launch", "--resume", hs[0].Addr().String())
 	statusWarns(t, hs[1], "its access rules were lost with the state file")
 	settles(t, "the rules are lost", denied(api, port), denied(far, port), allowed(near, far.addr+":80"))
 	do(t, hs[1], "attach", "--allow", "*", db.container)

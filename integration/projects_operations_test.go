@@ -15,7 +15,7 @@ func (l *projectLab) operations() []func() {
 		l.up, l.downAndUp, l.runJob, l.scale, l.rename, l.connect, l.inherit,
 		l.restartRouter, l.crashRouter, l.restartDocker,
 		l.replaceRules, l.flushFirewall, l.resetHost,
-		l.killHost, l.cutOffHost,
+		l.killHost, l.damageAndReboot, l.cutOffHost,
 		l.rejoinAfterReuse, l.returnAfterReuse, l.restoreAfterReuse, l.dispute,
 	}
 }

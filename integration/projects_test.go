@@ -53,7 +53,7 @@ func publishedPort(project string) string {
 // published ports, the catalog and a WireGuard client. After each random operation, who resolves and reaches whom must
 // match a model in both IP versions, and no denied connection may succeed during one. Addresses are reused, and
 // the UDP and TCP flows of their former holders stay open throughout. So are subnets, to which an observer then
-// returns after a reset, a removal and a restore.
+// returns after a reset, a removal and a restore. One host reboots with a damaged state file.
 //
 // WEFT_SEED selects the first seed, WEFT_SEEDS how many run, and WEFT_SIZE the rounds of all operations in each.
 func TestProjects(t *testing.T) {
@@ -99,7 +99,7 @@ type projectLab struct {
 	renamed  []string                // all names that `docker rename` has given
 	tried    int
 	flows    *openFlows
-	static   int // how many addresses were reused as static IPs
+	static   int // how many addresses were reused as static IPs, or in a recovery
 }
 
 func newProjectLab(t *testing.T, seed uint64) *projectLab {

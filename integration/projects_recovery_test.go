@@ -1,0 +1,75 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"github.com/vishvananda/netlink"
+
+	"weft/internal/wait"
+)
+
+// damageStateFile overwrites the first pages of a host's state file, without which none of it can be read.
+const damageStateFile = "dd if=/dev/zero of=" + stateFile + " bs=4096 count=2 conv=notrunc"
+
+// damageAndReboot cuts the power of a host that has a container with --allow rules, and damages its state file. All
+// of its services must return, and that container with its rules. The gateway is spared, because it would lose its
+// published ports and its client.
+func (l *projectLab) damageAndReboot() {
+	db := pickOne(l, slices.DeleteFunc(slices.Clone(l.replicas), func(r *replica) bool {
+		return r.service != "db" || r.host == l.gateway
+	}))
+	h := db.host
+	l.step(fmt.Sprintf("up %s on the gateway", db.project), func() { l.compose(l.gateway, db.project, "up", "-d") })
+	l.allowPeers(db)
+	// The label of db admits web, so only the rules keep it out.
+	web := l.replicas[slices.IndexFunc(l.replicas, func(r *replica) bool {
+		return r.host == l.gateway && r.project == db.project && r.service == "web"
+	})]
+	reused := l.flows.reused
+	stop := searchFor(l.t.Context(), web, l.subnets[networkOf(db.project)], db.id)
+	defer stop()
+	l.keepingServices("damage the state file of "+h.Name()+", and reboot it", func() {
+		l.must(h.Kill())
+		sh(l.t, h, damageStateFile+"; rm -r /run/weft; ip link del weft; nft flush ruleset")
+		l.must(h.Do(func() error { return netlink.ConntrackTableFlush(netlink.ConntrackTable) }))
+		do(l.t, h, "launch", "--resume")
+		l.must(h.StartDocker())
+	})
+	if stop() {
+		l.t.Fatalf("during the recovery, %v reached %v", web, db)
+	}
+	l.static += l.flows.reused - reused // the host has forgotten which container had which address
+	statusWarns(l.t, h, "the state file was damaged")
+	l.step("restart the router on "+h.Name()+", which ends the notice", func() {
+		l.must(syscall.Kill(routerPID(l.t, h), syscall.SIGTERM))
+		do(l.t, h, "launch", "--resume")
+	})
+}
+
+// searchFor keeps connecting to all addresses of a subnet, because a container may return with any of them. stop
+// reports whether the one with the given ID has answered.
+func searchFor(ctx context.Context, from doer, subnet netip.Prefix, id string) (stop func() bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	var found atomic.Bool
+	var all sync.WaitGroup
+	for addr := subnet.Addr().Next(); subnet.Contains(addr); addr = addr.Next() {
+		all.Go(func() {
+			for range wait.Ticks(ctx, 2*silenceWait) {
+				if got, _ := fetchBody(from, netip.AddrPortFrom(addr, 80).String(), "/", silenceWait); got == id {
+					found.Store(true)
+				}
+			}
+		})
+	}
+	return func() bool {
+		cancel()
+		all.Wait()
+		return found.Load()
+	}
+}

@@ -1,0 +1,93 @@
+package integration
+
+import (
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"weft/internal/netlab"
+)
+
+// A restored state file lacks a newer network, whose containers Docker then fails to start at boot. weft starts none of
+// them, but names those with a restart policy. Their rules are those from after the backup.
+func TestContainersDownAfterRestore(t *testing.T) {
+	netlab.Require(t, "root", "docker", "busybox")
+	h := withNetwork(t, newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1"))[0]
+	sh(t, h, "weft stop && tar -C /var/lib -czf /run/backup weft && weft launch --resume")
+	createNetwork(t, h, "shop")
+	for _, name := range []string{"db", "job", "paused"} {
+		serveOn(t, h, "shop", name)
+	}
+	docker(t, h, "update", "--restart", "always", "db")
+	docker(t, h, "update", "--restart", "unless-stopped", "paused")
+	docker(t, h, "stop", "paused")
+	do(t, h, "attach", "--allow", "api:80", "db")
+	if err := h.StopDocker(); err != nil {
+		t.Fatal(err)
+	}
+	sh(t, h, `weft stop
+tar -C /var/lib -xzf /run/backup --exclude weft/keyring --exclude weft/access-rules.json --exclude weft/recovery.json
+tar -C /var/lib -xzf /run/backup --skip-old-files
+weft launch --resume && weft prime --alone`)
+	if err := h.StartDocker(); err != nil {
+		t.Fatal(err)
+	}
+
+	const problem = "container db is down despite its restart policy"
+	if status := says(t, h, 30*time.Second, []string{"status"}, problem, "docker start db"); strings.Count(status, "is down") != 1 {
+		t.Errorf("status names a container that Docker has not tried to start:\n%s", status)
+	}
+	if running := docker(t, h, "ps", "-q"); running != "" {
+		t.Fatalf("containers are running: %s", running)
+	}
+	followHint(t, h, "weft doctor", problem, "docker start")
+	docker(t, h, "start", "job")
+	explains(t, h, "job.shop", "db.shop:80", false, "is denied: no rule matches")
+	explains(t, h, "db.shop", "job.shop:80", true, "has no access rules")
+}
+
+// A host that has lost its state file allocates nothing while its only peer has missed its last grant.
+func TestRecoveryFromAStalePeer(t *testing.T) {
+	netlab.Require(t, "root", "busybox")
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "donor", "recipient", "stale")
+	donor, recipient, stale := hs[0], hs[1], hs[2]
+	do(t, donor, "launch", "--no-port-mapping")
+	for _, h := range hs[1:] {
+		do(t, h, "launch", "--no-port-mapping", "--ipalloc-init", "observer", do(t, donor, "token"))
+	}
+	waitPeers(t, hs...)
+	do(t, stale, "stop")
+	theirs := attachWorkload(t, recipient, "theirs")
+	awaitScript(t, donor, "grep lastGrant /var/lib/weft/recovery.json")
+	do(t, recipient, "stop")
+	do(t, donor, "stop")
+	sh(t, donor, damageStateFile)
+
+	do(t, stale, "launch", "--resume")
+	for range 2 { // the second start finds a state file
+		do(t, donor, "launch", "--resume")
+		says(t, donor, 30*time.Second, []string{"status"}, "waiting to hear from another host", "the last grant, to", "(recipient)")
+		killRouter(t, donor)
+	}
+	do(t, donor, "launch", "--resume")
+	do(t, recipient, "launch", "--resume")
+	do(t, donor, "prime")
+	attachWorkload(t, donor, "ours").eventuallyPings(t, theirs.addr, 1)
+}
+
+// Docker tries each container only once at boot, so the driver must be ready for every packaging of Docker.
+func TestUnitStartsBeforeDocker(t *testing.T) {
+	unit, err := os.ReadFile("../packaging/weft.service")
+	if err != nil {
+		t.Fatal(err)
+	}
+	before := strings.Fields(strings.TrimPrefix(regexp.MustCompile(`(?m)^Before=.*`).FindString(string(unit)), "Before="))
+	for _, service := range []string{"docker.service", "snap.docker.dockerd.service"} {
+		if !slices.Contains(before, service) {
+			t.Errorf("the unit is ordered before %q, but not before %s", before, service)
+		}
+	}
+}
