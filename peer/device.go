@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -106,7 +107,11 @@ func (d *Device) Status() ([]Status, error) {
 // Renew removes a peer and adds it again with the same configuration. This ends its session and clears its latest
 // handshake timestamp, which blocks all later handshakes if the peer's clock was ahead (WireGuard paper, section
 // 5.1).
-func (d *Device) Renew(pub Key) error {
+func (d *Device) Renew(pub Key) error { return d.RenewAt(pub, netip.AddrPort{}) }
+
+// RenewAt is like Renew, but gives the peer another endpoint unless at is zero. No packet of the old session can make
+// the device roam back.
+func (d *Device) RenewAt(pub Key, at netip.AddrPort) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	dev, err := d.readLocked()
@@ -117,6 +122,7 @@ func (d *Device) Renew(pub Key) error {
 		if h.PublicKey != pub {
 			continue
 		}
+		h.Endpoint = cmp.Or(at, h.Endpoint)
 		for _, s := range []step{{verb: stepRemove, key: pub}, renewal(h)} {
 			if err := d.control.do(s); err != nil {
 				return fmt.Errorf("renew peer: %s: %w", s, err)
