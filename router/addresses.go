@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"weft/host"
 	"weft/peer"
 )
 
@@ -20,8 +21,7 @@ type mtus struct {
 // of returns the tunnel MTU that this host's own interfaces allow toward another host.
 func (m mtus) of(id peer.ID) int { return cmp.Or(m.to[id], m.device) }
 
-// mtus subtracts WireGuard's IPv6 overhead (40 + 8 + 32 bytes) from the underlay MTUs, so that the result holds for
-// both address families.
+// mtus subtracts WireGuard's overhead from the underlay MTUs.
 func (r *Router) mtus() (mtus, error) {
 	if r.o.MTU != 0 {
 		return mtus{device: r.o.MTU}, nil
@@ -51,7 +51,7 @@ func (r *Router) mtus() (mtus, error) {
 	}
 	m := mtus{to: map[peer.ID]int{}}
 	for i, mtu := range under {
-		mtu = max(mtu-80, minMTU)
+		mtu = max(mtu-host.TunnelOverhead, minMTU)
 		m.device = max(m.device, mtu)
 		if i < len(ids) {
 			m.to[ids[i]] = mtu

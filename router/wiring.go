@@ -311,6 +311,9 @@ func (r *Router) newTunnels(open func(context.Context) (tunnel.Device, error)) *
 		Refresh: r.refreshRecord,
 		Reject:  r.rejectKey,
 		RTT:     r.meshRTT,
+
+		RouteMTU: routeMTU,
+		Verify:   r.verifyEndpoint,
 	})
 }
 

@@ -35,6 +35,7 @@ func (t *Tunnels) Open(ctx context.Context) (made bool, err error) {
 	// Existing tunnels to hosts prove that this one is not a clone, which would take over another host's sessions.
 	t.admitted.Store(slices.ContainsFunc(had, isHost))
 	t.observe(time.Now(), had) // learn the key owners before the first plan
+	t.seedMoves(time.Now())
 	return len(had) == 0, t.keepGeneration(len(had) > 0)
 }
 

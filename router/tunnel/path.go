@@ -25,7 +25,7 @@ func (t *Tunnels) judge(now time.Time, ps []Peer) (ask []peer.ID, move bool) {
 	}
 	var due []Peer
 	for _, p := range ps {
-		if h, ok := t.heard[p.Config.PublicKey]; ok && h.path.Step(now) != peer.Stay {
+		if h, ok := t.heard[p.Config.PublicKey]; ok && !h.moving && h.path.Step(now) != peer.Stay {
 			due = append(due, p)
 		}
 	}
@@ -60,7 +60,7 @@ func (t *Tunnels) endpoint(now time.Time, p Peer) netip.AddrPort {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	h := t.heard[p.Config.PublicKey]
-	if h.held || h.path.Step(now) != peer.Next {
+	if h.held || h.moving || h.path.Step(now) != peer.Next {
 		return netip.AddrPort{}
 	}
 	return h.path.Next(p.Try)

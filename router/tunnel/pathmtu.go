@@ -47,6 +47,13 @@ func (m *pathMTUs) path(k peer.Key) *pathMTU {
 	return m.paths[k]
 }
 
+// forget drops what was measured on a path that a peer no longer uses.
+func (m *pathMTUs) forget(k peer.Key) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.paths, k)
+}
+
 // MTU returns the path MTU to a peer, in bytes. largest is the limit set by the local interfaces.
 func (t *Tunnels) MTU(k peer.Key, largest int) int {
 	m := &t.pathMTUs

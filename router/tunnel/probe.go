@@ -19,10 +19,12 @@ type reach struct {
 	news chan struct{} // signals that a path was found
 
 	// The prober is there only during searches, since the kernel shows its sockets each UDP packet
-	// that the host gets. Run's goroutine has the next three.
+	// that the host gets. Run's goroutine has the next four.
 	prober  *peer.Prober
 	cannot  bool // opening the prober failed
 	listens sync.WaitGroup
+	// returning is true while a tunnel looks for its wider path, which needs the prober too.
+	returning bool
 
 	searchDelay searchDelay
 
@@ -36,6 +38,8 @@ type probe struct {
 	key peer.Key
 	at  netip.AddrPort
 	on  time.Time
+	// replied is closed by the reply. It is nil for the probes of a search.
+	replied chan struct{}
 }
 
 func (r *reach) endSearch(now time.Time, k peer.Key) {
@@ -51,7 +55,7 @@ func (r *reach) forget(now time.Time, planned map[peer.Key]peer.ID) {
 	r.mu.Lock()
 	maps.DeleteFunc(r.asked, func(_ uint64, q probe) bool { return now.Sub(q.on) > answerTime })
 	maps.DeleteFunc(r.searches, func(k peer.Key, _ *peer.Search) bool { _, ok := planned[k]; return !ok })
-	idle := len(r.searches) == 0
+	idle := len(r.searches) == 0 && !r.returning
 	r.mu.Unlock()
 	if idle {
 		r.closeProber()
@@ -81,7 +85,7 @@ func (r *reach) next(
 	}
 	due := map[uint64]probe{}
 	for _, at := range s.Due(now, append(slices.Clip(p.Try), seen...)) {
-		due[rand.Uint64()] = probe{k, at, now}
+		due[rand.Uint64()] = probe{key: k, at: at, on: now}
 	}
 	maps.Copy(r.asked, due)
 	return due, choose(s)
@@ -163,16 +167,23 @@ func (t *Tunnels) probed(prober *peer.Prober, body []byte, from netip.AddrPort) 
 	}
 }
 
-// answered records a probe reply, and reports whether it was expected.
+// answered records a probe reply, and reports whether a search has expected it.
 func (r *reach) answered(now time.Time, k peer.Key, nonce uint64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	q, asked := r.asked[nonce]
-	s := r.searches[k]
-	if !asked || q.key != k || s == nil {
+	if !asked || q.key != k {
 		return false
 	}
 	delete(r.asked, nonce)
+	if q.replied != nil {
+		close(q.replied)
+		return false
+	}
+	s := r.searches[k]
+	if s == nil {
+		return false
+	}
 	s.Answered(now, q.at, now.Sub(q.on))
 	return true
 }

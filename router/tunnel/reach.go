@@ -43,6 +43,9 @@ func (t *Tunnels) reachOthers(ctx context.Context, now time.Time, planned []Peer
 		t.mu.Lock()
 		h := t.heard[k]
 		t.mu.Unlock()
+		if h.moving {
+			continue
+		}
 		at := h.endpoint()
 		asked := t.overdue(now, p.ID, h.path)
 		_, last := h.path.Unanswered(now)

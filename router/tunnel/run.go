@@ -69,6 +69,7 @@ func (t *Tunnels) poll(ctx context.Context, measurements *sync.WaitGroup) error 
 	}
 	t.measurePaths(ctx, measurements, ss)
 	planned := t.plan()
+	t.considerMoves(ctx, measurements, time.Now(), planned)
 	t.reachOthers(ctx, time.Now(), planned)
 	silent, move := t.judge(time.Now(), planned)
 	t.ask(ctx, silent...)

@@ -2,7 +2,8 @@
 // endpoint and MTU of each path, and the ownership of WireGuard keys.
 //
 // The router sets the desired peers with [Tunnels.Plan] and applies them with [Tunnels.Apply]. [Tunnels.Run] polls the
-// device's counters once a second, probes silent peers and tries their other endpoints.
+// device's counters once a second, probes silent peers and tries their other endpoints. A working tunnel moves only
+// for the two reasons that movePlan describes.
 package tunnel
 
 import (
@@ -40,6 +41,11 @@ type Options struct {
 	Relays  *relay.Relay
 	// RTT returns the latest RTT that the mesh has measured to a host, which may predate its tunnel. It may be nil.
 	RTT func(peer.ID) time.Duration
+	// RouteMTU returns the tunnel MTU that the local route to an address allows, or 0 if there is no route outside the
+	// mesh. If it is nil, working tunnels never move.
+	RouteMTU func(netip.Addr) int
+	// Verify returns nil if a host proves its identity at an endpoint, over TCP. RouteMTU requires it.
+	Verify func(context.Context, peer.ID, netip.AddrPort) error
 }
 
 // Peer is a desired WireGuard peer and its candidate endpoints.
@@ -65,6 +71,7 @@ type Tunnels struct {
 	pathMTUs pathMTUs
 	carries  func(ctx context.Context, from, to netip.Addr, size int) (bool, error) // peer.Carries, except in tests
 	reach    reach
+	moves    moves
 	pings    sync.WaitGroup // see ask
 
 	apply      sync.Mutex // one change of the device at a time; guards the fields below; locked before mu
@@ -97,6 +104,7 @@ func New(o Options) *Tunnels {
 		rtts:       map[peer.ID]rttSample{},
 		carries:    peer.Carries,
 		byTag:      func() map[[8]byte]Peer { return nil },
+		moves:      moves{peers: map[peer.Key]*peerMove{}},
 		reach: reach{
 			news:     make(chan struct{}, 1),
 			searches: map[peer.Key]*peer.Search{},
@@ -117,6 +125,8 @@ type heard struct {
 	path peer.Path
 	at   time.Time // when something last came; zero: not since this router runs
 	held bool      // a relay that answers is in use: no other endpoint has its turn
+	// moving is true while move controls the peer. The other fields then keep their values, and nothing acts on them.
+	moving bool
 }
 
 // endpoint is where the device sends to the peer; invalid: it does not know.
@@ -177,6 +187,9 @@ func (t *Tunnels) observe(now time.Time, ss []peer.Status) {
 	}
 	for _, s := range ss {
 		h, known := t.heard[s.PublicKey]
+		if h.moving {
+			continue
+		}
 		if !known {
 			h.path.See(t.polled, peer.Status{}) // its first handshake came later, whatever the wall clock says
 		}

@@ -46,7 +46,7 @@ func (f *Flags) Define(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Host, "host", "", "IP address to listen on for joining hosts (default all)")
 	fs.IntVar(&o.Port, "port", router.DefaultPort, "port for joins (TCP) and tunnels (UDP)")
 	fs.StringSliceVar(&o.Advertise, "advertise-address", nil,
-		"address[:port] at which peers can reach this host (default autodetected)")
+		"every address[:port] at which peers can reach this host, private and public (default autodetected)")
 	fs.StringVar(&f.ipallocRange, "ipalloc-range", router.DefaultRange.String(),
 		"CIDR range for container addresses; empty disables IPAM")
 	fs.BoolVar(&o.AllowOverlap, "allow-overlap", false, "allow an address range that overlaps this host's networks")

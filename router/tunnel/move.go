@@ -1,0 +1,126 @@
+package tunnel
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"time"
+
+	"weft/peer"
+)
+
+const (
+	// minDrain and maxDrain bound how long a moving tunnel sends nothing.
+	minDrain = 50 * time.Millisecond
+	maxDrain = time.Second
+	// handshakeWait is the minimum time that a candidate has to complete a handshake. It is below doubtAfter, so that
+	// the other host does not begin to look for a relay.
+	handshakeWait = 600 * time.Millisecond
+)
+
+// renewer is a Device that can end a session and change its endpoint in one step. See peer.Device.RenewAt.
+type renewer interface {
+	RenewAt(peer.Key, netip.AddrPort) error
+}
+
+var _ renewer = (*peer.Device)(nil)
+
+// move moves a working tunnel to another endpoint, or back if no handshake completes there. It reports whether the
+// tunnel is now at the new endpoint.
+//
+// Setting the endpoint is not enough. WireGuard roams to the source of each packet, so under load the packets in
+// flight pull both hosts back at once. Ending the session makes this host ignore the peer's packets on the old path.
+// The peer still accepts this host's, so the new handshake waits until those have arrived.
+func (t *Tunnels) move(ctx context.Context, p Peer, from, to netip.AddrPort) bool {
+	k := p.Config.PublicKey
+	trips, err := t.Ping(ctx, 3, p.ID)
+	rtt := trips[p.ID].Fastest // includes the queues of the old path
+	if rtt == 0 || ctx.Err() != nil {
+		t.o.Log.Debug("not moving a tunnel that does not answer", "peer", p.ID.String(), "err", err)
+		return false
+	}
+	if s, err := t.statusOf(k); err != nil || s.Endpoint.Addr().Unmap() != from.Addr() { // the peer was first
+		return err == nil
+	}
+	t.note(k, func(h *heard) { h.moving = true })
+	defer t.endMove(k)
+
+	// The device discards what it sends to itself. Without any endpoint, the kernel would return ICMP errors.
+	nowhere := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(t.o.Port))
+	err = t.renewAt(k, nowhere)
+	finish := context.WithoutCancel(ctx) // a router that exits must leave a working tunnel
+	if err == nil {
+		time.Sleep(min(minDrain+2*rtt, maxDrain))
+		err = t.handshakeAt(finish, p, to)
+	}
+	if err == nil {
+		t.o.Log.Info("moved a tunnel", "peer", p.ID.String(), "endpoint", to.String(), "from", from.String())
+		return true
+	}
+	t.o.Log.Info("cannot move a tunnel", "peer", p.ID.String(), "endpoint", to.String(), "err", err)
+	if err := t.handshakeAt(finish, p, from); err != nil {
+		t.o.Log.Warn("cannot restore a tunnel; retrying", "peer", p.ID.String(), "endpoint", from.String(), "err", err)
+	}
+	return false
+}
+
+// handshakeAt begins a new session at an endpoint, and waits for it.
+func (t *Tunnels) handshakeAt(ctx context.Context, p Peer, at netip.AddrPort) error {
+	k := p.Config.PublicKey
+	if err := t.renewAt(k, at); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, t.Timeout(p.ID, handshakeWait, 2))
+	defer cancel()
+	// The ping waits in the device for the handshake. Other traffic may push it out, so the device has the last word.
+	_, pingErr := t.Ping(ctx, 1, p.ID)
+	s, err := t.statusOf(k)
+	if err == nil && s.LastHandshake.IsZero() {
+		return errors.Join(errors.New("no handshake"), pingErr)
+	}
+	return err
+}
+
+// renewAt ends a peer's session and sets its endpoint.
+func (t *Tunnels) renewAt(k peer.Key, at netip.AddrPort) error {
+	t.apply.Lock()
+	defer t.apply.Unlock()
+	dev, ok := t.dev.(renewer)
+	switch {
+	case t.removed:
+		return errRemoved
+	case !ok:
+		return errors.ErrUnsupported
+	}
+	return dev.RenewAt(k, at)
+}
+
+// statusOf reads one peer from the device.
+func (t *Tunnels) statusOf(k peer.Key) (peer.Status, error) {
+	t.apply.Lock()
+	defer t.apply.Unlock()
+	ss, err := t.dev.Status()
+	if err != nil {
+		return peer.Status{}, err
+	}
+	i := slices.IndexFunc(ss, func(s peer.Status) bool { return s.PublicKey == k })
+	if i < 0 {
+		return peer.Status{}, errors.New("the device does not have the peer")
+	}
+	return ss[i], nil
+}
+
+// endMove returns a peer to the care of the poll, which repairs it like a new peer if it has no session.
+func (t *Tunnels) endMove(k peer.Key) {
+	t.apply.Lock()
+	defer t.apply.Unlock()
+	t.note(k, func(h *heard) { h.moving = false })
+	if ss, err := t.dev.Status(); err == nil { // otherwise the next poll reports the error
+		t.observe(time.Now(), ss)
+	}
+	if _, session := t.session(k); !session {
+		t.handshakes[k] = pendingHandshake{since: time.Now(), fresh: true, begin: true}
+	}
+	t.o.Poke() // the new path may have another MTU
+}
