@@ -36,6 +36,9 @@ type Facts struct {
 	Networks Networks
 	Removed  []RemovedAddress
 
+	// NarrowInterfaces names, by peer ID, the local interfaces that make a tunnel's MTU too low for IPv6.
+	NarrowInterfaces map[string]string
+
 	Conntrack Conntrack
 	// Access holds the findings about access rules, for which the router asks other hosts.
 	Access []Result

@@ -123,11 +123,7 @@ func (f Facts) link(c report.Connection) []Result {
 			"open TCP and UDP port "+fmt.Sprint(f.Report.Router.Port)+
 				" on either host: see docs/paths.md#avoid-relays")}
 	case c.MTU > 0 && c.MTU < smallestMTU:
-		return []Result{bad("mtu",
-			fmt.Sprintf("the path MTU to %s is only %d bytes, but control traffic requires %d",
-				host, c.MTU, smallestMTU),
-			fmt.Sprintf("raise the MTU of the network between the hosts to at least %d bytes; "+
-				"raise an interface's MTU only if its network supports it", smallestMTU+80))}
+		return []Result{narrowLink(host, c, f.NarrowInterfaces[c.Peer])}
 	}
 	return nil
 }

@@ -2,7 +2,10 @@ package doctor
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
+
+	"weft/router/report"
 )
 
 // MTUProbe is the result of probing the path MTU to another host.
@@ -26,4 +29,20 @@ func ExamineMTUs(probes []MTUProbe) []Result {
 	}
 	slices.Sort(lower)
 	return []Result{good("mtu", "routes follow a lower path MTU to "+few(lower))}
+}
+
+// narrowLink reports a tunnel whose MTU is too low for IPv6, and names the local interface if that is the cause.
+func narrowLink(host string, c report.Connection, iface string) Result {
+	text := fmt.Sprintf("the path MTU to %s is only %d bytes, but control traffic requires %d",
+		host, c.MTU, smallestMTU)
+	raise := fmt.Sprintf("raise the MTU of the network between the hosts to at least %d bytes; "+
+		"raise an interface's MTU only if its network supports it", smallestMTU+80)
+	at, err := netip.ParseAddrPort(c.Endpoint)
+	if iface == "" || err != nil {
+		return bad("mtu", text, raise)
+	}
+	return bad("mtu", text+": the tunnel runs through the interface "+iface,
+		fmt.Sprintf("to move it to another network, run `weft set --advertise-address ADDRESS,…` on %s, with its "+
+			"private and public addresses except %v: see docs/paths.md#leave-another-vpn; otherwise %s",
+			host, at.Addr(), raise))
 }

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -13,5 +14,17 @@ func TestExamineMTUs(t *testing.T) {
 	want := []Result{good("mtu", "routes follow a lower path MTU to host2 (1328 of 1420 bytes)")}
 	if got := ExamineMTUs(append(unremarkable, MTUProbe{"host2", 1328, 1420})); !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func TestNarrowLinkNamesTheInterface(t *testing.T) {
+	f := healthy()
+	c := &f.Report.Router.Connections[0]
+	c.MTU, c.Endpoint = 1200, "100.64.0.2:6783"
+	f.NarrowInterfaces = map[string]string{c.Peer: "tailscale0"}
+	found := f.link(*c)
+	if len(found) != 1 || !strings.HasSuffix(found[0].Text, "interface tailscale0") ||
+		!strings.Contains(found[0].Try, "on host2, with its private and public addresses except 100.64.0.2:") {
+		t.Errorf("got %+v, want one finding with the interface, and the address to withdraw", found)
 	}
 }

@@ -3,8 +3,11 @@ package diagnostics
 import (
 	"cmp"
 	"context"
+	"net/netip"
 	"sync"
 
+	"weft/host"
+	"weft/internal/dualstack"
 	"weft/peer"
 	"weft/router/doctor"
 	"weft/router/report"
@@ -41,4 +44,19 @@ func (s *Service) probeMTU(ctx context.Context, c report.Connection) doctor.MTUP
 		s.o.Log.Debug("probe the path MTU", "peer", c.Peer, "err", err)
 	}
 	return p
+}
+
+// narrowInterfaces returns doctor.Facts.NarrowInterfaces.
+func narrowInterfaces(connections []report.Connection) map[string]string {
+	names := map[string]string{}
+	for _, c := range connections {
+		at, err := netip.ParseAddrPort(c.Endpoint)
+		if err != nil || c.MTU >= dualstack.MinMTU {
+			continue
+		}
+		if name, mtu := host.RouteTo(at.Addr()); mtu > 0 && mtu < dualstack.MinMTU {
+			names[c.Peer] = name
+		}
+	}
+	return names
 }
