@@ -58,6 +58,8 @@ var onDebianKernel = []string{
 	"TestNodeMode",
 	// MTU
 	"TestPathMTUDrops", "TestPathMTUBlackHole", "TestJumboFrames",
+	// Moving a tunnel
+	"TestNarrowPathIsLeft", "TestWithdrawnAddressIsLeft",
 	// Relays
 	"TestRelayDies", "TestRelayCannotReadTraffic", "TestLeaveRelayUnderTraffic", "TestStarTopology", "TestWithoutUDP",
 	// Eviction
