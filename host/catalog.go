@@ -23,7 +23,7 @@ func (c *Config) catalogOutput() []nft.Rule {
 		return nil
 	}
 	return []nft.Rule{nft.NewRule("only the router",
-		nft.AddrIs(nft.Saddr, Gateway), nft.Sport("tcp", c.CatalogPort), nft.NotRoot(), nft.Drop)}
+		nft.AddrIs(nft.Saddr, Gateway), nft.Sport("tcp", c.CatalogPort), nft.NotRoot(), notOif("lo"), nft.Drop)}
 }
 
 // catalogAccepts returns the catalog's rules for the INPUT chain of iptables.

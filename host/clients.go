@@ -58,7 +58,7 @@ func (c *Config) withClients(t nft.Table, free []dnsListener) nft.Table {
 	}
 	// The default subnet, whose members a node admits, contains all other subnets. Other hosts filter their own
 	// containers, but nothing filters a client before this host does.
-	first["input"] = c.Node.addrRules(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
+	first["mesh-to-host"] = c.Node.addrRules(func(own netip.Addr, _ netip.Prefix) []nft.Rule {
 		return []nft.Rule{nft.NewRule(outsideNetworks,
 			nft.Iif(Tunnel), nft.AddrIs(nft.Daddr, own), nft.AddrIn(nft.Saddr, setClients), pairNotIn(nft.Saddr,
 				nft.Daddr, setClientNets), nft.Drop)}
@@ -94,9 +94,9 @@ func (cs Clients) dnsRules(untracked bool) map[string][]nft.Rule {
 		rules[chain] = append(rules[chain], nft.NewRule("DNS of clients", slices.Concat(packet, more)...))
 	}
 	for _, proto := range []string{"udp", "tcp"} {
-		query := []nft.Match{nft.Iif(Tunnel), nft.AddrIn(nft.Saddr, setClients), nft.Dport(proto, dnsPort)}
-		reply := []nft.Match{nft.Oif(Tunnel), nft.AddrIs(nft.Saddr, Gateway), nft.AddrIn(nft.Daddr, setClients),
-			nft.Sport(proto, dnsPort)}
+		query := []nft.Match{nft.Dport(proto, dnsPort), nft.Iif(Tunnel), nft.AddrIn(nft.Saddr, setClients)}
+		reply := []nft.Match{nft.Sport(proto, dnsPort), nft.AddrIs(nft.Saddr, Gateway), nft.Oif(Tunnel),
+			nft.AddrIn(nft.Daddr, setClients)}
 		add("prerouting", query, nft.AddrIs(nft.Daddr, cs.DNS), rewriteAddr(nft.Daddr, Gateway))
 		if untracked {
 			add("prerouting", query, nft.AddrIs(nft.Daddr, Gateway), nft.NoTrack)

@@ -56,19 +56,24 @@ func without(a, b []netip.Addr) []netip.Addr {
 }
 
 // notrackRules exempt traffic between containers from conntrack and NAT. Traffic to the host is not mesh traffic.
-// They end the chain, whose later rules are about gossip and DNS.
-func (c *Config) notrackRules() (rs []nft.Rule) {
+func (c *Config) notrackRules() []nft.Rule {
 	if c.tracksAll() {
 		return nil
 	}
-	for _, link := range []string{Bridge, Tunnel} {
-		parts := []nft.Match{nft.Iif(link), c.inMesh(nft.Saddr), c.inMesh(nft.Daddr)}
-		if c.tracksSome() {
-			parts = append(parts, nft.AddrNotIn(nft.Saddr, setTracked), nft.AddrNotIn(nft.Daddr, setTracked))
-		}
-		rs = append(rs, nft.NewRule("", append(parts, nft.NoTrack, nft.Accept)...))
+	parts := []nft.Match{c.inMesh(nft.Saddr), c.inMesh(nft.Daddr)}
+	if c.tracksSome() {
+		parts = append(parts, nft.AddrNotIn(nft.Saddr, setTracked), nft.AddrNotIn(nft.Daddr, setTracked))
 	}
-	return rs
+	return []nft.Rule{nft.NewRule("", append(parts, nft.Jump("within-mesh"))...)}
+}
+
+// notrackChain continues notrackRules. Its verdicts also end the base chain, whose later rules are about gossip and
+// DNS.
+func notrackChain() nft.Chain {
+	return nft.Chain{Name: "within-mesh", Rules: []nft.Rule{
+		nft.NewRule("", nft.Iif(Bridge), nft.NoTrack, nft.Accept),
+		nft.NewRule("", nft.Iif(Tunnel), nft.NoTrack, nft.Accept),
+	}}
 }
 
 // inMesh matches the addresses of setMesh. Most meshes have one prefix, and a mask is much cheaper than a lookup.

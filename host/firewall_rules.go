@@ -6,8 +6,14 @@ import (
 
 	"github.com/google/nftables"
 
+	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 )
+
+// Every packet pays for the base chains on its way, including WireGuard's own and those of the host's other programs.
+// Comparing an interface's name costs more than comparing an address or a port. So a rule in a base chain has the name
+// last, and rules with a common condition are in a chain of their own. internal/dev/setfirewall tests that such a
+// change of form preserves all verdicts, and `make bench-kernel` measures it.
 
 // Names of sets.
 const (
@@ -50,47 +56,52 @@ func (c *Config) inetTable(free []dnsListener) nft.Table {
 			prefixSet(setPart, c.Part),
 		}, c.trackedSets(), c.accessSets()),
 	}
-	prerouting, answers := c.notrackRules(), []nft.Rule(nil)
+	t.Chains = slices.Concat(c.rawChains(free), c.forwardChains(), c.Access.chains(), c.inputChains(),
+		c.outputChains(), c.exposedErrors(), c.Node.chains())
+	return c.withIPv6(t)
+}
+
+// rawChains returns the chains that exempt packets from conntrack, or rewrite them without it.
+func (c *Config) rawChains(free []dnsListener) []nft.Chain {
+	prerouting := c.notrackRules()
 	// Peers send gossip to a port that another program, such as Docker Swarm, may be using here. The port is
 	// rewritten statelessly in both directions, before conntrack. NAT would fail: two hosts that use it as both
 	// source and destination port create two flows with the same reply tuple, and conntrack drops one.
 	var gossip []nft.Rule
 	for _, proto := range []string{"udp", "tcp"} {
-		prerouting = append(
-			prerouting,
-			nft.NewRule("gossip",
-				nft.Iif(Tunnel), nft.AddrIs(nft.Daddr6, c.Control), nft.Dport(proto, c.GossipAs),
-				nft.SetDport(proto, c.GossipPort)),
-		)
-		gossip = append(
-			gossip,
-			nft.NewRule("gossip",
-				nft.Oif(Tunnel), nft.AddrIs(nft.Saddr6, c.Control), nft.Sport(proto, c.GossipPort),
-				nft.SetSport(proto, c.GossipAs)),
-		)
+		prerouting = append(prerouting,
+			nft.NewRule("gossip", nft.AddrIs(nft.Daddr6, c.Control), nft.Dport(proto, c.GossipAs), nft.Iif(Tunnel),
+				nft.SetDport(proto, c.GossipPort)))
+		gossip = append(gossip,
+			nft.NewRule("gossip", nft.AddrIs(nft.Saddr6, c.Control), nft.Sport(proto, c.GossipPort), nft.Oif(Tunnel),
+				nft.SetSport(proto, c.GossipAs)))
 	}
+	var answers, dnsQueries, dnsAnswers []nft.Rule
+	seen := map[int]bool{}
 	for _, d := range free {
+		addr, port := d.addr.Addr(), int(d.addr.Port())
+		if !seen[port] {
+			seen[port] = true
+			prerouting = append(prerouting, nft.NewRule("", nft.AnyDport(port), nft.Jump("dns-queries")))
+			answers = append(answers, nft.NewRule("", nft.AnySport(port), nft.Jump("dns-answers")))
+		}
 		for _, proto := range []string{"udp", "tcp"} {
-			prerouting = append(prerouting,
-				nft.NewRule("", nft.Iif(d.link), nft.AddrIs(nft.Daddr, d.addr.Addr()),
-					nft.Dport(proto, int(d.addr.Port())), nft.NoTrack))
-			answers = append(answers,
-				nft.NewRule("", nft.Oif(d.link), nft.AddrIs(nft.Saddr, d.addr.Addr()),
-					nft.Sport(proto, int(d.addr.Port())), nft.NoTrack))
+			dnsQueries = append(dnsQueries,
+				nft.NewRule("", nft.Dport(proto, port), nft.AddrIs(nft.Daddr, addr), nft.Iif(d.link), nft.NoTrack))
+			dnsAnswers = append(dnsAnswers,
+				nft.NewRule("", nft.Sport(proto, port), nft.AddrIs(nft.Saddr, addr), nft.Oif(d.link), nft.NoTrack))
 		}
 	}
-	t.Chains = slices.Concat([]nft.Chain{
-		{
-			Name:     "prerouting",
-			Hook:     nftables.ChainHookPrerouting,
-			Priority: *nftables.ChainPriorityRaw,
-			Rules:    prerouting,
-		},
-		{Name: "answers", Hook: nftables.ChainHookOutput, Priority: *nftables.ChainPriorityRaw, Rules: answers},
+	raw := *nftables.ChainPriorityRaw
+	return []nft.Chain{
+		{Name: "prerouting", Hook: nftables.ChainHookPrerouting, Priority: raw, Rules: prerouting},
+		notrackChain(),
+		{Name: "dns-queries", Rules: dnsQueries},
+		{Name: "answers", Hook: nftables.ChainHookOutput, Priority: raw, Rules: answers},
+		{Name: "dns-answers", Rules: dnsAnswers},
 		// Not at postrouting, where every forwarded packet would traverse it.
 		{Name: "rewrite", Hook: nftables.ChainHookOutput, Priority: afterFilters, Rules: gossip},
-	}, c.forwardChains(), c.Access.chains(), c.hostChains(), c.exposedErrors(), c.Node.chains())
-	return c.withIPv6(t)
+	}
 }
 
 // Packets from outside that claim to be of the mesh, and the reverse.
@@ -137,25 +148,32 @@ func (c *Config) forwardChains() []nft.Chain {
 	}
 }
 
-// hostChains returns the chains that filter the host's input and output.
-func (c *Config) hostChains() []nft.Chain {
+// inputChains returns the chains that filter the host's input. The rule about setMesh must stay in the base chain,
+// where openToHost of every release looks for it.
+func (c *Config) inputChains() []nft.Chain {
 	return []nft.Chain{
-		{Name: "input", Hook: nftables.ChainHookInput, Priority: beforeFilter, Rules: slices.Concat([]nft.Rule{
+		{Name: "input", Hook: nftables.ChainHookInput, Priority: beforeFilter, Rules: []nft.Rule{
 			nft.NewRule("relays are known by their tunnels",
-				nft.Iif("lo"), nft.AddrIs(nft.Daddr6, c.Control), nft.Dport("udp", c.RelayPort), nft.Drop),
+				nft.AddrIs(nft.Daddr6, c.Control), nft.Dport("udp", c.RelayPort), nft.Iif("lo"), nft.Drop),
 			nft.NewRule("multicast comes by tunnels",
-				nft.Iif("lo"), nft.AddrIs(nft.Daddr6, c.Control), nft.Dport("udp", c.MulticastPort), nft.Drop),
-			nft.NewRule("", nft.Iif("lo"), nft.Accept),
-		}, c.Node.input(), []nft.Rule{
-			nft.NewRule("", nft.Iif(Bridge), nft.GoTo("container-to-host")),
-			nft.NewRule("", nft.Iif(Tunnel), nft.GoTo("tunnel-to-host")),
-		}, c.exposedInput(), c.dnsFromBridges(), []nft.Rule{
-			nft.NewRule("only for containers", nft.AddrIs(nft.Daddr, Gateway), nft.Drop),
+				nft.AddrIs(nft.Daddr6, c.Control), nft.Dport("udp", c.MulticastPort), nft.Iif("lo"), nft.Drop),
+			// Another program's interface may have such a name too. Its packets return to the rules below.
+			nft.NewRule("", nft.IifPrefix(linkname.Prefix), nft.Jump("mesh-to-host")),
+			nft.NewRule("", nft.AddrIs(nft.Daddr, Gateway), nft.GoTo("other-to-gateway")),
 			nft.NewRule("the host asked", nft.Established(), nft.Accept), // subject to the host's own routes
+			nft.NewRule("", nft.Iif("lo"), nft.Accept),
 			nft.NewRule(fromMesh, nft.AddrIn(nft.Saddr, setMesh), nft.AddrNotIn(nft.Saddr, setOwn), nft.Drop),
 			nft.NewRule(fromMesh, nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.Drop),
 			nft.NewRule(toMesh, nft.Addr6In(nft.Daddr6, c.ControlPrefix), nft.Drop),
-		})},
+		}},
+		{Name: "mesh-to-host", Rules: slices.Concat(c.Node.input(), []nft.Rule{
+			nft.NewRule("", nft.Iif(Bridge), nft.GoTo("container-to-host")),
+			nft.NewRule("", nft.Iif(Tunnel), nft.GoTo("tunnel-to-host")),
+		}, c.exposedInput())},
+		{Name: "other-to-gateway", Rules: append(c.dnsFromBridges(),
+			nft.NewRule("", nft.Iif("lo"), nft.Accept),
+			nft.NewRule("only for containers", nft.Drop),
+		)},
 		{Name: "container-to-host", Rules: c.containerToHost()},
 		{Name: "tunnel-to-host", Rules: []nft.Rule{
 			nft.NewRule("", nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.AddrIs(nft.Daddr6, c.Control),
@@ -169,27 +187,39 @@ func (c *Config) hostChains() []nft.Chain {
 				nft.ICMP6Is(nft.ICMP6EchoRequest), nft.Accept),
 			nft.NewRule("no other service of the host", nft.Drop),
 		}},
-		{Name: "output", Hook: nftables.ChainHookOutput, Priority: beforeFilter, Rules: slices.Concat([]nft.Rule{
-			nft.NewRule("", nft.Oif("lo"), nft.Accept),
-		}, c.nodeOutput(), []nft.Rule{
-			nft.NewRule("", nft.Oif(Bridge), nft.GoTo("host-to-container")),
-			nft.NewRule("a tunnel in itself", nft.Oif(Tunnel), nft.Dport("udp", c.ListenPort), nft.Drop),
-			// Peers hold this host accountable for traffic from its control address.
-			nft.NewRule("only the router", nft.Oif(Tunnel), nft.NotRoot(), nft.Drop),
-			nft.NewRule("", nft.Oif(Tunnel), nft.AddrIs(nft.Saddr6, c.Control),
-				nft.Addr6In(nft.Daddr6, c.ControlPrefix), nft.Accept),
-			// Peers accept packets from this host only if the source is in its part of the range.
-			nft.NewRule("no container has it",
-				nft.Oif(Tunnel), nft.AddrIn(nft.Daddr, setMesh), nft.ICMPIs(nft.ICMPUnreachable), nft.FromQuoted(),
-				nft.Accept),
-			nft.NewRule("the host is not in the mesh", nft.Oif(Tunnel), nft.Drop),
+	}
+}
+
+// outputChains returns the chains that filter the host's output. As in inputChains, the rule about setMesh must stay in
+// the base chain.
+func (c *Config) outputChains() []nft.Chain {
+	catalog := c.Node.rules(c.catalogOutput()...)
+	return []nft.Chain{
+		{Name: "output", Hook: nftables.ChainHookOutput, Priority: beforeFilter,
+			Rules: slices.Concat(catalog, []nft.Rule{
+				nft.NewRule("", nft.NotOifPrefix(linkname.Prefix), nft.GoTo("host-to-other")),
+			}, c.nodeOutput(), []nft.Rule{
+				nft.NewRule("", nft.Oif(Bridge), nft.GoTo("host-to-container")),
+				nft.NewRule("a tunnel in itself", nft.Oif(Tunnel), nft.Dport("udp", c.ListenPort), nft.Drop),
+				// Peers hold this host accountable for traffic from its control address.
+				nft.NewRule("only the router", nft.Oif(Tunnel), nft.NotRoot(), nft.Drop),
+				nft.NewRule("", nft.Oif(Tunnel), nft.AddrIs(nft.Saddr6, c.Control),
+					nft.Addr6In(nft.Daddr6, c.ControlPrefix), nft.Accept),
+				// Peers accept packets from this host only if the source is in its part of the range.
+				nft.NewRule("no container has it",
+					nft.Oif(Tunnel), nft.AddrIn(nft.Daddr, setMesh), nft.ICMPIs(nft.ICMPUnreachable), nft.FromQuoted(),
+					nft.Accept),
+				nft.NewRule("the host is not in the mesh", nft.Oif(Tunnel), nft.Drop),
+				nft.NewRule("", nft.GoTo("host-to-other")),
+			})},
+		{Name: "host-to-other", Rules: []nft.Rule{
 			// A container accepts its mesh address on any interface, and any user can bind a socket to one of
 			// Docker's bridges, which bypasses the routes.
 			nft.NewRule(toMesh, nft.OifKind("bridge"), nft.PairIn(nft.Daddr, nft.Daddr, setLocal),
 				nft.AddrNotIn(nft.Daddr, setOwn), nft.Drop),
-			nft.NewRule(fromMesh, nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.Drop),
-			nft.NewRule(toMesh, nft.Addr6In(nft.Daddr6, c.ControlPrefix), nft.Drop),
-		})},
+			nft.NewRule(fromMesh, nft.Addr6In(nft.Saddr6, c.ControlPrefix), notOif("lo"), nft.Drop),
+			nft.NewRule(toMesh, nft.Addr6In(nft.Daddr6, c.ControlPrefix), notOif("lo"), nft.Drop),
+		}},
 		{Name: "host-to-container", Rules: append(c.catalogOutput(), c.hostToContainer()...)},
 	}
 }
@@ -273,7 +303,8 @@ func sortedDNS(ds []netip.AddrPort) []netip.AddrPort {
 // bridge's name needs a kernel module that may be missing.
 func (c *Config) bridgeTable() nft.Table {
 	prerouting := slices.Concat(c.unicastOnArrival(), []nft.Rule{
-		nft.NewRule("", nft.IifPrefix(vethPrefix), nft.SenderIn("ip", setSenders), nft.Accept),
+		nft.NewRule("", nft.SenderIn("ip", setSenders), nft.Accept), // the set has only containers' ports
+		nft.NewRule("other bridges", nft.NotIifPrefix(vethPrefix), nft.Accept),
 		nft.NewRule("", nft.IifPrefix(vethPrefix), nft.SenderIn("arp", setSenders), nft.Accept),
 	}, c.acceptIPv6Senders(), dropSpoofed(), []nft.Rule{
 		nft.NewRule("spoofed, or neither ARP nor IPv4", nft.IifPrefix(vethPrefix), nft.Drop),

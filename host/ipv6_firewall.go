@@ -42,8 +42,8 @@ func (c *Config) withIPv6(t nft.Table) nft.Table {
 		// In IPv6, what is outside the mesh includes the control addresses, to which node mode does not apply.
 		control := nft.Addr6In(nft.Daddr6, c.ControlPrefix)
 		first := map[string][]nft.Rule{
-			"input":    {nft.NewRule("no other service of the host", nft.Iif(Bridge), control, nft.Drop)},
-			"node-nat": {nft.NewRule("", control, nft.Accept)},
+			"mesh-to-host": {nft.NewRule("no other service of the host", nft.Iif(Bridge), control, nft.Drop)},
+			"node-nat":     {nft.NewRule("", control, nft.Accept)},
 		}
 		for i, ch := range t.Chains {
 			t.Chains[i].Rules = slices.Concat(first[ch.Name], ch.Rules)

@@ -106,7 +106,7 @@ func (n Node) input() []nft.Rule {
 
 // nodeOutput returns the rules that let all of a node's processes reach containers.
 func (c *Config) nodeOutput() []nft.Rule {
-	local := c.Node.rules(append(c.catalogOutput(), nft.NewRule("node", nft.Oif(Bridge), nft.Accept))...)
+	local := c.Node.rules(nft.NewRule("node", nft.Oif(Bridge), nft.Accept))
 	return append(local, c.Node.addrRules(func(_ netip.Addr, subnet netip.Prefix) []nft.Rule {
 		to, unused := nft.AddrWithin(nft.Daddr, subnet), []nft.Match{nft.Oif(Tunnel), nft.AddrIn(nft.Daddr, setPart)}
 		if len(c.Clients.Addrs) > 0 {

@@ -102,6 +102,16 @@ func IifPrefix(p string) Match { return MetaIs(expr.MetaKeyIIFNAME, []byte(p)...
 // OifPrefix matches the outgoing interface by the start of its name.
 func OifPrefix(p string) Match { return MetaIs(expr.MetaKeyOIFNAME, []byte(p)...) }
 
+// NotIifPrefix is the opposite of IifPrefix.
+func NotIifPrefix(p string) Match {
+	return Match{nil, []expr.Any{Meta(expr.MetaKeyIIFNAME, Reg1), NotEqual([]byte(p)...)}}
+}
+
+// NotOifPrefix is the opposite of OifPrefix.
+func NotOifPrefix(p string) Match {
+	return Match{nil, []expr.Any{Meta(expr.MetaKeyOIFNAME, Reg1), NotEqual([]byte(p)...)}}
+}
+
 // IifKind matches what came by an interface of a kind, as "bridge". The key is NFT_META_IIFKIND of
 // linux/netfilter/nf_tables.h.
 func IifKind(kind string) Match { return MetaIs(expr.MetaKey(26), IfName(kind)...) }
@@ -202,6 +212,12 @@ func Sport(proto string, port int) Match { return TransportIs(0, PortBytes(port)
 
 // Dport matches the destination port of "tcp" or "udp".
 func Dport(proto string, port int) Match { return TransportIs(2, PortBytes(port), proto) }
+
+// AnySport is like Sport, but for any protocol, even one that has other data there.
+func AnySport(port int) Match { return TransportIs(0, PortBytes(port)) }
+
+// AnyDport is AnySport for the destination port.
+func AnyDport(port int) Match { return TransportIs(2, PortBytes(port)) }
 
 // SetDport rewrites the destination port statelessly and updates the checksum. Unlike with NAT, two hosts that
 // use the same source and destination port do not create colliding conntrack entries.
