@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -139,13 +140,17 @@ func install(t *testing.T, binary string, hs ...*netlab.Host) {
 // relaunched, while the userspace device keeps running.
 func upgrade(t *testing.T, h *netlab.Host) {
 	t.Helper()
+	current, err := command(".", weft, "--version")
+	if err != nil {
+		t.Fatalf("weft --version: %v\n%s", err, current)
+	}
 	runsReleased := func() bool {
 		t.Helper()
 		r, err := reportOf(h)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return strings.HasPrefix(r.Version, "released-")
+		return !slices.Contains(strings.Fields(string(current)), r.Version)
 	}
 	if !runsReleased() {
 		t.Fatalf("%s is not running an earlier release", h.Name())
