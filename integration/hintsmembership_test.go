@@ -90,7 +90,7 @@ func TestHintsForFormerMembers(t *testing.T) {
 	followHints(t, h, hintCase{name: "restored from a backup after a reset",
 		setup: "weft stop && cp -a /var/lib/weft /run/backup && weft launch --resume && weft prime && weft reset && " +
 			"cp -aT /run/backup /var/lib/weft && weft launch --resume",
-		check: "weft status", problem: "has left the mesh permanently", start: "weft reset",
+		check: "weft status", problem: "has left the mesh permanently", start: "weft stop",
 		then: "weft launch " + do(t, member, "token"), fixed: joined})
 	waitPeers(t, hs...)
 

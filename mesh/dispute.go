@@ -151,7 +151,8 @@ func (m *members) disputesLocked() (notices []string) {
 		hosts, authors := partiesOf(disputed)
 		notices = append(notices, fmt.Sprintf("disputed eviction: this host refuses %s, evicted by %s, "+
 			"which other hosts did not trust at the time. "+
-			"Run `weft evict %s` to evict on all hosts, or `weft evict --undo %[3]s` here to readmit",
+			"If that eviction is right, run `weft evict %s` to evict on all hosts. "+
+			"If not, run `weft evict --undo %[3]s` here to readmit",
 			m.namesLocked(hosts), m.namesLocked(authors), m.argumentsLocked(hosts...)))
 	}
 	var conflicts []string

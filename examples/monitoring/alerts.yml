@@ -126,7 +126,7 @@ groups:
           summary: "{{ $labels.instance }} reaches only {{ $value }} voters: the IPAM quorum is lost or has no margin"
           description: >-
             Without a quorum, dead hosts cannot be removed. weft status on that host names the unreachable
-            voters. Restart them, or remove them while there is a quorum: weft rmpeer --dead
+            voters. Restart them. If they are gone for good, remove them while there is a quorum: weft rmpeer --dead
 
       - alert: WeftReachableSpaceLow
         expr: weft_ipam_reachable_ips < on (instance) 0.1 * sum by (instance) (weft_ipam_owned_ips)

@@ -118,7 +118,7 @@ func (n ringNeeds) status(b *ringView, init Init, reachable map[ipam.Owner]bool)
 	case n.unconfirmed:
 		s.Code = report.IPAMAwaitingPeer
 		s.Message = "waiting to hear from another host, because this host's state may be stale"
-		s.Hint = "'prime --alone' continues without waiting"
+		s.Hint = "if you are certain that it is up to date, 'prime --alone' continues without waiting"
 		if n.awaited != "" {
 			s.Message += " - it lacks the last grant, to " + n.awaited
 			s.Hint = "start that host; " + s.Hint + ", and may allocate its addresses again"
@@ -221,7 +221,8 @@ func (sp *Space) NoticeDetails(shown func(container string) string) (out []repor
 		add(report.NoticeStateStale,
 			"this host's state may be stale ("+string(doubt)+
 				"): it allocates no addresses until it has heard from another host",
-			"`weft prime --alone` continues without waiting")
+			"make another host reachable; if you are certain that this host's state is up to date, "+
+				"`weft prime --alone` continues without waiting")
 	}
 	e := sp.envLocked(b)
 	sp.mu.Unlock()

@@ -70,7 +70,7 @@ func (sp *Space) riskNotices(b *ringView, e ipam.Env) []report.Notice {
 		out = append(out, report.Notice{
 			Code:    report.NoticeDeadHosts,
 			Message: fmt.Sprintf("%d hosts have been failed for over an hour, and every takeover waits for them", dead),
-			Hint:    "weft rmpeer --dead; launch disposable hosts with --ephemeral",
+			Hint:    "if all of them are gone for good: weft rmpeer --dead; launch disposable hosts with --ephemeral",
 		})
 	}
 	return out
@@ -115,7 +115,8 @@ func (b *ringView) spaceNotice(e ipam.Env, usage []ipam.Usage, off bool) []repor
 			n.Message = fmt.Sprintf("this host has %d of its %d addresses in %v left, "+
 				"and no reachable host has much more space",
 				u.Owned-u.Used, u.Owned, u.Subnet)
-			n.Hint = "remove unused containers, and dead hosts with `weft rmpeer --dead`; or use a larger subnet"
+			n.Hint = "remove unused containers, or use a larger subnet; " +
+				"if all unreachable hosts are gone for good: `weft rmpeer --dead`"
 		default:
 			continue
 		}

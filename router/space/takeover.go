@@ -83,7 +83,7 @@ func (sp *Space) RemovePeer(ctx context.Context, name string, force bool) (remov
 	case h.Liveness == mesh.Alive && !gone:
 		return out, &api.Error{
 			Msg:  fmt.Sprintf("%s is alive", shown),
-			Tip:  "run `weft reset` on it: it hands its address space over",
+			Tip:  "only if it is to leave the mesh, run `weft reset` on it: it hands its address space over",
 			Code: 409,
 		}
 	case !b.Ledger.Mortal(dead):

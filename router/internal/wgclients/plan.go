@@ -97,7 +97,8 @@ func (p *Plan) refuseClaimants(c Client, all []mesh.Host) {
 		Code: report.NoticeKeyConflict,
 		Message: fmt.Sprintf("host %s names the WireGuard key of client %s without proof, so it gets no tunnel",
 			label(p.Hosts[i]), c.Name),
-		Hint: fmt.Sprintf("weft evict %s, or if the key is that host's: weft client rm %s", claimant, c.Name),
+		Hint: fmt.Sprintf("if that host is compromised: weft evict %s, or if the key is that host's: weft client rm %s",
+			claimant, c.Name),
 	})
 	p.Hosts = slices.DeleteFunc(p.Hosts, claims)
 }
