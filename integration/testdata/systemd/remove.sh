@@ -46,6 +46,20 @@ unshare --mount sh -ec 'mount -t tmpfs tmpfs /run; dpkg --install weft.deb'
 systemctl daemon-reload
 systemctl is-enabled weft
 
+# Without systemd, a removal stops the router, unless that is forbidden or the router has another root directory.
+without_systemd() { unshare --mount sh -ec 'mount -t tmpfs tmpfs /run/systemd; "$@"' - "$@"; }
+without_systemd weft launch --resume
+says 'not stopped: .* this root directory' without_systemd sh -ec 'mount -t tmpfs tmpfs /mnt
+	for dir in /bin /dev /lib* /proc /run /usr /var; do mkdir /mnt$dir; mount --rbind $dir /mnt$dir; done
+	chroot /mnt /var/lib/dpkg/info/weft.prerm remove'
+printf '#!/bin/sh\nexit 101\n' | install /dev/stdin /usr/sbin/policy-rc.d
+says 'not stopped: policy-rc.d forbids' without_systemd /var/lib/dpkg/info/weft.prerm remove
+rm /usr/sbin/policy-rc.d
+says keeper weft status
+without_systemd dpkg --remove weft
+not ip link show weftwg
+[ ! -e /run/weft/weft.lock ]
+
 # Otherwise a purge deletes the keys, but not the user's settings.
 says "deleting this host's keys" dpkg --purge weft
 [ ! -e /var/lib/weft ]

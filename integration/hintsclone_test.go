@@ -1,0 +1,42 @@
+package integration
+
+import (
+	"strings"
+	"testing"
+
+	"weft/internal/netlab"
+)
+
+// The hints that a clone gets do not remove the original, even if that is stopped when they are followed.
+func TestHintsOnClone(t *testing.T) {
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "original", "clone")
+	member, original, clone := hs[0], hs[1], hs[2]
+	launchMesh(t, hs[:2], "--no-port-mapping")
+	waitPeers(t, member, original)
+	do(t, original, "prime")
+	copyState := func() {
+		t.Helper()
+		for _, f := range []string{"identity", "token", "state.db", "launch.json"} {
+			data, err := original.ReadFile("/var/lib/weft/" + f)
+			if err == nil {
+				err = clone.WriteFile("/var/lib/weft/"+f, data, 0o600)
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	for _, command := range []string{"weft launch " + member.Addr().String(), "weft reset"} {
+		copyState()
+		out, _ := outputOf(clone, command)
+		_, hints, _ := strings.Cut(out, "weft: hint: ")
+		if !strings.Contains(out, "is already in use") || strings.Count(hints, "weft reset") != 1 {
+			t.Fatalf("%s does not report the clone with one hint:\n%s", command, out)
+		}
+		do(t, original, "stop")
+		runHint(t, clone, commandIn(hints, "weft stop"))
+		do(t, original, "launch", "--resume")
+		waitPeers(t, member, original)
+		healthy(t, original)
+	}
+}
