@@ -89,7 +89,7 @@ func (ss *sessions) admitFounding(l *link, h hello) *Refusal {
 	}
 	return &Refusal{RefusedFounding, fmt.Sprintf(
 		"the hosts belong to separate meshes: %s is in the one created by %s, %s in the one created by %s; "+
-			"they cannot be merged: "+
+			"they cannot be merged. If they should be one mesh, "+
 			"run `weft reset` on all hosts of one of them, then launch them with a host of the other as a peer",
 		mine, founder, display(l.id, l.rec.Nickname), name)}
 }

@@ -99,8 +99,9 @@ func refreshToken(ctx context.Context, o Options, t secret.Token) (Options, erro
 
 func otherMesh(here, given secret.MeshID) error {
 	return &api.Error{
-		Msg:  fmt.Sprintf("this host belongs to mesh %v, but the given secret is for mesh %v", here, given),
-		Tip:  "launch without the secret to stay, or `weft reset` first to move to the other mesh",
+		Msg: fmt.Sprintf("this host belongs to mesh %v, but the given secret is for mesh %v", here, given),
+		Tip: "launch without the secret to stay, or `weft reset` first to move to the other mesh; " +
+			"on a copy of another host's disk, run `weft reset --force --no-start` instead",
 		Code: 409,
 	}
 }

@@ -24,8 +24,9 @@ const restartDockerWait = 500 * time.Millisecond
 // hosts waits for the others, which may be starting at the same time.
 const rejoinFor = 3 * time.Second
 
-const copyTip = "this host is a clone of another: run `weft reset --force` here to give it its own identity, " +
-	"then launch it again"
+// copyTip starts no router for the reset, which would leave the mesh in the original's name.
+const copyTip = "on the clone, which is the host that was launched last, run " +
+	"`weft stop && weft reset --force --no-start` to give it its own identity, then launch it again"
 
 // settleFor is how long a launch waits for the first contact with a target.
 const settleFor = 10 * time.Second
@@ -139,15 +140,17 @@ func refusal(ts []mesh.Target) error {
 		secret = secret && t.Reason == mesh.WrongSecret
 		msgs = append(msgs, t.Addr+": "+t.Err)
 		switch t.Reason {
-		case mesh.Clone:
-			tip = copyTip
 		case mesh.OtherMesh:
-			tip = "run `weft reset` on the hosts of one mesh, then launch them with a host of the other"
+			tip = "check the address; if the two should be one mesh, " +
+				"run `weft reset` on the hosts of one, then launch them with a host of the other"
 		case mesh.WrongSecret:
 			tip = "run `weft token` on a host of that mesh to get the current token"
 		case mesh.OtherProto:
 			tip = "run the same release of weft on both hosts"
 		}
+	}
+	if slices.ContainsFunc(ts, func(t mesh.Target) bool { return t.Reason == mesh.Clone }) {
+		tip = copyTip
 	}
 	refused := &api.Error{Msg: "cannot join: " + strings.Join(msgs, "; "), Tip: tip, Code: 409}
 	if secret {
