@@ -80,6 +80,7 @@ func (s *Service) GetDoctor(ctx context.Context, q *api.Request) (any, error) {
 	if container != nil || there.Container != "" {
 		name := q.Query("name")
 		out = append(out, doctor.At(s.o.Nickname, ambiguity(name, s.o.Directory().Find(name)))...)
+		out = append(out, doctor.At(s.o.Nickname, s.namesakeBridges(ctx, name, container))...)
 	}
 	if container != nil {
 		out = append(out, doctor.At(s.o.Nickname, s.examineContainer(ctx, *container, out))...)
@@ -405,6 +406,7 @@ func (s *Service) HandleExamine(ctx context.Context, from peer.ID, body []byte) 
 		}
 		if q.Container != "" {
 			if c, found := s.container(ctx, q.Container); found {
+				a.Results = append(a.Results, s.namesakeBridges(ctx, q.Container, &c)...)
 				a.Results = append(a.Results, s.examineContainer(ctx, c, a.Results)...)
 			}
 		}

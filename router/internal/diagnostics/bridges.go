@@ -1,0 +1,92 @@
+package diagnostics
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	"weft/docker"
+	"weft/router/attach"
+	"weft/router/doctor"
+	"weft/router/report"
+)
+
+// maxMoved limits the containers that the command for replacing a bridge names.
+const maxMoved = 8
+
+// namesakeBridges reports the bridge networks of a container that have the name of another host's weft network. name is
+// as the user typed it, and examined is the local container that it has resolved to, if any. A container on such a
+// bridge is checked even if its name resolves to another host's. If Docker does not answer, the result is empty.
+func (s *Service) namesakeBridges(ctx context.Context, name string, examined *doctor.Container) (out []doctor.Result) {
+	if examined != nil {
+		name = cmp.Or(examined.Owner, examined.Name)
+	}
+	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
+	defer cancel()
+	bridges, _ := s.o.Docker.NetworkConfigs(ctx, "bridge")
+	hosts := hostsByNetwork(s.o.Report())
+	bridges = slices.DeleteFunc(bridges, func(n docker.NetworkConfig) bool { return len(hosts[n.Name]) == 0 })
+	if len(bridges) == 0 {
+		return nil
+	}
+	inv, _ := s.o.Docker.Inventory(ctx)
+	at := slices.IndexFunc(inv.Containers, func(c docker.ListedContainer) bool { return c.Name == name })
+	if at < 0 && examined != nil {
+		at = slices.IndexFunc(inv.Containers, func(c docker.ListedContainer) bool {
+			return strings.HasPrefix(c.ID, name)
+		})
+	}
+	for _, n := range bridges {
+		if at < 0 || !isOn(inv.Containers[at], n.Name) {
+			continue
+		}
+		b := doctor.NamesakeBridge{
+			Container: inv.Containers[at].Name,
+			OnMesh:    examined != nil && examined.Problem == "",
+			Network:   n.Name,
+			Internal:  n.Internal,
+			Hosts:     hosts[n.Name],
+			Members:   s.members(ctx, inv, n.Name),
+		}
+		r := b.Result()
+		if len(r.Try) > maxText { // a peer would truncate the command
+			b.Members = nil
+			r = b.Result()
+		}
+		out = append(out, r)
+	}
+	return out
+}
+
+// hostsByNetwork returns the other members that have each weft network. The default network has a check of its own.
+func hostsByNetwork(rep report.Report) map[string][]string {
+	hosts := map[string][]string{}
+	for _, p := range rep.Router.Members() {
+		for _, n := range p.Networks {
+			if !p.Self && n.Name != attach.Driver {
+				hosts[n.Name] = append(hosts[n.Name], p.Argument())
+			}
+		}
+	}
+	return hosts
+}
+
+func isOn(c docker.ListedContainer, network string) bool {
+	return slices.ContainsFunc(c.Endpoints, func(e docker.Endpoint) bool { return e.Network == network })
+}
+
+// members returns all containers on a network, or none if there are too many or Docker does not answer.
+func (s *Service) members(ctx context.Context, inv docker.Inventory, network string) (all []doctor.Reconnect) {
+	for _, c := range inv.Containers {
+		if !isOn(c, network) {
+			continue
+		}
+		e, err := s.o.Docker.Endpoint(ctx, c.ID, network)
+		if err != nil || len(all) == maxMoved {
+			return nil
+		}
+		all = append(all, doctor.Reconnect{Network: network, Container: c.Name, Aliases: e.Aliases})
+	}
+	return all
+}
