@@ -13,16 +13,39 @@ import (
 	"weft/internal/netlab"
 )
 
-// behindNAT creates a host whose default route goes through a NAT gateway. how is the action of the gateway's NAT
-// rule.
+// The kinds of NAT. A home gateway's is the action of its NAT rule. 1:1 NAT, as for a cloud VM, also forwards all that
+// arrives at the public address. With hairpin, that includes the host's own packets.
+const (
+	cone            = "masquerade"
+	symmetric       = "masquerade fully-random"
+	oneToOne        = "1:1 NAT"
+	oneToOneHairpin = "1:1 NAT with hairpin"
+	noNAT           = "no NAT" // for newSite only
+)
+
+// behindNAT creates a host whose default route goes through a NAT gateway of the given kind.
 func behindNAT(t *testing.T, lab *netlab.Lab, n int, name, how string) *netlab.Host {
 	t.Helper()
-	box := newHosts(t, lab, netlab.HostOptions{}, name+"-nat")[0]
+	return behindGateway(t, lab, newHosts(t, lab, netlab.HostOptions{}, name+"-nat")[0], n, name, how)
+}
+
+// behindGateway is behindNAT with a given host as the gateway.
+func behindGateway(t *testing.T, lab *netlab.Lab, box *netlab.Host, n int, name, how string) *netlab.Host {
+	t.Helper()
 	home, err := lab.Host(name, netlab.HostOptions{Addr: netip.MustParsePrefix(fmt.Sprintf("10.99.%d.2/24", n))})
 	if err != nil {
 		t.Fatal(err)
 	}
 	net := fmt.Sprintf("10.99.%d", n)
+	forward := "add chain ip nat pre { type nat hook prerouting priority -100; }; " +
+		"add rule ip nat pre fib daddr type local ip daddr != " + net + ".1 "
+	switch how {
+	case oneToOne:
+		how = cone + "; " + forward + "ip saddr != " + net + ".2 dnat to " + net + ".2"
+	case oneToOneHairpin:
+		how = cone + "; " + forward + "dnat to " + net + ".2; " +
+			"add rule ip nat post ip saddr " + net + ".2 ip daddr " + net + ".2 snat to " + box.Addr().String()
+	}
 	sh(t, box, "ip addr add "+net+".1/24 dev eth0; sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.all.send_redirects=0 net.ipv4.conf.eth0.send_redirects=0;"+
 		// Like a real gateway, it drops unsolicited packets that are addressed to itself.
 		"nft 'add table ip nat; add chain ip nat input { type filter hook input priority 0; }; add rule ip nat input ct state new drop; add chain ip nat post { type nat hook postrouting priority 100; }; add rule ip nat post ip saddr "+net+".0/24 ip daddr != "+net+".0/24 "+how+"'")
@@ -42,7 +65,6 @@ func sh(t *testing.T, h *netlab.Host, script string) string {
 // Two hosts behind NATs reach each other: directly if the NATs allow hole punching, and otherwise through a relay.
 func TestHostsBehindNATs(t *testing.T) {
 	netlab.Require(t, "root", "nft", "dig")
-	const cone, symmetric = "masquerade", "masquerade fully-random"
 	for _, tt := range []struct {
 		name, first, second string
 		change              string // a script that reconfigures the first NAT
@@ -53,6 +75,8 @@ func TestHostsBehindNATs(t *testing.T) {
 		{name: "cone to cone, no relay", first: cone, second: cone, path: "direct", flags: []string{"--relay", "off"}},
 		{name: "cone to symmetric", first: cone, second: symmetric, path: "relay"},
 		{name: "symmetric to symmetric", first: symmetric, second: symmetric, path: "relay"},
+		{name: "1:1 to symmetric", first: oneToOne, second: symmetric, path: "direct"},
+		{name: "1:1 with hairpin to 1:1", first: oneToOneHairpin, second: oneToOne, path: "direct"},
 		{name: "forwarded port to symmetric", first: cone, second: symmetric, path: "direct",
 			change: "nft 'add chain ip nat pre { type nat hook prerouting priority -100; }; add rule ip nat pre ip daddr 192.168.48.0/24 udp dport 6783 dnat to 10.99.1.2'"},
 		// The NAT accepts packets from any port of an address that the host has sent to.
