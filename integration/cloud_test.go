@@ -92,7 +92,7 @@ func TestCloudVMs(t *testing.T) {
 	}
 	runHint(t, vm.Host, "weft launch --resume")
 	runHint(t, home.Host, "weft launch --resume")
-	connect = hintFor(t, home.Host, "weft doctor", "vm is not responding", "weft connect")
+	connect = hintFor(t, home.Host, "weft doctor", "may be stale", "weft connect")
 	runHint(t, home.Host, strings.Replace(connect, "ADDRESS", vm.public(), 1))
 	waitPeers(t, vm.Host, home.Host)
 }
@@ -119,22 +119,27 @@ func TestBootstrapBehindOneToOneNAT(t *testing.T) {
 func TestRebootsBehindNATs(t *testing.T) {
 	netlab.Require(t, "root", "nft")
 	for _, seed := range testenv.Seeds(t, 1) {
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { rebootBehindNATs(t, rand.New(rand.NewPCG(seed, 1))) })
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { rebootBehindNATs(t, seed) })
 	}
 }
 
-func rebootBehindNATs(t *testing.T, rng *rand.Rand) {
+func rebootBehindNATs(t *testing.T, seed uint64) {
+	rng := rand.New(rand.NewPCG(seed, 1))
 	lab := newLab(t)
 	first := newSite(t, lab, 1, "first", noNAT)
 	runHint(t, first.Host, "weft launch")
 	token := do(t, first.Host, "token")
-	kinds := []string{oneToOne, oneToOneHairpin, cone, symmetric, noNAT}
+	kinds := []string{oneToOne, oneToOneHairpin, cone, symmetric}
+	if seed%2 == 0 { // not always, since such a host can introduce all others
+		kinds = append(kinds, noNAT)
+	}
+	rng.Shuffle(len(kinds), func(i, j int) { kinds[i], kinds[j] = kinds[j], kinds[i] })
 	var sites []site
 	var hs []*netlab.Host
 	for i := range 4 {
-		kind := kinds[rng.IntN(len(kinds))]
+		kind := kinds[i]
 		if i == 0 {
-			kind = kinds[rng.IntN(2)]
+			kind = []string{oneToOne, oneToOneHairpin}[rng.IntN(2)]
 		}
 		s := newSite(t, lab, i+2, fmt.Sprint("host", i+2), kind)
 		t.Logf("%s: %s", s.Name(), kind)

@@ -81,3 +81,12 @@ func TestInvitationAddresses(t *testing.T) {
 		}
 	}
 }
+
+// The recovery drops the addresses that it has borrowed. A target that was given without its port is not one of them.
+func TestRecoveryKeepsOwnTarget(t *testing.T) {
+	var m membership
+	m.recoverFrom(recovery{Targets: []string{"203.0.113.1"}, Peers: []string{"203.0.113.1:6783", "203.0.113.2:6783"}}, Options{})
+	if got := strings.Join(m.Borrowed, " "); got != "203.0.113.2:6783" {
+		t.Errorf("borrowed %q, want only the second peer", got)
+	}
+}

@@ -2,6 +2,7 @@ package router
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -84,9 +85,9 @@ func (m *membership) recoverFrom(rec recovery, o Options) {
 	if o.NoDiscovery && len(m.Targets) > 0 {
 		return
 	}
+	own := withPort(slices.Concat(rec.Targets, o.Targets), cmp.Or(o.Port, mesh.DefaultPort))
 	for _, peer := range rec.Peers {
-		isOwnTarget := slices.Contains(rec.Targets, peer) || slices.Contains(o.Targets, peer)
-		if !isOwnTarget {
+		if !slices.Contains(own, peer) {
 			m.Borrowed = append(m.Borrowed, peer)
 		}
 	}

@@ -73,19 +73,6 @@ func (f Facts) waiting() Result {
 	return bad("mesh", "not in a mesh yet, waiting: "+strings.Join(reasons, "; "), hint)
 }
 
-// connectFirst is the advice for hosts that do not respond. They may be running where this host does not look, so
-// it precedes any advice to remove them or to continue without them.
-const connectFirst = "if a missing host is running at another address: weft connect ADDRESS; "
-
-// noticeHint returns the hint for a notice.
-func (f Facts) noticeHint(n report.Notice) string {
-	givesUp := n.Code == report.NoticeStateStale || strings.Contains(n.Hint, "weft rmpeer")
-	if givesUp && f.hasDeadHosts() {
-		return connectFirst + "otherwise: " + n.Hint
-	}
-	return n.Hint
-}
-
 // member checks the host's mesh membership, and reports the notices that no other check covers.
 func member(f Facts) []Result {
 	var out []Result
@@ -94,7 +81,7 @@ func member(f Facts) []Result {
 	}
 	for _, n := range f.Report.Router.AllNotices() {
 		if !slices.Contains(ignoredNotices, n.Code) && !f.isSymptom(n) {
-			out = append(out, bad("mesh", n.Message, f.noticeHint(n)))
+			out = append(out, bad("mesh", n.Message, n.Hint))
 		}
 	}
 	if len(out) > 0 {

@@ -9,13 +9,21 @@ import (
 
 // A host that cannot reach its peers may merely lack their addresses.
 func TestConnectIsAdvisedBeforeGivingUp(t *testing.T) {
+	t.Run("running", func(t *testing.T) { advisesConnect(t, false, 4) })
+	t.Run("rebooted", func(t *testing.T) { advisesConnect(t, true, 2) })
+}
+
+func advisesConnect(t *testing.T, rebooted bool, problems int) {
 	f := healthy()
 	fail(&f, 0, 1)
+	if rebooted { // there is no tunnel before the first join
+		f.Report.Router.Connections = nil
+	}
 	f.Report.Router.AddMessages(report.NoticeStateStale, "weft prime --alone", "may be stale")
 	f.Report.Router.AddMessages(report.NoticeDeadHosts, "weft rmpeer --dead", "many dead hosts")
 	rs := Examine(f)
-	if n := Problems(rs); n != 4 {
-		t.Errorf("%d problems, want the two notices and the two hosts: %+v", n, rs)
+	if n := Problems(rs); n != problems {
+		t.Errorf("%d problems, want %d: %+v", n, problems, rs)
 	}
 	for _, r := range rs {
 		_, command, _ := strings.Cut(r.Try, ": weft ")

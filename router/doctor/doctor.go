@@ -88,6 +88,9 @@ func Examine(f Facts) []Result {
 		out = append(out, check(f)...)
 	}
 	out = append(out, f.Access...)
+	if f.missesPeers() {
+		adviseConnectFirst(out)
+	}
 	for i, r := range out {
 		if !r.OK && r.Try == "" { // errors and notices without a hint of their own
 			out[i].Try = "see `weft logs --tail 50` and docs/troubleshooting.md"
