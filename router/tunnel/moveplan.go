@@ -91,7 +91,8 @@ func (m *movePlan) works(now time.Time, at netip.AddrPort, mtu int) {
 // A change of --advertise-address restarts the router. An address that disappears at any other time, such as a
 // deprecated IPv6 address, or with an upgrade, was not withdrawn by the operator and moves nothing.
 func (m *movePlan) advertises(now time.Time, rec mesh.Record, release string) {
-	reconfigured := rec.BootNonce != m.boot && release == m.release
+	upgraded := release != m.release && release != "" && m.release != "" // a full record omits its release
+	reconfigured := rec.BootNonce != m.boot && !upgraded
 	withdraws := func(e netip.AddrPort) bool {
 		return reconfigured && hasAddr(m.advertised, e) && !hasAddr(rec.Endpoints, e)
 	}

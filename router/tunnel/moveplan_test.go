@@ -189,6 +189,13 @@ func TestMovePlan(t *testing.T) {
 			w.release = "next"
 			w.restart("private")
 		}, "", "", "public"},
+		{"the last record had no room for the release", "public", func(w *moveWorld) {
+			w.release = ""
+			w.pass(1)
+			w.release = "this"
+			w.restart("private")
+		}, "111 private", "private", "private"},
+		{"an address disappears without a restart", "public", func(w *moveWorld) { w.advertise("private") }, "", "", "public"},
 		{"a port mapping is renewed after a restart", "public", func(w *moveWorld) {
 			w.restart("lan")
 			w.pass(5)
