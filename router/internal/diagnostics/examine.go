@@ -189,7 +189,7 @@ func errorsOf(err error) (out []doctor.Result) {
 		return out
 	}
 	res := doctor.Result{Check: "network", Text: err.Error(), Try: strings.Join(api.Hints(err), "; ")}
-	if errors.Is(err, host.ErrBlocked) {
+	if errors.Is(err, host.ErrBlocked) || errors.Is(err, host.ErrRefused) {
 		res.Check = "firewall"
 	}
 	if _, ok := errors.AsType[*dns.ListenError](err); ok {
