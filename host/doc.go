@@ -21,6 +21,7 @@
 // the kernel. The other files are named by feature:
 //
 //   - firewall*: the main tables. firewall_rules.go has their rules, and firewall_spoofed.go drops spoofed packets.
+//     firewall_write.go and firewall_refusal.go decide what is connected if the kernel refuses a table.
 //   - access_*, networkpolicy*: access rules and Kubernetes NetworkPolicy.
 //   - conntrack*: which flows are tracked, and their entries.
 //   - attach*: a container's interface. netns* opens network namespaces, and containerfile.go reads files in one.
