@@ -31,6 +31,10 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, probe(what))
 		os.Exit(1)
 	}
+	if os.Getenv(supervisedVar) != "" {
+		fmt.Fprintln(os.Stderr, execSupervised(os.Args[1:]))
+		os.Exit(1)
+	}
 	code, err := run(m)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
