@@ -162,6 +162,7 @@ func (s *Service) facts(ctx context.Context) doctor.Facts {
 	}
 	f.Removed = s.o.Containers.Removed()
 	f.Conntrack = conntrackUsage()
+	f.NarrowInterfaces = narrowInterfaces(f.Report.Router.Connections)
 	f.Overlaps, f.Networks.Shared = s.o.Conflicts()
 	closing, err := s.o.Host.ClosingUDP(s.o.Port)
 	if err != nil {
