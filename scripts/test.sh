@@ -32,8 +32,8 @@ any_of() { local IFS='|' && echo "^($*)\$"; }
 go=${GO:-go}
 # The timeout only catches hangs: a busy machine can be ten times slower than an idle one.
 run() { $go test -json -timeout 60m "$@"; }
-# Every package but integration and ipam, or only those with one of the named tests.
-packages() { $go list ./... | grep -vE '/(integration|ipam)$'; }
+# Every package but integration, ipam and setfirewall, or only those with one of the named tests.
+packages() { $go list ./... | grep -vE '/(integration|ipam|setfirewall)$'; }
 packages_with() { printf 'func %s(\n' "$@" | grep -rlFf - --include '*_test.go' --exclude-dir integration . | xargs dirname | sort -u; }
 # Without the race detector, which can crash the Go 1.26 runtime in testing/synctest (golang/go#76691).
 simulations() { RAPID_CHECKS=200 run -short "$@" ./mesh/... ./ipam ./internal/dev/simnet/...; }
@@ -58,6 +58,7 @@ stage() {
 	long-simulations) simulations -run "$(any_of "${long_simulations[@]}")" ;;
 	core) integration -run "$(any_of "${core[@]}")" ;;
 	system) integration -skip "$(any_of "${core[@]}")" ;;
+	verdicts) run -count 1 ./internal/dev/setfirewall ;;
 	uncached) WEFT_FAST_PATH=false integration -run "$(any_of "${uncached[@]}")" ;;
 	docker-releases) docker_releases ;;
 	fuzz) ./scripts/fuzz.sh "${FUZZTIME:-4000x}" ;;
