@@ -12,7 +12,7 @@ FUZZTIME ?= 4000x
 BENCH_HOSTS ?= 3 10 25 50 200
 TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh
 
-.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-churn bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data bench-wan bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
+.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-churn bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data deps-bench-kernel bench-kernel bench-wan bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
 
 ##@ Everyday
 
@@ -45,7 +45,7 @@ lint: ## check formatting, go.mod, packed statements, the linters in .golangci.y
 	for release in $(API_RELEASES); do GO='$(GO)' ./scripts/apidiff.sh $$release || exit; done
 
 test-system: deps-test-system build ## all other tests: integration, upgrades, VMs, browser, packages, fuzzing (root)
-	@$(TEST) browser long-simulations fuzz system uncached
+	@$(TEST) browser long-simulations fuzz verdicts system uncached
 
 PKGARCH ?= amd64 arm64 arm
 deb: ## build Debian packages for amd64, arm64 and armv7 into dist/ (`make deb PKGARCH=amd64`)
@@ -101,6 +101,7 @@ test-long: deps-test-long build sim sim-ipam bench bench-smoke bench-hosts bench
 	WEFT_FAST_PATH=false $(TEST) core
 	$(TEST) docker-releases
 	WEFT_SEEDS=5 WEFT_SIZE=50 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 0 -parallel 2 -run '^TestConcurrentDocker$$' ./integration
+	WEFT_SEEDS=50 $(GO) test -count 1 -timeout 1h ./internal/dev/setfirewall
 	WEFT_SEEDS=100 $(GO) test -count 1 -timeout 1h -run '^TestFastPathProperty$$' ./host
 	WEFT_SEEDS=20 WEFT_SIZE=3 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 0 -v -parallel 2 -run '^TestProjects$$' ./integration
 	WEFT_SEEDS=20 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -parallel 2 -run '^TestRebootsBehindNATs$$' ./integration
@@ -133,6 +134,10 @@ bench-data: deps-bench-data build ## compare weft's data path with wireguard-go,
 	$(GO) build -o bin/wireguard-go golang.zx2c4.com/wireguard
 	GOBIN=$(CURDIR)/bin $(GO) install github.com/slackhq/nebula/cmd/{nebula,nebula-cert}@$(NEBULA)
 	./bin/benchdata -rounds $(or $(WEFT_SIZE),5) $(BENCHDATA)
+
+bench-kernel: deps-bench-kernel build ## count the instructions of weft and of hand-built WireGuard on Debian's kernels, in VMs (root, five minutes; `make bench-kernel BENCHKERNEL=-profile`)
+	CGO_ENABLED=0 $(GO) build -o bin/benchkernel ./internal/dev/bench/kernel
+	./bin/benchkernel $(BENCHKERNEL)
 
 bench-wan: deps-test build ## measure the round trips of joins and container starts, and throughput, at 40, 150 and 600 ms (root, five minutes; `make bench-wan BENCHWAN="-rtts 2s"`)
 	$(GO) build -o bin/benchdata ./internal/dev/bench/datapath
@@ -184,6 +189,7 @@ bench-smoke: deps-test-system deps-bench-dns build ## run every benchmark once a
 	$(GO) run ./internal/dev/bench/scale -members 3,70 -settle 1s -idle 1s -starts 1 -limits=false
 	$(GO) run ./internal/dev/bench/churn -networks 6 -workloads 2 -restarts 1 -limits=false
 	$(MAKE) bench-data WEFT_SIZE=1 BENCHDATA='-during 200ms -containers 3 -limits=false'
+	$(MAKE) bench-kernel BENCHKERNEL='-suites bookworm -rounds 1 -limits=false'
 	$(MAKE) bench-wan WEFT_SIZE=1 BENCHWAN='-rtts 40ms -during 200ms -limits=false'
 
 ##@ Prerequisites
@@ -207,6 +213,10 @@ deps-test-long: deps-test-system
 
 deps-bench-dns:
 	@./scripts/deps.sh bench-dns
+
+deps-bench-kernel:
+	@./scripts/deps.sh bench-kernel
+	@./scripts/kernels.sh bookworm trixie
 
 deps-bench-data:
 	@./scripts/deps.sh bench-data

@@ -23,11 +23,12 @@ test-system) wanted=("${tests[@]}" "${debian_docker[@]}" tcpdump:tcpdump miniupn
 test-long) wanted=(mke2fs:e2fsprogs dbus-daemon:dbus-daemon /usr/lib/python3/dist-packages/dbus:python3-dbus
 	/usr/lib/python3/dist-packages/gi:python3-gi) ;; # for firewalld
 bench-dns) wanted=(dnsperf:dnsperf dnsmasq:dnsmasq-base unbound:unbound dig:dnsutils) ;;
+bench-kernel) wanted=("${tests[@]}" qemu-system-x86_64:qemu-system-x86) ;;
 bench-data)
 	wanted=("${tests[@]}" openvpn:openvpn openssl:openssl tincd:tinc)
 	command -v micromamba >/dev/null || wanted+=("${debian_docker[@]}")
 	;;
-*) echo "usage: $0 demo|test|test-system|test-long|bench-dns|bench-data" >&2; exit 2 ;;
+*) echo "usage: $0 demo|test|test-system|test-long|bench-dns|bench-data|bench-kernel" >&2; exit 2 ;;
 esac
 
 # Unpacked, not installed: systemd-resolved would take over the machine's own name resolution,

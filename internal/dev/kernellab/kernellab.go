@@ -11,6 +11,7 @@
 package kernellab
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,7 +29,18 @@ import (
 const kernelDir = "/var/cache/weft-test/kernel"
 
 // Image is the kernel's file, as a pattern: its name ends with the version.
-const Image = kernelDir + "/boot/vmlinuz-*"
+const Image = kernelDir + imageFile
+
+const imageFile = "/boot/vmlinuz-*"
+
+// SuiteKernel returns the directory into which scripts/kernels.sh unpacks the kernel of a Debian suite, such as trixie.
+// It has only the modules for networking.
+func SuiteKernel(suite string) string { return "/var/cache/weft-test/kernels/" + suite }
+
+// Instruction is how far each instruction advances a guest's clock.
+const Instruction = time.Nanosecond << icountShift
+
+const icountShift = 1
 
 // marker is on the command line of a guest's kernel.
 const marker = "weft.kernellab"
@@ -47,11 +59,15 @@ type Guest struct {
 	MiB      int               // memory, the files included; zero: 1,536
 	Output   io.Writer         // what the guest prints, its kernel too
 
+	// Kernel is a result of SuiteKernel; empty: the kernel of Image.
+	Kernel string
 	// LibrariesOf lists programs in Files whose shared libraries the guest needs too.
 	LibrariesOf []string
 	// ContainerHost runs Script on a system that can run Docker: see containerHostScript.
 	ContainerHost bool
 }
+
+func (g Guest) kernelDir() string { return cmp.Or(g.Kernel, kernelDir) }
 
 // initScript is the guest's first process. The exit status leaves by the second
 // serial port, where no message of the kernel's gets between.
@@ -98,9 +114,9 @@ func Run(ctx context.Context, g Guest) (err error) {
 			err = fmt.Errorf("run guest: %w", err)
 		}
 	}()
-	kernels, err := filepath.Glob(Image)
+	kernels, err := filepath.Glob(g.kernelDir() + imageFile)
 	if err == nil && len(kernels) == 0 {
-		err = errors.New("there is no " + Image + ": make deps-test gets it")
+		err = fmt.Errorf("no kernel in %s: make deps-test-system or deps-bench-kernel gets it", g.kernelDir())
 	}
 	if err != nil {
 		return err
@@ -118,7 +134,7 @@ func Run(ctx context.Context, g Guest) (err error) {
 		g.MiB = 1536
 	}
 	cmd := exec.CommandContext(ctx, "qemu-system-x86_64",
-		"-accel", "tcg,thread=single", "-icount", "shift=1,sleep=off", "-rtc", "clock=vm", // an instruction takes 2 ns
+		"-accel", "tcg,thread=single", "-icount", fmt.Sprintf("shift=%d,sleep=off", icountShift), "-rtc", "clock=vm",
 		"-cpu", "Nehalem", // wider vectors than its are slow to emulate
 		"-smp", "1", "-m", fmt.Sprint(g.MiB), "-nodefaults", "-no-reboot", "-display", "none",
 		"-serial", "stdio", "-serial", "file:"+status,

@@ -28,7 +28,7 @@ func (g Guest) pack(to string) error {
 	errs := []error{
 		a.add("/init", 0o100755, []byte(initScript)),
 		a.copy("/bin/busybox", busybox),
-		a.copy("/lib/modules", kernelDir+"/lib/modules"),
+		a.copy("/lib/modules", g.kernelDir()+"/lib/modules"),
 	}
 	script := "/script"
 	if g.ContainerHost {

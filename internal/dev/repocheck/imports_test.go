@@ -85,6 +85,8 @@ var ours = map[string][]string{
 	"integration":                 {"internal/dev/browser", "internal/dev/debianlab", "internal/dev/kernellab", "internal/netlab"},
 	"internal/dev/bench/datapath": {"internal/netlab", "internal/dev/bench/measure"},
 	"internal/dev/bench/hosts":    {"internal/netlab", "internal/dev/bench/measure"},
+	"internal/dev/bench/kernel":   {"internal/netlab", "internal/dev/bench/measure", "internal/dev/kernellab"},
+	"internal/dev/setfirewall":    {"host", "internal/dualstack"},
 	"internal/dev/bench/dns":      {"dns", "internal/dev/bench/measure"},
 	"internal/dev/browser":        {"internal/netlab"},
 	"internal/cni":                {"api", "host", "internal/terminal", "internal/textinput", "internal/workload", "router/doctor"},
@@ -146,6 +148,7 @@ var inTests = map[string][]string{
 	"router/internal/holders":   {"mesh/wire"},
 	"router/internal/wgclients": {"mesh/wire"},
 	"internal/dev/kernellab":    {"internal/netlab"},
+	"internal/dev/setfirewall":  {"internal/netlab"},
 	"peer":                      {"internal/dev/bench/measure"},
 }
 

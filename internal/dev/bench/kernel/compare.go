@@ -1,0 +1,149 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"syscall"
+	"text/tabwriter"
+
+	"weft/internal/dev/bench/measure"
+	"weft/internal/netlab"
+)
+
+const (
+	// maxRatio limits the cost of weft between hosts, relative to the baseline.
+	maxRatio = 1.15
+	// maxSpread limits the difference between the highest and the lowest round, relative to the median.
+	maxSpread = 0.05
+)
+
+// results holds a site's instruction counts by place, workload and round.
+type results [][][]float64
+
+// compare runs in the guest. The lab ends with it.
+func compare(o options) error {
+	release, err := os.ReadFile("/proc/sys/kernel/osrelease")
+	if err != nil {
+		return err
+	}
+	fmt.Printf("\nLinux %s", release)
+	sites, err := buildSites(o.builds)
+	if err != nil {
+		return err
+	}
+	all := make([]results, len(sites))
+	for i, s := range sites {
+		if all[i], err = s.measure(o.rounds); err != nil {
+			return err
+		}
+	}
+	if err := printResults(sites, all); err != nil {
+		return err
+	}
+	if o.profile {
+		if err := profile(sites[1], all[0], all[1]); err != nil {
+			return err
+		}
+	}
+	if !o.limits {
+		return nil
+	}
+	return checkLimits(all[0], all[1])
+}
+
+// buildSites returns the baseline, and then a site with paused routers for each build.
+func buildSites(builds []string) ([]*site, error) {
+	lab, err := netlab.New(netlab.Options{Name: "benchkernel"})
+	if err != nil {
+		return nil, err
+	}
+	baseline, err := newSite(lab, "baseline")
+	if err != nil {
+		return nil, err
+	}
+	if err := baseline.connectByHand(); err != nil {
+		return nil, err
+	}
+	sites := []*site{baseline}
+	for i, build := range builds {
+		s, err := newSite(lab, buildName(i))
+		if err != nil {
+			return nil, err
+		}
+		if err := s.connectByWeft(build); err != nil {
+			return nil, err
+		}
+		if err := s.signalRouters(syscall.SIGSTOP); err != nil {
+			return nil, err
+		}
+		sites = append(sites, s)
+	}
+	return sites, nil
+}
+
+func (s *site) measure(rounds int) (results, error) {
+	all := make(results, len(places))
+	for i, p := range places {
+		all[i] = make([][]float64, len(workloads))
+		for range rounds {
+			counts, err := count(p.ends(s))
+			if err != nil {
+				return nil, fmt.Errorf("%s, %s: %w", s.name, p.name, err)
+			}
+			for j, n := range counts {
+				all[i][j] = append(all[i][j], n)
+			}
+		}
+	}
+	return all, nil
+}
+
+func (r results) median(place, workload int) float64 {
+	return measure.SpreadOf(r[place][workload]).Median
+}
+
+// spread returns the difference between the highest and the lowest round, relative to the median.
+func (r results) spread(place, workload int) float64 {
+	s := measure.SpreadOf(r[place][workload])
+	return (s.Max - s.Min) / s.Median
+}
+
+func newTable() *tabwriter.Writer { return tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0) }
+
+func printResults(sites []*site, all []results) error {
+	fmt.Println("\nThousands of emulated instructions: median (spread of the rounds), and ratio to the baseline")
+	table := newTable()
+	for _, s := range sites {
+		fmt.Fprintf(table, "\t\t%s", s.name)
+	}
+	for i, p := range places {
+		for j, w := range workloads {
+			fmt.Fprintf(table, "\n%s\tper %s", p.name, w.name)
+			for k, r := range all {
+				fmt.Fprintf(table, "\t%.1f (%.1f %%)\t", r.median(i, j)/1000, 100*r.spread(i, j))
+				if k > 0 {
+					fmt.Fprintf(table, "%.3f", r.median(i, j)/all[0].median(i, j))
+				}
+			}
+		}
+	}
+	fmt.Fprintln(table)
+	return table.Flush()
+}
+
+func checkLimits(baseline, weft results) error {
+	var errs []error
+	for i, p := range places {
+		for j, w := range workloads {
+			ratio := weft.median(i, j) / baseline.median(i, j)
+			if p.name == betweenHosts && ratio > maxRatio {
+				errs = append(errs, fmt.Errorf("%s, per %s: the ratio %.3f exceeds %v", p.name, w.name, ratio, maxRatio))
+			}
+			if spread := max(baseline.spread(i, j), weft.spread(i, j)); spread > maxSpread {
+				errs = append(errs, fmt.Errorf("%s, per %s: the rounds differ by %.1f %%", p.name, w.name, 100*spread))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}

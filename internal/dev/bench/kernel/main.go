@@ -1,0 +1,85 @@
+// Command kernel compares weft on kernel WireGuard with hand-built WireGuard and a bridge, in emulated instructions.
+//
+// It boots each of Debian's kernels in a virtual machine whose clock counts instructions, and runs itself there. One
+// emulated CPU runs both hosts and both applications, so a count covers all the work for an operation, and does not
+// depend on the load of this machine. Instructions are not cycles: they omit cache misses and parallelism.
+//
+// Four measures make the counts repeat: the routers are paused, idle time is subtracted, one real-time thread plays
+// both client and server, and it bypasses Go's scheduler. See meter.go and workloads.go.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"weft/internal/dev/kernellab"
+)
+
+type options struct {
+	suites, builds  []string
+	rounds          int
+	profile, limits bool
+}
+
+func main() {
+	var o options
+	suites := flag.String("suites", "bookworm,trixie", "the Debian suites whose kernels to boot")
+	builds := flag.String("weft", "bin/weft", "the builds to compare, separated by commas; limits apply to the first")
+	flag.IntVar(&o.rounds, "rounds", 5, "rounds of each measurement")
+	flag.BoolVar(&o.profile, "profile", false, "then delete the first build's base chains one by one, to show their cost")
+	flag.BoolVar(&o.limits, "limits", true, "fail if traffic between hosts costs too much, or the rounds disagree")
+	flag.Parse()
+	if o.rounds < 1 {
+		fmt.Fprintln(os.Stderr, "benchkernel: -rounds must be at least 1")
+		os.Exit(2)
+	}
+	o.suites, o.builds = strings.Split(*suites, ","), strings.Split(*builds, ",")
+	run := bootGuests
+	if kernellab.Inside() {
+		run = compare
+	}
+	if err := run(o); err != nil {
+		fmt.Fprintln(os.Stderr, "benchkernel:", err)
+		os.Exit(1)
+	}
+}
+
+// bootGuests runs this program on each kernel in turn.
+func bootGuests(o options) error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	files := map[string]string{}
+	var builds []string
+	for i, build := range o.builds {
+		inGuest := fmt.Sprintf("/builds/%d/weft", i+1)
+		files[inGuest] = build
+		builds = append(builds, inGuest)
+		fmt.Printf("%s is %s\n", buildName(i), build)
+	}
+	// Signals for preemption and garbage collections would add to some counts.
+	script := fmt.Sprintf("GODEBUG=asyncpreemptoff=1 GOGC=off exec %s -weft %s -rounds %d -profile=%t -limits=%t",
+		filepath.Base(self), strings.Join(builds, ","), o.rounds, o.profile, o.limits)
+	var errs []error
+	for _, suite := range o.suites {
+		err := kernellab.Run(context.Background(), kernellab.Guest{
+			Kernel:   kernellab.SuiteKernel(suite),
+			Programs: []string{self, "ip", "nft", "wg"},
+			Files:    files,
+			Script:   script,
+			Output:   os.Stdout,
+		})
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", suite, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func buildName(i int) string { return fmt.Sprint("weft", i+1) }
