@@ -24,7 +24,7 @@ func (h *Host) CheckKernel() error {
 	if err == nil {
 		c := baseConfig()
 		c.NoRewrites = ForbidsRewrites()
-		err = checkTables(c.tables([]dnsListener{{Bridge, c.DNS[0]}}))
+		err = checkTables(c.mainTables([]dnsListener{{Bridge, c.DNS[0]}}))
 	}
 	if _, unsupported := errors.AsType[unsupportedError](err); err != nil && !unsupported {
 		// Not wrapped, because some error numbers match errors.ErrUnsupported.
@@ -121,17 +121,13 @@ func lacksModule(module, option string) error {
 // LacksRules reports whether the kernel has no nftables, or no chains in one of weft's two main tables. It returns
 // false if it cannot tell.
 func LacksRules() bool {
-	chains, err := nft.NewConn().ListChains()
-	if err != nil {
-		return nft.IsUnsupported(err)
-	}
-	filtered := map[nftables.TableFamily]bool{}
-	for _, c := range chains {
-		if c.Table.Name == nft.TableName {
-			filtered[c.Table.Family] = true
+	for _, family := range []nftables.TableFamily{nftables.TableFamilyINet, nftables.TableFamilyBridge} {
+		lacks, err := nft.Table{Family: family}.LacksChains()
+		if lacks || nft.IsUnsupported(err) {
+			return true
 		}
 	}
-	return !filtered[nftables.TableFamilyINet] || !filtered[nftables.TableFamilyBridge]
+	return false
 }
 
 // ForbidsRewrites reports whether the kernel refuses rules that write to packet headers in this network namespace, as

@@ -50,7 +50,7 @@ func TestCheckKernelNamesWhatIsMissing(t *testing.T) {
 		"*expr.Meta in table bridge weft": {nftables.TableFamilyBridge, last(nft.Meta(200, nft.Reg1))},
 	} {
 		base := baseConfig()
-		tables := base.tables(nil)
+		tables := base.mainTables(nil)
 		i := slices.IndexFunc(tables, func(t nft.Table) bool { return t.Family == c.family && t.Suffix == "" })
 		c.spoil(&tables[i])
 		var err error

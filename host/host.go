@@ -188,9 +188,12 @@ func (h *Host) Remove() error {
 			errs = append(errs, deleteLink(l.Attrs().Name))
 		}
 	}
-	errs = append(errs, deleteLink(Bridge))
-	errs = append(errs, h.setHostRoutes(nil, nil, allRoutes), h.writeAccepts(nil, false),
-		h.tables.DeleteAll(), h.dnsHold.remove(dnsScope), h.portHold.remove(portScope))
+	errs = append(errs, deleteLink(Bridge), h.setHostRoutes(nil, nil, allRoutes))
+	if h.tables.KernelLacksNFTables() {
+		return errors.Join(errs...)
+	}
+	errs = append(errs, h.writeAccepts(nil, false), h.tables.DeleteAll(), h.dnsHold.remove(dnsScope),
+		h.portHold.remove(portScope))
 	return errors.Join(errs...)
 }
 
@@ -202,6 +205,9 @@ func (h *Host) Stop() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.applied, h.enforced, h.cache.config = nil, nil, nil
+	if h.tables.KernelLacksNFTables() { // as after a refused launch; each transaction would only time out
+		return errors.Join(deleteLink(Tunnel), deleteLink(hostLink), h.leaveToContainers())
+	}
 	return errors.Join(deleteLink(Tunnel), deleteLink(hostLink), h.keepLocalReplicas(), h.leaveToContainers(),
 		h.openToHost(), h.stopFastPath(), h.dnsHold.remove(dnsScope), h.portHold.remove(portScope))
 }

@@ -16,6 +16,12 @@ func IsUnsupported(err error) bool {
 	return slices.ContainsFunc(codes, func(code error) bool { return errors.Is(err, code) })
 }
 
+// KernelLacksNFTables reports whether the kernel has no nftables at all.
+func (w *Writer) KernelLacksNFTables() bool {
+	_, err := w.Generation()
+	return IsUnsupported(err)
+}
+
 // Part identifies a part of a table. If it is zero, the part is unknown.
 type Part struct {
 	Family bool     // the table itself, or its chains without rules
