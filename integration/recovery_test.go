@@ -16,7 +16,9 @@ import (
 func TestContainersDownAfterRestore(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	h := withNetwork(t, newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1"))[0]
-	sh(t, h, "weft stop && tar -C /var/lib -czf /run/backup weft && weft launch --resume")
+	do(t, h, "stop")
+	sh(t, h, "tar -C /var/lib -czf /run/backup weft")
+	do(t, h, "launch", "--resume")
 	createNetwork(t, h, "shop")
 	for _, name := range []string{"db", "job", "paused"} {
 		serveOn(t, h, "shop", name)
@@ -28,10 +30,12 @@ func TestContainersDownAfterRestore(t *testing.T) {
 	if err := h.StopDocker(); err != nil {
 		t.Fatal(err)
 	}
-	sh(t, h, `weft stop
+	do(t, h, "stop")
+	sh(t, h, `
 tar -C /var/lib -xzf /run/backup --exclude weft/keyring --exclude weft/access-rules.json --exclude weft/recovery.json
-tar -C /var/lib -xzf /run/backup --skip-old-files
-weft launch --resume && weft prime --alone`)
+tar -C /var/lib -xzf /run/backup --skip-old-files`)
+	do(t, h, "launch", "--resume")
+	do(t, h, "prime", "--alone")
 	if err := h.StartDocker(); err != nil {
 		t.Fatal(err)
 	}
