@@ -164,7 +164,7 @@ func rebootBehindNATs(t *testing.T, seed uint64) {
 		down := slices.Clone(hs)
 		rng.Shuffle(len(down), func(i, j int) { down[i], down[j] = down[j], down[i] })
 		if round < rounds-1 { // the last reboots all
-			down = down[:1+rng.IntN(len(down))]
+			down = down[:1+rng.IntN(len(down)-1)]
 		}
 		cutPower(t, down)
 		for _, h := range down {
