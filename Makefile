@@ -106,7 +106,7 @@ test-long: deps-test-long build sim sim-ipam bench bench-smoke bench-hosts bench
 	WEFT_SEEDS=20 WEFT_SIZE=3 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 0 -v -parallel 2 -run '^TestProjects$$' ./integration
 	WEFT_SEEDS=20 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -parallel 2 -run '^TestRebootsBehindNATs$$' ./integration
 	WEFT_SIZE=300 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerChurnLeaksNothing$$' ./integration
-	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^Test(WorkersVanish|ResetOverSlowestLink)$$' ./integration
+	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^Test(WorkersVanish|ManyWorkloadsInSystemContainer|ResetOverSlowestLink)$$' ./integration
 	WEFT_LONG=1 WEFT_TIMING=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^TestWorkersFailAtOnce$$' ./integration
 	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestNomad$$' ./integration
 	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -parallel 1 -run '^TestKubernetes(DualStack|Nftables|Join)$$' ./integration
