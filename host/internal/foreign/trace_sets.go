@@ -10,8 +10,8 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// isNamedAddressSet reports whether a lookup uses a named set whose keys may include an address. weft never reads such a
-// set, which can have a million elements. before are the expressions that precede the lookup in its rule.
+// isNamedAddressSet reports whether a lookup uses a named set whose keys may include an address. weft never reads such
+// a set, which can have a million elements. before are the expressions that precede the lookup in its rule.
 func isNamedAddressSet(l *expr.Lookup, before []expr.Any) bool {
 	if strings.HasPrefix(l.SetName, "__set") || strings.HasPrefix(l.SetName, "__map") {
 		return false
