@@ -34,7 +34,7 @@ var ours = map[string][]string{
 	"router/page":      {"api", "router/report", "internal/wait"},
 	"router/relay":     {"peer", "internal/limit", "internal/wait"},
 	"router/space":     {"router/internal/abridge", "api", "ipam", "mesh", "mesh/secret", "peer", "internal/overload", "internal/wait", "router/payload", "router/report", "router/statefile"},
-	"router/tunnel":    {"mesh", "mesh/secret", "peer", "internal/overload", "router/relay", "router/report", "internal/wait"},
+	"router/tunnel":    {"mesh", "mesh/secret", "peer", "internal/dualstack", "internal/overload", "router/relay", "router/report", "internal/wait"},
 
 	"router/attach/internal/endpoints": {},
 
@@ -44,7 +44,7 @@ var ours = map[string][]string{
 	"router/internal/routes":      {"router/internal/networks", "internal/statedb", "router/tunnel", "internal/wait", "router/internal/directory", "api", "host", "mesh", "peer", "router/doctor", "router/internal/replicated", "router/payload", "router/report"},
 	"router/internal/access":      {"router/internal/directory", "dns", "host", "internal/textinput"},
 	"router/internal/guard":       {"router/internal/abridge", "internal/dualstack", "internal/workload", "router/internal/directory", "api", "dns", "host", "mesh", "peer", "router/attach", "router/doctor", "router/internal/access", "router/internal/replicated", "router/payload", "router/report"},
-	"router/internal/diagnostics": {"router/internal/directory", "api", "dns", "docker", "host", "mesh", "peer", "router/attach", "router/doctor", "router/page", "router/report", "internal/wait"},
+	"router/internal/diagnostics": {"router/internal/directory", "api", "dns", "docker", "host", "mesh", "peer", "router/attach", "router/doctor", "router/page", "router/report", "internal/dualstack", "internal/wait"},
 	"router/internal/dockersetup": {"router/doctor", "internal/relisten", "api", "docker", "docker/plugin", "docker/proxy", "ipam", "internal/wait", "router/attach", "router/report"},
 	"router/internal/networks":    {"ipam", "router/internal/abridge", "internal/statedb", "router/internal/directory", "api", "mesh", "peer", "router/internal/replicated", "router/payload"},
 	"router/internal/abridge":     {},
