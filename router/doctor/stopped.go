@@ -45,7 +45,8 @@ func ExamineStopped(s Stopped) []Result {
 		out = append(out, bad("port", fmt.Sprintf("%s is in use by %s", t.At, holder), try))
 	}
 	if s.Kernel != "" {
-		out = append(out, bad("kernel", s.Kernel, cmp.Or(s.KernelHint, "weft requires Linux 5.6 or later with nftables")))
+		try := cmp.Or(s.KernelHint, "weft requires Linux 5.6 or later with nftables")
+		out = append(out, bad("kernel", s.Kernel, try))
 	}
 	if s.KernelUnchecked != "" {
 		out = append(out, good("kernel", "warning: "+s.KernelUnchecked))
