@@ -69,3 +69,16 @@ func TestRemovedHostRetainsSubnetsUnlessItCannotReturnUnchecked(t *testing.T) {
 		}
 	}
 }
+
+func TestSubnetInsideRefusedOneTriggersReconciliation(t *testing.T) {
+	for subnet, want := range map[string]bool{"10.32.5.0/24": true, "10.32.0.0/16": true, "10.32.8.0/24": false} {
+		after := stateWith(t, payload.InUse(netip.MustParsePrefix("10.32.0.0/12")), payload.InUse(netip.MustParsePrefix(subnet)))
+		id := after.Hosts[0].ID
+		z := newZone("weft.local.", gateway, true)
+		z.refused = func(peer.ID) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix("10.32.4.0/22")} }
+		z.sync(stateIs(&mesh.State{Hosts: after.Hosts, Logs: map[peer.ID][]mesh.Entry{id: after.Logs[id][:1]}}), shown)
+		if got := z.sync(stateIs(after), shown); got != want {
+			t.Errorf("%s: reconciles: %t", subnet, got)
+		}
+	}
+}
