@@ -63,6 +63,11 @@ type Config struct {
 	// generates reach no other host.
 	NoRewrites bool
 
+	derived
+}
+
+// derived is the part of a Config that Set fills in.
+type derived struct {
 	own       []netip.Prefix // networks of the host inside Covered, which Set finds out
 	exits     exits          // of Routes.Exported, which Set finds out
 	balancing *balancing     // see SetServices

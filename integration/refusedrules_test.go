@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"weft/host"
 	"weft/internal/netlab"
 )
 
@@ -287,10 +286,11 @@ func refusedPlugins(t *testing.T, l *refusalLab) {
 	}
 	l.sweepAddition(t, change{add: cni("ADD"), remove: settled(cni("DEL")), from: l.web, to: &w.addr})
 
-	var nsid string
-	if err := l.h.Do(func() (err error) { nsid, err = host.NetNSID(w.NetNSPath()); return err }); err != nil {
-		t.Fatal(err)
+	nsid, stderr, err := l.h.Run("stat", "-L", "-c", "%d:%i", w.NetNSPath())
+	if err != nil {
+		t.Fatal(err, stderr)
 	}
+	nsid = strings.TrimSpace(nsid)
 	const path = "/workloads/podman:subject:eth0"
 	request, api := map[string]any{"network": "weft", "netns": w.NetNSPath(), "nsid": nsid, "ips": []string{w.addr}}, apiOf(l.h)
 	l.sweepAddition(t, change{

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net/http"
 	"net/netip"
 	"net/url"
 	"os"
@@ -227,7 +226,7 @@ func (e *Enforcer) update(ctx context.Context) (malformed []string, err error) {
 	if err == nil {
 		e.dependencies = netpol.NewDependencies(in, compiled)
 	}
-	if answer, ok := errors.AsType[*api.Error](err); ok && answer.Code == http.StatusServiceUnavailable {
+	if answer, ok := errors.AsType[*api.Error](err); ok && answer.Code == statusUnavailable {
 		refused := refusedPolicy{err, map[string]bool{}}
 		isolated := func(a netip.Addr) bool { return compiled.Pod(a).Ingress != "" || compiled.Pod(a).Egress != "" }
 		for key, addrs := range in.Local {

@@ -45,7 +45,7 @@ var ours = map[string][]string{
 	"router/internal/access":      {"router/internal/directory", "dns", "host", "internal/textinput"},
 	"router/internal/guard":       {"router/internal/abridge", "internal/dualstack", "internal/workload", "router/internal/directory", "api", "dns", "host", "mesh", "peer", "router/attach", "router/doctor", "router/internal/access", "router/internal/replicated", "router/payload", "router/report"},
 	"router/internal/diagnostics": {"router/internal/directory", "api", "dns", "docker", "host", "mesh", "peer", "router/attach", "router/doctor", "router/page", "router/report", "internal/dualstack", "internal/wait"},
-	"router/internal/dockersetup": {"router/doctor", "internal/relisten", "api", "docker", "docker/plugin", "docker/proxy", "ipam", "internal/wait", "router/attach", "router/report"},
+	"router/internal/dockersetup": {"router/doctor", "router/internal/abridge", "internal/relisten", "api", "docker", "docker/plugin", "docker/proxy", "ipam", "internal/wait", "router/attach", "router/report"},
 	"router/internal/networks":    {"ipam", "router/internal/abridge", "internal/statedb", "router/internal/directory", "api", "mesh", "peer", "router/internal/replicated", "router/payload"},
 	"router/internal/abridge":     {},
 	"router/internal/directory":   {"dns"},
@@ -131,7 +131,8 @@ var anywhere = []string{"internal/prefixes", "internal/walltime"}
 
 // inTests lists the additional imports that only test files may use. All tests may import testenv.
 var inTests = map[string][]string{
-	"integration":               {"internal/kube/netpol", "internal/statedb", "internal/dev/bench/measure"},
+	"integration":               {"internal/kube/netpol", "internal/statedb", "internal/dev/bench/measure", "internal/wait"},
+	"router/internal/guard":     {"mesh/wire"},
 	"internal/kube":             {"host"},
 	"router/internal/catalog":   {"dns"},
 	"cmd/weft-kube":             {"router"},
