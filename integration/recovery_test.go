@@ -53,6 +53,32 @@ tar -C /var/lib -xzf /run/backup --skip-old-files`)
 	explains(t, h, "db.shop", "job.shop:80", true, "has no access rules")
 }
 
+// After a reboot with a damaged state file, Docker's containers return with their static addresses and their rules.
+func TestStaticAddressesAfterDamagedState(t *testing.T) {
+	netlab.Require(t, "root", "docker", "busybox")
+	lab := newLab(t)
+	h := withNetwork(t, newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1"))[0]
+	join(t, newHosts(t, lab, netlab.HostOptions{}, "peer")[0], do(t, h, "token"))
+	const static = "10.32.7.1" // the first that weft would allocate
+	createNetwork(t, h, "--subnet", "10.32.7.0/24", "shop")
+	flags := []string{"run", "-d", "--restart", "always", "--stop-timeout", "0", "--network", "shop", "--name"}
+	docker(t, h, append(flags, "db", "--ip", static, "busybox", "sleep", "1d")...)
+	docker(t, h, append(flags, "web", "busybox", "sleep", "1d")...)
+	do(t, h, "attach", "--allow", "web:80", "db")
+	awaitScript(t, h, "cd /var/lib/weft && test -s recovery.json && grep "+static+" docker-networks.json")
+	if err := h.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	sh(t, h, damageStateFile+"; rm -r /run/weft; ip link del weft")
+	do(t, h, "launch", "--resume")
+	if err := h.StartDocker(); err != nil {
+		t.Fatal(err)
+	}
+	explains(t, h, "web.shop", static+":80", true, "db")
+	explains(t, h, "web.shop", "db.shop:81", false, "is denied: no rule matches")
+	leavesBroken(h, "mesh", "the state file was damaged")
+}
+
 // A host that has lost its state file allocates nothing while its only peer has missed its last grant.
 func TestRecoveryFromAStalePeer(t *testing.T) {
 	netlab.Require(t, "root", "busybox")

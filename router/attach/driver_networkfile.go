@@ -7,9 +7,13 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
+	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 
+	"weft/host"
 	"weft/internal/statedb"
 )
 
@@ -21,37 +25,65 @@ const NetworksFile = "docker-networks.json"
 // maxNetworksFile is the size in bytes above which NetworksFile counts as corrupt.
 const maxNetworksFile = 16 << 20
 
+// savedNetworks is the content of NetworksFile.
+type savedNetworks struct {
+	Networks map[string]networkRecord // by ID
+	// Static holds the addresses from --ip, which must not go to a container that Docker happens to start earlier.
+	Static map[netip.Addr]staticEndpoint `json:",omitempty"`
+}
+
+type staticEndpoint struct {
+	Container, Network string // Docker's IDs
+	Bits               int    // the prefix length
+}
+
 // networksCopy is the state of NetworksFile. It is guarded by Networks.changing.
 type networksCopy struct {
-	current bool // the file has store.networks
-	failing bool // the last write has failed, which was logged
+	content []byte // nil until this router has checked the file, and after a failure
+	failing bool   // the last write has failed, which was logged
 }
 
 func (n *Networks) copyPath() string { return filepath.Join(n.cs.o.File.Dir(), NetworksFile) }
+
+// toSave returns what NetworksFile should hold.
+func (n *Networks) toSave() savedNetworks {
+	s := savedNetworks{Networks: n.store.allNetworks(), Static: map[netip.Addr]staticEndpoint{}}
+	for _, a := range n.store.all() {
+		for _, e := range a.Networks {
+			if slices.Contains(a.Claimed, e.Addr) && hasAddr(a.Addrs, e.Addr) {
+				s.Static[e.Addr] = staticEndpoint{a.Key, e.Network, a.prefixOf(e.Addr).Bits()}
+			}
+		}
+	}
+	return s
+}
 
 // saveCopy updates NetworksFile after a change. A failure is no error, because only a recovery needs the file.
 func (n *Networks) saveCopy() {
 	n.changing.Lock()
 	defer n.changing.Unlock()
-	if n.copied.current {
+	s := n.toSave()
+	b, err := json.Marshal(s)
+	switch {
+	case err != nil:
+	case bytes.Equal(b, n.copied.content):
+	case len(s.Networks) == 0:
+		err = removeIfPresent(n.copyPath())
+	default:
+		err = replaceCopy(n.copyPath(), b)
+	}
+	if err == nil {
+		n.copied = networksCopy{content: b}
 		return
 	}
-	err := writeNetworks(n.copyPath(), n.store.allNetworks())
-	if err != nil && !n.copied.failing {
+	if !n.copied.failing {
 		n.cs.o.Log.Warn("cannot save the Docker networks for recovery; retrying", "err", err)
 	}
-	n.copied = networksCopy{current: err == nil, failing: err != nil}
+	n.copied = networksCopy{failing: true}
 }
 
-// writeNetworks replaces the file if it differs. If that fails, it removes the file, whose subnets may be outdated.
-func writeNetworks(path string, all map[string]networkRecord) error {
-	if len(all) == 0 {
-		return removeIfPresent(path)
-	}
-	b, err := json.Marshal(all)
-	if err != nil {
-		return err
-	}
+// replaceCopy writes the file if it differs. If that fails, it removes the file, whose subnets may be outdated.
+func replaceCopy(path string, b []byte) error {
 	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, b) {
 		return nil
 	}
@@ -68,15 +100,17 @@ func removeIfPresent(path string) error {
 	return nil
 }
 
-// recoverNetworks copies the networks from NetworksFile into a new state file. Without them, Docker's list supplies the
-// networks later.
+// recoverNetworks copies NetworksFile into a new state file. Without it, Docker's list supplies the networks later.
 func (n *Networks) recoverNetworks() {
-	all, err := readNetworks(n.copyPath())
+	s, err := readNetworks(n.copyPath())
 	if errors.Is(err, fs.ErrNotExist) {
 		return
 	}
 	if err == nil {
-		_, err = n.save(nil, all)
+		err = n.recoverStatic(s.Static)
+	}
+	if err == nil {
+		_, err = n.save(nil, s.Networks)
 	}
 	if err != nil {
 		n.cs.o.Log.Warn("cannot recover the Docker networks; their containers cannot start until Docker responds",
@@ -84,29 +118,53 @@ func (n *Networks) recoverNetworks() {
 	}
 }
 
-func readNetworks(path string) (map[string]networkRecord, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
+// recoverStatic stores the static addresses as those of stopped containers. adopt recovers those of running ones.
+func (n *Networks) recoverStatic(static map[netip.Addr]staticEndpoint) error {
+	stopped := map[string]*attachment{}
+	for addr, e := range static {
+		if n.store.get(e.Container) != nil || !host.VethGone(e.Container) {
+			continue
+		}
+		if stopped[e.Container] == nil {
+			stopped[e.Container] = &attachment{Key: e.Container, Servers: []netip.Addr{}}
+		}
+		a := stopped[e.Container]
+		a.enter(endpoint{Network: e.Network, Addr: addr})
+		a.addAddr(netip.PrefixFrom(addr, e.Bits), true)
 	}
-	defer f.Close()
-	all, err := parseNetworks(f)
-	if err != nil {
-		return nil, fmt.Errorf("%s is corrupt: %w", path, err)
-	}
-	return all, nil
+	n.store.mu.Lock()
+	defer n.store.mu.Unlock()
+	return n.store.putLocked(slices.Collect(maps.Values(stopped))...)
 }
 
-func parseNetworks(r io.Reader) (map[string]networkRecord, error) {
-	var found map[string]networkRecord
-	if err := json.NewDecoder(io.LimitReader(r, maxNetworksFile)).Decode(&found); err != nil {
-		return nil, err
+func readNetworks(path string) (savedNetworks, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return savedNetworks{}, err
 	}
-	for id, w := range found {
+	defer f.Close()
+	s, err := parseNetworks(f)
+	if err != nil {
+		return savedNetworks{}, fmt.Errorf("%s is corrupt: %w", path, err)
+	}
+	return s, nil
+}
+
+func parseNetworks(r io.Reader) (s savedNetworks, err error) {
+	if err := json.NewDecoder(io.LimitReader(r, maxNetworksFile)).Decode(&s); err != nil {
+		return s, err
+	}
+	for id, w := range s.Networks {
 		isSubnet := w.Subnet.Addr().Is4() && w.Subnet == w.Subnet.Masked()
 		if id == "" || (w.Subnet.IsValid() && !isSubnet) {
-			return nil, fmt.Errorf("invalid network %.64q with the subnet %v", id, w.Subnet)
+			return s, fmt.Errorf("invalid network %.64q with the subnet %v", id, w.Subnet)
 		}
 	}
-	return found, nil
+	for addr, e := range s.Static {
+		isContainer := e.Container != "" && runtimeOf(e.Container) == RuntimeDocker
+		if !isContainer || !addr.Is4() || CheckAddress(netip.PrefixFrom(addr, e.Bits)) != nil {
+			return s, fmt.Errorf("invalid static address %v/%d of %.64q", addr, e.Bits, e.Container)
+		}
+	}
+	return s, nil
 }

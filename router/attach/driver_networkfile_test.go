@@ -3,6 +3,7 @@ package attach
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -54,18 +55,51 @@ func TestNetworksSurviveALostStateFile(t *testing.T) {
 	}
 }
 
+// Docker starts its containers in any order, so one without --ip may ask first.
+func TestStaticAddressesSurviveALostStateFile(t *testing.T) {
+	h, key, static := joined(t), dockerID("c1"), netip.MustParseAddr("10.32.0.1")
+	err := h.Networks().change(func(all map[string]networkRecord) error {
+		all["id"] = networkRecord{Name: "weft", Subnet: wholeRange}
+		return nil
+	})
+	h.stored(withAddr(1, attachment{
+		Key: key, Access: onlyAPI, Claimed: []netip.Addr{static}, Networks: []endpoint{{Network: "id", ID: "e", Addr: static}},
+	}))
+	if err = errors.Join(err, h.Networks().Trim()); err != nil {
+		t.Fatal(err)
+	}
+	h.stateLost = true
+	h.reload(h.loseState)
+	h.Restore()
+	h.look()
+	if p, err := h.Networks().Obtain(t.Context(), wholeRange, netip.Prefix{}, netip.Addr{}, ""); err != nil || p.Addr() == static {
+		t.Errorf("a container without --ip gets %v, %v", p, err)
+	}
+	if p, err := h.Networks().Obtain(t.Context(), wholeRange, netip.Prefix{}, static, "db"); err != nil || p.Addr() != static {
+		t.Errorf("the container with --ip gets %v, %v", p, err)
+	}
+	h.wantRules("after the loss", map[string]Access{key: onlyAPI})
+}
+
 func FuzzParseNetworks(f *testing.F) {
-	f.Add([]byte(`{"id":{"Subnet":"10.33.4.0/22","Name":"shop","Token":"169.254.64.7","Reserved":["10.33.4.9"]}}`))
-	f.Add([]byte(`{"id":{"Subnet":"fd00::/64"},"":{"Subnet":"10.33.4.1/22"}}`))
+	f.Add([]byte(`{"Networks":{"id":{"Subnet":"10.33.4.0/22","Name":"shop","Token":"169.254.64.7"}},
+		"Static":{"10.33.4.9":{"Container":"c1","Network":"id","Bits":22}}}`))
+	f.Add([]byte(`{"Networks":{"id":{"Subnet":"fd00::/64"},"":{"Subnet":"10.33.4.1/22"}}}`))
+	f.Add([]byte(`{"Static":{"10.33.4.9":{"Container":"c1","Bits":33}}}`))
 	f.Add([]byte(`null`))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		all, err := parseNetworks(bytes.NewReader(in))
+		s, err := parseNetworks(bytes.NewReader(in))
 		if err != nil {
 			return
 		}
-		for id, w := range all {
+		for id, w := range s.Networks {
 			if _, err := json.Marshal(w); err != nil || id == "" || w.Subnet.Addr().Is6() || w.Subnet != w.Subnet.Masked() {
 				t.Errorf("accepted the network %q: %+v, %v", id, w, err)
+			}
+		}
+		for addr, e := range s.Static {
+			if !netip.PrefixFrom(addr, e.Bits).IsValid() || e.Container == "" {
+				t.Errorf("accepted the static address %v: %+v", addr, e)
 			}
 		}
 	})

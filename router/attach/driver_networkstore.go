@@ -182,7 +182,6 @@ func (n *Networks) save(before, made map[string]networkRecord) (changed bool, er
 	n.store.mu.Lock()
 	n.store.networks, n.cs.names = made, localNames{}
 	n.store.mu.Unlock()
-	n.copied.current = false
 	n.reconciled.Store(false)
 	return true, nil
 }

@@ -107,9 +107,7 @@ func (k *keptRules) replace(next map[string]keptRule) (err error) {
 		return nil
 	}
 	if len(next) == 0 {
-		if err = os.Remove(k.path); errors.Is(err, fs.ErrNotExist) {
-			err = nil
-		}
+		err = removeIfPresent(k.path)
 	} else if b, merr := json.MarshalIndent(next, "", "\t"); merr != nil {
 		err = merr
 	} else {
@@ -203,8 +201,8 @@ func (k *keptRules) follow(present map[string]*attachment, as []*attachment) err
 	return nil
 }
 
-// update writes an attachment's rules if they differ from those that it had, or if the file lacks them. isNew means that
-// the workload has a new key.
+// update writes an attachment's rules if they differ from those that it had, or if the file lacks them. isNew means
+// that the workload has a new key.
 func (k *keptRules) update(a *attachment, had Access, isNew bool) error {
 	id := k.idOf(a)
 	switch {
@@ -280,7 +278,7 @@ func DiscardRules(stateDir string) (warnings []string) {
 	return append(warnings, k.discard(slices.Collect(maps.Values(all)))...)
 }
 
-// saveRulesLocked makes the state file and KeptRulesFile agree at startup. It writes only after a restore or an upgrade.
+// saveRulesLocked makes the state file and KeptRulesFile agree at startup, after a restore or an upgrade.
 func (s *store) saveRulesLocked() error {
 	var ruled []*attachment
 	for _, a := range s.attached {
