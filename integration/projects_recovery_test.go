@@ -8,14 +8,30 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"testing"
 
 	"github.com/vishvananda/netlink"
 
+	"weft/internal/netlab"
 	"weft/internal/wait"
 )
 
 // damageStateFile overwrites the first pages of a host's state file, without which none of it can be read.
 const damageStateFile = "dd if=/dev/zero of=" + stateFile + " bs=4096 count=2 conv=notrunc"
+
+// cutPowerAndDamageState kills a host, and removes what a reboot would. That includes the containers' interfaces, whose
+// namespaces Docker keeps mounted.
+func cutPowerAndDamageState(t *testing.T, h *netlab.Host) {
+	t.Helper()
+	if err := h.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	sh(t, h, damageStateFile+`; rm -r /run/weft; nft flush ruleset
+for link in $(ip -br link show master weft | cut -d@ -f1) weft; do ip link del $link; done`)
+	if err := h.Do(func() error { return netlink.ConntrackTableFlush(netlink.ConntrackTable) }); err != nil {
+		t.Fatal(err)
+	}
+}
 
 // damageAndReboot cuts the power of a host that has a container with --allow rules, and damages its state file. All
 // of its services must return, and that container with its rules. The gateway is spared, because it would lose its
@@ -35,9 +51,7 @@ func (l *projectLab) damageAndReboot() {
 	stop := searchFor(l.t.Context(), web, l.subnets[networkOf(db.project)], db.id)
 	defer stop()
 	l.keepingServices("damage the state file of "+h.Name()+", and reboot it", func() {
-		l.must(h.Kill())
-		sh(l.t, h, damageStateFile+"; rm -r /run/weft; ip link del weft; nft flush ruleset")
-		l.must(h.Do(func() error { return netlink.ConntrackTableFlush(netlink.ConntrackTable) }))
+		cutPowerAndDamageState(l.t, h)
 		do(l.t, h, "launch", "--resume")
 		l.must(h.StartDocker())
 	})

@@ -55,7 +55,7 @@ tar -C /var/lib -xzf /run/backup --skip-old-files`)
 
 // After a reboot with a damaged state file, Docker's containers return with their static addresses and their rules.
 func TestStaticAddressesAfterDamagedState(t *testing.T) {
-	netlab.Require(t, "root", "docker", "busybox")
+	netlab.Require(t, "root", "docker", "busybox", "nft")
 	lab := newLab(t)
 	h := withNetwork(t, newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1"))[0]
 	join(t, newHosts(t, lab, netlab.HostOptions{}, "peer")[0], do(t, h, "token"))
@@ -66,15 +66,12 @@ func TestStaticAddressesAfterDamagedState(t *testing.T) {
 	docker(t, h, append(flags, "web", "busybox", "sleep", "1d")...)
 	do(t, h, "attach", "--allow", "web:80", "db")
 	awaitScript(t, h, "cd /var/lib/weft && test -s recovery.json && grep "+static+" docker-networks.json")
-	if err := h.Kill(); err != nil {
-		t.Fatal(err)
-	}
-	sh(t, h, damageStateFile+"; rm -r /run/weft; ip link del weft")
+	cutPowerAndDamageState(t, h)
 	do(t, h, "launch", "--resume")
 	if err := h.StartDocker(); err != nil {
 		t.Fatal(err)
 	}
-	explains(t, h, "web.shop", static+":80", true, "db")
+	explains(t, h, "web.shop", static+":80", true, "is allowed by the rule web:80")
 	explains(t, h, "web.shop", "db.shop:81", false, "is denied: no rule matches")
 	leavesBroken(h, "mesh", "the state file was damaged")
 }
