@@ -126,10 +126,7 @@ func (h *Host) writeFewerRoutes(c Config, free []dnsListener) (fewer Config, ok 
 	for _, routes := range candidates {
 		c.Routes = routes
 		var err error
-		c.exits, err = h.findExits(routes.Exported)
-		if err == nil {
-			err = h.closeExits(c.exits.opened) // before their rules go
-		}
+		c.exits, err = h.exitsToConfine(routes.Exported)
 		if err == nil {
 			err = h.writeFilters(c.mainTables(free))
 		}

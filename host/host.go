@@ -131,8 +131,8 @@ func (h *Host) setAll(c Config) error {
 	do(err)
 	c.own, h.cache.own = own, own
 	do(h.setHostRoutes(inTables(c.unreachable(), own), c.DNS, onlyUnreachable))
-	c.exits, err = h.findExits(c.Routes.Exported)
-	do(errors.Join(err, h.closeExits(c.exits.opened)))
+	c.exits, err = h.exitsToConfine(c.Routes.Exported)
+	do(err)
 	free, _, _ := h.untracked(c) // asked again below
 	do(h.setTimeouts(c))         // before any connection is tracked
 	wanted := c

@@ -97,7 +97,6 @@ func (h *Host) findExits(exported []Route) (e exits, err error) {
 	}
 	links, uplinks, err := interfaces()
 	inside := h.inside(links, uplinks)
-	e.bridges = map[string][]net.HardwareAddr{}
 	for _, l := range links {
 		a := l.Attrs()
 		if !used[a.Name] || inside[a.Index] || a.Flags&net.FlagLoopback != 0 || linkname.IsDockerBridge(a.Name) {
@@ -105,13 +104,40 @@ func (h *Host) findExits(exported []Route) (e exits, err error) {
 		}
 		e.all = append(e.all, a.Name)
 		if v := h.forwarding(a.Name); v == "0" || v == openedByWeft {
-			e.opened = append(e.opened, a.Name)
-			if l.Type() == "bridge" {
-				e.bridges[a.Name] = ownMACs(l, links)
-			}
+			e.addOpened(l, links)
 		}
 	}
 	return e, err
+}
+
+func (e *exits) addOpened(l netlink.Link, all []netlink.Link) {
+	name := l.Attrs().Name
+	e.opened = append(e.opened, name)
+	if l.Type() != "bridge" {
+		return
+	}
+	if e.bridges == nil {
+		e.bridges = map[string][]net.HardwareAddr{}
+	}
+	e.bridges[name] = ownMACs(l, all)
+}
+
+// exitsToConfine returns the exits of the exported routes, and closes all others before their rules are removed. An
+// interface that it cannot close still counts as opened, so that the firewall keeps confining it.
+func (h *Host) exitsToConfine(exported []Route) (exits, error) {
+	e, findErr := h.findExits(exported)
+	closeErr := h.closeExits(e.opened)
+	if closeErr == nil {
+		return e, findErr
+	}
+	links, _, listErr := interfaces()
+	for _, l := range links {
+		name := l.Attrs().Name
+		if !isOwnName(name) && !slices.Contains(e.opened, name) && h.forwarding(name) == openedByWeft {
+			e.addOpened(l, links)
+		}
+	}
+	return e, errors.Join(findErr, closeErr, listErr)
 }
 
 // ownMACs returns the MAC addresses of a bridge and of its ports to other machines.

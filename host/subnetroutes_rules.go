@@ -36,7 +36,7 @@ func (s *sourceSets) name(sources []netip.Prefix) string {
 // withRoutes adds the sets and rules of c.Routes to table inet. Their packets have one end outside the mesh, so
 // conntrack sees them on both hosts.
 func (c *Config) withRoutes(t nft.Table) nft.Table {
-	if len(c.Routes.Accepted)+len(c.Routes.Exported) == 0 {
+	if len(c.Routes.Accepted)+len(c.Routes.Exported)+len(c.exits.opened) == 0 {
 		return t
 	}
 	var sources sourceSets
@@ -65,6 +65,9 @@ func (c *Config) withRoutes(t nft.Table) nft.Table {
 			nft.NewRule("no other service of the host",
 				nft.Iif(Tunnel), nft.AddrIn(nft.Daddr, setExported), notRoutable(), nft.Drop),
 		}
+	}
+	if len(c.exits.opened) > 0 {
+		t.Chains = append(t.Chains, fromOpenedChain())
 		first["forward"] = append(first["forward"], c.exits.confine()...)
 	}
 	for i, ch := range t.Chains {
@@ -182,14 +185,18 @@ func (c *Config) exportChains() []nft.Chain {
 			Priority: *nftables.ChainPriorityNATSource + beforeFilter,
 			Rules:    nat,
 		},
-		// Docker may enable forwarding while no router runs, and its containers must not lose their traffic then.
-		{Name: "from-opened", Rules: []nft.Rule{
-			nft.NewRule("", nft.Established(), nft.Return),
-			nft.NewRule("", nft.Translated(), nft.Return),
-			nft.NewRule("", nft.OifPrefix(linkname.Prefix), nft.Return),
-			nft.NewRule("the host is not a router", nft.Drop),
-		}},
 	}
+}
+
+// fromOpenedChain returns the chain that confines the interfaces on which weft has enabled forwarding. Docker may
+// enable forwarding while no router runs, and its containers must not lose their traffic then.
+func fromOpenedChain() nft.Chain {
+	return nft.Chain{Name: "from-opened", Rules: []nft.Rule{
+		nft.NewRule("", nft.Established(), nft.Return),
+		nft.NewRule("", nft.Translated(), nft.Return),
+		nft.NewRule("", nft.OifPrefix(linkname.Prefix), nft.Return),
+		nft.NewRule("the host is not a router", nft.Drop),
+	}}
 }
 
 // linkIn looks up the name of the incoming or outgoing interface.

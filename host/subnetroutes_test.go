@@ -1,11 +1,15 @@
 package host
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
 )
@@ -119,10 +123,48 @@ func TestGatewayDoesNotRouteBackToLAN(t *testing.T) {
 			lan.misses("192.168.2.3:9")
 			h.sh("nft list table inet weft | sed 's/table inet weft/table inet copy/' | nft -c -f -")
 
+			// An interface that cannot be closed stays confined after the last route is gone.
+			routes, restore := h.c.Routes, h.freezeSysctls("ipv4/conf")
+			h.c.Routes = Routes{}
+			if err := h.trySet(); !errors.Is(err, unix.EROFS) {
+				t.Fatalf("Set returned %v, want the failure to disable forwarding", err)
+			}
+			lan.reaches("192.168.1.3:9")
+			lan.misses("192.168.2.3:9")
+			restore()
+			h.c.Routes = routes
+
 			h.sh("sysctl -qw net.ipv4.ip_forward=1") // the administrator's choice
 			h.set()
 			lan.reaches("192.168.2.3:9")
 		})
+	}
+}
+
+// freezeSysctls makes the Host's writes below /proc/sys/net/PATH fail, until restore is called.
+func (h *testHost) freezeSysctls(path string) (restore func()) {
+	var frozen *os.Root
+	var err error
+	h.in(func() {
+		var tree int
+		tree, err = unix.OpenTree(unix.AT_FDCWD, "/proc/sys/net/"+path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+		if err != nil {
+			return
+		}
+		h.t.Cleanup(func() { unix.Close(tree) })
+		err = unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
+		if err == nil {
+			frozen, err = os.OpenRoot(fmt.Sprint("/proc/self/fd/", tree))
+		}
+	})
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	writable := h.h.sysctls[path]
+	h.h.sysctls[path] = frozen
+	return func() {
+		frozen.Close()
+		h.h.sysctls[path] = writable
 	}
 }
 
