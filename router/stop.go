@@ -68,7 +68,7 @@ func (r *Router) reset(ctx context.Context, force bool) (warn []string, err erro
 	if force && space.InDoubt() { // it may no longer own these ranges
 		warn = append(warn,
 			fmt.Sprintf("this host's state may be stale, so it has handed no address space over; "+
-				"unless this host was a copy of another, run `weft rmpeer %v` on another host to reclaim it", self))
+				"run `weft rmpeer %v` on another host to reclaim it, unless this host was a copy of another", self))
 	} else {
 		newOwner, err = space.FindTaker(ctx)
 	}
