@@ -175,7 +175,7 @@ func TestConfigReachesBackgroundRouter(t *testing.T) {
 	}
 }
 
-// fill sets every field to a non-zero value.
+// fill sets every exported field to a non-zero value.
 func fill(v reflect.Value) {
 	switch x := v.Addr().Interface().(type) {
 	case *netip.Prefix:
@@ -190,7 +190,9 @@ func fill(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.Struct:
 		for i := range v.NumField() {
-			fill(v.Field(i))
+			if v.Type().Field(i).IsExported() {
+				fill(v.Field(i))
+			}
 		}
 	case reflect.Slice:
 		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
