@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"weft/internal/dev/testenv"
-	"weft/internal/kube/netpol"
 	"weft/internal/netlab"
+	"weft/internal/platform/kube/netpol"
 )
 
 // benchCluster returns a cluster with five pods per policy, in namespaces of 100 pods. Each policy isolates one

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"weft/internal/kube/netpol"
 	"weft/internal/netlab"
+	"weft/internal/platform/kube/netpol"
 )
 
 // isolatePod makes a workload the pod shop/db, and applies a NetworkPolicy that denies all its egress and accepts only

@@ -24,7 +24,7 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/internal/kube"
+	"weft/internal/platform/kube"
 )
 
 // probeAddr is the address of the manifest's readiness probe.

@@ -11,7 +11,7 @@ import (
 
 	"k8s.io/client-go/rest"
 
-	"weft/internal/kube"
+	"weft/internal/platform/kube"
 	"weft/router"
 )
 

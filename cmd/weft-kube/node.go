@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/internal/cni"
-	"weft/internal/kube"
+	"weft/internal/platform/cni"
+	"weft/internal/platform/kube"
 	"weft/internal/workload"
 	"weft/router/doctor"
 )

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"weft/internal/kube"
+	"weft/internal/platform/kube"
 	"weft/internal/wait"
 )
 

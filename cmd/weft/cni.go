@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"weft/api"
-	"weft/internal/cni"
+	"weft/internal/platform/cni"
 	"weft/internal/workload"
 	"weft/router/doctor"
 )

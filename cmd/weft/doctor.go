@@ -13,7 +13,7 @@ import (
 
 	"weft/api"
 	"weft/cmd/weft/internal/settings"
-	"weft/internal/cni"
+	"weft/internal/platform/cni"
 	"weft/router"
 	"weft/router/doctor"
 )

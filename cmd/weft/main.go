@@ -24,7 +24,7 @@ import (
 
 	"weft/api"
 	"weft/cmd/weft/internal/settings"
-	"weft/internal/cni"
+	"weft/internal/platform/cni"
 	"weft/internal/relisten"
 	"weft/internal/terminal"
 	"weft/router"

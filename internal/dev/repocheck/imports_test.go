@@ -17,13 +17,13 @@ import (
 // ours lists the packages of this module that each package, including its tests, may import. Paths omit the
 // "weft/" prefix. A package that is missing here fails the test.
 var ours = map[string][]string{
-	"cmd/weft":                   {"*"},
-	"cmd/weft/internal/settings": {"api", "cmd/weft/internal/typo", "internal/textinput", "router"},
-	"internal/relisten":          {"internal/wait"},
-	"cmd/weft/internal/typo":     {},
-	"cmd/weft-kube":              {"api", "internal/cni", "internal/workload", "router/doctor", "internal/kube", "internal/wait"},
-	"internal/kube/netpol":       {"host"},
-	"internal/kube":              {"api", "internal/kube/netpol", "internal/workload", "router/doctor", "mesh/secret", "router/report", "internal/wait"},
+	"cmd/weft":                      {"*"},
+	"cmd/weft/internal/settings":    {"api", "cmd/weft/internal/typo", "internal/textinput", "router"},
+	"internal/relisten":             {"internal/wait"},
+	"cmd/weft/internal/typo":        {},
+	"cmd/weft-kube":                 {"api", "internal/platform/cni", "internal/workload", "router/doctor", "internal/platform/kube", "internal/wait"},
+	"internal/platform/kube/netpol": {"host"},
+	"internal/platform/kube":        {"api", "internal/platform/kube/netpol", "internal/workload", "router/doctor", "mesh/secret", "router/report", "internal/wait"},
 	"router": {"router/internal/policy", "internal/dualstack", "internal/workload", "router/internal/directory", "api", "dns", "docker", "docker/plugin", "docker/proxy", "host", "ipam", "mesh", "mesh/secret", "peer", "internal/overload", "internal/portmap", "internal/relisten", "internal/statedb", "internal/textinput", "internal/wait",
 		"router/internal/ipv6", "router/internal/peerlog", "router/attach", "router/doctor", "router/expose", "router/internal/admission", "router/internal/dnsapi", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/holders", "router/internal/networks", "router/internal/replicated", "router/internal/routes", "router/internal/targets", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
 	// The feature packages do not import each other: the router passes them what they need.
@@ -89,8 +89,8 @@ var ours = map[string][]string{
 	"internal/dev/setfirewall":    {"host", "internal/dualstack"},
 	"internal/dev/bench/dns":      {"dns", "internal/dev/bench/measure"},
 	"internal/dev/browser":        {"internal/netlab"},
-	"internal/cni":                {"api", "host", "internal/terminal", "internal/textinput", "internal/workload", "router/doctor"},
-	"internal/netavark":           {"api", "host", "internal/terminal", "internal/workload"},
+	"internal/platform/cni":       {"api", "host", "internal/terminal", "internal/textinput", "internal/workload", "router/doctor"},
+	"internal/platform/netavark":  {"api", "host", "internal/terminal", "internal/workload"},
 	"internal/workload":           {"api", "host"},
 	"internal/idle":               {"internal/overload"},
 	"internal/overload":           {},
@@ -131,9 +131,9 @@ var anywhere = []string{"internal/prefixes", "internal/walltime"}
 
 // inTests lists the additional imports that only test files may use. All tests may import testenv.
 var inTests = map[string][]string{
-	"integration":               {"internal/kube/netpol", "internal/statedb", "internal/dev/bench/measure", "internal/wait"},
+	"integration":               {"internal/platform/kube/netpol", "internal/statedb", "internal/dev/bench/measure", "internal/wait"},
 	"router/internal/guard":     {"mesh/wire"},
-	"internal/kube":             {"host"},
+	"internal/platform/kube":    {"host"},
 	"router/internal/catalog":   {"dns"},
 	"cmd/weft-kube":             {"router"},
 	"mesh":                      {"internal/dev/overloadtest", "internal/dev/simnet"},
@@ -162,7 +162,7 @@ var importers = map[string][]string{
 	"filippo.io/edwards25519":             {"peer"},
 	"github.com/huin/goupnp":              {"internal/portmap"},
 	"github.com/jackpal/go-nat-pmp":       {"internal/portmap"},
-	"github.com/containernetworking/cni":  {"internal/cni"},
+	"github.com/containernetworking/cni":  {"internal/platform/cni"},
 	"github.com/pires/go-proxyproto":      {"router/expose"},
 	"github.com/miekg/dns":                {"dns", "internal/dev/bench/scale"},
 	"github.com/moby/moby":                {"docker"},
@@ -177,7 +177,7 @@ var importers = map[string][]string{
 	"github.com/coreos/go-systemd":        {"cmd/weft"},
 	"k8s.io":                              {"cmd/weft-kube"},
 	"os/signal":                           {"cmd/weft", "cmd/weft-kube"},
-	"os/exec":                             {"docker", "peer", "cmd/weft", "internal/netavark", "cmd/weft-kube", "internal/netlab", "internal/dev/kernellab", "internal/dev/bench/dns"}, // systemctl, the device process, the background router, Podman, test hosts and machines, servers to compare with
+	"os/exec":                             {"docker", "peer", "cmd/weft", "internal/platform/netavark", "cmd/weft-kube", "internal/netlab", "internal/dev/kernellab", "internal/dev/bench/dns"}, // systemctl, the device process, the background router, Podman, test hosts and machines, servers to compare with
 }
 
 type pkg struct {
@@ -255,8 +255,8 @@ func TestDependenciesAreConfined(t *testing.T) {
 func TestHTTPImportsAreConfined(t *testing.T) {
 	for _, p := range packages(t) {
 		name := strings.TrimPrefix(p.ImportPath, "weft/")
-		if slices.Contains(p.Imports, "net/http") && !slices.Contains([]string{"api", "cmd/weft", "cmd/weft-kube", "docker", "docker/plugin", "docker/proxy", "internal/cni", "internal/portmap", "router/internal/health", "router/internal/catalog"}, name) {
-			t.Errorf("%s imports net/http, which is confined to api (docker has a client, docker/plugin serves Docker, docker/proxy serves Docker's clients, internal/cni queries containerd for its directories, internal/portmap queries NAT gateways, router/internal/health probes servers, router/internal/catalog speaks Consul's API, cmd/weft-kube a readiness probe, cmd/weft the tiny responder of the demo)", name)
+		if slices.Contains(p.Imports, "net/http") && !slices.Contains([]string{"api", "cmd/weft", "cmd/weft-kube", "docker", "docker/plugin", "docker/proxy", "internal/platform/cni", "internal/portmap", "router/internal/health", "router/internal/catalog"}, name) {
+			t.Errorf("%s imports net/http, which is confined to api (docker has a client, docker/plugin serves Docker, docker/proxy serves Docker's clients, internal/platform/cni queries containerd for its directories, internal/portmap queries NAT gateways, router/internal/health probes servers, router/internal/catalog speaks Consul's API, cmd/weft-kube a readiness probe, cmd/weft the tiny responder of the demo)", name)
 		}
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"net/url"
 	"slices"
 
-	"weft/internal/kube/netpol"
+	"weft/internal/platform/kube/netpol"
 	"weft/internal/workload"
 )
 

@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"weft/internal/kube/netpol"
+	"weft/internal/platform/kube/netpol"
 )
 
 const allowWeb = `"namespace":"x","name":"p"},"spec":{"policyTypes":["Ingress"],

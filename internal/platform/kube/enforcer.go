@@ -19,7 +19,7 @@ import (
 	"time"
 
 	"weft/api"
-	"weft/internal/kube/netpol"
+	"weft/internal/platform/kube/netpol"
 	"weft/internal/wait"
 	"weft/internal/workload"
 	"weft/router/doctor"

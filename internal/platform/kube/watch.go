@@ -14,7 +14,7 @@ import (
 	"sync"
 	"time"
 
-	"weft/internal/kube/netpol"
+	"weft/internal/platform/kube/netpol"
 	"weft/internal/wait"
 )
 

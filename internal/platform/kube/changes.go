@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sync"
 
-	"weft/internal/kube/netpol"
+	"weft/internal/platform/kube/netpol"
 )
 
 // maxChanges limits the changes of pods that are kept. More of them count as a change of everything.

@@ -8,7 +8,7 @@ import (
 	"net/url"
 	"time"
 
-	"weft/internal/kube/netpol"
+	"weft/internal/platform/kube/netpol"
 	"weft/internal/wait"
 	"weft/internal/workload"
 )
