@@ -32,9 +32,12 @@ func compare(o options) error {
 	if err != nil {
 		return err
 	}
+	if err := preferSoftIRQs(); err != nil {
+		return err
+	}
 	all := make([]results, len(sites))
 	for i, s := range sites {
-		if all[i], err = s.measure(o.rounds); err != nil {
+		if all[i], err = s.measure(workloads, o.rounds); err != nil {
 			return err
 		}
 	}
@@ -82,12 +85,13 @@ func buildSites(builds []string) ([]*site, error) {
 	return sites, nil
 }
 
-func (s *site) measure(rounds int) (results, error) {
+func (s *site) measure(workloads []workload, rounds int) (results, error) {
 	all := make(results, len(places))
 	for i, p := range places {
 		all[i] = make([][]float64, len(workloads))
+		client, server := p.ends(s)
 		for range rounds {
-			counts, err := count(p.ends(s))
+			counts, err := count(client, server, workloads)
 			if err != nil {
 				return nil, fmt.Errorf("%s, %s: %w", s.name, p.name, err)
 			}

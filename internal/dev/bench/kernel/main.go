@@ -4,8 +4,8 @@
 // emulated CPU runs both hosts and both applications, so a count covers all the work for an operation, and does not
 // depend on the load of this machine. Instructions are not cycles: they omit cache misses and parallelism.
 //
-// Four measures make the counts repeat: the routers are paused, idle time is subtracted, one real-time thread plays
-// both client and server, and it bypasses Go's scheduler. See meter.go and workloads.go.
+// To make the counts repeat, the routers are paused, idle time is subtracted, the order in which threads run is fixed,
+// and one thread plays both client and server without Go's scheduler. See meter.go and workloads.go.
 package main
 
 import (
@@ -16,6 +16,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"weft/internal/dev/kernellab"
 )
@@ -30,7 +31,7 @@ func main() {
 	var o options
 	suites := flag.String("suites", "bookworm,trixie", "the Debian suites whose kernels to boot")
 	builds := flag.String("weft", "bin/weft", "the builds to compare, separated by commas; limits apply to the first")
-	flag.IntVar(&o.rounds, "rounds", 5, "rounds of each measurement")
+	flag.IntVar(&o.rounds, "rounds", 3, "rounds of each measurement")
 	flag.BoolVar(&o.profile, "profile", false, "then delete the first build's base chains one by one, to show their cost")
 	flag.BoolVar(&o.limits, "limits", true, "fail if traffic between hosts costs too much, or the rounds disagree")
 	flag.Parse()
@@ -68,13 +69,15 @@ func bootGuests(o options) error {
 		filepath.Base(self), strings.Join(builds, ","), o.rounds, o.profile, o.limits)
 	var errs []error
 	for _, suite := range o.suites {
-		err := kernellab.Run(context.Background(), kernellab.Guest{
+		ctx, cancel := context.WithTimeout(context.Background(), time.Hour) // a guest without connectivity would hang
+		err := kernellab.Run(ctx, kernellab.Guest{
 			Kernel:   kernellab.SuiteKernel(suite),
 			Programs: []string{self, "ip", "nft", "wg"},
 			Files:    files,
 			Script:   script,
 			Output:   os.Stdout,
 		})
+		cancel()
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", suite, err))
 		}

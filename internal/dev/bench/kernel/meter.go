@@ -14,7 +14,7 @@ import (
 )
 
 // count returns the instructions per operation of each workload, between two ends.
-func count(client, server end) (counts []float64, err error) {
+func count(client, server end, workloads []workload) (counts []float64, err error) {
 	s, err := listen(server)
 	if err != nil {
 		return nil, err
@@ -22,9 +22,8 @@ func count(client, server end) (counts []float64, err error) {
 	err = client.do(func() error {
 		// Otherwise the kernel decides from past run times whether WireGuard's workers preempt this thread, and so
 		// how many context switches a packet takes.
-		realTime := unix.SchedAttr{Policy: unix.SCHED_FIFO, Priority: 1, Flags: unix.SCHED_FLAG_RESET_ON_FORK}
-		if err := unix.SchedSetAttr(0, &realTime, 0); err != nil {
-			return fmt.Errorf("set real-time priority: %w", err)
+		if err := setRealTime(0, applicationPriority); err != nil {
+			return err
 		}
 		s.open()
 		for _, w := range workloads {
@@ -46,6 +45,35 @@ func count(client, server end) (counts []float64, err error) {
 		return s.err
 	})
 	return counts, err
+}
+
+// The real-time priorities.
+const (
+	applicationPriority = 1 + iota
+	softIRQPriority
+)
+
+// setRealTime changes the scheduling of a thread; 0 is the calling one.
+func setRealTime(thread int, priority uint32) error {
+	attr := unix.SchedAttr{Policy: unix.SCHED_FIFO, Priority: priority, Flags: unix.SCHED_FLAG_RESET_ON_FORK}
+	if err := unix.SchedSetAttr(thread, &attr, 0); err != nil {
+		return fmt.Errorf("set real-time priority: %w", err)
+	}
+	return nil
+}
+
+// preferSoftIRQs lets ksoftirqd finish before the application continues. Linux 6.1 leaves all packets to that thread
+// while it is runnable, and it stays runnable if the application that it wakes preempts it. A request then takes four
+// more context switches, about 10,000 instructions, for as long as the traffic lasts.
+func preferSoftIRQs() error {
+	const early = 100 // it is among the kernel's first threads
+	for pid := range early {
+		name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)) // empty if there is no such process
+		if string(name) == "ksoftirqd/0\n" {
+			return setRealTime(pid, softIRQPriority)
+		}
+	}
+	return errors.New("found no thread ksoftirqd/0")
 }
 
 // busyTime returns how long the CPU works while f runs. An idle guest's clock jumps to the next timer, so that a single

@@ -32,7 +32,7 @@ func profile(s *site, baseline, before results) error {
 		if err := s.onBoth(fmt.Sprintf("nft 'flush chain %s; delete chain %[1]s'", chain)); err != nil {
 			return err
 		}
-		after, err := s.measure(1)
+		after, err := s.measure(workloads[:2], 1)
 		if err != nil {
 			return err
 		}

@@ -69,12 +69,12 @@ func newSite(lab *netlab.Lab, name string) (s *site, err error) {
 
 // sh runs a script on a host, and returns its output.
 func (s *site) sh(host int, format string, args ...any) (string, error) {
-	out, _, err := s.hosts[host].Run("sh", "-ec", "PATH=/usr/local/bin:$PATH\n"+busyboxLast+fmt.Sprintf(format, args...))
+	out, _, err := s.hosts[host].Run("sh", "-ec", realIP+fmt.Sprintf(format, args...))
 	return strings.TrimSpace(out), err
 }
 
-// busyboxLast keeps busybox's shell from preferring its own ip.
-const busyboxLast = "ip() { /usr/local/bin/ip \"$@\"; }\n"
+// realIP keeps busybox's shell from preferring its own ip.
+const realIP = "ip() { /usr/local/bin/ip \"$@\"; }\n"
 
 func (s *site) onBoth(script string) error {
 	_, first := s.sh(0, "%s", script)
