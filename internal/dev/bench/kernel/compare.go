@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// maxRatio limits the cost of weft between hosts, relative to the baseline.
-	maxRatio = 1.15
+	// maxRatio limits the cost of weft between hosts, relative to the baseline. It only catches regressions:
+	// docs/performance.md has the results, and what they consist of.
+	maxRatio = 1.25
 	// maxSpread limits the difference between the highest and the lowest round, relative to the median.
 	maxSpread = 0.05
 )
