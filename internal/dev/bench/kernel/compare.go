@@ -143,7 +143,7 @@ func checkLimits(baseline, weft results) error {
 		for j, w := range workloads {
 			ratio := weft.median(i, j) / baseline.median(i, j)
 			if p.name == betweenHosts && ratio > maxRatio {
-				errs = append(errs, fmt.Errorf("%s, per %s: the ratio %.3f exceeds %v", p.name, w.name, ratio, maxRatio))
+				errs = append(errs, fmt.Errorf("%s, per %s: ratio %.3f exceeds %v", p.name, w.name, ratio, maxRatio))
 			}
 			if spread := max(baseline.spread(i, j), weft.spread(i, j)); spread > maxSpread {
 				errs = append(errs, fmt.Errorf("%s, per %s: the rounds differ by %.1f %%", p.name, w.name, 100*spread))

@@ -32,7 +32,7 @@ func main() {
 	suites := flag.String("suites", "bookworm,trixie", "the Debian suites whose kernels to boot")
 	builds := flag.String("weft", "bin/weft", "the builds to compare, separated by commas; limits apply to the first")
 	flag.IntVar(&o.rounds, "rounds", 3, "rounds of each measurement")
-	flag.BoolVar(&o.profile, "profile", false, "then delete the first build's base chains one by one, to show their cost")
+	flag.BoolVar(&o.profile, "profile", false, "also show the cost of each base chain of the first build")
 	flag.BoolVar(&o.limits, "limits", true, "fail if traffic between hosts costs too much, or the rounds disagree")
 	flag.Parse()
 	if o.rounds < 1 {

@@ -96,7 +96,8 @@ func (s *site) connectByHand() (err error) {
 			ip link add br0 up type bridge
 			ip addr add 10.99.%[1]d.1/24 dev br0
 			ip link add wg0 up type wireguard
-			wg set wg0 listen-port 51820 private-key /run/key peer %[3]s endpoint %[4]v:51820 allowed-ips 10.99.%[2]d.0/24
+			wg set wg0 listen-port 51820 private-key /run/key
+			wg set wg0 peer %[3]s endpoint %[4]v:51820 allowed-ips 10.99.%[2]d.0/24
 			ip route add 10.99.%[2]d.0/24 dev wg0`, i, 1-i, keys[1-i], s.hosts[1-i].Addr())
 		if err != nil {
 			return err
