@@ -115,7 +115,8 @@ func (a *app) tellAway(away []string) {
 func (a *app) printToken(token string, all any) error {
 	if t, err := secret.ParseToken(token); err == nil && len(t.Endpoints) == 0 {
 		fmt.Fprintln(a.stderr, "weft: the token contains no address for this host: "+
-			"run weft set --advertise-address ADDRESS, or pass this host's address after the token when joining")
+			"run weft set --advertise-address PRIVATE,PUBLIC, "+
+			"or pass this host's address after the token when joining")
 	}
 	if a.asJSON {
 		return a.printJSON(all)
