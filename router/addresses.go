@@ -12,6 +12,9 @@ import (
 	"weft/peer"
 )
 
+// underlay answers questions about the host's own networks: its addresses, its MTUs, and overlaps with the mesh.
+type underlay struct{ *shared }
+
 // mtus are the tunnel MTUs that the underlay allows, in bytes.
 type mtus struct {
 	device int             // the maximum over all hosts
@@ -22,18 +25,18 @@ type mtus struct {
 func (m mtus) of(id peer.ID) int { return cmp.Or(m.to[id], m.device) }
 
 // mtus subtracts WireGuard's overhead from the underlay MTUs.
-func (r *Router) mtus() (mtus, error) {
-	if r.o.MTU != 0 {
-		return mtus{device: r.o.MTU}, nil
+func (u *underlay) mtus() (mtus, error) {
+	if u.o.MTU != 0 {
+		return mtus{device: u.o.MTU}, nil
 	}
 	var ids []peer.ID
 	var to [][]netip.Addr
-	for _, h := range r.mesh.State().Hosts {
+	for _, h := range u.mesh.State().Hosts {
 		if h.Self {
 			continue
 		}
 		var at []netip.Addr
-		if e := r.tunnels.Endpoint(h.Record.WireGuard); e.IsValid() {
+		if e := u.tunnels.Endpoint(h.Record.WireGuard); e.IsValid() {
 			at = append(at, e.Addr())
 		} else {
 			for _, e := range h.Record.Endpoints {
@@ -45,7 +48,7 @@ func (r *Router) mtus() (mtus, error) {
 	if len(to) == 0 {
 		to = [][]netip.Addr{nil} // the default route's
 	}
-	under, err := r.host.UnderlayMTUs(to)
+	under, err := u.host.UnderlayMTUs(to)
 	if err != nil {
 		return mtus{}, fmt.Errorf("find the underlay's MTU: %w", err)
 	}
@@ -74,33 +77,33 @@ const (
 )
 
 // endpoints returns the underlay endpoints that this host advertises.
-func (r *Router) endpoints() []netip.AddrPort {
+func (u *underlay) endpoints() []netip.AddrPort {
 	var out []netip.AddrPort
-	for _, a := range r.o.Advertise {
+	for _, a := range u.o.Advertise {
 		if ap, err := netip.ParseAddrPort(a); err == nil {
 			out = append(out, ap)
 		} else if ip, err := netip.ParseAddr(a); err == nil {
-			out = append(out, netip.AddrPortFrom(ip, uint16(r.o.Port)))
+			out = append(out, netip.AddrPortFrom(ip, uint16(u.o.Port)))
 		}
 	}
 	if len(out) > 0 {
 		return out
 	}
-	if r.o.Host != "" {
-		if ip := netip.MustParseAddr(r.o.Host); !ip.IsUnspecified() {
-			return []netip.AddrPort{netip.AddrPortFrom(ip, uint16(r.o.Port))}
+	if u.o.Host != "" {
+		if ip := netip.MustParseAddr(u.o.Host); !ip.IsUnspecified() {
+			return []netip.AddrPort{netip.AddrPortFrom(ip, uint16(u.o.Port))}
 		}
 	}
-	addrs, err := r.host.Endpoints()
+	addrs, err := u.host.Endpoints()
 	if err != nil {
-		r.log.Warn("cannot list this host's addresses", "err", err)
+		u.log.Warn("cannot list this host's addresses", "err", err)
 		return nil
 	}
 	for _, a := range addrs {
-		out = append(out, netip.AddrPortFrom(a, uint16(r.o.Port)))
+		out = append(out, netip.AddrPortFrom(a, uint16(u.o.Port)))
 	}
 	const most = 6 // in a host's record
-	if outside := r.ports.Endpoint(); outside.IsValid() {
+	if outside := u.ports.Endpoint(); outside.IsValid() {
 		return append(out[:min(len(out), most-1)], outside)
 	}
 	return out[:min(len(out), most)]
@@ -108,21 +111,21 @@ func (r *Router) endpoints() []netip.AddrPort {
 
 // followAddresses advertises changes of this host's addresses. It also probes every peer, so that each learns the
 // new source address immediately.
-func (r *Router) followAddresses(ctx context.Context) error {
+func (u *underlay) followAddresses(ctx context.Context) error {
 	var at []netip.Addr
-	return r.host.WatchAddresses(ctx, func() {
-		now, err := r.host.Endpoints()
+	return u.host.WatchAddresses(ctx, func() {
+		now, err := u.host.Endpoints()
 		if err != nil {
-			r.log.Warn("cannot list this host's addresses", "err", err)
+			u.log.Warn("cannot list this host's addresses", "err", err)
 		}
 		if len(now) == 0 || slices.Equal(now, at) { // none: between two leases
 			return
 		}
 		if at != nil {
-			r.tunnels.Doubt(time.Now())
-			r.ports.Moved()
+			u.tunnels.Doubt(time.Now())
+			u.ports.Moved()
 		}
 		at = now
-		r.mesh.Refresh()
+		u.mesh.Refresh()
 	})
 }

@@ -16,75 +16,94 @@ import (
 	"weft/router/report"
 )
 
+// handlers serves the API routes that belong to no feature, and collects those of the features.
+type handlers struct {
+	*shared
+	reconciler *reconciler
+	joiner     *joiner
+	reporter   *reporter
+	lifecycle  lifecycle
+	done       *ending
+}
+
+// lifecycle is the part of Router that API requests use. stop and reset block until the host is taken down.
+type lifecycle interface {
+	stop(ctx context.Context) error
+	reset(ctx context.Context, force bool) (warnings []string, err error)
+	maySwitch() bool
+}
+
 // Routes returns the router's HTTP API.
-func (r *Router) Routes() []api.Route {
-	denials := guard.Denials{Read: r.host.Denied, Report: r.Report}
-	return slices.Concat(page.Routes(denials.PageReport, r.diagnostics.LinksOf), r.readRoutes(), r.writeRoutes(),
-		r.containers.Routes(), r.containers.WorkloadRoutes(), r.exposer.Routes(), r.clients.Routes(),
-		r.admission().Routes(), r.nameRoutes(), r.routes.Routes(), r.policy.Routes(), denials.Routes())
+func (h *handlers) Routes() []api.Route {
+	denials := guard.Denials{Read: h.host.Denied, Report: h.reporter.Report}
+	return slices.Concat(page.Routes(denials.PageReport, h.diagnostics.LinksOf), h.readRoutes(), h.writeRoutes(),
+		h.containers.Routes(), h.containers.WorkloadRoutes(), h.exposer.Routes(), h.clients.Routes(),
+		h.joiner.admission().Routes(), h.nameRoutes(), h.routes.Routes(), h.policy.Routes(), denials.Routes())
 }
 
 // readRoutes returns the routes that need only read access.
-func (r *Router) readRoutes() []api.Route {
-	read := func(path string, h api.Handler) api.Route {
-		return api.Route{Method: "GET", Path: path, Read: true, Handle: h}
+func (h *handlers) readRoutes() []api.Route {
+	read := func(path string, handle api.Handler) api.Route {
+		return api.Route{Method: "GET", Path: path, Read: true, Handle: handle}
 	}
 	return []api.Route{
-		read("/status", r.statusHandler(report.RenderStatus, func(p report.Report) any { return p })),
-		read("/status/targets", r.statusHandler(report.RenderTargets, func(p report.Report) any {
+		read("/status", h.statusHandler(report.RenderStatus, func(p report.Report) any { return p })),
+		read("/status/targets", h.statusHandler(report.RenderTargets, func(p report.Report) any {
 			return p.Router.Targets
 		})),
-		read("/status/connections", r.diagnostics.GetConnections),
-		read("/status/peers", r.statusHandler(report.RenderPeers, func(p report.Report) any { return p.Router.Peers })),
-		read("/status/dns", r.statusHandler(report.RenderDNS, func(p report.Report) any { return p.DNS })),
-		read("/status/ipam", r.statusHandler(report.RenderIPAM, func(p report.Report) any { return p.IPAM })),
-		read("/report", func(context.Context, *api.Request) (any, error) { return r.Report(), nil }),
-		read("/dead-peers", r.getDeadPeers),
-		read("/ps", r.getPS),
-		read("/hosts", r.getHosts),
-		read("/networks", r.getNetworks),
-		read("/containers", r.getContainers),
-		read("/services", r.getServices),
-		read("/domain", func(context.Context, *api.Request) (any, error) { return r.o.Domain + ".\n", nil }),
+		read("/status/connections", h.diagnostics.GetConnections),
+		read("/status/peers", h.statusHandler(report.RenderPeers, func(p report.Report) any { return p.Router.Peers })),
+		read("/status/dns", h.statusHandler(report.RenderDNS, func(p report.Report) any { return p.DNS })),
+		read("/status/ipam", h.statusHandler(report.RenderIPAM, func(p report.Report) any { return p.IPAM })),
+		read("/report", func(context.Context, *api.Request) (any, error) { return h.reporter.Report(), nil }),
+		read("/dead-peers", h.getDeadPeers),
+		read("/ps", h.getPS),
+		read("/hosts", h.getHosts),
+		read("/networks", h.getNetworks),
+		read("/containers", h.getContainers),
+		read("/services", h.getServices),
+		read("/domain", func(context.Context, *api.Request) (any, error) { return h.o.Domain + ".\n", nil }),
 		read("/dns-address", func(context.Context, *api.Request) (any, error) {
-			if a, ok := r.names.Address(); ok {
+			if a, ok := h.names.Address(); ok {
 				return a.String() + "\n", nil
 			}
 			return "", nil
 		}),
-		read("/dns-args", func(context.Context, *api.Request) (any, error) { return r.dnsArgs(), nil }),
-		read("/lookup", r.getLookup),
+		read("/dns-args", func(context.Context, *api.Request) (any, error) { return h.reporter.dnsArgs(), nil }),
+		read("/lookup", h.getLookup),
 		read("/names/watch", func(context.Context, *api.Request) (any, error) {
-			return api.Stream(r.names.Watch), nil
+			return api.Stream(h.names.Watch), nil
 		}),
-		read("/ping/{name}", r.diagnostics.GetPing),
+		read("/ping/{name}", h.diagnostics.GetPing),
 	}
 }
 
 // writeRoutes returns the routes that change state or reveal secrets.
-func (r *Router) writeRoutes() []api.Route {
-	write := func(method, path string, h api.Handler) api.Route {
-		return api.Route{Method: method, Path: path, Handle: h}
+func (h *handlers) writeRoutes() []api.Route {
+	write := func(method, path string, handle api.Handler) api.Route {
+		return api.Route{Method: method, Path: path, Handle: handle}
 	}
 	return []api.Route{
-		write("GET", "/doctor", r.diagnostics.GetDoctor),
-		write("GET", "/doctor/access", r.guard.GetAccess),
-		write("POST", "/connect", r.postConnect),
-		write("POST", "/forget", r.postForget),
+		write("GET", "/doctor", h.diagnostics.GetDoctor),
+		write("GET", "/doctor/access", h.guard.GetAccess),
+		write("POST", "/connect", h.postConnect),
+		write("POST", "/forget", h.postForget),
 		write("GET", "/ring", func(ctx context.Context, q *api.Request) (any, error) {
 			if q.Query("alone") == "true" {
-				r.space.ConfirmAlone()
+				h.space.ConfirmAlone()
 			}
-			return nil, r.space.Prime(ctx)
+			return nil, h.space.Prime(ctx)
 		}),
-		write("POST", "/stop", func(ctx context.Context, _ *api.Request) (any, error) { return nil, r.stop(ctx) }),
-		write("POST", "/reset", r.postReset),
+		write("POST", "/stop", func(ctx context.Context, _ *api.Request) (any, error) {
+			return nil, h.lifecycle.stop(ctx)
+		}),
+		write("POST", "/reset", h.postReset),
 		write("DELETE", "/peer", func(ctx context.Context, _ *api.Request) (any, error) {
-			return r.resetAnswer(ctx, false)
+			return h.resetAnswer(ctx, false)
 		}),
-		write("DELETE", "/dead-peers", r.deleteDeadPeers),
+		write("DELETE", "/dead-peers", h.deleteDeadPeers),
 		write("DELETE", "/peer/{id}", func(ctx context.Context, q *api.Request) (any, error) {
-			out, err := r.space.RemovePeer(ctx, q.Path("id"), q.Query("force") == "true")
+			out, err := h.space.RemovePeer(ctx, q.Path("id"), q.Query("force") == "true")
 			if err != nil {
 				return nil, err
 			}
@@ -94,9 +113,9 @@ func (r *Router) writeRoutes() []api.Route {
 }
 
 // statusHandler returns a handler that responds with a text table, or with part of the report as JSON.
-func (r *Router) statusHandler(text func(report.Report) string, part func(report.Report) any) api.Handler {
+func (h *handlers) statusHandler(text func(report.Report) string, part func(report.Report) any) api.Handler {
 	return func(_ context.Context, q *api.Request) (any, error) {
-		rep := r.Report()
+		rep := h.reporter.Report()
 		if q.WantsJSON() {
 			return part(rep), nil
 		}
@@ -104,9 +123,9 @@ func (r *Router) statusHandler(text func(report.Report) string, part func(report
 	}
 }
 
-func (r *Router) getLookup(_ context.Context, q *api.Request) (any, error) {
-	addrs, err := r.names.Lookup(q.Query("name"))
-	if m := r.directory().Find(q.Query("name")); m.Qualified && !r.o.NoDNS && len(m.Ready()) > 0 {
+func (h *handlers) getLookup(_ context.Context, q *api.Request) (any, error) {
+	addrs, err := h.names.Lookup(q.Query("name"))
+	if m := h.reconciler.directory().Find(q.Query("name")); m.Qualified && !h.o.NoDNS && len(m.Ready()) > 0 {
 		addrs, err = m.Ready(), nil
 	}
 	if err != nil {
@@ -121,32 +140,33 @@ type targetsRequest struct {
 }
 
 // postConnect returns immediately. With ?wait=true, it waits until each target has been tried and reports failures.
-func (r *Router) postConnect(ctx context.Context, q *api.Request) (any, error) {
+func (h *handlers) postConnect(ctx context.Context, q *api.Request) (any, error) {
 	var req targetsRequest
 	if err := q.JSON(&req); err != nil {
 		return nil, err
 	}
-	r.done.connecting.RLock()
-	defer r.done.connecting.RUnlock()
-	if r.done.switching.Load() && q.Query("wait") == "true" { // the client retries with the next router
+	h.done.connecting.RLock()
+	defer h.done.connecting.RUnlock()
+	if h.done.switching.Load() && q.Query("wait") == "true" { // the client retries with the next router
 		return map[string]bool{"restarting": true}, nil
 	}
-	if err := r.changeTargets(r.mesh.Connect(req.Targets, req.Replace)); err != nil || q.Query("wait") != "true" {
+	err := h.joiner.changeTargets(h.mesh.Connect(req.Targets, req.Replace))
+	if err != nil || q.Query("wait") != "true" {
 		return nil, err
 	}
-	warnings := r.unreachedPeers(ctx, req.Targets)
-	if r.maySwitch() || r.done.switching.Load() {
+	warnings := h.joiner.unreachedPeers(ctx, req.Targets)
+	if h.lifecycle.maySwitch() || h.done.switching.Load() {
 		return map[string]bool{"restarting": true}, nil
 	}
 	return map[string][]string{"warnings": warnings}, nil
 }
 
-func (r *Router) postForget(_ context.Context, q *api.Request) (any, error) {
+func (h *handlers) postForget(_ context.Context, q *api.Request) (any, error) {
 	var req targetsRequest
 	if err := q.JSON(&req); err != nil {
 		return nil, err
 	}
-	return nil, r.changeTargets(r.mesh.Forget(req.Targets))
+	return nil, h.joiner.changeTargets(h.mesh.Forget(req.Targets))
 }
 
 func answer[T any](v T, err error) (any, error) {
@@ -156,22 +176,22 @@ func answer[T any](v T, err error) (any, error) {
 	return v, nil
 }
 
-func (r *Router) postReset(ctx context.Context, q *api.Request) (any, error) {
+func (h *handlers) postReset(ctx context.Context, q *api.Request) (any, error) {
 	var req struct {
 		Force bool `json:"force"`
 	}
 	if err := q.JSON(&req); err != nil {
 		return nil, err
 	}
-	return r.resetAnswer(ctx, req.Force)
+	return h.resetAnswer(ctx, req.Force)
 }
 
-func (r *Router) resetAnswer(ctx context.Context, force bool) (any, error) {
-	warn, err := r.reset(ctx, force)
+func (h *handlers) resetAnswer(ctx context.Context, force bool) (any, error) {
+	warn, err := h.lifecycle.reset(ctx, force)
 	out := struct {
 		Warnings []string `json:"warnings,omitempty"`
 		Networks []string `json:"networks,omitempty"` // those that Docker keeps
-	}{warn, r.containers.Networks().Names()}
+	}{warn, h.containers.Networks().Names()}
 	if err != nil || len(out.Warnings)+len(out.Networks) == 0 {
 		return nil, err
 	}
@@ -179,51 +199,51 @@ func (r *Router) resetAnswer(ctx context.Context, force bool) (any, error) {
 }
 
 // changeTargets persists the targets for a restart after a crash, even if part of a change was rejected.
-func (r *Router) changeTargets(refused error) error {
+func (j *joiner) changeTargets(refused error) error {
 	if refused != nil {
 		refused = &api.Error{Err: refused, Code: 400, Tip: "`weft status targets` lists them"}
 	}
 	var ts []string
-	for _, t := range r.mesh.Targets() {
+	for _, t := range j.mesh.Targets() {
 		ts = append(ts, t.Given)
 	}
 	b, err := json.Marshal(ts)
 	if err != nil {
 		return err
 	}
-	return errors.Join(refused, r.db.Apply(bucket, map[string][]byte{keyTargets: b}, nil))
+	return errors.Join(refused, j.db.Apply(bucket, map[string][]byte{keyTargets: b}, nil))
 }
 
-func (r *Router) admission() admission.Service {
+func (j *joiner) admission() admission.Service {
 	hasLeft := func(id peer.ID) bool {
-		v := r.view.Load()
+		v := j.view.Load()
 		return v != nil && v.Folded.Gone[id]
 	}
 	return admission.Service{
-		Mesh:        r.mesh,
-		Diagnostics: r.diagnostics,
-		Find:        r.space.Find,
-		Token:       r.token,
-		Endpoints:   r.endpoints,
+		Mesh:        j.mesh,
+		Diagnostics: j.diagnostics,
+		Find:        j.space.Find,
+		Token:       j.token,
+		Endpoints:   j.underlay.endpoints,
 		HasLeft:     hasLeft,
-		Pass:        r.pass,
-		Passes:      &r.passes,
+		Pass:        j.reconciler.pass,
+		Passes:      &j.passes,
 	}
 }
 
-func (r *Router) nameRoutes() []api.Route {
+func (h *handlers) nameRoutes() []api.Route {
 	inMesh := func() []netip.Prefix {
-		all := []netip.Prefix{r.mesh.State().Founding.Range, peer.ControlPrefix(r.member.Secret.MeshID().Control())}
-		if v := r.view.Load(); v != nil {
+		all := []netip.Prefix{h.mesh.State().Founding.Range, peer.ControlPrefix(h.member.Secret.MeshID().Control())}
+		if v := h.view.Load(); v != nil {
 			all = append(all, v.Plan.Host.Covered...)
 		}
 		return all
 	}
 	return dnsapi.Handler{
-		Domain:     r.o.Domain,
-		Names:      r.names,
-		Containers: r.containers,
+		Domain:     h.o.Domain,
+		Names:      h.names,
+		Containers: h.containers,
 		InMesh:     inMesh,
-		Pass:       r.passWarnings,
+		Pass:       h.reconciler.passWarnings,
 	}.Routes()
 }

@@ -21,7 +21,7 @@ func withContainer(t *testing.T, attachment string, before ...func(*Router)) *Ro
 			t.Fatal(err)
 		}
 	})...)
-	r.stopped = true
+	r.reconciler.stopped = true
 	return r
 }
 

@@ -10,15 +10,15 @@ import (
 
 // found returns the parameters with which this host bootstraps the mesh, if it is first in the peer list that all
 // hosts were launched with. See package mesh.
-func (r *Router) found() (mesh.Founding, error) {
-	if r.space.IsObserver() {
+func (j *joiner) found() (mesh.Founding, error) {
+	if j.space.IsObserver() {
 		return mesh.Founding{}, fmt.Errorf("an observer cannot create a mesh, " +
 			"because no host would own its addresses: " +
 			"run `weft set --ipalloc-init consensus` on this host, the first one listed")
 	}
-	f, err := newFounding(r.o)
+	f, err := newFounding(j.o)
 	if err == nil {
-		err = r.checkFounding(f)
+		err = j.underlay.checkFounding(f)
 	}
 	return f, withHint(err)
 }
@@ -32,12 +32,12 @@ func withHint(err error) error {
 }
 
 // foundedHere reports whether this launch created the mesh.
-func (r *Router) foundedHere(st *mesh.State) bool {
-	if r.member.Lost { // a peer has returned the record of the mesh's creation
+func (j *joiner) foundedHere(st *mesh.State) bool {
+	if j.member.Lost { // a peer has returned the record of the mesh's creation
 		return false
 	}
-	justFounded := r.member.Founding.IsZero() && !st.Founding.IsZero() && st.Founding.Founder == st.Self
-	return r.member.Founded || justFounded
+	justFounded := j.member.Founding.IsZero() && !st.Founding.IsZero() && st.Founding.Founder == st.Self
+	return j.member.Founded || justFounded
 }
 
 // awaited describes which host will create the mesh, what it is waiting for, and what to do if that never happens.

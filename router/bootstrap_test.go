@@ -12,8 +12,8 @@ func TestRecoveryIsNotReportedAsCreation(t *testing.T) {
 	self := peer.ID{1}
 	st := &mesh.State{Self: self, Founding: mesh.Founding{Founder: self, Nonce: 1}}
 	for _, lost := range []bool{false, true} {
-		r := &Router{member: membership{Lost: lost}}
-		if got := r.foundedHere(st); got == lost {
+		j := &joiner{shared: &shared{member: membership{Lost: lost}}}
+		if got := j.foundedHere(st); got == lost {
 			t.Errorf("state lost: %t; foundedHere = %t", lost, got)
 		}
 	}

@@ -12,16 +12,16 @@ import (
 
 // checkEntry validates an oplog entry from another host, so that invalid ones can be reported; they are ignored
 // when oplogs are folded. Unknown kinds and versions are accepted, because newer releases may define them.
-func (r *Router) checkEntry(author peer.ID, k mesh.Kind, body []byte) error {
+func (w *wiring) checkEntry(author peer.ID, k mesh.Kind, body []byte) error {
 	var err error
 	switch k {
 	case mesh.KindGrant:
-		_, err = payload.ParseFact(author, mesh.Entry{Author: author, Payload: body}, r.member.Secret.MeshID())
+		_, err = payload.ParseFact(author, mesh.Entry{Author: author, Payload: body}, w.member.Secret.MeshID())
 	case mesh.KindName:
 		var o payload.Op
 		var n payload.NameKey
 		if o, n, err = payload.ParseName(body); err == nil && o == payload.Set && !n.IsMark() {
-			_, err = dns.ValidPattern(n.Name, r.o.Domain)
+			_, err = dns.ValidPattern(n.Name, w.o.Domain)
 		}
 	case mesh.KindClaim:
 		_, p, perr := payload.ParseClaim(body)
@@ -29,7 +29,7 @@ func (r *Router) checkEntry(author peer.ID, k mesh.Kind, body []byte) error {
 			err = attach.CheckAddress(p)
 		}
 	default:
-		err = r.entries.Check(k, body)
+		err = w.entries.Check(k, body)
 	}
 	if errors.Is(err, payload.ErrNewer) {
 		return nil

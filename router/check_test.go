@@ -56,7 +56,7 @@ func TestCheckEntry(t *testing.T) {
 		{"a network of a later version", mesh.KindNetwork, []byte{99, 1}, true},
 		{"a later release's kind", mesh.Kind(900), []byte("whatever"), true},
 	} {
-		if err := r.checkEntry(author, c.kind, c.body); (err == nil) != c.ok {
+		if err := r.wiring.checkEntry(author, c.kind, c.body); (err == nil) != c.ok {
 			t.Errorf("checkEntry of %s = %v, want valid: %v", c.name, err, c.ok)
 		}
 	}

@@ -45,7 +45,7 @@ func newHost(t *testing.T, o netlab.HostOptions) *netlab.Host {
 func newNames(t *testing.T) *names.Names {
 	t.Helper()
 	r := newRouter(t)
-	o := r.namesOptions()
+	o := r.wiring.namesOptions()
 	o.Intercept = func(netns string) (dns.Interception, error) { return r.host.InterceptDNS(netns) }
 	o.NetNSID = host.NetNSID
 	n, err := names.New(o)

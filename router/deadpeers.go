@@ -10,20 +10,20 @@ import (
 // DefaultDeadAge is how long a host must have been failed for `weft rmpeer --dead`.
 const DefaultDeadAge = time.Hour
 
-func (r *Router) getDeadPeers(_ context.Context, q *api.Request) (any, error) {
+func (h *handlers) getDeadPeers(_ context.Context, q *api.Request) (any, error) {
 	age, err := deadAge(q)
 	if err != nil {
 		return nil, err
 	}
-	return answer(r.space.DeadHosts(age))
+	return answer(h.space.DeadHosts(age))
 }
 
-func (r *Router) deleteDeadPeers(ctx context.Context, q *api.Request) (any, error) {
+func (h *handlers) deleteDeadPeers(ctx context.Context, q *api.Request) (any, error) {
 	age, err := deadAge(q)
 	if err != nil {
 		return nil, err
 	}
-	return answer(r.space.RemoveDead(ctx, age, q.Query("force") == "true"))
+	return answer(h.space.RemoveDead(ctx, age, q.Query("force") == "true"))
 }
 
 // deadAge parses the query parameter older-than.

@@ -25,7 +25,7 @@ func (v *view) isTakenOver(h mesh.Host) bool {
 }
 
 // directory returns the current names, with the networks and members of the last pass. Names change without a pass.
-func (r *Router) directory() (d directory.Directory) {
+func (r *reconciler) directory() (d directory.Directory) {
 	if v := r.view.Load(); v != nil {
 		d = v.Directory
 	}
@@ -34,7 +34,7 @@ func (r *Router) directory() (d directory.Directory) {
 }
 
 // observeDirectory returns the networks and members of a view, without the names.
-func (r *Router) observeDirectory(v *view) directory.Directory {
+func (r *reconciler) observeDirectory(v *view) directory.Directory {
 	members := map[string]bool{r.id.ID().String(): true}
 	for _, h := range v.members {
 		members[h.ID.String()] = true

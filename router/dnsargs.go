@@ -29,13 +29,13 @@ func dnsArgs(server netip.Addr, domain string, hosts []string) string {
 	return args + "\n"
 }
 
-func (r *Router) dnsArgs() string {
+func (r *reporter) dnsArgs() string {
 	server, _ := r.names.Address()
 	return dnsArgs(server, r.o.Domain, dns.SearchDomains())
 }
 
 func (r *Router) writeDNSArgs() error {
-	return os.WriteFile(filepath.Join(r.o.RunDir, dnsArgsFile), []byte(r.dnsArgs()), 0o644)
+	return os.WriteFile(filepath.Join(r.o.RunDir, dnsArgsFile), []byte(r.reporter.dnsArgs()), 0o644)
 }
 
 // DNSArgsOffline returns the output of `weft dns-args` when the router is unavailable: what the last router cached,

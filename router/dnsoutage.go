@@ -18,12 +18,12 @@ type interception struct {
 	exit *ending
 }
 
-func (r *Router) intercept(netns string) (dns.Interception, error) {
-	i, err := r.host.InterceptDNS(netns)
+func (w *wiring) intercept(netns string) (dns.Interception, error) {
+	i, err := w.host.InterceptDNS(netns)
 	if err != nil {
 		return nil, err
 	}
-	return interception{i, &r.done}, nil
+	return interception{i, w.done}, nil
 }
 
 // Close implements dns.Interception.

@@ -19,4 +19,4 @@ func (r *Router) loadFastPath() {
 	}
 }
 
-func (r *Router) fastPathReport() report.FastPath { return report.FastPath(r.host.FastPath()) }
+func (r *reporter) fastPathReport() report.FastPath { return report.FastPath(r.host.FastPath()) }

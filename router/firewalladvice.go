@@ -14,7 +14,7 @@ import (
 
 // firewallAdvice returns the lines of the launch message that name the firewalls in weft's way, each followed by the
 // command that opens it.
-func (r *Router) firewallAdvice(st *mesh.State) (lines []string) {
+func (r *reporter) firewallAdvice(st *mesh.State) (lines []string) {
 	advise := func(problem, command string) { lines = append(lines, problem+"; run:", "    "+command) }
 	for _, err := range causes(r.host.Tracer().Trace()) {
 		if errors.Is(err, host.ErrBlocked) {

@@ -85,7 +85,7 @@ func newJoinPort(t *testing.T) *joinPort {
 	r := newRouter(t)
 	r.launch.began = time.Now()
 	dev := &memoryDevice{own: r.id.WireGuardPublic(), peers: map[peer.Key]peer.Config{}, broken: map[peer.Key]bool{}, added: map[peer.Key]int{}, shaken: map[peer.Key]time.Time{}}
-	r.tunnels = r.newTunnels(func(context.Context) (tunnel.Device, error) { return dev, nil })
+	r.tunnels = r.wiring.newTunnels(func(context.Context) (tunnel.Device, error) { return dev, nil })
 	if _, err := r.tunnels.Open(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -160,7 +160,7 @@ func TestJoinWithAnotherHostsKeyFails(t *testing.T) {
 		if err := j.comes(made, naming(tt.key), ofDevice(9)); err == nil || err.Error() != want {
 			t.Errorf("a host with the key of %v: %v, want %s", tt.of, err, want)
 		}
-		if got := tunnel.DisputeNotices(j.observe().Plan.KeyDisputes); !slices.Equal(got, []string{want}) {
+		if got := tunnel.DisputeNotices(j.reconciler.observe().Plan.KeyDisputes); !slices.Equal(got, []string{want}) {
 			t.Errorf("dispute notices = %q, want %q", got, want)
 		}
 		if err := j.comes(newIdentities(t, 1)[0]); err != nil {
@@ -170,7 +170,7 @@ func TestJoinWithAnotherHostsKeyFails(t *testing.T) {
 			t.Errorf("the key of %v is %v's, and was added %d times", victim.ID(), o, j.dev.added[key])
 		}
 		shown := mesh.Record{WireGuard: key}
-		if !j.hidden(mesh.Host{ID: made.ID(), Record: shown}) || j.hidden(mesh.Host{ID: victim.ID(), Record: shown}) {
+		if !j.wiring.hidden(mesh.Host{ID: made.ID(), Record: shown}) || j.wiring.hidden(mesh.Host{ID: victim.ID(), Record: shown}) {
 			t.Error("by a session of another the made-up host is there, or its victim is not")
 		}
 	}

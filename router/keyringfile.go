@@ -22,14 +22,14 @@ type keyringFile struct {
 
 // openKeyringFile returns the store. A host without a token file starts afresh, but keeps the evictions
 // that it knows unless it creates a new mesh: a failed launch also removes the token file.
-func (r *Router) openKeyringFile() (keyringFile, error) {
-	f := keyringFile{r.o.StateDir, r.member.Secret.MeshID()}
+func (j *joiner) openKeyringFile() (keyringFile, error) {
+	f := keyringFile{j.o.StateDir, j.member.Secret.MeshID()}
 	saved, err := f.Load("")
-	if err != nil || !r.member.Newcomer || saved == nil {
+	if err != nil || !j.member.Newcomer || saved == nil {
 		return f, err
 	}
 	k, err := secret.ParseSignedKeyring(saved[keyringFileName])
-	if err == nil && len(k.Evicted) > 0 && !r.member.Founded {
+	if err == nil && len(k.Evicted) > 0 && !j.member.Founded {
 		return f, nil
 	}
 	return f, os.Remove(filepath.Join(f.dir, keyringFileName))

@@ -35,8 +35,8 @@ const settleFor = 10 * time.Second
 const settleTrips = 20
 
 // settling reports whether a launch or a connect that began at the given time should keep waiting for its targets.
-func (r *Router) settling(began time.Time) bool {
-	return time.Since(began) < settleFor+settleTrips*r.mesh.RTT(r.mesh.State().Peers()...)
+func (j *joiner) settling(began time.Time) bool {
+	return time.Since(began) < settleFor+settleTrips*j.mesh.RTT(j.mesh.State().Peers()...)
 }
 
 // startContainers finds the containers that are running. If Docker cannot answer yet, they are found
@@ -57,44 +57,44 @@ func (r *Router) startContainers(ctx context.Context) {
 // It returns an error if the launch cannot succeed: every target has permanently rejected the host, or another host
 // uses its identity.
 func (r *Router) WaitJoined(ctx context.Context) error {
-	err := r.waitJoined(ctx)
+	err := r.joiner.waitJoined(ctx)
 	if err == nil {
 		r.network.Await(ctx)
 	}
 	return err
 }
 
-func (r *Router) waitJoined(ctx context.Context) error {
+func (j *joiner) waitJoined(ctx context.Context) error {
 	began := time.Now()
 	tried := func(t mesh.Target) bool { return t.State != "connecting" && t.State != "" }
 	seen := refusals{}
 	mayAccept := func(t mesh.Target) bool { return !isPermanent(t.Reason) || seen.once(t) }
 	for range wait.Poll(ctx, 50*time.Millisecond) {
-		if !r.settling(began) {
+		if !j.settling(began) {
 			break
 		}
-		ts := slices.DeleteFunc(r.mesh.Targets(), func(t mesh.Target) bool { return t.State == "self" })
+		ts := slices.DeleteFunc(j.mesh.Targets(), func(t mesh.Target) bool { return t.State == "self" })
 		for _, t := range ts {
 			seen.note(t)
 		}
-		st := r.mesh.State()
+		st := j.mesh.State()
 		if st.Copied != "" {
 			return &api.Error{Msg: st.Copied, Tip: copyTip, Code: 409}
 		}
-		if e := r.launch.declined.Load(); e != nil && st.Founding.IsZero() {
-			return errors.Join(e, r.forgetMembership())
+		if e := j.launch.declined.Load(); e != nil && st.Founding.IsZero() {
+			return errors.Join(e, j.forgetMembership())
 		}
 		pending := func(t mesh.Target) bool { return !tried(t) || (st.Founding.IsZero() && seen.once(t)) }
 		met := slices.ContainsFunc(ts, func(t mesh.Target) bool { return t.State == "established" })
 		switch {
 		case st.Prospect.Soon(): // the mesh is about to be created
-		case len(ts) == 0 && (r.tunnels.Admitted() || !r.hasPeers(st)), met && !st.Founding.IsZero():
+		case len(ts) == 0 && (j.tunnels.Admitted() || !j.hasPeers(st)), met && !st.Founding.IsZero():
 			return nil
-		case len(ts) == 0 && time.Since(began) > r.mesh.Timeout(rejoinFor, st.Peers()...):
+		case len(ts) == 0 && time.Since(began) > j.mesh.Timeout(rejoinFor, st.Peers()...):
 			return nil // no known peer responds
 		case len(ts) == 0:
 		case len(ts) > 0 && st.Founding.IsZero() && !met && !slices.ContainsFunc(ts, mayAccept):
-			return errors.Join(refusal(ts), r.forgetMembership())
+			return errors.Join(refusal(ts), j.forgetMembership())
 		case st.Founding.IsZero() && st.Prospect.Hosts > 1 && time.Since(began) < rejoinFor:
 		// The other hosts may be starting too.
 		case !slices.ContainsFunc(ts, pending):
@@ -105,8 +105,8 @@ func (r *Router) waitJoined(ctx context.Context) error {
 }
 
 // hasPeers reports whether this host knows another one that was neither reset nor stopped.
-func (r *Router) hasPeers(st *mesh.State) bool {
-	gone := payload.Fold(st, r.member.Secret.MeshID(), new(payload.Cache)).Gone
+func (j *joiner) hasPeers(st *mesh.State) bool {
+	gone := payload.Fold(st, j.member.Secret.MeshID(), new(payload.Cache)).Gone
 	return slices.ContainsFunc(st.Hosts, func(h mesh.Host) bool {
 		return !h.Self && !gone[h.ID] && h.Liveness != mesh.Left && h.Liveness != mesh.Evicted
 	})
@@ -167,15 +167,15 @@ func (e *WrongSecretError) Unwrap() error { return e.Refusal }
 
 // unreachedPeers waits up to settleFor until each given target has been tried, and returns a warning for each that
 // could not be reached.
-func (r *Router) unreachedPeers(ctx context.Context, given []string) []string {
+func (j *joiner) unreachedPeers(ctx context.Context, given []string) []string {
 	began := time.Now()
 	var out []string
 	for range wait.Poll(ctx, 100*time.Millisecond) {
 		out = nil
 		waits := false
-		st := r.mesh.State()
-		closed := r.tunnels.ClosedWays(st)
-		for _, t := range r.targets.List() {
+		st := j.mesh.State()
+		closed := j.tunnels.ClosedWays(st)
+		for _, t := range j.targets.List() {
 			switch why := cmp.Or(closed[t.Peer], t.Err); {
 			case !slices.Contains(given, t.Given) || isReached(t, st):
 			case why != "":
@@ -185,7 +185,7 @@ func (r *Router) unreachedPeers(ctx context.Context, given []string) []string {
 				waits = true
 			}
 		}
-		if !waits || !r.settling(began) {
+		if !waits || !j.settling(began) {
 			return out
 		}
 	}
@@ -199,9 +199,8 @@ func isReached(t mesh.Target, st *mesh.State) bool {
 	return t.State == "established" || t.State == "self" || atAnotherAddress
 }
 
-// Summary returns the lines that `weft launch` prints once the router is ready: this host's identity, the peers it
-// is waiting for, and how to add hosts. It contains no secrets.
-func (r *Router) Summary() []string {
+// Summary implements Router.Summary.
+func (r *reporter) Summary() []string {
 	st := r.mesh.State()
 	who := report.Label(r.id.ID().String(), r.o.Nickname)
 	var out []string
@@ -226,7 +225,7 @@ func (r *Router) Summary() []string {
 		}
 	}
 	switch {
-	case r.foundedHere(st):
+	case r.joiner.foundedHere(st):
 		out = append(out,
 			fmt.Sprintf("weft is running: %s created mesh %v with range %v",
 				who, r.member.Secret.MeshID(), st.Founding.Range))
@@ -249,7 +248,7 @@ func (r *Router) Summary() []string {
 		out = append(out,
 			"to move this host to another mesh, run `weft reset` here and launch it with a token of that mesh")
 	}
-	if r.foundedHere(st) {
+	if r.joiner.foundedHere(st) {
 		out = append(out,
 			"to add a host, run `weft token` here, then on the new host:",
 			"    weft launch TOKEN")

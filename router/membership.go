@@ -302,16 +302,24 @@ func (m membership) commit(o Options, db store) error {
 	return writeToken(o.StateDir, m.Secret)
 }
 
+// joiner maintains this host's membership while the router runs: it accepts or refuses a contacted mesh, waits
+// for peers, issues tokens, and stores what the next launch needs.
+type joiner struct {
+	*shared
+	underlay   *underlay
+	reconciler *reconciler
+}
+
 // forgetMembership discards the state of a rejected join, so that the next launch can use another secret or create
 // a mesh.
-func (r *Router) forgetMembership() error {
-	if r.member.Lost || (len(r.o.Targets) == 0 && r.o.Token == "") {
+func (j *joiner) forgetMembership() error {
+	if j.member.Lost || (len(j.o.Targets) == 0 && j.o.Token == "") {
 		return nil // an earlier, successful launch chose this mesh
 	}
-	if err := r.db.Apply(bucket, nil, []string{keyTargets, keyNamed, keyFounding, keyInit}); err != nil {
+	if err := j.db.Apply(bucket, nil, []string{keyTargets, keyNamed, keyFounding, keyInit}); err != nil {
 		return err
 	}
-	return removeToken(r.o.StateDir)
+	return removeToken(j.o.StateDir)
 }
 
 func removeToken(dir string) error {
@@ -362,10 +370,10 @@ func WriteFileDurable(path string, b []byte) error { return statedb.WriteFile(pa
 const tokenHosts = 4
 
 // joinAddrs returns the endpoints for a token: all of this host's, and one each for a few other live hosts.
-func (r *Router) joinAddrs() []netip.AddrPort {
-	out := r.endpoints()
+func (j *joiner) joinAddrs() []netip.AddrPort {
+	out := j.underlay.endpoints()
 	others := 0
-	for _, h := range r.mesh.State().Hosts {
+	for _, h := range j.mesh.State().Hosts {
 		if at := h.Record.JoinAddrs(); !h.Self && h.Liveness == mesh.Alive && len(at) > 0 && others < tokenHosts-1 {
 			out = append(out, at[0])
 			others++
@@ -375,33 +383,33 @@ func (r *Router) joinAddrs() []netip.AddrPort {
 }
 
 // token returns the output of `weft token`: the secret and the endpoints of some members.
-func (r *Router) token() string {
-	k := r.mesh.Keyring()
-	t := secret.Token{Secret: r.member.Secret, Number: k.Number, Current: k.Current}
-	for _, e := range r.joinAddrs() {
+func (j *joiner) token() string {
+	k := j.mesh.Keyring()
+	t := secret.Token{Secret: j.member.Secret, Number: k.Number, Current: k.Current}
+	for _, e := range j.joinAddrs() {
 		t.Endpoints = append(t.Endpoints, e.String())
 	}
 	return t.Encode()
 }
 
 // adoptFounding persists the mesh parameters once a joining host has learned them.
-func (r *Router) adoptFounding(ctx context.Context) error {
-	if !r.member.Founding.IsZero() {
+func (j *joiner) adoptFounding(ctx context.Context) error {
+	if !j.member.Founding.IsZero() {
 		return nil
 	}
 	var f mesh.Founding
-	if r.passes.Until(ctx, func() bool { f = r.mesh.State().Founding; return !f.IsZero() }) != nil {
+	if j.passes.Until(ctx, func() bool { f = j.mesh.State().Founding; return !f.IsZero() }) != nil {
 		return nil
 	}
 	b, err := f.MarshalBinary()
 	if err != nil {
 		return err
 	}
-	if err := r.db.Apply(bucket, map[string][]byte{keyFounding: b}, nil); err != nil {
+	if err := j.db.Apply(bucket, map[string][]byte{keyFounding: b}, nil); err != nil {
 		return err
 	}
-	r.log.Info("joined the mesh", "mesh", r.member.Secret.MeshID().String(), "founder", f.Founder.String())
-	r.containers.Restore()
-	r.Poke()
+	j.log.Info("joined the mesh", "mesh", j.member.Secret.MeshID().String(), "founder", f.Founder.String())
+	j.containers.Restore()
+	j.reconciler.Poke()
 	return nil
 }

@@ -54,7 +54,7 @@ func nodeReport(v *view) *report.Node {
 }
 
 // nodeNotices reports what keeps node mode from working in full.
-func (r *Router) nodeNotices(v *view) (out []report.Notice) {
+func (r *reporter) nodeNotices(v *view) (out []report.Notice) {
 	n := v.Plan.Host.Node
 	if n.Enabled && !n.Addr.IsValid() {
 		out = append(out, report.Notice{

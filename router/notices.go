@@ -11,7 +11,7 @@ import (
 )
 
 // addNotices collects the notices of all parts of the router.
-func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
+func (r *reporter) addNotices(rr *report.Router, v *view, st *mesh.State) {
 	const seeLog = "weft logs --tail 50"
 	rr.AddNotices(meshNotices(st)...)
 	rr.AddNotices(routerDownNotices(st)...)
@@ -22,8 +22,8 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 	if e := r.launch.declined.Load(); e != nil && st.Founding.IsZero() {
 		rr.AddNotices(report.ErrorNotice(report.NoticeBootstrapRefused, "", e))
 	}
-	rr.AddMessages(report.NoticeRouteOverlap, "", r.overlapNotices(v.Plan.Host.Covered)...)
-	if err := r.lastPassError(); err != nil {
+	rr.AddMessages(report.NoticeRouteOverlap, "", r.underlay.overlapNotices(v.Plan.Host.Covered)...)
+	if err := r.reconciler.lastPassError(); err != nil {
 		rr.AddNotices(report.ErrorNotice(report.NoticeReconcileFailed, mismatch, err))
 	}
 	rr.AddNotices(otherFirewallNotices(r.host.Tracer())...)
@@ -32,7 +32,8 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 			"cannot announce this host's DNS records, so other hosts may return containers that no longer exist: "+p)
 	}
 	rr.AddNotices(r.space.NoticeDetails(r.containers.NameOf)...)
-	rr.AddNotices(r.containers.OverlapNotices(r.containers.Local(r.foreign().Stray), r.networks.Snapshot().InUse)...)
+	local := r.containers.Local(r.reconciler.foreign().Stray)
+	rr.AddNotices(r.containers.OverlapNotices(local, r.networks.Snapshot().InUse)...)
 	rr.AddNotices(r.networkNotices()...)
 	rr.AddNotices(r.containers.LabelNotices()...)
 	rr.AddNotices(r.containers.TrafficNotices()...)
@@ -52,7 +53,7 @@ func (r *Router) addNotices(rr *report.Router, v *view, st *mesh.State) {
 	}
 }
 
-func (r *Router) lastPassError() error {
+func (r *reconciler) lastPassError() error {
 	r.applyMu.Lock()
 	defer r.applyMu.Unlock()
 	return r.passErr

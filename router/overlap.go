@@ -13,9 +13,9 @@ import (
 )
 
 // checkFounding refuses to create a mesh whose range overlaps a local network.
-func (r *Router) checkFounding(f mesh.Founding) error {
+func (u *underlay) checkFounding(f mesh.Founding) error {
 	whole := f.Range
-	free, err := r.refuseOverlap(whole)
+	free, err := u.refuseOverlap(whole)
 	if err == nil {
 		return nil
 	}
@@ -28,14 +28,14 @@ func (r *Router) checkFounding(f mesh.Founding) error {
 
 // mayJoin returns an error if this host should not join a mesh, because its range differs from the requested one or
 // overlaps a local network. That fails the launch; see WaitJoined.
-func (r *Router) mayJoin(f mesh.Founding) error {
+func (j *joiner) mayJoin(f mesh.Founding) error {
 	var tip string
 	var err error
-	if r.o.RangeSet && r.o.Range != f.Range {
-		err = fmt.Errorf("it was launched with the range %v, but the mesh has %v", r.o.Range, f.Range)
+	if j.o.RangeSet && j.o.Range != f.Range {
+		err = fmt.Errorf("it was launched with the range %v, but the mesh has %v", j.o.Range, f.Range)
 		tip = "launch without --ipalloc-range; a mesh keeps the range that it was created with"
-	} else if free, overlap := r.refuseOverlap(f.Range); overlap != nil {
-		err = fmt.Errorf("%w of %s", overlap, r.o.Nickname) // both hosts show this error
+	} else if free, overlap := j.underlay.refuseOverlap(f.Range); overlap != nil {
+		err = fmt.Errorf("%w of %s", overlap, j.o.Nickname) // both hosts show this error
 		tip = "repeat the launch with --allow-overlap to join anyway"
 		if free.IsValid() {
 			tip += fmt.Sprintf("; or recreate the mesh with a range that is free on every host (%v is free here): "+
@@ -43,24 +43,24 @@ func (r *Router) mayJoin(f mesh.Founding) error {
 		}
 	}
 	if err == nil {
-		r.launch.declined.Store(nil)
+		j.launch.declined.Store(nil)
 		return nil
 	}
-	r.launch.declined.Store(&api.Error{Msg: "cannot join", Err: err, Tip: tip, Code: 409})
+	j.launch.declined.Store(&api.Error{Msg: "cannot join", Err: err, Tip: tip, Code: 409})
 	return err
 }
 
 // refuseOverlap returns an error if a range overlaps a local network, unless the operator allows that. It also
 // suggests a free range, which is invalid if there is none.
-func (r *Router) refuseOverlap(whole netip.Prefix) (free netip.Prefix, err error) {
-	if r.o.AllowOverlap {
+func (u *underlay) refuseOverlap(whole netip.Prefix) (free netip.Prefix, err error) {
+	if u.o.AllowOverlap {
 		return free, nil
 	}
-	found, err := r.host.Overlaps(whole)
+	found, err := u.host.Overlaps(whole)
 	if err != nil || len(found) == 0 {
 		return free, err
 	}
-	if free, _, err = r.host.FreeRange(whole.Bits()); err != nil {
+	if free, _, err = u.host.FreeRange(whole.Bits()); err != nil {
 		return free, err
 	}
 	// The most specific route best shows what would become unreachable.
@@ -84,10 +84,10 @@ const maxOverlaps = 5
 
 // overlapNotices describes each overlap between a local network and the mesh, and its effect. Routes are read on
 // demand, because a VPN may come and go.
-func (r *Router) overlapNotices(covered []netip.Prefix) []string {
+func (u *underlay) overlapNotices(covered []netip.Prefix) []string {
 	var out []string
 	for _, p := range covered {
-		found, err := r.host.Overlaps(p)
+		found, err := u.host.Overlaps(p)
 		if err != nil {
 			out = append(out, fmt.Sprintf("cannot check whether a local route overlaps the mesh's %v: %v", p, err))
 		}
@@ -112,11 +112,11 @@ func overlapText(p netip.Prefix, o host.Overlap) string {
 }
 
 // refuseUnderlay prevents containers from being given addresses of the host's own networks.
-func (r *Router) refuseUnderlay(p netip.Prefix) error {
-	if r.space.Range().Contains(p.Addr()) {
+func (u *underlay) refuseUnderlay(p netip.Prefix) error {
+	if u.space.Range().Contains(p.Addr()) {
 		return nil
 	}
-	found, err := r.host.Overlaps(p.Masked())
+	found, err := u.host.Overlaps(p.Masked())
 	if err != nil || len(found) == 0 {
 		return err
 	}

@@ -18,7 +18,7 @@ const (
 
 // pause follows a pass that took so long. Changes that arrive meanwhile share one pass, so a busy host falls no
 // further behind. A change that may remove access ends the overload backoff.
-func (r *Router) pause(ctx context.Context, took time.Duration) {
+func (r *reconciler) pause(ctx context.Context, took time.Duration) {
 	v := r.view.Load()
 	if v == nil || len(v.Plan.Peers) < pauseFrom {
 		return
@@ -30,7 +30,7 @@ func (r *Router) pause(ctx context.Context, took time.Duration) {
 }
 
 // mayRemoveAccess reports whether the next pass would evict a host or change what an access rule admits.
-func (r *Router) mayRemoveAccess() bool {
+func (r *reconciler) mayRemoveAccess() bool {
 	return r.guard.Outdated() || newlyEvicted(r.view.Load().State, r.mesh.State())
 }
 
@@ -43,4 +43,4 @@ func newlyEvicted(before, now *mesh.State) bool {
 }
 
 // enforcesRules is for components that are created before the guard.
-func (r *Router) enforcesRules() bool { return r.guard.Enforcing() }
+func (w *wiring) enforcesRules() bool { return w.guard.Enforcing() }

@@ -43,17 +43,17 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 			Running: true,
 			Access:  attach.Access{From: attach.AccessLabel, Rules: c.rules},
 		}}}))
-		if !r.enforcesRules() {
+		if !r.wiring.enforcesRules() {
 			t.Fatalf("%s: the names loop would back off", c.name)
 		}
 		synctest.Test(t, func(t *testing.T) {
-			r.poke = make(chan struct{}, 1)
-			defer func() { r.poke = nil }() // it belongs to this bubble
+			r.reconciler.poke = make(chan struct{}, 1)
+			defer func() { r.reconciler.poke = nil }() // it belongs to this bubble
 			r.Poke()
 			began := time.Now()
-			r.pause(t.Context(), 0)
-			if took := time.Since(began); took != c.want || len(r.poke) != 1 {
-				t.Errorf("%s: paused for %v, want %v; %d passes are pending", c.name, took, c.want, len(r.poke))
+			r.reconciler.pause(t.Context(), 0)
+			if took := time.Since(began); took != c.want || len(r.reconciler.poke) != 1 {
+				t.Errorf("%s: paused for %v, want %v; %d passes are pending", c.name, took, c.want, len(r.reconciler.poke))
 			}
 		})
 	}

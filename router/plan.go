@@ -98,7 +98,7 @@ type meshPlan struct {
 	conflicts []string
 }
 
-// planMesh computes the first part of the desired state. It does not read what Router.completeView sets.
+// planMesh computes the first part of the desired state. It does not read what reconciler.completeView sets.
 func planMesh(in inputs) meshPlan {
 	var m meshPlan
 	m.clients = wgclients.MakePlan(wgclients.Inputs{

@@ -9,18 +9,18 @@ import (
 
 // getPS lists the attached containers that are running, or the named ones. With all=true it lists the whole mesh;
 // with strict=true an unknown name is an error.
-func (r *Router) getPS(_ context.Context, q *api.Request) (any, error) {
+func (h *handlers) getPS(_ context.Context, q *api.Request) (any, error) {
 	if q.Query("all") == "true" {
-		all := report.Containers(r.Report())
+		all := report.Containers(h.reporter.Report())
 		if q.WantsJSON() {
 			return all, nil
 		}
 		return report.RenderContainers(all), nil
 	}
 	named := q.QueryAll("container")
-	rows := r.containers.Report(named)
+	rows := h.containers.Report(named)
 	for _, name := range named {
-		if q.Query("strict") == "true" && len(r.containers.Report([]string{name})) == 0 {
+		if q.Query("strict") == "true" && len(h.containers.Report([]string{name})) == 0 {
 			return nil, &api.Error{
 				Msg:  name + " is not attached here",
 				Tip:  "`weft containers` lists the containers of all hosts",
@@ -29,8 +29,8 @@ func (r *Router) getPS(_ context.Context, q *api.Request) (any, error) {
 		}
 	}
 	if q.WantsJSON() {
-		if v := r.view.Load(); v != nil {
-			report.Report{Networks: v.networkReport(), Misplaced: r.misplacedAddrs()}.SetNetworks(rows)
+		if v := h.view.Load(); v != nil {
+			report.Report{Networks: v.networkReport(), Misplaced: h.reporter.misplacedAddrs()}.SetNetworks(rows)
 		}
 		return append([]report.Attachment{}, rows...), nil
 	}

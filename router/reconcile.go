@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"weft/api"
@@ -15,9 +16,25 @@ import (
 	"weft/router/payload"
 )
 
+// reconciler computes the desired state of the host and applies it.
+type reconciler struct {
+	*shared
+	underlay *underlay
+
+	poke chan struct{} // requests a reconciliation
+
+	applyMu sync.Mutex // one pass at a time; guards the fields below
+	stopped bool       // the tunnels were taken down, so nothing is applied any more
+	passErr error      // of the last pass; each is logged once
+	// observed is the last result of observe. It is newer than view after a host has joined.
+	observed   *view
+	clientGate clientGate
+	preshared  map[peer.Key]peer.Key // see presharedKey
+}
+
 // loop reconciles after each Poke, and every 30 s. Operations that must wait for their change to be applied call
 // pass themselves.
-func (r *Router) loop(ctx context.Context) error {
+func (r *reconciler) loop(ctx context.Context) error {
 	tick := time.NewTicker(resyncEvery)
 	defer tick.Stop()
 	for {
@@ -38,7 +55,7 @@ func (r *Router) loop(ctx context.Context) error {
 // pass reconciles once: it announces local changes, computes the plan and applies it. It continues after errors,
 // logs each once, and leaves the retry to the next pass. The returned error is for callers that wait for their
 // change.
-func (r *Router) pass(ctx context.Context) error {
+func (r *reconciler) pass(ctx context.Context) error {
 	r.applyMu.Lock()
 	if r.stopped {
 		r.applyMu.Unlock()
@@ -66,7 +83,7 @@ func (r *Router) pass(ctx context.Context) error {
 
 // passWarnings reconciles and returns any error as a warning: the caller's change is stored, but not yet fully
 // applied.
-func (r *Router) passWarnings(ctx context.Context) []string {
+func (r *reconciler) passWarnings(ctx context.Context) []string {
 	return mismatchWarnings(errors.Join(r.pass(ctx), r.host.Tracer().Blocked()))
 }
 
@@ -74,7 +91,7 @@ func (r *Router) passWarnings(ctx context.Context) []string {
 // firewall entries and local DNS records, and leaves the oplog write, the WireGuard device and all news from other
 // hosts to the loop: the attachment is on disk, and other hosts learn of it asynchronously anyway. So it takes hardly
 // longer in a large mesh.
-func (r *Router) passLocal(ctx context.Context) []string {
+func (r *reconciler) passLocal(ctx context.Context) []string {
 	r.applyMu.Lock()
 	done := !r.stopped && r.passErr == nil && r.names.Stage()
 	if done {
@@ -102,9 +119,9 @@ func mismatchWarnings(err error) []string {
 }
 
 // observe reads the state, computes the plan, and tells the tunnels which host owns each key. applyMu must be held.
-func (r *Router) observe() *view {
+func (r *reconciler) observe() *view {
 	v := new(view)
-	largest, err := r.mtus()
+	largest, err := r.underlay.mtus()
 	if err != nil {
 		r.log.Debug("find the underlay's MTU", "err", err)
 		largest.device = 1420
@@ -150,7 +167,7 @@ func (r *Router) observe() *view {
 
 // observeLocal is observe for a change of this host's containers. It takes the mesh as it was last observed, unless
 // the ownership of addresses has changed since, and leaves the tunnels' plan as it is. applyMu must be held.
-func (r *Router) observeLocal() *view {
+func (r *reconciler) observeLocal() *view {
 	last := r.observed
 	ring, stray, released := r.space.Refresh()
 	stray = r.withMisplaced(stray)
@@ -164,7 +181,7 @@ func (r *Router) observeLocal() *view {
 }
 
 // completeView adds this host's containers to a view of the mesh, and computes its plan. applyMu must be held.
-func (r *Router) completeView(v *view, released []netip.Addr) {
+func (r *reconciler) completeView(v *view, released []netip.Addr) {
 	st, in := v.State, &v.inputs
 	in.Local, in.Held, in.Exposed = r.containers.Local(v.Stray), released, r.exposer.Exposure()
 	in.Policy = r.observeHolders(v)
@@ -183,7 +200,7 @@ func (r *Router) completeView(v *view, released []netip.Addr) {
 }
 
 // publishView makes operations use a new view.
-func (r *Router) publishView(v *view) {
+func (r *reconciler) publishView(v *view) {
 	r.view.Store(v)
 	if r.ipv6.Adopt(v.Plan.IPv6Hosts) {
 		r.names.Wake()
@@ -191,7 +208,7 @@ func (r *Router) publishView(v *view) {
 }
 
 // plannedHost returns the host's configuration as of the last pass.
-func (r *Router) plannedHost() (c host.Config) {
+func (r *reconciler) plannedHost() (c host.Config) {
 	if v := r.view.Load(); v != nil {
 		c = v.Plan.Host
 	}
@@ -199,7 +216,7 @@ func (r *Router) plannedHost() (c host.Config) {
 }
 
 // meshInputs collects what the plan depends on, except for what completeView adds. applyMu must be held.
-func (r *Router) meshInputs(v *view, largest mtus) inputs {
+func (r *reconciler) meshInputs(v *view, largest mtus) inputs {
 	st, whole := v.State, v.State.Founding.Range
 	known := st.Hosts
 	if !r.tunnels.Admitted() {
@@ -247,7 +264,7 @@ func (r *Router) meshInputs(v *view, largest mtus) inputs {
 }
 
 // presharedKey returns the preshared key of the tunnel to a peer, and derives it only once. applyMu must be held.
-func (r *Router) presharedKey(k peer.Key) peer.Key {
+func (r *reconciler) presharedKey(k peer.Key) peer.Key {
 	if _, known := r.preshared[k]; !known {
 		r.preshared[k] = r.member.Secret.WireGuardPSK(r.id.WireGuardPublic(), k)
 	}
@@ -256,19 +273,19 @@ func (r *Router) presharedKey(k peer.Key) peer.Key {
 
 // hidden reports whether a host's names are left out of DNS answers. After a restart, a host that gossip has not
 // seen yet counts as alive while its tunnel carries traffic.
-func (r *Router) hidden(h mesh.Host) bool {
+func (w *wiring) hidden(h mesh.Host) bool {
 	if h.Self || h.Liveness == mesh.Alive {
 		return false
 	}
 	if h.Liveness != mesh.Unseen {
 		return true
 	}
-	if time.Since(r.launch.began) < sessionGrace {
-		if r.tunnels.HasSession(h.ID) {
+	if time.Since(w.launch.began) < sessionGrace {
+		if w.tunnels.HasSession(h.ID) {
 			return false
 		}
 	}
-	age, ok := r.tunnels.LastReceive(h.ID)
+	age, ok := w.tunnels.LastReceive(h.ID)
 	return !ok || age > 5*time.Second
 }
 
@@ -276,7 +293,7 @@ func (r *Router) hidden(h mesh.Host) bool {
 const sessionGrace = 10 * time.Second
 
 // apply applies the plan to the host. applyMu must be held.
-func (r *Router) apply(v *view) []error {
+func (r *reconciler) apply(v *view) []error {
 	err := r.tunnels.Apply()
 	// After a restart, all other hosts count as hidden until the tunnels are planned. Their backends must stay.
 	r.names.Refresh()
@@ -284,7 +301,7 @@ func (r *Router) apply(v *view) []error {
 }
 
 // applyLocal applies all of the plan but the tunnels to other hosts. applyMu must be held.
-func (r *Router) applyLocal(v *view) []error {
+func (r *reconciler) applyLocal(v *view) []error {
 	var errs []error
 	r.holders.BeforeFirewall()
 	errs = append(errs, r.host.Set(v.Plan.Host))
@@ -333,7 +350,7 @@ func (r *Router) applyLocal(v *view) []error {
 }
 
 // connect creates a tunnel to a newly contacted host, without waiting for the next pass.
-func (r *Router) connect(rec mesh.Record, begin bool) error {
+func (r *reconciler) connect(rec mesh.Record, begin bool) error {
 	r.applyMu.Lock()
 	defer r.applyMu.Unlock()
 	if r.stopped {

@@ -95,26 +95,26 @@ func (m *membership) recoverFrom(rec recovery, o Options) {
 }
 
 // keepRecoveryFile updates the file after each pass that changes it, until ctx is canceled.
-func (r *Router) keepRecoveryFile(ctx context.Context) error {
-	written, _ := os.ReadFile(filepath.Join(r.o.StateDir, recoveryFile)) // otherwise it is replaced
-	borrowed, failing := r.member.Borrowed, false
+func (j *joiner) keepRecoveryFile(ctx context.Context) error {
+	written, _ := os.ReadFile(filepath.Join(j.o.StateDir, recoveryFile)) // otherwise it is replaced
+	borrowed, failing := j.member.Borrowed, false
 	// While the state may be stale, the file may know more.
 	current := func() bool {
-		doubt, _ := r.db.Doubt()
-		return doubt == "" && !r.view.Load().State.Founding.IsZero()
+		doubt, _ := j.db.Doubt()
+		return doubt == "" && !j.view.Load().State.Founding.IsZero()
 	}
-	for r.passes.Until(ctx, current) == nil {
-		again := r.passes.Next()
+	for j.passes.Until(ctx, current) == nil {
+		again := j.passes.Next()
 		if len(borrowed) > 0 {
-			r.dropTargets(borrowed)
+			j.dropTargets(borrowed)
 			borrowed = nil
 		}
-		if content := r.recoveryContent(r.view.Load()); !bytes.Equal(content, written) {
-			err := r.writeRecovery(content)
+		if content := j.recoveryContent(j.view.Load()); !bytes.Equal(content, written) {
+			err := j.writeRecovery(content)
 			if err == nil {
 				written = content
 			} else if !failing {
-				r.log.Warn("cannot save the peers' addresses for recovery; retrying", "err", err)
+				j.log.Warn("cannot save the peers' addresses for recovery; retrying", "err", err)
 			}
 			failing = err != nil
 		}
@@ -127,22 +127,22 @@ func (r *Router) keepRecoveryFile(ctx context.Context) error {
 }
 
 // dropTargets forgets the addresses that were only needed for a recovery.
-func (r *Router) dropTargets(addrs []string) {
-	_ = r.mesh.Forget(addrs) // the operator may have been faster
-	if err := r.changeTargets(nil); err != nil {
-		r.log.Warn("cannot save the targets", "err", err)
+func (j *joiner) dropTargets(addrs []string) {
+	_ = j.mesh.Forget(addrs) // the operator may have been faster
+	if err := j.changeTargets(nil); err != nil {
+		j.log.Warn("cannot save the targets", "err", err)
 	}
 }
 
 // recoveryContent returns what the file should hold, or nil if this host knows no other.
-func (r *Router) recoveryContent(v *view) []byte {
-	rec := recovery{Mesh: r.member.Secret.MeshID().String(), Init: r.member.Init}
-	rec.LastGrant = recordGrant(r.space.LastGrant())
+func (j *joiner) recoveryContent(v *view) []byte {
+	rec := recovery{Mesh: j.member.Secret.MeshID().String(), Init: j.member.Init}
+	rec.LastGrant = recordGrant(j.space.LastGrant())
 	rec.Peers = recentPeers(v.members)
 	if len(rec.Peers) == 0 {
 		return nil
 	}
-	for _, t := range r.mesh.Targets() {
+	for _, t := range j.mesh.Targets() {
 		rec.Targets = append(rec.Targets, t.Given)
 	}
 	b, _ := json.Marshal(rec) // strings always encode
@@ -189,20 +189,20 @@ func recoveryAddrs(h mesh.Host) (addrs []string) {
 }
 
 // writeRecovery replaces the file, or removes it if content is nil.
-func (r *Router) writeRecovery(content []byte) error {
-	r.applyMu.Lock() // a reset must leave no file behind
-	defer r.applyMu.Unlock()
+func (j *joiner) writeRecovery(content []byte) error {
+	j.reconciler.applyMu.Lock() // a reset must leave no file behind
+	defer j.reconciler.applyMu.Unlock()
 	switch {
-	case r.stopped:
+	case j.reconciler.stopped:
 		return nil
 	case content == nil:
-		return removeRecovery(r.o.StateDir)
+		return removeRecovery(j.o.StateDir)
 	}
-	return WriteFileDurable(filepath.Join(r.o.StateDir, recoveryFile), content)
+	return WriteFileDurable(filepath.Join(j.o.StateDir, recoveryFile), content)
 }
 
 // recoveryNotices reports a state file that was missing. Package space reports one that was damaged.
-func (r *Router) recoveryNotices() []report.Notice {
+func (r *reporter) recoveryNotices() []report.Notice {
 	if !r.member.Lost || r.db.Damaged != "" {
 		return nil
 	}

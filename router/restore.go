@@ -24,7 +24,7 @@ func Restore(runDir, file string) (whole bool, err error) {
 	if err := os.MkdirAll(runDir, 0o755); err != nil {
 		return false, fmt.Errorf("create the run directory: %w", err)
 	}
-	r := &Router{o: Options{RunDir: runDir}}
+	r := assemble(&shared{o: Options{RunDir: runDir}})
 	if _, err := r.takeLock(); err != nil {
 		return false, err
 	}

@@ -35,7 +35,7 @@ func TestRestoreNeedsStateDirAndStoppedRouter(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	r := &Router{o: Options{RunDir: run}}
+	r := assemble(&shared{o: Options{RunDir: run}})
 	if _, err := r.takeLock(); err != nil {
 		t.Fatal(err)
 	}

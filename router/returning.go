@@ -14,11 +14,11 @@ const maxReturnDelay = 10 * time.Second
 
 // hiddenUntilReachable returns a function like hidden that also hides the names of a returning host
 // until its tunnel works.
-func (r *Router) hiddenUntilReachable() func(mesh.Host) bool {
+func (w *wiring) hiddenUntilReachable() func(mesh.Host) bool {
 	var as absences
 	return func(h mesh.Host) bool {
-		absent := !h.Self && h.Liveness != mesh.Unseen && as.absent(h, r.tunnels)
-		return absent || r.hidden(h)
+		absent := !h.Self && h.Liveness != mesh.Unseen && as.absent(h, w.tunnels)
+		return absent || w.hidden(h)
 	}
 }
 

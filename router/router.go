@@ -15,9 +15,18 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
+	"weft/api"
+	"weft/docker"
+	"weft/host"
 	"weft/internal/portmap"
 	"weft/internal/relisten"
+	"weft/internal/statedb"
 	"weft/internal/wait"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
 	"weft/router/attach"
 	"weft/router/expose"
 	"weft/router/internal/catalog"
@@ -38,20 +47,10 @@ import (
 	"weft/router/multicast"
 	"weft/router/names"
 	"weft/router/payload"
+	"weft/router/report"
 	"weft/router/space"
 	"weft/router/statefile"
 	"weft/router/tunnel"
-
-	"weft/api"
-
-	"golang.org/x/sync/errgroup"
-
-	"weft/docker"
-	"weft/host"
-	"weft/internal/statedb"
-	"weft/ipam"
-	"weft/mesh"
-	"weft/peer"
 )
 
 const (
@@ -61,12 +60,54 @@ const (
 
 // Router is the weft daemon of one host. Create it with New, and call Run once.
 type Router struct {
+	*shared
+
+	// Each of these parts calls only those above it, except that handlers calls back through lifecycle.
+	underlay   *underlay
+	reconciler *reconciler
+	joiner     *joiner
+	reporter   *reporter
+	handlers   *handlers
+	wiring     *wiring
+
+	lock  runLock
+	ready chan struct{}
+	done  ending
+}
+
+// assemble creates a router's parts. The components are created later, by wiring.makeParts.
+func assemble(s *shared) *Router {
+	r := &Router{shared: s, ready: make(chan struct{}), done: ending{c: make(chan struct{})}}
+	r.underlay = &underlay{shared: s}
+	r.reconciler = &reconciler{shared: s, underlay: r.underlay, poke: make(chan struct{}, 1)}
+	r.joiner = &joiner{shared: s, underlay: r.underlay, reconciler: r.reconciler}
+	r.reporter = &reporter{shared: s, underlay: r.underlay, reconciler: r.reconciler, joiner: r.joiner}
+	r.handlers = &handlers{
+		shared:     s,
+		reconciler: r.reconciler,
+		joiner:     r.joiner,
+		reporter:   r.reporter,
+		lifecycle:  r,
+		done:       &r.done,
+	}
+	r.wiring = &wiring{
+		shared:     s,
+		underlay:   r.underlay,
+		reconciler: r.reconciler,
+		joiner:     r.joiner,
+		reporter:   r.reporter,
+		done:       &r.done,
+	}
+	return r
+}
+
+// shared is the state that all parts of a router use. Its fields are assigned only while the router starts.
+type shared struct {
 	o      Options
 	log    *slog.Logger
 	id     *peer.Identity
 	launch launchState
 	member membership
-	lock   runLock
 	db     *statefile.File
 
 	mesh   *mesh.Mesh
@@ -76,21 +117,10 @@ type Router struct {
 	components
 	listeners relisten.Set
 
-	poke   chan struct{} // requests a reconciliation
-	ready  chan struct{}
-	done   ending
 	view   atomic.Pointer[view] // the state and plan of the last pass
 	passes wait.Broadcast       // woken after every pass
 
 	entries replicated.Registry // oplog entry kinds that features have registered
-
-	applyMu sync.Mutex // one pass at a time; guards the fields below
-	stopped bool       // the tunnels were taken down, so nothing is applied any more
-	passErr error      // of the last pass; each is logged once
-	// observed is the last result of observe. It is newer than view after a host has joined.
-	observed   *view
-	clientGate clientGate
-	preshared  map[peer.Key]peer.Key // see presharedKey
 }
 
 // components are the features of a router, which makeParts creates.
@@ -151,7 +181,7 @@ type view struct {
 	MTU    int
 	// Servers are the addresses on which the DNS server listens for containers.
 	Servers []netip.Addr
-	// Directory has the networks and members. Router.directory adds the current names.
+	// Directory has the networks and members. reconciler.directory adds the current names.
 	Directory directory.Directory
 
 	// Plan follows from these.
@@ -172,13 +202,8 @@ func New(o Options) (_ *Router, err error) {
 	if os.Geteuid() != 0 {
 		return nil, &api.Error{Msg: "weft needs root to create network devices", Tip: "sudo weft launch …", Code: 403}
 	}
-	r := &Router{
-		o:     o,
-		poke:  make(chan struct{}, 1),
-		ready: make(chan struct{}),
-		done:  ending{c: make(chan struct{})},
-	}
-	r.log = peerlog.New(o.Log, r.nicknameOf)
+	r := assemble(&shared{o: o})
+	r.log = peerlog.New(o.Log, r.reconciler.nicknameOf)
 	r.listeners = relisten.Set{Tolerate: o.Tolerate, Log: r.log}
 	defer func() {
 		if err == nil {
@@ -224,12 +249,12 @@ func New(o Options) (_ *Router, err error) {
 		}
 	}
 	if r.member.Founded {
-		if err := r.checkFounding(r.member.Founding); err != nil {
+		if err := r.underlay.checkFounding(r.member.Founding); err != nil {
 			return nil, err
 		}
 		r.member.Founding.Founder = r.id.ID()
 	}
-	if err := r.makeParts(init); err != nil {
+	if err := r.wiring.makeParts(init); err != nil {
 		return nil, err
 	}
 	// `weft doctor` finds a start in the log by "new_identity", and that of release 0.2.0 by "router made".
@@ -239,7 +264,7 @@ func New(o Options) (_ *Router, err error) {
 }
 
 // nicknameOf returns a host's nickname as of the last reconciliation, or "". It takes no lock.
-func (r *Router) nicknameOf(id peer.ID) string {
+func (r *reconciler) nicknameOf(id peer.ID) string {
 	v := r.view.Load()
 	if v == nil {
 		return ""
@@ -282,7 +307,24 @@ func (r *Router) openState(crashed bool) error {
 }
 
 // Poke requests a reconciliation. It never blocks.
-func (r *Router) Poke() { wait.Signal(r.poke) }
+func (r *reconciler) Poke() { wait.Signal(r.poke) }
+
+// Report returns the router's current state.
+func (r *Router) Report() report.Report { return r.reporter.Report() }
+
+// Measured is Report with freshly measured RTT and packet loss for each host. It takes 3 s or more if a host
+// does not reply.
+func (r *Router) Measured() report.Report { return r.reporter.Measured() }
+
+// Summary returns the lines that `weft launch` prints once the router is ready: this host's identity, the peers it
+// is waiting for, and how to add hosts. It contains no secrets.
+func (r *Router) Summary() []string { return r.reporter.Summary() }
+
+// Routes returns the router's HTTP API.
+func (r *Router) Routes() []api.Route { return r.handlers.Routes() }
+
+// Poke requests a reconciliation. It never blocks.
+func (r *Router) Poke() { r.reconciler.Poke() }
 
 // Ready returns a channel that is closed when the router is serving.
 func (r *Router) Ready() <-chan struct{} { return r.ready }
@@ -338,7 +380,7 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	if err := r.checkDNSListen(); err != nil {
 		return err
 	}
-	proxy, err := r.newProxy()
+	proxy, err := r.wiring.newProxy()
 	if err != nil {
 		return err
 	}
@@ -362,12 +404,12 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	g.Go(func() error { return r.mesh.Run(ctx) })
 	g.Go(func() error { return r.host.Watch(ctx, func() { r.names.GuestsChanged(); r.Poke() }) })
 	g.Go(func() error { return r.host.Tracer().Run(ctx, r.routes.SetBlocked) })
-	g.Go(func() error { return r.followAddresses(ctx) })
+	g.Go(func() error { return r.underlay.followAddresses(ctx) })
 	g.Go(func() error { return r.ports.Run(ctx) })
 	g.Go(func() error { return r.containers.Run(ctx) })
 	g.Go(func() error { return r.network.Serve(ctx, driver) })
 	g.Go(func() error { return proxy.Serve(ctx, clients) })
-	g.Go(func() error { return r.loop(ctx) })
+	g.Go(func() error { return r.reconciler.loop(ctx) })
 	g.Go(func() error { return retryRefused(ctx, r.host, &r.passes, r.Poke) })
 	g.Go(func() error { return r.names.Run(ctx) })
 	g.Go(func() error { return r.catalog.Run(ctx) })
@@ -382,8 +424,8 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	g.Go(func() error { return r.tunnels.Run(ctx) })
 	g.Go(func() error { return r.space.Run(ctx) })
 	g.Go(func() error { return r.targets.Run(ctx, r.passes.Next) })
-	g.Go(func() error { return r.adoptFounding(ctx) })
-	g.Go(func() error { return r.keepRecoveryFile(ctx) })
+	g.Go(func() error { return r.joiner.adoptFounding(ctx) })
+	g.Go(func() error { return r.joiner.keepRecoveryFile(ctx) })
 	g.Go(func() error { return r.awaitSwitch(ctx) })
 	g.Go(func() error { return r.watchDisk(ctx) })
 	g.Go(func() error { return r.keepNodeAddress(ctx) })
@@ -455,12 +497,12 @@ func (r *Router) start(ctx context.Context) error {
 	r.names.Start(r.mesh)
 	r.mesh.SetBase(func() []mesh.Draft { return slices.Concat(r.space.Base(), r.names.Base(), r.entries.Base()) })
 	// Other errors of the first pass concern single containers or routes; they are logged, and the loop retries.
-	r.launch.dnsErr = dnsListenError(r.pass(ctx))
+	r.launch.dnsErr = dnsListenError(r.reconciler.pass(ctx))
 	return nil
 }
 
 // pokeBoth wakes both the reconciliation loop and the loop that publishes names.
-func (r *Router) pokeBoth() {
+func (r *reconciler) pokeBoth() {
 	r.names.Wake()
 	r.Poke()
 }

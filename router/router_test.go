@@ -22,7 +22,7 @@ func newRouter(t testing.TB, before ...func(*Router)) *Router {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &Router{o: o, log: o.Log, poke: make(chan struct{}, 1), ready: make(chan struct{}), done: ending{c: make(chan struct{})}}
+	r := assemble(&shared{o: o, log: o.Log})
 	t.Cleanup(func() {
 		if err := r.Close(); err != nil {
 			t.Error(err)
@@ -36,7 +36,7 @@ func newRouter(t testing.TB, before ...func(*Router)) *Router {
 	for _, f := range before {
 		f(r)
 	}
-	if err := r.makeParts(space.Init{}); err != nil {
+	if err := r.wiring.makeParts(space.Init{}); err != nil {
 		t.Fatal(err)
 	}
 	r.names.Start(r.mesh)

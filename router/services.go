@@ -10,9 +10,9 @@ import (
 )
 
 // getServices lists the services of the mesh, or the replicas of the named ones.
-func (r *Router) getServices(_ context.Context, q *api.Request) (any, error) {
-	rep := r.Report()
-	if r.o.NoDNS {
+func (h *handlers) getServices(_ context.Context, q *api.Request) (any, error) {
+	rep := h.reporter.Report()
+	if h.o.NoDNS {
 		return nil, &api.Error{
 			Msg:  "this router was launched without DNS",
 			Tip:  "run `weft services` on another host, or `weft set --no-dns=false` here",
@@ -24,7 +24,7 @@ func (r *Router) getServices(_ context.Context, q *api.Request) (any, error) {
 	if names := q.QueryAll("name"); len(names) > 0 {
 		services, render = nil, report.RenderReplicas
 		for _, name := range names {
-			meant := r.directory().Find(name)
+			meant := h.reconciler.directory().Find(name)
 			found := slices.DeleteFunc(slices.Clone(all), func(s report.Service) bool { return !means(meant, s) })
 			if len(found) == 0 {
 				return nil, &api.Error{Msg: "no service is named " + name, Tip: "`weft services` lists them", Code: 404}

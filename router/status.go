@@ -15,8 +15,16 @@ import (
 	"weft/router/space"
 )
 
+// reporter describes the router: the report behind status and metrics, its notices, and the summary of a launch.
+type reporter struct {
+	*shared
+	underlay   *underlay
+	reconciler *reconciler
+	joiner     *joiner
+}
+
 // Report returns the router's current state.
-func (r *Router) Report() report.Report {
+func (r *reporter) Report() report.Report {
 	v := r.view.Load()
 	if v == nil {
 		return report.Report{Version: r.o.Version}
@@ -54,14 +62,13 @@ func (r *Router) Report() report.Report {
 	return rep
 }
 
-// Measured is Report with freshly measured RTT and packet loss for each host. It takes 3 s or more if a host
-// does not reply.
-func (r *Router) Measured() report.Report {
+// Measured implements Router.Measured.
+func (r *reporter) Measured() report.Report {
 	return r.diagnostics.Measured(context.Background(), diagnostics.MetricPings)
 }
 
 // conflicts implements diagnostics.Options.Conflicts.
-func (r *Router) conflicts() (overlaps, shared []string) {
+func (r *reporter) conflicts() (overlaps, shared []string) {
 	v := r.view.Load()
 	if v == nil {
 		return nil, nil
@@ -71,7 +78,7 @@ func (r *Router) conflicts() (overlaps, shared []string) {
 			shared = append(shared, c.Text)
 		}
 	}
-	return r.overlapNotices(v.Plan.Host.Covered), shared
+	return r.underlay.overlapNotices(v.Plan.Host.Covered), shared
 }
 
 func nicknames(st *mesh.State) map[peer.ID]string {
@@ -82,7 +89,7 @@ func nicknames(st *mesh.State) map[peer.ID]string {
 	return m
 }
 
-func (r *Router) routerReport(v *view, st *mesh.State, names map[peer.ID]string) report.Router {
+func (r *reporter) routerReport(v *view, st *mesh.State, names map[peer.ID]string) report.Router {
 	id := r.id.ID()
 	mid := r.member.Secret.MeshID()
 	rr := report.Router{
@@ -105,7 +112,7 @@ func (r *Router) routerReport(v *view, st *mesh.State, names map[peer.ID]string)
 	}
 	rr.SecretsReplaced = r.mesh.Keyring().Number
 	if rr.SecretsReplaced > 0 {
-		for _, h := range r.admission().WithOldSecret() {
+		for _, h := range r.joiner.admission().WithOldSecret() {
 			name := report.Label(h.ID.String(), h.Record.Nickname)
 			if h.Liveness == mesh.Alive && !h.Record.FollowsSecrets() {
 				rr.AddMessages(report.NoticeOldRelease, "upgrade it",
@@ -136,7 +143,7 @@ func (r *Router) routerReport(v *view, st *mesh.State, names map[peer.ID]string)
 }
 
 // addPeers adds the targets, connections and members to a report.
-func (r *Router) addPeers(rr *report.Router, v *view, st *mesh.State, names map[peer.ID]string) {
+func (r *reporter) addPeers(rr *report.Router, v *view, st *mesh.State, names map[peer.ID]string) {
 	closed := r.tunnels.ClosedWays(st)
 	isTarget := map[peer.ID]bool{}
 	isFormer := func(id peer.ID) bool {
@@ -184,7 +191,7 @@ func (r *Router) addPeers(rr *report.Router, v *view, st *mesh.State, names map[
 	}
 }
 
-func (r *Router) oplogReport() report.Log {
+func (r *reporter) oplogReport() report.Log {
 	s := r.mesh.Stats()
 	return report.Log{
 		Hosts:     s.Authors,
@@ -204,7 +211,7 @@ func (r *Router) oplogReport() report.Log {
 }
 
 // counters returns the event counts since startup, sorted by name.
-func (r *Router) counters(v *view) (cs []report.Counter) {
+func (r *reporter) counters(v *view) (cs []report.Counter) {
 	add := func(event string, n uint64) { cs = append(cs, report.Counter{Event: event, Count: n}) }
 	for event, n := range r.mesh.Counters() {
 		add(event, n)
@@ -243,7 +250,7 @@ func dropped(h *host.Host, log *slog.Logger) (out []report.Drop) {
 }
 
 // peerReport describes a member of the mesh. closed is the reason why no tunnel to it is possible, if any.
-func (r *Router) peerReport(h mesh.Host, v *view, closed string) report.Peer {
+func (r *reporter) peerReport(h mesh.Host, v *view, closed string) report.Peer {
 	pr := report.Peer{ID: h.ID.String(), Nickname: h.Record.Nickname, Self: h.Self, State: liveness(h), Error: closed}
 	pr.RouterDown = h.RouterDown
 	if !h.Self && h.Liveness != mesh.Alive {

@@ -42,9 +42,9 @@ func (r *Router) takeDown(ctx context.Context) error {
 		r.log.Warn("cannot announce the stop", "err", err)
 	}
 	r.ports.Remove()
-	r.applyMu.Lock()
-	defer r.applyMu.Unlock()
-	r.stopped = true // no pass may recreate the tunnels
+	r.reconciler.applyMu.Lock()
+	defer r.reconciler.applyMu.Unlock()
+	r.reconciler.stopped = true // no pass may recreate the tunnels
 	defer r.clients.RememberEndpoints()
 	return errors.Join(r.tunnels.Remove(ctx), r.host.Stop())
 }
@@ -58,7 +58,7 @@ func (r *Router) reset(ctx context.Context, force bool) (warn []string, err erro
 		return nil, err
 	}
 	defer release()
-	r.awaitFirstPeer(ctx)
+	r.joiner.awaitFirstPeer(ctx)
 	space, err := r.space.BeginReset(ctx, force)
 	if err != nil {
 		return nil, err
@@ -105,13 +105,13 @@ func (r *Router) reset(ctx context.Context, force bool) (warn []string, err erro
 }
 
 // awaitFirstPeer gives a router that has just started the time to meet a peer, which can then learn of a departure.
-func (r *Router) awaitFirstPeer(ctx context.Context) {
-	limit := r.mesh.Timeout(rejoinFor, r.mesh.State().Peers()...)
-	ctx, cancel := context.WithDeadline(ctx, r.launch.began.Add(limit))
+func (j *joiner) awaitFirstPeer(ctx context.Context) {
+	limit := j.mesh.Timeout(rejoinFor, j.mesh.State().Peers()...)
+	ctx, cancel := context.WithDeadline(ctx, j.launch.began.Add(limit))
 	defer cancel()
-	_ = r.passes.Until(ctx, func() bool {
-		st := r.mesh.State()
-		return !r.hasPeers(st) ||
+	_ = j.passes.Until(ctx, func() bool {
+		st := j.mesh.State()
+		return !j.hasPeers(st) ||
 			slices.ContainsFunc(st.Hosts, func(h mesh.Host) bool { return !h.Self && h.Liveness == mesh.Alive })
 	})
 }

@@ -38,7 +38,7 @@ func (r *Router) maySwitch() bool {
 	}) {
 		return false
 	}
-	return r.mayJoin(other) == nil
+	return r.joiner.mayJoin(other) == nil
 }
 
 // awaitSwitch returns ErrRestart as soon as this host may switch to another mesh.

@@ -32,8 +32,8 @@ func (r *Router) Listen(
 	return r.listeners.Listen(ctx, setting, address, open)
 }
 
-func (r *Router) listenOnHost(ctx context.Context, open relisten.Open) (net.Listener, error) {
-	return r.Listen(ctx, "host", net.JoinHostPort(r.o.Host, strconv.Itoa(r.o.Port)), open)
+func (w *wiring) listenOnHost(ctx context.Context, open relisten.Open) (net.Listener, error) {
+	return w.listeners.Listen(ctx, "host", net.JoinHostPort(w.o.Host, strconv.Itoa(w.o.Port)), open)
 }
 
 // dnsListenError returns the first failure to open a DNS listener in the error of a pass, or nil.
@@ -75,7 +75,7 @@ func (r *Router) checkDockerAPI(ctx context.Context) error {
 }
 
 // unavailableNotices lists what the settings ask for and the router is running without.
-func (r *Router) unavailableNotices() (notices []report.Notice) {
+func (r *reporter) unavailableNotices() (notices []report.Notice) {
 	add := func(message, hint string) {
 		notices = append(notices, report.Notice{Code: report.NoticeSettingUnavailable, Message: message, Hint: hint})
 	}
@@ -103,7 +103,7 @@ func (r *Router) unavailableNotices() (notices []report.Notice) {
 }
 
 // startWarnings returns what the launch should print about unavailable settings.
-func (r *Router) startWarnings() (lines []string) {
+func (r *reporter) startWarnings() (lines []string) {
 	for _, m := range r.listeners.Missing() {
 		lines = append(lines, fmt.Sprintf("warning: running without --%s, and retrying: %v", m.Setting, m.Err))
 	}
@@ -111,7 +111,7 @@ func (r *Router) startWarnings() (lines []string) {
 		lines = append(lines, "warning: "+api.Describe(r.launch.kernelErr))
 	}
 	if r.host.Refusal().Cause != nil {
-		lines = append(lines, "warning: "+api.Describe(r.lastPassError()))
+		lines = append(lines, "warning: "+api.Describe(r.reconciler.lastPassError()))
 	}
 	if r.launch.dockerErr != nil {
 		lines = append(lines, fmt.Sprintf("warning: %v; retrying", r.launch.dockerErr))
@@ -120,6 +120,6 @@ func (r *Router) startWarnings() (lines []string) {
 }
 
 // isMissing reports whether a setting's listener is not open.
-func (r *Router) isMissing(setting string) bool {
+func (r *reporter) isMissing(setting string) bool {
 	return slices.ContainsFunc(r.listeners.Missing(), func(m relisten.Missing) bool { return m.Setting == setting })
 }

@@ -14,39 +14,39 @@ import (
 
 // This file serves the tables that cover the whole mesh: `weft hosts`, `weft networks` and `weft containers`.
 
-func (r *Router) getHosts(ctx context.Context, q *api.Request) (any, error) {
-	hosts := report.Hosts(r.diagnostics.Measured(ctx, diagnostics.MetricPings))
+func (h *handlers) getHosts(ctx context.Context, q *api.Request) (any, error) {
+	hosts := report.Hosts(h.diagnostics.Measured(ctx, diagnostics.MetricPings))
 	if q.WantsJSON() {
 		return hosts, nil
 	}
 	return report.RenderHosts(hosts, time.Now()), nil
 }
 
-func (r *Router) getNetworks(_ context.Context, q *api.Request) (any, error) {
-	networks := report.Networks(r.Report())
+func (h *handlers) getNetworks(_ context.Context, q *api.Request) (any, error) {
+	networks := report.Networks(h.reporter.Report())
 	if q.WantsJSON() {
 		return networks, nil
 	}
-	return report.RenderNetworks(networks) + r.withoutDNSNote(), nil
+	return report.RenderNetworks(networks) + h.withoutDNSNote(), nil
 }
 
-func (r *Router) getContainers(_ context.Context, q *api.Request) (any, error) {
-	workloads := report.Workloads(r.Report())
+func (h *handlers) getContainers(_ context.Context, q *api.Request) (any, error) {
+	workloads := report.Workloads(h.reporter.Report())
 	if q.WantsJSON() {
 		return workloads, nil
 	}
-	return report.RenderWorkloads(workloads) + r.withoutDNSNote(), nil
+	return report.RenderWorkloads(workloads) + h.withoutDNSNote(), nil
 }
 
-func (r *Router) withoutDNSNote() string {
-	if !r.o.NoDNS {
+func (h *handlers) withoutDNSNote() string {
+	if !h.o.NoDNS {
 		return ""
 	}
 	return "The containers of other hosts are omitted, because this router runs with --no-dns.\n"
 }
 
 // describePeers adds to each member of a report what the tables and hints need to know about it.
-func (r *Router) describePeers(peers []report.Peer, st *mesh.State) {
+func (r *reporter) describePeers(peers []report.Peer, st *mesh.State) {
 	networks, argument := r.networks.Registry(), r.space.Arguments(st)
 	for i := range peers {
 		p := &peers[i]

@@ -28,69 +28,79 @@ import (
 	"weft/router/tunnel"
 )
 
+// wiring creates the components, and provides the callbacks that connect them.
+type wiring struct {
+	*shared
+	underlay   *underlay
+	reconciler *reconciler
+	joiner     *joiner
+	reporter   *reporter
+	done       *ending
+}
+
 // makeParts creates the router's components and injects their dependencies, so that they need not import each
 // other. A component that depends on a later one gets a callback from wiring_callbacks.go.
-func (r *Router) makeParts(init space.Init) (err error) {
-	r.docker, err = docker.New(docker.Options{
-		Host:    r.o.engineHost(),
-		Log:     r.log,
+func (w *wiring) makeParts(init space.Init) (err error) {
+	w.docker, err = docker.New(docker.Options{
+		Host:    w.o.engineHost(),
+		Log:     w.log,
 		Rewired: true,
 		Signals: true,
 	})
 	if err != nil {
 		return err
 	}
-	if r.networks, err = r.newNetworks(); err != nil {
+	if w.networks, err = w.newNetworks(); err != nil {
 		return err
 	}
-	r.space = r.newSpace(init)
-	r.multicast = r.newMulticast()
-	r.ipv6 = r.newIPv6()
-	if r.balancer, err = r.newBalancer(); err != nil {
+	w.space = w.newSpace(init)
+	w.multicast = w.newMulticast()
+	w.ipv6 = w.newIPv6()
+	if w.balancer, err = w.newBalancer(); err != nil {
 		return err
 	}
-	if r.names, err = names.New(r.namesOptions()); err != nil {
+	if w.names, err = names.New(w.namesOptions()); err != nil {
 		return err
 	}
-	if r.containers, err = r.newContainers(); err != nil {
+	if w.containers, err = w.newContainers(); err != nil {
 		return err
 	}
-	if r.exposer, err = r.newExposer(); err != nil {
+	if w.exposer, err = w.newExposer(); err != nil {
 		return err
 	}
-	if r.clients, err = r.newClients(); err != nil {
+	if w.clients, err = w.newClients(); err != nil {
 		return err
 	}
-	r.guard, r.policy = r.newGuard(), r.newPolicy()
-	r.network = r.newNetwork()
-	r.catalog = r.newCatalog()
-	r.tunnels = r.newTunnels(r.openDevice)
-	if r.routes, err = r.newRoutes(); err != nil {
+	w.guard, w.policy = w.newGuard(), w.newPolicy()
+	w.network = w.newNetwork()
+	w.catalog = w.newCatalog()
+	w.tunnels = w.newTunnels(w.openDevice)
+	if w.routes, err = w.newRoutes(); err != nil {
 		return err
 	}
-	r.routeDialer = r.newRouteDialer()
-	r.ports, r.holders = r.newPorts(), r.newHolders()
-	if r.mesh, err = r.newMesh(); err != nil {
+	w.routeDialer = w.newRouteDialer()
+	w.ports, w.holders = w.newPorts(), w.newHolders()
+	if w.mesh, err = w.newMesh(); err != nil {
 		return err
 	}
-	if r.targets, err = targets.New(r.mesh, r.db, r.log); err != nil {
+	if w.targets, err = targets.New(w.mesh, w.db, w.log); err != nil {
 		return err
 	}
-	r.diagnostics = r.newDiagnostics()
-	r.space.Start(r.mesh)
+	w.diagnostics = w.newDiagnostics()
+	w.space.Start(w.mesh)
 	return nil
 }
 
 // handleRPC dispatches a call from another host.
-func (r *Router) handleRPC(ctx context.Context, from peer.ID, method string, body []byte) ([]byte, error) {
+func (w *wiring) handleRPC(ctx context.Context, from peer.ID, method string, body []byte) ([]byte, error) {
 	// Every peer RPC is registered here, by its name or as "SERVICE.*" for all methods of a service.
 	handlers := map[string]func(context.Context, peer.ID, []byte) ([]byte, error){
-		diagnostics.MethodExamine: r.diagnostics.HandleExamine,
-		diagnostics.MethodLinks:   r.diagnostics.HandleLinks,
-		guard.MethodExplain:       r.guard.HandleExplain,
-		networks.MethodChoose:     r.networks.HandleChoose,
+		diagnostics.MethodExamine: w.diagnostics.HandleExamine,
+		diagnostics.MethodLinks:   w.diagnostics.HandleLinks,
+		guard.MethodExplain:       w.guard.HandleExplain,
+		networks.MethodChoose:     w.networks.HandleChoose,
 		"space.*": func(ctx context.Context, from peer.ID, body []byte) ([]byte, error) {
-			return r.space.Handle(ctx, from, method, body)
+			return w.space.Handle(ctx, from, method, body)
 		},
 	}
 	service, _, _ := strings.Cut(method, ".")
@@ -102,68 +112,68 @@ func (r *Router) handleRPC(ctx context.Context, from peer.ID, method string, bod
 	return nil, fmt.Errorf("unknown call %q", method) // other releases match this text
 }
 
-func (r *Router) newSpace(init space.Init) *space.Space {
+func (w *wiring) newSpace(init space.Init) *space.Space {
 	return space.New(space.Options{
-		ID:            r.id.ID(),
-		MeshID:        r.member.Secret.MeshID(),
-		Log:           r.log,
-		File:          r.db,
-		StateDir:      r.o.StateDir,
+		ID:            w.id.ID(),
+		MeshID:        w.member.Secret.MeshID(),
+		Log:           w.log,
+		File:          w.db,
+		StateDir:      w.o.StateDir,
 		Init:          init,
-		Off:           r.o.NoIPAM,
-		DefaultSubnet: r.o.DefaultSubnet,
-		Fresh:         r.launch.fresh,
-		Founded:       r.member.Founded,
-		Targets:       r.member.Targets,
-		Ephemeral:     r.o.Ephemeral,
-		LastGrant:     r.member.lastGrant(r.o.StateDir, r.id.ID(), r.log),
-		Passes:        &r.passes,
-		Poke:          r.pokeBoth,
-		Pass:          r.pass,
+		Off:           w.o.NoIPAM,
+		DefaultSubnet: w.o.DefaultSubnet,
+		Fresh:         w.launch.fresh,
+		Founded:       w.member.Founded,
+		Targets:       w.member.Targets,
+		Ephemeral:     w.o.Ephemeral,
+		LastGrant:     w.member.lastGrant(w.o.StateDir, w.id.ID(), w.log),
+		Passes:        &w.passes,
+		Poke:          w.reconciler.pokeBoth,
+		Pass:          w.reconciler.pass,
 		Check:         attach.CheckAddress,
-		Overlaps:      r.refuseUnderlay,
-		Silent:        r.tunnelSilent,
-		Recovery:      r.recoveryHint,
-		InUse:         func() []netip.Prefix { return r.networks.Snapshot().WithReserved() },
-		Networks:      func() []netip.Prefix { return r.networks.Snapshot().Local },
-		Pools:         func() []ipam.Pool { return r.networks.Snapshot().Pools },
+		Overlaps:      w.underlay.refuseUnderlay,
+		Silent:        w.tunnelSilent,
+		Recovery:      w.recoveryHint,
+		InUse:         func() []netip.Prefix { return w.networks.Snapshot().WithReserved() },
+		Networks:      func() []netip.Prefix { return w.networks.Snapshot().Local },
+		Pools:         func() []ipam.Pool { return w.networks.Snapshot().Pools },
 	})
 }
 
-func (r *Router) newMulticast() *multicast.Multicast {
+func (w *wiring) newMulticast() *multicast.Multicast {
 	return multicast.New(multicast.Options{
-		Self: r.id.ID(),
-		Mesh: r.member.Secret.MeshID().Control(),
+		Self: w.id.ID(),
+		Mesh: w.member.Secret.MeshID().Control(),
 		Port: multicastPort,
-		Log:  r.log,
-		News: r.wakeNames,
+		Log:  w.log,
+		News: w.wakeNames,
 	})
 }
 
-func (r *Router) namesOptions() names.Options {
-	o := r.o
+func (w *wiring) namesOptions() names.Options {
+	o := w.o
 	n := names.Options{
-		Self:       r.id.ID(),
-		Log:        r.log,
-		File:       r.db,
+		Self:       w.id.ID(),
+		Log:        w.log,
+		File:       w.db,
 		Domain:     o.Domain,
 		Nearest:    o.DNSOrder != OrderShuffle,
 		Gateway:    host.Gateway,
 		Listen:     o.DNSListen,
-		Bridge:     r.dockerBridge,
-		Guests:     r.host.Guests,
-		Hidden:     r.hiddenUntilReachable(),
-		Removed:    func(h mesh.Host) bool { return r.view.Load().isTakenOver(h) },
-		Refused:    r.networks.Refused,
-		Poke:       r.Poke,
-		Silent:     r.tunnelSilent,
-		Urgent:     r.enforcesRules,
-		Members:    r.multicast.SetAnnounced,
-		Clients:    r.dnsClients,
-		Balance:    r.servedTable,
+		Bridge:     w.dockerBridge,
+		Guests:     w.host.Guests,
+		Hidden:     w.hiddenUntilReachable(),
+		Removed:    func(h mesh.Host) bool { return w.view.Load().isTakenOver(h) },
+		Refused:    w.networks.Refused,
+		Poke:       w.reconciler.Poke,
+		Silent:     w.tunnelSilent,
+		Urgent:     w.enforcesRules,
+		Members:    w.multicast.SetAnnounced,
+		Clients:    w.dnsClients,
+		Balance:    w.servedTable,
 		NetNSID:    host.NetNSID,
-		Intercept:  r.intercept,
-		Containers: r.localRecords,
+		Intercept:  w.intercept,
+		Containers: w.localRecords,
 	}
 	if !o.NoDNS {
 		n.DNS = &dns.Options{
@@ -172,25 +182,25 @@ func (r *Router) namesOptions() names.Options {
 			Upstream:        o.Upstream,
 			FallbackTimeout: o.FallbackTimeout,
 			Forward:         o.DNSForward,
-			DialForward:     r.dialForward,
+			DialForward:     w.dialForward,
 			RefusePrivate:   o.DNSRebindProtect,
-			Log:             r.log,
+			Log:             w.log,
 		}
 	}
 	return n
 }
 
 // servedTable adds what this host derives to the mesh's DNS records: virtual IPs and IPv6 addresses.
-func (r *Router) servedTable(t *dns.Table) *dns.Table { return r.ipv6.WithAAAA(r.balancer.Update(t)) }
+func (w *wiring) servedTable(t *dns.Table) *dns.Table { return w.ipv6.WithAAAA(w.balancer.Update(t)) }
 
 // localRecords returns the names, multicast memberships and address claims that this host should announce, and
 // whether they have changed.
-func (r *Router) localRecords(must bool) (map[payload.NameKey]bool, map[netip.Prefix]bool, bool) {
-	f := r.mesh.State().Founding
-	members, news := r.multicast.Announced()
-	others := r.foreign()
-	ofClients, clientNews := r.clients.Announced(r.o.Domain, f.Subnet, others.Doubt)
-	all, claims, changed := r.containers.Announced(f.Range, f.Subnet, others, must || news || clientNews)
+func (w *wiring) localRecords(must bool) (map[payload.NameKey]bool, map[netip.Prefix]bool, bool) {
+	f := w.mesh.State().Founding
+	members, news := w.multicast.Announced()
+	others := w.reconciler.foreign()
+	ofClients, clientNews := w.clients.Announced(w.o.Domain, f.Subnet, others.Doubt)
+	all, claims, changed := w.containers.Announced(f.Range, f.Subnet, others, must || news || clientNews)
 	if changed {
 		for _, k := range ofClients {
 			all[k] = true
@@ -202,56 +212,56 @@ func (r *Router) localRecords(must bool) (map[payload.NameKey]bool, map[netip.Pr
 	return all, claims, changed
 }
 
-func (r *Router) newContainers() (*attach.Containers, error) {
-	inUse := func() []netip.Prefix { return r.networks.Snapshot().InUse }
+func (w *wiring) newContainers() (*attach.Containers, error) {
+	inUse := func() []netip.Prefix { return w.networks.Snapshot().InUse }
 	o := attach.Options{
-		Host:      r.host,
-		Docker:    r.docker,
-		File:      r.db,
-		Space:     r.space,
-		Log:       r.log,
-		Domain:    r.o.Domain,
-		RunDir:    r.o.RunDir,
-		Guarded:   r.guardedAddrs,
-		KeepHosts: r.o.NoRewriteHosts,
-		IPv6:      r.attachIPv6(),
-		Subnets:   attach.Subnets{InUse: inUse, Inside: r.names.Inside},
-		Passes:    &r.passes,
-		Poke:      r.pokeBoth,
-		Pass:      r.passWarnings,
-		PassLocal: r.passLocal,
+		Host:      w.host,
+		Docker:    w.docker,
+		File:      w.db,
+		Space:     w.space,
+		Log:       w.log,
+		Domain:    w.o.Domain,
+		RunDir:    w.o.RunDir,
+		Guarded:   w.guardedAddrs,
+		KeepHosts: w.o.NoRewriteHosts,
+		IPv6:      w.attachIPv6(),
+		Subnets:   attach.Subnets{InUse: inUse, Inside: w.names.Inside},
+		Passes:    &w.passes,
+		Poke:      w.reconciler.pokeBoth,
+		Pass:      w.reconciler.passWarnings,
+		PassLocal: w.reconciler.passLocal,
 
-		Reconciling: &r.applyMu,
+		Reconciling: &w.reconciler.applyMu,
 	}
-	if !r.o.NoPlugin {
-		o.AssignSubnet = r.networks.Assign
-		o.CheckStatic = r.networks.CheckStatic
-		o.CheckReturning = r.networks.CheckReturning
-		o.CheckNetwork = r.networks.CheckNetwork
-		o.EngineConnected = r.dockerChanged
+	if !w.o.NoPlugin {
+		o.AssignSubnet = w.networks.Assign
+		o.CheckStatic = w.networks.CheckStatic
+		o.CheckReturning = w.networks.CheckReturning
+		o.CheckNetwork = w.networks.CheckNetwork
+		o.EngineConnected = w.dockerChanged
 	}
-	if !r.o.NoDNS {
-		o.Server = r.names.Listening
-		o.Serve = r.names.Serve
+	if !w.o.NoDNS {
+		o.Server = w.names.Listening
+		o.Serve = w.names.Serve
 	}
-	o.StateLost = r.member.Lost
+	o.StateLost = w.member.Lost
 	return attach.New(o)
 }
 
-func (r *Router) newNetwork() *dockersetup.Network {
+func (w *wiring) newNetwork() *dockersetup.Network {
 	return dockersetup.NewNetwork(dockersetup.NetworkOptions{
-		NoPlugin:      r.o.NoPlugin,
-		DockerPending: r.o.DockerPending,
-		Log:           r.log,
-		Docker:        r.docker,
-		Driver:        gatewayDriver{attach.TrackedDriver{Networks: r.containers.Networks()}, r},
-		Space:         r.space,
-		Passes:        &r.passes,
+		NoPlugin:      w.o.NoPlugin,
+		DockerPending: w.o.DockerPending,
+		Log:           w.log,
+		Docker:        w.docker,
+		Driver:        gatewayDriver{attach.TrackedDriver{Networks: w.containers.Networks()}, &w.components},
+		Space:         w.space,
+		Passes:        &w.passes,
 	})
 }
 
-func (r *Router) newProxy() (*dockersetup.Proxy, error) {
-	o := r.o
+func (w *wiring) newProxy() (*dockersetup.Proxy, error) {
+	o := w.o
 	match, err := o.hostnameMatch()
 	if err != nil {
 		return nil, err
@@ -270,154 +280,154 @@ func (r *Router) newProxy() (*dockersetup.Proxy, error) {
 		rewrite.WithoutDNSLabel = attach.LabelWithoutDNS
 	}
 	if o.RewriteInspect {
-		rewrite.Interface, rewrite.IPv6 = r.containers.Interface, r.containers.InterfaceIPv6
+		rewrite.Interface, rewrite.IPv6 = w.containers.Interface, w.containers.InterfaceIPv6
 	}
-	return dockersetup.NewProxy(r.network, dockersetup.ProxyOptions{
+	return dockersetup.NewProxy(w.network, dockersetup.ProxyOptions{
 		Disabled: o.NoProxy,
 		Socket:   ProxySocket(o.RunDir),
 		Hosts:    o.proxyHosts(),
 		TLS:      o.ProxyTLS,
 		Rewrite:  rewrite,
 
-		Listeners: &r.listeners,
+		Listeners: &w.listeners,
 	}), nil
 }
 
-func (r *Router) newTunnels(open func(context.Context) (tunnel.Device, error)) *tunnel.Tunnels {
+func (w *wiring) newTunnels(open func(context.Context) (tunnel.Device, error)) *tunnel.Tunnels {
 	relays := relay.New(relay.Options{
-		Self:    r.id.ID(),
-		Mesh:    r.member.Secret.MeshID().Control(),
+		Self:    w.id.ID(),
+		Mesh:    w.member.Secret.MeshID().Control(),
 		Port:    relayPort,
-		Device:  r.o.Port,
-		Forward: !r.o.NoRelay,
-		Log:     r.log,
-		Member:  r.tunnelPlanned,
-		Works:   r.relayFound,
-		Connect: r.openRelayStream,
-		Direct:  r.directHosts,
+		Device:  w.o.Port,
+		Forward: !w.o.NoRelay,
+		Log:     w.log,
+		Member:  w.tunnelPlanned,
+		Works:   w.relayFound,
+		Connect: w.openRelayStream,
+		Direct:  w.directHosts,
 	})
 	return tunnel.New(tunnel.Options{
 		Relays:  relays,
-		ID:      r.id.ID(),
-		Key:     r.id.WireGuardPublic(),
-		MeshID:  r.member.Secret.MeshID(),
-		Port:    r.o.Port,
-		Log:     r.log,
-		Store:   r.db,
+		ID:      w.id.ID(),
+		Key:     w.id.WireGuardPublic(),
+		MeshID:  w.member.Secret.MeshID(),
+		Port:    w.o.Port,
+		Log:     w.log,
+		Store:   w.db,
 		Open:    open,
-		Connect: r.connect,
-		Poke:    r.Poke,
-		State:   r.meshState,
-		Refresh: r.refreshRecord,
-		Reject:  r.rejectKey,
-		RTT:     r.meshRTT,
+		Connect: w.reconciler.connect,
+		Poke:    w.reconciler.Poke,
+		State:   w.meshState,
+		Refresh: w.refreshRecord,
+		Reject:  w.rejectKey,
+		RTT:     w.meshRTT,
 
 		RouteMTU: routeMTU,
-		Verify:   r.verifyEndpoint,
+		Verify:   w.verifyEndpoint,
 	})
 }
 
 // openDevice adopts the existing WireGuard device, or creates one.
-func (r *Router) openDevice(ctx context.Context) (tunnel.Device, error) {
-	path, err := peer.ParseDatapath(r.o.Datapath)
+func (w *wiring) openDevice(ctx context.Context) (tunnel.Device, error) {
+	path, err := peer.ParseDatapath(w.o.Datapath)
 	if err != nil {
 		return nil, api.BadRequest("one of auto, kernel, userspace", "%v", err)
 	}
-	largest, err := r.mtus()
+	largest, err := w.underlay.mtus()
 	if err != nil {
 		return nil, err
 	}
 	return peer.Open(ctx, peer.Options{
 		Interface:  wireGuardName,
-		ListenPort: r.o.Port,
-		PrivateKey: r.id.WireGuardPrivate(),
+		ListenPort: w.o.Port,
+		PrivateKey: w.id.WireGuardPrivate(),
 		MTU:        max(largest.device, minTunnelMTU),
 		Datapath:   path,
-		RunDir:     r.o.RunDir,
-		Executable: r.o.DeviceCommand,
-		Links:      r.host,
-		Log:        r.log,
+		RunDir:     w.o.RunDir,
+		Executable: w.o.DeviceCommand,
+		Links:      w.host,
+		Log:        w.log,
 	})
 }
 
-func (r *Router) newMesh() (*mesh.Mesh, error) {
-	o, bind := r.o, netip.IPv6Unspecified()
+func (w *wiring) newMesh() (*mesh.Mesh, error) {
+	o, bind := w.o, netip.IPv6Unspecified()
 	if o.Host != "" {
 		bind = netip.MustParseAddr(o.Host)
 	}
-	keyring, err := r.openKeyringFile()
+	keyring, err := w.joiner.openKeyringFile()
 	if err != nil {
 		return nil, err
 	}
 	features := mesh.FeatureNetworks | mesh.FeatureAccess | mesh.FeatureRoutes | mesh.FeatureHolders |
-		mesh.FeatureNameCheck | mesh.FeatureQuickCalls | r.space.Features() | r.policy.Features()
+		mesh.FeatureNameCheck | mesh.FeatureQuickCalls | w.space.Features() | w.policy.Features()
 	return mesh.New(mesh.Options{
-		Identity:     r.id,
-		Secret:       r.member.Secret,
-		Keyring:      r.member.Keyring,
+		Identity:     w.id,
+		Secret:       w.member.Secret,
+		Keyring:      w.member.Keyring,
 		KeyringStore: keyring,
-		Token:        r.token,
+		Token:        w.joiner.token,
 		Nickname:     o.Nickname,
 		Features:     features,
 		Ephemeral:    o.ephemeralTimeout(),
-		Log:          r.log,
+		Log:          w.log,
 
 		Release:         o.Version,
-		VaryingFeatures: r.ipv6.Features,
+		VaryingFeatures: w.ipv6.Features,
 
-		Founding:  r.member.Founding,
-		Accept:    r.mayJoin,
-		Named:     r.member.Named,
-		Found:     r.found,
-		Targets:   r.member.Targets,
+		Founding:  w.member.Founding,
+		Accept:    w.joiner.mayJoin,
+		Named:     w.member.Named,
+		Found:     w.joiner.found,
+		Targets:   w.member.Targets,
 		Discovery: !o.NoDiscovery,
 		ConnLimit: o.ConnLimit,
-		IsRemoved: r.space.IsRemoved,
+		IsRemoved: w.space.IsRemoved,
 
 		BindHost:     bind,
-		ListenOnHost: r.listenOnHost,
+		ListenOnHost: w.listenOnHost,
 		Port:         o.Port,
 		GossipPort:   DefaultGossipPort,
 		GossipListen: o.gossipPort(),
-		Endpoints:    r.endpoints,
-		Device:       r.tunnels.Generation,
-		Tunnel:       r.tunnels,
-		Handle:       r.handleRPC,
-		Datagrams:    r.serveRelayStream,
+		Endpoints:    w.underlay.endpoints,
+		Device:       w.tunnels.Generation,
+		Tunnel:       w.tunnels,
+		Handle:       w.handleRPC,
+		Datagrams:    w.serveRelayStream,
 
-		HeardAt:         r.tunnels.HeardAt,
+		HeardAt:         w.tunnels.HeardAt,
 		ViaDefaultRoute: host.ViaDefaultRoute,
-		OnAddresses:     r.Poke,
+		OnAddresses:     w.reconciler.Poke,
 
-		Store:      r.db,
-		OnChange:   r.names.LogsChanged,
-		OnEvict:    r.pokeBoth,
-		Urgent:     r.enforcesRules,
-		Check:      r.checkEntry,
-		IsRequired: r.space.IsRequired,
-		Obsolete:   r.space.Obsolete,
+		Store:      w.db,
+		OnChange:   w.names.LogsChanged,
+		OnEvict:    w.reconciler.pokeBoth,
+		Urgent:     w.enforcesRules,
+		Check:      w.checkEntry,
+		IsRequired: w.space.IsRequired,
+		Obsolete:   w.space.Obsolete,
 	})
 }
 
-func (r *Router) newDiagnostics() *diagnostics.Service {
+func (w *wiring) newDiagnostics() *diagnostics.Service {
 	return diagnostics.New(diagnostics.Options{
-		Nickname:       r.o.Nickname,
-		Version:        r.o.Version,
-		StateDir:       r.o.StateDir,
-		Port:           r.o.Port,
-		DockerRequired: r.o.DockerAPI != "",
-		Plugin:         !r.o.NoPlugin,
-		Log:            r.log,
-		Host:           r.host,
-		Docker:         r.docker,
-		Containers:     attach.Examiner{Containers: r.containers},
-		Tunnels:        r.tunnels,
-		Mesh:           r.mesh,
-		Report:         r.Report,
-		Directory:      r.directory,
-		Reconcile:      r.pass,
-		Conflicts:      r.conflicts,
-		Published:      r.network.ExplainPorts,
-		Access:         r.examineAccess,
+		Nickname:       w.o.Nickname,
+		Version:        w.o.Version,
+		StateDir:       w.o.StateDir,
+		Port:           w.o.Port,
+		DockerRequired: w.o.DockerAPI != "",
+		Plugin:         !w.o.NoPlugin,
+		Log:            w.log,
+		Host:           w.host,
+		Docker:         w.docker,
+		Containers:     attach.Examiner{Containers: w.containers},
+		Tunnels:        w.tunnels,
+		Mesh:           w.mesh,
+		Report:         w.reporter.Report,
+		Directory:      w.reconciler.directory,
+		Reconcile:      w.reconciler.pass,
+		Conflicts:      w.reporter.conflicts,
+		Published:      w.network.ExplainPorts,
+		Access:         w.examineAccess,
 	})
 }

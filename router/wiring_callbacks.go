@@ -11,29 +11,29 @@ import (
 	"weft/router/relay"
 )
 
-// These callbacks let a component use one that makeParts creates after it. A method value such as r.tunnels.Silent
+// These callbacks let a component use one that makeParts creates after it. A method value such as w.tunnels.Silent
 // would capture the nil pointer; these read the field when they are called.
 
-func (r *Router) wakeNames() { r.names.Wake() }
+func (w *wiring) wakeNames() { w.names.Wake() }
 
-func (r *Router) dockerBridge() netip.Addr           { return r.containers.Bridge() }
-func (r *Router) dnsClients() map[string]*dns.Client { return r.containers.Clients() }
-func (r *Router) dockerChanged()                     { r.network.DockerChanged() }
+func (w *wiring) dockerBridge() netip.Addr           { return w.containers.Bridge() }
+func (w *wiring) dnsClients() map[string]*dns.Client { return w.containers.Clients() }
+func (w *wiring) dockerChanged()                     { w.network.DockerChanged() }
 
-func (r *Router) tunnelSilent(id peer.ID) bool  { return r.tunnels.Silent(id) }
-func (r *Router) tunnelPlanned(id peer.ID) bool { return r.tunnels.Planned(id) }
-func (r *Router) relayFound()                   { r.tunnels.Found() }
-func (r *Router) directHosts() []relay.Host     { return r.tunnels.Direct() }
-func (r *Router) plannedMTU() int               { return r.view.Load().MTU }
+func (w *wiring) tunnelSilent(id peer.ID) bool  { return w.tunnels.Silent(id) }
+func (w *wiring) tunnelPlanned(id peer.ID) bool { return w.tunnels.Planned(id) }
+func (w *wiring) relayFound()                   { w.tunnels.Found() }
+func (w *wiring) directHosts() []relay.Host     { return w.tunnels.Direct() }
+func (r *reconciler) plannedMTU() int           { return r.view.Load().MTU }
 
-func (r *Router) meshState() *mesh.State          { return r.mesh.State() }
-func (r *Router) refreshRecord()                  { r.mesh.Refresh() }
-func (r *Router) rejectKey(id peer.ID, why error) { r.mesh.RejectKey(id, why) }
+func (w *wiring) meshState() *mesh.State          { return w.mesh.State() }
+func (w *wiring) refreshRecord()                  { w.mesh.Refresh() }
+func (w *wiring) rejectKey(id peer.ID, why error) { w.mesh.RejectKey(id, why) }
 
-func (r *Router) meshRTT(id peer.ID) time.Duration { return r.mesh.RTT(id) }
+func (w *wiring) meshRTT(id peer.ID) time.Duration { return w.mesh.RTT(id) }
 
-func (r *Router) openRelayStream(ctx context.Context, id peer.ID) (relay.Stream, error) {
-	return r.mesh.OpenDatagrams(ctx, id, r.tunnels.Endpoints(id)...)
+func (w *wiring) openRelayStream(ctx context.Context, id peer.ID) (relay.Stream, error) {
+	return w.mesh.OpenDatagrams(ctx, id, w.tunnels.Endpoints(id)...)
 }
 
-func (r *Router) serveRelayStream(id peer.ID, d *mesh.Datagrams) { r.tunnels.Relays().Serve(id, d) }
+func (w *wiring) serveRelayStream(id peer.ID, d *mesh.Datagrams) { w.tunnels.Relays().Serve(id, d) }

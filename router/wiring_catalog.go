@@ -6,26 +6,26 @@ import (
 	"weft/router/report"
 )
 
-func (r *Router) newCatalog() *catalog.Feature {
+func (w *wiring) newCatalog() *catalog.Feature {
 	return catalog.NewFeature(catalog.FeatureOptions{
-		Enabled:      r.o.Catalog,
+		Enabled:      w.o.Catalog,
 		Addr:         host.Gateway,
-		Node:         r.o.Nickname,
-		Log:          r.log,
-		Listeners:    &r.listeners,
-		Poke:         r.Poke,
-		Entries:      &r.entries,
-		Containers:   r.containers,
-		Mesh:         r.meshState,
-		Services:     r.catalogServices,
-		Directory:    r.directory,
-		NamesChanged: r.names.Changed,
-		Reconciled:   r.passes.Next,
+		Node:         w.o.Nickname,
+		Log:          w.log,
+		Listeners:    &w.listeners,
+		Poke:         w.reconciler.Poke,
+		Entries:      &w.entries,
+		Containers:   w.containers,
+		Mesh:         w.meshState,
+		Services:     w.reporter.catalogServices,
+		Directory:    w.reconciler.directory,
+		NamesChanged: w.names.Changed,
+		Reconciled:   w.passes.Next,
 	})
 }
 
 // catalogServices returns the services of all hosts.
-func (r *Router) catalogServices() []report.Service {
+func (r *reporter) catalogServices() []report.Service {
 	st, v := r.mesh.State(), r.view.Load()
 	rep := report.Report{DNS: r.names.Report(), Networks: v.networkReport()}
 	for _, h := range st.Hosts {

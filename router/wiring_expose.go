@@ -8,30 +8,30 @@ import (
 	"weft/router/expose"
 )
 
-func (r *Router) newExposer() (*expose.Exposer, error) {
+func (w *wiring) newExposer() (*expose.Exposer, error) {
 	lost := func() (addrs []netip.Addr) {
-		for _, s := range r.foreign().Stray {
+		for _, s := range w.reconciler.foreign().Stray {
 			addrs = append(addrs, s.Addr.Addr())
 		}
 		return addrs
 	}
 	changes := func() (names, pass <-chan struct{}) {
-		_, names = r.names.Table()
-		return names, r.passes.Next()
+		_, names = w.names.Table()
+		return names, w.passes.Next()
 	}
 	return expose.New(expose.Options{
-		Host:        r.host,
-		Containers:  attach.Own{Containers: r.containers},
-		File:        r.db,
-		Log:         r.log,
-		Domain:      r.o.Domain,
-		Node:        r.o.Node,
-		Directory:   r.directory,
+		Host:        w.host,
+		Containers:  attach.Own{Containers: w.containers},
+		File:        w.db,
+		Log:         w.log,
+		Domain:      w.o.Domain,
+		Node:        w.o.Node,
+		Directory:   w.reconciler.directory,
 		Lost:        lost,
-		Replacement: r.networks.Replacement,
+		Replacement: w.networks.Replacement,
 		Changes:     changes,
-		MTU:         r.plannedMTU,
-		Pass:        r.passWarnings,
+		MTU:         w.reconciler.plannedMTU,
+		Pass:        w.reconciler.passWarnings,
 	})
 }
 

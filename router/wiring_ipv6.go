@@ -9,30 +9,30 @@ import (
 	"weft/router/payload"
 )
 
-func (r *Router) ipv6Range() dualstack.Range {
-	return dualstack.ForMesh(r.member.Secret.MeshID().Control())
+func (w *wiring) ipv6Range() dualstack.Range {
+	return dualstack.ForMesh(w.member.Secret.MeshID().Control())
 }
 
-func (r *Router) newIPv6() *ipv6.Feature {
+func (w *wiring) newIPv6() *ipv6.Feature {
 	return ipv6.New(ipv6.Options{
-		Self:    r.id.ID(),
-		Range:   r.ipv6Range(),
-		Always:  r.o.IPv6,
-		Entries: &r.entries,
-		Local:   func() []payload.DualStack { return r.containers.DualStack() }, // r.containers is created later
+		Self:    w.id.ID(),
+		Range:   w.ipv6Range(),
+		Always:  w.o.IPv6,
+		Entries: &w.entries,
+		Local:   func() []payload.DualStack { return w.containers.DualStack() }, // w.containers is created later
 		Check:   host.CheckIPv6,
-		Refresh: r.refreshRecord,
+		Refresh: w.refreshRecord,
 	})
 }
 
-func (r *Router) attachIPv6() attach.IPv6Options {
+func (w *wiring) attachIPv6() attach.IPv6Options {
 	check := func() error {
-		largest, _ := r.mtus() // an unknown MTU is 0, which is not checked
-		return r.ipv6.Check(largest.device)
+		largest, _ := w.underlay.mtus() // an unknown MTU is 0, which is not checked
+		return w.ipv6.Check(largest.device)
 	}
 	return attach.IPv6Options{
-		Prefix:  r.ipv6Range().Prefix(),
-		Default: r.o.IPv6,
+		Prefix:  w.ipv6Range().Prefix(),
+		Default: w.o.IPv6,
 		IsOwn:   dockersetup.IsOwnNetwork,
 		Check:   check,
 	}

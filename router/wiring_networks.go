@@ -19,19 +19,19 @@ import (
 )
 
 // newNetworks creates the first component, so its callbacks must not be method values of the others.
-func (r *Router) newNetworks() (*networks.Tracker, error) {
+func (w *wiring) newNetworks() (*networks.Tracker, error) {
 	members := func() ([]mesh.Host, bool) {
-		if v := r.view.Load(); v != nil {
-			st := r.mesh.State()
+		if v := w.view.Load(); v != nil {
+			st := w.mesh.State()
 			// A removed host that has just returned still announces the subnets that were freed.
 			unaware := func(h mesh.Host) bool { return checksNames(h) && space.TakenBy(v.State, v.Ledger, h.ID) != "" }
 			return slices.DeleteFunc(v.membersOf(st), unaware), true
 		}
-		return slices.DeleteFunc(slices.Clone(r.mesh.State().Hosts), func(h mesh.Host) bool { return h.Self }), false
+		return slices.DeleteFunc(slices.Clone(w.mesh.State().Hosts), func(h mesh.Host) bool { return h.Self }), false
 	}
 	// The API proxy names its networks after their subnet, and such a name identifies nothing.
 	local := func() []payload.Network {
-		return slices.DeleteFunc(r.containers.Networks().Named(), func(n payload.Network) bool {
+		return slices.DeleteFunc(w.containers.Networks().Named(), func(n payload.Network) bool {
 			return n.Name == dockersetup.NetworkName(n.Subnet)
 		})
 	}
@@ -42,56 +42,56 @@ func (r *Router) newNetworks() (*networks.Tracker, error) {
 		return networks.Space{
 			Legacy:     slices.ContainsFunc(hosts, legacy),
 			Arbitrated: !slices.ContainsFunc(hosts, choosesAlone),
-			Range:      r.space.Range(),
-			Default:    r.space.DefaultSubnet(),
-			Occupied:   r.containers.Occupied,
+			Range:      w.space.Range(),
+			Default:    w.space.DefaultSubnet(),
+			Occupied:   w.containers.Occupied,
 		}
 	}
-	return networks.NewTracker(&r.entries, networks.Options{
-		Self:         r.id.ID(),
-		File:         r.db,
-		Log:          r.log,
-		State:        r.meshState,
+	return networks.NewTracker(&w.entries, networks.Options{
+		Self:         w.id.ID(),
+		File:         w.db,
+		Log:          w.log,
+		State:        w.meshState,
 		Members:      members,
-		InUse:        func() []netip.Prefix { return r.names.InUse() },
-		InUseOn:      func(id peer.ID) []netip.Prefix { return r.names.InUseOn(id) },
+		InUse:        func() []netip.Prefix { return w.names.InUse() },
+		InUseOn:      func(id peer.ID) []netip.Prefix { return w.names.InUseOn(id) },
 		Local:        local,
-		LocalSubnets: func() ([]netip.Prefix, []string) { return r.containers.Networks().Subnets() },
-		LocalPools:   func() []payload.Pool { return r.containers.Networks().Pools() },
-		Addresses:    func() []networks.Address { return r.containers.Addresses() },
+		LocalSubnets: func() ([]netip.Prefix, []string) { return w.containers.Networks().Subnets() },
+		LocalPools:   func() []payload.Pool { return w.containers.Networks().Pools() },
+		Addresses:    func() []networks.Address { return w.containers.Addresses() },
 		Checks:       checksNames,
-		Stale:        r.mayBeRestored,
-		Retained:     func() map[peer.ID][]netip.Prefix { return r.names.Retained() },
+		Stale:        w.mayBeRestored,
+		Retained:     func() map[peer.ID][]netip.Prefix { return w.names.Retained() },
 		Space:        addresses,
-		Owned:        func(id peer.ID) []netip.Prefix { return r.view.Load().Ring.Owned(ipam.Owner(id)) },
-		Responds:     func(id peer.ID) bool { return r.space.Responds(id) },
-		Call:         r.callWithin,
+		Owned:        func(id peer.ID) []netip.Prefix { return w.view.Load().Ring.Owned(ipam.Owner(id)) },
+		Responds:     func(id peer.ID) bool { return w.space.Responds(id) },
+		Call:         w.callWithin,
 	})
 }
 
 // callWithin implements networks.Options.Call.
-func (r *Router) callWithin(timeout time.Duration, to peer.ID, method string, body []byte) ([]byte, error) {
-	ctx, cancel := r.mesh.WithTimeout(context.Background(), timeout, to)
+func (w *wiring) callWithin(timeout time.Duration, to peer.ID, method string, body []byte) ([]byte, error) {
+	ctx, cancel := w.mesh.WithTimeout(context.Background(), timeout, to)
 	defer cancel()
-	return r.mesh.Call(ctx, to, method, body)
+	return w.mesh.Call(ctx, to, method, body)
 }
 
 func checksNames(h mesh.Host) bool { return h.Record.Has(mesh.FeatureNameCheck) }
 
 // mayBeRestored implements networks.Options.Stale. It excludes a router that has merely been away, because its
 // containers' traffic has kept flowing.
-func (r *Router) mayBeRestored() bool {
-	switch doubt, _ := r.db.Doubt(); doubt {
+func (w *wiring) mayBeRestored() bool {
+	switch doubt, _ := w.db.Doubt(); doubt {
 	case "", statefile.Away, statefile.Asleep:
 		return false
 	case statefile.Rebooted: // or only the run directory is new
-		return r.launch.madeDevice
+		return w.launch.madeDevice
 	}
 	return true
 }
 
 // yieldSubnets takes contested subnets from this host's idle Docker networks.
-func (r *Router) yieldSubnets() error {
+func (r *reconciler) yieldSubnets() error {
 	return r.containers.Networks().Yield(r.networks.Yielding(func() []ipam.Allocation {
 		_, lost, _ := r.space.Refresh()
 		return lost
@@ -100,7 +100,7 @@ func (r *Router) yieldSubnets() error {
 
 // withMisplaced adds the addresses that would reach another network to those that other hosts have taken over. Both
 // kinds stay disconnected and unnamed until they are replaced.
-func (r *Router) withMisplaced(stray []ipam.Allocation) []ipam.Allocation {
+func (r *reconciler) withMisplaced(stray []ipam.Allocation) []ipam.Allocation {
 	for _, m := range r.networks.Misplaced() {
 		if !slices.Contains(stray, m.Allocation) {
 			stray = append(stray, m.Allocation)
@@ -110,7 +110,7 @@ func (r *Router) withMisplaced(stray []ipam.Allocation) []ipam.Allocation {
 }
 
 // misplacedAddrs returns report.Report.Misplaced.
-func (r *Router) misplacedAddrs() (addrs []netip.Prefix) {
+func (r *reporter) misplacedAddrs() (addrs []netip.Prefix) {
 	for _, m := range r.networks.Misplaced() {
 		addrs = append(addrs, m.Addr)
 	}
@@ -118,22 +118,22 @@ func (r *Router) misplacedAddrs() (addrs []netip.Prefix) {
 }
 
 // foreign returns the addresses that this host must not announce now.
-func (r *Router) foreign() attach.Foreign {
+func (r *reconciler) foreign() attach.Foreign {
 	f := attach.Foreign(r.space.Foreign())
 	f.Stray = r.withMisplaced(f.Stray)
 	return f
 }
 
 // recoveryHint implements space.Options.Recovery. A misplaced address has its own notice.
-func (r *Router) recoveryHint(lost ipam.Allocation) string {
-	if slices.Contains(r.withMisplaced(nil), lost) {
+func (w *wiring) recoveryHint(lost ipam.Allocation) string {
+	if slices.Contains(w.reconciler.withMisplaced(nil), lost) {
 		return ""
 	}
-	return r.containers.Recovery(lost)
+	return w.containers.Recovery(lost)
 }
 
 // retainedNetworks lists the subnets that only removed hosts keep in use.
-func (r *Router) retainedNetworks() (out []report.RetainedNetwork) {
+func (r *reporter) retainedNetworks() (out []report.RetainedNetwork) {
 	for _, n := range r.networks.Retained() {
 		out = append(out, report.RetainedNetwork{Name: n.Name, Subnet: n.Subnet, Host: n.Host})
 	}
@@ -141,7 +141,7 @@ func (r *Router) retainedNetworks() (out []report.RetainedNetwork) {
 }
 
 // networkNotices describes failed joins, misplaced addresses and unintended conflicts between networks.
-func (r *Router) networkNotices() []report.Notice {
+func (r *reporter) networkNotices() []report.Notice {
 	out := r.containers.Networks().Problems()
 	out = append(out, r.containers.MisplacedNotices(r.networks.Misplaced())...)
 	for _, c := range r.networks.Conflicts() {

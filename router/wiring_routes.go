@@ -12,35 +12,35 @@ import (
 	"weft/router/internal/routes"
 )
 
-func (r *Router) newRoutes() (*routes.Feature, error) {
-	accept, err := routes.ParseAccept(r.o.AcceptRoutes)
+func (w *wiring) newRoutes() (*routes.Feature, error) {
+	accept, err := routes.ParseAccept(w.o.AcceptRoutes)
 	if err != nil {
 		return nil, err
 	}
 	// A route changes what other firewalls must admit, so the last trace is outdated.
 	passAndTrace := func(ctx context.Context) []string {
-		return mismatchWarnings(errors.Join(r.pass(ctx), r.host.Tracer().Trace()))
+		return mismatchWarnings(errors.Join(w.reconciler.pass(ctx), w.host.Tracer().Trace()))
 	}
 	return routes.New(routes.Options{
 		Accept:  accept,
-		File:    r.db,
-		Log:     r.log,
-		Entries: &r.entries,
-		Kernel:  r.host,
-		Tunnels: r.tunnels,
-		State:   r.meshState,
-		Subnets: r.networks.Snapshot,
-		Poke:    r.Poke,
+		File:    w.db,
+		Log:     w.log,
+		Entries: &w.entries,
+		Kernel:  w.host,
+		Tunnels: w.tunnels,
+		State:   w.meshState,
+		Subnets: w.networks.Snapshot,
+		Poke:    w.reconciler.Poke,
 		Pass:    passAndTrace,
-		Refusal: r.host.Refusal,
+		Refusal: w.host.Refusal,
 	})
 }
 
-func (r *Router) newRouteDialer() *routes.Dialer {
+func (w *wiring) newRouteDialer() *routes.Dialer {
 	var servers []netip.Addr
-	for _, all := range r.o.DNSForward {
+	for _, all := range w.o.DNSForward {
 		for _, s := range all {
-			if !r.o.NoDNS {
+			if !w.o.NoDNS {
 				servers = append(servers, s.Addr().Unmap())
 			}
 		}
@@ -48,19 +48,19 @@ func (r *Router) newRouteDialer() *routes.Dialer {
 	return routes.NewDialer(routes.DialerOptions{
 		Servers:    servers,
 		Key:        attach.RoutedKey,
-		Namespaces: attach.Own{Containers: r.containers},
-		Plan:       r.routes.Plan,
-		Passes:     &r.passes,
-		Log:        r.log,
+		Namespaces: attach.Own{Containers: w.containers},
+		Plan:       w.routes.Plan,
+		Passes:     &w.passes,
+		Log:        w.log,
 	})
 }
 
 // dialForward is for the DNS server, which is created before the routes.
-func (r *Router) dialForward(ctx context.Context, network string, server netip.AddrPort) (net.Conn, error) {
-	return r.routeDialer.Dial(ctx, network, server)
+func (w *wiring) dialForward(ctx context.Context, network string, server netip.AddrPort) (net.Conn, error) {
+	return w.routeDialer.Dial(ctx, network, server)
 }
 
 // explainRoute is for the guard, which is created before the routes.
-func (r *Router) explainRoute(source, target netip.Addr) (doctor.Result, peer.ID, bool) {
-	return r.routes.Plan().Explain(source, target)
+func (w *wiring) explainRoute(source, target netip.Addr) (doctor.Result, peer.ID, bool) {
+	return w.routes.Plan().Explain(source, target)
 }

@@ -19,7 +19,7 @@ func TestRPCDispatch(t *testing.T) {
 		"doctor.new":     false,
 		"":               false,
 	} {
-		_, err := r.handleRPC(t.Context(), peer.ID{}, method, []byte("{}"))
+		_, err := r.wiring.handleRPC(t.Context(), peer.ID{}, method, []byte("{}"))
 		if unknown := err != nil && strings.HasPrefix(err.Error(), "unknown call"); unknown == known {
 			t.Errorf("handleRPC(%q) returned %v, want known: %v", method, err, known)
 		}

@@ -15,6 +15,6 @@ func routeMTU(a netip.Addr) int {
 }
 
 // verifyEndpoint is a callback like those in wiring_callbacks.go.
-func (r *Router) verifyEndpoint(ctx context.Context, id peer.ID, at netip.AddrPort) error {
-	return r.mesh.VerifyEndpoint(ctx, id, at)
+func (w *wiring) verifyEndpoint(ctx context.Context, id peer.ID, at netip.AddrPort) error {
+	return w.mesh.VerifyEndpoint(ctx, id, at)
 }

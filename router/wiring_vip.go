@@ -10,32 +10,32 @@ import (
 	"weft/router/internal/vip"
 )
 
-func (r *Router) newBalancer() (*vip.Balancer, error) {
+func (w *wiring) newBalancer() (*vip.Balancer, error) {
 	// WireGuard clients are not behind the bridge; their registry is created later. Any pod may be the cluster's DNS
 	// server, whose answers reach pods on other hosts.
 	needsReplicas := func(a netip.Addr) bool {
-		v := r.view.Load()
+		v := w.view.Load()
 		isPod := v != nil && v.Plan.Pods[a]
-		return r.clients.HasAddr(a) || isPod
+		return w.clients.HasAddr(a) || isPod
 	}
 	o := vip.Options{
-		Kernel:  r.host,
-		File:    r.db,
-		Log:     r.log,
-		Domain:  r.o.Domain,
-		Subnets: r.networks.Snapshot,
-		Poke:    r.Poke,
+		Kernel:  w.host,
+		File:    w.db,
+		Log:     w.log,
+		Domain:  w.o.Domain,
+		Subnets: w.networks.Snapshot,
+		Poke:    w.reconciler.Poke,
 		Remote:  needsReplicas,
-		Self:    r.id.ID().String(),
+		Self:    w.id.ID().String(),
 	}
-	if r.o.Balance == BalanceNear {
-		o.Ping = r.pingReplicaHosts
+	if w.o.Balance == BalanceNear {
+		o.Ping = w.pingReplicaHosts
 	}
 	return vip.New(o)
 }
 
 // pingReplicaHosts implements vip.Options.Ping.
-func (r *Router) pingReplicaHosts(ctx context.Context, hosts []string) map[string]time.Duration {
+func (w *wiring) pingReplicaHosts(ctx context.Context, hosts []string) map[string]time.Duration {
 	const pings = 3 // so that a lost one does not make a host distant
 	var ids []peer.ID
 	for _, host := range hosts {
@@ -44,7 +44,7 @@ func (r *Router) pingReplicaHosts(ctx context.Context, hosts []string) map[strin
 		}
 	}
 	rtts := map[string]time.Duration{}
-	for id, trips := range r.diagnostics.RoundTrips(ctx, pings, ids...) {
+	for id, trips := range w.diagnostics.RoundTrips(ctx, pings, ids...) {
 		rtts[id.String()] = trips.Fastest
 	}
 	return rtts
