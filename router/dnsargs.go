@@ -29,15 +29,6 @@ func dnsArgs(server netip.Addr, domain string, hosts []string) string {
 	return args + "\n"
 }
 
-func (r *reporter) dnsArgs() string {
-	server, _ := r.names.Address()
-	return dnsArgs(server, r.o.Domain, dns.SearchDomains())
-}
-
-func (r *Router) writeDNSArgs() error {
-	return os.WriteFile(filepath.Join(r.o.RunDir, dnsArgsFile), []byte(r.reporter.dnsArgs()), 0o644)
-}
-
 // DNSArgsOffline returns the output of `weft dns-args` when the router is unavailable: what the last router cached,
 // or the defaults if none has run since boot.
 func DNSArgsOffline(runDir string) string {

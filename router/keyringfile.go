@@ -20,21 +20,6 @@ type keyringFile struct {
 	mesh secret.MeshID
 }
 
-// openKeyringFile returns the store. A host without a token file starts afresh, but keeps the evictions
-// that it knows unless it creates a new mesh: a failed launch also removes the token file.
-func (j *joiner) openKeyringFile() (keyringFile, error) {
-	f := keyringFile{j.o.StateDir, j.member.Secret.MeshID()}
-	saved, err := f.Load("")
-	if err != nil || !j.member.Newcomer || saved == nil {
-		return f, err
-	}
-	k, err := secret.ParseSignedKeyring(saved[keyringFileName])
-	if err == nil && len(k.Evicted) > 0 && !j.member.Founded {
-		return f, nil
-	}
-	return f, os.Remove(filepath.Join(f.dir, keyringFileName))
-}
-
 // Load returns nothing if the file belongs to another mesh.
 func (f keyringFile) Load(string) (map[string][]byte, error) {
 	b, err := os.ReadFile(filepath.Join(f.dir, keyringFileName))

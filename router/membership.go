@@ -2,26 +2,23 @@ package router
 
 import (
 	"cmp"
-	"context"
 	"crypto/rand"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"weft/api"
-	"weft/router/statefile"
-
 	"weft/internal/statedb"
 	"weft/internal/textinput"
 	"weft/mesh"
 	"weft/mesh/secret"
+	"weft/router/statefile"
 )
 
 // membership is the mesh that this host belongs to, or wants to join.
@@ -302,26 +299,6 @@ func (m membership) commit(o Options, db store) error {
 	return writeToken(o.StateDir, m.Secret)
 }
 
-// joiner maintains this host's membership while the router runs: it accepts or refuses a contacted mesh, waits
-// for peers, issues tokens, and stores what the next launch needs.
-type joiner struct {
-	*shared
-	underlay   *underlay
-	reconciler *reconciler
-}
-
-// forgetMembership discards the state of a rejected join, so that the next launch can use another secret or create
-// a mesh.
-func (j *joiner) forgetMembership() error {
-	if j.member.Lost || (len(j.o.Targets) == 0 && j.o.Token == "") {
-		return nil // an earlier, successful launch chose this mesh
-	}
-	if err := j.db.Apply(bucket, nil, []string{keyTargets, keyNamed, keyFounding, keyInit}); err != nil {
-		return err
-	}
-	return removeToken(j.o.StateDir)
-}
-
 func removeToken(dir string) error {
 	if err := os.Remove(filepath.Join(dir, tokenFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove token: %w", err)
@@ -365,51 +342,3 @@ func writeToken(dir string, s secret.Secret) error {
 // WriteFileDurable atomically replaces path with a file of mode 0600, and syncs it. After a crash, path has either
 // its old or its new contents.
 func WriteFileDurable(path string, b []byte) error { return statedb.WriteFile(path, b) }
-
-// tokenHosts is how many hosts a token lists, so that a joining host is likely to find one that is up.
-const tokenHosts = 4
-
-// joinAddrs returns the endpoints for a token: all of this host's, and one each for a few other live hosts.
-func (j *joiner) joinAddrs() []netip.AddrPort {
-	out := j.underlay.endpoints()
-	others := 0
-	for _, h := range j.mesh.State().Hosts {
-		if at := h.Record.JoinAddrs(); !h.Self && h.Liveness == mesh.Alive && len(at) > 0 && others < tokenHosts-1 {
-			out = append(out, at[0])
-			others++
-		}
-	}
-	return out
-}
-
-// token returns the output of `weft token`: the secret and the endpoints of some members.
-func (j *joiner) token() string {
-	k := j.mesh.Keyring()
-	t := secret.Token{Secret: j.member.Secret, Number: k.Number, Current: k.Current}
-	for _, e := range j.joinAddrs() {
-		t.Endpoints = append(t.Endpoints, e.String())
-	}
-	return t.Encode()
-}
-
-// adoptFounding persists the mesh parameters once a joining host has learned them.
-func (j *joiner) adoptFounding(ctx context.Context) error {
-	if !j.member.Founding.IsZero() {
-		return nil
-	}
-	var f mesh.Founding
-	if j.passes.Until(ctx, func() bool { f = j.mesh.State().Founding; return !f.IsZero() }) != nil {
-		return nil
-	}
-	b, err := f.MarshalBinary()
-	if err != nil {
-		return err
-	}
-	if err := j.db.Apply(bucket, map[string][]byte{keyFounding: b}, nil); err != nil {
-		return err
-	}
-	j.log.Info("joined the mesh", "mesh", j.member.Secret.MeshID().String(), "founder", f.Founder.String())
-	j.containers.Restore()
-	j.reconciler.Poke()
-	return nil
-}

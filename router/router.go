@@ -6,11 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"log/slog"
-	"net/netip"
 	"os"
-	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,39 +14,12 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"weft/api"
-	"weft/docker"
 	"weft/host"
-	"weft/internal/portmap"
 	"weft/internal/relisten"
 	"weft/internal/statedb"
-	"weft/internal/wait"
-	"weft/ipam"
-	"weft/mesh"
-	"weft/peer"
-	"weft/router/attach"
-	"weft/router/expose"
-	"weft/router/internal/catalog"
-	"weft/router/internal/diagnostics"
-	"weft/router/internal/directory"
-	"weft/router/internal/dockersetup"
-	"weft/router/internal/guard"
-	"weft/router/internal/holders"
-	"weft/router/internal/ipv6"
-	"weft/router/internal/networks"
 	"weft/router/internal/peerlog"
-	"weft/router/internal/policy"
-	"weft/router/internal/replicated"
-	"weft/router/internal/routes"
-	"weft/router/internal/targets"
-	"weft/router/internal/vip"
-	"weft/router/internal/wgclients"
-	"weft/router/multicast"
-	"weft/router/names"
-	"weft/router/payload"
 	"weft/router/report"
 	"weft/router/space"
-	"weft/router/statefile"
-	"weft/router/tunnel"
 )
 
 const (
@@ -101,64 +70,6 @@ func assemble(s *shared) *Router {
 	return r
 }
 
-// shared is the state that all parts of a router use. Its fields are assigned only while the router starts.
-type shared struct {
-	o      Options
-	log    *slog.Logger
-	id     *peer.Identity
-	launch launchState
-	member membership
-	db     *statefile.File
-
-	mesh   *mesh.Mesh
-	host   *host.Host
-	docker *docker.Client
-
-	components
-	listeners relisten.Set
-
-	view   atomic.Pointer[view] // the state and plan of the last pass
-	passes wait.Broadcast       // woken after every pass
-
-	entries replicated.Registry // oplog entry kinds that features have registered
-}
-
-// components are the features of a router, which makeParts creates.
-type components struct {
-	space       *space.Space
-	containers  *attach.Containers
-	names       *names.Names
-	networks    *networks.Tracker
-	exposer     *expose.Exposer
-	clients     *wgclients.Registry
-	routes      *routes.Feature
-	routeDialer *routes.Dialer
-	balancer    *vip.Balancer
-	multicast   *multicast.Multicast
-	tunnels     *tunnel.Tunnels
-	ports       *portmap.Mapper
-	network     *dockersetup.Network
-	diagnostics *diagnostics.Service
-	guard       *guard.Guard
-	policy      *policy.Feature
-	holders     *holders.Registry
-	ipv6        *ipv6.Feature
-	catalog     *catalog.Feature
-	targets     *targets.Book
-}
-
-// launchState is what the router knows about its own launch.
-type launchState struct {
-	fresh      bool                      // there was no state before this launch
-	madeDevice bool                      // this launch created the tunnel device
-	kept       atomic.Bool               // see Keep
-	declined   atomic.Pointer[api.Error] // why this host refused to join a mesh that it contacted
-	began      time.Time
-	dnsErr     error // why the first pass could not open the DNS listeners
-	kernelErr  error // the result of a kernel check that did not prevent the start
-	dockerErr  error // why --docker-api could not be reached at the start
-}
-
 // ending records whether and why the router exits.
 type ending struct {
 	c       chan struct{} // closed once, when a stop or reset is complete
@@ -168,29 +79,6 @@ type ending struct {
 
 	connecting sync.RWMutex // read-locked during POST /connect, to delay a restart: see awaitSwitch
 	switching  atomic.Bool  // the router exits in order to join another mesh
-}
-
-// view is an immutable snapshot of the state and plan of one pass.
-type view struct {
-	State  *mesh.State
-	Folded payload.Folded
-	Ring   *ipam.Ring
-	Ledger *ipam.Ledger      // nil while the range is not known
-	Stray  []ipam.Allocation // local allocations in ranges that another host now owns
-	Plan   plan
-	MTU    int
-	// Servers are the addresses on which the DNS server listens for containers.
-	Servers []netip.Addr
-	// Directory has the networks and members. reconciler.directory adds the current names.
-	Directory directory.Directory
-
-	// Plan follows from these.
-	inputs   inputs
-	meshPlan meshPlan
-	// members are the other hosts that may still run containers: those not reset, evicted or removed.
-	members []mesh.Host
-	// allowed are the allowed IPs of each peer, as the tunnels have them.
-	allowed map[peer.ID][]netip.Prefix
 }
 
 // New validates the options, locks the run directory and opens the state. It does not change the host's network or
@@ -262,52 +150,6 @@ func New(o Options) (_ *Router, err error) {
 		"version", o.Version, "peer", r.id.ID().String(), "name", o.Nickname, "new_identity", r.launch.fresh)
 	return r, nil
 }
-
-// nicknameOf returns a host's nickname as of the last reconciliation, or "". It takes no lock.
-func (r *reconciler) nicknameOf(id peer.ID) string {
-	v := r.view.Load()
-	if v == nil {
-		return ""
-	}
-	h, _ := v.State.Host(id)
-	return h.Record.Nickname
-}
-
-// openState loads the host's identity and mesh membership. crashed is true if the last router did not exit cleanly.
-func (r *Router) openState(crashed bool) error {
-	o, empty := r.o, emptyState(r.o.StateDir)
-	var err error
-	if r.id, r.launch.fresh, err = peer.LoadIdentity(o.StateDir); err != nil {
-		return err
-	}
-	r.launch.fresh = r.launch.fresh && empty
-	if r.db, err = statefile.Open(o.StateDir, o.RunDir); err != nil {
-		return err
-	}
-	damaged := r.db.Damaged
-	if damaged != "" {
-		r.log.Error(damaged, "restore", statefile.RestoreTip(o.StateDir))
-	}
-	if r.member, err = resolveMembership(o, r.db, crashed); err != nil {
-		var e *api.Error
-		if damaged != "" && errors.As(err, &e) {
-			err = &api.Error{Msg: damaged, Err: err, Code: e.Code, Tip: e.Tip}
-		}
-		return err
-	}
-	if r.member.Lost && damaged == "" {
-		r.log.Error("the state file is gone; recovering from this host's peers")
-	}
-	if r.member.Newcomer {
-		if err := mesh.Forget(r.db); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// Poke requests a reconciliation. It never blocks.
-func (r *reconciler) Poke() { wait.Signal(r.poke) }
 
 // Report returns the router's current state.
 func (r *Router) Report() report.Report { return r.reporter.Report() }
@@ -438,71 +280,4 @@ func (r *Router) Run(ctx context.Context) (err error) {
 		return nil
 	}
 	return err
-}
-
-// clearFailure removes what a failed first launch wrote, so that the next launch starts afresh. Earlier state is
-// kept.
-func (r *Router) clearFailure() error {
-	hadState := !r.launch.fresh && !r.member.Newcomer
-	if hadState || r.launch.kept.Load() {
-		return nil
-	}
-	if !r.launch.fresh {
-		return removeToken(r.o.StateDir)
-	}
-	o := r.o
-	o.RunDir = "" // keep the log, which explains the failure
-	var err error
-	if r.launch.madeDevice {
-		err = r.host.Remove()
-	}
-	return errors.Join(err, removeFiles(o))
-}
-
-// emptyState reports whether a state directory contains no files from an earlier router.
-func emptyState(dir string) bool {
-	for _, f := range []string{"identity", tokenFile, statefile.Name} {
-		if _, err := os.Lstat(filepath.Join(dir, f)); !errors.Is(err, fs.ErrNotExist) {
-			return false
-		}
-	}
-	return true
-}
-
-// start creates or adopts the WireGuard device and runs the first pass, before any listener opens.
-func (r *Router) start(ctx context.Context) error {
-	if err := cmp.Or(r.checkKernel(), r.policy.Load()); err != nil {
-		return err
-	}
-	if err := r.host.OwnTables(); errors.Is(err, errors.ErrUnsupported) {
-		r.log.Info("before Linux 6.9, `nft flush ruleset` disables weft's firewall until the router has repaired it")
-	} else if err != nil {
-		r.log.Warn("cannot protect the firewall tables from other programs", "err", err)
-	}
-	r.loadFastPath()
-	if err := r.member.commit(r.o, r.db); err != nil {
-		return err
-	}
-	var err error
-	if r.launch.madeDevice, err = r.tunnels.Open(ctx); err != nil {
-		return err
-	}
-	dropHeldSockets(r.o.RunDir)
-	if err := r.writeDNSArgs(); err != nil {
-		return fmt.Errorf("write the dns-args file: %w", err)
-	}
-	r.launch.began = time.Now()
-	time.AfterFunc(sessionGrace, r.Poke) // decides again which hosts are hidden
-	r.startContainers(ctx)
-	r.names.Start(r.mesh)
-	r.mesh.SetBase(func() []mesh.Draft { return slices.Concat(r.space.Base(), r.names.Base(), r.entries.Base()) })
-	// Other errors of the first pass concern single containers or routes; they are logged, and the loop retries.
-	r.launch.dnsErr = dnsListenError(r.reconciler.pass(ctx))
-	return nil
-}
-
-// pokeBoth wakes both the reconciliation loop and the loop that publishes names.
-func (r *reconciler) pokeBoth() {
-	r.names.Wake()
-	r.Poke()
 }

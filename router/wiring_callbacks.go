@@ -2,10 +2,13 @@ package router
 
 import (
 	"context"
+	"net"
 	"net/netip"
+	"strconv"
 	"time"
 
 	"weft/dns"
+	"weft/internal/relisten"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/relay"
@@ -24,7 +27,6 @@ func (w *wiring) tunnelSilent(id peer.ID) bool  { return w.tunnels.Silent(id) }
 func (w *wiring) tunnelPlanned(id peer.ID) bool { return w.tunnels.Planned(id) }
 func (w *wiring) relayFound()                   { w.tunnels.Found() }
 func (w *wiring) directHosts() []relay.Host     { return w.tunnels.Direct() }
-func (r *reconciler) plannedMTU() int           { return r.view.Load().MTU }
 
 func (w *wiring) meshState() *mesh.State          { return w.mesh.State() }
 func (w *wiring) refreshRecord()                  { w.mesh.Refresh() }
@@ -37,3 +39,7 @@ func (w *wiring) openRelayStream(ctx context.Context, id peer.ID) (relay.Stream,
 }
 
 func (w *wiring) serveRelayStream(id peer.ID, d *mesh.Datagrams) { w.tunnels.Relays().Serve(id, d) }
+
+func (w *wiring) listenOnHost(ctx context.Context, open relisten.Open) (net.Listener, error) {
+	return w.listeners.Listen(ctx, "host", net.JoinHostPort(w.o.Host, strconv.Itoa(w.o.Port)), open)
+}

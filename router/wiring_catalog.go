@@ -3,7 +3,6 @@ package router
 import (
 	"weft/host"
 	"weft/router/internal/catalog"
-	"weft/router/report"
 )
 
 func (w *wiring) newCatalog() *catalog.Feature {
@@ -22,16 +21,4 @@ func (w *wiring) newCatalog() *catalog.Feature {
 		NamesChanged: w.names.Changed,
 		Reconciled:   w.passes.Next,
 	})
-}
-
-// catalogServices returns the services of all hosts.
-func (r *reporter) catalogServices() []report.Service {
-	st, v := r.mesh.State(), r.view.Load()
-	rep := report.Report{DNS: r.names.Report(), Networks: v.networkReport()}
-	for _, h := range st.Hosts {
-		if !v.Folded.Gone[h.ID] && (h.Self || !r.space.IsRemoved(h.ID)) {
-			rep.Router.Peers = append(rep.Router.Peers, r.peerReport(h, v, ""))
-		}
-	}
-	return report.AllServices(rep)
 }

@@ -1,7 +1,6 @@
 package router
 
 import (
-	"context"
 	"net/netip"
 
 	"weft/router/attach"
@@ -33,17 +32,4 @@ func (w *wiring) newExposer() (*expose.Exposer, error) {
 		MTU:         w.reconciler.plannedMTU,
 		Pass:        w.reconciler.passWarnings,
 	})
-}
-
-// afterDrain returns a context that is canceled once ctx is, and the forwarded ports have then been drained. The rest
-// of the router runs meanwhile, because a backend may need DNS to finish its request.
-func (r *Router) afterDrain(ctx context.Context) (context.Context, context.CancelFunc) {
-	drained, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() {
-		if !r.done.stopped.Load() {
-			r.exposer.Drain()
-		}
-		cancel()
-	})
-	return drained, func() { stop(); cancel() }
 }

@@ -9,11 +9,9 @@ import (
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
-	"weft/router/attach"
 	"weft/router/internal/dockersetup"
 	"weft/router/internal/networks"
 	"weft/router/payload"
-	"weft/router/report"
 	"weft/router/space"
 	"weft/router/statefile"
 )
@@ -90,64 +88,10 @@ func (w *wiring) mayBeRestored() bool {
 	return true
 }
 
-// yieldSubnets takes contested subnets from this host's idle Docker networks.
-func (r *reconciler) yieldSubnets() error {
-	return r.containers.Networks().Yield(r.networks.Yielding(func() []ipam.Allocation {
-		_, lost, _ := r.space.Refresh()
-		return lost
-	}))
-}
-
-// withMisplaced adds the addresses that would reach another network to those that other hosts have taken over. Both
-// kinds stay disconnected and unnamed until they are replaced.
-func (r *reconciler) withMisplaced(stray []ipam.Allocation) []ipam.Allocation {
-	for _, m := range r.networks.Misplaced() {
-		if !slices.Contains(stray, m.Allocation) {
-			stray = append(stray, m.Allocation)
-		}
-	}
-	return stray
-}
-
-// misplacedAddrs returns report.Report.Misplaced.
-func (r *reporter) misplacedAddrs() (addrs []netip.Prefix) {
-	for _, m := range r.networks.Misplaced() {
-		addrs = append(addrs, m.Addr)
-	}
-	return addrs
-}
-
-// foreign returns the addresses that this host must not announce now.
-func (r *reconciler) foreign() attach.Foreign {
-	f := attach.Foreign(r.space.Foreign())
-	f.Stray = r.withMisplaced(f.Stray)
-	return f
-}
-
 // recoveryHint implements space.Options.Recovery. A misplaced address has its own notice.
 func (w *wiring) recoveryHint(lost ipam.Allocation) string {
 	if slices.Contains(w.reconciler.withMisplaced(nil), lost) {
 		return ""
 	}
 	return w.containers.Recovery(lost)
-}
-
-// retainedNetworks lists the subnets that only removed hosts keep in use.
-func (r *reporter) retainedNetworks() (out []report.RetainedNetwork) {
-	for _, n := range r.networks.Retained() {
-		out = append(out, report.RetainedNetwork{Name: n.Name, Subnet: n.Subnet, Host: n.Host})
-	}
-	return out
-}
-
-// networkNotices describes failed joins, misplaced addresses and unintended conflicts between networks.
-func (r *reporter) networkNotices() []report.Notice {
-	out := r.containers.Networks().Problems()
-	out = append(out, r.containers.MisplacedNotices(r.networks.Misplaced())...)
-	for _, c := range r.networks.Conflicts() {
-		if c.Hint != "" {
-			out = append(out, report.Notice{Code: report.NoticeNetworkConflict, Message: c.Text, Hint: c.Hint})
-		}
-	}
-	return out
 }

@@ -13,12 +13,7 @@ import (
 	"weft/internal/wait"
 	"weft/mesh"
 	"weft/router/payload"
-	"weft/router/report"
 )
-
-// restartDockerWait is how long a router with attached containers waits for Docker at startup. Their DNS
-// queries are on hold meanwhile, and Docker may itself be waiting for the network driver.
-const restartDockerWait = 500 * time.Millisecond
 
 // rejoinFor is how long a launch without targets waits for a known peer, and how long a launch with several listed
 // hosts waits for the others, which may be starting at the same time.
@@ -37,31 +32,6 @@ const settleTrips = 20
 // settling reports whether a launch or a connect that began at the given time should keep waiting for its targets.
 func (j *joiner) settling(began time.Time) bool {
 	return time.Since(began) < settleFor+settleTrips*j.mesh.RTT(j.mesh.State().Peers()...)
-}
-
-// startContainers finds the containers that are running. If Docker cannot answer yet, they are found
-// by their network namespaces without waiting for it.
-func (r *Router) startContainers(ctx context.Context) {
-	ask, cancel := context.WithCancel(ctx)
-	defer cancel()
-	if r.o.DockerPending {
-		r.log.Info("not waiting for Docker, which starts after the router")
-		cancel()
-	} else if len(r.containers.Local(nil)) > 0 {
-		defer time.AfterFunc(restartDockerWait, cancel).Stop()
-	}
-	r.containers.Start(ask)
-}
-
-// WaitJoined waits, after Ready, until this host has joined its mesh or it is clear that joining will take longer.
-// It returns an error if the launch cannot succeed: every target has permanently rejected the host, or another host
-// uses its identity.
-func (r *Router) WaitJoined(ctx context.Context) error {
-	err := r.joiner.waitJoined(ctx)
-	if err == nil {
-		r.network.Await(ctx)
-	}
-	return err
 }
 
 func (j *joiner) waitJoined(ctx context.Context) error {
@@ -199,59 +169,14 @@ func isReached(t mesh.Target, st *mesh.State) bool {
 	return t.State == "established" || t.State == "self" || atAnotherAddress
 }
 
-// Summary implements Router.Summary.
-func (r *reporter) Summary() []string {
-	st := r.mesh.State()
-	who := report.Label(r.id.ID().String(), r.o.Nickname)
-	var out []string
-	var unmet []string
-	elsewhere := false
-	v := r.view.Load()
-	for _, t := range r.targets.List() {
-		if h, known := st.Host(t.Peer); known && v.isTakenOver(h) {
-			continue
-		}
-		inOtherMesh := !st.Founding.IsZero() && (t.Reason == mesh.WrongSecret || t.Reason == mesh.OtherMesh)
-		elsewhere = elsewhere || inOtherMesh
-		if !isReached(t, st) {
-			why := t.Err
-			if why == "" {
-				if !st.Founding.IsZero() {
-					continue // this host has joined, and the target may follow shortly
-				}
-				why = "no answer yet"
-			}
-			unmet = append(unmet, fmt.Sprintf("%s (%s)", t.Addr, why))
-		}
-	}
-	switch {
-	case r.joiner.foundedHere(st):
-		out = append(out,
-			fmt.Sprintf("weft is running: %s created mesh %v with range %v",
-				who, r.member.Secret.MeshID(), st.Founding.Range))
-	case st.Founding.IsZero():
-		out = append(out, fmt.Sprintf("weft is running: %s has not joined yet", who))
-	default:
-		out = append(out, fmt.Sprintf("weft is running: %s is in mesh %v", who, r.member.Secret.MeshID()))
-	}
-	if len(unmet) > 0 {
-		out = append(out, "waiting for "+strings.Join(unmet, ", ")+"; `weft status connections` shows progress")
-	}
-	if waitsForPrivate(r.mesh.Targets(), st) {
-		out = append(out, report.PrivateAddresses+": "+report.ConnectPublic)
-	}
-	out = append(out, awaited(st.Prospect, r.o.Password != "")...)
-	out = append(out, r.tunnels.ClosedNotices(st)...)
-	out = append(out, r.firewallAdvice(st)...)
-	out = append(out, r.startWarnings()...)
-	if elsewhere {
-		out = append(out,
-			"to move this host to another mesh, run `weft reset` here and launch it with a token of that mesh")
-	}
-	if r.joiner.foundedHere(st) {
-		out = append(out,
-			"to add a host, run `weft token` here, then on the new host:",
-			"    weft launch TOKEN")
-	}
-	return out
+// awaitFirstPeer gives a router that has just started the time to meet a peer, which can then learn of a departure.
+func (j *joiner) awaitFirstPeer(ctx context.Context) {
+	limit := j.mesh.Timeout(rejoinFor, j.mesh.State().Peers()...)
+	ctx, cancel := context.WithDeadline(ctx, j.launch.began.Add(limit))
+	defer cancel()
+	_ = j.passes.Until(ctx, func() bool {
+		st := j.mesh.State()
+		return !j.hasPeers(st) ||
+			slices.ContainsFunc(st.Hosts, func(h mesh.Host) bool { return !h.Self && h.Liveness == mesh.Alive })
+	})
 }

@@ -6,20 +6,18 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"time"
-
-	"weft/api"
-	"weft/router/attach"
-	"weft/router/statefile"
 
 	"golang.org/x/sys/unix"
 
+	"weft/api"
 	"weft/host"
 	"weft/internal/statedb"
 	"weft/internal/workload"
 	"weft/mesh"
 	"weft/peer"
+	"weft/router/attach"
+	"weft/router/statefile"
 )
 
 // stop announces that this host is stopping, so that its names are hidden immediately, and takes the tunnels down.
@@ -102,18 +100,6 @@ func (r *Router) reset(ctx context.Context, force bool) (warn []string, err erro
 	}
 	errs = append(errs, r.takeDown(ctx), r.host.Remove(), removeFiles(r.o))
 	return warn, errors.Join(errs...)
-}
-
-// awaitFirstPeer gives a router that has just started the time to meet a peer, which can then learn of a departure.
-func (j *joiner) awaitFirstPeer(ctx context.Context) {
-	limit := j.mesh.Timeout(rejoinFor, j.mesh.State().Peers()...)
-	ctx, cancel := context.WithDeadline(ctx, j.launch.began.Add(limit))
-	defer cancel()
-	_ = j.passes.Until(ctx, func() bool {
-		st := j.mesh.State()
-		return !j.hasPeers(st) ||
-			slices.ContainsFunc(st.Hosts, func(h mesh.Host) bool { return !h.Self && h.Liveness == mesh.Alive })
-	})
 }
 
 // ProcessLockFile is the file in the run directory that a router's process locks across its restarts.
@@ -240,4 +226,17 @@ func offline(o Options) (Options, *host.Host, error) {
 		return o, nil, &api.Error{Msg: "weft needs root to remove network devices", Tip: "sudo weft …", Code: 403}
 	}
 	return o, host.New(o.Log), nil
+}
+
+// afterDrain returns a context that is canceled once ctx is, and the forwarded ports have then been drained. The rest
+// of the router runs meanwhile, because a backend may need DNS to finish its request.
+func (r *Router) afterDrain(ctx context.Context) (context.Context, context.CancelFunc) {
+	drained, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() {
+		if !r.done.stopped.Load() {
+			r.exposer.Drain()
+		}
+		cancel()
+	})
+	return drained, func() { stop(); cancel() }
 }

@@ -41,6 +41,3 @@ func newlyEvicted(before, now *mesh.State) bool {
 		return h.Liveness == mesh.Evicted && known && was.Liveness != mesh.Evicted
 	})
 }
-
-// enforcesRules is for components that are created before the guard.
-func (w *wiring) enforcesRules() bool { return w.guard.Enforcing() }

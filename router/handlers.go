@@ -2,14 +2,11 @@ package router
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"net/netip"
 	"slices"
 
 	"weft/api"
 	"weft/peer"
-	"weft/router/internal/admission"
 	"weft/router/internal/dnsapi"
 	"weft/router/internal/guard"
 	"weft/router/page"
@@ -196,39 +193,6 @@ func (h *handlers) resetAnswer(ctx context.Context, force bool) (any, error) {
 		return nil, err
 	}
 	return out, nil
-}
-
-// changeTargets persists the targets for a restart after a crash, even if part of a change was rejected.
-func (j *joiner) changeTargets(refused error) error {
-	if refused != nil {
-		refused = &api.Error{Err: refused, Code: 400, Tip: "`weft status targets` lists them"}
-	}
-	var ts []string
-	for _, t := range j.mesh.Targets() {
-		ts = append(ts, t.Given)
-	}
-	b, err := json.Marshal(ts)
-	if err != nil {
-		return err
-	}
-	return errors.Join(refused, j.db.Apply(bucket, map[string][]byte{keyTargets: b}, nil))
-}
-
-func (j *joiner) admission() admission.Service {
-	hasLeft := func(id peer.ID) bool {
-		v := j.view.Load()
-		return v != nil && v.Folded.Gone[id]
-	}
-	return admission.Service{
-		Mesh:        j.mesh,
-		Diagnostics: j.diagnostics,
-		Find:        j.space.Find,
-		Token:       j.token,
-		Endpoints:   j.underlay.endpoints,
-		HasLeft:     hasLeft,
-		Pass:        j.reconciler.pass,
-		Passes:      &j.passes,
-	}
 }
 
 func (h *handlers) nameRoutes() []api.Route {

@@ -2,11 +2,15 @@ package router
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
+	"weft/api"
+	"weft/host"
 	"weft/internal/overload"
 	"weft/mesh"
 	"weft/router/report"
+	"weft/router/statefile"
 	"weft/router/tunnel"
 )
 
@@ -53,12 +57,6 @@ func (r *reporter) addNotices(rr *report.Router, v *view, st *mesh.State) {
 	}
 }
 
-func (r *reconciler) lastPassError() error {
-	r.applyMu.Lock()
-	defer r.applyMu.Unlock()
-	return r.passErr
-}
-
 // meshNotices converts the notices of package mesh for the report.
 func meshNotices(st *mesh.State) (out []report.Notice) {
 	for _, n := range st.NoticeDetails {
@@ -94,6 +92,78 @@ func routerDownNotices(st *mesh.State) (out []report.Notice) {
 					"cannot resolve mesh names, and shared names prefer replicas on other hosts",
 				Hint: "run `weft doctor` on " + name + " to see why, and how to start it",
 			})
+		}
+	}
+	return out
+}
+
+// unavailableNotices lists what the settings ask for and the router is running without.
+func (r *reporter) unavailableNotices() (notices []report.Notice) {
+	add := func(message, hint string) {
+		notices = append(notices, report.Notice{Code: report.NoticeSettingUnavailable, Message: message, Hint: hint})
+	}
+	for _, m := range r.listeners.Missing() {
+		add(fmt.Sprintf("running without --%s, and retrying: %v", m.Setting, m.Err),
+			"remove the cause, or change the setting: weft set --"+m.Setting+"=VALUE")
+	}
+	if r.o.SecretProblem != "" {
+		add("running with the stored secret: "+r.o.SecretProblem,
+			"restore the file or remove its setting, then restart the router")
+	}
+	if r.o.IPv6 {
+		if err := host.CheckIPv6(0); err != nil {
+			add("running without --ipv6: "+err.Error(), strings.Join(api.Hints(err), "; "))
+		}
+	}
+	if r.o.DockerAPI != "" && !r.containers.Networks().EngineAnswers() {
+		notices = append(notices, report.Notice{
+			Code:    report.NoticeDockerUnreachable,
+			Message: "Docker does not respond at --docker-api " + r.o.DockerAPI + "; retrying",
+			Hint:    "start Docker, or correct the address",
+		})
+	}
+	return notices
+}
+
+// recoveryNotices reports a state file that was missing. Package space reports one that was damaged.
+func (r *reporter) recoveryNotices() []report.Notice {
+	if !r.member.Lost || r.db.Damaged != "" {
+		return nil
+	}
+	return []report.Notice{{
+		Code:    report.NoticeStateLost,
+		Message: "this host started without its state file: " + statefile.Unrecoverable,
+		Hint:    "add those that it had again; this notice ends when the router restarts",
+	}}
+}
+
+// nodeNotices reports what keeps node mode from working in full.
+func (r *reporter) nodeNotices(v *view) (out []report.Notice) {
+	n := v.Plan.Host.Node
+	if n.Enabled && !n.Addr.IsValid() {
+		out = append(out, report.Notice{
+			Code:    report.NoticeNodeAddress,
+			Message: "this node has no mesh address yet, so it cannot reach workloads on other hosts",
+			Hint:    "weft status ipam",
+		})
+	}
+	if n.Enabled && len(r.exposer.Exposure().Addrs) > 0 {
+		out = append(out, report.Notice{
+			Code:    report.NoticeNodeExposed,
+			Message: "the addresses that `weft expose` gave this host do not work in node mode",
+			Hint:    "weft hide",
+		})
+	}
+	return out
+}
+
+// networkNotices describes failed joins, misplaced addresses and unintended conflicts between networks.
+func (r *reporter) networkNotices() []report.Notice {
+	out := r.containers.Networks().Problems()
+	out = append(out, r.containers.MisplacedNotices(r.networks.Misplaced())...)
+	for _, c := range r.networks.Conflicts() {
+		if c.Hint != "" {
+			out = append(out, report.Notice{Code: report.NoticeNetworkConflict, Message: c.Text, Hint: c.Hint})
 		}
 	}
 	return out

@@ -8,6 +8,27 @@ import (
 	"weft/peer"
 )
 
+// hidden reports whether a host's names are left out of DNS answers. After a restart, a host that gossip has not
+// seen yet counts as alive while its tunnel carries traffic.
+func (w *wiring) hidden(h mesh.Host) bool {
+	if h.Self || h.Liveness == mesh.Alive {
+		return false
+	}
+	if h.Liveness != mesh.Unseen {
+		return true
+	}
+	if time.Since(w.launch.began) < sessionGrace {
+		if w.tunnels.HasSession(h.ID) {
+			return false
+		}
+	}
+	age, ok := w.tunnels.LastReceive(h.ID)
+	return !ok || age > 5*time.Second
+}
+
+// sessionGrace is how long after startup an existing WireGuard session counts as evidence that its peer is alive.
+const sessionGrace = 10 * time.Second
+
 // maxReturnDelay is how long the names of a returning host wait for its tunnel. After that it is
 // treated like any other live host without a path: its names are answered, and ranked last.
 const maxReturnDelay = 10 * time.Second

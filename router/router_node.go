@@ -7,7 +7,6 @@ import (
 	"weft/api"
 	"weft/host"
 	"weft/router/attach"
-	"weft/router/report"
 )
 
 // keepNodeAddress keeps an address reserved for the host in node mode, and otherwise releases that of an earlier
@@ -43,32 +42,4 @@ func planNode(c *host.Config, local []attach.Local) {
 	if k := slices.Index(c.Kept, c.Node.Addr.Addr()); k >= 0 { // unlike other reservations, it is in use here
 		c.Kept = slices.Delete(c.Kept, k, k+1)
 	}
-}
-
-// nodeReport returns nil unless the host is in node mode.
-func nodeReport(v *view) *report.Node {
-	if n := v.Plan.Host.Node; n.Enabled {
-		return &report.Node{Address: n.Addr}
-	}
-	return nil
-}
-
-// nodeNotices reports what keeps node mode from working in full.
-func (r *reporter) nodeNotices(v *view) (out []report.Notice) {
-	n := v.Plan.Host.Node
-	if n.Enabled && !n.Addr.IsValid() {
-		out = append(out, report.Notice{
-			Code:    report.NoticeNodeAddress,
-			Message: "this node has no mesh address yet, so it cannot reach workloads on other hosts",
-			Hint:    "weft status ipam",
-		})
-	}
-	if n.Enabled && len(r.exposer.Exposure().Addrs) > 0 {
-		out = append(out, report.Notice{
-			Code:    report.NoticeNodeExposed,
-			Message: "the addresses that `weft expose` gave this host do not work in node mode",
-			Hint:    "weft hide",
-		})
-	}
-	return out
 }

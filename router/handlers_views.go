@@ -2,12 +2,9 @@ package router
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"weft/api"
-	"weft/mesh"
-	"weft/peer"
 	"weft/router/internal/diagnostics"
 	"weft/router/report"
 )
@@ -43,30 +40,4 @@ func (h *handlers) withoutDNSNote() string {
 		return ""
 	}
 	return "The containers of other hosts are omitted, because this router runs with --no-dns.\n"
-}
-
-// describePeers adds to each member of a report what the tables and hints need to know about it.
-func (r *reporter) describePeers(peers []report.Peer, st *mesh.State) {
-	networks, argument := r.networks.Registry(), r.space.Arguments(st)
-	for i := range peers {
-		p := &peers[i]
-		id, _ := peer.ParseID(p.ID) // it is the text of one
-		h, _ := st.Host(id)
-		p.Version = h.Record.Release()
-		p.Ambiguous = p.Nickname != "" && argument(id) != p.Nickname
-		for _, n := range networks[id] {
-			p.Networks = append(p.Networks, report.Network{Name: n.Name, Subnet: n.Subnet})
-		}
-		if p.Self {
-			p.Version = r.o.Version // the record may truncate it
-			_, unassigned := r.containers.Networks().Subnets()
-			for _, name := range slices.Sorted(slices.Values(unassigned)) {
-				if name != "" { // Docker has not told it yet
-					p.Networks = append(p.Networks, report.Network{Name: name})
-				}
-			}
-		} else if !p.Established {
-			p.LastContact = r.tunnels.LastContact(id).UTC().Truncate(time.Second)
-		}
-	}
 }

@@ -1,13 +1,40 @@
 package router
 
 import (
+	"net/netip"
 	"slices"
 
+	"weft/ipam"
 	"weft/mesh"
+	"weft/peer"
 	"weft/router/internal/directory"
+	"weft/router/payload"
 	"weft/router/report"
 	"weft/router/space"
 )
+
+// view is an immutable snapshot of the state and plan of one pass.
+type view struct {
+	State  *mesh.State
+	Folded payload.Folded
+	Ring   *ipam.Ring
+	Ledger *ipam.Ledger      // nil while the range is not known
+	Stray  []ipam.Allocation // local allocations in ranges that another host now owns
+	Plan   plan
+	MTU    int
+	// Servers are the addresses on which the DNS server listens for containers.
+	Servers []netip.Addr
+	// Directory has the networks and members. reconciler.directory adds the current names.
+	Directory directory.Directory
+
+	// Plan follows from these.
+	inputs   inputs
+	meshPlan meshPlan
+	// members are the other hosts that may still run containers: those not reset, evicted or removed.
+	members []mesh.Host
+	// allowed are the allowed IPs of each peer, as the tunnels have them.
+	allowed map[peer.ID][]netip.Prefix
+}
 
 // membersOf returns view.members for a state that may be newer than the view.
 func (v *view) membersOf(st *mesh.State) []mesh.Host {
@@ -22,28 +49,6 @@ func (v *view) isFormerMember(h mesh.Host) bool {
 // isTakenOver reports whether a host was removed, as by `weft rmpeer`, and is still away. v may be nil.
 func (v *view) isTakenOver(h mesh.Host) bool {
 	return v != nil && h.Liveness != mesh.Alive && space.TakenBy(v.State, v.Ledger, h.ID) != ""
-}
-
-// directory returns the current names, with the networks and members of the last pass. Names change without a pass.
-func (r *reconciler) directory() (d directory.Directory) {
-	if v := r.view.Load(); v != nil {
-		d = v.Directory
-	}
-	d.Table, _ = r.names.Table()
-	return d
-}
-
-// observeDirectory returns the networks and members of a view, without the names.
-func (r *reconciler) observeDirectory(v *view) directory.Directory {
-	members := map[string]bool{r.id.ID().String(): true}
-	for _, h := range v.members {
-		members[h.ID.String()] = true
-	}
-	return directory.Directory{
-		Networks: r.networks.Snapshot().ByName,
-		// A host that is reachable may have joined since this pass.
-		Counts: func(w directory.Workload) bool { return members[w.Host] || w.State != directory.Unreachable },
-	}
 }
 
 // networkReport lists the networks of a view.

@@ -5,14 +5,16 @@ import (
 	"context"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"slices"
 
+	"weft/dns"
 	"weft/host"
+	"weft/internal/relisten"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/internal/diagnostics"
 	"weft/router/report"
-	"weft/router/space"
 )
 
 // reporter describes the router: the report behind status and metrics, its notices, and the summary of a launch.
@@ -142,55 +144,6 @@ func (r *reporter) routerReport(v *view, st *mesh.State, names map[peer.ID]strin
 	return rr
 }
 
-// addPeers adds the targets, connections and members to a report.
-func (r *reporter) addPeers(rr *report.Router, v *view, st *mesh.State, names map[peer.ID]string) {
-	closed := r.tunnels.ClosedWays(st)
-	isTarget := map[peer.ID]bool{}
-	isFormer := func(id peer.ID) bool {
-		h, known := st.Host(id)
-		return known && h.Liveness != mesh.Alive && v.isFormerMember(h)
-	}
-	for _, t := range r.targets.List() {
-		if isFormer(t.Peer) { // still dialed, so that the host can return, but not expected to answer
-			rr.RemovedTargets = append(rr.RemovedTargets, t.Given)
-			continue
-		}
-		tr := report.Target{Address: t.Given, State: t.State, Error: t.Err, Retry: t.NextTry}
-		if !t.Peer.IsZero() {
-			tr.Peer = t.Peer.String()
-			tr.Error = cmp.Or(closed[t.Peer], t.Err)
-			isTarget[t.Peer] = true
-		}
-		rr.Targets = append(rr.Targets, tr)
-		if t.Peer.IsZero() && t.State != "self" { // every host may be launched with the same list of peers
-			rr.Connections = append(rr.Connections, report.Connection{
-				Outbound: true,
-				Endpoint: t.Addr,
-				State:    targetState(t),
-				Error:    t.Err,
-				Retry:    t.NextTry,
-			})
-		}
-	}
-	for _, p := range v.Plan.Peers {
-		if isFormer(p.ID) {
-			continue
-		}
-		c := r.tunnels.Connection(p, st, closed[p.ID])
-		c.Outbound, c.Nickname = isTarget[p.ID], names[p.ID]
-		rr.Connections = append(rr.Connections, c)
-	}
-	slices.SortFunc(rr.Connections, func(a, b report.Connection) int {
-		return cmp.Or(cmp.Compare(a.Nickname, b.Nickname), cmp.Compare(a.Peer, b.Peer),
-			cmp.Compare(a.Endpoint, b.Endpoint))
-	})
-	for _, h := range st.Hosts {
-		if !v.Folded.Gone[h.ID] && (h.Self || !r.space.IsRemoved(h.ID)) {
-			rr.Peers = append(rr.Peers, r.peerReport(h, v, closed[h.ID]))
-		}
-	}
-}
-
 func (r *reporter) oplogReport() report.Log {
 	s := r.mesh.Stats()
 	return report.Log{
@@ -249,48 +202,59 @@ func dropped(h *host.Host, log *slog.Logger) (out []report.Drop) {
 	return out
 }
 
-// peerReport describes a member of the mesh. closed is the reason why no tunnel to it is possible, if any.
-func (r *reporter) peerReport(h mesh.Host, v *view, closed string) report.Peer {
-	pr := report.Peer{ID: h.ID.String(), Nickname: h.Record.Nickname, Self: h.Self, State: liveness(h), Error: closed}
-	pr.RouterDown = h.RouterDown
-	if !h.Self && h.Liveness != mesh.Alive {
-		pr.TakenBy = space.TakenBy(v.State, v.Ledger, h.ID)
+// limitations returns what status says about the features that this host lacks.
+func (o Options) limitations() string {
+	if o.noRewrites {
+		return "the kernel forbids rewriting packets in this container: WireGuard clients get no DNS, some " +
+			"connections time out instead of failing, and Docker Swarm cannot run here"
 	}
-	for _, e := range h.Record.Endpoints {
-		pr.Endpoints = append(pr.Endpoints, e.String())
+	return ""
+}
+
+func (r *reporter) fastPathReport() report.FastPath { return report.FastPath(r.host.FastPath()) }
+
+func (r *reporter) dnsArgs() string {
+	server, _ := r.names.Address()
+	return dnsArgs(server, r.o.Domain, dns.SearchDomains())
+}
+
+// isMissing reports whether a setting's listener is not open.
+func (r *reporter) isMissing(setting string) bool {
+	return slices.ContainsFunc(r.listeners.Missing(), func(m relisten.Missing) bool { return m.Setting == setting })
+}
+
+// nodeReport returns nil unless the host is in node mode.
+func nodeReport(v *view) *report.Node {
+	if n := v.Plan.Host.Node; n.Enabled {
+		return &report.Node{Address: n.Addr}
 	}
-	for _, p := range v.Plan.Peers {
-		if p.ID == h.ID {
-			for _, a := range p.Config.AllowedIPs {
-				pr.AllowedIPs = append(pr.AllowedIPs, a.String())
-			}
-			session := r.tunnels.HasSession(p.ID)
-			pr.Established = session && h.Liveness == mesh.Alive && closed == "" && !r.tunnels.Silent(p.ID)
+	return nil
+}
+
+// misplacedAddrs returns report.Report.Misplaced.
+func (r *reporter) misplacedAddrs() (addrs []netip.Prefix) {
+	for _, m := range r.networks.Misplaced() {
+		addrs = append(addrs, m.Addr)
+	}
+	return addrs
+}
+
+// retainedNetworks lists the subnets that only removed hosts keep in use.
+func (r *reporter) retainedNetworks() (out []report.RetainedNetwork) {
+	for _, n := range r.networks.Retained() {
+		out = append(out, report.RetainedNetwork{Name: n.Name, Subnet: n.Subnet, Host: n.Host})
+	}
+	return out
+}
+
+// catalogServices returns the services of all hosts.
+func (r *reporter) catalogServices() []report.Service {
+	st, v := r.mesh.State(), r.view.Load()
+	rep := report.Report{DNS: r.names.Report(), Networks: v.networkReport()}
+	for _, h := range st.Hosts {
+		if !v.Folded.Gone[h.ID] && (h.Self || !r.space.IsRemoved(h.ID)) {
+			rep.Router.Peers = append(rep.Router.Peers, r.peerReport(h, v, ""))
 		}
 	}
-	return pr
-}
-
-func targetState(t mesh.Target) string {
-	if t.State == "" {
-		return "connecting"
-	}
-	return t.State
-}
-
-func liveness(h mesh.Host) string {
-	if h.Self {
-		return "alive"
-	}
-	switch h.Liveness {
-	case mesh.Alive:
-		return "alive"
-	case mesh.Failed:
-		return "failed"
-	case mesh.Left:
-		return "left"
-	case mesh.Evicted:
-		return "evicted"
-	}
-	return "unseen"
+	return report.AllServices(rep)
 }

@@ -26,30 +26,6 @@ func (u *underlay) checkFounding(f mesh.Founding) error {
 	return &api.Error{Err: err, Tip: tip, Code: 409}
 }
 
-// mayJoin returns an error if this host should not join a mesh, because its range differs from the requested one or
-// overlaps a local network. That fails the launch; see WaitJoined.
-func (j *joiner) mayJoin(f mesh.Founding) error {
-	var tip string
-	var err error
-	if j.o.RangeSet && j.o.Range != f.Range {
-		err = fmt.Errorf("it was launched with the range %v, but the mesh has %v", j.o.Range, f.Range)
-		tip = "launch without --ipalloc-range; a mesh keeps the range that it was created with"
-	} else if free, overlap := j.underlay.refuseOverlap(f.Range); overlap != nil {
-		err = fmt.Errorf("%w of %s", overlap, j.o.Nickname) // both hosts show this error
-		tip = "repeat the launch with --allow-overlap to join anyway"
-		if free.IsValid() {
-			tip += fmt.Sprintf("; or recreate the mesh with a range that is free on every host (%v is free here): "+
-				"weft launch --ipalloc-range %v", free, free)
-		}
-	}
-	if err == nil {
-		j.launch.declined.Store(nil)
-		return nil
-	}
-	j.launch.declined.Store(&api.Error{Msg: "cannot join", Err: err, Tip: tip, Code: 409})
-	return err
-}
-
 // refuseOverlap returns an error if a range overlaps a local network, unless the operator allows that. It also
 // suggests a free range, which is invalid if there is none.
 func (u *underlay) refuseOverlap(whole netip.Prefix) (free netip.Prefix, err error) {

@@ -1,0 +1,157 @@
+package router
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+
+	"weft/api"
+	"weft/mesh"
+	"weft/mesh/secret"
+	"weft/peer"
+	"weft/router/internal/admission"
+)
+
+// joiner maintains this host's membership while the router runs: it accepts or refuses a contacted mesh, waits
+// for peers, issues tokens, and stores what the next launch needs.
+type joiner struct {
+	*shared
+	underlay   *underlay
+	reconciler *reconciler
+}
+
+// forgetMembership discards the state of a rejected join, so that the next launch can use another secret or create
+// a mesh.
+func (j *joiner) forgetMembership() error {
+	if j.member.Lost || (len(j.o.Targets) == 0 && j.o.Token == "") {
+		return nil // an earlier, successful launch chose this mesh
+	}
+	if err := j.db.Apply(bucket, nil, []string{keyTargets, keyNamed, keyFounding, keyInit}); err != nil {
+		return err
+	}
+	return removeToken(j.o.StateDir)
+}
+
+// tokenHosts is how many hosts a token lists, so that a joining host is likely to find one that is up.
+const tokenHosts = 4
+
+// joinAddrs returns the endpoints for a token: all of this host's, and one each for a few other live hosts.
+func (j *joiner) joinAddrs() []netip.AddrPort {
+	out := j.underlay.endpoints()
+	others := 0
+	for _, h := range j.mesh.State().Hosts {
+		if at := h.Record.JoinAddrs(); !h.Self && h.Liveness == mesh.Alive && len(at) > 0 && others < tokenHosts-1 {
+			out = append(out, at[0])
+			others++
+		}
+	}
+	return out
+}
+
+// token returns the output of `weft token`: the secret and the endpoints of some members.
+func (j *joiner) token() string {
+	k := j.mesh.Keyring()
+	t := secret.Token{Secret: j.member.Secret, Number: k.Number, Current: k.Current}
+	for _, e := range j.joinAddrs() {
+		t.Endpoints = append(t.Endpoints, e.String())
+	}
+	return t.Encode()
+}
+
+// adoptFounding persists the mesh parameters once a joining host has learned them.
+func (j *joiner) adoptFounding(ctx context.Context) error {
+	if !j.member.Founding.IsZero() {
+		return nil
+	}
+	var f mesh.Founding
+	if j.passes.Until(ctx, func() bool { f = j.mesh.State().Founding; return !f.IsZero() }) != nil {
+		return nil
+	}
+	b, err := f.MarshalBinary()
+	if err != nil {
+		return err
+	}
+	if err := j.db.Apply(bucket, map[string][]byte{keyFounding: b}, nil); err != nil {
+		return err
+	}
+	j.log.Info("joined the mesh", "mesh", j.member.Secret.MeshID().String(), "founder", f.Founder.String())
+	j.containers.Restore()
+	j.reconciler.Poke()
+	return nil
+}
+
+// changeTargets persists the targets for a restart after a crash, even if part of a change was rejected.
+func (j *joiner) changeTargets(refused error) error {
+	if refused != nil {
+		refused = &api.Error{Err: refused, Code: 400, Tip: "`weft status targets` lists them"}
+	}
+	var ts []string
+	for _, t := range j.mesh.Targets() {
+		ts = append(ts, t.Given)
+	}
+	b, err := json.Marshal(ts)
+	if err != nil {
+		return err
+	}
+	return errors.Join(refused, j.db.Apply(bucket, map[string][]byte{keyTargets: b}, nil))
+}
+
+func (j *joiner) admission() admission.Service {
+	hasLeft := func(id peer.ID) bool {
+		v := j.view.Load()
+		return v != nil && v.Folded.Gone[id]
+	}
+	return admission.Service{
+		Mesh:        j.mesh,
+		Diagnostics: j.diagnostics,
+		Find:        j.space.Find,
+		Token:       j.token,
+		Endpoints:   j.underlay.endpoints,
+		HasLeft:     hasLeft,
+		Pass:        j.reconciler.pass,
+		Passes:      &j.passes,
+	}
+}
+
+// openKeyringFile returns the store. A host without a token file starts afresh, but keeps the evictions
+// that it knows unless it creates a new mesh: a failed launch also removes the token file.
+func (j *joiner) openKeyringFile() (keyringFile, error) {
+	f := keyringFile{j.o.StateDir, j.member.Secret.MeshID()}
+	saved, err := f.Load("")
+	if err != nil || !j.member.Newcomer || saved == nil {
+		return f, err
+	}
+	k, err := secret.ParseSignedKeyring(saved[keyringFileName])
+	if err == nil && len(k.Evicted) > 0 && !j.member.Founded {
+		return f, nil
+	}
+	return f, os.Remove(filepath.Join(f.dir, keyringFileName))
+}
+
+// mayJoin returns an error if this host should not join a mesh, because its range differs from the requested one or
+// overlaps a local network. That fails the launch; see WaitJoined.
+func (j *joiner) mayJoin(f mesh.Founding) error {
+	var tip string
+	var err error
+	if j.o.RangeSet && j.o.Range != f.Range {
+		err = fmt.Errorf("it was launched with the range %v, but the mesh has %v", j.o.Range, f.Range)
+		tip = "launch without --ipalloc-range; a mesh keeps the range that it was created with"
+	} else if free, overlap := j.underlay.refuseOverlap(f.Range); overlap != nil {
+		err = fmt.Errorf("%w of %s", overlap, j.o.Nickname) // both hosts show this error
+		tip = "repeat the launch with --allow-overlap to join anyway"
+		if free.IsValid() {
+			tip += fmt.Sprintf("; or recreate the mesh with a range that is free on every host (%v is free here): "+
+				"weft launch --ipalloc-range %v", free, free)
+		}
+	}
+	if err == nil {
+		j.launch.declined.Store(nil)
+		return nil
+	}
+	j.launch.declined.Store(&api.Error{Msg: "cannot join", Err: err, Tip: tip, Code: 409})
+	return err
+}

@@ -1,0 +1,200 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"weft/api"
+	"weft/internal/wait"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/attach"
+)
+
+// reconciler computes the desired state of the host and applies it.
+type reconciler struct {
+	*shared
+	underlay *underlay
+
+	poke chan struct{} // requests a reconciliation
+
+	applyMu sync.Mutex // one pass at a time; guards the fields below
+	stopped bool       // the tunnels were taken down, so nothing is applied any more
+	passErr error      // of the last pass; each is logged once
+	// observed is the last result of observe. It is newer than view after a host has joined.
+	observed   *view
+	clientGate clientGate
+	preshared  map[peer.Key]peer.Key // see presharedKey
+}
+
+// Poke requests a reconciliation. It never blocks.
+func (r *reconciler) Poke() { wait.Signal(r.poke) }
+
+// pokeBoth wakes both the reconciliation loop and the loop that publishes names.
+func (r *reconciler) pokeBoth() {
+	r.names.Wake()
+	r.Poke()
+}
+
+// loop reconciles after each Poke, and every 30 s. Operations that must wait for their change to be applied call
+// pass themselves.
+func (r *reconciler) loop(ctx context.Context) error {
+	tick := time.NewTicker(resyncEvery)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+			r.host.Recheck()
+			r.mesh.Refresh() // link state changes cause no address event
+		case <-r.poke:
+		}
+		began := time.Now()
+		_ = r.pass(ctx) // pass logs the error, and status shows it
+		r.pause(ctx, time.Since(began))
+	}
+}
+
+// pass reconciles once: it announces local changes, computes the plan and applies it. It continues after errors,
+// logs each once, and leaves the retry to the next pass. The returned error is for callers that wait for their
+// change.
+func (r *reconciler) pass(ctx context.Context) error {
+	r.applyMu.Lock()
+	if r.stopped {
+		r.applyMu.Unlock()
+		return nil
+	}
+	errs := append(r.space.Propose(), r.names.Announce()...)
+	errs = append(errs, r.yieldSubnets(), r.containers.Networks().Trim(), r.entries.Publish(r.mesh))
+	v := r.observe()
+	r.publishView(v)
+	errs = append(errs, r.apply(v)...)
+	err := errors.Join(errs...)
+	// If ctx is canceled, that may be the cause of the errors.
+	if problem := api.Describe(err); problem != api.Describe(r.passErr) && ctx.Err() == nil {
+		if problem != "" {
+			r.log.Warn("cannot apply the desired state; retrying", "err", problem)
+		} else {
+			r.log.Info("the desired state is applied again")
+		}
+		r.passErr = err
+	}
+	r.applyMu.Unlock()
+	r.passes.Wake()
+	return err
+}
+
+// passWarnings reconciles and returns any error as a warning: the caller's change is stored, but not yet fully
+// applied.
+func (r *reconciler) passWarnings(ctx context.Context) []string {
+	return mismatchWarnings(errors.Join(r.pass(ctx), r.host.Tracer().Blocked()))
+}
+
+// passLocal is passWarnings for a new container whose runtime is waiting. It applies the container's routes,
+// firewall entries and local DNS records, and leaves the oplog write, the WireGuard device and all news from other
+// hosts to the loop: the attachment is on disk, and other hosts learn of it asynchronously anyway. So it takes hardly
+// longer in a large mesh.
+func (r *reconciler) passLocal(ctx context.Context) []string {
+	r.applyMu.Lock()
+	done := !r.stopped && r.passErr == nil && r.names.Stage()
+	if done {
+		was, v := r.plannedHost().IPv6, r.observeLocal()
+		r.publishView(v)
+		r.names.Republish()
+		// The first dual-stack container also changes the allowed IPs of the peers.
+		done = was == v.Plan.Host.IPv6 && errors.Join(r.applyLocal(v)...) == nil
+	}
+	r.applyMu.Unlock()
+	if !done {
+		return r.passWarnings(ctx)
+	}
+	r.pokeBoth()
+	return mismatchWarnings(r.host.Tracer().Blocked())
+}
+
+const mismatch = "cannot apply the desired state: "
+
+func mismatchWarnings(err error) []string {
+	if err == nil {
+		return nil
+	}
+	return []string{mismatch + api.Describe(err)}
+}
+
+// apply applies the plan to the host. applyMu must be held.
+func (r *reconciler) apply(v *view) []error {
+	err := r.tunnels.Apply()
+	// After a restart, all other hosts count as hidden until the tunnels are planned. Their backends must stay.
+	r.names.Refresh()
+	return append([]error{err}, r.applyLocal(v)...)
+}
+
+// applyLocal applies all of the plan but the tunnels to other hosts. applyMu must be held.
+func (r *reconciler) applyLocal(v *view) []error {
+	var errs []error
+	r.holders.BeforeFirewall()
+	errs = append(errs, r.host.Set(v.Plan.Host))
+	r.holders.AfterFirewall()
+	r.policy.Applied()
+	refusal, admitted := r.host.Refusal(), v.Plan.Host.Local
+	if refusal.Cause != nil {
+		admitted = refusal.Admitted
+	}
+	if !refusal.Stale && r.clientGate.admit(v.Plan.Clients.Peers) {
+		r.tunnels.PlanClients(v.Plan.Clients.Peers)
+		errs = append(errs, r.tunnels.Apply())
+	}
+	if err := r.host.HoldDNS(v.Plan.Host.DNS); err != nil {
+		errs = append(errs, err)
+	}
+	errs = append(errs, r.host.HoldPorts(r.exposer.Ports()))
+	errs = append(errs, r.containers.Wire(attach.Links{
+		MTU:          v.MTU,
+		Servers:      v.Servers,
+		Multicast:    !r.o.NoMulticastRoute,
+		DefaultRoute: r.o.Node,
+		Routes:       v.Plan.Routes.PortRoutes,
+	})...)
+	r.multicast.Set(admitted, v.allowed) // it writes to their interfaces directly
+	if len(v.Plan.Clients.Peers)+len(v.Plan.Clients.Notices) > 0 {
+		r.names.Wake() // a client may have been suspended or resumed
+	}
+	containers := v.Plan.Clients.Addrs() // they too prefer answers in their own subnets
+	for _, l := range v.Plan.Host.Local {
+		containers = append(containers, l.Addrs)
+	}
+	reverse := r.ipv6.WithReverseZone(v.Plan.Reverse)
+	ranges, err := r.names.Apply(v.Plan.Host.Covered, reverse, containers, v.Plan.Host.DNS)
+	if err != nil {
+		errs = append(errs, err)
+	}
+	if ranges {
+		for _, p := range v.Plan.Reverse {
+			if err := checkForwards(r.o, p); err != nil { // known only now
+				r.log.Warn("ignoring --dns-forward rule that overlaps a mesh DNS zone", "err", err)
+			}
+		}
+	}
+	return errs
+}
+
+// connect creates a tunnel to a newly contacted host, without waiting for the next pass.
+func (r *reconciler) connect(rec mesh.Record, begin bool) error {
+	r.applyMu.Lock()
+	defer r.applyMu.Unlock()
+	if r.stopped {
+		return nil
+	}
+	r.space.NoteContact(rec.ID())
+	r.observe()
+	return r.tunnels.Meet(rec, begin)
+}
+
+func (r *reconciler) lastPassError() error {
+	r.applyMu.Lock()
+	defer r.applyMu.Unlock()
+	return r.passErr
+}

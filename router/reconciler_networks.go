@@ -1,0 +1,34 @@
+package router
+
+import (
+	"slices"
+
+	"weft/ipam"
+	"weft/router/attach"
+)
+
+// yieldSubnets takes contested subnets from this host's idle Docker networks.
+func (r *reconciler) yieldSubnets() error {
+	return r.containers.Networks().Yield(r.networks.Yielding(func() []ipam.Allocation {
+		_, lost, _ := r.space.Refresh()
+		return lost
+	}))
+}
+
+// withMisplaced adds the addresses that would reach another network to those that other hosts have taken over. Both
+// kinds stay disconnected and unnamed until they are replaced.
+func (r *reconciler) withMisplaced(stray []ipam.Allocation) []ipam.Allocation {
+	for _, m := range r.networks.Misplaced() {
+		if !slices.Contains(stray, m.Allocation) {
+			stray = append(stray, m.Allocation)
+		}
+	}
+	return stray
+}
+
+// foreign returns the addresses that this host must not announce now.
+func (r *reconciler) foreign() attach.Foreign {
+	f := attach.Foreign(r.space.Foreign())
+	f.Stray = r.withMisplaced(f.Stray)
+	return f
+}

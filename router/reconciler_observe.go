@@ -1,0 +1,172 @@
+package router
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"weft/host"
+	"weft/peer"
+	"weft/router/attach"
+	"weft/router/internal/directory"
+	"weft/router/internal/holders"
+	"weft/router/payload"
+)
+
+// observe reads the state, computes the plan, and tells the tunnels which host owns each key. applyMu must be held.
+func (r *reconciler) observe() *view {
+	v := new(view)
+	largest, err := r.underlay.mtus()
+	if err != nil {
+		r.log.Debug("find the underlay's MTU", "err", err)
+		largest.device = 1420
+	}
+	v.MTU = largest.device
+	ring, stray, released := r.space.Refresh()
+	stray = r.withMisplaced(stray)
+	if ring != nil {
+		v.State, v.Folded, v.Ledger, v.Ring = ring.State, ring.Folded, ring.Ledger, ring.Ledger.Ring()
+	} else { // the range is not known yet
+		v.State = r.mesh.State()
+		v.Folded = payload.Fold(v.State, r.member.Secret.MeshID(), new(payload.Cache))
+	}
+	v.Stray = stray
+	if old := r.view.Load(); old == nil || !slices.Equal(old.Stray, stray) {
+		r.names.Wake() // stop answering with those addresses
+		for _, s := range stray {
+			switch {
+			case old != nil && slices.Contains(old.Stray, s):
+			case slices.Contains(r.withMisplaced(nil), s):
+				r.log.Warn("disconnecting an address that is outside its network",
+					"container", s.Container, "address", s.Addr)
+			default:
+				r.log.Warn("removing a container's address, which this host no longer owns",
+					"container", s.Container, "address", s.Addr)
+			}
+		}
+	}
+	v.members = v.membersOf(v.State)
+	v.Directory = r.observeDirectory(v)
+	v.inputs = r.meshInputs(v, largest)
+	v.meshPlan = planMesh(v.inputs)
+	r.completeView(v, released)
+	v.allowed = make(map[peer.ID][]netip.Prefix, len(v.Plan.Peers))
+	for _, p := range v.Plan.Peers {
+		v.allowed[p.ID] = p.Config.AllowedIPs
+	}
+	r.clients.Adopt(v.Plan.Clients)
+	r.tunnels.Plan(v.Plan.Peers, v.Plan.KeyDisputes)
+	r.tunnels.PlanClients(r.clientGate.keep(v.Plan.Clients.Peers, r.tunnels.PeerStatus))
+	return v
+}
+
+// observeLocal is observe for a change of this host's containers. It takes the mesh as it was last observed, unless
+// the ownership of addresses has changed since, and leaves the tunnels' plan as it is. applyMu must be held.
+func (r *reconciler) observeLocal() *view {
+	last := r.observed
+	ring, stray, released := r.space.Refresh()
+	stray = r.withMisplaced(stray)
+	if last == nil || ring == nil || ring.Ledger != last.Ledger || !slices.Equal(stray, last.Stray) {
+		return r.observe()
+	}
+	v := *last
+	v.Directory.Networks = r.networks.Snapshot().ByName
+	r.completeView(&v, released)
+	return &v
+}
+
+// completeView adds this host's containers to a view of the mesh, and computes its plan. applyMu must be held.
+func (r *reconciler) completeView(v *view, released []netip.Addr) {
+	st, in := v.State, &v.inputs
+	in.Local, in.Held, in.Exposed = r.containers.Local(v.Stray), released, r.exposer.Exposure()
+	in.Policy = r.observeHolders(v)
+	in.IPv6 = r.ipv6.Observe(st, in.Local, v.MTU)
+	alone := !st.Founding.IsZero() && len(v.members) == 0
+	synced := st.OwnLogConfirmed || alone
+	in.Access = r.guard.Observe(st, in.Local, v.Directory.Networks, synced)
+	in.Routes = r.routes.Observe(st, v.members)
+	v.Plan, v.Servers = makePlan(v.inputs, v.meshPlan), nil
+	for _, s := range v.Plan.Host.DNS {
+		v.Servers = append(v.Servers, s.Addr())
+	}
+	r.guard.Adopt(v.Plan.Access)
+	r.routes.Adopt(v.Plan.Routes)
+	r.observed = v
+}
+
+// meshInputs collects what the plan depends on, except for what completeView adds. applyMu must be held.
+func (r *reconciler) meshInputs(v *view, largest mtus) inputs {
+	st, whole := v.State, v.State.Founding.Range
+	known := st.Hosts
+	if !r.tunnels.Admitted() {
+		known = nil
+	}
+	var own []netip.AddrPort
+	if h, ok := st.Host(r.id.ID()); ok && len(r.o.Advertise) == 0 { // advertised addresses may be a NAT gateway's
+		own = h.Record.Endpoints
+	}
+	if r.preshared == nil || len(r.preshared) > 2*len(st.Hosts) { // forget former peers
+		r.preshared = map[peer.Key]peer.Key{}
+	}
+	clients, reserved := r.clients.Active(time.Now()), map[string][]netip.Prefix(nil)
+	if len(clients) > 0 {
+		reserved = attach.Remote{Containers: r.containers}.Reserved(attach.Foreign{Stray: v.Stray})
+	}
+	return inputs{
+		Self:       r.id.ID(),
+		Key:        r.id.WireGuardPublic(),
+		MeshID:     r.member.Secret.MeshID(),
+		Hosts:      r.tunnels.WithIntroduced(known),
+		Gone:       v.Folded.Gone,
+		Ring:       v.Ring,
+		Range:      whole,
+		Port:       r.o.Port,
+		Gossip:     r.o.gossipPort(),
+		NoRewrites: r.o.noRewrites,
+		MTUs:       largest,
+		Removed:    r.space.Removed(known),
+		Refused:    r.networks.Refused,
+		PathMTU:    r.tunnels.MTU,
+		PSK:        r.presharedKey,
+		Claims:     v.Folded.Claims,
+		DNS:        r.names.Listening(),
+		Own:        own,
+		Observe:    r.tunnels.SeenAt,
+		Reaches:    r.host.Reaches,
+		Holds:      r.tunnels.HasKey,
+		Catalog:    r.catalog.Port(),
+		Node:       r.o.Node,
+
+		Clients:  clients,
+		Reserved: reserved,
+	}
+}
+
+// presharedKey returns the preshared key of the tunnel to a peer, and derives it only once. applyMu must be held.
+func (r *reconciler) presharedKey(k peer.Key) peer.Key {
+	if _, known := r.preshared[k]; !known {
+		r.preshared[k] = r.member.Secret.WireGuardPSK(r.id.WireGuardPublic(), k)
+	}
+	return r.preshared[k]
+}
+
+// observeDirectory returns the networks and members of a view, without the names.
+func (r *reconciler) observeDirectory(v *view) directory.Directory {
+	members := map[string]bool{r.id.ID().String(): true}
+	for _, h := range v.members {
+		members[h.ID.String()] = true
+	}
+	return directory.Directory{
+		Networks: r.networks.Snapshot().ByName,
+		// A host that is reachable may have joined since this pass.
+		Counts: func(w directory.Workload) bool { return members[w.Host] || w.State != directory.Unreachable },
+	}
+}
+
+// observeHolders follows the holders of addresses, and returns the policy to enforce. The caller has read the local
+// containers already, so the plan admits none that the holders do not know. applyMu must be held.
+func (r *reconciler) observeHolders(v *view) *host.Policy {
+	claims, _ := resolveClaims(v.Folded.Claims)
+	r.holders.Update(holders.Inputs{State: v.State, Ring: v.Ring, Claims: claims})
+	return r.policy.Plan(r.holders.Resolve)
+}

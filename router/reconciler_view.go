@@ -1,0 +1,44 @@
+package router
+
+import (
+	"weft/host"
+	"weft/peer"
+	"weft/router/internal/directory"
+)
+
+// publishView makes operations use a new view.
+func (r *reconciler) publishView(v *view) {
+	r.view.Store(v)
+	if r.ipv6.Adopt(v.Plan.IPv6Hosts) {
+		r.names.Wake()
+	}
+}
+
+// plannedHost returns the host's configuration as of the last pass.
+func (r *reconciler) plannedHost() (c host.Config) {
+	if v := r.view.Load(); v != nil {
+		c = v.Plan.Host
+	}
+	return c
+}
+
+func (r *reconciler) plannedMTU() int { return r.view.Load().MTU }
+
+// nicknameOf returns a host's nickname as of the last reconciliation, or "". It takes no lock.
+func (r *reconciler) nicknameOf(id peer.ID) string {
+	v := r.view.Load()
+	if v == nil {
+		return ""
+	}
+	h, _ := v.State.Host(id)
+	return h.Record.Nickname
+}
+
+// directory returns the current names, with the networks and members of the last pass. Names change without a pass.
+func (r *reconciler) directory() (d directory.Directory) {
+	if v := r.view.Load(); v != nil {
+		d = v.Directory
+	}
+	d.Table, _ = r.names.Table()
+	return d
+}

@@ -1,0 +1,84 @@
+package router
+
+import (
+	"fmt"
+	"strings"
+
+	"weft/api"
+	"weft/mesh"
+	"weft/router/report"
+)
+
+// Summary implements Router.Summary.
+func (r *reporter) Summary() []string {
+	st := r.mesh.State()
+	who := report.Label(r.id.ID().String(), r.o.Nickname)
+	var out []string
+	var unmet []string
+	elsewhere := false
+	v := r.view.Load()
+	for _, t := range r.targets.List() {
+		if h, known := st.Host(t.Peer); known && v.isTakenOver(h) {
+			continue
+		}
+		inOtherMesh := !st.Founding.IsZero() && (t.Reason == mesh.WrongSecret || t.Reason == mesh.OtherMesh)
+		elsewhere = elsewhere || inOtherMesh
+		if !isReached(t, st) {
+			why := t.Err
+			if why == "" {
+				if !st.Founding.IsZero() {
+					continue // this host has joined, and the target may follow shortly
+				}
+				why = "no answer yet"
+			}
+			unmet = append(unmet, fmt.Sprintf("%s (%s)", t.Addr, why))
+		}
+	}
+	switch {
+	case r.joiner.foundedHere(st):
+		out = append(out,
+			fmt.Sprintf("weft is running: %s created mesh %v with range %v",
+				who, r.member.Secret.MeshID(), st.Founding.Range))
+	case st.Founding.IsZero():
+		out = append(out, fmt.Sprintf("weft is running: %s has not joined yet", who))
+	default:
+		out = append(out, fmt.Sprintf("weft is running: %s is in mesh %v", who, r.member.Secret.MeshID()))
+	}
+	if len(unmet) > 0 {
+		out = append(out, "waiting for "+strings.Join(unmet, ", ")+"; `weft status connections` shows progress")
+	}
+	if waitsForPrivate(r.mesh.Targets(), st) {
+		out = append(out, report.PrivateAddresses+": "+report.ConnectPublic)
+	}
+	out = append(out, awaited(st.Prospect, r.o.Password != "")...)
+	out = append(out, r.tunnels.ClosedNotices(st)...)
+	out = append(out, r.firewallAdvice(st)...)
+	out = append(out, r.startWarnings()...)
+	if elsewhere {
+		out = append(out,
+			"to move this host to another mesh, run `weft reset` here and launch it with a token of that mesh")
+	}
+	if r.joiner.foundedHere(st) {
+		out = append(out,
+			"to add a host, run `weft token` here, then on the new host:",
+			"    weft launch TOKEN")
+	}
+	return out
+}
+
+// startWarnings returns what the launch should print about unavailable settings.
+func (r *reporter) startWarnings() (lines []string) {
+	for _, m := range r.listeners.Missing() {
+		lines = append(lines, fmt.Sprintf("warning: running without --%s, and retrying: %v", m.Setting, m.Err))
+	}
+	if r.launch.kernelErr != nil {
+		lines = append(lines, "warning: "+api.Describe(r.launch.kernelErr))
+	}
+	if r.host.Refusal().Cause != nil {
+		lines = append(lines, "warning: "+api.Describe(r.reconciler.lastPassError()))
+	}
+	if r.launch.dockerErr != nil {
+		lines = append(lines, fmt.Sprintf("warning: %v; retrying", r.launch.dockerErr))
+	}
+	return lines
+}

@@ -1,0 +1,174 @@
+package router
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"weft/api"
+	"weft/host"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/statefile"
+)
+
+// openState loads the host's identity and mesh membership. crashed is true if the last router did not exit cleanly.
+func (r *Router) openState(crashed bool) error {
+	o, empty := r.o, emptyState(r.o.StateDir)
+	var err error
+	if r.id, r.launch.fresh, err = peer.LoadIdentity(o.StateDir); err != nil {
+		return err
+	}
+	r.launch.fresh = r.launch.fresh && empty
+	if r.db, err = statefile.Open(o.StateDir, o.RunDir); err != nil {
+		return err
+	}
+	damaged := r.db.Damaged
+	if damaged != "" {
+		r.log.Error(damaged, "restore", statefile.RestoreTip(o.StateDir))
+	}
+	if r.member, err = resolveMembership(o, r.db, crashed); err != nil {
+		var e *api.Error
+		if damaged != "" && errors.As(err, &e) {
+			err = &api.Error{Msg: damaged, Err: err, Code: e.Code, Tip: e.Tip}
+		}
+		return err
+	}
+	if r.member.Lost && damaged == "" {
+		r.log.Error("the state file is gone; recovering from this host's peers")
+	}
+	if r.member.Newcomer {
+		if err := mesh.Forget(r.db); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// emptyState reports whether a state directory contains no files from an earlier router.
+func emptyState(dir string) bool {
+	for _, f := range []string{"identity", tokenFile, statefile.Name} {
+		if _, err := os.Lstat(filepath.Join(dir, f)); !errors.Is(err, fs.ErrNotExist) {
+			return false
+		}
+	}
+	return true
+}
+
+// start creates or adopts the WireGuard device and runs the first pass, before any listener opens.
+func (r *Router) start(ctx context.Context) error {
+	if err := cmp.Or(r.checkKernel(), r.policy.Load()); err != nil {
+		return err
+	}
+	if err := r.host.OwnTables(); errors.Is(err, errors.ErrUnsupported) {
+		r.log.Info("before Linux 6.9, `nft flush ruleset` disables weft's firewall until the router has repaired it")
+	} else if err != nil {
+		r.log.Warn("cannot protect the firewall tables from other programs", "err", err)
+	}
+	r.loadFastPath()
+	if err := r.member.commit(r.o, r.db); err != nil {
+		return err
+	}
+	var err error
+	if r.launch.madeDevice, err = r.tunnels.Open(ctx); err != nil {
+		return err
+	}
+	dropHeldSockets(r.o.RunDir)
+	if err := r.writeDNSArgs(); err != nil {
+		return fmt.Errorf("write the dns-args file: %w", err)
+	}
+	r.launch.began = time.Now()
+	time.AfterFunc(sessionGrace, r.Poke) // decides again which hosts are hidden
+	r.startContainers(ctx)
+	r.names.Start(r.mesh)
+	r.mesh.SetBase(func() []mesh.Draft { return slices.Concat(r.space.Base(), r.names.Base(), r.entries.Base()) })
+	// Other errors of the first pass concern single containers or routes; they are logged, and the loop retries.
+	r.launch.dnsErr = dnsListenError(r.reconciler.pass(ctx))
+	return nil
+}
+
+// restartDockerWait is how long a router with attached containers waits for Docker at startup. Their DNS
+// queries are on hold meanwhile, and Docker may itself be waiting for the network driver.
+const restartDockerWait = 500 * time.Millisecond
+
+// startContainers finds the containers that are running. If Docker cannot answer yet, they are found
+// by their network namespaces without waiting for it.
+func (r *Router) startContainers(ctx context.Context) {
+	ask, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if r.o.DockerPending {
+		r.log.Info("not waiting for Docker, which starts after the router")
+		cancel()
+	} else if len(r.containers.Local(nil)) > 0 {
+		defer time.AfterFunc(restartDockerWait, cancel).Stop()
+	}
+	r.containers.Start(ask)
+}
+
+// WaitJoined waits, after Ready, until this host has joined its mesh or it is clear that joining will take longer.
+// It returns an error if the launch cannot succeed: every target has permanently rejected the host, or another host
+// uses its identity.
+func (r *Router) WaitJoined(ctx context.Context) error {
+	err := r.joiner.waitJoined(ctx)
+	if err == nil {
+		r.network.Await(ctx)
+	}
+	return err
+}
+
+// checkKernel returns an error if the kernel cannot hold weft's firewall. A check that cannot run is only a warning,
+// and so is any result while the rules of an earlier router are in place.
+func (r *Router) checkKernel() error {
+	err := r.host.CheckKernel()
+	if errors.Is(err, errors.ErrUnsupported) && host.LacksRules() {
+		return errors.Join(err, r.host.Lower()) // an earlier release may have left the links up without a firewall
+	}
+	if err != nil {
+		r.log.Warn("continuing although the kernel check has failed", "err", err)
+		r.launch.kernelErr = err
+	}
+	return nil
+}
+
+// loadFastPath loads the eBPF flow cache if the options and the kernel allow it. The router works without it.
+func (r *Router) loadFastPath() {
+	mode := host.FastPathAuto
+	if r.o.NoFastPath {
+		mode = host.FastPathOff
+	} else if r.o.ForceFastPath {
+		mode = host.FastPathOn
+	}
+	r.host.LoadFastPath(mode)
+	if s := r.host.FastPath(); !s.Active {
+		r.log.Info("the fast path is inactive", "reason", s.Reason)
+	}
+}
+
+// clearFailure removes what a failed first launch wrote, so that the next launch starts afresh. Earlier state is
+// kept.
+func (r *Router) clearFailure() error {
+	hadState := !r.launch.fresh && !r.member.Newcomer
+	if hadState || r.launch.kept.Load() {
+		return nil
+	}
+	if !r.launch.fresh {
+		return removeToken(r.o.StateDir)
+	}
+	o := r.o
+	o.RunDir = "" // keep the log, which explains the failure
+	var err error
+	if r.launch.madeDevice {
+		err = r.host.Remove()
+	}
+	return errors.Join(err, removeFiles(o))
+}
+
+func (r *Router) writeDNSArgs() error {
+	return os.WriteFile(filepath.Join(r.o.RunDir, dnsArgsFile), []byte(r.reporter.dnsArgs()), 0o644)
+}

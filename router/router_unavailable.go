@@ -1,0 +1,66 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"weft/api"
+	"weft/dns"
+)
+
+// A setting may name an address, port, socket or file that is unavailable. The start then fails, unless the setting is
+// in Options.Tolerate.
+
+func (o Options) tolerates(setting string) bool { return slices.Contains(o.Tolerate, setting) }
+
+// Listen opens the listener that a setting asks for by calling open. If that fails and the setting is in
+// Options.Tolerate, the router reports it, and the result's Accept retries.
+func (r *Router) Listen(
+	ctx context.Context,
+	setting, address string,
+	open func(context.Context) (net.Listener, error),
+) (net.Listener, error) {
+	return r.listeners.Listen(ctx, setting, address, open)
+}
+
+// dnsListenError returns the first failure to open a DNS listener in the error of a pass, or nil.
+func dnsListenError(passErr error) error {
+	if e, ok := errors.AsType[*dns.ListenError](passErr); ok {
+		return e
+	}
+	return nil
+}
+
+// checkDNSListen refuses a new --dns-listen-address that could not be bound. Otherwise every pass retries.
+func (r *Router) checkDNSListen() error {
+	if len(r.o.DNSListen) == 0 || r.o.tolerates("dns-listen-address") {
+		return nil
+	}
+	return r.launch.dnsErr
+}
+
+// dockerDialTimeout limits the check of --docker-api.
+const dockerDialTimeout = 2 * time.Second
+
+// checkDockerAPI refuses a change to a --docker-api at which nothing listens. A launch only warns, because it may
+// precede Docker's start.
+func (r *Router) checkDockerAPI(ctx context.Context) error {
+	if r.o.DockerAPI == "" || r.o.tolerates("docker-api") {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, dockerDialTimeout)
+	defer cancel()
+	conn, err := r.docker.Dial(ctx)
+	if err == nil {
+		return conn.Close()
+	}
+	r.launch.dockerErr = fmt.Errorf("cannot reach Docker at --docker-api %s: %v", r.o.DockerAPI, err)
+	if !r.o.Resume {
+		return nil
+	}
+	return &api.Error{Err: r.launch.dockerErr, Tip: "start Docker first, or correct the address", Code: 409}
+}

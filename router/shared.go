@@ -1,0 +1,94 @@
+package router
+
+import (
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"weft/api"
+	"weft/docker"
+	"weft/host"
+	"weft/internal/portmap"
+	"weft/internal/relisten"
+	"weft/internal/wait"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/attach"
+	"weft/router/expose"
+	"weft/router/internal/catalog"
+	"weft/router/internal/diagnostics"
+	"weft/router/internal/dockersetup"
+	"weft/router/internal/guard"
+	"weft/router/internal/holders"
+	"weft/router/internal/ipv6"
+	"weft/router/internal/networks"
+	"weft/router/internal/policy"
+	"weft/router/internal/replicated"
+	"weft/router/internal/routes"
+	"weft/router/internal/targets"
+	"weft/router/internal/vip"
+	"weft/router/internal/wgclients"
+	"weft/router/multicast"
+	"weft/router/names"
+	"weft/router/space"
+	"weft/router/statefile"
+	"weft/router/tunnel"
+)
+
+// shared is the state that all parts of a router use. Its fields are assigned only while the router starts.
+type shared struct {
+	o      Options
+	log    *slog.Logger
+	id     *peer.Identity
+	launch launchState
+	member membership
+	db     *statefile.File
+
+	mesh   *mesh.Mesh
+	host   *host.Host
+	docker *docker.Client
+
+	components
+	listeners relisten.Set
+
+	view   atomic.Pointer[view] // the state and plan of the last pass
+	passes wait.Broadcast       // woken after every pass
+
+	entries replicated.Registry // oplog entry kinds that features have registered
+}
+
+// components are the features of a router, which makeParts creates.
+type components struct {
+	space       *space.Space
+	containers  *attach.Containers
+	names       *names.Names
+	networks    *networks.Tracker
+	exposer     *expose.Exposer
+	clients     *wgclients.Registry
+	routes      *routes.Feature
+	routeDialer *routes.Dialer
+	balancer    *vip.Balancer
+	multicast   *multicast.Multicast
+	tunnels     *tunnel.Tunnels
+	ports       *portmap.Mapper
+	network     *dockersetup.Network
+	diagnostics *diagnostics.Service
+	guard       *guard.Guard
+	policy      *policy.Feature
+	holders     *holders.Registry
+	ipv6        *ipv6.Feature
+	catalog     *catalog.Feature
+	targets     *targets.Book
+}
+
+// launchState is what the router knows about its own launch.
+type launchState struct {
+	fresh      bool                      // there was no state before this launch
+	madeDevice bool                      // this launch created the tunnel device
+	kept       atomic.Bool               // see Keep
+	declined   atomic.Pointer[api.Error] // why this host refused to join a mesh that it contacted
+	began      time.Time
+	dnsErr     error // why the first pass could not open the DNS listeners
+	kernelErr  error // the result of a kernel check that did not prevent the start
+	dockerErr  error // why --docker-api could not be reached at the start
+}
