@@ -65,13 +65,10 @@ func (j *joiner) recoveryContent(v *view) []byte {
 
 // writeRecovery replaces the file, or removes it if content is nil.
 func (j *joiner) writeRecovery(content []byte) error {
-	j.reconciler.applyMu.Lock() // a reset must leave no file behind
-	defer j.reconciler.applyMu.Unlock()
-	switch {
-	case j.reconciler.stopped:
-		return nil
-	case content == nil:
-		return removeRecovery(j.o.StateDir)
-	}
-	return WriteFileDurable(filepath.Join(j.o.StateDir, recoveryFile), content)
+	return j.reconciler.unlessStopped(func() error { // a reset must leave no file behind
+		if content == nil {
+			return removeRecovery(j.o.StateDir)
+		}
+		return WriteFileDurable(filepath.Join(j.o.StateDir, recoveryFile), content)
+	})
 }

@@ -198,3 +198,25 @@ func (r *reconciler) lastPassError() error {
 	defer r.applyMu.Unlock()
 	return r.passErr
 }
+
+// stop takes the tunnels down, and ends reconciliation so that nothing recreates them.
+func (r *reconciler) stop(ctx context.Context) error {
+	r.applyMu.Lock()
+	defer r.applyMu.Unlock()
+	r.stopped = true
+	defer r.clients.RememberEndpoints()
+	return errors.Join(r.tunnels.Remove(ctx), r.host.Stop())
+}
+
+// unlessStopped calls f between two reconciliations, and delays a stop until it returns. After a stop it does nothing.
+func (r *reconciler) unlessStopped(f func() error) error {
+	r.applyMu.Lock()
+	defer r.applyMu.Unlock()
+	if r.stopped {
+		return nil
+	}
+	return f()
+}
+
+// locker returns the lock that each reconciliation holds, for attach.Options.Reconciling.
+func (r *reconciler) locker() sync.Locker { return &r.applyMu }

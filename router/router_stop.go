@@ -40,11 +40,7 @@ func (r *Router) takeDown(ctx context.Context) error {
 		r.log.Warn("cannot announce the stop", "err", err)
 	}
 	r.ports.Remove()
-	r.reconciler.applyMu.Lock()
-	defer r.reconciler.applyMu.Unlock()
-	r.reconciler.stopped = true // no pass may recreate the tunnels
-	defer r.clients.RememberEndpoints()
-	return errors.Join(r.tunnels.Remove(ctx), r.host.Stop())
+	return r.reconciler.stop(ctx)
 }
 
 // reset hands this host's address space over to another host, then removes everything that weft created here.

@@ -231,7 +231,7 @@ func (w *wiring) newContainers() (*attach.Containers, error) {
 		Pass:      w.reconciler.passWarnings,
 		PassLocal: w.reconciler.passLocal,
 
-		Reconciling: &w.reconciler.applyMu,
+		Reconciling: w.reconciler.locker(),
 	}
 	if !w.o.NoPlugin {
 		o.AssignSubnet = w.networks.Assign
