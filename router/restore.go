@@ -24,10 +24,10 @@ func Restore(runDir, file string) (whole bool, err error) {
 	if err := os.MkdirAll(runDir, 0o755); err != nil {
 		return false, fmt.Errorf("create the run directory: %w", err)
 	}
-	r := assemble(&shared{o: Options{RunDir: runDir}})
-	if _, err := r.takeLock(); err != nil {
+	var lock runLock
+	if _, err := lock.take(runDir); err != nil {
 		return false, err
 	}
-	defer func() { err = errors.Join(err, r.Close()) }()
+	defer func() { err = errors.Join(err, lock.release()) }()
 	return statefile.Restore(file)
 }

@@ -35,14 +35,14 @@ func TestRestoreNeedsStateDirAndStoppedRouter(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	r := assemble(&shared{o: Options{RunDir: run}})
-	if _, err := r.takeLock(); err != nil {
+	var lock runLock
+	if _, err := lock.take(run); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Restore(run, path); err == nil {
 		t.Error("it was replaced while a router has the lock")
 	}
-	if err := r.Close(); err != nil {
+	if err := lock.release(); err != nil {
 		t.Fatal(err)
 	}
 	if whole, err := Restore(run, path); err != nil || !whole {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -104,7 +103,7 @@ func New(o Options) (_ *Router, err error) {
 			return nil, fmt.Errorf("create directory: %w", err)
 		}
 	}
-	crashed, err := r.takeLock()
+	crashed, err := r.lock.take(o.RunDir)
 	if err != nil {
 		return nil, err
 	}
@@ -191,14 +190,7 @@ func (r *Router) Close() error {
 			errs = append(errs, r.host.ReleaseTables())
 			r.host.Close()
 		}
-		// A leftover lock file tells the next router that this one crashed.
-		if r.lock.orderly {
-			if err := os.Remove(r.lock.file.Name()); err != nil && !errors.Is(err, fs.ErrNotExist) {
-				errs = append(errs, err)
-			}
-		}
-		errs = append(errs, r.lock.file.Close())
-		r.lock.file = nil
+		errs = append(errs, r.lock.release())
 	}
 	return errors.Join(errs...)
 }

@@ -3,6 +3,7 @@ package router
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
@@ -10,10 +11,10 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"weft/api"
 	"weft/router/expose"
-
-	"golang.org/x/sys/unix"
 )
 
 // runLock is the lock of the run directory.
@@ -23,10 +24,10 @@ type runLock struct {
 	orderly bool
 }
 
-// takeLock ensures that this is the only router in the run directory. The lock file holds the router's PID and is
+// take ensures that this is the only router in the run directory. The lock file holds the router's PID and is
 // removed on a clean exit, so an unlocked file means that the last router crashed.
-func (r *Router) takeLock() (crashed bool, err error) {
-	path := filepath.Join(r.o.RunDir, "weft.lock")
+func (l *runLock) take(runDir string) (crashed bool, err error) {
+	path := filepath.Join(runDir, "weft.lock")
 	f, err := waitLock(path)
 	if err != nil {
 		pid, _ := os.ReadFile(path)
@@ -39,7 +40,7 @@ func (r *Router) takeLock() (crashed bool, err error) {
 		}
 		return false, fmt.Errorf("lock %s: %w", path, err)
 	}
-	r.lock = runLock{f, true}
+	*l = runLock{f, true}
 	before := make([]byte, 16)
 	n, _ := f.ReadAt(before, 0)
 	if err := f.Truncate(0); err != nil {
@@ -48,8 +49,22 @@ func (r *Router) takeLock() (crashed bool, err error) {
 	if _, err := f.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0); err != nil {
 		return false, fmt.Errorf("write lock: %w", err)
 	}
-	r.lock.orderly = n == 0 // a previous crash counts until this router has run
+	l.orderly = n == 0 // a previous crash counts until this router has run
 	return n > 0, nil
+}
+
+// release unlocks the run directory. The lock must have been taken.
+func (l *runLock) release() error {
+	var errs []error
+	// A leftover lock file tells the next router that this one crashed.
+	if l.orderly {
+		if err := os.Remove(l.file.Name()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			errs = append(errs, err)
+		}
+	}
+	errs = append(errs, l.file.Close())
+	l.file = nil
+	return errors.Join(errs...)
 }
 
 // waitLock opens and locks the file. A router that was just signaled holds its lock a moment longer,
