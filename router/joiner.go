@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -132,22 +131,9 @@ func (j *joiner) openKeyringFile() (keyringFile, error) {
 	return f, os.Remove(filepath.Join(f.dir, keyringFileName))
 }
 
-// mayJoin returns an error if this host should not join a mesh, because its range differs from the requested one or
-// overlaps a local network. That fails the launch; see WaitJoined.
+// mayJoin returns an error if this host should not join a mesh. That fails the launch; see Router.WaitJoined.
 func (j *joiner) mayJoin(f mesh.Founding) error {
-	var tip string
-	var err error
-	if j.o.RangeSet && j.o.Range != f.Range {
-		err = fmt.Errorf("it was launched with the range %v, but the mesh has %v", j.o.Range, f.Range)
-		tip = "launch without --ipalloc-range; a mesh keeps the range that it was created with"
-	} else if free, overlap := j.underlay.refuseOverlap(f.Range); overlap != nil {
-		err = fmt.Errorf("%w of %s", overlap, j.o.Nickname) // both hosts show this error
-		tip = "repeat the launch with --allow-overlap to join anyway"
-		if free.IsValid() {
-			tip += fmt.Sprintf("; or recreate the mesh with a range that is free on every host (%v is free here): "+
-				"weft launch --ipalloc-range %v", free, free)
-		}
-	}
+	tip, err := j.underlay.checkJoining(f)
 	if err == nil {
 		j.launch.declined.Store(nil)
 		return nil

@@ -26,6 +26,23 @@ func (u *underlay) checkFounding(f mesh.Founding) error {
 	return &api.Error{Err: err, Tip: tip, Code: 409}
 }
 
+// checkJoining returns an error and its hint if a mesh's range differs from the requested one or overlaps a local
+// network.
+func (u *underlay) checkJoining(f mesh.Founding) (tip string, err error) {
+	if u.o.RangeSet && u.o.Range != f.Range {
+		err = fmt.Errorf("it was launched with the range %v, but the mesh has %v", u.o.Range, f.Range)
+		tip = "launch without --ipalloc-range; a mesh keeps the range that it was created with"
+	} else if free, overlap := u.refuseOverlap(f.Range); overlap != nil {
+		err = fmt.Errorf("%w of %s", overlap, u.o.Nickname) // both hosts show this error
+		tip = "repeat the launch with --allow-overlap to join anyway"
+		if free.IsValid() {
+			tip += fmt.Sprintf("; or recreate the mesh with a range that is free on every host (%v is free here): "+
+				"weft launch --ipalloc-range %v", free, free)
+		}
+	}
+	return tip, err
+}
+
 // refuseOverlap returns an error if a range overlaps a local network, unless the operator allows that. It also
 // suggests a free range, which is invalid if there is none.
 func (u *underlay) refuseOverlap(whole netip.Prefix) (free netip.Prefix, err error) {
