@@ -12,29 +12,6 @@ import (
 	"weft/router/report"
 )
 
-func TestAddressesOfHostBehindNAT(t *testing.T) {
-	at := netip.MustParseAddrPort
-	lan, vpn, public := at("192.168.1.2:6783"), at("100.64.0.2:6783"), at("203.0.113.2:6783")
-	for name, c := range map[string]struct {
-		heard         netip.AddrPort
-		withheld      []netip.AddrPort
-		try, recovery []netip.AddrPort
-	}{
-		"never heard":   {try: []netip.AddrPort{lan, vpn}, recovery: []netip.AddrPort{lan}},
-		"advertised":    {heard: vpn, try: []netip.AddrPort{lan, vpn}, recovery: []netip.AddrPort{vpn}},
-		"behind NAT":    {heard: public, try: []netip.AddrPort{lan, vpn}, recovery: []netip.AddrPort{lan, public}},
-		"down for long": {heard: public, withheld: []netip.AddrPort{lan}, try: []netip.AddrPort{vpn, public}, recovery: []netip.AddrPort{lan, public}},
-	} {
-		h := mesh.Host{Record: mesh.Record{Endpoints: []netip.AddrPort{lan, vpn}}, LastHeard: c.heard, Withheld: c.withheld}
-		if got := candidates(h, nil); fmt.Sprint(got) != fmt.Sprint(c.try) {
-			t.Errorf("%s: the tunnel tries %v, want %v", name, got, c.try)
-		}
-		if got := recentPeers([]mesh.Host{h}); fmt.Sprint(got) != fmt.Sprint(c.recovery) {
-			t.Errorf("%s: the recovery file has %v, want %v", name, got, c.recovery)
-		}
-	}
-}
-
 func TestWaitsForPrivate(t *testing.T) {
 	private := mesh.Target{Resolved: netip.MustParseAddrPort("10.0.0.4:6783"), Reason: mesh.Unreachable}
 	public := mesh.Target{Resolved: netip.MustParseAddrPort("203.0.113.1:6783"), Reason: mesh.Unreachable}
@@ -88,5 +65,25 @@ func TestRecoveryKeepsOwnTarget(t *testing.T) {
 	m.recoverFrom(recovery{Targets: []string{"203.0.113.1"}, Peers: []string{"203.0.113.1:6783", "203.0.113.2:6783"}}, Options{})
 	if got := strings.Join(m.Borrowed, " "); got != "203.0.113.2:6783" {
 		t.Errorf("borrowed %q, want only the second peer", got)
+	}
+}
+
+func TestRecoveryAddressesOfHostBehindNAT(t *testing.T) {
+	at := netip.MustParseAddrPort
+	lan, vpn, public := at("192.168.1.2:6783"), at("100.64.0.2:6783"), at("203.0.113.2:6783")
+	for name, c := range map[string]struct {
+		heard    netip.AddrPort
+		withheld []netip.AddrPort
+		recovery []netip.AddrPort
+	}{
+		"never heard":   {recovery: []netip.AddrPort{lan}},
+		"advertised":    {heard: vpn, recovery: []netip.AddrPort{vpn}},
+		"behind NAT":    {heard: public, recovery: []netip.AddrPort{lan, public}},
+		"down for long": {heard: public, withheld: []netip.AddrPort{lan}, recovery: []netip.AddrPort{lan, public}},
+	} {
+		h := mesh.Host{Record: mesh.Record{Endpoints: []netip.AddrPort{lan, vpn}}, LastHeard: c.heard, Withheld: c.withheld}
+		if got := recentPeers([]mesh.Host{h}); fmt.Sprint(got) != fmt.Sprint(c.recovery) {
+			t.Errorf("%s: the recovery file has %v, want %v", name, got, c.recovery)
+		}
 	}
 }

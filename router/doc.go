@@ -5,7 +5,7 @@
 //
 // Inputs only change state: gossip replaces the mesh snapshot, Docker and the operator change attachments, and the
 // kernel reports changes to the host. Every input ends in Router.Poke. A single loop then reads the state, computes
-// the desired state with a pure function (makePlan), and applies it to the tunnels, the host, the containers'
+// the desired state with a pure function (plan.Make), and applies it to the tunnels, the host, the containers'
 // interfaces and the DNS server. Each such reconciliation, called a pass, is idempotent and may run at any time.
 // One also runs every 30 s.
 //

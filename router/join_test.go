@@ -104,7 +104,7 @@ func (j *joinPort) comes(id *peer.Identity, change ...func(*mesh.Record)) error 
 // owner returns the host whose control address a key has on the device.
 func (j *joinPort) owner(k peer.Key, ids ...*peer.Identity) peer.ID {
 	for _, id := range ids {
-		if slices.Contains(j.dev.peers[k].AllowedIPs, host128(peer.ControlAddr(j.member.Secret.MeshID().Control(), id.ID()))) {
+		if slices.Contains(j.dev.peers[k].AllowedIPs, netip.PrefixFrom(peer.ControlAddr(j.member.Secret.MeshID().Control(), id.ID()), 128)) {
 			return id.ID()
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"weft/router/attach"
 	"weft/router/internal/directory"
 	"weft/router/internal/holders"
+	"weft/router/internal/plan"
 	"weft/router/payload"
 )
 
@@ -19,9 +20,9 @@ func (r *reconciler) observe() *view {
 	largest, err := r.underlay.mtus()
 	if err != nil {
 		r.log.Debug("find the underlay's MTU", "err", err)
-		largest.device = 1420
+		largest.Device = 1420
 	}
-	v.MTU = largest.device
+	v.MTU = largest.Device
 	ring, stray, released := r.space.Refresh()
 	stray = r.withMisplaced(stray)
 	if ring != nil {
@@ -48,7 +49,7 @@ func (r *reconciler) observe() *view {
 	v.members = v.membersOf(v.State)
 	v.Directory = r.observeDirectory(v)
 	v.inputs = r.meshInputs(v, largest)
-	v.meshPlan = planMesh(v.inputs)
+	v.meshPlan = plan.ForMesh(v.inputs)
 	r.completeView(v, released)
 	v.allowed = make(map[peer.ID][]netip.Prefix, len(v.Plan.Peers))
 	for _, p := range v.Plan.Peers {
@@ -85,7 +86,7 @@ func (r *reconciler) completeView(v *view, released []netip.Addr) {
 	synced := st.OwnLogConfirmed || alone
 	in.Access = r.guard.Observe(st, in.Local, v.Directory.Networks, synced)
 	in.Routes = r.routes.Observe(st, v.members)
-	v.Plan, v.Servers = makePlan(v.inputs, v.meshPlan), nil
+	v.Plan, v.Servers = plan.Make(v.inputs, v.meshPlan), nil
 	for _, s := range v.Plan.Host.DNS {
 		v.Servers = append(v.Servers, s.Addr())
 	}
@@ -95,7 +96,7 @@ func (r *reconciler) completeView(v *view, released []netip.Addr) {
 }
 
 // meshInputs collects what the plan depends on, except for what completeView adds. applyMu must be held.
-func (r *reconciler) meshInputs(v *view, largest mtus) inputs {
+func (r *reconciler) meshInputs(v *view, largest plan.MTUs) plan.Inputs {
 	st, whole := v.State, v.State.Founding.Range
 	known := st.Hosts
 	if !r.tunnels.Admitted() {
@@ -112,7 +113,14 @@ func (r *reconciler) meshInputs(v *view, largest mtus) inputs {
 	if len(clients) > 0 {
 		reserved = attach.Remote{Containers: r.containers}.Reserved(attach.Foreign{Stray: v.Stray})
 	}
-	return inputs{
+	ports := plan.Ports{
+		Underlay:  r.o.Port,
+		Gossip:    r.o.gossipPort(),
+		GossipAs:  DefaultGossipPort,
+		Relay:     relayPort,
+		Multicast: multicastPort,
+	}
+	return plan.Inputs{
 		Self:       r.id.ID(),
 		Key:        r.id.WireGuardPublic(),
 		MeshID:     r.member.Secret.MeshID(),
@@ -120,8 +128,7 @@ func (r *reconciler) meshInputs(v *view, largest mtus) inputs {
 		Gone:       v.Folded.Gone,
 		Ring:       v.Ring,
 		Range:      whole,
-		Port:       r.o.Port,
-		Gossip:     r.o.gossipPort(),
+		Ports:      ports,
 		NoRewrites: r.o.noRewrites,
 		MTUs:       largest,
 		Removed:    r.space.Removed(known),
@@ -166,7 +173,7 @@ func (r *reconciler) observeDirectory(v *view) directory.Directory {
 // observeHolders follows the holders of addresses, and returns the policy to enforce. The caller has read the local
 // containers already, so the plan admits none that the holders do not know. applyMu must be held.
 func (r *reconciler) observeHolders(v *view) *host.Policy {
-	claims, _ := resolveClaims(v.Folded.Claims)
+	claims, _ := plan.ResolveClaims(v.Folded.Claims)
 	r.holders.Update(holders.Inputs{State: v.State, Ring: v.Ring, Claims: claims})
 	return r.policy.Plan(r.holders.Resolve)
 }

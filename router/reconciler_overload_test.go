@@ -13,6 +13,7 @@ import (
 	"weft/router/attach"
 	"weft/router/internal/directory"
 	"weft/router/internal/guard"
+	"weft/router/internal/plan"
 	"weft/router/payload"
 	"weft/router/tunnel"
 )
@@ -20,7 +21,7 @@ import (
 func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 	r := newRouter(t)
 	overloadtest.Saturate(t)
-	r.view.Store(&view{State: r.mesh.State(), Plan: plan{Peers: make([]tunnel.Peer, 50)}})
+	r.view.Store(&view{State: r.mesh.State(), Plan: plan.Plan{Peers: make([]tunnel.Peer, 50)}})
 	current, _ := r.names.Table()
 	api := dns.Record{Name: "api.weft.local.", Addr: netip.MustParseAddr("10.33.0.1"), Host: peer.ID{2}.String()}
 	withAPI := dns.NewTable("weft.local.", nil, []dns.Record{api})

@@ -70,3 +70,9 @@ func serve(t *testing.T, r *Router) *api.Client {
 	}
 	return api.NewClient(socket)
 }
+
+// noStore is a state file that is always empty.
+type noStore struct{}
+
+func (noStore) Load(string) (map[string][]byte, error)          { return nil, nil }
+func (noStore) Apply(string, map[string][]byte, []string) error { return nil }

@@ -1,7 +1,6 @@
 package router
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -10,24 +9,16 @@ import (
 
 	"weft/host"
 	"weft/peer"
+	"weft/router/internal/plan"
 )
 
 // underlay answers questions about the host's own networks: its addresses, its MTUs, and overlaps with the mesh.
 type underlay struct{ *shared }
 
-// mtus are the tunnel MTUs that the underlay allows, in bytes.
-type mtus struct {
-	device int             // the maximum over all hosts
-	to     map[peer.ID]int // nil: the device MTU applies to every host
-}
-
-// of returns the tunnel MTU that this host's own interfaces allow toward another host.
-func (m mtus) of(id peer.ID) int { return cmp.Or(m.to[id], m.device) }
-
 // mtus subtracts WireGuard's overhead from the underlay MTUs.
-func (u *underlay) mtus() (mtus, error) {
+func (u *underlay) mtus() (plan.MTUs, error) {
 	if u.o.MTU != 0 {
-		return mtus{device: u.o.MTU}, nil
+		return plan.MTUs{Device: u.o.MTU}, nil
 	}
 	var ids []peer.ID
 	var to [][]netip.Addr
@@ -50,19 +41,19 @@ func (u *underlay) mtus() (mtus, error) {
 	}
 	under, err := u.host.UnderlayMTUs(to)
 	if err != nil {
-		return mtus{}, fmt.Errorf("find the underlay's MTU: %w", err)
+		return plan.MTUs{}, fmt.Errorf("find the underlay's MTU: %w", err)
 	}
-	m := mtus{to: map[peer.ID]int{}}
+	m := plan.MTUs{To: map[peer.ID]int{}}
 	for i, mtu := range under {
 		mtu = max(mtu-host.TunnelOverhead, minMTU)
-		m.device = max(m.device, mtu)
+		m.Device = max(m.Device, mtu)
 		if i < len(ids) {
-			m.to[ids[i]] = mtu
+			m.To[ids[i]] = mtu
 		}
 	}
-	for id, mtu := range m.to {
-		if mtu < m.device { // WireGuard pads to multiples of 16, up to the device MTU
-			m.to[id] = mtu &^ 15
+	for id, mtu := range m.To {
+		if mtu < m.Device { // WireGuard pads to multiples of 16, up to the device MTU
+			m.To[id] = mtu &^ 15
 		}
 	}
 	return m, nil

@@ -8,6 +8,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/internal/directory"
+	"weft/router/internal/plan"
 	"weft/router/payload"
 	"weft/router/report"
 	"weft/router/space"
@@ -20,7 +21,7 @@ type view struct {
 	Ring   *ipam.Ring
 	Ledger *ipam.Ledger      // nil while the range is not known
 	Stray  []ipam.Allocation // local allocations in ranges that another host now owns
-	Plan   plan
+	Plan   plan.Plan
 	MTU    int
 	// Servers are the addresses on which the DNS server listens for containers.
 	Servers []netip.Addr
@@ -28,8 +29,8 @@ type view struct {
 	Directory directory.Directory
 
 	// Plan follows from these.
-	inputs   inputs
-	meshPlan meshPlan
+	inputs   plan.Inputs
+	meshPlan plan.Mesh
 	// members are the other hosts that may still run containers: those not reset, evicted or removed.
 	members []mesh.Host
 	// allowed are the allowed IPs of each peer, as the tunnels have them.

@@ -341,7 +341,7 @@ func (w *wiring) openDevice(ctx context.Context) (tunnel.Device, error) {
 		Interface:  wireGuardName,
 		ListenPort: w.o.Port,
 		PrivateKey: w.id.WireGuardPrivate(),
-		MTU:        max(largest.device, minTunnelMTU),
+		MTU:        max(largest.Device, minTunnelMTU),
 		Datapath:   path,
 		RunDir:     w.o.RunDir,
 		Executable: w.o.DeviceCommand,

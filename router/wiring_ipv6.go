@@ -28,7 +28,7 @@ func (w *wiring) newIPv6() *ipv6.Feature {
 func (w *wiring) attachIPv6() attach.IPv6Options {
 	check := func() error {
 		largest, _ := w.underlay.mtus() // an unknown MTU is 0, which is not checked
-		return w.ipv6.Check(largest.device)
+		return w.ipv6.Check(largest.Device)
 	}
 	return attach.IPv6Options{
 		Prefix:  w.ipv6Range().Prefix(),

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"weft/peer"
-	"weft/router/attach"
 	"weft/router/internal/vip"
 )
 
@@ -48,18 +47,4 @@ func (w *wiring) pingReplicaHosts(ctx context.Context, hosts []string) map[strin
 		rtts[id.String()] = trips.Fastest
 	}
 	return rtts
-}
-
-// podAddrs returns the addresses of the Kubernetes pods among local.
-func podAddrs(local []attach.Local) map[netip.Addr]bool {
-	pods := map[netip.Addr]bool{}
-	for _, l := range local {
-		if !l.Pod {
-			continue
-		}
-		for _, p := range l.Addrs {
-			pods[p.Addr()] = true
-		}
-	}
-	return pods
 }

@@ -25,7 +25,7 @@ var ours = map[string][]string{
 	"internal/platform/kube/netpol": {"host"},
 	"internal/platform/kube":        {"api", "internal/platform/kube/netpol", "internal/workload", "router/doctor", "mesh/secret", "router/report", "internal/wait"},
 	"router": {"router/internal/policy", "internal/dualstack", "internal/workload", "router/internal/directory", "api", "dns", "docker", "docker/plugin", "docker/proxy", "host", "ipam", "mesh", "mesh/secret", "peer", "internal/overload", "internal/portmap", "internal/relisten", "internal/statedb", "internal/textinput", "internal/wait",
-		"router/internal/ipv6", "router/internal/peerlog", "router/attach", "router/doctor", "router/expose", "router/internal/admission", "router/internal/dnsapi", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/holders", "router/internal/networks", "router/internal/replicated", "router/internal/routes", "router/internal/targets", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
+		"router/internal/ipv6", "router/internal/peerlog", "router/internal/plan", "router/attach", "router/doctor", "router/expose", "router/internal/admission", "router/internal/dnsapi", "router/internal/vip", "router/internal/catalog", "router/internal/wgclients", "router/internal/diagnostics", "router/internal/dockersetup", "router/internal/guard", "router/internal/holders", "router/internal/networks", "router/internal/replicated", "router/internal/routes", "router/internal/targets", "router/multicast", "router/names", "router/page", "router/payload", "router/relay", "router/report", "router/space", "router/statefile", "router/tunnel"},
 	// The feature packages do not import each other: the router passes them what they need.
 	"router/attach":    {"router/internal/abridge", "router/attach/internal/endpoints", "router/internal/networks", "internal/dualstack", "api", "dns", "docker", "docker/plugin", "host", "ipam", "internal/statedb", "internal/textinput", "internal/wait", "internal/workload", "router/doctor", "router/internal/access", "router/payload", "router/report", "router/statefile"},
 	"router/expose":    {"router/internal/directory", "api", "dns", "host", "internal/wait", "router/report", "internal/limit"},
@@ -57,6 +57,7 @@ var ours = map[string][]string{
 	"router/internal/policy":      {"api", "host", "internal/workload", "mesh"},
 	"router/internal/holders":     {"host", "internal/dualstack", "internal/wait", "ipam", "mesh", "peer", "router/internal/replicated", "router/payload"},
 	"router/internal/health":      {"internal/wait"},
+	"router/internal/plan":        {"host", "internal/dualstack", "ipam", "mesh", "mesh/secret", "peer", "router/attach", "router/internal/guard", "router/internal/ipv6", "router/internal/policy", "router/internal/routes", "router/internal/wgclients", "router/payload", "router/space", "router/tunnel"},
 	"router/internal/replicated":  {"mesh", "peer", "router/payload"},
 	// These packages are shared by the feature packages.
 	"router/statefile":            {"api", "internal/statedb"},
@@ -150,7 +151,9 @@ var inTests = map[string][]string{
 	"router/internal/wgclients": {"mesh/wire"},
 	"internal/dev/kernellab":    {"internal/netlab"},
 	"internal/dev/setfirewall":  {"internal/netlab"},
-	"peer":                      {"internal/dev/bench/measure"},
+
+	"router/internal/plan": {"dns", "mesh/wire"},
+	"peer":                 {"internal/dev/bench/measure"},
 }
 
 // importers lists the only packages that may import each dependency, given as an import path prefix. Test files

@@ -1,4 +1,4 @@
-package router
+package plan
 
 import (
 	"context"
@@ -7,7 +7,6 @@ import (
 	"reflect"
 	"slices"
 	"testing"
-	"time"
 
 	"weft/mesh"
 	"weft/mesh/secret"
@@ -37,9 +36,9 @@ func TestPlanHasEachKeyOnce(t *testing.T) {
 			hosts = append(hosts, h)
 		}
 		tn := tunnel.New(tunnel.Options{})
-		look := func() plan {
+		look := func() Plan {
 			rng.Shuffle(len(hosts), func(i, j int) { hosts[i], hosts[j] = hosts[j], hosts[i] })
-			return planOf(1, func(in *inputs) {
+			return planOf(1, func(in *Inputs) {
 				in.Hosts = append(in.Hosts, hosts...)
 				in.Holds = tn.HasKey
 			})
@@ -68,14 +67,14 @@ func TestUnprovenKeyStaysWithItsHolder(t *testing.T) {
 	victim, made := keyed(3, 7, false), keyed(2, 7, false)
 	control := func(id peer.ID) netip.Prefix { return host128(peer.ControlAddr(secret.MeshID{9}.Control(), id)) }
 	owner := func(tn *tunnel.Tunnels, hosts ...mesh.Host) peer.ID {
-		p := planOf(1, func(in *inputs) {
+		p := planOf(1, func(in *Inputs) {
 			in.Hosts = append(in.Hosts, hosts...)
 			in.Holds = tn.HasKey
 		})
 		tn.Plan(p.Peers, nil)
 		return p.Peers[0].ID
 	}
-	dev := &memoryDevice{peers: map[peer.Key]peer.Config{}, added: map[peer.Key]int{}, shaken: map[peer.Key]time.Time{}}
+	dev := &leftDevice{}
 	start := func() *tunnel.Tunnels {
 		tn := tunnel.New(tunnel.Options{MeshID: secret.MeshID{9}, Store: noStore{}, Open: func(context.Context) (tunnel.Device, error) { return dev, nil }})
 		if _, err := tn.Open(t.Context()); err != nil {
@@ -88,7 +87,7 @@ func TestUnprovenKeyStaysWithItsHolder(t *testing.T) {
 	if o := owner(tn, made, victim); o != victim.ID {
 		t.Errorf("the key of %v is %v's", victim.ID, o)
 	}
-	dev.peers[peer.Key{7}] = peer.Config{PublicKey: peer.Key{7}, AllowedIPs: []netip.Prefix{pfx("10.32.0.0/13"), control(victim.ID)}}
+	dev.peers = []peer.Status{{PublicKey: peer.Key{7}, AllowedIPs: []netip.Prefix{pfx("10.32.0.0/13"), control(victim.ID)}}}
 	if o := owner(start(), made, victim); o != victim.ID {
 		t.Errorf("after a restart the key of %v is %v's", victim.ID, o)
 	}
@@ -96,6 +95,14 @@ func TestUnprovenKeyStaysWithItsHolder(t *testing.T) {
 		t.Errorf("a key that nobody else names is %v's", o)
 	}
 }
+
+// leftDevice is the tunnel device that an earlier router has left. It can only be read.
+type leftDevice struct {
+	tunnel.Device
+	peers []peer.Status
+}
+
+func (d *leftDevice) Status() ([]peer.Status, error) { return d.peers, nil }
 
 type noStore struct{}
 

@@ -1,4 +1,4 @@
-package router
+package plan
 
 import (
 	"net/netip"
@@ -10,7 +10,7 @@ import (
 
 // Host 2 owns 10.40.0.0/13.
 func TestPlanOmitsRefusedSubnets(t *testing.T) {
-	p := planOf(2, func(in *inputs) {
+	p := planOf(2, func(in *Inputs) {
 		in.Refused = func(peer.ID) []netip.Prefix { return []netip.Prefix{pfx("10.40.4.0/22")} }
 	})
 	allowed := p.Peers[0].Config.AllowedIPs

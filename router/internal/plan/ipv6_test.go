@@ -1,4 +1,4 @@
-package router
+package plan
 
 import (
 	"maps"
@@ -20,8 +20,8 @@ func TestPlanIPv6(t *testing.T) {
 	r := dualstack.ForMesh(secret.MeshID{9}.Control())
 	own := pfx("172.30.5.2/24")
 	// Host 2 owns half of the range, host 3 is behind a path with a low MTU, and host 4 runs an older release.
-	planWith := func(v6 ipv6.Inputs) plan {
-		return planOf(4, func(in *inputs) {
+	planWith := func(v6 ipv6.Inputs) Plan {
+		return planOf(4, func(in *Inputs) {
 			in.IPv6 = v6
 			for i := range in.Hosts[:3] {
 				in.Hosts[i].Record.Ext = []wire.TLV{{Type: 16, Value: []byte{byte(mesh.FeatureIPv6)}}}
@@ -37,7 +37,7 @@ func TestPlanIPv6(t *testing.T) {
 			}
 		})
 	}
-	twins := func(p plan) (out [3][]netip.Prefix) {
+	twins := func(p Plan) (out [3][]netip.Prefix) {
 		for i, x := range p.Peers {
 			out[i] = slices.DeleteFunc(slices.Clone(x.Config.AllowedIPs), func(a netip.Prefix) bool {
 				return !r.Prefix().Overlaps(a)

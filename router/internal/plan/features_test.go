@@ -1,4 +1,4 @@
-package router
+package plan
 
 import (
 	"fmt"
@@ -14,28 +14,28 @@ import (
 // Tunnels, clients and access rules depend on each other, so one function plans them all.
 func TestPlanClientsAndAccess(t *testing.T) {
 	other := peer.ID{2} // owns 10.40.0.0/13
-	laptop := func(key peer.Key, addrs ...netip.Prefix) func(*inputs) {
-		return func(in *inputs) {
+	laptop := func(key peer.Key, addrs ...netip.Prefix) func(*Inputs) {
+		return func(in *Inputs) {
 			in.Clients = []wgclients.Client{{Name: "laptop", PublicKey: key}}
 			in.Reserved = map[string][]netip.Prefix{"laptop": addrs}
 		}
 	}
 	for _, c := range []struct {
 		name                      string
-		change                    func(*inputs)
+		change                    func(*Inputs)
 		tunnels, notices          int
 		clients, sourcesAllowedIn string
 	}{
-		{"no client", func(*inputs) {}, 1, 0, "[]", "[10.32.0.1 10.40.0.2]"},
+		{"no client", func(*Inputs) {}, 1, 0, "[]", "[10.32.0.1 10.40.0.2]"},
 		{"a client", laptop(peer.Key{7}, pfx("10.32.0.7/12")), 1, 0, "[10.32.0.7/12]", "[10.32.0.1 10.40.0.2]"},
 		{"a client without its address", laptop(peer.Key{7}), 1, 1, "[]", "[10.32.0.1 10.40.0.2]"},
 		{"a host that names a client's key has no tunnel, so its names grant nothing",
 			laptop(peer.Key{2}, pfx("10.32.0.7/12")), 0, 1, "[10.32.0.7/12]", "[10.32.0.1]"},
 		{"the names of a host that was reset grant nothing",
-			func(in *inputs) { in.Gone = map[peer.ID]bool{other: true} }, 0, 0, "[]", "[10.32.0.1]"},
+			func(in *Inputs) { in.Gone = map[peer.ID]bool{other: true} }, 0, 0, "[]", "[10.32.0.1]"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			p := planOf(2, func(in *inputs) {
+			p := planOf(2, func(in *Inputs) {
 				in.Local = []attach.Local{{
 					Key:     "db",
 					Running: true,

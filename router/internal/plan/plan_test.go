@@ -1,4 +1,4 @@
-package router
+package plan
 
 import (
 	"fmt"
@@ -20,7 +20,7 @@ import (
 )
 
 // planOf computes the plan of host 1 in a mesh of n hosts that share the range.
-func planOf(n int, change func(*inputs)) plan {
+func planOf(n int, change func(*Inputs)) Plan {
 	whole := pfx("10.32.0.0/12")
 	ids := make([]peer.ID, n+1)
 	for i := range ids {
@@ -31,8 +31,8 @@ func planOf(n int, change func(*inputs)) plan {
 		gs = append(gs, ipam.Grant{Prefix: pfx("10.40.0.0/13"), From: ipam.Owner(ids[1]), To: ipam.Owner(ids[2]), Version: 2})
 	}
 	ring, _ := ipam.NewRing(whole, gs)
-	in := inputs{
-		Self: ids[1], Key: peer.Key{1}, MeshID: secret.MeshID{9}, Ring: ring, Range: whole, Port: 6783, MTUs: mtus{device: 1420},
+	in := Inputs{
+		Self: ids[1], Key: peer.Key{1}, MeshID: secret.MeshID{9}, Ring: ring, Range: whole, Ports: Ports{Underlay: 6783}, MTUs: MTUs{Device: 1420},
 		PSK:     func(k peer.Key) peer.Key { return peer.Key{k[0], 77} },
 		PathMTU: func(_ peer.Key, largest int) int { return largest },
 		Observe: func(peer.ID) []netip.AddrPort { return nil },
@@ -46,12 +46,12 @@ func planOf(n int, change func(*inputs)) plan {
 	if change != nil {
 		change(&in)
 	}
-	return makePlan(in, planMesh(in))
+	return Make(in, ForMesh(in))
 }
 
 func TestPlanPeers(t *testing.T) {
 	control := func(i byte) netip.Prefix { return host128(peer.ControlAddr(secret.MeshID{9}.Control(), peer.ID{i})) }
-	p := planOf(3, func(in *inputs) {
+	p := planOf(3, func(in *Inputs) {
 		in.Claims = []payload.Claim{{Addr: pfx("172.30.5.2/24"), Host: peer.ID{3}}, {Addr: pfx("172.30.5.2/24"), Host: peer.ID{2}},
 			{Addr: pfx("10.32.0.7/12"), Host: peer.ID{3}}, // inside the range: the ring alone decides
 			{Addr: control(2), Host: peer.ID{3}}}
@@ -78,8 +78,8 @@ func TestPlanPeers(t *testing.T) {
 
 // Destinations behind a path with a lower MTU get routes with that MTU, if the host has a route to them.
 func TestPlanRoutesForLowerPathMTU(t *testing.T) {
-	p := planOf(3, func(in *inputs) {
-		in.MTUs = mtus{device: 8920, to: map[peer.ID]int{{2}: 1420, {3}: 8920}}
+	p := planOf(3, func(in *Inputs) {
+		in.MTUs = MTUs{Device: 8920, To: map[peer.ID]int{{2}: 1420, {3}: 8920}}
 		in.PathMTU = func(k peer.Key, largest int) int { return largest - map[peer.Key]int{{2}: 92}[k] }
 		in.Claims = []payload.Claim{{Addr: pfx("172.30.5.2/24"), Host: peer.ID{2}}, {Addr: pfx("172.31.0.2/24"), Host: peer.ID{2}}, {Addr: pfx("172.30.5.3/24"), Host: peer.ID{3}}}
 		in.Local = []attach.Local{{Key: "x", Running: true, Addrs: []netip.Prefix{pfx("172.30.5.1/24")}}}
@@ -92,7 +92,7 @@ func TestPlanRoutesForLowerPathMTU(t *testing.T) {
 
 // A member can advertise any endpoint and claim any address. Neither may divert this host's own traffic.
 func TestPlanRejectsHijackingEndpointsAndClaims(t *testing.T) {
-	p := planOf(2, func(in *inputs) {
+	p := planOf(2, func(in *Inputs) {
 		in.Hosts[1].Record.Endpoints = []netip.AddrPort{
 			netip.AddrPortFrom(peer.ControlAddr(in.MeshID.Control(), peer.ID{1}), 6783), // inside the tunnel itself
 			netip.MustParseAddrPort("10.33.0.1:6783"),                                   // likewise
@@ -109,7 +109,7 @@ func TestPlanRejectsHijackingEndpointsAndClaims(t *testing.T) {
 }
 
 func TestPlanLocal(t *testing.T) {
-	p := planOf(2, func(in *inputs) {
+	p := planOf(2, func(in *Inputs) {
 		in.Held = []netip.Addr{pfx("10.32.0.9/32").Addr(), pfx("10.40.0.9/32").Addr()}
 		in.Local = []attach.Local{
 			{Key: "b", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.2/12"), pfx("172.30.5.1/24")}},
@@ -133,12 +133,12 @@ func TestPlanLocal(t *testing.T) {
 // Equal states give equal plans, whatever the order of the inputs; a departed
 // host has no tunnel.
 func TestPlanIsDeterministic(t *testing.T) {
-	fill := func(in *inputs) {
+	fill := func(in *Inputs) {
 		in.Claims = []payload.Claim{{Addr: pfx("172.30.5.2/24"), Host: peer.ID{2}}, {Addr: pfx("172.30.5.3/24"), Host: peer.ID{2}}}
 		in.Local = []attach.Local{{Key: "x", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}, {Key: "y", Running: true, Addrs: []netip.Prefix{pfx("10.32.0.2/12")}}}
 	}
 	a := planOf(5, fill)
-	b := planOf(5, func(in *inputs) {
+	b := planOf(5, func(in *Inputs) {
 		fill(in)
 		slices.Reverse(in.Hosts)
 		slices.Reverse(in.Claims)
@@ -148,7 +148,7 @@ func TestPlanIsDeterministic(t *testing.T) {
 	if !reflect.DeepEqual(a, b) {
 		t.Errorf("the order of the inputs shows:\n%+v\n%+v", a, b)
 	}
-	if c := planOf(5, func(in *inputs) { in.Gone = map[peer.ID]bool{{2}: true} }); len(c.Peers) != 3 {
+	if c := planOf(5, func(in *Inputs) { in.Gone = map[peer.ID]bool{{2}: true} }); len(c.Peers) != 3 {
 		t.Errorf("%d peers, want 3 without the departed one", len(c.Peers))
 	}
 }
@@ -156,8 +156,8 @@ func TestPlanIsDeterministic(t *testing.T) {
 // A removed ephemeral host has no tunnel. While it rejoins, only space granted since is accepted from it.
 func TestPlanRefusesRemovedHosts(t *testing.T) {
 	id, regranted := peer.ID{2}, pfx("10.47.255.0/24")
-	planWith := func(may space.RemovedHost) plan {
-		return planOf(2, func(in *inputs) {
+	planWith := func(may space.RemovedHost) Plan {
+		return planOf(2, func(in *Inputs) {
 			in.Removed = map[peer.ID]space.RemovedHost{id: may}
 			in.Claims = []payload.Claim{{Addr: pfx("192.0.2.1/24"), Host: id}}
 		})
@@ -187,9 +187,31 @@ func TestEndpointsPreferOwnAddressFamily(t *testing.T) {
 		{at(six), at(four), at(four)},
 		{nil, at(four, six), at(four, six)},
 	} {
-		p := planOf(2, func(in *inputs) { in.Own, in.Hosts[1].Record.Endpoints = c.own, c.there })
+		p := planOf(2, func(in *Inputs) { in.Own, in.Hosts[1].Record.Endpoints = c.own, c.there })
 		if got := p.Peers[0].Try; !slices.Equal(got, c.want) {
 			t.Errorf("from %v to %v: %v, want %v", c.own, c.there, got, c.want)
+		}
+	}
+}
+
+func pfx(s string) netip.Prefix { return netip.MustParsePrefix(s) }
+
+func TestCandidatesOfHostBehindNAT(t *testing.T) {
+	at := netip.MustParseAddrPort
+	lan, vpn, public := at("192.168.1.2:6783"), at("100.64.0.2:6783"), at("203.0.113.2:6783")
+	for name, c := range map[string]struct {
+		heard    netip.AddrPort
+		withheld []netip.AddrPort
+		try      []netip.AddrPort
+	}{
+		"never heard":   {try: []netip.AddrPort{lan, vpn}},
+		"advertised":    {heard: vpn, try: []netip.AddrPort{lan, vpn}},
+		"behind NAT":    {heard: public, try: []netip.AddrPort{lan, vpn}},
+		"down for long": {heard: public, withheld: []netip.AddrPort{lan}, try: []netip.AddrPort{vpn, public}},
+	} {
+		h := mesh.Host{Record: mesh.Record{Endpoints: []netip.AddrPort{lan, vpn}}, LastHeard: c.heard, Withheld: c.withheld}
+		if got := candidates(h, nil); fmt.Sprint(got) != fmt.Sprint(c.try) {
+			t.Errorf("%s: the tunnel tries %v, want %v", name, got, c.try)
 		}
 	}
 }

@@ -1,0 +1,142 @@
+package plan
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"weft/internal/prefixes"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/peer"
+	"weft/router/payload"
+	"weft/router/tunnel"
+)
+
+// keepalive keeps NAT and firewall mappings open. RFC 4787 requires two minutes for UDP, but some devices expire
+// them after 30 s.
+const keepalive = 25 * time.Second
+
+// planPeers returns the WireGuard peers. A peer's allowed IPs are its control address, its ranges in the ring, and
+// its claims outside the mesh's range, without the subnets that it may use for another network.
+func planPeers(
+	in Inputs, owner map[netip.Addr]peer.ID, prefix netip.Prefix,
+) (peers []tunnel.Peer, disputes []tunnel.Dispute) {
+	hosts := slices.DeleteFunc(slices.Clone(in.Hosts), func(h mesh.Host) bool {
+		may, removed := in.Removed[h.ID]
+		staysRemoved := removed && !may.Rejoining
+		return h.Self || in.Gone[h.ID] || staysRemoved || h.Liveness == mesh.Evicted ||
+			h.Record.WireGuard.IsZero()
+	})
+	whose, disputes := tunnel.KeyOwners(hosts, in.Self, in.Key, in.Holds)
+	claimed := map[peer.ID][]netip.Prefix{}
+	for addr, id := range owner {
+		claimed[id] = append(claimed[id], host128(addr))
+	}
+	peers = slices.Grow(peers, len(hosts))
+	for _, h := range hosts {
+		largest := in.MTUs.of(h.ID)
+		if whose[h.Record.WireGuard] != h.ID {
+			continue
+		}
+		allowed := []netip.Prefix{host128(peer.ControlAddr(in.MeshID.Control(), h.ID))}
+		if may, removed := in.Removed[h.ID]; removed {
+			allowed = append(allowed, may.Regranted...)
+		} else if in.Ring != nil {
+			allowed = append(allowed, in.Ring.Owned(ipam.Owner(h.ID))...)
+		}
+		if in.Refused != nil {
+			allowed = without(allowed, in.Refused(h.ID))
+		}
+		allowed = append(allowed, claimed[h.ID]...)
+		slices.SortFunc(allowed, netip.Prefix.Compare)
+		endpoints := candidates(h, in.Observe(h.ID))
+		peers = append(peers, tunnel.Peer{
+			ID:      h.ID,
+			Device:  h.Record.Device(),
+			MTU:     in.PathMTU(h.Record.WireGuard, largest),
+			Largest: largest,
+			Config: peer.Config{
+				PublicKey:    h.Record.WireGuard,
+				PresharedKey: in.PSK(h.Record.WireGuard),
+				AllowedIPs:   slices.Compact(allowed),
+				Keepalive:    keepalive,
+			},
+			Try: sameFamily(usableEndpoints(endpoints, prefix, in.Range, in.Reaches), in.Own),
+		})
+	}
+	slices.SortFunc(peers, func(a, b tunnel.Peer) int { return a.ID.Compare(b.ID) })
+	return peers, disputes
+}
+
+// candidates returns the endpoints that a host's tunnel may try, best first. While some are withheld, the address at
+// which it was last heard stands in for them, so that the device does not keep sending to one of them.
+func candidates(h mesh.Host, observed []netip.AddrPort) []netip.AddrPort {
+	all := slices.Concat(h.Record.Endpoints, observed)
+	if len(h.Withheld) == 0 {
+		return all
+	}
+	all = slices.DeleteFunc(all, func(at netip.AddrPort) bool { return slices.Contains(h.Withheld, at) })
+	return append(all, h.LastHeard)
+}
+
+// without returns the parts of some blocks that are outside the refused IPv4 subnets.
+func without(blocks, refused []netip.Prefix) []netip.Prefix {
+	if len(refused) == 0 {
+		return blocks
+	}
+	var rest []netip.Prefix
+	for _, b := range blocks {
+		rest = append(rest, prefixes.Subtract(b, refused)...)
+	}
+	return rest
+}
+
+// ResolveClaims assigns each claimed address to the claimant with the lowest peer ID, and lists the conflicts.
+func ResolveClaims(claims []payload.Claim) (map[netip.Addr]peer.ID, []string) {
+	owner := map[netip.Addr]peer.ID{}
+	var conflicts []string
+	for _, c := range claims {
+		have, taken := owner[c.Addr.Addr()]
+		if taken && have != c.Host {
+			conflicts = append(conflicts,
+				c.Addr.Addr().String()+" is claimed by "+have.String()+" and by "+c.Host.String())
+		}
+		if !taken || c.Host.Compare(have) < 0 {
+			owner[c.Addr.Addr()] = c.Host
+		}
+	}
+	slices.Sort(conflicts)
+	return owner, slices.Compact(conflicts)
+}
+
+// usableEndpoints drops endpoints inside the mesh's own prefixes, unless a local network has them. A tunnel that is
+// routed through itself carries nothing and wastes CPU.
+func usableEndpoints(es []netip.AddrPort, control, whole netip.Prefix, reaches func(netip.Addr) bool) []netip.AddrPort {
+	var out []netip.AddrPort
+	for _, e := range es {
+		if !e.IsValid() || control.Contains(e.Addr()) || slices.Contains(out, e) {
+			continue
+		}
+		if whole.IsValid() && whole.Contains(e.Addr().Unmap()) && !reaches(e.Addr().Unmap()) {
+			continue
+		}
+		out = append(out, e)
+	}
+	return out
+}
+
+// sameFamily drops the endpoints of an address family that this host lacks, unless no others remain.
+func sameFamily(es, own []netip.AddrPort) []netip.AddrPort {
+	out := slices.DeleteFunc(slices.Clone(es), func(e netip.AddrPort) bool {
+		return !slices.ContainsFunc(own, func(o netip.AddrPort) bool {
+			return o.Addr().Unmap().Is4() == e.Addr().Unmap().Is4()
+		})
+	})
+	if len(out) == 0 {
+		return es
+	}
+	return out
+}
+
+func host128(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }

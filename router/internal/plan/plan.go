@@ -1,0 +1,209 @@
+// Package plan computes the desired state of a host: its WireGuard peers, routes and firewall.
+//
+// [ForMesh] plans what depends on the other hosts, and [Make] adds this host's containers. A container's start repeats
+// only Make. Both are pure functions of [Inputs]; the router's reconciler collects those and applies the [Plan].
+package plan
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+
+	"weft/host"
+	"weft/internal/dualstack"
+	"weft/internal/prefixes"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/mesh/secret"
+	"weft/peer"
+	"weft/router/attach"
+	"weft/router/internal/guard"
+	"weft/router/internal/ipv6"
+	"weft/router/internal/policy"
+	"weft/router/internal/routes"
+	"weft/router/internal/wgclients"
+	"weft/router/payload"
+	"weft/router/space"
+	"weft/router/tunnel"
+)
+
+// Inputs is everything that the host's desired state depends on. ForMesh and Make are pure functions of it.
+type Inputs struct {
+	Self    peer.ID
+	Key     peer.Key // of this host's own device
+	MeshID  secret.MeshID
+	Hosts   []mesh.Host
+	Gone    map[peer.ID]bool              // of Hosts: reset, no tunnel is kept for them
+	Removed map[peer.ID]space.RemovedHost // ephemeral hosts whose former addresses are refused
+	Refused func(peer.ID) []netip.Prefix  // the subnets in which a host's addresses are refused; nil: none
+	Ring    *ipam.Ring                    // nil without IPAM or before the ring is known
+	Range   netip.Prefix
+	Ports   Ports
+	MTUs    MTUs
+	PathMTU func(k peer.Key, largest int) int // the path MTU to a host, at most largest
+	PSK     func(peer.Key) peer.Key
+	Claims  []payload.Claim
+	Local   []attach.Local
+	Held    []netip.Addr // released, but not yet reusable
+	DNS     []netip.AddrPort
+	Own     []netip.AddrPort               // this host's own addresses; none: not known
+	Observe func(peer.ID) []netip.AddrPort // endpoints learnt here, tried after the announced ones
+	Holds   func(peer.Key, peer.ID) bool   // the host already holds the key
+	Exposed host.Exposure
+	Catalog int // the catalog's port; 0: disabled
+	Node    bool
+	Policy  *host.Policy          // nil: none
+	Reaches func(netip.Addr) bool // an address in the range has a route outside the mesh
+
+	NoRewrites bool // see host.Config.NoRewrites
+
+	Clients  []wgclients.Client        // those that have not expired
+	Reserved map[string][]netip.Prefix // their addresses by name, without those that other hosts own
+	Access   guard.Observed
+	Routes   routes.Inputs
+	IPv6     ipv6.Inputs
+}
+
+// Ports are the router's own port numbers.
+type Ports struct {
+	Underlay  int // for joins and tunnels
+	Gossip    int // where gossip listens
+	GossipAs  int // where other hosts send gossip
+	Relay     int
+	Multicast int
+}
+
+// MTUs are the tunnel MTUs that the underlay allows, in bytes.
+type MTUs struct {
+	Device int             // the maximum over all hosts
+	To     map[peer.ID]int // nil: the device MTU applies to every host
+}
+
+// of returns the tunnel MTU that this host's own interfaces allow toward another host.
+func (m MTUs) of(id peer.ID) int { return cmp.Or(m.To[id], m.Device) }
+
+// Plan is the desired state of the host, except for DNS records and virtual IPs: the names loop applies those, so that
+// they never wait for the tunnels.
+type Plan struct {
+	Peers []tunnel.Peer // sorted by host; no two have one key
+	Host  host.Config
+	// Clients, Access and Routes are the features' own plans. Host includes their parts of the firewall.
+	Clients wgclients.Plan
+	Access  guard.Plan
+	Routes  routes.Plan
+	// Pods holds the addresses of local Kubernetes pods.
+	Pods map[netip.Addr]bool
+	// Reverse lists the ranges whose PTR queries are answered here.
+	Reverse []netip.Prefix
+	// ClaimConflicts are addresses that more than one host claims.
+	ClaimConflicts []string
+	// KeyDisputes lists the hosts that advertise another host's WireGuard key, and so get no tunnel.
+	KeyDisputes []tunnel.Dispute
+	// IPv6Hosts are the hosts, including this one, that local workloads can reach over IPv6.
+	IPv6Hosts map[peer.ID]bool
+}
+
+// Mesh is the part of a plan that does not depend on this host's containers. It takes most of the time in a large
+// mesh.
+type Mesh struct {
+	clients   wgclients.Plan
+	hosts     []mesh.Host               // that may get a tunnel
+	peers     []tunnel.Peer             // without IPv6 and routes
+	sources   map[string][]netip.Prefix // the allowed IPs of peers, by host ID
+	disputes  []tunnel.Dispute
+	conflicts []string
+}
+
+// ForMesh computes the first part of the desired state. It does not read Local, Held, Exposed, Policy, IPv6, Access
+// or Routes.
+func ForMesh(in Inputs) Mesh {
+	var m Mesh
+	m.clients = wgclients.MakePlan(wgclients.Inputs{
+		Clients:   in.Clients,
+		Reserved:  in.Reserved,
+		Hosts:     in.Hosts,
+		ServesDNS: wgclients.ServesDNS(in.DNS) && !in.NoRewrites,
+	})
+	m.hosts, m.clients.Hosts = m.clients.Hosts, nil // unsorted, so they are not part of the plan
+	in.Hosts = m.hosts
+	prefix := peer.ControlPrefix(in.MeshID.Control())
+	evicted := map[peer.ID]bool{}
+	for _, h := range in.Hosts {
+		if h.Liveness == mesh.Evicted {
+			evicted[h.ID] = true
+		}
+	}
+	// The ring alone decides about addresses of the range: a claim inside it
+	// would let a member take another's address.
+	claims := slices.DeleteFunc(slices.Clone(in.Claims), func(c payload.Claim) bool {
+		_, removed := in.Removed[c.Host]
+		inRange := in.Range.IsValid() && in.Range.Contains(c.Addr.Addr())
+		return removed || evicted[c.Host] || inRange ||
+			prefix.Contains(c.Addr.Addr()) || dualstack.ForMesh(in.MeshID.Control()).Prefix().Contains(c.Addr.Addr())
+	})
+	owner, conflicts := ResolveClaims(claims)
+	m.conflicts = conflicts
+	m.peers, m.disputes = planPeers(in, owner, prefix)
+	m.sources = make(map[string][]netip.Prefix, len(m.peers))
+	for _, x := range m.peers {
+		m.sources[x.ID.String()] = x.Config.AllowedIPs
+	}
+	return m
+}
+
+// Make completes the desired state. Its outputs are sorted, so that equal inputs give equal plans.
+func Make(in Inputs, m Mesh) Plan {
+	p := Plan{Peers: slices.Clone(m.peers), Clients: m.clients, ClaimConflicts: m.conflicts, KeyDisputes: m.disputes}
+	in.Hosts = m.hosts
+	p.Host = planHost(in, p.Peers, peer.ControlPrefix(in.MeshID.Control()))
+	if in.Node {
+		planNode(&p.Host, in.Local)
+		policy.AddToHost(&p.Host, in.Policy)
+	}
+	p.Reverse, p.Pods = p.Host.Covered, podAddrs(in.Local)
+	p.Access = guard.MakePlan(guard.Inputs{
+		Observed: in.Access,
+		Local:    in.Local,
+		Clients:  p.Clients.Addrs(),
+		Own:      ownSources(p.Host.Part, in.Local),
+		Others:   m.sources,
+	})
+	p.Host.Clients, p.Host.Access = p.Clients.Host, p.Access.Host()
+	p.Host.IPv6, p.IPv6Hosts = in.IPv6.Range, ipv6.AddToPeers(p.Peers, in.IPv6, in.Self, in.Hosts, in.Local)
+	// Routes come last: the steps above take a peer's allowed IPs for addresses that the peer owns.
+	var addrs []netip.Prefix
+	for _, l := range in.Local {
+		addrs = append(addrs, l.Addrs...)
+	}
+	p.Routes = routes.MakePlan(in.Routes.WithPeers(p.Peers, addrs, p.Clients.Addrs(), p.Host.MTU))
+	p.Routes.AddToPeers(p.Peers)
+	p.Host.Routes = p.Routes.Host
+	return p
+}
+
+// ownSources returns the addresses from which this host may send: its part of the range, and those of its containers.
+func ownSources(part []netip.Prefix, local []attach.Local) []netip.Prefix {
+	own := slices.Clone(part)
+	for _, l := range local {
+		for _, a := range l.Addrs {
+			if !prefixes.AnyContains(part, a.Addr()) {
+				own = append(own, host128(a.Addr()))
+			}
+		}
+	}
+	return own
+}
+
+// podAddrs returns the addresses of the Kubernetes pods among local.
+func podAddrs(local []attach.Local) map[netip.Addr]bool {
+	pods := map[netip.Addr]bool{}
+	for _, l := range local {
+		if !l.Pod {
+			continue
+		}
+		for _, p := range l.Addrs {
+			pods[p.Addr()] = true
+		}
+	}
+	return pods
+}
