@@ -2,17 +2,15 @@ package router
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"net/netip"
-	"os"
-	"path/filepath"
 
 	"weft/api"
 	"weft/mesh"
 	"weft/mesh/secret"
 	"weft/peer"
 	"weft/router/internal/admission"
+	"weft/router/internal/membership"
 )
 
 // joiner maintains this host's membership while the router runs: it accepts or refuses a contacted mesh, waits
@@ -29,10 +27,7 @@ func (j *joiner) forgetMembership() error {
 	if j.member.Lost || (len(j.o.Targets) == 0 && j.o.Token == "") {
 		return nil // an earlier, successful launch chose this mesh
 	}
-	if err := j.db.Apply(bucket, nil, []string{keyTargets, keyNamed, keyFounding, keyInit}); err != nil {
-		return err
-	}
-	return removeToken(j.o.StateDir)
+	return membership.Forget(j.o.StateDir, j.db)
 }
 
 // tokenHosts is how many hosts a token lists, so that a joining host is likely to find one that is up.
@@ -70,11 +65,7 @@ func (j *joiner) adoptFounding(ctx context.Context) error {
 	if j.passes.Until(ctx, func() bool { f = j.mesh.State().Founding; return !f.IsZero() }) != nil {
 		return nil
 	}
-	b, err := f.MarshalBinary()
-	if err != nil {
-		return err
-	}
-	if err := j.db.Apply(bucket, map[string][]byte{keyFounding: b}, nil); err != nil {
+	if err := membership.SaveFounding(j.db, f); err != nil {
 		return err
 	}
 	j.log.Info("joined the mesh", "mesh", j.member.Secret.MeshID().String(), "founder", f.Founder.String())
@@ -88,15 +79,15 @@ func (j *joiner) changeTargets(refused error) error {
 	if refused != nil {
 		refused = &api.Error{Err: refused, Code: 400, Tip: "`weft status targets` lists them"}
 	}
-	var ts []string
+	return errors.Join(refused, membership.SaveTargets(j.db, j.givenTargets()))
+}
+
+// givenTargets returns the current targets, as they were given.
+func (j *joiner) givenTargets() (targets []string) {
 	for _, t := range j.mesh.Targets() {
-		ts = append(ts, t.Given)
+		targets = append(targets, t.Given)
 	}
-	b, err := json.Marshal(ts)
-	if err != nil {
-		return err
-	}
-	return errors.Join(refused, j.db.Apply(bucket, map[string][]byte{keyTargets: b}, nil))
+	return targets
 }
 
 func (j *joiner) admission() admission.Service {
@@ -114,21 +105,6 @@ func (j *joiner) admission() admission.Service {
 		Pass:        j.reconciler.pass,
 		Passes:      &j.passes,
 	}
-}
-
-// openKeyringFile returns the store. A host without a token file starts afresh, but keeps the evictions
-// that it knows unless it creates a new mesh: a failed launch also removes the token file.
-func (j *joiner) openKeyringFile() (keyringFile, error) {
-	f := keyringFile{j.o.StateDir, j.member.Secret.MeshID()}
-	saved, err := f.Load("")
-	if err != nil || !j.member.Newcomer || saved == nil {
-		return f, err
-	}
-	k, err := secret.ParseSignedKeyring(saved[keyringFileName])
-	if err == nil && len(k.Evicted) > 0 && !j.member.Founded {
-		return f, nil
-	}
-	return f, os.Remove(filepath.Join(f.dir, keyringFileName))
 }
 
 // mayJoin returns an error if this host should not join a mesh. That fails the launch; see Router.WaitJoined.

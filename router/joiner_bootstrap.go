@@ -6,6 +6,7 @@ import (
 
 	"weft/internal/prefixes"
 	"weft/mesh"
+	"weft/router/internal/membership"
 )
 
 // found returns the parameters with which this host bootstraps the mesh, if it is first in the peer list that all
@@ -16,7 +17,7 @@ func (j *joiner) found() (mesh.Founding, error) {
 			"because no host would own its addresses: " +
 			"run `weft set --ipalloc-init consensus` on this host, the first one listed")
 	}
-	f, err := newFounding(j.o)
+	f, err := membership.NewFounding(j.o.membership())
 	if err == nil {
 		err = j.underlay.checkFounding(f)
 	}

@@ -1,10 +1,13 @@
 package router
 
 import (
+	"net/netip"
+	"strings"
 	"testing"
 
 	"weft/mesh"
 	"weft/peer"
+	"weft/router/internal/membership"
 )
 
 // The first host recovers its lost state from a peer, and must not claim to have created a mesh.
@@ -12,9 +15,61 @@ func TestRecoveryIsNotReportedAsCreation(t *testing.T) {
 	self := peer.ID{1}
 	st := &mesh.State{Self: self, Founding: mesh.Founding{Founder: self, Nonce: 1}}
 	for _, lost := range []bool{false, true} {
-		j := &joiner{shared: &shared{member: membership{Lost: lost}}}
+		j := &joiner{shared: &shared{member: membership.Membership{Lost: lost}}}
 		if got := j.foundedHere(st); got == lost {
 			t.Errorf("state lost: %t; foundedHere = %t", lost, got)
+		}
+	}
+}
+
+func TestWaitsForPrivate(t *testing.T) {
+	private := mesh.Target{Resolved: netip.MustParseAddrPort("10.0.0.4:6783"), Reason: mesh.Unreachable}
+	public := mesh.Target{Resolved: netip.MustParseAddrPort("203.0.113.1:6783"), Reason: mesh.Unreachable}
+	self := mesh.Target{Resolved: private.Resolved, State: "self"}
+	for name, c := range map[string]struct {
+		targets []mesh.Target
+		st      mesh.State
+		want    bool
+	}{
+		"no targets":                    {},
+		"private":                       {targets: []mesh.Target{private}, want: true},
+		"one is public":                 {targets: []mesh.Target{private, public}},
+		"one does not resolve":          {targets: []mesh.Target{private, {Reason: mesh.Unreachable}}},
+		"joined":                        {targets: []mesh.Target{private}, st: mesh.State{Founding: mesh.Founding{Founder: peer.ID{1}, Nonce: 1, Range: DefaultRange}}},
+		"weft is not running there":     {targets: []mesh.Target{{Resolved: private.Resolved, Reason: mesh.Unreachable, Refused: true}}},
+		"wrong secret":                  {targets: []mesh.Target{{Resolved: private.Resolved, Reason: mesh.WrongSecret}}},
+		"the same address in both VPCs": {targets: []mesh.Target{self}, want: true},
+		"its own entry in a peer list":  {targets: []mesh.Target{self}, st: mesh.State{Prospect: mesh.Prospect{Hosts: 1}}},
+	} {
+		if got := waitsForPrivate(c.targets, &c.st); got != c.want {
+			t.Errorf("%s: %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+// A host whose peer list has only itself is alone, and need not hear from a peer after a reboot. The awaited peers are
+// reported, with a hint on how to proceed.
+func TestAwaitedPeersAreReported(t *testing.T) {
+	for _, tc := range []struct {
+		p        mesh.Prospect
+		password bool
+		want     []string
+	}{
+		{mesh.Prospect{}, true, nil},
+		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2}, true, []string{"host1:6783", "not been reached", "`weft stop`", "password and no peers"}},
+		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2}, false, []string{"host1:6783", "`weft reset`", "`weft launch`"}},
+		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 1, Self: true, Met: true}, true, []string{"this host", "once 2 of the 3", "weft stop"}},
+		{mesh.Prospect{First: "host1:6783", Hosts: 2, There: 2, Self: true, Met: true, Astray: []string{"host2:6783"}}, true, []string{"once 2 of the 2", "do not: host2:6783", "same order"}},
+		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2, Met: true}, true, []string{"in a moment"}},
+	} {
+		got := strings.Join(awaited(tc.p, tc.password), "\n")
+		for _, w := range tc.want {
+			if !strings.Contains(got, w) {
+				t.Errorf("%+v: %q is missing in:\n%s", tc.p, w, got)
+			}
+		}
+		if tc.want == nil && got != "" {
+			t.Errorf("%+v is reported as %q, want nothing", tc.p, got)
 		}
 	}
 }

@@ -3,14 +3,15 @@ package router
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"os"
 	"path/filepath"
+
+	"weft/router/internal/membership"
 )
 
-// keepRecoveryFile updates the file after each pass that changes it, until ctx is canceled.
+// keepRecoveryFile updates the recovery file after each pass that changes it, until ctx is canceled.
 func (j *joiner) keepRecoveryFile(ctx context.Context) error {
-	written, _ := os.ReadFile(filepath.Join(j.o.StateDir, recoveryFile)) // otherwise it is replaced
+	written, _ := os.ReadFile(filepath.Join(j.o.StateDir, membership.RecoveryFile)) // otherwise it is replaced
 	borrowed, failing := j.member.Borrowed, false
 	// While the state may be stale, the file may know more.
 	current := func() bool {
@@ -23,8 +24,10 @@ func (j *joiner) keepRecoveryFile(ctx context.Context) error {
 			j.dropTargets(borrowed)
 			borrowed = nil
 		}
-		if content := j.recoveryContent(j.view.Load()); !bytes.Equal(content, written) {
-			err := j.writeRecovery(content)
+		content := j.member.RecoveryContent(j.view.Load().members, j.givenTargets(), j.space.LastGrant())
+		if !bytes.Equal(content, written) {
+			write := func() error { return membership.WriteRecovery(j.o.StateDir, content) }
+			err := j.reconciler.unlessStopped(write) // a reset must leave no file behind
 			if err == nil {
 				written = content
 			} else if !failing {
@@ -46,29 +49,4 @@ func (j *joiner) dropTargets(addrs []string) {
 	if err := j.changeTargets(nil); err != nil {
 		j.log.Warn("cannot save the targets", "err", err)
 	}
-}
-
-// recoveryContent returns what the file should hold, or nil if this host knows no other.
-func (j *joiner) recoveryContent(v *view) []byte {
-	rec := recovery{Mesh: j.member.Secret.MeshID().String(), Init: j.member.Init}
-	rec.LastGrant = recordGrant(j.space.LastGrant())
-	rec.Peers = recentPeers(v.members)
-	if len(rec.Peers) == 0 {
-		return nil
-	}
-	for _, t := range j.mesh.Targets() {
-		rec.Targets = append(rec.Targets, t.Given)
-	}
-	b, _ := json.Marshal(rec) // strings always encode
-	return append(b, '\n')
-}
-
-// writeRecovery replaces the file, or removes it if content is nil.
-func (j *joiner) writeRecovery(content []byte) error {
-	return j.reconciler.unlessStopped(func() error { // a reset must leave no file behind
-		if content == nil {
-			return removeRecovery(j.o.StateDir)
-		}
-		return WriteFileDurable(filepath.Join(j.o.StateDir, recoveryFile), content)
-	})
 }

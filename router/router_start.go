@@ -15,6 +15,7 @@ import (
 	"weft/host"
 	"weft/mesh"
 	"weft/peer"
+	"weft/router/internal/membership"
 	"weft/router/statefile"
 )
 
@@ -33,7 +34,7 @@ func (r *Router) openState(crashed bool) error {
 	if damaged != "" {
 		r.log.Error(damaged, "restore", statefile.RestoreTip(o.StateDir))
 	}
-	if r.member, err = resolveMembership(o, r.db, crashed); err != nil {
+	if r.member, err = membership.Resolve(o.membership(), r.db, crashed); err != nil {
 		var e *api.Error
 		if damaged != "" && errors.As(err, &e) {
 			err = &api.Error{Msg: damaged, Err: err, Code: e.Code, Tip: e.Tip}
@@ -53,7 +54,7 @@ func (r *Router) openState(crashed bool) error {
 
 // emptyState reports whether a state directory contains no files from an earlier router.
 func emptyState(dir string) bool {
-	for _, f := range []string{"identity", tokenFile, statefile.Name} {
+	for _, f := range []string{"identity", membership.TokenFile, statefile.Name} {
 		if _, err := os.Lstat(filepath.Join(dir, f)); !errors.Is(err, fs.ErrNotExist) {
 			return false
 		}
@@ -72,7 +73,7 @@ func (r *Router) start(ctx context.Context) error {
 		r.log.Warn("cannot protect the firewall tables from other programs", "err", err)
 	}
 	r.loadFastPath()
-	if err := r.member.commit(r.o, r.db); err != nil {
+	if err := r.member.Commit(r.o.StateDir, r.db); err != nil {
 		return err
 	}
 	var err error
@@ -158,7 +159,7 @@ func (r *Router) clearFailure() error {
 		return nil
 	}
 	if !r.launch.fresh {
-		return removeToken(r.o.StateDir)
+		return membership.RemoveToken(r.o.StateDir)
 	}
 	o := r.o
 	o.RunDir = "" // keep the log, which explains the failure

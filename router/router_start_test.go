@@ -78,7 +78,7 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 	if r.id.ID() != left || !r.member.Founded || r.mesh.State().Founding != r.member.Founding {
 		t.Errorf("%v has founded %v, its log says %v", r.id, r.member.Founding, r.mesh.State().Founding)
 	}
-	if err := r.member.commit(r.o, r.db); err != nil {
+	if err := r.member.Commit(r.o.StateDir, r.db); err != nil {
 		t.Fatal(err)
 	}
 	end(r)
@@ -87,7 +87,7 @@ func TestFailedLaunchDoesNotBlockTheNext(t *testing.T) {
 	if r.id.ID() != left || !r.mesh.State().Founding.IsZero() {
 		t.Errorf("a newcomer is of the mesh %v", r.mesh.State().Founding)
 	}
-	if err := r.member.commit(r.o, r.db); err != nil {
+	if err := r.member.Commit(r.o.StateDir, r.db); err != nil {
 		t.Fatal(err)
 	}
 	r.Keep()

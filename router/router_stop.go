@@ -17,6 +17,7 @@ import (
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/attach"
+	"weft/router/internal/membership"
 	"weft/router/statefile"
 )
 
@@ -109,9 +110,9 @@ func removeFiles(o Options) error {
 		o.StateDir: {
 			"identity", "identity.tmp*",
 			LaunchFile, "." + LaunchFile + "-*",
-			tokenFile, "." + tokenFile + "-*",
-			keyringFileName, "." + keyringFileName + "-*",
-			recoveryFile, "." + recoveryFile + "-*",
+			membership.TokenFile, "." + membership.TokenFile + "-*",
+			membership.KeyringFile, "." + membership.KeyringFile + "-*",
+			membership.RecoveryFile, "." + membership.RecoveryFile + "-*",
 			attach.NetworksFile, "." + attach.NetworksFile + "-*",
 			statefile.Name, statefile.Name + ".*",
 			"." + attach.KeptRulesFile + "-*", // the file itself keeps workloads closed after a reset
@@ -171,7 +172,7 @@ func ResetOffline(o Options, force bool) error {
 	if err != nil {
 		return err
 	}
-	if _, err := os.Stat(filepath.Join(o.StateDir, tokenFile)); err == nil && !force &&
+	if _, err := os.Stat(filepath.Join(o.StateDir, membership.TokenFile)); err == nil && !force &&
 		!alone(filepath.Join(o.StateDir, statefile.Name)) {
 		return ErrMember
 	}

@@ -6,13 +6,15 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"weft/router/internal/membership"
 )
 
 // A reset leaves nothing in the directories, not even the keys from an interrupted write of the identity.
 func TestRemoveFiles(t *testing.T) {
 	o := Options{StateDir: filepath.Join(t.TempDir(), "state"), RunDir: filepath.Join(t.TempDir(), "run")}
 	for dir, names := range map[string][]string{
-		o.StateDir: {"identity", "identity.tmp", "identity.tmp-1", tokenFile, "state.db", "state.db.damaged-1"},
+		o.StateDir: {"identity", "identity.tmp", "identity.tmp-1", membership.TokenFile, "state.db", "state.db.damaged-1"},
 		o.RunDir:   {"weft.lock", "mark", "held-1"},
 	} {
 		if err := os.Mkdir(dir, 0o700); err != nil {

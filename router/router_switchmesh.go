@@ -2,13 +2,13 @@ package router
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"slices"
 
 	"weft/api"
 	"weft/mesh"
 	"weft/router/attach"
+	"weft/router/internal/membership"
 )
 
 // ErrRestart is returned by Run when the host has given up the mesh that it had created, to join another
@@ -86,13 +86,5 @@ func (r *Router) abandonMesh() error {
 		return err
 	}
 	// Lone hosts that connect to each other all give up, and then create one mesh as hosts that list the others.
-	var targets []string
-	for _, t := range r.mesh.Targets() {
-		targets = append(targets, t.Given)
-	}
-	named, err := json.Marshal(targets)
-	if err != nil {
-		return err
-	}
-	return r.db.Apply(bucket, map[string][]byte{keyNamed: named}, []string{keyFounding})
+	return membership.Abandon(r.db, r.joiner.givenTargets())
 }

@@ -21,6 +21,7 @@ import (
 	"weft/router/internal/guard"
 	"weft/router/internal/holders"
 	"weft/router/internal/ipv6"
+	"weft/router/internal/membership"
 	"weft/router/internal/networks"
 	"weft/router/internal/policy"
 	"weft/router/internal/replicated"
@@ -41,7 +42,7 @@ type shared struct {
 	log    *slog.Logger
 	id     *peer.Identity
 	launch launchState
-	member membership
+	member membership.Membership
 	db     *statefile.File
 
 	mesh   *mesh.Mesh

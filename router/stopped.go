@@ -17,6 +17,7 @@ import (
 	"weft/host"
 	"weft/router/doctor"
 	"weft/router/internal/diagnostics"
+	"weft/router/internal/membership"
 )
 
 // Stopped diagnoses why no router is responding, and what would prevent one with these options from starting. It
@@ -30,7 +31,7 @@ func Stopped(o Options) (doctor.Stopped, error) {
 		}
 		s.Host = name
 	}
-	_, err := os.Stat(filepath.Join(o.StateDir, tokenFile))
+	_, err := os.Stat(filepath.Join(o.StateDir, membership.TokenFile))
 	s.Launched = err == nil
 	if s.Process, s.Crashed, err = lastRouter(o.RunDir); err != nil {
 		return s, err

@@ -126,7 +126,7 @@ func (w *wiring) newSpace(init space.Init) *space.Space {
 		Founded:       w.member.Founded,
 		Targets:       w.member.Targets,
 		Ephemeral:     w.o.Ephemeral,
-		LastGrant:     w.member.lastGrant(w.o.StateDir, w.id.ID(), w.log),
+		LastGrant:     w.member.LastGrant(w.o.StateDir, w.id.ID(), w.log),
 		Passes:        &w.passes,
 		Poke:          w.reconciler.pokeBoth,
 		Pass:          w.reconciler.pass,
@@ -355,7 +355,7 @@ func (w *wiring) newMesh() (*mesh.Mesh, error) {
 	if o.Host != "" {
 		bind = netip.MustParseAddr(o.Host)
 	}
-	keyring, err := w.joiner.openKeyringFile()
+	keyring, err := w.member.OpenKeyring(w.o.StateDir)
 	if err != nil {
 		return nil, err
 	}

@@ -1,4 +1,4 @@
-package router
+package membership
 
 import (
 	"log/slog"
@@ -8,7 +8,7 @@ import (
 	"weft/peer"
 )
 
-// recordedGrant is this host's last grant of address space, as recoveryFile holds it: see space.Options.LastGrant.
+// recordedGrant is this host's last grant of address space, as RecoveryFile holds it: see space.Options.LastGrant.
 type recordedGrant struct {
 	Prefix  netip.Prefix `json:"prefix"`
 	Version uint32       `json:"version"`
@@ -22,9 +22,9 @@ func recordGrant(g ipam.Grant) recordedGrant {
 	return recordedGrant{Prefix: g.Prefix, Version: g.Version, To: g.To.String()}
 }
 
-// lastGrant returns the grant that the recovery file records, or the zero value. Every start needs it, because the
+// LastGrant returns the grant that the recovery file records, or the zero value. Every start needs it, because the
 // state file may be an old copy, or the result of an unfinished recovery.
-func (m membership) lastGrant(dir string, self peer.ID, log *slog.Logger) ipam.Grant {
+func (m Membership) LastGrant(dir string, self peer.ID, log *slog.Logger) ipam.Grant {
 	if m.Newcomer || m.Founded { // the same password may have been that of an earlier mesh
 		return ipam.Grant{}
 	}

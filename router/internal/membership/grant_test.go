@@ -1,4 +1,4 @@
-package router
+package membership
 
 import (
 	"encoding/json"
@@ -15,24 +15,24 @@ import (
 func FuzzLastGrant(f *testing.F) {
 	dir, s, older := formerMember(f)
 	self, log := peer.ID{1}, slog.New(slog.DiscardHandler)
-	read := func(t testing.TB, m membership, file []byte) ipam.Grant {
-		if err := os.WriteFile(filepath.Join(dir, recoveryFile), file, 0o600); err != nil {
+	read := func(t testing.TB, m Membership, file []byte) ipam.Grant {
+		if err := os.WriteFile(filepath.Join(dir, RecoveryFile), file, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		return m.lastGrant(dir, self, log)
+		return m.LastGrant(dir, self, log)
 	}
 	g := ipam.Grant{Prefix: netip.MustParsePrefix("10.32.5.0/28"), From: ipam.Owner(self), To: ipam.Owner{2}, Version: 7}
 	file, err := json.Marshal(recovery{Mesh: s.MeshID().String(), Peers: []string{"192.0.2.1:6783"}, LastGrant: recordGrant(g)})
-	if got := read(f, membership{Secret: s}, file); err != nil || got != g {
+	if got := read(f, Membership{Secret: s}, file); err != nil || got != g {
 		f.Fatalf("read %v, %v; want %v", got, err, g)
 	}
-	if got := read(f, membership{Secret: s, Newcomer: true}, file); got != (ipam.Grant{}) {
+	if got := read(f, Membership{Secret: s, Newcomer: true}, file); got != (ipam.Grant{}) {
 		f.Fatalf("a new member has the grant %v of an earlier one", got)
 	}
 	f.Add(file)
 	f.Add(older)
 	f.Fuzz(func(t *testing.T, in []byte) {
-		if got := read(t, membership{Secret: s}, in); got.To.IsZero() && got != (ipam.Grant{}) {
+		if got := read(t, Membership{Secret: s}, in); got.To.IsZero() && got != (ipam.Grant{}) {
 			t.Errorf("read %v, which has no recipient", got)
 		}
 	})

@@ -1,8 +1,9 @@
-package router
+package membership
 
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 	"testing"
 
 	"weft/api"
+	"weft/mesh"
 	"weft/mesh/secret"
 )
 
@@ -30,7 +32,7 @@ func formerMember(t testing.TB) (dir string, s secret.Secret, file []byte) {
 	if err := writeToken(dir, s); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, recoveryFile), file, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, RecoveryFile), file, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return dir, s, file
@@ -75,11 +77,11 @@ func TestUnusableRecoveryFileCreatesNoMesh(t *testing.T) {
 		"another mesh": strings.Replace(string(file), s.MeshID().String(), secret.New().MeshID().String(), 1),
 		"no address":   strings.Replace(string(file), "192.0.2.1:6783", "192.0.2.1:0", 1),
 	} {
-		if err := os.WriteFile(filepath.Join(dir, recoveryFile), []byte(text), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, RecoveryFile), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		_, err := launch(t, dir, memory{}, false, Options{Resume: true})
-		if err == nil || !strings.Contains(err.Error(), "its state file is gone: "+filepath.Join(dir, recoveryFile)) {
+		if err == nil || !strings.Contains(err.Error(), "its state file is gone: "+filepath.Join(dir, RecoveryFile)) {
 			t.Errorf("%s: launch returns %v, want a refusal that names the file", name, err)
 		}
 		var refusal *api.Error
@@ -103,13 +105,13 @@ func TestManualRecoveryReportsTheLoss(t *testing.T) {
 // Removing the token file is the documented way to start again. The old peers must not return with the old password.
 func TestNewMeshForgetsRecentPeers(t *testing.T) {
 	dir, _, _ := formerMember(t)
-	if err := removeToken(dir); err != nil {
+	if err := RemoveToken(dir); err != nil {
 		t.Fatal(err)
 	}
 	if m, err := launch(t, dir, memory{}, false, Options{}); err != nil || !m.Founded {
 		t.Fatalf("launch: founded %v, %v; want a new mesh", m.Founded, err)
 	}
-	if _, err := os.Stat(filepath.Join(dir, recoveryFile)); err == nil {
+	if _, err := os.Stat(filepath.Join(dir, RecoveryFile)); err == nil {
 		t.Error("the file of the old mesh remains")
 	}
 }
@@ -119,7 +121,7 @@ func FuzzReadRecovery(f *testing.F) {
 	f.Add(file)
 	f.Add([]byte(`{"mesh":"` + s.MeshID().String() + `","peers":["host1","[2001:db8::1]:0","-x:1"]}`))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		if err := os.WriteFile(filepath.Join(dir, recoveryFile), in, 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, RecoveryFile), in, 0o600); err != nil {
 			t.Fatal(err)
 		}
 		rec, err := readRecovery(dir, s.MeshID())
@@ -135,4 +137,33 @@ func FuzzReadRecovery(f *testing.F) {
 			}
 		}
 	})
+}
+
+// The recovery drops the addresses that it has borrowed. A target that was given without its port is not one of them.
+func TestRecoveryKeepsOwnTarget(t *testing.T) {
+	var m Membership
+	m.recoverFrom(recovery{Targets: []string{"203.0.113.1"}, Peers: []string{"203.0.113.1:6783", "203.0.113.2:6783"}}, Options{})
+	if got := strings.Join(m.Borrowed, " "); got != "203.0.113.2:6783" {
+		t.Errorf("borrowed %q, want only the second peer", got)
+	}
+}
+
+func TestRecoveryAddressesOfHostBehindNAT(t *testing.T) {
+	at := netip.MustParseAddrPort
+	lan, vpn, public := at("192.168.1.2:6783"), at("100.64.0.2:6783"), at("203.0.113.2:6783")
+	for name, c := range map[string]struct {
+		heard    netip.AddrPort
+		withheld []netip.AddrPort
+		recovery []netip.AddrPort
+	}{
+		"never heard":   {recovery: []netip.AddrPort{lan}},
+		"advertised":    {heard: vpn, recovery: []netip.AddrPort{vpn}},
+		"behind NAT":    {heard: public, recovery: []netip.AddrPort{lan, public}},
+		"down for long": {heard: public, withheld: []netip.AddrPort{lan}, recovery: []netip.AddrPort{lan, public}},
+	} {
+		h := mesh.Host{Record: mesh.Record{Endpoints: []netip.AddrPort{lan, vpn}}, LastHeard: c.heard, Withheld: c.withheld}
+		if got := recentPeers([]mesh.Host{h}); fmt.Sprint(got) != fmt.Sprint(c.recovery) {
+			t.Errorf("%s: the recovery file has %v, want %v", name, got, c.recovery)
+		}
+	}
 }

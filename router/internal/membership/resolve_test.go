@@ -1,4 +1,4 @@
-package router
+package membership
 
 import (
 	"errors"
@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"weft/internal/dev/testenv"
-	"weft/mesh"
 	"weft/mesh/secret"
 	"weft/peer"
 )
@@ -36,37 +35,18 @@ func (m memory) Apply(bucket string, put map[string][]byte, del []string) error 
 const testPassword = "four random words together"
 
 // launch resolves and commits a membership in dir.
-func launch(t *testing.T, dir string, db store, crashed bool, o Options) (membership, error) {
+func launch(t *testing.T, dir string, db Store, crashed bool, o Options) (Membership, error) {
 	t.Helper()
-	o.StateDir, o.RunDir, o.Nickname = dir, dir, "host"
-	o, err := o.withDefaults()
-	if err != nil {
-		return membership{}, err
-	}
-	m, err := resolveMembership(o, db, crashed)
+	o.StateDir, o.RunDir = dir, dir
+	o.DefaultRange, o.CheckRange = pfx("10.32.0.0/12"), func(netip.Prefix) error { return nil }
+	m, err := Resolve(o, db, crashed)
 	if err != nil {
 		return m, err
 	}
 	if m.Founded {
 		m.Founding.Founder = peer.ID{1}
 	}
-	return m, m.commit(o, db)
-}
-
-// Forwarding rules for the reverse zones of a mesh that is about to be created are rejected. Other rules are accepted.
-func TestForwardingRulesForMeshRangeAreRejected(t *testing.T) {
-	for domain, want := range map[string]string{
-		"32.10.in-addr.arpa": "10.32.0.0/12", "1.47.10.in-addr.arpa": "10.32.0.0/12", "10.in-addr.arpa": "", "48.10.in-addr.arpa": "", "132.10.in-addr.arpa": "", "corp.example": "",
-	} {
-		o := Options{DNSForward: map[string][]netip.AddrPort{domain: {netip.MustParseAddrPort("10.1.1.1:53")}}}
-		if _, err := launch(t, t.TempDir(), memory{}, false, o); (err != nil) != (want != "") || (err != nil && !strings.Contains(err.Error(), want)) {
-			t.Errorf("%s, with the default range: %v", domain, err)
-		}
-		o.Range, o.RangeSet = pfx("10.96.0.0/12"), true
-		if _, err := launch(t, t.TempDir(), memory{}, false, o); err != nil {
-			t.Errorf("%s, with another range: %v", domain, err)
-		}
-	}
+	return m, m.Commit(dir, db)
 }
 
 func TestLaunchWithoutPeersCreatesMeshOnce(t *testing.T) {
@@ -79,7 +59,7 @@ func TestLaunchWithoutPeersCreatesMeshOnce(t *testing.T) {
 	if err != nil || again.Founded || !again.Founding.Equal(first.Founding) || !again.Secret.Equal(first.Secret) {
 		t.Errorf("the second launch: %+v %v", again, err)
 	}
-	if fi, err := os.Stat(filepath.Join(dir, tokenFile)); err != nil || fi.Mode().Perm() != 0o600 {
+	if fi, err := os.Stat(filepath.Join(dir, TokenFile)); err != nil || fi.Mode().Perm() != 0o600 {
 		t.Errorf("the token file has mode %v, %v; want 0600", fi.Mode(), err)
 	}
 	if _, err := launch(t, dir, db, false, Options{Range: pfx("10.97.0.0/16"), RangeSet: true}); err == nil || !strings.Contains(err.Error(), "10.96.0.0/16") {
@@ -167,33 +147,6 @@ func TestBootstrapPeersSurviveRestarts(t *testing.T) {
 	}
 }
 
-// A host whose peer list has only itself is alone, and need not hear from a peer after a reboot. The awaited peers are
-// reported, with a hint on how to proceed.
-func TestAwaitedPeersAreReported(t *testing.T) {
-	for _, tc := range []struct {
-		p        mesh.Prospect
-		password bool
-		want     []string
-	}{
-		{mesh.Prospect{}, true, nil},
-		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2}, true, []string{"host1:6783", "not been reached", "`weft stop`", "password and no peers"}},
-		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2}, false, []string{"host1:6783", "`weft reset`", "`weft launch`"}},
-		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 1, Self: true, Met: true}, true, []string{"this host", "once 2 of the 3", "weft stop"}},
-		{mesh.Prospect{First: "host1:6783", Hosts: 2, There: 2, Self: true, Met: true, Astray: []string{"host2:6783"}}, true, []string{"once 2 of the 2", "do not: host2:6783", "same order"}},
-		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2, Met: true}, true, []string{"in a moment"}},
-	} {
-		got := strings.Join(awaited(tc.p, tc.password), "\n")
-		for _, w := range tc.want {
-			if !strings.Contains(got, w) {
-				t.Errorf("%+v: %q is missing in:\n%s", tc.p, w, got)
-			}
-		}
-		if tc.want == nil && got != "" {
-			t.Errorf("%+v is reported as %q, want nothing", tc.p, got)
-		}
-	}
-}
-
 // The ring's initialization mode only needs to be given once.
 func TestLaunchWithoutInitKeepsStoredMode(t *testing.T) {
 	dir, db := t.TempDir(), memory{}
@@ -243,7 +196,7 @@ func TestCorruptTokenFileIsNotReplaced(t *testing.T) {
 	if _, err := launch(t, dir, db, false, Options{}); err != nil {
 		t.Fatal(err)
 	}
-	path := filepath.Join(dir, tokenFile)
+	path := filepath.Join(dir, TokenFile)
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -260,11 +213,4 @@ func TestCorruptTokenFileIsNotReplaced(t *testing.T) {
 	}
 }
 
-func TestOptionsReportAllErrors(t *testing.T) {
-	_, err := Options{Nickname: "h", Port: 70000, MTU: 100, Range: netip.MustParsePrefix("10.32.1.1/12"), RangeSet: true, Host: "nonsense"}.withDefaults()
-	for _, want := range []string{"--port", "--mtu", "--ipalloc-range", "10.32.0.0/12", "--host"} {
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q is missing in %v", want, err)
-		}
-	}
-}
+func pfx(s string) netip.Prefix { return netip.MustParsePrefix(s) }

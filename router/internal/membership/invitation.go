@@ -1,4 +1,4 @@
-package router
+package membership
 
 import (
 	"cmp"
@@ -21,24 +21,24 @@ import (
 	"weft/router/report"
 )
 
-// UseInvitation redeems an invitation in Options.Token, and replaces it with the token that the inviting host
-// returns. It tries Options.Named as well as the invitation's own addresses.
+// UseInvitation redeems an invitation in Options.Token, and returns the token to launch with. It tries Options.Named
+// as well as the invitation's own addresses. Any other token is returned as it is.
 //
 // If that fails, a host that already has the mesh's secret starts with the stored one, because its launch command
 // may still contain an expired invitation.
-func UseInvitation(ctx context.Context, o Options) (Options, error) {
+func UseInvitation(ctx context.Context, o Options) (string, error) {
 	t, err := secret.ParseToken(strings.TrimSpace(o.Token))
 	if err != nil || t.Invitation.IsZero() {
-		return o, nil // New reports the error
+		return o.Token, nil // Resolve reports the error
 	}
 	t.Endpoints = uniqueTargets(append(withPort(o.Named, o.Port), t.Endpoints...))
 	stored, err := readToken(o.StateDir)
 	if err != nil {
-		return o, err
+		return o.Token, err
 	}
 	if !stored.IsZero() {
 		if stored.MeshID() != t.Mesh {
-			return o, otherMesh(stored.MeshID(), t.Mesh)
+			return o.Token, otherMesh(stored.MeshID(), t.Mesh)
 		}
 		return refreshToken(ctx, o, t)
 	}
@@ -46,12 +46,12 @@ func UseInvitation(ctx context.Context, o Options) (Options, error) {
 	// retrying a failed launch counts as a single use.
 	id, _, err := peer.LoadIdentity(o.RunDir)
 	if err != nil {
-		return o, err
+		return o.Token, err
 	}
 	if o.Token, err = mesh.Redeem(ctx, nil, id, t); err != nil {
-		return o, &api.Error{Err: err, Tip: invitationTip(t.Endpoints, err), Code: 409}
+		return o.Token, &api.Error{Err: err, Tip: invitationTip(t.Endpoints, err), Code: 409}
 	}
-	return o, nil
+	return o.Token, nil
 }
 
 // withPort adds the port to the hosts that have none. A port of 0 adds nothing.
@@ -85,16 +85,16 @@ const refreshFor = 3 * time.Second
 
 // refreshToken redeems an invitation for a host whose stored secret may have been replaced. It uses the
 // host's own identity, so that the inviting host recognises a member and counts no use.
-func refreshToken(ctx context.Context, o Options, t secret.Token) (Options, error) {
+func refreshToken(ctx context.Context, o Options, t secret.Token) (string, error) {
 	id, _, err := peer.LoadIdentity(o.StateDir)
 	if err != nil {
-		return o, err
+		return o.Token, err
 	}
 	if o.Token, err = mesh.RedeemWithin(ctx, nil, id, t, refreshFor); err != nil {
 		cmp.Or(o.Log, slog.Default()).Info("the invitation was not accepted; starting with the stored secret",
 			"err", err)
 	}
-	return o, nil
+	return o.Token, nil
 }
 
 func otherMesh(here, given secret.MeshID) error {

@@ -1,4 +1,4 @@
-package router
+package membership
 
 import (
 	"cmp"
@@ -12,32 +12,35 @@ import (
 	"path/filepath"
 	"slices"
 
+	"weft/internal/statedb"
+	"weft/ipam"
 	"weft/mesh"
 	"weft/mesh/secret"
 )
 
 const (
-	recoveryFile = "recovery.json"
+	// RecoveryFile, in the state directory, lets a member find its mesh again without its state file.
+	RecoveryFile = "recovery.json"
 	// recoveryHosts is how many other hosts the file lists. One that answers is enough.
 	recoveryHosts = 8
 	// maxRecoveryFile is the size in bytes above which the file counts as damaged.
 	maxRecoveryFile = 1 << 20
 )
 
-// recovery is the content of recoveryFile: what a member needs to find its mesh again without its state file. The file
-// exists only while the host knows another member. It holds no secret, and peers are authenticated as in any join.
+// recovery is the content of RecoveryFile. The file exists only while the host knows another member. It holds no
+// secret, and peers are authenticated as in any join.
 type recovery struct {
 	Mesh    string   `json:"mesh"`
 	Targets []string `json:"targets,omitempty"` // the host's own join targets
 	Peers   []string `json:"peers"`             // address:port of recently seen members
-	Init    string   `json:"init,omitempty"`    // see membership.Init
+	Init    string   `json:"init,omitempty"`    // see Membership.Init
 
 	LastGrant recordedGrant `json:"lastGrant,omitzero"`
 }
 
 // readRecovery returns the recovery data for a mesh. It has no peers if the file is missing or there is an error.
 func readRecovery(dir string, id secret.MeshID) (recovery, error) {
-	f, err := os.Open(filepath.Join(dir, recoveryFile))
+	f, err := os.Open(filepath.Join(dir, RecoveryFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return recovery{}, nil
 	}
@@ -63,14 +66,14 @@ func readRecovery(dir string, id secret.MeshID) (recovery, error) {
 }
 
 func removeRecovery(dir string) error {
-	if err := os.Remove(filepath.Join(dir, recoveryFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(filepath.Join(dir, RecoveryFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove the peers' addresses: %w", err)
 	}
 	return nil
 }
 
 // recoverFrom completes the membership of a host that has lost its state file.
-func (m *membership) recoverFrom(rec recovery, o Options) {
+func (m *Membership) recoverFrom(rec recovery, o Options) {
 	if m.Init == "" {
 		m.Init = rec.Init
 	}
@@ -88,6 +91,30 @@ func (m *membership) recoverFrom(rec recovery, o Options) {
 		}
 	}
 	m.Targets = uniqueTargets(slices.Concat(m.Targets, m.Borrowed))
+}
+
+// RecoveryContent returns what RecoveryFile should hold, or nil if none of the other members has an address.
+func (m Membership) RecoveryContent(members []mesh.Host, targets []string, last ipam.Grant) []byte {
+	rec := recovery{
+		Mesh:      m.Secret.MeshID().String(),
+		Targets:   targets,
+		Peers:     recentPeers(members),
+		Init:      m.Init,
+		LastGrant: recordGrant(last),
+	}
+	if len(rec.Peers) == 0 {
+		return nil
+	}
+	b, _ := json.Marshal(rec) // strings always encode
+	return append(b, '\n')
+}
+
+// WriteRecovery replaces RecoveryFile, or removes it if content is nil.
+func WriteRecovery(dir string, content []byte) error {
+	if content == nil {
+		return removeRecovery(dir)
+	}
+	return statedb.WriteFile(filepath.Join(dir, RecoveryFile), content)
 }
 
 // recentPeers returns join addresses of a few members, preferring live ones. The result is sorted, so that it rarely

@@ -1,0 +1,261 @@
+package membership
+
+import (
+	"cmp"
+	"crypto/rand"
+	"encoding/binary"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"weft/api"
+	"weft/mesh"
+	"weft/mesh/secret"
+	"weft/router/statefile"
+)
+
+// Options are the launch flags that concern membership. router.Options documents those of the same name.
+type Options struct {
+	StateDir string
+	RunDir   string
+	Port     int
+	Log      *slog.Logger // nil: the default logger
+
+	Password        string
+	LiteralPassword string
+	WeakPassword    bool
+	Token           string
+
+	Targets     []string
+	Named       []string
+	Resume      bool
+	NoDiscovery bool
+
+	Range         netip.Prefix
+	RangeSet      bool
+	DefaultSubnet netip.Prefix
+	Init          string
+
+	DefaultRange netip.Prefix             // of a new mesh if Range is invalid
+	CheckRange   func(netip.Prefix) error // tells whether the other flags allow DefaultRange; required
+}
+
+// Membership is the mesh that this host belongs to, or wants to join.
+type Membership struct {
+	Secret   secret.Secret  // the secret with which the mesh was created
+	Keyring  secret.Keyring // the newest secret, as the token has it; the mesh may know a newer one
+	Founding mesh.Founding  // zero until the host has joined
+	Founded  bool           // this launch created the mesh
+	Newcomer bool           // there was no token file, so any mesh state is from a failed launch
+	Lost     bool           // the host is a member, but its state file is gone
+	Targets  []string
+	Borrowed []string // the Targets that serve only to recover a lost state
+	Named    []string // Options.Named, or its stored value; nil: do not bootstrap with them
+	Init     string   // Options.Init, or its stored value
+
+	RecoveryErr error // why an existing recovery file is of no use
+}
+
+// ErrNothingToResume is returned by Resolve for Options.Resume on a host that has neither a mesh nor peers to join.
+var ErrNothingToResume error = &api.Error{
+	Msg:  "there is no mesh to resume: this host has not created or joined one",
+	Code: 409,
+	Tip:  "launch once without --resume: `weft launch` creates a mesh, `weft launch TOKEN` joins one",
+}
+
+// Resolve decides whether a launch creates a mesh, joins one, or resumes as a member. crashed is true if
+// the last router since boot did not exit cleanly. It writes nothing.
+func Resolve(o Options, db Store, crashed bool) (Membership, error) {
+	var m Membership
+	kept, err := db.Load(bucket)
+	if err != nil {
+		return m, err
+	}
+	if b := kept[keyFounding]; len(b) > 0 {
+		if m.Founding, err = mesh.ParseFounding(b); err != nil {
+			return m, fmt.Errorf("read the mesh parameters from the state file: %w", err)
+		}
+	}
+	stored, err := readToken(o.StateDir)
+	if err != nil {
+		return m, err
+	}
+	// Mesh parameters without a secret are left over from a launch that died before it created the mesh.
+	m.Newcomer = stored.IsZero()
+	if m.Newcomer {
+		m.Founding = mesh.Founding{}
+	}
+	known, err := loadList(kept, keyTargets)
+	if err != nil {
+		return m, err
+	}
+	// A host that is still waiting to join has stored targets; a member that lost its state file has none, until its
+	// first attempt to recover.
+	var rec recovery
+	if !stored.IsZero() && m.Founding.IsZero() {
+		rec, m.RecoveryErr = readRecovery(o.StateDir, stored.MeshID())
+	}
+	wasMember := len(rec.Peers) > 0
+	waits := len(known) > 0 && m.Founding.IsZero() && !wasMember
+	lost := wasMember || (!stored.IsZero() && len(kept[keyTargets]) == 0)
+
+	m.Init = cmp.Or(o.Init, string(kept[keyInit]))
+	m.Targets = slices.Clone(o.Targets)
+	given, err := givenSecret(o, &m, stored)
+	if err != nil {
+		return m, err
+	}
+	if o.NoDiscovery && len(o.Named) > 0 { // ignore the hosts in the token
+		m.Targets = slices.Clone(o.Named)
+	}
+	if o.Resume || crashed {
+		m.Targets = append(m.Targets, known...)
+	}
+	m.Targets = uniqueTargets(m.Targets)
+	m.Named = o.Named
+	if len(o.Targets) == 0 {
+		if m.Named, err = loadList(kept, keyNamed); err != nil {
+			return m, err
+		}
+	}
+	if lost {
+		m.Named = nil // never recreate the mesh that it belonged to
+	}
+
+	// A host that has not joined yet keeps waiting for its stored targets, unless it is given new ones.
+	if m.Founding.IsZero() && !stored.IsZero() && given.IsZero() && len(m.Targets) == 0 {
+		m.Targets = uniqueTargets(known)
+	}
+	sameMesh := given.IsZero() || given.MeshID() == stored.MeshID()
+	m.Lost = lost && sameMesh && m.Founding.IsZero()
+	if wasMember && sameMesh {
+		m.recoverFrom(rec, o)
+	}
+	err = m.decide(o, stored, given, waits)
+	return m, err
+}
+
+// decide chooses between resuming, joining and creating a mesh, or explains why none is possible. stored is the
+// host's secret, and given is the one from the command line. waits is true if an earlier launch was still waiting
+// to join.
+func (m *Membership) decide(o Options, stored, given secret.Secret, waits bool) (err error) {
+	switch member := !m.Founding.IsZero(); {
+	case member && !given.IsZero() && given.MeshID() != stored.MeshID():
+		return otherMesh(stored.MeshID(), given.MeshID())
+	case member:
+		m.Secret = stored
+		if o.RangeSet && o.Range.IsValid() && o.Range != m.Founding.Range {
+			return &api.Error{
+				Msg: fmt.Sprintf("--ipalloc-range %v differs from the range of this mesh, %v",
+					o.Range, m.Founding.Range),
+				Tip:  "launch without --ipalloc-range; a mesh keeps the range that it was created with",
+				Code: 409,
+			}
+		}
+		return nil
+	case len(m.Targets) > 0:
+		m.Secret = given
+		if given.IsZero() {
+			m.Secret = stored
+		}
+		if m.Secret.IsZero() {
+			return &api.Error{
+				Msg:  "joining a mesh requires its secret",
+				Code: 400,
+				Tip: "run `weft token` on a host of the mesh, then `weft launch TOKEN` here; " +
+					"or launch with the --password that the mesh was created with",
+			}
+		}
+		return nil
+	case o.Token != "":
+		return &api.Error{
+			Msg:  "the token contains no host to join",
+			Tip:  "specify one: weft launch --token-file FILE HOST",
+			Code: 400,
+		}
+	case !stored.IsZero() && !waits:
+		tip := "recover the state from another host of the mesh: weft launch --resume HOST; "
+		if c := statefile.RestoreTip(o.StateDir); c != "" {
+			tip += "or restore the readable part of the state file: " + c
+		} else {
+			tip += "if no other host remains, remove " + filepath.Join(o.StateDir, TokenFile) +
+				" and launch to create a new mesh"
+		}
+		return &api.Error{
+			Msg:  fmt.Sprintf("this host belongs to mesh %v, but its state file is gone", stored.MeshID()),
+			Err:  m.RecoveryErr,
+			Code: 409,
+			Tip:  tip,
+		}
+	case o.Resume:
+		return ErrNothingToResume
+	}
+
+	// There is no host to join, so create a mesh.
+	m.Founded = true
+	m.Secret = given
+	if m.Secret.IsZero() {
+		m.Secret = secret.New()
+	}
+	m.Founding, err = NewFounding(o)
+	return err
+}
+
+// NewFounding returns the parameters of a new mesh, except for Founder.
+func NewFounding(o Options) (f mesh.Founding, err error) {
+	var nonce [8]byte
+	if _, err := rand.Read(nonce[:]); err != nil {
+		return f, fmt.Errorf("generate the mesh nonce: %w", err)
+	}
+	f = mesh.Founding{Nonce: binary.BigEndian.Uint64(nonce[:]), Range: o.Range, Subnet: o.DefaultSubnet}
+	if !f.Range.IsValid() {
+		f.Range = o.DefaultRange
+		if err := o.CheckRange(f.Range); err != nil {
+			return f, &api.Error{Err: err, Tip: "weft help launch", Code: 400}
+		}
+	}
+	if !f.Subnet.IsValid() {
+		f.Subnet = f.Range
+	}
+	return f, nil
+}
+
+// givenSecret returns the secret from the command line, if any, and adds a token's endpoints to the targets. stored
+// is the host's current secret.
+func givenSecret(o Options, m *Membership, stored secret.Secret) (secret.Secret, error) {
+	switch {
+	case o.Token != "":
+		t, err := secret.ParseToken(strings.TrimSpace(o.Token))
+		if err != nil {
+			return secret.Secret{}, &api.Error{Err: err, Tip: "copy the whole output of `weft token`", Code: 400}
+		}
+		m.Targets = append(m.Targets, t.Endpoints...)
+		m.Keyring = secret.Keyring{Number: t.Number, Current: t.Current}
+		return t.Secret, nil
+	case o.Password != "":
+		if o.LiteralPassword != "" && !stored.IsZero() {
+			if s, err := secret.FromPassword(o.LiteralPassword, true); err == nil && s.Equal(stored) {
+				return s, nil
+			}
+		}
+		s, err := secret.FromPassword(o.Password, o.WeakPassword)
+		if err != nil {
+			return secret.Secret{}, err
+		}
+		return s, nil
+	}
+	return secret.Secret{}, nil
+}
+
+func uniqueTargets(ts []string) []string {
+	var out []string
+	for _, t := range ts {
+		if !slices.Contains(out, t) {
+			out = append(out, t)
+		}
+	}
+	return out
+}

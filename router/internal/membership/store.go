@@ -1,0 +1,104 @@
+package membership
+
+import (
+	"encoding/json"
+	"fmt"
+
+	"weft/mesh"
+)
+
+const (
+	keyFounding = "founding"
+	keyTargets  = "targets"
+	keyNamed    = "named"
+	keyInit     = "init"
+
+	bucket = "router"
+)
+
+// Store is the part of the state file that membership needs.
+type Store interface {
+	Load(bucket string) (map[string][]byte, error)
+	Apply(bucket string, put map[string][]byte, del []string) error
+}
+
+// loadList decodes a stored list of hosts.
+func loadList(kept map[string][]byte, key string) (hosts []string, err error) {
+	if b := kept[key]; len(b) > 0 {
+		if err := json.Unmarshal(b, &hosts); err != nil {
+			return nil, fmt.Errorf("read %s from the state file: %w", key, err)
+		}
+	}
+	return hosts, nil
+}
+
+// Commit persists a membership. The mesh parameters are written first: without a secret they are ignored, whereas a
+// secret without them would make the bootstrap host try to join its own mesh.
+func (m Membership) Commit(dir string, db Store) error {
+	put := map[string][]byte{}
+	if !m.Founding.IsZero() {
+		b, err := m.Founding.MarshalBinary()
+		if err != nil {
+			return err
+		}
+		put[keyFounding] = b
+	}
+	t, err := json.Marshal(m.Targets)
+	if err != nil {
+		return err
+	}
+	n, err := json.Marshal(m.Named)
+	if err != nil {
+		return err
+	}
+	put[keyTargets], put[keyNamed], put[keyInit] = t, n, []byte(m.Init)
+	var del []string
+	if m.Founding.IsZero() {
+		del = []string{keyFounding}
+	}
+	if err := db.Apply(bucket, put, del); err != nil {
+		return err
+	}
+	if m.Newcomer { // the same password may have been that of an earlier mesh
+		if err := removeRecovery(dir); err != nil {
+			return err
+		}
+	}
+	return writeToken(dir, m.Secret)
+}
+
+// SaveTargets stores the targets for a restart after a crash, or with Options.Resume.
+func SaveTargets(db Store, targets []string) error {
+	b, err := json.Marshal(targets)
+	if err != nil {
+		return err
+	}
+	return db.Apply(bucket, map[string][]byte{keyTargets: b}, nil)
+}
+
+// SaveFounding stores the parameters of the mesh that the host has joined. The next launch then resumes as a member.
+func SaveFounding(db Store, f mesh.Founding) error {
+	b, err := f.MarshalBinary()
+	if err != nil {
+		return err
+	}
+	return db.Apply(bucket, map[string][]byte{keyFounding: b}, nil)
+}
+
+// Abandon removes the parameters of the mesh and keeps its secret. The next launch may create a mesh together with the
+// named hosts.
+func Abandon(db Store, named []string) error {
+	b, err := json.Marshal(named)
+	if err != nil {
+		return err
+	}
+	return db.Apply(bucket, map[string][]byte{keyNamed: b}, []string{keyFounding})
+}
+
+// Forget removes what Commit has written.
+func Forget(dir string, db Store) error {
+	if err := db.Apply(bucket, nil, []string{keyTargets, keyNamed, keyFounding, keyInit}); err != nil {
+		return err
+	}
+	return RemoveToken(dir)
+}
