@@ -69,42 +69,20 @@ var ErrNothingToResume error = &api.Error{
 // Resolve decides whether a launch creates a mesh, joins one, or resumes as a member. crashed is true if
 // the last router since boot did not exit cleanly. It writes nothing.
 func Resolve(o Options, db Store, crashed bool) (Membership, error) {
-	var m Membership
-	kept, err := db.Load(bucket)
+	s, err := load(o.StateDir, db)
 	if err != nil {
-		return m, err
+		return Membership{}, err
 	}
-	if b := kept[keyFounding]; len(b) > 0 {
-		if m.Founding, err = mesh.ParseFounding(b); err != nil {
-			return m, fmt.Errorf("read the mesh parameters from the state file: %w", err)
-		}
+	host := s.classify()
+	m := Membership{
+		Founding:    s.founding,
+		Newcomer:    host == newcomer,
+		Targets:     slices.Clone(o.Targets),
+		Named:       o.Named,
+		Init:        cmp.Or(o.Init, string(s.values[keyInit])),
+		RecoveryErr: s.recoveryErr,
 	}
-	stored, err := readToken(o.StateDir)
-	if err != nil {
-		return m, err
-	}
-	// Mesh parameters without a secret are left over from a launch that died before it created the mesh.
-	m.Newcomer = stored.IsZero()
-	if m.Newcomer {
-		m.Founding = mesh.Founding{}
-	}
-	known, err := loadList(kept, keyTargets)
-	if err != nil {
-		return m, err
-	}
-	// A host that is still waiting to join has stored targets; a member that lost its state file has none, until its
-	// first attempt to recover.
-	var rec recovery
-	if !stored.IsZero() && m.Founding.IsZero() {
-		rec, m.RecoveryErr = readRecovery(o.StateDir, stored.MeshID())
-	}
-	wasMember := len(rec.Peers) > 0
-	waits := len(known) > 0 && m.Founding.IsZero() && !wasMember
-	lost := wasMember || (!stored.IsZero() && len(kept[keyTargets]) == 0)
-
-	m.Init = cmp.Or(o.Init, string(kept[keyInit]))
-	m.Targets = slices.Clone(o.Targets)
-	given, err := givenSecret(o, &m, stored)
+	given, err := givenSecret(o, &m, s.secret)
 	if err != nil {
 		return m, err
 	}
@@ -112,40 +90,39 @@ func Resolve(o Options, db Store, crashed bool) (Membership, error) {
 		m.Targets = slices.Clone(o.Named)
 	}
 	if o.Resume || crashed {
-		m.Targets = append(m.Targets, known...)
+		m.Targets = append(m.Targets, s.targets...)
 	}
 	m.Targets = uniqueTargets(m.Targets)
-	m.Named = o.Named
 	if len(o.Targets) == 0 {
-		if m.Named, err = loadList(kept, keyNamed); err != nil {
+		if m.Named, err = loadList(s.values, keyNamed); err != nil {
 			return m, err
 		}
 	}
-	if lost {
+	if host.isLost() || host == damagedMember {
 		m.Named = nil // never recreate the mesh that it belonged to
 	}
 
 	// A host that has not joined yet keeps waiting for its stored targets, unless it is given new ones.
-	if m.Founding.IsZero() && !stored.IsZero() && given.IsZero() && len(m.Targets) == 0 {
-		m.Targets = uniqueTargets(known)
+	if (host == joining || host.isLost()) && given.IsZero() && len(m.Targets) == 0 {
+		m.Targets = uniqueTargets(s.targets)
 	}
-	sameMesh := given.IsZero() || given.MeshID() == stored.MeshID()
-	m.Lost = lost && sameMesh && m.Founding.IsZero()
-	if wasMember && sameMesh {
-		m.recoverFrom(rec, o)
+	if given.IsZero() || given.MeshID() == s.secret.MeshID() {
+		m.Lost = host.isLost()
+		if host == lostWithPeers {
+			m.recoverFrom(s.recovery, o)
+		}
 	}
-	err = m.decide(o, stored, given, waits)
+	err = m.decide(o, host, s.secret, given)
 	return m, err
 }
 
 // decide chooses between resuming, joining and creating a mesh, or explains why none is possible. stored is the
-// host's secret, and given is the one from the command line. waits is true if an earlier launch was still waiting
-// to join.
-func (m *Membership) decide(o Options, stored, given secret.Secret, waits bool) (err error) {
-	switch member := !m.Founding.IsZero(); {
-	case member && !given.IsZero() && given.MeshID() != stored.MeshID():
+// host's secret, and given is the one from the command line.
+func (m *Membership) decide(o Options, host situation, stored, given secret.Secret) (err error) {
+	switch {
+	case host.isMember() && !given.IsZero() && given.MeshID() != stored.MeshID():
 		return otherMesh(stored.MeshID(), given.MeshID())
-	case member:
+	case host.isMember():
 		m.Secret = stored
 		if o.RangeSet && o.Range.IsValid() && o.Range != m.Founding.Range {
 			return &api.Error{
@@ -176,7 +153,7 @@ func (m *Membership) decide(o Options, stored, given secret.Secret, waits bool) 
 			Tip:  "specify one: weft launch --token-file FILE HOST",
 			Code: 400,
 		}
-	case !stored.IsZero() && !waits:
+	case host.isLost(), host == joiningNoHost:
 		tip := "recover the state from another host of the mesh: weft launch --resume HOST; "
 		if c := statefile.RestoreTip(o.StateDir); c != "" {
 			tip += "or restore the readable part of the state file: " + c

@@ -1,0 +1,85 @@
+package membership
+
+import (
+	"fmt"
+
+	"weft/mesh"
+	"weft/mesh/secret"
+)
+
+// situation is what a host's stored files say about its membership, whatever the launch flags are.
+type situation int
+
+const (
+	// newcomer has no token file. Mesh parameters in its state file are left over from a launch that failed.
+	newcomer situation = iota
+	// member has the token and the parameters of its mesh.
+	member
+	// damagedMember is a member whose state file lacks the list of targets, which every launch writes.
+	damagedMember
+	// joining has a token, and is still waiting for its stored targets.
+	joining
+	// joiningNoHost has a token but has not joined, and its list of targets is empty.
+	joiningNoHost
+	// lostWithPeers has lost its state file, and its recovery file lists other members.
+	lostWithPeers
+	// lostWithoutPeers has lost its state file, and has no usable recovery file.
+	lostWithoutPeers
+)
+
+// saved is what earlier launches have left in the state directory.
+type saved struct {
+	secret   secret.Secret // zero: there is no token file
+	founding mesh.Founding // zero unless the host is a member
+	targets  []string
+	values   map[string][]byte // the whole bucket
+
+	recovery    recovery // read only if there is a secret without mesh parameters
+	recoveryErr error
+}
+
+// load reads the state file's bucket, the token file and, if it is needed, the recovery file.
+func load(dir string, db Store) (s saved, err error) {
+	if s.values, err = db.Load(bucket); err != nil {
+		return s, err
+	}
+	if b := s.values[keyFounding]; len(b) > 0 {
+		if s.founding, err = mesh.ParseFounding(b); err != nil {
+			return s, fmt.Errorf("read the mesh parameters from the state file: %w", err)
+		}
+	}
+	if s.secret, err = readToken(dir); err != nil {
+		return s, err
+	}
+	if s.targets, err = loadList(s.values, keyTargets); err != nil {
+		return s, err
+	}
+	if s.secret.IsZero() {
+		s.founding = mesh.Founding{}
+	} else if s.founding.IsZero() {
+		s.recovery, s.recoveryErr = readRecovery(dir, s.secret.MeshID())
+	}
+	return s, nil
+}
+
+func (s saved) classify() situation {
+	hasTargetList := len(s.values[keyTargets]) > 0 // even an empty one
+	switch {
+	case s.secret.IsZero():
+		return newcomer
+	case !s.founding.IsZero() && hasTargetList:
+		return member
+	case !s.founding.IsZero():
+		return damagedMember
+	case len(s.recovery.Peers) > 0: // the first attempt to recover has stored targets, so those prove nothing
+		return lostWithPeers
+	case !hasTargetList:
+		return lostWithoutPeers
+	case len(s.targets) > 0:
+		return joining
+	}
+	return joiningNoHost
+}
+
+func (s situation) isMember() bool { return s == member || s == damagedMember }
+func (s situation) isLost() bool   { return s == lostWithPeers || s == lostWithoutPeers }
