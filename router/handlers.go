@@ -208,6 +208,6 @@ func (h *handlers) nameRoutes() []api.Route {
 		Names:      h.names,
 		Containers: h.containers,
 		InMesh:     inMesh,
-		Pass:       h.reconciler.passWarnings,
+		Pass:       h.reconciler.reconcileOrWarn,
 	}.Routes()
 }

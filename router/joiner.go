@@ -62,7 +62,7 @@ func (j *joiner) adoptFounding(ctx context.Context) error {
 		return nil
 	}
 	var f mesh.Founding
-	if j.passes.Until(ctx, func() bool { f = j.mesh.State().Founding; return !f.IsZero() }) != nil {
+	if j.reconciled.Until(ctx, func() bool { f = j.mesh.State().Founding; return !f.IsZero() }) != nil {
 		return nil
 	}
 	if err := membership.SaveFounding(j.db, f); err != nil {
@@ -70,7 +70,7 @@ func (j *joiner) adoptFounding(ctx context.Context) error {
 	}
 	j.log.Info("joined the mesh", "mesh", j.member.Secret.MeshID().String(), "founder", f.Founder.String())
 	j.containers.Restore()
-	j.reconciler.Poke()
+	j.reconciler.trigger()
 	return nil
 }
 
@@ -102,8 +102,8 @@ func (j *joiner) admission() admission.Service {
 		Token:       j.token,
 		Endpoints:   j.underlay.endpoints,
 		HasLeft:     hasLeft,
-		Pass:        j.reconciler.pass,
-		Passes:      &j.passes,
+		Pass:        j.reconciler.reconcile,
+		Passes:      &j.reconciled,
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 	"weft/router/internal/membership"
 )
 
-// keepRecoveryFile updates the recovery file after each pass that changes it, until ctx is canceled.
+// keepRecoveryFile updates the recovery file after each reconciliation that changes it, until ctx is canceled.
 func (j *joiner) keepRecoveryFile(ctx context.Context) error {
 	written, _ := os.ReadFile(filepath.Join(j.o.StateDir, membership.RecoveryFile)) // otherwise it is replaced
 	borrowed, failing := j.member.Borrowed, false
@@ -18,8 +18,8 @@ func (j *joiner) keepRecoveryFile(ctx context.Context) error {
 		doubt, _ := j.db.Doubt()
 		return doubt == "" && !j.view.Load().State.Founding.IsZero()
 	}
-	for j.passes.Until(ctx, current) == nil {
-		again := j.passes.Next()
+	for j.reconciled.Until(ctx, current) == nil {
+		again := j.reconciled.Next()
 		if len(borrowed) > 0 {
 			j.dropTargets(borrowed)
 			borrowed = nil

@@ -174,7 +174,7 @@ func (j *joiner) awaitFirstPeer(ctx context.Context) {
 	limit := j.mesh.Timeout(rejoinFor, j.mesh.State().Peers()...)
 	ctx, cancel := context.WithDeadline(ctx, j.launch.began.Add(limit))
 	defer cancel()
-	_ = j.passes.Until(ctx, func() bool {
+	_ = j.reconciled.Until(ctx, func() bool {
 		st := j.mesh.State()
 		return !j.hasPeers(st) ||
 			slices.ContainsFunc(st.Hosts, func(h mesh.Host) bool { return !h.Self && h.Liveness == mesh.Alive })

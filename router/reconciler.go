@@ -18,28 +18,28 @@ type reconciler struct {
 	*shared
 	underlay *underlay
 
-	poke chan struct{} // requests a reconciliation
+	triggered chan struct{} // requests a reconciliation
 
-	applyMu sync.Mutex // one pass at a time; guards the fields below
+	applyMu sync.Mutex // one reconciliation at a time; guards the fields below
 	stopped bool       // the tunnels were taken down, so nothing is applied any more
-	passErr error      // of the last pass; each is logged once
+	lastErr error      // of the last reconciliation; each is logged once
 	// observed is the last result of observe. It is newer than view after a host has joined.
 	observed   *view
 	clientGate clientGate
 	preshared  map[peer.Key]peer.Key // see presharedKey
 }
 
-// Poke requests a reconciliation. It never blocks.
-func (r *reconciler) Poke() { wait.Signal(r.poke) }
+// trigger requests a reconciliation. It never blocks.
+func (r *reconciler) trigger() { wait.Signal(r.triggered) }
 
-// pokeBoth wakes both the reconciliation loop and the loop that publishes names.
-func (r *reconciler) pokeBoth() {
+// triggerWithNames is trigger for a change that may also affect DNS records, so it wakes the names loop too.
+func (r *reconciler) triggerWithNames() {
 	r.names.Wake()
-	r.Poke()
+	r.trigger()
 }
 
-// loop reconciles after each Poke, and every 30 s. Operations that must wait for their change to be applied call
-// pass themselves.
+// loop reconciles after each trigger, and every 30 s. Operations that must wait for their change to be applied call
+// reconcile themselves.
 func (r *reconciler) loop(ctx context.Context) error {
 	tick := time.NewTicker(resyncEvery)
 	defer tick.Stop()
@@ -50,18 +50,17 @@ func (r *reconciler) loop(ctx context.Context) error {
 		case <-tick.C:
 			r.host.Recheck()
 			r.mesh.Refresh() // link state changes cause no address event
-		case <-r.poke:
+		case <-r.triggered:
 		}
 		began := time.Now()
-		_ = r.pass(ctx) // pass logs the error, and status shows it
+		_ = r.reconcile(ctx) // it logs the error, and status shows it
 		r.pause(ctx, time.Since(began))
 	}
 }
 
-// pass reconciles once: it announces local changes, computes the plan and applies it. It continues after errors,
-// logs each once, and leaves the retry to the next pass. The returned error is for callers that wait for their
-// change.
-func (r *reconciler) pass(ctx context.Context) error {
+// reconcile announces local changes, computes the plan and applies it. It continues after errors, logs each once, and
+// leaves the retry to the loop. The returned error is for callers that wait for their change.
+func (r *reconciler) reconcile(ctx context.Context) error {
 	r.applyMu.Lock()
 	if r.stopped {
 		r.applyMu.Unlock()
@@ -74,32 +73,32 @@ func (r *reconciler) pass(ctx context.Context) error {
 	errs = append(errs, r.apply(v)...)
 	err := errors.Join(errs...)
 	// If ctx is canceled, that may be the cause of the errors.
-	if problem := api.Describe(err); problem != api.Describe(r.passErr) && ctx.Err() == nil {
+	if problem := api.Describe(err); problem != api.Describe(r.lastErr) && ctx.Err() == nil {
 		if problem != "" {
 			r.log.Warn("cannot apply the desired state; retrying", "err", problem)
 		} else {
 			r.log.Info("the desired state is applied again")
 		}
-		r.passErr = err
+		r.lastErr = err
 	}
 	r.applyMu.Unlock()
-	r.passes.Wake()
+	r.reconciled.Wake()
 	return err
 }
 
-// passWarnings reconciles and returns any error as a warning: the caller's change is stored, but not yet fully
+// reconcileOrWarn reconciles and returns any error as a warning: the caller's change is stored, but not yet fully
 // applied.
-func (r *reconciler) passWarnings(ctx context.Context) []string {
-	return mismatchWarnings(errors.Join(r.pass(ctx), r.host.Tracer().Blocked()))
+func (r *reconciler) reconcileOrWarn(ctx context.Context) []string {
+	return mismatchWarnings(errors.Join(r.reconcile(ctx), r.host.Tracer().Blocked()))
 }
 
-// passLocal is passWarnings for a new container whose runtime is waiting. It applies the container's routes,
+// reconcileLocal is reconcileOrWarn for a new container whose runtime is waiting. It applies the container's routes,
 // firewall entries and local DNS records, and leaves the oplog write, the WireGuard device and all news from other
 // hosts to the loop: the attachment is on disk, and other hosts learn of it asynchronously anyway. So it takes hardly
 // longer in a large mesh.
-func (r *reconciler) passLocal(ctx context.Context) []string {
+func (r *reconciler) reconcileLocal(ctx context.Context) []string {
 	r.applyMu.Lock()
-	done := !r.stopped && r.passErr == nil && r.names.Stage()
+	done := !r.stopped && r.lastErr == nil && r.names.Stage()
 	if done {
 		was, v := r.plannedHost().IPv6, r.observeLocal()
 		r.publishView(v)
@@ -109,9 +108,9 @@ func (r *reconciler) passLocal(ctx context.Context) []string {
 	}
 	r.applyMu.Unlock()
 	if !done {
-		return r.passWarnings(ctx)
+		return r.reconcileOrWarn(ctx)
 	}
-	r.pokeBoth()
+	r.triggerWithNames()
 	return mismatchWarnings(r.host.Tracer().Blocked())
 }
 
@@ -181,7 +180,7 @@ func (r *reconciler) applyLocal(v *view) []error {
 	return errs
 }
 
-// connect creates a tunnel to a newly contacted host, without waiting for the next pass.
+// connect creates a tunnel to a newly contacted host, without waiting for the next reconciliation.
 func (r *reconciler) connect(rec mesh.Record, begin bool) error {
 	r.applyMu.Lock()
 	defer r.applyMu.Unlock()
@@ -193,10 +192,11 @@ func (r *reconciler) connect(rec mesh.Record, begin bool) error {
 	return r.tunnels.Meet(rec, begin)
 }
 
-func (r *reconciler) lastPassError() error {
+// lastError returns the error of the last reconciliation. It waits for one that is running.
+func (r *reconciler) lastError() error {
 	r.applyMu.Lock()
 	defer r.applyMu.Unlock()
-	return r.passErr
+	return r.lastErr
 }
 
 // stop takes the tunnels down, and ends reconciliation so that nothing recreates them.

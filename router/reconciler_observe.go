@@ -165,7 +165,7 @@ func (r *reconciler) observeDirectory(v *view) directory.Directory {
 	}
 	return directory.Directory{
 		Networks: r.networks.Snapshot().ByName,
-		// A host that is reachable may have joined since this pass.
+		// A host that is reachable may have joined since this reconciliation.
 		Counts: func(w directory.Workload) bool { return members[w.Host] || w.State != directory.Unreachable },
 	}
 }

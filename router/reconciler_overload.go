@@ -11,25 +11,25 @@ import (
 )
 
 const (
-	passPause    = 8 // the pause after a pass, as a multiple of the time that it took
-	maxPassPause = time.Second
-	pauseFrom    = 16 // peers; with fewer, a pass is cheap and a pause would only delay routes
+	pauseFactor = 8 // the pause after a reconciliation, as a multiple of the time that it took
+	maxPause    = time.Second
+	pauseFrom   = 16 // peers; with fewer, a reconciliation is cheap and a pause would only delay routes
 )
 
-// pause follows a pass that took so long. Changes that arrive meanwhile share one pass, so a busy host falls no
-// further behind. A change that may remove access ends the overload backoff.
+// pause waits in proportion to the time that a reconciliation took. Changes that arrive meanwhile share the next one,
+// so a busy host falls no further behind. A change that may remove access ends the overload backoff.
 func (r *reconciler) pause(ctx context.Context, took time.Duration) {
 	v := r.view.Load()
 	if v == nil || len(v.Plan.Peers) < pauseFrom {
 		return
 	}
-	_ = wait.Sleep(ctx, min(passPause*took, maxPassPause))
-	if overload.Pause(ctx, overload.Reconcile.For(len(v.Plan.Peers)), r.poke, r.mayRemoveAccess) {
-		r.Poke()
+	_ = wait.Sleep(ctx, min(pauseFactor*took, maxPause))
+	if overload.Pause(ctx, overload.Reconcile.For(len(v.Plan.Peers)), r.triggered, r.mayRemoveAccess) {
+		r.trigger()
 	}
 }
 
-// mayRemoveAccess reports whether the next pass would evict a host or change what an access rule admits.
+// mayRemoveAccess reports whether the next reconciliation would evict a host or change what an access rule admits.
 func (r *reconciler) mayRemoveAccess() bool {
 	return r.guard.Outdated() || newlyEvicted(r.view.Load().State, r.mesh.State())
 }

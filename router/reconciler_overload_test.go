@@ -29,7 +29,7 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 	const backoff = 15 * time.Second
 	for _, c := range []struct {
 		name, rules string
-		applied     guard.Observed // what the last pass saw; since then, the name and the role have gone
+		applied     guard.Observed // what the last reconciliation saw; since then, the name and the role have gone
 		want        time.Duration
 	}{
 		{"nothing has changed", "api:80", guard.Observed{Names: directory.Directory{Table: current}}, backoff},
@@ -48,13 +48,13 @@ func TestRemovingAccessEndsTheBackoff(t *testing.T) {
 			t.Fatalf("%s: the names loop would back off", c.name)
 		}
 		synctest.Test(t, func(t *testing.T) {
-			r.reconciler.poke = make(chan struct{}, 1)
-			defer func() { r.reconciler.poke = nil }() // it belongs to this bubble
+			r.reconciler.triggered = make(chan struct{}, 1)
+			defer func() { r.reconciler.triggered = nil }() // it belongs to this bubble
 			r.Poke()
 			began := time.Now()
 			r.reconciler.pause(t.Context(), 0)
-			if took := time.Since(began); took != c.want || len(r.reconciler.poke) != 1 {
-				t.Errorf("%s: paused for %v, want %v; %d passes are pending", c.name, took, c.want, len(r.reconciler.poke))
+			if took := time.Since(began); took != c.want || len(r.reconciler.triggered) != 1 {
+				t.Errorf("%s: paused for %v, want %v; %d passes are pending", c.name, took, c.want, len(r.reconciler.triggered))
 			}
 		})
 	}

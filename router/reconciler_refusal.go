@@ -13,20 +13,20 @@ import (
 
 // retryRefused requests reconciliations while the kernel refuses a filter table, until ctx is canceled. No event says
 // when it would accept the table.
-func retryRefused(ctx context.Context, h *host.Host, passes *wait.Broadcast, poke func()) error {
+func retryRefused(ctx context.Context, h *host.Host, reconciled *wait.Broadcast, trigger func()) error {
 	retry := wait.Backoff{First: time.Second, Max: 8 * time.Second}
 	for {
-		passed := passes.Next()
+		next := reconciled.Next()
 		if h.Refusal().Cause == nil {
 			retry.Reset()
 		} else if retry.Sleep(ctx) == nil {
-			passed = passes.Next()
-			poke()
+			next = reconciled.Next()
+			trigger()
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-passed:
+		case <-next:
 		}
 	}
 }

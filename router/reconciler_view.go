@@ -14,7 +14,7 @@ func (r *reconciler) publishView(v *view) {
 	}
 }
 
-// plannedHost returns the host's configuration as of the last pass.
+// plannedHost returns the host's configuration as of the last reconciliation.
 func (r *reconciler) plannedHost() (c host.Config) {
 	if v := r.view.Load(); v != nil {
 		c = v.Plan.Host
@@ -34,7 +34,8 @@ func (r *reconciler) nicknameOf(id peer.ID) string {
 	return h.Record.Nickname
 }
 
-// directory returns the current names, with the networks and members of the last pass. Names change without a pass.
+// directory returns the current names, with the networks and members of the last reconciliation. Names change in
+// between.
 func (r *reconciler) directory() (d directory.Directory) {
 	if v := r.view.Load(); v != nil {
 		d = v.Directory

@@ -31,7 +31,7 @@ func (r *reporter) Report() report.Report {
 	if v == nil {
 		return report.Report{Version: r.o.Version}
 	}
-	// The mesh state is read afresh, so that the output is current; the plan is from the last pass.
+	// The mesh state is read afresh, so that the output is current; the plan is from the last reconciliation.
 	st := r.mesh.State()
 	names := nicknames(st)
 	rep := report.Report{Version: r.o.Version, Router: r.routerReport(v, st, names)}

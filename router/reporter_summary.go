@@ -75,7 +75,7 @@ func (r *reporter) startWarnings() (lines []string) {
 		lines = append(lines, "warning: "+api.Describe(r.launch.kernelErr))
 	}
 	if r.host.Refusal().Cause != nil {
-		lines = append(lines, "warning: "+api.Describe(r.reconciler.lastPassError()))
+		lines = append(lines, "warning: "+api.Describe(r.reconciler.lastError()))
 	}
 	if r.launch.dockerErr != nil {
 		lines = append(lines, fmt.Sprintf("warning: %v; retrying", r.launch.dockerErr))

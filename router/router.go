@@ -47,7 +47,7 @@ type Router struct {
 func assemble(s *shared) *Router {
 	r := &Router{shared: s, ready: make(chan struct{}), done: ending{c: make(chan struct{})}}
 	r.underlay = &underlay{shared: s}
-	r.reconciler = &reconciler{shared: s, underlay: r.underlay, poke: make(chan struct{}, 1)}
+	r.reconciler = &reconciler{shared: s, underlay: r.underlay, triggered: make(chan struct{}, 1)}
 	r.joiner = &joiner{shared: s, underlay: r.underlay, reconciler: r.reconciler}
 	r.reporter = &reporter{shared: s, underlay: r.underlay, reconciler: r.reconciler, joiner: r.joiner}
 	r.handlers = &handlers{
@@ -165,7 +165,7 @@ func (r *Router) Summary() []string { return r.reporter.Summary() }
 func (r *Router) Routes() []api.Route { return r.handlers.Routes() }
 
 // Poke requests a reconciliation. It never blocks.
-func (r *Router) Poke() { r.reconciler.Poke() }
+func (r *Router) Poke() { r.reconciler.trigger() }
 
 // Ready returns a channel that is closed when the router is serving.
 func (r *Router) Ready() <-chan struct{} { return r.ready }
@@ -244,7 +244,7 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	g.Go(func() error { return r.network.Serve(ctx, driver) })
 	g.Go(func() error { return proxy.Serve(ctx, clients) })
 	g.Go(func() error { return r.reconciler.loop(ctx) })
-	g.Go(func() error { return retryRefused(ctx, r.host, &r.passes, r.Poke) })
+	g.Go(func() error { return retryRefused(ctx, r.host, &r.reconciled, r.Poke) })
 	g.Go(func() error { return r.names.Run(ctx) })
 	g.Go(func() error { return r.catalog.Run(ctx) })
 	g.Go(func() error { return r.exposer.Run(ctx) })
@@ -257,7 +257,7 @@ func (r *Router) Run(ctx context.Context) (err error) {
 	g.Go(func() error { return r.multicast.Run(ctx) })
 	g.Go(func() error { return r.tunnels.Run(ctx) })
 	g.Go(func() error { return r.space.Run(ctx) })
-	g.Go(func() error { return r.targets.Run(ctx, r.passes.Next) })
+	g.Go(func() error { return r.targets.Run(ctx, r.reconciled.Next) })
 	g.Go(func() error { return r.joiner.adoptFounding(ctx) })
 	g.Go(func() error { return r.joiner.keepRecoveryFile(ctx) })
 	g.Go(func() error { return r.awaitSwitch(ctx) })

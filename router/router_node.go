@@ -10,7 +10,7 @@ import (
 // launch.
 func (r *Router) keepNodeAddress(ctx context.Context) error {
 	var last string
-	_ = r.passes.Until(ctx, func() bool { // fails only when ctx is done
+	_ = r.reconciled.Until(ctx, func() bool { // fails only when ctx is done
 		var err error
 		if r.o.Node {
 			err = r.containers.ReserveNode(ctx, r.view.Load().Stray)

@@ -62,7 +62,7 @@ func emptyState(dir string) bool {
 	return true
 }
 
-// start creates or adopts the WireGuard device and runs the first pass, before any listener opens.
+// start creates or adopts the WireGuard device and runs the first reconciliation, before any listener opens.
 func (r *Router) start(ctx context.Context) error {
 	if err := cmp.Or(r.checkKernel(), r.policy.Load()); err != nil {
 		return err
@@ -89,8 +89,9 @@ func (r *Router) start(ctx context.Context) error {
 	r.startContainers(ctx)
 	r.names.Start(r.mesh)
 	r.mesh.SetBase(func() []mesh.Draft { return slices.Concat(r.space.Base(), r.names.Base(), r.entries.Base()) })
-	// Other errors of the first pass concern single containers or routes; they are logged, and the loop retries.
-	r.launch.dnsErr = dnsListenError(r.reconciler.pass(ctx))
+	// Other errors of the first reconciliation concern single containers or routes; they are logged, and the loop
+	// retries.
+	r.launch.dnsErr = dnsListenError(r.reconciler.reconcile(ctx))
 	return nil
 }
 

@@ -43,7 +43,7 @@ func (r *Router) maySwitch() bool {
 
 // awaitSwitch returns ErrRestart as soon as this host may switch to another mesh.
 func (r *Router) awaitSwitch(ctx context.Context) error {
-	if r.passes.Until(ctx, r.maySwitch) != nil {
+	if r.reconciled.Until(ctx, r.maySwitch) != nil {
 		return nil
 	}
 	r.done.switching.Store(true)

@@ -27,15 +27,15 @@ func (r *Router) Listen(
 	return r.listeners.Listen(ctx, setting, address, open)
 }
 
-// dnsListenError returns the first failure to open a DNS listener in the error of a pass, or nil.
-func dnsListenError(passErr error) error {
-	if e, ok := errors.AsType[*dns.ListenError](passErr); ok {
+// dnsListenError returns the first failure to open a DNS listener in the error of a reconciliation, or nil.
+func dnsListenError(err error) error {
+	if e, ok := errors.AsType[*dns.ListenError](err); ok {
 		return e
 	}
 	return nil
 }
 
-// checkDNSListen refuses a new --dns-listen-address that could not be bound. Otherwise every pass retries.
+// checkDNSListen refuses a new --dns-listen-address that could not be bound. Otherwise every reconciliation retries.
 func (r *Router) checkDNSListen() error {
 	if len(r.o.DNSListen) == 0 || r.o.tolerates("dns-listen-address") {
 		return nil

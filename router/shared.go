@@ -52,8 +52,8 @@ type shared struct {
 	components
 	listeners relisten.Set
 
-	view   atomic.Pointer[view] // the state and plan of the last pass
-	passes wait.Broadcast       // woken after every pass
+	view       atomic.Pointer[view] // the state and plan of the last reconciliation
+	reconciled wait.Broadcast       // woken after every reconciliation
 
 	entries replicated.Registry // oplog entry kinds that features have registered
 }
@@ -89,7 +89,7 @@ type launchState struct {
 	kept       atomic.Bool               // see Keep
 	declined   atomic.Pointer[api.Error] // why this host refused to join a mesh that it contacted
 	began      time.Time
-	dnsErr     error // why the first pass could not open the DNS listeners
+	dnsErr     error // why the first reconciliation could not open the DNS listeners
 	kernelErr  error // the result of a kernel check that did not prevent the start
 	dockerErr  error // why --docker-api could not be reached at the start
 }

@@ -14,7 +14,7 @@ import (
 	"weft/router/space"
 )
 
-// view is an immutable snapshot of the state and plan of one pass.
+// view is an immutable snapshot of the state and plan of one reconciliation.
 type view struct {
 	State  *mesh.State
 	Folded payload.Folded

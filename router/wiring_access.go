@@ -44,7 +44,7 @@ func (w *wiring) newGuard() *guard.Guard {
 		Refused:       refused,
 		State:         w.meshState,
 		Call:          call,
-		Poke:          w.reconciler.Poke,
+		Poke:          w.reconciler.trigger,
 		IPv6:          w.ipv6Range(),
 		VirtualIPs:    w.balancer.Report,
 		Service:       service,
@@ -56,7 +56,7 @@ func (w *wiring) newPolicy() *policy.Feature {
 	return policy.New(policy.Options{
 		Node:     w.o.Node,
 		RunDir:   w.o.RunDir,
-		Pass:     w.reconciler.pass,
+		Pass:     w.reconciler.reconcile,
 		Enforces: w.host.Enforces,
 	})
 }

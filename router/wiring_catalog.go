@@ -12,13 +12,13 @@ func (w *wiring) newCatalog() *catalog.Feature {
 		Node:         w.o.Nickname,
 		Log:          w.log,
 		Listeners:    &w.listeners,
-		Poke:         w.reconciler.Poke,
+		Poke:         w.reconciler.trigger,
 		Entries:      &w.entries,
 		Containers:   w.containers,
 		Mesh:         w.meshState,
 		Services:     w.reporter.catalogServices,
 		Directory:    w.reconciler.directory,
 		NamesChanged: w.names.Changed,
-		Reconciled:   w.passes.Next,
+		Reconciled:   w.reconciled.Next,
 	})
 }

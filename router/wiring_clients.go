@@ -15,9 +15,9 @@ func (w *wiring) newClients() (*wgclients.Registry, error) {
 	reserved := func() map[string][]netip.Prefix {
 		return remote.Reserved(attach.Foreign{Stray: w.reconciler.foreign().Stray})
 	}
-	pass := func(ctx context.Context) []string {
+	reconcile := func(ctx context.Context) []string {
 		defer w.names.Announce() // the names of the new plan; the names loop reports errors and retries
-		return w.reconciler.passWarnings(ctx)
+		return w.reconciler.reconcileOrWarn(ctx)
 	}
 	status := func(k peer.Key) peer.Status { return w.tunnels.PeerStatus(k) } // the tunnels are created later
 
@@ -36,7 +36,7 @@ func (w *wiring) newClients() (*wgclients.Registry, error) {
 		Reserved:   reserved,
 		Log:        w.log,
 		Gateway:    w.clientGateway,
-		Pass:       pass,
+		Pass:       reconcile,
 		Refusal:    w.host.Refusal,
 		PeerStatus: status,
 		Endpoints:  endpoints,

@@ -14,9 +14,9 @@ func (w *wiring) newExposer() (*expose.Exposer, error) {
 		}
 		return addrs
 	}
-	changes := func() (names, pass <-chan struct{}) {
+	changes := func() (names, reconciled <-chan struct{}) {
 		_, names = w.names.Table()
-		return names, w.passes.Next()
+		return names, w.reconciled.Next()
 	}
 	return expose.New(expose.Options{
 		Host:        w.host,
@@ -30,6 +30,6 @@ func (w *wiring) newExposer() (*expose.Exposer, error) {
 		Replacement: w.networks.Replacement,
 		Changes:     changes,
 		MTU:         w.reconciler.plannedMTU,
-		Pass:        w.reconciler.passWarnings,
+		Pass:        w.reconciler.reconcileOrWarn,
 	})
 }

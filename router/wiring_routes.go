@@ -18,8 +18,8 @@ func (w *wiring) newRoutes() (*routes.Feature, error) {
 		return nil, err
 	}
 	// A route changes what other firewalls must admit, so the last trace is outdated.
-	passAndTrace := func(ctx context.Context) []string {
-		return mismatchWarnings(errors.Join(w.reconciler.pass(ctx), w.host.Tracer().Trace()))
+	reconcileAndTrace := func(ctx context.Context) []string {
+		return mismatchWarnings(errors.Join(w.reconciler.reconcile(ctx), w.host.Tracer().Trace()))
 	}
 	return routes.New(routes.Options{
 		Accept:  accept,
@@ -30,8 +30,8 @@ func (w *wiring) newRoutes() (*routes.Feature, error) {
 		Tunnels: w.tunnels,
 		State:   w.meshState,
 		Subnets: w.networks.Snapshot,
-		Poke:    w.reconciler.Poke,
-		Pass:    passAndTrace,
+		Poke:    w.reconciler.trigger,
+		Pass:    reconcileAndTrace,
 		Refusal: w.host.Refusal,
 	})
 }
@@ -50,7 +50,7 @@ func (w *wiring) newRouteDialer() *routes.Dialer {
 		Key:        attach.RoutedKey,
 		Namespaces: attach.Own{Containers: w.containers},
 		Plan:       w.routes.Plan,
-		Passes:     &w.passes,
+		Passes:     &w.reconciled,
 		Log:        w.log,
 	})
 }

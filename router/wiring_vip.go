@@ -23,7 +23,7 @@ func (w *wiring) newBalancer() (*vip.Balancer, error) {
 		Log:     w.log,
 		Domain:  w.o.Domain,
 		Subnets: w.networks.Snapshot,
-		Poke:    w.reconciler.Poke,
+		Poke:    w.reconciler.trigger,
 		Remote:  needsReplicas,
 		Self:    w.id.ID().String(),
 	}
