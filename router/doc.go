@@ -1,13 +1,28 @@
 // Package router is the weft daemon. It wires the components together and reconciles the host with the state of the
 // mesh.
 //
+// # Parts
+//
+// [Router] has only the lifecycle: start, run, stop, reset, and the switch to another mesh. Six types do the rest. Each
+// embeds the type shared, is in the files named after it, and calls only the types above it in this list:
+//
+//   - underlay knows the host's own addresses, MTUs and networks.
+//   - reconciler computes the desired state and applies it.
+//   - joiner creates or joins the mesh, waits for peers, and keeps the recovery file current.
+//   - reporter builds the status report, its notices and the summary of a launch.
+//   - handlers serves the API. It alone calls back to Router, through the interface lifecycle.
+//   - wiring creates the components and connects them.
+//
+// Package router/internal/membership decides whether a launch creates a mesh, joins or resumes, and describes the
+// recovery from a lost state file.
+//
 // # Reconciliation
 //
 // Inputs only change state: gossip replaces the mesh snapshot, Docker and the operator change attachments, and the
-// kernel reports changes to the host. Every input ends in Router.Poke. A single loop then reads the state, computes
-// the desired state with a pure function (plan.Make), and applies it to the tunnels, the host, the containers'
-// interfaces and the DNS server. Each such reconciliation, called a pass, is idempotent and may run at any time.
-// One also runs every 30 s.
+// kernel reports changes to the host. Every input ends in reconciler.trigger. A single loop then reads the state,
+// computes the desired state with the pure package router/internal/plan, and applies it to the tunnels, the host, the
+// containers' interfaces and the DNS server. Each such reconciliation is idempotent and may run at any time. One also
+// runs every 30 s. In the options of the components, Poke requests a reconciliation and Pass runs one.
 //
 // # Components
 //
@@ -23,7 +38,7 @@
 //
 // # Goroutines and locks
 //
-// Router.Run starts every goroutine and returns when all have exited. applyMu serializes reconciliation. Each
-// component locks its own state; where calls nest, the lock order is names, containers, address space, tunnels. No
+// Router.Run starts every goroutine and returns when all have exited. reconciler.applyMu serializes reconciliation.
+// Each component locks its own state; where calls nest, the lock order is names, containers, address space, tunnels. No
 // component holds its lock while it requests a reconciliation.
 package router
