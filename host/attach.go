@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+
+	"weft/host/internal/rtnl"
 )
 
 // Port is the desired state of a container's mesh interface.
@@ -126,7 +128,7 @@ func (h *Host) Attach(p Port) (mac string, err error) {
 	if h.Refusal().Holds(p.Key) {
 		return p.mac().String(), h.parkLocked(s, p)
 	}
-	br, err := findLink(hostNL, Bridge)
+	br, err := rtnl.FindLink(rtnl.Host, Bridge)
 	if err != nil {
 		return "", err
 	}
@@ -148,7 +150,7 @@ func (h *Host) Attach(p Port) (mac string, err error) {
 	// router solicitations as soon as it is.
 	err = errors.Join(
 		h.sysctls.set(name, "ipv6/conf/LINK/disable_ipv6 1"),
-		setMTU(hostNL, outer, p.MTU),
+		rtnl.SetMTU(rtnl.Host, outer, p.MTU),
 		setPort(outer, br, p.mac()),
 		h.restoreHairpin(name),
 		s.configure(inner, p))
@@ -156,7 +158,7 @@ func (h *Host) Attach(p Port) (mac string, err error) {
 		return "", errors.Join(errFull, deleteLink(name))
 	}
 	if err == nil && outer.Attrs().OperState != netlink.OperUp {
-		err = errors.Join(awaitCarrier(hostNL, name), awaitCarrier(s.nl, inner.Attrs().Name))
+		err = errors.Join(awaitCarrier(rtnl.Host, name), awaitCarrier(s.nl, inner.Attrs().Name))
 	}
 	if err != nil {
 		return "", fmt.Errorf("attach %s: %w", name, err)
@@ -172,7 +174,7 @@ func (h *Host) Attach(p Port) (mac string, err error) {
 // noticed the carrier. Since Linux 6.8 that happens before a netlink request returns.
 func awaitCarrier(nl *netlink.Handle, name string) error {
 	for deadline := time.Now().Add(time.Second); ; time.Sleep(time.Millisecond) {
-		l, err := findLink(nl, name)
+		l, err := rtnl.FindLink(nl, name)
 		if l == nil || err != nil || l.Attrs().OperState == netlink.OperUp || time.Now().After(deadline) {
 			return err
 		}
@@ -182,7 +184,7 @@ func awaitCarrier(nl *netlink.Handle, name string) error {
 // findPair returns the host's end of a container's veth pair, and the other end if that is in the
 // sandbox, whatever its name. Either may be nil.
 func (s *sandbox) findPair(key string) (outer, inner netlink.Link, err error) {
-	if outer, err = findLink(hostNL, VethName(key)); outer == nil || err != nil {
+	if outer, err = rtnl.FindLink(rtnl.Host, VethName(key)); outer == nil || err != nil {
 		return nil, nil, err
 	}
 	inner, err = s.nl.LinkByIndex(outer.Attrs().ParentIndex)
@@ -227,7 +229,7 @@ func (h *Host) pair(s *sandbox, p Port) (outer, inner netlink.Link, err error) {
 // checkName returns an error if another interface has the name that the container's is to get, or if
 // the namespace is attached under another key.
 func (s *sandbox) checkName(p Port) error {
-	links, err := dump(s.nl.LinkList)
+	links, err := rtnl.Dump(s.nl.LinkList)
 	if err != nil {
 		return fmt.Errorf("list interfaces in %s: %w", p.NetNS, err)
 	}
@@ -236,7 +238,7 @@ func (s *sandbox) checkName(p Port) error {
 			command := "weft detach " // without addresses, it covers only the default subnet
 			addrs, _ := s.nl.AddrList(l, netlink.FAMILY_V4)
 			for _, a := range addrs {
-				command += fmt.Sprintf("ip:%v ", prefixOf(a.IPNet))
+				command += fmt.Sprintf("ip:%v ", rtnl.PrefixOf(a.IPNet))
 			}
 			return requestError{&hintError{fmt.Errorf("%s is already attached as %s", p.NetNS, by), command + by}}
 		}
@@ -301,7 +303,7 @@ func (h *Host) Detach(p Port) error {
 	if len(p.Addrs) == 0 {
 		return deleteVeth(VethName(p.Key))
 	}
-	outer, err := findLink(hostNL, VethName(p.Key))
+	outer, err := rtnl.FindLink(rtnl.Host, VethName(p.Key))
 	if outer == nil || err != nil {
 		return err
 	}

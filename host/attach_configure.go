@@ -12,12 +12,14 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
 )
 
 // configure sets the sysctls, MTU, MAC, addresses and routes of a container's interface.
 func (s *sandbox) configure(inner netlink.Link, p Port) error {
 	name := inner.Attrs().Name
-	errs := []error{setMTU(s.nl, inner, p.innerMTU())} // first: at an MTU below 1,280 there is no IPv6 to set
+	errs := []error{rtnl.SetMTU(s.nl, inner, p.innerMTU())} // first: at an MTU below 1,280 there is no IPv6 to set
 	err := s.run(func() error {
 		dirs := sysctls{}
 		defer dirs.close()
@@ -42,7 +44,7 @@ func (s *sandbox) configure(inner netlink.Link, p Port) error {
 	}
 	// Up before the addresses: a subnet's broadcast route comes with an address only on
 	// an interface that is up, or when that comes up; either way routes need it up.
-	errs = append(errs, setUp(s.nl, inner), s.setAddrs(inner, p), s.setIPv6(inner, p))
+	errs = append(errs, rtnl.SetUp(s.nl, inner), s.setAddrs(inner, p), s.setIPv6(inner, p))
 	servers, err := s.unroutedServers(p.DNS)
 	errs = append(errs, err, setRoutes(s.nl, p.routes(name, servers)))
 	return errors.Join(errs...)
@@ -54,13 +56,13 @@ func (s *sandbox) configure(inner netlink.Link, p Port) error {
 // added again. One that has no connected route anyway is left alone: a program in the container, such as
 // keepalived, may have added it, and would react to its removal by deleting it once more.
 func (s *sandbox) setAddrs(inner netlink.Link, p Port) error {
-	have, err := dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V4) })
+	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V4) })
 	var want []wantedAddr
 	for _, a := range p.Addrs {
 		want = append(want, wantedAddr{a, netlink.SCOPE_UNIVERSE, unix.IFA_F_NOPREFIXROUTE})
 	}
 	for _, a := range have {
-		at := prefixOf(a.IPNet)
+		at := rtnl.PrefixOf(a.IPNet)
 		i := slices.IndexFunc(p.Addrs, func(w netip.Prefix) bool { return w.Addr() == at.Addr() })
 		switch {
 		case i < 0 || a.Flags&unix.IFA_F_NOPREFIXROUTE != 0:

@@ -10,6 +10,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
 )
 
 // offeredPrefix begins the name of a container's interface while it is still on the host.
@@ -44,11 +46,13 @@ func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
 	if err := s.checkName(p); err != nil {
 		return "", err
 	}
-	routes, err := dump(func() ([]netlink.Route, error) { return s.nl.RouteList(nil, netlink.FAMILY_V4) })
+	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return s.nl.RouteList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return "", fmt.Errorf("list routes in %s: %w", p.NetNS, err)
 	}
-	overlaps := func(r netlink.Route) bool { return prefixOf(r.Dst).Bits() > 0 && prefixOf(r.Dst).Overlaps(addr) }
+	overlaps := func(r netlink.Route) bool {
+		return rtnl.PrefixOf(r.Dst).Bits() > 0 && rtnl.PrefixOf(r.Dst).Overlaps(addr)
+	}
 	if slices.ContainsFunc(routes, overlaps) {
 		return "", nil
 	}

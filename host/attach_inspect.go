@@ -6,6 +6,8 @@ import (
 	"net/netip"
 
 	"github.com/vishvananda/netlink"
+
+	"weft/host/internal/rtnl"
 )
 
 // Inside is the actual state of a container's mesh interface.
@@ -27,11 +29,11 @@ func (h *Host) Inspect(netNS, key string, to []netip.Addr) (in Inside, err error
 		return in, err
 	}
 	defer s.close()
-	outer, err := findLink(hostNL, VethName(key))
+	outer, err := rtnl.FindLink(rtnl.Host, VethName(key))
 	if outer == nil || err != nil {
 		return in, err
 	}
-	links, err := dump(s.nl.LinkList)
+	links, err := rtnl.Dump(s.nl.LinkList)
 	if err != nil {
 		return in, fmt.Errorf("list interfaces: %w", err)
 	}
@@ -71,12 +73,12 @@ func NamespaceAddrs(netNS string) (addrs []netip.Addr, err error) {
 		return nil, err
 	}
 	defer s.close()
-	all, err := dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(nil, netlink.FAMILY_V4) })
+	all, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return nil, fmt.Errorf("list the addresses in %s: %w", netNS, err)
 	}
 	for _, a := range all {
-		addrs = append(addrs, prefixOf(a.IPNet).Addr())
+		addrs = append(addrs, rtnl.PrefixOf(a.IPNet).Addr())
 	}
 	return addrs, nil
 }

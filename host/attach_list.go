@@ -7,13 +7,15 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
 )
 
 // Attached returns the addresses and prefix lengths of every mesh interface, by container key. It reads them from
 // the kernel, so it needs neither Docker nor a namespace path, and also finds namespaces without a process. On
 // error, the result must not be used.
 func (h *Host) Attached() (map[string][]netip.Prefix, error) {
-	links, err := dump(netlink.LinkList)
+	links, err := rtnl.Dump(netlink.LinkList)
 	if err != nil {
 		return nil, fmt.Errorf("list interfaces: %w", err)
 	}
@@ -33,7 +35,7 @@ func (h *Host) Attached() (map[string][]netip.Prefix, error) {
 
 // AttachedAddrs is like Attached for a single key. It returns nil if that key has no interface.
 func (h *Host) AttachedAddrs(key string) ([]netip.Prefix, error) {
-	l, err := findLink(hostNL, VethName(key))
+	l, err := rtnl.FindLink(rtnl.Host, VethName(key))
 	if l == nil || err != nil {
 		return nil, err
 	}
@@ -46,7 +48,8 @@ func addrsOf(outer *netlink.LinkAttrs) ([]netip.Prefix, error) {
 	if err == nil {
 		return as, nil
 	}
-	if now, lerr := findLink(hostNL, outer.Name); lerr == nil && (now == nil || now.Attrs().Index != outer.Index) {
+	now, lerr := rtnl.FindLink(rtnl.Host, outer.Name)
+	if lerr == nil && (now == nil || now.Attrs().Index != outer.Index) {
 		return nil, nil
 	}
 	return nil, fmt.Errorf("list addresses at the other end of %s: %w", outer.Name, err)
@@ -63,7 +66,7 @@ func peerAddrs(outer *netlink.LinkAttrs) ([]netip.Prefix, error) {
 	if err := unix.SetsockoptInt(s.GetFd(), unix.SOL_NETLINK, unix.NETLINK_GET_STRICT_CHK, 1); err != nil {
 		return nil, fmt.Errorf("enable strict netlink checking (requires Linux 4.20 or later): %w", err)
 	}
-	messages, err := dump(func() ([][]byte, error) {
+	messages, err := rtnl.Dump(func() ([][]byte, error) {
 		req := nl.NewNetlinkRequest(unix.RTM_GETADDR, unix.NLM_F_DUMP)
 		req.Sockets = map[int]*nl.SocketHandle{unix.NETLINK_ROUTE: {Socket: s}}
 		which := nl.NewIfAddrmsg(netlink.FAMILY_V4)

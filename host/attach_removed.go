@@ -7,6 +7,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
 )
 
 // removedAddrs are the addresses that a container added to its mesh interface and Attach removed.
@@ -21,7 +23,7 @@ const maxRemoved = 8
 // noteRemovedLocked records the addresses that configure is about to remove and that weft did not
 // add. weft's own have the noprefixroute flag.
 func (h *Host) noteRemovedLocked(s *sandbox, outer, inner netlink.Link, p Port) {
-	have, err := dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V4) })
+	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V4) })
 	if err != nil {
 		return // configure reports it
 	}
@@ -34,7 +36,7 @@ func (h *Host) noteRemovedLocked(s *sandbox, outer, inner netlink.Link, p Port) 
 	}
 	r.addrs = slices.DeleteFunc(r.addrs, assigned)
 	for _, a := range have {
-		addr := prefixOf(a.IPNet)
+		addr := rtnl.PrefixOf(a.IPNet)
 		if a.Flags&unix.IFA_F_NOPREFIXROUTE != 0 || assigned(addr) || slices.Contains(r.addrs, addr) ||
 			len(r.addrs) == maxRemoved {
 			continue
@@ -58,7 +60,7 @@ func (h *Host) noteRemovedLocked(s *sandbox, outer, inner netlink.Link, p Port) 
 
 // current reports whether the container still has the interface that the record is about.
 func (r removedAddrs) current(key string) bool {
-	l, _ := findLink(hostNL, VethName(key))
+	l, _ := rtnl.FindLink(rtnl.Host, VethName(key))
 	return l != nil && l.Attrs().Index == r.index
 }
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net"
 	"slices"
+
+	"weft/host/internal/rtnl"
 )
 
 // ErrNoInterface means that a container's veth pair does not exist in its namespace.
@@ -13,7 +15,7 @@ var ErrNoInterface = errors.New("the container has no mesh interface")
 // VethGone reports whether the veth pair of a container is known not to exist. The kernel deletes it together with
 // the container's network namespace.
 func VethGone(key string) bool {
-	l, err := findLink(hostNL, VethName(key))
+	l, err := rtnl.FindLink(rtnl.Host, VethName(key))
 	return l == nil && err == nil
 }
 
@@ -31,7 +33,7 @@ func (h *Host) Verify(p Port) error {
 	if inner == nil {
 		return ErrNoInterface
 	}
-	br, err := findLink(hostNL, Bridge)
+	br, err := rtnl.FindLink(rtnl.Host, Bridge)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 )
 
 // cache is the state that Set and Attach have written and that, according to Watch, is unchanged. It is not read
@@ -131,13 +132,13 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 	if err != nil {
 		return false, nil
 	}
-	br, err := findLink(hostNL, Bridge)
+	br, err := rtnl.FindLink(rtnl.Host, Bridge)
 	if br == nil || err != nil {
 		return false, nil
 	}
 	routesOf := func(c Config) []route { return h.possible(was.withoutExposed(inTables(c.localRoutes(), h.cache.own))) }
 	if err := errors.Join(
-		applyRoutes(hostNL, planRoutes(routesOf(before), routesOf(after))),
+		applyRoutes(rtnl.Host, planRoutes(routesOf(before), routesOf(after))),
 		changeNeighbours(br, before.neighbours(), after.neighbours()),
 		h.changeHairpins(h.hairpins, c),
 	); err != nil {
@@ -276,8 +277,8 @@ func (h *Host) isChange(m syscall.NetlinkMessage) (news, port bool) {
 // verifyPort reports whether a container's interface is as Attach left it, and evicts it from the cache if not. It
 // reads the interface because the first events of an attach show it half configured.
 func (h *Host) verifyPort(name string, p Port) bool {
-	l, err := findLink(h.cache.watch, name)
-	br, berr := findLink(h.cache.watch, Bridge)
+	l, err := rtnl.FindLink(h.cache.watch, name)
+	br, berr := rtnl.FindLink(h.cache.watch, Bridge)
 	if l != nil && br != nil && errors.Join(err, berr) == nil {
 		if a := l.Attrs(); a.MasterIndex == br.Attrs().Index && a.MTU == p.MTU && a.Flags&net.FlagUp != 0 {
 			return true

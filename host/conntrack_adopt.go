@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 )
 
 // Conntrack takes whichever end of an untracked connection sends next for its client. Access rules depend on that
@@ -89,7 +90,9 @@ func (h *Host) adoptConnections(containers []Local) {
 func listConnections(addrs []netip.Prefix, open map[connection]bool) error {
 	var sockets []*netlink.InetDiagTCPInfoResp
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} { // dual-stack sockets have IPv4-mapped addresses
-		list, err := dump(func() ([]*netlink.InetDiagTCPInfoResp, error) { return netlink.SocketDiagTCPInfo(family) })
+		list, err := rtnl.Dump(func() ([]*netlink.InetDiagTCPInfoResp, error) {
+			return netlink.SocketDiagTCPInfo(family)
+		})
 		if err != nil { // not wrapped, so that isGone does not match the ENOENT of a kernel without sock_diag
 			return fmt.Errorf("list TCP sockets: %v", err)
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"weft/host/internal/foreign"
+	"weft/host/internal/rtnl"
 )
 
 // dnsListener is an IPv4 address and port of the DNS server, and the interface on which queries arrive.
@@ -88,7 +89,7 @@ func linksOf(dns []netip.AddrPort) (map[netip.Addr]string, error) {
 	if !slices.ContainsFunc(dns, func(d netip.AddrPort) bool { return d.Addr().Unmap() != Gateway }) {
 		return out, nil
 	}
-	addrs, err := dump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_V4) })
+	addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}
@@ -97,7 +98,7 @@ func linksOf(dns []netip.AddrPort) (map[netip.Addr]string, error) {
 		if err != nil {
 			continue // gone meanwhile
 		}
-		out[prefixOf(a.IPNet).Addr()] = l.Attrs().Name
+		out[rtnl.PrefixOf(a.IPNet).Addr()] = l.Attrs().Name
 	}
 	return out, nil
 }

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 	"weft/internal/prefixes"
 )
 
@@ -145,7 +146,7 @@ func (h *Host) setHairpins(c Config) error {
 	if h.hairpins != nil && len(h.hairpins) == 0 && !c.mayTranslate() {
 		return nil // unused before and after
 	}
-	messages, err := dump(func() ([][]byte, error) {
+	messages, err := rtnl.Dump(func() ([][]byte, error) {
 		req := nl.NewNetlinkRequest(unix.RTM_GETLINK, unix.NLM_F_DUMP)
 		req.AddData(nl.NewIfInfomsg(unix.AF_BRIDGE))
 		return req.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWLINK)
@@ -176,7 +177,7 @@ func (h *Host) restoreHairpin(name string) error {
 
 // setHairpin does nothing if the interface is missing or not yet a port of the bridge.
 func setHairpin(name string, on bool) error {
-	l, err := findLink(hostNL, name)
+	l, err := rtnl.FindLink(rtnl.Host, name)
 	if l == nil || err != nil || l.Attrs().MasterIndex == 0 {
 		return err
 	}

@@ -4,6 +4,8 @@ import (
 	"net/netip"
 
 	"github.com/vishvananda/netlink"
+
+	"weft/host/internal/rtnl"
 )
 
 // ViaDefaultRoute reports whether packets to an address take a default route, in any table. It is false if the address
@@ -13,5 +15,5 @@ func ViaDefaultRoute(a netip.Addr) bool {
 	if err != nil || len(routes) == 0 {
 		return false
 	}
-	return isDefaultRoute(prefixOf(routes[0].Dst))
+	return isDefaultRoute(rtnl.PrefixOf(routes[0].Dst))
 }

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 )
 
 // dockerResolver is the address of Docker's embedded DNS server in containers on user-defined networks. Docker
@@ -52,7 +53,7 @@ func (h *Host) interceptDNS(path string, timeout time.Duration) (_ *Interception
 	if err != nil {
 		return nil, err
 	}
-	if err := setUp(i.sandbox.nl, lo); err != nil { // Docker may not have done so yet
+	if err := rtnl.SetUp(i.sandbox.nl, lo); err != nil { // Docker may not have done so yet
 		return nil, err
 	}
 	if err := i.sandbox.run(i.listen); err != nil {
@@ -130,7 +131,7 @@ func (i *Interception) Networks() (mesh, others []netip.Prefix, err error) {
 }
 
 func (i *Interception) listNetworks() (mesh, others []netip.Prefix, err error) {
-	links, err := dump(i.sandbox.nl.LinkList)
+	links, err := rtnl.Dump(i.sandbox.nl.LinkList)
 	if err != nil {
 		return nil, nil, fmt.Errorf("list interfaces of a container: %w", err)
 	}
@@ -143,12 +144,12 @@ func (i *Interception) listNetworks() (mesh, others []netip.Prefix, err error) {
 			to[a.Index] = &others
 		}
 	}
-	addrs, err := dump(func() ([]netlink.Addr, error) { return i.sandbox.nl.AddrList(nil, netlink.FAMILY_ALL) })
+	addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return i.sandbox.nl.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, nil, fmt.Errorf("list addresses of a container: %w", err)
 	}
 	for _, a := range addrs {
-		if p := prefixOf(a.IPNet).Masked(); to[a.LinkIndex] != nil && !p.Addr().IsLinkLocalUnicast() {
+		if p := rtnl.PrefixOf(a.IPNet).Masked(); to[a.LinkIndex] != nil && !p.Addr().IsLinkLocalUnicast() {
 			*to[a.LinkIndex] = append(*to[a.LinkIndex], p)
 		}
 	}
@@ -162,19 +163,19 @@ func (i *Interception) listNetworks() (mesh, others []netip.Prefix, err error) {
 // defaultNetworks returns Docker's default networks, on which Docker resolves no names.
 func defaultNetworks() (out []netip.Prefix, err error) {
 	for _, name := range []string{"docker0", "docker_gwbridge"} {
-		l, err := findLink(hostNL, name)
+		l, err := rtnl.FindLink(rtnl.Host, name)
 		if err != nil {
 			return nil, err
 		}
 		if l == nil {
 			continue
 		}
-		addrs, err := dump(func() ([]netlink.Addr, error) { return netlink.AddrList(l, netlink.FAMILY_ALL) })
+		addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(l, netlink.FAMILY_ALL) })
 		if err != nil {
 			return nil, fmt.Errorf("list addresses of %s: %w", name, err)
 		}
 		for _, a := range addrs {
-			out = append(out, prefixOf(a.IPNet).Masked())
+			out = append(out, rtnl.PrefixOf(a.IPNet).Masked())
 		}
 	}
 	return out, nil

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 )
 
 // Exposure lists the subnets that the host's own processes can reach, through an attached [Namespace] with an
@@ -48,11 +49,11 @@ func (h *Host) Expose(n *Namespace, e Exposure, mtu int) error {
 	if err := e.writeRules(s); err != nil { // before the link that they restrict
 		return fmt.Errorf("write the firewall rules that connect the host to the mesh: %w", err)
 	}
-	outer, err := findLink(hostNL, hostLink)
+	outer, err := rtnl.FindLink(rtnl.Host, hostLink)
 	if err != nil {
 		return err
 	}
-	inner, err := findLink(s.nl, innerLink)
+	inner, err := rtnl.FindLink(s.nl, innerLink)
 	if err != nil {
 		return err
 	}
@@ -73,10 +74,10 @@ func (h *Host) Expose(n *Namespace, e Exposure, mtu int) error {
 				dirs.set(containerLink, "ipv4/conf/LINK/forwarding 1", "ipv4/conf/LINK/send_redirects 0"),
 			)
 		}),
-		setMTU(hostNL, outer, mtu), setMTU(s.nl, inner, mtu),
-		setAddrs(hostNL, outer, netlink.FAMILY_V4, []wantedAddr{{hostEnd, netlink.SCOPE_LINK, 0}}),
+		rtnl.SetMTU(rtnl.Host, outer, mtu), rtnl.SetMTU(s.nl, inner, mtu),
+		setAddrs(rtnl.Host, outer, netlink.FAMILY_V4, []wantedAddr{{hostEnd, netlink.SCOPE_LINK, 0}}),
 		setAddrs(s.nl, inner, netlink.FAMILY_V4, []wantedAddr{{innerEnd, netlink.SCOPE_LINK, 0}}),
-		setUp(hostNL, outer), setUp(s.nl, inner))
+		rtnl.SetUp(rtnl.Host, outer), rtnl.SetUp(s.nl, inner))
 	if err == nil { // for traffic routed via this host
 		err = s.nl.RouteReplace(
 			&netlink.Route{LinkIndex: inner.Attrs().Index, Gw: hostEnd.Addr().AsSlice(), Protocol: unix.RTPROT_STATIC},

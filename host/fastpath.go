@@ -18,6 +18,7 @@ import (
 
 	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 	"weft/internal/flowcache"
 )
 
@@ -74,7 +75,7 @@ func (h *Host) LoadFastPath(mode FastPathMode) {
 // checkLosslessAttach returns an error if the host is carrying traffic without the fast path, as it is when the router
 // is upgraded. An interface drops packets while the kernel adds a qdisc to it, and a restart must not lose any.
 func checkLosslessAttach() error {
-	tunnel, err := findLink(hostNL, Tunnel)
+	tunnel, err := rtnl.FindLink(rtnl.Host, Tunnel)
 	if err != nil || tunnel == nil || tunnel.Attrs().Flags&net.FlagUp == 0 {
 		return err
 	}
@@ -178,7 +179,7 @@ func (h *Host) setFastPath(c Config) error {
 	if !c.fastPath {
 		return h.removeFastPath()
 	}
-	tunnel, err := findLink(hostNL, Tunnel)
+	tunnel, err := rtnl.FindLink(rtnl.Host, Tunnel)
 	if tunnel != nil {
 		h.attachFastPath(tunnel, flowcache.Tunnel)
 	}

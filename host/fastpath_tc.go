@@ -8,6 +8,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
 )
 
 // The fast path's programs are tc filters of a clsact qdisc. Unlike tcx links, those outlive the router without a
@@ -123,7 +125,7 @@ func (h *Host) rootQdiscChanged(event []byte) bool {
 
 // linksWithClsact returns those of weft's interfaces that have the qdisc.
 func linksWithClsact() (links []netlink.Link, err error) {
-	qdiscs, err := dump(func() ([]netlink.Qdisc, error) { return netlink.QdiscList(nil) })
+	qdiscs, err := rtnl.Dump(func() ([]netlink.Qdisc, error) { return netlink.QdiscList(nil) })
 	if err != nil {
 		return nil, fmt.Errorf("list qdiscs: %w", err)
 	}
@@ -161,7 +163,7 @@ func removeAllFilters() error {
 func removeFilters(l netlink.Link) error {
 	var all []netlink.Filter
 	for _, hook := range filterHooks {
-		filters, err := dump(func() ([]netlink.Filter, error) { return netlink.FilterList(l, hook) })
+		filters, err := rtnl.Dump(func() ([]netlink.Filter, error) { return netlink.FilterList(l, hook) })
 		if err != nil {
 			return err
 		}

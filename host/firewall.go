@@ -8,6 +8,7 @@ import (
 	"github.com/google/nftables/expr"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 )
 
 // tables returns weft's tables in the order in which they are written. That of an unused feature is empty.
@@ -69,7 +70,7 @@ func tableExisted(t nft.Table) bool {
 	if t.Suffix != "" {
 		return false
 	}
-	bridge, _ := findLink(hostNL, Bridge)
+	bridge, _ := rtnl.FindLink(rtnl.Host, Bridge)
 	return bridge != nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/google/nftables/userdata"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 )
 
 // Dropped returns how many packets the firewall has dropped or rejected since its rules were written, keyed by
@@ -45,7 +46,7 @@ func (h *Host) Dropped() (map[string]uint64, error) {
 			}
 		}
 	}
-	tunnel, err := findLink(hostNL, Tunnel)
+	tunnel, err := rtnl.FindLink(rtnl.Host, Tunnel)
 	if tunnel != nil && tunnel.Attrs().Statistics != nil {
 		dropped["tunnel full"] = tunnel.Attrs().Statistics.TxDropped
 	}

@@ -6,6 +6,8 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+
+	"weft/host/internal/rtnl"
 )
 
 // ErrRefused matches the errors that say what is affected while the kernel does not accept a filter table.
@@ -113,7 +115,7 @@ func (h *Host) admittedBefore(local []Local) []Local {
 		return h.enforced.Local
 	}
 	return slices.DeleteFunc(slices.Clone(local), func(l Local) bool {
-		link, _ := findLink(hostNL, l.Veth) // nil after an error
+		link, _ := rtnl.FindLink(rtnl.Host, l.Veth) // nil after an error
 		return link == nil || link.Attrs().Flags&net.FlagUp == 0
 	})
 }

@@ -13,6 +13,7 @@ import (
 
 	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 )
 
 // Gateway is the address of the bridge on every host, and the containers' next hop and DNS server. It is
@@ -26,9 +27,9 @@ const (
 )
 
 const (
-	containerLink = "ethwe" // the interface inside a container
-	vethPrefix    = "vwe"   // starts the names of the host's ends
-	routeProtocol = 87      // marks our routes, as `proto 87` (free in iproute2's rt_protos)
+	containerLink = linkname.Container
+	vethPrefix    = linkname.VethPrefix
+	routeProtocol = rtnl.Protocol
 )
 
 // hintError is an error with a suggested remedy.
@@ -179,7 +180,7 @@ func (h *Host) Remove() error {
 
 	var errs []error
 	errs = append(errs, deleteLink(Tunnel), deleteLink(hostLink), h.closeExits(nil))
-	links, err := dump(netlink.LinkList)
+	links, err := rtnl.Dump(netlink.LinkList)
 	if err != nil {
 		errs = append(errs, fmt.Errorf("list interfaces: %w", err))
 	}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/linkname"
+	"weft/host/internal/rtnl"
 	"weft/internal/dualstack"
 	"weft/internal/prefixes"
 )
@@ -59,7 +60,7 @@ func checkForwarding(conf fs.FS) error {
 	for _, l := range links {
 		// Docker's networks must not start to accept router advertisements from containers.
 		name := l.Name()
-		internal := isOwnName(name) || linkname.IsDockerBridge(name) || strings.HasPrefix(name, "veth")
+		internal := linkname.IsOwn(name) || linkname.IsDockerBridge(name) || strings.HasPrefix(name, "veth")
 		if !internal && !slices.Contains([]string{"all", "default", "lo"}, name) && read(name+"/accept_ra") == "1" {
 			command += " net/ipv6/conf/" + name + "/accept_ra=2" // with slashes, because a name may contain dots
 		}
@@ -132,7 +133,8 @@ func (h *Host) setBridgeIPv6(br netlink.Link, c Config, addrs []wantedAddr) erro
 	if c.Node.Enabled { // as in Node.sysctls; unlike all.forwarding, it does not affect router advertisements
 		settings = append(settings, "ipv6/conf/all/force_forwarding 1")
 	}
-	return errors.Join(h.sysctls.set(Bridge, settings...), setAddrs(hostNL, br, netlink.FAMILY_V6, ipv6Addrs(r, addrs)))
+	return errors.Join(h.sysctls.set(Bridge, settings...),
+		setAddrs(rtnl.Host, br, netlink.FAMILY_V6, ipv6Addrs(r, addrs)))
 }
 
 // twin returns the route for IPv6.
@@ -207,12 +209,12 @@ func (s *sandbox) setIPv6(inner netlink.Link, p Port) error {
 	if len(addrs) == 0 {
 		return nil
 	}
-	have, err := dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V6) })
+	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V6) })
 	var want []wantedAddr
 	for _, a := range addrs {
 		want = append(want, ipv6Addr(a))
 		for _, old := range have { // the kernel cannot change the prefix length of an address
-			if at := prefixOf(old.IPNet); at.Addr() == a.Addr() && at != a {
+			if at := rtnl.PrefixOf(old.IPNet); at.Addr() == a.Addr() && at != a {
 				err = errors.Join(err, s.nl.AddrDel(inner, &old))
 			}
 		}
@@ -239,11 +241,11 @@ func (s *sandbox) setIPv6(inner netlink.Link, p Port) error {
 // verifyIPv6 returns an error if the container's interface lacks one of its IPv6 addresses.
 func (s *sandbox) verifyIPv6(inner netlink.Link, p Port) error {
 	for _, want := range p.ipv6() {
-		have, err := dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V6) })
+		have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V6) })
 		if err != nil {
 			return fmt.Errorf("list addresses of %s: %w", inner.Attrs().Name, err)
 		}
-		if !slices.ContainsFunc(have, func(a netlink.Addr) bool { return prefixOf(a.IPNet) == want }) {
+		if !slices.ContainsFunc(have, func(a netlink.Addr) bool { return rtnl.PrefixOf(a.IPNet) == want }) {
 			return fmt.Errorf("interface %s lacks the address %v", inner.Attrs().Name, want)
 		}
 	}

@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"github.com/vishvananda/netlink"
+
+	"weft/host/internal/rtnl"
 )
 
 // IPv6Disabled reports whether net.ipv6.conf.all.disable_ipv6 is set in a container's network namespace. Docker
@@ -32,10 +34,10 @@ func HasIPv6DefaultRoute(netns string) (bool, error) {
 		return false, err
 	}
 	defer s.close()
-	routes, err := dump(func() ([]netlink.Route, error) { return s.nl.RouteList(nil, netlink.FAMILY_V6) })
+	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return s.nl.RouteList(nil, netlink.FAMILY_V6) })
 	if err != nil {
 		return false, fmt.Errorf("list the IPv6 routes in %s: %w", netns, err)
 	}
-	isDefault := func(r netlink.Route) bool { return r.Dst == nil || prefixOf(r.Dst).Bits() == 0 }
+	isDefault := func(r netlink.Route) bool { return r.Dst == nil || rtnl.PrefixOf(r.Dst).Bits() == 0 }
 	return slices.ContainsFunc(routes, isDefault), nil
 }

@@ -13,36 +13,12 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
 )
 
-// hostNL opens a netlink socket per request, in the calling thread's network namespace. Functions that take a
-// handle also work in container namespaces.
-var hostNL = new(netlink.Handle)
-
-// dump repeats a netlink dump if a change interrupted it.
-func dump[T any](f func() ([]T, error)) ([]T, error) {
-	for range 9 {
-		if list, err := f(); !errors.Is(err, netlink.ErrDumpInterrupted) {
-			return list, err
-		}
-	}
-	return f()
-}
-
-// findLink returns nil without an error when there is no such link.
-func findLink(nl *netlink.Handle, name string) (netlink.Link, error) {
-	l, err := nl.LinkByName(name)
-	if _, missing := errors.AsType[netlink.LinkNotFoundError](err); missing {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, fmt.Errorf("look up interface %s: %w", name, err)
-	}
-	return l, nil
-}
-
 func deleteLink(name string) error {
-	l, err := findLink(hostNL, name)
+	l, err := rtnl.FindLink(rtnl.Host, name)
 	if l == nil || err != nil {
 		return err
 	}
@@ -54,7 +30,7 @@ func deleteLink(name string) error {
 
 // setBridge creates the bridge and sets its address and sysctls.
 func (h *Host) setBridge(c Config) error {
-	l, err := findLink(hostNL, Bridge)
+	l, err := rtnl.FindLink(rtnl.Host, Bridge)
 	if err != nil {
 		return err
 	}
@@ -78,7 +54,7 @@ func (h *Host) setBridge(c Config) error {
 	}
 	addrs := append([]wantedAddr{{netip.PrefixFrom(Gateway, 32), netlink.SCOPE_LINK, 0}}, c.Node.addrs()...)
 	errs := []error{
-		setMTU(hostNL, l, c.MTU),
+		rtnl.SetMTU(rtnl.Host, l, c.MTU),
 		h.sysctls.set(Bridge, c.Node.sysctls()...),
 		h.sysctls.set(Bridge,
 			// The kernel ORs this with the per-interface setting. Redirects for packets that would re-enter the
@@ -90,11 +66,11 @@ func (h *Host) setBridge(c Config) error {
 			"ipv4/conf/LINK/accept_redirects 0",
 			"ipv4/conf/LINK/rp_filter 1",
 			"ipv4/conf/LINK/arp_ignore 1"), // do not answer ARP for the host's other addresses
-		setAddrs(hostNL, l, netlink.FAMILY_V4, addrs),
+		setAddrs(rtnl.Host, l, netlink.FAMILY_V4, addrs),
 		h.setBridgeIPv6(l, c, addrs),
 		c.checkIPv6(),
 		setSnooping(br),
-		setUp(hostNL, l),
+		rtnl.SetUp(rtnl.Host, l),
 	}
 	return errors.Join(errs...)
 }
@@ -124,7 +100,7 @@ func setPort(l, br netlink.Link, mac net.HardwareAddr) error {
 			return ignoreGone(fmt.Errorf("add %s to bridge %s: %w", l.Attrs().Name, br.Attrs().Name, err))
 		}
 	}
-	return ignoreGone(errors.Join(setPortMAC(l, mac), setUp(hostNL, l)))
+	return ignoreGone(errors.Join(setPortMAC(l, mac), rtnl.SetUp(rtnl.Host, l)))
 }
 
 var errFull = &hintError{errors.New("bridge " + Bridge + " has 1,023 containers, the limit for a Linux bridge"),
@@ -140,7 +116,7 @@ func ignoreGone(err error) error {
 
 // setTunnel brings the tunnel interface up with the control address, and reports whether it exists.
 func (h *Host) setTunnel(c Config) (up bool, err error) {
-	l, err := findLink(hostNL, Tunnel)
+	l, err := rtnl.FindLink(rtnl.Host, Tunnel)
 	if l == nil || err != nil {
 		return false, err
 	}
@@ -150,7 +126,7 @@ func (h *Host) setTunnel(c Config) (up bool, err error) {
 	h.removeQdisc(l)
 	mtu, _ := c.tunnelMTU()
 	errs := []error{
-		setMTU(hostNL, l, mtu), // first: at an MTU below 1,280 there is no IPv6 to set
+		rtnl.SetMTU(rtnl.Host, l, mtu), // first: at an MTU below 1,280 there is no IPv6 to set
 		h.sysctls.set(Tunnel,
 			"ipv6/conf/LINK/disable_ipv6 0",
 			"ipv6/conf/LINK/accept_ra 0",
@@ -161,10 +137,10 @@ func (h *Host) setTunnel(c Config) (up bool, err error) {
 			"ipv4/conf/LINK/send_redirects 0", // for what would go back; they count as answers to it
 			"ipv4/conf/LINK/accept_redirects 0",
 			"ipv4/conf/LINK/rp_filter 1"),
-		setUp(hostNL, l),
-		setAddrs(hostNL, l, netlink.FAMILY_V6,
+		rtnl.SetUp(rtnl.Host, l),
+		setAddrs(rtnl.Host, l, netlink.FAMILY_V6,
 			append(ipv6Addrs(c.linkRange(), c.Node.addrs()), ipv6Addr(netip.PrefixFrom(c.Control, 128)))),
-		setAddrs(hostNL, l, netlink.FAMILY_V4, c.Node.addrs()),
+		setAddrs(rtnl.Host, l, netlink.FAMILY_V4, c.Node.addrs()),
 	}
 	return true, errors.Join(errs...)
 }
@@ -176,7 +152,7 @@ func (h *Host) removeQdisc(l netlink.Link) {
 	if l.Type() != "tuntap" || l.Attrs().Flags&net.FlagUp != 0 {
 		return
 	}
-	have, err := dump(func() ([]netlink.Qdisc, error) { return netlink.QdiscList(l) })
+	have, err := rtnl.Dump(func() ([]netlink.Qdisc, error) { return netlink.QdiscList(l) })
 	configured := func(q netlink.Qdisc) bool { return q.Attrs().Handle != netlink.HANDLE_NONE }
 	if err == nil && !slices.ContainsFunc(have, configured) {
 		root := netlink.QdiscAttrs{LinkIndex: l.Attrs().Index, Parent: netlink.HANDLE_ROOT}
@@ -185,26 +161,6 @@ func (h *Host) removeQdisc(l netlink.Link) {
 	if err != nil {
 		h.log.Info("the tunnel keeps its default qdisc, which is slightly slower", "err", err)
 	}
-}
-
-func setUp(nl *netlink.Handle, l netlink.Link) error {
-	if l.Attrs().Flags&net.FlagUp != 0 {
-		return nil
-	}
-	if err := nl.LinkSetUp(l); err != nil {
-		return fmt.Errorf("bring %s up: %w", l.Attrs().Name, err)
-	}
-	return nil
-}
-
-func setMTU(nl *netlink.Handle, l netlink.Link, mtu int) error {
-	if mtu == 0 || l.Attrs().MTU == mtu {
-		return nil
-	}
-	if err := nl.LinkSetMTU(l, mtu); err != nil {
-		return fmt.Errorf("set MTU %d of %s: %w", mtu, l.Attrs().Name, err)
-	}
-	return nil
 }
 
 type wantedAddr struct {
@@ -216,25 +172,25 @@ type wantedAddr struct {
 // setAddrs makes the addresses of one family match; it adds before it deletes.
 // IPv6 link-local addresses are left alone.
 func setAddrs(nl *netlink.Handle, l netlink.Link, family int, want []wantedAddr) error {
-	have, err := dump(func() ([]netlink.Addr, error) { return nl.AddrList(l, family) })
+	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return nl.AddrList(l, family) })
 	if err != nil {
 		return fmt.Errorf("list addresses of %s: %w", l.Attrs().Name, err)
 	}
 	var errs []error
 	for _, w := range want {
 		same := func(a netlink.Addr) bool {
-			return prefixOf(a.IPNet) == w.prefix && a.Scope == int(w.scope) && a.Flags&w.flags == w.flags
+			return rtnl.PrefixOf(a.IPNet) == w.prefix && a.Scope == int(w.scope) && a.Flags&w.flags == w.flags
 		}
 		if slices.ContainsFunc(have, same) {
 			continue
 		}
-		a := netlink.Addr{IPNet: ipNet(w.prefix), Scope: int(w.scope), Flags: w.flags}
+		a := netlink.Addr{IPNet: rtnl.IPNet(w.prefix), Scope: int(w.scope), Flags: w.flags}
 		if err := nl.AddrReplace(l, &a); err != nil {
 			errs = append(errs, fmt.Errorf("add address %v to %s: %w", w.prefix, l.Attrs().Name, err))
 		}
 	}
 	for _, a := range have {
-		p := prefixOf(a.IPNet)
+		p := rtnl.PrefixOf(a.IPNet)
 		wanted := slices.ContainsFunc(want, func(w wantedAddr) bool { return w.prefix == p })
 		linkLocal := p.Addr().Is6() && p.Addr().IsLinkLocalUnicast()
 		if wanted || linkLocal {
@@ -251,18 +207,4 @@ func setAddrs(nl *netlink.Handle, l netlink.Link, family int, want []wantedAddr)
 func bridgeMAC(control netip.Addr) net.HardwareAddr {
 	sum := sha256.Sum256([]byte("weft bridge " + control.String()))
 	return append(net.HardwareAddr{0x0e}, sum[:5]...)
-}
-
-func ipNet(p netip.Prefix) *net.IPNet {
-	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
-}
-
-// prefixOf is the zero prefix for nil.
-func prefixOf(n *net.IPNet) netip.Prefix {
-	if n == nil {
-		return netip.Prefix{}
-	}
-	a, _ := netip.AddrFromSlice(n.IP)
-	ones, _ := n.Mask.Size()
-	return netip.PrefixFrom(a.Unmap(), ones)
 }

@@ -8,12 +8,14 @@ import (
 
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
 )
 
 // deleteVeth is deleteLink for a container's veth pair. It returns as soon as both ends are gone and their names are
 // free. The kernel then waits for an RCU barrier before it frees their memory, which takes most of a deletion's time.
 func deleteVeth(name string) error {
-	l, err := findLink(hostNL, name)
+	l, err := rtnl.FindLink(rtnl.Host, name)
 	if l == nil || err != nil {
 		return err
 	}

@@ -6,6 +6,8 @@ import (
 	"net"
 
 	"github.com/vishvananda/netlink"
+
+	"weft/host/internal/rtnl"
 )
 
 // Lower makes a host without a firewall carry no mesh traffic. It sets the bridge and the tunnel interface down, and
@@ -32,7 +34,7 @@ func (h *Host) lowerLocked() error {
 
 // setDown succeeds if the interface does not exist.
 func setDown(name string) error {
-	l, err := findLink(hostNL, name)
+	l, err := rtnl.FindLink(rtnl.Host, name)
 	if l == nil || err != nil || l.Attrs().Flags&net.FlagUp == 0 {
 		return err
 	}

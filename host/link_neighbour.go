@@ -10,6 +10,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
 )
 
 // The host knows each container's MAC, so it uses static entries instead of ARP and MAC learning. A learned ARP
@@ -35,12 +37,12 @@ func (c *Config) neighbours() map[netip.Addr]string {
 
 // setNeighbours makes the bridge's permanent entries match.
 func (h *Host) setNeighbours(c Config) error {
-	br, err := findLink(hostNL, Bridge)
+	br, err := rtnl.FindLink(rtnl.Host, Bridge)
 	if br == nil || err != nil {
 		return err // reported by setBridge
 	}
 	want := c.neighbours()
-	have, err := dump(func() ([]netlink.Neigh, error) {
+	have, err := rtnl.Dump(func() ([]netlink.Neigh, error) {
 		return netlink.NeighList(br.Attrs().Index, netlink.FAMILY_ALL)
 	})
 	if err != nil {

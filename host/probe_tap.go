@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 )
 
 // tap is a packet socket on the host's end of a container's veth pair. It receives the TCP SYNs and
@@ -36,7 +37,7 @@ const (
 )
 
 func openTap(veth string, port uint16) (_ *tap, err error) {
-	l, err := findLink(hostNL, veth)
+	l, err := rtnl.FindLink(rtnl.Host, veth)
 	if l == nil {
 		return nil, errors.Join(err, fmt.Errorf("watch interface %s: %w", veth, syscall.ENODEV))
 	}

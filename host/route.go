@@ -11,6 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/rtnl"
 	"weft/internal/prefixes"
 )
 
@@ -169,27 +170,12 @@ func setRoutes(nl *netlink.Handle, want []route) error {
 	return applyRoutes(nl, planRoutes(have, want))
 }
 
-// linkNames returns a function that looks an interface up when it is first asked for: routes lead
-// to few of them.
-func linkNames(nl *netlink.Handle) func(index int) string {
-	names := map[int]string{0: ""} // none
-	return func(index int) string {
-		if _, asked := names[index]; !asked {
-			names[index] = "?"
-			if l, err := nl.LinkByIndex(index); err == nil {
-				names[index] = l.Attrs().Name
-			}
-		}
-		return names[index]
-	}
-}
-
 // listRoutes reads the routes of our protocol.
 func listRoutes(nl *netlink.Handle) ([]route, error) {
-	nameOf := linkNames(nl)
+	nameOf := rtnl.LinkNames(nl)
 	var out []route
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		rs, err := dump(func() ([]netlink.Route, error) {
+		rs, err := rtnl.Dump(func() ([]netlink.Route, error) {
 			return nl.RouteListFiltered(family, &netlink.Route{Protocol: routeProtocol, Table: unix.RT_TABLE_UNSPEC},
 				netlink.RT_FILTER_PROTOCOL|netlink.RT_FILTER_TABLE)
 		})
@@ -200,8 +186,9 @@ func listRoutes(nl *netlink.Handle) ([]route, error) {
 			return nil, fmt.Errorf("list routes: %w", err)
 		}
 		for _, r := range rs {
-			have := route{dst: prefixOf(r.Dst), metric: r.Priority, mtu: r.MTU, silent: r.Type == unix.RTN_BLACKHOLE,
-				link: family == netlink.FAMILY_V4 && r.Type == unix.RTN_UNICAST && r.Scope == netlink.SCOPE_LINK}
+			have := route{dst: rtnl.PrefixOf(r.Dst), metric: r.Priority, mtu: r.MTU,
+				silent: r.Type == unix.RTN_BLACKHOLE,
+				link:   family == netlink.FAMILY_V4 && r.Type == unix.RTN_UNICAST && r.Scope == netlink.SCOPE_LINK}
 			if r.Table != unix.RT_TABLE_MAIN {
 				have.table = r.Table
 			}
@@ -226,7 +213,7 @@ func (s *sandbox) unroutedServers(servers []netip.Addr) ([]netip.Addr, error) {
 	if !slices.ContainsFunc(servers, needsRoute) {
 		return nil, nil
 	}
-	rs, err := dump(func() ([]netlink.Route, error) {
+	rs, err := rtnl.Dump(func() ([]netlink.Route, error) {
 		return s.nl.RouteListFiltered(netlink.FAMILY_V4,
 			&netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE)
 	})
@@ -237,7 +224,7 @@ func (s *sandbox) unroutedServers(servers []netip.Addr) ([]netip.Addr, error) {
 	for _, d := range servers {
 		known := slices.ContainsFunc(rs, func(r netlink.Route) bool {
 			return r.Protocol != routeProtocol && r.Type == unix.RTN_UNICAST &&
-				(r.Dst == nil || prefixOf(r.Dst).Contains(d.Unmap()))
+				(r.Dst == nil || rtnl.PrefixOf(r.Dst).Contains(d.Unmap()))
 		})
 		if needsRoute(d) && !known {
 			out = append(out, d.Unmap())
@@ -252,7 +239,7 @@ func needsRoute(d netip.Addr) bool { return d.Unmap().Is4() && !d.IsLoopback() &
 func applyRoutes(nl *netlink.Handle, plan []routeChange) error {
 	var errs []error
 	for _, c := range plan {
-		r := netlink.Route{Dst: ipNet(c.dst), Protocol: routeProtocol, Table: cmp.Or(c.table, unix.RT_TABLE_MAIN),
+		r := netlink.Route{Dst: rtnl.IPNet(c.dst), Protocol: routeProtocol, Table: cmp.Or(c.table, unix.RT_TABLE_MAIN),
 			Priority: c.metric, MTU: c.mtu, Type: unix.RTN_UNICAST}
 		r.MTULock = c.dst.Addr().Is6() // IPv6 forwarding ignores an MTU that is not locked
 		switch {
@@ -261,7 +248,7 @@ func applyRoutes(nl *netlink.Handle, plan []routeChange) error {
 		case c.dev == "":
 			r.Type = unix.RTN_UNREACHABLE
 		default:
-			l, err := findLink(nl, c.dev)
+			l, err := rtnl.FindLink(nl, c.dev)
 			if l == nil && err == nil && c.verb == "delete" {
 				continue // it went with its interface
 			}

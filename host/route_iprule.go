@@ -8,6 +8,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
 )
 
 // weft's routes are in the main table and in two tables of its own. Policy rules (ip rule) give those precedence
@@ -94,7 +96,7 @@ func (h *Host) policyRules(servers []netip.AddrPort) []netlink.Rule {
 		}
 	}
 	for _, a := range answers {
-		local.Src = ipNet(netip.PrefixFrom(a, 32))
+		local.Src = rtnl.IPNet(netip.PrefixFrom(a, 32))
 		rules = append(rules, local)
 	}
 	return rules
@@ -117,30 +119,13 @@ func aheadOfOthers(want, have []netlink.Rule) []netlink.Rule {
 	return want
 }
 
-// listRules reads the policy rules of these families. No rules without an error mean that the
-// kernel has none for one of them.
-func listRules(families ...int) ([]netlink.Rule, error) {
-	var all []netlink.Rule
-	for _, family := range families {
-		rs, err := dump(func() ([]netlink.Rule, error) { return netlink.RuleList(family) })
-		if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EAFNOSUPPORT) {
-			return nil, nil
-		}
-		if err != nil {
-			return nil, fmt.Errorf("list policy rules: %w", err)
-		}
-		all = append(all, rs...)
-	}
-	return all, nil
-}
-
 // setPolicy reconciles the rules that carry weft's protocol number with want.
 func setPolicy(have, want []netlink.Rule) error {
 	have = slices.DeleteFunc(slices.Clone(have), func(r netlink.Rule) bool { return r.Protocol != routeProtocol })
 	has := func(rs []netlink.Rule, a netlink.Rule) bool {
 		return slices.ContainsFunc(rs, func(b netlink.Rule) bool {
 			return a.Family == b.Family && a.Priority == b.Priority && a.Table == b.Table && a.IifName == b.IifName &&
-				prefixOf(a.Src) == prefixOf(b.Src)
+				rtnl.PrefixOf(a.Src) == rtnl.PrefixOf(b.Src)
 		})
 	}
 	var errs []error
@@ -164,11 +149,11 @@ func setPolicy(have, want []netlink.Rule) error {
 // setHostRoutes reconciles weft's routes in all tables, and its policy rules. It adds routes first, then rules,
 // and deletes old routes last, so that every packet has a route throughout.
 func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope routeScope) error {
-	rules, err := listRules(netlink.FAMILY_V4, netlink.FAMILY_V6)
+	rules, err := rtnl.ListRules(netlink.FAMILY_V4, netlink.FAMILY_V6)
 	if err != nil {
 		return err
 	}
-	have, err := listRoutes(hostNL)
+	have, err := listRoutes(rtnl.Host)
 	if err != nil {
 		return err
 	}
@@ -178,7 +163,7 @@ func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope route
 	if old < 0 {
 		old = len(plan)
 	}
-	errs := []error{applyRoutes(hostNL, plan[:old])}
+	errs := []error{applyRoutes(rtnl.Host, plan[:old])}
 	if scope == allRoutes {
 		var lead []netlink.Rule
 		if !h.oneTable && len(want) > 0 {
@@ -187,7 +172,7 @@ func (h *Host) setHostRoutes(want []route, servers []netip.AddrPort, scope route
 				lead = append(lead, clientRule())
 			}
 		}
-		errs = append(errs, setPolicy(rules, aheadOfOthers(lead, rules)), applyRoutes(hostNL, plan[old:]))
+		errs = append(errs, setPolicy(rules, aheadOfOthers(lead, rules)), applyRoutes(rtnl.Host, plan[old:]))
 	}
 	return errors.Join(errs...)
 }
@@ -203,7 +188,7 @@ func (h *Host) possible(rs []route) []route {
 // leaveToContainers removes our routes to the mesh from the main table, and keeps them for
 // containers. An older release may have had them in the main table only.
 func (h *Host) leaveToContainers() error {
-	have, err := listRoutes(hostNL)
+	have, err := listRoutes(rtnl.Host)
 	if err != nil || len(have) == 0 {
 		return err
 	}

@@ -7,6 +7,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
 )
 
 // Other programs' policy rules must not disconnect hosts or containers. systemd-networkd removes all foreign rules when
@@ -66,7 +68,7 @@ func TestRulesStayAheadOfLaterVPN(t *testing.T) {
 func TestKernelWithoutPolicyRouting(t *testing.T) {
 	h := newTestHost(t)
 	h.in(func() {
-		if rules, err := listRules(netlink.FAMILY_V4, unix.AF_PACKET); len(rules) > 0 || err != nil {
+		if rules, err := rtnl.ListRules(netlink.FAMILY_V4, unix.AF_PACKET); len(rules) > 0 || err != nil {
 			t.Errorf("of a family without rules: %v, %v", rules, err)
 		}
 	})

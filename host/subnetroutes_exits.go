@@ -17,6 +17,7 @@ import (
 
 	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 )
 
 // exits are the interfaces by which the host reaches its exported prefixes. Replies arrive there, so each must forward.
@@ -39,20 +40,20 @@ func (h *Host) CanExport(p netip.Prefix) bool {
 	}
 	networks, err := readNetworks() // which is slow with many containers
 	return err == nil && slices.ContainsFunc(networks.overlaps(p), func(o Overlap) bool {
-		l, _ := findLink(hostNL, o.Dev)
+		l, _ := rtnl.FindLink(rtnl.Host, o.Dev)
 		return o.Route.Bits() > p.Bits() && !o.Route.IsSingleIP() && canExit(l)
 	})
 }
 
 // CanExportBy reports whether an interface has a carrier, and is neither weft's nor Docker's.
 func (h *Host) CanExportBy(dev string) bool {
-	l, _ := findLink(hostNL, dev) // nil after an error
+	l, _ := rtnl.FindLink(rtnl.Host, dev) // nil after an error
 	return canExit(l)
 }
 
 func canExit(l netlink.Link) bool {
 	return l != nil && l.Attrs().Flags&(net.FlagRunning|net.FlagLoopback) == net.FlagRunning &&
-		!isOwnName(l.Attrs().Name) && !linkname.IsDockerBridge(l.Attrs().Name)
+		!linkname.IsOwn(l.Attrs().Name) && !linkname.IsDockerBridge(l.Attrs().Name)
 }
 
 // samples returns an address from the start, the middle and the end of a prefix.
@@ -133,7 +134,7 @@ func (h *Host) exitsToConfine(exported []Route) (exits, error) {
 	links, _, listErr := interfaces()
 	for _, l := range links {
 		name := l.Attrs().Name
-		if !isOwnName(name) && !slices.Contains(e.opened, name) && h.forwarding(name) == openedByWeft {
+		if !linkname.IsOwn(name) && !slices.Contains(e.opened, name) && h.forwarding(name) == openedByWeft {
 			e.addOpened(l, links)
 		}
 	}
@@ -212,7 +213,8 @@ func (h *Host) closeExits(keep []string) error {
 		return fmt.Errorf("list the interfaces that forward: %w", err)
 	}
 	for _, l := range links {
-		if name := l.Name(); !isOwnName(name) && !slices.Contains(keep, name) && h.forwarding(name) == openedByWeft {
+		name := l.Name()
+		if !linkname.IsOwn(name) && !slices.Contains(keep, name) && h.forwarding(name) == openedByWeft {
 			err = errors.Join(err, ignoreGone(h.sysctls.set(name, "ipv4/conf/LINK/forwarding 0")))
 		}
 	}

@@ -10,6 +10,9 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/linkname"
+	"weft/host/internal/rtnl"
 )
 
 // defaultUnderlayMTU is Ethernet's MTU, assumed if the uplink is unknown.
@@ -30,12 +33,12 @@ func (h *Host) Endpoints() ([]netip.Addr, error) {
 		if a.Flags&net.FlagUp == 0 || a.Flags&net.FlagLoopback != 0 || inside[a.Index] {
 			continue
 		}
-		addrs, err := dump(func() ([]netlink.Addr, error) { return netlink.AddrList(l, netlink.FAMILY_ALL) })
+		addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(l, netlink.FAMILY_ALL) })
 		if err != nil {
 			return nil, fmt.Errorf("list addresses of %s: %w", a.Name, err)
 		}
 		for _, ad := range addrs {
-			ip := prefixOf(ad.IPNet).Addr()
+			ip := rtnl.PrefixOf(ad.IPNet).Addr()
 			const passing = unix.IFA_F_TENTATIVE | unix.IFA_F_DADFAILED | unix.IFA_F_DEPRECATED
 			temporary := ip.Is6() && ad.Flags&unix.IFA_F_TEMPORARY != 0 // the same bit is IFA_F_SECONDARY for IPv4
 			if ip.IsGlobalUnicast() && ad.Flags&passing == 0 && !temporary {
@@ -62,7 +65,7 @@ func boolInt(b bool) int {
 
 // interfaces are all of the host's, and the indices of those that default routes leave by.
 func interfaces() (links []netlink.Link, uplinks []int, err error) {
-	if links, err = dump(netlink.LinkList); err != nil {
+	if links, err = rtnl.Dump(netlink.LinkList); err != nil {
 		return nil, nil, fmt.Errorf("list interfaces: %w", err)
 	}
 	uplinks, err = defaultLinks()
@@ -78,7 +81,7 @@ func defaultLinks() ([]int, error) {
 			return nil, err
 		}
 		for _, r := range routes {
-			if prefixOf(r.Dst).Bits() > 0 {
+			if rtnl.PrefixOf(r.Dst).Bits() > 0 {
 				continue
 			}
 			if r.LinkIndex != 0 {
@@ -94,7 +97,7 @@ func defaultLinks() ([]int, error) {
 
 // mainRoutes lists the main table of one family; a kernel without IPv6 has none.
 func mainRoutes(family int) ([]netlink.Route, error) {
-	rs, err := dump(func() ([]netlink.Route, error) { return netlink.RouteList(nil, family) })
+	rs, err := rtnl.Dump(func() ([]netlink.Route, error) { return netlink.RouteList(nil, family) })
 	if family == netlink.FAMILY_V6 && errors.Is(err, unix.EOPNOTSUPP) {
 		return nil, nil
 	}
@@ -168,7 +171,7 @@ func (w egress) mtuOf(known map[egress]int) int {
 		return mtu
 	}
 	if l, err := netlink.LinkByIndex(w.link); err == nil {
-		if a := l.Attrs(); a.Flags&net.FlagLoopback == 0 && a.Flags&net.FlagUp != 0 && !isOwnName(a.Name) {
+		if a := l.Attrs(); a.Flags&net.FlagLoopback == 0 && a.Flags&net.FlagUp != 0 && !linkname.IsOwn(a.Name) {
 			mtu = smaller(a.MTU, w.mtu)
 		}
 	}

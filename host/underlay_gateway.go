@@ -4,6 +4,8 @@ import (
 	"net/netip"
 
 	"github.com/vishvananda/netlink"
+
+	"weft/host/internal/rtnl"
 )
 
 // Gateway returns the IPv4 default gateway and this host's source address towards it. Both are invalid if there is
@@ -12,7 +14,7 @@ func (h *Host) Gateway() (own, gateway netip.Addr) {
 	routes, err := mainRoutes(netlink.FAMILY_V4)
 	var egress netlink.Route
 	for _, r := range routes {
-		if prefixOf(r.Dst).Bits() <= 0 && (egress.Table == 0 || r.Priority < egress.Priority) {
+		if rtnl.PrefixOf(r.Dst).Bits() <= 0 && (egress.Table == 0 || r.Priority < egress.Priority) {
 			egress = r
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"weft/host/internal/linkname"
+	"weft/host/internal/rtnl"
 )
 
 // Guests returns the host-local networks: those of bridges without an uplink, such as Docker's, and each of the
@@ -18,14 +19,14 @@ func (h *Host) Guests() ([]netip.Prefix, error) {
 	if err != nil {
 		return nil, err
 	}
-	addrs, err := dump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
+	addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}
 	inside := h.inside(links, uplinks)
 	out := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
 	for _, a := range addrs {
-		p := prefixOf(a.IPNet)
+		p := rtnl.PrefixOf(a.IPNet)
 		if !inside[a.LinkIndex] {
 			p = netip.PrefixFrom(p.Addr(), p.Addr().BitLen())
 		}
@@ -43,7 +44,7 @@ func (h *Host) inside(links []netlink.Link, uplinks []int) map[int]bool {
 		virtualBridge := l.Type() == "bridge" && !isNICName(a.Name)
 		guests := virtualBridge || strings.HasPrefix(a.Name, "veth")
 		onlyGuests := guests && !slices.Contains(uplinks, a.Index)
-		in[a.Index] = isOwnName(a.Name) || onlyGuests
+		in[a.Index] = linkname.IsOwn(a.Name) || onlyGuests
 	}
 	for _, l := range links {
 		if m := l.Attrs().MasterIndex; m != 0 && !isGuestPort(l) {
@@ -63,8 +64,4 @@ func isGuestPort(l netlink.Link) bool {
 // too, and only the name distinguishes it.
 func isNICName(name string) bool {
 	return strings.HasPrefix(name, "eth") || strings.HasPrefix(name, "en")
-}
-
-func isOwnName(name string) bool {
-	return strings.HasPrefix(name, linkname.Prefix) || strings.HasPrefix(name, vethPrefix)
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/linkname"
+	"weft/host/internal/rtnl"
 )
 
 // Overlap is a network that this host has a route to or an address in, and that overlaps a given range.
@@ -88,7 +89,7 @@ func (h *Host) Reaches(a netip.Addr) bool {
 		return false
 	}
 	l, err := netlink.LinkByIndex(routes[0].LinkIndex)
-	return err == nil && !isOwnName(l.Attrs().Name)
+	return err == nil && !linkname.IsOwn(l.Attrs().Name)
 }
 
 // hostNetworks is what a host reaches by IPv4 without weft.
@@ -101,8 +102,8 @@ type hostNetworks struct {
 }
 
 func readNetworks() (*hostNetworks, error) {
-	n := &hostNetworks{name: linkNames(hostNL), nextHop: map[Overlap]bool{}}
-	routes, err := dump(func() ([]netlink.Route, error) {
+	n := &hostNetworks{name: rtnl.LinkNames(rtnl.Host), nextHop: map[Overlap]bool{}}
+	routes, err := rtnl.Dump(func() ([]netlink.Route, error) {
 		return netlink.RouteListFiltered(netlink.FAMILY_V4,
 			&netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
 	})
@@ -116,7 +117,7 @@ func readNetworks() (*hostNetworks, error) {
 		default:
 			continue // broadcast addresses, and what sends back to the rules
 		}
-		if r.Protocol == routeProtocol || isOwnName(o.Dev) {
+		if r.Protocol == routeProtocol || linkname.IsOwn(o.Dev) {
 			continue
 		}
 		others, seen := n.nextHop[o]
@@ -127,20 +128,20 @@ func readNetworks() (*hostNetworks, error) {
 			n.tables = append(n.tables, o.Route)
 		}
 	}
-	rules, err := listRules(netlink.FAMILY_V4)
+	rules, err := rtnl.ListRules(netlink.FAMILY_V4)
 	if err != nil {
 		return nil, err
 	}
 	for _, r := range rules {
 		if r.Dst != nil {
-			n.rules = append(n.rules, prefixOf(r.Dst))
+			n.rules = append(n.rules, rtnl.PrefixOf(r.Dst))
 		}
 	}
 	return n, nil
 }
 
 func (n *hostNetworks) overlap(r netlink.Route) Overlap {
-	o := Overlap{Route: prefixOf(r.Dst), Dev: n.name(r.LinkIndex), Table: r.Table}
+	o := Overlap{Route: rtnl.PrefixOf(r.Dst), Dev: n.name(r.LinkIndex), Table: r.Table}
 	if !o.Route.IsValid() {
 		o.Route = netip.PrefixFrom(netip.IPv4Unspecified(), 0)
 	}
@@ -169,7 +170,7 @@ func (n *hostNetworks) asked(q, p netip.Prefix) (Overlap, bool) {
 		return Overlap{}, false
 	}
 	o := n.overlap(used[0])
-	return o, o.Table != 0 && !isOwnName(o.Dev)
+	return o, o.Table != 0 && !linkname.IsOwn(o.Dev)
 }
 
 // outermost sorts, and drops what lies in another network of the same interface and table, such as

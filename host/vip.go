@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 )
 
 // MaxBackends is the limit for Service.Backends.
@@ -253,6 +254,6 @@ func (h *Host) resetPolicy(local netlink.Rule) []netlink.Rule {
 	if h.balancing == nil {
 		return nil
 	}
-	local.Src = ipNet(VirtualRange)
+	local.Src = rtnl.IPNet(VirtualRange)
 	return []netlink.Rule{local}
 }

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 )
 
 // EndFlows ends flows through virtual IPs. UDP flows and unanswered TCP connection attempts whose backend is stale
@@ -54,7 +55,7 @@ func resetClients(cs []connection) error {
 		return err
 	}
 	defer bridge.close()
-	neighbours, err := dump(func() ([]netlink.Neigh, error) { return netlink.NeighList(bridge.index, unix.AF_INET) })
+	neighbours, err := rtnl.Dump(func() ([]netlink.Neigh, error) { return netlink.NeighList(bridge.index, unix.AF_INET) })
 	if err != nil {
 		return fmt.Errorf("list neighbours on %s: %w", Bridge, err)
 	}

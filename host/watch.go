@@ -16,6 +16,7 @@ import (
 
 	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
+	"weft/host/internal/rtnl"
 )
 
 // Watch calls poke when something changes that Set, Endpoints, Guests or UnderlayMTUs depend on: weft's
@@ -75,7 +76,7 @@ func (h *Host) watched(by *netlink.Handle) {
 	if by == nil {
 		return
 	}
-	links, err := dump(by.LinkList)
+	links, err := rtnl.Dump(by.LinkList)
 	if err != nil {
 		h.log.Debug("list interfaces; the next event of each counts as a change", "err", err)
 		return
@@ -172,7 +173,7 @@ func (h *Host) ofNetwork(m syscall.NetlinkMessage) bool {
 		// may make a bridge lead out of this host, whatever its name.
 		otherName := !linkname.IsDockerBridge(name) && !strings.HasPrefix(name, "veth")
 		otherKind := !isGuestPort(l) && l.Type() != "bridge"
-		return isOwnName(name) || otherName ||
+		return linkname.IsOwn(name) || otherName ||
 			otherKind
 	case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
 		if len(m.Data) < unix.SizeofRtMsg {

@@ -10,6 +10,17 @@ const (
 	Prefix = "weft"
 )
 
+// The two ends of a container's veth pair.
+const (
+	Container  = "ethwe" // the interface inside the container
+	VethPrefix = "vwe"   // starts the name of the host's end
+)
+
+// IsOwn reports whether a name is that of one of weft's interfaces on the host.
+func IsOwn(name string) bool {
+	return strings.HasPrefix(name, Prefix) || strings.HasPrefix(name, VethPrefix)
+}
+
 // IsDockerBridge reports whether a name is one that Docker gives, with 12 digits of the network's
 // ID.
 func IsDockerBridge(name string) bool {

@@ -1,0 +1,111 @@
+// Package rtnl has the helpers for route netlink (links, addresses, routes and policy rules) that package host and its
+// layers share. It keeps no state.
+package rtnl
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// Protocol marks weft's routes and policy rules, as `proto 87` (free in iproute2's rt_protos).
+const Protocol = 87
+
+// Host opens a netlink socket per request, in the calling thread's network namespace. Functions that take a
+// handle also work in container namespaces.
+var Host = new(netlink.Handle)
+
+// Dump repeats a netlink dump if a change interrupted it.
+func Dump[T any](f func() ([]T, error)) ([]T, error) {
+	for range 9 {
+		if list, err := f(); !errors.Is(err, netlink.ErrDumpInterrupted) {
+			return list, err
+		}
+	}
+	return f()
+}
+
+// FindLink returns nil without an error when there is no such link.
+func FindLink(nl *netlink.Handle, name string) (netlink.Link, error) {
+	l, err := nl.LinkByName(name)
+	if _, missing := errors.AsType[netlink.LinkNotFoundError](err); missing {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("look up interface %s: %w", name, err)
+	}
+	return l, nil
+}
+
+// LinkNames returns a function that looks an interface up when it is first asked for: routes lead
+// to few of them.
+func LinkNames(nl *netlink.Handle) func(index int) string {
+	names := map[int]string{0: ""} // none
+	return func(index int) string {
+		if _, asked := names[index]; !asked {
+			names[index] = "?"
+			if l, err := nl.LinkByIndex(index); err == nil {
+				names[index] = l.Attrs().Name
+			}
+		}
+		return names[index]
+	}
+}
+
+// SetUp brings a link up, unless its attributes say that it is.
+func SetUp(nl *netlink.Handle, l netlink.Link) error {
+	if l.Attrs().Flags&net.FlagUp != 0 {
+		return nil
+	}
+	if err := nl.LinkSetUp(l); err != nil {
+		return fmt.Errorf("bring %s up: %w", l.Attrs().Name, err)
+	}
+	return nil
+}
+
+// SetMTU sets the MTU of a link, unless its attributes already have it or mtu is 0.
+func SetMTU(nl *netlink.Handle, l netlink.Link, mtu int) error {
+	if mtu == 0 || l.Attrs().MTU == mtu {
+		return nil
+	}
+	if err := nl.LinkSetMTU(l, mtu); err != nil {
+		return fmt.Errorf("set MTU %d of %s: %w", mtu, l.Attrs().Name, err)
+	}
+	return nil
+}
+
+// ListRules reads the policy rules of these families. No rules without an error mean that the
+// kernel has none for one of them.
+func ListRules(families ...int) ([]netlink.Rule, error) {
+	var all []netlink.Rule
+	for _, family := range families {
+		rs, err := Dump(func() ([]netlink.Rule, error) { return netlink.RuleList(family) })
+		if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EAFNOSUPPORT) {
+			return nil, nil
+		}
+		if err != nil {
+			return nil, fmt.Errorf("list policy rules: %w", err)
+		}
+		all = append(all, rs...)
+	}
+	return all, nil
+}
+
+// IPNet converts a prefix for package netlink.
+func IPNet(p netip.Prefix) *net.IPNet {
+	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
+}
+
+// PrefixOf is the inverse of IPNet. It returns the zero prefix for nil.
+func PrefixOf(n *net.IPNet) netip.Prefix {
+	if n == nil {
+		return netip.Prefix{}
+	}
+	a, _ := netip.AddrFromSlice(n.IP)
+	ones, _ := n.Mask.Size()
+	return netip.PrefixFrom(a.Unmap(), ones)
+}
