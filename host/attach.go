@@ -14,6 +14,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
 )
 
@@ -120,11 +121,11 @@ func (h *Host) Attach(p Port) (mac string, err error) {
 	defer h.mu.Unlock()
 	defer h.flushFastPath()                // flows may lead to a pair that is replaced
 	delete(h.cache.ports, VethName(p.Key)) // until it is right
-	s, err := openSandbox(p.NetNS)
+	s, err := netns.Open(p.NetNS)
 	if err != nil {
 		return "", err
 	}
-	defer s.close()
+	defer s.Close()
 	if h.Refusal().Holds(p.Key) {
 		return p.mac().String(), h.parkLocked(s, p)
 	}
@@ -153,12 +154,12 @@ func (h *Host) Attach(p Port) (mac string, err error) {
 		rtnl.SetMTU(rtnl.Host, outer, p.MTU),
 		setPort(outer, br, p.mac()),
 		h.restoreHairpin(name),
-		s.configure(inner, p))
+		configureContainer(s, inner, p))
 	if errors.Is(err, errFull) {
 		return "", errors.Join(errFull, deleteLink(name))
 	}
 	if err == nil && outer.Attrs().OperState != netlink.OperUp {
-		err = errors.Join(awaitCarrier(rtnl.Host, name), awaitCarrier(s.nl, inner.Attrs().Name))
+		err = errors.Join(awaitCarrier(rtnl.Host, name), awaitCarrier(s.NL, inner.Attrs().Name))
 	}
 	if err != nil {
 		return "", fmt.Errorf("attach %s: %w", name, err)
@@ -183,11 +184,11 @@ func awaitCarrier(nl *netlink.Handle, name string) error {
 
 // findPair returns the host's end of a container's veth pair, and the other end if that is in the
 // sandbox, whatever its name. Either may be nil.
-func (s *sandbox) findPair(key string) (outer, inner netlink.Link, err error) {
+func findPair(s *netns.Sandbox, key string) (outer, inner netlink.Link, err error) {
 	if outer, err = rtnl.FindLink(rtnl.Host, VethName(key)); outer == nil || err != nil {
 		return nil, nil, err
 	}
-	inner, err = s.nl.LinkByIndex(outer.Attrs().ParentIndex)
+	inner, err = s.NL.LinkByIndex(outer.Attrs().ParentIndex)
 	_, missing := errors.AsType[netlink.LinkNotFoundError](err)
 	unrelated := err == nil && !isPair(outer, inner)
 	if missing || unrelated {
@@ -200,27 +201,27 @@ func (s *sandbox) findPair(key string) (outer, inner netlink.Link, err error) {
 }
 
 // pair finds the container's veth pair, or creates it.
-func (h *Host) pair(s *sandbox, p Port) (outer, inner netlink.Link, err error) {
-	if outer, inner, err = s.findPair(p.Key); err != nil {
+func (h *Host) pair(s *netns.Sandbox, p Port) (outer, inner netlink.Link, err error) {
+	if outer, inner, err = findPair(s, p.Key); err != nil {
 		return nil, nil, err
 	}
 	if inner != nil {
 		if outer.Attrs().Alias != p.Key {
-			inner, err = s.claimName(inner, p)
+			inner, err = claimName(s, inner, p)
 		}
 		return outer, inner, err
 	}
 	if p.Existing {
 		return nil, nil, ErrNoInterface
 	}
-	if err := s.checkName(p); err != nil {
+	if err := checkName(s, p); err != nil {
 		return nil, nil, err
 	}
-	if err := addPair(p, p.name(), netlink.NsFd(int(s.ns))); err != nil {
+	if err := addPair(p, p.name(), netlink.NsFd(s.FD())); err != nil {
 		return nil, nil, err
 	}
 	h.log.Debug("veth pair created", "name", VethName(p.Key))
-	if outer, inner, err = s.findPair(p.Key); err == nil && inner == nil {
+	if outer, inner, err = findPair(s, p.Key); err == nil && inner == nil {
 		err = fmt.Errorf("look up %s: %w", p.name(), syscall.ENODEV)
 	}
 	return outer, inner, err
@@ -228,15 +229,15 @@ func (h *Host) pair(s *sandbox, p Port) (outer, inner netlink.Link, err error) {
 
 // checkName returns an error if another interface has the name that the container's is to get, or if
 // the namespace is attached under another key.
-func (s *sandbox) checkName(p Port) error {
-	links, err := rtnl.Dump(s.nl.LinkList)
+func checkName(s *netns.Sandbox, p Port) error {
+	links, err := rtnl.Dump(s.NL.LinkList)
 	if err != nil {
 		return fmt.Errorf("list interfaces in %s: %w", p.NetNS, err)
 	}
 	for _, l := range links {
 		if by := attachedAs(l); by != "" {
 			command := "weft detach " // without addresses, it covers only the default subnet
-			addrs, _ := s.nl.AddrList(l, netlink.FAMILY_V4)
+			addrs, _ := s.NL.AddrList(l, netlink.FAMILY_V4)
 			for _, a := range addrs {
 				command += fmt.Sprintf("ip:%v ", rtnl.PrefixOf(a.IPNet))
 			}
@@ -307,19 +308,19 @@ func (h *Host) Detach(p Port) error {
 	if outer == nil || err != nil {
 		return err
 	}
-	s, err := openSandbox(p.NetNS)
+	s, err := netns.Open(p.NetNS)
 	if errors.Is(err, syscall.ENOENT) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	_, inner, err := s.findPair(p.Key)
+	defer s.Close()
+	_, inner, err := findPair(s, p.Key)
 	if inner == nil || err != nil {
 		return err
 	}
-	if err := s.configure(inner, p); err != nil && !isGone(err) {
+	if err := configureContainer(s, inner, p); err != nil && !isGone(err) {
 		return fmt.Errorf("detach from %s: %w", VethName(p.Key), err)
 	}
 	return nil

@@ -13,14 +13,15 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
 )
 
-// configure sets the sysctls, MTU, MAC, addresses and routes of a container's interface.
-func (s *sandbox) configure(inner netlink.Link, p Port) error {
+// configureContainer sets the sysctls, MTU, MAC, addresses and routes of a container's interface.
+func configureContainer(s *netns.Sandbox, inner netlink.Link, p Port) error {
 	name := inner.Attrs().Name
-	errs := []error{rtnl.SetMTU(s.nl, inner, p.innerMTU())} // first: at an MTU below 1,280 there is no IPv6 to set
-	err := s.run(func() error {
+	errs := []error{rtnl.SetMTU(s.NL, inner, p.innerMTU())} // first: at an MTU below 1,280 there is no IPv6 to set
+	err := s.Run(func() error {
 		dirs := sysctls{}
 		defer dirs.close()
 		err := dirs.set(name, append(p.ipv6Sysctls(),
@@ -38,25 +39,25 @@ func (s *sandbox) configure(inner netlink.Link, p Port) error {
 		return err
 	}
 	if mac := p.mac(); inner.Attrs().HardwareAddr.String() != mac.String() {
-		if err := s.nl.LinkSetHardwareAddr(inner, mac); err != nil {
+		if err := s.NL.LinkSetHardwareAddr(inner, mac); err != nil {
 			errs = append(errs, fmt.Errorf("set MAC %v of %s: %w", mac, name, err))
 		}
 	}
 	// Up before the addresses: a subnet's broadcast route comes with an address only on
 	// an interface that is up, or when that comes up; either way routes need it up.
-	errs = append(errs, rtnl.SetUp(s.nl, inner), s.setAddrs(inner, p), s.setIPv6(inner, p))
-	servers, err := s.unroutedServers(p.DNS)
-	errs = append(errs, err, setRoutes(s.nl, p.routes(name, servers)))
+	errs = append(errs, rtnl.SetUp(s.NL, inner), setContainerAddrs(s, inner, p), setContainerIPv6(s, inner, p))
+	servers, err := unroutedServers(s, p.DNS)
+	errs = append(errs, err, setRoutes(s.NL, p.routes(name, servers)))
 	return errors.Join(errs...)
 }
 
-// setAddrs gives the interface the addresses of p, without connected routes.
+// setContainerAddrs gives the interface the addresses of p, without connected routes.
 //
 // The kernel cannot change that flag of an IPv4 address, so an address that Docker has configured is removed and
 // added again. One that has no connected route anyway is left alone: a program in the container, such as
 // keepalived, may have added it, and would react to its removal by deleting it once more.
-func (s *sandbox) setAddrs(inner netlink.Link, p Port) error {
-	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V4) })
+func setContainerAddrs(s *netns.Sandbox, inner netlink.Link, p Port) error {
+	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.NL.AddrList(inner, netlink.FAMILY_V4) })
 	var want []wantedAddr
 	for _, a := range p.Addrs {
 		want = append(want, wantedAddr{a, netlink.SCOPE_UNIVERSE, unix.IFA_F_NOPREFIXROUTE})
@@ -69,7 +70,7 @@ func (s *sandbox) setAddrs(inner netlink.Link, p Port) error {
 		case at == p.Addrs[i] && (a.Flags&unix.IFA_F_SECONDARY != 0 || at.IsSingleIP()):
 			want[i].flags = 0
 		case at == p.Addrs[i]:
-			err = errors.Join(err, s.nl.AddrDel(inner, &a))
+			err = errors.Join(err, s.NL.AddrDel(inner, &a))
 		case at.IsSingleIP():
 			want = append(want, wantedAddr{at, netlink.Scope(a.Scope), 0})
 		}
@@ -77,7 +78,7 @@ func (s *sandbox) setAddrs(inner netlink.Link, p Port) error {
 	if err != nil {
 		err = fmt.Errorf("remove the connected route of %s: %w", inner.Attrs().Name, err)
 	}
-	return errors.Join(err, setAddrs(s.nl, inner, netlink.FAMILY_V4, want))
+	return errors.Join(err, setAddrs(s.NL, inner, netlink.FAMILY_V4, want))
 }
 
 // interfaceSysctl is Docker's syntax for a per-interface sysctl.

@@ -11,6 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
 )
 
@@ -35,18 +36,18 @@ func (h *Host) Offer(p Port, addr netip.Prefix) (name string, err error) {
 	if h.Refusal().Holds(p.Key) {
 		return "", nil
 	}
-	s, err := openSandbox(p.NetNS)
+	s, err := netns.Open(p.NetNS)
 	if err != nil {
 		return "", err
 	}
-	defer s.close()
-	if _, inner, err := s.findPair(p.Key); inner != nil || err != nil {
+	defer s.Close()
+	if _, inner, err := findPair(s, p.Key); inner != nil || err != nil {
 		return "", err
 	}
-	if err := s.checkName(p); err != nil {
+	if err := checkName(s, p); err != nil {
 		return "", err
 	}
-	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return s.nl.RouteList(nil, netlink.FAMILY_V4) })
+	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return s.NL.RouteList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return "", fmt.Errorf("list routes in %s: %w", p.NetNS, err)
 	}
@@ -89,22 +90,22 @@ func (h *Host) prepareOffered(outer netlink.Link, p Port) error {
 // claimName gives an interface that Docker has moved into the sandbox the name that p asks for. Docker
 // versions that ignore the driver's choice generate a name, and keep looking the interface up by that
 // name, so it stays as an alternative name.
-func (s *sandbox) claimName(inner netlink.Link, p Port) (netlink.Link, error) {
+func claimName(s *netns.Sandbox, inner netlink.Link, p Port) (netlink.Link, error) {
 	given := inner.Attrs().Name
 	if given == p.name() {
 		return inner, nil
 	}
-	err := s.nl.LinkSetDown(inner)
+	err := s.NL.LinkSetDown(inner)
 	if err == nil {
-		err = s.nl.LinkSetName(inner, p.name())
+		err = s.NL.LinkSetName(inner, p.name())
 	}
 	if err == nil {
-		err = s.nl.LinkAddAltName(inner, given)
+		err = s.NL.LinkAddAltName(inner, given)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("rename interface %s to %s: %w", given, p.name(), err)
 	}
-	return s.nl.LinkByIndex(inner.Attrs().Index)
+	return s.NL.LinkByIndex(inner.Attrs().Index)
 }
 
 // Park gives a container its interface, addresses and routes without connecting it, like a NIC whose
@@ -116,15 +117,15 @@ func (h *Host) Park(p Port) error {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s, err := openSandbox(p.NetNS)
+	s, err := netns.Open(p.NetNS)
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	defer s.Close()
 	return h.parkLocked(s, p)
 }
 
-func (h *Host) parkLocked(s *sandbox, p Port) error {
+func (h *Host) parkLocked(s *netns.Sandbox, p Port) error {
 	_, inner, err := h.pair(s, p)
 	if err != nil {
 		return err
@@ -132,5 +133,5 @@ func (h *Host) parkLocked(s *sandbox, p Port) error {
 	if err := setDown(VethName(p.Key)); err != nil { // Offer may have brought it up
 		return err
 	}
-	return s.configure(inner, p)
+	return configureContainer(s, inner, p)
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
 )
 
@@ -24,16 +25,16 @@ type Inside struct {
 // Inspect reads the mesh interface of a container's network namespace, and checks that the given
 // destinations are routed through it. The interface is the peer of the host's veth, whatever its name.
 func (h *Host) Inspect(netNS, key string, to []netip.Addr) (in Inside, err error) {
-	s, err := openSandbox(netNS)
+	s, err := netns.Open(netNS)
 	if err != nil {
 		return in, err
 	}
-	defer s.close()
+	defer s.Close()
 	outer, err := rtnl.FindLink(rtnl.Host, VethName(key))
 	if outer == nil || err != nil {
 		return in, err
 	}
-	links, err := rtnl.Dump(s.nl.LinkList)
+	links, err := rtnl.Dump(s.NL.LinkList)
 	if err != nil {
 		return in, fmt.Errorf("list interfaces: %w", err)
 	}
@@ -54,7 +55,7 @@ func (h *Host) Inspect(netNS, key string, to []netip.Addr) (in Inside, err error
 		return in, err
 	}
 	for _, a := range to {
-		routes, err := s.nl.RouteGet(a.AsSlice())
+		routes, err := s.NL.RouteGet(a.AsSlice())
 		if err != nil || len(routes) == 0 {
 			continue // ProbeOutbound reports a missing route
 		}
@@ -68,12 +69,12 @@ func (h *Host) Inspect(netNS, key string, to []netip.Addr) (in Inside, err error
 
 // NamespaceAddrs returns the IPv4 addresses of all interfaces in a container's network namespace.
 func NamespaceAddrs(netNS string) (addrs []netip.Addr, err error) {
-	s, err := openSandbox(netNS)
+	s, err := netns.Open(netNS)
 	if err != nil {
 		return nil, err
 	}
-	defer s.close()
-	all, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(nil, netlink.FAMILY_V4) })
+	defer s.Close()
+	all, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.NL.AddrList(nil, netlink.FAMILY_V4) })
 	if err != nil {
 		return nil, fmt.Errorf("list the addresses in %s: %w", netNS, err)
 	}
@@ -81,14 +82,4 @@ func NamespaceAddrs(netNS string) (addrs []netip.Addr, err error) {
 		addrs = append(addrs, rtnl.PrefixOf(a.IPNet).Addr())
 	}
 	return addrs, nil
-}
-
-// RunInside calls f on a thread in a container's network namespace. Sockets that f opens stay in that namespace.
-func RunInside(netNS string, f func() error) error {
-	s, err := openSandbox(netNS)
-	if err != nil {
-		return err
-	}
-	defer s.close()
-	return s.run(f)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
 )
 
@@ -99,12 +100,12 @@ func peerAddrs(outer *netlink.LinkAttrs) ([]netip.Prefix, error) {
 // ContainerAddrs returns the addresses, each with its prefix length, on the mesh interface of the
 // container with that key. It returns none if that interface is not in the namespace, or is parked.
 func (h *Host) ContainerAddrs(netNS, key string) ([]netip.Prefix, error) {
-	s, err := openSandbox(netNS)
+	s, err := netns.Open(netNS)
 	if err != nil {
 		return nil, err
 	}
-	defer s.close()
-	outer, inner, err := s.findPair(key)
+	defer s.Close()
+	outer, inner, err := findPair(s, key)
 	if inner == nil || err != nil || outer.Attrs().Alias != key {
 		return nil, err
 	}

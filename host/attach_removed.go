@@ -8,6 +8,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
 )
 
@@ -22,8 +23,8 @@ const maxRemoved = 8
 
 // noteRemovedLocked records the addresses that configure is about to remove and that weft did not
 // add. weft's own have the noprefixroute flag.
-func (h *Host) noteRemovedLocked(s *sandbox, outer, inner netlink.Link, p Port) {
-	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V4) })
+func (h *Host) noteRemovedLocked(s *netns.Sandbox, outer, inner netlink.Link, p Port) {
+	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.NL.AddrList(inner, netlink.FAMILY_V4) })
 	if err != nil {
 		return // configure reports it
 	}

@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 
+	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
 )
 
@@ -21,12 +22,12 @@ func VethGone(key string) bool {
 
 // Verify returns an error if a container's interface, addresses or routes differ from p. It changes nothing.
 func (h *Host) Verify(p Port) error {
-	s, err := openSandbox(p.NetNS)
+	s, err := netns.Open(p.NetNS)
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	outer, inner, err := s.findPair(p.Key)
+	defer s.Close()
+	outer, inner, err := findPair(s, p.Key)
 	if err != nil {
 		return err
 	}
@@ -57,10 +58,10 @@ func (h *Host) Verify(p Port) error {
 			return fmt.Errorf("interface %s lacks the address %v", in.Name, a)
 		}
 	}
-	if err := s.verifyIPv6(inner, p); err != nil {
+	if err := verifyContainerIPv6(s, inner, p); err != nil {
 		return err
 	}
-	routes, err := listRoutes(s.nl)
+	routes, err := listRoutes(s.NL)
 	if err != nil {
 		return err
 	}

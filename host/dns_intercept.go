@@ -15,6 +15,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/netns"
 	"weft/host/internal/nft"
 	"weft/host/internal/rtnl"
 )
@@ -28,7 +29,7 @@ var dockerResolver = netip.MustParseAddrPort("127.0.0.11:53")
 type Interception struct {
 	udp     *net.UDPConn
 	tcp     *net.TCPListener
-	sandbox *sandbox
+	sandbox *netns.Sandbox
 	lease   *ruleLease
 }
 
@@ -41,7 +42,7 @@ func (h *Host) InterceptDNS(path string) (*Interception, error) {
 
 func (h *Host) interceptDNS(path string, timeout time.Duration) (_ *Interception, err error) {
 	i := new(Interception)
-	if i.sandbox, err = openSandbox(path); err != nil {
+	if i.sandbox, err = netns.Open(path); err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -49,14 +50,14 @@ func (h *Host) interceptDNS(path string, timeout time.Duration) (_ *Interception
 			err = errors.Join(fmt.Errorf("intercept DNS queries in %s: %w", path, err), i.Close())
 		}
 	}()
-	lo, err := i.sandbox.nl.LinkByName("lo")
+	lo, err := i.sandbox.NL.LinkByName("lo")
 	if err != nil {
 		return nil, err
 	}
-	if err := rtnl.SetUp(i.sandbox.nl, lo); err != nil { // Docker may not have done so yet
+	if err := rtnl.SetUp(i.sandbox.NL, lo); err != nil { // Docker may not have done so yet
 		return nil, err
 	}
-	if err := i.sandbox.run(i.listen); err != nil {
+	if err := i.sandbox.Run(i.listen); err != nil {
 		return nil, err
 	}
 	rules := &interceptRules{udp: i.udp.LocalAddr().(*net.UDPAddr).Port, tcp: i.tcp.Addr().(*net.TCPAddr).Port}
@@ -67,7 +68,7 @@ func (h *Host) interceptDNS(path string, timeout time.Duration) (_ *Interception
 		timeout:    timeout,
 		write:      rules.write,
 	}
-	inside := nftables.WithNetNSFd(int(i.sandbox.ns))
+	inside := nftables.WithNetNSFd(i.sandbox.FD())
 	if err = lease.start(inside); errors.Is(err, unix.EOPNOTSUPP) {
 		h.log.Warn(
 			"the kernel has no conntrack zones: DNS clients that keep their socket may not survive a router restart",
@@ -85,12 +86,12 @@ func (h *Host) interceptDNS(path string, timeout time.Duration) (_ *Interception
 // RemoveInterception deletes the rules that a router has left in the network namespace at path, if
 // there are any, so that Docker's resolver answers immediately.
 func RemoveInterception(path string) error {
-	s, err := openSandbox(path)
+	s, err := netns.Open(path)
 	if err != nil {
 		return err
 	}
-	defer s.close()
-	return dnsScope.delete(nft.NewConn(nftables.WithNetNSFd(int(s.ns))))
+	defer s.Close()
+	return dnsScope.delete(nft.NewConn(nftables.WithNetNSFd(s.FD())))
 }
 
 func (i *Interception) listen() (err error) {
@@ -113,7 +114,7 @@ func (i *Interception) Dial(ctx context.Context, network string) (conn net.Conn,
 		})
 		return errors.Join(ctl, err)
 	}}
-	err = i.sandbox.run(func() error {
+	err = i.sandbox.Run(func() error {
 		conn, err = d.DialContext(ctx, network, dockerResolver.String())
 		return err
 	})
@@ -123,7 +124,7 @@ func (i *Interception) Dial(ctx context.Context, network string) (conn net.Conn,
 // Networks returns the container's mesh subnets, and its other user-defined networks, on which Docker resolves
 // names.
 func (i *Interception) Networks() (mesh, others []netip.Prefix, err error) {
-	err = i.sandbox.whileOpen(func() error {
+	err = i.sandbox.WhileOpen(func() error {
 		mesh, others, err = i.listNetworks()
 		return err
 	})
@@ -131,7 +132,7 @@ func (i *Interception) Networks() (mesh, others []netip.Prefix, err error) {
 }
 
 func (i *Interception) listNetworks() (mesh, others []netip.Prefix, err error) {
-	links, err := rtnl.Dump(i.sandbox.nl.LinkList)
+	links, err := rtnl.Dump(i.sandbox.NL.LinkList)
 	if err != nil {
 		return nil, nil, fmt.Errorf("list interfaces of a container: %w", err)
 	}
@@ -144,7 +145,7 @@ func (i *Interception) listNetworks() (mesh, others []netip.Prefix, err error) {
 			to[a.Index] = &others
 		}
 	}
-	addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return i.sandbox.nl.AddrList(nil, netlink.FAMILY_ALL) })
+	addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return i.sandbox.NL.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, nil, fmt.Errorf("list addresses of a container: %w", err)
 	}
@@ -199,6 +200,6 @@ func (i *Interception) end(keep bool) error {
 	if i.tcp != nil {
 		errs = append(errs, i.tcp.Close())
 	}
-	i.sandbox.close()
+	i.sandbox.Close()
 	return errors.Join(errs...)
 }

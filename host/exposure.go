@@ -11,6 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/netns"
 	"weft/host/internal/nft"
 	"weft/host/internal/rtnl"
 )
@@ -53,7 +54,7 @@ func (h *Host) Expose(n *Namespace, e Exposure, mtu int) error {
 	if err != nil {
 		return err
 	}
-	inner, err := rtnl.FindLink(s.nl, innerLink)
+	inner, err := rtnl.FindLink(s.NL, innerLink)
 	if err != nil {
 		return err
 	}
@@ -65,7 +66,7 @@ func (h *Host) Expose(n *Namespace, e Exposure, mtu int) error {
 	err = errors.Join(
 		h.sysctls.set(hostLink, "ipv6/conf/LINK/disable_ipv6 1", "ipv4/conf/LINK/forwarding 1",
 			"ipv4/conf/LINK/send_redirects 0", "ipv4/conf/LINK/accept_redirects 0"),
-		s.run(func() error {
+		s.Run(func() error {
 			dirs := sysctls{}
 			defer dirs.close()
 			return errors.Join(
@@ -74,17 +75,17 @@ func (h *Host) Expose(n *Namespace, e Exposure, mtu int) error {
 				dirs.set(containerLink, "ipv4/conf/LINK/forwarding 1", "ipv4/conf/LINK/send_redirects 0"),
 			)
 		}),
-		rtnl.SetMTU(rtnl.Host, outer, mtu), rtnl.SetMTU(s.nl, inner, mtu),
+		rtnl.SetMTU(rtnl.Host, outer, mtu), rtnl.SetMTU(s.NL, inner, mtu),
 		setAddrs(rtnl.Host, outer, netlink.FAMILY_V4, []wantedAddr{{hostEnd, netlink.SCOPE_LINK, 0}}),
-		setAddrs(s.nl, inner, netlink.FAMILY_V4, []wantedAddr{{innerEnd, netlink.SCOPE_LINK, 0}}),
-		rtnl.SetUp(rtnl.Host, outer), rtnl.SetUp(s.nl, inner))
+		setAddrs(s.NL, inner, netlink.FAMILY_V4, []wantedAddr{{innerEnd, netlink.SCOPE_LINK, 0}}),
+		rtnl.SetUp(rtnl.Host, outer), rtnl.SetUp(s.NL, inner))
 	if err == nil { // for traffic routed via this host
-		err = s.nl.RouteReplace(
+		err = s.NL.RouteReplace(
 			&netlink.Route{LinkIndex: inner.Attrs().Index, Gw: hostEnd.Addr().AsSlice(), Protocol: unix.RTPROT_STATIC},
 		)
 	}
 	if err == nil { // the rules have loaded conntrack
-		err = s.run(relaxConntrack)
+		err = s.Run(relaxConntrack)
 	}
 	if err != nil {
 		return fmt.Errorf("connect the host to the mesh: %w", err)
@@ -93,21 +94,21 @@ func (h *Host) Expose(n *Namespace, e Exposure, mtu int) error {
 }
 
 // newHostLink recreates the veth pair.
-func newHostLink(s *sandbox) (outer, inner netlink.Link, err error) {
+func newHostLink(s *netns.Sandbox) (outer, inner netlink.Link, err error) {
 	if err := deleteLink(hostLink); err != nil {
 		return nil, nil, err
 	}
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = hostLink
 	veth := netlink.NewVeth(attrs)
-	veth.PeerName, veth.PeerNamespace = innerLink, netlink.NsFd(int(s.ns))
+	veth.PeerName, veth.PeerNamespace = innerLink, netlink.NsFd(s.FD())
 	if err := netlink.LinkAdd(veth); err != nil {
 		return nil, nil, fmt.Errorf("add veth pair %s and %s: %w", hostLink, innerLink, err)
 	}
 	if outer, err = netlink.LinkByName(hostLink); err != nil {
 		return nil, nil, err
 	}
-	inner, err = s.nl.LinkByName(innerLink)
+	inner, err = s.NL.LinkByName(innerLink)
 	return outer, inner, err
 }
 
@@ -119,8 +120,8 @@ func (h *Host) Hide() error {
 }
 
 // writeRules reconciles the namespace's rules.
-func (e Exposure) writeRules(s *sandbox) error {
-	conn := nft.NewConn(nftables.WithNetNSFd(int(s.ns)))
+func (e Exposure) writeRules(s *netns.Sandbox) error {
+	conn := nft.NewConn(nftables.WithNetNSFd(s.FD()))
 	t := e.table()
 	have, err := t.Read(conn)
 	if err == nil {

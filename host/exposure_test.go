@@ -198,7 +198,7 @@ func TestNamespaceDialsWithoutThreads(t *testing.T) {
 	}
 	threads, waiting := 0, 0
 	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-		if err := n.sandbox.run(func() error {
+		if err := n.sandbox.Run(func() error {
 			b, err := os.ReadFile("/proc/thread-self/net/tcp")
 			waiting = strings.Count(string(b), " 02 ") // SYN_SENT
 			return err

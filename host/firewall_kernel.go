@@ -53,7 +53,7 @@ func checkTables(tables []nft.Table) error {
 		return err
 	}
 	defer scratch.Close()
-	socket, err := nft.Open(nftables.WithNetNSFd(int(scratch.sandbox.ns)))
+	socket, err := nft.Open(nftables.WithNetNSFd(scratch.sandbox.FD()))
 	if err != nil {
 		return err
 	}

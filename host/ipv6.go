@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/linkname"
+	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
 	"weft/internal/dualstack"
 	"weft/internal/prefixes"
@@ -202,20 +203,20 @@ func (p Port) ipv6Sysctls() []string {
 	return append(ipv6Sysctls(true), "ipv6/conf/lo/disable_ipv6 0")
 }
 
-// setIPv6 gives the container's interface its IPv6 addresses, and a neighbour entry for the next hop. Disabling IPv6
-// removes both.
-func (s *sandbox) setIPv6(inner netlink.Link, p Port) error {
+// setContainerIPv6 gives the container's interface its IPv6 addresses, and a neighbour entry for the next hop.
+// Disabling IPv6 removes both.
+func setContainerIPv6(s *netns.Sandbox, inner netlink.Link, p Port) error {
 	addrs, name := p.ipv6(), inner.Attrs().Name
 	if len(addrs) == 0 {
 		return nil
 	}
-	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V6) })
+	have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.NL.AddrList(inner, netlink.FAMILY_V6) })
 	var want []wantedAddr
 	for _, a := range addrs {
 		want = append(want, ipv6Addr(a))
 		for _, old := range have { // the kernel cannot change the prefix length of an address
 			if at := rtnl.PrefixOf(old.IPNet); at.Addr() == a.Addr() && at != a {
-				err = errors.Join(err, s.nl.AddrDel(inner, &old))
+				err = errors.Join(err, s.NL.AddrDel(inner, &old))
 			}
 		}
 	}
@@ -226,7 +227,7 @@ func (s *sandbox) setIPv6(inner netlink.Link, p Port) error {
 	if err != nil {
 		return fmt.Errorf("look up bridge %s: %w", Bridge, err)
 	}
-	err = s.nl.NeighSet(&netlink.Neigh{
+	err = s.NL.NeighSet(&netlink.Neigh{
 		LinkIndex:    inner.Attrs().Index,
 		IP:           dualstack.RangeOf(addrs[0].Addr()).Addr(Gateway).AsSlice(),
 		HardwareAddr: br.Attrs().HardwareAddr,
@@ -235,13 +236,13 @@ func (s *sandbox) setIPv6(inner netlink.Link, p Port) error {
 	if err != nil {
 		return fmt.Errorf("set the IPv6 next hop of %s: %w", name, err)
 	}
-	return setAddrs(s.nl, inner, netlink.FAMILY_V6, want)
+	return setAddrs(s.NL, inner, netlink.FAMILY_V6, want)
 }
 
-// verifyIPv6 returns an error if the container's interface lacks one of its IPv6 addresses.
-func (s *sandbox) verifyIPv6(inner netlink.Link, p Port) error {
+// verifyContainerIPv6 returns an error if the container's interface lacks one of its IPv6 addresses.
+func verifyContainerIPv6(s *netns.Sandbox, inner netlink.Link, p Port) error {
 	for _, want := range p.ipv6() {
-		have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.nl.AddrList(inner, netlink.FAMILY_V6) })
+		have, err := rtnl.Dump(func() ([]netlink.Addr, error) { return s.NL.AddrList(inner, netlink.FAMILY_V6) })
 		if err != nil {
 			return fmt.Errorf("list addresses of %s: %w", inner.Attrs().Name, err)
 		}

@@ -8,18 +8,19 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
 )
 
 // IPv6Disabled reports whether net.ipv6.conf.all.disable_ipv6 is set in a container's network namespace. Docker
 // before 26 sets it itself in containers to which it has given no IPv6 address.
-func IPv6Disabled(netns string) (disabled bool, err error) {
-	s, err := openSandbox(netns)
+func IPv6Disabled(netNS string) (disabled bool, err error) {
+	s, err := netns.Open(netNS)
 	if err != nil {
 		return false, err
 	}
-	defer s.close()
-	err = s.run(func() error {
+	defer s.Close()
+	err = s.Run(func() error {
 		value, err := os.ReadFile(ipv6Conf + "all/disable_ipv6")
 		disabled = err == nil && !bytes.HasPrefix(value, []byte("0"))
 		return err
@@ -28,15 +29,15 @@ func IPv6Disabled(netns string) (disabled bool, err error) {
 }
 
 // HasIPv6DefaultRoute reports whether a container can send IPv6 packets to any address.
-func HasIPv6DefaultRoute(netns string) (bool, error) {
-	s, err := openSandbox(netns)
+func HasIPv6DefaultRoute(netNS string) (bool, error) {
+	s, err := netns.Open(netNS)
 	if err != nil {
 		return false, err
 	}
-	defer s.close()
-	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return s.nl.RouteList(nil, netlink.FAMILY_V6) })
+	defer s.Close()
+	routes, err := rtnl.Dump(func() ([]netlink.Route, error) { return s.NL.RouteList(nil, netlink.FAMILY_V6) })
 	if err != nil {
-		return false, fmt.Errorf("list the IPv6 routes in %s: %w", netns, err)
+		return false, fmt.Errorf("list the IPv6 routes in %s: %w", netNS, err)
 	}
 	isDefault := func(r netlink.Route) bool { return r.Dst == nil || rtnl.PrefixOf(r.Dst).Bits() == 0 }
 	return slices.ContainsFunc(routes, isDefault), nil

@@ -10,35 +10,27 @@ import (
 	"os"
 	"time"
 
-	"github.com/vishvananda/netlink"
-	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/netns"
 )
 
 // Namespace is a network namespace owned by this process, which appears on the mesh as a container. The process
 // can dial and listen in it. It is destroyed when the process exits, or after Close once its last connection is
 // closed.
-type Namespace struct{ sandbox *sandbox }
+type Namespace struct{ sandbox *netns.Sandbox }
 
 // NewNamespace creates a namespace without interfaces. Use Attach to connect it to the mesh.
 func NewNamespace() (*Namespace, error) {
-	var ns netns.NsHandle
-	err := onOwnThread(func() (err error) {
-		ns, err = netns.New()
-		return err
-	})
+	s, err := netns.New()
 	if err != nil {
-		return nil, fmt.Errorf("create a network namespace: %w", err)
+		return nil, err
 	}
-	nl, err := netlink.NewHandleAt(ns, unix.NETLINK_ROUTE)
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open netlink socket in a new network namespace: %w", err), ns.Close())
-	}
-	return &Namespace{&sandbox{ns: ns, nl: nl}}, nil
+	return &Namespace{s}, nil
 }
 
 // Path returns a path to the namespace that is valid only in this process.
-func (n *Namespace) Path() string { return fmt.Sprintf("/proc/self/fd/%d", int(n.sandbox.ns)) }
+func (n *Namespace) Path() string { return fmt.Sprintf("/proc/self/fd/%d", n.sandbox.FD()) }
 
 // Dial opens a TCP connection from the namespace.
 func (n *Namespace) Dial(ctx context.Context, to netip.AddrPort) (net.Conn, error) {
@@ -46,7 +38,7 @@ func (n *Namespace) Dial(ctx context.Context, to netip.AddrPort) (net.Conn, erro
 		return nil, fmt.Errorf("connect to %s: the mesh has IPv4 addresses only", to)
 	}
 	var fd int
-	err := n.sandbox.run(func() (err error) {
+	err := n.sandbox.Run(func() (err error) {
 		fd, err = unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 		return os.NewSyscallError("socket", err)
 	})
@@ -83,7 +75,7 @@ func (n *Namespace) Dial(ctx context.Context, to netip.AddrPort) (net.Conn, erro
 
 // Listen accepts TCP connections on a port, at all of the namespace's addresses.
 func (n *Namespace) Listen(ctx context.Context, port string) (l net.Listener, err error) {
-	err = n.sandbox.run(func() error {
+	err = n.sandbox.Run(func() error {
 		var config net.ListenConfig
 		config.SetMultipathTCP(false) // such a socket accepts no socket filter
 		l, err = config.Listen(ctx, "tcp4", "0.0.0.0:"+port)
@@ -93,4 +85,4 @@ func (n *Namespace) Listen(ctx context.Context, port string) (l net.Listener, er
 }
 
 // Close releases the namespace.
-func (n *Namespace) Close() { n.sandbox.close() }
+func (n *Namespace) Close() { n.sandbox.Close() }

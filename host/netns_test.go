@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/netns"
 )
 
 // Working in a container's namespace must leave the process's main thread in the host's namespace. That thread never
@@ -26,14 +28,14 @@ func TestMainThreadStaysInHostNamespace(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, err := openSandbox(path)
+	s, err := netns.Open(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer s.close()
+	defer s.Close()
 	inside := ""
 	onMainThread(func() { // with GOMAXPROCS=1, the goroutine that run starts is next on the same thread
-		err = s.run(func() (err error) {
+		err = s.Run(func() (err error) {
 			inside, err = NetNSID("/proc/thread-self/ns/net")
 			return err
 		})

@@ -11,6 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/netns"
 	"weft/host/internal/rtnl"
 	"weft/internal/prefixes"
 )
@@ -209,12 +210,12 @@ func listRoutes(nl *netlink.Handle) ([]route, error) {
 
 // unroutedServers returns the DNS servers that only weft's routes can reach. A container with --network none may still
 // have Docker's bridge in its resolv.conf.
-func (s *sandbox) unroutedServers(servers []netip.Addr) ([]netip.Addr, error) {
+func unroutedServers(s *netns.Sandbox, servers []netip.Addr) ([]netip.Addr, error) {
 	if !slices.ContainsFunc(servers, needsRoute) {
 		return nil, nil
 	}
 	rs, err := rtnl.Dump(func() ([]netlink.Route, error) {
-		return s.nl.RouteListFiltered(netlink.FAMILY_V4,
+		return s.NL.RouteListFiltered(netlink.FAMILY_V4,
 			&netlink.Route{Table: unix.RT_TABLE_MAIN}, netlink.RT_FILTER_TABLE)
 	})
 	if err != nil {

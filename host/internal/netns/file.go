@@ -1,4 +1,4 @@
-package host
+package netns
 
 import (
 	"context"
@@ -15,10 +15,10 @@ import (
 // cancelled and keeps its thread.
 var containerReads = make(chan struct{}, 8)
 
-// ReadContainerFile reads a file of at most limit bytes as the process pid sees it. The container
+// ReadFile reads a file of at most limit bytes as the process pid sees it. The container
 // controls that path, so symbolic links resolve within its root, only regular files on ordinary file
 // systems are opened, and the call returns when ctx ends.
-func ReadContainerFile(ctx context.Context, pid int, path string, limit int64) ([]byte, error) {
+func ReadFile(ctx context.Context, pid int, path string, limit int64) ([]byte, error) {
 	type result struct {
 		content []byte
 		err     error

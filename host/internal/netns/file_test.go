@@ -1,4 +1,4 @@
-package host
+package netns
 
 import (
 	"errors"
@@ -38,7 +38,7 @@ func TestReadInRoot(t *testing.T) {
 	if _, err := readInRoot(root, "/large", 10); err == nil {
 		t.Error("a file above the limit was read")
 	}
-	if _, err := ReadContainerFile(t.Context(), os.Getpid(), "/proc/self/status", 1<<20); !errors.Is(err, errNotRegular) {
+	if _, err := ReadFile(t.Context(), os.Getpid(), "/proc/self/status", 1<<20); !errors.Is(err, errNotRegular) {
 		t.Errorf("a file of /proc: %v", err)
 	}
 }
