@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/probe"
 	"weft/internal/flowcache"
 )
 
@@ -104,7 +105,7 @@ func (l *flowLab) plug(i int) {
 		l.ends[i] = fd
 		must(0, unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_VNET_HDR, 1))
 		link := must(net.InterfaceByName(containerLink))
-		must(0, unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: etherType(unix.ETH_P_IP), Ifindex: link.Index}))
+		must(0, unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: probe.EtherType(unix.ETH_P_IP), Ifindex: link.Index}))
 	})
 }
 
@@ -131,12 +132,12 @@ type craftedPacket struct {
 // ip encodes the packet from its IP header on, and returns the length of the headers.
 func (p craftedPacket) ip() (b []byte, headers int) {
 	const dontFragment, ack = 0x4000, 0x10
-	header, transport := headerSize, 8
+	header, transport := probe.HeaderSize, 8
 	if p.options {
 		header += 4 // the end of the list
 	}
 	if p.proto == unix.IPPROTO_TCP {
-		transport = headerSize
+		transport = probe.HeaderSize
 	}
 	headers, size := header+transport, p.size
 	if p.gso {
@@ -149,11 +150,11 @@ func (p craftedPacket) ip() (b []byte, headers int) {
 	binary.BigEndian.PutUint16(b[6:], dontFragment^p.fragment)
 	copy(b[nft.Saddr:], p.from.Addr().AsSlice())
 	copy(b[nft.Daddr:], p.to.Addr().AsSlice())
-	binary.BigEndian.PutUint16(b[10:], internetChecksum(b[:header], uint32(boolInt(p.torn))))
+	binary.BigEndian.PutUint16(b[10:], probe.Checksum(b[:header], uint32(boolInt(p.torn))))
 	binary.BigEndian.PutUint16(b[header:], p.from.Port())
 	binary.BigEndian.PutUint16(b[header+2:], p.to.Port())
 	if p.proto == unix.IPPROTO_TCP {
-		b[header+12], b[header+13], b[header+14] = headerSize/4<<4, ack^p.flags, 0xff
+		b[header+12], b[header+13], b[header+14] = probe.HeaderSize/4<<4, ack^p.flags, 0xff
 	} else {
 		binary.BigEndian.PutUint16(b[header+4:], uint16(size-header))
 	}
@@ -178,7 +179,7 @@ func (p craftedPacket) encode() []byte {
 	if p.gso {
 		vnet[0], vnet[1] = unix.VIRTIO_NET_HDR_F_NEEDS_CSUM, unix.VIRTIO_NET_HDR_GSO_TCPV4
 		end := len(ethernet) + headers
-		for i, v := range []int{end, p.size - headers, end - headerSize, 16} { // the last two locate the checksum
+		for i, v := range []int{end, p.size - headers, end - probe.HeaderSize, 16} { // the last two locate the checksum
 			binary.NativeEndian.PutUint16(vnet[2+2*i:], uint16(v))
 		}
 	}

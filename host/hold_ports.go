@@ -90,7 +90,8 @@ func writePortHold(conn *nftables.Conn, renewal nft.Rule, ports []HeldPort) {
 func refusal() nft.Match {
 	const sequence, flags = 4, 13
 	return nft.Match{Needs: []string{"tcp"}, Exprs: slices.Concat(
-		nft.TransportIs(flags, []byte{flagRST | flagACK}).Exprs, nft.TransportIs(sequence, make([]byte, 4)).Exprs)}
+		nft.TransportIs(flags, []byte{nft.FlagRST | nft.FlagACK}).Exprs,
+		nft.TransportIs(sequence, make([]byte, 4)).Exprs)}
 }
 
 // admit records the sender of a datagram or a connection request while the lease lasts.
@@ -99,7 +100,7 @@ func (v ipVersion) admit(p HeldPort) nft.Rule {
 	if p.UDP {
 		parts = append(parts, nft.Dport("udp", int(p.Port)))
 	} else {
-		parts = append(parts, nft.Dport("tcp", int(p.Port)), nft.TCPFlags(flagSYN, flagSYN))
+		parts = append(parts, nft.Dport("tcp", int(p.Port)), nft.TCPFlags(nft.FlagSYN, nft.FlagSYN))
 	}
 	if p.Addr.IsValid() && !p.Addr.IsUnspecified() {
 		parts = append(parts, nft.AddrIs(v.daddr, p.Addr))

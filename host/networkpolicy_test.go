@@ -102,7 +102,7 @@ func (o opening) packet(from, to netip.Addr, sourcePort uint16) []byte {
 		copy(b[12:], []byte{1, 0, 0, 20, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 1})
 		binary.LittleEndian.PutUint32(b[8:], crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
 	default:
-		b[12], b[13] = 5<<4, flagSYN
+		b[12], b[13] = 5<<4, nft.FlagSYN
 		sum := uint32(unix.IPPROTO_TCP + len(b))
 		for word := range slices.Chunk(slices.Concat(from.AsSlice(), to.AsSlice(), b), 2) {
 			sum += uint32(binary.BigEndian.Uint16(word))

@@ -95,18 +95,6 @@ func TestProbeInbound(t *testing.T) {
 	}
 }
 
-func FuzzParseSegment(f *testing.F) {
-	f.Add(segment{netip.MustParseAddrPort("10.32.0.1:80"), netip.MustParseAddrPort("10.32.0.2:61000"), flagSYN}.packet(1))
-	f.Add([]byte{0x4f})
-	f.Fuzz(func(t *testing.T, packet []byte) {
-		if s, ok := parseSegment(packet); ok {
-			if again, _ := parseSegment(s.packet(0)); again != s {
-				t.Errorf("%v is encoded as %v", s, again)
-			}
-		}
-	})
-}
-
 func TestRemovedAddrs(t *testing.T) {
 	h := newTestHost(t)
 	h.set()

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/probe"
 	"weft/host/internal/rtnl"
 )
 
@@ -50,12 +51,14 @@ func resetClients(cs []connection) error {
 	if len(cs) == 0 {
 		return nil
 	}
-	bridge, err := openTap(Bridge, 0)
+	bridge, err := probe.OpenTap(Bridge, 0)
 	if err != nil {
 		return err
 	}
-	defer bridge.close()
-	neighbours, err := rtnl.Dump(func() ([]netlink.Neigh, error) { return netlink.NeighList(bridge.index, unix.AF_INET) })
+	defer bridge.Close()
+	neighbours, err := rtnl.Dump(func() ([]netlink.Neigh, error) {
+		return netlink.NeighList(bridge.Index, unix.AF_INET)
+	})
 	if err != nil {
 		return fmt.Errorf("list neighbours on %s: %w", Bridge, err)
 	}
@@ -69,17 +72,15 @@ func resetClients(cs []connection) error {
 		if mac == nil { // the client is gone too
 			continue
 		}
-		probe := segment{from: c.server, to: c.client, flags: flagACK}
+		ack := probe.Segment{From: c.server, To: c.client, Flags: nft.FlagACK}
 		err := errors.Join(c.track(nl.TCP_CONNTRACK_CLOSE, closedTimeout),
-			bridge.send(mac, probe, 0), bridge.send(mac, probe, 1<<31)) // no window contains both
+			bridge.Send(mac, ack, 0), bridge.Send(mac, ack, 1<<31)) // no window contains both
 		if first == nil && err != nil {
 			first = fmt.Errorf("reset the connection from %v to %v: %w", c.client, c.server, err)
 		}
 	}
 	return first
 }
-
-const flagFIN, flagACK = 0x01, 0x10
 
 // invalidSegmentChains keep a segment outside the window from ending a connection through a virtual IP. Its receiver
 // would ignore it, but conntrack marks it invalid and does not translate it, so it provokes a valid reset.
@@ -94,9 +95,9 @@ func invalidSegmentChains() []nft.Chain {
 			}},
 		{Name: "invalid", Rules: []nft.Rule{
 			// A FIN is also invalid if its connection has no entry, and then the client needs the reset.
-			nft.NewRule(comment, nft.AddrWithin(nft.Daddr, VirtualRange), nft.TCPFlags(flagFIN, 0), nft.Drop),
+			nft.NewRule(comment, nft.AddrWithin(nft.Daddr, VirtualRange), nft.TCPFlags(nft.FlagFIN, 0), nft.Drop),
 			// The client's answer to a segment that kept the replica's address. An abort would also have ACK set.
-			nft.NewRule(comment, nft.TCPFlags(flagRST|flagACK, flagRST), nft.Drop),
+			nft.NewRule(comment, nft.TCPFlags(nft.FlagRST|nft.FlagACK, nft.FlagRST), nft.Drop),
 			// From a replica that has connected to itself. A node would answer it.
 			nft.NewRule(comment, nft.AddrIs(nft.Daddr, Gateway), nft.PairIn(nft.Saddr, nft.Saddr, setSelf),
 				nft.L4Proto("tcp"), nft.Drop),

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
+	"weft/host/internal/probe"
 )
 
 func expectReset(t *testing.T, what string, c net.Conn) {
@@ -94,11 +95,11 @@ func sendOutOfWindow(t *testing.T, s *space, c, peer net.Conn) {
 		}
 	}
 	seq, ack := binary.BigEndian.Uint32(got[4:]), binary.BigEndian.Uint32(got[8:])
-	p := append(segment{from, to, flagACK}.packet(ack+1<<30), 'x', 'x')
-	tcp := p[headerSize:]
+	p := append(probe.Segment{From: from, To: to, Flags: nft.FlagACK}.Packet(ack+1<<30), 'x', 'x')
+	tcp := p[probe.HeaderSize:]
 	binary.BigEndian.PutUint32(tcp[8:], seq+1)
 	binary.BigEndian.PutUint16(tcp[16:], 0)
-	binary.BigEndian.PutUint16(tcp[16:], internetChecksum(p[nft.Saddr:], unix.IPPROTO_TCP+uint32(len(tcp))))
+	binary.BigEndian.PutUint16(tcp[16:], probe.Checksum(p[nft.Saddr:], unix.IPPROTO_TCP+uint32(len(tcp))))
 	if _, err := raw.WriteTo(tcp, &net.IPAddr{IP: to.Addr().AsSlice()}); err != nil {
 		t.Fatal(err)
 	}

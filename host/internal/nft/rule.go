@@ -280,6 +280,14 @@ func ClampMSS() Match {
 		&expr.Exthdr{SourceRegister: Reg1, Type: mss, Offset: 2, Len: 2, Op: expr.ExthdrOpTcpopt}}}
 }
 
+// The flags of a TCP header.
+const (
+	FlagFIN = 0x01
+	FlagSYN = 0x02
+	FlagRST = 0x04
+	FlagACK = 0x10
+)
+
 // TCPFlags matches segments in which, of the flags in mask, exactly those in want are set.
 func TCPFlags(mask, want byte) Match {
 	const offset = 13

@@ -1,0 +1,117 @@
+// Package probe tests TCP connections to and from a container, through a packet socket on the host's end of its veth
+// pair. It changes no configuration, keeps no state, and supports only IPv4.
+package probe
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
+	"syscall"
+	"time"
+
+	"weft/host/internal/netns"
+	"weft/host/internal/nft"
+)
+
+// Outcome is the result of a TCP probe.
+type Outcome int
+
+// The outcomes, which package host exports and documents under the same names.
+const (
+	Answered Outcome = iota
+	Unanswered
+	Refused
+	NotSent
+	ReplyDropped
+)
+
+// Outbound connects from inside a container while it watches the host's end of the container's
+// veth pair, which tells a firewall in the container from a silent destination. It closes the
+// connection without sending data. ctx must have a deadline.
+func Outbound(ctx context.Context, netNS, veth string, to netip.AddrPort) (Outcome, error) {
+	t, err := OpenTap(veth, to.Port())
+	if err != nil {
+		return 0, err
+	}
+	defer t.Close()
+	var failure error
+	err = netns.RunInside(netNS, func() error {
+		var conn net.Conn
+		if conn, failure = new(net.Dialer).DialContext(ctx, "tcp4", to.String()); failure == nil {
+			conn.Close()
+		}
+		return nil
+	})
+	if err != nil || failure == nil {
+		return Answered, err
+	}
+	var sent, replied bool
+	err = t.read(time.Now().Add(tapDrain), func(s Segment) bool {
+		sent, replied = sent || s.To == to, replied || s.From == to
+		return sent && replied
+	})
+	switch {
+	case !sent:
+		return NotSent, err
+	case errors.Is(failure, syscall.ECONNREFUSED):
+		return Answered, err
+	case replied:
+		return ReplyDropped, err
+	}
+	return Unanswered, err
+}
+
+const (
+	// tapDrain is how long segments that are already queued on a tap are read.
+	tapDrain = 100 * time.Millisecond
+	// Inbound sends a SYN up to inboundTries times, and waits inboundWait after each.
+	inboundTries = 3
+	inboundWait  = 400 * time.Millisecond
+)
+
+// Inbound tests which of a container's TCP ports accept connections from a mesh address. It
+// sends SYNs into the container's veth pair and resets each handshake before it completes, so
+// applications see no connection and no second container is needed. mac is that of the container's end.
+func Inbound(
+	ctx context.Context, veth string, mac net.HardwareAddr, from netip.Addr, to []netip.AddrPort,
+) (map[netip.AddrPort]Outcome, error) {
+	// Above Linux's ephemeral ports, so that it matches no connection of the real owner of the address.
+	source := netip.AddrPortFrom(from, uint16(61000+rand.IntN(4000)))
+	t, err := OpenTap(veth, source.Port())
+	if err != nil {
+		return nil, err
+	}
+	defer t.Close()
+	outcomes := map[netip.AddrPort]Outcome{}
+	for _, at := range to {
+		outcomes[at] = Unanswered
+	}
+	seq := rand.Uint32()
+	pending := slices.Clone(to)
+	for try := 0; try < inboundTries && len(pending) > 0; try++ {
+		for _, at := range pending {
+			err = errors.Join(err, t.Send(mac, Segment{source, at, nft.FlagSYN}, seq))
+		}
+		var resetErr error
+		readErr := t.read(time.Now().Add(inboundWait), func(s Segment) bool {
+			if s.To != source || !slices.Contains(pending, s.From) {
+				return false
+			}
+			outcomes[s.From] = Refused
+			if s.Flags&nft.FlagSYN != 0 {
+				outcomes[s.From] = Answered
+				resetErr = errors.Join(resetErr, t.Send(mac, Segment{source, s.From, nft.FlagRST}, seq+1))
+			}
+			pending = slices.DeleteFunc(pending, func(at netip.AddrPort) bool { return at == s.From })
+			return len(pending) == 0
+		})
+		if err = errors.Join(err, readErr, resetErr, ctx.Err()); err != nil {
+			return nil, fmt.Errorf("probe ports: %w", err)
+		}
+	}
+	return outcomes, nil
+}
