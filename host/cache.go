@@ -23,7 +23,7 @@ import (
 type cache struct {
 	watch    *netlink.Handle         // Watch's, to look up what it is told of; nil: none runs
 	config   *Config                 // the last Set's; nil: the next one looks at the kernel
-	own      []netip.Prefix          // what that has found, see ownNetworks
+	own      []netip.Prefix          // what that has found, see underlay.OwnNetworks
 	ports    map[string]Port         // by the host's interface
 	links    map[int]linkState       // of all but containers' interfaces, as last told
 	recheck  string                  // of ports, where the next Recheck begins

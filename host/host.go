@@ -14,6 +14,7 @@ import (
 	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 	"weft/host/internal/rtnl"
+	"weft/host/internal/underlay"
 )
 
 // Gateway is the address of the bridge on every host, and the containers' next hop and DNS server. It is
@@ -128,7 +129,7 @@ func (h *Host) setAll(c Config) error {
 	var errs []error
 	do := func(err error) { errs = append(errs, err) }
 	// Fail closed: no traffic may pass before the firewall and the unreachable routes are in place.
-	own, err := ownNetworks(c.Covered)
+	own, err := underlay.OwnNetworks(c.Covered)
 	do(err)
 	c.own, h.cache.own = own, own
 	do(h.setHostRoutes(inTables(c.unreachable(), own), c.DNS, onlyUnreachable))

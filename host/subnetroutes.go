@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/underlay"
 	"weft/internal/prefixes"
 )
 
@@ -97,7 +98,8 @@ func (c *Config) acceptedRoutes(tunnelUp bool) (rs []route) {
 	for _, r := range c.Routes.Accepted {
 		rs = append(rs, route{dst: r.Prefix, metric: unreachableMetric, table: meshTable})
 		if tunnelUp {
-			rs = append(rs, route{dst: r.Prefix, dev: Tunnel, link: true, mtu: smaller(mtu, r.MTU), table: meshTable})
+			smaller := underlay.SmallerMTU(mtu, r.MTU)
+			rs = append(rs, route{dst: r.Prefix, dev: Tunnel, link: true, mtu: smaller, table: meshTable})
 		}
 	}
 	return rs

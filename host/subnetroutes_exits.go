@@ -18,6 +18,7 @@ import (
 	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 	"weft/host/internal/rtnl"
+	"weft/host/internal/underlay"
 )
 
 // exits are the interfaces by which the host reaches its exported prefixes. Replies arrive there, so each must forward.
@@ -38,8 +39,8 @@ func (h *Host) CanExport(p netip.Prefix) bool {
 	if slices.ContainsFunc(samples(p), func(a netip.Addr) bool { return canExit(linkTowards(a)) }) {
 		return true
 	}
-	networks, err := readNetworks() // which is slow with many containers
-	return err == nil && slices.ContainsFunc(networks.overlaps(p), func(o Overlap) bool {
+	networks, err := underlay.Read() // which is slow with many containers
+	return err == nil && slices.ContainsFunc(networks.Overlaps(p), func(o underlay.Overlap) bool {
 		l, _ := rtnl.FindLink(rtnl.Host, o.Dev)
 		return o.Route.Bits() > p.Bits() && !o.Route.IsSingleIP() && canExit(l)
 	})
@@ -62,7 +63,8 @@ func samples(p netip.Prefix) []netip.Addr {
 	if p.Bits() > 30 {
 		return []netip.Addr{p.Addr(), addrOf(last)}
 	}
-	return []netip.Addr{p.Addr().Next(), after(netip.PrefixFrom(p.Addr(), p.Bits()+1)).Addr(), addrOf(last).Prev()}
+	upperHalf := underlay.After(netip.PrefixFrom(p.Addr(), p.Bits()+1))
+	return []netip.Addr{p.Addr().Next(), upperHalf.Addr(), addrOf(last).Prev()}
 }
 
 // linkTowards returns the interface of the host's route to an address, or nil.
@@ -81,13 +83,13 @@ func (h *Host) findExits(exported []Route) (e exits, err error) {
 	if len(exported) == 0 {
 		return e, nil
 	}
-	networks, err := readNetworks()
+	networks, err := underlay.Read()
 	if err != nil {
 		return e, err
 	}
 	used := map[string]bool{}
 	for _, r := range exported {
-		for _, o := range networks.overlaps(r.Prefix) {
+		for _, o := range networks.Overlaps(r.Prefix) {
 			used[o.Dev] = used[o.Dev] || o.Route.Bits() >= r.Prefix.Bits()
 		}
 		for _, a := range samples(r.Prefix) {
@@ -96,8 +98,8 @@ func (h *Host) findExits(exported []Route) (e exits, err error) {
 			}
 		}
 	}
-	links, uplinks, err := interfaces()
-	inside := h.inside(links, uplinks)
+	links, uplinks, err := underlay.Interfaces()
+	inside := underlay.HostLocal(links, uplinks)
 	for _, l := range links {
 		a := l.Attrs()
 		if !used[a.Name] || inside[a.Index] || a.Flags&net.FlagLoopback != 0 || linkname.IsDockerBridge(a.Name) {
@@ -131,7 +133,7 @@ func (h *Host) exitsToConfine(exported []Route) (exits, error) {
 	if closeErr == nil {
 		return e, findErr
 	}
-	links, _, listErr := interfaces()
+	links, _, listErr := underlay.Interfaces()
 	for _, l := range links {
 		name := l.Attrs().Name
 		if !linkname.IsOwn(name) && !slices.Contains(e.opened, name) && h.forwarding(name) == openedByWeft {
@@ -145,7 +147,8 @@ func (h *Host) exitsToConfine(exported []Route) (exits, error) {
 func ownMACs(bridge netlink.Link, all []netlink.Link) []net.HardwareAddr {
 	macs := []net.HardwareAddr{bridge.Attrs().HardwareAddr}
 	for _, l := range all {
-		if a := l.Attrs(); a.MasterIndex == bridge.Attrs().Index && !isGuestPort(l) && len(a.HardwareAddr) == 6 {
+		a := l.Attrs()
+		if a.MasterIndex == bridge.Attrs().Index && !underlay.IsGuestPort(l) && len(a.HardwareAddr) == 6 {
 			macs = append(macs, a.HardwareAddr)
 		}
 	}

@@ -1,111 +1,23 @@
 package host
 
 import (
-	"cmp"
-	"errors"
-	"fmt"
-	"net"
 	"net/netip"
-	"slices"
 
-	"github.com/vishvananda/netlink"
-	"golang.org/x/sys/unix"
-
-	"weft/host/internal/linkname"
-	"weft/host/internal/rtnl"
+	"weft/host/internal/underlay"
 )
-
-// defaultUnderlayMTU is Ethernet's MTU, assumed if the uplink is unknown.
-const defaultUnderlayMTU = 1500
 
 // Endpoints returns the addresses at which other hosts may reach this one: the global unicast addresses of
 // interfaces that are up, except weft's own and host-local ones. Those of the default route's interface come
 // first, IPv4 before IPv6.
-func (h *Host) Endpoints() ([]netip.Addr, error) {
-	links, out, err := interfaces()
-	if err != nil {
-		return nil, err
-	}
-	var found [4][]netip.Addr // the best first
-	inside := h.inside(links, out)
-	for _, l := range links {
-		a := l.Attrs()
-		if a.Flags&net.FlagUp == 0 || a.Flags&net.FlagLoopback != 0 || inside[a.Index] {
-			continue
-		}
-		addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(l, netlink.FAMILY_ALL) })
-		if err != nil {
-			return nil, fmt.Errorf("list addresses of %s: %w", a.Name, err)
-		}
-		for _, ad := range addrs {
-			ip := rtnl.PrefixOf(ad.IPNet).Addr()
-			const passing = unix.IFA_F_TENTATIVE | unix.IFA_F_DADFAILED | unix.IFA_F_DEPRECATED
-			temporary := ip.Is6() && ad.Flags&unix.IFA_F_TEMPORARY != 0 // the same bit is IFA_F_SECONDARY for IPv4
-			if ip.IsGlobalUnicast() && ad.Flags&passing == 0 && !temporary {
-				rank := 2*boolInt(!slices.Contains(out, a.Index)) + boolInt(ip.Is6())
-				found[rank] = append(found[rank], ip)
-			}
-		}
-	}
-	var addrs []netip.Addr
-	for _, a := range slices.Concat(found[:]...) {
-		if !slices.Contains(addrs, a) {
-			addrs = append(addrs, a)
-		}
-	}
-	return addrs, nil
-}
+func (h *Host) Endpoints() ([]netip.Addr, error) { return underlay.Endpoints() }
 
-func boolInt(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
-}
+// Gateway returns the IPv4 default gateway and this host's source address towards it. Both are invalid if there is
+// no gateway.
+func (h *Host) Gateway() (own, gateway netip.Addr) { return underlay.Gateway() }
 
-// interfaces are all of the host's, and the indices of those that default routes leave by.
-func interfaces() (links []netlink.Link, uplinks []int, err error) {
-	if links, err = rtnl.Dump(netlink.LinkList); err != nil {
-		return nil, nil, fmt.Errorf("list interfaces: %w", err)
-	}
-	uplinks, err = defaultLinks()
-	return links, uplinks, err
-}
-
-// defaultLinks are the interfaces of default routes.
-func defaultLinks() ([]int, error) {
-	var out []int
-	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		routes, err := mainRoutes(family)
-		if err != nil {
-			return nil, err
-		}
-		for _, r := range routes {
-			if rtnl.PrefixOf(r.Dst).Bits() > 0 {
-				continue
-			}
-			if r.LinkIndex != 0 {
-				out = append(out, r.LinkIndex)
-			}
-			for _, hop := range r.MultiPath {
-				out = append(out, hop.LinkIndex)
-			}
-		}
-	}
-	return out, nil
-}
-
-// mainRoutes lists the main table of one family; a kernel without IPv6 has none.
-func mainRoutes(family int) ([]netlink.Route, error) {
-	rs, err := rtnl.Dump(func() ([]netlink.Route, error) { return netlink.RouteList(nil, family) })
-	if family == netlink.FAMILY_V6 && errors.Is(err, unix.EOPNOTSUPP) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, fmt.Errorf("list routes: %w", err)
-	}
-	return rs, nil
-}
+// Guests returns the host-local networks: those of bridges without an uplink, such as Docker's, and each of the
+// host's own addresses. Any other source is external. Watch calls poke when the result may have changed.
+func (h *Host) Guests() ([]netip.Prefix, error) { return underlay.Guests() }
 
 // UnderlayMTUs returns, for each host given by its addresses, the lowest MTU of the interfaces and routes towards
 // it. Unroutable addresses are ignored. If none is routable, it uses the MTU of the default routes' interfaces, or
@@ -116,65 +28,69 @@ func (h *Host) UnderlayMTUs(hosts [][]netip.Addr) ([]int, error) {
 	if h.cache.underlay == nil || h.cache.watch == nil {
 		h.cache.underlay = map[netip.Addr]int{}
 	}
-	towards, known := h.cache.underlay, map[egress]int{}
-	otherwise, cached := towards[netip.Addr{}]
-	var err error
-	if !cached {
-		var links []int
-		links, err = defaultLinks()
-		for _, l := range links {
-			otherwise = smaller(otherwise, egress{l, 0}.mtuOf(known))
-		}
-		if err == nil {
-			towards[netip.Addr{}] = otherwise
-		}
-	}
-	nl := new(netlink.Handle) // opens a socket for each request, which costs more than the request
-	if len(hosts) > len(towards) {
-		if shared, err := netlink.NewHandle(unix.NETLINK_ROUTE); err == nil {
-			nl = shared
-			defer nl.Close()
-		}
-	}
-	mtus := make([]int, len(hosts))
-	for i, addrs := range hosts {
-		for _, a := range addrs {
-			if _, cached := towards[a]; !cached {
-				towards[a] = mtuTowards(nl, a, known)
-			}
-			mtus[i] = smaller(mtus[i], towards[a])
-		}
-		mtus[i] = cmp.Or(mtus[i], otherwise, defaultUnderlayMTU)
-	}
-	return mtus, err
+	return underlay.MTUs(hosts, h.cache.underlay)
 }
 
-// mtuTowards returns the lowest MTU of the routes to an address, or 0 if there is none.
-func mtuTowards(nl *netlink.Handle, a netip.Addr, known map[egress]int) (mtu int) {
-	routes, _ := nl.RouteGet(a.AsSlice())
-	for _, r := range routes {
-		mtu = smaller(mtu, egress{r.LinkIndex, r.MTU}.mtuOf(known))
-	}
-	return mtu
+// TunnelOverhead is WireGuard's overhead over IPv6 (40 + 8 + 32 bytes). An MTU that allows for it holds for both
+// address families.
+const TunnelOverhead = 80
+
+// RouteTo returns the interface through which this host sends to an address, and the tunnel MTU that this route allows.
+// The MTU is 0 if there is no route, or if it leads to this host itself or into the mesh. Unlike [Host.UnderlayMTUs],
+// RouteTo has no cache and never waits for [Host.Set].
+func RouteTo(a netip.Addr) (iface string, mtu int) {
+	iface, mtu = underlay.RouteTo(a)
+	return iface, max(mtu-TunnelOverhead, 0)
 }
 
-// smaller returns the smaller one of two MTUs; 0: not known.
-func smaller(a, b int) int { return min(cmp.Or(a, b), cmp.Or(b, a)) }
+// ViaDefaultRoute reports whether packets to an address take a default route, in any table. It is false if the address
+// has a route of its own, or none.
+func ViaDefaultRoute(a netip.Addr) bool { return underlay.ViaDefaultRoute(a) }
 
-// egress is an interface index and a route MTU; 0 means the interface's MTU.
-type egress struct{ link, mtu int }
+// Reaches reports whether the host has a route to a, other than weft's own.
+func (h *Host) Reaches(a netip.Addr) bool { return underlay.Reaches(a) }
 
-// mtuOf returns the MTU of an egress, or 0 if it does not leave the host. known caches earlier results.
-func (w egress) mtuOf(known map[egress]int) int {
-	mtu, ok := known[w]
-	if ok {
-		return mtu
+// Overlap is a network that this host has a route to or an address in, and that overlaps a given range.
+type Overlap struct {
+	Route netip.Prefix
+	Dev   string // its interface; empty: none, the route refuses
+	// Table is the routing table, or 0 for the main table. A policy rule gives it precedence over the main table,
+	// and thus over weft's routes there.
+	Table int
+}
+
+// Overlaps returns the host's other networks that overlap the IPv4 prefix p. It omits default routes in any table,
+// and networks contained in another one on the same interface.
+func (h *Host) Overlaps(p netip.Prefix) ([]Overlap, error) {
+	found, err := underlay.Overlaps(p)
+	var all []Overlap
+	for _, f := range found {
+		all = append(all, Overlap(f))
 	}
-	if l, err := netlink.LinkByIndex(w.link); err == nil {
-		if a := l.Attrs(); a.Flags&net.FlagLoopback == 0 && a.Flags&net.FlagUp != 0 && !linkname.IsOwn(a.Name) {
-			mtu = smaller(a.MTU, w.mtu)
-		}
+	return all, err
+}
+
+// Network is a prefix that this host has a route to or an address in.
+type Network struct {
+	Prefix  netip.Prefix
+	Dev     string // its interface; empty: none, the route refuses
+	NextHop bool   // the route leads through a router, so it does not put the host into the network
+	Docker  bool   // Dev is one of Docker's bridges
+}
+
+// Networks returns all of the host's other IPv4 networks but the default routes. Unlike Overlaps, it includes nested
+// ones, each after those that contain it.
+func (h *Host) Networks() ([]Network, error) {
+	found, err := underlay.Networks()
+	var all []Network
+	for _, f := range found {
+		all = append(all, Network(f))
 	}
-	known[w] = mtu
-	return mtu
+	return all, err
+}
+
+// FreeRange returns a private range that overlaps none of the host's networks, with the given prefix length if
+// possible.
+func (h *Host) FreeRange(bits int) (free netip.Prefix, found bool, err error) {
+	return underlay.FreeRange(bits)
 }

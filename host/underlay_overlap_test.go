@@ -82,28 +82,6 @@ ip route add 10.0.0.0/8 dev tun7 table 52; ip route add default dev tun7 table 5
 	}
 }
 
-func TestFreeRange(t *testing.T) {
-	for _, c := range []struct {
-		taken string
-		bits  int
-		want  string
-	}{
-		{"", 12, "10.64.0.0/12"},
-		{"0.0.0.0/0 0.0.0.0/1 10.40.0.0/20", 12, "10.64.0.0/12"},
-		{"10.70.0.0/16 10.80.0.0/24", 12, "10.96.0.0/12"},
-		{"10.0.0.0/8", 12, "172.16.0.0/12"},
-		{"10.0.0.0/8 172.17.0.0/16", 12, "172.24.0.0/13"},
-		{"10.0.0.0/8 172.16.0.0/12 192.168.0.0/16", 12, "100.64.0.0/12"},
-		{"10.0.0.0/8 172.16.0.0/12 192.168.0.0/16 100.64.0.0/10", 12, "invalid Prefix"},
-		{"192.168.48.0/24", 25, "10.64.0.0/25"},
-		{"", 8, "10.128.0.0/9"},
-	} {
-		if got, _ := freeRange(parsePrefixes(strings.Fields(c.taken)...), c.bits); got.String() != c.want {
-			t.Errorf("of length %d beside %q: %v, want %s", c.bits, c.taken, got, c.want)
-		}
-	}
-}
-
 // If a host network or a VPN overlaps the mesh's addresses, containers still reach containers, and the host's programs
 // still reach that network. Stop returns the remaining addresses to the host, but not to containers.
 func TestOverlapPreservesHostRoutes(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 	"weft/host/internal/rtnl"
+	"weft/host/internal/underlay"
 )
 
 // Watch calls poke when something changes that Set, Endpoints, Guests or UnderlayMTUs depend on: weft's
@@ -172,7 +173,7 @@ func (h *Host) ofNetwork(m syscall.NetlinkMessage) bool {
 		// Containers' interfaces and Docker's bridges come and go all the time. Any other interface
 		// may make a bridge lead out of this host, whatever its name.
 		otherName := !linkname.IsDockerBridge(name) && !strings.HasPrefix(name, "veth")
-		otherKind := !isGuestPort(l) && l.Type() != "bridge"
+		otherKind := !underlay.IsGuestPort(l) && l.Type() != "bridge"
 		return linkname.IsOwn(name) || otherName ||
 			otherKind
 	case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:

@@ -85,7 +85,8 @@ var ours = map[string][]string{
 	"host/internal/rtnl":          {},
 	"host/internal/netns":         {},
 	"host/internal/probe":         {"host/internal/netns", "host/internal/nft", "host/internal/rtnl"},
-	"host":                        {"host/internal/probe", "host/internal/netns", "host/internal/rtnl", "host/internal/foreign", "host/internal/linkname", "host/internal/nft", "internal/flowcache", "internal/dualstack"},
+	"host/internal/underlay":      {"host/internal/linkname", "host/internal/rtnl"},
+	"host":                        {"host/internal/underlay", "host/internal/probe", "host/internal/netns", "host/internal/rtnl", "host/internal/foreign", "host/internal/linkname", "host/internal/nft", "internal/flowcache", "internal/dualstack"},
 	"api":                         {"internal/httplog", "internal/limit"},
 	"integration":                 {"internal/dev/browser", "internal/dev/debianlab", "internal/dev/kernellab", "internal/netlab"},
 	"internal/dev/bench/datapath": {"internal/netlab", "internal/dev/bench/measure"},
@@ -173,7 +174,7 @@ var importers = map[string][]string{
 	"github.com/pires/go-proxyproto":      {"router/expose"},
 	"github.com/miekg/dns":                {"dns", "internal/dev/bench/scale"},
 	"github.com/moby/moby":                {"docker"},
-	"github.com/vishvananda":              {"host", "host/internal/foreign", "host/internal/nft", "host/internal/rtnl", "host/internal/netns", "internal/netlab"}, // tests do not build their hosts with the code under test
+	"github.com/vishvananda":              {"host", "host/internal/foreign", "host/internal/nft", "host/internal/rtnl", "host/internal/netns", "host/internal/underlay", "internal/netlab"}, // tests do not build their hosts with the code under test
 	"github.com/cilium/ebpf":              {"internal/flowcache"},
 	"github.com/google/nftables":          {"host", "host/internal/foreign", "host/internal/nft", "internal/netlab"},
 	"github.com/prometheus/client_golang": {"api"},

@@ -1,4 +1,4 @@
-package host
+package underlay
 
 import (
 	"fmt"
@@ -13,9 +13,9 @@ import (
 )
 
 // Guests returns the host-local networks: those of bridges without an uplink, such as Docker's, and each of the
-// host's own addresses. Any other source is external. Watch calls poke when the result may have changed.
-func (h *Host) Guests() ([]netip.Prefix, error) {
-	links, uplinks, err := interfaces()
+// host's own addresses. Any other source is external.
+func Guests() ([]netip.Prefix, error) {
+	links, uplinks, err := Interfaces()
 	if err != nil {
 		return nil, err
 	}
@@ -23,7 +23,7 @@ func (h *Host) Guests() ([]netip.Prefix, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}
-	inside := h.inside(links, uplinks)
+	inside := HostLocal(links, uplinks)
 	out := []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
 	for _, a := range addrs {
 		p := rtnl.PrefixOf(a.IPNet)
@@ -35,9 +35,9 @@ func (h *Host) Guests() ([]netip.Prefix, error) {
 	return out, nil
 }
 
-// inside returns the indexes of host-local interfaces: weft's own, container veths, and bridges (Docker, libvirt,
+// HostLocal returns the indexes of host-local interfaces: weft's own, container veths, and bridges (Docker, libvirt,
 // LXD, CNI). It excludes a bridge that carries a default route or has a port that may reach other machines.
-func (h *Host) inside(links []netlink.Link, uplinks []int) map[int]bool {
+func HostLocal(links []netlink.Link, uplinks []int) map[int]bool {
 	in := map[int]bool{}
 	for _, l := range links {
 		a := l.Attrs()
@@ -47,16 +47,16 @@ func (h *Host) inside(links []netlink.Link, uplinks []int) map[int]bool {
 		in[a.Index] = linkname.IsOwn(a.Name) || onlyGuests
 	}
 	for _, l := range links {
-		if m := l.Attrs().MasterIndex; m != 0 && !isGuestPort(l) {
+		if m := l.Attrs().MasterIndex; m != 0 && !IsGuestPort(l) {
 			in[m] = false
 		}
 	}
 	return in
 }
 
-// isGuestPort reports whether an interface connects a container or a virtual machine. Any other bridge port (a
+// IsGuestPort reports whether an interface connects a container or a virtual machine. Any other bridge port (a
 // NIC, VLAN, bond or tunnel) may reach other machines.
-func isGuestPort(l netlink.Link) bool {
+func IsGuestPort(l netlink.Link) bool {
 	return slices.Contains([]string{"veth", "tuntap", "dummy"}, l.Type()) && !isNICName(l.Attrs().Name)
 }
 

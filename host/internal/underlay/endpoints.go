@@ -1,0 +1,66 @@
+package underlay
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
+)
+
+// Endpoints returns the addresses at which other hosts may reach this one: the global unicast addresses of
+// interfaces that are up, except weft's own and host-local ones. Those of the default route's interface come
+// first, IPv4 before IPv6.
+func Endpoints() ([]netip.Addr, error) {
+	links, out, err := Interfaces()
+	if err != nil {
+		return nil, err
+	}
+	var found [4][]netip.Addr // the best first
+	inside := HostLocal(links, out)
+	for _, l := range links {
+		a := l.Attrs()
+		if a.Flags&net.FlagUp == 0 || a.Flags&net.FlagLoopback != 0 || inside[a.Index] {
+			continue
+		}
+		addrs, err := rtnl.Dump(func() ([]netlink.Addr, error) { return netlink.AddrList(l, netlink.FAMILY_ALL) })
+		if err != nil {
+			return nil, fmt.Errorf("list addresses of %s: %w", a.Name, err)
+		}
+		for _, ad := range addrs {
+			ip := rtnl.PrefixOf(ad.IPNet).Addr()
+			const passing = unix.IFA_F_TENTATIVE | unix.IFA_F_DADFAILED | unix.IFA_F_DEPRECATED
+			temporary := ip.Is6() && ad.Flags&unix.IFA_F_TEMPORARY != 0 // the same bit is IFA_F_SECONDARY for IPv4
+			if ip.IsGlobalUnicast() && ad.Flags&passing == 0 && !temporary {
+				rank := 0
+				if !slices.Contains(out, a.Index) {
+					rank += 2
+				}
+				if ip.Is6() {
+					rank++
+				}
+				found[rank] = append(found[rank], ip)
+			}
+		}
+	}
+	var addrs []netip.Addr
+	for _, a := range slices.Concat(found[:]...) {
+		if !slices.Contains(addrs, a) {
+			addrs = append(addrs, a)
+		}
+	}
+	return addrs, nil
+}
+
+// Interfaces returns all of the host's interfaces, and the indices of those that default routes leave by.
+func Interfaces() (links []netlink.Link, uplinks []int, err error) {
+	if links, err = rtnl.Dump(netlink.LinkList); err != nil {
+		return nil, nil, fmt.Errorf("list interfaces: %w", err)
+	}
+	uplinks, err = defaultLinks()
+	return links, uplinks, err
+}

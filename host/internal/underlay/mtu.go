@@ -1,0 +1,97 @@
+package underlay
+
+import (
+	"cmp"
+	"net"
+	"net/netip"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"weft/host/internal/linkname"
+)
+
+// defaultMTU is Ethernet's MTU, assumed if the uplink is unknown.
+const defaultMTU = 1500
+
+// MTUs returns, for each host given by its addresses, the lowest MTU of the interfaces and routes towards it.
+// Unroutable addresses are ignored. If none is routable, it uses the MTU of the default routes' interfaces, or else
+// 1,500. towards is the caller's cache, which MTUs reads and fills; it must not be nil.
+func MTUs(hosts [][]netip.Addr, towards map[netip.Addr]int) ([]int, error) {
+	known := map[egress]int{}
+	otherwise, cached := towards[netip.Addr{}]
+	var err error
+	if !cached {
+		var links []int
+		links, err = defaultLinks()
+		for _, l := range links {
+			otherwise = SmallerMTU(otherwise, egress{l, 0}.mtuOf(known))
+		}
+		if err == nil {
+			towards[netip.Addr{}] = otherwise
+		}
+	}
+	nl := new(netlink.Handle) // opens a socket for each request, which costs more than the request
+	if len(hosts) > len(towards) {
+		if shared, err := netlink.NewHandle(unix.NETLINK_ROUTE); err == nil {
+			nl = shared
+			defer nl.Close()
+		}
+	}
+	mtus := make([]int, len(hosts))
+	for i, addrs := range hosts {
+		for _, a := range addrs {
+			if _, cached := towards[a]; !cached {
+				towards[a] = mtuTowards(nl, a, known)
+			}
+			mtus[i] = SmallerMTU(mtus[i], towards[a])
+		}
+		mtus[i] = cmp.Or(mtus[i], otherwise, defaultMTU)
+	}
+	return mtus, err
+}
+
+// mtuTowards returns the lowest MTU of the routes to an address, or 0 if there is none.
+func mtuTowards(nl *netlink.Handle, a netip.Addr, known map[egress]int) (mtu int) {
+	routes, _ := nl.RouteGet(a.AsSlice())
+	for _, r := range routes {
+		mtu = SmallerMTU(mtu, egress{r.LinkIndex, r.MTU}.mtuOf(known))
+	}
+	return mtu
+}
+
+// SmallerMTU returns the smaller one of two MTUs; 0: not known.
+func SmallerMTU(a, b int) int { return min(cmp.Or(a, b), cmp.Or(b, a)) }
+
+// egress is an interface index and a route MTU; 0 means the interface's MTU.
+type egress struct{ link, mtu int }
+
+// mtuOf returns the MTU of an egress, or 0 if it does not leave the host. known caches earlier results.
+func (w egress) mtuOf(known map[egress]int) int {
+	mtu, ok := known[w]
+	if ok {
+		return mtu
+	}
+	if l, err := netlink.LinkByIndex(w.link); err == nil {
+		if a := l.Attrs(); a.Flags&net.FlagLoopback == 0 && a.Flags&net.FlagUp != 0 && !linkname.IsOwn(a.Name) {
+			mtu = SmallerMTU(a.MTU, w.mtu)
+		}
+	}
+	known[w] = mtu
+	return mtu
+}
+
+// RouteTo returns the interface and the MTU of the route to an address. The MTU is 0 if there is no route, or if it
+// leads to this host itself or into the mesh.
+func RouteTo(a netip.Addr) (iface string, mtu int) {
+	routes, err := netlink.RouteGet(a.AsSlice())
+	if err != nil || len(routes) == 0 {
+		return "", 0
+	}
+	l, err := netlink.LinkByIndex(routes[0].LinkIndex)
+	if err != nil {
+		return "", 0
+	}
+	mtu = egress{routes[0].LinkIndex, routes[0].MTU}.mtuOf(map[egress]int{})
+	return l.Attrs().Name, mtu
+}

@@ -1,0 +1,94 @@
+package underlay
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"weft/host/internal/linkname"
+	"weft/host/internal/rtnl"
+)
+
+// Gateway returns the IPv4 default gateway and this host's source address towards it. Both are invalid if there is
+// no gateway.
+func Gateway() (own, gateway netip.Addr) {
+	routes, err := mainRoutes(netlink.FAMILY_V4)
+	var egress netlink.Route
+	for _, r := range routes {
+		if rtnl.PrefixOf(r.Dst).Bits() <= 0 && (egress.Table == 0 || r.Priority < egress.Priority) {
+			egress = r
+		}
+	}
+	gateway, ok := netip.AddrFromSlice(egress.Gw)
+	if err != nil || !ok {
+		return netip.Addr{}, netip.Addr{}
+	}
+	to, err := netlink.RouteGet(egress.Gw)
+	if err != nil || len(to) == 0 {
+		return netip.Addr{}, netip.Addr{}
+	}
+	own, _ = netip.AddrFromSlice(to[0].Src)
+	return own.Unmap(), gateway.Unmap()
+}
+
+// ViaDefaultRoute reports whether packets to an address take a default route, in any table. It is false if the address
+// has a route of its own, or none.
+func ViaDefaultRoute(a netip.Addr) bool {
+	routes, err := netlink.RouteGetWithOptions(a.AsSlice(), &netlink.RouteGetOptions{FIBMatch: true})
+	if err != nil || len(routes) == 0 {
+		return false
+	}
+	return isDefaultRoute(rtnl.PrefixOf(routes[0].Dst))
+}
+
+// Reaches reports whether the host has a route to a, other than weft's own.
+func Reaches(a netip.Addr) bool {
+	routes, err := netlink.RouteGet(a.AsSlice())
+	if err != nil || len(routes) == 0 {
+		return false
+	}
+	l, err := netlink.LinkByIndex(routes[0].LinkIndex)
+	return err == nil && !linkname.IsOwn(l.Attrs().Name)
+}
+
+// isDefaultRoute reports whether p is a default route or part of one, such as a VPN's 0.0.0.0/1 and 128.0.0.0/1. No
+// private network is larger than 10.0.0.0/8.
+func isDefaultRoute(p netip.Prefix) bool { return p.Bits() < 8 }
+
+// defaultLinks are the interfaces of default routes.
+func defaultLinks() ([]int, error) {
+	var out []int
+	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
+		routes, err := mainRoutes(family)
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range routes {
+			if rtnl.PrefixOf(r.Dst).Bits() > 0 {
+				continue
+			}
+			if r.LinkIndex != 0 {
+				out = append(out, r.LinkIndex)
+			}
+			for _, hop := range r.MultiPath {
+				out = append(out, hop.LinkIndex)
+			}
+		}
+	}
+	return out, nil
+}
+
+// mainRoutes lists the main table of one family; a kernel without IPv6 has none.
+func mainRoutes(family int) ([]netlink.Route, error) {
+	rs, err := rtnl.Dump(func() ([]netlink.Route, error) { return netlink.RouteList(nil, family) })
+	if family == netlink.FAMILY_V6 && errors.Is(err, unix.EOPNOTSUPP) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("list routes: %w", err)
+	}
+	return rs, nil
+}
