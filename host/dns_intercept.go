@@ -11,18 +11,13 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/hold"
 	"weft/host/internal/netns"
-	"weft/host/internal/nft"
 	"weft/host/internal/rtnl"
 )
-
-// dockerResolver is the address of Docker's embedded DNS server in containers on user-defined networks. Docker
-// redirects it to a random port in the container's nat table.
-var dockerResolver = netip.MustParseAddrPort("127.0.0.11:53")
 
 // Interception redirects the DNS queries that a container sends to Docker's embedded resolver to sockets that the
 // router holds in the container's network namespace.
@@ -30,14 +25,14 @@ type Interception struct {
 	udp     *net.UDPConn
 	tcp     *net.TCPListener
 	sandbox *netns.Sandbox
-	lease   *ruleLease
+	lease   *hold.Lease
 }
 
 // InterceptDNS starts intercepting in the network namespace at path, and takes over from a previous
 // interception there. The namespace lives until Close or Suspend. If this process dies, the effect is
 // that of Suspend.
 func (h *Host) InterceptDNS(path string) (*Interception, error) {
-	return h.interceptDNS(path, leaseTimeout)
+	return h.interceptDNS(path, hold.Timeout)
 }
 
 func (h *Host) interceptDNS(path string, timeout time.Duration) (_ *Interception, err error) {
@@ -60,26 +55,18 @@ func (h *Host) interceptDNS(path string, timeout time.Duration) (_ *Interception
 	if err := i.sandbox.Run(i.listen); err != nil {
 		return nil, err
 	}
-	rules := &interceptRules{udp: i.udp.LocalAddr().(*net.UDPAddr).Port, tcp: i.tcp.Addr().(*net.TCPAddr).Port}
-	lease := &ruleLease{
-		leaseScope: dnsScope,
-		log:        h.log.With("netns", path),
-		socket:     i.udp,
-		timeout:    timeout,
-		write:      rules.write,
-	}
-	inside := nftables.WithNetNSFd(i.sandbox.FD())
-	if err = lease.start(inside); errors.Is(err, unix.EOPNOTSUPP) {
+	redirect := hold.Redirect{Log: h.log.With("netns", path), UDP: i.udp, TCP: i.tcp, Timeout: timeout}
+	i.lease, err = redirect.Start(i.sandbox)
+	if errors.Is(err, unix.EOPNOTSUPP) {
 		h.log.Warn(
 			"the kernel has no conntrack zones: DNS clients that keep their socket may not survive a router restart",
 			"netns", path, "missing", "CONFIG_NF_CONNTRACK_ZONES")
-		rules.noZones = true
-		err = lease.start(inside)
+		redirect.NoZones = true
+		i.lease, err = redirect.Start(i.sandbox)
 	}
 	if err != nil {
 		return nil, err
 	}
-	i.lease = lease
 	return i, nil
 }
 
@@ -91,11 +78,11 @@ func RemoveInterception(path string) error {
 		return err
 	}
 	defer s.Close()
-	return dnsScope.delete(nft.NewConn(nftables.WithNetNSFd(s.FD())))
+	return hold.RemoveRedirect(s)
 }
 
 func (i *Interception) listen() (err error) {
-	at := netip.AddrPortFrom(dockerResolver.Addr(), 0)
+	at := netip.AddrPortFrom(hold.DockerResolver.Addr(), 0)
 	if i.udp, err = net.ListenUDP("udp4", net.UDPAddrFromAddrPort(at)); err != nil {
 		return err
 	}
@@ -110,12 +97,12 @@ func (i *Interception) Sockets() (*net.UDPConn, *net.TCPListener) { return i.udp
 func (i *Interception) Dial(ctx context.Context, network string) (conn net.Conn, err error) {
 	d := net.Dialer{Control: func(_, _ string, c syscall.RawConn) (err error) {
 		ctl := c.Control(func(fd uintptr) {
-			err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, interceptMark)
+			err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, hold.Mark)
 		})
 		return errors.Join(ctl, err)
 	}}
 	err = i.sandbox.Run(func() error {
-		conn, err = d.DialContext(ctx, network, dockerResolver.String())
+		conn, err = d.DialContext(ctx, network, hold.DockerResolver.String())
 		return err
 	})
 	return conn, err
@@ -192,7 +179,7 @@ func (i *Interception) Suspend() error { return i.end(true) }
 func (i *Interception) end(keep bool) error {
 	var errs []error
 	if i.lease != nil {
-		errs = append(errs, i.lease.end(keep))
+		errs = append(errs, i.lease.End(keep))
 	}
 	if i.udp != nil {
 		errs = append(errs, i.udp.Close())

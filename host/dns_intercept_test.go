@@ -16,6 +16,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"weft/host/internal/hold"
 )
 
 // serveWord answers each packet and each connection with a word, until its sockets are closed.
@@ -172,7 +174,7 @@ func newResolverClient(t *testing.T) (*space, net.Conn) {
 	t.Helper()
 	c := newSpace(t)
 	c.engineIn()
-	kept, err := c.dial("udp", dockerResolver.String(), patience)
+	kept, err := c.dial("udp", hold.DockerResolver.String(), patience)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -189,7 +191,7 @@ func TestInterceptDNS(t *testing.T) {
 		"removed after a stop": func(i *Interception) error { return errors.Join(i.Suspend(), RemoveInterception(c.path())) },
 	} {
 		c.nft("table ip weft-dns {}") // as an earlier release leaves it
-		i := c.intercept("weft", leaseTimeout)
+		i := c.intercept("weft", hold.Timeout)
 		c.answeredBy("weft", kept)
 		for _, network := range []string{"udp", "tcp"} {
 			if got := heard(i.Dial(t.Context(), network)); got != "engine" {
@@ -226,7 +228,7 @@ func TestInterceptAcrossRestart(t *testing.T) {
 	}
 	connecting := make(chan string)
 	go func() { connecting <- c.who("tcp") }()
-	c.queriesGet(dockerResolver.String(), true)
+	c.queriesGet(hold.DockerResolver.String(), true)
 	if got, err := exchange(kept, moment); !os.IsTimeout(err) {
 		t.Errorf("between routers the kept socket gets %q, %v", got, err)
 	}
@@ -246,14 +248,14 @@ func TestInterceptExpires(t *testing.T) {
 	c.intercept("first", moment).Suspend()
 	awaitAnswer(t, kept, "engine")
 	c.answeredBy("engine", kept)
-	c.intercept("second", leaseTimeout)
+	c.intercept("second", hold.Timeout)
 	c.answeredBy("second", kept)
 }
 
 // A running router renews a lease that has expired, and restores rules that were deleted.
 func TestInterceptRenews(t *testing.T) {
 	c, kept := newResolverClient(t)
-	c.intercept("weft", leaseTimeout)
+	c.intercept("weft", hold.Timeout)
 	for _, damage := range []string{"flush set ip weft-resolver lease", "delete table ip weft-resolver"} {
 		c.nft(damage)
 		awaitAnswer(t, kept, "weft")
@@ -276,13 +278,15 @@ func awaitAnswer(t *testing.T, c net.Conn, want string) {
 // The rules for a kernel without conntrack zones redirect new flows.
 func TestInterceptWithoutZones(t *testing.T) {
 	c, _ := newResolverClient(t)
-	i := c.intercept("weft", leaseTimeout)
-	i.lease.mu.Lock()
-	i.lease.write = (&interceptRules{i.lease.self().Port, i.tcp.Addr().(*net.TCPAddr).Port, true}).write
-	err := i.lease.installLocked()
-	i.lease.mu.Unlock()
+	i := c.intercept("weft", hold.Timeout)
+	err := i.lease.End(true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	redirect := hold.Redirect{Log: slog.New(slog.DiscardHandler), UDP: i.udp, TCP: i.tcp, Timeout: hold.Timeout, NoZones: true}
+	i.lease, err = redirect.Start(i.sandbox)
 	if rules := c.run("nft", "list", "ruleset"); err != nil || strings.Contains(rules, "zone") {
-		t.Fatalf("installLocked = %v, want nil and no zone in the rules:\n%s", err, rules)
+		t.Fatalf("Start = %v, want nil and no zone in the rules:\n%s", err, rules)
 	}
 	for _, network := range []string{"udp", "tcp"} {
 		if got := c.who(network); got != "weft" {

@@ -9,11 +9,12 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netlink"
 
+	"weft/host/internal/hold"
 	"weft/host/internal/nft"
 )
 
 // errorMark selects the containers' routing tables for an ICMP error.
-const errorMark = interceptMark + 1
+const errorMark = hold.Mark + 1
 
 // exposedErrors returns the chain that reroutes the ICMP errors with which this host answers traffic between
 // containers. The kernel routes them like the host's own traffic, into the exposure, which knows no such connection.

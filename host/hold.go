@@ -1,69 +1,41 @@
 package host
 
 import (
-	"errors"
-	"fmt"
-	"net"
+	"net/netip"
 	"slices"
-	"sync"
 
-	"weft/host/internal/nft"
+	"weft/host/internal/hold"
 )
 
-// hold keeps a lease in the host's own network namespace for a list of listeners. While the lease lasts, clients of a
-// closed listener get no error, so they retry until the next router answers.
-type hold[Listener comparable] struct {
-	mu        sync.Mutex // guards the fields below
-	listeners []Listener
-	lease     *ruleLease
+// HoldDNS arranges that queries to these IPv4 addresses of the host are dropped, rather than refused,
+// for up to 14 s after this process exits, so that clients retry until the next router answers. It
+// takes the complete list and is idempotent. [Host.SuspendDNS], [Host.Stop] and [Host.Remove] end it.
+func (h *Host) HoldDNS(servers []netip.AddrPort) error {
+	servers = slices.DeleteFunc(sortedDNS(servers), func(s netip.AddrPort) bool { return !s.Addr().Is4() })
+	return h.dnsHold.Set(h.log, servers)
 }
 
-// set replaces the current lease by l, which has the rules for the given listeners, unless those have not changed. It
-// provides the socket and the timeout of l.
-func (h *hold[Listener]) set(listeners []Listener, l *ruleLease) (err error) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if slices.Equal(listeners, h.listeners) {
-		return nil
-	}
-	if err := h.endLocked(len(listeners) > 0); err != nil || len(listeners) == 0 {
-		return err
-	}
-	l.timeout = leaseTimeout
-	if l.socket, err = net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)}); err == nil {
-		if err = l.start(); err != nil {
-			l.socket.Close()
-		}
-	}
-	if err != nil {
-		return fmt.Errorf("install the %s for restarts: %w", l.what, err)
-	}
-	h.listeners, h.lease = listeners, l
-	return nil
+// SuspendDNS starts the 14 s of [Host.HoldDNS] now. It is for a router that exits to be restarted.
+func (h *Host) SuspendDNS() error { return h.dnsHold.Suspend() }
+
+// HeldPort is a port on which this process listens in the host's own network namespace.
+type HeldPort struct {
+	Addr netip.Addr // invalid or "::": all addresses; 0.0.0.0: all IPv4 addresses
+	Port uint16
+	UDP  bool
 }
 
-// suspend renews the lease for the last time.
-func (h *hold[Listener]) suspend() error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.endLocked(true)
+// HoldPorts arranges that new connections and datagrams to these ports are ignored, rather than refused, while
+// nothing listens there and for up to 14 s after this process exits. Clients then retry until the next router answers.
+// It admits nothing, and the host's firewall still rejects whom it did before. HoldPorts takes the complete list and is
+// idempotent. [Host.SuspendPorts], [Host.Stop] and [Host.Remove] end it.
+func (h *Host) HoldPorts(ports []HeldPort) error {
+	var held []hold.Port
+	for _, p := range ports {
+		held = append(held, hold.Port(p))
+	}
+	return h.portHold.Set(h.log, held)
 }
 
-// remove deletes the rules of a scope, even if a previous router wrote them.
-func (h *hold[Listener]) remove(scope leaseScope) error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.lease == nil {
-		return scope.delete(nft.NewConn())
-	}
-	return h.endLocked(false)
-}
-
-func (h *hold[Listener]) endLocked(keep bool) error {
-	l := h.lease
-	if l == nil {
-		return nil
-	}
-	h.listeners, h.lease = nil, nil
-	return errors.Join(l.end(keep), l.socket.Close())
-}
+// SuspendPorts starts the 14 s of [Host.HoldPorts] now. It is for a router that exits to be restarted.
+func (h *Host) SuspendPorts() error { return h.portHold.Suspend() }

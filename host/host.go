@@ -11,6 +11,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"weft/host/internal/hold"
 	"weft/host/internal/linkname"
 	"weft/host/internal/nft"
 	"weft/host/internal/rtnl"
@@ -57,8 +58,8 @@ type Host struct {
 	log           *slog.Logger
 	tracer        *Tracer
 	refusal       atomic.Pointer[Refusal] // of the last Set; nil: none
-	dnsHold       hold[netip.AddrPort]
-	portHold      hold[HeldPort]
+	dnsHold       hold.DNS
+	portHold      hold.Ports
 	mu            sync.Mutex // one change at a time; guards the fields below
 	cache         cache
 	sysctls       sysctls
@@ -194,8 +195,7 @@ func (h *Host) Remove() error {
 	if h.tables.KernelLacksNFTables() {
 		return errors.Join(errs...)
 	}
-	errs = append(errs, h.writeAccepts(nil, false), h.tables.DeleteAll(), h.dnsHold.remove(dnsScope),
-		h.portHold.remove(portScope))
+	errs = append(errs, h.writeAccepts(nil, false), h.tables.DeleteAll(), h.dnsHold.Remove(), h.portHold.Remove())
 	return errors.Join(errs...)
 }
 
@@ -211,7 +211,7 @@ func (h *Host) Stop() error {
 		return errors.Join(deleteLink(Tunnel), deleteLink(hostLink), h.leaveToContainers())
 	}
 	return errors.Join(deleteLink(Tunnel), deleteLink(hostLink), h.keepLocalReplicas(), h.leaveToContainers(),
-		h.openToHost(), h.stopFastPath(), h.dnsHold.remove(dnsScope), h.portHold.remove(portScope))
+		h.openToHost(), h.stopFastPath(), h.dnsHold.Remove(), h.portHold.Remove())
 }
 
 // AddWireGuard creates a kernel WireGuard interface. The error matches errors.ErrUnsupported if the kernel lacks

@@ -86,7 +86,8 @@ var ours = map[string][]string{
 	"host/internal/netns":         {},
 	"host/internal/probe":         {"host/internal/netns", "host/internal/nft", "host/internal/rtnl"},
 	"host/internal/underlay":      {"host/internal/linkname", "host/internal/rtnl"},
-	"host":                        {"host/internal/underlay", "host/internal/probe", "host/internal/netns", "host/internal/rtnl", "host/internal/foreign", "host/internal/linkname", "host/internal/nft", "internal/flowcache", "internal/dualstack"},
+	"host/internal/hold":          {"host/internal/netns", "host/internal/nft"},
+	"host":                        {"host/internal/hold", "host/internal/underlay", "host/internal/probe", "host/internal/netns", "host/internal/rtnl", "host/internal/foreign", "host/internal/linkname", "host/internal/nft", "internal/flowcache", "internal/dualstack"},
 	"api":                         {"internal/httplog", "internal/limit"},
 	"integration":                 {"internal/dev/browser", "internal/dev/debianlab", "internal/dev/kernellab", "internal/netlab"},
 	"internal/dev/bench/datapath": {"internal/netlab", "internal/dev/bench/measure"},
@@ -176,7 +177,7 @@ var importers = map[string][]string{
 	"github.com/moby/moby":                {"docker"},
 	"github.com/vishvananda":              {"host", "host/internal/foreign", "host/internal/nft", "host/internal/rtnl", "host/internal/netns", "host/internal/underlay", "internal/netlab"}, // tests do not build their hosts with the code under test
 	"github.com/cilium/ebpf":              {"internal/flowcache"},
-	"github.com/google/nftables":          {"host", "host/internal/foreign", "host/internal/nft", "internal/netlab"},
+	"github.com/google/nftables":          {"host", "host/internal/foreign", "host/internal/nft", "host/internal/hold", "internal/netlab"},
 	"github.com/prometheus/client_golang": {"api"},
 	"go.etcd.io/bbolt":                    {"internal/statedb", "internal/dev/bench/churn"},
 	"github.com/skip2/go-qrcode":          {"cmd/weft"},

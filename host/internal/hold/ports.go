@@ -1,6 +1,7 @@
-package host
+package hold
 
 import (
+	"log/slog"
 	"net/netip"
 	"slices"
 	"time"
@@ -12,8 +13,8 @@ import (
 	"weft/host/internal/nft"
 )
 
-// HeldPort is a port on which this process listens in the host's own network namespace.
-type HeldPort struct {
+// Port is a port on which this process listens in the host's own network namespace.
+type Port struct {
 	Addr netip.Addr // invalid or "::": all addresses; 0.0.0.0: all IPv4 addresses
 	Port uint16
 	UDP  bool
@@ -27,22 +28,21 @@ var portScope = leaseScope{
 	keyType: nftables.TypePktType,
 }
 
-// HoldPorts arranges that new connections and datagrams to these ports are ignored, rather than refused, while
-// nothing listens there and for up to 14 s after this process exits. Clients then retry until the next router answers.
-// It admits nothing, and the host's firewall still rejects whom it did before. HoldPorts takes the complete list and is
-// idempotent. [Host.SuspendPorts], [Host.Stop] and [Host.Remove] end it.
-func (h *Host) HoldPorts(ports []HeldPort) error {
-	ports = slices.Clone(ports)
-	l := &ruleLease{leaseScope: portScope, log: h.log}
+// Ports holds published ports. The zero value holds none.
+type Ports struct{ hold[Port] }
+
+// Set holds exactly these ports. It is idempotent, and keeps the slice.
+func (p *Ports) Set(log *slog.Logger, ports []Port) error {
+	l := &Lease{leaseScope: portScope, log: log}
 	l.write = func(conn *nftables.Conn, renewal nft.Rule) { writePortHold(conn, renewal, ports) }
 	for _, v := range ipVersions {
 		l.sets = append(l.sets, nftables.Set{Name: v.set, KeyType: v.addrType, Size: maxAdmitted})
 	}
-	return h.portHold.set(ports, l)
+	return p.set(ports, l)
 }
 
-// SuspendPorts starts the 14 s of [Host.HoldPorts] now. It is for a router that exits to be restarted.
-func (h *Host) SuspendPorts() error { return h.portHold.suspend() }
+// Remove deletes the rules, even if a previous router wrote them.
+func (p *Ports) Remove() error { return p.remove(portScope) }
 
 // ipVersion holds what the rules of a hold need to know of IPv4 or IPv6.
 type ipVersion struct {
@@ -65,12 +65,14 @@ const (
 	admittedFor = time.Second
 	// maxAdmitted limits each set of clients. Further ones are refused during a restart.
 	maxAdmitted = 65535
+	// afterFilters follows other programs' filter and NAT chains.
+	afterFilters = 300
 )
 
 // writePortHold queues the rules of a hold. A port without a listener cannot be told from a firewall's reject rule by
 // the error that it sends. So the last chain at the input hook records the clients that the firewall has let through,
 // and only the errors for those are dropped.
-func writePortHold(conn *nftables.Conn, renewal nft.Rule, ports []HeldPort) {
+func writePortHold(conn *nftables.Conn, renewal nft.Rule, ports []Port) {
 	input := nft.Chain{Name: "input", Hook: nftables.ChainHookInput, Priority: afterFilters}
 	output := nft.Chain{Name: "raw", Hook: nftables.ChainHookOutput, Priority: beforeRaw, Rules: []nft.Rule{renewal}}
 	for _, v := range ipVersions {
@@ -95,7 +97,7 @@ func refusal() nft.Match {
 }
 
 // admit records the sender of a datagram or a connection request while the lease lasts.
-func (v ipVersion) admit(p HeldPort) nft.Rule {
+func (v ipVersion) admit(p Port) nft.Rule {
 	parts := []nft.Match{{Needs: []string{v.proto}}}
 	if p.UDP {
 		parts = append(parts, nft.Dport("udp", int(p.Port)))
@@ -113,7 +115,7 @@ func (v ipVersion) admit(p HeldPort) nft.Rule {
 }
 
 // silence drops the error with which the kernel refuses a recorded client.
-func (v ipVersion) silence(p HeldPort) nft.Rule {
+func (v ipVersion) silence(p Port) nft.Rule {
 	const quoted = 8 // after the ICMP header
 	admitted := nft.Match{Needs: []string{v.proto},
 		Exprs: []expr.Any{nft.Network(v.daddr, v.addrType.Bytes, nft.Reg1), nft.Lookup(v.set)}}

@@ -1,21 +1,60 @@
-package host
+package hold
 
 import (
 	"encoding/binary"
+	"log/slog"
+	"net"
+	"net/netip"
+	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
+	"weft/host/internal/netns"
 	"weft/host/internal/nft"
 )
 
 const (
-	// interceptMark is on the router's own packets: queries for Docker's resolver, and lease renewals.
-	interceptMark = 0x77656674
+	// Mark is on the router's own packets: queries for Docker's resolver, and lease renewals.
+	Mark = 0x77656674
 	// beforeDocker is just before Docker's nat chains.
 	beforeDocker = -101
 )
+
+// DockerResolver is the address of Docker's embedded DNS server in containers on user-defined networks. Docker
+// redirects it to a random port in the container's nat table.
+var DockerResolver = netip.MustParseAddrPort("127.0.0.11:53")
+
+// Redirect describes the rules that send a container's queries for Docker's resolver to the router's sockets in its
+// network namespace.
+type Redirect struct {
+	Log     *slog.Logger
+	UDP     *net.UDPConn // also sends the renewals
+	TCP     *net.TCPListener
+	Timeout time.Duration // of the lease
+	NoZones bool          // the kernel lacks CONFIG_NF_CONNTRACK_ZONES
+}
+
+// Start writes the rules in place of a previous router's. If the kernel has no conntrack zones and NoZones is false,
+// the error matches unix.EOPNOTSUPP.
+func (r Redirect) Start(s *netns.Sandbox) (*Lease, error) {
+	rules := &interceptRules{
+		udp:     r.UDP.LocalAddr().(*net.UDPAddr).Port,
+		tcp:     r.TCP.Addr().(*net.TCPAddr).Port,
+		noZones: r.NoZones,
+	}
+	lease := &Lease{leaseScope: dnsScope, log: r.Log, socket: r.UDP, timeout: r.Timeout, write: rules.write}
+	if err := lease.start(nftables.WithNetNSFd(s.FD())); err != nil {
+		return nil, err
+	}
+	return lease, nil
+}
+
+// RemoveRedirect deletes the rules that a router has left in a container, if there are any.
+func RemoveRedirect(s *netns.Sandbox) error {
+	return dnsScope.delete(nft.NewConn(nftables.WithNetNSFd(s.FD())))
+}
 
 // interceptRules redirect queries for Docker's resolver to the router's ports while the lease lasts.
 //
@@ -32,7 +71,7 @@ func (r *interceptRules) write(conn *nftables.Conn, renewal nft.Rule) {
 	// Earlier releases leave this table behind when they crash on Linux before 5.12.
 	conn.DelTable(conn.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: nft.TableName + "-dns"}))
 
-	server, port := dockerResolver.Addr(), int(dockerResolver.Port())
+	server, port := DockerResolver.Addr(), int(DockerResolver.Port())
 	toServer := nft.Match{Exprs: []expr.Any{nft.Network(nft.Daddr, 4, nft.Reg1), nft.Equal(server.AsSlice()...)}}
 	own := nft.NewRule("", fromRouter, nft.Accept)
 	zones, nat := []nft.Rule{own}, []nft.Rule{own}
@@ -76,7 +115,7 @@ func inZone(zone int) nft.Match {
 // toPort redirects a flow to another port at the address of Docker's resolver.
 func toPort(port int) nft.Match {
 	return nft.Match{Exprs: []expr.Any{
-		&expr.Immediate{Register: nft.Reg1, Data: dockerResolver.Addr().AsSlice()},
+		&expr.Immediate{Register: nft.Reg1, Data: DockerResolver.Addr().AsSlice()},
 		&expr.Immediate{Register: nft.Reg2, Data: nft.PortBytes(port)},
 		&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: nft.Reg1, RegProtoMin: nft.Reg2}}}
 }

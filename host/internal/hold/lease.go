@@ -1,4 +1,4 @@
-package host
+package hold
 
 import (
 	"encoding/binary"
@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -19,8 +18,8 @@ import (
 )
 
 const (
-	// A lease expires 12 to 14 s after a crash: later than a restart of 10 s, and within 15 s.
-	leaseTimeout = 14 * time.Second
+	// Timeout makes a lease expire 12 to 14 s after a crash: later than a restart of 10 s, and within 15 s.
+	Timeout      = 14 * time.Second
 	leaseRenewal = 2 * time.Second
 
 	// leaseSet has one element while the lease lasts: a property that every packet in question has.
@@ -30,10 +29,6 @@ const (
 	beforeRaw = -301
 )
 
-// leaseTable holds the leased rules, in a container's network namespace or in the host's. It has no owner: on the host
-// it has no effect while the router runs, and release 0.3.0 could not write to a persistent table.
-var leaseTable = &nftables.Table{Family: nftables.TableFamilyIPv4, Name: nft.TableName + "-resolver"}
-
 // leaseScope is the table of a lease, and the packet property that is the key of its one element.
 type leaseScope struct {
 	what    string // for log messages
@@ -42,16 +37,14 @@ type leaseScope struct {
 	keyType nftables.SetDatatype
 }
 
-var dnsScope = leaseScope{"DNS rules", leaseTable, expr.MetaKeyPROTOCOL, nftables.TypeEtherType}
-
 func (s leaseScope) name() string { return nft.FamilyNames[s.table.Family] + " " + s.table.Name }
 
-// ruleLease keeps rules active while this process runs, and for a short time afterwards. The rules
+// Lease keeps rules active while this process runs, and for a short time afterwards. The rules
 // depend on a set element with a timeout, so the kernel disables them without help from any process.
 //
 // The lease is renewed by a datagram that a rule records and drops. That is much cheaper than an
 // nftables transaction, and reveals a deleted table, because the datagram is then not dropped.
-type ruleLease struct {
+type Lease struct {
 	leaseScope
 	sets    []nftables.Set // further ones, which the rules fill
 	log     *slog.Logger
@@ -69,7 +62,7 @@ type ruleLease struct {
 }
 
 // start replaces a previous router's rules in one transaction, and keeps renewing the lease.
-func (l *ruleLease) start(options ...nftables.ConnOption) (err error) {
+func (l *Lease) start(options ...nftables.ConnOption) (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conn, err = nft.Open(options...); err != nil {
@@ -87,7 +80,7 @@ func untilRenewal() time.Duration {
 	return leaseRenewal - time.Duration(time.Now().UnixNano())%leaseRenewal
 }
 
-func (l *ruleLease) installLocked() error {
+func (l *Lease) installLocked() error {
 	conn := l.conn.Conn()
 	conn.AddTable(l.table)
 	var err error
@@ -106,23 +99,23 @@ func (l *ruleLease) installLocked() error {
 	return err
 }
 
-func (l *ruleLease) renewalRule() nft.Rule {
+func (l *Lease) renewalRule() nft.Rule {
 	update := nft.Match{Exprs: []expr.Any{nft.Meta(l.key, nft.Reg1),
 		&expr.Dynset{SrcRegKey: nft.Reg1, SetName: leaseSet, Operation: unix.NFT_DYNSET_OP_UPDATE, Timeout: l.timeout}}}
 	return nft.NewRule("renew the lease", fromRouter, nft.Dport("udp", l.self().Port), update, discard)
 }
 
-func (l *ruleLease) self() *net.UDPAddr { return l.socket.LocalAddr().(*net.UDPAddr) }
+func (l *Lease) self() *net.UDPAddr { return l.socket.LocalAddr().(*net.UDPAddr) }
 
 // renew sends one renewal, and reports whether the rule was there to receive it.
-func (l *ruleLease) renew() (received bool, err error) {
+func (l *Lease) renew() (received bool, err error) {
 	header := unix.Cmsghdr{Level: unix.SOL_SOCKET, Type: unix.SO_MARK}
 	header.SetLen(unix.CmsgLen(4))
 	mark, err := binary.Append(nil, binary.NativeEndian, header)
 	if err != nil {
 		return false, err
 	}
-	_, _, err = l.socket.WriteMsgUDP([]byte{0}, binary.NativeEndian.AppendUint32(mark, interceptMark), l.self())
+	_, _, err = l.socket.WriteMsgUDP([]byte{0}, binary.NativeEndian.AppendUint32(mark, Mark), l.self())
 	if errors.Is(err, unix.EPERM) { // dropped by netfilter
 		return true, nil
 	}
@@ -130,7 +123,7 @@ func (l *ruleLease) renew() (received bool, err error) {
 }
 
 // tick renews the lease, and restores the rules if another program has flushed them.
-func (l *ruleLease) tick() {
+func (l *Lease) tick() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.conn == nil {
@@ -149,9 +142,9 @@ func (l *ruleLease) tick() {
 	l.timer.Reset(untilRenewal())
 }
 
-// end stops the renewals. With keep, the rules stay active for one more timeout; without it, they are
+// End stops the renewals. With keep, the rules stay active for one more timeout; without it, they are
 // deleted. It is idempotent, and does not close the socket.
-func (l *ruleLease) end(keep bool) (err error) {
+func (l *Lease) End(keep bool) (err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	conn := l.conn
@@ -177,43 +170,8 @@ func (s leaseScope) delete(conn *nftables.Conn) error {
 	return nil
 }
 
-// writeRawChain queues the chain that sees locally sent packets before conntrack does. An existing
-// chain is refilled rather than recreated: unregistering a hook takes milliseconds per container.
-func writeRawChain(conn *nftables.Conn, rules ...[]nft.Rule) {
-	c := nft.Chain{Name: "raw", Hook: nftables.ChainHookOutput, Priority: beforeRaw, Rules: slices.Concat(rules...)}
-	conn.AddChain(c.Kernel(leaseTable))
-	c.Fill(conn, leaseTable)
-}
-
-// silenceRules drop the errors with which the kernel refuses queries to a leased server whose sockets
-// are closed. A client then retries after its timeout, instead of failing or asking another server.
-// Resets of established connections, whose sequence number is not 0, pass: those clients reconnect.
-func silenceRules(server netip.Addr, udp, tcp int) []nft.Rule {
-	const (
-		portUnreachable = 3
-		quotedPort      = 8 + 20 + 2 // after the ICMP header, the quoted IP header and the source port
-	)
-	return []nft.Rule{
-		nft.NewRule("", leased(nft.Saddr, server),
-			nft.TransportIs(0, []byte{nft.ICMPUnreachable}, "icmp"),
-			nft.TransportIs(1, []byte{portUnreachable}, "icmp"),
-			nft.TransportIs(quotedPort, nft.PortBytes(udp), "icmp"), discard),
-		nft.NewRule("", leased(nft.Saddr, server), nft.Sport("tcp", tcp),
-			refusal(), discard),
-	}
-}
-
-// leased matches a server's address while the lease lasts. It omits the check for IPv4, which nft(8)
-// cannot list in an IPv4 table.
-func leased(offset uint32, server netip.Addr) nft.Match {
-	return nft.Match{Exprs: []expr.Any{
-		nft.Network(offset, 4, nft.Reg1), nft.Equal(server.AsSlice()...),
-		nft.Meta(expr.MetaKeyPROTOCOL, nft.Reg1), nft.Lookup(leaseSet),
-	}}
-}
-
 var (
-	fromRouter = nft.MetaIs(expr.MetaKeyMARK, binary.NativeEndian.AppendUint32(nil, interceptMark)...)
+	fromRouter = nft.MetaIs(expr.MetaKeyMARK, binary.NativeEndian.AppendUint32(nil, Mark)...)
 	// discard drops a packet without counting it.
 	discard = nft.Match{Exprs: []expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}}}
 )
