@@ -119,7 +119,7 @@ func (h *Host) Attach(p Port) (mac string, err error) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	defer h.flushFastPath()                // flows may lead to a pair that is replaced
+	defer h.fast.flush()                   // flows may lead to a pair that is replaced
 	delete(h.cache.ports, VethName(p.Key)) // until it is right
 	s, err := netns.Open(p.NetNS)
 	if err != nil {
@@ -153,7 +153,7 @@ func (h *Host) Attach(p Port) (mac string, err error) {
 		h.sysctls.set(name, "ipv6/conf/LINK/disable_ipv6 1"),
 		rtnl.SetMTU(rtnl.Host, outer, p.MTU),
 		setPort(outer, br, p.mac()),
-		h.restoreHairpin(name),
+		h.hairpins.restore(name),
 		configureContainer(s, inner, p))
 	if errors.Is(err, errFull) {
 		return "", errors.Join(errFull, deleteLink(name))
@@ -164,7 +164,7 @@ func (h *Host) Attach(p Port) (mac string, err error) {
 	if err != nil {
 		return "", fmt.Errorf("attach %s: %w", name, err)
 	}
-	h.attachFastPathTo(outer, p)
+	h.fast.attachPort(outer, p)
 	if h.cache.watch != nil {
 		h.cache.ports[name] = p
 	}

@@ -140,7 +140,7 @@ func (h *Host) setLocal(c Config) (done bool, err error) {
 	if err := errors.Join(
 		applyRoutes(rtnl.Host, planRoutes(routesOf(before), routesOf(after))),
 		changeNeighbours(br, before.neighbours(), after.neighbours()),
-		h.changeHairpins(h.hairpins, c),
+		h.hairpins.change(h.hairpins.wanted, c),
 	); err != nil {
 		return true, err
 	}
@@ -219,7 +219,7 @@ func (h *Host) firewallChanges() func(syscall.NetlinkMessage) bool {
 
 // networkChanged reports whether a NETLINK_ROUTE event describes a change that is not in the cache.
 func (h *Host) networkChanged(m syscall.NetlinkMessage) bool {
-	if !h.ofNetwork(m) {
+	if !ofNetwork(m) {
 		return false
 	}
 	h.mu.Lock()

@@ -21,9 +21,9 @@ type dnsListener struct {
 // from it, so replies need no conntrack entry.
 func (d dnsListener) reserved() bool { return d.addr.Port() < 1024 }
 
-// dnsListeners returns the DNS addresses that exist on the host. Containers reach each through weft's bridge, or
+// findDNSListeners returns the DNS addresses that exist on the host. Containers reach each through weft's bridge, or
 // through the interface that has the address.
-func (h *Host) dnsListeners(c Config) ([]dnsListener, error) {
+func findDNSListeners(c Config) ([]dnsListener, error) {
 	links, err := linksOf(c.DNS)
 	if err != nil {
 		return nil, err
@@ -61,7 +61,7 @@ func (h *Host) untracked(c Config) (free []dnsListener, statefulChain string, er
 	if statefulChain, err = foreign.StatefulChain(); err != nil || statefulChain != "" {
 		return nil, statefulChain, err
 	}
-	all, err := h.dnsListeners(c)
+	all, err := findDNSListeners(c)
 	for _, d := range all {
 		if d.reserved() {
 			free = append(free, d)

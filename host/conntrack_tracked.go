@@ -1,18 +1,13 @@
 package host
 
 import (
-	"errors"
-	"fmt"
 	"net/netip"
 	"slices"
 
 	"github.com/google/nftables/expr"
-	"github.com/vishvananda/netlink"
-	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"weft/host/internal/nft"
-	"weft/host/internal/rtnl"
 	"weft/internal/prefixes"
 )
 
@@ -121,68 +116,4 @@ func (c *Config) hairpinPorts() map[string]bool {
 		}
 	}
 	return ports
-}
-
-// changeHairpins updates the ports whose hairpin mode differs from that in have. Attach sets the mode of ports that
-// do not exist yet.
-func (h *Host) changeHairpins(have map[string]bool, c Config) error {
-	h.hairpins = c.hairpinPorts()
-	var errs []error
-	for name := range have {
-		if !h.hairpins[name] {
-			errs = append(errs, setHairpin(name, false))
-		}
-	}
-	for name := range h.hairpins {
-		if !have[name] {
-			errs = append(errs, setHairpin(name, true))
-		}
-	}
-	return errors.Join(errs...)
-}
-
-// setHairpins is changeHairpins with the modes that the kernel reports.
-func (h *Host) setHairpins(c Config) error {
-	if h.hairpins != nil && len(h.hairpins) == 0 && !c.mayTranslate() {
-		return nil // unused before and after
-	}
-	messages, err := rtnl.Dump(func() ([][]byte, error) {
-		req := nl.NewNetlinkRequest(unix.RTM_GETLINK, unix.NLM_F_DUMP)
-		req.AddData(nl.NewIfInfomsg(unix.AF_BRIDGE))
-		return req.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWLINK)
-	})
-	if err != nil {
-		return fmt.Errorf("list bridge ports: %w", err)
-	}
-	have := map[string]bool{}
-	for _, m := range messages {
-		l, err := netlink.LinkDeserialize(&unix.NlMsghdr{Type: unix.RTM_NEWLINK}, m)
-		if err != nil {
-			return fmt.Errorf("list bridge ports: %w", err)
-		}
-		if a := l.Attrs(); isVethName(a.Name) && a.Protinfo != nil && a.Protinfo.Hairpin {
-			have[a.Name] = true
-		}
-	}
-	return h.changeHairpins(have, c)
-}
-
-// restoreHairpin enables hairpin mode on a port that has just been added to the bridge, if Set has asked for it.
-func (h *Host) restoreHairpin(name string) error {
-	if !h.hairpins[name] {
-		return nil
-	}
-	return setHairpin(name, true)
-}
-
-// setHairpin does nothing if the interface is missing or not yet a port of the bridge.
-func setHairpin(name string, on bool) error {
-	l, err := rtnl.FindLink(rtnl.Host, name)
-	if l == nil || err != nil || l.Attrs().MasterIndex == 0 {
-		return err
-	}
-	if err := netlink.LinkSetHairpin(l, on); err != nil {
-		return ignoreGone(fmt.Errorf("set hairpin mode of %s: %w", name, err))
-	}
-	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
@@ -32,10 +33,10 @@ type Interception struct {
 // interception there. The namespace lives until Close or Suspend. If this process dies, the effect is
 // that of Suspend.
 func (h *Host) InterceptDNS(path string) (*Interception, error) {
-	return h.interceptDNS(path, hold.Timeout)
+	return interceptDNS(h.log, path, hold.Timeout)
 }
 
-func (h *Host) interceptDNS(path string, timeout time.Duration) (_ *Interception, err error) {
+func interceptDNS(log *slog.Logger, path string, timeout time.Duration) (_ *Interception, err error) {
 	i := new(Interception)
 	if i.sandbox, err = netns.Open(path); err != nil {
 		return nil, err
@@ -55,10 +56,10 @@ func (h *Host) interceptDNS(path string, timeout time.Duration) (_ *Interception
 	if err := i.sandbox.Run(i.listen); err != nil {
 		return nil, err
 	}
-	redirect := hold.Redirect{Log: h.log.With("netns", path), UDP: i.udp, TCP: i.tcp, Timeout: timeout}
+	redirect := hold.Redirect{Log: log.With("netns", path), UDP: i.udp, TCP: i.tcp, Timeout: timeout}
 	i.lease, err = redirect.Start(i.sandbox)
 	if errors.Is(err, unix.EOPNOTSUPP) {
-		h.log.Warn(
+		log.Warn(
 			"the kernel has no conntrack zones: DNS clients that keep their socket may not survive a router restart",
 			"netns", path, "missing", "CONFIG_NF_CONNTRACK_ZONES")
 		redirect.NoZones = true

@@ -108,7 +108,7 @@ func heard(c net.Conn, err error) string {
 // intercept starts an interception that answers with a word.
 func (s *space) intercept(word string, timeout time.Duration) *Interception {
 	s.t.Helper()
-	i, err := New(slog.New(slog.DiscardHandler)).interceptDNS(s.path(), timeout)
+	i, err := interceptDNS(slog.New(slog.DiscardHandler), s.path(), timeout)
 	if err != nil {
 		s.t.Fatal(err)
 	}

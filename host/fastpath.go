@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math"
 	"net"
@@ -46,6 +47,7 @@ type FastPathStatus struct {
 
 // fastPath is the state of the fast path. Host.mu guards all but status.
 type fastPath struct {
+	log     *slog.Logger
 	flows   *flowcache.Cache // nil: off
 	removed bool             // it is off, and no interface has the filters of an earlier process
 	failed  map[string]error // by interface
@@ -105,7 +107,7 @@ func (h *Host) FastPath() FastPathStatus {
 	return FastPathStatus{Reason: "not loaded"}
 }
 
-// turnOff releases the programs. Those that are attached keep running until removeFastPath.
+// turnOff releases the programs. Those that are attached keep running until remove.
 func (f *fastPath) turnOff(reason string) {
 	if f.flows != nil {
 		_ = f.flows.Close() // nothing is buffered
@@ -136,21 +138,21 @@ func (f *fastPath) forgetDeparted(before, now []Local) {
 	}
 }
 
-// usesFastPath reports whether c gets the fast path. A node tracks all connections, so it would cache nothing.
-func (h *Host) usesFastPath(c Config) bool {
+// usedFor reports whether c gets the fast path. A node tracks all connections, so it would cache nothing.
+func (f *fastPath) usedFor(c Config) bool {
 	if c.Node.Enabled {
-		h.fast.turnOff("not used in node mode")
+		f.turnOff("not used in node mode")
 	}
-	return h.fast.flows != nil
+	return f.flows != nil
 }
 
-// flushFastPath makes the next packet of every flow take the normal path.
-func (h *Host) flushFastPath() {
-	if h.fast.flows == nil {
+// flush makes the next packet of every flow take the normal path.
+func (f *fastPath) flush() {
+	if f.flows == nil {
 		return
 	}
-	if err := h.fast.flows.Flush(); err != nil {
-		h.log.Warn("a change may take effect late", "dur", flowMaxAge, "err", err)
+	if err := f.flows.Flush(); err != nil {
+		f.log.Warn("a change may take effect late", "dur", flowMaxAge, "err", err)
 	}
 }
 
@@ -174,31 +176,31 @@ func (c *Config) withFastPath(t nft.Table) nft.Table {
 	return t
 }
 
-// setFastPath attaches the fast path to the tunnel, or removes it from all interfaces.
-func (h *Host) setFastPath(c Config) error {
+// set attaches the fast path to the tunnel, or removes it from all interfaces.
+func (f *fastPath) set(c Config) error {
 	if !c.fastPath {
-		return h.removeFastPath()
+		return f.remove()
 	}
 	tunnel, err := rtnl.FindLink(rtnl.Host, Tunnel)
 	if tunnel != nil {
-		h.attachFastPath(tunnel, flowcache.Tunnel)
+		f.attach(tunnel, flowcache.Tunnel)
 	}
 	return err
 }
 
-// attachFastPathTo is attachFastPath for a container's interface.
-func (h *Host) attachFastPathTo(outer netlink.Link, p Port) {
-	if h.fast.flows != nil && !p.NoFastPath {
-		h.attachFastPath(outer, flowcache.Veth)
+// attachPort is attach for a container's interface.
+func (f *fastPath) attachPort(outer netlink.Link, p Port) {
+	if f.flows != nil && !p.NoFastPath {
+		f.attach(outer, flowcache.Veth)
 	}
 }
 
-// attachFastPath attaches the programs to an interface, in place of any earlier ones. A failure only leaves its
+// attach attaches the programs to an interface, in place of any earlier ones. A failure only leaves its
 // traffic on the normal path, so it goes to the log and the status instead of the caller.
-func (h *Host) attachFastPath(l netlink.Link, kind flowcache.Link) {
+func (f *fastPath) attach(l netlink.Link, kind flowcache.Link) {
 	name := l.Attrs().Name
-	h.fast.removed = false
-	ingress, egress := h.fast.flows.Programs(kind)
+	f.removed = false
+	ingress, egress := f.flows.Programs(kind)
 	var err error
 	if kind == flowcache.Veth {
 		err = yieldToQdisc(l)
@@ -208,27 +210,27 @@ func (h *Host) attachFastPath(l netlink.Link, kind flowcache.Link) {
 	}
 	switch err = ignoreGone(err); {
 	case err == nil:
-		delete(h.fast.failed, name)
+		delete(f.failed, name)
 	case errors.Is(err, errNoModule):
-		h.log.Info("the fast path is inactive", "reason", err)
-		h.fast.turnOff(err.Error())
+		f.log.Info("the fast path is inactive", "reason", err)
+		f.turnOff(err.Error())
 		return
 	default:
-		if h.fast.failed[name] == nil {
-			h.log.Warn("an interface does not use the fast path", "name", name, "err", err)
+		if f.failed[name] == nil {
+			f.log.Warn("an interface does not use the fast path", "name", name, "err", err)
 		}
-		h.fast.failed[name] = fmt.Errorf("attach to %s: %w", name, err)
+		f.failed[name] = fmt.Errorf("attach to %s: %w", name, err)
 	}
-	h.fast.updateStatus()
+	f.updateStatus()
 }
 
-// removeFastPath removes the programs from all interfaces, whichever process attached them.
-func (h *Host) removeFastPath() error {
-	if h.fast.removed {
+// remove removes the programs from all interfaces, whichever process attached them.
+func (f *fastPath) remove() error {
+	if f.removed {
 		return nil
 	}
 	err := removeAllFilters()
-	h.fast.removed = err == nil
+	f.removed = err == nil
 	return err
 }
 
@@ -241,7 +243,7 @@ func (h *Host) stopFastPath() error {
 	conn.FlushChain(marking)
 	conn.DelChain(marking)
 	if err := conn.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
-		return errors.Join(fmt.Errorf("delete chain %s: %w", fastPathChain, err), h.removeFastPath())
+		return errors.Join(fmt.Errorf("delete chain %s: %w", fastPathChain, err), h.fast.remove())
 	}
-	return h.removeFastPath()
+	return h.fast.remove()
 }

@@ -3,6 +3,7 @@ package host
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 
 	"github.com/google/nftables"
@@ -167,14 +168,14 @@ func xtPort(proto byte, from, to [2]uint16) nft.Match {
 // lastResort.
 func (h *Host) setAccepts(c Config) error {
 	defer h.tracer.follow(c.traffic())
-	listeners, err := h.dnsListeners(c)
+	listeners, err := findDNSListeners(c)
 	if err != nil {
 		return err
 	}
-	return h.writeAccepts(c.accepts(listeners), c.Node.Enabled)
+	return writeAccepts(h.log, c.accepts(listeners), c.Node.Enabled)
 }
 
-func (h *Host) writeAccepts(want map[iptablesChain][][]expr.Any, node bool) error {
+func writeAccepts(log *slog.Logger, want map[iptablesChain][][]expr.Any, node bool) error {
 	conn := nft.NewConn()
 	chains, err := foreign.ReadChains(conn, func(c *nftables.Chain) bool {
 		return foreign.IsIptables(c) || foreign.IsDockerUser(c)
@@ -196,7 +197,7 @@ func (h *Host) writeAccepts(want map[iptablesChain][][]expr.Any, node bool) erro
 			place, misplaced = behindDockerUser(c)
 		}
 		if misplaced || !holds(c, mine) {
-			h.log.Info("writing accept rules to a firewall chain",
+			log.Info("writing accept rules to a firewall chain",
 				"table", c.Table.Name, "chain", c.Name, "rules", len(mine), "last", last)
 			errs = append(errs, replaceOurs(conn, c, mine, place))
 		}

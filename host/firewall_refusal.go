@@ -156,7 +156,7 @@ func (h *Host) withhold(c Config, r Refusal) error {
 		errs = append(errs, h.lowerLocked())
 	case r.Stale: // the bridge would flood the packets for a container that has left to all others
 		c.Local = r.Admitted
-		errs = append(errs, h.setNeighbours(c))
+		errs = append(errs, setNeighbours(c))
 	}
 	return errors.Join(errs...)
 }

@@ -65,21 +65,29 @@ type Host struct {
 	sysctls       sysctls
 	statefulChain string // another firewall's chain that may need conntrack for DNS
 	oneTable      bool   // the kernel has no policy rules, and so no tables but the main one
-	exitsClosed   bool   // no interface forwards because of an exported route
 	noTimeouts    bool   // the kernel has no conntrack timeout policies
 
-	hairpins  map[string]bool // ports that need hairpin mode; nil before the first Set
-	applied   *Config         // of the last Set; nil before it, and after Stop or Remove
-	enforced  *Config         // what the main tables covered when the kernel last accepted them; nil likewise
-	policy    *Policy         // the last one that was written
-	balancing *balancing      // of the last SetServices
-	fast      fastPath
-	tables    *nft.Writer
+	applied    *Config    // of the last Set; nil before it, and after Stop or Remove
+	enforced   *Config    // what the main tables covered when the kernel last accepted them; nil likewise
+	policy     *Policy    // the last one that was written
+	balancing  *balancing // of the last SetServices
+	fast       fastPath
+	hairpins   hairpins
+	forwarding forwarding
+	tables     *nft.Writer
 }
 
 // New returns a Host. It does not access the kernel.
 func New(log *slog.Logger) *Host {
-	return &Host{log: log, tracer: newTracer(log), sysctls: sysctls{}, tables: nft.NewWriter(log, tableExisted)}
+	dirs := sysctls{}
+	return &Host{
+		log:        log,
+		tracer:     newTracer(log),
+		sysctls:    dirs,
+		fast:       fastPath{log: log},
+		forwarding: forwarding{sysctls: dirs},
+		tables:     nft.NewWriter(log, tableExisted),
+	}
 }
 
 // Set reconciles the host with c, writing only the differences. It continues after errors and returns all of them.
@@ -99,7 +107,7 @@ func (h *Host) Set(c Config) error {
 }
 
 func (h *Host) setLocked(c Config) error {
-	c.Local, c.balancing, c.fastPath = slices.Clone(c.Local), h.balancing, h.usesFastPath(c)
+	c.Local, c.balancing, c.fastPath = slices.Clone(c.Local), h.balancing, h.fast.usedFor(c)
 	if h.applied != nil {
 		c.grants = h.applied.grants
 		h.fast.forgetDeparted(h.applied.Local, c.Local)
@@ -109,7 +117,7 @@ func (h *Host) setLocked(c Config) error {
 		h.adoptConnections(containers)
 		defer h.adoptConnections(containers) // those that were opened meanwhile
 	}
-	defer h.flushFastPath()
+	defer h.fast.flush()
 	was := h.enforced
 	defer func() { h.endReroutedFlows(was, h.enforced) }()
 	h.applied = &c
@@ -152,12 +160,12 @@ func (h *Host) setAll(c Config) error {
 	_, err = h.prunePins(c)
 	do(err)
 	do(h.setBridge(c))
-	do(h.setNeighbours(c))
-	do(h.setHairpins(c))
+	do(setNeighbours(c))
+	do(h.hairpins.set(c))
 	up, err := h.setTunnel(c)
 	do(err)
-	do(h.setFastPath(c))
-	do(h.openExits(c.exits))
+	do(h.fast.set(c))
+	do(h.forwarding.open(c.exits))
 	// Packets for an accepted route that is left out must reach the firewall, rather than a node's default route.
 	routes := append(c.withClientRoutes(c.narrowed(inTables(c.routes(up), own)), up), wanted.acceptedRoutes(up)...)
 	do(h.setHostRoutes(slices.Concat(c.withoutExposed(routes), c.exposedRoutes(), c.serviceRoutes()), c.DNS, allRoutes))
@@ -181,7 +189,7 @@ func (h *Host) Remove() error {
 	h.refusal.Store(nil)
 
 	var errs []error
-	errs = append(errs, deleteLink(Tunnel), deleteLink(hostLink), h.closeExits(nil))
+	errs = append(errs, deleteLink(Tunnel), deleteLink(hostLink), h.forwarding.close(nil))
 	links, err := rtnl.Dump(netlink.LinkList)
 	if err != nil {
 		errs = append(errs, fmt.Errorf("list interfaces: %w", err))
@@ -195,7 +203,7 @@ func (h *Host) Remove() error {
 	if h.tables.KernelLacksNFTables() {
 		return errors.Join(errs...)
 	}
-	errs = append(errs, h.writeAccepts(nil, false), h.tables.DeleteAll(), h.dnsHold.Remove(), h.portHold.Remove())
+	errs = append(errs, writeAccepts(h.log, nil, false), h.tables.DeleteAll(), h.dnsHold.Remove(), h.portHold.Remove())
 	return errors.Join(errs...)
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"net"
 	"net/netip"
 	"os"
@@ -123,7 +124,7 @@ func (h *Host) setTunnel(c Config) (up bool, err error) {
 	if _, err := os.Stat("/proc/sys/net/ipv6/conf/" + Tunnel); errors.Is(err, fs.ErrNotExist) {
 		return false, errNoIPv6
 	}
-	h.removeQdisc(l)
+	removeQdisc(h.log, l)
 	mtu, _ := c.tunnelMTU()
 	errs := []error{
 		rtnl.SetMTU(rtnl.Host, l, mtu), // first: at an MTU below 1,280 there is no IPv6 to set
@@ -148,7 +149,7 @@ func (h *Host) setTunnel(c Config) (up bool, err error) {
 // removeQdisc gives a new TUN interface the noqueue qdisc, which kernel WireGuard has anyway. The interface has a queue
 // of its own and drops packets when that is full, so a default qdisc only adds to the cost of each packet. One that
 // the operator has configured stays.
-func (h *Host) removeQdisc(l netlink.Link) {
+func removeQdisc(log *slog.Logger, l netlink.Link) {
 	if l.Type() != "tuntap" || l.Attrs().Flags&net.FlagUp != 0 {
 		return
 	}
@@ -159,7 +160,7 @@ func (h *Host) removeQdisc(l netlink.Link) {
 		err = netlink.QdiscAdd(&netlink.GenericQdisc{QdiscAttrs: root, QdiscType: "noqueue"})
 	}
 	if err != nil {
-		h.log.Info("the tunnel keeps its default qdisc, which is slightly slower", "err", err)
+		log.Info("the tunnel keeps its default qdisc, which is slightly slower", "err", err)
 	}
 }
 

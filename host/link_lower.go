@@ -22,14 +22,14 @@ func (h *Host) Lower() error {
 }
 
 func (h *Host) lowerLocked() error {
-	defer h.flushFastPath()
+	defer h.fast.flush()
 	h.cache.config = nil
 	var errs []error
 	for _, name := range []string{Bridge, Tunnel} {
 		errs = append(errs, setDown(name))
 		errs = append(errs, ignoreGone(h.sysctls.set(name, "ipv4/conf/LINK/forwarding 0")))
 	}
-	return errors.Join(append(errs, h.closeExits(nil))...)
+	return errors.Join(append(errs, h.forwarding.close(nil))...)
 }
 
 // setDown succeeds if the interface does not exist.

@@ -36,7 +36,7 @@ func (c *Config) neighbours() map[netip.Addr]string {
 }
 
 // setNeighbours makes the bridge's permanent entries match.
-func (h *Host) setNeighbours(c Config) error {
+func setNeighbours(c Config) error {
 	br, err := rtnl.FindLink(rtnl.Host, Bridge)
 	if br == nil || err != nil {
 		return err // reported by setBridge

@@ -29,6 +29,12 @@ type exits struct {
 	bridges map[string][]net.HardwareAddr
 }
 
+// forwarding turns IPv4 forwarding on and off on the exits. Host.mu guards it.
+type forwarding struct {
+	sysctls sysctls // shared with the Host
+	closed  bool    // no interface forwards because of an exported route
+}
+
 // openedByWeft is the value that weft gives an interface's forwarding sysctl. The kernel treats it like 1, and it tells
 // the next router which interfaces to restore. Enabling net.ipv4.ip_forward, as Docker does, overwrites it.
 const openedByWeft = "87"
@@ -79,7 +85,7 @@ func linkTowards(a netip.Addr) netlink.Link {
 
 // findExits returns the exits of the exported routes. Host-local interfaces, such as Docker's bridges, are never among
 // them.
-func (h *Host) findExits(exported []Route) (e exits, err error) {
+func (f *forwarding) findExits(exported []Route) (e exits, err error) {
 	if len(exported) == 0 {
 		return e, nil
 	}
@@ -106,7 +112,7 @@ func (h *Host) findExits(exported []Route) (e exits, err error) {
 			continue
 		}
 		e.all = append(e.all, a.Name)
-		if v := h.forwarding(a.Name); v == "0" || v == openedByWeft {
+		if v := f.read(a.Name); v == "0" || v == openedByWeft {
 			e.addOpened(l, links)
 		}
 	}
@@ -128,15 +134,15 @@ func (e *exits) addOpened(l netlink.Link, all []netlink.Link) {
 // exitsToConfine returns the exits of the exported routes, and closes all others before their rules are removed. An
 // interface that it cannot close still counts as opened, so that the firewall keeps confining it.
 func (h *Host) exitsToConfine(exported []Route) (exits, error) {
-	e, findErr := h.findExits(exported)
-	closeErr := h.closeExits(e.opened)
+	e, findErr := h.forwarding.findExits(exported)
+	closeErr := h.forwarding.close(e.opened)
 	if closeErr == nil {
 		return e, findErr
 	}
 	links, _, listErr := underlay.Interfaces()
 	for _, l := range links {
 		name := l.Attrs().Name
-		if !linkname.IsOwn(name) && !slices.Contains(e.opened, name) && h.forwarding(name) == openedByWeft {
+		if !linkname.IsOwn(name) && !slices.Contains(e.opened, name) && h.forwarding.read(name) == openedByWeft {
 			e.addOpened(l, links)
 		}
 	}
@@ -177,9 +183,9 @@ func (e exits) confine() (rules []nft.Rule) {
 	return rules
 }
 
-// forwarding returns an interface's IPv4 forwarding sysctl, or "" if the interface is gone.
-func (h *Host) forwarding(link string) string {
-	dir, err := h.sysctls.dir("ipv4/conf")
+// read returns an interface's IPv4 forwarding sysctl, or "" if the interface is gone.
+func (f *forwarding) read(link string) string {
+	dir, err := f.sysctls.dir("ipv4/conf")
 	if err != nil {
 		return ""
 	}
@@ -187,27 +193,27 @@ func (h *Host) forwarding(link string) string {
 	return strings.TrimSpace(string(b))
 }
 
-// openExits enables forwarding on the exits. The firewall must already confine them.
-func (h *Host) openExits(e exits) error {
+// open enables forwarding on the exits. The firewall must already confine them.
+func (f *forwarding) open(e exits) error {
 	var errs []error
 	for _, name := range e.opened {
-		h.exitsClosed = false
-		errs = append(errs, h.sysctls.set(name, "ipv4/conf/LINK/forwarding "+openedByWeft))
+		f.closed = false
+		errs = append(errs, f.sysctls.set(name, "ipv4/conf/LINK/forwarding "+openedByWeft))
 	}
 	if len(e.all) > 0 { // see exportChains
 		for _, name := range []string{Bridge, Tunnel} {
-			errs = append(errs, ignoreGone(h.sysctls.set(name, "ipv4/conf/LINK/src_valid_mark 1")))
+			errs = append(errs, ignoreGone(f.sysctls.set(name, "ipv4/conf/LINK/src_valid_mark 1")))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// closeExits disables forwarding again on the interfaces that weft has opened, except those in keep.
-func (h *Host) closeExits(keep []string) error {
-	if h.exitsClosed {
+// close disables forwarding again on the interfaces that weft has opened, except those in keep.
+func (f *forwarding) close(keep []string) error {
+	if f.closed {
 		return nil
 	}
-	dir, err := h.sysctls.dir("ipv4/conf")
+	dir, err := f.sysctls.dir("ipv4/conf")
 	var links []fs.DirEntry
 	if err == nil {
 		links, err = fs.ReadDir(dir.FS(), ".")
@@ -217,11 +223,11 @@ func (h *Host) closeExits(keep []string) error {
 	}
 	for _, l := range links {
 		name := l.Name()
-		if !linkname.IsOwn(name) && !slices.Contains(keep, name) && h.forwarding(name) == openedByWeft {
-			err = errors.Join(err, ignoreGone(h.sysctls.set(name, "ipv4/conf/LINK/forwarding 0")))
+		if !linkname.IsOwn(name) && !slices.Contains(keep, name) && f.read(name) == openedByWeft {
+			err = errors.Join(err, ignoreGone(f.sysctls.set(name, "ipv4/conf/LINK/forwarding 0")))
 		}
 	}
-	h.exitsClosed = err == nil && len(keep) == 0
+	f.closed = err == nil && len(keep) == 0
 	return err
 }
 

@@ -148,7 +148,7 @@ func hasEvents(s *nl.NetlinkSocket) bool {
 }
 
 // ofNetwork reports whether an event of NETLINK_ROUTE can matter.
-func (h *Host) ofNetwork(m syscall.NetlinkMessage) bool {
+func ofNetwork(m syscall.NetlinkMessage) bool {
 	switch m.Header.Type {
 	case unix.RTM_NEWADDR, unix.RTM_DELADDR:
 		return !ownLink(m.Data, unix.SizeofIfAddrmsg, unix.IFA_ADDRESS)

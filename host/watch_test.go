@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"fmt"
-	"log/slog"
 	"strings"
 	"syscall"
 	"testing"
@@ -159,7 +158,6 @@ func TestRecreatedBridgeKeepsItsMAC(t *testing.T) {
 }
 
 func TestNetlinkEventFilter(t *testing.T) {
-	h := New(slog.New(slog.DiscardHandler))
 	table := func(name string) []byte {
 		return append([]byte{2, 0, 0, 0, byte(5 + len(name)), 0, 1, 0}, name+"\x00"...)
 	}
@@ -174,7 +172,7 @@ func TestNetlinkEventFilter(t *testing.T) {
 	}
 	cached := make([]byte, unix.SizeofRtMsg)
 	cached[4] = unix.RT_TABLE_LOCAL
-	if h.ofNetwork(syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: unix.RTM_NEWROUTE}, Data: cached}) {
+	if ofNetwork(syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: unix.RTM_NEWROUTE}, Data: cached}) {
 		t.Error("a route of table local matters")
 	}
 	link := func(name, kind string) syscall.NetlinkMessage {
@@ -194,14 +192,13 @@ func TestNetlinkEventFilter(t *testing.T) {
 		{"docker0", "bridge", false}, {"br-0123456789ab", "bridge", false}, {"vethabc", "veth", false},
 		{"br-port", "vxlan", true}, {"vethport", "", true}, // these may be ports of a bridge
 	} {
-		if got := h.ofNetwork(link(c.name, c.kind)); got != c.want {
+		if got := ofNetwork(link(c.name, c.kind)); got != c.want {
 			t.Errorf("ofNetwork(%s of kind %q) = %t, want %t", c.name, c.kind, got, c.want)
 		}
 	}
 }
 
 func FuzzEvents(f *testing.F) {
-	h := New(slog.New(slog.DiscardHandler))
 	f.Add(uint16(unix.RTM_NEWLINK), make([]byte, 40))
 	f.Add(uint16(unix.RTM_NEWROUTE), make([]byte, 12))
 	f.Add(uint16(unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_NEWRULE), []byte("\x02\x00\x00\x00\x09\x00\x01\x00weft\x00"))
@@ -212,7 +209,7 @@ func FuzzEvents(f *testing.F) {
 			return // the kernel writes the attributes, and the library parses them
 		}
 		m := syscall.NetlinkMessage{Header: syscall.NlMsghdr{Type: kind}, Data: data}
-		h.ofNetwork(m)
+		ofNetwork(m)
 		ofFirewall(m)
 		if s := firstString(data); strings.Contains(s, "\x00") {
 			t.Errorf("firstString = %q, want no NUL byte", s)

@@ -1,0 +1,81 @@
+package host
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
+)
+
+// hairpins sets the hairpin mode of the bridge's ports: see Config.hairpinPorts. Host.mu guards it.
+type hairpins struct {
+	wanted map[string]bool // ports that need hairpin mode; nil before the first Set
+}
+
+// change updates the ports whose hairpin mode differs from that in have. Attach sets the mode of ports that
+// do not exist yet.
+func (p *hairpins) change(have map[string]bool, c Config) error {
+	p.wanted = c.hairpinPorts()
+	var errs []error
+	for name := range have {
+		if !p.wanted[name] {
+			errs = append(errs, setHairpin(name, false))
+		}
+	}
+	for name := range p.wanted {
+		if !have[name] {
+			errs = append(errs, setHairpin(name, true))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// set is change with the modes that the kernel reports.
+func (p *hairpins) set(c Config) error {
+	if p.wanted != nil && len(p.wanted) == 0 && !c.mayTranslate() {
+		return nil // unused before and after
+	}
+	messages, err := rtnl.Dump(func() ([][]byte, error) {
+		req := nl.NewNetlinkRequest(unix.RTM_GETLINK, unix.NLM_F_DUMP)
+		req.AddData(nl.NewIfInfomsg(unix.AF_BRIDGE))
+		return req.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWLINK)
+	})
+	if err != nil {
+		return fmt.Errorf("list bridge ports: %w", err)
+	}
+	have := map[string]bool{}
+	for _, m := range messages {
+		l, err := netlink.LinkDeserialize(&unix.NlMsghdr{Type: unix.RTM_NEWLINK}, m)
+		if err != nil {
+			return fmt.Errorf("list bridge ports: %w", err)
+		}
+		if a := l.Attrs(); isVethName(a.Name) && a.Protinfo != nil && a.Protinfo.Hairpin {
+			have[a.Name] = true
+		}
+	}
+	return p.change(have, c)
+}
+
+// restore enables hairpin mode on a port that has just been added to the bridge, if Set has asked for it.
+func (p *hairpins) restore(name string) error {
+	if !p.wanted[name] {
+		return nil
+	}
+	return setHairpin(name, true)
+}
+
+// setHairpin does nothing if the interface is missing or not yet a port of the bridge.
+func setHairpin(name string, on bool) error {
+	l, err := rtnl.FindLink(rtnl.Host, name)
+	if l == nil || err != nil || l.Attrs().MasterIndex == 0 {
+		return err
+	}
+	if err := netlink.LinkSetHairpin(l, on); err != nil {
+		return ignoreGone(fmt.Errorf("set hairpin mode of %s: %w", name, err))
+	}
+	return nil
+}
