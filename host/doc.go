@@ -24,14 +24,20 @@
 //     firewall_write.go and firewall_refusal.go decide what is connected if the kernel refuses a table.
 //   - access_*, networkpolicy*: access rules and Kubernetes NetworkPolicy.
 //   - conntrack*: which flows are tracked, and their entries.
-//   - attach*: a container's interface. netns* opens network namespaces, and containerfile.go reads files in one.
+//   - attach*: a container's interface. netns_own*: a [Namespace] that the router owns.
 //   - link*, route*: the bridge and the tunnel interface; routes and policy rules.
-//   - dns_*, hold*: DNS interception in containers; ports that stay silent while the router restarts.
+//   - dns_intercept.go: DNS interception in containers.
 //   - vip*, subnetroutes*, exposure*, clients.go, node.go, catalog.go, fastpath*, ipv6*: optional features.
-//   - underlay*, probe*: read-only questions about the host's other networks; doctor's TCP probes.
+//   - hold.go, netns.go, probe.go, underlay.go: the exported API of the internal packages with those names.
 //
-// The layers below know nothing of [Config]: internal/nft builds and writes nftables tables, internal/foreign reads
-// other programs' firewalls, and internal/linkname has the interface names that they share with this package.
+// The packages under internal know nothing of [Config], and never take the Host's mutex:
+//
+//   - nft builds and writes nftables tables, and foreign reads other programs' firewalls.
+//   - hold has the leased rules that intercept DNS queries and keep ports silent while the router restarts.
+//   - underlay answers read-only questions about the host's other networks.
+//   - probe has doctor's TCP probes.
+//   - netns opens network namespaces, and reads files in containers.
+//   - rtnl has the netlink helpers, and linkname the interface names, that they share with this package.
 //
 // # Packet flow
 //
