@@ -21,27 +21,27 @@ const MethodChoose = "networks.choose"
 
 const (
 	chooseTimeout = 4 * time.Second // on a fast link
-	// promiseTime outlasts Docker's request, within which the caller announces the network or gives up.
-	promiseTime = 30 * time.Second
-	maxPromises = 256
+	// pendingTTL outlasts Docker's request, within which the caller announces the network or gives up.
+	pendingTTL = 30 * time.Second
+	maxPending = 256
 )
 
-// promises are the subnets that this host has chosen as the arbiter, until their networks are announced.
-type promises struct {
+// pendingSubnets holds the subnets that this host has chosen as the arbiter, until their networks are announced.
+type pendingSubnets struct {
 	mu     sync.Mutex // guards byName, and serializes choices
-	byName map[string]promise
+	byName map[string]pendingSubnet
 }
 
-type promise struct {
+type pendingSubnet struct {
 	subnet netip.Prefix
 	at     time.Time
 }
 
-// kept forgets the promises of networks that are announced.
-func (ps *promises) kept(announced Registry) {
+// dropAnnounced removes the entries of networks that a host now announces.
+func (ps *pendingSubnets) dropAnnounced(announced Registry) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	maps.DeleteFunc(ps.byName, func(name string, _ promise) bool { return announced.subnetOf(name).IsValid() })
+	maps.DeleteFunc(ps.byName, func(name string, _ pendingSubnet) bool { return announced.subnetOf(name).IsValid() })
 }
 
 // HandleChoose serves [MethodChoose]. Concurrent callers get the same subnet if and only if they give the same name.
@@ -49,14 +49,14 @@ func (t *Tracker) HandleChoose(_ context.Context, _ peer.ID, body []byte) ([]byt
 	if _, known := t.o.Members(); !known {
 		return nil, errors.New("the router is starting")
 	}
-	name, ps := string(body), &t.promises
+	name, ps := string(body), &t.pending
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	maps.DeleteFunc(ps.byName, func(_ string, p promise) bool { return time.Since(p.at) > promiseTime })
+	maps.DeleteFunc(ps.byName, func(_ string, p pendingSubnet) bool { return time.Since(p.at) > pendingTTL })
 	if p, ok := ps.byName[name]; ok {
 		return payload.EncodePrefix(p.subnet), nil
 	}
-	if len(ps.byName) >= maxPromises {
+	if len(ps.byName) >= maxPending {
 		return nil, errors.New("too many networks are being created")
 	}
 	s, owned := t.reachableSpace()
@@ -75,7 +75,7 @@ func (t *Tracker) HandleChoose(_ context.Context, _ peer.ID, body []byte) ([]byt
 	if err != nil {
 		return nil, err
 	}
-	ps.byName[name] = promise{p, time.Now()}
+	ps.byName[name] = pendingSubnet{p, time.Now()}
 	return payload.EncodePrefix(p), nil
 }
 
@@ -108,8 +108,8 @@ func (t *Tracker) askArbiter(arbiter peer.ID, name string, s Space) (p netip.Pre
 // accepts checks the arbiter's choice against what this host knows. The subnet itself may be in use already, because
 // another host of the same network announces it before the name.
 func (r Registry) accepts(name string, p netip.Prefix, s Space) bool {
-	inTheWay := func(o netip.Prefix) bool { return o.Bits() > s.Range.Bits() && o.Overlaps(p) }
-	ofOther := func(n payload.Network) bool { return n.Name != name && inTheWay(n.Subnet) }
+	overlaps := func(o netip.Prefix) bool { return o.Bits() > s.Range.Bits() && o.Overlaps(p) }
+	ofOther := func(n payload.Network) bool { return n.Name != name && overlaps(n.Subnet) }
 	return p.Bits() == subnetBits(s.Range) && prefixes.Contains(s.Range, p) && 2*overlap(s.Reachable, p) >= size(p) &&
-		!inTheWay(s.Default) && !s.overlapsOther(p) && !slices.ContainsFunc(r.networks(), ofOther) && !s.Occupied(p)
+		!overlaps(s.Default) && !s.overlapsOther(p) && !slices.ContainsFunc(r.networks(), ofOther) && !s.Occupied(p)
 }

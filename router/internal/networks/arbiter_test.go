@@ -62,8 +62,8 @@ func TestChurnUsesABoundedSetOfSubnets(t *testing.T) {
 	if want := maxReserved + together; len(used) != want || len(hosts[1].file) != want {
 		t.Errorf("%d subnets were used and %d records are stored, want %d", len(used), len(hosts[1].file), want)
 	}
-	if n := len(hosts[0].promises.byName); n > 0 {
-		t.Errorf("%d promises remain", n)
+	if n := len(hosts[0].pending.byName); n > 0 {
+		t.Errorf("%d subnets remain pending", n)
 	}
 }
 
@@ -150,21 +150,21 @@ func TestUnusableChoicesAreRefused(t *testing.T) {
 	}
 }
 
-func TestPromisesAreBounded(t *testing.T) {
+func TestPendingSubnetsAreBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newTestMesh(t, whole).join()
 		choose := func(name string) error { _, err := h.HandleChoose(t.Context(), two, []byte(name)); return err }
 		if slices.ContainsFunc([]string{"", "a\nb", strings.Repeat("n", 256)}, func(s string) bool { return choose(s) == nil }) {
 			t.Error("an invalid name gets a subnet")
 		}
-		for i := range maxPromises + 1 {
-			if err := choose(fmt.Sprint("job", i)); (err == nil) != (i < maxPromises) {
+		for i := range maxPending + 1 {
+			if err := choose(fmt.Sprint("job", i)); (err == nil) != (i < maxPending) {
 				t.Fatalf("request %d: %v", i, err)
 			}
 		}
-		time.Sleep(promiseTime + time.Second)
-		if err := choose("later"); err != nil || len(h.promises.byName) != 1 {
-			t.Errorf("%d promises remain: %v", len(h.promises.byName), err)
+		time.Sleep(pendingTTL + time.Second)
+		if err := choose("later"); err != nil || len(h.pending.byName) != 1 {
+			t.Errorf("%d subnets remain pending: %v", len(h.pending.byName), err)
 		}
 	})
 }

@@ -62,10 +62,10 @@ func (t *Tracker) choose(name string) (netip.Prefix, error) {
 		if err != nil || s.Legacy || all.subnetOf(name).IsValid() || probes == maxProbes {
 			return p, err
 		}
-		returns := slices.Contains(s.Reserved, payload.Network{Name: name, Subnet: p, Assigned: true})
-		if probes == 0 && s.Arbitrated && !returns {
+		isRecreated := slices.Contains(s.Reserved, payload.Network{Name: name, Subnet: p, Assigned: true})
+		if probes == 0 && s.Arbitrated && !isRecreated {
 			arbiter := mainOwner(owned, s.Range)
-			choice, answered := t.askArbiter(arbiter, name, s)
+			arbitrated, answered := t.askArbiter(arbiter, name, s)
 			if !answered && arbiter != t.o.Self {
 				ruleOut(arbiter)
 				continue
@@ -74,7 +74,7 @@ func (t *Tracker) choose(name string) (netip.Prefix, error) {
 				return announced, nil
 			}
 			responded[arbiter] = true
-			p = cmp.Or(choice, p)
+			p = cmp.Or(arbitrated, p)
 		}
 		owner := mainOwner(owned, p)
 		if overlap(s.Reachable, p) == 0 || responded[owner] || t.o.Responds == nil || t.o.Responds(owner) {
@@ -130,7 +130,7 @@ func (r Registry) Assign(name string, s Space) (netip.Prefix, error) {
 	if s.Legacy {
 		return s.Default, nil
 	}
-	if subnet, ok := r.newChoice(name, s).best(); ok {
+	if subnet, ok := r.newSubnetSearch(name, s).best(); ok {
 		return subnet, nil
 	}
 	return netip.Prefix{}, &api.Error{
@@ -141,8 +141,8 @@ func (r Registry) Assign(name string, s Space) (netip.Prefix, error) {
 	}
 }
 
-// choice is the search for the subnet of a new network.
-type choice struct {
+// subnetSearch is the search for the subnet of a new network.
+type subnetSearch struct {
 	name     string
 	space    Space
 	own      netip.Prefix   // reserved for the name; zero if none is
@@ -150,8 +150,8 @@ type choice struct {
 	taken    []netip.Prefix
 }
 
-func (r Registry) newChoice(name string, s Space) choice {
-	c := choice{name: name, space: s}
+func (r Registry) newSubnetSearch(name string, s Space) subnetSearch {
+	c := subnetSearch{name: name, space: s}
 	for _, n := range s.Reserved {
 		if n.Name == name {
 			c.own = n.Subnet
@@ -174,30 +174,30 @@ func (r Registry) newChoice(name string, s Space) choice {
 }
 
 // best returns the name's own subnet, or else a spare one, or else the most available candidate.
-func (c choice) best() (subnet netip.Prefix, ok bool) {
+func (c subnetSearch) best() (subnet netip.Prefix, ok bool) {
 	a := newAvailability(c.space, slices.Concat(c.taken, c.ofOthers))
-	if c.own.IsValid() && a.reserved(c.own) && c.isFree(c.own) {
+	if c.own.IsValid() && a.hasReserve(c.own) && c.isFree(c.own) {
 		return c.own, true
 	}
 	if c.space.Spare != nil {
 		for p := range c.space.Spare {
-			if a.ample(p) && c.isFree(p) {
+			if a.isPreferred(p) && c.isFree(p) {
 				return p, true
 			}
 		}
 	}
-	if subnet, ok = c.first(a.ample); ok {
+	if subnet, ok = c.first(a.isPreferred); ok {
 		return subnet, true
 	}
 	// A network that waits for an unreachable owner is better than one that leaves the default subnet nothing.
-	if subnet, ok = c.first(a.absent); ok {
+	if subnet, ok = c.first(a.isUnreachable); ok {
 		return subnet, true
 	}
 	return c.first(netip.Prefix.IsValid)
 }
 
 // first returns a free subnet that fits. The name's own comes first, and those reserved for other names last.
-func (c choice) first(fits func(netip.Prefix) bool) (subnet netip.Prefix, ok bool) {
+func (c subnetSearch) first(fits func(netip.Prefix) bool) (subnet netip.Prefix, ok bool) {
 	usable := func(p netip.Prefix) bool { return fits(p) && c.isFree(p) }
 	if c.own.IsValid() && usable(c.own) {
 		return c.own, true
@@ -215,9 +215,11 @@ func (c choice) first(fits func(netip.Prefix) bool) (subnet netip.Prefix, ok boo
 	return netip.Prefix{}, false
 }
 
-func (c choice) isReserved(p netip.Prefix) bool { return slices.ContainsFunc(c.ofOthers, p.Overlaps) }
+func (c subnetSearch) isReserved(p netip.Prefix) bool {
+	return slices.ContainsFunc(c.ofOthers, p.Overlaps)
+}
 
-func (c choice) isFree(p netip.Prefix) bool {
+func (c subnetSearch) isFree(p netip.Prefix) bool {
 	return !slices.ContainsFunc(c.taken, p.Overlaps) && !c.space.Occupied(p)
 }
 

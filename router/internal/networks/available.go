@@ -9,7 +9,7 @@ import (
 // defaultKeeps is how many subnets' worth of reachable addresses new networks leave to the default subnet.
 const defaultKeeps = 2
 
-// availability judges subnets by who can grant their addresses now.
+// availability rates subnets by how many of their addresses reachable hosts can grant.
 type availability struct {
 	reachable []netip.Prefix
 	spare     int64 // how many reachable addresses a new network may take from the default subnet
@@ -28,17 +28,17 @@ func newAvailability(s Space, excluded []netip.Prefix) availability {
 	return a
 }
 
-// ample reports whether reachable hosts own most of a subnet, and the default subnet can do without it.
-func (a availability) ample(p netip.Prefix) bool {
+// isPreferred reports whether reachable hosts own most of a subnet, and the default subnet can do without it.
+func (a availability) isPreferred(p netip.Prefix) bool {
 	n := overlap(a.reachable, p)
 	return 2*n >= size(p) && n <= a.spare
 }
 
-// reserved reports whether reachable hosts own at least a keeper's minimum in a subnet.
-func (a availability) reserved(p netip.Prefix) bool { return 16*overlap(a.reachable, p) >= size(p) }
+// hasReserve reports whether reachable hosts own at least a keeper's minimum in a subnet.
+func (a availability) hasReserve(p netip.Prefix) bool { return 16*overlap(a.reachable, p) >= size(p) }
 
-// absent reports whether only unreachable hosts own a subnet.
-func (a availability) absent(p netip.Prefix) bool { return overlap(a.reachable, p) == 0 }
+// isUnreachable reports whether only unreachable hosts own a subnet.
+func (a availability) isUnreachable(p netip.Prefix) bool { return overlap(a.reachable, p) == 0 }
 
 // size is signed, because the spare addresses can be negative.
 func size(p netip.Prefix) int64 { return int64(prefixes.Size(p)) }

@@ -20,8 +20,8 @@ import (
 
 // This file connects the pure verdict to the oplogs, the state file and the other components.
 
-// givenBucket holds verdict.given as JSON, under each address with its prefix length.
-const givenBucket = "addressnetworks"
+// addrBucket holds verdict.networkByAddr as JSON, under each address with its prefix length.
+const addrBucket = "addressnetworks"
 
 // useKind announces what a host uses a subnet for. For that subnet, it overrides the host's entries of Kind.
 var useKind = replicated.Kind[payload.Network]{
@@ -86,11 +86,14 @@ func (t *Tracker) occupiedElsewhere() map[netip.Prefix]bool {
 	return occupied
 }
 
-// loadVerdict returns what the last router knew: the stored networks of addresses, and the meanings that follow from
-// its history. Releases up to 0.5.0 stored only the latter.
+// loadVerdict restores the last router's verdict: networkByAddr from the state file, and networkBySubnet from the
+// history. Releases up to 0.5.0 stored only the history.
 func loadVerdict(file statedb.Store, h history, corrupt func(string, error) error) (verdict, error) {
-	v := verdict{meaning: map[netip.Prefix]payload.Network{}, given: map[netip.Prefix]payload.Network{}}
-	stored, err := statedb.LoadJSON[payload.Network](file, givenBucket, corrupt)
+	v := verdict{
+		networkBySubnet: map[netip.Prefix]payload.Network{},
+		networkByAddr:   map[netip.Prefix]payload.Network{},
+	}
+	stored, err := statedb.LoadJSON[payload.Network](file, addrBucket, corrupt)
 	if err != nil {
 		return v, fmt.Errorf("load the networks of addresses: %w", err)
 	}
@@ -100,50 +103,50 @@ func loadVerdict(file statedb.Store, h history, corrupt func(string, error) erro
 			_ = corrupt(text, err)
 			continue
 		}
-		v.given[addr] = n
+		v.networkByAddr[addr] = n
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(h), key.compare) {
 		r := h[k]
-		_, found := v.meaning[k.Subnet]
+		_, found := v.networkBySubnet[k.Subnet]
 		if r.Removed.IsZero() && (!found || !r.Superseded) {
-			v.meaning[k.Subnet] = payload.Network{Name: k.Name, Subnet: k.Subnet, Assigned: r.Assigned}
+			v.networkBySubnet[k.Subnet] = payload.Network{Name: k.Name, Subnet: k.Subnet, Assigned: r.Assigned}
 		}
 	}
 	return v, nil
 }
 
-// storeGivenLocked writes the difference to the state file.
-func (t *Tracker) storeGivenLocked(given map[netip.Prefix]payload.Network) error {
-	if maps.Equal(given, t.storedGiven) {
+// storeByAddrLocked writes the changes of verdict.networkByAddr to the state file.
+func (t *Tracker) storeByAddrLocked(byAddr map[netip.Prefix]payload.Network) error {
+	if maps.Equal(byAddr, t.storedByAddr) {
 		return nil
 	}
 	put, del := map[string][]byte{}, []string(nil)
-	for addr, n := range given {
-		if t.storedGiven[addr] != n {
+	for addr, n := range byAddr {
+		if t.storedByAddr[addr] != n {
 			put[addr.String()], _ = json.Marshal(n) // it has only types that cannot fail
 		}
 	}
-	for addr := range t.storedGiven {
-		if _, ok := given[addr]; !ok {
+	for addr := range t.storedByAddr {
+		if _, ok := byAddr[addr]; !ok {
 			del = append(del, addr.String())
 		}
 	}
-	if err := t.o.File.Apply(givenBucket, put, del); err != nil {
+	if err := t.o.File.Apply(addrBucket, put, del); err != nil {
 		return err
 	}
-	t.storedGiven = given
+	t.storedByAddr = byAddr
 	return nil
 }
 
-// refusals holds the subnets in which this host accepts no address of another.
+// refusals holds the subnets in which this host accepts no address of a peer.
 type refusals struct {
 	byHost  map[peer.ID][]netip.Prefix
 	unknown []netip.Prefix // for a host that was not known yet
-	cuts    map[cut][]peer.ID
+	blocked map[blockedSubnet][]peer.ID
 }
 
-// refuse judges all other hosts. Former members are among them, because they may keep a tunnel.
-func (t *Tracker) refuse(v verdict, e evidence) refusals {
+// refuse computes the refused subnets for every other host. That includes former members, which may keep a tunnel.
+func (t *Tracker) refuse(v verdict, in verdictInput) refusals {
 	nothing := func(netip.Prefix) []payload.Network { return nil }
 	r := refusals{byHost: map[peer.ID][]netip.Prefix{}, unknown: v.refused(nothing, true)}
 	if len(v.used) == 0 {
@@ -159,9 +162,9 @@ func (t *Tracker) refuse(v verdict, e evidence) refusals {
 		case stale: // what this host knows of the others may be as old as a backup
 		default:
 			checks := t.o.Checks(h)
-			theirs := e.index(networks[h.ID])
+			theirs := in.index(networks[h.ID])
 			if checks {
-				maps.Copy(theirs, e.index(uses[h.ID]))
+				maps.Copy(theirs, in.index(uses[h.ID]))
 				checking = append(checking, h.ID)
 			}
 			r.byHost[h.ID] = v.refused(func(p netip.Prefix) []payload.Network { return theirs[p] }, checks)
@@ -170,20 +173,20 @@ func (t *Tracker) refuse(v verdict, e evidence) refusals {
 	if !v.hasNested(t.o.InUse()) {
 		return r
 	}
-	n := nesting{whole: e.whole, used: v.used, addresses: e.addresses, own: t.o.InUseOn(t.o.Self)}
+	n := localSubnets{meshRange: in.meshRange, used: v.used, addresses: in.addresses, own: t.o.InUseOn(t.o.Self)}
 	occupied := t.occupiedSet.All(st)
-	r.cuts = map[cut][]peer.ID{}
+	r.blocked = map[blockedSubnet][]peer.ID{}
 	for _, id := range checking {
-		var cuts []cut
-		r.byHost[id], cuts = n.exempt(r.byHost[id], peerSubnets{t.o.InUseOn(id), occupied[id]})
-		for _, c := range cuts {
-			r.cuts[c] = append(r.cuts[c], id)
+		var blocked []blockedSubnet
+		r.byHost[id], blocked = n.exempt(r.byHost[id], peerSubnets{t.o.InUseOn(id), occupied[id]})
+		for _, c := range blocked {
+			r.blocked[c] = append(r.blocked[c], id)
 		}
 	}
 	return r
 }
 
-// Refused returns the sorted prefixes in which this host exchanges no packets or names with another, as of the last
+// Refused returns the sorted prefixes in which this host exchanges no packets or names with a peer, as of the last
 // reconciliation. It takes no lock, and the caller must not modify the result.
 func (t *Tracker) Refused(id peer.ID) []netip.Prefix {
 	r := t.current.Load().refusals
@@ -201,7 +204,7 @@ func (t *Tracker) Misplaced() []Misplaced { return t.current.Load().misplaced }
 // now. It is invalid if the network has none, and another network has the address's subnet.
 func (t *Tracker) Replacement(addr netip.Prefix) netip.Prefix {
 	s := t.current.Load()
-	n, named := s.given[addr]
+	n, named := s.networkByAddr[addr]
 	if !named {
 		return addr.Masked()
 	}
@@ -220,30 +223,36 @@ func (t *Tracker) Replacement(addr netip.Prefix) netip.Prefix {
 	return n.Subnet
 }
 
-// contest finds the reasons why a network of this host cannot keep its subnet.
-type contest struct {
-	chooser
+// subnetClaims holds what all members use each subnet for. It decides whether a local network can keep its subnet.
+type subnetClaims struct {
+	subnetOrigins
 	all      bySubnet // of all members, including this host
 	registry Registry
 	self     peer.ID
 	occupied map[netip.Prefix]bool
 }
 
-func (t *Tracker) contest() contest {
+func (t *Tracker) subnetClaims() subnetClaims {
 	r, _ := t.live()
-	c := contest{chooser: newChooser(r, t.o.Space()), registry: r, self: t.o.Self, occupied: t.occupiedElsewhere()}
+	c := subnetClaims{
+		subnetOrigins: newSubnetOrigins(r, t.o.Space()),
+		registry:      r,
+		self:          t.o.Self,
+		occupied:      t.occupiedElsewhere(),
+	}
 	uses := slices.Collect(maps.Values(ofCheckingMembers(t, t.useSet)))
 	c.all = c.index(append(uses, r.networks())...)
 	return c
 }
 
-// check returns an error if a network's subnet is another's too, or weft assigned it and the name has moved on.
-// It has not while another member has the same name and subnet, as on either side of a network that is split.
-func (c contest) check(n payload.Network) error {
-	if rival, found := rivalIn(c.all[n.Subnet], c.of(n)); found {
-		return fmt.Errorf("%v is now the subnet of the network %s", n.Subnet, rival.Name)
+// check returns an error if n conflicts with another network. If weft assigned its subnet, check also fails if the
+// default network has addresses there, or if the name now has a different subnet. The last does not count while another
+// member has the same name and subnet, as on either side of a split network.
+func (c subnetClaims) check(n payload.Network) error {
+	if other, found := firstConflict(c.all[n.Subnet], c.normalize(n)); found {
+		return fmt.Errorf("%v is now the subnet of the network %s", n.Subnet, other.Name)
 	}
-	if !c.of(n).Assigned {
+	if !c.normalize(n).Assigned {
 		return nil
 	}
 	if c.occupied[n.Subnet] {
@@ -267,21 +276,22 @@ func (c contest) check(n payload.Network) error {
 // CheckReturning returns an error if a container must not be reconnected with the address that it had on a network
 // before this host was reset.
 func (t *Tracker) CheckReturning(n payload.Network, addr netip.Prefix) error {
-	if err := t.contest().check(n); err != nil {
+	if err := t.subnetClaims().check(n); err != nil {
 		return err
 	}
 	return t.CheckStatic(addr)
 }
 
-// Yielding returns this host's Docker networks that must give up their assigned subnets, because those are contested
-// and no connected container runs there. lost returns the addresses that other hosts have taken over.
+// Yielding returns this host's Docker networks that must give up their assigned subnets, because they fail
+// subnetClaims.check and have no connected container. lost returns the addresses that other hosts have taken over.
 func (t *Tracker) Yielding(lost func() []ipam.Allocation) []payload.Network {
 	local := slices.DeleteFunc(t.o.Local(), func(n payload.Network) bool { return !n.Assigned })
 	if _, known := t.o.Members(); !known || len(local) == 0 {
 		return nil
 	}
-	c := t.contest()
-	local = slices.DeleteFunc(local, func(n payload.Network) bool { return !c.of(n).Assigned || c.check(n) == nil })
+	c := t.subnetClaims()
+	keepsSubnet := func(n payload.Network) bool { return !c.normalize(n).Assigned || c.check(n) == nil }
+	local = slices.DeleteFunc(local, keepsSubnet)
 	if len(local) == 0 {
 		return nil
 	}
@@ -297,38 +307,40 @@ func (t *Tracker) Yielding(lost func() []ipam.Allocation) []payload.Network {
 	return local
 }
 
-// checkLocal returns an error if a network's subnet is that of a rival on this host, where nothing could separate them.
+// checkLocal returns an error if a network would conflict with a Docker network of this host. The firewall could not
+// separate the two.
 func (t *Tracker) checkLocal(name string, subnet netip.Prefix) error {
 	r, _ := t.live()
-	c := newChooser(r, t.o.Space())
-	n := c.of(payload.Network{Name: name, Subnet: subnet, Assigned: true})
-	rival, found := rivalIn(c.index(r[t.o.Self])[subnet], n)
+	origins := newSubnetOrigins(r, t.o.Space())
+	n := origins.normalize(payload.Network{Name: name, Subnet: subnet, Assigned: true})
+	other, found := firstConflict(origins.index(r[t.o.Self])[subnet], n)
 	if !found {
 		return nil
 	}
 	return &api.Error{
 		Msg: fmt.Sprintf("the network %s has the subnet %v on other hosts, but this host uses that for %s",
-			name, subnet, rival.Name),
+			name, subnet, other.Name),
 		Tip:  removeOneTip,
 		Code: 409,
 	}
 }
 
-// CheckNetwork returns an error if the subnet of a Docker network means another of this host's networks.
+// CheckNetwork returns an error if this host has selected another of its Docker networks for the subnet of n.
 func (t *Tracker) CheckNetwork(n payload.Network) error {
-	meaning, named := t.current.Load().meaning[n.Subnet]
-	if !named || meaning.Name == n.Name {
+	current, named := t.current.Load().networkBySubnet[n.Subnet]
+	if !named || current.Name == n.Name {
 		return nil
 	}
 	r, _ := t.live()
-	c := newChooser(r, t.o.Space())
-	local := c.index(r[t.o.Self])[n.Subnet]
-	if !hasName(local, n.Name) || !hasName(local, meaning.Name) || !rivals(c.of(n), c.of(meaning)) {
+	origins := newSubnetOrigins(r, t.o.Space())
+	local := origins.index(r[t.o.Self])[n.Subnet]
+	bothLocal := hasName(local, n.Name) && hasName(local, current.Name)
+	if !bothLocal || !conflicts(origins.normalize(n), origins.normalize(current)) {
 		return nil
 	}
 	return &api.Error{
 		Msg: fmt.Sprintf("the network %s has the subnet %v, but this host uses that for %s",
-			n.Name, n.Subnet, meaning.Name),
+			n.Name, n.Subnet, current.Name),
 		Tip:  removeOneTip,
 		Code: 409,
 	}
@@ -336,13 +348,13 @@ func (t *Tracker) CheckNetwork(n payload.Network) error {
 
 const removeOneTip = "remove one of the two networks from every host, and create it again without --subnet"
 
-// disputes returns a conflict for each subnet that this host uses, and for which a member has a rival.
-func (t *Tracker) disputes() map[netip.Prefix]Conflict {
-	c, out := t.contest(), map[netip.Prefix]Conflict{}
+// sharedSubnets describes each subnet that this host uses, and in which a member has a conflicting network.
+func (t *Tracker) sharedSubnets() map[netip.Prefix]Conflict {
+	c, out := t.subnetClaims(), map[netip.Prefix]Conflict{}
 	for subnet, used := range t.current.Load().used {
 		names := []string{used[0].Name}
 		for _, n := range c.all[subnet] {
-			if rivals(n, used[0]) {
+			if conflicts(n, used[0]) {
 				names = append(names, n.Name)
 			}
 		}

@@ -143,15 +143,15 @@ func TestRestoredClientStaysDisconnected(t *testing.T) {
 		gateway, worker := m.join(), m.join().has("blog", true)
 		gateway.holders[contested] = []string{"client:laptop"}
 		m.reconcile()
-		history, given := maps.Clone(gateway.file), maps.Clone(gateway.given)
+		history, addrFile := maps.Clone(gateway.file), maps.Clone(gateway.addrFile)
 		if format == "0.5.0" {
-			clear(given)
+			clear(addrFile)
 		}
 		clear(gateway.holders)
 		worker.down("blog")
 		gateway.has("shop", true).runs("shop")
 
-		gateway.file, gateway.given = history, given
+		gateway.file, gateway.addrFile = history, addrFile
 		gateway.holders[contested] = []string{"client:laptop"}
 		for range 2 {
 			gateway.restart()
@@ -215,7 +215,7 @@ func TestCheckReturning(t *testing.T) {
 	}
 }
 
-// An idle network, as during the restart of its only container, yields unless it has a partner and no rival.
+// An idle network, as during the restart of its only container, yields unless it exists on another host too, and has no conflict.
 func TestSideOfSplitNetworkStays(t *testing.T) {
 	m := newTestMesh(t, whole)
 	m.join().up("blog")

@@ -22,12 +22,12 @@ type Conflict struct {
 const maxListed = 5
 
 // Conflicts returns, for the networks of one host, names that have another subnet elsewhere and subnets
-// that several names share. usual is the mesh's default subnet, and label names a host.
-func (r Registry) Conflicts(self peer.ID, usual netip.Prefix, label func(peer.ID) string) (out []Conflict) {
+// that several names share. label names a host.
+func (r Registry) Conflicts(self peer.ID, defaultSubnet netip.Prefix, label func(peer.ID) string) (out []Conflict) {
 	reported := map[netip.Prefix]bool{}
 	for _, own := range slices.SortedFunc(slices.Values(r[self]), compare) {
 		var elsewhere, names []string
-		unintended := own.Subnet == usual
+		unintended := own.Subnet == defaultSubnet
 		for id, all := range r {
 			for _, n := range all {
 				switch {

@@ -3,21 +3,22 @@
 //
 // # The rule
 //
-// An address that was given for one network is never connected to a network of another name. The firewall knows a
+// An address that was allocated for one network is never connected to a network of another name. The firewall knows a
 // network only by its subnet, and subnets are reused, so each host checks names itself (verdict.go). Networks with the
 // same explicit subnet are one network, and an address that was requested by CIDR joins the network that has the
-// subnet at that time. Two networks are rivals if they have one subnet and different names, and weft assigned either.
+// subnet at that time. Two networks conflict if they have one subnet and different names, and weft assigned either.
 //
-//   - On each host, a subnet means one network. Its rivals have no subnet there, so no route, access rule or published
-//     port resolves to them.
-//   - Each local address remembers its network. It is misplaced, and stays disconnected, if its subnet means a rival,
-//     if its Docker network has given up the subnet, or if it is of the default network and lies in an assigned subnet.
-//   - A host accepts another's addresses and names in an assigned subnet only while that host announces the same name
+//   - Each host selects one network for a subnet. Networks that conflict with it have no subnet on that host, so no
+//     route, access rule or published port resolves to them.
+//   - Each local address is recorded with its network. It is misplaced, and stays disconnected, if that network
+//     conflicts with the selected one, if its Docker network has given up the subnet, or if it belongs to the default
+//     network and lies in an assigned subnet.
+//   - A host accepts a peer's addresses and names in an assigned subnet only while the peer announces the same name
 //     for it: see [Tracker.Refused]. Earlier releases do not announce all, and are refused only if they disagree.
 //     A subnet that the peer uses inside the assigned one is exempt, unless wider addresses may lie in it (nested.go).
-//   - A Docker network without a connected container gives up an assigned subnet that is contested, and its next
-//     container gets the current one: see [Tracker.Yielding]. That moves the networks of a host that returns.
-//     Another subnet of the same name is no reason while a member agrees with this host.
+//   - A Docker network without a connected container gives up an assigned subnet that another network uses, or that its
+//     name no longer has, and its next container gets the current one: see [Tracker.Yielding]. That moves the networks
+//     of a host that returns. It ignores other subnets of the same name while a member agrees with this host.
 //   - The default network gets no address in a reserved or spare subnet, and hosts announce the subnets in which it has
 //     one, which no network then takes.
 //

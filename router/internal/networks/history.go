@@ -60,7 +60,7 @@ type record struct {
 	Assigned bool      `json:",omitempty"`
 	Removed  time.Time `json:",omitzero"` // zero while a host announces the network
 	// Superseded is set once the name had another subnet, or the subnet another name. It is cleared only if another
-	// host or Docker has the network again, so that two hosts never take turns in announcing rival ones.
+	// host or Docker has the network again, so that two hosts never take turns in announcing conflicting ones.
 	Superseded bool `json:",omitempty"`
 	// Spare is set, with Superseded, once the subnet is no longer reserved for the name. A new network reuses it.
 	Spare bool `json:",omitempty"`
@@ -84,14 +84,14 @@ func (h history) next(o observation) history {
 	for _, n := range o.live {
 		subnets[n.Name], names[n.Subnet] = append(subnets[n.Name], n.Subnet), append(names[n.Subnet], n.Name)
 	}
-	hasRival := func(k key) bool {
+	isSuperseded := func(k key) bool {
 		return slices.ContainsFunc(subnets[k.Name], func(p netip.Prefix) bool { return p != k.Subnet }) ||
 			slices.ContainsFunc(names[k.Subnet], func(name string) bool { return name != k.Name })
 	}
 	for _, n := range o.live {
 		if n.Subnet != o.Default && n.Subnet.Addr().Is4() && n.Valid() {
 			k := key{n.Name, n.Subnet}
-			out[k] = record{Assigned: n.Assigned || out[k].Assigned, Superseded: hasRival(k)}
+			out[k] = record{Assigned: n.Assigned || out[k].Assigned, Superseded: isSuperseded(k)}
 		}
 	}
 	for _, r := range h {
@@ -102,7 +102,7 @@ func (h history) next(o observation) history {
 		if _, live := out[k]; live {
 			continue
 		}
-		r.Superseded = r.Superseded || hasRival(k)
+		r.Superseded = r.Superseded || isSuperseded(k)
 		switch {
 		case r.Spare:
 			if len(names[k.Subnet])+len(o.held[k.Subnet]) == 0 && !o.overlapsOther(k.Subnet) {

@@ -17,16 +17,16 @@ import (
 // A workload reaches only its own subnet, and the allocator keeps wider subnets out of narrower ones. So the exemption
 // connects nothing but the nested network, as long as neither host has an address of a wider subnet inside it.
 
-// cut is a nested subnet that this host uses, and in which it refuses a peer that uses it too.
-type cut struct {
+// blockedSubnet is a nested subnet that this host and a peer both use, but in which the peer stays refused.
+type blockedSubnet struct {
 	subnet netip.Prefix
 	outer  payload.Network
-	why    string // see nesting.obstacle
+	why    string // see localSubnets.whyNotExempt
 }
 
-// nesting is what this host knows about itself when it judges nested subnets.
-type nesting struct {
-	whole     netip.Prefix
+// localSubnets is the local counterpart of peerSubnets: the subnets and addresses of this host.
+type localSubnets struct {
+	meshRange netip.Prefix
 	used      bySubnet
 	addresses []Address
 	own       []netip.Prefix // the subnets that are in use on this host
@@ -53,37 +53,37 @@ func (v verdict) hasNested(subnets []netip.Prefix) bool {
 	return false
 }
 
-// exempt removes a peer's nested subnets from those in which it is refused. It returns the sorted rest, and the nested
-// subnets of both hosts that stay in it.
-func (n nesting) exempt(refused []netip.Prefix, p peerSubnets) (rest []netip.Prefix, cuts []cut) {
+// exempt subtracts a peer's nested subnets from its refused subnets, and returns the sorted rest. It also returns the
+// nested subnets that both hosts use and that it could not exempt.
+func (n localSubnets) exempt(refused []netip.Prefix, p peerSubnets) (rest []netip.Prefix, blocked []blockedSubnet) {
 	for _, outer := range refused {
 		var open []netip.Prefix
 		for _, subnet := range p.inUse { // sorted, so a subnet precedes those that it contains
 			if !isNested(subnet, outer) || prefixes.AnyContains(open, subnet.Addr()) {
 				continue
 			}
-			why := n.obstacle(subnet, p)
+			why := n.whyNotExempt(subnet, p)
 			if why == "" {
 				open = append(open, subnet)
 			} else if slices.Contains(n.own, subnet) {
-				cuts = append(cuts, cut{subnet, n.used[outer][0], why})
+				blocked = append(blocked, blockedSubnet{subnet, n.used[outer][0], why})
 			}
 		}
 		rest = append(rest, prefixes.Subtract(outer, open)...)
 	}
-	return prefixes.Sorted(rest), cuts
+	return prefixes.Sorted(rest), blocked
 }
 
-// obstacle returns why an address of a wider subnet may lie in a nested one, or "" if none does. Peers do not announce
-// all their addresses, so any wider subnet on the peer counts.
-func (n nesting) obstacle(subnet netip.Prefix, p peerSubnets) string {
+// whyNotExempt returns why an address of a wider subnet may lie in a nested one, or "" if none does. Peers do not
+// announce all their addresses, so any wider subnet on the peer counts.
+func (n localSubnets) whyNotExempt(subnet netip.Prefix, p peerSubnets) string {
 	for _, a := range n.addresses {
 		if a.Addr.Bits() < subnet.Bits() && subnet.Contains(a.Addr.Addr()) {
 			return "this host has addresses of a wider subnet inside it"
 		}
 	}
 	for _, wider := range p.inUse {
-		if isNested(subnet, wider) && isNested(wider, n.whole) {
+		if isNested(subnet, wider) && isNested(wider, n.meshRange) {
 			return fmt.Sprintf("%v is in use there for another network", wider)
 		}
 	}
@@ -95,16 +95,16 @@ func (n nesting) obstacle(subnet netip.Prefix, p peerSubnets) string {
 	return ""
 }
 
-// describeCuts returns a conflict for each cut, with the peers that it concerns.
-func (s *state) describeCuts(label func(peer.ID) string) []Conflict {
+// describeBlocked returns a Conflict for each blockedSubnet, which names the affected peers.
+func (s *state) describeBlocked(label func(peer.ID) string) []Conflict {
 	byText := map[string]Conflict{}
-	for c, peers := range s.refusals.cuts {
+	for c, peers := range s.refusals.blocked {
 		var hosts []string
 		for _, id := range peers {
 			hosts = append(hosts, label(id))
 		}
 		what := fmt.Sprintf("the subnet %v", c.subnet)
-		if name := s.meaning[c.subnet].Name; name != "" {
+		if name := s.networkBySubnet[c.subnet].Name; name != "" {
 			what = fmt.Sprintf("the network %s (%v)", name, c.subnet)
 		}
 		text := fmt.Sprintf("%s is cut off from %s: it lies inside %v, the subnet of the network %s, and %s",

@@ -32,7 +32,7 @@ func TestNestedSubnet(t *testing.T) {
 		"the outer network has an address inside it": {func(a, _ *testHost) {
 			a.addresses = []Address{address("page", pfx("10.32.5.9/22"))}
 		}, false, "this host has addresses of a wider subnet inside it"},
-		"the peer has a rival of the outer network": {func(_, b *testHost) { b.has("shop", true) }, false,
+		"the peer conflicts with the outer network": {func(_, b *testHost) { b.has("shop", true) }, false,
 			"10.32.4.0/22 is in use there"},
 		"the peer has a wider network": {func(_, b *testHost) { b.holders[pfx("10.32.0.0/16")] = []string{"pod"} }, false,
 			"10.32.0.0/16 is in use there"},

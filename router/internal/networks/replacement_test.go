@@ -14,10 +14,10 @@ func TestReplacementKeepsItsNetwork(t *testing.T) {
 	held := func(holder, addr string) Address {
 		return Address{Allocation: ipam.Allocation{Container: holder, Addr: pfx(addr)}, Holder: holder}
 	}
-	c := newChooser(nil, Space{Range: whole, Default: whole})
+	c := newSubnetOrigins(nil, Space{Range: whole, Default: whole})
 	next := func(last verdict, network string, addresses ...Address) verdict {
 		others := c.index([]payload.Network{{Name: network, Subnet: contested, Assigned: true}})
-		return judge(evidence{chooser: c, others: others, addresses: addresses, last: last})
+		return newVerdict(verdictInput{subnetOrigins: c, others: others, addresses: addresses, last: last})
 	}
 	lost := held("weft:expose", "10.32.4.10/22")
 	replacement := held("weft:expose", "10.32.4.11/22")
@@ -28,7 +28,7 @@ func TestReplacementKeepsItsNetwork(t *testing.T) {
 	v = next(v, "shop", replacement, lost, newcomer)
 	v = next(v, "shop", replacement, newcomer)
 	for addr, want := range map[netip.Prefix]string{replacement.Addr: "blog", newcomer.Addr: "shop"} {
-		if got := v.given[addr].Name; got != want {
+		if got := v.networkByAddr[addr].Name; got != want {
 			t.Errorf("%v was given for %q, want %q", addr, got, want)
 		}
 	}

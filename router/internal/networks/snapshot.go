@@ -26,8 +26,8 @@ type Snapshot struct {
 	Local []netip.Prefix
 	// Pools are the ranges of all members' networks that were created with --ip-range.
 	Pools []payload.Pool
-	// ByName has the networks of all members, and the default one. Of rivals, it has only the one that the subnet
-	// means on this host.
+	// ByName has the networks of all members, and the default one. Of conflicting networks, it has only the one that
+	// this host has selected for the subnet.
 	ByName directory.Networks
 }
 

@@ -73,13 +73,13 @@ type Tracker struct {
 	useSet      *replicated.Set[payload.Network]
 	occupiedSet *replicated.Set[payload.Pool]
 
-	promises promises // locked after mu
+	pending pendingSubnets // locked after mu
 
-	mu          sync.Mutex // serializes update; guards the fields below
-	stored      history
-	storedGiven map[netip.Prefix]payload.Network
-	occupied    map[payload.Pool]time.Time // when each last had an address
-	storeErr    string                     // the last failure to store, so that it is logged once
+	mu           sync.Mutex // serializes update; guards the fields below
+	stored       history
+	storedByAddr map[netip.Prefix]payload.Network
+	occupied     map[payload.Pool]time.Time // when each last had an address
+	storeErr     string                     // the last failure to store, so that it is logged once
 }
 
 // state is the immutable result of an update.
@@ -115,7 +115,7 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 		o:        o,
 		stored:   history{},
 		occupied: map[payload.Pool]time.Time{},
-		promises: promises{byName: map[string]promise{}},
+		pending:  pendingSubnets{byName: map[string]pendingSubnet{}},
 	}
 	for text, r := range stored {
 		subnet, name, _ := strings.Cut(text, " ")
@@ -130,7 +130,7 @@ func NewTracker(entries *replicated.Registry, o Options) (*Tracker, error) {
 	if err != nil {
 		return nil, err
 	}
-	t.storedGiven = last.given
+	t.storedByAddr = last.networkByAddr
 	t.current.Store(newState(t.stored, last))
 	t.pools.Store(new([]payload.Pool))
 	t.poolSet = replicated.Register(entries, poolKind, t.updatePools)
@@ -154,51 +154,51 @@ func (t *Tracker) space() Space {
 	return s
 }
 
-// update judges this host's addresses, advances the history, and returns the networks that this host announces. It
-// omits names that cannot be encoded, which only networks with an explicit subnet can have.
+// update computes a new verdict, advances the history, and returns the networks that this host announces. It omits
+// names that cannot be encoded, which only networks with an explicit subnet can have.
 func (t *Tracker) update() []payload.Network {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	last, s := t.current.Load(), t.space()
 	all, known := t.live()
-	c := newChooser(all, s)
+	origins := newSubnetOrigins(all, s)
 	others := maps.Clone(all)
 	delete(others, t.o.Self)
-	e := evidence{
-		chooser:   c,
-		local:     c.index(all[t.o.Self]),
-		others:    c.index(others.networks()),
-		addresses: t.o.Addresses(),
-		last:      last.verdict,
+	in := verdictInput{
+		subnetOrigins: origins,
+		local:         origins.index(all[t.o.Self]),
+		others:        origins.index(others.networks()),
+		addresses:     t.o.Addresses(),
+		last:          last.verdict,
 	}
-	v := judge(e)
-	h, held := last.history, v.holders(e.addresses)
+	v := newVerdict(in)
+	h, held := last.history, v.holders(in.addresses)
 	if known && s.Range.IsValid() {
 		h = h.next(observation{Space: s, live: all.networks(), held: held, now: time.Now().UTC().Round(0)})
-		t.logStoreErrorLocked(errors.Join(t.storeLocked(h), t.storeGivenLocked(v.given)))
+		t.logStoreErrorLocked(errors.Join(t.storeLocked(h), t.storeByAddrLocked(v.networkByAddr)))
 	}
 	all[t.o.Self] = withHeld(all[t.o.Self], h, v, held)
 	for _, n := range all[t.o.Self] {
 		// An address may have revived a removed network.
-		if _, named := v.meaning[n.Subnet]; !named && c.isAssignable(n.Subnet) {
-			v.meaning[n.Subnet] = c.of(n)
-			v.used.add(c.of(n))
+		if _, named := v.networkBySubnet[n.Subnet]; !named && origins.isAssignable(n.Subnet) {
+			v.networkBySubnet[n.Subnet] = origins.normalize(n)
+			v.used.add(origins.normalize(n))
 		}
 	}
 	next := newState(h, v)
-	next.refusals, next.uses = t.refuse(v, e), v.uses(e.local)
-	t.publish(next, all, c)
-	t.promises.kept(all)
+	next.refusals, next.uses = t.refuse(v, in), v.uses(in.local)
+	t.publish(next, all, origins)
+	t.pending.dropAnnounced(all)
 	return slices.DeleteFunc(all[t.o.Self], func(n payload.Network) bool { return !n.Valid() })
 }
 
 // publish completes a state, and replaces what Snapshot returns.
-func (t *Tracker) publish(next *state, all Registry, c chooser) {
+func (t *Tracker) publish(next *state, all Registry, origins subnetOrigins) {
 	local, unassigned := t.o.LocalSubnets()
 	var named []directory.Network
 	var assigned []netip.Prefix
 	for _, n := range all.networks() {
-		n = c.of(n)
+		n = origins.normalize(n)
 		if next.excludes(n) {
 			continue
 		}
@@ -284,15 +284,15 @@ func (t *Tracker) CheckStatic(addr netip.Prefix) error { return t.Registry().Che
 // moved away from its addresses.
 func (t *Tracker) Conflicts() []Conflict {
 	all, _ := t.live()
-	s, disputes := t.current.Load(), t.disputes()
+	s, shared := t.current.Load(), t.sharedSubnets()
 	out := slices.DeleteFunc(all.Conflicts(t.o.Self, t.o.Space().Default, t.label), func(c Conflict) bool {
-		_, separated := disputes[c.shared]
+		_, separated := shared[c.shared]
 		return separated
 	})
-	for _, subnet := range slices.SortedFunc(maps.Keys(disputes), netip.Prefix.Compare) {
-		out = append(out, disputes[subnet])
+	for _, subnet := range slices.SortedFunc(maps.Keys(shared), netip.Prefix.Compare) {
+		out = append(out, shared[subnet])
 	}
-	out = append(out, s.describeCuts(t.label)...)
+	out = append(out, s.describeBlocked(t.label)...)
 	return append(out, s.history.stranded(all, s.holders(t.o.Addresses()))...)
 }
 

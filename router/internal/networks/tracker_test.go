@@ -34,7 +34,7 @@ type testHost struct {
 	m          *testMesh
 	id         peer.ID
 	file       map[string][]byte
-	given      map[string][]byte
+	addrFile   map[string][]byte
 	addresses  []Address // besides those of holders
 	stale      bool
 	old        bool // it does not advertise mesh.FeatureNameCheck
@@ -53,7 +53,7 @@ func newTestMesh(t *testing.T, whole netip.Prefix) *testMesh {
 
 func (m *testMesh) join() *testHost {
 	h := &testHost{m: m, id: peer.ID{byte(len(m.hosts) + 1)}, file: map[string][]byte{}, holders: map[netip.Prefix][]string{}}
-	h.given = map[string][]byte{}
+	h.addrFile = map[string][]byte{}
 	m.hosts = append(m.hosts, h)
 	h.restart()
 	return h
@@ -173,8 +173,8 @@ func (h *testHost) Append(drafts ...mesh.Draft) ([]mesh.Entry, error) {
 }
 
 func (h *testHost) bucket(name string) map[string][]byte {
-	if name == givenBucket {
-		return h.given
+	if name == addrBucket {
+		return h.addrFile
 	}
 	return h.file
 }

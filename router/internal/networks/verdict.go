@@ -14,7 +14,7 @@ import (
 // Address is an address of this host.
 type Address struct {
 	ipam.Allocation
-	Holder string // the name of what has it
+	Holder string // the name of the workload or client that has the address
 	// OnDocker is set if Docker has requested the address. Network is then the name of its Docker network, if known.
 	OnDocker bool
 	Network  string
@@ -22,21 +22,22 @@ type Address struct {
 	Active   bool // its holder is running or starting
 }
 
-// Misplaced is an address that stays disconnected, because it would reach a network that it was not given for.
+// Misplaced is an address that stays disconnected, because it would reach a network that it was not allocated for.
 type Misplaced struct {
 	Address
-	For   string          // the network that it was given for; empty for a wider subnet, such as the default one
+	For   string          // the network that it was allocated for; empty for a wider subnet, such as the default one
 	Rival payload.Network // the network that has its subnet now; zero if there is none
 }
 
-// rivals reports whether two networks have one subnet, although the user has not chosen that for both.
-func rivals(a, b payload.Network) bool {
+// conflicts reports whether two networks with different names have the same subnet, and weft assigned it to at least
+// one. Networks for which the user chose the same subnet do not conflict: they are one network.
+func conflicts(a, b payload.Network) bool {
 	return a.Subnet == b.Subnet && a.Name != b.Name && (a.Assigned || b.Assigned)
 }
 
-// rivalIn returns the first of some networks that is a rival of n.
-func rivalIn(all []payload.Network, n payload.Network) (payload.Network, bool) {
-	i := slices.IndexFunc(all, func(o payload.Network) bool { return rivals(n, o) })
+// firstConflict returns the first network in all that conflicts with n.
+func firstConflict(all []payload.Network, n payload.Network) (payload.Network, bool) {
+	i := slices.IndexFunc(all, func(o payload.Network) bool { return conflicts(n, o) })
 	if i < 0 {
 		return payload.Network{}, false
 	}
@@ -47,7 +48,7 @@ func hasName(all []payload.Network, name string) bool {
 	return slices.ContainsFunc(all, func(n payload.Network) bool { return n.Name == name })
 }
 
-// bySubnet holds networks under their subnets.
+// bySubnet indexes networks by subnet, with each name once.
 type bySubnet map[netip.Prefix][]payload.Network
 
 func (b bySubnet) add(n payload.Network) {
@@ -56,74 +57,79 @@ func (b bySubnet) add(n payload.Network) {
 	}
 }
 
-// chooser knows whether a subnet was weft's choice. A network that is created without --subnet is announced as
-// Assigned even if it has only followed the explicit subnet that its name has on another host, or got the default one.
-type chooser struct {
-	whole, usual netip.Prefix
-	explicit     map[key]bool
+// subnetOrigins distinguishes the subnets that weft assigned from those that the user chose. The Assigned flag alone
+// does not: it is set for every network that was created without --subnet, even one that got the default subnet, or the
+// explicit subnet that its name has on another host.
+type subnetOrigins struct {
+	meshRange, defaultSubnet netip.Prefix
+	explicit                 map[key]bool // the networks that some host created with --subnet
 }
 
-func newChooser(r Registry, s Space) chooser {
-	c := chooser{whole: s.Range, usual: s.Default, explicit: map[key]bool{}}
+func newSubnetOrigins(r Registry, s Space) subnetOrigins {
+	o := subnetOrigins{meshRange: s.Range, defaultSubnet: s.Default, explicit: map[key]bool{}}
 	for _, all := range r {
 		for _, n := range all {
 			if !n.Assigned {
-				c.explicit[key{n.Name, n.Subnet}] = true
+				o.explicit[key{n.Name, n.Subnet}] = true
 			}
 		}
 	}
-	return c
+	return o
 }
 
-// of returns a network with Assigned set only if weft chose its subnet.
-func (c chooser) of(n payload.Network) payload.Network {
-	n.Assigned = n.Assigned && c.isAssignable(n.Subnet) && !c.explicit[key{n.Name, n.Subnet}]
+// normalize returns n with Assigned set only if weft chose its subnet.
+func (o subnetOrigins) normalize(n payload.Network) payload.Network {
+	n.Assigned = n.Assigned && o.isAssignable(n.Subnet) && !o.explicit[key{n.Name, n.Subnet}]
 	return n
 }
 
-// isAssignable reports whether weft could have chosen a subnet. No other has rivals.
-func (c chooser) isAssignable(p netip.Prefix) bool {
-	return p != c.usual && p != c.whole && prefixes.Contains(c.whole, p)
+// isAssignable reports whether weft could have chosen a subnet. Networks conflict only in such subnets.
+func (o subnetOrigins) isAssignable(p netip.Prefix) bool {
+	return p != o.defaultSubnet && p != o.meshRange && prefixes.Contains(o.meshRange, p)
 }
 
-// index holds those of some networks whose subnets are assignable.
-func (c chooser) index(networks ...[]payload.Network) bySubnet {
+// index normalizes and indexes the networks whose subnets are assignable, and omits the others.
+func (o subnetOrigins) index(networks ...[]payload.Network) bySubnet {
 	b := bySubnet{}
 	for _, all := range networks {
 		for _, n := range all {
-			if c.isAssignable(n.Subnet) {
-				b.add(c.of(n))
+			if o.isAssignable(n.Subnet) {
+				b.add(o.normalize(n))
 			}
 		}
 	}
 	return b
 }
 
-// evidence is what judge decides on. Its networks come from chooser.index.
-type evidence struct {
-	chooser
+// verdictInput is the input of newVerdict. Its networks come from subnetOrigins.index.
+type verdictInput struct {
+	subnetOrigins
 	local     bySubnet // this host's Docker networks
-	others    bySubnet // what the other members announce
+	others    bySubnet // the networks that the other members announce
 	addresses []Address
 	last      verdict
 }
 
-// verdict says what each subnet means on this host, and what follows for its addresses. It is immutable.
+// verdict records which network each subnet belongs to on this host, and which local addresses must therefore stay
+// disconnected. It is immutable.
 type verdict struct {
-	// meaning holds the network that a subnet stands for here. Networks that are its rivals do not exist for this host.
-	meaning map[netip.Prefix]payload.Network
-	// given holds the network that each address was given for. It omits Docker's addresses, which have their endpoints,
-	// and those in a subnet that has had no name yet.
-	given     map[netip.Prefix]payload.Network
-	used      bySubnet // the networks in which this host has, or may soon have, connected addresses
-	misplaced []Misplaced
+	// networkBySubnet holds the network that this host has selected for each subnet. It ignores all networks that
+	// conflict with the selected one.
+	networkBySubnet map[netip.Prefix]payload.Network
+	// networkByAddr holds the network that each address was allocated for. It omits Docker's addresses, whose endpoints
+	// name their networks, and addresses in a subnet that has never had a name.
+	networkByAddr map[netip.Prefix]payload.Network
+	used          bySubnet // the networks in which this host has, or may soon have, connected addresses
+	misplaced     []Misplaced
 }
 
-// judge applies the rule of the package comment to this host's addresses.
-func judge(e evidence) verdict {
-	v := verdict{given: e.remembered(), used: bySubnet{}}
-	v.meaning = e.meanings(v.given)
-	for _, all := range e.local {
+// newVerdict selects a network for each subnet, and then checks each local address. An address is misplaced, and so is
+// refused a connection, in three cases: its Docker network has given up the subnet, its network conflicts with the
+// selected one, or it was allocated for a wider subnet and lies inside an assigned one.
+func newVerdict(in verdictInput) verdict {
+	v := verdict{networkByAddr: in.recordedNetworks(), used: bySubnet{}}
+	v.networkBySubnet = in.selectNetworks(v.networkByAddr)
+	for _, all := range in.local {
 		for _, n := range all {
 			if !v.excludes(n) {
 				v.used.add(n)
@@ -131,108 +137,112 @@ func judge(e evidence) verdict {
 		}
 	}
 	var assigned []payload.Network
-	for _, n := range v.meaning {
+	for _, n := range v.networkBySubnet {
 		if n.Assigned {
 			assigned = append(assigned, n)
 		}
 	}
-	for _, a := range e.addresses {
-		meaning, named := v.meaning[a.Addr.Masked()]
-		own := e.networkOf(a, v.given)
-		around := slices.IndexFunc(assigned, func(n payload.Network) bool { return isInside(a, n.Subnet) })
+	for _, a := range in.addresses {
+		current, named := v.networkBySubnet[a.Addr.Masked()]
+		network := in.networkOf(a, v.networkByAddr)
+		enclosing := slices.IndexFunc(assigned, func(n payload.Network) bool { return isInside(a, n.Subnet) })
 		switch {
 		case a.Moved:
 			v.misplaced = append(v.misplaced, Misplaced{Address: a, For: a.Network})
-		case v.excludes(own):
-			v.misplaced = append(v.misplaced, Misplaced{Address: a, For: own.Name, Rival: meaning})
-		case around >= 0:
-			v.misplaced = append(v.misplaced, Misplaced{Address: a, For: own.Name, Rival: assigned[around]})
+		case v.excludes(network):
+			v.misplaced = append(v.misplaced, Misplaced{Address: a, For: network.Name, Rival: current})
+		case enclosing >= 0:
+			v.misplaced = append(v.misplaced, Misplaced{Address: a, For: network.Name, Rival: assigned[enclosing]})
 		case named && !a.OnDocker:
-			v.given[a.Addr] = meaning
-			v.used.add(meaning)
+			v.networkByAddr[a.Addr] = current
+			v.used.add(current)
 		case named && a.Active:
-			v.used.add(meaning)
+			v.used.add(current)
 		}
 	}
 	slices.SortFunc(v.misplaced, func(a, b Misplaced) int { return a.Addr.Compare(b.Addr) })
 	return v
 }
 
-// isInside reports whether weft chose an address for a wider subnet than one that contains it.
+// isInside reports whether an address lies in subnet, although weft allocated it for a wider one.
 func isInside(a Address, subnet netip.Prefix) bool {
 	return !a.Claimed && a.Addr.Bits() < subnet.Bits() && subnet.Contains(a.Addr.Addr())
 }
 
-// excludes reports whether a network's subnet means a rival on this host.
-func (v verdict) excludes(n payload.Network) bool { return rivals(n, v.meaning[n.Subnet]) }
+// excludes reports whether n conflicts with the network that this host has selected for its subnet.
+func (v verdict) excludes(n payload.Network) bool { return conflicts(n, v.networkBySubnet[n.Subnet]) }
 
-// remembered returns the networks that the addresses were given for, as far as the last verdict tells. A new address
-// was requested by a name of that time, unless its holder already has one in the subnet. It then replaces that one, and
-// the subnet may have changed its meaning while the request waited for address space.
-func (e evidence) remembered() map[netip.Prefix]payload.Network {
-	type place struct {
+// recordedNetworks returns the network that each address was allocated for, according to the last verdict. A new
+// address belongs to the network that its subnet had then. The exception is an address whose holder already has one in
+// the subnet. It replaces that address and inherits its network, because another network may have taken the subnet
+// while the request waited for address space.
+func (in verdictInput) recordedNetworks() map[netip.Prefix]payload.Network {
+	type holderSubnet struct {
 		holder string
 		subnet netip.Prefix
 	}
-	joined := map[place]payload.Network{}
-	for _, a := range e.addresses {
-		if n, known := e.last.given[a.Addr]; known {
-			joined[place{a.Container, n.Subnet}] = n
+	byHolder := map[holderSubnet]payload.Network{}
+	for _, a := range in.addresses {
+		if n, known := in.last.networkByAddr[a.Addr]; known {
+			byHolder[holderSubnet{a.Container, n.Subnet}] = n
 		}
 	}
-	given := map[netip.Prefix]payload.Network{}
-	for _, a := range e.addresses {
+	byAddr := map[netip.Prefix]payload.Network{}
+	for _, a := range in.addresses {
 		subnet := a.Addr.Masked()
-		n := cmp.Or(e.last.given[a.Addr], joined[place{a.Container, subnet}], e.last.meaning[subnet])
-		if e.isAssignable(n.Subnet) && !a.OnDocker {
-			given[a.Addr] = n
+		replaced := byHolder[holderSubnet{a.Container, subnet}]
+		n := cmp.Or(in.last.networkByAddr[a.Addr], replaced, in.last.networkBySubnet[subnet])
+		if in.isAssignable(n.Subnet) && !a.OnDocker {
+			byAddr[a.Addr] = n
 		}
 	}
-	return given
+	return byAddr
 }
 
-// networkOf returns the network that an address was given for, or zero if it is known only by its subnet.
-func (e evidence) networkOf(a Address, given map[netip.Prefix]payload.Network) payload.Network {
-	for _, n := range e.local[a.Addr.Masked()] {
+// networkOf returns the network that an address was allocated for, or zero if only its subnet is known.
+func (in verdictInput) networkOf(a Address, byAddr map[netip.Prefix]payload.Network) payload.Network {
+	for _, n := range in.local[a.Addr.Masked()] {
 		if n.Name == a.Network {
 			return n
 		}
 	}
-	return given[a.Addr]
+	return byAddr[a.Addr]
 }
 
-// meanings chooses one network for each subnet. This host's Docker networks come first, so that a partition's end stops
-// no container. An address without one keeps its network only while another member has that too, or no rival exists.
-func (e evidence) meanings(given map[netip.Prefix]payload.Network) map[netip.Prefix]payload.Network {
-	held := bySubnet{}
-	for _, n := range given {
-		held.add(n)
+// selectNetworks selects one network for each subnet. This host's Docker networks come first, so that no container is
+// disconnected when a partition heals. A network in which this host has only addresses keeps the subnet while another
+// member announces that network too, or while no network conflicts with it.
+func (in verdictInput) selectNetworks(byAddr map[netip.Prefix]payload.Network) map[netip.Prefix]payload.Network {
+	ofAddrs := bySubnet{}
+	for _, n := range byAddr {
+		ofAddrs.add(n)
 	}
 	rank := func(n payload.Network) []int {
-		local, unchanged := hasName(e.local[n.Subnet], n.Name), e.last.meaning[n.Subnet].Name == n.Name
+		local := hasName(in.local[n.Subnet], n.Name)
+		unchanged := in.last.networkBySubnet[n.Subnet].Name == n.Name
 		return []int{
-			count(local),
-			count(local && unchanged),
-			count(hasName(e.others[n.Subnet], n.Name)),
-			count(unchanged),
-			count(hasName(held[n.Subnet], n.Name)),
+			boolInt(local),
+			boolInt(local && unchanged),
+			boolInt(hasName(in.others[n.Subnet], n.Name)),
+			boolInt(unchanged),
+			boolInt(hasName(ofAddrs[n.Subnet], n.Name)),
 		}
 	}
-	meaning := map[netip.Prefix]payload.Network{}
-	for _, source := range []bySubnet{e.local, e.others, held} {
+	selected := map[netip.Prefix]payload.Network{}
+	for _, source := range []bySubnet{in.local, in.others, ofAddrs} {
 		for subnet, all := range source {
 			for _, n := range all {
-				best, found := meaning[subnet]
+				best, found := selected[subnet]
 				if !found || cmp.Or(slices.Compare(rank(n), rank(best)), cmp.Compare(best.Name, n.Name)) > 0 {
-					meaning[subnet] = n
+					selected[subnet] = n
 				}
 			}
 		}
 	}
-	return meaning
+	return selected
 }
 
-func count(b bool) int {
+func boolInt(b bool) int {
 	if b {
 		return 1
 	}
@@ -244,7 +254,7 @@ func (v verdict) isMisplaced(addr netip.Prefix) bool {
 	return slices.ContainsFunc(v.misplaced, func(m Misplaced) bool { return m.Addr == addr })
 }
 
-// holders returns, by subnet, the names of what has a connected address that Docker has not requested.
+// holders returns, by subnet, the holders of the connected addresses that Docker has not requested.
 func (v verdict) holders(addresses []Address) map[netip.Prefix][]string {
 	held := map[netip.Prefix][]string{}
 	for _, a := range addresses {
@@ -255,7 +265,8 @@ func (v verdict) holders(addresses []Address) map[netip.Prefix][]string {
 	return held
 }
 
-// uses returns the entries of useKind: what this host uses a subnet for, where its Docker networks do not tell.
+// uses returns the entries of useKind. They name the networks that this host uses a subnet for, where peers cannot
+// infer that from its Docker networks: one of those is excluded, or it has none in the subnet.
 func (v verdict) uses(local bySubnet) (out []payload.Network) {
 	for subnet, used := range v.used {
 		overruled := slices.ContainsFunc(local[subnet], v.excludes)
@@ -267,23 +278,23 @@ func (v verdict) uses(local bySubnet) (out []payload.Network) {
 	return slices.DeleteFunc(out, func(n payload.Network) bool { return !n.Valid() })
 }
 
-// refused returns the sorted subnets in which this host accepts no address of a peer. theirs returns what the peer uses
-// a subnet for.
+// refused returns the sorted subnets in which this host accepts no address of a peer. peerNetworks returns the networks
+// that the peer uses a subnet for.
 //
 // After a partition, packets flow before the oplogs have synced. So if strict is set, an assigned subnet is refused
-// until the peer has announced the same name, and not only once it has announced another.
-func (v verdict) refused(theirs func(netip.Prefix) []payload.Network, strict bool) (out []netip.Prefix) {
+// until the peer has announced the same name, and not only once it has announced a different name.
+func (v verdict) refused(peerNetworks func(netip.Prefix) []payload.Network, strict bool) (out []netip.Prefix) {
 	for _, subnet := range slices.SortedFunc(maps.Keys(v.used), netip.Prefix.Compare) {
 		agrees, disagrees, assigned := false, false, false
-		other := theirs(subnet)
+		theirs := peerNetworks(subnet)
 		for _, n := range v.used[subnet] {
-			_, hasRival := rivalIn(other, n)
-			agrees = agrees || hasName(other, n.Name)
-			disagrees = disagrees || hasRival
+			_, hasConflict := firstConflict(theirs, n)
+			agrees = agrees || hasName(theirs, n.Name)
+			disagrees = disagrees || hasConflict
 			assigned = assigned || n.Assigned
 		}
-		unproven := strict && assigned
-		if !agrees && (disagrees || unproven) {
+		needsAgreement := strict && assigned
+		if !agrees && (disagrees || needsAgreement) {
 			out = append(out, subnet)
 		}
 	}
