@@ -303,7 +303,7 @@ func TestAcceptedBaseIsCompleted(t *testing.T) {
 		w.dead[host(2)] = true
 		g := w.give(host(1), host(4), "10.0.0.64/26")
 		w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: g})
-		for range 3 * asks {
+		for range 3 * maxUnanswered {
 			for _, i := range []int{1, 3, 4} {
 				say(i)
 			}

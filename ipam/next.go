@@ -65,7 +65,7 @@ func (l *Ledger) Next(e Env) []Fact {
 	o := votePolicy{
 		agree:     func(by Owner, v Value) bool { return l.agree(e, by, v) },
 		plausible: func(v Value) bool { return v.Op != OpBase || l.plausible(v) },
-		near:      e.Alive,
+		reachable: e.Alive,
 	}
 	if v, ok := l.open.step(l.self, l.wish(e), e.Start, o); ok {
 		if v.Value.Op == OpBase { // replicate the base with its votes

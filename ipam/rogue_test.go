@@ -212,7 +212,7 @@ func TestRogueCannotRollBackBase(t *testing.T) {
 	w.facts = append(append(w.facts, chunks(host(3), d, wire)...), Fact{By: host(3), Kind: FactVote, Vote: Vote{Instance: at, Promised: ba, Intent: v, Accepted: ba, Value: v}})
 	w.dead[host(2)] = true
 	w.take = map[Owner]Value{host(1): {Op: OpTake, Hosts: []Owner{host(2), host(1)}}}
-	for range 3 * asks {
+	for range 3 * maxUnanswered {
 		for _, i := range []int{1, 4} {
 			w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
 		}

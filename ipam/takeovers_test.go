@@ -189,7 +189,7 @@ func TestAcceptedTakeoverWaitsForReachableVoters(t *testing.T) {
 		if ts := w.ledger(host(1)).Takeovers(); len(ts) > 0 {
 			t.Fatalf("decided before the third voter could respond: %v", ts)
 		}
-		for range 4 * asks {
+		for range 4 * maxUnanswered {
 			say(1)
 			say(2)
 			if !silent {

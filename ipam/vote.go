@@ -61,9 +61,9 @@ func (v Vote) after(o Vote) bool {
 type election struct {
 	instance uint32
 	voters   []Owner
-	latest   map[Owner]Vote   // of voters
-	all      map[Owner][]Vote // of voters, every one that was seen
-	beyond   map[Owner][]Vote // of voters, those that count for what is decided only: see newElection
+	latest   map[Owner]Vote   // each voter's latest vote
+	all      map[Owner][]Vote // each voter's known votes
+	tooHigh  map[Owner][]Vote // votes beyond maxJump, which count only towards the outcome
 }
 
 func (e *election) quorum() int { return len(e.voters)/2 + 1 }
@@ -76,7 +76,7 @@ func (v Value) compare(o Value) int {
 // acceptance is a value that was accepted, and the ballot.
 type acceptance struct {
 	ballot Ballot
-	value  string // its wire form, since a Value can't be a key
+	value  string // the wire encoding, because a Value cannot be a map key
 }
 
 func (v Vote) acceptance() acceptance {
@@ -88,9 +88,9 @@ func (v Vote) acceptance() acceptance {
 // values at its own ballot and each gets a majority, all hosts choose the same one.
 func (e *election) outcome() (decided Value, first Ballot, ok bool) {
 	count := map[acceptance]int{}
-	last := map[acceptance]Owner{} // that was counted
+	last := map[acceptance]Owner{} // the last voter that was counted for it
 	for _, by := range e.voters {
-		for _, v := range slices.Concat(e.all[by], e.beyond[by]) {
+		for _, v := range slices.Concat(e.all[by], e.tooHigh[by]) {
 			if v.Accepted == (Ballot{}) {
 				continue
 			}
@@ -113,22 +113,22 @@ func (e *election) outcome() (decided Value, first Ballot, ok bool) {
 	return decided, first, ok
 }
 
-// maxJump is how many rounds a vote may be ahead of all others that count. Honest voters outbid
-// each other by one. A voter that jumps to the highest possible round would leave no ballot to
-// anybody; all logs together have too few votes to get there in jumps of this size.
+// maxJump is how many rounds a vote may be ahead of all other valid votes. Honest voters raise the round by one. A
+// voter that jumped to the highest possible round would leave no higher ballot for any proposer. All oplogs together
+// hold too few votes to reach that round in jumps of this size.
 const maxJump = 1 << 12
 
-// newElection sorts the votes of an instance. A vote that is more than maxJump rounds ahead is
-// treated as if it had not arrived yet. There are two exceptions. This host's own votes always
-// count, since it saw what led there. And a value that a majority has accepted counts in any round,
-// since the votes that led there may have been dropped from shortened logs.
+// newElection indexes the votes of an instance. A vote that is more than maxJump rounds ahead is treated as if it had
+// not arrived yet. There are two exceptions. This host's own votes always count, because it saw the votes that preceded
+// them. And a value that a majority has accepted counts in any round, because the preceding votes may have been dropped
+// from truncated oplogs.
 func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self Owner) election {
 	e := election{
 		instance: instance,
 		voters:   voters,
 		latest:   map[Owner]Vote{},
 		all:      map[Owner][]Vote{},
-		beyond:   map[Owner][]Vote{},
+		tooHigh:  map[Owner][]Vote{},
 	}
 	highest := uint32(0)
 	var rounds []uint32
@@ -147,14 +147,14 @@ func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self O
 		}
 	}
 	for _, by := range voters {
-		first := map[Ballot]Value{} // that it has accepted: its log shows in which order
+		first := map[Ballot]Value{} // the voter's first accepted value at each ballot, in oplog order
 		for _, v := range votes[by] {
 			if w, known := first[v.Accepted]; known && !w.equal(v.Value) {
 				continue
 			}
 			first[v.Accepted] = v.Value
 			if v.Promised.Round > highest {
-				e.beyond[by] = append(e.beyond[by], v)
+				e.tooHigh[by] = append(e.tooHigh[by], v)
 				continue
 			}
 			e.all[by] = append(e.all[by], v)
@@ -175,17 +175,17 @@ type votePolicy struct {
 	agree func(by Owner, v Value) bool
 	// plausible reports whether a value may be accepted without agreement. It is false if the value appears forged.
 	plausible func(Value) bool
-	// near reports whether a host is reachable, and so may still answer a ballot.
-	near func(Owner) bool
+	// reachable reports whether a host is reachable, and so may still answer a ballot.
+	reachable func(Owner) bool
 }
 
-// asks is how many consecutive ballots a reachable host may leave unanswered. After that, a value that may already
-// be decided is accepted without waiting for its answer.
-const asks = 8
+// maxUnanswered is how many consecutive ballots a reachable host may leave unanswered. After that, a value that may
+// already be decided is accepted without waiting for its answer.
+const maxUnanswered = 8
 
-// step returns the next vote of self, if there is one. wish is the value that self wants decided,
-// if any. With start it may begin a ballot for that value, higher than those under way.
-func (e *election) step(self Owner, wish Value, start bool, o votePolicy) (Vote, bool) {
+// step returns the next vote of self, if there is one. desired is the value that self wants decided, if any. If start
+// is set, it may open a ballot for that value, higher than all ballots in progress.
+func (e *election) step(self Owner, desired Value, start bool, o votePolicy) (Vote, bool) {
 	if !slices.Contains(e.voters, self) {
 		return Vote{}, false
 	}
@@ -193,7 +193,7 @@ func (e *election) step(self Owner, wish Value, start bool, o votePolicy) (Vote,
 		return Vote{}, false
 	}
 	// A value that may already be decided is accepted without agreement once no replies are awaited.
-	carry := func(ballot Ballot, v Value) bool { return !e.awaits(self, ballot, o) && o.plausible(v) }
+	canComplete := func(ballot Ballot, v Value) bool { return !e.awaits(self, ballot, o) && o.plausible(v) }
 	mine := e.latest[self]
 	mine.Instance = e.instance
 	for _, by := range e.voters { // accept the highest proposal that no promise forbids
@@ -203,8 +203,8 @@ func (e *election) step(self Owner, wish Value, start bool, o votePolicy) (Vote,
 		if !proposed {
 			continue
 		}
-		carried := func() bool { return e.mustPropose(by, v) && carry(v.Accepted, v.Value) }
-		if o.agree(by, v.Value) || carried() {
+		completes := func() bool { return e.mustPropose(by, v) && canComplete(v.Accepted, v.Value) }
+		if o.agree(by, v.Value) || completes() {
 			mine.Promised, mine.Intent = v.Accepted, Value{}
 			mine.Accepted, mine.Value = v.Accepted, v.Value
 		}
@@ -216,24 +216,24 @@ func (e *election) step(self Owner, wish Value, start bool, o votePolicy) (Vote,
 		}
 	}
 	if mine.Promised.By == self && mine.Accepted != mine.Promised { // propose, once a majority has promised
-		free, bound := e.promised(self, mine)
-		wanted := o.agree(self, mine.Intent) && (mine.Intent.Op != OpTake || mine.Intent.equal(wish))
-		carried := func() bool { return !free && carry(mine.Promised, bound) }
+		canChoose, highestValue := e.promised(self, mine)
+		wanted := o.agree(self, mine.Intent) && (mine.Intent.Op != OpTake || mine.Intent.equal(desired))
+		completes := func() bool { return !canChoose && canComplete(mine.Promised, highestValue) }
 		switch {
-		case bound.Op != 0 && (o.agree(self, bound) || carried()):
-			mine.Accepted, mine.Value = mine.Promised, bound
-		case free && wanted:
+		case highestValue.Op != 0 && (o.agree(self, highestValue) || completes()):
+			mine.Accepted, mine.Value = mine.Promised, highestValue
+		case canChoose && wanted:
 			mine.Accepted, mine.Value = mine.Promised, mine.Intent
 		}
 	}
-	if start && wish.Op != 0 && !mine.after(e.latest[self]) && o.agree(self, wish) {
+	if start && desired.Op != 0 && !mine.after(e.latest[self]) && o.agree(self, desired) {
 		round := uint32(0)
 		for _, v := range e.latest {
 			round = max(round, v.Promised.Round)
 		}
-		mine.Promised, mine.Intent = Ballot{round + 1, self}, wish
+		mine.Promised, mine.Intent = Ballot{round + 1, self}, desired
 		if e.quorum() == 1 {
-			value := wish
+			value := desired
 			if mine.Accepted != (Ballot{}) {
 				value = mine.Value
 			}
@@ -243,16 +243,15 @@ func (e *election) step(self Owner, wish Value, start bool, o votePolicy) (Vote,
 	return mine, mine.after(e.latest[self])
 }
 
-// promised returns what the promises for self's ballot allow it to propose, where mine is its own
-// promise. If free, it may propose what it likes. bound is the value that was accepted at the
-// highest ballot, if any. Without a majority of promises it may propose nothing.
+// promised evaluates the promises for self's ballot, of which mine is its own. canChoose reports whether self may
+// propose any value. highestValue is the value that was accepted at the highest ballot, if any. Without a quorum of
+// promises, self may propose nothing.
 //
-// A bound value may be ignored if it cannot have been decided, even if all voters that have not
-// promised have accepted it. The reason: once a value is decided, all higher ballots are for that
-// value, and whoever accepted it accepts nothing else. Nor can another value have been decided at a
-// lower ballot, or this one would not have been proposed.
-func (e *election) promised(self Owner, mine Vote) (free bool, bound Value) {
-	var ps []Vote
+// highestValue may be ignored if it cannot have been decided, even if all voters that have not promised have accepted
+// it. Once a value is decided, all higher ballots are for that value, and its acceptors accept no other value. Nor can
+// a different value have been decided at a lower ballot, or highestValue would not have been proposed.
+func (e *election) promised(self Owner, mine Vote) (canChoose bool, highestValue Value) {
+	var promises []Vote
 	var highest Ballot
 	for _, by := range e.voters {
 		v := e.latest[by]
@@ -269,21 +268,21 @@ func (e *election) promised(self Owner, mine Vote) (free bool, bound Value) {
 				}
 			}
 		}
-		ps = append(ps, v)
+		promises = append(promises, v)
 		if highest.less(v.Accepted) {
-			highest, bound = v.Accepted, v.Value
+			highest, highestValue = v.Accepted, v.Value
 		}
 	}
-	if len(ps) < e.quorum() {
+	if len(promises) < e.quorum() {
 		return false, Value{}
 	}
-	having := len(e.voters) - len(ps)
-	for _, v := range ps {
-		if bound.Op != 0 && v.Value.equal(bound) {
-			having++
+	possibleAcceptors := len(e.voters) - len(promises)
+	for _, v := range promises {
+		if highestValue.Op != 0 && v.Value.equal(highestValue) {
+			possibleAcceptors++
 		}
 	}
-	return bound.Op == 0 || having < e.quorum(), bound
+	return highestValue.Op == 0 || possibleAcceptors < e.quorum(), highestValue
 }
 
 // awaits reports whether to wait for more promises from reachable hosts, which may show that a value was not
@@ -291,19 +290,19 @@ func (e *election) promised(self Owner, mine Vote) (free bool, bound Value) {
 // rather than rounds, because a proposer can choose any round. Any answer restarts the wait, so that one voter
 // cannot push a value through just before the others answer.
 func (e *election) awaits(self Owner, ballot Ballot, o votePolicy) bool {
-	var asked []Ballot
+	var ballots []Ballot
 	for _, v := range e.all[self] {
-		asked = append(asked, v.Promised)
+		ballots = append(ballots, v.Promised)
 	}
-	slices.SortFunc(asked, Ballot.compare)
-	asked = slices.Compact(asked)
+	slices.SortFunc(ballots, Ballot.compare)
+	ballots = slices.Compact(ballots)
 	var since Ballot // a voter that has not answered since this ballot is no longer awaited
-	if n := len(asked); n >= asks {
-		since = asked[n-asks]
+	if n := len(ballots); n >= maxUnanswered {
+		since = ballots[n-maxUnanswered]
 	}
 	return slices.ContainsFunc(e.voters, func(h Owner) bool {
 		last := e.latest[h].Promised
-		return h != self && o.near(h) && last.less(ballot) && !last.less(since)
+		return h != self && o.reachable(h) && last.less(ballot) && !last.less(since)
 	})
 }
 
@@ -316,6 +315,6 @@ func (e *election) mustPropose(by Owner, v Vote) bool {
 			before.Accepted, before.Value = x.Accepted, x.Value
 		}
 	}
-	free, bound := e.promised(by, before)
-	return !free && bound.Op != 0 && bound.equal(v.Value)
+	canChoose, highestValue := e.promised(by, before)
+	return !canChoose && highestValue.Op != 0 && highestValue.equal(v.Value)
 }
