@@ -34,13 +34,13 @@ func TestLogLevelOfARunningRouter(t *testing.T) {
 	}
 	log.Debug("after")
 	if err := c.Do(t.Context(), "PUT", "/log-level", map[string]string{"level": "loud"}, nil); err == nil {
-		t.Error("a level that there is not is taken")
+		t.Error("an unknown log level was accepted")
 	}
 	var level string
 	if err := c.Do(t.Context(), "GET", "/log-level", nil, &level); err != nil || strings.TrimSpace(level) != "DEBUG" {
-		t.Errorf("the level is %q, %v", level, err)
+		t.Errorf("GET /log-level = %q, %v; want DEBUG", level, err)
 	}
 	if got := out.String(); strings.Contains(got, "before") || !strings.Contains(got, "after") {
-		t.Errorf("the log has %q", got)
+		t.Errorf("log = %q, want only the message that followed the change", got)
 	}
 }

@@ -28,7 +28,7 @@ func TestNextMapperTakesOver(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "lease")
-			b := &box{address: "11.0.0.1", taken: []uint16{6783}, until: map[string]time.Time{}}
+			b := &fakeGateway{address: "11.0.0.1", taken: []uint16{6783}, expiry: map[string]time.Time{}}
 			recordingMapper(b, Options{Port: 6783}, file, home).renew(t.Context())
 			b.taken = nil
 			if c.damaged {
@@ -58,7 +58,7 @@ func TestNextMapperTakesOver(t *testing.T) {
 func TestExpiredLeaseIsNotReleased(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "lease")
-		b := &box{address: "11.0.0.1", until: map[string]time.Time{}}
+		b := &fakeGateway{address: "11.0.0.1", expiry: map[string]time.Time{}}
 		recordingMapper(b, Options{Port: 6783}, file, home).renew(t.Context())
 		time.Sleep(leaseTime)
 		recordingMapper(b, Options{Port: 6783}, "", home).renew(t.Context()) // the other host
@@ -69,7 +69,7 @@ func TestExpiredLeaseIsNotReleased(t *testing.T) {
 	})
 }
 
-func recordingMapper(b *box, o Options, file string, at Place) *Mapper {
+func recordingMapper(b *fakeGateway, o Options, file string, at Place) *Mapper {
 	o.File = file
 	o.Place = func() Place { return at }
 	o.Changed = func() {}
@@ -81,7 +81,7 @@ func recordingMapper(b *box, o Options, file string, at Place) *Mapper {
 
 func FuzzLoadRecord(f *testing.F) {
 	file := filepath.Join(f.TempDir(), "lease")
-	m := recordingMapper(&box{address: "11.0.0.1", until: map[string]time.Time{}}, Options{Port: 6783}, file, home)
+	m := recordingMapper(&fakeGateway{address: "11.0.0.1", expiry: map[string]time.Time{}}, Options{Port: 6783}, file, home)
 	m.renew(f.Context())
 	saved, err := os.ReadFile(file)
 	if err != nil {

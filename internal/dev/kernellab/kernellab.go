@@ -1,13 +1,11 @@
-// Package kernellab runs commands on a Linux kernel that the machine does not
-// have: Debian's, with all its modules, in a virtual machine of one processor
-// without disk or network. Tests use it for the kernel's WireGuard and for systemd.
+// Package kernellab runs commands on Debian's Linux kernel, with all its modules, in a single-CPU VM without disk or
+// network. Tests use it for kernel WireGuard and for systemd.
 //
-// The guest's clock counts instructions, and jumps to the next timer when
-// nothing runs. So a busy machine makes a guest take longer and changes nothing
-// that happens in it, and what waits there costs no time here.
+// The guest's clock counts instructions, and skips to the next timer when the guest is idle. So load on the host slows
+// a guest without changing its behavior, and a sleep in the guest takes no real time.
 //
-// The guest's files are what the caller names, in memory. A script may boot an init
-// system in namespaces of its own, several times if need be.
+// The guest's file system is in memory, and holds the files that the caller lists. A script may boot an init system in
+// its own namespaces, more than once if necessary.
 package kernellab
 
 import (
@@ -28,7 +26,7 @@ import (
 // kernelDir is where scripts/deps.sh unpacks Debian's kernel package.
 const kernelDir = "/var/cache/weft-test/kernel"
 
-// Image is the kernel's file, as a pattern: its name ends with the version.
+// Image is a glob pattern for the kernel image, whose name ends with the version.
 const Image = kernelDir + imageFile
 
 const imageFile = "/boot/vmlinuz-*"
@@ -51,15 +49,15 @@ func Inside() bool {
 	return err == nil && strings.Contains(string(line), marker)
 }
 
-// Guest is a virtual machine and what it is to do.
+// Guest describes a VM and the script that it runs.
 type Guest struct {
-	Programs []string          // copied to /usr/local/bin with their libraries; busybox has the rest
-	Files    map[string]string // by path in the guest: a file of this machine, or a directory with all that is in it
-	Script   string            // for sh, as root; its exit status is the guest's
-	MiB      int               // memory, the files included; zero: 1,536
-	Output   io.Writer         // what the guest prints, its kernel too
+	Programs []string          // copied to /usr/local/bin with their libraries; busybox provides other commands
+	Files    map[string]string // maps guest paths to host files or directories, which are copied recursively
+	Script   string            // run by sh as root
+	MiB      int               // memory, including the files; zero means 1,536
+	Output   io.Writer         // receives the console output, including the kernel's
 
-	// Kernel is a result of SuiteKernel; empty: the kernel of Image.
+	// Kernel is a result of SuiteKernel. If it is empty, the guest boots Image.
 	Kernel string
 	// LibrariesOf lists programs in Files whose shared libraries the guest needs too.
 	LibrariesOf []string
@@ -69,8 +67,8 @@ type Guest struct {
 
 func (g Guest) kernelDir() string { return cmp.Or(g.Kernel, kernelDir) }
 
-// initScript is the guest's first process. The exit status leaves by the second
-// serial port, where no message of the kernel's gets between.
+// initScript is the guest's init process. It writes the exit status to the second serial port, where kernel messages
+// cannot interleave with it.
 const initScript = `#!/bin/busybox sh
 /bin/busybox mkdir -p /bin /sbin /usr/bin /usr/sbin /etc /proc /sys /dev /run /tmp /root /var/lib
 /bin/busybox --install -s
@@ -106,8 +104,8 @@ mount --move . /
 exec chroot . /bin/sh /host-script
 `
 
-// Run boots a guest and waits for its end. An exit status of the script other
-// than zero is an error; so is a guest that ended without one.
+// Run boots a guest and waits for it to power off. It returns an error if the script fails, or if the guest stops
+// before the script exits.
 func Run(ctx context.Context, g Guest) (err error) {
 	defer func() {
 		if err != nil {
@@ -135,28 +133,28 @@ func Run(ctx context.Context, g Guest) (err error) {
 	}
 	cmd := exec.CommandContext(ctx, "qemu-system-x86_64",
 		"-accel", "tcg,thread=single", "-icount", fmt.Sprintf("shift=%d,sleep=off", icountShift), "-rtc", "clock=vm",
-		"-cpu", "Nehalem", // wider vectors than its are slow to emulate
+		"-cpu", "Nehalem", // the wider vector instructions of later CPUs are slow to emulate
 		"-smp", "1", "-m", fmt.Sprint(g.MiB), "-nodefaults", "-no-reboot", "-display", "none",
 		"-serial", "stdio", "-serial", "file:"+status,
 		"-kernel", kernels[0], "-initrd", initrd, "-append", "console=ttyS0 quiet panic=-1 mitigations=off "+marker)
 	cmd.Stdout, cmd.Stderr = g.Output, g.Output
 	cmd.WaitDelay = 5 * time.Second
-	// The signal comes when the thread ends that has started the process: also when a
-	// test that took too long ends this one without a word.
+	// The kernel sends Pdeathsig when the thread that started QEMU exits. That kills QEMU even if a test timeout
+	// terminates this process without cleanup.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Run(); err != nil {
 		return errors.Join(err, context.Cause(ctx))
 	}
-	said, err := os.ReadFile(status)
-	switch text := strings.TrimSpace(string(said)); {
+	written, err := os.ReadFile(status)
+	switch text := strings.TrimSpace(string(written)); {
 	case err != nil:
 		return err
 	case text == "":
-		return errors.New("it ended before its script did")
+		return errors.New("the guest stopped before its script exited")
 	case text != "0":
-		return fmt.Errorf("its script ended with exit status %s", text)
+		return fmt.Errorf("the script exited with status %s", text)
 	}
 	return nil
 }

@@ -8,19 +8,19 @@ import (
 	"time"
 )
 
-// half is one direction of a stream: bytes that arrived, segments on the way.
+// half is one direction of a stream: its receive buffer and its segments in flight.
 type half struct {
-	mu      sync.Mutex
-	flight  []*segment // on the way, in order
-	buf     []byte     // arrived, not read
-	size    int        // bytes in flight and buf
-	entered int        // bytes that were sent in all
-	came    int        // … of which have come, in order
-	acked   int        // … of which the writer knows
-	fin     bool       // the writer's end has arrived
-	readErr error      // set: nothing can be read any more
-	sendErr error      // set: nothing can be written any more
-	dead    bool       // nobody reads this, or nobody sends it: what is on the way is dropped
+	mu        sync.Mutex
+	flight    []*segment // in flight, in order
+	buf       []byte     // arrived, not read
+	size      int        // bytes in flight and buf
+	queued    int        // total bytes sent
+	delivered int        // how many of those have arrived in order
+	acked     int        // how many of those were acknowledged
+	fin       bool       // the FIN has arrived
+	readErr   error      // set: nothing can be read any more
+	sendErr   error      // set: nothing can be written any more
+	dead      bool       // the reader or the sender is gone, so segments in flight are dropped
 
 	readBy, writeBy time.Time
 	changed         chan struct{} // closed and renewed at each change
@@ -102,27 +102,26 @@ func (h *half) write(b []byte, send func([]byte)) (int, error) {
 }
 
 // takenLocked is how much of the window is in use.
-func (h *half) takenLocked() int { return max(h.size, h.entered-h.acked) }
+func (h *half) takenLocked() int { return max(h.size, h.queued-h.acked) }
 
-// enter puts s on the way.
-func (h *half) enter(s *segment) {
+// enqueue adds s to the segments in flight.
+func (h *half) enqueue(s *segment) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.entered += len(s.data)
-	s.end = h.entered
+	h.queued += len(s.data)
+	s.end = h.queued
 	h.flight = append(h.flight, s)
 }
 
-// arrive hands over s, as soon as all before it has come. It returns how much has come
-// in order; s may come twice.
+// arrive delivers s once all earlier segments have arrived, and returns the offset to acknowledge. s may arrive twice.
 func (h *half) arrive(s *segment) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s.there = true
-	for len(h.flight) > 0 && h.flight[0].there {
+	s.received = true
+	for len(h.flight) > 0 && h.flight[0].received {
 		s = h.flight[0]
 		h.flight = h.flight[1:]
-		h.came = s.end
+		h.delivered = s.end
 		switch {
 		case s.fin:
 			h.fin = true
@@ -133,10 +132,10 @@ func (h *half) arrive(s *segment) int {
 		}
 		h.wakeLocked()
 	}
-	return h.came
+	return h.delivered
 }
 
-// acknowledge tells the writer's end how much has come.
+// acknowledge records a cumulative ACK at the sender.
 func (h *half) acknowledge(upTo int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -144,24 +143,22 @@ func (h *half) acknowledge(upTo int) {
 	h.wakeLocked()
 }
 
-// settled tells that s need not travel any more: the writer knows that it has come, or
-// one of the ends is gone.
+// settled reports whether s needs no retransmission, because it was acknowledged or one end is gone.
 func (h *half) settled(s *segment) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	acknowledged := s.there && h.acked >= s.end
+	acknowledged := s.received && h.acked >= s.end
 	return h.dead || acknowledged
 }
 
-// isDead tells that nobody reads this, or nobody sends it.
+// isDead reports whether the reader or the sender is gone.
 func (h *half) isDead() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.dead
 }
 
-// abandon is the end of the writer's machine or program: what it has not sent so far,
-// nobody sends.
+// abandon discards unsent data, because the sender's host or process has died.
 func (h *half) abandon() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -181,9 +178,8 @@ func (h *half) reset() {
 	h.wakeLocked()
 }
 
-// closeRead is the reader's Close: what still comes is dropped, and the writer
-// fails at its next write if tell.
-func (h *half) closeRead(err error, tell bool) {
+// closeRead is the reader's Close. Later data is dropped, and if sendRST is set, the sender's next write fails.
+func (h *half) closeRead(err error, sendRST bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.readErr == nil {
@@ -191,7 +187,7 @@ func (h *half) closeRead(err error, tell bool) {
 	}
 	h.dead = true
 	h.buf, h.size = nil, 0
-	if tell && h.sendErr == nil {
+	if sendRST && h.sendErr == nil {
 		h.sendErr = syscall.EPIPE
 	}
 	h.wakeLocked()

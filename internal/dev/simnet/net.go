@@ -33,17 +33,17 @@ const (
 type Net struct {
 	seed uint64
 
-	mu    sync.Mutex // guards the fields below and those of every Host
-	hosts map[netip.Addr]*Host
-	count uint32 // of hosts
-	def   Link
-	ways  map[[2]*Host]*way
-	gate  func(src, dst netip.Addr) bool
-	ports uint16
+	mu         sync.Mutex // guards the fields below and those of every Host
+	hosts      map[netip.Addr]*Host
+	count      uint32 // of hosts
+	def        Link
+	directions map[[2]*Host]*direction
+	gate       func(src, dst netip.Addr) bool
+	ports      uint16
 }
 
-// way is one direction that has a state of its own.
-type way struct {
+// direction is the state of the path from one host to another.
+type direction struct {
 	link *Link // nil: the default
 	cut  bool
 	rng  *rand.Rand // nil until something is to be drawn
@@ -71,11 +71,11 @@ func (t Traffic) Sub(earlier Traffic) Traffic {
 // has its own random source, so directions do not affect each other.
 func New(seed uint64) *Net {
 	return &Net{
-		seed:  seed,
-		hosts: make(map[netip.Addr]*Host),
-		ways:  make(map[[2]*Host]*way),
-		def:   Link{Delay: time.Millisecond},
-		ports: 32768,
+		seed:       seed,
+		hosts:      make(map[netip.Addr]*Host),
+		directions: make(map[[2]*Host]*direction),
+		def:        Link{Delay: time.Millisecond},
+		ports:      32768,
 	}
 }
 
@@ -90,7 +90,7 @@ func (n *Net) SetDefault(l Link) {
 func (n *Net) SetLink(from, to *Host, l Link) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.wayLocked(from, to).link = &l
+	n.directionLocked(from, to).link = &l
 }
 
 // Cut stops everything between a and b, both ways, until Heal.
@@ -103,15 +103,15 @@ func (n *Net) Cut(a, b *Host) {
 func (n *Net) CutOneWay(from, to *Host) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.wayLocked(from, to).cut = true
+	n.directionLocked(from, to).cut = true
 }
 
 // Heal undoes Cut and CutOneWay between a and b.
 func (n *Net) Heal(a, b *Host) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.wayLocked(a, b).cut = false
-	n.wayLocked(b, a).cut = false
+	n.directionLocked(a, b).cut = false
+	n.directionLocked(b, a).cut = false
 }
 
 // SetGate lets f decide which address pairs can communicate, to model tunnels. The default, nil, allows all. f
@@ -122,18 +122,18 @@ func (n *Net) SetGate(f func(src, dst netip.Addr) bool) {
 	n.gate = f
 }
 
-func (n *Net) wayLocked(from, to *Host) *way {
+func (n *Net) directionLocked(from, to *Host) *direction {
 	k := [2]*Host{from, to}
-	if n.ways[k] == nil {
-		n.ways[k] = &way{}
+	if n.directions[k] == nil {
+		n.directions[k] = &direction{}
 	}
-	return n.ways[k]
+	return n.directions[k]
 }
 
 // linkLocked is how a direction behaves now.
 func (n *Net) linkLocked(from, to *Host) Link {
 	l := n.def
-	if w := n.ways[[2]*Host{from, to}]; w != nil {
+	if w := n.directions[[2]*Host{from, to}]; w != nil {
 		if w.link != nil {
 			l = *w.link
 		}
@@ -144,34 +144,34 @@ func (n *Net) linkLocked(from, to *Host) Link {
 
 // drawLocked is a direction's random source.
 func (n *Net) drawLocked(from, to *Host) *rand.Rand {
-	w := n.wayLocked(from, to)
+	w := n.directionLocked(from, to)
 	if w.rng == nil {
 		w.rng = rand.New(rand.NewPCG(n.seed, uint64(from.index)<<32|uint64(to.index)))
 	}
 	return w.rng
 }
 
-// parcel is packets that are sent together.
-type parcel struct {
+// burst is a group of packets that are sent together.
+type burst struct {
 	packets, bytes int
 	stream         bool
 }
 
-// passage is what becomes of a parcel.
-type passage struct {
-	to    *Host // nil: nobody has the address
-	open  bool  // there is a way, though it may lose
+// delivery is the outcome of sending a burst.
+type delivery struct {
+	to    *Host // nil if no host has the address
+	open  bool  // a path exists, although it may lose packets
 	link  Link
 	delay time.Duration // of the last packet that arrives
-	lost  int           // packets; all of them if there is no way
+	lost  int           // packets; all of them if there is no path
 }
 
-// pass sends a parcel from src to dst.
-func (n *Net) pass(from *Host, src, dst netip.Addr, p parcel) passage {
+// pass sends a burst from src to dst.
+func (n *Net) pass(from *Host, src, dst netip.Addr, p burst) delivery {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	to := n.hosts[dst]
-	out := passage{to: to, lost: p.packets}
+	out := delivery{to: to, lost: p.packets}
 	if from.down || n.hosts[src] != from || (n.gate != nil && !n.gate(src, dst)) {
 		return out
 	}
@@ -198,8 +198,7 @@ func (n *Net) pass(from *Host, src, dst netip.Addr, p parcel) passage {
 	return out
 }
 
-// delayLocked is what one packet takes, the time included that its sender still
-// stands still.
+// delayLocked returns the delay of one packet, including the rest of its sender's pause.
 func (n *Net) delayLocked(from, to *Host, l Link) time.Duration {
 	d := l.Delay + max(0, time.Until(from.paused))
 	if l.Jitter > 0 {
@@ -208,9 +207,8 @@ func (n *Net) delayLocked(from, to *Host, l Link) time.Duration {
 	return d
 }
 
-// again tells whether a datagram that takes the passage comes a second time, and
-// after how long.
-func (n *Net) again(from *Host, p passage) (time.Duration, bool) {
+// duplicate reports whether a delivered datagram arrives a second time, and with what delay.
+func (n *Net) duplicate(from *Host, p delivery) (time.Duration, bool) {
 	if p.link.Dup == 0 {
 		return 0, false
 	}
@@ -222,10 +220,10 @@ func (n *Net) again(from *Host, p passage) (time.Duration, bool) {
 	return n.delayLocked(from, p.to, p.link), true
 }
 
-// deliver does f after delay, and not while the host stands still.
+// deliver calls f after delay, or when the host's pause ends if that is later.
 func (h *Host) deliver(delay time.Duration, f func()) {
 	time.AfterFunc(delay, func() {
-		if hold := h.still(); hold > 0 {
+		if hold := h.pauseLeft(); hold > 0 {
 			time.AfterFunc(hold, f)
 			return
 		}
@@ -305,7 +303,7 @@ func (h *Host) Sent() Traffic {
 	return h.sent
 }
 
-func (h *Host) sentLocked(p parcel) {
+func (h *Host) sentLocked(p burst) {
 	if p.stream {
 		h.sent.Segments += uint64(p.packets)
 		h.sent.StreamBytes += uint64(p.bytes)
@@ -323,8 +321,8 @@ func (h *Host) Pause(d time.Duration) {
 	h.paused = time.Now().Add(d)
 }
 
-// still is for how long the host still stands still.
-func (h *Host) still() time.Duration {
+// pauseLeft returns how long the host remains paused.
+func (h *Host) pauseLeft() time.Duration {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
 	return max(0, time.Until(h.paused))
@@ -380,7 +378,7 @@ func (h *Host) LastReceive(from netip.Addr) (age time.Duration, ok bool) {
 	return time.Since(at), ok
 }
 
-func (h *Host) hear(from netip.Addr) {
+func (h *Host) noteReceived(from netip.Addr) {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
 	if !h.down {

@@ -92,14 +92,14 @@ func (p *packetConn) WriteTo(b []byte, to net.Addr) (int, error) {
 	}
 	dst := ua.AddrPort()
 	dst = netip.AddrPortFrom(dst.Addr().Unmap(), dst.Port())
-	way := p.host.net.pass(p.host, p.addr.Addr(), dst.Addr(), parcel{packets: 1, bytes: len(b)})
-	if way.lost > 0 {
+	sent := p.host.net.pass(p.host, p.addr.Addr(), dst.Addr(), burst{packets: 1, bytes: len(b)})
+	if sent.lost > 0 {
 		return len(b), nil
 	}
 	d := datagram{data: append([]byte(nil), b...), from: p.addr}
-	way.to.deliver(way.delay, func() { way.to.take(dst, d) })
-	if delay, ok := p.host.net.again(p.host, way); ok {
-		way.to.deliver(delay, func() { way.to.take(dst, d) })
+	sent.to.deliver(sent.delay, func() { sent.to.take(dst, d) })
+	if delay, ok := p.host.net.duplicate(p.host, sent); ok {
+		sent.to.deliver(delay, func() { sent.to.take(dst, d) })
 	}
 	return len(b), nil
 }

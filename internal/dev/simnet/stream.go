@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	streamWindow = 256 << 10 // bytes on the way, unread or not acknowledged before a writer waits
+	streamWindow = 256 << 10 // unread or unacknowledged bytes at which a writer blocks
 	backlog      = 64        // connections that wait for Accept
 )
 
@@ -71,7 +71,7 @@ func (l *listener) Close() error {
 	return nil
 }
 
-// listenerLocked finds who takes streams at addr.
+// listenerLocked returns the listener for addr, or nil.
 func (h *Host) listenerLocked(addr netip.AddrPort) *listener {
 	if l := h.streams[addr]; l != nil {
 		return l
@@ -99,16 +99,16 @@ func (h *Host) Dial(ctx context.Context, addr netip.AddrPort) (net.Conn, error) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-	syn := parcel{packets: 1, stream: true}
+	syn := burst{packets: 1, stream: true}
 	for tries := 0; ; tries++ {
-		there := h.net.pass(h, src, addr.Addr(), syn)
-		ok := there.lost == 0
+		forward := h.net.pass(h, src, addr.Addr(), syn)
+		ok := forward.lost == 0
 		wait := min(synRetransmit<<tries, maxRetransmit)
 		if ok {
-			there.to.deliver(there.delay, func() { there.to.hear(src) })
-			back := h.net.pass(there.to, addr.Addr(), src, syn)
+			forward.to.deliver(forward.delay, func() { forward.to.noteReceived(src) })
+			back := h.net.pass(forward.to, addr.Addr(), src, syn)
 			if ok = back.lost == 0; ok {
-				wait = max(there.delay, there.to.still()) + back.delay
+				wait = max(forward.delay, forward.to.pauseLeft()) + back.delay
 			}
 		}
 		if wait > 0 {
@@ -126,7 +126,7 @@ func (h *Host) Dial(ctx context.Context, addr netip.AddrPort) (net.Conn, error) 
 		if !ok {
 			continue
 		}
-		c, err := h.connect(there.to, local, addr)
+		c, err := h.connect(forward.to, local, addr)
 		if err != nil {
 			return nil, fail(err)
 		}
@@ -194,75 +194,72 @@ func (c *conn) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// segment is what travels: bytes, or the end of them. It may be several packets.
+// segment is data or a FIN in flight. It may span several packets.
 type segment struct {
-	data  []byte
-	fin   bool
-	end   int  // bytes of the stream up to here
-	there bool // all of it has come; guarded by the half's mu
+	data     []byte
+	fin      bool
+	end      int  // the stream offset after this segment
+	received bool // all its packets have arrived; guarded by the half's mu
 }
 
-// send starts the journey of a segment. Segments keep their order, whatever
-// delay each draws.
+// send queues and transmits a segment. Segments are delivered in order, whatever their random delays.
 func (c *conn) send(s *segment) {
-	c.out.enter(s)
-	c.travel(s, parcel{packets: max(1, (len(s.data)+segmentSize-1)/segmentSize), bytes: len(s.data), stream: true}, 0)
+	c.out.enqueue(s)
+	c.transmit(s, burst{packets: max(1, (len(s.data)+segmentSize-1)/segmentSize), bytes: len(s.data), stream: true}, 0)
 }
 
-// pass sends a parcel to the other end. Who has that end's address by now, but not the
-// stream, takes nothing.
-func (c *conn) pass(p parcel) passage {
-	way := c.host.net.pass(c.host, c.local.Addr(), c.remote.Addr(), p)
-	if way.to != c.peer.host {
-		way.open, way.lost = false, p.packets
+// pass sends a burst to the other end. It is lost if the remote address has moved to a different host.
+func (c *conn) pass(p burst) delivery {
+	d := c.host.net.pass(c.host, c.local.Addr(), c.remote.Addr(), p)
+	if d.to != c.peer.host {
+		d.open, d.lost = false, p.packets
 	}
-	return way
+	return d
 }
 
-// travel sends the packets of a segment when the host's uplink lets them, and what is
-// lost of them again, later each time.
-func (c *conn) travel(s *segment, p parcel, tries int) {
+// transmit sends the packets of a segment when the host's uplink has capacity. Lost packets are retransmitted with
+// exponential backoff.
+func (c *conn) transmit(s *segment, p burst, tries int) {
 	if c.host == c.peer.host {
-		c.depart(s, p, tries)
+		c.transmitNow(s, p, tries)
 		return
 	}
-	c.host.upload(c.out, p.bytes, func() { c.depart(s, p, tries) })
+	c.host.upload(c.out, p.bytes, func() { c.transmitNow(s, p, tries) })
 }
 
-func (c *conn) depart(s *segment, p parcel, tries int) {
-	way := c.pass(p)
-	if way.lost > 0 {
-		p.bytes, p.packets = p.bytes*way.lost/p.packets, way.lost
-		c.again(s, p, tries)
+func (c *conn) transmitNow(s *segment, p burst, tries int) {
+	d := c.pass(p)
+	if d.lost > 0 {
+		p.bytes, p.packets = p.bytes*d.lost/p.packets, d.lost
+		c.retransmitLater(s, p, tries)
 		return
 	}
-	c.peer.host.deliver(way.delay, func() {
-		c.peer.host.hear(c.local.Addr())
+	c.peer.host.deliver(d.delay, func() {
+		c.peer.host.noteReceived(c.local.Addr())
 		c.acknowledge(s, p, tries, c.out.arrive(s))
 	})
 }
 
-func (c *conn) again(s *segment, p parcel, tries int) {
+func (c *conn) retransmitLater(s *segment, p burst, tries int) {
 	first := max(retransmit, 2*c.RTT()) // as for a tail loss probe (RFC 8985)
 	time.AfterFunc(min(first<<tries, maxRetransmit), func() {
 		if !c.out.settled(s) {
-			c.travel(s, p, min(tries+1, 16))
+			c.transmit(s, p, min(tries+1, 16))
 		}
 	})
 }
 
-// acknowledge sends what the other end's kernel would answer: a packet for every other
-// one, which says how much has come in all. If they are lost, the segment's last packet
-// is sent again, unless a later answer has made up for it by then.
-func (c *conn) acknowledge(s *segment, p parcel, tries, upTo int) {
+// acknowledge sends the receiver's cumulative ACKs, one for every two packets. If all are lost, the segment's last
+// packet is retransmitted, unless a later ACK has covered it by then.
+func (c *conn) acknowledge(s *segment, p burst, tries, upTo int) {
 	n := (p.packets + 1) / 2
-	way := c.peer.pass(parcel{packets: n, stream: true})
-	if way.lost == n {
-		c.again(s, parcel{packets: 1, bytes: min(len(s.data), segmentSize), stream: true}, tries)
+	d := c.peer.pass(burst{packets: n, stream: true})
+	if d.lost == n {
+		c.retransmitLater(s, burst{packets: 1, bytes: min(len(s.data), segmentSize), stream: true}, tries)
 		return
 	}
-	c.host.deliver(way.delay, func() {
-		c.host.hear(c.remote.Addr())
+	c.host.deliver(d.delay, func() {
+		c.host.noteReceived(c.remote.Addr())
 		c.out.acknowledge(upTo)
 	})
 }
@@ -277,15 +274,14 @@ func (c *conn) Close() error {
 	return nil
 }
 
-// abort ends the stream here; the other end sees a reset if this host still can
-// send one.
+// abort closes the stream immediately. The other end sees a reset if it is reachable.
 func (c *conn) abort() {
 	if c.forget() {
-		tell := c.pass(parcel{packets: 1, stream: true}).open
-		c.in.closeRead(net.ErrClosed, tell)
+		sendRST := c.pass(burst{packets: 1, stream: true}).open
+		c.in.closeRead(net.ErrClosed, sendRST)
 		c.out.closeWrite(net.ErrClosed)
 		c.out.abandon()
-		if tell {
+		if sendRST {
 			c.out.reset()
 		}
 	}
