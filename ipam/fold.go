@@ -22,43 +22,43 @@ type state struct {
 }
 
 // step returns the state after a grant, and the competing recipient that won over the grant's, if any.
-func (s state) step(g Grant) (next state, rival Owner) {
+func (s state) step(g Grant) (next state, winner Owner) {
 	takesOver := g.Takeover() && s.version > 0
 	switch {
 	case s.version < g.Version && (s.owner == g.From || takesOver):
-		return state{version: g.Version, owner: g.To, from: g.From}, rival
+		return state{version: g.Version, owner: g.To, from: g.From}, winner
 	case s.version == g.Version && s.from == g.From && s.owner != g.To:
 		return s, s.owner
 	}
-	return s, rival
+	return s, winner
 }
 
 // apply applies g to the block at the prefix at. Grants must be ordered by version and then by recipient, so that
 // all hosts agree on the first one that continues a chain. It returns the competing recipient that won over g's,
 // if any, and whether g advanced any address.
-func (sp *space) apply(g Grant, at netip.Prefix) (rival Owner, stepped bool) {
+func (sp *space) apply(g Grant, at netip.Prefix) (winner Owner, stepped bool) {
 	if !at.Overlaps(g.Prefix) {
-		return rival, false
+		return winner, false
 	}
 	if sp.halves == nil {
-		next, rival := sp.step(g)
+		next, winner := sp.step(g)
 		if next == sp.state || prefixes.Contains(g.Prefix, at) {
 			stepped = next != sp.state
 			sp.state = next
-			return rival, stepped
+			return winner, stepped
 		}
 		sp.halves = &[2]space{{state: sp.state}, {state: sp.state}}
 	}
 	low, high := halves(at)
-	rival, stepped = sp.halves[0].apply(g, low)
-	other, too := sp.halves[1].apply(g, high)
+	winner, stepped = sp.halves[0].apply(g, low)
+	other, steppedHigh := sp.halves[1].apply(g, high)
 	if !other.IsZero() {
-		rival = other
+		winner = other
 	}
 	if h := sp.halves; h[0].halves == nil && h[0] == h[1] {
 		*sp = h[0]
 	}
-	return rival, stepped || too
+	return winner, stepped || steppedHigh
 }
 
 // parts appends what is owned of the block.

@@ -64,13 +64,13 @@ func newRing(whole netip.Prefix, base []Part, gs []Grant) (*Ring, []Conflict) {
 	}
 	var conflicts []Conflict
 	for _, g := range valid {
-		rival, applied := all.apply(g, r.whole)
+		winner, applied := all.apply(g, r.whole)
 		if applied {
 			r.links[g.From], r.links[g.To] = true, true
 		}
-		if !rival.IsZero() {
+		if !winner.IsZero() {
 			conflicts = append(conflicts,
-				Conflict{Prefix: g.Prefix, Version: g.Version, From: g.From, A: rival, B: g.To})
+				Conflict{Prefix: g.Prefix, Version: g.Version, From: g.From, A: winner, B: g.To})
 		}
 	}
 	r.parts = all.parts(nil, r.whole)

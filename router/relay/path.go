@@ -43,25 +43,25 @@ type relayPath struct {
 	id    peer.ID
 	local *peer.Socket
 
-	mu    sync.Mutex    // guards the fields below
-	via   peer.ID       // the relay in use; zero: none yet
-	good  time.Time     // when something last came by it
-	rtt   time.Duration // moving average via that relay; zero: not measured yet
-	last  time.Duration // latest RTT sample
-	rival rival
-	other time.Time          // when other relays were last asked beside it
-	turn  int                // index of the relay with which the next comparison begins
-	used  time.Time          // when the path was last used or requested
-	wants time.Time          // when it was last requested
-	seen  []observedEndpoint // relays in the host's own network observe a different one
-	left  time.Time          // when the peer last moved to a direct path
-	works bool
-	began time.Time // start of the current outage
-	round time.Time // start of the probing round; rest are still to be probed
-	rest  []peer.ID
-	dial  time.Time        // when to connect by TCP next
-	tcp   Stream           // if not nil, carries the datagrams instead of a relay
-	byUDP map[peer.ID]bool // relays that both hosts reach over UDP: they reported an endpoint
+	mu     sync.Mutex    // guards the fields below
+	via    peer.ID       // the relay in use; zero: none yet
+	good   time.Time     // when something last came by it
+	rtt    time.Duration // moving average via that relay; zero: not measured yet
+	last   time.Duration // latest RTT sample
+	faster fasterRelay
+	other  time.Time          // when other relays were last asked beside it
+	turn   int                // index of the relay with which the next comparison begins
+	used   time.Time          // when the path was last used or requested
+	wants  time.Time          // when it was last requested
+	seen   []observedEndpoint // relays in the host's own network observe a different one
+	left   time.Time          // when the peer last moved to a direct path
+	works  bool
+	began  time.Time // start of the current outage
+	round  time.Time // start of the probing round; rest are still to be probed
+	rest   []peer.ID
+	dial   time.Time        // when to connect by TCP next
+	tcp    Stream           // if not nil, carries the datagrams instead of a relay
+	byUDP  map[peer.ID]bool // relays that both hosts reach over UDP: they reported an endpoint
 }
 
 // observedEndpoint is a host's endpoint as reported by a relay.
@@ -71,14 +71,14 @@ type observedEndpoint struct {
 	when time.Time
 }
 
-// rival is a relay that has been much faster than the one in use since some time.
-type rival struct {
+// fasterRelay is a relay that is much faster than the one in use, and the time since which it has been.
+type fasterRelay struct {
 	id   peer.ID
 	when time.Time
 }
 
-// pending reports whether the rival is still being probed.
-func (r rival) pending(now time.Time) bool { return now.Sub(r.when) < 3*confirmFor }
+// pending reports whether the relay is still being probed.
+func (r fasterRelay) pending(now time.Time) bool { return now.Sub(r.when) < 3*confirmFor }
 
 // Stream is a direct TCP connection to a host, used when UDP is blocked.
 type Stream interface {
@@ -143,8 +143,8 @@ func (w *relayPath) goodLocked(now time.Time) bool { return now.Sub(w.good) < ma
 // alternativesLocked returns the relays to compare with the one in use now. All get their turn, because a relay that is
 // near this host may be far from the other.
 func (w *relayPath) alternativesLocked(now time.Time, nearest []peer.ID) []peer.ID {
-	if w.rival.pending(now) {
-		return []peer.ID{w.rival.id}
+	if w.faster.pending(now) {
+		return []peer.ID{w.faster.id}
 	}
 	if now.Sub(w.other) < compareEvery {
 		return nil
@@ -185,7 +185,7 @@ func (w *relayPath) heard(now time.Time, via peer.ID, rtt time.Duration) (news b
 	news = !w.works || via != w.via
 	if news {
 		w.rtt, w.last = rtt, rtt
-		w.rival = rival{}
+		w.faster = fasterRelay{}
 	} else if rtt > 0 { // one late reply does not make a relay slow
 		w.rtt = cmp.Or(w.rtt, rtt)
 		w.rtt += (rtt - w.rtt) / 4
@@ -203,15 +203,15 @@ func (w *relayPath) beatenLocked(now time.Time, via peer.ID, rtt time.Duration) 
 	}
 	ours := min(w.rtt, w.last)
 	if rtt >= ours-max(ours/4, muchFaster) {
-		if w.rival.id == via {
-			w.rival = rival{}
+		if w.faster.id == via {
+			w.faster = fasterRelay{}
 		}
 		return false
 	}
-	if !w.rival.pending(now) { // the fastest relay answers first
-		w.rival = rival{via, now}
+	if !w.faster.pending(now) { // the fastest relay answers first
+		w.faster = fasterRelay{via, now}
 	}
-	return w.rival.id == via && now.Sub(w.rival.when) >= confirmFor
+	return w.faster.id == via && now.Sub(w.faster.when) >= confirmFor
 }
 
 // refused records that a relay cannot reach the host, and returns the relays to probe instead.

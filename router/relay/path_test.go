@@ -97,7 +97,7 @@ func TestBothHostsSwitchToFasterRelay(t *testing.T) {
 	for second := time.Duration(0); ; second += time.Second {
 		w.heard(now.Add(second), slow, 100*time.Millisecond)
 		w.heard(now.Add(second), fast, 0)
-		probed := second%compareEvery == 0 || w.rival.pending(now.Add(second))
+		probed := second%compareEvery == 0 || w.faster.pending(now.Add(second))
 		if probed && w.heard(now.Add(second), fast, 10*time.Millisecond) {
 			return
 		}
