@@ -40,6 +40,9 @@ func (s service) serves(a netip.Addr) bool {
 }
 
 // servicesOf returns the services of a fully qualified name that ask for a virtual IP, sorted by subnet.
+//
+// A replica is ready if it is healthy or, while none is, reachable. The backends are the ready replicas, nearest first,
+// up to host.MaxBackends. With --balance near, distances.near first drops the distant ones. Otherwise d is nil.
 func servicesOf(t *dns.Table, name string, d distances) (out []service) {
 	type owner struct{ host, id string }
 	sticky := map[owner]bool{}

@@ -46,7 +46,8 @@ func (d distances) next(measured map[string]time.Duration) distances {
 	return out
 }
 
-// near returns the workloads within nearMargin of the nearest one, or all if none of their hosts answers.
+// near implements --balance near. It returns the workloads whose RTT is within nearMargin of the lowest, or all if none
+// of their hosts answers.
 func (d distances) near(ws []directory.Workload) []directory.Workload {
 	var rtts []time.Duration
 	for _, w := range ws {
