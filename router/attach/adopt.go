@@ -31,38 +31,38 @@ func (e *unadoptedError) Is(target error) bool { return target == ipam.ErrNotRea
 // file that is known to be complete wins instead. All changes are persisted atomically. Until that succeeds, no
 // address is allocated and no container is changed, and watchNamespaces retries.
 func (cs *Containers) adopt() {
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	before := cs.store.unadopted
-	cs.store.unadopted = cs.adoptLocked()
-	cs.o.Space.Block(cs.store.unadopted)
-	if cs.store.unadopted != nil {
-		if before == nil || api.Describe(before) != api.Describe(cs.store.unadopted) {
-			cs.o.Log.Error("failed to recover the addresses of running containers", "err", cs.store.unadopted)
+	cs.store.write(func(tx *storeTx) {
+		before := tx.unadopted
+		tx.unadopted = cs.tryAdopt(tx)
+		cs.o.Space.Block(tx.unadopted)
+		if tx.unadopted != nil {
+			if before == nil || api.Describe(before) != api.Describe(tx.unadopted) {
+				cs.o.Log.Error("failed to recover the addresses of running containers", "err", tx.unadopted)
+			}
+			return
 		}
-		return
-	}
-	if before != nil {
-		cs.o.Log.Info("recovered the addresses of running containers")
-		cs.o.Poke()
-	}
+		if before != nil {
+			cs.o.Log.Info("recovered the addresses of running containers")
+			cs.o.Poke()
+		}
+	})
 }
 
-func (cs *Containers) adoptLocked() error {
+func (cs *Containers) tryAdopt(tx *storeTx) error {
 	real, err := cs.o.Host.Attached()
-	held, herr := cs.store.files.read()
+	held, herr := tx.files.read()
 	if err = errors.Join(err, herr); err == nil {
 		if cs.o.File.IsAdopted() {
-			err = cs.removeOrphansLocked(real)
-		} else if err = cs.adoptAllLocked(real, held); err == nil {
-			err = cs.keepGuardedLocked()
+			err = cs.removeOrphans(tx, real)
+		} else if err = cs.adoptAll(tx, real, held); err == nil {
+			err = cs.keepGuarded(tx)
 		}
 	}
 	if err == nil {
-		err = cs.store.saveRulesLocked()
+		err = tx.saveRules()
 	}
 	if err == nil {
-		err = cs.store.files.correct(cs.store.attached, held)
+		err = tx.files.correct(tx.attached, held)
 	}
 	if err != nil {
 		return &unadoptedError{err}
@@ -71,13 +71,13 @@ func (cs *Containers) adoptLocked() error {
 	return nil
 }
 
-// removeOrphansLocked handles a state file that is known to be complete. It removes interfaces without an
+// removeOrphans handles a state file that is known to be complete. It removes interfaces without an
 // attachment, which remain if a router is killed while it rolls back an attach. Extra addresses on an interface
 // stay: the container added them, and the firewall blocks them.
-func (cs *Containers) removeOrphansLocked(real map[string][]netip.Prefix) error {
+func (cs *Containers) removeOrphans(tx *storeTx, real map[string][]netip.Prefix) error {
 	var errs []error
 	for k := range real {
-		if cs.store.attached[k] == nil {
+		if tx.attached[k] == nil {
 			cs.o.Log.Warn("removing an interface that belongs to no attached container", "container", shortKey(k))
 			errs = append(errs, cs.o.Host.Detach(host.Port{Key: k}))
 		}
@@ -85,14 +85,14 @@ func (cs *Containers) removeOrphansLocked(real map[string][]netip.Prefix) error 
 	return errors.Join(errs...)
 }
 
-// adoptAllLocked handles a state file that may be stale. It ignores addresses that weft never assigns to
+// adoptAll handles a state file that may be stale. It ignores addresses that weft never assigns to
 // containers, which would corrupt the host's routes and rules.
-func (cs *Containers) adoptAllLocked(real, held map[string][]netip.Prefix) error {
+func (cs *Containers) adoptAll(tx *storeTx, real, held map[string][]netip.Prefix) error {
 	for k, as := range real {
 		real[k] = slices.DeleteFunc(as, func(p netip.Prefix) bool { return CheckAddress(p) != nil })
 	}
 	maps.Copy(real, held)
-	changed := adopted(cs.store.attached, real)
+	changed := adopted(tx.attached, real)
 	if len(changed) == 0 {
 		return nil
 	}
@@ -110,7 +110,7 @@ func (cs *Containers) adoptAllLocked(real, held map[string][]netip.Prefix) error
 			}
 		}
 	}
-	if err := cs.store.putLocked(changed...); err != nil {
+	if err := tx.put(changed...); err != nil {
 		return err
 	}
 	for _, a := range changed {
@@ -120,7 +120,7 @@ func (cs *Containers) adoptAllLocked(real, held map[string][]netip.Prefix) error
 			cs.watcher.dirty[a.Key] = true // Docker knows its namespace and its name
 		}
 	}
-	cs.restoreLocked()
+	cs.restoreAllocations(tx)
 	return nil
 }
 
@@ -179,9 +179,8 @@ func adopted(stored map[string]*attachment, real map[string][]netip.Prefix) []*a
 // checkWithheld returns an error if a container must not be given its addresses yet, because this host's state may
 // be stale and another host may own them. Addresses that are already configured are allowed.
 func (cs *Containers) checkWithheld(a *attachment) error {
-	cs.store.mu.Lock()
-	unadopted := cs.store.unadopted
-	cs.store.mu.Unlock()
+	var unadopted error
+	cs.store.read(func(tx *storeTx) { unadopted = tx.unadopted })
 	doubt := cs.o.Space.Withholds()
 	if doubt == nil && unadopted == nil {
 		return nil

@@ -65,7 +65,7 @@ func TestAdoptionKeepsHolds(t *testing.T) {
 	h.start()
 	mend()
 	h.space.ConfirmAlone()
-	if h.store.unadopted == nil {
+	if h.store.txData.unadopted == nil {
 		t.Fatal("the containers were adopted although the state file is not writable")
 	}
 	if _, err := h.Detach(t.Context(), c1, nil); err != nil {
@@ -100,7 +100,7 @@ func TestNoMarkBeforeContainersAreAdopted(t *testing.T) {
 			h.start()
 			mend()
 			h.space.ConfirmAlone()
-			if h.store.unadopted == nil {
+			if h.store.txData.unadopted == nil {
 				t.Fatal("the containers were adopted although the state file is not writable")
 			}
 			h.restart(func() {})

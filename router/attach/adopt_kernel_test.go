@@ -36,7 +36,7 @@ func TestStaleStateWithoutDocker(t *testing.T) {
 	h.restart(h.loseMark)
 	const want = "c2[10.32.0.1/12] c3[10.32.0.2/12 10.33.0.1/16]"
 	h.says(want)
-	if a := h.store.attached[c3]; !a.running || len(a.Names) != 1 || a.Names[0].Addr != pfx("10.33.0.1/16").Addr() {
+	if a := h.store.txData.attached[c3]; !a.running || len(a.Names) != 1 || a.Names[0].Addr != pfx("10.33.0.1/16").Addr() {
 		t.Errorf("c3 = %+v, want it running, with one name at 10.33.0.1", a)
 	}
 	h.space.ConfirmAlone()
@@ -51,7 +51,7 @@ func TestStaleStateWithoutDocker(t *testing.T) {
 	}
 	h.space.Free(c1)
 	h.engineBack()
-	if a := h.store.attached[c2]; !a.running || a.Name != "c2" || len(a.Names) != 1 || a.Names[0].FQDN != "c2.weft.local." {
+	if a := h.store.txData.attached[c2]; !a.running || a.Name != "c2" || len(a.Names) != 1 || a.Names[0].FQDN != "c2.weft.local." {
 		t.Errorf("c2, after Docker has returned: %+v", a)
 	}
 	h.really(want)
@@ -98,14 +98,14 @@ func TestAdoptionIsRetriedAfterWriteFailure(t *testing.T) {
 	waits("a container that starts", h.watcher.followContainer(t.Context(), c1))
 	h.really("c2[10.32.0.1/12]")
 	h.adopt()
-	waits("it failed again", h.store.unadopted)
+	waits("it failed again", h.store.txData.unadopted)
 	mend()
 	unlock, err := h.ops.Lock(t.Context(), c2)
 	if err != nil {
 		t.Fatal(err)
 	}
 	h.adopt()
-	waits("something is being done to c2", h.store.unadopted)
+	waits("something is being done to c2", h.store.txData.unadopted)
 	unlock()
 	h.adopt()
 	h.look()
@@ -113,7 +113,7 @@ func TestAdoptionIsRetriedAfterWriteFailure(t *testing.T) {
 	for k := range h.watcher.dirty {
 		h.watcher.inspect(t.Context(), k)
 	}
-	if a := h.store.attached[c2]; a == nil || !a.running || a.Name != "c2" {
+	if a := h.store.txData.attached[c2]; a == nil || !a.running || a.Name != "c2" {
 		t.Errorf("c2 = %+v, want it running and named c2", a)
 	}
 	for _, key := range []string{c1, "other"} {

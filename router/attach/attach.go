@@ -220,12 +220,12 @@ func (cs *Containers) attachLocked(t Spec, req Request, got []ipam.Allocation) (
 	if err := cs.checkWithheld(a); err != nil {
 		return nil, err
 	}
-	cs.store.mu.Lock()
-	err := cs.stillHas(t.Key, got)
-	if err == nil {
-		err = cs.store.putLocked(a) // persist before applying
-	}
-	cs.store.mu.Unlock()
+	err := cs.store.writeErr(func(tx *storeTx) error {
+		if err := cs.stillHas(tx, t.Key, got); err != nil {
+			return err
+		}
+		return tx.put(a) // persist before applying
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -280,11 +280,10 @@ func attachedTo(before *attachment, t Spec, req Request, got []ipam.Allocation, 
 	return a
 }
 
-// stillHas returns an error if addresses that were allocated before the container was locked no longer belong
-// to it. The caller must hold store.mu.
-func (cs *Containers) stillHas(key string, got []ipam.Allocation) error {
+// stillHas returns an error if addresses that were allocated before the container was locked no longer belong to it.
+func (cs *Containers) stillHas(tx *storeTx, key string, got []ipam.Allocation) error {
 	var had []netip.Prefix
-	if a := cs.store.attached[key]; a != nil {
+	if a := tx.attached[key]; a != nil {
 		had = a.Addrs
 	}
 	return cs.o.Space.StillHas(key, got, had)
@@ -292,15 +291,15 @@ func (cs *Containers) stillHas(key string, got []ipam.Allocation) error {
 
 // releaseUnused releases the addresses that a failed call allocated, except those that an attachment now has.
 func (cs *Containers) releaseUnused(as []ipam.Allocation) {
-	cs.store.mu.Lock() // held throughout: another call may have obtained the same addresses
-	defer cs.store.mu.Unlock()
-	for _, al := range as {
-		var had []ipam.Allocation
-		if a := cs.store.attached[al.Container]; a != nil {
-			had = a.allocations()
+	cs.store.write(func(tx *storeTx) { // one transaction, because another call may have obtained the same addresses
+		for _, al := range as {
+			var had []ipam.Allocation
+			if a := tx.attached[al.Container]; a != nil {
+				had = a.allocations()
+			}
+			cs.o.Space.GiveBack(al, had)
 		}
-		cs.o.Space.GiveBack(al, had)
-	}
+	})
 }
 
 // CheckAddress returns an error unless p is an IPv4 unicast address that can be assigned to a container.
@@ -319,18 +318,19 @@ func CheckAddress(p netip.Prefix) error {
 // KeyOf returns the key of the attachment with the given name, ID or ID prefix, even if Docker no longer knows
 // the container.
 func (cs *Containers) KeyOf(ctx context.Context, name string) (string, error) {
-	cs.store.mu.Lock()
-	_, exact := cs.store.attached[name]
+	var exact bool
 	var named, begun []string
-	for k, a := range cs.store.attached {
-		if a.Name == name && name != "" && !a.isOwn() {
-			named = append(named, k)
+	cs.store.read(func(tx *storeTx) {
+		_, exact = tx.attached[name]
+		for k, a := range tx.attached {
+			if a.Name == name && name != "" && !a.isOwn() {
+				named = append(named, k)
+			}
+			if a.hasID(name) {
+				begun = append(begun, k)
+			}
 		}
-		if a.hasID(name) {
-			begun = append(begun, k)
-		}
-	}
-	cs.store.mu.Unlock()
+	})
 	switch {
 	case exact:
 		return name, nil

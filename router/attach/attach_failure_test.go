@@ -160,8 +160,8 @@ func TestResetDetachesUnadoptedContainers(t *testing.T) {
 	h.start()
 	mend()
 	h.space.ConfirmAlone()
-	if h.store.unadopted == nil || h.store.attached[c] != nil {
-		t.Fatalf("unadopted = %v, want the container unadopted and not stored", h.store.unadopted)
+	if h.store.txData.unadopted == nil || h.store.txData.attached[c] != nil {
+		t.Fatalf("unadopted = %v, want the container unadopted and not stored", h.store.txData.unadopted)
 	}
 	unprivileged := h.unprivileged()
 	if gone, _, errs := h.DetachAll(t.Context()); gone || errors.Join(errs...) == nil {

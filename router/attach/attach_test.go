@@ -19,8 +19,8 @@ func withAddress(t *testing.T) (*testHost, ipam.Allocation) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.store.attached["c"] = &attachment{Key: "c", running: true}
-	h.store.attached["c"].addAddr(al.Addr, false)
+	h.store.txData.attached["c"] = &attachment{Key: "c", running: true}
+	h.store.txData.attached["c"].addAddr(al.Addr, false)
 	return h, al
 }
 
@@ -46,17 +46,20 @@ func TestRollbackKeepsAddressesInUse(t *testing.T) {
 // A detach may free an address after it was obtained and before the container is locked.
 func TestConcurrentlyFreedAddressIsNotAttached(t *testing.T) {
 	h, al := withAddress(t)
-	if err := h.stillHas("c", []ipam.Allocation{al}); err != nil {
+	stillHas := func(got []ipam.Allocation) error {
+		return h.store.writeErr(func(tx *storeTx) error { return h.stillHas(tx, "c", got) })
+	}
+	if err := stillHas([]ipam.Allocation{al}); err != nil {
 		t.Fatal(err)
 	}
 	h.space.Free("c", al.Addr.Addr())
-	if err := h.stillHas("c", []ipam.Allocation{al}); err == nil {
+	if err := stillHas([]ipam.Allocation{al}); err == nil {
 		t.Error("an address that was freed counts as the container's")
 	}
 	if _, err := h.space.BeginReset(t.Context(), true); err != nil {
 		t.Fatal(err)
 	}
-	if err := h.stillHas("c", nil); err == nil || !strings.Contains(err.Error(), "is being reset") {
+	if err := stillHas(nil); err == nil || !strings.Contains(err.Error(), "is being reset") {
 		t.Errorf("stillHas during a reset = %v, want \"is being reset\"", err)
 	}
 }

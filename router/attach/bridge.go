@@ -11,9 +11,9 @@ import (
 // Bridge returns the address of Docker's default bridge. It is invalid if there is none. While Docker does
 // not respond, the last known address counts only if this host still has it: Docker may have been removed.
 func (cs *Containers) Bridge() netip.Addr {
-	cs.store.mu.Lock()
-	bridge, connected := cs.store.bridge, cs.watcher.connected
-	cs.store.mu.Unlock()
+	var bridge netip.Addr
+	var connected bool
+	cs.store.read(func(tx *storeTx) { bridge, connected = tx.bridge, cs.watcher.connected })
 	if bridge.IsValid() && !connected && !isLocal(bridge) {
 		return netip.Addr{}
 	}
@@ -31,10 +31,11 @@ func isLocal(a netip.Addr) bool {
 
 // setBridge stores the address of Docker's bridge.
 func (cs *Containers) setBridge(a netip.Addr) {
-	cs.store.mu.Lock()
-	changed := cs.store.bridge != a
-	cs.store.bridge = a
-	cs.store.mu.Unlock()
+	var changed bool
+	cs.store.write(func(tx *storeTx) {
+		changed = tx.bridge != a
+		tx.bridge = a
+	})
 	if !changed {
 		return
 	}

@@ -108,7 +108,7 @@ type Containers struct {
 	served       servedContainers
 	failedCalls  failedCalls
 	stranded     stranded
-	names        localNames // guarded by store.mu
+	names        localNames // guarded by the store's lock
 }
 
 // New loads the attachments and Docker networks from the state file.
@@ -126,12 +126,13 @@ func New(o Options) (*Containers, error) {
 	cs.reservations = &reservations{cs: cs, store: s, o: &cs.o}
 	cs.networks = &Networks{cs: cs, store: s, joining: map[string]*joining{}}
 	cs.networks.recoverReservations()
+	noNetworks := len(s.allNetworks()) == 0
 	cs.rejoiner = rejoiner{
 		cs:       cs,
-		fresh:    len(s.networks) == 0,
+		fresh:    noNetworks,
 		problems: map[string]rejoinProblem{},
 	}
-	if o.StateLost && len(s.networks) == 0 {
+	if o.StateLost && noNetworks {
 		cs.networks.recoverNetworks()
 	}
 	cs.stranded = stranded{cs: cs, wake: make(chan struct{}, 1)}

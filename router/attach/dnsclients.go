@@ -76,29 +76,29 @@ type describedClient struct {
 // Clients describes the running containers on weft's Docker networks to the DNS server, by ID. An
 // unchanged container keeps its pointer. The map is the caller's.
 func (cs *Containers) Clients() map[string]*dns.Client {
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
 	out := map[string]*dns.Client{}
-	cache := make(map[string]describedClient, len(cs.names.described))
-	for key, a := range cs.store.attached {
-		if !a.running || len(a.Networks) == 0 {
-			continue
+	cs.store.write(func(tx *storeTx) {
+		cache := make(map[string]describedClient, len(cs.names.described))
+		for key, a := range tx.attached {
+			if !a.running || len(a.Networks) == 0 {
+				continue
+			}
+			d := cs.names.described[key]
+			if d.a != a || d.engine != cs.watcher.connected {
+				d = describedClient{a, cs.watcher.connected, cs.dnsClient(tx, a)}
+			}
+			cache[key], out[key] = d, d.client
 		}
-		d := cs.names.described[key]
-		if d.a != a || d.engine != cs.watcher.connected {
-			d = describedClient{a, cs.watcher.connected, cs.clientLocked(a)}
-		}
-		cache[key], out[key] = d, d.client
-	}
-	cs.names.described = cache
+		cs.names.described = cache
+	})
 	return out
 }
 
-func (cs *Containers) clientLocked(a *attachment) *dns.Client {
-	external := func(e endpoint) bool { return !cs.store.networks[e.Network].Internal }
+func (cs *Containers) dnsClient(tx *storeTx, a *attachment) *dns.Client {
+	external := func(e endpoint) bool { return !tx.networks[e.Network].Internal }
 	addrs := slices.Clone(a.Addrs)
 	for i, p := range addrs {
-		if cs.lostLocked(p.Addr()) { // its subnet may be another network's by now
+		if cs.isLost(tx, p.Addr()) { // its subnet may be another network's by now
 			addrs[i] = netip.PrefixFrom(p.Addr(), p.Addr().BitLen())
 		}
 	}

@@ -51,10 +51,10 @@ func TestAliasesBelongToTheirNetwork(t *testing.T) {
 
 func TestClients(t *testing.T) {
 	a, c := onTwoNetworks()
-	cs := &Containers{store: &store{
+	cs := &Containers{store: &store{txData: storeTx{
 		attached: map[string]*attachment{a.Key: a},
 		networks: map[string]networkRecord{"b": {Internal: true}},
-	}}
+	}}}
 	cs.watcher = newWatcher(cs)
 	a.starting = true
 	for _, cs.watcher.connected = range []bool{false, true} {
@@ -65,7 +65,7 @@ func TestClients(t *testing.T) {
 	client := func() *dns.Client {
 		b := a.clone()
 		b.applySpec(dockerSpec(c), domain)
-		cs.store.attached[a.Key] = b
+		cs.store.txData.attached[a.Key] = b
 		return cs.Clients()[a.Key]
 	}
 	want := &dns.Client{Addrs: a.Addrs, Networks: []dns.Network{
@@ -75,7 +75,7 @@ func TestClients(t *testing.T) {
 	if got := client(); !reflect.DeepEqual(got, want) || got != cs.Clients()[a.Key] {
 		t.Errorf("got %+v, want %+v and the same pointer again", got, want)
 	}
-	cs.store.networks["f"] = networkRecord{Internal: true}
+	cs.store.txData.networks["f"] = networkRecord{Internal: true}
 	for _, other := range []docker.Network{{ID: "closed", Internal: true}, {ID: "open"}} {
 		c.Networks = append(c.Networks, other)
 		if got := client().Internal; got != other.Internal {

@@ -14,6 +14,9 @@
 // concurrently. Most other work runs on the caller's goroutine.
 //
 // An operation that changes a container first locks its key in Containers.ops, and may wait for Docker while it
-// holds that lock. The lock order is the key, Options.Reconciling, store.mu, and then the lock of the address space.
-// So a reconciliation never waits for a key.
+// holds that lock. The lock order is the key, Options.Reconciling, the store's lock, and then the lock of the address
+// space. So a reconciliation never waits for a key.
+//
+// Only the store touches its lock. Other code passes a function to store.read, store.write or store.writeErr, and a
+// function that takes a *storeTx runs under that lock.
 package attach

@@ -21,10 +21,12 @@ func isDockerReservation(key string) bool { return strings.HasPrefix(key, heldPr
 
 // lend returns an address that weft keeps for a container, if the request is entitled to it.
 func (n *Networks) lend(ctx context.Context, subnet netip.Prefix, r endpoints.Request) (netip.Prefix, bool) {
-	n.store.mu.Lock()
-	kept := n.ledger.Available(r, n.keptLocked(subnet, r.Wanted))
-	answers := n.cs.watcher.connected // at startup, Docker starts containers before serving its API
-	n.store.mu.Unlock()
+	var kept []endpoints.Kept
+	var answers bool
+	n.store.read(func(tx *storeTx) {
+		kept = n.ledger.Available(r, n.keptAddrs(tx, subnet, r.Wanted))
+		answers = n.cs.watcher.connected // at startup, Docker starts containers before serving its API
+	})
 	if len(kept) == 0 {
 		return netip.Prefix{}, false
 	}
@@ -40,25 +42,27 @@ func (n *Networks) lend(ctx context.Context, subnet netip.Prefix, r endpoints.Re
 	default:
 		matched = ifStarting
 	}
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	still := n.keptLocked(subnet, r.Wanted)
-	matched = slices.DeleteFunc(matched, func(k endpoints.Kept) bool {
-		return !slices.ContainsFunc(still, func(s endpoints.Kept) bool {
-			return s.Addr == k.Addr && s.Container == k.Container
+	var addr netip.Addr
+	var ok bool
+	n.store.write(func(tx *storeTx) {
+		still := n.keptAddrs(tx, subnet, r.Wanted)
+		matched = slices.DeleteFunc(matched, func(k endpoints.Kept) bool {
+			return !slices.ContainsFunc(still, func(s endpoints.Kept) bool {
+				return s.Addr == k.Addr && s.Container == k.Container
+			})
 		})
+		addr, ok = n.ledger.Lend(r, matched, time.Now())
 	})
-	addr, ok := n.ledger.Lend(r, matched, time.Now())
 	if !ok {
 		return netip.Prefix{}, false
 	}
 	return netip.PrefixFrom(addr, subnet.Bits()), true
 }
 
-// keptLocked returns the addresses in subnet that containers keep for networks that they are not on, and those of
+// keptAddrs returns the addresses in subnet that containers keep for networks that they are not on, and those of
 // Docker's reservations. If wanted is valid, it returns only that one.
-func (n *Networks) keptLocked(subnet netip.Prefix, wanted netip.Addr) (kept []endpoints.Kept) {
-	for _, a := range n.store.attached {
+func (n *Networks) keptAddrs(tx *storeTx, subnet netip.Prefix, wanted netip.Addr) (kept []endpoints.Kept) {
+	for _, a := range tx.attached {
 		qualifies := func(addr netip.Addr) bool {
 			if !subnet.Contains(addr) || !slices.Contains(a.Addrs, netip.PrefixFrom(addr, subnet.Bits())) {
 				return false
@@ -66,7 +70,7 @@ func (n *Networks) keptLocked(subnet netip.Prefix, wanted netip.Addr) (kept []en
 			if wanted.IsValid() {
 				return addr == wanted
 			}
-			return !n.cs.lostLocked(addr) // after a takeover, a container gets a new one unless it insists
+			return !n.cs.isLost(tx, addr) // after a takeover, a container gets a new one unless it insists
 		}
 		if isDockerReservation(a.Key) && qualifies(wanted) {
 			kept = append(kept, endpoints.Kept{Addr: wanted})
@@ -169,21 +173,21 @@ func isGone(err error) bool { return errors.Is(err, docker.ErrNotFound) }
 // Release records that Docker no longer uses an address. A container keeps its address until it is removed or
 // disconnected.
 func (n *Networks) Release(_ context.Context, addr netip.Addr) error {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	if !n.ledger.Release(addr) {
-		return nil
-	}
-	return n.unreserveLocked(addr)
+	return n.store.writeErr(func(tx *storeTx) error {
+		if !n.ledger.Release(addr) {
+			return nil
+		}
+		return n.unreserve(tx, addr)
+	})
 }
 
-// unreserveLocked frees an address if it is only reserved for Docker.
-func (n *Networks) unreserveLocked(addr netip.Addr) error {
-	a := n.store.ownerLocked(addr)
+// unreserve frees an address if it is only reserved for Docker.
+func (n *Networks) unreserve(tx *storeTx, addr netip.Addr) error {
+	a := tx.owner(addr)
 	if a == nil || !isDockerReservation(a.Key) {
 		return nil
 	}
-	if err := n.store.putLocked(&attachment{Key: a.Key}); err != nil {
+	if err := tx.put(&attachment{Key: a.Key}); err != nil {
 		n.ledger.Recover(addr, time.Now()) // so that sweep retries
 		return err
 	}
@@ -192,9 +196,9 @@ func (n *Networks) unreserveLocked(addr netip.Addr) error {
 	return nil
 }
 
-// shrinkLocked stores changed attachments, of which the first may lack addresses that was had. It frees those, except
+// shrink stores changed attachments, of which the first may lack addresses that was had. It frees those, except
 // that one which Docker has obtained for another container in the meantime moves to a reservation.
-func (n *Networks) shrinkLocked(was *attachment, changed ...*attachment) error {
+func (n *Networks) shrink(tx *storeTx, was *attachment, changed ...*attachment) error {
 	var gone []netip.Addr
 	var reserved []*attachment
 	for _, p := range was.Addrs {
@@ -208,7 +212,7 @@ func (n *Networks) shrinkLocked(was *attachment, changed ...*attachment) error {
 			gone = append(gone, addr)
 		}
 	}
-	if err := n.store.putLocked(append(changed, reserved...)...); err != nil {
+	if err := tx.put(append(changed, reserved...)...); err != nil {
 		return err
 	}
 	for _, r := range reserved {
@@ -220,11 +224,11 @@ func (n *Networks) shrinkLocked(was *attachment, changed ...*attachment) error {
 	return nil
 }
 
-// dropTakenLocked removes from a copy of an attachment the addresses that other containers have taken since it was
+// dropTaken removes from a copy of an attachment the addresses that other containers have taken since it was
 // made. They do that without locking this container, but only with the address of an endpoint: one that it has not
 // joined, or any if it has exited.
-func (s *store) dropTakenLocked(a *attachment) {
-	now := s.attached[a.Key]
+func (tx *storeTx) dropTaken(a *attachment) {
+	now := tx.attached[a.Key]
 	for _, e := range slices.Clone(a.Networks) {
 		if now == nil || !hasAddr(now.Addrs, e.Addr) {
 			a.dropAddr(e.Addr)
@@ -234,13 +238,13 @@ func (s *store) dropTakenLocked(a *attachment) {
 
 // recoverReservations enters the addresses that the last router reserved for Docker into the ledger.
 func (n *Networks) recoverReservations() {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	for key, a := range n.store.attached {
-		if isDockerReservation(key) {
-			n.ledger.Recover(a.Addrs[0].Addr(), time.Now())
+	n.store.write(func(tx *storeTx) {
+		for key, a := range tx.attached {
+			if isDockerReservation(key) {
+				n.ledger.Recover(a.Addrs[0].Addr(), time.Now())
+			}
 		}
-	}
+	})
 }
 
 // sweepInterval is how often sweep runs.
@@ -257,13 +261,13 @@ func (n *Networks) sweep(ctx context.Context) error {
 
 // expire frees the reservations that Docker has forgotten.
 func (n *Networks) expire(now time.Time) {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	for _, addr := range n.ledger.Expire(now) {
-		if err := n.unreserveLocked(addr); err != nil {
-			n.cs.o.Log.Warn("failed to release an address that Docker no longer uses", "addr", addr, "err", err)
+	n.store.write(func(tx *storeTx) {
+		for _, addr := range n.ledger.Expire(now) {
+			if err := n.unreserve(tx, addr); err != nil {
+				n.cs.o.Log.Warn("failed to release an address that Docker no longer uses", "addr", addr, "err", err)
+			}
 		}
-	}
+	})
 }
 
 // findDisconnected schedules an inspection of each stopped container that has a static address on a network that it

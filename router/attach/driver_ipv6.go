@@ -30,10 +30,9 @@ func (n *Networks) CheckIPv6() error {
 func (n *Networks) IPv6Of(addr netip.Prefix) netip.Prefix { return n.cs.o.IPv6.mapping().Subnet(addr) }
 
 // IsDualStack reports whether a network with that subnet was created with --ipv6.
-func (n *Networks) IsDualStack(subnet netip.Prefix) bool {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	return isDualStack(n.store.networks, subnet)
+func (n *Networks) IsDualStack(subnet netip.Prefix) (dual bool) {
+	n.store.read(func(tx *storeTx) { dual = isDualStack(tx.networks, subnet) })
+	return dual
 }
 
 // EndpointHasIPv6 reports whether an endpoint that has not joined yet is dual-stack.

@@ -44,38 +44,33 @@ func (n *Networks) AddEndpoint(ctx context.Context, e plugin.Endpoint) error {
 			return err
 		}
 	}
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	if err := n.ledger.Create(newEndpoint(e, w), time.Now()); err != nil {
-		return &api.Error{
-			Msg:  fmt.Sprintf("cannot use address %v", e.Addr.Addr()),
-			Err:  err,
-			Tip:  "start the container again",
-			Code: 409,
+	return n.store.writeErr(func(*storeTx) error {
+		if err := n.ledger.Create(newEndpoint(e, w), time.Now()); err != nil {
+			return &api.Error{
+				Msg:  fmt.Sprintf("cannot use address %v", e.Addr.Addr()),
+				Err:  err,
+				Tip:  "start the container again",
+				Code: 409,
+			}
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // pendingEndpoint returns an endpoint that was created and has not joined yet, or the zero value.
-func (n *Networks) pendingEndpoint(id string) endpoint {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	return n.ledger.Endpoint(id)
+func (n *Networks) pendingEndpoint(id string) (e endpoint) {
+	n.store.read(func(*storeTx) { e = n.ledger.Endpoint(id) })
+	return e
 }
 
 // abandon undoes an AddEndpoint that did not come from Docker, unless the endpoint has joined.
 func (n *Networks) abandon(id string) {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	n.ledger.Abandon(id)
+	n.store.write(func(*storeTx) { n.ledger.Abandon(id) })
 }
 
 // giveUp lets the address of a failed join expire, in case Docker never deletes the endpoint.
 func (n *Networks) giveUp(id string) {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	n.ledger.GiveUp(id, time.Now())
+	n.store.write(func(*storeTx) { n.ledger.GiveUp(id, time.Now()) })
 }
 
 func newEndpoint(e plugin.Endpoint, w networkRecord) endpoint {
@@ -101,9 +96,9 @@ func (n *Networks) JoinSandbox(ctx context.Context, network, id string, s plugin
 func (n *Networks) join(
 	ctx context.Context, network, id string, s plugin.Sandbox, offer bool,
 ) (j plugin.Joined, err error) {
-	n.store.mu.Lock()
-	e, known := n.ledger.Join(id)
-	n.store.mu.Unlock()
+	var e endpoint
+	var known bool
+	n.store.write(func(*storeTx) { e, known = n.ledger.Join(id) })
 	if !known || e.Network != network {
 		return j, &api.Error{
 			Msg:  "weft was restarted while the container was being started",
@@ -175,15 +170,12 @@ func (n *Networks) wire(ctx context.Context, e endpoint, nsid string, offer bool
 
 // offered returns the container into which Docker is moving an endpoint's interface, or "".
 func (n *Networks) offered(id string) (key string) {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	return n.ledger.Offered(id)
+	n.store.read(func(*storeTx) { key = n.ledger.Offered(id) })
+	return key
 }
 
 func (n *Networks) setOffered(id, key string) {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	n.ledger.Offer(id, key)
+	n.store.write(func(*storeTx) { n.ledger.Offer(id, key) })
 }
 
 // Moved connects a container whose interface Docker has moved and configured.
@@ -241,10 +233,10 @@ func (n *Networks) connect(ctx context.Context, a *attachment) (err error) {
 	return nil
 }
 
-// macTakenLocked returns an error if a running container other than key has the MAC address, because the bridge
+// checkMAC returns an error if a running container other than key has the MAC address, because the bridge
 // would deliver frames to only one of them.
-func (n *Networks) macTakenLocked(key, mac string) error {
-	for _, other := range n.store.attached {
+func (n *Networks) checkMAC(tx *storeTx, key, mac string) error {
+	for _, other := range tx.attached {
 		if mac != "" && other.Key != key && other.running && other.wantedMAC() == mac {
 			return &api.Error{
 				Msg:  fmt.Sprintf("the MAC address %s is in use by %s", mac, shortKey(other.Key)),
@@ -260,59 +252,62 @@ func (n *Networks) macTakenLocked(key, mac string) error {
 // copy of the attachment with the given namespace and access rules. The container must be locked.
 func (n *Networks) take(key string, e endpoint, netns, nsid string, rules Access) (*attachment, error) {
 	cs := n.cs
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	from := n.store.ownerLocked(e.Addr)
-	if from == nil {
-		return nil, &api.Error{
-			Msg:  fmt.Sprintf("address %v was released while the container was being started", e.Addr),
-			Tip:  "start it again",
-			Code: 409,
+	var taken *attachment
+	err := n.store.writeErr(func(tx *storeTx) error {
+		from := tx.owner(e.Addr)
+		if from == nil {
+			return &api.Error{
+				Msg:  fmt.Sprintf("address %v was released while the container was being started", e.Addr),
+				Tip:  "start it again",
+				Code: 409,
+			}
 		}
-	}
-	if from.Key != key && !from.isReservation() && sameNamespace(from) && !from.awaitsJoin(e.Addr) {
-		return nil, &api.Error{
-			Msg:  fmt.Sprintf("address %v is in use by %s", e.Addr, shortKey(from.Key)),
-			Tip:  "`weft containers` lists the addresses in use",
-			Code: 409,
+		if from.Key != key && !from.isReservation() && sameNamespace(from) && !from.awaitsJoin(e.Addr) {
+			return &api.Error{
+				Msg:  fmt.Sprintf("address %v is in use by %s", e.Addr, shortKey(from.Key)),
+				Tip:  "`weft containers` lists the addresses in use",
+				Code: 409,
+			}
 		}
-	}
-	if err := n.macTakenLocked(key, e.MAC); err != nil {
-		return nil, err
-	}
-	a := &attachment{Key: key, Servers: []netip.Addr{}} // it uses Docker's embedded DNS server
-	if have := n.store.attached[key]; have != nil {
-		a = have.clone()
-	}
-	if a.NSID != nsid || !sameNamespace(a) {
-		a.begin()
-	}
-	a.NetNS, a.NSID, a.Access = netns, nsid, rules
-	if err := a.checkInterface(e); err != nil {
-		return nil, err
-	}
-	p := from.prefixOf(e.Addr)
-	claimed := slices.Contains(from.Claimed, e.Addr)
-	had := a.clone()
-	a.enter(e)
-	a.addAddr(p, claimed)
-	if a.Default != "" {
-		a.addName(attachedName{FQDN: a.Default, Addr: e.Addr})
-	}
-	change := []*attachment{a}
-	if from.Key != key {
-		b := from.clone()
-		b.dropAddr(e.Addr)
-		change = append(change, b)
-	}
-	if err := n.shrinkLocked(had, change...); err != nil {
-		return nil, err
-	}
-	n.ledger.Taken(e.ID)
-	if from.Key != key {
-		cs.o.Space.Move(e.Addr, from.Key, key)
-	}
-	return a.clone(), nil
+		if err := n.checkMAC(tx, key, e.MAC); err != nil {
+			return err
+		}
+		a := &attachment{Key: key, Servers: []netip.Addr{}} // it uses Docker's embedded DNS server
+		if have := tx.attached[key]; have != nil {
+			a = have.clone()
+		}
+		if a.NSID != nsid || !sameNamespace(a) {
+			a.begin()
+		}
+		a.NetNS, a.NSID, a.Access = netns, nsid, rules
+		if err := a.checkInterface(e); err != nil {
+			return err
+		}
+		p := from.prefixOf(e.Addr)
+		claimed := slices.Contains(from.Claimed, e.Addr)
+		had := a.clone()
+		a.enter(e)
+		a.addAddr(p, claimed)
+		if a.Default != "" {
+			a.addName(attachedName{FQDN: a.Default, Addr: e.Addr})
+		}
+		change := []*attachment{a}
+		if from.Key != key {
+			b := from.clone()
+			b.dropAddr(e.Addr)
+			change = append(change, b)
+		}
+		if err := n.shrink(tx, had, change...); err != nil {
+			return err
+		}
+		n.ledger.Taken(e.ID)
+		if from.Key != key {
+			cs.o.Space.Move(e.Addr, from.Key, key)
+		}
+		taken = a.clone()
+		return nil
+	})
+	return taken, err
 }
 
 // prefixOf returns one of the attachment's addresses with its prefix length.

@@ -45,12 +45,12 @@ func TestJoinWithSwappedAddresses(t *testing.T) {
 			h.allocatorAgrees()
 		}
 		for i := range 3 {
-			if got := h.store.attached[key(i)].Addrs; !slices.Equal(got, []netip.Prefix{addr(i + 1)}) {
+			if got := h.store.txData.attached[key(i)].Addrs; !slices.Equal(got, []netip.Prefix{addr(i + 1)}) {
 				t.Errorf("order %v: container %d has %v, want %v", order, i, got, addr(i+1))
 			}
 		}
-		if len(h.store.attached) != 3 {
-			t.Errorf("order %v leaves %d attachments, want 3", order, len(h.store.attached))
+		if len(h.store.txData.attached) != 3 {
+			t.Errorf("order %v leaves %d attachments, want 3", order, len(h.store.txData.attached))
 		}
 	}
 }
@@ -83,7 +83,7 @@ func TestEndpointOptionsOfSeveralNetworks(t *testing.T) {
 	if err := join("b", "10.32.2.0/24", 1350, "mesh0", arp); err != nil {
 		t.Fatal(err)
 	}
-	if p := h.port(h.store.attached[engineID]); p.Name != "mesh0" || p.MaxMTU != 1300 || !slices.Equal(p.Sysctls, []string{arp}) {
+	if p := h.port(h.store.txData.attached[engineID]); p.Name != "mesh0" || p.MaxMTU != 1300 || !slices.Equal(p.Sysctls, []string{arp}) {
 		t.Errorf("port = %+v, want the name mesh0, the MTU 1300 and the ARP sysctl", p)
 	}
 	if err := join("c", "10.32.3.0/24", 0, ""); err == nil || !strings.Contains(err.Error(), "both mesh0 and ethwe") {

@@ -43,9 +43,10 @@ type joining struct {
 
 // deferJoin stores a join, so that the next router can resume it, and runs it in the background.
 func (n *Networks) deferJoin(ctx context.Context, u unfinishedJoin) error {
-	n.store.mu.Lock()
-	err := n.macTakenLocked("", u.Endpoint.MAC) // the last chance to fail the start
-	n.store.mu.Unlock()
+	var err error
+	n.store.read(func(tx *storeTx) {
+		err = n.checkMAC(tx, "", u.Endpoint.MAC) // the last chance to fail the start
+	})
 	if err != nil {
 		return err
 	}
@@ -155,10 +156,11 @@ func (n *Networks) resume(ctx context.Context) error {
 			n.cs.o.Log.Error("failed to read an unfinished join from the state file", "err", err)
 			continue
 		}
-		n.store.mu.Lock()
-		err := n.ledger.Create(u.Endpoint, time.Now())
-		n.ledger.Join(id)
-		n.store.mu.Unlock()
+		err := n.store.writeErr(func(*storeTx) error {
+			err := n.ledger.Create(u.Endpoint, time.Now())
+			n.ledger.Join(id)
+			return err
+		})
 		if err != nil { // the join fails too, and status reports it
 			n.cs.o.Log.Warn("failed to resume a join", "addr", u.Endpoint.Addr, "err", err)
 		}

@@ -49,10 +49,11 @@ func (n *Networks) Leave(ctx context.Context, id string) error {
 
 // deleteEndpoint updates the ledger, and returns the container that has joined with the endpoint, or "".
 func (n *Networks) deleteEndpoint(id string) (key string) {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	key, e := n.store.findEndpointLocked(id)
-	n.ledger.Delete(id, e.Addr, time.Now())
+	n.store.write(func(tx *storeTx) {
+		var e endpoint
+		key, e = tx.findEndpoint(id)
+		n.ledger.Delete(id, e.Addr, time.Now())
+	})
 	return key
 }
 
@@ -122,19 +123,19 @@ func (n *Networks) remain(a *attachment, stays func(endpoint) bool) error {
 	if err := cs.o.Host.Detach(port); err != nil { // an address must be out of use before it is released
 		return err
 	}
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	a = n.store.attached[a.Key]
-	if a == nil { // other containers have taken its addresses in the meantime
+	return n.store.writeErr(func(tx *storeTx) error {
+		a = tx.attached[a.Key]
+		if a == nil { // other containers have taken its addresses in the meantime
+			return nil
+		}
+		b, _ = a.onlyOn(stays)
+		if err := n.shrink(tx, a, b); err != nil || len(gone) == 0 {
+			return err
+		}
+		cs.o.Log.Info("container left a network", "container", shortKey(a.Key), "name", a.Name, "addrs", gone)
+		cs.o.Poke()
 		return nil
-	}
-	b, _ = a.onlyOn(stays)
-	if err := n.shrinkLocked(a, b); err != nil || len(gone) == 0 {
-		return err
-	}
-	cs.o.Log.Info("container left a network", "container", shortKey(a.Key), "name", a.Name, "addrs", gone)
-	cs.o.Poke()
-	return nil
+	})
 }
 
 // onlyOn returns a copy of the attachment with only the endpoints for which stays returns true, and the addresses that

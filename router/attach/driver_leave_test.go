@@ -34,7 +34,7 @@ func TestDisconnectWhileStopped(t *testing.T) {
 	if got, err := h.o.Host.AttachedAddrs(one); err != nil || len(got) > 0 {
 		t.Errorf("the disconnected c2 has the addresses %v, %v; want none", got, err)
 	}
-	if a := h.store.attached[both]; len(a.Networks) != 1 || a.Networks[0].ID != "e3" || a.NSID == "" {
+	if a := h.store.txData.attached[both]; len(a.Networks) != 1 || a.Networks[0].ID != "e3" || a.NSID == "" {
 		t.Errorf("c1 has the endpoints %v, want only e3, and a namespace", a.Networks)
 	}
 }
@@ -131,7 +131,7 @@ func TestContainerStartFails(t *testing.T) {
 	end = starts("e3")
 	leaves("e3")
 	h.says("c1[10.32.0.1/12]")
-	if a := h.store.attached[c]; a == nil || a.running || len(a.Names) != 1 {
+	if a := h.store.txData.attached[c]; a == nil || a.running || len(a.Names) != 1 {
 		t.Errorf("attachment after a failed start = %+v, want it stopped, with its name", a)
 	}
 	end()

@@ -27,15 +27,15 @@ type Networks struct {
 	listing   sync.Mutex // serializes sync; guards listed
 	listed    bool       // sync has succeeded before
 	assigning sync.Mutex // serializes assign; locked before changing
-	changing  sync.Mutex // serializes changes to store.networks; locked before store.mu
+	changing  sync.Mutex // serializes changes to storeTx.networks; locked before the store's lock
 
 	copied     networksCopy
-	reconciled atomic.Bool // a full reconciliation has begun since store.networks last changed
+	reconciled atomic.Bool // a full reconciliation has begun since storeTx.networks last changed
 
-	// ledger is guarded by store.mu, because it changes together with the attachments.
+	// ledger is guarded by the store's lock, because it changes together with the attachments.
 	ledger endpoints.Ledger
 
-	mu      sync.Mutex          // guards the fields below; never held together with store.mu
+	mu      sync.Mutex          // guards the fields below; never held together with the store's lock
 	joining map[string]*joining // joins running in the background, by endpoint
 	tokens  uint32              // counter of newToken
 	ended   bool                // the router is shutting down, so no new join starts
@@ -59,10 +59,9 @@ var _ plugin.Driver = (*Networks)(nil)
 func (cs *Containers) Networks() *Networks { return cs.networks }
 
 // EngineAnswers reports whether Docker is responding.
-func (n *Networks) EngineAnswers() bool {
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	return n.cs.watcher.connected
+func (n *Networks) EngineAnswers() (answers bool) {
+	n.store.read(func(*storeTx) { answers = n.cs.watcher.connected })
+	return answers
 }
 
 // Pool returns the subnet for a network that requests the given one, or the default subnet if that is invalid.

@@ -121,7 +121,7 @@ func TestNetworkAddresses(t *testing.T) {
 	h.reload(func() {})
 	h.Restore()
 	h.allocatorAgrees()
-	if a := h.store.attached[engineID]; a == nil || len(a.Networks) != 1 || a.Networks[0].Addr != next.Addr() {
+	if a := h.store.txData.attached[engineID]; a == nil || len(a.Networks) != 1 || a.Networks[0].Addr != next.Addr() {
 		t.Errorf("attachment after a router restart = %+v, want one endpoint at %v", a, next.Addr())
 	}
 }
@@ -164,7 +164,7 @@ func TestStoppedContainerKeepsItsAddress(t *testing.T) {
 		n.ledger = endpoints.Ledger{}
 	}
 	// `docker rename c1 old`, and then a new c1.
-	a := h.store.attached[stays].clone()
+	a := h.store.txData.attached[stays].clone()
 	a.Name = "old"
 	h.stored(a)
 	if got, ok := n.lend(t.Context(), wholeRange, endpoints.Request{Name: "old"}); ok {
@@ -225,7 +225,7 @@ func TestTwoNetworks(t *testing.T) {
 					a.Name = "web"
 					h.stored(a)
 				}
-				a := h.store.attached[engineID].clone()
+				a := h.store.txData.attached[engineID].clone()
 				if start == 0 {
 					had = a.sorted()
 				}
@@ -288,7 +288,7 @@ func TestNetworksFollowDocker(t *testing.T) {
 		}); err != nil {
 			t.Error(err)
 		}
-		live := maps.Clone(h.store.networks)
+		live := maps.Clone(h.store.txData.networks)
 		maps.DeleteFunc(live, func(_ string, w networkRecord) bool { return !w.live() })
 		if got := slices.Sorted(maps.Keys(live)); !slices.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)

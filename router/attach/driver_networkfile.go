@@ -132,9 +132,9 @@ func (n *Networks) recoverStatic(static map[netip.Addr]staticEndpoint) error {
 		a.enter(endpoint{Network: e.Network, Addr: addr})
 		a.addAddr(netip.PrefixFrom(addr, e.Bits), true)
 	}
-	n.store.mu.Lock()
-	defer n.store.mu.Unlock()
-	return n.store.putLocked(slices.Collect(maps.Values(stopped))...)
+	return n.store.writeErr(func(tx *storeTx) error {
+		return tx.put(slices.Collect(maps.Values(stopped))...)
+	})
 }
 
 func readNetworks(path string) (savedNetworks, error) {

@@ -179,9 +179,7 @@ func (n *Networks) save(before, made map[string]networkRecord) (changed bool, er
 	if err := n.cs.o.File.Apply(bucketNetwork, put, slices.Collect(maps.Keys(before))); err != nil {
 		return false, err
 	}
-	n.store.mu.Lock()
-	n.store.networks, n.cs.names = made, localNames{}
-	n.store.mu.Unlock()
+	n.store.write(func(tx *storeTx) { tx.networks, n.cs.names = made, localNames{} })
 	n.reconciled.Store(false)
 	return true, nil
 }

@@ -208,11 +208,11 @@ func (h *testHost) broken() (mend func()) {
 // stored records containers as attached, regardless of their real interfaces.
 func (h *testHost) stored(as ...*attachment) {
 	h.t.Helper()
-	h.store.mu.Lock()
-	defer h.store.mu.Unlock()
-	if err := h.store.putLocked(as...); err != nil {
-		h.t.Fatal(err)
-	}
+	h.store.write(func(tx *storeTx) {
+		if err := tx.put(as...); err != nil {
+			h.t.Fatal(err)
+		}
+	})
 }
 
 // grant records the owner of some addresses in this host's oplog.
@@ -309,12 +309,12 @@ func (h *testHost) given() int {
 // allocatorAgrees checks that the allocator and the state agree on each container's addresses.
 func (h *testHost) allocatorAgrees() {
 	h.t.Helper()
-	h.store.mu.Lock()
 	var has []ipam.Allocation
-	for _, a := range h.store.attached {
-		has = append(has, a.allocations()...)
-	}
-	h.store.mu.Unlock()
+	h.store.read(func(tx *storeTx) {
+		for _, a := range tx.attached {
+			has = append(has, a.allocations()...)
+		}
+	})
 	if n := h.given(); n != len(has) {
 		h.t.Errorf("the allocator has %d container addresses, but the state has %v", n, has)
 		return

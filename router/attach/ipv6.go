@@ -59,25 +59,23 @@ func isDualStack(networks map[string]networkRecord, subnet netip.Prefix) bool {
 	return false
 }
 
-// ipv6Locked returns the IPv6 counterparts of those of addrs, the attachment's, that are dual-stack. The caller must
-// hold store.mu.
-func (cs *Containers) ipv6Locked(a *attachment, addrs []netip.Prefix) (out []netip.Prefix) {
+// ipv6Addrs returns the IPv6 counterparts of the dual-stack addresses among addrs, which belong to a.
+func (cs *Containers) ipv6Addrs(tx *storeTx, a *attachment, addrs []netip.Prefix) (out []netip.Prefix) {
 	o := &cs.o.IPv6
 	for _, p := range addrs {
-		if o.Prefix.IsValid() && o.hasIPv6(a, p, cs.store.networks) {
+		if o.Prefix.IsValid() && o.hasIPv6(a, p, tx.networks) {
 			out = append(out, o.mapping().Subnet(p))
 		}
 	}
 	return out
 }
 
-func (cs *Containers) ipv6(a *attachment, addrs []netip.Prefix) []netip.Prefix {
+func (cs *Containers) ipv6(a *attachment, addrs []netip.Prefix) (out []netip.Prefix) {
 	if !cs.o.IPv6.Prefix.IsValid() {
 		return nil
 	}
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	return cs.ipv6Locked(a, addrs)
+	cs.store.read(func(tx *storeTx) { out = cs.ipv6Addrs(tx, a, addrs) })
+	return out
 }
 
 // InterfaceIPv6 returns the IPv6 counterpart of the address that [Containers.Interface] returns, if it has one.
@@ -92,38 +90,39 @@ func (cs *Containers) InterfaceIPv6(id string) netip.Prefix {
 
 // DualStack returns this host's dual-stack subnets, and its addresses there that have only IPv4, in no particular
 // order.
-func (cs *Containers) DualStack() []payload.DualStack {
+func (cs *Containers) DualStack() (out []payload.DualStack) {
 	o, usual := &cs.o.IPv6, cs.o.Space.DefaultSubnet()
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	// Subnets that have no container yet are included, so that other hosts know them before the first name.
-	values := map[payload.DualStack]bool{}
-	if o.Default && usual.IsValid() {
-		values[payload.DualStack{Prefix: usual}] = true
-	}
-	for _, w := range cs.store.networks {
-		if w.IPv6 && w.Subnet.IsValid() {
-			values[payload.DualStack{Prefix: w.Subnet}] = true
+	cs.store.read(func(tx *storeTx) {
+		// Subnets that have no container yet are included, so that other hosts know them before the first name.
+		values := map[payload.DualStack]bool{}
+		if o.Default && usual.IsValid() {
+			values[payload.DualStack{Prefix: usual}] = true
 		}
-	}
-	if len(values) == 0 && !o.Default {
-		return nil
-	}
-	var without []netip.Prefix
-	for key, a := range cs.store.attached {
-		for _, p := range a.Addrs {
-			switch {
-			case o.hasIPv6(a, p, cs.store.networks):
-				values[payload.DualStack{Prefix: p.Masked()}] = true
-			case !isDockerReservation(key): // else a container is about to take it
-				without = append(without, p)
+		for _, w := range tx.networks {
+			if w.IPv6 && w.Subnet.IsValid() {
+				values[payload.DualStack{Prefix: w.Subnet}] = true
 			}
 		}
-	}
-	for _, p := range without {
-		if values[payload.DualStack{Prefix: p.Masked()}] {
-			values[payload.DualStack{Prefix: p, Except: true}] = true
+		if len(values) == 0 && !o.Default {
+			return
 		}
-	}
-	return slices.Collect(maps.Keys(values))
+		var without []netip.Prefix
+		for key, a := range tx.attached {
+			for _, p := range a.Addrs {
+				switch {
+				case o.hasIPv6(a, p, tx.networks):
+					values[payload.DualStack{Prefix: p.Masked()}] = true
+				case !isDockerReservation(key): // else a container is about to take it
+					without = append(without, p)
+				}
+			}
+		}
+		for _, p := range without {
+			if values[payload.DualStack{Prefix: p.Masked()}] {
+				values[payload.DualStack{Prefix: p, Except: true}] = true
+			}
+		}
+		out = slices.Collect(maps.Keys(values))
+	})
+	return out
 }

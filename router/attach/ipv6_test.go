@@ -15,17 +15,17 @@ func (defaultSubnetOnly) DefaultSubnet() netip.Prefix { return netip.MustParsePr
 
 func TestWhichAddressesAreDualStack(t *testing.T) {
 	p := netip.MustParsePrefix
-	s := &store{attached: map[string]*attachment{}, networks: map[string]networkRecord{
+	s := &store{txData: storeTx{attached: map[string]*attachment{}, networks: map[string]networkRecord{
 		"weft":  {Name: "weft", Subnet: p("10.32.0.0/12")},
 		"shop":  {Name: "shop", Subnet: p("10.40.1.0/24"), IPv6: true},
 		"blog":  {Name: "blog", Subnet: p("10.40.2.0/24")},
 		"empty": {Name: "empty", Subnet: p("10.40.3.0/24"), IPv6: true},
-	}}
+	}}}
 	add := func(key, addr string, e endpoint) {
-		if s.attached[key] == nil {
-			s.attached[key] = &attachment{Key: key}
+		if s.txData.attached[key] == nil {
+			s.txData.attached[key] = &attachment{Key: key}
 		}
-		a := s.attached[key]
+		a := s.txData.attached[key]
 		a.addAddr(p(addr), false)
 		if e.Network != "" {
 			e.Addr = p(addr).Addr()
@@ -37,7 +37,7 @@ func TestWhichAddressesAreDualStack(t *testing.T) {
 	add("all", "10.40.2.1/24", endpoint{Network: "blog"})
 	add("declines", "10.40.1.2/24", endpoint{Network: "shop", NoIPv6: true})
 	add("sysctl", "10.32.0.3/12", endpoint{Network: "weft"})
-	s.attached["sysctl"].NoIPv6 = true
+	s.txData.attached["sysctl"].NoIPv6 = true
 	add("small", "10.40.1.3/24", endpoint{Network: "shop"})
 	add("small", "10.40.2.3/24", endpoint{Network: "blog", MTU: 1279})
 	add("netns:/shop", "10.40.1.4/24", endpoint{})

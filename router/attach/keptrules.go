@@ -37,7 +37,7 @@ const maxKeptRules = 1024
 type keptRules struct {
 	path string
 	log  *slog.Logger
-	byID map[string]keptRule // by attachment.identity; guarded by store.mu; replaced, never modified
+	byID map[string]keptRule // by attachment.identity; guarded by the store's lock; replaced, never modified
 }
 
 type keptRule struct {
@@ -278,10 +278,10 @@ func DiscardRules(stateDir string) (warnings []string) {
 	return append(warnings, k.discard(slices.Collect(maps.Values(all)))...)
 }
 
-// saveRulesLocked makes the state file and KeptRulesFile agree at startup, after a restore or an upgrade.
-func (s *store) saveRulesLocked() error {
+// saveRules makes the state file and KeptRulesFile agree at startup, after a restore or an upgrade.
+func (tx *storeTx) saveRules() error {
 	var ruled []*attachment
-	for _, a := range s.attached {
+	for _, a := range tx.attached {
 		if a.Access.needsKeeping() {
 			ruled = append(ruled, a.clone())
 		}
@@ -289,19 +289,16 @@ func (s *store) saveRulesLocked() error {
 	if len(ruled) == 0 {
 		return nil
 	}
-	return s.putLocked(ruled...)
+	return tx.put(ruled...)
 }
 
 // forgetRules deletes the kept rules of a workload, by its identity.
 func (s *store) forgetRules(id string) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.kept.forget(id)
+	return s.writeErr(func(tx *storeTx) error { return tx.kept.forget(id) })
 }
 
 // discardRules is keptRules.discard.
 func (s *store) discardRules(attached []*attachment) (warnings []string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.kept.discard(attached)
+	s.write(func(tx *storeTx) { warnings = tx.kept.discard(attached) })
+	return warnings
 }

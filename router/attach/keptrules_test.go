@@ -132,7 +132,7 @@ func TestResetClosesWorkloadsWithRules(t *testing.T) {
 
 func TestKeptRulesLimit(t *testing.T) {
 	h := joined(t)
-	k := h.store.kept
+	k := h.store.txData.kept
 	k.byID = map[string]keptRule{}
 	for i := range maxKeptRules {
 		k.byID[fmt.Sprint(i)] = keptRule{Access: onlyAPI, Since: time.Unix(int64(i), 0)}
@@ -248,7 +248,7 @@ func TestUnwrittenRulesDoNotApply(t *testing.T) {
 	for name, breaks := range map[string]func(*testHost) (mend func()){
 		"state file": (*testHost).broken,
 		"rules file": func(h *testHost) func() {
-			h.store.kept.path = filepath.Join(h.stateFile(), "below a file")
+			h.store.txData.kept.path = filepath.Join(h.stateFile(), "below a file")
 			return func() {}
 		},
 	} {

@@ -46,14 +46,14 @@ func readLabels(t Spec, aliases []string, domain string) (l labelState) {
 
 // runningWith returns the running containers whose labels satisfy which, the oldest first.
 func (cs *Containers) runningWith(which func(labelState) bool) (out []*attachment) {
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	for _, a := range cs.store.attached {
-		if a.running && which(a.Labels) {
-			out = append(out, a)
+	cs.store.read(func(tx *storeTx) {
+		for _, a := range tx.attached {
+			if a.running && which(a.Labels) {
+				out = append(out, a)
+			}
 		}
-	}
-	slices.SortFunc(out, olderFirst)
+		slices.SortFunc(out, olderFirst)
+	})
 	return out
 }
 

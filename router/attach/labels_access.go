@@ -137,15 +137,15 @@ func (n *Networks) joinAccess(ctx context.Context, key string) (_ Access, name s
 	return Access{}.withLabels(key, labels), name
 }
 
-// keepGuardedLocked keeps containers closed if the firewall has rules for them that a stale or new state file lacks.
-func (cs *Containers) keepGuardedLocked() error {
+// keepGuarded keeps containers closed if the firewall has rules for them that a stale or new state file lacks.
+func (cs *Containers) keepGuarded(tx *storeTx) error {
 	enforced, err := cs.o.Host.Access()
 	if err != nil {
 		return err
 	}
 	guarded := func(p netip.Prefix) bool { return slices.Contains(enforced.Guarded, p.Addr()) }
 	var changed []*attachment
-	for _, a := range cs.store.attached {
+	for _, a := range tx.attached {
 		if !a.Access.Restricted() && slices.ContainsFunc(a.Addrs, guarded) {
 			b := a.clone()
 			b.Access = Access{From: AccessLost}
@@ -155,7 +155,7 @@ func (cs *Containers) keepGuardedLocked() error {
 	if len(changed) == 0 {
 		return nil
 	}
-	return cs.store.putLocked(changed...)
+	return tx.put(changed...)
 }
 
 // Restricted returns the addresses of the running containers that have access rules.

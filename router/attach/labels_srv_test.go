@@ -76,7 +76,7 @@ func TestContainerNamedAfterAttach(t *testing.T) {
 // A container's service records are stored with its attachment whenever they change.
 func TestServiceRecordsAreStored(t *testing.T) {
 	h := joined(t)
-	h.store.attached = map[string]*attachment{"c": {Key: "c"}}
+	h.store.txData.attached = map[string]*attachment{"c": {Key: "c"}}
 	for _, ports := range [][]docker.Port{{{Number: 80, Proto: "tcp"}}, {{Number: 80, Proto: "udp"}, {Number: 81, Proto: "tcp"}}, nil} {
 		a := &attachment{Key: "c", Addrs: []netip.Prefix{pfx("10.32.0.1/12")}}
 		a.applySpec(dockerSpec(docker.Container{ID: "c", Exposed: ports}), "weft.local")

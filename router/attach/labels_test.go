@@ -51,12 +51,12 @@ func TestNameThatCarriesTags(t *testing.T) {
 }
 
 func TestHostTagLimit(t *testing.T) {
-	cs := &Containers{store: &store{attached: map[string]*attachment{}}}
+	cs := &Containers{store: &store{txData: storeTx{attached: map[string]*attachment{}}}}
 	cs.o.Domain = "d"
 	const fit = maxHostTagBytes / payload.MaxTagBytes
 	for i := range fit + 2 {
 		name := fmt.Sprint("c", i)
-		cs.store.attached[name] = &attachment{
+		cs.store.txData.attached[name] = &attachment{
 			Key:       name,
 			Name:      name,
 			Names:     []attachedName{{FQDN: name + ".d."}},
@@ -76,7 +76,7 @@ func TestHostAddressesHaveNoSubnets(t *testing.T) {
 	addr := netip.MustParsePrefix("10.32.0.1/12")
 	for key, want := range map[string]int{"abc": 1, netnsPrefix + "/x": 1, ownPrefix + "expose": 0, heldPrefix + "x": 0} {
 		a := &attachment{Key: key, Addrs: []netip.Prefix{addr}}
-		cs := &Containers{store: &store{attached: map[string]*attachment{key: a}}}
+		cs := &Containers{store: &store{txData: storeTx{attached: map[string]*attachment{key: a}}}}
 		if got := cs.SubnetsOf(addr.Addr()); len(got) != want {
 			t.Errorf("%s: SubnetsOf = %v, want %d subnets", key, got, want)
 		}

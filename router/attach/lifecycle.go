@@ -34,10 +34,11 @@ func (cs *Containers) Start(ctx context.Context) {
 		_ = cs.networks.sync(ctx) // the watcher repeats it, and logs a failure
 	}
 	cs.adopt()
-	cs.store.mu.Lock()
-	cs.watcher.connected = err == nil
-	all := slices.Collect(maps.Values(cs.store.attached))
-	cs.store.mu.Unlock()
+	var all []*attachment
+	cs.store.write(func(tx *storeTx) {
+		cs.watcher.connected = err == nil
+		all = slices.Collect(maps.Values(tx.attached))
+	})
 	held := map[string]bool{}
 	for _, a := range all {
 		b := a.clone()
@@ -46,31 +47,31 @@ func (cs *Containers) Start(ctx context.Context) {
 		}
 		held[a.Key] = cs.checkWithheld(b) != nil
 	}
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	runs := func(a *attachment, is bool) { cs.store.markLocked(a, func(a *attachment) { a.running = is }) }
-	for k, a := range cs.store.attached {
-		if a.isWorkload() {
-			runs(a, !host.VethGone(k))
-		} else if !a.isDocker() || err != nil {
-			runs(a, !a.isOwn() && sameNamespace(a)) // own paths belonged to the previous process
-		} else if c, ok := live[k]; ok {
-			cs.foundLocked(a, c)
-		}
-		a = cs.store.attached[k]
-		if a.running && held[k] {
-			runs(a, false) // until the ownership of its addresses is confirmed
-			if a.isDocker() {
-				cs.watcher.dirty[k] = true
+	cs.store.write(func(tx *storeTx) {
+		runs := func(a *attachment, is bool) { tx.mark(a, func(a *attachment) { a.running = is }) }
+		for k, a := range tx.attached {
+			if a.isWorkload() {
+				runs(a, !host.VethGone(k))
+			} else if !a.isDocker() || err != nil {
+				runs(a, !a.isOwn() && sameNamespace(a)) // own paths belonged to the previous process
+			} else if c, ok := live[k]; ok {
+				cs.foundRunning(tx, a, c)
+			}
+			a = tx.attached[k]
+			if a.running && held[k] {
+				runs(a, false) // until the ownership of its addresses is confirmed
+				if a.isDocker() {
+					cs.watcher.dirty[k] = true
+				}
 			}
 		}
-	}
-	cs.restoreLocked()
+		cs.restoreAllocations(tx)
+	})
 }
 
-// foundLocked updates the attachment of a running container at startup. Changes are persisted, because Docker
+// foundRunning updates the attachment of a running container at startup. Changes are persisted, because Docker
 // may not respond when the router next starts.
-func (cs *Containers) foundLocked(a *attachment, c docker.Container) {
+func (cs *Containers) foundRunning(tx *storeTx, a *attachment, c docker.Container) {
 	b, err := renewed(a, c, cs.o.Domain)
 	if err != nil {
 		return // it has just exited, and an event will follow
@@ -82,10 +83,10 @@ func (cs *Containers) foundLocked(a *attachment, c docker.Container) {
 		}
 	}
 	if b.sameContainer(a) && b.sameDetails(a) {
-		cs.store.setLocked(b)
-	} else if err := cs.store.putLocked(b); err != nil {
+		tx.set(b)
+	} else if err := tx.put(b); err != nil {
 		cs.o.Log.Warn("failed to save a container's network namespace", a.logAttrs("err", err)...)
-		cs.store.setLocked(b)
+		tx.set(b)
 	}
 }
 
@@ -126,16 +127,16 @@ func (cs *Containers) wire(a *attachment) error {
 // containerDied withdraws the names of a container that has exited. It keeps its addresses. The container must
 // be locked.
 func (cs *Containers) containerDied(key string) {
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	if a := cs.store.attached[key]; a != nil && a.running {
-		cs.diedLocked(a)
-		cs.o.Poke()
-	}
+	cs.store.write(func(tx *storeTx) {
+		if a := tx.attached[key]; a != nil && a.running {
+			cs.markExited(tx, a)
+			cs.o.Poke()
+		}
+	})
 }
 
-func (cs *Containers) diedLocked(a *attachment) {
-	cs.store.markLocked(a, func(a *attachment) { a.running, a.mac = false, "" })
+func (cs *Containers) markExited(tx *storeTx, a *attachment) {
+	tx.mark(a, func(a *attachment) { a.running, a.mac = false, "" })
 	if a.starting {
 		cs.logStart(a)
 	}
@@ -148,37 +149,35 @@ func (cs *Containers) containerRemoved(key string) error {
 	if err := cs.o.Host.Detach(host.Port{Key: key}); err != nil {
 		return err
 	}
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	a := cs.store.attached[key]
-	forget := func() error {
-		if runtimeOf(key).isWorkload() { // its runtime detaches it in the same way for a restart
-			return nil
+	return cs.store.writeErr(func(tx *storeTx) error {
+		a := tx.attached[key]
+		forget := func() error {
+			if runtimeOf(key).isWorkload() { // its runtime detaches it in the same way for a restart
+				return nil
+			}
+			return tx.kept.forget(key)
 		}
-		return cs.store.kept.forget(key)
-	}
-	if a == nil {
+		if a == nil {
+			return forget()
+		}
+		if err := cs.networks.shrink(tx, a, &attachment{Key: key}); err != nil {
+			return err
+		}
+		cs.o.Log.Info("container removed; its addresses were released", a.logAttrs()...)
+		cs.o.Space.Free(key) // also what an attach in progress has allocated
+		cs.o.Poke()
 		return forget()
-	}
-	if err := cs.networks.shrinkLocked(a, &attachment{Key: key}); err != nil {
-		return err
-	}
-	cs.o.Log.Info("container removed; its addresses were released", a.logAttrs()...)
-	cs.o.Space.Free(key) // also what an attach in progress has allocated
-	cs.o.Poke()
-	return forget()
+	})
 }
 
 // Restore loads the containers' allocations into the address space. Call it once the mesh's range is known.
 func (cs *Containers) Restore() {
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	cs.restoreLocked()
+	cs.store.write(func(tx *storeTx) { cs.restoreAllocations(tx) })
 }
 
-func (cs *Containers) restoreLocked() {
+func (cs *Containers) restoreAllocations(tx *storeTx) {
 	var has []ipam.Allocation
-	for _, a := range cs.store.attached {
+	for _, a := range tx.attached {
 		has = append(has, a.allocations()...)
 	}
 	cs.o.Space.Restore(has)

@@ -60,7 +60,7 @@ func TestHealthOutlivesTheRouter(t *testing.T) {
 	// A running router learns it from Docker's events, and a starting one queries Docker.
 	for what, hear := range map[string]func(){
 		"an event": func() {
-			b, err := renewed(h.store.attached["web"], web, domain)
+			b, err := renewed(h.store.txData.attached["web"], web, domain)
 			if err == nil {
 				err = h.store.updateNames(b)
 			}
@@ -68,7 +68,7 @@ func TestHealthOutlivesTheRouter(t *testing.T) {
 				t.Error(err)
 			}
 		},
-		"a start": func() { h.foundLocked(h.store.attached["web"], web) },
+		"a start": func() { h.store.write(func(tx *storeTx) { h.foundRunning(tx, tx.attached["web"], web) }) },
 	} {
 		for _, web.Unhealthy = range []bool{true, false} {
 			hear()
@@ -139,7 +139,7 @@ func TestRenamedWhileStopped(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, a := range []*attachment{h.store.attached[old], stored[old]} {
+	for _, a := range []*attachment{h.store.txData.attached[old], stored[old]} {
 		if a.Name != "c1" || a.running || len(a.Names) != 1 || a.Names[0].FQDN != "c1.weft.local." {
 			t.Errorf("attachment after the rename = %+v, want it stopped and named only c1", a)
 		}

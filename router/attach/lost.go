@@ -26,21 +26,22 @@ func (cs *Containers) Recovery(lost ipam.Allocation) string {
 	return a.recovery(lost.Addr, cs.o.Domain, cs.o.RunDir)
 }
 
-// lostLocked reports whether another host has taken over a local address. The caller must hold store.mu.
-func (cs *Containers) lostLocked(addr netip.Addr) bool {
+// isLost reports whether another host has taken over a local address. The transaction guards cs.names.
+func (cs *Containers) isLost(_ *storeTx, addr netip.Addr) bool {
 	return Foreign{Stray: cs.names.last.Stray}.has(addr)
 }
 
 // lostAddr returns an address of a that another host has taken over, if there is one.
-func (cs *Containers) lostAddr(a *attachment) (netip.Prefix, bool) {
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	for _, p := range a.sorted() {
-		if cs.lostLocked(p.Addr()) {
-			return p, true
+func (cs *Containers) lostAddr(a *attachment) (addr netip.Prefix, lost bool) {
+	cs.store.read(func(tx *storeTx) {
+		for _, p := range a.sorted() {
+			if cs.isLost(tx, p.Addr()) {
+				addr, lost = p, true
+				return
+			}
 		}
-	}
-	return netip.Prefix{}, false
+	})
+	return addr, lost
 }
 
 func (a *attachment) recovery(lost netip.Prefix, domain, runDir string) string {

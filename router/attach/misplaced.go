@@ -22,32 +22,32 @@ import (
 // clientDNSKey holds the address at which WireGuard clients query the DNS server. It never leaves this host.
 const clientDNSKey = heldPrefix + remotePrefix + ".dns"
 
-// Addresses returns this host's addresses, with what they were given for.
+// Addresses returns this host's addresses, with the networks that they were allocated for.
 func (cs *Containers) Addresses() (all []networks.Address) {
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	for key, a := range cs.store.attached {
-		if key == clientDNSKey {
-			continue
-		}
-		requested := isDockerReservation(key)
-		for _, p := range a.Addrs {
-			one := networks.Address{
-				Allocation: ipam.Allocation{Container: key, Addr: p, Claimed: slices.Contains(a.Claimed, p.Addr())},
-				Holder:     a.holder(),
-				OnDocker:   requested,
-				Active:     a.running || a.starting || requested,
+	cs.store.read(func(tx *storeTx) {
+		for key, a := range tx.attached {
+			if key == clientDNSKey {
+				continue
 			}
-			for _, e := range a.Networks {
-				if e.Addr == p.Addr() {
-					w := cs.store.networks[e.Network]
-					one.OnDocker, one.Network = true, w.Name
-					one.Moved = w.hasLeft(p)
+			requested := isDockerReservation(key)
+			for _, p := range a.Addrs {
+				one := networks.Address{
+					Allocation: ipam.Allocation{Container: key, Addr: p, Claimed: slices.Contains(a.Claimed, p.Addr())},
+					Holder:     a.holder(),
+					OnDocker:   requested,
+					Active:     a.running || a.starting || requested,
 				}
+				for _, e := range a.Networks {
+					if e.Addr == p.Addr() {
+						w := tx.networks[e.Network]
+						one.OnDocker, one.Network = true, w.Name
+						one.Moved = w.hasLeft(p)
+					}
+				}
+				all = append(all, one)
 			}
-			all = append(all, one)
 		}
-	}
+	})
 	return all
 }
 
@@ -56,10 +56,10 @@ func (a *attachment) holder() string {
 	return cmp.Or(a.Name, strings.TrimPrefix(shortKey(a.Key), heldPrefix))
 }
 
-// isLeftBehindLocked reports whether the Docker network of an address has given up its subnet.
-func (s *store) isLeftBehindLocked(a *attachment, addr netip.Prefix) bool {
+// isLeftBehind reports whether the Docker network of an address has given up its subnet.
+func (tx *storeTx) isLeftBehind(a *attachment, addr netip.Prefix) bool {
 	return slices.ContainsFunc(a.Networks, func(e endpoint) bool {
-		return e.Addr == addr.Addr() && s.networks[e.Network].hasLeft(addr)
+		return e.Addr == addr.Addr() && tx.networks[e.Network].hasLeft(addr)
 	})
 }
 
@@ -98,7 +98,7 @@ func (n *Networks) checkNewAddress(w networkRecord, addr netip.Prefix) error {
 	return n.cs.o.CheckNetwork(payload.Network{Name: w.Name, Subnet: w.Subnet, Assigned: w.Token.IsValid()})
 }
 
-// firstUseLimit outlasts the request for which a network was assigned its subnet. Until then it yields to no rival.
+// firstUseLimit outlasts the request for which a network was assigned its subnet. Until then it keeps the subnet.
 const firstUseLimit = 30 * time.Second
 
 // Yield takes their assigned subnets from some Docker networks. The next container of each gets the subnet that the
@@ -133,9 +133,9 @@ func (cs *Containers) MisplacedNotices(all []networks.Misplaced) (out []report.N
 		if hint == "" {
 			continue
 		}
-		given := "the subnet " + m.Addr.Masked().String()
+		network := "the subnet " + m.Addr.Masked().String()
 		if m.For != "" {
-			given = "the network " + m.For
+			network = "the network " + m.For
 		}
 		why := "which no longer has that subnet"
 		if m.Rival.Name != "" {
@@ -144,7 +144,7 @@ func (cs *Containers) MisplacedNotices(all []networks.Misplaced) (out []report.N
 		out = append(out, report.Notice{
 			Code: report.NoticeNetworkConflict,
 			Message: fmt.Sprintf("%s is disconnected: its address %v was given for %s, %s",
-				m.Holder, m.Addr.Addr(), given, why),
+				m.Holder, m.Addr.Addr(), network, why),
 			Hint: hint,
 		})
 	}

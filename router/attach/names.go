@@ -210,31 +210,32 @@ func (a *attachment) announced(domain string, usual netip.Prefix, others Foreign
 func (cs *Containers) Announced(
 	whole, usual netip.Prefix, others Foreign, must bool,
 ) (names map[payload.NameKey]bool, claims map[netip.Prefix]bool, changed bool) {
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	changed = cs.names.follow(cs.store.attached, cs.o.Domain, usual, others) || cs.names.whole != whole
-	cs.names.whole = whole
-	if !changed && !must {
-		return nil, nil, false
-	}
-	names, claims = maps.Clone(cs.names.names), map[netip.Prefix]bool{}
-	for _, w := range cs.store.networks {
-		for _, subnet := range w.subnetsInUse() {
-			if whole.Contains(subnet.Addr()) { // no host allocates outside the range
-				names[payload.InUse(subnet)] = true
+	cs.store.write(func(tx *storeTx) {
+		changed = cs.names.follow(tx.attached, cs.o.Domain, usual, others) || cs.names.whole != whole
+		cs.names.whole = whole
+		if !changed && !must {
+			return
+		}
+		changed = true
+		names, claims = maps.Clone(cs.names.names), map[netip.Prefix]bool{}
+		for _, w := range tx.networks {
+			for _, subnet := range w.subnetsInUse() {
+				if whole.Contains(subnet.Addr()) { // no host allocates outside the range
+					names[payload.InUse(subnet)] = true
+				}
 			}
 		}
-	}
-	for _, a := range cs.store.attached {
-		for _, p := range a.Addrs {
-			if !whole.IsValid() || !whole.Contains(p.Addr()) {
-				claims[p] = true
-			} else if !cs.store.isLeftBehindLocked(a, p) {
-				names[payload.InUse(p.Masked())] = true
+		for _, a := range tx.attached {
+			for _, p := range a.Addrs {
+				if !whole.IsValid() || !whole.Contains(p.Addr()) {
+					claims[p] = true
+				} else if !tx.isLeftBehind(a, p) {
+					names[payload.InUse(p.Masked())] = true
+				}
 			}
 		}
-	}
-	return names, claims, true
+	})
+	return names, claims, changed
 }
 
 // Local is a running or stopped container on this host that has addresses.
@@ -252,27 +253,28 @@ type Local struct {
 
 // Local returns the containers that have addresses, omitting the stray addresses that other hosts now own. A
 // starting container is listed a second time, as stopped, with the addresses of the networks that it has yet to join.
-func (cs *Containers) Local(stray []ipam.Allocation) []Local {
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	out := make([]Local, 0, len(cs.store.attached))
-	for _, a := range cs.store.attached {
-		addrs := a.sorted()
-		for _, s := range stray {
-			if s.Container == a.Key {
-				isStray := func(p netip.Prefix) bool { return p.Addr() == s.Addr.Addr() }
-				addrs = slices.DeleteFunc(slices.Clone(addrs), isStray)
+func (cs *Containers) Local(stray []ipam.Allocation) (out []Local) {
+	cs.store.read(func(tx *storeTx) {
+		out = make([]Local, 0, len(tx.attached))
+		for _, a := range tx.attached {
+			addrs := a.sorted()
+			for _, s := range stray {
+				if s.Container == a.Key {
+					isStray := func(p netip.Prefix) bool { return p.Addr() == s.Addr.Addr() }
+					addrs = slices.DeleteFunc(slices.Clone(addrs), isStray)
+				}
 			}
+			if a.running && len(a.joined()) < len(a.Addrs) {
+				isAwaited := func(p netip.Prefix) bool { return a.awaitsJoin(p.Addr()) }
+				awaited := slices.DeleteFunc(slices.Clone(addrs), func(p netip.Prefix) bool { return !isAwaited(p) })
+				ipv6 := cs.ipv6Addrs(tx, a, awaited)
+				out = append(out, Local{Key: a.Key, Addrs: awaited, Access: a.Access, IPv6: ipv6})
+				addrs = slices.DeleteFunc(slices.Clone(addrs), isAwaited)
+			}
+			ipv6 := cs.ipv6Addrs(tx, a, addrs)
+			out = append(out, Local{a.Key, addrs, a.running, a.wantedMAC(), a.Access, a.NetNS, a.isPod(), ipv6})
 		}
-		if a.running && len(a.joined()) < len(a.Addrs) {
-			awaited := slices.DeleteFunc(slices.Clone(addrs),
-				func(p netip.Prefix) bool { return !a.awaitsJoin(p.Addr()) })
-			out = append(out, Local{Key: a.Key, Addrs: awaited, Access: a.Access, IPv6: cs.ipv6Locked(a, awaited)})
-			addrs = slices.DeleteFunc(slices.Clone(addrs), func(p netip.Prefix) bool { return a.awaitsJoin(p.Addr()) })
-		}
-		ipv6 := cs.ipv6Locked(a, addrs)
-		out = append(out, Local{a.Key, addrs, a.running, a.wantedMAC(), a.Access, a.NetNS, a.isPod(), ipv6})
-	}
+	})
 	return out
 }
 

@@ -33,7 +33,7 @@ func TestRemoveName(t *testing.T) {
 	} {
 		h.stored(a.clone())
 		gone, err := h.RemoveName(t.Context(), "c1", c.fqdn, c.ips)
-		if n := len(h.store.attached[a.Key].Names); err != nil || !slices.Equal(gone, c.gone) || n != c.left {
+		if n := len(h.store.txData.attached[a.Key].Names); err != nil || !slices.Equal(gone, c.gone) || n != c.left {
 			t.Errorf("removing %q from %v: removed at %v, %d names left, error %v; want %v and %d",
 				c.fqdn, c.ips, gone, n, err, c.gone, c.left)
 		}
@@ -44,7 +44,7 @@ func TestRemoveName(t *testing.T) {
 func TestNamesAreWithheldWhileStateMayBeStale(t *testing.T) {
 	h := joined(t)
 	within, outside := pfx("10.32.0.1/12"), pfx("192.0.2.1/24")
-	h.store.attached["c"] = &attachment{Key: "c", Addrs: []netip.Prefix{within, outside}, running: true,
+	h.store.txData.attached["c"] = &attachment{Key: "c", Addrs: []netip.Prefix{within, outside}, running: true,
 		Names: []attachedName{{FQDN: "web.weft.local.", Addr: within.Addr()}, {FQDN: "web.weft.local.", Addr: outside.Addr()}}}
 	subnet := payload.Subnet("c", outside) // the other address is in the default subnet
 	for _, c := range []struct {

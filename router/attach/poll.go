@@ -21,14 +21,16 @@ const namespacePoll = time.Second
 // detects exits that Docker does not report, and retries failed inspections.
 func (w *watcher) watchNamespaces(ctx context.Context) error {
 	for range wait.Ticks(ctx, namespacePoll) {
-		w.store.mu.Lock()
 		var again []string
-		if w.connected { // a reconnect inspects everything anyway
-			again = slices.Collect(maps.Keys(w.dirty))
-		}
-		all := slices.Collect(maps.Values(w.store.attached))
-		unadopted := w.store.unadopted != nil
-		w.store.mu.Unlock()
+		var all []*attachment
+		var unadopted bool
+		w.store.read(func(tx *storeTx) {
+			if w.connected { // a reconnect inspects everything anyway
+				again = slices.Collect(maps.Keys(w.dirty))
+			}
+			all = slices.Collect(maps.Values(tx.attached))
+			unadopted = tx.unadopted != nil
+		})
 		if unadopted {
 			w.cs.adopt()
 		}
@@ -63,14 +65,14 @@ func (w *watcher) withdrawExited(a *attachment) {
 	if !a.isDocker() || !a.running || sameNamespace(a) {
 		return
 	}
-	w.store.mu.Lock()
-	defer w.store.mu.Unlock()
-	if w.store.attached[a.Key] != a { // replaced in the meantime
-		return
-	}
-	w.cs.diedLocked(a)
-	w.dirty[a.Key] = true // if it is running after all, Docker knows its namespace
-	w.o.Poke()
+	w.store.write(func(tx *storeTx) {
+		if tx.attached[a.Key] != a { // replaced in the meantime
+			return
+		}
+		w.cs.markExited(tx, a)
+		w.dirty[a.Key] = true // if it is running after all, Docker knows its namespace
+		w.o.Poke()
+	})
 }
 
 // checkBareNamespace updates the attachment of a bare namespace.

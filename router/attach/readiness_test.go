@@ -103,20 +103,20 @@ func TestLeftOutWhileStopping(t *testing.T) {
 
 func TestStopExpires(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cs := &Containers{store: &store{attached: map[string]*attachment{
+		cs := &Containers{store: &store{txData: storeTx{attached: map[string]*attachment{
 			"running":  {running: true},
 			"stopping": {running: true, Readiness: readiness{StopBy: time.Now().Add(time.Hour)}},
 			"survivor": {running: true, Readiness: readiness{StopBy: time.Now().Add(time.Second)}},
-		}}}
+		}}}}
 		cs.watcher = newWatcher(cs)
-		for key := range cs.store.attached {
+		for key := range cs.store.txData.attached {
 			cs.watcher.expireStop(key)
 		}
 		time.Sleep(time.Minute)
-		cs.store.mu.Lock()
-		defer cs.store.mu.Unlock()
-		if len(cs.watcher.dirty) != 1 || !cs.watcher.dirty["survivor"] {
-			t.Errorf("containers to inspect = %v, want only survivor", cs.watcher.dirty)
-		}
+		cs.store.read(func(*storeTx) {
+			if len(cs.watcher.dirty) != 1 || !cs.watcher.dirty["survivor"] {
+				t.Errorf("containers to inspect = %v, want only survivor", cs.watcher.dirty)
+			}
+		})
 	})
 }

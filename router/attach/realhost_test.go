@@ -127,10 +127,11 @@ func newRealHost(t *testing.T) *realHost {
 // engineBack runs dockerConnected on the test's thread.
 func (h *realHost) engineBack() {
 	h.engine.away = false
-	h.store.mu.Lock()
-	h.watcher.connected = true
-	keys := slices.Sorted(maps.Keys(h.store.attached))
-	h.store.mu.Unlock()
+	var keys []string
+	h.store.write(func(tx *storeTx) {
+		h.watcher.connected = true
+		keys = slices.Sorted(maps.Keys(tx.attached))
+	})
 	for _, k := range keys {
 		h.watcher.inspect(h.t.Context(), k)
 	}
@@ -191,15 +192,15 @@ func (h *realHost) says(want string) {
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	h.store.mu.Lock()
-	for what, as := range map[string]map[string]*attachment{"on disk": stored, "in memory": h.store.attached} {
-		addrs := map[string][]netip.Prefix{}
-		for k, a := range as {
-			addrs[k] = a.Addrs
+	h.store.read(func(tx *storeTx) {
+		for what, as := range map[string]map[string]*attachment{"on disk": stored, "in memory": tx.attached} {
+			addrs := map[string][]netip.Prefix{}
+			for k, a := range as {
+				addrs[k] = a.Addrs
+			}
+			h.same(what, addrs, want)
 		}
-		h.same(what, addrs, want)
-	}
-	h.store.mu.Unlock()
+	})
 	h.allocatorAgrees()
 }
 

@@ -67,10 +67,11 @@ func (cs *Containers) undoAttach(t Spec, before *attachment) (err error) {
 }
 
 // keptRulesOf returns the rules that a new attachment of the workload would inherit. They are zero if there are none.
-func (s *store) keptRulesOf(t Spec) keptRule {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.kept.byID[(&attachment{Key: t.Key, Workload: t.workload}).identity()]
+func (s *store) keptRulesOf(t Spec) (kept keptRule) {
+	s.read(func(tx *storeTx) {
+		kept = tx.kept.byID[(&attachment{Key: t.Key, Workload: t.workload}).identity()]
+	})
+	return kept
 }
 
 // restoreRules makes the result of keptRulesOf the kept rules of a workload again, by its identity.
@@ -78,9 +79,9 @@ func (s *store) restoreRules(id string, kept keptRule) error {
 	if kept == (keptRule{}) {
 		return s.forgetRules(id)
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.kept.change(func(all map[string]keptRule) { all[id] = kept })
+	return s.writeErr(func(tx *storeTx) error {
+		return tx.kept.change(func(all map[string]keptRule) { all[id] = kept })
+	})
 }
 
 // followRefusal marks the running containers that a refusal keeps disconnected, so that shared names prefer other

@@ -9,38 +9,37 @@ import (
 )
 
 // Report lists the attachments. If only is not empty, it selects containers by name, ID or ID prefix.
-func (cs *Containers) Report(only []string) []report.Attachment {
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
-	var out []report.Attachment
-	for _, a := range cs.store.attached {
-		if a.isRemote() {
-			continue
+func (cs *Containers) Report(only []string) (out []report.Attachment) {
+	cs.store.read(func(tx *storeTx) {
+		for _, a := range tx.attached {
+			if a.isRemote() {
+				continue
+			}
+			if len(only) > 0 && !slices.ContainsFunc(only, func(s string) bool {
+				isPrefix := len(s) >= 4 && len(s) < len(a.Key) && a.Key[:len(s)] == s
+				return s == a.Key || s == a.Name || s == shortKey(a.Key) ||
+					isPrefix
+			}) {
+				continue
+			}
+			rep := report.Attachment{
+				Container: a.Key,
+				Name:      a.Name,
+				MAC:       a.mac,
+				Running:   a.running,
+				Addresses: slices.SortedFunc(slices.Values(a.Addrs), netip.Prefix.Compare),
+			}
+			rep.IPv6Addresses = cs.ipv6Addrs(tx, a, rep.Addresses)
+			for _, n := range a.Names {
+				rep.Names = append(rep.Names, n.FQDN)
+			}
+			rep.Names = append(rep.Names, a.Aliases...)
+			slices.Sort(rep.Names)
+			rep.Names = slices.Compact(rep.Names)
+			out = append(out, rep)
 		}
-		if len(only) > 0 && !slices.ContainsFunc(only, func(s string) bool {
-			isPrefix := len(s) >= 4 && len(s) < len(a.Key) && a.Key[:len(s)] == s
-			return s == a.Key || s == a.Name || s == shortKey(a.Key) ||
-				isPrefix
-		}) {
-			continue
-		}
-		rep := report.Attachment{
-			Container: a.Key,
-			Name:      a.Name,
-			MAC:       a.mac,
-			Running:   a.running,
-			Addresses: slices.SortedFunc(slices.Values(a.Addrs), netip.Prefix.Compare),
-		}
-		rep.IPv6Addresses = cs.ipv6Locked(a, rep.Addresses)
-		for _, n := range a.Names {
-			rep.Names = append(rep.Names, n.FQDN)
-		}
-		rep.Names = append(rep.Names, a.Aliases...)
-		slices.Sort(rep.Names)
-		rep.Names = slices.Compact(rep.Names)
-		out = append(out, rep)
-	}
-	slices.SortFunc(out, func(a, b report.Attachment) int { return cmp.Compare(a.Container, b.Container) })
+		slices.SortFunc(out, func(a, b report.Attachment) int { return cmp.Compare(a.Container, b.Container) })
+	})
 	return out
 }
 

@@ -20,7 +20,7 @@ type reservations struct {
 	store *store
 	o     *Options
 
-	calls []*reservationCall // in progress; guarded by store.mu
+	calls []*reservationCall // in progress; guarded by the store's lock
 }
 
 // reservationCall is a reservation request in progress.
@@ -42,13 +42,11 @@ func (r *reservations) reserve(ctx context.Context, id string, arg ipam.AddrArg)
 	if arg.Kind == ipam.ArgIP {
 		h.claim = arg.Prefix.Addr()
 	}
-	r.store.mu.Lock()
-	r.calls = append(r.calls, h)
-	r.store.mu.Unlock()
+	r.store.write(func(*storeTx) { r.calls = append(r.calls, h) })
 	defer func() {
-		r.store.mu.Lock()
-		r.calls = slices.DeleteFunc(r.calls, func(o *reservationCall) bool { return o == h })
-		r.store.mu.Unlock()
+		r.store.write(func(*storeTx) {
+			r.calls = slices.DeleteFunc(r.calls, func(o *reservationCall) bool { return o == h })
+		})
 		close(h.ended)
 	}()
 	var got netip.Prefix
@@ -104,23 +102,23 @@ func (r *reservations) commit(ctx context.Context, al ipam.Allocation) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	r.store.mu.Lock()
-	defer r.store.mu.Unlock()
-	if err := r.cs.stillHas(al.Container, []ipam.Allocation{al}); err != nil {
-		return err
-	}
-	a := &attachment{Key: al.Container}
-	if have := r.store.attached[a.Key]; have != nil {
-		a = have.clone()
-	}
-	a.addAddr(al.Addr, al.Claimed)
-	if err := r.store.putLocked(a); err != nil {
-		return err
-	}
-	if isDockerReservation(a.Key) { // in the same step, or a late release of the address would free it
-		r.cs.networks.ledger.Grant(al.Addr.Addr(), time.Now())
-	}
-	return nil
+	return r.store.writeErr(func(tx *storeTx) error {
+		if err := r.cs.stillHas(tx, al.Container, []ipam.Allocation{al}); err != nil {
+			return err
+		}
+		a := &attachment{Key: al.Container}
+		if have := tx.attached[a.Key]; have != nil {
+			a = have.clone()
+		}
+		a.addAddr(al.Addr, al.Claimed)
+		if err := tx.put(a); err != nil {
+			return err
+		}
+		if isDockerReservation(a.Key) { // in the same step, or a late release of the address would free it
+			r.cs.networks.ledger.Grant(al.Addr.Addr(), time.Now())
+		}
+		return nil
+	})
 }
 
 func notReserved(id string) error {
@@ -137,14 +135,14 @@ func (r *reservations) free(ctx context.Context, id string, ip netip.Addr) (stri
 	key := heldPrefix + id
 	wanted := func(a netip.Addr) bool { return !ip.IsValid() || ip == a }
 	var ending []*reservationCall
-	r.store.mu.Lock()
-	for _, h := range r.calls {
-		if h.key == key && wanted(h.claim) {
-			h.cancel(errFreed)
-			ending = append(ending, h)
+	r.store.write(func(*storeTx) {
+		for _, h := range r.calls {
+			if h.key == key && wanted(h.claim) {
+				h.cancel(errFreed)
+				ending = append(ending, h)
+			}
 		}
-	}
-	r.store.mu.Unlock()
+	})
 	for _, h := range ending { // otherwise their cleanup could release the next call's address
 		select {
 		case <-h.ended:
@@ -157,9 +155,10 @@ func (r *reservations) free(ctx context.Context, id string, ip netip.Addr) (stri
 		return "", err
 	}
 	defer unlock()
-	r.store.mu.Lock()
-	have, container := r.store.attached[key], r.store.attached[id]
-	r.store.mu.Unlock()
+	var have, container *attachment
+	r.store.read(func(tx *storeTx) {
+		have, container = tx.attached[key], tx.attached[id]
+	})
 	a := &attachment{Key: key}
 	if have != nil {
 		a = have.clone()

@@ -185,8 +185,8 @@ func TestReservationRacesWithFreeOrReset(t *testing.T) {
 			if ended, err := done(); !ended || err != nil {
 				t.Errorf("%s: returned=%v, error %v; want success", what, ended, err)
 			}
-			if h.store.attached[key] != nil || h.given() != 0 {
-				t.Errorf("%s: attached as %+v with %d addresses, want neither", what, h.store.attached[key], h.given())
+			if h.store.txData.attached[key] != nil || h.given() != 0 {
+				t.Errorf("%s: attached as %+v with %d addresses, want neither", what, h.store.txData.attached[key], h.given())
 			}
 		})
 	}

@@ -62,20 +62,20 @@ func (cs *Containers) GetIP(_ context.Context, q *api.Request) (any, error) {
 		}
 		subnet = p.Masked()
 	}
-	cs.store.mu.Lock()
-	defer cs.store.mu.Unlock()
 	var b strings.Builder
-	for _, key := range []string{heldPrefix + q.Path("id"), q.Path("id")} {
-		a := cs.store.attached[key]
-		if a == nil {
-			continue
-		}
-		for _, p := range a.Addrs {
-			if !subnet.IsValid() || p.Masked() == subnet {
-				b.WriteString(p.String() + "\n")
+	cs.store.read(func(tx *storeTx) {
+		for _, key := range []string{heldPrefix + q.Path("id"), q.Path("id")} {
+			a := tx.attached[key]
+			if a == nil {
+				continue
+			}
+			for _, p := range a.Addrs {
+				if !subnet.IsValid() || p.Masked() == subnet {
+					b.WriteString(p.String() + "\n")
+				}
 			}
 		}
-	}
+	})
 	if b.Len() == 0 {
 		return nil, notReserved(q.Path("id"))
 	}

@@ -14,11 +14,11 @@ import (
 // filesAgree checks that the files match the stored state.
 func (h *testHost) filesAgree() {
 	h.t.Helper()
-	said, err := h.store.files.read()
+	said, err := h.store.txData.files.read()
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	for k, a := range h.store.attached {
+	for k, a := range h.store.txData.attached {
 		if a.isReservation() && !slices.Equal(said[k], a.Addrs) {
 			h.t.Errorf("%s: the reservation file has %v, but the state has %v", k, said[k], a.Addrs)
 		}
@@ -56,7 +56,7 @@ func TestReservationWriteFailureChangesNothing(t *testing.T) {
 	h.says(before)
 	h.space.ConfirmAlone()
 	// A router was killed after writing the file and before writing the state.
-	if err := h.store.files.write(heldPrefix+"z", []netip.Prefix{pfx("10.32.0.4/12")}); err != nil {
+	if err := h.store.txData.files.write(heldPrefix+"z", []netip.Prefix{pfx("10.32.0.4/12")}); err != nil {
 		t.Fatal(err)
 	}
 	h.restart(func() {})
@@ -89,7 +89,7 @@ func TestConcurrentReservations(t *testing.T) {
 	wg.Wait()
 	h.filesAgree()
 	user := map[netip.Addr]string{}
-	for k, a := range h.store.attached {
+	for k, a := range h.store.txData.attached {
 		for _, p := range a.Addrs {
 			if by := user[p.Addr()]; by != "" {
 				t.Errorf("%v was allocated to both %s and %s", p, by, k)

@@ -49,7 +49,7 @@ func TestSidecarTags(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			cs := &Containers{store: &store{attached: map[string]*attachment{owner.Key: owner}}}
+			cs := &Containers{store: &store{txData: storeTx{attached: map[string]*attachment{owner.Key: owner}}}}
 			if err := cs.sidecars.load(h.file); err != nil { // as after a restart
 				t.Fatal(err)
 			}

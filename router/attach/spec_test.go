@@ -86,8 +86,8 @@ func TestAttachDetectsReplacedContainer(t *testing.T) {
 		if ended, err := done(); !ended || err == nil || !strings.Contains(err.Error(), "exited or restarted") {
 			t.Errorf("Attach: returned=%v, error %v; want \"exited or restarted\"", ended, err)
 		}
-		if n := h.given(); n != 0 || h.store.attached[key] != nil {
-			t.Errorf("the container has %d addresses and is attached as %+v, want neither", n, h.store.attached[key])
+		if n := h.given(); n != 0 || h.store.txData.attached[key] != nil {
+			t.Errorf("the container has %d addresses and is attached as %+v, want neither", n, h.store.txData.attached[key])
 		}
 	})
 }

@@ -22,17 +22,27 @@ const (
 
 // store holds the attachments and the Docker networks of this host, in memory and in the state file.
 //
-// Attachments are immutable: to change one, clone it and put the clone. Methods whose names end in
-// Locked require mu, so that callers can combine them with address space calls in one atomic step.
+// All access goes through read, write or writeErr, which run a function as one atomic step, a transaction. It may
+// include calls to the address space. A transaction is only a critical section: each change takes effect immediately,
+// and an error rolls nothing back. The other methods of store are transactions too, so none may be called inside one.
+//
+// Attachments are immutable: to change one, clone it and put the clone.
 type store struct {
+	// txMu guards txData, and is held while attachments are written to disk. It also guards state elsewhere that
+	// changes together with them: Containers.names, Networks.ledger, reservations.calls, and some fields of watcher. It
+	// is locked after a key in Containers.ops, and before the lock of the address space. Package repocheck checks by
+	// name that only write uses these two fields.
+	txMu   sync.Mutex
+	txData storeTx
+}
+
+// storeTx is the content of the store, as a transaction sees it. A function that takes one runs under the store's lock,
+// and must not retain it.
+type storeTx struct {
 	file  *statefile.File
 	files reservationFiles
-	kept  *keptRules // guarded by mu
+	kept  *keptRules
 
-	// mu guards the fields below, and is held while attachments are written to disk. It also guards
-	// state elsewhere that changes together with them. It is locked after a key in Containers.ops,
-	// and before the lock of the address space.
-	mu        sync.Mutex
 	attached  map[string]*attachment   // by key
 	networks  map[string]networkRecord // by Docker network ID
 	bridge    netip.Addr               // address of Docker's default bridge; invalid if there is none
@@ -41,55 +51,67 @@ type store struct {
 
 // openStore loads the store from the state file.
 func openStore(file *statefile.File, files reservationFiles) (_ *store, err error) {
-	s := &store{file: file, files: files}
-	if s.kept, err = openKeptRules(file.Dir(), files.log); err != nil {
+	tx := storeTx{file: file, files: files}
+	if tx.kept, err = openKeptRules(file.Dir(), files.log); err != nil {
 		return nil, err
 	}
-	if s.bridge, err = loadBridge(file.Load); err != nil {
+	if tx.bridge, err = loadBridge(file.Load); err != nil {
 		return nil, err
 	}
-	if s.networks, err = loadNetworks(file.Load); err != nil {
+	if tx.networks, err = loadNetworks(file.Load); err != nil {
 		return nil, err
 	}
-	if s.attached, err = loadAttachments(file.Load); err != nil {
+	if tx.attached, err = loadAttachments(file.Load); err != nil {
 		return nil, err
 	}
-	for _, a := range s.attached {
-		a.Access = s.kept.newest(a)
+	for _, a := range tx.attached {
+		a.Access = tx.kept.newest(a)
 	}
-	return s, nil
+	return &store{txData: tx}, nil
+}
+
+// read runs a transaction that changes nothing. It takes the same exclusive lock as write.
+func (s *store) read(f func(*storeTx)) { s.write(f) }
+
+// write runs a transaction that may change the store, or the other state that its lock guards.
+func (s *store) write(f func(*storeTx)) {
+	s.txMu.Lock()
+	defer s.txMu.Unlock()
+	f(&s.txData)
+}
+
+// writeErr is write for a transaction that can fail, and returns its error.
+func (s *store) writeErr(f func(*storeTx) error) (err error) {
+	s.write(func(tx *storeTx) { err = f(tx) })
+	return err
 }
 
 // get returns the attachment with the given key, or nil.
-func (s *store) get(key string) *attachment {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.attached[key]
+func (s *store) get(key string) (a *attachment) {
+	s.read(func(tx *storeTx) { a = tx.attached[key] })
+	return a
 }
 
 // all returns all attachments, in no particular order.
-func (s *store) all() []*attachment {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Collect(maps.Values(s.attached))
+func (s *store) all() (all []*attachment) {
+	s.read(func(tx *storeTx) { all = slices.Collect(maps.Values(tx.attached)) })
+	return all
 }
 
 // snapshot returns all attachments by key.
-func (s *store) snapshot() map[string]*attachment {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return maps.Clone(s.attached)
+func (s *store) snapshot() (byKey map[string]*attachment) {
+	s.read(func(tx *storeTx) { byKey = maps.Clone(tx.attached) })
+	return byKey
 }
 
 // owner returns the attachment that has addr, or nil.
-func (s *store) owner(addr netip.Addr) *attachment {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.ownerLocked(addr)
+func (s *store) owner(addr netip.Addr) (a *attachment) {
+	s.read(func(tx *storeTx) { a = tx.owner(addr) })
+	return a
 }
 
-func (s *store) ownerLocked(addr netip.Addr) *attachment {
-	for _, a := range s.attached {
+func (tx *storeTx) owner(addr netip.Addr) *attachment {
+	for _, a := range tx.attached {
 		if hasAddr(a.Addrs, addr) {
 			return a
 		}
@@ -98,15 +120,13 @@ func (s *store) ownerLocked(addr netip.Addr) *attachment {
 }
 
 // keyOfEndpoint returns the key of the container that has a Docker endpoint, or "".
-func (s *store) keyOfEndpoint(id string) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	key, _ := s.findEndpointLocked(id)
+func (s *store) keyOfEndpoint(id string) (key string) {
+	s.read(func(tx *storeTx) { key, _ = tx.findEndpoint(id) })
 	return key
 }
 
-func (s *store) findEndpointLocked(id string) (key string, _ endpoint) {
-	for key, a := range s.attached {
+func (tx *storeTx) findEndpoint(id string) (key string, _ endpoint) {
+	for key, a := range tx.attached {
 		if i := slices.IndexFunc(a.Networks, func(e endpoint) bool { return e.ID == id }); i >= 0 {
 			return key, a.Networks[i]
 		}
@@ -115,32 +135,28 @@ func (s *store) findEndpointLocked(id string) (key string, _ endpoint) {
 }
 
 // network returns the Docker network with the given ID, or the zero value.
-func (s *store) network(id string) networkRecord {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.networks[id]
+func (s *store) network(id string) (w networkRecord) {
+	s.read(func(tx *storeTx) { w = tx.networks[id] })
+	return w
 }
 
 // allNetworks returns a copy of the known Docker networks, by ID.
-func (s *store) allNetworks() map[string]networkRecord {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return maps.Clone(s.networks)
+func (s *store) allNetworks() (byID map[string]networkRecord) {
+	s.read(func(tx *storeTx) { byID = maps.Clone(tx.networks) })
+	return byID
 }
 
-// put stores an attachment. See putLocked.
+// put stores an attachment. See storeTx.put.
 func (s *store) put(a *attachment) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.putLocked(a)
+	return s.writeErr(func(tx *storeTx) error { return tx.put(a) })
 }
 
-// putCopy is put for a copy that was made before mu was last unlocked. The container must be locked.
+// putCopy is put for a copy that was made outside a transaction, or in an earlier one. The container must be locked.
 func (s *store) putCopy(a *attachment) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.dropTakenLocked(a)
-	return s.putLocked(a)
+	return s.writeErr(func(tx *storeTx) error {
+		tx.dropTaken(a)
+		return tx.put(a)
+	})
 }
 
 // drop removes an attachment.
@@ -148,64 +164,64 @@ func (s *store) drop(key string) error { return s.put(&attachment{Key: key}) }
 
 // update lets edit modify a copy of an existing attachment, and stores it. The container must be locked.
 func (s *store) update(key string, edit func(*attachment)) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.attached[key] == nil { // see dropTakenLocked
-		return notAttached(shortKey(key))
-	}
-	a := s.attached[key].clone()
-	edit(a)
-	return s.putLocked(a)
+	return s.writeErr(func(tx *storeTx) error {
+		if tx.attached[key] == nil { // see dropTaken
+			return notAttached(shortKey(key))
+		}
+		a := tx.attached[key].clone()
+		edit(a)
+		return tx.put(a)
+	})
 }
 
 // updateNames stores an attachment if applySpec has changed it. The container must be locked.
 func (s *store) updateNames(a *attachment) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	had := s.attached[a.Key]
-	if had == nil || had.sameDetails(a) {
-		return nil
-	}
-	s.dropTakenLocked(a)
-	return s.putLocked(a)
+	return s.writeErr(func(tx *storeTx) error {
+		had := tx.attached[a.Key]
+		if had == nil || had.sameDetails(a) {
+			return nil
+		}
+		tx.dropTaken(a)
+		return tx.put(a)
+	})
 }
 
-// setLocked replaces an existing attachment in memory only. It is for changes to the fields that are not persisted.
-func (s *store) setLocked(a *attachment) { s.attached[a.Key] = a }
+// set replaces an existing attachment in memory only. It is for changes to the fields that are not persisted.
+func (tx *storeTx) set(a *attachment) { tx.attached[a.Key] = a }
 
-// markLocked is setLocked for a copy of a that edit has modified.
-func (s *store) markLocked(a *attachment, edit func(*attachment)) {
+// mark is set for a copy of a that edit has modified.
+func (tx *storeTx) mark(a *attachment, edit func(*attachment)) {
 	b := a.clone() // others may be reading a
 	edit(b)
-	s.setLocked(b)
+	tx.set(b)
 }
 
-// mark is markLocked, unless a is nil or has been replaced since the caller got it.
+// mark is storeTx.mark, unless a is nil or has been replaced since the caller got it.
 func (s *store) mark(a *attachment, edit func(*attachment)) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if a != nil && s.attached[a.Key] == a {
-		s.markLocked(a, edit)
-	}
+	s.write(func(tx *storeTx) {
+		if a != nil && tx.attached[a.Key] == a {
+			tx.mark(a, edit)
+		}
+	})
 }
 
-// putLocked atomically writes attachments to the state file, and then updates them in memory. An attachment
+// put atomically writes attachments to the state file, and then updates them in memory. An attachment
 // without addresses is removed. Unchanged ones are not rewritten. A new one inherits its workload's earlier access
 // rules: see keptRules.
-func (s *store) putLocked(as ...*attachment) error {
-	rules := s.kept.byID
-	err := s.kept.follow(s.attached, as)
+func (tx *storeTx) put(as ...*attachment) error {
+	rules := tx.kept.byID
+	err := tx.kept.follow(tx.attached, as)
 	if err == nil {
-		err = s.commitLocked(as)
+		err = tx.commit(as)
 	}
 	if err != nil { // or the refused rules would apply after a restart
-		return errors.Join(err, s.kept.replace(rules))
+		return errors.Join(err, tx.kept.replace(rules))
 	}
 	return nil
 }
 
-// commitLocked is putLocked without the access rules.
-func (s *store) commitLocked(as []*attachment) error {
+// commit is put without the access rules.
+func (tx *storeTx) commit(as []*attachment) error {
 	put, del := map[string][]byte{}, []string(nil)
 	for _, a := range as {
 		if len(a.Addrs) == 0 {
@@ -216,22 +232,22 @@ func (s *store) commitLocked(as []*attachment) error {
 		if err != nil {
 			return fmt.Errorf("encode attachment %s: %w", shortKey(a.Key), err)
 		}
-		if have := s.attached[a.Key]; have == nil || !bytes.Equal(b, have.stored) {
+		if have := tx.attached[a.Key]; have == nil || !bytes.Equal(b, have.stored) {
 			put[a.Key] = b
 		}
-		a.stored = b // used once a is in s.attached
+		a.stored = b // used once a is in tx.attached
 	}
-	defer s.files.settle(s.attached, as)
-	if err := s.files.prepare(s.attached, as); err != nil {
+	defer tx.files.settle(tx.attached, as)
+	if err := tx.files.prepare(tx.attached, as); err != nil {
 		return err
 	}
-	if err := s.file.Apply(bucketAttach, put, del); err != nil {
+	if err := tx.file.Apply(bucketAttach, put, del); err != nil {
 		return err
 	}
 	for _, a := range as {
-		s.attached[a.Key] = a
+		tx.attached[a.Key] = a
 		if len(a.Addrs) == 0 {
-			delete(s.attached, a.Key)
+			delete(tx.attached, a.Key)
 		}
 	}
 	return nil

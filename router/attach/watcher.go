@@ -20,7 +20,7 @@ type watcher struct {
 	inspector inspector
 	pending   pendingInspects
 
-	// These are guarded by store.mu, because they change together with the attachments.
+	// These are guarded by the store's lock, because they change together with the attachments.
 	connected bool            // Docker responds
 	dirty     map[string]bool // containers to inspect at the next poll
 	failing   map[string]bool // containers whose failed inspection has been logged
@@ -39,9 +39,7 @@ func newWatcher(cs *Containers) *watcher {
 // inspectLater schedules an inspection for the next poll at which Docker responds. That gives a
 // container its names, and completes whatever part of its join is missing.
 func (w *watcher) inspectLater(key string) {
-	w.store.mu.Lock()
-	defer w.store.mu.Unlock()
-	w.dirty[key] = true
+	w.store.write(func(*storeTx) { w.dirty[key] = true })
 }
 
 // onEvent returns the handler for Docker's events. Events may be late or duplicated, so a container event only
@@ -53,14 +51,14 @@ func (w *watcher) onEvent(ctx context.Context) func(docker.Event) {
 			w.dockerConnected(ctx)
 			w.cs.stranded.dockerConnected()
 		case docker.Lost:
-			w.store.mu.Lock()
-			// Docker has forgotten what it was about to start. If it never answered, it may instead
-			// be starting its containers, which it does before it serves its API.
-			if w.connected {
-				w.cs.networks.ledger.DockerLost()
-			}
-			w.connected = false
-			w.store.mu.Unlock()
+			w.store.write(func(*storeTx) {
+				// Docker has forgotten what it was about to start. If it never answered, it may instead
+				// be starting its containers, which it does before it serves its API.
+				if w.connected {
+					w.cs.networks.ledger.DockerLost()
+				}
+				w.connected = false
+			})
 		case docker.NetworksChanged:
 			w.inspector.soon(networksKey, func() { w.networksChanged(ctx) })
 		default:
@@ -74,20 +72,20 @@ func (w *watcher) onEvent(ctx context.Context) func(docker.Event) {
 
 // dockerConnected inspects all containers, because events may have been missed.
 func (w *watcher) dockerConnected(ctx context.Context) {
-	w.store.mu.Lock()
-	w.connected = true
 	var keys []string
-	for k, a := range w.store.attached {
-		if a.isDocker() {
-			keys = append(keys, k)
+	w.store.write(func(tx *storeTx) {
+		w.connected = true
+		for k, a := range tx.attached {
+			if a.isDocker() {
+				keys = append(keys, k)
+			}
 		}
-	}
-	for k := range w.store.kept.byID {
-		if runtimeOf(k) == RuntimeDocker && w.store.attached[k] == nil {
-			keys = append(keys, k)
+		for k := range tx.kept.byID {
+			if runtimeOf(k) == RuntimeDocker && tx.attached[k] == nil {
+				keys = append(keys, k)
+			}
 		}
-	}
-	w.store.mu.Unlock()
+	})
 	w.networksChanged(ctx)
 	ask, cancel := context.WithTimeout(ctx, dockerTimeout)
 	if bridge, err := w.o.Docker.BridgeAddr(ask); err == nil {
@@ -129,32 +127,33 @@ func (w *watcher) inspectSoon(ctx context.Context, key string) {
 
 // inspect updates an attachment or a sidecar from its container. If that fails, watchNamespaces retries.
 func (w *watcher) inspect(ctx context.Context, key string) {
-	w.store.mu.Lock()
-	a := w.store.attached[key]
-	_, hasRules := w.store.kept.byID[key] // until it is removed
-	delete(w.dirty, key)
-	w.store.mu.Unlock()
+	var a *attachment
+	var hasRules bool
+	w.store.write(func(tx *storeTx) {
+		a = tx.attached[key]
+		_, hasRules = tx.kept.byID[key] // until it is removed
+		delete(w.dirty, key)
+	})
 	follow := w.followContainer
 	if a == nil && !hasRules {
 		follow = w.followSidecar
 	}
 	if err := follow(ctx, key); err != nil && ctx.Err() == nil {
-		w.store.mu.Lock()
-		// A container that has just exited has no namespace, and a lost Docker is logged once elsewhere.
-		expected := errors.Is(err, errPreempted) || errors.Is(err, fs.ErrNotExist) ||
-			errors.Is(err, docker.ErrUnavailable)
-		first := !w.failing[key] && !expected
-		w.dirty[key], w.failing[key] = true, w.failing[key] || first
-		w.store.mu.Unlock()
+		var first bool
+		w.store.write(func(*storeTx) {
+			// A container that has just exited has no namespace, and a lost Docker is logged once elsewhere.
+			expected := errors.Is(err, errPreempted) || errors.Is(err, fs.ErrNotExist) ||
+				errors.Is(err, docker.ErrUnavailable)
+			first = !w.failing[key] && !expected
+			w.dirty[key], w.failing[key] = true, w.failing[key] || first
+		})
 		if first {
 			a = cmp.Or(a, &attachment{Key: key})
 			w.o.Log.Warn("failed to update a container's attachment; retrying", a.logAttrs("err", err)...)
 		}
 		return
 	}
-	w.store.mu.Lock()
-	delete(w.failing, key)
-	w.store.mu.Unlock()
+	w.store.write(func(*storeTx) { delete(w.failing, key) })
 }
 
 // followContainer locks and inspects a container, and applies the result.
@@ -230,26 +229,26 @@ func (w *watcher) containerStopped(c docker.Container) error {
 	if err := w.cs.networks.leftWhileStopped(c); err != nil {
 		return err
 	}
-	w.store.mu.Lock()
-	defer w.store.mu.Unlock()
-	a := w.store.attached[c.ID]
-	if a == nil || a.Name == c.Name || a.Name == "" { // renewed names an unnamed one when it starts
-		return nil
-	}
-	b := a.clone()
-	b.Name = c.Name
-	b.rename(dockerSpec(c).defaultName(w.o.Domain))
-	return w.store.putLocked(b)
+	return w.store.writeErr(func(tx *storeTx) error {
+		a := tx.attached[c.ID]
+		if a == nil || a.Name == c.Name || a.Name == "" { // renewed names an unnamed one when it starts
+			return nil
+		}
+		b := a.clone()
+		b.Name = c.Name
+		b.rename(dockerSpec(c).defaultName(w.o.Domain))
+		return tx.put(b)
+	})
 }
 
 // expireStop has a stopping container inspected again when its stop timeout has passed. Docker sends no
 // event then.
 func (w *watcher) expireStop(key string) {
-	w.store.mu.Lock()
-	defer w.store.mu.Unlock()
-	a := w.store.attached[key]
-	if a == nil || !a.running || a.Readiness.StopBy.IsZero() || time.Until(a.Readiness.StopBy) > noTimeout/2 {
-		return
-	}
-	time.AfterFunc(time.Until(a.Readiness.StopBy), func() { w.inspectLater(key) })
+	w.store.read(func(tx *storeTx) {
+		a := tx.attached[key]
+		if a == nil || !a.running || a.Readiness.StopBy.IsZero() || time.Until(a.Readiness.StopBy) > noTimeout/2 {
+			return
+		}
+		time.AfterFunc(time.Until(a.Readiness.StopBy), func() { w.inspectLater(key) })
+	})
 }

@@ -78,9 +78,9 @@ func TestHungInspectDoesNotBlockOtherContainers(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	h.engine.silent, h.engine.pids[c2] = c1, 0
 	lives := func() bool {
-		h.store.mu.Lock()
-		defer h.store.mu.Unlock()
-		return h.store.attached[c2].running
+		var running bool
+		h.store.read(func(tx *storeTx) { running = tx.attached[c2].running })
+		return running
 	}
 	for what, say := range map[string]func(){
 		"its event": func() {
@@ -90,11 +90,11 @@ func TestHungInspectDoesNotBlockOtherContainers(t *testing.T) {
 		},
 		"the engine": func() { h.watcher.onEvent(ctx)(docker.Event{Kind: docker.Connected}) },
 	} {
-		h.store.mu.Lock()
-		a := h.store.attached[c2].clone()
-		a.running = true
-		h.store.attached[c2] = a
-		h.store.mu.Unlock()
+		h.store.write(func(tx *storeTx) {
+			a := tx.attached[c2].clone()
+			a.running = true
+			tx.attached[c2] = a
+		})
 		say()
 		until(t, what+" is followed", func() bool { return !lives() })
 		if h.engine.waited.Load() {
@@ -120,10 +120,11 @@ func TestExitIsDetectedWithoutDockerEvent(t *testing.T) {
 	}
 	pid := h.engine.pids[c1]
 	lives := func(key string) bool {
-		h.store.mu.Lock()
-		defer h.store.mu.Unlock()
-		a, names := h.store.attached[key], 0
-		a.found(domain, func(netip.Addr) bool { return false }, func(payload.NameKey) { names++ })
+		names := 0
+		h.store.read(func(tx *storeTx) {
+			a := tx.attached[key]
+			a.found(domain, func(netip.Addr) bool { return false }, func(payload.NameKey) { names++ })
+		})
 		return names == 1
 	}
 	for _, c := range []struct {
@@ -164,9 +165,7 @@ func TestExitIsDetectedWithoutDockerEvent(t *testing.T) {
 		again := false
 		until(t, c.what+": its name has gone", func() bool {
 			gone := !lives(c1)
-			h.store.mu.Lock()
-			defer h.store.mu.Unlock()
-			again = h.watcher.dirty[c1]
+			h.store.read(func(*storeTx) { again = h.watcher.dirty[c1] })
 			return gone
 		})
 		cancel()

@@ -32,16 +32,15 @@ func (r Remote) Release(ctx context.Context, name string) error {
 
 // Reserved returns the sorted addresses of each client, by name, without the foreign ones.
 func (r Remote) Reserved(others Foreign) map[string][]netip.Prefix {
-	s := r.Containers.store
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	all := map[string][]netip.Prefix{}
-	for key, a := range s.attached {
-		if name, ok := strings.CutPrefix(key, heldPrefix+remotePrefix); ok {
-			foreign := func(p netip.Prefix) bool { return others.has(p.Addr()) }
-			all[name] = slices.DeleteFunc(slices.Clone(a.sorted()), foreign)
+	r.Containers.store.read(func(tx *storeTx) {
+		for key, a := range tx.attached {
+			if name, ok := strings.CutPrefix(key, heldPrefix+remotePrefix); ok {
+				foreign := func(p netip.Prefix) bool { return others.has(p.Addr()) }
+				all[name] = slices.DeleteFunc(slices.Clone(a.sorted()), foreign)
+			}
 		}
-	}
+	})
 	return all
 }
 
