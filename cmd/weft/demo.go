@@ -1,41 +1,14 @@
 package main
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"io"
-	"maps"
-	"net"
 	"os"
 	"os/signal"
-	"path/filepath"
-	"slices"
-	"strings"
 	"syscall"
-	"time"
 
 	"github.com/spf13/cobra"
 
-	"weft/internal/netlab"
-)
-
-// demoHosts lists the demo's hosts and the workloads on each.
-var demoHosts = []struct {
-	name      string
-	workloads []string
-}{
-	{"host1", []string{"web", "cache"}},
-	{"host2", []string{"api", "db"}},
-	{"host3", []string{"shop", "mail"}},
-}
-
-const (
-	demoDomain = "weft.local"
-	demoPort   = "80"
-	// demoMarker is part of every page that a workload serves. Finding it in a packet capture would prove that
-	// traffic was sent unencrypted.
-	demoMarker = "weft-demo-page-that-must-not-be-seen-on-the-wire"
+	"weft/cmd/weft/internal/demo"
 )
 
 func newDemoCmd(a *app) *cobra.Command {
@@ -70,24 +43,17 @@ The demo requires root but not Docker, and does not change this machine's networ
 				return fail("sudo weft demo", "the demo needs root to create network namespaces")
 			}
 			if end != "" {
-				if err := netlab.End(end); err != nil {
-					return fail("weft demo cleans up after a crashed demo; "+keptMeshes(), "%w", err)
+				if err := demo.End(end); err != nil {
+					return fail("weft demo cleans up after a crashed demo; "+demo.DescribeKept(), "%w", err)
 				}
 				_, err := fmt.Fprintln(a.stdout, "taken down")
 				return err
 			}
-			self, err := os.Executable()
-			if err != nil {
-				return fmt.Errorf("locate the weft executable: %w", err)
-			}
-			ctx, cancel := context.WithCancel(cmd.Context())
-			defer cancel()
 			// Treat a closed pipe (weft demo | head) as an interrupt, so that cleanup still runs.
 			broken := make(chan os.Signal, 1)
 			signal.Notify(broken, syscall.SIGPIPE)
 			defer signal.Stop(broken)
-			d := &demo{out: &watchedWriter{a.stdout, cancel}, self: self, keep: keep, began: time.Now()}
-			return d.run(ctx)
+			return demo.Run(cmd.Context(), a.stdout, keep)
 		},
 	}
 	cmd.Flags().BoolVar(&keep, "keep", false, "leave the demo running and print how to enter it")
@@ -95,234 +61,25 @@ The demo requires root but not Docker, and does not change this machine's networ
 	return cmd
 }
 
-// demo is one run of the demo. Its hosts run the current executable.
-type demo struct {
-	out   io.Writer
-	self  string
-	keep  bool
-	began time.Time
-
-	lab       *netlab.Lab
-	hosts     []*netlab.Host
-	workloads []*demoWorkload
-	captures  []*netlab.Capture
+// newDemoRespondCmd returns the hidden command that is the web server of a demo workload.
+func newDemoRespondCmd() *cobra.Command {
+	return &cobra.Command{
+		Use: "demo-respond HOST NAME", Hidden: true, Args: cobra.ExactArgs(2),
+		RunE: func(cmd *cobra.Command, args []string) error { return demo.Respond(cmd.Context(), args[0], args[1]) },
+	}
 }
 
-type demoWorkload struct {
-	*netlab.Workload
-	host *netlab.Host
-	name string
-	addr string
-}
-
-func (d *demo) step(format string, args ...any) {
-	fmt.Fprintf(d.out, "[%4.1fs] %s\n", time.Since(d.began).Seconds(), fmt.Sprintf(format, args...))
-}
-
-func (d *demo) run(ctx context.Context) (err error) {
-	if err := netlab.Sweep(); err != nil {
-		return err
-	}
-	if d.lab, err = netlab.New(netlab.Options{Name: "weft demo"}); err != nil {
-		return err
-	}
-	kept := false
-	defer func() {
-		if kept {
-			return
-		}
-		if err != nil && ctx.Err() == nil {
-			d.printLogs()
-		}
-		err = errors.Join(err, d.lab.Close())
-		d.step("taken down: all namespaces, interfaces and processes were removed")
-	}()
-	steps := []func(context.Context) error{
-		d.createHosts,
-		d.launch,
-		d.startWorkloads,
-		d.awaitNames,
-		d.fetchAll,
-		d.awaitTunnels,
-		d.drawMesh,
-		d.checkCaptures,
-	}
-	for _, f := range steps {
-		if err := ctx.Err(); err != nil {
-			return err
-		}
-		if err := f(ctx); err != nil {
-			return err
-		}
-	}
-	if !d.keep || ctx.Err() != nil {
-		return ctx.Err()
-	}
-	id, err := d.lab.Keep()
-	if err != nil {
-		return err
-	}
-	kept = true
-	d.step("the demo is still running. Enter %s with:\n    %s\n"+
-		"  Then try `%s status` or `%s status dns`. Remove the demo with:\n    %s demo --end %s",
-		d.hosts[0].Name(), d.hosts[0].Enter(), d.self, d.self, d.self, id)
-	if ctx.Err() != nil { // the user has not seen how to remove it
-		return errors.Join(ctx.Err(), netlab.End(id))
-	}
-	return nil
-}
-
-func (d *demo) createHosts(context.Context) error {
-	var names []string
-	for _, h := range demoHosts {
-		host, err := d.lab.Host(h.name, netlab.HostOptions{})
-		if err != nil {
-			return err
-		}
-		d.hosts, names = append(d.hosts, host), append(names, host.Name()+" "+host.Addr().String())
-		c, err := host.Capture(netlab.CaptureOptions{Markers: [][]byte{[]byte(demoMarker)}})
-		if err != nil {
-			return err
-		}
-		d.captures = append(d.captures, c)
-	}
-	d.step("three hosts on one network: %s", strings.Join(names, ", "))
-	return nil
-}
-
-// launch creates the mesh on the first host, and joins the others with its token.
-func (d *demo) launch(ctx context.Context) error {
-	var token string
-	for i, h := range d.hosts {
-		args := []string{d.self, "launch"}
-		if i > 0 {
-			// Use a file, because every user can read a process's arguments.
-			if err := h.WriteFile("/run/token", []byte(token), 0o600); err != nil {
-				return err
+// newDemoFetchCmd returns the hidden command that is the client of those servers.
+func newDemoFetchCmd(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "demo-fetch URL…", Hidden: true, Args: cobra.MinimumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			for _, url := range args {
+				if err := demo.Fetch(cmd.Context(), a.stdout, url); err != nil {
+					return err
+				}
 			}
-			args = append(args, "--token-file", "/run/token", d.hosts[0].Addr().String())
-		}
-		if _, _, err := h.RunContext(ctx, args...); err != nil {
-			return fmt.Errorf("launch on %s: %w", h.Name(), err)
-		}
-		if i == 0 {
-			out, _, err := h.RunContext(ctx, d.self, "token")
-			if err != nil {
-				return fmt.Errorf("read the token on %s: %w", h.Name(), err)
-			}
-			token = out
-			d.step("%s: `weft launch` created the mesh, and `weft token` printed its join token", h.Name())
-			continue
-		}
-		d.step("%s: `weft launch --token-file … %s` joined", h.Name(), d.hosts[0].Addr())
-	}
-	return nil
-}
-
-func (d *demo) startWorkloads(ctx context.Context) error {
-	for i, spec := range demoHosts {
-		h := d.hosts[i]
-		for _, name := range spec.workloads {
-			w, err := h.Workload(name)
-			if err != nil {
-				return err
-			}
-			resolvConf := "nameserver 169.254.53.1\nsearch " + demoDomain + "\noptions timeout:2\n"
-			if err := w.SetResolvConf(resolvConf); err != nil {
-				return err
-			}
-			if _, err := w.Start("respond-"+name, d.self, "demo-respond", h.Name(), name); err != nil {
-				return err
-			}
-			container := "netns:" + w.NetNSPath()
-			out, _, err := h.RunContext(ctx, d.self, "attach", container)
-			if err != nil {
-				return fmt.Errorf("attach %s: %w", name, err)
-			}
-			addr := strings.TrimSpace(out)
-			fqdn := name + "." + demoDomain
-			if _, _, err := h.RunContext(ctx, d.self, "dns-add", addr, container, "-h", fqdn); err != nil {
-				return fmt.Errorf("add the DNS name of %s: %w", name, err)
-			}
-			d.workloads = append(d.workloads, &demoWorkload{Workload: w, host: h, name: name, addr: addr})
-			d.step("%s: web server %-5s has the address %s and the name %s", h.Name(), name, addr, fqdn)
-		}
-	}
-	return nil
-}
-
-// fetchAll has every workload fetch a page, by DNS name, from every workload on the other hosts.
-func (d *demo) fetchAll(ctx context.Context) error {
-	pages := 0
-	for _, w := range d.workloads {
-		args := []string{d.self, "demo-fetch"}
-		for _, other := range d.workloads {
-			if other.host != w.host {
-				args = append(args, "http://"+net.JoinHostPort(other.name+"."+demoDomain, demoPort)+"/")
-			}
-		}
-		out, _, err := w.RunContext(ctx, args...)
-		if err != nil {
-			return fmt.Errorf("%s on %s: %w", w.name, w.host.Name(), err)
-		}
-		pages += len(lines(out))
-		if w == d.workloads[0] {
-			for _, l := range lines(out) {
-				d.step("%s on %s fetched %s", w.name, w.host.Name(), l)
-			}
-		}
-	}
-	if want := len(d.workloads) * (len(d.workloads) - 2); pages != want {
-		return fmt.Errorf("fetched %d pages, expected %d", pages, want)
-	}
-	d.step("the other five did the same: %d pages across hosts, all fetched by DNS name", pages)
-	return nil
-}
-
-// drawMesh prints a diagram of the mesh and the IPAM status.
-func (d *demo) drawMesh(ctx context.Context) error {
-	out, _, err := d.hosts[0].RunContext(ctx, d.self, "status", "ipam")
-	if err != nil {
-		return err
-	}
-	const width = 26
-	row := func(cell func(i int) string) string {
-		var b strings.Builder
-		for i := range d.hosts {
-			fmt.Fprintf(&b, "  | %-*s |", width-6, cell(i))
-		}
-		return b.String()
-	}
-	edge := strings.Repeat("  +"+strings.Repeat("-", width-4)+"+", len(d.hosts))
-	var b strings.Builder
-	fmt.Fprintln(&b, edge)
-	fmt.Fprintln(&b, row(func(i int) string { return d.hosts[i].Name() }))
-	fmt.Fprintln(&b, row(func(i int) string { return d.hosts[i].Addr().String() }))
-	for k := range 2 {
-		fmt.Fprintln(&b, row(func(i int) string {
-			w := d.workloads[2*i+k]
-			return fmt.Sprintf("  %-6s%s", w.name, w.addr)
-		}))
-	}
-	fmt.Fprintln(&b, edge)
-	const middle = width / 2
-	fmt.Fprintln(&b, strings.Repeat(" ", middle)+strings.Repeat("|"+strings.Repeat(" ", width-1), len(d.hosts)-1)+"|")
-	fmt.Fprintln(&b, strings.Repeat(" ", middle)+strings.Repeat("+"+strings.Repeat("=", width-1), len(d.hosts)-1)+"+")
-	fmt.Fprintln(&b, strings.Repeat(" ", middle+width-14)+"WireGuard tunnels (full mesh)")
-	d.step("the mesh:\n\n%s\n  address ranges per host (`weft status ipam` on %s):\n    %s\n",
-		b.String(), d.hosts[0].Name(), strings.Join(lines(out), "\n    "))
-	return nil
-}
-
-func (d *demo) printLogs() {
-	logs := d.lab.Logs()
-	for _, name := range slices.Sorted(maps.Keys(logs)) {
-		fmt.Fprintf(d.out, "---- %s\n%s\n", name, logs[name])
-	}
-	for _, h := range d.hosts {
-		b, err := h.ReadFile(filepath.Join("/run/weft", "router.log"))
-		if err == nil {
-			fmt.Fprintf(d.out, "---- %s router.log\n%s\n", h.Name(), b)
-		}
+			return nil
+		},
 	}
 }

@@ -18,6 +18,7 @@ import (
 // "weft/" prefix. A package that is missing here fails the test.
 var ours = map[string][]string{
 	"cmd/weft":                      {"*"},
+	"cmd/weft/internal/demo":        {"internal/netlab", "internal/wait", "router/report"},
 	"cmd/weft/internal/settings":    {"api", "cmd/weft/internal/typo", "internal/textinput", "router"},
 	"internal/relisten":             {"internal/wait"},
 	"cmd/weft/internal/typo":        {},
@@ -264,8 +265,8 @@ func TestDependenciesAreConfined(t *testing.T) {
 func TestHTTPImportsAreConfined(t *testing.T) {
 	for _, p := range packages(t) {
 		name := strings.TrimPrefix(p.ImportPath, "weft/")
-		if slices.Contains(p.Imports, "net/http") && !slices.Contains([]string{"api", "cmd/weft", "cmd/weft-kube", "docker", "docker/plugin", "docker/proxy", "internal/platform/cni", "internal/portmap", "router/internal/health", "router/internal/catalog"}, name) {
-			t.Errorf("%s imports net/http, which is confined to api (docker has a client, docker/plugin serves Docker, docker/proxy serves Docker's clients, internal/platform/cni queries containerd for its directories, internal/portmap queries NAT gateways, router/internal/health probes servers, router/internal/catalog speaks Consul's API, cmd/weft-kube a readiness probe, cmd/weft the tiny responder of the demo)", name)
+		if slices.Contains(p.Imports, "net/http") && !slices.Contains([]string{"api", "cmd/weft", "cmd/weft/internal/demo", "cmd/weft-kube", "docker", "docker/plugin", "docker/proxy", "internal/platform/cni", "internal/portmap", "router/internal/health", "router/internal/catalog"}, name) {
+			t.Errorf("%s imports net/http, which is confined to api (docker has a client, docker/plugin serves Docker, docker/proxy serves Docker's clients, internal/platform/cni queries containerd for its directories, internal/portmap queries NAT gateways, router/internal/health probes servers, router/internal/catalog speaks Consul's API, cmd/weft-kube a readiness probe, cmd/weft/internal/demo has a tiny responder)", name)
 		}
 	}
 }

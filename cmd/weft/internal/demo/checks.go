@@ -1,4 +1,4 @@
-package main
+package demo
 
 import (
 	"cmp"
@@ -18,12 +18,12 @@ import (
 
 // The checks behind the demo's output.
 
-// demoPatience is how long a change may take to reach every host.
-const demoPatience = 10 * time.Second
+// patience is how long a change may take to reach every host.
+const patience = 10 * time.Second
 
-// await polls until missing returns "", or demoPatience has passed.
+// await polls until missing returns "", or patience has passed.
 func (d *demo) await(ctx context.Context, missing func(context.Context) string) error {
-	limited, cancel := context.WithTimeout(ctx, demoPatience)
+	limited, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	last := ""
 	for range wait.Poll(limited, 100*time.Millisecond) {
@@ -35,7 +35,7 @@ func (d *demo) await(ctx context.Context, missing func(context.Context) string) 
 			last = m
 		}
 	}
-	return cmp.Or(ctx.Err(), fmt.Errorf("timed out after %v: %s", demoPatience, last))
+	return cmp.Or(ctx.Err(), fmt.Errorf("timed out after %v: %s", patience, last))
 }
 
 // awaitNames waits until every name has replicated to every host.
@@ -91,7 +91,7 @@ func (d *demo) checkCaptures(context.Context) error {
 		if s.Lost > 0 {
 			return fmt.Errorf("capture on %s: %d frames were dropped, so the result is inconclusive", name, s.Lost)
 		}
-		found, err := c.Contains([]byte(demoMarker))
+		found, err := c.Contains([]byte(marker))
 		if err != nil {
 			return err
 		}
@@ -133,13 +133,4 @@ func (w *watchedWriter) Write(b []byte) (int, error) {
 		w.interrupt()
 	}
 	return n, err
-}
-
-// keptMeshes lists the IDs that --end accepts.
-func keptMeshes() string {
-	ids, err := netlab.Kept()
-	if err != nil || len(ids) == 0 {
-		return "no demo is running"
-	}
-	return "running demos: " + strings.Join(ids, ", ")
 }

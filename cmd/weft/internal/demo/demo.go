@@ -1,0 +1,306 @@
+// Package demo runs `weft demo`: three hosts in network namespaces, whose workloads fetch pages from each other while a
+// packet capture checks the encryption. It needs root, and controls the hosts only through the commands of the current
+// executable.
+package demo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"weft/internal/netlab"
+)
+
+// layout lists the demo's hosts and the workloads on each.
+var layout = []struct {
+	name      string
+	workloads []string
+}{
+	{"host1", []string{"web", "cache"}},
+	{"host2", []string{"api", "db"}},
+	{"host3", []string{"shop", "mail"}},
+}
+
+const (
+	domain = "weft.local"
+	port   = "80"
+	// marker is part of every page that a workload serves. Finding it in a packet capture would prove that
+	// traffic was sent unencrypted.
+	marker = "weft-demo-page-that-must-not-be-seen-on-the-wire"
+)
+
+// Run builds the mesh, checks it and reports each step to out. It then removes the mesh, unless keep is set and all
+// steps have succeeded. A failed write to out interrupts it.
+func Run(ctx context.Context, out io.Writer, keep bool) error {
+	self, err := os.Executable()
+	if err != nil {
+		return fmt.Errorf("locate the weft executable: %w", err)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	d := &demo{out: &watchedWriter{out, cancel}, self: self, keep: keep, began: time.Now()}
+	return d.run(ctx)
+}
+
+// End removes a mesh that Run has kept, given the ID that it printed.
+func End(id string) error { return netlab.End(id) }
+
+// DescribeKept lists the IDs that End accepts.
+func DescribeKept() string {
+	ids, err := netlab.Kept()
+	if err != nil || len(ids) == 0 {
+		return "no demo is running"
+	}
+	return "running demos: " + strings.Join(ids, ", ")
+}
+
+// demo is one run of the demo. Its hosts run the current executable.
+type demo struct {
+	out   io.Writer
+	self  string
+	keep  bool
+	began time.Time
+
+	lab       *netlab.Lab
+	hosts     []*netlab.Host
+	workloads []*workload
+	captures  []*netlab.Capture
+}
+
+type workload struct {
+	*netlab.Workload
+	host *netlab.Host
+	name string
+	addr string
+}
+
+func (d *demo) step(format string, args ...any) {
+	fmt.Fprintf(d.out, "[%4.1fs] %s\n", time.Since(d.began).Seconds(), fmt.Sprintf(format, args...))
+}
+
+func (d *demo) run(ctx context.Context) (err error) {
+	if err := netlab.Sweep(); err != nil {
+		return err
+	}
+	if d.lab, err = netlab.New(netlab.Options{Name: "weft demo"}); err != nil {
+		return err
+	}
+	kept := false
+	defer func() {
+		if kept {
+			return
+		}
+		if err != nil && ctx.Err() == nil {
+			d.printLogs()
+		}
+		err = errors.Join(err, d.lab.Close())
+		d.step("taken down: all namespaces, interfaces and processes were removed")
+	}()
+	steps := []func(context.Context) error{
+		d.createHosts,
+		d.launch,
+		d.startWorkloads,
+		d.awaitNames,
+		d.fetchAll,
+		d.awaitTunnels,
+		d.drawMesh,
+		d.checkCaptures,
+	}
+	for _, f := range steps {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := f(ctx); err != nil {
+			return err
+		}
+	}
+	if !d.keep || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	id, err := d.lab.Keep()
+	if err != nil {
+		return err
+	}
+	kept = true
+	d.step("the demo is still running. Enter %s with:\n    %s\n"+
+		"  Then try `%s status` or `%s status dns`. Remove the demo with:\n    %s demo --end %s",
+		d.hosts[0].Name(), d.hosts[0].Enter(), d.self, d.self, d.self, id)
+	if ctx.Err() != nil { // the user has not seen how to remove it
+		return errors.Join(ctx.Err(), netlab.End(id))
+	}
+	return nil
+}
+
+func (d *demo) createHosts(context.Context) error {
+	var names []string
+	for _, h := range layout {
+		host, err := d.lab.Host(h.name, netlab.HostOptions{})
+		if err != nil {
+			return err
+		}
+		d.hosts, names = append(d.hosts, host), append(names, host.Name()+" "+host.Addr().String())
+		c, err := host.Capture(netlab.CaptureOptions{Markers: [][]byte{[]byte(marker)}})
+		if err != nil {
+			return err
+		}
+		d.captures = append(d.captures, c)
+	}
+	d.step("three hosts on one network: %s", strings.Join(names, ", "))
+	return nil
+}
+
+// launch creates the mesh on the first host, and joins the others with its token.
+func (d *demo) launch(ctx context.Context) error {
+	var token string
+	for i, h := range d.hosts {
+		args := []string{d.self, "launch"}
+		if i > 0 {
+			// Use a file, because every user can read a process's arguments.
+			if err := h.WriteFile("/run/token", []byte(token), 0o600); err != nil {
+				return err
+			}
+			args = append(args, "--token-file", "/run/token", d.hosts[0].Addr().String())
+		}
+		if _, _, err := h.RunContext(ctx, args...); err != nil {
+			return fmt.Errorf("launch on %s: %w", h.Name(), err)
+		}
+		if i == 0 {
+			out, _, err := h.RunContext(ctx, d.self, "token")
+			if err != nil {
+				return fmt.Errorf("read the token on %s: %w", h.Name(), err)
+			}
+			token = out
+			d.step("%s: `weft launch` created the mesh, and `weft token` printed its join token", h.Name())
+			continue
+		}
+		d.step("%s: `weft launch --token-file … %s` joined", h.Name(), d.hosts[0].Addr())
+	}
+	return nil
+}
+
+func (d *demo) startWorkloads(ctx context.Context) error {
+	for i, spec := range layout {
+		h := d.hosts[i]
+		for _, name := range spec.workloads {
+			w, err := h.Workload(name)
+			if err != nil {
+				return err
+			}
+			resolvConf := "nameserver 169.254.53.1\nsearch " + domain + "\noptions timeout:2\n"
+			if err := w.SetResolvConf(resolvConf); err != nil {
+				return err
+			}
+			if _, err := w.Start("respond-"+name, d.self, "demo-respond", h.Name(), name); err != nil {
+				return err
+			}
+			container := "netns:" + w.NetNSPath()
+			out, _, err := h.RunContext(ctx, d.self, "attach", container)
+			if err != nil {
+				return fmt.Errorf("attach %s: %w", name, err)
+			}
+			addr := strings.TrimSpace(out)
+			fqdn := name + "." + domain
+			if _, _, err := h.RunContext(ctx, d.self, "dns-add", addr, container, "-h", fqdn); err != nil {
+				return fmt.Errorf("add the DNS name of %s: %w", name, err)
+			}
+			d.workloads = append(d.workloads, &workload{Workload: w, host: h, name: name, addr: addr})
+			d.step("%s: web server %-5s has the address %s and the name %s", h.Name(), name, addr, fqdn)
+		}
+	}
+	return nil
+}
+
+// fetchAll has every workload fetch a page, by DNS name, from every workload on the other hosts.
+func (d *demo) fetchAll(ctx context.Context) error {
+	pages := 0
+	for _, w := range d.workloads {
+		args := []string{d.self, "demo-fetch"}
+		for _, other := range d.workloads {
+			if other.host != w.host {
+				args = append(args, "http://"+net.JoinHostPort(other.name+"."+domain, port)+"/")
+			}
+		}
+		out, _, err := w.RunContext(ctx, args...)
+		if err != nil {
+			return fmt.Errorf("%s on %s: %w", w.name, w.host.Name(), err)
+		}
+		pages += len(lines(out))
+		if w == d.workloads[0] {
+			for _, l := range lines(out) {
+				d.step("%s on %s fetched %s", w.name, w.host.Name(), l)
+			}
+		}
+	}
+	if want := len(d.workloads) * (len(d.workloads) - 2); pages != want {
+		return fmt.Errorf("fetched %d pages, expected %d", pages, want)
+	}
+	d.step("the other five did the same: %d pages across hosts, all fetched by DNS name", pages)
+	return nil
+}
+
+// drawMesh prints a diagram of the mesh and the IPAM status.
+func (d *demo) drawMesh(ctx context.Context) error {
+	out, _, err := d.hosts[0].RunContext(ctx, d.self, "status", "ipam")
+	if err != nil {
+		return err
+	}
+	const width = 26
+	row := func(cell func(i int) string) string {
+		var b strings.Builder
+		for i := range d.hosts {
+			fmt.Fprintf(&b, "  | %-*s |", width-6, cell(i))
+		}
+		return b.String()
+	}
+	edge := strings.Repeat("  +"+strings.Repeat("-", width-4)+"+", len(d.hosts))
+	var b strings.Builder
+	fmt.Fprintln(&b, edge)
+	fmt.Fprintln(&b, row(func(i int) string { return d.hosts[i].Name() }))
+	fmt.Fprintln(&b, row(func(i int) string { return d.hosts[i].Addr().String() }))
+	for k := range 2 {
+		fmt.Fprintln(&b, row(func(i int) string {
+			w := d.workloads[2*i+k]
+			return fmt.Sprintf("  %-6s%s", w.name, w.addr)
+		}))
+	}
+	fmt.Fprintln(&b, edge)
+	const middle = width / 2
+	fmt.Fprintln(&b, strings.Repeat(" ", middle)+strings.Repeat("|"+strings.Repeat(" ", width-1), len(d.hosts)-1)+"|")
+	fmt.Fprintln(&b, strings.Repeat(" ", middle)+strings.Repeat("+"+strings.Repeat("=", width-1), len(d.hosts)-1)+"+")
+	fmt.Fprintln(&b, strings.Repeat(" ", middle+width-14)+"WireGuard tunnels (full mesh)")
+	d.step("the mesh:\n\n%s\n  address ranges per host (`weft status ipam` on %s):\n    %s\n",
+		b.String(), d.hosts[0].Name(), strings.Join(lines(out), "\n    "))
+	return nil
+}
+
+func (d *demo) printLogs() {
+	logs := d.lab.Logs()
+	for _, name := range slices.Sorted(maps.Keys(logs)) {
+		fmt.Fprintf(d.out, "---- %s\n%s\n", name, logs[name])
+	}
+	for _, h := range d.hosts {
+		b, err := h.ReadFile(filepath.Join("/run/weft", "router.log"))
+		if err == nil {
+			fmt.Fprintf(d.out, "---- %s router.log\n%s\n", h.Name(), b)
+		}
+	}
+}
+
+// lines splits a command's output into trimmed, non-empty lines.
+func lines(s string) (out []string) {
+	for l := range strings.Lines(s) {
+		l = strings.TrimSpace(l)
+		if l != "" {
+			out = append(out, l)
+		}
+	}
+	return out
+}
