@@ -115,5 +115,5 @@ func (a *app) child(ctx context.Context) error {
 		)
 	}
 	unix.CloseOnExec(launchFD) // the device process outlives the router, and must not keep the socket open
-	return a.serveLaunch(ctx, conn)
+	return a.newServer(startCommand{}).serveLaunch(ctx, conn)
 }

@@ -129,7 +129,7 @@ func acceptUnit(ctx context.Context, l net.Listener) (conn net.Conn, started <-c
 }
 
 // serveHandover is the unit's side: if a launch is waiting, it runs the router for that launch.
-func (a *app) serveHandover(ctx context.Context) (waiting bool, err error) {
+func (a *app) serveHandover(ctx context.Context, startedBy startCommand) (waiting bool, err error) {
 	if os.Getenv(notifyVariable) == "" {
 		return false, nil
 	}
@@ -145,5 +145,5 @@ func (a *app) serveHandover(ctx context.Context) (waiting bool, err error) {
 		return true, errAbandoned
 	}
 	forgetSecrets()
-	return true, a.serveLaunch(ctx, conn)
+	return true, a.newServer(startedBy).serveLaunch(ctx, conn)
 }

@@ -56,7 +56,7 @@ func handOver(ctx context.Context, conn io.ReadWriteCloser, c settings.Config) (
 
 // serveLaunch is the router's side of the handshake. It runs the router, and closes conn once the launch has
 // confirmed or exited.
-func (a *app) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error {
+func (s *server) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error {
 	decoder := json.NewDecoder(conn)
 	var c settings.Config
 	if err := decoder.Decode(&c); err != nil {
@@ -81,9 +81,9 @@ func (a *app) serveLaunch(ctx context.Context, conn io.ReadWriteCloser) error {
 		}
 		confirmed <- err
 	}()
-	log := a.newLogger(c)
+	log := s.newLogger(c)
 	served := false
-	err := a.serve(ctx, c, log, func(greeting []string) error {
+	err := s.serve(ctx, c, log, func(greeting []string) error {
 		served = true
 		if err := json.NewEncoder(conn).Encode(launchResult{Ready: true, Greeting: greeting}); err != nil {
 			return errAbandoned

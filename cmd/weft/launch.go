@@ -79,11 +79,12 @@ func (a *app) runLaunch(cmd *cobra.Command, f *settings.Flags, args []string) er
 	if err := a.layers.File.Export(); err != nil {
 		return err
 	}
+	var startedBy startCommand
 	if f.Foreground {
-		a.startedBy = a.newStartCommand(cmd, f.Options.Resume)
+		startedBy = a.newStartCommand(cmd, f.Options.Resume)
 	}
 	if f.Options.Resume && f.Foreground {
-		if waiting, err := a.serveHandover(cmd.Context()); waiting {
+		if waiting, err := a.serveHandover(cmd.Context(), startedBy); waiting {
 			return err
 		}
 	}
@@ -95,7 +96,7 @@ func (a *app) runLaunch(cmd *cobra.Command, f *settings.Flags, args []string) er
 	if len(args) == 0 {
 		args = a.defaultPeers()
 	}
-	return a.launch(cmd, *f, args)
+	return a.launch(cmd, *f, args, startedBy)
 }
 
 // proxyOnlyFlags have no effect without the API proxy.
@@ -109,7 +110,7 @@ var proxyOnlyFlags = []string{
 }
 
 // launch validates the configuration and starts the router, or runs it in this process with --foreground.
-func (a *app) launch(cmd *cobra.Command, f settings.Flags, args []string) error {
+func (a *app) launch(cmd *cobra.Command, f settings.Flags, args []string, startedBy startCommand) error {
 	f.Options.RunDir = a.runDir
 	p, peersErr := parsePeers(args)
 	c, configErr := f.Config(cmd.Flags())
@@ -142,7 +143,7 @@ func (a *app) launch(cmd *cobra.Command, f settings.Flags, args []string) error 
 	c.Options.Tolerate = a.tolerated(c, f.Foreground)
 	if f.Foreground {
 		a.endOverrides(c)
-		return a.foreground(ctx, c, a.recordLaunch(cmd, c, true))
+		return a.foreground(ctx, c, startedBy, a.recordLaunch(cmd, c, true))
 	}
 	running, err := a.stayingRouter(ctx)
 	if err != nil {

@@ -14,11 +14,10 @@ import (
 // A new log level takes effect in a running router immediately, without a restart.
 func TestLogLevelOfARunningRouter(t *testing.T) {
 	var out strings.Builder
-	a := newApp()
-	a.stderr = &out
-	log := a.newLogger(settings.Config{LogLevel: slog.LevelInfo})
+	s := &server{stderr: &out}
+	log := s.newLogger(settings.Config{LogLevel: slog.LevelInfo})
 	socket := filepath.Join(t.TempDir(), "weft.sock")
-	srv, err := api.New(api.Options{Socket: socket, Routes: logLevelRoutes(&a.logLevel)})
+	srv, err := api.New(api.Options{Socket: socket, Routes: logLevelRoutes(&s.logLevel)})
 	if err != nil {
 		t.Fatal(err)
 	}

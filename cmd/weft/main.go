@@ -15,7 +15,6 @@ package main
 import (
 	"context"
 	"io"
-	"log/slog"
 	"net"
 	"os"
 	"os/signal"
@@ -74,11 +73,6 @@ type app struct {
 	started bool            // the command line passed validation
 
 	keptNetworks []string // the Docker networks that a reset has left
-
-	// These belong to the router that runs in this process.
-	logLevel     slog.LevelVar
-	startedBy    startCommand // zero for a background router
-	inForeground bool         // with --foreground, as under systemd
 }
 
 // daemon is the part of [router.Router] that launch uses.

@@ -71,7 +71,7 @@ func isRestarting(err error) bool { return api.CodeOf(err) == api.CodeRestarting
 
 // reconfigurer holds the settings of the routers that this process runs, one after the other.
 type reconfigurer struct {
-	a *app
+	server *server
 
 	mu       sync.Mutex      // guards the fields below
 	config   settings.Config // in force, or to return to
@@ -139,7 +139,7 @@ func (r *reconfigurer) excludeRestart(run routerRun, handle api.Handler) api.Han
 // givenLocked returns the settings of the configuration in force, and a log level that the API has changed since.
 func (r *reconfigurer) givenLocked() settings.Values {
 	given := r.config.Settings.Over(nil)
-	if level := r.a.logLevel.Level(); level != r.config.LogLevel && r.trial == nil {
+	if level := r.server.logLevel.Level(); level != r.config.LogLevel && r.trial == nil {
 		given["log-level"] = settings.Setting{
 			Name:   "log-level",
 			Value:  strings.ToLower(level.String()),
@@ -187,7 +187,7 @@ func (r *reconfigurer) request(run routerRun, c settings.Change) (changeResult, 
 		return changeResult{}, badChange(err)
 	}
 	config, err := next.ResumeConfig(o.StateDir, o.RunDir)
-	if err = cmp.Or(err, r.a.startedBy.permits(c)); err != nil {
+	if err = cmp.Or(err, r.server.startedBy.permits(c)); err != nil {
 		return changeResult{}, badChange(err)
 	}
 	if _, err := settings.ReadSaved(o.StateDir); err != nil { // do not restart for a change that cannot be saved
@@ -203,7 +203,7 @@ func (r *reconfigurer) request(run routerRun, c settings.Change) (changeResult, 
 			return changeResult{}, err
 		}
 		r.config.Settings, r.config.LogLevel = next, config.LogLevel
-		r.a.logLevel.Set(config.LogLevel)
+		r.server.logLevel.Set(config.LogLevel)
 		return result, nil
 	}
 	// The router that returns after a failure resumes too, and must undo an IPAM mode that the trial has stored.
@@ -215,7 +215,7 @@ func (r *reconfigurer) request(run routerRun, c settings.Change) (changeResult, 
 	wanted := config.Options.Datapath
 	newTunnel := wanted != "auto" && (wanted == "kernel") != (datapath == "kernel")
 	if newTunnel { // before the working device is removed
-		if err := r.a.checkDatapath(config.Options); err != nil {
+		if err := r.server.checkDatapath(config.Options); err != nil {
 			return changeResult{}, badChange(err)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -26,14 +27,38 @@ const tunnelLink = "weftwg"
 // notifyOnce reports readiness for the first router of this process. The service manager knows nothing of later ones.
 var notifyOnce = sync.OnceValue(notifyReady)
 
+// server is the process that runs the router. It runs several, one after the other, if the router restarts to change
+// its settings or its mesh.
+type server struct {
+	stderr        io.Writer
+	newDaemon     func(router.Options) (daemon, error)
+	checkDatapath func(router.Options) error
+	stopOffline   func(router.Options) error
+
+	logLevel     slog.LevelVar
+	startedBy    startCommand // zero for a background router
+	inForeground bool         // with --foreground, as under systemd
+}
+
+func (a *app) newServer(startedBy startCommand) *server {
+	return &server{
+		stderr:        a.stderr,
+		newDaemon:     a.newDaemon,
+		checkDatapath: a.checkDatapath,
+		stopOffline:   a.stopOffline,
+		startedBy:     startedBy,
+	}
+}
+
 // foreground runs the router in this process, for systemd and containers.
-func (a *app) foreground(ctx context.Context, c settings.Config, launched func()) error {
+func (a *app) foreground(ctx context.Context, c settings.Config, startedBy startCommand, launched func()) error {
 	if err := a.takeOver(ctx); err != nil {
 		return err
 	}
-	a.inForeground = true
-	log := a.newLogger(c)
-	err := a.serve(ctx, c, log, func(greeting []string) error {
+	s := a.newServer(startedBy)
+	s.inForeground = true
+	log := s.newLogger(c)
+	err := s.serve(ctx, c, log, func(greeting []string) error {
 		_ = a.greet(greeting, true) // a closed stdout must not stop the router
 		launched()
 		return nil
@@ -53,18 +78,18 @@ func (a *app) foreground(ctx context.Context, c settings.Config, launched func()
 	return err
 }
 
-func (a *app) newLogger(c settings.Config) *slog.Logger {
-	a.logLevel.Set(c.LogLevel)
-	o := &slog.HandlerOptions{Level: &a.logLevel}
+func (s *server) newLogger(c settings.Config) *slog.Logger {
+	s.logLevel.Set(c.LogLevel)
+	o := &slog.HandlerOptions{Level: &s.logLevel}
 	if c.LogFormat == "json" {
-		return slog.New(slog.NewJSONHandler(a.stderr, o))
+		return slog.New(slog.NewJSONHandler(s.stderr, o))
 	}
-	return slog.New(slog.NewTextHandler(a.stderr, o))
+	return slog.New(slog.NewTextHandler(s.stderr, o))
 }
 
 // serve runs a router. If the mesh rejects the password, it retries with the password's original whitespace and
 // quotes, which release 0.1.0 did not strip.
-func (a *app) serve(
+func (s *server) serve(
 	ctx context.Context,
 	c settings.Config,
 	log *slog.Logger,
@@ -78,20 +103,20 @@ func (a *app) serve(
 	adapting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go idle.Run(adapting, runtime.GOMAXPROCS(0))
-	err = a.serveMesh(ctx, c, log, started)
+	err = s.serveMesh(ctx, c, log, started)
 	mismatch, hasOtherDevice := errors.AsType[*peer.DatapathError](err)
-	if hasOtherDevice && a.inForeground { // a supervisor would repeat the failed start forever
-		if err := a.removeOtherDevice(c.Options, log, mismatch); err != nil {
+	if hasOtherDevice && s.inForeground { // a supervisor would repeat the failed start forever
+		if err := s.removeOtherDevice(c.Options, log, mismatch); err != nil {
 			return err
 		}
-		err = a.serveMesh(ctx, c, log, started)
+		err = s.serveMesh(ctx, c, log, started)
 	}
 	if _, ok := errors.AsType[*router.WrongSecretError](err); !ok || c.Options.LiteralPassword == "" {
 		return err
 	}
 	log.Info("the mesh rejected the password: retrying with its original whitespace and quotes")
 	c.Options.Password, c.Options.LiteralPassword = c.Options.LiteralPassword, ""
-	again := a.serveMesh(ctx, c, log, started)
+	again := s.serveMesh(ctx, c, log, started)
 	if _, ok := errors.AsType[*router.WrongSecretError](again); ok {
 		return err
 	}
@@ -99,38 +124,38 @@ func (a *app) serve(
 }
 
 // removeOtherDevice removes a tunnel device of the wrong kind, unless this host cannot create the requested one.
-func (a *app) removeOtherDevice(o router.Options, log *slog.Logger, mismatch *peer.DatapathError) error {
-	if err := a.checkDatapath(o); err != nil {
+func (s *server) removeOtherDevice(o router.Options, log *slog.Logger, mismatch *peer.DatapathError) error {
+	if err := s.checkDatapath(o); err != nil {
 		return err
 	}
 	log.Warn("--datapath has changed: recreating the tunnel device", "from", mismatch.Running, "to", mismatch.Requested)
 	o.Log = log
-	return a.stopOffline(o)
+	return s.stopOffline(o)
 }
 
 // serveMesh is serveOnce, repeated when the router restarts to join another mesh or to change its settings (see
 // reconfigure.go). It calls started once.
-func (a *app) serveMesh(
+func (s *server) serveMesh(
 	ctx context.Context,
 	c settings.Config,
 	log *slog.Logger,
 	started func(greeting []string) error,
 ) error {
-	changes, greeted := &reconfigurer{a: a, config: c}, false
+	changes, greeted := &reconfigurer{server: s, config: c}, false
 	for {
 		c, trying := changes.next()
 		if greeted {
-			log = a.newLogger(c)
+			log = s.newLogger(c)
 		}
 		if trying != nil && trying.newTunnel {
 			o := c.Options
 			o.Log = log
-			if err := a.stopOffline(o); err != nil {
+			if err := s.stopOffline(o); err != nil {
 				changes.revert(err)
 				continue
 			}
 		}
-		err := a.serveOnce(ctx, c, log, changes, func(greeting []string) error {
+		err := s.serveOnce(ctx, c, log, changes, func(greeting []string) error {
 			if greeted {
 				return changes.started()
 			}
@@ -161,7 +186,7 @@ func (a *app) serveMesh(
 // serveOnce runs a router and its API until ctx is done or an API request ends the router. It calls started once
 // both are ready and the router has joined its mesh, or knows that it must wait. An error from started stops them.
 // If the launch fails, a tunnel device that it created is removed.
-func (a *app) serveOnce(
+func (s *server) serveOnce(
 	ctx context.Context,
 	c settings.Config,
 	log *slog.Logger,
@@ -187,7 +212,7 @@ func (a *app) serveOnce(
 	if o, err = router.UseInvitation(ctx, o); err != nil {
 		return err
 	}
-	d, err := a.newDaemon(o)
+	d, err := s.newDaemon(o)
 	if err != nil {
 		return err
 	}
@@ -197,7 +222,7 @@ func (a *app) serveOnce(
 		Socket:      socketPath(o.RunDir),
 		HTTPAddr:    o.HTTPAddr,
 		MetricsAddr: o.MetricsAddr,
-		Routes:      append(routes, logLevelRoutes(&a.logLevel)...),
+		Routes:      append(routes, logLevelRoutes(&s.logLevel)...),
 		Metrics:     samples(d),
 		Listen:      d.Listen,
 		Log:         log,
@@ -216,7 +241,7 @@ func (a *app) serveOnce(
 		return err
 	})
 	if !ready && !adopting {
-		err = errors.Join(err, a.stopOffline(o))
+		err = errors.Join(err, s.stopOffline(o))
 	}
 	if !ready && err == nil { // interrupted by a signal
 		err = context.Cause(ctx)
