@@ -23,8 +23,8 @@ import (
 	"syscall"
 	"time"
 
-	"weft/api"
 	"weft/internal/platform/kube"
+	"weft/internal/routerclient"
 )
 
 // probeAddr is the address of the manifest's readiness probe.
@@ -76,7 +76,7 @@ func run(ctx context.Context) error {
 		confDir:  os.Getenv("WEFT_CNI_CONF_DIR"),
 		prepared: make(chan struct{}),
 	}
-	o.Router = api.NewClient(filepath.Join(o.RunDir, "weft.sock")).Do
+	o.Router = routerclient.New(o.RunDir)
 	o.InstallCNI, o.ExamineCNI, o.ProxyConfig = s.installCNI, s.examineCNI, proxyConfig
 	o.Log = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("component", "kube")
 	o.Reporter = kube.NewReporter(o.Node, o.Cluster, o.Log)

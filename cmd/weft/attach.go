@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"path/filepath"
@@ -13,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"weft/cmd/weft/internal/settings"
+	"weft/internal/routerclient"
 	"weft/ipam"
 )
 
@@ -36,17 +36,7 @@ other processes remain in its namespace.
 ` + addrForms
 
 func newAttachCmd(a *app) *cobra.Command {
-	var in struct {
-		Container        string            `json:"container"`
-		Addrs            []string          `json:"addrs"`
-		WithoutDNS       bool              `json:"withoutDNS"`
-		RewriteHosts     bool              `json:"rewriteHosts"`
-		AddHosts         []string          `json:"addHosts,omitempty"`
-		NoMulticastRoute bool              `json:"noMulticastRoute"`
-		Allow            *string           `json:"allow,omitempty"`
-		RemoveAllow      bool              `json:"removeAllow,omitempty"`
-		Labels           map[string]string `json:"labels,omitempty"`
-	}
+	var in routerclient.AttachRequest
 	var allow, labels []string
 	cmd := &cobra.Command{
 		Use:   "attach [flags] [addr…] container",
@@ -73,13 +63,14 @@ func newAttachCmd(a *app) *cobra.Command {
 			if in.Labels, err = parseLabels(labels); err != nil {
 				return usage(cmd, "--label: %w", err)
 			}
-			var raw json.RawMessage
-			if err := a.blocking(cmd.Context(), func(ctx context.Context) error {
-				return a.client().Do(ctx, "POST", "/attach", in, &raw)
+			var out routerclient.Response[routerclient.Addresses]
+			if err := a.blocking(cmd.Context(), func(ctx context.Context) (err error) {
+				out, err = a.client().Attach(ctx, in)
+				return err
 			}); err != nil {
 				return err
 			}
-			return a.printAddresses(raw)
+			return a.printAddresses(out)
 		},
 	}
 	cmd.Flags().StringSliceVar(&allow, "allow", nil,
@@ -115,10 +106,7 @@ func parseLabels(pairs []string) (labels map[string]string, err error) {
 }
 
 func newDetachCmd(a *app) *cobra.Command {
-	var in struct {
-		Container string   `json:"container"`
-		Addrs     []string `json:"addrs"`
-	}
+	var in routerclient.DetachRequest
 	cmd := &cobra.Command{
 		Use:   "detach [addr…] container",
 		Short: "Remove mesh addresses from a container",
@@ -134,11 +122,11 @@ Without an addr, it removes the address in the default subnet.
 			if in.Addrs, in.Container, err = parseAttach(cmd, args); err != nil {
 				return err
 			}
-			var raw json.RawMessage
-			if err := a.client().Do(cmd.Context(), "POST", "/detach", in, &raw); err != nil {
+			out, err := a.client().Detach(cmd.Context(), in)
+			if err != nil {
 				return err
 			}
-			return a.printAddresses(raw)
+			return a.printAddresses(out)
 		},
 	}
 	return a.socketFlags(a.jsonFlag(cmd))
@@ -239,18 +227,10 @@ func parseContainer(s string) (string, error) {
 }
 
 // printAddresses prints the addresses in an API response on one line.
-func (a *app) printAddresses(raw json.RawMessage) error {
-	a.warn(raw)
+func (a *app) printAddresses(out routerclient.Response[routerclient.Addresses]) error {
+	a.warn(out.Value.Warnings)
 	if a.asJSON {
-		return a.printJSON(raw)
+		return a.printJSON(out.Raw)
 	}
-	var out struct {
-		Addresses []string `json:"addresses"`
-	}
-	if len(raw) > 0 {
-		if err := json.Unmarshal(raw, &out); err != nil {
-			return fmt.Errorf("read response: %w", err)
-		}
-	}
-	return a.printWords(out.Addresses)
+	return a.printWords(toStrings(out.Value.Addresses))
 }

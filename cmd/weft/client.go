@@ -5,26 +5,17 @@ import (
 	"crypto/ecdh"
 	"crypto/rand"
 	"encoding/base64"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net/url"
 	"os"
 	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
-)
 
-// clientRequest is the body of POST /clients.
-type clientRequest struct {
-	Name      string   `json:"name"`
-	PublicKey string   `json:"publicKey"`
-	Networks  []string `json:"networks,omitempty"`
-	Expires   string   `json:"expires,omitempty"`
-	Endpoint  string   `json:"endpoint,omitempty"`
-}
+	"weft/internal/routerclient"
+)
 
 func newClientCmd(a *app) *cobra.Command {
 	cmd := &cobra.Command{
@@ -54,7 +45,7 @@ It does not become a member of the mesh.`,
 }
 
 func newClientAddCmd(a *app) *cobra.Command {
-	var in clientRequest
+	var in routerclient.ClientRequest
 	var expires time.Duration
 	var qr bool
 	cmd := &cobra.Command{
@@ -100,7 +91,7 @@ add it to the configuration there.`,
 }
 
 // addClient generates a key pair unless the request has a public key. The router receives only the public half.
-func (a *app) addClient(ctx context.Context, in clientRequest, qr bool) error {
+func (a *app) addClient(ctx context.Context, in routerclient.ClientRequest, qr bool) error {
 	var privateKey string
 	if in.PublicKey == "" {
 		key, err := ecdh.X25519().GenerateKey(rand.Reader)
@@ -110,31 +101,29 @@ func (a *app) addClient(ctx context.Context, in clientRequest, qr bool) error {
 		privateKey = base64.StdEncoding.EncodeToString(key.Bytes())
 		in.PublicKey = base64.StdEncoding.EncodeToString(key.PublicKey().Bytes())
 	}
-	var raw json.RawMessage
-	if err := a.blocking(ctx, func(ctx context.Context) error {
-		return a.client().Do(ctx, "POST", "/clients", in, &raw)
+	var config routerclient.ClientConfig
+	if err := a.blocking(ctx, func(ctx context.Context) (err error) {
+		config, err = a.client().AddClient(ctx, in)
+		return err
 	}); err != nil {
 		return err
 	}
-	a.warn(raw)
-	if err := a.printClient(raw, privateKey, qr); err != nil {
+	a.warn(config.Warnings)
+	config.Warnings = nil // --json omits them
+	if err := a.printClient(config, privateKey, qr); err != nil {
 		return fail("weft client rm "+in.Name+", then add it again",
 			"the client was added, but its configuration is lost: %w", err)
 	}
 	return nil
 }
 
-// printClient prints the response to POST /clients as a configuration file, its QR code or JSON.
-func (a *app) printClient(raw json.RawMessage, privateKey string, qr bool) error {
-	var c clientConfig
-	if err := json.Unmarshal(raw, &c); err != nil {
-		return err
-	}
+// printClient prints a client's configuration as a file, its QR code or JSON.
+func (a *app) printClient(c routerclient.ClientConfig, privateKey string, qr bool) error {
 	a.restrictStdout()
-	text := c.wgQuick(privateKey)
+	text := wgQuick(c, privateKey)
 	if a.asJSON {
 		return a.printJSON(struct {
-			clientConfig
+			routerclient.ClientConfig
 			Config string `json:"config"`
 		}{c, text})
 	}
@@ -172,7 +161,9 @@ func newClientLsCmd(a *app) *cobra.Command {
 		Short:   "List this host's clients with their last handshake and traffic",
 		Example: "  weft client ls",
 		Args:    args(0, 0, "no arguments"),
-		RunE:    func(cmd *cobra.Command, _ []string) error { return a.print(cmd.Context(), "/clients") },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.print(cmd.Context(), routerclient.WireGuardClients)
+		},
 	})
 }
 
@@ -190,9 +181,9 @@ func newClientRmCmd(a *app) *cobra.Command {
 			}
 			var errs []error
 			for _, name := range names {
-				var raw json.RawMessage
-				errs = append(errs, a.client().Do(cmd.Context(), "DELETE", "/clients/"+url.PathEscape(name), nil, &raw))
-				a.warn(raw)
+				out, err := a.client().RemoveClient(cmd.Context(), name)
+				errs = append(errs, err)
+				a.warn(out.Warnings)
 			}
 			return errors.Join(errs...)
 		},

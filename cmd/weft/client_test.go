@@ -15,6 +15,7 @@ import (
 	"github.com/makiuchi-d/gozxing/qrcode"
 
 	"weft/api"
+	"weft/internal/routerclient"
 )
 
 // scan decodes a QR code from what a terminal shows: white blocks on black.
@@ -70,9 +71,9 @@ AllowedIPs = 10.33.4.0/22, 10.32.0.2/32
 Endpoint = 203.0.113.7:6783
 PersistentKeepalive = 25
 `
-	dir, requests := t.TempDir(), make(chan clientRequest, 1)
+	dir, requests := t.TempDir(), make(chan routerclient.ClientRequest, 1)
 	defer serveRoutes(t, dir, []api.Route{{Method: "POST", Path: "/clients", Handle: func(_ context.Context, q *api.Request) (any, error) {
-		var in clientRequest
+		var in routerclient.ClientRequest
 		err := q.JSON(&in) // rejects further fields, such as a private key
 		requests <- in
 		return map[string]any{
@@ -81,7 +82,7 @@ PersistentKeepalive = 25
 			"endpoint": "203.0.113.7:6783", "keepalive": 25, "warnings": []string{"mind the gap"},
 		}, err
 	}}})()
-	add := func(flags ...string) (string, clientRequest) {
+	add := func(flags ...string) (string, routerclient.ClientRequest) {
 		t.Helper()
 		var stdout, stderr bytes.Buffer
 		a := newApp()
@@ -92,7 +93,7 @@ PersistentKeepalive = 25
 		}
 		return stdout.String(), <-requests
 	}
-	check := func(config string, in clientRequest) {
+	check := func(config string, in routerclient.ClientRequest) {
 		t.Helper()
 		text := regexp.MustCompile(`PrivateKey = (.*)`).FindStringSubmatch(config)
 		if text == nil || strings.Replace(config, text[1], "KEY", 1) != want {

@@ -3,30 +3,15 @@ package main
 import (
 	"fmt"
 	"strings"
-	"time"
 
 	qrcode "github.com/skip2/go-qrcode"
-)
 
-// clientConfig is the response to POST /clients.
-type clientConfig struct {
-	Name         string    `json:"name"`
-	Addresses    []string  `json:"addresses"`
-	Networks     []string  `json:"networks,omitempty"`
-	DNS          string    `json:"dns,omitempty"`
-	Domain       string    `json:"domain,omitempty"`
-	MTU          int       `json:"mtu"`
-	GatewayKey   string    `json:"gatewayKey"`
-	PresharedKey string    `json:"presharedKey"`
-	AllowedIPs   []string  `json:"allowedIPs"`
-	Endpoint     string    `json:"endpoint"`
-	Keepalive    int       `json:"keepalive"`
-	Expires      time.Time `json:"expires,omitzero"`
-}
+	"weft/internal/routerclient"
+)
 
 // wgQuick returns the configuration file of wg-quick(8). It uses only keys that the WireGuard apps accept too. Without
 // a private key, it has a comment in its place.
-func (c clientConfig) wgQuick(privateKey string) string {
+func wgQuick(c routerclient.ClientConfig, privateKey string) string {
 	var b strings.Builder
 	line := func(key string, values ...string) { fmt.Fprintf(&b, "%s = %s\n", key, strings.Join(values, ", ")) }
 	b.WriteString("[Interface]\n")
@@ -35,15 +20,15 @@ func (c clientConfig) wgQuick(privateKey string) string {
 	} else {
 		line("PrivateKey", privateKey)
 	}
-	line("Address", c.Addresses...)
-	if c.DNS != "" {
-		line("DNS", c.DNS, c.Domain)
+	line("Address", toStrings(c.Addresses)...)
+	if c.DNS.IsValid() {
+		line("DNS", c.DNS.String(), c.Domain)
 	}
 	line("MTU", fmt.Sprint(c.MTU))
 	b.WriteString("\n[Peer]\n")
 	line("PublicKey", c.GatewayKey)
 	line("PresharedKey", c.PresharedKey)
-	line("AllowedIPs", c.AllowedIPs...)
+	line("AllowedIPs", toStrings(c.AllowedIPs)...)
 	line("Endpoint", c.Endpoint)
 	line("PersistentKeepalive", fmt.Sprint(c.Keepalive))
 	return b.String()

@@ -122,8 +122,11 @@ func (a *app) examineCNI(ctx context.Context, s cni.Site) (found []doctor.Result
 func (a *app) examineSilentKube(ctx context.Context, socket string) []doctor.Result {
 	ask, cancel := context.WithTimeout(ctx, answerLimit)
 	defer cancel()
-	var r struct{ Router struct{ Nickname string } }
-	if _, err := os.Lstat(socket); err != nil || a.client().Do(ask, "GET", "/report", nil, &r) != nil {
+	if _, err := os.Lstat(socket); err != nil {
+		return nil
+	}
+	r, err := a.client().Report(ask)
+	if err != nil {
 		return nil
 	}
 	return []doctor.Result{{
@@ -140,17 +143,15 @@ func (a *app) examineCNIFiles(ctx context.Context, s cni.Site) []doctor.Result {
 	if !s.InUse() {
 		return nil
 	}
-	var r struct {
-		Router struct{ Nickname string }
-		IPAM   struct{ Range string }
-		Node   *struct{}
-	}
 	ask, cancel := context.WithTimeout(ctx, answerLimit)
 	defer cancel()
-	if a.client().Do(ask, "GET", "/report", nil, &r) != nil {
+	r, err := a.client().Report(ask)
+	if err != nil {
 		return nil
 	}
 	s.Host, s.Program, s.RunDir, s.Node = r.Router.Nickname, ownExecutable, a.runDir, r.Node != nil
-	s.Range, _ = netip.ParsePrefix(r.IPAM.Range) // invalid without IPAM
+	if r.IPAM != nil {
+		s.Range, _ = netip.ParsePrefix(r.IPAM.Range) // invalid while it is unknown
+	}
 	return cni.Examine(ctx, s)
 }

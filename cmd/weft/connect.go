@@ -2,10 +2,10 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"time"
 
+	"weft/internal/routerclient"
 	"weft/internal/wait"
 )
 
@@ -16,18 +16,13 @@ const (
 )
 
 // connect adds targets. If the router restarts to join their mesh, it retries until the new router responds.
-func (a *app) connect(ctx context.Context, targets any) error {
+func (a *app) connect(ctx context.Context, req routerclient.TargetsRequest) error {
 	var deadline time.Time // set once the router restarts
 	for {
-		var out json.RawMessage
-		var answer struct {
-			Restarting bool `json:"restarting"`
-		}
-		err := a.client().Do(ctx, "POST", "/connect?wait=true", targets, &out)
-		_ = json.Unmarshal(out, &answer) // older routers return an empty body
+		out, err := a.client().ConnectAndWait(ctx, req)
 		switch {
-		case err == nil && !answer.Restarting:
-			a.warn(out)
+		case err == nil && !out.Restarting:
+			a.warn(out.Warnings)
 			return nil
 		case deadline.IsZero() && err != nil:
 			return err

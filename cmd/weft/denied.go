@@ -1,6 +1,10 @@
 package main
 
-import "github.com/spf13/cobra"
+import (
+	"github.com/spf13/cobra"
+
+	"weft/internal/routerclient"
+)
 
 func newDeniedCmd(a *app) *cobra.Command {
 	cmd := &cobra.Command{
@@ -15,7 +19,7 @@ connection is denied, run 'weft doctor SOURCE TARGET:PORT'.`,
 		Example: `  weft denied
   weft denied --json`,
 		Args: args(0, 0, "no arguments"),
-		RunE: func(cmd *cobra.Command, _ []string) error { return a.print(cmd.Context(), "/denied") },
+		RunE: func(cmd *cobra.Command, _ []string) error { return a.print(cmd.Context(), routerclient.Denied) },
 	}
 	return a.socketFlags(a.jsonFlag(cmd))
 }

@@ -1,13 +1,13 @@
 package main
 
 import (
-	"encoding/json"
+	"context"
 	"net/netip"
-	"net/url"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"weft/internal/routerclient"
 	"weft/router"
 )
 
@@ -21,9 +21,9 @@ weft is stopped. Do not quote the output, because it consists of several argumen
 		Example: "  docker run $(weft dns-args) -d --name web nginx",
 		Args:    args(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var text string
 			// This fails if the router is stopped, or if this user cannot access its socket.
-			if a.client().Do(cmd.Context(), "GET", "/dns-args", nil, &text) != nil {
+			text, err := a.client().DNSArgs(cmd.Context())
+			if err != nil {
 				text = router.DNSArgsOffline(a.runDir)
 			}
 			if !a.asJSON {
@@ -39,7 +39,7 @@ const nameForms = `Without an ip, the command applies to all of the container's 
 without a container stays until it is removed.`
 
 func newDNSAddCmd(a *app) *cobra.Command {
-	var in nameRequest
+	var in routerclient.NameRequest
 	cmd := newNameCmd(a, &in, &cobra.Command{
 		Use:   "dns-add [ip…] container [-h fqdn] | ip… -h fqdn | --cname name -h fqdn",
 		Short: "Add a DNS record",
@@ -58,32 +58,28 @@ Adding the record again replaces its check, or removes it if --check is omitted.
   weft dns-add 192.168.1.31 192.168.1.32 -h api.weft.local --check http:8080/health
   weft dns-add web -h '*.apps.weft.local'
   weft dns-add --cname web.weft.local -h www.weft.local`,
-	}, "/dns/add")
+	}, routerclient.Client.AddName)
 	cmd.Flags().StringVar(&in.Check, "check", "", "health check for each address: tcp:PORT or http:PORT/PATH")
 	return cmd
 }
 
 func newDNSRemoveCmd(a *app) *cobra.Command {
-	return newNameCmd(a, new(nameRequest), &cobra.Command{
+	return newNameCmd(a, new(routerclient.NameRequest), &cobra.Command{
 		Use:   "dns-remove [ip…] container [-h fqdn] | ip… -h fqdn | --cname name -h fqdn",
 		Short: "Remove DNS records",
 		Long:  "Removes the DNS name given with -h from addresses, or all of their names.\n\n" + nameForms,
 		Example: `  weft dns-remove web -h shop.weft.local
   weft dns-remove 192.168.1.20 -h printer.weft.local`,
-	}, "/dns/remove")
+	}, routerclient.Client.RemoveName)
 }
 
-// nameRequest is the body of POST /dns/add and POST /dns/remove.
-type nameRequest struct {
-	Container string   `json:"container"`
-	IPs       []string `json:"ips"`
-	FQDN      string   `json:"fqdn"`
-	CNAME     string   `json:"cname,omitempty"`
-	Check     string   `json:"check,omitempty"`
-}
+// nameCall adds or removes DNS records.
+type nameCall func(
+	routerclient.Client, context.Context, routerclient.NameRequest,
+) (routerclient.Response[routerclient.Name], error)
 
 // newNameCmd adds the flags and behavior that dns-add and dns-remove share.
-func newNameCmd(a *app, in *nameRequest, cmd *cobra.Command, path string) *cobra.Command {
+func newNameCmd(a *app, in *routerclient.NameRequest, cmd *cobra.Command, call nameCall) *cobra.Command {
 	named := args(1, -1, "addresses, or a container, or both")
 	cmd.Args = func(cmd *cobra.Command, given []string) error {
 		if in.CNAME == "" {
@@ -101,15 +97,15 @@ func newNameCmd(a *app, in *nameRequest, cmd *cobra.Command, path string) *cobra
 		} else if in.IPs, in.Container, err = parseNameArgs(cmd, args, in.FQDN); err != nil {
 			return err
 		}
-		var raw json.RawMessage
-		if err := a.client().Do(cmd.Context(), "POST", path, in, &raw); err != nil {
+		out, err := call(a.client(), cmd.Context(), *in)
+		if err != nil {
 			return err
 		}
-		a.warn(raw)
+		a.warn(out.Value.Warnings)
 		if !a.asJSON {
 			return nil
 		}
-		return a.printJSON(raw)
+		return a.printJSON(out.Raw)
 	}
 	cmd.Flags().StringVarP(&in.FQDN, "fqdn", "h", "", "fully qualified DNS name")
 	cmd.Flags().StringVar(&in.CNAME, "cname", "", "target of the CNAME record")
@@ -155,24 +151,17 @@ func newDNSLookupCmd(a *app) *cobra.Command {
 		Example: "  weft dns-lookup web",
 		Args:    args(1, 1, "one name"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var raw json.RawMessage
-			path := "/lookup?" + url.Values{"name": args}.Encode()
-			if err := a.client().Do(cmd.Context(), "GET", path, nil, &raw); err != nil {
+			out, err := a.client().Lookup(cmd.Context(), args[0])
+			if err != nil {
 				return err
 			}
 			if a.asJSON {
-				return a.printJSON(raw)
+				return a.printJSON(out.Raw)
 			}
-			var out struct {
-				Addresses []string `json:"addresses"`
-			}
-			if err := json.Unmarshal(raw, &out); err != nil {
-				return err
-			}
-			if len(out.Addresses) == 0 {
+			if len(out.Value.Addresses) == 0 {
 				return fail("weft status dns lists the names", "no host of the mesh has the name %q", args[0])
 			}
-			return a.printWords([]string{strings.Join(out.Addresses, "\n")})
+			return a.printWords([]string{strings.Join(toStrings(out.Value.Addresses), "\n")})
 		},
 	}
 	return a.socketFlags(a.jsonFlag(cmd))

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"os"
 	"strings"
 	"time"
@@ -76,15 +75,11 @@ The exit code is 0 if nothing is wrong, and 1 otherwise.`,
 
 // examine requests a diagnosis from the router or, if none responds, diagnoses why.
 func (a *app) examine(cmd *cobra.Command, name, stateDir string) (found []doctor.Result, err error) {
-	q := url.Values{"program": {version}}
-	if name != "" {
-		q.Set("name", name)
-	}
 	hangs := a.hangs(cmd.Context())
 	if !hangs {
 		ctx, cancel := context.WithTimeout(cmd.Context(), examineLimit)
 		defer cancel()
-		err = a.client().Do(ctx, "GET", "/doctor?"+q.Encode(), nil, &found)
+		found, err = a.client().Doctor(ctx, version, name)
 		hangs = errors.Is(err, context.DeadlineExceeded)
 	}
 	if api.CodeOf(err) == api.CodeUnknownOperation { // release 0.1.0
@@ -124,7 +119,7 @@ const answerLimit = 5 * time.Second
 func (a *app) hangs(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, answerLimit)
 	defer cancel()
-	return errors.Is(a.client().Do(ctx, "GET", "/domain", nil, new(string)), context.DeadlineExceeded)
+	return errors.Is(a.client().Probe(ctx), context.DeadlineExceeded)
 }
 
 // lastOptions returns the options that `weft launch --resume` would use.

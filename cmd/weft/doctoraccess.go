@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"net/url"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -18,8 +17,7 @@ func (a *app) examineAccess(cmd *cobra.Command, source, target string) (found []
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), examineLimit)
 	defer cancel()
-	q := url.Values{"source": {source}, "target": {target}}
-	err = a.client().Do(ctx, "GET", "/doctor/access?"+q.Encode(), nil, &found)
+	found, err = a.client().DoctorAccess(ctx, source, target)
 	if api.CodeOf(err) == api.CodeUnknownOperation {
 		return nil, fail(doctor.Restart, "the running router is from an earlier release that enforces no access rules")
 	}

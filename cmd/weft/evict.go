@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"weft/api"
+	"weft/internal/routerclient"
 	"weft/router/report"
 )
 
@@ -53,12 +53,12 @@ func (a *app) evict(ctx context.Context, names []string, force bool) error {
 	var ids []string
 	var errs []error
 	for _, name := range names {
-		var h evictedHost
-		if err := a.client().Do(ctx, "POST", "/peer/"+url.PathEscape(name)+"/evict", nil, &h); err != nil {
+		h, err := a.client().Evict(ctx, name)
+		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		out, ids = append(out, h), append(ids, h.Peer)
+		out, ids = append(out, newEvictedHost(h)), append(ids, h.Peer)
 		if !a.asJSON {
 			fmt.Fprintf(a.stdout, "%s is evicted: `weft token` prints the new token\n", h.Peer)
 		}
@@ -94,7 +94,7 @@ func (a *app) evict(ctx context.Context, names []string, force bool) error {
 const joinsShown = 20
 
 // listJoins prints the members that joined recently.
-func (a *app) listJoins(joins []recentJoin) {
+func (a *app) listJoins(joins []routerclient.Join) {
 	if len(joins) == 0 {
 		return
 	}
@@ -116,12 +116,12 @@ func (a *app) undoEviction(ctx context.Context, names []string) error {
 	var out []evictedHost
 	var errs []error
 	for _, name := range names {
-		var h evictedHost
-		if err := a.client().Do(ctx, "DELETE", "/peer/"+url.PathEscape(name)+"/evict", nil, &h); err != nil {
+		h, err := a.client().UndoEviction(ctx, name)
+		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		out = append(out, h)
+		out = append(out, newEvictedHost(h))
 		if !a.asJSON {
 			fmt.Fprintf(a.stdout, "%s is a member again on this host\n", h.Peer)
 		}
@@ -132,14 +132,7 @@ func (a *app) undoEviction(ctx context.Context, names []string) error {
 	return errors.Join(errs...)
 }
 
-// recentJoin is a member that joined recently.
-type recentJoin struct {
-	Peer     string    `json:"peer"`
-	Nickname string    `json:"nickname,omitempty"`
-	At       time.Time `json:"at,omitzero"`
-}
-
-// evictedHost is the router's response to an eviction, plus the number of addresses taken over.
+// evictedHost is what --json prints: the router's response to an eviction, plus the number of addresses taken over.
 type evictedHost struct {
 	Peer     string   `json:"peer"`
 	Nickname string   `json:"nickname,omitempty"`
@@ -147,5 +140,9 @@ type evictedHost struct {
 	Away     []string `json:"away,omitempty"`
 	Open     []string `json:"open,omitempty"`
 
-	Joined []recentJoin `json:"joined,omitempty"`
+	Joined []routerclient.Join `json:"joined,omitempty"`
+}
+
+func newEvictedHost(e routerclient.Eviction) evictedHost {
+	return evictedHost{Peer: e.Peer, Nickname: e.Nickname, Away: e.Away, Open: e.Open, Joined: e.Joined}
 }

@@ -2,30 +2,20 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"net/netip"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"weft/internal/routerclient"
 	"weft/ipam"
 )
 
-// exposeRequest is the body of POST /expose and POST /hide.
-type exposeRequest struct {
-	Addrs      []string `json:"addrs"`
-	Name       string   `json:"name,omitempty"`
-	Masquerade *bool    `json:"masquerade,omitempty"`
-	Publish    []string `json:"publish,omitempty"`
-	Import     []string `json:"import,omitempty"`
-	Proxy      string   `json:"proxy_protocol,omitempty"`
-}
-
 func newExposeCmd(a *app) *cobra.Command {
-	var in exposeRequest
+	var in routerclient.ExposeRequest
 	var with, without bool
-	var route routeRequest
-	run := orRoutes(a, "/routes", &route, exposeRun(a, "/expose", &in))
+	var route routerclient.RoutesRequest
+	run := orRoutes(a, routerclient.Client.AdvertiseRoutes, &route, exposeRun(a, routerclient.Client.Expose, &in))
 	cmd := &cobra.Command{
 		Use:   "expose [flags] [addr…]",
 		Short: "Connect this host, individual ports or a LAN to the mesh",
@@ -76,7 +66,7 @@ subnet), or net:default.`,
 		"disable --masquerade, so that only this host has access")
 	cmd.Flags().StringSliceVar(&in.Publish, "publish", nil, "forward a port of this host to a container (repeatable)")
 	cmd.Flags().StringSliceVar(&in.Import, "import", nil, "make an external service reachable by name (repeatable)")
-	cmd.Flags().StringVar(&in.Proxy, "proxy-protocol", "",
+	cmd.Flags().StringVar(&in.ProxyProtocol, "proxy-protocol", "",
 		"send a PROXY protocol header of this version (v1 or v2) to the backends of --publish")
 	cmd.Flags().StringSliceVar(&route.Prefixes, "route", nil, "advertise a prefix that this host reaches (repeatable)")
 	cmd.Flags().StringSliceVar(&route.Networks, "network", nil,
@@ -87,8 +77,8 @@ subnet), or net:default.`,
 }
 
 func newHideCmd(a *app) *cobra.Command {
-	var route routeRequest
-	var in exposeRequest
+	var route routerclient.RoutesRequest
+	var in routerclient.ExposeRequest
 	cmd := &cobra.Command{
 		Use:   "hide [flags] [addr…]",
 		Short: "Undo weft expose",
@@ -100,7 +90,7 @@ it withdraws a route.`,
   weft hide --publish 514/udp
   weft hide --import db
   weft hide --route 192.168.1.0/24`,
-		RunE: orRoutes(a, "/routes/withdraw", &route, exposeRun(a, "/hide", &in)),
+		RunE: orRoutes(a, routerclient.Client.WithdrawRoutes, &route, exposeRun(a, routerclient.Client.Hide, &in)),
 	}
 	cmd.Flags().StringSliceVar(&route.Prefixes, "route", nil, "advertised prefix to withdraw (repeatable)")
 	cmd.Flags().StringSliceVar(&in.Publish, "publish", nil, "published port to remove (repeatable)")
@@ -109,7 +99,12 @@ it withdraws a route.`,
 	return a.socketFlags(a.jsonFlag(cmd))
 }
 
-func exposeRun(a *app, path string, in *exposeRequest) func(*cobra.Command, []string) error {
+// exposeCall exposes or hides addresses and ports.
+type exposeCall func(
+	routerclient.Client, context.Context, routerclient.ExposeRequest,
+) (routerclient.Response[routerclient.Addresses], error)
+
+func exposeRun(a *app, call exposeCall, in *routerclient.ExposeRequest) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		in.Addrs = append([]string{}, args...)
 		for _, s := range args {
@@ -122,12 +117,13 @@ func exposeRun(a *app, path string, in *exposeRequest) func(*cobra.Command, []st
 				return usage(cmd, "%w", err)
 			}
 		}
-		var raw json.RawMessage
-		if err := a.blocking(cmd.Context(), func(ctx context.Context) error {
-			return a.client().Do(ctx, "POST", path, in, &raw)
+		var out routerclient.Response[routerclient.Addresses]
+		if err := a.blocking(cmd.Context(), func(ctx context.Context) (err error) {
+			out, err = call(a.client(), ctx, *in)
+			return err
 		}); err != nil {
 			return err
 		}
-		return a.printAddresses(raw)
+		return a.printAddresses(out)
 	}
 }

@@ -6,10 +6,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"weft/internal/routerclient"
 )
 
 func (a *app) jsonFlag(cmd *cobra.Command) *cobra.Command {
@@ -39,22 +40,13 @@ func (a *app) printJSON(v any) error {
 }
 
 // warn prints the warnings in an API response.
-func (a *app) warn(raw json.RawMessage) {
-	var out struct {
-		Warnings []string `json:"warnings"`
-	}
-	if json.Unmarshal(raw, &out) != nil { // a response that is not an object has none
-		return
-	}
-	for _, w := range out.Warnings {
+func (a *app) warn(warnings []string) {
+	for _, w := range warnings {
 		for _, l := range lines(w) {
 			fmt.Fprintln(a.stderr, "weft: warning:", l)
 		}
 	}
 }
-
-// listPaths are the API routes whose response is a JSON array.
-var listPaths = []string{"/status/targets", "/status/connections", "/status/peers"}
 
 var stringOrNull = regexp.MustCompile(`"(\\.|[^"\\])*"|null`)
 
@@ -72,26 +64,23 @@ func withoutNulls(raw []byte) []byte {
 	})
 }
 
-// print writes the response of a read-only route, as text or JSON.
-func (a *app) print(ctx context.Context, path string) error {
+// print writes a listing, as text or JSON. It works without root.
+func (a *app) print(ctx context.Context, l routerclient.Listing) error {
 	if a.asJSON {
-		var raw json.RawMessage
-		if err := a.client().Read(ctx, path, &raw); err != nil {
+		raw, err := a.client().ListJSON(ctx, l)
+		if err != nil {
 			return err
-		}
-		if isNull := string(bytes.TrimSpace(raw)) == "null"; isNull && slices.Contains(listPaths, path) {
-			raw = json.RawMessage("[]")
 		}
 		return a.printJSON(raw)
 	}
-	var text string
-	if err := a.client().Read(ctx, path, &text); err != nil {
+	text, err := a.client().ListText(ctx, l)
+	if err != nil {
 		return err
 	}
 	if text != "" && !strings.HasSuffix(text, "\n") {
 		text += "\n"
 	}
-	_, err := fmt.Fprint(a.stdout, text)
+	_, err = fmt.Fprint(a.stdout, text)
 	return err
 }
 
@@ -102,4 +91,11 @@ func (a *app) printWords(words []string) error {
 	}
 	_, err := fmt.Fprintln(a.stdout, strings.Join(words, " "))
 	return err
+}
+
+func toStrings[T fmt.Stringer](values []T) (out []string) {
+	for _, v := range values {
+		out = append(out, v.String())
+	}
+	return out
 }

@@ -12,9 +12,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"weft/internal/routerclient"
 	"weft/internal/textinput"
 	"weft/mesh/secret"
-	"weft/router/report"
 )
 
 // peerArgs holds the parsed peer arguments. Each is host[:port], or a join token that contains endpoints.
@@ -139,12 +139,8 @@ own mesh and joins that of a peer with the same password.`,
 			if err := a.sameMesh(cmd.Context(), p); err != nil {
 				return err
 			}
-			in := struct {
-				Targets []string `json:"targets"`
-				Replace bool     `json:"replace"`
-			}{p.targets(), replace}
 			defer a.afterWhile("weft: waiting for an answer\n")()
-			return a.connect(cmd.Context(), in)
+			return a.connect(cmd.Context(), routerclient.TargetsRequest{Targets: p.targets(), Replace: replace})
 		},
 	}
 	cmd.Flags().BoolVar(&replace, "replace", false, "replace all existing targets")
@@ -164,10 +160,7 @@ stays up for as long as the peer is a member of the mesh.`,
 			if err != nil {
 				return usage(cmd, "%w", err)
 			}
-			in := struct {
-				Targets []string `json:"targets"`
-			}{p.targets()}
-			return a.client().Do(cmd.Context(), "POST", "/forget", in, nil)
+			return a.client().Forget(cmd.Context(), p.targets())
 		},
 	}
 	return a.socketFlags(cmd)
@@ -184,8 +177,8 @@ func (a *app) sameMesh(ctx context.Context, p peerArgs) error {
 	if len(p.Targets) == 0 {
 		return errors.New("the join token contains no address to connect to")
 	}
-	var r report.Report
-	if err := a.client().Do(ctx, "GET", "/report", nil, &r); err != nil {
+	r, err := a.client().Report(ctx)
+	if err != nil {
 		return err
 	}
 	if r.Router.Mesh != p.Mesh.String() {

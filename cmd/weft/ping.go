@@ -6,22 +6,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/url"
 	"slices"
 
 	"github.com/spf13/cobra"
 
+	"weft/internal/routerclient"
 	"weft/router/report"
 )
-
-// pingLine is one line of the router's response. The first identifies the host, and each later one is a probe.
-type pingLine struct {
-	Peer, Nickname, Container string
-
-	Seq            int
-	Ms             float64 // 0: no answer
-	Path, Endpoint string
-}
 
 // pingSummary holds the final statistics. Times are in milliseconds.
 type pingSummary struct {
@@ -47,9 +38,9 @@ nickname or peer ID. For a container, the host that runs it is pinged.`,
 		Args: args(1, 1, "one host or container"),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			p := pinger{app: a}
-			path := "/ping/" + url.PathEscape(names[0])
-			err := a.client().Lines(cmd.Context(), path, func(raw json.RawMessage) error {
-				if err := p.line(raw); err != nil {
+			ctx := cmd.Context()
+			err := a.client().Ping(ctx, names[0], func(line routerclient.Response[routerclient.PingLine]) error {
+				if err := p.line(line); err != nil {
 					return err
 				}
 				if count > 0 && p.sent == int(count) {
@@ -66,7 +57,7 @@ nickname or peer ID. For a container, the host that runs it is pinged.`,
 			if len(p.rtts) == 0 {
 				return fail("weft status connections shows why", "%s has not answered", names[0])
 			}
-			if errors.Is(err, errPinged) || cmd.Context().Err() != nil {
+			if errors.Is(err, errPinged) || ctx.Err() != nil {
 				return nil
 			}
 			return err
@@ -84,11 +75,8 @@ type pinger struct {
 	path string    // of the last ping
 }
 
-func (p *pinger) line(raw json.RawMessage) error {
-	var l pingLine
-	if err := json.Unmarshal(raw, &l); err != nil {
-		return fmt.Errorf("read response: %w", err)
-	}
+func (p *pinger) line(line routerclient.Response[routerclient.PingLine]) error {
+	l := line.Value
 	if l.Seq > 0 {
 		p.sent++
 	}
@@ -96,7 +84,7 @@ func (p *pinger) line(raw json.RawMessage) error {
 		p.rtts = append(p.rtts, l.Ms)
 	}
 	if p.asJSON {
-		_, err := fmt.Fprintf(p.stdout, "%s\n", bytes.TrimSpace(raw))
+		_, err := fmt.Fprintf(p.stdout, "%s\n", bytes.TrimSpace(line.Raw))
 		return err
 	}
 	text := ""

@@ -22,11 +22,7 @@ step. If the state is stale, addresses may be allocated twice.`,
 		Args:    args(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.blocking(cmd.Context(), func(ctx context.Context) error {
-				path := "/ring"
-				if alone {
-					path += "?alone=true"
-				}
-				return a.client().Do(ctx, "GET", path, nil, nil)
+				return a.client().Prime(ctx, alone)
 			})
 		},
 	}

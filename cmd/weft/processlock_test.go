@@ -27,7 +27,7 @@ func TestStopWaitsForARouterWithoutSocket(t *testing.T) {
 		}
 		cleanups := 0
 		stop := func() error {
-			return a.shutdown(t.Context(), "stop", nil, "", func(router.Options) error {
+			return a.shutdown(t.Context(), "stop", false, "", func(router.Options) error {
 				cleanups++
 				launch, cancel := context.WithTimeout(t.Context(), time.Second)
 				defer cancel()
@@ -73,7 +73,7 @@ func TestStopKillsARouterThatNeverOpensItsSocket(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		cleaned := false
-		err := a.shutdown(t.Context(), "stop", nil, "", func(router.Options) error { cleaned = true; return nil })
+		err := a.shutdown(t.Context(), "stop", false, "", func(router.Options) error { cleaned = true; return nil })
 		if err != nil || !cleaned || !strings.Contains(stderr.String(), "so it was killed") {
 			t.Errorf("%v; cleaned up: %v; output: %s", err, cleaned, &stderr)
 		}

@@ -50,7 +50,7 @@ func (a *app) repeatLaunch(ctx context.Context, c settings.Config, running *fail
 	var r report.Report
 	now, err := a.runningSettings(ctx)
 	if err == nil {
-		err = a.client().Do(ctx, "GET", "/report", nil, &r)
+		r, err = a.client().Report(ctx)
 	}
 	if err != nil {
 		return errors.Join(running, err)

@@ -28,11 +28,6 @@ import (
 // timeout, which grows with the RTT. At an RTT of 2 s, a reset takes about a minute.
 const handoverLimit = 3 * time.Minute
 
-// resetRequest is the body of POST /reset.
-type resetRequest struct {
-	Force bool `json:"force"`
-}
-
 func newResetCmd(a *app) *cobra.Command {
 	var stateDir string
 	var force, noStart bool
@@ -108,7 +103,7 @@ func (a *app) reportLeftovers(stateDir string) {
 // otherwise removes everything itself.
 func (a *app) reset(ctx context.Context, stateDir string, force, noStart bool) error {
 	attempt := func(mayStart bool) error {
-		return a.shutdown(ctx, "reset", resetRequest{force}, stateDir, func(o router.Options) error {
+		return a.shutdown(ctx, "reset", force, stateDir, func(o router.Options) error {
 			// An unreadable state file must not prevent the reset.
 			a.keptNetworks, _ = attach.StoredNetworks(filepath.Join(stateDir, statefile.Name))
 			if mayStart { // even with --force, a member tries to leave properly first
@@ -143,13 +138,13 @@ func (a *app) resetWithOwnRouter(parent context.Context, stateDir string, force 
 	end, err := a.startOwnRouter(ctx, stateDir)
 	if err == nil {
 		// Only an ordinary reset waits for another host to confirm this host's state, which a handover requires.
-		if err = a.request(ctx, "reset", resetRequest{}); err != nil && force {
-			err = a.request(ctx, "reset", resetRequest{Force: true})
+		if err = a.request(ctx, "reset", false); err != nil && force {
+			err = a.request(ctx, "reset", true)
 		}
 		if err != nil && noTunnel != nil {
 			stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), giveUpTimeout)
 			defer cancel()
-			err = errors.Join(err, a.request(stop, "stop", nil))
+			err = errors.Join(err, a.request(stop, "stop", false))
 		}
 		end()
 	}

@@ -3,9 +3,9 @@ package main
 import (
 	"context"
 	"fmt"
-	"net/url"
 	"time"
 
+	"weft/internal/routerclient"
 	"weft/router/report"
 	"weft/router/space"
 )
@@ -17,14 +17,13 @@ func (a *app) rmdead(ctx context.Context, olderThan time.Duration, force bool) e
 		fmt.Fprintf(a.stderr, "weft: warning: using --older-than %v, "+
 			"the shortest absence after which a host can be removed\n", olderThan)
 	}
-	path := "/dead-peers?older-than=" + url.QueryEscape(olderThan.String())
-	var dead []space.DeadHost
-	if err := a.client().Do(ctx, "GET", path, nil, &dead); err != nil {
+	dead, err := a.client().DeadPeers(ctx, olderThan)
+	if err != nil {
 		return err
 	}
 	if len(dead) == 0 {
 		if a.asJSON {
-			return a.printJSON([]removedPeer{})
+			return a.printJSON([]routerclient.RemovedPeer{})
 		}
 		fmt.Fprintf(a.stdout, "no host has been failed for %v since this router started\n", olderThan)
 		return nil
@@ -36,16 +35,11 @@ func (a *app) rmdead(ctx context.Context, olderThan time.Duration, force bool) e
 		}
 	}
 	if force {
-		path += "&force=true"
 		fmt.Fprintln(a.stderr, "weft: warning: --force asks no other host: "+
 			"if one of these still runs, its addresses are allocated twice")
 	}
-	var result struct {
-		Removed     []removedPeer
-		Error, Hint string
-	}
 	done := a.afterWhile("weft: waiting for the takeovers, which are decided one at a time\n")
-	err := a.client().Do(ctx, "DELETE", path, nil, &result)
+	result, err := a.client().RemoveDeadPeers(ctx, olderThan, force)
 	done()
 	switch {
 	case err != nil:

@@ -4,22 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/url"
 	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
+	"weft/internal/routerclient"
 	"weft/router"
 )
-
-// removedPeer is the router's response to a takeover.
-type removedPeer struct {
-	Peer     string `json:"peer"`
-	Nickname string `json:"nickname,omitempty"`
-	IPs      uint64 `json:"ips"`
-	Forced   bool   `json:"forced,omitempty"`
-}
 
 func newRmpeerCmd(a *app) *cobra.Command {
 	var force, dead bool
@@ -58,7 +50,7 @@ With --force, this host decides without a majority, at your own risk.`,
 			if dead {
 				return a.rmdead(cmd.Context(), olderThan, force)
 			}
-			var out []removedPeer
+			var out []routerclient.RemovedPeer
 			var errs []error
 			for _, name := range names {
 				if force {
@@ -71,7 +63,7 @@ With --force, this host decides without a majority, at your own risk.`,
 					errs = append(errs, r.err)
 					continue
 				}
-				out = append(out, r.removedPeer)
+				out = append(out, r.RemovedPeer)
 				if !a.asJSON {
 					fmt.Fprintf(a.stdout, "%d IPs taken over from %s\n", r.IPs, r.Peer)
 				}
@@ -90,7 +82,7 @@ With --force, this host decides without a majority, at your own risk.`,
 }
 
 type removal struct {
-	removedPeer
+	routerclient.RemovedPeer
 	err error
 }
 
@@ -115,20 +107,11 @@ func (a *app) rmpeers(ctx context.Context, names []string, force bool) []removal
 				continue
 			}
 			g.Go(func() error {
-				out[i].removedPeer, out[i].err = a.rmpeer(ctx, name, force)
+				out[i].RemovedPeer, out[i].err = a.client().RemovePeer(ctx, name, force)
 				return nil
 			})
 		}
 		_ = g.Wait()
 	}
 	return out
-}
-
-func (a *app) rmpeer(ctx context.Context, name string, force bool) (r removedPeer, err error) {
-	path := "/peer/" + url.PathEscape(name)
-	if force {
-		path += "?force=true"
-	}
-	err = a.client().Do(ctx, "DELETE", path, nil, &r)
-	return r, err
 }

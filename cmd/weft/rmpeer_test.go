@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/routerclient"
 )
 
 // The removals of several dead hosts are requested concurrently, refused ones are retried once, and the results are
@@ -40,7 +41,7 @@ func TestRmpeer(t *testing.T) {
 				if id == "bad" || (id == "late" && n == 1) {
 					return nil, &api.Error{Msg: id + " is alive", Tip: "run `weft reset` on it", Code: 409}
 				}
-				return removedPeer{Peer: id, IPs: 4}, nil
+				return routerclient.RemovedPeer{Peer: id, IPs: 4}, nil
 			}},
 		})
 		var out, stderr bytes.Buffer

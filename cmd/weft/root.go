@@ -3,12 +3,11 @@ package main
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"github.com/spf13/cobra"
 
-	"weft/api"
+	"weft/internal/routerclient"
 	"weft/router"
 )
 
@@ -77,9 +76,7 @@ func (a *app) socketFlags(cmd *cobra.Command) *cobra.Command {
 	return cmd
 }
 
-func (a *app) client() *api.Client { return api.NewClient(socketPath(a.runDir)) }
-
-func socketPath(runDir string) string { return filepath.Join(runDir, "weft.sock") }
+func (a *app) client() routerclient.Client { return routerclient.New(a.runDir) }
 
 // makeRunDir creates the run directory so that all users can find the read-only address in it, whatever the umask. An
 // existing directory keeps its mode.

@@ -1,7 +1,7 @@
 package main
 
 import (
-	"encoding/json"
+	"context"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -9,18 +9,18 @@ import (
 	"github.com/spf13/cobra"
 
 	"weft/api"
+	"weft/internal/routerclient"
 	"weft/router/doctor"
 )
 
-// routeRequest is the body of POST /routes and POST /routes/withdraw.
-type routeRequest struct {
-	Prefixes []string `json:"prefixes"`
-	Networks []string `json:"networks,omitempty"`
-}
+// routesCall advertises or withdraws routes.
+type routesCall func(
+	routerclient.Client, context.Context, routerclient.RoutesRequest,
+) (routerclient.Response[routerclient.Routes], error)
 
-// orRoutes returns a function that sends in to path if --route is given, and otherwise calls run.
+// orRoutes returns a function that passes in to call if --route is given, and otherwise calls run.
 func orRoutes(
-	a *app, path string, in *routeRequest, run func(*cobra.Command, []string) error,
+	a *app, call routesCall, in *routerclient.RoutesRequest, run func(*cobra.Command, []string) error,
 ) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		given := cmd.Flags().Changed
@@ -44,15 +44,14 @@ func orRoutes(
 		if given("network") && len(in.Networks) == 0 {
 			return usage(cmd, "--network is empty")
 		}
-		var raw json.RawMessage
-		err := a.client().Do(cmd.Context(), "POST", path, in, &raw)
+		out, err := call(a.client(), cmd.Context(), *in)
 		if api.CodeOf(err) == api.CodeUnknownOperation {
 			return fail(doctor.Restart, "the running router is from an earlier release that does not support routes")
 		}
 		if err != nil {
 			return err
 		}
-		return a.printRoutes(raw)
+		return a.printRoutes(out)
 	}
 }
 
@@ -72,16 +71,10 @@ func isPrefixList(s string) bool {
 	return err == nil || s == "private"
 }
 
-func (a *app) printRoutes(raw json.RawMessage) error {
-	a.warn(raw)
+func (a *app) printRoutes(out routerclient.Response[routerclient.Routes]) error {
+	a.warn(out.Value.Warnings)
 	if a.asJSON {
-		return a.printJSON(raw)
+		return a.printJSON(out.Raw)
 	}
-	var out struct {
-		Routes []string `json:"routes"`
-	}
-	if err := json.Unmarshal(raw, &out); err != nil {
-		return fmt.Errorf("read response: %w", err)
-	}
-	return a.printWords(out.Routes)
+	return a.printWords(toStrings(out.Value.Routes))
 }

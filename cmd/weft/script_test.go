@@ -20,6 +20,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"weft/api"
+	"weft/internal/routerclient"
 	"weft/mesh/secret"
 )
 
@@ -147,7 +148,7 @@ func scriptAsked(ts *testscript.TestScript, _ bool, args []string) {
 // scriptTold checks an option that the router was launched with: `told Port 6783`.
 func scriptTold(ts *testscript.TestScript, _ bool, args []string) {
 	var o map[string]any
-	c := api.NewClient(socketPath(ts.Getenv("WEFT_RUN_DIR")))
+	c := api.NewClient(routerclient.Socket(ts.Getenv("WEFT_RUN_DIR")))
 	ts.Check(c.Do(context.Background(), "GET", "/options", nil, &o))
 	if got := fmt.Sprint(o[args[0]]); got != args[1] {
 		ts.Fatalf("%s is %q, want %q", args[0], got, args[1])

@@ -16,6 +16,7 @@ import (
 	"weft/api"
 	"weft/cmd/weft/internal/settings"
 	"weft/internal/idle"
+	"weft/internal/routerclient"
 	"weft/peer"
 	"weft/router"
 	"weft/router/report"
@@ -219,7 +220,7 @@ func (s *server) serveOnce(
 	launched := make(chan struct{})
 	routes := changes.routes(routerRun{d, launched, ctx.Done(), end})
 	srv, err := api.New(api.Options{
-		Socket:      socketPath(o.RunDir),
+		Socket:      routerclient.Socket(o.RunDir),
 		HTTPAddr:    o.HTTPAddr,
 		MetricsAddr: o.MetricsAddr,
 		Routes:      append(routes, logLevelRoutes(&s.logLevel)...),

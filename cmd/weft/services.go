@@ -1,9 +1,9 @@
 package main
 
 import (
-	"net/url"
-
 	"github.com/spf13/cobra"
+
+	"weft/internal/routerclient"
 )
 
 func newServicesCmd(a *app) *cobra.Command {
@@ -21,11 +21,7 @@ healthy, unhealthy (starting, stopping or failing its health check), unreachable
   weft services api
   weft services --json`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			path := "/services"
-			if len(args) > 0 {
-				path += "?" + url.Values{"name": args}.Encode()
-			}
-			return a.print(cmd.Context(), path)
+			return a.print(cmd.Context(), routerclient.Services(args))
 		},
 	}
 	return a.socketFlags(a.jsonFlag(cmd))

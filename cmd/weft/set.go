@@ -145,7 +145,7 @@ func (a *app) printChange(result changeResult) error {
 }
 
 func (a *app) setRunning(ctx context.Context, c settings.Change) (result changeResult, err error) {
-	if err := a.client().Do(ctx, "POST", "/settings", c, &result); err != nil {
+	if err := a.client().ChangeSettings(ctx, c, &result); err != nil {
 		if ctx.Err() != nil { // the request may have arrived
 			return result, errChangeInterrupted
 		}

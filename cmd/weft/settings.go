@@ -59,7 +59,7 @@ resume with. Secrets are not shown. The source is one of:
 }
 
 func (a *app) runningSettings(ctx context.Context) (r settingsReport, err error) {
-	err = a.client().Do(ctx, "GET", "/settings", nil, &r)
+	err = a.client().Settings(ctx, &r)
 	return r, explainOlderRouter(err)
 }
 

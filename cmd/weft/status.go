@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"net/url"
 	"slices"
 	"strings"
 	"text/template"
@@ -10,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"weft/cmd/weft/internal/typo"
-	"weft/router/report"
+	"weft/internal/routerclient"
 )
 
 // statusTables are the tables that `weft status` can show.
@@ -53,7 +52,7 @@ listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,
 			if web {
 				return a.printPage(cmd.Context())
 			}
-			return a.print(cmd.Context(), strings.Join(append([]string{"/status"}, args...), "/"))
+			return a.print(cmd.Context(), routerclient.Status(strings.Join(args, "")))
 		},
 	}
 	cmd.Flags().BoolVar(&web, "web", false, "print the URL of the web UI")
@@ -62,8 +61,8 @@ listens on loopback only. For remote access: ssh -L 6784:127.0.0.1:6784 HOST`,
 
 // printPage prints the URL of the web UI.
 func (a *app) printPage(ctx context.Context) error {
-	var r report.Report
-	if err := a.client().Read(ctx, "/report", &r); err != nil {
+	r, err := a.client().ReportForDisplay(ctx)
+	if err != nil {
 		return err
 	}
 	if r.Router.Page == "" {
@@ -91,14 +90,14 @@ func newReportCmd(a *app) *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if format == "" || a.asJSON {
 				a.asJSON = true
-				return a.print(cmd.Context(), "/report")
+				return a.print(cmd.Context(), routerclient.FullReport)
 			}
 			t, err := template.New("report").Funcs(template.FuncMap{"json": toJSON}).Parse(format)
 			if err != nil {
 				return parseTemplateError(cmd, err)
 			}
-			var r report.Report
-			if err := a.client().Read(cmd.Context(), "/report", &r); err != nil {
+			r, err := a.client().ReportForDisplay(cmd.Context())
+			if err != nil {
 				return err
 			}
 			var out strings.Builder
@@ -134,14 +133,10 @@ are listed only if they have a DNS name.`,
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			path := "/ps"
-			switch {
-			case all:
-				path += "?all=true"
-			case len(args) > 0:
-				path += "?" + url.Values{"container": args, "strict": {"true"}}.Encode()
+			if all {
+				return a.print(cmd.Context(), routerclient.AllAttached)
 			}
-			return a.print(cmd.Context(), path)
+			return a.print(cmd.Context(), routerclient.Attached(args))
 		},
 	}
 	cmd.Flags().BoolVarP(&all, "all", "a", false, "list the containers of all hosts")

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -13,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"weft/api"
+	"weft/internal/routerclient"
 	"weft/internal/wait"
 	"weft/router"
 )
@@ -36,7 +36,7 @@ does not respond for 20 seconds is killed.`,
 		Example: "  weft stop",
 		Args:    args(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.shutdown(cmd.Context(), "stop", nil, stateDir, a.stopOffline)
+			return a.shutdown(cmd.Context(), "stop", false, stateDir, a.stopOffline)
 		},
 	}
 	cmd.Flags().StringVar(&stateDir, "state-dir", router.DefaultStateDir, "directory of the router's state")
@@ -49,12 +49,12 @@ does not respond for 20 seconds is killed.`,
 func (a *app) shutdown(
 	ctx context.Context,
 	command string,
-	in any,
+	force bool,
 	stateDir string,
 	offline func(router.Options) error,
 ) error {
 	for deadline := time.Now().Add(acceptLimit); ; {
-		err := a.requestAndWait(ctx, command, in)
+		err := a.requestAndWait(ctx, command, force)
 		if errors.Is(err, errKilled) {
 			deadline = time.Now().Add(acceptLimit)
 			continue
@@ -110,23 +110,24 @@ func (a *app) withoutRouter(ctx context.Context, command, stateDir string, offli
 	return nil
 }
 
-// request sends a stop or reset request, and prints the warnings in the response.
-func (a *app) request(ctx context.Context, command string, in any) error {
-	var raw json.RawMessage
-	if err := a.client().Do(ctx, "POST", "/"+command, in, &raw); err != nil {
+// request sends a stop or reset request, and prints the warnings in the response. Only a reset can be forced.
+func (a *app) request(ctx context.Context, command string, force bool) (err error) {
+	var out routerclient.Shutdown
+	if command == "reset" {
+		out, err = a.client().Reset(ctx, routerclient.ResetRequest{Force: force})
+	} else {
+		out, err = a.client().Stop(ctx)
+	}
+	if err != nil {
 		return err
 	}
-	a.warn(raw)
-	var reset struct {
-		Networks []string `json:"networks"`
-	}
-	_ = json.Unmarshal(raw, &reset) // most responses are empty
-	a.keptNetworks = reset.Networks
+	a.warn(out.Warnings)
+	a.keptNetworks = out.Networks
 	return nil
 }
 
 // requestAndWait is request, followed by the exit of the router's process.
-func (a *app) requestAndWait(ctx context.Context, command string, in any) error {
+func (a *app) requestAndWait(ctx context.Context, command string, force bool) error {
 	p, err := a.client().Process(ctx)
 	if err != nil {
 		return err
@@ -134,7 +135,7 @@ func (a *app) requestAndWait(ctx context.Context, command string, in any) error 
 	defer p.Close()
 	watched, done := context.WithCancelCause(ctx)
 	go a.watchForHang(watched, done)
-	err = a.request(watched, command, in)
+	err = a.request(watched, command, force)
 	done(nil)
 	if err != nil && errors.Is(context.Cause(watched), errHung) {
 		return a.kill(ctx, p, errHung)
@@ -177,7 +178,7 @@ var (
 func (a *app) watchForHang(ctx context.Context, cancel context.CancelCauseFunc) {
 	for wait.Sleep(ctx, answerLimit) == nil {
 		probe, done := context.WithTimeout(ctx, hangLimit)
-		err := a.client().Do(probe, "GET", "/domain", nil, new(string))
+		err := a.client().Probe(probe)
 		done()
 		if errors.Is(err, context.DeadlineExceeded) {
 			cancel(errHung)

@@ -8,18 +8,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"weft/cmd/weft/internal/typo"
+	"weft/internal/routerclient"
 	"weft/mesh/secret"
 )
 
 // inviteFor is the default lifetime of an invitation.
 const inviteFor = 24 * time.Hour
-
-// invitation is the request and response body of POST /token.
-type invitation struct {
-	Token   string `json:"token,omitempty"`
-	Expires string `json:"expires"`
-	Uses    int    `json:"uses"`
-}
 
 func newTokenCmd(a *app) *cobra.Command {
 	var expires time.Duration
@@ -66,12 +60,10 @@ connect. No connection is interrupted.`,
 			case cmd.Flags().Changed("expires") && expires <= 0:
 				return usage(cmd, "--expires %v: the duration must be positive", expires)
 			case invites:
-				return a.invite(cmd, invitation{Expires: expires.String(), Uses: uses})
+				return a.invite(cmd, routerclient.Invitation{Expires: expires.String(), Uses: uses})
 			}
-			var out struct {
-				Token string `json:"token"`
-			}
-			if err := a.client().Do(cmd.Context(), "GET", "/token", nil, &out); err != nil {
+			out, err := a.client().Token(cmd.Context())
+			if err != nil {
 				return err
 			}
 			return a.printToken(out.Token, out)
@@ -83,21 +75,17 @@ connect. No connection is interrupted.`,
 	return a.socketFlags(a.jsonFlag(cmd))
 }
 
-func (a *app) invite(cmd *cobra.Command, i invitation) error {
-	var out invitation
-	if err := a.client().Do(cmd.Context(), "POST", "/token", i, &out); err != nil {
+func (a *app) invite(cmd *cobra.Command, i routerclient.Invitation) error {
+	out, err := a.client().Invite(cmd.Context(), i)
+	if err != nil {
 		return err
 	}
 	return a.printToken(out.Token, out)
 }
 
 func (a *app) rotate(cmd *cobra.Command) error {
-	var out struct {
-		Token  string   `json:"token"`
-		Number uint32   `json:"number"`
-		Away   []string `json:"away,omitempty"`
-	}
-	if err := a.client().Do(cmd.Context(), "POST", "/token/rotate", nil, &out); err != nil {
+	out, err := a.client().Rotate(cmd.Context())
+	if err != nil {
 		return err
 	}
 	a.tellAway(out.Away)

@@ -1,22 +1,26 @@
 package main
 
-import "github.com/spf13/cobra"
+import (
+	"github.com/spf13/cobra"
 
-// newViewCmd completes a command that prints the table of the API route with its name.
-func newViewCmd(a *app, name, short, long string) *cobra.Command {
+	"weft/internal/routerclient"
+)
+
+// newViewCmd completes a command that prints a listing.
+func newViewCmd(a *app, l routerclient.Listing, name, short, long string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     name + " [--json]",
 		Short:   short,
 		Long:    long,
 		Example: "  weft " + name + "\n  weft " + name + " --json",
 		Args:    args(0, 0, "no arguments"),
-		RunE:    func(cmd *cobra.Command, _ []string) error { return a.print(cmd.Context(), "/"+name) },
+		RunE:    func(cmd *cobra.Command, _ []string) error { return a.print(cmd.Context(), l) },
 	}
 	return a.socketFlags(a.jsonFlag(cmd))
 }
 
 func newHostsCmd(a *app) *cobra.Command {
-	return newViewCmd(a, "hosts", "List the hosts, and show which are up or down",
+	return newViewCmd(a, routerclient.Hosts, "hosts", "List the hosts, and show which are up or down",
 		`Lists the hosts of the mesh with their state, underlay address, path, latency,
 version of weft, number of containers and last contact, as seen from this host.
 The state is one of:
@@ -32,7 +36,7 @@ hosts are not listed. To see why a host is unreachable, run 'weft doctor'.`)
 }
 
 func newNetworksCmd(a *app) *cobra.Command {
-	return newViewCmd(a, "networks", "List the networks with their subnets and hosts",
+	return newViewCmd(a, routerclient.Networks, "networks", "List the networks with their subnets and hosts",
 		`Lists the networks of all hosts with their subnet, their IPv6 subnet if they are
 dual-stack, the addresses in use, and the hosts that have them. A network that was
 created without a subnet is unassigned until its first container starts, and only
@@ -43,7 +47,7 @@ A list that does not fit ends in +N; --json has all of it.`)
 }
 
 func newContainersCmd(a *app) *cobra.Command {
-	return newViewCmd(a, "containers", "List the containers and pods of all hosts",
+	return newViewCmd(a, routerclient.Containers, "containers", "List the containers and pods of all hosts",
 		`Lists the containers, pods and attached namespaces of all hosts with their networks,
 addresses and health. Other hosts' workloads are listed under their DNS name, while
 they run and have one. HEALTH is one of:

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"time"
-
-	"weft/router/report"
 )
 
 const (
@@ -45,8 +43,8 @@ func (a *app) blocking(ctx context.Context, call func(context.Context) error) er
 func (a *app) reason(ctx context.Context) string {
 	ctx, cancel := context.WithTimeout(ctx, noteAfter)
 	defer cancel()
-	var r report.Report
-	if err := a.client().Do(ctx, "GET", "/report", nil, &r); err != nil {
+	r, err := a.client().Report(ctx)
+	if err != nil {
 		return "" // the request itself will report the error
 	}
 	out := ""

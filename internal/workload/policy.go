@@ -38,7 +38,7 @@ func Admit(ctx context.Context, runDir string, pod Pod) error {
 	if _, err := os.Lstat(socket); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, AdmitTimeout+callTimeout)
+	ctx, cancel := context.WithTimeout(ctx, AdmitTimeout+10*time.Second)
 	defer cancel()
 	err := api.NewClient(socket).Do(ctx, "POST", "/admit", pod, nil)
 	const problem = "cannot apply the pod's network policies"

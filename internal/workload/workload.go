@@ -1,4 +1,5 @@
-// Package workload defines the API through which the CNI and netavark plugins attach containers, and is its client.
+// Package workload defines the API through which the CNI and netavark plugins attach containers. Package
+// routerclient calls it.
 //
 // A workload is a network namespace that such a plugin has attached. Its attachment lasts exactly as long as its
 // veth pair. So a plugin can detach it without a router, by deleting the pair, and the router releases the
@@ -9,6 +10,12 @@ import (
 	"net/netip"
 	"strings"
 )
+
+// DefaultRunDir is the default directory of the router's API socket.
+const DefaultRunDir = "/run/weft"
+
+// StatusNamespace is the status of an error that means that the network namespace is unusable.
+const StatusNamespace = 422
 
 // The runtimes, as they appear in keys.
 const (

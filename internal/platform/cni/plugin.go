@@ -21,6 +21,7 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/routerclient"
 	"weft/internal/terminal"
 	"weft/internal/workload"
 )
@@ -87,7 +88,7 @@ func keyOf(args *skel.CmdArgs) string {
 
 func (c *config) runDir() string { return cmp.Or(c.RunDir, workload.DefaultRunDir) }
 
-func (c *config) client() workload.Client { return workload.NewClient(c.runDir()) }
+func (c *config) client() routerclient.Workloads { return routerclient.New(c.runDir()).Workloads() }
 
 func add(ctx context.Context, args *skel.CmdArgs) error {
 	c, err := parseConfig(args.StdinData)

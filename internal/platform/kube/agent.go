@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/routerclient"
 	"weft/internal/wait"
 	"weft/mesh/secret"
 	"weft/router/doctor"
@@ -31,6 +32,18 @@ var (
 	errNewToken  = errors.New("the token in the Secret has changed: restarting to join with it")
 )
 
+// Router is the part of [routerclient.Client] through which this package calls the local router.
+type Router interface {
+	Report(ctx context.Context) (report.Report, error)
+	Token(ctx context.Context) (routerclient.Token, error)
+	Connect(ctx context.Context, targets []string) error
+	Forget(ctx context.Context, targets []string) error
+	DeadPeers(ctx context.Context, olderThan time.Duration) ([]routerclient.DeadPeer, error)
+	RemovePeer(ctx context.Context, name string, force bool) (routerclient.RemovedPeer, error)
+	Attachments(ctx context.Context) ([]report.Attachment, error)
+	LoadNetworkPolicy(ctx context.Context) error
+}
+
 // Options configures an [Agent] and an [Enforcer]. All fields are required.
 type Options struct {
 	Node      string       // this node's name
@@ -42,8 +55,7 @@ type Options struct {
 	Cluster   Cluster
 	Get       Getter
 	Reporter  *Reporter
-	// Router calls the local router's API, like api.Client.Do.
-	Router func(ctx context.Context, method, path string, in, out any) error
+	Router    Router
 	// InstallCNI installs the CNI plugin, after which the kubelet starts pods.
 	InstallCNI func(ctx context.Context) error
 	// ExamineCNI checks that installation against the container runtime.
@@ -105,8 +117,8 @@ func (a *Agent) Run(ctx context.Context) error {
 }
 
 func (a *Agent) reconcile(ctx context.Context) error {
-	var r report.Report
-	if err := a.o.Router(ctx, "GET", "/report", nil, &r); err != nil {
+	r, err := a.o.Router.Report(ctx)
+	if err != nil {
 		a.ready.Store(false)
 		return fmt.Errorf("get the router's report: %w", err)
 	}

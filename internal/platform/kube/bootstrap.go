@@ -149,8 +149,8 @@ func (a *Agent) publishToken(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var response struct{ Token string }
-	if err := a.o.Router(ctx, "GET", "/token", nil, &response); err != nil {
+	response, err := a.o.Router.Token(ctx)
+	if err != nil {
 		return fmt.Errorf("get the router's token: %w", err)
 	}
 	current, err := secret.ParseToken(response.Token)

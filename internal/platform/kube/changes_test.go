@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -33,7 +32,7 @@ func TestOnlyRelevantPodEventsAreCompiled(t *testing.T) {
 		w.createPod("new")
 		w.create("networkpolicies", allowWeb)
 		events, send := io.Pipe()
-		var compiles, applies atomic.Int32 // each compilation asks the router for its pods
+		compiles, applies := &w.listings, &w.loads // each compilation asks the router for its pods
 		o := newAgent(t, "n1", w.fakeCluster, new(fakeRouter)).o
 		o.Policy, o.RunDir = "enforce", w.dir
 		o.Get = func(ctx context.Context, path string, q url.Values) (io.ReadCloser, error) {
@@ -42,10 +41,7 @@ func TestOnlyRelevantPodEventsAreCompiled(t *testing.T) {
 			}
 			return w.get(ctx, path, q)
 		}
-		o.Router = func(ctx context.Context, method, path string, in, out any) error {
-			map[string]*atomic.Int32{"GET": &compiles, "POST": &applies}[method].Add(1)
-			return w.router(ctx, method, path, in, out)
-		}
+		o.Router = w
 		go NewEnforcer(o).Run(t.Context())
 		defer send.Close()
 		time.Sleep(time.Minute + resyncPolicies/2)
@@ -128,7 +124,7 @@ func BenchmarkPodEvent(b *testing.B) {
 	for _, policies := range []int{0, 10} {
 		b.Run(fmt.Sprint("policies=", policies), func(b *testing.B) {
 			w, body := &policyWorld{dir: b.TempDir()}, ""
-			e := NewEnforcer(Options{Node: "n1", RunDir: w.dir, Router: w.router,
+			e := NewEnforcer(Options{Node: "n1", RunDir: w.dir, Router: w,
 				Get: func(context.Context, string, url.Values) (io.ReadCloser, error) {
 					return io.NopCloser(strings.NewReader(body)), nil
 				}})

@@ -209,8 +209,8 @@ func (e *Enforcer) update(ctx context.Context) (malformed []string, err error) {
 	if err := cmp.Or(errs[:]...); err != nil {
 		return nil, err
 	}
-	var attached []report.Attachment
-	if err := e.o.Router(ctx, "GET", "/ps", nil, &attached); err != nil {
+	attached, err := e.o.Router.Attachments(ctx)
+	if err != nil {
 		return nil, fmt.Errorf("list the router's containers: %w", err)
 	}
 	in.Local = podAddrs(attached)
@@ -270,7 +270,7 @@ func (e *Enforcer) install(ctx context.Context, content []byte) error {
 		}
 	}
 	if !e.applied {
-		if err := e.o.Router(ctx, "POST", "/network-policy", nil, nil); err != nil {
+		if err := e.o.Router.LoadNetworkPolicy(ctx); err != nil {
 			return fmt.Errorf("apply network policies: %w", err)
 		}
 		e.applied = true

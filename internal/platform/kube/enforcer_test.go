@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -25,6 +26,9 @@ import (
 
 // policyWorld is the part of an API server that lists and watches, and a router with the pod x/db at 10.32.0.1.
 type policyWorld struct {
+	Router                       // nil: an enforcer makes none of the other calls
+	listings, loads atomic.Int32 // the calls of Attachments and LoadNetworkPolicy
+
 	*fakeCluster
 	dir string
 
@@ -96,12 +100,13 @@ func (w *policyWorld) get(ctx context.Context, path string, q url.Values) (io.Re
 
 var dbAddr = netip.MustParsePrefix("10.32.0.1/12")
 
-func (w *policyWorld) router(_ context.Context, _, path string, _, out any) error {
-	if path == "/ps" {
-		pod := report.Attachment{Container: "cni:1:eth0", Name: "db.x", Addresses: []netip.Prefix{dbAddr}}
-		*out.(*[]report.Attachment) = []report.Attachment{pod}
-		return nil
-	}
+func (w *policyWorld) Attachments(context.Context) ([]report.Attachment, error) {
+	w.listings.Add(1)
+	return []report.Attachment{{Container: "cni:1:eth0", Name: "db.x", Addresses: []netip.Prefix{dbAddr}}}, nil
+}
+
+func (w *policyWorld) LoadNetworkPolicy(context.Context) error {
+	w.loads.Add(1)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.refusing {
@@ -123,7 +128,7 @@ func (w *policyWorld) isolated() bool {
 // start runs an enforcer until stop is called or the test ends, and gives it a minute.
 func (w *policyWorld) start(t *testing.T, setting string) (e *Enforcer, stop func()) {
 	o := newAgent(t, "n1", w.fakeCluster, new(fakeRouter)).o
-	o.Policy, o.RunDir, o.Get, o.Router = setting, w.dir, w.get, w.router
+	o.Policy, o.RunDir, o.Get, o.Router = setting, w.dir, w.get, w
 	e = NewEnforcer(o)
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup

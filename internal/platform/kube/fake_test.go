@@ -17,6 +17,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"weft/internal/routerclient"
 	"weft/internal/wait"
 	"weft/mesh/secret"
 	"weft/router/doctor"
@@ -126,6 +127,8 @@ func (c *fakeCluster) Warn(ctx context.Context, reason, message string) error {
 
 // fakeRouter is the API of a router, and the node's CNI directory.
 type fakeRouter struct {
+	Router // nil: an agent makes none of the other calls
+
 	report    report.Report
 	token     secret.Token
 	dead      []string // failed for a minute
@@ -155,40 +158,47 @@ func (r *fakeRouter) addPeer(id, state string) {
 	}
 }
 
-func (r *fakeRouter) do(_ context.Context, method, path string, in, out any) error {
-	var response any
+// Report returns a deep copy, as the API does.
+func (r *fakeRouter) Report(context.Context) (copied report.Report, err error) {
+	b, err := json.Marshal(r.report)
+	err = errors.Join(err, json.Unmarshal(b, &copied))
+	return copied, err
+}
+
+func (r *fakeRouter) Token(context.Context) (routerclient.Token, error) {
+	return routerclient.Token{Token: r.token.Encode()}, nil
+}
+
+func (r *fakeRouter) DeadPeers(context.Context, time.Duration) (dead []routerclient.DeadPeer, _ error) {
+	for _, id := range r.dead {
+		dead = append(dead, routerclient.DeadPeer{Peer: id})
+	}
+	return dead, nil
+}
+
+func (r *fakeRouter) Connect(_ context.Context, targets []string) error {
+	for _, addr := range targets {
+		r.report.Router.Targets = append(r.report.Router.Targets, report.Target{Address: addr, State: "retrying"})
+	}
+	return nil
+}
+
+func (r *fakeRouter) Forget(_ context.Context, targets []string) error {
+	r.report.Router.Targets = slices.DeleteFunc(r.report.Router.Targets, func(t report.Target) bool {
+		return slices.Contains(targets, t.Address)
+	})
+	return nil
+}
+
+func (r *fakeRouter) RemovePeer(_ context.Context, id string, force bool) (routerclient.RemovedPeer, error) {
+	if force {
+		return routerclient.RemovedPeer{}, errors.New("an agent must not force a removal")
+	}
 	router := &r.report.Router
-	switch id, removal := strings.CutPrefix(method+path, "DELETE/peer/"); {
-	case path == "/report":
-		response = r.report
-	case path == "/token":
-		response = map[string]string{"token": r.token.Encode()}
-	case strings.HasPrefix(path, "/dead-peers?") && method == "GET":
-		var dead []map[string]string
-		for _, id := range r.dead {
-			dead = append(dead, map[string]string{"peer": id})
-		}
-		response = dead
-	case path == "/connect":
-		for _, addr := range in.(map[string][]string)["targets"] {
-			router.Targets = append(router.Targets, report.Target{Address: addr, State: "retrying"})
-		}
-	case path == "/forget":
-		router.Targets = slices.DeleteFunc(router.Targets, func(t report.Target) bool {
-			return slices.Contains(in.(map[string][]string)["targets"], t.Address)
-		})
-	case removal:
-		r.removed, r.dead = append(r.removed, id), without(r.dead, []string{id})
-		r.report.IPAM.Owners = slices.DeleteFunc(r.report.IPAM.Owners, func(o report.Owner) bool { return o.ID == id })
-		router.Peers[slices.IndexFunc(router.Peers, func(p report.Peer) bool { return p.ID == id })].TakenBy = router.ID
-	default:
-		return fmt.Errorf("no route %s %s", method, path)
-	}
-	if out == nil {
-		return nil
-	}
-	b, err := json.Marshal(response)
-	return errors.Join(err, json.Unmarshal(b, out))
+	r.removed, r.dead = append(r.removed, id), without(r.dead, []string{id})
+	r.report.IPAM.Owners = slices.DeleteFunc(r.report.IPAM.Owners, func(o report.Owner) bool { return o.ID == id })
+	router.Peers[slices.IndexFunc(router.Peers, func(p report.Peer) bool { return p.ID == id })].TakenBy = router.ID
+	return routerclient.RemovedPeer{Peer: id}, nil
 }
 
 // tokenLeak fails the test if a token is written to it.
@@ -209,7 +219,7 @@ func newAgent(t *testing.T, node string, c *fakeCluster, r *fakeRouter) *Agent {
 		Range:       netip.MustParsePrefix("10.32.0.0/12"),
 		APIServer:   netip.MustParseAddr("10.96.0.1"),
 		Cluster:     c,
-		Router:      r.do,
+		Router:      r,
 		InstallCNI:  func(context.Context) error { r.installed = true; return nil },
 		ExamineCNI:  func(context.Context, netip.Prefix) []doctor.Result { return nil },
 		ProxyConfig: func(context.Context) ([]byte, error) { return nil, errors.New("connection refused") },

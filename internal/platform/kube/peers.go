@@ -59,19 +59,19 @@ func (a *Agent) findPeers(ctx context.Context, r report.Report, roster Roster) e
 		return err
 	}
 	targets := chooseTargets(a.o.Node, a.o.Port, roster, nodes)
-	if err := a.changeTargets(ctx, "/connect", without(targets, a.targets)); err != nil {
+	if err := changeTargets(ctx, a.o.Router.Connect, without(targets, a.targets)); err != nil {
 		return err
 	}
 	obsolete := without(a.targets, targets)
 	a.targets, a.roster = targets, roster
-	return a.changeTargets(ctx, "/forget", obsolete)
+	return changeTargets(ctx, a.o.Router.Forget, obsolete)
 }
 
-func (a *Agent) changeTargets(ctx context.Context, path string, targets []string) error {
+func changeTargets(ctx context.Context, change func(context.Context, []string) error, targets []string) error {
 	if len(targets) == 0 {
 		return nil
 	}
-	if err := a.o.Router(ctx, "POST", path, map[string][]string{"targets": targets}, nil); err != nil {
+	if err := change(ctx, targets); err != nil {
 		return fmt.Errorf("update the router's targets: %w", err)
 	}
 	return nil

@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"weft/api"
+	"weft/internal/routerclient"
 	"weft/router/report"
 )
 
@@ -59,14 +61,14 @@ func (a *Agent) reclaim(ctx context.Context, r report.Report, roster Roster) err
 	if err != nil {
 		return err
 	}
-	var dead []struct{ Peer string }
-	if err := a.o.Router(ctx, "GET", "/dead-peers?older-than=1m", nil, &dead); err != nil {
+	dead, err := a.o.Router.DeadPeers(ctx, time.Minute)
+	if err != nil {
 		return fmt.Errorf("list failed hosts: %w", err)
 	}
 	patch := Roster{}
 	for _, f := range formerNodes(roster, nodes, alive) {
 		switch {
-		case slices.Contains(dead, struct{ Peer string }{f.id}):
+		case slices.ContainsFunc(dead, func(d routerclient.DeadPeer) bool { return d.Peer == f.id }):
 			a.takeOver(ctx, r, f)
 		case hasLeft(r, f.id):
 			if _, ok := patch[f.name]; !ok {
@@ -106,8 +108,7 @@ func (a *Agent) takeOver(ctx context.Context, r report.Report, f formerNode) {
 			problem, r.IPAM.ReachableElectors, voters, argument))
 		return
 	}
-	var removed struct{ IPs uint64 }
-	err := a.o.Router(ctx, "DELETE", "/peer/"+f.id, nil, &removed)
+	removed, err := a.o.Router.RemovePeer(ctx, f.id, false)
 	if refusal, ok := errors.AsType[*api.Error](err); ok && !errors.Is(err, api.ErrNotRunning) {
 		a.warn(ctx, "ReclaimBlocked", fmt.Sprintf("%s yet: %v; %s", problem, refusal, refusal.Hint()))
 	} else if err != nil {

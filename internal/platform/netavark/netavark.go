@@ -18,6 +18,7 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/routerclient"
 	"weft/internal/terminal"
 	"weft/internal/workload"
 )
@@ -185,8 +186,8 @@ func (n network) validate() error {
 
 func (e endpoint) key() string { return workload.Key(workload.Podman, e.ID, e.Options.Interface) }
 
-func (e endpoint) client() workload.Client {
-	return workload.NewClient(cmp.Or(e.Network.Options[optionRunDir], workload.DefaultRunDir))
+func (e endpoint) client() routerclient.Workloads {
+	return routerclient.New(cmp.Or(e.Network.Options[optionRunDir], workload.DefaultRunDir)).Workloads()
 }
 
 // setup attaches a container and returns netavark's status block.

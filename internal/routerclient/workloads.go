@@ -1,58 +1,56 @@
-package workload
+package routerclient
 
 import (
 	"context"
 	"errors"
 	"log/slog"
 	"net/url"
-	"path/filepath"
 	"time"
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/workload"
 )
-
-// DefaultRunDir is the default directory of the router's API socket.
-const DefaultRunDir = "/run/weft"
-
-// StatusNamespace is the status of an error that means that the network namespace is unusable.
-const StatusNamespace = 422
 
 const (
 	attachTimeout = 30 * time.Second // includes waiting for other hosts to grant addresses
 	callTimeout   = 10 * time.Second
 )
 
-// Client calls the workload API. Errors that may go away by themselves have the status 503.
-type Client struct{ api *api.Client }
+// Workloads makes the calls of the CNI and Podman plugins, each with a timeout. Errors that may go away by themselves
+// have the status 503.
+type Workloads struct{ api *api.Client }
 
-// NewClient returns a client for the router whose socket is in runDir.
-func NewClient(runDir string) Client {
-	return Client{api.NewClient(filepath.Join(runDir, "weft.sock"))}
+// Workloads returns the calls of the plugins.
+func (c Client) Workloads() Workloads { return Workloads(c) }
+
+// LoadNetworkPolicy makes the router enforce the current content of [workload.PolicyFile].
+func (c Client) LoadNetworkPolicy(ctx context.Context) error {
+	return c.api.Do(ctx, "POST", "/network-policy", nil, nil)
 }
 
 // Attach creates the interface of a workload. It sets req.NSID.
-func (c Client) Attach(ctx context.Context, key string, req Request) (a Attachment, err error) {
+func (c Workloads) Attach(ctx context.Context, key string, req workload.Request) (a workload.Attachment, err error) {
 	if req.NSID, err = host.NetNSID(req.NetNS); err != nil || !host.IsNetNS(req.NetNS) {
-		return a, &api.Error{Msg: req.NetNS + " is not a network namespace", Err: err, Code: StatusNamespace}
+		return a, &api.Error{Msg: req.NetNS + " is not a network namespace", Err: err, Code: workload.StatusNamespace}
 	}
-	err = c.call(ctx, attachTimeout, "POST", pathOf(key), req, &a)
+	err = c.call(ctx, attachTimeout, "POST", workloadPath(key), req, &a)
 	return a, err
 }
 
 // Check returns a workload's attachment, or an error if its interface differs from that.
-func (c Client) Check(ctx context.Context, key, netNS string) (a Attachment, err error) {
+func (c Workloads) Check(ctx context.Context, key, netNS string) (a workload.Attachment, err error) {
 	id, err := host.NetNSID(netNS)
 	if err != nil {
-		return a, &api.Error{Err: err, Code: StatusNamespace}
+		return a, &api.Error{Err: err, Code: workload.StatusNamespace}
 	}
-	err = c.call(ctx, callTimeout, "GET", pathOf(key)+"?nsid="+url.QueryEscape(id), nil, &a)
+	err = c.call(ctx, callTimeout, "GET", workloadPath(key)+"?nsid="+url.QueryEscape(id), nil, &a)
 	return a, err
 }
 
 // Detach removes the interface of a workload. It is idempotent, and needs neither the namespace nor a router.
-func (c Client) Detach(ctx context.Context, key string) error {
-	refused := c.call(ctx, callTimeout, "DELETE", pathOf(key), nil, nil)
+func (c Workloads) Detach(ctx context.Context, key string) error {
+	refused := c.call(ctx, callTimeout, "DELETE", workloadPath(key), nil, nil)
 	if refused == nil {
 		return nil
 	}
@@ -64,14 +62,14 @@ func (c Client) Detach(ctx context.Context, key string) error {
 }
 
 // List returns the workloads of this host.
-func (c Client) List(ctx context.Context) (l List, err error) {
+func (c Workloads) List(ctx context.Context) (l workload.List, err error) {
 	err = c.call(ctx, callTimeout, "GET", "/workloads", nil, &l)
 	return l, err
 }
 
-func pathOf(key string) string { return "/workloads/" + url.PathEscape(key) }
+func workloadPath(key string) string { return "/workloads/" + url.PathEscape(key) }
 
-func (c Client) call(ctx context.Context, limit time.Duration, method, path string, in, out any) error {
+func (c Workloads) call(ctx context.Context, limit time.Duration, method, path string, in, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	err := c.api.Do(ctx, method, path, in, out)
