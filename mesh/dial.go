@@ -134,7 +134,7 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 
 func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	var id peer.ID
-	own := false
+	own := 0
 	resolved, err := resolve(ctx, d.o.Network, t.addr)
 	d.mu.Lock()
 	t.resolved = resolved
@@ -149,8 +149,10 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 			t.peer = id
 			d.mu.Unlock()
 		}, addrs...)
-		own = err != nil && d.ownAddresses(resolved)
-		if own && reasonOf(err) == Unreachable {
+		if err != nil {
+			own = d.ownAddresses(resolved)
+		}
+		if own == len(resolved) && reasonOf(err) == Unreachable {
 			err = &Refusal{Code: RefusedSelf}
 		}
 	}

@@ -92,14 +92,20 @@ type selfMatch int
 
 const (
 	matchOwn       selfMatch = iota // the address is this host's own
-	matchForwarded                  // this host has reached itself there, through a NAT or a proxy
+	matchForwarded                  // this host has reached itself there, through a NAT or a load balancer
 	matchPresumed                   // only other hosts have reached it there
 )
 
 // matchLocked classifies a target after an attempt. own is the result of ownAddresses.
-func (d *dialler) matchLocked(t *target, own bool) selfMatch {
+//
+// A pass-through load balancer changes no address: each backend accepts the shared one as local, but does not advertise
+// it. A host's own name may resolve to unadvertised addresses too, so one advertised address is enough.
+func (d *dialler) matchLocked(t *target, own int) selfMatch {
+	if own == 0 {
+		return matchForwarded
+	}
 	isForwarded := func(a dialledAddr) bool { return a.forwarded && slices.Contains(t.resolved, a.at) }
-	if !own && slices.ContainsFunc(d.members.dialled, isForwarded) {
+	if own < len(t.resolved) && slices.ContainsFunc(d.members.dialled, isForwarded) {
 		return matchForwarded
 	}
 	return matchOwn

@@ -78,7 +78,7 @@ type Prospect struct {
 	// different peer list, or run a release that does not report it.
 	Astray []string
 
-	// Forwarded is set if First is this host, but only through a NAT or a proxy, which may lead to other hosts too.
+	// Forwarded is set if First is this host, but at an address that is not its own and may lead to other hosts too.
 	Forwarded bool
 
 	// Others is set if this host is not among those named. If each of them names all the others too,
@@ -329,13 +329,15 @@ func (fr *founder) answer(_ *link, body []byte) ([]byte, error) {
 	return named[0].id[:], nil
 }
 
-// ownAddresses reports whether all addresses are this host's own, although no session succeeded
-// there. Two cases are usual: Debian resolves the host's name to 127.0.1.1, where nothing listens
-// if the router is bound to one address; and an address in front of a NAT often cannot be dialled
-// from behind it.
-func (d *dialler) ownAddresses(at []netip.AddrPort) bool {
+// ownAddresses counts the addresses that this host advertises or has on loopback. They are its own, even if no
+// session succeeded there. Two cases are usual: Debian resolves the host's name to 127.0.1.1, where nothing listens
+// if the router is bound to one address; and an address in front of a NAT often cannot be dialled from behind it.
+func (d *dialler) ownAddresses(at []netip.AddrPort) (n int) {
 	own := d.endpoints()
-	return !slices.ContainsFunc(at, func(a netip.AddrPort) bool {
-		return !(a.Addr().IsLoopback() && int(a.Port()) == d.o.Port) && !slices.Contains(own, a)
-	})
+	for _, a := range at {
+		if (a.Addr().IsLoopback() && int(a.Port()) == d.o.Port) || slices.Contains(own, a) {
+			n++
+		}
+	}
+	return n
 }

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/mesh/session"
 	"weft/peer"
 )
 
@@ -41,6 +42,37 @@ type forwardedConn struct {
 }
 
 func (c forwardedConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(c.dialled) }
+
+// passThroughNetwork is the network of a backend that accepts a load balancer's address as a local one.
+type passThroughNetwork struct {
+	Network
+	shared netip.AddrPort
+}
+
+func (n passThroughNetwork) Listen(ctx context.Context, at netip.AddrPort) (net.Listener, error) {
+	ln, err := n.Network.Listen(ctx, at)
+	return passThroughListener{ln, n.shared}, err
+}
+
+type passThroughListener struct {
+	net.Listener
+	shared netip.AddrPort
+}
+
+func (l passThroughListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil || session.AddrPortOf(c.LocalAddr()).Addr().Is6() {
+		return c, err
+	}
+	return passThroughConn{c, l.shared}, nil
+}
+
+type passThroughConn struct {
+	net.Conn
+	shared netip.AddrPort
+}
+
+func (c passThroughConn) LocalAddr() net.Addr { return net.TCPAddrFromAddrPort(c.shared) }
 
 // public returns the public address of a box, which it does not know.
 func (b *box) public() netip.AddrPort {
@@ -151,8 +183,8 @@ func TestBootstrapWithTwoHostsBehindOneNAT(t *testing.T) {
 // same backend. In a partition, A with C and B with D would each look like two of three.
 func TestBootstrapWithLoadBalancer(t *testing.T) {
 	for _, tc := range []struct {
-		split, hairpin, partition bool
-		meshes                    int
+		split, hairpin, partition, passThrough bool
+		meshes                                 int
 	}{
 		{meshes: 1},
 		{hairpin: true, meshes: 1},
@@ -160,6 +192,8 @@ func TestBootstrapWithLoadBalancer(t *testing.T) {
 		{split: true, hairpin: true},
 		{split: true, partition: true},
 		{split: true, hairpin: true, partition: true},
+		{hairpin: true, passThrough: true, meshes: 1},
+		{split: true, hairpin: true, passThrough: true, partition: true},
 	} {
 		t.Run(fmt.Sprintf("%+v", tc), func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
@@ -179,6 +213,9 @@ func TestBootstrapWithLoadBalancer(t *testing.T) {
 				for _, x := range w.boxes {
 					n := x.reaching(c, d)
 					n.forwards[balancer] = backend[x]
+					if tc.passThrough && (x == a || x == b) {
+						n.Network = passThroughNetwork{x.host, balancer}
+					}
 					x.listing(n, balancer, c.public(), d.public())
 				}
 				advance(backoffMax + 10*time.Second)
