@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"weft/api"
+	"weft/internal/routerclient"
 	"weft/peer"
 	"weft/router/internal/dnsapi"
 	"weft/router/internal/guard"
@@ -104,7 +105,7 @@ func (h *handlers) writeRoutes() []api.Route {
 			if err != nil {
 				return nil, err
 			}
-			return out, nil
+			return routerclient.RemovedPeer(out), nil
 		}),
 	}
 }
@@ -128,24 +129,19 @@ func (h *handlers) getLookup(_ context.Context, q *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return map[string][]netip.Addr{"addresses": addrs}, nil
-}
-
-type targetsRequest struct {
-	Targets []string `json:"targets"`
-	Replace bool     `json:"replace"`
+	return routerclient.Addresses{Addresses: addrs}, nil
 }
 
 // postConnect returns immediately. With ?wait=true, it waits until each target has been tried and reports failures.
 func (h *handlers) postConnect(ctx context.Context, q *api.Request) (any, error) {
-	var req targetsRequest
+	var req routerclient.TargetsRequest
 	if err := q.JSON(&req); err != nil {
 		return nil, err
 	}
 	h.done.connecting.RLock()
 	defer h.done.connecting.RUnlock()
 	if h.done.switching.Load() && q.Query("wait") == "true" { // the client retries with the next router
-		return map[string]bool{"restarting": true}, nil
+		return routerclient.Restarting{Restarting: true}, nil
 	}
 	err := h.joiner.changeTargets(h.mesh.Connect(req.Targets, req.Replace))
 	if err != nil || q.Query("wait") != "true" {
@@ -153,30 +149,21 @@ func (h *handlers) postConnect(ctx context.Context, q *api.Request) (any, error)
 	}
 	warnings := h.joiner.unreachedPeers(ctx, req.Targets)
 	if h.lifecycle.maySwitch() || h.done.switching.Load() {
-		return map[string]bool{"restarting": true}, nil
+		return routerclient.Restarting{Restarting: true}, nil
 	}
-	return map[string][]string{"warnings": warnings}, nil
+	return routerclient.Warnings{Warnings: warnings}, nil
 }
 
 func (h *handlers) postForget(_ context.Context, q *api.Request) (any, error) {
-	var req targetsRequest
+	var req routerclient.TargetsRequest
 	if err := q.JSON(&req); err != nil {
 		return nil, err
 	}
 	return nil, h.joiner.changeTargets(h.mesh.Forget(req.Targets))
 }
 
-func answer[T any](v T, err error) (any, error) {
-	if err != nil {
-		return nil, err
-	}
-	return v, nil
-}
-
 func (h *handlers) postReset(ctx context.Context, q *api.Request) (any, error) {
-	var req struct {
-		Force bool `json:"force"`
-	}
+	var req routerclient.ResetRequest
 	if err := q.JSON(&req); err != nil {
 		return nil, err
 	}
@@ -185,10 +172,7 @@ func (h *handlers) postReset(ctx context.Context, q *api.Request) (any, error) {
 
 func (h *handlers) resetAnswer(ctx context.Context, force bool) (any, error) {
 	warn, err := h.lifecycle.reset(ctx, force)
-	out := struct {
-		Warnings []string `json:"warnings,omitempty"`
-		Networks []string `json:"networks,omitempty"` // those that Docker keeps
-	}{warn, h.containers.Networks().Names()}
+	out := routerclient.Shutdown{Warnings: warn, Networks: h.containers.Networks().Names()}
 	if err != nil || len(out.Warnings)+len(out.Networks) == 0 {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/routerclient"
 )
 
 // DefaultDeadAge is how long a host must have been failed for `weft rmpeer --dead`.
@@ -15,7 +16,15 @@ func (h *handlers) getDeadPeers(_ context.Context, q *api.Request) (any, error) 
 	if err != nil {
 		return nil, err
 	}
-	return answer(h.space.DeadHosts(age))
+	dead, err := h.space.DeadHosts(age)
+	if err != nil {
+		return nil, err
+	}
+	out := []routerclient.DeadPeer{}
+	for _, d := range dead {
+		out = append(out, routerclient.DeadPeer{Peer: d.Peer, Nickname: d.Nickname, Seconds: d.Seconds})
+	}
+	return out, nil
 }
 
 func (h *handlers) deleteDeadPeers(ctx context.Context, q *api.Request) (any, error) {
@@ -23,7 +32,15 @@ func (h *handlers) deleteDeadPeers(ctx context.Context, q *api.Request) (any, er
 	if err != nil {
 		return nil, err
 	}
-	return answer(h.space.RemoveDead(ctx, age, q.Query("force") == "true"))
+	removal, err := h.space.RemoveDead(ctx, age, q.Query("force") == "true")
+	if err != nil {
+		return nil, err
+	}
+	out := routerclient.RemovedPeers{Removed: []routerclient.RemovedPeer{}, Error: removal.Error, Hint: removal.Hint}
+	for _, removed := range removal.Removed {
+		out.Removed = append(out.Removed, routerclient.RemovedPeer(removed))
+	}
+	return out, nil
 }
 
 // deadAge parses the query parameter older-than.

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"weft/api"
+	"weft/internal/routerclient"
 )
 
 // Routes returns the API routes that attach and detach containers, and reserve addresses.
@@ -23,22 +24,29 @@ func (cs *Containers) Routes() []api.Route {
 }
 
 func (cs *Containers) postAttach(ctx context.Context, q *api.Request) (any, error) {
-	var req Request
+	var req routerclient.AttachRequest
 	if err := q.JSON(&req); err != nil {
 		return nil, err
 	}
-	out, err := cs.Attach(ctx, req)
+	out, err := cs.Attach(ctx, Request{
+		Container:        req.Container,
+		Addrs:            req.Addrs,
+		WithoutDNS:       req.WithoutDNS,
+		RewriteHosts:     req.RewriteHosts,
+		AddHosts:         req.AddHosts,
+		NoMulticastRoute: req.NoMulticastRoute,
+		Allow:            req.Allow,
+		RemoveAllow:      req.RemoveAllow,
+		Labels:           req.Labels,
+	})
 	if err != nil {
 		return nil, err
 	}
-	return out, nil
+	return routerclient.Addresses(out), nil
 }
 
 func (cs *Containers) postDetach(ctx context.Context, q *api.Request) (any, error) {
-	var req struct {
-		Container string   `json:"container"`
-		Addrs     []string `json:"addrs"`
-	}
+	var req routerclient.DetachRequest
 	if err := q.JSON(&req); err != nil {
 		return nil, err
 	}
@@ -47,5 +55,5 @@ func (cs *Containers) postDetach(ctx context.Context, q *api.Request) (any, erro
 		return nil, err
 	}
 	cs.o.Log.Info("container detached", "container", req.Container, "addrs", out.Addresses)
-	return out, nil
+	return routerclient.Addresses(out), nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"weft/api"
+	"weft/internal/routerclient"
 )
 
 // Routes returns the API routes of `weft expose` and `weft hide`.
@@ -16,15 +17,15 @@ func (e *Exposer) Routes() []api.Route {
 
 func handler(change func(context.Context, Request) (Changed, error)) api.Handler {
 	return func(ctx context.Context, q *api.Request) (any, error) {
-		var req Request
+		var req routerclient.ExposeRequest
 		if err := q.JSON(&req); err != nil {
 			return nil, err
 		}
-		out, err := change(ctx, req)
+		out, err := change(ctx, Request(req))
 		if err != nil {
 			return nil, err
 		}
-		return out, nil
+		return routerclient.Addresses(out), nil
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/routerclient"
 	"weft/internal/wait"
 	"weft/mesh"
 	"weft/peer"
@@ -38,20 +39,13 @@ func (s Service) Routes() []api.Route {
 }
 
 func (s Service) getToken(context.Context, *api.Request) (any, error) {
-	return map[string]string{"token": s.Token()}, nil
-}
-
-// invitation is the request and, with Token set, the response of POST /token.
-type invitation struct {
-	Token   string `json:"token,omitempty"`
-	Expires string `json:"expires"` // a duration such as "24h"; in the response, the expiry time
-	Uses    int    `json:"uses"`    // the usage limit; 0: unlimited
+	return routerclient.Token{Token: s.Token()}, nil
 }
 
 const maxInvitation = 366 * 24 * time.Hour
 
 func (s Service) postToken(_ context.Context, q *api.Request) (any, error) {
-	var in invitation
+	var in routerclient.Invitation
 	if err := q.JSON(&in); err != nil {
 		return nil, err
 	}
@@ -71,7 +65,8 @@ func (s Service) postToken(_ context.Context, q *api.Request) (any, error) {
 	for _, e := range s.Endpoints() { // only this host accepts it
 		t.Endpoints = append(t.Endpoints, e.String())
 	}
-	return invitation{t.Encode(), time.Now().Add(lasts).UTC().Format(time.RFC3339), in.Uses}, nil
+	expires := time.Now().Add(lasts).UTC().Format(time.RFC3339)
+	return routerclient.Invitation{Token: t.Encode(), Expires: expires, Uses: in.Uses}, nil
 }
 
 var errNoMesh = &api.Error{

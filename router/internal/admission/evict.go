@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/routerclient"
 	"weft/mesh"
 	"weft/mesh/secret"
 	"weft/peer"
@@ -17,40 +18,15 @@ import (
 // followFor is how long to wait for reachable hosts to adopt a new secret.
 const followFor = 5 * time.Second
 
-// replaced is the response to POST /token/rotate.
-type replaced struct {
-	Token  string   `json:"token"`
-	Number uint32   `json:"number"`         // how often the secret was replaced
-	Away   []string `json:"away,omitempty"` // members that do not have it yet
-}
-
-// evicted is the response to POST /peer/{id}/evict.
-type evicted struct {
-	Peer     string   `json:"peer"`
-	Nickname string   `json:"nickname,omitempty"`
-	Away     []string `json:"away,omitempty"` // as in replaced
-	Open     []string `json:"open,omitempty"` // those of them whose tunnels are up, also to the evicted host
-
-	// Joined are the remaining members that joined within recentJoins, newest first.
-	Joined []joined `json:"joined,omitempty"`
-}
-
 // recentJoins is how far back an eviction lists joins: whoever stole a host may have added others.
 const recentJoins = 30 * 24 * time.Hour
-
-// joined is a member that joined recently.
-type joined struct {
-	Peer     string    `json:"peer"`
-	Nickname string    `json:"nickname,omitempty"`
-	At       time.Time `json:"at,omitzero"` // absent if this host has never seen it
-}
 
 func (s Service) postRotate(ctx context.Context, _ *api.Request) (any, error) {
 	away, err := s.replaceSecret(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return replaced{Token: s.Token(), Number: s.Mesh.Keyring().Number, Away: away}, nil
+	return routerclient.Rotation{Token: s.Token(), Number: s.Mesh.Keyring().Number, Away: away}, nil
 }
 
 // postEvict evicts a host from the mesh. It keeps its address ranges until Space.RemovePeer takes them over.
@@ -66,7 +42,7 @@ func (s Service) postEvict(ctx context.Context, q *api.Request) (any, error) {
 			Tip:  "run `weft reset` to leave the mesh, or evict this host from another one",
 		}
 	}
-	out := evicted{Peer: h.ID.String(), Nickname: h.Record.Nickname}
+	out := routerclient.Eviction{Peer: h.ID.String(), Nickname: h.Record.Nickname}
 	if !s.Mesh.Keyring().IsFinal(h.ID) {
 		if out.Away, err = s.replaceSecret(ctx, h.ID); err != nil {
 			return nil, err
@@ -75,7 +51,7 @@ func (s Service) postEvict(ctx context.Context, q *api.Request) (any, error) {
 	}
 	for _, a := range s.Mesh.Arrivals(time.Now().Add(-recentJoins)) {
 		if !s.HasLeft(a.ID) {
-			out.Joined = append(out.Joined, joined{a.ID.String(), a.Nickname, a.At.UTC()})
+			out.Joined = append(out.Joined, routerclient.Join{Peer: a.ID.String(), Nickname: a.Nickname, At: a.At.UTC()})
 		}
 	}
 	return out, s.Pass(ctx) // its tunnel is gone when this returns
@@ -95,7 +71,7 @@ func (s Service) deleteEvict(_ context.Context, q *api.Request) (any, error) {
 		}
 		return nil, e
 	}
-	return evicted{Peer: h.ID.String(), Nickname: h.Record.Nickname}, nil
+	return routerclient.Eviction{Peer: h.ID.String(), Nickname: h.Record.Nickname}, nil
 }
 
 // findListed is Find, extended to the IDs that only the keyring knows.

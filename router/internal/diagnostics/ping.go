@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/routerclient"
 	"weft/peer"
 	"weft/router/internal/directory"
 	"weft/router/report"
@@ -23,19 +24,9 @@ const (
 
 // pingTarget is the first line of the /ping stream: the host whose path is measured.
 type pingTarget struct {
-	Peer      string `json:"peer"`
-	Nickname  string `json:"nickname,omitempty"`
-	Container string `json:"container,omitempty"` // the requested name, if it is a container
+	routerclient.PingTarget
 
 	addr netip.Addr // of that container, if the name is in DNS
-}
-
-// pingResult is each subsequent line.
-type pingResult struct {
-	Seq      int     `json:"seq"`
-	Ms       float64 `json:"ms,omitempty"`       // RTT; 0: no reply
-	Path     string  `json:"path,omitempty"`     // "direct", "relay", or none
-	Endpoint string  `json:"endpoint,omitempty"` // as in `weft status connections`
 }
 
 // GetPing handles GET /ping/{name}. It pings a host, or the host of a container, until the client disconnects.
@@ -56,7 +47,8 @@ func (s *Service) GetPing(_ context.Context, q *api.Request) (any, error) {
 			next := time.After(pingEvery)
 			rtt := s.RoundTrips(ctx, 1, id)[id].Fastest
 			path, endpoint := s.o.Tunnels.Path(id)
-			if err := write(pingResult{seq, float64(rtt.Microseconds()) / 1000, path, endpoint}); err != nil {
+			ms := float64(rtt.Microseconds()) / 1000
+			if err := write(routerclient.PingResult{Seq: seq, Ms: ms, Path: path, Endpoint: endpoint}); err != nil {
 				return err
 			}
 			select {

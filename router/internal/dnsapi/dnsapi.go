@@ -11,29 +11,13 @@ import (
 
 	"weft/api"
 	"weft/dns"
+	"weft/internal/routerclient"
 	"weft/router/names"
 	"weft/router/payload"
 )
 
-// nameRequest is the body of POST /dns/add and /dns/remove.
-type nameRequest struct {
-	Container string   `json:"container"` // empty: names without a container
-	IPs       []string `json:"ips"`       // empty: all addresses of the container
-	FQDN      string   `json:"fqdn"`      // empty: the container's own name; for a removal, all names
-	CNAME     string   `json:"cname"`     // the CNAME target; excludes IPs and Container
-	Check     string   `json:"check"`     // a health check for IPs, when adding; excludes Container and CNAME
-}
-
-// nameResponse lists what was added or removed.
-type nameResponse struct {
-	Name      string       `json:"name"`
-	Addresses []netip.Addr `json:"addresses"`
-	Warnings  []string     `json:"warnings,omitempty"`
-	CNAME     string       `json:"cname,omitempty"`
-}
-
-func (h Handler) nameAdd(ctx context.Context, q nameRequest) (nameResponse, error) {
-	var none nameResponse
+func (h Handler) nameAdd(ctx context.Context, q routerclient.NameRequest) (routerclient.Name, error) {
+	var none routerclient.Name
 	ips, fqdn, err := h.parseNames(q)
 	if err != nil {
 		return none, err
@@ -60,17 +44,17 @@ func (h Handler) nameAdd(ctx context.Context, q nameRequest) (nameResponse, erro
 		if err != nil {
 			return none, err
 		}
-		return nameResponse{Name: fqdn, Addresses: ips, Warnings: append(failing, h.Pass(ctx)...)}, nil
+		return routerclient.Name{Name: fqdn, Addresses: ips, Warnings: append(failing, h.Pass(ctx)...)}, nil
 	}
 	fqdn, ips, err = h.Containers.AddName(ctx, q.Container, fqdn, ips)
 	if err != nil {
 		return none, err
 	}
-	return nameResponse{Name: fqdn, Addresses: ips, Warnings: h.Pass(ctx)}, nil
+	return routerclient.Name{Name: fqdn, Addresses: ips, Warnings: h.Pass(ctx)}, nil
 }
 
 // checkable reports why this host cannot run a health check for the records of a request, if it cannot.
-func (h Handler) checkable(q nameRequest, ips []netip.Addr) error {
+func (h Handler) checkable(q routerclient.NameRequest, ips []netip.Addr) error {
 	const useDocker = "give the container a Docker health check (--health-cmd), which applies to all of its names"
 	if q.CNAME != "" {
 		return api.BadRequest("put the check on the addresses of the CNAME's target", "a CNAME cannot have a check")
@@ -92,8 +76,8 @@ func (h Handler) checkable(q nameRequest, ips []netip.Addr) error {
 	return nil
 }
 
-func (h Handler) nameRemove(ctx context.Context, q nameRequest) (nameResponse, error) {
-	var none nameResponse
+func (h Handler) nameRemove(ctx context.Context, q routerclient.NameRequest) (routerclient.Name, error) {
+	var none routerclient.Name
 	ips, fqdn, err := h.parseNames(q)
 	if err != nil {
 		return none, err
@@ -117,7 +101,7 @@ func (h Handler) nameRemove(ctx context.Context, q nameRequest) (nameResponse, e
 		if err != nil {
 			return none, err
 		}
-		return nameResponse{Name: fqdn, Addresses: uniqueAddrs(gone), Warnings: h.Pass(ctx)}, nil
+		return routerclient.Name{Name: fqdn, Addresses: uniqueAddrs(gone), Warnings: h.Pass(ctx)}, nil
 	}
 	gone, err := h.Containers.RemoveName(ctx, q.Container, fqdn, ips)
 	if err == nil && len(gone) == 0 {
@@ -126,7 +110,7 @@ func (h Handler) nameRemove(ctx context.Context, q nameRequest) (nameResponse, e
 	if err != nil {
 		return none, err
 	}
-	return nameResponse{Name: fqdn, Addresses: uniqueAddrs(gone), Warnings: h.Pass(ctx)}, nil
+	return routerclient.Name{Name: fqdn, Addresses: uniqueAddrs(gone), Warnings: h.Pass(ctx)}, nil
 }
 
 // uniqueAddrs sorts addresses and removes duplicates.
@@ -135,7 +119,7 @@ func uniqueAddrs(as []netip.Addr) []netip.Addr {
 	return slices.Compact(as)
 }
 
-func (h Handler) parseNames(q nameRequest) (ips []netip.Addr, fqdn string, err error) {
+func (h Handler) parseNames(q routerclient.NameRequest) (ips []netip.Addr, fqdn string, err error) {
 	for _, s := range q.IPs {
 		ip, err := netip.ParseAddr(s)
 		if err != nil || ip.Zone() != "" {
@@ -156,9 +140,11 @@ func (h Handler) parseNames(q nameRequest) (ips []netip.Addr, fqdn string, err e
 }
 
 // alias adds or removes a CNAME record. It belongs to no container.
-func (h Handler) alias(ctx context.Context, q nameRequest, fqdn string, add bool) (nameResponse, error) {
+func (h Handler) alias(
+	ctx context.Context, q routerclient.NameRequest, fqdn string, add bool,
+) (routerclient.Name, error) {
 	if fqdn == "" || q.Container != "" || len(q.IPs) > 0 {
-		return nameResponse{}, api.BadRequest("weft dns-add --cname web.weft.local -h www.weft.local",
+		return routerclient.Name{}, api.BadRequest("weft dns-add --cname web.weft.local -h www.weft.local",
 			"a CNAME requires -h, and takes neither addresses nor a container")
 	}
 	target := q.CNAME
@@ -170,7 +156,7 @@ func (h Handler) alias(ctx context.Context, q nameRequest, fqdn string, add bool
 		err = fmt.Errorf("name %q: a CNAME cannot point to itself", q.FQDN)
 	}
 	if err != nil {
-		return nameResponse{}, &api.Error{
+		return routerclient.Name{}, &api.Error{
 			Err:  err,
 			Code: 400,
 			Tip:  "the target must be a single label within " + h.Domain + " or a fully qualified name",
@@ -183,13 +169,13 @@ func (h Handler) alias(ctx context.Context, q nameRequest, fqdn string, add bool
 		err = h.Names.Change(nil, func(o payload.NameKey) bool { return o == k })
 	}
 	if err != nil {
-		return nameResponse{}, err
+		return routerclient.Name{}, err
 	}
 	warn := h.Pass(ctx)
 	if add {
 		warn = append(warn, h.Names.AliasWarnings(fqdn, target)...)
 	}
-	return nameResponse{Name: fqdn, CNAME: target, Warnings: warn}, nil
+	return routerclient.Name{Name: fqdn, CNAME: target, Warnings: warn}, nil
 }
 
 func addrKeys(ips []netip.Addr, fqdn string) (ks []payload.NameKey) {

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"weft/api"
+	"weft/internal/routerclient"
 	"weft/router/attach"
 	"weft/router/names"
 )
@@ -37,7 +38,7 @@ const noContainer = "-"
 
 // getName returns the names that are registered on this host for an address.
 func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
-	ips, fqdn, err := h.parseNames(nameRequest{IPs: []string{q.Path("ip")}, FQDN: q.Query("fqdn")})
+	ips, fqdn, err := h.parseNames(routerclient.NameRequest{IPs: []string{q.Path("ip")}, FQDN: q.Query("fqdn")})
 	if err != nil {
 		return nil, err
 	}
@@ -58,9 +59,9 @@ func (h Handler) getName(ctx context.Context, q *api.Request) (any, error) {
 	return strings.Join(found, "\n") + "\n", nil
 }
 
-type nameOp func(context.Context, nameRequest) (nameResponse, error)
+type nameOp func(context.Context, routerclient.NameRequest) (routerclient.Name, error)
 
-func (do nameOp) answer(ctx context.Context, req nameRequest) (any, error) {
+func (do nameOp) answer(ctx context.Context, req routerclient.NameRequest) (any, error) {
 	out, err := do(ctx, req)
 	if err != nil {
 		return nil, err
@@ -70,7 +71,7 @@ func (do nameOp) answer(ctx context.Context, req nameRequest) (any, error) {
 
 func fromBody(do nameOp) api.Handler {
 	return func(ctx context.Context, q *api.Request) (any, error) {
-		var req nameRequest
+		var req routerclient.NameRequest
 		if err := q.JSON(&req); err != nil {
 			return nil, err
 		}
@@ -80,7 +81,11 @@ func fromBody(do nameOp) api.Handler {
 
 func fromPath(do nameOp) api.Handler {
 	return func(ctx context.Context, q *api.Request) (any, error) {
-		req := nameRequest{Container: q.Path("container"), IPs: []string{q.Path("ip")}, FQDN: q.Query("fqdn")}
+		req := routerclient.NameRequest{
+			Container: q.Path("container"),
+			IPs:       []string{q.Path("ip")},
+			FQDN:      q.Query("fqdn"),
+		}
 		if req.Container == noContainer {
 			req.Container = ""
 		}

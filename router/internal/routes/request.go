@@ -12,24 +12,11 @@ import (
 
 	"weft/api"
 	"weft/internal/prefixes"
+	"weft/internal/routerclient"
 	"weft/router/internal/directory"
 	"weft/router/payload"
 	"weft/router/report"
 )
-
-// request is the body of POST /routes and POST /routes/withdraw.
-type request struct {
-	Prefixes []string `json:"prefixes"`
-	// Networks are names or subnets. They replace those of the prefixes; without any, a new prefix gets the default
-	// network.
-	Networks []string `json:"networks"`
-}
-
-// changed is the response to a request.
-type changed struct {
-	Routes   []netip.Prefix `json:"routes"`
-	Warnings []string       `json:"warnings,omitempty"`
-}
 
 // Routes returns the API routes that list, advertise and withdraw routes.
 func (f *Feature) Routes() []api.Route {
@@ -53,7 +40,7 @@ type edit func(own map[netip.Prefix]stored, prefixes []netip.Prefix, networks []
 
 func (f *Feature) handler(change edit) api.Handler {
 	return func(ctx context.Context, q *api.Request) (any, error) {
-		var req request
+		var req routerclient.RoutesRequest
 		if err := q.JSON(&req); err != nil {
 			return nil, err
 		}
@@ -90,7 +77,7 @@ func (f *Feature) checkEnforced(ctx context.Context, routes []netip.Prefix, befo
 	}
 	var errs []error
 	if len(added) > 0 {
-		_, err := f.change(request{Prefixes: added}, f.withdraw)
+		_, err := f.change(routerclient.RoutesRequest{Prefixes: added}, f.withdraw)
 		f.o.Pass(ctx)
 		errs = append(errs, refusal.Undone("no route to "+strings.Join(added, ", ")+" was added"), err)
 	}
@@ -101,7 +88,7 @@ func (f *Feature) checkEnforced(ctx context.Context, routes []netip.Prefix, befo
 }
 
 // change stores the result of an edit. It changes all of the prefixes or none.
-func (f *Feature) change(req request, change edit) (out changed, err error) {
+func (f *Feature) change(req routerclient.RoutesRequest, change edit) (out routerclient.Routes, err error) {
 	if len(req.Prefixes) == 0 {
 		return out, api.BadRequest(example, "no prefix is given")
 	}

@@ -12,6 +12,7 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/routerclient"
 	"weft/mesh"
 	"weft/peer"
 	"weft/router/internal/networks"
@@ -97,7 +98,7 @@ func TestAdvertiseAndWithdraw(t *testing.T) {
 	} {
 		f := m.start(t)
 		change := map[string]edit{"expose": f.advertise, "hide": f.withdraw}[c.verb]
-		out, err := f.change(request{strings.Fields(c.prefixes), strings.Fields(c.networks)}, change)
+		out, err := f.change(routerclient.RoutesRequest{Prefixes: strings.Fields(c.prefixes), Networks: strings.Fields(c.networks)}, change)
 		says := api.Describe(err) + strings.Join(out.Warnings, "; ")
 		if !strings.Contains(says, c.says) || (c.says == "" && says != "") {
 			t.Errorf("%s %.40s: got %q, want %q", c.verb, c.prefixes, says, c.says)
@@ -110,7 +111,7 @@ func TestAdvertiseAndWithdraw(t *testing.T) {
 	}
 	m.full = true
 	f := m.start(t)
-	if _, err := f.change(request{Prefixes: []string{lan.String()}}, f.advertise); err == nil || len(f.announced()) != 1 {
+	if _, err := f.change(routerclient.RoutesRequest{Prefixes: []string{lan.String()}}, f.advertise); err == nil || len(f.announced()) != 1 {
 		t.Errorf("with a full disk: %v, announces %v", err, f.announced())
 	}
 }
@@ -170,7 +171,7 @@ func TestTunnelDecidesWhetherGatewayIsUp(t *testing.T) {
 func TestTooManyPrefixesAreRefusedFirst(t *testing.T) {
 	f := (&machine{}).start(t)
 	f.o.Kernel = nil
-	var req request
+	var req routerclient.RoutesRequest
 	for i := range maxAdvertised + 1 {
 		req.Prefixes = append(req.Prefixes, fmt.Sprintf("10.1.%d.0/24", i))
 	}

@@ -13,6 +13,7 @@ import (
 
 	"weft/api"
 	"weft/internal/prefixes"
+	"weft/internal/routerclient"
 )
 
 // maxClients limits the clients of one host. The device's peers are read every second.
@@ -25,33 +26,16 @@ const mtu = 1280
 // keepalive keeps the mapping of a client's NAT open, so that containers can reach the client.
 const keepalive = 25
 
-// Added is the response to POST /clients: all of a client's configuration except its private key.
-type Added struct {
-	Name         string         `json:"name"`
-	Addresses    []netip.Prefix `json:"addresses"`
-	Networks     []string       `json:"networks"` // the name of each address's network, or else its subnet
-	DNS          netip.Addr     `json:"dns,omitzero"`
-	Domain       string         `json:"domain,omitempty"` // the search domain
-	MTU          int            `json:"mtu"`
-	GatewayKey   string         `json:"gatewayKey"`
-	PresharedKey string         `json:"presharedKey"`
-	AllowedIPs   []netip.Prefix `json:"allowedIPs"`
-	Endpoint     string         `json:"endpoint"`
-	Keepalive    int            `json:"keepalive"` // seconds
-	Expires      time.Time      `json:"expires,omitzero"`
-	Warnings     []string       `json:"warnings,omitempty"`
-}
-
 // Add creates a client, and returns once it can connect. A failed call leaves nothing behind.
-func (r *Registry) Add(ctx context.Context, req Request) (Added, error) {
+func (r *Registry) Add(ctx context.Context, req routerclient.ClientRequest) (routerclient.ClientConfig, error) {
 	g := r.o.Gateway()
 	s, err := g.parse(req)
 	if err != nil {
-		return Added{}, err
+		return routerclient.ClientConfig{}, err
 	}
 	unlock, err := r.ops.Lock(ctx, s.name)
 	if err != nil {
-		return Added{}, err
+		return routerclient.ClientConfig{}, err
 	}
 	defer unlock()
 	c := Client{Name: s.name, PublicKey: s.key}
@@ -59,10 +43,10 @@ func (r *Registry) Add(ctx context.Context, req Request) (Added, error) {
 		c.Dials = at
 	}
 	if err := conflict(*r.all.Load(), c); err != nil {
-		return Added{}, err
+		return routerclient.ClientConfig{}, err
 	}
 	if err := r.o.Addresses.Release(ctx, c.Name); err != nil { // a crash may have left some in other subnets
-		return Added{}, err
+		return routerclient.ClientConfig{}, err
 	}
 	r.countAddition(1)
 	out, err := r.reserve(ctx, g, s)
@@ -79,14 +63,14 @@ func (r *Registry) Add(ctx context.Context, req Request) (Added, error) {
 	}
 	r.countAddition(-1)
 	if err != nil {
-		return Added{}, errors.Join(err, r.release(context.WithoutCancel(ctx), c.Name))
+		return routerclient.ClientConfig{}, errors.Join(err, r.release(context.WithoutCancel(ctx), c.Name))
 	}
 	r.o.Log.Info("client added", "name", c.Name, "addrs", out.Addresses, "key", c.PublicKey.String())
 	out.PresharedKey, out.Expires = c.PresharedKey.String(), c.Expires
 	out.Warnings = append(s.warnings, r.o.Pass(ctx)...)
 	if refusal := r.o.Refusal(); refusal.Stale {
 		_, err := r.removeLocked(context.WithoutCancel(ctx), c.Name)
-		return Added{}, errors.Join(refusal.Undone("client "+c.Name+" was not added"), err)
+		return routerclient.ClientConfig{}, errors.Join(refusal.Undone("client "+c.Name+" was not added"), err)
 	}
 	return out, nil
 }
@@ -98,8 +82,8 @@ func (r *Registry) countAddition(n int) {
 }
 
 // reserve obtains the addresses of a new client.
-func (r *Registry) reserve(ctx context.Context, g Gateway, s spec) (Added, error) {
-	out := Added{
+func (r *Registry) reserve(ctx context.Context, g Gateway, s spec) (routerclient.ClientConfig, error) {
+	out := routerclient.ClientConfig{
 		Name:       s.name,
 		Networks:   networkNames(g.Networks, s.subnets),
 		MTU:        mtu,

@@ -16,6 +16,7 @@ import (
 
 	"weft/api"
 	"weft/host"
+	"weft/internal/routerclient"
 	"weft/mesh"
 	"weft/mesh/wire"
 	"weft/peer"
@@ -128,9 +129,9 @@ func (m *model) Release(_ context.Context, name string) error {
 	return nil
 }
 
-func (m *model) add(t *testing.T, name string, networks ...string) Added {
+func (m *model) add(t *testing.T, name string, networks ...string) routerclient.ClientConfig {
 	t.Helper()
-	out, err := m.Add(t.Context(), Request{Name: name, PublicKey: keyOf(name).String(), Networks: networks})
+	out, err := m.Add(t.Context(), routerclient.ClientRequest{Name: name, PublicKey: keyOf(name).String(), Networks: networks})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -180,7 +181,7 @@ func TestFailedAddLeavesNothing(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m := newModel(t)
 			breaks(m)
-			if _, err := m.Add(t.Context(), Request{Name: "a", PublicKey: keyOf("a").String(), Networks: []string{"weft", "shop"}}); err == nil {
+			if _, err := m.Add(t.Context(), routerclient.ClientRequest{Name: "a", PublicKey: keyOf("a").String(), Networks: []string{"weft", "shop"}}); err == nil {
 				t.Error("no error")
 			}
 			m.holds(t, "", "")
@@ -193,7 +194,7 @@ func TestConflictsBetweenClients(t *testing.T) {
 	for i := range maxClients {
 		m.add(t, fmt.Sprint("c", i))
 	}
-	for want, req := range map[string]Request{
+	for want, req := range map[string]routerclient.ClientRequest{
 		"already has a client named c1":         {Name: "C1", PublicKey: keyOf("new").String()},
 		"client c2 already has this public key": {Name: "new", PublicKey: keyOf("c2").String()},
 		"which is the limit":                    {Name: "new", PublicKey: keyOf("new").String()},
@@ -224,7 +225,7 @@ func TestLeftoversOfACrash(t *testing.T) {
 func TestExpiry(t *testing.T) {
 	m := newModel(t)
 	m.add(t, "laptop")
-	guest, err := m.Add(t.Context(), Request{Name: "guest", PublicKey: keyOf("guest").String(), Expires: "1h"})
+	guest, err := m.Add(t.Context(), routerclient.ClientRequest{Name: "guest", PublicKey: keyOf("guest").String(), Expires: "1h"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -248,35 +249,35 @@ func TestParse(t *testing.T) {
 	twin := keyOf("member")
 	twin[31] |= 0x80
 	for _, tt := range []struct {
-		req  Request
+		req  routerclient.ClientRequest
 		want string // the subnets and the endpoint, or a part of the error
 	}{
-		{Request{}, "[10.32.0.0/12] 203.0.113.7:6783"},
-		{Request{Networks: []string{"shop", " weft", "net:10.33.4.0/22", "default"}}, "[10.33.4.0/22 10.32.0.0/12] 203.0.113.7:6783"},
-		{Request{Networks: []string{"shpo"}}, "one of: outside, shop, split, weft"},
-		{Request{Networks: []string{"split"}}, "has several subnets"},
-		{Request{Networks: []string{"outside"}}, "outside the mesh's range"},
-		{Request{Networks: []string{"0.0.0.0/0"}}, "outside the mesh's range"},
-		{Request{Networks: []string{"10.33.4.7/22"}}, "did you mean 10.33.4.0/22"},
-		{Request{Name: "DB.weft.local"}, "the name db is in use"},
-		{Request{Name: ".dns"}, "contains a dot"},
-		{Request{Name: "my laptop"}, "use only letters"},
-		{Request{PublicKey: keyOf("member").String() + "\n"}, "belongs to the host member"},
-		{Request{PublicKey: keyOf("gateway").String()}, "belongs to the host gateway"},
-		{Request{PublicKey: twin.String()}, "not a WireGuard public key"},
-		{Request{PublicKey: peer.Key{}.String()}, "not a WireGuard public key"},
-		{Request{PublicKey: "c2hvcnQ="}, "not a WireGuard public key"},
-		{Request{Expires: "-1h"}, "not a positive duration"},
-		{Request{Endpoint: "VPN.example.com."}, "] vpn.example.com:6783"},
-		{Request{Endpoint: "vpn.example.com:443"}, "] vpn.example.com:443"},
-		{Request{Endpoint: "2001:db8::7"}, "] [2001:db8::7]:6783"},
-		{Request{Endpoint: "[2001:db8::7]"}, "] [2001:db8::7]:6783"},
-		{Request{Endpoint: "[2001:db8::7]:1"}, "] [2001:db8::7]:1"},
-		{Request{Endpoint: "10.32.0.1"}, "routed through itself"},
-		{Request{Endpoint: "203.0.113"}, "not an endpoint"},
-		{Request{Endpoint: "vpn:0"}, "not an endpoint"},
-		{Request{Endpoint: "udp://vpn"}, "not an endpoint"},
-		{Request{Endpoint: "vpn\nPostUp = id"}, "not an endpoint"},
+		{routerclient.ClientRequest{}, "[10.32.0.0/12] 203.0.113.7:6783"},
+		{routerclient.ClientRequest{Networks: []string{"shop", " weft", "net:10.33.4.0/22", "default"}}, "[10.33.4.0/22 10.32.0.0/12] 203.0.113.7:6783"},
+		{routerclient.ClientRequest{Networks: []string{"shpo"}}, "one of: outside, shop, split, weft"},
+		{routerclient.ClientRequest{Networks: []string{"split"}}, "has several subnets"},
+		{routerclient.ClientRequest{Networks: []string{"outside"}}, "outside the mesh's range"},
+		{routerclient.ClientRequest{Networks: []string{"0.0.0.0/0"}}, "outside the mesh's range"},
+		{routerclient.ClientRequest{Networks: []string{"10.33.4.7/22"}}, "did you mean 10.33.4.0/22"},
+		{routerclient.ClientRequest{Name: "DB.weft.local"}, "the name db is in use"},
+		{routerclient.ClientRequest{Name: ".dns"}, "contains a dot"},
+		{routerclient.ClientRequest{Name: "my laptop"}, "use only letters"},
+		{routerclient.ClientRequest{PublicKey: keyOf("member").String() + "\n"}, "belongs to the host member"},
+		{routerclient.ClientRequest{PublicKey: keyOf("gateway").String()}, "belongs to the host gateway"},
+		{routerclient.ClientRequest{PublicKey: twin.String()}, "not a WireGuard public key"},
+		{routerclient.ClientRequest{PublicKey: peer.Key{}.String()}, "not a WireGuard public key"},
+		{routerclient.ClientRequest{PublicKey: "c2hvcnQ="}, "not a WireGuard public key"},
+		{routerclient.ClientRequest{Expires: "-1h"}, "not a positive duration"},
+		{routerclient.ClientRequest{Endpoint: "VPN.example.com."}, "] vpn.example.com:6783"},
+		{routerclient.ClientRequest{Endpoint: "vpn.example.com:443"}, "] vpn.example.com:443"},
+		{routerclient.ClientRequest{Endpoint: "2001:db8::7"}, "] [2001:db8::7]:6783"},
+		{routerclient.ClientRequest{Endpoint: "[2001:db8::7]"}, "] [2001:db8::7]:6783"},
+		{routerclient.ClientRequest{Endpoint: "[2001:db8::7]:1"}, "] [2001:db8::7]:1"},
+		{routerclient.ClientRequest{Endpoint: "10.32.0.1"}, "routed through itself"},
+		{routerclient.ClientRequest{Endpoint: "203.0.113"}, "not an endpoint"},
+		{routerclient.ClientRequest{Endpoint: "vpn:0"}, "not an endpoint"},
+		{routerclient.ClientRequest{Endpoint: "udp://vpn"}, "not an endpoint"},
+		{routerclient.ClientRequest{Endpoint: "vpn\nPostUp = id"}, "not an endpoint"},
 	} {
 		if tt.req.Name == "" {
 			tt.req.Name = "laptop"
@@ -380,7 +381,7 @@ func TestMakePlan(t *testing.T) {
 // Replacing a suspended client must neither move it to the default network nor make it permanent.
 func TestHintForASuspendedClient(t *testing.T) {
 	m := newModel(t)
-	req := Request{Name: "guest", PublicKey: keyOf("guest").String(), Networks: []string{"shop"}, Expires: "8h"}
+	req := routerclient.ClientRequest{Name: "guest", PublicKey: keyOf("guest").String(), Networks: []string{"shop"}, Expires: "8h"}
 	if _, err := m.Add(t.Context(), req); err != nil {
 		t.Fatal(err)
 	}

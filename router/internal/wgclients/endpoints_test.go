@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/routerclient"
 	"weft/peer"
 )
 
@@ -47,7 +48,7 @@ func TestGatewayRemembersConnectedClients(t *testing.T) {
 
 func TestLostEndpoints(t *testing.T) {
 	m := newModel(t)
-	for name, req := range map[string]Request{
+	for name, req := range map[string]routerclient.ClientRequest{
 		"guest":     {Networks: []string{"shop", "10.40.0.0/24"}, Expires: "8h"},
 		"typed":     {Endpoint: "203.0.113.7"},
 		"named":     {Endpoint: "vpn.example.com"},

@@ -15,18 +15,10 @@ import (
 	"weft/api"
 	"weft/dns"
 	"weft/internal/prefixes"
+	"weft/internal/routerclient"
 	"weft/peer"
 	"weft/router/internal/directory"
 )
-
-// Request is the body of POST /clients.
-type Request struct {
-	Name      string   `json:"name"`
-	PublicKey string   `json:"publicKey"` // base64, as wg pubkey prints it
-	Networks  []string `json:"networks"`  // names or subnets; none: the default subnet
-	Expires   string   `json:"expires"`   // a duration; empty: never
-	Endpoint  string   `json:"endpoint"`  // HOST[:PORT]; empty: an address of this host
-}
 
 // Gateway describes this host and its mesh, as far as a new client depends on them.
 type Gateway struct {
@@ -46,7 +38,7 @@ type Gateway struct {
 	Names     map[string]bool // the names of everything except clients, without the domain
 }
 
-// spec is a validated Request.
+// spec is a validated routerclient.ClientRequest.
 type spec struct {
 	name     string
 	key      peer.Key
@@ -63,7 +55,7 @@ const (
 )
 
 // parse validates a request.
-func (g Gateway) parse(req Request) (s spec, err error) {
+func (g Gateway) parse(req routerclient.ClientRequest) (s spec, err error) {
 	if s.name, err = g.parseName(req.Name); err != nil {
 		return s, err
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/routerclient"
 	"weft/router/report"
 )
 
@@ -26,7 +27,7 @@ func (r *Registry) getClients(_ context.Context, q *api.Request) (any, error) {
 }
 
 func (r *Registry) postClient(ctx context.Context, q *api.Request) (any, error) {
-	var req Request
+	var req routerclient.ClientRequest
 	if err := q.JSON(&req); err != nil {
 		return nil, err
 	}
@@ -42,5 +43,5 @@ func (r *Registry) deleteClient(ctx context.Context, q *api.Request) (any, error
 	if err != nil {
 		return nil, err
 	}
-	return map[string][]string{"warnings": warnings}, nil
+	return routerclient.Warnings{Warnings: warnings}, nil
 }
