@@ -111,13 +111,13 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 		}
 		changed = d.presumeSelfLocked(t) || changed
 		h := d.members.hosts[t.peer]
-		if t.state == stateEstablished {
+		if t.state == TargetEstablished {
 			if h != nil && h.live == Alive {
 				continue
 			}
 			t.lost(now)
 		} else if h != nil && h.live == Alive && t.err != nil &&
-			reasonOf(t.err) == Unreachable && t.state == stateFailed {
+			reasonOf(t.err) == Unreachable && t.state == TargetFailed {
 			t.ended(t.peer, nil, now) // it came back without this dial
 			continue
 		}

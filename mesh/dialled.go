@@ -83,11 +83,11 @@ func (d *dialler) presumeSelfLocked(t *target) bool {
 	if !unanswered || !d.members.wasDialledLocked(t.resolved) {
 		return false
 	}
-	t.state, t.err, t.match = stateSelf, nil, matchPresumed
+	t.state, t.err, t.match = TargetSelf, nil, matchPresumed
 	return true
 }
 
-// selfMatch is how certain it is that a target in stateSelf leads only to this host.
+// selfMatch is how certain it is that a target in TargetSelf leads only to this host.
 type selfMatch int
 
 const (

@@ -38,7 +38,7 @@ func TestDuplicateEntriesFromSeveralTargets(t *testing.T) {
 			t.Errorf("unexpected rejections: %v", got)
 		}
 		for _, x := range n.mesh.Targets() {
-			if x.State != stateEstablished {
+			if x.State != TargetEstablished {
 				t.Errorf("target = %+v, want established", x)
 			}
 		}

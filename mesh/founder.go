@@ -141,9 +141,9 @@ func (fr *founder) namedLocked() (hs []namedHost) {
 				addr:  a,
 				id:    t.peer,
 				tried: t.err != nil || !t.peer.IsZero(),
-				there: t.state == stateEstablished,
+				there: t.state == TargetEstablished,
 			}
-			if t.state == stateSelf {
+			if t.state == TargetSelf {
 				h.id, h.tried, h.there = fr.id, true, true
 				// A host that reaches itself at the only entry has no other to ask.
 				if t.match == matchPresumed || (t.match == matchForwarded && len(fr.named) > 1) {
@@ -214,7 +214,7 @@ func (fr *founder) retryNamedLocked(met int) int {
 	}
 	if alive > met {
 		for _, a := range fr.named {
-			if t := fr.dialler.targets[a]; t != nil && t.peer.IsZero() && t.state != stateSelf {
+			if t := fr.dialler.targets[a]; t != nil && t.peer.IsZero() && t.state != TargetSelf {
 				t.next, t.backoff = time.Time{}, 0
 			}
 		}

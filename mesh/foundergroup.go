@@ -47,7 +47,7 @@ func (fr *founder) groupLocked() []peer.ID {
 		return nil
 	}
 	for _, t := range fr.dialler.targets {
-		if t.state != stateEstablished && t.state != stateSelf {
+		if t.state != TargetEstablished && t.state != TargetSelf {
 			return nil
 		}
 	}

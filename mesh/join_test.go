@@ -28,7 +28,7 @@ func TestThreeHostsJoin(t *testing.T) {
 		if f := c.mesh.State().Founding; f.Founder != a.id.ID() {
 			t.Errorf("host3 learnt founding %v", f)
 		}
-		if ts := c.mesh.Targets(); len(ts) != 1 || ts[0].State != stateEstablished || ts[0].Peer != b.id.ID() || ts[0].Err != "" {
+		if ts := c.mesh.Targets(); len(ts) != 1 || ts[0].State != TargetEstablished || ts[0].Peer != b.id.ID() || ts[0].Err != "" {
 			t.Errorf("targets of host3: %+v", ts)
 		}
 		a.append("web")
@@ -62,7 +62,7 @@ func TestTargetsThatStartLater(t *testing.T) {
 			t.Errorf("host2 waits for %q", got)
 		}
 		ts := b.mesh.Targets()
-		if (ts[0].State != stateRetrying && ts[0].State != stateConnecting) || ts[0].Reason != Unreachable || !strings.Contains(ts[0].Err, "nothing listens there") {
+		if (ts[0].State != TargetRetrying && ts[0].State != TargetConnecting) || ts[0].Reason != Unreachable || !strings.Contains(ts[0].Err, "nothing listens there") {
 			t.Errorf("target that is not up: %+v", ts[0])
 		}
 		advance(3 * time.Minute) // the backoff has reached its maximum by now
@@ -294,7 +294,7 @@ func TestTargetWithSeveralAddresses(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.within(5*time.Second, "one mesh", func() bool { return oneMesh(a, b) })
-		if x := a.mesh.Targets()[0]; x.State != stateEstablished || x.Peer != b.id.ID() {
+		if x := a.mesh.Targets()[0]; x.State != TargetEstablished || x.Peer != b.id.ID() {
 			t.Errorf("target = %+v, want established with the second host", x)
 		}
 	})
@@ -363,7 +363,7 @@ func TestSelfAsTarget(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a := w.box("host1")
 		a.found(func(o *Options) { o.Targets = []string{a.target()} })
-		w.within(2*time.Second, "itself", func() bool { return a.mesh.Targets()[0].State == stateSelf })
+		w.within(2*time.Second, "itself", func() bool { return a.mesh.Targets()[0].State == TargetSelf })
 		if s := a.mesh.State(); len(s.Notices) != 0 || len(s.Hosts) != 1 || a.mesh.Targets()[0].Err != "" {
 			t.Errorf("state = %+v, want one host, and no notice or target error", s)
 		}

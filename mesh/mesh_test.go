@@ -69,16 +69,16 @@ func TestBackoff(t *testing.T) {
 		}
 		last = wait
 	}
-	if last < backoffMax*3/4 || tg.state != stateRetrying {
+	if last < backoffMax*3/4 || tg.state != TargetRetrying {
 		t.Errorf("the last wait is %v in state %s, want the maximum and retrying", last, tg.state)
 	}
 	tg.ended(peer.ID{1}, nil, now)
 	tg.lost(now)
-	if tg.state != stateFailed || !tg.next.Equal(now) {
+	if tg.state != TargetFailed || !tg.next.Equal(now) {
 		t.Errorf("target after a loss = %+v, want failed and due immediately", tg)
 	}
 	tg.ended(peer.ID{}, io.EOF, now)
-	if tg.state != stateFailed || tg.peer != (peer.ID{1}) || tg.next.Sub(now) > 2*backoffMin {
+	if tg.state != TargetFailed || tg.peer != (peer.ID{1}) || tg.next.Sub(now) > 2*backoffMin {
 		t.Errorf("target after an error = %+v, want failed, the same peer and a short backoff", tg)
 	}
 	for range 12 { // a target that was reached before is retried as often as any known host

@@ -132,7 +132,7 @@ func TestBootstrapBehindNATWithoutHairpin(t *testing.T) {
 		w.within(30*time.Second, "one mesh", func() bool { _, same := founding(a, b, c); return same && oneMesh(a, b, c) })
 		for range 70 { // through several further attempts
 			advance(2 * time.Second)
-			if x := a.mesh.Targets()[0]; x.State != stateSelf || x.Err != "" {
+			if x := a.mesh.Targets()[0]; x.State != TargetSelf || x.Err != "" {
 				t.Fatalf("the host's own entry is %+v", x)
 			}
 		}
@@ -171,7 +171,7 @@ func TestBootstrapWithTwoHostsBehindOneNAT(t *testing.T) {
 		}
 		for x, own := range map[*box]netip.AddrPort{a: a.public(), b: second} {
 			for _, target := range x.mesh.Targets() {
-				if (target.State == stateSelf) != (target.Resolved == own) {
+				if (target.State == TargetSelf) != (target.Resolved == own) {
 					t.Errorf("%s is at %v, but has the target %+v", x.name, own, target)
 				}
 			}

@@ -226,7 +226,7 @@ func (s *sim) waits() bool {
 			return false
 		}
 		leads := func(b *actor) bool { return b.up && b != a && a.willDial(b) }
-		return slices.ContainsFunc(a.mesh.Targets(), func(t Target) bool { return t.Peer.IsZero() && t.State != stateSelf }) ||
+		return slices.ContainsFunc(a.mesh.Targets(), func(t Target) bool { return t.Peer.IsZero() && t.State != TargetSelf }) ||
 			!slices.ContainsFunc(s.hosts, leads)
 	})
 }

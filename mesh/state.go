@@ -101,7 +101,7 @@ func (l Liveness) String() string {
 type Target struct {
 	Addr      string  // host:port
 	Given     string  // as the operator wrote it, perhaps without a port
-	State     string  // "connecting", "established", "retrying", "failed", or "self"
+	State     string  // one of the Target constants
 	Peer      peer.ID // the host that answered; zero if none has
 	Err       string  // from the last attempt; empty after a success
 	Reason    Reason  // classifies Err
@@ -170,7 +170,7 @@ func (m *Mesh) snapshotLocked() *State {
 	}
 	if m.members.founding.IsZero() {
 		for _, t := range m.dialler.targets {
-			if t.state != stateEstablished && t.state != stateSelf {
+			if t.state != TargetEstablished && t.state != TargetSelf {
 				s.Waiting = append(s.Waiting, t.addr)
 			}
 		}

@@ -17,13 +17,13 @@ import (
 	"weft/peer"
 )
 
-// States of a target.
+// The states of a [Target].
 const (
-	stateConnecting  = "connecting"
-	stateEstablished = "established"
-	stateRetrying    = "retrying" // no host has answered yet
-	stateFailed      = "failed"   // it was established, and is lost
-	stateSelf        = "self"     // it is this host
+	TargetConnecting  = "connecting"
+	TargetEstablished = "established"
+	TargetRetrying    = "retrying" // no host has answered yet
+	TargetFailed      = "failed"   // it was established, and is lost
+	TargetSelf        = "self"     // it is this host
 )
 
 const (
@@ -39,7 +39,7 @@ type target struct {
 	given    string           // as the operator wrote it
 	resolved []netip.AddrPort // at the last attempt
 	state    string
-	match    selfMatch // in stateSelf
+	match    selfMatch // in TargetSelf
 	peer     peer.ID
 	err      error
 	next     time.Time
@@ -124,7 +124,7 @@ func (d *dialler) setTargets(list []string, replace bool) error {
 			if len(d.targets) >= maxTargets {
 				return fmt.Errorf("more than %d targets", maxTargets)
 			}
-			t = &target{addr: a, state: stateConnecting}
+			t = &target{addr: a, state: TargetConnecting}
 			d.targets[a] = t
 		}
 		t.given, t.err, t.next, t.backoff = strings.TrimSpace(list[i]), nil, time.Time{}, 0
@@ -187,8 +187,8 @@ func (m *Mesh) Targets() []Target {
 		if t.err != nil {
 			x.Err = line(t.err.Error())
 		}
-		if t.busy && t.state != stateEstablished && t.state != stateSelf {
-			x.State = stateConnecting
+		if t.busy && t.state != TargetEstablished && t.state != TargetSelf {
+			x.State = TargetConnecting
 		}
 		out = append(out, x)
 	}
@@ -205,15 +205,15 @@ func (t *target) ended(id peer.ID, err error, now time.Time) {
 	r := (*Refusal)(nil)
 	switch {
 	case err == nil:
-		t.state, t.err, t.backoff, t.next = stateEstablished, nil, 0, time.Time{}
+		t.state, t.err, t.backoff, t.next = TargetEstablished, nil, 0, time.Time{}
 		return
 	case errors.As(err, &r) && r.Code == RefusedSelf:
-		t.state, t.err, t.next = stateSelf, nil, now.Add(backoffMax)
+		t.state, t.err, t.next = TargetSelf, nil, now.Add(backoffMax)
 		return
 	}
 	limit := redialEvery // as for every known host
-	if t.state != stateFailed {
-		t.state = stateRetrying
+	if t.state != TargetFailed {
+		t.state = TargetRetrying
 		if r == nil || r.Code != RefusedBusy { // a busy host is there, and will have a place soon
 			limit = backoffMax
 		}
@@ -225,5 +225,5 @@ func (t *target) ended(id peer.ID, err error, now time.Time) {
 
 // lost notes that the host behind an established target is no longer alive.
 func (t *target) lost(now time.Time) {
-	t.state, t.backoff, t.next = stateFailed, 0, now
+	t.state, t.backoff, t.next = TargetFailed, 0, now
 }

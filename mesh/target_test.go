@@ -20,11 +20,11 @@ func TestBusyTargetIsRetriedSoon(t *testing.T) {
 		"busy":   {&Refusal{RefusedBusy, "busy with other oplog syncs"}, redialEvery / 2, redialEvery},
 		"silent": {errors.New("no answer"), backoffMax / 2, backoffMax},
 	} {
-		x := &target{state: stateConnecting}
+		x := &target{state: TargetConnecting}
 		for range 10 {
 			x.ended(peer.ID{}, c.err, now)
 		}
-		if wait := x.next.Sub(now); wait < c.least || wait > c.most || x.state != stateRetrying {
+		if wait := x.next.Sub(now); wait < c.least || wait > c.most || x.state != TargetRetrying {
 			t.Errorf("%s: %s, tried again after %v", name, x.state, wait)
 		}
 	}
@@ -39,13 +39,13 @@ func TestTargetResolvesToAllHosts(t *testing.T) {
 			dns := &namedNetwork{Network: a.host, name: "weft.example", at: order}
 			a.found(func(o *Options) { o.Network, o.Targets = dns, []string{"weft.example"} })
 			advance(30 * time.Second)
-			if x := a.mesh.Targets()[0]; x.State == stateSelf || x.Err == "" {
+			if x := a.mesh.Targets()[0]; x.State == TargetSelf || x.Err == "" {
 				t.Errorf("with no other host running: %+v", x)
 			}
 			a.quit()
 		}
 		dns := &namedNetwork{Network: a.host, name: "weft.example", at: []netip.Addr{a.addr}}
 		a.found(func(o *Options) { o.Network, o.Targets = dns, []string{"weft.example"} })
-		w.within(5*time.Second, "that it is this host", func() bool { return a.mesh.Targets()[0].State == stateSelf })
+		w.within(5*time.Second, "that it is this host", func() bool { return a.mesh.Targets()[0].State == TargetSelf })
 	})
 }

@@ -89,7 +89,7 @@ func waitsForPrivate(targets []mesh.Target, st *mesh.State) bool {
 	private := false
 	for _, t := range targets {
 		// Without a peer list, a target is this host only if the token's issuer has the same private address.
-		ownEntry := t.State == "self" && st.Prospect.Hosts > 0
+		ownEntry := t.State == mesh.TargetSelf && st.Prospect.Hosts > 0
 		answered := !t.Peer.IsZero() || t.Refused || (t.Reason != mesh.NoReason && t.Reason != mesh.Unreachable)
 		switch {
 		case ownEntry, answered:

@@ -36,14 +36,14 @@ func (j *joiner) settling(began time.Time) bool {
 
 func (j *joiner) waitJoined(ctx context.Context) error {
 	began := time.Now()
-	tried := func(t mesh.Target) bool { return t.State != "connecting" && t.State != "" }
+	tried := func(t mesh.Target) bool { return t.State != mesh.TargetConnecting && t.State != "" }
 	seen := refusals{}
 	mayAccept := func(t mesh.Target) bool { return !isPermanent(t.Reason) || seen.once(t) }
 	for range wait.Poll(ctx, 50*time.Millisecond) {
 		if !j.settling(began) {
 			break
 		}
-		ts := slices.DeleteFunc(j.mesh.Targets(), func(t mesh.Target) bool { return t.State == "self" })
+		ts := slices.DeleteFunc(j.mesh.Targets(), func(t mesh.Target) bool { return t.State == mesh.TargetSelf })
 		for _, t := range ts {
 			seen.note(t)
 		}
@@ -55,7 +55,7 @@ func (j *joiner) waitJoined(ctx context.Context) error {
 			return errors.Join(e, j.forgetMembership())
 		}
 		pending := func(t mesh.Target) bool { return !tried(t) || (st.Founding.IsZero() && seen.once(t)) }
-		met := slices.ContainsFunc(ts, func(t mesh.Target) bool { return t.State == "established" })
+		met := slices.ContainsFunc(ts, func(t mesh.Target) bool { return t.State == mesh.TargetEstablished })
 		switch {
 		case st.Prospect.Soon(): // the mesh is about to be created
 		case len(ts) == 0 && (j.tunnels.Admitted() || !j.hasPeers(st)), met && !st.Founding.IsZero():
@@ -166,7 +166,7 @@ func (j *joiner) unreachedPeers(ctx context.Context, given []string) []string {
 func isReached(t mesh.Target, st *mesh.State) bool {
 	h, _ := st.Host(t.Peer)
 	atAnotherAddress := h.Liveness == mesh.Alive && t.Reason == mesh.Unreachable
-	return t.State == "established" || t.State == "self" || atAnotherAddress
+	return t.State == mesh.TargetEstablished || t.State == mesh.TargetSelf || atAnotherAddress
 }
 
 // awaitFirstPeer gives a router that has just started the time to meet a peer, which can then learn of a departure.

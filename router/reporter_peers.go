@@ -31,7 +31,7 @@ func (r *reporter) addPeers(rr *report.Router, v *view, st *mesh.State, names ma
 			isTarget[t.Peer] = true
 		}
 		rr.Targets = append(rr.Targets, tr)
-		if t.Peer.IsZero() && t.State != "self" { // every host may be launched with the same list of peers
+		if t.Peer.IsZero() && t.State != mesh.TargetSelf { // every host may be launched with the same list of peers
 			rr.Connections = append(rr.Connections, report.Connection{
 				Outbound: true,
 				Endpoint: t.Addr,
@@ -84,26 +84,26 @@ func (r *reporter) peerReport(h mesh.Host, v *view, closed string) report.Peer {
 
 func targetState(t mesh.Target) string {
 	if t.State == "" {
-		return "connecting"
+		return mesh.TargetConnecting
 	}
 	return t.State
 }
 
 func liveness(h mesh.Host) string {
 	if h.Self {
-		return "alive"
+		return report.PeerAlive
 	}
 	switch h.Liveness {
 	case mesh.Alive:
-		return "alive"
+		return report.PeerAlive
 	case mesh.Failed:
-		return "failed"
+		return report.PeerFailed
 	case mesh.Left:
-		return "left"
+		return report.PeerLeft
 	case mesh.Evicted:
-		return "evicted"
+		return report.PeerEvicted
 	}
-	return "unseen"
+	return report.PeerUnseen
 }
 
 // describePeers adds to each member of a report what the tables and hints need to know about it.

@@ -11,7 +11,8 @@ import (
 // because a rebooted host has none until it has reached a member.
 func (f Facts) missesPeers() bool {
 	return slices.ContainsFunc(f.Report.Router.Peers, func(p report.Peer) bool {
-		return p.TakenBy == "" && (p.State == "failed" || p.State == "unseen" || p.State == stoppedHost)
+		absent := p.State == report.PeerFailed || p.State == report.PeerUnseen || p.State == report.PeerLeft
+		return p.TakenBy == "" && absent
 	})
 }
 

@@ -31,7 +31,7 @@ func links(f Facts) []Result {
 	var out []Result
 	direct, stopped, removed := 0, 0, 0
 	for _, p := range f.Report.Router.Peers {
-		if p.TakenBy != "" && p.State != "evicted" {
+		if p.TakenBy != "" && p.State != report.PeerEvicted {
 			removed++
 		}
 	}
@@ -41,11 +41,11 @@ func links(f Facts) []Result {
 		out = append(out, found...)
 		switch {
 		case len(found) > 0, f.peer(c.Peer).TakenBy != "":
-		case f.peer(c.Peer).State == stoppedHost:
+		case f.peer(c.Peer).State == report.PeerLeft:
 			stopped++
 		case c.Path == "relay":
 			relayed = append(relayed, f.displayName(c))
-		case c.State == "established":
+		case c.State == report.StateEstablished:
 			direct++
 		}
 	}
@@ -73,9 +73,6 @@ func few(names []string) string {
 	return strings.Join(names, ", ")
 }
 
-// stoppedHost is the state of a peer after `weft stop`.
-const stoppedHost = "left"
-
 // displayName is the name by which an operator knows the other host, as in `weft hosts`.
 func (f Facts) displayName(c report.Connection) string {
 	if f.peer(c.Peer).Ambiguous {
@@ -88,7 +85,7 @@ func (f Facts) displayName(c report.Connection) string {
 func (f Facts) link(c report.Connection) []Result {
 	host, there := f.displayName(c), f.peer(c.Peer)
 	switch {
-	case c.State == "self": // earlier releases list such a target as a connection
+	case c.State == report.StateSelf: // earlier releases list such a target as a connection
 		return nil
 	case noUDP(f)(c):
 		effect := "there is no tunnel"
@@ -104,7 +101,7 @@ func (f Facts) link(c report.Connection) []Result {
 		}
 		return []Result{bad("links", fmt.Sprintf("%s: %s", c.Endpoint, c.Error),
 			"run `weft doctor` on that host; if no host should be at that address: weft forget "+c.Endpoint)}
-	case there.State == stoppedHost, there.TakenBy != "", c.State == "connecting" && c.Error == "":
+	case there.State == report.PeerLeft, there.TakenBy != "", c.State == report.StateConnecting && c.Error == "":
 		return nil
 	case f.isDead(c):
 		argument := cmp.Or(there.Argument(), c.Peer)
@@ -114,7 +111,7 @@ func (f Facts) link(c report.Connection) []Result {
 		}
 		return []Result{bad("links", text, "start it and run `weft doctor` there; "+
 			"if it is running at another address: weft connect ADDRESS; if it is permanently gone: "+remove)}
-	case c.State != "established":
+	case c.State != report.StateEstablished:
 		text := fmt.Sprintf("%s is unreachable: %s", host, c.Error)
 		if len(c.Tried) > 0 {
 			text += ", and no answer from " + few(c.Tried)
@@ -131,8 +128,9 @@ func (f Facts) link(c report.Connection) []Result {
 // isDead reports whether a connection leads to a host that has failed and has not been removed.
 func (f Facts) isDead(c report.Connection) bool {
 	p := f.peer(c.Peer)
-	connecting := c.State == "connecting" && c.Error == ""
-	return c.State != "established" && !connecting && p.TakenBy == "" && (p.State == "failed" || p.State == "unseen")
+	connecting := c.State == report.StateConnecting && c.Error == ""
+	absent := p.State == report.PeerFailed || p.State == report.PeerUnseen
+	return c.State != report.StateEstablished && !connecting && p.TakenBy == "" && absent
 }
 
 func (f Facts) hasDeadHosts() bool { return slices.ContainsFunc(f.Report.Router.Connections, f.isDead) }

@@ -147,11 +147,11 @@ func pathKind(p report.Peer, link *report.Connection) string {
 	switch {
 	case p.Self:
 		return "self"
-	case p.State == "left":
+	case p.State == report.PeerLeft:
 		return "stopped"
-	case p.State == "evicted":
+	case p.State == report.PeerEvicted:
 		return "evicted"
-	case link != nil && link.State == "established":
+	case link != nil && link.State == report.StateEstablished:
 		return link.Path
 	}
 	return "none"

@@ -40,7 +40,7 @@ func arrow(outbound bool) string {
 func connectionInfo(c Connection) string {
 	var info string
 	switch {
-	case c.State == "established":
+	case c.State == StateEstablished:
 		info = fmt.Sprintf("%-11s %-6s %s", "encrypted", c.Path, Label(c.Peer, c.Nickname))
 		if c.MTU > 0 {
 			info += fmt.Sprintf(" mtu=%d", c.MTU)
@@ -77,7 +77,7 @@ func RenderPeers(r Report) string {
 	labels := widest(24, conns, func(c Connection) string { return Label(c.Peer, c.Nickname) })
 	for _, p := range r.Router.Peers {
 		line := Label(p.ID, p.Nickname)
-		if !p.Self && p.State != "alive" {
+		if !p.Self && p.State != PeerAlive {
 			line += " - " + p.State
 		}
 		if p.TakenBy != "" {

@@ -45,7 +45,7 @@ func (p Peer) Argument() string {
 // Members returns Peers without the removed and evicted hosts.
 func (r Router) Members() []Peer {
 	return slices.DeleteFunc(slices.Clone(r.Peers), func(p Peer) bool {
-		return p.State == "evicted" || p.TakenBy != ""
+		return p.State == PeerEvicted || p.TakenBy != ""
 	})
 }
 
@@ -87,9 +87,9 @@ func hostPaths(r Report) []Host {
 		switch {
 		case p.Self:
 			h.Path = "self"
-		case p.State == "left":
+		case p.State == PeerLeft:
 			h.State, h.LastContact = HostStopped, p.LastContact
-		case link.State != "established":
+		case link.State != StateEstablished:
 			h.State, h.LastContact = HostUnreachable, p.LastContact
 		default:
 			h.Path, h.Via, h.RTT = link.Path, link.Via, link.RTT

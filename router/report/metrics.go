@@ -74,20 +74,20 @@ func (f *samples) host(peer string) map[string]string {
 
 // ofHosts adds the samples for members and tunnels.
 func (f *samples) ofHosts(r Router) {
-	states := map[string]int{"established": 0, "connecting": 0, "retrying": 0, "failed": 0}
+	states := map[string]int{StateEstablished: 0, StateConnecting: 0, StateRetrying: 0, StateFailed: 0}
 	for _, c := range r.Connections {
 		states[c.State]++
 	}
 	for s, n := range states {
 		f.gauge("weft_connections", "Connections, by state.", float64(n), map[string]string{"state": s})
 	}
-	states = map[string]int{"alive": 0, "failed": 0, "left": 0, "unseen": 0, "evicted": 0}
+	states = map[string]int{PeerAlive: 0, PeerFailed: 0, PeerLeft: 0, PeerUnseen: 0, PeerEvicted: 0}
 	for _, p := range r.Peers {
-		if p.TakenBy != "" && p.State != "evicted" {
+		if p.TakenBy != "" && p.State != PeerEvicted {
 			continue
 		}
 		states[p.State]++
-		if p.Self || p.State == "left" || p.State == "evicted" { // these are not expected to be up
+		if p.Self || p.State == PeerLeft || p.State == PeerEvicted { // these are not expected to be up
 			continue
 		}
 		up := 0.0
@@ -115,7 +115,7 @@ func (f *samples) ofHosts(r Router) {
 			float64(c.RxBytes), f.host(c.Peer))
 		f.counter("weft_sent_bytes_total", "Bytes sent through the tunnel, by peer.",
 			float64(c.TxBytes), f.host(c.Peer))
-		if c.RTT > 0 && c.State == "established" {
+		if c.RTT > 0 && c.State == StateEstablished {
 			f.gauge("weft_peer_round_trip_seconds", "Round-trip time to a host through the tunnel.",
 				c.RTT.Seconds(), f.host(c.Peer))
 		}

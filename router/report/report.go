@@ -134,7 +134,7 @@ type Counter struct {
 // Target is an address that the operator configured this host to stay connected to.
 type Target struct {
 	Address string // as given
-	State   string // "connecting", "established", "retrying", "failed", or "self" if it is this host
+	State   string // one of the State constants
 	Peer    string // peer ID, once known
 	Error   string
 	Retry   time.Time // zero: no retry is scheduled
@@ -147,7 +147,7 @@ func (t Target) String() string { return t.Address }
 type Connection struct {
 	Outbound bool // this host has the peer as a target
 	Endpoint string
-	State    string // "established", "connecting", "failed", "retrying"
+	State    string // one of the State constants, except StateSelf
 	Peer     string // peer ID, empty while unknown
 	Nickname string
 	Path     string        // "direct", "relay" or "tcp"
@@ -167,7 +167,7 @@ type Peer struct {
 	ID          string
 	Nickname    string
 	Self        bool
-	State       string // "alive", "failed", "left", "unseen", "evicted"
+	State       string // one of the Peer constants
 	TakenBy     string `json:",omitempty"` // "ID(nickname)" of the new owner of its ranges, while it is away
 	Endpoints   []string
 	AllowedIPs  []string

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-var connectionStates = []string{"established", "connecting", "retrying", "failed"}
+var connectionStates = []string{StateEstablished, StateConnecting, StateRetrying, StateFailed}
 
 // RenderStatus formats the overview that `weft status` prints.
 func RenderStatus(r Report) string {

@@ -91,7 +91,7 @@ func (f *freshness) damaged() string {
 // onlySelf reports whether this host was launched without another host to join. given are the launch arguments,
 // and ts their connection states.
 func onlySelf(given []string, ts []mesh.Target) bool {
-	allSelf := len(ts) > 0 && !slices.ContainsFunc(ts, func(t mesh.Target) bool { return t.State != "self" })
+	allSelf := len(ts) > 0 && !slices.ContainsFunc(ts, func(t mesh.Target) bool { return t.State != mesh.TargetSelf })
 	return len(given) == 0 ||
 		allSelf
 }

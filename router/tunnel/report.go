@@ -20,27 +20,27 @@ func (t *Tunnels) Connection(p Peer, st *mesh.State, closed string) report.Conne
 		MTU:     p.MTU,
 		RxBytes: h.RxBytes,
 		TxBytes: h.TxBytes,
-		State:   "connecting",
+		State:   report.StateConnecting,
 	}
 	stopped := false
 	if i := slices.IndexFunc(st.Hosts, func(x mesh.Host) bool { return x.ID == p.ID }); i >= 0 {
 		c.RTT = cmp.Or(t.pingedRTT(p.ID), st.Hosts[i].RTT)
 		switch st.Hosts[i].Liveness {
 		case mesh.Left:
-			c.State, c.Error, stopped = "failed", "stopped", true
+			c.State, c.Error, stopped = report.StateFailed, "stopped", true
 		case mesh.Failed:
-			c.State, c.Error = "failed", "no sign of life"
+			c.State, c.Error = report.StateFailed, "no sign of life"
 		}
 	}
 	relayed, lost, _ := t.outOfReach(time.Now(), p.ID, p.Config.PublicKey)
 	switch {
 	case closed != "":
-		c.State, c.Error = "failed", closed
-	case session && lost && c.State == "connecting":
+		c.State, c.Error = report.StateFailed, closed
+	case session && lost && c.State == report.StateConnecting:
 		c.Error = "no path"
-	case session && c.State == "connecting":
-		c.State = "established"
-	case !session && c.State == "connecting":
+	case session && c.State == report.StateConnecting:
+		c.State = report.StateEstablished
+	case !session && c.State == report.StateConnecting:
 		c.Error = "no handshake yet"
 	}
 	c.Path, c.Endpoint = t.Path(p.ID)
@@ -54,7 +54,7 @@ func (t *Tunnels) Connection(p Peer, st *mesh.State, closed string) report.Conne
 		_, via, _ := t.o.Relays.Way(p.ID)
 		c.Via = t.relayName(via)
 	}
-	if !stopped && (c.State != "established" || relayed) {
+	if !stopped && (c.State != report.StateEstablished || relayed) {
 		c.Tried = t.reach.unanswered(p)
 	}
 	return c

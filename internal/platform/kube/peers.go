@@ -49,7 +49,9 @@ func (a *Agent) findPeers(ctx context.Context, r report.Report, roster Roster) e
 			reached = reached || slices.ContainsFunc(ids, func(id string) bool { return alive[id] })
 		}
 	}
-	failing := slices.ContainsFunc(r.Router.Targets, func(t report.Target) bool { return t.State != "established" })
+	failing := slices.ContainsFunc(r.Router.Targets, func(t report.Target) bool {
+		return t.State != report.StateEstablished
+	})
 	outdated := failing && !maps.EqualFunc(roster, a.roster, slices.Equal)
 	if isolated := others && !reached; !isolated && !outdated {
 		return nil
@@ -81,7 +83,7 @@ func changeTargets(ctx context.Context, change func(context.Context, []string) e
 func alivePeers(r report.Report) map[string]bool {
 	alive := map[string]bool{r.Router.ID: true}
 	for _, p := range r.Router.Peers {
-		if p.State == "alive" && !p.RouterDown {
+		if p.State == report.PeerAlive && !p.RouterDown {
 			alive[p.ID] = true
 		}
 	}

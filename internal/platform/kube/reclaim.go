@@ -90,7 +90,7 @@ func (a *Agent) reclaim(ctx context.Context, r report.Report, roster Roster) err
 func hasLeft(r report.Report, id string) bool {
 	owns := slices.ContainsFunc(r.IPAM.Owners, func(o report.Owner) bool { return o.ID == id && o.IPs > 0 })
 	return !owns && !slices.ContainsFunc(r.Router.Peers, func(p report.Peer) bool {
-		return p.ID == id && p.TakenBy == "" && p.State != "left" && p.State != "evicted"
+		return p.ID == id && p.TakenBy == "" && p.State != report.PeerLeft && p.State != report.PeerEvicted
 	})
 }
 

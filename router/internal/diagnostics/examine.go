@@ -127,7 +127,7 @@ func (s *Service) settled(ctx context.Context) report.Report {
 	began := time.Now()
 	awaited := func(c report.Connection) bool {
 		id, _ := peer.ParseID(c.Peer) // a target that has not answered yet has neither an ID nor an RTT
-		return c.State == "connecting" && time.Since(began) < s.o.Tunnels.Timeout(id, settleTimeout, 4)
+		return c.State == report.StateConnecting && time.Since(began) < s.o.Tunnels.Timeout(id, settleTimeout, 4)
 	}
 	var rep report.Report
 	for range wait.Poll(ctx, 100*time.Millisecond) {

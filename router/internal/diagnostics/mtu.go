@@ -18,7 +18,7 @@ import (
 func (s *Service) probeMTUs(ctx context.Context, rep report.Report) []doctor.Result {
 	var established []report.Connection
 	for _, c := range rep.Router.Connections {
-		if c.State == "established" && len(established) < maxPeers {
+		if c.State == report.StateEstablished && len(established) < maxPeers {
 			established = append(established, c)
 		}
 	}

@@ -101,7 +101,7 @@ func (s *Service) Measured(ctx context.Context, pings int) report.Report {
 // establishedPeers returns the hosts whose tunnels work.
 func establishedPeers(rep report.Report) (ids []peer.ID) {
 	for _, c := range rep.Router.Connections {
-		if id, err := peer.ParseID(c.Peer); err == nil && c.State == "established" {
+		if id, err := peer.ParseID(c.Peer); err == nil && c.State == report.StateEstablished {
 			ids = append(ids, id)
 		}
 	}
@@ -112,7 +112,7 @@ func establishedPeers(rep report.Report) (ids []peer.ID) {
 func pingable(rep report.Report, names directory.Directory, name string) (to pingTarget, err error) {
 	var found []report.Peer
 	for _, p := range rep.Router.Peers {
-		byNickname := p.Nickname == name && p.State != "evicted"
+		byNickname := p.Nickname == name && p.State != report.PeerEvicted
 		if p.ID == name || byNickname {
 			found = append(found, p)
 		}

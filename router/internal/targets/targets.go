@@ -63,7 +63,7 @@ func New(m Mesh, file Store, log *slog.Logger) (*Book, error) {
 func (b *Book) List() []mesh.Target {
 	all, st, saved := b.mesh.Targets(), b.mesh.State(), *b.saved.Load()
 	for i, t := range all {
-		if t.Peer.IsZero() && t.State != "self" && !isOtherMesh(t.Reason) {
+		if t.Peer.IsZero() && t.State != mesh.TargetSelf && !isOtherMesh(t.Reason) {
 			all[i].Peer = memberAt(t, st, saved[t.Addr])
 		}
 	}

@@ -67,7 +67,7 @@ func (d *demo) awaitTunnels(ctx context.Context) error {
 			}
 			for _, other := range d.hosts {
 				if other != h && !slices.ContainsFunc(r.Router.Connections, func(c report.Connection) bool {
-					return c.Nickname == other.Name() && c.State == "established"
+					return c.Nickname == other.Name() && c.State == report.StateEstablished
 				}) {
 					return fmt.Sprintf("%s has no tunnel to %s", h.Name(), other.Name())
 				}

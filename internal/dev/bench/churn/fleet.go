@@ -90,7 +90,7 @@ func (f *fleet) awaitConnected(ctx context.Context) error {
 	return each(hosts, func(i int) error {
 		return await(f.nodes[i].Name()+" to connect", func() (bool, error) {
 			peers, err := f.nodes[i].peers(ctx)
-			down := func(p report.Peer) bool { return !p.Self && (p.State != "alive" || !p.Established) }
+			down := func(p report.Peer) bool { return !p.Self && (p.State != report.PeerAlive || !p.Established) }
 			return len(peers) == hosts && !slices.ContainsFunc(peers, down), err
 		})
 	})

@@ -166,12 +166,12 @@ func verify(ctx context.Context, _ options, sites []*site) error {
 		}
 		alive, direct := 0, 0
 		for _, p := range r.Router.Peers {
-			if p.State == "alive" && !p.Self {
+			if p.State == report.PeerAlive && !p.Self {
 				alive++
 			}
 		}
 		for _, c := range r.Router.Connections {
-			if c.State == "established" && c.Path == "direct" {
+			if c.State == report.StateEstablished && c.Path == "direct" {
 				direct++
 			}
 		}
