@@ -146,12 +146,15 @@ func (h *Host) setAll(c Config) error {
 	do(err)
 	free, _, _ := h.untracked(c) // asked again below
 	do(h.setTimeouts(c))         // before any connection is tracked
-	wanted := c
+	wanted, wasStale := c, h.Refusal().Stale || h.enforced == nil
 	c, refusal, err := h.setFilters(wanted, free)
 	do(err)
 	do(h.withhold(wanted, refusal))
 	if refusal.Stale {
 		return errors.Join(errs...)
+	}
+	if wasStale {
+		do(dropUnresolvedNeighbours())
 	}
 	do(h.tables.Reconcile(c.serviceTable())) // it restricts nothing
 	if !refusal.policy {                     // a stand-in may be all that filters the pods

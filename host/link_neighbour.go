@@ -42,11 +42,9 @@ func setNeighbours(c Config) error {
 		return err // reported by setBridge
 	}
 	want := c.neighbours()
-	have, err := rtnl.Dump(func() ([]netlink.Neigh, error) {
-		return netlink.NeighList(br.Attrs().Index, netlink.FAMILY_ALL)
-	})
+	have, err := listNeighbours(br)
 	if err != nil {
-		return fmt.Errorf("list neighbours on %s: %w", br.Attrs().Name, err)
+		return err
 	}
 	before := map[netip.Addr]string{}
 	for _, n := range have {
@@ -58,6 +56,32 @@ func setNeighbours(c Config) error {
 		before[a] = n.HardwareAddr.String()
 	}
 	return changeNeighbours(br, before, want)
+}
+
+// dropUnresolvedNeighbours discards the packets that wait on the bridge for a MAC address. Stale rules may have
+// admitted them for a container that has left, and the kernel would deliver them to the next one with its address.
+func dropUnresolvedNeighbours() error {
+	br, err := rtnl.FindLink(rtnl.Host, Bridge)
+	if br == nil || err != nil {
+		return err
+	}
+	have, err := listNeighbours(br)
+	for _, n := range have {
+		if a, ok := netip.AddrFromSlice(n.IP); ok && n.State&netlink.NUD_INCOMPLETE != 0 {
+			err = errors.Join(err, dropNeighbour(br, a.Unmap()))
+		}
+	}
+	return err
+}
+
+func listNeighbours(br netlink.Link) ([]netlink.Neigh, error) {
+	all, err := rtnl.Dump(func() ([]netlink.Neigh, error) {
+		return netlink.NeighList(br.Attrs().Index, netlink.FAMILY_ALL)
+	})
+	if err != nil {
+		return nil, fmt.Errorf("list neighbours on %s: %w", br.Attrs().Name, err)
+	}
+	return all, nil
 }
 
 // changeNeighbours writes the difference.

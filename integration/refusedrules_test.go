@@ -240,18 +240,25 @@ func refusedAttach(t *testing.T, l *refusalLab) {
 	l.sweepAddition(t, c)
 	l.sweepRemoval(t, c)
 
-	// The stale rules still admit the address without restrictions when the workload returns with some.
+	// The next attempt need not wait for the router's own retry.
+	l.returnsWithRules(t, l.workload(t, "early", "10.32.0.111"), func() { l.kernel.refuse(nil) })
+	// After that retry, packets that the stale rules have admitted may still wait for the address to resolve.
+	l.returnsWithRules(t, l.workload(t, "late", "10.32.0.112"), func() { l.recovers(t) })
+	w.receivedNothing(t)
+}
+
+// returnsWithRules attaches a workload with access rules while stale rules still admit its address without any.
+func (l *refusalLab) returnsWithRules(t *testing.T, w *workload, endRefusals func()) {
+	t.Helper()
 	l.kernel.refuse(nil)
-	open := l.workload(t, "open", "10.32.0.111")
-	do(t, l.h, "attach", open.addr+"/12", open.container)
+	do(t, l.h, "attach", w.addr+"/12", w.container)
 	l.kernel.refuse(nth(1, true))
-	mustSay(t, "detach", l.command("detach", open.container)(), "not enforced yet")
-	defer l.stranger.keepsSending(t, open.addr+":9")()
-	mustSay(t, "attach", l.command("attach", "--allow", refusalWeb, open.addr+"/12", open.container)(), "was not attached")
-	l.kernel.refuse(nil) // the next attempt does not wait for the router's own retry
-	do(t, l.h, "attach", "--allow", refusalWeb, open.addr+"/12", open.container)
-	holds(t, "attached again", allowed(l.web, open.addr+":80"), denied(l.stranger, open.addr+":80"))
-	open.receivedNothing(t)
+	mustSay(t, "detach", l.command("detach", w.container)(), "not enforced yet")
+	defer l.stranger.keepsSending(t, w.addr+":9")()
+	mustSay(t, "attach", l.command("attach", "--allow", refusalWeb, w.addr+"/12", w.container)(), "was not attached")
+	endRefusals()
+	do(t, l.h, "attach", "--allow", refusalWeb, w.addr+"/12", w.container)
+	holds(t, "attached again", allowed(l.web, w.addr+":80"), denied(l.stranger, w.addr+":80"))
 	w.receivedNothing(t)
 }
 
