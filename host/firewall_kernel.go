@@ -133,6 +133,9 @@ func LacksRules() bool {
 // ForbidsRewrites reports whether the kernel refuses rules that write to packet headers in this network namespace, as
 // recent kernels do in an unprivileged system container. See [Config.NoRewrites]. It changes no table.
 func ForbidsRewrites() bool {
+	if ownedByInitialUserNamespace() { // the transaction below waits for an RCU grace period
+		return false
+	}
 	socket, err := nft.Open()
 	if err != nil {
 		return false
@@ -148,6 +151,25 @@ func ForbidsRewrites() bool {
 	chain.Fill(conn, table)
 	conn.DelTable(table)
 	return errors.Is(nft.Flush(conn), unix.EPERM)
+}
+
+// initialUserNamespace is the inode number of the initial user namespace: PROC_USER_INIT_INO in the kernel.
+const initialUserNamespace = 0xEFFFFFFD
+
+// ownedByInitialUserNamespace reports whether this network namespace is known to be a privileged one.
+func ownedByInitialUserNamespace() bool {
+	network, err := unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return false
+	}
+	defer unix.Close(network)
+	owner, err := unix.IoctlRetInt(network, unix.NS_GET_USERNS)
+	if err != nil {
+		return false
+	}
+	defer unix.Close(owner)
+	var st unix.Stat_t
+	return unix.Fstat(owner, &st) == nil && st.Ino == initialUserNamespace
 }
 
 // kernelRelease returns the output of uname -r.

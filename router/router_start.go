@@ -124,11 +124,14 @@ func (r *Router) WaitJoined(ctx context.Context) error {
 	return err
 }
 
-// checkKernel returns an error if the kernel cannot hold weft's firewall. A check that cannot run is only a warning,
-// and so is any result while the rules of an earlier router are in place.
+// checkKernel returns an error if the kernel cannot hold weft's firewall. A check that cannot run is only a warning.
+// There is no check while the rules of an earlier router are in place, because it would prolong every restart.
 func (r *Router) checkKernel() error {
+	if !host.LacksRules() {
+		return nil
+	}
 	err := r.host.CheckKernel()
-	if errors.Is(err, errors.ErrUnsupported) && host.LacksRules() {
+	if errors.Is(err, errors.ErrUnsupported) {
 		return errors.Join(err, r.host.Lower()) // an earlier release may have left the links up without a firewall
 	}
 	if err != nil {
