@@ -132,7 +132,7 @@ func (r *reporter) recoveryNotices() []report.Notice {
 	}
 	return []report.Notice{{
 		Code:    report.NoticeStateLost,
-		Message: "this host started without its state file: " + statefile.Unrecoverable,
+		Message: "this host started without its state file: " + statefile.NotOnPeers,
 		Hint:    "add those that it had again; this notice ends when the router restarts",
 	}}
 }

@@ -198,7 +198,7 @@ func (sp *Space) NoticeDetails(shown func(container string) string) (out []repor
 	if d := sp.fresh.damaged(); d != "" {
 		add(report.NoticeStateCorrupt,
 			d+": this host recovers its ranges from its peers, and its containers keep their addresses; "+
-				statefile.Unrecoverable+"; a restore recovers whatever is still readable in the file, if anything",
+				statefile.NotOnPeers+"; a restore recovers whatever is still readable in the file, if anything",
 			"weft stop && "+statefile.RestoreTip(sp.o.StateDir)+"; weft launch --resume") // even if nothing is readable
 	}
 	sp.mu.Lock()

@@ -21,8 +21,8 @@ import (
 // Name is the state file's name. Files whose names begin with it were set aside.
 const Name = "state.db"
 
-// Unrecoverable tells the operator what only the state file holds.
-const Unrecoverable = "peers cannot restore this host's exposed addresses and published ports, routes, " +
+// NotOnPeers tells the operator what only the state file holds.
+const NotOnPeers = "peers cannot restore this host's exposed addresses and published ports, routes, " +
 	"WireGuard clients, static names or invitations"
 
 // openDB opens the state file. A corrupt file is set aside and replaced with an empty one, because peers have

@@ -17,5 +17,5 @@
 //  4. Package attach adopts the addresses of running containers, and reads the Docker networks and access rules from
 //     their own files.
 //  5. The router drops the targets that it has borrowed from the recovery file. Until it restarts, status lists what
-//     peers cannot restore: see statefile.Unrecoverable.
+//     peers cannot restore: see statefile.NotOnPeers.
 package membership
