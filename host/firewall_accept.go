@@ -183,7 +183,8 @@ func writeAccepts(log *slog.Logger, want map[iptablesChain][][]expr.Any, node bo
 	errs := []error{err}
 	for _, c := range chains {
 		mine := want[iptablesChain{c.Table.Family, c.Name}]
-		last, misplaced := node && (c.Table.Family == nftables.TableFamilyIPv4 || c.Name == "FORWARD"), false
+		last := node && (c.Table.Family == nftables.TableFamilyIPv4 || c.Name == "FORWARD")
+		var misplaced bool
 		place := atTop
 		switch {
 		case foreign.IsDockerUser(c.Chain):
