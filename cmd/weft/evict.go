@@ -28,7 +28,8 @@ The evicted hosts' addresses are taken over as by weft rmpeer, and --force has t
 same meaning. To bring back a host that was evicted by mistake, run
 weft reset --force on it and join with a new token.
 
---undo readmits, on this host only, hosts that were evicted by an untrusted host.
+--undo readmits, on this host only, hosts whose eviction was issued by a host that
+is evicted itself, such as a stolen one.
 weft status prints the command when it is needed.`,
 		Example: "  weft evict host3",
 		Args:    args(1, -1, "the hosts to evict"),
@@ -43,7 +44,7 @@ weft status prints the command when it is needed.`,
 		},
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "take over their addresses without a majority")
-	cmd.Flags().BoolVar(&undo, "undo", false, "readmit hosts that an untrusted host has evicted")
+	cmd.Flags().BoolVar(&undo, "undo", false, "readmit hosts whose eviction was issued by an evicted host")
 	return a.socketFlags(a.jsonFlag(cmd))
 }
 

@@ -36,14 +36,16 @@ networks, unless you pass --allow-overlap.
 By default, the host that creates a mesh owns the whole address range and gives
 parts of it to the others. --ipalloc-init selects another IPAM mode:
 
-  consensus=N   divide the range among the first N hosts or, as soon as an address
-                is needed, among those present if they are a majority
+  consensus=N   divide the range equally among the first N hosts; if an address is
+                needed earlier, among those present, once they are more than N/2
   seed=HOST,…   divide the range among the listed hosts
-  observer      never vote, and request addresses only when a container needs one
+  observer      request addresses only when a container needs one, and never vote
+                on the removal of dead hosts
 
 consensus=N and seed apply when the mesh is created; joining hosts adopt the mesh's
-mode. The setting persists across launches. To turn an observer into a regular
-host, run weft set --ipalloc-init consensus.
+mode. observer applies only to this host, which must join an existing mesh. Unlike
+other flags, --ipalloc-init stays in effect when a later launch omits it. To turn an
+observer into a regular host, run weft set --ipalloc-init consensus.
 
 A launch saves its flags, and names any saved flag that it drops. --resume, which
 is used at boot, reuses the saved flags and peers. Flags that you pass with it

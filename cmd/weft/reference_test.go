@@ -52,8 +52,11 @@ Every flag has an environment variable, listed next to it below. In order of pre
 1. The command line.
 2. The environment.
 3. The configuration file, '/etc/default/weft'.
-4. With 'weft launch --resume', the flags saved by the last launch without '--resume', and by 'weft set' since. A saved
-   flag that overrode an entry in the configuration file keeps doing so until that entry gets a new value.
+4. With 'weft launch --resume', the flags saved by the last launch without '--resume', and by 'weft set' since.
+
+There is one exception: a saved flag that overrode an entry in the configuration file keeps doing so until that entry
+gets a new value. If the file has 'WEFT_MTU=1400' and you run 'weft set --mtu 1300', the MTU stays 1300 across restarts,
+until you change the value in the file.
 
 'weft settings' shows the result, and 'weft set' changes a setting.
 
@@ -77,12 +80,12 @@ These variables have no flag:
 | 'WEFT_PEERS' | Peers for a 'weft launch' without arguments, separated by spaces or commas. |
 | 'WEFT_CIDR' | Set on a container ('docker run -e') to request addresses through the Docker API proxy. |
 | 'DOCKER_HOST' | Address of the Docker API, unless '--docker-api' is set. |
-
-## Commands
-
-| Command | Description |
-|---|---|
 `
+
+// commonFlags are the flags that most commands have. The reference describes them once.
+var commonFlags = []string{"json", "run-dir"}
+
+const flagTableHeader = "\n| Flag | Variable | Default | Description |\n|---|---|---|---|\n"
 
 // reference renders docs/cli.md.
 func reference(root *cobra.Command) string {
@@ -96,6 +99,8 @@ func reference(root *cobra.Command) string {
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, strings.ReplaceAll(referenceIntro, "'", "`"), variableList(settings.DirFlags), variableList(settings.EmptyDisables))
+	b.WriteString(commonFlagSection(commands))
+	b.WriteString("\n## Commands\n\n| Command | Description |\n|---|---|\n")
 	for _, c := range commands {
 		fmt.Fprintf(&b, "| [`weft %s`](#weft-%s) | %s |\n",
 			commandName(c), strings.ReplaceAll(commandName(c), " ", "-"), markdown(c.Short))
@@ -128,29 +133,55 @@ func variableList(flags []string) string {
 	return strings.Join(names[:len(names)-1], ", ") + " and " + names[len(names)-1]
 }
 
+// commonFlagSection describes commonFlags, and names the commands that lack them.
+func commonFlagSection(commands []*cobra.Command) string {
+	var rows, exceptions strings.Builder
+	for _, name := range commonFlags {
+		var common *pflag.Flag
+		var without []string
+		for _, c := range commands {
+			if f := c.Flag(name); f != nil && !f.Hidden {
+				common = f
+			} else {
+				without = append(without, "`"+commandName(c)+"`")
+			}
+		}
+		rows.WriteString(flagRow(common))
+		fmt.Fprintf(&exceptions, "\nThese commands have no `--%s`: %s.\n", name, strings.Join(without, ", "))
+	}
+	const intro = "\n## Common flags\n\nMost commands take these flags, which their sections do not repeat.\n"
+	return intro + flagTableHeader + rows.String() + exceptions.String()
+}
+
+// flagTable lists the flags of a command, except those that the reference describes elsewhere.
 func flagTable(c *cobra.Command) string {
 	var rows strings.Builder
 	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
-		if _, repeated := f.Annotations[asInLaunch]; repeated || f.Hidden || f.Name == "help" {
+		_, repeated := f.Annotations[asInLaunch]
+		if repeated || f.Hidden || f.Name == "help" || slices.Contains(commonFlags, f.Name) {
 			return
 		}
-		value, usage := pflag.UnquoteUsage(f)
-		name := strings.TrimSpace("--" + f.Name + " " + value)
-		if f.Shorthand != "" {
-			name = "-" + f.Shorthand + ", " + name
-		}
-		def := ""
-		if !slices.Contains([]string{"", "false", "0", "0s", "[]"}, f.DefValue) {
-			def = "`" + f.DefValue + "`"
-		} else if before, after, ok := strings.Cut(usage, " (default "); ok {
-			usage, def = before, markdown(strings.TrimSuffix(after, ")"))
-		}
-		fmt.Fprintf(&rows, "| `%s` | `%s` | %s | %s |\n", name, settings.EnvName(f.Name), def, markdown(usage))
+		rows.WriteString(flagRow(f))
 	})
 	if rows.Len() == 0 {
 		return ""
 	}
-	return "\n| Flag | Variable | Default | Description |\n|---|---|---|---|\n" + rows.String()
+	return flagTableHeader + rows.String()
+}
+
+func flagRow(f *pflag.Flag) string {
+	value, usage := pflag.UnquoteUsage(f)
+	name := strings.TrimSpace("--" + f.Name + " " + value)
+	if f.Shorthand != "" {
+		name = "-" + f.Shorthand + ", " + name
+	}
+	def := ""
+	if !slices.Contains([]string{"", "false", "0", "0s", "[]"}, f.DefValue) {
+		def = "`" + f.DefValue + "`"
+	} else if before, after, ok := strings.Cut(usage, " (default "); ok {
+		usage, def = before, markdown(strings.TrimSuffix(after, ")"))
+	}
+	return fmt.Sprintf("| `%s` | `%s` | %s | %s |\n", name, settings.EnvName(f.Name), def, markdown(usage))
 }
 
 var codeWord = regexp.MustCompile(`--[a-z][a-z0-9-]*(=[A-Z]+)?|\b(WEFT|DOCKER)_[A-Z_]+|\{\{.*?\}\}`)

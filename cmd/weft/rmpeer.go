@@ -22,7 +22,8 @@ func newRmpeerCmd(a *app) *cobra.Command {
 		Long: `Takes over the address ranges of hosts that have failed permanently. A peer_id is a
 nickname or a peer ID. The host must have been unreachable for a minute, and a
 majority of the hosts that own addresses must agree that it has failed. If several
-hosts are dead, list them all, because one takeover may depend on another.
+hosts are dead, list them all, because a takeover waits for other unreachable hosts
+until they return or are removed too.
 
 Remove only hosts that are really down. A host behind a network partition keeps
 using its addresses, which are then allocated twice. The same applies to any host

@@ -16,7 +16,7 @@ that shares no name with another is listed once, under its shortest name.
 
 With names, it lists each replica with its host, address, ports and state:
 healthy, unhealthy (starting, stopping or failing its health check), unreachable
-(its host is), or unknown (the router on its host is down).`,
+(its host has failed or stopped), or unknown (the router on its host is down).`,
 		Example: `  weft services
   weft services api
   weft services --json`,

@@ -34,7 +34,7 @@ resume with. Secrets are not shown. The source is one of:
   file           /etc/default/weft
   mesh           the host that created the mesh
   command-line   a flag of this router that is not among the saved ones
-  environment    the same for a variable, as in a container
+  environment    an unsaved environment variable of this router, as in a container
   api            PUT /log-level`,
 		Example: `  weft settings
   weft settings | grep -v 'default$'`,

@@ -26,7 +26,7 @@ func newStatusCmd(a *app) *cobra.Command {
   connections  tunnels, with the reason for any that are down
   peers        members of the mesh
   dns          DNS records, with their address, container and host;
-               weave:extern marks a record without a container
+               weave:extern marks a record without a container, as in Weave Net
   ipam         each host's share of the address range
   routes       prefixes outside the mesh, their gateways, and why any is not in use
 

@@ -42,7 +42,8 @@ dual-stack, the addresses in use, and the hosts that have them. A network that w
 created without a subnet is unassigned until its first container starts, and only
 its own host lists it until then.
 
-IN USE counts all addresses on this host, and those with a DNS name on the others.
+IN USE counts every address that is in use on this host. On other hosts, it counts
+only the addresses that have a DNS name.
 A list that does not fit ends in +N; --json has all of it.`)
 }
 

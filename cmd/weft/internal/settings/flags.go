@@ -41,7 +41,7 @@ func (f *Flags) Define(fs *pflag.FlagSet) {
 	fs.StringVar(&f.Token, "token", "", "join token of the mesh")
 	fs.StringVar(&f.TokenFile, "token-file", "", "file containing the join token, or - for stdin")
 	fs.BoolVar(&o.WeakPassword, "weak-password", false, "accept a password that is easy to guess")
-	fs.StringVar(&o.PeerName, "name", "", "display name of this host; overrides --nickname")
+	fs.StringVar(&o.PeerName, "name", "", "same as --nickname, which it overrides if both are set")
 	fs.StringVar(&o.Nickname, "nickname", "", "nickname of this host (default the hostname)")
 	fs.StringVar(&o.Host, "host", "", "IP address to listen on for joining hosts (default all)")
 	fs.IntVar(&o.Port, "port", router.DefaultPort, "port for joins (TCP) and tunnels (UDP)")
@@ -55,7 +55,7 @@ func (f *Flags) Define(fs *pflag.FlagSet) {
 	fs.StringVar(&o.Init, "ipalloc-init", "",
 		"IPAM mode: consensus[=N], seed=HOST,… or observer (default the last mode used)")
 	fs.BoolVar(&o.Ephemeral, "ephemeral", false,
-		"never vote, and be removed from the mesh automatically after --ephemeral-timeout")
+		"have this host removed once it is absent for --ephemeral-timeout; it never votes on removals")
 	fs.DurationVar(&o.EphemeralTimeout, "ephemeral-timeout", router.DefaultEphemeralTimeout,
 		"absence after which an --ephemeral host is removed, at least 1m")
 	fs.BoolVar(&o.Node, "node", false,
