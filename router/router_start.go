@@ -92,6 +92,9 @@ func (r *Router) start(ctx context.Context) error {
 	// Other errors of the first reconciliation concern single containers or routes; they are logged, and the loop
 	// retries.
 	r.launch.dnsErr = dnsListenError(r.reconciler.reconcile(ctx))
+	if r.host.Refusal().Cause != nil && r.launch.kernelErr == nil {
+		r.launch.kernelErr = r.host.CheckKernel() // names the missing module, if checkKernel has skipped the check
+	}
 	return nil
 }
 
