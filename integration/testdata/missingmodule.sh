@@ -84,6 +84,7 @@ is_up weft && is_up weftwg || fail "a link is still down"
 
 echo "== a resume continues if the kernel check cannot run"
 end_router
+nft flush ruleset # with its chains in place, a resume needs no check
 echo 0 >/proc/sys/user/max_net_namespaces
 weft launch --resume 2>&1 | grep 'cannot check whether the kernel' || fail "the launch does not warn"
 pings stranger "$web" || fail "web is unreachable"
