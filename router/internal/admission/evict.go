@@ -51,7 +51,8 @@ func (s Service) postEvict(ctx context.Context, q *api.Request) (any, error) {
 	}
 	for _, a := range s.Mesh.Arrivals(time.Now().Add(-recentJoins)) {
 		if !s.HasLeft(a.ID) {
-			out.Joined = append(out.Joined, routerclient.Join{Peer: a.ID.String(), Nickname: a.Nickname, At: a.At.UTC()})
+			join := routerclient.Join{Peer: a.ID.String(), Nickname: a.Nickname, At: a.At.UTC()}
+			out.Joined = append(out.Joined, join)
 		}
 	}
 	return out, s.Pass(ctx) // its tunnel is gone when this returns
