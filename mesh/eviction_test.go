@@ -157,7 +157,7 @@ func TestEvictionByEvictedHostDoesNotSpread(t *testing.T) {
 		if err := away.mesh.UndoEviction(lost.id.ID()); err == nil {
 			t.Error("a final eviction was undone")
 		}
-		away.runAdvice(away.notices(), "all hosts, or ")
+		away.runAdvice(away.notices(), "all hosts. If not, run ")
 		w.within(time.Minute, "one mesh", func() bool { return agree(a, b, away) && !strings.Contains(away.notices(), "disputed") })
 	})
 }
@@ -186,7 +186,7 @@ func TestMutualEviction(t *testing.T) {
 				away.runAdvice(b.notices(), "("+away.name+"): ")
 				if victims > 1 {
 					w.within(2*time.Minute, "the remaining dispute", func() bool { return strings.Contains(away.notices(), "disputed") })
-					away.runAdvice(away.notices(), "all hosts, or ")
+					away.runAdvice(away.notices(), "all hosts. If not, run ")
 				}
 				w.within(2*time.Minute, "one mesh, and no report", func() bool {
 					return agree(a, b, away) && !strings.Contains(a.notices()+b.notices()+away.notices(), " eviction: ")
