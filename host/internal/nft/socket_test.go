@@ -54,9 +54,7 @@ func eachWriter(t *testing.T, f func(*testing.T, *Writer)) {
 			enterNamespace(t)
 			w := NewWriter(slog.New(slog.DiscardHandler), func(Table) bool { return false })
 			if owned {
-				if err := w.Own(); err != nil {
-					t.Skip(err)
-				}
+				own(t, w)
 				defer w.Release()
 			}
 			f(t, w)
@@ -90,9 +88,7 @@ func TestUnansweredRequestTimesOut(t *testing.T) {
 func TestTimeoutKeepsOwnership(t *testing.T) {
 	enterNamespace(t)
 	w := NewWriter(slog.New(slog.DiscardHandler), func(Table) bool { return false })
-	if err := w.Own(); err != nil {
-		t.Skip(err)
-	}
+	own(t, w)
 	defer w.Release()
 	first, second := sampleTable(1, 1), sampleTable(1, 2)
 	if err := w.Reconcile(first); err != nil {
@@ -185,5 +181,17 @@ func TestRefusalHidesLaterTimeouts(t *testing.T) {
 	_, err := sampleTable(3, 1).Write(conn, KernelTable{})
 	if replies == 0 || !errors.Is(err, unix.ENOMEM) || errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("after %d timeouts, the write returns %v", replies, err)
+	}
+}
+
+// own makes w the owner of its tables. It skips the test only on a kernel that lacks table ownership.
+func own(t *testing.T, w *Writer) {
+	t.Helper()
+	err := w.Own()
+	if errors.Is(err, errors.ErrUnsupported) {
+		t.Skip(err)
+	}
+	if err != nil {
+		t.Fatal(err)
 	}
 }
