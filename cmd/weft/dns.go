@@ -47,8 +47,10 @@ func newDNSAddCmd(a *app) *cobra.Command {
 --cname, it is an alias (CNAME) for another name. A name that starts with "*." is a
 wildcard, which matches all names in that domain that have no record of their own.
 
-With --check, this host probes addresses outside the mesh every 2 s. An address that
-fails three times in a row is left out of answers while the name has a healthy one.
+With --check, this host probes addresses outside the mesh every 2 s. The first probe
+decides whether an address starts as healthy. After that, three failures in a row
+make it unhealthy, and one success makes it healthy. An unhealthy address is left
+out of answers while the name has a healthy one.
 Adding the record again replaces its check, or removes it if --check is omitted.
 
 ` + nameForms,

@@ -70,7 +70,8 @@ subnet), or net:default.`,
 		"send a PROXY protocol header of this version (v1 or v2) to the backends of --publish")
 	cmd.Flags().StringSliceVar(&route.Prefixes, "route", nil, "advertise a prefix that this host reaches (repeatable)")
 	cmd.Flags().StringSliceVar(&route.Networks, "network", nil,
-		"networks that may use --route, by name or subnet (default weft, or those that the route has)")
+		"networks that may use --route, by name or subnet "+
+			"(default weft for a new route; an existing route keeps its networks)")
 	// -h means --fqdn, as in dns-add.
 	cmd.Flags().Bool("help", false, "help for "+cmd.Name())
 	return a.socketFlags(a.jsonFlag(cmd))

@@ -24,11 +24,12 @@ host[:port] also requires the mesh secret, as a token or a password.
 To bootstrap a mesh unattended, run the same command with the same password and
 peers on all hosts, in any order. The first peer listed creates the mesh once a
 majority of the peers are running and none is in a mesh; the others wait for it.
-Tokens cannot be used for this, because only an existing mesh issues them.
+Use a password rather than a token, because only an existing mesh issues tokens.
 
 Other users can see the command line, so pass secrets in a file (--token-file or
 --password-file, with "-" for stdin), in WEFT_TOKEN or WEFT_PASSWORD, or at a prompt
-(--password -). A weak password is rejected unless you pass --weak-password.
+(give --password the value "-"). A weak password is rejected unless you pass
+--weak-password.
 
 weft refuses to create or join a mesh whose address range overlaps this host's
 networks, unless you pass --allow-overlap.
@@ -45,7 +46,7 @@ parts of it to the others. --ipalloc-init selects another IPAM mode:
 consensus=N and seed apply when the mesh is created; joining hosts adopt the mesh's
 mode. observer applies only to this host, which must join an existing mesh. Unlike
 other flags, --ipalloc-init stays in effect when a later launch omits it. To turn an
-observer into a regular host, run weft set --ipalloc-init consensus.
+observer into a regular host, run "weft set --ipalloc-init consensus".
 
 A launch saves its flags, and names any saved flag that it drops. --resume, which
 is used at boot, reuses the saved flags and peers. Flags that you pass with it

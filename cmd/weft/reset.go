@@ -34,7 +34,7 @@ func newResetCmd(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reset [--force]",
 		Short: "Leave the mesh and remove all weft state from this host",
-		Long: `Transfers this host's address ranges to another member, then removes all
+		Long: `Transfers this host's address space to another member, then removes all
 interfaces, rules, routes and files that weft created, including the host's
 identity. It does not ask for confirmation. Run it before you uninstall weft.
 
@@ -58,7 +58,7 @@ state may be stale. The ranges are then unusable until weft rmpeer reclaims them
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "reset even if no host can take over the address ranges")
+	cmd.Flags().BoolVar(&force, "force", false, "reset even if no host can take over the address space")
 	cmd.Flags().BoolVar(&noStart, "no-start", false, "do not start a router to leave the mesh if none is running")
 	cmd.Flags().StringVar(&stateDir, "state-dir", router.DefaultStateDir, "directory of the router's state")
 	return a.socketFlags(cmd)

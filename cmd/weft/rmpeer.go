@@ -18,12 +18,12 @@ func newRmpeerCmd(a *app) *cobra.Command {
 	var olderThan time.Duration
 	cmd := &cobra.Command{
 		Use:   "rmpeer [--force] (peer_id… | --dead [--older-than D])",
-		Short: "Remove dead hosts and reclaim their address ranges",
-		Long: `Takes over the address ranges of hosts that have failed permanently. A peer_id is a
+		Short: "Remove dead hosts and reclaim their address space",
+		Long: `Takes over the address space of hosts that have failed permanently. A peer_id is a
 nickname or a peer ID. The host must have been unreachable for a minute, and a
-majority of the hosts that own addresses must agree that it has failed. If several
-hosts are dead, list them all, because a takeover waits for other unreachable hosts
-until they return or are removed too.
+majority of the voters must agree that it has failed. The voters are up to 32 of
+the hosts that own addresses. If several hosts are dead, list them all, because a
+takeover waits for other unreachable hosts until they return or are removed too.
 
 Remove only hosts that are really down. A host behind a network partition keeps
 using its addresses, which are then allocated twice. The same applies to any host

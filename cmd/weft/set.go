@@ -76,7 +76,8 @@ prints what to change there.`,
 		f.Annotations = map[string][]string{asInLaunch: nil}
 		cmd.Flags().AddFlag(f)
 	})
-	cmd.Flags().StringSliceVar(&reset, "reset", nil, "return these comma-separated `settings` to their defaults")
+	cmd.Flags().StringSliceVar(&reset, "reset", nil,
+		"return these comma-separated `settings` to their values in the configuration file, or else their defaults")
 	cmd.Flags().StringVar(&stateDir, "state-dir", router.DefaultStateDir, "directory of the router's state")
 	return a.socketFlags(a.jsonFlag(cmd))
 }
