@@ -165,6 +165,27 @@ func TestPage(t *testing.T) {
 	r.stop()
 }
 
+// The table shows each host's release on one line, and the host's card adds the commit.
+func TestVersionIsNotWrapped(t *testing.T) {
+	ctx := browser.Start(t, browser.Window{Width: 1360, Height: 680})
+	report := generated(7, 7, 0)
+	for i := range report.Router.Peers {
+		report.Router.Peers[i].Version = "0.10.0+38dcdd2e-dirty"
+	}
+	r := newRouter(t, report)
+	r.run(t)
+	defer func() { r.stop() }()
+	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr))
+	browser.Await(t, ctx, `[...document.querySelectorAll("#hosts td.version")].filter((cell) => {
+		const text = document.createRange();
+		text.selectNodeContents(cell);
+		const oneLine = text.getClientRects().length === 1;
+		return cell.innerText === "0.10.0" && oneLine && cell.scrollWidth <= cell.clientWidth;
+	}).length === 7`)
+	browser.Do(t, ctx, chromedp.Click(`#hosts td.host a`))
+	browser.Await(t, ctx, `document.querySelector("#card").innerText.includes("0.10.0+38dcdd2e-dirty")`)
+}
+
 // The names of hosts and containers are shown literally.
 func TestNamesAreEscaped(t *testing.T) {
 	ctx := browser.Start(t, browser.Window{Width: 390, Height: 800})

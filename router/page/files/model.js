@@ -78,6 +78,7 @@ export function lists(picture, traffic, now) {
       ...reached(h.Way, h.Link, why, traffic.of(id, h.Link, now)),
       containers: (picture.Containers[id] ?? []).filter((c) => c.Health !== "stopped").length,
       version: h.Peer.Version ?? "",
+      release: (h.Peer.Version ?? "").split("+")[0], // without the commit
       ...contact(h),
       percent: h.Share?.Percent ?? 0,
       endpoints: (h.Peer.Endpoints ?? []).join(" "),

@@ -81,7 +81,7 @@ const tables = {
     ...ofPath,
     ...ofTraffic("figure extra"),
     { title: "Containers", text: (h) => String(h.containers), value: (h) => h.containers, class: "figure extra" },
-    { title: "Version", text: (h) => h.version, class: "extra" },
+    { title: "Version", text: (h) => h.release, class: "version extra" },
     { title: "Last contact", text: (h) => h.lastContact, value: (h) => h.lastContactAt, class: "contact minor" },
   ], render),
   networks: new Table(at("networks"), ofNetwork, render),
