@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"net"
@@ -34,6 +35,11 @@ func TestMain(m *testing.M) {
 	if os.Getenv(supervisedVar) != "" {
 		fmt.Fprintln(os.Stderr, execSupervised(os.Args[1:]))
 		os.Exit(1)
+	}
+	flag.Parse()
+	if !testenv.HeavyRequested() && flag.Lookup("test.list").Value.String() == "" {
+		fmt.Println("skipping the integration tests: run `make test test-system` as root, or select tests with -run")
+		return
 	}
 	code, err := run(m)
 	if err != nil {

@@ -225,7 +225,7 @@ func churn(hosts, steps int) (worst []int, mean []float64) {
 // After long churn a host has few allowed IPs, and their number stops growing, because adjacent blocks merge. Donors
 // are chosen at random, so the maximum over ten hosts fluctuates, and rises for about 30,000 steps.
 func TestFragmentationStaysBounded(t *testing.T) {
-	testenv.Slow(t)
+	testenv.Heavy(t)
 	worst, mean := churn(10, churnSteps)
 	t.Logf("allowed IPs per host after each tenth: worst %v, mean %.1f", worst, mean)
 	// Medians, because a burst that merges again is no growth. The limit on the worst host bounds the bursts.

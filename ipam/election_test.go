@@ -113,7 +113,7 @@ func (w *electionWorld) decided() []Value {
 // one of each other host's votes, or none, regardless of what it saw before. That covers lost, late, duplicated and
 // reordered votes, and crashes after which only the disk remains. Any host may reject others' values at any time.
 func TestElectionExhaustively(t *testing.T) {
-	testenv.Slow(t)
+	testenv.Heavy(t)
 	accepted := func(vs []Vote) bool { return len(vs) > 0 && vs[len(vs)-1].Accepted != Ballot{} }
 	first := &electionWorld{ballots: ballots}
 	for i := range 3 {

@@ -45,7 +45,7 @@ const (
 // fails if a result exceeds its limit. BENCH_HOSTS="3 50" selects other sizes; above 200 hosts, only convergence
 // and the idle mesh are measured. `make test` runs it with 3 and 25 hosts and fewer samples.
 func TestBench(t *testing.T) {
-	testenv.Slow(t)
+	testenv.Heavy(t)
 	noRace(t)
 	sizes, s := os.Getenv("BENCH_HOSTS"), samples{writes: 1000, rounds: 10, slack: 1}
 	if sizes == "" {

@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"testing"
 	"time"
+
+	"weft/internal/dev/testenv"
 )
 
 // watchedDisk records how many bytes are in memory but not yet on disk.
@@ -33,6 +35,7 @@ func TestBulkSyncWaitsForDisk(t *testing.T) {
 	if testing.Short() {
 		t.Skip("creates and verifies 100,000 signatures")
 	}
+	testenv.Heavy(t)
 	bubble(t, func(t *testing.T, w *world) {
 		const records, each = 100_000, 4000
 		w.log = slog.New(slog.DiscardHandler)

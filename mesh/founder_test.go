@@ -109,7 +109,7 @@ func founding(bs ...*box) (f Founding, same bool) {
 // their start order and of network faults. They form one mesh once the network works and a majority lists the same
 // host first.
 func TestSamePeerListCreatesOneMesh(t *testing.T) {
-	testenv.Slow(t)
+	testenv.Heavy(t)
 	noRace(t)
 	seeds := testenv.Seeds(t, 60)
 	for _, seed := range seeds {

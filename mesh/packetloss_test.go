@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"weft/internal/dev/simnet"
+	"weft/internal/dev/testenv"
 )
 
 // falseFailures watches healthy hosts for the given time. It returns how often one saw another as failed, and the
@@ -79,6 +80,9 @@ func TestPacketLossCausesNoFalseFailures(t *testing.T) {
 			continue
 		}
 		t.Run(fmt.Sprintf("%d hosts %.0f%%", c.hosts, 100*c.loss), func(t *testing.T) {
+			if c.hosts > 10 {
+				testenv.Heavy(t)
+			}
 			bubble(t, func(t *testing.T, w *world) {
 				w.log = slog.New(slog.DiscardHandler)
 				bs := w.meet(c.hosts)

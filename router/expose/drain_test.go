@@ -9,11 +9,13 @@ import (
 	"testing"
 	"time"
 
+	"weft/internal/dev/testenv"
 	"weft/internal/limit"
 )
 
 // While it drains, a port ignores new connections and serves the open ones.
 func TestDrain(t *testing.T) {
+	testenv.NeedRoot(t) // recent kernels let only root attach a filter to a TCP socket
 	var config net.ListenConfig
 	config.SetMultipathTCP(false)
 	l, err := config.Listen(t.Context(), "tcp", "127.0.0.1:0")

@@ -7,10 +7,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"weft/internal/dev/testenv"
 )
 
 // Another program on the port must not stop the router, and weft status reports it.
 func TestPortInUseIsReported(t *testing.T) {
+	testenv.NeedRoot(t) // Run opens a packet socket first
 	c, err := net.ListenUDP("udp6", &net.UDPAddr{})
 	if err != nil {
 		t.Fatal(err)

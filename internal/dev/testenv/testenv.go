@@ -3,6 +3,7 @@
 package testenv
 
 import (
+	"flag"
 	"os"
 	"strconv"
 	"testing"
@@ -15,6 +16,21 @@ func Slow(t testing.TB) {
 	t.Helper()
 	if isSet("WEFT_QUICK") {
 		t.Skip("too slow for make check")
+	}
+}
+
+// HeavyRequested reports whether to run the tests that take minutes, which a plain `go test ./...` omits. They run if
+// -run selects tests by name, or if WEFT_HEAVY is set, as in scripts/test.sh. Call it after flag.Parse.
+func HeavyRequested() bool {
+	return isSet("WEFT_HEAVY") || flag.Lookup("test.run").Value.String() != ""
+}
+
+// Heavy skips a long simulation unless HeavyRequested. Such tests count as Slow.
+func Heavy(t testing.TB) {
+	t.Helper()
+	Slow(t)
+	if !HeavyRequested() {
+		t.Skip("a long simulation: select it with -run, or set WEFT_HEAVY=1")
 	}
 }
 
