@@ -34,7 +34,11 @@ func TestPackages(t *testing.T) {
 				t.Errorf("%s lacks %s:\n%s", file, want, files)
 			}
 		}
+		if strings.Contains(string(files), "/.git") {
+			t.Errorf("%s contains a file of Git:\n%s", file, files)
+		}
 	}
+	checkRPMFileFlags(t, onlyFile(t, dist+"/*.rpm"))
 	if out, err := command(dir, dir+"/bin/weft", "version"); err != nil || !strings.HasPrefix(string(out), "weft "+thisRelease(t)) {
 		t.Errorf("the unpacked binary does not call itself %s: %v\n%s", thisRelease(t), err, out)
 	}
@@ -42,6 +46,28 @@ func TestPackages(t *testing.T) {
 	unit, err := os.ReadFile(dir + "/lib/systemd/system/weft.service")
 	if !strings.Contains(string(unit), "ExecStart=/usr/local/bin/weft ") {
 		t.Errorf("the archive's unit has the wrong ExecStart: %v\n%s", err, unit)
+	}
+}
+
+// checkRPMFileFlags checks that an RPM marks its documentation and its licence, and nothing else.
+func checkRPMFileFlags(t *testing.T, file string) {
+	t.Helper()
+	out, err := command(".", "rpm", "-qp", "--queryformat", "[%{FILEMODES:perms},%{FILEFLAGS:fflags},%{FILENAMES}\n]", file)
+	if err != nil || !strings.Contains(string(out), "-rw-r--r--,l,/usr/share/licenses/weft/LICENSE\n") {
+		t.Errorf("the RPM has no licence: %v\n%s", err, out)
+	}
+	for _, m := range regexp.MustCompile(`(?m)^-.*,(\w*),(/.*)$`).FindAllStringSubmatch(string(out), -1) {
+		flags, path := m[1], m[2]
+		want := ""
+		switch {
+		case strings.HasPrefix(path, "/usr/share/doc/"), strings.HasPrefix(path, "/usr/share/man/"):
+			want = "d"
+		case strings.HasPrefix(path, "/usr/share/licenses/"):
+			want = "l"
+		}
+		if flags != want {
+			t.Errorf("%s has the RPM flags %q, want %q", path, flags, want)
+		}
 	}
 }
 

@@ -13,8 +13,6 @@ description: |
   hosts, without a central server or database.
 license: Apache-2.0
 recommends: [wireguard-tools]
-contents:
-  - { src: "${TREE}", dst: /, type: tree, expand: true }
 scripts:
   postinstall: packaging/postinst
   preremove: packaging/prerm
@@ -26,3 +24,5 @@ overrides:
       postremove: packaging/postrm # only dpkg can purge
   rpm:
     depends: [/bin/sh] # for the scripts
+contents: # last, because scripts/package.sh appends the RPM's documentation
+  - { src: "${TREE}", dst: /, type: tree, expand: true }

@@ -21,10 +21,24 @@ compile() {
 		CGO_ENABLED=0 go build -trimpath -ldflags "-s -w -X main.commit=$commit" -o "$1" ./cmd/weft
 	fi
 }
+# rpm_extras completes the RPM's tree, and prints nfpm's entries for the files that RPM marks as documentation or licence.
+# nfpm cannot mark a file in a tree, so those files move out of it.
+rpm_extras() {
+	local marked=$DESTDIR-marked file type
+	install -D -m 644 packaging/weft.preset "$DESTDIR/usr/lib/systemd/system-preset/90-weft.preset"
+	mkdir -p "$DESTDIR/usr/share/licenses/weft"
+	mv "$DESTDIR/usr/share/doc/weft/copyright" "$DESTDIR/usr/share/licenses/weft/LICENSE"
+	(cd "$DESTDIR" && find usr/share/{doc,man,licenses} -type f | sort) | while read -r file; do
+		case $file in usr/share/licenses/*) type=license ;; *) type=doc ;; esac
+		install -D -m 644 "$DESTDIR/$file" "$marked/$file"
+		rm "$DESTDIR/$file"
+		echo "  - { src: \"$marked/$file\", dst: \"/$file\", type: $type }"
+	done
+}
 compile "$build/twin"
 mkdir -p "$dist" "$build/packages"
 for arch in "$@"; do
-	GOARCH=$arch GOARM=7 compile "$build/weft"
+	GOARCH=$arch GOARM=6 compile "$build/weft" # Raspberry Pi OS installs armhf packages on ARMv6 too
 	for format in $formats; do
 		export DESTDIR=$build/$arch/$format PREFIX=/usr UNITDIR=/usr/lib/systemd/system ZSHDIR=
 		case $format in
@@ -38,7 +52,10 @@ for arch in "$@"; do
 				tar -C "$DESTDIR/usr/local" --owner 0 --group 0 --numeric-owner -T - \
 					-czf "$build/packages/weft-$version-linux-$arch.tar.gz"
 		else
-			TREE=$DESTDIR VERSION=$version PKGARCH=${arch/%arm/arm7} "$nfpm" package --config packaging/nfpm.yaml \
+			cp packaging/nfpm.yaml "$build/nfpm.yaml"
+			[ "$format" != rpm ] || rpm_extras >>"$build/nfpm.yaml"
+			# arm7 selects the names armhf and armv7hl.
+			TREE=$DESTDIR VERSION=$version PKGARCH=${arch/%arm/arm7} "$nfpm" package --config "$build/nfpm.yaml" \
 				--packager "$format" --target "$build/packages" >/dev/null
 		fi
 	done

@@ -29,6 +29,13 @@ sha256sum --check <<<"$identity"
 
 # The RPM package behaves the same. Its only unmet dependency is /bin/sh, which no RPM provides here.
 [ "$(rpm --install weft.rpm 2>&1 | awk '/is needed by/ { print $1 }')" = /bin/sh ]
+# Its preset enables the unit on a distribution that disables all others, unless the administrator's preset disables it.
+echo 'disable *' | install -D /dev/stdin /usr/lib/systemd/system-preset/99-default-disable.preset
+echo 'disable weft.service' | install -D /dev/stdin /etc/systemd/system-preset/10-weft.preset
+rpm --install --nodeps weft.rpm
+[ "$(systemctl is-enabled weft)" = disabled ]
+rpm --erase weft
+rm /etc/systemd/system-preset/10-weft.preset
 rpm --install --nodeps weft.rpm
 systemctl is-enabled weft
 systemctl start weft
