@@ -20,8 +20,8 @@ test-system) wanted=("${tests[@]}" "${debian_docker[@]}" tcpdump:tcpdump miniupn
 	nginx:nginx haproxy:haproxy curl:curl openssl:openssl /usr/bin/containerd:containerd
 	mmdebstrap:mmdebstrap dnsmasq:dnsmasq-base ssh:openssh-client setpriv:util-linux
 	ansible-playbook:ansible-core) ;;
-test-long) wanted=(mke2fs:e2fsprogs dbus-daemon:dbus-daemon /usr/lib/python3/dist-packages/dbus:python3-dbus
-	/usr/lib/python3/dist-packages/gi:python3-gi) ;; # for firewalld
+test-long) wanted=(mke2fs:e2fsprogs qemu-system-arm:qemu-system-arm qemu-arm:qemu-user
+	dbus-daemon:dbus-daemon /usr/lib/python3/dist-packages/{dbus:python3-dbus,gi:python3-gi}) ;; # for firewalld
 bench-dns) wanted=(dnsperf:dnsperf dnsmasq:dnsmasq-base unbound:unbound dig:dnsutils) ;;
 bench-kernel) wanted=("${tests[@]}" qemu-system-x86_64:qemu-system-x86) ;;
 bench-data)

@@ -18,6 +18,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -31,8 +32,8 @@ const Image = kernelDir + imageFile
 
 const imageFile = "/boot/vmlinuz-*"
 
-// SuiteKernel returns the directory into which scripts/kernels.sh unpacks the kernel of a Debian suite, such as trixie.
-// It has only the modules for networking.
+// SuiteKernel returns the directory into which scripts/kernels.sh unpacks the kernel of a Debian suite, such as trixie,
+// or trixie-arm64 for another architecture. It has only the modules for networking.
 func SuiteKernel(suite string) string { return "/var/cache/weft-test/kernels/" + suite }
 
 // Instruction is how far each instruction advances a guest's clock.
@@ -59,6 +60,9 @@ type Guest struct {
 
 	// Kernel is a result of SuiteKernel. If it is empty, the guest boots Image.
 	Kernel string
+	// Arch is Debian's name for the architecture of Kernel: amd64, which is the default, arm64 or armhf. An ARM guest
+	// cannot run Programs or be a ContainerHost, because both copy this machine's binaries.
+	Arch string
 	// LibrariesOf lists programs in Files whose shared libraries the guest needs too.
 	LibrariesOf []string
 	// ContainerHost runs Script on a system that can run Docker: see containerHostScript.
@@ -67,8 +71,10 @@ type Guest struct {
 
 func (g Guest) kernelDir() string { return cmp.Or(g.Kernel, kernelDir) }
 
-// initScript is the guest's init process. It writes the exit status to the second serial port, where kernel messages
-// cannot interleave with it.
+func (g Guest) arch() string { return cmp.Or(g.Arch, "amd64") }
+
+// initScript is the guest's init process. It writes the exit status to a second serial port, where kernel messages
+// cannot interleave with it. The kernel's command line sets STATUS_PORT.
 const initScript = `#!/bin/busybox sh
 /bin/busybox mkdir -p /bin /sbin /usr/bin /usr/sbin /etc /proc /sys /dev /run /tmp /root /var/lib
 /bin/busybox --install -s
@@ -82,7 +88,7 @@ ln -s /run /var/run
 ip link set lo up
 cd /root
 sh /script
-echo $? >/dev/ttyS1
+echo $? >/dev/$STATUS_PORT
 poweroff -f
 `
 
@@ -112,9 +118,13 @@ func Run(ctx context.Context, g Guest) (err error) {
 			err = fmt.Errorf("run guest: %w", err)
 		}
 	}()
+	m, known := machines[g.arch()]
+	if !known {
+		return fmt.Errorf("unknown architecture %q", g.Arch)
+	}
 	kernels, err := filepath.Glob(g.kernelDir() + imageFile)
 	if err == nil && len(kernels) == 0 {
-		err = fmt.Errorf("no kernel in %s: make deps-test-system or deps-bench-kernel gets it", g.kernelDir())
+		err = fmt.Errorf("no kernel in %s: make deps-test-long gets it", g.kernelDir())
 	}
 	if err != nil {
 		return err
@@ -131,12 +141,12 @@ func Run(ctx context.Context, g Guest) (err error) {
 	if g.MiB == 0 {
 		g.MiB = 1536
 	}
-	cmd := exec.CommandContext(ctx, "qemu-system-x86_64",
+	cmd := exec.CommandContext(ctx, m.emulator, slices.Concat(m.hardware, []string{
 		"-accel", "tcg,thread=single", "-icount", fmt.Sprintf("shift=%d,sleep=off", icountShift), "-rtc", "clock=vm",
-		"-cpu", "Nehalem", // the wider vector instructions of later CPUs are slow to emulate
 		"-smp", "1", "-m", fmt.Sprint(g.MiB), "-nodefaults", "-no-reboot", "-display", "none",
-		"-serial", "stdio", "-serial", "file:"+status,
-		"-kernel", kernels[0], "-initrd", initrd, "-append", "console=ttyS0 quiet panic=-1 mitigations=off "+marker)
+		"-chardev", "stdio,id=console", "-chardev", "file,id=status,path=" + status,
+		"-kernel", kernels[0], "-initrd", initrd, "-append", m.ports + " quiet panic=-1 mitigations=off " + marker,
+	})...)
 	cmd.Stdout, cmd.Stderr = g.Output, g.Output
 	cmd.WaitDelay = 5 * time.Second
 	// The kernel sends Pdeathsig when the thread that started QEMU exits. That kills QEMU even if a test timeout

@@ -21,7 +21,7 @@ func (g Guest) pack(to string) error {
 	}
 	defer f.Close()
 	a := archive{w: bufio.NewWriter(f), has: map[string]bool{"/": true}}
-	busybox, err := exec.LookPath("busybox")
+	busybox, err := g.busybox()
 	if err != nil {
 		return err
 	}
@@ -52,6 +52,14 @@ func (g Guest) pack(to string) error {
 		return fmt.Errorf("pack files: %w", err)
 	}
 	return f.Close()
+}
+
+// busybox returns the path of a busybox for the guest's architecture.
+func (g Guest) busybox() (string, error) {
+	if g.arch() == "amd64" {
+		return exec.LookPath("busybox")
+	}
+	return g.kernelDir() + "/busybox", nil
 }
 
 // archive is a cpio archive in the newc format (Linux,
