@@ -1,6 +1,6 @@
 # The weft image contains only two static binaries: weft, and weft-kube for the Kubernetes DaemonSet.
 #
-#   make image                             copies the binaries built on this machine; needs no registry
+#   make image                             compiles them on this machine, for GOARCH; needs no registry
 #   docker build --target source -t weft . builds them in a golang container; needs a registry
 #
 # The first stage is the target of `make image`; Docker without BuildKit stops there.

@@ -48,7 +48,7 @@ test-system: deps-test-system build ## all other tests: integration, upgrades, V
 	@$(TEST) browser long-simulations fuzz verdicts system uncached
 
 PKGARCH ?= amd64 arm64 arm
-deb: ## build Debian packages for amd64, arm64 and armv7 into dist/ (`make deb PKGARCH=amd64`)
+deb: ## build Debian packages for amd64, arm64 and armhf into dist/ (`make deb PKGARCH=amd64`)
 	./scripts/package.sh deb '$(COMMIT)' $(PKGARCH)
 
 install: bin/weft ## install bin/weft, its systemd unit, man page and shell completion (PREFIX, DESTDIR)
@@ -62,9 +62,9 @@ clean: ## remove build output
 packages: ## build .deb, .rpm and .tar.gz packages and their checksums into dist/
 	./scripts/package.sh "deb rpm tar" '$(COMMIT)' $(PKGARCH)
 
-image: build ## build the container image weft:latest from local binaries; needs no registry
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags '-s -w' -o bin/weft-kube ./cmd/weft-kube
-	docker build --target binary -t weft:latest .
+IMAGE ?= weft:latest
+image: ## build the container image weft:latest; needs no registry (`make image GOARCH=arm64 IMAGE=weft:arm64`)
+	GO='$(GO)' ./scripts/image.sh '$(IMAGE)' '$(COMMIT)'
 
 cli-reference: ## regenerate docs/cli.md from the command tree
 	$(GO) test -count 1 -run '^TestReference$$' ./cmd/weft -update-reference
@@ -96,23 +96,11 @@ KERNEL_TESTS ?= default
 test-kernel: deps-test-system build ## integration tests in a VM with kernel WireGuard and cgroup v2 (`make test-kernel KERNEL_TESTS="TestCompose TestEvict"`)
 	WEFT_KERNEL_TESTS='$(KERNEL_TESTS)' WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 0 -run '^TestDebianKernel$$' ./integration
 
-test-long: deps-test-long build sim sim-ipam bench bench-smoke bench-hosts bench-timing freshness test-kernel ## slow variants, and the other benchmarks at their smallest size; not run in CI (root, hours)
-	$(GO) test -timeout 0 ./mesh
-	WEFT_FAST_PATH=false $(TEST) core
-	$(TEST) docker-releases
-	WEFT_SEEDS=5 WEFT_SIZE=50 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 0 -parallel 2 -run '^TestConcurrentDocker$$' ./integration
-	WEFT_SEEDS=50 $(GO) test -count 1 -timeout 1h ./internal/dev/setfirewall
-	WEFT_SEEDS=100 $(GO) test -count 1 -timeout 1h -run '^TestFastPathProperty$$' ./host
-	WEFT_SEEDS=20 WEFT_SIZE=3 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 0 -v -parallel 2 -run '^TestProjects$$' ./integration
-	WEFT_SEEDS=20 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -parallel 2 -run '^TestRebootsBehindNATs$$' ./integration
-	WEFT_SIZE=300 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestContainerChurnLeaksNothing$$' ./integration
-	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^Test(WorkersVanish|ManyWorkloadsInSystemContainer|ResetOverSlowestLink)$$' ./integration
-	WEFT_LONG=1 WEFT_TIMING=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -run '^TestWorkersFailAtOnce$$' ./integration
-	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestNomad$$' ./integration
-	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -v -parallel 1 -run '^TestKubernetes(DualStack|Nftables|Join)$$' ./integration
-	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 1h -parallel 2 -run '^TestHint' ./router/space ./integration
-	WEFT_LONG=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -timeout 2h -v -parallel 2 -run '^TestQuickStart(InVM|Beside)$$' ./integration
-	./scripts/fuzz.sh 2m
+# scripts/long-stages.sh defines them.
+STAGES ?= mesh ipam fuzz-long firewall docker-releases docker-load projects failures orchestrators hints quick-start \
+	kernel arm bench-smoke bench-mesh timing
+test-long: deps-test-long build ## slow variants and benchmarks, in stages of under an hour; not run in CI (root, hours; `make test-long STAGES="arm hints"`)
+	@$(TEST) $(STAGES)
 
 ##@ Benchmarks
 
@@ -209,6 +197,7 @@ deps-test-system: ## install what `make test-system` needs
 deps-test-long: deps-test-system
 	@./scripts/deps.sh test-long
 	@./scripts/debian.sh trixie-full
+	@./scripts/kernels.sh trixie-arm64 trixie-armhf
 	@./scripts/conda.sh nomad
 
 deps-bench-dns:

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Runs the given stages of the test suite, and ends with the tests that were skipped or failed.
+# Runs the given stages of the test suite, and ends with the tests that were skipped or failed, and each stage's result.
 #
 # Each pattern below is passed to -run in one stage and to -skip in another, so every test belongs
 # to one of `make test` and `make test-system`. By default, a new integration test runs in
 # `make test-system` and any other new test in `make test`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+export WEFT_HEAVY=1
 
 # One end-to-end test per core feature.
 core=(
@@ -39,16 +40,7 @@ packages_with() { printf 'func %s(\n' "$@" | grep -rlFf - --include '*_test.go' 
 simulations() { RAPID_CHECKS=200 run -short "$@" ./mesh/... ./ipam ./internal/dev/simnet/...; }
 # Never cached, because Go does not know that the results depend on the binary.
 integration() { WEFT_BINARY=$PWD/bin/weft run -count 1 -parallel 6 "$@" ./integration/...; }
-# Runs the tests that accept any Docker release on each one that docker-releases.sh has fetched.
-docker_releases() {
-	local tests dockerd status=0
-	tests=$(awk -F '[ (]' '/^func / { name = $2 } /Require\(.*"docker"/ && name ~ /^Test/ { print name }' integration/*_test.go)
-	for dockerd in /var/cache/weft-test/docker/*/dockerd; do
-		"$dockerd" --version || return
-		WEFT_DOCKER=$(basename "${dockerd%/*}") integration -run "$(any_of $tests)" || status=1
-	done
-	return $status
-}
+source scripts/long-stages.sh
 
 stage() {
 	case $1 in
@@ -60,9 +52,8 @@ stage() {
 	system) integration -skip "$(any_of "${core[@]}")" ;;
 	verdicts) run -count 1 ./internal/dev/setfirewall ;;
 	uncached) WEFT_FAST_PATH=false integration -run "$(any_of "${uncached[@]}")" ;;
-	docker-releases) docker_releases ;;
 	fuzz) ./scripts/fuzz.sh "${FUZZTIME:-4000x}" ;;
-	*) echo "unknown stage $1" && return 2 ;;
+	*) long_stage "$1" ;;
 	esac
 }
 
@@ -74,11 +65,11 @@ timed() {
 	SECONDS=0
 	local result=passed
 	stage "$1" 2>&1 || result=FAILED
-	echo "== $1 $result after ${SECONDS}s"
+	echo "== $1 $result after ${SECONDS}s" | tee -a "$results"
 	[ $result = passed ]
 }
-later=$(mktemp)
-trap 'rm -f "$later"' EXIT
+later=$(mktemp) results=$(mktemp)
+trap 'echo; cat "$results"; rm -f "$later" "$results"' EXIT
 {
 	status=0 background=
 	for name; do

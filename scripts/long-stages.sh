@@ -1,0 +1,67 @@
+# The stages of `make test-long`. Each runs alone, in under an hour on two cores. test.sh sources this file.
+
+# tests_with PATTERN lists the integration tests that have a line which matches an awk pattern.
+tests_with() {
+	PATTERN=$1 awk -F '[ (]' '/^func / { name = $2 } $0 ~ ENVIRON["PATTERN"] && name ~ /^Test/ { print name }' integration/*_test.go
+}
+
+# The tests that call testenv.Long, by stage. One that matches no pattern runs in the stage "failures".
+declare -A long_tests=(
+	[orchestrators]='^Test(Nomad|Kubernetes)'
+	[hints]='^TestHint'
+	[quick-start]='^TestQuickStart'
+	[arm]='^TestARM'
+	[timing]='^TestWorkersFailAtOnce$'
+)
+long() { tests_with 'testenv[.]Long[(]'; }
+run_long() { WEFT_LONG=1 integration -run "$(any_of $(long | grep -E "${long_tests[$1]}"))" "${@:2}"; }
+run_other_long() { WEFT_LONG=1 integration -run "$(any_of $(long))" -skip "$(IFS='|' && echo "${long_tests[*]}")" "$@"; }
+
+# A stage continues after a step has failed, so that one run reports every failure.
+long_stage() {
+	local failed=0 dockerd
+	step() { "$@" || failed=1; }
+	case $1 in
+	mesh)
+		step run -count 1 ./mesh
+		WEFT_SEEDS=1000 step run -count 1 -run '^TestSimulations$' ./mesh
+		;;
+	ipam) step make sim-ipam ;;
+	fuzz-long) step ./scripts/fuzz.sh 20s ;;
+	firewall)
+		WEFT_SEEDS=50 step run -count 1 ./internal/dev/setfirewall
+		WEFT_SEEDS=100 step run -count 1 -run '^TestFastPathProperty$' ./host
+		WEFT_FAST_PATH=false step stage core
+		;;
+	docker-releases) # the tests that accept any release, on each one that docker-releases.sh has fetched
+		for dockerd in /var/cache/weft-test/docker/*/dockerd; do
+			step "$dockerd" --version
+			WEFT_DOCKER=$(basename "${dockerd%/*}") step integration -run "$(any_of $(tests_with 'Require[(].*"docker"'))"
+		done
+		;;
+	docker-load)
+		WEFT_SEEDS=5 WEFT_SIZE=50 step integration -parallel 2 -run '^TestConcurrentDocker$'
+		WEFT_SIZE=300 step integration -run '^TestContainerChurnLeaksNothing$'
+		;;
+	projects) WEFT_SEEDS=20 WEFT_SIZE=3 step integration -parallel 2 -run '^TestProjects$' ;;
+	failures)
+		WEFT_SEEDS=20 step integration -parallel 2 -run '^TestRebootsBehindNATs$'
+		step run_other_long -parallel 2
+		;;
+	orchestrators) step run_long "$1" -parallel 1 ;;
+	hints)
+		WEFT_LONG=1 step run -count 1 -run '^TestHint' ./router/space
+		step run_long "$1" -parallel 2
+		;;
+	quick-start | arm) step run_long "$1" -parallel 2 ;;
+	kernel) step make test-kernel ;;
+	bench-smoke) step make bench-smoke ;;
+	bench-mesh) step make --keep-going bench bench-hosts ;;
+	timing)
+		step make --keep-going bench-timing freshness
+		WEFT_LONG=1 WEFT_TIMING=1 WEFT_BINARY=$PWD/bin/weft step $go test -count 1 -v -timeout 1h -run "${long_tests[$1]}" ./integration
+		;;
+	*) echo "unknown stage $1: CONTRIBUTING.md lists the stages" && return 2 ;;
+	esac
+	return $failed
+}
