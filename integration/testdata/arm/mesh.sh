@@ -26,10 +26,8 @@ workload() {
 # downloads CLIENT SERVER fetches a megabyte or two by name, and compares them with the original.
 downloads() { inside "$1" "timeout 20 wget -qO- http://$2.weft.local/busybox | cmp - /bin/busybox"; }
 
-modprobe tun
-weft demo
-
 echo 'nameserver 169.254.53.1' >/etc/resolv.conf
+modprobe tun
 mkdir -p /var/lib/weft
 ip link add type veth
 for i in 0 1; do
@@ -39,12 +37,13 @@ for i in 0 1; do
 		mount -t tmpfs run /run
 		mount -t tmpfs -o mode=700 state /var/lib/weft
 		ip link set lo up
-		ip link set veth$i up
-		ip address add 192.0.2.1$i/24 dev veth$i"
+		ip link set veth$i name eth0
+		ip link set eth0 up
+		ip address add 192.0.2.1$i/24 dev eth0"
 done
 flags='--no-port-mapping --fast-path'
 on host0 "weft launch $flags --datapath kernel"
-on host0 'weft token' | on host1 "weft launch $flags --datapath userspace --token-file -"
+on host0 'weft token' | on host1 "weft launch $flags --datapath userspace --token-file - 192.0.2.10"
 
 workload host0 web
 workload host0 stranger
@@ -63,3 +62,5 @@ for host in host1 host0; do
 	on $host 'weft status' | grep 'FastPath: *active'
 	on $host 'weft reset --force'
 done
+
+weft demo
