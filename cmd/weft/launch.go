@@ -28,8 +28,8 @@ Use a password rather than a token, because only an existing mesh issues tokens.
 
 Other users can see the command line, so pass secrets in a file (--token-file or
 --password-file, with "-" for stdin), in WEFT_TOKEN or WEFT_PASSWORD, or at a prompt
-(give --password the value "-"). A weak password is rejected unless you pass
---weak-password.
+(give --password the value "-"). A password that is easy to guess is rejected
+unless you pass --weak-password.
 
 weft refuses to create or join a mesh whose address range overlaps this host's
 networks, unless you pass --allow-overlap.
