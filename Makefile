@@ -98,7 +98,7 @@ test-kernel: deps-test-system build ## integration tests in a VM with kernel Wir
 
 # scripts/long-stages.sh defines them.
 STAGES ?= mesh ipam fuzz-long firewall docker-releases docker-load projects failures orchestrators hints quick-start \
-	kernel arm bench-smoke bench-mesh timing
+	kernel-hosts kernel-nat kernel-access kernel-features arm bench-smoke bench-mesh timing
 test-long: deps-test-long build ## slow variants and benchmarks, in stages of under an hour; not run in CI (root, hours; `make test-long STAGES="arm hints"`)
 	@$(TEST) $(STAGES)
 

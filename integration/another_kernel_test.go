@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -51,40 +52,49 @@ rmmod tun || failed=1
 	}, onKernelWireGuard, "TestKernel", "TestKernelDevice", "TestDatapathChange")
 }
 
-// onDebianKernel are the tests that `make test-kernel` runs by default.
-var onDebianKernel = []string{
-	"TestCompose",
-	"TestHostFailures",
-	"TestNodeMode",
-	// MTU
-	"TestPathMTUDrops", "TestPathMTUBlackHole", "TestJumboFrames",
-	// Moving a tunnel
-	"TestNarrowPathIsLeft", "TestWithdrawnAddressIsLeft",
-	// Relays
-	"TestRelayDies", "TestRelayCannotReadTraffic", "TestLeaveRelayUnderTraffic", "TestStarTopology", "TestWithoutUDP",
-	// Eviction
-	"TestEvict", "TestEvictWithoutARouter",
-	"TestMulticast",
-	"TestWireGuardClient", "TestRoutes",
-	"TestAccessProperty", "TestAccessLifecycle", "TestAccessThroughVirtualIPsAndClients", "TestFirewallReload",
-	"TestVirtualIP",
-	"TestCNI",
-	"TestIPv6", "TestIPv6Paths",
-	// NAT traversal
-	"TestHostsBehindNATs", "TestStatefulFirewalls", "TestHairpin", "TestNestedNATs", "TestDirectPathRecovers", "TestPortMapping",
+// onDebianKernel are the tests that `make test-kernel` runs by default. Each group is a stage of `make test-long`,
+// because an emulated CPU needs more than an hour for all of them.
+var onDebianKernel = map[string][]string{
+	"hosts": {
+		"TestCompose", "TestHostFailures", "TestNodeMode",
+		"TestPathMTUDrops", "TestPathMTUBlackHole", "TestJumboFrames",
+		"TestNarrowPathIsLeft", "TestWithdrawnAddressIsLeft",
+	},
+	"nat": {
+		"TestRelayDies", "TestRelayCannotReadTraffic", "TestLeaveRelayUnderTraffic", "TestStarTopology", "TestWithoutUDP",
+		"TestHostsBehindNATs", "TestStatefulFirewalls", "TestHairpin", "TestNestedNATs", "TestDirectPathRecovers", "TestPortMapping",
+	},
+	"access": {
+		"TestEvict", "TestEvictWithoutARouter",
+		"TestAccessProperty", "TestAccessLifecycle", "TestAccessThroughVirtualIPsAndClients", "TestFirewallReload",
+	},
+	"features": {"TestMulticast", "TestWireGuardClient", "TestRoutes", "TestVirtualIP", "TestCNI", "TestIPv6", "TestIPv6Paths"},
+}
+
+// kernelTests replaces each group of onDebianKernel in a list with its tests, and "default" with all of them.
+func kernelTests(names []string) (tests []string) {
+	for _, name := range names {
+		switch group := onDebianKernel[name]; {
+		case name == "default":
+			tests = append(tests, kernelTests(slices.Sorted(maps.Keys(onDebianKernel)))...)
+		case group != nil:
+			tests = append(tests, group...)
+		default:
+			tests = append(tests, name)
+		}
+	}
+	return tests
 }
 
 // TestDebianKernel runs tests of this package the way most hosts are set up: on Debian's kernel, with
-// kernel WireGuard, cgroup v2 and Docker. WEFT_KERNEL_TESTS is "default" or a list of test names.
+// kernel WireGuard, cgroup v2 and Docker. WEFT_KERNEL_TESTS lists the names of tests or groups, or "default".
 func TestDebianKernel(t *testing.T) {
-	tests := strings.Fields(os.Getenv("WEFT_KERNEL_TESTS"))
+	tests := kernelTests(strings.Fields(os.Getenv("WEFT_KERNEL_TESTS")))
 	switch {
 	case len(tests) == 0:
 		t.Skip("run with make test-kernel")
 	case runtime.GOARCH != "amd64":
 		t.Skip("the virtual machine requires x86-64")
-	case slices.Equal(tests, []string{"default"}):
-		tests = onDebianKernel
 	}
 	const engine, xtables = "/var/cache/weft-test/engine", "/usr/lib/x86_64-linux-gnu/xtables"
 	const resolved = systemdResolved + "/lib/systemd/systemd-resolved"

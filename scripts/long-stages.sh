@@ -54,7 +54,7 @@ long_stage() {
 		step run_long "$1" -parallel 2
 		;;
 	quick-start | arm) step run_long "$1" -parallel 2 ;;
-	kernel) step make test-kernel ;;
+	kernel-*) step make test-kernel KERNEL_TESTS="${1#kernel-}" ;;
 	bench-smoke) step make bench-smoke ;;
 	bench-mesh) step make --keep-going bench bench-hosts ;;
 	timing)
