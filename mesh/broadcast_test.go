@@ -77,7 +77,7 @@ func TestPackRespectsDatagramSize(t *testing.T) {
 // With more than directMax hosts, entries are forwarded, so a write reaches all hosts promptly without waiting for
 // a sync.
 func TestLargeMeshForwardsEntries(t *testing.T) {
-	testenv.Slow(t)
+	testenv.Heavy(t)
 	bubble(t, func(t *testing.T, w *world) {
 		w.log = slog.New(slog.DiscardHandler)
 		bs := w.meet(directMax + 16)

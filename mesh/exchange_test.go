@@ -26,6 +26,7 @@ func (w *world) holding(bs []*box, authors, each int) {
 // A joining host with several targets receives all oplogs from each of them concurrently, and reports none of them
 // for the duplicates.
 func TestDuplicateEntriesFromSeveralTargets(t *testing.T) {
+	testenv.Heavy(t)
 	bubble(t, func(t *testing.T, w *world) {
 		w.log = slog.New(slog.DiscardHandler)
 		bs := w.meet(3)
