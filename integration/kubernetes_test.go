@@ -74,6 +74,7 @@ func TestKubernetesNftables(t *testing.T) {
 		}
 	}
 	c.awaitEvent(t, c.nodes[0], "PolicyNotEnforced", "WEFT_NETWORK_POLICY=enforce")
+	leavesBroken(c.nodes[0], "kubernetes", "network policies are not enforced")
 	answers(t, w.client, "^from ", httpGet(w.far.ip+"/cgi-bin/client")...)
 	policies.checkMatrix(t, "")
 
