@@ -12,7 +12,8 @@ context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 CGO_ENABLED=0 GOOS=linux GOARM=6 $go build -trimpath -ldflags "-s -w -X main.commit=$2" -o "$context/bin/" ./cmd/weft ./cmd/weft-kube
 cp Dockerfile "$context/"
-docker build --platform "$platform" --target binary -t "$1" "$context"
+# With an attestation, Docker pushes an index, which `docker manifest create` cannot combine with another image.
+BUILDX_NO_DEFAULT_ATTESTATIONS=1 docker build --platform "$platform" --target binary -t "$1" "$context"
 
 # Some versions of Docker's classic builder ignore the platform.
 label=$(docker image inspect --format '{{.Architecture}}' "$1")
