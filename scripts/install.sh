@@ -22,7 +22,7 @@ chmod 755 "$root$prefix/libexec/netavark/weft"
 "$twin" completion bash >"$share/bash-completion/completions/weft"
 "$twin" completion fish >"$share/fish/vendor_completions.d/weft.fish"
 "$twin" completion zsh >"$zsh/_weft"
-# Messages and pages link to these. Omit .gitignore files, and the keys that they hide after an example was run.
-tar -c --exclude-vcs --exclude-vcs-ignores {README,SECURITY,CHANGELOG,ARCHITECTURE,CONTRIBUTING}.md docs examples |
-	tar -x --no-same-owner --no-same-permissions -C "$share/doc/weft"
+cp -r {README,SECURITY,CHANGELOG,ARCHITECTURE,CONTRIBUTING}.md docs examples "$share/doc/weft/" # messages and pages link to these
+# Running the ingress example creates TLS keys in the source tree.
+find "$share/doc/weft/examples" \( -name .gitignore -o -name '*.pem' \) -exec rm {} +
 cp LICENSE "$share/doc/weft/copyright"
