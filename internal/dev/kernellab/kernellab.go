@@ -124,7 +124,7 @@ func Run(ctx context.Context, g Guest) (err error) {
 	}
 	kernels, err := filepath.Glob(g.kernelDir() + imageFile)
 	if err == nil && len(kernels) == 0 {
-		err = fmt.Errorf("no kernel in %s: make deps-test-long gets it", g.kernelDir())
+		err = fmt.Errorf("no kernel in %s: run make deps-test-long deps-bench-kernel", g.kernelDir())
 	}
 	if err != nil {
 		return err
