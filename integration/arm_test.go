@@ -48,7 +48,8 @@ func TestARM(t *testing.T) {
 		})
 	}
 
-	// QEMU's generic board has no ARMv6 CPU, so only the program is emulated. The ARM1176 is the first Raspberry Pi's CPU.
+	// QEMU's generic board has no ARMv6 CPU, so only the program is emulated.
+	// The ARM1176 is the first Raspberry Pi's CPU.
 	t.Run("ARMv6", func(t *testing.T) {
 		out, err := command(".", "qemu-arm", "-cpu", "arm1176", binaryOf(t, "armhf"), "version")
 		if err != nil || !strings.HasPrefix(string(out), "weft "+thisRelease(t)) {

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Unpacks Debian's kernels for virtual machines, each once, into /var/cache/weft-test/kernels/NAME. A name is a suite, such
-# as trixie, for amd64, or a suite and an architecture, such as trixie-armhf. Each kernel comes with a static busybox.
-# The script uses the mirror that apt is configured with, and installs nothing.
+# Unpacks Debian's kernels for virtual machines, each once, into /var/cache/weft-test/kernels/NAME. A name is a suite,
+# such as trixie, for amd64, or a suite and an architecture, such as trixie-armhf. Each kernel comes with a static
+# busybox. The script uses the mirror that apt is configured with, and installs nothing.
 set -euo pipefail
 cache=/var/cache/weft-test/kernels
 

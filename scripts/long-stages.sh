@@ -1,4 +1,4 @@
-# The stages of `make test-long`. Each runs alone, in under an hour on two cores. test.sh sources this file.
+# The stages of `make test-long`. Keep each under an hour on two cores. test.sh sources this file.
 
 # tests_with PATTERN lists the integration tests that have a line which matches an awk pattern.
 tests_with() {

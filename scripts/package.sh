@@ -21,8 +21,8 @@ compile() {
 		CGO_ENABLED=0 go build -trimpath -ldflags "-s -w -X main.commit=$commit" -o "$1" ./cmd/weft
 	fi
 }
-# rpm_extras completes the RPM's tree, and prints nfpm's entries for the files that RPM marks as documentation or licence.
-# nfpm cannot mark a file in a tree, so those files move out of it.
+# rpm_extras completes the RPM's tree, and prints nfpm's entries for the files that RPM marks as documentation or
+# licence. nfpm cannot mark a file in a tree, so those files move out of it.
 rpm_extras() {
 	local marked=$DESTDIR-marked file type
 	install -D -m 644 packaging/weft.preset "$DESTDIR/usr/lib/systemd/system-preset/90-weft.preset"
