@@ -52,7 +52,10 @@ func (d *driver) kept() (kept []Kept) {
 // obtain completes a request, given what it matched some time ago.
 func (d *driver) obtain(r Request, matched []Kept) (netip.Addr, error) {
 	still := d.kept()
-	matched = slices.DeleteFunc(matched, func(k Kept) bool { return !slices.Contains(still, k) })
+	matched = slices.DeleteFunc(matched, func(k Kept) bool {
+		// The container may have moved the address to another of its networks in the meantime.
+		return !slices.ContainsFunc(still, func(s Kept) bool { return s.Addr == k.Addr && s.Container == k.Container })
+	})
 	if addr, ok := d.ledger.Lend(r, matched, d.now); ok {
 		return addr, nil
 	}

@@ -91,11 +91,12 @@ func (m *model) connect(c *container, network string, failed func()) {
 	if m.named {
 		r.Name = c.name
 	}
+	// As on a bridge, a request may be refused if it begins before Docker has released the address.
+	early := false
+	releasing := func(o *container) bool { return o.releasing.IsValid() && o.releasing == r.Wanted }
 	fails := func(call string, err error) bool {
 		m.t.Logf("%s: %s %s %v: %v", c.name, call, e.ID, e.Addr, err)
-		// As on a bridge, an address may be refused until Docker has released it.
-		releasing := func(o *container) bool { return o.releasing.IsValid() && o.releasing == r.Wanted }
-		refusable := call == "RequestAddress" && slices.ContainsFunc(m.containers, releasing)
+		refusable := call == "RequestAddress" && (early || slices.ContainsFunc(m.containers, releasing))
 		if err != nil && !c.disturbed && !refusable {
 			m.t.Fatalf("%s: %s failed: %v", c.name, call, err)
 		}
@@ -111,6 +112,10 @@ func (m *model) connect(c *container, network string, failed func()) {
 		return true
 	}
 	var matched []Kept
+	match := func() {
+		early = slices.ContainsFunc(m.containers, releasing)
+		matched = m.match(r)
+	}
 	request := func() {
 		addr, err := m.driver.obtain(r, matched)
 		if err == nil && m.chance("crash before the response", 40) {
@@ -141,7 +146,7 @@ func (m *model) connect(c *container, network string, failed func()) {
 		c.joining = Endpoint{}
 		fails("take", m.driver.take(c.name, e))
 	}
-	c.next(func() { matched = m.match(r) }, request, create, join, take)
+	c.next(match, request, create, join, take)
 }
 
 // disconnect schedules the calls that disconnect a container from a network, with deleted between them.
