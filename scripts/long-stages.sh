@@ -26,7 +26,10 @@ long_stage() {
 		step run -count 1 ./mesh
 		WEFT_SEEDS=1000 step run -count 1 -run '^TestSimulations$' ./mesh
 		;;
-	ipam) step make sim-ipam ;;
+	ipam)
+		step make sim-ipam
+		RAPID_CHECKS=10000 step run -count 1 ./router/attach/internal/endpoints
+		;;
 	fuzz-long) step ./scripts/fuzz.sh 20s ;;
 	firewall)
 		WEFT_SEEDS=50 step run -count 1 ./internal/dev/setfirewall
