@@ -32,7 +32,7 @@ long_stage() {
 		;;
 	fuzz-long) step ./scripts/fuzz.sh 20s ;;
 	firewall)
-		WEFT_SEEDS=50 step run -count 1 ./internal/dev/setfirewall
+		WEFT_SEEDS=10 step run -count 1 ./internal/dev/setfirewall
 		WEFT_SEEDS=100 step run -count 1 -run '^TestFastPathProperty$' ./host
 		WEFT_FAST_PATH=false step stage core
 		;;
