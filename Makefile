@@ -148,7 +148,7 @@ bench-timing: deps-test-system build ## check limits on CPU time and latency; ne
 	WEFT_TIMING=1 WEFT_SIZE=500 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 1 -timeout 1h -run '^(TestIngress|TestAttachWithManyContainers|TestDNSServerKilled|TestTwoHostsWithoutPath)$$' ./integration
 
 freshness: deps-test build ## measure DNS propagation over 1,000 container starts and stops (root, long)
-	WEFT_TIMING=1 WEFT_SIZE=$(or $(WEFT_SIZE),1000) WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -v -timeout 3h -run TestFreshness ./integration/...
+	WEFT_TIMING=1 WEFT_SIZE=$(or $(WEFT_SIZE),1000) WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 3h -run TestFreshness ./integration/...
 
 bench-cni: deps-test-system build ## compare CNI ADD with the reference bridge plugin, beside 10 and 250 pods (root, a minute)
 	WEFT_TIMING=1 WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestCNIBench$$' ./integration

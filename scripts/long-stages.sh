@@ -61,7 +61,7 @@ long_stage() {
 	bench-smoke) step make bench-smoke ;;
 	bench-mesh) step make --keep-going bench bench-hosts ;;
 	timing)
-		step make --keep-going bench-timing freshness
+		step make --keep-going bench-timing freshness WEFT_SIZE=250
 		WEFT_LONG=1 WEFT_TIMING=1 WEFT_BINARY=$PWD/bin/weft step $go test -count 1 -v -timeout 1h -run "${long_tests[$1]}" ./integration
 		;;
 	*) echo "unknown stage $1: CONTRIBUTING.md lists the stages" && return 2 ;;
