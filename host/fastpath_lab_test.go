@@ -228,9 +228,30 @@ func (l *flowLab) receive(buf []byte) (out string) {
 			case ip[9] == unix.IPPROTO_ICMP: // its ID is random
 				out += fmt.Sprintf("[%d: ICMP %d/%d MTU %d]", end, ip[20], ip[21], binary.BigEndian.Uint16(ip[26:]))
 			default:
+				hideRandomPort(ip)
 				out += fmt.Sprintf("[%d: %d bytes %x %x]", end, len(ip), ethernet, ip[:min(len(ip), 40)])
 			}
 		}
 	}
 	return out
+}
+
+// hideRandomPort clears a source port that the kernel has chosen, and the checksum that covers it. If NAT would give a
+// connection the addresses and ports of another, the kernel replaces a source port from 512 to 1023 with a random one
+// from 600 to 1023.
+func hideRandomPort(ip []byte) {
+	transport := ip[ip[0]&0x0f*4:]
+	if len(transport) < probe.HeaderSize { // a last fragment
+		return
+	}
+	port := binary.BigEndian.Uint16(transport)
+	if port < 600 || port > 1023 {
+		return
+	}
+	checksum := 6
+	if ip[9] == unix.IPPROTO_TCP {
+		checksum = 16
+	}
+	clear(transport[:2])
+	clear(transport[checksum : checksum+2])
 }

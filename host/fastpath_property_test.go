@@ -33,6 +33,10 @@ var (
 	broadcastMAC = net.HardwareAddr{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
 )
 
+// labPort and its neighbour are the ports of random flows. They are outside the range that replaces them after a clash,
+// so the kernel's random choice cannot affect another flow: see hideRandomPort.
+const labPort = 580
+
 func randomFlow(r *rand.Rand) craftedPacket {
 	from, to := oneOf(r, labAddrs...), randomAddr(r)
 	if r.IntN(8) == 0 {
@@ -40,8 +44,8 @@ func randomFlow(r *rand.Rand) craftedPacket {
 	}
 	return craftedPacket{
 		end:   from.end,
-		from:  netip.AddrPortFrom(netip.MustParseAddr(from.addr), oneOf[uint16](r, 80, 81)),
-		to:    netip.AddrPortFrom(to, oneOf[uint16](r, 80, 81)),
+		from:  netip.AddrPortFrom(netip.MustParseAddr(from.addr), oneOf[uint16](r, labPort, labPort^1)),
+		to:    netip.AddrPortFrom(to, oneOf[uint16](r, labPort, labPort^1)),
 		proto: oneOf[byte](r, unix.IPPROTO_TCP, unix.IPPROTO_UDP),
 	}
 }
@@ -101,8 +105,8 @@ func randomChange(r *rand.Rand, kind int) (string, func(*flowLab)) {
 			l.set()
 		}
 	case 2:
-		return fmt.Sprintf("%v admits only %v to UDP port 80", local, addr), func(l *flowLab) {
-			l.c.Access = Access{[]netip.Addr{local}, []Grant{{local, addr, addr, unix.IPPROTO_UDP, 80, 80}}}
+		return fmt.Sprintf("%v admits only %v to one UDP port", local, addr), func(l *flowLab) {
+			l.c.Access = Access{[]netip.Addr{local}, []Grant{{local, addr, addr, unix.IPPROTO_UDP, labPort, labPort}}}
 			l.set()
 		}
 	case 3:
@@ -180,7 +184,7 @@ func TestFastPathProperty(t *testing.T) {
 func labFlow(from, to int) craftedPacket {
 	return craftedPacket{
 		end:   labAddrs[from].end,
-		from:  netip.MustParseAddrPort(labAddrs[from].addr + ":1000"),
+		from:  netip.MustParseAddrPort(labAddrs[from].addr + ":2000"),
 		to:    netip.MustParseAddrPort(labAddrs[to].addr + ":80"),
 		proto: unix.IPPROTO_UDP,
 		id:    1,
