@@ -47,7 +47,14 @@ func fetchBody(from doer, addr, path string, wait time.Duration) (string, error)
 	}
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(answerWait))
-	fmt.Fprintf(conn, "GET %s HTTP/1.0\r\n\r\n", path)
+	return getBody(conn, path)
+}
+
+// getBody sends an HTTP request on a connection, and returns the body of the response.
+func getBody(conn io.ReadWriter, path string) (string, error) {
+	if _, err := fmt.Fprintf(conn, "GET %s HTTP/1.0\r\n\r\n", path); err != nil {
+		return "", err
+	}
 	response, err := io.ReadAll(conn)
 	_, body, found := strings.Cut(string(response), "\r\n\r\n")
 	if err == nil && !found {

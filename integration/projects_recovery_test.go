@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/vishvananda/netlink"
 
@@ -48,7 +50,7 @@ func (l *projectLab) damageAndReboot() {
 		return r.host == l.gateway && r.project == db.project && r.service == "web"
 	})]
 	reused := l.flows.reused
-	stop := searchFor(l.t.Context(), web, l.subnets[networkOf(db.project)], db.id)
+	stop := searchFor(l.t, web, l.subnets[networkOf(db.project)], db.id)
 	defer stop()
 	l.keepingServices("damage the state file of "+h.Name()+", and reboot it", func() {
 		cutPowerAndDamageState(l.t, h)
@@ -68,19 +70,38 @@ func (l *projectLab) damageAndReboot() {
 
 // searchFor keeps connecting to all addresses of a subnet, because a container may return with any of them. stop
 // reports whether the one with the given ID has answered.
-func searchFor(ctx context.Context, from doer, subnet netip.Prefix, id string) (stop func() bool) {
-	ctx, cancel := context.WithCancel(ctx)
+func searchFor(t *testing.T, from doer, subnet netip.Prefix, id string) (stop func() bool) {
+	ctx, cancel := context.WithCancel(t.Context())
 	var found atomic.Bool
 	var all sync.WaitGroup
-	for addr := subnet.Addr().Next(); subnet.Contains(addr); addr = addr.Next() {
-		all.Go(func() {
-			for range wait.Ticks(ctx, 2*silenceWait) {
-				if got, _ := fetchBody(from, netip.AddrPortFrom(addr, 80).String(), "/", silenceWait); got == id {
-					found.Store(true)
-				}
-			}
-		})
+	ask := func(conn *os.File) {
+		defer conn.Close()
+		conn.SetWriteDeadline(time.Now().Add(silenceWait)) // a write waits for the connection
+		conn.SetReadDeadline(time.Now().Add(answerWait))
+		if got, _ := getBody(conn, "/"); got == id {
+			found.Store(true)
+		}
 	}
+	// One thread opens all sockets. With a thread for each, the test's other calls to Do would wait for minutes.
+	sweep := func() error {
+		for addr := subnet.Addr().Next(); subnet.Contains(addr); addr = addr.Next() {
+			fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_NONBLOCK|syscall.SOCK_CLOEXEC, 0)
+			if err != nil {
+				return err
+			}
+			_ = syscall.Connect(fd, &syscall.SockaddrInet4{Addr: addr.As4(), Port: 80}) // the write reports the result
+			all.Go(func() { ask(os.NewFile(uintptr(fd), addr.String())) })
+		}
+		return nil
+	}
+	all.Go(func() {
+		for range wait.Ticks(ctx, 2*silenceWait) {
+			if err := from.Do(sweep); err != nil {
+				t.Errorf("search %v: %v", subnet, err)
+				return
+			}
+		}
+	})
 	return func() bool {
 		cancel()
 		all.Wait()
