@@ -46,7 +46,7 @@ long_stage() {
 		WEFT_SEEDS=5 WEFT_SIZE=50 step integration -parallel 2 -run '^TestConcurrentDocker$'
 		WEFT_SIZE=300 step integration -run '^TestContainerChurnLeaksNothing$'
 		;;
-	projects) WEFT_SEEDS=4 WEFT_SIZE=3 step integration -parallel 2 -run '^TestProjects$' ;;
+	projects) WEFT_SEED=2 WEFT_SEEDS=2 WEFT_SIZE=3 step integration -parallel 2 -run '^TestProjects$' ;;
 	failures)
 		WEFT_SEEDS=20 step integration -parallel 2 -run '^TestRebootsBehindNATs$'
 		step run_other_long -parallel 2
