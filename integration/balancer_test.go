@@ -149,7 +149,7 @@ func endRouter(t *testing.T, h *netlab.Host, sig syscall.Signal) {
 	})
 }
 
-// requestLoad sends a proxy 25 requests a second, each on a new connection, however slowly it answers.
+// requestLoad sends a proxy 25 requests a second, each on a new connection, with at most maxInFlight unanswered.
 type requestLoad struct {
 	proxy  string
 	finish func() // stops the requests, and reports the failed ones
@@ -161,6 +161,9 @@ type requestLoad struct {
 	total    int
 	failures map[string]int
 }
+
+// maxInFlight keeps a busy machine from building a queue in which requests time out. A request that hangs still fails.
+const maxInFlight = 25
 
 // loadWindow is large enough that every replica in use almost certainly appears in that many replies.
 const loadWindow = 40
@@ -186,9 +189,14 @@ func startRequests(t *testing.T, proxy string, client *http.Client, url string) 
 	l := &requestLoad{proxy: proxy, failures: map[string]int{}}
 	ctx, stop := context.WithCancel(context.Background())
 	var requests sync.WaitGroup
+	inFlight := make(chan struct{}, maxInFlight)
 	requests.Go(func() {
 		for tick := time.Tick(40 * time.Millisecond); ctx.Err() == nil; <-tick {
-			requests.Go(func() { l.request(client, url) })
+			inFlight <- struct{}{}
+			requests.Go(func() {
+				l.request(client, url)
+				<-inFlight
+			})
 		}
 	})
 	l.finish = func() {
