@@ -230,7 +230,7 @@ func TestHintsAfterTakeoverAndEviction(t *testing.T) {
 	followHint(t, h, "weft status", "the state file was damaged", "weft stop")
 	waitPeers(t, hs...)
 
-	do(t, stays, "evict", "host2")
+	do(t, stays, "evict", "--force", "host2") // it may be a voter again by now, and then host1 has no quorum
 	reset := hintFor(t, h, "weft doctor", "was evicted", "weft reset")
 	if d, shown := doctor(t, h); len(d.wrong()) != 1 {
 		t.Errorf("an evicted host reports more than its eviction:\n%s", shown)
