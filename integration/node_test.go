@@ -131,8 +131,13 @@ func serveSource(t *testing.T, at doer) {
 }
 
 func sourceSeen(from doer, to string) (source string, err error) {
+	return sourceSeenWithin(from, to, time.Second)
+}
+
+// sourceSeenWithin is sourceSeen with another timeout for the connection.
+func sourceSeenWithin(from doer, to string, wait time.Duration) (source string, err error) {
 	err = from.Do(func() error {
-		c, err := net.DialTimeout("tcp4", to+":80", time.Second)
+		c, err := net.DialTimeout("tcp4", to+":80", wait)
 		if err != nil {
 			return err
 		}

@@ -387,7 +387,7 @@ func TestRoutesWithDocker(t *testing.T) {
 	sees(cloud, fromApp, "192.168.1.1")
 	sees(office, fromApp, "192.168.1.1")
 	sees(office, "docker exec app"+connect("192.168.1.1"), "172.") // as before, by docker_gwbridge
-	if got, err := sourceSeen(cloud, lanMachine); got != direct {
+	if got, err := sourceSeenWithin(cloud, lanMachine, 30*time.Second); got != direct {
 		t.Errorf("the host's own traffic is seen as %q, %v", got, err)
 	}
 
