@@ -28,8 +28,10 @@ func cutPowerAndDamageState(t *testing.T, h *netlab.Host) {
 	if err := h.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	sh(t, h, damageStateFile+`; rm -r /run/weft; nft flush ruleset
-for link in $(ip -br link show master weft | cut -d@ -f1) weft; do ip link del $link; done`)
+	// The interfaces go before the firewall, because a test's sockets in those namespaces are still sending.
+	sh(t, h, damageStateFile+`; rm -r /run/weft
+for link in $(ip -br link show master weft | cut -d@ -f1) weft; do ip link del $link; done
+nft flush ruleset`)
 	if err := h.Do(func() error { return netlink.ConntrackTableFlush(netlink.ConntrackTable) }); err != nil {
 		t.Fatal(err)
 	}
