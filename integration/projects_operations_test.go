@@ -211,7 +211,11 @@ func (l *projectLab) resetHost() {
 		l.must(r.host.WriteFile("/run/token", []byte(do(l.t, l.gateway, "token")), 0o600))
 		do(l.t, r.host, "launch", "--catalog", "--token-file", "/run/token")
 	})
-	l.allowPeers(r)
+	for _, closed := range l.replicas {
+		if l.allow[closed.id] == "nothing" {
+			l.allowPeers(closed)
+		}
+	}
 }
 
 func (l *projectLab) flushFirewall() {
@@ -224,6 +228,8 @@ func (l *projectLab) flushFirewall() {
 
 func (l *projectLab) killHost() {
 	h, before := pickOne(l, l.hosts), l.clone()
+	// On another host, `up` may remove replicas that an earlier `scale` has added.
+	before.replicas = slices.DeleteFunc(before.replicas, func(r *replica) bool { return r.host != h })
 	l.step("kill "+h.Name(), func() {
 		l.must(h.Kill())
 		l.away, l.dead = h, h
