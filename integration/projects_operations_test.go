@@ -228,13 +228,15 @@ func (l *projectLab) flushFirewall() {
 
 func (l *projectLab) killHost() {
 	h, before := pickOne(l, l.hosts), l.clone()
-	// On another host, `up` may remove replicas that an earlier `scale` has added.
-	before.replicas = slices.DeleteFunc(before.replicas, func(r *replica) bool { return r.host != h })
 	l.step("kill "+h.Name(), func() {
 		l.must(h.Kill())
 		l.away, l.dead = h, h
 	})
 	l.up()
+	// On another host, `up` may have removed replicas of web that an earlier `scale` added.
+	before.replicas = slices.DeleteFunc(before.replicas, func(r *replica) bool {
+		return r.host != h && r.service == "web" && l.byID(r.id) == nil
+	})
 	l.step("boot "+h.Name(), func() {
 		do(l.t, h, "launch", "--resume")
 		l.must(h.StartDocker())
