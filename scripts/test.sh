@@ -36,7 +36,8 @@ run() { $go test -json -timeout 60m "$@"; }
 # Every package but integration, ipam and setfirewall, or only those with one of the named tests.
 packages() { $go list ./... | grep -vE '/(integration|ipam|setfirewall)$'; }
 packages_with() { printf 'func %s(\n' "$@" | grep -rlFf - --include '*_test.go' --exclude-dir integration . | xargs dirname | sort -u; }
-# Property tests check the same cases in every run, so that a new failure comes from a change. The long stages use new ones.
+# Property tests check the same cases in every run, so that a new failure comes from a change.
+# The long stages use new ones.
 seed=${RAPID_SEED:-1}
 # Without the race detector, which can crash the Go 1.26 runtime in testing/synctest (golang/go#76691).
 simulations() { RAPID_SEED=$seed RAPID_CHECKS=200 run -short "$@" ./mesh/... ./ipam ./internal/dev/simnet/...; }
