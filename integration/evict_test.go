@@ -91,6 +91,36 @@ func TestEvict(t *testing.T) {
 	waitPeers(t, hs...)
 }
 
+// If one of two voters is evicted without --force, the other has no quorum to take over its addresses. The eviction
+// holds, and `weft rmpeer --force` completes the takeover.
+func TestEvictWithoutAQuorum(t *testing.T) {
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "lost")
+	launchMesh(t, hs)
+	waitPeers(t, hs...)
+	for _, h := range hs {
+		do(t, h, "prime")
+	}
+	voters := []string{"report", "-f", "{{range .IPAM.Electors}}{{.}} {{end}}"}
+	says(t, hs[0], 60*time.Second, voters, "host1", "lost")
+
+	out, stderr, err := hs[0].Run(weft, "evict", "lost")
+	if err != nil || !strings.Contains(out, " is evicted") || !strings.Contains(stderr, " keeps its addresses for now: ") {
+		t.Fatalf("weft evict: %v; want success, with a note on the kept addresses:\n%s%s", err, out, stderr)
+	}
+	says(t, hs[0], 10*time.Second, voters, "lost")
+	says(t, hs[0], 10*time.Second, []string{"status", "ipam"}, "(lost)")
+
+	if out := do(t, hs[0], "rmpeer", "--force", "lost"); !strings.Contains(out, " IPs taken over from ") {
+		t.Errorf("rmpeer does not report the takeover:\n%s", out)
+	}
+	eventually(t, 30*time.Second, "the evicted host neither votes nor owns addresses", func() error {
+		if s := do(t, hs[0], voters...) + do(t, hs[0], "status", "ipam"); strings.Contains(s, "lost") {
+			return errText(s)
+		}
+		return nil
+	})
+}
+
 // A host's tunnels outlive its router, so a host that is evicted in the meantime can still reach it. `weft evict`
 // warns about such hosts by name.
 func TestEvictWithoutARouter(t *testing.T) {
