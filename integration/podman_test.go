@@ -105,7 +105,8 @@ func TestPodman(t *testing.T) {
 	remote := newHosts(t, lab, netlab.HostOptions{Docker: true}, "host2")[0]
 	p := newPodman(t, lab, h)
 	p.must("network create -d weft weft")
-	p.refuses("network create -d weft -o mtu=1400 bad", "do not support --opt mtu")
+	// The name must not be hexadecimal, or Podman may match it to the start of another network's random ID.
+	p.refuses("network create -d weft -o mtu=1400 refused", "do not support --opt mtu")
 	p.refuses("run --rm --network weft BUSYBOX sleep 0", "router is not running")
 	launchMesh(t, []*netlab.Host{h, remote})
 	waitPeers(t, h, remote)
