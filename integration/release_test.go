@@ -24,9 +24,10 @@ const (
 	release050 = "0.5.0"
 	release060 = "0.6.0"
 	release070 = "0.7.0"
+	release080 = "0.8.0"
 )
 
-var releases = []string{release010, release020, release030, release040, release050, release060, release070}
+var releases = []string{release010, release020, release030, release040, release050, release060, release070, release080}
 
 var releaseCommits = map[string]string{
 	release010: "39c4ce50b058cefcd240f2f02e9c6457741bfca1",
@@ -36,6 +37,7 @@ var releaseCommits = map[string]string{
 	release050: "8521160e91135be98673c367cad99520d38bb977",
 	release060: "4c68cdd932fc1cf08129859fb9d9af3fbf633c2f",
 	release070: "7b6465908e2058b4559c3b2900f87660f08f9618",
+	release080: "9dc8b7778a21654c0dd49ee299d13e6e6723cda3",
 }
 
 // withOneSecret are the releases that support neither secret rotation nor remote `weft doctor`.
