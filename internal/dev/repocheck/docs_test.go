@@ -46,6 +46,10 @@ var (
 // After a file or identifier is renamed or moved, this test reports the pages that still mention it.
 func TestIdentifiersInDocsExist(t *testing.T) {
 	files := repository(t)
+	isPackage := map[string]bool{}
+	for _, p := range packages(t) {
+		isPackage[strings.TrimPrefix(p.ImportPath, "weft/")] = true
+	}
 	for _, page := range []string{"ARCHITECTURE.md", "SECURITY.md", "docs/design.md", "docs/wire.md"} {
 		for line := range strings.Lines(files[page]) {
 			var paths, names []string
@@ -56,7 +60,7 @@ func TestIdentifiersInDocsExist(t *testing.T) {
 					if files[s] == "" {
 						t.Errorf("%s: there is no %s", page, s)
 					}
-				case ours[s] != nil:
+				case isPackage[s]:
 					paths = append(paths, s+"/")
 				case goName.MatchString(s):
 					names = append(names, s)
