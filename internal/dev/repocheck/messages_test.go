@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-var pageLink = regexp.MustCompile(`docs/[a-z]+\.md(#[a-z0-9-]+)?`)
+var pageLink = regexp.MustCompile(`docs/[a-z0-9-]+\.md(#[a-z0-9-]+)?`)
 
 // Every page that a message or comment refers to exists, and so does the heading if the reference has an anchor.
 func TestDocReferencesInCodeExist(t *testing.T) {
