@@ -12,7 +12,7 @@ FUZZTIME ?= 4000x
 BENCH_HOSTS ?= 3 10 25 50 200
 TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh
 
-.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-churn bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data deps-bench-kernel bench-kernel bench-wan bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
+.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit simulations bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-churn bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data deps-bench-kernel bench-kernel bench-wan bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
 
 ##@ Everyday
 
@@ -77,8 +77,10 @@ screenshot: deps-test-system build ## regenerate docs/status.png from a mesh on 
 unit: ## unit and kernel tests, with the race detector where there are goroutines (root)
 	@$(TEST) race
 
-bubbles: ## simulations in virtual time, without the race detector
+simulations: ## simulations in virtual time, without the race detector
 	@$(TEST) simulations long-simulations
+
+bubbles: simulations
 
 integration: build ## black-box tests of the binary on hosts with real Docker daemons (root)
 	@$(TEST) core system
