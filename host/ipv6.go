@@ -22,7 +22,8 @@ import (
 )
 
 // IPv6 mirrors IPv4: each address, route and neighbour entry has a twin in the mesh's /96, and so has Gateway. There is
-// no neighbour discovery, because both ends of a veth pair have permanent entries.
+// no neighbour discovery, because both ends of a veth pair have permanent entries. The twin of Gateway, a container's
+// next hop, answers only ping.
 
 // ipv6Conf is where the kernel has the IPv6 sysctls of the calling thread's network namespace.
 const ipv6Conf = "/proc/sys/net/ipv6/conf/"

@@ -10,7 +10,12 @@
 //     Ethernet header and size.
 //
 // Until the entry expires, the ingress program redirects the flow's packets to that interface, if they arrive on the
-// same interface with the same MAC addresses and are no larger. Without the mark it never redirects anything.
+// same interface with the same MAC addresses and are no larger. Without the mark it never redirects anything. A
+// larger packet takes the normal path, so that the kernel keeps generating the MTU errors.
+//
+// An entry is valid only in the epoch in which it was claimed, and a flush begins the next epoch with one system call.
+// So neither removing access nor starting a container waits for entries to expire. Because the claim precedes the
+// firewall, a packet that was accepted just before a change cannot revive its flow.
 //
 // Each CPU has its own table, so the programs need no locks and never read a partial entry. A flow has one possible
 // entry in it. While another flow is using that, it takes the normal path.

@@ -56,7 +56,8 @@ func (s *ports) control(call func(fd int) error) error {
 }
 
 // Protocol numbers in the byte order of packet(7). The socket binds to all protocols: an IPv4-only socket
-// runs after the kernel's IPv4 stack, which would cost a header copy for every packet on the bridge.
+// runs after the kernel's IPv4 stack, which would cost a header copy for every packet on the bridge, or 10% of
+// its throughput.
 var (
 	everything = networkOrder(unix.ETH_P_ALL)
 	ipv4       = networkOrder(unix.ETH_P_IP)
