@@ -1,8 +1,13 @@
 // Package port53 decides whether the router's DNS server binds port 53, or leaves it to another DNS server on the
 // host, and explains conflicts over that port. Package host has the rules that redirect queries.
 //
-// The router decides once, at startup. It remembers a conflict, because at the next boot it starts before the other
-// server does. The package starts no goroutines.
+// The router decides once, at startup. A conflict means that another program keeps it from binding 169.254.53.1:53,
+// and still does after a grace period. Neither the stub of systemd-resolved nor a server that binds only the address
+// of docker0 causes one. The router remembers a conflict, because at the next boot it starts before the other server
+// does. With [Take], and with [Auto] in node mode, the DNS server binds port 53, and retries until the port is free.
+//
+// A router that leaves the port and cannot redirect queries still keeps the port free, and does not answer at
+// 169.254.53.1. The package starts no goroutines.
 package port53
 
 import (
