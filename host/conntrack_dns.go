@@ -54,7 +54,10 @@ func (c *Config) dnsListeners(links map[netip.Addr]string) []dnsListener {
 // resolvers use a new port for each query, and each occupies an entry for 30 s.
 //
 // However, many firewalls accept traffic by conntrack state, and a drop in any table is final. So nothing bypasses
-// conntrack if another program's chain might depend on it; statefulChain names that chain.
+// conntrack if another program's chain might depend on it; statefulChain names that chain. That is the case if
+// iptables-legacy has INPUT or OUTPUT rules or policies, if the table ip filter has rules before weft's, or if another
+// chain drops, rejects, jumps or has a rule that cannot be decoded. A listener on an unprivileged port is always
+// tracked, and so are the queries that arrive on docker0 while weft leaves port 53 to another server.
 //
 // A short ct timeout would not help: it must outlast the slowest reply, and shed queries get none.
 func (h *Host) untracked(c Config) (free []dnsListener, statefulChain string, err error) {
