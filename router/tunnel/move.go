@@ -32,6 +32,9 @@ var _ renewer = (*peer.Device)(nil)
 // Setting the endpoint is not enough. WireGuard roams to the source of each packet, so under load the packets in
 // flight pull both hosts back at once. Ending the session makes this host ignore the peer's packets on the old path.
 // The peer still accepts this host's, so the new handshake waits until those have arrived.
+//
+// A move therefore pauses traffic for minDrain plus about three round trips. If the endpoint accepts TCP but not UDP,
+// the tunnel is back on its old path after about a second. movePlan and moveBackoff say when a move is tried again.
 func (t *Tunnels) move(ctx context.Context, p Peer, from, to netip.AddrPort) bool {
 	k := p.Config.PublicKey
 	trips, err := t.Ping(ctx, 3, p.ID)

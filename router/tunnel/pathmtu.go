@@ -92,7 +92,9 @@ func (t *Tunnels) measurePaths(ctx context.Context, wg *sync.WaitGroup, ss []pee
 			path.Lost()
 			continue
 		}
-		// A relay lowers the MTU without sending ICMP errors, and the next path may raise it again.
+		// A relay lowers the MTU without sending ICMP errors, and the next path may raise it again. So a new endpoint
+		// is probed even without traffic if it is a relay or TCP, if it follows a lowered MTU, or if this host uses
+		// IPv6. Any other fall, as from TCP to a relay, is noticed only when a transfer stalls.
 		relayed := st.Endpoint.Addr().Unmap().IsLoopback()
 		lowered := path.MTU(p.Largest) < p.Largest
 		if p.IPv6 || relayed || lowered {
