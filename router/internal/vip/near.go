@@ -14,6 +14,7 @@ const (
 	// nearMargin is how much longer than that of the nearest replica the RTT of a near replica may be.
 	nearMargin = 5 * time.Millisecond
 	// rttRounds is how many measurements of a host are kept. The lowest counts, so that a brief queue moves nothing.
+	// A lower RTT therefore applies immediately, and a higher one after this many measurements.
 	rttRounds = 3
 	// rttJitter is the largest change of an RTT that is ignored.
 	rttJitter = time.Millisecond
