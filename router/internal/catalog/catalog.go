@@ -4,7 +4,13 @@
 // A client is a local container, identified by its source address, and sees only the services in its own
 // subnets. Tags may hold secrets, so nothing here logs them.
 //
-// Traefik must route a container as its Docker provider would, or not at all: see traefik.go and newView.
+// Traefik must route a container as its Docker provider would, or not at all: see traefik.go and newView. That provider
+// calls the service web of the project shop web-shop, which keeps two projects that both have a web separate:
+//
+//   - If the labels define Traefik routers but no service, the catalog adds tags that give them the service web-shop.
+//   - If they define no HTTP router, or one without a rule, it lists web-shop as a second entry, for the default rule.
+//   - The name web works too, unless two projects claim it. A project claims it if the labels of its web rely on
+//     Traefik's default service or default rule, or if its labels define a Traefik service named web.
 //
 // Responses are a pure function of a [State]. [Catalog.Invalidate] marks the state as stale, and the next request
 // reads it again, so a catalog without clients costs nothing. One counter, which starts at the clock and advances
