@@ -266,7 +266,8 @@ func (p *Pod) portsNamed(proto uint8, name string) (numbers []uint16) {
 	return numbers
 }
 
-// namedEgress returns a rule for each number that a port name has in the selected pods.
+// namedEgress returns a rule for each number that a port name has in the selected pods. For an ipBlock, those are the
+// pods whose addresses are in its IPv4 blocks, and the rule allows the port on them in both families.
 func (c *compiler) namedEgress(s *selection, proto uint8, name string) (out []host.PolicyRule) {
 	byNumber := map[uint16][]endpoint{}
 	add := func(e endpoint) {
