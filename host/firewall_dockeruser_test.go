@@ -112,6 +112,9 @@ func TestDeliberateFiltersOfRoutesAreNotReported(t *testing.T) {
 	l := newGatewayLab(t, false)
 	for _, rule := range []string{
 		"-i weft+ -d 192.168.1.2 -p tcp --dport 443 -j RETURN",
+		"-i weft+ -p tcp -m conntrack --ctorigdstport 443 -j RETURN",
+		"-p tcp -m conntrack ! --ctorigdstport 443 -j RETURN",
+		"-p tcp -m conntrack --ctorigdstport 1:1024 -j RETURN",
 		"-s 10.0.0.0/8 -j RETURN",
 		"-s 10.0.0.0/8 -m conntrack --ctstate NEW -j RETURN",
 		"-d 192.168.1.2 -j RETURN",
@@ -129,6 +132,8 @@ func TestDeliberateFiltersOfRoutesAreNotReported(t *testing.T) {
 func TestDropsThatCoverARoute(t *testing.T) {
 	t.Parallel()
 	const add, private = "; ipt -A DOCKER-USER ", "-d 192.168.0.0/16 -j DROP"
+	const published = "-p tcp -m conntrack --ctorigdstport 443 --ctdir ORIGINAL -j RETURN" +
+		add + "-o weft+ -m conntrack --ctstate ESTABLISHED -j RETURN"
 	for _, program := range []string{"iptables", "iptables-legacy"} {
 		t.Run(program, func(t *testing.T) {
 			l := newGatewayLab(t, false)
@@ -139,6 +144,7 @@ func TestDropsThatCoverARoute(t *testing.T) {
 			}{
 				{add + closePort + add + private, true, ""},
 				{add + closePort + add + "-o eth1 -m state --state NEW -j DROP", true, ""},
+				{add + closePort + add + published + add + "-j DROP", true, ""},
 				{add + private + add + closePort, true, private},
 				{"; ipt -N SITE; ipt -A SITE " + closePort + add + private + add + "-j SITE", true, private},
 				{"; ipt -N SITE; ipt -A SITE " + private + add + "-j SITE", true, "-j SITE"},

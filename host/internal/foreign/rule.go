@@ -153,6 +153,10 @@ func extensionPorts(name string, info xt.InfoAny) (ranges [][2]uint16) {
 		if x.DstPorts != all && x.InvFlags&xt.TcpInvDestPorts == 0 {
 			return [][2]uint16{x.DstPorts}
 		}
+	case *xt.ConntrackMtinfo3: // --ctorigdstport, with which Docker's manual matches a published port
+		if (x.MatchFlags&^x.InvertFlags)&uint16(xt.ConntrackOrigDstPort) != 0 {
+			return [][2]uint16{{x.OrigDstPort, x.OrigDstPortHigh}}
+		}
 	case *xt.Unknown:
 		if name == "multiport" {
 			return multiportRanges(*x)
