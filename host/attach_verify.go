@@ -66,7 +66,8 @@ func (h *Host) Verify(p Port) error {
 		return err
 	}
 	for _, r := range p.routes(in.Name, nil) {
-		if !slices.Contains(routes, r) {
+		carriesTraffic := r.metric != unreachableMetric // releases before 0.9.0 add no others
+		if carriesTraffic && !slices.Contains(routes, r) {
 			return fmt.Errorf("interface %s lacks the route to %v", in.Name, r.dst)
 		}
 	}

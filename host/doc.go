@@ -41,8 +41,8 @@
 //
 // # Packet flow
 //
-// A container has no connected route to its subnet. It reaches the subnet via 169.254.53.1, which is on every
-// host's bridge, so the host routes every unicast packet. These chains filter the traffic:
+// A container reaches its subnet via 169.254.53.1, which is on every host's bridge, so the host routes every unicast
+// packet. Its on-link route to the subnet has a higher metric, and is never chosen. These chains filter the traffic:
 //
 //   - bridge prerouting: a frame from a container, including ARP, must carry its MAC and one of its addresses.
 //     Otherwise it is dropped as spoofed: see Config.bridgeTable.

@@ -135,7 +135,9 @@ delete 10.32.0.3 dev weft proto 87 scope link src 169.254.53.1
 		"inside a container": {nil, containerRoutes(containerLink, parsePrefixes("10.32.0.1/12", "10.32.0.2/12", "192.168.77.1/24", "10.99.0.1/32"), []netip.Addr{netip.MustParseAddr("172.17.0.1")}, true),
 			`add 169.254.53.1 dev ethwe proto 87 scope link metric 1
 add 10.32.0.0/12 via 169.254.53.1 dev ethwe proto 87 src 10.32.0.1 onlink
+add 10.32.0.0/12 dev ethwe proto 87 scope link src 10.32.0.1 metric 4000000
 add 192.168.77.0/24 via 169.254.53.1 dev ethwe proto 87 src 192.168.77.1 onlink
+add 192.168.77.0/24 dev ethwe proto 87 scope link src 192.168.77.1 metric 4000000
 add 250.32.0.0/12 via 169.254.53.1 dev ethwe proto 87 src 10.32.0.1 onlink
 add 250.168.77.0/24 via 169.254.53.1 dev ethwe proto 87 src 192.168.77.1 onlink
 add 172.17.0.1 via 169.254.53.1 dev ethwe proto 87 src 10.32.0.1 onlink
@@ -143,6 +145,7 @@ add 224.0.0.0/4 dev ethwe proto 87 scope link
 `},
 		"first address of two gone": {containerRoutes(containerLink, parsePrefixes("10.32.0.1/12", "10.32.0.2/12"), nil, false), containerRoutes(containerLink, parsePrefixes("10.32.0.2/12"), nil, false),
 			"replace 10.32.0.0/12 via 169.254.53.1 dev ethwe proto 87 src 10.32.0.2 onlink\n" +
+				"replace 10.32.0.0/12 dev ethwe proto 87 scope link src 10.32.0.2 metric 4000000\n" +
 				"replace 250.32.0.0/12 via 169.254.53.1 dev ethwe proto 87 src 10.32.0.2 onlink\n"},
 	} {
 		if d := cmp.Diff(test.plan, lines(test.have, test.want)); d != "" {

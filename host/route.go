@@ -102,6 +102,8 @@ func containerRoutes(dev string, addrs []netip.Prefix, servers []netip.Addr, mul
 		if p := a.Masked(); !p.IsSingleIP() && !seen[p] {
 			seen[p] = true
 			rs = append(rs, route{dst: p, dev: dev, via: Gateway, src: a.Addr()})
+			// No packet takes this route. Kill switches such as gluetun's admit only the networks without a next hop.
+			rs = append(rs, route{dst: p, dev: dev, link: true, src: a.Addr(), metric: unreachableMetric})
 		}
 	}
 	for _, a := range addrs {

@@ -73,3 +73,48 @@ func TestGatewayRouteIsReplacedWithoutGap(t *testing.T) {
 		}
 	}
 }
+
+// The rules are those of gluetun's kill switch, which admits the networks that have a route without a next hop.
+func TestKillSwitchAdmitsTheSubnet(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.set()
+	vpn, neighbour := h.container("vpn", "10.32.0.1/12"), h.container("neighbour", "10.32.0.2/12")
+	vpn.echo(9)
+	neighbour.echo(9)
+	vpn.sh(`iptables -P INPUT DROP; iptables -P OUTPUT DROP
+		ip -4 route | grep -v ' via ' | while read -r net _ dev _; do
+			iptables -A INPUT -i $dev -d $net -j ACCEPT; iptables -A OUTPUT -o $dev -d $net -j ACCEPT
+		done`)
+	neighbour.reaches("10.32.0.1:9")
+	vpn.reaches("10.32.0.2:9")
+}
+
+// A container with NET_ADMIN can make the on-link route its only one, and can know its neighbour's MAC.
+func TestOnLinkRouteCarriesNothing(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.set()
+	a, b := h.container("a", "10.32.0.1/12"), newSpace(t)
+	mac := h.attach(b, "b", "10.32.0.2/12")
+	b.echo(9)
+	a.reaches("10.32.0.2:9")
+	a.sh("ip route del 10.32.0.0/12 via 169.254.53.1")
+	a.hasRoute("10.32.0.0/12 dev ethwe")
+	a.misses("10.32.0.2:9")
+	a.sh("ip neigh replace 10.32.0.2 dev ethwe lladdr " + mac)
+	a.misses("10.32.0.2:9")
+}
+
+func TestVerifyAcceptsMissingOnLinkRoute(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.set()
+	a := h.container("a", "10.32.0.1/12")
+	a.sh("ip route del 10.32.0.0/12 metric 4000000")
+	h.in(func() {
+		if err := h.h.Verify(h.port(a, "a", "10.32.0.1/12")); err != nil {
+			t.Error(err)
+		}
+	})
+}
