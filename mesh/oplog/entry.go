@@ -45,21 +45,28 @@ const (
 	KindRoute Kind = 15
 
 	// KindIPv6 sets or deletes one of the author's dual-stack subnets, or an address there that has no IPv6.
+	// Hosts derive AAAA records from it. IPv6 addresses are not announced as names, which older hosts would serve.
 	KindIPv6 Kind = 16
 
 	// KindPool sets or deletes the part of a subnet from which one of the author's networks allocates.
+	// Hosts that ignore it request space in the whole subnet, and the donor then grants from that part.
 	KindPool Kind = 17
 
 	// KindStandby sets or deletes a prefix of KindRoute for which other gateways should be preferred to the author.
+	// Hosts that ignore it treat the author like any other gateway.
 	KindStandby Kind = 19
 
-	// KindHolder sets or deletes which of the author's workloads has an address.
+	// KindHolder sets or deletes which of the author's workloads has an address. It counts only while the author owns
+	// the address and advertises feature bit 6.
 	KindHolder Kind = 18
 
-	// KindSubnetUse sets or deletes the network that the author's addresses in a subnet belong to.
+	// KindSubnetUse sets or deletes the network that the author's addresses in a subnet belong to, in the format of
+	// KindNetwork, which it overrides for that subnet. It counts only while the author advertises feature bit 8.
 	KindSubnetUse Kind = 20
 
-	// KindOccupied sets or deletes an assignable subnet in which the author has addresses of a wider one.
+	// KindOccupied sets or deletes an assignable subnet in which the author has addresses of a wider one, and
+	// which no network may therefore take. For example, a container at 10.39.132.5/12 occupies 10.39.132.0/22. It has
+	// the format of KindPool, and counts only while the author advertises feature bit 8.
 	KindOccupied Kind = 21
 )
 

@@ -15,7 +15,8 @@ import (
 )
 
 // A refused request for space does not prove that a subnet is full: the owner may be starting, or its hold on an
-// address may be about to end. So before an allocation gives up early, it asks each owner for its occupancy.
+// address may be about to end. So before an allocation gives up early, it asks each owner for its occupancy. If the
+// owner runs 0.4.0 or older, it keeps waiting.
 const methodOccupancy = "space.occupancy"
 
 // retryAllowance is the time that a waiting allocation needs to notice a free address and store it.

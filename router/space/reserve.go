@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	methodReserve = "space.reserve"
-	methodPing    = "space.ping"
+	methodReserve = "space.reserve" // requests a keeper's reserve in a subnet; unknown to 0.3.0 and older
+	methodPing    = "space.ping"    // checks that the owner of a new network's subnet responds
 
 	// maxSuppliers is how many hosts are asked in one attempt to fill a reserve or to enter a network.
 	maxSuppliers = 8

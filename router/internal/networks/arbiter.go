@@ -16,7 +16,8 @@ import (
 )
 
 // MethodChoose is the RPC that asks the arbiter for a network's subnet. The request is the network's name, and the
-// reply is the subnet as from payload.EncodePrefix.
+// reply is the subnet as from payload.EncodePrefix. It is called only if all live hosts advertise
+// mesh.FeatureNameCheck.
 const MethodChoose = "networks.choose"
 
 const (
