@@ -22,16 +22,17 @@ long_stage() {
 	local failed=0 dockerd
 	step() { "$@" || failed=1; }
 	case $1 in
-	mesh)
+	mesh) # all mesh simulations at full size, and 1,000 random ones
 		step run -count 1 ./mesh
 		WEFT_SEEDS=1000 step run -count 1 -run '^TestSimulations$' ./mesh
 		;;
-	ipam)
+	ipam) # 1,000 random IPAM simulations of each kind, and 10,000 orders of Docker's calls to the network driver
 		step make sim-ipam
 		RAPID_CHECKS=10000 step run -count 1 ./router/attach/internal/endpoints
 		;;
+	# Every fuzz target. `make fuzz FUZZTIME=10m` runs them for longer.
 	fuzz-long) step ./scripts/fuzz.sh 20s ;;
-	firewall)
+	firewall) # more seeds for the firewall's verdicts and the fast path, and the core tests without the fast path
 		WEFT_SEEDS=10 step run -count 1 ./internal/dev/setfirewall
 		WEFT_SEEDS=100 step run -count 1 -run '^TestFastPathProperty$' ./host
 		WEFT_FAST_PATH=false step stage core
@@ -42,29 +43,36 @@ long_stage() {
 			WEFT_DOCKER=$(basename "${dockerd%/*}") step integration -run "$(any_of $(tests_with 'Require[(].*"docker"'))"
 		done
 		;;
-	docker-load)
+	docker-load) # more concurrent Docker commands, and 300 container starts
 		WEFT_SEEDS=5 WEFT_SIZE=50 step integration -parallel 2 -run '^TestConcurrentDocker$'
 		WEFT_SIZE=300 step integration -run '^TestContainerChurnLeaksNothing$'
 		;;
+	# Two more seeds, at three times the size.
 	projects) WEFT_SEED=2 WEFT_SEEDS=2 WEFT_SIZE=3 step integration -parallel 2 -run '^TestProjects$' ;;
-	failures)
+	failures) # more reboots behind NATs, and the tests that call testenv.Long and belong to no other stage
 		WEFT_SEEDS=20 step integration -parallel 2 -run '^TestRebootsBehindNATs$'
 		step run_other_long -parallel 2
 		;;
+	# Nomad, and Kubernetes with nftables, IPv6 or an existing mesh.
 	orchestrators) step run_long "$1" -parallel 1 ;;
-	hints)
+	hints) # the hints that are slow to follow
 		WEFT_LONG=1 step run -count 1 -run '^TestHint' ./router/space
 		step run_long "$1" -parallel 2
 		;;
+	# quick-start runs the quick start in a whole Debian VM, and beside other firewalls and NetworkManager, and the
+	# guides with Caddy, PostgreSQL and Swarm. arm runs the ARM packages under emulation, and `make image` for each
+	# architecture.
 	quick-start | arm) step run_long "$1" -parallel 2 ;;
+	# The groups hosts, nat, access and features. CI runs only the tests in onKernelWireGuard on kernel WireGuard.
 	kernel-*) step make test-kernel KERNEL_TESTS="${1#kernel-}" ;;
+	# Every benchmark at its smallest size, without its limits.
 	bench-smoke) step make bench-smoke ;;
 	bench-mesh) step make --keep-going bench bench-hosts ;;
-	timing)
+	timing) # the limits on CPU time and latency, and 50 hosts that fail at once
 		step make --keep-going bench-timing freshness WEFT_SIZE=250
 		WEFT_LONG=1 WEFT_TIMING=1 WEFT_BINARY=$PWD/bin/weft step $go test -count 1 -v -timeout 1h -run "${long_tests[$1]}" ./integration
 		;;
-	*) echo "unknown stage $1: CONTRIBUTING.md lists the stages" && return 2 ;;
+	*) echo "unknown stage $1: scripts/long-stages.sh describes the stages" && return 2 ;;
 	esac
 	return $failed
 }

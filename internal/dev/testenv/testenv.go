@@ -1,5 +1,21 @@
 // Package testenv reads the environment variables that select and size tests, and checks their prerequisites.
-// CONTRIBUTING.md lists the variables. Only tests import this package.
+// Only tests import this package.
+//
+// These variables control the tests:
+//
+//	WEFT_KEEP_LAB=1       keeps the hosts of a failed test
+//	WEFT_HEAVY=1          runs the integration tests and the long simulations even without -run
+//	WEFT_LONG=1           enables the tests that are too slow for CI; select them with -run
+//	WEFT_QUICK=1          skips slow tests and those that need root, as `make check` does
+//	WEFT_BENCH=1          enables the benchmarks in package integration
+//	WEFT_TIMING=1         enforces limits on CPU time and latency, which hold only on an idle machine
+//	WEFT_SIZE=N           sets a test's number of rounds, hosts or containers
+//	WEFT_SEED=N           sets the first seed
+//	WEFT_SEEDS=N          sets the number of seeds
+//	RAPID_SEED=N          sets the seed of the property tests, which is 1 in CI; 0 picks a random one
+//	WEFT_DOCKER=SUITE     runs integration tests on the Docker of Debian's bookworm, trixie or forky
+//	WEFT_FAST_PATH=false  disables the fast path in integration tests
+//	CI=true               fails a test that lacks a prerequisite, instead of skipping it
 package testenv
 
 import (
