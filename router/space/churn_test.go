@@ -1,0 +1,220 @@
+package space
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"weft/internal/dev/simnet"
+	"weft/ipam"
+	"weft/mesh"
+)
+
+// While a new worker joins every 40 s, the addresses of vanished ones must come back.
+func TestAddressesReturnUnderSteadyChurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newCluster(t)
+		h.permanent(3)
+		var first ipam.Owner
+		for i := range 15 {
+			w := h.add(time.Minute)
+			if err := w.work(); err != nil {
+				t.Fatal(err)
+			}
+			if i == 0 {
+				first = ipam.Owner(w.o.ID)
+			}
+			if len(h.live) > 5 {
+				h.vanish(h.live[3])
+			}
+			time.Sleep(40 * time.Second)
+		}
+		if ps := h.live[0].view().Ledger.Ring().Owned(first); len(ps) > 0 {
+			t.Errorf("the first worker vanished nine minutes ago and still owns %v: %s", ps, h.stats(h.live[0]))
+		}
+	})
+}
+
+// A worker that loses power after its hello, and before it has sent its oplog, is known to one host only. That must not
+// keep the addresses of later workers from coming back.
+func TestWorkerVanishesWhileJoining(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newCluster(t)
+		h.permanent(3)
+		for i, b := range h.live { // workers join through the first voter, which proposes removals
+			if ipam.Owner(b.o.ID) == b.view().Ledger.Electors()[0] {
+				h.live[0], h.live[i] = b, h.live[0]
+				break
+			}
+		}
+		server := h.live[0]
+		half := h.add(time.Minute, func(b *node) {
+			h.net.SetLink(b.host, server.host, simnet.Link{Delay: 50 * time.Millisecond})
+			go func() {
+				for range 1000 {
+					time.Sleep(5 * time.Millisecond)
+					if _, known := server.mesh.State().Host(b.id.ID()); known {
+						b.host.Crash()
+						return
+					}
+				}
+			}()
+		})
+		h.vanish(half)
+		w := h.add(time.Minute)
+		if err := w.work(); err != nil {
+			t.Fatal(err)
+		}
+		id := ipam.Owner(w.o.ID)
+		time.Sleep(5 * time.Second)
+		h.vanish(w)
+		time.Sleep(10 * time.Minute)
+		if ps := server.view().Ledger.Ring().Owned(id); len(ps) > 0 {
+			t.Errorf("the next worker still owns %v: %s", ps, h.stats(server))
+		}
+		if err := h.add(0).work(); err != nil {
+			t.Fatal(err)
+		}
+		if !h.within(20*time.Minute, func() bool { return len(server.view().Ledger.Electors()) == 4 }) {
+			t.Errorf("a new permanent host does not become a voter: %s; notices: %q", h.stats(server),
+				server.Notices(func(s string) string { return s }))
+		}
+	})
+}
+
+// Removed hosts must stop counting towards the limit of 4,096, and towards what each new host downloads.
+func TestRemovedHostsStopCounting(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newCluster(t)
+		h.permanent(3)
+		for i := 1; i <= 60; i++ {
+			w := h.add(time.Minute)
+			if err := w.work(); err != nil {
+				t.Fatal(err)
+			}
+			h.vanish(w)
+			if i%20 == 0 {
+				time.Sleep(3 * time.Minute)
+			}
+		}
+		if n := h.add(time.Minute).mesh.Stats().Authors; n > 45 {
+			t.Errorf("a new host gets %d oplogs in a mesh of 4 hosts: %s", n, h.stats(h.live[0]))
+		}
+	})
+}
+
+// A removal that the other voters reject for ever must not hold up other decisions.
+func TestRejectedRemovalStarvesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newCluster(t)
+		h.permanent(3)
+		first := h.firstVoter()
+		h.live = append(slices.DeleteFunc(h.live, func(b *node) bool { return b == first }), first) // others admit
+		w := h.add(time.Minute)
+		time.Sleep(5 * time.Second)
+		h.vanish(w)
+		time.Sleep(30 * time.Second)
+		for _, b := range h.live[:2] { // the first voter alone misses the worker
+			b.mu.Lock()
+			b.presence.last[w.id.ID()] = time.Now().Add(time.Hour)
+			b.mu.Unlock()
+		}
+		time.Sleep(10 * time.Minute)
+		if first.view().removed[ipam.Owner(w.id.ID())] {
+			t.Fatal("the removal was not rejected")
+		}
+		if err := h.add(0).work(); err != nil {
+			t.Fatal(err)
+		}
+		if !h.within(time.Hour, func() bool { return len(first.view().Ledger.Electors()) == 4 }) {
+			t.Errorf("a new permanent host does not become a voter: %s", h.stats(first))
+		}
+		if n := countRingEntries(first.mesh.State()); n > 80 {
+			t.Errorf("the ballots took %d entries", n)
+		}
+	})
+}
+
+func (h *cluster) firstVoter() *node {
+	first := h.live[0].view().Ledger.Electors()[0]
+	return h.live[slices.IndexFunc(h.live, func(b *node) bool { return ipam.Owner(b.o.ID) == first })]
+}
+
+// All hosts of a week-old mesh are replaced one by one, as a managed Kubernetes cluster does it.
+func TestRollingReplacementKeepsQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newCluster(t)
+		const n = 4
+		h.permanent(n)
+		for round := range 1 {
+			for _, b := range h.live {
+				b.mu.Lock()
+				b.memberSince = time.Now().Add(-7 * 24 * time.Hour)
+				b.mu.Unlock()
+			}
+			for range n {
+				if err := h.add(0).work(); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(30 * time.Second)
+				oldest := h.live[0]
+				h.vanish(oldest)
+				time.Sleep(deadAfter + 15*time.Second)
+				if _, err := h.live[0].RemovePeer(t.Context(), oldest.name, false); err != nil {
+					t.Fatalf("%v: %s", err, h.stats(h.live[0]))
+				}
+				h.check()
+			}
+			t.Log(round, len(h.live[0].view().Ledger.Electors()), h.stats(h.live[0]))
+		}
+		h.quiet()
+	})
+}
+
+// The laptop of a two-host mesh is removed, and stays away while workers come and go and the secret is rotated. It is
+// not forgotten, and returns without a new token. A forgotten worker can still be evicted and removed by its ID.
+func TestRemovedLaptopReturns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newCluster(t)
+		h.permanent(2)
+		server, laptop := h.live[0], h.live[1]
+		stolen := h.add(time.Minute)
+		time.Sleep(5 * time.Second)
+		h.off(stolen)
+		h.off(laptop)
+		time.Sleep(2 * deadAfter)
+		if _, err := server.RemovePeer(t.Context(), laptop.name, true); err != nil {
+			t.Fatal(err)
+		}
+		for range 3 {
+			h.age()
+			if !server.knows(stolen) {
+				break
+			}
+		}
+		id := stolen.id.ID()
+		if server.knows(stolen) || !server.IsRemoved(id) || !server.knows(laptop) || server.IsRemoved(laptop.id.ID()) {
+			t.Fatalf("want the worker forgotten and the laptop awaited: %s", h.stats(server))
+		}
+		if err := server.mesh.ReplaceSecret(t.Context(), id); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := server.RemovePeer(t.Context(), id.String(), false); err != nil {
+			t.Error(err)
+		}
+		h.start(laptop, false)
+		h.start(stolen, false)
+		if !h.within(3*time.Minute, func() bool { return !server.view().removed[ipam.Owner(laptop.id.ID())] }) {
+			t.Fatal("the laptop does not return")
+		}
+		if x, known := server.mesh.State().Host(id); known && x.Liveness != mesh.Evicted {
+			t.Errorf("the evicted host is %v", x.Liveness)
+		}
+		h.off(stolen)
+		if err := laptop.work(); err != nil {
+			t.Error(err)
+		}
+		h.quiet()
+	})
+}

@@ -1,0 +1,299 @@
+package space
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"weft/api"
+	"weft/internal/dev/simnet"
+	"weft/internal/wait"
+	"weft/ipam"
+	"weft/mesh"
+	"weft/mesh/secret"
+	"weft/peer"
+	"weft/router/statefile"
+)
+
+// cluster is a fleet for thousands of generations: a host that has vanished holds no memory, files or cleanups.
+type cluster struct {
+	t      *testing.T
+	net    *simnet.Net
+	secret secret.Secret
+	dir    string
+	born   int
+	live   []*node
+
+	keyring secret.Keyring // of the token with which hosts are launched
+}
+
+type node struct {
+	*Space
+	name      string
+	id        *peer.Identity
+	addr      netip.Addr
+	control   netip.Addr
+	host      *simnet.Host
+	ephemeral time.Duration
+	file      *statefile.File
+	stop      func()
+	old       bool // it behaves like release 0.8.0
+}
+
+// lifeOptions lets a build connect options that release 0.8.0 lacks.
+var lifeOptions = func(*node, *mesh.Options) {}
+
+var lifeNetwork = pfx("10.40.0.0/22")
+
+func newCluster(t *testing.T) *cluster {
+	h := &cluster{t: t, net: simnet.New(1), secret: secret.New(), dir: t.TempDir()}
+	t.Cleanup(func() {
+		for len(h.live) > 0 {
+			h.vanish(h.live[0])
+		}
+		time.Sleep(3 * time.Minute) // memberlist's probes expire
+	})
+	return h
+}
+
+// add starts a new host, which joins through the oldest live one.
+func (h *cluster) add(ephemeral time.Duration, edit ...func(*node)) *node {
+	id, err := peer.NewIdentity()
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	h.born++
+	b := &node{name: fmt.Sprint("host", h.born), id: id, ephemeral: ephemeral}
+	b.addr = netip.AddrFrom4([4]byte{192, 168, byte(1 + h.born/250), byte(1 + h.born%250)})
+	b.control = peer.ControlAddr(h.secret.MeshID().Control(), id.ID())
+	b.host = h.net.Host(b.name, b.addr, b.control)
+	for _, f := range edit {
+		f(b)
+	}
+	h.start(b, true)
+	return b
+}
+
+// start runs a host's mesh and Space on its state directory.
+func (h *cluster) start(b *node, fresh bool) {
+	dir := filepath.Join(h.dir, b.name)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		h.t.Fatal(err)
+	}
+	file, err := statefile.Open(dir, dir)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	b.host.Up()
+	log, passes, poked := slog.New(slog.DiscardHandler), new(wait.Broadcast), make(chan struct{}, 1)
+	poke := func() { wait.Signal(poked) }
+	none := func() []netip.Prefix { return nil }
+	var sp *Space
+	look := func() { sp.Refresh(); passes.Wake() }
+	sp = New(Options{
+		ID: b.id.ID(), MeshID: h.secret.MeshID(), Log: log, File: file, StateDir: dir, Fresh: fresh, Ephemeral: b.ephemeral > 0,
+		Passes: passes, Poke: poke, Pass: func(context.Context) error { look(); return nil },
+		Check: func(netip.Prefix) error { return nil }, Overlaps: func(netip.Prefix) error { return nil },
+		InUse: func() []netip.Prefix { return []netip.Prefix{lifeNetwork} }, Networks: none, Silent: func(peer.ID) bool { return false },
+	})
+	b.Space, b.file = sp, file
+	o := mesh.Options{
+		Identity: b.id, Secret: h.secret, Nickname: b.name, Store: file, Tunnel: noTunnel{}, Network: b.host, Log: log,
+		Endpoints: func() []netip.AddrPort { return []netip.AddrPort{netip.AddrPortFrom(b.addr, mesh.DefaultPort)} },
+		OnChange:  poke, Obsolete: sp.Obsolete, Handle: sp.Handle, Ephemeral: b.ephemeral, Discovery: true,
+		IsRemoved: sp.IsRemoved, IsRequired: sp.IsRequired, Features: sp.Features() | mesh.FeatureQuickCalls,
+	}
+	if h.born == 1 && fresh {
+		o.Founding = mesh.Founding{Founder: b.id.ID(), Nonce: 7, Range: wholeRange, Subnet: wholeRange}
+	} else if len(h.live) > 0 {
+		o.Targets = []string{netip.AddrPortFrom(h.live[0].addr, mesh.DefaultPort).String()}
+	}
+	if h.keyring.Number > 0 {
+		o.Keyring = secret.Keyring{Number: h.keyring.Number, Current: h.keyring.Current}
+	}
+	lifeOptions(b, &o)
+	m, err := mesh.New(o)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	sp.Start(m)
+	file.Adopt()
+	sp.Restore(nil)
+	m.SetBase(sp.Base)
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = m.Run(ctx) })
+	<-m.Ready()
+	wg.Go(func() { _ = sp.Run(ctx) })
+	wg.Go(func() {
+		tick := time.NewTicker(30 * time.Second)
+		defer tick.Stop()
+		for {
+			sp.Propose()
+			look()
+			_ = wait.Sleep(ctx, 50*time.Millisecond)
+			select {
+			case <-poked:
+			case <-tick.C:
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	b.stop = func() { cancel(); wg.Wait(); _ = file.Close() }
+	h.live = append(h.live, b)
+	if fresh && h.born > 1 && h.within(time.Minute, func() bool { _, err := sp.currentRing(); return err == nil }) {
+		sp.Restore(nil)
+		look()
+	}
+}
+
+// off cuts a host's power.
+func (h *cluster) off(b *node) {
+	b.host.Crash()
+	b.stop()
+	b.Space, b.file, b.stop = nil, nil, nil
+	h.live = slices.DeleteFunc(h.live, func(x *node) bool { return x == b })
+}
+
+// vanish throws a host away.
+func (h *cluster) vanish(b *node) {
+	h.off(b)
+	_ = os.RemoveAll(filepath.Join(h.dir, b.name))
+}
+
+// reset does what `weft reset` does.
+func (h *cluster) reset(b *node) error {
+	r, err := b.BeginReset(h.t.Context(), false)
+	if err != nil {
+		return err
+	}
+	to, err := r.FindTaker(h.t.Context())
+	if err != nil {
+		r.Cancel()
+		return err
+	}
+	err = r.Finish(h.t.Context(), to)
+	_, _ = b.mesh.Append(mesh.Draft{Kind: mesh.KindDepart})
+	_ = b.mesh.Leave(h.t.Context())
+	h.vanish(b)
+	return err
+}
+
+func (h *cluster) within(d time.Duration, ok func() bool) bool {
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(500 * time.Millisecond) {
+		synctest.Wait()
+		if ok() {
+			return true
+		}
+	}
+	return false
+}
+
+// work starts three workloads: one in the default subnet and two in a network.
+func (b *node) work() error {
+	ctx, cancel := context.WithTimeout(context.Background(), 25*time.Second)
+	defer cancel()
+	for i, subnet := range []netip.Prefix{wholeRange, lifeNetwork, lifeNetwork} {
+		if _, _, err := b.allocate(ctx, fmt.Sprint(i), subnet); err != nil {
+			return fmt.Errorf("%s gets no address in %v: %s", b.name, subnet, api.Describe(err))
+		}
+	}
+	return nil
+}
+
+func (b *node) has(a netip.Addr) bool { return a == b.addr || a == b.control }
+
+func (b *node) view() *ringView { v, _ := b.currentRing(); return v }
+
+// permanent starts n hosts and waits until all of them vote.
+func (h *cluster) permanent(n int) {
+	for range n {
+		if err := h.add(0).work(); err != nil {
+			h.t.Fatal(err)
+		}
+	}
+	if !h.within(5*time.Minute, func() bool { return len(h.live[0].view().Ledger.Electors()) == n }) {
+		h.t.Fatal("the first hosts do not vote")
+	}
+}
+
+// stats describes the mesh as a host sees it.
+func (h *cluster) stats(b *node) string {
+	v, s := b.view(), b.mesh.Stats()
+	type vote struct {
+		by       ipam.Owner
+		instance uint32
+	}
+	proof, longest := map[vote]bool{}, 0
+	for _, f := range v.Folded.Facts {
+		if f.Kind != ipam.FactBase && v.Ledger.Needs(f) {
+			proof[vote{f.By, f.Vote.Instance}] = true
+		}
+	}
+	for _, x := range h.live {
+		longest = max(longest, countRingEntries(x.mesh.State()))
+	}
+	var use syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &use)
+	return fmt.Sprintf("born=%d known=%d slots=%d entries=%d KB=%d longestLive=%d longest=%d proof=%d chunks=%d parts=%d "+
+		"takeovers=%d pending=%d strandedInNetwork=%.0f%% instance=%d virtual=%v cpu=%ds",
+		h.born, len(v.State.Hosts), s.Authors, s.Entries, s.LogBytes>>10, longest, v.longest, len(proof), len(v.Ledger.Pieces()),
+		len(v.Ledger.Ring().Parts()), len(v.Ledger.Takeovers()), len(v.pending()),
+		100*v.Ledger.Ring().Fraction(lifeNetwork, func(o ipam.Owner) bool { return !v.reachable(o) }),
+		v.Ledger.Instance(), time.Since(time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)).Round(time.Minute), use.Utime.Sec+use.Stime.Sec)
+}
+
+// check fails if two live hosts may use the same address.
+func (h *cluster) check() {
+	var all []netip.Prefix
+	for _, b := range h.live {
+		if v := b.view(); v != nil && !b.InDoubt() {
+			for _, p := range v.Ledger.Usable() {
+				if slices.ContainsFunc(all, p.Overlaps) {
+					h.t.Fatalf("%s and another host may both use %v", b.name, p)
+				}
+			}
+			all = append(all, v.Ledger.Usable()...)
+		}
+	}
+}
+
+// replaceOldest adds a permanent host, waits until it votes, and removes the oldest by `weft rmpeer` or `weft reset`.
+func (h *cluster) replaceOldest(reset bool) error {
+	b, oldest := h.add(0), h.live[0]
+	err := b.work()
+	if !h.within(10*time.Minute, func() bool {
+		for _, x := range h.live { // no probation
+			x.mu.Lock()
+			x.memberSince = time.Now()
+			x.mu.Unlock()
+		}
+		votes := b.view() != nil && slices.Contains(b.view().Ledger.Electors(), ipam.Owner(b.o.ID))
+		return votes || len(oldest.view().Ledger.Electors()) == ipam.MaxElectors
+	}) {
+		return fmt.Errorf("%s does not become a voter; %v", b.name, err)
+	}
+	if reset {
+		if e := h.reset(oldest); e != nil {
+			return fmt.Errorf("reset: %s", api.Describe(e))
+		}
+		return err
+	}
+	h.vanish(oldest)
+	time.Sleep(deadAfter + 15*time.Second)
+	if _, e := h.live[rand.N(len(h.live))].RemovePeer(h.t.Context(), oldest.name, false); e != nil {
+		return fmt.Errorf("rmpeer: %s", api.Describe(e))
+	}
+	return err
+}
