@@ -10,6 +10,40 @@
 // This package parses flags into [router.Options], handles signals and prints errors. It contains no mesh
 // logic. Data goes to stdout, and diagnostics (`weft: error: …`, `weft: hint: …`) go to stderr. The exit status
 // is 0 on success, 1 on failure and 2 for a usage error.
+//
+// # Files
+//
+// root.go builds the command tree. Most files hold the command that they are named after, which parses its arguments,
+// calls the API and prints the answer. Some hold several: views.go has hosts, networks and containers, status.go also
+// report and ps, peers.go connect and forget, and proxyenv.go env and config.
+//
+// These files start, supervise and end processes:
+//
+//   - launch.go validates a launch. secret.go reads its secret, env.go and resume.go apply and save its settings, and
+//     relaunch.go compares it with a router that is already running.
+//   - background.go starts the router as a child process, and handover.go through systemd. Both then use handshake.go.
+//   - serve.go is the router's process, and reconfigure.go restarts the router in it for `weft set`. router.go and
+//     device.go are the two hidden commands.
+//   - unit.go, systemd.go, journal.go, image.go and startcommand.go adapt to the supervisor: systemd or Docker.
+//   - stop.go and reset.go end the router, and processlock.go detects one that is starting or restarting.
+//
+// # From a launch to the first packet
+//
+// `weft launch --token-file -` takes these steps:
+//
+//  1. app.launch turns the flags into a settings.Config. app.readSecret reads the token from stdin, which adds the
+//     secret to that configuration, and the token's endpoints to its targets.
+//  2. app.start starts the systemd unit, or else the hidden `router` command. handOver sends that process the
+//     configuration over a socket, so that the secret is never in its arguments or environment.
+//  3. There, server.serveOnce redeems the token if it is an invitation, and calls [router.New], which opens the state
+//     file. runBoth starts the API, and then [router.Router.Run].
+//  4. The router creates or adopts the WireGuard device, reconciles the host once, and dials its targets by TCP.
+//  5. The two hosts prove that they have the secret, exchange their records and synchronize their oplogs. Package mesh
+//     describes that in "How a host joins".
+//  6. Each host's reconciler adds the other to its device as a peer. After the WireGuard handshake, the new host joins
+//     the gossip through the tunnel.
+//  7. [router.Router.WaitJoined] returns, and the router sends its summary to the launch, which confirms it, saves its
+//     flags and prints the summary.
 package main
 
 import (
