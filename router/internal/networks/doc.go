@@ -59,6 +59,11 @@
 //   - Older ones are spare. Hosts never return their grants and reserves, so reusing those subnets keeps the ring from
 //     growing. There are few of them, so hosts that chose among them independently would collide: hence the arbiter.
 //
+// Each subnet that was ever used adds about nine allowed IPs on every host, and one more for each host beyond three
+// that had its network. With reuse, the mesh uses at most 64 subnets more than were ever in use at the same time. The
+// exceptions are each distinct --subnet, the unused subnets taken while the arbiter does not answer, and spare subnets
+// that are not reusable (arbiter.go), as happens once about 30 hosts have had grants in one.
+//
 // The networks of a removed host count as removed, unless it lacks mesh.FeatureNameCheck: see [Tracker.Retained].
 //
 // [Registry] is pure. [Tracker] connects it to the oplog and the state file, and starts no goroutine.

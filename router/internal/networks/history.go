@@ -30,7 +30,8 @@ type Quota struct {
 	addresses uint64
 }
 
-// QuotaOf returns the quota for the subnets within a prefix.
+// QuotaOf returns the quota for the subnets within a prefix: the range for assigned subnets, and the default subnet for
+// those that were chosen with --subnet.
 func QuotaOf(whole netip.Prefix) Quota {
 	return Quota{maxReserved, prefixes.Size(whole) / reservedShare}
 }
