@@ -13,7 +13,14 @@ import (
 // A peer that was away when this host last granted space confirms a state without that grant, and this host would then
 // allocate from space that another host uses. So the router records the last grant outside the state file, and a
 // possibly stale state is not confirmed until it has that grant. Oplogs replicate in order, so it then has the earlier
-// ones too.
+// ones too. The wait also ends when the recipient has synced with this host, or has been removed.
+//
+// An address can still be allocated twice if the first peer to answer is out of date, and one of these is also true:
+//
+//   - The record is lost or restored too, as when a whole disk is rolled back.
+//   - The power fails between a grant and the update of the record, or the record cannot be written.
+//   - The recipient has not received the grant itself, and the only host that has it is offline.
+//   - The recipient is removed while it still uses the addresses.
 
 // LastGrant returns the last grant that this host has made, for Options.LastGrant, or the zero value.
 func (sp *Space) LastGrant() ipam.Grant {
