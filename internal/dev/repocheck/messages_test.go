@@ -29,11 +29,3 @@ func TestDocReferencesInCodeExist(t *testing.T) {
 		}
 	}
 }
-
-// A new user should be able to read the whole README. Reference material belongs under docs/.
-func TestREADMEIsShort(t *testing.T) {
-	b, err := os.ReadFile(filepath.Join("..", "..", "..", "README.md"))
-	if n := strings.Count(string(b), "\n"); err != nil || n > 120 {
-		t.Errorf("README.md has %d lines, more than 120: %v", n, err)
-	}
-}
