@@ -43,8 +43,11 @@ func withDNSRewriting(c *Config, t nft.Table) nft.Table {
 	for _, d := range sortedDNS(c.DNS) {
 		for _, proto := range []string{"udp", "tcp"} {
 			queries = append(queries, rewriteQueries(proto, d.Addr(), port)...)
+			actual, from := nft.Sport(proto, port), nft.AddrIs(nft.Saddr, d.Addr())
 			replies = append(replies,
-				nft.NewRule("", nft.Sport(proto, port), nft.AddrIs(nft.Saddr, d.Addr()), nft.SetSport(proto, dnsPort)))
+				// With a lower ip_unprivileged_port_start, any user can bind the port while the router is down.
+				nft.NewRule("only the router", actual, from, nft.NotRoot(), nft.Drop),
+				nft.NewRule("", actual, from, nft.SetSport(proto, dnsPort)))
 			keep = append(keep, keepQueries(proto, d.Addr()))
 		}
 	}

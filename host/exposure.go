@@ -211,17 +211,18 @@ func (c *Config) exposedRoutes() (rs []route) {
 	return rs
 }
 
-// exposedInput lets containers reach the exposed host, subject to the host's own firewall.
-func (c *Config) exposedInput() []nft.Rule {
+// fromExposure lets containers reach the exposed host and what it forwards, such as ports published by Docker, subject
+// to the host's own firewall.
+func (c *Config) fromExposure() []nft.Rule {
 	if len(c.Exposure.Addrs) == 0 {
 		return nil
 	}
 	return []nft.Rule{nft.NewRule("the host is exposed", nft.Iif(hostLink), nft.Accept)}
 }
 
-// exposedForward lets containers reach what the exposed host forwards, such as ports published by Docker. With
-// Masquerade, it also lets other machines route through the host.
-func (c *Config) exposedForward() []nft.Rule {
+// toExposure forwards the replies to those containers. With Masquerade, it also lets other machines route through the
+// host. The source must have been checked, because the namespace passes a mesh source on to the host.
+func (c *Config) toExposure() []nft.Rule {
 	if len(c.Exposure.Addrs) == 0 {
 		return nil
 	}
@@ -229,5 +230,5 @@ func (c *Config) exposedForward() []nft.Rule {
 	if c.Exposure.Masquerade {
 		out = nft.NewRule("masqueraded", nft.Oif(hostLink), nft.Accept)
 	}
-	return []nft.Rule{nft.NewRule("the host is exposed", nft.Iif(hostLink), nft.Accept), out}
+	return []nft.Rule{out}
 }

@@ -118,9 +118,10 @@ func (c *Config) forwardChains() []nft.Chain {
 				nft.NewRule("", nft.Iif(Tunnel), nft.GoTo("from-tunnel")),
 				nft.NewRule("not from the mesh", nft.Oif(Bridge), nft.Drop),
 				nft.NewRule("not from the mesh", nft.Oif(Tunnel), nft.Drop),
-			}, c.exposedForward(), []nft.Rule{
+			}, c.fromExposure(), []nft.Rule{
 				// Non-mesh traffic may still use host networks that overlap the mesh.
 				nft.NewRule(fromMesh, nft.AddrIn(nft.Saddr, setMesh), nft.AddrNotIn(nft.Saddr, setOwn), nft.Drop),
+			}, c.toExposure(), []nft.Rule{
 				nft.NewRule(toMesh, nft.AddrIn(nft.Daddr, setMesh), nft.AddrNotIn(nft.Daddr, setOwn), nft.Drop),
 				nft.NewRule(fromMesh, nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.Drop),
 				nft.NewRule(toMesh, nft.Addr6In(nft.Daddr6, c.ControlPrefix), nft.Drop),
@@ -148,28 +149,36 @@ func (c *Config) forwardChains() []nft.Chain {
 	}
 }
 
-// inputChains returns the chains that filter the host's input. The rule about setMesh must stay in the base chain,
-// where openToHost of every release looks for it.
+// inputChains returns the chains that filter the host's input. The rules about setMesh must stay in the base chain,
+// where openToHost of every release looks for them.
+//
+// Neither conntrack nor loopback vouches for a source. A flow is not tied to an interface, and any user can send from a
+// foreign IPv6 address, with IPV6_FREEBIND.
 func (c *Config) inputChains() []nft.Chain {
 	return []nft.Chain{
-		{Name: "input", Hook: nftables.ChainHookInput, Priority: beforeFilter, Rules: []nft.Rule{
+		{Name: "input", Hook: nftables.ChainHookInput, Priority: beforeFilter, Rules: slices.Concat([]nft.Rule{
 			nft.NewRule("relays are known by their tunnels",
 				nft.AddrIs(nft.Daddr6, c.Control), nft.Dport("udp", c.RelayPort), nft.Iif("lo"), nft.Drop),
 			nft.NewRule("multicast comes by tunnels",
 				nft.AddrIs(nft.Daddr6, c.Control), nft.Dport("udp", c.MulticastPort), nft.Iif("lo"), nft.Drop),
 			// Another program's interface may have such a name too. Its packets return to the rules below.
 			nft.NewRule("", nft.IifPrefix(linkname.Prefix), nft.Jump("mesh-to-host")),
+			nft.NewRule("", nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.GoTo("other-from-control")),
+			nft.NewRule(toMesh, nft.Addr6In(nft.Daddr6, c.ControlPrefix), notIif("lo"), nft.Drop),
+		}, c.protectMeshFlows(), []nft.Rule{
 			nft.NewRule("", nft.AddrIs(nft.Daddr, Gateway), nft.GoTo("other-to-gateway")),
 			nft.NewRule("the host asked", nft.Established(), nft.Accept), // subject to the host's own routes
 			nft.NewRule("", nft.Iif("lo"), nft.Accept),
 			nft.NewRule(fromMesh, nft.AddrIn(nft.Saddr, setMesh), nft.AddrNotIn(nft.Saddr, setOwn), nft.Drop),
-			nft.NewRule(fromMesh, nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.Drop),
-			nft.NewRule(toMesh, nft.Addr6In(nft.Daddr6, c.ControlPrefix), nft.Drop),
+		})},
+		{Name: "other-from-control", Rules: []nft.Rule{
+			nft.NewRule("", nft.AddrIs(nft.Saddr6, c.Control), nft.Iif("lo"), nft.Accept),
+			nft.NewRule(fromMesh, nft.Drop),
 		}},
 		{Name: "mesh-to-host", Rules: slices.Concat(c.Node.input(), []nft.Rule{
 			nft.NewRule("", nft.Iif(Bridge), nft.GoTo("container-to-host")),
 			nft.NewRule("", nft.Iif(Tunnel), nft.GoTo("tunnel-to-host")),
-		}, c.exposedInput())},
+		}, c.fromExposure())},
 		{Name: "other-to-gateway", Rules: append(c.dnsFromBridges(),
 			nft.NewRule("", nft.Iif("lo"), nft.Accept),
 			nft.NewRule("only for containers", nft.Drop),
@@ -188,6 +197,28 @@ func (c *Config) inputChains() []nft.Chain {
 			nft.NewRule("no other service of the host", nft.Drop),
 		}},
 	}
+}
+
+// protectMeshFlows returns the rules that drop a mesh source from outside where the host talks to containers, even if
+// conntrack knows the flow: everywhere on a node, and otherwise at the DNS server and the exposure. The host's other
+// flows may use a route to such an address that setOwn does not have yet.
+func (c *Config) protectMeshFlows() (rs []nft.Rule) {
+	drop := func(to ...nft.Match) nft.Rule {
+		return nft.NewRule(fromMesh, append(to,
+			nft.AddrIn(nft.Saddr, setMesh), nft.AddrNotIn(nft.Saddr, setOwn), notIif("lo"), nft.Drop)...)
+	}
+	if c.Node.Enabled {
+		return []nft.Rule{drop()}
+	}
+	for _, d := range sortedDNS(c.DNS) {
+		if d.Addr().Is4() {
+			rs = append(rs, drop(nft.AnyDport(int(d.Port())), nft.AddrIs(nft.Daddr, d.Addr())))
+		}
+	}
+	if len(c.Exposure.Addrs) > 0 {
+		rs = append(rs, drop(nft.AddrIs(nft.Daddr, hostEnd.Addr())))
+	}
+	return rs
 }
 
 // outputChains returns the chains that filter the host's output. As in inputChains, the rule about setMesh must stay in

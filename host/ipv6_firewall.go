@@ -38,17 +38,32 @@ func (c *Config) withIPv6(t nft.Table) nft.Table {
 	if !c.IPv6.IsValid() {
 		return t
 	}
+	first := map[string][]nft.Rule{"output": {c.dropForgedIPv6()}}
 	if c.Node.Enabled {
 		// In IPv6, what is outside the mesh includes the control addresses, to which node mode does not apply.
 		control := nft.Addr6In(nft.Daddr6, c.ControlPrefix)
-		first := map[string][]nft.Rule{
-			"mesh-to-host": {nft.NewRule("no other service of the host", nft.Iif(Bridge), control, nft.Drop)},
-			"node-nat":     {nft.NewRule("", control, nft.Accept)},
+		first["mesh-to-host"] = []nft.Rule{
+			nft.NewRule("no other service of the host", nft.Iif(Bridge), control, nft.Drop),
 		}
-		for i, ch := range t.Chains {
-			t.Chains[i].Rules = slices.Concat(first[ch.Name], ch.Rules)
+		first["node-nat"] = []nft.Rule{nft.NewRule("", control, nft.Accept)}
+		first["node-ingress"] = []nft.Rule{
+			nft.NewRule(fromMesh, nft.Addr6In(nft.Saddr6, c.ControlPrefix), nft.Drop),
+			nft.NewRule(toMesh, control, nft.Drop),
 		}
 		t.Sets = append(t.Sets, nft.AddrSet(setClients, nil).Twin(c.IPv6))
 	}
+	for i, ch := range t.Chains {
+		t.Chains[i].Rules = slices.Concat(first[ch.Name], ch.Rules)
+	}
 	return t.DualStack(c.IPv6)
+}
+
+// dropForgedIPv6 returns the rule that keeps the host's users from sending with a container's address. In IPv4, the
+// kernel itself requires a capability for that.
+func (c *Config) dropForgedIPv6() nft.Rule {
+	parts := []nft.Match{nft.Addr6In(nft.Saddr6, c.IPv6.Prefix()), nft.AddrIsNot(nft.Saddr6, c.IPv6.Addr(Gateway))}
+	if c.Node.Addr.IsValid() {
+		parts = append(parts, nft.AddrIsNot(nft.Saddr6, c.IPv6.Addr(c.Node.Addr.Addr())))
+	}
+	return nft.NewRule(fromMesh, append(parts, nft.NotRoot(), nft.Drop)...)
 }

@@ -15,11 +15,16 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestFirewallUpgradeUnderTraffic replaces the rules of release 0.6.0 with today's, and back, while datagrams flow
+// TestFirewallUpgradeUnderTraffic replaces the rules of an earlier release with today's, and back, while datagrams flow
 // through each base chain. No allowed one may be lost, and no denied one may arrive.
 func TestFirewallUpgradeUnderTraffic(t *testing.T) {
 	netlab.Require(t, "root", "git", "go", "ip", "nft", "ping")
-	old := released(t, release060)
+	for _, release := range []string{release060, release080} {
+		t.Run(release, func(t *testing.T) { upgradeFirewallUnderTraffic(t, released(t, release)) })
+	}
+}
+
+func upgradeFirewallUnderTraffic(t *testing.T, old string) {
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2", "lan")
 	h, lan := hs[0], hs[2]
 	install(t, old, h)
@@ -56,17 +61,17 @@ func TestFirewallUpgradeUnderTraffic(t *testing.T) {
 	lost := make(chan error, 1)
 	go func() { lost <- keepFlowing(ctx, passing, blocked) }()
 
-	chains := func() string { return sh(t, h, "nft list chains inet | grep -o 'chain .*' | sort") }
-	before := chains()
+	rules := func() string { return sh(t, h, "nft --stateless --terse list table inet weft | sort") }
+	before := rules()
 	upgrade(t, h)
-	if chains() == before {
+	if rules() == before {
 		t.Error("the upgrade did not replace the rules")
 	}
 	killRouter(t, h)
 	install(t, old, h)
 	do(t, h, "launch", "--resume")
-	if after := chains(); after != before {
-		t.Errorf("after the downgrade, the chains are\n%s\nand before the upgrade they were\n%s", after, before)
+	if after := rules(); after != before {
+		t.Errorf("after the downgrade, the rules are\n%s\nand before the upgrade they were\n%s", after, before)
 	}
 	stop()
 	if err := <-lost; err != nil {

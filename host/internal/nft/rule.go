@@ -143,8 +143,11 @@ func AddrIs(offset uint32, a netip.Addr) Match {
 	return NetworkIs("ip", offset, a.AsSlice())
 }
 
-// AddrIsNot matches any other IPv4 address.
+// AddrIsNot matches any other address of the same family.
 func AddrIsNot(offset uint32, a netip.Addr) Match {
+	if a.Is6() {
+		return Match{[]string{"ip6"}, []expr.Any{Network(offset, 16, Reg1), NotEqual(a.AsSlice()...)}}
+	}
 	return Match{[]string{"ip"}, []expr.Any{Network(offset, 4, Reg1), NotEqual(a.AsSlice()...)}}
 }
 

@@ -34,7 +34,7 @@ const (
 const File = "port-53-conflict"
 
 const (
-	// socketPort replaces port 53. It is privileged, so that no user can take it, and IANA assigns it to no service.
+	// socketPort replaces port 53. It is privileged by default, and IANA assigns it to no service.
 	socketPort = 253
 	// grace is how long another program's socket must last to count as a conflict.
 	grace = 2 * time.Second
