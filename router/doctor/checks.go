@@ -27,6 +27,9 @@ var ignoredNotices = []report.NoticeCode{
 	report.NoticeAccessUnenforced,
 }
 
+// earlyWarnings are mentioned, but are no problem, because nothing has stopped yet.
+var earlyWarnings = []report.NoticeCode{report.NoticeLimitNear, report.NoticeRingNearlyFull}
+
 // isSymptom reports whether another check reports the cause of a notice.
 func (f Facts) isSymptom(n report.Notice) bool {
 	switch n.Code {
@@ -82,7 +85,9 @@ func member(f Facts) []Result {
 	}
 	for _, n := range f.Report.Router.AllNotices() {
 		if !slices.Contains(ignoredNotices, n.Code) && !f.isSymptom(n) {
-			out = append(out, bad("mesh", n.Message, n.Hint))
+			result := bad("mesh", n.Message, n.Hint)
+			result.OK = slices.Contains(earlyWarnings, n.Code)
+			out = append(out, result)
 		}
 	}
 	if len(out) > 0 {

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"strings"
 	"testing"
 
 	"weft/router/report"
@@ -22,4 +23,22 @@ func TestFindingsDependOnCodes(t *testing.T) {
 	f = healthy()
 	f.Report.Router.AddMessages(report.NoticeOldRelease, "upgrade", "a host at the edge was evicted once")
 	oneFinding(t, Examine(f), "mesh", "a host at the edge", "upgrade")
+}
+
+// A limit fails doctor only once it has stopped something.
+func TestLimitsAreMentionedUntilReached(t *testing.T) {
+	for code, problems := range map[report.NoticeCode]int{
+		report.NoticeLimitNear:      0,
+		report.NoticeRingNearlyFull: 0,
+		report.NoticeLimitReached:   1,
+		report.NoticeRemovalPaused:  1,
+	} {
+		f := healthy()
+		f.Report.Router.AddMessages(code, "the way out", "the limit")
+		results := Examine(f)
+		text := Render(results)
+		if Problems(results) != problems || !strings.Contains(text, "the limit") || !strings.Contains(text, "the way out") {
+			t.Errorf("%s: want %d problems, the limit and the way out in:\n%s", code, problems, text)
+		}
+	}
 }

@@ -50,6 +50,10 @@ func Metrics(r Report) []api.Sample {
 			f.gauge("weft_ipam_reachable_voters", "Voters that are reachable, including this host.",
 				float64(i.ReachableElectors), nil)
 		}
+		for _, l := range i.Limits {
+			f.gauge("weft_limit_used_ratio", "Share of a limit on the life of the mesh that is used.",
+				float64(l.Used)/float64(l.Max), map[string]string{"limit": l.Name})
+		}
 	}
 	if d := r.DNS; d != nil {
 		f.gauge("weft_dns_entries", "DNS records in the mesh.", float64(len(d.Entries)), nil)

@@ -202,6 +202,8 @@ type IPAM struct {
 	Takeovers     []string `json:",omitempty"` // forced and reverted takeovers, for information only
 
 	ReachableElectors int `json:",omitempty"` // how many of Electors are reachable
+
+	Limits []Limit `json:",omitempty"`
 }
 
 // Owner is one host's part of the ring.

@@ -52,6 +52,7 @@ func sample() Report {
 				{ID: c, Nickname: "host3", IPs: 327680, Percent: 31.25, Active: -1},
 				{ID: "4444aaaaaaaaaaaa", IPs: 0, Active: -1, Reachable: true},
 			},
+			Limits:    []Limit{{Name: LimitHosts, Used: 1024, Max: 4096}},
 			Takeovers: []string{a + "(host1) took over from 5555aaaaaaaaaaaa(host5) by force, without a majority"},
 		},
 		DNS: &DNS{

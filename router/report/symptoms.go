@@ -4,8 +4,8 @@ import "slices"
 
 // unreachableSymptoms are the notices that follow from other hosts not answering.
 var unreachableSymptoms = []NoticeCode{
-	NoticeDeadHosts, NoticeOrphanedRange, NoticeQuorumAtRisk, NoticeRouterDown, NoticeSpaceAtRisk, NoticeStateStale,
-	NoticeTakeoverPending, NoticeUDPBlocked,
+	NoticeDeadHosts, NoticeOrphanedRange, NoticeQuorumAtRisk, NoticeRemovalPaused, NoticeRingNearlyFull,
+	NoticeRouterDown, NoticeSpaceAtRisk, NoticeStateStale, NoticeTakeoverPending, NoticeUDPBlocked,
 }
 
 // HasNotice reports whether there is a notice with one of the codes.

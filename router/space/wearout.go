@@ -1,0 +1,124 @@
+package space
+
+import (
+	"fmt"
+	"slices"
+
+	"weft/api"
+	"weft/ipam"
+	"weft/mesh/oplog"
+	"weft/router/report"
+)
+
+// baseRoom is how many entries the base and its proof may take together. With more, a compacted oplog is almost half
+// full, which is where its host stops accepting address space and automatic removal pauses.
+const baseRoom = fullToTake - longLog
+
+const newMesh = "move the hosts to a new mesh: see docs/limits.md#how-long-a-mesh-lasts"
+
+// baseAt returns how many new facts justify the next base. Every voter writes the whole base, so a large one has to
+// gain more. It must also be due before automatic removal pauses, because no more facts may come then.
+func (b *ringView) baseAt() int {
+	size := b.Ledger.Base().Entries()
+	return max(baseEvery, min(size, (fullToTake-size)/2))
+}
+
+// mayDecide returns an error once the mesh has used its last Paxos instance.
+func (b *ringView) mayDecide() error {
+	if b.Ledger.Instance() <= ipam.MaxInstance {
+		return nil
+	}
+	return &api.Error{Msg: "the voters have reached their limit of decisions", Tip: newMesh, Code: 409}
+}
+
+// proofEntries returns the number of votes that prove the base. Every host that compacts its oplog keeps them all.
+func (b *ringView) proofEntries() int {
+	type vote struct {
+		by       ipam.Owner
+		instance uint32
+	}
+	proof := map[vote]bool{}
+	for _, f := range b.Folded.Facts {
+		if f.Kind != ipam.FactBase && b.Ledger.Needs(f) {
+			proof[vote{f.By, f.Vote.Instance}] = true
+		}
+	}
+	return len(proof)
+}
+
+// limits returns the use of everything that a mesh can run out of as its hosts are replaced.
+func (b *ringView) limits() []report.Limit {
+	base, proof := b.Ledger.Base().Entries(), b.proofEntries()
+	backlogRoom := max(fullToTake-base-proof, 1)
+	backlog := backlogRoom - b.removalsThatFit(fullToTake)*(entriesToDecide+entriesToCarryOut)
+	return []report.Limit{
+		{Name: report.LimitBacklog, Used: max(backlog, 0), Max: backlogRoom},
+		// These two share their room, so the larger one is the first to reach half.
+		{Name: report.LimitRemovals, Used: base, Max: max(baseRoom-proof, baseRoom/2)},
+		{Name: report.LimitVoterChanges, Used: proof, Max: max(baseRoom-base, baseRoom/2)},
+		{Name: report.LimitHosts, Used: len(b.State.Hosts), Max: oplog.MaxAuthors},
+		{Name: report.LimitDecisions, Used: int(b.Ledger.Instance()) - 1, Max: ipam.MaxInstance},
+	}
+}
+
+// limitNotices names the limits that are at least half used. The backlog is the only one that shrinks again.
+func (b *ringView) limitNotices(e ipam.Env) (out []report.Notice) {
+	const noRemovals = "automatic removal stops, and hosts accept no more address space"
+	limits := b.limits()
+	for _, l := range limits[1:] {
+		if 2*l.Used < l.Max {
+			continue
+		}
+		var use, effect, advice string
+		switch percent := min(100*l.Used/l.Max, 100); l.Name {
+		case report.LimitRemovals:
+			use, effect = fmt.Sprintf("the list of removed hosts takes %d%% of its room", percent), noRemovals
+			advice = "run `weft reset` on hosts before discarding them"
+		case report.LimitVoterChanges:
+			use, effect = fmt.Sprintf("the history of voters takes %d%% of its room", percent), noRemovals
+			advice = "keep the mesh's first host running, or stop replacing voters"
+		case report.LimitHosts:
+			use = fmt.Sprintf("the mesh counts %d of at most %d hosts, including former voters", l.Used, l.Max)
+			effect, advice = "no host can join", "launch hosts that do not last with --ephemeral, and remove dead ones"
+		case report.LimitDecisions:
+			use = fmt.Sprintf("the voters have made %d of at most %d decisions", l.Used, l.Max)
+			effect, advice = "no host can be removed", "run `weft reset` on hosts before discarding them"
+		}
+		n := report.Notice{
+			Code:    report.NoticeLimitNear,
+			Message: use + "; at this limit, " + effect,
+			Hint:    advice + "; before the limit is reached, " + newMesh,
+		}
+		if l.Used >= l.Max {
+			n.Code, n.Hint = report.NoticeLimitReached, newMesh
+		}
+		out = append(out, n)
+	}
+	backlog := limits[0]
+	mayShrink := backlog.Max > fullToTake-baseRoom
+	if mayShrink && 2*backlog.Used >= backlog.Max {
+		out = append(out, b.backlogNotice(backlog, e))
+	}
+	return out
+}
+
+// backlogNotice describes a history that waits for its compaction, which absent hosts hold up.
+func (b *ringView) backlogNotice(backlog report.Limit, e ipam.Env) report.Notice {
+	n := report.Notice{
+		Code: report.NoticeRingNearlyFull,
+		Message: fmt.Sprintf("the uncompacted address history takes %d%% of its room; "+
+			"at this limit, automatic removal pauses, and hosts accept no more address space",
+			100*backlog.Used/backlog.Max),
+		Hint: fmt.Sprintf("wait for the next compaction, which takes up to %v", compactInterval),
+	}
+	if backlog.Used >= backlog.Max {
+		n.Code = report.NoticeRemovalPaused
+		n.Message = "automatic removal is paused, and hosts may accept no address space, " +
+			"until the address history is compacted"
+	}
+	absent := slices.DeleteFunc(slices.Clone(e.Hosts), func(o ipam.Owner) bool { return !e.Dead(o) || b.removed[o] })
+	if len(absent) > 0 {
+		n.Hint = "restart the absent hosts; if all of them are gone for good: " + b.removeCommand(absent)
+	}
+	return n
+}
