@@ -98,16 +98,17 @@ type RefusalCode uint16
 
 // Refusal codes. Unknown codes are preserved and reported by their text.
 const (
-	Accepted        RefusalCode = 0 // not a refusal
-	RefusedClone    RefusalCode = 1 // the same identity runs elsewhere
-	RefusedFounding RefusalCode = 2 // the hosts belong to separate meshes
-	RefusedRange    RefusalCode = 3 // the joining host requires a different address range
-	RefusedSelf     RefusalCode = 4 // the caller is the host itself
-	RefusedRecord   RefusalCode = 5 // the host record is invalid or does not match the session key
-	RefusedPurpose  RefusalCode = 6 // unknown purpose, or not served on this address
-	RefusedNonce    RefusalCode = 7 // probe: this is a different instance of the host
-	RefusedBusy     RefusalCode = 8 // a limit was reached: retry later
-	RefusedEvicted  RefusalCode = 9 // the identity was evicted, or its secret is not current
+	Accepted        RefusalCode = 0  // not a refusal
+	RefusedClone    RefusalCode = 1  // the same identity runs elsewhere
+	RefusedFounding RefusalCode = 2  // the hosts belong to separate meshes
+	RefusedRange    RefusalCode = 3  // the joining host requires a different address range
+	RefusedSelf     RefusalCode = 4  // the caller is the host itself
+	RefusedRecord   RefusalCode = 5  // the host record is invalid or does not match the session key
+	RefusedPurpose  RefusalCode = 6  // unknown purpose, or not served on this address
+	RefusedNonce    RefusalCode = 7  // probe: this is a different instance of the host
+	RefusedBusy     RefusalCode = 8  // a limit was reached: retry later
+	RefusedEvicted  RefusalCode = 9  // the identity was evicted, or its secret is not current
+	RefusedFull     RefusalCode = 10 // the host has reached its limit of hosts
 )
 
 // Refusal is the verdict that each side sends after the hellos; the server sends first. Unless the

@@ -18,8 +18,9 @@ import (
 // members holds the mesh's identity and its member list.
 type members struct {
 	*shared
-	disk   *diskQueue
-	addLog func(ed25519.PublicKey) error // makes a place for the log of a new host; mu is held
+	disk    *diskQueue
+	addLog  func(ed25519.PublicKey) error // makes a place for the log of a new host; mu is held
+	hasRoom func(peer.ID) bool            // whether addLog would succeed; mu is held
 
 	founding        Founding
 	otherMesh       Founding // see State.OtherMesh

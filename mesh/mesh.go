@@ -96,6 +96,7 @@ func (m *Mesh) assembleState() {
 		rotate:  newSignal(),
 	}
 	m.members.addLog = m.logs.addHostLocked
+	m.members.hasRoom = m.logs.replica.HasRoom
 	m.outbox = &outbox{count: &s.count, poked: newSignal()}
 	initial := Record{
 		Identity:  s.o.Identity.Public(),

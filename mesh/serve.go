@@ -239,7 +239,7 @@ func (sv *server) reportRefused(from netip.AddrPort, id peer.ID, err error) {
 	r := (*Refusal)(nil)
 	switch {
 	case errors.As(err, &r):
-		if r.Code == RefusedSelf || r.Code == RefusedBusy {
+		if r.Code == RefusedSelf || r.Code == RefusedBusy || r.Code == RefusedFull { // the last has its own notice
 			return
 		}
 		text = r.Text

@@ -282,6 +282,8 @@ func reasonOf(err error) Reason {
 			return WrongSecret
 		case RefusedRange:
 			return OtherRange
+		case RefusedFull:
+			return MeshFull
 		}
 		return OtherReason
 	}

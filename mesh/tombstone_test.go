@@ -81,7 +81,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 	})
 }
 
-// A notice reports when the mesh has reached its limit of hosts.
+// At the limit of hosts, a join is refused with a notice, until a host that was reset has become a tombstone.
 func TestRefusedForTooManyHosts(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	m.mu.Lock()
@@ -107,18 +107,15 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 	told := func() bool {
 		return slices.ContainsFunc(m.State().Notices, func(n string) bool { return strings.Contains(n, "cannot add another host") })
 	}
-	come := func() {
-		if err := m.sessions.accept(&link{conn: &conn{of: newConns()}, id: rec.ID(), rec: rec, raw: raw}, hello{}); err != nil {
-			t.Fatal(err)
-		}
+	l := &link{conn: &conn{of: newConns()}, purpose: purposeJoin, id: rec.ID(), rec: rec, raw: raw}
+	if r := m.sessions.admitRoom(l); r == nil || reasonOf(r) != MeshFull {
+		t.Errorf("the join is answered with %v, want a refusal", r)
 	}
-	come()
+	if r := m.sessions.admitRoom(&link{purpose: purposeJoin, id: left.id.ID()}); r != nil {
+		t.Errorf("a known host is refused: %v", r)
+	}
 	if !told() {
 		t.Error("there is no notice")
-	}
-	// As the hint says, only a reset frees a place, and only after a day.
-	if n := strings.Join(m.State().Notices, "\n"); !strings.Contains(n, "`weft reset`") {
-		t.Errorf("the hint does not describe the steps below: %s", n)
 	}
 	m.mu.Lock()
 	m.notices.clear("crowded")
@@ -127,7 +124,12 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 	m.logs.expireDepartedLocked(time.Now().Add(departKeep))
 	m.publishLocked()
 	m.mu.Unlock()
-	come()
+	if r := m.sessions.admitRoom(l); r != nil {
+		t.Fatalf("the join is refused although there is a tombstone: %v", r)
+	}
+	if err := m.sessions.accept(l, hello{}); err != nil {
+		t.Fatal(err)
+	}
 	if told() || !m.logs.replica.Knows(rec.ID()) {
 		t.Error("the tombstone's slot was not reused")
 	}

@@ -41,6 +41,7 @@ func (j *joiner) waitJoined(ctx context.Context) error {
 	tried := func(t mesh.Target) bool { return t.State != mesh.TargetConnecting && t.State != "" }
 	seen := refusals{}
 	mayAccept := func(t mesh.Target) bool { return !targets.IsOtherMesh(t.Reason) || seen.once(t) }
+	isFull := func(t mesh.Target) bool { return t.Reason == mesh.MeshFull }
 	for range wait.Poll(ctx, 50*time.Millisecond) {
 		if !j.settling(began) {
 			break
@@ -67,6 +68,8 @@ func (j *joiner) waitJoined(ctx context.Context) error {
 		case len(ts) == 0:
 		case len(ts) > 0 && st.Founding.IsZero() && !met && !slices.ContainsFunc(ts, mayAccept):
 			return errors.Join(refusal(ts), j.forgetMembership())
+		case st.Founding.IsZero() && !slices.ContainsFunc(ts, pending) && slices.ContainsFunc(ts, isFull):
+			return errors.Join(refusal(ts), j.forgetMembership()) // members that are down now would refuse too
 		case st.Founding.IsZero() && st.Prospect.Hosts > 1 && time.Since(began) < rejoinFor:
 		// The other hosts may be starting too.
 		case !slices.ContainsFunc(ts, pending):
@@ -109,6 +112,8 @@ func refusal(ts []mesh.Target) error {
 				"run `weft reset` on the hosts of one, then launch them with a host of the other"
 		case mesh.WrongSecret:
 			tip = "run `weft token` on a host of that mesh to get the current token"
+		case mesh.MeshFull:
+			tip = mesh.FullHint
 		case mesh.OtherProto:
 			tip = "run the same release of weft on both hosts"
 		}
