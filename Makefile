@@ -12,7 +12,7 @@ FUZZTIME ?= 4000x
 BENCH_HOSTS ?= 3 10 25 50 200
 TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh
 
-.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit simulations bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-churn bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data deps-bench-kernel bench-kernel bench-wan bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
+.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit simulations bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-churn bench-lifetime bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data deps-bench-kernel bench-kernel bench-wan bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
 
 ##@ Everyday
 
@@ -146,6 +146,10 @@ bench-churn: deps-test build ## check that 2,000 networks and 20,000 workloads l
 	$(GO) build -o bin/benchchurn ./internal/dev/bench/churn
 	./bin/benchchurn $(BENCHCHURN)
 
+bench-lifetime: deps-test build ## compare real routers in a new mesh and after 400 and 4,000 synthetic removals (root, five minutes; `make bench-lifetime BENCHLIFETIME="-workers 1000"`)
+	$(GO) build -o bin/benchlifetime ./internal/dev/bench/lifetime
+	./bin/benchlifetime $(BENCHLIFETIME)
+
 bench-timing: deps-test-system build ## check limits on CPU time and latency; needs an idle machine (root, minutes)
 	WEFT_TIMING=1 WEFT_SIZE=500 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -parallel 1 -timeout 1h -run '^(TestIngress|TestAttachWithManyContainers|TestDNSServerKilled|TestTwoHostsWithoutPath)$$' ./integration
 
@@ -178,6 +182,7 @@ bench-smoke: deps-test-system deps-bench-dns build ## run every benchmark once a
 	$(GO) run ./internal/dev/bench/hosts -hosts 3 -settle 1s -idle 1s
 	$(GO) run ./internal/dev/bench/scale -members 3,70 -settle 1s -idle 1s -starts 1 -limits=false
 	$(GO) run ./internal/dev/bench/churn -networks 6 -workloads 2 -restarts 1 -limits=false
+	$(GO) run ./internal/dev/bench/lifetime -workers 60 -rounds 1 -settle 0s -idle 1s -limits=false
 	$(MAKE) bench-data WEFT_SIZE=1 BENCHDATA='-during 200ms -containers 3 -limits=false'
 	$(MAKE) bench-kernel BENCHKERNEL='-suites bookworm -rounds 1 -limits=false'
 	$(MAKE) bench-wan WEFT_SIZE=1 BENCHWAN='-rtts 40ms -during 200ms -limits=false'

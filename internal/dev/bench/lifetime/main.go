@@ -1,0 +1,99 @@
+// Command benchlifetime compares real routers in a new mesh with those in meshes that have had many workers; see
+// `make bench-lifetime`.
+//
+// Each mesh has its own lab, and three real voters. Its history is synthetic: package history writes the joins and
+// removals of 400 workers at a time into the first host's state file, and the real router then compacts them and
+// forgets the workers. So the measurements begin just after a compaction.
+//
+// The meshes take turns at restarting their first router and at admitting a real worker. They are then measured while
+// idle at the same time. A restart and a join include the work of the following -settle.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"weft/internal/netlab"
+)
+
+// options are the command's flags.
+type options struct {
+	binary       string
+	histories    []int // numbers of removed workers
+	rounds       int
+	settle, idle time.Duration
+	limits       bool
+}
+
+func main() {
+	o := options{histories: []int{0}}
+	flag.StringVar(&o.binary, "weft", "bin/weft", "the build under test")
+	workers := flag.String("workers", "400,4000", "numbers of removed workers, comma-separated and ascending")
+	flag.IntVar(&o.rounds, "rounds", 3, "number of restarts and of joins in each mesh")
+	flag.DurationVar(&o.settle, "settle", 3*time.Second, "pause after a restart or a join, for the work that follows it")
+	flag.DurationVar(&o.idle, "idle", time.Minute, "length of the idle measurement")
+	flag.BoolVar(&o.limits, "limits", true, "fail if the oldest mesh exceeds a limit")
+	flag.Parse()
+	for text := range strings.SplitSeq(*workers, ",") {
+		n, err := strconv.Atoi(text)
+		if err != nil || n < minWorkers || o.rounds < 1 {
+			fmt.Fprintf(os.Stderr, "benchlifetime: -workers needs numbers of %d or more, and -rounds 1 or more\n", minWorkers)
+			os.Exit(2)
+		}
+		o.histories = append(o.histories, n)
+	}
+	if err := run(context.Background(), o); err != nil {
+		fmt.Fprintln(os.Stderr, "benchlifetime:", err)
+		os.Exit(1)
+	}
+}
+
+func run(ctx context.Context, o options) (err error) {
+	if o.binary, err = filepath.Abs(o.binary); err != nil {
+		return err
+	}
+	if err := netlab.Sweep(); err != nil { // what an interrupted run has left
+		return err
+	}
+	var sites []*site
+	defer func() {
+		for _, s := range sites {
+			if err != nil && len(s.members) > 0 {
+				s.members[0].PrintLog()
+			}
+			err = errors.Join(err, s.lab.Close())
+		}
+	}()
+	for _, workers := range o.histories {
+		s := &site{options: o, workers: workers}
+		if s.lab, err = netlab.New(netlab.Options{Name: "benchlifetime"}); err != nil {
+			return err
+		}
+		sites = append(sites, s)
+	}
+	steps := []func(*site, context.Context) error{(*site).wear, (*site).addVoters, (*site).awaitVoters}
+	for range o.rounds {
+		steps = append(steps, (*site).restart, (*site).join)
+	}
+	for _, step := range steps {
+		for _, s := range sites {
+			if err := step(s, ctx); err != nil {
+				return fmt.Errorf("mesh with %d removed workers: %w", s.workers, err)
+			}
+		}
+	}
+	if err := measureIdle(sites, o.idle); err != nil {
+		return err
+	}
+	if err := printResults(sites); err != nil || !o.limits {
+		return err
+	}
+	return checkLimits(sites[0].result, sites[len(sites)-1].result)
+}
