@@ -15,6 +15,7 @@ import (
 
 const (
 	clusterDNS = "10.96.0.10"
+	podRange   = "10.32.0.0/12"
 	// clusterWait bounds every wait for Kubernetes, whose components retry with backoffs of their own.
 	clusterWait = 2 * time.Minute
 )
@@ -78,18 +79,24 @@ func newCluster(t *testing.T, o clusterOptions) *cluster {
 	c.await(t, "get", "--raw", "/readyz")
 	c.startControllers(t)
 	for i, h := range c.nodes {
-		podRange := "10.32.0.0/12"
+		cidr := podRange
 		if i == 1 && c.misconfigured {
-			podRange = "10.42.0.0/16"
+			cidr = "10.42.0.0/16"
 			c.script(t, h, "rm "+otherCNIDir+"/bin/portmap")
 		}
 		c.startKubelet(t, h)
 		c.await(t, "get", "node", h.Name())
-		// The size of the conntrack table is shared with the machine: 0 leaves it alone.
-		c.start(t, h, "kube-proxy", "--kubeconfig", c.dir+"/kubeconfig", "--proxy-mode", c.proxyMode,
-			"--cluster-cidr", c.withIPv6(podRange, "fd00::/8"), "--conntrack-max-per-core", "0", "--oom-score-adj", "0")
+		c.startProxy(t, h, cidr)
 	}
 	return c
+}
+
+// startProxy starts kube-proxy with the given pod range.
+func (c *cluster) startProxy(t *testing.T, h *netlab.Host, cidr string) {
+	t.Helper()
+	// The size of the conntrack table is shared with the machine: 0 leaves it alone.
+	c.start(t, h, "kube-proxy", "--kubeconfig", c.dir+"/kubeconfig", "--proxy-mode", c.proxyMode,
+		"--cluster-cidr", c.withIPv6(cidr, "fd00::/8"), "--conntrack-max-per-core", "0", "--oom-score-adj", "0")
 }
 
 // script runs a shell script on a host, and returns its trimmed output.

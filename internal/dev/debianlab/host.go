@@ -109,20 +109,26 @@ func (h *Host) boot() error {
 
 // Reboot shuts the host down in order, boots it again and waits until its services have started. Only the disk remains.
 func (h *Host) Reboot() error {
-	if err := h.PowerOff(); err != nil {
+	verb := "reboot" // in namespaces, this ends PID 1 just as a power-off does
+	if _, isVM := h.machine.(vm); isVM {
+		verb = "poweroff" // QEMU has to exit
+	}
+	if err := h.shutDown(verb); err != nil {
 		return err
 	}
 	return h.boot()
 }
 
 // PowerOff shuts the host down in order.
-func (h *Host) PowerOff() error {
-	_, _, err := h.Run("systemctl", "poweroff") // the shutdown may kill this command
+func (h *Host) PowerOff() error { return h.shutDown("poweroff") }
+
+func (h *Host) shutDown(verb string) error {
+	_, _, err := h.Run("systemctl", verb) // the shutdown may kill this command
 	select {
 	case <-h.off:
 		return nil
 	case <-time.After(commandLimit):
-		return errors.Join(fmt.Errorf("power off %s: still running after %v", h.name, commandLimit), err)
+		return errors.Join(fmt.Errorf("%s %s: still running after %v", verb, h.name, commandLimit), err)
 	}
 }
 
