@@ -14,7 +14,7 @@ import (
 const Hold = 30 * time.Second
 
 // Free releases a container's address, and reports false if the container does not have it. Until now+Hold, the
-// address is available only to that container or as a static IP.
+// address is available only to that container, as a static IP, or through HoldFor.
 func (al *Allocator) Free(now time.Time, container string, addr netip.Addr) (Allocation, bool) {
 	i, found := al.find(addr)
 	if !found || al.entries[i].Container != container || !al.entries[i].heldUntil.IsZero() {
@@ -27,6 +27,20 @@ func (al *Allocator) Free(now time.Time, container string, addr netip.Addr) (All
 		al.entries = slices.Delete(al.entries, i, i+1) // never allocated dynamically, so no hold is needed
 	}
 	return a, true
+}
+
+// HoldFor puts an address on hold for a container, so that Allocate prefers it in subnet. That replaces the hold for
+// another container. It reports false if the address is in use, or is not one that Allocate could choose.
+func (al *Allocator) HoldFor(now time.Time, container string, addr netip.Addr, subnet netip.Prefix) bool {
+	i, taken := al.find(addr)
+	inUse := taken && al.entries[i].heldUntil.IsZero()
+	blocks := slices.Collect(room(al.owned, subnet, al.InUse()))
+	if inUse || reserved(addr, subnet) || !prefixes.AnyContains(blocks, addr) {
+		return false
+	}
+	al.put(i, taken, Allocation{Container: container, Addr: netip.PrefixFrom(addr, subnet.Bits())})
+	al.entries[i].heldUntil = now.Add(Hold)
+	return true
 }
 
 // Move atomically transfers an address between containers, and reports false if from does not have it.
