@@ -68,6 +68,37 @@ func TestRebootedHostOnlyAllocates(t *testing.T) {
 	})
 }
 
+// The wait is not repeated when the router restarts, but the state is still unconfirmed.
+func TestRebootedHostWaitsOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := switchedOffPair(t)
+		sp := h.start()
+		restartsAfter := func(d time.Duration) {
+			end := sp.awaitsConfirmation()
+			time.Sleep(d)
+			synctest.Wait()
+			end()
+			sp = h.restart(sp, func() {})
+			sp.look()
+		}
+		for range 2 {
+			restartsAfter(holdBack - time.Second)
+			if sp.Withholds() == nil {
+				t.Error("an incomplete wait counts")
+			}
+		}
+		for _, d := range []time.Duration{holdBack + lookEvery, time.Second} {
+			restartsAfter(d)
+			if _, _, err := sp.tryAllocate("c", netip.Prefix{}); err != nil || sp.Withholds() != nil {
+				t.Errorf("it waits again: %v, %v", err, sp.Withholds())
+			}
+			if err := grantRefusal(sp); !errors.Is(err, ipam.ErrUnproven) {
+				t.Errorf("a grant returned %v, want ErrUnproven", err)
+			}
+		}
+	})
+}
+
 // These are the exceptions that docs/backup.md lists.
 func TestRebootedHostKeepsWaiting(t *testing.T) {
 	const primeAlone = "weft prime --alone"

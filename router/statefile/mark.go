@@ -70,6 +70,8 @@ type File struct {
 	awake   time.Duration // what Clock was when this host was last known to be awake
 	f       *os.File      // the mark
 	err     error         // of writing the mark
+	waited  bool          // see RecordWait
+	stopped bool          // see ForgetWait
 }
 
 // Open opens the state file and compares it with the mark. A contradiction is stored in the file for the next
@@ -101,6 +103,10 @@ func (f *File) compare() error {
 		return err
 	}
 	f.name = string(kept[keyName])
+	waited, err := f.takeWait()
+	if err != nil {
+		return err
+	}
 	f.doubt = Doubt(kept[keyDoubt])
 	if f.doubt != "" {
 		f.stored = true
@@ -112,7 +118,7 @@ func (f *File) compare() error {
 			return Unwritten(err)
 		}
 	} else {
-		f.doubt = f.readMark()
+		f.doubt = f.readMark(f.mark)
 		if f.MayLack() {
 			f.doubt = MayLack
 		}
@@ -122,6 +128,9 @@ func (f *File) compare() error {
 		return Unwritten(f.DB.Apply(bucket, map[string][]byte{keyDoubt: []byte(f.doubt)}, nil))
 	}
 	f.adopted = f.doubt == "" || f.doubt == Away
+	if waited && f.doubt == Rebooted {
+		f.since = time.Time{}
+	}
 	// The state may change before a new mark is written: the old one must not count then.
 	if err := os.Remove(f.mark); err != nil && !os.IsNotExist(err) {
 		return fmt.Errorf("remove mark: %w", err)
@@ -129,9 +138,9 @@ func (f *File) compare() error {
 	return nil
 }
 
-// readMark returns the doubt that follows from the mark.
-func (f *File) readMark() Doubt {
-	b, err := os.ReadFile(f.mark)
+// readMark returns the doubt that follows from a file in the format of the mark.
+func (f *File) readMark(path string) Doubt {
+	b, err := os.ReadFile(path)
 	switch {
 	case os.IsNotExist(err):
 		return Rebooted
@@ -186,7 +195,8 @@ func (f *File) Apply(bucket string, put map[string][]byte, del []string) error {
 	return nil
 }
 
-// Doubt returns why the state may be stale, and since when.
+// Doubt returns why the state may be stale, and since when. That time is zero if an earlier router has waited for a
+// peer already: see RecordWait.
 func (f *File) Doubt() (Doubt, time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -231,6 +241,7 @@ func (f *File) Touch() {
 		return
 	}
 	f.awake = f.Clock()
+	f.touchWaitLocked()
 	if f.doubt != "" || !f.adopted {
 		return
 	}
@@ -239,13 +250,17 @@ func (f *File) Touch() {
 		f.f, err = os.OpenFile(f.mark, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	}
 	if err == nil {
-		_, err = f.f.WriteAt(fmt.Appendf(nil, "%s %020d %020d %s\n", f.name, seq, int64(f.awake/time.Second), f.boot),
-			0)
+		_, err = f.f.WriteAt(f.markLocked(seq), 0)
 	}
 	if err != nil {
 		f.err = fmt.Errorf("write mark: %w", err)
 		_ = os.Remove(f.mark)
 	}
+}
+
+// markLocked returns the content of the mark.
+func (f *File) markLocked(seq uint64) []byte {
+	return fmt.Appendf(nil, "%s %020d %020d %s\n", f.name, seq, int64(f.awake/time.Second), f.boot)
 }
 
 // Slept reports whether this host has been paused for longer than MaxPause since it was last known to be awake.
@@ -257,6 +272,7 @@ func (f *File) Slept() bool {
 		return false
 	}
 	f.awake, f.since = f.Clock(), time.Now()
+	f.dropWaitLocked()
 	proven := f.doubt == "" && f.adopted
 	if f.doubt == "" {
 		f.doubt = Asleep
@@ -285,6 +301,6 @@ func (f *File) Close() error {
 		f.f = nil
 	}
 	err := f.err
-	f.adopted, f.err = false, nil // no mark is written any more
+	f.adopted, f.waited, f.err = false, false, nil // no mark is written any more
 	return errors.Join(err, f.DB.Close())
 }

@@ -1,0 +1,72 @@
+package statefile
+
+import (
+	"fmt"
+	"os"
+)
+
+// waitedSuffix, after MarkName, names a second file in the format of the mark. It vouches for nothing: it only spares
+// the next router a wait that this one has completed. Like the mark, it is void after a reboot, a pause of over
+// MaxPause, or the restore of an older state file.
+const waitedSuffix = ".waited"
+
+// RecordWait records that this host has waited long enough for a peer to confirm its state. After a restart, the state
+// is still possibly stale, but Doubt reports that it has been so for long. RecordWait does nothing if the state is up
+// to date, new or contradicted.
+func (f *File) RecordWait() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	merelyAbsent := f.doubt != "" && f.doubt != New && !f.stored
+	if merelyAbsent && !f.waited && !f.stopped {
+		f.waited = true
+		f.touchWaitLocked()
+	}
+}
+
+// ForgetWait makes the next router wait again. Call it before the tunnels go down, because peers cannot reach this
+// host from then on.
+func (f *File) ForgetWait() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.stopped = true
+	f.dropWaitLocked()
+}
+
+// takeWait reports whether the last router has recorded a wait that still counts, and removes the record.
+func (f *File) takeWait() (waited bool, err error) {
+	waited = f.readMark(f.mark+waitedSuffix) == ""
+	return waited, f.removeWait()
+}
+
+// touchWaitLocked keeps the record current. If that fails, the next router waits again, and Close returns the error.
+func (f *File) touchWaitLocked() {
+	if !f.waited {
+		return
+	}
+	if f.doubt == "" {
+		f.dropWaitLocked()
+		return
+	}
+	seq, err := f.Sequence()
+	if err == nil {
+		err = os.WriteFile(f.mark+waitedSuffix, f.markLocked(seq), 0o600)
+	}
+	if err != nil {
+		f.err = fmt.Errorf("record the wait for a peer: %w", err)
+		_ = f.removeWait()
+	}
+}
+
+func (f *File) dropWaitLocked() {
+	f.waited = false
+	if err := f.removeWait(); err != nil {
+		f.err = err
+	}
+}
+
+func (f *File) removeWait() error {
+	if err := os.Remove(f.mark + waitedSuffix); err != nil && !os.IsNotExist(err) {
+		return fmt.Errorf("remove the record of the wait for a peer: %w", err)
+	}
+	return nil
+}
