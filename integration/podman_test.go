@@ -248,6 +248,9 @@ func podmanAccess(t *testing.T, p podmanHost, remote *netlab.Host) {
 	admits("infra", api, other)
 	p.must("pod rm -f -t0 group")
 
+	p.must("secret create page /var/lib/pod/root/www/index.html")
+	p.refuses("run --rm --network weft --secret page,type=env BUSYBOX sleep 0", "pass the secret as the file")
+	p.must("run --rm --network weft --secret page BUSYBOX sleep 0")
 	p.refuses("run --rm --network weft:mtu=1400 BUSYBOX sleep 0", "do not support the container option mtu")
 	p.refuses("run --rm --network weft --label weft.allow=api:http BUSYBOX sleep 0", "invalid access rules")
 	if out := p.must("run --rm --network weft --label weft.alow=api BUSYBOX sleep 0"); !strings.Contains(out, "did you mean weft.allow?") {

@@ -59,15 +59,20 @@ func (p Plugin) describe(ctx context.Context, e endpoint) (*Container, error) {
 		return nil, err
 	}
 	c, err := p.Describe(ctx, e.ID)
-	if err != nil {
-		return nil, &api.Error{
-			Msg: "cannot read the container's labels, which may hold access rules",
-			Err: err,
-			Tip: "put global flags such as --root before Podman's command, " +
-				"or create the network with --opt " + optionReadLabels + "=false",
-		}
+	if err == nil {
+		return c, nil
 	}
-	return c, nil
+	refusal := &api.Error{
+		Msg: "cannot read the container's labels, which may hold access rules",
+		Err: err,
+		Tip: "put global flags such as --root before Podman's command",
+	}
+	if strings.Contains(err.Error(), "secret_env") { // the field that Podman 5 fails to convert
+		refusal.Msg += ", because this Podman cannot describe a container with --secret NAME,type=env"
+		refusal.Tip = "pass the secret as the file /run/secrets/NAME with --secret NAME"
+	}
+	refusal.Tip += ", or create the network with --opt " + optionReadLabels + "=false"
+	return nil, refusal
 }
 
 func (n network) readsLabels() (bool, error) {

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"weft/api"
 )
 
 func TestRequest(t *testing.T) {
@@ -58,6 +60,18 @@ func TestStorageFlags(t *testing.T) {
 	} {
 		if got := strings.Join(storageFlags(strings.Fields(args)), " "); got != want {
 			t.Errorf("%s: %q, want %q", args, got, want)
+		}
+	}
+}
+
+func TestDescribeFailureNamesCause(t *testing.T) {
+	const secret = "json: cannot unmarshal object into Go struct field " +
+		"SpecGenerator.ContainerBasicConfig.secret_env of type string"
+	for problem, want := range map[string]string{secret: "as the file /run/secrets/NAME", "no such container": "--root"} {
+		p := Plugin{Describe: func(context.Context, string) (*Container, error) { return nil, errors.New(problem) }}
+		_, _, err := p.request(t.Context(), endpoint{}, "")
+		if hints := api.Hints(err); len(hints) != 1 || !strings.Contains(hints[0], want) {
+			t.Errorf("%s: the hints are %q, want %q", problem, hints, want)
 		}
 	}
 }
