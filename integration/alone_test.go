@@ -3,6 +3,7 @@ package integration
 import (
 	"fmt"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -125,6 +126,44 @@ func TestUnconfirmedBesideCrashedRouter(t *testing.T) {
 	stopsReporting(t, h, "weft status", "may be stale")
 	do(t, h, "reset")
 	do(t, peer, "reset", "--force", "--no-start")
+}
+
+// A server has rebooted while its only peer is off. Restarting its router then interrupts nothing, and doctor fails
+// only if the peer has vanished.
+func TestServerAlone(t *testing.T) {
+	netlab.Require(t, "root", "busybox", "dig")
+	t.Parallel()
+	for _, peer := range []string{"stopped", "vanished"} {
+		t.Run(peer, func(t *testing.T) {
+			t.Parallel()
+			hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
+			launchMesh(t, hs)
+			waitPeers(t, hs...)
+			h := hs[1]
+			attachWorkload(t, h, "db")
+			if peer == "stopped" {
+				do(t, hs[0], "stop")
+				says(t, h, 30*time.Second, []string{"status"}, "host1 (stopped)")
+			}
+			cutPower(t, hs)
+			do(t, h, "launch", "--resume")
+			says(t, h, 30*time.Second, []string{"status"}, allocatesAlone)
+			awaitScript(t, h, "test -s /run/weft/mark.waited")
+
+			endRouter(t, h, syscall.SIGTERM)
+			do(t, h, "launch", "--resume")
+			if status := do(t, h, "status"); !strings.Contains(status, allocatesAlone) {
+				t.Errorf("it waits again after a restart:\n%s", status)
+			}
+			if peer == "vanished" {
+				followHint(t, h, "weft doctor", "host1 is not responding", "weft prime")
+				return
+			}
+			healthy(t, h)
+			do(t, h, "stop")
+			sh(t, h, "test ! -e /run/weft/mark.waited")
+		})
+	}
 }
 
 // A host without its state file needs a peer. If there is none, it can only start over.

@@ -86,7 +86,7 @@ func member(f Facts) []Result {
 	for _, n := range f.Report.Router.AllNotices() {
 		if !slices.Contains(ignoredNotices, n.Code) && !f.isSymptom(n) {
 			result := bad("mesh", n.Message, n.Hint)
-			result.OK = slices.Contains(earlyWarnings, n.Code)
+			result.OK = slices.Contains(earlyWarnings, n.Code) || f.needsNoAction(n)
 			out = append(out, result)
 		}
 	}

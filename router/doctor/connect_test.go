@@ -19,6 +19,7 @@ func advisesConnect(t *testing.T, rebooted bool, problems int) {
 	if rebooted { // there is no tunnel before the first join
 		f.Report.Router.Connections = nil
 	}
+	f.Report.IPAM.SetState(report.IPAMState{Code: report.IPAMAwaitingPeer})
 	f.Report.Router.AddMessages(report.NoticeStateStale, "weft prime --alone", "may be stale")
 	f.Report.Router.AddMessages(report.NoticeDeadHosts, "weft rmpeer --dead", "many dead hosts")
 	rs := Examine(f)

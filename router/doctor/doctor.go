@@ -88,10 +88,16 @@ func Examine(f Facts) []Result {
 		links, clock, clients, services, node,
 	}
 	f.Report.Router.OmitSymptoms()
+	if f.allocatesUnconfirmed() {
+		f.Report.Router.Connections = f.withAbsentPeers()
+	}
 	for _, check := range checks {
 		out = append(out, check(f)...)
 	}
 	out = append(out, f.Access...)
+	if f.Report.Router.HasNotice(report.NoticeStateStale) {
+		advisePrimeFirst(out)
+	}
 	if f.missesPeers() {
 		adviseConnectFirst(out)
 	}
