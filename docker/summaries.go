@@ -23,6 +23,15 @@ func (c *Client) SummariesNamed(ctx context.Context, name string) ([]ListedConta
 	return c.summaries(ctx, make(client.Filters).Add("name", "^/?"+regexp.QuoteMeta(name)+"$"))
 }
 
+// SummariesInState is Summaries for the containers in any of the given states, such as "created". Without states, it
+// returns all containers.
+func (c *Client) SummariesInState(ctx context.Context, states ...string) ([]ListedContainer, error) {
+	if len(states) == 0 {
+		return c.summaries(ctx, nil)
+	}
+	return c.summaries(ctx, make(client.Filters).Add("status", states...))
+}
+
 func (c *Client) summaries(ctx context.Context, filters client.Filters) (found []ListedContainer, err error) {
 	var listed client.ContainerListResult
 	err = c.do(ctx, func(api *engine) (err error) {

@@ -135,7 +135,6 @@ func TestServerAlone(t *testing.T) {
 	t.Parallel()
 	for _, peer := range []string{"stopped", "vanished"} {
 		t.Run(peer, func(t *testing.T) {
-			t.Parallel()
 			hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
 			launchMesh(t, hs)
 			waitPeers(t, hs...)

@@ -98,11 +98,17 @@ func runReplica(t *testing.T, h *netlab.Host, name string) {
 // a configuration at /config.
 func runServer(t *testing.T, h *netlab.Host, binary, config, script string, flags ...string) {
 	t.Helper()
+	runServerOn(t, h, "weft", binary, config, script, flags...)
+}
+
+// runServerOn is runServer for any Docker network.
+func runServerOn(t *testing.T, h *netlab.Host, network, binary, config, script string, flags ...string) {
+	t.Helper()
 	libraries, err := exec.Command("ldd", binary).Output()
 	if err != nil {
 		t.Fatal("ldd: ", err)
 	}
-	args := append([]string{"run", "-d", "--network", "weft", "-e", "CONFIG=" + config}, flags...)
+	args := append([]string{"run", "-d", "--network", network, "-e", "CONFIG=" + config}, flags...)
 	for _, path := range append(regexp.MustCompile(`/\S+`).FindAllString(string(libraries), -1), binary) {
 		args = append(args, "-v", path+":"+path+":ro")
 	}

@@ -30,8 +30,8 @@ type openFlows struct {
 	all    []*openFlow
 	opened map[[2]*holding]bool    // by client and server
 	now    map[netip.Addr]*holding // by address, in both IP versions
-	last   map[netip.Addr]string   // the container that had each IPv4 address last
-	reused int                     // how often an address has passed to another container
+	last   map[netip.Addr]*replica // the container that had each IPv4 address last
+	reused int                     // how often an address has passed to a container other than a successor
 	tested int                     // how often a flow was pointed at a container that must not get it
 
 	running sync.WaitGroup
@@ -79,7 +79,7 @@ func (f *openFlows) note(a flowArrival) {
 }
 
 func (l *projectLab) newFlows() *openFlows {
-	f := &openFlows{opened: map[[2]*holding]bool{}, last: map[netip.Addr]string{}, arrivals: map[flowArrival]bool{}}
+	f := &openFlows{opened: map[[2]*holding]bool{}, last: map[netip.Addr]*replica{}, arrivals: map[flowArrival]bool{}}
 	l.t.Cleanup(func() {
 		for _, h := range f.now {
 			h.close()
@@ -115,11 +115,11 @@ func (l *projectLab) followFlows() {
 	f.now = map[netip.Addr]*holding{}
 	for _, r := range l.replicas {
 		for network, addr := range r.addrs {
-			if id := f.last[addr]; id != "" && id != r.id {
+			if last := f.last[addr]; last != nil && last.id != r.id && last.name != r.name {
 				f.reused++
 				l.t.Logf("  %v reuses %v", r, addr)
 			}
-			f.last[addr] = r.id
+			f.last[addr] = r
 			for _, a := range []netip.Addr{addr, r.ipv6[network]} {
 				h := was[a]
 				if h == nil || h.id != r.id || h.netns != r.netns {

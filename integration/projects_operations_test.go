@@ -12,7 +12,7 @@ import (
 // operations returns the events of TestProjects. Each picks its own targets, and has one or more steps.
 func (l *projectLab) operations() []func() {
 	return []func(){
-		l.up, l.downAndUp, l.runJob, l.scale, l.rename, l.connect, l.inherit,
+		l.up, l.downAndUp, l.runJob, l.scale, l.rename, l.connect, l.inherit, l.recreate,
 		l.restartRouter, l.crashRouter, l.restartDocker,
 		l.replaceRules, l.flushFirewall, l.resetHost,
 		l.killHost, l.damageAndReboot, l.cutOffHost,
@@ -85,6 +85,27 @@ func (l *projectLab) rename() {
 	r, name := l.pickReplica("web", "db"), fmt.Sprint("renamed-", len(l.renamed))
 	l.renamed = append(l.renamed, name)
 	l.step(fmt.Sprintf("rename %v to %s", r, name), func() { docker(l.t, r.host, "rename", r.name, name) })
+}
+
+// recreate replaces a container, as an update does. Its successor must get its addresses.
+func (l *projectLab) recreate() {
+	old := pickOne(l, slices.DeleteFunc(slices.Clone(l.replicas), func(r *replica) bool {
+		return r.oneOff || r.project == "" || slices.Contains(l.renamed, r.name)
+	}))
+	l.step(fmt.Sprintf("recreate %s of %s on %s", old.service, old.project, old.host.Name()), func() {
+		l.compose(old.host, old.project, "up", "-d", "--force-recreate", "--no-deps", old.service)
+		l.awaitEndOfFlowsTo(old.host)
+	})
+	network := networkOf(old.project)
+	for _, r := range l.replicas {
+		if r.host != old.host || r.name != old.name {
+			continue
+		}
+		if r.id == old.id || r.addrs[network] != old.addrs[network] || r.ipv6[network] != old.ipv6[network] {
+			l.t.Fatalf("%v is %s at %v, after %s at %v", r, r.id, r.addrs[network], old.id, old.addrs[network])
+		}
+		l.t.Logf("  %v has kept %v and %v", r, r.addrs[network], r.ipv6[network])
+	}
 }
 
 // connect connects a container to the other project's network, or disconnects it.

@@ -79,8 +79,8 @@ func (l *projectLab) damageAndReboot() {
 }
 
 // awaitEndOfFlowsTo waits until the other hosts have ended the UDP flows from containers with rules to those addresses
-// of h that have a new holder. That can take 5 s, which the hold normally covers, but a host that has lost its state
-// holds no address. The flows would not expire by themselves for two minutes.
+// of h that have a new holder. That can take 5 s, which the hold normally covers, but a successor does not wait for
+// it, and a host that has lost its state holds no address. The flows would not expire for two minutes.
 func (l *projectLab) awaitEndOfFlowsTo(h *netlab.Host) {
 	l.readDocker()
 	holders := map[netip.Addr]string{}

@@ -120,9 +120,9 @@ func newProjectLab(t *testing.T, seed uint64) *projectLab {
 	}
 	l.laptop = newDevice(t, newHosts(t, l.lab, netlab.HostOptions{}, "laptop")[0], l.gateway)
 	l.laptop.up(t, "laptop", do(t, l.gateway, "client", "add", "laptop", "--network", networkOf("shop")))
-	l.step("start", func() {})
-	l.step("recreate web of blog on host2", func() { // early, so that the hold on its address ends during the test
-		l.compose(l.hosts[1], "blog", "up", "-d", "--force-recreate", "web")
+	l.step("start", func() { l.compose(l.hosts[1], "blog", "run", "-d", "--name", "first-job", "web") })
+	l.step("remove a job of blog on host2", func() { // early, so that the hold on its address ends during the test
+		docker(t, l.hosts[1], "rm", "-f", "first-job")
 	})
 	return l
 }

@@ -1,0 +1,150 @@
+package attach
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+
+	"weft/docker"
+	"weft/router/attach/internal/endpoints"
+)
+
+// addressRequest is a request of Docker for any address.
+type addressRequest struct {
+	n      *Networks
+	key    string // of the reservation that gets the address
+	subnet netip.Prefix
+	part   netip.Prefix // the --ip-range, or else the subnet
+	name   string       // the container's; empty before Docker 29
+}
+
+var errSeveralStarting = errors.New("several containers are starting, and Docker before 29 does not say which one asks")
+
+// inherit puts the address of the container's predecessor on hold for the reservation, if there is one. It is then
+// allocated and checked like any other address.
+func (r addressRequest) inherit(ctx context.Context) {
+	var predecessors map[string]bool
+	r.n.store.with(func(tx *storeTx) {
+		if tx.connected { // at startup, Docker starts containers before serving its API
+			predecessors = tx.predecessors(r.subnet)
+		}
+	})
+	successor, err := r.identify(ctx, predecessors)
+	if successor.name != "" {
+		err = r.n.store.withErr(func(tx *storeTx) error { return r.holdFor(tx, successor) })
+	}
+	if err != nil {
+		r.n.cs.o.Log.Warn("a recreated container may not get its previous address", "subnet", r.subnet, "err", err)
+	}
+}
+
+// holdFor is the transaction of inherit. A predecessor that still keeps its address loses it.
+func (r addressRequest) holdFor(tx *storeTx, successor containerName) error {
+	cs := r.n.cs
+	for _, k := range tx.heritableKept(r.subnet) {
+		was := tx.attached[k.Container]
+		if was == nil || was.ranAs != successor {
+			continue
+		}
+		b := was.clone()
+		b.dropAddr(k.Addr)
+		if err := cs.shrink(tx, was, b); err != nil {
+			return err
+		}
+		cs.o.Log.Info("container was replaced; its address was released", was.logAttrs()...)
+		cs.o.Poke()
+	}
+	for _, old := range slices.Backward(tx.released) {
+		matches := old.by == successor && old.addr.Masked() == r.subnet
+		if matches && cs.o.HoldFor(r.key, old.addr.Addr(), r.part) {
+			break
+		}
+	}
+	return nil
+}
+
+// identify returns the name of the container that the request is for, if that is certain and among predecessors.
+// Otherwise it returns the zero value.
+func (r addressRequest) identify(ctx context.Context, predecessors map[string]bool) (containerName, error) {
+	ctx, cancel := context.WithTimeout(ctx, labelTimeout)
+	defer cancel()
+	var found []docker.ListedContainer
+	var err error
+	switch {
+	case predecessors[r.name]:
+		found, err = r.n.cs.o.Docker.SummariesNamed(ctx, r.name)
+	case r.name == "" && len(predecessors) > 0:
+		found, err = r.onlyStarting(ctx, predecessors)
+	}
+	if len(found) != 1 {
+		return containerName{}, err
+	}
+	name, labels, err := r.n.cs.o.Docker.NameAndLabels(ctx, found[0].ID)
+	return nameOf(name, labels), err
+}
+
+// onlyStarting returns the container with the name of a predecessor that Docker is starting, if the request can be for
+// no other. A guess would give one service the address of another.
+func (r addressRequest) onlyStarting(
+	ctx context.Context, predecessors map[string]bool,
+) ([]docker.ListedContainer, error) {
+	engine := r.n.cs.o.Docker
+	stopped, err := engine.SummariesInState(ctx, "created", "exited") // the latter if an update is rolled back
+	stopped = slices.DeleteFunc(stopped, func(c docker.ListedContainer) bool { return !predecessors[c.Name] })
+	successors := r.blocked(ctx, stopped)
+	if len(successors) == 0 { // most starts end here
+		return nil, err
+	}
+	others, err := engine.SummariesInState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	others = slices.DeleteFunc(others, func(c docker.ListedContainer) bool { return c.ID == successors[0].ID })
+	if len(successors) > 1 || len(r.blocked(ctx, others)) > 0 {
+		return nil, errSeveralStarting
+	}
+	return successors, nil
+}
+
+// blocked returns the containers that the request may be for: Docker blocks inspections of the one that it connects.
+func (r addressRequest) blocked(ctx context.Context, all []docker.ListedContainer) []docker.ListedContainer {
+	networks := r.n.store.allNetworks()
+	mayBeInSubnet := func(e docker.Endpoint) bool {
+		return e.NetworkID == "" || networks[e.NetworkID].Subnet == r.subnet
+	}
+	var asked []endpoints.Kept
+	for _, c := range all {
+		if c.Running || slices.ContainsFunc(c.Endpoints, mayBeInSubnet) { // a running one may be joining the network
+			asked = append(asked, endpoints.Kept{Container: c.ID})
+		}
+	}
+	silent := r.n.starting(ctx, asked)
+	return slices.DeleteFunc(all, func(c docker.ListedContainer) bool {
+		return !slices.Contains(silent, endpoints.Kept{Container: c.ID})
+	})
+}
+
+// heritableKept returns the addresses in subnet that stopped containers keep, but would leave to a successor. If that
+// is starting, its predecessor was renamed, or weft has not yet heard of the removal.
+func (tx *storeTx) heritableKept(subnet netip.Prefix) []endpoints.Kept {
+	// The empty request gets no address that Docker has yet to release.
+	kept := tx.ledger.Available(endpoints.Request{}, tx.keptAddrs(subnet, netip.Addr{}))
+	return slices.DeleteFunc(kept, func(k endpoints.Kept) bool {
+		return !isHeritable(tx.attached[k.Container], k.Addr)
+	})
+}
+
+// predecessors returns the Docker names of the containers that have left an address in subnet to a successor.
+func (tx *storeTx) predecessors(subnet netip.Prefix) map[string]bool {
+	names := map[string]bool{}
+	for _, k := range tx.heritableKept(subnet) {
+		names[tx.attached[k.Container].ranAs.name] = true
+	}
+	for _, r := range tx.released {
+		if r.addr.Masked() == subnet {
+			names[r.by.name] = true
+		}
+	}
+	return names
+}

@@ -1,0 +1,78 @@
+package attach
+
+import (
+	"net/netip"
+	"slices"
+
+	"weft/docker"
+)
+
+// A container's successor is the next Docker container on this host with the same name and Compose project. It gets the
+// dynamic addresses of its predecessor, even during their hold, because clients may have resolved the name only once.
+// This file has the bookkeeping, which is not persisted. driver_successor.go applies it to Docker's requests.
+
+// releasedAddr is an address that a container has released, and that no other workload has had since. It reserves
+// nothing: once the hold has ended, any container may get the address.
+type releasedAddr struct {
+	addr netip.Prefix
+	by   containerName
+}
+
+// maxReleased limits storeTx.released. The oldest address is forgotten first.
+const maxReleased = 1024
+
+// noteInspected records what a container's successor depends on. Renaming a stopped container changes nothing, because
+// some tools do that to make room for its successor.
+func (tx *storeTx) noteInspected(c docker.Container) {
+	a := tx.attached[c.ID]
+	if a == nil {
+		return
+	}
+	name := a.ranAs
+	if c.Running || name.name == "" {
+		name = nameOf(c.Name, c.Labels)
+	}
+	var staticOn []string
+	for _, n := range c.Networks {
+		if n.Static {
+			staticOn = append(staticOn, n.ID)
+		}
+	}
+	if !a.inspected || name != a.ranAs || !slices.Equal(staticOn, a.staticOn) {
+		tx.mark(a, func(a *attachment) { a.inspected, a.ranAs, a.staticOn = true, name, staticOn })
+	}
+}
+
+// isHeritable reports whether one of a container's addresses goes to its successor. A static one does not, because the
+// user may be moving it to another container.
+func isHeritable(a *attachment, addr netip.Addr) bool {
+	i := slices.IndexFunc(a.Networks, func(e endpoint) bool { return e.Addr == addr })
+	switch {
+	case i < 0 || a.ranAs.name == "":
+		return false
+	case a.inspected: // weft also claims dynamic addresses, such as those of an --ip-range
+		return !slices.Contains(a.staticOn, a.Networks[i].Network)
+	}
+	return !slices.Contains(a.Claimed, addr)
+}
+
+// noteReleased records that a container has lost an address.
+func (tx *storeTx) noteReleased(was *attachment, addr netip.Prefix) {
+	if !isHeritable(was, addr.Addr()) {
+		return
+	}
+	tx.released = append(tx.released, releasedAddr{addr, was.ranAs})
+	if len(tx.released) > maxReleased {
+		tx.released = slices.Delete(tx.released, 0, 1)
+	}
+}
+
+// noteReused forgets the earlier releases of an attachment's addresses. Docker's reservations do not count, so that a
+// successor gets the address even if its first start fails.
+func (tx *storeTx) noteReused(a *attachment) {
+	if !isDockerReservation(a.Key) {
+		tx.released = slices.DeleteFunc(tx.released, func(r releasedAddr) bool {
+			return hasAddr(a.Addrs, r.addr.Addr())
+		})
+	}
+}
