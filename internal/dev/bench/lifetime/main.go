@@ -37,14 +37,14 @@ func main() {
 	flag.StringVar(&o.binary, "weft", "bin/weft", "the build under test")
 	workers := flag.String("workers", "400,4000", "numbers of removed workers, comma-separated and ascending")
 	flag.IntVar(&o.rounds, "rounds", 3, "number of restarts and of joins in each mesh")
-	flag.DurationVar(&o.settle, "settle", 3*time.Second, "pause after a restart or a join, for the work that follows it")
+	flag.DurationVar(&o.settle, "settle", 3*time.Second, "pause for the work that follows a restart or a join")
 	flag.DurationVar(&o.idle, "idle", time.Minute, "length of the idle measurement")
 	flag.BoolVar(&o.limits, "limits", true, "fail if the oldest mesh exceeds a limit")
 	flag.Parse()
 	for text := range strings.SplitSeq(*workers, ",") {
 		n, err := strconv.Atoi(text)
 		if err != nil || n < minWorkers || o.rounds < 1 {
-			fmt.Fprintf(os.Stderr, "benchlifetime: -workers needs numbers of %d or more, and -rounds 1 or more\n", minWorkers)
+			fmt.Fprintf(os.Stderr, "benchlifetime: -workers needs at least %d, and -rounds at least 1\n", minWorkers)
 			os.Exit(2)
 		}
 		o.histories = append(o.histories, n)
