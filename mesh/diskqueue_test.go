@@ -38,7 +38,7 @@ func TestDiskQueueIsBounded(t *testing.T) {
 			}
 			m.mu.Lock()
 			m.members.noteRecordLocked(rec, raw, false)
-			m.members.forgetHostLocked(rec.ID())
+			m.members.forgetHostsLocked(rec.ID())
 			m.mu.Unlock()
 		}
 	}

@@ -123,7 +123,7 @@ func (l *logs) storeLocked(ch *oplog.Change) {
 	}
 	for _, id := range ch.Forgotten {
 		if !l.replica.Knows(id) {
-			l.members.forgetHostLocked(id)
+			l.members.forgetHostsLocked(id)
 			l.count.add("graves_forgotten")
 		}
 	}
@@ -165,7 +165,7 @@ func (l *logs) tidyLocked(now time.Time) (changed bool) {
 func (l *logs) expireDepartedLocked(now time.Time) bool {
 	ch := &oplog.Change{}
 	for _, id := range l.replica.Expire(now, l.o.IsRequired, ch) {
-		l.members.forgetHostLocked(id)
+		l.members.forgetHostsLocked(id)
 		l.count.add("departed_logs_removed")
 		l.log.Info("removed the oplog of a departed host", "peer", id)
 	}

@@ -18,9 +18,10 @@ import (
 // members holds the mesh's identity and its member list.
 type members struct {
 	*shared
-	disk    *diskQueue
-	addLog  func(ed25519.PublicKey) error // makes a place for the log of a new host; mu is held
-	hasRoom func(peer.ID) bool            // whether addLog would succeed; mu is held
+	disk        *diskQueue
+	addLog      func(ed25519.PublicKey) error // makes a place for the log of a new host; mu is held
+	hasRoom     func(peer.ID) bool            // whether addLog would succeed; mu is held
+	hasDeparted func(peer.ID) bool            // see oplog.Replica.HasDeparted; mu is held
 
 	founding        Founding
 	otherMesh       Founding // see State.OtherMesh
@@ -126,19 +127,6 @@ func (m *members) nicknameLocked(id peer.ID) string {
 		return h.rec.Nickname
 	}
 	return ""
-}
-
-// forgetHostLocked forgets a departed host's record.
-func (m *members) forgetHostLocked(id peer.ID) {
-	if h := m.hosts[id]; h != nil {
-		delete(m.hosts, id)
-		m.disk.put(bucketMesh, recordKey(id), nil, true)
-		m.disk.put(bucketMesh, joinedKey(id), nil, !h.joined.IsZero())
-		m.disk.put(bucketMesh, heardKey(id), nil, h.heard.addr.IsValid())
-	}
-	if m.keyring.IsMember(id) { // or the keyring would grow forever
-		m.setKeyringLocked(m.keyring.Without(id))
-	}
 }
 
 // live are up to n random hosts that are alive in gossip.

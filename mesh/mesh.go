@@ -97,6 +97,7 @@ func (m *Mesh) assembleState() {
 	}
 	m.members.addLog = m.logs.addHostLocked
 	m.members.hasRoom = m.logs.replica.HasRoom
+	m.members.hasDeparted = m.logs.replica.HasDeparted
 	m.outbox = &outbox{count: &s.count, poked: newSignal()}
 	initial := Record{
 		Identity:  s.o.Identity.Public(),

@@ -16,5 +16,6 @@
 // epochs it has compacted (compaction.go).
 //
 // A host that is reset signs a departure entry. A day later, its peers delete its oplog and keep only that
-// entry as a tombstone (tombstone.go).
+// entry as a tombstone (tombstone.go). The caller may have that done sooner, and may delete the oplog of a host that
+// has vanished without a departure (forget.go).
 package oplog
