@@ -27,8 +27,12 @@ core=(
 )
 # Those that send container traffic, which `make test-system` repeats without the fast path.
 uncached=(TestThreeHosts TestNetworkIsolation TestRouterKilled)
+# The long simulations of router/space, which the unit tests skip.
+space_simulations=(TestSmallMeshKeepsAllocating TestAddressesReturnUnderSteadyChurn TestWorkerVanishesWhileJoining
+	TestRejectedRemovalStarvesNothing TestRollingReplacementKeepsQuorum TestRemovedLaptopReturns TestForgottenHostReturns
+	TestForgettingWaitsForAllMembers TestVoterMissesReset TestCrashWhileForgetting TestRotationLocksOutForgottenHost)
 long_simulations=(TestBench TestSamePeerListCreatesOneMesh TestFragmentationStaysBounded TestElectionExhaustively
-	TestSmallMeshKeepsAllocating TestDuplicateEntriesFromSeveralTargets TestLargeMeshForwardsEntries)
+	TestDuplicateEntriesFromSeveralTargets TestLargeMeshForwardsEntries TestForgettingModel "${space_simulations[@]}")
 browser=($(grep -l '"weft/internal/dev/browser"' router/page/*_test.go | xargs grep -hoP '^func \KTest\w+'))
 
 any_of() { local IFS='|' && echo "^($*)\$"; }
@@ -43,7 +47,7 @@ packages_with() { printf 'func %s(\n' "$@" | grep -rlFf - --include '*_test.go' 
 # The long stages use new ones.
 seed=${RAPID_SEED:-1}
 # Many unit tests wait for processes or the kernel, so more packages run at a time than there are cores.
-unit() { RAPID_SEED=$seed run -p $(($(nproc) + 2)) -skip "$(any_of "${browser[@]}" TestSmallMeshKeepsAllocating)" "$@"; }
+unit() { RAPID_SEED=$seed run -p $(($(nproc) + 2)) -skip "$(any_of "${browser[@]}" "${space_simulations[@]}")" "$@"; }
 # Without the race detector, which can crash the Go 1.26 runtime in testing/synctest (golang/go#76691).
 simulations() { RAPID_SEED=$seed RAPID_CHECKS=200 run -short "$@" ./mesh/... ./ipam ./internal/dev/simnet/...; }
 # Never cached, because Go does not know that the results depend on the binary.

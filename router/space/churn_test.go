@@ -7,17 +7,19 @@ import (
 	"time"
 
 	"weft/internal/dev/simnet"
+	"weft/internal/dev/testenv"
 	"weft/ipam"
 	"weft/mesh"
 )
 
 // While a new worker joins every 40 s, the addresses of vanished ones must come back.
 func TestAddressesReturnUnderSteadyChurn(t *testing.T) {
+	testenv.Heavy(t)
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t)
 		h.permanent(3)
 		var first ipam.Owner
-		for i := range 15 {
+		for i := range 8 {
 			w := h.add(time.Minute)
 			if err := w.work(); err != nil {
 				t.Fatal(err)
@@ -31,7 +33,7 @@ func TestAddressesReturnUnderSteadyChurn(t *testing.T) {
 			time.Sleep(40 * time.Second)
 		}
 		if ps := h.live[0].view().Ledger.Ring().Owned(first); len(ps) > 0 {
-			t.Errorf("the first worker vanished nine minutes ago and still owns %v: %s", ps, h.stats(h.live[0]))
+			t.Errorf("the first worker vanished four minutes ago and still owns %v: %s", ps, h.stats(h.live[0]))
 		}
 	})
 }
@@ -39,6 +41,7 @@ func TestAddressesReturnUnderSteadyChurn(t *testing.T) {
 // A worker that loses power after its hello, and before it has sent its oplog, is known to one host only. That must not
 // keep the addresses of later workers from coming back.
 func TestWorkerVanishesWhileJoining(t *testing.T) {
+	testenv.Heavy(t)
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t)
 		h.permanent(3)
@@ -69,7 +72,7 @@ func TestWorkerVanishesWhileJoining(t *testing.T) {
 		id := ipam.Owner(w.o.ID)
 		time.Sleep(5 * time.Second)
 		h.vanish(w)
-		time.Sleep(10 * time.Minute)
+		time.Sleep(3 * time.Minute)
 		if ps := server.view().Ledger.Ring().Owned(id); len(ps) > 0 {
 			t.Errorf("the next worker still owns %v: %s", ps, h.stats(server))
 		}
@@ -85,6 +88,7 @@ func TestWorkerVanishesWhileJoining(t *testing.T) {
 
 // Removed hosts must stop counting towards the limit of 4,096, and towards what each new host downloads.
 func TestRemovedHostsStopCounting(t *testing.T) {
+	testenv.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t)
 		h.permanent(3)
@@ -106,6 +110,7 @@ func TestRemovedHostsStopCounting(t *testing.T) {
 
 // A removal that the other voters reject for ever must not hold up other decisions.
 func TestRejectedRemovalStarvesNothing(t *testing.T) {
+	testenv.Heavy(t)
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t)
 		h.permanent(3)
@@ -120,14 +125,18 @@ func TestRejectedRemovalStarvesNothing(t *testing.T) {
 			b.presence.last[w.id.ID()] = time.Now().Add(time.Hour)
 			b.mu.Unlock()
 		}
-		time.Sleep(10 * time.Minute)
+		time.Sleep(3 * time.Minute)
 		if first.view().removed[ipam.Owner(w.id.ID())] {
 			t.Fatal("the removal was not rejected")
 		}
+		first.mu.Lock()
+		first.memberSince = time.Now() // no probation
+		first.proposer.next = time.Now().Add(ballotWait(silentBallots))
+		first.mu.Unlock()
 		if err := h.add(0).work(); err != nil {
 			t.Fatal(err)
 		}
-		if !h.within(time.Hour, func() bool { return len(first.view().Ledger.Electors()) == 4 }) {
+		if !h.within(10*time.Minute, func() bool { return len(first.view().Ledger.Electors()) == 4 }) {
 			t.Errorf("a new permanent host does not become a voter: %s", h.stats(first))
 		}
 		if n := countRingEntries(first.mesh.State()); n > 80 {
@@ -143,30 +152,28 @@ func (h *cluster) firstVoter() *node {
 
 // All hosts of a week-old mesh are replaced one by one, as a managed Kubernetes cluster does it.
 func TestRollingReplacementKeepsQuorum(t *testing.T) {
+	testenv.Heavy(t)
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t)
 		const n = 4
 		h.permanent(n)
-		for round := range 1 {
-			for _, b := range h.live {
-				b.mu.Lock()
-				b.memberSince = time.Now().Add(-7 * 24 * time.Hour)
-				b.mu.Unlock()
+		for _, b := range h.live {
+			b.mu.Lock()
+			b.memberSince = time.Now().Add(-7 * 24 * time.Hour)
+			b.mu.Unlock()
+		}
+		for range n {
+			if err := h.add(0).work(); err != nil {
+				t.Fatal(err)
 			}
-			for range n {
-				if err := h.add(0).work(); err != nil {
-					t.Fatal(err)
-				}
-				time.Sleep(30 * time.Second)
-				oldest := h.live[0]
-				h.vanish(oldest)
-				time.Sleep(deadAfter + 15*time.Second)
-				if _, err := h.live[0].RemovePeer(t.Context(), oldest.name, false); err != nil {
-					t.Fatalf("%v: %s", err, h.stats(h.live[0]))
-				}
-				h.check()
+			time.Sleep(30 * time.Second)
+			oldest := h.live[0]
+			h.vanish(oldest)
+			time.Sleep(deadAfter + 15*time.Second)
+			if _, err := h.live[0].RemovePeer(t.Context(), oldest.name, false); err != nil {
+				t.Fatalf("%v: %s", err, h.stats(h.live[0]))
 			}
-			t.Log(round, len(h.live[0].view().Ledger.Electors()), h.stats(h.live[0]))
+			h.check()
 		}
 		h.quiet()
 	})
@@ -175,6 +182,7 @@ func TestRollingReplacementKeepsQuorum(t *testing.T) {
 // The laptop of a two-host mesh is removed, and stays away while workers come and go and the secret is rotated. It is
 // not forgotten, and returns without a new token. A forgotten worker can still be evicted and removed by its ID.
 func TestRemovedLaptopReturns(t *testing.T) {
+	testenv.Heavy(t)
 	synctest.Test(t, func(t *testing.T) {
 		h := newCluster(t)
 		h.permanent(2)
@@ -187,12 +195,7 @@ func TestRemovedLaptopReturns(t *testing.T) {
 		if _, err := server.RemovePeer(t.Context(), laptop.name, true); err != nil {
 			t.Fatal(err)
 		}
-		for range 3 {
-			h.age()
-			if !server.knows(stolen) {
-				break
-			}
-		}
+		h.age()
 		id := stolen.id.ID()
 		if server.knows(stolen) || !server.IsRemoved(id) || !server.knows(laptop) || server.IsRemoved(laptop.id.ID()) {
 			t.Fatalf("want the worker forgotten and the laptop awaited: %s", h.stats(server))
@@ -216,5 +219,28 @@ func TestRemovedLaptopReturns(t *testing.T) {
 			t.Error(err)
 		}
 		h.quiet()
+	})
+}
+
+// The only server is reset right after its replacement has joined, before that would offer to vote.
+func TestSoleVoterAppointsSuccessor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newCluster(t)
+		h.permanent(1)
+		time.Sleep(10 * time.Minute) // the probation is half of this
+		successor := h.add(0)
+		if err := successor.work(); err != nil {
+			t.Fatal(err)
+		}
+		if successor.view().Ledger.Stands(ipam.Owner(successor.o.ID)) {
+			t.Fatal("the successor offers to vote already")
+		}
+		if err := h.reset(h.live[0]); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		if voters := successor.view().Ledger.Electors(); !slices.Equal(voters, []ipam.Owner{ipam.Owner(successor.o.ID)}) {
+			t.Errorf("voters = %v, want only the successor", voters)
+		}
 	})
 }

@@ -37,6 +37,7 @@ type cluster struct {
 	keyring secret.Keyring // of the token with which hosts are launched
 }
 
+// node is a host of a cluster, across its restarts.
 type node struct {
 	*Space
 	name      string
@@ -47,11 +48,8 @@ type node struct {
 	ephemeral time.Duration
 	file      *statefile.File
 	stop      func()
-	old       bool // it behaves like release 0.8.0
+	old       bool // like release 0.8.0, it does not advertise mesh.FeatureForget, and so forgets no host
 }
-
-// lifeOptions lets a build connect options that release 0.8.0 lacks.
-var lifeOptions = func(*node, *mesh.Options) {}
 
 var lifeNetwork = pfx("10.40.0.0/22")
 
@@ -111,7 +109,7 @@ func (h *cluster) start(b *node, fresh bool) {
 		Identity: b.id, Secret: h.secret, Nickname: b.name, Store: file, Tunnel: noTunnel{}, Network: b.host, Log: log,
 		Endpoints: func() []netip.AddrPort { return []netip.AddrPort{netip.AddrPortFrom(b.addr, mesh.DefaultPort)} },
 		OnChange:  poke, Obsolete: sp.Obsolete, Handle: sp.Handle, Ephemeral: b.ephemeral, Discovery: true,
-		IsRemoved: sp.IsRemoved, IsRequired: sp.IsRequired, Features: sp.Features() | mesh.FeatureQuickCalls,
+		IsRemoved: sp.IsRemoved, IsRequired: sp.IsRequired, Features: sp.Features() | mesh.FeatureQuickCalls | mesh.FeatureNameCheck,
 	}
 	if h.born == 1 && fresh {
 		o.Founding = mesh.Founding{Founder: b.id.ID(), Nonce: 7, Range: wholeRange, Subnet: wholeRange}
@@ -121,7 +119,9 @@ func (h *cluster) start(b *node, fresh bool) {
 	if h.keyring.Number > 0 {
 		o.Keyring = secret.Keyring{Number: h.keyring.Number, Current: h.keyring.Current}
 	}
-	lifeOptions(b, &o)
+	if !b.old {
+		o.Features |= mesh.FeatureForget
+	}
 	m, err := mesh.New(o)
 	if err != nil {
 		h.t.Fatal(err)

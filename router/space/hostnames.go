@@ -96,6 +96,6 @@ func (b *ringView) withoutReplaced(st *mesh.State) *mesh.State {
 		}
 	}
 	return &mesh.State{Hosts: slices.DeleteFunc(slices.Clone(st.Hosts), func(h mesh.Host) bool {
-		return rank[h.ID] < best[h.Record.Nickname] && len(b.Ledger.Ring().Owned(ipam.Owner(h.ID))) == 0
+		return rank[h.ID] < best[h.Record.Nickname] && !b.Ledger.Owns(ipam.Owner(h.ID))
 	})}
 }

@@ -5,6 +5,7 @@
 package history
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -183,9 +184,11 @@ type Workers struct {
 // RemovedWorkers adds n ephemeral hosts. Each joins, accepts a block of addresses, and is removed.
 func (w *Writer) RemovedWorkers(past *Workers, n int) {
 	ephemeral := wire.TLV{Type: 17, Value: []byte{0, 0, 0, 60}} // see `go doc ./mesh`
+	// A removed host without this feature keeps its subnets, and so is not forgotten.
+	features := wire.TLV{Type: 16, Value: binary.LittleEndian.AppendUint16(nil, uint16(mesh.FeatureNameCheck))}
 	self := w.self.owner()
 	for range n {
-		worker, block := w.newHost(ephemeral), past.count%blocks
+		worker, block := w.newHost(features, ephemeral), past.count%blocks
 		past.count++
 		prefix := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 33, byte(block), 0}), 24)
 		given := ipam.Grant{Prefix: prefix, From: self, To: worker.owner(), Version: max(past.versions[block], 1) + 1}

@@ -1,0 +1,53 @@
+package ipam
+
+import (
+	"iter"
+	"maps"
+	"slices"
+)
+
+// Forgettable returns those of the former hosts whose oplogs add nothing to the base, and so may be deleted. A former
+// host was taken over or has departed. stored yields every fact with the host in whose oplog it is.
+//
+// The base keeps the takeover of a forgotten host, from which that host learns on returning that it has lost its space.
+func (l *Ledger) Forgettable(former []Owner, stored iter.Seq2[Owner, Fact]) []Owner {
+	if l.Base() == nil || len(former) == 0 {
+		return nil
+	}
+	hosts := map[Owner]bool{}
+	for _, h := range former {
+		if !l.isVoter(h) && !l.Owns(h) {
+			hosts[h] = true
+		}
+	}
+	for _, p := range l.base.Parts {
+		delete(hosts, p.Owner)
+	}
+	for _, t := range l.takeovers.all {
+		if l.lastInBase[t.From] < t.ID {
+			delete(hosts, t.From)
+			delete(hosts, t.To)
+		}
+	}
+	for h, f := range stored {
+		if hosts[h] && !l.dispensable(f) {
+			delete(hosts, h)
+		}
+	}
+	return slices.SortedFunc(maps.Keys(hosts), Owner.Compare)
+}
+
+// dispensable reports whether a fact may be deleted with the oplog of a former host. Unlike a compacted fact, it can
+// come back with any host that was away. So votes must stay, even obsolete ones: a proof that was shortened in their
+// absence may lead to an earlier base once they are back.
+func (l *Ledger) dispensable(f Fact) bool {
+	switch f.Kind {
+	case FactSeen, FactStand: // these concern only their author
+		return true
+	case FactVote, FactForce:
+		return false
+	case FactTook: // after the base, it also looks obsolete until the votes for its takeover arrive
+		return f.Count < decidedID(l.base.Instance) && l.Obsolete(f)
+	}
+	return l.Obsolete(f)
+}

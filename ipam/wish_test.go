@@ -1,0 +1,80 @@
+package ipam
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+)
+
+// withVoters returns a cluster of n hosts that own space and offer to vote, of which the first ones do.
+func withVoters(t *testing.T, voters, n int) *cluster {
+	w := newCluster(t, voters, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
+	for i := 2; i <= n; i++ {
+		g := w.give(host(1), host(i), fmt.Sprintf("10.0.0.%d/28", 16*i))
+		w.facts = append(w.facts, Fact{By: host(i), Kind: FactAccept, Grant: g}, Fact{By: host(i), Kind: FactStand, Count: 1})
+	}
+	w.converge()
+	for i := voters + 1; i <= n; i++ {
+		w.hosts = append(w.hosts, host(i))
+	}
+	return w
+}
+
+// The first of three voters has a wish that the others reject. What else it wants is decided all the same.
+func TestRejectedWishStarvesNoOther(t *testing.T) {
+	first, missed, dead, candidate := host(1), host(4), host(5), host(6)
+	rejected := map[string]func(*Env){
+		"expiry":   func(e *Env) { e.Expired = slices.Insert(e.Expired, 0, missed) },
+		"operator": func(e *Env) { e.Take = Value{Op: OpTake, Hosts: []Owner{missed, first}} },
+		"drop":     func(e *Env) { e.Gone = func(o Owner) bool { return o == host(3) } },
+	}
+	for name, wish := range rejected {
+		t.Run(name, func(t *testing.T) {
+			w := withVoters(t, 3, 6)
+			w.dead[dead] = true
+			for range 12 {
+				e := w.env(first)
+				e.Alive = func(o Owner) bool { return o != missed && o != dead }
+				e.Dead = func(o Owner) bool { return o == missed || o == dead }
+				e.Expired = []Owner{dead}
+				wish(&e)
+				w.facts = append(w.facts, w.ledger(first).Next(e)...)
+				for _, h := range []Owner{host(2), host(3)} {
+					w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
+				}
+			}
+			l := w.ledger(first)
+			if removed := l.Removed(); !removed[dead] || removed[missed] || !l.isVoter(candidate) {
+				t.Errorf("removed: %v, voters: %v; want %v removed, and %v voting", removed, l.Electors(), dead, candidate)
+			}
+		})
+	}
+}
+
+func TestProbationIsSkippedOnlyAtTheSameQuorum(t *testing.T) {
+	for voters, want := range map[int]int{1: 1, 2: 3, 3: 3, 4: 5} {
+		w := withVoters(t, voters, 7)
+		for range 10 {
+			for _, h := range w.hosts {
+				e := w.env(h)
+				e.OnProbation = func(Owner) bool { return true }
+				w.facts = append(w.facts, w.ledger(h).Next(e)...)
+			}
+		}
+		if got := len(w.ledger(host(1)).Electors()); got != want {
+			t.Errorf("%d voters became %d, want %d", voters, got, want)
+		}
+	}
+}
+
+// A new host confirms a takeover without looking for the dead host, unless it has met that host.
+func TestNewHostConfirmsAtOnce(t *testing.T) {
+	facts, _ := wornFacts(1)
+	l := NewLedger(host(3), host(1), pfx("10.0.0.0/24"), facts)
+	for _, unmet := range []bool{false, true} {
+		e := Env{Dead: nobody, Unmet: func(Owner) bool { return unmet }}
+		if confirms := len(l.confirmations(e)) > 0; confirms != unmet {
+			t.Errorf("unmet: %v, confirms: %v", unmet, confirms)
+		}
+	}
+}
