@@ -167,7 +167,7 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	d.presumeSelfLocked(t)
 	gone, first := t.gone, t.err != nil && (old == nil || old.Error() != err.Error())
 	var text string
-	if t.err != nil {
+	if t.err != nil && !d.members.keyring.HasEvicted(t.peer) { // refusing that host is what the operator asked for
 		switch reasonOf(err) {
 		case Clone, OtherMesh, OtherRange, OtherProto, WrongSecret:
 			text = fmt.Sprintf("target %s: %v", t.addr, err)

@@ -15,12 +15,8 @@ import (
 func (r *reporter) addPeers(rr *report.Router, v *view, st *mesh.State, names map[peer.ID]string) {
 	closed := r.tunnels.ClosedWays(st)
 	isTarget := map[peer.ID]bool{}
-	isFormer := func(id peer.ID) bool {
-		h, known := st.Host(id)
-		return known && h.Liveness != mesh.Alive && v.isFormerMember(h)
-	}
 	for _, t := range r.targets.List() {
-		if isFormer(t.Peer) { // still dialed, so that the host can return, but not expected to answer
+		if r.leadsToFormer(t, v, st) { // still dialed, so that the host can return, but not expected to answer
 			rr.RemovedTargets = append(rr.RemovedTargets, t.Given)
 			continue
 		}
@@ -42,7 +38,7 @@ func (r *reporter) addPeers(rr *report.Router, v *view, st *mesh.State, names ma
 		}
 	}
 	for _, p := range v.Plan.Peers {
-		if isFormer(p.ID) {
+		if v.isAbsentFormer(st, p.ID) {
 			continue
 		}
 		c := r.tunnels.Connection(p, st, closed[p.ID])
@@ -58,6 +54,11 @@ func (r *reporter) addPeers(rr *report.Router, v *view, st *mesh.State, names ma
 			rr.Peers = append(rr.Peers, r.peerReport(h, v, closed[h.ID]))
 		}
 	}
+}
+
+// leadsToFormer reports whether a target belongs to a host that was reset, evicted or removed, even a forgotten one.
+func (r *reporter) leadsToFormer(t mesh.Target, v *view, st *mesh.State) bool {
+	return v.isAbsentFormer(st, t.Peer) || r.targets.IsStale(t) || r.mesh.Keyring().HasEvicted(t.Peer)
 }
 
 // peerReport describes a member of the mesh. closed is the reason why no tunnel to it is possible, if any.

@@ -18,7 +18,8 @@ func (r *reporter) Summary() []string {
 	elsewhere := false
 	v := r.view.Load()
 	for _, t := range r.targets.List() {
-		if h, known := st.Host(t.Peer); known && v.isTakenOver(h) {
+		h, known := st.Host(t.Peer)
+		if (known && v.isTakenOver(h)) || r.targets.IsStale(t) {
 			continue
 		}
 		inOtherMesh := !st.Founding.IsZero() && (t.Reason == mesh.WrongSecret || t.Reason == mesh.OtherMesh)

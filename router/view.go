@@ -47,6 +47,12 @@ func (v *view) isFormerMember(h mesh.Host) bool {
 	return v.Folded.Gone[h.ID] || h.Liveness == mesh.Evicted || v.isTakenOver(h)
 }
 
+// isAbsentFormer reports whether a former member is unreachable in st, which may be newer than the view.
+func (v *view) isAbsentFormer(st *mesh.State, id peer.ID) bool {
+	h, known := st.Host(id)
+	return known && h.Liveness != mesh.Alive && v.isFormerMember(h)
+}
+
 // isTakenOver reports whether a host was removed, as by `weft rmpeer`, and is still away. v may be nil.
 func (v *view) isTakenOver(h mesh.Host) bool {
 	return v != nil && h.Liveness != mesh.Alive && space.TakenBy(v.State, v.Ledger, h.ID) != ""

@@ -52,6 +52,7 @@ type Membership struct {
 	Newcomer bool           // there was no token file, so any mesh state is from a failed launch
 	Lost     bool           // the host is a member, but its state file is gone
 	Targets  []string
+	InToken  []string // the endpoints in the join token of this launch
 	Borrowed []string // the Targets that serve only to recover a lost state
 	Named    []string // Options.Named, or its stored value; nil: do not bootstrap with them
 	Init     string   // Options.Init, or its stored value
@@ -209,7 +210,7 @@ func givenSecret(o Options, m *Membership, stored secret.Secret) (secret.Secret,
 		if err != nil {
 			return secret.Secret{}, &api.Error{Err: err, Tip: "copy the whole output of `weft token`", Code: 400}
 		}
-		m.Targets = append(m.Targets, t.Endpoints...)
+		m.Targets, m.InToken = append(m.Targets, t.Endpoints...), t.Endpoints
 		m.Keyring = secret.Keyring{Number: t.Number, Current: t.Current}
 		return t.Secret, nil
 	case o.Password != "":

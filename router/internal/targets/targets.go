@@ -1,7 +1,8 @@
 // Package targets finds out which member of the mesh a join target leads to.
 //
 // A target that does not answer is no fault of its own if it belongs to a member: it may be the member's second NIC or
-// former address, or the member may be down or removed. The package only attributes targets; package mesh dials them.
+// former address, or the member may be down, removed or forgotten. The package only attributes targets; package mesh
+// dials them.
 package targets
 
 import (
@@ -29,20 +30,22 @@ type Mesh interface {
 	State() *mesh.State
 }
 
-// bucket holds a peer ID, as text, under the host:port of each target.
+// bucket holds a peer ID, as text, under the host:port of each target that belongs or belonged to a member. The ID is
+// zero if only a join token says so.
 const bucket = "targethosts"
 
 // Book remembers the member behind each target across restarts, because a host does not advertise every address that
 // has led to it, such as a port forward. It is safe for concurrent use.
 type Book struct {
 	mesh  Mesh
+	token []string // the endpoints in the join token of this launch
 	file  Store
 	log   *slog.Logger
 	saved atomic.Pointer[map[string]peer.ID] // as on disk
 }
 
-// New loads a Book.
-func New(m Mesh, file Store, log *slog.Logger) (*Book, error) {
+// New loads a Book. token has the endpoints of the join token with which the router was launched, if any.
+func New(m Mesh, token []string, file Store, log *slog.Logger) (*Book, error) {
 	stored, err := file.Load(bucket)
 	if err != nil {
 		return nil, fmt.Errorf("load the hosts of the targets: %w", err)
@@ -53,7 +56,7 @@ func New(m Mesh, file Store, log *slog.Logger) (*Book, error) {
 			return nil, fmt.Errorf("load the host of target %s: %w", addr, err)
 		}
 	}
-	b := &Book{mesh: m, file: file, log: log}
+	b := &Book{mesh: m, token: token, file: file, log: log}
 	b.saved.Store(&saved)
 	return b, nil
 }
@@ -68,6 +71,21 @@ func (b *Book) List() []mesh.Target {
 		}
 	}
 	return all
+}
+
+// IsStale reports whether a target from List belonged to a member that this host has forgotten, or that was forgotten
+// before this host joined. It is false once some other router answers there.
+func (b *Book) IsStale(t mesh.Target) bool {
+	st := b.mesh.State()
+	last, belonged := (*b.saved.Load())[t.Addr]
+	_, known := st.Host(t.Peer)
+	switch {
+	case !belonged || known || st.Founding.IsZero() || t.State == mesh.TargetSelf:
+		return false
+	case t.Peer.IsZero():
+		return !IsOtherMesh(t.Reason)
+	}
+	return t.Peer == last
 }
 
 // IsOtherMesh reports whether a weft router has answered that is not a member, whoever had the address before.
@@ -114,9 +132,14 @@ func (b *Book) Run(ctx context.Context, next func() <-chan struct{}) error {
 
 func (b *Book) save() error {
 	was, now, put := *b.saved.Load(), map[string]peer.ID{}, map[string][]byte{}
+	st := b.mesh.State()
 	for _, t := range b.List() {
-		if !t.Peer.IsZero() {
-			now[t.Addr], put[t.Addr] = t.Peer, []byte(t.Peer.String())
+		id, belonged := was[t.Addr]
+		if _, member := st.Host(t.Peer); member {
+			id, belonged = t.Peer, true
+		}
+		if belonged || slices.Contains(b.token, t.Given) {
+			now[t.Addr], put[t.Addr] = id, []byte(id.String())
 		}
 	}
 	if maps.Equal(was, now) {

@@ -12,12 +12,13 @@ import (
 )
 
 type fakeMesh struct {
-	targets []mesh.Target
-	hosts   []mesh.Host
+	targets  []mesh.Target
+	hosts    []mesh.Host
+	founding mesh.Founding
 }
 
 func (m *fakeMesh) Targets() []mesh.Target { return slices.Clone(m.targets) }
-func (m *fakeMesh) State() *mesh.State     { return &mesh.State{Hosts: m.hosts} }
+func (m *fakeMesh) State() *mesh.State     { return &mesh.State{Hosts: m.hosts, Founding: m.founding} }
 
 type fakeStore map[string][]byte
 
@@ -46,7 +47,7 @@ func failing(addr, resolved string, why mesh.Reason) mesh.Target {
 
 func open(t *testing.T, m Mesh, s Store) *Book {
 	t.Helper()
-	b, err := New(m, s, slog.New(slog.DiscardHandler))
+	b, err := New(m, nil, s, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +72,7 @@ func TestAttribution(t *testing.T) {
 		"wrong port":              {failing("host2:678", "192.0.2.2:678", mesh.Unreachable), 0},
 		"now in a different mesh": {failing("192.0.2.2:6783", "192.0.2.2:6783", mesh.WrongSecret), 0},
 	} {
-		got := open(t, &fakeMesh{[]mesh.Target{c.target}, hosts}, fakeStore{}).List()[0].Peer
+		got := open(t, &fakeMesh{targets: []mesh.Target{c.target}, hosts: hosts}, fakeStore{}).List()[0].Peer
 		if got != (peer.ID{c.want}) {
 			t.Errorf("%s: attributed to %v, want host %d", name, got, c.want)
 		}
@@ -81,7 +82,7 @@ func TestAttribution(t *testing.T) {
 // A port forward is in no host's record, so only the state file tells a restarted router whose it was.
 func TestAttributionSurvivesRestart(t *testing.T) {
 	forward, file := failing("203.0.113.1:6783", "203.0.113.1:6783", mesh.Unreachable), fakeStore{}
-	m := &fakeMesh{[]mesh.Target{forward}, []mesh.Host{member(1, "host1", mesh.Failed, "10.0.0.1:6783")}}
+	m := &fakeMesh{targets: []mesh.Target{forward}, hosts: []mesh.Host{member(1, "host1", mesh.Failed, "10.0.0.1:6783")}}
 	m.targets[0].Peer = peer.ID{1}
 	if err := open(t, m, file).save(); err != nil {
 		t.Fatal(err)
@@ -95,4 +96,43 @@ func TestAttributionSurvivesRestart(t *testing.T) {
 	if err := restarted.save(); err != nil || len(file) > 0 {
 		t.Errorf("a forgotten target is still stored: %v, %v", file, err)
 	}
+}
+
+// The target of a forgotten member is no fault, even after a restart, unless another router answers there.
+func TestStaleTargets(t *testing.T) {
+	const forgotten, inToken, mistyped = "192.0.2.1:6783", "192.0.2.2:6783", "192.0.2.3:6783"
+	m, file := &fakeMesh{hosts: []mesh.Host{member(1, "worker", mesh.Failed, forgotten)}}, fakeStore{}
+	for _, addr := range []string{forgotten, inToken, mistyped} {
+		target := failing(addr, addr, mesh.Unreachable)
+		target.Given = addr
+		m.targets = append(m.targets, target)
+	}
+	check := func(b *Book, when string, want ...string) {
+		t.Helper()
+		if err := b.save(); err != nil {
+			t.Fatal(err)
+		}
+		var stale []string
+		for _, target := range b.List() {
+			if b.IsStale(target) {
+				stale = append(stale, target.Addr)
+			}
+		}
+		if !slices.Equal(stale, want) {
+			t.Errorf("%s: the stale targets are %v, want %v", when, stale, want)
+		}
+	}
+	b := open(t, m, file)
+	b.token = []string{inToken}
+	check(b, "before the join")
+	m.founding = mesh.Founding{Founder: peer.ID{9}, Nonce: 1}
+	check(b, "while the worker is known", inToken)
+	m.hosts = nil
+	check(b, "once it is forgotten", forgotten, inToken)
+	b = open(t, m, file)
+	check(b, "after a restart", forgotten, inToken)
+	m.targets[0].Peer, m.targets[0].Reason = peer.ID{1}, mesh.WrongSecret
+	check(b, "when it answers with an old secret", forgotten, inToken)
+	m.targets[0].Peer, m.targets[1].Reason = peer.ID{2}, mesh.WrongSecret
+	check(b, "when other routers answer")
 }
