@@ -114,6 +114,13 @@ const examples = `
 	user      control       control       tcp   6783   -
 	user      gateway       gateway       udp   80     -
 	user      remote        host          udp   80     -
+	user      peer          control       udp   6796   -
+	eth0      control       control       udp   6796   -
+	eth0      control       host6         tcp   30081  -
+	veth0     a             gateway       udp   53     -
+	eth0      a             host-end      udp   80     -
+	eth0      a             node          udp   80     wefthost
+	user      gateway       a             udp   -253   weft
 `
 
 var (

@@ -20,7 +20,7 @@ func init() {
 		"vip": "250.32.0.1", "empty-vip": "250.32.0.2", "gateway": "169.254.53.1", "exposure": "169.254.53.3",
 		"host": "192.168.1.2", "lan": "192.168.1.9", "routed": "192.168.7.5", "internet": "203.0.113.5",
 		"docker0": "172.17.0.1", "docker": "172.17.0.2", "overlap": "10.47.0.9",
-		"loopback": "127.0.0.1", "group": "239.1.1.1",
+		"loopback": "127.0.0.1", "group": "239.1.1.1", "host-end": "169.254.53.2",
 		"control": "fd57:4e1f:aa01:1::1", "peer": "fd57:4e1f:aa01:2::1", "host6": "2001:db8::2", "lan6": "2001:db8::9",
 	} {
 		addrs[name] = netip.MustParseAddr(text)
@@ -78,6 +78,7 @@ var scenarios = []scenario{
 	},
 	gateway,
 	{name: "exposure", features: []func(*request){exposure, twoPrefixes, services}},
+	{name: "masquerade and DNS on another port", features: []func(*request){exposure, masquerade, leavePort53}},
 	{
 		name:     "node",
 		features: []func(*request){node, policy, clients, catalog, dualStack},
@@ -153,6 +154,10 @@ func routes(r *request) {
 }
 
 func exposure(r *request) { r.Config.Exposure.Addrs = prefixes("10.32.0.9/12") }
+
+func masquerade(r *request) { r.Config.Exposure.Masquerade = true }
+
+func leavePort53(r *request) { r.Config.DNSSocketPort = 253 }
 
 func node(r *request) {
 	r.Config.Node = host.Node{Enabled: true, Addr: netip.PrefixFrom(addrs["node"], 12)}

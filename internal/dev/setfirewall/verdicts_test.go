@@ -18,11 +18,11 @@ import (
 	"weft/internal/netlab"
 )
 
-// reference is the commit whose firewall the tests compare with, that of release 0.6.0.
+// reference is the commit whose firewall the tests compare with: the last one that changed a verdict.
 //
 // A change to the order or form of rules must pass against it. To change a verdict on purpose, commit that change
 // alone, check that the reported differences are the intended ones, and name that commit here in the next one.
-const reference = "4c68cdd932fc1cf08129859fb9d9af3fbf633c2f"
+const reference = "2dbb19ddd798f1374286f5e35068d8eb2e445f5f"
 
 // TestSameVerdicts sends the same random packets through the reference's rules and today's, in the real kernel. It
 // compares how far each gets, its conntrack state, mark and headers along the way, and the reason for a drop.
