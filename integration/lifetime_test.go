@@ -47,7 +47,7 @@ func TestWornMeshUpgrade(t *testing.T) {
 			install(t, old, h)
 			killRouter(t, h)
 			do(t, h, "launch")
-			says(t, h, 10*time.Second, []string{"report", "-f", "{{.Version}}"}, "released-"+release080)
+			says(t, h, 10*time.Second, []string{"report", "-f", "{{.Version}}"}, release080)
 			oneMesh(t, a, b)
 			holdsOplogs(t, 2, servers...) // so the workers are gone from the disk too
 		}
