@@ -95,7 +95,8 @@ func (m *lifetimeModel) comeBack() {
 	m.away = m.away[1:]
 	forgotten := m.knownBy(w) == 0
 	restored := forgotten && m.random.IntN(2) == 0
-	if dir := filepath.Join(m.dir, w.name); restored {
+	if restored {
+		dir := filepath.Join(m.dir, w.name)
 		m.must(os.RemoveAll(dir))
 		m.must(os.CopyFS(dir, os.DirFS(dir+".backup")))
 	}
