@@ -1,6 +1,7 @@
 package userspace
 
 import (
+	"bytes"
 	"encoding/binary"
 	"math/rand/v2"
 	"testing"
@@ -65,7 +66,7 @@ func TestLossReorderingAndDuplication(t *testing.T) {
 		case 0, 1:
 			return true
 		case 2:
-			late = append(late, d, d)
+			late = append(late, d, datagram{d.from, d.to, bytes.Clone(d.b)}) // a message is decrypted in place
 			return true
 		}
 		return false
