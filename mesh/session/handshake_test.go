@@ -25,7 +25,7 @@ func TestWrongSecret(t *testing.T) {
 		_, cerr, _, serr := wireHandshake(t, a, tap, newHandshaker(wireIdentity(t), wireSecret(t)), newHandshaker(wireIdentity(t), secret.New()))
 		for side, err := range map[string]error{"client": cerr, "server": serr} {
 			if !errors.Is(err, ErrWrongSecret) || err.Error() != "handshake: wrong secret" {
-				t.Errorf("%s, %s: error = %v, want ErrWrongSecret", name, side, err)
+				t.Fatalf("%s, %s: error = %v, want ErrWrongSecret", name, side, err)
 			}
 		}
 		if n := tap.out.Len(); n != preambleLen+message2Len {

@@ -2,10 +2,13 @@ package session
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"weft/mesh/secret"
 )
@@ -98,6 +101,28 @@ func FuzzRequest(f *testing.F) {
 		}
 		if _, err := x.dialer.Request(t.Context(), newWireScript(in), x.server, nil); err == nil {
 			t.Errorf("the client accepted %x", in)
+		}
+	})
+}
+
+// An unauthenticated peer cannot make the server allocate more than a request's size.
+func TestOversizedRequestIsNotRead(t *testing.T) {
+	x := newRequestScene(t)
+	head := binary.BigEndian.AppendUint16([]byte("weft\xfe\xfe"), message1Len+MaxRequest+1)
+	if _, err := x.responder.Accept(t.Context(), newWireScript(head)); !errors.Is(err, ErrTooBig) {
+		t.Errorf("Accept returned %v, want ErrTooBig", err)
+	}
+}
+
+// Nor can it hold a connection open. The time is virtual.
+func TestSilentClientIsDropped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, server := net.Pipe()
+		defer client.Close()
+		began := time.Now()
+		_, err := newRequestScene(t).responder.Accept(t.Context(), server)
+		if waited := time.Since(began); err == nil || waited != handshakeTimeout {
+			t.Errorf("Accept returned %v after %v, want an error after %v", err, waited, handshakeTimeout)
 		}
 	})
 }
