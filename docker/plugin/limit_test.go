@@ -34,3 +34,16 @@ func TestConnectionLimitPreservesCaller(t *testing.T) {
 		t.Errorf("the caller's root is %q, want %q", got, want)
 	}
 }
+
+// Whoever can call the driver can attach a namespace to any network.
+func TestSocketIsOnlyForRoot(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "weft.sock")
+	l, err := Listen(t.Context(), path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
+		t.Errorf("the socket is %v, %v; want mode 0600", info, err)
+	}
+}

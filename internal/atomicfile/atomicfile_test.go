@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 )
 
@@ -31,5 +32,16 @@ func TestOnlyACompleteWriteReplacesTheFile(t *testing.T) {
 		if got, err := os.ReadFile(path); string(got) != "second" {
 			t.Errorf("%s left %q, %v; want the last complete content", name, got, err)
 		}
+	}
+}
+
+func TestWriteRestrictsTheMode(t *testing.T) {
+	defer syscall.Umask(syscall.Umask(0))
+	path := filepath.Join(t.TempDir(), "file")
+	if err := Write(path, ".new", nil); err != nil {
+		t.Fatal(err)
+	}
+	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
+		t.Errorf("the file is %v, %v; want mode 0600", info, err)
 	}
 }

@@ -65,6 +65,9 @@ func TestOpenRestrictsFileMode(t *testing.T) {
 		t.Fatal(err)
 	}
 	db.Close()
+	if fi, _ := os.Stat(path); fi.Mode().Perm() != 0o600 {
+		t.Errorf("mode of a new file = %v, want 0600", fi.Mode())
+	}
 	if err := os.Chmod(path, 0o644); err != nil {
 		t.Fatal(err)
 	}

@@ -126,6 +126,18 @@ func (f *fixture) watch(t *testing.T, client, path string) <-chan *httptest.Resp
 	return done
 }
 
+// Views are cached, and one client must not get another's.
+func TestClientsShareNoView(t *testing.T) {
+	list := func(f *fixture, client string) string {
+		return f.request(t.Context(), client, "GET", "catalog/services").Body.String()
+	}
+	f := newFixture()
+	both := list(f, inBoth)
+	if got, want := list(f, inBlog), list(newFixture(), inBlog); got != want || got == both {
+		t.Errorf("after another client's request, the services are %s, want %s", got, want)
+	}
+}
+
 func TestResponses(t *testing.T) {
 	const (
 		node = `"Node":"host2","Address":"10.33.1.1","Datacenter":"weft"`

@@ -171,6 +171,17 @@ func TestPlanRefusesRemovedHosts(t *testing.T) {
 	}
 }
 
+func TestEvictedHostGetsNoTunnel(t *testing.T) {
+	p := planOf(2, func(in *Inputs) {
+		for i := range in.Hosts {
+			in.Hosts[i].Liveness = mesh.Evicted
+		}
+	})
+	if len(p.Peers) != 0 {
+		t.Errorf("peers = %v, want none", p.Peers)
+	}
+}
+
 // An address of the other IP version is tried only if there is no alternative.
 func TestEndpointsPreferOwnAddressFamily(t *testing.T) {
 	at := func(ss ...string) (out []netip.AddrPort) {

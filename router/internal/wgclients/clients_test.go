@@ -355,7 +355,7 @@ func TestMakePlan(t *testing.T) {
 		{"its address was taken over", host("member", true), nil, false, 1, report.NoticeClientSuspended},
 	} {
 		p := MakePlan(Inputs{
-			Clients:  []Client{{Name: "laptop", PublicKey: keyOf("laptop")}},
+			Clients:  []Client{{Name: "laptop", PublicKey: keyOf("laptop"), PresharedKey: peer.Key{7}}},
 			Reserved: map[string][]netip.Prefix{"laptop": tt.addrs},
 			Hosts:    tt.hosts,
 		})
@@ -371,6 +371,9 @@ func TestMakePlan(t *testing.T) {
 		}
 		if tt.connects && fmt.Sprint(p.Peers[0].AllowedIPs) != "[10.32.0.1/32 10.33.4.1/32]" {
 			t.Errorf("%s: allowed IPs %v", tt.name, p.Peers[0].AllowedIPs)
+		}
+		if tt.connects && p.Peers[0].PresharedKey != (peer.Key{7}) {
+			t.Errorf("%s: the peer lacks the client's preshared key", tt.name)
 		}
 		if records := p.Records("weft.local", addrs[0].Masked(), prefix("10.32.0.0/12")); records != nil {
 			t.Errorf("%s: announces withheld addresses: %v", tt.name, records)
