@@ -221,6 +221,7 @@ func (h *testHost) arrives(at *net.IPConn, packet []byte, droppedBefore uint64) 
 
 func TestPolicyStopsBroadcast(t *testing.T) {
 	l := newNodeLab(t)
+	l.one.sh("sysctl -eqw net.bridge.bridge-nf-call-iptables=0") // or else table inet would stop it too
 	listen := func(s *space) (c net.PacketConn) {
 		var err error
 		s.in(func() { c, err = net.ListenPacket("udp4", ":9") })
