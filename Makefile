@@ -99,8 +99,8 @@ test-kernel: deps-test-system build ## integration tests in a VM with kernel Wir
 	WEFT_KERNEL_TESTS='$(KERNEL_TESTS)' WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 0 -run '^TestDebianKernel$$' ./integration
 
 # scripts/long-stages.sh defines them.
-STAGES ?= mesh ipam fuzz-long firewall docker-releases docker-load projects failures orchestrators hints quick-start \
-	kernel-hosts kernel-nat kernel-access kernel-features arm bench-smoke bench-mesh timing
+STAGES ?= mesh ipam fuzz-long firewall guards docker-releases docker-load projects failures orchestrators hints \
+	quick-start kernel-hosts kernel-nat kernel-access kernel-features arm bench-smoke bench-mesh timing
 test-long: deps-test-long build ## slow variants and benchmarks, in stages of under an hour; not run in CI (root, hours; `make test-long STAGES="arm hints"`)
 	@$(TEST) $(STAGES)
 

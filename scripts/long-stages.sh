@@ -41,6 +41,8 @@ long_stage() {
 		WEFT_SEEDS=100 step run -count 1 -run '^TestFastPathProperty$' ./host
 		WEFT_FAST_PATH=false step stage core
 		;;
+	# Each guard of SECURITY.md is removed in turn. Most of those tests then wait for a timeout, so many run at a time.
+	guards) WEFT_LONG=1 step run -count 1 -parallel 8 ./internal/dev/guards ;;
 	docker-releases) # the tests that accept any release, on each one that docker-releases.sh has fetched
 		for dockerd in /var/cache/weft-test/docker/*/dockerd; do
 			step "$dockerd" --version

@@ -1,0 +1,67 @@
+package guards
+
+const readable = "os.FileMode(0o644)" // as row.with
+
+// What local users, websites and containers can read or change.
+var localGroups = []group{
+	{"api", "api", []row{
+		{"socket-mode", "ListenUnix", "if err := os.Chmod(…", "os.Chmod(path, 0o666)", "TestSocketMode"},
+		{"read-only-routes", "handlers", "route.Read", "true", "TestHTTPServesOnlyReads"},
+		{"read-only-methods", "handlers", "route.Method != http.MethodGet", "false", "TestOnlyGETIsReadOnly"},
+		{"read-only-listener", "Run", "s.reads", "s.all", "TestHTTPServesOnlyReads"},
+		{"metrics-listener", "Run", `"GET /metrics"`, `"/"`, "TestMetrics"},
+		{"loopback-address", "New", "CheckLoopback(o.HTTPAddr)", "nil", "TestNewRejectsInvalidOptions"},
+		{"host-header", "handlers", "isLoopback(q.Host)", "true", "TestHTTPServesOnlyReads"},
+		{"address-file", "readsAddress", "CheckLoopback(addr)", "nil", "TestAddressFileNamesOnlyLoopback"},
+		{"connections", "Run", "limit.NewConns(maxTCPConns, maxClientConns)", "limit.NewConns(1e6, 1e6)",
+			"TestConnectionLimit"},
+		{"content-policy", "serve", `w.Header().Set("Content-Security-Policy"…`, skip, "TestBrowserProtections"},
+		{"resource-policy", "serve", `w.Header().Set("Cross-Origin-Resource-Policy"…`, skip, "TestBrowserProtections"},
+		{"no-sniffing", "serve", `w.Header().Set("X-Content-Type-Options"…`, skip, "TestBrowserProtections"},
+	}},
+	{"token", "router/internal/admission", []row{
+		{"socket-only", "Routes", "[]api.Route{…", `[]api.Route{{Method: "GET", Path: "/token", Read: true}}`,
+			"TestRoutesNeedTheSocket"},
+	}},
+	{"web-ui", "router/page", []row{
+		{"streams", "admit", "return nil, &api.Error{…", skip, "TestWatchersAreLimited"},
+	}},
+	{"catalog", "router/internal/catalog", []row{
+		{"only-containers", "await", "len(subnets) == 0", "false", "TestResponses"},
+		{"only-own-subnets", "newView", "visibleServices(s, subnets)", "s.Services", "TestResponses"},
+		{"view-per-subnet", "current", "fmt.Sprint(subnets)", `""`, "TestClientsShareNoView"},
+		{"read-only", "newRoutes", `"GET /v1/"`, `"/v1/"`, "TestResponses"},
+		{"left-network", "await", "slices.Equal(…", "true", "TestBlockingQueries"},
+	}},
+	{"dns", "dns", []row{
+		{"fair-queue", "answer", "b.over(i)", "false", "TestFullQueueIsSharedBetweenSources"},
+		{"pending-queries", "newPackets", "maxPendingPerSource", "maxPending", "TestPendingUDPQueriesAreLimited"},
+		{"udp-clients", "answer", "s.allow(b.source(i).Addr())", "true", "TestUnauthorizedClientsAreRefused"},
+		{"tcp-clients", "answerInline", "s.allow(src)", "true", "TestACLAppliesToOpenConnections"},
+		{"other-clients", "admits", "s.allow(src)", "true", "TestUnauthorizedClientsAreRefused"},
+	}},
+	{"identity", "peer", []row{
+		{"file-mode", "writeNew", "0o600", readable, "TestIdentityFile"},
+		{"directory-mode", "LoadIdentity", "0o700", "os.FileMode(0o755)", "TestIdentityFile"},
+		{"exposed-file", "readIdentity", "st.Mode().Perm()&0o077 != 0", "false", "TestInvalidIdentityFilesAreRejected"},
+		{"symbolic-link", "readIdentity", "unix.O_NOFOLLOW", "0", "TestIdentityIsNotARegularFile"},
+		{"never-printed", "Format", "i.id.String()", `fmt.Sprintf("%x", i.wg[:])`, "TestIdentityDoesNotPrintSecrets"},
+		{"device-log-mode", "openLog", "0o600", readable, "TestOpenLogRotatesLargeFile"},
+		{"device-environment", "deviceEnv", `[]string{readyFD + "=3"}`, "os.Environ()", "TestDeviceEnvHasNoSecrets"},
+	}},
+	{"state", "internal/statedb", []row{
+		{"file-mode", "openWritable", "0o600", readable, "TestOpenRestrictsFileMode"},
+		{"restored-file-mode", "Open", "fi.Mode().Perm()&0o077 != 0", "false", "TestOpenRestrictsFileMode"},
+	}},
+	{"files", "internal/atomicfile", []row{
+		{"file-mode", "Write", "0o600", readable, "TestWriteRestrictsTheMode"},
+	}},
+	{"cli", "cmd/weft", []row{
+		{"log-mode", "openLog", "if err := f.Chmod(…", skip, "TestLogIsOnlyForRoot"},
+		{"log-symbolic-link", "openLog", "unix.O_NOFOLLOW", "0", "TestLogIsOnlyForRoot"},
+		{"client-file-mode", "restrictStdout", "if err := f.Chmod(…", skip, "TestClientFileIsOnlyForItsOwner"},
+	}},
+	{"plugin", "docker/plugin", []row{
+		{"socket-mode", "Listen", "0o600", "os.FileMode(0o666)", "TestSocketIsOnlyForRoot"},
+	}},
+}
