@@ -6,10 +6,12 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"iter"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -45,6 +47,39 @@ func Holders(a netip.AddrPort) []string {
 	return processesOf(inodes...)
 }
 
+// PerAddressHolders names the processes that have a UDP port both on 127.0.0.1 and on an IPv4 address outside loopback.
+func PerAddressHolders(port uint16) []string {
+	f, err := os.Open("/proc/net/udp")
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	loopback, others := perAddressSockets(f, port)
+	if len(loopback) == 0 || len(others) == 0 {
+		return nil
+	}
+	outside := processesOf(others...)
+	return slices.DeleteFunc(processesOf(loopback...), func(p string) bool { return !slices.Contains(outside, p) })
+}
+
+// perAddressSockets returns the inodes of the unconnected sockets with a port in an IPv4 table of /proc/net: those on
+// 127.0.0.1, and those on specific addresses outside loopback.
+func perAddressSockets(table io.Reader, port uint16) (loopback, others []string) {
+	for local, inode := range unconnectedSockets(table, port) {
+		hex, _, _ := strings.Cut(local, ":")
+		word, err := strconv.ParseUint(hex, 16, 32)
+		addr, _ := netip.AddrFromSlice(binary.NativeEndian.AppendUint32(nil, uint32(word)))
+		switch {
+		case err != nil, addr.IsUnspecified():
+		case addr == netip.AddrFrom4([4]byte{127, 0, 0, 1}):
+			loopback = append(loopback, inode)
+		case !addr.IsLoopback():
+			others = append(others, inode)
+		}
+	}
+	return loopback, others
+}
+
 // findSocket returns the inode of the first unconnected socket that is bound to a or to the wildcard address
 // in a /proc/net table (proc_net_tcp.rst), or "".
 func findSocket(table io.Reader, a netip.AddrPort) string {
@@ -53,22 +88,31 @@ func findSocket(table io.Reader, a netip.AddrPort) string {
 
 // findSockets is like findSocket, but returns all such sockets. With anyAddr, only the port must match.
 func findSockets(table io.Reader, a netip.AddrPort, anyAddr bool) (inodes []string) {
-	port := fmt.Sprintf(":%04X", a.Port())
 	var taken []string
 	for _, addr := range []netip.Addr{a.Addr(), netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
 		taken = append(taken, procAddr(addr, a.Port()))
 	}
-	for sc := bufio.NewScanner(table); sc.Scan(); {
-		// sl local_address rem_address st tx:rx tr:when retrnsmt uid timeout inode
-		f := strings.Fields(sc.Text())
-		if len(f) <= 9 || !strings.HasSuffix(f[1], port) || !strings.HasSuffix(f[2], ":0000") {
-			continue
-		}
-		if anyAddr || slices.Contains(taken, f[1]) {
-			inodes = append(inodes, f[9])
+	for local, inode := range unconnectedSockets(table, a.Port()) {
+		if anyAddr || slices.Contains(taken, local) {
+			inodes = append(inodes, inode)
 		}
 	}
 	return inodes
+}
+
+// unconnectedSockets yields the local address and the inode of each unconnected socket with a port in a table.
+func unconnectedSockets(table io.Reader, port uint16) iter.Seq2[string, string] {
+	suffix := fmt.Sprintf(":%04X", port)
+	return func(yield func(local, inode string) bool) {
+		for sc := bufio.NewScanner(table); sc.Scan(); {
+			// sl local_address rem_address st tx:rx tr:when retrnsmt uid timeout inode
+			f := strings.Fields(sc.Text())
+			matches := len(f) > 9 && strings.HasSuffix(f[1], suffix) && strings.HasSuffix(f[2], ":0000")
+			if matches && !yield(f[1], f[9]) {
+				return
+			}
+		}
+	}
 }
 
 // procAddr formats an address as /proc/net does, such as "0100007F:0035": 32-bit words in host byte order,

@@ -1,6 +1,7 @@
 package dns
 
 import (
+	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
@@ -23,10 +24,21 @@ func TestFindSocket(t *testing.T) {
 	}
 }
 
+func TestPerAddressSockets(t *testing.T) {
+	const more = `4: 3500007F:0035 00000000:0000 07 0:0 0:0 0 0 0 5555 1
+		5: 00000000:0035 00000000:0000 07 0:0 0:0 0 0 0 6666 1
+		6: 0201A8C0:0035 00000000:0000 07 0:0 0:0 0 0 0 7777 1
+		7: 0201A8C0:0036 00000000:0000 07 0:0 0:0 0 0 0 8888 1`
+	if got := fmt.Sprint(perAddressSockets(strings.NewReader(more+"\n"+strings.Split(procNet, "   3:")[0]), 53)); got != "[3333] [7777]" {
+		t.Errorf("got %s, want the socket on 127.0.0.1 and the one on 192.168.1.2", got)
+	}
+}
+
 func FuzzFindSocket(f *testing.F) {
 	f.Add(procNet)
 	f.Add("a :b c d e f g h i j")
 	f.Fuzz(func(t *testing.T, table string) {
 		findSocket(strings.NewReader(table), netip.MustParseAddrPort("127.0.0.1:53"))
+		perAddressSockets(strings.NewReader(table), 53)
 	})
 }

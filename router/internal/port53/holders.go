@@ -29,6 +29,13 @@ func otherHolder(port uint16) string {
 	return cmp.Or(strings.Join(holders, " and "), "another program")
 }
 
+// perAddressHolder names another program that will probably want port 53 of 169.254.53.1 when it restarts, or returns
+// "". BIND, and dnsmasq with bind-interfaces, bind every address that exists when they start, 127.0.0.1 included. The
+// resolvers of libvirt, LXD and Podman omit that address, and a cache on loopback has no other.
+func perAddressHolder() string {
+	return strings.Join(slices.DeleteFunc(dns.PerAddressHolders(53), isSelf), " and ")
+}
+
 // inUse reports whether binding an IPv4 address fails because of another socket. The host need not have the address
 // yet. Other errors are left for the DNS server to report.
 func inUse(socketType int, at netip.AddrPort) bool {

@@ -65,13 +65,14 @@ type Decision struct {
 // system is what a decision needs from the host.
 type system struct {
 	holder         func(port uint16) string // see otherHolder
+	perAddress     func() string            // see perAddressHolder
 	sleep          func(time.Duration)
 	checkRewriting func(socketPort uint16) error
 }
 
 // Decide examines the host, and updates [File]. It takes 2 s if it finds a new conflict.
 func Decide(o Options) Decision {
-	return system{otherHolder, time.Sleep, host.CheckDNSRewriting}.decide(o)
+	return system{otherHolder, perAddressHolder, time.Sleep, host.CheckDNSRewriting}.decide(o)
 }
 
 func (s system) decide(o Options) Decision {
@@ -107,8 +108,7 @@ func (s system) findConflict(path string) (reason string, err error) {
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) { // in doubt, the other server keeps the port
 		return "another program has used it before", nil
 	}
-	holder := s.lastingHolder(53)
-	if holder == "" {
+	if reason = s.newConflict(); reason == "" {
 		return "", nil
 	}
 	if err = statedb.WriteFile(path, nil); err != nil {
@@ -118,7 +118,19 @@ func (s system) findConflict(path string) (reason string, err error) {
 			Tip: repairState,
 		}
 	}
-	return holder + " had it at startup", err
+	return reason, err
+}
+
+// newConflict describes a conflict with a running program, or returns "".
+func (s system) newConflict() string {
+	if holder := s.lastingHolder(53); holder != "" {
+		return holder + " had it at startup"
+	}
+	// Both servers work for now, so leaving the port is an improvement only if weft still gets its queries.
+	if holder := s.perAddress(); holder != "" && s.checkRedirect() == nil {
+		return holder + " binds it on each address, and may need weft's at its next start"
+	}
+	return ""
 }
 
 const repairState = "make the state directory writable, then restart the router"

@@ -18,7 +18,8 @@ func fakeHost(heldFor map[uint16]time.Duration, rewriting error) system {
 		}
 		return ""
 	}
-	return system{holder, func(d time.Duration) { now += d }, func(uint16) error { return rewriting }}
+	none := func() string { return "" }
+	return system{holder, none, func(d time.Duration) { now += d }, func(uint16) error { return rewriting }}
 }
 
 func TestDecide(t *testing.T) {
@@ -73,5 +74,28 @@ func TestLeavesPortIfConflictCannotBeRecorded(t *testing.T) {
 	d := fakeHost(map[uint16]time.Duration{53: time.Hour}, nil).decide(o)
 	if d.SocketPort == 0 || !errors.Is(d.Problem(), os.ErrNotExist) {
 		t.Errorf("got %+v, want another port and the write error", d)
+	}
+}
+
+func TestPerAddressServerCountsOnlyWithRedirect(t *testing.T) {
+	for name, c := range map[string]struct {
+		s      system
+		node   bool
+		leaves bool
+	}{
+		"redirect works":  {s: fakeHost(nil, nil), leaves: true},
+		"node":            {s: fakeHost(nil, nil), node: true},
+		"no nft_socket":   {s: fakeHost(nil, errors.New("no nft_socket"))},
+		"port 253 in use": {s: fakeHost(map[uint16]time.Duration{socketPort: time.Hour}, nil)},
+	} {
+		c.s.perAddress = func() string { return "named (pid 7)" }
+		o := Options{Mode: Auto, StateDir: t.TempDir(), Node: c.node}
+		d := c.s.decide(o)
+		if strings.Contains(d.Reason, "named") != c.leaves || (d.SocketPort != 0) != c.leaves || d.Problem() != nil {
+			t.Errorf("%s: got %+v; want to leave the port: %t", name, d, c.leaves)
+		}
+		if _, err := os.Stat(filepath.Join(o.StateDir, File)); (err == nil) != c.leaves {
+			t.Errorf("%s: stat returns %v; want the file: %t", name, err, c.leaves)
+		}
 	}
 }
