@@ -52,7 +52,8 @@ type Network struct {
 	// Internal is set for a network that was created with --internal. It is looked up only for
 	// containers on several networks.
 	Internal bool
-	// InProject is set if Compose has named the network after the container's project: PROJECT_NETWORK.
+	// InProject is set if Compose has named the network after the container's project, as in PROJECT_NETWORK, or if it
+	// is a bridge that the project has created under another name.
 	InProject bool
 	// Aliases are the Names that were requested as aliases. Before version 26, Docker adds the short ID and hostname.
 	Aliases []string
@@ -115,7 +116,7 @@ func (c *Client) inspect(ctx context.Context, nameOrID string) (got Container, e
 		}
 		got = fromInspect(r)
 		c.signals.apply(got.ID, &got.Lifecycle)
-		return markInternal(ctx, api, got.Networks)
+		return markNetworks(ctx, api, got.Networks, got.Labels[projectLabel])
 	})
 	return got, err
 }
@@ -157,7 +158,7 @@ func fromInspect(r client.ContainerInspectResult) Container {
 	}
 	if in.Config != nil {
 		c.Labels = in.Config.Labels
-		project := c.Labels["com.docker.compose.project"]
+		project := c.Labels[projectLabel]
 		for i, n := range c.Networks {
 			c.Networks[i].InProject = project != "" && strings.HasPrefix(n.Name, project+"_")
 		}

@@ -51,8 +51,12 @@ func splitLink(link string) (target, alias string) {
 	return target, path.Base(alias)
 }
 
-// markInternal sets Network.Internal, which inspecting a container does not report.
-func markInternal(ctx context.Context, api *engine, networks []Network) error {
+// projectLabel names the Compose project of a container or network.
+const projectLabel = "com.docker.compose.project"
+
+// markNetworks sets Network.Internal and completes InProject, which inspecting a container does not report. A weft
+// network's label does not count, because a custom name there usually means that other projects share it.
+func markNetworks(ctx context.Context, api *engine, networks []Network, project string) error {
 	if len(networks) < 2 {
 		return nil
 	}
@@ -64,6 +68,9 @@ func markInternal(ctx context.Context, api *engine, networks []Network) error {
 	for _, w := range all.Items {
 		if i := slices.IndexFunc(networks, func(n Network) bool { return n.ID == w.ID }); i >= 0 {
 			networks[i].Internal = w.Internal
+			if project != "" && w.Driver == "bridge" && w.Labels[projectLabel] == project {
+				networks[i].InProject = true
+			}
 		}
 	}
 	return err
