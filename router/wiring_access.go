@@ -7,6 +7,7 @@ import (
 	"weft/internal/prefixes"
 	"weft/internal/workload"
 	"weft/peer"
+	"weft/router/attach"
 	"weft/router/doctor"
 	"weft/router/internal/guard"
 	"weft/router/internal/policy"
@@ -49,6 +50,7 @@ func (w *wiring) newGuard() *guard.Guard {
 		VirtualIPs:    w.balancer.Report,
 		Service:       service,
 		DockerAnswers: w.containers.Networks().EngineAnswers,
+		Resolve:       attach.Examiner{Containers: w.containers}.Resolve,
 	})
 }
 

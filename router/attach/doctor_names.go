@@ -61,6 +61,18 @@ func (cs Examiner) testNames(
 	c.Rewritten = len(a.Networks) > 0 && servers[0].Addr() != dockerResolver
 }
 
+// Resolve returns what DNS answers for a short name in the local container that has a mesh address. It returns nothing
+// if there is no answer, or if the container is not on several Docker networks, so that there is no choice to make.
+func (cs Examiner) Resolve(ctx context.Context, client netip.Addr, name string) []netip.Addr {
+	a := cs.named(client.String())
+	if a == nil || !a.running || len(a.Docker.Networks) < 2 {
+		return nil
+	}
+	// The check of the container's own name reports a resolver that fails.
+	addrs, _ := stubResolver{netNS: a.NetNS}.query(ctx, netip.AddrPortFrom(dockerResolver, 53), name+".")
+	return addrs
+}
+
 // dnsServers returns the servers in the container's resolv.conf, as its processes see that file. A bare
 // namespace has no such file, so weft's own server is tested.
 func (cs Examiner) dnsServers(ctx context.Context, a *attachment, self docker.Container) ([]netip.AddrPort, error) {

@@ -11,15 +11,22 @@ import (
 
 	"weft/dns"
 	"weft/docker"
+	"weft/host"
 	"weft/router/doctor"
 	"weft/router/internal/abridge"
 )
 
 // clientNetwork is a network of the examined container.
 type clientNetwork struct {
-	name            string
-	mesh, inProject bool
-	containers      map[string][]string // the short IDs of those that have each name there
+	name       string
+	subnet     netip.Prefix
+	inProject  bool
+	containers map[string][]string // the short IDs of those that have each name there
+}
+
+// has reports whether an address is on the network, or is one of its virtual IPs.
+func (n clientNetwork) has(a netip.Addr) bool {
+	return n.subnet.IsValid() && (n.subnet.Contains(a) || host.Mirror(n.subnet).Contains(a))
 }
 
 // sharedNames advises NAME.NETWORK for the names that mean different containers on the networks of a Docker
@@ -30,10 +37,11 @@ func (s *Service) sharedNames(ctx context.Context, c doctor.Container, self dock
 	}
 	var networks []clientNetwork
 	var local []docker.Container
+	var client netip.Addr
 	for _, n := range self.Networks {
-		on := clientNetwork{name: n.Name, inProject: n.InProject}
-		on.mesh = slices.Contains(c.Addresses, n.Addr.Addr().String())
-		if on.mesh {
+		on := clientNetwork{name: n.Name, subnet: n.Addr.Masked(), inProject: n.InProject}
+		if slices.Contains(c.Addresses, n.Addr.Addr().String()) {
+			client = n.Addr.Addr()
 			on.containers = meshNames(s.o.Directory().Table, n.Addr.Masked())
 		} else {
 			if local == nil {
@@ -43,7 +51,8 @@ func (s *Service) sharedNames(ctx context.Context, c doctor.Container, self dock
 		}
 		networks = append(networks, on)
 	}
-	choices := ambiguousNames(networks, shortID(self))
+	resolve := func(name string) []netip.Addr { return s.o.Containers.Resolve(ctx, client, name) }
+	choices := ambiguousNames(networks, resolve)
 	if len(choices) == 0 {
 		return nil
 	}
@@ -86,50 +95,53 @@ func dockerNames(all []docker.Container, networkID string) map[string][]string {
 	return names
 }
 
-// ambiguousNames lists the ambiguous names of the container self, as in "app (app.proxy or app.wiki_default)".
-func ambiguousNames(networks []clientNetwork, self string) (out []string) {
+// ambiguousNames lists the ambiguous names of a container, as in "app (app.proxy or app.wiki_default)". resolve returns
+// what DNS answers there, so that only package dns has the rule for Compose projects.
+func ambiguousNames(networks []clientNetwork, resolve func(name string) []netip.Addr) (out []string) {
 	all := map[string][]string{}
 	for _, n := range networks {
 		maps.Copy(all, n.containers)
 	}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
+		var found, own []clientNetwork
 		var choices []string
-		meanings := map[string]bool{}
-		for _, n := range candidates(networks, name, self) {
-			ids := slices.Compact(slices.Sorted(slices.Values(n.containers[name])))
-			meanings[strings.Join(ids, " ")] = true
-			choices = append(choices, name+"."+n.name)
+		for _, n := range networks {
+			if len(n.containers[name]) == 0 {
+				continue
+			}
+			found, choices = append(found, n), append(choices, name+"."+n.name)
+			if n.inProject {
+				own = append(own, n)
+			}
 		}
-		if len(meanings) > 1 {
-			slices.Sort(choices)
-			out = append(out, name+" ("+strings.Join(choices, " or ")+")")
+		if agree(found, name) {
+			continue
 		}
+		if agree(own, name) && areAllOn(own, resolve(name)) {
+			continue
+		}
+		slices.Sort(choices)
+		out = append(out, name+" ("+strings.Join(choices, " or ")+")")
 	}
 	return out
 }
 
-// candidates returns the networks that have a name and count for it, by the rule in dns/project.go. It returns
-// none if the name stays inside the project.
-func candidates(networks []clientNetwork, name, self string) (found []clientNetwork) {
-	var siblings []string
+// agree reports whether there are networks, and a name means the same containers on all of them.
+func agree(networks []clientNetwork, name string) bool {
+	meanings := map[string]bool{}
 	for _, n := range networks {
-		if !n.inProject {
-			continue
-		}
-		if !n.mesh && len(n.containers[name]) > 0 { // the project's bridge takes precedence over the mesh
-			return nil
-		}
-		siblings = append(siblings, n.containers[name]...)
+		ids := slices.Compact(slices.Sorted(slices.Values(n.containers[name])))
+		meanings[strings.Join(ids, " ")] = true
 	}
-	siblings = slices.DeleteFunc(siblings, func(id string) bool { return id == self })
-	counts := func(id string) bool { return len(siblings) == 0 || slices.Contains(siblings, id) }
-	for _, n := range networks {
-		if slices.ContainsFunc(n.containers[name], counts) {
-			found = append(found, n)
+	return len(meanings) == 1
+}
+
+// areAllOn reports whether there are addresses, and each is on one of the networks.
+func areAllOn(networks []clientNetwork, addrs []netip.Addr) bool {
+	for _, a := range addrs {
+		if !slices.ContainsFunc(networks, func(n clientNetwork) bool { return n.has(a) }) {
+			return false
 		}
 	}
-	if !slices.ContainsFunc(found, func(n clientNetwork) bool { return !n.inProject }) {
-		return nil
-	}
-	return found
+	return len(addrs) > 0
 }

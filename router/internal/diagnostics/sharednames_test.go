@@ -1,31 +1,40 @@
 package diagnostics
 
 import (
+	"net/netip"
 	"strings"
 	"testing"
 )
 
 func TestAmbiguousNames(t *testing.T) {
-	project := clientNetwork{name: "wiki_default", mesh: true, inProject: true}
-	bridge := clientNetwork{name: "wiki_default", inProject: true}
-	plain := clientNetwork{name: "wiki_default", mesh: true}
 	const advice = "app (app.proxy or app.wiki_default)"
+	const home, away = "10.40.1.2", "10.40.2.2"
 	for name, c := range map[string]struct {
-		first            clientNetwork
+		inProject        int // how many of the two networks are
 		onFirst, onProxy string
-		want             string
+		answer, want     string
 	}{
-		"a private service":                    {project, "own", "stranger", ""},
-		"a service on both networks":           {project, "own twin", "twin own own", ""},
-		"a service on both, and a stranger":    {project, "own", "own stranger", advice},
-		"only the client has the name at home": {project, "self", "self stranger", advice},
-		"only a stranger":                      {project, "", "stranger", ""},
-		"the project's bridge":                 {bridge, "own", "own stranger", ""},
-		"without Compose":                      {plain, "own", "stranger", advice},
+		"a private service":                 {1, "own", "stranger", home, ""},
+		"its virtual IP":                    {1, "own", "stranger", "250.40.1.1", ""},
+		"a service on both networks":        {1, "own twin", "twin own own", home + " " + away, ""},
+		"a service on both, and a stranger": {1, "own", "own stranger", home + " " + away, advice},
+		"only a stranger":                   {1, "", "stranger", away, ""},
+		"an internal bridge loses":          {1, "own", "stranger", away, advice},
+		"the project shares its network":    {2, "own", "stranger", home, advice},
+		"no answer":                         {1, "own", "stranger", "", advice},
+		"without Compose":                   {0, "own", "stranger", home, advice},
 	} {
-		c.first.containers = map[string][]string{"app": strings.Fields(c.onFirst)}
-		proxy := clientNetwork{name: "proxy", mesh: true, containers: map[string][]string{"app": strings.Fields(c.onProxy)}}
-		if got := strings.Join(ambiguousNames([]clientNetwork{c.first, proxy}, "self"), ", "); got != c.want {
+		networks := []clientNetwork{
+			{"wiki_default", netip.MustParsePrefix("10.40.1.0/24"), c.inProject > 0, map[string][]string{"app": strings.Fields(c.onFirst)}},
+			{"proxy", netip.MustParsePrefix("10.40.2.0/24"), c.inProject > 1, map[string][]string{"app": strings.Fields(c.onProxy)}},
+		}
+		resolve := func(string) (addrs []netip.Addr) {
+			for a := range strings.FieldsSeq(c.answer) {
+				addrs = append(addrs, netip.MustParseAddr(a))
+			}
+			return addrs
+		}
+		if got := strings.Join(ambiguousNames(networks, resolve), ", "); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}

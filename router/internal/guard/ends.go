@@ -32,6 +32,27 @@ func (e end) reaches(o end) bool {
 	return (!e.subnet.IsValid() || e.subnet.Contains(o.addr)) && (!o.subnet.IsValid() || o.subnet.Contains(e.addr))
 }
 
+// isBeside reports whether an address is that of the end, or is another address or a virtual IP of its subnet.
+func (e end) isBeside(a netip.Addr) bool {
+	return a == e.addr || (e.subnet.IsValid() && (e.subnet.Contains(a) || host.Mirror(e.subnet).Contains(a)))
+}
+
+// answersFor returns the addresses to which the sources resolve a target's short name, or none unless that is known for
+// each of them. Asking DNS leaves its rules for Compose projects and bridges in one place.
+func (g *Guard) answersFor(ctx context.Context, c connection) (answers []netip.Addr) {
+	if g.o.Resolve == nil || strings.ContainsAny(c.target, ".:") || len(c.sources) > maxExplained {
+		return nil
+	}
+	for _, s := range c.sources {
+		addrs := g.o.Resolve(ctx, s.addr, c.target)
+		if len(addrs) == 0 {
+			return nil
+		}
+		answers = append(answers, addrs...)
+	}
+	return answers
+}
+
 // parseAddr returns the address in an argument, or the zero Addr if that is a name.
 func parseAddr(text string) netip.Addr {
 	a, _ := netip.ParseAddr(strings.Trim(text, "[]"))

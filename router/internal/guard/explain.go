@@ -77,6 +77,14 @@ func (g *Guard) explain(ctx context.Context, source, target string) ([]doctor.Re
 	if err != nil {
 		return nil, err
 	}
+	if answers := g.answersFor(ctx, c); len(answers) > 0 {
+		targets = slices.DeleteFunc(targets, func(t end) bool { return !slices.ContainsFunc(answers, t.isBeside) })
+		if len(targets) == 0 {
+			text := fmt.Sprintf("%s resolves %s to %v, which is none of the mesh's addresses of that name, so nothing "+
+				"is checked; to check one of those, give NAME.NETWORK or the address", c.source, c.target, answers[0])
+			return []doctor.Result{{Host: nickname(st, g.o.Self), Check: "access", OK: true, Text: text}}, nil
+		}
+	}
 	// A container on several networks is judged on those that it shares with the source.
 	apart := func(t end) bool { return !t.outside && !slices.ContainsFunc(c.sources, t.reaches) }
 	if shared := slices.DeleteFunc(slices.Clone(targets), apart); len(shared) > 0 {

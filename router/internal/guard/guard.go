@@ -64,6 +64,9 @@ type Options struct {
 	Service func(context.Context, workload.ServiceQuery) (workload.Service, error)
 
 	DockerAnswers func() bool
+	// Resolve returns what DNS answers for a short name in a local container, or nothing if that is unknown. It may be
+	// nil.
+	Resolve func(ctx context.Context, client netip.Addr, name string) []netip.Addr
 }
 
 // Containers is the part of attach.Containers that a Guard uses.
