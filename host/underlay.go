@@ -94,3 +94,23 @@ func (h *Host) Networks() ([]Network, error) {
 func (h *Host) FreeRange(bits int) (free netip.Prefix, found bool, err error) {
 	return underlay.FreeRange(bits)
 }
+
+// FreeRangeOutside is [Host.FreeRange] for a range that also overlaps nothing in avoid. It is invalid if there is none.
+func FreeRangeOutside(bits int, avoid []netip.Prefix) (netip.Prefix, error) {
+	free, _, err := underlay.FreeRange(bits, avoid...)
+	return free, err
+}
+
+// Captures reports whether the host reaches an IPv4 address through a default route, which the route to a mesh with
+// that address would override.
+func Captures(a netip.Addr) bool { return underlay.Captures(a) }
+
+// TCPPeers returns the IPv4 addresses at the other ends of the host's established TCP connections, sorted. captured are
+// those whose connections a mesh with the range p would break.
+func TCPPeers(p netip.Prefix) (all, captured []netip.Addr, err error) { return underlay.TCPPeers(p) }
+
+// BypassCommand returns the command that keeps the host's own traffic to an address in the range whole out of the mesh.
+func BypassCommand(a netip.Addr, whole netip.Prefix) string { return underlay.BypassCommand(a, whole) }
+
+// Bypasses returns the addresses that have a route like that of [BypassCommand].
+func Bypasses() ([]netip.Addr, error) { return underlay.Bypasses() }

@@ -30,6 +30,7 @@ func (r *reporter) addNotices(rr *report.Router, v *view, st *mesh.State) {
 		rr.AddNotices(report.ErrorNotice(report.NoticeBootstrapRefused, "", e))
 	}
 	rr.AddMessages(report.NoticeRouteOverlap, "", r.underlay.overlapNotices(v.Plan.Host.Covered)...)
+	rr.AddNotices(r.cutOffNotices(&v.Plan.Host)...)
 	if err := r.reconciler.lastError(); err != nil {
 		rr.AddNotices(report.ErrorNotice(report.NoticeReconcileFailed, mismatch, err))
 	}

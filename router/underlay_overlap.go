@@ -12,53 +12,91 @@ import (
 	"weft/mesh"
 )
 
-// checkFounding refuses to create a mesh whose range overlaps a local network.
+// checkFounding refuses to create a mesh whose range overlaps a local network, or would cut off an address in use.
 func (u *underlay) checkFounding(f mesh.Founding) error {
 	whole := f.Range
-	free, err := u.refuseOverlap(whole)
+	remedy, err := u.refuseOverlap(whole)
 	if err == nil {
 		return nil
 	}
 	tip := fmt.Sprintf("weft launch --ipalloc-range %v --allow-overlap creates the mesh anyway", whole)
-	if free.IsValid() {
-		tip = fmt.Sprintf("choose a range that is free here: weft launch --ipalloc-range %v; or %s", free, tip)
+	if remedy.bypass != "" {
+		tip = remedy.bypass + ", then repeat the launch; or " + tip
+	}
+	if remedy.free.IsValid() {
+		tip = fmt.Sprintf("choose a range that is free here: weft launch --ipalloc-range %v; or %s", remedy.free, tip)
 	}
 	return &api.Error{Err: err, Tip: tip, Code: 409}
 }
 
-// checkJoining returns an error and its hint if a mesh's range differs from the requested one or overlaps a local
-// network.
+// checkJoining returns an error and its hint if a mesh's range differs from the requested one, overlaps a local
+// network, or would cut off an address in use.
 func (u *underlay) checkJoining(f mesh.Founding) (tip string, err error) {
 	if u.o.RangeSet && u.o.Range != f.Range {
 		err = fmt.Errorf("it was launched with the range %v, but the mesh has %v", u.o.Range, f.Range)
 		tip = "launch without --ipalloc-range; a mesh keeps the range that it was created with"
-	} else if free, overlap := u.refuseOverlap(f.Range); overlap != nil {
+	} else if remedy, overlap := u.refuseOverlap(f.Range); overlap != nil {
 		err = fmt.Errorf("%w of %s", overlap, u.o.Nickname) // both hosts show this error
 		tip = "repeat the launch with --allow-overlap to join anyway"
-		if free.IsValid() {
+		if remedy.bypass != "" {
+			tip = remedy.bypass + ", then repeat the launch; or " + tip
+		}
+		if remedy.free.IsValid() {
 			tip += fmt.Sprintf("; or recreate the mesh with a range that is free on every host (%v is free here): "+
-				"weft launch --ipalloc-range %v", free, free)
+				"weft launch --ipalloc-range %[1]v", remedy.free)
 		}
 	}
 	return tip, err
 }
 
-// refuseOverlap returns an error if a range overlaps a local network, unless the operator allows that. It also
-// suggests a free range, which is invalid if there is none.
-func (u *underlay) refuseOverlap(whole netip.Prefix) (free netip.Prefix, err error) {
+// overlapRemedy is what the operator can do about a refused range.
+type overlapRemedy struct {
+	free   netip.Prefix // a range to use instead; invalid: none
+	bypass string       // the advice that makes the range usable; empty: none
+}
+
+// refuseOverlap returns an error if a range overlaps a local network or would cut off an address in use, unless the
+// operator allows that.
+func (u *underlay) refuseOverlap(whole netip.Prefix) (remedy overlapRemedy, err error) {
 	if u.o.AllowOverlap {
-		return free, nil
+		return remedy, nil
 	}
-	found, err := u.host.Overlaps(whole)
-	if err != nil || len(found) == 0 {
-		return free, err
+	found, err := u.overlaps(whole)
+	if err != nil {
+		return remedy, err
 	}
-	if free, _, err = u.host.FreeRange(whole.Bits()); err != nil {
-		return free, err
+	lost, used := u.findCutOff(whole)
+	if len(found) == 0 && len(lost) == 0 {
+		return remedy, nil
+	}
+	var avoid []netip.Prefix
+	for _, a := range used {
+		avoid = append(avoid, netip.PrefixFrom(a, a.BitLen()))
+	}
+	if remedy.free, err = host.FreeRangeOutside(whole.Bits(), avoid); err != nil {
+		return remedy, err
+	}
+	if len(found) == 0 {
+		var names string
+		names, remedy.bypass = describeCutOff(whole, lost)
+		return remedy, fmt.Errorf("the range %v would cut off %s", whole, names)
 	}
 	// The most specific route best shows what would become unreachable.
 	o := slices.MaxFunc(found, func(a, b host.Overlap) int { return cmp.Compare(a.Route.Bits(), b.Route.Bits()) })
-	return free, fmt.Errorf("the range %v overlaps the %s", whole, routeText(o))
+	return remedy, fmt.Errorf("the range %v overlaps the %s", whole, routeText(o))
+}
+
+// overlaps returns the local networks that overlap a range of the mesh. A route that keeps one address outside the mesh
+// is the remedy for an overlap, and does not count as one.
+func (u *underlay) overlaps(p netip.Prefix) ([]host.Overlap, error) {
+	found, err := u.host.Overlaps(p)
+	if len(found) == 0 {
+		return nil, err
+	}
+	bypassed, err := host.Bypasses()
+	return slices.DeleteFunc(found, func(o host.Overlap) bool {
+		return o.Table == 0 && o.Route.IsSingleIP() && slices.Contains(bypassed, o.Route.Addr())
+	}), err
 }
 
 func routeText(o host.Overlap) string {
@@ -80,7 +118,7 @@ const maxOverlaps = 5
 func (u *underlay) overlapNotices(covered []netip.Prefix) []string {
 	var out []string
 	for _, p := range covered {
-		found, err := u.host.Overlaps(p)
+		found, err := u.overlaps(p)
 		if err != nil {
 			out = append(out, fmt.Sprintf("cannot check whether a local route overlaps the mesh's %v: %v", p, err))
 		}

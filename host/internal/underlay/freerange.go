@@ -7,14 +7,14 @@ import (
 	"weft/internal/prefixes"
 )
 
-// FreeRange returns a private range that overlaps none of the host's networks, with the given prefix length if
-// possible.
-func FreeRange(bits int) (free netip.Prefix, found bool, err error) {
+// FreeRange returns a private range that overlaps none of the host's networks and nothing in avoid, with the given
+// prefix length if possible.
+func FreeRange(bits int, avoid ...netip.Prefix) (free netip.Prefix, found bool, err error) {
 	n, err := Read()
 	if err != nil {
 		return netip.Prefix{}, false, err
 	}
-	taken := slices.Concat(n.tables, n.rules)
+	taken := slices.Concat(n.tables, n.rules, avoid)
 	for _, o := range n.main {
 		taken = append(taken, o.Route)
 	}

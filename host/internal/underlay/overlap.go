@@ -2,7 +2,6 @@ package underlay
 
 import (
 	"cmp"
-	"fmt"
 	"net/netip"
 	"slices"
 
@@ -92,12 +91,9 @@ type Snapshot struct {
 // Read reads the host's IPv4 routes and policy rules.
 func Read() (*Snapshot, error) {
 	n := &Snapshot{name: rtnl.LinkNames(rtnl.Host), nextHop: map[Overlap]bool{}}
-	routes, err := rtnl.Dump(func() ([]netlink.Route, error) {
-		return netlink.RouteListFiltered(netlink.FAMILY_V4,
-			&netlink.Route{Table: unix.RT_TABLE_UNSPEC}, netlink.RT_FILTER_TABLE)
-	})
+	routes, err := allRoutes()
 	if err != nil {
-		return nil, fmt.Errorf("list routes: %w", err)
+		return nil, err
 	}
 	for _, r := range routes {
 		o := n.overlap(r)
@@ -110,7 +106,7 @@ func Read() (*Snapshot, error) {
 			continue
 		}
 		others, seen := n.nextHop[o]
-		n.nextHop[o] = (others || !seen) && (r.Gw != nil || r.Via != nil || len(r.MultiPath) > 0)
+		n.nextHop[o] = (others || !seen) && hasNextHop(r)
 		if o.Table == 0 {
 			n.main = append(n.main, o)
 		} else {

@@ -1,0 +1,34 @@
+package dns
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"time"
+
+	miekg "github.com/miekg/dns"
+)
+
+// replyTimeout is how long [Replies] waits.
+const replyTimeout = time.Second
+
+// HostServers returns this host's DNS servers, sorted: those in resolv.conf, and those behind systemd-resolved. A file
+// that cannot be read lists none.
+func HostServers() (servers []netip.Addr) {
+	for _, path := range []string{defaultResolvConf, systemdConf} {
+		raw, _ := readConf(path)
+		listed := parseResolvConf(raw)
+		servers = append(servers, listed[:min(len(listed), maxServers)]...)
+	}
+	slices.SortFunc(servers, netip.Addr.Compare)
+	return slices.Compact(servers)
+}
+
+// Replies reports whether a DNS server replies to one query within a second. A refusal is a reply.
+func Replies(server netip.Addr) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), replyTimeout)
+	defer cancel()
+	query := new(miekg.Msg).SetQuestion("localhost.", miekg.TypeA) // which needs no recursion (RFC 6761, 6.3)
+	reply, _, _ := new(miekg.Client).ExchangeContext(ctx, query, netip.AddrPortFrom(server, 53).String())
+	return reply != nil
+}

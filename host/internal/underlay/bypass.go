@@ -1,0 +1,102 @@
+package underlay
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"weft/host/internal/rtnl"
+	"weft/internal/prefixes"
+	"weft/internal/shell"
+)
+
+// weft's route to the mesh is in the main table, and is more specific than a default route. It therefore captures the
+// host's traffic to each address of the range, unless a bypass keeps that address outside: a route to it alone.
+
+// Captures reports whether the host reaches an IPv4 address through a default route that the mesh's would override.
+func Captures(a netip.Addr) bool {
+	r, found := fibRoute(netip.Addr{}, a)
+	return found && yieldsToMesh(r)
+}
+
+// fibRoute returns the table entry that the host's own packets take. from may be invalid. There is none if from is not
+// an address of the host.
+func fibRoute(from, to netip.Addr) (r netlink.Route, found bool) {
+	routes, err := netlink.RouteGetWithOptions(to.AsSlice(),
+		&netlink.RouteGetOptions{FIBMatch: true, SrcAddr: from.AsSlice()})
+	if err != nil || len(routes) == 0 {
+		return r, false
+	}
+	r = routes[0]
+	if len(r.MultiPath) > 0 {
+		r.LinkIndex, r.Gw, r.Flags = r.MultiPath[0].LinkIndex, r.MultiPath[0].Gw, r.MultiPath[0].Flags
+	}
+	return r, r.Type == unix.RTN_UNICAST
+}
+
+// yieldsToMesh reports whether r is a default route, and the kernel consults the main table no later than r's. That is
+// so for wg-quick's table, but not for that of a Tailscale exit node.
+func yieldsToMesh(r netlink.Route) bool {
+	if !isDefaultRoute(rtnl.PrefixOf(r.Dst)) {
+		return false
+	}
+	if r.Table == unix.RT_TABLE_MAIN {
+		return true
+	}
+	rules, _ := rtnl.ListRules(netlink.FAMILY_V4) // without them, no harm is known
+	for _, rule := range rules {
+		forAll := rule.Src == nil && rule.Dst == nil && rule.Mark == 0 && rule.IifName == "" && rule.OifName == ""
+		if rule.Table == unix.RT_TABLE_MAIN && forAll {
+			return true
+		}
+		if rule.Table == r.Table {
+			break
+		}
+	}
+	return false
+}
+
+// Bypasses returns the destinations of the main table's routes to a single address that lead through a router, or
+// through a tunnel that has a default route.
+func Bypasses() (addrs []netip.Addr, err error) {
+	routes, err := allRoutes()
+	for _, r := range routes {
+		dst := rtnl.PrefixOf(r.Dst)
+		if !dst.IsSingleIP() || r.Table != unix.RT_TABLE_MAIN || r.Type != unix.RTN_UNICAST {
+			continue
+		}
+		isDefaultTunnel := func(d netlink.Route) bool {
+			return d.LinkIndex == r.LinkIndex && !hasNextHop(d) && isDefaultRoute(rtnl.PrefixOf(d.Dst))
+		}
+		if hasNextHop(r) || slices.ContainsFunc(routes, isDefaultTunnel) {
+			addrs = append(addrs, dst.Addr())
+		}
+	}
+	return addrs, err
+}
+
+// BypassCommand returns the command that adds a bypass for an address in the range whole. If the mesh has captured the
+// address already, the addresses on both sides of the range show which route it would take.
+func BypassCommand(a netip.Addr, whole netip.Prefix) string {
+	for _, to := range []netip.Addr{a, whole.Addr().Prev(), prefixes.Last(whole).Next()} {
+		r, found := fibRoute(netip.Addr{}, to)
+		dst := rtnl.PrefixOf(r.Dst)
+		leadsThere := dst.Bits() <= 0 || dst.Contains(a)
+		if !found || !leadsThere || r.Protocol == rtnl.Protocol || r.Via != nil {
+			continue
+		}
+		command := fmt.Sprintf("ip route add %v", a)
+		if r.Gw != nil {
+			command += fmt.Sprintf(" via %v", r.Gw)
+		}
+		command += " dev " + shell.Quote(rtnl.LinkNames(rtnl.Host)(r.LinkIndex))
+		if r.Flags&unix.RTNH_F_ONLINK != 0 {
+			command += " onlink"
+		}
+		return command
+	}
+	return fmt.Sprintf("ip route add %v via GATEWAY", a)
+}
