@@ -188,11 +188,11 @@ func (nw *Network) PrepareGateway(ctx context.Context) {
 	}
 }
 
-// Notices describes duplicate networks, and how docker_gwbridge departs from Docker's defaults for bridges while weft's
-// containers use it.
+// Notices describes duplicate networks, ignored bridge options, and how docker_gwbridge departs from Docker's defaults
+// for bridges while weft's containers use it.
 func (nw *Network) Notices() []report.Notice {
 	var all []report.Notice
-	for _, notices := range []*[]report.Notice{nw.gateway.notices.Load(), nw.duplicates.Load()} {
+	for _, notices := range []*[]report.Notice{nw.gateway.notices.Load(), nw.duplicates.Load(), nw.ignored.Load()} {
 		if notices != nil {
 			all = append(all, *notices...)
 		}

@@ -58,6 +58,7 @@ type Network struct {
 	gateway gateway
 
 	duplicates atomic.Pointer[[]report.Notice] // see removeDuplicates
+	ignored    atomic.Pointer[[]report.Notice] // see checkOptions
 
 	// createMu is held while a network is created, because old Docker releases create duplicates on concurrent
 	// requests. It guards the field below.
@@ -142,6 +143,9 @@ func (nw *Network) create(ctx context.Context) time.Duration {
 	ctx, cancel := context.WithTimeout(ctx, createTimeout)
 	defer cancel()
 	ambiguous, err := nw.removeDuplicates(ctx)
+	if err == nil {
+		err = nw.checkOptions(ctx)
+	}
 	made := false
 	if err == nil && !slices.Contains(ambiguous, driverName) {
 		made, err = nw.ensure(ctx, driverName, subnet)

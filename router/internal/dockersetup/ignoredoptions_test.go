@@ -1,0 +1,36 @@
+package dockersetup
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"weft/docker"
+)
+
+func TestOptionNotices(t *testing.T) {
+	const open = "published ports are open"
+	for _, c := range []struct {
+		option, value   string
+		internal        bool
+		named, saysOpen bool
+	}{
+		{option: "host_ipv4", value: "192.0.2.1", named: true},
+		{option: "bridge.name", value: "br0", named: true},
+		{option: "bridge.trusted_host_interfaces", value: "eth0", named: true},
+		{option: "bridge.gateway_mode_ipv4", value: "routed", named: true, saysOpen: true},
+		{option: "bridge.gateway_mode_ipv6", value: "routed", named: true, saysOpen: true},
+		{option: "bridge.gateway_mode_ipv4", value: "isolated", internal: true, named: true},
+		{option: "bridge.gateway_mode_ipv4", value: "nat"},
+		{option: "bridge.enable_icc", value: "True"},
+		{option: "driver.mtu", value: "1300"},
+		{option: "enable_ipv4", value: "true"},
+	} {
+		n := docker.NetworkConfig{Options: map[string]string{"com.docker.network." + c.option: c.value}}
+		n.Name, n.Internal = "shop", c.internal
+		got := fmt.Sprint(optionNotices(n))
+		if strings.Contains(got, c.option) != c.named || strings.Contains(got, open) != c.saysOpen {
+			t.Errorf("%+v: got %s", c, got)
+		}
+	}
+}
