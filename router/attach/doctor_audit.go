@@ -8,7 +8,9 @@ import (
 	"slices"
 	"time"
 
+	"weft/dns"
 	"weft/docker"
+	"weft/host"
 	"weft/internal/wait"
 	"weft/router/doctor"
 )
@@ -141,7 +143,7 @@ func compare(
 	return found
 }
 
-// egress describes docker_gwbridge if a container on a weft network uses it.
+// egress describes docker_gwbridge if a container on a weft network uses it, or if it overlaps another network.
 func (cs Examiner) egress(
 	ctx context.Context, inv docker.Inventory, attached map[string]*attachment,
 ) (doctor.Egress, error) {
@@ -157,15 +159,22 @@ func (cs Examiner) egress(
 	if !gateway.Subnet.IsValid() {
 		return doctor.Egress{}, nil
 	}
+	overlap, free, err := cs.gatewayOverlap(gateway.Subnet, inv)
+	if err != nil {
+		return doctor.Egress{}, err
+	}
 	members, err := cs.o.Docker.Members(ctx, gateway.ID)
 	onWeft := func(id string) bool { return attached[id] != nil && len(attached[id].Networks) > 0 }
-	if !slices.ContainsFunc(members, onWeft) {
+	if !slices.ContainsFunc(members, onWeft) && !overlap.Prefix.IsValid() {
 		return doctor.Egress{}, err
 	}
 	// The bridge's own address stands for the subnet: rules for published ports match single containers.
 	nat, err := cs.o.Host.MayMasquerade(gateway.Subnet.Addr().Next())
 	hairpin, herr := cs.o.Host.IsHairpinBridge(gatewayBridge)
 	return doctor.Egress{
+		Overlap:       overlap.Prefix,
+		OverlapDev:    overlap.Dev,
+		Free:          free,
 		NoProxy:       hairpin,
 		Binding:       gateway.Binding,
 		IPv6:          gateway.IPv6,
@@ -175,6 +184,35 @@ func (cs Examiner) egress(
 		MTU:           cmp.Or(gateway.MTU, dockerMTU),
 		ConfiguredMTU: bridge.MTU,
 	}, cmp.Or(err, herr)
+}
+
+// gatewayOverlap returns the network of another interface that overlaps the subnet of docker_gwbridge, if any, and a
+// subnet that is free instead. Docker avoids only the networks that exist when it creates a bridge.
+func (cs Examiner) gatewayOverlap(
+	subnet netip.Prefix, inv docker.Inventory,
+) (overlap host.Network, free netip.Prefix, err error) {
+	all, err := cs.o.Host.Networks()
+	i := slices.IndexFunc(all, func(n host.Network) bool {
+		// A VPN's route to all private networks contains no address of the host.
+		isOwnAddress := func(a host.Network) bool {
+			return a.Dev == n.Dev && a.Prefix.IsSingleIP() && !a.NextHop && n.Prefix.Overlaps(a.Prefix)
+		}
+		isConnected := n.Dev != "" && !n.Docker && !n.NextHop
+		return isConnected && n.Prefix.Overlaps(subnet) && slices.ContainsFunc(all, isOwnAddress)
+	})
+	if i < 0 {
+		return overlap, free, err
+	}
+	taken := []netip.Prefix{cs.o.Space.Range()}
+	for _, n := range inv.Networks {
+		taken = append(taken, n.Subnet)
+	}
+	for _, a := range dns.HostServers() {
+		taken = append(taken, netip.PrefixFrom(a, a.BitLen()))
+	}
+	const bits = 20 // more addresses than a bridge has ports
+	free, err = host.FreeRangeOutside(bits, taken)
+	return all[i], free, err
 }
 
 // proposedIPv6 returns an IPv6 subnet for docker_gwbridge if the host and one of the bridge's members are dual-stack:

@@ -21,6 +21,8 @@ var ignoredNotices = []report.NoticeCode{
 	report.NoticeNodeExposed,
 	report.NoticeLabelInvalid,
 	report.NoticeAccessNames,
+	// The network works without the option.
+	report.NoticeBridgeOption,
 	// Refusing an evicted host is what the operator asked for.
 	report.NoticeEvictedHostRefused,
 	// A mesh with older hosts works, and may use no access rules.
@@ -35,6 +37,8 @@ func (f Facts) isSymptom(n report.Notice) bool {
 	switch n.Code {
 	case report.NoticeQuorumAtRisk, report.NoticeSpaceAtRisk:
 		return f.hasDeadHosts()
+	case report.NoticeRouterDown:
+		return slices.ContainsFunc(f.OneWay, func(id string) bool { return strings.Contains(n.Message, id) })
 	case report.NoticeNamesStale:
 		return f.Disk.Error != ""
 	}

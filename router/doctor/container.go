@@ -3,6 +3,7 @@ package doctor
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -206,7 +207,21 @@ func (c Container) listens() Result {
 			"listen on 0.0.0.0, or "+allow)
 	case len(c.Elsewhere) > 0:
 		return bad("ports", "it accepts no connections from the mesh, and listens only on "+few(c.Elsewhere),
-			"configure the server to listen on 0.0.0.0")
+			c.listenAdvice())
 	}
 	return good("ports", "it listens on no TCP port")
+}
+
+// listenAdvice is the hint for a container that listens only outside the mesh. A program that is bound to another
+// network has usually chosen the default route's address, as SIP phones do when they are set to 0.0.0.0.
+func (c Container) listenAdvice() string {
+	onOtherNetwork := func(listener string) bool {
+		at, _ := netip.ParseAddrPort(listener)
+		return at.Addr().Is4() && !at.Addr().IsLoopback()
+	}
+	if !slices.ContainsFunc(c.Elsewhere, onOtherNetwork) {
+		return "configure the server to listen on 0.0.0.0"
+	}
+	return fmt.Sprintf("select the interface %s or the mesh address %s in the program's settings: "+
+		"see docs/containers.md#the-second-interface", c.Interface, strings.Join(c.Addresses, " or "))
 }

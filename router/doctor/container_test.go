@@ -54,6 +54,7 @@ func TestContainers(t *testing.T) {
 		{func(c *Container) { c.Ports, c.Filtered = nil, c.Ports }, "ports", "a firewall in the container", "nft list ruleset"},
 		{func(c *Container) { c.Ports, c.Refused = nil, c.Ports }, "ports", "IPv6 only", "0.0.0.0"},
 		{func(c *Container) { c.Ports, c.Elsewhere = nil, []string{"127.0.0.1:80"} }, "ports", "only on 127.0.0.1:80", "0.0.0.0"},
+		{func(c *Container) { c.Ports, c.Elsewhere = nil, []string{"127.0.0.1:80", "172.18.0.2:5060"} }, "ports", "172.18.0.2:5060", "interface mesh0 or the mesh address 10.32.0.1"},
 	} {
 		web := Container{
 			Name:      "web",

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 
@@ -55,12 +56,16 @@ const (
 )
 
 // Egress describes docker_gwbridge, through which containers on weft networks reach everything outside
-// the mesh. It is zero if no such container uses it.
+// the mesh. It is zero if no such container uses it, unless it overlaps another network.
 type Egress struct {
 	Subnet        netip.Prefix
 	NoNAT         bool // no source NAT rule applies to the subnet
 	MTU           int
 	ConfiguredMTU int // of Docker's default bridge (dockerd --mtu); 0: unknown
+
+	Overlap    netip.Prefix // a network of another interface that overlaps Subnet; invalid: none
+	OverlapDev string       // that interface
+	Free       netip.Prefix // a subnet to which the bridge can move; invalid if there is no overlap, or no such subnet
 
 	NoProxy bool       // Docker runs with userland-proxy=false
 	Binding netip.Addr // the default address of published ports; invalid: not set
@@ -173,6 +178,9 @@ func egress(f Facts) (out []Result) {
 	if !e.Subnet.IsValid() {
 		return nil
 	}
+	if e.Overlap.IsValid() {
+		return []Result{e.overlap()} // the other findings would recreate the bridge with the same subnet
+	}
 	if e.NoNAT {
 		out = append(out, bad("egress",
 			fmt.Sprintf("no NAT rule covers docker_gwbridge (%v), so containers on weft networks cannot reach "+
@@ -200,6 +208,16 @@ func egress(f Facts) (out []Result) {
 	return out
 }
 
+func (e Egress) overlap() Result {
+	text := fmt.Sprintf("docker_gwbridge (%v) overlaps the network %v on %s, so this host and its containers cannot "+
+		"reach all of that network", e.Subnet, e.Overlap, e.OverlapDev)
+	if !e.Free.IsValid() {
+		return bad("egress", text, "renumber that network, because no private subnet is free for the bridge")
+	}
+	e.Subnet = e.Free
+	return bad("egress", text, e.recreate(e.IPv6, cmp.Or(e.ConfiguredMTU, e.MTU)))
+}
+
 func (e Egress) summary(f Facts) Result {
 	r := good("egress", fmt.Sprintf("through docker_gwbridge (%v), MTU %d", e.Subnet, e.MTU))
 	switch {
@@ -225,7 +243,7 @@ func (e Egress) recreate(ipv6 netip.Prefix, mtu int) string {
 	if e.Binding.IsValid() {
 		kept += fmt.Sprintf(" -o com.docker.network.bridge.host_binding_ipv4=%v", e.Binding)
 	}
-	return fmt.Sprintf("stop those containers, then: docker network rm docker_gwbridge && "+
+	return fmt.Sprintf("stop the containers on weft networks, then: docker network rm docker_gwbridge && "+
 		"docker network create %s "+
 		"-o com.docker.network.bridge.name=docker_gwbridge -o com.docker.network.bridge.enable_icc=false "+
 		"-o com.docker.network.driver.mtu=%d docker_gwbridge", kept, mtu)

@@ -36,6 +36,8 @@ type Facts struct {
 	Disk    Disk
 	Engine  Engine
 	Others  []Other // the hosts that were queried
+	// OneWay has the IDs of the hosts whose packets arrive, but that answer no ping.
+	OneWay []string
 
 	Networks Networks
 	Removed  []RemovedAddress

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -67,7 +68,15 @@ func TestEachCauseHasOneFinding(t *testing.T) {
 		"waiting": {func(f *Facts) { f.Report.Router.Waiting = []string{"host9:6783"} }, "", "mesh", "waiting: host9:6783", "weft connect"},
 		"a notice": {func(f *Facts) { f.Report.Router.Notices = []string{"web is out of reach; try: weft detach web"} },
 			"", "mesh", "web is out of reach", "weft detach web"},
-		"an old router":    {func(f *Facts) { f.Program = "0.3.0" }, "", "version", "runs weft 0.2.0, but the installed binary is 0.3.0", "systemctl restart weft"},
+		"an old router": {func(f *Facts) { f.Program = "0.3.0" }, "", "version", "runs weft 0.2.0, but the installed binary is 0.3.0", "systemctl restart weft"},
+		"banned by a peer": {func(f *Facts) {
+			f.OneWay = []string{"b2"}
+			f.Report.Router.AddMessages(report.NoticeRouterDown, "", "the router on b2(host2) is not responding")
+		}, "", "udp", "packets from host2 arrive", "firewall of host2"},
+		"gateway bridge on the Wi-Fi": {func(f *Facts) {
+			subnet := netip.MustParsePrefix("172.18.0.0/16")
+			f.Networks.Egress = Egress{Subnet: subnet, MTU: 1500, Overlap: subnet, OverlapDev: "wlan0", Free: netip.MustParsePrefix("10.64.0.0/20")}
+		}, "", "egress", "172.18.0.0/16 on wlan0", "--subnet 10.64.0.0/20"},
 		"a full disk":      {func(f *Facts) { f.Disk.Error = "no space left on device" }, "", "disk", "no space left", "df -h /var/lib/weft"},
 		"nearly full disk": {func(f *Facts) { f.Disk.Free = 3 << 20 }, "", "disk", "3 MiB free", "df -h /var/lib/weft"},
 		"engine": {func(f *Facts) { f.Engine = Engine{Error: "connection refused", Wanted: true} },

@@ -88,6 +88,9 @@ func (f Facts) link(c report.Connection) []Result {
 	switch {
 	case c.State == report.StateSelf: // earlier releases list such a target as a connection
 		return nil
+	case slices.Contains(f.OneWay, c.Peer):
+		return []Result{bad("udp", "packets from "+host+" arrive, but those of this host get no answer",
+			"check whether the firewall of "+host+" has banned this host, as CrowdSec or fail2ban may; "+f.openUDP(c))}
 	case noUDP(f)(c):
 		effect := "there is no tunnel"
 		if c.Path == "tcp" {
@@ -112,6 +115,7 @@ func (f Facts) link(c report.Connection) []Result {
 			text, remove = text+", and the remaining voters have no quorum", "weft rmpeer --force "+argument
 		}
 		return []Result{bad("links", text, "start it and run `weft doctor` there; "+
+			"if it is running, check whether a firewall here has banned it; "+
 			"if it is running at another address: weft connect ADDRESS; if it is permanently gone: "+remove)}
 	case c.State != report.StateEstablished:
 		text := fmt.Sprintf("%s is unreachable: %s", host, c.Error)

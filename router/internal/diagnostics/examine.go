@@ -162,6 +162,7 @@ func (s *Service) facts(ctx context.Context) doctor.Facts {
 		f.Networks = s.o.Containers.Audit(ctx)
 	}
 	f.Removed = s.o.Containers.Removed()
+	f.OneWay = s.oneWayPeers(ctx, f.Report.Router.Peers)
 	f.Conntrack = conntrackUsage()
 	f.NarrowInterfaces = narrowInterfaces(f.Report.Router.Connections)
 	f.Overlaps, f.Networks.Shared = s.o.Conflicts()
