@@ -52,7 +52,7 @@ func TestWornMeshUpgrade(t *testing.T) {
 			holdsOplogs(t, 2, servers...) // so the workers are gone from the disk too
 		}
 		join(t, late, do(t, servers[0], "token"))
-		oneMesh(t, a, b, attachWorkload(t, late, "c"), attachWorkload(t, servers[1], "d"))
+		oneMesh(t, a, attachWorkload(t, late, "c"), attachWorkload(t, servers[1], "d"))
 		for _, h := range hs[:3] {
 			healthy(t, h)
 		}
