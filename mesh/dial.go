@@ -161,13 +161,19 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	}
 	d.noteClone(err)
 	d.mu.Lock()
+	// Refusing an evicted host is what the operator asked for, so it gets no notice.
+	refusal, refused := errors.AsType[*evictionError](err)
+	evicted := refused && d.members.keyring.HasEvicted(refusal.peer)
+	if evicted {
+		id = refusal.peer
+	}
 	old := t.err
 	t.ended(id, err, time.Now())
 	t.match = d.matchLocked(t, own)
 	d.presumeSelfLocked(t)
 	gone, first := t.gone, t.err != nil && (old == nil || old.Error() != err.Error())
 	var text string
-	if t.err != nil && !d.members.keyring.HasEvicted(t.peer) { // refusing that host is what the operator asked for
+	if t.err != nil && !evicted {
 		switch reasonOf(err) {
 		case Clone, OtherMesh, OtherRange, OtherProto, WrongSecret:
 			text = fmt.Sprintf("target %s: %v", t.addr, err)

@@ -277,3 +277,28 @@ func TestArrivals(t *testing.T) {
 		}
 	})
 }
+
+// A restarted member learns which host answers at its target, and has no notice about it if that host is evicted.
+func TestEvictedTargetIsNoFault(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		bs := w.meet(3)
+		a, b, lost := bs[0], bs[1], bs[2]
+		a.replace(lost)
+		w.within(10*time.Second, "the eviction", func() bool { return agree(a, b) })
+		b.stop()
+		b.join(lost, a)
+		w.within(time.Minute, "the refusal", func() bool {
+			for _, target := range b.mesh.Targets() {
+				if target.Peer == lost.id.ID() && target.Reason == WrongSecret {
+					return true
+				}
+			}
+			return false
+		})
+		for _, n := range b.mesh.State().NoticeDetails {
+			if n.Code == NoticeJoinFailed {
+				t.Errorf("the evicted target has a notice: %v", n)
+			}
+		}
+	})
+}
