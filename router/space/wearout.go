@@ -48,7 +48,11 @@ func (b *ringView) proofEntries() int {
 
 // limits returns the use of everything that a mesh can run out of as its hosts are replaced.
 func (b *ringView) limits() []report.Limit {
-	base, proof := b.Ledger.Base().Entries(), b.proofEntries()
+	base, proof := b.Ledger.Base().Entries(), 0
+	// The first host's vote alone proves a base. If it votes too late, the proof is long only until the next base.
+	if !slices.Contains(b.reachableVoters(), ipam.Owner(b.State.Founding.Founder)) {
+		proof = b.proofEntries()
+	}
 	backlogRoom := max(fullToTake-base-proof, 1)
 	backlog := backlogRoom - b.removalsThatFit(fullToTake)*(entriesToDecide+entriesToCarryOut)
 	return []report.Limit{
