@@ -350,7 +350,7 @@ func TestFreshness(t *testing.T) {
 	for round := range rounds {
 		i := rand.IntN(len(hs))
 		name := fmt.Sprintf("m%d", i+1)
-		if round%2 == 1 { // it gets another address
+		if round%2 == 1 { // a successor takes over the name
 			if out, err := hs[i].Docker("rm", "-f", name); err != nil {
 				t.Fatalf("docker rm: %v\n%s", err, out)
 			}

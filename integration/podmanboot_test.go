@@ -20,6 +20,12 @@ StopTimeout=0
 WantedBy=multi-user.target
 `
 
+// withoutLimits lets Podman run on a host that is itself a container, which may have no cgroup controllers.
+const withoutLimits = `[containers]
+default_ulimits = ["nofile=1024:1024", "nproc=4096:4096"]
+pids_limit = 0
+`
+
 // Podman's containers return after a reboot, even if the router is slow to start.
 func TestGuidePodmanBoot(t *testing.T) {
 	testenv.Long(t)
@@ -27,7 +33,7 @@ func TestGuidePodmanBoot(t *testing.T) {
 	for path, text := range map[string]string{
 		"/etc/containers/systemd/quadlet.container":    quadletUnit,
 		"/etc/systemd/system/weft.service.d/slow.conf": "[Service]\nExecStartPre=sleep 5\n",
-		"/etc/containers/containers.conf.d/lab.conf":   "[containers]\ndefault_ulimits = ['nofile=1024:1024', 'nproc=4096:4096']\n",
+		"/etc/containers/containers.conf.d/lab.conf":   withoutLimits,
 	} {
 		if err := h.WriteFile(path, []byte(text), 0o644); err != nil {
 			t.Fatal(err)
