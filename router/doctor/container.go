@@ -222,6 +222,7 @@ func (c Container) listenAdvice() string {
 	if !slices.ContainsFunc(c.Elsewhere, onOtherNetwork) {
 		return "configure the server to listen on 0.0.0.0"
 	}
-	return fmt.Sprintf("select the interface %s or the mesh address %s in the program's settings: "+
-		"see docs/containers.md#the-second-interface", c.Interface, strings.Join(c.Addresses, " or "))
+	return fmt.Sprintf("select the interface %s or the mesh address %s in the program's settings, or 0.0.0.0 if "+
+		"it is set to one address: see docs/containers.md#the-second-interface",
+		c.Interface, strings.Join(c.Addresses, " or "))
 }
