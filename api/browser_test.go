@@ -12,7 +12,7 @@ import (
 func TestBrowserProtections(t *testing.T) {
 	_, reads := handlers(routes(), newMetrics(nil), slog.New(slog.DiscardHandler))
 	w := httptest.NewRecorder()
-	reads.ServeHTTP(w, httptest.NewRequest("GET", "http://localhost/both", nil))
+	reads.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://localhost/both", nil))
 	for _, want := range [][2]string{
 		{"Content-Security-Policy", "default-src 'none'; script-src 'self';"},
 		{"Content-Security-Policy", "frame-ancestors 'none'"},
@@ -32,7 +32,7 @@ func TestOnlyGETIsReadOnly(t *testing.T) {
 	marked := []Route{{Method: "POST", Path: "/change", Read: true, Handle: change}}
 	_, reads := handlers(marked, newMetrics(nil), slog.New(slog.DiscardHandler))
 	w := httptest.NewRecorder()
-	reads.ServeHTTP(w, httptest.NewRequest("POST", "http://localhost/change", nil))
+	reads.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "http://localhost/change", nil))
 	if w.Code != 403 {
 		t.Errorf("the status is %d, want 403", w.Code)
 	}
