@@ -141,9 +141,7 @@ func (h *testHost) load() {
 	h.Containers, err = New(Options{
 		Host: links, Docker: engine, File: file, Space: h.space, Log: h.log, Domain: domain, RunDir: h.runDir, StateLost: h.stateLost,
 		Passes: &h.passes, Poke: h.poke, Pass: func(context.Context) []string { h.look(); return nil },
-		HoldFor: func(key string, addr netip.Addr, subnet netip.Prefix) bool {
-			return space.HoldFor(h.space.Space, key, addr, subnet)
-		},
+		HoldFor: h.space.HoldFor,
 		Subnets: Subnets{func() []netip.Prefix { return h.inUse }, func(p netip.Prefix) []string { return h.inside[p] }},
 	})
 	fatal(err)
