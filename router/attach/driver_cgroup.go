@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"weft/host"
 )
 
@@ -16,22 +18,9 @@ var containerID = regexp.MustCompile(`[0-9a-f]{64}`)
 // containerIn returns the container that owns a network namespace and its first process, or zero values.
 // Containers that merely share the namespace started later.
 func containerIn(nsid string) (id string, pid int) {
-	proc, err := os.Open("/proc")
-	if err != nil {
-		return "", 0
-	}
-	defer proc.Close()
-	all, _ := proc.Readdirnames(-1) // a glob would read every process directory
 	first := uint64(0)
-	for _, name := range all {
-		n, err := strconv.Atoi(name)
-		if err != nil {
-			continue
-		}
-		if ns, err := host.NetNSID(pidNetNS(n)); err != nil || ns != nsid {
-			continue
-		}
-		process := "/proc/" + name
+	for _, n := range processesIn(nsid) {
+		process := "/proc/" + strconv.Itoa(n)
 		cgroup, err := os.ReadFile(process + "/cgroup")
 		if err != nil {
 			continue // it has just exited
@@ -44,6 +33,37 @@ func containerIn(nsid string) (id string, pid int) {
 		id, pid, first = found, n, began
 	}
 	return id, pid
+}
+
+// processesIn returns the processes in the network namespace that has the given host.NetNSID.
+func processesIn(nsid string) (pids []int) {
+	proc, err := os.Open("/proc")
+	if err != nil {
+		return nil
+	}
+	defer proc.Close()
+	all, _ := proc.Readdirnames(-1) // a glob would read every process directory
+
+	// This runs over every process of the host at each start. Reading a link is cheaper than following it, so only
+	// the links that name the right inode are followed.
+	_, inode, _ := strings.Cut(nsid, ":")
+	want := "net:[" + inode + "]"
+	dir := int(proc.Fd())
+	link := make([]byte, len(want)+1)
+	for _, name := range all {
+		pid, err := strconv.Atoi(name)
+		if err != nil {
+			continue
+		}
+		n, err := unix.Readlinkat(dir, name+"/ns/net", link)
+		if err != nil || string(link[:n]) != want {
+			continue
+		}
+		if id, err := host.NetNSID(pidNetNS(pid)); err == nil && id == nsid {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
 }
 
 // inCgroup extracts the container ID from the text of /proc/PID/cgroup. Docker may itself run in a container,
