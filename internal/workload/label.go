@@ -93,6 +93,10 @@ func similarLabel(key string) (best string) {
 		least = 3
 	}
 	for _, l := range labels {
+		// The distance is at least the difference in length, which rules out most of Compose's labels.
+		if max(len(key)-len(l.name), len(l.name)-len(key)) >= least {
+			continue
+		}
 		if d := distance(key, fold(l.name)); d < least {
 			best, least = l.name, d
 		}
