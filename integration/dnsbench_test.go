@@ -12,8 +12,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// TestContainerDNSBench measures a container's query rate at 127.0.0.11: with Docker's resolver on a bridge, and with
-// weft with and without a bridge. The setups alternate within one run.
+// TestContainerDNSBench measures a container's query rate at 127.0.0.11: with Docker's resolver on a bridge and on a
+// Swarm overlay, and with weft with and without a bridge. The order of the setups rotates from round to round.
 func TestContainerDNSBench(t *testing.T) {
 	testenv.Bench(t, "bench-dns")
 	rounds := testenv.Size(t, 5)
@@ -26,7 +26,8 @@ func TestContainerDNSBench(t *testing.T) {
 		t.Fatal(err)
 	}
 	docker(t, h, "network", "create", "local")
-	for network, on := range map[string]*netlab.Host{"local": h, "weft": hs[1]} {
+	createOverlay(t, h, hs[1])
+	for network, on := range map[string]*netlab.Host{"local": h, "swarm": hs[1], "weft": hs[1]} {
 		args, queries := []string{"run", "-d", "--network", network}, ""
 		for i := range 50 {
 			args = append(args, "--network-alias", fmt.Sprint(network, i))
@@ -38,33 +39,39 @@ func TestContainerDNSBench(t *testing.T) {
 		}
 	}
 	docker(t, h, "run", "-d", "--name", "bridge", "--network", "local", "busybox", "sleep", "1d")
+	docker(t, h, "run", "-d", "--name", "swarm", "--network", "swarm", "busybox", "sleep", "1d")
 	docker(t, h, "run", "-d", "--name", "weft", "--network", "weft", "busybox", "sleep", "1d")
 	docker(t, h, "run", "-d", "--name", "both", "--network", "weft", "busybox", "sleep", "1d")
 	docker(t, h, "network", "connect", "local", "both")
+	// The overlay's names arrive by gossip once this host has a container on it.
+	answers(t, h, "1 packets received", "docker", "exec", "swarm", "busybox", "ping", "-c", "1", "swarm49")
 
 	setups := []struct {
 		title, client, names string
 		rates                []float64
 	}{
 		{title: "bridge (Docker's resolver)", client: "bridge", names: "local"},
+		{title: "overlay (Docker's resolver)", client: "swarm", names: "swarm"},
 		{title: "weft", client: "weft", names: "weft"},
 		{title: "weft and bridge, mesh names", client: "both", names: "weft"},
 		{title: "weft and bridge, bridge names", client: "both", names: "local"},
 	}
-	for range rounds {
-		for i, s := range setups {
-			setups[i].rates = append(s.rates, queryRate(t, h, s.client, "/run/queries-"+s.names))
+	for round := range rounds {
+		for i := range setups {
+			s := &setups[(round+i)%len(setups)]
+			s.rates = append(s.rates, queryRate(t, h, s.client, "/run/queries-"+s.names))
 		}
 	}
-	var reference float64
-	for i, s := range setups {
+	for _, s := range setups {
 		slices.Sort(s.rates)
+	}
+	bridge, overlay := setups[0].rates[rounds/2], setups[1].rates[rounds/2]
+	for _, s := range setups {
 		median := s.rates[rounds/2]
-		if i == 0 {
-			reference = median
-		}
-		fmt.Printf("%-30s %7.0f queries/s (%.0f-%.0f), %.1f times Docker's\n", s.title, median, s.rates[0], s.rates[rounds-1], median/reference)
-		if testenv.ChecksTiming() && median < reference {
+		fmt.Printf("%-30s %7.0f queries/s (%.0f-%.0f), %.1f times the bridge's, %.1f times the overlay's\n",
+			s.title, median, s.rates[0], s.rates[rounds-1], median/bridge, median/overlay)
+		usesWeft := strings.HasPrefix(s.title, "weft")
+		if testenv.ChecksTiming() && usesWeft && median < max(bridge, overlay) {
 			t.Errorf("%s: slower than Docker's resolver", s.title)
 		}
 	}

@@ -12,67 +12,95 @@ import (
 )
 
 // TestRunBench compares the time that Docker takes to start and remove containers on weft networks with that on
-// user-defined bridges of the same host.
+// user-defined bridges and on unencrypted Swarm overlays of the same host.
 func TestRunBench(t *testing.T) {
 	testenv.Bench(t, "bench-docker")
 	rounds := testenv.Size(t, 20)
 	netlab.Require(t, "root", "docker")
 	hs := networkHosts(t, newLab(t), "host1", "host2")
 	h := hs[0]
+	createOverlay(t, h, hs[1])
 	for _, create := range [][]string{
 		{"plain"},
 		{"--internal", "plain-internal"},
+		{"--internal", "-d", "overlay", "--attachable", "swarm-internal"},
 		{"--internal", "-d", "weft", "--ipam-driver", "weft", "weft-internal"},
 	} {
 		docker(t, h, append([]string{"network", "create"}, create...)...)
 	}
-	// A bridge needs a second to come up with its first container.
-	for _, network := range []string{"bridge", "plain", "plain-internal", "weft", "weft-internal"} {
+	// A bridge needs a second to come up with its first container, and an overlay creates its namespace then.
+	for _, network := range []string{"bridge", "plain", "plain-internal", "swarm", "swarm-internal", "weft", "weft-internal"} {
 		docker(t, h, "run", "-d", "--network", network, "busybox", "sleep", "1d")
 	}
-	docker(t, hs[1], "run", "-d", "--name", "client", "--network", "weft", "busybox", "sleep", "1d")
+	for _, network := range []string{"swarm", "weft"} {
+		docker(t, hs[1], "run", "-d", "--name", "client-"+network, "--network", network, "busybox", "sleep", "1d")
+	}
 
-	fmt.Printf("%-36s %-22s %-22s %s\n", "median (range) in ms", "bridge", "weft", "ratio")
+	fmt.Printf(ratioRow, "median (range) in ms", "bridge", "overlay", "weft", "overlay/bridge", "weft/bridge", "weft/overlay")
 	t.Run("run", func(t *testing.T) {
-		took := alternate(rounds, runOnce(t, h, "plain-internal"), runOnce(t, h, "weft-internal"))
-		printRatio("run --rm, internal network", took[0], took[1])
-		took = alternate(rounds, runOnce(t, h, "plain"), runOnce(t, h, "weft"))
-		printRatio("run --rm, with egress", took[0], took[1])
+		for _, suffix := range []string{"-internal", ""} {
+			trials := []*trial{runOnce(t, h, "plain"+suffix), runOnce(t, h, "swarm"+suffix), runOnce(t, h, "weft"+suffix)}
+			alternate(rounds, trials)
+			printRatios("run --rm, on weft"+suffix, trials[0], trials[1], trials[2])
+		}
 	})
 	t.Run("start", func(t *testing.T) {
-		took := alternate(rounds,
-			firstResponse(t, h, hs[1], "bridge"), firstResponse(t, h, hs[1], "plain"), firstResponse(t, h, hs[1], "weft"))
-		printRatio("first response", took[1], took[2])
-		printRatio("first response, default bridge", took[0], took[2])
+		var trials []*trial
+		for _, network := range []string{"bridge", "plain", "swarm", "weft"} {
+			trials = append(trials, firstResponse(t, h, hs[1], network))
+		}
+		alternate(rounds, trials)
+		printRatios("first response", trials[1], trials[2], trials[3])
+		printRatios("first response, default bridge", trials[0], trials[2], trials[3])
 	})
 	t.Run("compose", func(t *testing.T) {
 		const services = 20
-		bridgeUp, bridgeDown := composeUpDown(t, h, "bridge", services)
-		weftUp, weftDown := composeUpDown(t, h, "weft", services)
-		took := alternate((rounds+3)/4, bridgeUp, weftUp, bridgeDown, weftDown)
-		printRatio(fmt.Sprintf("compose up, %d services", services), took[0], took[1])
-		printRatio(fmt.Sprintf("compose down, %d services", services), took[2], took[3])
+		var ups, downs []*trial
+		for _, driver := range []string{"bridge", "overlay", "weft"} {
+			up, down := composeUpDown(t, h, driver, services)
+			ups = append(ups, up)
+			downs = append(downs, down)
+		}
+		alternate((rounds+3)/4, ups, downs)
+		printRatios(fmt.Sprintf("compose up, %d services", services), ups[0], ups[1], ups[2])
+		printRatios(fmt.Sprintf("compose down, %d services", services), downs[0], downs[1], downs[2])
 	})
 }
 
-// A trial does something once, and returns how long the part that counts took.
-type trial func() time.Duration
+// createOverlay makes two hosts a swarm, with the attachable overlay network "swarm".
+func createOverlay(t *testing.T, manager, worker *netlab.Host) {
+	t.Helper()
+	docker(t, manager, "swarm", "init", "--advertise-addr", manager.Addr().String())
+	token := docker(t, manager, "swarm", "join-token", "-q", "worker")
+	docker(t, worker, "swarm", "join", "--token", token, manager.Addr().String())
+	docker(t, manager, "network", "create", "-d", "overlay", "--attachable", "swarm")
+}
 
-// alternate runs the trials in turn, after a round that warms up, and returns the sorted durations of each.
-func alternate(rounds int, trials ...trial) [][]time.Duration {
-	took := make([][]time.Duration, len(trials))
+// A trial is one thing to time.
+type trial struct {
+	run  func() time.Duration // does it once, and returns how long the part that counts took
+	took []time.Duration
+}
+
+func (tr *trial) median() time.Duration {
+	sorted := slices.Sorted(slices.Values(tr.took))
+	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
+}
+
+// alternate runs the steps one after another in each round, after a round that warms up. The order of a step's trials
+// rotates from round to round, so that none is always first.
+func alternate(rounds int, steps ...[]*trial) {
 	for round := range rounds + 1 {
-		for i, run := range trials {
-			d := run()
-			if round > 0 {
-				took[i] = append(took[i], d)
+		for _, trials := range steps {
+			for i := range trials {
+				tr := trials[(round+i)%len(trials)]
+				d := tr.run()
+				if round > 0 {
+					tr.took = append(tr.took, d)
+				}
 			}
 		}
 	}
-	for _, all := range took {
-		slices.Sort(all)
-	}
-	return took
 }
 
 // timed returns how long f takes. It pauses first, so that f is not charged for the work that the kernel, Docker and
@@ -84,28 +112,40 @@ func timed(f func()) time.Duration {
 	return time.Since(begin)
 }
 
-func printRatio(what string, bridge, weft []time.Duration) {
-	median := func(of []time.Duration) time.Duration { return (of[(len(of)-1)/2] + of[len(of)/2]) / 2 }
-	cell := func(of []time.Duration) string {
-		return fmt.Sprintf("%d (%d to %d)", median(of).Milliseconds(), of[0].Milliseconds(), of[len(of)-1].Milliseconds())
+const ratioRow = "%-32s %-22s %-22s %-22s %-15s %-12s %s\n"
+
+func printRatios(what string, bridge, overlay, weft *trial) {
+	cell := func(tr *trial) string {
+		least, most := slices.Min(tr.took), slices.Max(tr.took)
+		return fmt.Sprintf("%d (%d to %d)", tr.median().Milliseconds(), least.Milliseconds(), most.Milliseconds())
 	}
-	fmt.Printf("%-36s %-22s %-22s %.2f\n", what, cell(bridge), cell(weft), float64(median(weft))/float64(median(bridge)))
+	ratio := func(tr, base *trial) string { return fmt.Sprintf("%.2f", float64(tr.median())/float64(base.median())) }
+	fmt.Printf(ratioRow, what, cell(bridge), cell(overlay), cell(weft),
+		ratio(overlay, bridge), ratio(weft, bridge), ratio(weft, overlay))
 }
 
 // runOnce times the whole life of a container that exits immediately.
-func runOnce(t *testing.T, h *netlab.Host, network string) trial {
-	return func() time.Duration {
+func runOnce(t *testing.T, h *netlab.Host, network string) *trial {
+	run := func() time.Duration {
 		return timed(func() { docker(t, h, "run", "--rm", "--network", network, "busybox", "true") })
 	}
+	return &trial{run: run}
 }
 
 // firstResponse times `docker run` of a web server until another host has fetched a page: by name from its container
-// "client" on the network weft, and otherwise through a published port.
-func firstResponse(t *testing.T, server, other *netlab.Host, network string) trial {
+// client-NETWORK on the networks "weft" and "swarm", and otherwise through a published port.
+func firstResponse(t *testing.T, server, other *netlab.Host, network string) *trial {
 	run := []string{"run", "-d", "--name", "web", "--network", network}
-	// With the full name, weft answers NXDOMAIN until the name exists, and no upstream server is involved.
-	page, client := "http://web.weft.local/", []string{"docker", "exec", "-i", "client", "busybox"}
-	if network != "weft" {
+	var page string
+	client := []string{"docker", "exec", "-i", "client-" + network, "busybox"}
+	switch network {
+	case "weft":
+		// With the full name, weft answers NXDOMAIN until the name exists, and no upstream server is involved.
+		page = "http://web.weft.local/"
+	case "swarm":
+		// The host has no upstream server, so Docker's resolver fails immediately until the name exists.
+		page = "http://web/"
+	default:
 		page, client = "http://"+server.Addr().String()+":8080/", []string{"busybox"}
 		run = append(run, "-p", "8080:80")
 	}
@@ -114,7 +154,7 @@ func firstResponse(t *testing.T, server, other *netlab.Host, network string) tri
 	// bridge too early would not be retransmitted for a second.
 	client = append(client, "sh", "-c",
 		"echo ready; read go; until busybox wget -q -O /dev/null "+page+" 2>/dev/null; do busybox usleep 2000; done")
-	return func() time.Duration {
+	fetch := func() time.Duration {
 		must := func(err error) {
 			if err != nil {
 				t.Fatalf("%s: fetch %s: %v", other.Name(), page, err)
@@ -135,17 +175,21 @@ func firstResponse(t *testing.T, server, other *netlab.Host, network string) tri
 			must(cmd.Wait())
 		})
 	}
+	return &trial{run: fetch}
 }
 
 // composeUpDown times `up` and `down` of a project whose services share its default network.
-func composeUpDown(t *testing.T, h *netlab.Host, driver string, services int) (up, down trial) {
+func composeUpDown(t *testing.T, h *netlab.Host, driver string, services int) (up, down *trial) {
 	s := composeSetup{project: "on-" + driver, networks: `default: {DRIVER}`, services: map[string]string{}}
+	if driver == "overlay" {
+		s.networks = `default: {driver: overlay, attachable: true}`
+	}
 	for i := range services {
 		s.services[fmt.Sprint("service", i)] = `networks: [default]`
 	}
-	up = func() time.Duration { return timed(func() { s.up(t, h, driver, nil) }) }
-	down = func() time.Duration {
+	runUp := func() time.Duration { return timed(func() { s.up(t, h, driver, nil) }) }
+	runDown := func() time.Duration {
 		return timed(func() { sh(t, h, fmt.Sprintf("docker-compose -p %s -f /run/%[1]s.yaml down", s.project)) })
 	}
-	return up, down
+	return &trial{run: runUp}, &trial{run: runDown}
 }
