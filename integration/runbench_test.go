@@ -58,10 +58,11 @@ func TestRunBench(t *testing.T) {
 		var ups, downs []*trial
 		for _, driver := range []string{"bridge", "overlay", "weft"} {
 			up, down := composeUpDown(t, h, driver, services)
+			up.next = down // a project that stayed up would slow the start of the next one
 			ups = append(ups, up)
 			downs = append(downs, down)
 		}
-		alternate((rounds+3)/4, ups, downs)
+		alternate((rounds+3)/4, ups)
 		printRatios(fmt.Sprintf("compose up, %d services", services), ups[0], ups[1], ups[2])
 		printRatios(fmt.Sprintf("compose down, %d services", services), downs[0], downs[1], downs[2])
 	})
@@ -79,6 +80,7 @@ func createOverlay(t *testing.T, manager, worker *netlab.Host) {
 // A trial is one thing to time.
 type trial struct {
 	run  func() time.Duration // does it once, and returns how long the part that counts took
+	next *trial               // runs directly afterwards, if not nil
 	took []time.Duration
 }
 
@@ -87,13 +89,12 @@ func (tr *trial) median() time.Duration {
 	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
 }
 
-// alternate runs the steps one after another in each round, after a round that warms up. The order of a step's trials
-// rotates from round to round, so that none is always first.
-func alternate(rounds int, steps ...[]*trial) {
+// alternate runs every trial in each round, after a round that warms up. The order rotates from round to round, so
+// that no trial is always first.
+func alternate(rounds int, trials []*trial) {
 	for round := range rounds + 1 {
-		for _, trials := range steps {
-			for i := range trials {
-				tr := trials[(round+i)%len(trials)]
+		for i := range trials {
+			for tr := trials[(round+i)%len(trials)]; tr != nil; tr = tr.next {
 				d := tr.run()
 				if round > 0 {
 					tr.took = append(tr.took, d)
