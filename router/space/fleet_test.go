@@ -146,7 +146,8 @@ func TestPartitionedHostAllocatesFromGrownSpace(t *testing.T) {
 		})
 		f.first.kill()
 		f.until("status warns", func() bool {
-			return strings.Contains(m.notice(report.NoticeSpaceAtRisk), "own 99% of 10.32.0.0/12; this host has 384 free")
+			const matchedByDoctor = "unreachable hosts own 99% of 10.32.0.0/12; this host has 384 free"
+			return strings.HasPrefix(m.notice(report.NoticeSpaceAtRisk), matchedByDoctor)
 		})
 		m.allocates(t, wholeRange, 128, 500)
 		m.allocates(t, network, 8, 30)
