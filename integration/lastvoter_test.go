@@ -18,3 +18,23 @@ func TestResetOfLastVoter(t *testing.T) {
 	runHint(t, hs[1], command)
 	stopsReporting(t, hs[1], "weft status", "quorum")
 }
+
+// A third host joins two, votes without probation, and vanishes. A reset then leaves one voter of two.
+func TestResetBesideDeadVoter(t *testing.T) {
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2", "host3")
+	launchMesh(t, hs)
+	waitPeers(t, hs...)
+	for _, h := range hs[:2] {
+		says(t, h, time.Minute, []string{"report", "-f", "{{len .IPAM.Electors}} voters"}, "3 voters")
+	}
+	if err := hs[2].Kill(); err != nil {
+		t.Fatal(err)
+	}
+	for _, h := range hs[:2] {
+		unreachable(t, h, "host3")
+	}
+	command := hintFor(t, hs[1], "weft reset", "too many voters are unreachable", "weft rmpeer --force")
+	says(t, hs[0], 20*time.Second, []string{"status"}, "quorum is lost")
+	runHint(t, hs[0], command)
+	stopsReporting(t, hs[0], "weft status", "quorum")
+}
