@@ -96,9 +96,12 @@ func (x *exchanges) exchange(ctx context.Context, l *link, k *turn) (news []Entr
 	if err != nil {
 		return nil, fmt.Errorf("exchange digests: %w", err)
 	}
+	in := oplog.NewRequest(ours, theirs)
+	x.logs.beginSync(in, theirs)
+	defer x.logs.endSync(in)
 	err = inOrder(!k.mine,
 		func() error { return x.sendMissing(l, theirs) },
-		func() (err error) { news, err = x.readEntries(l, oplog.NewRequest(ours, theirs)); return err })
+		func() (err error) { news, err = x.readEntries(l, in); return err })
 	if err != nil {
 		return nil, fmt.Errorf("exchange entries: %w", err)
 	}

@@ -30,7 +30,8 @@ uncached=(TestThreeHosts TestNetworkIsolation TestRouterKilled)
 # The long simulations of router/space, which the unit tests skip.
 space_simulations=(TestSmallMeshKeepsAllocating TestAddressesReturnUnderSteadyChurn TestWorkerVanishesWhileJoining
 	TestRejectedRemovalStarvesNothing TestRollingReplacementKeepsQuorum TestRemovedLaptopReturns TestForgottenHostReturns
-	TestForgettingWaitsForAllMembers TestVoterMissesReset TestCrashWhileForgetting TestRotationLocksOutForgottenHost)
+	TestForgettingWaitsForAllMembers TestVoterMissesReset TestCrashWhileForgetting TestRotationLocksOutForgottenHost
+	TestSlowSyncDeliversFormerVoter TestOneSyncDeliversReturnedHost)
 long_simulations=(TestBench TestSamePeerListCreatesOneMesh TestFragmentationStaysBounded TestElectionExhaustively
 	TestDuplicateEntriesFromSeveralTargets TestLargeMeshForwardsEntries TestForgettingModel "${space_simulations[@]}")
 browser=($(grep -l '"weft/internal/dev/browser"' router/page/*_test.go | xargs grep -hoP '^func \KTest\w+'))

@@ -45,3 +45,39 @@ func TestForgottenLogIsIgnored(t *testing.T) {
 		t.Errorf("after forgetKeep, %d of %d entries are taken", n, len(old))
 	}
 }
+
+// The start of an oplog arrives in an earlier message than the entries that make it worth keeping.
+func TestArrivingLogIsNotForgotten(t *testing.T) {
+	s := newLogAuthor(t, secret.New())
+	id, now := s.id.ID(), time.Now()
+	log := s.departedLog(t, 10, "a", "b")
+	start := log[:len(log)-1]
+	r, same, ahead := newReplica(), newReplica(), newReplica()
+	mergeRequested(r, start)
+	mergeRequested(same, start)
+	mergeRequested(ahead, log)
+	begin := func(peer *Replica) *Request {
+		in := NewRequest(r.Digest(), peer.Digest())
+		r.BeginSync(in, peer.Digest())
+		return in
+	}
+	ignoresStart := func() bool { return r.isForgotten(start[0].Entry) }
+
+	in := begin(ahead)
+	if r.Forget(id, r.Log(id), now, &Change{}) {
+		t.Fatal("an oplog is forgotten while a sync has more of it")
+	}
+	r.EndSync(in)
+	begin(same)
+	if !r.Forget(id, r.Log(id), now, &Change{}) {
+		t.Fatal("an oplog is kept for a sync that has ended, or that has nothing new")
+	}
+	begin(same)
+	if !ignoresStart() {
+		t.Error("a peer that has yet to forget the oplog can send it back")
+	}
+	begin(ahead)
+	if ignoresStart() {
+		t.Error("the start of the oplog is ignored, although the peer has later entries")
+	}
+}
