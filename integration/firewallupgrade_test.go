@@ -19,7 +19,7 @@ import (
 // through each base chain. No allowed one may be lost, and no denied one may arrive.
 func TestFirewallUpgradeUnderTraffic(t *testing.T) {
 	netlab.Require(t, "root", "git", "go", "ip", "nft", "ping")
-	for _, release := range []string{release060, release080} {
+	for _, release := range []string{release060, release090} {
 		t.Run(release, func(t *testing.T) { upgradeFirewallUnderTraffic(t, released(t, release)) })
 	}
 }

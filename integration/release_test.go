@@ -25,9 +25,12 @@ const (
 	release060 = "0.6.0"
 	release070 = "0.7.0"
 	release080 = "0.8.0"
+	release090 = "0.9.0"
 )
 
-var releases = []string{release010, release020, release030, release040, release050, release060, release070, release080}
+var releases = []string{
+	release010, release020, release030, release040, release050, release060, release070, release080, release090,
+}
 
 var releaseCommits = map[string]string{
 	release010: "39c4ce50b058cefcd240f2f02e9c6457741bfca1",
@@ -38,6 +41,7 @@ var releaseCommits = map[string]string{
 	release060: "4c68cdd932fc1cf08129859fb9d9af3fbf633c2f",
 	release070: "7b6465908e2058b4559c3b2900f87660f08f9618",
 	release080: "9dc8b7778a21654c0dd49ee299d13e6e6723cda3",
+	release090: "b187abc693bdf269bb8ea529f99603bb12618c3f",
 }
 
 // withOneSecret are the releases that support neither secret rotation nor remote `weft doctor`.
