@@ -19,7 +19,7 @@ func TestResetOfLastVoter(t *testing.T) {
 	stopsReporting(t, hs[1], "weft status", "quorum")
 }
 
-// A third host joins two, votes without probation, and vanishes. A reset then leaves one voter of two.
+// One of three voters vanishes. A reset then leaves one voter of two.
 func TestResetBesideDeadVoter(t *testing.T) {
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2", "host3")
 	launchMesh(t, hs)

@@ -52,17 +52,22 @@ func TestRejectedWishStarvesNoOther(t *testing.T) {
 }
 
 func TestProbationIsSkippedOnlyAtTheSameQuorum(t *testing.T) {
-	for voters, want := range map[int]int{1: 1, 2: 3, 3: 3, 4: 5} {
-		w := withVoters(t, voters, 7)
+	for _, tc := range []struct {
+		voters int
+		pair   bool
+		want   int
+	}{{1, false, 1}, {2, false, 3}, {2, true, 2}, {3, false, 3}, {4, false, 5}} {
+		w := withVoters(t, tc.voters, 7)
 		for range 10 {
 			for _, h := range w.hosts {
 				e := w.env(h)
 				e.OnProbation = func(Owner) bool { return true }
+				e.Pair = tc.pair
 				w.facts = append(w.facts, w.ledger(h).Next(e)...)
 			}
 		}
-		if got := len(w.ledger(host(1)).Electors()); got != want {
-			t.Errorf("%d voters became %d, want %d", voters, got, want)
+		if got := len(w.ledger(host(1)).Electors()); got != tc.want {
+			t.Errorf("%d voters (pair: %v) became %d, want %d", tc.voters, tc.pair, got, tc.want)
 		}
 	}
 }
