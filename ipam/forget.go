@@ -9,7 +9,7 @@ import (
 // Forgettable returns those of the former hosts whose oplogs add nothing to the base, and so may be deleted. A former
 // host was taken over or has departed. stored yields every fact with the host in whose oplog it is.
 //
-// The base keeps the takeover of a forgotten host, from which that host learns on returning that it has lost its space.
+// This is one part of the rule for forgetting, which router/space/forget.go states.
 func (l *Ledger) Forgettable(former []Owner, stored iter.Seq2[Owner, Fact]) []Owner {
 	if l.Base() == nil || len(former) == 0 {
 		return nil
