@@ -109,6 +109,7 @@ func TestFullLogIsCompacted(t *testing.T) {
 		t.Fatal("the oplog lists no compacted epoch")
 	}
 	before := m.logs.own.Epoch()
+	m.o.OnChange = func() { t.Error("a change was reported, on which the caller would repeat the failed Append") }
 	overflow(votes(2))
 	if m.logs.own.Epoch() != before {
 		t.Error("opened an epoch that frees no space")

@@ -177,8 +177,16 @@ func stored(es []Entry) map[string][]byte {
 
 // openEpoch opens a new epoch with a snapshot of the base. It calls the base function with no lock held, and
 // replays after the snapshot any entries appended during that call.
+//
+// It reports a change only if there is a new epoch. Otherwise the caller of a failed Append would try again, and so
+// ask for another epoch, without end.
 func (w *writer) openEpoch() error {
-	defer w.o.OnChange()
+	before := w.epoch()
+	defer func() {
+		if w.epoch() != before {
+			w.o.OnChange()
+		}
+	}()
 	w.mu.Lock()
 	base := w.base
 	w.basesAsked++
@@ -201,9 +209,14 @@ func (w *writer) openEpoch() error {
 	return w.openEpochWriting(ds, base != nil, meanwhile, endpoints)
 }
 
-// openEpochWriting does the same while writing is held. based means that ds is this host's whole
-// state, and meanwhile has the entries that were appended since. Without endpoints, the record
-// keeps those that it has.
+func (w *writer) epoch() uint64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.own.Epoch()
+}
+
+// openEpochWriting does what openEpoch does, while writing is held. based means that ds is this host's whole state,
+// and meanwhile has the entries that were appended since. Without endpoints, the record keeps those that it has.
 func (w *writer) openEpochWriting(ds []Draft, based bool, meanwhile []Entry, endpoints []netip.AddrPort) (err error) {
 	defer func() {
 		if err != nil {
