@@ -204,6 +204,9 @@ type IPAM struct {
 	ReachableElectors int `json:",omitempty"` // how many of Electors are reachable
 
 	Limits []Limit `json:",omitempty"`
+
+	// RangesToHandOver is how many ranges are left while a reset hands them over in batches.
+	RangesToHandOver int `json:",omitempty"`
 }
 
 // Owner is one host's part of the ring.
