@@ -27,8 +27,8 @@ import (
 	"weft/router/statefile"
 )
 
-// handoverLimit is how long `weft reset` may run a router of its own. It only ends a hang: each step has its own
-// timeout, which grows with the RTT. At an RTT of 2 s, a reset takes about a minute.
+// handoverLimit is how long `weft reset` may run a router of its own without progress. It only ends a hang: each step
+// has its own timeout, which grows with the RTT. At an RTT of 2 s, a reset takes about a minute.
 const handoverLimit = 3 * time.Minute
 
 func newResetCmd(a *app) *cobra.Command {
@@ -45,9 +45,10 @@ It names the workloads whose weft attach --allow rules it discards, and leaves a
 list of them in the state directory, so that the next launch keeps them closed.
 It also names the Docker networks that it keeps: yours, and any that are in use.
 
-If no router is running, it starts one for at most 3 minutes to transfer the
-ranges and announce the departure. On a copy of another host's disk, prevent that
-with --force --no-start: the copy would leave the mesh in the original's name.
+If no router is running, it starts one to transfer the ranges and announce the
+departure, and gives up after 3 minutes without progress. On a copy of another
+host's disk, prevent that with --force --no-start: the copy would leave the mesh
+in the original's name.
 
 With --force, it continues even if no host can take the ranges, or if this host's
 state may be stale. The ranges are then unusable until weft rmpeer reclaims them.`,
@@ -135,19 +136,22 @@ func (a *app) reset(ctx context.Context, stateDir string, force, noStart bool) e
 // resetWithOwnRouter resumes the last launch in a child process, and has that router reset the host. The child
 // does not outlive this call. If the reset fails, a host that was stopped is stopped again.
 func (a *app) resetWithOwnRouter(parent context.Context, stateDir string, force bool) error {
-	ctx, cancel := context.WithTimeout(parent, handoverLimit)
+	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
+	limit := time.AfterFunc(handoverLimit, cancel)
+	defer limit.Stop()
+	progressed := func() { limit.Reset(handoverLimit) }
 	_, noTunnel := net.InterfaceByName(tunnelLink)
 	end, err := a.startOwnRouter(ctx, stateDir)
 	if err == nil {
 		// Only an ordinary reset waits for another host to confirm this host's state, which a handover requires.
-		if err = a.request(ctx, "reset", false); err != nil && force {
-			err = a.request(ctx, "reset", true)
+		if err = a.request(ctx, "reset", false, progressed); err != nil && force {
+			err = a.request(ctx, "reset", true, progressed)
 		}
 		if err != nil && noTunnel != nil {
 			stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), giveUpTimeout)
 			defer cancel()
-			err = errors.Join(err, a.request(stop, "stop", false))
+			err = errors.Join(err, a.request(stop, "stop", false, nil))
 		}
 		end()
 	}

@@ -110,11 +110,12 @@ func (a *app) withoutRouter(ctx context.Context, command, stateDir string, offli
 	return nil
 }
 
-// request sends a stop or reset request, and prints the warnings in the response. Only a reset can be forced.
-func (a *app) request(ctx context.Context, command string, force bool) (err error) {
+// request sends a stop or reset request, and prints the warnings in the response. Only a reset can be forced,
+// and calls progressed; see requestReset.
+func (a *app) request(ctx context.Context, command string, force bool, progressed func()) (err error) {
 	var out routerclient.Shutdown
 	if command == "reset" {
-		out, err = a.client().Reset(ctx, routerclient.ResetRequest{Force: force})
+		out, err = a.requestReset(ctx, force, progressed)
 	} else {
 		out, err = a.client().Stop(ctx)
 	}
@@ -135,7 +136,7 @@ func (a *app) requestAndWait(ctx context.Context, command string, force bool) er
 	defer p.Close()
 	watched, done := context.WithCancelCause(ctx)
 	go a.watchForHang(watched, done)
-	err = a.request(watched, command, force)
+	err = a.request(watched, command, force, func() {})
 	done(nil)
 	if err != nil && errors.Is(context.Cause(watched), errHung) {
 		return a.kill(ctx, p, errHung)
