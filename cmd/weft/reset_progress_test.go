@@ -37,7 +37,8 @@ func TestResetPrintsProgress(t *testing.T) {
 	a.runDir, a.stderr = dir, &stderr
 	steps := 0
 	err := a.request(ctx, "reset", false, func() {
-		if steps++; steps == 2 {
+		steps++
+		if steps == 2 {
 			complete()
 		}
 	})

@@ -76,7 +76,8 @@ func (c *stallingConn) Write(b []byte) (int, error) {
 	if *c.s.limit == 0 && c.s.accepted() {
 		*c.s.limit = c.sent
 	}
-	if c.sent++; *c.s.limit > 0 && c.sent > *c.s.limit {
+	c.sent++
+	if *c.s.limit > 0 && c.sent > *c.s.limit {
 		return len(b), nil
 	}
 	return c.Conn.Write(b)
