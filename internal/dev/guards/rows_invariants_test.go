@@ -1,0 +1,64 @@
+package guards
+
+// The checks behind the invariants that no other file lists. invariants_test.go says which row guards which invariant.
+var invariantGroups = []group{
+	{"commits", "internal/statedb", []row{
+		{"failed-sync", "commitLocked", "err = d.rewriteMeta()", skip, failedRewrite},
+		{"no-later-write", "Apply", "d.lost", "error(nil)", failedRewrite},
+		{"failure-is-reported", "Watch", "d.lost", "error(nil)", failedRewrite},
+	}},
+	{"own-oplog", "mesh", []row{
+		{"on-disk", "write", "err = w.o.Store.Apply(…", skip, "TestAppendIsAtomicAndDurable"},
+	}},
+	{"ring", "ipam", []row{
+		{"donor-is-owner", "step", "s.owner == g.From", "true", "TestRing"},
+		{"donor-is-author", "check", "f.By != cmp.Or(f.Grant.From, f.Grant.To)", "false", "TestGrantAuthorship"},
+		{"takeover-version", "check", "f.Grant.Takeover()", "false", "TestFactWireFormat"},
+		{"takeover-majority", "quorum", "len(e.voters)/2 + 1", "1", "TestTakeoverNeedsAMajority"},
+		{"owner-prevails", "stray", "!al.owns(e.Addr.Addr())", "false", "TestStray"},
+	}},
+	{"grants", "router/payload", []row{
+		{"signature-of-copy", "parseCopy", "e.Verify(key, id)", "nil", "TestGrantsRequireTheDonorsSignature"},
+	}},
+	{"space", "router/space", []row{
+		{"stale-grant", "mayGiveLocked", `doubt != ""`, "false", "TestSuspendMakesStateStale"},
+		{"stale-vote", "Propose", `sp.doubtLocked() != ""`, "false", "TestStaleHostDoesNotVote"},
+		{"stale-takeover", "RemovePeer", "sp.InDoubt()", "false", "TestRebootedHostOnlyAllocates"},
+	}},
+	{"peer-config", "peer", []row{
+		{"preshared-key", "Format", "c.PublicKey", "c.PresharedKey", "TestIdentityDoesNotPrintSecrets"},
+		{"private-key", "Format", "o.Interface", "o.PrivateKey.String()", "TestIdentityDoesNotPrintSecrets"},
+	}},
+	{"networks", "router/internal/networks", []row{
+		{"moved-network", "newVerdict", "a.Moved", "false", "TestRemovedHostReturns"},
+		{"other-network", "newVerdict", "v.excludes(network)", "false", "TestRestoredClientStaysDisconnected"},
+		{"default-network", "newVerdict", "enclosing >= 0", "false", "TestDefaultNetworkAndSubnetsStayApart"},
+		{"peer-disagrees", "refused", "disagrees || hasConflict", "false", "TestWhoIsRefused"},
+		{"peer-has-not-agreed", "refused", "strict && assigned", "false", "TestHostsThatDisagreeRefuseEachOther"},
+	}},
+	{"subnets", "router/internal/plan", []row{
+		{"outside-range", "planHost", "c.Covered = append(c.Covered, addr.Masked())", skip, "TestPlanLocal"},
+		{"refused", "planPeers", "without(allowed, in.Refused(h.ID))", "allowed", "TestPlanOmitsRefusedSubnets"},
+	}},
+	{"attach", "router/attach", []row{
+		{"on-disk", "commit", "if err := tx.file.Apply(…", skip, "TestReservationWriteFailureChangesNothing"},
+		{"stray-address", "Local", "s.Container == a.Key", "false", "TestStrayAddressIsLeftOut"},
+		{"moved-network", "checkNewAddress", "w.hasLeft(addr)", "false", "TestNewEndpointIsChecked"},
+		{"other-network", "checkNewAddress", "n.cs.o.CheckNetwork(…", "nil", "TestNewEndpointIsChecked"},
+	}},
+	{"host", "host", []row{
+		{"tunnel-route", "routes", "rs = append(rs, route{dst: p, dev: Tunnel…", skip, "TestTunnelIsAddedAndRemoved"},
+		{"attach-after-rules", "Attach", "h.Refusal().Holds(p.Key)", "false", "TestInvalidConfigIsARefusal"},
+	}},
+	{"client-changes", "router/internal/wgclients", []row{
+		{"refused-addition", "Add", "refusal.Stale", "false", "TestChangesWhileRulesAreRefused"},
+		{"refused-removal", "Remove", "refusal.Stale", "false", "TestChangesWhileRulesAreRefused"},
+	}},
+	{"route-changes", "router/internal/routes", []row{
+		{"refused-table", "checkEnforced", "refusal.Stale", "false", "TestChangesWhileRulesAreRefused"},
+		{"refused-route", "checkEnforced", "slices.Contains(refusal.Routes, prefix)", "false",
+			"TestChangesWhileRulesAreRefused"},
+	}},
+}
+
+const failedRewrite = "TestCommitOutcomeWhenSyncFails/meta,_and_its_rewrite" // as row.test
