@@ -45,7 +45,7 @@ func (w *writer) derived(t *Table, q *query, n *node, owner uint16) (some bool) 
 	var buf [4]netip.Prefix
 	usable := buf[:0]
 	for _, s := range q.subnets {
-		if t.ipv6.Local(s) && (q.tasks || !t.hasVirtualIP(n, s.Masked())) {
+		if t.derivesFor(q, n, s) {
 			usable = append(usable, s.Masked())
 		}
 	}
@@ -67,6 +67,11 @@ func (w *writer) derived(t *Table, q *query, n *node, owner uint16) (some bool) 
 		}
 	}
 	return some
+}
+
+// derivesFor reports whether a node may have derived AAAA records in the subnet of one of the client's addresses.
+func (t *Table) derivesFor(q *query, n *node, client netip.Prefix) bool {
+	return t.ipv6 != nil && t.ipv6.Local(client) && (q.tasks || !t.hasVirtualIP(n, client.Masked()))
 }
 
 // aaaa is record for an AAAA record. Unlike a conversion of addr to a string, it does not allocate.

@@ -47,7 +47,7 @@ func dualStackTable() *Table {
 func queryFrom(name string, qtype uint16, on ...Network) *query {
 	q, c := new(query), clientOn(on...)
 	q.of(new(miekg.Msg).SetQuestion(miekg.Fqdn(name), qtype), true)
-	q.subnets = c.Addrs
+	q.subnets, q.project, q.order = c.Addrs, c.Project, c.meshOrder()
 	q.networks, q.links = c.compile()
 	return q
 }

@@ -35,7 +35,7 @@ func (t *Table) findFor(q *query, n *node) found {
 		if f.node == nil {
 			f.node = t.withID(name)
 		}
-		return shortName(t.visible(q, f.node, q.subnetsFor(t, f.node), false))
+		return shortName(t.onBestNetworks(q, f.node, false))
 	}
 	if len(q.networks) == 0 {
 		return f
@@ -47,11 +47,16 @@ func (t *Table) findFor(q *query, n *node) found {
 	return f
 }
 
+// onBestNetworks is [Table.visible] for a name that does not select one of the client's networks.
+func (t *Table) onBestNetworks(q *query, n *node, containersOnly bool) *node {
+	view := t.visible(q, n, q.subnetsFor(t, n), containersOnly)
+	return t.oneAddressEach(q, view)
+}
+
 // findDotted resolves an alias that contains dots, and then NAME.NETWORK with ever longer network
 // names. name is in wire form without the root label.
 func (t *Table) findDotted(q *query, name []byte) found {
-	alias := t.inDomain(name)
-	if n := t.visible(q, alias, q.subnetsFor(t, alias), true); n != nil {
+	if n := t.onBestNetworks(q, t.inDomain(name), true); n != nil {
 		return shortName(n)
 	}
 	for i := range q.networks {

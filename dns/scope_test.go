@@ -143,7 +143,7 @@ func TestShortNames(t *testing.T) {
 			"auth.api A": fromUpstream, "web.net A": fromUpstream,
 		}},
 		{clientOn(front, back), map[string]string{
-			"web A": "10.40.1.1 10.40.2.1", "web.back.net A": "10.40.2.1", "auth.api.back.net A": fromUpstream,
+			"web A": "10.40.1.1", "web.back.net A": "10.40.2.1", "auth.api.back.net A": fromUpstream,
 		}},
 		{clientOn(other), map[string]string{"vault A": "10.40.3.2 secret.weft.local."}},
 		{clientOn(plain), map[string]string{"plain.weft A": "10.32.0.1", "web A": fromUpstream, "web.weft A": fromUpstream}},

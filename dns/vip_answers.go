@@ -144,7 +144,7 @@ func (t *Table) findFirst(q *query, n *node) found {
 		return f
 	}
 	whole := q.lower
-	q.lower = rest
+	q.lower, q.tasks = rest, true
 	service := t.findFor(q, t.names.get(rest))
 	q.lower = whole
 	q.tasks = service.node.balanced()

@@ -74,12 +74,16 @@ func (w world) named(from *netlab.Host, name, network string) (found []*replica)
 	return found
 }
 
-// resolve returns the addresses that NAME or NAME.NETWORK stands for in a container, sorted.
+// resolve returns the addresses that NAME or NAME.NETWORK stands for in a container, sorted. Each container has one, on
+// the first network in Docker's order, which is by name here.
 func (w world) resolve(from *replica, query string, ipv6 bool) (addrs []string) {
 	name, only, _ := strings.Cut(strings.TrimPrefix(query, "tasks."), ".")
-	for network := range from.addrs {
+	seen := map[*replica]bool{}
+	for _, network := range slices.Sorted(maps.Keys(from.addrs)) {
+		counts := only == network || (only == "" && w.counts(from, name, network))
 		for _, r := range w.named(from.host, name, network) {
-			if only == network || (only == "" && w.counts(from, name, network)) {
+			if counts && !seen[r] {
+				seen[r] = true
 				addrs = append(addrs, r.addr(network, ipv6).String())
 			}
 		}
@@ -88,15 +92,39 @@ func (w world) resolve(from *replica, query string, ipv6 bool) (addrs []string) 
 	return addrs
 }
 
-// counts reports whether a container's bare name is resolved on a network. If other containers have the name on its
-// project's network, one of them must have it on that network too.
+// counts reports whether a container's short name is resolved on a network, because it fits no other one better.
 func (w world) counts(from *replica, name, network string) bool {
-	own := networkOf(from.project)
-	if _, on := from.addrs[own]; !on {
-		return true
+	for other := range from.addrs {
+		if w.fit(from, name, other) > w.fit(from, name, network) {
+			return false
+		}
 	}
-	siblings := slices.DeleteFunc(w.named(from.host, name, own), func(r *replica) bool { return r.id == from.id })
-	return len(siblings) == 0 || slices.ContainsFunc(siblings, func(r *replica) bool { return r.hasName(name, network) })
+	return true
+}
+
+// fit is 2 if a name means only other containers of a container's project on a network. It is 1 if the name includes
+// them, or the network is the project's. If no container of the project has the name, those on its network stand in.
+func (w world) fit(from *replica, name, network string) int {
+	others := func(network string) []*replica {
+		return slices.DeleteFunc(w.named(from.host, name, network), func(r *replica) bool { return r.id == from.id })
+	}
+	isMember := func(r *replica) bool { return r.project != "" && r.project == from.project }
+	isStranger := func(r *replica) bool { return !isMember(r) }
+	home, anyMember := networkOf(from.project), false
+	for on := range from.addrs {
+		anyMember = anyMember || slices.ContainsFunc(others(on), isMember)
+	}
+	_, atHome := from.addrs[home]
+	standsIn := func(r *replica) bool { return atHome && !anyMember && r.hasName(name, home) }
+	switch found := others(network); {
+	case len(found) == 0:
+		return 0
+	case !slices.ContainsFunc(found, isStranger):
+		return 2
+	case network == home || slices.ContainsFunc(found, isMember) || slices.ContainsFunc(found, standsIn):
+		return 1
+	}
+	return 0
 }
 
 // rule returns the source that a container admits, as NAME.NETWORK, or "" if it admits all.

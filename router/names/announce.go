@@ -27,8 +27,10 @@ type announced struct {
 	static int
 
 	room    int            // how many entries the oplog had for names and claims
-	needed  int            // how many they would take without a cut
+	needed  int            // how much room avoids a cut
 	omitted map[string]int // see Names.Omitted
+	// omittedProjects counts the project records that are left out. They are not in omitted.
+	omittedProjects int
 	// needsEpoch is set if a cut has begun, changed or ended, and the result fits. That may replace more records than
 	// the current epoch has room for. It is guarded by Names.announcing.
 	needsEpoch bool
@@ -39,6 +41,11 @@ func (a *announced) free() int { return a.room - len(a.Names) - len(a.Claims) }
 
 // suits reports whether the same records would be chosen for an oplog with that much room.
 func (a *announced) suits(room int) bool { return room == a.room || a.needed <= min(room, a.room) }
+
+// hasSameCut reports whether both states omit as many records, of the same workloads.
+func (a *announced) hasSameCut(b *announced) bool {
+	return a.omittedProjects == b.omittedProjects && maps.Equal(a.omitted, b.omitted)
+}
 
 // Wake schedules an update of this host's records. It never blocks.
 func (nk *Names) Wake() {
@@ -255,8 +262,16 @@ func (nk *Names) announce() *announced {
 		room:   room,
 		needed: len(names) + len(claims),
 	}
+	projects, removed := cutProjects(names, room-len(claims))
+	if projects > 0 {
+		want.needed += headroom
+	}
+	want.omittedProjects = removed
 	want.omitted = cutExcess(names, room-len(claims))
-	if last != nil && !maps.Equal(last.omitted, want.omitted) {
+	if removed > 0 && (last == nil || last.omittedProjects == 0) {
+		nk.o.Log.Warn("this host's oplog is nearly full, so DNS no longer knows the Compose project of every container")
+	}
+	if last != nil && !last.hasSameCut(want) {
 		// Where a cut frees less than the headroom, the mesh's pause between the epochs of a full oplog applies.
 		want.needsEpoch = want.free() >= 0 && max(last.free(), want.free()) >= headroom
 	}
@@ -267,11 +282,13 @@ func (nk *Names) announce() *announced {
 // the mesh may hold its own. The mesh drops the last entries if they do not fit, so the most important come first.
 func (nk *Names) Base() []mesh.Draft {
 	want := nk.wanted.Load()
-	ports, names := partition(slices.Collect(maps.Keys(want.Names)), isUnlabelledPort)
+	projects, names := partition(slices.Collect(maps.Keys(want.Names)), isProjectRecord)
+	ports, names := partition(names, isUnlabelledPort)
 	first, namesErr := nameDrafts(nil, names)
-	last, portsErr := nameDrafts(nil, ports)
-	if err := errors.Join(namesErr, portsErr); err != nil {
+	second, portsErr := nameDrafts(nil, ports)
+	last, projectsErr := nameDrafts(nil, projects)
+	if err := errors.Join(namesErr, portsErr, projectsErr); err != nil {
 		nk.o.Log.Error("cannot encode DNS records for the oplog snapshot", "err", err)
 	}
-	return slices.Concat(claimDrafts(nil, want.Claims), first, last)
+	return slices.Concat(claimDrafts(nil, want.Claims), first, second, last)
 }

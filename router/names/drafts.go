@@ -55,8 +55,8 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 			tenant[k.Addr] = k.Container
 		}
 	}
-	marks, names := partition(announced, payload.NameKey.IsMark)
-	gone, withdrawn := partition(withdrawn, payload.NameKey.IsMark)
+	marks, names := partition(announced, isMetadata)
+	gone, withdrawn := partition(withdrawn, isMetadata)
 	var first, last []payload.NameKey
 	for _, k := range withdrawn {
 		rekeyed := static[payload.NameKey{Name: k.Name, Addr: k.Addr, Container: k.Owner()}]
@@ -73,6 +73,8 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 	add(payload.Delete, gone)
 	return ds, errors.Join(errs...)
 }
+
+func isMetadata(k payload.NameKey) bool { return k.IsMark() || isProjectRecord(k) }
 
 // partition splits ks into the keys that satisfy which and the rest.
 func partition(ks []payload.NameKey, which func(payload.NameKey) bool) (yes, no []payload.NameKey) {

@@ -17,6 +17,31 @@ const (
 	minShare = 32
 )
 
+// isProjectRecord reports whether k announces a container's Compose project.
+func isProjectRecord(k payload.NameKey) bool {
+	return k.Type == payload.TypeTXT && strings.HasPrefix(k.Name, dns.ProjectName(k.Container)+".")
+}
+
+// cutProjects removes as many project records from names as is necessary to leave headroom entries free, so that they
+// neither displace nor delay any other entry. It returns how many there were, and how many it has removed.
+func cutProjects(names map[payload.NameKey]bool, room int) (all, removed int) {
+	var records []payload.NameKey
+	for k := range names {
+		if isProjectRecord(k) {
+			records = append(records, k)
+		}
+	}
+	removed = min(len(records), len(names)+headroom-room)
+	if removed <= 0 {
+		return len(records), 0
+	}
+	slices.SortFunc(records, payload.NameKey.Compare)
+	for _, k := range records[:removed] {
+		delete(names, k)
+	}
+	return len(records), removed
+}
+
 // cutExcess removes records from names if there are more than room, until headroom entries are free or only small
 // workloads remain. It cuts the largest workloads to an equal share, and returns how many records each has lost. It
 // never removes static records, or the marks of subnets and health.

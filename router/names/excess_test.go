@@ -122,16 +122,63 @@ func TestCutFollowsRoom(t *testing.T) {
 	}
 }
 
+func projectRecordOf(i int) payload.NameKey {
+	id := numbered(i).Container
+	return payload.NameKey{Container: id, Name: dns.ProjectName(id) + ".weft.local.", Type: payload.TypeTXT, Data: dns.ProjectMark + "shop"}
+}
+
+// Project records use only the room that nothing else needs, and leave the headroom free.
+func TestProjectRecordsYield(t *testing.T) {
+	const projects = 50
+	r := newAnnouncer(t)
+	others := 0
+	r.o.OtherEntries = func() int { return others }
+	r.run(true)
+	var records []payload.NameKey
+	for i := range projects {
+		records = append(records, numbered(i), projectRecordOf(i))
+	}
+	spare := r.announce().room - projects
+	r.run(true, records...)
+	for _, c := range []struct{ free, kept int }{
+		{headroom + projects, projects}, {headroom + projects - 1, projects - 1}, {headroom, 0}, {0, 0}, {spare, projects},
+	} {
+		others = spare - c.free
+		if err := errors.Join(r.Announce()...); err != nil {
+			t.Fatal(err)
+		}
+		kept, names := partition(slices.Collect(maps.Keys(r.wanted.Load().Names)), isProjectRecord)
+		if len(kept) != c.kept || len(names) != projects || len(r.Omitted()) > 0 {
+			t.Errorf("with room for %d: %d project records and %d names, omitted %v; want %d and %d",
+				c.free, len(kept), len(names), r.Omitted(), c.kept, projects)
+		}
+	}
+}
+
+// Otherwise another host would briefly take the container for a stranger.
+func TestProjectRecordPrecedesNames(t *testing.T) {
+	records := []payload.NameKey{{Container: numbered(1).Container, Name: "0.weft.local.", Addr: gateway}, projectRecordOf(1)}
+	announced, _ := nameDrafts(nil, records)
+	withdrawn, _ := nameDrafts([]payload.NameKey{numbered(1), projectRecordOf(1)}, nil)
+	for _, d := range []mesh.Draft{announced[0], withdrawn[1]} {
+		if _, k, _ := payload.ParseName(d.Payload); k != records[1] {
+			t.Errorf("got %v, want the project's record first to come and last to go", k)
+		}
+	}
+}
+
 func TestSnapshotOrder(t *testing.T) {
 	r := newAnnouncer(t)
-	r.run(true, slices.Concat(workloadRecords(1, 0, 1), workloadRecords(2, 0, 0))...)
+	r.run(true, slices.Concat(workloadRecords(1, 0, 1), workloadRecords(2, 0, 0), []payload.NameKey{projectRecordOf(1)})...)
 	want := r.announce()
 	want.Claims = map[netip.Prefix]bool{pfx("192.168.7.1/24"): true}
 	r.wanted.Store(want)
 	base := r.Base()
 	_, second, _ := payload.ParseName(base[1].Payload)
+	_, port, _ := payload.ParseName(base[len(base)-2].Payload)
 	_, last, _ := payload.ParseName(base[len(base)-1].Payload)
-	if base[0].Kind != mesh.KindClaim || !second.IsMark() || last.Port != 1 {
-		t.Errorf("got kind %d, then %v, and last %v; want a claim, a mark and the unlabelled port", base[0].Kind, second, last)
+	if base[0].Kind != mesh.KindClaim || !second.IsMark() || port.Port != 1 || !isProjectRecord(last) {
+		t.Errorf("got kind %d, then %v, and last %v and %v; want a claim, a mark, the unlabelled port and the project",
+			base[0].Kind, second, port, last)
 	}
 }

@@ -31,6 +31,9 @@ func (nk *Names) Report() *report.DNS {
 	all := nk.zone.all()
 	isCanonical := canonical(all)
 	for _, n := range withoutMarkers(all) {
+		if isProjectRecord(n.NameKey) {
+			continue
+		}
 		var check health.Status
 		if n.Host == nk.o.Self && n.Owner() == "" {
 			check = checks[checkTarget(n.NameKey)]

@@ -24,6 +24,11 @@ type clientNetwork struct {
 	containers map[string][]string // the short IDs of those that have each name there
 }
 
+// hasOnly reports whether all containers that have a name on the network are among these.
+func (n clientNetwork) hasOnly(ids map[string]bool, name string) bool {
+	return !slices.ContainsFunc(n.containers[name], func(id string) bool { return !ids[id] })
+}
+
 // has reports whether an address is on the network, or is one of its virtual IPs.
 func (n clientNetwork) has(a netip.Addr) bool {
 	return n.subnet.IsValid() && (n.subnet.Contains(a) || host.Mirror(n.subnet).Contains(a))
@@ -52,7 +57,8 @@ func (s *Service) sharedNames(ctx context.Context, c doctor.Container, self dock
 		networks = append(networks, on)
 	}
 	resolve := func(name string) []netip.Addr { return s.o.Containers.Resolve(ctx, client, name) }
-	choices := ambiguousNames(networks, resolve)
+	members := projectMembers(self, s.o.Directory().Table, local)
+	choices := ambiguousNames(networks, members, resolve)
 	if len(choices) == 0 {
 		return nil
 	}
@@ -65,6 +71,28 @@ func (s *Service) sharedNames(ctx context.Context, c doctor.Container, self dock
 }
 
 func shortID(c docker.Container) string { return fmt.Sprintf("%.12s", c.ID) }
+
+// projectMembers returns the short IDs of the containers in the Compose project of self, from the mesh's records and
+// from local containers.
+func projectMembers(self docker.Container, t *dns.Table, local []docker.Container) map[string]bool {
+	const label = "com.docker.compose.project"
+	project := self.Labels[label]
+	if project == "" {
+		return nil
+	}
+	members := map[string]bool{}
+	for _, r := range t.Records() {
+		if r.Text == dns.ProjectMark+project && r.Name == dns.ProjectName(r.Owner)+"."+t.Domain() {
+			members[r.Owner] = true
+		}
+	}
+	for _, c := range local {
+		if c.Labels[label] == project {
+			members[shortID(c)] = true
+		}
+	}
+	return members
+}
 
 // meshNames returns the containers in a subnet of the mesh, by name.
 func meshNames(t *dns.Table, subnet netip.Prefix) map[string][]string {
@@ -95,24 +123,31 @@ func dockerNames(all []docker.Container, networkID string) map[string][]string {
 	return names
 }
 
-// ambiguousNames lists the ambiguous names of a container, as in "app (app.proxy or app.wiki_default)". resolve returns
-// what DNS answers there, so that only package dns has the rule for Compose projects.
-func ambiguousNames(networks []clientNetwork, resolve func(name string) []netip.Addr) (out []string) {
+// ambiguousNames lists the ambiguous names of a container, as in "app (app.proxy or app.wiki_default)". members are the
+// containers of its project. resolve returns what DNS answers there, so that only package dns has the rule.
+func ambiguousNames(networks []clientNetwork, members map[string]bool, resolve func(string) []netip.Addr) []string {
+	var out []string
 	all := map[string][]string{}
 	for _, n := range networks {
 		maps.Copy(all, n.containers)
 	}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		var found, own []clientNetwork
+		var found, own, inProject []clientNetwork
 		var choices []string
 		for _, n := range networks {
 			if len(n.containers[name]) == 0 {
 				continue
 			}
 			found, choices = append(found, n), append(choices, name+"."+n.name)
-			if n.inProject {
+			if n.hasOnly(members, name) {
 				own = append(own, n)
 			}
+			if n.inProject {
+				inProject = append(inProject, n)
+			}
+		}
+		if len(own) == 0 { // the project's containers may lack its label, or run on an older host
+			own = inProject
 		}
 		if agree(found, name) {
 			continue

@@ -9,6 +9,7 @@ import (
 func TestAmbiguousNames(t *testing.T) {
 	const advice = "app (app.proxy or app.wiki_default)"
 	const home, away = "10.40.1.2", "10.40.2.2"
+	members := map[string]bool{"member": true, "replica": true} // own has no label
 	for name, c := range map[string]struct {
 		inProject        int // how many of the two networks are
 		onFirst, onProxy string
@@ -21,6 +22,12 @@ func TestAmbiguousNames(t *testing.T) {
 		"only a stranger":                   {1, "", "stranger", away, ""},
 		"an internal bridge loses":          {1, "own", "stranger", away, advice},
 		"the project shares its network":    {2, "own", "stranger", home, advice},
+		"a member on a shared network":      {2, "member", "stranger", home, ""},
+		"a member on an external network":   {0, "member", "stranger", home, ""},
+		"a member on both, and a stranger":  {1, "member", "member stranger", home, ""},
+		"a stranger on the own network":     {1, "stranger", "member", away, ""},
+		"a stranger hides a member":         {1, "stranger", "member", home, advice},
+		"a member on each":                  {1, "member", "replica", home + " " + away, advice},
 		"no answer":                         {1, "own", "stranger", "", advice},
 		"without Compose":                   {0, "own", "stranger", home, advice},
 	} {
@@ -34,7 +41,7 @@ func TestAmbiguousNames(t *testing.T) {
 			}
 			return addrs
 		}
-		if got := strings.Join(ambiguousNames(networks, resolve), ", "); got != c.want {
+		if got := strings.Join(ambiguousNames(networks, members, resolve), ", "); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
 		}
 	}
