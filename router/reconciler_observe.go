@@ -47,6 +47,7 @@ func (r *reconciler) observe() *view {
 		}
 	}
 	v.members = v.membersOf(v.State)
+	v.Folded.Claims = v.claimsOfMembers()
 	v.Directory = r.observeDirectory(v)
 	v.inputs = r.meshInputs(v, largest)
 	v.meshPlan = plan.ForMesh(v.inputs)
@@ -59,6 +60,15 @@ func (r *reconciler) observe() *view {
 	r.tunnels.Plan(v.Plan.Peers, v.Plan.KeyDisputes)
 	r.tunnels.PlanClients(r.clientGate.keep(v.Plan.Clients.Peers, r.tunnels.PeerStatus))
 	return v
+}
+
+// claimsOfMembers returns the static IPs outside the range without those of former members, whose addresses may have
+// moved to another host. A removed host's claims count again as soon as it is back.
+func (v *view) claimsOfMembers() []payload.Claim {
+	return slices.DeleteFunc(slices.Clone(v.Folded.Claims), func(c payload.Claim) bool {
+		h, known := v.State.Host(c.Host)
+		return known && !h.Self && v.isFormerMember(h)
+	})
 }
 
 // observeLocal is observe for a change of this host's containers. It takes the mesh as it was last observed, unless

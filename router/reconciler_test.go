@@ -2,9 +2,12 @@ package router
 
 import (
 	"errors"
+	"slices"
 	"testing"
 
+	"weft/ipam"
 	"weft/mesh"
+	"weft/peer"
 	"weft/router/payload"
 )
 
@@ -32,5 +35,38 @@ func TestObserveLocal(t *testing.T) {
 	}
 	if r.reconciler.observe().State != r.mesh.State() {
 		t.Error("observe has not read the newest state")
+	}
+}
+
+// The lowest peer ID wins a disputed static IP, so a former member must not take part.
+func TestClaimsOfFormerMembers(t *testing.T) {
+	self, other := peer.ID{2}, peer.ID{1}
+	seed := ipam.Fact{By: ipam.Owner(self), Kind: ipam.FactGrant, Grant: ipam.Seed(pfx("10.32.0.0/12"), ipam.Owner(self))}
+	ledger := func(facts ...ipam.Fact) *ipam.Ledger {
+		return ipam.NewLedger(seed.By, seed.By, seed.Grant.Prefix, facts)
+	}
+	removal := ledger(seed).Force(ipam.Owner(other))
+	for name, tt := range map[string]struct {
+		facts    []ipam.Fact
+		liveness mesh.Liveness
+		want     []peer.ID
+	}{
+		"switched off":     {[]ipam.Fact{seed}, mesh.Left, []peer.ID{other, self}},
+		"removed":          {[]ipam.Fact{seed, removal}, mesh.Left, []peer.ID{self}},
+		"removed and back": {[]ipam.Fact{seed, removal}, mesh.Alive, []peer.ID{other, self}},
+		"evicted":          {[]ipam.Fact{seed}, mesh.Evicted, []peer.ID{self}},
+	} {
+		v := view{
+			State:  &mesh.State{Self: self, Hosts: []mesh.Host{{ID: other, Liveness: tt.liveness}, {ID: self, Self: true}}},
+			Ledger: ledger(tt.facts...),
+			Folded: payload.Folded{Claims: []payload.Claim{{Addr: pfx("192.168.77.5/24"), Host: other}, {Addr: pfx("192.168.77.5/24"), Host: self}}},
+		}
+		var got []peer.ID
+		for _, c := range v.claimsOfMembers() {
+			got = append(got, c.Host)
+		}
+		if !slices.Equal(got, tt.want) {
+			t.Errorf("%s: the claims of %v count, want those of %v", name, got, tt.want)
+		}
 	}
 }
