@@ -10,6 +10,7 @@ import (
 	"weft/peer"
 	"weft/router/internal/dnsapi"
 	"weft/router/internal/guard"
+	"weft/router/internal/membership"
 	"weft/router/page"
 	"weft/router/report"
 )
@@ -144,6 +145,9 @@ func (h *handlers) postConnect(ctx context.Context, q *api.Request) (any, error)
 		return routerclient.Restarting{Restarting: true}, nil
 	}
 	err := h.joiner.changeTargets(h.mesh.Connect(req.Targets, req.Replace))
+	if err == nil {
+		err = membership.SaveChosen(h.db, req.Targets)
+	}
 	if err != nil || q.Query("wait") != "true" {
 		return nil, err
 	}

@@ -58,6 +58,8 @@ type Membership struct {
 	Init     string   // Options.Init, or its stored value
 
 	RecoveryErr error // why an existing recovery file is of no use
+
+	chosen []string // the Targets that the operator has named
 }
 
 // ErrNothingToResume is returned by Resolve for Options.Resume on a host that has neither a mesh nor peers to join.
@@ -95,9 +97,7 @@ func Resolve(o Options, db Store, crashed bool) (Membership, error) {
 	}
 	m.Targets = uniqueTargets(m.Targets)
 	if len(o.Targets) == 0 {
-		if m.Named, err = loadList(s.values, keyNamed); err != nil {
-			return m, err
-		}
+		m.Named = s.named
 	}
 	if host.isLost() || host == damagedMember {
 		m.Named = nil // never recreate the mesh that it belonged to
@@ -113,6 +113,7 @@ func Resolve(o Options, db Store, crashed bool) (Membership, error) {
 			m.recoverFrom(s.recovery, o)
 		}
 	}
+	m.limitTargets(o, slices.Concat(s.chosen, s.named))
 	err = m.decide(o, host, s.secret, given)
 	return m, err
 }

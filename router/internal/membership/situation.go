@@ -32,6 +32,8 @@ type saved struct {
 	secret   secret.Secret // zero: there is no token file
 	founding mesh.Founding // zero unless the host is a member
 	targets  []string
+	named    []string          // see Membership.Named
+	chosen   []string          // see keyChosen
 	values   map[string][]byte // the whole bucket
 
 	recovery    recovery // read only if there is a secret without mesh parameters
@@ -52,6 +54,12 @@ func load(dir string, db Store) (s saved, err error) {
 		return s, err
 	}
 	if s.targets, err = loadList(s.values, keyTargets); err != nil {
+		return s, err
+	}
+	if s.named, err = loadList(s.values, keyNamed); err != nil {
+		return s, err
+	}
+	if s.chosen, err = loadList(s.values, keyChosen); err != nil {
 		return s, err
 	}
 	if s.secret.IsZero() {

@@ -11,6 +11,7 @@ const (
 	keyFounding = "founding"
 	keyTargets  = "targets"
 	keyNamed    = "named"
+	keyChosen   = "chosen" // the targets that the operator has named, at any launch or with `weft connect`
 	keyInit     = "init"
 
 	bucket = "router"
@@ -51,7 +52,11 @@ func (m Membership) Commit(dir string, db Store) error {
 	if err != nil {
 		return err
 	}
-	put[keyTargets], put[keyNamed], put[keyInit] = t, n, []byte(m.Init)
+	c, err := json.Marshal(m.chosen)
+	if err != nil {
+		return err
+	}
+	put[keyTargets], put[keyNamed], put[keyChosen], put[keyInit] = t, n, c, []byte(m.Init)
 	var del []string
 	if m.Founding.IsZero() {
 		del = []string{keyFounding}
@@ -97,7 +102,7 @@ func Abandon(db Store, named []string) error {
 
 // Forget removes what Commit has written.
 func Forget(dir string, db Store) error {
-	if err := db.Apply(bucket, nil, []string{keyTargets, keyNamed, keyFounding, keyInit}); err != nil {
+	if err := db.Apply(bucket, nil, []string{keyTargets, keyNamed, keyChosen, keyFounding, keyInit}); err != nil {
 		return err
 	}
 	return RemoveToken(dir)
