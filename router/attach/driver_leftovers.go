@@ -1,0 +1,91 @@
+package attach
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"time"
+
+	"weft/docker"
+)
+
+// watchLeftovers runs releaseLeftovers whenever Docker's networks have been listed, and retries at intervals, until ctx
+// is canceled.
+func (n *Networks) watchLeftovers(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-n.synced:
+		case <-time.After(sweepInterval):
+		}
+		if err := n.releaseLeftovers(ctx); err != nil && ctx.Err() == nil {
+			n.cs.o.Log.Warn("failed to release the addresses of removed networks; retrying", "err", err)
+		}
+	}
+}
+
+// releaseLeftovers releases the addresses that stopped containers have on removed networks, because each would keep its
+// subnet in use. Some Docker releases can start such a container on a new network of the same name. It then gets a new
+// address, and keeps its access rules: see keptRules.
+func (n *Networks) releaseLeftovers(ctx context.Context) error {
+	leftovers := n.findLeftovers()
+	if len(leftovers) == 0 {
+		return nil
+	}
+	// A missing record proves nothing, because the state file may have been lost.
+	ask, cancel := context.WithTimeout(ctx, dockerTimeout)
+	defer cancel()
+	listed, err := n.cs.o.Docker.NetworkConfigs(ask, "")
+	if len(listed) == 0 { // a working Docker lists at least its predefined networks
+		return err
+	}
+	for _, l := range leftovers {
+		exists := slices.ContainsFunc(listed, func(c docker.NetworkConfig) bool { return c.ID == l.network })
+		if exists || ctx.Err() != nil {
+			continue
+		}
+		if err := n.releaseLeftover(l); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// leftover is a stopped container's endpoint on a network that this host does not know, or knows as removed.
+type leftover struct{ container, network string }
+
+// findLeftovers returns none while Docker does not respond. It omits addresses of the default subnet, which is always
+// in use, so a container keeps its address on the network "weft" when that is recreated after a prune.
+func (n *Networks) findLeftovers() (found []leftover) {
+	usual := n.cs.o.Space.DefaultSubnet()
+	if !usual.IsValid() || !n.EngineAnswers() {
+		return nil
+	}
+	networks := n.store.allNetworks()
+	for _, a := range n.store.all() {
+		for _, e := range a.Networks {
+			w, known := networks[e.Network]
+			removed := !known || !w.live()
+			inDefault := usual.Contains(e.Addr) && slices.Contains(a.Addrs, netip.PrefixFrom(e.Addr, usual.Bits()))
+			if removed && !inDefault && !a.running {
+				found = append(found, leftover{a.Key, e.Network})
+			}
+		}
+	}
+	return found
+}
+
+// releaseLeftover takes a container off a removed network, unless it is busy or has started since it was found.
+func (n *Networks) releaseLeftover(l leftover) error {
+	unlock, ok := n.cs.ops.Try(l.container)
+	if !ok {
+		return nil
+	}
+	defer unlock()
+	a := n.store.get(l.container)
+	if a == nil || sameNamespace(a) {
+		return nil
+	}
+	return n.remain(a, func(e endpoint) bool { return e.Network != l.network })
+}
