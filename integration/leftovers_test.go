@@ -1,0 +1,49 @@
+package integration
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"weft/internal/netlab"
+)
+
+// Exited containers fill a network, and then outlive it.
+func TestLeftovers(t *testing.T) {
+	netlab.Require(t, "root", "docker", "busybox")
+	h := withNetwork(t, newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1"))[0]
+	create := func() {
+		docker(t, h, "network", "create", "-d", "weft", "--ipam-driver", "weft", "--internal", "--subnet", "10.32.9.0/27", "jobs")
+	}
+	create()
+	docker(t, h, "run", "-d", "--stop-timeout", "0", "--name", "web", "--network", "jobs", "busybox", "sleep", "1000")
+	do(t, h, "attach", "--allow", "10.32.9.0/27:80", "web")
+	docker(t, h, "stop", "web")
+	docker(t, h, "network", "rm", "jobs")
+	eventually(t, 30*time.Second, "the address is released", func() error {
+		if out := do(t, h, "report", "-f", "{{.Attachments}}"); strings.Contains(out, "10.32.9.") {
+			return errors.New(out)
+		}
+		return nil
+	})
+
+	create()
+	if _, err := h.Docker("start", "web"); err != nil { // only some releases find the new network by its name
+		repair(t, h, "networks", "stopped container web cannot start", "")
+		docker(t, h, "start", "web")
+	}
+	says(t, h, 10*time.Second, []string{"report", "-f", "{{json .Attachments}}"}, "10.32.9.", "10.32.9.0/27:80")
+
+	for range 26 { // with web, 90% of 30 addresses
+		docker(t, h, "run", "--network", "jobs", "busybox", "true")
+	}
+	command := hintFor(t, h, "weft status", "stopped containers on this host keep 26", "docker container prune")
+	sh(t, h, "echo y | "+command)
+	eventually(t, 30*time.Second, "the warning ends", func() error {
+		if out := do(t, h, "status"); strings.Contains(out, "docker container prune") {
+			return errors.New(out)
+		}
+		return nil
+	})
+}
