@@ -9,7 +9,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// Exited containers fill a network, and then outlive it.
+// A stopped container loses its address with its network, but not its access rules.
 func TestLeftovers(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	h := withNetwork(t, newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1"))[0]
@@ -34,16 +34,4 @@ func TestLeftovers(t *testing.T) {
 		docker(t, h, "start", "web")
 	}
 	says(t, h, 10*time.Second, []string{"report", "-f", "{{json .Attachments}}"}, "10.32.9.", "10.32.9.0/27:80")
-
-	for range 26 { // with web, 90% of 30 addresses
-		docker(t, h, "run", "--network", "jobs", "busybox", "true")
-	}
-	command := hintFor(t, h, "weft status", "stopped containers on this host keep 26", "docker container prune")
-	sh(t, h, "echo y | "+command)
-	eventually(t, 30*time.Second, "the warning ends", func() error {
-		if out := do(t, h, "status"); strings.Contains(out, "docker container prune") {
-			return errors.New(out)
-		}
-		return nil
-	})
 }

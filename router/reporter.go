@@ -53,7 +53,6 @@ func (r *reporter) Report() report.Report {
 	rep.Node = nodeReport(v)
 	rep.Catalog = r.catalog.Report()
 	r.addNotices(&rep.Router, v, st)
-	rep.Router.AddNotices(r.containers.Networks().FillingNotices(r.holders.Count)...)
 	rep.Router.OmitSymptoms()
 	for m, ids := range r.multicast.Groups() {
 		g := report.Group{Subnet: m.Subnet, Group: m.Group}

@@ -136,18 +136,6 @@ func (r *Registry) Update(in Inputs) {
 	}
 }
 
-// Count returns how many addresses in a prefix have a holder, on any host.
-func (r *Registry) Count(in netip.Prefix) (count int) {
-	r.flows.mu.Lock()
-	defer r.flows.mu.Unlock()
-	for a := range r.held {
-		if in.Contains(a) {
-			count++
-		}
-	}
-	return count
-}
-
 func (l *hostLog) holder(a netip.Addr) (h payload.Holder, listed bool) {
 	if l != nil {
 		h, listed = l.holders[a]

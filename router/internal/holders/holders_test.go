@@ -191,17 +191,3 @@ func TestPodsAreSelectedByTheirOwnAttachment(t *testing.T) {
 	w.in.State.Hosts[1].Record.Ext = nil
 	expect("a downgraded host", "1.2", "1.3", "2.1")
 }
-
-func TestCountIncludesOtherHosts(t *testing.T) {
-	w := newWorld(t)
-	w.local = []payload.Holder{holder("0.1", "a", "")}
-	w.write(1, payload.Set, holder("1.1", "b", ""))
-	w.write(1, payload.Set, holder("1.2", "released", ""))
-	w.write(2, payload.Set, holder("2.1", "outside", ""))
-	w.update()
-	w.write(1, payload.Delete, holder("1.2", "released", ""))
-	w.update()
-	if got := w.r.Count(netip.MustParsePrefix("10.32.0.0/23")); got != 2 {
-		t.Errorf("Count = %d, want 2", got)
-	}
-}
