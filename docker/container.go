@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/moby/moby/api/types/container"
 	"github.com/moby/moby/client"
@@ -40,6 +41,8 @@ type Container struct {
 
 	Restarts   bool   // it has a restart policy
 	StartError string // why its last start has failed; empty if it has not
+
+	Created time.Time // zero if Docker does not report it
 }
 
 // Network is a container's connection to a network.
@@ -129,6 +132,7 @@ func fromInspect(r client.ContainerInspectResult) Container {
 		HostsPath:  in.HostsPath,
 		ResolvPath: in.ResolvConfPath,
 	}
+	c.Created, _ = time.Parse(time.RFC3339Nano, in.Created)
 	if in.State != nil && in.State.Running && in.State.Pid > 0 { // a restarting container is Running without a process
 		c.Running, c.PID, c.Lifecycle = true, in.State.Pid, lifecycleOf(in)
 		c.Unhealthy = in.State.Health != nil && in.State.Health.Status == container.Unhealthy

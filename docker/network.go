@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/containerd/errdefs"
 	"github.com/moby/moby/api/types/container"
@@ -93,6 +94,8 @@ type NetworkConfig struct {
 	Options  map[string]string // driver options
 	IPv6     bool              // created with --ipv6
 	Range    netip.Prefix      // IPv4, from --ip-range; invalid for the whole subnet
+	Project  string            // the Compose project that created it; may be empty
+	Created  time.Time
 }
 
 // Networks returns all networks with that driver. Errors: ErrUnavailable.
@@ -118,6 +121,8 @@ func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []Net
 				Driver:        n.Driver,
 				Options:       n.Options,
 				IPv6:          n.EnableIPv6,
+				Project:       n.Labels[projectLabel],
+				Created:       n.Created,
 			}
 			for _, conf := range n.IPAM.Config {
 				if conf.Subnet.Addr().Is4() {

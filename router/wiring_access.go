@@ -9,6 +9,7 @@ import (
 	"weft/peer"
 	"weft/router/attach"
 	"weft/router/doctor"
+	"weft/router/internal/compose"
 	"weft/router/internal/guard"
 	"weft/router/internal/policy"
 )
@@ -29,6 +30,9 @@ func (w *wiring) newGuard() *guard.Guard {
 		}
 		owner := peer.ID(v.Ring.Owner(a))
 		return owner, !owner.IsZero() && prefixes.AnyContains(w.networks.Refused(owner), a)
+	}
+	bridgeHint := func(ctx context.Context, container string) string {
+		return compose.BridgeHint(ctx, w.docker, container)
 	}
 	return guard.New(guard.Options{
 		Self:          w.id.ID(),
@@ -51,6 +55,7 @@ func (w *wiring) newGuard() *guard.Guard {
 		Service:       service,
 		DockerAnswers: w.containers.Networks().EngineAnswers,
 		Resolve:       attach.Examiner{Containers: w.containers}.Resolve,
+		BridgeHint:    bridgeHint,
 	})
 }
 

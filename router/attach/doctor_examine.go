@@ -15,6 +15,7 @@ import (
 	"weft/host"
 	"weft/internal/shell"
 	"weft/router/doctor"
+	"weft/router/internal/compose"
 )
 
 // Examiner tests containers for `weft doctor`.
@@ -79,7 +80,9 @@ func (cs Examiner) DiagnoseUnattached(ctx context.Context, name string, peers []
 	}
 	a := cs.store.get(t.Key)
 	if a == nil {
-		return doctor.Container{Name: name, Problem: "is not on the mesh", Try: "weft attach " + name}, true
+		// `weft attach` would open a Compose service to the shared network, and give it no service name.
+		try := cmp.Or(compose.BridgeHint(ctx, cs.o.Docker, t.Key), "weft attach "+name)
+		return doctor.Container{Name: name, Problem: "is not on the mesh", Try: try}, true
 	}
 	if own, err := host.NetNSID(pidNetNS(self.PID)); err == nil && own != t.NSID {
 		problem := "lost its network when " + t.Name + ", whose network namespace it shares, was restarted"

@@ -24,6 +24,7 @@ import (
 	"weft/peer"
 	"weft/router/attach"
 	"weft/router/doctor"
+	"weft/router/internal/compose"
 	"weft/router/report"
 )
 
@@ -384,6 +385,7 @@ func (s *Service) examineContainer(ctx context.Context, c doctor.Container, ofHo
 	defer cancel()
 	self, _ := s.o.Docker.Inspect(ask, cmp.Or(c.Owner, c.Name)) // another check reports that Docker does not answer
 	results = append(results, s.sharedNames(ask, c, self)...)
+	results = append(results, compose.LostName(ask, s.o.Docker, attach.Driver, self)...)
 	results = append(results, meshOnlyPorts(c, s.o.Containers.MeshOnlyPorts(self))...)
 	return append(results, s.o.Published(ctx, cmp.Or(c.Owner, c.Name))...)
 }

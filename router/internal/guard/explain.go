@@ -71,11 +71,11 @@ func (g *Guard) explain(ctx context.Context, source, target string) ([]doctor.Re
 	}
 	p, st := g.plan.Load(), g.o.State()
 	if c.sources, err = g.sourceEnds(ctx, p, st, c.source); err != nil {
-		return nil, err
+		return nil, g.withBridgeHint(ctx, p, c, err)
 	}
 	targets, err := g.targetEnds(p, st, c)
 	if err != nil {
-		return nil, err
+		return nil, g.withBridgeHint(ctx, p, c, err)
 	}
 	if answers := g.answersFor(ctx, c); len(answers) > 0 {
 		targets = slices.DeleteFunc(targets, func(t end) bool { return !slices.ContainsFunc(answers, t.isBeside) })

@@ -70,6 +70,8 @@ type sourceDetails struct {
 	Egress, Ingress [2]policyEffect
 	// Exit is what becomes of its connection to a target outside the mesh, unless that is up to Egress or Service.
 	Exit doctor.Result `json:",omitzero"`
+	// BridgeHint is Options.BridgeHint, if no source on this host shares a subnet with the target. Release 0.9.0 omits it.
+	BridgeHint string `json:",omitempty"`
 }
 
 // policyEffect is how the network policies of a pod judge a connection. It is zero if none isolates the pod.
@@ -137,6 +139,7 @@ func (g *Guard) judge(ctx context.Context, p *plan, q query) verdict {
 		v.Sources[i].Refused = refusesSource || refusesTarget
 	}
 	g.judgeRoutes(q, &v)
+	g.judgeBridges(ctx, p, q, &v)
 	if g.o.Host == nil {
 		return v
 	}

@@ -1,0 +1,116 @@
+// Package compose recognizes Compose projects that are only partly converted to weft networks, for `weft doctor`.
+// It only reads from Docker, and finds nothing if Docker does not answer.
+package compose
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"weft/docker"
+	"weft/internal/shell"
+	"weft/router/doctor"
+)
+
+const (
+	labelProject = "com.docker.compose.project"
+	labelService = "com.docker.compose.service"
+	labelHook    = "com.docker.compose.hook"
+	// labelOneOff is "True" or "False" on Compose's containers. Unlike the first two, it is not on the images that
+	// Compose builds, from which `docker run` would inherit it.
+	labelOneOff = "com.docker.compose.oneoff"
+)
+
+// dockerTimeout limits the requests for one finding.
+const dockerTimeout = 2 * time.Second
+
+// BridgeHint says how to convert the bridge networks of a Compose container, which is given by name or ID. It returns
+// "" for other containers, and for those that have no such network.
+func BridgeHint(ctx context.Context, engine *docker.Client, container string) string {
+	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
+	defer cancel()
+	c, _ := engine.Target(ctx, container)
+	if c.Labels[labelOneOff] == "" {
+		return ""
+	}
+	bridges, _ := engine.NetworkConfigs(ctx, "bridge")
+	return bridgeHint(c, bridges)
+}
+
+func bridgeHint(c docker.Container, bridges []docker.NetworkConfig) string {
+	var steps []string
+	for _, n := range bridges {
+		_, connected := endpointOn(c, n)
+		if connected && n.Name != "bridge" { // Docker's default bridge cannot be replaced
+			steps = append(steps, conversion(n, c.Labels[labelProject]))
+		}
+	}
+	if len(steps) == 0 {
+		return ""
+	}
+	slices.Sort(steps)
+	// The hint leaves `docker compose down` to the manual, which first rescues anonymous volumes.
+	return "follow docs/containers.md#compose-across-hosts to " + strings.Join(steps, ", and to ")
+}
+
+// conversion is the step that turns a bridge, which a project uses, into a weft network.
+func conversion(n docker.NetworkConfig, project string) string {
+	const driver = "`driver: weft, ipam: {driver: weft}`"
+	switch n.Project {
+	case project:
+		return fmt.Sprintf("give the network %s %s", n.Name, driver)
+	case "":
+		create := "docker network create -d weft --ipam-driver weft "
+		if n.Internal {
+			create += "--internal "
+		}
+		return fmt.Sprintf("recreate the external network %s with `%s%s`", n.Name, create, shell.Quote(n.Name))
+	}
+	return fmt.Sprintf("give the external network %s %s in the project %s", n.Name, driver, n.Project)
+}
+
+// LostName reports a container whose service name Compose has dropped on a network of the driver.
+func LostName(ctx context.Context, engine *docker.Client, driver string, c docker.Container) []doctor.Result {
+	networks, _ := engine.NetworkConfigs(ctx, driver)
+	return lostName(c, networks)
+}
+
+// lostName finds the networks that Compose has replaced under a container, as 5.5.1 does when `up` meets a new driver.
+// A network that was connected manually has no alias either, but is older than the container, or is not the project's.
+func lostName(c docker.Container, networks []docker.NetworkConfig) []doctor.Result {
+	isReplica := strings.EqualFold(c.Labels[labelOneOff], "false") && c.Labels[labelHook] == ""
+	if !isReplica {
+		return nil
+	}
+	service := c.Labels[labelService]
+	var lost []string
+	for _, n := range networks {
+		e, connected := endpointOn(c, n)
+		replaced := n.Project == c.Labels[labelProject] && n.Created.After(c.Created)
+		if connected && replaced && !slices.Contains(e.Aliases, service) {
+			lost = append(lost, n.Name)
+		}
+	}
+	if len(lost) == 0 {
+		return nil
+	}
+	slices.Sort(lost)
+	return []doctor.Result{{
+		Check: "names",
+		Text: fmt.Sprintf("its service name %s does not resolve to it on %s, because Compose replaced the network "+
+			"without recreating the container", service, strings.Join(lost, " and ")),
+		// Unlike `down`, this keeps anonymous volumes. It starts no service that runs elsewhere.
+		Try: "in the project's directory, run `docker compose up -d --force-recreate --no-deps " +
+			"$(docker compose ps --services)`",
+	}}
+}
+
+func endpointOn(c docker.Container, n docker.NetworkConfig) (docker.Network, bool) {
+	i := slices.IndexFunc(c.Networks, func(e docker.Network) bool { return e.ID == n.ID })
+	if i < 0 {
+		return docker.Network{}, false
+	}
+	return c.Networks[i], true
+}

@@ -1,0 +1,52 @@
+package guard
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"weft/api"
+)
+
+// bridgesTimeout limits the requests to Docker for one verdict, so that they end within ExplainTimeout.
+const bridgesTimeout = 2 * time.Second
+
+// judgeBridges adds the hints for this host's sources, if none of them shares a subnet with the target.
+func (g *Guard) judgeBridges(ctx context.Context, p *plan, q query, v *verdict) {
+	reaches := func(s sourceDetails) bool { return s.Subnet.Contains(q.Target) }
+	if g.o.BridgeHint == nil || q.Outside || slices.ContainsFunc(v.Sources, reaches) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, bridgesTimeout)
+	defer cancel()
+	for i, source := range q.Sources {
+		if s := p.targets[source]; s != nil {
+			v.Sources[i].BridgeHint = g.o.BridgeHint(ctx, s.key)
+		}
+	}
+}
+
+// withBridgeHint adds the hint for a local source to the error that one of the ends is not on the mesh.
+func (g *Guard) withBridgeHint(ctx context.Context, p *plan, c connection, err error) error {
+	e, ok := errors.AsType[*api.Error](err)
+	if !ok || e.Code != 404 || g.o.BridgeHint == nil {
+		return err
+	}
+	container := c.source
+	for _, source := range c.sources {
+		if s := p.targets[source.addr]; s != nil {
+			container = s.key
+		}
+	}
+	e.Tip = orConvert(e.Tip, g.o.BridgeHint(ctx, container))
+	return err
+}
+
+// orConvert appends a hint about the source's bridges, if there is one.
+func orConvert(try, bridgeHint string) string {
+	if bridgeHint == "" {
+		return try
+	}
+	return try + "; if they should meet on a network that is still a bridge, " + bridgeHint
+}
