@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"weft/internal/dev/debianlab"
 	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
@@ -26,14 +25,13 @@ exec su postgres -c 'exec postgres -h 0.0.0.0'`
 func TestGuideMoveService(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
-	const debian13 = debianlab.Debian13 + "/usr/libexec/docker/cli-plugins/docker-compose"
 	t.Run("current", func(t *testing.T) {
 		netlab.Require(t, "docker")
 		moveService(t, netlab.HostOptions{Docker: true}, "docker compose")
 	})
 	t.Run("debian13", func(t *testing.T) {
-		netlab.Require(t, debian13, netlab.DebianDockerd("trixie"))
-		moveService(t, netlab.HostOptions{Docker: true, DockerSuite: "trixie"}, debian13)
+		netlab.Require(t, debian13Compose, netlab.DebianDockerd("trixie"))
+		moveService(t, netlab.HostOptions{Docker: true, DockerSuite: "trixie"}, debian13Compose)
 	})
 	t.Run("debian12", func(t *testing.T) {
 		netlab.Require(t, "old-docker")

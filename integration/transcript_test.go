@@ -48,8 +48,8 @@ type transcriptStep struct {
 	output  string // empty if the docs show none
 }
 
-// hostPrompt matches a command, which continues on the next line after a pipe.
-var hostPrompt = regexp.MustCompile(`(?m)^host(\d)# ((?:.*\|\n)*.*)\n`)
+// hostPrompt matches a command, which continues on the next line after a pipe. In a list, it is indented.
+var hostPrompt = regexp.MustCompile(`(?m)^ *host(\d)# ((?:.*\|\n)*.*)\n`)
 
 // transcript returns the steps in a text from the docs.
 func transcript(text string) (steps []transcriptStep) {
