@@ -70,7 +70,7 @@ connect. No connection is interrupted.`,
 		},
 	}
 	cmd.Flags().DurationVar(&expires, "expires", inviteFor, "create an invitation that expires after this duration")
-	cmd.Flags().IntVar(&uses, "uses", 0, "create an invitation for this many hosts (default unlimited)")
+	cmd.Flags().IntVar(&uses, "uses", 0, "create an invitation for this many hosts (default 1000, the maximum)")
 	cmd.Flags().BoolVar(&rotate, "rotate", false, "rotate the mesh secret, then print the new token")
 	return a.socketFlags(a.jsonFlag(cmd))
 }
