@@ -28,7 +28,8 @@ core=(
 # Those that send container traffic, which `make test-system` repeats without the fast path.
 uncached=(TestThreeHosts TestNetworkIsolation TestRouterKilled)
 # The long simulations of router/space, which the unit tests skip.
-space_simulations=(TestSmallMeshKeepsAllocating TestAddressesReturnUnderSteadyChurn TestWorkerVanishesWhileJoining
+space_simulations=(TestObserversDoNotWearOutMesh
+	TestSmallMeshKeepsAllocating TestAddressesReturnUnderSteadyChurn TestWorkerVanishesWhileJoining
 	TestRejectedRemovalStarvesNothing TestRollingReplacementKeepsQuorum TestRemovedLaptopReturns TestForgottenHostReturns
 	TestForgettingWaitsForAllMembers TestVoterMissesReset TestCrashWhileForgetting TestRotationLocksOutForgottenHost
 	TestSlowSyncDeliversFormerVoter TestOneSyncDeliversReturnedHost)
