@@ -12,7 +12,7 @@ FUZZTIME ?= 4000x
 BENCH_HOSTS ?= 3 10 25 50 200
 TEST = GO='$(GO)' FUZZTIME=$(FUZZTIME) ./scripts/test.sh
 
-.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit simulations bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-churn bench-lifetime bench-timing integration fuzz lint cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data deps-bench-kernel bench-kernel bench-wan bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
+.PHONY: help build install deb packages demo test test-system test-long test-kernel check unit simulations bubbles sim sim-ipam bench bench-smoke bench-hosts bench-scale bench-churn bench-lifetime bench-timing integration fuzz lint lint-api cli-reference image deps-demo deps-test deps-test-system deps-test-long deps-bench-dns bench-dns bench-dns-containers deps-bench-data bench-data deps-bench-kernel bench-kernel bench-wan bench-cni bench-docker bench-access bench-policy bench-reach bench-services freshness screenshot clean
 
 ##@ Everyday
 
@@ -42,7 +42,7 @@ lint: ## check formatting, go.mod, packed statements, the linters in .golangci.y
 	$(GO) mod tidy -diff
 	$(GO) test -run '^TestNoPackedStatements$$' ./internal/dev/repocheck
 	$$(./scripts/golangci.sh $(GOLANGCI)) run ./...
-	for release in $(API_RELEASES); do GO='$(GO)' ./scripts/apidiff.sh $$release || exit; done
+	GO='$(GO)' ./scripts/apidiff.sh $(lastword $(API_RELEASES))
 
 test-system: deps-test-system build ## all other tests: race detector, integration, upgrades, VMs, browser, packages, fuzzing (root)
 	@$(TEST) race browser long-simulations fuzz verdicts system uncached
@@ -85,6 +85,9 @@ bubbles: simulations
 integration: build ## black-box tests of the binary on hosts with real Docker daemons (root)
 	@$(TEST) core system
 
+lint-api: ## check Go API compatibility with every release, not only the latest
+	for release in $(API_RELEASES); do GO='$(GO)' ./scripts/apidiff.sh $$release || exit; done
+
 fuzz: ## run every fuzz target on 4000 inputs (`make fuzz FUZZTIME=10m` for longer)
 	@./scripts/fuzz.sh $(FUZZTIME)
 
@@ -99,7 +102,7 @@ test-kernel: deps-test-system build ## integration tests in a VM with kernel Wir
 	WEFT_KERNEL_TESTS='$(KERNEL_TESTS)' WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 0 -run '^TestDebianKernel$$' ./integration
 
 # scripts/long-stages.sh defines them.
-STAGES ?= mesh ipam fuzz-long firewall guards docker-releases docker-load projects failures orchestrators hints \
+STAGES ?= mesh ipam fuzz-long firewall guards variants docker-releases docker-load projects failures orchestrators hints \
 	quick-start kernel-hosts kernel-nat kernel-access kernel-features arm bench-smoke bench-mesh timing
 test-long: deps-test-long build ## slow variants and benchmarks, in stages of under an hour; not run in CI (root, hours; `make test-long STAGES="arm hints"`)
 	@$(TEST) $(STAGES)

@@ -20,7 +20,10 @@ import (
 func TestFirewallUpgradeUnderTraffic(t *testing.T) {
 	netlab.Require(t, "root", "git", "go", "ip", "nft", "ping")
 	for _, release := range []string{release060, release090} {
-		t.Run(release, func(t *testing.T) { upgradeFirewallUnderTraffic(t, released(t, release)) })
+		t.Run(release, func(t *testing.T) {
+			variant(t, release == release060)
+			upgradeFirewallUnderTraffic(t, released(t, release))
+		})
 	}
 }
 

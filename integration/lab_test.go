@@ -101,6 +101,15 @@ func newLab(t *testing.T) *netlab.Lab {
 	return lab
 }
 
+// variant skips a subtest in CI if it only repeats a scenario on a further release of weft, Docker or Debian. Add its
+// test to the stage "variants" in scripts/long-stages.sh.
+func variant(t *testing.T, further bool) {
+	t.Helper()
+	if further {
+		testenv.Long(t)
+	}
+}
+
 // keepLab leaves a lab running, and prints how to enter its hosts and how to remove it.
 func keepLab(t *testing.T, lab *netlab.Lab) {
 	hosts := lab.Hosts()

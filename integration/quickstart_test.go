@@ -14,7 +14,10 @@ import (
 func eachDebian(t *testing.T, scenario func(t *testing.T, root string)) {
 	t.Parallel()
 	for name, root := range debianReleases {
-		t.Run(name, func(t *testing.T) { scenario(t, root) })
+		t.Run(name, func(t *testing.T) {
+			variant(t, root == debianlab.Debian12)
+			scenario(t, root)
+		})
 	}
 }
 

@@ -44,6 +44,9 @@ var releaseCommits = map[string]string{
 	release090: "b187abc693bdf269bb8ea529f99603bb12618c3f",
 }
 
+// furtherReleases have the state format of 0.4.0 and are not the latest, so CI does not upgrade from them.
+var furtherReleases = releases[slices.Index(releases, release050) : len(releases)-1]
+
 // withOneSecret are the releases that support neither secret rotation nor remote `weft doctor`.
 var withOneSecret = []string{release010}
 
@@ -130,6 +133,18 @@ func eachRelease(t *testing.T, of []string, story func(t *testing.T, old string)
 	t.Parallel()
 	for _, release := range of {
 		t.Run(release, func(t *testing.T) { story(t, released(t, release)) })
+	}
+}
+
+// everyRelease is eachRelease for all releases, of which furtherReleases are variants.
+func everyRelease(t *testing.T, story func(t *testing.T, release, old string)) {
+	netlab.Require(t, "root", "git", "go")
+	t.Parallel()
+	for _, release := range releases {
+		t.Run(release, func(t *testing.T) {
+			variant(t, slices.Contains(furtherReleases, release))
+			story(t, release, released(t, release))
+		})
 	}
 }
 

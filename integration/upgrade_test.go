@@ -15,7 +15,7 @@ import (
 // upgraded one by one under traffic, and another host of the earlier release joins. No state may be lost.
 func TestUpgrade(t *testing.T) {
 	netlab.Require(t, "busybox", "dig", "tc")
-	eachRelease(t, releases, func(t *testing.T, old string) {
+	everyRelease(t, func(t *testing.T, release, old string) {
 		lab := newLab(t)
 		hs := newHosts(t, lab, netlab.HostOptions{}, "old1", "old2", "new", "late")
 		install(t, old, hs[0], hs[1], hs[3])
@@ -56,8 +56,7 @@ func TestUpgrade(t *testing.T) {
 		}
 		ended(t, "ping", ping)
 		allAnswered(t, ping.Log(), 100)
-		isOld := func(release string) bool { return old == released(t, release) }
-		hadFastPath := slices.ContainsFunc(releases[slices.Index(releases, release040):], isOld)
+		hadFastPath := slices.Index(releases, release) >= slices.Index(releases, release040)
 		if !hadFastPath {
 			wantNoFilters(t, hs[0]) // attaching them would have dropped packets, though rarely one of these pings
 		}
@@ -77,7 +76,7 @@ func TestUpgrade(t *testing.T) {
 // TestOldHostJoins checks that a host of an earlier release can join a mesh that has never had one.
 func TestOldHostJoins(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
-	eachRelease(t, releases, func(t *testing.T, old string) {
+	everyRelease(t, func(t *testing.T, _, old string) {
 		lab := newLab(t)
 		hs := newHosts(t, lab, netlab.HostOptions{}, "new1", "new2", "old")
 		install(t, old, hs[2])

@@ -13,6 +13,9 @@ declare -A long_tests=(
 	[arm]='^TestARM'
 	[timing]='^TestWorkersFailAtOnce$'
 )
+# The tests that call variant.
+variants=(TestUpgrade TestOldHostJoins TestFirewallUpgradeUnderTraffic TestConcurrentDocker TestQuickStart TestTutorial
+	TestPackageUpgrade)
 long() { tests_with 'testenv[.]Long[(]'; }
 run_long() { WEFT_LONG=1 integration -run "$(any_of $(long | grep -E "${long_tests[$1]}"))" "${@:2}"; }
 run_other_long() { WEFT_LONG=1 integration -run "$(any_of $(long))" -skip "$(IFS='|' && echo "${long_tests[*]}")" "$@"; }
@@ -43,6 +46,10 @@ long_stage() {
 		;;
 	# Each guard of SECURITY.md is removed in turn. Most of those tests then wait for a timeout, so many run at a time.
 	guards) WEFT_LONG=1 step run -count 1 -parallel 8 ./internal/dev/guards ;;
+	variants) # the tests that CI runs on only some releases of weft, Docker or Debian, and the Go API of all releases
+		WEFT_LONG=1 step integration -run "$(any_of "${variants[@]}")"
+		step make lint-api
+		;;
 	docker-releases) # the tests that accept any release, on each one that docker-releases.sh has fetched
 		for dockerd in /var/cache/weft-test/docker/*/dockerd; do
 			step "$dockerd" --version
@@ -50,7 +57,7 @@ long_stage() {
 		done
 		;;
 	docker-load) # more concurrent Docker commands, and 300 container starts
-		WEFT_SEEDS=5 WEFT_SIZE=50 step integration -parallel 2 -run '^TestConcurrentDocker$'
+		WEFT_LONG=1 WEFT_SEEDS=5 WEFT_SIZE=50 step integration -parallel 2 -run '^TestConcurrentDocker$'
 		WEFT_SIZE=300 step integration -run '^TestContainerChurnLeaksNothing$'
 		;;
 	# Two more seeds, at three times the size.

@@ -72,7 +72,7 @@ stage() {
 	esac
 }
 
-for name in "${core[@]}" "${uncached[@]}" "${long_simulations[@]}"; do
+for name in "${core[@]}" "${uncached[@]}" "${long_simulations[@]}" "${variants[@]}"; do
 	[ -n "$(grep -rl --include '*_test.go' "^func $name(" integration mesh ipam router/space)" ] || { echo "$0 lists $name, which does not exist" >&2; exit 2; }
 done
 $go build -o bin/testlog ./internal/dev/testlog
