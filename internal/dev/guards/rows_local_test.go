@@ -2,7 +2,7 @@ package guards
 
 const readable = "os.FileMode(0o644)" // as row.with
 
-// What local users, websites and containers can read or change.
+// What local users, websites, containers and the NAT gateway can read or change.
 var localGroups = []group{
 	{"api", "api", []row{
 		{"socket-mode", "ListenUnix", "if err := os.Chmod(…", "os.Chmod(path, 0o666)", "TestSocketMode"},
@@ -63,5 +63,9 @@ var localGroups = []group{
 	}},
 	{"plugin", "docker/plugin", []row{
 		{"socket-mode", "Listen", "0o600", "os.FileMode(0o666)", "TestSocketIsOnlyForRoot"},
+	}},
+	{"upnp", "internal/portmap", []row{
+		{"answer-size", "RoundTrip", "io.LimitReader(resp.Body, maxAnswer)", "io.Reader(resp.Body)",
+			"TestUPnPDescriptionsAreValidated/too_long"},
 	}},
 }
