@@ -100,16 +100,19 @@ func TestTCPPeers(t *testing.T) {
 	h.sh("ip route add 10.40.0.3 via 192.168.1.1")
 	connect(h.space, "192.168.1.2", "10.40.0.3:80")
 
-	// These stand for connections that were opened through a mesh before a reset: one from an exposed address, and one
-	// to the host's LAN address.
-	h.sh("ip addr add 10.40.0.9 dev eth0; ip route add 10.40.0.5 via 192.168.1.1 mtu 1420")
+	// This stands for a connection that was opened from an exposed address before a reset.
+	h.sh("ip addr add 10.40.0.9 dev eth0")
 	gateway.sh("ip route add 10.40.0.9 via 192.168.1.2")
 	connect(h.space, "10.40.0.9", "10.40.0.4:80")
+	h.sh("ip addr del 10.40.0.9/32 dev eth0")
+
+	// This one has a lower MSS than its route, as when the host has learned the path MTU of a VPN.
+	h.sh("ip route add 10.40.0.5 via 192.168.1.1 mtu 1400")
 	connect(gateway, "10.40.0.5", "192.168.1.2:22")
-	h.sh("ip addr del 10.40.0.9/32 dev eth0; ip route del 10.40.0.5")
+	h.sh("ip route del 10.40.0.5")
 
 	h.in(func() {
-		const want = "[10.40.0.1 10.40.0.2 10.40.0.3 10.40.0.4 10.40.0.5 10.60.0.1] [10.40.0.1 10.40.0.2] <nil>"
+		const want = "[10.40.0.1 10.40.0.2 10.40.0.3 10.40.0.4 10.40.0.5 10.60.0.1] [10.40.0.1 10.40.0.2 10.40.0.5] <nil>"
 		if got := fmt.Sprint(TCPPeers(cutOffRange)); got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
