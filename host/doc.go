@@ -52,7 +52,8 @@
 //     mesh is dropped.
 //   - inet input: containers can reach the DNS server and ping 169.254.53.1. Mesh members can reach the gossip
 //     and join ports of the control address. Other packets with a mesh source address are dropped, unless one of
-//     the host's networks overlaps it.
+//     the host's networks overlaps it. A packet from a control address is dropped as forged, even if conntrack knows
+//     its flow, unless it comes through `weftwg` or is this host's own on loopback.
 //   - inet output: the host replies to containers from 169.254.53.1, and uses its control address in the tunnel.
 //
 // testdata/ruleset.nft lists both tables. Node mode (node.go) also admits the host, egress and translated traffic.
