@@ -10,6 +10,16 @@ import (
 // Conntrack is the usage of the kernel's connection tracking table. It is zero if unknown.
 type Conntrack struct{ Count, Max int }
 
+// findings reports a table that is nearly full.
+func (c Conntrack) findings(check string) []Result {
+	if c.Max == 0 || c.Count < c.Max/10*9 {
+		return nil
+	}
+	return []Result{bad(check,
+		fmt.Sprintf("the conntrack table has %d of %d entries: new connections fail once it is full", c.Count, c.Max),
+		fmt.Sprintf("sysctl -w net.netfilter.nf_conntrack_max=%d", 2*c.Max))}
+}
+
 // node checks node mode, or that a host without it has no workloads that need it.
 func node(f Facts) []Result {
 	if f.Report.Node == nil {
@@ -21,12 +31,7 @@ func node(f Facts) []Result {
 			out = append(out, bad("node", n.Message, n.Hint))
 		}
 	}
-	if c := f.Conntrack; c.Max > 0 && c.Count >= c.Max/10*9 {
-		out = append(out, bad("node",
-			fmt.Sprintf("the conntrack table has %d of %d entries: new connections fail once it is full",
-				c.Count, c.Max),
-			fmt.Sprintf("sysctl -w net.netfilter.nf_conntrack_max=%d", 2*c.Max)))
-	}
+	out = append(out, f.Conntrack.findings("node")...)
 	if len(out) > 0 {
 		return out
 	}

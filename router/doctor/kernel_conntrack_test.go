@@ -1,0 +1,31 @@
+package doctor
+
+import (
+	"strings"
+	"testing"
+
+	"weft/router/report"
+)
+
+func TestFullConntrackTable(t *testing.T) {
+	node := report.Report{Node: &report.Node{}}
+	for name, c := range map[string]struct {
+		facts Facts
+		check string // of the only finding; empty: none
+	}{
+		"unknown":             {Facts{}, ""},
+		"below the threshold": {Facts{Conntrack: Conntrack{899, 1000}}, ""},
+		"Docker host":         {Facts{Conntrack: Conntrack{900, 1000}}, "kernel"},
+		"node":                {Facts{Report: node, Conntrack: Conntrack{900, 1000}}, "node"},
+	} {
+		got := ""
+		for _, r := range Examine(c.facts) {
+			if !r.OK && strings.Contains(r.Try, "nf_conntrack_max=") {
+				got += r.Check
+			}
+		}
+		if got != c.check {
+			t.Errorf("%s: reported by the checks %q, want %q", name, got, c.check)
+		}
+	}
+}
