@@ -14,6 +14,8 @@ import (
 
 const (
 	bridgeOption = "com.docker.network.bridge." // the prefix of most options of Docker's bridge driver
+	gatewayMode  = bridgeOption + "gateway_mode_"
+	hostIPv4     = "com.docker.network.host_ipv4"
 	// maxIgnored limits the options in one notice.
 	maxIgnored = 16
 )
@@ -21,7 +23,7 @@ const (
 // otherBridgeOptions are the options of the bridge driver that lack its prefix, except the MTU, which weft applies.
 var otherBridgeOptions = []string{
 	"com.docker.network.container_iface_prefix",
-	"com.docker.network.host_ipv4",
+	hostIPv4,
 	"com.docker.network.host_ipv6",
 }
 
@@ -35,47 +37,64 @@ var bridgeDefaults = map[string]string{
 	"inhibit_ipv4":         "false",
 }
 
-// checkOptions updates the notices about bridge options on weft networks. The driver accepts those options, because
-// Compose files that were written for a bridge have them.
+// checkOptions reports the bridge options on weft networks. The driver accepts those options, because Compose files
+// that were written for a bridge have them.
 func (nw *Network) checkOptions(ctx context.Context) error {
 	all, err := nw.o.Docker.NetworkConfigs(ctx, driverName)
-	if err != nil {
-		return err
+	if err == nil {
+		nw.reportOptions(all)
 	}
-	slices.SortFunc(all, func(a, b docker.NetworkConfig) int { return strings.Compare(a.Name, b.Name) })
-	var notices []report.Notice
-	for _, n := range all {
-		notices = append(notices, optionNotices(n)...)
-	}
-	nw.ignored.Store(&notices)
-	return nil
+	return err
 }
 
-// optionNotices returns one notice if a network has bridge options without an effect.
-func optionNotices(n docker.NetworkConfig) []report.Notice {
-	var ignored []string
-	opensPorts := false
+// reportOptions updates the notices about options that need action, and logs the others once for each network.
+func (nw *Network) reportOptions(all []docker.NetworkConfig) {
+	slices.SortFunc(all, func(a, b docker.NetworkConfig) int { return strings.Compare(a.Name, b.Name) })
+	var notices []report.Notice
+	seen := map[string]bool{}
+	for _, n := range all {
+		serious, harmless := ignoredOptions(n)
+		if len(serious) > 0 {
+			notices = append(notices, optionNotice(n, serious))
+		}
+		if len(harmless) > 0 && !nw.logged[n.ID] {
+			nw.o.Log.Info("bridge options have no effect on a weft network", "network", n.Name, "options", harmless)
+		}
+		seen[n.ID] = true
+	}
+	nw.logged = seen
+	nw.ignored.Store(&notices)
+}
+
+// ignoredOptions returns a network's bridge options that have no effect. On a bridge, the serious ones change who can
+// connect, or from which address.
+func ignoredOptions(n docker.NetworkConfig) (serious, harmless []string) {
 	for _, name := range slices.Sorted(maps.Keys(n.Options)) {
 		short, hasPrefix := strings.CutPrefix(name, bridgeOption)
 		isBridgeOption := hasPrefix || slices.Contains(otherBridgeOptions, name)
-		if !isBridgeOption || strings.EqualFold(n.Options[name], bridgeDefaults[short]) {
-			continue
+		switch {
+		case !isBridgeOption, strings.EqualFold(n.Options[name], bridgeDefaults[short]):
+		case strings.HasPrefix(name, gatewayMode), name == hostIPv4:
+			serious = append(serious, fmt.Sprintf("%.80q", name))
+		default:
+			harmless = append(harmless, name)
 		}
-		ignored = append(ignored, fmt.Sprintf("%.80q", name))
-		opensPorts = opensPorts || (strings.HasPrefix(short, "gateway_mode_") && !n.Internal)
 	}
-	if len(ignored) == 0 {
-		return nil
-	}
+	return serious, harmless
+}
+
+// optionNotice describes a network's serious options.
+func optionNotice(n docker.NetworkConfig, serious []string) report.Notice {
 	notice := report.Notice{
 		Code: report.NoticeBridgeOption,
 		Message: "these bridge options have no effect on the weft network " + n.Name + ": " +
-			abridge.List(ignored, maxIgnored, " and "),
+			abridge.List(serious, maxIgnored, " and "),
 		Hint: "recreate the network without them",
 	}
-	if opensPorts {
+	isGatewayMode := func(name string) bool { return strings.Contains(name, gatewayMode) }
+	if !n.Internal && slices.ContainsFunc(serious, isGatewayMode) {
 		notice.Message += "; published ports are open on the host's addresses, whatever the gateway mode"
 		notice.Hint += ", and remove each -p that must stay closed, or give it an address such as 127.0.0.1"
 	}
-	return []report.Notice{notice}
+	return notice
 }

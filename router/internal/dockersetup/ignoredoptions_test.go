@@ -2,6 +2,7 @@ package dockersetup
 
 import (
 	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
 
@@ -14,10 +15,11 @@ func TestOptionNotices(t *testing.T) {
 		option, value   string
 		internal        bool
 		named, saysOpen bool
+		logged          bool
 	}{
 		{option: "host_ipv4", value: "192.0.2.1", named: true},
-		{option: "bridge.name", value: "br0", named: true},
-		{option: "bridge.trusted_host_interfaces", value: "eth0", named: true},
+		{option: "bridge.name", value: "br0", logged: true},
+		{option: "bridge.trusted_host_interfaces", value: "eth0", logged: true},
 		{option: "bridge.gateway_mode_ipv4", value: "routed", named: true, saysOpen: true},
 		{option: "bridge.gateway_mode_ipv6", value: "routed", named: true, saysOpen: true},
 		{option: "bridge.gateway_mode_ipv4", value: "isolated", internal: true, named: true},
@@ -28,7 +30,14 @@ func TestOptionNotices(t *testing.T) {
 	} {
 		n := docker.NetworkConfig{Options: map[string]string{"com.docker.network." + c.option: c.value}}
 		n.Name, n.Internal = "shop", c.internal
-		got := fmt.Sprint(optionNotices(n))
+		var log strings.Builder
+		nw := NewNetwork(NetworkOptions{Log: slog.New(slog.NewTextHandler(&log, nil))})
+		nw.reportOptions([]docker.NetworkConfig{n})
+		nw.reportOptions([]docker.NetworkConfig{n})
+		if times := strings.Count(log.String(), c.option); times > 1 || (times == 1) != c.logged {
+			t.Errorf("%+v: the log has %q", c, &log)
+		}
+		got := fmt.Sprint(*nw.ignored.Load())
 		if strings.Contains(got, c.option) != c.named || strings.Contains(got, open) != c.saysOpen {
 			t.Errorf("%+v: got %s", c, got)
 		}

@@ -58,7 +58,8 @@ type Network struct {
 	gateway gateway
 
 	duplicates atomic.Pointer[[]report.Notice] // see removeDuplicates
-	ignored    atomic.Pointer[[]report.Notice] // see checkOptions
+	ignored    atomic.Pointer[[]report.Notice] // see reportOptions
+	logged     map[string]bool                 // the IDs of the networks that reportOptions has seen; only keep uses it
 
 	// createMu is held while a network is created, because old Docker releases create duplicates on concurrent
 	// requests. It guards the field below.
