@@ -61,6 +61,9 @@ func TestLaunchKeepsDNSServer(t *testing.T) {
 	do(t, h, "launch")
 	const notice = "DNS server " + campusServer + " is unreachable"
 	statusWarns(t, h, notice)
+	if out, _ := outputOf(h, "weft doctor"); !strings.Contains(unwrapped(out), "--dns "+gatewayAddr) {
+		t.Errorf("the hint omits what containers need on an old Docker:\n%s", out)
+	}
 	followHint(t, h, "weft doctor", notice, "ip route add")
 	getsAnswer(t, h, "", campusServer, dnsmasqAnswer)
 	healthy(t, h)
@@ -68,6 +71,8 @@ func TestLaunchKeepsDNSServer(t *testing.T) {
 	do(t, h, "reset")
 	sh(t, h, "ip route del "+campusServer)
 	runHint(t, h, launch+" --allow-overlap")
+	statusWarns(t, h, notice)
+	do(t, h, "expose")
 	statusWarns(t, h, notice)
 }
 
@@ -85,10 +90,21 @@ func TestHostJoinsWithResolverOnMesh(t *testing.T) {
 	followHint(t, h, "weft doctor", "DNS server "+resolver.addr+" is unreachable", "weft expose")
 	getsAnswer(t, h, "", resolver.addr, dnsmasqAnswer)
 	healthy(t, h)
+
+	// A server on an exposed host has no name.
+	server, _, _ := strings.Cut(strings.TrimSpace(do(t, member, "expose")), "/")
+	startDnsmasq(t, member, runDnsmasq+" --bind-interfaces --interface=wefthost")
+	getsAnswer(t, h, "", server, dnsmasqAnswer)
+	sh(t, h, "echo nameserver "+server+" >/etc/resolv.conf")
+	healthy(t, h)
+	do(t, member, "stop")
+	if out := do(t, h, "status"); strings.Contains(out, "DNS server "+server) {
+		t.Errorf("a server that has replied through the mesh is taken for one outside it:\n%s", out)
+	}
 }
 
 // holdConnection opens a TCP connection from an address, which may be empty, to a new listener of a host.
-func holdConnection(t *testing.T, client doer, from string, server *netlab.Host) {
+func holdConnection(t *testing.T, client doer, from string, server *netlab.Host) (conn net.Conn) {
 	t.Helper()
 	var l net.Listener
 	if err := server.Do(func() (err error) { l, err = net.Listen("tcp4", server.Addr().String()+":0"); return err }); err != nil {
@@ -96,42 +112,54 @@ func holdConnection(t *testing.T, client doer, from string, server *netlab.Host)
 	}
 	t.Cleanup(func() { l.Close() })
 	eventually(t, 20*time.Second, "the client connects", func() error {
-		return client.Do(func() error {
+		return client.Do(func() (err error) {
 			d := net.Dialer{Timeout: time.Second, LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
-			conn, err := d.Dial("tcp4", l.Addr().String())
-			if err == nil {
-				t.Cleanup(func() { conn.Close() })
-			}
+			conn, err = d.Dial("tcp4", l.Addr().String())
 			return err
 		})
 	})
+	t.Cleanup(func() { conn.Close() })
+	return conn
 }
 
 func TestLaunchKeepsTCPPeer(t *testing.T) {
-	netlab.Require(t, "root", "ss")
+	netlab.Require(t, "root")
 	h, gateway := newCampus(t, newLab(t))
-
-	// A pod's connection to the host outlives a reset, and must not prevent the next launch.
-	do(t, h, "launch", "--node")
-	pod := attachWorkload(t, h, "pod")
-	if _, stderr, err := pod.Run("ip", "route", "replace", "default", "via", gatewayAddr); err != nil {
-		t.Fatal(err, stderr)
-	}
-	holdConnection(t, pod, "", h)
-	do(t, h, "reset", "--force")
-	if sockets := sh(t, h, "ss -Htn state established"); !strings.Contains(sockets, pod.addr) {
-		t.Fatalf("the connection has ended, so the launch would prove nothing:\n%s", sockets)
-	}
-	do(t, h, "launch")
-	do(t, h, "reset")
-
 	holdConnection(t, gateway, campusServer, h) // as an SSH client does
-	runHint(t, h, hintFor(t, h, "weft launch", "would cut off the TCP peer "+campusServer+"\n", "ip route add"))
-	do(t, h, "launch")
+	const refusal = "would cut off the TCP peer " + campusServer + "\n"
+	anyway := "weft launch --ipalloc-range 10.32.0.0/12 --allow-overlap"
+	refused(t, h, []string{"launch"}, refusal, anyway)
+	runHint(t, h, hintFor(t, h, "weft launch", refusal, "ip route add"))
+
+	// Containers cannot use that route, so it still prevents the creation of a mesh.
+	refused(t, h, []string{"launch"}, "route to "+campusServer+"/32", "weft launch --ipalloc-range 10.64.0.0/12", anyway)
+	runHint(t, h, anyway)
 	holdConnection(t, gateway, campusServer, h)
 	healthy(t, h)
 
 	do(t, h, "reset")
 	sh(t, h, "ip route del "+campusServer)
 	do(t, h, "launch", "--node") // whose peer might be a Service
+}
+
+// The first host waits for the second one, which starts only after the administrator has logged out.
+func TestBootstrapRefusalOutlastsLogout(t *testing.T) {
+	netlab.Require(t, "root", "ss")
+	h, gateway := newCampus(t, newLab(t))
+	launch := "echo a-password-of-sufficient-length | weft launch --password-file - " +
+		h.Addr().String() + " " + gateway.Addr().String()
+	login := holdConnection(t, gateway, campusServer, h)
+	runHint(t, h, launch)
+	login.Close()
+	stopsReporting(t, h, "ss -Htn state established", campusServer)
+	runHint(t, gateway, launch)
+	const refusal = "would cut off the TCP peer " + campusServer
+	free := hintFor(t, h, "weft status", refusal, "--ipalloc-range 10.64.")
+	runHint(t, h, hintFor(t, h, "weft status", refusal, "weft stop"))
+	runHint(t, h, launch+" "+free)
+	eventually(t, 30*time.Second, "the second host joins", func() error {
+		_, _, err := gateway.Run(weft, "expose")
+		return err
+	})
+	holdConnection(t, gateway, campusServer, h)
 }

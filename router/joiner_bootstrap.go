@@ -18,10 +18,13 @@ func (j *joiner) found() (mesh.Founding, error) {
 			"run `weft set --ipalloc-init consensus` on this host, the first one listed")
 	}
 	f, err := membership.NewFounding(j.o.membership())
-	if err == nil {
-		err = j.underlay.checkFounding(f)
+	if err != nil {
+		return f, withHint(err)
 	}
-	return f, withHint(err)
+	if err := j.underlay.checkFounding(f); err != nil { // a running router cannot change its range
+		return f, fmt.Errorf("%w; first run `weft stop`, and launch with the same peers and secret", withHint(err))
+	}
+	return f, nil
 }
 
 // withHint appends an error's hint to its text, for places that show only the text.
