@@ -104,11 +104,11 @@ func (h *cluster) usable() uint64 {
 func (h *cluster) recovers(limit time.Duration) {
 	h.t.Helper()
 	begin := time.Now()
+	unsettled := []report.NoticeCode{report.NoticeOrphanedRange, report.NoticeRingNearlyFull, report.NoticeRemovalPaused}
 	if !h.within(limit, func() bool {
 		return h.usable() == prefixes.Size(wholeRange) && !slices.ContainsFunc(h.live, func(b *node) bool {
-			v := b.view()
-			return b.hasNotice(report.NoticeOrphanedRange) || b.hasNotice(report.NoticeRingNearlyFull) ||
-				!slices.Equal(v.Ledger.Ring().Parts(), h.live[0].view().Ledger.Ring().Parts())
+			return slices.ContainsFunc(unsettled, b.hasNotice) ||
+				!slices.Equal(b.view().Ledger.Ring().Parts(), h.live[0].view().Ledger.Ring().Parts())
 		})
 	}) {
 		h.t.Fatalf("%d addresses are usable; %s; %q", h.usable(), h.stats(h.live[0]), h.live[0].Notices(nil))
