@@ -29,9 +29,7 @@ func TestLeftovers(t *testing.T) {
 	})
 
 	create()
-	if _, err := h.Docker("start", "web"); err != nil { // only some releases find the new network by its name
-		repair(t, h, "networks", "stopped container web cannot start", "")
-		docker(t, h, "start", "web")
-	}
+	repair(t, h, "networks", "stopped container web cannot start", "")
+	docker(t, h, "start", "web")
 	says(t, h, 10*time.Second, []string{"report", "-f", "{{json .Attachments}}"}, "10.32.9.", "10.32.9.0/27:80")
 }

@@ -26,8 +26,8 @@ func (n *Networks) watchLeftovers(ctx context.Context) error {
 }
 
 // releaseLeftovers releases the addresses that stopped containers have on removed networks, because each would keep its
-// subnet in use. Some Docker releases can start such a container on a new network of the same name. It then gets a new
-// address, and keeps its access rules: see keptRules.
+// subnet in use. If such a container starts on another network, it gets a new address and keeps its access rules:
+// see keptRules.
 func (n *Networks) releaseLeftovers(ctx context.Context) error {
 	leftovers := n.findLeftovers()
 	if len(leftovers) == 0 {
@@ -56,7 +56,7 @@ func (n *Networks) releaseLeftovers(ctx context.Context) error {
 type leftover struct{ container, network string }
 
 // findLeftovers returns none while Docker does not respond. It omits addresses of the default subnet, which is always
-// in use, so a container keeps its address on the network "weft" when that is recreated after a prune.
+// in use. A prune of the network "weft" therefore frees no static IP.
 func (n *Networks) findLeftovers() (found []leftover) {
 	usual := n.cs.o.Space.DefaultSubnet()
 	if !usual.IsValid() || !n.EngineAnswers() {

@@ -55,7 +55,7 @@ func TestLeftoversAreReleased(t *testing.T) {
 	}
 }
 
-// Docker 20.10 starts a container on a new network that has the name of its removed one.
+// A container is connected to a new network after the removal of its only one.
 func TestLeftoverStartsWithItsRules(t *testing.T) {
 	h := newRealHost(t)
 	n, subnet := h.Networks(), pfx("10.32.7.0/24")
