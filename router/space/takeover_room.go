@@ -41,6 +41,19 @@ func (sp *Space) ensureRoom(ctx context.Context, b *ringView, dead ipam.Owner) e
 	return b.checkRoom(dead)
 }
 
+// ensureRoomForDead is ensureRoom for each dead host. A takeover by majority waits until all of them are removed too.
+func (sp *Space) ensureRoomForDead(ctx context.Context, b *ringView) error {
+	sp.mu.Lock()
+	dead := sp.deadLocked(b, 0)
+	sp.mu.Unlock()
+	for _, d := range dead {
+		if err := sp.ensureRoom(ctx, b, ipam.Owner(d.id)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (b *ringView) ownEpoch() uint64 {
 	self, _ := b.State.Host(b.State.Self)
 	return self.Record.Epoch
@@ -66,7 +79,8 @@ func (b *ringView) checkRoom(dead ipam.Owner) error {
 	return &api.Error{
 		Msg: fmt.Sprintf("%s owns %d separate ranges, but this host's oplog only has room for %d",
 			show(b.State, dead), blocks, max(room, 0)),
-		Tip:  "remove it from a host with fewer workloads, or start it and run `weft reset` there: " + seeBlockLimit,
+		Tip: "remove it from a host with fewer workloads, or start it and run `weft reset` there; " +
+			"until then, removing another host needs --force: " + seeBlockLimit,
 		Code: 409,
 	}
 }

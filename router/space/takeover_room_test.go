@@ -67,10 +67,11 @@ func crowded(t *testing.T) (h *cluster, b, dead *node, withdraw func()) {
 	for i := range fullToRemove - maxBatch - len(b.mesh.State().Logs[b.o.ID]) {
 		names = append(names, mesh.Draft{Kind: mesh.KindName, Payload: fmt.Append(nil, i)})
 	}
+	// The base comes first, because the append may open a new epoch.
+	b.mesh.SetBase(func() []mesh.Draft { return slices.Concat(b.Base(), names) })
 	if _, err := b.mesh.Append(names...); err != nil {
 		t.Fatal(err)
 	}
-	b.mesh.SetBase(func() []mesh.Draft { return slices.Concat(b.Base(), names) })
 	time.Sleep(deadAfter + 15*time.Second)
 	return h, b, dead, func() { b.mesh.SetBase(b.Base) }
 }
