@@ -86,7 +86,7 @@ func TestVisitorGivesHomeNoQuorum(t *testing.T) {
 	})
 }
 
-// Two voters refill the seat of a third one without probation, but only for a day.
+// Two voters refill the seat of a third one without probation, even after a restart, but only for a day.
 func TestThirdSeatStaysOpenForADay(t *testing.T) {
 	testenv.Heavy(t)
 	synctest.Test(t, func(t *testing.T) {
@@ -99,6 +99,11 @@ func TestThirdSeatStaysOpenForADay(t *testing.T) {
 		}
 		voters := func() int { return len(h.live[0].view().Ledger.Electors()) }
 		loseThird()
+		time.Sleep(time.Second)
+		for _, b := range slices.Clone(h.live) {
+			h.restart(b)
+			time.Sleep(20 * time.Second)
+		}
 		h.visitor()
 		if n := voters(); n != 3 {
 			t.Fatalf("%d voters after a replacement has joined, want 3", n)
@@ -107,7 +112,7 @@ func TestThirdSeatStaysOpenForADay(t *testing.T) {
 		time.Sleep(time.Second)
 		for _, b := range h.live {
 			b.mu.Lock()
-			b.threeVoters = b.threeVoters.Add(-maxProbation)
+			b.thirdLost = b.thirdLost.Add(-maxProbation)
 			b.mu.Unlock()
 		}
 		h.visitor()
