@@ -9,7 +9,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// A stopped container loses its address with its network, but not its access rules.
+// A stopped container loses its address with its network, but not its access rules. Others then fill the network.
 func TestLeftovers(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	h := withNetwork(t, newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1"))[0]
@@ -32,4 +32,10 @@ func TestLeftovers(t *testing.T) {
 	repair(t, h, "networks", "stopped container web cannot start", "")
 	docker(t, h, "start", "web")
 	says(t, h, 10*time.Second, []string{"report", "-f", "{{json .Attachments}}"}, "10.32.9.", "10.32.9.0/27:80")
+
+	for range 28 { // with web, 90% of the subnet
+		docker(t, h, "run", "--network", "jobs", "busybox", "true")
+	}
+	sh(t, h, "echo y | "+hintFor(t, h, "weft status", "addresses in 10.32.9.0/27 left", "docker container prune"))
+	says(t, h, 30*time.Second, []string{"networks"}, " 1/30 ")
 }
