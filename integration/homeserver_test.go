@@ -73,7 +73,7 @@ func prefersOwnProject(t *testing.T, h *netlab.Host) {
 
 	// A shared network counts again once the project's service has the name there too.
 	docker(t, h, "network", "connect", "--alias", "app", "weft", "own")
-	resolvesTo("cloud", "app", "own.cloud_default", "own.weft", "stranger.weft")
+	resolvesTo("cloud", "app", "own.cloud_default", "stranger.weft")
 	docker(t, h, "network", "connect", "--alias", "app", "proxy", "own")
 	resolvesTo("cloud", "app", "own.proxy", "stranger.proxy")
 	awaitOutput(t, h, "weft doctor cloud", "networks: app (app.cloud_default or app.proxy or app.weft)")

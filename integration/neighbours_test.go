@@ -62,10 +62,10 @@ func TestProjectFindsItsDatabase(t *testing.T) {
 	}
 	says(t, h, 10*time.Second, []string{"doctor", "app", "db:80"}, "app resolves db to "+address("on-bridge"))
 
-	run("two", own, "--network=npm_default", "--network=npm_proxy")
+	run("two", "--network=npm_default", "--network=npm_proxy")
 	says(t, h, 10*time.Second, []string{"doctor", "two"}, "db.npm_default", "db.npm_proxy", "NAME.NETWORK")
 
-	run("scoped", own, "--network=npm_default", "--network=proxy")
+	run("scoped", own, "--network=npm_default", "--network=npm_proxy", "--network=proxy")
 	out := says(t, h, 10*time.Second, []string{"doctor", "scoped", "db:80"}, "("+address("on-mesh")+")")
 	out += healthy(t, h, "scoped")
 	if strings.Contains(out, "db.proxy") {
