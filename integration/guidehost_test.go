@@ -21,7 +21,6 @@ const guideHome = "/var/lib/guide"
 // `docker compose`, and a stand-in for ssh that enters the namespaces of the first host.
 func guideHosts(t *testing.T, project string, hosts ...*netlab.Host) (hs []guideHost) {
 	t.Helper()
-	ssh := fmt.Sprintf("#!/bin/sh -e\n[ $1 = %s ]\nshift\nexec %s sh -c \"$*\"\n", hosts[0].Name(), hosts[0].Enter())
 	for _, host := range hosts {
 		if err := host.ImportImage("busybox"); err != nil {
 			t.Fatal(err)
@@ -31,10 +30,15 @@ func guideHosts(t *testing.T, project string, hosts ...*netlab.Host) (hs []guide
 		on(t, h, `mkdir ../bin ../cli-plugins
 			ln -s "$(command -v docker-compose)" ../cli-plugins/
 			ln -s '`+weft+`' ../bin/weft`)
-		h.save(t, "../bin/ssh", ssh)
+		h.save(t, "../bin/ssh", sshTo(hosts[0]))
 		hs = append(hs, h)
 	}
 	return hs
+}
+
+// sshTo returns a script that stands in for ssh, and reaches only one host.
+func sshTo(h *netlab.Host) string {
+	return fmt.Sprintf("#!/bin/sh -e\n[ $1 = %s ]\nshift\nexec %s sh -c \"$*\"\n", h.Name(), h.Enter())
 }
 
 // Run runs a command in the project's directory.

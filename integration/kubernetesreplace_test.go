@@ -2,17 +2,15 @@ package integration
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"weft/internal/dev/testenv"
 	"weft/internal/netlab"
 )
 
-// TestKubernetesNodeReplacement keeps the mesh's first host outside the cluster, as the guide advises, and replaces the
-// worker node twice: the new node joins, and then the old one is powered off and deleted.
+// TestKubernetesNodeReplacement replaces the worker node of a cluster whose nodes vote, twice: the new node joins, and
+// then the old one is powered off and deleted. It then makes the nodes observers, as the guide describes.
 func TestKubernetesNodeReplacement(t *testing.T) {
 	testenv.Long(t)
 	c := newCluster(t, clusterOptions{proxyMode: "iptables"})
@@ -27,30 +25,9 @@ func TestKubernetesNodeReplacement(t *testing.T) {
 
 	for _, name := range []string{"node3", "node4"} {
 		c.awaitVoters(t)
-		old, replacement := c.nodes[1], newHosts(t, c.lab, netlab.HostOptions{}, name)[0]
-		c.nodes = append(c.nodes, replacement)
-		c.isolate(t, replacement)
-		c.startRuntime(t, replacement)
-		c.startKubelet(t, replacement)
-		c.await(t, "get", "node", name)
-		c.startProxy(t, replacement, podRange)
-		p := c.runPod(t, replacement)
-
-		if err := old.Kill(); err != nil {
-			t.Fatal(err)
-		}
-		leavesBroken(old, "router", "was killed")
-		c.nodes = []*netlab.Host{c.nodes[0], replacement}
-		c.await(t, "delete", "node", old.Name(), "--ignore-not-found")
-		slowly := time.NewTicker(time.Second)
-		eventually(t, 2*clusterWait, "the addresses of "+old.Name()+" are reclaimed", func() error {
-			<-slowly.C
-			if got := ownerNames(t, c.outside); !slices.Equal(got, []string{"node1", name, "outside"}) {
-				return fmt.Errorf("the owners are %v", got)
-			}
-			return nil
-		})
-		slowly.Stop()
+		p := c.runPod(t, c.addNode(t, name))
+		c.deleteNodes(t, c.nodes[1])
+		c.awaitOwners(t, "node1", name, "outside")
 		for _, to := range []string{stays.ip, server.addr} {
 			answers(t, p, "bytes from "+to, "ping", "-c", "1", "-W", "3", to)
 		}
@@ -59,6 +36,11 @@ func TestKubernetesNodeReplacement(t *testing.T) {
 	if events := c.await(t, "-n", "weft-system", "get", "events"); strings.Contains(events, "ReclaimBlocked") {
 		t.Errorf("a removal was blocked:\n%s", events)
 	}
+
+	convert := quoted(t, section(t, kubernetesGuide, "Keep the first host"), "`(kubectl .* set env .*?)`")
+	on(t, c.shell(t, c.outside, c.outside), convert)
+	c.await(t, "-n", "weft-system", "rollout", "status", "--timeout", "30s", "daemonset/weft")
+	says(t, c.outside, clusterWait, listVoters, "1 voters", "(outside)")
 }
 
 // runPod starts a pod on a node, and waits until it is ready.
@@ -74,5 +56,5 @@ func (c *cluster) runPod(t *testing.T, h *netlab.Host) pod {
 func (c *cluster) awaitVoters(t *testing.T) {
 	t.Helper()
 	want := []string{"3 voters", "(outside)", "(" + c.nodes[0].Name() + ")", "(" + c.nodes[1].Name() + ")"}
-	says(t, c.outside, clusterWait, []string{"report", "-f", "{{len .IPAM.Electors}} voters: {{.IPAM.Electors}}"}, want...)
+	says(t, c.outside, clusterWait, listVoters, want...)
 }

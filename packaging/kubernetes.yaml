@@ -129,6 +129,7 @@ spec:
           env: # add any flag of `weft launch` as a variable, such as WEFT_IPALLOC_RANGE
             - name: WEFT_NO_PORT_MAPPING # "false" asks the LAN's gateway to forward weft's port (NAT-PMP, UPnP)
               value: "true"
+            # - {name: WEFT_IPALLOC_INIT, value: observer} # nodes never vote; needs a mesh outside the cluster
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: POD_NAMESPACE
