@@ -1,6 +1,8 @@
 package dns
 
 import (
+	"cmp"
+	"net/netip"
 	"slices"
 
 	miekg "github.com/miekg/dns"
@@ -13,33 +15,21 @@ func (t *Table) oneAddressEach(q *query, view *node) *node {
 	if view == nil || len(q.order) < 2 || len(view.of(miekg.TypeA)) < 2 {
 		return view
 	}
-	first := map[container]int{}
-	for i := range view.entries {
-		e := &view.entries[i]
-		at, c := t.networkOf(q, view, e), view.containerOf(e)
-		if was, seen := first[c]; at >= 0 && (!seen || at < was) {
-			first[c] = at
-		}
-	}
-	view.entries = slices.DeleteFunc(view.entries, func(e entry) bool {
-		return t.networkOf(q, view, &e) > first[view.containerOf(&e)]
-	})
-	return view
-}
-
-// networkOf returns the index in q.order of the network on which a record gives the query an address, or -1.
-func (t *Table) networkOf(q *query, n *node, e *entry) int {
-	if e.rtype != miekg.TypeA {
-		return -1
-	}
-	for i, client := range q.order {
-		if !t.isIn(e, client) {
+	first := map[container]netip.Prefix{}
+	for _, client := range q.order {
+		// AAAA records are derived from A records, and an earlier network may have only IPv4.
+		wantsIPv6 := q.qtype == miekg.TypeAAAA
+		if wantsIPv6 && !t.derivesFor(q, view, client) {
 			continue
 		}
-		// AAAA records are derived from A records, and an earlier network may have only IPv4.
-		if q.qtype != miekg.TypeAAAA || (t.derivesFor(q, n, client) && t.isDualStack(e)) {
-			return i
-		}
+		view.entries = slices.DeleteFunc(view.entries, func(e entry) bool {
+			if e.rtype != miekg.TypeA || !t.isIn(&e, client) || (wantsIPv6 && !t.isDualStack(&e)) {
+				return false
+			}
+			c := view.containerOf(&e)
+			first[c] = cmp.Or(first[c], client.Masked())
+			return first[c] != client.Masked()
+		})
 	}
-	return -1
+	return view
 }
