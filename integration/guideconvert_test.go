@@ -143,7 +143,9 @@ func TestDoctorOnHalfConvertedProject(t *testing.T) {
 	h := guideHosts(t, "shop", hosts...)[0]
 	const driver = "{driver: weft, ipam: {driver: weft}}\n"
 	h.save(t, "compose.yaml", halfConverted+"  default: "+driver+"  store: {}\n")
-	on(t, h, "docker compose up -d && docker exec shop-db-1 sh -c 'echo 12 apples >/data/index.html'")
+	on(t, h, `docker compose up -d
+		docker exec shop-db-1 sh -c 'echo 12 apples >/data/index.html'
+		echo 'services: {orphan: {image: busybox, network_mode: none, command: sleep 1d}}' | docker compose -f - up -d`)
 	h.save(t, "compose.yaml", halfConverted+"  default: "+driver+"  store: "+driver)
 	on(t, h, "docker compose up -d")
 
@@ -156,7 +158,7 @@ func TestDoctorOnHalfConvertedProject(t *testing.T) {
 	answers(t, h, "^12 apples$", append([]string{"docker", "exec", "shop-cache-1"}, httpGet("db")...)...)
 
 	on(t, h, `docker compose run -d --name oneoff db
-		docker network create -d weft --ipam-driver weft extra
+		docker network create -d weft --ipam-driver weft --label com.docker.compose.project=shop extra
 		docker network connect extra shop-db-1
 		docker network connect shop_default shop-db-1`)
 	for _, container := range []string{"shop-db-1", "shop-cache-1", "oneoff"} {

@@ -78,7 +78,6 @@ func LostName(ctx context.Context, engine *docker.Client, driver string, c docke
 }
 
 // lostName finds the networks that Compose has replaced under a container, as 5.5.1 does when `up` meets a new driver.
-// A network that was connected manually has no alias either, but is older than the container, or is not the project's.
 func lostName(c docker.Container, networks []docker.NetworkConfig) []doctor.Result {
 	isReplica := strings.EqualFold(c.Labels[labelOneOff], "false") && c.Labels[labelHook] == ""
 	if !isReplica {
@@ -89,7 +88,9 @@ func lostName(c docker.Container, networks []docker.NetworkConfig) []doctor.Resu
 	for _, n := range networks {
 		e, connected := endpointOn(c, n)
 		replaced := n.Project == c.Labels[labelProject] && n.Created.After(c.Created)
-		if connected && replaced && !slices.Contains(e.Aliases, service) {
+		// A manual connection has no alias either, but `docker network connect` sends options, even if they are empty.
+		byCompose := connected && e.Options == nil
+		if replaced && byCompose && !slices.Contains(e.Aliases, service) {
 			lost = append(lost, n.Name)
 		}
 	}
@@ -103,7 +104,7 @@ func lostName(c docker.Container, networks []docker.NetworkConfig) []doctor.Resu
 			"without recreating the container", service, strings.Join(lost, " and ")),
 		// Unlike `down`, this keeps anonymous volumes. It starts no service that runs elsewhere.
 		Try: "in the project's directory, run `docker compose up -d --force-recreate --no-deps " +
-			"$(docker compose ps --services)`",
+			"$(docker compose ps --services --orphans=false)`",
 	}}
 }
 

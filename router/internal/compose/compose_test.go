@@ -11,11 +11,11 @@ import (
 var created = time.Date(2026, 5, 1, 0, 0, 0, 0, time.UTC)
 
 // network returns a network that a project has created, some seconds after the container.
-func network(name, project string, seconds time.Duration) docker.NetworkConfig {
+func network(name, project string, seconds int) docker.NetworkConfig {
 	return docker.NetworkConfig{
 		DriverNetwork: docker.DriverNetwork{ID: name, Name: name},
 		Project:       project,
-		Created:       created.Add(seconds * time.Second),
+		Created:       created.Add(time.Duration(seconds) * time.Second),
 	}
 }
 
@@ -83,6 +83,7 @@ func TestLostName(t *testing.T) {
 		{"a one-off container", labelled(labelOneOff, "True"), replaced, false},
 		{"a hook", labelled(labelHook, "pre_start"), replaced, false},
 		{"docker run with an image that Compose built", labelled(labelOneOff, ""), replaced, false},
+		{"connected with the CLI", db(docker.Network{ID: "back", Options: map[string]string{}}), replaced, false},
 		{"connected manually to a network of the project", unnamed, network("back", "shop", -1), false},
 		{"connected manually to a new network", unnamed, network("back", "", 1), false},
 		{"connected manually to another project's network", unnamed, network("back", "blog", 1), false},

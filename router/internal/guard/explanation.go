@@ -90,7 +90,8 @@ func (x explanation) outcome(i, family int) doctor.Result {
 	case slices.ContainsFunc(x.sources, target.reaches): // its address on another network
 		return doctor.Result{}
 	}
-	return fails("is denied: they are in different subnets", orConvert("connect both to the same network", from.BridgeHint))
+	try := orConvert("connect both to the same network", from.BridgeHint)
+	return fails("is denied: they are in different subnets", try)
 }
 
 // refusedBy is the outcome for ends whose hosts do not agree on a network.

@@ -67,8 +67,8 @@ type Options struct {
 	// Resolve returns what DNS answers for a short name in a local container, or nothing if that is unknown. It may be
 	// nil.
 	Resolve func(ctx context.Context, client netip.Addr, name string) []netip.Addr
-	// BridgeHint says how to convert the Compose bridges of a local container, given by name or key, or returns "" if it
-	// has none. It may be nil.
+	// BridgeHint says how to convert the Compose bridges of a local container, given by name or key, or returns "" if
+	// it has none. It may be nil.
 	BridgeHint func(ctx context.Context, container string) string
 }
 

@@ -70,7 +70,7 @@ type sourceDetails struct {
 	Egress, Ingress [2]policyEffect
 	// Exit is what becomes of its connection to a target outside the mesh, unless that is up to Egress or Service.
 	Exit doctor.Result `json:",omitzero"`
-	// BridgeHint is Options.BridgeHint, if no source on this host shares a subnet with the target. Release 0.9.0 omits it.
+	// BridgeHint is Options.BridgeHint, if no local source shares a subnet with the target. Release 0.9.0 omits it.
 	BridgeHint string `json:",omitempty"`
 }
 
