@@ -41,7 +41,12 @@ func (sp *Space) gatherSpace(ctx context.Context) {
 // growInterval returns the time between two requests ahead of need. A host without any space never backs off.
 func growInterval(hosts int) time.Duration { return askEvery + overload.Grow.For(hosts) }
 
-// askFirst requests a first grant in the default subnet.
+// noSpace is a subnet outside any usable range, so a request for it is granted nothing.
+var noSpace = netip.MustParsePrefix("255.255.255.254/31")
+
+// askFirst requests a first grant in the default subnet. Before the ring is seeded, the request only tells the voters
+// that this host is waiting. It asks for noSpace then, because a voter that has seeded the ring meanwhile would grant
+// half of its share.
 func (sp *Space) askFirst(ctx context.Context) {
 	seen := sp.asks.given.Load()
 	sp.mu.Lock()
@@ -55,7 +60,11 @@ func (sp *Space) askFirst(ctx context.Context) {
 	if tooEarly || sp.mayTake() != nil {
 		return
 	}
-	if _, err := sp.asks.ask(ctx, want{sp.DefaultSubnet(), need.priming > 0}, seen); err != nil && ctx.Err() == nil {
+	w := want{sp.DefaultSubnet(), need.priming > 0}
+	if !b.Ledger.Ring().Seeded() {
+		w.subnet = noSpace
+	}
+	if _, err := sp.asks.ask(ctx, w, seen); err != nil && ctx.Err() == nil {
 		sp.o.Log.Debug("cannot obtain address space", "err", err)
 	}
 }

@@ -1,10 +1,14 @@
 package space
 
 import (
+	"context"
+	"net/netip"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"weft/internal/dev/simnet"
 	"weft/ipam"
 	"weft/mesh"
 	"weft/peer"
@@ -117,4 +121,48 @@ func TestRequestBeforeSeedingCountsAsWaiting(t *testing.T) {
 	if !wanted() {
 		t.Error("the requesting host does not count as waiting")
 	}
+}
+
+// The request that tells the voters to seed the ring can arrive after they have done so. It must not move space
+// between the first hosts then.
+func TestLateRequestKeepsSharesEqual(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		net := simnet.New(1)
+		f := newBootstrapHost(t)
+		first := f.startOn(net, netip.MustParseAddr("192.168.1.1"))
+		second := newHost(t, f.secret).startOn(net, netip.MustParseAddr("192.168.1.2"))
+		p, err := payload.EncodeFact(ipam.Fact{By: ipam.Owner(f.id.ID()), Kind: ipam.FactInit, First: 2})
+		first.appendFact(t, p, err)
+		if err := second.mesh.Connect([]string{"192.168.1.1:6783"}, false); err != nil {
+			t.Fatal(err)
+		}
+		second.waitsForSpace(0, 1)
+		time.Sleep(30 * time.Second)
+		second.Restore(nil)
+		second.ConfirmAlone()
+
+		second.asks.call = func(ctx context.Context, id peer.ID, w want) (bool, error) {
+			for range 60 {
+				for _, sp := range []*testSpace{first, second} {
+					sp.Propose()
+					sp.look()
+				}
+				time.Sleep(time.Second)
+			}
+			got, err := second.askOne(context.WithoutCancel(ctx), id, w)
+			if err != nil {
+				t.Errorf("the request failed: %v", err)
+			}
+			return got, err
+		}
+		second.askFirst(t.Context())
+
+		ring, err := first.ringNow()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if share := ring.Fraction(wholeRange, func(o ipam.Owner) bool { return o == ipam.Owner(f.id.ID()) }); share != 0.5 {
+			t.Errorf("the bootstrap host owns %v of the range, want 0.5", share)
+		}
+	})
 }
