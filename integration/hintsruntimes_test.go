@@ -211,8 +211,6 @@ func TestHintsForKubernetes(t *testing.T) {
 			"--overrides", `{"spec": {"nodeName": "`+node+`", "terminationGracePeriodSeconds": 1}}`)
 		return c.pod(t, "web")
 	}
-	retry := time.NewTicker(2 * time.Second) // kubectl is expensive
-	defer retry.Stop()
 	event := func(reason, start string) (command string) {
 		t.Helper()
 		eventually(t, 2*clusterWait, "the Event "+reason, func() error {
@@ -220,7 +218,6 @@ func TestHintsForKubernetes(t *testing.T) {
 				`jsonpath={range .items[*]}{.message}{"\n"}{end}`)
 			command = commandIn(out, start)
 			if command == "" {
-				<-retry.C
 				return errText(out)
 			}
 			return nil
@@ -239,7 +236,6 @@ func TestHintsForKubernetes(t *testing.T) {
 	runHint(t, first, event("ReclaimBlocked", "weft rmpeer"))
 	eventually(t, clusterWait, "the deleted node leaves the roster", func() error {
 		if out := c.await(t, "-n", "weft-system", "get", "configmap", "weft-nodes", "-o", "jsonpath={.data}"); strings.Contains(out, id) {
-			<-retry.C
 			return errText(out)
 		}
 		return nil

@@ -57,13 +57,13 @@ func TestKubernetesScaleDown(t *testing.T) {
 // awaitBlocked waits for an Event that gives this reason why addresses are not reclaimed.
 func (c *cluster) awaitBlocked(t *testing.T, reason string) {
 	t.Helper()
-	eventually(t, 2*clusterWait, "an Event reports: "+reason, slowly(t, func() error {
+	eventually(t, 2*clusterWait, "an Event reports: "+reason, func() error {
 		events := c.await(t, "-n", "weft-system", "get", "events", "--field-selector", "reason=ReclaimBlocked")
 		if !strings.Contains(events, reason) {
 			return fmt.Errorf("the Events are:\n%s", events)
 		}
 		return nil
-	}))
+	})
 }
 
 // listVoters are the arguments with which weft prints the number of voters, and their names.
@@ -133,21 +133,11 @@ func (c *cluster) deleteNodes(t *testing.T, nodes ...*netlab.Host) {
 // awaitOwners waits until exactly these hosts, given in sorted order, own addresses.
 func (c *cluster) awaitOwners(t *testing.T, want ...string) {
 	t.Helper()
-	took := eventually(t, 3*clusterWait, fmt.Sprint("the owners are ", want), slowly(t, func() error {
+	took := eventually(t, 3*clusterWait, fmt.Sprint("the owners are ", want), func() error {
 		if got := ownerNames(t, c.nodes[0]); !slices.Equal(got, want) {
 			return fmt.Errorf("the owners are %v", got)
 		}
 		return nil
-	}))
+	})
 	t.Logf("the owners are %v after %v", want, took.Round(time.Second))
-}
-
-// slowly limits a check to one call in two seconds, for waits that take minutes.
-func slowly(t *testing.T, check func() error) func() error {
-	tick := time.NewTicker(2 * time.Second)
-	t.Cleanup(tick.Stop)
-	return func() error {
-		<-tick.C
-		return check()
-	}
 }

@@ -14,7 +14,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -262,40 +261,6 @@ func join(t *testing.T, h *netlab.Host, token string, peers ...string) {
 	}
 	do(t, h, append([]string{"launch", "--token-file", "/run/token"}, peers...)...)
 	do(t, h, "prime")
-}
-
-// eventually retries f until it succeeds, and returns how long that took. On timeout it fails the test with the last
-// error. The timeout is for an idle machine, and is scaled by stretched.
-func eventually(t *testing.T, within time.Duration, what string, f func() error) time.Duration {
-	t.Helper()
-	begin := time.Now()
-	every := 50 * time.Millisecond
-	if testenv.InVM() { // in a VM, each check is expensive and waiting is free
-		every = time.Second
-	}
-	tick := time.NewTicker(every)
-	defer tick.Stop()
-	for {
-		err := f()
-		took := time.Since(begin)
-		if err == nil {
-			return took
-		}
-		if limit := stretched(within); took > limit {
-			t.Fatalf("%s: not within %v (%v, since the machine is busy): %v", what, within, limit.Round(time.Second), err)
-		}
-		<-tick.C
-	}
-}
-
-// stretched scales a duration for an idle machine by the current load average per CPU. The load includes the tests'
-// own hosts.
-func stretched(d time.Duration) time.Duration {
-	var load float64
-	if b, err := os.ReadFile("/proc/loadavg"); err == nil {
-		fmt.Sscan(string(b), &load) // if not: 0
-	}
-	return d + time.Duration(load/float64(runtime.NumCPU())*float64(d))
 }
 
 // report is the part of `weft report` that the tests look at.

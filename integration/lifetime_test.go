@@ -13,50 +13,49 @@ import (
 
 // TestWornMeshUpgrade wears a mesh of release 0.8.0, upgrades it host by host, sees it shrink, and rolls it back.
 func TestWornMeshUpgrade(t *testing.T) {
-	netlab.Require(t, "busybox", "dig")
-	eachRelease(t, []string{release080}, func(t *testing.T, old string) {
-		lab := newLab(t)
-		hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "late", "worker1", "worker2", "worker3")
-		install(t, old, hs...)
-		servers, late, workers := hs[:2], hs[2], hs[3:]
-		a, b := twoServers(t, servers)
-		for _, h := range workers {
-			joinAsWorker(t, h, a)
-			if err := h.Kill(); err != nil {
-				t.Fatal(err)
-			}
+	netlab.Require(t, "root", "git", "go", "busybox", "dig")
+	lab := newLab(t)
+	old := released(t, release080)
+	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "late", "worker1", "worker2", "worker3")
+	install(t, old, hs...)
+	servers, late, workers := hs[:2], hs[2], hs[3:]
+	a, b := twoServers(t, servers)
+	for _, h := range workers {
+		joinAsWorker(t, h, a)
+		if err := h.Kill(); err != nil {
+			t.Fatal(err)
 		}
-		awaitRemovedWorkers(t, servers[0])
-		compactHistory(t, servers)
-		holdsOplogs(t, 5, servers...)
+	}
+	awaitRemovedWorkers(t, servers[0])
+	compactHistory(t, servers)
+	holdsOplogs(t, 5, servers...)
 
-		upgrade(t, servers[0])
-		oneMesh(t, a, b)
-		holdsOplogs(t, 5, servers...) // host2 cannot forget yet
-		if r, err := reportOf(servers[0]); err != nil || r.count("hosts_forgotten") > 0 {
-			t.Errorf("host1 has forgotten hosts beside release 0.8.0: %v", err)
-		}
-		upgrade(t, servers[1])
-		holdsOplogs(t, 2, servers...)
-		oneMesh(t, a, b)
-		for _, h := range servers {
-			healthy(t, h)
-		}
+	upgrade(t, servers[0])
+	oneMesh(t, a, b)
+	holdsOplogs(t, 5, servers...) // host2 cannot forget yet
+	if r, err := reportOf(servers[0]); err != nil || r.count("hosts_forgotten") > 0 {
+		t.Errorf("host1 has forgotten hosts beside release 0.8.0: %v", err)
+	}
+	upgrade(t, servers[1])
+	holdsOplogs(t, 2, servers...)
+	oneMesh(t, a, b)
+	for _, h := range servers {
+		healthy(t, h)
+	}
 
-		for _, h := range servers {
-			install(t, old, h)
-			killRouter(t, h)
-			do(t, h, "launch")
-			says(t, h, 10*time.Second, []string{"report", "-f", "{{.Version}}"}, release080)
-			oneMesh(t, a, b)
-			holdsOplogs(t, 2, servers...) // so the workers are gone from the disk too
-		}
-		join(t, late, do(t, servers[0], "token"))
-		oneMesh(t, a, attachWorkload(t, late, "c"), attachWorkload(t, servers[1], "d"))
-		for _, h := range hs[:3] {
-			healthy(t, h)
-		}
-	})
+	for _, h := range servers {
+		install(t, old, h)
+		killRouter(t, h)
+		do(t, h, "launch")
+		says(t, h, 10*time.Second, []string{"report", "-f", "{{.Version}}"}, release080)
+		oneMesh(t, a, b)
+		holdsOplogs(t, 2, servers...) // so the workers are gone from the disk too
+	}
+	join(t, late, do(t, servers[0], "token"))
+	oneMesh(t, a, attachWorkload(t, late, "c"), attachWorkload(t, servers[1], "d"))
+	for _, h := range hs[:3] {
+		healthy(t, h)
+	}
 }
 
 // TestEvictForgottenHost evicts a worker that the mesh has forgotten. It stays out when the partition heals.
@@ -161,10 +160,7 @@ func joinAsWorker(t *testing.T, h *netlab.Host, server *workload) *workload {
 // awaitRemovedWorkers waits until no host with "worker" in its name owns addresses.
 func awaitRemovedWorkers(t *testing.T, h *netlab.Host) {
 	t.Helper()
-	slowly := time.NewTicker(time.Second) // it takes over a minute
-	defer slowly.Stop()
 	eventually(t, 3*time.Minute, "the workers are removed", func() error {
-		<-slowly.C
 		if owners := do(t, h, "status", "ipam"); strings.Contains(owners, "worker") {
 			return errText(owners)
 		}
