@@ -144,7 +144,7 @@ func (c *cluster) buildImages(t *testing.T) {
 	c.write(t, "tools/Dockerfile", "FROM busybox\nCOPY root /\nCMD [\"sleep\", \"1d\"]\n")
 	c.write(t, "tools/root/www/cgi-bin/client", "#!/bin/sh\nprintf 'Content-Type: text/plain\\r\\n\\r\\n'\necho from $REMOTE_ADDR\n")
 	c.write(t, "tools/root/www/large", strings.Repeat("x", 1_000_000))
-	if out, err := command("..", "go", "build", "-ldflags", "-s -w",
+	if out, err := command("..", "go", "build", "-trimpath", "-ldflags", "-s -w",
 		"-o", c.dir+"/weft/bin/weft-kube", "./cmd/weft-kube"); err != nil {
 		t.Fatalf("build weft-kube: %v\n%s", err, out)
 	}

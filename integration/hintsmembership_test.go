@@ -229,7 +229,7 @@ func withoutKeyProof(t *testing.T) string {
 			t.Fatal(err)
 		}
 	}
-	if out, err := command("..", "go", "build", "-overlay", dir+"/overlay.json", "-o", dir+"/weft", "./cmd/weft"); err != nil {
+	if out, err := command("..", "go", "build", "-trimpath", "-overlay", dir+"/overlay.json", "-o", dir+"/weft", "./cmd/weft"); err != nil {
 		t.Fatalf("build weft without the key proof: %v\n%s", err, out)
 	}
 	return dir + "/weft"
