@@ -39,6 +39,10 @@ space_simulations=(TestObserversDoNotWearOutMesh
 	TestTakeoverNeedsRoom TestFailedAppendDoesNotSpin TestRemovalBesideOversizedHost)
 long_simulations=(TestBench TestSamePeerListCreatesOneMesh TestFragmentationStaysBounded TestElectionExhaustively
 	TestDuplicateEntriesFromSeveralTargets TestLargeMeshForwardsEntries TestForgettingModel "${space_simulations[@]}")
+# Slow unit tests with a single goroutine, in which the race detector can find nothing. `make test` runs them.
+sequential=(TestCorruptPagesDoNotCrash TestCorruptFileNeverYieldsWrongData TestReopenAtAllSizes TestRejectionsAreBounded
+	TestReconcileConverges TestNoRoomForMoreBytes TestDiskEqualsReplica TestCoalesceAndSegment
+	TestIncrementalEditsMatchRebuild TestLayoutsWithProjects TestLayoutsWithoutProjects)
 browser=($(grep -l '"weft/internal/dev/browser"' router/page/*_test.go | xargs grep -hoP '^func \KTest\w+'))
 
 any_of() { local IFS='|' && echo "^($*)\$"; }
@@ -46,14 +50,16 @@ go=${GO:-go}
 # The timeout only catches hangs: a busy machine can be ten times slower than an idle one.
 # `make lint` runs vet.
 run() { $go test -json -vet off -timeout 60m "$@"; }
-# Every package but integration, ipam and setfirewall, or only those with one of the named tests.
-packages() { $go list ./... | grep -vE '/(integration|ipam|setfirewall)$'; }
+# Every package but integration, ipam and setfirewall, or only those with one of the named tests. host takes longest,
+# so it starts first.
+packages() { $go list ./host ./... | grep -vE '/(integration|ipam|setfirewall)$'; }
 packages_with() { printf 'func %s(\n' "$@" | grep -rlFf - --include '*_test.go' --exclude-dir integration . | xargs dirname | sort -u; }
 # Property tests check the same cases in every run, so that a new failure comes from a change.
 # The long stages use new ones.
 seed=${RAPID_SEED:-1}
 # Many unit tests wait for processes or the kernel, so more packages run at a time than there are cores.
-unit() { RAPID_SEED=$seed run -p $(($(nproc) + 2)) -skip "$(any_of "${browser[@]}" "${space_simulations[@]}")" "$@"; }
+unit() { RAPID_SEED=$seed run -p $(($(nproc) + 2)) "$@"; }
+not_unit=("${browser[@]}" "${space_simulations[@]}")
 # Without the race detector, which can crash the Go 1.26 runtime in testing/synctest (golang/go#76691).
 simulations() { RAPID_SEED=$seed RAPID_CHECKS=200 run -short "$@" ./mesh/... ./ipam ./internal/dev/simnet/...; }
 # Never cached, because Go does not know that the results depend on the binary.
@@ -62,8 +68,10 @@ source scripts/long-stages.sh
 
 stage() {
 	case $1 in
-	unit) unit $(packages | grep -vE '^weft/(mesh|internal/dev/simnet)(/|$)') ;; # those run with the simulations
-	race) unit -race $(packages) ;;
+	# mesh and simnet run with the simulations.
+	unit) unit -skip "$(any_of "${not_unit[@]}")" $(packages | grep -vE '^weft/(mesh|internal/dev/simnet)(/|$)') ;;
+	# repocheck and guards only read the source.
+	race) unit -race -skip "$(any_of "${not_unit[@]}" "${sequential[@]}")" $(packages | grep -vE '/(repocheck|guards)$') ;;
 	browser) run -race -run "$(any_of "${browser[@]}")" $(packages_with "${browser[@]}") ;;
 	simulations) simulations -skip "$(any_of "${long_simulations[@]}")" ;;
 	long-simulations) simulations -run "$(any_of "${long_simulations[@]}")" ./router/space ;;
@@ -76,8 +84,8 @@ stage() {
 	esac
 }
 
-for name in "${core[@]}" "${uncached[@]}" "${long_simulations[@]}" "${variants[@]}"; do
-	[ -n "$(grep -rl --include '*_test.go' "^func $name(" integration mesh ipam router/space)" ] || { echo "$0 lists $name, which does not exist" >&2; exit 2; }
+for name in "${core[@]}" "${uncached[@]}" "${long_simulations[@]}" "${sequential[@]}" "${variants[@]}"; do
+	[ -n "$(grep -rl --include '*_test.go' "^func $name(" .)" ] || { echo "$0 lists $name, which does not exist" >&2; exit 2; }
 done
 $go build -o bin/testlog ./internal/dev/testlog
 timed() {
