@@ -76,7 +76,8 @@ stage() {
 	simulations) simulations -skip "$(any_of "${long_simulations[@]}")" ;;
 	long-simulations) simulations -run "$(any_of "${long_simulations[@]}")" ./router/space ;;
 	core) integration -run "$(any_of "${core[@]}")" ;;
-	system) integration -skip "$(any_of "${core[@]}")" ;;
+	# More at a time than in other stages, because many of these tests only wait for a timeout of the router.
+	system) integration -parallel 8 -skip "$(any_of "${core[@]}")" ;;
 	verdicts) run -count 1 ./internal/dev/setfirewall ;;
 	uncached) WEFT_FAST_PATH=false integration -run "$(any_of "${uncached[@]}")" ;;
 	fuzz) ./scripts/fuzz.sh "${FUZZTIME:-4000x}" ;;
