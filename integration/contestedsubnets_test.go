@@ -207,6 +207,7 @@ func checkUnreachable(from *replica, to string) error {
 // A removed host of release 0.5.0 would not check its containers if it returned, so it keeps its subnet until it is
 // evicted.
 func TestRemovedOlderHostKeepsSubnet(t *testing.T) {
+	variant(t, true)
 	netlab.Require(t, "root", "current-docker")
 	old := released(t, release050)
 	l := &projectLab{t: t, lab: newLab(t)}

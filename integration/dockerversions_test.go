@@ -21,6 +21,7 @@ func dockerMajor(t *testing.T, h *netlab.Host) (major int) {
 
 // The other tests use a current Docker release. This one checks Debian's package, which is years older.
 func TestOldDocker(t *testing.T) {
+	variant(t, true)
 	netlab.Require(t, "root", "old-docker", "dig")
 	lab := newLab(t)
 	hs := withNetwork(t, newHosts(t, lab, netlab.HostOptions{Docker: true, OldDocker: true}, "host1", "host2", "host3"))

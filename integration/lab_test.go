@@ -100,8 +100,8 @@ func newLab(t *testing.T) *netlab.Lab {
 	return lab
 }
 
-// variant skips a subtest in CI if it only repeats a scenario on a further release of weft, Docker or Debian. Add its
-// test to the stage "variants" in scripts/long-stages.sh.
+// variant skips a test or subtest in CI if it only tries a feature with a further release of weft, Docker or Debian.
+// Add the test to the stage "variants" in scripts/long-stages.sh.
 func variant(t *testing.T, further bool) {
 	t.Helper()
 	if further {

@@ -13,6 +13,7 @@ import (
 
 // TestWornMeshUpgrade wears a mesh of release 0.8.0, upgrades it host by host, sees it shrink, and rolls it back.
 func TestWornMeshUpgrade(t *testing.T) {
+	variant(t, true)
 	netlab.Require(t, "root", "git", "go", "busybox", "dig")
 	lab := newLab(t)
 	old := released(t, release080)

@@ -108,6 +108,7 @@ func TestNetworksByName(t *testing.T) {
 
 // While a member runs an earlier release, networks without a subnet get the default one, as on that host.
 func TestNetworksByNameInUpgrade(t *testing.T) {
+	variant(t, true)
 	netlab.Require(t, "root", "current-docker")
 	old := released(t, release020)
 	lab := newLab(t)
