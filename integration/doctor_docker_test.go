@@ -11,6 +11,7 @@ import (
 // Doctor tests containers from the inside, compares Docker's view with weft's, and prints commands
 // that repair what it finds.
 func TestDoctorRepairsDockerProblems(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name, needs string
 		options     netlab.HostOptions

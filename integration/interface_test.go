@@ -64,6 +64,7 @@ func TestInterface(t *testing.T) {
 // the namespaces where weft cannot see them.
 func TestInterfaceAfterDockerRestart(t *testing.T) {
 	netlab.Require(t, "root", "docker", "old-docker")
+	t.Parallel()
 	for name, old := range map[string]bool{"current": false, "old": true} {
 		t.Run(name, func(t *testing.T) {
 			h := newHosts(t, newLab(t), netlab.HostOptions{Docker: true, OldDocker: old}, "host1")[0]
