@@ -35,7 +35,7 @@ check: ## vet, and the quick tests of every package: no root, no Docker
 
 # scripts/test.sh decides which test belongs to which of these two.
 test: deps-test build ## unit tests, short simulations, one end-to-end test per core feature (root)
-	@$(TEST) unit simulations core
+	@$(TEST) simulations unit core
 
 lint: ## check formatting, go.mod, packed statements, the linters in .golangci.yml, and Go API compatibility
 	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo 'run gofmt -w on these'; exit 1; }
@@ -45,7 +45,7 @@ lint: ## check formatting, go.mod, packed statements, the linters in .golangci.y
 	GO='$(GO)' ./scripts/apidiff.sh $(lastword $(API_RELEASES))
 
 test-system: deps-test-system build ## all other tests: race detector, integration, upgrades, VMs, browser, packages, fuzzing (root)
-	@$(TEST) race browser long-simulations fuzz verdicts system uncached
+	@$(TEST) long-simulations race browser fuzz verdicts system uncached
 
 PKGARCH ?= amd64 arm64 arm
 deb: ## build Debian packages for amd64, arm64 and armhf into dist/ (`make deb PKGARCH=amd64`)

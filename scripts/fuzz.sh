@@ -16,7 +16,7 @@ trap 'rm -rf "$work"' EXIT
 
 for dir in $(find . -name '*_test.go' -exec grep -lE '^func Fuzz' {} + | sed 's|^\./||' | xargs -n1 dirname | sort -u); do
 	bin=$work/$(echo "$dir" | tr / _).test
-	go test -c $led -o "$bin" "./$dir"
+	go test -c -vet off -ldflags '-s -w' $led -o "$bin" "./$dir"
 	for f in $(grep -hoE '^func Fuzz[A-Za-z0-9_]*' "$dir"/*_test.go | sed 's/^func //' | sort -u); do
 		echo "$dir $f $bin"
 	done

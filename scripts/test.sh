@@ -39,17 +39,21 @@ space_simulations=(TestObserversDoNotWearOutMesh
 	TestTakeoverNeedsRoom TestFailedAppendDoesNotSpin TestRemovalBesideOversizedHost)
 long_simulations=(TestBench TestSamePeerListCreatesOneMesh TestFragmentationStaysBounded TestElectionExhaustively
 	TestDuplicateEntriesFromSeveralTargets TestLargeMeshForwardsEntries TestForgettingModel "${space_simulations[@]}")
-# Slow unit tests with a single goroutine, in which the race detector can find nothing. `make test` runs them.
-sequential=(TestCorruptPagesDoNotCrash TestCorruptFileNeverYieldsWrongData TestReopenAtAllSizes TestRejectionsAreBounded
+# Slow unit tests that `make test` runs, and in which the race detector can find nothing new: they have one goroutine,
+# or repeat other tests with IPv6.
+no_race=(TestCorruptPagesDoNotCrash TestCorruptFileNeverYieldsWrongData TestReopenAtAllSizes TestRejectionsAreBounded
 	TestReconcileConverges TestNoRoomForMoreBytes TestDiskEqualsReplica TestCoalesceAndSegment
-	TestIncrementalEditsMatchRebuild TestLayoutsWithProjects TestLayoutsWithoutProjects)
+	TestIncrementalEditsMatchRebuild TestLayoutsWithProjects TestLayoutsWithoutProjects TestDualStack TestLayers)
 browser=($(grep -l '"weft/internal/dev/browser"' router/page/*_test.go | xargs grep -hoP '^func \KTest\w+'))
 
 any_of() { local IFS='|' && echo "^($*)\$"; }
 go=${GO:-go}
+# With the settings of `make build`, the tests and the programs that they build share its cache entries, in any clone.
+GOFLAGS="$($go env GOFLAGS) -trimpath"
+export GOFLAGS CGO_ENABLED=0
 # The timeout only catches hangs: a busy machine can be ten times slower than an idle one.
 # `make lint` runs vet.
-run() { $go test -json -vet off -timeout 60m "$@"; }
+run() { nice -n "${niceness:-0}" $go test -json -vet off -timeout 60m "$@"; }
 # Every package but integration, ipam and setfirewall, or only those with one of the named tests. host takes longest,
 # so it starts first.
 packages() { $go list ./host ./... | grep -vE '/(integration|ipam|setfirewall)$'; }
@@ -71,10 +75,14 @@ stage() {
 	# mesh and simnet run with the simulations.
 	unit) unit -skip "$(any_of "${not_unit[@]}")" $(packages | grep -vE '^weft/(mesh|internal/dev/simnet)(/|$)') ;;
 	# repocheck and guards only read the source.
-	race) unit -race -skip "$(any_of "${not_unit[@]}" "${sequential[@]}")" $(packages | grep -vE '/(repocheck|guards)$') ;;
-	browser) run -race -run "$(any_of "${browser[@]}")" $(packages_with "${browser[@]}") ;;
+	race)
+		CGO_ENABLED=1 unit -race -skip "$(any_of "${not_unit[@]}" "${no_race[@]}")" \
+			$(packages | grep -vE '/(repocheck|guards)$')
+		;;
+	browser) CGO_ENABLED=1 run -race -run "$(any_of "${browser[@]}")" $(packages_with "${browser[@]}") ;;
 	simulations) simulations -skip "$(any_of "${long_simulations[@]}")" ;;
-	long-simulations) simulations -run "$(any_of "${long_simulations[@]}")" ./router/space ;;
+	# At low priority, to use the CPU time that other stages leave.
+	long-simulations) niceness=19 simulations -run "$(any_of "${long_simulations[@]}")" ./router/space ;;
 	core) integration -run "$(any_of "${core[@]}")" ;;
 	# More at a time than in other stages, because many of these tests only wait for a timeout of the router.
 	system) integration -parallel 8 -skip "$(any_of "${core[@]}")" ;;
@@ -85,7 +93,7 @@ stage() {
 	esac
 }
 
-for name in "${core[@]}" "${uncached[@]}" "${long_simulations[@]}" "${sequential[@]}" "${variants[@]}"; do
+for name in "${core[@]}" "${uncached[@]}" "${long_simulations[@]}" "${no_race[@]}" "${variants[@]}"; do
 	[ -n "$(grep -rl --include '*_test.go' "^func $name(" .)" ] || { echo "$0 lists $name, which does not exist" >&2; exit 2; }
 done
 $go build -o bin/testlog ./internal/dev/testlog
@@ -96,20 +104,23 @@ timed() {
 	echo "== $1 $result after ${SECONDS}s" | tee -a "$results"
 	[ $result = passed ]
 }
-later=$(mktemp) results=$(mktemp)
-trap 'echo; cat "$results"; rm -f "$later" "$results"' EXIT
+later=$(mktemp -d) results=$(mktemp)
+trap 'echo; cat "$results"; rm -rf "$later" "$results"' EXIT
 {
-	status=0 background=
+	status=0
+	declare -A background
 	for name; do
-		if [ "$name" = simulations ]; then
-			# They use one core and virtual time, so they run beside the next stage, which mostly waits.
-			timed "$name" >"$later" &
-			background=$!
+		if [[ $name = *simulations ]]; then
+			# They use virtual time, so they can run beside the next stages.
+			timed "$name" >"$later/$name" &
+			background[$name]=$!
 		else
 			timed "$name" || status=1
 		fi
 	done
-	[ -z "$background" ] || wait "$background" || status=1
-	cat "$later"
+	for name in "${!background[@]}"; do
+		wait "${background[$name]}" || status=1
+		cat "$later/$name"
+	done
 	exit $status
 } | bin/testlog
