@@ -55,12 +55,21 @@ func TestOplogCompaction(t *testing.T) {
 		}
 	}
 	for _, h := range hs[:2] {
+		eventually(t, 60*time.Second, h.Name()+" compacts its oplog", func() error {
+			return hasParts(routerLog(t, h), "compacting the IPAM entries")
+		})
+		same(h)
+	}
+	// A router compacts only once in ten minutes, so the grants that came later remain until it restarts.
+	for _, h := range hs[:2] {
+		killRouter(t, h)
+		do(t, h, "launch")
+		do(t, h, "prime")
+	}
+	for _, h := range hs[:2] {
 		eventually(t, 60*time.Second, "the oplog is compacted", func() error { return entries(h) })
 		same(h)
 	}
-	killRouter(t, hs[1])
-	do(t, hs[1], "launch")
-	do(t, hs[1], "prime")
 	joins(t, hs[2], do(t, hs[0], "token"), "--ipalloc-init", "observer", hs[0].Addr().String()) // requests no space yet
 	waitPeers(t, hs...)
 	for _, h := range hs[1:] {

@@ -58,34 +58,27 @@ func publishedPort(project string) string {
 // WEFT_SEED selects the first seed, WEFT_SEEDS how many run, and WEFT_SIZE the rounds of all operations in each.
 func TestProjects(t *testing.T) {
 	netlab.Require(t, "root", "current-docker", "nft", "wg", "wg-quick")
-	seeds := testenv.Seeds(t, 1)
-	if len(seeds) == 1 { // a parallel subtest would start after all other tests, and this one is long
-		t.Log("seed", seeds[0])
-		testProjects(t, seeds[0])
-		return
-	}
+	rounds := testenv.Size(t, 1)
 	t.Parallel()
-	for _, seed := range seeds {
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { testProjects(t, seed) })
-	}
-}
-
-func testProjects(t *testing.T, seed uint64) {
-	l := newProjectLab(t, seed)
-	for range testenv.Size(t, 1) {
-		operations := l.operations()
-		for _, i := range l.random.Perm(len(operations)) {
-			operations[i]()
-		}
-	}
-	l.exhaustFreshAddresses()
-	t.Logf("%d of %d flows were denied to a new holder", l.flows.tested, len(l.flows.all))
-	if l.flows.tested == 0 {
-		t.Error("no flow has outlived its container")
-	}
-	t.Logf("%d denied connections were tried during the operations", l.tried)
-	if l.tried == 0 {
-		t.Error("the model denies nothing")
+	for _, seed := range testenv.Seeds(t, 1) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			l := newProjectLab(t, seed)
+			for range rounds {
+				operations := l.operations()
+				for _, i := range l.random.Perm(len(operations)) {
+					operations[i]()
+				}
+			}
+			l.exhaustFreshAddresses()
+			t.Logf("%d of %d flows were denied to a new holder", l.flows.tested, len(l.flows.all))
+			if l.flows.tested == 0 {
+				t.Error("no flow has outlived its container")
+			}
+			t.Logf("%d denied connections were tried during the operations", l.tried)
+			if l.tried == 0 {
+				t.Error("the model denies nothing")
+			}
+		})
 	}
 }
 
