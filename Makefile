@@ -45,7 +45,7 @@ lint: ## check formatting, go.mod, packed statements, the linters in .golangci.y
 	GO='$(GO)' ./scripts/apidiff.sh $(lastword $(API_RELEASES))
 
 test-system: deps-test-system build ## all other tests: race detector, integration, upgrades, VMs, browser, packages, fuzzing (root)
-	@$(TEST) long-simulations race browser fuzz verdicts system uncached
+	@$(TEST) long-simulations race browser fuzz verdicts vm system uncached
 
 PKGARCH ?= amd64 arm64 arm
 deb: ## build Debian packages for amd64, arm64 and armhf into dist/ (`make deb PKGARCH=amd64`)
@@ -83,7 +83,7 @@ simulations: ## simulations in virtual time, without the race detector
 bubbles: simulations
 
 integration: build ## black-box tests of the binary on hosts with real Docker daemons (root)
-	@$(TEST) core system
+	@$(TEST) core vm system
 
 lint-api: ## check Go API compatibility with every release, not only the latest
 	for release in $(API_RELEASES); do GO='$(GO)' ./scripts/apidiff.sh $$release || exit; done

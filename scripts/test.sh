@@ -27,6 +27,8 @@ core=(
 )
 # Those that send container traffic, which `make test-system` repeats without the fast path.
 uncached=(TestThreeHosts TestNetworkIsolation TestRouterKilled)
+# It takes eight minutes on one core. Go starts parallel tests in any order, so it gets a stage in the background.
+in_vm=TestKernelWireGuard
 # The long simulations of router/space, which the unit tests skip.
 space_simulations=(TestObserversDoNotWearOutMesh
 	TestSmallMeshKeepsAllocating TestAddressesReturnUnderSteadyChurn TestWorkerVanishesWhileJoining
@@ -84,8 +86,8 @@ stage() {
 	# At low priority, to use the CPU time that other stages leave.
 	long-simulations) niceness=19 simulations -run "$(any_of "${long_simulations[@]}")" ./router/space ;;
 	core) integration -run "$(any_of "${core[@]}")" ;;
-	# More at a time than in other stages, because many of these tests only wait for a timeout of the router.
-	system) integration -parallel 8 -skip "$(any_of "${core[@]}")" ;;
+	vm) integration -run "^$in_vm\$" ;;
+	system) integration -skip "$(any_of "${core[@]}" "$in_vm")" ;;
 	verdicts) run -count 1 ./internal/dev/setfirewall ;;
 	uncached) WEFT_FAST_PATH=false integration -run "$(any_of "${uncached[@]}")" ;;
 	fuzz) ./scripts/fuzz.sh "${FUZZTIME:-4000x}" ;;
@@ -93,7 +95,7 @@ stage() {
 	esac
 }
 
-for name in "${core[@]}" "${uncached[@]}" "${long_simulations[@]}" "${no_race[@]}" "${variants[@]}"; do
+for name in "$in_vm" "${core[@]}" "${uncached[@]}" "${long_simulations[@]}" "${no_race[@]}" "${variants[@]}"; do
 	[ -n "$(grep -rl --include '*_test.go' "^func $name(" .)" ] || { echo "$0 lists $name, which does not exist" >&2; exit 2; }
 done
 $go build -o bin/testlog ./internal/dev/testlog
@@ -110,8 +112,8 @@ trap 'echo; cat "$results"; rm -rf "$later" "$results"' EXIT
 	status=0
 	declare -A background
 	for name; do
-		if [[ $name = *simulations ]]; then
-			# They use virtual time, so they can run beside the next stages.
+		if [[ $name = *simulations || $name = vm ]]; then
+			# These run beside the next stages. The simulations use virtual time, so the load does not disturb them.
 			timed "$name" >"$later/$name" &
 			background[$name]=$!
 		else
