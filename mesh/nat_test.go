@@ -43,6 +43,9 @@ type forwardedConn struct {
 
 func (c forwardedConn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(c.dialled) }
 
+// RTT is the measurement of the wrapped connection. Without it, a retransmitted SYN would count as a slow link.
+func (c forwardedConn) RTT() time.Duration { return tcpRTT(c.Conn) }
+
 // passThroughNetwork is the network of a backend that accepts a load balancer's address as a local one.
 type passThroughNetwork struct {
 	Network
