@@ -60,7 +60,7 @@ func TestProjects(t *testing.T) {
 	netlab.Require(t, "root", "current-docker", "nft", "wg", "wg-quick")
 	rounds := testenv.Size(t, 1)
 	t.Parallel()
-	// Parallel subtests start after all other tests. That suits this one, whose flows use CPU time for as long as it runs.
+	// Parallel subtests start last. That suits this test, whose flows use CPU time for as long as it runs.
 	for _, seed := range testenv.Seeds(t, 1) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			l := newProjectLab(t, seed)

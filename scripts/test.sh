@@ -27,7 +27,7 @@ core=(
 )
 # Those that send container traffic, which `make test-system` repeats without the fast path.
 uncached=(TestThreeHosts TestNetworkIsolation TestRouterKilled)
-# It takes eight minutes on one core. Go starts parallel tests in any order, so it gets a stage in the background.
+# Go starts parallel tests in any order, and this long one must start early, so it has a stage in the background.
 in_vm=TestKernelWireGuard
 # The long simulations of router/space, which the unit tests skip.
 space_simulations=(TestObserversDoNotWearOutMesh
@@ -42,7 +42,7 @@ space_simulations=(TestObserversDoNotWearOutMesh
 long_simulations=(TestBench TestSamePeerListCreatesOneMesh TestFragmentationStaysBounded TestElectionExhaustively
 	TestDuplicateEntriesFromSeveralTargets TestLargeMeshForwardsEntries TestForgettingModel "${space_simulations[@]}")
 # Slow unit tests that `make test` runs, and in which the race detector can find nothing new: they have one goroutine,
-# or repeat other tests with IPv6.
+# only run the compiler, or repeat other tests with IPv6.
 no_race=(TestCorruptPagesDoNotCrash TestCorruptFileNeverYieldsWrongData TestReopenAtAllSizes TestRejectionsAreBounded
 	TestReconcileConverges TestNoRoomForMoreBytes TestDiskEqualsReplica TestCoalesceAndSegment
 	TestIncrementalEditsMatchRebuild TestLayoutsWithProjects TestLayoutsWithoutProjects TestDualStack TestLayers)
