@@ -76,6 +76,10 @@ func (sp *Space) askOwner(ctx context.Context, owner peer.ID, addr netip.Addr) e
 // yet. That is common while the keepers take their reserves in a new subnet. Peers match the text, and retry.
 var errMoving = errors.New("the address is moving to another host")
 
+// errOwnerNotReady is the reply to a request for a single address while this host cannot grant any yet, as right after
+// its start. An empty reply would mean that the address is in use. The text includes errMoving, so peers retry.
+var errOwnerNotReady = fmt.Errorf("%w, or its owner is not ready to release it", errMoving)
+
 // ownerTimeout is how long a claim waits for the address's owner to become reachable. A host that has just joined
 // learns the ring before it has connected to all peers.
 const ownerTimeout = 10 * time.Second
