@@ -26,7 +26,7 @@ func TestConcurrentDocker(t *testing.T) {
 	for _, suite := range []string{"bookworm", "trixie", "forky", "current"} {
 		for _, seed := range testenv.Seeds(t, 1) {
 			t.Run(fmt.Sprintf("%s/seed=%d", suite, seed), func(t *testing.T) {
-				variant(t, suite == "trixie" || suite == "forky")
+				variant(t, suite != "current")
 				options := netlab.HostOptions{Docker: true}
 				if suite != "current" {
 					needDebianDocker(t, suite)

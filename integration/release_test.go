@@ -136,13 +136,13 @@ func eachRelease(t *testing.T, of []string, story func(t *testing.T, old string)
 	}
 }
 
-// everyRelease is eachRelease for all releases, of which furtherReleases are variants.
-func everyRelease(t *testing.T, story func(t *testing.T, release, old string)) {
+// everyRelease is eachRelease for all releases, of which further are variants.
+func everyRelease(t *testing.T, further []string, story func(t *testing.T, release, old string)) {
 	netlab.Require(t, "root", "git", "go")
 	t.Parallel()
 	for _, release := range releases {
 		t.Run(release, func(t *testing.T) {
-			variant(t, slices.Contains(furtherReleases, release))
+			variant(t, slices.Contains(further, release))
 			story(t, release, released(t, release))
 		})
 	}

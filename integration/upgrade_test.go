@@ -15,7 +15,7 @@ import (
 // upgraded one by one under traffic, and another host of the earlier release joins. No state may be lost.
 func TestUpgrade(t *testing.T) {
 	netlab.Require(t, "busybox", "dig", "tc")
-	everyRelease(t, func(t *testing.T, release, old string) {
+	everyRelease(t, furtherReleases, func(t *testing.T, release, old string) {
 		lab := newLab(t)
 		hs := newHosts(t, lab, netlab.HostOptions{}, "old1", "old2", "new", "late")
 		install(t, old, hs[0], hs[1], hs[3])
@@ -76,7 +76,7 @@ func TestUpgrade(t *testing.T) {
 // TestOldHostJoins checks that a host of an earlier release can join a mesh that has never had one.
 func TestOldHostJoins(t *testing.T) {
 	netlab.Require(t, "busybox", "dig")
-	everyRelease(t, func(t *testing.T, _, old string) {
+	everyRelease(t, releases[:len(releases)-1], func(t *testing.T, _, old string) {
 		lab := newLab(t)
 		hs := newHosts(t, lab, netlab.HostOptions{}, "new1", "new2", "old")
 		install(t, old, hs[2])
