@@ -45,7 +45,7 @@ lint: ## check formatting, go.mod, packed statements, the linters in .golangci.y
 	GO='$(GO)' ./scripts/apidiff.sh $(lastword $(API_RELEASES))
 
 test-system: deps-test-system build ## all other tests: race detector, integration, upgrades, VMs, browser, packages, fuzzing (root)
-	@$(TEST) long-simulations race browser fuzz verdicts vm system uncached
+	@$(TEST) long-simulations race browser fuzz verdicts vm uncached system
 
 PKGARCH ?= amd64 arm64 arm
 deb: ## build Debian packages for amd64, arm64 and armhf into dist/ (`make deb PKGARCH=amd64`)

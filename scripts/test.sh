@@ -40,12 +40,16 @@ space_simulations=(TestObserversDoNotWearOutMesh
 	TestResetInBatches TestRecipientStaysForAllBatches TestResetIgnoresAbsentOplog TestSmallResetToLongOplog
 	TestTakeoverNeedsRoom TestFailedAppendDoesNotSpin TestRemovalBesideOversizedHost)
 long_simulations=(TestBench TestSamePeerListCreatesOneMesh TestFragmentationStaysBounded TestElectionExhaustively
-	TestDuplicateEntriesFromSeveralTargets TestLargeMeshForwardsEntries TestForgettingModel "${space_simulations[@]}")
-# Slow unit tests that `make test` runs, and in which the race detector can find nothing new: they have one goroutine,
-# only run the compiler, or repeat other tests with IPv6.
+	TestDuplicateEntriesFromSeveralTargets TestLargeMeshForwardsEntries TestForgettingModel TestSeedingExhaustively
+	TestEvictionProperties TestPartialOldEpochTimesOutAfterSleep "${space_simulations[@]}")
+# Slow unit tests that `make test` runs, and in which the race detector can find nothing new: they call weft from
+# one goroutine, only run the compiler, or repeat other tests with IPv6.
 no_race=(TestCorruptPagesDoNotCrash TestCorruptFileNeverYieldsWrongData TestReopenAtAllSizes TestRejectionsAreBounded
 	TestReconcileConverges TestNoRoomForMoreBytes TestDiskEqualsReplica TestCoalesceAndSegment
-	TestIncrementalEditsMatchRebuild TestLayoutsWithProjects TestLayoutsWithoutProjects TestDualStack TestLayers)
+	TestIncrementalEditsMatchRebuild TestLayoutsWithProjects TestLayoutsWithoutProjects TestDualStack TestLayers
+	TestOwnedRangesChange TestFastPathProperty TestDropsThatCoverARoute TestGrantSetsAreUpdated TestGrantsInTheKernel
+	TestReportsAgreeWithTraffic TestOtherFirewallsAreReported TestDualStackNodes TestDualStackTraffic
+	TestDualStackReleasedAddressLosesItsFlows)
 browser=($(grep -l '"weft/internal/dev/browser"' router/page/*_test.go | xargs grep -hoP '^func \KTest\w+'))
 
 any_of() { local IFS='|' && echo "^($*)\$"; }
@@ -112,7 +116,7 @@ trap 'echo; cat "$results"; rm -rf "$later" "$results"' EXIT
 	status=0
 	declare -A background
 	for name; do
-		if [[ $name = *simulations || $name = vm ]]; then
+		if [[ $name = *simulations || $name = vm || $name = uncached ]]; then
 			# These run beside the next stages. The simulations use virtual time, so the load does not disturb them.
 			timed "$name" >"$later/$name" &
 			background[$name]=$!
