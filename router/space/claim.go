@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"strings"
 	"time"
 
 	"weft/api"
@@ -68,43 +67,52 @@ func (sp *Space) askOwner(ctx context.Context, owner peer.ID, addr netip.Addr) e
 			sp.waitsForSpace(-1, 0)
 		}
 	}()
-	_, _, err := sp.asks.one(ctx, owner, want{netip.PrefixFrom(addr, addr.BitLen()), true}, func() bool { return true })
+	sent := false
+	call := func(ctx context.Context, id peer.ID) (bool, error) {
+		sent = true
+		return sp.asks.call(ctx, id, want{netip.PrefixFrom(addr, addr.BitLen()), true})
+	}
+	_, _, err := sp.asks.send(ctx, owner, func() bool { return true }, call)
+	if err == nil && !sent {
+		return errNotAsked
+	}
 	return err
 }
 
+// errNotAsked means that the owner of an address was unreachable when the request had its turn.
+var errNotAsked = errors.New("the owner is unreachable")
+
 // errMoving is the reply to a request for a single address that this host has granted away, or has not accepted
-// yet. That is common while the keepers take their reserves in a new subnet. Peers match the text, and retry.
+// yet. That is common while the keepers take their reserves in a new subnet. Earlier releases retry only this text.
 var errMoving = errors.New("the address is moving to another host")
 
 // errOwnerNotReady is the reply to a request for a single address while this host cannot grant any yet, as right after
-// its start. An empty reply would mean that the address is in use. The text includes errMoving, so peers retry.
+// its start. An empty reply would mean that the address is in use. The text includes errMoving.
 var errOwnerNotReady = fmt.Errorf("%w, or its owner is not ready to release it", errMoving)
 
-// ownerTimeout is how long a claim waits for the address's owner to become reachable. A host that has just joined
-// learns the ring before it has connected to all peers.
+// ownerTimeout is how long a claim waits for the address's owner to answer. The owner may be restarting, and a
+// host that has just joined learns the ring before it has connected to all peers.
 const ownerTimeout = 10 * time.Second
 
 // notGiven explains why another host's address cannot be claimed. asked is the error of the request. With early,
-// the owner may still become reachable, so the claim keeps waiting.
+// the claim keeps waiting unless the owner has refused.
 func (sp *Space) notGiven(foreign *ipam.NotOwnedError, p netip.Prefix, asked error, early bool) error {
 	if asked != nil && (ipam.Waits(asked) || errors.Is(asked, errResetting)) {
 		return asked
 	}
 	owner, _ := sp.mesh.State().Host(peer.ID(foreign.Owner))
-	there, _ := sp.asks.may(owner.ID)
+	there := !errors.Is(asked, errNotAsked)
 	msg := fmt.Sprintf("address %v belongs to %s", foreign.Addr, show(sp.mesh.State(), foreign.Owner))
 	tip := "let weft choose: net:" + p.Masked().String()
 	switch {
-	case asked != nil && early && strings.Contains(asked.Error(), errMoving.Error()):
+	case asked != nil && early:
 		return fmt.Errorf("%s: %w", msg, ipam.ErrNotReady)
-	case asked != nil:
+	case asked != nil && there:
 		return &api.Error{
 			Msg:  msg + ", and the request for it failed: " + api.Describe(asked),
 			Tip:  "try again, or " + tip,
 			Code: 503,
 		}
-	case !there && early:
-		return fmt.Errorf("%s: %w", msg, ipam.ErrNotReady)
 	case !there && owner.Liveness == mesh.Alive:
 		return &api.Error{
 			Msg:  msg + ", which other hosts can reach but this host cannot",

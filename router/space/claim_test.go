@@ -125,7 +125,9 @@ func TestClaimAsksTheOwner(t *testing.T) {
 			return true, nil
 		}
 		refused("10.32.0.12/12", "which did not release it")
+		away = true
 		refused("10.32.0.13/12", "the request for it failed", errRingLogFull.Error())
+		away = false
 		refused("10.32.0.0/12", "is the network address")
 		if ended, err := claim("10.32.0.11/12")(); !ended || err != nil {
 			t.Errorf("claim of a released address: ended %v with %v, want success", ended, err)
@@ -137,8 +139,46 @@ func TestClaimAsksTheOwner(t *testing.T) {
 		for _, a := range []string{"12", "13", "11"} {
 			want = append(want, peer.ID{9}.String()+" 10.32.0."+a+"/32")
 		}
-		if !slices.Equal(asked, want) {
+		if !slices.Equal(slices.Compact(asked), want) {
 			t.Errorf("asked %q, want %q", asked, want)
+		}
+	})
+}
+
+// Only an empty reply from the owner means that an address is in use. After anything else, a claim asks again.
+func TestClaimAsksAgain(t *testing.T) {
+	for name, failure := range map[string]error{
+		"the owner becomes reachable just after the request's turn": nil,
+		"its router is restarting":                                  errors.New("connection refused"),
+		"its oplog has not arrived yet":                             errNotHeard,
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				_, sp := newPair(t)
+				turns := 0
+				sp.asks.may = func(peer.ID) (bool, error) {
+					turns++
+					return failure != nil || turns > 1, nil
+				}
+				sp.asks.call = func(ctx context.Context, id peer.ID, w want) (bool, error) {
+					if turns == 1 {
+						return false, failure
+					}
+					return sp.askOne(ctx, id, w)
+				}
+				if err := claim(t.Context(), sp, "10.32.0.9/12"); err != nil {
+					t.Error(api.Describe(err))
+				}
+			})
+		})
+	}
+}
+
+// A host can be asked for an address of its share before it has learned that the ring is seeded.
+func TestUnseededOwnerDoesNotRefuse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		if _, err := joined(t).give(peer.ID{9}, pfx("10.32.0.9/32")); !errors.Is(err, errMoving) {
+			t.Errorf("the reply is %v, want errMoving", err)
 		}
 	})
 }

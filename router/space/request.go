@@ -121,11 +121,6 @@ func (a *asker) each(ctx context.Context, ids []peer.ID, wanted func() bool, cal
 	return false, errors.Join(errs...)
 }
 
-// one is send for an ordinary request.
-func (a *asker) one(ctx context.Context, id peer.ID, w want, wanted func() bool) (got, end bool, err error) {
-	return a.send(ctx, id, wanted, a.callFor(w))
-}
-
 // send sends a request to one host, if it is still wanted when its turn comes. end reports that the round should
 // stop.
 func (a *asker) send(ctx context.Context, id peer.ID, wanted func() bool, call rpc) (got, end bool, err error) {

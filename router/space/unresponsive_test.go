@@ -6,7 +6,6 @@ import (
 	"testing/synctest"
 
 	"weft/api"
-	"weft/ipam"
 	"weft/peer"
 )
 
@@ -14,18 +13,21 @@ import (
 func TestUnresponsiveHostGetsNoRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		first, second := newPair(t)
-		refusal := func() (asked bool, text string) {
+		refusal := func(addr string) (asked bool, text string) {
 			asked, err := second.asks.may(first.o.ID)
 			if err != nil {
 				t.Fatal(err)
 			}
-			return asked, api.Describe(second.notGiven(&ipam.NotOwnedError{Addr: pfx("10.32.0.9/32").Addr(), Owner: ipam.Owner(first.o.ID)}, pfx("10.32.0.9/12"), nil, false))
+			if err := claim(t.Context(), second, addr); err != nil {
+				text = api.Describe(err)
+			}
+			return asked, text
 		}
-		if asked, text := refusal(); !asked {
+		if asked, text := refusal("10.32.0.8/12"); !asked || text != "" {
 			t.Errorf("a reachable host gets no request: %s", text)
 		}
 		second.o.Silent = func(id peer.ID) bool { return id == first.o.ID }
-		if asked, text := refusal(); asked || !strings.Contains(text, "weft status connections") || strings.Contains(text, "rmpeer") {
+		if asked, text := refusal("10.32.0.9/12"); asked || !strings.Contains(text, "weft status connections") || strings.Contains(text, "rmpeer") {
 			t.Errorf("a silent host: asked %v, %s", asked, text)
 		}
 	})
