@@ -58,7 +58,7 @@ volumes:
 func TestGuideConvertProject(t *testing.T) {
 	t.Parallel()
 	t.Run("current", func(t *testing.T) {
-		netlab.Require(t, "root", "docker")
+		netlab.Require(t, "root", "current-docker")
 		convertProject(t, netlab.HostOptions{Docker: true}, "docker compose")
 	})
 	t.Run("debian13", func(t *testing.T) {

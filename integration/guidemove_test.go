@@ -26,7 +26,7 @@ func TestGuideMoveService(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	t.Run("current", func(t *testing.T) {
-		netlab.Require(t, "docker")
+		netlab.Require(t, "current-docker")
 		moveService(t, netlab.HostOptions{Docker: true}, "docker compose")
 	})
 	t.Run("debian13", func(t *testing.T) {
