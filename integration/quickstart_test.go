@@ -104,6 +104,9 @@ func uninstall(t *testing.T, h *debianlab.Host) {
 // neverWaitedForDriver checks that Docker has not logged one of its 15 s waits for a plugin since the boot.
 func neverWaitedForDriver(t *testing.T, h *debianlab.Host) {
 	t.Helper()
+	// Docker 20.10 reports readiness to systemd before it logs that it listens, but answers only afterwards.
+	// The unit is checked first, because a request would start it.
+	on(t, h, "systemctl is-active docker; docker version")
 	log := on(t, h, "journalctl --sync; journalctl --boot --unit docker --grep 'API listen on|plugin'")
 	if !strings.Contains(log, "API listen on") || strings.Contains(log, "retrying in") {
 		t.Errorf("%s: Docker has not started, or has waited for a plugin:\n%s", h.Name(), log)
