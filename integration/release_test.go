@@ -17,31 +17,34 @@ import (
 
 // The releases whose hosts interoperate with this build, and whose state directories it opens.
 const (
-	release010 = "0.1.0"
-	release020 = "0.2.0"
-	release030 = "0.3.0"
-	release040 = "0.4.0"
-	release050 = "0.5.0"
-	release060 = "0.6.0"
-	release070 = "0.7.0"
-	release080 = "0.8.0"
-	release090 = "0.9.0"
+	release010  = "0.1.0"
+	release020  = "0.2.0"
+	release030  = "0.3.0"
+	release040  = "0.4.0"
+	release050  = "0.5.0"
+	release060  = "0.6.0"
+	release070  = "0.7.0"
+	release080  = "0.8.0"
+	release090  = "0.9.0"
+	release0100 = "0.10.0"
 )
 
 var releases = []string{
 	release010, release020, release030, release040, release050, release060, release070, release080, release090,
+	release0100,
 }
 
 var releaseCommits = map[string]string{
-	release010: "39c4ce50b058cefcd240f2f02e9c6457741bfca1",
-	release020: "a7a6ca95031a87f1e17110408d558b04c608aa6b",
-	release030: "aa8df6f887bfba7b2ba5cf5ba0596bfc8cc26ff0",
-	release040: "709c80afbabb850c088b3db25c50d6fa70a9da83",
-	release050: "8521160e91135be98673c367cad99520d38bb977",
-	release060: "4c68cdd932fc1cf08129859fb9d9af3fbf633c2f",
-	release070: "7b6465908e2058b4559c3b2900f87660f08f9618",
-	release080: "9dc8b7778a21654c0dd49ee299d13e6e6723cda3",
-	release090: "b187abc693bdf269bb8ea529f99603bb12618c3f",
+	release010:  "39c4ce50b058cefcd240f2f02e9c6457741bfca1",
+	release020:  "a7a6ca95031a87f1e17110408d558b04c608aa6b",
+	release030:  "aa8df6f887bfba7b2ba5cf5ba0596bfc8cc26ff0",
+	release040:  "709c80afbabb850c088b3db25c50d6fa70a9da83",
+	release050:  "8521160e91135be98673c367cad99520d38bb977",
+	release060:  "4c68cdd932fc1cf08129859fb9d9af3fbf633c2f",
+	release070:  "7b6465908e2058b4559c3b2900f87660f08f9618",
+	release080:  "9dc8b7778a21654c0dd49ee299d13e6e6723cda3",
+	release090:  "b187abc693bdf269bb8ea529f99603bb12618c3f",
+	release0100: "51b32c2df6953b7381cb5dce12236a95148bf1f3",
 }
 
 // furtherReleases have the state format of 0.4.0 and are not the latest, so CI does not upgrade from them.
