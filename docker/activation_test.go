@@ -73,6 +73,21 @@ func TestClientDoesNotConnectToAStoppedDocker(t *testing.T) {
 	w.next(Event{Kind: Connected})
 }
 
+func TestClientDoesNotTakePodmanForDocker(t *testing.T) {
+	e := newFakeEngine(t)
+	for name, want := range map[string]error{"podman.sock": ErrPodman, "other.sock": nil} {
+		dir := t.TempDir()
+		target := filepath.Join(dir, name)
+		link := filepath.Join(dir, "docker.sock")
+		if err := errors.Join(os.Symlink(e.socket, target), os.Symlink(target, link)); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := newClient(t, link).Ping(t.Context()); !errors.Is(err, want) {
+			t.Errorf("Ping through a link to %s = %v, want %v", name, err, want)
+		}
+	}
+}
+
 func TestStartIsNoticedByThePIDFile(t *testing.T) {
 	a := activation{pidFile: filepath.Join(t.TempDir(), "docker.pid")}
 	writePID(t, a.pidFile, os.Getppid())
