@@ -200,11 +200,13 @@ func TestCNI(t *testing.T) {
 	// DEL needs neither a router nor the namespace, and the next router does not undo it.
 	db := newPod(t, h, "db")
 	call = podCall(db.Workload)
-	call.expect(t, h, "ADD", 0)
+	check := call.with("prevResult", call.expect(t, h, "ADD", 0).raw)
 	killRouter(t, h)
+	check.expect(t, h, "CHECK", 0) // without a router, it passes while the interface exists
 	call.netns = ""
 	call.expect(t, h, "DEL", 0)
 	call.expect(t, h, "DEL", 0)
+	check.expect(t, h, "CHECK", 11)
 	do(t, h, "launch", "--resume")
 	awaitAttached(t, h, "web.default")
 	if links := cniOutput(t, db, "ip", "link"); strings.Contains(links, "eth0") {

@@ -187,10 +187,9 @@ func TestHintsForWorkloads(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	check := podCall(pod).with("prevResult", podCall(pod).expect(t, h, "ADD", 0).raw)
 	do(t, h, "stop")
-	runHint(t, h, commandIn(string(check.run(t, h, "CHECK").raw), "weft launch"))
-	check.expect(t, h, "CHECK", 0)
+	runHint(t, h, commandIn(string(podCall(pod).run(t, h, "ADD").raw), "weft launch"))
+	podCall(pod).expect(t, h, "ADD", 0)
 	followHints(t, h, hintCase{name: "CNI without node mode", check: "weft doctor", problem: "node mode is off",
 		start: "weft set", fixed: "weft doctor | grep 'routes its workloads'"})
 }
