@@ -2,6 +2,7 @@ package integration
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -10,7 +11,7 @@ import (
 	"weft/internal/netlab"
 )
 
-// A reset whose handover stalls keeps the host a member, and a second reset completes it. Here it stalls because a
+// A reset whose handover stalls keeps the host a member, and a later reset completes it. Here it stalls because a
 // voter is off, so that no oplog can be compacted once the host has given up its own vote.
 func TestHintForStalledReset(t *testing.T) {
 	testenv.Long(t)
@@ -29,16 +30,27 @@ func TestHintForStalledReset(t *testing.T) {
 	}
 
 	do(t, voter, "stop")
-	_, stderr, err := donor.Run(weft, "reset")
-	if err == nil || !strings.Contains(stderr, "still a member") || !strings.Contains(stderr, "repeat `weft reset`") {
-		t.Fatalf("the first reset returned %v:\n%s", err, stderr)
+	stall := regexp.MustCompile(`(?s)with (\d+) ranges left.*still a member.*\(unreachable: host3\).*repeat .weft reset`)
+	stalls := func() (left string) {
+		t.Helper()
+		_, stderr, err := donor.Run(weft, "reset")
+		found := stall.FindStringSubmatch(stderr)
+		if err == nil || found == nil || strings.Contains(stderr, "not running") {
+			t.Fatalf("the reset returned %v:\n%s", err, stderr)
+		}
+		t.Log(stderr)
+		return found[1]
 	}
+	left := stalls()
 	eventually(t, 20*time.Second, "the router has exited", func() error {
 		if _, _, err := donor.Run(weft, "status"); err == nil {
 			return errText("it still answers")
 		}
 		return nil
 	})
+	if now := stalls(); now != left {
+		t.Errorf("the repeated reset has sent a batch: %s ranges were left, and now %s are", left, now)
+	}
 	do(t, voter, "launch", "--resume")
 	do(t, donor, "reset")
 	eventually(t, time.Minute, "host1 owns nothing", func() error {
