@@ -36,7 +36,7 @@ func (a *app) rmdead(ctx context.Context, olderThan time.Duration, force bool) e
 	}
 	if force {
 		fmt.Fprintln(a.stderr, "weft: warning: --force asks no other host: "+
-			"if one of these still runs, its addresses are allocated twice")
+			"if one of these is running or returns, its addresses are allocated twice")
 	}
 	const note = "weft: waiting for the takeovers, which are decided one at a time\n"
 	done := followTakeovers(ctx, a.client(), a.stderr, note)
