@@ -31,7 +31,9 @@ var invariants = map[int]invariant{
 			"grants/signature-of-copy"},
 	},
 	4: { // changes of ownership
-		rows:  []string{"ring/donor-is-author", "ring/donor-is-owner", "ring/takeover-version", "ring/takeover-majority"},
+		rows: []string{"ring/donor-is-author", "ring/donor-is-owner", "ring/takeover-version", "ring/takeover-majority",
+			"checkpoints/majority", "checkpoints/latest", "checkpoints/only-lasting", "checkpoints/no-base-after-unread",
+			"checkpoints/force-before-horizon", "rollback/before-vote", "rollback/before-compaction", "outdated/refused"},
 		noRow: "No check keeps the addresses of a failed host: the ring is computed without regard to liveness.",
 	},
 	5: { // one host per WireGuard key
