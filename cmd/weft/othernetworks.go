@@ -1,0 +1,50 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"weft/internal/routerclient"
+	"weft/internal/shell"
+	"weft/router/report"
+)
+
+// maxOtherNetworks is how many networks a hint names.
+const maxOtherNetworks = 5
+
+// hintOtherNetworks names the networks in use on which a host or client has no address, and says how to join
+// one. The command has succeeded by now, so the hint is omitted if the router cannot list its networks.
+func (a *app) hintOtherNetworks(ctx context.Context, who string, addrs []netip.Addr, how string) {
+	ctx, cancel := context.WithTimeout(ctx, answerLimit)
+	defer cancel()
+	raw, err := a.client().ListJSON(ctx, routerclient.Networks)
+	if err != nil {
+		return
+	}
+	var all []report.NetworkUsage
+	if err := json.Unmarshal(raw, &all); err != nil {
+		return
+	}
+	if others := otherNetworks(all, addrs); others != "" {
+		fmt.Fprintf(a.stderr, "weft: hint: %s is not on %s; to join a network, %s\n", who, others, how)
+	}
+}
+
+// otherNetworks lists the named networks that are in use, and that contain none of addrs.
+func otherNetworks(all []report.NetworkUsage, addrs []netip.Addr) string {
+	var names []string
+	for _, n := range all {
+		if n.Name != "" && n.InUse > 0 && !slices.ContainsFunc(addrs, n.Subnet.Contains) {
+			names = append(names, shell.Quote(report.OneLine(n.Name)))
+		}
+	}
+	names = slices.Compact(names) // a network has several rows while hosts disagree about its subnet
+	if more := len(names) - maxOtherNetworks; more > 0 {
+		names = append(names[:maxOtherNetworks], fmt.Sprintf("or %d more in `weft networks`", more))
+	}
+	return strings.Join(names, ", ")
+}
