@@ -72,6 +72,8 @@ type sourceDetails struct {
 	Exit doctor.Result `json:",omitzero"`
 	// BridgeHint is Options.BridgeHint, if no local source shares a subnet with the target. Release 0.9.0 omits it.
 	BridgeHint string `json:",omitempty"`
+	// Docker is its name, if it is a Docker container. Release 0.10.0 omits it.
+	Docker string `json:",omitempty"`
 }
 
 // policyEffect is how the network policies of a pod judge a connection. It is zero if none isolates the pod.
@@ -137,6 +139,7 @@ func (g *Guard) judge(ctx context.Context, p *plan, q query) verdict {
 	for i, source := range q.Sources {
 		_, refusesSource := g.refused(source)
 		v.Sources[i].Refused = refusesSource || refusesTarget
+		v.Sources[i].Docker = g.dockerName(p, source)
 	}
 	g.judgeRoutes(q, &v)
 	g.judgeBridges(ctx, p, q, &v)
