@@ -33,6 +33,9 @@ func TestHintsOnClone(t *testing.T) {
 		if !strings.Contains(out, "is already in use") || strings.Count(hints, "weft reset") != 1 {
 			t.Fatalf("%s does not report the clone with one hint:\n%s", command, out)
 		}
+		if !strings.Contains(out, "which may be either of the two") || strings.Contains(out, "launched last") {
+			t.Errorf("%s claims to know which host is the clone:\n%s", command, out)
+		}
 		do(t, original, "stop")
 		runHint(t, clone, commandIn(hints, "weft stop"))
 		do(t, original, "launch", "--resume")
