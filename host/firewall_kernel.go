@@ -82,7 +82,7 @@ func (e unsupportedError) Hint() string { return e.hint }
 
 func (unsupportedError) Unwrap() error { return errors.ErrUnsupported }
 
-const useOtherKernel = "use a kernel with the options that docs/install.md lists"
+const useOtherKernel = "use a kernel with the options that docs/install-advanced.md lists"
 
 // lacks explains why the kernel has rejected a part of t with err.
 func lacks(t nft.Table, part nft.Part, err error) error {

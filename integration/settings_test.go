@@ -134,10 +134,10 @@ func TestDatapathChange(t *testing.T) {
 	a.eventuallyPings(t, b.addr, 3)
 }
 
-// runPlaybook runs the playbook of docs/install.md on the LAN's gateway, and returns Ansible's recap.
+// runPlaybook runs the playbook of docs/install-advanced.md on the LAN's gateway, and returns Ansible's recap.
 func runPlaybook(t *testing.T, lan *debianlab.LAN, dir string) string {
 	t.Helper()
-	command := quoted(t, section(t, "docs/install.md", "Ansible"), "`(ansible-playbook .*?)`")
+	command := quoted(t, section(t, "docs/install-advanced.md", "Ansible"), "`(ansible-playbook .*?)`")
 	out, stderr, err := lan.Gateway.Run("sh", "-c", "cd "+dir+" && HOME=$PWD LC_ALL=C.UTF-8 "+command+" </dev/null 2>&1 | cat")
 	_, recap, _ := strings.Cut(out, "PLAY RECAP")
 	if err != nil || strings.Count(recap, "unreachable=0") != 2 || strings.Count(recap, "failed=0") != 2 {
@@ -161,7 +161,7 @@ func TestAnsibleAndSet(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, text := range map[string]string{
-		"weft.yaml": quoted(t, section(t, "docs/install.md", "Ansible"), firstBlock),
+		"weft.yaml": quoted(t, section(t, "docs/install-advanced.md", "Ansible"), firstBlock),
 		"weft.deb":  string(deb),
 		"inventory": inventory,
 		"ansible.cfg": "[defaults]\nhost_key_checking = false\nprivate_key_file = " + lan.SSHKey() +
