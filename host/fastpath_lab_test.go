@@ -24,6 +24,7 @@ type flowLab struct {
 	*testHost
 	maxAge time.Duration // of the flow cache; 0: there is none
 	spaces [labTunnel]*space
+	maxMTU [labTunnel]int     // Port.MaxMTU of each container
 	ends   [labTunnel + 1]int // a packet socket in each container, and the TUN device
 	loop   int                // a UDP socket that is connected to itself
 }
@@ -97,7 +98,9 @@ func (l *flowLab) startRouter() {
 // plug attaches a container, and opens its packet socket. Its own address does not matter, because it is mute.
 func (l *flowLab) plug(i int) {
 	l.t.Helper()
-	l.in(func() { must(l.h.Attach(l.port(l.spaces[i], labKey(i), "10.32.0.99/16"))) })
+	port := l.port(l.spaces[i], labKey(i), "10.32.0.99/16")
+	port.MaxMTU = l.maxMTU[i]
+	l.in(func() { must(l.h.Attach(port)) })
 	if l.ends[i] != 0 {
 		unix.Close(l.ends[i])
 	}
@@ -129,6 +132,15 @@ type craftedPacket struct {
 	padding                  int    // negative: truncated
 	options, vlan, gso, torn bool   // torn: the header checksum is wrong
 }
+
+// Values of craftedPacket.flags, in which ACK is inverted.
+const (
+	labFIN    = 0x01
+	labSYNACK = 0x02
+	labRST    = 0x04
+	labPSH    = 0x08
+	labSYN    = 0x12
+)
 
 // ip encodes the packet from its IP header on, and returns the length of the headers.
 func (p craftedPacket) ip() (b []byte, headers int) {

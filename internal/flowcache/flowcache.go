@@ -13,6 +13,9 @@
 // same interface with the same MAC addresses and are no larger. Without the mark it never redirects anything. A
 // larger packet takes the normal path, so that the kernel keeps generating the MTU errors.
 //
+// A SYN, FIN or RST is never redirected. An accepted SYN completes its entry with the size [MinMTU] instead of
+// its own, so that the small packets of a short connection are redirected from the first.
+//
 // An entry is valid only in the epoch in which it was claimed, and a flush begins the next epoch with one system call.
 // So neither removing access nor starting a container waits for entries to expire. Because the claim precedes the
 // firewall, a packet that was accepted just before a change cannot revive its flow.
@@ -36,6 +39,10 @@ import (
 // Mark is the packet mark by which the firewall allows a flow to be cached. It avoids the bits that kube-proxy,
 // Calico, Cilium and Tailscale test.
 const Mark = 0x30b7
+
+// MinMTU is the size in bytes that every path must carry, if its interfaces have the programs. It is the smallest
+// path MTU of a mesh, and the datagram size that every IPv4 host must accept (RFC 791).
+const MinMTU = 576
 
 // clockLag is how far the programs' clock, which is cheap to read, may be behind.
 const clockLag = 10 * time.Millisecond
