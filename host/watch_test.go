@@ -3,6 +3,7 @@ package host
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -235,5 +236,42 @@ func TestWatchAddresses(t *testing.T) {
 	cancel()
 	if err := <-ended; err != nil {
 		t.Error(err)
+	}
+}
+
+func TestAddressEventsThatMatter(t *testing.T) {
+	h := newTestHost(t)
+	h.sh(`ip link add docker0 type bridge
+		ip link add veth1a2b3c4 master docker0 type veth peer name eth7
+		ip link add veth5d6e7f8 master docker0 type veth peer name eth8
+		ip link add veth0 type veth peer name eth9`)
+	for _, c := range []struct {
+		name, command string
+		want          bool
+	}{
+		{"a container starts", "ip addr add fe80::1/64 dev veth1a2b3c4 nodad", false},
+		{"a container stops", "ip link del veth1a2b3c4", false},
+		{"a veth gets a routable address", "ip addr add 2001:db8::1/64 dev veth5d6e7f8 nodad", true},
+		{"that veth is deleted", "ip link del veth5d6e7f8", true},
+		{"a NIC comes up", "ip link set eth9 up && ip addr add fe80::2/64 dev eth9 nodad", true},
+		{"a NIC goes down", "ip link set eth9 down", true},
+		{"a NIC gets a lease", "ip addr add 192.0.2.9/24 dev eth9", true},
+		{"an uplink is named like a veth", "ip addr add fe80::3/64 dev veth0 nodad", true},
+	} {
+		var events *nl.NetlinkSocket
+		h.in(func() {
+			events = must(nl.Subscribe(unix.NETLINK_ROUTE, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR))
+		})
+		h.sh(c.command)
+		batch, _, err := events.Receive()
+		events.Close()
+		if err != nil {
+			t.Fatalf("%s: %v", c.name, err)
+		}
+		h.in(func() {
+			if got := slices.ContainsFunc(batch, ofAddresses); got != c.want {
+				t.Errorf("%s: the event matters = %t, want %t", c.name, got, c.want)
+			}
+		})
 	}
 }
