@@ -18,6 +18,9 @@ const (
 	maxSpread = 0.05
 )
 
+// maxFastConnection limits the ratio for a short connection, by place, on kernels that use the fast path.
+var maxFastConnection = map[string]float64{betweenHosts: 1.10, onOneHost: 1.35}
+
 // results holds a site's instruction counts by place, workload and round.
 type results [][][]float64
 
@@ -52,7 +55,7 @@ func compare(o options) error {
 	if !o.limits {
 		return nil
 	}
-	return checkLimits(all[0], all[1])
+	return checkLimits(all[0], all[1], sites[1].fastPath)
 }
 
 // buildSites returns the baseline, a site for each build, one with --fast-path unless that is the first build's
@@ -144,13 +147,22 @@ func printResults(sites []*site, all []results) error {
 	return table.Flush()
 }
 
-func checkLimits(baseline, weft results) error {
+// limitOf returns the highest acceptable ratio to the baseline, if there is one.
+func limitOf(p place, w workload, fastPath bool) (limit float64, ok bool) {
+	if fastPath && w.name == "connection" {
+		limit, ok = maxFastConnection[p.name]
+		return limit, ok
+	}
+	return maxRatio, p.name == betweenHosts
+}
+
+func checkLimits(baseline, weft results, fastPath bool) error {
 	var errs []error
 	for i, p := range places {
 		for j, w := range workloads {
 			ratio := weft.median(i, j) / baseline.median(i, j)
-			if p.name == betweenHosts && ratio > maxRatio {
-				errs = append(errs, fmt.Errorf("%s, per %s: ratio %.3f exceeds %v", p.name, w.name, ratio, maxRatio))
+			if limit, ok := limitOf(p, w, fastPath); ok && ratio > limit {
+				errs = append(errs, fmt.Errorf("%s, per %s: ratio %.3f exceeds %v", p.name, w.name, ratio, limit))
 			}
 			if spread := max(baseline.spread(i, j), weft.spread(i, j)); spread > maxSpread {
 				errs = append(errs, fmt.Errorf("%s, per %s: the rounds differ by %.1f %%", p.name, w.name, 100*spread))

@@ -38,7 +38,7 @@ func main() {
 	builds := flag.String("weft", "bin/weft", "the builds to compare, separated by commas; limits apply to the first")
 	flag.IntVar(&o.rounds, "rounds", 3, "rounds of each measurement")
 	flag.BoolVar(&o.profile, "profile", false, "also show the cost of each base chain of the first build")
-	flag.BoolVar(&o.limits, "limits", true, "fail if traffic between hosts costs too much, or the rounds disagree")
+	flag.BoolVar(&o.limits, "limits", true, "fail if mesh traffic costs too much, or the rounds disagree")
 	flag.Parse()
 	if o.rounds < 1 {
 		fmt.Fprintln(os.Stderr, "benchkernel: -rounds must be at least 1")
