@@ -86,7 +86,7 @@ export class Table {
       row.texts[i] = text;
       if (column.class === "host") row.element.children[i].title = text;
       const cell = row.element.children[i];
-      if (column.link) {
+      if (column.link && text) {
         const link = make("a", text);
         link.href = column.link(item);
         cell.replaceChildren(link);
