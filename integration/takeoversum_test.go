@@ -14,29 +14,23 @@ import (
 // and the hint reclaims all their addresses.
 func TestHintForSumOfTakeovers(t *testing.T) {
 	testenv.Long(t)
-	const runners, ranges, perCommand = 18, 240, 16
-	names := []string{"server", "joiner"}
-	for i := range runners {
-		names = append(names, fmt.Sprint("runner", i))
-	}
-	hs := newHosts(t, newLab(t), netlab.HostOptions{}, names...)
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "server", "joiner", "runner1", "runner2", "runner3")
 	server, joiner := hs[0], hs[1]
-	do(t, server, "launch", "--no-port-mapping")
+	do(t, server, "launch", "--no-port-mapping", "--ipalloc-init", "seed=server,runner1,runner2,runner3")
 	token := do(t, server, "token")
-	for i, h := range hs[2:] {
+	for _, h := range hs[2:] {
 		join(t, h, token, "--ephemeral", "--ephemeral-timeout=1m", server.Addr().String())
-		box := "netns:" + boxOn(t, h)
-		for first := 0; first < ranges; first += perCommand {
-			var args []string
-			for n := first; n < first+perCommand; n++ { // the runners' static IPs alternate, so each is a range
-				offset := n*runners + i
-				args = append(args, fmt.Sprintf("ip:10.33.%d.%d/12", offset/256, offset%256))
-			}
-			args = append(args, box)
-			do(t, h, append([]string{"attach"}, args...)...)
-			do(t, h, append([]string{"detach"}, args...)...)
+	}
+	do(t, server, "prime")
+	box := "netns:" + boxOn(t, server)
+	for round := range 32 { // a static IP in each /21 leaves its owner 11 ranges, and the runners 4,224 in all
+		var args []string
+		for i := round * 16; i < (round+1)*16; i++ {
+			args = append(args, fmt.Sprintf("ip:10.%d.%d.77/12", 32+i/32, i%32*8))
 		}
-		t.Log(h.Name(), "has its ranges", time.Now())
+		args = append(args, box)
+		do(t, server, append([]string{"attach"}, args...)...)
+		do(t, server, append([]string{"detach"}, args...)...)
 	}
 	for _, h := range hs[2:] {
 		if err := h.Kill(); err != nil {
