@@ -19,7 +19,7 @@ func TestHintForSumOfTakeovers(t *testing.T) {
 	do(t, server, "launch", "--no-port-mapping", "--ipalloc-init", "seed=server,runner1,runner2,runner3")
 	token := do(t, server, "token")
 	for _, h := range hs[2:] {
-		join(t, h, token, "--ephemeral", "--ephemeral-timeout=1m", server.Addr().String())
+		do(t, h, "launch", "--no-port-mapping", "--ephemeral", "--ephemeral-timeout=1m", token)
 	}
 	do(t, server, "prime")
 	box := "netns:" + boxOn(t, server)
