@@ -38,7 +38,6 @@ func TestHintForStalledReset(t *testing.T) {
 		if err == nil || found == nil || strings.Contains(stderr, "not running") {
 			t.Fatalf("the reset returned %v:\n%s", err, stderr)
 		}
-		t.Log(stderr)
 		return found[1]
 	}
 	left := stalls()

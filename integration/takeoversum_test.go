@@ -39,8 +39,7 @@ func TestHintForSumOfTakeovers(t *testing.T) {
 	}
 
 	const problem = "no reachable voter's oplog has room"
-	says(t, server, 5*time.Minute, []string{"status"}, problem)
-	t.Log(do(t, server, "status"))
+	says(t, server, 5*time.Minute, []string{"status"}, problem, "Peers: 2") // two runners are removed
 	do(t, server, "dns-add", "192.0.2.1", "-h", "db.weft.local")
 	command := hintFor(t, server, "weft status", problem, "weft rmpeer")
 	refused(t, server, strings.Fields(command)[1:], "of its other takeovers")
