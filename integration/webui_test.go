@@ -89,12 +89,13 @@ func TestScreenshot(t *testing.T) {
 	if err := open[4].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	ctx := browser.Start(t, browser.Window{Width: 1360, Height: 680})
+	ctx := browser.Start(t, browser.Window{Width: 1360, Height: 790})
 	browser.Do(t, ctx, chromedp.Navigate(pageOf(t, office)))
 	browser.Await(t, ctx, `document.querySelectorAll("#hosts tr.relay, #hosts tr.none").length === 2`)
 	browser.Await(t, ctx, `document.querySelectorAll("#hosts tr.direct").length === 4`)
 	browser.Await(t, ctx, `document.querySelector("#hosts tr.relay").children[4].innerText`) // its RTT
 	browser.Await(t, ctx, `[...document.querySelectorAll("#picture g:first-child path")].some((line) => line.getAttribute("stroke-width") > 3)`)
+	browser.Await(t, ctx, `document.querySelector("#notices").innerText.includes("backup has no replica")`)
 	browser.Do(t, ctx, chromedp.Sleep(8*time.Second)) // lets the measurements settle
 	png, err := chromedp.Run(ctx, chromedp.CaptureScreenshot())
 	if err != nil {
