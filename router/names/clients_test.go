@@ -1,0 +1,55 @@
+package names
+
+import (
+	"log/slog"
+	"net/netip"
+	"testing"
+
+	"weft/dns"
+	"weft/internal/statedb"
+)
+
+func TestClientAtFallsBackToMeshAddresses(t *testing.T) {
+	onMesh := netip.MustParsePrefix("10.40.0.2/24")
+	onBridge := netip.MustParsePrefix("172.20.0.2/24")
+	db, err := statedb.Open(t.TempDir() + "/state.db")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+	var inspected *dns.Client
+	o := &dns.Options{
+		Upstream: []netip.AddrPort{},
+		ClientAt: func(netip.Addr) *dns.Client { return inspected },
+	}
+	list := func() map[string]*dns.Client {
+		t.Error("a lookup has listed the containers, which can block")
+		return nil
+	}
+	nk, err := New(Options{
+		Log:     slog.New(slog.DiscardHandler),
+		File:    db,
+		Domain:  "weft.local",
+		Gateway: gateway,
+		DNS:     o,
+		Clients: list,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	finds := func(at netip.Prefix, want *dns.Client) {
+		t.Helper()
+		if got := o.ClientAt(at.Addr()); got != want {
+			t.Errorf("at %v: got %+v, want %+v", at, got, want)
+		}
+	}
+	finds(onMesh, nil)
+
+	stored := &dns.Client{Addrs: []netip.Prefix{onMesh}, Networks: []dns.Network{{Addr: onBridge}}}
+	nk.clients.publish(map[string]*dns.Client{"db": stored})
+	finds(onMesh, stored)
+	finds(onBridge, nil) // Docker may have given it to another container since
+
+	inspected = &dns.Client{Project: "shop"}
+	finds(onMesh, inspected)
+}
