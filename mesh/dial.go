@@ -257,7 +257,8 @@ func (d *dialler) dueLocked(now time.Time) []peer.ID {
 // wantedLocked reports whether to dial a host: it is missing from gossip and has not departed. Hosts that are
 // alive only by tunnel activity are dialled too, since only their replies show that the tunnel still works.
 func (d *dialler) wantedLocked(id peer.ID, h *host) bool {
-	return !d.leaving && !h.gossip && h.live != Evicted && !(h.left && d.logs.replica.HasDeparted(id)) &&
+	mayReturn := h.live != Evicted || d.members.awaitsUpgradeLocked(h.rec)
+	return !d.leaving && !h.gossip && mayReturn && !(h.left && d.logs.replica.HasDeparted(id)) &&
 		!d.o.IsRemoved(id) && d.dialsLocked(id)
 }
 

@@ -39,6 +39,24 @@ func TestOutdatedHostStaysOut(t *testing.T) {
 	})
 }
 
+// A host that is shut out misses a rotation, and dials no member after its upgrade. It returns anyway.
+func TestUpgradedHostIsDialled(t *testing.T) {
+	bubble(t, func(t *testing.T, w *world) {
+		a, old := w.box("host1"), w.box("old")
+		a.found(withCheckpoints)
+		old.join(a)
+		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, old) })
+		old.kill()
+		if err := a.mesh.RequireCheckpoints(); err != nil {
+			t.Fatal(err)
+		}
+		a.replace()
+		advance(5 * time.Minute)
+		old.launch(withCheckpoints, func(o *Options) { o.Discovery = false })
+		w.within(5*time.Minute, "the upgraded host", func() bool { return oneMesh(a, old) && haveSecret(1, a, old) })
+	})
+}
+
 // Earlier releases read the stored Founding with ParseFounding, and do not start if that fails.
 func TestRequireCheckpointsIsDurable(t *testing.T) {
 	m := quietMesh(t, secret.New())
