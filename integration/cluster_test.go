@@ -20,8 +20,9 @@ const (
 	clusterWait = 2 * time.Minute
 )
 
-// cluster is a real Kubernetes cluster without a pod network. The first node also runs the control plane and Docker.
+// cluster is a real Kubernetes cluster without a pod network.
 type cluster struct {
+	control *netlab.Host // runs the control plane and Docker; it is the first node, except in a managed cluster
 	nodes   []*netlab.Host
 	outside *netlab.Host // the nodes' default gateway, which forwards nothing
 	lab     *netlab.Lab
@@ -34,6 +35,7 @@ type clusterOptions struct {
 	proxyMode     string // of kube-proxy
 	misconfigured bool   // the second node lacks portmap, and its kube-proxy has the wrong pod range
 	dualStack     bool   // nodes, Services and pods also have IPv6
+	managed       bool   // the control plane is not on a node
 }
 
 // underlayIPv6 returns the IPv6 address of a dual-stack cluster's host.
@@ -54,9 +56,13 @@ func newCluster(t *testing.T, o clusterOptions) *cluster {
 	c := &cluster{bin: condaBin(t, "kubernetes"), clusterOptions: o}
 	c.lab = newLab(t)
 	c.dir = filepath.Join(c.lab.Dir(), "cluster")
-	c.nodes = append(newHosts(t, c.lab, netlab.HostOptions{Docker: true}, "node1"),
+	c.nodes = append(newHosts(t, c.lab, netlab.HostOptions{Docker: !c.managed}, "node1"),
 		newHosts(t, c.lab, netlab.HostOptions{}, "node2")...)
 	c.outside = newHosts(t, c.lab, netlab.HostOptions{}, "outside")[0]
+	c.control = c.nodes[0]
+	if c.managed {
+		c.control = newHosts(t, c.lab, netlab.HostOptions{Docker: true}, "control")[0]
+	}
 	t.Cleanup(func() {
 		if t.Failed() {
 			c.printState(t)
@@ -152,7 +158,7 @@ func (c *cluster) buildImages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.nodes[0].ImportImage("busybox"); err != nil {
+	if err := c.control.ImportImage("busybox"); err != nil {
 		t.Fatal(err)
 	}
 	for _, script := range []string{
@@ -162,7 +168,7 @@ func (c *cluster) buildImages(t *testing.T) {
 		"docker build -t tools:1 tools",
 		"docker save -o images.tar weft:latest tools:1",
 	} {
-		c.script(t, c.nodes[0], "cd "+c.dir+"; "+script)
+		c.script(t, c.control, "cd "+c.dir+"; "+script)
 	}
 }
 
@@ -170,7 +176,7 @@ func (c *cluster) buildImages(t *testing.T) {
 // service accounts are subject to RBAC.
 func (c *cluster) startControlPlane(t *testing.T) {
 	t.Helper()
-	h, token := c.nodes[0], rand.Text()
+	h, token := c.control, rand.Text()
 	c.script(t, h, fmt.Sprintf("cd %s; openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test "+
 		"-addext subjectAltName=IP:%v,IP:10.96.0.1 -keyout key.pem -out cert.pem; openssl pkey -in key.pem -pubout -out public.pem",
 		c.dir, h.Addr()))
@@ -206,8 +212,8 @@ current-context: test
 func (c *cluster) startControllers(t *testing.T) {
 	t.Helper()
 	common := []string{"--kubeconfig", c.dir + "/kubeconfig", "--leader-elect=false", "--secure-port", "0"}
-	c.start(t, c.nodes[0], "kube-scheduler", common...)
-	c.start(t, c.nodes[0], "kube-controller-manager", append(common,
+	c.start(t, c.control, "kube-scheduler", common...)
+	c.start(t, c.control, "kube-controller-manager", append(common,
 		"--controllers", "daemonset-controller,endpointslice-controller,node-lifecycle-controller,"+
 			"pod-garbage-collector-controller,root-ca-certificate-publisher-controller,serviceaccount-controller",
 		"--node-monitor-grace-period", "10m", // a busy machine is not a failed node
@@ -298,7 +304,7 @@ authorization:
 
 func (c *cluster) kubectl(args ...string) (string, error) {
 	common := []string{c.bin + "/kubectl", "--kubeconfig", c.dir + "/kubeconfig", "--cache-dir", c.dir + "/cache"}
-	out, _, err := c.nodes[0].Run(append(common, args...)...)
+	out, _, err := c.control.Run(append(common, args...)...)
 	return strings.TrimSpace(out), err
 }
 

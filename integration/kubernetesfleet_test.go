@@ -82,7 +82,7 @@ func (c *cluster) followFleetGuide(t *testing.T, voters []*netlab.Host) {
 	for _, h := range voters {
 		shells = append(shells, c.shell(t, h, voters[0]))
 	}
-	steps := section(t, kubernetesGuide, "Keep the first host")
+	steps := section(t, kubernetesGuide, "Keep a quorum")
 	follow(t, shells, transcript(steps))
 	on(t, admin, quoted(t, steps, "(?s)```\n(kubectl .*?)```"))
 	apply := quoted(t, section(t, kubernetesGuide, "Install"), "(?s)\n(sed .*?)```")

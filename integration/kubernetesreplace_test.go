@@ -2,6 +2,7 @@ package integration
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -37,10 +38,65 @@ func TestKubernetesNodeReplacement(t *testing.T) {
 		t.Errorf("a removal was blocked:\n%s", events)
 	}
 
-	convert := quoted(t, section(t, kubernetesGuide, "Keep the first host"), "`(kubectl .* set env .*?)`")
+	convert := quoted(t, section(t, kubernetesGuide, "Keep a quorum"), "`(kubectl .* set env .*?)`")
 	on(t, c.shell(t, c.outside, c.outside), convert)
 	c.await(t, "-n", "weft-system", "rollout", "status", "--timeout", "30s", "daemonset/weft")
 	says(t, c.outside, clusterWait, listVoters, "1 voters", "(outside)")
+}
+
+// TestKubernetesOutlivesItsNodes replaces all three nodes of a cluster that has no other mesh host, one at a time
+// as the guide describes. The node that has created the mesh goes first.
+func TestKubernetesOutlivesItsNodes(t *testing.T) {
+	testenv.Long(t)
+	c := newCluster(t, clusterOptions{proxyMode: "iptables", managed: true})
+	c.addNode(t, "node3")
+	c.installWeft(t)
+	pods := map[*netlab.Host]pod{}
+	for _, h := range c.nodes {
+		pods[h] = c.runPod(t, h)
+	}
+	settle := func() {
+		t.Helper()
+		var names []string
+		voters := []string{"3 voters"}
+		for _, h := range c.nodes {
+			names = append(names, h.Name())
+			voters = append(voters, "("+h.Name()+")")
+		}
+		c.awaitOwners(t, names...)
+		says(t, c.nodes[0], clusterWait, listVoters, voters...)
+	}
+	settle()
+
+	founded := do(t, c.nodes[0], "report", "-f", "{{.Router.Founded}}")
+	creator := slices.IndexFunc(c.nodes, func(h *netlab.Host) bool {
+		return strings.Contains(founded, do(t, h, "report", "-f", "{{.Router.ID}}"))
+	})
+	if creator < 0 {
+		t.Fatalf("no node has created the mesh %s", founded)
+	}
+	meshID := do(t, c.nodes[0], "report", "-f", "{{.Router.Mesh}}")
+	for i, old := range slices.Concat(c.nodes[creator:], c.nodes[:creator]) {
+		c.deleteNodes(t, old)
+		delete(pods, old)
+		next := c.addNode(t, fmt.Sprint("node", 4+i))
+		added := c.runPod(t, next)
+		settle()
+		for h, p := range pods {
+			if p.ip == added.ip {
+				t.Fatalf("the pods on %s and %s both have %s", h.Name(), next.Name(), p.ip)
+			}
+			answers(t, added, "bytes from "+p.ip, "ping", "-c", "1", "-W", "3", p.ip)
+		}
+		pods[next] = added
+	}
+	for _, h := range c.nodes {
+		says(t, h, clusterWait, []string{"report", "-f", "{{.Router.Mesh}}"}, meshID)
+		healthy(t, h)
+	}
+	if events := c.await(t, "-n", "weft-system", "get", "events"); strings.Contains(events, "ReclaimBlocked") {
+		t.Errorf("a removal was blocked:\n%s", events)
+	}
 }
 
 // runPod starts a pod on a node, and waits until it is ready.

@@ -5,12 +5,14 @@
 package history
 
 import (
+	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"path/filepath"
+	"slices"
 
 	"weft/internal/statedb"
 	"weft/ipam"
@@ -165,6 +167,33 @@ func (w *Writer) FormerVoters(n int) {
 		w.vote(a, 1, ipam.Value{Op: ipam.OpDrop, Hosts: []ipam.Owner{a.owner()}})
 		w.append(a, mesh.KindDepart, nil)
 	}
+}
+
+// CompactedRemovals adds a base that lists n removed hosts, as a router leaves it after RemovedWorkers. The mesh
+// must be new, and the host must own the whole range.
+func (w *Writer) CompactedRemovals(n uint32) {
+	self := w.self.owner()
+	w.instance = n + 1
+	base := binary.BigEndian.AppendUint32([]byte{1}, w.instance) // see baseForm in package ipam
+	base = slices.Concat(base, []byte{1}, self[:])
+	base = binary.BigEndian.AppendUint32(base, n)
+	for i := range n {
+		base = fmt.Appendf(base, "%010d", i)
+		base = append(base, self[:]...)
+		base = binary.BigEndian.AppendUint32(base, 2*i+3)
+	}
+	base = append(base, 4, 0, 0, 0, 1)    // one IPv4 part
+	base = append(base, 12, 10, 32, 0, 0) // 10.32.0.0/12
+	base = append(base, self[:]...)
+	base = binary.BigEndian.AppendUint32(base, 1)
+
+	digest := sha256.Sum256(base)
+	pieces := slices.Collect(slices.Chunk(base, ipam.MaxChunk))
+	for i, piece := range pieces {
+		chunk := ipam.Chunk{Of: digest, Index: uint16(i), Count: uint16(len(pieces)), Bytes: piece}
+		w.say(w.self, ipam.Fact{Kind: ipam.FactBase, Chunk: chunk})
+	}
+	w.vote(w.self, w.instance, ipam.Value{Op: ipam.OpBase, Hosts: []ipam.Owner{self}, Digest: digest})
 }
 
 // MaxWorkers is how many removed workers fit in the host's oplog until a router has compacted it.

@@ -1,0 +1,182 @@
+package integration
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"weft/internal/dev/history"
+	"weft/internal/dev/testenv"
+	"weft/internal/netlab"
+)
+
+// These tests use the real thresholds, and a synthetic history of so many removed hosts.
+const (
+	belowQuarter = 12_800
+	aboveHalf    = 27_000
+)
+
+const (
+	wearWarning = "the list of removed hosts takes"
+	tooOld      = "too old for this mesh: upgrade it"
+)
+
+// TestCheckpointAtQuarter has a single host pass a quarter of the limit of removals.
+func TestCheckpointAtQuarter(t *testing.T) {
+	testenv.Long(t)
+	netlab.Require(t, "busybox", "dig")
+	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
+	first := hs[0]
+	do(t, first, "launch")
+	a := attachWorkload(t, first, "a")
+	var past history.Workers
+	const workers = 150
+	writeHistory(t, first, func(w *history.Writer) {
+		w.CompactedRemovals(belowQuarter - workers)
+		w.RemovedWorkers(&past, workers)
+	})
+	do(t, first, "launch")
+	holdsOplogs(t, 1, first) // so it has made a base
+	hasNoCheckpoint(t, first)
+
+	writeHistory(t, first, func(w *history.Writer) { w.RemovedWorkers(&past, history.MaxWorkers) })
+	do(t, first, "launch")
+	awaitCheckpoint(t, first)
+	holdsOplogs(t, 1, first)
+	join(t, hs[1], do(t, first, "token"))
+	awaitCheckpoint(t, hs[1])
+	oneMesh(t, a, attachWorkload(t, hs[1], "b"))
+}
+
+// TestFirstCheckpoint wears a new mesh while two of its three voters run release 0.10.0. It makes its first
+// checkpoint at the last upgrade, shuts that release out, and outlives its first host.
+func TestFirstCheckpoint(t *testing.T) {
+	testenv.Long(t)
+	netlab.Require(t, "root", "git", "go", "busybox", "dig")
+	lab := newLab(t)
+	old := released(t, release0100)
+	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2", "host3", "late")
+	first, second, third, late := hs[0], hs[1], hs[2], hs[3]
+	do(t, first, "launch")
+	a := attachWorkload(t, first, "a")
+	writeHistory(t, first, func(w *history.Writer) { w.CompactedRemovals(aboveHalf) })
+	install(t, old, first, third, late)
+	do(t, first, "launch")
+	join(t, second, do(t, first, "token"))
+	join(t, third, do(t, second, "token"))
+	b, c := attachWorkload(t, second, "b"), attachWorkload(t, third, "c")
+	says(t, second, 2*time.Minute, listVoters, "3 voters")
+	do(t, third, "stop")
+	sh(t, third, "cp /var/lib/weft/state.db /run/backup.db")
+	do(t, third, "launch", "--resume")
+
+	upgrade(t, first)
+	waitsFor := "drop its history: " + do(t, third, "report", "-f", "{{.Router.ID}}") + "(host3)"
+	says(t, first, time.Minute, listNotices, wearWarning, waitsFor)
+	oneMesh(t, a, b, c)
+	hasNoCheckpoint(t, first, second)
+	upgrade(t, third)
+	awaitCheckpoint(t, first, second, third)
+	oneMesh(t, a, b, c)
+
+	// A new host must be upgraded to join.
+	token := do(t, second, "token")
+	if err := late.WriteFile("/run/token", []byte(token), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	refused(t, late, []string{"launch", "--token-file", "/run/token"}, tooOld)
+	uninstallRelease(t, late)
+	join(t, late, token)
+	d := attachWorkload(t, late, "d")
+
+	// A rollback fails, and does no harm.
+	install(t, old, third)
+	killRouter(t, third)
+	_, stderr, err := third.Run(weft, "launch", "--resume")
+	if err == nil || !strings.Contains(stderr, "unsupported format version 2") {
+		t.Fatalf("release 0.10.0 has not refused the state: %v\n%s", err, stderr)
+	}
+	uninstallRelease(t, third)
+	do(t, third, "launch", "--resume")
+	oneMesh(t, a, b, c, d)
+
+	// With a backup from before the checkpoint, it starts, but is refused and allocates nothing.
+	do(t, third, "stop")
+	sh(t, third, "cp /run/backup.db /var/lib/weft/state.db")
+	install(t, old, third)
+	do(t, third, "launch", "--resume")
+	says(t, third, time.Minute, []string{"status"}, tooOld, "the mesh no longer accepts this host")
+	upgrade(t, third)
+	awaitCheckpoint(t, third)
+	oneMesh(t, a, b, c, d)
+
+	do(t, first, "reset")
+	compactHistory(t, hs[1:3])
+	holdsOplogs(t, 3, second, third, late)
+	oneMesh(t, b, c, d)
+	for _, h := range hs[1:] {
+		healthy(t, h)
+	}
+}
+
+// TestNoCheckpointInEarlierMesh gives a mesh of release 0.10.0 the same history. It can still be rolled back.
+func TestNoCheckpointInEarlierMesh(t *testing.T) {
+	testenv.Long(t)
+	netlab.Require(t, "root", "git", "go", "busybox", "dig")
+	lab := newLab(t)
+	old := released(t, release0100)
+	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
+	first := hs[0]
+	install(t, old, hs...)
+	do(t, first, "launch")
+	a := attachWorkload(t, first, "a")
+	writeHistory(t, first, func(w *history.Writer) {
+		w.CompactedRemovals(aboveHalf)
+		w.RemovedWorkers(new(history.Workers), 200)
+	})
+	uninstallRelease(t, first)
+	do(t, first, "launch")
+	holdsOplogs(t, 1, first) // so it has made a base
+	hasNoCheckpoint(t, first)
+	says(t, first, time.Minute, listNotices, wearWarning, "new mesh")
+
+	join(t, hs[1], do(t, first, "token"))
+	install(t, old, first)
+	killRouter(t, first)
+	do(t, first, "launch")
+	oneMesh(t, a, attachWorkload(t, hs[1], "b"))
+}
+
+var (
+	listNotices    = []string{"report", "-f", "{{.Router.Notices}}"}
+	showCheckpoint = []string{"report", "-f", "{{.IPAM.Checkpoint}}"}
+)
+
+// uninstallRelease undoes install on a host whose router is not running.
+func uninstallRelease(t *testing.T, h *netlab.Host) {
+	t.Helper()
+	if _, stderr, err := h.Run("umount", "--lazy", weft); err != nil {
+		t.Fatalf("%s: %v\n%s", h.Name(), err, stderr)
+	}
+}
+
+func hasNoCheckpoint(t *testing.T, hs ...*netlab.Host) {
+	t.Helper()
+	for _, h := range hs {
+		if got := do(t, h, showCheckpoint...); got != "0" {
+			t.Fatalf("%s has the checkpoint %s", h.Name(), got)
+		}
+	}
+}
+
+// awaitCheckpoint waits until each host reports and logs a checkpoint, and does not warn of wear.
+func awaitCheckpoint(t *testing.T, hs ...*netlab.Host) {
+	t.Helper()
+	for _, h := range hs {
+		says(t, h, 2*time.Minute, []string{"report", "-f", "{{gt .IPAM.Checkpoint 0}}"}, "true")
+		says(t, h, time.Minute, []string{"logs"}, "following a checkpoint")
+		if notices := do(t, h, listNotices...); strings.Contains(notices, wearWarning) {
+			t.Errorf("%s still warns: %s", h.Name(), notices)
+		}
+	}
+}
