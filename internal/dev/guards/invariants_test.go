@@ -61,7 +61,7 @@ var invariants = map[int]invariant{
 	11: { // an address stays in its network
 		rows: []string{"networks/moved-network", "networks/other-network", "networks/default-network",
 			"networks/peer-disagrees", "networks/peer-has-not-agreed", "subnets/refused", "attach/stray-address",
-			"attach/moved-network", "attach/other-network"},
+			"attach/moved-network", "attach/other-network", "attach/named-workload"},
 	},
 	12: { // restrictions come before connections
 		rows: []string{"firewall/connect-after-rules", "host/attach-after-rules", "client-changes/refused-addition",
