@@ -8,6 +8,7 @@ server="systemd systemd-sysv systemd-resolved dbus procps iproute2 iputils-ping 
 declare -A roots=( # the suite, then the packages
 	[bookworm]="bookworm $server rpm"
 	[trixie]="trixie $server docker-cli podman netavark"
+	[trixie-podman]="trixie $server docker-cli podman netavark aardvark-dns catatonit podman-compose"
 	[trixie-full]="trixie $server docker-cli ufw firewalld network-manager udev kmod apparmor linux-image-cloud-amd64"
 )
 
