@@ -7,8 +7,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// A host is reset while two Compose projects run. Followed in their order, its hints remove everything, and the
-// driver answers whenever Docker needs it.
+// A host is reset while two Compose projects run. Followed in their order, its hints remove everything, and
+// the driver answers whenever Docker needs it.
 func TestResetHintsWithRunningContainers(t *testing.T) {
 	netlab.Require(t, "docker", "docker-compose", "busybox")
 	host := newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1")[0]

@@ -10,8 +10,8 @@ import (
 	"weft/internal/netlab"
 )
 
-// Runners vanish with more ranges than the oplog of their sole voter has room for. The voter still publishes names,
-// and the hint reclaims all their addresses.
+// Runners vanish with more ranges than the oplog of their sole voter has room for. The voter still publishes
+// names, and the hint reclaims all their addresses.
 func TestHintForSumOfTakeovers(t *testing.T) {
 	testenv.Long(t)
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "server", "joiner", "runner1", "runner2", "runner3")
