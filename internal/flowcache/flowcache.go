@@ -23,6 +23,10 @@
 // Each CPU has its own table, so the programs need no locks and never read a partial entry. A flow has one possible
 // entry in it. While another flow is using that, it takes the normal path.
 //
+// Tracked flows are not cached, because conntrack, NAT and access rules must see every packet. A cached packet
+// can overtake an uncached one, as it can with kernel WireGuard. The programs are eBPF assembly in Go, so that
+// building weft needs no C compiler.
+//
 // The kernel keeps attached programs and their tables after this process exits. A Cache starts no goroutines.
 package flowcache
 

@@ -13,6 +13,16 @@
 //
 // Both formats are stable, because agents of different releases share them during a rollout. An Agent starts no
 // goroutines, and only [Agent.Ready] may be called concurrently with its other methods.
+//
+// # Design of network policies
+//
+//   - The CNI plugin waits until a new pod's policies are applied, because a Pod's status has its address only
+//     after its containers have started.
+//   - The router resolves pod UIDs to addresses through the oplogs, because the status is late for a new pod,
+//     and stale while the API server is unreachable.
+//   - The rules run at postrouting, between DNAT and SNAT, where a connection through a Service has its real
+//     source and destination.
+//   - Isolated pods get no multicast or broadcast, because the router delivers those past the firewall.
 package kube
 
 import (

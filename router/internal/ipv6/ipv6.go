@@ -4,6 +4,18 @@
 // Each host announces its dual-stack subnets in its oplog. Hosts on older releases announce none, so their workloads
 // get no AAAA records. Package attach decides which local workloads are dual-stack.
 //
+// # Design
+//
+//   - The /96 is outside the /48 of the control addresses, which the firewall admits to the router's ports.
+//   - IPv6 rules and sets are translated from the IPv4 ones, so the families cannot drift apart, and a host
+//     without dual-stack workloads has no additional rule.
+//   - IPv6 has sets of its own, with the suffix _v6, because nft can list those readably, and NetworkPolicy
+//     needs addresses outside the /96.
+//   - A host advertises that it can forward IPv6 before it does, so that its first dual-stack workload need
+//     not wait for gossip.
+//   - A host that uses IPv6 probes the MTU of idle paths, because DNS must withhold AAAA records before a
+//     client stalls on a path below 1,280 bytes.
+//
 // The package starts no goroutine. Reconciliation calls [Feature.Observe], [AddToPeers] and [Feature.Adopt], and
 // lookups take no lock.
 package ipv6
