@@ -11,9 +11,13 @@ import (
 	"weft/router/report"
 )
 
-// brokenWords evaluates to the visible words and addresses that span two lines. A line may end at a hyphen.
-const brokenWords = `(() => {
-	const broken = [];
+// layoutFaults opens each tab. It evaluates to the words and addresses that span two lines, and the tables
+// that widen the page. A line may end at a hyphen.
+const layoutFaults = `["hosts", "networks", "containers", "names", "services"].flatMap((list) => {
+	document.querySelector("#tabs ." + list).click();
+	const faults = [];
+	if (document.getElementById(list).hidden) faults.push(list + " is hidden");
+	if (document.documentElement.scrollWidth > innerWidth) faults.push(list + " widens the page");
 	const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
 	while (texts.nextNode()) {
 		for (const word of texts.currentNode.data.matchAll(/[\w.]+/g)) {
@@ -21,11 +25,11 @@ const brokenWords = `(() => {
 			range.setStart(texts.currentNode, word.index);
 			range.setEnd(texts.currentNode, word.index + word[0].length);
 			const lines = new Set([...range.getClientRects()].map((box) => box.top));
-			if (lines.size > 1) broken.push(word[0]);
+			if (lines.size > 1) faults.push(list + " breaks " + word[0]);
 		}
 	}
-	return broken;
-})()`
+	return faults;
+})`
 
 // withOutage returns a mesh in which ledger is on an unreachable host, and idle has only a virtual IP.
 func withOutage() report.Report {
@@ -67,14 +71,10 @@ func TestOutageLeadsTheBanner(t *testing.T) {
 
 	for _, width := range []int64{320, 390, 1000, 1280} {
 		browser.Do(t, ctx, chromedp.EmulateViewport(width, 800))
-		for _, list := range []string{"hosts", "networks", "containers", "names", "services"} {
-			browser.Do(t, ctx, chromedp.Click("#tabs ."+list))
-			browser.Await(t, ctx, `!document.querySelector("#`+list+`").hidden`)
-			browser.Await(t, ctx, `document.documentElement.scrollWidth <= innerWidth`)
-			broken, err := chromedp.Run(ctx, chromedp.Evaluate[[]string](brokenWords))
-			if err != nil || len(broken) > 0 {
-				t.Errorf("%s at %d pixels: broken words %q, error %v", list, width, broken, err)
-			}
+		browser.Await(t, ctx, fmt.Sprint("innerWidth === ", width))
+		faults, err := chromedp.Run(ctx, chromedp.Evaluate[[]string](layoutFaults))
+		if err != nil || len(faults) > 0 {
+			t.Errorf("at %d pixels: %q, error %v", width, faults, err)
 		}
 	}
 }
