@@ -68,3 +68,29 @@ func TestClientAt(t *testing.T) {
 		}
 	}
 }
+
+func TestSiblingsAreKnownWhileDockerStarts(t *testing.T) {
+	container := func(name, project, bridge string) *attachment {
+		return &attachment{
+			Default:  name + "-1",
+			Aliases:  []string{name},
+			Networks: []endpoint{{Network: "weft"}},
+			Docker:   dockerView{Project: project, Networks: []dockerNetwork{{ID: bridge, InProject: true}}},
+			running:  name == "web",
+		}
+	}
+	cs := &Containers{store: &store{}}
+	cs.store.txData.attached = map[string]*attachment{
+		"web":      container("web", "shop", "front"),
+		"db":       container("db", "shop", "front"),
+		"cache":    container("cache", "shop", "back"),
+		"stranger": container("stranger", "blog", "front"),
+	}
+	for connected, want := range map[bool][]string{false: {"db", "db-1", "web", "web-1"}, true: nil} {
+		cs.store.txData.connected = connected
+		got := slices.Sorted(slices.Values(cs.Clients()["web"].Networks[0].Siblings))
+		if !slices.Equal(got, want) {
+			t.Errorf("connected to Docker = %v: got %q, want %q", connected, got, want)
+		}
+	}
+}
