@@ -49,7 +49,7 @@ func TestCheckpointAtQuarter(t *testing.T) {
 }
 
 // TestFirstCheckpoint wears a new mesh while two of its three voters run release 0.10.0. It makes its first
-// checkpoint at the last upgrade, shuts that release out, and outlives its first host.
+// checkpoint at the last upgrade, shuts that release out, and forgets its first host.
 func TestFirstCheckpoint(t *testing.T) {
 	testenv.Long(t)
 	netlab.Require(t, "root", "git", "go", "busybox", "dig")
@@ -74,10 +74,12 @@ func TestFirstCheckpoint(t *testing.T) {
 	waitsFor := "drop its history: " + do(t, third, "report", "-f", "{{.Router.ID}}") + "(host3)"
 	says(t, first, time.Minute, listNotices, wearWarning, waitsFor)
 	oneMesh(t, a, b, c)
-	hasNoCheckpoint(t, first, second)
+	do(t, first, "reset")
+	says(t, second, time.Minute, listVoters, "2 voters")
+	hasNoCheckpoint(t, second)
 	upgrade(t, third)
-	awaitCheckpoint(t, first, second, third)
-	oneMesh(t, a, b, c)
+	awaitCheckpoint(t, second, third)
+	oneMesh(t, b, c)
 
 	// A new host must be upgraded to join.
 	token := do(t, second, "token")
@@ -98,7 +100,7 @@ func TestFirstCheckpoint(t *testing.T) {
 	}
 	uninstallRelease(t, third)
 	do(t, third, "launch", "--resume")
-	oneMesh(t, a, b, c, d)
+	oneMesh(t, b, c, d)
 
 	// With a backup from before the checkpoint, it starts, but is refused and allocates nothing.
 	do(t, third, "stop")
@@ -108,12 +110,15 @@ func TestFirstCheckpoint(t *testing.T) {
 	says(t, third, time.Minute, []string{"status"}, tooOld, "the mesh no longer accepts this host")
 	upgrade(t, third)
 	awaitCheckpoint(t, third)
-	oneMesh(t, a, b, c, d)
-
-	do(t, first, "reset")
-	compactHistory(t, hs[1:3])
-	holdsOplogs(t, 3, second, third, late)
 	oneMesh(t, b, c, d)
+
+	eventually(t, 2*time.Minute, "the first host is forgotten", func() error {
+		r, err := reportOf(second)
+		if err == nil && r.count("hosts_forgotten") == 0 {
+			return errText("host2 has forgotten no host")
+		}
+		return err
+	})
 	for _, h := range hs[1:] {
 		healthy(t, h)
 	}
