@@ -68,7 +68,9 @@ func relativePaths(dir, list string) []string {
 // recreate returns the command that recreates the services that have containers on this host. Unlike `down`,
 // it keeps anonymous volumes. It always names one service, because `up` takes an empty list to mean all.
 func (i invocation) recreate() string {
-	local := "$(" + i.command + " ps -a --services --orphans=false)"
+	// With --services, a container left by `docker compose run` would start its service.
+	const format = `'{{if eq (.Label "` + labelOneOff + `") "False"}}{{.Service}}{{end}}'`
+	local := "$(" + i.command + " ps -a --orphans=false --format " + format + ")"
 	return i.command + " up -d --force-recreate --no-deps " + i.service + " " + local
 }
 

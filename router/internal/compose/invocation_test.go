@@ -38,7 +38,9 @@ func TestRecreateHint(t *testing.T) {
 	c.Labels[labelFiles] = "/my shop/compose.yaml"
 	const compose = "COMPOSE_PROJECT_NAME=shop docker compose"
 	const want = "run `cd '/my shop' && " + compose + " up -d --force-recreate --no-deps db " +
-		"$(" + compose + " ps -a --services --orphans=false)`, with any other -f or --profile that you use"
+		"$(" + compose + " ps -a --orphans=false --format " +
+		`'{{if eq (.Label "com.docker.compose.oneoff") "False"}}{{.Service}}{{end}}'` +
+		")`, with any other -f or --profile that you use"
 	if got := recreateHint(c); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
