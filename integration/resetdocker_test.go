@@ -17,7 +17,8 @@ func TestResetHintsWithRunningContainers(t *testing.T) {
 	h.save(t, "compose.yaml", `
 services: {web: {image: busybox, stop_signal: KILL, command: sleep 1d}}
 networks: {default: {driver: weft, ipam: {driver: weft}}}`)
-	on(t, h, "docker compose up -d; docker compose -p staging up -d")
+	// Compose 1, which comes with Docker 20.10, is not a plugin of the docker command.
+	on(t, h, "docker-compose up -d; docker-compose -p staging up -d")
 
 	said := on(t, h, "weft reset 2>&1")
 	var hints []string
@@ -32,7 +33,7 @@ networks: {default: {driver: weft, ipam: {driver: weft}}}`)
 	runHint(t, host, hints[0])
 	do(t, host, "status") // without a router, the next step would stall
 	// One project takes its network with it, and the other leaves it to the hint.
-	on(t, h, "docker compose down; docker compose -p staging rm --stop --force")
+	on(t, h, "docker-compose down; docker-compose -p staging rm --stop --force")
 	said, err := outputOf(host, hints[1])
 	if err != nil || !strings.HasSuffix(strings.TrimSpace(said), "nothing of weft is left on this host") {
 		t.Errorf("%s returned %v:\n%s", hints[1], err, said)
