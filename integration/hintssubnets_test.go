@@ -1,0 +1,76 @@
+package integration
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"weft/internal/dev/testenv"
+	"weft/internal/netlab"
+)
+
+// Two Compose projects keep their networks through a reset, with subnets of the earlier range. The hint moves each
+// project into the new range with its anonymous volume.
+func TestHintForProjectOutsideRange(t *testing.T) {
+	testenv.Long(t)
+	netlab.Require(t, "current-docker")
+	host := newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1")[0]
+	do(t, host, "launch", "--no-port-mapping")
+	h := guideHosts(t, "shop", host)[0]
+	h.save(t, "compose.yaml", `
+services: {db: {image: busybox, stop_signal: KILL, command: httpd -f -h /data, volumes: [/data]}}
+networks: {default: {driver: weft, ipam: {driver: weft}}}`)
+	projects := []string{"shop", "staging"}
+	for _, project := range projects {
+		on(t, h, "docker compose -p "+project+" up -d")
+		docker(t, host, "exec", project+"-db-1", "sh", "-c", "echo "+project+" >/data/index.html")
+	}
+	do(t, host, "reset")
+	do(t, host, "launch", "--no-port-mapping", "--ipalloc-range", "10.96.0.0/12")
+
+	for _, project := range projects {
+		network := project + "_default"
+		problem := "the network " + network + " gives containers no addresses"
+		says(t, host, 30*time.Second, []string{"status"}, problem, "--force-recreate")
+		remove := hintFor(t, host, "weft doctor", problem, "docker network rm")
+		on(t, h, "docker compose -p "+project+" stop")
+		runHint(t, host, remove)
+		on(t, h, "docker compose -p "+project+" up -d --force-recreate")
+		answers(t, host, "^"+project+"$", "docker", "run", "--rm", "--network", network, "busybox", "wget", "-qO-", "db")
+		stopsReporting(t, host, "weft status", problem)
+	}
+}
+
+// A Podman host is removed, and returns when another network has the subnet of its named network.
+func TestHintForPodmanNetworkThatLostSubnet(t *testing.T) {
+	testenv.Long(t)
+	netlab.Require(t, "current-docker")
+	condaBin(t, "podman")
+	l := &projectLab{t: t, lab: newLab(t)}
+	cloud := newHosts(t, l.lab, netlab.HostOptions{Docker: true}, "cloud")[0]
+	office := newHosts(t, l.lab, netlab.HostOptions{}, "office")[0]
+	launchNearlyFull(t, []*netlab.Host{cloud, office})
+	p := newPodman(t, l.lab, office)
+	p.must("network create -d weft --label weft.named=true blog")
+	p.must("run -d --name web --network blog BUSYBOX httpd -f -h /www")
+	listsNetwork(t, cloud, "blog 10.40.15.0/24 - 1/254 office")
+
+	stopAndRemove(t, office, cloud)
+	stopsReporting(t, cloud, "weft networks", lastSubnet.String())
+	l.inLastSubnet("shop", cloud)
+	docker(t, cloud, "network", "rm", "filler-24")
+	do(t, office, "launch", "--resume")
+	waitPeers(t, cloud, office)
+	const hint = "stop the containers of blog on all hosts, and then start them again"
+	says(t, office, time.Minute, []string{"status"}, hint)
+
+	p.must("stop -t0 web")
+	p.must("start web")
+	if addr := p.addrOf("web"); !strings.HasPrefix(addr, "10.40.14.") {
+		t.Fatalf("web has the address %s, which is not in the free subnet", addr)
+	}
+	listsNetwork(t, cloud, "blog 10.40.14.0/24 - 1/254 office")
+	createNetwork(t, cloud, "blog")
+	answers(t, cloud, "^hello$", "docker", "run", "--rm", "--network", "blog", "busybox", "wget", "-qO-", "web")
+	stopsReporting(t, office, "weft status", hint)
+}
