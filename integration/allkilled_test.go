@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 
 	"weft/internal/netlab"
@@ -105,7 +106,15 @@ func TestAllHostsKilled(t *testing.T) {
 	}
 }
 
-// cutPower kills the hosts and discards the state that a reboot would discard.
+// shutDown is cutPower after the router has exited, so the host keeps all that it has heard from its peers.
+func shutDown(t *testing.T, h *netlab.Host) {
+	t.Helper()
+	endRouter(t, h, syscall.SIGTERM)
+	cutPower(t, []*netlab.Host{h})
+}
+
+// cutPower kills the hosts and discards the state that a reboot would discard. A host may lose its peers'
+// latest entries, even if it has reported them, because the router writes them asynchronously.
 func cutPower(t *testing.T, hs []*netlab.Host) {
 	t.Helper()
 	for _, h := range hs {

@@ -63,7 +63,7 @@ func TestNetworkCreatedAlone(t *testing.T) {
 	}
 
 	l.must(l.lab.Cut(hs[0], h))
-	cutPower(t, hs[1:])
+	shutDown(t, h) // it must remember that the subnet is free
 	blog := l.inLastSubnet("blog", hs[0])
 	blog.run(hs[0])
 	do(t, h, "launch", "--resume")
