@@ -7,6 +7,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"weft/internal/netlab"
 )
@@ -33,6 +34,7 @@ func TestAllHostsKilled(t *testing.T) {
 	whole := func(t *testing.T) {
 		t.Helper()
 		waitPeers(t, hs...)
+		awaitWrites(t, hs...) // the next subtest needs the peers' addresses
 		allReach(t, a, b, c)
 	}
 	move := func(t *testing.T, last func(i int) int) {
@@ -103,6 +105,23 @@ func TestAllHostsKilled(t *testing.T) {
 		if got := fmt.Sprint(r.Attachments); len(r.Attachments) != 1 || !strings.Contains(got, "["+w.addr+"/12]") {
 			t.Errorf("%s has the attachments %s, want only %s as before", hs[i].Name(), got, w.addr)
 		}
+	}
+}
+
+// awaitWrites waits until no host has data from its peers queued for the state file.
+func awaitWrites(t *testing.T, hs ...*netlab.Host) {
+	t.Helper()
+	for _, h := range hs {
+		eventually(t, 30*time.Second, h.Name()+" has written its peers' data", func() error {
+			r, err := reportOf(h)
+			if err != nil {
+				return err
+			}
+			if queued := r.Router.Log.DiskQueue; queued > 0 {
+				return fmt.Errorf("%d values are queued", queued)
+			}
+			return nil
+		})
 	}
 }
 

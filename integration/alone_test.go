@@ -144,7 +144,8 @@ func TestServerAlone(t *testing.T) {
 				do(t, hs[0], "stop")
 				says(t, h, 30*time.Second, []string{"status"}, "host1 (stopped)")
 			}
-			cutPower(t, hs)
+			cutPower(t, hs[:1])
+			shutDown(t, h)
 			do(t, h, "launch", "--resume")
 			says(t, h, 30*time.Second, []string{"status"}, allocatesAlone)
 			awaitScript(t, h, "test -s /run/weft/mark.waited")

@@ -275,6 +275,7 @@ type report struct {
 		Targets []struct{ Address, State, Error string }
 		Notices []string
 		Waiting []string
+		Log     struct{ DiskQueue int }
 
 		Counters []struct {
 			Event string
