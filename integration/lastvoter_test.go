@@ -34,7 +34,8 @@ func TestResetBesideDeadVoter(t *testing.T) {
 		unreachable(t, h, "host3")
 	}
 	command := hintFor(t, hs[1], "weft reset", "too many voters are unreachable", "weft rmpeer --force")
-	says(t, hs[0], 20*time.Second, []string{"status"}, "quorum is lost")
+	// The notice counts a voter as absent once it has been unreachable for a minute.
+	says(t, hs[0], time.Minute+20*time.Second, []string{"status"}, "quorum is lost")
 	runHint(t, hs[0], command)
 	stopsReporting(t, hs[0], "weft status", "quorum")
 }
