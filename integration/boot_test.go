@@ -128,7 +128,8 @@ func TestEndedSettingsLeaveNothing(t *testing.T) {
 	attachWorkload(t, h, "a")
 	// Ephemeral ports, such as that of the DNS hold's lease, differ between routers.
 	const snapshot = `ss -Hlntu | awk '$5 !~ /:[3-6][0-9][0-9][0-9][0-9]$/ {print $1, $5}' | sort -u; find /run -type s | sort
-nft -s list ruleset 2>/dev/null | grep -v lease | sed 's/ expires [0-9a-z]*//' | sort; ip -br address; ip rule; ip route show table all`
+nft -s list ruleset 2>/dev/null | grep -v lease | sed 's/ expires [0-9a-z]*//; s/ # progname .*//' | sort
+ip -br address; ip rule; ip route show table all`
 	before := sh(t, h, "{ "+snapshot+"; } | tee /run/before")
 	do(t, h, "set", "--catalog", "--node", "--port", "7783", "--dns-listen-address", h.Addr().String()+":5353",
 		"--metrics-addr", "127.0.0.1:7782", "-H", "unix:///run/other.sock")

@@ -64,6 +64,7 @@ func leftovers(t *testing.T, h *netlab.Host, router int) map[string]string {
 		}
 		found[what] = strings.TrimSpace(out)
 	}
+	found["rules"] = withoutOwnerNames(found["rules"])
 	return found
 }
 

@@ -417,6 +417,7 @@ func cniFootprint(t *testing.T, h *netlab.Host) string {
 		ip neigh show nud permanent; bridge fdb | grep static || true; nft -s list ruleset; iptables -S
 		"$0" ps; "$0" status dns; "$0" status ipam`, weft)
 	all = regexp.MustCompile(`dport \d+ update @lease`).ReplaceAllString(all, "") // each router picks another port
+	all = withoutOwnerNames(all)
 	lines := strings.Split(all, "\n")
 	slices.Sort(lines)
 	return strings.Join(lines, "\n")
