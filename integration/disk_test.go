@@ -145,6 +145,7 @@ func TestFsyncFailure(t *testing.T) {
 	a, b := attachWorkload(t, h, "a"), attachWorkload(t, hs[1], "b")
 	all := []*netlab.Workload{a.Workload, b.Workload}
 	holds := map[string]string{a.container: a.addr, b.container: b.addr}
+	awaitWrites(t, h) // the next router must know its peer to keep the tunnel
 
 	// Each change needs two syncs. Which of them fails depends on how the router's threads are scheduled. The fsync
 	// that tries to recover from a failure of the second one always fails.

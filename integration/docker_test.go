@@ -244,6 +244,7 @@ func TestThreeHosts(t *testing.T) {
 	})
 
 	t.Run("a container restarts while the router is down", func(t *testing.T) {
+		awaitWrites(t, hs[2]) // it must remember that host2 has started again
 		killed(t, routerPID(t, hs[2]))
 		if out, err := hs[2].Docker("restart", "-t", "0", "cat"); err != nil {
 			t.Fatalf("docker restart: %v\n%s", err, out)

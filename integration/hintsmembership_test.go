@@ -108,6 +108,7 @@ func TestHintsAfterPartialRestore(t *testing.T) {
 	h := hs[1]
 	launchMesh(t, hs, "--no-port-mapping")
 	waitPeers(t, hs...)
+	awaitWrites(t, h)
 	if err := hs[0].Kill(); err != nil {
 		t.Fatal(err)
 	}

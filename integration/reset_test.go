@@ -219,6 +219,7 @@ func TestResetWithStaleState(t *testing.T) {
 	waitPeers(t, hs...)
 	unproven := func() {
 		t.Helper()
+		awaitWrites(t, hs...)
 		killRouter(t, hs[0])
 		killRouter(t, hs[1])
 		if _, stderr, err := hs[1].Run("rm", "/run/weft/mark"); err != nil { // as a reboot does
