@@ -137,7 +137,7 @@ ip -br address; ip rule; ip route show table all`
 		t.Fatal("the settings change nothing")
 	}
 	do(t, h, "set", "--reset", "catalog,node,port,dns-listen-address,metrics-addr,proxy-listen")
-	eventually(t, 30*time.Second, "the host is as before", func() error {
+	eventually(t, quarantineWait, "the host is as before", func() error {
 		if out, err := outputOf(h, "{ "+snapshot+"; } | diff /run/before -"); err != nil {
 			return errText(out)
 		}

@@ -13,6 +13,9 @@ import (
 	"weft/internal/netlab"
 )
 
+// quarantineWait covers the quarantine of a released address, and the periodic reconciliation that ends it.
+const quarantineWait = 75 * time.Second
+
 // TestContainerChurnLeaksNothing starts and stops many containers, a few at a time, and checks that neither the host
 // nor the router leaks anything. WEFT_SIZE sets their number: 30 by default, and 300 in `make test-long`.
 func TestContainerChurnLeaksNothing(t *testing.T) {
@@ -30,7 +33,7 @@ func TestContainerChurnLeaksNothing(t *testing.T) {
 	storm(8) // warms up, so that one-time resources are in the baseline
 	router := routerPID(t, h)
 	var before map[string]string
-	eventually(t, 60*time.Second, "the host is quiet", func() error {
+	eventually(t, quarantineWait, "the host is quiet", func() error {
 		before = leftovers(t, h, router)
 		if strings.Contains(before["routes"], "blackhole") {
 			return errors.New("released addresses are still in quarantine")
@@ -40,7 +43,7 @@ func TestContainerChurnLeaksNothing(t *testing.T) {
 	begin := time.Now()
 	storm(many)
 	t.Logf("%d containers in %v", many, time.Since(begin).Round(time.Second))
-	eventually(t, 60*time.Second, "the host is back in its initial state", func() error { return compare(before, leftovers(t, h, router)) })
+	eventually(t, quarantineWait, "the host is back in its initial state", func() error { return compare(before, leftovers(t, h, router)) })
 }
 
 // leftovers returns the resources that containers could leak on a host.
