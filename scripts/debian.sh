@@ -9,7 +9,8 @@ declare -A roots=( # the suite, then the packages
 	[bookworm]="bookworm $server rpm"
 	[trixie]="trixie $server docker-cli podman netavark"
 	[trixie-podman]="trixie $server docker-cli podman netavark aardvark-dns catatonit podman-compose"
-	[trixie-full]="trixie $server docker-cli ufw firewalld network-manager udev kmod apparmor linux-image-cloud-amd64"
+	[trixie-full]="trixie $server docker-cli ufw firewalld network-manager nginx
+		udev kmod apparmor linux-image-cloud-amd64"
 )
 
 cache=/var/cache/weft-test/debian

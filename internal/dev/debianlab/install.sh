@@ -22,7 +22,7 @@ cp "$dir/../id_ed25519.pub" root/.ssh/authorized_keys
 printf 'StrictHostKeyChecking no\nLogLevel ERROR\n' >root/.ssh/config
 
 chroot . systemctl --quiet enable systemd-networkd systemd-resolved
-if [ -e usr/sbin/firewalld ]; then chroot . systemctl --quiet disable firewalld NetworkManager; fi
+if [ -e usr/sbin/firewalld ]; then chroot . systemctl --quiet disable firewalld NetworkManager nginx; fi
 unwanted="apt-daily.timer apt-daily-upgrade.timer fstrim.timer e2scrub_all.timer e2scrub_reap.service getty.target"
 if [ -z "$disk" ]; then # these would act on this machine's kernel
 	unwanted="$unwanted systemd-binfmt.service proc-sys-fs-binfmt_misc.automount proc-sys-fs-binfmt_misc.mount

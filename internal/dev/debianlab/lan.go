@@ -30,7 +30,7 @@ const (
 	Debian13 = roots + "trixie"
 	// Debian13Podman also has podman-compose, and what Podman needs for pods and for bridges with DNS.
 	Debian13Podman = roots + "trixie-podman"
-	// Debian13Full has a kernel, udev and AppArmor for a virtual machine. It also has ufw, firewalld and
+	// Debian13Full has a kernel, udev and AppArmor for a virtual machine. It also has ufw, firewalld, nginx and
 	// NetworkManager, which are disabled.
 	Debian13Full = roots + "trixie-full"
 
