@@ -132,7 +132,7 @@ func (c *calls) answer(ctx context.Context, l *link, call []byte) (err error) {
 	defer wg.Wait()
 	defer l.close()
 	defer cancel()
-	wg.Go(func() { // the caller sends nothing more, so this read ends with the session
+	wg.Go(func() { // the caller sends nothing more, so this read returns when it disconnects
 		_, _ = l.s.ReadMsg(0)
 		cancel()
 	})

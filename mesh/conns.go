@@ -22,7 +22,7 @@ type conn struct {
 	cut      func() // cancels the dial
 	gone     bool   // cut was called; the dial may have succeeded just before
 	of       *conns
-	host     peer.ID // at the other end; zero: not known yet
+	host     peer.ID // the remote host; zero: not known yet
 }
 
 func newConns() *conns { return &conns{is: make(map[*conn]bool)} }

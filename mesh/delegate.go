@@ -36,7 +36,7 @@ func (d *delegate) NodeMeta(int) []byte {
 	return d.writer.raw
 }
 
-// NotifyMsg only counts: this package sends its datagrams beside memberlist's.
+// NotifyMsg counts and discards memberlist's user messages. This package sends its own datagrams (broadcast.go).
 func (d *delegate) NotifyMsg([]byte) { d.count.add("gossip_foreign") }
 
 // GetBroadcasts gives memberlist nothing to send.
@@ -88,7 +88,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		}
 	}
 	if _, there := d.members.nodes[n.Name]; !there && len(d.members.nodes) >= oplog.MaxAuthors {
-		d.count.add("node_rejected_crowd") // memberlist would keep it until it has probed it
+		d.count.add("node_rejected_crowd") // memberlist would store each such node until a probe of it fails
 		return fmt.Errorf("host %v exceeds the gossip member limit", id)
 	}
 	if d.members.noteRecordLocked(rec, n.Meta, false) {
@@ -147,7 +147,7 @@ func (d *delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, _ [
 		h.pings++
 		switch h.pings {
 		case 1:
-			return // it may include the tunnel's handshake
+			return // discard the first sample, which may include the WireGuard handshake
 		case 2:
 			h.rtt = rtt
 		}
@@ -164,7 +164,7 @@ func (m *members) smoothRTTLocked(h *host, rtt time.Duration) {
 	}
 }
 
-// parseName reads a name that Record.Name has made.
+// parseName returns the host ID and boot nonce in the output of Record.Name.
 func parseName(name string) (peer.ID, uint64, bool) {
 	text, nonce, ok := strings.Cut(name, "/")
 	if !ok || len(nonce) != 16 {

@@ -23,12 +23,12 @@ const (
 	redialTick = time.Second
 	// how often each host that is not in gossip is dialled at its join port
 	redialEvery = 5 * time.Second
-	// how long to try to join gossip through a tunnel, which is probably dead
+	// insideTry limits one attempt through a tunnel that may be dead, such as a gossip join.
 	insideTry = 4 * time.Second
 
-	// after this time, ask for a host that has a new record but is not in gossip
+	// seekAfter is how long a host with a new record may be missing from gossip before seek fetches a member list.
 	seekAfter = 3 * time.Second
-	seekEvery = 15 * time.Second // how often to ask if Discovery is off
+	seekEvery = 15 * time.Second // how often seek fetches one if Discovery is off and a host is missing
 )
 
 // dialler dials targets, and hosts that are not in gossip.
@@ -42,7 +42,7 @@ type dialler struct {
 	redial   chan struct{} // wakes run
 
 	targets     map[string]*target
-	soughtAt    time.Time // when another host was last asked for gossip's members
+	soughtAt    time.Time // when seek last decided to fetch a peer's member list
 	cloneNotice string    // see State.Copied
 }
 
@@ -68,7 +68,7 @@ func (d *dialler) run(ctx context.Context) {
 			return true
 		}
 	}
-	start := slots(maxTargets + 8) // seek finds one per second, and each takes up to insideTry
+	start := slots(maxTargets + 8) // the extra slots are for seek: about one join a second, each up to insideTry
 	startInside := slots(maxJoins) // pickLost finds one per second
 	startHost := slots(dialers)
 	for {
@@ -118,7 +118,7 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 			t.lost(now)
 		} else if h != nil && h.live == Alive && t.err != nil &&
 			reasonOf(t.err) == Unreachable && t.state == TargetFailed {
-			t.ended(t.peer, nil, now) // it came back without this dial
+			t.ended(t.peer, nil, now) // the host is alive again, so no dial is needed
 			continue
 		}
 		if now.Before(t.next) {
@@ -205,8 +205,8 @@ func (d *dialler) memberAtLocked(t *target) peer.ID {
 	return peer.ID{}
 }
 
-// dialHosts dials the join ports of hosts that are not in gossip and whose time has come. Hosts
-// that have announced a stop come last.
+// dialHosts dials the join ports of hosts that are missing from gossip and due for a retry. Hosts that have announced
+// their shutdown come last.
 func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 	now := time.Now()
 	d.mu.Lock()
@@ -238,7 +238,7 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 	}
 }
 
-// dueLocked are the hosts to dial now, in random order, stopped ones last.
+// dueLocked returns the hosts to dial now, in random order, stopped ones last.
 func (d *dialler) dueLocked(now time.Time) []peer.ID {
 	var ids, stopped []peer.ID
 	for id, h := range d.members.hosts {
@@ -272,7 +272,7 @@ func (d *dialler) dialsLocked(id peer.ID) bool {
 	return d.o.Discovery
 }
 
-// pickLost picks a random host that is lost.
+// pickLost picks a random host that is missing from gossip, to redial through its tunnel.
 func (d *dialler) pickLost() (peer.ID, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -352,7 +352,7 @@ func (d *dialler) noteClone(err error) {
 	d.unlock(changed)
 }
 
-// rejoin joins with a known host. Its failures are normal, so they are only counted.
+// rejoin reconnects to a known host. Failures are routine, so only refusals that need an operator raise a notice.
 func (d *dialler) rejoin(ctx context.Context, id peer.ID, addrs ...netip.AddrPort) {
 	_, err := d.joins.join(ctx, id, nil, addrs...)
 	d.noteClone(err)

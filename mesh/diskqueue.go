@@ -14,7 +14,7 @@ const (
 	flushDelay = 200 * time.Millisecond
 	// diskPause is the retry delay after a failed write.
 	diskPause = 5 * time.Second
-	// dirtyMax is how many values may wait for the disk while an exchange brings entries.
+	// dirtyMax is the queue length above which a sync flushes the queue before it reads more entries.
 	dirtyMax = 4096
 )
 
@@ -24,7 +24,7 @@ type diskQueue struct {
 	flush   chan struct{} // wakes run
 	writing sync.Mutex    // held during a write; locked before mu
 
-	mu    sync.Mutex // guards dirty; not that of shared
+	mu    sync.Mutex // guards dirty; shadows shared.mu
 	dirty map[diskKey]dirtyValue
 }
 
@@ -32,7 +32,7 @@ type diskKey struct{ bucket, key string }
 
 type dirtyValue struct {
 	raw   []byte // nil: delete the key
-	there bool   // the disk may have the key
+	there bool   // the key may exist on disk
 }
 
 // put queues a write, or a deletion if value is nil. there means that the key may exist on disk, so that a
@@ -52,7 +52,7 @@ func (q *diskQueue) put(bucket, key string, value []byte, there bool) {
 	wait.Signal(q.flush)
 }
 
-// forget drops the values that the disk has.
+// forget cancels the queued writes whose values are already in stored, the bucket's content on disk.
 func (q *diskQueue) forget(bucket string, stored map[string][]byte) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -73,7 +73,7 @@ func (q *diskQueue) run(ctx context.Context) {
 		}
 		for pause := flushDelay; ; pause = diskPause {
 			_ = wait.Sleep(ctx, pause)
-			// If the disk fails, everything is still in memory, and other hosts have it.
+			// A failed write can wait for a retry: the data is still in memory, and peers have copies.
 			if q.write() || ctx.Err() != nil {
 				break
 			}

@@ -43,8 +43,8 @@ type founder struct {
 	calls   *calls
 	rotate  chan struct{} // asks for a new epoch
 
-	named      []string            // of Options.Named, as in the dialler's targets
-	firstHosts map[peer.ID]peer.ID // which host those named wait for, by their last answer
+	named      []string            // Options.Named as host:port, the keys of dialler.targets
+	firstHosts map[peer.ID]peer.ID // the bootstrap host that each listed host last reported waiting for
 	able       bool                // Options.Found succeeded at the start; set before calls are served
 }
 
@@ -129,11 +129,11 @@ func electFounder(self peer.ID, named []namedHost) (p Prospect, founds bool) {
 			p.Astray = append(p.Astray, h.addr)
 		}
 	}
-	// a host that was not tried yet may be in a mesh
+	// Every listed host must have been dialled once, because any of them may already be in a mesh.
 	return p, p.Self && tried && agree >= p.Majority()
 }
 
-// namedLocked are the hosts of the command line, without those that were forgotten since.
+// namedLocked returns the state of the hosts in Options.Named, except duplicates and forgotten targets.
 func (fr *founder) namedLocked() (hs []namedHost) {
 	for i, a := range fr.named {
 		if t := fr.dialler.targets[a]; t != nil && !slices.Contains(fr.named[:i], a) {
@@ -240,7 +240,7 @@ func (fr *founder) askNamed(ctx context.Context) bool {
 			mu.Lock()
 			defer mu.Unlock()
 			if ce := (*CallError)(nil); errors.As(err, &ce) {
-				firsts[h.id] = h.id // an older release does not tell; it waits for another host
+				firsts[h.id] = h.id // no vote for this host: the peer has no peer list, or runs an older release
 			} else if err == nil && len(b) == len(peer.ID{}) {
 				firsts[h.id] = peer.ID(b)
 			}
@@ -250,7 +250,7 @@ func (fr *founder) askNamed(ctx context.Context) bool {
 	fr.mu.Lock()
 	fr.firstHosts = firsts
 	_, founds := electFounder(fr.id, fr.namedLocked())
-	// a session may have brought the founding meanwhile
+	// This host may have learned of an existing mesh during the calls.
 	founds = founds && fr.members.founding.IsZero() && !fr.leaving
 	fr.publishLocked()
 	fr.mu.Unlock()
@@ -276,7 +276,7 @@ func (fr *founder) found() error {
 	}
 	fr.log.Info("created the mesh for the listed hosts", "founding", f)
 	fr.notice("found", "")
-	wait.Signal(fr.rotate) // the founder's first epoch has more to tell
+	wait.Signal(fr.rotate) // open a new epoch, whose snapshot initializes IPAM
 	wait.Signal(fr.members.foundingLearned)
 	return nil
 }
@@ -286,7 +286,7 @@ func (fr *founder) set(f Founding) error {
 	fr.mu.Lock()
 	had := fr.members.founding
 	fr.mu.Unlock()
-	if !had.IsZero() && !had.Equal(f) { // nothing else may come to the disk
+	if !had.IsZero() && !had.Equal(f) { // check first, so that the stored Founding is not overwritten
 		return fmt.Errorf("create mesh %v: this host already belongs to %v", f, had)
 	}
 	if err := fr.store(f); err != nil {

@@ -14,7 +14,7 @@ import (
 type purpose uint8
 
 const (
-	purposeJoin  purpose = 1 // become or refresh a peer: records both ways, tunnels, logs
+	purposeJoin  purpose = 1 // become or refresh a peer: swap records, sync oplogs, create the tunnel
 	purposeSync  purpose = 2 // exchange of log entries, through the tunnel
 	purposeCall  purpose = 3 // a request to the router, through the tunnel
 	purposeProbe purpose = 4 // checks whether the instance with this boot nonce is still running
@@ -35,7 +35,7 @@ type hello struct {
 	Proto      uint8          // protocol version of the session
 	Purpose    purpose        // 0 from the server
 	ProbeNonce uint64         // purposeProbe: the boot nonce to look for
-	Observed   netip.AddrPort // where the sender sees the receiver; zero: not known
+	Observed   netip.AddrPort // the receiver's address as the sender sees it; zero: not known
 	Record     []byte         // the sender's host record, signed; not verified by parseHello
 	Founding   []byte         // Founding.MarshalBinary; empty: not known
 	Ext        []wire.TLV
@@ -71,7 +71,7 @@ func (h hello) encode() ([]byte, error) {
 }
 
 // parseHello decodes the output of encode. It copies record and founding, and does not parse them.
-// An unknown purpose is no error here: it is refused later, by name.
+// An unknown purpose is not an error here, so that admit can send a refusal that names it.
 func parseHello(b []byte) (hello, error) {
 	if len(b) > maxHello {
 		return hello{}, fmt.Errorf("parse hello: %d bytes, more than %d", len(b), maxHello)
@@ -130,8 +130,7 @@ func (e *Refusal) Error() string {
 	return e.Text
 }
 
-// encode is version u8 = 1 | code u16 | text to the end. The text is made one printable line and
-// cut to 500 bytes.
+// encode returns version u8 = 1 | code u16 | text. The text is reduced to one printable line of at most 500 bytes.
 func (e Refusal) encode() []byte {
 	b := binary.BigEndian.AppendUint16([]byte{helloVersion}, uint16(e.Code))
 	return append(b, line(e.Text)...)
@@ -158,7 +157,7 @@ func parseRefusal(b []byte) (Refusal, error) {
 // line turns any text into one printable line of at most 500 bytes.
 func line(s string) string { return printable(s, maxRefusalText, ' ', '?') }
 
-// printable replaces spaces and what a terminal cannot show, and cuts the text to a number of
+// printable replaces whitespace in s with space and unprintable characters with other. It truncates the result to most
 // bytes.
 func printable(s string, most int, space, other rune) string {
 	s = strings.Map(func(r rune) rune {

@@ -9,7 +9,7 @@ import (
 	"weft/peer"
 )
 
-// joinTimeout limits the time for the tunnel and for gossip, after the exchange of logs.
+// joinTimeout limits each step of a join after the oplog sync: creating the tunnel, and joining gossip.
 const joinTimeout = 20 * time.Second
 
 // joins establishes peers: it syncs oplogs, creates the tunnel and joins gossip through it.
@@ -29,7 +29,7 @@ func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
 	opening, gossip := syncTimeout, joinTimeout
-	if !want.IsZero() { // a known host is dialled again soon, so this does not wait long
+	if !want.IsZero() { // a known host is redialled soon, so use short timeouts
 		opening, gossip = dialTimeout, dialTimeout
 	}
 	soon, done := j.members.withTimeout(ctx, opening, want)
@@ -43,8 +43,8 @@ func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs
 	if met != nil {
 		met(l.id)
 	}
-	// The server adds this host to its device first. So it does not miss the first handshake of the
-	// tunnel, which this side begins.
+	// request calls connect only after the server has added this host to its WireGuard device. The server therefore
+	// does not drop the first handshake, which this side initiates.
 	connect := func() error { return j.connect(ctx, l, l.s.RemoteAddr(), true) }
 	news, err := j.exchanges.request(ctx, l, joinTimeout, connect)
 	if err != nil {
@@ -69,8 +69,8 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 	if err != nil {
 		return err
 	}
-	// The source port of the connection is not the WireGuard port. That has the same number as the
-	// join port, unless a NAT has changed it.
+	// The TCP source port is ephemeral. Assume that the peer's WireGuard port equals its join port, which holds unless
+	// a NAT translates it.
 	seen := netip.AddrPortFrom(l.s.RemoteAddr().Addr(), l.rec.joinPort(j.o.Port))
 	if err := j.connect(ctx, l, seen, false); err != nil {
 		_ = l.write(msgReady, Refusal{RefusedBusy, err.Error()}.encode())
@@ -93,7 +93,7 @@ func (j *joins) connect(ctx context.Context, l *link, observed netip.AddrPort, b
 	j.mu.Lock()
 	rec := l.rec
 	if h := j.members.hosts[l.id]; h != nil && fresher(h.rec, rec) {
-		rec = h.rec // the exchange has brought a newer one
+		rec = h.rec // a newer record has arrived since the hello
 	}
 	j.mu.Unlock()
 	if err := j.o.Tunnel.Connect(ctx, rec, observed, begin); err != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	leavePush    = 8 // live hosts that also get the announcement in an exchange
+	leavePush    = 8 // the most live hosts that Leave syncs with, in addition to its broadcast
 	leaveTimeout = 3 * time.Second
 )
 

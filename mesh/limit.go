@@ -9,9 +9,9 @@ import (
 	"weft/internal/limit"
 )
 
-// sourceOf is what counts as one source. On the underlay that is an IPv4 address or an IPv6 /64,
-// since one machine can have a whole /64 (RFC 7421, and RFC 4193 for unique local addresses).
-// Inside the tunnels each address is one, since the last 80 bits name the host.
+// sourceOf returns the key under which an address is rate-limited. On the underlay, that is the IPv4 address or the
+// IPv6 /64, since one machine can have a whole /64 (RFC 7421, and RFC 4193 for unique local addresses). Inside the
+// tunnels, it is the full address, whose last 80 bits identify the host.
 func sourceOf(a netip.Addr, inside bool) netip.Addr {
 	if inside {
 		return a
@@ -51,7 +51,7 @@ func newRateLimit(burst, rate float64) *rateLimit {
 // allow takes one token, and reports whether there was one.
 func (s *rateLimit) allow(a netip.Addr, now time.Time) bool { return s.spend(a, 1, false, now) }
 
-// charge takes tokens even if there are not enough.
+// charge takes n tokens even if that overdraws the bucket. The debt is capped at one burst.
 func (s *rateLimit) charge(a netip.Addr, n float64, now time.Time) { s.spend(a, n, true, now) }
 
 func (s *rateLimit) spend(a netip.Addr, n float64, always bool, now time.Time) bool {
@@ -77,13 +77,13 @@ func (s *rateLimit) spend(a netip.Addr, n float64, always bool, now time.Time) b
 	return allowed
 }
 
-// forgetLocked deletes sources with a full bucket. If too few are full, it deletes any.
+// forgetLocked evicts the sources whose buckets have refilled, and then arbitrary ones if too many remain.
 func (s *rateLimit) forgetLocked(now time.Time) {
 	maps.DeleteFunc(s.sources, func(_ netip.Addr, b tokenBucket) bool {
 		return b.tokens+now.Sub(b.at).Seconds()*s.rate >= s.burst
 	})
 	for src := range s.sources {
-		if len(s.sources) < maxSources*3/4 { // keeps some room, so that this loop runs seldom
+		if len(s.sources) < maxSources*3/4 { // free a quarter of the table, so that eviction is rare
 			return
 		}
 		delete(s.sources, src)

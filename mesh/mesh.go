@@ -113,7 +113,7 @@ func (m *Mesh) assembleState() {
 		outbox:   m.outbox,
 		rotate:   m.logs.rotate,
 		announce: newSignal(),
-		rec:      initial, // shown until the first epoch is opened
+		rec:      initial, // State shows this unsigned record until the first epoch is opened
 	}
 }
 

@@ -17,8 +17,8 @@ const maxSegment = 1100
 // gossipBuffer is the size of the receive buffer. Bursts of gossip come while the router is busy.
 const gossipBuffer = 2 << 20
 
-// inTunnel reports whether an address is probably a control address: those are ULAs. On a socket
-// with another ULA, the options for tunnels do no harm.
+// inTunnel reports whether an address may be a control address, which is an IPv6 ULA. It matches other ULAs too, on
+// which the socket options for tunnels are harmless.
 func inTunnel(a netip.Addr) bool { return a.Is6() && a.IsPrivate() }
 
 func (hostNetwork) Listen(ctx context.Context, addr netip.AddrPort) (net.Listener, error) {

@@ -39,8 +39,8 @@ type Options struct {
 	// do not need that listener. If ListenOnHost is nil, a failure ends Run.
 	ListenOnHost func(ctx context.Context, open func(context.Context) (net.Listener, error)) (net.Listener, error)
 
-	// Endpoints returns this host's own WireGuard endpoints on the underlay, best first. It is
-	// called when Run starts and after each Refresh, by a goroutine of Run, with no lock held.
+	// Endpoints returns this host's own WireGuard endpoints on the underlay, best first. Run calls it at startup, for a
+	// new epoch, after Refresh and after a failed dial of a target. No lock is held, and calls may be concurrent.
 	Endpoints func() []netip.AddrPort
 
 	// HeardAt returns the IP address at which each host with a direct tunnel was last heard. The mesh stores it, and

@@ -10,10 +10,10 @@ import (
 )
 
 const (
-	// entries sent at once; the next ones follow after flushPause
+	// flushMax is the number of entries per batch. A backlog is sent as one batch per flushPause.
 	flushMax   = 64
-	flushPause = 100 * time.Millisecond // gives the others time to verify them
-	// entries that may wait to be sent; exchanges bring the rest
+	flushPause = 100 * time.Millisecond // gives peers time to verify a batch
+	// maxQueued is the capacity of each queue. Further entries are dropped, and reach peers through syncs.
 	maxQueued = 1024
 )
 
@@ -21,7 +21,7 @@ const (
 // would miss some host and require a sync.
 var repeats = []time.Duration{25 * time.Millisecond, 150 * time.Millisecond}
 
-// outbox has the entries to send, this host's own before those that it forwards.
+// outbox queues the entries to broadcast. This host's own entries take priority over forwarded ones.
 type outbox struct {
 	count *counters
 	poked chan struct{}
@@ -39,7 +39,7 @@ type repeat struct {
 	nth int // index into repeats
 }
 
-// put adds entries to a queue and returns how many found no room.
+// put appends entries to a queue, and returns how many it dropped because the queue was full.
 func (o *outbox) put(lane *[]Entry, es []Entry) (dropped int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -29,8 +29,7 @@ func (l *logs) checkOwnLocked() {
 	}
 }
 
-// checkOwn is called when more time or the end of an exchange may have changed what is known of
-// this host's log.
+// checkOwn re-evaluates the recovery state of this host's oplog, after a sync or when PartialPatience has elapsed.
 func (l *logs) checkOwn() {
 	l.mu.Lock()
 	l.checkOwnLocked()

@@ -20,7 +20,7 @@ const (
 	reasonInvalid    = "invalid"
 	reasonQuota      = "quota"      // over an author's quota
 	reasonFork       = "fork"       // its author has signed two entries with the same number
-	reasonPayload    = "payload"    // signed, but its author must not write that
+	reasonPayload    = "payload"    // validly signed, but the payload is invalid or not allowed for its author
 	reasonWithdrawal = "withdrawal" // a new epoch lacks grants of an older one
 	reasonFull       = "full"       // no room here
 	reasonFlood      = "flood"      // over a member's rate
@@ -30,11 +30,11 @@ const (
 var errFlood = errors.New("member exceeded its datagram rate limit")
 
 const (
-	maxRejectionKeys     = 1024 // remembered; if there are more, the one that was quiet for longest goes
+	maxRejectionKeys     = 1024 // pairs of member and reason; the least recently used is dropped
 	rejectionLogInterval = time.Minute
-	penalty              = 20 // datagrams that one rejected entry costs its sender's rate
+	penalty              = 20 // tokens that rejectSent charges to the sender's rate limit; a datagram costs 1
 
-	// Log lines about rejections, of all members together: first a burst, then one per lineEvery.
+	// All members share one rate limit for logged rejections: a burst of lineBurst, then one per lineEvery.
 	lineBurst = 20
 	lineEvery = 6 * time.Second
 )
@@ -48,7 +48,7 @@ type Rejection struct {
 
 // rejections counts rejections and rate-limits the log messages about them.
 type rejections struct {
-	lines *rateLimit // of the log, for all members together
+	lines *rateLimit // limits log messages, across all members
 
 	mu       sync.Mutex // guards the fields below
 	all      map[rejectionKey]*rejectionCount
@@ -73,14 +73,14 @@ type rejectionCount struct {
 	logged time.Time
 }
 
-// add counts a rejection, and reports whether to log it. unlogged is how many were not logged since
-// the last line, of all members.
+// add counts a rejection, and reports whether to log it. unlogged is the number of messages suppressed since the last
+// one, across all members.
 func (r *rejections) add(o rejectionKey, now time.Time) (count, unlogged uint64, log bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	x := r.all[o]
 	if x == nil {
-		if len(r.all) >= maxRejectionKeys { // the one that was quiet for longest makes room
+		if len(r.all) >= maxRejectionKeys { // drop the least recently used key
 			byAge := func(a, b rejectionKey) int { return r.all[a].last.Compare(r.all[b].last) }
 			delete(r.all, slices.MinFunc(slices.Collect(maps.Keys(r.all)), byAge))
 		}
@@ -135,7 +135,7 @@ func (s *shared) rejectSent(from peer.ID, reason string, err error) {
 func (s *shared) rejectEntry(e Entry, from peer.ID, err error) {
 	switch {
 	case errors.Is(err, oplog.ErrUnknownAuthor):
-		s.count.add("entry_before_its_begin") // normal: gossip brings entries in any order
+		s.count.add("entry_before_its_begin") // normal: gossip can deliver an entry before its epoch header
 	case errors.Is(err, oplog.ErrQuota):
 		s.reject(e.Author, reasonQuota, err)
 	case errors.Is(err, oplog.ErrFork):

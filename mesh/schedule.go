@@ -13,12 +13,12 @@ import (
 // therefore runs one at a time, and a host serves only a few. A client that gets no slot within turnWait is
 // refused as busy and retries later.
 const (
-	maxJoins  = 32 // joins that this host has started, while they exchange logs or make a tunnel
+	maxJoins  = 32 // concurrent outbound joins that are syncing oplogs or creating a tunnel
 	maxServed = 8  // exchanges served through the tunnel, and as many on the underlay
 	turnWait  = linkTimeout / 2
 	// after this time and two round trips without progress, the other side may have ended an exchange unnoticed
 	staleAfter = time.Second
-	syncWait   = 2 * time.Second // for a host that only compares logs: it can ask another one
+	syncWait   = 2 * time.Second // replaces turnWait for a plain sync, whose client can try another host
 	// exchangeTrips is how many round trips an exchange takes. A wait for another one to end grows by as many.
 	exchangeTrips = 3
 )
@@ -31,12 +31,12 @@ type schedule struct {
 	own     map[peer.ID]*turn // started by this host
 	serving map[peer.ID]*turn // started by others
 	waiting int
-	ended   chan struct{} // closed and replaced when a place may be free
+	ended   chan struct{} // closed and replaced when a slot is released
 
 	joins, syncs, inside, outside pool
 }
 
-// pool bounds the exchanges of one sort.
+// pool limits the number of concurrent syncs of one kind.
 type pool struct{ max, inUse int }
 
 // turn is one exchange with a host, running or waiting.
@@ -141,8 +141,8 @@ func (t *turn) endStaleLocked() (some bool) {
 	return some
 }
 
-// mayLocked reports whether there is a place for t and no other exchange with its host. If both
-// hosts start one at the same moment, the one started by the lower ID runs.
+// mayLocked reports whether t's pool has a free slot and no other sync with its peer is running. If both hosts start a
+// sync simultaneously, the one started by the host with the lower ID proceeds.
 func (t *turn) mayLocked() bool {
 	s := t.schedule
 	if s.serving[t.link.id] != nil || t.pool.inUse >= t.pool.max {
@@ -155,7 +155,7 @@ func (t *turn) mayLocked() bool {
 	return !t.mine && !o.answered && t.link.id.Compare(s.self) < 0
 }
 
-// end frees the place. It does nothing for a turn that has not begun.
+// end releases the slot. It does nothing for a turn that has not begun.
 func (t *turn) end() {
 	s := t.schedule
 	s.mu.Lock()
@@ -175,8 +175,8 @@ func (t *turn) noteAnswered() {
 	t.answered = true
 }
 
-// wait is how long a client waits for a place. If it only compares logs and there is an exchange
-// with it already, it does not wait.
+// wait returns how long the server lets a client wait for a slot. A plain sync, unlike a join, does not wait if another
+// sync with that client is running.
 func (t *turn) wait() time.Duration {
 	switch {
 	case t.link.purpose != purposeSync:

@@ -40,7 +40,7 @@ type link struct {
 	purpose      purpose
 	inside       bool                      // through the tunnel
 	rtt          time.Duration             // as measured by the handshake
-	sent         int                       // bytes sent since the last read; they may still be on their way
+	sent         int                       // bytes written since the last read, which may still be in flight
 	lastProgress atomic.Pointer[time.Time] // when a message was last sent or received; nil: never
 	stop         func() bool
 }
@@ -50,7 +50,7 @@ const (
 	linkTimeout = 10 * time.Second
 	// minSpeed is the minimum throughput of a sync, in bytes per second.
 	minSpeed = 4 << 10
-	// so a silent host is dialled as often as one that refuses
+	// dialTimeout is below redialEvery, so that a host that drops packets is redialled as often as one that refuses.
 	dialTimeout = redialEvery - redialTick
 	// handshakeTimeout limits each side's handshake.
 	handshakeTimeout = 5 * time.Second
@@ -59,7 +59,7 @@ const (
 // extFounder is an extension of the hello: the founder's nickname, for the text of a refusal.
 const extFounder uint8 = 1
 
-// source is the source that limits count the link for.
+// source returns the key under which the link's remote address is rate-limited.
 func (l *link) source() netip.Addr { return sourceOf(l.s.RemoteAddr().Addr(), l.inside) }
 
 func (l *link) close() {
@@ -67,7 +67,7 @@ func (l *link) close() {
 	_ = l.s.Close()
 }
 
-// bindTo ends the link with ctx, instead of the context that it was made with.
+// bindTo makes the link close when ctx is cancelled, and detaches it from its previous context.
 func (l *link) bindTo(ctx context.Context) {
 	l.stop()
 	l.stop = context.AfterFunc(ctx, func() { _ = l.s.Close() })
@@ -274,7 +274,7 @@ func reasonOf(err error) Reason {
 		switch r.Code {
 		case RefusedClone:
 			if o := (*localRefusal)(nil); !errors.As(err, &o) {
-				return Clone // else the other host is the copy, and this one is fine
+				return Clone // the peer refused this host; a local refusal means that the peer is the clone
 			}
 		case RefusedFounding:
 			return OtherMesh

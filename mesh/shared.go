@@ -19,15 +19,15 @@ type shared struct {
 	o     Options
 	id    peer.ID
 	mesh  secret.MeshID
-	nonce uint64 // of this start of the host
+	nonce uint64 // the boot nonce, which is random for each router start
 	log   *slog.Logger
 	count counters
 
 	rejected   *rejections
-	memberRate *rateLimit // of this package's datagrams, per member
+	memberRate *rateLimit // limits each member's datagrams; rejected data is charged to it too
 
-	// mu guards all that State shows, in whatever part it is, since one merge or session changes
-	// several parts. Fields that have another lock, or need none, say so.
+	// mu guards the data of all components from which State is built, because one merge or session changes several
+	// components. Fields that have another lock, or need none, say so.
 	mu      sync.Mutex
 	state   atomic.Pointer[State] // the newest snapshot; nil: something has changed since
 	notices notices
@@ -86,8 +86,7 @@ func (s *shared) unlock(changed bool) {
 	}
 }
 
-// notice shows a text to the operator. An empty text removes the one for that cause. It reports
-// whether that changes anything.
+// notice sets the operator's notice for a cause, or clears it if text is empty. It reports whether anything changed.
 func (s *shared) notice(cause, text string) (news bool) {
 	s.mu.Lock()
 	if text == "" {

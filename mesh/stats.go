@@ -18,7 +18,7 @@ type Stats struct {
 	Turns     int // syncs waiting for a slot
 }
 
-// Stats returns the current resource usage, in time linear in the number of hosts.
+// Stats returns the current resource usage, in time linear in the number of hosts and entries.
 func (m *Mesh) Stats() Stats {
 	own, relay := m.outbox.waiting()
 	s := Stats{

@@ -17,7 +17,7 @@ const (
 	suspectPings     = 8
 	suspectPingEvery = 200 * time.Millisecond
 	suspectPatience  = suspectPings * suspectPingEvery
-	maxSuspects      = 64 // hosts pinged at a time; beyond that, a silent tunnel is enough
+	maxSuspects      = 64 // concurrently pinged hosts; further suspects are judged by tunnel activity alone
 )
 
 // slowReplies returns how much longer than suspectPatience to wait for the replies of a distant host.
