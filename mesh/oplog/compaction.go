@@ -7,10 +7,9 @@ import (
 	"slices"
 )
 
-// coveredBy reports whether a later epoch has every grant of this one, or names it as compacted.
-// Other hosts own address space by these grants, so an author cannot withdraw one by leaving it
-// out. Whether a compacted grant is really obsolete, those hosts judge for themselves: they keep
-// copies.
+// coveredBy reports whether every grant of this epoch is either repeated in later or listed there as compacted. Other
+// hosts own address space through these grants, so an author must not withdraw one by omitting it. coveredBy does not
+// check that a compacted grant is obsolete: those hosts keep copies, and decide that themselves.
 func (ep *epoch) coveredBy(later *epoch) bool {
 	return later.hasGrants(ep.entries[ep.compactedCount(later.compacted()):])
 }
@@ -25,13 +24,13 @@ func (ep *epoch) hasGrants(es []Entry) bool {
 	return true
 }
 
-// grantSum is what epoch.grants keeps of a grant.
+// grantSum returns the hash of a grant's payload, which is its key in epoch.grants.
 func grantSum(e Entry) uint64 { return maphash.Bytes(grantSeed, e.Payload) }
 
 var grantSeed = maphash.MakeSeed()
 
-// compactedEpoch names the first entries of an epoch. Later entries, which others may have of a
-// copy, are not compacted.
+// compactedEpoch identifies the leading entries of an epoch that its author has compacted. It does not cover later
+// entries, which peers may have received from a clone of the author.
 type compactedEpoch struct {
 	number uint64
 	count  uint64  // number of entries
@@ -40,9 +39,9 @@ type compactedEpoch struct {
 
 const (
 	compactedLen = 8 + 8 + 8
-	// maxCompacted is how many epochs are named at most: months of them. If a host still has an
-	// older one, its grants count as missing here; the host sends them, and the next epoch names
-	// that one again.
+	// maxCompacted limits how many compacted epochs a snapshot carries over, which is enough for months. A peer that
+	// still holds an older epoch considers its grants missing and sends it back to the author, whose next epoch lists
+	// it again.
 	maxCompacted = 1024
 )
 
@@ -51,7 +50,7 @@ func (ep *epoch) compactedCount(marks []compactedEpoch) (n int) {
 	for _, m := range marks {
 		switch {
 		case m.number != ep.number || ep.fork != nil:
-		case m.count > uint64(len(ep.entries)): // its author had more entries of it
+		case m.count > uint64(len(ep.entries)): // this host has too few entries to check the mark's sum
 			n = len(ep.entries)
 		case chain(ep.entries[:m.count]) == m.sum:
 			n = max(n, int(m.count))
@@ -60,7 +59,7 @@ func (ep *epoch) compactedCount(marks []compactedEpoch) (n int) {
 	return n
 }
 
-// chain is the start of the hash chain over entries.
+// chain returns the SHA-256 hash chain over the entries, truncated to 8 bytes.
 func chain(es []Entry) [8]byte {
 	var sum [32]byte
 	for _, e := range es {
@@ -69,8 +68,8 @@ func chain(es []Entry) [8]byte {
 	return [8]byte(sum[:8])
 }
 
-// compacted are the epochs that this one has compacted. Only its snapshot may name them, so that
-// the set does not change while the epoch is in effect.
+// compacted returns the epochs that this epoch lists as compacted. Only KindCompacted entries within the snapshot
+// count, so that the list cannot change while the epoch is in effect.
 func (ep *epoch) compacted() (marks []compactedEpoch) {
 	for _, e := range ep.entries[:min(int(ep.snapshot), len(ep.entries))] {
 		if e.Kind != KindCompacted || len(e.Payload)%compactedLen != 0 {
@@ -86,7 +85,7 @@ func (ep *epoch) compacted() (marks []compactedEpoch) {
 	return marks
 }
 
-// isBlocked reports whether the epoch with that number is here and lacks grants of a lower one.
+// isBlocked reports whether the given epoch is pending because it lacks grants of a lower one.
 func (f *feed) isBlocked(number uint64) bool {
 	for _, ep := range f.pending {
 		if ep.number == number {
@@ -106,8 +105,8 @@ func (f *feed) blockedEpochs() (out []*epoch) {
 	return out
 }
 
-// compact removes obsolete grants from a snapshot. If it or an earlier epoch has removed any, the
-// snapshot names the epochs that it has compacted.
+// compact removes obsolete grants from a snapshot. If it removes any, or an earlier epoch did, it appends KindCompacted
+// entries that list the replaced epochs.
 func compact(all []Draft, replaced []compactedEpoch, obsolete func([]byte) bool) (out []Draft) {
 	was := false
 	for _, d := range all {

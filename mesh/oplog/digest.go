@@ -16,7 +16,7 @@ type Mark struct {
 	Author       peer.ID
 	Epoch        uint64  // the effective one; 0: none
 	Seq          uint64  // number of its entries
-	Sum          [8]byte // of the chain over them; if only this differs, the log is forked
+	Sum          [8]byte // their hash chain, truncated; if only this differs, the oplog is forked
 	Pending      uint64  // the highest pending epoch; 0: none
 	PendingCount uint64  // number of its entries
 }
@@ -155,9 +155,9 @@ func (r *Replica) Missing(theirs []Mark, to peer.ID) (logs [][]Entry) {
 	return append(logs, behind...)
 }
 
-// missing are the entries of one log that another host lacks. m is its mark; known tells whether it
-// has sent one, and isAuthor whether the log is its own. last has epochs that it must compare with
-// the effective one.
+// missing returns the entries of one oplog that a peer lacks. m is the peer's mark for that oplog, known means that its
+// digest had one, and isAuthor that the peer wrote the oplog. The blocked epochs and the detached tombstone go into
+// last, because the peer must merge the effective epoch before them.
 func (f *feed) missing(m Mark, known, isAuthor bool) (first, last [][]Entry) {
 	for _, ep := range f.blockedEpochs() {
 		switch {
@@ -194,7 +194,8 @@ func (f *feed) missing(m Mark, known, isAuthor bool) (first, last [][]Entry) {
 		return append(first, []Entry{cur.entries[cur.fork.Seq-1], *cur.fork}), last
 	case same && (m.Seq != n || m.Sum == [8]byte(cur.sum[:8])):
 		from = m.Seq
-	case m.Epoch > cur.number && !isAuthor && !f.isBlocked(m.Epoch): // otherwise that epoch may lack grants of this one
+	case m.Epoch > cur.number && !isAuthor && !f.isBlocked(m.Epoch):
+		// The peer has a later epoch. It needs this one only if it is the author, or if the later one is blocked.
 		return first, last
 	case m.Epoch < cur.number && m.Pending == cur.number:
 		from = m.PendingCount

@@ -9,8 +9,8 @@ import (
 	"weft/peer"
 )
 
-// On disk, an entry is as it was received, by the key author 10 | epoch 8 | seq 8. A detached
-// tombstone has the key author 10 | "lone".
+// Entries are stored in their wire encoding, under the key author 10 | epoch 8 | seq 8. A detached tombstone has the
+// key author 10 | "lone".
 const keyDetached = "lone"
 
 // Key returns the entry's storage key.
@@ -37,7 +37,7 @@ func (r *Replica) Writes(ch *Change) (ws []Write) {
 	return ws
 }
 
-// stored is what the disk should have by a key; nil: nothing.
+// stored returns the value that the disk should hold for a key, or nil if the key should not exist.
 func (r *Replica) stored(key string) []byte {
 	in := wire.Reader{Rest: []byte(key)}
 	f := r.feeds[peer.ID(in.Take(len(peer.ID{})))]

@@ -5,23 +5,23 @@ import (
 	"crypto/sha256"
 )
 
-// epoch is one epoch of a log, as far as its entries have come.
+// epoch holds the entries received so far of one epoch of an oplog.
 type epoch struct {
 	number   uint64
-	snapshot uint32  // number of entries in it, from the header; 0 until that is here
-	entries  []Entry // 1 to n; only appended to, so that prefixes can be shared
+	snapshot uint32  // number of entries in the snapshot; 0 until the header arrives
+	entries  []Entry // sequence numbers 1 to n; append-only, so that prefixes can be shared
 	bytes    int
 	sum      [32]byte // SHA-256 chain over entries
-	// hashes of the grants among entries, so that it is cheap to check an old epoch: anybody can
-	// send old epochs repeatedly
+	// grants holds the hashes of the grants in entries. It keeps the comparison with an old epoch cheap, because any
+	// member can replay old epochs.
 	grants        map[uint64]bool
 	afterGap      map[uint64]Entry // by sequence number
 	afterGapBytes int              // bytes of those
-	touched       uint64           // feed.tick when an entry came last
-	// it lacks grants of a lower epoch; checked again when a grant comes
+	touched       uint64           // feed.tick when the last entry arrived
+	// blocked means that the epoch lacks grants of a lower one. A new grant clears it, which forces another check.
 	blocked  bool
 	departed *Entry // the author's departure, if it is among entries
-	// another entry with a number that is in entries, signed by the author too
+	// fork proves a fork: the author signed it, but entries has a different entry with the same sequence number.
 	fork *Entry
 }
 
@@ -79,7 +79,7 @@ func (ep *epoch) append(e Entry, ch *Change) {
 	ch.add(e)
 }
 
-// all are the entries. The caller may keep the slice but not change it.
+// all returns the entries up to the first gap. The caller may retain the slice but must not modify it.
 func (ep *epoch) all() []Entry { return ep.entries[:len(ep.entries):len(ep.entries)] }
 
 // has reports whether an entry is in the epoch; ep may be nil.

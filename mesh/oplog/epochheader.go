@@ -16,9 +16,9 @@ import (
 // any host can relay it.
 type EpochHeader struct {
 	Identity ed25519.PublicKey // 32 bytes; its hash is the author's ID
-	// proves that the author has the secret, of the entry's secret epoch
+	// Admission proves that the author holds the mesh secret. It is computed with the entry's SecretEpoch.
 	Admission [16]byte
-	BootNonce uint64 // of the start that opened the epoch
+	BootNonce uint64 // of the router instance that opened the epoch
 	// Snapshot is the number of leading entries, including this one, that make up the author's full state.
 	Snapshot uint32
 	Ext      []wire.TLV
