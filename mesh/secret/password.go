@@ -22,7 +22,7 @@ const (
 	minPassword = 12 // characters
 	minDigits   = 16 // characters when all are digits
 	minDistinct = 6  // different characters
-	minEffect   = 8  // characters that are left when what everybody tries first is folded
+	minEffect   = 8  // characters that remain after collapsing common words, repetitions and sequences
 )
 
 // common are words that a guesser tries first.
@@ -96,7 +96,7 @@ func period(s string) string {
 	return s
 }
 
-// effective counts characters, a run like "aaa", "1234" or "fedc" as two.
+// effective returns the length of s, counting a run such as "aaa", "1234" or "fedc" as two characters.
 func effective(s string) int {
 	rs := []rune(s)
 	n := 0

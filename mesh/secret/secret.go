@@ -109,18 +109,18 @@ func (Secret) MarshalText() ([]byte, error) { return []byte(hidden), nil }
 // MarshalJSON hides the secret from encoding/json.
 func (Secret) MarshalJSON() ([]byte, error) { return []byte(`"` + hidden + `"`), nil }
 
-// derive is HKDF-SHA256 (RFC 5869, no salt) with info = label | epoch as 4 bytes, big endian |
-// context. Labels have no common prefix, so no two (label, epoch, context) are the same info.
+// derive is HKDF-SHA256 (RFC 5869, no salt) with info = label | epoch as 4 bytes, big endian | context. No label is a
+// prefix of another, so distinct inputs always give a distinct info.
 func (s Secret) derive(label string, epoch uint32, context []byte, n int) []byte {
 	if s.key == nil {
-		// without a secret: random keys that open nothing, not keys that everybody can compute
+		// Fail closed: the zero Secret yields random keys, which match nothing, rather than predictable ones.
 		s = New()
 	}
 	info := binary.BigEndian.AppendUint32([]byte(label), epoch)
 	info = append(info, context...)
 	out, err := hkdf.Key(sha256.New, s.key()[:], nil, string(info), n)
 	if err != nil {
-		panic(err) // only for n > 255*32, a constant of this file
+		panic(err) // only for n > 255*32, and all callers pass small constants
 	}
 	return out
 }

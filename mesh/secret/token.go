@@ -17,7 +17,7 @@ import (
 //
 // An invitation is a token without the secret, which the issuing host exchanges for a full token.
 type Token struct {
-	Mesh       MeshID // as ParseToken has read it; Encode needs it for an invitation only
+	Mesh       MeshID // set by ParseToken; Encode reads it only for an invitation
 	Secret     Secret // the mesh's original secret; zero for an invitation
 	Number     uint32 // number of rotations
 	Current    Secret // the current secret; zero if never rotated
@@ -34,7 +34,7 @@ const (
 
 const (
 	tokenPrefix       = "weft1-"
-	tokenSum          = 4  // bytes of SHA-256 at the end
+	tokenSum          = 4  // length of the trailing checksum, a truncated SHA-256
 	maxTokenEndpoints = 16 // more would not help
 	maxTokenText      = 8192
 )
