@@ -59,8 +59,8 @@ func (r *Reader) End() error {
 	return r.Err
 }
 
-// Addr reads family u8 (4 or 6; 0: the zero address) and the address. It refuses an IPv4 address in
-// IPv6 form, so that every address has one form.
+// Addr reads family u8 (4 or 6; 0: the zero address) and the address. It rejects an IPv4-mapped IPv6 address, so that
+// every address has exactly one encoding.
 func (r *Reader) Addr() netip.Addr {
 	switch f := r.U8(); f {
 	case 0:
