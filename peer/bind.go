@@ -17,7 +17,7 @@ import (
 // address with UDP_GRO.
 type bind struct {
 	mu     sync.Mutex // guards the fields below
-	v4, v6 *udpSocket // nil: closed, or the kernel does not have the family
+	v4, v6 *udpSocket // nil: closed, or the kernel lacks the address family
 }
 
 var _ conn.Bind = (*bind)(nil)
@@ -117,7 +117,7 @@ type udpEndpoint struct {
 	netip.AddrPort              // not IPv4 mapped into IPv6
 	udp            *net.UDPAddr // the same
 	src            netip.Addr   // invalid: the kernel chooses
-	noSrc          atomic.Bool  // src does not count any more
+	noSrc          atomic.Bool  // set by ClearSrc: ignore src, and let the kernel choose
 }
 
 var _ conn.Endpoint = (*udpEndpoint)(nil)
@@ -140,6 +140,6 @@ func (e *udpEndpoint) DstToString() string { return e.String() }
 func (e *udpEndpoint) DstIP() netip.Addr   { return e.Addr() }
 
 func (e *udpEndpoint) DstToBytes() []byte {
-	b, _ := e.MarshalBinary() // it has no error to give
+	b, _ := e.MarshalBinary() // never fails
 	return b
 }

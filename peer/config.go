@@ -13,8 +13,8 @@ import (
 type Config struct {
 	PublicKey    Key
 	PresharedKey Key            // zero: none
-	Endpoint     netip.AddrPort // zero: leave what the device has, which may have been learnt from packets
-	AllowedIPs   []netip.Prefix // sources taken from the peer and destinations sent to it; each belongs to one peer
+	Endpoint     netip.AddrPort // zero: keep the device's endpoint, which it may have learned by roaming
+	AllowedIPs   []netip.Prefix // sources accepted from the peer and destinations routed to it; unique across peers
 	Keepalive    time.Duration  // whole seconds up to 65535 s; zero: off
 }
 

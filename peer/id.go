@@ -13,8 +13,8 @@ import (
 // is 16 characters of lower-case base32.
 type ID [10]byte
 
-// idText is RFC 4648 base32 in lower case and without padding: 10 bytes are
-// exactly 16 characters, so that every ID has one text.
+// idText is RFC 4648 base32 in lower case and without padding. 10 bytes are exactly 16 characters, with no spare bits,
+// so every ID has exactly one encoding.
 var idText = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
 // IDOf returns the ID that belongs to an identity key.

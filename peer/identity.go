@@ -16,7 +16,7 @@ type Identity struct {
 	sign           ed25519.PrivateKey
 	wg, join       Key // private
 	wgPub, joinPub Key
-	proof          []byte // that wg is of this identity
+	proof          []byte // binds the WireGuard key to this identity; see KeyProof
 	id             ID
 }
 

@@ -24,7 +24,7 @@ func newPrivateKey() Key {
 	return k.clamped()
 }
 
-// clamped is k as a private key of X25519 (RFC 7748, section 5).
+// clamped returns k clamped for use as an X25519 private key (RFC 7748, section 5).
 func (k Key) clamped() Key {
 	k[0] &= 248
 	k[31] = k[31]&127 | 64

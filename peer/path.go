@@ -45,17 +45,17 @@ const (
 // device yet.
 type Path struct {
 	at     netip.AddrPort // the peer's endpoint, as the device has it
-	good   netip.AddrPort // where it was last heard: perhaps an address that nobody names
-	works  bool           // it has been heard at this endpoint
-	since  time.Time      // when it was last heard there, or the endpoint's turn began
+	good   netip.AddrPort // the last direct endpoint at which the peer was heard; it need not be a candidate
+	works  bool           // the peer has been heard at the current endpoint
+	since  time.Time      // when the peer was last heard there, or when the trial of that endpoint began
 	sent   int64          // bytes sent after that
 	active time.Time      // when something was last sent, or since
 	asked  int            // pings since then
-	heard  time.Time      // when it was last heard, at whatever endpoint; zero: never
-	asking time.Time      // when it was first asked after that; zero: not since
+	heard  time.Time      // when the peer was last heard at any endpoint; zero: never
+	asking time.Time      // when the peer was first probed after that; zero: not yet
 	rx, tx int64
-	shake  time.Time // last handshake, by the device's clock …
-	shaken time.Time // … and by a clock that does not jump; zero: none
+	shake  time.Time // the last handshake, in the wall-clock time that the device reports
+	shaken time.Time // the same moment on the monotonic clock; zero: no handshake
 	seen   time.Time // the last call of See
 }
 
@@ -93,14 +93,14 @@ func (p *Path) See(now time.Time, st Status) {
 	p.seen = now
 	at := unmapped(st.Endpoint)
 	switch {
-	case st.RxBytes != p.rx && p.Session(now): // else it was a handshake, which may not have got its answer
+	case st.RxBytes != p.rx && p.Session(now): // without a session, the bytes are only an unfinished handshake
 		p.begin(now, at)
 		p.works = true
 		if !at.Addr().IsLoopback() { // a relay's local port is valid only for this router
 			p.good = at
 		}
 		p.heard, p.asking = now, time.Time{}
-	case at != p.at: // set, or learnt from a handshake that is under way
+	case at != p.at: // the endpoint was configured, or learned from a handshake in progress
 		p.begin(now, at)
 	case st.TxBytes > p.tx:
 		p.sent, p.active = p.sent+st.TxBytes-p.tx, now
@@ -181,7 +181,7 @@ func (p Path) Next(candidates []netip.AddrPort) netip.AddrPort {
 	if len(turns) == 0 {
 		return netip.AddrPort{}
 	}
-	// An endpoint that is no candidate any more has the index -1: begin with the first.
+	// If the current endpoint is no longer a candidate, Index returns -1, which selects the first one.
 	next := turns[(slices.Index(turns, p.at)+1)%len(turns)]
 	if next == p.at {
 		return netip.AddrPort{}

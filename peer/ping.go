@@ -47,7 +47,7 @@ func Carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 }
 
 func carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
-	// Connected, the socket gets what comes from that host only.
+	// A connected raw socket receives packets only from that address.
 	conn, err := net.DialIP("ip6:ipv6-icmp", &net.IPAddr{IP: from.AsSlice()}, &net.IPAddr{IP: to.AsSlice()})
 	if err != nil {
 		return false, err
@@ -92,7 +92,7 @@ func carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 			return false, err
 		case n < smallPing-ip6Header || string(reply[icmp6Header:][:nonceLen]) != string(nonce):
 		case n == size-ip6Header:
-			// In fragments, it was too big for the other host's tunnel device.
+			// A fragmented reply means that this size exceeds the MTU of the other host's tunnel.
 			return fragment == 0, nil
 		case n == fillerPing-ip6Header:
 			filled++

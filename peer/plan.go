@@ -17,7 +17,7 @@ type step struct {
 	psk       *Key
 	endpoint  netip.AddrPort // zero: unchanged
 	keepalive *time.Duration
-	allowed   []netip.Prefix // add, update: given to the peer, and so taken from another; drop: taken away
+	allowed   []netip.Prefix // add, update: assigned to the peer, even if another peer has them; drop: removed
 }
 
 type stepVerb string
@@ -57,19 +57,16 @@ func (s step) String() string {
 	return b.String()
 }
 
-// plan returns the steps from the device's state to the desired one. Both lists
-// are sorted by key, have each key once, and each allowed IP with one peer.
+// plan returns the steps from the device's state to the desired one. Each list must be sorted by key, and must not
+// repeat a key or an allowed IP.
 //
 // The order keeps traffic going:
 //
-//  1. Peers are added and updated. Giving an allowed IP to a peer takes it from
-//     the one that had it, in one step inside WireGuard, so an IP that changes
-//     hands is never nobody's, and no later step names it for its old owner: it
-//     can't be taken back. A swap between two peers works in any order.
-//  2. Allowed IPs that nobody should have any more are dropped, all at once and
-//     without touching the others of those peers. Replacing a peer's whole list
-//     would do, but leaves all of it unrouted for a moment.
-//  3. Peers that are not wanted are removed, with what they still had.
+//  1. Peers are added and updated. WireGuard moves an allowed IP from its old peer to its new one atomically, so the
+//     IP is never unrouted. No later step drops an IP that has moved, so two peers can swap IPs in any order.
+//  2. Allowed IPs that no peer should have are dropped in one step, which leaves the peers' other IPs in place.
+//     Replacing a peer's whole list instead would leave all its IPs unrouted for a moment.
+//  3. Unwanted peers are removed, with their remaining allowed IPs.
 //
 // A step that fails leaves its IPs where they were; the next Set tries again.
 func plan(have, want []peerState) []step {

@@ -46,7 +46,7 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
 
-	// An answer brings back when its ping was sent.
+	// Each request carries its send time as an offset from begun, and the reply echoes it.
 	begun := time.Now()
 	request := make([]byte, smallPing-ip6Header) // the kernel fills in the checksum
 	request[0] = icmp6Request

@@ -30,7 +30,7 @@ type Search struct {
 	begun, last time.Time
 	named       []netip.AddrPort // the last candidates
 	tried       []netip.AddrPort // by the last probes
-	found       []netip.AddrPort // where the peer has probed from: its NAT may have a port for this host alone
+	found       []netip.AddrPort // source addresses of the peer's probes; a symmetric NAT has a port per destination
 	answers     map[netip.AddrPort]answer
 	failed      map[netip.AddrPort]time.Time
 	led         map[netip.AddrPort]int
@@ -53,7 +53,7 @@ func (s *Search) Due(now time.Time, candidates []netip.AddrPort) []netip.AddrPor
 	s.named = candidates
 	wait := searchSlow
 	if now.Sub(s.begun) < searchFast {
-		wait = time.Second - 100*time.Millisecond // it is asked for once a second
+		wait = time.Second - 100*time.Millisecond // Due is called once a second, so allow for jitter
 	}
 	if now.Sub(s.last) < wait {
 		return nil
@@ -137,7 +137,7 @@ func (s *Search) Choose(now time.Time, at, relay netip.AddrPort, lost, over bool
 	if !relayed && !lost {
 		return at
 	}
-	if _, answers := s.answers[at]; answers && over { // probes pass, and WireGuard does not
+	if _, answers := s.answers[at]; answers && over { // the endpoint answers probes, but not WireGuard
 		s.fail(now, at)
 	}
 	best := s.Best(now)
@@ -152,7 +152,7 @@ func (s *Search) Choose(now time.Time, at, relay netip.AddrPort, lost, over bool
 		}
 	}
 	switch _, answers := s.answers[at]; {
-	case answers && !over: // also if another one is faster now
+	case answers && !over: // finish trying this endpoint, even if another is now faster
 		return at
 	case best.IsValid():
 		return best

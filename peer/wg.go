@@ -24,9 +24,9 @@ var ErrGone = errors.New("the WireGuard device is gone")
 type control struct {
 	name   string
 	client *wgctrl.Client
-	hung   atomic.Bool // a call that did not come back in time is still under way
+	hung   atomic.Bool // a call is in progress, possibly one that has timed out
 	buffer []byte      // for readUserspace
-	inline bool        // for tests, whose namespaces belong to a thread: no goroutine, no time limit
+	inline bool        // call without a goroutine or timeout, for tests whose namespace is bound to a thread
 }
 
 func newControl(name string, inline bool) (*control, error) {
@@ -37,8 +37,7 @@ func newControl(name string, inline bool) (*control, error) {
 	return &control{name: name, client: client, inline: inline}, nil
 }
 
-// find asks which device has the name: "" for none. It fails when something has
-// it that does not answer.
+// find returns the kind and state of the device, or "" if there is none. An unresponsive device is an error.
 func (c *control) find() (Datapath, *snapshot, error) {
 	var d *wgtypes.Device
 	found, err := c.read(func() (err error) {
@@ -116,8 +115,8 @@ func (c *control) call(f func() error) error {
 	return err
 }
 
-// isGone reports whether an error of wgctrl means "no such device": no link and no socket, a socket
-// left behind by a dead process, or a process that died while it was spoken to.
+// isGone reports whether an error from wgctrl means that the device does not exist: there is no interface and no
+// socket, the socket is stale, or the process died during the call.
 func isGone(err error) bool {
 	gone := []error{os.ErrNotExist, ErrGone, unix.ECONNREFUSED, unix.ECONNRESET, unix.EPIPE, unix.ENODEV, io.EOF}
 	for _, e := range gone {
@@ -128,7 +127,7 @@ func isGone(err error) bool {
 	return false
 }
 
-// do makes one step on the device.
+// do applies one step to the device.
 func (c *control) do(s step) error {
 	key := wgtypes.Key(s.key)
 	switch s.verb {

@@ -9,17 +9,16 @@ import (
 	"filippo.io/edwards25519/field"
 )
 
-// XEdDSA lets an X25519 key sign: "The XEdDSA and VXEdDSA Signature Schemes",
-// revision 1 (https://signal.org/docs/specifications/xeddsa/), section 2. What it
-// signs is an Ed25519 signature (RFC 8032) of the one point with sign 0 that the
-// X25519 key stands for. libsignal puts the sign into the signature instead, which
-// is not the scheme of the paper, and not taken here.
+// XEdDSA signs with an X25519 key: see "The XEdDSA and VXEdDSA Signature Schemes", revision 1, section 2
+// (https://signal.org/docs/specifications/xeddsa/). The result is an Ed25519 signature (RFC 8032) whose public key is
+// the Edwards point with sign bit 0 that corresponds to the X25519 key. libsignal deviates from the specification by
+// storing the sign bit in the signature. That variant is not supported.
 
-// xeddsaNonce is what hash_1 begins with: 2^256 - 2, little endian. No point has
-// that encoding, so that no other hash of Ed25519 begins like it.
+// xeddsaNonce is the domain separation prefix of hash_1: 2^256 - 2, little endian. It is not the canonical encoding of
+// any point, so the input of the challenge hash, which begins with the point R, never has this prefix.
 var xeddsaNonce = append([]byte{0xfe}, bytes.Repeat([]byte{0xff}, 31)...)
 
-// xeddsaSign signs msg with an X25519 private key. random is to be fresh and secret.
+// xeddsaSign signs msg with an X25519 private key. random must be secret, and new for each signature.
 func xeddsaSign(private Key, msg []byte, random [64]byte) []byte {
 	a, err := edwards25519.NewScalar().SetBytesWithClamping(private[:])
 	if err != nil {
@@ -42,16 +41,16 @@ func xeddsaVerify(public Key, msg, sig []byte) bool {
 	return ok && len(sig) == ed25519.SignatureSize && ed25519.Verify(point, msg, sig)
 }
 
-// edwardsOf is the point with sign 0 that a public key stands for: y = (u-1)/(u+1)
-// (RFC 7748, section 4.1). It refuses what no private key has: two forms of one
-// number, points of the twist, and those of low order, for which anybody can sign.
+// edwardsOf converts an X25519 public key u to the Edwards point with sign bit 0 and y = (u-1)/(u+1) (RFC 7748, section
+// 4.1). It rejects non-canonical encodings, points on the twist, and low-order points, for which signatures can be
+// forged.
 func edwardsOf(public Key) (ed25519.PublicKey, bool) {
-	u, err := new(field.Element).SetBytes(public[:]) // ignores the highest bit, and reduces
+	u, err := new(field.Element).SetBytes(public[:]) // ignores the top bit and reduces modulo p, hence the comparison
 	if err != nil || !bytes.Equal(u.Bytes(), public[:]) {
 		return nil, false
 	}
 	one := new(field.Element).One()
-	y := new(field.Element).Invert(new(field.Element).Add(u, one)) // of 0 it is 0, as the paper wants it
+	y := new(field.Element).Invert(new(field.Element).Add(u, one)) // the inverse of 0 is 0, as XEdDSA specifies
 	y.Multiply(y, new(field.Element).Subtract(u, one))
 	point, err := new(edwards25519.Point).SetBytes(y.Bytes())
 	if err != nil {
