@@ -29,7 +29,7 @@ func (b *burst) add(now time.Duration) {
 
 func (b *burst) lasts(now time.Duration) bool { return now-b.times[b.next] < burstWithin }
 
-// pause waits in a raw call: Go's scheduler would look for other work meanwhile.
+// pause sleeps in a raw system call, which avoids the cost of Go's scheduler looking for other work.
 func pause(d time.Duration) {
 	t := unix.NsecToTimespec(int64(d))
 	_, _, _ = unix.RawSyscall(unix.SYS_NANOSLEEP, uintptr(unsafe.Pointer(&t)), 0, 0)

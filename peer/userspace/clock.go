@@ -11,8 +11,8 @@ import (
 // sessions.
 type clock struct {
 	began  time.Time
-	asleep time.Duration // since the machine was started, when wake was last called
-	slept  atomic.Int64  // nanoseconds, since began
+	asleep time.Duration // time suspended since boot, as last accounted for by wake
+	slept  atomic.Int64  // time suspended since began, in nanoseconds
 }
 
 func newClock() clock { return clock{began: time.Now().Add(-startTime), asleep: suspended()} }
@@ -22,13 +22,13 @@ func (c *clock) now() time.Duration { return time.Since(c.began) + time.Duration
 // wake adds the time for which the machine was suspended since the last call. One thread calls it.
 func (c *clock) wake() {
 	all := suspended()
-	if d := all - c.asleep; d > time.Second { // the two clocks are not read at one moment
+	if d := all - c.asleep; d > time.Second { // ignore the jitter from reading two clocks one after the other
 		c.asleep = all
 		c.slept.Add(int64(d))
 	}
 }
 
-// suspended is for how long the machine was suspended since it was started.
+// suspended returns the total time that the machine has spent suspended since boot.
 func suspended() time.Duration {
 	var boot, running unix.Timespec
 	if unix.ClockGettime(unix.CLOCK_MONOTONIC, &running) != nil ||

@@ -18,8 +18,8 @@ import (
 
 // Options configures a Device.
 type Options struct {
-	Interface string // name of the link that New makes
-	MTU       int    // at the start. Later changes of the link's MTU are followed
+	Interface string // name of the TUN interface that New creates
+	MTU       int    // initial MTU; the device follows later changes to the interface's MTU
 	Queues    int    // threads each way; 0: one
 	Log       *slog.Logger
 }
@@ -200,7 +200,7 @@ func (d *Device) receive(m handshakeMessage) {
 	d.protocol.receive(d.now(), m.b, m.from, len(d.slow) > maxHandshakeQueue/8)
 }
 
-// send sends a message of the protocol.
+// send sends one datagram for the state machine, without batching, on a socket of the first queue.
 func (d *Device) send(to *endpoint, b []byte) {
 	d.using.RLock()
 	defer d.using.RUnlock()

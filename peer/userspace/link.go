@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Offloads of a TUN device that package unix does not name.
+// TUN_F_USO4 and TUN_F_USO6 enable UDP segmentation offload on a TUN interface.
 const (
 	offloadUSO4 = 0x20
 	offloadUSO6 = 0x40
@@ -18,11 +18,11 @@ const (
 // both directions, which this package segments and coalesces.
 type link struct {
 	fd   int
-	udp  bool // large UDP packets, too: since Linux 6.2
+	udp  bool // UDP segmentation offload is enabled, which needs Linux 6.2
 	name string
 }
 
-// openLink makes a TUN device, or one more queue of it.
+// openLink creates a TUN interface. If queues is set, the interface is multi-queue, and each further call adds a queue.
 func openLink(name string, queues bool) (*link, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {

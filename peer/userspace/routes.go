@@ -10,7 +10,7 @@ import (
 // routes is an immutable longest-prefix-match table of allowed IPs.
 type routes struct{ ip4, ip6 []start }
 
-// start is where the addresses of a peer begin; they end before the next start.
+// start is the first address of a range that is routed to one peer. The range ends before the next start.
 type start struct {
 	at   number
 	peer *peer // nil: nobody's
@@ -47,7 +47,7 @@ func numberOf(a netip.Addr) number {
 func span(p netip.Prefix) (first, last number) {
 	first = numberOf(p.Masked().Addr())
 	last = first
-	host := p.Addr().BitLen() - p.Bits() // bits behind the prefix; Go shifts by any number of them
+	host := p.Addr().BitLen() - p.Bits() // number of host bits; from 64 on, the shift gives 0 and the mask is all ones
 	last.low |= 1<<host - 1
 	if host > 64 {
 		last.high |= 1<<(host-64) - 1
@@ -73,7 +73,7 @@ type entry struct {
 	peer        *peer
 }
 
-// flatten returns where the peer changes: of the prefixes around an address the innermost counts.
+// flatten converts nested prefixes into sorted, disjoint ranges, each with the peer of its longest matching prefix.
 func flatten(all []entry) []start {
 	slices.SortFunc(all, func(a, b entry) int { return cmp.Or(a.first.compare(b.first), b.last.compare(a.last)) })
 	starts := []start{{}}
@@ -84,7 +84,7 @@ func flatten(all []entry) []start {
 			starts = append(starts, start{at, p})
 		}
 	}
-	var open []entry // around the current address, the innermost last
+	var open []entry // stack of the prefixes that contain the current address, the longest last
 	closeUntil := func(at *number) {
 		for len(open) > 0 {
 			inner := open[len(open)-1]
@@ -93,7 +93,7 @@ func flatten(all []entry) []start {
 			}
 			open = open[:len(open)-1]
 			after := inner.last.next()
-			if after.compare(number{}) == 0 { // it was the last address of all
+			if after.compare(number{}) == 0 { // overflow: the prefix ends at the highest IPv6 address
 				return
 			}
 			if len(open) > 0 {
@@ -134,7 +134,7 @@ const (
 	ipv6Header = 40
 )
 
-// parsePacket returns the addresses and the length of an IP packet; false: it is none, or cut short.
+// parsePacket returns the addresses and total length of an IP packet. ok is false if b is not IP or is truncated.
 func parsePacket(b []byte) (source, destination number, size int, ok bool) {
 	switch {
 	case len(b) >= ipv4Header && b[0]>>4 == 4:

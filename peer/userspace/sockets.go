@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sockets are those of the current port: for each queue one of IPv4 and one of IPv6, which is nil if
-// the kernel does not have it.
+// sockets holds the UDP sockets of the current port: an IPv4 and an IPv6 socket for each queue. The IPv6 socket is nil
+// if the kernel lacks IPv6.
 type sockets struct {
 	port, mark int
 	pairs      [][2]*socket
@@ -19,7 +19,7 @@ type sockets struct {
 	threads    sync.WaitGroup
 }
 
-// listen changes the port and the mark. 0 leaves the port to the kernel.
+// listen reopens the sockets if the port or the fwmark has changed. If port is 0, the kernel chooses one.
 func (d *Device) listen(port, mark int) error {
 	d.listening.Lock()
 	defer d.listening.Unlock()
@@ -34,7 +34,7 @@ func (d *Device) listen(port, mark int) error {
 	if old != nil && old.port == port && old.mark == mark {
 		return nil
 	}
-	if old != nil && old.port == port { // the new ones cannot have it beside the old ones
+	if old != nil && old.port == port { // release the port first, so that the new sockets can bind it
 		d.replace(old, nil)
 		old = nil
 	}
@@ -74,9 +74,9 @@ func openSockets(port, mark, queues int) (*sockets, error) {
 		if err == nil || !errors.Is(err, unix.EADDRINUSE) || tries == 100 {
 			return s, err
 		}
-		// A port that the kernel chose for IPv4 is taken for IPv6: it chooses another one. One that the
-		// router has just found free may be held by a process that is being started: until it runs,
-		// it has copies of its parent's sockets.
+		// With port 0, the kernel chose an IPv4 port that is in use for IPv6, and the retry gets another. A fixed port
+		// may be held briefly by a child that the router forked while checking the port: a child has copies of its
+		// parent's sockets until it calls exec.
 		if port != 0 {
 			time.Sleep(10 * time.Millisecond)
 		}
@@ -125,7 +125,7 @@ func (s *sockets) close() error {
 	return errors.Join(errs...)
 }
 
-// event ends threads that wait for the kernel: an eventfd.
+// event is an eventfd that wakes polling threads and tells them to stop.
 type event int
 
 var errStopped = errors.New("stopped")

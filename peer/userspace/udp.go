@@ -69,8 +69,8 @@ func (o *origin) addrPort() netip.AddrPort {
 // endpoint is a peer's address. It is immutable, except for lost.
 type endpoint struct {
 	origin
-	source []byte      // control message: the address that packets leave from; nil: the kernel chooses
-	lost   atomic.Bool // nothing could be sent from that address since the last packet that came
+	source []byte      // PKTINFO control message that sets the source address; nil: the kernel chooses
+	lost   atomic.Bool // ignore source, because a send from it failed or the peer stopped answering
 }
 
 func newEndpoint(o origin) *endpoint {
@@ -149,7 +149,7 @@ func (s *socket) tune(mark int, shared bool) error {
 // fragment enables or disables fragmentation. Either way the socket ignores the kernel's PMTU cache: the router
 // measures path MTUs itself, and the kernel would reject whole batches.
 func (s *socket) fragment(may bool) error {
-	if may { // after the option is set: unfragment may run meanwhile, and would not come back to it
+	if may { // set the flag last, or a concurrent unfragment could clear it and leave the option on
 		defer s.frag.Store(true)
 	} else {
 		s.frag.Store(false)
@@ -181,8 +181,8 @@ type message struct {
 	len uint32
 }
 
-// controlSpace has room for the control messages of one packet: IPV6_PKTINFO, the larger one of the
-// two, and UDP_SEGMENT or UDP_GRO.
+// controlSpace is the buffer size for one packet's control messages: IPV6_PKTINFO, which is larger than IP_PKTINFO, and
+// UDP_SEGMENT or UDP_GRO.
 const controlSpace = 64
 
 // sendOne sends one datagram.
@@ -247,7 +247,7 @@ type outbox struct {
 
 const (
 	maxGroups = 64
-	// fullFor is how many milliseconds a full socket is waited for. Then packets are dropped.
+	// fullFor is how long to wait for room in a full send buffer before dropping the batch, in milliseconds.
 	fullFor = 100
 	// outboxSize exceeds the total size of the segments of a 64 KiB GSO packet.
 	outboxSize = 256 << 10
@@ -271,7 +271,7 @@ func (o *outbox) add(size int, to *endpoint, cuts bool) {
 	o.used += size
 	if n := len(o.groups); n > 0 && cuts {
 		g := &o.groups[n-1]
-		whole := g.end-g.first == g.count*g.size // the last is as large as the others
+		whole := g.end-g.first == g.count*g.size // no short datagram has ended the group
 		if g.to == to && whole && size <= g.size && g.count < udpmsg.MaxSegments &&
 			o.used-g.first <= udpmsg.MaxPayload {
 			g.end, g.count = o.used, g.count+1
@@ -325,8 +325,8 @@ func (o *outbox) send(s *socket) (failed error) {
 			sent, full = sent+int(got), false
 			continue
 		}
-		if errno == unix.EAGAIN { // the network is slower than the link
-			if full { // or stands still: Close and others wait for this thread
+		if errno == unix.EAGAIN { // the send buffer is full
+			if full { // still full after the wait: drop the rest, because Close and listen wait for this thread
 				return errno
 			}
 			full = true
@@ -354,8 +354,8 @@ func (o *outbox) sendSingly(s *socket, g *group, refused error) (failed error) {
 	return failed
 }
 
-// hold takes the last message out if more datagrams may join it, and resume puts it back after the others
-// were sent: each message costs, however many datagrams it has.
+// hold removes and returns the last group, unless it is the only one. resume restores it after the others were sent, so
+// that it can keep growing: each GSO message has a fixed cost, however few datagrams it has.
 func (o *outbox) hold() (g group) {
 	if last := len(o.groups) - 1; last > 0 {
 		g, o.groups = o.groups[last], o.groups[:last]
@@ -397,8 +397,8 @@ func newInbox() *inbox {
 	return in
 }
 
-// receive calls f with datagrams that are there, and reports whether the queue was long: there were many
-// bytes, and may be more. A datagram is f's until receive is called again.
+// receive reads one batch without blocking, and calls f for each datagram, which stays valid until the next call of
+// receive. long means that the batch was full and had at least longQueue bytes, so more is probably queued.
 func (in *inbox) receive(s *socket, f func(b []byte, from *origin)) (long bool, err error) {
 	for i := range in.messages {
 		m := &in.messages[i]

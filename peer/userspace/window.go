@@ -9,7 +9,7 @@ type window struct {
 	came [windowWords]uint64
 }
 
-// take notes a counter, and reports whether it is new.
+// take records a packet counter. It returns false for a replay, and for a counter that is older than the window.
 func (w *window) take(n uint64) bool {
 	word := n / 64
 	if n > w.last {
