@@ -1,0 +1,29 @@
+package integration
+
+import (
+	"strings"
+	"testing"
+
+	"weft/internal/netlab"
+)
+
+func TestResetNamesLeftoverResolver(t *testing.T) {
+	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
+	sh(t, h, "mkdir -p /run/systemd/resolve")
+	for _, c := range []struct {
+		direct, behindResolved string
+		warns                  bool
+	}{
+		{"127.0.0.53", gatewayAddr, true},
+		{gatewayAddr, "127.0.0.1", true},
+		{"127.0.0.53", "127.0.0.1", false},
+	} {
+		do(t, h, "launch", "--no-port-mapping")
+		sh(t, h, "echo nameserver "+c.direct+" >/etc/resolv.conf")
+		sh(t, h, "echo nameserver "+c.behindResolved+" >/run/systemd/resolve/resolv.conf")
+		out, err := outputOf(h, "weft reset")
+		if warns := strings.Contains(out, "resolver still uses "+gatewayAddr); err != nil || warns != c.warns {
+			t.Errorf("%+v: weft reset: %v\n%s", c, err, out)
+		}
+	}
+}
