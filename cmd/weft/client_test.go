@@ -109,6 +109,10 @@ PersistentKeepalive = 25
 	code, in := add("--qr")
 	check(scan(t, code), in)
 
+	if _, in := add("--expires", "7d"); in.Expires != "168h0m0s" {
+		t.Errorf("7d is sent as %q, want hours, which every router understands", in.Expires)
+	}
+
 	config, in := add("--public-key", gatewayKey, "--network", "shop,weft", "--expires", "8h", "--endpoint", "vpn")
 	if strings.Contains(config, "\nPrivateKey") || in.PublicKey != gatewayKey ||
 		len(in.Networks) != 2 || in.Expires != "8h0m0s" || in.Endpoint != "vpn" {
