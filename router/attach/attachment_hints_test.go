@@ -3,6 +3,8 @@ package attach
 import (
 	"net/netip"
 	"testing"
+
+	"weft/internal/advice"
 )
 
 func TestRecoveryFitsTheWorkload(t *testing.T) {
@@ -19,12 +21,12 @@ func TestRecoveryFitsTheWorkload(t *testing.T) {
 		"stopped, on a network": {attachment{Key: "c1", Name: "web", Networks: onShop}, ""},
 		"with --ip": {
 			attachment{Key: "c1", Name: "web", Networks: onShop, Docker: shop, Claimed: static},
-			"docker network disconnect shop web && docker network connect --ip 10.33.0.9 --alias db shop web" + anotherIP,
+			advice.Reconnect + "docker network disconnect shop web && docker network connect --ip 10.33.0.9 --alias db shop web" + anotherIP,
 		},
 		"with --ip and driver options": {
 			attachment{Key: "c1", Name: "web", Docker: shop, Claimed: static,
 				Networks: []endpoint{{Network: "n1", Addr: addr, Interface: "mesh0", Sysctls: []string{"a=1", "b=2"}}}},
-			"docker network disconnect shop web && docker network connect --ip 10.33.0.9 --alias db " +
+			advice.Reconnect + "docker network disconnect shop web && docker network connect --ip 10.33.0.9 --alias db " +
 				"--driver-opt 'com.docker.network.endpoint.ifname=mesh0' " +
 				`--driver-opt '"com.docker.network.endpoint.sysctls=a=1,b=2"' shop web` + anotherIP,
 		},
