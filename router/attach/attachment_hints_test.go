@@ -45,7 +45,7 @@ func TestRecoveryFitsTheWorkload(t *testing.T) {
 		},
 		"a pod": {
 			attachment{Key: "cni:c1:eth0", Name: "web.v2.shop"},
-			"kubectl delete pod -n shop web.v2; create it again unless a controller does",
+			"kubectl delete pod -n shop web.v2; that deletes its emptyDir volumes; create it again unless a controller does",
 		},
 		"Nomad":            {attachment{Key: "cni:" + uuid + ":eth0", Name: "web.shop"}, "nomad alloc stop " + uuid},
 		"Podman":           {attachment{Key: "podman:c1:eth0", Name: "web.v2"}, "podman restart web.v2"},
