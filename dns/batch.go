@@ -138,10 +138,11 @@ func (b *batched) answer(ctx context.Context) (n int) {
 	for j := range asked {
 		i := b.from[j]
 		b.q[j].subnets = nil
+		b.q[j].confined = s.confined(b.source(i).Addr())
 		// Otherwise the client's subnets make no difference.
 		mayNeedIPv6 := table.ipv6 != nil && b.q[j].qtype != miekg.TypeA
 		if table.subnetted > 0 || table.virtual.of != nil || oneLabel(b.q[j].lower) ||
-			mayNeedIPv6 {
+			mayNeedIPv6 || b.q[j].confined {
 			b.q[j].subnets = s.subnets(b.source(i).Addr())
 		}
 		reply, _, ok := table.answerAt(b.reply[n][:0], &b.q[j], b.searches[j].node, s.ttl)

@@ -122,6 +122,7 @@ func (s *Server) answerInline(b []byte, q *query, packet []byte, src netip.Addr)
 		return b, false
 	}
 	q.size, q.subnets = miekg.MaxMsgSize, s.subnets(src)
+	q.confined = s.confined(src)
 	return s.known(b, q)
 }
 

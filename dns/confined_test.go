@@ -1,0 +1,50 @@
+package dns
+
+import (
+	"net/netip"
+	"testing"
+
+	miekg "github.com/miekg/dns"
+)
+
+// While its own project's service is down, an exposed host must not get the address of another project's.
+func TestConfinedClientGetsOnlyReachableAddresses(t *testing.T) {
+	for _, confined := range []bool{false, true} {
+		s, addr := start(t, Options{
+			Subnets:  func(netip.Addr) []netip.Prefix { return []netip.Prefix{back.Addr} },
+			Confined: func(netip.Addr) bool { return confined },
+		})
+		s.SetTable(projects())
+		for _, c := range []struct {
+			name, addr string
+			reachable  bool
+		}{
+			{"db.weft.internal.", "10.40.2.2", true},
+			{"web.weft.local.", "10.40.2.1", true},
+			{"old.weft.local.", "10.40.2.9", true},
+			{"printer.weft.local.", "192.0.2.7", true},
+			{"secret.weft.local.", "10.40.3.2", false},
+			{"secret.weft.internal.", "10.40.3.2", false},
+			{"vault.weft.local.", "10.40.3.2", false},
+			{"x.apps.weft.local.", "10.40.1.1", false},
+			{"plain.weft.local.", "10.32.0.1", false},
+		} {
+			want, code := c.addr, miekg.RcodeSuccess
+			if confined && !c.reachable {
+				want, code = "", miekg.RcodeNameError
+			}
+			for _, network := range []string{"udp", "tcp"} {
+				reply := ask(t, network, addr, question(c.name, miekg.TypeA))
+				got := ""
+				for _, rr := range reply.Answer {
+					if a, ok := rr.(*miekg.A); ok {
+						got += a.A.String()
+					}
+				}
+				if got != want || reply.Rcode != code {
+					t.Errorf("%s over %s, confined=%v: got %s, want %q", c.name, network, confined, tell(reply), want)
+				}
+			}
+		}
+	}
+}
