@@ -31,6 +31,9 @@ func handler(change func(context.Context, Request) (Changed, error)) api.Handler
 
 // exposeUnlessNode is Expose, except that a node has its address already.
 func (e *Exposer) exposeUnlessNode(ctx context.Context, req Request) (Changed, error) {
+	if e.o.Node && req.DNS {
+		return Changed{}, cannotResolve("--dns does not work in node mode", publishInstead)
+	}
 	if e.o.Node && len(req.Publish)+len(req.Import) == 0 {
 		return Changed{}, &api.Error{
 			Msg:  "this host runs in node mode, so it is on the mesh already",
