@@ -13,22 +13,34 @@ import (
 // TestQuickStartInVM runs the quick start with host2 on Debian's own kernel, with udev and AppArmor.
 func TestQuickStartInVM(t *testing.T) {
 	testenv.Long(t)
-	if runtime.GOARCH != "amd64" {
-		t.Skip("the virtual machine requires x86-64")
-	}
-	netlab.Require(t, "qemu-system-x86_64", "mke2fs", "ssh")
-	const root = debianlab.Debian13Full
-	lan := newDebianLAN(t, root)
-	hs := []*debianlab.Host{
-		bootDebian(t, lan, "host1", debianlab.Options{Root: root}),
-		bootDebian(t, lan, "host2", debianlab.Options{Root: root, VM: true}),
-	}
+	hs := hostAndVM(t)
 	on(t, hs[1], "systemctl is-active systemd-udevd; docker info | grep apparmor")
 	quickStart(t, hs)
 	if r := on(t, hs[1], "weft report"); !regexp.MustCompile(`"Datapath": *"kernel"`).MatchString(r) {
 		t.Errorf("the router does not use kernel WireGuard:\n%s", r)
 	}
 }
+
+// hostAndVM boots host1 in namespaces, and host2 in a virtual machine.
+func hostAndVM(t *testing.T) []*debianlab.Host {
+	t.Helper()
+	if runtime.GOARCH != "amd64" {
+		t.Skip("the virtual machine requires x86-64")
+	}
+	netlab.Require(t, "qemu-system-x86_64", "mke2fs", "ssh")
+	const root = debianlab.Debian13Full
+	lan := newDebianLAN(t, root)
+	return []*debianlab.Host{
+		bootDebian(t, lan, "host1", debianlab.Options{Root: root}),
+		bootDebian(t, lan, "host2", debianlab.Options{Root: root, VM: true}),
+	}
+}
+
+const enableNetworkManager = `systemctl disable --now systemd-networkd.socket systemd-networkd
+	ip address flush dev eth0 scope global
+	systemctl enable --now NetworkManager
+	nmcli connection add type ethernet ifname eth0 con-name lan
+	nmcli connection up lan`
 
 const defaultDropRuleset = `flush ruleset
 table inet filter {
@@ -66,11 +78,7 @@ func TestQuickStartBeside(t *testing.T) {
 			"systemctl reload nftables; systemctl restart docker", // the flush deletes Docker's rules too
 		},
 		"NetworkManager": {
-			`systemctl disable --now systemd-networkd.socket systemd-networkd
-			ip address flush dev eth0 scope global
-			systemctl enable --now NetworkManager
-			nmcli connection add type ethernet ifname eth0 con-name lan
-			nmcli connection up lan`,
+			enableNetworkManager,
 			"systemctl restart NetworkManager; nm-online",
 		},
 	} {
