@@ -124,6 +124,7 @@ func TestSplitProjectFailover(t *testing.T) {
 	leavesBroken(dead.Host, "router", "was stopped")
 	failover := steps("docs/failover.md", "Start the project on another host")
 	answers(t, survivor, "host1 +unreachable", "sh", "-c", failover[0].command) // it takes a few seconds
+	replayStep(t, survivor, failover[0])
 	follow(t, hs, failover[1:])
 	runsServices(t, survivor, "db", "web")
 	answers(t, survivor, "^12 apples$", fetch...)

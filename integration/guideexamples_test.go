@@ -1,0 +1,116 @@
+package integration
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"weft/internal/dev/testenv"
+	"weft/internal/netlab"
+)
+
+// standInImages creates the images that the examples name. Each is a web server.
+const standInImages = `id=$(docker create busybox sh -c \
+	'echo "<title>Welcome to nginx!</title>" >/tmp/index.html; exec httpd -f -h /tmp')
+docker commit $id my-api
+docker tag my-api my-db
+docker commit --change 'EXPOSE 80' $id nginx
+docker rm $id`
+
+// exampleHosts returns Docker hosts for the manual's examples. weft has not been launched on them.
+func exampleHosts(t *testing.T, names ...string) []guideHost {
+	t.Helper()
+	netlab.Require(t, "root", "docker")
+	lab := newLab(t)
+	hs := guideHosts(t, "examples", newHosts(t, lab, netlab.HostOptions{Docker: true}, names...)...)
+	for _, h := range hs {
+		on(t, h, standInImages)
+	}
+	return hs
+}
+
+// TestManualContainers replays the examples that create a mesh, connect containers and balance load.
+func TestManualContainers(t *testing.T) {
+	hs := exampleHosts(t, "host1", "host2")
+	removeContainers := func() {
+		for _, h := range hs {
+			on(t, h, "docker ps -aq | xargs -r docker rm -f")
+		}
+	}
+	replay(t, hs, "docs/install.md", "Create and join a mesh")
+	replay(t, hs, "docs/install.md", "Change a setting")
+
+	const page = "docs/containers.md"
+	replay(t, hs, page, "Connect containers")
+	replay(t, hs, page, "Docker networks")
+	replay(t, hs, page, "The second interface")
+	replay(t, hs, page, "Attach a container manually")
+
+	removeContainers()
+	replay(t, hs, "docs/load-balancing.md", "Load balancing")
+	removeContainers()
+	replay(t, hs, "docs/load-balancing.md", "Virtual IPs")
+}
+
+// TestManualDoctor replays the examples of access rules, and then causes the faults of the troubleshooting guide.
+func TestManualDoctor(t *testing.T) {
+	hs := exampleHosts(t, "host1", "host2")
+	launchMesh(t, []*netlab.Host{hs[0].Host, hs[1].Host})
+
+	const access = "docs/access.md"
+	replay(t, hs, access, "Access rules")
+	replay(t, hs, access, "Check a connection")
+	replay(t, hs, access, "List denied connections")
+	replay(t, hs, access, "Change the rules of an attached workload")
+
+	const page = "docs/troubleshooting.md"
+	on(t, hs[0], `docker run -d --network weft --name web my-api
+		nft add table inet filter
+		nft add chain inet filter forward '{ type filter hook forward priority 0; policy drop; }'`)
+	replay(t, hs, page, "Read doctor's report")
+	on(t, hs[0], quoted(t, section(t, page, "Read doctor's report"), "try: (.*)"))
+	replay(t, hs, page, "A name does not resolve")
+	replay(t, hs, page, "A container cannot reach another")
+	on(t, hs[0], "nft delete table inet filter")
+	replay(t, hs, page, "A container cannot reach the internet")
+	replay(t, hs, page, "Floating addresses")
+	on(t, hs[0], "weft client add laptop")
+	replay(t, hs, page, "A WireGuard client does not connect")
+}
+
+// TestGuideManageHosts replays docs/operations.md until one of three hosts is left.
+func TestGuideManageHosts(t *testing.T) {
+	testenv.Long(t)
+	hs := exampleHosts(t, "host1", "host2", "host3")
+	launchMesh(t, []*netlab.Host{hs[0].Host, hs[1].Host, hs[2].Host})
+	on(t, hs[0], "docker run -d --network weft --name web nginx")
+	on(t, hs[1], "docker run -d --network weft --name db my-db")
+
+	const page = "docs/operations.md"
+	replay(t, hs, page, "Inspect the mesh")
+	replay(t, hs, page, "Voters and quorum")
+	replay(t, hs, page, "Stop and restart")
+	replay(t, hs, page, "Inspect the mesh")
+	replay(t, hs, page, "Rotate the secret")
+	replay(t, hs, page, "Revoke a lost or stolen host")
+	on(t, hs[2], "weft reset --force")
+	on(t, hs[1], "docker rm -f db")
+	replay(t, hs, page, "Remove a host")
+}
+
+// TestGuideJoinHosts replays a join that waits, a join with a password, and the join of an ephemeral host.
+func TestGuideJoinHosts(t *testing.T) {
+	testenv.Long(t)
+	hs := exampleHosts(t, "host1", "host2", "host3")
+	for _, h := range hs {
+		on(t, h, "umask 077; echo correct-horse-Battery-91-staple >password")
+	}
+	on(t, hs[2], "weft launch --password-file password "+hs[0].Addr().String())
+	replay(t, hs, "docs/troubleshooting.md", "A host does not join")
+	on(t, hs[2], "weft reset --force")
+
+	guide := section(t, "docs/install.md", "Join with a password")
+	follow(t, hs, transcript(strings.ReplaceAll(guide, "/etc/weft.password", "password")))
+	replay(t, hs, "docs/operations.md", "Autoscaling and ephemeral hosts")
+	says(t, hs[0].Host, time.Minute, []string{"hosts"}, "host2", "host3")
+}
