@@ -15,7 +15,7 @@ mirror() { apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 
 fetch() {
 	local dir=$2 uri
 	uri=$(mirror) || return
-	[ -n "$uri" ] || { apt-get -qq update && uri=$(mirror); } || return
+	[ -n "$uri" ] || { "$(dirname "$0")/apt-get.sh" -qq update && uri=$(mirror); } || return
 	mkdir -p "$dir"/{lists/partial,bin}
 	echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $uri $1 main" >"$dir/sources.list"
 	local apt=(apt-get -qq -o APT::Sandbox::User=root -o "Dir::Cache=$dir" -o "Dir::State::Lists=$dir/lists"

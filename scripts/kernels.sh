@@ -12,7 +12,7 @@ fetch() {
 	local suite=${1%-*} arch=amd64 dir=$2 flavor uri package modules
 	[ "$suite" = "$1" ] || arch=${1##*-}
 	case $arch in armhf) flavor=armmp ;; *) flavor=cloud-$arch ;; esac
-	[ -n "$(mirror)" ] || apt-get -qq update
+	[ -n "$(mirror)" ] || "$(dirname "$0")/apt-get.sh" -qq update
 	uri=$(mirror)
 	mkdir -p "$dir"/{lists/partial,kernel/lib}
 	echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $uri $suite main" >"$dir/sources.list"
