@@ -1,0 +1,77 @@
+package attach
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"weft/router/statefile"
+)
+
+// sideTable holds attachments that own no addresses, and so are not in the store. It saves them in a bucket of its own.
+type sideTable struct {
+	bucket string
+	file   *statefile.File
+
+	mu  sync.Mutex // guards all, and writes to the bucket
+	all map[string]*attachment
+}
+
+// load reads a bucket of the state file. It ignores what it cannot decode, because no address depends on that.
+func (s *sideTable) load(file *statefile.File, bucket string) error {
+	stored, err := file.Load(bucket)
+	if err != nil {
+		return err
+	}
+	s.file, s.bucket, s.all = file, bucket, map[string]*attachment{}
+	for key, b := range stored {
+		a := &attachment{transient: transient{stored: b}}
+		if json.Unmarshal(b, a) != nil || a.Key != key {
+			a = &attachment{Key: key, transient: transient{stored: b}}
+		}
+		s.all[key] = a
+	}
+	return nil
+}
+
+func (s *sideTable) list() []*attachment {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.all))
+}
+
+// get returns an attachment, or nil.
+func (s *sideTable) get(key string) *attachment {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.all[key]
+}
+
+// set stores an attachment, or removes it if a is nil.
+func (s *sideTable) set(key string, a *attachment) (err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	had := s.all[key]
+	if a == nil {
+		if had == nil {
+			return nil
+		}
+		if err = s.file.Apply(s.bucket, nil, []string{key}); err == nil {
+			delete(s.all, key)
+		}
+		return err
+	}
+	if a.stored, err = json.Marshal(a); err != nil {
+		return fmt.Errorf("encode attachment %s: %w", shortKey(key), err)
+	}
+	if had != nil && bytes.Equal(had.stored, a.stored) {
+		return nil
+	}
+	if err = s.file.Apply(s.bucket, map[string][]byte{key: a.stored}, nil); err == nil {
+		s.all[key] = a
+	}
+	return err
+}
