@@ -15,7 +15,8 @@ import (
 //
 // A name whose value changes is announced before it is withdrawn, so that it always resolves. Other
 // withdrawals come first, in particular an address that now belongs to another container. A container's
-// metadata, such as its health, precedes its records and is withdrawn after them.
+// metadata, such as its health, precedes its records and is withdrawn after them. The records of stopped
+// containers come last, so that they delay no name.
 //
 // A record that cannot be encoded is skipped and reported.
 func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
@@ -55,6 +56,8 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 			tenant[k.Addr] = k.Container
 		}
 	}
+	stopped, announced := partition(announced, payload.NameKey.IsStopped)
+	started, withdrawn := partition(withdrawn, payload.NameKey.IsStopped)
 	marks, names := partition(announced, isMetadata)
 	gone, withdrawn := partition(withdrawn, isMetadata)
 	var first, last []payload.NameKey
@@ -71,6 +74,8 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 	add(payload.Set, names)
 	add(payload.Delete, last)
 	add(payload.Delete, gone)
+	add(payload.Set, stopped)
+	add(payload.Delete, started)
 	return ds, errors.Join(errs...)
 }
 
