@@ -78,3 +78,38 @@ func TestOutageLeadsTheBanner(t *testing.T) {
 		}
 	}
 }
+
+// A host that was powered off has taken db with it, and the voters' majority.
+func TestStoppedServiceLeadsTheBanner(t *testing.T) {
+	ctx := browser.Start(t, browser.Window{Width: 1280, Height: 800})
+	off := generated(2, 0, 0)
+	off.Router.Notices = []string{"only 1 of 2 voters is reachable"}
+	host := &off.Router.Peers[1]
+	host.Nickname, host.State = "host1", report.PeerLeft
+	subnet := netip.MustParsePrefix(off.IPAM.DefaultSubnet)
+	addr := netip.MustParseAddr("10.32.9.1")
+	off.DNS.Stopped = []report.StoppedName{
+		{Name: "db", Container: "c1", Peer: host.ID, Address: addr, Subnet: subnet},
+		{Name: "migrate", Container: "c2", Peer: host.ID, Address: addr.Next(), Subnet: subnet, Completed: true},
+	}
+	r := newRouter(t, off)
+	r.run(t)
+	defer func() { r.stop() }()
+	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr))
+	const leads = `document.querySelector("#notices li")?.innerText === "db is stopped on host1"`
+	browser.Await(t, ctx, leads+` && document.querySelector("#notices").innerText.includes("voters")`)
+	browser.Do(t, ctx, chromedp.Click(`#tabs .services`))
+	browser.Await(t, ctx, `/0.1\t.*stopped\s+host1/.test(`+row("services", "db")+`)`)
+	browser.Await(t, ctx, row("services", "migrate")+`?.includes("completed")`)
+
+	// A stop may be intended, so it is no warning by itself.
+	quiet := off
+	quiet.Router.Notices = nil
+	r.report.Store(&quiet)
+	browser.Await(t, ctx, leads+` && document.querySelector("#notices.calm")`)
+
+	removed := quiet
+	removed.DNS = new(report.DNS)
+	r.report.Store(&removed)
+	browser.Await(t, ctx, `document.querySelector("#notices").hidden`)
+}

@@ -25,7 +25,7 @@ func (l *Layers) ApplyEnv(flags *pflag.FlagSet) error {
 	flags.VisitAll(func(f *pflag.Flag) {
 		value, set := os.LookupEnv(EnvName(f.Name))
 		value, set = flagValue(f.Name, value, set)
-		if !set || f.Changed || IsLinkVariable(EnvName(f.Name), value) {
+		if !set || f.Changed || !HasVariable(f) || IsLinkVariable(EnvName(f.Name), value) {
 			return
 		}
 		if err := setFlag(flags, f.Name, value); err != nil {
