@@ -68,6 +68,44 @@ func TestRunBench(t *testing.T) {
 	})
 }
 
+// TestReleaseRunBench compares this build with the latest release. Each has its own mesh of two hosts.
+func TestReleaseRunBench(t *testing.T) {
+	testenv.Bench(t, "bench-docker")
+	rounds := testenv.Size(t, 24)
+	netlab.Require(t, "root", "docker", "git", "go")
+	const services = 10
+	latest := releases[len(releases)-1]
+	lab := newLab(t)
+	var runs, ups, downs []*trial
+	for _, name := range []string{"old", "new"} {
+		h := newHosts(t, lab, netlab.HostOptions{Docker: true}, name+"1")[0]
+		peer := newHosts(t, lab, netlab.HostOptions{}, name+"2")[0]
+		if name == "old" {
+			install(t, released(t, latest), h, peer)
+		}
+		withNetwork(t, []*netlab.Host{h})
+		join(t, peer, do(t, h, "token"))
+		docker(t, h, "run", "-d", "--network", "weft", "busybox", "sleep", "1d") // keeps the bridges up
+		up, down := composeUpDown(t, h, "weft", services)
+		up.next = down
+		runs = append(runs, runOnce(t, h, "weft"))
+		ups = append(ups, up)
+		downs = append(downs, down)
+	}
+	alternate(rounds, runs)
+	alternate((rounds+3)/4, ups)
+
+	const row = "%-32s %-22s %-22s %s\n"
+	compare := func(what string, trials []*trial) {
+		ratio := float64(trials[1].median()) / float64(trials[0].median())
+		fmt.Printf(row, what, trials[0], trials[1], fmt.Sprintf("%.2f", ratio))
+	}
+	fmt.Printf(row, "median (range) in ms", latest, "this build", "ratio")
+	compare("run --rm", runs)
+	compare(fmt.Sprintf("compose up, %d services", services), ups)
+	compare(fmt.Sprintf("compose down, %d services", services), downs)
+}
+
 // createOverlay makes two hosts a swarm, with the attachable overlay network "swarm".
 func createOverlay(t *testing.T, manager, worker *netlab.Host) {
 	t.Helper()
@@ -87,6 +125,12 @@ type trial struct {
 func (tr *trial) median() time.Duration {
 	sorted := slices.Sorted(slices.Values(tr.took))
 	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
+}
+
+// String formats the median and the range in milliseconds.
+func (tr *trial) String() string {
+	least, most := slices.Min(tr.took), slices.Max(tr.took)
+	return fmt.Sprintf("%d (%d to %d)", tr.median().Milliseconds(), least.Milliseconds(), most.Milliseconds())
 }
 
 // alternate runs every trial in each round, after a round that warms up. The order rotates from round to round, so
@@ -116,12 +160,8 @@ func timed(f func()) time.Duration {
 const ratioRow = "%-32s %-22s %-22s %-22s %-15s %-12s %s\n"
 
 func printRatios(what string, bridge, overlay, weft *trial) {
-	cell := func(tr *trial) string {
-		least, most := slices.Min(tr.took), slices.Max(tr.took)
-		return fmt.Sprintf("%d (%d to %d)", tr.median().Milliseconds(), least.Milliseconds(), most.Milliseconds())
-	}
 	ratio := func(tr, base *trial) string { return fmt.Sprintf("%.2f", float64(tr.median())/float64(base.median())) }
-	fmt.Printf(ratioRow, what, cell(bridge), cell(overlay), cell(weft),
+	fmt.Printf(ratioRow, what, bridge, overlay, weft,
 		ratio(overlay, bridge), ratio(weft, bridge), ratio(weft, overlay))
 }
 
