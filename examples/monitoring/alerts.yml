@@ -126,7 +126,7 @@ groups:
           summary: "{{ $labels.instance }} reaches only {{ $value }} voters: the IPAM quorum is lost or has no margin"
           description: >-
             Without a quorum, dead hosts cannot be removed. weft status on that host names the unreachable
-            voters. Restart them. If they are gone for good, remove them while there is a quorum: weft rmpeer --dead
+            voters. Restart them. If they are gone for good, remove them while there is a quorum: weft rmpeer HOST
 
       - alert: WeftReachableSpaceLow
         expr: weft_ipam_reachable_ips < on (instance) 0.1 * sum by (instance) (weft_ipam_owned_ips)
@@ -136,4 +136,4 @@ groups:
           summary: "Hosts that {{ $labels.instance }} cannot reach own over 90% of the address range"
           description: >-
             New hosts and networks may get no addresses. weft status ipam on that host names the owners.
-            Restart them, or remove them if they are gone for good: weft rmpeer --dead
+            Restart them, or remove them if they are gone for good: weft rmpeer HOST

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -23,7 +24,7 @@ import (
 // These tests run the advice for long outages in virtual time. See integration/hints_test.go for the others.
 
 // tryRmpeer runs the first `weft rmpeer` command in a hint, through the calls that the API makes for it.
-func (m *member) tryRmpeer(ctx context.Context, hint string) error {
+func (sp *Space) tryRmpeer(ctx context.Context, hint string) error {
 	command := regexp.MustCompile("weft rmpeer( [^`;]+)").FindStringSubmatch(hint)
 	if command == nil {
 		return errors.New("the hint has no such command")
@@ -35,18 +36,28 @@ func (m *member) tryRmpeer(ctx context.Context, hint string) error {
 		return err
 	}
 	if *dead {
-		out, err := m.RemoveDead(ctx, *olderThan, *force)
+		out, err := sp.RemoveDead(ctx, *olderThan, *force)
 		if out.Error != "" {
 			return errors.New(out.Error)
 		}
 		return err
 	}
-	for _, id := range flags.Args() {
-		if _, err := m.RemovePeer(ctx, id, *force); err != nil {
-			return err
+	// Like the command, it requests several takeovers at once unless they are forced, and repeats those that fail.
+	names := flags.Args()
+	errs := make([]error, len(names))
+	for round := range min(len(names), 2) {
+		var wg sync.WaitGroup
+		for i, name := range names {
+			if round == 0 || errs[i] != nil {
+				wg.Go(func() { _, errs[i] = sp.RemovePeer(ctx, name, *force) })
+			}
+			if *force {
+				wg.Wait()
+			}
 		}
+		wg.Wait()
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 func (m *member) rmpeer(t *testing.T, hint string) {
