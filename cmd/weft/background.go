@@ -110,7 +110,7 @@ func (a *app) child(ctx context.Context) error {
 	conn := os.NewFile(launchFD, "launch")
 	if info, err := conn.Stat(); err != nil || info.Mode().Type() != os.ModeSocket {
 		return fail(
-			"weft launch, or weft launch --foreground",
+			"weft launch --resume; on a new host, omit --resume",
 			"weft router is an internal command that weft launch runs",
 		)
 	}

@@ -101,7 +101,8 @@ func reachable(ctx context.Context, host string) error {
 		return fail("weft set --proxy --plugin",
 			"the Docker API proxy is not running at %s", path)
 	case errors.Is(err, fs.ErrPermission):
-		return fail("use sudo, or join the group that owns the Docker socket", "permission denied for the Docker API")
+		return fail("use sudo, or join the group that owns the Docker socket, which amounts to root access",
+			"permission denied for the Docker API")
 	}
 	return fmt.Errorf("connect to the Docker API proxy: %w", err)
 }
