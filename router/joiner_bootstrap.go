@@ -22,7 +22,8 @@ func (j *joiner) found() (mesh.Founding, error) {
 		return f, withHint(err)
 	}
 	if err := j.underlay.checkFounding(f); err != nil { // a running router cannot change its range
-		return f, fmt.Errorf("%w; first run `weft stop`, and launch with the same peers and secret", withHint(err))
+		return f, fmt.Errorf("%w; first run `weft stop`, and launch with the same flags, peers and secret",
+			withHint(err))
 	}
 	return f, nil
 }
@@ -67,7 +68,7 @@ func awaited(p mesh.Prospect, password bool) []string {
 			majority, strings.Join(p.Astray, ", "))
 	case p.There < p.Majority():
 		s += " once " + majority + " accept its connections; some accept none from here, because they are not " +
-			"running or are behind a firewall or NAT (see `weft status targets`)"
+			"running or are behind a firewall or NAT (see `weft status connections`)"
 	case !p.Self: // this host cannot tell whether the first one can dial it
 		return []string{s + " in a moment, provided that " + majority + " accept its connections"}
 	default:
@@ -81,7 +82,7 @@ func awaited(p mesh.Prospect, password bool) []string {
 	}
 	fallback := "`weft reset`, then `weft launch`, creates a separate mesh here, with its own token"
 	if password {
-		fallback = "`weft stop`, then `weft launch` with the same password and no peers, creates it here"
+		fallback = "`weft stop`, then `weft launch` with the same password and flags but no peers, creates it here"
 	}
 	return []string{s, "if that never happens: " + fallback}
 }

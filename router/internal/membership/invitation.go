@@ -77,7 +77,7 @@ func invitationTip(endpoints []string, err error) string {
 		return tip + "`weft token` there prints a token that any host accepts"
 	}
 	return tip + report.PrivateAddresses + ", so " + report.OpenPublicPort +
-		", and add its address: weft launch INVITATION PUBLIC-ADDRESS"
+		", and repeat this launch with its PUBLIC-ADDRESS as a further argument"
 }
 
 // refreshFor is how long an invitation may delay the launch of a host that already has a secret.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/advice"
 	"weft/internal/prefixes"
 	"weft/internal/statedb"
 	"weft/ipam"
@@ -346,7 +347,8 @@ func (t *Tracker) CheckNetwork(n payload.Network) error {
 	}
 }
 
-const removeOneTip = "remove one of the two networks from every host, and create it again without --subnet"
+const removeOneTip = "remove one of the two networks from every host, and create it again without --subnet" +
+	advice.KeepOptions
 
 // sharedSubnets describes each subnet that this host uses, and in which a member has a conflicting network.
 func (t *Tracker) sharedSubnets() map[netip.Prefix]Conflict {

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"weft/internal/advice"
 	"weft/internal/prefixes"
 	"weft/internal/walltime"
 	"weft/router/payload"
@@ -185,7 +186,7 @@ func (h history) stranded(r Registry, held map[netip.Prefix][]string) (out []Con
 				Text: "the network " + k.Name + " has moved from " + k.Subnet.String() + " to " + now.String() +
 					", so it is unreachable for " + list(slices.Clone(held[k.Subnet])),
 				Hint: "remove them and add them to the network again, or recreate it with --subnet " +
-					k.Subnet.String(),
+					k.Subnet.String() + advice.KeepOptions,
 			})
 		}
 	}

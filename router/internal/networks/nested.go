@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"weft/internal/advice"
 	"weft/internal/prefixes"
 	"weft/peer"
 	"weft/router/payload"
@@ -112,7 +113,7 @@ func (s *state) describeBlocked(label func(peer.ID) string) []Conflict {
 		byText[text] = Conflict{
 			Text: text,
 			Hint: fmt.Sprintf("remove it from every host, and create it again without --subnet, or with one outside %v",
-				c.outer.Subnet),
+				c.outer.Subnet) + advice.KeepOptions,
 		}
 	}
 	var out []Conflict

@@ -390,7 +390,7 @@ func TestHintForASuspendedClient(t *testing.T) {
 	}
 	delete(m.reserved, "guest")
 	m.replan()
-	const want = "weft client rm guest && weft client add guest --network NETWORK --expires 8h0m0s > guest.conf"
+	const want = "revoke its key and give it a new file: weft client rm guest && weft client add guest --network NETWORK --expires 8h0m0s > guest.conf"
 	if got := m.Notices(); len(got) != 1 || got[0].Hint != want {
 		t.Errorf("notices: %v", got)
 	}
