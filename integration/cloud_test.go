@@ -72,8 +72,8 @@ func TestCloudVMs(t *testing.T) {
 	runHint(t, vm.Host, strings.Replace(connect, "PUBLIC-ADDRESS", first.public(), 1))
 
 	invitation := do(t, first.Host, "token", "--uses", "1")
-	launch := hintFor(t, home.Host, "weft launch "+invitation, private, "weft launch")
-	runHint(t, home.Host, strings.NewReplacer("INVITATION", invitation, "PUBLIC-ADDRESS", first.public()).Replace(launch))
+	hintFor(t, home.Host, "weft launch "+invitation, private, "repeat this launch with its PUBLIC-ADDRESS")
+	runHint(t, home.Host, "weft launch "+invitation+" "+first.public())
 	waitPeers(t, first.Host, vm.Host, home.Host)
 	home.remembers(t, vm)
 	healthy(t, vm.Host)

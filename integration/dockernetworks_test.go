@@ -65,6 +65,7 @@ func TestBridgeWithNetworkName(t *testing.T) {
 	netlab.Require(t, "root", "current-docker")
 	hs := networkHosts(t, newLab(t), "host1", "host2")
 	h := hs[1]
+	customize(t, h)
 	createNetwork(t, hs[0], "kamal")
 	serveOn(t, hs[0], "kamal", "db")
 	serveOn(t, hs[0], "kamal", "proxy")

@@ -14,6 +14,7 @@ func TestDoctorExplainsPublishedPorts(t *testing.T) {
 	netlab.Require(t, "root", "docker")
 	hs := newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1")
 	h := withNetwork(t, hs)[0]
+	customize(t, h)
 	const option = " -o com.docker.network.bridge."
 	sh(t, h, "docker network create"+option+"host_binding_ipv4=127.0.0.1"+option+"name=docker_gwbridge"+
 		option+"enable_icc=false docker_gwbridge")

@@ -27,6 +27,7 @@ func TestDoctorRepairsDockerProblems(t *testing.T) {
 				t.Fatal(err)
 			}
 			withNetwork(t, []*netlab.Host{h})
+			customize(t, h)
 			testDoctorRepairsNetworks(t, h)
 			testDoctorInsideContainers(t, h)
 		})
@@ -39,7 +40,7 @@ func repair(t *testing.T, h *netlab.Host, check, text, before string) {
 	d, shown := doctor(t, h)
 	for _, r := range d {
 		if _, command, ok := strings.Cut(r.Try, before); ok && !r.OK && r.Check == check && strings.Contains(r.Text, text) {
-			sh(t, h, command)
+			runHint(t, h, command)
 			return
 		}
 	}
@@ -56,14 +57,14 @@ func testDoctorRepairsNetworks(t *testing.T, h *netlab.Host) {
 	}
 	docker(t, h, "stop", "web")
 	recreate, _, _ = strings.Cut(recreate, "\n")
-	sh(t, h, recreate)
+	runHint(t, h, recreate)
 
 	docker(t, h, "network", "rm", "weft")
 	hasNetwork(t, h)
 	if _, err := h.Docker("start", "web"); err == nil {
 		t.Fatal("a container starts although its network was replaced")
 	}
-	repair(t, h, "networks", "stopped container web cannot start", "")
+	repair(t, h, "networks", "stopped container web cannot start", "--gw-priority: ")
 	docker(t, h, "start", "web")
 	resolves(t, h, 5*time.Second, "www.weft.local", "10.32.7.7")
 	healthy(t, h, "web")

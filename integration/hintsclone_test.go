@@ -14,6 +14,7 @@ func TestHintsOnClone(t *testing.T) {
 	launchMesh(t, hs[:2], "--no-port-mapping")
 	waitPeers(t, member, original)
 	do(t, original, "prime")
+	customize(t, original)
 	copyState := func() {
 		t.Helper()
 		for _, f := range []string{"identity", "token", "state.db", "launch.json"} {
@@ -38,7 +39,7 @@ func TestHintsOnClone(t *testing.T) {
 		}
 		do(t, original, "stop")
 		runHint(t, clone, commandIn(hints, "weft stop"))
-		do(t, original, "launch", "--resume")
+		runHint(t, original, "weft launch --resume")
 		waitPeers(t, member, original)
 		healthy(t, original)
 	}

@@ -31,6 +31,7 @@ func TestHintForFullBridge(t *testing.T) {
 	testenv.Long(t)
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
 	runHint(t, h, "weft launch && ip netns add first && ip netns add last && weft attach netns:/run/netns/first")
+	customize(t, h)
 	sh(t, h, `for i in $(seq $((1023 - $(ls /sys/class/net/weft/brif | wc -l)))); do
 		echo link add port$i master weft type veth peer name end$i
 	done | ip -batch -`)
@@ -50,6 +51,7 @@ func TestHintsForAccessRules(t *testing.T) {
 	}
 	do(t, h, "attach", "--allow", "api.weft:8080", db.container)
 	upgrade(t, h)
+	customize(t, h)
 	followHints(t, h,
 		hintCase{name: "stored by release 0.3.0", check: "weft status", problem: "stored by release 0.3.0",
 			start: "weft attach", fill: []string{"RULES", "api.weft:8080"}, fixed: "weft status && weft doctor api db:8080"},
@@ -91,11 +93,13 @@ func TestHintsForFirewalld(t *testing.T) {
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
 	for _, h := range hs {
 		startFirewalld(t, h)
+		runHint(t, h, withFirewalld+"firewall-cmd --add-port=8080/tcp") // unsaved, so a reload would close it
 	}
 	// Hole punching would get through two stateful firewalls, so one host is also behind a symmetric NAT.
 	sh(t, hs[1], `nft 'add table ip site; add chain ip site out { type nat hook postrouting priority 100; }
 		add rule ip site out oifname eth0 meta l4proto udp masquerade fully-random'`)
 	runHint(t, hs[0], "weft launch")
+	customize(t, hs[0])
 	runHint(t, hs[1], "weft launch "+do(t, hs[0], "token")) // it gets no addresses yet
 	for _, h := range hs {
 		runHint(t, h, withFirewalld+hintFor(t, h, "weft status", "dropped by firewalld", "firewall-cmd"))
@@ -104,6 +108,7 @@ func TestHintsForFirewalld(t *testing.T) {
 	const closed = "firewalld may drop packets to UDP port"
 	runHint(t, hs[0], withFirewalld+hintFor(t, hs[0], "weft doctor", closed, "firewall-cmd"))
 	stopsReporting(t, hs[0], "weft doctor", closed)
+	runHint(t, hs[0], withFirewalld+"firewall-cmd --query-port=8080/tcp && firewall-cmd --permanent --query-port=6783/udp")
 	waitPeers(t, hs...)
 	a, _ := attachWorkload(t, hs[0], "a"), attachWorkload(t, hs[1], "b")
 	eventually(t, 30*time.Second, "a reaches b by name", func() error { return a.ping("b", 1) })

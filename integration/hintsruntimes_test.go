@@ -51,6 +51,7 @@ func TestHintForStoppedContainerAfterTakeover(t *testing.T) {
 		t.Fatal(err)
 	}
 	launchMesh(t, []*netlab.Host{stays, h}, "--no-port-mapping")
+	customize(t, h)
 	client := attachWorkload(t, stays, "client")
 	startContainer(t, h, "web")
 	addr := do(t, h, "attach", "web")
@@ -82,6 +83,7 @@ func TestHintForStaticIPAfterReset(t *testing.T) {
 	do(t, h, "reset", "--force")
 	eventually(t, 20*time.Second, "claim the address", func() error { return apiOf(stays)("PUT", "/ip/rival/10.32.7.7/12", nil) })
 	join(t, h, do(t, stays, "token"))
+	customize(t, h)
 	followHints(t, h, hintCase{name: "reconnect", check: "weft status", problem: "container db has been disconnected",
 		start: "docker network disconnect", fill: []string{"FREE_ADDRESS", "10.32.7.8"}})
 	for _, name := range []string{"db", "web"} {
@@ -130,6 +132,7 @@ func TestHintForDroppedEndpoint(t *testing.T) {
 	leavesBroken(h, "engine", "Docker is not responding") // the proxy closes with the test
 	killRouter(t, h)                                      // this also closes Docker's connections to the driver
 	do(t, h, "launch", "--no-port-mapping", "--docker-api", "unix:///run/quiet.sock")
+	customize(t, h)
 	healthy(t, h)
 
 	const socket = "/run/docker/plugins/weft.sock"
@@ -153,6 +156,7 @@ func TestHintForPodman(t *testing.T) {
 	lab := newLab(t)
 	hs := newHosts(t, lab, netlab.HostOptions{}, "host1", "host2")
 	launchMesh(t, hs, "--no-port-mapping")
+	customize(t, hs[1])
 	client, p := attachWorkload(t, hs[0], "client"), newPodman(t, lab, hs[1])
 	p.must("network create -d weft weft")
 	p.must("run -d --stop-timeout 0 --name web --network weft BUSYBOX httpd -f -h /www")
@@ -172,6 +176,7 @@ func TestHintForNomad(t *testing.T) {
 	runHint(t, stays, "weft launch")
 	runHint(t, h, "weft launch --node "+do(t, stays, "token")+
 		" && weft prime && weft cni install --bin-dir /run/cni/bin --conf-dir /run/cni/config")
+	customize(t, h)
 	client := attachWorkload(t, stays, "client")
 	startNomad(t, h, nomad)
 	nomad = "CHECKPOINT_DISABLE=1 " + nomad

@@ -27,6 +27,7 @@ networks: {default: {driver: weft, ipam: {driver: weft}}}`)
 	}
 	do(t, host, "reset")
 	do(t, host, "launch", "--no-port-mapping", "--ipalloc-range", "10.96.0.0/12")
+	customize(t, host)
 
 	for _, project := range projects {
 		network := project + "_default"
@@ -39,6 +40,33 @@ networks: {default: {driver: weft, ipam: {driver: weft}}}`)
 		answers(t, host, "^"+project+"$", "docker", "run", "--rm", "--network", network, "busybox", "wget", "-qO-", "db")
 		stopsReporting(t, host, "weft status", problem)
 	}
+}
+
+// A prune removes the networks of stopped containers, after which `docker start` alone fails.
+func TestHintsAfterNetworkPrune(t *testing.T) {
+	testenv.Long(t)
+	netlab.Require(t, "current-docker")
+	host := networkHosts(t, newLab(t), "host1")[0]
+	customize(t, host)
+	h := guideHosts(t, "shop", host)[0]
+	h.save(t, "compose.yaml", `
+services: {db: {image: busybox, stop_signal: KILL, command: sleep 1d, volumes: [/data]}}
+networks: {default: {driver: weft, ipam: {driver: weft}}}`)
+	on(t, h, "docker compose -p shop up -d && docker exec shop-db-1 touch /data/row")
+	const create = "docker network create -d weft --ipam-driver weft --internal --subnet 10.33.0.0/24 back"
+	runHint(t, host, create)
+	onNetwork(t, host, "web")
+	docker(t, host, "network", "connect", "--ip", "10.33.0.7", "--alias", "www", "back", "web")
+	sh(t, host, "docker stop -t0 web shop-db-1 && docker network prune -f && ! docker start web")
+	hasNetwork(t, host)
+
+	command := hintFor(t, host, "weft doctor web", "it has lost the network back", "docker network disconnect")
+	runHint(t, host, create+" && "+command)
+	answers(t, host, "from 10.33.0.7", "docker", "run", "--rm", "--network", "back", "busybox", "ping", "-c1", "www")
+
+	hintFor(t, host, "weft doctor shop-db-1", "it has lost the network shop_default", "--force-recreate")
+	on(t, h, "docker compose -p shop up -d --force-recreate")
+	runHint(t, host, "docker exec shop-db-1 ls /data/row")
 }
 
 // A Podman host is removed, and returns when another network has the subnet of its named network.

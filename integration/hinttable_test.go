@@ -30,9 +30,7 @@ func followHints(t *testing.T, h *netlab.Host, cases ...hintCase) {
 	t.Helper()
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
-			if out, err := outputOf(h, cmp.Or(c.setup, "true")); err != nil {
-				t.Fatalf("%s: %v\n%s", c.setup, err, out)
-			}
+			runHint(t, h, cmp.Or(c.setup, "true"))
 			command := hintFor(t, h, c.check, c.problem, c.start)
 			if c.end != "" {
 				command, _, _ = strings.Cut(command, c.end)
@@ -55,13 +53,18 @@ func TestHintsForStartingTheRouter(t *testing.T) {
 	followHints(t, h,
 		hintCase{name: "nothing to resume", check: "weft launch --resume", problem: "no mesh to resume",
 			start: "weft launch", fixed: "weft stop && weft launch --resume"},
-		hintCase{name: "not running", setup: "weft stop && weft launch --nickname saved-name && weft stop",
+	)
+	customize(t, h)
+	followHints(t, h,
+		hintCase{name: "not running", setup: "weft set --nickname saved-name && weft stop",
 			check: "weft status", problem: "router is not running", start: "weft launch", fixed: keptFlags},
 		hintCase{name: "no log", setup: "weft stop && rm /run/weft/router.log*",
 			check: "weft logs", problem: "there is no log", start: "weft launch", fixed: "weft logs && " + keptFlags},
 		hintCase{name: "restored", setup: "weft stop", check: "weft restore " + stateFile,
 			problem: "restored", start: "weft launch", fixed: keptFlags},
-		hintCase{name: "no proxy", setup: "weft stop && weft launch --proxy=false --plugin=false",
+		hintCase{name: "readable keys", setup: "weft stop && chmod 644 /var/lib/weft/identity",
+			check: "weft launch --resume", problem: "other users can read", start: "chmod"},
+		hintCase{name: "no proxy", setup: "weft set --proxy=false --plugin=false",
 			check: "weft env", problem: "proxy is not running", start: "weft set"},
 		hintCase{name: "lookup without DNS", setup: "weft set --no-dns", check: "weft dns-lookup web",
 			problem: "without DNS", start: "weft set", fixed: "weft dns-args | grep dns"},
@@ -75,10 +78,13 @@ func TestHintsForStartingTheRouter(t *testing.T) {
 				"weft launch --ipalloc-init observer " + h.Addr().String(),
 			check: "weft status", problem: "an observer cannot create a mesh", start: "weft set",
 			fixed: "weft prime && weft status"},
+	)
+	customize(t, h)
+	followHints(t, h,
 		hintCase{name: "internal command", setup: "weft stop", check: "weft router", problem: "internal command",
-			start: "hint: weft launch", end: ",", fill: []string{"hint: ", ""}, fixed: "weft status"},
+			start: "hint: weft launch", fill: []string{"hint: ", ""}, fixed: "weft status"},
 		hintCase{name: "another datapath",
-			setup: "weft stop && weft launch --datapath userspace && kill -9 $(cat /run/weft/weft.lock)",
+			setup: "weft stop && weft set --datapath userspace && weft launch --resume && kill -9 $(cat /run/weft/weft.lock)",
 			check: "weft launch --datapath kernel", problem: "device was requested", start: "weft stop", end: "'",
 			fixed: "! ip link show weftwg"},
 	)
@@ -114,6 +120,7 @@ func TestHintsForJoiningAndLeaving(t *testing.T) {
 
 	const membersPassword = "WEFT_PASSWORD=gravel-pigeon-orbit-47-lantern "
 	runHint(t, member, membersPassword+"weft launch")
+	customize(t, member)
 	token := do(t, member, "token")
 	if err := h.WriteFile("/run/token", []byte(token), 0o600); err != nil {
 		t.Fatal(err)
@@ -127,18 +134,21 @@ func TestHintsForJoiningAndLeaving(t *testing.T) {
 		hintCase{name: "evicting itself", check: "weft evict host2", problem: "cannot evict itself",
 			start: "weft reset", fixed: "! ip link show weft"},
 		hintCase{name: "no secret", check: "weft launch " + addr, problem: "requires its secret",
-			start: "weft launch", fill: []string{"TOKEN", token}, fixed: joined},
+			start: "TOKEN", end: " to this launch", fill: []string{"TOKEN", "weft launch " + addr + " " + token}, fixed: joined},
 		hintCase{name: "removing itself", check: "weft rmpeer $(" + ownID + ")", problem: "cannot remove itself",
 			start: "weft reset", fixed: "! ip link show weft"},
 		hintCase{name: "token as password", check: "weft launch --password-file /run/token",
-			problem: "given as the password", start: "weft launch", end: ",", fill: []string{"FILE", "/run/token"},
+			problem: "given as the password", start: "--token-file", fill: []string{"--", "weft launch --", "FILE", "/run/token"},
 			fixed: joined},
 		hintCase{name: "the listed host is wrong", setup: "weft reset && " + membersPassword + "weft launch 127.0.0.1:9",
 			check: "weft doctor", problem: "not in a mesh yet", start: "weft connect", fill: []string{"HOST", addr},
 			fixed: joined},
+	)
+	customize(t, h)
+	followHints(t, h,
 		hintCase{name: "already running", check: "weft launch --foreground " + addr, problem: "already running",
 			start: "weft connect", fill: []string{"PEER", addr}, fixed: "weft status targets | grep " + addr},
-		hintCase{name: "running with other peers", setup: "weft forget " + addr, check: "weft launch " + addr,
+		hintCase{name: "running with other peers", setup: "weft forget " + addr, check: "weft launch --resume " + addr,
 			problem: "its peers do not include", start: "weft connect"},
 	)
 
@@ -161,6 +171,7 @@ func TestHintsForJoiningAndLeaving(t *testing.T) {
 func TestHintsForWorkloads(t *testing.T) {
 	h := newHosts(t, newLab(t), netlab.HostOptions{}, "host1")[0]
 	runHint(t, h, "weft launch --node")
+	customize(t, h)
 	const dirs = " --bin-dir /run/cni/bin --conf-dir /run/cni/conf"
 	const examine = "weft doctor --cni-bin-dir /run/cni/bin --cni-conf-dir /run/cni/conf"
 	followHints(t, h,
@@ -170,14 +181,18 @@ func TestHintsForWorkloads(t *testing.T) {
 			fixed: examine + " && grep 10.34.0.0/24 /run/cni/conf/10-weft.conflist"},
 		hintCase{name: "corrupt CNI configuration", setup: "echo { >/run/cni/conf/10-weft.conflist",
 			check: examine, problem: "invalid JSON", start: "weft cni install"},
-		hintCase{name: "client configuration lost", setup: "weft reset && weft launch",
+	)
+	runHint(t, h, "weft reset && weft launch")
+	customize(t, h)
+	followHints(t, h,
+		hintCase{name: "client configuration lost",
 			check:   "weft client add lost --endpoint 192.0.2.1 >/dev/full",
 			problem: "configuration is lost", start: "weft client rm", end: ",",
 			then: "weft client add lost --endpoint 192.0.2.1", fixed: "weft client rm lost"},
 		hintCase{name: "gateway moved",
-			setup: "weft stop && weft launch --advertise-address 192.0.2.1 && " +
+			setup: "weft set --advertise-address 192.0.2.1 && " +
 				"weft client add guest --network 10.35.0.0/24 --expires 8h && " +
-				"weft stop && weft launch --advertise-address 192.0.2.2",
+				"weft set --advertise-address 192.0.2.2",
 			check: "weft status", problem: "no longer has", start: "weft client rm",
 			fill:  []string{"> ", "> /run/"},
 			fixed: "weft status && grep 192.0.2.2 /run/guest.conf && grep 'Address = 10.35.0.' /run/guest.conf"},
@@ -200,12 +215,14 @@ const lostDocker = "weft stop && weft set --docker-api unix:///run/none && weft 
 func TestHintsForDockerContainers(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox", "curl")
 	h := catalogHosts(t, newLab(t), "host1")[0]
+	customize(t, h)
 	run := func(name, flags string) string {
 		return "docker run -d --stop-timeout 0 --name " + name + " " + flags + " busybox sleep 1000"
 	}
 	const traefik = " --label traefik.enable=true --label traefik.http.services.s.loadbalancer.server.port=80"
 	const release = "curl -sS -X DELETE --unix-socket /run/weft/weft.sock " +
 		"http://weft/ip/$(docker inspect -f '{{.Id}}' plain)"
+	const dnsArgs = "$(weft dns-args)"
 	unnamed := strings.Repeat("x", 70) // too long for a DNS label
 	followHints(t, h,
 		hintCase{name: "stopped", setup: run("plain", "") + " && docker stop plain", check: "weft attach plain",
@@ -213,13 +230,11 @@ func TestHintsForDockerContainers(t *testing.T) {
 		hintCase{name: "released through the API", check: release, problem: "cannot be released",
 			start: "weft detach", end: `"`, fixed: "weft ps >/run/ps && ! grep $(docker ps -qf name=plain) /run/ps"},
 		hintCase{name: "another DNS server", check: "weft attach plain", problem: "cannot resolve mesh names",
-			start: "docker run",
-			fill: []string{"docker run", "docker rm -f plain && docker run",
-				"…", "-d --stop-timeout 0 --name plain busybox sleep 1000"},
+			start: dnsArgs, fill: []string{dnsArgs, "docker rm -f plain && " + run("plain", dnsArgs)},
 			fixed: "weft attach plain && docker exec plain ping -c1 -W1 plain.weft.local"},
 		hintCase{name: "lookups fail", setup: run("deaf", "") + " && weft attach deaf", check: "weft doctor deaf",
-			problem: "cannot resolve mesh names", start: "docker run",
-			fill:  []string{"docker run --network weft", "docker rm -f deaf && " + run("deaf", "--network weft")},
+			problem: "cannot resolve mesh names", start: dnsArgs,
+			fill: []string{dnsArgs, "docker rm -f deaf && " + run("deaf", dnsArgs)}, then: "weft attach deaf",
 			fixed: "weft doctor deaf | grep 'it resolves'"},
 		hintCase{name: "name before attach", setup: run("early", ""), check: "weft dns-add early -h bird.weft.local",
 			problem: "is not attached", start: "weft attach"},
@@ -248,7 +263,7 @@ func TestHintsForDockerContainers(t *testing.T) {
 			check:   "eval $(weft env) && " + run("cidr", "-e WEFT_CIDR=net:10.36.0.0/24"),
 			problem: "another network called", start: "docker network rm", end: ")"},
 		hintCase{name: "another IPAM driver", check: "docker network create -d weft shop", problem: "other IPAM drivers",
-			start: "docker network create", fill: []string{"NAME", "shop"}, fixed: "docker network inspect shop"},
+			start: "--ipam-driver", fill: []string{"--", "docker network create -d weft shop --"}, fixed: "docker network inspect shop"},
 		hintCase{name: "Docker's socket is elsewhere", setup: lostDocker,
 			check: "weft attach plain", problem: "Docker is not responding", start: "weft set",
 			fill: []string{"PATH", "run/docker.sock"}},
@@ -263,6 +278,7 @@ func TestHintForClosedIptables(t *testing.T) {
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
 	sh(t, hs[1], "iptables -A INPUT -p tcp -j ACCEPT; iptables -A INPUT ! -i eth0 -j ACCEPT; iptables -P INPUT DROP")
 	launchMesh(t, hs, "--no-port-mapping")
+	customize(t, hs[1])
 	runHint(t, hs[1], hintFor(t, hs[0], "weft doctor host2", "may drop packets to UDP port", "iptables -I"))
 	stopsReporting(t, hs[0], "weft doctor host2", "may drop packets to UDP port")
 	waitPeers(t, hs...)

@@ -12,6 +12,7 @@ func TestResetOfLastVoter(t *testing.T) {
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
 	do(t, hs[0], "launch")
 	runHint(t, hs[1], "weft launch --ephemeral "+said(t, hs[0], "weft token 2>/dev/null")+" && weft prime")
+	customize(t, hs[1])
 	waitPeers(t, hs...)
 	command := hintFor(t, hs[0], "weft reset", "no IPAM quorum", "weft rmpeer --force")
 	says(t, hs[1], 20*time.Second, []string{"status"}, "quorum is lost")

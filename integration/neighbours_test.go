@@ -76,6 +76,7 @@ func TestProjectFindsItsDatabase(t *testing.T) {
 func TestBridgeOptionsAndGatewayOverlap(t *testing.T) {
 	netlab.Require(t, "root", "current-docker")
 	h := networkHosts(t, newLab(t), "host1")[0]
+	customize(t, h)
 	createNetwork(t, h, "-o", "com.docker.network.bridge.name=br-mail", "mail") // which needs no action
 	createNetwork(t, h, "-o", "com.docker.network.bridge.gateway_mode_ipv4=routed", "shop")
 	serveOn(t, h, "shop", "web")

@@ -18,9 +18,14 @@ import (
 var remedy = regexp.MustCompile(`\b(` +
 	`weft (attach|client (add|rm)|cni install|connect|detach|dns-add|dns-remove|evict|expose|forget|hide|launch|` +
 	`prime|reset|restore|rmpeer|set|stop|token --\w+)|` +
-	`docker (network (connect|create|disconnect|rm)|restart|run|start)|systemctl (daemon-reload|mask|restart|start)|` +
-	`curl -X|firewall-cmd|ip link delete|iptables -[It]|kill -9|kubectl delete|modprobe|nft insert|nomad alloc|` +
-	`podman restart|sysctl -w|timedatectl)\b`)
+	`(docker|podman) (network (connect|create|disconnect|rm)|compose (down|restart|stop|up)|\w+ prune|` +
+	`kill|restart|rm|run|start|stop)|` +
+	`systemctl (daemon-reload|disable|enable|mask|reload|restart|start|stop)|` +
+	`restart (Docker|kube-proxy|systemd-\w+|the router)|` +
+	`kubectl (annotate|apply|delete|label|patch)|set env|rollout restart|nomad alloc|` +
+	`ip (addr|link|route|rule) (add|del|delete|replace|set)|` +
+	`firewall-cmd|ip6?tables -[ADIt]|nft (-f|add|delete|flush|insert)|insert rule|ufw (allow|route)|` +
+	`chmod|chown|curl -X|fuser -k|kill|modprobe|sudo|sysctl -w|timedatectl)\b`)
 
 // helpText matches the fields and calls whose strings describe commands rather than advise them.
 var helpText = regexp.MustCompile(`^(Use|Short|Long|Example|usage|Debug|Info|Warn|Error|\w+VarP?)$`)
