@@ -17,6 +17,7 @@ var testServers = map[string]netip.AddrPort{
 	"loopback": netip.MustParseAddrPort("127.0.0.1:5300"),
 	"bypassed": netip.MustParseAddrPort("10.41.0.53:53"), // the host has its own route to it
 	"weft":     netip.MustParseAddrPort("10.32.0.53:53"),
+	"mapped":   netip.MustParseAddrPort("[::ffff:10.32.0.53]:53"),
 	"stopped":  netip.MustParseAddrPort("10.32.0.54:53"),
 	"shop":     netip.MustParseAddrPort("10.40.1.53:53"),
 	"shop5335": netip.MustParseAddrPort("10.40.1.54:5335"),
@@ -71,6 +72,7 @@ func TestUnreachableDNSServers(t *testing.T) {
 		{name: "silent on the host's network", on: "weft", upstream: "stopped", want: "stopped"},
 		{name: "node", on: "node", upstream: "weft"},
 		{name: "node and another network", on: "node", upstream: "shop", want: "shop"},
+		{name: "IPv4-mapped address", upstream: "mapped", want: "mapped"},
 		{name: "other port", upstream: "shop5335", want: "shop5335"},
 		{name: "other port, exposed", on: "shop", upstream: "shop5335"},
 
