@@ -48,7 +48,7 @@ func TestRecoveryFitsTheWorkload(t *testing.T) {
 			"kubectl delete pod -n shop web.v2; that deletes its emptyDir volumes; create it again unless a controller does",
 		},
 		"Nomad":            {attachment{Key: "cni:" + uuid + ":eth0", Name: "web.shop"}, "nomad alloc stop " + uuid},
-		"Podman":           {attachment{Key: "podman:c1:eth0", Name: "web.v2"}, "podman restart web.v2"},
+		"Podman":           {attachment{Key: "podman:c1:eth0", Name: "web.v2"}, "podman restart web.v2; for a pod, use `podman pod restart`"},
 		"another runtime":  {attachment{Key: "cni:c1:eth0"}, "have its runtime delete and recreate the container c1"},
 		"a published port": {attachment{Key: "weft:publish"}, ""},
 		"a client":         {attachment{Key: "held:client:laptop"}, ""},
