@@ -3,20 +3,15 @@ package cni
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"path/filepath"
 	"slices"
 )
 
 const portmapEntry = `{"type": "portmap", "capabilities": {"portMappings": true}}`
 
-// chain returns the configuration to install: the present one, with own as weft's entry. Other plugins stay, in
-// their order and with their settings. The list offers only the versions that all of them support.
-func (in Installation) chain(ctx context.Context, own json.RawMessage) (l storedList, warnings []string) {
-	l, err := readList(in.ConfPath())
-	if err != nil {
-		l, warnings = storedList{}, []string{fmt.Sprintf("replacing %s: %v", in.ConfPath(), err)}
-	}
+// chain makes own weft's entry in the list, and adds or removes portmap. Other plugins stay, in their order and with
+// their settings. The list then offers only the versions that all of them support.
+func (in Installation) chain(ctx context.Context, l *storedList, own json.RawMessage) (warnings []string) {
 	l.Version, l.Versions, l.Name = "1.0.0", offeredVersions, Type
 	at := max(0, slices.IndexFunc(l.Plugins, isOwn))
 	l.Plugins = slices.Insert(slices.DeleteFunc(l.Plugins, isOwn), at, own)
@@ -45,7 +40,7 @@ func (in Installation) chain(ctx context.Context, own json.RawMessage) (l stored
 		}
 	}
 	l.Plugins = kept
-	return l, warnings
+	return warnings
 }
 
 func isPortmap(plugin json.RawMessage) bool { return typeOf(plugin) == "portmap" }
