@@ -36,7 +36,7 @@ func (s *supervisor) run(ctx context.Context, o kube.Options) error {
 	install := o.InstallCNI
 	for {
 		joined := false
-		o.InstallCNI = func(ctx context.Context) error {
+		o.InstallCNI = func(ctx context.Context) (string, error) {
 			joined = true
 			return install(ctx)
 		}

@@ -37,7 +37,7 @@ var (
 	// ErrConflict means that the Secret has changed since it was read.
 	ErrConflict = errors.New("another node changed the Secret")
 	// ErrForbidden means that the pod's service account lacks a permission, or that one of weft's objects is missing.
-	ErrForbidden = errors.New("apply weft's manifest again")
+	ErrForbidden = errors.New("apply weft's manifest again, with your image and variables")
 	// ErrGone means that a resource version is too old to watch from.
 	ErrGone = errors.New("the resource version has expired")
 )

@@ -90,21 +90,23 @@ func (r *Reporter) set(ctx context.Context, reason string, problems ...doctor.Re
 
 func describe(p doctor.Result) string { return p.Text + "; try: " + p.Try }
 
-// warn logs a message and records it as an Event, unless it has done so recently.
-func (r *Reporter) warn(ctx context.Context, reason, message string) {
+// warn logs a message and records it as an Event, unless it has done so recently. It reports whether the Event
+// exists.
+func (r *Reporter) warn(ctx context.Context, reason, message string) bool {
 	r.mu.Lock()
 	maps.DeleteFunc(r.warned, func(_ string, at time.Time) bool { return time.Since(at) >= repeatWarning })
 	_, recent := r.warned[message]
 	r.mu.Unlock()
 	if recent || ctx.Err() != nil {
-		return
+		return recent
 	}
 	if err := r.cluster.Warn(ctx, reason, message); err != nil {
 		r.log.Error(message, "reason", reason, "err", err)
-		return
+		return false
 	}
 	r.log.Error(message, "reason", reason)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.warned[message] = time.Now()
+	return true
 }

@@ -104,7 +104,8 @@ func (a *Agent) takeOver(ctx context.Context, r report.Report, f formerNode) {
 			argument = r.Router.Peers[i].Argument()
 		}
 		a.warn(ctx, "ReclaimBlocked", fmt.Sprintf("%s: %d of %d voters are reachable, which is no quorum; "+
-			"if the machine is off for good, run: weft rmpeer --force %s",
+			"if the machine is off for good, run: weft rmpeer --force %s; "+
+			"if it still runs, that can give its pods' addresses to other pods",
 			problem, r.IPAM.ReachableElectors, voters, argument))
 		return
 	}
