@@ -56,7 +56,7 @@ plugin "docker" {
 }
 `
 
-// nomadJob has the network and service blocks of docs/nomad.md. Its arguments are the name, the task's driver, the
+// nomadJob has a service with a health check, as in docs/nomad.md. Its arguments are the name, the task's driver, the
 // start of that driver's configuration, and the network.
 const nomadJob = `
 job "%[1]s" {

@@ -112,7 +112,7 @@ func TestUnitStartsBeforeDocker(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := strings.Fields(strings.TrimPrefix(regexp.MustCompile(`(?m)^Before=.*`).FindString(string(unit)), "Before="))
-	for _, service := range []string{"docker.service", "snap.docker.dockerd.service", "podman-restart.service"} {
+	for _, service := range []string{"docker.service", "snap.docker.dockerd.service", "podman-restart.service", "nomad.service"} {
 		if !slices.Contains(before, service) {
 			t.Errorf("the unit is ordered before %q, but not before %s", before, service)
 		}
