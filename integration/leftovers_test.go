@@ -29,7 +29,7 @@ func TestLeftovers(t *testing.T) {
 	})
 
 	create()
-	repair(t, h, "networks", "stopped container web cannot start", "")
+	repair(t, h, "networks", "stopped container web cannot start", "--gw-priority: ")
 	docker(t, h, "start", "web")
 	says(t, h, 10*time.Second, []string{"report", "-f", "{{json .Attachments}}"}, "10.32.9.", "10.32.9.0/27:80")
 
