@@ -93,6 +93,7 @@ func TestUnconfirmedBesideCrashedRouter(t *testing.T) {
 	peer := newHosts(t, lab, netlab.HostOptions{}, "host1")[0]
 	h := newHosts(t, lab, netlab.HostOptions{Docker: true}, "host2")[0]
 	launchMesh(t, []*netlab.Host{peer, h})
+	customize(t, h)
 	waitPeers(t, peer, h)
 	hasNetwork(t, h)
 	if err := h.ImportImage("busybox"); err != nil {
@@ -137,6 +138,7 @@ func TestServerAlone(t *testing.T) {
 		t.Run(peer, func(t *testing.T) {
 			hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
 			launchMesh(t, hs)
+			customize(t, hs[1])
 			waitPeers(t, hs...)
 			h := hs[1]
 			attachWorkload(t, h, "db")

@@ -92,6 +92,7 @@ func TestCloudVMs(t *testing.T) {
 	}
 	runHint(t, vm.Host, "weft launch --resume")
 	runHint(t, home.Host, "weft launch --resume")
+	customize(t, home.Host)
 	connect = hintFor(t, home.Host, "weft doctor", "!!", "weft connect")
 	runHint(t, home.Host, strings.Replace(connect, "ADDRESS", vm.public(), 1))
 	waitPeers(t, vm.Host, home.Host)

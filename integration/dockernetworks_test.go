@@ -90,6 +90,7 @@ func TestDuplicateNetworks(t *testing.T) {
 	netlab.Require(t, "root", "curl")
 	needDebianDocker(t, "bookworm")
 	h := withNetwork(t, newHosts(t, newLab(t), netlab.HostOptions{Docker: true, DockerSuite: "bookworm"}, "host1"))[0]
+	customize(t, h)
 	duplicate := func(name, subnet string) (id string) {
 		t.Helper()
 		out := sh(t, h, fmt.Sprintf(`curl -sS --unix-socket /var/run/docker.sock -H 'Content-Type: application/json' `+

@@ -18,6 +18,7 @@ func TestHomeServerSetups(t *testing.T) {
 	netlab.Require(t, "root", "current-docker", "nft", "dig")
 	lab := newLab(t)
 	h := withNetwork(t, newHosts(t, lab, netlab.HostOptions{Docker: true}, "host1"))[0]
+	customize(t, h)
 	tv := newHosts(t, lab, netlab.HostOptions{}, "tv")[0]
 	docker(t, h, "network", "create", "proxy")
 	t.Run("private service", func(t *testing.T) { prefersOwnProject(t, h) })

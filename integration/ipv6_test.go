@@ -111,6 +111,7 @@ func TestIPv6(t *testing.T) {
 	old := newHost("old", "2001:db8:48::3/64", netlab.HostOptions{})
 	allowIPv6Forwarding(t, hs...)
 	withNetwork(t, hs)
+	customize(t, hs[0])
 	if err := old.WriteFile("/run/token", []byte(do(t, hs[0], "token")), 0o600); err != nil {
 		t.Fatal(err)
 	}

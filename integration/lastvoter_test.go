@@ -24,6 +24,7 @@ func TestResetOfLastVoter(t *testing.T) {
 func TestResetBesideDeadVoter(t *testing.T) {
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2", "host3")
 	launchMesh(t, hs)
+	customize(t, hs[0])
 	waitPeers(t, hs...)
 	for _, h := range hs[:2] {
 		says(t, h, time.Minute, []string{"report", "-f", "{{len .IPAM.Electors}} voters"}, "3 voters")

@@ -150,6 +150,7 @@ func TestPort53BeforeDnsmasq(t *testing.T) {
 	refused(t, h, []string{"set", "--dns-listen-address", gatewayAddr + ",127.0.0.53"}, "returned to the old")
 	getsAnswer(t, h, "", gatewayAddr, weftAnswer)
 	sh(t, h, "test ! -e "+conflictFile)
+	customize(t, h)
 
 	do(t, h, "set", "--port-53", "leave", "--dns-listen-address", gatewayAddr)
 	bindsPort53(t, h, true)
@@ -220,6 +221,7 @@ func testPort53Published(t *testing.T, h *netlab.Host, network string) {
 		getsAnswer(t, h, internal, docker0, weftAnswer)
 	}
 	bothAnswer()
+	customize(t, h)
 
 	// weft answers on Docker's bridge while the other server is stopped.
 	stop()
@@ -265,6 +267,7 @@ func TestPort53WithoutRedirect(t *testing.T) {
 		t.Errorf("doctor should report one problem:\n%s", text)
 	}
 	bindsPort53(t, h, false)
+	customize(t, h)
 	const problem = "port 253 is in use"
 	take := hintFor(t, h, "weft doctor", problem, "weft set --port-53")
 	followHint(t, h, "weft doctor", problem, "weft set --dns-listen-address")

@@ -16,6 +16,7 @@ import (
 func TestContainersDownAfterRestore(t *testing.T) {
 	netlab.Require(t, "root", "docker", "busybox")
 	h := withNetwork(t, newHosts(t, newLab(t), netlab.HostOptions{Docker: true}, "host1"))[0]
+	customize(t, h)
 	do(t, h, "stop")
 	sh(t, h, "tar -C /var/lib -czf /run/backup weft")
 	do(t, h, "launch", "--resume")

@@ -133,6 +133,7 @@ func TestRoutes(t *testing.T) {
 	}
 	sh(t, l.office2, "nft 'add table ip filter; add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }'")
 	launchMesh(t, hs[:3], "--accept-routes", "--dns-forward", "office.lan="+lanMachine)
+	customize(t, l.cloud, l.office1)
 	serveLANNames(t, l.lan)
 	sh(t, l.old, fmt.Sprintf("%s launch --no-port-mapping --token %s %v", old, do(t, l.cloud, "token"), l.cloud.Addr()))
 	waitPeers(t, hs...)
@@ -391,6 +392,9 @@ func TestRoutesWithDocker(t *testing.T) {
 		t.Errorf("the host's own traffic is seen as %q, %v", got, err)
 	}
 
+	customize(t, hs...)
+	waitPeers(t, hs...)
+	sees(cloud, fromApp, "192.168.1.1")
 	filtersRouteInDockerUser(t, cloud, office, fromApp)
 
 	// A container has the route from its first packet, even on a new network.
@@ -465,6 +469,8 @@ func TestRoutesOnNodes(t *testing.T) {
 	})
 
 	// A subnet that is used later can invalidate a route.
+	customize(t, office)
+	waitPeers(t, hs...)
 	w, err := cloud.Workload("overlapping")
 	if err != nil {
 		t.Fatal(err)

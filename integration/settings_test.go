@@ -60,6 +60,8 @@ func TestSet(t *testing.T) {
 	netlab.Require(t, "root", "busybox", "dig", "curl")
 	hs := newHosts(t, newLab(t), netlab.HostOptions{}, "host1", "host2")
 	launchMesh(t, hs, "--no-port-mapping")
+	customize(t, hs[1])
+	waitPeers(t, hs...)
 	h := hs[0]
 	a, b := attachWorkload(t, h, "a"), attachWorkload(t, hs[1], "b")
 	a.eventuallyPings(t, b.addr, 3)
