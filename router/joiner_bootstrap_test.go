@@ -56,7 +56,7 @@ func TestAwaitedPeersAreReported(t *testing.T) {
 		want     []string
 	}{
 		{mesh.Prospect{}, true, nil},
-		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2}, true, []string{"host1:6783", "not been reached", "`weft stop`", "password and no peers"}},
+		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2}, true, []string{"host1:6783", "not been reached", "`weft stop`", "password and flags but no peers"}},
 		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 2}, false, []string{"host1:6783", "`weft reset`", "`weft launch`"}},
 		{mesh.Prospect{First: "host1:6783", Hosts: 3, There: 1, Self: true, Met: true}, true, []string{"this host", "once 2 of the 3 listed hosts accept its connections", "firewall or NAT", "weft stop"}},
 		{mesh.Prospect{First: "host1:6783", Hosts: 2, There: 2, Self: true, Met: true, Astray: []string{"host2:6783"}}, true, []string{"once 2 of the 2", "do not: host2:6783", "same order"}},
