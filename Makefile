@@ -162,7 +162,7 @@ freshness: deps-test build ## measure DNS propagation over 1,000 container start
 bench-cni: deps-test-system build ## compare CNI ADD with the reference bridge plugin, beside 10 and 250 pods (root, a minute)
 	WEFT_TIMING=1 WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -run '^TestCNIBench$$' ./integration
 
-bench-docker: deps-test build ## compare docker run, the first cross-host response and Compose with Docker's bridges and Swarm's overlays (root, 15 minutes)
+bench-docker: deps-test build ## compare docker run, the first cross-host response and Compose with Docker's bridges and Swarm's overlays (root, ten minutes)
 	WEFT_BENCH=1 WEFT_BINARY=$(CURDIR)/bin/weft $(GO) test -count 1 -v -timeout 1h -parallel 1 -run '^(TestRunBench|TestReleaseRunBench|TestStartCPUBench)$$' ./integration | grep -vE '^ *(=== |--- PASS)'
 
 bench-access: deps-test build ## compare connect time and throughput under one allowed pair and 10,000 (root, a minute)
