@@ -178,6 +178,9 @@ func TestMutualEviction(t *testing.T) {
 					w.within(2*time.Minute, "a report at "+x.name, func() bool { return strings.Contains(x.notices(), "mutual eviction") })
 				}
 				w.staysOut(lost, a, b)
+				if !strings.Contains(a.notices(), "run `weft doctor` here next") {
+					t.Errorf("the host that may lose its addresses is not sent to doctor: %s", a.notices())
+				}
 				for _, x := range bs[:2] {
 					if strings.Contains(x.notices(), "("+x.name+") was evicted") {
 						t.Errorf("an honest host is told to reset: %s", x.notices())
