@@ -123,7 +123,8 @@ func (r *reporter) describePeers(peers []report.Peer, st *mesh.State) {
 			p.Version = r.o.Version // the record may truncate it
 			_, unassigned := r.containers.Networks().Subnets()
 			for _, name := range slices.Sorted(slices.Values(unassigned)) {
-				if name != "" { // Docker has not told it yet
+				// A network has no name until Docker has reported one.
+				if name != "" {
 					p.Networks = append(p.Networks, report.Network{Name: name})
 				}
 			}
