@@ -1,12 +1,13 @@
 // Command testlog turns the output of one or more runs of `go test -json` into a short log: a
 // line per package, the output of failed tests, and at the end the slowest, skipped and failed tests.
-// It exits with status 1 if anything failed.
+// With -brief, it only counts the skipped tests of each package. It exits with status 1 if anything failed.
 package main
 
 import (
 	"bufio"
 	"cmp"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"io"
 	"maps"
@@ -37,13 +38,16 @@ type summary struct {
 }
 
 func main() {
-	if !summarize(os.Stdin, os.Stdout) {
+	brief := flag.Bool("brief", false, "count the skipped tests of each package, instead of listing them")
+	flag.Parse()
+
+	if !summarize(os.Stdin, os.Stdout, *brief) {
 		os.Exit(1)
 	}
 }
 
 // summarize reports whether all tests passed or were skipped.
-func summarize(in io.Reader, out io.Writer) bool {
+func summarize(in io.Reader, out io.Writer, brief bool) bool {
 	s := summary{out: out, output: map[string][]string{}, passed: map[string]event{}, skipped: map[string]string{}}
 	for r := bufio.NewReader(in); ; {
 		line, err := r.ReadString('\n')
@@ -57,7 +61,20 @@ func summarize(in io.Reader, out io.Writer) bool {
 			break
 		}
 	}
-	s.finish()
+
+	s.printPassed()
+
+	// A test that one run skips and another runs, such as a simulation under -race, was not skipped.
+	maps.DeleteFunc(s.skipped, func(name, _ string) bool { _, ran := s.passed[name]; return ran })
+	if brief {
+		s.countSkipped()
+	} else {
+		s.listSkipped()
+	}
+
+	if len(s.failed) > 0 {
+		fmt.Fprintf(out, "\n======== failures ========\n%s", strings.Join(s.failed, ""))
+	}
 	return len(s.failed) == 0
 }
 
@@ -124,7 +141,7 @@ func skipReason(lines []string) string {
 	return "no reason given"
 }
 
-func (s *summary) finish() {
+func (s *summary) printPassed() {
 	tests := slices.DeleteFunc(slices.Collect(maps.Values(s.passed)),
 		func(e event) bool { return strings.Contains(e.Test, "/") })
 	slices.SortFunc(tests, func(a, b event) int { return cmp.Compare(b.Elapsed, a.Elapsed) })
@@ -132,13 +149,32 @@ func (s *summary) finish() {
 	for _, e := range tests[:min(len(tests), slowestShown)] {
 		fmt.Fprintf(s.out, "  %4.0fs %s\n", e.Elapsed, e.name())
 	}
-	// A test that one run skips and another runs, such as a simulation under -race, was not skipped.
-	maps.DeleteFunc(s.skipped, func(name, _ string) bool { _, ran := s.passed[name]; return ran })
+}
+
+func (s *summary) listSkipped() {
 	fmt.Fprintf(s.out, "\n%d skipped\n", len(s.skipped))
 	for _, name := range slices.Sorted(maps.Keys(s.skipped)) {
 		fmt.Fprintf(s.out, "  %s: %s\n", name, s.skipped[name])
 	}
-	if len(s.failed) > 0 {
-		fmt.Fprintf(s.out, "\n======== failures ========\n%s", strings.Join(s.failed, ""))
+}
+
+func (s *summary) countSkipped() {
+	skipped := countByPackage(s.skipped)
+	passed := countByPackage(s.passed)
+
+	fmt.Fprintln(s.out)
+	for _, pkg := range slices.Sorted(maps.Keys(skipped)) {
+		fmt.Fprintf(s.out, "%s: %d skipped, %d passed\n", pkg, skipped[pkg], passed[pkg])
 	}
+}
+
+// countByPackage counts tests, whose keys come from event.name. It omits subtests.
+func countByPackage[T any](tests map[string]T) map[string]int {
+	counts := map[string]int{}
+	for name := range tests {
+		if pkg, test, _ := strings.Cut(name, " "); !strings.Contains(test, "/") {
+			counts[pkg]++
+		}
+	}
+	return counts
 }

@@ -8,7 +8,7 @@ import (
 func TestSummarize(t *testing.T) {
 	for name, c := range map[string]struct {
 		in          string
-		ok          bool
+		brief, ok   bool
 		want, never []string
 	}{
 		"skips": {
@@ -21,6 +21,17 @@ func TestSummarize(t *testing.T) {
 			ok:    true,
 			want:  []string{"ok   p", "1 tests passed", "1 skipped\n  p TestA: this test needs root\n"},
 			never: []string{"chatter", "TestB:"},
+		},
+		"skips in brief": {
+			in: `{"Action":"skip","Package":"weft/p","Test":"TestA"}
+{"Action":"skip","Package":"weft/p","Test":"TestB"}
+{"Action":"pass","Package":"weft/p","Test":"TestC/sub"}
+{"Action":"pass","Package":"weft/p","Test":"TestC"}
+{"Action":"pass","Package":"weft/q","Test":"TestD"}`,
+			brief: true,
+			ok:    true,
+			want:  []string{"weft/p: 2 skipped, 1 passed\n"},
+			never: []string{"TestA", "weft/q:"},
 		},
 		"a failure": {
 			in: `{"Action":"output","Package":"p","Test":"TestA","Output":"a_test.go:3: wrong\n"}
@@ -41,7 +52,7 @@ func TestSummarize(t *testing.T) {
 		},
 	} {
 		var out strings.Builder
-		if ok := summarize(strings.NewReader(c.in), &out); ok != c.ok {
+		if ok := summarize(strings.NewReader(c.in), &out, c.brief); ok != c.ok {
 			t.Errorf("%s: ok is %v", name, ok)
 		}
 		for _, text := range c.want {
