@@ -36,7 +36,8 @@ func (d *delegate) NodeMeta(int) []byte {
 	return d.writer.raw
 }
 
-// NotifyMsg counts and discards memberlist's user messages. This package sends its own datagrams (broadcast.go).
+// NotifyMsg counts and discards memberlist's user messages, which gossipcheck.go should have refused. This package
+// sends its own datagrams (broadcast.go).
 func (d *delegate) NotifyMsg([]byte) { d.count.add("gossip_foreign") }
 
 // GetBroadcasts gives memberlist nothing to send.

@@ -84,7 +84,7 @@ func (r *rogue) seal(msg, aad []byte) []byte {
 
 // dead returns memberlist's message 5 in msgpack, which declares a node dead.
 func dead(node, from string, incarnation uint32) []byte {
-	str := func(b []byte, s string) []byte { return append(append(b, 0xd9, byte(len(s))), s...) }
+	str := func(b []byte, s string) []byte { return append(append(b, 0xda, 0, byte(len(s))), s...) }
 	b := str([]byte{5, 0x83}, "Incarnation")
 	b = binary.BigEndian.AppendUint32(append(b, 0xce), incarnation)
 	return str(str(str(str(b, "Node"), node), "From"), from)
