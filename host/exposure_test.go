@@ -247,3 +247,18 @@ func TestExposedHostSendsICMPErrors(t *testing.T) {
 	nested.wantHostUnreachable("10.32.8.78:80")
 	remote.wantHostUnreachable("10.32.0.78:80")
 }
+
+// A new namespace inherits the machine's arp_ignore, and then ignores ARP requests from a masqueraded address.
+func TestMasqueradingOnHardenedHost(t *testing.T) {
+	h := newTestHost(t)
+	lan := h.lan()
+	h.set()
+	h.container("a", "10.32.0.1/12").echo(9)
+	n := h.expose(true, "10.32.0.9/12")
+	err := n.sandbox.Run(func() error { return os.WriteFile("/proc/sys/net/ipv4/conf/all/arp_ignore", []byte("2"), 0) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.sh("iptables -t nat -A POSTROUTING -s 192.0.2.2 -j MASQUERADE") // as Docker does for its bridges
+	lan.reaches("10.32.0.1:9")
+}

@@ -1,0 +1,40 @@
+package host
+
+import (
+	"time"
+
+	"weft/host/internal/nft"
+)
+
+// answerARP makes the bridge answer the containers' ARP requests. The kernel uses the greater of this value and the one
+// for "all", which hardening profiles set to 2. That would ignore every container, because none is in the subnet of
+// Gateway. With 3, the kernel also answers for the host's other addresses, which dropOtherARP prevents.
+const answerARP = "ipv4/conf/LINK/arp_ignore 3"
+
+// restoreARPEvery is short enough to lose no packet: a container sends three ARP requests, a second apart.
+const restoreARPEvery = time.Second
+
+// restoreARP sets answerARP again if another program has overwritten it, which causes no netlink event. udev does that
+// to a new bridge, just after Set, if sysctl.d has a pattern such as net.ipv4.conf.*.arp_ignore.
+func (h *Host) restoreARP() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	// The rule of dropOtherARP may be missing unless the kernel is known to match the last Set.
+	if h.cache.config == nil {
+		return
+	}
+
+	if err := h.sysctls.set(Bridge, answerARP); err != nil {
+		h.cache.config = nil // the next Set retries, and reports the error
+	}
+}
+
+// dropOtherARP returns the rule that keeps the host from answering ARP for any address but those of the bridge.
+func (c *Config) dropOtherARP() nft.Rule {
+	matches := []nft.Match{nft.IifPrefix(vethPrefix), nft.ARPRequest(), nft.ARPTargetIsNot(Gateway)}
+	for _, a := range c.Node.addrs() {
+		matches = append(matches, nft.ARPTargetIsNot(a.prefix.Addr()))
+	}
+	return nft.NewRule("ARP for another address", append(matches, nft.Drop)...)
+}
