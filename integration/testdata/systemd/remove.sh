@@ -9,6 +9,11 @@ docker exec web true
 docker rm -f web
 identity=$(sha256sum /var/lib/weft/identity)
 
+# needrestart, whose configuration is Perl, skips this unit and no other.
+[ "$(perl -e 'do "/etc/needrestart/conf.d/weft.conf";
+	while (($unit, $restart) = each %{$nrconf{override_rc}}) { print grep(/$unit/, @ARGV), "=$restart" }
+	' weft.service ssh.service)" = weft.service=0 ]
+
 # A removal takes the tunnels down and says what remains. A new installation resumes from there.
 says 'still a member.*/var/lib/weft' dpkg --remove weft
 not ip link show weftwg
@@ -79,5 +84,6 @@ not ip link show weftwg
 # Otherwise a purge deletes the keys, but not the user's settings.
 says "deleting this host's keys" dpkg --purge weft
 [ ! -e /var/lib/weft ]
+[ ! -e /etc/needrestart/conf.d/weft.conf ]
 [ ! -L /etc/systemd/system/multi-user.target.wants/weft.service ]
 [ -e /etc/default/weft ]
