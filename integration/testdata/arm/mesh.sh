@@ -58,6 +58,14 @@ on host1 'weft denied' | grep 80/tcp
 on host1 'weft set --dns-ttl 2'
 soon downloads web db
 if downloads stranger db; then exit 1; fi
+
+# A lifetime of "forever" does not fit a 32-bit int. The kernel marks an address that expires as dynamic.
+on host0 'weft expose'
+for link in weft wefthost; do
+	on host0 "ip -4 -o address show dev $link" | grep 'deprecated.*valid_lft forever'
+done
+if on host0 'ip -o address' | grep dynamic; then exit 1; fi
+
 for host in host1 host0; do
 	on $host 'weft status' | grep 'FastPath: *active'
 	on $host 'weft reset --force'
