@@ -13,7 +13,7 @@ import (
 // TestQuickStartInVM runs the quick start with host2 on Debian's own kernel, with udev and AppArmor.
 func TestQuickStartInVM(t *testing.T) {
 	testenv.Long(t)
-	hs := hostAndVM(t)
+	hs := hostAndVM(t, debianlab.Debian13Full)
 	on(t, hs[1], "systemctl is-active systemd-udevd; docker info | grep apparmor")
 	quickStart(t, hs)
 	if r := on(t, hs[1], "weft report"); !regexp.MustCompile(`"Datapath": *"kernel"`).MatchString(r) {
@@ -21,14 +21,62 @@ func TestQuickStartInVM(t *testing.T) {
 	}
 }
 
+// hardeningProfile is a file for sysctl.d. udev applies its patterns to each new interface.
+const hardeningProfile = `net.ipv4.conf.*.arp_ignore = 2
+net.ipv4.conf.*.arp_filter = 1
+net.ipv4.conf.*.drop_gratuitous_arp = 1
+net.ipv4.conf.*.rp_filter = 1
+net.ipv4.conf.*.shared_media = 0
+net.ipv4.conf.*.accept_redirects = 0
+net.ipv4.conf.*.send_redirects = 0
+net.ipv6.conf.*.accept_redirects = 0
+net.ipv4.icmp_echo_ignore_all = 1
+net.ipv4.tcp_timestamps = 0
+`
+
+// TestQuickStartHardened runs the quick start under a hardening profile, with host2 on Debian 12's kernel and udev.
+func TestQuickStartHardened(t *testing.T) {
+	testenv.Long(t)
+	hs := hostAndVM(t, debianlab.Debian12VM)
+	for _, h := range hs {
+		on(t, h, "echo '"+hardeningProfile+"' >/etc/sysctl.d/90-hardening.conf; /lib/systemd/systemd-sysctl --prefix /net")
+	}
+	quickStart(t, hs)
+
+	vm := hs[1]
+	on(t, vm, "docker run -d --name client --restart always --network weft nginx; weft expose --dns --masquerade")
+	reboot(t, vm)
+	on(t, vm, "for link in all docker0; do grep -x 2 /proc/sys/net/ipv4/conf/$link/arp_ignore; done")
+	passes(t, vm, "docker exec client wget -qO- http://web")
+
+	// At boot, udev may reach the bridge before or after weft. This event repeats the worse order.
+	on(t, vm, `client="nsenter --net --target $(docker inspect -f '{{.State.Pid}}' client)"
+		web=$(weft dns-lookup web)
+		udevadm trigger --action add --settle /sys/class/net/weft
+		$client ip neigh flush all
+		$client curl -sS $web`)
+
+	// The namespace of the exposure has inherited the profile.
+	on(t, vm, `ip neigh flush dev wefthost
+		docker run --rm busybox wget -qO- "http://$(weft dns-lookup web)"
+		curl -sS web.weft.internal`)
+
+	// Debian 12's tools can load the rules that they have saved.
+	on(t, vm, `set -o pipefail
+		for family in inet bridge; do nft list table $family weft | unshare --net nft -f -; done
+		iptables-save | unshare --net iptables-restore`)
+	for _, h := range hs {
+		passes(t, h, "weft doctor")
+	}
+}
+
 // hostAndVM boots host1 in namespaces, and host2 in a virtual machine.
-func hostAndVM(t *testing.T) []*debianlab.Host {
+func hostAndVM(t *testing.T, root string) []*debianlab.Host {
 	t.Helper()
 	if runtime.GOARCH != "amd64" {
 		t.Skip("the virtual machine requires x86-64")
 	}
 	netlab.Require(t, "qemu-system-x86_64", "mke2fs", "ssh")
-	const root = debianlab.Debian13Full
 	lan := newDebianLAN(t, root)
 	return []*debianlab.Host{
 		bootDebian(t, lan, "host1", debianlab.Options{Root: root}),

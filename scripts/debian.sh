@@ -7,6 +7,7 @@ server="systemd systemd-sysv systemd-resolved dbus procps iproute2 iputils-ping 
 	docker.io docker-compose openssh-server curl busybox-static wireguard-tools python3 python3-apt"
 declare -A roots=( # the suite, then the packages
 	[bookworm]="bookworm $server rpm"
+	[bookworm-vm]="bookworm $server udev kmod apparmor linux-image-cloud-amd64"
 	[trixie]="trixie $server docker-cli podman netavark"
 	[trixie-podman]="trixie $server docker-cli podman netavark aardvark-dns catatonit podman-compose"
 	[trixie-full]="trixie $server docker-cli ufw firewalld network-manager nginx

@@ -26,6 +26,8 @@ import (
 const (
 	// Debian12 also has rpm. Its Compose is the program docker-compose.
 	Debian12 = roots + "bookworm"
+	// Debian12VM has a kernel, udev and AppArmor for a virtual machine.
+	Debian12VM = roots + "bookworm-vm"
 	// Debian13 also has Podman.
 	Debian13 = roots + "trixie"
 	// Debian13Podman also has podman-compose, and what Podman needs for pods and for bridges with DNS.
