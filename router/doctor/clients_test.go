@@ -33,3 +33,14 @@ func TestClients(t *testing.T) {
 		t.Errorf("findings without clients = %+v, want none", got)
 	}
 }
+
+// The notice remains after the client's file has been edited, so it must not fail doctor.
+func TestMovedGatewayIsOnlyANote(t *testing.T) {
+	f := healthy()
+	f.Report.Router.AddMessages(report.NoticeClientEndpointLost, "edit the file", "the endpoint is gone")
+	results := Examine(f)
+	text := strings.Join(strings.Fields(Render(results)), " ")
+	if Problems(results) != 0 || !strings.Contains(text, "-- mesh the endpoint is gone try: edit the file") {
+		t.Errorf("want a note with its hint, and no problem:\n%s", Render(results))
+	}
+}

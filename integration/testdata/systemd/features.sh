@@ -7,7 +7,7 @@ fetch() { docker exec "$1" timeout 5 wget -qO- "http://$2"; }
 docker run -d --name app --network weft nginx
 soon says Welcome fetch app web
 says 'ok +names +it resolves' weft doctor app
-weft doctor app web:80
+says 'a probe from .* is answered' weft doctor --json app web:80
 weft ping -c 1 host2
 says 'FastPath: (active$|.*off by default)' weft status
 weft dns-add 192.168.77.12 -h checked.weft.local --check tcp:22

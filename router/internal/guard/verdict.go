@@ -74,6 +74,8 @@ type sourceDetails struct {
 	BridgeHint string `json:",omitempty"`
 	// Docker is its name, if it is a Docker container. Release 0.10.0 omits it.
 	Docker string `json:",omitempty"`
+	// CanProbe means that doctor on this host can send a probe from it. Release 0.12.0 omits it.
+	CanProbe bool `json:",omitempty"`
 }
 
 // policyEffect is how the network policies of a pod judge a connection. It is zero if none isolates the pod.
@@ -113,7 +115,7 @@ func (p *plan) judge(q query) verdict {
 	v := verdict{Allowed: make([]string, len(q.Sources)), Sources: make([]sourceDetails, len(q.Sources))}
 	for i, source := range q.Sources {
 		if s := p.targets[source]; s != nil {
-			v.Sources[i] = sourceDetails{Subnet: s.subnet, IPv6: s.dualStack, Client: s.client}
+			v.Sources[i] = sourceDetails{Subnet: s.subnet, IPv6: s.dualStack, Client: s.client, CanProbe: s.netNS != ""}
 		}
 	}
 	t := p.targets[q.Target]
