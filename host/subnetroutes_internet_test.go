@@ -173,6 +173,27 @@ func TestExitLeavesHostAlone(t *testing.T) {
 	}
 }
 
+func TestExitNodeOpensOnlyItsUplink(t *testing.T) {
+	t.Parallel()
+	h := newTestHost(t)
+	h.tunnel()
+	h.lan()
+	h.sh(`sysctl -qw net.ipv4.ip_forward=0
+		ip link add eth1 up type veth peer name end; ip link set end up; ip addr add 192.168.1.1/24 dev eth1`)
+	h.c.Routes.Exported = exitFor("10.32.8.0/24")
+	h.set()
+	if got := h.sh("cd /proc/sys/net/ipv4/conf; cat lan0/forwarding eth1/forwarding"); got != openedByWeft+"\n0\n" {
+		t.Errorf("forwarding on the uplink and on the LAN is %q", got)
+	}
+
+	h.sh("ip route del default")
+	h.in(func() {
+		if h.h.CanExport(Internet) {
+			t.Error("a host without a default route offers the exit")
+		}
+	})
+}
+
 // publish forwards UDP port 90 of the host to port 9 of a container, on a bridge like docker_gwbridge.
 func (h *testHost) publish(s *space) {
 	h.sh(`ip link add docker0 up type bridge; ip addr add 172.18.0.1/24 dev docker0
