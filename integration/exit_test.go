@@ -1,0 +1,113 @@
+package integration
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"weft/internal/dev/testenv"
+	"weft/internal/netlab"
+)
+
+const exitTarget = "198.51.100.10"
+
+// newExitTarget creates a machine with the address exitTarget, at which the hosts' default routes end.
+func newExitTarget(t *testing.T, lab *netlab.Lab, hs ...*netlab.Host) *netlab.Host {
+	t.Helper()
+	server := newHosts(t, lab, netlab.HostOptions{}, "server")[0]
+	sh(t, server, "sysctl -qw net.ipv4.ip_forward=0; ip addr add "+exitTarget+"/32 dev lo")
+	serveSource(t, server)
+	for _, h := range hs {
+		sh(t, h, fmt.Sprint("ip route add default via ", server.Addr()))
+	}
+	return server
+}
+
+func TestExitNode(t *testing.T) {
+	netlab.Require(t, "root", "docker", "busybox", "nft", "wg")
+	lab := newLab(t)
+	rented := newHosts(t, lab, netlab.HostOptions{}, "rented")[0]
+	home := newHosts(t, lab, netlab.HostOptions{Docker: true}, "home")[0]
+	newExitTarget(t, lab, rented, home)
+	if err := home.ImportImage("busybox"); err != nil {
+		t.Fatal(err)
+	}
+	do(t, rented, "launch", "--no-port-mapping")
+	do(t, home, "launch", "--no-port-mapping", "--accept-routes=0.0.0.0/0", do(t, rented, "token"))
+	waitPeers(t, rented, home)
+	const run, connect = "docker run --stop-timeout 0 --network mail ", " nc -w 20 " + exitTarget + " 80 </dev/null"
+	sh(t, home, "docker network create -d weft --ipam-driver weft --internal mail; "+
+		run+"-d --name smtp busybox sleep 3600")
+
+	// The gateway alone changes nothing at home.
+	const state = "nft -st list table inet weft; ip rule; ip -4 route show table 88; docker exec smtp ip route"
+	before := sh(t, home, state)
+	do(t, rented, "expose", "--route", "0.0.0.0/0", "--network", "mail")
+	consent := hintFor(t, home, "weft doctor smtp "+exitTarget+":80", "does not list mail", "weft set")
+	if after := sh(t, home, state); after != before {
+		t.Errorf("without its consent, home has:\n%s\nwant:\n%s", after, before)
+	}
+
+	runHint(t, home, consent)
+	showsRoute(t, home, "0.0.0.0/0 accepted via rented")
+	if got := said(t, home, run+"--rm busybox"+connect); got != rented.Addr().String() {
+		t.Errorf("a new container is seen as %q", got)
+	}
+	seenAs(t, home, exitTarget, home.Addr().String())
+
+	hintFor(t, home, "weft doctor", "container smtp has an exit node, but cannot resolve", "--dns")
+	sh(t, home, "docker network connect bridge smtp")
+	hintFor(t, home, "weft doctor", "container smtp has another default route", "only to internal")
+	sh(t, home, "docker rm -f smtp; "+run+"-d --name smtp --dns "+exitTarget+" busybox sleep 3600")
+	stopsReporting(t, home, "weft status", "container smtp has")
+
+	do(t, rented, "hide", "--route", "0.0.0.0/0")
+	eventually(t, 30*time.Second, "the container has no route", func() error {
+		if out := sh(t, home, "docker exec smtp ip route"); strings.Contains(out, "default") {
+			return errText(out)
+		}
+		return nil
+	})
+	leavesBroken(home, "mesh", "no exit node serves that network")
+}
+
+func TestHintsForExitNodes(t *testing.T) {
+	testenv.Long(t)
+	netlab.Require(t, "root", "docker", "busybox")
+	lab := newLab(t)
+	rented := newHosts(t, lab, netlab.HostOptions{Docker: true}, "rented")[0]
+	home := newHosts(t, lab, netlab.HostOptions{}, "home")[0]
+	newExitTarget(t, lab, rented, home)
+	do(t, rented, "launch", "--no-port-mapping")
+	do(t, home, "launch", "--no-port-mapping", do(t, rented, "token"))
+	customize(t, rented, home)
+	waitPeers(t, rented, home)
+	app, apart := attachWorkload(t, home, "app"), attachApart(t, home, "apart")
+
+	const both, itself = "weft expose --route 0.0.0.0/0 --network weft && weft set --accept-exit=weft", "exit node itself"
+	followHints(t, home,
+		hintCase{name: "remain an exit node", setup: both, check: "weft status", problem: itself, start: "weft set"},
+		hintCase{name: "use another exit node", setup: both, check: "weft status", problem: itself, start: "weft hide"},
+	)
+
+	offer := hintFor(t, home, "weft doctor", "no exit node serves", "weft expose")
+	runHint(t, rented, strings.Replace(offer, "NETWORKS", "weft,mail,"+apartSubnet, 1))
+	seenAs(t, app, exitTarget, rented.Addr().String())
+	cannotConnect(t, apart, "a network that home does not list", exitTarget)
+
+	// The consent for a second network keeps that for the first.
+	runHint(t, home, hintFor(t, home, "weft doctor "+apart.addr+" "+exitTarget+":80", "does not list", "weft set"))
+	seenAs(t, apart, exitTarget, rented.Addr().String())
+	seenAs(t, app, exitTarget, rented.Addr().String())
+
+	// On the exit node, an internal container needs a DNS server too, but an ordinary one bypasses nothing.
+	if err := rented.ImportImage("busybox"); err != nil {
+		t.Fatal(err)
+	}
+	sh(t, rented, `docker network create -d weft --ipam-driver weft --internal mail
+		docker run -d --stop-timeout 0 --network weft --name web busybox sleep 3600
+		docker run -d --stop-timeout 0 --network mail --name smtp busybox sleep 3600`)
+	hintFor(t, rented, "weft doctor", "container smtp has an exit node, but cannot resolve", "--dns")
+	stopsReporting(t, rented, "weft status", "container web has")
+}
