@@ -8,14 +8,10 @@ import (
 	"io"
 	"net/http"
 	"strings"
-	"time"
 )
 
 // MaxBody is the maximum size of a request body, in bytes.
 const MaxBody = 1 << 20
-
-// bodyTimeout is how long a caller may take to send a body.
-const bodyTimeout = 10 * time.Second
 
 // Request is an HTTP request as passed to a [Handler].
 type Request struct {
@@ -63,12 +59,7 @@ func readBody(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	if r.Body == nil || r.ContentLength == 0 {
 		return nil, nil
 	}
-	// Server.ReadTimeout would keep running while a handler blocks, and would abort `weft prime`. Setting the
-	// deadline fails only with a test's recorder.
-	rc := http.NewResponseController(w)
-	_ = rc.SetReadDeadline(time.Now().Add(bodyTimeout))
 	b, err := io.ReadAll(http.MaxBytesReader(w, r.Body, MaxBody))
-	_ = rc.SetReadDeadline(time.Time{})
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return nil, &Error{
 			Code: http.StatusRequestEntityTooLarge,
