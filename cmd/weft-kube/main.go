@@ -23,12 +23,20 @@ import (
 	"syscall"
 	"time"
 
+	"weft/internal/httplog"
+	"weft/internal/limit"
 	"weft/internal/platform/kube"
 	"weft/internal/routerclient"
 )
 
 // probeAddr is the address of the manifest's readiness probe.
 const probeAddr = "127.0.0.1:6781"
+
+// Limits on open connections to probeAddr.
+const (
+	maxProbeConns       = 1024
+	maxProbeClientConns = 256 // per client address
+)
 
 // The defaults of `weft launch`.
 const (
@@ -93,10 +101,25 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("serve the readiness probe: %w", err)
 	}
-	server := &http.Server{Handler: probe(&s.agent), ReadHeaderTimeout: 5 * time.Second}
+	server := serveProbe(listener, probe(&s.agent), o.Log)
 	defer server.Close()
-	go func() { _ = server.Serve(listener) }() // if it fails, so does the probe
 	return s.run(ctx, o)
+}
+
+// serveProbe serves the readiness probe in the background. Every local user can connect, so it has the limits of the
+// router's listeners.
+func serveProbe(listener net.Listener, handler http.HandlerFunc, log *slog.Logger) *http.Server {
+	server := &http.Server{
+		Handler:        handler,
+		ReadTimeout:    5 * time.Second,
+		WriteTimeout:   30 * time.Second,
+		IdleTimeout:    time.Minute,
+		MaxHeaderBytes: 64 << 10,
+		ErrorLog:       httplog.New(log),
+	}
+	limited := limit.Listener(listener, limit.NewConns(maxProbeConns, maxProbeClientConns), log)
+	go func() { _ = server.Serve(limited) }() // if it fails, so does the probe
+	return server
 }
 
 // readOptions reads the settings that the agent needs from the environment.
