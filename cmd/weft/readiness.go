@@ -1,0 +1,73 @@
+package main
+
+import (
+	"context"
+	"time"
+)
+
+// launchGrace is how long a launch continues after a signal, once it has reported readiness. A reachable peer refuses a
+// wrong secret or a clone in that time.
+const launchGrace = 3 * time.Second
+
+// finishLaunch reports readiness, waits for the join, and calls started. ctx comes from withShutdown.
+//
+// Readiness precedes the join, because Docker starts after the unit, and the launch waits for Docker. A service manager
+// may restart a ready unit immediately, which must not undo the launch. So the shutdown is postponed in between.
+func finishLaunch(ctx context.Context, d daemon, stop *shutdown, started func() error) error {
+	select {
+	case <-d.Ready():
+	case <-ctx.Done():
+		return nil
+	}
+	d.WaitHostDNS(ctx) // for the units that start after this one
+
+	resume := stop.postpone()
+	defer resume()
+	if err := notifyOnce(); err != nil {
+		return err
+	}
+
+	// A stop must stay quick, even if no target responds or Docker hangs.
+	joining, giveUp := context.WithCancel(ctx)
+	defer giveUp()
+	unwatch := stop.onRequest(func() { time.AfterFunc(launchGrace, giveUp) })
+	defer unwatch()
+	if err := d.WaitJoined(joining); err != nil {
+		return err
+	}
+
+	if ctx.Err() != nil {
+		return nil
+	}
+	return started()
+}
+
+// shutdown forwards a request to stop, such as a signal, to the context of a router and its API.
+type shutdown struct {
+	now       context.CancelFunc                   // cancels that context, even while requests are postponed
+	onRequest func(f func()) (unwatch func() bool) // like [context.AfterFunc]
+	detach    func() bool                          // stops the forwarding; nil if it cannot be postponed
+}
+
+// withShutdown returns a context that is canceled with request. If mayPostpone is set, postpone can delay that.
+func withShutdown(request context.Context, mayPostpone bool) (ctx context.Context, s *shutdown) {
+	s = &shutdown{onRequest: func(f func()) func() bool { return context.AfterFunc(request, f) }}
+
+	// Forwarding is asynchronous, so an earlier request must cancel the context directly.
+	if !mayPostpone || request.Err() != nil {
+		ctx, s.now = context.WithCancel(request)
+		return ctx, s
+	}
+
+	ctx, s.now = context.WithCancel(context.WithoutCancel(request))
+	s.detach = s.onRequest(s.now)
+	return ctx, s
+}
+
+// postpone holds back a later request until resume is called. It works only once.
+func (s *shutdown) postpone() (resume func()) {
+	if s.detach == nil || !s.detach() {
+		return func() {}
+	}
+	return func() { s.onRequest(s.now) }
+}
