@@ -1,6 +1,7 @@
 package router
 
 import (
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -139,4 +140,32 @@ func TestDNSReplyHoldsUntilExposureChanges(t *testing.T) {
 			}
 		}
 	})
+}
+
+// A forwarder is queried about the domains of its --dns-forward rules, because it may answer nothing else.
+func TestForwarderIsQueriedForItsDomain(t *testing.T) {
+	conn, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	go func() {
+		message := make([]byte, 512)
+		for {
+			n, client, err := conn.ReadFrom(message)
+			if err != nil {
+				return
+			}
+			if strings.Contains(string(message[:n]), "corp") {
+				message[2] |= 0x80 // the query becomes a reply
+				conn.WriteTo(message[:n], client)
+			}
+		}
+	}()
+
+	server := conn.LocalAddr().(*net.UDPAddr).AddrPort()
+	r := &reporter{shared: &shared{o: Options{DNSForward: map[string][]netip.AddrPort{"corp.example": {server}}}}}
+	if !r.serverReplies(server) {
+		t.Error("the forwarder counts as unreachable")
+	}
 }
