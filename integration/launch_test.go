@@ -386,6 +386,9 @@ func TestNotRoot(t *testing.T) {
 		t.Errorf("left running: %q", ps)
 	}
 	sh(t, h, "umask 077; "+public+" launch --http-addr 127.0.0.1:7784")
+	for _, verb := range []string{"connect", "forget"} {
+		refusedCommand(t, h, nobody(verb, do(t, h, "token")), "sudo would log the token", h.Addr().String())
+	}
 	for verb, want := range map[string]string{
 		"status":     "(host1)",
 		"hosts":      "host1",

@@ -137,10 +137,11 @@ own mesh and joins that of a peer with the same password.`,
 				return usage(cmd, "%w", err)
 			}
 			if err := a.sameMesh(cmd.Context(), p); err != nil {
-				return err
+				return p.withoutLoggedToken(err)
 			}
 			defer a.afterWhile("weft: waiting for an answer\n")()
-			return a.connect(cmd.Context(), routerclient.TargetsRequest{Targets: p.targets(), Replace: replace})
+			err = a.connect(cmd.Context(), routerclient.TargetsRequest{Targets: p.targets(), Replace: replace})
+			return p.withoutLoggedToken(err)
 		},
 	}
 	cmd.Flags().BoolVar(&replace, "replace", false, "replace all existing targets")
@@ -160,7 +161,7 @@ stays up for as long as the peer is a member of the mesh.`,
 			if err != nil {
 				return usage(cmd, "%w", err)
 			}
-			return a.client().Forget(cmd.Context(), p.targets())
+			return p.withoutLoggedToken(a.client().Forget(cmd.Context(), p.targets()))
 		},
 	}
 	return a.socketFlags(cmd)
