@@ -36,6 +36,7 @@ type clusterOptions struct {
 	misconfigured bool   // the second node lacks portmap, and its kube-proxy has the wrong pod range
 	dualStack     bool   // nodes, Services and pods also have IPv6
 	managed       bool   // the control plane is not on a node
+	uninstalls    bool   // namespaces can be deleted, which needs another controller
 }
 
 // underlayIPv6 returns the IPv6 address of a dual-stack cluster's host.
@@ -85,24 +86,39 @@ func newCluster(t *testing.T, o clusterOptions) *cluster {
 	c.await(t, "get", "--raw", "/readyz")
 	c.startControllers(t)
 	for i, h := range c.nodes {
-		cidr := podRange
+		var proxyFlags []string
 		if i == 1 && c.misconfigured {
-			cidr = "10.42.0.0/16"
+			proxyFlags = []string{"--config", c.configureProxy(t, "10.42.0.0/16")}
 			c.script(t, h, "rm "+otherCNIDir+"/bin/portmap")
 		}
 		c.startKubelet(t, h)
 		c.await(t, "get", "node", h.Name())
-		c.startProxy(t, h, cidr)
+		c.startProxy(t, h, podRange, proxyFlags...)
 	}
 	return c
 }
 
 // startProxy starts kube-proxy with the given pod range.
-func (c *cluster) startProxy(t *testing.T, h *netlab.Host, cidr string) {
+func (c *cluster) startProxy(t *testing.T, h *netlab.Host, cidr string, flags ...string) {
 	t.Helper()
 	// The size of the conntrack table is shared with the machine: 0 leaves it alone.
-	c.start(t, h, "kube-proxy", "--kubeconfig", c.dir+"/kubeconfig", "--proxy-mode", c.proxyMode,
+	flags = append(flags, "--kubeconfig", c.dir+"/kubeconfig", "--proxy-mode", c.proxyMode,
 		"--cluster-cidr", c.withIPv6(cidr, "fd00::/8"), "--conntrack-max-per-core", "0", "--oom-score-adj", "0")
+	c.start(t, h, "kube-proxy", flags...)
+}
+
+// configureProxy writes a file for kube-proxy's --config, which overrides its flags, and returns the path. kube-proxy
+// restarts when the file changes.
+func (c *cluster) configureProxy(t *testing.T, cidr string) string {
+	t.Helper()
+	return c.write(t, "kube-proxy.yaml", fmt.Sprintf(`apiVersion: kubeproxy.config.k8s.io/v1alpha1
+kind: KubeProxyConfiguration
+clientConnection: {kubeconfig: %s/kubeconfig}
+mode: %s
+clusterCIDR: %s
+conntrack: {maxPerCore: 0}
+oomScoreAdj: 0
+`, c.dir, c.proxyMode, c.withIPv6(cidr, "fd00::/8")))
 }
 
 // script runs a shell script on a host, and returns its trimmed output.
@@ -213,6 +229,9 @@ func (c *cluster) startControllers(t *testing.T) {
 	t.Helper()
 	common := []string{"--kubeconfig", c.dir + "/kubeconfig", "--leader-elect=false", "--secure-port", "0"}
 	c.start(t, c.control, "kube-scheduler", common...)
+	if c.uninstalls {
+		common = append(common, "--controllers", "namespace-controller")
+	}
 	c.start(t, c.control, "kube-controller-manager", append(common,
 		"--controllers", "daemonset-controller,endpointslice-controller,node-lifecycle-controller,"+
 			"pod-garbage-collector-controller,root-ca-certificate-publisher-controller,serviceaccount-controller",
