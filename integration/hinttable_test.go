@@ -205,6 +205,7 @@ func TestHintsForWorkloads(t *testing.T) {
 	do(t, h, "stop")
 	runHint(t, h, commandIn(string(podCall(pod).run(t, h, "ADD").raw), "weft launch"))
 	podCall(pod).expect(t, h, "ADD", 0)
+	hintFor(t, h, "weft doctor", "node mode is off", "despite access rules")
 	followHints(t, h, hintCase{name: "CNI without node mode", check: "weft doctor", problem: "node mode is off",
 		start: "weft set", fixed: "weft doctor | grep 'routes its workloads'"})
 }

@@ -60,7 +60,7 @@ func environmentHint(c settings.Change) string {
 	case namespace != "":
 		return "kubectl -n " + namespace + " set env daemonset/weft " + strings.Join(append(set, kubectl...), " ")
 	case inImage():
-		return "recreate the router's container " + edits("-e ")
+		return "recreate the router's container " + edits("-e ") + "; keep its volumes, which hold the host's identity"
 	}
 	return "restart the router " + edits("") + " in the environment of its unit or script"
 }

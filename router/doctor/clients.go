@@ -40,7 +40,7 @@ func clients(f Facts) []Result {
 	}
 	if len(left) > 0 { // the device does not report the handshakes that it rejects
 		text += fmt.Sprintf("; if %s cannot reconnect after a clock was set back, correct the client's clock, "+
-			"or remove the client and add it again", few(left))
+			"or remove the client and add it again, which revokes its configuration file", few(left))
 	}
 	return []Result{good("clients", text)}
 }

@@ -3,6 +3,8 @@ package doctor
 import (
 	"fmt"
 	"net/netip"
+
+	"weft/internal/advice"
 )
 
 // RoutedNetwork is a Docker network whose subnet overlaps a route that weft has given a container. Docker refuses to
@@ -18,7 +20,7 @@ func (c Container) routedNetworks() (out []Result) {
 		cause := fmt.Sprintf("the network %s, because its subnet %v overlaps the route to %v",
 			n.Name, n.Subnet, n.Route)
 		remedy := fmt.Sprintf("advertise narrower prefixes that leave out %v, or recreate %s with a subnet outside %v",
-			n.Subnet, n.Name, n.Route)
+			n.Subnet, n.Name, n.Route) + advice.KeepOptions + advice.ContainerLoss
 		if n.Joined {
 			out = append(out, bad("route", fmt.Sprintf("Docker may fail to start %s on %s", c.Name, cause), remedy))
 		} else {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"weft/api"
+	"weft/internal/advice"
 	"weft/internal/prefixes"
 	"weft/ipam"
 	"weft/peer"
@@ -25,7 +26,8 @@ const retryAllowance = 2 * time.Second
 // fullError means that no reachable host has granted an address in a subnet. The allocation keeps waiting.
 type fullError struct{ subnet netip.Prefix }
 
-const fullHint = "remove a container, since stopped ones keep their addresses too, or use a larger subnet or --ip-range"
+const fullHint = "remove a container, since stopped ones keep their addresses too, " +
+	"or use a larger subnet or --ip-range" + advice.ContainerLoss
 
 func (e fullError) Error() string {
 	return fmt.Sprintf("%v is full: every address is in use, or is held for %v after its release", e.subnet, ipam.Hold)

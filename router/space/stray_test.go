@@ -2,7 +2,9 @@ package space
 
 import (
 	"slices"
+	"strings"
 	"testing"
+	"testing/synctest"
 
 	"weft/internal/dev/oplogtest"
 	"weft/ipam"
@@ -50,4 +52,37 @@ func TestStrayWithoutBeingTakenOver(t *testing.T) {
 	if want := "web-c is unreachable: its address 10.44.0.9 belongs to " + show(b.State, to) + "; try: detach and attach it again"; !slices.Contains(notices, want) {
 		t.Errorf("%q is not in %q", want, notices)
 	}
+}
+
+// An address that an evicted host owns can be taken back, so its workload need not be renumbered.
+func TestStrayOfEvictedOwner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		first, second := newPair(t)
+		if _, _, err := first.tryClaim("db", pfx("10.44.0.9/12")); err != nil {
+			t.Fatal(err)
+		}
+		grant, err := payload.EncodeGrant(ipam.Grant{
+			Prefix:  pfx("10.40.0.0/13"),
+			From:    ipam.Owner(first.o.ID),
+			To:      ipam.Owner(second.o.ID),
+			Version: 2,
+		})
+		first.appendFact(t, grant, err)
+
+		advises := func(want string) {
+			t.Helper()
+			synctest.Wait()
+			first.Refresh()
+			notices := first.Notices(func(container string) string { return container })
+			if !strings.Contains(strings.Join(notices, "\n"), want) {
+				t.Errorf("no notice contains %q: %q", want, notices)
+			}
+		}
+		advises("detach and attach it again")
+
+		if err := first.mesh.ReplaceSecret(t.Context(), second.o.ID); err != nil {
+			t.Fatal(err)
+		}
+		advises("only once all remaining hosts are reachable: weft rmpeer ")
+	})
 }

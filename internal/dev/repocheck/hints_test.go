@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
+	"go/types"
 	"maps"
 	"os"
 	"path/filepath"
@@ -30,8 +31,9 @@ var remedy = regexp.MustCompile(`\b(` +
 // helpText matches the fields and calls whose strings describe commands rather than advise them.
 var helpText = regexp.MustCompile(`^(Use|Short|Long|Example|usage|Debug|Info|Warn|Error|\w+VarP?)$`)
 
-// remediesIn returns the commands that the messages of a source file name.
-func remediesIn(t *testing.T, path string) (found []string) {
+// adviceIn returns the matches of a pattern in the messages of a source file. It skips the concatenations that match
+// except, which may be nil.
+func adviceIn(t *testing.T, path string, pattern, except *regexp.Regexp) (found []string) {
 	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
 	if err != nil {
 		t.Fatal(err)
@@ -49,9 +51,11 @@ func remediesIn(t *testing.T, path string) (found []string) {
 			return !isHelp(n.Key)
 		case *ast.CallExpr:
 			return !isHelp(n.Fun)
+		case *ast.BinaryExpr:
+			return except == nil || !except.MatchString(types.ExprString(n))
 		case *ast.BasicLit:
 			text, _ := strconv.Unquote(n.Value)
-			found = append(found, remedy.FindAllString(text, -1)...)
+			found = append(found, pattern.FindAllString(text, -1)...)
 		}
 		return true
 	})
@@ -76,19 +80,42 @@ func testNames(t *testing.T, ps []pkg) map[string]bool {
 	return names
 }
 
-// Every command that a message advises is listed in testdata/hints.txt, with the test that runs it or the reason
-// why none does.
-func TestHintsAreListed(t *testing.T) {
-	ps, advised := packages(t), map[string]bool{}
+// productFiles returns the paths of the product's source files, by their names in the repository.
+func productFiles(ps []pkg) map[string]string {
+	paths := map[string]string{}
 	for _, p := range ps {
 		dir := strings.TrimPrefix(p.ImportPath, "weft/")
 		if strings.HasPrefix(dir, "internal/dev/") || dir == "internal/netlab" {
 			continue
 		}
 		for _, f := range p.GoFiles {
-			for _, command := range remediesIn(t, filepath.Join(p.Dir, f)) {
-				advised[dir+"/"+f+" | "+command] = true
-			}
+			paths[dir+"/"+f] = filepath.Join(p.Dir, f)
+		}
+	}
+	return paths
+}
+
+// A message that advises removing or recreating a container says what that loses.
+func TestHintsNameTheirLoss(t *testing.T) {
+	removal := regexp.MustCompile(`\b(recreate (it|them)|(recreate|remove) \w+ containers?)\b`)
+	loss := regexp.MustCompile(`advice\.(ContainerLoss|ContainerData|ReplaceNetwork|StopContainers)`)
+	for name, path := range productFiles(packages(t)) {
+		if name == "cmd/weft/help.go" { // it compares commands, and advises none
+			continue
+		}
+		for _, step := range adviceIn(t, path, removal, loss) {
+			t.Errorf("%s says %q: add advice.ContainerLoss, or advise a step that keeps the container", name, step)
+		}
+	}
+}
+
+// Every command that a message advises is listed in testdata/hints.txt, with the test that runs it or the reason
+// why none does.
+func TestHintsAreListed(t *testing.T) {
+	ps, advised := packages(t), map[string]bool{}
+	for name, path := range productFiles(ps) {
+		for _, command := range adviceIn(t, path, remedy, nil) {
+			advised[name+" | "+command] = true
 		}
 	}
 	list, err := os.ReadFile(filepath.Join("testdata", "hints.txt"))

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"weft/docker"
+	"weft/internal/advice"
 	"weft/router/doctor"
 )
 
@@ -27,7 +28,7 @@ func (s *Service) port53Conflict(ctx context.Context, name string) []doctor.Resu
 		return nil
 	}
 	// After a failed start, Docker 29 starts the container without its networks.
-	hint += "; then recreate the container"
+	hint += "; then recreate the container" + advice.ContainerLoss
 	return []doctor.Result{{Check: "ports", Text: name + " needs the host's DNS port, but " + problem, Try: hint}}
 }
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"weft/docker"
+	"weft/internal/advice"
 	"weft/router/report"
 )
 
@@ -93,7 +94,7 @@ func gatewayNotices(b docker.GatewayBridge, defaults map[string]string, users []
 	}
 	if slices.Contains(b.Members, "ingress-sbox") {
 		n.Hint = "Swarm's ingress network keeps weft from replacing that bridge, so recreate the containers with an " +
-			"address in each published port, as in -p 127.0.0.1:8080:80"
+			"address in each published port, as in -p 127.0.0.1:8080:80" + advice.ContainerLoss
 	}
 	return []report.Notice{n}
 }

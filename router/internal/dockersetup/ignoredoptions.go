@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"weft/docker"
+	"weft/internal/advice"
 	"weft/router/internal/abridge"
 	"weft/router/report"
 )
@@ -94,7 +95,10 @@ func optionNotice(n docker.NetworkConfig, serious []string) report.Notice {
 	isGatewayMode := func(name string) bool { return strings.Contains(name, gatewayMode) }
 	if !n.Internal && slices.ContainsFunc(serious, isGatewayMode) {
 		notice.Message += "; published ports are open on the host's addresses, whatever the gateway mode"
-		notice.Hint += ", and remove each -p that must stay closed, or give it an address such as 127.0.0.1"
+		notice.Hint += ", and remove each -p that must stay closed, or give it an address such as 127.0.0.1" +
+			advice.KeepOptions + advice.ContainerLoss
+	} else {
+		notice.Hint += advice.ReplaceNetwork
 	}
 	return notice
 }

@@ -348,7 +348,7 @@ func (t *Tracker) CheckNetwork(n payload.Network) error {
 }
 
 const removeOneTip = "remove one of the two networks from every host, and create it again without --subnet" +
-	advice.KeepOptions
+	advice.ReplaceNetwork
 
 // sharedSubnets describes each subnet that this host uses, and in which a member has a conflicting network.
 func (t *Tracker) sharedSubnets() map[netip.Prefix]Conflict {
@@ -366,7 +366,8 @@ func (t *Tracker) sharedSubnets() map[netip.Prefix]Conflict {
 		out[subnet] = Conflict{
 			Text: fmt.Sprintf("the networks %s share the subnet %v, so this host connects only %s in it",
 				list(names), subnet, used[0].Name),
-			Hint: "remove all but one of them from every host, and create them again without --subnet",
+			Hint: "remove all but one of them from every host, and create them again without --subnet" +
+				advice.ReplaceNetwork,
 		}
 	}
 	return out

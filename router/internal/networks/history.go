@@ -185,8 +185,8 @@ func (h history) stranded(r Registry, held map[netip.Prefix][]string) (out []Con
 			out = append(out, Conflict{
 				Text: "the network " + k.Name + " has moved from " + k.Subnet.String() + " to " + now.String() +
 					", so it is unreachable for " + list(slices.Clone(held[k.Subnet])),
-				Hint: "remove them and add them to the network again, or recreate it with --subnet " +
-					k.Subnet.String() + advice.KeepOptions,
+				Hint: "take them off the network and add them again, after which a client needs its new file, " +
+					"or recreate it with --subnet " + k.Subnet.String() + advice.ReplaceNetwork,
 			})
 		}
 	}

@@ -113,7 +113,7 @@ func (s *state) describeBlocked(label func(peer.ID) string) []Conflict {
 		byText[text] = Conflict{
 			Text: text,
 			Hint: fmt.Sprintf("remove it from every host, and create it again without --subnet, or with one outside %v",
-				c.outer.Subnet) + advice.KeepOptions,
+				c.outer.Subnet) + advice.ReplaceNetwork,
 		}
 	}
 	var out []Conflict
