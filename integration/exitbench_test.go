@@ -44,7 +44,8 @@ func TestExitBench(t *testing.T) {
 		exit, route := rates[strangerAddr], rates[lanMachine]
 		ratio := middleRatio(exit, route)
 		t.Logf("%-8s exit %.0f Mbit/s (%.0f–%.0f), route %.0f Mbit/s (%.0f–%.0f), median ratio %.2f", direction,
-			middle(exit), slices.Min(exit), slices.Max(exit), middle(route), slices.Min(route), slices.Max(route), ratio)
+			middle(exit), slices.Min(exit), slices.Max(exit),
+			middle(route), slices.Min(route), slices.Max(route), ratio)
 		const limit = 0.9
 		if testenv.ChecksTiming() && ratio < limit {
 			t.Errorf("%s: the exit reaches %.2f of the route's rate, want at least %v", direction, ratio, limit)

@@ -28,7 +28,8 @@ func newRentedLab(t *testing.T) *rentedLab {
 	netlab.Require(t, "root", "nft")
 	l := &rentedLab{Lab: newLab(t)}
 
-	l.internet = newHosts(t, l.Lab, netlab.HostOptions{Addr: netip.MustParsePrefix(strangerAddr + "/24")}, "internet")[0]
+	options := netlab.HostOptions{Addr: netip.MustParsePrefix(strangerAddr + "/24")}
+	l.internet = newHosts(t, l.Lab, options, "internet")[0]
 	on(t, l.internet, "sysctl -qw net.ipv4.ip_forward=1 net.ipv4.conf.{all,eth0}.send_redirects=0")
 	serveSource(t, l.internet)
 
@@ -39,7 +40,10 @@ func newRentedLab(t *testing.T) *rentedLab {
 	// The home server counts the packets itself, because the NAT would drop those with a mesh address.
 	on(t, l.home, `nft 'table ip uplink {
 		counter direct {}
-		chain out { type filter hook postrouting priority 200; oifname eth0 ip daddr `+strangerAddr+` counter name direct; }
+		chain out {
+			type filter hook postrouting priority 200
+			oifname eth0 ip daddr `+strangerAddr+` counter name direct
+		}
 	}'`)
 	return l
 }

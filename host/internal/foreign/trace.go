@@ -18,6 +18,7 @@ type packet struct {
 	port         uint16       // destination port
 	untracked    bool         // it bypasses conntrack; otherwise it does that or opens a connection
 	isNew        bool         // it is certain to open a tracked connection
+	keepsDest    bool         // no DNAT applies to it
 }
 
 // anyService is the discard port, for which no firewall has a rule.

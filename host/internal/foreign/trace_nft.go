@@ -236,6 +236,10 @@ func (p packet) load(e expr.Any, t *nftTable) field {
 			return exactly(unix.NFPROTO_IPV4)
 		}
 	case *expr.Ct:
+		if x.Key == expr.CtKeySTATUS && p.keepsDest {
+			const statusDNAT = 1 << 5 // linux/netfilter/nf_conntrack_common.h
+			return field{make([]byte, 4), binary.NativeEndian.AppendUint32(nil, statusDNAT)}
+		}
 		if x.Key == expr.CtKeySTATE && p.untracked {
 			return exactly(binary.NativeEndian.AppendUint32(nil, expr.CtStateBitUNTRACKED)...)
 		}
