@@ -37,7 +37,8 @@ func TestGuideHomeServer(t *testing.T) {
 	address := public.Addr().String()
 	curl := "curl --insecure --resolve notes.example.com:443:" + address
 	inLab := strings.NewReplacer("203.0.113.7", address, "curl", curl)
-	follow(t, hs, transcript(inLab.Replace(section(t, page, ""))))
+	withoutMail := strings.Replace(section(t, page, ""), section(t, page, mailHeading), "", 1)
+	follow(t, hs, transcript(inLab.Replace(withoutMail)))
 
 	const hello = "^Hello from home"
 	visit := curl + " -sS --write-out '%{http_code}' https://notes.example.com"
