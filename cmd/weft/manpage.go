@@ -32,7 +32,7 @@ The directory of the router's API socket (default /run/weft).
 
 // manPageEnd holds the sections that do not come from help texts.
 const manPageEnd = `.SH EXIT STATUS
-0 on success, 1 on failure, 2 for a usage error, 3 if weft cni install leaves an invalid file.
+0 on success, 1 on failure, 2 for a usage error, 3 for an invalid CNI configuration.
 .SH FILES
 .TP
 /etc/default/weft
