@@ -33,7 +33,7 @@ func TestAlerts(t *testing.T) {
 func TestDocumentedAlerts(t *testing.T) {
 	netlab.Require(t, promtool)
 	t.Parallel()
-	text := section(t, "docs/metrics.md", "Alert on a stopped service")
+	text := section(t, deployPage, "Be alerted")
 	var rules []byte
 	for _, block := range regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(text, -1) {
 		rules = append(rules, block[1]...)

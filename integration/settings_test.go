@@ -136,51 +136,17 @@ func TestDatapathChange(t *testing.T) {
 	a.eventuallyPings(t, b.addr, 3)
 }
 
-// runPlaybook runs the playbook of docs/install-advanced.md on the LAN's gateway, and returns Ansible's recap.
-func runPlaybook(t *testing.T, lan *debianlab.LAN, dir string) string {
-	t.Helper()
-	command := quoted(t, section(t, "docs/install-advanced.md", "Ansible"), "`(ansible-playbook .*?)`")
-	out, stderr, err := lan.Gateway.Run("sh", "-c", "cd "+dir+" && HOME=$PWD LC_ALL=C.UTF-8 "+command+" </dev/null 2>&1 | cat")
-	_, recap, _ := strings.Cut(out, "PLAY RECAP")
-	if err != nil || strings.Count(recap, "unreachable=0") != 2 || strings.Count(recap, "failed=0") != 2 {
-		t.Fatalf("%s does not succeed on both hosts: %v\n%s%s", command, err, out, stderr)
-	}
-	return recap
-}
-
 // TestAnsibleAndSet runs the documented playbook twice on whole hosts, and then changes settings under systemd.
 func TestAnsibleAndSet(t *testing.T) {
-	netlab.Require(t, "ansible-playbook", "ssh")
-	lan, dir := newDebianLAN(t, debianlab.Debian12), t.TempDir()
-	inventory := "[weft]\n"
-	var hs []*debianlab.Host
-	for _, name := range []string{"host1", "host2"} {
-		hs = append(hs, bootDebian(t, lan, name, debianlab.Options{Root: debianlab.Debian12}))
-		inventory += fmt.Sprintf("%s ansible_host=%v ansible_user=root\n", name, hs[len(hs)-1].Addr())
-	}
-	deb, err := os.ReadFile(packaged(t, ".deb"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for name, text := range map[string]string{
-		"weft.yaml": quoted(t, section(t, "docs/install-advanced.md", "Ansible"), firstBlock),
-		"weft.deb":  string(deb),
-		"inventory": inventory,
-		"ansible.cfg": "[defaults]\nhost_key_checking = false\nprivate_key_file = " + lan.SSHKey() +
-			"\n[ssh_connection]\npipelining = true\nssh_args = -o UserKnownHostsFile=/dev/null\n",
-	} {
-		if err := os.WriteFile(dir+"/"+name, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if recap := runPlaybook(t, lan, dir); strings.Count(recap, "changed=4") != 2 {
-		t.Errorf("the first run does not report four changes on each host:%s", recap)
-	}
+	hs, play := ansibleHosts(t, debianlab.Debian12)
+	play(documentedPlaybook(t, ""), 4)
+
 	h := hs[0]
 	const supervised = `[ $(cat /run/weft/weft.lock) = $(systemctl show --value -p MainPID weft) ]; cat /run/weft/weft.lock`
 	pid := on(t, h, supervised)
-	if recap := runPlaybook(t, lan, dir); strings.Count(recap, "changed=0") != 2 || on(t, h, supervised) != pid {
-		t.Errorf("the second run changes something, or replaces the router:%s", recap)
+	play(documentedPlaybook(t, ""), 0)
+	if on(t, h, supervised) != pid {
+		t.Error("the second run replaces the router")
 	}
 
 	on(t, h, "printf 'WEFT_DNS_TTL=5\\nWEFT_NICKNAME=from-file\\n' >/etc/default/weft; systemctl restart weft")
