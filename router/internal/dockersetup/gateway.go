@@ -14,6 +14,16 @@ import (
 	"weft/router/report"
 )
 
+// Containers keep docker_gwbridge for egress and published ports, because these alternatives fail:
+//
+//   - With weft as the gateway of containers without published ports, egress would bypass rules that name Docker's
+//     range or interfaces, and host services that admit only that range would break. Docker ranks gateways by network
+//     name, so weft would take a macvlan's default route. Containers with published ports would gain nothing.
+//   - If weft published ports itself, `docker ps`, `docker port` and -P would break, and two containers could get one
+//     port, because Docker cannot read a remote driver's port map.
+//   - A default route with the mesh address as its source needs NAT in every container, and most programs go by the
+//     route's interface.
+
 const (
 	// gatewayTimeout bounds the work for one container's start. Docker allows a driver call 30 s.
 	gatewayTimeout = 15 * time.Second
