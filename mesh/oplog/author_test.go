@@ -8,7 +8,9 @@ import (
 
 // An epoch header brings its own key, so any member could otherwise begin an epoch in another host's name.
 func TestEntryNeedsItsAuthorsKey(t *testing.T) {
-	s, forger, victim := wireSecret(t), newIdentity(t), newIdentity(t).ID()
+	s := wireSecret(t)
+	forger := newIdentity(t)
+	victim := newIdentity(t).ID()
 	payload, err := NewEpochHeader(forger, s, 0, 77, 12).MarshalBinary()
 	if err != nil {
 		t.Fatal(err)
@@ -20,6 +22,7 @@ func TestEntryNeedsItsAuthorsKey(t *testing.T) {
 	if err != nil || forged.Author != victim {
 		t.Fatalf("the forged entry is by %v: %v", forged.Author, err)
 	}
+
 	if _, err := VerifyEpochHeader(forged, s); err == nil {
 		t.Error("accepted an epoch header that another host has signed")
 	}

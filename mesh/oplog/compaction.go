@@ -15,8 +15,8 @@ func (ep *epoch) coveredBy(later *epoch) bool {
 }
 
 // hasGrants reports whether the epoch has all grants that are among the entries.
-func (ep *epoch) hasGrants(es []Entry) bool {
-	for _, e := range es {
+func (ep *epoch) hasGrants(entries []Entry) bool {
+	for _, e := range entries {
 		if e.Kind == KindGrant && !ep.grants[grantSum(e)] {
 			return false
 		}
@@ -60,9 +60,9 @@ func (ep *epoch) compactedCount(marks []compactedEpoch) (n int) {
 }
 
 // chain returns the SHA-256 hash chain over the entries, truncated to 8 bytes.
-func chain(es []Entry) [8]byte {
+func chain(entries []Entry) [8]byte {
 	var sum [32]byte
-	for _, e := range es {
+	for _, e := range entries {
 		sum = sha256.Sum256(append(sum[:], e.raw...))
 	}
 	return [8]byte(sum[:8])
@@ -108,18 +108,19 @@ func (f *feed) blockedEpochs() (out []*epoch) {
 // compact removes obsolete grants from a snapshot. If it removes any, or an earlier epoch did, it appends KindCompacted
 // entries that list the replaced epochs.
 func compact(all []Draft, replaced []compactedEpoch, obsolete func([]byte) bool) (out []Draft) {
-	was := false
+	compacted := false
 	for _, d := range all {
 		switch {
 		case d.Kind == KindCompacted:
-			was = true
+			compacted = true
 		case d.Kind == KindGrant && obsolete != nil && obsolete(d.Payload):
-			was = true
+			compacted = true
 		default:
 			out = append(out, d)
 		}
 	}
-	if was {
+
+	if compacted {
 		for part := range slices.Chunk(replaced, maxPayload/compactedLen) {
 			var payload []byte
 			for _, m := range part {

@@ -31,7 +31,7 @@ const (
 
 // Digest returns a mark for each known oplog, sorted by author.
 func (r *Replica) Digest() []Mark {
-	var ms []Mark
+	var marks []Mark
 	for _, id := range r.IDs() {
 		f := r.feeds[id]
 		m := Mark{Author: id}
@@ -46,11 +46,12 @@ func (r *Replica) Digest() []Mark {
 		if n := len(f.pending); n > 0 {
 			m.Pending, m.PendingCount = f.pending[n-1].number, uint64(len(f.pending[n-1].entries))
 		}
+
 		if m.Epoch != 0 || m.Pending != 0 {
-			ms = append(ms, m)
+			marks = append(marks, m)
 		}
 	}
-	return ms
+	return marks
 }
 
 // forkedSum is the sum of a forked log, whose author has signed two entries with the same number.
@@ -69,32 +70,35 @@ func (r *Replica) Root() [32]byte {
 	if r.cachedRoot != nil {
 		return *r.cachedRoot
 	}
-	h := sha256.New()
-	var b []byte
+
+	hash := sha256.New()
+	var buf []byte
 	for _, m := range r.Digest() {
 		if f := r.feeds[m.Author]; !f.counts() {
 			continue
 		}
-		b = append(b[:0], m.Author[:]...)
-		b = binary.BigEndian.AppendUint64(b, m.Epoch)
-		b = binary.BigEndian.AppendUint64(b, m.Seq)
-		b = append(b, m.Sum[:]...)
+
+		buf = append(buf[:0], m.Author[:]...)
+		buf = binary.BigEndian.AppendUint64(buf, m.Epoch)
+		buf = binary.BigEndian.AppendUint64(buf, m.Seq)
+		buf = append(buf, m.Sum[:]...)
 		// A blocked epoch counts, too: it may have grants that the effective one lacks, and its
 		// author must learn that it is blocked.
 		for _, ep := range r.feeds[m.Author].blockedEpochs() {
-			b = binary.BigEndian.AppendUint64(b, ep.number)
-			b = append(b, ep.sum[:8]...)
+			buf = binary.BigEndian.AppendUint64(buf, ep.number)
+			buf = append(buf, ep.sum[:8]...)
 		}
-		h.Write(b)
+		hash.Write(buf)
 	}
-	sum := [32]byte(h.Sum(nil))
+
+	sum := [32]byte(hash.Sum(nil))
 	r.cachedRoot = &sum
 	return sum
 }
 
 // AppendDigest appends the marks to b.
-func AppendDigest(b []byte, ms []Mark) []byte {
-	for _, m := range ms {
+func AppendDigest(b []byte, marks []Mark) []byte {
+	for _, m := range marks {
 		b = append(b, m.Author[:]...)
 		b = binary.BigEndian.AppendUint64(b, m.Epoch)
 		b = binary.BigEndian.AppendUint64(b, m.Seq)
@@ -110,7 +114,8 @@ func ParseDigest(b []byte) ([]Mark, error) {
 	if len(b)%markLen != 0 || len(b)/markLen > MaxAuthors {
 		return nil, fmt.Errorf("parse digest: %d bytes are not at most %d marks of %d", len(b), MaxAuthors, markLen)
 	}
-	ms := make([]Mark, 0, len(b)/markLen)
+
+	marks := make([]Mark, 0, len(b)/markLen)
 	in := wire.Reader{Rest: b}
 	for len(in.Rest) > 0 {
 		m := Mark{
@@ -121,12 +126,12 @@ func ParseDigest(b []byte) ([]Mark, error) {
 			Pending:      in.U64(),
 			PendingCount: in.U64(),
 		}
-		if n := len(ms); n > 0 && ms[n-1].Author.Compare(m.Author) >= 0 {
+		if n := len(marks); n > 0 && marks[n-1].Author.Compare(m.Author) >= 0 {
 			return nil, fmt.Errorf("parse digest: %v is out of order", m.Author)
 		}
-		ms = append(ms, m)
+		marks = append(marks, m)
 	}
-	return ms, in.End()
+	return marks, in.End()
 }
 
 // Missing returns the entries that a peer with digest theirs lacks, in an order in which it can merge them.
@@ -142,10 +147,12 @@ func (r *Replica) Missing(theirs []Mark, to peer.ID) (logs [][]Entry) {
 	for _, m := range theirs {
 		have[m.Author] = m
 	}
+
 	ids := r.IDs()
 	slices.SortStableFunc(ids, func(a, b peer.ID) int {
 		return cmp.Compare(r.feeds[a].departedFirst(), r.feeds[b].departedFirst())
 	})
+
 	var behind [][]Entry
 	for _, id := range ids {
 		m, known := have[id]
@@ -155,51 +162,58 @@ func (r *Replica) Missing(theirs []Mark, to peer.ID) (logs [][]Entry) {
 	return append(logs, behind...)
 }
 
-// missing returns the entries of one oplog that a peer lacks. m is the peer's mark for that oplog, known means that its
+// missing returns the entries of one oplog that a peer lacks. mark describes the peer's copy, known means that its
 // digest had one, and isAuthor that the peer wrote the oplog. The blocked epochs and the detached tombstone go into
 // last, because the peer must merge the effective epoch before them.
-func (f *feed) missing(m Mark, known, isAuthor bool) (first, last [][]Entry) {
+func (f *feed) missing(mark Mark, known, isAuthor bool) (first, last [][]Entry) {
 	for _, ep := range f.blockedEpochs() {
 		switch {
-		case m.Pending != ep.number && m.Epoch != ep.number:
+		case mark.Pending != ep.number && mark.Epoch != ep.number:
 			last = append(last, ep.all())
-		case m.Pending == ep.number && m.PendingCount < uint64(len(ep.entries)):
-			last = append(last, ep.all()[m.PendingCount:])
+		case mark.Pending == ep.number && mark.PendingCount < uint64(len(ep.entries)):
+			last = append(last, ep.all()[mark.PendingCount:])
 		}
 	}
+
 	if tomb := f.tombstone; tomb != nil {
-		behind := m.Epoch < tomb.Epoch || (m.Epoch == tomb.Epoch && m.Seq < tomb.Seq)
+		behind := mark.Epoch < tomb.Epoch || (mark.Epoch == tomb.Epoch && mark.Seq < tomb.Seq)
 		if known && (isAuthor || behind) {
 			first = append(first, []Entry{*tomb})
 		}
 		return first, last
 	}
+
 	if d := f.detachedTombstone; known && d != nil {
-		if m.Epoch == d.Epoch && m.Seq >= d.Seq { // it knows of the departure
+		// The peer already knows of the departure.
+		if mark.Epoch == d.Epoch && mark.Seq >= d.Seq {
 			return first, last
 		}
 		last = append(last, []Entry{*d})
 	}
+
 	cur := f.effective
 	if cur == nil {
 		return first, last
 	}
-	from, n, same := uint64(0), uint64(len(cur.entries)), m.Epoch == cur.number
-	knowsDeparture := cur.departed != nil && m.Seq >= cur.departed.Seq
+	from := uint64(0)
+	n := uint64(len(cur.entries))
+	same := mark.Epoch == cur.number
+	knowsDeparture := cur.departed != nil && mark.Seq >= cur.departed.Seq
 	switch {
-	case same && (m.Sum == forkedSum || knowsDeparture):
-		// The peer knows that, or has deleted the log.
+	case same && (mark.Sum == forkedSum || knowsDeparture):
+		// The peer knows of the fork or the departure, or has deleted the oplog.
 		return first, last
 	case same && cur.fork != nil:
 		return append(first, []Entry{cur.entries[cur.fork.Seq-1], *cur.fork}), last
-	case same && (m.Seq != n || m.Sum == [8]byte(cur.sum[:8])):
-		from = m.Seq
-	case m.Epoch > cur.number && !isAuthor && !f.isBlocked(m.Epoch):
+	case same && (mark.Seq != n || mark.Sum == [8]byte(cur.sum[:8])):
+		from = mark.Seq
+	case mark.Epoch > cur.number && !isAuthor && !f.isBlocked(mark.Epoch):
 		// The peer has a later epoch. It needs this one only if it is the author, or if the later one is blocked.
 		return first, last
-	case m.Epoch < cur.number && m.Pending == cur.number:
-		from = m.PendingCount
+	case mark.Epoch < cur.number && mark.Pending == cur.number:
+		from = mark.PendingCount
 	}
+
 	if from < n {
 		first = append(first, cur.all()[from:])
 	}

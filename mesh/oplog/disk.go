@@ -30,8 +30,8 @@ type Write struct {
 }
 
 // Writes returns the storage updates for a change.
-func (r *Replica) Writes(ch *Change) (ws []Write) {
-	for key, there := range ch.touched {
+func (r *Replica) Writes(change *Change) (ws []Write) {
+	for key, there := range change.touched {
 		ws = append(ws, Write{key, r.stored(key), there})
 	}
 	return ws
@@ -50,6 +50,7 @@ func (r *Replica) stored(key string) []byte {
 		}
 		return f.detachedTombstone.raw
 	}
+
 	number, seq := in.U64(), in.U64()
 	if t := f.tombstone; t != nil && t.Epoch == number && t.Seq == seq {
 		return t.raw
@@ -63,7 +64,7 @@ func (r *Replica) stored(key string) []byte {
 // Restore loads the data produced by Writes into an empty Replica. It adds tombstones directly, as they were
 // verified before being written: departures with nothing else left of their epoch, and detached ones. It
 // returns the entries in order, for Merge, and an error for each corrupt one.
-func (r *Replica) Restore(stored map[string][]byte) (es []Entry, damaged []error) {
+func (r *Replica) Restore(stored map[string][]byte) (entries []Entry, corrupt []error) {
 	var detached []Entry
 	type epoch struct {
 		author peer.ID
@@ -74,9 +75,9 @@ func (r *Replica) Restore(stored map[string][]byte) (es []Entry, damaged []error
 		e, err := ParseEntry(stored[k])
 		switch {
 		case err != nil:
-			damaged = append(damaged, err)
+			corrupt = append(corrupt, err)
 		case k != detachedKey(e.Author):
-			es = append(es, e)
+			entries = append(entries, e)
 			if e.Kind == KindEpochHeader {
 				begun[epoch{e.Author, e.Epoch}] = true
 			}
@@ -84,7 +85,8 @@ func (r *Replica) Restore(stored map[string][]byte) (es []Entry, damaged []error
 			detached = append(detached, e)
 		}
 	}
-	for _, e := range es {
+
+	for _, e := range entries {
 		if e.Kind == KindDepart && !begun[epoch{e.Author, e.Epoch}] {
 			r.restore(e, &feed{tombstone: &e})
 		}
@@ -92,7 +94,7 @@ func (r *Replica) Restore(stored map[string][]byte) (es []Entry, damaged []error
 	for _, e := range detached {
 		r.restore(e, &feed{detachedTombstone: &e})
 	}
-	return es, damaged
+	return entries, corrupt
 }
 
 func (r *Replica) restore(e Entry, f *feed) {

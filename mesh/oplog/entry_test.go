@@ -32,7 +32,8 @@ func wireEntry(t testing.TB, id *peer.Identity, e Entry) Entry {
 }
 
 func TestEntryRoundTrip(t *testing.T) {
-	id, mesh := newIdentity(t), wireSecret(t).MeshID()
+	id := newIdentity(t)
+	mesh := wireSecret(t).MeshID()
 	for _, in := range []Entry{
 		{Epoch: 1, Seq: 1, Kind: KindEpochHeader, Payload: []byte("anything")},
 		{Epoch: 5, Seq: 2, SecretEpoch: 9, Kind: KindName, Payload: []byte("a name")},
@@ -44,13 +45,16 @@ func TestEntryRoundTrip(t *testing.T) {
 			t.Errorf("entry has the author %v and %d bytes, want %v and at most %d",
 				e.Author, len(e.Raw()), id.ID(), MaxEntry)
 		}
+
 		b := bytes.Clone(e.Raw())
 		got, err := ParseEntry(b)
-		clear(b) // ParseEntry copies
+		// ParseEntry must have copied its input.
+		clear(b)
 		if err != nil || !bytes.Equal(got.Raw(), e.Raw()) || got.Kind != in.Kind || !bytes.Equal(got.Payload, in.Payload) ||
 			got.Epoch != in.Epoch || got.Seq != in.Seq || got.SecretEpoch != in.SecretEpoch || got.Author != id.ID() {
 			t.Errorf("%+v round-tripped to %+v, %v", in, got, err)
 		}
+
 		if err := got.Verify(id.Public(), mesh); err != nil {
 			t.Error(err)
 		}
@@ -64,13 +68,15 @@ func TestEntryRoundTrip(t *testing.T) {
 			t.Error("entry verified with no key")
 		}
 	}
+
 	if err := (Entry{}).Verify(id.Public(), mesh); err == nil {
 		t.Error("empty entry verified")
 	}
 }
 
 func TestCorruptEntryIsRejected(t *testing.T) {
-	id, mesh := newIdentity(t), wireSecret(t).MeshID()
+	id := newIdentity(t)
+	mesh := wireSecret(t).MeshID()
 	raw := wireEntry(t, id, Entry{Epoch: 5, Seq: 2, Kind: KindName, Payload: []byte("a name")}).Raw()
 	for i := range raw {
 		bad := bytes.Clone(raw)
@@ -85,6 +91,7 @@ func TestCorruptEntryIsRejected(t *testing.T) {
 	if _, err := ParseEntry(append(bytes.Clone(raw), 0)); err == nil {
 		t.Error("a trailing byte was not detected")
 	}
+
 	for want, e := range map[string]Entry{
 		"begin at 1":         {Epoch: 5, Kind: KindName},
 		"begin at 1 ":        {Seq: 5, Kind: KindName},
@@ -110,6 +117,7 @@ func TestEntryStream(t *testing.T) {
 	if err != nil || len(got) != 2 || !bytes.Equal(got[1].Raw(), es[1].Raw()) {
 		t.Errorf("stream round-tripped to %d entries, %v", len(got), err)
 	}
+
 	if got, err := SplitEntries(nil); err != nil || got != nil {
 		t.Errorf("SplitEntries(nil) = %v, %v; want nil", got, err)
 	}
@@ -122,10 +130,11 @@ func TestEntryStream(t *testing.T) {
 }
 
 func TestEpochHeader(t *testing.T) {
-	s, id := wireSecret(t), newIdentity(t)
-	begin := func(g EpochHeader, kind Kind, secretEpoch uint32) Entry {
+	meshSecret := wireSecret(t)
+	id := newIdentity(t)
+	begin := func(header EpochHeader, kind Kind, secretEpoch uint32) Entry {
 		t.Helper()
-		b, err := g.MarshalBinary()
+		b, err := header.MarshalBinary()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -135,26 +144,28 @@ func TestEpochHeader(t *testing.T) {
 		}
 		return wireEntry(t, id, Entry{Epoch: 3, Seq: seq, SecretEpoch: secretEpoch, Kind: kind, Payload: b})
 	}
-	g := NewEpochHeader(id, s, 4, 77, 12)
-	g.Ext = []wire.TLV{{Type: 9, Value: []byte("later")}}
-	got, err := VerifyEpochHeader(begin(g, KindEpochHeader, 4), s)
-	if err != nil || !reflect.DeepEqual(got, g) {
+
+	header := NewEpochHeader(id, meshSecret, 4, 77, 12)
+	header.Ext = []wire.TLV{{Type: 9, Value: []byte("later")}}
+	got, err := VerifyEpochHeader(begin(header, KindEpochHeader, 4), meshSecret)
+	if err != nil || !reflect.DeepEqual(got, header) {
 		t.Errorf("round-tripped to %+v, %v", got, err)
 	}
 
-	stranger := NewEpochHeader(id, secret.New(), 4, 77, 12) // never had the secret
-	other := NewEpochHeader(newIdentity(t), s, 4, 77, 12)   // admitted, but not the author
+	stranger := NewEpochHeader(id, secret.New(), 4, 77, 12)        // never had the secret
+	other := NewEpochHeader(newIdentity(t), meshSecret, 4, 77, 12) // admitted, but not the author
 	for name, e := range map[string]Entry{
-		"another kind":         begin(g, KindName, 4),
-		"another secret epoch": begin(g, KindEpochHeader, 5),
+		"another kind":         begin(header, KindName, 4),
+		"another secret epoch": begin(header, KindEpochHeader, 5),
 		"not admitted":         begin(stranger, KindEpochHeader, 4),
 		"identity of another":  begin(other, KindEpochHeader, 4),
 		"malformed payload":    wireEntry(t, id, Entry{Epoch: 3, Seq: 1, Kind: KindEpochHeader, Payload: []byte("x")}),
 	} {
-		if _, err := VerifyEpochHeader(e, s); err == nil {
+		if _, err := VerifyEpochHeader(e, meshSecret); err == nil {
 			t.Errorf("%s: accepted an invalid epoch header", name)
 		}
 	}
+
 	for _, g := range []EpochHeader{{}, {Identity: id.Public()}, {Snapshot: 1}} {
 		if _, err := g.MarshalBinary(); err == nil {
 			t.Errorf("encoded the invalid header %+v", g)
@@ -165,7 +176,9 @@ func TestEpochHeader(t *testing.T) {
 func FuzzParseEntry(f *testing.F) {
 	id := newIdentity(f)
 	f.Add(wireEntry(f, id, Entry{Epoch: 5, Seq: 2, Kind: KindName, Payload: []byte("a")}).Raw())
-	pub, mesh := id.Public(), wireSecret(f).MeshID()
+	pub := id.Public()
+	mesh := wireSecret(f).MeshID()
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		e, err := ParseEntry(in)
 		if err != nil {
@@ -200,6 +213,7 @@ func FuzzParseEpochHeader(f *testing.F) {
 	g.Ext = []wire.TLV{{Type: 9, Value: []byte("later")}}
 	b, _ := g.MarshalBinary()
 	f.Add(b)
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		g, err := ParseEpochHeader(in)
 		if err != nil {

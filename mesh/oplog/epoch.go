@@ -29,31 +29,34 @@ func newEpoch(number uint64) *epoch {
 	return &epoch{number: number, grants: make(map[uint64]bool), afterGap: make(map[uint64]Entry)}
 }
 
-func (ep *epoch) add(p Proven, ch *Change) error {
+func (ep *epoch) add(proven Proven, change *Change) error {
 	n := uint64(len(ep.entries))
 	switch {
-	case p.Seq <= n:
-		if !bytes.Equal(ep.entries[p.Seq-1].raw, p.raw) {
+	case proven.Seq <= n:
+		if !bytes.Equal(ep.entries[proven.Seq-1].raw, proven.raw) {
 			if ep.fork == nil {
-				ep.fork = &p.Entry
+				ep.fork = &proven.Entry
 			}
 			return ErrFork
 		}
 		return nil
-	case p.Seq > maxLogEntries || ep.bytes+len(p.raw) > maxLogBytes:
+	case proven.Seq > maxLogEntries || ep.bytes+len(proven.raw) > maxLogBytes:
 		return ErrQuota
-	case p.Seq > n+1:
+	case proven.Seq > n+1:
 		if len(ep.afterGap) >= maxAfterGap {
 			return nil
 		}
-		ep.afterGapBytes += len(p.raw) - len(ep.afterGap[p.Seq].raw)
-		ep.afterGap[p.Seq] = p.Entry
+		ep.afterGapBytes += len(proven.raw) - len(ep.afterGap[proven.Seq].raw)
+		ep.afterGap[proven.Seq] = proven.Entry
 		return nil
 	}
-	if p.header != nil {
-		ep.snapshot = p.header.Snapshot
+
+	if proven.header != nil {
+		ep.snapshot = proven.header.Snapshot
 	}
-	ep.append(p.Entry, ch)
+	ep.append(proven.Entry, change)
+
+	// The entry may have closed a gap.
 	for {
 		e, ok := ep.afterGap[uint64(len(ep.entries))+1]
 		if !ok || ep.bytes+len(e.raw) > maxLogBytes {
@@ -61,14 +64,15 @@ func (ep *epoch) add(p Proven, ch *Change) error {
 		}
 		delete(ep.afterGap, e.Seq)
 		ep.afterGapBytes -= len(e.raw)
-		ep.append(e, ch)
+		ep.append(e, change)
 	}
 }
 
-func (ep *epoch) append(e Entry, ch *Change) {
+func (ep *epoch) append(e Entry, change *Change) {
 	ep.entries = append(ep.entries, e)
 	ep.bytes += len(e.raw)
 	ep.sum = sha256.Sum256(append(ep.sum[:], e.raw...))
+
 	switch e.Kind {
 	case KindGrant:
 		ep.blocked = false
@@ -76,7 +80,7 @@ func (ep *epoch) append(e Entry, ch *Change) {
 	case KindDepart:
 		ep.departed = &e
 	}
-	ch.add(e)
+	change.add(e)
 }
 
 // all returns the entries up to the first gap. The caller may retain the slice but must not modify it.

@@ -58,21 +58,22 @@ func ParseEpochHeader(b []byte) (EpochHeader, error) {
 	if len(b) > maxPayload {
 		return EpochHeader{}, fmt.Errorf("parse epoch header: %d bytes, more than %d", len(b), maxPayload)
 	}
+
 	r := wire.Reader{Rest: b}
-	g := EpochHeader{
+	header := EpochHeader{
 		Identity:  append(ed25519.PublicKey{}, r.Take(ed25519.PublicKeySize)...),
 		Admission: [16]byte(r.Take(16)),
 		BootNonce: r.U64(),
 		Snapshot:  r.U32(),
 	}
-	g.Ext = r.TLVs(len(r.Rest))
-	if r.Err == nil && g.Snapshot == 0 {
+	header.Ext = r.TLVs(len(r.Rest))
+	if r.Err == nil && header.Snapshot == 0 {
 		r.Fail("empty snapshot")
 	}
 	if err := r.End(); err != nil {
 		return EpochHeader{}, fmt.Errorf("parse epoch header: %w", err)
 	}
-	return g, nil
+	return header, nil
 }
 
 // VerifyEpochHeader parses the payload and checks the entry's signature, and that the author has
@@ -81,17 +82,19 @@ func VerifyEpochHeader(e Entry, s secret.Secret) (EpochHeader, error) {
 	if e.Kind != KindEpochHeader {
 		return EpochHeader{}, fmt.Errorf("verify epoch header of %v: entry is of kind %d", e.Author, e.Kind)
 	}
-	g, err := ParseEpochHeader(e.Payload)
+
+	header, err := ParseEpochHeader(e.Payload)
 	if err != nil {
 		return EpochHeader{}, err
 	}
-	if err := e.Verify(g.Identity, s.MeshID()); err != nil {
+
+	if err := e.Verify(header.Identity, s.MeshID()); err != nil {
 		return EpochHeader{}, err
 	}
-	want := s.Admission(e.SecretEpoch, g.Identity)
-	if !hmac.Equal(want[:], g.Admission[:]) {
+	want := s.Admission(e.SecretEpoch, header.Identity)
+	if !hmac.Equal(want[:], header.Admission[:]) {
 		return EpochHeader{}, fmt.Errorf("verify epoch header of %v: admission proof does not match the mesh secret",
 			e.Author)
 	}
-	return g, nil
+	return header, nil
 }

@@ -10,7 +10,8 @@ import (
 // Hosts that forget later send the oplog back. It is ignored for a while, unless its author has written since.
 func TestForgottenLogIsIgnored(t *testing.T) {
 	s := newLogAuthor(t, secret.New())
-	id, now := s.id.ID(), time.Now()
+	id := s.id.ID()
+	now := time.Now()
 	var all []Entry
 	log := s.departedLog(t, 10, "a", "b")
 	for _, p := range log {
@@ -32,6 +33,7 @@ func TestForgottenLogIsIgnored(t *testing.T) {
 		unknown, _ := r.Unknown(es, true)
 		return len(unknown)
 	}
+
 	r := forgetful()
 	if n := wants(r, old); n > 0 {
 		t.Errorf("%d forgotten entries are taken back", n)
@@ -39,6 +41,7 @@ func TestForgottenLogIsIgnored(t *testing.T) {
 	if n := wants(r, all); n != len(all) {
 		t.Errorf("with a later entry, %d of %d entries are taken", n, len(all))
 	}
+
 	r = forgetful()
 	r.Expire(now.Add(forgetKeep), nil, &Change{})
 	if n := wants(r, old); n != len(old) || len(r.forgotten) > 0 {
@@ -49,7 +52,8 @@ func TestForgottenLogIsIgnored(t *testing.T) {
 // The start of an oplog arrives in an earlier message than the entries that make it worth keeping.
 func TestArrivingLogIsNotForgotten(t *testing.T) {
 	s := newLogAuthor(t, secret.New())
-	id, now := s.id.ID(), time.Now()
+	id := s.id.ID()
+	now := time.Now()
 	log := s.departedLog(t, 10, "a", "b")
 	start := log[:len(log)-1]
 	r, same, ahead := newReplica(), newReplica(), newReplica()
@@ -67,15 +71,18 @@ func TestArrivingLogIsNotForgotten(t *testing.T) {
 	if r.Forget(id, r.Log(id), now, &Change{}) {
 		t.Fatal("an oplog is forgotten while a sync has more of it")
 	}
+
 	r.EndSync(in)
 	begin(same)
 	if !r.Forget(id, r.Log(id), now, &Change{}) {
 		t.Fatal("an oplog is kept for a sync that has ended, or that has nothing new")
 	}
+
 	begin(same)
 	if !ignoresStart() {
 		t.Error("a peer that has yet to forget the oplog can send it back")
 	}
+
 	begin(ahead)
 	if ignoresStart() {
 		t.Error("the start of the oplog is ignored, although the peer has later entries")

@@ -20,6 +20,7 @@ func checkReplica(t fataler, r *Replica, from int) {
 		if len(f.pending) > maxPending {
 			t.Fatalf("%d epochs of %v are pending", len(f.pending), id)
 		}
+
 		for _, ep := range append([]*epoch{f.effective, f.superseded}, f.pending...) {
 			if ep == nil {
 				continue
@@ -38,6 +39,7 @@ func checkReplica(t fataler, r *Replica, from int) {
 			held += n + waiting
 		}
 	}
+
 	if held != r.bytes || held > maxTotalBytes {
 		t.Fatalf("%d bytes are held, counted as %d", held, r.bytes)
 	}

@@ -23,7 +23,7 @@ type mergePool struct {
 }
 
 func newMergePool(f *testing.F) *mergePool {
-	p := &mergePool{secret: secret.New(), passes: make(map[peer.ID]int)}
+	pool := &mergePool{secret: secret.New(), passes: make(map[peer.ID]int)}
 	const (
 		first  = 1 << 32
 		second = 2 << 32
@@ -31,10 +31,10 @@ func newMergePool(f *testing.F) *mergePool {
 		exchanges = 3 // no number of passes is enough, but hosts that sync still converge
 	)
 	add := func(passes int, write func(s logAuthor) [][]Proven) {
-		s := newLogAuthor(f, p.secret)
-		p.authors, p.passes[s.id.ID()] = append(p.authors, s), passes
+		s := newLogAuthor(f, pool.secret)
+		pool.authors, pool.passes[s.id.ID()] = append(pool.authors, s), passes
 		for _, ps := range write(s) {
-			p.all = append(p.all, ps...)
+			pool.all = append(pool.all, ps...)
 		}
 	}
 	names := func(n int) (ds []Draft) {
@@ -44,7 +44,9 @@ func newMergePool(f *testing.F) *mergePool {
 		return ds
 	}
 	grant := func(s string) Draft { return Draft{KindGrant, []byte(s)} }
-	for range 2 { // loses g2 in its third epoch; has the maximum of pending epochs
+
+	// These authors lose g2 in their third epoch, and have the maximum of pending epochs.
+	for range 2 {
 		add(1, func(s logAuthor) (pss [][]Proven) {
 			for i, grants := range [maxPending][]string{{"g1"}, {"g1", "g2"}, {"g1"}, {"g1", "g2", "g3"}} {
 				var ds []Draft
@@ -56,38 +58,46 @@ func newMergePool(f *testing.F) *mergePool {
 			return pss
 		})
 	}
-	add(1, func(s logAuthor) [][]Proven { // the maximum of entries after a gap
+	// This author has the maximum of entries after a gap.
+	add(1, func(s logAuthor) [][]Proven {
 		return [][]Proven{s.write(f, first, 1, names(maxAfterGap)...)}
 	})
-	add(2, func(s logAuthor) [][]Proven { // too many entries after a gap
+	// This author has too many entries after a gap.
+	add(2, func(s logAuthor) [][]Proven {
 		return [][]Proven{s.write(f, first, maxAfterGap, names(maxAfterGap+20)...)}
 	})
-	add(2, func(s logAuthor) (pss [][]Proven) { // too many pending epochs
+	// This author has too many pending epochs.
+	add(2, func(s logAuthor) (pss [][]Proven) {
 		for i := range maxPending + 2 {
 			pss = append(pss, s.write(f, uint64(i+1)<<32, 3, names(3)...))
 		}
 		return pss
 	})
-	add(1, func(s logAuthor) [][]Proven { // departs
+	// This author departs.
+	add(1, func(s logAuthor) [][]Proven {
 		return [][]Proven{s.write(f, first, 2, append(names(3), grant("g1"), Draft{Kind: KindDepart})...)}
 	})
-	add(2, func(s logAuthor) [][]Proven { // forks, and departs
+	// This author forks, and departs.
+	add(2, func(s logAuthor) [][]Proven {
 		return [][]Proven{s.write(f, first, 2, append(names(3), Draft{Kind: KindDepart})...), {s.entry(f, first, 3, Draft{KindName, []byte("other")})}}
 	})
-	add(2, func(s logAuthor) [][]Proven { // forks, in its snapshot and after it
+	// This author forks, in its snapshot and after it.
+	add(2, func(s logAuthor) [][]Proven {
 		return [][]Proven{s.write(f, first, 3, names(4)...), {s.entry(f, first, 2, Draft{KindName, []byte("other")}), s.entry(f, first, 4, Draft{KindName, []byte("third")})}}
 	})
-	add(2, func(s logAuthor) [][]Proven { // forks, and continues in a new epoch
+	// This author forks, and continues in a new epoch.
+	add(2, func(s logAuthor) [][]Proven {
 		return [][]Proven{s.write(f, first, 2, names(3)...), {s.entry(f, first, 3, Draft{KindName, []byte("other")})}, s.write(f, second, 2, names(2)...)}
 	})
 	// This author signs two grants with the same sequence number, and continues with one of them.
 	add(exchanges, func(s logAuthor) [][]Proven {
 		return [][]Proven{s.write(f, first, 2, append(names(1), grant("g1"))...), {s.entry(f, first, 3, grant("g2"))}, s.write(f, second, 3, append(names(1), grant("g1"))...)}
 	})
-	for _, e := range p.all {
-		p.raw += len(e.raw)
+
+	for _, e := range pool.all {
+		pool.raw += len(e.raw)
 	}
-	return p
+	return pool
 }
 
 // A step of a fuzzed scenario is either the index of a pool entry to merge, or removeDeparted, which removes the
@@ -118,6 +128,7 @@ func (p *mergePool) play(t *testing.T, r *Replica, steps ...int) {
 		}
 		return as
 	}
+
 	before := removed()
 	for _, i := range steps {
 		if i >= 0 {
@@ -126,6 +137,7 @@ func (p *mergePool) play(t *testing.T, r *Replica, steps ...int) {
 			}
 			continue
 		}
+
 		for _, f := range r.feeds {
 			d := f.departure()
 			if d == nil {
@@ -137,6 +149,7 @@ func (p *mergePool) play(t *testing.T, r *Replica, steps ...int) {
 		}
 		before = removed()
 	}
+
 	checkReplica(t, r, maxTotalBytes-p.raw)
 	for _, f := range before {
 		if f.tombstone == nil {
@@ -168,28 +181,30 @@ func (p *mergePool) after(r *Replica, passes int) (ms []Mark) {
 // nothing, and two replicas that each hold a part converge by syncing. Forks and entries over the limits may need
 // a second pass.
 func FuzzMerge(f *testing.F) {
-	p := newMergePool(f)
+	pool := newMergePool(f)
 	var once []int
-	for i := range p.all {
+	for i := range pool.all {
 		once = append(once, i)
 	}
 	f.Add([]byte{}, uint64(1))
 	f.Add([]byte{0, 3, 0, 2, 0, 1, 0, 0, 0, 20, 0, 21, 0, 20}, uint64(2))
 	f.Add([]byte{2, 90, 2, 89, 0xff, 0xff, 2, 88}, uint64(3))
+
 	f.Fuzz(func(t *testing.T, first []byte, seed uint64) {
-		if len(first) > 2*len(p.all) {
+		if len(first) > 2*len(pool.all) {
 			return
 		}
-		r := p.replica(t)
-		p.play(t, r, slices.Concat(once, once)...)
-		want := [...][]Mark{1: p.after(r, 1), 2: p.after(r, 2)}
+
+		r := pool.replica(t)
+		pool.play(t, r, slices.Concat(once, once)...)
+		want := [...][]Mark{1: pool.after(r, 1), 2: pool.after(r, 2)}
 
 		var in []int
 		for ; len(first) >= 2; first = first[2:] {
 			if n := int(binary.BigEndian.Uint16(first)); n == 0xffff {
 				in = append(in, removeDeparted)
 			} else {
-				in = append(in, n%len(p.all))
+				in = append(in, n%len(pool.all))
 			}
 		}
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -198,32 +213,34 @@ func FuzzMerge(f *testing.F) {
 			rng.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
 			return steps
 		}
+
 		rest := shuffled()
-		r = p.replica(t)
-		p.play(t, r, in...)
+		r = pool.replica(t)
+		pool.play(t, r, in...)
 		for i, steps := range [][]int{rest, once, once} {
-			p.play(t, r, steps...)
+			pool.play(t, r, steps...)
 			passes := min(i+1, 2)
-			if got := p.after(r, passes); !slices.Equal(got, want[passes]) {
+			if got := pool.after(r, passes); !slices.Equal(got, want[passes]) {
 				t.Fatalf("the result depends on the order after %d passes:\n%v\n%v", i+1, got, want[passes])
 			}
 		}
 
-		a, b := p.replica(t), p.replica(t)
-		p.play(t, a, slices.Concat(in, rest[:rng.IntN(len(rest)+1)])...)
-		p.play(t, b, shuffled()[:rng.IntN(len(rest)+1)]...)
+		a, b := pool.replica(t), pool.replica(t)
+		pool.play(t, a, slices.Concat(in, rest[:rng.IntN(len(rest)+1)])...)
+		pool.play(t, b, shuffled()[:rng.IntN(len(rest)+1)]...)
 		// Each round may reveal to a host that an epoch is incomplete, or fill the gap before the next entries
 		// that it holds.
 		for i := 0; i < 3 || (i < maxAfterGap && a.Root() != b.Root()); i++ {
-			if err := errors.Join(harmless(syncTo(t, p.secret, a, b)), harmless(syncTo(t, p.secret, b, a))); err != nil {
+			if err := errors.Join(harmless(syncTo(t, pool.secret, a, b)), harmless(syncTo(t, pool.secret, b, a))); err != nil {
 				t.Fatal(err)
 			}
 		}
 		if a.Root() != b.Root() {
 			t.Fatalf("two replicas differ after a full sync:\n%v\n%v", a.Digest(), b.Digest())
 		}
+
 		for _, x := range []*Replica{a, b} {
-			p.play(t, x, removeDeparted)
+			pool.play(t, x, removeDeparted)
 		}
 		if a.Root() != b.Root() {
 			t.Fatal("removing departed oplogs makes the root hashes differ")
@@ -241,7 +258,9 @@ func syncTo(t fataler, s secret.Secret, from, to *Replica) (err error) {
 			err = errors.Join(err, e)
 		}
 	}
-	for _, e := range es { // as SettleDepartures does
+
+	// Keep the departures after a gap, as SettleDepartures does.
+	for _, e := range es {
 		if ep := to.feeds[e.Author].find(e.Epoch); ep != nil && string(ep.afterGap[e.Seq].raw) == string(e.raw) {
 			to.addDetached(e, &Change{})
 		}

@@ -26,8 +26,8 @@ func opened(t *testing.T) (*OwnLog, logAuthor) {
 // A new epoch lists each compacted epoch that some host still holds, however many epochs have followed it. Only a
 // snapshot can list them.
 func TestSnapshotListsCompactedEpochs(t *testing.T) {
-	o, _ := opened(t)
-	cur := o.current()
+	own, _ := opened(t)
+	cur := own.current()
 	for i := range maxCompacted + 100 {
 		payload := slices.Concat(binary.BigEndian.AppendUint64(nil, uint64(10+i)), make([]byte, 16))
 		cur.entries = append(cur.entries, Entry{Kind: KindCompacted, Payload: payload})
@@ -35,9 +35,10 @@ func TestSnapshotListsCompactedEpochs(t *testing.T) {
 	if n := len(cur.compacted()); n != 0 {
 		t.Errorf("%d compacted epochs were accepted after the snapshot", n)
 	}
+
 	cur.snapshot = uint32(len(cur.entries))
-	o.open(7).entries = make([]Entry, 1)
-	marks := o.compacting()
+	own.open(7).entries = make([]Entry, 1)
+	marks := own.compacting()
 	if n := len(marks); n != maxCompacted+2 || marks[0].number != 7 || marks[n-1].number != cur.number || marks[1].number != 110 {
 		t.Errorf("%d marks from %d, %d to %d", n, marks[0].number, marks[1].number, marks[n-1].number)
 	}
@@ -48,64 +49,72 @@ func TestRecoveryIsBounded(t *testing.T) {
 	if n := maxRecovered * (maxLogBytes + (maxLogEntries+maxAfterGap)*MaxEntry); n > 99<<20 {
 		t.Errorf("recovery may hold %d bytes", n)
 	}
-	o, s := opened(t)
+
+	own, author := opened(t)
 	in := NewRequest(nil, nil)
-	e, err := SignEntry(s.id, s.secret.MeshID(), Entry{Epoch: o.Epoch(), Seq: 2, Kind: KindGrant, Payload: []byte("of a copy")})
+	e, err := SignEntry(author.id, author.secret.MeshID(), Entry{Epoch: own.Epoch(), Seq: 2, Kind: KindGrant, Payload: []byte("of a copy")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	o.Receive(Proven{Entry: e}, s.id.ID(), in)
+
+	own.Receive(Proven{Entry: e}, author.id.ID(), in)
 	for i := range uint64(3 * maxRecovered) {
-		for _, p := range s.past(t, 5+i, []string{string(rune('a' + i))}, nil) {
-			o.Receive(p, s.id.ID(), in)
+		for _, p := range author.past(t, 5+i, []string{string(rune('a' + i))}, nil) {
+			own.Receive(p, author.id.ID(), in)
 		}
 	}
-	if n := len(o.epochs); n != maxRecovered || !o.Overtaken() {
-		t.Errorf("%d epochs; the open one among them: %v", n, o.Overtaken())
+	if n := len(own.epochs); n != maxRecovered || !own.Overtaken() {
+		t.Errorf("%d epochs; the open one among them: %v", n, own.Overtaken())
 	}
 	size := 0
-	for _, e := range o.epochs {
+	for _, e := range own.epochs {
 		size += e.size()
 	}
-	if o.Bytes() != size || size == 0 {
-		t.Errorf("%d bytes, want %d", o.Bytes(), size)
+	if own.Bytes() != size || size == 0 {
+		t.Errorf("%d bytes, want %d", own.Bytes(), size)
 	}
 }
 
 // A host that has lost its disk recovers its oplog in a sync.
 func TestRecoveryStates(t *testing.T) {
-	o, s := opened(t)
-	now, from, in := time.Now(), peer.ID{1}, NewRequest(nil, nil)
+	own, author := opened(t)
+	now := time.Now()
+	from := peer.ID{1}
+	in := NewRequest(nil, nil)
 	is := func(want RecoveryState, when string) {
 		t.Helper()
-		if got := o.State(now); got != want {
+		if got := own.State(now); got != want {
 			t.Errorf("%s: state %d, want %d", when, got, want)
 		}
 	}
 	is(Unconfirmed, "at the start")
-	lost := s.past(t, 50<<32, []string{"a"}, nil)
+
+	lost := author.past(t, 50<<32, []string{"a"}, nil)
 	for _, p := range lost {
-		o.Receive(p, from, in)
+		own.Receive(p, from, in)
 		is(Receiving, "during the sync")
 	}
-	o.EndExchange(in)
+	own.EndExchange(in)
 	is(Lacking, "at its end")
-	n := o.Next(0)
+
+	n := own.Next(0)
 	snapshot, _ := n.Snapshot(nil, true, nil)
-	if _, err := n.Sign(s.id, s.secret, 1, snapshot, nil); err != nil {
+	if _, err := n.Sign(author.id, author.secret, 1, snapshot, nil); err != nil {
 		t.Fatal(err)
 	}
-	o.Open(n, now)
+	own.Open(n, now)
 	is(Unconfirmed, "in the next epoch")
+
 	theirs := newReplica()
 	mergeRequested(theirs, lost)
-	if !o.Confirm(from, theirs.Digest(), now) || n.Number <= lost[0].Epoch {
+	if !own.Confirm(from, theirs.Digest(), now) || n.Number <= lost[0].Epoch {
 		t.Error("a peer that has sent everything does not confirm the oplog")
 	}
 	is(Confirmed, "confirmed")
-	o.Reconfirm(now)
+
+	own.Reconfirm(now)
 	is(Unconfirmed, "after Reconfirm")
-	if o.Confirm(from, nil, now) {
+	if own.Confirm(from, nil, now) {
 		t.Error("a message that was in flight confirms the oplog")
 	}
 }

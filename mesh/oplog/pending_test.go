@@ -81,6 +81,7 @@ func TestGrantsAreNotWithdrawn(t *testing.T) {
 	if !one.feeds[id].isBlocked(20) {
 		t.Error("the epoch is not blocked, so its author would not be informed")
 	}
+
 	// A host that has only the epoch without the grant is sent the older epoch.
 	two := newReplica()
 	if err := mergeRequested(two, forgot); err != nil || epoch(two) != 20 {
@@ -94,6 +95,7 @@ func TestGrantsAreNotWithdrawn(t *testing.T) {
 	if epoch(two) != 10 || one.Root() != two.Root() {
 		t.Errorf("effective is %d, roots equal: %v", epoch(two), one.Root() == two.Root())
 	}
+
 	// Gossip does not restore old epochs: only a host that requested them accepts them.
 	three := newReplica()
 	mergeRequested(three, forgot)
@@ -105,6 +107,7 @@ func TestGrantsAreNotWithdrawn(t *testing.T) {
 	if epoch(three) != 20 {
 		t.Error("an unrequested old epoch was accepted")
 	}
+
 	for name, heal := range map[string][]Proven{"in a new epoch": mended, "after the snapshot": later} {
 		r := newReplica()
 		mergeRequested(r, before, forgot, heal)
@@ -117,7 +120,7 @@ func TestGrantsAreNotWithdrawn(t *testing.T) {
 // The epochs of an author that has lost grants may arrive in any order. All hosts end up with the same oplog once
 // the author's last epoch contains every grant.
 func TestBlockedEpochsAreOrderIndependent(t *testing.T) {
-	s := newLogAuthor(t, secret.New())
+	author := newLogAuthor(t, secret.New())
 	rapid.Check(t, func(t *rapid.T) {
 		var epochs [][]Proven
 		var all []string
@@ -130,19 +133,21 @@ func TestBlockedEpochsAreOrderIndependent(t *testing.T) {
 			}
 			fresh := fmt.Sprint("g", i)
 			all = append(all, fresh)
-			epochs = append(epochs, s.past(t, uint64(10+i), gs, []string{fresh}))
+			epochs = append(epochs, author.past(t, uint64(10+i), gs, []string{fresh}))
 		}
-		epochs = append(epochs, s.past(t, 100, all, nil))
+		epochs = append(epochs, author.past(t, 100, all, nil))
 		in := slices.Concat(epochs...)
 		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "order"), 0))
 		rng.Shuffle(len(in), func(i, j int) { in[i], in[j] = in[j], in[i] })
+
 		r := newReplica()
-		if err := r.AddHost(s.id.Public(), &Change{}); err != nil {
+		if err := r.AddHost(author.id.Public(), &Change{}); err != nil {
 			t.Fatal(err)
 		}
 		mergeRequested(r, in)
-		mergeRequested(r, epochs[len(epochs)-1]) // resend what was dropped because of the limits
-		if es := r.Log(s.id.ID()); len(es) != 1+len(all) || es[0].Epoch != 100 {
+		// Resend what was dropped because of the limits.
+		mergeRequested(r, epochs[len(epochs)-1])
+		if es := r.Log(author.id.ID()); len(es) != 1+len(all) || es[0].Epoch != 100 {
 			t.Fatalf("%d entries of epoch %d", len(es), es[0].Epoch)
 		}
 	})
@@ -152,7 +157,7 @@ func TestBlockedEpochsAreOrderIndependent(t *testing.T) {
 // them holds and in whatever order they sync.
 func TestBlockedEpochsConverge(t *testing.T) {
 	sharedSecret := secret.New()
-	s := newLogAuthor(t, sharedSecret)
+	author := newLogAuthor(t, sharedSecret)
 	rapid.Check(t, func(t *rapid.T) {
 		var epochs [][]Proven
 		var all []string
@@ -168,11 +173,12 @@ func TestBlockedEpochsConverge(t *testing.T) {
 				behind = []string{fmt.Sprint("g", i)}
 				all = append(all, behind...)
 			}
-			epochs = append(epochs, s.past(t, uint64(10+i), gs, behind))
+			epochs = append(epochs, author.past(t, uint64(10+i), gs, behind))
 		}
+
 		rs := []*Replica{newReplica(), newReplica(), newReplica()}
 		for i, r := range rs {
-			if err := r.AddHost(s.id.Public(), &Change{}); err != nil {
+			if err := r.AddHost(author.id.Public(), &Change{}); err != nil {
 				t.Fatal(err)
 			}
 			for _, k := range rapid.SliceOfN(rapid.IntRange(0, len(epochs)-1), 0, 5).Draw(t, fmt.Sprint("heard by ", i)) {
@@ -182,6 +188,7 @@ func TestBlockedEpochsConverge(t *testing.T) {
 				}
 			}
 		}
+
 		for range 12 {
 			for i := range rs {
 				for j := range rs {
@@ -206,10 +213,11 @@ func TestBlockedEpochsConverge(t *testing.T) {
 // recovered. All hosts keep both epochs, and the author, which has one of them, is sent the other. The simulations
 // found this case with seed 9428.
 func TestBlockedEpochIsKept(t *testing.T) {
-	s := newLogAuthor(t, secret.New())
-	id := s.id.ID()
-	first, second := s.past(t, 10, []string{"a"}, nil), s.past(t, 20, []string{"b"}, nil)
+	signer := newLogAuthor(t, secret.New())
+	id := signer.id.ID()
+	first, second := signer.past(t, 10, []string{"a"}, nil), signer.past(t, 20, []string{"b"}, nil)
 	one, two, author := newReplica(), newReplica(), newReplica()
+
 	mergeRequested(one, first, second)
 	mergeRequested(two, second, first)
 	mergeRequested(author, first)
@@ -219,6 +227,7 @@ func TestBlockedEpochIsKept(t *testing.T) {
 	if one.Root() == author.Root() {
 		t.Error("the root hashes match, so the author would not sync")
 	}
+
 	logs := one.Missing(author.Digest(), id)
 	if len(logs) != 1 || len(logs[0]) != 2 || logs[0][0].Epoch != 20 {
 		t.Errorf("the author is sent %v", logs)
@@ -226,7 +235,8 @@ func TestBlockedEpochIsKept(t *testing.T) {
 	if logs := one.Missing(two.Digest(), peer.ID{1}); len(logs) != 0 {
 		t.Errorf("a host that has both epochs is sent %v", logs)
 	}
-	mergeRequested(one, s.past(t, 30, []string{"a", "b"}, nil))
+
+	mergeRequested(one, signer.past(t, 30, []string{"a", "b"}, nil))
 	if one.Log(id)[0].Epoch != 30 || len(one.feeds[id].pending) != 0 {
 		t.Error("an epoch that has both does not take effect")
 	}
@@ -238,12 +248,14 @@ func FuzzCompacted(f *testing.F) {
 	f.Add(mark, uint8(2))
 	f.Add(bytes.Repeat(mark, 3)[:50], uint8(1))
 	f.Add(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 10), math.MaxUint64), uint8(0))
+
 	f.Fuzz(func(t *testing.T, payload []byte, n uint8) {
 		later := &epoch{number: 11, snapshot: 2, entries: []Entry{{Kind: KindEpochHeader}, {Kind: KindCompacted, Payload: payload}}}
 		marks := later.compacted()
 		if (len(payload)%compactedLen == 0 && len(marks) != len(payload)/compactedLen) || (len(payload)%compactedLen != 0 && marks != nil) {
 			t.Fatalf("%d marks of %d bytes", len(marks), len(payload))
 		}
+
 		ep := &epoch{number: 10}
 		for i := range int(n) {
 			ep.entries = append(ep.entries, Entry{Kind: KindGrant, raw: []byte{byte(i)}})
@@ -278,6 +290,7 @@ func TestHigherEpochDropsNoGrants(t *testing.T) {
 			t.Errorf("order %d: the grants are %q", i, gs)
 		}
 		checkReplica(t, r, 0)
+
 		mergeRequested(r, s.past(t, 50, []string{"a", "b"}, nil))
 		if len(r.feeds[id].pending) != 0 || r.Log(id)[0].Epoch != 50 {
 			t.Errorf("order %d: an epoch that has all does not take effect", i)
@@ -302,10 +315,12 @@ func TestGrantsOfAllEpochsAreEffective(t *testing.T) {
 			n := rapid.IntRange(0, len(grants)).Draw(t, "in the snapshot")
 			epochs = append(epochs, s.past(t, uint64(10+i), grants[:n], grants[n:]))
 		}
+
 		rs := []*Replica{newReplica(), newReplica(), newReplica()}
 		for _, r := range rs {
 			mergeRequested(r, rapid.Permutation(epochs).Draw(t, "order")...)
 		}
+
 		for range 6 {
 			for i := range rs {
 				for j := range rs {
@@ -333,9 +348,9 @@ func TestGrantsOfAllEpochsAreEffective(t *testing.T) {
 // learns anything. All grants that the host has issued since then are effective on every host.
 func TestOldCopyWithdrawsNothing(t *testing.T) {
 	sharedSecret := secret.New()
-	s := newLogAuthor(t, sharedSecret)
-	id := s.id.ID()
-	full := s.past(t, 10, []string{"old", "kept"}, nil)
+	author := newLogAuthor(t, sharedSecret)
+	id := author.id.ID()
+	full := author.past(t, 10, []string{"old", "kept"}, nil)
 	var es []Entry
 	for _, p := range full {
 		es = append(es, p.Entry)
@@ -343,8 +358,9 @@ func TestOldCopyWithdrawsNothing(t *testing.T) {
 	sum := chain(es)
 	taken := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 10), uint64(len(es)))
 	taken = append(taken, sum[:]...)
-	short := s.write(t, 30, 4, Draft{KindGrant, []byte("kept")}, Draft{KindCompacted, taken}, Draft{KindGrant, []byte("new")})
-	copied := s.past(t, 20, []string{"old", "kept"}, nil)
+	short := author.write(t, 30, 4, Draft{KindGrant, []byte("kept")}, Draft{KindCompacted, taken}, Draft{KindGrant, []byte("new")})
+	copied := author.past(t, 20, []string{"old", "kept"}, nil)
+
 	rs := []*Replica{newReplica(), newReplica(), newReplica()}
 	mergeRequested(rs[0], full, short)
 	mergeRequested(rs[1], full, short)
@@ -352,6 +368,7 @@ func TestOldCopyWithdrawsNothing(t *testing.T) {
 	if gs := grantsOf(rs[0], id); !slices.Equal(gs, []string{"kept", "new"}) {
 		t.Fatalf("the compacted oplog has %q", gs)
 	}
+
 	for range 6 {
 		for i := range rs {
 			for j := range rs {
@@ -368,7 +385,8 @@ func TestOldCopyWithdrawsNothing(t *testing.T) {
 			t.Errorf("host %d: the grants are %q", i, gs)
 		}
 	}
-	behind := s.entry(t, 30, len(short)+1, Draft{KindGrant, []byte("newer")})
+
+	behind := author.entry(t, 30, len(short)+1, Draft{KindGrant, []byte("newer")})
 	mergeRequested(rs[0], []Proven{behind})
 	if gs := grantsOf(rs[0], id); !slices.Contains(gs, "newer") {
 		t.Errorf("a grant appended to a pending epoch is not effective: %q", gs)
@@ -377,7 +395,8 @@ func TestOldCopyWithdrawsNothing(t *testing.T) {
 
 // The grants of blocked epochs follow the effective oplog.
 func TestLogHasGrantsOfBlockedEpochs(t *testing.T) {
-	s, r := newLogAuthor(t, secret.New()), newReplica()
+	s := newLogAuthor(t, secret.New())
+	r := newReplica()
 	mergeRequested(r, s.past(t, 10, []string{"a", "b"}, nil), s.write(t, 20, 1, Draft{KindName, []byte("a name")}, Draft{KindGrant, []byte("b")}, Draft{KindGrant, []byte("c")}))
 	var said []string
 	for _, e := range r.Log(s.id.ID())[1:] {
@@ -390,21 +409,22 @@ func TestLogHasGrantsOfBlockedEpochs(t *testing.T) {
 
 // The cost of checking a replayed old epoch does not grow with the oplog that it is compared with.
 func TestGrantLookupCostIsConstant(t *testing.T) {
-	s := newLogAuthor(t, secret.New())
+	author := newLogAuthor(t, secret.New())
 	var many []string
 	for i := range 1000 {
 		many = append(many, fmt.Sprint("grant ", i))
 	}
 	r := newReplica()
-	mergeAll(t, r, s.past(t, 20, many, nil))
-	own := r.feeds[s.id.ID()].effective
+	mergeAll(t, r, author.past(t, 20, many, nil))
+	own := r.feeds[author.id.ID()].effective
+
 	for _, c := range []struct {
 		grant string
 		kept  bool
 	}{{many[999], true}, {"another", false}} {
 		old := newReplica()
-		mergeAll(t, old, s.past(t, 10, []string{c.grant}, nil))
-		ep := old.feeds[s.id.ID()].effective
+		mergeAll(t, old, author.past(t, 10, []string{c.grant}, nil))
+		ep := old.feeds[author.id.ID()].effective
 		if n := testing.AllocsPerRun(10, func() {
 			if ep.coveredBy(own) != c.kept {
 				t.Errorf("grant %s: covered = %v, want %v", c.grant, !c.kept, c.kept)
@@ -413,6 +433,7 @@ func TestGrantLookupCostIsConstant(t *testing.T) {
 			t.Errorf("coveredBy takes %v allocations, want at most 10", n)
 		}
 	}
+
 	c := own.copy()
 	c.grants[1] = true
 	if own.grants[1] {

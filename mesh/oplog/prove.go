@@ -17,34 +17,41 @@ type Proven struct {
 // Prove verifies entries, at about 70 µs each, so call it with no lock held. keys holds the known identities,
 // and Prove adds those from valid epoch headers. Invalid entries are passed to reject, which reports whether
 // to continue.
-func Prove(es []Entry, keys map[peer.ID]ed25519.PublicKey, s secret.Secret, reject func(Entry, error) bool) []Proven {
+func Prove(
+	entries []Entry,
+	keys map[peer.ID]ed25519.PublicKey,
+	s secret.Secret,
+	reject func(Entry, error) bool,
+) []Proven {
 	mesh := s.MeshID()
-	out := make([]Proven, 0, len(es))
-	goOn := true
-	for _, e := range es {
-		if !goOn {
+	out := make([]Proven, 0, len(entries))
+	proceed := true
+	for _, entry := range entries {
+		if !proceed {
 			break
 		}
-		if e.Kind == KindEpochHeader {
-			b, err := VerifyEpochHeader(e, s)
+
+		if entry.Kind == KindEpochHeader {
+			header, err := VerifyEpochHeader(entry, s)
 			if err != nil {
-				goOn = reject(e, err)
+				proceed = reject(entry, err)
 				continue
 			}
-			keys[e.Author] = b.Identity
-			out = append(out, Proven{Entry: e, header: &b})
+			keys[entry.Author] = header.Identity
+			out = append(out, Proven{Entry: entry, header: &header})
 			continue
 		}
-		key, ok := keys[e.Author]
+
+		key, ok := keys[entry.Author]
 		if !ok {
-			goOn = reject(e, ErrUnknownAuthor)
+			proceed = reject(entry, ErrUnknownAuthor)
 			continue
 		}
-		if err := e.Verify(key, mesh); err != nil {
-			goOn = reject(e, err)
+		if err := entry.Verify(key, mesh); err != nil {
+			proceed = reject(entry, err)
 			continue
 		}
-		out = append(out, Proven{Entry: e})
+		out = append(out, Proven{Entry: entry})
 	}
 	return out
 }

@@ -19,9 +19,11 @@ func TestByteQuota(t *testing.T) {
 
 // Entries after a gap are buffered up to a limit. The rest are sent again later.
 func TestOutOfOrderEntriesAreLimited(t *testing.T) {
-	s, r := newLogAuthor(t, secret.New()), newReplica()
+	s := newLogAuthor(t, secret.New())
+	r := newReplica()
 	ps := s.epoch(t, 10, 2, maxAfterGap+50)
 	mergeAll(t, r, ps[:1])
+
 	for _, p := range ps[5:] {
 		_ = r.Merge(p, false, &Change{})
 	}

@@ -28,7 +28,9 @@ func (e *recoveredEpoch) receive(p Proven, from peer.ID) (news bool) {
 	if len(e.sources) < maxRecoverySources {
 		e.sources[from] = true
 	}
-	n, waiting := len(e.entries), e.afterGapBytes
+
+	n := len(e.entries)
+	waiting := e.afterGapBytes
 	err := e.add(p, &Change{})
 	switch {
 	case errors.Is(err, ErrFork):
@@ -40,6 +42,7 @@ func (e *recoveredEpoch) receive(p Proven, from peer.ID) (news bool) {
 	case err != nil, len(e.entries) == n && e.afterGapBytes == waiting:
 		return false
 	}
+
 	e.version++
 	return true
 }
@@ -67,11 +70,11 @@ func (e *recoveredEpoch) departs() bool {
 
 // all returns every entry, including duplicates and those after a gap.
 func (e *recoveredEpoch) all() []Entry {
-	es := slices.Concat(e.entries, e.duplicates)
+	entries := slices.Concat(e.entries, e.duplicates)
 	for _, seq := range slices.Sorted(maps.Keys(e.afterGap)) {
-		es = append(es, e.afterGap[seq])
+		entries = append(entries, e.afterGap[seq])
 	}
-	return es
+	return entries
 }
 
 func (e *recoveredEpoch) coveredBy(later *epoch) bool {

@@ -77,6 +77,7 @@ func (r *Recovery) Lacks() bool {
 	if r.Overtaken() {
 		return true
 	}
+
 	own := r.current()
 	for n, e := range r.epochs {
 		switch {
@@ -102,47 +103,50 @@ func (r *Recovery) current() *epoch {
 	return nil
 }
 
-// Receive stores an entry of this host's own oplog that a peer has sent, and reports whether it is new. in is
+// Receive stores an entry of this host's own oplog that a peer has sent, and reports whether it is new. req is
 // the sync that delivered it, or nil for gossip.
 //
 // The entry may even belong to the open epoch, because weft does not restart when a virtual machine is
 // restored with its memory. The two oplogs then share a prefix, and this host stops writing to that epoch.
-func (r *Recovery) Receive(p Proven, from peer.ID, in *Request) (news bool) {
-	oldGossip := p.Epoch < r.number && in == nil
-	oversized := p.header != nil && p.header.Snapshot > MaxSnapshot
+func (r *Recovery) Receive(proven Proven, from peer.ID, req *Request) (news bool) {
+	oldGossip := proven.Epoch < r.number && req == nil
+	oversized := proven.header != nil && proven.header.Snapshot > MaxSnapshot
 	if oldGossip || oversized {
 		return false
 	}
-	e := r.epochs[p.Epoch]
+
+	e := r.epochs[proven.Epoch]
 	if e == nil {
-		e = r.open(p.Epoch)
+		e = r.open(proven.Epoch)
 		if e == nil {
 			return false
 		}
 	}
+
 	r.tick++
 	e.lastTick = r.tick
-	if !e.receive(p, from) {
+	if !e.receive(proven, from) {
 		return false
 	}
-	if in != nil && !in.recovered[p.Epoch] {
-		in.recovered[p.Epoch] = true
-		r.exchanges[p.Epoch]++
+
+	if req != nil && !req.recovered[proven.Epoch] {
+		req.recovered[proven.Epoch] = true
+		r.exchanges[proven.Epoch]++
 	}
 	return true
 }
 
 // EndExchange must be called after every sync, even a failed one. It reports whether the sync delivered
 // entries of this host's oplog.
-func (r *Recovery) EndExchange(x *Request) (some bool) {
-	some = len(x.recovered) > 0
-	for n := range x.recovered {
+func (r *Recovery) EndExchange(req *Request) (some bool) {
+	some = len(req.recovered) > 0
+	for n := range req.recovered {
 		r.exchanges[n]--
 		if r.exchanges[n] == 0 {
 			delete(r.exchanges, n)
 		}
 	}
-	clear(x.recovered)
+	clear(req.recovered)
 	return some
 }
 
@@ -167,11 +171,13 @@ func (r *Recovery) open(number uint64) *recoveredEpoch {
 				victim, spare = e, !adds
 			}
 		}
+
 		if victim == nil {
 			return nil
 		}
 		delete(r.epochs, victim.number)
 	}
+
 	e := &recoveredEpoch{epoch: *newEpoch(number), sources: make(map[peer.ID]bool)}
 	if own != nil && own.number == number {
 		e.epoch = own.copy()
@@ -220,22 +226,25 @@ func (r *Recovery) Reconfirm(now time.Time) {
 }
 
 func (r *Recovery) hasAllOf(from peer.ID, theirs []Mark) bool {
+	// The root hashes were equal, but they omit partial epochs.
 	if theirs == nil {
-		return !r.partialPeers[from] // root hashes omit partial epochs
+		return !r.partialPeers[from]
 	}
+
 	i := slices.IndexFunc(theirs, func(k Mark) bool { return k.Author == r.logs.self })
 	if i < 0 {
 		return false
 	}
-	k := theirs[i]
-	if !r.holdsUpTo(k.Pending, k.PendingCount, nil) {
+
+	mark := theirs[i]
+	if !r.holdsUpTo(mark.Pending, mark.PendingCount, nil) {
 		if len(r.partialPeers) < MaxAuthors {
 			r.partialPeers[from] = true
 		}
 		return false
 	}
 	delete(r.partialPeers, from)
-	return r.holdsUpTo(k.Epoch, k.Seq, &k.Sum)
+	return r.holdsUpTo(mark.Epoch, mark.Seq, &mark.Sum)
 }
 
 // holdsUpTo reports whether this host has the first seq entries of the given epoch of its own oplog.

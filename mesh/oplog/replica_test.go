@@ -41,6 +41,7 @@ func (s logAuthor) epochOf(t fataler, number uint64, n, more int, payload func(i
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var out []Proven
 	for i := range n + more {
 		e := Entry{Epoch: number, Seq: uint64(i + 1), Kind: KindName, Payload: payload(i)}
@@ -80,16 +81,17 @@ func mergeAll(t fataler, r *Replica, ps []Proven) *Change {
 
 // Entries after a gap count towards the byte limit too, because a member can invent many hosts.
 func TestBytesCountPendingEpochs(t *testing.T) {
-	s := newLogAuthor(t, secret.New())
+	author := newLogAuthor(t, secret.New())
 	r := newReplica()
-	e1, e2 := s.epoch(t, 10, 3, 5), s.epoch(t, 20, 2, 0)
+	e1, e2 := author.epoch(t, 10, 3, 5), author.epoch(t, 20, 2, 0)
 	size := func(ps ...[]Proven) (n int) {
 		for _, p := range slices.Concat(ps...) {
 			n += len(p.raw)
 		}
 		return n
 	}
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		what string
 		in   []Proven
 		held int
@@ -100,23 +102,24 @@ func TestBytesCountPendingEpochs(t *testing.T) {
 		{"another beyond a gap, of an epoch that is not complete", e2[1:], size(e1[:7], e2[1:])},
 		{"that epoch complete", e2[:1], size(e2)},
 	} {
-		mergeAll(t, r, c.in)
-		if r.bytes != c.held {
-			t.Errorf("%s: %d bytes are held, want %d", c.what, r.bytes, c.held)
+		mergeAll(t, r, tc.in)
+		if r.bytes != tc.held {
+			t.Errorf("%s: %d bytes are held, want %d", tc.what, r.bytes, tc.held)
 		}
 	}
-	r.removeFeed(s.id.ID(), &Change{})
+
+	r.removeFeed(author.id.ID(), &Change{})
 	if r.bytes != 0 {
 		t.Errorf("%d bytes are held after the only author was removed", r.bytes)
 	}
 }
 
 func TestSelectEffective(t *testing.T) {
-	s := newLogAuthor(t, secret.New())
-	e1, e2, e3, e4 := s.epoch(t, 10, 3, 2), s.epoch(t, 20, 3, 1), s.epoch(t, 30, 4, 0), s.epoch(t, 40, 2, 0)
-	e5 := s.epoch(t, 50, 3, 0)
+	author := newLogAuthor(t, secret.New())
+	e1, e2, e3, e4 := author.epoch(t, 10, 3, 2), author.epoch(t, 20, 3, 1), author.epoch(t, 30, 4, 0), author.epoch(t, 40, 2, 0)
+	e5 := author.epoch(t, 50, 3, 0)
 	cat := func(ps ...[]Proven) []Proven { return slices.Concat(ps...) }
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name     string
 		in       []Proven
 		epoch    uint64 // effective; 0: none
@@ -137,15 +140,16 @@ func TestSelectEffective(t *testing.T) {
 		{"many epochs started", cat(e1[:1], e2[:1], e3[:1], e4), 40, 2, 5, 3},
 		{"too many epochs started: the idle one is dropped", cat(e5[:1], e4[:1], e3[:1], e2[:1], e5[1:2], e1), 10, 5, 10, 1},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			r := newReplica()
-			if err := r.AddHost(s.id.Public(), &Change{}); err != nil {
+			if err := r.AddHost(author.id.Public(), &Change{}); err != nil {
 				t.Fatal(err)
 			}
-			ch := mergeAll(t, r, c.in)
-			es := r.Log(s.id.ID())
-			if len(es) != c.entries || (len(es) > 0 && es[0].Epoch != c.epoch) {
-				t.Errorf("effective: %d entries, want %d of epoch %d", len(es), c.entries, c.epoch)
+
+			ch := mergeAll(t, r, tc.in)
+			es := r.Log(author.id.ID())
+			if len(es) != tc.entries || (len(es) > 0 && es[0].Epoch != tc.epoch) {
+				t.Errorf("effective: %d entries, want %d of epoch %d", len(es), tc.entries, tc.epoch)
 			}
 			deleted := 0
 			for _, w := range r.Writes(ch) {
@@ -153,8 +157,8 @@ func TestSelectEffective(t *testing.T) {
 					deleted++
 				}
 			}
-			if len(ch.News) != c.put || deleted != c.del {
-				t.Errorf("put %d and deleted %d, want %d and %d", len(ch.News), deleted, c.put, c.del)
+			if len(ch.News) != tc.put || deleted != tc.del {
+				t.Errorf("put %d and deleted %d, want %d and %d", len(ch.News), deleted, tc.put, tc.del)
 			}
 			for i, e := range es {
 				if e.Seq != uint64(i+1) {
@@ -167,21 +171,22 @@ func TestSelectEffective(t *testing.T) {
 
 func TestMergeRejectsInvalidEntries(t *testing.T) {
 	sharedSecret := secret.New()
-	s, other := newLogAuthor(t, sharedSecret), newLogAuthor(t, sharedSecret)
-	e := s.epoch(t, 10, 2, 1)
+	author, other := newLogAuthor(t, sharedSecret), newLogAuthor(t, sharedSecret)
+	e := author.epoch(t, 10, 2, 1)
 	r := newReplica()
 	mergeAll(t, r, e)
 
 	fork := e[2]
-	forked, err := SignEntry(s.id, sharedSecret.MeshID(), Entry{Epoch: 10, Seq: 3, Kind: KindName, Payload: []byte("other")})
+	forked, err := SignEntry(author.id, sharedSecret.MeshID(), Entry{Epoch: 10, Seq: 3, Kind: KindName, Payload: []byte("other")})
 	if err != nil {
 		t.Fatal(err)
 	}
 	fork.Entry = forked
-	big := s.epoch(t, 20, 1, 0)[0]
+	big := author.epoch(t, 20, 1, 0)[0]
 	big.header.Snapshot = MaxSnapshot + 1
 	far := e[2]
-	far.Entry, _ = SignEntry(s.id, sharedSecret.MeshID(), Entry{Epoch: 10, Seq: maxLogEntries + 1, Kind: KindName})
+	far.Entry, _ = SignEntry(author.id, sharedSecret.MeshID(), Entry{Epoch: 10, Seq: maxLogEntries + 1, Kind: KindName})
+
 	for _, c := range []struct {
 		name string
 		p    Proven
@@ -196,7 +201,7 @@ func TestMergeRejectsInvalidEntries(t *testing.T) {
 			t.Errorf("%s: %v, want %v", c.name, err, c.want)
 		}
 	}
-	if len(r.Log(s.id.ID())) != 3 {
+	if len(r.Log(author.id.ID())) != 3 {
 		t.Error("a refused entry has changed the oplog")
 	}
 }
@@ -213,6 +218,7 @@ func TestProve(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var rejected []error
 	in := []Entry{e[0].Entry, e[1].Entry, bad, stranger.epoch(t, 1, 1, 0)[0].Entry, forger.epoch(t, 5, 1, 1)[1].Entry}
 	out := Prove(in, map[peer.ID]ed25519.PublicKey{}, sharedSecret, func(_ Entry, err error) bool {
@@ -237,6 +243,7 @@ func TestMergeIsOrderIndependent(t *testing.T) {
 				all = append(all, s.epoch(t, number, rapid.IntRange(1, 4).Draw(t, "snapshot"), rapid.IntRange(0, 4).Draw(t, "more"))...)
 			}
 		}
+
 		var roots [2][32]byte
 		for i := range roots {
 			r := newReplica()
@@ -248,15 +255,16 @@ func TestMergeIsOrderIndependent(t *testing.T) {
 			in := slices.Concat(all, all[:rapid.IntRange(0, len(all)).Draw(t, "repeated")])
 			rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "order"), 0))
 			rng.Shuffle(len(in), func(i, j int) { in[i], in[j] = in[j], in[i] })
+
 			ch := &Change{}
-			d := disk{}
+			store := disk{}
 			for _, p := range in {
 				*ch = Change{}
 				if err := r.Merge(p, false, ch); err != nil {
 					t.Fatal(err)
 				}
 				for _, w := range r.Writes(ch) {
-					d.set(w)
+					store.set(w)
 				}
 			}
 			roots[i] = r.Root()
@@ -267,10 +275,11 @@ func TestMergeIsOrderIndependent(t *testing.T) {
 					n += len(ep.entries)
 				}
 			}
-			if n != len(d) {
-				t.Fatalf("%d entries in memory, %d on disk", n, len(d))
+			if n != len(store) {
+				t.Fatalf("%d entries in memory, %d on disk", n, len(store))
 			}
 		}
+
 		if roots[0] != roots[1] {
 			t.Fatal("the result depends on the order")
 		}
@@ -293,6 +302,7 @@ func TestOneSyncConverges(t *testing.T) {
 				}
 			}
 		}
+
 		a, b := rs[0].Digest(), rs[1].Digest()
 		send := func(from, to *Replica, digest []Mark) {
 			logs := from.Missing(digest, peer.ID{})
@@ -314,25 +324,27 @@ func TestOneSyncConverges(t *testing.T) {
 
 func TestForkShowsInDigest(t *testing.T) {
 	sharedSecret := secret.New()
-	s := newLogAuthor(t, sharedSecret)
-	e := s.epoch(t, 10, 1, 0)
-	other, err := SignEntry(s.id, sharedSecret.MeshID(), Entry{Epoch: 10, Seq: 2, Kind: KindName, Payload: []byte("one")})
+	author := newLogAuthor(t, sharedSecret)
+	prefix := author.epoch(t, 10, 1, 0)
+	other, err := SignEntry(author.id, sharedSecret.MeshID(), Entry{Epoch: 10, Seq: 2, Kind: KindName, Payload: []byte("one")})
 	if err != nil {
 		t.Fatal(err)
 	}
-	another, err := SignEntry(s.id, sharedSecret.MeshID(), Entry{Epoch: 10, Seq: 2, Kind: KindName, Payload: []byte("two")})
+	another, err := SignEntry(author.id, sharedSecret.MeshID(), Entry{Epoch: 10, Seq: 2, Kind: KindName, Payload: []byte("two")})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	a, b := newReplica(), newReplica()
-	mergeAll(t, a, append(slices.Clone(e), Proven{Entry: other}))
-	mergeAll(t, b, append(slices.Clone(e), Proven{Entry: another}))
+	mergeAll(t, a, append(slices.Clone(prefix), Proven{Entry: other}))
+	mergeAll(t, b, append(slices.Clone(prefix), Proven{Entry: another}))
 	if a.Root() == b.Root() {
 		t.Error("roots do not differ")
 	}
+
 	// After each sends the other its oplog, both have proof of the fork, and converge by leaving that oplog out.
 	c := newReplica()
-	mergeAll(t, c, append(slices.Clone(e), Proven{Entry: other}))
+	mergeAll(t, c, append(slices.Clone(prefix), Proven{Entry: other}))
 	for _, err := range []error{syncTo(t, sharedSecret, a, b), syncTo(t, sharedSecret, b, a)} {
 		if !errors.Is(err, ErrFork) {
 			t.Errorf("the fork shows as %v", err)
@@ -341,6 +353,7 @@ func TestForkShowsInDigest(t *testing.T) {
 	if a.Root() != b.Root() {
 		t.Error("the fork is not settled")
 	}
+
 	// A host that has seen only one branch is sent the other.
 	if err := syncTo(t, sharedSecret, b, c); !errors.Is(err, ErrFork) {
 		t.Errorf("to a third host it shows as %v", err)
@@ -351,23 +364,25 @@ func TestForkShowsInDigest(t *testing.T) {
 	if got := a.Missing(b.Digest(), peer.ID{}); len(got) != 0 {
 		t.Errorf("Missing after the fork was settled = %v, want nothing", got)
 	}
+
 	// The author's next epoch counts as usual.
-	mergeAll(t, a, s.epoch(t, 20, 1, 0))
-	if len(a.Log(s.id.ID())) != 1 || a.Root() == b.Root() {
+	mergeAll(t, a, author.epoch(t, 20, 1, 0))
+	if len(a.Log(author.id.ID())) != 1 || a.Root() == b.Root() {
 		t.Error("a new epoch does not count")
 	}
 }
 
 func TestSnapshot(t *testing.T) {
-	e := func(k Kind, p string) Entry { return Entry{Kind: k, Payload: []byte(p)} }
-	d := func(k Kind, p string) Draft { return Draft{k, []byte(p)} }
-	old := []Entry{e(KindEpochHeader, "b"), e(KindHost, "h"), e(KindGrant, "g1"), e(KindName, "+web"), e(KindName, "-web"), e(KindName, "+web"), e(99, "x"), e(KindClaim, "c")}
+	entry := func(k Kind, p string) Entry { return Entry{Kind: k, Payload: []byte(p)} }
+	draft := func(k Kind, p string) Draft { return Draft{k, []byte(p)} }
+	old := []Entry{entry(KindEpochHeader, "b"), entry(KindHost, "h"), entry(KindGrant, "g1"), entry(KindName, "+web"), entry(KindName, "-web"), entry(KindName, "+web"), entry(99, "x"), entry(KindClaim, "c")}
 	show := func(ds []Draft) (s []string) {
 		for _, d := range ds {
 			s = append(s, fmt.Sprintf("%d:%s", d.Kind, d.Payload))
 		}
 		return s
 	}
+
 	for _, c := range []struct {
 		name  string
 		base  []Draft
@@ -376,7 +391,7 @@ func TestSnapshot(t *testing.T) {
 	}{
 		{"without a base, everything is kept", nil, false, []string{"3:g1", "4:-web", "4:+web", "99:x", "5:c"}},
 		{"an empty base keeps grants and unknown kinds", nil, true, []string{"3:g1", "99:x"}},
-		{"a base", []Draft{d(KindName, "+db"), d(KindGrant, "g1"), d(KindGrant, "g2"), d(KindHost, "not mine")}, true, []string{"99:x", "4:+db", "3:g1", "3:g2"}},
+		{"a base", []Draft{draft(KindName, "+db"), draft(KindGrant, "g1"), draft(KindGrant, "g2"), draft(KindHost, "not mine")}, true, []string{"99:x", "4:+db", "3:g1", "3:g2"}},
 	} {
 		if got := show(makeSnapshot(c.base, c.based, old)); !slices.Equal(got, c.want) {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)

@@ -27,25 +27,27 @@ type place struct{ epoch, seq uint64 }
 
 // NewRequest returns the request implied by sending digest ours to a peer that sent theirs.
 func NewRequest(ours, theirs []Mark) *Request {
-	a := &Request{
+	req := &Request{
 		marks:     make(map[peer.ID]Mark, len(ours)),
 		received:  make(map[peer.ID]place),
 		recovered: make(map[uint64]bool),
 	}
-	for _, k := range ours {
-		a.marks[k.Author] = k
+	for _, mark := range ours {
+		req.marks[mark.Author] = mark
 	}
-	for _, k := range theirs { // an oplog that differs may be forked, so it is sent in full
-		if o := a.marks[k.Author]; o.Epoch == k.Epoch && o.Seq == k.Seq && o.Sum != k.Sum {
-			delete(a.marks, k.Author)
+
+	// An oplog that differs may be forked, so it is sent in full.
+	for _, mark := range theirs {
+		if o := req.marks[mark.Author]; o.Epoch == mark.Epoch && o.Seq == mark.Seq && o.Sum != mark.Sum {
+			delete(req.marks, mark.Author)
 		}
 	}
-	return a
+	return req
 }
 
 // Receive records received entries. It returns ErrUnwanted if too many were not requested.
-func (a *Request) Receive(es []Entry) error {
-	for _, e := range es {
+func (a *Request) Receive(entries []Entry) error {
+	for _, e := range entries {
 		if !a.wants(e) {
 			a.unwanted++
 		}
@@ -63,8 +65,9 @@ func (a *Request) wants(e Entry) bool {
 		return false
 	}
 	a.received[e.Author] = place{e.Epoch, e.Seq}
-	k, known := a.marks[e.Author]
-	upToMark := e.Epoch < k.Epoch || (e.Epoch == k.Epoch && e.Seq <= k.Seq)
+
+	mark, known := a.marks[e.Author]
+	upToMark := e.Epoch < mark.Epoch || (e.Epoch == mark.Epoch && e.Seq <= mark.Seq)
 	switch {
 	case again && (e.Epoch != last.epoch || e.Seq <= last.seq): // an author has only a few epochs
 		return false

@@ -10,8 +10,8 @@ func TestRequestWantsOnlyMissingEntries(t *testing.T) {
 	who, forked := peer.ID{1}, peer.ID{2}
 	ours := []Mark{{Author: who, Epoch: 20, Seq: 5}, {Author: forked, Epoch: 20, Seq: 5}}
 	theirs := []Mark{{Author: who, Epoch: 20, Seq: 7}, {Author: forked, Epoch: 20, Seq: 5, Sum: [8]byte{1}}}
-	a := NewRequest(ours, theirs)
-	for i, c := range []struct {
+	req := NewRequest(ours, theirs)
+	for i, tc := range []struct {
 		author     peer.ID
 		epoch, seq uint64
 		want       bool
@@ -28,8 +28,8 @@ func TestRequestWantsOnlyMissingEntries(t *testing.T) {
 		{forked, 20, 2, false},
 		{peer.ID{3}, 1, 1, true}, // not known before
 	} {
-		if got := a.wants(Entry{Author: c.author, Epoch: c.epoch, Seq: c.seq}); got != c.want {
-			t.Errorf("case %d: wants = %v, want %v", i, got, c.want)
+		if got := req.wants(Entry{Author: tc.author, Epoch: tc.epoch, Seq: tc.seq}); got != tc.want {
+			t.Errorf("case %d: wants = %v, want %v", i, got, tc.want)
 		}
 	}
 }
