@@ -69,6 +69,7 @@ func weakness(password string) string {
 	if n < minDigits && strings.Trim(password, "0123456789") == "" {
 		return fmt.Sprintf("it has only digits, and fewer than %d", minDigits)
 	}
+
 	distinct := map[rune]bool{}
 	for _, r := range password {
 		distinct[r] = true
@@ -76,6 +77,7 @@ func weakness(password string) string {
 	if len(distinct) < minDistinct {
 		return fmt.Sprintf("it has only %d different characters", len(distinct))
 	}
+
 	s := strings.ToLower(password)
 	for _, w := range common {
 		s = strings.ReplaceAll(s, w, "\x00") // a word counts as one character
@@ -105,7 +107,8 @@ func effective(s string) int {
 		for j+1 < len(rs) && abs(rs[j+1]-rs[j]) <= 1 && rs[j+1]-rs[j] == rs[i+1]-rs[i] {
 			j++
 		}
-		if j-i >= 2 { // rs[i:j+1] is a run of three or more
+		// Test whether rs[i:j+1] is a run of three or more.
+		if j-i >= 2 {
 			n, i = n+2, j+1
 		} else {
 			n, i = n+1, i+1

@@ -46,6 +46,7 @@ func TestSecretFromPassword(t *testing.T) {
 	if _, err := FromPassword("", true); err == nil {
 		t.Error("an empty password was accepted when forced")
 	}
+
 	// Every release must derive the same secret, or an upgrade would split the mesh.
 	s, err := FromPassword("password1234", true)
 	if err != nil {

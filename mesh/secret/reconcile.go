@@ -19,8 +19,10 @@ func (k Keyring) WithToken(self peer.ID, token Keyring, members []peer.ID) Keyri
 	if token.Number == 0 || token.Number < k.Number || k.Includes(token) {
 		return k
 	}
+
+	// Former is shared later, and a provisional secret was never confirmed.
 	if k.IsProvisional(self) {
-		k.Current = Secret{} // Former is shared later, and this secret was never confirmed
+		k.Current = Secret{}
 	}
 	k.Former = withSecrets(k.Former, token.Current, k.Current)
 	k.Number, k.Current = token.Number, token.Current
@@ -55,29 +57,34 @@ func (k Keyring) Reconcile(self peer.ID, o Keyring, passive bool) (_ Keyring, re
 	if o.Number == 0 || tooFarAhead || o.upholds(self) {
 		return k, nil
 	}
+
 	k, o = k.withEvictions(), o.withEvictions()
 	accepted, rejected := k.judge(o)
 	learned := slices.ContainsFunc(accepted, func(e Eviction) bool { return !k.reflects(e, o) })
-	n := k.withEvictions(accepted...)
-	n.dispute(k, o, learned)
-	if learned { // members that the evicting side has never seen may be the evicted host under another identity
-		n.Members = o.listed(n.Members)
+	merged := k.withEvictions(accepted...)
+	merged.dispute(k, o, learned)
+	// Members that the evicting side has never seen may be the evicted host under another identity.
+	if learned {
+		merged.Members = o.listed(merged.Members)
 	}
+
 	behind := !o.Includes(k) && o.Number <= k.Number
 	switch provisional := k.IsProvisional(self); {
 	case provisional && (len(rejected) > 0 || behind):
 	case len(rejected) > 0 && learned:
-		n = n.Replace(append(n.Members, self), nil)
+		merged = merged.Replace(append(merged.Members, self), nil)
 	case len(rejected) == 0:
-		n = n.settle(o, learned, provisional, passive).With(self)
+		merged = merged.settle(o, learned, provisional, passive).With(self)
 	}
-	if len(n.Evictions) > MaxEvictions || len(n.Encode()) > maxKeyring { // it could not be loaded again
+
+	// An oversized keyring could not be loaded again.
+	if len(merged.Evictions) > MaxEvictions || len(merged.Encode()) > maxKeyring {
 		return k, slices.Concat(
 			rejected,
 			slices.DeleteFunc(accepted, func(e Eviction) bool { return k.HasEvicted(e.Host) }),
 		)
 	}
-	return n, rejected
+	return merged, rejected
 }
 
 // judge divides the undisputed evictions of o that k lacks into those that count and those that do not.
@@ -114,20 +121,27 @@ func (k *Keyring) dispute(before, o Keyring, learned bool) {
 
 // settle chooses the secret and the members. k already has all evictions of o.
 func (k Keyring) settle(o Keyring, learned, provisional, passive bool) Keyring {
-	safe := o.reflectsAll(k) // no evicted host knows the secret of o or has chosen its members
-	same, follows, stale := k.Current.Equal(o.Current), o.Includes(k), k.knows(o.Current)
+	// If o is safe, no evicted host knows its secret or has chosen its members.
+	safe := o.reflectsAll(k)
+	same := k.Current.Equal(o.Current)
+	follows := o.Includes(k)
+	stale := k.knows(o.Current)
 	winsTie := o.Number == k.Number && bytes.Compare(o.Current.Bytes(), k.Current.Bytes()) > 0
 	ahead := o.Number > k.Number || winsTie
+
+	// The mesh has moved on without the token's secret, which stays unshared.
 	if provisional && !follows {
-		k.Current = Secret{} // the mesh has moved on without the token's secret, which stays unshared
+		k.Current = Secret{}
 	}
 	succeeds := follows && ahead
 	if safe && (provisional || succeeds) {
-		k.Members = o.listed(k.Members) // hosts that joined here with a replaced secret do not belong
+		// Hosts that joined here with a replaced secret do not belong to the mesh.
+		k.Members = o.listed(k.Members)
 	}
 	if safe && (ahead || !stale) {
 		k = k.With(o.Members...).withEvictions()
 	}
+
 	adopts := ahead && (follows || learned || provisional)
 	yields := ahead && (follows || passive)
 	switch {

@@ -39,7 +39,8 @@ func hide(k [32]byte) Secret { return Secret{key: func() *[32]byte { return &k }
 // New generates a random secret.
 func New() Secret {
 	var k [32]byte
-	rand.Read(k[:]) // never fails: crypto/rand ends the program instead
+	// Read never fails: crypto/rand terminates the program instead.
+	rand.Read(k[:])
 	return hide(k)
 }
 
@@ -116,11 +117,13 @@ func (s Secret) derive(label string, epoch uint32, context []byte, n int) []byte
 		// Fail closed: the zero Secret yields random keys, which match nothing, rather than predictable ones.
 		s = New()
 	}
+
 	info := binary.BigEndian.AppendUint32([]byte(label), epoch)
 	info = append(info, context...)
 	out, err := hkdf.Key(sha256.New, s.key()[:], nil, string(info), n)
+	// HKDF fails only for n > 255*32, and all callers pass small constants.
 	if err != nil {
-		panic(err) // only for n > 255*32, and all callers pass small constants
+		panic(err)
 	}
 	return out
 }

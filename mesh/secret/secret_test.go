@@ -49,7 +49,8 @@ func TestSecretNeverPrints(t *testing.T) {
 		T  Token
 		PS *Secret
 	}
-	type unexported struct { // fmt calls no methods here
+	// fmt calls no methods on unexported fields.
+	type unexported struct {
 		s  Secret
 		t  Token
 		ps *Secret
@@ -80,6 +81,7 @@ func TestSecretNeverPrints(t *testing.T) {
 			t.Errorf("the secret %q was printed in: %s", leak, out.String()[max(0, i-80):i+80])
 		}
 	}
+
 	for _, v := range []interface {
 		fmt.Stringer
 		fmt.GoStringer
@@ -113,6 +115,7 @@ func TestParseErrorsNeverQuoteTheSecret(t *testing.T) {
 			}
 		}
 	}
+
 	const pw = "hunter2-hunter2-hunter2"
 	if _, err := FromPassword("aaaabbbb", false); err == nil || strings.Contains(err.Error(), "aaaa") {
 		t.Errorf("FromPassword = %v, want an error that does not quote the weak password", err)
@@ -132,6 +135,7 @@ func TestDerivedKeysDiffer(t *testing.T) {
 		}
 		seen[string(b[:10])] = name
 	}
+
 	a, b := peer.Key{1}, peer.Key{2}
 	for name, s := range map[string]Secret{"one": s, "other": other} {
 		add(name, s.Bytes())
@@ -148,6 +152,7 @@ func TestDerivedKeysDiffer(t *testing.T) {
 			add(fmt.Sprint(name, " gossip ", epoch), s.GossipKey(epoch))
 		}
 	}
+
 	if s.WireGuardPSK(a, b) != s.WireGuardPSK(b, a) {
 		t.Error("preshared key depends on the order")
 	}
@@ -173,6 +178,7 @@ func TestSecretZero(t *testing.T) {
 	if _, err := FromBytes(make([]byte, 32)); err == nil {
 		t.Error("32 zero bytes were accepted as a secret")
 	}
+
 	b := wireSecret(t).Bytes()
 	s, _ = FromBytes(b)
 	b[0]++

@@ -50,31 +50,34 @@ var (
 // rotated, and version 3 is an invitation. Endpoints that are not host[:port], and any after the 16th, are
 // omitted. Without a secret, it returns "".
 func (t Token) Encode() string {
-	version, s, id := tokenFirst, t.Secret, t.Secret.MeshID()
+	version, key, id := tokenFirst, t.Secret, t.Secret.MeshID()
 	switch {
 	case t.Secret.IsZero() && t.Invitation.IsZero():
 		return ""
 	case t.Secret.IsZero():
-		version, s, id = tokenInvitation, t.Invitation, t.Mesh
+		version, key, id = tokenInvitation, t.Invitation, t.Mesh
 	case t.Number > 0:
 		version = tokenReplaced
 	}
-	var eps []string
+
+	var endpoints []string
 	for _, e := range t.Endpoints {
-		if len(eps) < maxTokenEndpoints && validTarget(e) {
-			eps = append(eps, e)
+		if len(endpoints) < maxTokenEndpoints && validTarget(e) {
+			endpoints = append(endpoints, e)
 		}
 	}
-	b := append([]byte{uint8(version)}, s.Bytes()...)
+
+	b := append([]byte{uint8(version)}, key.Bytes()...)
 	b = append(b, id[:]...)
 	if version == tokenReplaced {
 		b = append(binary.BigEndian.AppendUint32(b, t.Number), t.Current.Bytes()...)
 	}
-	b = append(b, uint8(len(eps)))
-	for _, e := range eps {
+	b = append(b, uint8(len(endpoints)))
+	for _, e := range endpoints {
 		b = append(b, uint8(len(e)))
 		b = append(b, e...)
 	}
+
 	sum := sha256.Sum256(b)
 	return tokenPrefix + idEncoding.EncodeToString(append(b, sum[:tokenSum]...))
 }
@@ -85,6 +88,7 @@ func ParseToken(text string) (Token, error) {
 	if len(text) > maxTokenText {
 		return Token{}, errNoToken
 	}
+
 	text = strings.ToLower(strings.Join(strings.Fields(text), ""))
 	body, ok := strings.CutPrefix(text, tokenPrefix)
 	if !ok {
@@ -93,6 +97,7 @@ func ParseToken(text string) (Token, error) {
 		}
 		return Token{}, errNoToken
 	}
+
 	b, err := idEncoding.DecodeString(body)
 	if err != nil || len(b) < tokenSum || idEncoding.EncodeToString(b) != body {
 		return Token{}, errCorruptToken
@@ -101,42 +106,46 @@ func ParseToken(text string) (Token, error) {
 	if want := sha256.Sum256(b); !bytes.Equal(sum, want[:tokenSum]) {
 		return Token{}, errCorruptToken
 	}
-	r := wire.Reader{Rest: b}
-	v := r.U8()
-	if v > tokenInvitation {
-		return Token{}, fmt.Errorf("join token is from a newer weft (format %d): upgrade this host", v)
+
+	in := wire.Reader{Rest: b}
+	version := in.U8()
+	if version > tokenInvitation {
+		return Token{}, fmt.Errorf("join token is from a newer weft (format %d): upgrade this host", version)
 	}
-	s, err := readSecret(&r)
-	t := Token{Secret: s, Mesh: MeshID(r.Take(len(MeshID{})))}
-	switch v {
+
+	key, err := readSecret(&in)
+	token := Token{Secret: key, Mesh: MeshID(in.Take(len(MeshID{})))}
+	switch version {
 	case tokenInvitation:
-		t.Secret, t.Invitation = Secret{}, s
+		token.Secret, token.Invitation = Secret{}, key
 	case tokenReplaced:
 		var wrong error
-		t.Number = r.U32()
-		t.Current, wrong = readSecret(&r)
+		token.Number = in.U32()
+		token.Current, wrong = readSecret(&in)
 		err = errors.Join(err, wrong)
 	}
-	if v == 0 || err != nil {
+
+	if version == 0 || err != nil {
 		return Token{}, errCorruptToken
 	}
-	wrongMesh := v != tokenInvitation && t.Mesh != s.MeshID()
-	unnumbered := v == tokenReplaced && t.Number == 0
+	wrongMesh := version != tokenInvitation && token.Mesh != key.MeshID()
+	unnumbered := version == tokenReplaced && token.Number == 0
 	if wrongMesh || unnumbered {
 		return Token{}, errCorruptToken
 	}
-	n := int(r.U8())
+
+	n := int(in.U8())
 	for range n {
-		e := string(r.Take(int(r.U8())))
-		if r.Err != nil || n > maxTokenEndpoints || !validTarget(e) {
+		e := string(in.Take(int(in.U8())))
+		if in.Err != nil || n > maxTokenEndpoints || !validTarget(e) {
 			return Token{}, errCorruptToken
 		}
-		t.Endpoints = append(t.Endpoints, e)
+		token.Endpoints = append(token.Endpoints, e)
 	}
-	if r.End() != nil {
+	if in.End() != nil {
 		return Token{}, errCorruptToken
 	}
-	return t, nil
+	return token, nil
 }
 
 // newerToken reports whether text begins like the token of a later release, such as "weft2-".

@@ -12,13 +12,16 @@ func TestTokenRoundTrip(t *testing.T) {
 	for _, eps := range [][]string{nil, {"192.0.2.1"}, {"host1.example.org:6783", "[2001:db8::1]:6783"}} {
 		text := Token{Secret: s, Endpoints: eps}.Encode()
 		for name, in := range map[string]string{
-			"as is": text, "upper case": strings.ToUpper(text), "broken": "  " + text[:20] + "\r\n " + text[20:50] + "\t" + text[50:] + "\n",
+			"as is":      text,
+			"upper case": strings.ToUpper(text),
+			"broken":     "  " + text[:20] + "\r\n " + text[20:50] + "\t" + text[50:] + "\n",
 		} {
 			got, err := ParseToken(in)
 			if err != nil || !got.Secret.Equal(s) || !reflect.DeepEqual(got.Endpoints, eps) {
 				t.Errorf("%s: %q round-tripped to %q, %v", name, eps, got.Endpoints, err)
 			}
 		}
+
 		// A single wrong character is detected at any position.
 		for i := range text {
 			c := byte('a')
@@ -30,9 +33,11 @@ func TestTokenRoundTrip(t *testing.T) {
 			}
 		}
 	}
+
 	if (Token{}).Encode() != "" {
 		t.Error("token without a secret")
 	}
+
 	many := make([]string, 40)
 	for i := range many {
 		many[i] = strings.Repeat("h", 1+i*10)
@@ -46,7 +51,8 @@ func TestTokenRoundTrip(t *testing.T) {
 
 // The token of a mesh with a rotated secret, and an invitation to that mesh, both round-trip.
 func TestRotatedAndInvitationTokensRoundTrip(t *testing.T) {
-	s, eps := wireSecret(t), []string{"192.0.2.1:6783"}
+	s := wireSecret(t)
+	eps := []string{"192.0.2.1:6783"}
 	k := Keyring{}.Replace(nil, nil)
 	for _, want := range []Token{
 		{Mesh: s.MeshID(), Secret: s, Number: 1, Current: k.Current, Endpoints: eps},
@@ -73,6 +79,7 @@ func TestParseTokenErrors(t *testing.T) {
 		sum := sha256.Sum256(b)
 		return tokenPrefix + idEncoding.EncodeToString(append(b, sum[:tokenSum]...))
 	}
+
 	for _, tt := range []struct{ name, in, want string }{
 		{"empty", "", "not a join token"},
 		{"host", "192.0.2.1:6783", "not a join token"},
@@ -116,12 +123,14 @@ func FuzzParseToken(f *testing.F) {
 
 // FuzzTokenBody adds a valid checksum, so that it reaches the code that random input cannot.
 func FuzzTokenBody(f *testing.F) {
-	s, eps := wireSecret(f), []string{"192.0.2.1:6783", "host"}
+	s := wireSecret(f)
+	eps := []string{"192.0.2.1:6783", "host"}
 	for _, t := range []Token{{Secret: s, Endpoints: eps}, {Secret: s, Number: 1, Current: s}, {Mesh: s.MeshID(), Invitation: s, Endpoints: eps}} {
 		text, _ := strings.CutPrefix(t.Encode(), tokenPrefix)
 		b, _ := idEncoding.DecodeString(text)
 		f.Add(b[:len(b)-tokenSum])
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		sum := sha256.Sum256(b)
 		text := tokenPrefix + idEncoding.EncodeToString(append(b, sum[:tokenSum]...))
