@@ -18,7 +18,8 @@ import (
 func TestWrongSecret(t *testing.T) {
 	wireLeakless(t)
 	for name, conns := range map[string]func(testing.TB) (net.Conn, net.Conn){
-		"tcp": wireTCP, "pipe": func(testing.TB) (net.Conn, net.Conn) { return net.Pipe() },
+		"tcp":  wireTCP,
+		"pipe": func(testing.TB) (net.Conn, net.Conn) { return net.Pipe() },
 	} {
 		a, b := conns(t)
 		tap := newWireTap(b, whole)
@@ -42,7 +43,10 @@ func TestWrongSecret(t *testing.T) {
 // A server without the secret can follow the handshake up to message 3, and can then only guess.
 func TestServerWithoutSecretIsRejected(t *testing.T) {
 	for name, answer := range map[string][]byte{
-		"garbage": append([]byte{0, 22}, make([]byte, 22)...), "short frame": {0, 3, 1, 2, 3}, "text": []byte("welcome, dear friend, come in"), "nothing": nil,
+		"garbage":     append([]byte{0, 22}, make([]byte, 22)...),
+		"short frame": {0, 3, 1, 2, 3},
+		"text":        []byte("welcome, dear friend, come in"),
+		"nothing":     nil,
 	} {
 		a, b := net.Pipe()
 		fake := newHandshaker(wireIdentity(t), secret.New())
@@ -58,6 +62,7 @@ func TestServerWithoutSecretIsRejected(t *testing.T) {
 			io.ReadFull(b, buf[:message3Len])
 			b.Write(answer)
 		}()
+
 		if _, err := Client(t.Context(), a, wireIdentity(t), wireSecret(t)); !errors.Is(err, ErrWrongSecret) {
 			t.Errorf("%s: Client = %v, want ErrWrongSecret", name, err)
 		}
@@ -66,7 +71,8 @@ func TestServerWithoutSecretIsRejected(t *testing.T) {
 
 func TestOtherProtocolsAreRejected(t *testing.T) {
 	wireLeakless(t)
-	id, s := wireIdentity(t), wireSecret(t)
+	id := wireIdentity(t)
+	meshSecret := wireSecret(t)
 	garbage := append([]byte("weft\x01\x01"), bytes.Repeat([]byte{9}, 200)...)
 	for name, tt := range map[string]struct {
 		says string
@@ -89,8 +95,8 @@ func TestOtherProtocolsAreRejected(t *testing.T) {
 		"message 1, truncated": {says: string(garbage[:50]), want: io.ErrUnexpectedEOF},
 	} {
 		for side, run := range map[string]func(context.Context, net.Conn) error{
-			"client": func(ctx context.Context, c net.Conn) error { _, err := Client(ctx, c, id, s); return err },
-			"server": func(ctx context.Context, c net.Conn) error { _, err := Server(ctx, c, id, s, nil); return err },
+			"client": func(ctx context.Context, c net.Conn) error { _, err := Client(ctx, c, id, meshSecret); return err },
+			"server": func(ctx context.Context, c net.Conn) error { _, err := Server(ctx, c, id, meshSecret, nil); return err },
 		} {
 			conn := newWireScript([]byte(tt.says))
 			err := run(t.Context(), conn)
@@ -136,19 +142,27 @@ func TestVersionNegotiation(t *testing.T) {
 		{client: [2]uint8{1, 1}, server: [2]uint8{1, 3}, proto: 1},
 		{client: [2]uint8{1, 4}, server: [2]uint8{2, 3}, proto: 3},
 		{client: [2]uint8{1, 255}, server: [2]uint8{255, 255}, proto: 255},
-		{client: [2]uint8{1, 1}, server: [2]uint8{2, 3},
-			cerr: "handshake: no common protocol version: this host supports 1 to 1, the peer supports 2 to 3",
-			serr: "handshake: no common protocol version: this host supports 2 to 3, the peer supports 1 to 1"},
-		{client: [2]uint8{4, 5}, server: [2]uint8{2, 3},
-			cerr: "handshake: no common protocol version: this host supports 4 to 5, the peer supports 2 to 3",
-			serr: "handshake: no common protocol version: this host supports 2 to 3, the peer supports 4 to 5"},
+		{
+			client: [2]uint8{1, 1},
+			server: [2]uint8{2, 3},
+			cerr:   "handshake: no common protocol version: this host supports 1 to 1, the peer supports 2 to 3",
+			serr:   "handshake: no common protocol version: this host supports 2 to 3, the peer supports 1 to 1",
+		},
+		{
+			client: [2]uint8{4, 5},
+			server: [2]uint8{2, 3},
+			cerr:   "handshake: no common protocol version: this host supports 4 to 5, the peer supports 2 to 3",
+			serr:   "handshake: no common protocol version: this host supports 2 to 3, the peer supports 4 to 5",
+		},
 	} {
 		for name, conns := range map[string]func(testing.TB) (net.Conn, net.Conn){
-			"tcp": wireTCP, "pipe": func(testing.TB) (net.Conn, net.Conn) { return net.Pipe() },
+			"tcp":  wireTCP,
+			"pipe": func(testing.TB) (net.Conn, net.Conn) { return net.Pipe() },
 		} {
 			hc, hs := newHandshaker(wireIdentity(t), wireSecret(t)), newHandshaker(wireIdentity(t), wireSecret(t))
 			hc.lo, hc.hi, hs.lo, hs.hi = tt.client[0], tt.client[1], tt.server[0], tt.server[1]
 			a, b := conns(t)
+
 			client, cerr, server, serr := wireHandshake(t, a, b, hc, hs)
 			if tt.proto != 0 {
 				if cerr != nil || serr != nil || client.Proto() != tt.proto || server.Proto() != tt.proto {
@@ -160,6 +174,7 @@ func TestVersionNegotiation(t *testing.T) {
 				server.Close()
 				continue
 			}
+
 			for want, err := range map[string]error{tt.cerr: cerr, tt.serr: serr} {
 				if v, ok := errors.AsType[*VersionError](err); !ok || !errors.Is(err, ErrVersion) || err.Error() != want {
 					t.Errorf("%s: %v, want %s", name, err, want)
@@ -185,6 +200,7 @@ func TestDowngradeIsDetected(t *testing.T) {
 		} else {
 			ca = newWireTap(a, func(r io.Reader) io.Reader { lower.r = r; return lower })
 		}
+
 		_, cerr, _, serr := wireHandshake(t, ca, cb, hc, hs)
 		if (dir == "to server" && (cerr == nil || serr == nil)) || cerr == nil {
 			t.Errorf("downgrade %s was not detected: client error %v, server error %v", dir, cerr, serr)
@@ -218,6 +234,7 @@ func TestHandshakeDeadline(t *testing.T) {
 			if h.limit != 5*time.Second {
 				t.Error("the limit is not 5 s")
 			}
+
 			h.limit = 20 * time.Millisecond
 			_, err := handshake(t.Context(), a, h, run)
 			if !errors.Is(err, os.ErrDeadlineExceeded) || !strings.Contains(err.Error(), "no answer within 20ms") || errors.Is(err, ErrWrongSecret) {
@@ -233,7 +250,8 @@ func TestTimeoutAfterProofIsNotWrongSecret(t *testing.T) {
 	a, b := net.Pipe()
 	hc, hs := newHandshaker(wireIdentity(t), wireSecret(t)), newHandshaker(wireIdentity(t), secret.New())
 	hc.limit = 100 * time.Millisecond
-	go hs.server(b) // does not close
+	// Unlike handshake, server does not close the connection.
+	go hs.server(b)
 	_, err := handshake(t.Context(), a, hc, (*handshaker).client)
 	if !errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, ErrWrongSecret) {
 		t.Errorf("handshake = %v, want a timeout and not ErrWrongSecret", err)
@@ -243,10 +261,11 @@ func TestTimeoutAfterProofIsNotWrongSecret(t *testing.T) {
 
 func TestHandshakeCancel(t *testing.T) {
 	wireLeakless(t)
-	id, s := wireIdentity(t), wireSecret(t)
+	id := wireIdentity(t)
+	meshSecret := wireSecret(t)
 	for name, run := range map[string]func(context.Context, net.Conn) error{
-		"client": func(ctx context.Context, c net.Conn) error { _, err := Client(ctx, c, id, s); return err },
-		"server": func(ctx context.Context, c net.Conn) error { _, err := Server(ctx, c, id, s, nil); return err },
+		"client": func(ctx context.Context, c net.Conn) error { _, err := Client(ctx, c, id, meshSecret); return err },
+		"server": func(ctx context.Context, c net.Conn) error { _, err := Server(ctx, c, id, meshSecret, nil); return err },
 	} {
 		for _, before := range []bool{true, false} {
 			a, b := net.Pipe()
@@ -255,6 +274,7 @@ func TestHandshakeCancel(t *testing.T) {
 			if before {
 				cancel()
 			}
+
 			errc := make(chan error, 1)
 			go func() { errc <- run(ctx, a) }()
 			cancel()
@@ -269,17 +289,19 @@ func TestHandshakeCancel(t *testing.T) {
 			b.Close()
 		}
 	}
+
 	a, b := wireTCP(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	errc := make(chan error, 1)
-	go func() { _, err := Server(t.Context(), b, id, s, nil); errc <- err }()
-	sess, err := Client(ctx, a, id, s)
+	go func() { _, err := Server(t.Context(), b, id, meshSecret, nil); errc <- err }()
+	sess, err := Client(ctx, a, id, meshSecret)
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := <-errc; err != nil {
 		t.Fatal(err)
 	}
+
 	cancel()
 	if err := sess.WriteMsg([]byte("the session is not bound to the context")); err != nil {
 		t.Error(err)
@@ -327,7 +349,8 @@ func fuzzHandshake(f *testing.F, side func(*handshaker, net.Conn) (*Session, err
 func TestHandshakerPrintsNoSecret(t *testing.T) {
 	s := wireSecret(t)
 	h := newHandshaker(wireIdentity(t), s)
-	b := s.Bytes()[:12] // long enough that no other key's digits match by chance
+	// Twelve bytes are enough that no other key's digits match by chance.
+	b := s.Bytes()[:12]
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q", "%x", "%X", "%d"} {
 		out := fmt.Sprintf(verb, h)
 		for _, leak := range []string{string(b), fmt.Sprintf("%x", b), fmt.Sprintf("%X", b), strings.Trim(fmt.Sprint(b), "[]")} {
@@ -348,7 +371,8 @@ func TestInviteeHandshake(t *testing.T) {
 		}
 		return secret.Secret{}
 	}
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		name    string
 		invited func(Invitation) secret.Secret
 		key     secret.Secret
@@ -361,23 +385,25 @@ func TestInviteeHandshake(t *testing.T) {
 		}
 		served := make(chan result, 1)
 		go func() {
-			s, err := Server(t.Context(), b, wireIdentity(t), wireSecret(t), c.invited)
+			s, err := Server(t.Context(), b, wireIdentity(t), wireSecret(t), tc.invited)
 			served <- result{s, err}
 		}()
-		guest, err := Guest(t.Context(), a, wireIdentity(t), c.key)
+
+		guest, err := Guest(t.Context(), a, wireIdentity(t), tc.key)
 		got := <-served
-		if !errors.Is(err, c.want) || !errors.Is(got.err, c.want) {
-			t.Errorf("%s: %v, %v; want %v", c.name, err, got.err, c.want)
+		if !errors.Is(err, tc.want) || !errors.Is(got.err, tc.want) {
+			t.Errorf("%s: %v, %v; want %v", tc.name, err, got.err, tc.want)
 		}
-		if c.want != nil {
+		if tc.want != nil {
 			continue
 		}
+
 		if i, ok := got.s.Invitation(); !ok || i != InvitationOf(key) {
-			t.Errorf("%s: Invitation = %x, %v; want that of the invitee's key", c.name, i, ok)
+			t.Errorf("%s: Invitation = %x, %v; want that of the invitee's key", tc.name, i, ok)
 		}
 		go got.s.WriteMsg([]byte("welcome"))
 		if b, err := guest.ReadMsg(100); string(b) != "welcome" {
-			t.Errorf("%s: the invitee read %q, %v; want welcome", c.name, b, err)
+			t.Errorf("%s: the invitee read %q, %v; want welcome", tc.name, b, err)
 		}
 		guest.Close()
 		got.s.Close()

@@ -85,6 +85,7 @@ func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*
 	if err != nil {
 		return nil, err
 	}
+
 	h.lo, h.hi = protoRequest, protoRequest
 	head := binary.BigEndian.AppendUint16(h.preamble(), uint16(message1Len+len(request)))
 	msg, _, _, err := hs.WriteMessage(head, request)
@@ -102,6 +103,7 @@ func (h *handshaker) sendRequest(conn net.Conn, server Known, request []byte) (*
 	if err != nil {
 		return nil, err
 	}
+
 	msg = make([]byte, message1Len)
 	if _, err := io.ReadFull(conn, msg); err != nil {
 		return nil, fmt.Errorf("read answer: %w", cut(err))
@@ -123,15 +125,18 @@ func (h *handshaker) receiveRequest(conn net.Conn) (*Session, error) {
 	if n > message1Len+MaxRequest {
 		return nil, fmt.Errorf("request of %d bytes: %w", n, ErrTooBig)
 	}
+
 	msg := make([]byte, n)
 	if _, err := io.ReadFull(conn, msg); err != nil {
 		return nil, fmt.Errorf("read request: %w", cut(err))
 	}
+
 	hs, ok := h.admitRequest(msg)
 	if !ok {
 		_, _ = conn.Write(h.preamble())
 		return nil, ErrDeclined
 	}
+
 	h.lo, h.hi = protoRequest, protoRequest
 	msg, in, out, err := hs.WriteMessage(h.preamble(), nil)
 	if err != nil {
@@ -152,6 +157,7 @@ func (h *handshaker) admitRequest(msg []byte) (*noise.HandshakeState, bool) {
 	if !ok {
 		return nil, false
 	}
+
 	hs, err := h.knownNoise(false, client)
 	if err != nil {
 		return nil, false

@@ -48,6 +48,7 @@ func (x *requestScene) run(t *testing.T, conn, serverEnd net.Conn, request strin
 			_ = s.Close()
 		}
 	}()
+
 	s, err := x.dialer.Request(t.Context(), conn, x.server, []byte(request))
 	if err != nil {
 		return nil, err

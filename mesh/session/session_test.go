@@ -98,6 +98,7 @@ func TestSessionMessages(t *testing.T) {
 	if got := client.RemoteAddr(); got != netip.MustParseAddrPort(b.LocalAddr().String()) || got != server.LocalAddr() {
 		t.Errorf("client sees the server at %v", got)
 	}
+
 	sizes := []int{0, 1, framePlain - msgHeader - 1, framePlain - msgHeader, framePlain - msgHeader + 1,
 		2*framePlain - msgHeader, 2*framePlain - msgHeader + 1, 100_000, MaxMsg}
 	for _, dir := range []struct{ from, to *Session }{{client, server}, {server, client}} {
@@ -121,12 +122,14 @@ func TestSessionMessages(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := client.WriteMsg(make([]byte, MaxMsg+1)); !errors.Is(err, ErrTooBig) {
 		t.Errorf("message above 1 MiB: %v", err)
 	}
 	if err := client.WriteMsg([]byte("after it")); err != nil {
 		t.Errorf("the refused message broke the session: %v", err)
 	}
+
 	client.Close()
 	if got, err := server.ReadMsg(100); err != nil || string(got) != "after it" {
 		t.Errorf("ReadMsg after the refused message = %q, %v; want \"after it\"", got, err)
@@ -143,7 +146,8 @@ func TestSessionReadLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	client.WriteMsg([]byte("next"))
-	for range 2 { // the error is permanent
+	// The error is permanent.
+	for range 2 {
 		if _, err := server.ReadMsg(100); !errors.Is(err, ErrTooBig) {
 			t.Errorf("ReadMsg of 101 bytes with the limit 100 = %v, want ErrTooBig", err)
 		}
@@ -169,8 +173,8 @@ func TestSessionShortReads(t *testing.T) {
 // format specifies.
 func TestCaptureRevealsNoSecrets(t *testing.T) {
 	marker := []byte("MARKER-MARKER-MARKER")
-	s := wireSecret(t)
-	id := s.MeshID()
+	meshSecret := wireSecret(t)
+	id := meshSecret.MeshID()
 	var captures [2][]byte
 	var static []byte
 	for i := range captures {
@@ -180,6 +184,7 @@ func TestCaptureRevealsNoSecrets(t *testing.T) {
 		if got := [2]int{ta.out.Len(), tb.out.Len()}; got != [2]int{6 + 48 + 64, 6 + 96 + 2 + 6 + 16} {
 			t.Errorf("the handshake has %v bytes", got)
 		}
+
 		go client.WriteMsg(marker)
 		if _, err := server.ReadMsg(100); err != nil {
 			t.Fatal(err)
@@ -188,7 +193,8 @@ func TestCaptureRevealsNoSecrets(t *testing.T) {
 		k := server.RemoteStatic()
 		static = k[:]
 	}
-	for name, b := range map[string][]byte{"marker": marker, "secret": s.Bytes(), "mesh ID": id[:], "static key": static} {
+
+	for name, b := range map[string][]byte{"marker": marker, "secret": meshSecret.Bytes(), "mesh ID": id[:], "static key": static} {
 		if bytes.Contains(captures[0], b[:5]) || bytes.Contains(captures[1], b[:5]) {
 			t.Errorf("the %s is in the capture", name)
 		}
@@ -213,6 +219,7 @@ func TestSessionReplayAndTamper(t *testing.T) {
 		if _, err := server.ReadMsg(10); err != nil {
 			t.Fatal(err)
 		}
+
 		var frame []byte
 		if name == "replayed" {
 			frame = bytes.Clone(tap.out.Bytes())
@@ -249,12 +256,14 @@ func TestSessionNonceExhausted(t *testing.T) {
 		}
 		got <- err
 	}()
+
 	if err := client.WriteMsg([]byte("last")); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-got; err != nil {
 		t.Fatal(err)
 	}
+
 	tap.out.Reset()
 	for range 2 {
 		if err := client.WriteMsg([]byte("one too many")); !errors.Is(err, noise.ErrMaxNonce) {
@@ -264,6 +273,7 @@ func TestSessionNonceExhausted(t *testing.T) {
 	if tap.out.Len() > 0 {
 		t.Error("something was sent after the last nonce")
 	}
+
 	go a.Write(append([]byte{0, 20}, make([]byte, 20)...))
 	if _, err := server.ReadMsg(100); !errors.Is(err, noise.ErrMaxNonce) {
 		t.Errorf("frame after the last nonce: %v", err)
@@ -280,10 +290,12 @@ func TestSessionDeadlineIsFinal(t *testing.T) {
 	if _, err := server.ReadMsg(10); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("ReadMsg after the deadline = %v, want a timeout", err)
 	}
+
 	server.SetDeadline(time.Time{})
 	if _, err := server.ReadMsg(10); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("ReadMsg after clearing the expired deadline = %v, want the timeout again", err)
 	}
+
 	server.Close()
 	if err := client.WriteMsg([]byte("x")); err == nil {
 		t.Error("wrote to a closed session")
@@ -316,6 +328,7 @@ func FuzzSessionFrames(f *testing.F) {
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff, 1}, uint16(2), false)
 	f.Add([]byte{0, 17, 1, 2, 3}, uint16(0), true)
 	suite := noise.NewCipherSuite(noise.DH25519, noise.CipherChaChaPoly, noise.HashBLAKE2s)
+
 	f.Fuzz(func(t *testing.T, b []byte, cut uint16, raw bool) {
 		// The input is either raw bytes, as any client can send, or frame contents, as a member can send.
 		w := &wireTap{Conn: discard{}}
@@ -327,6 +340,7 @@ func FuzzSessionFrames(f *testing.F) {
 			out.writeFrameLocked(b[:n])
 			out.writeFrameLocked(b[n:min(len(b), n+framePlain)])
 		}
+
 		s := &Session{conn: &wireTap{r: &w.out}, in: noise.UnsafeNewCipherState(suite, [32]byte{1}, 0), remote: peer.Key{}}
 		for range len(b) + 2 {
 			msg, err := s.ReadMsg(1000)

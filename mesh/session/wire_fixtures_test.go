@@ -19,8 +19,14 @@ func wireHandshakers(t *testing.T) (c, s *handshaker) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return &handshaker{static: static, secret: wireSecret(t), lo: 1, hi: 1, limit: handshakeTimeout,
-			rand: bytes.NewReader(bytes.Repeat([]byte{seed + 1}, 32))}
+		return &handshaker{
+			static: static,
+			secret: wireSecret(t),
+			lo:     1,
+			hi:     1,
+			limit:  handshakeTimeout,
+			rand:   bytes.NewReader(bytes.Repeat([]byte{seed + 1}, 32)),
+		}
 	}
 	return side(10), side(20)
 }
@@ -37,6 +43,7 @@ func recorded(t *testing.T) map[string][]byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m := make(map[string][]byte)
 	for l := range strings.Lines(string(text)) {
 		name, data, _ := strings.Cut(strings.TrimSpace(l), " ")
@@ -50,7 +57,7 @@ func recorded(t *testing.T) map[string][]byte {
 // Each side of the current code reads the other side's recorded bytes, and must send exactly the bytes that were
 // recorded for it.
 func TestWireV1Session(t *testing.T) {
-	m := recorded(t)
+	fixtures := recorded(t)
 	hc, hs := wireHandshakers(t)
 	for _, tt := range []struct {
 		name          string
@@ -61,9 +68,9 @@ func TestWireV1Session(t *testing.T) {
 		remote        []byte
 	}{
 		{"client", hc, func(h *handshaker, c *wireScript) (*Session, error) { return h.client(c) },
-			m["session-server"], m["session-client"], wireToClient, wireToServer, hs.static.Public},
+			fixtures["session-server"], fixtures["session-client"], wireToClient, wireToServer, hs.static.Public},
 		{"server", hs, func(h *handshaker, c *wireScript) (*Session, error) { return h.server(c) },
-			m["session-client"], m["session-server"], wireToServer, wireToClient, hc.static.Public},
+			fixtures["session-client"], fixtures["session-server"], wireToServer, wireToClient, hc.static.Public},
 	} {
 		conn := newWireScript(tt.hears)
 		sess, err := tt.side(tt.h, conn)
@@ -71,11 +78,13 @@ func TestWireV1Session(t *testing.T) {
 			t.Errorf("%s: the handshake failed or has another remote key: %v", tt.name, err)
 			continue
 		}
+
 		for _, want := range tt.reads {
 			if got, err := sess.ReadMsg(MaxMsg); err != nil || string(got) != want {
 				t.Errorf("%s read %q, %v; want %q", tt.name, got, err, want)
 			}
 		}
+
 		for _, msg := range tt.writes {
 			if err := sess.WriteMsg([]byte(msg)); err != nil {
 				t.Error(err)
