@@ -25,7 +25,8 @@ func (r *Reader) Take(n int) []byte {
 		r.Err = ErrShort
 	}
 	if r.Err != nil {
-		return make([]byte, n) // n is a constant or at most 64 KiB
+		// The allocation is small: n is a constant or at most 64 KiB.
+		return make([]byte, n)
 	}
 	b := r.Rest[:n:n]
 	r.Rest = r.Rest[n:]
