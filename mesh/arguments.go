@@ -20,6 +20,7 @@ func (s *State) Arguments() func(peer.ID) string {
 			members[h.Record.Nickname]++
 		}
 	}
+
 	nicknames := make(map[peer.ID]string, len(s.Hosts))
 	for _, h := range s.Hosts {
 		name := h.Record.Nickname
@@ -27,11 +28,13 @@ func (s *State) Arguments() func(peer.ID) string {
 		if h.Liveness == Evicted {
 			users = all[name]
 		}
-		unique := users == 1 && !isID[name] // an ID hides an equal nickname
+		// A peer ID takes precedence over an equal nickname.
+		unique := users == 1 && !isID[name]
 		if unique && isShellWord(name) {
 			nicknames[h.ID] = name
 		}
 	}
+
 	return func(id peer.ID) string {
 		if name, ok := nicknames[id]; ok {
 			return name
@@ -51,9 +54,12 @@ func isShellWord(name string) bool {
 func (m *members) argumentsLocked(ids ...peer.ID) string {
 	st := State{Hosts: []Host{{ID: m.id, Record: Record{Nickname: m.o.Nickname}}}}
 	for id, h := range m.hosts {
-		st.Hosts = append(st.Hosts, Host{ID: id, Record: h.rec}) // whoever runs the command may not consider it evicted
+		// Liveness is left out, because the host that runs the command may not consider this one evicted.
+		st.Hosts = append(st.Hosts, Host{ID: id, Record: h.rec})
 	}
-	argument, words := st.Arguments(), make([]string, len(ids))
+
+	argument := st.Arguments()
+	words := make([]string, len(ids))
 	for i, id := range ids {
 		words[i] = argument(id)
 	}

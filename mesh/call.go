@@ -43,6 +43,7 @@ func (m *Mesh) Call(ctx context.Context, to peer.ID, method string, body []byte)
 		return nil, fmt.Errorf("call %v: method of %d bytes with a body of %d: %w",
 			to, len(method), len(body), session.ErrTooBig)
 	}
+
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = m.WithTimeout(ctx, callTimeout, to)
@@ -51,18 +52,21 @@ func (m *Mesh) Call(ctx context.Context, to peer.ID, method string, body []byte)
 	if to == m.id {
 		return m.o.Handle(ctx, m.id, method, body)
 	}
+
 	m.mu.Lock()
 	h, name := m.members.hosts[to], m.members.nameLocked(to)
 	m.mu.Unlock()
 	if h == nil {
 		return nil, fmt.Errorf("call %v: unknown host", to)
 	}
+
 	out, err := m.calls.quick(ctx, to, encodeCall(method, body))
 	if errors.Is(err, session.ErrDeclined) {
 		out, err = m.calls.call(ctx, to, method, body)
 	}
-	var ce *CallError
-	if err != nil && !errors.As(err, &ce) {
+
+	var callErr *CallError
+	if err != nil && !errors.As(err, &callErr) {
 		if ctx.Err() != nil {
 			err = context.Cause(ctx)
 		}
@@ -86,6 +90,7 @@ func (c *calls) call(ctx context.Context, to peer.ID, method string, body []byte
 	if l.id != to {
 		return nil, fmt.Errorf("a different host (%v) answered", l.id)
 	}
+
 	if err := l.write(msgCall, encodeCall(method, body)); err != nil {
 		return nil, err
 	}
@@ -100,6 +105,7 @@ func readReply(ctx context.Context, s *session.Session) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if len(b) == 0 {
 		return nil, wire.ErrShort
 	}
@@ -120,29 +126,33 @@ func (c *calls) serve(ctx context.Context, l *link) error {
 
 // answer runs a call's handler and sends the reply. The handler's context is cancelled when the caller disconnects.
 func (c *calls) answer(ctx context.Context, l *link, call []byte) (err error) {
-	r := wire.Reader{Rest: call}
-	method := string(r.Take(int(r.U8())))
-	if r.Err != nil || method == "" || len(method) > maxMethod {
+	request := wire.Reader{Rest: call}
+	method := string(request.Take(int(request.U8())))
+	if request.Err != nil || method == "" || len(method) > maxMethod {
 		c.count.add("call_malformed")
 		return fmt.Errorf("parse call: %w", wire.ErrShort)
 	}
+
 	_ = l.s.SetDeadline(time.Time{})
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer l.close()
 	defer cancel()
-	wg.Go(func() { // the caller sends nothing more, so this read returns when it disconnects
+	// The caller sends nothing more, so this read returns when it disconnects.
+	wg.Go(func() {
 		_, _ = l.s.ReadMsg(0)
 		cancel()
 	})
+
 	var out []byte
 	if answer := c.own[method]; answer != nil {
-		out, err = answer(l, r.Rest)
+		out, err = answer(l, request.Rest)
 	} else {
-		out, err = c.o.Handle(ctx, l.id, method, r.Rest)
+		out, err = c.o.Handle(ctx, l.id, method, request.Rest)
 	}
 	c.count.add("calls_served")
+
 	reply := append([]byte{0}, out...)
 	if err != nil {
 		reply = append([]byte{1}, line(err.Error())...)

@@ -30,23 +30,26 @@ func newConns() *conns { return &conns{is: make(map[*conn]bool)} }
 func (o *conns) dial(ctx context.Context, by Network, to netip.AddrPort, name string) (*conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	c := &conn{name: name, cut: cancel, of: o}
+
+	tracked := &conn{name: name, cut: cancel, of: o}
 	o.mu.Lock()
-	o.is[c] = true
+	o.is[tracked] = true
 	o.mu.Unlock()
+
 	made, err := by.Dial(ctx, to)
+
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if err == nil && c.gone {
+	if err == nil && tracked.gone {
 		_ = made.Close()
 		err = context.Canceled
 	}
 	if err != nil {
-		delete(o.is, c)
+		delete(o.is, tracked)
 		return nil, err
 	}
-	c.Conn = made
-	return c, nil
+	tracked.Conn = made
+	return tracked, nil
 }
 
 // accepted adds a connection that another host has opened.
@@ -77,6 +80,7 @@ func (c *conn) Close() error {
 func (o *conns) end(which func(*conn) bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	for c := range o.is {
 		switch {
 		case !which(c):
@@ -99,6 +103,7 @@ func (o *conns) moved(before, now []netip.AddrPort) {
 	for _, e := range now {
 		delete(lost, e.Addr())
 	}
+
 	if len(lost) > 0 {
 		o.end(func(c *conn) bool { return c.Conn == nil || lost[session.AddrPortOf(c.LocalAddr()).Addr()] })
 	}

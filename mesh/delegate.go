@@ -62,12 +62,14 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		return fmt.Errorf("node %s supports protocol versions %d to %d, this host %d to %d",
 			n.Name, rec.ProtoMin, rec.ProtoMax, session.ProtoMin, session.ProtoMax)
 	}
+
 	id := rec.ID()
 	addr, _ := netip.AddrFromSlice(n.Addr)
 	if rec.Name() != n.Name || addr != d.controlAddr(id) || int(n.Port) != d.o.GossipPort {
 		d.count.add("node_rejected_name")
 		return fmt.Errorf("record of %v does not match node %s at %v", id, n.Name, n.Addr)
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if id == d.id {
@@ -76,6 +78,7 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 		}
 		return nil
 	}
+
 	if !d.members.belongsLocked(rec) {
 		d.count.add("node_rejected_secret")
 		return fmt.Errorf("host %v does not belong to the mesh", id)
@@ -88,10 +91,12 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 			return fmt.Errorf("node %s is a previous instance of its host", n.Name)
 		}
 	}
+	// memberlist would store each excess node until a probe of it fails.
 	if _, there := d.members.nodes[n.Name]; !there && len(d.members.nodes) >= oplog.MaxAuthors {
-		d.count.add("node_rejected_crowd") // memberlist would store each such node until a probe of it fails
+		d.count.add("node_rejected_crowd")
 		return fmt.Errorf("host %v exceeds the gossip member limit", id)
 	}
+
 	if d.members.noteRecordLocked(rec, n.Meta, false) {
 		d.members.stateChanged = true
 	}
@@ -112,6 +117,7 @@ func (d *delegate) note(n *memberlist.Node) {
 	if !ok || id == d.id {
 		return
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.members.nodes[n.Name] = node{id, nonce}
@@ -140,6 +146,7 @@ func (d *delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, _ [
 	if !ok || rtt <= 0 {
 		return
 	}
+
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if h := d.members.hosts[id]; h != nil {
@@ -148,7 +155,8 @@ func (d *delegate) NotifyPingComplete(n *memberlist.Node, rtt time.Duration, _ [
 		h.pings++
 		switch h.pings {
 		case 1:
-			return // discard the first sample, which may include the WireGuard handshake
+			// Discard the first sample, which may include the WireGuard handshake.
+			return
 		case 2:
 			h.rtt = rtt
 		}
@@ -161,7 +169,8 @@ func (m *members) smoothRTTLocked(h *host, rtt time.Duration) {
 	h.rtt += (rtt - h.rtt) / 8
 	if change := (h.rtt - h.shown).Abs(); change > h.shown/8 {
 		h.shown = h.rtt
-		m.stateChanged = true // the next liveness tick publishes it
+		// The next liveness tick publishes the change.
+		m.stateChanged = true
 	}
 }
 
@@ -171,6 +180,7 @@ func parseName(name string) (peer.ID, uint64, bool) {
 	if !ok || len(nonce) != 16 {
 		return peer.ID{}, 0, false
 	}
+
 	id, err := peer.ParseID(text)
 	var n uint64
 	if _, e := fmt.Sscanf(nonce, "%016x", &n); err != nil || e != nil {

@@ -53,6 +53,7 @@ func (d *dialler) run(ctx context.Context) {
 	defer wg.Wait()
 	tick := time.NewTicker(redialTick)
 	defer tick.Stop()
+
 	slots := func(n int) func(work func()) bool {
 		busy := make(chan struct{}, n)
 		return func(work func()) bool {
@@ -68,9 +69,12 @@ func (d *dialler) run(ctx context.Context) {
 			return true
 		}
 	}
-	start := slots(maxTargets + 8) // the extra slots are for seek: about one join a second, each up to insideTry
-	startInside := slots(maxJoins) // pickLost finds one per second
+	// The extra slots are for seek, which starts about one join a second, each lasting up to insideTry.
+	start := slots(maxTargets + 8)
+	// pickLost finds one host per second.
+	startInside := slots(maxJoins)
 	startHost := slots(dialers)
+
 	for {
 		d.dialTargets(ctx, start)
 		d.dialHosts(ctx, startHost)
@@ -81,6 +85,7 @@ func (d *dialler) run(ctx context.Context) {
 				_ = d.gossip.join(ctx, id)
 			})
 		}
+
 		select {
 		case <-ctx.Done():
 			return
@@ -88,6 +93,7 @@ func (d *dialler) run(ctx context.Context) {
 			continue
 		case <-tick.C:
 		}
+
 		d.joins.sessions.window.tick()
 		d.members.noteHeard(time.Now())
 		d.members.withhold(time.Now())
@@ -99,16 +105,19 @@ func (d *dialler) run(ctx context.Context) {
 
 // dialTargets dials the targets that are due.
 func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
-	now, changed := time.Now(), false
+	now := time.Now()
+	changed := false
 	d.mu.Lock()
 	defer func() { d.unlock(changed) }()
 	if d.leaving {
 		return
 	}
+
 	for _, t := range d.targets {
 		if t.busy {
 			continue
 		}
+
 		changed = d.presumeSelfLocked(t) || changed
 		h := d.members.hosts[t.peer]
 		if t.state == TargetEstablished {
@@ -118,9 +127,11 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 			t.lost(now)
 		} else if h != nil && h.live == Alive && t.err != nil &&
 			reasonOf(t.err) == Unreachable && t.state == TargetFailed {
-			t.ended(t.peer, nil, now) // the host is alive again, so no dial is needed
+			// The host is alive again, so no dial is needed.
+			t.ended(t.peer, nil, now)
 			continue
 		}
+
 		if now.Before(t.next) {
 			continue
 		}
@@ -136,13 +147,16 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	var id peer.ID
 	own := 0
 	resolved, err := resolve(ctx, d.o.Network, t.addr)
+
 	d.mu.Lock()
 	t.resolved = resolved
 	addrs := d.dialableLocked(t, time.Now())
+	// If all addresses are withheld, the last result stands.
 	if len(addrs) == 0 && len(resolved) > 0 {
-		err = t.err // all are withheld, so the last result stands
+		err = t.err
 	}
 	d.mu.Unlock()
+
 	if err == nil {
 		id, err = d.joins.join(ctx, peer.ID{}, func(id peer.ID) {
 			d.mu.Lock()
@@ -160,6 +174,7 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 		return
 	}
 	d.noteClone(err)
+
 	d.mu.Lock()
 	// Refusing an evicted host is what the operator asked for, so it gets no notice.
 	refusal, refused := errors.AsType[*evictionError](err)
@@ -167,10 +182,12 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	if evicted {
 		id = refusal.peer
 	}
+
 	old := t.err
 	t.ended(id, err, time.Now())
 	t.match = d.matchLocked(t, own)
 	d.presumeSelfLocked(t)
+
 	gone, first := t.gone, t.err != nil && (old == nil || old.Error() != err.Error())
 	var text string
 	if t.err != nil && !evicted {
@@ -184,6 +201,7 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 		details = append(details, "peer", id.String())
 	}
 	d.unlock(true)
+
 	if first {
 		d.log.Warn("cannot connect to a peer", details...)
 	}
@@ -211,10 +229,12 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 	now := time.Now()
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	for _, id := range d.dueLocked(now) {
 		if !d.joins.sessions.window.take() {
 			return
 		}
+
 		h := d.members.hosts[id]
 		addrs := h.withheld.take(d.members.addressesLocked(h), now)
 		dial := func() {
@@ -223,11 +243,13 @@ func (d *dialler) dialHosts(ctx context.Context, start func(func()) bool) {
 			h.dialling = false
 			d.mu.Unlock()
 		}
+
 		h.dialling = true
 		if !start(dial) {
 			h.dialling = false
 			return
 		}
+
 		h.nextDial = now.Add(redialEvery + dialDelay(len(d.members.nodes)) + d.members.delayLocked(overload.Redial))
 		if h.left && !h.fromDisk {
 			// A stopped host dials its peers when it restarts, so it is dialled rarely. Dialling is still
@@ -276,12 +298,15 @@ func (d *dialler) dialsLocked(id peer.ID) bool {
 func (d *dialler) pickLost() (peer.ID, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+
 	// The whole mesh makes about smallMesh such attempts per second.
 	if d.joins.sessions.window.busy() || rand.N(max(1, len(d.members.nodes))) >= smallMesh ||
 		rand.N(redialTick+d.members.delayLocked(overload.Redial)) >= redialTick {
 		return peer.ID{}, false
 	}
-	for id, h := range d.members.hosts { // in random order
+
+	// Map iteration supplies the random order.
+	for id, h := range d.members.hosts {
 		if d.wantedLocked(id, h) && (!h.left || h.fromDisk) && !d.schedule.with(id) {
 			return id, true
 		}
@@ -305,7 +330,8 @@ func (d *dialler) noteSender(id peer.ID) {
 // push/pull is disabled, so a host that misses the announcement would otherwise know it only by its oplog.
 func (d *dialler) seek(now time.Time) (peer.ID, bool) {
 	d.mu.Lock()
-	want, backoff := false, d.members.delayLocked(overload.Seek)
+	want := false
+	backoff := d.members.delayLocked(overload.Seek)
 	for id, h := range d.members.hosts {
 		switch {
 		case h.gossip || h.left:
@@ -320,6 +346,7 @@ func (d *dialler) seek(now time.Time) (peer.ID, bool) {
 		want = want || overdue ||
 			periodic
 	}
+
 	if want {
 		d.soughtAt = now
 		for _, h := range d.members.hosts {
@@ -327,6 +354,7 @@ func (d *dialler) seek(now time.Time) (peer.ID, bool) {
 		}
 	}
 	d.mu.Unlock()
+
 	if !want {
 		return peer.ID{}, false
 	}
@@ -346,6 +374,7 @@ func (d *dialler) noteClone(err error) {
 	default:
 		return
 	}
+
 	d.mu.Lock()
 	changed := d.cloneNotice != text
 	d.cloneNotice = text
@@ -359,8 +388,10 @@ func (d *dialler) rejoin(ctx context.Context, id peer.ID, addrs ...netip.AddrPor
 	if err == nil || ctx.Err() != nil {
 		return
 	}
+
 	d.count.add("redial_failed")
 	d.log.Debug("redial", "peer", id, "err", err)
+
 	r, refused := errors.AsType[*Refusal](err)
 	if refused && (r.Code == RefusedClone || r.Code == RefusedFounding || r.Code == RefusedEvicted) {
 		d.mu.Lock()
@@ -375,6 +406,7 @@ func (d *dialler) noticeRefusal(cause, text string, err error) {
 	r, refused := errors.AsType[*Refusal](err)
 	_, here := errors.AsType[*localRefusal](err)
 	excluded := refused && !here && (r.Code == RefusedEvicted || r.Code == RefusedClone)
+
 	if text == "" || !excluded {
 		d.notice(cause, text)
 	} else {

@@ -30,17 +30,20 @@ func (m *members) noteDialled(l *link, at netip.AddrPort) {
 	if l.inside || checkEndpoint(at, m.mesh) != nil {
 		return
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	addr := dialledAddr{at: at, forwarded: at != l.s.LocalAddr()}
 	if slices.Contains(m.dialled, addr) {
 		return
 	}
+
 	m.dialled = slices.DeleteFunc(m.dialled, func(a dialledAddr) bool { return a.at == at })
 	if len(m.dialled) >= maxDialled {
 		m.disk.put(bucketMesh, dialledKey(m.dialled[0].at), nil, true)
 		m.dialled = m.dialled[1:]
 	}
+
 	m.dialled = append(m.dialled, addr)
 	value := []byte{0}
 	if addr.forwarded {

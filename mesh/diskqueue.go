@@ -40,6 +40,7 @@ type dirtyValue struct {
 func (q *diskQueue) put(bucket, key string, value []byte, there bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	k := diskKey{bucket, key}
 	if old, ok := q.dirty[k]; ok {
 		there = old.there
@@ -71,6 +72,7 @@ func (q *diskQueue) run(ctx context.Context) {
 			return
 		case <-q.flush:
 		}
+
 		for pause := flushDelay; ; pause = diskPause {
 			_ = wait.Sleep(ctx, pause)
 			// A failed write can wait for a retry: the data is still in memory, and peers have copies.
@@ -98,13 +100,16 @@ func (q *diskQueue) waiting() int {
 func (q *diskQueue) write() (ok bool) {
 	q.writing.Lock()
 	defer q.writing.Unlock()
+
 	q.mu.Lock()
 	dirty := q.dirty
 	q.dirty = make(map[diskKey]dirtyValue)
 	q.mu.Unlock()
+
 	ok = true
 	for _, bucket := range []string{bucketKeyring, bucketLog, bucketMesh} {
-		put, del := make(map[string][]byte), []string(nil)
+		put := make(map[string][]byte)
+		del := []string(nil)
 		for k, v := range dirty {
 			switch {
 			case k.bucket != bucket:
@@ -117,6 +122,7 @@ func (q *diskQueue) write() (ok bool) {
 		if len(put)+len(del) == 0 {
 			continue
 		}
+
 		store := q.o.Store
 		if bucket == bucketKeyring {
 			store = q.o.KeyringStore
@@ -135,6 +141,7 @@ func (q *diskQueue) write() (ok bool) {
 func (q *diskQueue) retry(bucket string, dirty map[diskKey]dirtyValue) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
+
 	for k, v := range dirty {
 		if k.bucket != bucket {
 			continue

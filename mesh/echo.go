@@ -22,10 +22,12 @@ func (g *gossip) sendEcho(name string) {
 	if !ok {
 		return
 	}
+
 	g.mu.Lock()
 	h := g.members.hosts[id]
 	answers := h != nil && h.rec.Has(FeatureQuickCalls)
 	g.mu.Unlock()
+
 	if answers {
 		request := binary.BigEndian.AppendUint64([]byte{gossipMagic, gossipEcho}, uint64(time.Since(g.started)))
 		g.sendTo([]peer.ID{id}, request)
@@ -42,6 +44,7 @@ func (g *gossip) answerEcho(to peer.ID, body []byte) {
 func (g *gossip) noteEchoReply(from peer.ID, body []byte) {
 	sent := g.started.Add(time.Duration(binary.BigEndian.Uint64(body)))
 	rtt := time.Since(sent)
+
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	h := g.members.hosts[from]
@@ -49,14 +52,16 @@ func (g *gossip) noteEchoReply(from peer.ID, body []byte) {
 		return
 	}
 	h.latestRTT = rtt
+
 	// Packets that waited for the tunnel's handshake, or for a paused host, arrive together. They say nothing about
 	// the path, unless a request that was sent after their arrival is slow too.
 	switch {
 	case h.slowSince.IsZero():
 		h.slowSince = time.Now()
 	case sent.After(h.slowSince):
+		// A low average belongs to a path that no longer exists.
 		if h.rtt < slowProbe {
-			h.rtt = rtt // the average is of a path that no longer exists
+			h.rtt = rtt
 		}
 		g.members.smoothRTTLocked(h, rtt)
 	}

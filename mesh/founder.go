@@ -100,61 +100,66 @@ func (p Prospect) Soon() bool { return p.Met && p.There >= p.Majority() && len(p
 
 // electFounder decides whether this host creates the mesh. Several names may refer to one host. A name that
 // has not responded counts as a separate host.
-func electFounder(self peer.ID, named []namedHost) (p Prospect, founds bool) {
+func electFounder(self peer.ID, named []namedHost) (prospect Prospect, elected bool) {
 	if len(named) == 0 {
 		return Prospect{}, false
 	}
+
 	first := named[0]
-	p = Prospect{
+	prospect = Prospect{
 		First:     first.addr,
 		Self:      first.id == self,
 		Met:       !first.id.IsZero(),
 		Forwarded: first.forwarded.IsValid(),
 	}
-	agree, tried := 0, true
-	for i, h := range named {
-		tried = tried && h.tried
-		if slices.ContainsFunc(named[:i], h.repeats) {
+
+	agree := 0
+	tried := true
+	for i, entry := range named {
+		tried = tried && entry.tried
+		if slices.ContainsFunc(named[:i], entry.repeats) {
 			continue
 		}
-		p.Hosts++
-		if h.there {
-			p.There++
+
+		prospect.Hosts++
+		if entry.there {
+			prospect.There++
 		}
 		switch {
-		case i > 0 && h.id == self: // for other hosts, this entry may be a further host
-		case h.there && (h.id == self || h.first == self):
+		case i > 0 && entry.id == self: // for other hosts, this entry may be a further host
+		case entry.there && (entry.id == self || entry.first == self):
 			agree++
-		case h.there && p.Self && !h.first.IsZero():
-			p.Astray = append(p.Astray, h.addr)
+		case entry.there && prospect.Self && !entry.first.IsZero():
+			prospect.Astray = append(prospect.Astray, entry.addr)
 		}
 	}
+
 	// Every listed host must have been dialled once, because any of them may already be in a mesh.
-	return p, p.Self && tried && agree >= p.Majority()
+	return prospect, prospect.Self && tried && agree >= prospect.Majority()
 }
 
 // namedLocked returns the state of the hosts in Options.Named, except duplicates and forgotten targets.
-func (fr *founder) namedLocked() (hs []namedHost) {
+func (fr *founder) namedLocked() (named []namedHost) {
 	for i, a := range fr.named {
 		if t := fr.dialler.targets[a]; t != nil && !slices.Contains(fr.named[:i], a) {
-			h := namedHost{
+			entry := namedHost{
 				addr:  a,
 				id:    t.peer,
 				tried: t.err != nil || !t.peer.IsZero(),
 				there: t.state == TargetEstablished,
 			}
 			if t.state == TargetSelf {
-				h.id, h.tried, h.there = fr.id, true, true
+				entry.id, entry.tried, entry.there = fr.id, true, true
 				// A host that reaches itself at the only entry has no other to ask.
 				if t.match == matchPresumed || (t.match == matchForwarded && len(fr.named) > 1) {
-					h.forwarded = t.first()
+					entry.forwarded = t.first()
 				}
 			}
-			h.first = fr.firstHosts[h.id]
-			hs = append(hs, h)
+			entry.first = fr.firstHosts[entry.id]
+			named = append(named, entry)
 		}
 	}
-	return hs
+	return named
 }
 
 func (fr *founder) prospectLocked() Prospect {
@@ -172,7 +177,9 @@ func (fr *founder) run(ctx context.Context) {
 	if len(fr.named) == 0 || fr.o.Found == nil {
 		return
 	}
-	began, asked := time.Now(), time.Time{}
+
+	began := time.Now()
+	asked := time.Time{}
 	met := 0
 	for range wait.Poll(ctx, redialTick) {
 		fr.mu.Lock()
@@ -182,6 +189,7 @@ func (fr *founder) run(ctx context.Context) {
 		if known {
 			return
 		}
+
 		now := time.Now()
 		listened := now.Sub(began) >= fr.members.inboundTimeout(listenFirst)
 		first := p.Self && p.There >= p.Majority() && (p.Hosts > 1 || listened)
@@ -212,6 +220,7 @@ func (fr *founder) retryNamedLocked(met int) int {
 			alive++
 		}
 	}
+
 	if alive > met {
 		for _, a := range fr.named {
 			if t := fr.dialler.targets[a]; t != nil && t.peer.IsZero() && t.state != TargetSelf {
@@ -228,6 +237,7 @@ func (fr *founder) askNamed(ctx context.Context) bool {
 	fr.mu.Lock()
 	named := fr.namedLocked()
 	fr.mu.Unlock()
+
 	firsts := make(map[peer.ID]peer.ID) // answers, by host
 	var mu sync.Mutex                   // guards firsts
 	var wg sync.WaitGroup
@@ -240,21 +250,23 @@ func (fr *founder) askNamed(ctx context.Context) bool {
 			mu.Lock()
 			defer mu.Unlock()
 			if ce := (*CallError)(nil); errors.As(err, &ce) {
-				firsts[h.id] = h.id // no vote for this host: the peer has no peer list, or runs an older release
+				// The peer has no peer list, or runs an older release, so it does not vote for this host.
+				firsts[h.id] = h.id
 			} else if err == nil && len(b) == len(peer.ID{}) {
 				firsts[h.id] = peer.ID(b)
 			}
 		})
 	}
 	wg.Wait()
+
 	fr.mu.Lock()
 	fr.firstHosts = firsts
-	_, founds := electFounder(fr.id, fr.namedLocked())
+	_, elected := electFounder(fr.id, fr.namedLocked())
 	// This host may have learned of an existing mesh during the calls.
-	founds = founds && fr.members.founding.IsZero() && !fr.leaving
+	elected = elected && fr.members.founding.IsZero() && !fr.leaving
 	fr.publishLocked()
 	fr.mu.Unlock()
-	return founds
+	return elected
 }
 
 // ask sends a callFounder request.
@@ -274,32 +286,38 @@ func (fr *founder) found() error {
 	if err := fr.set(f); err != nil {
 		return err
 	}
+
 	fr.log.Info("created the mesh for the listed hosts", "founding", f)
 	fr.notice("found", "")
-	wait.Signal(fr.rotate) // open a new epoch, whose snapshot initializes IPAM
+	// Open a new epoch, whose snapshot initializes IPAM.
+	wait.Signal(fr.rotate)
 	wait.Signal(fr.members.foundingLearned)
 	return nil
 }
 
-// set creates the mesh and persists f before returning. It fails if this host is in another mesh.
-func (fr *founder) set(f Founding) error {
+// set creates the mesh and persists founding before returning. It fails if this host is in another mesh.
+func (fr *founder) set(founding Founding) error {
 	fr.mu.Lock()
 	had := fr.members.founding
 	fr.mu.Unlock()
-	if !had.IsZero() && !had.Equal(f) { // check first, so that the stored Founding is not overwritten
-		return fmt.Errorf("create mesh %v: this host already belongs to %v", f, had)
+	// Check first, so that the stored Founding is not overwritten.
+	if !had.IsZero() && !had.Equal(founding) {
+		return fmt.Errorf("create mesh %v: this host already belongs to %v", founding, had)
 	}
-	if err := fr.store(f); err != nil {
+
+	if err := fr.store(founding); err != nil {
 		return err
 	}
+
 	fr.mu.Lock()
 	old := fr.members.founding
 	if old.IsZero() {
-		fr.members.founding, fr.members.complete = f, true
+		fr.members.founding, fr.members.complete = founding, true
 	}
 	fr.unlock(old.IsZero())
-	if !old.IsZero() && !old.Equal(f) { // learned from another host meanwhile
-		return errors.Join(fmt.Errorf("create mesh %v: this host already belongs to %v", f, old), fr.store(old))
+	// This host may have learned a Founding from another host meanwhile.
+	if !old.IsZero() && !old.Equal(founding) {
+		return errors.Join(fmt.Errorf("create mesh %v: this host already belongs to %v", founding, old), fr.store(old))
 	}
 	return nil
 }
@@ -319,6 +337,7 @@ func (fr *founder) store(f Founding) error {
 func (fr *founder) answer(_ *link, body []byte) ([]byte, error) {
 	fr.mu.Lock()
 	defer fr.mu.Unlock()
+
 	named := fr.namedLocked()
 	if len(named) == 0 {
 		return nil, &CallError{"this host was launched without a peer list"}

@@ -51,6 +51,7 @@ func (fr *founder) groupLocked() []peer.ID {
 			return nil
 		}
 	}
+
 	ids := []peer.ID{fr.id}
 	for _, h := range named {
 		ids = append(ids, h.id)
@@ -75,36 +76,43 @@ func (fr *founder) groupVoteLocked() groupVote {
 // able to, the lowest tries anyway, which reports why it cannot.
 func (fr *founder) askGroup(ctx context.Context) bool {
 	fr.mu.Lock()
-	ids, own := fr.groupLocked(), fr.groupVoteLocked()
+	ids := fr.groupLocked()
+	own := fr.groupVoteLocked()
 	fr.mu.Unlock()
 	if ids == nil {
 		return false
 	}
-	stands := make([]groupVote, len(ids))
+
+	votes := make([]groupVote, len(ids))
 	ask := func(i int) {
 		if ids[i] == fr.id {
-			stands[i] = own
+			votes[i] = own
 		} else if b, err := fr.ask(ctx, ids[i], askGroupBody); err == nil && len(b) == sha256.Size+1 {
-			stands[i] = groupVote{[sha256.Size]byte(b), b[sha256.Size] == 1}
+			votes[i] = groupVote{[sha256.Size]byte(b), b[sha256.Size] == 1}
 		}
 	}
+
 	next := 0
-	for ; ids[next] != fr.id; next++ { // one at a time: usually the first answer rules this host out
+	// Ask the hosts with lower IDs one at a time, because the first answer usually rules this host out.
+	for ; ids[next] != fr.id; next++ {
 		ask(next)
-		if stands[next].able || stands[next].group != own.group {
+		if votes[next].able || votes[next].group != own.group {
 			return false
 		}
 	}
+
 	var wg sync.WaitGroup
 	for i := next; i < len(ids); i++ {
 		wg.Go(func() { ask(i) })
 	}
 	wg.Wait()
-	if slices.ContainsFunc(stands, func(s groupVote) bool { return s.group != own.group }) {
+	if slices.ContainsFunc(votes, func(s groupVote) bool { return s.group != own.group }) {
 		return false
 	}
+
 	fr.mu.Lock()
 	defer fr.mu.Unlock()
-	elected := ids[max(0, slices.IndexFunc(stands, func(s groupVote) bool { return s.able }))]
-	return elected == fr.id && fr.groupVoteLocked() == own // a session may have brought a founding meanwhile
+	elected := ids[max(0, slices.IndexFunc(votes, func(s groupVote) bool { return s.able }))]
+	// A session may have brought a Founding meanwhile.
+	return elected == fr.id && fr.groupVoteLocked() == own
 }

@@ -25,6 +25,7 @@ type lastHeard struct {
 // noteHeard stores the addresses of Options.HeardAt.
 func (m *members) noteHeard(now time.Time) {
 	heard := m.o.HeardAt()
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for id, addr := range heard {
@@ -32,6 +33,7 @@ func (m *members) noteHeard(now time.Time) {
 		if h == nil || h.heard.addr == addr || now.Sub(h.heard.changed) < heardEvery || !m.isDialable(addr) {
 			continue
 		}
+
 		m.disk.put(bucketMesh, heardKey(id), addr.AsSlice(), h.heard.addr.IsValid())
 		h.heard = lastHeard{addr, now}
 		m.publishLocked()

@@ -50,24 +50,25 @@ const (
 // address, port 2} | length u16, record | length u16, founding | extensions {type u8, length u8,
 // value}… to the end.
 func (h hello) encode() ([]byte, error) {
-	b := []byte{helloVersion, h.Proto, uint8(h.Purpose)}
-	b = binary.BigEndian.AppendUint64(b, h.ProbeNonce)
-	b = wire.AppendAddrPort(b, h.Observed)
+	buf := []byte{helloVersion, h.Proto, uint8(h.Purpose)}
+	buf = binary.BigEndian.AppendUint64(buf, h.ProbeNonce)
+	buf = wire.AppendAddrPort(buf, h.Observed)
 	for _, f := range [][]byte{h.Record, h.Founding} {
 		if len(f) > maxRecord {
 			return nil, fmt.Errorf("encode hello: field of %d bytes, more than %d", len(f), maxRecord)
 		}
-		b = binary.BigEndian.AppendUint16(b, uint16(len(f)))
-		b = append(b, f...)
+		buf = binary.BigEndian.AppendUint16(buf, uint16(len(f)))
+		buf = append(buf, f...)
 	}
-	b, err := wire.AppendTLVs(b, h.Ext)
-	if err == nil && len(b) > maxHello {
-		err = fmt.Errorf("%d bytes, more than %d", len(b), maxHello)
+
+	buf, err := wire.AppendTLVs(buf, h.Ext)
+	if err == nil && len(buf) > maxHello {
+		err = fmt.Errorf("%d bytes, more than %d", len(buf), maxHello)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("encode hello: %w", err)
 	}
-	return b, nil
+	return buf, nil
 }
 
 // parseHello decodes the output of encode. It copies record and founding, and does not parse them.
@@ -76,10 +77,12 @@ func parseHello(b []byte) (hello, error) {
 	if len(b) > maxHello {
 		return hello{}, fmt.Errorf("parse hello: %d bytes, more than %d", len(b), maxHello)
 	}
+
 	r := wire.Reader{Rest: b}
 	if v := r.U8(); r.Err == nil && v != helloVersion {
 		return hello{}, fmt.Errorf("parse hello: unsupported format version %d", v)
 	}
+
 	h := hello{Proto: r.U8(), Purpose: purpose(r.U8()), ProbeNonce: r.U64(), Observed: r.AddrPort()}
 	h.Record = append([]byte{}, r.Take(int(r.U16()))...)
 	h.Founding = append([]byte{}, r.Take(int(r.U16()))...)
@@ -141,6 +144,7 @@ func parseRefusal(b []byte) (Refusal, error) {
 	if len(b) > maxRefusal {
 		return Refusal{}, fmt.Errorf("parse verdict: %d bytes, more than %d", len(b), maxRefusal)
 	}
+
 	r := wire.Reader{Rest: b}
 	if v := r.U8(); r.Err == nil && v != helloVersion {
 		return Refusal{}, fmt.Errorf("parse verdict: unsupported format version %d", v)
@@ -149,6 +153,7 @@ func parseRefusal(b []byte) (Refusal, error) {
 	if r.Err != nil {
 		return Refusal{}, fmt.Errorf("parse verdict: %w", r.Err)
 	}
+
 	// In a notice, "; try: " introduces a command to run. A remote host must not be able to supply one.
 	e.Text = strings.ReplaceAll(line(string(r.Rest)), "; try: ", "; try ")
 	return e, nil

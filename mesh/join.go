@@ -28,10 +28,14 @@ type joins struct {
 func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs ...netip.AddrPort) (peer.ID, error) {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()
-	opening, gossip := syncTimeout, joinTimeout
-	if !want.IsZero() { // a known host is redialled soon, so use short timeouts
+
+	opening := syncTimeout
+	gossip := joinTimeout
+	// A known host is redialled soon, so use short timeouts.
+	if !want.IsZero() {
 		opening, gossip = dialTimeout, dialTimeout
 	}
+
 	soon, done := j.members.withTimeout(ctx, opening, want)
 	defer done()
 	l, err := j.sessions.open(soon, purposeJoin, want, addrs...)
@@ -43,6 +47,7 @@ func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs
 	if met != nil {
 		met(l.id)
 	}
+
 	// request calls connect only after the server has added this host to its WireGuard device. The server therefore
 	// does not drop the first handshake, which this side initiates.
 	connect := func() error { return j.connect(ctx, l, l.s.RemoteAddr(), true) }
@@ -50,11 +55,13 @@ func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs
 	if err != nil {
 		return l.id, fmt.Errorf("join %v: %w", l.id, err)
 	}
+
 	ctx, cancel = j.members.withTimeout(ctx, gossip, l.id)
 	defer cancel()
 	if err := j.gossip.join(ctx, l.id); err != nil {
 		return l.id, fmt.Errorf("join %v: %w", l.id, err)
 	}
+
 	j.count.add("joins")
 	j.log.Info("joined", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.s.RemoteAddr())
 	j.outbox.forward(news)
@@ -63,12 +70,14 @@ func (j *joins) join(ctx context.Context, want peer.ID, met func(peer.ID), addrs
 
 // serve is the server's part of join.
 func (j *joins) serve(ctx context.Context, l *link) error {
-	t := j.exchanges.schedule.turn(l, false)
-	news, err := j.exchanges.exchange(ctx, l, t)
-	t.end() // the rest needs no bandwidth
+	syncTurn := j.exchanges.schedule.turn(l, false)
+	news, err := j.exchanges.exchange(ctx, l, syncTurn)
+	// The rest of the join needs no bandwidth.
+	syncTurn.end()
 	if err != nil {
 		return err
 	}
+
 	// The TCP source port is ephemeral. Assume that the peer's WireGuard port equals its join port, which holds unless
 	// a NAT translates it.
 	seen := netip.AddrPortFrom(l.s.RemoteAddr().Addr(), l.rec.joinPort(j.o.Port))
@@ -76,6 +85,7 @@ func (j *joins) serve(ctx context.Context, l *link) error {
 		_ = l.write(msgReady, Refusal{RefusedBusy, err.Error()}.encode())
 		return err
 	}
+
 	j.count.add("joins_served")
 	j.log.Info("host is joining", "peer", l.id, "nickname", l.rec.Nickname, "endpoint", l.s.RemoteAddr())
 	j.outbox.forward(news)
@@ -90,12 +100,15 @@ func (j *joins) connect(ctx context.Context, l *link, observed netip.AddrPort, b
 	if l.inside {
 		observed = netip.AddrPort{}
 	}
+
 	j.mu.Lock()
 	rec := l.rec
+	// A newer record may have arrived since the hello.
 	if h := j.members.hosts[l.id]; h != nil && fresher(h.rec, rec) {
-		rec = h.rec // a newer record has arrived since the hello
+		rec = h.rec
 	}
 	j.mu.Unlock()
+
 	if err := j.o.Tunnel.Connect(ctx, rec, observed, begin); err != nil {
 		return fmt.Errorf("create the tunnel: %w", err)
 	}

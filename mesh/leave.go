@@ -23,10 +23,12 @@ func (m *Mesh) Leave(ctx context.Context) error {
 	if err := m.writer.changeRecord(func(*Record) {}); err != nil {
 		return fmt.Errorf("announce shutdown: %w", err)
 	}
+
 	ml := m.gossip.list.Load()
 	if ml == nil {
 		return nil
 	}
+
 	ids := m.members.live(leavePush)
 	nearest := maxRTT
 	for _, id := range ids {
@@ -34,6 +36,7 @@ func (m *Mesh) Leave(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, scale(leaveTimeout, nearest))
 	defer cancel()
+
 	var wg sync.WaitGroup
 	errs := make([]error, len(ids))
 	for i, id := range ids {
@@ -47,6 +50,7 @@ func (m *Mesh) Leave(ctx context.Context) error {
 		}
 	})
 	wg.Wait()
+
 	if len(ids) > 0 && !slices.Contains(errs, nil) {
 		return fmt.Errorf("announce shutdown: none of %d hosts confirmed: %w", len(ids), errs[0])
 	}

@@ -54,26 +54,30 @@ func (s *rateLimit) allow(a netip.Addr, now time.Time) bool { return s.spend(a, 
 // charge takes n tokens even if that overdraws the bucket. The debt is capped at one burst.
 func (s *rateLimit) charge(a netip.Addr, n float64, now time.Time) { s.spend(a, n, true, now) }
 
-func (s *rateLimit) spend(a netip.Addr, n float64, always bool, now time.Time) bool {
-	if !a.IsValid() {
-		return true // not an IP address: a pipe in a test
+func (s *rateLimit) spend(source netip.Addr, n float64, always bool, now time.Time) bool {
+	// A pipe in a test has no IP address.
+	if !source.IsValid() {
+		return true
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b, ok := s.sources[a]
+
+	bucket, ok := s.sources[source]
 	if !ok {
 		if len(s.sources) >= maxSources {
 			s.forgetLocked(now)
 		}
-		b = tokenBucket{tokens: s.burst, at: now}
+		bucket = tokenBucket{tokens: s.burst, at: now}
 	}
-	b.tokens = min(s.burst, b.tokens+now.Sub(b.at).Seconds()*s.rate)
-	b.at = now
-	allowed := b.tokens >= n
+
+	bucket.tokens = min(s.burst, bucket.tokens+now.Sub(bucket.at).Seconds()*s.rate)
+	bucket.at = now
+	allowed := bucket.tokens >= n
 	if allowed || always {
-		b.tokens = max(b.tokens-n, -s.burst)
+		bucket.tokens = max(bucket.tokens-n, -s.burst)
 	}
-	s.sources[a] = b
+	s.sources[source] = bucket
 	return allowed
 }
 
@@ -82,8 +86,10 @@ func (s *rateLimit) forgetLocked(now time.Time) {
 	maps.DeleteFunc(s.sources, func(_ netip.Addr, b tokenBucket) bool {
 		return b.tokens+now.Sub(b.at).Seconds()*s.rate >= s.burst
 	})
+
 	for src := range s.sources {
-		if len(s.sources) < maxSources*3/4 { // free a quarter of the table, so that eviction is rare
+		// Free a quarter of the table, so that eviction is rare.
+		if len(s.sources) < maxSources*3/4 {
 			return
 		}
 		delete(s.sources, src)

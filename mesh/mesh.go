@@ -45,10 +45,12 @@ func New(o Options) (*Mesh, error) {
 	if err := o.check(); err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
+
 	m := assemble(newShared(o))
 	if err := m.load(); err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
+
 	if err := m.dialler.setTargets(o.Targets, true); err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
@@ -86,6 +88,7 @@ func (m *Mesh) assembleState() {
 		hosts:           make(map[peer.ID]*host),
 		nodes:           make(map[string]node),
 	}
+
 	replica := oplog.New(s.id)
 	m.logs = &logs{
 		shared:  s,
@@ -98,6 +101,7 @@ func (m *Mesh) assembleState() {
 	m.members.addLog = m.logs.addHostLocked
 	m.members.hasRoom = m.logs.replica.HasRoom
 	m.members.hasDeparted = m.logs.replica.HasDeparted
+
 	m.outbox = &outbox{count: &s.count, poked: newSignal()}
 	initial := Record{
 		Identity:  s.o.Identity.Public(),
@@ -131,6 +135,7 @@ func (m *Mesh) assembleGossip() {
 		inboxShare: limit.NewConns(inboxLen, inboxLen/8),
 		rate:       newRateLimit(datagramBurst, datagramsPerSecond),
 	}
+
 	m.liveness = &livenessWatch{
 		shared:       s,
 		members:      m.members,
@@ -163,6 +168,7 @@ func (m *Mesh) assembleSessions() {
 		differs:   make(chan difference, 16),
 		notBefore: make(map[peer.ID]time.Time),
 	}
+
 	m.joins = &joins{
 		shared:    s,
 		members:   m.members,
@@ -181,6 +187,7 @@ func (m *Mesh) assembleSessions() {
 		redial:   m.liveness.redial,
 		targets:  make(map[string]*target),
 	}
+
 	m.calls = &calls{shared: s, members: m.members, sessions: m.sessions}
 	m.founder = &founder{shared: s, members: m.members, dialler: m.dialler, calls: m.calls, rotate: m.logs.rotate}
 	m.keyrings = &keyrings{
@@ -196,6 +203,7 @@ func (m *Mesh) assembleSessions() {
 		callFounder: m.founder.answer,
 		callKeyring: m.keyrings.answer,
 	}
+
 	m.invitations = &invitations{shared: s, members: m.members, all: make(map[session.Invitation]*invitation)}
 	m.server = newServer(m)
 }
@@ -205,11 +213,13 @@ func (m *Mesh) State() *State {
 	if s := m.state.Load(); s != nil {
 		return s
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if s := m.state.Load(); s != nil {
 		return s
 	}
+
 	s := m.snapshotLocked()
 	m.state.Store(s)
 	return s
@@ -253,6 +263,7 @@ func (m *Mesh) Run(ctx context.Context) error {
 	if err := m.writer.openEpoch(); err != nil {
 		return fmt.Errorf("run mesh: %w", err)
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -266,6 +277,7 @@ func (m *Mesh) Run(ctx context.Context) error {
 	for _, ln := range listeners {
 		wg.Go(func() { m.server.run(ctx, ln) })
 	}
+
 	if err := m.gossip.start(ctx); err != nil {
 		return fmt.Errorf("run mesh: %w", err)
 	}

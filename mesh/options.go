@@ -180,6 +180,7 @@ func (o *Options) check() error {
 	missing(o.Store == nil, "store")
 	missing(o.Tunnel == nil, "tunnel")
 	missing(o.Endpoints == nil, "endpoints function")
+
 	o.Port, o.GossipPort = cmp.Or(o.Port, DefaultPort), cmp.Or(o.GossipPort, DefaultGossipPort)
 	o.GossipListen = cmp.Or(o.GossipListen, o.GossipPort)
 	o.Log = cmp.Or(o.Log, slog.Default())
@@ -188,6 +189,7 @@ func (o *Options) check() error {
 			errs = append(errs, fmt.Errorf("invalid port %d", p))
 		}
 	}
+
 	if o.ConnLimit <= 0 {
 		o.ConnLimit = defaultConnLimit
 	}
@@ -197,6 +199,7 @@ func (o *Options) check() error {
 	if o.Network == nil {
 		o.Network = hostNetwork{}
 	}
+
 	if o.Device == nil {
 		o.Device = func() uint64 { return 0 }
 	}
@@ -244,6 +247,7 @@ func (o *Options) check() error {
 	if o.Urgent == nil {
 		o.Urgent = func() bool { return false }
 	}
+
 	o.Nickname = cleanNickname(o.Nickname)
 	return errors.Join(errs...)
 }

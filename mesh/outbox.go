@@ -40,19 +40,20 @@ type repeat struct {
 }
 
 // put appends entries to a queue, and returns how many it dropped because the queue was full.
-func (o *outbox) put(lane *[]Entry, es []Entry) (dropped int) {
+func (o *outbox) put(lane *[]Entry, entries []Entry) (dropped int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	n := min(len(es), max(0, maxQueued-len(*lane)))
-	*lane = append(*lane, es[:n]...)
+	n := min(len(entries), max(0, maxQueued-len(*lane)))
+	*lane = append(*lane, entries[:n]...)
 	wait.Signal(o.poked)
-	return len(es) - n
+	return len(entries) - n
 }
 
 // next returns what to send now, and how long to wait before the next call; 0: until poked.
 func (o *outbox) next(now time.Time) (own, relay []Entry, wait time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+
 	room := flushMax
 	cut := func(lane *[]Entry) []Entry {
 		n := min(room, len(*lane))
@@ -61,10 +62,12 @@ func (o *outbox) next(now time.Time) (own, relay []Entry, wait time.Duration) {
 		*lane = slices.Delete(*lane, 0, n)
 		return out
 	}
+
 	own = cut(&o.own)
 	if len(own) > 0 {
 		o.repeatLocked(o.urgent(own), 0, now)
 	}
+
 	for room > 0 && len(o.again) > 0 && !o.again[0].due.After(now) {
 		r := o.again[0]
 		o.again = slices.Delete(o.again, 0, 1)
@@ -72,8 +75,10 @@ func (o *outbox) next(now time.Time) (own, relay []Entry, wait time.Duration) {
 		room -= len(r.es)
 		o.repeatLocked(r.es, r.nth+1, now)
 	}
+
 	room = max(0, room)
 	relay = cut(&o.relay)
+
 	switch {
 	case len(o.own)+len(o.relay) > 0:
 		wait = flushPause
@@ -85,18 +90,18 @@ func (o *outbox) next(now time.Time) (own, relay []Entry, wait time.Duration) {
 
 // urgent returns the entries that are worth repeating. In a large mesh these are only names: the others
 // come in bursts while hosts join, and can wait for an exchange if they are lost.
-func (o *outbox) urgent(es []Entry) []Entry {
-	if !o.large.Load() || slices.ContainsFunc(es, func(e Entry) bool { return e.Kind == KindName }) {
-		return es
+func (o *outbox) urgent(entries []Entry) []Entry {
+	if !o.large.Load() || slices.ContainsFunc(entries, func(e Entry) bool { return e.Kind == KindName }) {
+		return entries
 	}
 	return nil
 }
 
-func (o *outbox) repeatLocked(es []Entry, nth int, now time.Time) {
-	if len(es) == 0 || nth >= len(repeats) || len(o.again)*flushMax >= maxQueued {
+func (o *outbox) repeatLocked(entries []Entry, nth int, now time.Time) {
+	if len(entries) == 0 || nth >= len(repeats) || len(o.again)*flushMax >= maxQueued {
 		return
 	}
-	r := repeat{es: es, due: now.Add(repeats[nth]), nth: nth}
+	r := repeat{es: entries, due: now.Add(repeats[nth]), nth: nth}
 	i, _ := slices.BinarySearchFunc(o.again, r.due, func(x repeat, t time.Time) int { return x.due.Compare(t) })
 	o.again = slices.Insert(o.again, i, r)
 }
@@ -110,11 +115,11 @@ func (o *outbox) waiting() (own, relay int) {
 
 // broadcast sends this host's own new entries to all live hosts. Some may get lost; exchanges
 // repair that.
-func (o *outbox) broadcast(es []Entry) {
-	o.count.addN("gossip_left_to_digests", o.put(&o.own, es))
+func (o *outbox) broadcast(entries []Entry) {
+	o.count.addN("gossip_left_to_digests", o.put(&o.own, entries))
 }
 
 // forward forwards entries of others.
-func (o *outbox) forward(es []Entry) {
-	o.count.addN("gossip_left_to_digests", o.put(&o.relay, es))
+func (o *outbox) forward(entries []Entry) {
+	o.count.addN("gossip_left_to_digests", o.put(&o.relay, entries))
 }

@@ -28,15 +28,19 @@ func (c *calls) quick(ctx context.Context, to peer.ID, call []byte) ([]byte, err
 	if !ok || !rec.Has(FeatureQuickCalls) || seqLen+len(call) > session.MaxRequest {
 		return nil, session.ErrDeclined
 	}
+
 	conn, rtt, err := c.sessions.connect(ctx, to, c.members.inside(to))
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
+
+	// From here on, an eviction closes the connection.
 	conn.with(to)
-	if c.sessions.admitSecret(&link{rec: rec}) != nil { // from here on, an eviction closes the connection
+	if c.sessions.admitSecret(&link{rec: rec}) != nil {
 		return nil, session.ErrDeclined
 	}
+
 	server := session.Known{Key: rec.Join, Context: quickContext(c.nonce, rec.BootNonce, founding)}
 	request := append(binary.BigEndian.AppendUint64(nil, c.sent.Add(1)), call...)
 	began := time.Now()
@@ -45,6 +49,7 @@ func (c *calls) quick(ctx context.Context, to peer.ID, call []byte) ([]byte, err
 		return nil, err
 	}
 	c.members.noteRTT(to, min(rtt, time.Since(began)))
+
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
 	return readReply(ctx, s)
 }
@@ -86,6 +91,7 @@ func (q *quickCall) caller() (session.Known, bool) {
 	if q.from != q.calls.controlAddr(id) {
 		return session.Known{}, false
 	}
+
 	rec, founding, ok := q.calls.member(id)
 	q.rec = rec
 	return session.Known{
@@ -99,7 +105,8 @@ func (q *quickCall) caller() (session.Known, bool) {
 // process is stopped or overloaded, and their callers may have turned to another host long ago. A caller sends nothing
 // after its request, so the read can only time out or find the end. The handshake resets the deadline.
 func (q *quickCall) abandoned() bool {
-	_ = q.conn.SetReadDeadline(time.Now().Add(time.Millisecond)) // with a deadline in the past, Read does not look
+	// With a deadline in the past, Read would not look at the connection.
+	_ = q.conn.SetReadDeadline(time.Now().Add(time.Millisecond))
 	_, err := q.conn.Read(make([]byte, 1))
 	return !errors.Is(err, os.ErrDeadlineExceeded)
 }
@@ -109,14 +116,18 @@ func (q *quickCall) admit(request []byte) bool {
 	if len(request) < seqLen {
 		return false
 	}
+
 	id := q.rec.ID()
-	q.conn.with(id) // from here on, an eviction closes the connection
+	// From here on, an eviction closes the connection.
+	q.conn.with(id)
+
 	q.calls.mu.Lock()
 	defer q.calls.mu.Unlock()
 	h := q.calls.members.hosts[id]
 	if h == nil || h.rec.BootNonce != q.rec.BootNonce || !q.calls.members.belongsLocked(h.rec) {
 		return false
 	}
+
 	q.admitted = h.quickCalls.accept(q.rec.BootNonce, binary.BigEndian.Uint64(request))
 	q.call = request[seqLen:]
 	return q.admitted
@@ -135,6 +146,7 @@ func (q *quickCall) serve(ctx context.Context, s *session.Session) {
 		stop:    context.AfterFunc(ctx, func() { _ = s.Close() }),
 	}
 	defer l.close()
+
 	if err := q.calls.answer(ctx, l, q.call); err != nil && ctx.Err() == nil {
 		q.calls.log.Debug("session ended", "purpose", l.purpose.String(), "peer", l.id, "err", err)
 	}
@@ -156,6 +168,7 @@ func (w *replayWindow) accept(nonce, seq uint64) bool {
 		w.seen <<= seq - w.highest
 		w.highest = seq
 	}
+
 	bit := uint64(1) << (w.highest - seq)
 	fresh := bit != 0 && w.seen&bit == 0
 	w.seen |= bit

@@ -11,9 +11,9 @@ import (
 
 // recoverLocked stores an entry of this host's own log that another host has sent, and reports
 // whether it is new.
-func (l *logs) recoverLocked(p oplog.Proven, from peer.ID, in *oplog.Request) (news bool) {
+func (l *logs) recoverLocked(p oplog.Proven, from peer.ID, req *oplog.Request) (news bool) {
 	was := l.own.Overtaken()
-	news = l.own.Receive(p, from, in)
+	news = l.own.Receive(p, from, req)
 	if !was && l.own.Overtaken() {
 		l.notices.set("back", "peers hold oplog entries that this host wrote but no longer has: "+
 			"was the machine restored from a backup or snapshot? "+
@@ -37,9 +37,9 @@ func (l *logs) checkOwn() {
 }
 
 // endExchange is called at the end of each exchange, also after an error.
-func (l *logs) endExchange(in *oplog.Request) {
+func (l *logs) endExchange(req *oplog.Request) {
 	l.mu.Lock()
-	some := l.own.EndExchange(in)
+	some := l.own.EndExchange(req)
 	l.mu.Unlock()
 	if some {
 		l.checkOwn()
@@ -50,7 +50,8 @@ func (l *logs) endExchange(in *oplog.Request) {
 func (l *logs) confirmOwn(from peer.ID, theirs []oplog.Mark) {
 	now := time.Now()
 	l.mu.Lock()
-	was, needed := l.own.State(now), l.own.NeedsEpoch(now)
+	was := l.own.State(now)
+	needed := l.own.NeedsEpoch(now)
 	if l.own.Confirm(from, theirs, now) {
 		time.AfterFunc(oplog.PartialPatience, l.checkOwn)
 	}

@@ -75,35 +75,39 @@ type rejectionCount struct {
 
 // add counts a rejection, and reports whether to log it. unlogged is the number of messages suppressed since the last
 // one, across all members.
-func (r *rejections) add(o rejectionKey, now time.Time) (count, unlogged uint64, log bool) {
+func (r *rejections) add(key rejectionKey, now time.Time) (count, unlogged uint64, log bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	x := r.all[o]
-	if x == nil {
-		if len(r.all) >= maxRejectionKeys { // drop the least recently used key
+
+	tally := r.all[key]
+	if tally == nil {
+		// Drop the least recently used key.
+		if len(r.all) >= maxRejectionKeys {
 			byAge := func(a, b rejectionKey) int { return r.all[a].last.Compare(r.all[b].last) }
 			delete(r.all, slices.MinFunc(slices.Collect(maps.Keys(r.all)), byAge))
 		}
-		x = &rejectionCount{}
-		r.all[o] = x
+		tally = &rejectionCount{}
+		r.all[key] = tally
 	}
-	x.count++
-	x.last = now
-	if now.Sub(x.logged) < rejectionLogInterval || !r.lines.allow(netip.IPv6Unspecified(), now) {
+
+	tally.count++
+	tally.last = now
+	if now.Sub(tally.logged) < rejectionLogInterval || !r.lines.allow(netip.IPv6Unspecified(), now) {
 		r.unlogged++
-		return x.count, 0, false
+		return tally.count, 0, false
 	}
-	x.logged, unlogged, r.unlogged = now, r.unlogged, 0
-	return x.count, unlogged, true
+	tally.logged, unlogged, r.unlogged = now, r.unlogged, 0
+	return tally.count, unlogged, true
 }
 
 // Rejections returns the rejections since New, sorted by member and reason. At most 1,024 are kept.
 func (m *Mesh) Rejections() []Rejection {
 	m.rejected.mu.Lock()
 	defer m.rejected.mu.Unlock()
+
 	out := make([]Rejection, 0, len(m.rejected.all))
-	for o, x := range m.rejected.all {
-		out = append(out, Rejection{Peer: o.peer, Reason: o.reason, Count: x.count})
+	for key, tally := range m.rejected.all {
+		out = append(out, Rejection{Peer: key.peer, Reason: key.reason, Count: tally.count})
 	}
 	slices.SortFunc(out, func(a, b Rejection) int {
 		return cmp.Or(a.Peer.Compare(b.Peer), cmp.Compare(a.Reason, b.Reason))
@@ -132,22 +136,24 @@ func (s *shared) rejectSent(from peer.ID, reason string, err error) {
 
 // rejectEntry attributes a rejected entry: to its author if it is validly signed, and to its sender (zero:
 // the disk) if it is invalid or exceeds local capacity.
-func (s *shared) rejectEntry(e Entry, from peer.ID, err error) {
+func (s *shared) rejectEntry(entry Entry, from peer.ID, err error) {
 	switch {
 	case errors.Is(err, oplog.ErrUnknownAuthor):
-		s.count.add("entry_before_its_begin") // normal: gossip can deliver an entry before its epoch header
+		// This is normal: gossip can deliver an entry before its epoch header.
+		s.count.add("entry_before_its_begin")
 	case errors.Is(err, oplog.ErrQuota):
-		s.reject(e.Author, reasonQuota, err)
+		s.reject(entry.Author, reasonQuota, err)
 	case errors.Is(err, oplog.ErrFork):
-		s.reject(e.Author, reasonFork, err)
+		s.reject(entry.Author, reasonFork, err)
 	case errors.Is(err, oplog.ErrWithdrawal):
-		s.reject(e.Author, reasonWithdrawal, err)
+		s.reject(entry.Author, reasonWithdrawal, err)
 	case errors.Is(err, oplog.ErrFull), errors.Is(err, oplog.ErrTooManyHosts):
 		s.reject(from, reasonFull, err)
 	default:
 		s.rejectSent(from, reasonInvalid, err)
 	}
-	if from == e.Author {
+
+	if from == entry.Author {
 		s.memberRate.charge(s.controlAddr(from), 1, time.Now())
 	}
 }

@@ -13,17 +13,19 @@ import (
 func resolve(ctx context.Context, by Network, addr string) ([]netip.AddrPort, error) {
 	host, p, _ := net.SplitHostPort(addr) // parseTarget has checked it
 	port, _ := strconv.ParseUint(p, 10, 16)
+
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	as, err := by.Resolve(ctx, host)
+	addrs, err := by.Resolve(ctx, host)
 	if e, ok := errors.AsType[*net.DNSError](err); ok {
 		return nil, &nameError{e}
 	}
 	if err != nil {
 		return nil, fmt.Errorf("resolve %s: %w", host, err)
 	}
+
 	var out []netip.AddrPort
-	for _, a := range as[:min(len(as), 8)] {
+	for _, a := range addrs[:min(len(addrs), 8)] {
 		out = append(out, netip.AddrPortFrom(a.Unmap(), uint16(port)))
 	}
 	return out, nil

@@ -35,6 +35,7 @@ func (v *livenessWatch) startRollCall(ctx context.Context, wg *sync.WaitGroup) {
 	// The score is positive for a few seconds after a failed probe. After a single failure, that is true of only the
 	// one or two hosts that probed last, whatever the size of the mesh.
 	likely := ml != nil && ml.GetHealthScore() > 0
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	due := v.rollCall.due
@@ -51,18 +52,21 @@ func (v *livenessWatch) startRollCall(ctx context.Context, wg *sync.WaitGroup) {
 func (v *livenessWatch) runRollCall(ctx context.Context) {
 	for least := minMassFailure; ctx.Err() == nil; least = 1 {
 		silent := v.silentNodes()
+
 		v.mu.Lock()
 		if len(silent) < least || time.Since(v.members.lastDeath) > rollCallFor {
 			silent = nil
 		}
 		v.rollCall.silent = silent
 		v.mu.Unlock()
+
 		wait.Signal(v.members.checkLiveness)
 		_ = wait.Sleep(ctx, rollCallPause+v.members.delay(overload.Failure))
 		if silent == nil {
 			break
 		}
 	}
+
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.rollCall.running = false
@@ -76,6 +80,7 @@ func (v *livenessWatch) silentNodes() map[string]bool {
 		all = append(all, suspect{n.id, name})
 	}
 	v.mu.Unlock()
+
 	var (
 		mu     sync.Mutex // guards silent
 		silent = map[string]bool{}
@@ -90,6 +95,7 @@ func (v *livenessWatch) silentNodes() map[string]bool {
 					return
 				}
 			}
+
 			mu.Lock()
 			defer mu.Unlock()
 			silent[h.name] = true

@@ -38,7 +38,8 @@ func (s evidence) absentRouter(live Liveness) bool {
 func (s evidence) needsPing(uptime time.Duration) bool {
 	silent := uptime
 	if s.received {
-		silent = min(silent, s.silent) // no router pinged the host before this one started
+		// No router pinged the host before this router started.
+		silent = min(silent, s.silent)
 	}
 	return s.liveness() == Unseen && uptime >= unseenPingAfter && silent >= livenessTick && silent < unseenSilence
 }
@@ -55,6 +56,7 @@ func (a absences) next(absent map[peer.ID]time.Duration, now time.Time) (next ab
 		x.down = x.down || now.Sub(x.since) >= limit
 		next[id], changed = x, changed || x.down != a[id].down
 	}
+
 	for id, x := range a {
 		recovered := x.down && !next[id].down
 		changed = changed || recovered

@@ -94,31 +94,35 @@ func (s *schedule) count() (now, waiting int) {
 
 // begin waits for a slot and reports whether it got one. If so, the caller must call end.
 func (t *turn) begin(ctx context.Context, wait time.Duration) bool {
-	s := t.schedule
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	sched := t.schedule
+	sched.mu.Lock()
+	defer sched.mu.Unlock()
+
 	if t.endStaleLocked() {
-		wait = max(wait, staleAfter) // until those have ended
+		// Leave the aborted syncs time to end.
+		wait = max(wait, staleAfter)
 	}
 	if wait > 0 {
 		wait += exchangeTrips * min(t.link.rtt, maxRTT)
 	}
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	s.waiting++
-	defer func() { s.waiting-- }()
+
+	sched.waiting++
+	defer func() { sched.waiting-- }()
 	for !t.mayLocked() {
-		ended := s.ended
-		s.mu.Unlock()
+		ended := sched.ended
+		sched.mu.Unlock()
 		select {
 		case <-ended:
 		case <-ctx.Done():
 		}
-		s.mu.Lock()
+		sched.mu.Lock()
 		if ctx.Err() != nil && !t.mayLocked() {
 			return false
 		}
 	}
+
 	t.pool.inUse++
 	t.running[t.link.id] = t
 	t.link.noteProgress(nil)
@@ -144,27 +148,27 @@ func (t *turn) endStaleLocked() (some bool) {
 // mayLocked reports whether t's pool has a free slot and no other sync with its peer is running. If both hosts start a
 // sync simultaneously, the one started by the host with the lower ID proceeds.
 func (t *turn) mayLocked() bool {
-	s := t.schedule
-	if s.serving[t.link.id] != nil || t.pool.inUse >= t.pool.max {
+	sched := t.schedule
+	if sched.serving[t.link.id] != nil || t.pool.inUse >= t.pool.max {
 		return false
 	}
-	o := s.own[t.link.id]
+	o := sched.own[t.link.id]
 	if o == nil {
 		return true
 	}
-	return !t.mine && !o.answered && t.link.id.Compare(s.self) < 0
+	return !t.mine && !o.answered && t.link.id.Compare(sched.self) < 0
 }
 
 // end releases the slot. It does nothing for a turn that has not begun.
 func (t *turn) end() {
-	s := t.schedule
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	sched := t.schedule
+	sched.mu.Lock()
+	defer sched.mu.Unlock()
 	if t.running[t.link.id] == t {
 		delete(t.running, t.link.id)
 		t.pool.inUse--
-		close(s.ended)
-		s.ended = make(chan struct{})
+		close(sched.ended)
+		sched.ended = make(chan struct{})
 	}
 }
 

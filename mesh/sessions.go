@@ -114,6 +114,7 @@ func readMsg(s *session.Session, limit int, want ...msgType) (msgType, []byte, e
 	if err != nil {
 		return 0, nil, err
 	}
+
 	if len(b) > 0 {
 		for _, t := range want {
 			if msgType(b[0]) == t {
@@ -128,10 +129,11 @@ func readMsg(s *session.Session, limit int, want ...msgType) (msgType, []byte, e
 // one fails or after a short delay, and returns the first link that succeeds, or else the most useful error.
 // A different host may answer at an address, since sites can share private ranges. want is the expected host,
 // or zero for any host but this one.
-func (ss *sessions) open(ctx context.Context, p purpose, want peer.ID, addrs ...netip.AddrPort) (*link, error) {
+func (ss *sessions) open(ctx context.Context, kind purpose, want peer.ID, addrs ...netip.AddrPort) (*link, error) {
 	if len(addrs) == 0 {
 		return nil, errors.New("dial: no known address")
 	}
+
 	tries, cancel := context.WithCancel(ctx)
 	defer cancel()
 	type result struct {
@@ -144,42 +146,47 @@ func (ss *sessions) open(ctx context.Context, p purpose, want peer.ID, addrs ...
 	defer next.Stop()
 	errs := make([]error, len(addrs))
 	started := 0
+
 	for ended := 0; ended < len(addrs); {
 		select {
 		case <-next.C:
 			if i := started; i < len(addrs) {
 				started++
 				go func() {
-					l, err := ss.openOne(tries, p, want, addrs[i])
+					l, err := ss.openOne(tries, kind, want, addrs[i])
 					results <- result{i, l, err}
 				}()
 				next.Reset(250 * time.Millisecond)
 			}
-		case r := <-results:
+		case attempt := <-results:
 			ended++
-			errs[r.i] = r.err
-			if r.err != nil {
+			errs[attempt.i] = attempt.err
+			if attempt.err != nil {
 				next.Reset(0)
 				continue
 			}
-			r.l.bindTo(ctx) // the link outlives the attempts
+
+			// The link outlives the attempts.
+			attempt.l.bindTo(ctx)
 			cancel()
 			for range started - ended {
 				if late := <-results; late.err == nil {
 					late.l.close()
 				}
 			}
-			return r.l, nil
+			return attempt.l, nil
 		}
 	}
+
 	return nil, slices.MinFunc(errs, func(a, b error) int { return cmp.Compare(severity(a), severity(b)) })
 }
 
-func (ss *sessions) openOne(ctx context.Context, p purpose, want peer.ID, addr netip.AddrPort) (*link, error) {
-	l, err := ss.dial(ctx, p, want, addr)
+func (ss *sessions) openOne(ctx context.Context, kind purpose, want peer.ID, addr netip.AddrPort) (*link, error) {
+	l, err := ss.dial(ctx, kind, want, addr)
 	if err != nil {
 		return nil, err
 	}
+
 	err = ss.clientHello(ctx, l)
 	err = markEviction(err, l.id)
 	if err == nil && !want.IsZero() && l.id != want {
@@ -196,37 +203,44 @@ func (ss *sessions) openOne(ctx context.Context, p purpose, want peer.ID, addr n
 func (ss *sessions) connect(ctx context.Context, want peer.ID, addr netip.AddrPort) (*conn, time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, scale(dialTimeout, ss.members.latestRTT(want)))
 	defer cancel()
+
 	began := time.Now()
 	conn, err := ss.conns.dial(ctx, ss.o.Network, addr, "")
+	// A context from withTimeout reports its expiry only as the cause.
 	if errors.Is(err, context.Canceled) && errors.Is(context.Cause(ctx), context.DeadlineExceeded) {
-		err = context.DeadlineExceeded // see withTimeout
+		err = context.DeadlineExceeded
 	}
 	if err != nil {
 		return nil, 0, dialError(err)
 	}
+
 	rtt := cmp.Or(tcpRTT(conn.Conn), time.Since(began))
 	ss.members.noteConnect(want, rtt)
 	return conn, rtt, nil
 }
 
 // dial opens an encrypted session with any host at an address that has the secret.
-func (ss *sessions) dial(ctx context.Context, p purpose, want peer.ID, addr netip.AddrPort) (*link, error) {
+func (ss *sessions) dial(ctx context.Context, kind purpose, want peer.ID, addr netip.AddrPort) (*link, error) {
 	conn, rtt, err := ss.connect(ctx, want, addr)
 	if err != nil {
 		return nil, err
 	}
+
 	var counted net.Conn = conn
-	if p == purposeJoin {
+	if kind == purposeJoin {
 		counted = ss.window.count(conn)
 	}
+
 	began := time.Now()
 	s, err := ss.dialer(rtt).Client(ctx, counted)
 	if err != nil {
 		return nil, err
 	}
-	rtt = min(rtt, time.Since(began)/2) // either may include a retransmission
+
+	// Either measurement may include a retransmission.
+	rtt = min(rtt, time.Since(began)/2)
 	stop := context.AfterFunc(ctx, func() { _ = s.Close() })
-	return &link{s: s, conn: conn, purpose: p, rtt: rtt, stop: stop}, nil
+	return &link{s: s, conn: conn, purpose: kind, rtt: rtt, stop: stop}, nil
 }
 
 // dialer returns the client side of the handshakes for a path with the given RTT.
@@ -270,11 +284,13 @@ func reasonOf(err error) Reason {
 	if err == nil {
 		return NoReason
 	}
+
 	if r := (*Refusal)(nil); errors.As(err, &r) {
 		switch r.Code {
 		case RefusedClone:
+			// This host is the clone only if the peer refused it. A local refusal means that the peer is the clone.
 			if o := (*localRefusal)(nil); !errors.As(err, &o) {
-				return Clone // the peer refused this host; a local refusal means that the peer is the clone
+				return Clone
 			}
 		case RefusedFounding:
 			return OtherMesh
@@ -287,8 +303,9 @@ func reasonOf(err error) Reason {
 		}
 		return OtherReason
 	}
-	var oe *net.OpError
-	var de *net.DNSError
+
+	var opErr *net.OpError
+	var dnsErr *net.DNSError
 	switch {
 	case errors.Is(err, session.ErrWrongSecret):
 		return WrongSecret
@@ -296,7 +313,7 @@ func reasonOf(err error) Reason {
 		return OtherProto
 	case errors.Is(err, session.ErrNotWeft):
 		return NotWeft
-	case errors.As(err, &oe), errors.As(err, &de), errors.Is(err, io.EOF),
+	case errors.As(err, &opErr), errors.As(err, &dnsErr), errors.Is(err, io.EOF),
 		errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded):
 		return Unreachable
 	}

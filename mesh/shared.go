@@ -36,10 +36,17 @@ type shared struct {
 
 func newShared(o Options) *shared {
 	var n [8]byte
-	rand.Read(n[:]) // never fails: crypto/rand ends the program instead
+	// Read never fails: crypto/rand terminates the program instead.
+	rand.Read(n[:])
 	return &shared{
-		o: o, id: o.Identity.ID(), mesh: o.Secret.MeshID(), nonce: binary.BigEndian.Uint64(n[:]), log: o.Log,
-		rejected: newRejections(), memberRate: newRateLimit(datagramBurst, datagramsPerSecond), notices: make(notices),
+		o:          o,
+		id:         o.Identity.ID(),
+		mesh:       o.Secret.MeshID(),
+		nonce:      binary.BigEndian.Uint64(n[:]),
+		log:        o.Log,
+		rejected:   newRejections(),
+		memberRate: newRateLimit(datagramBurst, datagramsPerSecond),
+		notices:    make(notices),
 	}
 }
 

@@ -21,19 +21,24 @@ type Stats struct {
 // Stats returns the current resource usage, in time linear in the number of hosts and entries.
 func (m *Mesh) Stats() Stats {
 	own, relay := m.outbox.waiting()
-	s := Stats{
-		DiskQueue: m.disk.waiting(), Inbox: len(m.gossip.inbox), Outbox: own, Relay: relay,
-		Guests: m.server.outside.Open(), Locals: m.server.inside.Open(),
+	stats := Stats{
+		DiskQueue: m.disk.waiting(),
+		Inbox:     len(m.gossip.inbox),
+		Outbox:    own,
+		Relay:     relay,
+		Guests:    m.server.outside.Open(),
+		Locals:    m.server.inside.Open(),
 	}
-	s.Exchanges, s.Turns = m.exchanges.schedule.count()
+	stats.Exchanges, stats.Turns = m.exchanges.schedule.count()
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for id, h := range m.members.hosts {
 		if !h.met && !m.o.IsRequired(id) {
-			s.Strangers++
+			stats.Strangers++
 		}
 	}
-	s.PastBytes = m.logs.own.Bytes()
-	s.Authors, s.Entries, s.LogBytes = m.logs.replica.Size()
-	return s
+	stats.PastBytes = m.logs.own.Bytes()
+	stats.Authors, stats.Entries, stats.LogBytes = m.logs.replica.Size()
+	return stats
 }

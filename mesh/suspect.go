@@ -30,20 +30,24 @@ type suspect struct {
 }
 
 // pingSuspect starts to ping a host. It does not wait.
-func (v *livenessWatch) pingSuspect(ctx context.Context, pings *sync.WaitGroup, h suspect) {
+func (v *livenessWatch) pingSuspect(ctx context.Context, pings *sync.WaitGroup, suspected suspect) {
 	select {
 	case v.suspectSlots <- struct{}{}:
 	default:
 		return
 	}
+
 	pings.Go(func() {
 		defer func() { <-v.suspectSlots }()
+
 		n, every := suspectPings, suspectPingEvery
-		if v.members.delay(overload.Reply) > suspectPatience { // replies are late rather than lost
+		// On an overloaded host, replies are late rather than lost.
+		if v.members.delay(overload.Reply) > suspectPatience {
 			n, every = 2, v.members.delay(overload.SuspectPing)
 		}
+
 		for range n {
-			pings.Go(func() { v.gossip.ping(h.id, h.name) })
+			pings.Go(func() { v.gossip.ping(suspected.id, suspected.name) })
 			if wait.Sleep(ctx, every) != nil {
 				return
 			}

@@ -37,7 +37,8 @@ func (m *Mesh) InboundTimeout(least time.Duration) time.Duration {
 func (m *members) inboundTimeout(least time.Duration) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return least + scale(0, m.inboundRTT).Truncate(time.Second) // callers poll, and would miss a tick on a LAN
+	// The extra time is truncated, because callers poll, and would otherwise miss a tick on a LAN.
+	return least + scale(0, m.inboundRTT).Truncate(time.Second)
 }
 
 // WithTimeout returns a context that ends after Timeout. The timeout grows if the hosts prove slower in the meantime,
@@ -58,7 +59,9 @@ func (m *members) withTimeout(
 ) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	began := time.Now()
-	go func() { // ends with ctx
+
+	// The goroutine ends with ctx.
+	go func() {
 		timer := time.NewTimer(least)
 		defer timer.Stop()
 		for {
@@ -67,6 +70,7 @@ func (m *members) withTimeout(
 				return
 			case <-timer.C:
 			}
+
 			left := scale(least, m.latestRTT(hosts...)) - time.Since(began)
 			if left <= 0 {
 				cancel(context.DeadlineExceeded)

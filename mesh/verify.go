@@ -18,6 +18,7 @@ func (m *Mesh) VerifyEndpoint(ctx context.Context, id peer.ID, at netip.AddrPort
 	if !dials {
 		return fmt.Errorf("verify %v: this host does not dial %v", at, id)
 	}
+
 	ctx, cancel := m.WithTimeout(ctx, probeTimeout, id)
 	defer cancel()
 	nonce, err := m.sessions.probe(ctx, at, h.Record)
