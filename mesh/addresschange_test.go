@@ -59,6 +59,7 @@ func (d *devices) sendLocked(from, to *box) bool {
 	if there.st.Endpoint.Addr() != to.addr {
 		return false
 	}
+
 	back.st.RxBytes++
 	back.st.Endpoint = netip.AddrPortFrom(from.addr, DefaultPort)
 	now := time.Now()
@@ -76,6 +77,7 @@ func (d *devices) follow(ctx context.Context, bs ...*box) {
 			return
 		case <-tick.C:
 		}
+
 		for _, from := range bs {
 			for _, to := range bs {
 				if h, known := from.mesh.State().Host(to.id.ID()); known && from != to {
@@ -88,7 +90,8 @@ func (d *devices) follow(ctx context.Context, bs ...*box) {
 
 func (d *devices) look(from, to *box, candidates []netip.AddrPort) {
 	d.mu.Lock()
-	e, now := d.endLocked(from, to), time.Now()
+	e := d.endLocked(from, to)
+	now := time.Now()
 	e.path.See(now, e.st)
 	step := e.path.Step(now)
 	switch next := e.path.Next(candidates); {
@@ -98,6 +101,7 @@ func (d *devices) look(from, to *box, candidates []netip.AddrPort) {
 		e.st.Endpoint = next
 	}
 	d.mu.Unlock()
+
 	if step == peer.Ask {
 		d.w.mu.Lock()
 		defer d.w.mu.Unlock()
@@ -114,6 +118,7 @@ func (d *devices) move(bs ...*box) {
 		d.w.mu.Unlock()
 		b.host.AddAddr(b.addr)
 	}
+
 	d.mu.Lock()
 	for k, e := range d.ends {
 		for _, b := range bs {
@@ -123,6 +128,7 @@ func (d *devices) move(bs ...*box) {
 		}
 	}
 	d.mu.Unlock()
+
 	for _, b := range bs {
 		b.mesh.Refresh()
 	}
@@ -159,6 +165,7 @@ func TestSimultaneousAddressChanges(t *testing.T) {
 				go d.follow(t.Context(), bs...)
 				w.within(20*time.Second, "six hosts", func() bool { return oneMesh(bs...) && d.right(bs...) })
 				advance(time.Minute)
+
 				d.move(bs[:movers]...)
 				took := w.within(40*time.Second, "tunnels between all", func() bool { return d.right(bs...) })
 				w.within(40*time.Second-took, "one mesh", func() bool { return oneMesh(bs...) })
@@ -179,6 +186,7 @@ func TestAllAddressesChangeSimultaneously(t *testing.T) {
 		go d.follow(t.Context(), a, b)
 		w.within(20*time.Second, "two hosts", func() bool { return oneMesh(a, b) && d.right(a, b) })
 		advance(time.Minute)
+
 		d.move(a, b)
 		dns.mu.Lock()
 		dns.at = a.addr

@@ -29,6 +29,7 @@ func TestArguments(t *testing.T) {
 	for i, c := range cases {
 		st.Hosts = append(st.Hosts, Host{ID: peer.ID{byte(i + 1)}, Record: Record{Nickname: c.nickname}, Liveness: c.live})
 	}
+
 	argument := st.Arguments()
 	for i, c := range cases {
 		id := st.Hosts[i].ID

@@ -33,6 +33,7 @@ func (w *world) newcomers(a *box, n, rate int) (bs []*box, whole time.Duration) 
 		b.join(a)
 		bs = append(bs, b)
 	}
+
 	a.mesh.mu.Lock()
 	size := held(a.mesh)
 	a.mesh.mu.Unlock()
@@ -51,7 +52,7 @@ func haveAll(a *box, bs []*box) bool {
 // However many hosts join concurrently over one uplink, and whether or not their tunnels exist, each entry is sent
 // to each of them about once.
 func TestJoinsShareAnUplink(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		newcomers, rate int
 		tunnels         bool
 	}{
@@ -62,17 +63,19 @@ func TestJoinsShareAnUplink(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
-				w.joinsOnly = !c.tunnels
-				a := w.longLog(c.rate)
-				bs, whole := w.newcomers(a, c.newcomers, c.rate)
+				w.joinsOnly = !tc.tunnels
+				a := w.longLog(tc.rate)
+
+				bs, whole := w.newcomers(a, tc.newcomers, tc.rate)
 				before := a.host.Sent().StreamBytes
 				took := w.within(2*whole+10*time.Second, "all joins", func() bool { return haveAll(a, bs) })
-				sent := time.Duration(a.host.Sent().StreamBytes-before) * time.Second / time.Duration(c.rate)
+				sent := time.Duration(a.host.Sent().StreamBytes-before) * time.Second / time.Duration(tc.rate)
 				t.Logf("all joined after %v, at best %v", took, whole)
 				if sent > whole*3/2 {
 					t.Errorf("what takes %v was sent in %v", whole, sent)
 				}
-				for _, x := range w.boxes { // no host is blamed for the shared uplink
+				// No host is blamed for the shared uplink.
+				for _, x := range w.boxes {
 					for _, o := range x.mesh.Rejections() {
 						t.Errorf("%s recorded the rejection %+v, want none", x.name, o)
 					}
@@ -85,17 +88,17 @@ func TestJoinsShareAnUplink(t *testing.T) {
 // If a link can carry the oplog within the time limit of a sync, one sync is enough. On a slower link, each
 // interrupted sync still delivers some entries.
 func TestJoinOverASlowLink(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		rate int
 		slow bool // a sync times out
 	}{"just above the minimum speed": {minSpeed * 5 / 4, false}, "slower": {minSpeed / 2, true}} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
-				a := w.longLog(c.rate)
-				bs, whole := w.newcomers(a, 1, c.rate)
+				a := w.longLog(tc.rate)
+				bs, whole := w.newcomers(a, 1, tc.rate)
 				took := w.within(whole*3/2+20*time.Second, "the join", func() bool { return haveAll(a, bs) })
 				t.Logf("joined after %v, at best %v", took, whole)
-				if cut := bs[0].mesh.Counters()["repairs"] > 1; cut != c.slow {
+				if cut := bs[0].mesh.Counters()["repairs"] > 1; cut != tc.slow {
 					t.Errorf("needed several syncs: %v", cut)
 				}
 			})
@@ -125,6 +128,7 @@ func TestInterruptedJoinResumes(t *testing.T) {
 				a := w.longLog(rate)
 				bs, whole := w.newcomers(a, 1, rate)
 				advance(whole / 2)
+
 				breaks(w, a, bs[0])
 				took := w.within(whole/2+15*time.Second, "the join", func() bool { return haveAll(a, bs) })
 				t.Logf("joined after another %v, at best %v", took, whole/2)

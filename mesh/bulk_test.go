@@ -36,6 +36,7 @@ func TestBulkSyncWaitsForDisk(t *testing.T) {
 		t.Skip("creates and verifies 100,000 signatures")
 	}
 	testenv.Heavy(t)
+
 	bubble(t, func(t *testing.T, w *world) {
 		const records, each = 100_000, 4000
 		w.log = slog.New(slog.DiscardHandler)
@@ -49,6 +50,7 @@ func TestBulkSyncWaitsForDisk(t *testing.T) {
 		}
 		held := held(a.mesh)
 		a.mesh.mu.Unlock()
+
 		d := &watchedDisk{disk: b.disk}
 		b.launch(func(o *Options) { o.Store, o.Targets = d, []string{a.target()} })
 		d.mesh = b.mesh
@@ -57,7 +59,8 @@ func TestBulkSyncWaitsForDisk(t *testing.T) {
 		if d.unsaved == 0 || d.unsaved > 2<<20 {
 			t.Errorf("%d bytes of %d waited for the disk", d.unsaved, held)
 		}
-		st, n := b.mesh.State(), 0
+		st := b.mesh.State()
+		n := 0
 		for _, es := range st.Logs {
 			n += len(es)
 		}

@@ -19,19 +19,28 @@ func TestCloneChecksCannotBeStarved(t *testing.T) {
 				bs := w.meet(2)
 				a, b := bs[0], bs[1]
 				w.within(10*time.Second, "one mesh", func() bool { return oneMesh(bs...) })
+
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 				at := netip.AddrPortFrom(b.addr, 444)
 				if with > 0 {
-					for i := range with { // each from its own address
+					// Each rogue has its own address.
+					for i := range with {
 						r := w.box(fmt.Sprint("rogue", i))
 						id := newIdentity(t)
 						a.addRecord(id, 1, at)
 						go func() {
 							d := newDisk()
 							for ctx.Err() == nil {
-								m, err := New(Options{Identity: id, Secret: w.secret, Store: d, Tunnel: r, Network: r.host,
-									Endpoints: func() []netip.AddrPort { return []netip.AddrPort{at} }, Log: w.log})
+								m, err := New(Options{
+									Identity:  id,
+									Secret:    w.secret,
+									Store:     d,
+									Tunnel:    r,
+									Network:   r.host,
+									Endpoints: func() []netip.AddrPort { return []netip.AddrPort{at} },
+									Log:       w.log,
+								})
 								if err != nil {
 									return
 								}
@@ -49,13 +58,15 @@ func TestCloneChecksCannotBeStarved(t *testing.T) {
 					}
 					advance(10 * time.Second)
 				}
+
 				var all []time.Duration
 				for range 2 {
 					b.crash()
 					advance(30 * time.Second)
 					b.host.Up()
 					w.joinsOnly = true
-					b.disk = newDisk() // reinstalled with the same identity
+					// The host is reinstalled with the same identity.
+					b.disk = newDisk()
 					w.mu.Lock()
 					clear(b.peers)
 					w.mu.Unlock()
@@ -66,6 +77,7 @@ func TestCloneChecksCannotBeStarved(t *testing.T) {
 					}
 					all = append(all, took)
 				}
+
 				t.Logf("back after %v", all)
 				if slices.Max(all) > 20*time.Second {
 					t.Errorf("the host was back after %v of virtual time, want at most 20s each", all)

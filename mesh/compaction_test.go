@@ -34,7 +34,8 @@ func TestCompactedGrantsAreNotRecovered(t *testing.T) {
 		same := func(what string, want ...string) {
 			t.Helper()
 			w.within(20*time.Second, what, func() bool {
-				for _, x := range up { // recovered grants come last
+				// The grants are sorted, because recovered ones come last.
+				for _, x := range up {
 					if got := grants(x); !slices.Equal(slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(want))) {
 						return false
 					}
@@ -50,23 +51,29 @@ func TestCompactedGrantsAreNotRecovered(t *testing.T) {
 				}
 			}
 		}
+
 		write("old 1", "kept", "old 2")
 		same("written", "old 1", "kept", "old 2")
+
+		// Host c stops while it holds the epoch that will be compacted.
 		c.kill()
-		up = []*box{a, b, d} // c holds the epoch that will be compacted
+		up = []*box{a, b, d}
 		before := b.disk.copy()
 		b.mesh.Reopen()
 		same("compacted", "kept")
 		if n := len(b.mesh.logs.replica.Log(b.id.ID())); n > 4 {
 			t.Errorf("a log of %d entries", n)
 		}
+
+		// Host d stops while it holds the first compacted oplog.
 		d.kill()
-		up = []*box{a, b} // d holds the first compacted oplog
+		up = []*box{a, b}
 		for i := range 3 {
 			write(fmt.Sprint("new ", i), fmt.Sprint("old ", 10+i))
 			b.mesh.Reopen()
 			same("compacted again", append([]string{"kept"}, strings.Split("new 0,new 1,new 2", ",")[:i+1]...)...)
 		}
+
 		want := []string{"kept", "new 0", "new 1", "new 2"}
 		c.launch()
 		d.launch()
@@ -80,6 +87,7 @@ func TestCompactedGrantsAreNotRecovered(t *testing.T) {
 		write("new 3")
 		want = append(want, "new 3")
 		same("one more", want...)
+
 		for name, disk := range map[string]*disk{"before": before, "after": after} {
 			b.crash()
 			b.host.Up()
@@ -101,19 +109,23 @@ func TestRestoreWithinCompactedEpoch(t *testing.T) {
 		b.kill()
 		launch()
 		w.within(10*time.Second, "three hosts", func() bool { return oneMesh(bs...) })
+
 		if _, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte("old")}, Draft{Kind: KindGrant, Payload: []byte("kept")}); err != nil {
 			t.Fatal(err)
 		}
 		w.within(10*time.Second, "written", func() bool { return oneMesh(bs...) })
+
 		b.mesh.Reopen()
 		w.within(10*time.Second, "compacted", func() bool {
 			return oneMesh(bs...) && slices.ContainsFunc(bs[0].mesh.State().Logs[b.id.ID()], func(e Entry) bool { return e.Kind == KindCompacted })
 		})
+
 		disk := b.disk.copy()
 		if _, err := b.mesh.Append(Draft{Kind: KindGrant, Payload: []byte("given since")}); err != nil {
 			t.Fatal(err)
 		}
 		w.within(10*time.Second, "written, too", func() bool { return oneMesh(bs...) })
+
 		b.crash()
 		b.host.Up()
 		b.disk = disk

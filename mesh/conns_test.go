@@ -21,7 +21,7 @@ func (endlessDial) Dial(ctx context.Context, _ netip.AddrPort) (net.Conn, error)
 func TestAddressLossCancelsDials(t *testing.T) {
 	a, b := netip.MustParseAddrPort("192.0.2.1:1"), netip.MustParseAddrPort("192.0.2.2:1")
 	other := netip.AddrPortFrom(a.Addr(), 2)
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		before, now []netip.AddrPort
 		ends        bool
 	}{
@@ -33,17 +33,19 @@ func TestAddressLossCancelsDials(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, _ *world) {
-				o, ctx := newConns(), t.Context()
+				o := newConns()
+				ctx := t.Context()
 				ended := false
 				go func() {
 					_, err := o.dial(ctx, endlessDial{}, b, "")
 					ended = err != nil
 				}()
 				synctest.Wait()
-				o.moved(c.before, c.now)
+
+				o.moved(tc.before, tc.now)
 				synctest.Wait()
-				if ended != c.ends {
-					t.Errorf("dial cancelled: %v, want %v", ended, c.ends)
+				if ended != tc.ends {
+					t.Errorf("dial cancelled: %v, want %v", ended, tc.ends)
 				}
 			})
 		})

@@ -26,11 +26,12 @@ func TestDatagrams(t *testing.T) {
 		b.launch(echo, func(o *Options) { o.Discovery, o.Targets = false, []string{a.target()} })
 		c.launch(echo, func(o *Options) { o.Targets = []string{a.target()} })
 		w.within(30*time.Second, "three hosts", func() bool { return oneMesh(a, b, c) })
+
 		for _, try := range []struct {
 			from, to *box
 			refusal  string
 		}{{b, a, ""}, {c, b, ""}, {b, c, "discovery is disabled"}} {
-			d, err := try.from.mesh.OpenDatagrams(t.Context(), try.to.id.ID(), netip.AddrPortFrom(try.to.addr, DefaultPort))
+			datagrams, err := try.from.mesh.OpenDatagrams(t.Context(), try.to.id.ID(), netip.AddrPortFrom(try.to.addr, DefaultPort))
 			if try.refusal != "" {
 				if err == nil || !strings.Contains(err.Error(), try.refusal) {
 					t.Errorf("%v, want a refusal", err)
@@ -40,13 +41,14 @@ func TestDatagrams(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := d.Send([]byte("hello")); err != nil {
+
+			if err := datagrams.Send([]byte("hello")); err != nil {
 				t.Error(err)
 			}
-			if got, err := d.Receive(); string(got) != "echo of hello" {
+			if got, err := datagrams.Receive(); string(got) != "echo of hello" {
 				t.Errorf("Receive = %q, %v; want \"echo of hello\"", got, err)
 			}
-			d.Close()
+			datagrams.Close()
 		}
 	})
 }

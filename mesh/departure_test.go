@@ -29,10 +29,12 @@ func (w *world) depart(b *box, removed bool, others ...*box) {
 	if n := b.mesh.State().Notices; len(n) > 0 {
 		w.t.Errorf("while it leaves: %q", n)
 	}
+
 	b.stop()
 	advance(time.Minute)
 	for _, x := range others {
-		if removed { // as the periodic check does after a day
+		// Remove the oplog, as the periodic check does after a day.
+		if removed {
 			x.mesh.mu.Lock()
 			x.mesh.logs.expireDepartedLocked(time.Now())
 			x.mesh.logs.expireDepartedLocked(time.Now().Add(departKeep))
@@ -48,7 +50,7 @@ func (w *world) depart(b *box, removed bool, others ...*box) {
 // A host is reset, and its disk is then restored from an older backup. Its peers still treat it as departed,
 // whatever the number of its next epoch, and a notice tells its operator what to do.
 func TestRestoredHostStaysDeparted(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		removed bool
 		starts  int // after the backup
 	}{
@@ -67,18 +69,20 @@ func TestRestoredHostStaysDeparted(t *testing.T) {
 				}
 				w.within(20*time.Second, "replication", func() bool { return oneMesh(bs...) })
 				backup := b.disk.copy()
-				for range c.starts {
+				for range tc.starts {
 					b.kill()
 					advance(time.Second)
 					b.join(a)
 					w.within(20*time.Second, "back", func() bool { return oneMesh(bs...) })
 				}
-				w.depart(b, c.removed, a, bs[1])
+
+				w.depart(b, tc.removed, a, bs[1])
 				b.disk = backup
 				b.join(a)
 				w.within(time.Minute, "known to all", func() bool {
 					return b.hasResetNotice() && b.seesDeparted(b) && a.seesDeparted(b) && bs[1].seesDeparted(b) && a.root() == b.root() && a.root() == bs[1].root()
 				})
+
 				epoch := b.mesh.logs.own.Epoch()
 				advance(noticeAge + time.Minute)
 				if b.mesh.logs.own.Epoch() != epoch {
@@ -87,9 +91,11 @@ func TestRestoredHostStaysDeparted(t *testing.T) {
 				if !b.hasResetNotice() {
 					t.Error("the notice has expired")
 				}
+
 				b.kill()
 				advance(time.Second)
-				b.join() // without targets, so no peer informs it
+				// The host has no targets, so no peer informs it.
+				b.join()
 				w.within(time.Minute, "a notice after a restart", b.hasResetNotice)
 			})
 		})
@@ -109,17 +115,21 @@ func TestRestoredDepartedHostJoinsNewHost(t *testing.T) {
 		n.join(a)
 		w.within(20*time.Second, "the join", func() bool { return oneMesh(a, bs[1], n) })
 		all := []*box{a, bs[1], n}
+
 		w.cut([]*box{b}, []*box{a, bs[1]})
 		b.disk = backup
 		b.join(n)
 		w.within(30*time.Second, "the restored host's admission", func() bool { return n.sees(b) == Alive && !n.seesDeparted(b) })
 		w.within(30*time.Second, "one root", func() bool { return a.root() == n.root() && bs[1].root() == n.root() })
+
 		before := n.mesh.Counters()["repairs"]
-		b.kill() // before any other host has reached it
+		// The restored host stops before any other host has reached it.
+		b.kill()
 		advance(time.Minute)
 		if did := n.mesh.Counters()["repairs"] - before; did > 4 {
 			t.Errorf("%d syncs in a minute without convergence", did)
 		}
+
 		b.launch()
 		w.within(30*time.Second, "news of the departure", func() bool {
 			return b.hasResetNotice() && !slices.ContainsFunc(all, func(x *box) bool { return !x.seesDeparted(b) || x.root() != b.root() })
@@ -132,11 +142,13 @@ func TestTombstonesSurviveRestarts(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, other := w.box("host1"), w.box("host2")
 		a.found()
-		other.join(a) // a host without peers expires less
+		// A host without peers expires less.
+		other.join(a)
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, other) })
 		s := newLogAuthor(t, w.secret)
 		id := s.id.ID()
-		before, later := s.write(t, 10, 2, Draft{Kind: KindGrant, Payload: []byte("a")}, Draft{Kind: KindDepart}), s.past(t, 20, []string{"a"}, []string{"b"})
+		before := s.write(t, 10, 2, Draft{Kind: KindGrant, Payload: []byte("a")}, Draft{Kind: KindDepart})
+		later := s.past(t, 20, []string{"a"}, []string{"b"})
 		deals := func(ps []Entry) {
 			t.Helper()
 			told(t, a.mesh, other.id.ID(), ps)
@@ -152,15 +164,18 @@ func TestTombstonesSurviveRestarts(t *testing.T) {
 				t.Errorf("%s: the departure is forgotten", what)
 			}
 		}
+
 		deals(before)
 		a.mesh.mu.Lock()
 		a.mesh.logs.expireDepartedLocked(time.Now())
 		a.mesh.logs.expireDepartedLocked(time.Now().Add(departKeep))
 		a.mesh.mu.Unlock()
 		restart("removed")
+
 		deals(later[:2])
 		advance(10 * time.Second)
 		restart("with part of a later epoch")
+
 		deals(later[2:])
 		advance(10 * time.Second)
 		restart("with a later epoch")

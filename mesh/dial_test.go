@@ -38,9 +38,11 @@ func TestStoppedHostsAreDialledLast(t *testing.T) {
 		h.rec.Endpoints = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:6783")}
 		m.members.hosts[id], ids[name] = &h, id
 	}
+
 	if due := m.dialler.dueLocked(time.Now()); len(due) != 3 || due[0] != ids["lost"] {
 		t.Errorf("due hosts: %v of %v", due, ids)
 	}
+
 	m.mu.Unlock()
 	var picked []peer.ID
 	for range 400 {

@@ -15,6 +15,7 @@ func TestDialWindow(t *testing.T) {
 		w.tick()
 		return n
 	}
+
 	var got []int
 	for range 10 {
 		got = append(got, dials())
@@ -22,11 +23,13 @@ func TestDialWindow(t *testing.T) {
 	if want := []int{2, 4, 8, 16, 32, 64, 128, 256, dialers, dialers}; !slices.Equal(got, want) {
 		t.Errorf("while no host accepts: %v dials per tick, want %v", got, want)
 	}
+
 	a, b := net.Pipe()
 	a, b = w.count(a), w.count(b)
 	if n := dials(); n != 0 {
 		t.Errorf("%d dials during two joins", n)
 	}
+
 	a.Close()
 	a.Close()
 	if n := dials(); n != minWindow || w.open.Load() != 1 {
@@ -41,6 +44,7 @@ func TestOnlyNamesAreRepeatedInALargeMesh(t *testing.T) {
 	if len(o.urgent([]Entry{grant})) != 1 {
 		t.Error("a small mesh does not repeat a grant")
 	}
+
 	o.large.Store(true)
 	if len(o.urgent([]Entry{grant})) != 0 || len(o.urgent([]Entry{grant, name})) != 2 {
 		t.Error("a large mesh must repeat a name with the entries before it, and nothing else")

@@ -14,20 +14,24 @@ import (
 func TestDiskQueueIsBounded(t *testing.T) {
 	noRace(t)
 	m := quietMesh(t, secret.New())
-	d := m.o.Store.(*disk)
-	s := newLogAuthor(t, m.o.Secret)
+	store := m.o.Store.(*disk)
+	author := newLogAuthor(t, m.o.Secret)
 	const names = 50
+
 	for e := range 40 {
 		if e == 2 {
-			d.refuse(errPowerCut) // the earlier writes now need to be deleted
+			// The earlier writes now need to be deleted.
+			store.refuse(errPowerCut)
 		}
 		var es []Entry
-		es = append(es, s.names(t, uint64(e+1)<<32, names, 0, func(i int) []byte { return fmt.Appendf(nil, "%d/%d", e, i) })...)
-		if _, err := m.logs.merge(es, s.id.ID(), nil); err != nil {
+		es = append(es, author.names(t, uint64(e+1)<<32, names, 0, func(i int) []byte { return fmt.Appendf(nil, "%d/%d", e, i) })...)
+		if _, err := m.logs.merge(es, author.id.ID(), nil); err != nil {
 			t.Fatal(err)
 		}
 		m.disk.write()
-		for range 3 { // hosts also join and are forgotten
+
+		// Hosts also join and are forgotten.
+		for range 3 {
 			raw, err := SignRecord(newIdentity(t), m.o.Secret, Record{Epoch: 1, ProtoMin: 1, ProtoMax: 1})
 			if err != nil {
 				t.Fatal(err)
@@ -45,20 +49,22 @@ func TestDiskQueueIsBounded(t *testing.T) {
 	if n := m.Stats().DiskQueue; n > 2*names+3*2 {
 		t.Errorf("%d values are queued for the disk", n)
 	}
-	d.refuse(nil)
+
+	store.refuse(nil)
 	if !m.disk.write() || m.Stats().DiskQueue != 0 {
 		t.Error("the queue is not empty after the disk has recovered")
 	}
-	held, own := m.logs.replica.Log(s.id.ID()), len(m.logs.replica.Log(m.id))
-	if len(d.buckets[bucketLog]) != names+own || len(held) != names {
-		t.Errorf("%d entries are on the disk, %d held", len(d.buckets[bucketLog]), len(held)+own)
+	held := m.logs.replica.Log(author.id.ID())
+	own := len(m.logs.replica.Log(m.id))
+	if len(store.buckets[bucketLog]) != names+own || len(held) != names {
+		t.Errorf("%d entries are on the disk, %d held", len(store.buckets[bucketLog]), len(held)+own)
 	}
 	for _, e := range held {
-		if string(d.buckets[bucketLog][e.Key()]) != string(e.Raw()) {
+		if string(store.buckets[bucketLog][e.Key()]) != string(e.Raw()) {
 			t.Fatalf("entry %d is not on the disk", e.Seq)
 		}
 	}
-	for k := range d.buckets[bucketMesh] {
+	for k := range store.buckets[bucketMesh] {
 		if strings.HasPrefix(k, keyPeer) {
 			t.Errorf("%s is on the disk", k)
 		}
@@ -81,28 +87,31 @@ func (d *busyDisk) Apply(bucket string, put map[string][]byte, del []string) err
 // A key is on disk, a write of its new value fails, and the key is then deleted. The deletion reaches the disk.
 func TestDeleteAfterFailedWrite(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	d := &busyDisk{disk: m.o.Store.(*disk)}
-	m.o.Store = d
-	s := newLogAuthor(t, m.o.Secret)
-	e := s.epoch(t, 10, 1, 0)[0]
+	store := &busyDisk{disk: m.o.Store.(*disk)}
+	m.o.Store = store
+	author := newLogAuthor(t, m.o.Secret)
+	entry := author.epoch(t, 10, 1, 0)[0]
 	wait := func(raw []byte, there bool) {
-		m.disk.put(bucketLog, e.Key(), raw, there)
+		m.disk.put(bucketLog, entry.Key(), raw, there)
 	}
-	wait(e.Raw(), false)
+
+	wait(entry.Raw(), false)
 	if !m.disk.write() {
 		t.Fatal("the first write failed")
 	}
+
 	wait(nil, true)
-	d.refuse(errors.New("no space left"))
-	d.beside = func() { wait(e.Raw(), false) }
+	store.refuse(errors.New("no space left"))
+	store.beside = func() { wait(entry.Raw(), false) }
 	if m.disk.write() {
 		t.Fatal("a write to a failing disk succeeded")
 	}
-	d.refuse(nil)
-	d.beside = nil
+
+	store.refuse(nil)
+	store.beside = nil
 	wait(nil, false)
 	m.disk.write()
-	if _, there := d.buckets[bucketLog][e.Key()]; there {
+	if _, there := store.buckets[bucketLog][entry.Key()]; there {
 		t.Error("the deleted key is still on disk, and would reappear after a restart")
 	}
 }

@@ -14,7 +14,7 @@ import (
 func TestReadEvictor(t *testing.T) {
 	typed, inText := peer.ID{1}, peer.ID{2}
 	refusal := &Refusal{RefusedEvicted, "a was evicted from this mesh by " + inText.String() + "(b): reset it"}
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		sent []byte
 		want peer.ID
 	}{
@@ -32,9 +32,10 @@ func TestReadEvictor(t *testing.T) {
 				go func() {
 					defer far.Close()
 					s, err := session.Server(t.Context(), far, server, key, nil)
-					<-connected // closing a pipe earlier would fail the client's handshake
-					if err == nil && c.sent != nil {
-						_ = s.WriteMsg(c.sent)
+					// Closing a pipe earlier would fail the client's handshake.
+					<-connected
+					if err == nil && tc.sent != nil {
+						_ = s.WriteMsg(tc.sent)
 					}
 				}()
 				s, err := session.Client(t.Context(), near, client, key)
@@ -42,10 +43,11 @@ func TestReadEvictor(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				cites := readEvictor(&link{s: s}, refusal)
 				for _, id := range []peer.ID{typed, inText} {
-					if got := cites(id); got != (id == c.want) {
-						t.Errorf("cites(%v) = %v, want evictor %v", id, got, c.want)
+					if got := cites(id); got != (id == tc.want) {
+						t.Errorf("cites(%v) = %v, want evictor %v", id, got, tc.want)
 					}
 				}
 			})

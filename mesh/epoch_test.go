@@ -34,6 +34,7 @@ func TestAppendWhileBaseIsComputed(t *testing.T) {
 			}
 			return []Draft{{Kind: KindName, Payload: []byte("kept")}}
 		})
+
 		if err := m.writer.openEpoch(); err != nil {
 			t.Fatal(err)
 		}
@@ -87,6 +88,7 @@ func TestFullLogIsCompacted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := fill("old"); err != nil {
 		t.Fatal(err)
 	}
@@ -97,6 +99,7 @@ func TestFullLogIsCompacted(t *testing.T) {
 	if _, err := m.Append(votes(1)...); err != nil {
 		t.Error(err)
 	}
+
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
@@ -108,6 +111,7 @@ func TestFullLogIsCompacted(t *testing.T) {
 	if !slices.ContainsFunc(m.logs.replica.Log(m.id), func(e Entry) bool { return e.Kind == KindCompacted }) {
 		t.Fatal("the oplog lists no compacted epoch")
 	}
+
 	before := m.logs.own.Epoch()
 	m.o.OnChange = func() { t.Error("a change was reported, on which the caller would repeat the failed Append") }
 	overflow(votes(2))
@@ -122,6 +126,7 @@ func TestFailedEpochPublishesNoEndpoints(t *testing.T) {
 	at := netip.MustParseAddrPort("192.0.2.1:6783")
 	m.o.Endpoints = func() []netip.AddrPort { return []netip.AddrPort{at} }
 	d := m.o.Store.(*disk)
+
 	d.refuse(errors.New("no space left"))
 	if err := m.writer.openEpoch(); err == nil {
 		t.Fatal("an epoch was opened on a failing disk")
@@ -130,6 +135,7 @@ func TestFailedEpochPublishesNoEndpoints(t *testing.T) {
 	if slices.Contains(own(), at) {
 		t.Error("the endpoints count as published")
 	}
+
 	d.refuse(nil)
 	if err := m.writer.openEpoch(); err != nil || !slices.Contains(own(), at) {
 		t.Errorf("after the disk has recovered: %v, %v", own(), err)

@@ -31,6 +31,7 @@ func (b *box) runAdvice(notice, marker string) {
 	if found == nil {
 		b.w.t.Fatalf("no command after %q in %q", marker, notice)
 	}
+
 	for command := range strings.SplitSeq(found[1], " && ") {
 		ids, undo := strings.CutPrefix(strings.TrimPrefix(command, "weft evict "), "--undo ")
 		for text := range strings.FieldsSeq(ids) {
@@ -40,6 +41,7 @@ func (b *box) runAdvice(notice, marker string) {
 					id, err = h.ID, nil
 				}
 			}
+
 			if err == nil && undo {
 				err = b.mesh.UndoEviction(id)
 			} else if err == nil {
@@ -74,14 +76,18 @@ func TestTokenIsNotSharedWithEvictedHost(t *testing.T) {
 		away.stop()
 		a.replace(lost)
 		w.cut(bs[:1], bs[1:])
+
 		away.launch(token(a))
 		w.within(time.Minute, "the evicted host met", func() bool { return away.sees(lost) == Alive })
 		w.staysOut(lost, a)
+
 		away.kill()
 		away.launch()
 		w.staysOut(lost, a)
+
 		away.replace()
 		w.staysOut(lost, a)
+
 		w.heal(bs[:1], bs[1:])
 		w.within(time.Minute, "one secret", func() bool { return agree(a, away) })
 		w.staysOut(lost, a, away)
@@ -91,25 +97,28 @@ func TestTokenIsNotSharedWithEvictedHost(t *testing.T) {
 // Concurrent rotations do not undo an eviction, whichever side has the higher number, and an identity
 // that joined on the side that the evicted host could reach does not survive either.
 func TestRotationDoesNotUndoEviction(t *testing.T) {
-	for _, c := range []struct{ here, there int }{{0, 1}, {0, 3}, {3, 1}} {
-		t.Run(fmt.Sprint(c), func(t *testing.T) {
+	for _, tc := range []struct{ here, there int }{{0, 1}, {0, 3}, {3, 1}} {
+		t.Run(fmt.Sprint(tc), func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
 				bs := w.meet(4)
 				a, b, b2, lost, thief := bs[0], bs[1], bs[2], bs[3], w.box("thief")
 				others := []*box{b, b2, lost, thief}
+
 				w.cut(bs[:1], others)
 				a.replace(lost)
-				for range c.here {
+				for range tc.here {
 					a.replace()
 				}
-				for range c.there {
+				for range tc.there {
 					b.replace()
 				}
-				w.within(time.Minute, "the other secret", func() bool { return haveSecret(uint32(c.there), b, b2, lost) })
+				w.within(time.Minute, "the other secret", func() bool { return haveSecret(uint32(tc.there), b, b2, lost) })
 				thief.launch(token(lost))
 				w.within(time.Minute, "the second identity", func() bool { return b.sees(thief) == Alive })
+
 				w.heal(bs[:1], others)
 				w.within(time.Minute, "one secret", func() bool { return agree(a, b, b2) })
+
 				b.replace()
 				w.staysOut(lost, a, b, b2)
 				w.staysOut(thief, a, b, b2)
@@ -130,8 +139,10 @@ func TestConcurrentRotationsMerge(t *testing.T) {
 		na.launch(token(a))
 		nb.launch(token(b))
 		w.within(time.Minute, "the joins", func() bool { return a.sees(na) == Alive && b.sees(nb) == Alive })
+
 		w.heal([]*box{a, na}, []*box{b, nb})
 		w.within(time.Minute, "one secret", func() bool { return agree(a, b, na, nb) && haveSecret(2, a) })
+
 		b.replace()
 		w.within(time.Minute, "the next secret", func() bool { return agree(a, b, na, nb) })
 	})
@@ -148,15 +159,18 @@ func TestEvictionByEvictedHostDoesNotSpread(t *testing.T) {
 		lost.replace()
 		lost.replace(b)
 		w.within(10*time.Second, "the secret of the evicted host", func() bool { return haveSecret(2, away, lost) })
+
 		w.heal(bs[:2], bs[2:])
 		w.within(time.Minute, "the dispute reported", func() bool { return strings.Contains(away.notices(), "disputed eviction") })
 		w.staysOut(lost, a, b, away)
 		if a.sees(b) != Alive || away.sees(b) != Evicted {
 			t.Fatalf("the eviction has spread, or was lifted automatically\n%s", w.dump())
 		}
+
 		if err := away.mesh.UndoEviction(lost.id.ID()); err == nil {
 			t.Error("a final eviction was undone")
 		}
+
 		away.runAdvice(away.notices(), "all hosts. If not, run ")
 		w.within(time.Minute, "one mesh", func() bool { return agree(a, b, away) && !strings.Contains(away.notices(), "disputed") })
 	})
@@ -173,6 +187,7 @@ func TestMutualEviction(t *testing.T) {
 				a.replace(lost)
 				lost.replace(bs[:victims]...)
 				w.within(10*time.Second, "the other eviction", func() bool { return away.sees(a) == Evicted })
+
 				w.heal(bs[:2], bs[2:])
 				for _, x := range bs[:2] {
 					w.within(2*time.Minute, "a report at "+x.name, func() bool { return strings.Contains(x.notices(), "mutual eviction") })
@@ -186,6 +201,7 @@ func TestMutualEviction(t *testing.T) {
 						t.Errorf("an honest host is told to reset: %s", x.notices())
 					}
 				}
+
 				away.runAdvice(b.notices(), "("+away.name+"): ")
 				if victims > 1 {
 					w.within(2*time.Minute, "the remaining dispute", func() bool { return strings.Contains(away.notices(), "disputed") })
@@ -219,13 +235,16 @@ func TestEvictionSurvivesStateLoss(t *testing.T) {
 					advance(time.Second)
 					b.stop()
 				}
+
 				b.loseState()
 				if how == "restored" {
 					backup.buckets[bucketKeyring] = b.disk.buckets[bucketKeyring]
 					b.disk = backup
 				}
+
 				b.join(lost, a)
 				w.staysOut(lost, b)
+
 				w.heal(bs[:1], bs[1:])
 				w.within(2*time.Minute, "one mesh", func() bool { return agree(a, b) && haveSecret(1, a) })
 			})
@@ -244,6 +263,7 @@ func TestKeyringAfterDowngrade(t *testing.T) {
 		if err != nil || !old.HasEvicted(bs[1].id.ID()) {
 			t.Fatalf("release 0.2.0 reads the keyring %v, %v; want it to list the eviction", old, err)
 		}
+
 		old = old.Replace(old.Members, []peer.ID{bs[2].id.ID()})
 		a.disk.buckets[bucketMesh][keyKeyring] = old.Encode()
 		a.launch()
@@ -267,6 +287,7 @@ func TestArrivals(t *testing.T) {
 		}
 		bs[1].replace(bs[4])
 		w.within(time.Minute, "the eviction", func() bool { return agree(bs[:4]...) })
+
 		bs[1].kill()
 		bs[1].launch()
 		for b, want := range map[*box][]string{bs[1]: {"second", "first"}, bs[2]: {"second"}} {
@@ -288,6 +309,7 @@ func TestEvictedTargetIsNoFault(t *testing.T) {
 		a, b, lost := bs[0], bs[1], bs[2]
 		a.replace(lost)
 		w.within(10*time.Second, "the eviction", func() bool { return agree(a, b) })
+
 		b.stop()
 		b.join(lost, a)
 		w.within(time.Minute, "the refusal", func() bool {

@@ -23,6 +23,7 @@ func TestFeaturesKeepTheirFirstByte(t *testing.T) {
 			t.Errorf("features %#x are decoded as %#x", f, got)
 		}
 	}
+
 	later := wire.TLV{Type: extFeatures, Value: []byte{2, 0, 0, 0, 0, 0, 0, 0, 0xff}}
 	if got := (Record{Ext: []wire.TLV{later}}).features(); got != FeatureAccess {
 		t.Errorf("a later release's nine bytes are decoded as %#x, want %#x", got, FeatureAccess)
@@ -39,6 +40,7 @@ func TestVaryingFeaturesAreAdvertised(t *testing.T) {
 			o.VaryingFeatures = func() Features { return Features(varying.Load()) }
 		})
 		w.within(20*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+
 		for _, f := range []Features{FeatureIPv6, 0} {
 			varying.Store(uint32(f))
 			b.mesh.Refresh()

@@ -63,21 +63,22 @@ func TestElectFounder(t *testing.T) {
 		for _, f := range strings.Fields(tc.list) {
 			f, first, _ := strings.Cut(f, "/")
 			name, who, other := strings.Cut(f, "=")
-			h := namedHost{addr: name, id: id(name), tried: true, there: true}
+			entry := namedHost{addr: name, id: id(name), tried: true, there: true}
 			if other {
-				h.id = id(who)
+				entry.id = id(who)
 			}
 			if who == "-" || who == "?" {
-				h.id, h.there, h.tried = peer.ID{}, false, who == "-"
+				entry.id, entry.there, entry.tried = peer.ID{}, false, who == "-"
 			}
 			if first != "" && first != "~" {
-				h.first = id(first)
+				entry.first = id(first)
 			}
 			if strings.HasPrefix(name, "nat") {
-				h.forwarded = netip.AddrPortFrom(netip.IPv6Loopback(), uint16(len(name)))
+				entry.forwarded = netip.AddrPortFrom(netip.IPv6Loopback(), uint16(len(name)))
 			}
-			named = append(named, h)
+			named = append(named, entry)
 		}
+
 		p, founds := electFounder(id("h1"), named)
 		if founds != tc.founds || p.Soon() != tc.soon || p.Hosts != tc.hosts || p.There != tc.there || strings.Join(p.Astray, " ") != tc.astray {
 			t.Errorf("electFounder(%q): creates the mesh = %v, Soon() = %v, prospect = %+v; want %+v", tc.list, founds, p.Soon(), p, tc)
@@ -141,17 +142,20 @@ func runSamePeerList(t *testing.T, seed uint64, quiet bool) {
 	for i := range 2 + rng.IntN(4) {
 		line = append(line, w.box(fmt.Sprintf("host%d", i+1)))
 	}
-	other := slices.Clone(line) // used by a minority of the hosts
+	// A minority of the hosts uses this other order.
+	other := slices.Clone(line)
 	rng.Shuffle(len(other), func(i, j int) { other[i], other[j] = other[j], other[i] })
 	wrong := rng.IntN((len(line)-1)/2 + 1)
 	if rng.IntN(2) == 0 {
 		wrong = 0
 	}
+
 	side := rng.IntN(len(line))
 	if rng.IntN(2) == 0 {
 		tell("cut: the first %d and the others", side)
 		w.cut(line[:side], line[side:])
 	}
+
 	check := func() {
 		t.Helper()
 		known := Founding{}
@@ -168,7 +172,8 @@ func runSamePeerList(t *testing.T, seed uint64, quiet bool) {
 		}
 	}
 	launch := func(i int) {
-		if l := len(line) - wrong; i >= l { // this minority never includes the first host
+		// That minority never includes the first host.
+		if l := len(line) - wrong; i >= l {
 			tell("%s is launched with another order", line[i].name)
 			line[i].named(other)
 		} else {
@@ -176,6 +181,7 @@ func runSamePeerList(t *testing.T, seed uint64, quiet bool) {
 			line[i].named(line)
 		}
 	}
+
 	for _, i := range rng.Perm(len(line)) {
 		launch(i)
 		for range rng.IntN(3) * rng.IntN(40) {
@@ -191,6 +197,7 @@ func runSamePeerList(t *testing.T, seed uint64, quiet bool) {
 	}
 	advance(time.Duration(rng.IntN(30)) * time.Second)
 	check()
+
 	tell("the network is healed")
 	w.net.SetDefault(simnet.Link{Delay: time.Millisecond})
 	w.heal(line[:side], line[side:])
@@ -205,23 +212,25 @@ func runSamePeerList(t *testing.T, seed uint64, quiet bool) {
 }
 
 // relaunchWiped wipes a host's state and relaunches it, either with the same peer list or alone.
-func relaunchWiped(t *testing.T, w *world, line []*box, x *box, alone bool) {
+func relaunchWiped(t *testing.T, w *world, line []*box, wiped *box, alone bool) {
 	t.Helper()
-	t.Logf("%s is wiped, and launched alone: %v", x.name, alone)
+	t.Logf("%s is wiped, and launched alone: %v", wiped.name, alone)
 	before, _ := founding(line...)
-	x.crash()
-	x.bare()
-	x.host.Up()
+	wiped.crash()
+	wiped.bare()
+	wiped.host.Up()
 	// A host launched alone lists only itself, so the others must have detected its failure by then.
 	if alone {
 		advance(goneWithin)
 	}
-	fresh := w.boxAs(x.name, newIdentity(t), w.secret)
+
+	fresh := w.boxAs(wiped.name, newIdentity(t), w.secret)
 	fresh.host.RemoveAddr(fresh.addr)
-	x.host.RemoveAddr(x.addr)
-	fresh.addr = x.addr
-	fresh.host.AddAddr(x.addr)
-	members := slices.DeleteFunc(slices.Clone(line), func(b *box) bool { return b == x })
+	wiped.host.RemoveAddr(wiped.addr)
+	fresh.addr = wiped.addr
+	fresh.host.AddAddr(wiped.addr)
+	members := slices.DeleteFunc(slices.Clone(line), func(b *box) bool { return b == wiped })
+
 	if alone {
 		fresh.named([]*box{fresh})
 	} else {
@@ -252,6 +261,7 @@ func TestBootstrapWaitsForFirstListedHost(t *testing.T) {
 				t.Errorf("%s: prospect = %+v, want it to wait for the first host, with two of three present", x.name, p)
 			}
 		}
+
 		a.host.Up()
 		a.named(line)
 		took := w.within(20*time.Second, "one mesh", func() bool { _, same := founding(line...); return same })
@@ -267,7 +277,8 @@ func TestBootstrapWithOlderRelease(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, old, c := w.box("host1"), w.box("host2"), w.box("host3")
 		line := []*box{a, old, c}
-		old.launch(func(o *Options) { // such a release has only targets
+		// Such a release has only targets.
+		old.launch(func(o *Options) {
 			for _, x := range line {
 				o.Targets = append(o.Targets, x.target())
 			}
@@ -275,11 +286,13 @@ func TestBootstrapWithOlderRelease(t *testing.T) {
 				return nil, fmt.Errorf("unknown call %q", method)
 			}
 		})
+
 		a.named(line)
 		w.within(30*time.Second, "the host that cannot vote", func() bool { return len(a.mesh.State().Prospect.Astray) == 1 })
 		if f := a.mesh.State().Founding; !f.IsZero() {
 			t.Errorf("bootstrapped %v without a majority", f)
 		}
+
 		c.named(line)
 		w.within(30*time.Second, "one mesh", func() bool { _, same := founding(line...); return same && oneMesh(line...) })
 	})
@@ -324,10 +337,12 @@ func TestFailedBootstrapIsRetried(t *testing.T) {
 				return found()
 			}
 		})
+
 		w.within(20*time.Second, "a notice of the failed bootstrap", func() bool {
 			n := a.mesh.State().Notices
 			return len(n) == 1 && strings.Contains(n[0], busy.Error())
 		})
+
 		a.mesh.mu.Lock()
 		busy = nil
 		a.mesh.mu.Unlock()

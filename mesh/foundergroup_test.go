@@ -29,7 +29,8 @@ func TestBootstrapWhenHostsListEachOther(t *testing.T) {
 	for seed, n := range []int{2, 2, 3, 4, 5, 10} {
 		t.Run(fmt.Sprintf("%d hosts, seed %d", n, seed), func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
-				rng, bs := rand.New(rand.NewPCG(uint64(seed), 0)), w.quietBoxes(n)
+				rng := rand.New(rand.NewPCG(uint64(seed), 0))
+				bs := w.quietBoxes(n)
 				side := seed % 2 * (1 + rng.IntN(n-1))
 				w.cut(bs[:side], bs[side:])
 				for _, i := range rng.Perm(n) {
@@ -38,6 +39,7 @@ func TestBootstrapWhenHostsListEachOther(t *testing.T) {
 					bs[i].named(line)
 					advance(time.Duration(rng.IntN(3000)) * time.Millisecond)
 				}
+
 				if side > 0 {
 					w.assertNoMesh(bs)
 					w.heal(bs[:side], bs[side:])
@@ -92,6 +94,7 @@ func TestBootstrapSkipsObservers(t *testing.T) {
 		if !strings.Contains(bs[0].notices(), "it is an observer") {
 			t.Errorf("the reason is not reported: %q", bs[0].notices())
 		}
+
 		bs[2].kill()
 		bs[2].named(bs[:2])
 		w.within(time.Minute, "one mesh", func() bool {

@@ -9,8 +9,12 @@ import (
 )
 
 func wireFounding() Founding {
-	return Founding{Founder: peer.ID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10}, Nonce: 0x0123456789abcdef,
-		Range: netip.MustParsePrefix("10.32.0.0/12"), Subnet: netip.MustParsePrefix("10.32.4.0/24")}
+	return Founding{
+		Founder: peer.ID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10},
+		Nonce:   0x0123456789abcdef,
+		Range:   netip.MustParsePrefix("10.32.0.0/12"),
+		Subnet:  netip.MustParsePrefix("10.32.4.0/24"),
+	}
 }
 
 func TestFoundingRoundTrip(t *testing.T) {
@@ -18,27 +22,30 @@ func TestFoundingRoundTrip(t *testing.T) {
 	if got, want := f.String(), f.Founder.String()+"/0123456789abcdef"; got != want {
 		t.Errorf("String is %q, want %q", got, want)
 	}
+
 	v6 := f
 	v6.Range, v6.Subnet = netip.MustParsePrefix("fd00:1::/32"), netip.MustParsePrefix("fd00:1:2::/48")
 	noIPAM := f
 	noIPAM.Range, noIPAM.Subnet = netip.Prefix{}, netip.Prefix{}
 	noSubnet := f
 	noSubnet.Subnet = netip.Prefix{}
+
 	for _, f := range []Founding{{}, f, v6, noIPAM, noSubnet} {
-		b, err := f.MarshalBinary()
+		encoded, err := f.MarshalBinary()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, err := ParseFounding(b); err != nil || !got.Equal(f) || got.IsZero() != f.IsZero() {
+		if got, err := ParseFounding(encoded); err != nil || !got.Equal(f) || got.IsZero() != f.IsZero() {
 			t.Errorf("%v round-tripped to %v, %v", f, got, err)
 		}
-		for n := 1; n < len(b); n++ {
-			if _, err := ParseFounding(b[:n]); err == nil {
-				t.Errorf("%v truncated to %d of %d bytes was accepted", f, n, len(b))
+
+		for n := 1; n < len(encoded); n++ {
+			if _, err := ParseFounding(encoded[:n]); err == nil {
+				t.Errorf("%v truncated to %d of %d bytes was accepted", f, n, len(encoded))
 			}
 		}
-		if len(b) > 0 {
-			if _, err := ParseFounding(append(b, 0)); err == nil {
+		if len(encoded) > 0 {
+			if _, err := ParseFounding(append(encoded, 0)); err == nil {
 				t.Error("a trailing byte was accepted")
 			}
 		}

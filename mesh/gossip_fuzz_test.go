@@ -16,8 +16,8 @@ import (
 func FuzzGossip(f *testing.F) {
 	sharedSecret := secret.New()
 	m := quietMesh(f, sharedSecret)
-	s := newLogAuthor(f, sharedSecret)
-	for _, p := range s.epoch(f, 5, 2, 1) {
+	author := newLogAuthor(f, sharedSecret)
+	for _, p := range author.epoch(f, 5, 2, 1) {
 		f.Add(oplog.AppendEntries([]byte{gossipMagic, gossipDirect}, p))
 	}
 	other := newLogAuthor(f, secret.New())
@@ -26,19 +26,21 @@ func FuzzGossip(f *testing.F) {
 	f.Add(append([]byte{gossipMagic, gossipEchoReply}, make([]byte, echoLen)...))
 	f.Add([]byte{gossipMagic, gossipEchoReply, 1})
 	f.Add(oplog.AppendEntries([]byte{gossipMagic, gossipRelay}, other.epoch(f, 5, 1, 0)[0]))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m.memberRate = newRateLimit(datagramBurst, datagramsPerSecond)
-		m.gossip.receive(m.controlAddr(s.id.ID()), b)
+		m.gossip.receive(m.controlAddr(author.id.ID()), b)
 		select {
 		case l := <-m.gossip.inbox:
 			m.handleDatagram(l)
 		default:
 			return
 		}
+
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		for _, id := range m.logs.replica.IDs() {
-			if id != m.id && id != s.id.ID() {
+			if id != m.id && id != author.id.ID() {
 				t.Fatalf("entries by %v were accepted", id)
 			}
 		}
@@ -68,8 +70,13 @@ func unopened(t testing.TB, s secret.Secret, id *peer.Identity, nickname string)
 	t.Helper()
 	w := &world{secret: s}
 	m, err := New(Options{
-		Identity: id, Secret: s, Nickname: nickname, Store: newDisk(), Tunnel: &box{w: w, secret: s, peers: make(map[netip.Addr]bool)},
-		Endpoints: func() []netip.AddrPort { return nil }, Log: slog.New(slog.DiscardHandler),
+		Identity:  id,
+		Secret:    s,
+		Nickname:  nickname,
+		Store:     newDisk(),
+		Tunnel:    &box{w: w, secret: s, peers: make(map[netip.Addr]bool)},
+		Endpoints: func() []netip.AddrPort { return nil },
+		Log:       slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -45,6 +45,7 @@ func FuzzAcceptedGossip(f *testing.F) {
 	for range 100 {
 		f.Add(g.message())
 	}
+
 	f.Fuzz(func(t *testing.T, plain []byte) {
 		if checkDatagram(plain) == nil || checkStream(plain) == nil {
 			withMemberlist(t, func(m *fedMemberlist) { m.offer(plain) })
@@ -68,7 +69,7 @@ type fedMemberlist struct {
 func withMemberlist(t *testing.T, feed func(*fedMemberlist)) {
 	noRace(t)
 	synctest.Test(t, func(t *testing.T) {
-		m := &fedMemberlist{
+		fed := &fedMemberlist{
 			t:       t,
 			key:     testGossipCipher(t),
 			packets: make(chan *memberlist.Packet),
@@ -77,19 +78,20 @@ func withMemberlist(t *testing.T, feed func(*fedMemberlist)) {
 		}
 		config := memberlist.DefaultLANConfig()
 		config.Name = "self"
-		config.Transport = m
-		config.Alive = m
+		config.Transport = fed
+		config.Alive = fed
 		config.SecretKey = testGossipKey
 		config.EnableCompression = false
 		config.LogOutput = io.Discard
 
 		var err error
-		if m.list, err = memberlist.Create(config); err != nil {
+		if fed.list, err = memberlist.Create(config); err != nil {
 			t.Fatal(err)
 		}
-		defer advance(time.Minute) // until its timers have ended
-		defer m.list.Shutdown()
-		feed(m)
+		// Wait until memberlist's timers have ended.
+		defer advance(time.Minute)
+		defer fed.list.Shutdown()
+		feed(fed)
 	})
 }
 
@@ -154,32 +156,32 @@ type gossipGenerator struct{ *rand.Rand }
 func (g gossipGenerator) oneOf(values ...any) any { return values[g.IntN(len(values))] }
 
 func (g gossipGenerator) message() []byte {
-	var b []byte
+	var msg []byte
 	switch kind := byte(g.IntN(typeError + 2)); kind {
 	case typeCompound:
-		b = compound(g.IntN(4), g.message())
+		msg = compound(g.IntN(4), g.message())
 	case typeChecksummed:
-		b = checksummed(g.message())
+		msg = checksummed(g.message())
 	case typePushPull:
 		nodes := g.IntN(4)
 		all := []gossipFields{{"Nodes": g.mostly(nodes), "UserStateLen": g.mostly(0), "Join": g.mostly(true)}}
 		for range nodes {
 			all = append(all, g.fields())
 		}
-		b = encodeGossip(kind, all...)
+		msg = encodeGossip(kind, all...)
 	default:
-		b = encodeGossip(kind, g.fields())
+		msg = encodeGossip(kind, g.fields())
 	}
 
-	switch at := g.IntN(len(b) + 1); g.IntN(12) {
+	switch at := g.IntN(len(msg) + 1); g.IntN(12) {
 	case 0:
-		return b[:at]
+		return msg[:at]
 	case 1:
-		return slices.Replace(b, at, min(at+1, len(b)), byte(g.Uint32()))
+		return slices.Replace(msg, at, min(at+1, len(msg)), byte(g.Uint32()))
 	case 2:
-		return slices.Insert(b, at, []byte(g.oneOf(longTimestamp, emptyExtension).(string))...)
+		return slices.Insert(msg, at, []byte(g.oneOf(longTimestamp, emptyExtension).(string))...)
 	}
-	return b
+	return msg
 }
 
 // fields returns the fields of all message types, because memberlist skips those that a type lacks.

@@ -23,6 +23,7 @@ func TestRogueCannotPresentAnotherRecord(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer l.close()
+
 		if _, err := r.mesh.sessions.readHello(l); err != nil {
 			t.Fatal(err)
 		}
@@ -52,11 +53,13 @@ func TestGossipAdmitsOnlyMembers(t *testing.T) {
 		if err := d.NotifyAlive(b.node()); err != nil {
 			t.Fatal(err)
 		}
+
 		moved := b.node()
 		moved.Addr = a.control().Next().AsSlice()
 		if d.NotifyAlive(moved) == nil {
 			t.Error("a member is accepted at another control address")
 		}
+
 		if err := a.mesh.ReplaceSecret(t.Context(), b.id.ID()); err != nil {
 			t.Fatal(err)
 		}
@@ -77,6 +80,7 @@ func TestKeyringIsOnlyForMembers(t *testing.T) {
 		if _, err := a.mesh.keyrings.answer(admitted, nil); err != nil {
 			t.Fatal(err)
 		}
+
 		if err := a.mesh.ReplaceSecret(t.Context(), b.id.ID()); err != nil {
 			t.Fatal(err)
 		}
@@ -88,7 +92,8 @@ func TestKeyringIsOnlyForMembers(t *testing.T) {
 
 // A keyring from a token lacks the evictions, so its holder cannot tell who may have the secret.
 func TestProvisionalKeyringIsNotShared(t *testing.T) {
-	m, caller := quietMesh(t, secret.New()), newIdentity(t)
+	m := quietMesh(t, secret.New())
+	caller := newIdentity(t)
 	m.members.keyring = secret.Keyring{}.Replace([]peer.ID{caller.ID()}, nil)
 	if _, err := m.keyrings.answer(&link{rec: Record{Identity: caller.Public()}}, nil); err == nil {
 		t.Error("the keyring was shared")
@@ -117,6 +122,7 @@ func TestGossipComesOnlyFromControlAddresses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer tr.Shutdown()
+
 	for _, from := range []netip.Addr{outsider, member} {
 		c, err := net.DialUDP("udp", &net.UDPAddr{IP: from.AsSlice()}, tr.pc.LocalAddr().(*net.UDPAddr))
 		if err != nil {

@@ -17,8 +17,15 @@ func wireHello(t testing.TB) hello {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return hello{Proto: 1, Purpose: purposeProbe, ProbeNonce: 0x1122334455667788, Observed: netip.MustParseAddrPort("192.0.2.7:40000"),
-		Record: wireSigned(t, newIdentity(t), wireRecord()), Founding: f, Ext: []wire.TLV{{Type: 3, Value: []byte("later")}}}
+	return hello{
+		Proto:      1,
+		Purpose:    purposeProbe,
+		ProbeNonce: 0x1122334455667788,
+		Observed:   netip.MustParseAddrPort("192.0.2.7:40000"),
+		Record:     wireSigned(t, newIdentity(t), wireRecord()),
+		Founding:   f,
+		Ext:        []wire.TLV{{Type: 3, Value: []byte("later")}},
+	}
 }
 
 func TestHelloRoundTrip(t *testing.T) {
@@ -34,18 +41,22 @@ func TestHelloRoundTrip(t *testing.T) {
 			t.Errorf("%+v round-tripped to %+v, %v", h, got, err)
 		}
 	}
+
 	b, _ := full.encode()
-	for n := range len(b) - len("later") - 2 { // truncating any later leaves a valid hello without the extension
+	// Truncating any later would leave a valid hello without the extension.
+	for n := range len(b) - len("later") - 2 {
 		if _, err := parseHello(b[:n]); err == nil {
 			t.Errorf("truncation to %d of %d bytes was not detected", n, len(b))
 		}
 	}
+
 	if _, err := parseHello(make([]byte, maxHello+1)); err == nil {
 		t.Error("an oversized hello was accepted")
 	}
 	if _, err := (hello{Record: make([]byte, maxRecord+1)}).encode(); err == nil {
 		t.Error("an oversized record was encoded")
 	}
+
 	if got := purposeSync.String() + " " + purpose(77).String(); got != "sync purpose 77" {
 		t.Errorf("purposes print as %q, want \"sync purpose 77\"", got)
 	}
@@ -64,12 +75,14 @@ func TestRefusalRoundTrip(t *testing.T) {
 		if err != nil || got.Code != in.Code || got.Error() != want {
 			t.Errorf("%+v round-tripped to %+v, %v, want %q", in, got, err, want)
 		}
+
 		// A malicious peer may send control characters unescaped.
 		raw := append([]byte{1, 0, 1}, in.Text[:min(len(in.Text), maxRefusalText)]...)
 		if got, err := parseRefusal(raw); err != nil || line(got.Text) != got.Text {
 			t.Errorf("%q is shown as %q, %v", in.Text, got.Text, err)
 		}
 	}
+
 	for _, b := range [][]byte{nil, {1}, {1, 0}, {2, 0, 0}, make([]byte, maxRefusal+1)} {
 		if _, err := parseRefusal(b); err == nil {
 			t.Errorf("%d bytes were accepted as a verdict", len(b))

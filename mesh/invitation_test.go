@@ -42,12 +42,17 @@ func TestInvitationUsageLimitAndExpiry(t *testing.T) {
 				t.Errorf("%s: joining returned %v, and parsing the token %v; want the mesh's secret", b.name, err, e)
 			}
 		}
+
 		advance(time.Second)
 		b, c := w.box("host2"), w.box("host3")
 		once, day := invite(time.Hour, 1), invite(24*time.Hour, 0)
+
 		use(b, once, "")
-		use(b, once, "")                                        // the response may have been lost
-		other := w.boxAs("other", newIdentity(t), secret.New()) // has the same private address at another site
+		// The same host may retry, because the response may have been lost.
+		use(b, once, "")
+
+		// This host has the same private address at another site.
+		other := w.boxAs("other", newIdentity(t), secret.New())
 		other.found()
 		astray, began := once, time.Now()
 		astray.Endpoints = []string{"192.168.48.99:6783", other.target(), a.target()}
@@ -56,17 +61,21 @@ func TestInvitationUsageLimitAndExpiry(t *testing.T) {
 			t.Errorf("unusable addresses delay the redemption by %v", took)
 		}
 		use(c, once, "usage limit")
+
 		a.kill()
 		a.launch(whole)
 		advance(time.Second)
 		use(c, once, "usage limit")
 		use(c, day, "")
+
 		advance(25 * time.Hour)
 		use(c, day, "expired")
+
 		last := invite(time.Hour, 0)
 		a.replace()
 		use(c, last, "expired")
 		use(c, day, "does not know the invitation")
+
 		i := invite(time.Hour, 0)
 		a.kill()
 		use(c, i, "nothing listens there")
@@ -76,12 +85,12 @@ func TestInvitationUsageLimitAndExpiry(t *testing.T) {
 // An invitation expires by the wall clock, even if the machine was suspended in the meantime.
 func TestInvitationExpiresByWallClock(t *testing.T) {
 	s := newShared(Options{Identity: newIdentity(t), Secret: secret.New(), Store: newDisk()})
-	v := invitations{shared: s, members: &members{}, all: make(map[session.Invitation]*invitation)}
-	made, err := v.make(time.Now(), time.Hour, 0)
+	invites := invitations{shared: s, members: &members{}, all: make(map[session.Invitation]*invitation)}
+	made, err := invites.make(time.Now(), time.Hour, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if at := v.all[session.InvitationOf(made.Invitation)].Expires; at != at.Round(0) {
+	if at := invites.all[session.InvitationOf(made.Invitation)].Expires; at != at.Round(0) {
 		t.Errorf("the expiry time has a monotonic clock reading: %v", at)
 	}
 }
@@ -90,25 +99,27 @@ func TestInvitationExpiresByWallClock(t *testing.T) {
 // retry.
 func TestUsedInvitationsDoNotCount(t *testing.T) {
 	s := newShared(Options{Identity: newIdentity(t), Secret: secret.New(), Store: newDisk()})
-	v := invitations{shared: s, members: &members{}, all: make(map[session.Invitation]*invitation)}
-	now, guest := time.Now(), newIdentity(t).JoinPublic()
+	invites := invitations{shared: s, members: &members{}, all: make(map[session.Invitation]*invitation)}
+	now := time.Now()
+	guest := newIdentity(t).JoinPublic()
 	var last session.Invitation
 	for i := range maxUsedUp + maxInvitations + 10 {
-		made, err := v.make(now.Add(time.Duration(i)), time.Hour, 1)
+		made, err := invites.make(now.Add(time.Duration(i)), time.Hour, 1)
 		if err != nil {
 			t.Fatalf("create invitation %d: %v", i, err)
 		}
 		if i < maxUsedUp+10 {
 			last = session.InvitationOf(made.Invitation)
-			if err := v.use(last, guest, now); err != nil {
+			if err := invites.use(last, guest, now); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
-	if _, err := v.make(now, time.Hour, 1); err == nil || len(v.all) != maxUsedUp+maxInvitations {
-		t.Errorf("%d invitations are kept, and one more gives %v", len(v.all), err)
+
+	if _, err := invites.make(now, time.Hour, 1); err == nil || len(invites.all) != maxUsedUp+maxInvitations {
+		t.Errorf("%d invitations are kept, and one more gives %v", len(invites.all), err)
 	}
-	if err := v.use(last, guest, now); err != nil {
+	if err := invites.use(last, guest, now); err != nil {
 		t.Errorf("the same guest cannot retry its invitation: %v", err)
 	}
 }
@@ -125,11 +136,13 @@ func TestInvitationsAndKeyring(t *testing.T) {
 			_, err := Redeem(t.Context(), b.host, b.id, i)
 			return err
 		}
+
 		once, _ := a.mesh.Invite(time.Hour, 1)
 		guest := w.box("guest")
 		if evicted, member, first := use(once, bs[2]), use(once, bs[1]), use(once, guest); evicted == nil || member != nil || first != nil {
 			t.Errorf("evicted host: %v; member: %v; invitee: %v", evicted, member, first)
 		}
+
 		a.mesh.mu.Lock()
 		a.mesh.members.keyring.Current = secret.New()
 		a.mesh.mu.Unlock()

@@ -22,7 +22,9 @@ func TestThreeHostsJoin(t *testing.T) {
 		a.found()
 		b.join(a)
 		w.within(2*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
-		c.join(b) // not through the bootstrap host
+
+		// The third host does not join through the bootstrap host.
+		c.join(b)
 		took := w.within(4*time.Second, "three hosts", func() bool { return oneMesh(a, b, c) })
 		t.Logf("third host everywhere after %v", took)
 		if f := c.mesh.State().Founding; f.Founder != a.id.ID() {
@@ -31,11 +33,13 @@ func TestThreeHostsJoin(t *testing.T) {
 		if ts := c.mesh.Targets(); len(ts) != 1 || ts[0].State != TargetEstablished || ts[0].Peer != b.id.ID() || ts[0].Err != "" {
 			t.Errorf("targets of host3: %+v", ts)
 		}
+
 		a.append("web")
 		took = w.within(barWrite50, "the name everywhere", func() bool {
 			return len(b.names(a)) == 1 && len(c.names(a)) == 1
 		})
 		t.Logf("name everywhere after %v", took)
+
 		out, err := c.mesh.Call(t.Context(), a.id.ID(), "say", []byte("hello"))
 		if err != nil || !strings.HasPrefix(string(out), "hello to host1 from "+c.id.ID().String()) {
 			t.Errorf("Call = %q, %v; want a greeting that names both hosts", out, err)
@@ -65,7 +69,9 @@ func TestTargetsThatStartLater(t *testing.T) {
 		if (ts[0].State != TargetRetrying && ts[0].State != TargetConnecting) || ts[0].Reason != Unreachable || !strings.Contains(ts[0].Err, "nothing listens there") {
 			t.Errorf("target that is not up: %+v", ts[0])
 		}
-		advance(3 * time.Minute) // the backoff has reached its maximum by now
+
+		// Let the backoff reach its maximum.
+		advance(3 * time.Minute)
 		a.found()
 		took := w.within(backoffMax+5*time.Second, "one mesh", func() bool { return oneMesh(a, b, c, d) })
 		t.Logf("after %v", took)
@@ -84,14 +90,17 @@ func TestUnreachableTarget(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
 		a.found()
+
 		w.cut([]*box{a}, []*box{b})
 		b.join(a)
 		w.within(10*time.Second, "a clear error", func() bool {
 			ts := b.mesh.Targets()
 			return ts[0].Reason == Unreachable && strings.Contains(ts[0].Err, "no answer")
 		})
+
 		w.heal([]*box{a}, []*box{b})
 		w.within(20*time.Second, "one mesh", func() bool { return oneMesh(a, b) })
+
 		if err := b.mesh.Connect([]string{"no.such.host:1"}, true); err != nil {
 			t.Fatal(err)
 		}
@@ -99,6 +108,7 @@ func TestUnreachableTarget(t *testing.T) {
 			ts := b.mesh.Targets()
 			return len(ts) == 1 && strings.Contains(ts[0].Err, "no such host")
 		})
+
 		if err := b.mesh.Forget([]string{"no.such.host:1"}); err != nil || len(b.mesh.Targets()) != 0 {
 			t.Errorf("Forget returned %v and left %v, want no targets", err, b.mesh.Targets())
 		}
@@ -162,6 +172,7 @@ func TestAllUnresponsiveEndpointsAreDialled(t *testing.T) {
 				}
 				last := bs[maxEndpoints-1]
 				a.knows(last, bs[:maxEndpoints-1]...)
+
 				advance(61 * time.Second)
 				for _, b := range bs {
 					if n := dials.of(b.addr); n < 12 {
@@ -183,11 +194,14 @@ func TestDeadHostsDoNotDelayEachOther(t *testing.T) {
 		var dead []netip.Addr
 		for i := range 100 {
 			x := w.box(fmt.Sprintf("dead%d", i))
-			x.host.Crash() // packets to its address are silently dropped
+			// Packets to a crashed host are silently dropped.
+			x.host.Crash()
 			a.knows(x)
 			dead = append(dead, x.addr)
 		}
-		advance(maxSpread + 10*time.Second) // the first dials are staggered, and the dial window grows
+
+		// The first dials are staggered, and the dial window must grow.
+		advance(maxSpread + 10*time.Second)
 		var before []int
 		for _, addr := range dead {
 			before = append(before, dials.of(addr))
@@ -195,6 +209,7 @@ func TestDeadHostsDoNotDelayEachOther(t *testing.T) {
 				t.Fatalf("%v was never dialled", addr)
 			}
 		}
+
 		advance(61 * time.Second)
 		for i, addr := range dead {
 			if n := dials.of(addr) - before[i]; n < 11 {
@@ -219,6 +234,7 @@ func TestUnresponsiveHostsDoNotDelayJoins(t *testing.T) {
 					a.knows(x)
 				}
 				advance(20 * time.Second)
+
 				if err := a.mesh.Connect([]string{b.target()}, false); err != nil {
 					t.Fatal(err)
 				}
@@ -239,6 +255,7 @@ func TestDialSkipsWrongResponders(t *testing.T) {
 		member.join(a)
 		w.within(5*time.Second, "two hosts", func() bool { return oneMesh(a, member) })
 		joins := a.mesh.Counters()["joins"] + a.mesh.Counters()["joins_served"]
+
 		all := []*box{a, member}
 		for _, first := range []*box{a, member, silent} {
 			x := w.box("behind-" + first.name)
@@ -289,6 +306,7 @@ func TestTargetWithSeveralAddresses(t *testing.T) {
 		a.found(func(o *Options) { o.Network, o.Targets = dns, []string{"weft.example"} })
 		b.join()
 		w.within(5*time.Second, "a clear reason", func() bool { return a.mesh.Targets()[0].Reason == NotWeft })
+
 		dns.at = append(dns.at, b.addr)
 		if err := a.mesh.Connect([]string{"weft.example"}, true); err != nil {
 			t.Fatal(err)
@@ -308,6 +326,7 @@ func TestJoinPortWithoutTunnel(t *testing.T) {
 		a.found()
 		b.join() // without targets
 		w.net.SetGate(func(src, dst netip.Addr) bool { return !src.Is6() || src == dst })
+
 		a.knows(b)
 		served := func() uint64 { return b.mesh.Counters()["joins_served"] }
 		w.within(10*time.Second, "a join without a tunnel", func() bool { return served() > 0 })
@@ -315,11 +334,13 @@ func TestJoinPortWithoutTunnel(t *testing.T) {
 		if now, waiting := a.mesh.exchanges.schedule.count(); now+waiting > 0 {
 			t.Error("a join that is waiting for its tunnel holds a sync slot")
 		}
+
 		before := served()
 		advance(time.Minute)
 		if served()-before < 10 {
 			t.Errorf("%d joins in a minute", served()-before)
 		}
+
 		w.net.SetGate(w.gate)
 		w.within(redialEvery+2*time.Second, "one mesh", func() bool { return oneMesh(a, b) })
 	})
@@ -342,12 +363,14 @@ func TestUnresponsiveGossipPort(t *testing.T) {
 		}
 		t.Cleanup(func() { _ = ln.Close() })
 		w.within(5*time.Second, "gossip", func() bool { return a.mesh.gossip.list.Load() != nil })
+
 		ctx, cancel := context.WithTimeout(t.Context(), insideTry)
 		defer cancel()
 		start := time.Now()
 		if err := a.mesh.gossip.join(ctx, silent.id.ID()); err == nil || time.Since(start) > insideTry+100*time.Millisecond {
 			t.Errorf("an attempt limited to %v returned after %v: %v", insideTry, time.Since(start), err)
 		}
+
 		over := make(chan error, 1)
 		go func() { over <- a.mesh.gossip.join(t.Context(), silent.id.ID()) }()
 		advance(time.Second)
@@ -374,6 +397,7 @@ func TestWrongSecretIsReportedOnBothSides(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.boxAs("host2", newIdentity(t), secret.New())
 		a.found()
+
 		b.join(a)
 		w.within(2*time.Second, "refused on both sides", func() bool {
 			return b.mesh.Targets()[0].Reason == WrongSecret && a.mesh.Counters()["join_refused_wrong_secret"] > 0
@@ -397,6 +421,7 @@ func TestOtherRangeRefused(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		a, b := w.box("host1"), w.box("host2")
 		a.found()
+
 		b.launch(func(o *Options) {
 			o.Targets = []string{a.target()}
 			o.Accept = func(f Founding) error { return fmt.Errorf("10.40.0.0/16 is wanted, not %v", f.Range) }
@@ -422,6 +447,7 @@ func TestSeparateMeshesDoNotMerge(t *testing.T) {
 		c, d := w.box("host3"), w.box("host4")
 		a.found()
 		b.join(a)
+
 		c.found(func(o *Options) { o.Targets = []string{b.target()} })
 		d.join(c)
 		w.within(5*time.Second, "refused on both sides", func() bool {
@@ -446,7 +472,7 @@ func TestSeparateMeshesDoNotMerge(t *testing.T) {
 // first to time out.
 func TestAddressChangeDuringSync(t *testing.T) {
 	for _, who := range []string{"the client", "the server", "the server, which opens an epoch"} {
-		// lower: the client has the lower ID
+		// lower means that the client has the lower ID.
 		for _, lower := range []bool{true, false} {
 			t.Run(fmt.Sprintf("%s, lower %v", who, lower), func(t *testing.T) {
 				bubble(t, func(t *testing.T, w *world) {
@@ -456,36 +482,39 @@ func TestAddressChangeDuringSync(t *testing.T) {
 						a, b = b, a
 					}
 					w.net.SetDefault(simnet.Link{Delay: 20 * time.Millisecond})
+
 					b.kill()
 					b.join(a)
 					w.within(5*time.Second, "a sync", func() bool {
 						return b.mesh.exchanges.schedule.with(a.id.ID()) && a.mesh.exchanges.schedule.with(b.id.ID())
 					})
-					m := a
+
+					mover := a
 					if who == "the client" {
-						m = b
+						mover = b
 					}
-					old := m.addr
-					m.host.RemoveAddr(old)
+					old := mover.addr
+					mover.host.RemoveAddr(old)
 					w.mu.Lock()
-					m.addr = netip.MustParseAddr("192.168.48.99")
+					mover.addr = netip.MustParseAddr("192.168.48.99")
 					w.mu.Unlock()
-					m.host.AddAddr(m.addr)
+					mover.host.AddAddr(mover.addr)
 					// The new epoch puts the new address into the record, whichever code reads it first.
 					if strings.Contains(who, "epoch") {
-						wait.Signal(m.mesh.logs.rotate)
+						wait.Signal(mover.mesh.logs.rotate)
 						synctest.Wait()
 					}
-					m.mesh.Refresh()
-					m.append("moved")
-					if _, err := m.mesh.writer.write([]Draft{{Kind: KindName, Payload: []byte("told to nobody")}}, nil, true); err != nil {
+					mover.mesh.Refresh()
+
+					mover.append("moved")
+					if _, err := mover.mesh.writer.write([]Draft{{Kind: KindName, Payload: []byte("told to nobody")}}, nil, true); err != nil {
 						t.Fatal(err)
 					}
 					other := a
-					if m == a {
+					if mover == a {
 						other = b
 					}
-					w.within(linkTimeout/2, "the same logs", func() bool { return len(other.names(m)) == 2 && oneMesh(a, b) })
+					w.within(linkTimeout/2, "the same logs", func() bool { return len(other.names(mover)) == 2 && oneMesh(a, b) })
 				})
 			})
 		}
@@ -498,13 +527,20 @@ func TestCloneChecksAreRateLimited(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		bs := w.meet(2)
 		a, r := bs[0], newRogue(t, w, bs[0])
-		id, at := newIdentity(t), netip.MustParseAddrPort("192.168.48.77:443")
+		id := newIdentity(t)
+		at := netip.MustParseAddrPort("192.168.48.77:443")
 		a.addRecord(id, 1, at)
+
 		tries := uint64(0)
 		for range 100 {
 			m, err := New(Options{
-				Identity: id, Secret: w.secret, Store: newDisk(), Tunnel: r.box, Network: r.host,
-				Endpoints: func() []netip.AddrPort { return []netip.AddrPort{at} }, Log: w.log,
+				Identity:  id,
+				Secret:    w.secret,
+				Store:     newDisk(),
+				Tunnel:    r.box,
+				Network:   r.host,
+				Endpoints: func() []netip.AddrPort { return []netip.AddrPort{at} },
+				Log:       w.log,
 			})
 			if err != nil {
 				t.Fatal(err)

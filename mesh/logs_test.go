@@ -11,8 +11,8 @@ import (
 // in the meantime do not discard it.
 func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s, other := newLogAuthor(t, m.o.Secret), newLogAuthor(t, m.o.Secret)
-	older := s.past(t, 10, []string{"a"}, []string{"b"})
+	author, other := newLogAuthor(t, m.o.Secret), newLogAuthor(t, m.o.Secret)
+	older := author.past(t, 10, []string{"a"}, []string{"b"})
 	tell := func(ps []Entry) {
 		t.Helper()
 		for _, p := range ps {
@@ -21,7 +21,8 @@ func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 			}
 		}
 	}
-	tell(s.past(t, 20, []string{"a"}, nil))
+
+	tell(author.past(t, 20, []string{"a"}, nil))
 	tell(older[:2])
 	beside := oplog.NewRequest(nil, nil)
 	for _, p := range other.past(t, 10, nil, nil) {
@@ -30,11 +31,11 @@ func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 	}
 	m.logs.settle(beside, nil)
 	tell(older[2:])
-	if es := m.State().Logs[s.id.ID()]; len(es) != 3 || es[0].Epoch != 10 {
+	if es := m.State().Logs[author.id.ID()]; len(es) != 3 || es[0].Epoch != 10 {
 		t.Errorf("the effective oplog has %d entries of epoch %d", len(es), es[0].Epoch)
 	}
 
-	tell(s.past(t, 30, []string{"a", "b"}, nil))
+	tell(author.past(t, 30, []string{"a", "b"}, nil))
 	tell(older)
 	held := m.Stats().LogBytes
 	itself := oplog.NewRequest(nil, nil)
@@ -50,20 +51,21 @@ func TestPartialOlderEpochSurvivesOtherSyncs(t *testing.T) {
 // An older epoch that takes effect again is written to disk again.
 func TestOlderEpochIsStored(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	s := newLogAuthor(t, m.o.Secret)
-	for _, ps := range [][]Entry{s.past(t, 20, []string{"a"}, nil), s.past(t, 10, []string{"a"}, []string{"b"})} {
+	author := newLogAuthor(t, m.o.Secret)
+	for _, ps := range [][]Entry{author.past(t, 20, []string{"a"}, nil), author.past(t, 10, []string{"a"}, []string{"b"})} {
 		var es []Entry
 		es = append(es, ps...)
-		if _, err := m.logs.merge(es, s.id.ID(), oplog.NewRequest(nil, nil)); err != nil {
+		if _, err := m.logs.merge(es, author.id.ID(), oplog.NewRequest(nil, nil)); err != nil {
 			t.Fatal(err)
 		}
 		m.disk.write()
 	}
+
 	again, err := New(m.o)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if es := again.State().Logs[s.id.ID()]; len(es) != 3 || es[0].Epoch != 10 {
+	if es := again.State().Logs[author.id.ID()]; len(es) != 3 || es[0].Epoch != 10 {
 		t.Errorf("entries after a restart = %v, want three of epoch 10", es)
 	}
 }

@@ -25,6 +25,7 @@ func TestMassFailure(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		all := w.meshOf(52)
 		survivors, workers := all[:2], all[2:]
+
 		for _, b := range workers {
 			b.crash()
 		}
@@ -35,7 +36,9 @@ func TestMassFailure(t *testing.T) {
 			return seeAll(survivors, workers, Failed)
 		}
 		t.Log(w.within(30*time.Second, "all failures are detected", detected))
-		for range 200 { // gossip takes over from the roll call
+
+		// Gossip takes over from the roll call.
+		for range 200 {
 			advance(time.Second)
 			if !detected() {
 				t.Fatalf("a failed host counts as alive again\n%s", w.dump())
@@ -63,6 +66,7 @@ func TestRollCallAfterPartition(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		all := w.meshOf(24)
 		few, many := all[:2], all[2:]
+
 		w.cut(few, many)
 		w.within(30*time.Second, "both sides see the partition", func() bool {
 			if !seeAll(few, few, Alive) || !seeAll(many, many, Alive) {
@@ -70,6 +74,7 @@ func TestRollCallAfterPartition(t *testing.T) {
 			}
 			return seeAll(few, many, Failed) && seeAll(many, few, Failed)
 		})
+
 		w.heal(few, many)
 		w.within(time.Minute, "one mesh again", func() bool { return oneMesh(all...) })
 	})
@@ -79,7 +84,9 @@ func TestRollCallAfterPartition(t *testing.T) {
 func TestFewRollCallsAfterOneFailure(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
 		all := w.meshOf(16)
-		advance(30 * time.Second) // probes fail while a mesh forms
+		// Wait, because probes fail while a mesh forms.
+		advance(30 * time.Second)
+
 		all[0].crash()
 		w.within(30*time.Second, "the failure is detected", func() bool { return seeAll(all[1:], all[:1], Failed) })
 		advance(30 * time.Second)

@@ -23,7 +23,7 @@ import (
 )
 
 func TestLiveness(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name string
 		s    evidence
 		want Liveness
@@ -38,17 +38,28 @@ func TestLiveness(t *testing.T) {
 		{"stopped, gossip is late", evidence{left: true, nodes: 1, met: true}, Left},
 		{"stopped before this start", evidence{left: true}, Left},
 	} {
-		if got := c.s.liveness(); got != c.want {
-			t.Errorf("%s: %v, want %v", c.name, got, c.want)
+		if got := tc.s.liveness(); got != tc.want {
+			t.Errorf("%s: %v, want %v", tc.name, got, tc.want)
 		}
 	}
 }
 
 func TestParseTarget(t *testing.T) {
 	for in, want := range map[string]string{
-		"host1": "host1:6783", "host1:7000": "host1:7000", "192.0.2.1": "192.0.2.1:6783",
-		"2001:db8::1": "[2001:db8::1]:6783", "[2001:db8::1]": "[2001:db8::1]:6783", "[2001:db8::1]:1": "[2001:db8::1]:1",
-		"": "", "host1:": "", "host1:0": "", "host1:70000": "", "a b": "", ":6783": "", "[::1": "", "a/b": "",
+		"host1":           "host1:6783",
+		"host1:7000":      "host1:7000",
+		"192.0.2.1":       "192.0.2.1:6783",
+		"2001:db8::1":     "[2001:db8::1]:6783",
+		"[2001:db8::1]":   "[2001:db8::1]:6783",
+		"[2001:db8::1]:1": "[2001:db8::1]:1",
+		"":                "",
+		"host1:":          "",
+		"host1:0":         "",
+		"host1:70000":     "",
+		"a b":             "",
+		":6783":           "",
+		"[::1":            "",
+		"a/b":             "",
 	} {
 		got, err := parseTarget(in, DefaultPort)
 		if got != want || (err == nil) != (want != "") {
@@ -72,16 +83,20 @@ func TestBackoff(t *testing.T) {
 	if last < backoffMax*3/4 || tg.state != TargetRetrying {
 		t.Errorf("the last wait is %v in state %s, want the maximum and retrying", last, tg.state)
 	}
+
 	tg.ended(peer.ID{1}, nil, now)
 	tg.lost(now)
 	if tg.state != TargetFailed || !tg.next.Equal(now) {
 		t.Errorf("target after a loss = %+v, want failed and due immediately", tg)
 	}
+
 	tg.ended(peer.ID{}, io.EOF, now)
 	if tg.state != TargetFailed || tg.peer != (peer.ID{1}) || tg.next.Sub(now) > 2*backoffMin {
 		t.Errorf("target after an error = %+v, want failed, the same peer and a short backoff", tg)
 	}
-	for range 12 { // a target that was reached before is retried as often as any known host
+
+	// A target that was reached before is retried as often as any known host.
+	for range 12 {
 		tg.ended(peer.ID{}, io.EOF, now)
 		if tg.next.Sub(now) > redialEvery {
 			t.Errorf("a previously reached target waits %v", tg.next.Sub(now))
@@ -90,15 +105,17 @@ func TestBackoff(t *testing.T) {
 }
 
 func TestRateLimit(t *testing.T) {
-	s, now := newRateLimit(joinBurst, joinsPerSecond), time.Now()
+	limiter := newRateLimit(joinBurst, joinsPerSecond)
+	now := time.Now()
 	allowed := func(a string, n int) (k int) {
 		for range n {
-			if s.allow(sourceOf(netip.MustParseAddr(a), false), now) {
+			if limiter.allow(sourceOf(netip.MustParseAddr(a), false), now) {
 				k++
 			}
 		}
 		return k
 	}
+
 	if k := allowed("192.0.2.1", 100); k != joinBurst {
 		t.Errorf("a burst allowed %d joins, want %d", k, joinBurst)
 	}
@@ -108,29 +125,34 @@ func TestRateLimit(t *testing.T) {
 	if k := allowed("192.0.2.2", 1); k != 1 {
 		t.Error("one source blocks another")
 	}
+
 	now = now.Add(time.Second)
 	if k := allowed("192.0.2.1", 100); k != joinsPerSecond {
 		t.Errorf("a second allowed %d joins, want %d", k, joinsPerSecond)
 	}
+
 	for i := range 3 * maxSources {
-		s.allow(netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)}), now)
+		limiter.allow(netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)}), now)
 	}
-	if len(s.sources) > maxSources {
-		t.Errorf("%d sources are remembered", len(s.sources))
+	if len(limiter.sources) > maxSources {
+		t.Errorf("%d sources are remembered", len(limiter.sources))
 	}
 }
 
 func TestNotices(t *testing.T) {
-	n, now := make(notices), time.Now()
+	n := make(notices)
+	now := time.Now()
 	if !n.set("a", "one", now) || n.set("a", "one", now.Add(time.Minute)) || !n.set("b", "two", now.Add(time.Second)) {
 		t.Error("set misreports whether a notice changed")
 	}
 	if got := n.texts(); !slices.Equal(got, []string{"one", "two"}) {
 		t.Errorf("texts = %q, want one and two", got)
 	}
+
 	if !n.expire(now.Add(noticeAge+30*time.Second)) || len(n) != 1 {
 		t.Errorf("notices after expiry = %v, want only the refreshed one", n)
 	}
+
 	for i := range 3 * maxNotices {
 		n.set(string(rune('c'+i)), "x", now.Add(time.Duration(i)))
 	}
@@ -150,20 +172,22 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 
 func TestAppendIsAtomicAndDurable(t *testing.T) {
 	m := quietMesh(t, secret.New())
-	d := m.o.Store.(*disk)
+	store := m.o.Store.(*disk)
 	if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("one")}); err != nil {
 		t.Fatal(err)
 	}
 	root := func() [32]byte { return m.logs.replica.Root() }
 	before := root()
-	d.fail = errors.New("no space left")
+
+	store.fail = errors.New("no space left")
 	if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("two")}); err == nil || !strings.Contains(err.Error(), "no space left") {
 		t.Errorf("append to a full disk: %v", err)
 	}
 	if err := m.founder.set(Founding{Founder: m.id, Nonce: 1}); err == nil || !m.State().Founding.IsZero() {
 		t.Errorf("bootstrap on a full disk: %v", err)
 	}
-	d.fail = nil
+
+	store.fail = nil
 	for _, ds := range [][]Draft{
 		{{Kind: KindHost, Payload: nil}}, {{Kind: KindEpochHeader, Payload: nil}}, {{Kind: 0, Payload: nil}},
 		{{Kind: KindName, Payload: []byte("fits")}, {Kind: KindName, Payload: make([]byte, maxPayload+1)}},
@@ -175,6 +199,7 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 	if root() != before {
 		t.Error("a failed append has changed the log")
 	}
+
 	es, err := m.Append(Draft{Kind: KindName, Payload: []byte("three")}, Draft{Kind: KindName, Payload: []byte("four")})
 	if err != nil || len(es) != 2 || es[0].Seq != 4 {
 		t.Errorf("Append = %v, %v; want two entries from sequence number 4", es, err)
@@ -189,6 +214,7 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 	if got := len(again.State().Logs[m.id]); got != 5 {
 		t.Errorf("%d entries are remembered", got)
 	}
+
 	if err := again.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
@@ -203,7 +229,7 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 	if len(log) != 5 || log[0].Epoch>>32 != es[0].Epoch>>32+1 {
 		t.Errorf("%d entries of epoch %x, before %x", len(log), log[0].Epoch, es[0].Epoch)
 	}
-	if n := len(d.buckets[bucketLog]); n != 5 {
+	if n := len(store.buckets[bucketLog]); n != 5 {
 		t.Errorf("%d entries on disk", n)
 	}
 }
@@ -218,6 +244,7 @@ func TestLogIsBounded(t *testing.T) {
 	if _, err := m.Append(slices.Repeat([]Draft{long}, maxLogBytes/oplog.MaxEntry-20)...); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, n := range []int{20, maxLogEntries} {
 		if _, err := m.Append(slices.Repeat([]Draft{long}, n)...); !errors.Is(err, ErrLogFull) {
 			t.Fatalf("append of %d to a full log: %v", n, err)
@@ -228,6 +255,7 @@ func TestLogIsBounded(t *testing.T) {
 	default:
 		t.Fatal("no new epoch is requested")
 	}
+
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
@@ -237,6 +265,7 @@ func TestLogIsBounded(t *testing.T) {
 	if _, err := m.Append(repeat); err != nil {
 		t.Error(err)
 	}
+
 	m.SetBase(func() []Draft {
 		var ds []Draft
 		for i := range MaxSnapshot {
@@ -261,6 +290,7 @@ func TestRestartWithFullLog(t *testing.T) {
 		if err := m.writer.openEpoch(); err != nil {
 			t.Fatal(err)
 		}
+
 		for len(ds) <= MaxSnapshot {
 			d := Draft{Kind: kind, Payload: fmt.Appendf(nil, "%d", len(ds))}
 			if _, err := m.Append(d); errors.Is(err, ErrLogFull) {
@@ -273,17 +303,20 @@ func TestRestartWithFullLog(t *testing.T) {
 		if (kind == KindName && len(ds) != maxLasting-reserved) || (kind == KindGrant && len(ds) != maxLasting) {
 			t.Errorf("%d entries of kind %d were accepted", len(ds), kind)
 		}
+
 		if kind == KindName {
 			if _, err := m.Append(Draft{Kind: KindGrant, Payload: []byte("a grant still fits")}); err != nil {
 				t.Error(err)
 			}
-			for range 10 { // the router learns of more containers in the meantime
+			// The router learns of more containers in the meantime.
+			for range 10 {
 				ds = append(ds, Draft{Kind: kind, Payload: fmt.Appendf(nil, "%d", len(ds))})
 			}
 		}
 		if err := m.writer.changeRecord(func(*Record) {}); err != nil {
 			t.Errorf("the host record does not fit: %v", err)
 		}
+
 		again, err := New(m.o)
 		if err != nil {
 			t.Fatal(err)
@@ -301,7 +334,9 @@ func TestRestartWithFullLog(t *testing.T) {
 		case kind == KindGrant && (len(log) != 2+maxLasting || len(ns) != 0):
 			t.Errorf("opens with %d entries, notices %q", len(log), ns)
 		}
-		ds = ds[:10] // the names are gone, but grants persist
+
+		// The names are gone, but grants persist.
+		ds = ds[:10]
 		again.mu.Lock()
 		again.writer.openedAt = time.Now().Add(-fullPause)
 		again.mu.Unlock()
@@ -314,10 +349,12 @@ func TestRestartWithFullLog(t *testing.T) {
 		default:
 			t.Fatal("no new epoch is requested")
 		}
+
 		if err := again.writer.openEpoch(); err != nil {
 			t.Fatal(err)
 		}
-		if kind == KindGrant { // no epoch is opened unless that frees space
+		// No epoch is opened unless that frees space.
+		if kind == KindGrant {
 			if now := again.State().Logs[m.id]; now[0].Epoch != log[0].Epoch {
 				t.Error("opened an epoch that frees no space")
 			}
@@ -358,19 +395,23 @@ func TestThreeHostsInRealTime(t *testing.T) {
 			b.quit()
 		}
 	}()
+
 	a, b, c := w.box("host1"), w.box("host2"), w.box("host3")
 	a.found()
 	b.join(a)
 	c.join(b)
 	w.within(10*time.Second, "three hosts", func() bool { return oneMesh(a, b, c) })
+
 	a.append("web", "db")
 	w.within(5*time.Second, "the names everywhere", func() bool { return len(c.names(a)) == 2 && len(b.names(a)) == 2 })
 	if _, err := c.mesh.Call(t.Context(), a.id.ID(), "say", []byte("hello")); err != nil {
 		t.Error(err)
 	}
+
 	b.kill()
 	b.launch()
 	w.within(10*time.Second, "back", func() bool { return oneMesh(a, b, c) })
+
 	c.stop()
 	w.within(5*time.Second, "left", func() bool { return a.sees(c) == Left && b.sees(c) == Left })
 }
@@ -403,6 +444,7 @@ func TestCallerDisconnectCancelsHandler(t *testing.T) {
 		})
 		b.join(a)
 		w.within(5*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() {
 			<-begun
@@ -423,6 +465,7 @@ func TestUnauthenticatedConnectionsAreLimited(t *testing.T) {
 		a.found()
 		advance(time.Second)
 		at := netip.MustParseAddrPort(a.target())
+
 		for range 100 {
 			c, err := stranger.Dial(t.Context(), at)
 			if err != nil {
@@ -431,6 +474,7 @@ func TestUnauthenticatedConnectionsAreLimited(t *testing.T) {
 			defer c.Close()
 			_, _ = c.Write([]byte("GET / HTTP/1.1\r\n\r\n"))
 		}
+
 		b.join(a)
 		w.within(2*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 		n := a.mesh.Counters()
@@ -450,12 +494,18 @@ func TestPortInUse(t *testing.T) {
 		}
 		defer ln.Close()
 		m, err := New(Options{
-			Identity: a.id, Secret: a.secret, Store: a.disk, Tunnel: a, Network: a.host,
-			Endpoints: func() []netip.AddrPort { return nil }, Log: slog.New(slog.DiscardHandler),
+			Identity:  a.id,
+			Secret:    a.secret,
+			Store:     a.disk,
+			Tunnel:    a,
+			Network:   a.host,
+			Endpoints: func() []netip.AddrPort { return nil },
+			Log:       slog.New(slog.DiscardHandler),
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err := m.Run(t.Context()); err == nil || !strings.Contains(err.Error(), "TCP port 6783 is in use") {
 			t.Errorf("Run returned %v, want an error that the port is in use", err)
 		}
@@ -491,6 +541,7 @@ func TestHostNetwork(t *testing.T) {
 	if _, err = n.Dial(t.Context(), addr); reasonOf(err) != Unreachable || !strings.Contains(dialError(err).Error(), "nothing listens there") {
 		t.Errorf("dial a closed port: %v", err)
 	}
+
 	if as, err := n.Resolve(t.Context(), "192.0.2.1"); err != nil || len(as) != 1 {
 		t.Errorf("Resolve of a literal address = %v, %v; want one address", as, err)
 	}
@@ -518,6 +569,7 @@ func TestRecordUpdatesDuringRecoveryBackoff(t *testing.T) {
 		injectTwinEpoch(t, a.mesh)
 		wait.Signal(a.mesh.logs.rotate)
 		advance(time.Second)
+
 		a.addr = netip.MustParseAddr("192.168.48.99")
 		a.mesh.Refresh()
 		own := func() Record { h, _ := a.mesh.State().Host(a.id.ID()); return h.Record }
@@ -527,6 +579,7 @@ func TestRecordUpdatesDuringRecoveryBackoff(t *testing.T) {
 		if own().Epoch != epoch {
 			t.Error("the new epoch did not wait")
 		}
+
 		w.within(2*oplog.RecoveryPause, "the new epoch", func() bool { return own().Epoch > epoch })
 	})
 }
@@ -556,12 +609,15 @@ func TestReconfirmOwnLog(t *testing.T) {
 				t.Errorf("%s: OwnLogConfirmed = %v, want %v", when, got, want)
 			}
 		}
+
 		m.logs.confirmOwn(peer.ID{9}, nil)
 		heard(true, "after a peer's sync")
+
 		m.ReconfirmOwnLog()
 		heard(false, "after ReconfirmOwnLog")
 		m.logs.confirmOwn(peer.ID{9}, nil)
 		heard(false, "after a message that was in flight")
+
 		advance(oplog.ReconfirmDelay)
 		m.logs.confirmOwn(peer.ID{9}, []oplog.Mark{{Author: peer.ID{9}}})
 		heard(false, "after a sync by a peer that does not know this host")

@@ -126,14 +126,19 @@ func TestBootstrapBehindNATWithoutHairpin(t *testing.T) {
 		if p := a.mesh.State().Prospect; meshes(a, b) != 0 || !p.Self || !p.Forwarded || p.Soon() {
 			t.Fatalf("with one of the two others: prospect = %+v, want the first host to wait\n%s", p, w.dump())
 		}
-		w.net.CutOneWay(b.host, a.host) // so that only the disk can tell
+
+		// Cut the path, so that the host can know its entry only from its disk.
+		w.net.CutOneWay(b.host, a.host)
 		a.kill()
 		a.listing(a.reaching(b, c), list...)
 		w.within(10*time.Second, "the restarted host knows its entry", func() bool { return a.mesh.State().Prospect.Self })
+
 		w.net.Heal(a.host, b.host)
 		c.listing(c.reaching(a, b), list...)
 		w.within(30*time.Second, "one mesh", func() bool { _, same := founding(a, b, c); return same && oneMesh(a, b, c) })
-		for range 70 { // through several further attempts
+
+		// The entry stays the host's own through several further attempts.
+		for range 70 {
 			advance(2 * time.Second)
 			if x := a.mesh.Targets()[0]; x.State != TargetSelf || x.Err != "" {
 				t.Fatalf("the host's own entry is %+v", x)
@@ -168,6 +173,7 @@ func TestBootstrapWithTwoHostsBehindOneNAT(t *testing.T) {
 			n.forwards[second] = b
 			x.listing(n, list...)
 		}
+
 		w.within(time.Minute, "one mesh", func() bool { _, same := founding(a, b, c, d); return same })
 		if f, _ := founding(a); f.Founder != a.id.ID() {
 			t.Errorf("the mesh was created by %v, want the first host", f.Founder)
@@ -213,6 +219,7 @@ func TestBootstrapWithLoadBalancer(t *testing.T) {
 				if tc.partition {
 					w.cut([]*box{a, c}, []*box{b, d})
 				}
+
 				for _, x := range w.boxes {
 					n := x.reaching(c, d)
 					n.forwards[balancer] = backend[x]
@@ -280,10 +287,12 @@ func TestLastHeardAddressSurvivesReboot(t *testing.T) {
 		home.launch(using(home.reaching(vm)), hearing(vm), dialling(vm.public()))
 		w.within(10*time.Second, "one mesh", func() bool { return oneMesh(vm, home) })
 		advance(2 * time.Second)
+
 		for _, x := range w.boxes {
 			x.crash()
 			x.bare()
 		}
+
 		home.host.Up()
 		home.launch(using(home.reaching(vm)))
 		advance(time.Minute)
@@ -305,7 +314,8 @@ func TestPrivateAddressOfDeadHostIsWithheld(t *testing.T) {
 				private := netip.AddrPortFrom(first.addr, DefaultPort)
 				dials := countDials(b.reaching(first))
 				first.found(using(first.reaching()))
-				b.launch(using(dials), dialling(first.public(), private), hearing(first), func(o *Options) { // as from a token
+				// Both addresses are targets, as if they came from a token.
+				b.launch(using(dials), dialling(first.public(), private), hearing(first), func(o *Options) {
 					o.ViaDefaultRoute = func(netip.Addr) bool { return tc.defaultRoute }
 					if !tc.heardPublicly {
 						o.HeardAt = func() map[peer.ID]netip.Addr { return map[peer.ID]netip.Addr{first.id.ID(): first.addr} }
@@ -316,26 +326,31 @@ func TestPrivateAddressOfDeadHostIsWithheld(t *testing.T) {
 					h, _ := b.mesh.State().Host(first.id.ID())
 					return slices.Contains(h.Withheld, private)
 				}
+
 				first.crash()
 				w.within(goneWithin, "failure detection", func() bool { return b.sees(first) == Failed })
 				advance(30 * time.Second)
-				before, isWithheld := dials.of(first.addr), withheld()
+				before := dials.of(first.addr)
+				isWithheld := withheld()
 				advance(11 * time.Minute)
 				n := dials.of(first.addr) - before
 				if isWithheld != tc.withheld || (n == 2) != tc.withheld || n < 2 {
 					t.Errorf("withheld: %v, with %d dials in 11 minutes; want withheld: %v", isWithheld, n, tc.withheld)
 				}
+
 				b.mesh.Moved()
 				w.within(withholdAfter, "a dial after a move", func() bool { return dials.of(first.addr) > before+n && !withheld() })
 				advance(time.Minute)
 				if withheld() != tc.withheld {
 					t.Errorf("a minute after the move, withheld: %v, want %v", withheld(), tc.withheld)
 				}
+
 				n = dials.of(first.addr) - before
 				if err := b.mesh.Connect([]string{private.String()}, false); err != nil {
 					t.Fatal(err)
 				}
 				w.within(dialTimeout+redialTick, "the operator's dial", func() bool { return dials.of(first.addr) > before+n })
+
 				first.host.Up()
 				first.launch(using(first.reaching()))
 				w.within(2*redialEvery, "the returning host", func() bool { return oneMesh(first, b) && !withheld() })
@@ -355,6 +370,7 @@ func TestReinstalledHostBehindNATFindsItsMesh(t *testing.T) {
 		})
 		w.within(10*time.Second, "one mesh", func() bool { return oneMesh(old, b) })
 		advance(2 * time.Second)
+
 		old.crash()
 		advance(2 * time.Minute)
 		fresh := w.box("host1")

@@ -19,6 +19,7 @@ func TestOutdatedHostStaysOut(t *testing.T) {
 		a.found(withCheckpoints)
 		old.join(a)
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, old) })
+
 		if err := a.mesh.RequireCheckpoints(); err != nil {
 			t.Fatal(err)
 		}
@@ -46,12 +47,14 @@ func TestUpgradedHostIsDialled(t *testing.T) {
 		a.found(withCheckpoints)
 		old.join(a)
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, old) })
+
 		old.kill()
 		if err := a.mesh.RequireCheckpoints(); err != nil {
 			t.Fatal(err)
 		}
 		a.replace()
 		advance(5 * time.Minute)
+
 		old.launch(withCheckpoints, func(o *Options) { o.Discovery = false })
 		w.within(5*time.Minute, "the upgraded host", func() bool { return oneMesh(a, old) && haveSecret(1, a, old) })
 	})
@@ -63,6 +66,7 @@ func TestRequireCheckpointsIsDurable(t *testing.T) {
 	if m.RequireCheckpoints() == nil {
 		t.Error("a host without a mesh requires checkpoints")
 	}
+
 	founding := Founding{Founder: m.id, Nonce: LastingNonce(1)}
 	if err := m.founder.set(founding); err != nil {
 		t.Fatal(err)
@@ -72,6 +76,7 @@ func TestRequireCheckpointsIsDurable(t *testing.T) {
 	if m.RequireCheckpoints() == nil {
 		t.Error("a failed write is not reported")
 	}
+
 	d.fail = nil
 	if err := m.RequireCheckpoints(); err != nil {
 		t.Fatal(err)
@@ -79,6 +84,7 @@ func TestRequireCheckpointsIsDurable(t *testing.T) {
 	if _, err := ParseFounding(d.buckets[bucketMesh][keyFounding]); err == nil {
 		t.Error("an earlier release can open the state")
 	}
+
 	again, err := New(m.o)
 	if err != nil {
 		t.Fatal(err)

@@ -22,7 +22,8 @@ func TestOverloadDelaysFailureDetection(t *testing.T) {
 
 		overloadtest.Saturate(t)
 		b.crash()
-		for range 40 { // a healthy mesh of this size needs about 9 s
+		// A healthy mesh of this size needs about 9 s.
+		for range 40 {
 			advance(time.Second)
 			if a.sees(b) != Alive {
 				t.Fatalf("an overloaded host gave up on a silent one too early\n%s", w.dump())
@@ -34,9 +35,11 @@ func TestOverloadDelaysFailureDetection(t *testing.T) {
 			}
 			return a.sees(b) == Failed
 		})
+
 		b.host.Up()
 		b.launch()
 		w.within(5*time.Minute, "the mesh converges under overload", func() bool { return oneMesh(all...) })
+
 		b.append("web")
 		w.within(2*time.Minute, "an entry spreads", func() bool { return a.root() == b.root() })
 		for _, x := range all {
@@ -59,7 +62,8 @@ func TestEvictionIgnoresOverload(t *testing.T) {
 		all[1].launch(count)
 		w.within(time.Minute, "one mesh", func() bool { return oneMesh(all...) })
 		overloadtest.Saturate(t)
-		advance(10 * time.Second) // every host is now pausing between its verdicts
+		// Wait until every host pauses between its verdicts.
+		advance(10 * time.Second)
 
 		members, stolen := all[:15], all[15:]
 		all[0].replace(stolen[0])

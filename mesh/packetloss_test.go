@@ -33,12 +33,14 @@ func (w *world) falseFailures(long time.Duration, bs ...*box) (n int, worst time
 			}
 		}
 	}
+
 	w.setWatch(look)
 	defer w.setWatch(nil)
 	for _, a := range bs {
 		look(a)
 	}
 	advance(long)
+
 	mu.Lock()
 	defer mu.Unlock()
 	for _, at := range since {
@@ -64,7 +66,7 @@ func (w *world) meet(n int) (bs []*box) {
 
 // No healthy host is declared failed, even if streams lose as many packets as datagrams do.
 func TestPacketLossCausesNoFalseFailures(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		hosts int
 		loss  float64
 		long  time.Duration
@@ -77,22 +79,24 @@ func TestPacketLossCausesNoFalseFailures(t *testing.T) {
 		// Most of these runs have a false failure. It usually ends within 5 s, but the packets that end it are lost too.
 		{50, 0.40, 2 * time.Minute, 30 * time.Second},
 	} {
-		if testing.Short() && c.hosts > 10 {
+		if testing.Short() && tc.hosts > 10 {
 			continue
 		}
-		t.Run(fmt.Sprintf("%d hosts %.0f%%", c.hosts, 100*c.loss), func(t *testing.T) {
-			if c.hosts > 10 {
+		t.Run(fmt.Sprintf("%d hosts %.0f%%", tc.hosts, 100*tc.loss), func(t *testing.T) {
+			if tc.hosts > 10 {
 				testenv.Heavy(t)
 			}
 			bubble(t, func(t *testing.T, w *world) {
 				w.log = slog.New(slog.DiscardHandler)
-				bs := w.meet(c.hosts)
-				w.net.SetDefault(simnet.Link{Delay: 5 * time.Millisecond, Jitter: 10 * time.Millisecond, Loss: c.loss})
-				n, worst := w.falseFailures(c.long, bs...)
+				bs := w.meet(tc.hosts)
+
+				w.net.SetDefault(simnet.Link{Delay: 5 * time.Millisecond, Jitter: 10 * time.Millisecond, Loss: tc.loss})
+				n, worst := w.falseFailures(tc.long, bs...)
 				t.Logf("%d false failures, undone within %v", n, worst)
-				if worst > c.worst || (c.worst == 0 && n > 0) {
+				if worst > tc.worst || (tc.worst == 0 && n > 0) {
 					t.Errorf("a healthy host was declared failed %d times, for up to %v\n%s", n, worst, w.dump())
 				}
+
 				w.net.SetDefault(simnet.Link{Delay: time.Millisecond})
 				bs[0].append("web")
 				w.within(10*time.Second, "one mesh", func() bool { return oneMesh(bs...) })
@@ -104,7 +108,7 @@ func TestPacketLossCausesNoFalseFailures(t *testing.T) {
 // A bad link or a suspended machine has no effect once the fault is over. If only the link between two hosts is
 // bad, neither counts as failed, because the other hosts can reach both.
 func TestRecoveryFromTransientFaults(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name    string
 		trouble func(w *world, a, b *box)
 		failed  bool // a host may count as failed during the fault
@@ -136,11 +140,12 @@ func TestRecoveryFromTransientFaults(t *testing.T) {
 		{"suspended for 3s", func(w *world, a, b *box) { a.host.Pause(3 * time.Second) }, false},
 		{"suspended for 30s", func(w *world, a, b *box) { a.host.Pause(30 * time.Second) }, true},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			bubble(t, func(t *testing.T, w *world) {
 				bs := w.meet(5)
-				go c.trouble(w, bs[1], bs[2])
+				go tc.trouble(w, bs[1], bs[2])
 				n, worst := w.falseFailures(time.Minute, bs...)
+
 				bs[1].append("web")
 				bs[2].append("db")
 				for _, x := range bs {
@@ -152,9 +157,10 @@ func TestRecoveryFromTransientFaults(t *testing.T) {
 				}
 				took := w.within(10*time.Second, "healed", func() bool { return oneMesh(bs...) })
 				t.Logf("declared failed %d times, for up to %v; healed %v after the fault", n, worst, took)
-				if n > 0 && !c.failed {
+				if n > 0 && !tc.failed {
 					t.Errorf("a healthy host was declared failed\n%s", w.dump())
 				}
+
 				if n, worst := w.falseFailures(time.Minute, bs...); n > 0 {
 					t.Errorf("a minute later: declared failed %d times, for up to %v\n%s", n, worst, w.dump())
 				}
@@ -175,6 +181,7 @@ func TestIdleHostIsPingedBeforeItFails(t *testing.T) {
 		r := newRogue(t, w, a)
 		all := []*box{a, b, c, r.box}
 		w.within(30*time.Second, "one mesh", func() bool { return oneMesh(all...) })
+
 		for i := range 10 {
 			w.net.CutOneWay(b.host, a.host)
 			w.within(time.Minute, "a silent tunnel", func() bool {
@@ -184,6 +191,7 @@ func TestIdleHostIsPingedBeforeItFails(t *testing.T) {
 			if a.sees(b) != Alive {
 				t.Fatalf("host2 is %v, although the others vouch for it", a.sees(b))
 			}
+
 			w.net.Heal(b.host, a.host)
 			r.say(a, r.seal(dead(b.mesh.writer.rec.Name(), r.mesh.writer.rec.Name(), uint32(100+i)), nil))
 			gone, answered := false, false

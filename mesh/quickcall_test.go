@@ -37,6 +37,7 @@ func TestRoundTripsOfACall(t *testing.T) {
 				a.found(tt.server)
 				b.join(a)
 				w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+
 				body := bytes.Repeat([]byte("x"), tt.body)
 				began := time.Now()
 				reply, err := b.mesh.Call(t.Context(), a.id.ID(), "say", body)
@@ -67,6 +68,7 @@ func TestQuickCallLeavesAdmissionToASession(t *testing.T) {
 				a.found()
 				b.join(a)
 				w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+
 				a.mesh.mu.Lock()
 				tt.change(a.mesh, a.mesh.members.hosts[b.id.ID()])
 				a.mesh.mu.Unlock()
@@ -87,7 +89,8 @@ func TestQuickCallLeavesAdmissionToASession(t *testing.T) {
 
 func TestEvictionEndsCalls(t *testing.T) {
 	bubble(t, func(t *testing.T, w *world) {
-		w.joinsOnly = true // the tunnel outlives the eviction
+		// The tunnel outlives the eviction.
+		w.joinsOnly = true
 		a, b := w.box("host1"), w.box("host2")
 		var running, served atomic.Int32
 		block := func(o *Options) {
@@ -112,12 +115,15 @@ func TestEvictionEndsCalls(t *testing.T) {
 				})
 			}
 		}
+
 		callEachOther()
 		w.within(time.Second, "two calls", func() bool { return running.Load() == 2 })
+
 		if err := a.mesh.ReplaceSecret(t.Context(), b.id.ID()); err != nil {
 			t.Fatal(err)
 		}
 		w.within(time.Second, "the end of the calls", func() bool { return running.Load() == 0 })
+
 		callEachOther()
 		calls.Wait()
 		if n := served.Load(); n != 2 {
@@ -164,6 +170,7 @@ func TestQuickCallIsServedOnce(t *testing.T) {
 		if _, err := b.mesh.Call(t.Context(), a.id.ID(), "say", nil); err != nil {
 			t.Fatal(err)
 		}
+
 		request := *recorder.first.Load()
 		for _, at := range []netip.Addr{a.control(), a.addr} {
 			conn, err := b.host.Dial(t.Context(), netip.AddrPortFrom(at, DefaultPort))
@@ -210,12 +217,14 @@ func TestAbandonedQuickCallIsNotServed(t *testing.T) {
 		a.found(func(o *Options) { o.Network = stalling })
 		b.join(a)
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+
 		stalling.stall.Store(int64(5 * time.Second))
 		ctx, cancel := b.mesh.WithTimeout(t.Context(), time.Second, a.id.ID())
 		defer cancel()
 		if _, err := b.mesh.Call(ctx, a.id.ID(), "say", nil); !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("the call returned %v, want a timeout", err)
 		}
+
 		stalling.stall.Store(0)
 		advance(10 * time.Second)
 		if n := a.mesh.Counters(); n["calls_served"] != 0 || n["quick_calls_declined"] != 1 {
@@ -235,6 +244,7 @@ func TestCallsOutliveARotation(t *testing.T) {
 		})
 		b.join(a)
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+
 		var rotation sync.WaitGroup
 		defer rotation.Wait()
 		rotation.Go(func() {

@@ -18,9 +18,16 @@ import (
 )
 
 func wireRecord() Record {
-	return Record{BootNonce: 0xfedcba9876543210, Epoch: 7, Serial: 3, ProtoMin: 1, ProtoMax: 2, Nickname: "host1.example",
+	return Record{
+		BootNonce: 0xfedcba9876543210,
+		Epoch:     7,
+		Serial:    3,
+		ProtoMin:  1,
+		ProtoMax:  2,
+		Nickname:  "host1.example",
 		Endpoints: []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:6783"), netip.MustParseAddrPort("[2001:db8::1]:6783")},
-		Ext:       []wire.TLV{{Type: 200, Value: []byte("later")}, {Type: 201, Value: []byte{}}}}
+		Ext:       []wire.TLV{{Type: 200, Value: []byte("later")}, {Type: 201, Value: []byte{}}},
+	}
 }
 
 func wireSigned(t testing.TB, id *peer.Identity, r Record) []byte {
@@ -33,15 +40,16 @@ func wireSigned(t testing.TB, id *peer.Identity, r Record) []byte {
 }
 
 func TestRecordRoundTrip(t *testing.T) {
-	s, id := wireSecret(t), newIdentity(t)
-	b := wireSigned(t, id, wireRecord())
-	got, err := VerifyRecord(b, s)
+	meshSecret := wireSecret(t)
+	id := newIdentity(t)
+	raw := wireSigned(t, id, wireRecord())
+	got, err := VerifyRecord(raw, meshSecret)
 	if err != nil {
 		t.Fatal(err)
 	}
 	want := wireRecord()
 	want.Identity, want.WireGuard, want.Join = id.Public(), id.WireGuardPublic(), id.JoinPublic()
-	want.Admission = s.Admission(0, id.Public())
+	want.Admission = meshSecret.Admission(0, id.Public())
 	want.Ext = append(want.Ext, wire.TLV{Type: extKeyProof, Value: id.KeyProof()})
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("record round-tripped to %+v, want %+v", got, want)
@@ -49,27 +57,29 @@ func TestRecordRoundTrip(t *testing.T) {
 	if got.ID() != id.ID() || got.Name() != id.ID().String()+"/fedcba9876543210" {
 		t.Errorf("the record has ID %v and name %q, want its identity and boot nonce", got.ID(), got.Name())
 	}
-	if parsed, err := ParseRecord(b); err != nil || !reflect.DeepEqual(parsed, got) {
+	if parsed, err := ParseRecord(raw); err != nil || !reflect.DeepEqual(parsed, got) {
 		t.Errorf("ParseRecord = %+v, %v; want %+v", parsed, err, got)
 	}
 
-	if _, err := VerifyRecord(b, secret.New()); err == nil || !strings.Contains(err.Error(), "admission") {
+	if _, err := VerifyRecord(raw, secret.New()); err == nil || !strings.Contains(err.Error(), "admission") {
 		t.Errorf("record of another mesh: %v", err)
 	}
-	if _, err := VerifyRecord(b, secret.Secret{}); err == nil {
+	if _, err := VerifyRecord(raw, secret.Secret{}); err == nil {
 		t.Error("record verified without a secret")
 	}
-	for i := range b {
-		bad := bytes.Clone(b)
+
+	for i := range raw {
+		bad := bytes.Clone(raw)
 		bad[i] ^= 1
-		if _, err := VerifyRecord(bad, s); err == nil {
-			t.Errorf("a change to byte %d of %d was not detected", i, len(b))
+		if _, err := VerifyRecord(bad, meshSecret); err == nil {
+			t.Errorf("a change to byte %d of %d was not detected", i, len(raw))
 		}
-		if _, err := ParseRecord(b[:i]); err == nil {
-			t.Errorf("truncation to %d of %d bytes was not detected", i, len(b))
+		if _, err := ParseRecord(raw[:i]); err == nil {
+			t.Errorf("truncation to %d of %d bytes was not detected", i, len(raw))
 		}
 	}
-	b[30]++
+
+	raw[30]++
 	if !slices.Equal(got.Identity, id.Public()) {
 		t.Error("the record shares the bytes that it was parsed from")
 	}
@@ -87,15 +97,17 @@ func TestForgedRecordIsRejected(t *testing.T) {
 
 // A member cannot prove possession of another host's WireGuard key. Records from earlier builds carry no proof.
 func TestRecordProvesItsKey(t *testing.T) {
-	s, id, victim := wireSecret(t), newIdentity(t), newIdentity(t)
-	own, err := VerifyRecord(wireSigned(t, id, wireRecord()), s)
+	meshSecret, id, victim := wireSecret(t), newIdentity(t), newIdentity(t)
+	own, err := VerifyRecord(wireSigned(t, id, wireRecord()), meshSecret)
 	if err != nil || !own.ProvesKey() {
 		t.Fatalf("own record: proof %v, %v", own.ProvesKey(), err)
 	}
+
 	again, err := ParseRecord(wireSigned(t, id, own))
 	if err != nil || !reflect.DeepEqual(again, own) {
 		t.Errorf("the record signed again = %+v, %v; want it unchanged", again, err)
 	}
+
 	proof := func(b []byte) []wire.TLV { return []wire.TLV{{Type: extKeyProof, Value: b}} }
 	for _, tt := range []struct {
 		name   string
@@ -115,9 +127,9 @@ func TestRecordProvesItsKey(t *testing.T) {
 		{"none, another's key", victim.WireGuardPublic(), nil, true, false},
 	} {
 		r := wireRecord()
-		r.Identity, r.Join, r.Admission = id.Public(), id.JoinPublic(), s.Admission(0, id.Public())
+		r.Identity, r.Join, r.Admission = id.Public(), id.JoinPublic(), meshSecret.Admission(0, id.Public())
 		r.WireGuard, r.Ext = tt.key, tt.ext
-		got, err := VerifyRecord(sealed(t, id, r), s)
+		got, err := VerifyRecord(sealed(t, id, r), meshSecret)
 		if (err == nil) != tt.taken || got.ProvesKey() != tt.proven || (err != nil && !strings.Contains(err.Error(), "WireGuard key")) {
 			t.Errorf("%s: ProvesKey = %v, %v; want proven: %v, accepted: %v",
 				tt.name, got.ProvesKey(), err, tt.proven, tt.taken)
@@ -136,8 +148,9 @@ func sealed(t testing.TB, id *peer.Identity, r Record) []byte {
 }
 
 func TestInvalidRecordIsRejected(t *testing.T) {
-	s, id := wireSecret(t), newIdentity(t)
-	control := peer.ControlAddr(s.MeshID().Control(), id.ID())
+	meshSecret := wireSecret(t)
+	id := newIdentity(t)
+	control := peer.ControlAddr(meshSecret.MeshID().Control(), id.ID())
 	endpoint := func(text string) func(*Record) {
 		return func(r *Record) { r.Endpoints = []netip.AddrPort{netip.MustParseAddrPort(text)} }
 	}
@@ -175,36 +188,45 @@ func TestInvalidRecordIsRejected(t *testing.T) {
 	} {
 		r := wireRecord()
 		tt.change(&r)
-		if _, err := SignRecord(id, s, r); err == nil || !strings.Contains(err.Error(), tt.want) {
+		if _, err := SignRecord(id, meshSecret, r); err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: SignRecord gives %v, want %q", tt.name, err, tt.want)
 		}
+
+		// The wire format cannot express these endpoints.
 		if tt.name == "zone" || tt.name == "IPv4 in IPv6" {
-			continue // the wire format cannot express these
+			continue
 		}
 		// A malicious peer can sign the record that SignRecord refuses.
 		r.Identity, r.WireGuard, r.Join = id.Public(), id.WireGuardPublic(), id.JoinPublic()
-		r.Admission = s.Admission(0, r.Identity)
+		r.Admission = meshSecret.Admission(0, r.Identity)
 		if _, err := r.encode(); err == nil {
-			if _, err := VerifyRecord(sealed(t, id, r), s); err == nil {
+			if _, err := VerifyRecord(sealed(t, id, r), meshSecret); err == nil {
 				t.Errorf("%s: VerifyRecord accepts it", tt.name)
 			}
 		}
 	}
+
 	if _, err := SignRecord(id, secret.Secret{}, wireRecord()); err == nil {
 		t.Error("signed without a secret")
 	}
 }
 
 func TestLargestRecordFits(t *testing.T) {
-	r := wireRecord()
-	r.Nickname, r.Endpoints = strings.Repeat("n", 32), nil
-	o := Options{Port: DefaultPort, Device: func() uint64 { return math.MaxUint64 }, Ephemeral: time.Hour, Features: math.MaxUint64,
-		Release: strings.Repeat("v", 100)}
-	r.Ext = append(o.extensions(), wire.TLV{Type: extLeft}, wire.TLV{Type: extSecretProof, Value: make([]byte, len(r.Admission))})
-	for range maxEndpoints {
-		r.Endpoints = append(r.Endpoints, netip.MustParseAddrPort("[2001:db8:1111:2222:3333:4444:5555:6666]:65535"))
+	rec := wireRecord()
+	rec.Nickname, rec.Endpoints = strings.Repeat("n", 32), nil
+	o := Options{
+		Port:      DefaultPort,
+		Device:    func() uint64 { return math.MaxUint64 },
+		Ephemeral: time.Hour,
+		Features:  math.MaxUint64,
+		Release:   strings.Repeat("v", 100),
 	}
-	b := wireSigned(t, newIdentity(t), r)
+	rec.Ext = append(o.extensions(), wire.TLV{Type: extLeft}, wire.TLV{Type: extSecretProof, Value: make([]byte, len(rec.Admission))})
+	for range maxEndpoints {
+		rec.Endpoints = append(rec.Endpoints, netip.MustParseAddrPort("[2001:db8:1111:2222:3333:4444:5555:6666]:65535"))
+	}
+
+	b := wireSigned(t, newIdentity(t), rec)
 	if len(b) > maxRecord || maxRecord > memberlist.MetaMaxSize {
 		t.Errorf("full record has %d bytes of %d, memberlist takes %d", len(b), maxRecord, memberlist.MetaMaxSize)
 	}
@@ -213,7 +235,7 @@ func TestLargestRecordFits(t *testing.T) {
 	} else if parsed.features() != math.MaxUint64 || len(parsed.Endpoints) != maxEndpoints {
 		t.Errorf("a full record has the features %#x and the endpoints %v, want all", parsed.features(), parsed.Endpoints)
 	}
-	if _, err := (hello{Record: b, Founding: make([]byte, maxRecord), Observed: r.Endpoints[0]}).encode(); err != nil {
+	if _, err := (hello{Record: b, Founding: make([]byte, maxRecord), Observed: rec.Endpoints[0]}).encode(); err != nil {
 		t.Error(err)
 	}
 	if maxRecord > maxPayload {
@@ -223,8 +245,14 @@ func TestLargestRecordFits(t *testing.T) {
 
 func TestCleanNickname(t *testing.T) {
 	for in, want := range map[string]string{
-		"": "", "host1": "host1", "a b\tc": "a-b-c", "\x1b[0m": "-[0m", "\xff\xfe": "--", "zürich": "zürich",
-		strings.Repeat("ü", 17): strings.Repeat("ü", 16), "a" + strings.Repeat("ü", 17): "a" + strings.Repeat("ü", 15),
+		"":                            "",
+		"host1":                       "host1",
+		"a b\tc":                      "a-b-c",
+		"\x1b[0m":                     "-[0m",
+		"\xff\xfe":                    "--",
+		"zürich":                      "zürich",
+		strings.Repeat("ü", 17):       strings.Repeat("ü", 16),
+		"a" + strings.Repeat("ü", 17): "a" + strings.Repeat("ü", 15),
 	} {
 		got := cleanNickname(in)
 		if got != want || checkNickname(got) != nil {
@@ -237,6 +265,7 @@ func FuzzParseRecord(f *testing.F) {
 	s := wireSecret(f)
 	f.Add(wireSigned(f, newIdentity(f), wireRecord()))
 	f.Add(wireSigned(f, newIdentity(f), Record{ProtoMin: 1, ProtoMax: 1}))
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		r, err := ParseRecord(in)
 		_, verr := VerifyRecord(in, s)

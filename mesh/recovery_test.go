@@ -52,10 +52,12 @@ func TestOwnLogConfirmedOnlyWhenComplete(t *testing.T) {
 			}
 			old := logAuthor{m.o.Identity, s}.write(t, 5, 2, grants...)
 			from := newIdentity(t).ID()
+
 			told(t, m, from, old[:100])
 			if !m.logs.own.Lacks() {
 				t.Fatal("no new epoch is requested")
 			}
+
 			if when == "while it is written" {
 				m.o.Store = hooked{m.o.Store, func() { told(t, m, from, old[100:]) }}
 			}
@@ -66,20 +68,25 @@ func TestOwnLogConfirmedOnlyWhenComplete(t *testing.T) {
 			if m.State().OwnLogConfirmed {
 				t.Error("confirmed by a peer that has sent only part of the oplog")
 			}
+
 			if when == "between two messages" {
 				told(t, m, from, old[100:])
 			}
-			m.logs.confirmOwn(from, markOf(t, m, old)) // the sync has finished
+			// The sync has finished.
+			m.logs.confirmOwn(from, markOf(t, m, old))
 			if m.State().OwnLogConfirmed {
 				t.Error("confirmed before the recovered entries are in the oplog")
 			}
+
 			if err := m.writer.openEpoch(); err != nil {
 				t.Fatal(err)
 			}
 			if n := len(grantsIn(m)); n != len(grants) || !m.State().OwnLogConfirmed {
 				t.Errorf("%d of %d grants, confirmed = %v", n, len(grants), m.State().OwnLogConfirmed)
 			}
-			told(t, m, from, old[:50]) // from a peer that does not know the new epoch, and is interrupted
+
+			// A peer that does not know the new epoch sends the old one, and is interrupted.
+			told(t, m, from, old[:50])
 			if !m.State().OwnLogConfirmed {
 				t.Error("receiving known entries again revokes the confirmation")
 			}
@@ -114,6 +121,7 @@ func TestOwnLogConfirmedOverASlowLink(t *testing.T) {
 			}
 		}
 		w.within(30*time.Second, "replication", func() bool { return oneMesh(bs...) })
+
 		a.host.SetUplink(64 << 10)
 		b.crash()
 		advance(time.Minute)
@@ -140,17 +148,20 @@ func TestAllFormerEpochsRecovered(t *testing.T) {
 	s := logAuthor{m.o.Identity, m.o.Secret}
 	from := newIdentity(t).ID()
 	one, two := s.past(t, 10, []string{"a"}, nil), s.past(t, 20, []string{"b"}, nil)
+
 	told(t, m, from, slices.Concat(one, two))
 	m.logs.confirmOwn(from, markOf(t, m, slices.Concat(one, two)))
 	if m.State().OwnLogConfirmed {
 		t.Error("confirmed before the recovered entries are in the oplog")
 	}
+
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
 	if gs := grantsIn(m); !slices.Equal(gs, []string{"a", "b"}) || !m.State().OwnLogConfirmed {
 		t.Errorf("the oplog has the grants %q, confirmed = %v", gs, m.State().OwnLogConfirmed)
 	}
+
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
@@ -167,6 +178,7 @@ func TestNotConfirmedByPartOfASnapshot(t *testing.T) {
 	s := logAuthor{m.o.Identity, m.o.Secret}
 	old := s.past(t, 5<<32, []string{"a", "b", "c"}, nil)
 	from := newIdentity(t).ID()
+
 	m.logs.confirmOwn(from, markOf(t, m, old[:2]))
 	if m.State().OwnLogConfirmed {
 		t.Error("confirmed by a peer with a partial epoch")
@@ -175,6 +187,7 @@ func TestNotConfirmedByPartOfASnapshot(t *testing.T) {
 	if m.State().OwnLogConfirmed {
 		t.Error("confirmed by that peer because the root hashes match")
 	}
+
 	told(t, m, newIdentity(t).ID(), old)
 	m.logs.confirmOwn(from, markOf(t, m, old[:2]))
 	if err := m.writer.openEpoch(); err != nil {
@@ -197,19 +210,23 @@ func TestPartialEpochRecovered(t *testing.T) {
 			t.Errorf("%s: OwnLogConfirmed = %v, want %v", when, got, want)
 		}
 	}
+
 	m.logs.confirmOwn(other, nil)
 	heard(true, "after a peer's sync")
+
 	old := s.past(t, 5, []string{"a", "b", "c"}, nil)
 	told(t, m, from, old[:2])
 	heard(false, "after a partial epoch")
 	m.logs.confirmOwn(other, nil)
 	heard(false, "after a sync by a peer without that epoch")
+
 	m.logs.confirmOwn(from, nil)
 	select {
 	case <-m.logs.rotate:
 	default:
 		t.Error("the received entries are not recovered")
 	}
+
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
@@ -235,6 +252,7 @@ func TestNoNewEpochDuringSync(t *testing.T) {
 			return false
 		}
 	}
+
 	m.logs.confirmOwn(from, nil)
 	exchange := oplog.NewRequest(nil, nil)
 	for _, p := range s.past(t, 5, nil, []string{"a", "b"}) {
@@ -245,6 +263,7 @@ func TestNoNewEpochDuringSync(t *testing.T) {
 			t.Errorf("after entry %d, a new epoch is requested or the oplog is confirmed", p.Seq)
 		}
 	}
+
 	m.logs.endExchange(exchange)
 	if !asksFor() {
 		t.Error("no new epoch is requested")
@@ -264,6 +283,7 @@ func TestConflictingOwnEntriesAreAllRecovered(t *testing.T) {
 	for i, g := range []string{"u", "v", "w"} {
 		written(t, m, es[0].Epoch, es[0].Seq+uint64(2-i), g)
 	}
+
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
@@ -279,6 +299,7 @@ func TestRecoveryIsCounted(t *testing.T) {
 	if n := m.Stats().PastBytes; n != 0 {
 		t.Errorf("%d bytes before any recovery", n)
 	}
+
 	one, other := s.past(t, 5, []string{"a", "b"}, nil), s.past(t, 5, []string{"c"}, []string{"d", "e"})
 	// The entries arrive in order, twice with one sequence number, and after a gap.
 	ps := []Entry{one[0], one[1], other[1], other[3]}
@@ -301,12 +322,14 @@ func TestConfirmedByPeerWithPreviousEpoch(t *testing.T) {
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
+
 	other := slices.Clone(before)
 	other[0].Sum[0]++
 	m.logs.confirmOwn(peer.ID{1}, other)
 	if m.State().OwnLogConfirmed {
 		t.Error("confirmed by a peer with different entries at the same sequence numbers")
 	}
+
 	m.logs.confirmOwn(peer.ID{1}, before)
 	if !m.State().OwnLogConfirmed {
 		t.Error("not confirmed by a peer that has no further entries")
@@ -322,6 +345,7 @@ func TestRecoveredEntriesAreMergedOnce(t *testing.T) {
 	if err := m.writer.openEpoch(); err != nil {
 		t.Fatal(err)
 	}
+
 	injectNextEntry(t, m)
 	// This opens an epoch without a base.
 	if _, err := m.Append(Draft{Kind: KindClaim, Payload: []byte("a claim")}); err != nil {

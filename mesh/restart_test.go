@@ -25,10 +25,12 @@ func TestCloneRefused(t *testing.T) {
 				b.join(a)
 				w.within(2*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 				a.append("web")
-				advance(time.Second) // the data from peers has reached the disk by now
+				// Let the data from peers reach the disk.
+				advance(time.Second)
 
 				clone := w.boxAs("clone", b.id, w.secret)
-				clone.host.RemoveAddr(clone.control()) // its tunnels do not work yet
+				// The clone's tunnels do not work yet.
+				clone.host.RemoveAddr(clone.control())
 				b.host.AddAddr(b.control())
 				clone.disk = b.disk.copy()
 				clone.device = true
@@ -36,6 +38,7 @@ func TestCloneRefused(t *testing.T) {
 				if via == "the original" {
 					target = b
 				}
+
 				texts := []string{}
 				if via == "a remembered host" {
 					clone.join()
@@ -55,6 +58,7 @@ func TestCloneRefused(t *testing.T) {
 				if clone.mesh.State().Copied == "" {
 					t.Error("the clone does not know that it is a clone")
 				}
+
 				// A host that dials the clone refuses it, and is not itself reported as a clone.
 				if err := a.mesh.Connect([]string{clone.target()}, false); err != nil {
 					t.Fatal(err)
@@ -84,9 +88,11 @@ func TestImmediateRestartIsNotAClone(t *testing.T) {
 		w.within(5*time.Second, "three hosts", func() bool { return oneMesh(a, b, c) })
 		b.append("web")
 		b.base = func() []Draft { return []Draft{{Kind: KindName, Payload: []byte("web")}} }
+
 		for range 3 {
 			b.kill()
-			b.launch() // no targets: it remembers its peers
+			// The host needs no targets, because it remembers its peers.
+			b.launch()
 			took := w.within(time.Second, "back", func() bool { return oneMesh(a, b, c) })
 			t.Logf("back after %v", took)
 			if n := a.names(b); len(n) != 1 {
@@ -96,6 +102,7 @@ func TestImmediateRestartIsNotAClone(t *testing.T) {
 				t.Errorf("notices = %q, want none", n)
 			}
 		}
+
 		// Gossip declares the previous instances dead, but the host's liveness does not flap.
 		for range 200 {
 			advance(100 * time.Millisecond)
@@ -113,6 +120,7 @@ func TestAllHostsRestartSimultaneously(t *testing.T) {
 		b.join(a)
 		c.join(a)
 		w.within(5*time.Second, "three hosts", func() bool { return oneMesh(a, b, c) })
+
 		for _, x := range w.boxes {
 			x.crash()
 		}
@@ -137,6 +145,7 @@ func TestAllHostsStopSimultaneously(t *testing.T) {
 		gone.join(bs[0])
 		w.within(5*time.Second, "four hosts", func() bool { return oneMesh(append(bs, gone)...) })
 		w.depart(gone, false, bs...)
+
 		var wg sync.WaitGroup
 		for _, b := range bs {
 			wg.Go(b.stop)
@@ -146,6 +155,7 @@ func TestAllHostsStopSimultaneously(t *testing.T) {
 			b.launch()
 		}
 		w.within(5*time.Second, "three hosts again", func() bool { return oneMesh(bs...) })
+
 		// A departed host does not return, so it is not dialled.
 		for _, b := range bs {
 			b.mesh.mu.Lock()
@@ -165,6 +175,7 @@ func TestAddressChangeWhilePeerIsStopped(t *testing.T) {
 		a.found(func(o *Options) { o.Network = dials })
 		b.join(a)
 		w.within(5*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+
 		b.stop()
 		advance(10 * time.Second)
 		a.host.RemoveAddr(a.addr)
@@ -176,6 +187,7 @@ func TestAddressChangeWhilePeerIsStopped(t *testing.T) {
 		if n := dials.of(b.addr) - before; n < 55 || n > 61 {
 			t.Errorf("a stopped host was dialled %d times in an hour", n)
 		}
+
 		b.launch()
 		w.within(backoffMax+2*redialTick, "two hosts again", func() bool { return oneMesh(a, b) })
 	})
@@ -195,6 +207,7 @@ func TestCrashAndStop(t *testing.T) {
 		if took < grace {
 			t.Errorf("failed after %v, within the grace period", took)
 		}
+
 		a.append("while away")
 		b.host.Up()
 		b.launch()
@@ -211,6 +224,7 @@ func TestCrashAndStop(t *testing.T) {
 		if a.sees(c) != Left || b.sees(c) != Left {
 			t.Errorf("the host does not remain Left\n%s", w.dump())
 		}
+
 		c.launch()
 		took = w.within(2*time.Second, "alive again", func() bool { return oneMesh(a, b, c) })
 		t.Logf("back after %v", took)
@@ -224,13 +238,16 @@ func TestTunnelTrafficKeepsHostAlive(t *testing.T) {
 		a.found()
 		b.join(a)
 		w.within(5*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
-		b.kill() // the kernel still refuses connections through the tunnel
+
+		// The kernel still refuses connections through the tunnel.
+		b.kill()
 		for range 600 {
 			advance(100 * time.Millisecond)
 			if a.sees(b) != Alive {
 				t.Fatalf("host2 is %v, want alive while its tunnel responds", a.sees(b))
 			}
 		}
+
 		b.host.Crash()
 		w.within(16*time.Second, "failed", func() bool { return a.sees(b) == Failed })
 	})
@@ -250,6 +267,7 @@ func TestPartitionHeals(t *testing.T) {
 			})
 		})
 	}
+
 	t.Run("for 15 minutes", func(t *testing.T) {
 		bubble(t, func(t *testing.T, w *world) {
 			a, b := w.box("host1"), w.box("host2")
@@ -270,6 +288,7 @@ func partition(t *testing.T, w *world, long time.Duration, left, right []*box) {
 	if a.sees(z) != Failed || z.sees(a) != Failed {
 		t.Errorf("the partition is not seen\n%s", w.dump())
 	}
+
 	a.append("left")
 	z.append("right")
 	w.heal(left, right)
@@ -291,6 +310,7 @@ func TestAddressChanges(t *testing.T) {
 		b.join(a)
 		c.join(a)
 		w.within(5*time.Second, "three hosts", func() bool { return oneMesh(a, b, c) })
+
 		moved := netip.MustParseAddr("192.168.48.99")
 		b.host.RemoveAddr(b.addr)
 		b.host.AddAddr(moved)
@@ -305,6 +325,7 @@ func TestAddressChanges(t *testing.T) {
 			}
 			return oneMesh(a, b, c)
 		})
+
 		b.crash()
 		b.host.Up()
 		b.host.RemoveAddr(moved)
@@ -331,6 +352,7 @@ func TestRecoversHigherEpoch(t *testing.T) {
 			b.launch()
 			w.within(2*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 		}
+
 		b.crash()
 		b.host.Up()
 		b.disk = newDisk()
@@ -363,6 +385,7 @@ func TestRecoversLowerEpoch(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.within(time.Second, "both have it", func() bool { return oneMesh(a, b) })
+
 		b.crash()
 		b.host.Up()
 		w.cut([]*box{a}, []*box{b})
@@ -373,6 +396,7 @@ func TestRecoversLowerEpoch(t *testing.T) {
 			advance(time.Second)
 			b.kill()
 		}
+
 		b.join(a)
 		w.heal([]*box{a}, []*box{b})
 		had := func(x *box) bool {
@@ -395,6 +419,7 @@ func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 		has := func(x *box, what string) bool {
 			return slices.ContainsFunc(x.mesh.State().Logs[b.id.ID()], func(e Entry) bool { return string(e.Payload) == what })
 		}
+
 		for _, forked := range []bool{false, true} {
 			was := fmt.Sprint("granted before, forked: ", forked)
 			b.mesh.mu.Lock()
@@ -404,8 +429,10 @@ func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			mended := fmt.Sprint("granted since, forked: ", forked)
-			if forked { // it writes before it learns of the lost entry
+			// For a fork, the host must write before it learns of the lost entry.
+			if forked {
 				w.cut(bs[:1], bs[1:])
 			}
 			a.mesh.gossip.receive(b.control(), oplog.AppendEntries([]byte{gossipMagic, gossipRelay}, lost))
@@ -421,6 +448,7 @@ func TestRecoveryAfterMemorySnapshotRestore(t *testing.T) {
 					t.Fatalf("the host continues to write in its old epoch: %v", err)
 				}
 			}
+
 			w.within(20*time.Second, "all entries on all hosts", func() bool {
 				for _, x := range bs {
 					if !has(x, was) || !has(x, mended) {
@@ -456,11 +484,14 @@ func TestAppendWaitsForRecovery(t *testing.T) {
 		}
 		lost = append(lost, e)
 	}
-	for _, e := range []Entry{lost[1], lost[0], lost[0]} { // the first one arrives after a gap
+
+	// The first of these entries arrives after a gap.
+	for _, e := range []Entry{lost[1], lost[0], lost[0]} {
 		if _, err := m.logs.merge([]Entry{e}, newIdentity(t).ID(), nil); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	more, err := m.Append(Draft{Kind: KindName, Payload: []byte("two")})
 	if err != nil || more[0].Epoch <= es[0].Epoch {
 		t.Fatalf("Append = %v, %v; want an entry in a later epoch", more, err)
@@ -491,6 +522,7 @@ func TestReplicationUnderPacketLoss(t *testing.T) {
 			}
 		}
 		w.within(20*time.Second, "five hosts", func() bool { return oneMesh(bs...) })
+
 		var worst time.Duration
 		for i := range 10 {
 			x := bs[i%len(bs)]
@@ -498,6 +530,7 @@ func TestReplicationUnderPacketLoss(t *testing.T) {
 			worst = max(worst, w.within(15*time.Second, "equal logs", func() bool { return oneMesh(bs...) }))
 		}
 		t.Logf("everywhere after %v at worst", worst)
+
 		for range 300 {
 			advance(100 * time.Millisecond)
 			if !oneMesh(bs...) {
@@ -515,11 +548,13 @@ func TestNoDiscovery(t *testing.T) {
 		b.join(a)
 		c.join(a)
 		w.within(5*time.Second, "three hosts", func() bool { return oneMesh(a, b, c) })
+
 		b.crash()
 		a.crash()
 		b.host.Up()
 		b.launch(func(o *Options) { o.Discovery = false })
-		advance(30 * time.Second) // host3 dials it, or sends it a root hash
+		// In this time, host3 dials the restarted host, or sends it a root hash.
+		advance(30 * time.Second)
 		if b.mesh.Counters()["redial_failed"] != 0 || b.sees(c) != Alive {
 			t.Errorf("the host dials peers that are not targets\n%s", w.dump())
 		}

@@ -22,7 +22,8 @@ func TestRogueCannotClaimAnotherWireGuardKey(t *testing.T) {
 		w.within(20*time.Second, "three hosts", func() bool { return oneMesh(append(bs, r.box)...) })
 		r.quit()
 		log := b.mesh.State().Logs[r.id.ID()]
-		rec, seq := r.mesh.writer.rec, uint64(len(log))
+		rec := r.mesh.writer.rec
+		seq := uint64(len(log))
 		keyOf := func(at, x *box) (peer.Key, bool) {
 			h, _ := at.mesh.State().Host(x.id.ID())
 			return h.Record.WireGuard, h.Record.ProvesKey()
@@ -64,6 +65,7 @@ func TestRogueCannotClaimAnotherWireGuardKey(t *testing.T) {
 		if got := b.mesh.Counters(); got["node_rejected_record"] < 4 || got["join_failed"] < 4 {
 			t.Errorf("counters = %v, want at least four rejected records and failed joins", got)
 		}
+
 		b.quit()
 		b.launch()
 		w.within(20*time.Second, "both again", func() bool { return a.sees(b) == Alive && b.sees(a) == Alive })

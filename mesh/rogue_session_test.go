@@ -25,8 +25,10 @@ func TestRogueCannotBypassRateLimitOnUnderlay(t *testing.T) {
 			if v, ok := errors.AsType[*Refusal](err); ok {
 				return v.Code
 			}
-			return RefusedBusy // closed before any message
+			// The connection was closed before any message.
+			return RefusedBusy
 		}
+
 		for _, c := range []struct {
 			p    purpose
 			at   netip.Addr
@@ -39,6 +41,7 @@ func TestRogueCannotBypassRateLimitOnUnderlay(t *testing.T) {
 				t.Errorf("%v at %v: %d, want %d", c.p, c.at, got, c.want)
 			}
 		}
+
 		for range datagramBurst / penalty * 2 {
 			a.mesh.rejectSent(r.id.ID(), reasonInvalid, wire.ErrShort)
 		}
@@ -47,6 +50,7 @@ func TestRogueCannotBypassRateLimitOnUnderlay(t *testing.T) {
 				t.Errorf("a join at %v got code %d, want RefusedBusy", at, got)
 			}
 		}
+
 		advance(2 * datagramBurst / datagramsPerSecond * time.Second)
 		if got := try(purposeJoin, a.addr); got != Accepted {
 			t.Errorf("a later join got code %d, want Accepted", got)
@@ -63,10 +67,16 @@ func TestRogueCannotUseFakeIdentitiesInTunnel(t *testing.T) {
 		r := newRogue(t, w, a)
 		w.within(20*time.Second, "three hosts", func() bool { return oneMesh(append(bs, r.box)...) })
 		known := a.mesh.Stats().Authors
+
 		for _, p := range []purpose{purposeJoin, purposeSync, purposeCall} {
 			m, err := New(Options{
-				Identity: newIdentity(t), Secret: w.secret, Store: newDisk(), Tunnel: r.box, Network: r.host,
-				Endpoints: func() []netip.AddrPort { return nil }, Log: w.log,
+				Identity:  newIdentity(t),
+				Secret:    w.secret,
+				Store:     newDisk(),
+				Tunnel:    r.box,
+				Network:   r.host,
+				Endpoints: func() []netip.AddrPort { return nil },
+				Log:       w.log,
 			})
 			if err != nil {
 				t.Fatal(err)

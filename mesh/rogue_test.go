@@ -179,7 +179,8 @@ func TestRogueMember(t *testing.T) {
 			t.Error("a sync of forged entries succeeded")
 		}
 		unharmed("forging in a sync")
-		if n := b.rejected(r)[reasonInvalid]; n != 4 { // the first forged entry aborts the sync
+		// The first forged entry aborts the sync.
+		if n := b.rejected(r)[reasonInvalid]; n != 4 {
 			t.Errorf("%d forged entries are counted after a sync", n)
 		}
 
@@ -213,6 +214,7 @@ func TestRogueFloods(t *testing.T) {
 	testenv.Slow(t)
 	bubble(t, func(t *testing.T, w *world) {
 		a, b, c, r := fourHosts(t, w)
+
 		// The rogue declares a dead ten times a second, but a stays alive.
 		name := a.mesh.writer.rec.Name()
 		for i := range 100 {
@@ -233,8 +235,9 @@ func TestRogueFloods(t *testing.T) {
 		flood := func(b *box, what []byte) {
 			for i := range 5 * datagramBurst {
 				r.say(b, what)
+				// Pause, or the socket's queue would drop most of the datagrams.
 				if i%100 == 99 {
-					advance(time.Millisecond) // or the socket's queue would drop most of them
+					advance(time.Millisecond)
 				}
 			}
 		}
@@ -259,7 +262,8 @@ func TestRogueFloods(t *testing.T) {
 		// because it would repair the fork with a new epoch.
 		r.quit()
 		seq := uint64(len(r.mesh.State().Logs[r.id.ID()]) + 1)
-		advance(10 * time.Second) // the flood has exhausted its rate limit
+		// Wait, because the flood has exhausted the rogue's rate limit.
+		advance(10 * time.Second)
 		r.say(a, datagramOf(r.entry(Entry{Epoch: own, Seq: seq, Kind: KindName, Payload: []byte("one")})))
 		r.say(c, datagramOf(r.entry(Entry{Epoch: own, Seq: seq, Kind: KindName, Payload: []byte("two")})))
 		w.within(10*time.Second, "a report of the fork", func() bool { return a.rejected(r)[reasonFork]+c.rejected(r)[reasonFork] > 0 })
@@ -274,12 +278,14 @@ func TestRogueWritesExtremeValues(t *testing.T) {
 		a, b, c := bs[0], bs[1], bs[2]
 		r := newRogue(t, w, a)
 		w.within(10*time.Second, "four hosts", func() bool { return oneMesh(append(bs, r.box)...) })
-		r.quit() // its own router would not tolerate these entries
+		// The rogue's own router would not tolerate these entries.
+		r.quit()
 		begin := oplog.NewEpochHeader(r.id, w.secret, 0, 1, 3)
 		payload, err := begin.MarshalBinary()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		last := []Entry{{Epoch: math.MaxUint64, Seq: 1, Kind: KindEpochHeader, Payload: payload}}
 		for len(last) < 3 {
 			last = append(last, Entry{Epoch: math.MaxUint64, Seq: uint64(len(last) + 1), Kind: KindName, Payload: bytes.Repeat([]byte("\xff\x00."), maxPayload/3)})
@@ -296,8 +302,10 @@ func TestRogueWritesExtremeValues(t *testing.T) {
 			return es[len(es)-1].Epoch
 		}
 		w.within(30*time.Second, "the last epoch everywhere", func() bool { return end(a) == math.MaxUint64 && end(b) == end(a) && end(c) == end(a) })
+
 		a.append("web")
 		w.within(5*time.Second, "a name", func() bool { return len(b.names(a)) == 1 && len(c.names(a)) == 1 })
+
 		for _, x := range bs {
 			x.quit()
 			x.launch()
@@ -317,6 +325,7 @@ func (r *rogue) exchange(to *box, digest []oplog.Mark, es []Entry) error {
 		return err
 	}
 	defer l.close()
+
 	root := make([]byte, 32)
 	if err := l.write(msgRoot, root); err != nil {
 		return err
@@ -324,12 +333,14 @@ func (r *rogue) exchange(to *box, digest []oplog.Mark, es []Entry) error {
 	if _, _, err := l.read(33, msgRoot); err != nil {
 		return err
 	}
+
 	if err := l.write(msgDigest, oplog.AppendDigest(nil, digest)); err != nil {
 		return err
 	}
 	if _, _, err := l.read(1+oplog.MaxDigest, msgDigest); err != nil {
 		return err
 	}
+
 	for {
 		t, _, err := l.read(1+maxChunk, msgEntries, msgDone)
 		if err != nil {
@@ -339,8 +350,10 @@ func (r *rogue) exchange(to *box, digest []oplog.Mark, es []Entry) error {
 			break
 		}
 	}
+
 	for len(es) > 0 {
-		n := min(len(es), 500) // stay within the size limit of a message
+		// Stay within the size limit of a message.
+		n := min(len(es), 500)
 		if err := l.write(msgEntries, oplog.AppendEntries(nil, es[:n]...)); err != nil {
 			return err
 		}
@@ -349,6 +362,7 @@ func (r *rogue) exchange(to *box, digest []oplog.Mark, es []Entry) error {
 	if err := l.write(msgDone, nil); err != nil {
 		return err
 	}
+
 	if _, _, err := l.read(1+maxRefusal, msgReady); err != nil {
 		return fmt.Errorf("the sync did not finish cleanly: %w", err)
 	}
@@ -375,6 +389,7 @@ func TestRogueCannotFrameOthers(t *testing.T) {
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 		r := newRogue(t, w, a)
 		w.within(10*time.Second, "three hosts", func() bool { return oneMesh(a, b, r.box) })
+
 		b.mesh.mu.Lock()
 		lie := b.mesh.logs.replica.Digest()
 		b.mesh.mu.Unlock()
@@ -385,7 +400,8 @@ func TestRogueCannotFrameOthers(t *testing.T) {
 			_ = r.exchange(b, lie, nil)
 		}
 		mine := a.mesh.State().Logs[a.id.ID()]
-		for range 300 { // replay the entries that a has signed
+		// Replay the entries that host a has signed.
+		for range 300 {
 			r.say(b, oplog.AppendEntries([]byte{gossipMagic, gossipDirect}, mine...))
 		}
 		for _, x := range b.mesh.Rejections() {
@@ -393,6 +409,7 @@ func TestRogueCannotFrameOthers(t *testing.T) {
 				t.Errorf("%v is blamed for the rogue's entries: %+v", x.Peer, x)
 			}
 		}
+
 		a.append("still heard")
 		w.within(time.Second, "a name", func() bool { return len(b.names(a)) == 1 })
 
@@ -418,6 +435,7 @@ func TestOneMemberCannotExhaustSessions(t *testing.T) {
 		b.join(a)
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 		r := newRogue(t, w, a)
+
 		for range 20 {
 			conn, err := r.host.Dial(t.Context(), netip.AddrPortFrom(a.control(), DefaultPort))
 			if err == nil {
@@ -468,6 +486,7 @@ func TestRogueRepliesWithDecompressionBomb(t *testing.T) {
 				_ = c.Close()
 			}
 		}()
+
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
 		if err := a.mesh.gossip.join(ctx, r.id.ID()); err == nil {

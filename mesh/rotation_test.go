@@ -56,19 +56,23 @@ func TestEvictedHostStaysOut(t *testing.T) {
 		w.within(10*time.Second, "four hosts", func() bool { return oneMesh(a, b, away, lost) })
 		w.cut([]*box{away}, []*box{a, b, lost})
 		w.within(time.Minute, "failure detection", func() bool { return a.sees(away) == Failed })
+
 		a.replace(lost)
 		took := w.within(5*time.Second, "the eviction", func() bool {
 			return a.sees(lost) == Evicted && b.sees(lost) == Evicted && haveSecret(1, a, b)
 		})
 		t.Logf("out after %v", took)
+
 		lost.kill()
 		lost.join(b)
-		thief := w.box("thief") // has the old secret, which the offline host still accepts
+		// The thief has the old secret, which the offline host still accepts.
+		thief := w.box("thief")
 		thief.join(away, b)
 		w.within(time.Minute, "the thief with the host that was away", func() bool { return away.sees(thief) == Alive })
 		if b.sees(thief) == Alive || a.sees(thief) == Alive || b.sees(lost) != Evicted {
 			t.Errorf("a host without the new secret was admitted\n%s", w.dump())
 		}
+
 		w.heal([]*box{away}, []*box{a, b, lost})
 		w.within(time.Minute, "the host that was away", func() bool {
 			return haveSecret(1, a, b, away) && a.sees(away) == Alive && away.sees(lost) == Evicted && away.sees(thief) == Evicted
@@ -86,6 +90,7 @@ func TestEvictedHostStaysOut(t *testing.T) {
 		if codes[NoticeEvictedHostRefused] != 1 || codes[NoticeHostRefused] != 1 {
 			t.Errorf("the evicted host and the one with an old secret are not told apart: %v", b.mesh.State().NoticeDetails)
 		}
+
 		b.quit()
 		// They retry every few seconds for as long as they run.
 		if n, tries := strings.Count(log.String(), "host refused"), b.mesh.Counters()["join_refused_wrong_secret"]; n > 4 || tries < 10 {
@@ -116,19 +121,25 @@ func TestRotatedSecretReachesAllMembers(t *testing.T) {
 		w.within(10*time.Second, "three hosts", func() bool { return oneMesh(a, b, away) })
 		away.crash()
 		w.within(time.Minute, "failure detection", func() bool { return a.sees(away) == Failed && b.sees(away) == Failed })
+
 		a.replace()
 		w.within(5*time.Second, "the new secret", func() bool { return haveSecret(1, a, b) })
+
 		late := w.box("late")
 		late.launch(token(b))
 		w.within(10*time.Second, "a new host", func() bool { return oneMesh(a, b, late) && haveSecret(1, a, b, late) })
 		w.within(5*time.Second, "it knows the members", func() bool { return len(late.mesh.Keyring().Members) == 4 })
+
 		late.replace()
 		w.within(5*time.Second, "the next secret", func() bool { return haveSecret(2, a, b, late) })
+
 		a.kill()
 		a.launch()
 		w.within(20*time.Second, "a restart", func() bool { return oneMesh(a, b, late) && haveSecret(2, a, b, late) })
+
 		away.host.Up()
-		away.launch(func(o *Options) { o.Targets = []string{late.target()} }) // which it has never met
+		// The returning host has never met its target.
+		away.launch(func(o *Options) { o.Targets = []string{late.target()} })
 		w.within(20*time.Second, "the host that was away", func() bool { return oneMesh(a, b, late, away) && haveSecret(2, a, b, late, away) })
 		for _, x := range []*box{a, b, late, away} {
 			if k := x.mesh.Keyring(); len(k.Members) != 4 {
@@ -145,6 +156,7 @@ func TestJoiningHostPersistsRotatedSecret(t *testing.T) {
 		a.found()
 		advance(time.Second)
 		a.replace()
+
 		w.cut([]*box{a}, []*box{n})
 		n.launch(token(a))
 		advance(10 * time.Second)
@@ -165,16 +177,19 @@ func TestOfflineMemberRejoinsWithNewToken(t *testing.T) {
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, away) })
 		a.replace()
 		w.within(5*time.Second, "one secret", func() bool { return haveSecret(1, a, away) })
+
 		away.crash()
 		a.replace()
 		n.launch(token(a))
 		w.within(10*time.Second, "a new host that knows all members", func() bool { return len(n.mesh.Keyring().Members) == 3 })
+
 		a.crash()
 		away.host.Up()
 		away.join(n)
 		w.within(20*time.Second, "a notice of the newer secret", func() bool {
 			return strings.Contains(strings.Join(away.mesh.State().Notices, " "), "has a newer secret than "+away.id.ID().String()+"(away)")
 		})
+
 		away.kill()
 		away.launch(token(n))
 		w.within(10*time.Second, "it is back", func() bool { return away.sees(n) == Alive && n.sees(away) == Alive && haveSecret(2, away, n) })
@@ -194,6 +209,7 @@ func TestRotationIncludesRecentJoins(t *testing.T) {
 		if err := n.mesh.ReplaceSecret(t.Context()); !errors.Is(err, errJustJoined) {
 			t.Errorf("a joining host rotated the secret for %d members: %v", len(n.mesh.Keyring().Members), err)
 		}
+
 		for bs[1].sees(n) < 0 {
 			advance(time.Millisecond)
 		}

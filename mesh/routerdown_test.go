@@ -50,13 +50,15 @@ func TestRestartedRouterKeepsHearingHostWithoutRouter(t *testing.T) {
 		a.found()
 		b.join(a)
 		all := []*box{a, b}
-		for _, name := range []string{"host3", "host4", "host5", "host6"} { // they compete for the redials
+		// These hosts compete for the redials.
+		for _, name := range []string{"host3", "host4", "host5", "host6"} {
 			x := w.box(name)
 			x.join(a)
 			all = append(all, x)
 		}
 		w.within(10*time.Second, "one mesh", func() bool { return oneMesh(all...) })
 		advance(10 * time.Second)
+
 		for _, x := range all[2:] {
 			x.crash()
 		}
@@ -68,7 +70,8 @@ func TestRestartedRouterKeepsHearingHostWithoutRouter(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer closed.Close()
-		go func() { // stands in for the kernel's "port unreachable", which simnet lacks
+		// This stands in for the kernel's "port unreachable", which simnet lacks.
+		go func() {
 			for buf := make([]byte, 1500); ; {
 				_, from, err := closed.ReadFrom(buf)
 				if err != nil {
@@ -78,6 +81,7 @@ func TestRestartedRouterKeepsHearingHostWithoutRouter(t *testing.T) {
 			}
 		}()
 		advance(time.Minute)
+
 		a.launch()
 		advance(5 * time.Second)
 		for range 180 {
@@ -101,6 +105,7 @@ func TestDistantRouterHasTimeToRejoin(t *testing.T) {
 			h, _ := a.mesh.State().Host(b.id.ID())
 			return h.RouterDown
 		}
+
 		b.kill()
 		w.within(time.Minute, "lost by gossip", func() bool {
 			a.mesh.mu.Lock()

@@ -37,30 +37,33 @@ type hostile struct {
 }
 
 func newHostile(f *testing.F) *hostile {
-	h := &hostile{secret: secret.New(), host: newIdentity(f), id: newIdentity(f), founding: wireFounding(), signed: make(map[string]bool)}
+	member := &hostile{secret: secret.New(), host: newIdentity(f), id: newIdentity(f), founding: wireFounding(), signed: make(map[string]bool)}
 	var err error
-	if h.raw, err = SignRecord(h.id, h.secret, Record{BootNonce: 1, Epoch: 1, ProtoMin: 1, ProtoMax: 1}); err != nil {
+	if member.raw, err = SignRecord(member.id, member.secret, Record{BootNonce: 1, Epoch: 1, ProtoMin: 1, ProtoMax: 1}); err != nil {
 		f.Fatal(err)
 	}
-	h.third = newLogAuthor(f, h.secret)
-	h.log = append(h.log, h.third.epoch(f, 5, 2, 2)...)
-	h.longLog = append(h.longLog, h.third.names(f, 6, 60, 1, func(int) []byte { return make([]byte, maxPayload) })...)
-	h.others = append(h.others, newLogAuthor(f, secret.New()).epoch(f, 5, 2, 0)...)
-	begin, err := oplog.NewEpochHeader(h.id, h.secret, 0, 1, 2).MarshalBinary()
+
+	member.third = newLogAuthor(f, member.secret)
+	member.log = append(member.log, member.third.epoch(f, 5, 2, 2)...)
+	member.longLog = append(member.longLog, member.third.names(f, 6, 60, 1, func(int) []byte { return make([]byte, maxPayload) })...)
+	member.others = append(member.others, newLogAuthor(f, secret.New()).epoch(f, 5, 2, 0)...)
+
+	begin, err := oplog.NewEpochHeader(member.id, member.secret, 0, 1, 2).MarshalBinary()
 	if err != nil {
 		f.Fatal(err)
 	}
-	for i, d := range []Draft{{Kind: KindEpochHeader, Payload: begin}, {Kind: KindHost, Payload: h.raw}} {
-		e, err := oplog.SignEntry(h.id, h.secret.MeshID(), Entry{Epoch: 1, Seq: uint64(i + 1), Kind: d.Kind, Payload: d.Payload})
+	for i, d := range []Draft{{Kind: KindEpochHeader, Payload: begin}, {Kind: KindHost, Payload: member.raw}} {
+		e, err := oplog.SignEntry(member.id, member.secret.MeshID(), Entry{Epoch: 1, Seq: uint64(i + 1), Kind: d.Kind, Payload: d.Payload})
 		if err != nil {
 			f.Fatal(err)
 		}
-		h.own = append(h.own, e)
+		member.own = append(member.own, e)
 	}
-	for _, e := range slices.Concat(h.own, h.log, h.longLog) {
-		h.signed[string(e.Raw())] = true
+
+	for _, e := range slices.Concat(member.own, member.log, member.longLog) {
+		member.signed[string(e.Raw())] = true
 	}
-	return h
+	return member
 }
 
 // target returns a host that knows only the mesh's Founding and the hostile member.
@@ -82,6 +85,7 @@ func (h *hostile) unharmed(t *testing.T, m *Mesh) {
 	t.Helper()
 	m.mu.Lock()
 	defer m.mu.Unlock()
+
 	if m.members.founding != h.founding {
 		t.Errorf("the founding is %v now", m.members.founding)
 	}
@@ -93,6 +97,7 @@ func (h *hostile) unharmed(t *testing.T, m *Mesh) {
 			t.Errorf("%v is an author now", id)
 		}
 	}
+
 	held := 0
 	for e := range m.logs.replica.All() {
 		held += len(e.Raw())
@@ -103,6 +108,7 @@ func (h *hostile) unharmed(t *testing.T, m *Mesh) {
 	if _, _, n := m.logs.replica.Size(); n != held {
 		t.Errorf("it holds %d bytes, but reports %d", held, n)
 	}
+
 	for id, x := range m.members.hosts {
 		if id != h.id.ID() || !bytes.Equal(x.raw, h.raw) {
 			t.Errorf("%v is a host now, with the record %x", id, x.raw)
@@ -152,6 +158,7 @@ func (h *hostile) sessionSeeds(f *testing.F) (seeds [][]byte) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	for _, msgs := range [][][]byte{
 		{root, typed(msgDigest, nil), done, ready},
 		{root, typed(msgDigest, oplog.AppendDigest(nil, marks)), typed(msgEntries, oplog.AppendEntries(nil, h.log...)), done, ready},
@@ -173,6 +180,7 @@ func (h *hostile) sessionSeeds(f *testing.F) (seeds [][]byte) {
 		}
 		seeds = append(seeds, b)
 	}
+
 	long := bytes.Repeat([]byte("xy"), 4<<10)
 	return append(seeds,
 		slices.Concat(encodeFuzzMsg(0, root), encodeFuzzMsg(0, typed(msgDigest, nil)), encodeFuzzMsg(255, typed(msgEntries, oplog.AppendEntries(nil, h.log[1:3]...))), encodeFuzzMsg(0, done)),
@@ -209,6 +217,7 @@ func (h *hostile) helloSeeds(f *testing.F, p purpose) [][]byte {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	verdict := encodeFuzzMsg(0, Refusal{}.encode())
 	return [][]byte{
 		slices.Concat(encodeFuzzMsg(0, good), verdict),
@@ -230,6 +239,7 @@ func (h *hostile) run(s *session.Session, msgs [][]byte) {
 			}
 		}
 	})
+
 	for _, msg := range msgs {
 		if s.WriteMsg(msg) != nil {
 			break
@@ -254,19 +264,20 @@ func ends(t *testing.T, done <-chan struct{}) {
 // FuzzServe lets a hostile member open sessions. Each session must terminate, and the host must accept nothing
 // unsigned. If proper is set, the member's hello and verdict are valid.
 func FuzzServe(f *testing.F) {
-	h := newHostile(f)
+	member := newHostile(f)
 	for _, p := range []purpose{purposeJoin, purposeSync, purposeCall, purposeProbe, 9} {
-		for _, b := range h.sessionSeeds(f) {
+		for _, b := range member.sessionSeeds(f) {
 			f.Add(uint8(p), true, p == purposeJoin, b)
 		}
-		for _, b := range h.helloSeeds(f, p) {
+		for _, b := range member.helloSeeds(f, p) {
 			f.Add(uint8(p), false, p == purposeJoin, b)
 		}
 	}
+
 	f.Fuzz(func(t *testing.T, p uint8, proper, outside bool, b []byte) {
-		m := h.target(t)
+		m := member.target(t)
 		m.o.Handle = func(_ context.Context, _ peer.ID, _ string, body []byte) ([]byte, error) { return body, nil }
-		from := netip.AddrPortFrom(m.controlAddr(h.id.ID()), 4711)
+		from := netip.AddrPortFrom(m.controlAddr(member.id.ID()), 4711)
 		if outside {
 			from = wireClientAt
 		}
@@ -276,64 +287,67 @@ func FuzzServe(f *testing.F) {
 			m.server.handle(t.Context(), tunnelled{z, from})
 			close(served)
 		}()
-		s, err := session.Client(t.Context(), a, h.id, h.secret)
+		s, err := session.Client(t.Context(), a, member.id, member.secret)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		msgs := decodeFuzzMsgs(b)
 		if proper {
-			msgs = append([][]byte{h.hello(t, purpose(p)), Refusal{}.encode()}, msgs...)
+			msgs = append([][]byte{member.hello(t, purpose(p)), Refusal{}.encode()}, msgs...)
 		}
-		h.run(s, msgs)
+		member.run(s, msgs)
 		ends(t, served)
-		h.unharmed(t, m)
+		member.unharmed(t, m)
 	})
 }
 
 // FuzzDial lets a host join, sync with, call or probe a hostile member. Each session must terminate, and the host
 // must accept nothing unsigned.
 func FuzzDial(f *testing.F) {
-	h := newHostile(f)
+	member := newHostile(f)
 	for p := purposeJoin; p <= purposeProbe; p++ {
-		for _, b := range h.sessionSeeds(f) {
+		for _, b := range member.sessionSeeds(f) {
 			f.Add(uint8(p), true, b)
 		}
-		for _, b := range h.helloSeeds(f, 0) {
+		for _, b := range member.helloSeeds(f, 0) {
 			f.Add(uint8(p), false, b)
 		}
 	}
-	rec, err := VerifyRecord(h.raw, h.secret)
+	rec, err := VerifyRecord(member.raw, member.secret)
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	f.Fuzz(func(t *testing.T, p uint8, proper bool, b []byte) {
-		m := h.target(t)
-		at := netip.AddrPortFrom(m.controlAddr(h.id.ID()), DefaultPort)
+		m := member.target(t)
+		at := netip.AddrPortFrom(m.controlAddr(member.id.ID()), DefaultPort)
 		a, z := net.Pipe()
 		m.o.Network = dialsTo{conn: tunnelled{z, at}}
 		msgs := decodeFuzzMsgs(b)
 		if proper {
-			msgs = append([][]byte{h.hello(t, 0), Refusal{}.encode()}, msgs...)
+			msgs = append([][]byte{member.hello(t, 0), Refusal{}.encode()}, msgs...)
 		}
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			s, err := session.Server(t.Context(), a, h.id, h.secret, nil)
+			s, err := session.Server(t.Context(), a, member.id, member.secret, nil)
 			if err != nil {
 				t.Error(err)
 				return
 			}
-			h.run(s, msgs)
+			member.run(s, msgs)
 		})
+
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			if err := h.dial(t, m, purpose(p), at, rec, msgs); err != nil {
+			if err := member.dial(t, m, purpose(p), at, rec, msgs); err != nil {
 				t.Error(err)
 			}
 		}()
 		ends(t, done)
 		wg.Wait()
-		h.unharmed(t, m)
+		member.unharmed(t, m)
 	})
 }
 
@@ -343,6 +357,7 @@ func (h *hostile) dial(t *testing.T, m *Mesh, p purpose, at netip.AddrPort, rec 
 	said := func(is func([]byte) bool) bool {
 		return slices.ContainsFunc(msgs, func(b []byte) bool { return len(b) > 0 && is(b) })
 	}
+
 	switch p {
 	case purposeJoin:
 		id, err := m.joins.join(t.Context(), peer.ID{}, nil, at)

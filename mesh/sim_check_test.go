@@ -32,26 +32,27 @@ func (s *sim) check() {
 		if !h.up {
 			continue
 		}
-		for _, e := range h.held() {
-			k := e.Key()
+		for _, entry := range h.held() {
+			k := entry.Key()
 			old, known := s.seen[k]
 			switch {
 			case !known:
-				s.seen[k] = string(e.Raw())
-			case old != string(e.Raw()):
-				s.fail("two entries %d/%x of %v: %s has %q, another host %q", e.Seq, e.Epoch, e.Author, h.name, e.Payload, old)
+				s.seen[k] = string(entry.Raw())
+			case old != string(entry.Raw()):
+				s.fail("two entries %d/%x of %v: %s has %q, another host %q", entry.Seq, entry.Epoch, entry.Author, h.name, entry.Payload, old)
 			default:
 				continue
 			}
-			author, name := s.named(e)
+
+			author, name := s.named(entry)
 			if author == nil {
-				s.fail("%s holds an entry by an unknown author: %+v", h.name, e)
+				s.fail("%s holds an entry by an unknown author: %+v", h.name, entry)
 			}
-			if err := e.Verify(author.Public(), s.secret.MeshID()); err != nil {
+			if err := entry.Verify(author.Public(), s.secret.MeshID()); err != nil {
 				s.fail("%s holds a forged entry: %v", h.name, err)
 			}
-			if (e.Kind == KindName || e.Kind == KindGrant) && (!s.wrote[string(e.Payload)] || !strings.HasPrefix(strings.Trim(string(e.Payload), "+-"), name+"/")) {
-				s.fail("%s holds %q in the log of %s, which has not written it", h.name, e.Payload, name)
+			if (entry.Kind == KindName || entry.Kind == KindGrant) && (!s.wrote[string(entry.Payload)] || !strings.HasPrefix(strings.Trim(string(entry.Payload), "+-"), name+"/")) {
+				s.fail("%s holds %q in the log of %s, which has not written it", h.name, entry.Payload, name)
 			}
 		}
 	}
@@ -136,12 +137,14 @@ func (s *sim) heal() time.Duration {
 		a.up = true
 		s.tell("%s: comes back, as the only one", a.name)
 	}
+
 	// Healing does not resume a suspended host, so wait for it.
 	advance(max(10*time.Millisecond, time.Until(s.paused)))
 	limit := healWithin
 	if s.introduce() || s.waits() {
 		limit = meetWithin
 	}
+
 	start := time.Now()
 	took := time.Duration(0)
 	for apart, gone := s.differ(), s.ghost(); apart+gone != ""; apart, gone = s.differ(), s.ghost() {
@@ -157,7 +160,9 @@ func (s *sim) heal() time.Duration {
 	s.tell("agreed after %v", took)
 	s.check()
 	s.checkGrants()
-	advance(15 * time.Second) // long enough for memberlist's suspicions to expire
+
+	// Wait long enough for memberlist's suspicions to expire.
+	advance(15 * time.Second)
 	if why := s.differ() + s.ghost(); why != "" {
 		s.fail("had agreed, and then: %s", why)
 	}
@@ -172,6 +177,7 @@ func (s *sim) differ() string {
 			up = append(up, h)
 		}
 	}
+
 	held := s.grantsHeld(false)
 	for _, a := range up {
 		st := a.mesh.State()
@@ -186,6 +192,7 @@ func (s *sim) differ() string {
 				return fmt.Sprintf("%s holds the names %q of %s, which has %q", a.name, got, b.name, want)
 			}
 		}
+
 		for p, g := range s.grants {
 			if g.lost || !g.by.up || !held[p] {
 				continue
@@ -253,6 +260,7 @@ func (s *sim) groups(leads func(a, b *actor) bool) groups {
 			g[h] = h
 		}
 	}
+
 	for a := range g {
 		for b := range g {
 			if a != b && leads(a, b) {

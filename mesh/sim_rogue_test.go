@@ -21,6 +21,7 @@ func (s *sim) lie() {
 	if at == nil || attacker == nil {
 		return
 	}
+
 	var es []Entry
 	switch s.rng.IntN(3) {
 	case 0:
@@ -32,11 +33,13 @@ func (s *sim) lie() {
 		es = s.fakeHost(at)
 		s.tell("%s sends a fake host to %s", attacker.name, at.name)
 	}
+
 	if attacker.up && s.rng.IntN(2) == 0 {
 		err := (&rogue{box: attacker.box, t: s.t}).exchange(at.box, nil, es)
 		s.tell("%s syncs with %s: %v", attacker.name, at.name, err)
 		return
 	}
+
 	for _, e := range es {
 		how := []byte{gossipMagic, gossipRelay}
 		if s.rng.IntN(2) == 0 {
@@ -57,6 +60,7 @@ func (s *sim) forged(at, attacker *actor) (es []Entry) {
 	if len(log) == 0 {
 		return nil
 	}
+
 	last := log[len(log)-1]
 	for _, e := range []Entry{
 		{Epoch: last.Epoch, Seq: last.Seq + 1, Kind: KindName, Payload: []byte("+forged")},
@@ -68,6 +72,7 @@ func (s *sim) forged(at, attacker *actor) (es []Entry) {
 		copy(raw[1:], last.Author[:])
 		es = append(es, s.parse(raw))
 	}
+
 	raw := slices.Clone(last.Raw())
 	raw[len(raw)-ed25519.SignatureSize-len(last.Payload)] ^= 1
 	return append(es, s.parse(raw))
@@ -92,6 +97,7 @@ func (s *sim) fakeHost(at *actor) (es []Entry) {
 	s.made = append(s.made, id)
 	where := s.hosts[s.rng.IntN(len(s.hosts))]
 	at.addRecord(id, 1, netip.AddrPortFrom(where.addr, DefaultPort))
+
 	payload, err := oplog.NewEpochHeader(id, s.secret, 0, 1, 2).MarshalBinary()
 	if err != nil {
 		s.fail("begin: %v", err)

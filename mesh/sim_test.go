@@ -41,6 +41,7 @@ func TestSimulations(t *testing.T) {
 	testenv.Slow(t)
 	noRace(t)
 	seeds := testenv.Seeds(t, simSeeds)
+
 	var took []time.Duration
 	failed, introduced := 0, 0
 	for _, seed := range seeds {
@@ -64,6 +65,7 @@ func TestSimulations(t *testing.T) {
 			t.Logf("to reproduce: make sim WEFT_SEED=%d", seed)
 		}
 	}
+
 	slices.Sort(took)
 	if len(took) > 0 {
 		t.Logf("%d scenarios; converged after %v at p50, %v at p99, %v at worst; %d needed the operator",
@@ -119,8 +121,13 @@ type backup struct {
 
 func newSim(t *testing.T, seed uint64, loud bool) *sim {
 	s := &sim{
-		world: newWorld(t), rng: rand.New(rand.NewPCG(seed, 1)), begun: time.Now(),
-		addrs: 100, grants: make(map[string]*given), seen: make(map[string]string), wrote: make(map[string]bool),
+		world:  newWorld(t),
+		rng:    rand.New(rand.NewPCG(seed, 1)),
+		begun:  time.Now(),
+		addrs:  100,
+		grants: make(map[string]*given),
+		seen:   make(map[string]string),
+		wrote:  make(map[string]bool),
 	}
 	s.world.net = simnet.New(seed)
 	s.world.net.SetGate(s.gate)
@@ -147,7 +154,8 @@ func (s *sim) stop() {
 	for _, b := range s.boxes {
 		b.quit()
 	}
-	time.Sleep(30 * time.Second) // wait for memberlist's last probes to time out
+	// Wait for memberlist's last probes to time out.
+	time.Sleep(30 * time.Second)
 }
 
 func (s *sim) add() *actor {
@@ -196,6 +204,7 @@ func (s *sim) scenario() {
 	}
 	s.tell("%d hosts", len(s.hosts))
 	time.Sleep(3 * time.Second)
+
 	for range 12 + s.rng.IntN(14) {
 		s.step(n)
 		s.check()
@@ -242,6 +251,7 @@ func (s *sim) write() {
 	if a == nil {
 		return
 	}
+
 	var ds []Draft
 	for range 1 + s.rng.IntN(3) {
 		a.mu.Lock()
@@ -263,6 +273,7 @@ func (s *sim) write() {
 		ds = append(ds, Draft{Kind: kind, Payload: []byte(payload)})
 		s.tell("%s: writes %s", a.name, payload)
 	}
+
 	if _, err := a.mesh.Append(ds...); err != nil {
 		s.fail("%s appends: %v", a.name, err)
 	}
@@ -308,18 +319,21 @@ func (s *sim) goDown() {
 	if a == nil {
 		return
 	}
+
 	switch s.rng.IntN(3) {
 	case 0:
 		s.tell("%s: stops", a.name)
+		// Leave may fail, because a partitioned host cannot notify any peer.
 		if err := a.mesh.Leave(s.t.Context()); err != nil {
-			s.tell("%s: %v", a.name, err) // a partitioned host cannot notify any peer
+			s.tell("%s: %v", a.name, err)
 		}
 		a.quit()
 		a.bare()
 	case 1:
 		s.tell("%s: is killed", a.name)
 		s.mayLose(func() {
-			a.disk.refuse(errPowerCut) // nothing is written during shutdown
+			// Nothing is written during shutdown.
+			a.disk.refuse(errPowerCut)
 			a.kill()
 		})
 	default:
@@ -346,6 +360,7 @@ func (s *sim) comeBack() {
 	if a == nil {
 		return
 	}
+
 	a.host.Up()
 	a.disk.refuse(nil)
 	switch k := s.rng.IntN(4); {
@@ -418,8 +433,10 @@ func (s *sim) disturb() {
 		}
 	case 4:
 		l := simnet.Link{
-			Loss: 0.3 * s.rng.Float64(), Dup: 0.1 * s.rng.Float64(),
-			Delay: time.Duration(1+s.rng.IntN(50)) * time.Millisecond, Jitter: time.Duration(s.rng.IntN(50)) * time.Millisecond,
+			Loss:   0.3 * s.rng.Float64(),
+			Dup:    0.1 * s.rng.Float64(),
+			Delay:  time.Duration(1+s.rng.IntN(50)) * time.Millisecond,
+			Jitter: time.Duration(s.rng.IntN(50)) * time.Millisecond,
 		}
 		s.tell("all links: %.0f %% lost, %.0f %% duplicated, %v latency and up to %v jitter", 100*l.Loss, 100*l.Dup, l.Delay, l.Jitter)
 		s.net.SetDefault(l)
@@ -449,6 +466,7 @@ func (s *sim) move() {
 	if a == nil {
 		return
 	}
+
 	s.addrs++
 	to := netip.AddrFrom4([4]byte{192, 168, 48, s.addrs})
 	s.tell("%s: moves from %v to %v", a.name, a.addr, to)
@@ -468,6 +486,7 @@ func (s *sim) reset() {
 	if a == nil || len(s.hosts) < 3 {
 		return
 	}
+
 	s.tell("%s: is reset", a.name)
 	if _, err := a.mesh.Append(Draft{Kind: KindDepart}); err != nil {
 		s.fail("%s departs: %v", a.name, err)

@@ -35,6 +35,7 @@ func TestTargetIsResolvedOnEveryAttempt(t *testing.T) {
 		a.found()
 		b.launch(func(o *Options) { o.Network, o.Targets = dns, []string{"weft.example"} })
 		advance(20 * time.Second)
+
 		dns.mu.Lock()
 		dns.at = a.addr
 		dns.mu.Unlock()
@@ -53,9 +54,11 @@ func TestLostHostIsRedialledThroughTunnel(t *testing.T) {
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
 		b.crash()
 		w.within(time.Minute, "failure detection", func() bool { return a.sees(b) != Alive })
+
 		before := dials.of(b.control())
 		advance(time.Minute)
-		if n := dials.of(b.control()) - before; n < 10 || n > 65 { // a single dial may take as long as insideTry
+		// A single dial may take as long as insideTry.
+		if n := dials.of(b.control()) - before; n < 10 || n > 65 {
 			t.Errorf("dialled %d times in a minute", n)
 		}
 	})

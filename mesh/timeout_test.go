@@ -29,6 +29,7 @@ func TestSlowLink(t *testing.T) {
 				patience := 5*time.Second + 25*rtt
 				took := w.within(patience, "three hosts", func() bool { return oneMesh(a, b, c) })
 				t.Logf("joined after %v", took)
+
 				for range 120 {
 					advance(time.Second)
 					if !oneMesh(a, b, c) {
@@ -71,6 +72,7 @@ func TestTimeoutGrowsDuringACall(t *testing.T) {
 					_, err := b.mesh.Call(ctx, a.id.ID(), "say", nil)
 					return err
 				}
+
 				w.setRTT(2 * time.Second)
 				if err := call(); err != nil {
 					t.Errorf("on the slow link: %v", err)
@@ -80,6 +82,7 @@ func TestTimeoutGrowsDuringACall(t *testing.T) {
 				w.within(30*time.Second, "a short timeout", func() bool {
 					return b.mesh.Timeout(time.Second, a.id.ID()) == time.Second+timeoutTrips*time.Millisecond
 				})
+
 				a.crash()
 				began := time.Now()
 				if err := call(); !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > 4*time.Second {
@@ -100,6 +103,7 @@ func TestRetransmittedSYNDoesNotRaiseTheRTT(t *testing.T) {
 		a.found()
 		b.join(a)
 		w.within(10*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+
 		w.net.Cut(a.host, b.host)
 		time.AfterFunc(2*time.Second, func() { w.net.Heal(a.host, b.host) })
 		conn, _, err := b.mesh.sessions.connect(t.Context(), a.id.ID(), netip.AddrPortFrom(a.addr, DefaultPort))
@@ -126,6 +130,7 @@ func TestHandshakeSurvivesALossOnASlowLink(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
+
 		// The client sends its proof after one round trip.
 		time.AfterFunc(rtt-time.Millisecond, func() { w.net.Cut(a.host, b.host) })
 		time.AfterFunc(rtt+time.Millisecond, func() { w.net.Heal(a.host, b.host) })
@@ -148,6 +153,7 @@ func TestDistantClientCannotHoldAConnection(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
+
 		_ = conn.SetDeadline(time.Now().Add(30*time.Second + rtt/2))
 		if _, err := io.ReadAll(conn); err != nil {
 			t.Errorf("the server has not closed a silent connection within 30 s: %v", err)
@@ -174,6 +180,7 @@ func TestRTTOfASocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer accepted.Close()
+
 	if tcpRTT(accepted) == 0 || tcpRTT(client) == 0 {
 		t.Errorf("the kernel reports an RTT of %v to the server and %v to the client", tcpRTT(accepted), tcpRTT(client))
 	}
@@ -186,6 +193,7 @@ func TestCloneIsRefusedOnASlowLink(t *testing.T) {
 		a.found()
 		b.join(a)
 		w.within(time.Minute, "two hosts", func() bool { return oneMesh(a, b) })
+
 		clone := w.boxAs("clone", b.id, b.secret)
 		clone.host.RemoveAddr(b.control())
 		b.host.AddAddr(b.control())

@@ -24,6 +24,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 		c.append("web")
 		d.append("db")
 		w.within(5*time.Second, "names", func() bool { return len(a.names(d)) == 1 && len(b.names(c)) == 1 })
+
 		d.crash()
 		if _, err := c.mesh.Append(Draft{Kind: KindDepart}); err != nil {
 			t.Fatal(err)
@@ -34,8 +35,10 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 			return !known && x.mesh.State().Logs[c.id.ID()] == nil
 		}
 		w.within(20*time.Second, "left and failed", func() bool { return a.sees(c) == Left && a.sees(d) == Failed && b.sees(d) == Failed })
+
 		learnt := time.Now()
-		look := func(now time.Time) { // as the periodic check does every 10 minutes
+		// look does what the periodic check does every 10 minutes.
+		look := func(now time.Time) {
 			for _, x := range []*box{a, b} {
 				x.mesh.mu.Lock()
 				x.mesh.logs.expireDepartedLocked(now)
@@ -48,6 +51,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 		if gone(a) || a.mesh.State().Logs[c.id.ID()] == nil {
 			t.Error("the oplog was deleted too early")
 		}
+
 		rests := true
 		for _, x := range []*box{a, b} {
 			x.mesh.o.IsRequired = func(id peer.ID) bool { return rests && id == c.id.ID() }
@@ -56,6 +60,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 		if gone(a) || gone(b) {
 			t.Error("the oplog was deleted while it is still required")
 		}
+
 		rests = false
 		look(learnt.Add(departKeep + time.Minute))
 		if !gone(a) || !gone(b) {
@@ -64,6 +69,7 @@ func TestDepartedHostsBecomeTombstones(t *testing.T) {
 		if len(a.names(d)) != 1 {
 			t.Error("the log of a failed host is gone")
 		}
+
 		// After a restart, a peer knows only that the host has departed.
 		advance(time.Second)
 		b.kill()
@@ -107,6 +113,7 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 	told := func() bool {
 		return slices.ContainsFunc(m.State().Notices, func(n string) bool { return strings.Contains(n, "cannot add another host") })
 	}
+
 	l := &link{conn: &conn{of: newConns()}, purpose: purposeJoin, id: rec.ID(), rec: rec, raw: raw}
 	if r := m.sessions.admitRoom(l); r == nil || reasonOf(r) != MeshFull {
 		t.Errorf("the join is answered with %v, want a refusal", r)
@@ -117,6 +124,7 @@ func TestRefusedForTooManyHosts(t *testing.T) {
 	if !told() {
 		t.Error("there is no notice")
 	}
+
 	m.mu.Lock()
 	m.notices.clear("crowded")
 	hold(t, m.logs.replica, m.o.Secret, left.write(t, 1, 1, Draft{Kind: KindDepart}))

@@ -16,12 +16,14 @@ func TestGossipOnAlternatePort(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = swarm.Close() })
+
 		a.found(func(o *Options) { o.GossipListen = 6796 })
 		w.within(5*time.Second, "gossip", func() bool { return a.mesh.gossip.list.Load() != nil })
 		tr := a.mesh.gossip.list.Load().transport
 		if ip, port, err := tr.FinalAdvertiseAddr("", 0); err != nil || port != DefaultGossipPort || ip.String() != a.control().String() {
 			t.Errorf("advertised %v port %d, %v; want the control address and the default port", ip, port, err)
 		}
+
 		if err := tr.send([]byte("to a former start"), tr.self); err != nil {
 			t.Error(err)
 		}

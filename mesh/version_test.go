@@ -35,6 +35,7 @@ func TestFutureRelease(t *testing.T) {
 		a := m.controlAddr(id.ID())
 		return d.NotifyAlive(&memberlist.Node{Name: rec.Name(), Addr: net.IP(a.AsSlice()), Port: DefaultGossipPort, Meta: raw})
 	}
+
 	if err := alive(session.ProtoMin, session.ProtoMax+5); err != nil {
 		t.Errorf("a release that also supports later protocols: %v", err)
 	}
@@ -49,13 +50,16 @@ func TestUnknownEntriesAreReplicated(t *testing.T) {
 		a.found()
 		b.join(a)
 		w.within(5*time.Second, "two hosts", func() bool { return oneMesh(a, b) })
+
 		es, err := b.mesh.Append(Draft{Kind: Kind(900), Payload: []byte{99, 1, 2, 3}}, Draft{Kind: KindName, Payload: []byte{99, 0xff}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		w.within(5*time.Second, "at host1", func() bool { return oneMesh(a, b) })
+
 		b.crash()
-		c.join(a) // receives them from a host that does not understand them either
+		// Host c receives the entries from a host that does not understand them either.
+		c.join(a)
 		w.within(20*time.Second, "at host3", func() bool { return len(c.mesh.State().Logs[b.id.ID()]) == 4 })
 		for i, e := range c.mesh.State().Logs[b.id.ID()][2:] {
 			if !bytes.Equal(e.Raw(), es[i].Raw()) {

@@ -32,6 +32,7 @@ func readWire(t *testing.T, file string) map[string][]byte {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	m := map[string][]byte{}
 	for l := range strings.Lines(string(text)) {
 		name, data, _ := strings.Cut(strings.TrimSpace(l), " ")
@@ -56,8 +57,9 @@ func writeWire(t *testing.T, file string, m map[string][]byte) {
 }
 
 func updateWire(t *testing.T) {
-	s, id := wireSecret(t), newIdentity(t)
-	begin, err := oplog.NewEpochHeader(id, s, 0, 0xfedcba9876543210, 2).MarshalBinary()
+	meshSecret := wireSecret(t)
+	id := newIdentity(t)
+	begin, err := oplog.NewEpochHeader(id, meshSecret, 0, 0xfedcba9876543210, 2).MarshalBinary()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,42 +71,48 @@ func updateWire(t *testing.T) {
 	}
 	first := wireEntry(t, id, Entry{Epoch: 7, Seq: 1, Kind: KindEpochHeader, Payload: begin})
 	second := wireEntry(t, id, Entry{Epoch: 7, Seq: 2, Kind: 999, Payload: []byte("of a later release")})
-	m := map[string][]byte{
-		"token":    []byte(secret.Token{Secret: s, Endpoints: []string{"192.0.2.1:6783", "host2"}}.Encode()),
-		"founding": h.Founding, "record": h.Record, "hello": hello,
-		"refusal": Refusal{RefusedClone, "the same identity runs elsewhere"}.encode(),
-		"entries": oplog.AppendEntries(nil, first, second),
+
+	fixtures := map[string][]byte{
+		"token":    []byte(secret.Token{Secret: meshSecret, Endpoints: []string{"192.0.2.1:6783", "host2"}}.Encode()),
+		"founding": h.Founding,
+		"record":   h.Record,
+		"hello":    hello,
+		"refusal":  Refusal{RefusedClone, "the same identity runs elsewhere"}.encode(),
+		"entries":  oplog.AppendEntries(nil, first, second),
 	}
-	r := replicaOf(t, s, first, second)
+	r := replicaOf(t, meshSecret, first, second)
 	root := r.Root()
-	m["digest"], m["root"] = oplog.AppendDigest(nil, r.Digest()), root[:]
-	m["datagram"] = pack([]Entry{first, second}, gossipDirect)[0]
-	m["datagram-relay"] = pack([]Entry{first}, gossipRelay)[0]
-	m["datagram-root"] = rootDatagram(root)
-	writeWire(t, wireFile, m)
+	fixtures["digest"], fixtures["root"] = oplog.AppendDigest(nil, r.Digest()), root[:]
+	fixtures["datagram"] = pack([]Entry{first, second}, gossipDirect)[0]
+	fixtures["datagram-relay"] = pack([]Entry{first}, gossipRelay)[0]
+	fixtures["datagram-root"] = rootDatagram(root)
+	writeWire(t, wireFile, fixtures)
 }
 
 // The current code accepts the datagrams of the first release: entries, a root hash, and a digest, to which it
 // replies with the missing entries.
 func TestWireV1Gossip(t *testing.T) {
-	m, s := readWire(t, wireFile), wireSecret(t)
-	es, err := oplog.SplitEntries(m["entries"])
+	fixtures := readWire(t, wireFile)
+	meshSecret := wireSecret(t)
+	es, err := oplog.SplitEntries(fixtures["entries"])
 	if err != nil {
 		t.Fatal(err)
 	}
 	author := es[0].Author
-	r := replicaOf(t, s, es...)
-	if root := r.Root(); !bytes.Equal(root[:], m["root"]) || !bytes.Equal(rootDatagram(root), m["datagram-root"]) {
-		t.Errorf("root is %x, was %x", root, m["root"])
+
+	r := replicaOf(t, meshSecret, es...)
+	if root := r.Root(); !bytes.Equal(root[:], fixtures["root"]) || !bytes.Equal(rootDatagram(root), fixtures["datagram-root"]) {
+		t.Errorf("root is %x, was %x", root, fixtures["root"])
 	}
-	if ms, err := oplog.ParseDigest(m["digest"]); err != nil || len(ms) != 1 || ms[0].Author != author || ms[0].Epoch != 7 || ms[0].Seq != 2 ||
-		!bytes.Equal(oplog.AppendDigest(nil, r.Digest()), m["digest"]) || len(r.Missing(ms, author)) != 0 {
+	if ms, err := oplog.ParseDigest(fixtures["digest"]); err != nil || len(ms) != 1 || ms[0].Author != author || ms[0].Epoch != 7 || ms[0].Seq != 2 ||
+		!bytes.Equal(oplog.AppendDigest(nil, r.Digest()), fixtures["digest"]) || len(r.Missing(ms, author)) != 0 {
 		t.Errorf("the digest fixture parses to %+v, %v; want epoch 7 and sequence number 2", ms, err)
 	}
+
 	for _, name := range []string{"datagram", "datagram-relay"} {
-		host := quietMesh(t, s)
-		host.gossip.receive(host.controlAddr(author), m[name])
-		host.gossip.receive(host.controlAddr(author), m["datagram-root"])
+		host := quietMesh(t, meshSecret)
+		host.gossip.receive(host.controlAddr(author), fixtures[name])
+		host.gossip.receive(host.controlAddr(author), fixtures["datagram-root"])
 		if len(host.gossip.inbox) != 2 {
 			t.Fatalf("%s: %d datagrams were accepted: %v", name, len(host.gossip.inbox), host.Rejections())
 		}
@@ -115,7 +123,7 @@ func TestWireV1Gossip(t *testing.T) {
 		if !host.logs.replica.Knows(author) {
 			t.Errorf("%s: its author is not known", name)
 		}
-		if l := <-host.gossip.inbox; l.kind != gossipRoot || !bytes.Equal(l.body, m["root"]) {
+		if l := <-host.gossip.inbox; l.kind != gossipRoot || !bytes.Equal(l.body, fixtures["root"]) {
 			t.Errorf("root datagram = %+v, want the fixture's root", l)
 		}
 	}
@@ -125,49 +133,57 @@ func TestWireV1(t *testing.T) {
 	if *wireUpdate {
 		updateWire(t)
 	}
-	m, s := readWire(t, wireFile), wireSecret(t)
+	fixtures := readWire(t, wireFile)
+	meshSecret := wireSecret(t)
 
-	tok, err := secret.ParseToken(string(m["token"]))
-	if err != nil || !tok.Secret.Equal(s) || !slices.Equal(tok.Endpoints, []string{"192.0.2.1:6783", "host2"}) || tok.Encode() != string(m["token"]) {
+	tok, err := secret.ParseToken(string(fixtures["token"]))
+	if err != nil || !tok.Secret.Equal(meshSecret) || !slices.Equal(tok.Endpoints, []string{"192.0.2.1:6783", "host2"}) || tok.Encode() != string(fixtures["token"]) {
 		t.Errorf("the token fixture has the endpoints %q, %v; want two, and an unchanged encoding", tok.Endpoints, err)
 	}
-	if f, err := ParseFounding(m["founding"]); err != nil || f != wireFounding() {
+	if f, err := ParseFounding(fixtures["founding"]); err != nil || f != wireFounding() {
 		t.Errorf("ParseFounding = %v, %v; want %v", f, err, wireFounding())
 	}
 
-	r, err := VerifyRecord(m["record"], s)
+	rec, err := VerifyRecord(fixtures["record"], meshSecret)
 	want := wireRecord()
-	want.Identity, want.WireGuard, want.Join, want.Admission = r.Identity, r.WireGuard, r.Join, r.Admission
-	if err != nil || !reflect.DeepEqual(r, want) {
-		t.Errorf("VerifyRecord = %+v, %v; want %+v", r, err, want)
+	want.Identity, want.WireGuard, want.Join, want.Admission = rec.Identity, rec.WireGuard, rec.Join, rec.Admission
+	if err != nil || !reflect.DeepEqual(rec, want) {
+		t.Errorf("VerifyRecord = %+v, %v; want %+v", rec, err, want)
 	}
-	if b, err := r.encode(); err != nil || !bytes.HasPrefix(m["record"], b) {
+	if b, err := rec.encode(); err != nil || !bytes.HasPrefix(fixtures["record"], b) {
 		t.Errorf("record is written as %x, %v", b, err)
 	}
 
-	h, err := parseHello(m["hello"])
-	wantHello := hello{Proto: 1, Purpose: purposeProbe, ProbeNonce: 0x1122334455667788, Observed: netip.MustParseAddrPort("192.0.2.7:40000"),
-		Record: m["record"], Founding: m["founding"], Ext: []wire.TLV{{Type: 3, Value: []byte("later")}}}
+	h, err := parseHello(fixtures["hello"])
+	wantHello := hello{
+		Proto:      1,
+		Purpose:    purposeProbe,
+		ProbeNonce: 0x1122334455667788,
+		Observed:   netip.MustParseAddrPort("192.0.2.7:40000"),
+		Record:     fixtures["record"],
+		Founding:   fixtures["founding"],
+		Ext:        []wire.TLV{{Type: 3, Value: []byte("later")}},
+	}
 	if err != nil || !reflect.DeepEqual(h, wantHello) {
 		t.Errorf("parseHello = %+v, %v; want %+v", h, err, wantHello)
 	}
-	if b, err := h.encode(); err != nil || !bytes.Equal(b, m["hello"]) {
+	if b, err := h.encode(); err != nil || !bytes.Equal(b, fixtures["hello"]) {
 		t.Errorf("hello is written as %x, %v", b, err)
 	}
-	if e, err := parseRefusal(m["refusal"]); err != nil || e != (Refusal{RefusedClone, "the same identity runs elsewhere"}) {
+	if e, err := parseRefusal(fixtures["refusal"]); err != nil || e != (Refusal{RefusedClone, "the same identity runs elsewhere"}) {
 		t.Errorf("parseRefusal = %+v, %v; want RefusedClone with its text", e, err)
 	}
 
-	es, err := oplog.SplitEntries(m["entries"])
+	es, err := oplog.SplitEntries(fixtures["entries"])
 	if err != nil || len(es) != 2 {
 		t.Fatalf("SplitEntries returned %d entries, %v; want 2", len(es), err)
 	}
-	begin, err := oplog.VerifyEpochHeader(es[0], s)
+	begin, err := oplog.VerifyEpochHeader(es[0], meshSecret)
 	if err != nil || begin.BootNonce != 0xfedcba9876543210 || begin.Snapshot != 2 || es[0].Epoch != 7 || es[0].Seq != 1 {
 		t.Errorf("VerifyEpochHeader = %+v, %v; want the fixture's nonce, snapshot and epoch", begin, err)
 	}
-	if err := es[1].Verify(begin.Identity, s.MeshID()); err != nil || es[1].Kind != 999 || es[1].Seq != 2 || string(es[1].Payload) != "of a later release" ||
-		es[1].Author != r.ID() || !bytes.Equal(oplog.AppendEntries(nil, es...), m["entries"]) {
+	if err := es[1].Verify(begin.Identity, meshSecret.MeshID()); err != nil || es[1].Kind != 999 || es[1].Seq != 2 || string(es[1].Payload) != "of a later release" ||
+		es[1].Author != rec.ID() || !bytes.Equal(oplog.AppendEntries(nil, es...), fixtures["entries"]) {
 		t.Errorf("the second entry = %+v, %v; want the fixture's unknown kind, unchanged", es[1], err)
 	}
 }

@@ -44,41 +44,69 @@ type wireScene struct {
 var wireLogs = [3]int{5, 4, 4}
 
 var wireScenes = []wireScene{
-	{name: "join", outside: true, server: [3]int{5, 0, 4}, client: [3]int{0, 4, 0}, alike: true,
+	{
+		name:    "join",
+		outside: true,
+		server:  [3]int{5, 0, 4},
+		client:  [3]int{0, 4, 0},
+		alike:   true,
 		begin: func(m *Mesh, server peer.ID) error {
 			_, err := m.joins.join(context.Background(), server, nil, wireServerAt)
-			if errors.Is(err, errNotRunning) { // the next step is gossip, outside the session
+			// The next step of a join is gossip, which is outside the session.
+			if errors.Is(err, errNotRunning) {
 				return nil
 			}
 			return errors.Join(err, errors.New("the join does not get to gossip"))
-		}},
+		},
+	},
 	{name: "sync", founded: true, server: [3]int{5, 2, 1}, client: [3]int{3, 4, 4}, alike: true, begin: wireSync},
 	{name: "sync-alike", founded: true, server: wireLogs, client: wireLogs, alike: true, begin: wireSync},
-	{name: "sync-refused", founded: true, outside: true, server: [3]int{5, 2, 0}, client: [3]int{3, 4, 0},
+	{
+		name:    "sync-refused",
+		founded: true,
+		outside: true,
+		server:  [3]int{5, 2, 0},
+		client:  [3]int{3, 4, 0},
 		begin: func(m *Mesh, server peer.ID) error {
 			err := wireSync(m, server)
 			if v, ok := errors.AsType[*Refusal](err); ok && v.Code == RefusedPurpose {
 				return nil
 			}
 			return fmt.Errorf("a sync on the underlay returned %w", err)
-		}},
-	{name: "call", founded: true, server: [3]int{5, 2, 0}, client: [3]int{3, 4, 0},
+		},
+	},
+	{
+		name:    "call",
+		founded: true,
+		server:  [3]int{5, 2, 0},
+		client:  [3]int{3, 4, 0},
 		begin: func(m *Mesh, server peer.ID) error {
 			out, err := m.Call(context.Background(), server, "echo", []byte("a body"))
 			if want := fmt.Sprintf("a body from %v", m.id); err != nil || string(out) != want {
 				return fmt.Errorf("the answer is %q, %w", out, err)
 			}
 			return nil
-		}},
-	{name: "call-fails", founded: true, server: [3]int{5, 2, 0}, client: [3]int{3, 4, 0},
+		},
+	},
+	{
+		name:    "call-fails",
+		founded: true,
+		server:  [3]int{5, 2, 0},
+		client:  [3]int{3, 4, 0},
 		begin: func(m *Mesh, server peer.ID) error {
 			_, err := m.Call(context.Background(), server, "fail", nil)
 			if ce, ok := errors.AsType[*CallError](err); !ok || ce.Text != "no such thing" {
 				return fmt.Errorf("the handler's error is %w", err)
 			}
 			return nil
-		}},
-	{name: "probe", founded: true, outside: true, server: [3]int{5, 2, 0}, client: [3]int{3, 4, 0},
+		},
+	},
+	{
+		name:    "probe",
+		founded: true,
+		outside: true,
+		server:  [3]int{5, 2, 0},
+		client:  [3]int{3, 4, 0},
 		begin: func(m *Mesh, server peer.ID) error {
 			h, _ := m.State().Host(server)
 			nonce, err := m.sessions.probe(context.Background(), wireServerAt, h.Record)
@@ -86,7 +114,8 @@ var wireScenes = []wireScene{
 				return fmt.Errorf("the probe returned the boot nonce %x, %w", nonce, err)
 			}
 			return nil
-		}},
+		},
+	},
 }
 
 func wireSync(m *Mesh, server peer.ID) error {
@@ -106,11 +135,11 @@ type wireMessage struct {
 }
 
 // wireMessages returns the messages of a scene, in order.
-func wireMessages(m map[string][]byte, scene string) (ws []wireMessage) {
+func wireMessages(fixtures map[string][]byte, scene string) (ws []wireMessage) {
 	for i := 0; ; i++ {
 		found := false
 		for _, by := range []string{"server", "client"} {
-			if msg, ok := m[msgName(scene, i, by)]; ok {
+			if msg, ok := fixtures[msgName(scene, i, by)]; ok {
 				ws, found = append(ws, wireMessage{by, msg}), true
 			}
 		}
@@ -123,10 +152,10 @@ func wireMessages(m map[string][]byte, scene string) (ws []wireMessage) {
 func msgName(scene string, i int, by string) string { return fmt.Sprintf("%s-%02d-%s", scene, i, by) }
 
 // wireOther returns the identity of one of the recorded hosts.
-func wireOther(t *testing.T, m map[string][]byte, who string) *peer.Identity {
+func wireOther(t *testing.T, fixtures map[string][]byte, who string) *peer.Identity {
 	t.Helper()
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "identity"), m["identity-"+who], 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "identity"), fixtures["identity-"+who], 0o600); err != nil {
 		t.Fatal(err)
 	}
 	id, _, err := peer.LoadIdentity(dir)
@@ -137,16 +166,17 @@ func wireOther(t *testing.T, m map[string][]byte, who string) *peer.Identity {
 }
 
 // wireHost returns one of the recorded hosts in its state before the scene, running the current code.
-func wireHost(t *testing.T, m map[string][]byte, x wireScene, who string) *Mesh {
+func wireHost(t *testing.T, fixtures map[string][]byte, scene wireScene, who string) *Mesh {
 	t.Helper()
-	holds := x.client
+	holds := scene.client
 	if who == "server" {
-		holds = x.server
+		holds = scene.server
 	}
-	h := unopened(t, wireSecret(t), wireOther(t, m, who), "the-"+who)
+	h := unopened(t, wireSecret(t), wireOther(t, fixtures, who), "the-"+who)
+
 	var es []Entry
 	for i, log := range []string{"server", "client", "third"} {
-		all, err := oplog.SplitEntries(m["log-"+log])
+		all, err := oplog.SplitEntries(fixtures["log-"+log])
 		if err != nil || len(all) != wireLogs[i] {
 			t.Fatalf("log of the %s: %d entries, %v", log, len(all), err)
 		}
@@ -155,16 +185,18 @@ func wireHost(t *testing.T, m map[string][]byte, x wireScene, who string) *Mesh 
 	if _, err := h.logs.merge(es, peer.ID{}, nil); err != nil {
 		t.Fatal(err)
 	}
-	rec, err := ParseRecord(m["record-"+who])
+
+	rec, err := ParseRecord(fixtures["record-"+who])
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.nonce, h.writer.rec, h.writer.raw = rec.BootNonce, rec, m["record-"+who]
-	if who == "server" || x.founded {
-		if h.members.founding, err = ParseFounding(m["founding"]); err != nil {
+	h.nonce, h.writer.rec, h.writer.raw = rec.BootNonce, rec, fixtures["record-"+who]
+	if who == "server" || scene.founded {
+		if h.members.founding, err = ParseFounding(fixtures["founding"]); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	h.o.Handle = func(_ context.Context, from peer.ID, method string, body []byte) ([]byte, error) {
 		if method == "fail" {
 			return nil, errors.New("no such thing")
@@ -176,9 +208,9 @@ func wireHost(t *testing.T, m map[string][]byte, x wireScene, who string) *Mesh 
 
 // wireEnds returns connections with the addresses of the scene's two hosts. client is the client's end, and server
 // is the server's.
-func wireEnds(x wireScene, m *Mesh, serverID, clientID peer.ID) (client, toServer, toClient, server net.Conn) {
+func wireEnds(scene wireScene, m *Mesh, serverID, clientID peer.ID) (client, toServer, toClient, server net.Conn) {
 	at := func(p netip.AddrPort, id peer.ID) netip.AddrPort {
-		if x.outside {
+		if scene.outside {
 			return p
 		}
 		return netip.AddrPortFrom(m.controlAddr(id), p.Port())
@@ -194,20 +226,21 @@ func TestWireV1Sessions(t *testing.T) {
 	if *wireUpdate {
 		updateSessions(t)
 	}
-	m := readWire(t, sessionsFile)
-	serverID, clientID := wireOther(t, m, "server"), wireOther(t, m, "client")
-	for _, x := range wireScenes {
-		words := wireMessages(m, x.name)
+	fixtures := readWire(t, sessionsFile)
+	serverID, clientID := wireOther(t, fixtures, "server"), wireOther(t, fixtures, "client")
+
+	for _, scene := range wireScenes {
+		words := wireMessages(fixtures, scene.name)
 		if len(words) < 3 {
-			t.Fatalf("%s: %d messages are recorded", x.name, len(words))
+			t.Fatalf("%s: %d messages are recorded", scene.name, len(words))
 		}
 		check := func(t *testing.T, h *Mesh) {
-			if !x.alike {
+			if !scene.alike {
 				return
 			}
 			var all []Entry
 			for _, log := range []string{"log-server", "log-client", "log-third"} {
-				es, err := oplog.SplitEntries(m[log])
+				es, err := oplog.SplitEntries(fixtures[log])
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -216,14 +249,15 @@ func TestWireV1Sessions(t *testing.T) {
 			if h.logs.replica.Root() != replicaOf(t, wireSecret(t), all...).Root() {
 				t.Errorf("the host does not end up with all entries: %+v", h.logs.replica.Digest())
 			}
-			if f, err := ParseFounding(m["founding"]); err != nil || h.members.founding != f {
+			if f, err := ParseFounding(fixtures["founding"]); err != nil || h.members.founding != f {
 				t.Errorf("the host is in mesh %v, %v", h.members.founding, err)
 			}
 		}
-		t.Run(x.name+"/server", func(t *testing.T) {
+
+		t.Run(scene.name+"/server", func(t *testing.T) {
 			wireLeakless(t)
-			h := wireHost(t, m, x, "server")
-			_, _, to, end := wireEnds(x, h, serverID.ID(), clientID.ID())
+			h := wireHost(t, fixtures, scene, "server")
+			_, _, to, end := wireEnds(scene, h, serverID.ID(), clientID.ID())
 			var wg sync.WaitGroup
 			wg.Go(func() { h.server.handle(t.Context(), end) })
 			s, err := session.Client(t.Context(), to, clientID, wireSecret(t))
@@ -237,10 +271,11 @@ func TestWireV1Sessions(t *testing.T) {
 			wg.Wait()
 			check(t, h)
 		})
-		t.Run(x.name+"/client", func(t *testing.T) {
+
+		t.Run(scene.name+"/client", func(t *testing.T) {
 			wireLeakless(t)
-			h := wireHost(t, m, x, "client")
-			end, to, _, _ := wireEnds(x, h, serverID.ID(), clientID.ID())
+			h := wireHost(t, fixtures, scene, "client")
+			end, to, _, _ := wireEnds(scene, h, serverID.ID(), clientID.ID())
 			h.o.Network = dialsTo{conn: end}
 			played := make(chan error, 1)
 			go func() {
@@ -251,7 +286,7 @@ func TestWireV1Sessions(t *testing.T) {
 				_ = to.Close()
 				played <- err
 			}()
-			if err := x.begin(h, serverID.ID()); err != nil {
+			if err := scene.begin(h, serverID.ID()); err != nil {
 				t.Error(err)
 			}
 			if err := <-played; err != nil {
@@ -272,6 +307,7 @@ func play(s *session.Session, words []wireMessage, by string) error {
 			}
 			continue
 		}
+
 		got, err := s.ReadMsg(session.MaxMsg)
 		if err != nil {
 			return fmt.Errorf("message %d was % .9x…, now there is none: %w", i, w.msg, err)
@@ -280,6 +316,7 @@ func play(s *session.Session, words []wireMessage, by string) error {
 			return fmt.Errorf("message %d was\n%x, is\n%x", i, w.msg, got)
 		}
 	}
+
 	if b, err := s.ReadMsg(session.MaxMsg); err != io.EOF {
 		return fmt.Errorf("message %d: the recording has ended, but got %x, %w", len(words), b, err)
 	}
@@ -314,8 +351,8 @@ func byAuthor(b []byte) []byte {
 // updateSessions records sessions between two instances of the current code. It has both sides' keys, so it can
 // decrypt their messages.
 func updateSessions(t *testing.T) {
-	s := wireSecret(t)
-	m := make(map[string][]byte)
+	meshSecret := wireSecret(t)
+	fixtures := make(map[string][]byte)
 	ids := make(map[string]*peer.Identity)
 	for i, who := range []string{"server", "client", "third"} {
 		dir := t.TempDir()
@@ -328,11 +365,12 @@ func updateSessions(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		number := uint64(1)<<32 | uint64(i)
 		rec := wireRecord()
 		rec.BootNonce, rec.Epoch, rec.Serial, rec.Nickname = 0xfedcba9876543210+uint64(i), number, 1, "the-"+who
 		record := wireSigned(t, id, rec)
-		begin, err := oplog.NewEpochHeader(id, s, 0, rec.BootNonce, 2).MarshalBinary()
+		begin, err := oplog.NewEpochHeader(id, meshSecret, 0, rec.BootNonce, 2).MarshalBinary()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -341,30 +379,32 @@ func updateSessions(t *testing.T) {
 			{Kind: KindName, Payload: []byte("a name")}, {Kind: 999, Payload: []byte("of a later release")}}[:wireLogs[i]] {
 			log = oplog.AppendEntries(log, wireEntry(t, id, Entry{Epoch: number, Seq: uint64(j + 1), Kind: d.Kind, Payload: d.Payload}))
 		}
-		m["log-"+who] = log
+		fixtures["log-"+who] = log
 		if who != "third" {
-			m["identity-"+who], m["record-"+who] = file, record
+			fixtures["identity-"+who], fixtures["record-"+who] = file, record
 		}
 	}
+
 	f := wireFounding()
 	f.Founder = ids["server"].ID()
 	var err error
-	if m["founding"], err = f.MarshalBinary(); err != nil {
+	if fixtures["founding"], err = f.MarshalBinary(); err != nil {
 		t.Fatal(err)
 	}
-	for _, x := range wireScenes {
-		for i, w := range recordScene(t, m, x, ids["server"], ids["client"]) {
-			m[msgName(x.name, i, w.by)] = w.msg
+
+	for _, scene := range wireScenes {
+		for i, w := range recordScene(t, fixtures, scene, ids["server"], ids["client"]) {
+			fixtures[msgName(scene.name, i, w.by)] = w.msg
 		}
 	}
-	writeWire(t, sessionsFile, m)
+	writeWire(t, sessionsFile, fixtures)
 }
 
 // recordScene runs both sides of a scene with the current code, and returns their messages.
-func recordScene(t *testing.T, m map[string][]byte, x wireScene, serverID, clientID *peer.Identity) (words []wireMessage) {
+func recordScene(t *testing.T, fixtures map[string][]byte, scene wireScene, serverID, clientID *peer.Identity) (words []wireMessage) {
 	t.Helper()
-	server, client := wireHost(t, m, x, "server"), wireHost(t, m, x, "client")
-	a, ab, ba, b := wireEnds(x, server, serverID.ID(), clientID.ID())
+	server, client := wireHost(t, fixtures, scene, "server"), wireHost(t, fixtures, scene, "client")
+	a, ab, ba, b := wireEnds(scene, server, serverID.ID(), clientID.ID())
 	client.o.Network = dialsTo{conn: a}
 	var mu sync.Mutex // guards words
 	pass := func(from, to *session.Session, by string) {
@@ -380,6 +420,7 @@ func recordScene(t *testing.T, m map[string][]byte, x wireScene, serverID, clien
 			_ = to.WriteMsg(msg)
 		}
 	}
+
 	var wg sync.WaitGroup
 	wg.Go(func() { server.server.handle(t.Context(), b) })
 	wg.Go(func() {
@@ -394,8 +435,9 @@ func recordScene(t *testing.T, m map[string][]byte, x wireScene, serverID, clien
 		wg.Go(func() { pass(toServer, toClient, "server") })
 		pass(toClient, toServer, "client")
 	})
-	if err := x.begin(client, serverID.ID()); err != nil {
-		t.Errorf("%s: %v", x.name, err)
+
+	if err := scene.begin(client, serverID.ID()); err != nil {
+		t.Errorf("%s: %v", scene.name, err)
 	}
 	wg.Wait()
 	return words
@@ -421,6 +463,7 @@ func TestWireV1Numbers(t *testing.T) {
 	} {
 		fmt.Fprintln(&got, n.what, n.is)
 	}
+
 	const want = `purposes: join sync call probe [1 2 3 4]
 messages: root digest entries done ready call reply [1 2 3 4 5 6 7]
 datagrams: magic direct relay root [119 1 2 3]

@@ -34,7 +34,8 @@ func noRace(t *testing.T) {
 func bubble(t *testing.T, scenario func(t *testing.T, w *world)) {
 	t.Helper()
 	noRace(t)
-	t.Parallel() // a scenario is mostly sequential, so it takes two to keep two cores busy
+	// A scenario is mostly sequential, so it takes two to keep two cores busy.
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		defer w.end()
@@ -81,8 +82,12 @@ type box struct {
 
 func newWorld(t *testing.T) *world {
 	w := &world{
-		t: t, net: simnet.New(1), secret: secret.New(), inside: make(map[netip.Addr][]*box),
-		log: slog.New(slog.NewTextHandler(t.Output(), nil)), sleep: advance,
+		t:      t,
+		net:    simnet.New(1),
+		secret: secret.New(),
+		inside: make(map[netip.Addr][]*box),
+		log:    slog.New(slog.NewTextHandler(t.Output(), nil)),
+		sleep:  advance,
 	}
 	w.net.SetGate(w.gate)
 	return w
@@ -126,14 +131,19 @@ func (w *world) box(name string) *box { return w.boxAs(name, newIdentity(w.t), w
 
 func (w *world) boxAs(name string, id *peer.Identity, s secret.Secret) *box {
 	b := &box{
-		w: w, name: name, id: id, secret: s, disk: newDisk(),
-		addr:  netip.AddrFrom4([4]byte{192, 168, byte(48 + (11+len(w.boxes))>>8), byte(11 + len(w.boxes))}),
-		mesh5: s.MeshID().Control(),
-		peers: make(map[netip.Addr]bool),
-		log:   w.log.With("host", name),
+		w:      w,
+		name:   name,
+		id:     id,
+		secret: s,
+		disk:   newDisk(),
+		addr:   netip.AddrFrom4([4]byte{192, 168, byte(48 + (11+len(w.boxes))>>8), byte(11 + len(w.boxes))}),
+		mesh5:  s.MeshID().Control(),
+		peers:  make(map[netip.Addr]bool),
+		log:    w.log.With("host", name),
 	}
 	b.inside = b.controlOf(id.ID())
 	b.host = w.net.Host(name, b.addr, b.control())
+
 	w.mu.Lock()
 	w.boxes = append(w.boxes, b)
 	w.inside[b.inside] = append(w.inside[b.inside], b)
@@ -157,8 +167,10 @@ func (b *box) found(edit ...func(*Options)) {
 	b.w.t.Helper()
 	b.launch(append(edit, func(o *Options) {
 		o.Founding = Founding{
-			Founder: b.id.ID(), Nonce: 7,
-			Range: netip.MustParsePrefix("10.32.0.0/12"), Subnet: netip.MustParsePrefix("10.32.0.0/12"),
+			Founder: b.id.ID(),
+			Nonce:   7,
+			Range:   netip.MustParsePrefix("10.32.0.0/12"),
+			Subnet:  netip.MustParsePrefix("10.32.0.0/12"),
 		}
 	})...)
 }
@@ -175,12 +187,17 @@ func (b *box) join(targets ...*box) {
 
 func (b *box) launch(edit ...func(*Options)) {
 	b.w.t.Helper()
-	o := Options{
-		Identity: b.id, Secret: b.secret, Nickname: b.name,
+	opts := Options{
+		Identity:  b.id,
+		Secret:    b.secret,
+		Nickname:  b.name,
 		Endpoints: func() []netip.AddrPort { return []netip.AddrPort{netip.AddrPortFrom(b.addr, DefaultPort)} },
 		Discovery: true,
 		Features:  FeatureQuickCalls,
-		Store:     b.disk, Tunnel: b, Network: b.host, Log: b.log,
+		Store:     b.disk,
+		Tunnel:    b,
+		Network:   b.host,
+		Log:       b.log,
 		Handle: func(_ context.Context, from peer.ID, method string, body []byte) ([]byte, error) {
 			if method == "fail" {
 				return nil, fmt.Errorf("no such thing")
@@ -189,16 +206,17 @@ func (b *box) launch(edit ...func(*Options)) {
 		},
 	}
 	poked := make(chan struct{}, 1)
-	o.OnChange = func() {
+	opts.OnChange = func() {
 		wait.Signal(poked)
 		if watch := b.w.watching(); watch != nil {
 			watch(b)
 		}
 	}
 	for _, f := range edit {
-		f(&o)
+		f(&opts)
 	}
-	m, err := New(o)
+
+	m, err := New(opts)
 	if err != nil {
 		b.w.t.Fatal(err)
 	}
@@ -206,12 +224,15 @@ func (b *box) launch(edit ...func(*Options)) {
 	b.w.mu.Lock()
 	b.device = true
 	b.w.mu.Unlock()
+
 	b.mesh, b.done = m, make(chan error, 1)
 	ctx, cancel := context.WithCancel(context.Background())
 	b.cancel = cancel
 	done := b.done
 	go func() { done <- m.Run(ctx) }()
-	go func() { // stands in for reconciliation: the tunnels follow the state
+
+	// This stands in for reconciliation: the tunnels follow the state.
+	go func() {
 		for {
 			select {
 			case <-ctx.Done():
@@ -254,6 +275,7 @@ func (b *box) addRecord(id *peer.Identity, epoch uint64, at ...netip.AddrPort) {
 	if err != nil {
 		b.w.t.Fatal(err)
 	}
+
 	b.mesh.mu.Lock()
 	defer b.mesh.mu.Unlock()
 	b.mesh.members.noteRecordLocked(rec, raw, false)
@@ -332,7 +354,8 @@ func (w *world) end() {
 	for _, b := range w.boxes {
 		b.quit()
 	}
-	time.Sleep(30 * time.Second) // wait for memberlist's last probes to time out
+	// Wait for memberlist's last probes to time out.
+	time.Sleep(30 * time.Second)
 }
 
 // cut partitions the network into two sides.
@@ -374,13 +397,14 @@ func (w *world) within(d time.Duration, what string, ok func() bool) time.Durati
 func (w *world) dump() string {
 	const most = 12 // hosts that are shown in full
 	many := len(w.boxes) > most
-	var s strings.Builder
+	var out strings.Builder
 	told := 0
 	roots := make(map[[32]byte]bool)
 	for _, b := range w.boxes {
 		if b.mesh == nil {
 			continue
 		}
+
 		st := b.mesh.State()
 		var hosts []string
 		alive := 0
@@ -392,6 +416,7 @@ func (w *world) dump() string {
 				hosts = append(hosts, fmt.Sprintf("%s=%v(%d)", h.Record.Nickname, h.Liveness, len(st.Logs[h.ID])))
 			}
 		}
+
 		roots[b.root()] = true
 		well := len(hosts) == 0 && alive == len(w.boxes) && len(roots) == 1
 		if many && (well || told == most) {
@@ -399,13 +424,14 @@ func (w *world) dump() string {
 		}
 		told++
 		hosts = append(hosts[:min(len(hosts), most)], fmt.Sprintf("%d alive", alive))
-		fmt.Fprintf(&s, "%s: %s\n  root %.4x targets %v\n  notices %q waiting %q\n  counters %v\n",
+		fmt.Fprintf(&out, "%s: %s\n  root %.4x targets %v\n  notices %q waiting %q\n  counters %v\n",
 			b.name, strings.Join(hosts, " "), b.root(), b.mesh.Targets(), st.Notices, st.Waiting, b.mesh.Counters())
 	}
+
 	if many {
-		fmt.Fprintf(&s, "%d hosts in total, with %d root hashes; shown above are %d of those that see a problem\n", len(w.boxes), len(roots), told)
+		fmt.Fprintf(&out, "%d hosts in total, with %d root hashes; shown above are %d of those that see a problem\n", len(w.boxes), len(roots), told)
 	}
-	return s.String()
+	return out.String()
 }
 
 // sees returns the liveness of x as b sees it.
@@ -485,6 +511,7 @@ func (d *disk) Apply(bucket string, put map[string][]byte, del []string) error {
 	if d.fail != nil {
 		return d.fail
 	}
+
 	if d.buckets[bucket] == nil {
 		d.buckets[bucket] = make(map[string][]byte)
 	}

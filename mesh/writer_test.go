@@ -38,6 +38,7 @@ func TestLeaveAtTheEndOfAnEpoch(t *testing.T) {
 			b.append(fmt.Sprint("n", i))
 		}
 		w.within(30*time.Second, "replication", func() bool { return oneMesh(bs...) })
+
 		b.stop()
 		for range 20 {
 			if a.sees(b) != Left || c.sees(b) != Left {
@@ -92,12 +93,14 @@ func TestRepeatedRecoveryBacksOff(t *testing.T) {
 			_, err := m.Append(Draft{Kind: KindName, Payload: fmt.Append(nil, tries)})
 			return err
 		}
+
 		for i := range oplog.FreeRecoveries {
 			injectNextEntry(t, m)
 			if err := write(); err != nil {
 				t.Fatalf("Append after %d recoveries: %v", i, err)
 			}
 		}
+
 		for i := range 8 {
 			injectNextEntry(t, m)
 			before := m.logs.own.Epoch()
@@ -113,6 +116,7 @@ func TestRepeatedRecoveryBacksOff(t *testing.T) {
 		if ns := m.State().Notices; !slices.ContainsFunc(ns, func(n string) bool { return strings.Contains(n, "reset --force") }) {
 			t.Errorf("notices = %q, want one that suggests reset --force", ns)
 		}
+
 		if err := m.writer.openEpoch(); err != nil || write() != nil {
 			t.Errorf("an epoch for another reason: %v", err)
 		}
@@ -124,6 +128,7 @@ func TestFullDiskIsNotMistakenForClone(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	d := m.o.Store.(*disk)
 	injectNextEntry(t, m)
+
 	full := errors.New("no space left")
 	d.refuse(full)
 	for range 2 * oplog.FreeRecoveries {
@@ -131,6 +136,7 @@ func TestFullDiskIsNotMistakenForClone(t *testing.T) {
 			t.Fatalf("Append returned %v, want the disk's error", err)
 		}
 	}
+
 	d.refuse(nil)
 	if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("two")}); err != nil {
 		t.Error(err)
@@ -151,6 +157,7 @@ func TestOverwrittenEntriesAreRecovered(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, n := range order {
 			written(t, m, es[0].Epoch, es[0].Seq-1+n, fmt.Sprint("before ", n))
 		}
@@ -183,19 +190,23 @@ func TestWithdrawFromAFullLog(t *testing.T) {
 	if _, err := m.Append(names...); err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := m.Append(back[:2]...); !errors.Is(err, ErrLogFull) {
 		t.Fatalf("more than would fit into the next epoch: %v", err)
 	}
+
 	before := len(m.State().Logs[m.id])
 	if _, err := m.Withdraw(back...); err != nil || len(m.State().Logs[m.id]) != before+len(back) {
 		t.Fatalf("Withdraw returned %v, want every entry appended", err)
 	}
-	if _, err := m.Withdraw(names...); !errors.Is(err, ErrLogFull) { // peers would not store it
+	// Peers would not store that many entries.
+	if _, err := m.Withdraw(names...); !errors.Is(err, ErrLogFull) {
 		t.Errorf("more than an epoch holds: %v", err)
 	}
 	if _, err := m.Withdraw(Draft{Kind: KindGrant, Payload: []byte("grant")}); err == nil {
 		t.Error("a grant is withdrawn")
 	}
+
 	select {
 	case <-m.logs.rotate:
 	default:
