@@ -12,40 +12,40 @@ import (
 
 // conns tracks connections and pending dials so that they can be aborted while their users wait for a reply.
 type conns struct {
-	mu sync.Mutex // guards is
-	is map[*conn]bool
+	mu   sync.Mutex // guards open
+	open map[*conn]bool
 }
 
 type conn struct {
-	net.Conn        // nil: still dialling
-	name     string // given to dial
-	cut      func() // cancels the dial
-	gone     bool   // cut was called; the dial may have succeeded just before
-	of       *conns
-	host     peer.ID // the remote host; zero: not known yet
+	net.Conn          // nil: still dialling
+	name       string // given to dial
+	cancelDial func()
+	cancelled  bool // cancelDial was called; the dial may have succeeded just before
+	of         *conns
+	host       peer.ID // the remote host; zero: not known yet
 }
 
-func newConns() *conns { return &conns{is: make(map[*conn]bool)} }
+func newConns() *conns { return &conns{open: make(map[*conn]bool)} }
 
 func (o *conns) dial(ctx context.Context, by Network, to netip.AddrPort, name string) (*conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	tracked := &conn{name: name, cut: cancel, of: o}
+	tracked := &conn{name: name, cancelDial: cancel, of: o}
 	o.mu.Lock()
-	o.is[tracked] = true
+	o.open[tracked] = true
 	o.mu.Unlock()
 
 	made, err := by.Dial(ctx, to)
 
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if err == nil && tracked.gone {
+	if err == nil && tracked.cancelled {
 		_ = made.Close()
 		err = context.Canceled
 	}
 	if err != nil {
-		delete(o.is, tracked)
+		delete(o.open, tracked)
 		return nil, err
 	}
 	tracked.Conn = made
@@ -57,12 +57,12 @@ func (o *conns) accepted(made net.Conn) *conn {
 	c := &conn{Conn: made, of: o}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.is[c] = true
+	o.open[c] = true
 	return c
 }
 
-// with notes which host is at the other end.
-func (c *conn) with(id peer.ID) {
+// setHost notes which host is at the other end.
+func (c *conn) setHost(id peer.ID) {
 	c.of.mu.Lock()
 	defer c.of.mu.Unlock()
 	c.host = id
@@ -71,7 +71,7 @@ func (c *conn) with(id peer.ID) {
 // Close may be called more than once.
 func (c *conn) Close() error {
 	c.of.mu.Lock()
-	delete(c.of.is, c)
+	delete(c.of.open, c)
 	c.of.mu.Unlock()
 	return c.Conn.Close()
 }
@@ -81,12 +81,12 @@ func (o *conns) end(which func(*conn) bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
-	for c := range o.is {
+	for c := range o.open {
 		switch {
 		case !which(c):
 		case c.Conn == nil:
-			c.gone = true
-			c.cut()
+			c.cancelled = true
+			c.cancelDial()
 		default:
 			_ = c.Conn.Close()
 		}

@@ -128,7 +128,7 @@ func (d *dialler) dialTargets(ctx context.Context, start func(func()) bool) {
 		} else if h != nil && h.live == Alive && t.err != nil &&
 			reasonOf(t.err) == Unreachable && t.state == TargetFailed {
 			// The host is alive again, so no dial is needed.
-			t.ended(t.peer, nil, now)
+			t.recordAttempt(t.peer, nil, now)
 			continue
 		}
 
@@ -184,7 +184,7 @@ func (d *dialler) tryTarget(ctx context.Context, t *target) {
 	}
 
 	old := t.err
-	t.ended(id, err, time.Now())
+	t.recordAttempt(id, err, time.Now())
 	t.match = d.matchLocked(t, own)
 	d.presumeSelfLocked(t)
 
@@ -266,7 +266,7 @@ func (d *dialler) dueLocked(now time.Time) []peer.ID {
 	for id, h := range d.members.hosts {
 		nowhere := len(h.rec.Endpoints) == 0 && !h.heard.addr.IsValid()
 		switch {
-		case h.dialling || d.schedule.with(id) || now.Before(h.nextDial) || nowhere || !d.wantedLocked(id, h):
+		case h.dialling || d.schedule.isSyncing(id) || now.Before(h.nextDial) || nowhere || !d.wantedLocked(id, h):
 		case h.left:
 			stopped = append(stopped, id)
 		default:
@@ -307,7 +307,7 @@ func (d *dialler) pickLost() (peer.ID, bool) {
 
 	// Map iteration supplies the random order.
 	for id, h := range d.members.hosts {
-		if d.wantedLocked(id, h) && (!h.left || h.fromDisk) && !d.schedule.with(id) {
+		if d.wantedLocked(id, h) && (!h.left || h.fromDisk) && !d.schedule.isSyncing(id) {
 			return id, true
 		}
 	}

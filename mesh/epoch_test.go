@@ -65,7 +65,7 @@ func TestFullLogIsCompacted(t *testing.T) {
 	}
 	fill := func(what string) (err error) {
 		var ds []Draft
-		for i := range maxLasting - 2 {
+		for i := range maxLiveEntries - 2 {
 			ds = append(ds, Draft{Kind: KindGrant, Payload: fmt.Appendf(nil, "%s %d", what, i)})
 		}
 		_, err = m.Append(ds...)

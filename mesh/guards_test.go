@@ -105,7 +105,7 @@ func TestUnauthenticatedConnectionsHaveALimit(t *testing.T) {
 	from := netip.MustParseAddr("198.18.0.0")
 	for i := range m.o.ConnLimit + 1 {
 		from = from.Next()
-		if free, _ := m.server.place(from); (free != nil) != (i < m.o.ConnLimit) {
+		if free, _ := m.server.acquireSlot(from); (free != nil) != (i < m.o.ConnLimit) {
 			t.Fatalf("connection %d has a place: %v; the limit is %d", i+1, free != nil, m.o.ConnLimit)
 		}
 	}
@@ -115,7 +115,7 @@ func TestUnauthenticatedConnectionsHaveALimit(t *testing.T) {
 func TestGossipComesOnlyFromControlAddresses(t *testing.T) {
 	outsider, member := netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("127.0.0.2")
 	sources := make(chan netip.Addr, 2)
-	hooks := gossipHooks{sort: func(from netip.Addr, _ []byte) bool { sources <- from; return false }}
+	hooks := gossipHooks{dispatch: func(from netip.Addr, _ []byte) bool { sources <- from; return false }}
 	tr, err := newTransport(t.Context(), hostNetwork{}, netip.AddrPortFrom(member, 0), 0, netip.PrefixFrom(member, 32),
 		make([]byte, 32), hooks)
 	if err != nil {

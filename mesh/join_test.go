@@ -486,7 +486,7 @@ func TestAddressChangeDuringSync(t *testing.T) {
 					b.kill()
 					b.join(a)
 					w.within(5*time.Second, "a sync", func() bool {
-						return b.mesh.exchanges.schedule.with(a.id.ID()) && a.mesh.exchanges.schedule.with(b.id.ID())
+						return b.mesh.exchanges.schedule.isSyncing(a.id.ID()) && a.mesh.exchanges.schedule.isSyncing(b.id.ID())
 					})
 
 					mover := a

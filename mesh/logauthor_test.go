@@ -14,14 +14,14 @@ import (
 
 // Limits of package oplog.
 const (
-	maxLasting    = MaxSnapshot - 2 // entries that a host can have besides its header and record
-	reserved      = 256             // of those, reserved for grants
-	maxLogEntries = 2 * MaxSnapshot // per epoch
-	maxLogBytes   = 4 << 20         // per epoch
-	maxPayload    = 900
-	maxRecovered  = 8
-	maxUnwanted   = 2 * maxLogEntries
-	rotateAfter   = 512
+	maxLiveEntries = MaxSnapshot - 2 // entries that a host can have besides its header and record
+	reserved       = 256             // of those, reserved for grants
+	maxLogEntries  = 2 * MaxSnapshot // per epoch
+	maxLogBytes    = 4 << 20         // per epoch
+	maxPayload     = 900
+	maxRecovered   = 8
+	maxUnwanted    = 2 * maxLogEntries
+	rotateAfter    = 512
 
 	departKeep = 24 * time.Hour // how long a departed host's oplog is kept
 )

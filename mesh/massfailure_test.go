@@ -46,7 +46,7 @@ func TestMassFailure(t *testing.T) {
 		}
 		for _, b := range survivors {
 			b.mesh.mu.Lock()
-			if b.mesh.liveness.rollCall.running {
+			if b.mesh.liveness.massFailure.running {
 				t.Errorf("%s still pings all hosts", b.name)
 			}
 			b.mesh.mu.Unlock()

@@ -18,20 +18,20 @@ import (
 // dependency order.
 type Mesh struct {
 	*shared
-	disk      *diskQueue
-	members   *members
-	logs      *logs
-	outbox    *outbox
-	writer    *writer
-	gossip    *gossip
-	liveness  *livenessWatch
-	sessions  *sessions
-	exchanges *exchanges
-	joins     *joins
-	dialler   *dialler
-	calls     *calls
-	founder   *founder
-	keyrings  *keyrings
+	disk         *diskQueue
+	members      *members
+	logs         *logs
+	outbox       *outbox
+	writer       *writer
+	gossip       *gossip
+	liveness     *livenessWatch
+	sessions     *sessions
+	exchanges    *exchanges
+	joins        *joins
+	dialler      *dialler
+	calls        *calls
+	bootstrapper *bootstrapper
+	keyrings     *keyrings
 
 	invitations *invitations
 
@@ -55,7 +55,7 @@ func New(o Options) (*Mesh, error) {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
 	var err error
-	m.founder.named, err = m.dialler.parseTargets(o.Named)
+	m.bootstrapper.named, err = m.dialler.parseTargets(o.Named)
 	if err != nil {
 		return nil, fmt.Errorf("initialize mesh: %w", err)
 	}
@@ -189,7 +189,13 @@ func (m *Mesh) assembleSessions() {
 	}
 
 	m.calls = &calls{shared: s, members: m.members, sessions: m.sessions}
-	m.founder = &founder{shared: s, members: m.members, dialler: m.dialler, calls: m.calls, rotate: m.logs.rotate}
+	m.bootstrapper = &bootstrapper{
+		shared:  s,
+		members: m.members,
+		dialler: m.dialler,
+		calls:   m.calls,
+		rotate:  m.logs.rotate,
+	}
 	m.keyrings = &keyrings{
 		shared:    s,
 		members:   m.members,
@@ -200,7 +206,7 @@ func (m *Mesh) assembleSessions() {
 		announce:  m.writer.announce,
 	}
 	m.calls.own = map[string]func(*link, []byte) ([]byte, error){
-		callFounder: m.founder.answer,
+		callFounder: m.bootstrapper.answer,
 		callKeyring: m.keyrings.answer,
 	}
 
@@ -269,7 +275,7 @@ func (m *Mesh) Run(ctx context.Context) error {
 	defer wg.Wait()
 	defer cancel()
 
-	m.founder.checkAble()
+	m.bootstrapper.checkAble()
 	listeners, err := m.server.listen(ctx)
 	if err != nil {
 		return fmt.Errorf("run mesh: %w", err)
@@ -286,8 +292,8 @@ func (m *Mesh) Run(ctx context.Context) error {
 
 	for _, task := range []func(context.Context){
 		m.gossip.readInbox, m.gossip.sendLoop, m.liveness.run, m.dialler.run,
-		m.exchanges.syncLoop, m.disk.run, m.founder.run, m.keyrings.run,
-		func(ctx context.Context) { m.writer.run(ctx, m.sessions.conns.moved, m.gossip.tell) },
+		m.exchanges.syncLoop, m.disk.run, m.bootstrapper.run, m.keyrings.run,
+		func(ctx context.Context) { m.writer.run(ctx, m.sessions.conns.moved, m.gossip.advertiseRecord) },
 	} {
 		wg.Go(func() { task(ctx) })
 	}

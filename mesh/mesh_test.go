@@ -73,7 +73,7 @@ func TestBackoff(t *testing.T) {
 	tg := &target{}
 	var last time.Duration
 	for i := range 12 {
-		tg.ended(peer.ID{}, io.EOF, now)
+		tg.recordAttempt(peer.ID{}, io.EOF, now)
 		wait := tg.next.Sub(now)
 		if full := min(backoffMin<<i, backoffMax); wait > backoffMax || wait < full*3/4 {
 			t.Errorf("try %d waits %v, want about %v", i, wait, full)
@@ -84,20 +84,20 @@ func TestBackoff(t *testing.T) {
 		t.Errorf("the last wait is %v in state %s, want the maximum and retrying", last, tg.state)
 	}
 
-	tg.ended(peer.ID{1}, nil, now)
+	tg.recordAttempt(peer.ID{1}, nil, now)
 	tg.lost(now)
 	if tg.state != TargetFailed || !tg.next.Equal(now) {
 		t.Errorf("target after a loss = %+v, want failed and due immediately", tg)
 	}
 
-	tg.ended(peer.ID{}, io.EOF, now)
+	tg.recordAttempt(peer.ID{}, io.EOF, now)
 	if tg.state != TargetFailed || tg.peer != (peer.ID{1}) || tg.next.Sub(now) > 2*backoffMin {
 		t.Errorf("target after an error = %+v, want failed, the same peer and a short backoff", tg)
 	}
 
 	// A target that was reached before is retried as often as any known host.
 	for range 12 {
-		tg.ended(peer.ID{}, io.EOF, now)
+		tg.recordAttempt(peer.ID{}, io.EOF, now)
 		if tg.next.Sub(now) > redialEvery {
 			t.Errorf("a previously reached target waits %v", tg.next.Sub(now))
 		}
@@ -183,7 +183,7 @@ func TestAppendIsAtomicAndDurable(t *testing.T) {
 	if _, err := m.Append(Draft{Kind: KindName, Payload: []byte("two")}); err == nil || !strings.Contains(err.Error(), "no space left") {
 		t.Errorf("append to a full disk: %v", err)
 	}
-	if err := m.founder.set(Founding{Founder: m.id, Nonce: 1}); err == nil || !m.State().Founding.IsZero() {
+	if err := m.bootstrapper.set(Founding{Founder: m.id, Nonce: 1}); err == nil || !m.State().Founding.IsZero() {
 		t.Errorf("bootstrap on a full disk: %v", err)
 	}
 
@@ -300,7 +300,7 @@ func TestRestartWithFullLog(t *testing.T) {
 			}
 			ds = append(ds, d)
 		}
-		if (kind == KindName && len(ds) != maxLasting-reserved) || (kind == KindGrant && len(ds) != maxLasting) {
+		if (kind == KindName && len(ds) != maxLiveEntries-reserved) || (kind == KindGrant && len(ds) != maxLiveEntries) {
 			t.Errorf("%d entries of kind %d were accepted", len(ds), kind)
 		}
 
@@ -327,11 +327,11 @@ func TestRestartWithFullLog(t *testing.T) {
 		}
 		log, ns := again.State().Logs[m.id], again.State().Notices
 		switch {
-		case kind == KindName && (len(log) != 2+maxLasting-reserved || log[2].Kind != KindGrant):
+		case kind == KindName && (len(log) != 2+maxLiveEntries-reserved || log[2].Kind != KindGrant):
 			t.Errorf("opens with %d entries, the first of kind %d", len(log), log[2].Kind)
 		case kind == KindName && (len(ns) != 1 || !strings.Contains(ns[0], "11 names")):
 			t.Errorf("notices = %q, want one about 11 names", ns)
-		case kind == KindGrant && (len(log) != 2+maxLasting || len(ns) != 0):
+		case kind == KindGrant && (len(log) != 2+maxLiveEntries || len(ns) != 0):
 			t.Errorf("opens with %d entries, notices %q", len(log), ns)
 		}
 
@@ -369,11 +369,11 @@ func TestRestartWithFullLog(t *testing.T) {
 func TestSetFounding(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	f := Founding{Founder: m.id, Nonce: 1, Range: pfx("10.32.0.0/12")}
-	if err := errors.Join(m.founder.set(f), m.founder.set(f)); err != nil || m.State().Founding != f {
+	if err := errors.Join(m.bootstrapper.set(f), m.bootstrapper.set(f)); err != nil || m.State().Founding != f {
 		t.Errorf("setting the same founding twice returned %v, want it stored", err)
 	}
 	f.Nonce = 2
-	if err := m.founder.set(f); err == nil {
+	if err := m.bootstrapper.set(f); err == nil {
 		t.Error("a host can be in two meshes")
 	}
 }

@@ -66,7 +66,7 @@ type Options struct {
 	VaryingFeatures func() Features
 
 	Targets []string // host[:port]; resolved on every attempt
-	// Named is the subset of Targets that every host lists at launch, in order; see founder.go.
+	// Named is the subset of Targets that every host lists at launch, in order; see bootstrap.go.
 	Named []string
 
 	// Found returns the Founding to use if this host is elected to create the mesh. Run calls it with no lock

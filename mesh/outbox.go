@@ -34,9 +34,9 @@ type outbox struct {
 }
 
 type repeat struct {
-	es  []Entry
-	due time.Time
-	nth int // index into repeats
+	entries []Entry
+	due     time.Time
+	nth     int // index into repeats
 }
 
 // put appends entries to a queue, and returns how many it dropped because the queue was full.
@@ -71,9 +71,9 @@ func (o *outbox) next(now time.Time) (own, relay []Entry, wait time.Duration) {
 	for room > 0 && len(o.again) > 0 && !o.again[0].due.After(now) {
 		r := o.again[0]
 		o.again = slices.Delete(o.again, 0, 1)
-		own = append(own, r.es...)
-		room -= len(r.es)
-		o.repeatLocked(r.es, r.nth+1, now)
+		own = append(own, r.entries...)
+		room -= len(r.entries)
+		o.repeatLocked(r.entries, r.nth+1, now)
 	}
 
 	room = max(0, room)
@@ -101,7 +101,7 @@ func (o *outbox) repeatLocked(entries []Entry, nth int, now time.Time) {
 	if len(entries) == 0 || nth >= len(repeats) || len(o.again)*flushMax >= maxQueued {
 		return
 	}
-	r := repeat{es: entries, due: now.Add(repeats[nth]), nth: nth}
+	r := repeat{entries: entries, due: now.Add(repeats[nth]), nth: nth}
 	i, _ := slices.BinarySearchFunc(o.again, r.due, func(x repeat, t time.Time) int { return x.due.Compare(t) })
 	o.again = slices.Insert(o.again, i, r)
 }

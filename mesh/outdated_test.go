@@ -68,7 +68,7 @@ func TestRequireCheckpointsIsDurable(t *testing.T) {
 	}
 
 	founding := Founding{Founder: m.id, Nonce: LastingNonce(1)}
-	if err := m.founder.set(founding); err != nil {
+	if err := m.bootstrapper.set(founding); err != nil {
 		t.Fatal(err)
 	}
 	d := m.o.Store.(*disk)

@@ -36,7 +36,7 @@ func (c *calls) quick(ctx context.Context, to peer.ID, call []byte) ([]byte, err
 	defer conn.Close()
 
 	// From here on, an eviction closes the connection.
-	conn.with(to)
+	conn.setHost(to)
 	if c.sessions.admitSecret(&link{rec: rec}) != nil {
 		return nil, session.ErrDeclined
 	}
@@ -119,7 +119,7 @@ func (q *quickCall) admit(request []byte) bool {
 
 	id := q.rec.ID()
 	// From here on, an eviction closes the connection.
-	q.conn.with(id)
+	q.conn.setHost(id)
 
 	q.calls.mu.Lock()
 	defer q.calls.mu.Unlock()

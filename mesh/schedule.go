@@ -78,8 +78,8 @@ func (s *schedule) turn(l *link, mine bool) *turn {
 	return t
 }
 
-// with reports whether an exchange with a host is running.
-func (s *schedule) with(id peer.ID) bool {
+// isSyncing reports whether an exchange with a host is running.
+func (s *schedule) isSyncing(id peer.ID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.own[id] != nil || s.serving[id] != nil
@@ -185,7 +185,7 @@ func (t *turn) wait() time.Duration {
 	switch {
 	case t.link.purpose != purposeSync:
 		return turnWait
-	case t.schedule.with(t.link.id):
+	case t.schedule.isSyncing(t.link.id):
 		return 0
 	}
 	return syncWait

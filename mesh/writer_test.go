@@ -183,7 +183,7 @@ func TestWithdrawFromAFullLog(t *testing.T) {
 	m := quietMesh(t, secret.New())
 	m.SetBase(func() []Draft { return nil })
 	var names, back []Draft
-	for i := range maxLasting - reserved {
+	for i := range maxLiveEntries - reserved {
 		names = append(names, Draft{Kind: KindName, Payload: fmt.Appendf(nil, "+name%d", i)})
 		back = append(back, Draft{Kind: KindName, Payload: fmt.Appendf(nil, "-name%d", i)})
 	}

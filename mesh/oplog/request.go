@@ -18,18 +18,18 @@ var ErrUnwanted = errors.New("sync sent too many unrequested entries")
 type Request struct {
 	// marks is this host's digest, without the oplogs whose content differs on the other side.
 	marks     map[peer.ID]Mark
-	received  map[peer.ID]place
+	received  map[peer.ID]position
 	unwanted  int
 	recovered map[uint64]bool // the epochs of this host's own oplog for which the sync has delivered entries
 }
 
-type place struct{ epoch, seq uint64 }
+type position struct{ epoch, seq uint64 }
 
 // NewRequest returns the request implied by sending digest ours to a peer that sent theirs.
 func NewRequest(ours, theirs []Mark) *Request {
 	req := &Request{
 		marks:     make(map[peer.ID]Mark, len(ours)),
-		received:  make(map[peer.ID]place),
+		received:  make(map[peer.ID]position),
 		recovered: make(map[uint64]bool),
 	}
 	for _, mark := range ours {
@@ -64,7 +64,7 @@ func (a *Request) wants(e Entry) bool {
 	if !again && len(a.received) >= 2*MaxAuthors {
 		return false
 	}
-	a.received[e.Author] = place{e.Epoch, e.Seq}
+	a.received[e.Author] = position{e.Epoch, e.Seq}
 
 	mark, known := a.marks[e.Author]
 	upToMark := e.Epoch < mark.Epoch || (e.Epoch == mark.Epoch && e.Seq <= mark.Seq)

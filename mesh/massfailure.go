@@ -22,8 +22,8 @@ const (
 	rollCallFor = 30 * time.Second
 )
 
-// rollCall is the state of the detection of a mass failure. shared.mu guards it.
-type rollCall struct {
+// massFailureDetector is the state of a roll call, in which this host pings all others. shared.mu guards it.
+type massFailureDetector struct {
 	running bool
 	due     bool            // a host has failed since startRollCall last ran
 	silent  map[string]bool // by node name
@@ -38,11 +38,11 @@ func (v *livenessWatch) startRollCall(ctx context.Context, wg *sync.WaitGroup) {
 
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	due := v.rollCall.due
-	v.rollCall.due = false
+	due := v.massFailure.due
+	v.massFailure.due = false
 	// On an overloaded host, replies are late rather than lost, and more pings would make that worse.
-	if due && likely && !v.rollCall.running && v.members.delayLocked(overload.Reply) <= suspectPatience {
-		v.rollCall.running = true
+	if due && likely && !v.massFailure.running && v.members.delayLocked(overload.Reply) <= suspectPatience {
+		v.massFailure.running = true
 		v.count.add("roll_calls")
 		wg.Go(func() { v.runRollCall(ctx) })
 	}
@@ -57,7 +57,7 @@ func (v *livenessWatch) runRollCall(ctx context.Context) {
 		if len(silent) < least || time.Since(v.members.lastDeath) > rollCallFor {
 			silent = nil
 		}
-		v.rollCall.silent = silent
+		v.massFailure.silent = silent
 		v.mu.Unlock()
 
 		wait.Signal(v.members.checkLiveness)
@@ -69,7 +69,7 @@ func (v *livenessWatch) runRollCall(ctx context.Context) {
 
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.rollCall.running = false
+	v.massFailure.running = false
 }
 
 // silentNodes pings the nodes in gossip whose tunnels are idle, and returns those that do not answer.

@@ -32,27 +32,27 @@ func (s groupVote) encode() []byte {
 }
 
 // checkAble decides once per start, so that all hosts of a group get the same answer.
-func (fr *founder) checkAble() {
-	if len(fr.o.Named) > 0 && fr.o.Found != nil && !fr.members.isFounded() {
-		_, err := fr.o.Found()
-		fr.able = err == nil
+func (bs *bootstrapper) checkAble() {
+	if len(bs.o.Named) > 0 && bs.o.Found != nil && !bs.members.isFounded() {
+		_, err := bs.o.Found()
+		bs.able = err == nil
 	}
 }
 
 // groupLocked returns the sorted IDs of this host and those that it names. It is nil while any target
 // has not answered, since that may be in a mesh, and if this host is its own first.
-func (fr *founder) groupLocked() []peer.ID {
-	named := fr.namedLocked()
-	if len(named) == 0 || named[0].id == fr.id || !fr.members.founding.IsZero() || fr.leaving {
+func (bs *bootstrapper) groupLocked() []peer.ID {
+	named := bs.namedLocked()
+	if len(named) == 0 || named[0].id == bs.id || !bs.members.founding.IsZero() || bs.leaving {
 		return nil
 	}
-	for _, t := range fr.dialler.targets {
+	for _, t := range bs.dialler.targets {
 		if t.state != TargetEstablished && t.state != TargetSelf {
 			return nil
 		}
 	}
 
-	ids := []peer.ID{fr.id}
+	ids := []peer.ID{bs.id}
 	for _, h := range named {
 		ids = append(ids, h.id)
 	}
@@ -60,9 +60,9 @@ func (fr *founder) groupLocked() []peer.ID {
 	return slices.Compact(ids)
 }
 
-func (fr *founder) groupVoteLocked() groupVote {
-	s := groupVote{able: fr.able}
-	if ids := fr.groupLocked(); ids != nil {
+func (bs *bootstrapper) groupVoteLocked() groupVote {
+	s := groupVote{able: bs.able}
+	if ids := bs.groupLocked(); ids != nil {
 		h := sha256.New()
 		for _, id := range ids {
 			h.Write(id[:])
@@ -74,27 +74,27 @@ func (fr *founder) groupVoteLocked() groupVote {
 
 // askGroup reports whether this host is to create the mesh for its group. If no host of the group is
 // able to, the lowest tries anyway, which reports why it cannot.
-func (fr *founder) askGroup(ctx context.Context) bool {
-	fr.mu.Lock()
-	ids := fr.groupLocked()
-	own := fr.groupVoteLocked()
-	fr.mu.Unlock()
+func (bs *bootstrapper) askGroup(ctx context.Context) bool {
+	bs.mu.Lock()
+	ids := bs.groupLocked()
+	own := bs.groupVoteLocked()
+	bs.mu.Unlock()
 	if ids == nil {
 		return false
 	}
 
 	votes := make([]groupVote, len(ids))
 	ask := func(i int) {
-		if ids[i] == fr.id {
+		if ids[i] == bs.id {
 			votes[i] = own
-		} else if b, err := fr.ask(ctx, ids[i], askGroupBody); err == nil && len(b) == sha256.Size+1 {
+		} else if b, err := bs.ask(ctx, ids[i], askGroupBody); err == nil && len(b) == sha256.Size+1 {
 			votes[i] = groupVote{[sha256.Size]byte(b), b[sha256.Size] == 1}
 		}
 	}
 
 	next := 0
 	// Ask the hosts with lower IDs one at a time, because the first answer usually rules this host out.
-	for ; ids[next] != fr.id; next++ {
+	for ; ids[next] != bs.id; next++ {
 		ask(next)
 		if votes[next].able || votes[next].group != own.group {
 			return false
@@ -110,9 +110,9 @@ func (fr *founder) askGroup(ctx context.Context) bool {
 		return false
 	}
 
-	fr.mu.Lock()
-	defer fr.mu.Unlock()
+	bs.mu.Lock()
+	defer bs.mu.Unlock()
 	elected := ids[max(0, slices.IndexFunc(votes, func(s groupVote) bool { return s.able }))]
 	// A session may have brought a Founding meanwhile.
-	return elected == fr.id && fr.groupVoteLocked() == own
+	return elected == bs.id && bs.groupVoteLocked() == own
 }
