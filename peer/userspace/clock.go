@@ -22,7 +22,8 @@ func (c *clock) now() time.Duration { return time.Since(c.began) + time.Duration
 // wake adds the time for which the machine was suspended since the last call. One thread calls it.
 func (c *clock) wake() {
 	all := suspended()
-	if d := all - c.asleep; d > time.Second { // ignore the jitter from reading two clocks one after the other
+	// The threshold ignores the jitter from reading two clocks one after the other.
+	if d := all - c.asleep; d > time.Second {
 		c.asleep = all
 		c.slept.Add(int64(d))
 	}

@@ -59,12 +59,13 @@ const (
 )
 
 // New creates the TUN interface and starts the device.
-func New(o Options) (*Device, error) {
-	o.Queues = max(o.Queues, 1)
-	d, err := newDevice(o)
+func New(opts Options) (*Device, error) {
+	opts.Queues = max(opts.Queues, 1)
+	d, err := newDevice(opts)
 	if err != nil {
 		return nil, err
 	}
+
 	if err = d.openLinks(); err == nil {
 		err = d.begin()
 	}
@@ -74,21 +75,23 @@ func New(o Options) (*Device, error) {
 	return d, nil
 }
 
-func newDevice(o Options) (*Device, error) {
+func newDevice(opts Options) (*Device, error) {
 	d := &Device{
-		o:     o,
+		o:     opts,
 		clock: newClock(),
 		slow:  make(chan handshakeMessage, maxHandshakeQueue),
 		poke:  make(chan struct{}, 1),
 		ended: make(chan struct{}),
 	}
-	d.protocol = newProtocol(o.Log, time.Now, d.send, func() {
+
+	d.protocol = newProtocol(opts.Log, time.Now, d.send, func() {
 		select {
 		case d.poke <- struct{}{}:
 		default:
 		}
 	})
-	d.protocol.mtu.Store(int64(o.MTU))
+	d.protocol.mtu.Store(int64(opts.MTU))
+
 	var err error
 	d.stop, err = newEvent()
 	return d, err
@@ -102,6 +105,7 @@ func (d *Device) openLinks() error {
 		}
 		d.links = append(d.links, l)
 	}
+
 	if err := setMTU(d.o.Interface, d.o.MTU); err != nil {
 		return fmt.Errorf("set the MTU of %s: %w", d.o.Interface, err)
 	}
@@ -130,17 +134,21 @@ func (d *Device) Close() error {
 	d.end()
 	d.stop.set()
 	d.threads.Wait()
-	d.listening.Lock() // the port may be changing
+
+	// The port may be changing, so Close waits for listen.
+	d.listening.Lock()
 	defer d.listening.Unlock()
 	d.using.Lock()
 	old := d.sockets
 	d.sockets = nil
 	d.using.Unlock()
+
 	errs := []error{old.close()}
 	for _, l := range d.links {
 		errs = append(errs, unix.Close(l.fd))
 	}
 	d.links = nil
+
 	d.protocol.mu.Lock()
 	defer d.protocol.mu.Unlock()
 	if err := d.protocol.setPrivate(Key{}); err != nil {
@@ -155,6 +163,7 @@ func (d *Device) now() time.Duration { return d.clock.now() }
 func (d *Device) control() {
 	tick := time.NewTicker(stepEvery)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-d.ended:
@@ -170,7 +179,9 @@ func (d *Device) control() {
 				d.o.Log.Info(fmt.Sprintf("MTU updated: %d", mtu), "interface", d.o.Interface)
 			}
 		}
-		for range len(d.slow) { // before more is asked for
+
+		// Queued handshake messages are handled before step initiates more handshakes.
+		for range len(d.slow) {
 			d.receive(<-d.slow)
 		}
 		d.protocol.step(d.now())
@@ -182,6 +193,7 @@ func (d *Device) control() {
 func (d *Device) unfragment() {
 	d.using.RLock()
 	defer d.using.RUnlock()
+
 	if d.sockets == nil {
 		return
 	}
@@ -201,15 +213,16 @@ func (d *Device) receive(m handshakeMessage) {
 }
 
 // send sends one datagram for the state machine, without batching, on a socket of the first queue.
-func (d *Device) send(to *endpoint, b []byte) {
+func (d *Device) send(to *endpoint, msg []byte) {
 	d.using.RLock()
 	defer d.using.RUnlock()
+
 	if d.sockets == nil {
 		return
 	}
 	for _, s := range d.sockets.pairs[0] {
 		if s != nil && s.ip6 == to.ip6() {
-			if err := s.sendOne(b, to); err != nil {
+			if err := s.sendOne(msg, to); err != nil {
 				d.o.Log.Debug("send", "endpoint", to.addrPort().String(), "err", err)
 			}
 		}

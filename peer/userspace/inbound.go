@@ -11,25 +11,28 @@ import (
 
 // inbound decrypts datagrams from the sockets and writes their packets to the TUN interface.
 func (d *Device) inbound(pair [2]*socket, l *link, stop event) {
-	in, out := newInbox(), newJoiner(l, d.o.Log)
+	in := newInbox()
+	out := newJoiner(l, d.o.Log)
 	var n nonce
-	var waiting backlog
+	var queue backlog
 	var now time.Duration // of the batch
-	take := func(b []byte, from *origin) {
-		if len(b) < 4 {
+
+	handle := func(msg []byte, from *origin) {
+		if len(msg) < 4 {
 			return
 		}
-		if binary.LittleEndian.Uint32(b) == typeData {
-			if waiting.drops(now) {
+		if binary.LittleEndian.Uint32(msg) == typeData {
+			if queue.drops(now) {
 				return
 			}
-			if packet := d.protocol.open(now, b, from, &n); packet != nil {
+			if packet := d.protocol.open(now, msg, from, &n); packet != nil {
 				out.add(packet)
 			}
 			return
 		}
-		d.later(b, from)
+		d.later(msg, from)
 	}
+
 	var open []*socket
 	var fds []int
 	for _, s := range pair {
@@ -37,33 +40,35 @@ func (d *Device) inbound(pair [2]*socket, l *link, stop event) {
 			open, fds = append(open, s), append(fds, s.fd)
 		}
 	}
-	more := stop.or(fds...)
-	defer more.close()
-	for more.wait() == nil {
+	poller := stop.or(fds...)
+	defer poller.close()
+
+	for poller.wait() == nil {
 		long := false
 		for i, s := range open {
-			if !more.ready(i) {
+			if !poller.ready(i) {
 				continue
 			}
+
 			now = d.now()
-			much, err := in.receive(s, take)
+			queued, err := in.receive(s, handle)
 			out.flush()
-			long = long || much
+			long = long || queued
 			if err != nil && !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EINTR) {
 				d.o.Log.Debug("receive", "err", err)
 			}
 		}
-		waiting.look(d.now(), long)
+		queue.look(d.now(), long)
 	}
 }
 
 // later queues a handshake message for control. It is unauthenticated, so messages of the wrong size are dropped.
-func (d *Device) later(b []byte, from *origin) {
-	if size, ok := slowSizes[binary.LittleEndian.Uint32(b)]; !ok || len(b) != size {
+func (d *Device) later(msg []byte, from *origin) {
+	if size, ok := slowSizes[binary.LittleEndian.Uint32(msg)]; !ok || len(msg) != size {
 		return
 	}
 	select {
-	case d.slow <- handshakeMessage{bytes.Clone(b), *from}:
+	case d.slow <- handshakeMessage{bytes.Clone(msg), *from}:
 	default:
 	}
 }

@@ -29,7 +29,8 @@ type joiner struct {
 
 func newJoiner(l *link, log *slog.Logger) *joiner {
 	var name unix.Utsname
-	_ = unix.Uname(&name) // without a release, UDP is not coalesced
+	// If Uname fails, the release is empty and UDP is not coalesced.
+	_ = unix.Uname(&name)
 	return &joiner{
 		write:  func(vs []unix.Iovec) unix.Errno { return writev(l.fd, vs) },
 		log:    log,
@@ -42,7 +43,8 @@ func newJoiner(l *link, log *slog.Logger) *joiner {
 // interfaces. Before 6.8.5 it drops them, and the write reports no error.
 func takesCoalescedTunnels(release string) bool {
 	v := make([]int, 3)
-	_, _ = fmt.Sscanf(release, "%d.%d.%d", &v[0], &v[1], &v[2]) // what is missing is 0
+	// Missing parts of the version remain 0.
+	_, _ = fmt.Sscanf(release, "%d.%d.%d", &v[0], &v[1], &v[2])
 	return slices.Compare(v, []int{6, 8, 5}) >= 0
 }
 
@@ -60,12 +62,15 @@ func (w *joiner) flush() {
 		return
 	}
 	w.open = false
-	v := w.flow.end()
-	errno := w.writePacket(v, w.flow.first, w.flow.payloads)
+
+	hdr := w.flow.end()
+	errno := w.writePacket(hdr, w.flow.first, w.flow.payloads)
 	if errno == unix.EINVAL && len(w.flow.payloads) > 0 {
-		errno = w.writeSingly(v)
+		errno = w.writeSingly(hdr)
 	}
-	if errno != 0 && errno != unix.EIO { // EIO: the link is down, as it is until the router has configured it
+
+	// EIO means that the link is down, as it is until the router has configured it.
+	if errno != 0 && errno != unix.EIO {
 		w.logged.Do(func() {
 			w.log.Warn("cannot write to the TUN device: packets are dropped (logged once a minute)", "err", errno)
 		})
@@ -74,13 +79,14 @@ func (w *joiner) flush() {
 
 // writeSingly splits the flow that the kernel has refused, and writes its packets. If these are accepted,
 // the kernel is one of the stable releases of 2024 that refuse coalesced packets, and coalescing ends.
-func (w *joiner) writeSingly(v virtio) (failed unix.Errno) {
+func (w *joiner) writeSingly(hdr virtio) (failed unix.Errno) {
 	var packet []byte
 	room := func(size int) []byte {
 		packet = slices.Grow(packet[:0], size)[:size]
 		return packet
 	}
-	err := cut(v, slices.Concat(w.flow.first, slices.Concat(w.flow.payloads...)), room, func() {
+
+	err := cut(hdr, slices.Concat(w.flow.first, slices.Concat(w.flow.payloads...)), room, func() {
 		if errno := w.writePacket(virtio{flags: dataValid}, packet, nil); errno != 0 {
 			failed = errno
 		}
@@ -88,6 +94,7 @@ func (w *joiner) writeSingly(v virtio) (failed unix.Errno) {
 	if err != nil {
 		return unix.EINVAL
 	}
+
 	if failed == 0 {
 		w.singly = true
 		w.log.Warn("the kernel refuses coalesced packets: writing them one by one, which is slower; upgrade the kernel")
@@ -95,8 +102,8 @@ func (w *joiner) writeSingly(v virtio) (failed unix.Errno) {
 	return failed
 }
 
-func (w *joiner) writePacket(v virtio, first []byte, payloads [][]byte) unix.Errno {
-	v.put(w.virtio[:])
+func (w *joiner) writePacket(hdr virtio, first []byte, payloads [][]byte) unix.Errno {
+	hdr.put(w.virtio[:])
 	w.vectors[0].Base = &w.virtio[0]
 	w.vectors[0].SetLen(virtioSize)
 	w.vectors[1].Base = &first[0]

@@ -28,6 +28,7 @@ func openLink(name string, queues bool) (*link, error) {
 	if err != nil {
 		return nil, &os.PathError{Op: "open", Path: "/dev/net/tun", Err: err}
 	}
+
 	l := &link{fd: fd}
 	if err := l.configure(name, queues); err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
@@ -36,19 +37,21 @@ func openLink(name string, queues bool) (*link, error) {
 }
 
 func (l *link) configure(name string, queues bool) error {
-	r, err := unix.NewIfreq(name)
+	req, err := unix.NewIfreq(name)
 	if err != nil {
 		return fmt.Errorf("name the interface: %w", err)
 	}
+
 	flags := unix.IFF_TUN | unix.IFF_NO_PI | unix.IFF_VNET_HDR
 	if queues {
 		flags |= unix.IFF_MULTI_QUEUE
 	}
-	r.SetUint16(uint16(flags))
-	if err := unix.IoctlIfreq(l.fd, unix.TUNSETIFF, r); err != nil {
+	req.SetUint16(uint16(flags))
+	if err := unix.IoctlIfreq(l.fd, unix.TUNSETIFF, req); err != nil {
 		return fmt.Errorf("create the interface: %w", err)
 	}
-	l.name = r.Name()
+	l.name = req.Name()
+
 	const tcp = unix.TUN_F_CSUM | unix.TUN_F_TSO4 | unix.TUN_F_TSO6
 	if unix.IoctlSetInt(l.fd, unix.TUNSETOFFLOAD, tcp|offloadUSO4|offloadUSO6) == nil {
 		l.udp = true
@@ -82,6 +85,7 @@ func onInterface(name string, f func(fd int, r *unix.Ifreq) error) error {
 		return err
 	}
 	defer unix.Close(fd)
+
 	r, err := unix.NewIfreq(name)
 	if err != nil {
 		return err

@@ -47,10 +47,11 @@ func numberOf(a netip.Addr) number {
 func span(p netip.Prefix) (first, last number) {
 	first = numberOf(p.Masked().Addr())
 	last = first
-	host := p.Addr().BitLen() - p.Bits() // number of host bits; from 64 on, the shift gives 0 and the mask is all ones
-	last.low |= 1<<host - 1
-	if host > 64 {
-		last.high |= 1<<(host-64) - 1
+	// From 64 host bits on, the shift gives 0 and the mask is all ones.
+	hostBits := p.Addr().BitLen() - p.Bits()
+	last.low |= 1<<hostBits - 1
+	if hostBits > 64 {
+		last.high |= 1<<(hostBits-64) - 1
 	}
 	return first, last
 }
@@ -76,6 +77,7 @@ type entry struct {
 // flatten converts nested prefixes into sorted, disjoint ranges, each with the peer of its longest matching prefix.
 func flatten(all []entry) []start {
 	slices.SortFunc(all, func(a, b entry) int { return cmp.Or(a.first.compare(b.first), b.last.compare(a.last)) })
+
 	starts := []start{{}}
 	begin := func(at number, p *peer) {
 		if last := &starts[len(starts)-1]; last.at.compare(at) == 0 {
@@ -84,6 +86,7 @@ func flatten(all []entry) []start {
 			starts = append(starts, start{at, p})
 		}
 	}
+
 	var open []entry // stack of the prefixes that contain the current address, the longest last
 	closeUntil := func(at *number) {
 		for len(open) > 0 {
@@ -91,9 +94,11 @@ func flatten(all []entry) []start {
 			if at != nil && inner.last.compare(*at) >= 0 {
 				return
 			}
+
 			open = open[:len(open)-1]
 			after := inner.last.next()
-			if after.compare(number{}) == 0 { // overflow: the prefix ends at the highest IPv6 address
+			// The address overflows if the prefix ends at the highest IPv6 address.
+			if after.compare(number{}) == 0 {
 				return
 			}
 			if len(open) > 0 {
@@ -103,6 +108,7 @@ func flatten(all []entry) []start {
 			}
 		}
 	}
+
 	for _, e := range all {
 		closeUntil(&e.first)
 		begin(e.first, e.peer)
@@ -112,15 +118,17 @@ func flatten(all []entry) []start {
 	return starts
 }
 
-func (r *routes) find(a number) *peer {
+func (r *routes) find(addr number) *peer {
 	starts := r.ip6
-	if a.ip4 {
+	if addr.ip4 {
 		starts = r.ip4
 	}
-	low, high := 0, len(starts) // the answer is before high
+
+	// The search finds the last start at or below addr, which is always before high.
+	low, high := 0, len(starts)
 	for high-low > 1 {
 		middle := int(uint(low+high) / 2)
-		if starts[middle].at.compare(a) <= 0 {
+		if starts[middle].at.compare(addr) <= 0 {
 			low = middle
 		} else {
 			high = middle
@@ -134,19 +142,19 @@ const (
 	ipv6Header = 40
 )
 
-// parsePacket returns the addresses and total length of an IP packet. ok is false if b is not IP or is truncated.
-func parsePacket(b []byte) (source, destination number, size int, ok bool) {
+// parsePacket returns the addresses and total length of an IP packet. ok is false if it is not IP or is truncated.
+func parsePacket(packet []byte) (source, destination number, size int, ok bool) {
 	switch {
-	case len(b) >= ipv4Header && b[0]>>4 == 4:
-		source = number{low: uint64(binary.BigEndian.Uint32(b[12:])), ip4: true}
-		destination = number{low: uint64(binary.BigEndian.Uint32(b[16:])), ip4: true}
-		size = int(binary.BigEndian.Uint16(b[2:]))
+	case len(packet) >= ipv4Header && packet[0]>>4 == 4:
+		source = number{low: uint64(binary.BigEndian.Uint32(packet[12:])), ip4: true}
+		destination = number{low: uint64(binary.BigEndian.Uint32(packet[16:])), ip4: true}
+		size = int(binary.BigEndian.Uint16(packet[2:]))
 		ok = size >= ipv4Header
-	case len(b) >= ipv6Header && b[0]>>4 == 6:
-		source = number{high: binary.BigEndian.Uint64(b[8:]), low: binary.BigEndian.Uint64(b[16:])}
-		destination = number{high: binary.BigEndian.Uint64(b[24:]), low: binary.BigEndian.Uint64(b[32:])}
-		size = int(binary.BigEndian.Uint16(b[4:])) + ipv6Header
+	case len(packet) >= ipv6Header && packet[0]>>4 == 6:
+		source = number{high: binary.BigEndian.Uint64(packet[8:]), low: binary.BigEndian.Uint64(packet[16:])}
+		destination = number{high: binary.BigEndian.Uint64(packet[24:]), low: binary.BigEndian.Uint64(packet[32:])}
+		size = int(binary.BigEndian.Uint16(packet[4:])) + ipv6Header
 		ok = true
 	}
-	return source, destination, size, ok && size <= len(b)
+	return source, destination, size, ok && size <= len(packet)
 }

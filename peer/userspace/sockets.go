@@ -23,28 +23,33 @@ type sockets struct {
 func (d *Device) listen(port, mark int) error {
 	d.listening.Lock()
 	defer d.listening.Unlock()
+
 	select {
 	case <-d.ended:
 		return unix.ENODEV
 	default:
 	}
+
 	d.using.RLock()
 	old := d.sockets
 	d.using.RUnlock()
 	if old != nil && old.port == port && old.mark == mark {
 		return nil
 	}
-	if old != nil && old.port == port { // release the port first, so that the new sockets can bind it
+	// The port is released first, so that the new sockets can bind it.
+	if old != nil && old.port == port {
 		d.replace(old, nil)
 		old = nil
 	}
-	s, err := openSockets(port, mark, d.o.Queues)
+
+	socks, err := openSockets(port, mark, d.o.Queues)
 	if err != nil {
 		return err
 	}
-	d.replace(old, s)
-	for i, pair := range s.pairs {
-		s.threads.Go(func() { d.inbound(pair, d.links[i], s.stop) })
+
+	d.replace(old, socks)
+	for i, pair := range socks.pairs {
+		socks.threads.Go(func() { d.inbound(pair, d.links[i], socks.stop) })
 	}
 	return nil
 }
@@ -74,6 +79,7 @@ func openSockets(port, mark, queues int) (*sockets, error) {
 		if err == nil || !errors.Is(err, unix.EADDRINUSE) || tries == 100 {
 			return s, err
 		}
+
 		// With port 0, the kernel chose an IPv4 port that is in use for IPv6, and the retry gets another. A fixed port
 		// may be held briefly by a child that the router forked while checking the port: a child has copies of its
 		// parent's sockets until it calls exec.
@@ -84,41 +90,44 @@ func openSockets(port, mark, queues int) (*sockets, error) {
 }
 
 func openSocketsAt(port, mark, queues int) (_ *sockets, err error) {
-	s := &sockets{port: port, mark: mark}
-	if s.stop, err = newEvent(); err != nil {
+	socks := &sockets{port: port, mark: mark}
+	if socks.stop, err = newEvent(); err != nil {
 		return nil, err
 	}
+
 	for range queues {
 		var pair [2]*socket
 		for i := range pair {
-			pair[i], err = openSocket(i == 1, s.port, mark, queues > 1)
+			pair[i], err = openSocket(i == 1, socks.port, mark, queues > 1)
 			if errors.Is(err, unix.EAFNOSUPPORT) && i == 1 {
 				continue
 			}
-			if err == nil && s.port == 0 {
-				s.port, err = pair[i].port()
+			if err == nil && socks.port == 0 {
+				socks.port, err = pair[i].port()
 			}
 			if err != nil {
-				s.pairs = append(s.pairs, pair)
-				return nil, errors.Join(fmt.Errorf("open UDP port %d: %w", s.port, err), s.close())
+				socks.pairs = append(socks.pairs, pair)
+				return nil, errors.Join(fmt.Errorf("open UDP port %d: %w", socks.port, err), socks.close())
 			}
 		}
-		s.pairs = append(s.pairs, pair)
+		socks.pairs = append(socks.pairs, pair)
 	}
-	return s, nil
+	return socks, nil
 }
 
 func (s *sockets) close() error {
 	if s == nil {
 		return nil
 	}
+
 	s.stop.set()
 	s.threads.Wait()
+
 	errs := []error{s.stop.close()}
 	for _, pair := range s.pairs {
-		for _, x := range pair {
-			if x != nil {
-				errs = append(errs, unix.Close(x.fd))
+		for _, sock := range pair {
+			if sock != nil {
+				errs = append(errs, unix.Close(sock.fd))
 			}
 		}
 	}

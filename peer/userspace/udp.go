@@ -31,15 +31,18 @@ type origin struct {
 }
 
 func originOf(at netip.AddrPort) (o origin) {
-	a := at.Addr().Unmap()
+	addr := at.Addr().Unmap()
 	family, offset := uint16(unix.AF_INET), 4
-	if a.Is6() {
+	if addr.Is6() {
 		family, offset = unix.AF_INET6, 8
 	}
+
 	binary.NativeEndian.PutUint16(o.name[:], family)
 	binary.BigEndian.PutUint16(o.name[2:], at.Port())
-	copy(o.name[offset:], a.AsSlice())
-	if zone := a.Zone(); zone != "" { // the interface of a link-local address, by name or number
+	copy(o.name[offset:], addr.AsSlice())
+
+	// The zone is the interface of a link-local address, by name or number.
+	if zone := addr.Zone(); zone != "" {
 		n, err := strconv.Atoi(zone)
 		if i, named := net.InterfaceByName(zone); err != nil && named == nil {
 			n = i.Index
@@ -78,6 +81,7 @@ func newEndpoint(o origin) *endpoint {
 	if o.local == [16]byte{} {
 		return e
 	}
+
 	local := netip.AddrFrom16(o.local)
 	if !o.ip6() {
 		local = netip.AddrFrom4([4]byte(o.local[:4]))
@@ -102,10 +106,12 @@ func openSocket(ip6 bool, port, mark int, shared bool) (*socket, error) {
 	if ip6 {
 		family, at = unix.AF_INET6, &unix.SockaddrInet6{Port: port}
 	}
+
 	fd, err := unix.Socket(family, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
 	}
+
 	s := &socket{fd: fd, ip6: ip6}
 	if err := errors.Join(s.tune(mark, shared), unix.Bind(fd, at)); err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
@@ -119,17 +125,21 @@ func (s *socket) set(level, option, value int) error {
 
 func (s *socket) tune(mark int, shared bool) error {
 	for _, o := range [][2]int{{unix.SO_RCVBUFFORCE, unix.SO_RCVBUF}, {unix.SO_SNDBUFFORCE, unix.SO_SNDBUF}} {
-		if s.set(unix.SOL_SOCKET, o[0], socketBuffer) != nil { // not root
+		// The FORCE options fail without root.
+		if s.set(unix.SOL_SOCKET, o[0], socketBuffer) != nil {
 			_ = s.set(unix.SOL_SOCKET, o[1], socketBuffer)
 		}
 	}
+
 	_, err := unix.GetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT)
 	s.cuts.Store(err == nil)
+
 	_ = s.set(unix.IPPROTO_UDP, unix.UDP_GRO, 1)
 	if on, err := unix.GetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_GRO); err != nil || on != 1 {
 		// Before Linux 5.12, GRO cannot be queried and is buggy.
 		_ = s.set(unix.IPPROTO_UDP, unix.UDP_GRO, 0)
 	}
+
 	errs := []error{s.fragment(false)}
 	if shared {
 		errs = append(errs, s.set(unix.SOL_SOCKET, unix.SO_REUSEPORT, 1))
@@ -149,17 +159,20 @@ func (s *socket) tune(mark int, shared bool) error {
 // fragment enables or disables fragmentation. Either way the socket ignores the kernel's PMTU cache: the router
 // measures path MTUs itself, and the kernel would reject whole batches.
 func (s *socket) fragment(may bool) error {
-	if may { // set the flag last, or a concurrent unfragment could clear it and leave the option on
+	// The flag is set last, or a concurrent unfragment could clear it and leave the option on.
+	if may {
 		defer s.frag.Store(true)
 	} else {
 		s.frag.Store(false)
 	}
+
 	how := unix.IP_PMTUDISC_PROBE
 	if may {
 		how = unix.IP_PMTUDISC_OMIT
 	}
 	if s.ip6 {
-		return s.set(unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, how) // the numbers are the same
+		// The IPv6 modes have the same numbers as the IPv4 ones.
+		return s.set(unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, how)
 	}
 	return s.set(unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, how)
 }
@@ -192,6 +205,7 @@ func (s *socket) sendOne(b []byte, to *endpoint) error {
 		if !to.lost.Load() {
 			control = to.source
 		}
+
 		err := s.sendmsg(b, to, control)
 		switch {
 		case errors.Is(err, unix.EMSGSIZE) && !s.frag.Load():
@@ -218,6 +232,7 @@ func (s *socket) sendmsg(b []byte, to *endpoint, control []byte) error {
 		m.Control = &control[0]
 		m.SetControllen(len(control))
 	}
+
 	_, _, errno := unix.Syscall(unix.SYS_SENDMSG, uintptr(s.fd), uintptr(unsafe.Pointer(&m)), 0)
 	runtime.KeepAlive(to)
 	if errno != 0 {
@@ -269,15 +284,18 @@ func (o *outbox) room(size int) []byte {
 func (o *outbox) add(size int, to *endpoint, cuts bool) {
 	begin := o.used
 	o.used += size
+
 	if n := len(o.groups); n > 0 && cuts {
 		g := &o.groups[n-1]
-		whole := g.end-g.first == g.count*g.size // no short datagram has ended the group
+		// The group is whole if no short datagram has ended it.
+		whole := g.end-g.first == g.count*g.size
 		if g.to == to && whole && size <= g.size && g.count < udpmsg.MaxSegments &&
 			o.used-g.first <= udpmsg.MaxPayload {
 			g.end, g.count = o.used, g.count+1
 			return
 		}
 	}
+
 	o.groups = append(o.groups, group{to, begin, o.used, size, 1})
 }
 
@@ -287,53 +305,63 @@ func (o *outbox) complete() bool {
 }
 
 // send sends all datagrams of the socket's address family, and returns the last error.
-func (o *outbox) send(s *socket) (failed error) {
-	n := 0
+func (o *outbox) send(sock *socket) (failed error) {
+	count := 0
 	for i := range o.groups {
-		g := &o.groups[i]
-		if g.to.ip6() != s.ip6 {
+		grp := &o.groups[i]
+		if grp.to.ip6() != sock.ip6 {
 			continue
 		}
-		m, v, control := &o.messages[n], &o.vectors[n], o.controls[n][:0]
-		*m = message{}
-		v.Base = &o.b[g.first]
-		v.SetLen(g.end - g.first)
-		m.Name, m.Namelen, m.Iov = &g.to.name[0], nameSize, v
-		m.SetIovlen(1)
-		if !g.to.lost.Load() {
-			control = append(control, g.to.source...)
+
+		msg := &o.messages[count]
+		iov := &o.vectors[count]
+		control := o.controls[count][:0]
+		*msg = message{}
+		iov.Base = &o.b[grp.first]
+		iov.SetLen(grp.end - grp.first)
+		msg.Name, msg.Namelen, msg.Iov = &grp.to.name[0], nameSize, iov
+		msg.SetIovlen(1)
+
+		if !grp.to.lost.Load() {
+			control = append(control, grp.to.source...)
 		}
-		if g.count > 1 {
+		if grp.count > 1 {
 			at := len(control)
 			control = control[:at+unix.CmsgSpace(2)]
 			h := (*unix.Cmsghdr)(unsafe.Pointer(&control[at]))
 			h.Level, h.Type = unix.IPPROTO_UDP, unix.UDP_SEGMENT
 			h.SetLen(unix.CmsgLen(2))
-			binary.NativeEndian.PutUint16(control[at+unix.CmsgLen(0):], uint16(g.size))
+			binary.NativeEndian.PutUint16(control[at+unix.CmsgLen(0):], uint16(grp.size))
 		}
 		if len(control) > 0 {
-			m.Control = &control[0]
-			m.SetControllen(len(control))
+			msg.Control = &control[0]
+			msg.SetControllen(len(control))
 		}
-		o.of[n] = i
-		n++
+
+		o.of[count] = i
+		count++
 	}
-	for sent, full := 0, false; sent < n; {
+
+	for sent, full := 0, false; sent < count; {
 		got, _, errno := unix.RawSyscall6(unix.SYS_SENDMMSG,
-			uintptr(s.fd), uintptr(unsafe.Pointer(&o.messages[sent])), uintptr(n-sent), 0, 0, 0)
+			uintptr(sock.fd), uintptr(unsafe.Pointer(&o.messages[sent])), uintptr(count-sent), 0, 0, 0)
 		if errno == 0 {
 			sent, full = sent+int(got), false
 			continue
 		}
-		if errno == unix.EAGAIN { // the send buffer is full
-			if full { // still full after the wait: drop the rest, because Close and listen wait for this thread
+
+		// EAGAIN means that the send buffer is full.
+		if errno == unix.EAGAIN {
+			// If it is still full after the wait, the rest is dropped, because Close and listen wait for this thread.
+			if full {
 				return errno
 			}
 			full = true
-			_, _ = unix.Poll([]unix.PollFd{{Fd: int32(s.fd), Events: unix.POLLOUT}}, fullFor)
+			_, _ = unix.Poll([]unix.PollFd{{Fd: int32(sock.fd), Events: unix.POLLOUT}}, fullFor)
 			continue
 		}
-		if err := o.sendSingly(s, &o.groups[o.of[sent]], errno); err != nil {
+
+		if err := o.sendSingly(sock, &o.groups[o.of[sent]], errno); err != nil {
 			failed = err
 		}
 		sent++
@@ -342,12 +370,13 @@ func (o *outbox) send(s *socket) (failed error) {
 }
 
 // sendSingly sends the datagrams of a message that the kernel has refused as a whole.
-func (o *outbox) sendSingly(s *socket, g *group, refused error) (failed error) {
-	if errors.Is(refused, unix.EIO) { // the NIC lacks checksum offload
-		s.cuts.Store(false)
+func (o *outbox) sendSingly(sock *socket, g *group, refused error) (failed error) {
+	// EIO means that the NIC lacks checksum offload.
+	if errors.Is(refused, unix.EIO) {
+		sock.cuts.Store(false)
 	}
 	for at := g.first; at < g.end; at += g.size {
-		if err := s.sendOne(o.b[at:min(at+g.size, g.end)], g.to); err != nil {
+		if err := sock.sendOne(o.b[at:min(at+g.size, g.end)], g.to); err != nil {
 			failed = err
 		}
 	}
@@ -397,9 +426,9 @@ func newInbox() *inbox {
 	return in
 }
 
-// receive reads one batch without blocking, and calls f for each datagram, which stays valid until the next call of
+// receive reads one batch without blocking, and calls handle for each datagram, which is valid until the next
 // receive. long means that the batch was full and had at least longQueue bytes, so more is probably queued.
-func (in *inbox) receive(s *socket, f func(b []byte, from *origin)) (long bool, err error) {
+func (in *inbox) receive(sock *socket, handle func(b []byte, from *origin)) (long bool, err error) {
 	for i := range in.messages {
 		m := &in.messages[i]
 		*m = message{}
@@ -409,22 +438,25 @@ func (in *inbox) receive(s *socket, f func(b []byte, from *origin)) (long bool, 
 		m.SetIovlen(1)
 		m.SetControllen(controlSpace)
 	}
+
 	n, _, errno := unix.RawSyscall6(unix.SYS_RECVMMSG,
-		uintptr(s.fd), uintptr(unsafe.Pointer(&in.messages)), inboxSize, 0, 0, 0)
+		uintptr(sock.fd), uintptr(unsafe.Pointer(&in.messages)), inboxSize, 0, 0, 0)
 	if errno != 0 {
 		return false, errno
 	}
+
 	bytes := 0
 	for i := range int(n) {
 		m, from := &in.messages[i], &in.origins[i]
 		size := parseControl(in.controls[i][:m.Controllen], from)
 		bytes += int(m.len)
+
 		for rest := in.buffers[i][:m.len]; len(rest) > 0; {
 			k := len(rest)
 			if size > 0 {
 				k = min(k, size)
 			}
-			f(rest[:k:k], from)
+			handle(rest[:k:k], from)
 			rest = rest[k:]
 		}
 	}
@@ -433,14 +465,15 @@ func (in *inbox) receive(s *socket, f func(b []byte, from *origin)) (long bool, 
 
 // parseControl stores a message's destination address in to, and returns its GRO segment size, which is 0 for a
 // single packet.
-func parseControl(b []byte, to *origin) (size int) {
-	for len(b) >= unix.SizeofCmsghdr {
-		h := (*unix.Cmsghdr)(unsafe.Pointer(&b[0]))
+func parseControl(control []byte, to *origin) (size int) {
+	for len(control) >= unix.SizeofCmsghdr {
+		h := (*unix.Cmsghdr)(unsafe.Pointer(&control[0]))
 		n := int(h.Len)
-		if n < unix.SizeofCmsghdr || n > len(b) {
+		if n < unix.SizeofCmsghdr || n > len(control) {
 			break
 		}
-		data := b[unix.CmsgLen(0):n]
+
+		data := control[unix.CmsgLen(0):n]
 		switch {
 		case h.Level == unix.IPPROTO_IP && h.Type == unix.IP_PKTINFO && len(data) >= unix.SizeofInet4Pktinfo:
 			copy(to.local[:4], data[4:]) // ipi_spec_dst
@@ -449,7 +482,7 @@ func parseControl(b []byte, to *origin) (size int) {
 		case h.Level == unix.IPPROTO_UDP && h.Type == unix.UDP_GRO && len(data) >= 4:
 			size = int(binary.NativeEndian.Uint32(data))
 		}
-		b = b[min(unix.CmsgSpace(len(data)), len(b)):]
+		control = control[min(unix.CmsgSpace(len(data)), len(control)):]
 	}
 	return size
 }

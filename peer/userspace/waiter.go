@@ -36,10 +36,13 @@ func (e event) or(fds ...int) *waiter {
 	for _, fd := range fds {
 		w.fds = append(w.fds, unix.PollFd{Fd: int32(fd), Events: unix.POLLIN})
 	}
+
 	epoll, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
-	if err != nil { // it blocks in poll instead
+	// Without epoll, the waiter blocks in poll instead.
+	if err != nil {
 		return w
 	}
+
 	err = unix.SetNonblock(epoll, true)
 	w.parking = os.NewFile(uintptr(epoll), "epoll")
 	if err == nil {
@@ -60,25 +63,30 @@ func (w *waiter) close() {
 
 // wait returns when one of the descriptors can be read, with errStopped when the event is set.
 func (w *waiter) wait() error {
-	began, there := time.Now(), false
-	for w.streak == streamAfter && !there && time.Since(began) < streamGap && mayBlock() {
+	began := time.Now()
+	ready := false
+	for w.streak == streamAfter && !ready && time.Since(began) < streamGap && mayBlock() {
 		if w.parked {
 			w.leavePoller()
 		}
-		there = w.raw(streamGap / 2)
-		if !there {
-			n, _ := unix.Poll(w.fds, 0) // an ordinary call gives the scheduler its turn
-			there = n > 0
+		ready = w.raw(streamGap / 2)
+		if !ready {
+			// An ordinary system call gives the scheduler its turn.
+			n, _ := unix.Poll(w.fds, 0)
+			ready = n > 0
 		}
 	}
-	if !there && !w.raw(0) {
+
+	if !ready && !w.raw(0) {
 		w.park()
 		w.parked = true
 	}
+
 	w.streak = min(w.streak+1, streamAfter)
 	if time.Since(began) >= streamGap {
 		w.streak = 0
 	}
+
 	if w.fds[0].Revents != 0 {
 		return errStopped
 	}
@@ -89,8 +97,10 @@ func (w *waiter) wait() error {
 // be asleep. Raw calls wake neither, so the other direction would stay parked until the next timer.
 func (w *waiter) leavePoller() {
 	w.parked = false
-	go func() {}()             // wakes a thread, which then takes over the poller
-	_, _ = unix.Poll(w.fds, 0) // an ordinary call wakes the monitor, which polls when all threads are busy
+	// A new goroutine wakes a thread, which then takes over the poller.
+	go func() {}()
+	// An ordinary system call wakes the monitor, which polls when all threads are busy.
+	_, _ = unix.Poll(w.fds, 0)
 }
 
 // mayBlock reports whether a goroutine may wait in a raw call, which keeps its P. An idle process has only one.
@@ -113,6 +123,7 @@ func (w *waiter) park() {
 			return
 		}
 	}
+
 	w.close()
 	for {
 		if _, err := unix.Poll(w.fds, -1); err == nil {
@@ -123,7 +134,8 @@ func (w *waiter) park() {
 
 // watch adds the descriptors to the epoll instance or removes them, and reports whether it could.
 func (w *waiter) watch(op int) (ok bool) {
-	_ = w.conn.Control(func(epoll uintptr) { // ok stays false if it fails
+	// If Control fails, ok stays false.
+	_ = w.conn.Control(func(epoll uintptr) {
 		ok = true
 		for _, p := range w.fds {
 			ok = ok && unix.EpollCtl(int(epoll), op, int(p.Fd), &unix.EpollEvent{Events: unix.EPOLLIN}) == nil

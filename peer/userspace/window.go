@@ -10,18 +10,21 @@ type window struct {
 }
 
 // take records a packet counter. It returns false for a replay, and for a counter that is older than the window.
-func (w *window) take(n uint64) bool {
-	word := n / 64
-	if n > w.last {
+func (w *window) take(counter uint64) bool {
+	word := counter / 64
+	if counter > w.last {
 		for i := range min(word-w.last/64, windowWords) {
 			w.came[(word-i)%windowWords] = 0
 		}
-		w.last = n
+		w.last = counter
 	}
+
+	// The window no longer records whether a counter this old was seen.
 	if w.last/64-word >= windowWords-1 {
-		return false // too old to know
+		return false
 	}
-	bit := uint64(1) << (n % 64)
+
+	bit := uint64(1) << (counter % 64)
 	if w.came[word%windowWords]&bit != 0 {
 		return false
 	}
