@@ -19,37 +19,43 @@ func drops(b *backlog, from, to time.Duration, long func(time.Duration) bool) (n
 func TestBacklog(t *testing.T) {
 	t.Parallel()
 	always := func(time.Duration) bool { return true }
-	var b backlog
-	if n := drops(&b, time.Hour, time.Hour+backlogFor, always); n != 0 {
+	var queue backlog
+
+	if n := drops(&queue, time.Hour, time.Hour+backlogFor, always); n != 0 {
 		t.Errorf("%d packets of a short burst are dropped", n)
 	}
-	if n := drops(&b, time.Hour+backlogFor, time.Hour+2*backlogFor, always); n != 1 {
+	if n := drops(&queue, time.Hour+backlogFor, time.Hour+2*backlogFor, always); n != 1 {
 		t.Errorf("%d packets are dropped at first, want 1", n)
 	}
-	few := drops(&b, time.Hour+2*backlogFor, time.Hour+12*backlogFor, always)
-	more := drops(&b, time.Hour+12*backlogFor, time.Hour+22*backlogFor, always)
+
+	few := drops(&queue, time.Hour+2*backlogFor, time.Hour+12*backlogFor, always)
+	more := drops(&queue, time.Hour+12*backlogFor, time.Hour+22*backlogFor, always)
 	if few < 11 || more <= few {
 		t.Errorf("dropped %d and then %d packets from a standing queue", few, more)
 	}
-	b = backlog{}
-	if n := drops(&b, time.Hour, 2*time.Hour, func(now time.Duration) bool { return now%(10*time.Millisecond) != 0 }); n != 0 {
+
+	queue = backlog{}
+	if n := drops(&queue, time.Hour, 2*time.Hour, func(now time.Duration) bool { return now%(10*time.Millisecond) != 0 }); n != 0 {
 		t.Errorf("%d packets are dropped from a queue that is short each 10 ms", n)
 	}
-	b = backlog{}
-	if n := drops(&b, time.Hour, time.Hour+3*time.Millisecond, always) + drops(&b, 2*time.Hour, 2*time.Hour+3*time.Millisecond, always); n != 0 {
+
+	queue = backlog{}
+	if n := drops(&queue, time.Hour, time.Hour+3*time.Millisecond, always) + drops(&queue, 2*time.Hour, 2*time.Hour+3*time.Millisecond, always); n != 0 {
 		t.Errorf("dropped %d packets because the thread was stalled", n)
 	}
-	b = backlog{looked: time.Hour, due: true}
-	if b.drops(time.Hour + time.Second) {
+
+	queue = backlog{looked: time.Hour, due: true}
+	if queue.drops(time.Hour + time.Second) {
 		t.Error("dropped a packet that arrived after the queue had drained")
 	}
-	b = backlog{}
-	b.look(time.Hour, true)
+
+	queue = backlog{}
+	queue.look(time.Hour, true)
 	for now := time.Hour; now < time.Hour+time.Second; now += time.Millisecond {
-		b.pass(now)
+		queue.pass(now)
 	}
-	b.look(time.Hour+time.Second, true)
-	if b.due {
+	queue.look(time.Hour+time.Second, true)
+	if queue.due {
 		t.Error("a packet is dropped for the time that others have taken")
 	}
 }

@@ -7,7 +7,7 @@ import (
 
 func TestBurst(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name  string
 		every time.Duration // between packets
 		want  bool
@@ -19,14 +19,15 @@ func TestBurst(t *testing.T) {
 		var b burst
 		now := time.Hour
 		for range 3 * burstPackets {
-			now += c.every
+			now += tc.every
 			b.add(now)
 		}
-		if got := b.lasts(now); got != c.want {
-			t.Errorf("%s: burst: %v, want %v", c.name, got, c.want)
+
+		if got := b.lasts(now); got != tc.want {
+			t.Errorf("%s: burst: %v, want %v", tc.name, got, tc.want)
 		}
 		if b.lasts(now + time.Millisecond) {
-			t.Errorf("%s: the burst never ended", c.name)
+			t.Errorf("%s: the burst never ended", tc.name)
 		}
 	}
 }

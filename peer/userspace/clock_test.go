@@ -11,7 +11,9 @@ func TestClockCountsSleep(t *testing.T) {
 	if d := c.now() - startTime; d < 0 || d > time.Minute {
 		t.Errorf("it begins %v late", d)
 	}
-	c.asleep -= time.Hour // as if the machine had been suspended
+
+	// This simulates an hour of system suspend.
+	c.asleep -= time.Hour
 	c.wake()
 	c.wake()
 	if d := c.now() - startTime; d < time.Hour || d > time.Hour+time.Minute {

@@ -25,30 +25,33 @@ type site struct {
 
 func newSite(t *testing.T, queues int) *site {
 	t.Helper()
-	d, err := newDevice(Options{MTU: 1420, Queues: queues, Log: slog.New(slog.DiscardHandler)})
+	dev, err := newDevice(Options{MTU: 1420, Queues: queues, Log: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &site{t: t, d: d}
+
+	s := &site{t: t, d: dev}
 	for range queues {
 		fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
-		d.links = append(d.links, &link{fd: fds[1], udp: true})
+		dev.links = append(dev.links, &link{fd: fds[1], udp: true})
 		t.Cleanup(func() { unix.Close(fds[0]) })
-		s.link = fds[0] // the last one
+		// The test uses the last queue.
+		s.link = fds[0]
 	}
-	if err := d.begin(); err != nil {
+	if err := dev.begin(); err != nil {
 		t.Fatal(err)
 	}
+
 	here, there := net.Pipe()
 	served := make(chan struct{})
-	go func() { defer close(served); d.Handle(there) }()
+	go func() { defer close(served); dev.Handle(there) }()
 	t.Cleanup(func() {
 		here.Close()
 		<-served
-		if err := d.Close(); err != nil {
+		if err := dev.Close(); err != nil {
 			t.Error(err)
 		}
 	})
@@ -76,21 +79,23 @@ func (s *site) send(v virtio, packet []byte) {
 // receive returns the next packet that the device gives to the kernel.
 func (s *site) receive() (virtio, []byte) {
 	s.t.Helper()
-	b := make([]byte, virtioSize+65535)
+	buf := make([]byte, virtioSize+65535)
 	for {
 		n, err := unix.Poll([]unix.PollFd{{Fd: int32(s.link), Events: unix.POLLIN}}, 20000)
 		if n == 1 {
 			break
 		}
-		if !errors.Is(err, unix.EINTR) { // Go's scheduler preempts by signal
+		// Go's scheduler preempts by signal, which interrupts the poll.
+		if !errors.Is(err, unix.EINTR) {
 			s.t.Fatalf("the device delivered no packet: %v", err)
 		}
 	}
-	n, err := unix.Read(s.link, b)
+
+	n, err := unix.Read(s.link, buf)
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	return parseVirtio(b), b[virtioSize:n]
+	return parseVirtio(buf), buf[virtioSize:n]
 }
 
 // A packet that exceeds the NIC's MTU enables fragmentation, which applies to all packets for a short time.
@@ -100,6 +105,7 @@ func TestFragmentationIsTemporary(t *testing.T) {
 	if err := socket.fragment(true); err != nil {
 		t.Fatal(err)
 	}
+
 	for deadline := time.Now().Add(time.Minute); socket.frag.Load(); time.Sleep(stepEvery / 10) {
 		if time.Now().After(deadline) {
 			t.Fatal("fragmentation was never turned off")
@@ -124,11 +130,13 @@ func TestDevices(t *testing.T) {
 			}
 			a.set(fmt.Sprintf("private_key=%x\npublic_key=%x\nendpoint=%v\nallowed_ip=10.0.0.2/32", Key{1: 1}, two, at(b)))
 			b.set(fmt.Sprintf("private_key=%x\npublic_key=%x\nallowed_ip=10.0.0.1/32", Key{1: 2}, one))
+
 			first := udpPacket(false, 1, []byte("hello"))
 			a.send(virtio{}, first)
 			if _, got := b.receive(); !bytes.Equal(got, first) {
 				t.Fatalf("received %x, want %x", got, first)
 			}
+
 			large := tcpPacket(false, 1, 1, tcpACK, bytes.Repeat([]byte("0123456789"), 3000))
 			a.send(virtio{flags: needsChecksum, kind: gsoTCP4, size: 1368, start: ipv4Header, offset: tcpSum}, large)
 			var text []byte
@@ -143,6 +151,7 @@ func TestDevices(t *testing.T) {
 			if !bytes.Equal(text, large[ipv4Header+32:]) {
 				t.Error("the received data differs from what was sent")
 			}
+
 			if state := ask(t, b.control, "get=1"); !strings.Contains(state, fmt.Sprintf("endpoint=%v\n", at(a))) {
 				t.Errorf("the peer is at %v, not as in\n%s", at(a), state)
 			}
@@ -159,6 +168,7 @@ func TestRekeyUnderLoad(t *testing.T) {
 	a.set(fmt.Sprintf("private_key=%x\npublic_key=%x\nendpoint=127.0.0.1:%d\nallowed_ip=10.0.0.2/32", Key{1: 1}, two, port))
 	b.set(fmt.Sprintf("private_key=%x\npublic_key=%x\nallowed_ip=10.0.0.1/32", Key{1: 2}, one))
 	p := a.d.protocol.routes.Load().find(numberOf(netip.MustParseAddr("10.0.0.2")))
+
 	seen := map[*session]bool{}
 	for n := uint64(0); len(seen) < 5; {
 		const batch = 16
@@ -169,6 +179,7 @@ func TestRekeyUnderLoad(t *testing.T) {
 			// Each packet is larger than the previous one, so that none are coalesced.
 			a.send(virtio{}, udpPacket(false, uint16(n), append(binary.BigEndian.AppendUint64(nil, n), make([]byte, i)...)))
 		}
+
 		for len(missing) > 0 {
 			_, got := b.receive()
 			got = got[ipv4Header+udpHeader:]
@@ -178,9 +189,11 @@ func TestRekeyUnderLoad(t *testing.T) {
 				delete(missing, i)
 			}
 		}
+
 		if s := p.session.Load(); !seen[s] {
 			seen[s] = true
-			for _, d := range []*Device{a.d, b.d} { // two minutes later
+			// Two minutes pass on both devices.
+			for _, d := range []*Device{a.d, b.d} {
 				d.clock.slept.Add(int64(rekeyAfter))
 			}
 		}
@@ -205,6 +218,7 @@ func TestFullSocketDoesNotBlock(t *testing.T) {
 	for err == nil {
 		_, err = unix.Write(fds[0], make([]byte, 1000))
 	}
+
 	out := newOutbox()
 	out.add(len(out.room(100)), newEndpoint(originOf(netip.MustParseAddrPort("192.0.2.1:9"))), true)
 	sent := make(chan error, 1)
@@ -217,6 +231,7 @@ func TestFullSocketDoesNotBlock(t *testing.T) {
 	case <-time.After(10 * time.Second):
 		t.Error("the call never returned")
 	}
+
 	unix.Close(fds[0])
 	unix.Close(fds[1])
 }
@@ -227,6 +242,7 @@ func TestPacketsWithoutEndpointAreDropped(t *testing.T) {
 	s := newSite(t, 1)
 	s.set("private_key=" + hex32(1) + "\npublic_key=" + hex32(9) + "\nallowed_ip=10.0.0.2/32")
 	p := s.d.protocol.routes.Load().find(numberOf(netip.MustParseAddr("10.0.0.2")))
+
 	o := newSealer(s.d, 0)
 	o.take(s.d.now(), virtio{}, udpPacket(false, 1, []byte("x")))
 	s.d.protocol.mu.Lock()
@@ -260,6 +276,7 @@ func TestManySimultaneousInitiations(t *testing.T) {
 	from := originOf(netip.MustParseAddrPort("192.0.2.1:9"))
 	b := make([]byte, initiationSize)
 	b[0] = typeInitiation
+
 	for range 1000 {
 		d.later(b, &from)
 	}
@@ -278,6 +295,7 @@ func TestListenRetriesBusyPort(t *testing.T) {
 	}
 	time.AfterFunc(50*time.Millisecond, func() { c.Close() })
 	port := c.LocalAddr().(*net.UDPAddr).Port
+
 	if err := s.d.listen(port, 0); err != nil {
 		t.Error(err)
 	}

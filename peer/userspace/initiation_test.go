@@ -10,6 +10,7 @@ func TestSimultaneousInitiation(t *testing.T) {
 	w := newTestWorld(t)
 	a, b := w.host(1), w.host(2)
 	a.with(b, 0)
+
 	a.says(b, "from a")
 	b.says(a, "from b")
 	a.step(w.now)
@@ -18,6 +19,7 @@ func TestSimultaneousInitiation(t *testing.T) {
 	if !b.heard("from a") || !a.heard("from b") {
 		t.Errorf("a received %q and b %q, want each other's packet", a.got, b.got)
 	}
+
 	for range 100 {
 		a.says(b, "more")
 		b.says(a, "more")
@@ -34,6 +36,7 @@ func TestResponderDoesNotInitiate(t *testing.T) {
 	a, b := w.host(1), w.host(2)
 	a.with(b, 25*time.Second)
 	a.peers[b.pub].endpoint.Store(nil)
+
 	b.step(w.now)
 	first := w.flight[0]
 	w.flight = nil
@@ -44,7 +47,9 @@ func TestResponderDoesNotInitiate(t *testing.T) {
 	if w.sent[typeInitiation] != 1 || !b.heard("meanwhile") {
 		t.Errorf("messages sent by type = %v, want one initiation, and the packet delivered", w.sent)
 	}
-	w.lost = func(d datagram) bool { return d.from == b.at } // b stops responding
+
+	// Host b stops responding.
+	w.lost = func(d datagram) bool { return d.from == b.at }
 	a.mu.Lock()
 	a.forget(a.peers[b.pub])
 	a.mu.Unlock()
@@ -57,13 +62,15 @@ func TestResponderDoesNotInitiate(t *testing.T) {
 
 // A device that restarts right after a handshake becomes reachable through the new handshake that it initiates.
 func TestRestartAfterHandshake(t *testing.T) {
-	for _, first := range []int{0, 1} { // one of them has the larger key
+	// Each host initiates once, because one of them has the larger key.
+	for _, first := range []int{0, 1} {
 		w := newTestWorld(t)
 		hosts := []*host{w.host(1), w.host(2)}
 		a, b := hosts[first], hosts[1-first]
 		a.with(b, 0)
 		a.says(b, "x")
 		w.pass(time.Second)
+
 		b.mu.Lock()
 		b.forget(b.peers[a.pub])
 		b.mu.Unlock()
@@ -84,6 +91,7 @@ func TestLatePacketsOfOldSession(t *testing.T) {
 	a.with(b, 0)
 	a.says(b, "x")
 	w.pass(renewAfter + time.Second)
+
 	var late []datagram
 	w.lost = func(d datagram) bool {
 		if d.b[0] == typeData && d.from == b.at && len(late) < 2 {
@@ -92,10 +100,12 @@ func TestLatePacketsOfOldSession(t *testing.T) {
 		}
 		return false
 	}
+
 	b.says(a, "on time")
 	b.says(a, "late")
 	w.flight = append(w.flight, late[0])
-	w.pass(stepEvery) // this makes a initiate
+	// The first late packet makes host a initiate.
+	w.pass(stepEvery)
 	w.flight = append(w.flight, late[1])
 	w.pass(time.Minute)
 	if !a.heard("late") || w.sent[typeInitiation] != 2 {
@@ -110,12 +120,14 @@ func TestHandshakeOutlivesOldKeys(t *testing.T) {
 	a.with(b, 0)
 	a.says(b, "x")
 	w.pass(forgetAfter - time.Second)
+
 	w.lost = func(datagram) bool { return true }
 	a.says(b, "y")
 	w.pass(2 * time.Second)
 	if n := len(*a.sessions.Load()); n != 0 {
 		t.Errorf("%d sessions are kept", n)
 	}
+
 	w.lost = nil
 	w.pass(10 * time.Second)
 	if !b.heard("y") {
@@ -130,11 +142,13 @@ func TestUnreachablePeerIsRetried(t *testing.T) {
 	a, b := w.host(1), w.host(2)
 	a.with(b, 0)
 	w.lost = func(datagram) bool { return true }
+
 	a.says(b, "lost")
 	w.pass(10 * time.Minute)
 	if n := w.sent[typeInitiation]; n < 15 || n > 18 {
 		t.Errorf("sent %d initiations in ten minutes, want 15 to 18", n)
 	}
+
 	a.peers[b.pub].keepalive = 25 * time.Second
 	w.pass(10 * time.Minute)
 	w.lost = nil
@@ -151,6 +165,7 @@ func TestInvalidPeerKeyIsRetriedAtNormalRate(t *testing.T) {
 	p := &peer{keepalive: 25 * time.Second}
 	p.endpoint.Store(newEndpoint(originOf(w.host(2).at)))
 	a.peers[p.key] = p
+
 	a.step(w.now)
 	first := p.initiation
 	a.step(w.now + stepEvery)
@@ -172,6 +187,7 @@ func TestManyHandshakes(t *testing.T) {
 		a.with(b, 0)
 		a.says(b, "x")
 	}
+
 	for i := range n {
 		woken = false
 		a.step(w.now)
@@ -191,12 +207,14 @@ func TestTimestampsNeverGoBack(t *testing.T) {
 	a, b := w.host(1), w.host(2)
 	a.with(b, 0)
 	b.with(a, 0)
+
 	for _, text := range []string{"before", "after", "again"} {
 		a.says(b, text)
 		w.pass(time.Second)
 		if !b.heard(text) {
 			t.Errorf("%q was lost", text)
 		}
+
 		a.skew = -time.Hour
 		a.mu.Lock()
 		a.forget(a.peers[b.pub])
@@ -214,6 +232,7 @@ func TestClockJumps(t *testing.T) {
 	a.skew = time.Minute
 	a.says(b, "x")
 	w.pass(time.Second)
+
 	a.skew = 0
 	a.mu.Lock()
 	a.stamp = time.Time{}
@@ -224,6 +243,7 @@ func TestClockJumps(t *testing.T) {
 	if b.heard("y") {
 		t.Error("accepted an initiation with an older timestamp")
 	}
+
 	w.pass(40 * time.Second)
 	if !b.heard("y") {
 		t.Error("traffic never recovered")

@@ -12,7 +12,7 @@ import (
 )
 
 func TestJoinerWriteErrors(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name              string
 		coalesced, single unix.Errno
 		writes, arrive    int
@@ -23,7 +23,7 @@ func TestJoinerWriteErrors(t *testing.T) {
 		{"no memory", unix.ENOMEM, unix.ENOMEM, 2, 0, "cannot allocate memory"},
 		{"a link that is down", unix.EIO, unix.EIO, 2, 0, ""},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			var log strings.Builder
 			var sent, arrived [][]byte
 			writes := 0
@@ -31,13 +31,14 @@ func TestJoinerWriteErrors(t *testing.T) {
 			w.write = func(vs []unix.Iovec) unix.Errno {
 				writes++
 				if len(vs) > 2 {
-					return c.coalesced
+					return tc.coalesced
 				}
-				if c.single == 0 {
+				if tc.single == 0 {
 					arrived = append(arrived, bytes.Clone(unsafe.Slice(vs[1].Base, vs[1].Len)))
 				}
-				return c.single
+				return tc.single
 			}
+
 			for i := range 6 {
 				p := tcpPacket(false, uint16(i), uint32(100*i), tcpACK, bytes.Repeat([]byte{byte(i)}, 100))
 				sent = append(sent, bytes.Clone(p))
@@ -46,11 +47,11 @@ func TestJoinerWriteErrors(t *testing.T) {
 					w.flush()
 				}
 			}
-			if writes != c.writes || !slices.EqualFunc(arrived, sent[:c.arrive], bytes.Equal) {
-				t.Errorf("%d writes, want %d; arrived: %x", writes, c.writes, arrived)
+			if writes != tc.writes || !slices.EqualFunc(arrived, sent[:tc.arrive], bytes.Equal) {
+				t.Errorf("%d writes, want %d; arrived: %x", writes, tc.writes, arrived)
 			}
-			if got := log.String(); !strings.Contains(got, c.logged) || strings.Count(got, "\n") != min(len(c.logged), 1) {
-				t.Errorf("logged %q, want one line with %q", got, c.logged)
+			if got := log.String(); !strings.Contains(got, tc.logged) || strings.Count(got, "\n") != min(len(tc.logged), 1) {
+				t.Errorf("logged %q, want one line with %q", got, tc.logged)
 			}
 		})
 	}

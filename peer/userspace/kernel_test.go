@@ -48,10 +48,12 @@ func (o *kernelDevice) open(private, peer, preshared Key, endpoint netip.AddrPor
 	link := &netlink.Wireguard{LinkAttrs: netlink.LinkAttrs{Name: kernelLink}}
 	o.must(netlink.LinkAdd(link))
 	o.t.Cleanup(func() { o.must(netlink.LinkDel(link)) })
+
 	var err error
 	o.control, err = wgctrl.New()
 	o.must(err)
 	o.t.Cleanup(func() { o.control.Close() })
+
 	_, inner, err := net.ParseCIDR("10.0.0.1/32")
 	o.must(err)
 	p := wgtypes.PeerConfig{PublicKey: peer, PresharedKey: (*wgtypes.Key)(&preshared), AllowedIPs: []net.IPNet{*inner}}
@@ -60,6 +62,7 @@ func (o *kernelDevice) open(private, peer, preshared Key, endpoint netip.AddrPor
 	}
 	o.private = private
 	o.set(wgtypes.Config{PrivateKey: &o.private, Peers: []wgtypes.PeerConfig{p}})
+
 	address, err := netlink.ParseAddr("10.0.0.2/24")
 	o.must(err)
 	o.must(netlink.AddrAdd(link, address))
@@ -77,6 +80,7 @@ func (o *kernelDevice) open(private, peer, preshared Key, endpoint netip.AddrPor
 			o.heard <- string(b[:n])
 		}
 	}()
+
 	state, err := o.control.Device(kernelLink)
 	o.must(err)
 	return state.ListenPort
@@ -109,12 +113,14 @@ func TestKernelDevice(t *testing.T) {
 	if !testenv.InVM() {
 		t.Skip("TestKernelWireGuard runs this test in a VM")
 	}
+
 	run(t, newKernelDevice)
 	for end, name := range []string{"this one's session ends", "the kernel's session ends"} {
 		t.Run(name, func(t *testing.T) {
 			x := newTunnel(t, newKernelDevice)
 			x.begin(end)
-			old, pause := x.session(), 5*time.Second // a longer pause would look like a dead peer
+			old := x.session()
+			pause := 5 * time.Second // a longer pause would look like a dead peer
 			for range rekeyAfter / pause {
 				pass(t, pause)
 				x.carry(1, 1)
@@ -122,6 +128,7 @@ func TestKernelDevice(t *testing.T) {
 			x.replaced(old, end)
 		})
 	}
+
 	t.Run("the kernel's clock is set back", func(t *testing.T) {
 		x := newTunnel(t, newKernelDevice)
 		x.clock(0)
@@ -131,6 +138,7 @@ func TestKernelDevice(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		ahead(time.Hour)
 		x.begin(that)
 		ahead(-time.Hour)

@@ -13,6 +13,7 @@ func TestRoaming(t *testing.T) {
 	a.with(b, 0)
 	a.says(b, "x")
 	w.pass(time.Second)
+
 	delete(w.wires, a.at)
 	a.at = netip.MustParseAddrPort("[2001:db8::7]:40000")
 	w.wires[a.at] = a
@@ -35,12 +36,14 @@ func TestSilentPeerResetsSourceAddress(t *testing.T) {
 	w.pass(time.Second)
 	b.says(a, "y")
 	w.pass(time.Second)
+
 	w.lost = func(datagram) bool { return true }
 	a.says(b, "z")
 	w.pass(silenceAfter / 2)
 	if p.endpoint.Load().lost.Load() {
 		t.Error("it is given up at once")
 	}
+
 	w.pass(silenceAfter)
 	if !p.endpoint.Load().lost.Load() {
 		t.Error("it is kept")
@@ -54,7 +57,9 @@ func TestReceivedPacketRestoresSourceAddress(t *testing.T) {
 	a.with(b, 0)
 	a.says(b, "x")
 	w.pass(time.Second)
-	b.peers[a.pub].endpoint.Load().lost.Store(true) // the network was down briefly
+
+	// The network was down briefly.
+	b.peers[a.pub].endpoint.Load().lost.Store(true)
 	a.says(b, "y")
 	w.pass(time.Second)
 	if b.peers[a.pub].endpoint.Load().lost.Load() {

@@ -17,6 +17,7 @@ func TestRoutes(t *testing.T) {
 		}
 		return netip.AddrFrom4([4]byte{10, byte(r.IntN(2)), byte(r.IntN(2)), byte(r.IntN(8))})
 	}
+
 	for range 2000 {
 		of := map[netip.Prefix]*peer{}
 		for range r.IntN(12) {
@@ -24,6 +25,7 @@ func TestRoutes(t *testing.T) {
 			of[netip.PrefixFrom(a, r.IntN(a.BitLen()+1)).Masked()] = &peer{}
 		}
 		table := newRoutes(of)
+
 		for range 50 {
 			a := random()
 			var want *peer

@@ -30,6 +30,7 @@ func ask(t *testing.T, c net.Conn, operation string) string {
 	if _, err := fmt.Fprint(c, operation+"\n\n"); err != nil {
 		t.Fatal(err)
 	}
+
 	var all strings.Builder
 	for in := bufio.NewReader(c); ; {
 		line, err := in.ReadString('\n')
@@ -47,22 +48,24 @@ func hex32(n int) string { return fmt.Sprintf("%064x", n) }
 
 // A client that requests the state and does not read the response does not block handshakes.
 func TestStalledUAPIReaderDoesNotBlockHandshakes(t *testing.T) {
-	d, c := configured(t)
+	dev, conn := configured(t)
 	peers := "set=1\nprivate_key=" + hex32(1)
 	for i := range 100 {
 		peers += "\npublic_key=" + hex32(i+9)
 	}
-	if got := ask(t, c, peers); got != "errno=0\n" {
+	if got := ask(t, conn, peers); got != "errno=0\n" {
 		t.Fatalf("set returned %q, want errno=0", got)
 	}
-	if _, err := fmt.Fprint(c, "get=1\n\n"); err != nil {
+
+	if _, err := fmt.Fprint(conn, "get=1\n\n"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Read(make([]byte, 1)); err != nil {
+	if _, err := conn.Read(make([]byte, 1)); err != nil {
 		t.Fatal(err)
 	}
+
 	stepped := make(chan struct{})
-	go func() { defer close(stepped); d.protocol.step(startTime) }()
+	go func() { defer close(stepped); dev.protocol.step(startTime) }()
 	select {
 	case <-stepped:
 	case <-time.After(10 * time.Second):
@@ -72,15 +75,17 @@ func TestStalledUAPIReaderDoesNotBlockHandshakes(t *testing.T) {
 
 // Operations are in the format that wg(8) and wgctrl write, and error numbers are negative, as they expect.
 func TestSet(t *testing.T) {
-	d, c := configured(t)
+	dev, conn := configured(t)
 	own, other := hex32(1), hex32(2)
-	if got := ask(t, c, "set=1\nprivate_key="+own+"\npublic_key="+other+"\nupdate_only=true\nallowed_ip=10.0.0.0/24"); got != "errno=0\n" || len(d.protocol.peers) != 0 {
+
+	if got := ask(t, conn, "set=1\nprivate_key="+own+"\npublic_key="+other+"\nupdate_only=true\nallowed_ip=10.0.0.0/24"); got != "errno=0\n" || len(dev.protocol.peers) != 0 {
 		t.Errorf("set with update_only returned %q and left %d peers, want errno=0 and none",
-			got, len(d.protocol.peers))
+			got, len(dev.protocol.peers))
 	}
-	ask(t, c, "set=1\npublic_key="+other+"\nendpoint=[fe80::1%lo]:9\nreplace_allowed_ips=true\nallowed_ip=10.0.0.9/24\nallowed_ip=fd00::/8")
-	ask(t, c, "set=1\npublic_key="+other+"\nallowed_ip=-fd00::/8")
-	got := ask(t, c, "get=1")
+
+	ask(t, conn, "set=1\npublic_key="+other+"\nendpoint=[fe80::1%lo]:9\nreplace_allowed_ips=true\nallowed_ip=10.0.0.9/24\nallowed_ip=fd00::/8")
+	ask(t, conn, "set=1\npublic_key="+other+"\nallowed_ip=-fd00::/8")
+	got := ask(t, conn, "get=1")
 	for _, want := range []string{"private_key=" + own + "\n", "endpoint=[fe80::1%lo]:9\n", "allowed_ip=10.0.0.0/24\n"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("get returned %s, want it to contain %s", got, want)
@@ -89,11 +94,14 @@ func TestSet(t *testing.T) {
 	if strings.Contains(got, "fd00") {
 		t.Errorf("%s still has what was removed", got)
 	}
-	ask(t, c, "set=1\npublic_key="+other+"\nremove=true\nupdate_only=true")
-	ask(t, c, "set=1\nprivate_key="+hex32(0)) // removes the key
-	if got := ask(t, c, "get=1"); strings.Contains(got, "key=") {
+
+	ask(t, conn, "set=1\npublic_key="+other+"\nremove=true\nupdate_only=true")
+	// The zero key removes the private key.
+	ask(t, conn, "set=1\nprivate_key="+hex32(0))
+	if got := ask(t, conn, "get=1"); strings.Contains(got, "key=") {
 		t.Errorf("get returned %s, want no keys after their removal", got)
 	}
+
 	for _, c := range []struct{ line, want string }{{"listen_port=65536", "errno=-22\n"}, {"replace_peers=maybe", "errno=-22\n"}, {"nonsense", "errno=-71\n"},
 		{"public_key=" + other + "\nremove=maybe", "errno=-22\n"}, {"public_key=12", "errno=-22\n"}, {"public_key=" + other + "\nendpoint=example.org:1", "errno=-22\n"}} {
 		_, conn := configured(t)
@@ -106,19 +114,22 @@ func TestSet(t *testing.T) {
 // A partially configured peer does not respond to handshakes yet. It would respond without its preshared key, and the
 // other side would retry only after 5 s.
 func TestSetIsAtomic(t *testing.T) {
-	d, c := configured(t)
-	c.SetDeadline(time.Now().Add(time.Minute))
-	for _, part := range []string{"set=1\nprivate_key=" + hex32(1) + "\npublic_key=" + hex32(9) + "\n", "preshared"} { // the second is read once the first has been processed
-		if _, err := fmt.Fprint(c, part); err != nil {
+	dev, conn := configured(t)
+	conn.SetDeadline(time.Now().Add(time.Minute))
+
+	// The device reads the second part once it has processed the first.
+	for _, part := range []string{"set=1\nprivate_key=" + hex32(1) + "\npublic_key=" + hex32(9) + "\n", "preshared"} {
+		if _, err := fmt.Fprint(conn, part); err != nil {
 			t.Fatal(err)
 		}
 	}
-	d.protocol.mu.Lock()
-	if n := len(d.protocol.peers); n != 0 {
+	dev.protocol.mu.Lock()
+	if n := len(dev.protocol.peers); n != 0 {
 		t.Errorf("%d peers are there", n)
 	}
-	d.protocol.mu.Unlock()
-	if got := ask(t, c, "_key="+hex32(7)); got != "errno=0\n" || len(d.protocol.peers) != 1 {
-		t.Errorf("the completed set returned %q and left %d peers, want errno=0 and one", got, len(d.protocol.peers))
+	dev.protocol.mu.Unlock()
+
+	if got := ask(t, conn, "_key="+hex32(7)); got != "errno=0\n" || len(dev.protocol.peers) != 1 {
+		t.Errorf("the completed set returned %q and left %d peers, want errno=0 and one", got, len(dev.protocol.peers))
 	}
 }

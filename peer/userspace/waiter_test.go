@@ -23,6 +23,7 @@ func TestWaiterWakes(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer data.close()
+
 	woken := make(chan error)
 	go func() {
 		runtime.LockOSThread()
@@ -30,7 +31,8 @@ func TestWaiterWakes(t *testing.T) {
 		defer w.close()
 		for round := 0; ; round++ {
 			if round%64 < 48 {
-				w.streak = 0 // park
+				// Without a streak, the waiter parks.
+				w.streak = 0
 			}
 			err := w.wait()
 			if err == nil {
@@ -50,12 +52,14 @@ func TestWaiterWakes(t *testing.T) {
 			return errors.New("it hangs")
 		}
 	}
+
 	for round := range 3000 {
 		data.set()
 		if err := next(); err != nil {
 			t.Fatalf("round %d: the wait failed: %v", round, err)
 		}
 	}
+
 	stop.set()
 	if err := next(); !errors.Is(err, errStopped) {
 		t.Errorf("after the stop: %v", err)
@@ -73,6 +77,7 @@ func TestStreamDoesNotStarveParkedWaiter(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { stop.close(); data.close(); unix.Close(ticks) }()
+
 	parked, stream := stop.or(int(data)), stop.or(ticks)
 	var woken atomic.Bool
 	var waiting sync.WaitGroup
@@ -83,6 +88,7 @@ func TestStreamDoesNotStarveParkedWaiter(t *testing.T) {
 	if err := unix.TimerfdSettime(ticks, 0, &schedule, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	one := [8]byte{1}
 	wake := []unix.Iovec{{Base: &one[0], Len: 8}}
 	for tick := 0; !woken.Load(); tick++ {
@@ -96,7 +102,8 @@ func TestStreamDoesNotStarveParkedWaiter(t *testing.T) {
 			t.Fatal(err)
 		}
 		if tick == 2*streamAfter {
-			_ = writev(int(data), wake) // raw, like all calls of a stream
+			// The write is raw, like all calls of a stream.
+			_ = writev(int(data), wake)
 		}
 	}
 }
