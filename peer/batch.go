@@ -32,6 +32,7 @@ func (s *Socket) Read(b []byte) (batch []byte, size int, from netip.AddrPort, er
 	if err != nil {
 		return nil, 0, from, err
 	}
+
 	_, size = parseControl(control[:m])
 	if size == 0 {
 		size = n
@@ -48,6 +49,7 @@ func (s *Socket) Write(batch []byte, size int, to netip.AddrPort) error {
 	if !s.s.segment.Load() {
 		return s.writeEach(batch, size, to)
 	}
+
 	control := udpmsg.AppendSegmentSize(nil, size)
 	for part := range slices.Chunk(batch, size*max(1, min(udpmsg.MaxSegments, udpmsg.MaxPayload/size))) {
 		if _, _, err := s.s.WriteMsgUDPAddrPort(part, control, to); err != nil {

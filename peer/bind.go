@@ -25,6 +25,7 @@ var _ conn.Bind = (*bind)(nil)
 func (b *bind) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	if b.v4 != nil || b.v6 != nil {
 		return nil, 0, conn.ErrBindAlreadyOpen
 	}
@@ -44,6 +45,7 @@ func (b *bind) openLocked(port uint16) (fns []conn.ReceiveFunc, _ uint16, err er
 	if b.v6, port, err = openUDP("udp6", port); err != nil && !errors.Is(err, unix.EAFNOSUPPORT) {
 		return nil, 0, errors.Join(err, b.closeLocked())
 	}
+
 	for _, s := range []*udpSocket{b.v4, b.v6} {
 		if s != nil {
 			fns = append(fns, s.receive)
@@ -75,6 +77,7 @@ func (b *bind) closeLocked() error {
 func (b *bind) SetMark(mark uint32) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+
 	var errs []error
 	for _, s := range []*udpSocket{b.v4, b.v6} {
 		if s != nil {
@@ -85,20 +88,22 @@ func (b *bind) SetMark(mark uint32) error {
 }
 
 func (b *bind) Send(packets [][]byte, to conn.Endpoint) error {
-	e, ok := to.(*udpEndpoint)
+	endpoint, ok := to.(*udpEndpoint)
 	if !ok {
 		return conn.ErrWrongEndpointType
 	}
+
 	b.mu.Lock()
-	s := b.v4
-	if e.Addr().Is6() {
-		s = b.v6
+	sock := b.v4
+	if endpoint.Addr().Is6() {
+		sock = b.v6
 	}
 	b.mu.Unlock()
-	if s == nil {
+
+	if sock == nil {
 		return unix.EAFNOSUPPORT
 	}
-	return s.send(packets, e)
+	return sock.send(packets, endpoint)
 }
 
 func (b *bind) ParseEndpoint(text string) (conn.Endpoint, error) {

@@ -44,15 +44,16 @@ func (p peerState) allows(a netip.Prefix) bool {
 }
 
 // statesOf sorts by key.
-func statesOf(cs []Config) []peerState {
-	out := make([]peerState, len(cs))
-	for i, c := range cs {
+func statesOf(configs []Config) []peerState {
+	out := make([]peerState, len(configs))
+	for i, c := range configs {
 		c.Endpoint = unmapped(c.Endpoint)
 		if !slices.IsSortedFunc(c.AllowedIPs, netip.Prefix.Compare) {
 			c.AllowedIPs = slices.SortedFunc(slices.Values(c.AllowedIPs), netip.Prefix.Compare)
 		}
 		out[i] = peerState{c}
 	}
+
 	slices.SortFunc(out, func(a, b peerState) int { return slices.Compare(a.PublicKey[:], b.PublicKey[:]) })
 	return out
 }

@@ -23,7 +23,8 @@ type Identity struct {
 // NewIdentity creates an in-memory identity for tests. Hosts use [LoadIdentity].
 func NewIdentity() (*Identity, error) {
 	var seed [ed25519.SeedSize]byte
-	rand.Read(seed[:]) // never fails (crypto/rand, Go 1.24)
+	// Read never fails (crypto/rand, Go 1.24).
+	rand.Read(seed[:])
 	return newIdentity(seed, newPrivateKey(), newPrivateKey()), nil
 }
 
@@ -31,11 +32,13 @@ func newIdentity(seed [ed25519.SeedSize]byte, wg, join Key) *Identity {
 	sign := ed25519.NewKeyFromSeed(seed[:])
 	public := sign.Public().(ed25519.PublicKey)
 	return &Identity{
-		sign: sign,
-		wg:   wg, wgPub: wg.public(),
-		join: join, joinPub: join.public(),
-		proof: newKeyProof(wg, public),
-		id:    IDOf(public),
+		sign:    sign,
+		wg:      wg,
+		wgPub:   wg.public(),
+		join:    join,
+		joinPub: join.public(),
+		proof:   newKeyProof(wg, public),
+		id:      IDOf(public),
 	}
 }
 

@@ -38,6 +38,7 @@ func LoadIdentity(dir string) (id *Identity, created bool, err error) {
 	if !errors.Is(err, fs.ErrNotExist) {
 		return id, false, err
 	}
+
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, false, fmt.Errorf("create state directory: %w", err)
 	}
@@ -46,7 +47,7 @@ func LoadIdentity(dir string) (id *Identity, created bool, err error) {
 
 func readIdentity(path string) (*Identity, error) {
 	// Do not follow symbolic links, so that the mode checked below is the one that the operator sees.
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
+	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
 	if errors.Is(err, unix.ELOOP) {
 		return nil, withHint(fmt.Errorf("read identity %s: it is a symbolic link", path),
 			"replace the link with the file, or set --state-dir to the directory that contains it")
@@ -54,23 +55,25 @@ func readIdentity(path string) (*Identity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read identity: %w", err)
 	}
-	defer f.Close()
-	st, err := f.Stat()
+	defer file.Close()
+
+	info, err := file.Stat()
 	if err != nil {
 		return nil, fmt.Errorf("read identity: %w", err)
 	}
-	if st.Mode().Perm()&0o077 != 0 {
+	if info.Mode().Perm()&0o077 != 0 {
 		return nil, withHint(
 			fmt.Errorf("read identity %s: its mode is %04o, so other users can read the host's private keys",
-				path, st.Mode().Perm()),
+				path, info.Mode().Perm()),
 			"if the keys have not been exposed: chmod 600 "+shell.Quote(path),
 		)
 	}
-	b, err := io.ReadAll(io.LimitReader(f, identityMax+1))
+
+	data, err := io.ReadAll(io.LimitReader(file, identityMax+1))
 	if err != nil {
 		return nil, fmt.Errorf("read identity %s: %w", path, err)
 	}
-	id, err := parseIdentity(b)
+	id, err := parseIdentity(data)
 	switch {
 	case errors.Is(err, errNewerIdentity):
 		return nil, withHint(fmt.Errorf("read identity %s: %w", path, err),
@@ -86,17 +89,20 @@ func readIdentity(path string) (*Identity, error) {
 // createIdentity writes a new identity atomically and durably. It locks the directory, so that a concurrent caller
 // loads the same identity.
 func createIdentity(dir, path string) (*Identity, bool, error) {
-	d, err := os.Open(dir)
+	dirFile, err := os.Open(dir)
 	if err != nil {
 		return nil, false, fmt.Errorf("create identity: %w", err)
 	}
-	defer d.Close() // releases the lock
-	if err := unix.Flock(int(d.Fd()), unix.LOCK_EX); err != nil {
+	// Closing the directory releases the lock.
+	defer dirFile.Close()
+	if err := unix.Flock(int(dirFile.Fd()), unix.LOCK_EX); err != nil {
 		return nil, false, fmt.Errorf("create identity: lock %s: %w", dir, err)
 	}
+
 	if id, err := readIdentity(path); !errors.Is(err, fs.ErrNotExist) {
 		return id, false, err
 	}
+
 	id, err := NewIdentity()
 	if err != nil {
 		return nil, false, err
@@ -104,7 +110,7 @@ func createIdentity(dir, path string) (*Identity, bool, error) {
 	if err := writeNew(path, id.encode()); err != nil {
 		return nil, false, fmt.Errorf("create identity: %w", err)
 	}
-	if err := d.Sync(); err != nil {
+	if err := dirFile.Sync(); err != nil {
 		return nil, false, fmt.Errorf("create identity: sync %s: %w", dir, err)
 	}
 	return id, true, nil
@@ -134,23 +140,26 @@ func identityCheck(b []byte) string {
 var errNewerIdentity = errors.New("it was written by a newer version of weft")
 
 // parseIdentity reads what encode wrote. Its errors never quote the text.
-func parseIdentity(b []byte) (*Identity, error) {
-	header, _, _ := strings.Cut(string(b), "\n")
+func parseIdentity(data []byte) (*Identity, error) {
+	header, _, _ := strings.Cut(string(data), "\n")
 	if version, err := strconv.Atoi(
 		strings.TrimPrefix(header, identityHeader),
 	); err == nil &&
 		version > identityVersion {
 		return nil, errNewerIdentity
 	}
+
 	var texts [3]string
-	_, _ = fmt.Sscanf(string(b), identityLines, &texts[0], &texts[1], &texts[2])
+	_, _ = fmt.Sscanf(string(data), identityLines, &texts[0], &texts[1], &texts[2])
 	var keys [3]Key
 	for i, text := range texts {
 		raw, _ := base64.StdEncoding.DecodeString(text)
 		copy(keys[i][:], raw)
 	}
+
+	// Encoding the identity again verifies both syntax and checksum, so the errors above can be ignored.
 	id := newIdentity(keys[0], keys[1].clamped(), keys[2].clamped())
-	if !bytes.Equal(id.encode(), b) {
+	if !bytes.Equal(id.encode(), data) {
 		return nil, errors.New("the file is corrupt or is not a weft identity")
 	}
 	return id, nil

@@ -20,7 +20,8 @@ func (k Key) String() string { return base64.StdEncoding.EncodeToString(k[:]) }
 // with the desired one.
 func newPrivateKey() Key {
 	var k Key
-	rand.Read(k[:]) // never fails (crypto/rand, Go 1.24)
+	// Read never fails (crypto/rand, Go 1.24).
+	rand.Read(k[:])
 	return k.clamped()
 }
 

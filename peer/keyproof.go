@@ -12,7 +12,8 @@ const keyProofDomain = "weft wireguard key v1"
 // newKeyProof signs the identity's public key with the WireGuard key.
 func newKeyProof(wg Key, identity ed25519.PublicKey) []byte {
 	var random [64]byte
-	rand.Read(random[:]) // never fails (crypto/rand, Go 1.24)
+	// Read never fails (crypto/rand, Go 1.24).
+	rand.Read(random[:])
 	return xeddsaSign(wg, keyProofText(identity), random)
 }
 

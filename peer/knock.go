@@ -16,7 +16,9 @@ func Knock(from netip.Addr, to ...netip.Addr) error {
 		return err
 	}
 	defer conn.Close()
-	request := []byte{128, 0, 0, 0, 0, 0, 0, 0} // RFC 4443, section 4.1; the kernel fills in the checksum
+
+	// The kernel fills in the checksum of this echo request (RFC 4443, section 4.1).
+	request := []byte{128, 0, 0, 0, 0, 0, 0, 0}
 	var errs []error
 	for _, a := range to {
 		_, err := conn.WriteToIP(request, &net.IPAddr{IP: a.AsSlice()})

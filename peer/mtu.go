@@ -23,7 +23,8 @@ const (
 // [Carries]. Neither occasional packet loss nor congestion lowers the result below a correct guess. If probe keeps
 // failing, SearchMTU returns its error.
 func SearchMTU(guess, largest int, probe func(size int) (bool, error)) (int, error) {
-	low, high := min(smallestMTU, largest), largest // the path MTU lies between low and high
+	// The path MTU lies between low and high.
+	low, high := min(smallestMTU, largest), largest
 	try := min(max(guess, low), high)
 	for tries := mtuTries; low < high; tries = mtuQuickTries {
 		passed, err := probeWithRetries(try, tries, probe)
@@ -35,9 +36,11 @@ func SearchMTU(guess, largest int, probe func(size int) (bool, error)) (int, err
 		} else {
 			high = max((try-1)/mtuStep*mtuStep, low)
 		}
+
 		middle := (low + high) / 2
 		if tries == mtuTries && passed {
-			middle = low // usually the guess was right
+			// Usually the guess was right, so the next larger size is tried first.
+			middle = low
 		}
 		try = min((middle/mtuStep+1)*mtuStep, high)
 	}
@@ -113,19 +116,22 @@ func (p *PathMTU) MTU(largest int) int {
 
 // Due takes a sample, about once a second, of a peer that has a session. It reports whether to probe
 // now, and with what arguments for [SearchMTU]. If so, it is not due again until Measured is called.
-func (p *PathMTU) Due(now time.Time, st Status, largest int) (guess, upTo int, due bool) {
-	if n := st.TxBytes - p.tx; p.sampled && n >= mtuIdle {
+func (p *PathMTU) Due(now time.Time, status Status, largest int) (guess, upTo int, due bool) {
+	if n := status.TxBytes - p.tx; p.sampled && n >= mtuIdle {
 		p.sent += n
 	}
-	p.sampled, p.tx = true, st.TxBytes
+	p.sampled, p.tx = true, status.TxBytes
+
 	guess, upTo = p.MTU(largest), largest
 	if p.probing || now.Sub(p.at) < mtuProbeInterval || p.sent < int64(mtuPackets*max(guess, mtuIdle)) {
 		return 0, 0, false
 	}
-	if largest == p.largest && st.Endpoint == p.endpoint && now.Before(p.next) {
-		upTo = guess // only check the MTU in use
+
+	if largest == p.largest && status.Endpoint == p.endpoint && now.Before(p.next) {
+		// Only the MTU in use is checked.
+		upTo = guess
 	}
-	p.probing, p.largest, p.upTo, p.endpoint, p.at, p.sent = true, largest, upTo, st.Endpoint, now, 0
+	p.probing, p.largest, p.upTo, p.endpoint, p.at, p.sent = true, largest, upTo, status.Endpoint, now, 0
 	return guess, upTo, true
 }
 
@@ -142,6 +148,7 @@ func (p *PathMTU) Measured(now time.Time, mtu int, err error) (changed bool) {
 	if err != nil {
 		return false
 	}
+
 	changed = p.Set(now, mtu, p.largest)
 	if !changed && p.upTo == p.largest {
 		p.backoff = min(max(2*p.backoff, mtuRaiseMin), mtuRaiseMax)
@@ -157,6 +164,7 @@ func (p *PathMTU) Set(now time.Time, mtu, largest int) (changed bool) {
 	if min(mtu, largest) == p.MTU(largest) {
 		return false
 	}
+
 	p.lowered = mtu
 	if mtu >= largest {
 		p.lowered = 0

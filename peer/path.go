@@ -82,30 +82,33 @@ func (p Path) Step(now time.Time) Step {
 }
 
 // See records the device's current status of the peer.
-func (p *Path) See(now time.Time, st Status) {
-	if !st.LastHandshake.Equal(p.shake) {
-		p.shake = st.LastHandshake
+func (p *Path) See(now time.Time, status Status) {
+	if !status.LastHandshake.Equal(p.shake) {
+		p.shake = status.LastHandshake
 		p.shaken = walltime.Anchor(p.shake, now)
-		if !p.shake.IsZero() && p.shaken.Before(p.seen.Add(-seeSlack)) { // the clock was stepped forward just after it
+		// If a new handshake seems older than the previous call, the clock was stepped forward just after it.
+		if !p.shake.IsZero() && p.shaken.Before(p.seen.Add(-seeSlack)) {
 			p.shaken = p.seen
 		}
 	}
 	p.seen = now
-	at := unmapped(st.Endpoint)
+
+	at := unmapped(status.Endpoint)
 	switch {
-	case st.RxBytes != p.rx && p.Session(now): // without a session, the bytes are only an unfinished handshake
+	case status.RxBytes != p.rx && p.Session(now): // without a session, the bytes are only an unfinished handshake
 		p.begin(now, at)
 		p.works = true
-		if !at.Addr().IsLoopback() { // a relay's local port is valid only for this router
+		// A relay's local port is valid only for this router.
+		if !at.Addr().IsLoopback() {
 			p.good = at
 		}
 		p.heard, p.asking = now, time.Time{}
 	case at != p.at: // the endpoint was configured, or learned from a handshake in progress
 		p.begin(now, at)
-	case st.TxBytes > p.tx:
-		p.sent, p.active = p.sent+st.TxBytes-p.tx, now
+	case status.TxBytes > p.tx:
+		p.sent, p.active = p.sent+status.TxBytes-p.tx, now
 	}
-	p.rx, p.tx = st.RxBytes, st.TxBytes
+	p.rx, p.tx = status.RxBytes, status.TxBytes
 }
 
 // Direct returns the current endpoint if the peer has been heard there. It is invalid while an endpoint is only being
@@ -181,6 +184,7 @@ func (p Path) Next(candidates []netip.AddrPort) netip.AddrPort {
 	if len(turns) == 0 {
 		return netip.AddrPort{}
 	}
+
 	// If the current endpoint is no longer a candidate, Index returns -1, which selects the first one.
 	next := turns[(slices.Index(turns, p.at)+1)%len(turns)]
 	if next == p.at {

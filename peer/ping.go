@@ -58,12 +58,16 @@ func carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 	}
 	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
 
-	request := make([]byte, max(size, fillerPing)-ip6Header) // the kernel fills in the checksum
+	// The kernel fills in the checksum.
+	request := make([]byte, max(size, fillerPing)-ip6Header)
 	request[0] = icmp6Request
 	nonce := request[icmp6Header:][:nonceLen]
 	rand.Read(nonce)
+
 	send := func(followers, followerSize int) error {
-		_, _ = conn.Write(request[:size-ip6Header]) // what this host's own device does not take is not answered either
+		// The error is ignored, because a packet that this host's own device rejects is not answered either.
+		_, _ = conn.Write(request[:size-ip6Header])
+
 		// UDP segmentation offload can join the next packet to the large one, and a hop then drops both. A batch ends
 		// with its first shorter packet, so the followers always travel apart.
 		_, err := conn.Write(request[:smallPing-ip6Header])
@@ -75,8 +79,10 @@ func carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 	if err := send(1, smallPing); err != nil {
 		return false, err
 	}
+
 	fillers := fillersFor(size)
-	repeated, filled := false, 0
+	repeated := false
+	filled := 0
 	reply, control := make([]byte, len(request)), make([]byte, unix.CmsgSpace(4))
 	for {
 		n, fragment, _, _, err := conn.ReadMsgIP(reply, control)
@@ -96,7 +102,8 @@ func carries(ctx context.Context, from, to netip.Addr, size int) (bool, error) {
 			return fragment == 0, nil
 		case n == fillerPing-ip6Header:
 			filled++
-			if filled <= fillers { // further replies must not extend the wait
+			// Further replies must not extend the wait.
+			if filled <= fillers {
 				_ = conn.SetReadDeadline(time.Now().Add(reorderWindow))
 			}
 		case !repeated:
@@ -121,18 +128,21 @@ func pingSocket(conn *net.IPConn) error {
 	if err != nil {
 		return err
 	}
+
+	// A set bit blocks its ICMPv6 type.
 	filter := unix.ICMPv6Filter{}
 	for i := range filter.Data {
-		filter.Data[i] = ^uint32(0) // a set bit blocks
+		filter.Data[i] = ^uint32(0)
 	}
 	filter.Data[icmp6Reply/32] &^= 1 << (icmp6Reply % 32)
-	var set error
+
+	var setErr error
 	err = raw.Control(func(fd uintptr) {
-		set = errors.Join(
+		setErr = errors.Join(
 			unix.SetsockoptICMPv6Filter(int(fd), unix.IPPROTO_ICMPV6, unix.ICMPV6_FILTER, &filter),
 			unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_RECVFRAGSIZE, 1),
 			unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_PROBE),
 			unix.SetsockoptInt(int(fd), unix.IPPROTO_IPV6, unix.IPV6_DONTFRAG, 1))
 	})
-	return errors.Join(err, set)
+	return errors.Join(err, setErr)
 }

@@ -31,30 +31,31 @@ const (
 
 // String is one line as an operator would read it. It does not show preshared keys.
 func (s step) String() string {
-	var b strings.Builder
-	b.WriteString(string(s.verb))
+	var text strings.Builder
+	text.WriteString(string(s.verb))
 	if !s.key.IsZero() {
-		b.WriteString(" " + s.key.String())
+		text.WriteString(" " + s.key.String())
 	}
+
 	if s.psk != nil {
-		b.WriteString(" psk")
+		text.WriteString(" psk")
 		if s.psk.IsZero() {
-			b.WriteString(" off")
+			text.WriteString(" off")
 		}
 	}
 	if s.endpoint.IsValid() {
-		b.WriteString(" endpoint " + s.endpoint.String())
+		text.WriteString(" endpoint " + s.endpoint.String())
 	}
 	if s.keepalive != nil {
-		b.WriteString(" keepalive " + s.keepalive.String())
+		text.WriteString(" keepalive " + s.keepalive.String())
 	}
 	if len(s.allowed) > 0 {
-		b.WriteString(" allowed")
+		text.WriteString(" allowed")
 		for _, p := range s.allowed {
-			b.WriteString(" " + p.String())
+			text.WriteString(" " + p.String())
 		}
 	}
-	return b.String()
+	return text.String()
 }
 
 // plan returns the steps from the device's state to the desired one. Each list must be sorted by key, and must not
@@ -81,6 +82,7 @@ func plan(have, want []peerState) []step {
 			}
 		}
 	}
+
 	var drop []netip.Prefix
 	for _, h := range have {
 		w, stays := findPeer(want, h.PublicKey)
@@ -98,6 +100,7 @@ func plan(have, want []peerState) []step {
 		slices.SortFunc(drop, netip.Prefix.Compare)
 		steps = append(steps, step{verb: stepDrop, allowed: drop})
 	}
+
 	return append(steps, remove...)
 }
 
@@ -110,26 +113,29 @@ func findPeer(ps []peerState, k Key) (peerState, bool) {
 	return ps[i], true
 }
 
-// change is the step that makes one peer as wanted; false: it is so already. h is zero unless the peer exists.
-func change(h peerState, exists bool, w peerState) (step, bool) {
-	s := step{verb: stepUpdate, key: w.PublicKey}
+// change returns the step that takes one peer to its desired state, or false if it is already in that state. have is
+// zero unless the peer exists.
+func change(have peerState, exists bool, want peerState) (step, bool) {
+	s := step{verb: stepUpdate, key: want.PublicKey}
 	if !exists {
 		s.verb = stepAdd
 	}
-	if w.PresharedKey != h.PresharedKey {
-		s.psk = new(w.PresharedKey)
+
+	if want.PresharedKey != have.PresharedKey {
+		s.psk = new(want.PresharedKey)
 	}
-	if w.Endpoint.IsValid() && w.Endpoint != h.Endpoint {
-		s.endpoint = w.Endpoint
+	if want.Endpoint.IsValid() && want.Endpoint != have.Endpoint {
+		s.endpoint = want.Endpoint
 	}
-	if w.Keepalive != h.Keepalive {
-		s.keepalive = new(w.Keepalive)
+	if want.Keepalive != have.Keepalive {
+		s.keepalive = new(want.Keepalive)
 	}
-	for _, p := range w.AllowedIPs {
-		if !h.allows(p) {
+	for _, p := range want.AllowedIPs {
+		if !have.allows(p) {
 			s.allowed = append(s.allowed, p)
 		}
 	}
+
 	same := s.psk == nil && !s.endpoint.IsValid() && s.keepalive == nil && len(s.allowed) == 0
 	return s, !exists || !same
 }

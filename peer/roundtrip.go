@@ -42,31 +42,35 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 	if err := pingSocket(conn); err != nil {
 		return nil, fmt.Errorf("ping other hosts: %w", err)
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
 
 	// Each request carries its send time as an offset from begun, and the reply echoes it.
 	begun := time.Now()
-	request := make([]byte, smallPing-ip6Header) // the kernel fills in the checksum
+	// The kernel fills in the checksum.
+	request := make([]byte, smallPing-ip6Header)
 	request[0] = icmp6Request
 	nonce := request[icmp6Header:][:nonceLen-8]
 	rand.Read(nonce)
 	send := func() (sent int) {
 		for _, a := range to {
 			binary.BigEndian.PutUint64(request[icmp6Header+len(nonce):], uint64(time.Since(begun)))
-			if _, err := conn.WriteToIP(request, &net.IPAddr{IP: a.AsSlice()}); err == nil { // else there is no tunnel
+			// A failed write means that there is no tunnel to the host.
+			if _, err := conn.WriteToIP(request, &net.IPAddr{IP: a.AsSlice()}); err == nil {
 				sent++
 			}
 		}
 		return sent
 	}
+
 	hosts := send()
 	missing := hosts * pings
-	var later sync.WaitGroup
-	defer later.Wait()
+	var sender sync.WaitGroup
+	defer sender.Wait()
 	defer cancel()
-	later.Go(func() {
+	sender.Go(func() {
 		tick := time.NewTicker(pingGap)
 		defer tick.Stop()
 		for range pings - 1 {
@@ -78,6 +82,7 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 			}
 		}
 	})
+
 	out := map[netip.Addr]Trips{}
 	var slowest time.Duration
 	overdue := time.AfterFunc(math.MaxInt64, cancel)
@@ -93,18 +98,22 @@ func RoundTrips(ctx context.Context, from netip.Addr, pings int, to ...netip.Add
 		if n != len(reply) || !bytes.HasPrefix(reply[icmp6Header:], nonce) {
 			continue
 		}
-		a, _ := netip.AddrFromSlice(at.IP)
-		trips, now := out[a], time.Since(begun)
+
+		addr, _ := netip.AddrFromSlice(at.IP)
+		trips, now := out[addr], time.Since(begun)
 		took := now - time.Duration(binary.BigEndian.Uint64(reply[icmp6Header+len(nonce):]))
-		if trips.Answered == pings || took <= 0 || took > now { // an invented one
+		// A surplus reply, or one with an impossible send time, is forged.
+		if trips.Answered == pings || took <= 0 || took > now {
 			continue
 		}
+
 		trips.Answered++
 		if trips.Answered == 1 || took < trips.Fastest {
 			trips.Fastest = took
 		}
-		out[a] = trips
+		out[addr] = trips
 		missing--
+
 		slowest = max(slowest, took)
 		if len(out) >= hosts {
 			overdue.Reset(max(minStragglerWait, time.Duration(pings)*pingGap+2*slowest) - now)

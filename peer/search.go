@@ -51,14 +51,17 @@ func (s *Search) Due(now time.Time, candidates []netip.AddrPort) []netip.AddrPor
 		s.Restart(now)
 	}
 	s.named = candidates
+
 	wait := searchSlow
 	if now.Sub(s.begun) < searchFast {
-		wait = time.Second - 100*time.Millisecond // Due is called once a second, so allow for jitter
+		// Due is called once a second, so the interval allows for jitter.
+		wait = time.Second - 100*time.Millisecond
 	}
 	if now.Sub(s.last) < wait {
 		return nil
 	}
 	s.last = now
+
 	var out []netip.AddrPort
 	for _, a := range append(slices.Clip(candidates), s.found...) {
 		a = unmapped(a)
@@ -120,6 +123,7 @@ func (s *Search) Best(now time.Time) (best netip.AddrPort) {
 		if failed, ok := s.failed[at]; ok && now.Sub(failed) < failedFor {
 			continue
 		}
+
 		b := s.answers[best]
 		winsTie := a.took == b.took && at.Compare(best) < 0
 		if !best.IsValid() || a.took < b.took || winsTie {
@@ -137,9 +141,12 @@ func (s *Search) Choose(now time.Time, at, relay netip.AddrPort, lost, over bool
 	if !relayed && !lost {
 		return at
 	}
-	if _, answers := s.answers[at]; answers && over { // the endpoint answers probes, but not WireGuard
+
+	// The endpoint answers probes, but not WireGuard.
+	if _, answers := s.answers[at]; answers && over {
 		s.fail(now, at)
 	}
+
 	best := s.Best(now)
 	if relayed && best.IsValid() {
 		if s.led == nil {
@@ -151,6 +158,7 @@ func (s *Search) Choose(now time.Time, at, relay netip.AddrPort, lost, over bool
 			return cmp.Or(relay, at)
 		}
 	}
+
 	switch _, answers := s.answers[at]; {
 	case answers && !over: // finish trying this endpoint, even if another is now faster
 		return at

@@ -19,6 +19,7 @@ func wireguardLog(log *slog.Logger) *device.Logger {
 			log.Log(context.Background(), level, "wireguard-go", "text", fmt.Sprintf(format, args...))
 		}
 	}
+
 	return &device.Logger{
 		Verbosef: func(format string, args ...any) { write(slog.LevelDebug, format, args) },
 		Errorf: func(format string, args ...any) {

@@ -50,17 +50,22 @@ func (s *snapshot) sort() {
 
 // snapshotOf converts what wgctrl has read.
 func snapshotOf(d *wgtypes.Device) *snapshot {
-	s := &snapshot{private: Key(d.PrivateKey), port: d.ListenPort, peers: make([]peerSnapshot, len(d.Peers))}
+	snap := &snapshot{private: Key(d.PrivateKey), port: d.ListenPort, peers: make([]peerSnapshot, len(d.Peers))}
 	for i, p := range d.Peers {
-		c := Config{PublicKey: Key(p.PublicKey), PresharedKey: Key(p.PresharedKey),
-			Keepalive: p.PersistentKeepaliveInterval.Truncate(time.Second), AllowedIPs: prefixes(p.AllowedIPs)}
+		c := Config{
+			PublicKey:    Key(p.PublicKey),
+			PresharedKey: Key(p.PresharedKey),
+			Keepalive:    p.PersistentKeepaliveInterval.Truncate(time.Second),
+			AllowedIPs:   prefixes(p.AllowedIPs),
+		}
 		if p.Endpoint != nil {
 			c.Endpoint = unmapped(p.Endpoint.AddrPort())
 		}
-		s.peers[i] = peerSnapshot{peerState{c}, p.LastHandshakeTime, p.ReceiveBytes, p.TransmitBytes}
+		snap.peers[i] = peerSnapshot{peerState{c}, p.LastHandshakeTime, p.ReceiveBytes, p.TransmitBytes}
 	}
-	s.sort()
-	return s
+
+	snap.sort()
+	return snap
 }
 
 // readUserspace reads a userspace device through its control socket. The router does that every second, and with
@@ -74,26 +79,29 @@ func (c *control) readUserspace() (*snapshot, error) {
 	if _, err := conn.Write([]byte("get=1\n\n")); err != nil {
 		return nil, err
 	}
-	b := c.buffer[:0]
-	defer func() { clear(b); c.buffer = b }() // it has held keys
-	for !bytes.HasSuffix(b, []byte("\n\n")) {
-		if len(b) >= maxSnapshot {
+
+	buf := c.buffer[:0]
+	// The buffer is cleared because it has held keys.
+	defer func() { clear(buf); c.buffer = buf }()
+	for !bytes.HasSuffix(buf, []byte("\n\n")) {
+		if len(buf) >= maxSnapshot {
 			return nil, fmt.Errorf("its state exceeds %d bytes", maxSnapshot)
 		}
-		b = slices.Grow(b, 4096)
-		n, err := conn.Read(b[len(b):cap(b)])
-		b = b[:len(b)+n]
+		buf = slices.Grow(buf, 4096)
+		n, err := conn.Read(buf[len(buf):cap(buf)])
+		buf = buf[:len(buf)+n]
 		if err != nil {
 			return nil, err
 		}
 	}
-	return parseSnapshot(b)
+
+	return parseSnapshot(buf)
 }
 
 // parseSnapshot parses the response to a get operation (https://www.wireguard.com/xplatform/). It ignores unknown
 // fields. Its errors name a field but never a value, which may be a key.
 func parseSnapshot(b []byte) (*snapshot, error) {
-	s := &snapshot{peers: make([]peerSnapshot, 0, bytes.Count(b, []byte("public_key=")))}
+	snap := &snapshot{peers: make([]peerSnapshot, 0, bytes.Count(b, []byte("public_key=")))}
 	for line := range bytes.Lines(b) {
 		name, value, ok := bytes.Cut(bytes.TrimSuffix(line, []byte("\n")), []byte("="))
 		switch {
@@ -103,12 +111,13 @@ func parseSnapshot(b []byte) (*snapshot, error) {
 		case string(name) == "errno" && string(value) != "0":
 			n, _ := strconv.Atoi(string(value))
 			return nil, fmt.Errorf("it failed: %w", unix.Errno(max(n, -n)))
-		case s.set(name, value) != nil:
+		case snap.set(name, value) != nil:
 			return nil, fmt.Errorf("its state has an invalid %.32q", name)
 		}
 	}
-	s.sort()
-	return s, nil
+
+	snap.sort()
+	return snap, nil
 }
 
 func (s *snapshot) set(name, value []byte) (err error) {
@@ -121,6 +130,7 @@ func (s *snapshot) set(name, value []byte) (err error) {
 	case "public_key":
 		s.peers = append(s.peers, peerSnapshot{})
 	}
+
 	if len(s.peers) == 0 {
 		return nil
 	}
@@ -132,6 +142,7 @@ func (p *peerSnapshot) set(name, value []byte) (err error) {
 		n, err = strconv.ParseInt(string(value), 10, 64)
 		return n
 	}
+
 	switch string(name) {
 	case "public_key":
 		err = decodeKey(&p.PublicKey, value)

@@ -32,22 +32,24 @@ type TooBig struct {
 	MTU      int            // the largest packet inside the tunnel that would have fit, in bytes
 }
 
-// WatchTooBig calls f for each such error about a datagram from a UDP port of this host, until ctx
+// WatchTooBig calls handle for each such error about a datagram from a UDP port of this host, until ctx
 // ends. It reads raw sockets, so it works with every kind of device and needs root. Calls for IPv4 and
 // IPv6 may overlap.
-func WatchTooBig(ctx context.Context, port int, f func(TooBig)) error {
+func WatchTooBig(ctx context.Context, port int, handle func(TooBig)) error {
 	// The kernel gives an IPv4 socket's filter the IP header, and an IPv6 socket's not.
 	v4, err := openRaw("ip4:icmp", icmpFilter(bpf.LoadMemShift{Off: 0}, icmpUnreachable, icmpNeedsFrag))
 	if err != nil {
 		return fmt.Errorf("open a raw socket for ICMP: %w", err)
 	}
 	conns := []*net.IPConn{v4}
+
 	v6, err := openRaw("ip6:ipv6-icmp", icmpFilter(bpf.LoadConstant{Dst: bpf.RegX}, icmp6TooBig, 0))
 	if err == nil {
 		conns = append(conns, v6)
 	} else if !errors.Is(err, unix.EAFNOSUPPORT) {
 		return errors.Join(fmt.Errorf("open a raw socket for ICMPv6: %w", err), v4.Close())
 	}
+
 	var readers sync.WaitGroup
 	for _, c := range conns {
 		context.AfterFunc(ctx, func() { c.Close() })
@@ -58,7 +60,7 @@ func WatchTooBig(ctx context.Context, port int, f func(TooBig)) error {
 					return
 				}
 				if e, ok := parseTooBig(b[:n], port); ok {
-					f(e)
+					handle(e)
 				}
 			}
 		})
@@ -79,27 +81,29 @@ func icmpFilter(start bpf.Instruction, kind, code uint32) []bpf.Instruction {
 }
 
 // parseTooBig reads an ICMP or ICMPv6 message, and reports whether it is a TooBig for the port.
-func parseTooBig(b []byte, port int) (TooBig, bool) {
-	if len(b) < icmpHeader+ip4Header {
+func parseTooBig(msg []byte, port int) (TooBig, bool) {
+	if len(msg) < icmpHeader+ip4Header {
 		return TooBig{}, false
 	}
+
 	var (
-		quoted      = b[icmpHeader:]
+		quoted      = msg[icmpHeader:]
 		header, mtu int
 		protocol    byte
 		to          netip.Addr
 	)
 	switch {
-	case b[0] == icmpUnreachable && b[1] == icmpNeedsFrag && quoted[0]>>4 == 4:
-		header, mtu = int(quoted[0]&15)*4, int(binary.BigEndian.Uint16(b[6:]))
+	case msg[0] == icmpUnreachable && msg[1] == icmpNeedsFrag && quoted[0]>>4 == 4:
+		header, mtu = int(quoted[0]&15)*4, int(binary.BigEndian.Uint16(msg[6:]))
 		protocol, to = quoted[9], netip.AddrFrom4([4]byte(quoted[16:]))
-	case b[0] == icmp6TooBig && quoted[0]>>4 == 6 && len(quoted) >= ip6Header:
-		header, mtu = ip6Header, int(min(binary.BigEndian.Uint32(b[4:]), 1<<16))
+	case msg[0] == icmp6TooBig && quoted[0]>>4 == 6 && len(quoted) >= ip6Header:
+		header, mtu = ip6Header, int(min(binary.BigEndian.Uint32(msg[4:]), 1<<16))
 		protocol, to = quoted[6], netip.AddrFrom16([16]byte(quoted[24:]))
 	}
 	if protocol != unix.IPPROTO_UDP || header < ip4Header || len(quoted) < header+4 {
 		return TooBig{}, false
 	}
+
 	udp := quoted[header:]
 	inner := (mtu - header - udpHeader - dataOverhead) / mtuStep * mtuStep
 	// Routers from before RFC 1191 report an MTU of 0. Probing finds their MTU.

@@ -27,21 +27,23 @@ const answerTimeout = 3 * time.Second
 // configuration lock. It returns ErrGone if no process listens on the socket.
 func probe(name string) error {
 	path := socketPath(name)
-	c, err := net.DialTimeout("unix", path, answerTimeout)
+	conn, err := net.DialTimeout("unix", path, answerTimeout)
 	switch {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, unix.ECONNREFUSED):
 		return ErrGone
 	case err != nil:
 		return fmt.Errorf("query WireGuard device %s: %w", name, err)
 	}
-	defer c.Close()
-	c.SetDeadline(time.Now().Add(answerTimeout))
+	defer conn.Close()
+
+	conn.SetDeadline(time.Now().Add(answerTimeout))
 	answer := make([]byte, 64)
-	_, err = c.Write([]byte("set=1\n\n"))
+	_, err = conn.Write([]byte("set=1\n\n"))
 	n := 0
 	if err == nil {
-		n, err = c.Read(answer)
+		n, err = conn.Read(answer)
 	}
+
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return notAnswering(name)

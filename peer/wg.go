@@ -68,7 +68,8 @@ func (c *control) findUserspace() (Datapath, *snapshot, error) {
 
 // read runs f, which reads the device, and reports whether it has. A device that is gone is no error.
 func (c *control) read(f func() error) (found bool, err error) {
-	if c.inline { // such calls have no timeout
+	// Inline calls have no timeout, so the device is probed first.
+	if c.inline {
 		if err := probe(c.name); err != nil && !errors.Is(err, ErrGone) {
 			return false, err
 		}
@@ -95,12 +96,14 @@ func (c *control) call(f func() error) error {
 		if c.hung.Swap(true) {
 			return notAnswering(c.name)
 		}
+
 		done := make(chan error, 1)
 		go func() {
 			err := f()
 			c.hung.Store(false)
 			done <- err
 		}()
+
 		late := time.NewTimer(answerTimeout)
 		defer late.Stop()
 		select {
@@ -109,6 +112,7 @@ func (c *control) call(f func() error) error {
 			return notAnswering(c.name)
 		}
 	}
+
 	if err != nil && isGone(err) {
 		return ErrGone
 	}
@@ -137,7 +141,8 @@ func (c *control) do(s step) error {
 		// Older kernels and wgctrl cannot remove a single allowed IP, so a temporary peer takes the IPs and is
 		// then removed. Both happen in one call, because another peer's wider prefix may cover the same addresses,
 		// and its packets would be lost in between.
-		rand.Read(key[:]) // never fails (crypto/rand, Go 1.24)
+		// Read never fails (crypto/rand, Go 1.24).
+		rand.Read(key[:])
 		return c.set(
 			wgtypes.Config{
 				Peers: []wgtypes.PeerConfig{
@@ -147,6 +152,7 @@ func (c *control) do(s step) error {
 			},
 		)
 	}
+
 	cfg := wgtypes.PeerConfig{
 		PublicKey:                   key,
 		UpdateOnly:                  s.verb == stepUpdate, // do not recreate a concurrently removed peer

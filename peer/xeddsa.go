@@ -24,11 +24,14 @@ func xeddsaSign(private Key, msg []byte, random [64]byte) []byte {
 	if err != nil {
 		panic("peer: a scalar refused 32 bytes: " + err.Error()) // only the length can be wrong
 	}
+
 	point := new(edwards25519.Point).ScalarBaseMult(a).Bytes()
 	if point[31]>>7 == 1 {
-		a.Negate(a) // -A has the other sign
+		// The point -A has the other sign.
+		a.Negate(a)
 		point[31] &= 0x7f
 	}
+
 	r := hashToScalar(xeddsaNonce, a.Bytes(), msg, random[:])
 	sig := new(edwards25519.Point).ScalarBaseMult(r).Bytes()
 	h := hashToScalar(sig, point, msg)
@@ -45,13 +48,17 @@ func xeddsaVerify(public Key, msg, sig []byte) bool {
 // 4.1). It rejects non-canonical encodings, points on the twist, and low-order points, for which signatures can be
 // forged.
 func edwardsOf(public Key) (ed25519.PublicKey, bool) {
-	u, err := new(field.Element).SetBytes(public[:]) // ignores the top bit and reduces modulo p, hence the comparison
+	// SetBytes ignores the top bit and reduces modulo p, hence the comparison.
+	u, err := new(field.Element).SetBytes(public[:])
 	if err != nil || !bytes.Equal(u.Bytes(), public[:]) {
 		return nil, false
 	}
+
 	one := new(field.Element).One()
-	y := new(field.Element).Invert(new(field.Element).Add(u, one)) // the inverse of 0 is 0, as XEdDSA specifies
+	// The inverse of 0 is 0, as XEdDSA specifies.
+	y := new(field.Element).Invert(new(field.Element).Add(u, one))
 	y.Multiply(y, new(field.Element).Subtract(u, one))
+
 	point, err := new(edwards25519.Point).SetBytes(y.Bytes())
 	if err != nil {
 		return nil, false
