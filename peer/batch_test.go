@@ -19,6 +19,7 @@ func TestSocketPreservesDatagramBoundaries(t *testing.T) {
 	}
 	a, from := open()
 	b, to := open()
+
 	for _, segment := range []bool{true, false} {
 		a.s.segment.Store(segment && a.s.segment.Load())
 		for _, size := range []int{1, 60, 1400, 9000} {
@@ -27,12 +28,15 @@ func TestSocketPreservesDatagramBoundaries(t *testing.T) {
 				sent = append(sent, bytes.Repeat([]byte{n}, size)...)
 			}
 			if size > 1 {
-				sent = append(sent, "x"...) // the last is shorter
+				// The last datagram is shorter.
+				sent = append(sent, "x"...)
 			}
+
 			if err := a.Write(sent, size, to.LocalAddr().(*net.UDPAddr).AddrPort()); err != nil {
 				t.Fatal(err)
 			}
-			buf, reads := make([]byte, MaxBatch), 0
+			buf := make([]byte, MaxBatch)
+			reads := 0
 			for rest := sent; len(rest) > 0; reads++ {
 				_ = to.SetReadDeadline(time.Now().Add(10 * time.Second))
 				got, n, by, err := b.Read(buf)

@@ -27,11 +27,15 @@ func openBind(t *testing.T, h *testHost) (conn.Bind, uint16, <-chan received) {
 	if len(fns) != 2 {
 		t.Fatalf("%d sockets: want one for each family", len(fns))
 	}
-	got, ends := make(chan received), make(chan struct{})
+
+	got := make(chan received)
+	ends := make(chan struct{})
 	for _, receive := range fns {
 		go func() {
 			defer func() { ends <- struct{}{} }()
-			packets, sizes, from := make([][]byte, b.BatchSize()), make([]int, b.BatchSize()), make([]conn.Endpoint, b.BatchSize())
+			packets := make([][]byte, b.BatchSize())
+			sizes := make([]int, b.BatchSize())
+			from := make([]conn.Endpoint, b.BatchSize())
 			for i := range packets {
 				packets[i] = make([]byte, 65535)
 			}
@@ -46,6 +50,7 @@ func openBind(t *testing.T, h *testHost) (conn.Bind, uint16, <-chan received) {
 			}
 		}()
 	}
+
 	t.Cleanup(func() {
 		b.Close()
 		for range fns {
@@ -78,14 +83,14 @@ func next(t *testing.T, got <-chan received) received {
 }
 
 // loopback adds an address to lo or removes it, and waits until the kernel has finished.
-func (h *testHost) loopback(add bool, p netip.Prefix) {
+func (h *testHost) loopback(add bool, prefix netip.Prefix) {
 	h.t.Helper()
 	h.must("change the addresses of lo", func() error {
 		lo, err := netlink.LinkByName("lo")
 		if err != nil {
 			return err
 		}
-		a, err := netlink.ParseAddr(p.String())
+		a, err := netlink.ParseAddr(prefix.String())
 		if err != nil {
 			return err
 		}
@@ -94,9 +99,10 @@ func (h *testHost) loopback(add bool, p netip.Prefix) {
 		}
 		return netlink.AddrAdd(lo, a)
 	})
+
 	eventually(h.t, "lo has its addresses", func() (local bool) {
 		h.do(func() error {
-			rs, err := netlink.RouteGet(p.Addr().AsSlice())
+			rs, err := netlink.RouteGet(prefix.Addr().AsSlice())
 			local = err == nil && rs[0].Type == unix.RTN_LOCAL
 			return nil
 		})
@@ -134,6 +140,7 @@ func TestBindMixedFamilies(t *testing.T) {
 		peers[i] = h.listen(netip.AddrPortFrom(netip.MustParseAddr(a), 0))
 		ends[i] = mustEndpoint(t, b, a, uint16(peers[i].LocalAddr().(*net.UDPAddr).Port))
 	}
+
 	for round := range 20 {
 		for i := range addrs {
 			text := fmt.Sprintf("%d for %s", round, addrs[i])
@@ -155,6 +162,7 @@ func TestBindBatches(t *testing.T) {
 	h := newHost(t, "a")
 	from, _, _ := openBind(t, h)
 	_, port, got := openBind(t, h)
+
 	for _, addr := range []string{"127.0.0.1", "::1"} {
 		to := mustEndpoint(t, from, addr, port)
 		for _, sizes := range [][]int{
@@ -165,6 +173,7 @@ func TestBindBatches(t *testing.T) {
 			for i, n := range sizes {
 				batch = append(batch, bytes.Repeat([]byte{byte(i + 1)}, n))
 			}
+
 			if err := from.Send(batch, to); err != nil {
 				t.Fatalf("Send of packets of %v bytes to %s failed: %v", sizes, addr, err)
 			}
@@ -191,6 +200,7 @@ func TestBindSendsPacketsAboveNICMTU(t *testing.T) {
 	})
 	from, _, _ := openBind(t, h)
 	_, port, got := openBind(t, h)
+
 	for _, addr := range []string{"127.0.0.1", "::1"} {
 		for range 2 {
 			if err := from.Send([][]byte{make([]byte, 3000), make([]byte, 3000), make([]byte, 100)}, mustEndpoint(t, from, addr, port)); err != nil {
@@ -203,6 +213,7 @@ func TestBindSendsPacketsAboveNICMTU(t *testing.T) {
 			}
 		}
 	}
+
 	for _, s := range []*udpSocket{from.(*bind).v4, from.(*bind).v6} {
 		eventually(t, "packets travel whole again", func() bool { return !s.cut.Load() })
 	}
@@ -214,6 +225,7 @@ func TestBindRepliesFromDestinationAddress(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
 	b, port, got := openBind(t, h)
+
 	for from, second := range map[string]string{"127.0.0.1": "10.0.0.2", "::1": "fd57::2"} {
 		h.loopback(true, single(second))
 		at := netip.AddrPortFrom(netip.MustParseAddr(second), port)
@@ -222,6 +234,7 @@ func TestBindRepliesFromDestinationAddress(t *testing.T) {
 			t.Fatalf("sending a request to %v failed: %v", at, err)
 		}
 		asked := next(t, got)
+
 		answer := func() netip.AddrPort {
 			t.Helper()
 			if err := b.Send([][]byte{[]byte("answer"), []byte("answer")}, asked.from); err != nil {
@@ -239,9 +252,11 @@ func TestBindRepliesFromDestinationAddress(t *testing.T) {
 			}
 			return from
 		}
+
 		if from := answer(); from != at {
 			t.Errorf("the reply came from %v, want %v", from, at)
 		}
+
 		h.loopback(false, single(second))
 		if from := answer(); from == at || from.Port() != port {
 			t.Errorf("the reply came from %v, want another address than the removed %v, with the same port", from, at)

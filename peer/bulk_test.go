@@ -25,6 +25,7 @@ func TestConcurrentTCPStreams(t *testing.T) {
 			connect(t, a, b)
 			text := make4MB()
 			ln := b.listenTCP(netip.AddrPortFrom(b.inner, 9000))
+
 			var all sync.WaitGroup
 			all.Go(func() {
 				for range 4 {
@@ -41,6 +42,7 @@ func TestConcurrentTCPStreams(t *testing.T) {
 				all.Go(func() { exchange(t, c, text) })
 			}
 			all.Wait()
+
 			noLoss(t, load(t, a, b))
 		})
 	}
@@ -64,6 +66,7 @@ func exchange(t *testing.T, c net.Conn, text []byte) {
 			t.Error(err)
 		}
 	})
+
 	got := make([]byte, len(text))
 	if _, err := io.ReadFull(c, got); err != nil || !bytes.Equal(got, text) {
 		t.Errorf("the received data differs from what was sent: %v", err)

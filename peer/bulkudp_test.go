@@ -15,17 +15,20 @@ func TestUDPBatchesArriveIntact(t *testing.T) {
 	connect(t, a, b)
 	stop := load(t, a, b)
 	noLoss(t, stop)
+
 	for name, at := range map[string]func(*testHost) netip.Addr{"IPv4": func(h *testHost) netip.Addr { return h.inner }, "IPv6": (*testHost).inner6} {
 		from := NewSocket(a.listen(netip.AddrPortFrom(at(a), 0)))
 		conn := b.listen(netip.AddrPortFrom(at(b), 9))
 		to := NewSocket(conn)
 		const size, count = 1372, 40
 		batch := bytes.Repeat([]byte("0123456789abcdef"), size*count/16+1)[:size*count-100]
+
 		for try := range 20 {
 			if err := from.Write(batch, size, conn.LocalAddr().(*net.UDPAddr).AddrPort()); err != nil {
 				t.Fatal(err)
 			}
-			got, buf := 0, make([]byte, MaxBatch)
+			got := 0
+			buf := make([]byte, MaxBatch)
 			_ = conn.SetReadDeadline(time.Now().Add(5 * time.Second))
 			for got < len(batch) {
 				part, n, _, err := to.Read(buf)

@@ -48,6 +48,7 @@ func benchBulk(b *testing.B, here, there *testHost) {
 			}
 		}
 	})
+
 	c := here.dialTCP(netip.AddrPortFrom(there.inner, 9000))
 	defer c.Close()
 	text, ack := make([]byte, size), make([]byte, 1)
@@ -75,6 +76,7 @@ func benchSmall(b *testing.B, here, there *testHost) {
 			_, _ = echo.WriteToUDPAddrPort(buf[:n], from)
 		}
 	}()
+
 	text, buf := bytes.Repeat([]byte("x"), 64-28), make([]byte, 100)
 	reportCPU(b, here, there, 2*batch, func() error {
 		for range batch {
@@ -82,7 +84,8 @@ func benchSmall(b *testing.B, here, there *testHost) {
 				return err
 			}
 		}
-		_ = conn.SetReadDeadline(time.Now().Add(time.Second)) // in case a packet is lost
+		// The deadline ends the round if a packet is lost.
+		_ = conn.SetReadDeadline(time.Now().Add(time.Second))
 		for range batch {
 			if _, err := conn.Read(buf); err != nil {
 				return err
@@ -107,7 +110,9 @@ func reportCPU(b *testing.B, here, there *testHost, packets int, round func() er
 		}
 		return sum
 	}
-	rounds, before := 0, cpu()
+
+	rounds := 0
+	before := cpu()
 	for b.Loop() {
 		if err := round(); err != nil {
 			if ne, ok := err.(net.Error); !ok || !ne.Timeout() {

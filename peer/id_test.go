@@ -16,11 +16,13 @@ func TestIDText(t *testing.T) {
 	if got, want := id.String(), "copdsqhgjnkjc4ra"; got != want {
 		t.Errorf("ID %s, want %s", got, want)
 	}
+
 	for _, s := range []string{id.String(), strings.ToUpper(id.String())} {
 		if back, err := ParseID(s); err != nil || back != id {
 			t.Errorf("ParseID(%q) = %v, %v; want %v", s, back, err, id)
 		}
 	}
+
 	type doc struct{ Peer ID }
 	b, err := json.Marshal(doc{id})
 	if err != nil || string(b) != `{"Peer":"`+id.String()+`"}` {
@@ -30,6 +32,7 @@ func TestIDText(t *testing.T) {
 	if err := json.Unmarshal(b, &back); err != nil || back.Peer != id {
 		t.Errorf("Unmarshal = %v, %v; want %v", back, err, id)
 	}
+
 	if id.IsZero() || !(ID{}).IsZero() || id.Compare(id) != 0 || id.Compare(ID{}) != 1 || (ID{}).Compare(id) != -1 {
 		t.Error("IsZero or Compare is wrong")
 	}

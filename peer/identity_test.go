@@ -22,6 +22,7 @@ func TestIdentityFile(t *testing.T) {
 	if err != nil || !created {
 		t.Fatalf("first LoadIdentity: created %v, error %v; want a new identity", created, err)
 	}
+
 	b, created, err := LoadIdentity(dir)
 	if err != nil || created {
 		t.Fatalf("second LoadIdentity: created %v, error %v; want the stored identity", created, err)
@@ -35,6 +36,7 @@ func TestIdentityFile(t *testing.T) {
 	if a.WireGuardPublic() != a.WireGuardPrivate().public() || a.JoinPublic() != a.JoinPrivate().public() || a.WireGuardPublic() == a.JoinPublic() {
 		t.Error("the X25519 private and public keys do not match")
 	}
+
 	for path, want := range map[string]os.FileMode{dir: 0o700, filepath.Join(dir, "identity"): 0o600} {
 		if st, err := os.Stat(path); err != nil || st.Mode().Perm() != want {
 			t.Errorf("%s: mode %v, want %v (%v)", path, st.Mode().Perm(), want, err)
@@ -67,6 +69,7 @@ func TestIdentityCreatedOnce(t *testing.T) {
 		ids  = make(map[ID]int)
 		made int
 	)
+
 	for range 8 {
 		wg.Go(func() {
 			id, created, err := LoadIdentity(dir)
@@ -90,11 +93,13 @@ func TestIdentityCreatedOnce(t *testing.T) {
 
 func TestInvalidIdentityFilesAreRejected(t *testing.T) {
 	good := string(mustIdentity(t).encode())
-	flip := func(s, field string) string { // flips one bit of a key
+	// flip flips one bit of a key.
+	flip := func(s, field string) string {
 		i := strings.Index(s, field) + len(field) + 5
 		return s[:i] + string(s[i]^1) + s[i+1:]
 	}
-	for name, c := range map[string]struct {
+
+	for name, tc := range map[string]struct {
 		text string
 		mode os.FileMode
 		err  string
@@ -115,23 +120,24 @@ func TestInvalidIdentityFilesAreRejected(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			path := filepath.Join(dir, "identity")
-			if err := os.WriteFile(path, []byte(c.text), c.mode); err != nil {
+			if err := os.WriteFile(path, []byte(tc.text), tc.mode); err != nil {
 				t.Fatal(err)
 			}
-			if err := os.Chmod(path, c.mode); err != nil {
+			if err := os.Chmod(path, tc.mode); err != nil {
 				t.Fatal(err)
 			}
+
 			id, created, err := LoadIdentity(dir)
 			if err == nil || id != nil || created {
 				t.Fatalf("LoadIdentity = %v, %v, %v; want only an error", id, created, err)
 			}
-			if !strings.Contains(err.Error(), c.err) || !strings.Contains(err.Error(), path) {
-				t.Errorf("error %q: want it to name the file and say %q", err, c.err)
+			if !strings.Contains(err.Error(), tc.err) || !strings.Contains(err.Error(), path) {
+				t.Errorf("error %q: want it to name the file and say %q", err, tc.err)
 			}
-			if h := hintOf(err); !strings.Contains(h, c.hint) {
-				t.Errorf("hint %q: want %q in it", h, c.hint)
+			if h := hintOf(err); !strings.Contains(h, tc.hint) {
+				t.Errorf("hint %q: want %q in it", h, tc.hint)
 			}
-			if b, err := os.ReadFile(path); err != nil || string(b) != c.text {
+			if b, err := os.ReadFile(path); err != nil || string(b) != tc.text {
 				t.Errorf("the refused file was changed (%v)", err)
 			}
 		})
@@ -145,12 +151,14 @@ func TestIdentityIsNotARegularFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, "identity")
+
 	if err := os.Symlink(target, path); err != nil {
 		t.Fatal(err)
 	}
 	if _, _, err := LoadIdentity(dir); err == nil || !strings.Contains(err.Error(), "symbolic link") {
 		t.Errorf("LoadIdentity = %v, want an error that names the symbolic link", err)
 	}
+
 	os.Remove(path)
 	if err := os.Mkdir(path, 0o700); err != nil {
 		t.Fatal(err)
@@ -166,6 +174,7 @@ func TestIdentityDoesNotPrintSecrets(t *testing.T) {
 	opts := Options{Interface: "weftwg", PrivateKey: id.WireGuardPrivate()}
 	cfg := Config{PublicKey: id.WireGuardPublic(), PresharedKey: id.JoinPrivate()}
 	type holder struct{ Identity *Identity }
+
 	var out bytes.Buffer
 	for _, v := range []any{id, *id, holder{id}, []*Identity{id}, opts, &opts, cfg, &cfg, []Config{cfg},
 		step{verb: stepAdd, key: cfg.PublicKey, psk: &cfg.PresharedKey}} {
@@ -175,10 +184,12 @@ func TestIdentityDoesNotPrintSecrets(t *testing.T) {
 		slog.New(slog.NewTextHandler(&out, nil)).Info("m", "v", v)
 		slog.New(slog.NewJSONHandler(&out, nil)).Info("m", "v", v)
 	}
+
 	b, err := json.Marshal(holder{id})
 	if err != nil || string(b) != `{"Identity":"`+id.String()+`"}` {
 		t.Errorf("Marshal = %s, %v; want only the ID", b, err)
 	}
+
 	for name, secret := range map[string]Key{"seed": Key(id.sign.Seed()), "wireguard": id.wg, "join": id.join} {
 		for _, text := range []string{
 			base64.StdEncoding.EncodeToString(secret[:])[:20], hex.EncodeToString(secret[:])[:20],
@@ -202,6 +213,7 @@ func FuzzIdentityFile(f *testing.F) {
 	f.Add(good[:len(good)/2])
 	f.Add([]byte("weft-identity 1\ncheck "))
 	f.Add([]byte("weft-identity 99999999999999999999\n"))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		id, err := parseIdentity(b)
 		if err == nil && !bytes.Equal(id.encode(), b) {

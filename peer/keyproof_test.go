@@ -29,6 +29,7 @@ func TestXEdDSAVectors(t *testing.T) {
 	for i := range random {
 		random[i] = byte(i)
 	}
+
 	for _, v := range []struct{ private, public, sig string }{
 		{"49ac5de219edae62f9fdeea0fc3f3af48fd832f22fac50820ac11174d6e068bd", "d1a06301b8773e619b3f78fea2f008e80379069a9a3ab47c8a39a5ac0f8c2f1d",
 			"1cbad86c7623a0033d1beed1464668606a9515726b4c473750007ea77cea52d475fa6c1f6bd2a4d5797368920a5cc0f6444fbe49e562d929e00c15eb0950aa07"},
@@ -57,6 +58,7 @@ func TestXEdDSAOfLibsignal(t *testing.T) {
 	if xeddsaVerify(public, msg, sig) {
 		t.Error("accepted a signature with a flipped bit")
 	}
+
 	point, ok := edwardsOf(public)
 	if !ok {
 		t.Fatal("rejected a valid key")
@@ -78,6 +80,7 @@ func TestKeyProof(t *testing.T) {
 		}
 		e, _ := edwards25519.NewScalar().SetBytesWithClamping(id.wg[:])
 		signs[new(edwards25519.Point).ScalarBaseMult(e).Bytes()[31]>>7] = true
+
 		if VerifyKeyProof(other.Public(), id.WireGuardPublic(), proof) {
 			t.Error("accepted the proof for another identity")
 		}
@@ -87,7 +90,9 @@ func TestKeyProof(t *testing.T) {
 		if VerifyKeyProof(id.Public(), id.WireGuardPublic(), id.Sign(keyProofText(id.Public()))) {
 			t.Error("accepted the identity's signature as the key's proof")
 		}
-		proof[0] ^= 1 // a copy
+
+		// KeyProof returns a copy, so this change must not affect the identity.
+		proof[0] ^= 1
 		if !bytes.Equal(id.KeyProof(), id.KeyProof()) || bytes.Equal(id.KeyProof(), proof) {
 			t.Error("an identity has more than one proof")
 		}
@@ -95,6 +100,7 @@ func TestKeyProof(t *testing.T) {
 	if len(signs) != 2 {
 		t.Errorf("the generated points have only the signs %v, want both", signs)
 	}
+
 	id := mustIdentity(t)
 	proof := id.KeyProof()
 	for i := range 8 * len(proof) {
@@ -109,6 +115,7 @@ func TestKeyProof(t *testing.T) {
 			t.Errorf("accepted a proof of %d bytes", len(bad))
 		}
 	}
+
 	again, err := parseIdentity(id.encode())
 	if err != nil || !VerifyKeyProof(id.Public(), id.WireGuardPublic(), again.KeyProof()) {
 		t.Errorf("the proof of a reloaded identity does not verify (parse error: %v)", err)
@@ -120,10 +127,12 @@ func TestKeyProof(t *testing.T) {
 func TestKeyProofRejectsNonCanonicalAndLowOrderKeys(t *testing.T) {
 	id := mustIdentity(t)
 	wg := id.WireGuardPublic()
-	wg[31] |= 0x80 // X25519 ignores this bit
+	// X25519 ignores this bit.
+	wg[31] |= 0x80
 	if VerifyKeyProof(id.Public(), wg, id.KeyProof()) {
 		t.Error("accepted a key with the highest bit set")
 	}
+
 	p := new(big.Int).Sub(new(big.Int).Lsh(big.NewInt(1), 255), big.NewInt(19))
 	number := func(s string) *big.Int {
 		n, ok := new(big.Int).SetString(s, 10)
@@ -132,7 +141,8 @@ func TestKeyProofRejectsNonCanonicalAndLowOrderKeys(t *testing.T) {
 		}
 		return n
 	}
-	for _, u := range []*big.Int{ // https://cr.yp.to/ecdh.html, "contributory" behaviour
+	// For these values, see "contributory" behaviour at https://cr.yp.to/ecdh.html.
+	for _, u := range []*big.Int{
 		big.NewInt(0), big.NewInt(1), new(big.Int).Sub(p, big.NewInt(1)), p, new(big.Int).Add(p, big.NewInt(1)),
 		number("325606250916557431795983626356110631294008115727848805560023387167927233504"),
 		number("39382357235489614581723060781553021112529911719440698176882885853963445705823"),
@@ -163,11 +173,14 @@ func TestKeyProofRejectsNonCanonicalAndLowOrderKeys(t *testing.T) {
 
 // FuzzKeyProof looks for panics, and for a second message, key or signature that verifies.
 func FuzzKeyProof(f *testing.F) {
-	id := newIdentity([32]byte{1}, Key{2}.clamped(), Key{3}.clamped()) // the same in every process of the fuzzer
-	wg, proof := id.WireGuardPublic(), xeddsaSign(id.wg, keyProofText(id.Public()), [64]byte{4})
+	// The identity must be the same in every process of the fuzzer.
+	id := newIdentity([32]byte{1}, Key{2}.clamped(), Key{3}.clamped())
+	wg := id.WireGuardPublic()
+	proof := xeddsaSign(id.wg, keyProofText(id.Public()), [64]byte{4})
 	f.Add([]byte(id.Public()), wg[:], proof)
 	f.Add([]byte{}, make([]byte, 32), make([]byte, 64))
 	f.Add([]byte{}, bytes.Repeat([]byte{0xff}, 32), bytes.Repeat([]byte{0xff}, 64))
+
 	f.Fuzz(func(t *testing.T, identity, key, sig []byte) {
 		if len(key) != len(Key{}) {
 			return

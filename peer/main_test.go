@@ -35,24 +35,27 @@ func TestMain(m *testing.M) {
 func deviceMain(args []string) int {
 	fs := flag.NewFlagSet("device", flag.ContinueOnError)
 	leash := fs.Int("leash", 0, "pid of the test")
-	o := ServeOptions{Log: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))}
-	fs.StringVar(&o.Interface, "interface", "", "")
-	fs.IntVar(&o.MTU, "mtu", 0, "")
-	fs.StringVar(&o.RunDir, "run-dir", "", "")
-	fs.StringVar((*string)(&o.Datapath), "datapath", "", "")
-	fs.IntVar(&o.Queues, "queues", 0, "")
+	opts := ServeOptions{Log: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))}
+	fs.StringVar(&opts.Interface, "interface", "", "")
+	fs.IntVar(&opts.MTU, "mtu", 0, "")
+	fs.StringVar(&opts.RunDir, "run-dir", "", "")
+	fs.StringVar((*string)(&opts.Datapath), "datapath", "", "")
+	fs.IntVar(&opts.Queues, "queues", 0, "")
 	pdeathsig := fs.Bool("pdeathsig", false, "die with the starter's thread, even when stopped")
 	if fs.Parse(args) != nil {
 		return 2
 	}
+
 	if *pdeathsig {
 		unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0)
 	}
 	go dieWith(*leash)
-	signal.Ignore(unix.SIGHUP) // as the real command does
+
+	// The real command ignores SIGHUP too.
+	signal.Ignore(unix.SIGHUP)
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM)
 	defer stop()
-	if err := Serve(ctx, o); err != nil {
+	if err := Serve(ctx, opts); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
@@ -97,6 +100,7 @@ func routerMain() int {
 		fmt.Println(err)
 		return 1
 	}
+
 	fmt.Println("up")
 	select {}
 }

@@ -9,7 +9,7 @@ import (
 )
 
 func TestSearchMTU(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name                         string
 		guess, largest, path, expect int
 		asks                         int // maximum number of probes; a size that does not pass takes mtuTries
@@ -27,18 +27,18 @@ func TestSearchMTU(t *testing.T) {
 		{"a smaller device than before", 1420, 1280, 1280, 1280, 1},
 		{"a device below the smallest", 500, 500, 500, 500, 0},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			asks := 0
-			got, err := SearchMTU(c.guess, c.largest, func(size int) (bool, error) {
+			got, err := SearchMTU(tc.guess, tc.largest, func(size int) (bool, error) {
 				asks++
-				if size > c.largest {
-					t.Errorf("probed %d bytes, want at most %d", size, c.largest)
+				if size > tc.largest {
+					t.Errorf("probed %d bytes, want at most %d", size, tc.largest)
 				}
-				return size <= c.path, nil
+				return size <= tc.path, nil
 			})
-			if got != c.expect || err != nil || asks > c.asks {
+			if got != tc.expect || err != nil || asks > tc.asks {
 				t.Errorf("SearchMTU = %d, %v after %d probes; want %d after at most %d",
-					got, err, asks, c.expect, c.asks)
+					got, err, asks, tc.expect, tc.asks)
 			}
 		})
 	}
@@ -49,6 +49,7 @@ func TestSearchMTULoss(t *testing.T) {
 	seed := rand.Uint64()
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	silent := errors.New("silent")
+
 	wrong := 0
 	const runs = 10_000
 	for range runs {
@@ -66,6 +67,7 @@ func TestSearchMTULoss(t *testing.T) {
 	if wrong > runs/1000 {
 		t.Errorf("%d of %d searches found a wrong MTU at 20%% loss, want at most 0.1%% (seed %d)", wrong, runs, seed)
 	}
+
 	if _, err := SearchMTU(1420, 1420, func(int) (bool, error) { return false, silent }); !errors.Is(err, silent) {
 		t.Errorf("SearchMTU with a silent peer = %v, want the probe's error", err)
 	}
@@ -73,7 +75,7 @@ func TestSearchMTULoss(t *testing.T) {
 
 func TestConfirmTooBig(t *testing.T) {
 	silent := errors.New("silent")
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name    string
 		answers []bool
 		want    bool
@@ -84,14 +86,14 @@ func TestConfirmTooBig(t *testing.T) {
 		{"a silent peer", nil, false},
 	} {
 		got, _ := ConfirmTooBig(1420, func(int) (yes bool, err error) {
-			if len(c.answers) == 0 {
+			if len(tc.answers) == 0 {
 				return false, silent
 			}
-			yes, c.answers = c.answers[0], c.answers[1:]
+			yes, tc.answers = tc.answers[0], tc.answers[1:]
 			return yes, nil
 		})
-		if got != c.want {
-			t.Errorf("%s: confirmed = %v, want %v", c.name, got, c.want)
+		if got != tc.want {
+			t.Errorf("%s: confirmed = %v, want %v", tc.name, got, tc.want)
 		}
 	}
 }
@@ -116,82 +118,85 @@ func (p *pmtuPath) run(d time.Duration, perSecond int64) {
 		p.now = p.now.Add(time.Second)
 		p.ends[0].st.TxBytes += perSecond
 		for i := range p.ends {
-			e, other := &p.ends[i], &p.ends[1-i]
-			e.st.TxBytes += 400
-			guess, upTo, due := e.Due(p.now, e.st, p.device)
+			self, other := &p.ends[i], &p.ends[1-i]
+			self.st.TxBytes += 400
+			guess, upTo, due := self.Due(p.now, self.st, p.device)
 			if !due {
 				continue
 			}
-			e.probes++
+
+			self.probes++
 			if upTo > guess {
-				e.searches++
+				self.searches++
 			}
 			mtu, err := SearchMTU(guess, upTo, func(size int) (bool, error) {
 				const small = 2 * (smallPing + 32)
-				e.st.TxBytes += int64(size + 32 + small)
+				self.st.TxBytes += int64(size + 32 + small)
 				other.st.TxBytes += small
 				if size <= p.mtu {
 					other.st.TxBytes += int64(size + 32)
 					return true, nil
 				}
 				fillers := int64(fillersFor(size)*(fillerPing+32) + small/2)
-				e.st.TxBytes += int64(size+32) + fillers
+				self.st.TxBytes += int64(size+32) + fillers
 				other.st.TxBytes += fillers
 				return false, nil
 			})
-			e.Measured(p.now, mtu, err)
+			self.Measured(p.now, mtu, err)
 		}
 	}
 }
 
 func TestPathMTU(t *testing.T) {
-	for _, c := range []struct{ device, lower int }{{1420, 1328}, {1420, 576}, {8920, 1408}} {
-		p := &pmtuPath{now: time.Unix(1_000_000, 0), device: c.device, mtu: c.device}
-		a, b := &p.ends[0], &p.ends[1]
+	for _, tc := range []struct{ device, lower int }{{1420, 1328}, {1420, 576}, {8920, 1408}} {
+		path := &pmtuPath{now: time.Unix(1_000_000, 0), device: tc.device, mtu: tc.device}
+		a, b := &path.ends[0], &path.ends[1]
 		a.st.TxBytes = 1 << 30 // from before this router started
 		idle := func(when string) {
 			t.Helper()
-			p.run(time.Minute, 0)
+			path.run(time.Minute, 0)
 			before := a.probes + b.probes
-			p.run(24*time.Hour, 0)
+			path.run(24*time.Hour, 0)
 			if a.probes+b.probes != before {
-				t.Errorf("%+v: %d probes of an idle path %s", c, a.probes+b.probes-before, when)
+				t.Errorf("%+v: %d probes of an idle path %s", tc, a.probes+b.probes-before, when)
 			}
 		}
 		expect := func(when string, want int) {
 			t.Helper()
-			if got := a.MTU(c.device); got != want {
-				t.Errorf("%+v: MTU %d %s, want %d", c, got, when, want)
+			if got := a.MTU(tc.device); got != want {
+				t.Errorf("%+v: MTU %d %s, want %d", tc, got, when, want)
 			}
 		}
+
 		idle("at first")
 		if a.probes > 0 {
-			t.Errorf("%+v: a path was probed before it carried traffic", c)
+			t.Errorf("%+v: a path was probed before it carried traffic", tc)
 		}
-		p.run(time.Minute, 1<<20)
+
+		path.run(time.Minute, 1<<20)
 		if a.probes != 30 {
-			t.Errorf("%+v: %d probes in a busy minute, want 30", c, a.probes)
+			t.Errorf("%+v: %d probes in a busy minute, want 30", tc, a.probes)
 		}
 		idle("after a transfer")
 
-		p.mtu = c.lower
-		p.run(mtuPackets*time.Second, int64(c.device))
-		expect("after retransmissions of one segment", c.lower)
-		p.run(time.Hour, 1<<20)
+		path.mtu = tc.lower
+		path.run(mtuPackets*time.Second, int64(tc.device))
+		expect("after retransmissions of one segment", tc.lower)
+		path.run(time.Hour, 1<<20)
 		if a.searches < 5 || a.searches > 15 {
-			t.Errorf("%+v: %d searches for a larger MTU in an hour, want 5 to 15", c, a.searches)
+			t.Errorf("%+v: %d searches for a larger MTU in an hour, want 5 to 15", tc, a.searches)
 		}
 		idle("with a lower MTU")
 
-		p.mtu = c.device
-		p.run(time.Second, 1<<20)
-		expect("after the path has recovered", c.device)
+		path.mtu = tc.device
+		path.run(time.Second, 1<<20)
+		expect("after the path has recovered", tc.device)
 
-		p.mtu = c.lower
-		p.run(time.Hour, 1<<20)
-		p.mtu, a.st.Endpoint = c.device, netip.MustParseAddrPort("192.0.2.2:6783")
-		p.run(2*time.Second, 1<<20)
-		expect("at another endpoint", c.device)
+		path.mtu = tc.lower
+		path.run(time.Hour, 1<<20)
+		path.mtu, a.st.Endpoint = tc.device, netip.MustParseAddrPort("192.0.2.2:6783")
+		path.run(2*time.Second, 1<<20)
+		expect("at another endpoint", tc.device)
 	}
 }
 

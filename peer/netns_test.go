@@ -41,6 +41,7 @@ func newHost(t testing.TB, name string) *testHost {
 	t.Helper()
 	testenv.NeedRoot(t)
 	h := &testHost{t: t, name: name, runDir: t.TempDir(), id: mustIdentity(t), calls: make(chan func())}
+
 	up := make(chan error)
 	ended := make(chan struct{})
 	go func() {
@@ -54,6 +55,7 @@ func newHost(t testing.TB, name string) *testHost {
 		}
 	}()
 	err := <-up
+
 	t.Cleanup(func() {
 		if p, err := readProcess(h.runDir); err == nil {
 			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
@@ -70,6 +72,7 @@ func newHost(t testing.TB, name string) *testHost {
 		close(h.calls)
 		<-ended
 	})
+
 	if err != nil {
 		t.Fatalf("create the namespaces of %s: %v", name, err)
 	}
@@ -87,6 +90,7 @@ func (h *testHost) unshare() error {
 	if err := unix.Mount("tmpfs", "/run", "tmpfs", 0, "size=1m"); err != nil {
 		return err
 	}
+
 	lo, err := netlink.LinkByName("lo")
 	if err != nil {
 		return err
@@ -114,9 +118,16 @@ func (h *testHost) options() Options {
 		h.t.Fatal(err)
 	}
 	return Options{
-		Interface: "weftwg", ListenPort: 6783, PrivateKey: h.id.WireGuardPrivate(), RunDir: h.runDir, Links: links{}, inline: true,
-		MTU: 1420, Log: slog.New(slog.DiscardHandler),
-		Datapath: cmp.Or(h.kind, Userspace), Executable: []string{self, "device", "--leash", fmt.Sprint(os.Getpid()), "--queues", fmt.Sprint(h.queues)},
+		Interface:  "weftwg",
+		ListenPort: 6783,
+		PrivateKey: h.id.WireGuardPrivate(),
+		RunDir:     h.runDir,
+		Links:      links{},
+		inline:     true,
+		MTU:        1420,
+		Log:        slog.New(slog.DiscardHandler),
+		Datapath:   cmp.Or(h.kind, Userspace),
+		Executable: []string{self, "device", "--leash", fmt.Sprint(os.Getpid()), "--queues", fmt.Sprint(h.queues)},
 	}
 }
 
@@ -204,6 +215,7 @@ func newPair(t testing.TB) (a, b *testHost) {
 	a, b = newHost(t, "a"), newHost(t, "b")
 	a.addr, b.addr = netip.MustParseAddr("192.168.48.11"), netip.MustParseAddr("192.168.48.12")
 	a.inner, b.inner = netip.MustParseAddr("10.32.0.1"), netip.MustParseAddr("10.32.0.2")
+
 	ns, err := os.Open(fmt.Sprintf("/proc/self/task/%d/ns/net", b.tid))
 	if err != nil {
 		t.Fatal(err)
@@ -212,6 +224,7 @@ func newPair(t testing.TB) (a, b *testHost) {
 	a.must("make the wire", func() error {
 		return netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}, PeerName: "eth0", PeerNamespace: netlink.NsFd(ns.Fd())})
 	})
+
 	for _, h := range []*testHost{a, b} {
 		h.must("address the wire", func() error {
 			link, err := netlink.LinkByName("eth0")
@@ -231,8 +244,11 @@ func newPair(t testing.TB) (a, b *testHost) {
 // peerOf returns the configuration that other hosts need for this host.
 func (h *testHost) peerOf() Config {
 	return Config{
-		PublicKey: h.id.WireGuardPublic(), PresharedKey: Key{1, 2, 3}, Keepalive: 25 * time.Second,
-		Endpoint: netip.AddrPortFrom(h.addr, 6783), AllowedIPs: []netip.Prefix{netip.PrefixFrom(h.inner, 32), netip.PrefixFrom(h.inner6(), 128)},
+		PublicKey:    h.id.WireGuardPublic(),
+		PresharedKey: Key{1, 2, 3},
+		Keepalive:    25 * time.Second,
+		Endpoint:     netip.AddrPortFrom(h.addr, 6783),
+		AllowedIPs:   []netip.Prefix{netip.PrefixFrom(h.inner, 32), netip.PrefixFrom(h.inner6(), 128)},
 	}
 }
 
@@ -246,7 +262,8 @@ func passive(c Config) Config {
 
 func eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // only guards against a hang
+	// The timeout only guards against a hang.
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	for !ok() {
 		if pause(ctx) != nil {
@@ -266,6 +283,7 @@ func load(t testing.TB, a, b *testHost) (stop func() (sent, lost int)) {
 	to := netip.AddrPortFrom(b.inner, 7)
 	echo := b.listen(to)
 	conn := a.listen(netip.AddrPortFrom(a.inner, 0))
+
 	var ends sync.WaitGroup
 	ends.Go(func() {
 		buf := make([]byte, 64)
@@ -277,6 +295,7 @@ func load(t testing.TB, a, b *testHost) (stop func() (sent, lost int)) {
 			echo.WriteToUDPAddrPort(buf[:n], from)
 		}
 	})
+
 	buf := make([]byte, 64)
 	eventually(t, "a packet comes back", func() bool {
 		conn.WriteToUDPAddrPort([]byte("first"), to)
@@ -308,6 +327,7 @@ func load(t testing.TB, a, b *testHost) (stop func() (sent, lost int)) {
 			sent.Add(1)
 		}
 	})
+
 	back := make(map[string]bool)
 	receiver.Go(func() {
 		for {
@@ -315,22 +335,26 @@ func load(t testing.TB, a, b *testHost) (stop func() (sent, lost int)) {
 			if err != nil {
 				return
 			}
-			if n == 8 && !back[string(buf[:n])] { // not one of the warm-up packets
+			// The length excludes the warm-up packets.
+			if n == 8 && !back[string(buf[:n])] {
 				back[string(buf[:n])] = true
 				got.Add(1)
 			}
 		}
 	})
+
 	return func() (int, int) {
 		n := sent.Load()
 		eventually(t, "50 more packets are sent, which none is when so many are lost", func() bool { return sent.Load() > n+inFlight })
 		close(halt)
 		sender.Wait()
+
 		// The last packets may be late on a busy machine. The wait only times out if some are lost.
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		defer cancel()
 		for got.Load() < sent.Load() && pause(ctx) == nil {
 		}
+
 		conn.SetReadDeadline(time.Unix(1, 0))
 		receiver.Wait()
 		conn.Close()

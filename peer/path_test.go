@@ -97,7 +97,7 @@ func TestPath(t *testing.T) {
 			3   tx=240 rx=92 hs=3      -> stay`,
 	} {
 		t.Run(name, func(t *testing.T) {
-			var p Path
+			var path Path
 			var st Status
 			for line := range strings.Lines(strings.TrimSpace(script)) {
 				in, want, _ := strings.Cut(strings.TrimSpace(line), "->")
@@ -109,18 +109,19 @@ func TestPath(t *testing.T) {
 				if !several {
 					last = first
 				}
+
 				for now := second(first); !now.After(second(last)); now = now.Add(time.Second) {
 					if strings.Contains(in, "doubt") {
-						p.Doubt(now)
+						path.Doubt(now)
 					}
-					p.See(now, st)
-					step := p.Step(now)
+					path.See(now, st)
+					step := path.Step(now)
 					got := string(step)
 					switch step {
 					case Ask:
-						p.Asked(now)
+						path.Asked(now)
 					case Next:
-						got += " " + letterOf(p.Next([]netip.AddrPort{endpointOf("a"), endpointOf("b")}))
+						got += " " + letterOf(path.Next([]netip.AddrPort{endpointOf("a"), endpointOf("b")}))
 					}
 					if got != strings.TrimSpace(want) {
 						t.Fatalf("step %s: got %s at %v", strings.TrimSpace(line), got, now.Sub(epoch))
@@ -172,7 +173,8 @@ func letterOf(a netip.AddrPort) string {
 
 // Setting the clock does not affect sessions.
 func TestPathSurvivesClockChanges(t *testing.T) {
-	now := time.Now() // with a monotonic reading, as in the router
+	// The time has a monotonic reading, as in the router.
+	now := time.Now()
 	var p Path
 	p.See(now, Status{Endpoint: endpointOf("a"), RxBytes: 92, LastHandshake: now.Add(-time.Minute).Round(0)})
 	if !p.Session(now.Add(119 * time.Second)) {
@@ -181,7 +183,9 @@ func TestPathSurvivesClockChanges(t *testing.T) {
 	if p.Session(now.Add(120 * time.Second)) {
 		t.Error("the session outlived 180 s")
 	}
-	ahead := Status{Endpoint: endpointOf("a"), RxBytes: 93, LastHandshake: now.Add(time.Hour).Round(0)} // then set back
+
+	// The clock was ahead at this handshake, and was then set back.
+	ahead := Status{Endpoint: endpointOf("a"), RxBytes: 93, LastHandshake: now.Add(time.Hour).Round(0)}
 	p.See(now, ahead)
 	if !p.Session(now.Add(179*time.Second)) || p.Session(now.Add(180*time.Second)) {
 		t.Error("a handshake with a future timestamp was not treated as current")
@@ -224,9 +228,11 @@ func newWire(hosts int, loss float64) *wire {
 	w := &wire{rng: rand.New(rand.NewPCG(1, 2)), loss: loss, now: epoch}
 	for i := range hosts {
 		w.at = append(w.at, w.address(i))
-		w.named = append(w.named, []netip.AddrPort{w.at[i], endpointOf("z")}) // plus one that is unreachable
+		// Each host also has an unreachable endpoint.
+		w.named = append(w.named, []netip.AddrPort{w.at[i], endpointOf("z")})
 		w.ends = append(w.ends, make([]end, hosts))
 	}
+
 	for i := range hosts {
 		for j := range hosts {
 			w.ends[i][j] = end{st: Status{Endpoint: w.at[j], RxBytes: 92, TxBytes: 148}, used: w.now}
@@ -274,6 +280,7 @@ func (w *wire) second() {
 			if w.now.Sub(e.used) >= 25*time.Second || (!e.owes.IsZero() && w.now.Sub(e.owes) >= 10*time.Second) {
 				w.send(i, j)
 			}
+
 			e.st.LastHandshake = w.now.Add(-time.Minute)
 			e.path.See(w.now, e.st)
 			switch e.path.Step(w.now) {
@@ -317,6 +324,7 @@ func TestMovedHostsReconnect(t *testing.T) {
 				for range 100 {
 					w.second()
 				}
+
 				for i := range movers {
 					w.at[i] = w.address(1000 + i)
 					for j := range w.ends[i] {
@@ -331,6 +339,7 @@ func TestMovedHostsReconnect(t *testing.T) {
 					}
 					w.second()
 				}
+
 				for i := range w.ends {
 					for j := range w.ends[i] {
 						if e := w.ends[i][j]; i != j && e.st.Endpoint != w.at[j] {
@@ -346,27 +355,29 @@ func TestMovedHostsReconnect(t *testing.T) {
 // Whatever the device reports, the next endpoint is one of the peer's known endpoints, and not the current one.
 func FuzzPath(f *testing.F) {
 	f.Add([]byte{0, 1, 1, 0, 0, 5, 2, 1, 1, 9})
-	f.Fuzz(func(t *testing.T, b []byte) {
-		var p Path
-		now, known := epoch, make(map[netip.AddrPort]bool)
-		for ; len(b) >= 5; b = b[5:] {
-			now = now.Add(time.Duration(int8(b[0])) * time.Second)
+	f.Fuzz(func(t *testing.T, data []byte) {
+		var path Path
+		now := epoch
+		known := make(map[netip.AddrPort]bool)
+		for ; len(data) >= 5; data = data[5:] {
+			now = now.Add(time.Duration(int8(data[0])) * time.Second)
 			var cs []netip.AddrPort
-			for i := range b[1] % 4 {
+			for i := range data[1] % 4 {
 				cs = append(cs, endpointOf(string(rune('a'+i))))
 			}
-			st := Status{RxBytes: int64(b[3]), TxBytes: int64(b[4])}
-			if b[2]&1 != 0 {
-				st.Endpoint = endpointOf(string(rune('a' + b[2]>>4)))
+			st := Status{RxBytes: int64(data[3]), TxBytes: int64(data[4])}
+			if data[2]&1 != 0 {
+				st.Endpoint = endpointOf(string(rune('a' + data[2]>>4)))
 			}
-			if b[2]&2 != 0 {
-				st.LastHandshake = now.Add(-time.Duration(b[3]) * time.Second)
+			if data[2]&2 != 0 {
+				st.LastHandshake = now.Add(-time.Duration(data[3]) * time.Second)
 			}
 			for _, c := range append(cs, st.Endpoint) {
 				known[c] = true
 			}
-			p.See(now, st)
-			if got := p.Next(cs); got.IsValid() && (!known[got] || got == st.Endpoint) {
+
+			path.See(now, st)
+			if got := path.Next(cs); got.IsValid() && (!known[got] || got == st.Endpoint) {
 				t.Fatalf("Next = %s, want a candidate other than the current %s", got, st.Endpoint)
 			}
 		}

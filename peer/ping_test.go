@@ -32,6 +32,7 @@ func TestCarriesDetectsLowerMTU(t *testing.T) {
 		return netip.MustParseAddr(addr)
 	}
 	from, to := address(a, "fd57::a", 1500), address(b, "fd57::b", 1400)
+
 	try := func(to netip.Addr, size int, wait time.Duration) (yes bool, err error) {
 		ctx, cancel := context.WithTimeout(t.Context(), wait)
 		defer cancel()
@@ -41,8 +42,11 @@ func TestCarriesDetectsLowerMTU(t *testing.T) {
 		})
 		return yes, err
 	}
+
 	for size, want := range map[int]bool{
-		0: true, 1280: true, 1400: true,
+		0:    true,
+		1280: true,
+		1400: true,
 		// A NIC accepts four bytes more than it sends, to leave room for a VLAN tag. The reply is then fragmented.
 		1404: false,
 		1450: false, // dropped in transit
@@ -52,6 +56,7 @@ func TestCarriesDetectsLowerMTU(t *testing.T) {
 			t.Errorf("probe of %d bytes = %v, %v; want %v", size, yes, err, want)
 		}
 	}
+
 	if _, err := try(netip.MustParseAddr("fd57::c"), 1280, 50*time.Millisecond); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("ping of an absent host = %v, want context.DeadlineExceeded", err)
 	}

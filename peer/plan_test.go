@@ -15,20 +15,20 @@ import (
 // config parses "A psk=1 at=192.0.2.1:1 ka=25 10.0.0.0/8 …", in which the letter stands for the key.
 func config(s string) Config {
 	f := strings.Fields(s)
-	c := Config{PublicKey: letter(f[0])}
+	cfg := Config{PublicKey: letter(f[0])}
 	for _, w := range f[1:] {
 		switch name, v, _ := strings.Cut(w, "="); name {
 		case "psk":
-			c.PresharedKey = letter(v)
+			cfg.PresharedKey = letter(v)
 		case "at":
-			c.Endpoint = netip.MustParseAddrPort(v)
+			cfg.Endpoint = netip.MustParseAddrPort(v)
 		case "ka":
-			c.Keepalive, _ = time.ParseDuration(v + "s")
+			cfg.Keepalive, _ = time.ParseDuration(v + "s")
 		default:
-			c.AllowedIPs = append(c.AllowedIPs, netip.MustParsePrefix(w))
+			cfg.AllowedIPs = append(cfg.AllowedIPs, netip.MustParsePrefix(w))
 		}
 	}
-	return c
+	return cfg
 }
 
 func configs(lines string) (out []Config) {
@@ -52,7 +52,7 @@ func words(s string) string {
 }
 
 func TestPlan(t *testing.T) {
-	for _, c := range []struct{ name, have, want, steps string }{
+	for _, tc := range []struct{ name, have, want, steps string }{
 		{"nothing", "", "", ""},
 		{"first peer", "",
 			"A psk=1 at=192.0.2.1:6783 ka=25 10.32.0.0/13 fd00::1/128",
@@ -87,12 +87,12 @@ func TestPlan(t *testing.T) {
 			"drop allowed 10.36.0.0/14 10.40.0.0/14"},
 		{"what a removed peer had needs no drop", "A 10.32.0.0/14\nB", "B", "remove A"},
 	} {
-		t.Run(c.name, func(t *testing.T) {
+		t.Run(tc.name, func(t *testing.T) {
 			var got []string
-			for _, s := range plan(statesOf(configs(c.have)), statesOf(configs(c.want))) {
+			for _, s := range plan(statesOf(configs(tc.have)), statesOf(configs(tc.want))) {
 				got = append(got, words(s.String()))
 			}
-			if d := cmp.Diff(c.steps, strings.Join(got, "\n")); d != "" {
+			if d := cmp.Diff(tc.steps, strings.Join(got, "\n")); d != "" {
 				t.Errorf("plan (-want +got):\n%s", d)
 			}
 		})
@@ -113,6 +113,7 @@ func (m model) do(s step) {
 			take(k)
 		}
 	}
+
 	switch s.verb {
 	case stepRemove:
 		delete(m, s.key)
@@ -178,12 +179,13 @@ func TestPlanModel(t *testing.T) {
 			}
 			return m
 		}
-		m, before, after := start(have), start(have), start(want)
+
+		device, before, after := start(have), start(have), start(want)
 		for _, s := range plan(have, want) {
-			m.do(s)
+			device.do(s)
 			for i := range 8 {
 				a := netip.AddrFrom4([4]byte{10, byte(i << 5), 0, 1})
-				old, now, new := before.lookup(a), m.lookup(a), after.lookup(a)
+				old, now, new := before.lookup(a), device.lookup(a), after.lookup(a)
 				// A third peer may own it briefly: one that gets a prefix, part of which another
 				// peer gets in a later step.
 				if now.IsZero() && !old.IsZero() && !new.IsZero() {
@@ -191,19 +193,22 @@ func TestPlanModel(t *testing.T) {
 				}
 			}
 		}
-		end := maps.Clone(m)
+
+		end := maps.Clone(device)
 		var again []Config
 		for _, c := range end {
 			again = append(again, c)
 		}
 		states := statesOf(again)
-		for i := range states { // endpoints are not generated
+		// The generated configurations have no endpoints.
+		for i := range states {
 			states[i].Endpoint = netip.AddrPort{}
 		}
 		if d := cmp.Diff(want, states, cmp.AllowUnexported(peerState{}), cmp.Comparer(func(a, b netip.Prefix) bool { return a == b }),
 			cmp.Comparer(func(a, b netip.AddrPort) bool { return a == b }), cmp.Comparer(func(a, b []netip.Prefix) bool { return slices.Equal(a, b) })); d != "" {
 			t.Fatalf("peers after applying the plan (-want +got):\n%s", words(d))
 		}
+
 		if steps := plan(states, want); len(steps) > 0 {
 			t.Fatalf("a second plan has the steps %v, want none", steps)
 		}

@@ -16,6 +16,7 @@ func TestProber(t *testing.T) {
 		t.Cleanup(func() { p.Close() })
 		return p
 	}
+
 	type datagram struct {
 		body string
 		from netip.AddrPort
@@ -27,6 +28,7 @@ func TestProber(t *testing.T) {
 		defer close(ended)
 		pb.Receive(func(body []byte, from netip.AddrPort) { got <- datagram{string(body), from} })
 	}()
+
 	to := netip.AddrPortFrom(b.addr, 6783)
 	other := a.listen(netip.AddrPortFrom(a.addr, 1111))
 	for _, text := range []string{"\xffweftpb", "\x01\x00\x00\x00hello there", "\xffweftpb\x02hello"} {
@@ -50,10 +52,12 @@ func TestProber(t *testing.T) {
 	case <-time.After(30 * time.Second):
 		t.Error("no probe arrived")
 	}
+
 	buf := make([]byte, 100)
 	if n, _, err := taken.ReadFromUDPAddrPort(buf); n == 0 || err != nil {
 		t.Errorf("the device's socket read %d bytes, %v; want a packet", n, err)
 	}
+
 	pb.Close()
 	<-ended
 }
@@ -71,6 +75,7 @@ func TestProbe(t *testing.T) {
 		if _, ok := ParseProbe(b, Key{4}); ok {
 			t.Error("accepted a probe with the wrong key")
 		}
+
 		for i := range b {
 			c := append([]byte(nil), b...)
 			c[i] ^= 1

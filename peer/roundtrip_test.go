@@ -29,6 +29,7 @@ func TestRoundTrips(t *testing.T) {
 			return netlink.AddrAdd(link, p)
 		})
 	}
+
 	there, nobody := netip.MustParseAddr("fd57::b"), netip.MustParseAddr("fd57::c")
 	const pings = 3
 	ask := func(wait time.Duration, to ...netip.Addr) (took map[netip.Addr]Trips) {
@@ -40,10 +41,12 @@ func TestRoundTrips(t *testing.T) {
 		})
 		return took
 	}
+
 	begun := time.Now()
 	if took := ask(time.Minute, there); took[there].Answered != pings || took[there].Fastest <= 0 || took[there].Fastest > time.Since(begun) {
 		t.Errorf("RTTs of a live host = %v, want all %d pings answered and a plausible minimum", took, pings)
 	}
+
 	if took := ask(2*time.Second, nobody, there); len(took) != 1 || took[there].Answered != pings {
 		t.Errorf("RTTs of an absent and a live host = %v, want only the live one, with %d answers", took, pings)
 	}

@@ -20,7 +20,8 @@ func TestChoose(t *testing.T) {
 		}
 		return endpointOf(s)
 	}
-	for _, c := range []struct {
+
+	for _, tc := range []struct {
 		what, at, open, relay string
 		lost, over            bool
 		want                  string
@@ -38,11 +39,11 @@ func TestChoose(t *testing.T) {
 	} {
 		var s Search
 		now := epoch
-		for i, letter := range c.open {
+		for i, letter := range tc.open {
 			s.Answered(now, named(string(letter)), time.Duration(i+1)*time.Millisecond)
 		}
-		if got := s.Choose(now, named(c.at), named(c.relay), c.lost, c.over); got != named(c.want) {
-			t.Errorf("%s: %v, want %v", c.what, got, named(c.want))
+		if got := s.Choose(now, named(tc.at), named(tc.relay), tc.lost, tc.over); got != named(tc.want) {
+			t.Errorf("%s: %v, want %v", tc.what, got, named(tc.want))
 		}
 	}
 }
@@ -54,6 +55,7 @@ func TestPathRecoversWhenProbesSucceed(t *testing.T) {
 	if got := s.Choose(epoch, direct, relay, true, true); got != relay {
 		t.Errorf("Choose after the direct path was lost = %v, want the relay", got)
 	}
+
 	now := epoch.Add(time.Second)
 	s.Answered(now, direct, time.Millisecond)
 	if got := s.Choose(now, relay, relay, false, false); got != direct {
@@ -66,20 +68,22 @@ func TestPathRecoversWhenProbesSucceed(t *testing.T) {
 func TestRelayIsKeptIfOnlyProbesPass(t *testing.T) {
 	relay, direct := netip.MustParseAddrPort("127.0.0.1:5000"), endpointOf("a")
 	for _, hears := range []bool{false, true} {
-		var s Search
-		at, since, moves := relay, epoch, 0
+		var search Search
+		at := relay
+		since := epoch
+		moves := 0
 		for now := epoch; now.Before(epoch.Add(time.Hour)); now = now.Add(time.Second) {
-			s.Answered(now, direct, time.Millisecond)
+			search.Answered(now, direct, time.Millisecond)
 			if hears {
 				at = relay
 			}
 			quiet := now.Sub(since)
-			to := s.Choose(now, at, relay, at == direct && quiet > 2*time.Second, at == direct && quiet > 12*time.Second)
+			to := search.Choose(now, at, relay, at == direct && quiet > 2*time.Second, at == direct && quiet > 12*time.Second)
 			if to != at {
 				at, since = to, now
 				moves++
 			}
-			if moves > 3 && s.Ended(now) {
+			if moves > 3 && search.Ended(now) {
 				t.Fatal("the search ended while the path still changes, which would discard its state")
 			}
 		}
@@ -94,10 +98,11 @@ func TestSearch(t *testing.T) {
 	at := func(s string) netip.AddrPort { return netip.MustParseAddrPort(s) }
 	lan, nat, own := at("192.168.1.2:6783"), at("203.0.113.9:40000"), at("203.0.113.9:40001")
 	candidates := []netip.AddrPort{lan, nat, lan, at("127.0.0.1:5000"), {}}
-	var s Search
+	var search Search
+
 	probes := 0
 	for range 120 {
-		if due := s.Due(now, candidates); len(due) > 0 {
+		if due := search.Due(now, candidates); len(due) > 0 {
 			probes++
 			if len(due) != 2 || due[0] != lan || due[1] != nat {
 				t.Fatalf("Due = %v, want %v and %v", due, lan, nat)
@@ -108,28 +113,31 @@ func TestSearch(t *testing.T) {
 	if probes < 33 || probes > 36 {
 		t.Errorf("%d rounds of probes in two minutes, want 33 to 36", probes)
 	}
-	s.Restart(now)
-	s.Probed(own)
-	s.Probed(own)
-	if due := s.Due(now, candidates); len(due) != 3 || due[2] != own {
+
+	search.Restart(now)
+	search.Probed(own)
+	search.Probed(own)
+	if due := search.Due(now, candidates); len(due) != 3 || due[2] != own {
 		t.Errorf("Due = %v after the peer probed from %v, want that as the third endpoint", due, own)
 	}
-	if s.Best(now).IsValid() {
+	if search.Best(now).IsValid() {
 		t.Error("a path is open before any reply")
 	}
-	s.Answered(now, own, 30*time.Millisecond)
-	s.Answered(now, lan, 2*time.Millisecond)
-	if silent := s.Unanswered(now); len(silent) != 1 || silent[0] != nat {
+
+	search.Answered(now, own, 30*time.Millisecond)
+	search.Answered(now, lan, 2*time.Millisecond)
+	if silent := search.Unanswered(now); len(silent) != 1 || silent[0] != nat {
 		t.Errorf("Unanswered = %v, want only %v", silent, nat)
 	}
-	if best := s.Best(now); best != lan {
+	if best := search.Best(now); best != lan {
 		t.Errorf("Best = %v, want %v", best, lan)
 	}
-	s.Answered(now.Add(4*time.Second), own, 30*time.Millisecond)
-	if best := s.Best(now.Add(6 * time.Second)); best != own {
+
+	search.Answered(now.Add(4*time.Second), own, 30*time.Millisecond)
+	if best := search.Best(now.Add(6 * time.Second)); best != own {
 		t.Errorf("Best after the other endpoint went silent = %v, want %v", best, own)
 	}
-	if s.Best(now.Add(time.Minute)).IsValid() {
+	if search.Best(now.Add(time.Minute)).IsValid() {
 		t.Error("an expired reply still counts")
 	}
 }
@@ -171,6 +179,7 @@ func TestHolePunching(t *testing.T) {
 	sameAddress := func(spoken, from netip.AddrPort) bool { return spoken.Addr() == from.Addr() }
 	samePort := func(spoken, from netip.AddrPort) bool { return spoken == from }
 	kinds := []nat{{lets: anybody}, {lets: sameAddress}, {lets: samePort}, {lets: samePort, symmetric: true}}
+
 	for i, one := range kinds {
 		for j, two := range kinds {
 			var hosts [2]struct {
@@ -183,7 +192,9 @@ func TestHolePunching(t *testing.T) {
 				hosts[n].nat, hosts[n].at = k, device
 				hosts[n].seen, _ = hosts[n].send(relay, &nat{})
 			}
-			for half := range 7 { // each host polls once a second, but not at the same time
+
+			// Each host polls once a second, but not at the same time.
+			for half := range 7 {
 				now := epoch.Add(time.Duration(half) * time.Second / 2)
 				h, other := &hosts[half%2], &hosts[(half+1)%2]
 				for _, to := range h.Due(now, []netip.AddrPort{other.seen}) {
@@ -198,7 +209,9 @@ func TestHolePunching(t *testing.T) {
 				}
 				h.at = h.Choose(now, h.at, device, false, false)
 			}
-			meet := !hosts[0].at.Addr().IsLoopback() || !hosts[1].at.Addr().IsLoopback() // the other host roams to the source of what it receives
+
+			// One direct endpoint is enough, because the other host roams to the source of what it receives.
+			meet := !hosts[0].at.Addr().IsLoopback() || !hosts[1].at.Addr().IsLoopback()
 			if want := i+j < 5; meet != want {
 				t.Errorf("NAT kinds %d and %d: connected = %v, want %v", i, j, meet, want)
 			}

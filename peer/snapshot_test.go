@@ -21,22 +21,28 @@ var getResponse = "private_key=" + hexKey("aa") + "\nlisten_port=6783\nfwmark=7\
 	"public_key=" + hexKey("01") + "\nlast_handshake_time_sec=0\nlast_handshake_time_nsec=0\nerrno=0\n\n"
 
 func TestParseSnapshot(t *testing.T) {
-	want := &snapshot{private: Key{0xaa}, port: 6783, peers: []peerSnapshot{
-		{peerState: peerState{Config{PublicKey: Key{1}}}},
-		{peerState{Config{
-			PublicKey:    Key{2},
-			PresharedKey: Key{0xbb},
-			Endpoint:     netip.MustParseAddrPort("192.0.2.1:6783"),
-			Keepalive:    25 * time.Second,
-			AllowedIPs:   []netip.Prefix{netip.MustParsePrefix("10.32.0.0/24"), netip.MustParsePrefix("fd00::1/128")},
-		}}, time.Unix(100, 5), 2, 1},
-	}}
+	want := &snapshot{
+		private: Key{0xaa},
+		port:    6783,
+		peers: []peerSnapshot{
+			{peerState: peerState{Config{PublicKey: Key{1}}}},
+			{peerState{Config{
+				PublicKey:    Key{2},
+				PresharedKey: Key{0xbb},
+				Endpoint:     netip.MustParseAddrPort("192.0.2.1:6783"),
+				Keepalive:    25 * time.Second,
+				AllowedIPs:   []netip.Prefix{netip.MustParsePrefix("10.32.0.0/24"), netip.MustParsePrefix("fd00::1/128")},
+			}}, time.Unix(100, 5), 2, 1},
+		},
+	}
 	if got, err := parseSnapshot([]byte(getResponse)); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v and the error %v, want %+v", got, err, want)
 	}
+
 	if _, err := parseSnapshot([]byte("errno=-71\n\n")); !errors.Is(err, unix.EPROTO) {
 		t.Errorf("got the error %v, want the device's EPROTO", err)
 	}
+
 	for _, field := range []string{"private_key=", "listen_port=", "public_key=", "endpoint=", "allowed_ip=", "rx_bytes="} {
 		_, err := parseSnapshot([]byte(strings.Replace(getResponse, field, field+"secret", 1)))
 		if err == nil || strings.Contains(err.Error(), "secret") {
@@ -49,10 +55,11 @@ func TestParseSnapshot(t *testing.T) {
 func TestSnapshotAgreesWithWgctrl(t *testing.T) {
 	t.Parallel()
 	h := newHost(t, "a")
-	d := h.open()
-	defer d.Close()
+	dev := h.open()
+	defer dev.Close()
 	var want []Config
-	for i := range byte(200) { // more than one read
+	// So many peers take more than one read.
+	for i := range byte(200) {
 		want = append(want, Config{
 			PublicKey:    Key{i, 1},
 			PresharedKey: Key{i, 2},
@@ -60,10 +67,11 @@ func TestSnapshotAgreesWithWgctrl(t *testing.T) {
 			AllowedIPs:   []netip.Prefix{netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 32, i}), 24)},
 		})
 	}
+
 	h.must("compare", func() error {
-		setErr := d.Set(want)
-		_, own, ownErr := d.control.findUserspace()
-		_, theirs, err := d.control.find()
+		setErr := dev.Set(want)
+		_, own, ownErr := dev.control.findUserspace()
+		_, theirs, err := dev.control.find()
 		if err = errors.Join(setErr, ownErr, err); err == nil && (len(own.peers) != 200 || !reflect.DeepEqual(own, theirs)) {
 			t.Errorf("got %+v, want %+v", own, theirs)
 		}

@@ -32,7 +32,7 @@ var (
 func TestParseTooBig(t *testing.T) {
 	tcp := tooBigMessage(tooBig4, 1400)
 	tcp[icmpHeader+9] = 6
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name    string
 		message []byte
 		port    int
@@ -45,8 +45,8 @@ func TestParseTooBig(t *testing.T) {
 		{"no MTU", tooBigMessage(tooBig4, 0), 6783, TooBig{}},
 		{"truncated", tooBigMessage(tooBig6, 1400)[:50], 6783, TooBig{}},
 	} {
-		if got, ok := parseTooBig(c.message, c.port); got != c.want || ok != (c.want != TooBig{}) {
-			t.Errorf("%s: %v, %v; want %v", c.name, got, ok, c.want)
+		if got, ok := parseTooBig(tc.message, tc.port); got != tc.want || ok != (tc.want != TooBig{}) {
+			t.Errorf("%s: %v, %v; want %v", tc.name, got, ok, tc.want)
 		}
 	}
 }
@@ -71,20 +71,22 @@ func TestWatchTooBig(t *testing.T) {
 		if to.Addr().Is6() {
 			loopback.IP = net.IPv6loopback
 		}
-		var c *net.IPConn
-		h.must("open a raw socket", func() (err error) { c, err = net.DialIP(network, nil, loopback); return err })
+		var conn *net.IPConn
+		h.must("open a raw socket", func() (err error) { conn, err = net.DialIP(network, nil, loopback); return err })
+
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		var sender sync.WaitGroup
 		sender.Go(func() {
 			for repeat := time.Tick(10 * time.Millisecond); ctx.Err() == nil; <-repeat {
-				_, _ = c.Write(tooBigMessage(to, 1400))
+				_, _ = conn.Write(tooBigMessage(to, 1400))
 			}
 		})
+
 		var got TooBig
 		h.must("watch", func() error { return WatchTooBig(ctx, 6783, func(e TooBig) { got = e; cancel() }) })
 		cancel()
 		sender.Wait()
-		c.Close()
+		conn.Close()
 		if got.Endpoint != to {
 			t.Errorf("%s: reported %v, want the endpoint %v", network, got, to)
 		}

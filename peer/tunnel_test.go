@@ -67,28 +67,32 @@ func TestTunnel(t *testing.T) {
 	if sent, _ := stop(); sent == 0 {
 		t.Error("nothing was sent")
 	}
+
 	st, err := a.status(da)
 	if err != nil || len(st) != 1 {
 		t.Fatalf("Status = %v, %v; want one peer", st, err)
 	}
-	s := st[0]
-	if s.PublicKey != b.id.WireGuardPublic() || s.Endpoint != netip.AddrPortFrom(b.addr, 6783) || time.Since(s.LastHandshake) > time.Minute ||
-		s.RxBytes < 92 || s.TxBytes < 148 || !slices.Equal(s.AllowedIPs, b.peerOf().AllowedIPs) {
-		t.Errorf("peer status = %+v, want b's key, endpoint and allowed IPs, a recent handshake and its bytes", s)
+	status := st[0]
+	if status.PublicKey != b.id.WireGuardPublic() || status.Endpoint != netip.AddrPortFrom(b.addr, 6783) || time.Since(status.LastHandshake) > time.Minute ||
+		status.RxBytes < 92 || status.TxBytes < 148 || !slices.Equal(status.AllowedIPs, b.peerOf().AllowedIPs) {
+		t.Errorf("peer status = %+v, want b's key, endpoint and allowed IPs, a recent handshake and its bytes", status)
 	}
+
 	if wg, err := exec.LookPath("wg"); err == nil {
 		a.must("wg show", func() error {
 			out, err := exec.Command(wg, "show", "weftwg").CombinedOutput()
-			if !bytes.Contains(out, []byte("peer: "+s.PublicKey.String())) || !bytes.Contains(out, []byte("listening port: 6783")) {
+			if !bytes.Contains(out, []byte("peer: "+status.PublicKey.String())) || !bytes.Contains(out, []byte("listening port: 6783")) {
 				t.Errorf("want the peer and port 6783 in the output of wg show:\n%s", out)
 			}
 			return err
 		})
 	}
-	old := handshake(t, a, da, s.PublicKey)
-	a.must("renew", func() error { return da.Renew(s.PublicKey) })
-	eventually(t, "a new handshake after Renew", func() bool { return handshake(t, a, da, s.PublicKey).After(old) })
+
+	old := handshake(t, a, da, status.PublicKey)
+	a.must("renew", func() error { return da.Renew(status.PublicKey) })
+	eventually(t, "a new handshake after Renew", func() bool { return handshake(t, a, da, status.PublicKey).After(old) })
 	noLoss(t, load(t, a, b))
+
 	if err := a.do(func() error { return da.Renew(Key{9}) }); err == nil {
 		t.Error("an unknown peer was renewed")
 	}
@@ -100,7 +104,9 @@ func TestRestart(t *testing.T) {
 	a, b, da, _ := tunnel(t)
 	stop := load(t, a, b)
 	pub := b.id.WireGuardPublic()
-	before, pid := handshake(t, a, da, pub), mustProcess(t, a)
+	before := handshake(t, a, da, pub)
+	pid := mustProcess(t, a)
+
 	for range 5 {
 		a.must("close", da.Close)
 		if _, err := a.status(da); !errors.Is(err, os.ErrClosed) {
@@ -125,13 +131,15 @@ func TestDeviceOutlivesTheRouter(t *testing.T) {
 	defer db.Close()
 	b.must("set", func() error { return db.Set([]Config{passive(a.peerOf())}) })
 	b.up()
-	o := a.options()
-	o.Links, o.Log = nil, nil // cannot be encoded as JSON
-	order, err := json.Marshal(routerOrder{o, []Config{b.peerOf()}})
+
+	opts := a.options()
+	// These options cannot be encoded as JSON.
+	opts.Links, opts.Log = nil, nil
+	order, err := json.Marshal(routerOrder{opts, []Config{b.peerOf()}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	router := exec.Command(o.Executable[0], "router")
+	router := exec.Command(opts.Executable[0], "router")
 	router.Stdin = bytes.NewReader(order)
 	router.SysProcAttr = &unix.SysProcAttr{Setpgid: true}
 	out, err := router.StdoutPipe()
@@ -146,6 +154,7 @@ func TestDeviceOutlivesTheRouter(t *testing.T) {
 	}
 	a.up()
 	stop := load(t, a, b)
+
 	if err := unix.Kill(-router.Process.Pid, unix.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
@@ -153,16 +162,18 @@ func TestDeviceOutlivesTheRouter(t *testing.T) {
 	if err := unix.Kill(mustProcess(t, a).pid, unix.SIGHUP); err != nil {
 		t.Fatal(err)
 	}
+
 	da := a.open()
 	defer da.Close()
 	at := handshake(t, a, da, b.id.WireGuardPublic())
 	a.must("set", func() error { return da.Set([]Config{b.peerOf()}) })
 	noLoss(t, stop)
 	sameSession(t, a, b, at, handshake(t, a, da, b.id.WireGuardPublic()))
+
 	p := mustProcess(t, a)
 	for _, f := range []string{"cmdline", "environ"} {
 		text, err := os.ReadFile("/proc/" + strconv.Itoa(p.pid) + "/" + f)
-		if err != nil || bytes.Contains(text, []byte(o.PrivateKey.String())) {
+		if err != nil || bytes.Contains(text, []byte(opts.PrivateKey.String())) {
 			t.Errorf("%s of the device process = %q, %v; want it without the private key", f, text, err)
 		}
 	}
@@ -204,9 +215,11 @@ func changeOthers(t *testing.T, a, b *testHost, da *Device) {
 	third := Config{PublicKey: mustIdentity(t).WireGuardPublic(), Endpoint: netip.MustParseAddrPort("192.168.48.13:6783"), Keepalive: 25 * time.Second}
 	with := func(c Config, ps ...netip.Prefix) Config {
 		c.AllowedIPs = append(slices.Clone(c.AllowedIPs), ps...)
-		slices.SortFunc(c.AllowedIPs, netip.Prefix.Compare) // in the order that Status returns
+		// Status returns the allowed IPs in this order.
+		slices.SortFunc(c.AllowedIPs, netip.Prefix.Compare)
 		return c
 	}
+
 	for range 10 {
 		for _, want := range [][]Config{
 			{with(peer, more), third}, // a peer joins, an allowed IP is added
@@ -228,6 +241,7 @@ func changeOthers(t *testing.T, a, b *testHost, da *Device) {
 			}
 		}
 	}
+
 	noLoss(t, stop)
 	sameSession(t, a, b, before, handshake(t, a, da, pub))
 }
@@ -239,12 +253,14 @@ func TestKernel(t *testing.T) {
 	if err := a.do(func() error { return links{}.AddWireGuard("probe") }); errors.Is(err, errors.ErrUnsupported) {
 		t.Skip("this kernel has no WireGuard")
 	}
+
 	a.kind = Auto
 	da, _ := connect(t, a, b)
 	if da.Kind() != Kernel {
 		t.Fatalf("the datapath auto created a %s device, want a kernel device", da.Kind())
 	}
 	changeOthers(t, a, b, da)
+
 	stop := load(t, a, b)
 	before := handshake(t, a, da, b.id.WireGuardPublic())
 	a.must("close", da.Close)
@@ -252,11 +268,14 @@ func TestKernel(t *testing.T) {
 	a.must("set", func() error { return da.Set([]Config{b.peerOf()}) })
 	noLoss(t, stop)
 	sameSession(t, a, b, before, handshake(t, a, da, b.id.WireGuardPublic()))
+
 	a.must("renew", func() error { return da.Renew(b.id.WireGuardPublic()) })
 	noLoss(t, load(t, a, b))
+
 	a.kind = Userspace
 	_, err := a.try(a.options())
 	mustHint(t, err, "weftwg is running as a kernel device, but a userspace device was requested", "weft stop")
+
 	a.must("remove", func() error { return da.Remove(t.Context()) })
 	a.must("look", func() error {
 		if _, err := net.InterfaceByName("weftwg"); err == nil {
