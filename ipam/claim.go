@@ -10,7 +10,7 @@ import (
 // address outside the range: the caller must announce it, exclude the hosts' own addresses, and resolve duplicate
 // claims. Another container's address is rejected with *InUseError, but one that is only on hold can be claimed.
 // Claim is idempotent; isNew is also true if the container had the address with a different prefix length.
-func (al *Allocator) Claim(container string, addr netip.Prefix) (a Allocation, isNew bool, err error) {
+func (al *Allocator) Claim(container string, addr netip.Prefix) (alloc Allocation, isNew bool, err error) {
 	i, taken := al.find(addr.Addr())
 	if err := al.checkClaim(container, addr, i, taken); err != nil {
 		return Allocation{}, false, fmt.Errorf("claim address %v: %w", addr, err)
@@ -18,9 +18,10 @@ func (al *Allocator) Claim(container string, addr netip.Prefix) (a Allocation, i
 	if taken && al.entries[i].heldUntil.IsZero() && al.entries[i].Addr == addr {
 		return al.entries[i].Allocation, false, nil
 	}
-	a = Allocation{Container: container, Addr: addr, Claimed: true}
-	al.put(i, taken, a)
-	return a, true, nil
+
+	alloc = Allocation{Container: container, Addr: addr, Claimed: true}
+	al.put(i, taken, alloc)
+	return alloc, true, nil
 }
 
 func (al *Allocator) checkClaim(container string, addr netip.Prefix, i int, taken bool) error {
@@ -30,6 +31,7 @@ func (al *Allocator) checkClaim(container string, addr netip.Prefix, i int, take
 	if err := checkClaim(addr); err != nil {
 		return err
 	}
+
 	if taken && al.entries[i].heldUntil.IsZero() {
 		if by := al.entries[i].Container; by != container {
 			return &InUseError{addr.Addr(), by}
@@ -37,8 +39,10 @@ func (al *Allocator) checkClaim(container string, addr netip.Prefix, i int, take
 		if al.stray(al.entries[i]) {
 			return &NotOwnedError{addr.Addr(), al.ring.Owner(addr.Addr())}
 		}
-		return nil // it has the address already
+		// The container already has the address.
+		return nil
 	}
+
 	if !al.whole.IsValid() || !al.whole.Contains(addr.Addr()) {
 		return nil
 	}

@@ -23,43 +23,50 @@ const maxDonation = 8
 //
 // The caller writes the grants to its log, and sets the ring that contains them, before it
 // allocates again.
-func Donate(r *Ring, from, to Owner, used func(netip.Prefix) bool, subnet netip.Prefix, inUse ...netip.Prefix) []Grant {
+func Donate(
+	ring *Ring, from, to Owner, used func(netip.Prefix) bool, subnet netip.Prefix, inUse ...netip.Prefix,
+) []Grant {
 	if to.IsZero() || from == to {
 		return nil
 	}
 	if !subnet.IsValid() {
-		subnet = r.Whole()
+		subnet = ring.Whole()
 	}
 	subnet = subnet.Masked()
-	d := donation{subnet: subnet, used: used, theirs: r.Owned(to), limit: r.grantLimit(to, subnet, inUse)}
+
+	d := donation{subnet: subnet, used: used, theirs: ring.Owned(to), limit: ring.grantLimit(to, subnet, inUse)}
 	var owned, left float64
-	for _, p := range r.Owned(from) {
+	for _, p := range ring.Owned(from) {
 		if q, ok := intersect(p, subnet); ok {
 			owned += countOf(q)
 		}
 	}
-	for q := range room(r.Owned(from), subnet, inUse) {
+	for q := range room(ring.Owned(from), subnet, inUse) {
 		left += countOf(q)
 	}
-	d.collect(r.Owned(from), inUse, 1)
+
+	d.collect(ring.Owned(from), inUse, 1)
 	if !subnet.IsSingleIP() {
-		left = min(d.limit, owned/2, left*3/4) // half of what is left would mostly be many small blocks
+		// The bound is three quarters, because half of what is left would mostly be many small blocks.
+		left = min(d.limit, owned/2, left*3/4)
 	}
-	return d.grants(r, from, to, left)
+	return d.grants(ring, from, to, left)
 }
 
 // grants takes up to left addresses from the best free blocks.
-func (d *donation) grants(r *Ring, from, to Owner, left float64) (out []Grant) {
+func (d *donation) grants(ring *Ring, from, to Owner, left float64) (out []Grant) {
 	for len(d.free) > 0 && len(out) < maxDonation && left >= 1 {
 		slices.SortFunc(d.free, block.compare)
 		b := d.free[0].prefix
 		d.free = d.free[1:]
 		if n := countOf(b); n <= left {
 			left -= n
-			out = append(out, Grant{Prefix: b, From: from, To: to, Version: after(r.version(b))})
+			out = append(out, Grant{Prefix: b, From: from, To: to, Version: after(ring.version(b))})
 			continue
 		}
-		low, high := halves(b) // larger than what is left, so at least two addresses
+
+		// The block is larger than what is left, so it has at least two addresses.
+		low, high := halves(b)
 		d.add(low)
 		d.add(high)
 	}
@@ -81,13 +88,13 @@ func (r *Ring) Single(o Owner, subnet netip.Prefix, inUse ...netip.Prefix) (one 
 
 // HandOver grants everything that from owns to one host, for a reset. No address may still be in use. Adjacent
 // blocks are merged into one grant.
-func HandOver(r *Ring, from, to Owner) []Grant {
+func HandOver(ring *Ring, from, to Owner) []Grant {
 	if to.IsZero() || from == to {
 		return nil
 	}
 	var out []Grant
-	for _, p := range r.Owned(from) {
-		out = append(out, Grant{Prefix: p, From: from, To: to, Version: after(r.version(p))})
+	for _, p := range ring.Owned(from) {
+		out = append(out, Grant{Prefix: p, From: from, To: to, Version: after(ring.version(p))})
 	}
 	return out
 }
@@ -110,6 +117,7 @@ func (d *donation) collect(owned, inUse []netip.Prefix, smallest float64) {
 				return true
 			})
 		}
+
 		d.free = slices.DeleteFunc(d.free, func(b block) bool { return countOf(b.prefix) < smallest })
 		if len(d.free) > 0 {
 			return
@@ -135,6 +143,7 @@ func (d *donation) add(p netip.Prefix) {
 	if p.IsSingleIP() && reserved(p.Addr(), d.subnet) {
 		return
 	}
+
 	both := netip.PrefixFrom(p.Addr(), max(p.Bits()-1, 0)).Masked()
 	merges := slices.ContainsFunc(d.theirs,
 		func(q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Overlaps(both) })

@@ -40,6 +40,7 @@ func (sp *space) apply(g Grant, at netip.Prefix) (winner Owner, stepped bool) {
 	if !at.Overlaps(g.Prefix) {
 		return winner, false
 	}
+
 	if sp.halves == nil {
 		next, winner := sp.step(g)
 		if next == sp.state || prefixes.Contains(g.Prefix, at) {
@@ -49,12 +50,14 @@ func (sp *space) apply(g Grant, at netip.Prefix) (winner Owner, stepped bool) {
 		}
 		sp.halves = &[2]space{{state: sp.state}, {state: sp.state}}
 	}
+
 	low, high := halves(at)
 	winner, stepped = sp.halves[0].apply(g, low)
 	other, steppedHigh := sp.halves[1].apply(g, high)
 	if !other.IsZero() {
 		winner = other
 	}
+
 	if h := sp.halves; h[0].halves == nil && h[0] == h[1] {
 		*sp = h[0]
 	}
@@ -69,6 +72,7 @@ func (sp *space) parts(out []Part, at netip.Prefix) []Part {
 		}
 		return out
 	}
+
 	low, high := halves(at)
 	n := len(out)
 	out = sp.halves[1].parts(sp.halves[0].parts(out, low), high)

@@ -28,8 +28,9 @@ func (g Grant) Takeover() bool { return g.Version > 0 && g.Version%takeoverStep 
 // after is the version of a grant that follows one of version v.
 func after(v uint32) uint32 {
 	v++
+	// Multiples of takeoverStep are reserved for takeovers.
 	if v%takeoverStep == 0 {
-		v++ // skip the versions reserved for takeovers
+		v++
 	}
 	return v
 }
@@ -77,6 +78,7 @@ func (g Grant) AppendBinary(b []byte) ([]byte, error) {
 	if err := g.check(); err != nil {
 		return b, fmt.Errorf("encode grant: %w", err)
 	}
+
 	b = append(b, grantForm, family(g.Prefix.Addr()), byte(g.Prefix.Bits()))
 	b = append(b, g.Prefix.Addr().AsSlice()...)
 	b = append(b, g.From[:]...)
@@ -86,27 +88,28 @@ func (g Grant) AppendBinary(b []byte) ([]byte, error) {
 
 // ParseGrant parses the wire form. The result is well formed and aligned; the ring determines whether it is valid
 // in its chain.
-func ParseGrant(b []byte) (Grant, error) {
-	in := factReader{b: b}
+func ParseGrant(wire []byte) (Grant, error) {
+	in := factReader{b: wire}
 	form, size, bits := in.u8(), in.addrSize(), in.u8()
 	addr, _ := netip.AddrFromSlice(in.take(size))
-	g := Grant{
+	grant := Grant{
 		Prefix:  netip.PrefixFrom(addr, int(bits)),
 		From:    Owner(in.take(10)),
 		To:      Owner(in.take(10)),
 		Version: in.u32(),
 	}
-	err := g.check()
+
+	err := grant.check()
 	switch {
 	case form != grantForm:
 		err = fmt.Errorf("form %d is unknown (this is form %d)", form, grantForm)
 	case in.bad || len(in.b) > 0:
-		err = fmt.Errorf("%d bytes are not its length", len(b))
+		err = fmt.Errorf("%d bytes are not its length", len(wire))
 	}
 	if err != nil {
 		return Grant{}, fmt.Errorf("parse grant: %w", err)
 	}
-	return g, nil
+	return grant, nil
 }
 
 // seedGrants divides whole between hosts in 16 blocks, or more if needed. The first hosts get any remainder.
@@ -118,9 +121,10 @@ func seedGrants(whole netip.Prefix, hosts []Owner) []Grant {
 	for whole.Bits()+bits > whole.Addr().BitLen() {
 		bits, blocks = bits-1, blocks/2
 	}
-	var gs []Grant
+
+	var grants []Grant
 	next := whole.Masked().Addr()
-	for i, h := range hosts {
+	for i, host := range hosts {
 		n := blocks / len(hosts)
 		if i < blocks%len(hosts) {
 			n++
@@ -128,14 +132,15 @@ func seedGrants(whole netip.Prefix, hosts []Owner) []Grant {
 		if n == 0 {
 			break
 		}
+
 		first, last := next, netip.Addr{}
 		for range n {
 			last = prefixes.Last(netip.PrefixFrom(next, whole.Bits()+bits))
 			next = last.Next()
 		}
 		for _, p := range appendCIDRs(nil, first, last) {
-			gs = append(gs, Grant{Prefix: p, To: h, Version: 1})
+			grants = append(grants, Grant{Prefix: p, To: host, Version: 1})
 		}
 	}
-	return gs
+	return grants
 }

@@ -29,7 +29,9 @@ func (r *Ring) grantLimit(to Owner, subnet netip.Prefix, inUse []netip.Prefix) f
 // AmpleFirst reorders donors so that those which can easily spare a full grant for self come first.
 // The others would split their own small blocks.
 func (r *Ring) AmpleFirst(donors []Owner, self Owner, subnet netip.Prefix, inUse ...netip.Prefix) []Owner {
-	sums, enough := r.sums(subnet), 4*r.grantLimit(self, subnet, inUse)
+	sums := r.sums(subnet)
+	enough := 4 * r.grantLimit(self, subnet, inUse)
+
 	var ample, others []Owner
 	for _, o := range donors {
 		if sums[o] >= enough {
@@ -87,6 +89,7 @@ func (al *Allocator) usage(subnet netip.Prefix, inUse []netip.Prefix) Usage {
 		}
 		u.Used += uint64(end - first)
 	}
+
 	u.Owned = saturated(owned)
 	return u
 }

@@ -37,6 +37,7 @@ func appendCIDRs(dst []netip.Prefix, first, last netip.Addr) []netip.Prefix {
 			}
 			best = p
 		}
+
 		dst = append(dst, best)
 		end := prefixes.Last(best)
 		if end == last {

@@ -30,7 +30,8 @@ func (r *Ring) lowWater(subnet netip.Prefix) float64 { return r.reserveSize(subn
 // its keeper one of the largest owners, so hosts that join later do not displace it. It also remains a keeper while
 // it is unreachable; otherwise each outage would strand another reserve.
 func (r *Ring) Keepers(willing, reachable func(Owner) bool) (keepers []Owner) {
-	sums, mark := r.sums(r.Whole()), r.lowWater(r.Whole())
+	sums := r.sums(r.Whole())
+	mark := r.lowWater(r.Whole())
 	for _, o := range r.Donors(Owner{}, r.Whole()) {
 		if willing(o) && (reachable(o) || sums[o] >= mark) {
 			keepers = append(keepers, o)
@@ -72,6 +73,7 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 			}
 		}
 	}
+
 	if keeper {
 		var reserves []netip.Prefix
 		for _, p := range prefixes.Sorted(append(al.excluded(), al.whole)) {
@@ -82,8 +84,10 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 		}
 		add(ForReserve, reserves)
 	}
+
 	active := al.activeSubnets()
-	for _, p := range networks { // an address from a pool is claimed, to give it the length of its subnet
+	// An address from a pool is claimed, to give it the length of its subnet, so activeSubnets omits the pool.
+	for _, p := range networks {
 		if al.isRange(p) && al.Used(p) && !slices.Contains(active, p) {
 			active = append(active, p)
 		}
@@ -91,6 +95,7 @@ func (al *Allocator) Stocks(keeper bool, networks []netip.Prefix) (out []Stock) 
 	for _, p := range active {
 		out = append(out, Stock{p, ForGrowth})
 	}
+
 	isActive := func(p netip.Prefix) bool { return slices.Contains(active, p) }
 	add(ForNetwork, slices.DeleteFunc(slices.Clone(networks), isActive))
 	return out
@@ -116,10 +121,12 @@ func (al *Allocator) Lacks(s Stock) bool {
 // divided among many hosts there are none, so no requests are sent. First grants leave the MaxKeepers largest owners
 // a keeper's minimum, or a network on many hosts would use up the reserves before it has a container.
 func (al *Allocator) Suppliers(s Stock) []Owner {
-	sums, enough := al.ring.sums(s.Subnet), float64(minFirstGrant)
+	sums := al.ring.sums(s.Subnet)
+	enough := float64(minFirstGrant)
 	if s.Purpose == ForReserve {
 		enough = al.ring.lowWater(s.Subnet) + al.ring.smallestReserveBlock(s.Subnet)
 	}
+
 	owners := al.ring.Donors(Owner{}, s.Subnet)
 	var spared []Owner
 	if s.Purpose == ForNetwork {
@@ -127,6 +134,7 @@ func (al *Allocator) Suppliers(s Stock) []Owner {
 		spared = slices.DeleteFunc(slices.Clone(owners[:min(len(owners), MaxKeepers)]),
 			func(o Owner) bool { return sums[o] >= plenty })
 	}
+
 	return slices.DeleteFunc(owners,
 		func(o Owner) bool { return o == al.self || sums[o] < enough || slices.Contains(spared, o) })
 }
@@ -144,10 +152,12 @@ func (l *Ledger) DonateReserve(to Owner, al *Allocator, subnet netip.Prefix) []G
 	if to.IsZero() || to == l.self || !subnet.IsValid() {
 		return nil
 	}
+
 	ranges := al.confinedTo(subnet)
 	if ranges == nil {
 		return l.reserveIn(to, al, subnet)
 	}
+
 	// The keeper does not know the pools, so it measures its reserve by the whole subnet and would drain them.
 	for _, p := range ranges {
 		if l.own.sums(p)[to] >= l.own.lowWater(p) {
@@ -162,15 +172,16 @@ func (l *Ledger) DonateReserve(to Owner, al *Allocator, subnet netip.Prefix) []G
 
 // reserveIn is DonateReserve for a subnet without pools, or the range of a pool.
 func (l *Ledger) reserveIn(to Owner, al *Allocator, subnet netip.Prefix) []Grant {
-	r, excluded := l.own, al.excluded()
-	smallest := r.smallestReserveBlock(subnet)
-	surplus := min(al.usage(subnet, excluded).free()-r.lowWater(subnet), r.reserveSize(subnet))
+	ring, excluded := l.own, al.excluded()
+	smallest := ring.smallestReserveBlock(subnet)
+	surplus := min(al.usage(subnet, excluded).free()-ring.lowWater(subnet), ring.reserveSize(subnet))
 	if surplus < smallest {
 		return nil
 	}
-	d := donation{subnet: subnet, used: al.Used, theirs: r.Owned(to), limit: floorPowerOfTwo(surplus)}
-	d.collect(r.Owned(l.self), excluded, smallest)
-	return l.lift(d.grants(r, l.self, to, d.limit))
+
+	d := donation{subnet: subnet, used: al.Used, theirs: ring.Owned(to), limit: floorPowerOfTwo(surplus)}
+	d.collect(ring.Owned(l.self), excluded, smallest)
+	return l.lift(d.grants(ring, l.self, to, d.limit))
 }
 
 func floorPowerOfTwo(n float64) float64 {

@@ -41,7 +41,8 @@ func (r *Ring) Donors(self Owner, subnet netip.Prefix) []Owner {
 // load. draw must return uniform numbers in [0, 1). See Efraimidis and Spirakis, "Weighted random sampling with a
 // reservoir", 2006.
 func (r *Ring) Asked(self Owner, subnet netip.Prefix, draw func() float64) []Owner {
-	sums, out := r.sums(subnet), r.Donors(self, subnet)
+	sums := r.sums(subnet)
+	out := r.Donors(self, subnet)
 	keys := make(map[Owner]float64, len(out))
 	for _, o := range out {
 		keys[o] = -math.Log1p(-draw()) / sums[o]

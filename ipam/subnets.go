@@ -17,6 +17,7 @@ func room(owned []netip.Prefix, subnet netip.Prefix, inUse []netip.Prefix) iter.
 			narrower = append(narrower, p)
 		}
 	}
+
 	return func(yield func(netip.Prefix) bool) {
 		for _, p := range owned {
 			if q, ok := intersect(p, subnet); ok && !eachWithout(q, narrower, yield) {
@@ -41,6 +42,7 @@ func eachWithout(p netip.Prefix, taken []netip.Prefix, yield func(netip.Prefix) 
 			inside = append(inside, t)
 		}
 	}
+
 	if len(inside) == 0 {
 		return yield(p)
 	}
@@ -74,6 +76,7 @@ func (al *Allocator) KeptFor() (subnets []netip.Prefix) {
 	if !al.IsFull() {
 		return nil
 	}
+
 	for _, p := range al.InUse() {
 		if isNarrower(p, al.defaultSubnet) && !slices.Contains(subnets, p) {
 			if _, ok := al.lowestFree(p); ok {

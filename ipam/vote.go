@@ -52,8 +52,9 @@ type Vote struct {
 
 // after reports whether v is a later vote than o of the same voter in the same instance.
 func (v Vote) after(o Vote) bool {
+	// Only a faulty voter's votes need the last two comparisons.
 	return cmp.Or(v.Promised.compare(o.Promised), v.Accepted.compare(o.Accepted),
-		v.Value.compare(o.Value), v.Intent.compare(o.Intent)) > 0 // only a faulty voter needs the last two
+		v.Value.compare(o.Value), v.Intent.compare(o.Intent)) > 0
 }
 
 // election is one instance of single-decree Paxos (Lamport, Paxos Made Simple, 2001), as one host
@@ -90,11 +91,12 @@ func (e *election) outcome() (decided Value, first Ballot, ok bool) {
 	count := map[acceptance]int{}
 	last := map[acceptance]Owner{} // the last voter that was counted for it
 	for _, by := range e.voters {
-		for _, v := range slices.Concat(e.all[by], e.tooHigh[by]) {
-			if v.Accepted == (Ballot{}) {
+		for _, vote := range slices.Concat(e.all[by], e.tooHigh[by]) {
+			if vote.Accepted == (Ballot{}) {
 				continue
 			}
-			a := v.acceptance()
+
+			a := vote.acceptance()
 			if count[a] > 0 && last[a] == by {
 				continue
 			}
@@ -103,10 +105,11 @@ func (e *election) outcome() (decided Value, first Ballot, ok bool) {
 			if count[a] < e.quorum() {
 				continue
 			}
+
 			// If several ballots reach a quorum, they are all for the same value.
-			winsTie := v.Accepted == first && v.Value.compare(decided) < 0
-			if !ok || v.Accepted.less(first) || winsTie {
-				decided, first, ok = v.Value, v.Accepted, true
+			winsTie := vote.Accepted == first && vote.Value.compare(decided) < 0
+			if !ok || vote.Accepted.less(first) || winsTie {
+				decided, first, ok = vote.Value, vote.Accepted, true
 			}
 		}
 	}
@@ -130,6 +133,7 @@ func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self O
 		all:      map[Owner][]Vote{},
 		tooHigh:  map[Owner][]Vote{},
 	}
+
 	highest := uint32(0)
 	var rounds []uint32
 	for _, by := range voters {
@@ -146,6 +150,7 @@ func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self O
 			highest = max(highest, r)
 		}
 	}
+
 	for _, by := range voters {
 		first := map[Ballot]Value{} // the voter's first accepted value at each ballot, in oplog order
 		for _, v := range votes[by] {
@@ -153,6 +158,7 @@ func newElection(instance uint32, voters []Owner, votes map[Owner][]Vote, self O
 				continue
 			}
 			first[v.Accepted] = v.Value
+
 			if v.Promised.Round > highest {
 				e.tooHigh[by] = append(e.tooHigh[by], v)
 				continue
@@ -185,53 +191,65 @@ const maxUnanswered = 8
 
 // step returns the next vote of self, if there is one. desired is the value that self wants decided, if any. If start
 // is set, it may open a ballot for that value, higher than all ballots in progress.
-func (e *election) step(self Owner, desired Value, start bool, o votePolicy) (Vote, bool) {
+func (e *election) step(self Owner, desired Value, start bool, policy votePolicy) (Vote, bool) {
 	if !slices.Contains(e.voters, self) {
 		return Vote{}, false
 	}
 	if _, _, done := e.outcome(); done {
 		return Vote{}, false
 	}
+
 	// A value that may already be decided is accepted without agreement once no replies are awaited.
-	canComplete := func(ballot Ballot, v Value) bool { return !e.awaits(self, ballot, o) && o.plausible(v) }
+	canComplete := func(ballot Ballot, v Value) bool { return !e.awaits(self, ballot, policy) && policy.plausible(v) }
 	mine := e.latest[self]
 	mine.Instance = e.instance
-	for _, by := range e.voters { // accept the highest proposal that no promise forbids
+
+	// Accept the highest proposal that no promise forbids.
+	for _, by := range e.voters {
 		v := e.latest[by]
 		proposed := by != self && v.Accepted.By == by && mine.Accepted.less(v.Accepted) &&
 			!v.Accepted.less(mine.Promised)
 		if !proposed {
 			continue
 		}
+
 		completes := func() bool { return e.mustPropose(by, v) && canComplete(v.Accepted, v.Value) }
-		if o.agree(by, v.Value) || completes() {
+		if policy.agree(by, v.Value) || completes() {
 			mine.Promised, mine.Intent = v.Accepted, Value{}
 			mine.Accepted, mine.Value = v.Accepted, v.Value
 		}
 	}
-	for _, by := range e.voters { // promise the highest ballot
+
+	// Promise the highest ballot.
+	for _, by := range e.voters {
 		if v := e.latest[by]; by != self && v.Promised.By == by && mine.Promised.less(v.Promised) &&
-			o.agree(by, v.Intent) {
+			policy.agree(by, v.Intent) {
 			mine.Promised, mine.Intent = v.Promised, Value{}
 		}
 	}
-	if mine.Promised.By == self && mine.Accepted != mine.Promised { // propose, once a majority has promised
+
+	// Propose, once a majority has promised.
+	if mine.Promised.By == self && mine.Accepted != mine.Promised {
 		canChoose, highestValue := e.promised(self, mine)
-		wanted := o.agree(self, mine.Intent) && (mine.Intent.Op != OpTake || mine.Intent.equal(desired))
+		wanted := policy.agree(self, mine.Intent) && (mine.Intent.Op != OpTake || mine.Intent.equal(desired))
 		completes := func() bool { return !canChoose && canComplete(mine.Promised, highestValue) }
 		switch {
-		case highestValue.Op != 0 && (o.agree(self, highestValue) || completes()):
+		case highestValue.Op != 0 && (policy.agree(self, highestValue) || completes()):
 			mine.Accepted, mine.Value = mine.Promised, highestValue
 		case canChoose && wanted:
 			mine.Accepted, mine.Value = mine.Promised, mine.Intent
 		}
 	}
-	if start && desired.Op != 0 && !mine.after(e.latest[self]) && o.agree(self, desired) {
+
+	// Start a higher ballot only if none of the steps above has changed the vote.
+	if start && desired.Op != 0 && !mine.after(e.latest[self]) && policy.agree(self, desired) {
 		round := uint32(0)
 		for _, v := range e.latest {
 			round = max(round, v.Promised.Round)
 		}
 		mine.Promised, mine.Intent = Ballot{round + 1, self}, desired
+
+		// A sole voter needs no other promise, so it proposes immediately.
 		if e.quorum() == 1 {
 			value := desired
 			if mine.Accepted != (Ballot{}) {
@@ -240,6 +258,7 @@ func (e *election) step(self Owner, desired Value, start bool, o votePolicy) (Vo
 			mine.Accepted, mine.Value = mine.Promised, value
 		}
 	}
+
 	return mine, mine.after(e.latest[self])
 }
 
@@ -254,28 +273,33 @@ func (e *election) promised(self Owner, mine Vote) (canChoose bool, highestValue
 	var promises []Vote
 	var highest Ballot
 	for _, by := range e.voters {
-		v := e.latest[by]
+		vote := e.latest[by]
 		if by == self {
-			v = mine
+			vote = mine
 		}
-		if v.Promised != mine.Promised {
+		if vote.Promised != mine.Promised {
 			continue
 		}
-		if by != self { // an earlier acceptance counts even if the voter now omits it
+
+		// An earlier acceptance counts even if the voter now omits it.
+		if by != self {
 			for _, x := range e.all[by] {
-				if v.Accepted.less(x.Accepted) {
-					v.Accepted, v.Value = x.Accepted, x.Value
+				if vote.Accepted.less(x.Accepted) {
+					vote.Accepted, vote.Value = x.Accepted, x.Value
 				}
 			}
 		}
-		promises = append(promises, v)
-		if highest.less(v.Accepted) {
-			highest, highestValue = v.Accepted, v.Value
+
+		promises = append(promises, vote)
+		if highest.less(vote.Accepted) {
+			highest, highestValue = vote.Accepted, vote.Value
 		}
 	}
+
 	if len(promises) < e.quorum() {
 		return false, Value{}
 	}
+
 	possibleAcceptors := len(e.voters) - len(promises)
 	for _, v := range promises {
 		if highestValue.Op != 0 && v.Value.equal(highestValue) {
@@ -289,20 +313,23 @@ func (e *election) promised(self Owner, mine Vote) (canChoose bool, highestValue
 // decided. It stops waiting for a host that has ignored many ballots that self has promised. It counts ballots
 // rather than rounds, because a proposer can choose any round. Any answer restarts the wait, so that one voter
 // cannot push a value through just before the others answer.
-func (e *election) awaits(self Owner, ballot Ballot, o votePolicy) bool {
+func (e *election) awaits(self Owner, ballot Ballot, policy votePolicy) bool {
 	var ballots []Ballot
 	for _, v := range e.all[self] {
 		ballots = append(ballots, v.Promised)
 	}
 	slices.SortFunc(ballots, Ballot.compare)
 	ballots = slices.Compact(ballots)
-	var since Ballot // a voter that has not answered since this ballot is no longer awaited
+
+	// A voter that has not answered since this ballot is no longer awaited.
+	var since Ballot
 	if n := len(ballots); n >= maxUnanswered {
 		since = ballots[n-maxUnanswered]
 	}
+
 	return slices.ContainsFunc(e.voters, func(h Owner) bool {
 		last := e.latest[h].Promised
-		return h != self && o.reachable(h) && last.less(ballot) && !last.less(since)
+		return h != self && policy.reachable(h) && last.less(ballot) && !last.less(since)
 	})
 }
 
@@ -310,11 +337,13 @@ func (e *election) awaits(self Owner, ballot Ballot, o votePolicy) bool {
 // the votes known here show.
 func (e *election) mustPropose(by Owner, v Vote) bool {
 	before := Vote{Instance: v.Instance, Promised: v.Accepted}
-	for _, x := range e.all[by] { // its proposal is an acceptance, too
+	// The proposal is an acceptance too, so it is left out.
+	for _, x := range e.all[by] {
 		if x.Accepted != v.Accepted && before.Accepted.less(x.Accepted) {
 			before.Accepted, before.Value = x.Accepted, x.Value
 		}
 	}
+
 	canChoose, highestValue := e.promised(by, before)
 	return !canChoose && highestValue.Op != 0 && highestValue.equal(v.Value)
 }
