@@ -42,14 +42,17 @@ func TestAllocateLowestFree(t *testing.T) {
 			t.Errorf("got %v, want %v", got, want)
 		}
 	}
+
 	if got := mustAllocate(t, al, "c0", "10.32.0.0/24"); got != pfx("10.32.0.4/24") {
 		t.Errorf("in another subnet the same container got %v", got)
 	}
 	if _, isNew, _ := al.Allocate("c1", netip.Prefix{}); isNew {
 		t.Error("the second call for c1 made a new address")
 	}
+
 	al.Free(start, "c1", netip.MustParseAddr("10.32.0.2"))
-	al.Free(start, "c0", netip.MustParseAddr("10.32.0.4")) // otherwise its subnet would stay excluded
+	// Otherwise the subnet of c0 would stay excluded.
+	al.Free(start, "c0", netip.MustParseAddr("10.32.0.4"))
 	al.Expire(start.Add(Hold))
 	if got := mustAllocate(t, al, "c9", ""); got != pfx("10.32.0.2/12") {
 		t.Errorf("got %v instead of the freed address", got)
@@ -105,6 +108,7 @@ func TestAllocateErrors(t *testing.T) {
 	if _, _, err := al.Allocate("", netip.Prefix{}); err == nil {
 		t.Error("an address was allocated without a container")
 	}
+
 	al.SetRing(nil)
 	if _, _, err := al.Allocate("c", netip.Prefix{}); !errors.Is(err, ErrNotReady) {
 		t.Error(err)
@@ -112,6 +116,7 @@ func TestAllocateErrors(t *testing.T) {
 	if _, _, err := al.Claim("c", pfx("10.32.0.5/12")); !errors.Is(err, ErrNotReady) {
 		t.Error(err)
 	}
+
 	al = NewAllocator(host(1), netip.Prefix{}, netip.Prefix{})
 	if _, _, err := al.Allocate("c", netip.Prefix{}); err == nil || !strings.Contains(err.Error(), "no address range") {
 		t.Error(err)
@@ -130,6 +135,7 @@ func TestClaim(t *testing.T) {
 		}
 		return isNew, err
 	}
+
 	for _, addr := range []string{"10.32.0.5/12", "192.168.77.7/24", "fd00::1/64"} {
 		if isNew, err := claim("c", addr); !isNew || err != nil {
 			t.Errorf("claim of %s: new: %v, %v; want a new allocation", addr, isNew, err)
@@ -142,12 +148,14 @@ func TestClaim(t *testing.T) {
 			t.Error("claim by another container:", addr, err)
 		}
 	}
+
 	if isNew, err := claim("c", "10.32.0.5/24"); !isNew || err != nil || len(al.Lookup("c")) != 3 {
 		t.Error("claim with another prefix length:", isNew, err, al.Lookup("c"))
 	}
 	if isNew, err := claim("c", "10.32.0.5/12"); !isNew || err != nil {
 		t.Error("claim with the original prefix length:", isNew, err)
 	}
+
 	var not *NotOwnedError
 	if _, err := claim("c", "10.40.0.5/12"); !errors.As(err, &not) || not.Owner != host(2) {
 		t.Error("claim of another host's address:", err)
@@ -163,6 +171,7 @@ func TestClaim(t *testing.T) {
 	if _, err := claim("", "10.32.0.9/12"); err == nil {
 		t.Error("a claim without a container succeeded")
 	}
+
 	// Allocation skips static IPs. A static IP in the requested subnet counts as the container's address there.
 	if got := mustAllocate(t, al, "e", ""); got != pfx("10.32.0.1/12") {
 		t.Errorf("e got %v, want 10.32.0.1/12", got)
@@ -176,6 +185,7 @@ func TestClaim(t *testing.T) {
 	if got := mustAllocate(t, al, "f", ""); got != pfx("10.32.0.2/12") {
 		t.Errorf("f got %v, want its static IP 10.32.0.2/12", got)
 	}
+
 	// A container keeps its address even if the owner changes.
 	al.SetRing(nil)
 	if isNew, err := claim("f", "10.32.0.2/12"); isNew || err != nil {
@@ -188,38 +198,42 @@ func TestClaim(t *testing.T) {
 
 func TestHold(t *testing.T) {
 	al := newAllocator(t, "10.0.0.0/29 v1 - A")
-	a := mustAllocate(t, al, "c", "")
+	addr := mustAllocate(t, al, "c", "")
 	al.Claim("c", pfx("192.168.0.1/24"))
-	if _, ok := al.Free(start, "d", a.Addr()); ok {
+
+	if _, ok := al.Free(start, "d", addr.Addr()); ok {
 		t.Error("d freed c's address")
 	}
 	if got := al.FreeAll(start, "c"); len(got) != 2 || len(al.All()) != 0 || al.Lookup("c") != nil {
 		t.Errorf("FreeAll freed %v and left %v, want two freed and none left", got, al.All())
 	}
-	if _, ok := al.Free(start, "c", a.Addr()); ok {
+	if _, ok := al.Free(start, "c", addr.Addr()); ok {
 		t.Error("Free succeeded for an address that was already freed")
 	}
-	if held := al.Held(); !slices.Equal(held, []netip.Addr{a.Addr()}) {
-		t.Errorf("held addresses = %v, want %v", held, a.Addr())
+	if held := al.Held(); !slices.Equal(held, []netip.Addr{addr.Addr()}) {
+		t.Errorf("held addresses = %v, want %v", held, addr.Addr())
 	}
-	if !al.Used(netip.PrefixFrom(a.Addr(), 32)) || al.Used(pfx("192.168.0.0/24")) {
+	if !al.Used(netip.PrefixFrom(addr.Addr(), 32)) || al.Used(pfx("192.168.0.0/24")) {
 		t.Error("the hold must apply only to addresses in the range")
 	}
-	if got := mustAllocate(t, al, "d", ""); got == a {
+
+	if got := mustAllocate(t, al, "d", ""); got == addr {
 		t.Error("a held address was given to another container")
 	}
-	if got, isNew, _ := al.Allocate("c", netip.Prefix{}); got.Addr != a || !isNew {
+	if got, isNew, _ := al.Allocate("c", netip.Prefix{}); got.Addr != addr || !isNew {
 		t.Error("the same container did not get its held address back", got)
 	}
-	al.Free(start, "c", a.Addr())
+
+	al.Free(start, "c", addr.Addr())
 	al.Expire(start.Add(Hold - 1))
-	if !al.Used(netip.PrefixFrom(a.Addr(), 32)) {
+	if !al.Used(netip.PrefixFrom(addr.Addr(), 32)) {
 		t.Error("the hold ended early")
 	}
 	al.Expire(start.Add(Hold))
-	if al.Used(netip.PrefixFrom(a.Addr(), 32)) {
+	if al.Used(netip.PrefixFrom(addr.Addr(), 32)) {
 		t.Error("the hold did not end")
 	}
+
 	b := mustAllocate(t, al, "e", "")
 	al.Free(start, "e", b.Addr())
 	if got, isNew, err := al.Claim("f", b); err != nil || !isNew || got.Container != "f" {
@@ -229,6 +243,7 @@ func TestHold(t *testing.T) {
 	if len(al.Lookup("f")) != 1 {
 		t.Error("a claimed address was still on hold")
 	}
+
 	// An address on hold is not returned to its container once it has been granted to another host.
 	c := mustAllocate(t, al, "g", "")
 	al.Free(start, "g", c.Addr())
@@ -245,6 +260,7 @@ func TestKeepHolds(t *testing.T) {
 	a, b, c := mustAllocate(t, old, "a", ""), mustAllocate(t, old, "b", ""), mustAllocate(t, old, "c", "")
 	old.Free(start, "a", a.Addr())
 	old.Free(start, "b", b.Addr())
+
 	al := newAllocator(t, "10.0.0.0/29 v1 - A")
 	al.Restore([]Allocation{{Container: "x", Addr: b}})
 	al.KeepHolds(old)
@@ -254,6 +270,7 @@ func TestKeepHolds(t *testing.T) {
 	if got := mustAllocate(t, al, "d", ""); got != c {
 		t.Errorf("d got %v, want %v", got, c)
 	}
+
 	al.Expire(start.Add(Hold - 1))
 	if !al.Used(netip.PrefixFrom(a.Addr(), 32)) {
 		t.Error("the hold ended early")
@@ -277,10 +294,12 @@ func TestRestore(t *testing.T) {
 	if !slices.Equal(again.All(), saved) {
 		t.Errorf("restored %v, want %v", again.All(), saved)
 	}
+
 	again.SetRing(al.ring)
 	if got := mustAllocate(t, again, "c", ""); got != pfx("10.32.0.1/12") {
 		t.Error("after the restore, c got", got)
 	}
+
 	errs := again.Restore([]Allocation{
 		{Container: "x", Addr: pfx("10.32.0.1/12")}, {Container: "", Addr: pfx("10.32.0.9/12")},
 		{Container: "x", Addr: pfx("127.0.0.1/8")}, {Container: "x"}, {Container: "x", Addr: pfx("10.32.0.10/12")},
@@ -294,7 +313,13 @@ func TestUsed(t *testing.T) {
 	al := newAllocator(t, "10.32.0.0/12 v1 - A")
 	al.Claim("c", pfx("10.32.0.5/12"))
 	for p, want := range map[string]bool{
-		"10.32.0.5/32": true, "10.32.0.4/30": true, "10.32.0.0/12": true, "10.32.0.0/30": false, "10.32.0.6/31": false, "10.40.0.0/13": false, "fd00::/8": false,
+		"10.32.0.5/32": true,
+		"10.32.0.4/30": true,
+		"10.32.0.0/12": true,
+		"10.32.0.0/30": false,
+		"10.32.0.6/31": false,
+		"10.40.0.0/13": false,
+		"fd00::/8":     false,
 	} {
 		if got := al.Used(pfx(p)); got != want {
 			t.Errorf("Used(%s) = %v, want %v", p, got, want)
@@ -309,6 +334,7 @@ func TestRangeInsideDefaultSubnet(t *testing.T) {
 	al := NewAllocator(host(1), whole, pfx("10.1.0.0/16"))
 	r, _ := NewRing(whole, []Grant{Seed(whole, host(1))})
 	al.SetRing(r)
+
 	got := ""
 	for i := range 4 {
 		a, _, err := al.Allocate(fmt.Sprint("c", i), netip.Prefix{})
@@ -317,6 +343,7 @@ func TestRangeInsideDefaultSubnet(t *testing.T) {
 	if want := "10.1.0.1/16 false 10.1.0.2/16 false 10.1.0.3/16 false invalid Prefix true "; got != want {
 		t.Errorf("allocated %s, want %s", got, want)
 	}
+
 	if _, _, err := al.Claim("d", pfx("10.1.77.1/16")); err != nil {
 		t.Errorf("claim in the part of the subnet that the operator manages: %v", err)
 	}
@@ -336,15 +363,18 @@ func TestAllocateAvoidsMoreSpecificSubnets(t *testing.T) {
 			t.Errorf("%s gets %v in %q, want %s; %v", container, a.Addr, subnet, want, err)
 		}
 	}
+
 	gets("shop", "10.32.0.0/30", "10.32.0.1/30")
 	gets("web", "", "10.32.0.4/28")
 	gets("wide", "10.32.0.0/29", "10.32.0.5/29")
+
 	al.SetInUse([]netip.Prefix{pfx("10.32.0.8/30"), pfx("10.32.0.8/31"), pfx("10.32.0.0/12"), pfx("10.99.0.0/16")})
 	gets("db", "", "10.32.0.12/28")
 	gets("shop2", "10.32.0.0/30", "10.32.0.2/30")
 	if al.IsFull() || al.KeptFor() != nil {
 		t.Error("the allocator is full despite free addresses:", al.KeptFor())
 	}
+
 	gets("a", "", "10.32.0.13/28")
 	gets("b", "", "10.32.0.14/28")
 	gets("c", "", "")
@@ -360,12 +390,15 @@ func TestAllocateAvoidsMoreSpecificSubnets(t *testing.T) {
 	al.Free(start, "named", netip.MustParseAddr("10.32.0.9"))
 	gets("named", "", "")
 	al.Free(start, "b", netip.MustParseAddr("10.32.0.14"))
-	gets("b", "", "10.32.0.14/28") // it is on hold for b
+	// The address is on hold for b.
+	gets("b", "", "10.32.0.14/28")
+
 	al.FreeAll(start, "shop")
 	al.FreeAll(start, "shop2")
 	al.FreeAll(start, "wide")
 	al.Expire(start.Add(Hold))
-	gets("c", "", "10.32.0.1/28") // that subnet is no longer in use
+	// The more specific subnet is no longer in use.
+	gets("c", "", "10.32.0.1/28")
 }
 
 // An address is never free while it moves between containers.
@@ -378,6 +411,7 @@ func TestMove(t *testing.T) {
 	if !al.Move(a, "c", "d") || al.Lookup("c") != nil || len(al.Lookup("d")) != 1 {
 		t.Error("the address was not moved:", al.All())
 	}
+
 	al.Free(start, "d", a)
 	if al.Move(a, "d", "c") {
 		t.Error("an address on hold was moved")

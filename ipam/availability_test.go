@@ -25,22 +25,24 @@ func (w *world) restock(m *member, answered bool) (granted bool) {
 	if !m.up || !m.proven || !m.led.Ring().Seeded() {
 		return false
 	}
+
 	w.learnSubnets(m)
-	for _, s := range m.al.Stocks(w.isKeeper(m, m), m.networks) {
-		donors := m.al.Suppliers(s)
-		if s.Purpose == ForGrowth {
-			donors = m.led.Ring().Spares(m.led.Ring().Donors(m.id, s.Subnet), m.id, s.Subnet)
+	for _, stock := range m.al.Stocks(w.isKeeper(m, m), m.networks) {
+		donors := m.al.Suppliers(stock)
+		if stock.Purpose == ForGrowth {
+			donors = m.led.Ring().Spares(m.led.Ring().Donors(m.id, stock.Subnet), m.id, stock.Subnet)
 		}
+
 		supplies := func(o Owner) bool {
 			d := w.member(o)
-			if s.Purpose != ForReserve {
-				return w.give(d, m, s.Subnet, answered)
+			if stock.Purpose != ForReserve {
+				return w.give(d, m, stock.Subnet, answered)
 			}
 			w.learnSubnets(d)
 			return w.connected(m, d) && d.proven && w.isKeeper(d, m) &&
-				w.transfer(d, m, d.led.DonateReserve(m.id, d.al, s.Subnet), answered)
+				w.transfer(d, m, d.led.DonateReserve(m.id, d.al, stock.Subnet), answered)
 		}
-		granted = (m.al.Lacks(s) && slices.ContainsFunc(donors, supplies)) || granted
+		granted = (m.al.Lacks(stock) && slices.ContainsFunc(donors, supplies)) || granted
 	}
 	return granted
 }
@@ -75,6 +77,7 @@ func (w *world) startContainer(m *member, subnet netip.Prefix) bool {
 			return false
 		}
 	}
+
 	m.disk.saved = m.al.All()
 	return true
 }
@@ -103,6 +106,7 @@ func TestModelSurvivesAnyOneHost(t *testing.T) {
 	for _, p := range pools {
 		subnets = append(subnets, p.Range)
 	}
+
 	rapid.Check(t, func(t *rapid.T) {
 		w := &world{whole: whole, pools: pools, now: start, failed: t.Fatalf}
 		join := func(ephemeral bool) {
@@ -116,6 +120,7 @@ func TestModelSurvivesAnyOneHost(t *testing.T) {
 		}
 		first := w.members[0]
 		w.write(first, Fact{By: first.id, Kind: FactGrant, Grant: Seed(whole, first.id)})
+
 		pick := func() *member { return rapid.SampledFrom(w.members).Draw(t, "host") }
 		for range rapid.IntRange(0, 25).Draw(t, "steps") {
 			switch m := pick(); rapid.IntRange(0, 7).Draw(t, "step") {
@@ -151,11 +156,13 @@ func TestModelSurvivesAnyOneHost(t *testing.T) {
 					subnet := w.subnetOf(s)
 					a := rapid.SampledFrom(addrs(subnet)).Draw(t, "address")
 					if m.al.usage(s, nil).Owned > 0 {
-						_ = w.claim(m, netip.PrefixFrom(a, subnet.Bits())) // it may be in use, or its owner unreachable
+						// The claim may fail, because the address is in use or its owner is unreachable.
+						_ = w.claim(m, netip.PrefixFrom(a, subnet.Bits()))
 					}
 				}
 			}
 		}
+
 		for _, m := range w.members {
 			m.side = 0
 		}
@@ -191,6 +198,7 @@ func (w *world) checkAvailability(lost *member, pick func() *member) {
 	if unassigned < countOf(w.whole)/32 {
 		w.failed("without %s, only %v addresses are left for new networks", letter(lost.id), unassigned)
 	}
+
 	busy := pick() // it and one other survivor share the containers
 	all := []netip.Prefix{w.whole}
 	for _, m := range w.members {
@@ -207,6 +215,7 @@ func (w *world) checkAvailability(lost *member, pick func() *member) {
 			}
 		}
 	}
+
 	for _, s := range prefixes.Sorted(append(slices.Clone(lost.networks), w.whole)) {
 		// A host that uses most of a subnet can have filled its part, if no other has space to spare.
 		if w.occupied(s) < Size(s)/2 && !w.startContainer(lost, s) {
@@ -222,7 +231,8 @@ func TestKeepers(t *testing.T) {
 		10.47.255.0/24 v2 C D
 		10.47.254.0/24 v2 C B
 		10.47.253.0/24 v2 C A`))
-	for _, c := range []struct{ name, unwilling, unreachable, want string }{
+
+	for _, tc := range []struct{ name, unwilling, unreachable, want string }{
 		{"the largest owners, then the lowest ID", "", "", "CEA"},
 		{"an ephemeral first host", "C", "", "EAB"},
 		{"a host with a reserve stays while unreachable", "", "CE", "CEA"},
@@ -232,11 +242,11 @@ func TestKeepers(t *testing.T) {
 			return func(o Owner) bool { return !slices.Contains([]byte(s), letter(o)[0]) }
 		}
 		got := ""
-		for _, o := range ring.Keepers(notIn(c.unwilling), notIn(c.unreachable)) {
+		for _, o := range ring.Keepers(notIn(tc.unwilling), notIn(tc.unreachable)) {
 			got += letter(o)
 		}
-		if got != c.want {
-			t.Errorf("%s: %s, want %s", c.name, got, c.want)
+		if got != tc.want {
+			t.Errorf("%s: %s, want %s", tc.name, got, tc.want)
 		}
 	}
 }
@@ -266,6 +276,7 @@ func TestFirstGrantsSpareTheReserves(t *testing.T) {
 		10.33.1.0/25 v2 A B
 		10.33.2.0/25 v2 A C`)
 	ring, _ := NewRing(whole, all)
+
 	for n := MaxKeepers + 1; n <= 100; n++ {
 		al := NewAllocator(host(n), whole, netip.Prefix{})
 		al.SetRing(ring)
@@ -276,6 +287,7 @@ func TestFirstGrantsSpareTheReserves(t *testing.T) {
 		all = append(all, Donate(ring, suppliers[0], host(n), none, subnet)...)
 		ring, _ = NewRing(whole, all)
 	}
+
 	for n := 1; n <= MaxKeepers; n++ {
 		if has := ring.sums(subnet)[host(n)]; has < ring.lowWater(subnet) {
 			t.Errorf("keeper %d has %v addresses left", n, has)

@@ -25,7 +25,9 @@ func TestBase(t *testing.T) {
 	w.dead[host(4)] = true
 	w.rmpeer(2, 4)
 	w.converge()
-	g := w.give(host(1), host(5), "10.0.0.32/27") // not accepted yet
+
+	// This grant is not accepted yet.
+	unaccepted := w.give(host(1), host(5), "10.0.0.32/27")
 	w.dead[host(5)], w.baseAt = true, 1
 	w.converge()
 	w.baseAt = 0
@@ -33,6 +35,7 @@ func TestBase(t *testing.T) {
 	if full.Base() == nil {
 		t.Fatal("no base is decided")
 	}
+
 	before := len(w.facts)
 	short := w.compactedFacts()
 	if len(short) > before/2 {
@@ -44,16 +47,19 @@ func TestBase(t *testing.T) {
 	if !slices.Equal(l.Electors(), full.Electors()) || !slices.Equal(l.Takeovers(), full.Takeovers()) || l.Instance() != full.Instance() {
 		t.Errorf("voters %v, takeovers %v, instance %d; want %v, %v, %d", l.Electors(), l.Takeovers(), l.Instance(), full.Electors(), full.Takeovers(), full.Instance())
 	}
+
 	w.dead[host(5)] = false
-	if got := w.ledger(host(5)).Waiting(); !slices.Equal(got, []Grant{g}) {
+	if got := w.ledger(host(5)).Waiting(); !slices.Equal(got, []Grant{unaccepted}) {
 		t.Errorf("the unaccepted grant is lost: %v", got)
 	}
 	w.converge()
 	w.want("after the base", w.usable(w.hosts...), "A[10.0.0.0/27] B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.192/26] D[] E[10.0.0.32/27] ")
+
 	w.dead[host(4)] = false
 	if _, lost := w.ledger(host(4)).Lost(); !lost {
 		t.Error("the returning host does not know that it was taken over")
 	}
+
 	// Repeat with a voter set in which the bootstrap host is in the minority.
 	w.converge()
 	w.gone[host(1)] = true
@@ -66,6 +72,7 @@ func TestBase(t *testing.T) {
 	if b := w.ledger(host(2)).Base(); b == nil || b.Instance <= full.Base().Instance || slices.Contains(b.Electors, host(1)) {
 		t.Fatalf("the second base is %v", b)
 	}
+
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool {
 		l := w.ledger(host(2))
 		return l.Obsolete(f) && !l.Needs(f)
@@ -77,6 +84,7 @@ func TestBase(t *testing.T) {
 func TestForgedBasesAreIgnored(t *testing.T) {
 	w := threeOwners(t, 4)
 	ring := show(w.ledger(host(1)).Ring())
+
 	for name, voters := range map[string][]Owner{"a stranger's": {host(4)}, "of one elector of three": {host(2)}, "of one of two": {host(2), host(4)}} {
 		b := &Base{Instance: 50, Electors: voters, Parts: []Part{{Prefix: w.whole, Owner: host(4), Version: 9}}}
 		wire := b.encode(4)
@@ -94,12 +102,15 @@ func TestForgedBasesAreIgnored(t *testing.T) {
 			t.Errorf("%s: the ring is\n%s", name, show(l.Ring()))
 		}
 	}
+
 	w.baseAt = 1
 	w.converge()
 	if w.ledger(host(1)).Base() == nil {
 		t.Fatal("the hosts did not decide a base")
 	}
-	for i, f := range w.facts { // the host that stores it cannot alter it
+
+	// The host that stores a base cannot alter it.
+	for i, f := range w.facts {
 		if f.Kind == FactBase {
 			c := bytes.Clone(f.Chunk.Bytes)
 			c[len(c)-1]++
@@ -115,11 +126,12 @@ func TestForgedBasesAreIgnored(t *testing.T) {
 
 // The base of a large ring arrives in chunks, in any order and with duplicates.
 func TestBaseInChunks(t *testing.T) {
-	b := &Base{Instance: 3, Electors: []Owner{host(1)}}
+	base := &Base{Instance: 3, Electors: []Owner{host(1)}}
 	for i := range 1000 {
-		b.Parts = append(b.Parts, Part{Prefix: pfx("10.0.0.0/30"), Owner: host(i + 1), Version: 2})
+		base.Parts = append(base.Parts, Part{Prefix: pfx("10.0.0.0/30"), Owner: host(i + 1), Version: 2})
 	}
-	wire := b.encode(4)
+
+	wire := base.encode(4)
 	d := Digest(sha256.Sum256(wire))
 	fs := chunks(host(1), d, wire)
 	for _, f := range fs {
@@ -128,19 +140,22 @@ func TestBaseInChunks(t *testing.T) {
 			t.Fatalf("a chunk encodes to %d bytes, %v; want at most 800", len(p), err)
 		}
 	}
+
 	slices.Reverse(fs)
 	k := keptBase{host(1), d}
 	wrong := fs[1].Chunk
 	wrong.Bytes = []byte("made up")
-	copies, value := baseCopies{{host(9), d}: {fs[0].Chunk, wrong}}, Value{Op: OpBase, Hosts: b.Electors, Digest: d}
+	copies := baseCopies{{host(9), d}: {fs[0].Chunk, wrong}}
+	value := Value{Op: OpBase, Hosts: base.Electors, Digest: d}
 	for _, f := range fs[1:] {
 		copies[k] = append(copies[k], f.Chunk, f.Chunk)
 	}
-	if copies.find(b.Instance, value) != nil {
+	if copies.find(base.Instance, value) != nil {
 		t.Error("a base with a missing chunk was found")
 	}
+
 	copies[k] = append(copies[k], fs[0].Chunk)
-	if got := copies.find(b.Instance, value); got == nil || !slices.Equal(got.Parts, b.Parts) {
+	if got := copies.find(base.Instance, value); got == nil || !slices.Equal(got.Parts, base.Parts) {
 		t.Error("the reassembled base differs")
 	}
 }
@@ -150,6 +165,7 @@ func FuzzBase(f *testing.F) {
 	f.Add(b.encode(4))
 	b.Parts[0].Prefix = pfx("fd00::/64")
 	f.Add(b.encode(6))
+
 	f.Fuzz(func(t *testing.T, in []byte) {
 		b, err := parseBase(in)
 		if err != nil {
@@ -183,11 +199,13 @@ func TestCompactedGrantIsNotAcceptedAgain(t *testing.T) {
 	w.converge()
 	w.baseAt = 0
 	ring := show(w.ledger(host(2)).Ring())
+
 	w.compactedBy(host(2))
 	n := len(w.facts)
 	if gs := w.ledger(host(2)).Waiting(); len(gs) > 0 {
 		t.Errorf("grants await acceptance: %v", gs)
 	}
+
 	w.converge()
 	if len(w.facts) != n {
 		t.Errorf("%d more facts were written", len(w.facts)-n)
@@ -201,7 +219,9 @@ func TestBaseFromSplitVotersRevertsNothing(t *testing.T) {
 	heard := len(w.facts)
 	w.dead[host(1)] = true
 	w.rmpeer(2, 1)
-	w.converge() // decided: A's space is B's
+	// The voters decide that B gets A's space.
+	w.converge()
+
 	w.whileIsolated(host(1), heard, func() {
 		for _, h := range []Owner{host(2), host(3)} {
 			w.facts = append(w.facts, w.ledger(host(1)).Force(h))
@@ -214,6 +234,7 @@ func TestBaseFromSplitVotersRevertsNothing(t *testing.T) {
 			t.Fatal("the split voters decided no base")
 		}
 	})
+
 	l := w.ledger(host(2))
 	if _, lost := w.ledger(host(1)).Lost(); l.Base() != nil || !lost || !slices.ContainsFunc(l.Takeovers(), func(t Takeover) bool { return t.From == host(1) && !t.Forced }) {
 		t.Errorf("base %v, takeovers %v, A knows: %v", l.Base(), l.Takeovers(), lost)
@@ -226,6 +247,7 @@ func TestBaseWithoutProposerVote(t *testing.T) {
 	w.baseAt = 1
 	w.converge()
 	w.baseAt = 0
+
 	l := w.ledger(host(3))
 	s := l.steps[l.base.Instance]
 	votes := func(f Fact) bool {
@@ -236,10 +258,12 @@ func TestBaseWithoutProposerVote(t *testing.T) {
 			w.facts = append(w.facts, Fact{By: h, Kind: FactVote, Vote: Vote{Instance: l.base.Instance, Promised: s.ballot, Accepted: s.ballot, Value: s.value}})
 		}
 	}
+
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return f.By == s.ballot.By && votes(f) })
 	if w.ledger(host(3)).Base() == nil {
 		t.Fatal("the base is not recognized without the proposer's vote")
 	}
+
 	w.facts = w.compactedFacts()
 	if w.ledger(host(4)).Base() == nil {
 		t.Error("no base after compaction")
@@ -255,7 +279,9 @@ func TestRogueBaseFlood(t *testing.T) {
 	w.converge()
 	w.baseAt = 64
 	l := w.ledger(host(1))
-	ring, at := show(l.Ring()), l.Base().Instance
+	ring := show(l.Ring())
+	at := l.Base().Instance
+
 	for i := range uint32(2000) {
 		v := Value{Op: OpBase, Hosts: []Owner{host(4)}, Digest: Digest{byte(i), byte(i >> 8)}}
 		b := Ballot{Round: i + 1, By: host(4)}
@@ -279,16 +305,20 @@ func TestAcceptedBaseIsCompleted(t *testing.T) {
 		w := threeOwners(t, 4)
 		w.baseAt = 1
 		say := func(i int) { w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...) }
-		say(1) // prepares
-		say(2) // promises
-		say(1) // accepts, which no other host learns
+
+		// A prepares, B promises, and A accepts, which no other host learns.
+		say(1)
+		say(2)
+		say(1)
 		l := w.ledger(host(1))
 		at := l.Instance()
 		v := l.open.latest[host(1)]
 		if v.Value.Op != OpBase {
 			t.Fatal("no base was proposed")
 		}
-		if madeUp { // the accepted base gives it the whole range
+
+		// The forged base that A has accepted gives it the whole range.
+		if madeUp {
 			b := &Base{Instance: at, Electors: l.Electors(), Parts: []Part{{Prefix: w.whole, Owner: host(1), Version: 9}}}
 			wire := b.encode(4)
 			d := Digest(sha256.Sum256(wire))
@@ -299,6 +329,7 @@ func TestAcceptedBaseIsCompleted(t *testing.T) {
 				}
 			}
 		}
+
 		w.baseAt = 0
 		w.dead[host(2)] = true
 		g := w.give(host(1), host(4), "10.0.0.64/26")
@@ -308,6 +339,7 @@ func TestAcceptedBaseIsCompleted(t *testing.T) {
 				say(i)
 			}
 		}
+
 		l = w.ledger(host(3))
 		if madeUp {
 			if l.Base() != nil {
@@ -331,6 +363,7 @@ func TestBaseAfterDeletedBase(t *testing.T) {
 	w.converge()
 	first := w.ledger(host(2)).Base()
 	w.baseAt = 0
+
 	w.give(host(1), host(3), "10.0.0.64/26")
 	w.give(host(1), host(4), "10.0.0.32/27")
 	w.converge()
@@ -340,6 +373,7 @@ func TestBaseAfterDeletedBase(t *testing.T) {
 	if first == nil || l.Base() == nil || l.Base().Instance == first.Instance || l.endorser <= first.Instance {
 		t.Fatalf("bases %v and %v, endorser %d", first, l.Base(), l.endorser)
 	}
+
 	ring := show(l.Ring())
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return l.Obsolete(f) && !l.Needs(f) })
 	if b := w.ledger(host(4)).Base(); b == nil || b.Instance != l.Base().Instance {
@@ -353,12 +387,15 @@ func TestBaseWaitsForTakeovers(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.dead[host(4)], w.dead[host(5)] = true, true
 	w.rmpeer(1, 4)
-	w.converge() // decided; host 5 has not confirmed
+	// The takeover is decided, but host 5 has not confirmed it.
+	w.converge()
+
 	w.baseAt = 1
 	w.converge()
 	if l := w.ledger(host(1)); len(l.Takeovers()) != 1 || l.Base() != nil {
 		t.Fatalf("takeovers %v, base %v; want one takeover and no base", l.Takeovers(), l.Base())
 	}
+
 	w.dead[host(5)] = false
 	w.converge()
 	if w.ledger(host(1)).Base() == nil {
@@ -372,6 +409,7 @@ func TestCompactionKeepsConfirmations(t *testing.T) {
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
 	w.converge()
+
 	w.dead[host(4)] = true
 	w.facts = append(w.facts, w.ledger(host(2)).Force(host(4)))
 	w.converge()
@@ -383,12 +421,14 @@ func TestCompactionKeepsConfirmations(t *testing.T) {
 		}
 	}
 	delete(w.take, host(1))
+
 	w.baseAt = 1
 	w.converge()
 	w.baseAt = 0
 	if l := w.ledger(host(1)); l.Base() == nil || len(l.Takeovers()) != 2 {
 		t.Fatalf("base %v, takeovers %v; want a base and two takeovers", l.Base(), l.Takeovers())
 	}
+
 	w.facts = w.compactedFacts()
 	n := len(w.facts)
 	w.converge()
@@ -407,7 +447,9 @@ func TestUnprovableBaseIsIgnored(t *testing.T) {
 	if l.Base() == nil {
 		t.Fatal("the hosts did not decide a base")
 	}
-	last := l.Base().Instance - 1 // its votes are missing
+
+	// The votes of the instance before the base go missing.
+	last := l.Base().Instance - 1
 	consensus := l.steps[last].voters
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool {
 		return f.Kind == FactBase || (f.Kind == FactVote && f.Vote.Instance == last)

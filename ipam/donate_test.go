@@ -50,6 +50,7 @@ func TestDonate(t *testing.T) {
 			if tc.subnet != "" {
 				subnet = pfx(tc.subnet)
 			}
+
 			got := ""
 			for _, g := range Donate(r, host(1), host(9), usedIn(tc.used...), subnet) {
 				if g.From != host(1) || g.To != host(9) {
@@ -102,16 +103,17 @@ func TestDonateGrantsOnlyFreeSpace(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		whole := rapid.SampledFrom([]netip.Prefix{pfx("10.0.0.0/27"), pfx("fd00::/123")}).Draw(t, "whole")
 		gs := []Grant{Seed(whole, host(1))}
-		r, _ := NewRing(whole, gs)
+		ring, _ := NewRing(whole, gs)
 		for range rapid.IntRange(0, 6).Draw(t, "gifts") {
 			g := drawGrant(t, whole)
-			for _, p := range r.Parts() {
+			for _, p := range ring.Parts() {
 				if q, ok := intersect(p.Prefix, g.Prefix); ok && p.Owner != g.To {
 					gs = append(gs, Grant{Prefix: q, From: p.Owner, To: g.To, Version: p.Version + 1})
 				}
 			}
-			r, _ = NewRing(whole, gs)
+			ring, _ = NewRing(whole, gs)
 		}
+
 		taken := map[netip.Addr]bool{}
 		for _, a := range addrs(whole) {
 			taken[a] = rapid.IntRange(0, 7).Draw(t, "used") == 0
@@ -125,25 +127,26 @@ func TestDonateGrantsOnlyFreeSpace(t *testing.T) {
 			return false
 		}
 		subnet := rapid.SampledFrom([]netip.Prefix{{}, whole, netip.PrefixFrom(whole.Addr(), whole.Bits()+2)}).Draw(t, "subnet")
-		gift := Donate(r, host(1), host(4), used, subnet)
+		gift := Donate(ring, host(1), host(4), used, subnet)
 
 		owned, given := 0, 0
 		for _, a := range addrs(whole) {
-			if r.Owner(a) == host(1) && (!subnet.IsValid() || subnet.Contains(a)) {
+			if ring.Owner(a) == host(1) && (!subnet.IsValid() || subnet.Contains(a)) {
 				owned++
 			}
 		}
 		for _, g := range gift {
 			for _, a := range addrs(g.Prefix) {
 				given++
-				if taken[a] || r.Owner(a) != host(1) || (subnet.IsValid() && !subnet.Contains(a)) {
-					t.Fatalf("granted %v: used %v, owner %s", a, taken[a], letter(r.Owner(a)))
+				if taken[a] || ring.Owner(a) != host(1) || (subnet.IsValid() && !subnet.Contains(a)) {
+					t.Fatalf("granted %v: used %v, owner %s", a, taken[a], letter(ring.Owner(a)))
 				}
 			}
 		}
 		if given > owned/2 || len(gift) > maxDonation {
 			t.Fatalf("granted %d of %d addresses in %d blocks", given, owned, len(gift))
 		}
+
 		after, conflicts := NewRing(whole, append(gs, gift...))
 		if len(conflicts) > 0 {
 			t.Fatalf("the grants conflict: %v", conflicts)

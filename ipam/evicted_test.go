@@ -14,6 +14,7 @@ func TestEvictedHostLosesLateGrant(t *testing.T) {
 		w.rmpeer(2, 3)
 		w.converge()
 		w.want("taken over", w.usable(w.hosts...), "A[10.0.0.0/25] B[10.0.0.128/25] C[] D[] ")
+
 		w.dead[host(3)] = false
 		w.converge()
 		w.give(host(1), host(4), "10.0.0.64/26")
@@ -21,6 +22,7 @@ func TestEvictedHostLosesLateGrant(t *testing.T) {
 		w.give(host(4), host(3), "10.0.0.96/27")
 		w.converge()
 		w.want("given", w.usable(w.hosts...), "A[10.0.0.0/26] B[10.0.0.128/25] C[10.0.0.96/27] D[10.0.0.64/27] ")
+
 		w.dead[host(3)] = true
 		want := "A[10.0.0.0/26] B[10.0.0.128/25] D[10.0.0.64/27] "
 		if evicted {

@@ -8,7 +8,7 @@ import (
 // B was reset and has handed its space to A, which has not accepted it yet. At that moment F takes over from B by
 // force, with all hosts reachable. A learns of the takeover only after it has accepted.
 func TestForcePreservesAcceptedGrants(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		name    string
 		accepts bool // A accepts before it learns of the takeover
 		dead    bool // B is dead instead of departed
@@ -19,32 +19,35 @@ func TestForcePreservesAcceptedGrants(t *testing.T) {
 		{"reset, A hears first", false, false, "A[10.0.0.0/25] C[10.0.0.192/26] D[10.0.0.128/26] "},
 	} {
 		w := threeOwners(t, 4)
-		if c.dead {
+		if tc.dead {
 			w.dead[host(2)] = true
 		} else {
 			w.gone[host(2)] = true
 		}
 		g := w.give(host(2), host(1), "10.0.0.128/26")
+
 		before := w.facts[:len(w.facts):len(w.facts)]
 		w.facts = append(w.facts, w.ledger(host(4)).Force(host(2)))
 		for range 3 {
 			w.facts = append(w.facts, w.ledger(host(4)).Next(w.env(host(4)))...)
 		}
-		w.want(c.name+", the forcer", w.usable(host(4)), "D[] ")
-		if c.accepts {
+		w.want(tc.name+", the forcer", w.usable(host(4)), "D[] ")
+
+		if tc.accepts {
 			a := NewLedger(host(1), host(1), w.whole, before)
 			if len(a.Waiting()) != 1 {
 				t.Fatal("A does not have exactly one unaccepted grant")
 			}
 			acc := Fact{By: host(1), Kind: FactAccept, Grant: g}
-			t.Log(c.name, "A uses", NewLedger(host(1), host(1), w.whole, append(before, acc)).Usable(), "D uses", w.usable(host(4)))
+			t.Log(tc.name, "A uses", NewLedger(host(1), host(1), w.whole, append(before, acc)).Usable(), "D uses", w.usable(host(4)))
 			w.facts = append(w.facts, acc)
 		}
+
 		w.baseAt = 1
 		w.converge()
-		w.want(c.name, w.usable(host(1), host(3), host(4)), c.want)
+		w.want(tc.name, w.usable(host(1), host(3), host(4)), tc.want)
 		if w.ledger(host(1)).Base() == nil {
-			t.Errorf("%s: the hosts did not decide a base", c.name)
+			t.Errorf("%s: the hosts did not decide a base", tc.name)
 		}
 	}
 }
@@ -57,13 +60,15 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
 	w.converge()
+
 	// D (4) grants space to E (5), which learns of it late. D dies, and then C (3), which forced D's takeover.
 	g := w.give(host(4), host(5), "10.0.0.64/27")
 	gift := w.facts[len(w.facts)-1]
 	w.dead[host(4)], w.dead[host(3)] = true, true
 	force := w.ledger(host(3)).Force(host(4))
 	w.take[host(1)] = Value{Op: OpTake, Hosts: []Owner{host(3), host(1)}}
-	without := func() (out []Fact) { // what E knows
+	// without returns the facts that E knows.
+	without := func() (out []Fact) {
 		for _, f := range w.facts {
 			if f.Kind != FactForce && !(f.Kind == FactGrant && f.Grant == gift.Grant) {
 				out = append(out, f)
@@ -71,10 +76,12 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 		}
 		return out
 	}
+
 	for range 30 {
 		if len(w.ledger(host(1)).Takeovers()) > 0 {
 			if !slices.ContainsFunc(w.facts, func(f Fact) bool { return f.Kind == FactForce }) {
-				w.facts = append(w.facts, force) // A and B learn of it
+				// A and B learn of the forced takeover.
+				w.facts = append(w.facts, force)
 			}
 		}
 		for _, h := range []Owner{host(1), host(2), host(5)} {
@@ -85,6 +92,7 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 			w.facts = append(w.facts, l.Next(w.env(h))...)
 		}
 	}
+
 	// Then D's oplog arrives, before C's and before A's last facts.
 	var known []Fact
 	for _, f := range w.facts {
@@ -105,6 +113,7 @@ func TestNestedForceNeedsAllConfirmations(t *testing.T) {
 			}
 		}
 	}
+
 	w.facts = append(w.facts, Fact{By: host(5), Kind: FactAccept, Grant: g})
 	delete(w.take, host(1))
 	w.baseAt = 1
@@ -120,6 +129,7 @@ func TestForceByHostThatIsTakenOver(t *testing.T) {
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.converge()
 	heard := len(w.facts)
+
 	w.dead[host(3)] = true
 	w.take[host(1)] = Value{Op: OpTake, Hosts: []Owner{host(3), host(1)}}
 	w.converge()
@@ -127,19 +137,23 @@ func TestForceByHostThatIsTakenOver(t *testing.T) {
 	if n := len(w.ledger(host(1)).Takeovers()); n != 1 {
 		t.Fatalf("got %d takeovers, want 1", n)
 	}
+
 	w.whileIsolated(host(3), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(3)).Force(host(5)))
 		w.converge()
 		w.facts = append(w.facts, w.ledger(host(3)).Force(host(4)))
 	})
-	w.dead[host(3)], w.dead[host(4)], w.dead[host(5)] = true, true, true // permanently
+	// These hosts never return.
+	w.dead[host(3)], w.dead[host(4)], w.dead[host(5)] = true, true, true
 	w.converge()
+
 	for range 3 {
 		for _, d := range []int{3, 4, 5} {
-			l, e := w.ledger(host(1)), w.env(host(1))
+			l := w.ledger(host(1))
+			env := w.env(host(1))
 			v := Value{Op: OpTake, Hosts: []Owner{host(d), host(1)}}
 			t.Log(letter(host(d)), "mortal", l.Mortal(host(d)), l.Takeovers(), "instance", l.Instance())
-			if !l.Mortal(host(d)) || !e.Dead(host(d)) {
+			if !l.Mortal(host(d)) || !env.Dead(host(d)) {
 				continue
 			}
 			n := len(l.Takeovers())
@@ -153,6 +167,7 @@ func TestForceByHostThatIsTakenOver(t *testing.T) {
 			w.converge()
 		}
 	}
+
 	w.baseAt = 1
 	w.converge()
 	w.want("all", w.usable(host(1), host(2)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] ")

@@ -7,35 +7,40 @@ import (
 
 // whileIsolated runs f while one host misses the others' facts and considers them dead.
 func (w *cluster) whileIsolated(alone Owner, heard int, f func()) {
-	setBase := slices.Clone(w.facts[heard:])
+	missed := slices.Clone(w.facts[heard:])
 	dead := w.dead
 	w.facts, w.dead = slices.Clone(w.facts[:heard]), map[Owner]bool{}
 	for _, h := range w.hosts {
 		w.dead[h] = h != alone
 	}
 	f()
-	w.facts, w.dead = append(w.facts, setBase...), dead
+	w.facts, w.dead = append(w.facts, missed...), dead
 }
 
 // A forced takeover stands, whatever a majority decides about other hosts meanwhile.
 func TestForceSurvivesConcurrentDecision(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
-	w.converge() // A to D are voters
+	// A to D become voters.
+	w.converge()
 	heard := len(w.facts)
 	w.give(host(1), host(5), "10.0.0.32/27")
-	w.dead[host(3)] = true // partitioned
-	w.converge()           // A, B and D make E a voter, and D dies
+	// While C is partitioned, A, B and D make E a voter. Then D dies.
+	w.dead[host(3)] = true
+	w.converge()
 	if n := len(w.ledger(host(1)).Electors()); n != 5 {
 		t.Fatalf("got %d voters, want 5", n)
 	}
+
 	w.dead[host(4)] = true
 	w.whileIsolated(host(3), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(3)).Force(host(4)))
 		w.converge()
 		w.want("by force", w.usable(host(3)), "C[10.0.0.64/26 10.0.0.192/26] ")
-		w.give(host(3), host(2), "10.0.0.64/27") // its grants from that space remain valid too
+		// C's grants from that space remain valid too.
+		w.give(host(3), host(2), "10.0.0.64/27")
 	})
+
 	w.dead[host(3)] = false
 	w.converge()
 	w.want("healed", w.usable(w.hosts...), "A[10.0.0.0/27] B[10.0.0.64/27 10.0.0.128/26] C[10.0.0.96/27 10.0.0.192/26] D[] E[10.0.0.32/27] ")
@@ -44,14 +49,17 @@ func TestForceSurvivesConcurrentDecision(t *testing.T) {
 			t.Errorf("%s: takeovers %v, conflicts %v, overruled %v", letter(h), l.Takeovers(), l.Conflicts(), l.Overruled())
 		}
 	}
+
 	// The dead host eventually stops counting towards the quorum.
 	if es := w.ledger(host(1)).Electors(); len(es) != 4 || slices.Contains(es, host(4)) {
 		t.Errorf("voters = %v, want four, without D", es)
 	}
+
 	// It returns and learns of the takeover.
 	w.dead[host(4)] = false
 	w.converge()
 	w.want("when it returns", w.usable(host(4)), "D[] ")
+
 	w.give(host(1), host(4), "10.0.0.0/28")
 	w.converge()
 	w.want("usable", w.usable(host(1), host(4)), "A[10.0.0.16/28] D[10.0.0.0/28] ")
@@ -73,6 +81,7 @@ func TestForceOnBothSidesOfPartition(t *testing.T) {
 		if same {
 			second = host(4)
 		}
+
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(4)))
 		w.dead[host(3)] = true
 		w.converge()
@@ -80,6 +89,7 @@ func TestForceOnBothSidesOfPartition(t *testing.T) {
 			w.facts = append(w.facts, w.ledger(host(3)).Force(second))
 			w.converge()
 		})
+
 		w.dead[host(3)] = false
 		w.converge()
 		over := w.ledger(host(3)).Overruled()
@@ -106,9 +116,11 @@ func TestForceYieldsToCompletedDecision(t *testing.T) {
 		w.give(host(1), host(5), "10.0.0.32/27")
 		w.converge()
 		heard := len(w.facts)
+
 		w.dead[host(4)], w.dead[host(3)] = true, true
 		w.rmpeer(1, 4)
-		w.converge() // decided; host 3 has not confirmed
+		// The takeover is decided, but host 3 has not confirmed it.
+		w.converge()
 		if inForce {
 			w.facts = append(w.facts, w.ledger(host(1)).Force(host(3)))
 			w.converge()
@@ -117,6 +129,7 @@ func TestForceYieldsToCompletedDecision(t *testing.T) {
 			w.facts = append(w.facts, w.ledger(host(3)).Force(host(4)))
 			w.converge()
 		})
+
 		w.dead[host(3)] = false
 		w.converge()
 		over := w.ledger(host(3)).Overruled()
@@ -141,22 +154,27 @@ func TestTwoForcesInOneInstance(t *testing.T) {
 	w.give(host(1), host(5), "10.0.0.32/27")
 	w.converge()
 	heard := len(w.facts)
+
 	w.dead[host(4)], w.dead[host(3)] = true, true
 	w.facts = append(w.facts, w.ledger(host(2)).Force(host(4)))
 	w.converge()
-	w.dead[host(5)] = true // it has learned of this one
+	// E dies after it has learned of the first takeover.
+	w.dead[host(5)] = true
 	w.whileIsolated(host(3), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(3)).Force(host(5)))
 		w.converge()
 	})
+
 	ts := w.ledger(host(1)).Takeovers()
 	if len(ts) != 2 || ts[0].ID != ts[1].ID {
 		t.Fatalf("takeovers = %v, want two with the same ID", ts)
 	}
-	l, e := w.ledger(host(1)), w.env(host(1))
-	if l.sees(host(5), ts[1]) || !l.idle(e, host(5)) || slices.Contains(l.Unheard(ts[0], e), host(5)) {
-		t.Errorf("confirms its own takeover: %v, idle: %v, unconfirmed hosts: %v", l.sees(host(5), ts[1]), l.idle(e, host(5)), l.Unheard(ts[0], e))
+	l := w.ledger(host(1))
+	env := w.env(host(1))
+	if l.sees(host(5), ts[1]) || !l.idle(env, host(5)) || slices.Contains(l.Unheard(ts[0], env), host(5)) {
+		t.Errorf("confirms its own takeover: %v, idle: %v, unconfirmed hosts: %v", l.sees(host(5), ts[1]), l.idle(env, host(5)), l.Unheard(ts[0], env))
 	}
+
 	w.dead[host(3)] = false
 	w.converge()
 	w.want("healed", w.usable(w.hosts...), "A[10.0.0.0/27] B[10.0.0.64/26 10.0.0.128/26] C[10.0.0.32/27 10.0.0.192/26] D[] E[] ")
@@ -170,6 +188,7 @@ func TestIncompleteForceBlocksNothing(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactForce, Vote: Vote{Instance: 1, Value: Value{Op: OpTake, Hosts: []Owner{host(99), host(4)}}}})
 	w.gone[host(4)], w.dead[host(3)] = true, true
+
 	for len(w.ledger(host(1)).Takeovers()) < 2 {
 		w.rmpeer(1, 3)
 		for _, h := range w.hosts[:2] {
@@ -182,6 +201,7 @@ func TestIncompleteForceBlocksNothing(t *testing.T) {
 		t.Fatalf("takeovers = %v, want two, of which only the first is pending", ts)
 	}
 	w.want("usable", w.usable(host(1), host(2)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] ")
+
 	w.baseAt = 1
 	w.converge()
 	if w.ledger(host(1)).Base() == nil {
@@ -196,21 +216,25 @@ func TestBaseKeepsIncompleteForce(t *testing.T) {
 	w.converge()
 	w.dead[host(3)] = true
 	w.facts = append(w.facts, w.ledger(host(4)).Force(host(3)))
-	said := w.ledger(host(4)).Next(w.env(host(4))) // the others do not receive these
+	// The other hosts do not receive these facts.
+	said := w.ledger(host(4)).Next(w.env(host(4)))
 	if len(said) != 2 || said[1].Kind != FactTook {
 		t.Fatalf("the new owner writes %v", said)
 	}
+
 	w.dead[host(4)], w.baseAt = true, 1
 	w.converge()
 	b := w.ledger(host(1)).Base()
 	if b == nil || len(b.Takeovers) > 0 || !slices.Contains(b.Parts, Part{Prefix: pfx("10.0.0.192/26"), Owner: host(3), Version: 3}) {
 		t.Fatalf("the base is %+v", b)
 	}
+
 	full := append(slices.Clone(w.facts), said...)
 	w.facts = append(w.compactedFacts(), said...)
 	for _, h := range w.hosts {
 		w.want("the ring", show(w.ledger(h).Ring()), show(NewLedger(h, host(1), w.whole, full).Ring()))
 	}
+
 	w.dead[host(4)] = false
 	w.converge()
 	w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/26] B[10.0.0.128/26] C[] D[10.0.0.64/26 10.0.0.192/26] ")
@@ -227,12 +251,15 @@ func TestForceCompletesBeforeConfirmations(t *testing.T) {
 	w.give(host(1), host(5), "10.0.0.32/27")
 	w.converge()
 	heard := len(w.facts)
+
 	w.dead[host(4)], w.dead[host(2)] = true, true
 	w.rmpeer(1, 4)
-	w.converge() // decided by A, C and E; B has not confirmed
+	// A, C and E decide the takeover, but B has not confirmed it.
+	w.converge()
 	if n := len(w.ledger(host(1)).Takeovers()); n != 1 {
 		t.Fatalf("got %d takeovers, want 1", n)
 	}
+
 	w.whileIsolated(host(2), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(5)))
 	})
@@ -241,6 +268,7 @@ func TestForceCompletesBeforeConfirmations(t *testing.T) {
 	if !slices.ContainsFunc(said, func(f Fact) bool { return f.Kind == FactTook }) || slices.ContainsFunc(said, func(f Fact) bool { return f.Kind == FactSeen }) {
 		t.Errorf("the facts written are %v", said)
 	}
+
 	w.converge()
 	w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/27 10.0.0.64/26] B[10.0.0.32/27 10.0.0.128/26] C[10.0.0.192/26] D[] E[] ")
 }
@@ -258,7 +286,7 @@ func TestOrphansDespiteIncompleteForce(t *testing.T) {
 // A live host is taken over by force, by a host that missed a recent grant to it. Once all hosts have confirmed, the
 // new owner gets that space too, except for what was granted onward and accepted in time.
 func TestForceOfLiveHost(t *testing.T) {
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		accepted bool
 		on       []string // its onward grants to D, which accepted the first
 		want     string
@@ -271,31 +299,36 @@ func TestForceOfLiveHost(t *testing.T) {
 		w := threeOwners(t, 4)
 		heard := len(w.facts)
 		w.give(host(1), host(3), "10.0.0.64/26")
-		if c.accepted {
+		if tc.accepted {
 			w.converge()
 		}
-		for i, p := range c.on {
+		for i, p := range tc.on {
 			w.give(host(3), host(4), p)
 			if i == 0 {
 				w.converge()
 			}
 		}
+
 		w.whileIsolated(host(2), heard, func() {
 			w.facts = append(w.facts, w.ledger(host(2)).Force(host(3)))
 			w.converge()
 			w.want("by force", w.usable(host(2)), "B[10.0.0.128/25] ")
 		})
+
 		w.dead[host(4)] = true
 		w.converge()
 		w.want(name+", while one is to be heard", w.usable(host(1), host(2), host(3)), "A[10.0.0.0/26] B[10.0.0.128/25] C[] ")
+
 		w.dead[host(4)] = false
 		w.baseAt = 1
 		w.converge()
-		w.want(name+", healed", w.usable(w.hosts...), c.want)
+		w.want(name+", healed", w.usable(w.hosts...), tc.want)
 		if w.ledger(host(1)).Base() == nil {
 			t.Errorf("%s: no base is decided", name)
 		}
-		w.give(host(2), host(3), "10.0.0.112/28") // it can be granted space like any host
+
+		// C can be granted space like any host.
+		w.give(host(2), host(3), "10.0.0.112/28")
 		w.converge()
 		w.want(name+", given back", w.usable(host(3)), "C[10.0.0.112/28] ")
 	}
@@ -315,7 +348,9 @@ func TestOrphansOfForceWaitForConfirmations(t *testing.T) {
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(3)))
 		w.converge()
 	})
-	w.dead[host(4)] = true // the hosts that know of the takeover cannot reach it
+
+	// The hosts that know of the takeover cannot reach D.
+	w.dead[host(4)] = true
 	w.converge()
 	w.dead[host(5)] = true
 	for len(w.ledger(host(1)).Takeovers()) < 2 {
@@ -328,6 +363,7 @@ func TestOrphansOfForceWaitForConfirmations(t *testing.T) {
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactSeen, Count: w.ledger(host(1)).Takeovers()[1].ID})
 	w.converge()
 	w.want("before", w.usable(host(1), host(2), host(3)), "A[10.0.0.0/26] B[10.0.0.128/25] C[] ")
+
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: g})
 	w.dead[host(4)] = false
 	w.converge()
@@ -345,21 +381,26 @@ func TestSecondForceSkipsOrphans(t *testing.T) {
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(3)))
 		w.converge()
 	})
+
 	w.dead[host(4)] = true
-	w.converge() // C knows; D does not
+	// C learns of the takeover, but D does not.
+	w.converge()
 	w.give(host(1), host(3), "10.0.0.32/27")
 	w.converge()
 	w.want("while it is alive", w.usable(host(3)), "C[10.0.0.32/27] ")
+
 	w.dead[host(3)] = true
 	heard = len(w.facts)
 	w.dead[host(1)], w.dead[host(4)] = true, false
-	w.converge() // all hosts that the first knows of have confirmed
+	// All hosts that the first new owner knows of confirm.
+	w.converge()
 	w.dead[host(1)] = false
 	w.whileIsolated(host(1), heard, func() {
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(3)))
 		w.converge()
 		w.want("by force", w.usable(host(1)), "A[10.0.0.0/26] ")
 	})
+
 	w.converge()
 	w.want("healed", w.usable(w.hosts...), "A[10.0.0.0/26] B[10.0.0.64/26 10.0.0.128/25] C[] D[] ")
 }
@@ -372,10 +413,12 @@ func TestForceBehindTheOpenInstance(t *testing.T) {
 	heard := len(w.facts)
 	w.dead[host(1)], w.dead[host(4)] = true, true
 	w.give(host(2), host(5), "10.0.0.160/27")
-	w.converge() // B and C make E a voter
+	// B and C make E a voter.
+	w.converge()
 	late := slices.Clone(w.facts[heard:])
 	w.facts = slices.Clone(w.facts[:heard])
 	w.dead = map[Owner]bool{host(2): true, host(3): true, host(5): true}
+
 	force := func(h int) {
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(h)))
 		w.converge()
@@ -384,10 +427,12 @@ func TestForceBehindTheOpenInstance(t *testing.T) {
 	force(3)
 	force(5)
 	w.give(host(1), host(4), "10.0.0.64/26")
-	w.converge() // A makes D a voter
+	// A makes D a voter.
+	w.converge()
 	w.dead[host(4)] = true
 	force(4)
 	w.want("before", w.usable(host(1)), "A[10.0.0.0/24] ")
+
 	at := w.ledger(host(1)).Instance()
 	w.facts = append(w.facts, late...)
 	l := w.ledger(host(1))
@@ -395,10 +440,13 @@ func TestForceBehindTheOpenInstance(t *testing.T) {
 		t.Errorf("instance %d of %d, takeovers %v", l.Instance(), at, l.Takeovers())
 	}
 	w.want("after", w.usable(host(1)), "A[10.0.0.0/24] ")
-	w.dead[host(3)] = false // its disk was recovered
+
+	// C's disk was recovered.
+	w.dead[host(3)] = false
 	w.give(host(1), host(3), "10.0.0.192/26")
 	w.converge()
 	w.want("the returning host", w.usable(host(1), host(3)), "A[10.0.0.0/25 10.0.0.128/26] C[10.0.0.192/26] ")
+
 	// B votes with A again and is dead, so it can be taken over again.
 	if !l.Mortal(host(2)) || l.Mortal(host(5)) {
 		t.Errorf("Mortal(B) = %v, Mortal(E) = %v; want true and false", l.Mortal(host(2)), l.Mortal(host(5)))
@@ -419,12 +467,14 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 		if far {
 			at++
 		}
+
 		w.facts = append(w.facts, Fact{By: host(1), Kind: FactForce, Vote: Vote{Instance: at, Value: Value{Op: OpTake, Hosts: []Owner{host(3), host(1)}}}})
 		w.converge()
 		l := w.ledger(host(1))
 		if counts := len(l.Takeovers()) > 0; counts == far || far != (len(l.Overruled()) == 1) {
 			t.Errorf("far %v: takeovers %v, overruled %v", far, l.Takeovers(), l.Overruled())
 		}
+
 		// Grants that follow such a takeover count, but those that would need another one do not.
 		g := Grant{Prefix: pfx("10.0.0.192/26"), From: host(1), To: host(4), Version: 2*at*takeoverStep + 1}
 		if w.ledger(host(4)).MayAccept(g) == far {
@@ -434,6 +484,7 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 		if w.ledger(host(4)).MayAccept(g) {
 			t.Errorf("far %v: version %d may be accepted", far, g.Version)
 		}
+
 		// Grants between other hosts do not outrank it, so the next decision can take them over.
 		w.dead[host(4)] = false
 		w.give(host(1), host(4), "10.0.0.64/26")
@@ -456,7 +507,7 @@ func TestForceFarBehindTheOpenInstance(t *testing.T) {
 // A host that forces a takeover is itself taken over by force in the same instance. What it has accepted counts as its
 // space, and the rest is orphaned.
 func TestForceOfForcingHost(t *testing.T) {
-	for _, c := range []struct {
+	for _, tc := range []struct {
 		dead int
 		took bool
 		want string
@@ -470,10 +521,11 @@ func TestForceOfForcingHost(t *testing.T) {
 		w.give(host(1), host(4), "10.0.0.64/26")
 		w.converge()
 		heard := len(w.facts)
-		w.dead[host(c.dead)] = true
+
+		w.dead[host(tc.dead)] = true
 		w.whileIsolated(host(2), heard, func() {
-			w.facts = append(w.facts, w.ledger(host(2)).Force(host(c.dead)))
-			if c.took {
+			w.facts = append(w.facts, w.ledger(host(2)).Force(host(tc.dead)))
+			if tc.took {
 				w.converge()
 			}
 		})
@@ -483,12 +535,13 @@ func TestForceOfForcingHost(t *testing.T) {
 			w.facts = append(w.facts, w.ledger(host(3)).Force(host(2)))
 			w.converge()
 		})
+
 		w.facts = append(w.facts, forced...)
 		w.baseAt = 1
 		w.converge()
-		w.want("usable", w.usable(w.hosts...), c.want)
+		w.want("usable", w.usable(w.hosts...), tc.want)
 		if w.ledger(host(3)).Base() == nil {
-			t.Errorf("%d is dead, took %v: no base is decided", c.dead, c.took)
+			t.Errorf("%d is dead, took %v: no base is decided", tc.dead, tc.took)
 		}
 	}
 }
@@ -509,11 +562,14 @@ func TestOrphansGoToIntendedOwner(t *testing.T) {
 			w.converge()
 			w.give(host(3), host(4), "10.0.0.64/26")
 		}
+
 		w.whileIsolated(host(2), heard, func() {
 			w.facts = append(w.facts, w.ledger(host(2)).Force(host(3)))
 			w.converge()
 		})
-		w.dead[host(5)] = true // so that the orphaned ranges wait
+
+		// The orphaned ranges wait while E is dead.
+		w.dead[host(5)] = true
 		for len(w.ledger(host(1)).Takeovers()) < 2 {
 			w.take[host(1)] = Value{Op: OpTake, Hosts: []Owner{host(5), host(taker)}}
 			for _, h := range w.hosts[:4] {

@@ -36,6 +36,7 @@ func TestParseGrantErrors(t *testing.T) {
 		b[i] = v
 		return b
 	}
+
 	for name, b := range map[string][]byte{
 		"2 bytes are not its length":  good[:2],
 		"form 2 is unknown":           at(0, 2),
@@ -53,6 +54,7 @@ func TestParseGrantErrors(t *testing.T) {
 			t.Errorf("ParseGrant = %[2]v, %[3]v; want an error with %[1]q", name, g, err)
 		}
 	}
+
 	mapped := Grant{Prefix: netip.PrefixFrom(netip.MustParseAddr("::ffff:10.0.0.0"), 104), To: host(1), Version: 1}
 	if _, err := mapped.AppendBinary(nil); err == nil {
 		t.Error("a grant of IPv4-mapped space was encoded")
@@ -96,6 +98,7 @@ func FuzzParseGrant(f *testing.F) {
 		b, _ := grant(f, s).AppendBinary(nil)
 		f.Add(b)
 	}
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		g, err := ParseGrant(b)
 		if err != nil {
@@ -105,6 +108,7 @@ func FuzzParseGrant(f *testing.F) {
 		if err != nil || !bytes.Equal(b, back) {
 			t.Fatalf("%x parsed as %v, which encodes as %x, %v", b, g, back, err)
 		}
+
 		r, _ := NewRing(g.Prefix, []Grant{g})
 		if owner := r.Owner(prefixes.Last(g.Prefix)); g.From.IsZero() && owner != g.To {
 			t.Fatalf("%v gave the last address to %v", g, owner)

@@ -63,21 +63,23 @@ func (f *fleet) allocate(o Owner, subnet netip.Prefix, n int) {
 // 1,000 workers join, offer to vote, use a few addresses and vanish while on probation.
 func TestThousandWorkersVanish(t *testing.T) {
 	const workers = 1000
-	f, first := newFleet(t), owner1000(1)
-	e := Env{Hosts: []Owner{first}, Start: true, Gone: func(Owner) bool { return false }}
-	e.OnProbation = func(o Owner) bool { return o != first }
+	f := newFleet(t)
+	first := owner1000(1)
+	env := Env{Hosts: []Owner{first}, Start: true, Gone: func(Owner) bool { return false }}
+	env.OnProbation = func(o Owner) bool { return o != first }
 	var facts []Fact
+
 	// settle has the first host write all that it has to, while only it and one worker are alive.
 	settle := func(worker Owner) *Ledger {
-		e.Alive = func(o Owner) bool { return o == first || o == worker }
-		e.Dead = func(o Owner) bool { return !e.Alive(o) }
+		env.Alive = func(o Owner) bool { return o == first || o == worker }
+		env.Dead = func(o Owner) bool { return !env.Alive(o) }
 		all := slices.Clone(facts)
 		for _, g := range f.grants {
 			all = append(all, Fact{By: first, Kind: FactGrant, Grant: g})
 		}
 		for range 10 {
 			l := NewLedger(first, first, f.whole, all)
-			next := l.Next(e)
+			next := l.Next(env)
 			if len(next) == 0 {
 				return l
 			}
@@ -86,6 +88,7 @@ func TestThousandWorkersVanish(t *testing.T) {
 		t.Fatal("the first host does not stop writing")
 		return nil
 	}
+
 	for n := range workers {
 		w := owner1000(n + 2)
 		f.add(Donate(f.ring, first, w, none, f.whole)...)
@@ -93,7 +96,7 @@ func TestThousandWorkersVanish(t *testing.T) {
 			t.Fatalf("worker %d did not get exactly one block", n)
 		}
 		f.allocate(w, f.whole, 3)
-		e.Hosts, facts = append(e.Hosts, w), append(facts, Fact{By: w, Kind: FactStand, Count: 1})
+		env.Hosts, facts = append(env.Hosts, w), append(facts, Fact{By: w, Kind: FactStand, Count: 1})
 		if n%100 == 0 {
 			settle(w)
 		}
@@ -103,8 +106,9 @@ func TestThousandWorkersVanish(t *testing.T) {
 			t.Fatalf("%v is not a /24 in the top quarter", g)
 		}
 	}
+
 	f.allocate(first, f.whole, 100)
-	e.Take = Value{Op: OpTake, Hosts: []Owner{owner1000(2), first}}
+	env.Take = Value{Op: OpTake, Hosts: []Owner{owner1000(2), first}}
 	if l := settle(Owner{}); !slices.Equal(l.Electors(), []Owner{first}) || !l.Removed()[owner1000(2)] {
 		t.Errorf("voters %v, removed %v; want only the first host as voter, and the second removed",
 			l.Electors(), l.Removed())
@@ -124,7 +128,8 @@ func TestManyHostsShareSmallSubnets(t *testing.T) {
 // A host that requests space whenever it is low never runs out, and needs few requests.
 func TestGrantsGrowAheadOfUse(t *testing.T) {
 	for subnet, containers := range map[string]int{"10.32.0.0/12": 1500, "10.33.0.0/22": 100} {
-		f, w := newFleet(t), owner1000(2)
+		f := newFleet(t)
+		w := owner1000(2)
 		f.request(w, pfx(subnet))
 		for range containers {
 			f.allocate(w, pfx(subnet), 1)

@@ -21,12 +21,13 @@ func host(n int) Owner {
 // grant parses "10.32.0.0/13 v2 A B", a grant from A to B. "-" is the zero Owner.
 func grant(t testing.TB, s string) Grant {
 	t.Helper()
-	f := strings.Fields(s)
-	if len(f) != 4 {
+	fields := strings.Fields(s)
+	if len(fields) != 4 {
 		t.Fatalf("grant %q: want prefix, version, from, to", s)
 	}
+
 	var g Grant
-	if _, err := fmt.Sscanf(f[1], "v%d", &g.Version); err != nil {
+	if _, err := fmt.Sscanf(fields[1], "v%d", &g.Version); err != nil {
 		t.Fatal(err)
 	}
 	name := func(s string) Owner {
@@ -35,7 +36,7 @@ func grant(t testing.TB, s string) Grant {
 		}
 		return host(int(s[0]-'A') + 1)
 	}
-	g.Prefix, g.From, g.To = pfx(f[0]), name(f[2]), name(f[3])
+	g.Prefix, g.From, g.To = pfx(fields[0]), name(fields[2]), name(fields[3])
 	return g
 }
 

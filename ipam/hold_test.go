@@ -7,7 +7,7 @@ import (
 
 func TestHoldFor(t *testing.T) {
 	subnet := pfx("10.0.0.0/28")
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		meanwhile func(*Allocator)
 		subnet    netip.Prefix
 		want      bool
@@ -29,12 +29,13 @@ func TestHoldFor(t *testing.T) {
 		for _, container := range []string{"first", "second", "old"} {
 			al.FreeAll(start, container)
 		}
-		c.meanwhile(al)
-		if got := al.HoldFor(start, "new", addr, c.subnet); got != c.want {
-			t.Errorf("%s: HoldFor = %t, want %t", name, got, c.want)
+
+		tc.meanwhile(al)
+		if got := al.HoldFor(start, "new", addr, tc.subnet); got != tc.want {
+			t.Errorf("%s: HoldFor = %t, want %t", name, got, tc.want)
 		}
-		got, _, err := al.Allocate("new", c.subnet)
-		if inherited := got.Addr.Addr() == addr; inherited != c.want || got.Claimed {
+		got, _, err := al.Allocate("new", tc.subnet)
+		if inherited := got.Addr.Addr() == addr; inherited != tc.want || got.Claimed {
 			t.Errorf("%s: got %+v after %v (%v)", name, got, addr, err)
 		}
 	}

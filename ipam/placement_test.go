@@ -45,6 +45,7 @@ func TestModelLeavesRoomForStaticIPs(t *testing.T) {
 			}
 		}
 		w.settle()
+
 		for range rapid.IntRange(0, 3).Draw(t, "containers") {
 			if !w.startContainer(user, pool.Range) {
 				t.Fatalf("%s has no address in %v:\n%s", letter(user.id), pool.Range, show(user.led.Ring()))
@@ -67,6 +68,7 @@ func TestModelLeavesRoomForStaticIPs(t *testing.T) {
 				t.Fatalf("%v was granted to %s:\n%s", a, letter(o), show(first.led.Ring()))
 			}
 		}
+
 		a := rapid.SampledFrom(static).Draw(t, "static IP")
 		if err := w.claim(user, netip.PrefixFrom(a, pool.Subnet.Bits())); err != nil {
 			t.Fatal(err)
@@ -80,10 +82,12 @@ func TestSupplyPrefersThePool(t *testing.T) {
 	first, old, pool := w.members[0], w.members[1], Pool{pfx("10.0.9.0/24"), pfx("10.0.9.64/28")}
 	w.networks, w.pools, old.legacy = []netip.Prefix{pool.Subnet}, []Pool{pool}, true
 	w.replicate()
+
 	w.give(first, old, pool.Subnet, true)
 	if got := old.led.Usable(); len(got) != 1 || !prefixes.Contains(pool.Range, got[0]) {
 		t.Errorf("the first grant is %v, want a part of %v", got, pool.Range)
 	}
+
 	// A host whose network has no range is not limited to another host's.
 	for w.give(first, old, pool.Subnet, true) {
 	}

@@ -12,9 +12,11 @@ func TestRevertedDecisionIsReported(t *testing.T) {
 	heard := len(w.facts)
 	w.dead[host(1)], w.dead[host(4)], w.dead[host(6)] = true, true, true
 	w.give(host(2), host(5), "10.0.0.160/27")
-	w.converge() // B and C make E a voter
+	// B and C make E a voter.
+	w.converge()
 	late := slices.Clone(w.facts[heard:])
 	w.facts = slices.Clone(w.facts[:heard])
+
 	w.dead = map[Owner]bool{host(2): true, host(3): true, host(5): true}
 	for _, h := range []int{2, 3, 5} {
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(h)))
@@ -22,8 +24,10 @@ func TestRevertedDecisionIsReported(t *testing.T) {
 	}
 	w.give(host(1), host(4), "10.0.0.64/27")
 	w.give(host(1), host(6), "10.0.0.96/27")
-	w.converge() // A makes D and F voters
+	// A makes D and F voters.
+	w.converge()
 	w.want("before", w.usable(host(1), host(4), host(6)), "A[10.0.0.0/26 10.0.0.128/25] D[10.0.0.64/27] F[10.0.0.96/27] ")
+
 	w.dead[host(6)] = true
 	w.take[host(4)] = Value{Op: OpTake, Hosts: []Owner{host(6), host(4)}}
 	for range 30 {
@@ -33,6 +37,7 @@ func TestRevertedDecisionIsReported(t *testing.T) {
 	}
 	w.take = map[Owner]Value{}
 	w.want("taken", w.usable(host(1), host(4), host(6)), "A[10.0.0.0/26 10.0.0.128/25] D[10.0.0.64/26] F[] ")
+
 	w.facts = append(w.facts, late...)
 	w.want("after", w.usable(host(4), host(6)), "D[10.0.0.64/27] F[10.0.0.96/27] ")
 	l := w.ledger(host(4))
@@ -56,13 +61,17 @@ func TestNewOwnerLeavesBeforeReclaimingOrphans(t *testing.T) {
 	for range 3 {
 		w.facts = append(w.facts, w.ledger(host(4)).Next(w.env(host(4)))...)
 	}
-	w.gone[host(4)] = true // it owns nothing and is reset
+
+	// D owns nothing, and is reset.
+	w.gone[host(4)] = true
 	w.converge()
 	if ps, taker := w.ledger(host(1)).LeftOver(); len(ps) != 1 || ps[0] != pfx("10.0.0.128/26") || taker != host(4) {
 		t.Errorf("orphaned ranges %v, for %v", ps, taker)
 	}
+
 	w.rmpeer(3, 4)
-	for range 30 { // converge would mistake the earlier takeover for this one
+	// converge would mistake the earlier takeover for this one.
+	for range 30 {
 		for _, h := range []Owner{host(1), host(3)} {
 			w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 		}

@@ -67,11 +67,11 @@ func TestRingIsOrderIndependent(t *testing.T) {
 
 // checkParts checks that parts are sorted, aligned, disjoint and of one owner and version, and that Owned and Shares
 // agree with them.
-func checkParts(t *rapid.T, r *Ring, valid []Grant) {
+func checkParts(t *rapid.T, ring *Ring, valid []Grant) {
 	var owned []netip.Addr
-	for i, p := range r.Parts() {
-		if p.Prefix != p.Prefix.Masked() || (i > 0 && r.parts[i-1].Prefix.Overlaps(p.Prefix)) {
-			t.Fatalf("parts are not aligned and disjoint:\n%s", show(r))
+	for i, p := range ring.Parts() {
+		if p.Prefix != p.Prefix.Masked() || (i > 0 && ring.parts[i-1].Prefix.Overlaps(p.Prefix)) {
+			t.Fatalf("parts are not aligned and disjoint:\n%s", show(ring))
 		}
 		for _, a := range addrs(p.Prefix) {
 			if owner, version := chain(a, valid); owner != p.Owner || version != p.Version {
@@ -81,15 +81,16 @@ func checkParts(t *rapid.T, r *Ring, valid []Grant) {
 		}
 	}
 	if !slices.IsSortedFunc(owned, netip.Addr.Compare) {
-		t.Fatalf("parts are not sorted:\n%s", show(r))
+		t.Fatalf("parts are not sorted:\n%s", show(ring))
 	}
-	for _, s := range r.Shares() {
+
+	for _, s := range ring.Shares() {
 		n := 0
-		for _, p := range r.Owned(s.Owner) {
+		for _, p := range ring.Owned(s.Owner) {
 			for _, a := range addrs(p) {
 				n++
-				if r.Owner(a) != s.Owner {
-					t.Fatalf("%v is listed as owned by %s, but its owner is %s", a, letter(s.Owner), letter(r.Owner(a)))
+				if ring.Owner(a) != s.Owner {
+					t.Fatalf("%v is listed as owned by %s, but its owner is %s", a, letter(s.Owner), letter(ring.Owner(a)))
 				}
 			}
 		}

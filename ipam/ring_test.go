@@ -142,7 +142,9 @@ func TestRing(t *testing.T) {
 				if diff := cmp.Diff(lines(tc.conflicts), lines(got)); diff != "" {
 					t.Errorf("conflicts (-want +got):\n%s", diff)
 				}
-				gs = append(gs, gs...)[:min(2*len(gs), 40)] // duplicated and reordered
+
+				// The next round has the grants duplicated and reordered.
+				gs = append(gs, gs...)[:min(2*len(gs), 40)]
 				rand.Shuffle(len(gs), func(i, j int) { gs[i], gs[j] = gs[j], gs[i] })
 			}
 		})
@@ -150,47 +152,61 @@ func TestRing(t *testing.T) {
 }
 
 func TestRingOwnerAndOwned(t *testing.T) {
-	r, _ := NewRing(pfx("10.32.0.0/12"), grants(t, `
+	ring, _ := NewRing(pfx("10.32.0.0/12"), grants(t, `
 		10.32.0.0/12 v1 - A
 		10.40.0.0/13 v2 A B
 		10.40.0.0/14 v3 B A`))
+
 	for a, want := range map[string]string{
-		"10.31.255.255": "-", "10.32.0.0": "A", "10.39.255.255": "A", "10.40.0.0": "A", "10.43.255.255": "A",
-		"10.44.0.0": "B", "10.47.255.255": "B", "10.48.0.0": "-", "::ffff:10.44.0.0": "B", "::1": "-", "0.0.0.0": "-",
+		"10.31.255.255":    "-",
+		"10.32.0.0":        "A",
+		"10.39.255.255":    "A",
+		"10.40.0.0":        "A",
+		"10.43.255.255":    "A",
+		"10.44.0.0":        "B",
+		"10.47.255.255":    "B",
+		"10.48.0.0":        "-",
+		"::ffff:10.44.0.0": "B",
+		"::1":              "-",
+		"0.0.0.0":          "-",
 	} {
-		if got := letter(r.Owner(netip.MustParseAddr(a))); got != want {
+		if got := letter(ring.Owner(netip.MustParseAddr(a))); got != want {
 			t.Errorf("owner of %s is %s, want %s", a, got, want)
 		}
 	}
-	if !r.Owner(netip.Addr{}).IsZero() {
+	if !ring.Owner(netip.Addr{}).IsZero() {
 		t.Error("the zero address has an owner")
 	}
-	if got, want := r.Owned(host(1)), []netip.Prefix{pfx("10.32.0.0/13"), pfx("10.40.0.0/14")}; !slices.Equal(got, want) {
+
+	if got, want := ring.Owned(host(1)), []netip.Prefix{pfx("10.32.0.0/13"), pfx("10.40.0.0/14")}; !slices.Equal(got, want) {
 		t.Errorf("A owns %v, want %v: versions do not matter", got, want)
 	}
-	if got := r.Owned(host(3)); got != nil {
+	if got := ring.Owned(host(3)); got != nil {
 		t.Errorf("C owns %v, want nothing", got)
 	}
 	want := []Share{{host(1), 3 << 18, 0.75}, {host(2), 1 << 18, 0.25}}
-	if diff := cmp.Diff(want, r.Shares()); diff != "" {
+	if diff := cmp.Diff(want, ring.Shares()); diff != "" {
 		t.Errorf("Shares differ (-want +got):\n%s", diff)
 	}
-	if got := r.Donors(host(3), pfx("10.32.0.0/12")); !slices.Equal(got, []Owner{host(1), host(2)}) {
+	if got := ring.Donors(host(3), pfx("10.32.0.0/12")); !slices.Equal(got, []Owner{host(1), host(2)}) {
 		t.Errorf("Donors = %v, want A and B", got)
 	}
+
 	first := map[Owner]int{}
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 10000 {
-		got := r.Asked(host(3), pfx("10.32.0.0/12"), rng.Float64)
+		got := ring.Asked(host(3), pfx("10.32.0.0/12"), rng.Float64)
 		if len(got) != 2 {
 			t.Fatalf("Asked = %v, want two hosts", got)
 		}
 		first[got[0]]++
 	}
-	if n := first[host(1)]; n < 7350 || n > 7650 { // expected: three quarters, within three standard deviations
+	// The expected result is three quarters, within three standard deviations.
+	if n := first[host(1)]; n < 7350 || n > 7650 {
 		t.Errorf("the owner of three quarters is the first donor %d times out of 10,000", n)
 	}
-	if got := r.Donors(host(1), pfx("10.44.1.0/24")); !slices.Equal(got, []Owner{host(2)}) {
+
+	if got := ring.Donors(host(1), pfx("10.44.1.0/24")); !slices.Equal(got, []Owner{host(2)}) {
 		t.Errorf("donors in B's part: %v", got)
 	}
 }
@@ -224,6 +240,7 @@ func manyGrants(n int) (netip.Prefix, []Grant) {
 	gs := []Grant{Seed(whole, host(1))}
 	blocks := []Part{{whole, host(1), 1}}
 	rng := rand.New(rand.NewPCG(1, 2))
+
 	for len(gs) < n {
 		i := rng.IntN(len(blocks))
 		b := &blocks[i]
@@ -251,6 +268,7 @@ func pingPong(n int) (netip.Prefix, []Grant) {
 	for v := uint32(2); len(gs) < n/2; v++ {
 		gs = append(gs, Grant{Prefix: whole, From: host(int(1 + v%2)), To: host(int(1 + (v+1)%2)), Version: v})
 	}
+
 	last := gs[len(gs)-1]
 	a := whole.Addr()
 	for len(gs) < n {
@@ -266,6 +284,7 @@ func TestManyGrants(t *testing.T) {
 	if len(conflicts) > 0 || len(r.Owned(host(3))) != 20000 {
 		t.Errorf("got %d conflicts and %d blocks, want 0 and 20000", len(conflicts), len(r.Owned(host(3))))
 	}
+
 	whole, gs = manyGrants(40000)
 	r, conflicts = NewRing(whole, gs)
 	var sum float64

@@ -20,6 +20,7 @@ func TestObserverLeavesAfterForce(t *testing.T) {
 	w.facts = append(w.facts, Fact{By: a, Kind: FactStand, Count: 1})
 	w.dead[a] = true
 	w.facts = append(w.facts, w.ledger(b).Force(a))
+
 	say := func(h Owner, leaving bool) {
 		l := w.ledger(h)
 		for _, g := range l.Waiting() {
@@ -31,6 +32,7 @@ func TestObserverLeavesAfterForce(t *testing.T) {
 		}
 		w.facts = append(w.facts, l.Next(e)...)
 	}
+
 	for range 6 {
 		say(b, false)
 		say(c, false)
@@ -40,11 +42,13 @@ func TestObserverLeavesAfterForce(t *testing.T) {
 		say(b, false)
 		say(c, false)
 	}
+
 	for range 40 {
 		say(b, true)
 		say(c, false)
 	}
 	stuck := slices.Contains(w.ledger(c).Electors(), b)
+
 	// The observer departs.
 	for _, g := range w.ledger(b).HandOver(c) {
 		w.facts = append(w.facts, Fact{By: b, Kind: FactGrant, Grant: g})
@@ -53,6 +57,7 @@ func TestObserverLeavesAfterForce(t *testing.T) {
 	for range 40 {
 		say(c, false)
 	}
+
 	at := w.ledger(c).Instance()
 	w.hosts = append(w.hosts, host(4))
 	w.give(c, host(4), "10.0.0.192/26")
@@ -77,6 +82,7 @@ func TestRogueVotesAheadBeforeCompaction(t *testing.T) {
 		w.converge()
 		w.give(d, e, "10.0.0.96/27")
 		w.converge()
+
 		w.dead[b] = false
 		for _, h := range []Owner{a, b} {
 			for _, g := range w.ledger(h).HandOver(d) {
@@ -88,6 +94,7 @@ func TestRogueVotesAheadBeforeCompaction(t *testing.T) {
 			w.gone[h] = true
 			w.converge()
 		}
+
 		w.baseAt = 1
 		w.converge()
 		w.baseAt = 0
@@ -95,6 +102,7 @@ func TestRogueVotesAheadBeforeCompaction(t *testing.T) {
 		if l.Base() == nil {
 			t.Fatal("the hosts did not decide a base")
 		}
+
 		ring := show(l.Ring())
 		w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return l.Obsolete(f) && !l.Needs(f) })
 		for _, h := range []Owner{c, d, e, host(6)} {
@@ -109,7 +117,7 @@ func TestRogueVotesAheadBeforeCompaction(t *testing.T) {
 // A voter omits its accepted value from a later promise, but its oplog still shows it.
 func TestRogueOmitsAcceptedValue(t *testing.T) {
 	w := threeOwners(t, 4)
-	a, b, r := host(1), host(2), host(3)
+	a, b, rogue := host(1), host(2), host(3)
 	w.hosts = append(w.hosts, host(5))
 	for _, h := range []int{4, 5} {
 		w.facts = append(w.facts, Fact{By: host(h), Kind: FactStand, Count: 1})
@@ -118,15 +126,18 @@ func TestRogueOmitsAcceptedValue(t *testing.T) {
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: w.ledger(host(4)).Waiting()[0]})
 	at := w.ledger(a).Instance()
 	base := slices.Clone(w.facts)
-	ba := Ballot{1, r}
+
+	ba := Ballot{1, rogue}
 	x := Value{Op: OpAdd, Hosts: []Owner{host(5)}}
-	log := []Fact{{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: ba, Intent: x, Accepted: ba, Value: x}}}
-	unheard := func(fs []Fact) []Fact { // B has not learned yet that E offers to vote
+	log := []Fact{{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: ba, Intent: x, Accepted: ba, Value: x}}}
+	// B has not learned yet that E offers to vote.
+	unheard := func(fs []Fact) []Fact {
 		return slices.DeleteFunc(slices.Clone(fs), func(f Fact) bool { return f.By == host(5) })
 	}
 	env := func(h Owner, start bool) Env { e := w.env(h); e.Start = start; return e }
 	va := NewLedger(a, a, w.whole, slices.Concat(base, log)).Next(env(a, false))
 	la := NewLedger(a, a, w.whole, slices.Concat(base, log, va))
+
 	// A is unreachable, also for R. B starts a ballot for another value, and R promises as if it had accepted nothing.
 	e := env(b, true)
 	e.Alive = func(o Owner) bool { return o != a }
@@ -137,13 +148,14 @@ func TestRogueOmitsAcceptedValue(t *testing.T) {
 	}
 	say()
 	b2 := vb[len(vb)-1].Vote.Promised
-	log = append(log, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: b2}})
+	log = append(log, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: b2}})
 	say()
 	y := vb[len(vb)-1].Vote.Value
 	if y.Op == 0 {
 		return
 	}
-	log = append(log, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: b2, Accepted: b2, Value: y}})
+
+	log = append(log, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: b2, Accepted: b2, Value: y}})
 	lb := NewLedger(b, a, w.whole, slices.Concat(base, log, vb))
 	if y := lb.steps[at].value; y.Op != 0 && !y.equal(la.steps[at].value) {
 		t.Errorf("A decided %v, but B decided %v in the same instance", la.steps[at].value, y)
@@ -153,26 +165,27 @@ func TestRogueOmitsAcceptedValue(t *testing.T) {
 // A voter proposes two values in one ballot, consecutively in its oplog.
 func TestRogueProposesTwoValuesInOneOplog(t *testing.T) {
 	w := threeOwners(t, 4)
-	a, b, r := host(1), host(2), host(3)
+	a, b, rogue := host(1), host(2), host(3)
 	w.hosts = append(w.hosts, host(5))
 	for _, h := range []int{4, 5} {
 		w.facts = append(w.facts, Fact{By: host(h), Kind: FactStand, Count: 1})
 	}
 	at := w.ledger(a).Instance()
-	ba := Ballot{1, r}
+	ba := Ballot{1, rogue}
 	x, y := Value{Op: OpAdd, Hosts: []Owner{host(4)}}, Value{Op: OpAdd, Hosts: []Owner{host(5)}}
 	vote := func(p Ballot, v Value) Fact {
-		f := Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: p, Intent: v, Accepted: ba, Value: v}}
+		f := Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: p, Intent: v, Accepted: ba, Value: v}}
 		if err := f.check(); err != nil {
 			t.Fatal(err)
 		}
 		return f
 	}
+
 	base := slices.Clone(w.facts)
 	env := func(h Owner) Env { e := w.env(h); e.Start = false; return e }
 	log := []Fact{vote(ba, x)}
 	va := NewLedger(a, a, w.whole, slices.Concat(base, log)).Next(env(a))
-	log = append(log, vote(Ballot{2, r}, y))
+	log = append(log, vote(Ballot{2, rogue}, y))
 	vb := NewLedger(b, a, w.whole, slices.Concat(base, log)).Next(env(b))
 	la := NewLedger(a, a, w.whole, slices.Concat(base, log, va))
 	lb := NewLedger(b, a, w.whole, slices.Concat(base, log, vb))

@@ -10,11 +10,12 @@ import (
 // A malicious voter cannot have live voters dropped by proposing it.
 func TestRogueCannotDropLiveVoters(t *testing.T) {
 	w := threeOwners(t, 4)
-	r := host(3)
+	rogue := host(3)
 	at := w.ledger(host(1)).Instance()
-	b := Ballot{1, r}
+	b := Ballot{1, rogue}
 	v := Value{Op: OpDrop, Hosts: []Owner{host(1), host(2)}}
-	w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}})
+
+	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}})
 	for _, i := range []int{1, 2} {
 		w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
 	}
@@ -22,9 +23,11 @@ func TestRogueCannotDropLiveVoters(t *testing.T) {
 	if len(l.Electors()) != 3 {
 		t.Errorf("voters = %v, want all three", l.Electors())
 	}
-	for k, h := range []int{1, 2} { // all hosts recognize what it decides now
-		at, v := at+1+uint32(k), Value{Op: OpTake, Hosts: []Owner{host(h), r}}
-		w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}})
+
+	// If the rogue were now the only voter, all hosts would recognize these decisions.
+	for k, h := range []int{1, 2} {
+		at, v := at+1+uint32(k), Value{Op: OpTake, Hosts: []Owner{host(h), rogue}}
+		w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}})
 	}
 	w.converge()
 	if l := w.ledger(host(1)); len(l.Takeovers()) > 0 {
@@ -38,16 +41,18 @@ func TestRogueCannotDropLiveVoters(t *testing.T) {
 func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 	for _, outbid := range []bool{false, true} {
 		w := threeOwners(t, 4)
-		r := host(3)
-		l := w.ledger(r)
-		at, drop := l.Instance(), Value{Op: OpDrop, Hosts: []Owner{host(1), host(2)}}
+		rogue := host(3)
+		l := w.ledger(rogue)
+		at := l.Instance()
+		drop := Value{Op: OpDrop, Hosts: []Owner{host(1), host(2)}}
 		good := Value{Op: OpBase, Hosts: l.Electors(), Digest: l.candidateBase().digest}
 		say := func(v Vote) {
 			v.Instance, v.Value = at, drop
-			w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: v})
+			w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: v})
 		}
 		next := func(i int) { w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...) }
-		first, second := Ballot{1, r}, Ballot{100, r}
+
+		first, second := Ballot{1, rogue}, Ballot{100, rogue}
 		say(Vote{Promised: first, Intent: drop, Accepted: first})
 		say(Vote{Promised: second, Intent: good, Accepted: first})
 		if outbid {
@@ -56,9 +61,10 @@ func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 		next(1)
 		next(1)
 		mine := w.ledger(host(1)).open.latest[host(1)].Promised
-		if (mine.By == r) == outbid {
+		if (mine.By == rogue) == outbid {
 			t.Fatalf("A has promised %v, want the rogue's ballot unless it is outbid", mine)
 		}
+
 		if outbid {
 			say(Vote{Promised: mine, Accepted: first})
 		} else {
@@ -70,6 +76,7 @@ func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 		if v := l.open.latest[host(1)]; v.Value.Op == OpDrop || len(l.Electors()) != 3 {
 			t.Errorf("outbid: %v; voters %v, A votes %+v", outbid, l.Electors(), v)
 		}
+
 		w.baseAt = 0
 		w.converge()
 		if es := w.ledger(host(1)).Electors(); len(es) != 3 {
@@ -81,10 +88,10 @@ func TestRogueClaimsEarlierAcceptance(t *testing.T) {
 // A malicious voter cannot add unknown hosts, which would make the quorum unreachable.
 func TestRogueCannotAddUnknownVoters(t *testing.T) {
 	w := threeOwners(t, 4)
-	r := host(3)
-	b := Ballot{1, r}
+	rogue := host(3)
+	b := Ballot{1, rogue}
 	v := Value{Op: OpAdd, Hosts: []Owner{host(91), host(92), host(93), host(94)}}
-	w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: w.ledger(host(1)).Instance(), Promised: b, Intent: v, Accepted: b, Value: v}})
+	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: w.ledger(host(1)).Instance(), Promised: b, Intent: v, Accepted: b, Value: v}})
 	for _, i := range []int{1, 2} {
 		w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
 	}
@@ -97,10 +104,10 @@ func TestRogueCannotAddUnknownVoters(t *testing.T) {
 func TestRogueCannotTakeOverForUnknownHost(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.dead[host(4)] = true
-	r := host(3)
-	b := Ballot{1, r}
+	rogue := host(3)
+	b := Ballot{1, rogue}
 	v := Value{Op: OpTake, Hosts: []Owner{host(4), host(91)}}
-	w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: w.ledger(host(1)).Instance(), Promised: b, Intent: v, Accepted: b, Value: v}})
+	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: w.ledger(host(1)).Instance(), Promised: b, Intent: v, Accepted: b, Value: v}})
 	for _, i := range []int{1, 2} {
 		w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
 	}
@@ -112,24 +119,27 @@ func TestRogueCannotTakeOverForUnknownHost(t *testing.T) {
 // A voter that took no part in a decided instance cannot change it by voting for another value in the deciding ballot.
 func TestRogueVotesAgainstADecision(t *testing.T) {
 	w := threeOwners(t, 4)
-	r := host(3)
+	rogue := host(3)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	at := w.ledger(host(1)).Instance()
-	w.dead[r] = true // it writes nothing meanwhile
-	w.converge()     // A and B make D a voter
-	w.dead[r] = false
+	// While the rogue writes nothing, A and B make D a voter.
+	w.dead[rogue] = true
+	w.converge()
+	w.dead[rogue] = false
 	l := w.ledger(host(1))
 	s := l.steps[at]
 	if s.value.Op != OpAdd || l.Instance() != at+1 {
 		t.Fatalf("step = %+v, want a decision to add a voter", s)
 	}
+
 	before := show(l.Ring())
-	v := Value{Op: OpTake, Hosts: []Owner{host(1), r}}
-	w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: s.ballot, Accepted: s.ballot, Value: v}})
+	v := Value{Op: OpTake, Hosts: []Owner{host(1), rogue}}
+	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: s.ballot, Accepted: s.ballot, Value: v}})
 	l = w.ledger(host(1))
 	if !l.steps[at].value.equal(s.value) || len(l.Takeovers()) > 0 {
 		t.Errorf("the decided value %+v became %+v; takeovers %v", s.value, l.steps[at].value, l.Takeovers())
 	}
+
 	w.converge()
 	if got := show(w.ledger(host(2)).Ring()); got != before {
 		t.Errorf("the ring is\n%s A may use %v", got, w.ledger(host(1)).Usable())
@@ -140,28 +150,31 @@ func TestRogueVotesAgainstADecision(t *testing.T) {
 // the next base alone.
 func TestRogueCannotBecomeSoleVoterByBase(t *testing.T) {
 	w := threeOwners(t, 4)
-	r := host(3) // the rogue voter
+	rogue := host(3)
 	ring := show(w.ledger(host(1)).Ring())
-	l := w.ledger(r)
+	l := w.ledger(rogue)
 	at := l.Instance()
 	p := l.candidateBase()
-	v := Value{Op: OpBase, Hosts: []Owner{r}, Digest: p.digest}
-	b := Ballot{1, r}
-	w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v}})
+	value := Value{Op: OpBase, Hosts: []Owner{rogue}, Digest: p.digest}
+	ballot := Ballot{1, rogue}
+
+	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: ballot, Intent: value}})
 	say := func(i int) { w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...) }
 	say(1)
 	say(2)
-	w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}})
+	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: ballot, Intent: value, Accepted: ballot, Value: value}})
 	say(1)
 	say(2)
+	// Rejecting the proposal is correct too.
 	if w.ledger(host(1)).Instance() != at+1 {
-		return // rejected, which is correct too
+		return
 	}
-	made := &Base{Instance: at + 5, Electors: []Owner{r}, Parts: []Part{{Prefix: w.whole, Owner: r, Version: 9}}}
+
+	made := &Base{Instance: at + 5, Electors: []Owner{rogue}, Parts: []Part{{Prefix: w.whole, Owner: rogue, Version: 9}}}
 	wire := made.encode(4)
 	d := Digest(sha256.Sum256(wire))
-	v = Value{Op: OpBase, Hosts: []Owner{r}, Digest: d}
-	w.facts = append(append(w.facts, chunks(r, d, wire)...), Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at + 5, Promised: b, Intent: v, Accepted: b, Value: v}})
+	value = Value{Op: OpBase, Hosts: []Owner{rogue}, Digest: d}
+	w.facts = append(append(w.facts, chunks(rogue, d, wire)...), Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at + 5, Promised: ballot, Intent: value, Accepted: ballot, Value: value}})
 	for i := 1; i <= 4; i++ {
 		if got := show(w.ledger(host(i)).Ring()); got != ring {
 			t.Errorf("host %d has the ring\n%s\nwant\n%s", i, got, ring)
@@ -172,11 +185,13 @@ func TestRogueCannotBecomeSoleVoterByBase(t *testing.T) {
 // A base that describes the ring before the current base is rejected, although each of its parts was accurate once.
 func TestRogueCannotRollBackBase(t *testing.T) {
 	w := newCluster(t, 4, Fact{Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), host(1))})
-	w.leaving[host(4)] = true // D does not offer to vote, so the voters are A, B and C
+	// D does not offer to vote, so the voters are A, B and C.
+	w.leaving[host(4)] = true
 	w.give(host(1), host(2), "10.0.0.128/25")
 	w.converge()
 	w.give(host(2), host(3), "10.0.0.192/26")
 	w.converge()
+
 	// C owns .192/26 and grants .192/27 to D, which accepts it and becomes a voter.
 	w.give(host(3), host(4), "10.0.0.192/27")
 	w.converge()
@@ -188,6 +203,7 @@ func TestRogueCannotRollBackBase(t *testing.T) {
 		t.Fatal("the hosts did not decide a base")
 	}
 	ring := show(l.Ring())
+
 	// C keeps its acceptance of .192/26. Everything else is compacted.
 	keep := func(f Fact) bool {
 		return (f.By == host(3) && f.Kind == FactAccept) || (f.By == host(2) && f.Kind == FactGrant)
@@ -195,7 +211,9 @@ func TestRogueCannotRollBackBase(t *testing.T) {
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool { return l.Obsolete(f) && !l.Needs(f) && !keep(f) })
 	l = w.ledger(host(1))
 	w.want("shortened", show(l.Ring()), ring)
-	at, es := l.Instance(), l.Electors()
+
+	at := l.Instance()
+	es := l.Electors()
 	t.Logf("electors %d, instance %d\n%s", len(es), at, ring)
 	var parts []Part
 	for _, p := range l.Base().Parts {
@@ -210,6 +228,7 @@ func TestRogueCannotRollBackBase(t *testing.T) {
 	v := Value{Op: OpBase, Hosts: es, Digest: d}
 	ba := Ballot{1, host(3)}
 	w.facts = append(append(w.facts, chunks(host(3), d, wire)...), Fact{By: host(3), Kind: FactVote, Vote: Vote{Instance: at, Promised: ba, Intent: v, Accepted: ba, Value: v}})
+
 	w.dead[host(2)] = true
 	w.take = map[Owner]Value{host(1): {Op: OpTake, Hosts: []Owner{host(2), host(1)}}}
 	for range 3 * maxUnanswered {
@@ -220,6 +239,7 @@ func TestRogueCannotRollBackBase(t *testing.T) {
 		lc := w.ledger(host(3))
 		w.facts = append(w.facts, lc.Next(w.env(host(3)))...)
 	}
+
 	for _, i := range []int{1, 3, 4} {
 		l := w.ledger(host(i))
 		t.Logf("%d: instance %d, usable %v", i, l.Instance(), l.Usable())
@@ -239,6 +259,7 @@ func TestRogueCannotFlipConflict(t *testing.T) {
 	w.baseAt = 1
 	w.converge()
 	w.baseAt = 0
+
 	l := w.ledger(host(1))
 	for _, taker := range []Owner{host(4), host(5)} {
 		b := &Base{Instance: l.Instance(), Electors: l.Electors(), Takeovers: l.Base().Takeovers, Parts: slices.Clone(l.Base().Parts)}
@@ -259,13 +280,14 @@ func TestRogueCannotFlipConflict(t *testing.T) {
 // A vote in the highest possible round does not keep the others from starting ballots.
 func TestRogueVotesInTheLastRound(t *testing.T) {
 	w := threeOwners(t, 4)
-	r := host(3)
+	rogue := host(3)
 	at := w.ledger(host(1)).Instance()
-	b := Ballot{1<<32 - 1, r}
-	v := Value{Op: OpAdd, Hosts: []Owner{r}}
-	w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v}})
+	b := Ballot{1<<32 - 1, rogue}
+	v := Value{Op: OpAdd, Hosts: []Owner{rogue}}
+	w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v}})
 	w.hosts = w.hosts[:2:2]
 	w.hosts = append(w.hosts, host(4))
+
 	w.give(host(1), host(4), "10.0.0.64/26")
 	for range 50 {
 		for _, i := range []int{1, 2, 4} {
@@ -289,27 +311,28 @@ func TestRogueVotesInTheLastRound(t *testing.T) {
 // Each base counts once, however often a member votes for it, and only voters endorse it.
 func TestRogueRepeatsVotes(t *testing.T) {
 	const often = 4000
-	r := host(3)
+	rogue := host(3)
 	votes := map[uint32]map[Owner][]Vote{40: {}}
 	for i := range uint32(often) {
-		b := Ballot{i + 1, r}
-		v := Vote{Instance: 40, Promised: b, Accepted: b, Value: Value{Op: OpBase, Hosts: []Owner{r}, Digest: Digest{byte(i), byte(i >> 8)}}}
-		votes[40][r] = append(votes[40][r], v, v)
+		b := Ballot{i + 1, rogue}
+		v := Vote{Instance: 40, Promised: b, Accepted: b, Value: Value{Op: OpBase, Hosts: []Owner{rogue}, Digest: Digest{byte(i), byte(i >> 8)}}}
+		votes[40][rogue] = append(votes[40][rogue], v, v)
 	}
-	for what, c := range map[string]struct {
+
+	for what, tc := range map[string]struct {
 		consensus []Owner
 		endorsed  int
-	}{"no elector": {[]Owner{host(1), host(2)}, 0}, "an elector": {[]Owner{host(1), host(2), r}, 0}, "the only one": {[]Owner{r}, often}} {
+	}{"no elector": {[]Owner{host(1), host(2)}, 0}, "an elector": {[]Owner{host(1), host(2), rogue}, 0}, "the only one": {[]Owner{rogue}, often}} {
 		all := baseJumps(votes)
-		endorse(all, c.consensus)
+		endorse(all, tc.consensus)
 		endorsed := 0
 		for _, l := range all {
 			if l.endorsed {
 				endorsed++
 			}
 		}
-		if len(all) != often || endorsed != c.endorsed {
-			t.Errorf("%s: got %d bases, %d endorsed; want %d and %d", what, len(all), endorsed, often, c.endorsed)
+		if len(all) != often || endorsed != tc.endorsed {
+			t.Errorf("%s: got %d bases, %d endorsed; want %d and %d", what, len(all), endorsed, often, tc.endorsed)
 		}
 	}
 }
@@ -323,7 +346,8 @@ func TestVoteRoundJumpIsLimited(t *testing.T) {
 		return vs
 	}
 	a, b, c, stranger := host(1), host(2), host(3), host(4)
-	for _, x := range []struct {
+
+	for _, tc := range []struct {
 		votes map[Owner][]Vote
 		self  Owner
 		want  []int
@@ -336,9 +360,9 @@ func TestVoteRoundJumpIsLimited(t *testing.T) {
 		{map[Owner][]Vote{a: at(3*maxJump, 1), c: at(2 * maxJump)}, c, []int{2, 0, 1}},
 		{map[Owner][]Vote{a: at(1), b: at(2 * maxJump), stranger: at(maxJump)}, c, []int{1, 0, 0}},
 	} {
-		e := newElection(1, []Owner{a, b, c}, x.votes, x.self)
-		if n := []int{len(e.all[a]), len(e.all[b]), len(e.all[c])}; !slices.Equal(n, x.want) || len(e.all[stranger]) > 0 {
-			t.Errorf("%v: %v count, want %v", x.votes, n, x.want)
+		e := newElection(1, []Owner{a, b, c}, tc.votes, tc.self)
+		if n := []int{len(e.all[a]), len(e.all[b]), len(e.all[c])}; !slices.Equal(n, tc.want) || len(e.all[stranger]) > 0 {
+			t.Errorf("%v: %v count, want %v", tc.votes, n, tc.want)
 		}
 	}
 }
@@ -347,19 +371,22 @@ func TestVoteRoundJumpIsLimited(t *testing.T) {
 // hosts with the same facts still see the same decision.
 func TestRogueEquivocates(t *testing.T) {
 	w := threeOwners(t, 5)
-	r := host(3)
-	at, b := w.ledger(host(1)).Instance(), Ballot{1, r}
+	rogue := host(3)
+	at := w.ledger(host(1)).Instance()
+	b := Ballot{1, rogue}
 	for i, h := range []Owner{host(4), host(5)} {
 		v := Value{Op: OpAdd, Hosts: []Owner{h}}
-		w.facts = append(w.facts, Fact{By: r, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}},
+		w.facts = append(w.facts, Fact{By: rogue, Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Intent: v, Accepted: b, Value: v}},
 			Fact{By: host(i + 1), Kind: FactVote, Vote: Vote{Instance: at, Promised: b, Accepted: b, Value: v}})
 	}
+
 	seen := func() string {
 		l := w.ledger(host(1))
 		return fmt.Sprint(l.Instance(), l.Electors())
 	}
 	want := seen()
-	slices.SortStableFunc(w.facts, func(a, b Fact) int { return b.By.Compare(a.By) }) // each oplog stays in order
+	// The sort is stable, so each oplog stays in order.
+	slices.SortStableFunc(w.facts, func(a, b Fact) int { return b.By.Compare(a.By) })
 	w.want("in reverse order", seen(), want)
 	if l := w.ledger(host(1)); slices.Contains(l.Electors(), host(5)) {
 		t.Error("the rogue's last vote was counted")

@@ -30,14 +30,17 @@ func TestTakeover(t *testing.T) {
 	if len(w.ledger(host(1)).Takeovers()) != 0 {
 		t.Fatal("a live host was taken over")
 	}
+
 	w.dead[host(3)] = true
-	w.rmpeer(2, 3) // and the other operator does the same
+	// The other operator requests the same takeover.
+	w.rmpeer(2, 3)
 	w.converge()
 	l := w.ledger(host(1))
 	if len(l.Takeovers()) != 1 || len(l.Electors()) != 2 {
 		t.Fatalf("takeovers %v, voters %v; want one takeover and two voters", l.Takeovers(), l.Electors())
 	}
 	w.want("the dead host's part", letter(l.Ring().Owner(netip.MustParseAddr("10.0.0.200"))), letter(l.Takeovers()[0].To))
+
 	// It returns, learns what it has lost, and receives a valid new grant.
 	w.dead[host(3)] = false
 	w.want("usable when it returns", w.usable(host(3)), "C[] ")
@@ -63,6 +66,7 @@ func TestTakeoverNeedsAMajority(t *testing.T) {
 	if n := len(w.ledger(host(1)).Takeovers()); n > 0 {
 		t.Fatal("one voter of three decided a takeover")
 	}
+
 	w.facts = append(w.facts, w.ledger(host(1)).Force(host(3)))
 	w.take = map[Owner]Value{}
 	w.converge()
@@ -75,13 +79,16 @@ func TestWithdrawnTakeoverIsNotDecided(t *testing.T) {
 		w := threeOwners(t, 4)
 		w.dead[host(2)], w.dead[host(3)] = true, true
 		w.rmpeer(1, 3)
-		w.facts = append(w.facts, w.ledger(host(1)).Next(w.env(host(1)))...) // A prepares, and finds no majority
+		// A prepares, and finds no majority.
+		w.facts = append(w.facts, w.ledger(host(1)).Next(w.env(host(1)))...)
 		delete(w.take, host(1))
+
 		w.dead[host(2)], w.dead[host(3)] = false, !back
 		w.converge()
 		if ts := w.ledger(host(1)).Takeovers(); len(ts) > 0 {
 			t.Fatalf("C back: %v; taken over: %v", back, ts)
 		}
+
 		// The old ballot blocks nothing.
 		w.give(host(1), host(4), "10.0.0.64/26")
 		w.converge()
@@ -102,22 +109,27 @@ func TestStaleTakeoverOfReturnedHost(t *testing.T) {
 		w.dead[host(3)] = true
 		w.rmpeer(1, 3)
 		say := func(i int) { w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...) }
-		say(1) // prepares
-		say(2) // promises
+		// A prepares, and B promises.
+		say(1)
+		say(2)
 		if proposed {
-			say(1) // accepts, which no other host learns
+			// A accepts, which no other host learns.
+			say(1)
 			if v := w.ledger(host(1)).open.latest[host(1)]; v.Value.Op != OpTake {
 				t.Fatalf("A has not proposed: %+v", v)
 			}
 		}
+
 		w.dead[host(3)] = false
-		w.converge() // with or without the operator still waiting
+		// The hosts converge first with the operator still waiting, and then without.
+		w.converge()
 		delete(w.take, host(1))
 		w.converge()
 		if ts := w.ledger(host(1)).Takeovers(); len(ts) > 0 {
 			t.Fatalf("proposed: %v; a live host was taken over: %v", proposed, ts)
 		}
 		w.want("usable", w.usable(w.hosts...), "A[10.0.0.0/25] B[10.0.0.128/26] C[10.0.0.192/26] D[] ")
+
 		// One voter's acceptance is not binding once all voters have answered.
 		w.give(host(1), host(4), "10.0.0.64/26")
 		w.converge()
@@ -136,7 +148,9 @@ func TestPossiblyDecidedTakeoverCompletes(t *testing.T) {
 	for _, i := range []int{1, 2, 1} {
 		w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...)
 	}
-	second := w.ledger(host(2)).Next(w.env(host(2))) // accepts, which decides it, and is partitioned before any host learns of that
+	// B accepts, which decides the takeover, and is partitioned before any host learns of that.
+	second := w.ledger(host(2)).Next(w.env(host(2)))
+
 	delete(w.take, host(1))
 	w.dead[host(3)], w.dead[host(2)] = false, true
 	w.give(host(1), host(4), "10.0.0.64/26")
@@ -148,6 +162,7 @@ func TestPossiblyDecidedTakeoverCompletes(t *testing.T) {
 		}
 	}
 	want()
+
 	n := len(w.facts)
 	for range 5 {
 		w.converge()
@@ -155,6 +170,7 @@ func TestPossiblyDecidedTakeoverCompletes(t *testing.T) {
 	if len(w.facts) != n {
 		t.Error("the hosts keep writing ballots to their oplogs")
 	}
+
 	w.facts, w.dead[host(2)] = append(w.facts, second...), false
 	w.converge()
 	want()
@@ -171,12 +187,14 @@ func TestAcceptedTakeoverWaitsForReachableVoters(t *testing.T) {
 		say := func(i int) { w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...) }
 		w.dead[host(3)] = true
 		w.rmpeer(1, 3)
-		say(1) // prepares
-		say(2) // promises
-		say(1) // accepts, which no other host learns
+		// A prepares, B promises, and A accepts, which no other host learns.
+		say(1)
+		say(2)
+		say(1)
 		if v := w.ledger(host(1)).open.latest[host(1)]; v.Value.Op != OpTake {
 			t.Fatal("the takeover was not proposed")
 		}
+
 		delete(w.take, host(1))
 		w.dead[host(3)] = false
 		g := w.give(host(1), host(4), "10.0.0.64/26")
@@ -189,6 +207,7 @@ func TestAcceptedTakeoverWaitsForReachableVoters(t *testing.T) {
 		if ts := w.ledger(host(1)).Takeovers(); len(ts) > 0 {
 			t.Fatalf("decided before the third voter could respond: %v", ts)
 		}
+
 		for range 4 * maxUnanswered {
 			say(1)
 			say(2)
@@ -210,9 +229,11 @@ func TestAcceptedTakeoverWaitsForReachableVoters(t *testing.T) {
 // accepted it.
 func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	w := threeOwners(t, 4)
-	w.dead[host(4)] = true // unreachable, not dead, and no voter
+	// D is only unreachable, and is no voter.
+	w.dead[host(4)] = true
 	g := w.give(host(3), host(4), "10.0.0.224/27")
-	w.facts = w.facts[:len(w.facts)-1] // no host receives it
+	// No host receives the grant.
+	w.facts = w.facts[:len(w.facts)-1]
 	w.dead[host(3)] = true
 	w.rmpeer(1, 3)
 	w.converge()
@@ -220,6 +241,7 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	if u := w.ledger(host(1)).Unheard(w.ledger(host(1)).Takeovers()[0], w.env(host(1))); !slices.Equal(u, []Owner{host(4)}) {
 		t.Errorf("Unheard = %v, want only D", u)
 	}
+
 	w.dead[host(3)] = false
 	w.want("the dead host, if it came back now", w.usable(host(3)), "C[] ")
 	if gs := append(w.ledger(host(3)).Donate(host(2), none, netip.Prefix{}), w.ledger(host(3)).HandOver(host(2))...); len(gs) > 0 {
@@ -227,16 +249,19 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	}
 	w.dead[host(3)] = true
 	before := slices.Clone(w.facts)
+
 	// It accepted the grant in time, and keeps it.
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: g})
 	w.dead[host(4)] = false
 	w.converge()
 	w.want("it has accepted the grant", w.usable(host(1), host(4)), "A[10.0.0.0/25 10.0.0.192/27] D[10.0.0.224/27] ")
+
 	// It did not, and may no longer accept it.
 	w.facts = append(before, Fact{By: host(3), Kind: FactGrant, Grant: g})
 	if l := w.ledger(host(4)); l.MayAccept(g) || len(l.Waiting()) > 0 {
 		t.Error("the dead host's grant can be accepted after its takeover is known")
 	}
+
 	// Until the takeover is complete, all hosts see the same ring, including one that may not use its part.
 	w.want("usable in between", w.usable(host(1), host(4)), "A[10.0.0.0/25] D[] ")
 	for _, h := range w.hosts {
@@ -244,12 +269,14 @@ func TestTakeoverWaitsForConfirmations(t *testing.T) {
 	}
 	w.converge()
 	w.want("it has not accepted the grant", w.usable(host(1), host(4)), "A[10.0.0.0/25 10.0.0.192/26] D[] ")
+
 	// It is dead too and taken over, so no host waits for it.
 	w.facts = before
 	w.dead[host(4)] = true
 	w.facts = append(w.facts, w.ledger(host(2)).Force(host(4)))
 	w.converge()
 	w.want("it is dead", w.usable(host(1)), "A[10.0.0.0/25 10.0.0.192/26] ")
+
 	// Its later facts do not change the owner.
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: g})
 	w.dead[host(4)] = false
@@ -270,7 +297,9 @@ func TestHostReturnsDuringTakeover(t *testing.T) {
 			break
 		}
 	}
-	w.dead[host(3)] = false // it has not learned of the takeover yet
+
+	// C returns, and has not learned of the takeover yet.
+	w.dead[host(3)] = false
 	w.facts = slices.DeleteFunc(w.facts, func(f Fact) bool {
 		return f.Kind == FactSeen || f.Kind == FactTook || (f.Kind == FactAccept && f.Grant.Takeover())
 	})
@@ -280,6 +309,7 @@ func TestHostReturnsDuringTakeover(t *testing.T) {
 		}
 	}
 	w.want("before it knows", w.usable(host(1), host(2)), "A[10.0.0.0/25] B[10.0.0.128/26] ")
+
 	// Only host 2 reaches it, so it may still grant space; host 1 still considers it dead.
 	for range 5 {
 		for _, h := range w.hosts[:2] {
@@ -288,6 +318,7 @@ func TestHostReturnsDuringTakeover(t *testing.T) {
 		}
 	}
 	w.want("before all hosts that reach it have received its confirmation", w.usable(host(1), host(2)), "A[10.0.0.0/25] B[10.0.0.128/26] ")
+
 	w.dead[host(3)] = false
 	w.converge()
 	w.want("when it knows", w.usable(host(1), host(3)), "A[10.0.0.0/25 10.0.0.192/26] C[] ")
@@ -298,11 +329,14 @@ func TestTakeoverOfNewOwner(t *testing.T) {
 	w := threeOwners(t, 4)
 	w.dead[host(4)], w.dead[host(3)] = true, true
 	w.rmpeer(2, 3)
-	w.converge() // decided but incomplete: host 4 has not confirmed
+	// The takeover is decided but incomplete, because host 4 has not confirmed it.
+	w.converge()
+
 	w.dead[host(4)], w.dead[host(2)] = false, true
 	w.facts = append(w.facts, w.ledger(host(1)).Force(host(2)))
 	w.converge()
 	w.want("the space of all dead hosts", w.usable(host(1)), "A[10.0.0.0/24] ")
+
 	// No host waits for its pending takeover.
 	w.baseAt = 1
 	w.converge()
@@ -319,6 +353,7 @@ func grantFromDeadHost(t *testing.T, knows int, taken, giverFirst bool) (w *clus
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
 	w.converge()
+
 	g := w.give(host(4), host(5), "10.0.0.96/27")
 	late = []Fact{w.facts[len(w.facts)-1], {By: host(5), Kind: FactAccept, Grant: g}}
 	w.facts = w.facts[:len(w.facts)-1]
@@ -326,6 +361,7 @@ func grantFromDeadHost(t *testing.T, knows int, taken, giverFirst bool) (w *clus
 	if !taken {
 		heard = late[:1]
 	}
+
 	w.dead[host(4)], w.dead[host(5)] = true, true
 	first, second := 4, 5
 	if !giverFirst {
@@ -342,6 +378,7 @@ func grantFromDeadHost(t *testing.T, knows int, taken, giverFirst bool) (w *clus
 		}
 		return len(w.facts) > n
 	}
+
 	w.rmpeer(1, first)
 	for len(w.ledger(host(1)).Takeovers()) == 0 && say() {
 	}
@@ -367,6 +404,7 @@ func TestTakeoversWithDifferentViews(t *testing.T) {
 		w.dead[host(4)], w.dead[host(5)] = !back, !back
 		w.facts = append(w.facts, late...)
 		w.converge()
+
 		users := ""
 		for _, h := range w.hosts {
 			if slices.ContainsFunc(w.ledger(h).Usable(), func(p netip.Prefix) bool { return p.Overlaps(pfx("10.0.0.96/27")) }) {
@@ -386,11 +424,13 @@ func TestTakeoversWithDifferentViews(t *testing.T) {
 // Orphaned ranges also wait for unreachable hosts, because one of them may own the space.
 func TestOrphansWaitForConfirmations(t *testing.T) {
 	w, late := grantFromDeadHost(t, 1, true, true)
-	w.hosts = append(w.hosts, host(6)) // unknown to the new owner so far
+	// The new owner has not known of this host so far.
+	w.hosts = append(w.hosts, host(6))
 	w.dead[host(6)] = true
 	w.facts = append(w.facts, late...)
 	w.converge()
 	w.want("before", w.usable(host(1), host(2), host(6)), "A[10.0.0.0/27 10.0.0.64/27] B[10.0.0.32/27 10.0.0.128/26] F[] ")
+
 	w.facts = append(w.facts, Fact{By: host(6), Kind: FactAccept, Grant: Grant{Prefix: pfx("10.0.0.112/28"), From: host(5), To: host(6), Version: 4}})
 	w.dead[host(6)] = false
 	w.converge()
@@ -406,6 +446,7 @@ func TestRepeatedTakeoverReclaimsOrphans(t *testing.T) {
 	if l := w.ledger(host(1)); !l.Mortal(host(5)) || l.Mortal(host(4)) {
 		t.Errorf("may be taken over: the one that owns the rest %v, the one that owns nothing %v", l.Mortal(host(5)), l.Mortal(host(4)))
 	}
+
 	w.take[host(1)] = Value{Op: OpTake, Hosts: []Owner{host(5), host(1)}}
 	for len(w.ledger(host(1)).Takeovers()) < 3 {
 		n := len(w.facts)
@@ -428,7 +469,9 @@ func TestForceWhileATakeoverWaits(t *testing.T) {
 		w.converge()
 		w.dead[host(5)], w.dead[host(3)] = true, true
 		w.rmpeer(1, 3)
-		w.converge() // decided; host 5 has not confirmed
+		// The takeover is decided, but host 5 has not confirmed it.
+		w.converge()
+
 		w.dead[host(4)] = true
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(4)))
 		w.converge()
@@ -436,12 +479,14 @@ func TestForceWhileATakeoverWaits(t *testing.T) {
 		if l := w.ledger(host(1)); !l.Pending(l.takeovers.all[0]) || l.Pending(l.takeovers.all[1]) {
 			t.Errorf("pending: the first %v, the forced one %v", l.Pending(l.takeovers.all[0]), l.Pending(l.takeovers.all[1]))
 		}
+
 		w.dead[host(5)] = false
 		if !dies {
 			w.converge()
 			w.want("after the fifth host has confirmed", w.usable(host(1), host(2)), "A[10.0.0.0/25 10.0.0.192/26] B[10.0.0.128/26] ")
 			continue
 		}
+
 		// The host that takes over from it gets both its space and the space that it was due.
 		w.dead[host(1)] = true
 		w.facts = append(w.facts, w.ledger(host(2)).Force(host(1)))
@@ -455,7 +500,9 @@ func TestTakeoversCompleteInOrder(t *testing.T) {
 	w := threeOwners(t, 5)
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.give(host(1), host(5), "10.0.0.32/27")
-	w.converge() // five voters
+	// All five hosts become voters.
+	w.converge()
+
 	// Host 4 grants space to host 5, which only host 2 learns of, later. Both die.
 	g := w.give(host(4), host(5), "10.0.0.96/27")
 	late := []Fact{w.facts[len(w.facts)-1], {By: host(5), Kind: FactAccept, Grant: g}}
@@ -465,6 +512,7 @@ func TestTakeoversCompleteInOrder(t *testing.T) {
 	w.rmpeer(1, 4)
 	w.converge()
 	w.rmpeer(2, 5)
+
 	// Host 1 takes its part without knowing of the grant. Host 2, which knows, must not have taken it before.
 	second := func() *Ledger {
 		return NewLedger(host(2), host(1), w.whole, append(slices.Clone(w.facts), late...))
@@ -477,7 +525,8 @@ func TestTakeoversCompleteInOrder(t *testing.T) {
 				l = second()
 			}
 			fs := l.Next(w.env(h))
-			if h == host(1) { // it is next, and slow
+			// Host 1 must complete its takeover first, and is slow.
+			if h == host(1) {
 				fs = slices.DeleteFunc(fs, func(f Fact) bool { return f.Kind == FactTook || f.Kind == FactAccept })
 			}
 			if h == host(2) && slices.ContainsFunc(fs, func(f Fact) bool { return f.Kind == FactTook }) {
@@ -492,6 +541,7 @@ func TestTakeoversCompleteInOrder(t *testing.T) {
 	if n := len(second().Takeovers()); n != 2 {
 		t.Fatalf("%d takeovers are decided", n)
 	}
+
 	w.converge()
 	w.facts = append(w.facts, late...)
 	w.converge()
@@ -504,9 +554,11 @@ func TestOutdatedProposalIsDropped(t *testing.T) {
 	say := func(i int) { w.facts = append(w.facts, w.ledger(host(i)).Next(w.env(host(i)))...) }
 	g := w.give(host(1), host(4), "10.0.0.64/26")
 	w.facts = append(w.facts, Fact{By: host(4), Kind: FactAccept, Grant: g})
-	say(4) // offers to vote
-	say(1) // prepares
-	say(2) // promises
+	// D offers to vote, A prepares, and B promises.
+	say(4)
+	say(1)
+	say(2)
+
 	w.gone[host(4)] = true
 	say(1)
 	if v := w.ledger(host(1)).open.latest[host(1)]; v.Intent.Op != OpAdd || v.Value.Op != 0 {
@@ -521,6 +573,7 @@ func TestUnacceptedGrantIsVoidAfterTakeover(t *testing.T) {
 	g := w.give(host(1), host(4), "10.0.0.64/26")
 	w.rmpeer(2, 4)
 	w.converge()
+
 	w.dead[host(4)] = false
 	if l := w.ledger(host(4)); len(l.Takeovers()) != 1 || l.MayAccept(g) || len(l.Waiting()) > 0 {
 		t.Errorf("takeovers %v; may accept it: %v; waits for %v", l.Takeovers(), l.MayAccept(g), l.Waiting())
@@ -535,10 +588,12 @@ func TestTwoTakeoversByOneHost(t *testing.T) {
 	w.give(host(1), host(4), "10.0.0.64/26")
 	w.converge()
 	w.dead[host(4)], w.dead[host(5)] = true, true
-	w.give(host(4), host(5), "10.0.0.96/27") // which it has not accepted
+	// E never accepts this grant.
+	w.give(host(4), host(5), "10.0.0.96/27")
 	for _, h := range []int{4, 5} {
 		w.facts = append(w.facts, w.ledger(host(1)).Force(host(h)))
 	}
+
 	var taken []netip.Prefix
 	for range 6 {
 		for _, f := range w.ledger(host(1)).Next(w.env(host(1))) {
@@ -562,16 +617,20 @@ func TestTakenOverTwice(t *testing.T) {
 	w.converge()
 	w.dead[host(4)], w.dead[host(5)] = true, true
 	w.rmpeer(2, 4)
-	w.converge() // decided; host 5 has not confirmed
+	// The takeover is decided, but host 5 has not confirmed it.
+	w.converge()
+
 	w.dead[host(4)] = false
 	w.converge()
 	w.give(host(1), host(4), "10.0.0.32/27")
 	w.converge()
 	w.want("it is back", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/27] B[10.0.0.128/26] D[10.0.0.32/27] ")
+
 	w.dead[host(4)] = true
 	w.facts = append(w.facts, w.ledger(host(1)).Force(host(4)))
 	w.converge()
 	w.want("by force", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/26] B[10.0.0.128/26] D[] ")
+
 	w.dead[host(5)] = false
 	w.converge()
 	w.want("after the fifth host has confirmed", w.usable(host(1), host(2), host(4)), "A[10.0.0.0/26] B[10.0.0.64/26 10.0.0.128/26] D[] ")

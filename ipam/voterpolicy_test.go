@@ -10,8 +10,9 @@ func TestVotersRejectUnknownHosts(t *testing.T) {
 	a, b, c, d := host(1), host(2), host(3), host(4)
 	facts := []Fact{{By: a, Kind: FactInit, First: 3}, {By: b, Kind: FactStand, Count: 1}}
 	l := NewLedger(a, a, pfx("10.0.0.0/24"), facts)
-	e := Env{Hosts: []Owner{a, b, c}, Alive: func(Owner) bool { return true }, Gone: func(o Owner) bool { return o == c }, Dead: func(o Owner) bool { return o == c }}
-	if !l.agree(e, a, Value{Op: OpAdd, Hosts: []Owner{b}}) {
+	env := Env{Hosts: []Owner{a, b, c}, Alive: func(Owner) bool { return true }, Gone: func(o Owner) bool { return o == c }, Dead: func(o Owner) bool { return o == c }}
+
+	if !l.agree(env, a, Value{Op: OpAdd, Hosts: []Owner{b}}) {
 		t.Error("it does not agree to add a candidate")
 	}
 	for what, v := range map[string]Value{
@@ -20,16 +21,17 @@ func TestVotersRejectUnknownHosts(t *testing.T) {
 		"a seed by too few":           {Op: OpSeed, Hosts: []Owner{a}},
 		"a seed by who is no elector": {Op: OpSeed, Hosts: []Owner{a, b}},
 	} {
-		if l.agree(e, b, v) {
+		if l.agree(env, b, v) {
 			t.Errorf("the voter agreed to %s, want a refusal", what)
 		}
 	}
+
 	begun := NewLedger(a, a, pfx("10.0.0.0/24"), []Fact{{By: a, Kind: FactGrant, Grant: Seed(pfx("10.0.0.0/24"), a)}})
-	e.Gone = func(Owner) bool { return false }
-	if !begun.agree(e, b, Value{Op: OpTake, Hosts: []Owner{c, b}}) {
+	env.Gone = func(Owner) bool { return false }
+	if !begun.agree(env, b, Value{Op: OpTake, Hosts: []Owner{c, b}}) {
 		t.Error("it does not agree to a takeover from a dead host")
 	}
-	if begun.agree(e, b, Value{Op: OpTake, Hosts: []Owner{c, d}}) {
+	if begun.agree(env, b, Value{Op: OpTake, Hosts: []Owner{c, d}}) {
 		t.Error("it agrees to a takeover by an unknown host")
 	}
 }
@@ -48,6 +50,7 @@ func TestGrantVersionsAreBounded(t *testing.T) {
 		if got := l.MayAccept(g) && len(l.Waiting()) == 1; got != tc.counts {
 			t.Errorf("version %d may be accepted: %v", tc.version, got)
 		}
+
 		l = NewLedger(b, a, pfx("10.0.0.0/24"), append(facts, Fact{By: b, Kind: FactAccept, Grant: g}))
 		if got := l.Ring().Owner(half.Addr()) == b; got != tc.counts {
 			t.Errorf("version %d is in the ring: %v", tc.version, got)

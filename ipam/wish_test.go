@@ -28,6 +28,7 @@ func TestRejectedWishStarvesNoOther(t *testing.T) {
 		"operator": func(e *Env) { e.Take = Value{Op: OpTake, Hosts: []Owner{missed, first}} },
 		"drop":     func(e *Env) { e.Gone = func(o Owner) bool { return o == host(3) } },
 	}
+
 	for name, wish := range rejected {
 		t.Run(name, func(t *testing.T) {
 			w := withVoters(t, 3, 6)
@@ -43,6 +44,7 @@ func TestRejectedWishStarvesNoOther(t *testing.T) {
 					w.facts = append(w.facts, w.ledger(h).Next(w.env(h))...)
 				}
 			}
+
 			l := w.ledger(first)
 			if removed := l.Removed(); !removed[dead] || removed[missed] || !l.isVoter(candidate) {
 				t.Errorf("removed: %v, voters: %v; want %v removed, and %v voting", removed, l.Electors(), dead, candidate)
