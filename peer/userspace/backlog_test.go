@@ -8,7 +8,7 @@ import (
 // drops returns how many packets are dropped if a queue is checked every millisecond.
 func drops(b *backlog, from, to time.Duration, long func(time.Duration) bool) (n int) {
 	for now := from; now < to; now += time.Millisecond {
-		b.look(now, long(now))
+		b.sample(now, long(now))
 		if b.drops(now) {
 			n++
 		}
@@ -44,17 +44,17 @@ func TestBacklog(t *testing.T) {
 		t.Errorf("dropped %d packets because the thread was stalled", n)
 	}
 
-	queue = backlog{looked: time.Hour, due: true}
+	queue = backlog{sampled: time.Hour, due: true}
 	if queue.drops(time.Hour + time.Second) {
 		t.Error("dropped a packet that arrived after the queue had drained")
 	}
 
 	queue = backlog{}
-	queue.look(time.Hour, true)
+	queue.sample(time.Hour, true)
 	for now := time.Hour; now < time.Hour+time.Second; now += time.Millisecond {
 		queue.pass(now)
 	}
-	queue.look(time.Hour+time.Second, true)
+	queue.sample(time.Hour+time.Second, true)
 	if queue.due {
 		t.Error("a packet is dropped for the time that others have taken")
 	}

@@ -26,16 +26,16 @@ type Options struct {
 
 // Device is a WireGuard device. It starts without a key or peers; configure it through Handle.
 type Device struct {
-	o        Options
-	protocol *protocol
-	clock    clock
-	links    []*link
-	slow     chan handshakeMessage
-	poke     chan struct{}
-	stop     event
-	ended    chan struct{} // closed when the link is gone, or Close was called
-	endOnce  sync.Once
-	threads  sync.WaitGroup
+	o          Options
+	protocol   *protocol
+	clock      clock
+	links      []*link
+	handshakes chan handshakeMessage
+	poke       chan struct{}
+	stop       event
+	ended      chan struct{} // closed when the link is gone, or Close was called
+	endOnce    sync.Once
+	threads    sync.WaitGroup
 
 	listening sync.Mutex   // held while the port changes
 	using     sync.RWMutex // held for reading while sockets are used; guards sockets
@@ -48,7 +48,7 @@ type handshakeMessage struct {
 	from origin
 }
 
-var slowSizes = map[uint32]int{typeInitiation: initiationSize, typeResponse: responseSize, typeCookie: cookieSize}
+var handshakeSizes = map[uint32]int{typeInitiation: initiationSize, typeResponse: responseSize, typeCookie: cookieSize}
 
 const (
 	// maxHandshakeQueue is the capacity of the handshake queue. Above an eighth of it, senders need a cookie. Kernel
@@ -77,11 +77,11 @@ func New(opts Options) (*Device, error) {
 
 func newDevice(opts Options) (*Device, error) {
 	d := &Device{
-		o:     opts,
-		clock: newClock(),
-		slow:  make(chan handshakeMessage, maxHandshakeQueue),
-		poke:  make(chan struct{}, 1),
-		ended: make(chan struct{}),
+		o:          opts,
+		clock:      newClock(),
+		handshakes: make(chan handshakeMessage, maxHandshakeQueue),
+		poke:       make(chan struct{}, 1),
+		ended:      make(chan struct{}),
 	}
 
 	d.protocol = newProtocol(opts.Log, time.Now, d.send, func() {
@@ -168,7 +168,7 @@ func (d *Device) control() {
 		select {
 		case <-d.ended:
 			return
-		case m := <-d.slow:
+		case m := <-d.handshakes:
 			d.receive(m)
 			continue
 		case <-d.poke:
@@ -181,8 +181,8 @@ func (d *Device) control() {
 		}
 
 		// Queued handshake messages are handled before step initiates more handshakes.
-		for range len(d.slow) {
-			d.receive(<-d.slow)
+		for range len(d.handshakes) {
+			d.receive(<-d.handshakes)
 		}
 		d.protocol.step(d.now())
 	}
@@ -209,7 +209,7 @@ func (d *Device) unfragment() {
 }
 
 func (d *Device) receive(m handshakeMessage) {
-	d.protocol.receive(d.now(), m.b, m.from, len(d.slow) > maxHandshakeQueue/8)
+	d.protocol.receive(d.now(), m.b, m.from, len(d.handshakes) > maxHandshakeQueue/8)
 }
 
 // send sends one datagram for the state machine, without batching, on a socket of the first queue.

@@ -194,7 +194,7 @@ func TestRekeyUnderLoad(t *testing.T) {
 			seen[s] = true
 			// Two minutes pass on both devices.
 			for _, d := range []*Device{a.d, b.d} {
-				d.clock.slept.Add(int64(rekeyAfter))
+				d.clock.slept.Add(int64(rekeyAfterTime))
 			}
 		}
 	}
@@ -247,41 +247,41 @@ func TestPacketsWithoutEndpointAreDropped(t *testing.T) {
 	o.take(s.d.now(), virtio{}, udpPacket(false, 1, []byte("x")))
 	s.d.protocol.mu.Lock()
 	defer s.d.protocol.mu.Unlock()
-	if len(p.waiting.packets) != 0 || p.asks.Load() {
-		t.Errorf("%d packets wait, asked for: %v", len(p.waiting.packets), p.asks.Load())
+	if len(p.queue.packets) != 0 || p.wantsHandshake.Load() {
+		t.Errorf("%d packets wait, asked for: %v", len(p.queue.packets), p.wantsHandshake.Load())
 	}
 }
 
 // Messages that are not valid handshakes are not queued, because anyone can send them.
 func TestInvalidHandshakesAreNotQueued(t *testing.T) {
-	d := &Device{slow: make(chan handshakeMessage, maxHandshakeQueue)}
+	d := &Device{handshakes: make(chan handshakeMessage, maxHandshakeQueue)}
 	from := originOf(netip.MustParseAddrPort("192.0.2.1:9"))
 	for _, c := range []struct{ kind, size, want int }{{typeInitiation, initiationSize, 1}, {typeInitiation, initiationSize - 1, 0}, {typeInitiation, 60000, 0},
 		{typeResponse, responseSize, 1}, {typeCookie, cookieSize, 1}, {typeCookie, responseSize, 0}, {9, initiationSize, 0}} {
 		b := make([]byte, c.size)
 		b[0] = byte(c.kind)
-		d.later(b, &from)
-		if len(d.slow) != c.want {
-			t.Errorf("%d of type %d with %d bytes wait", len(d.slow), c.kind, c.size)
+		d.queueHandshake(b, &from)
+		if len(d.handshakes) != c.want {
+			t.Errorf("%d of type %d with %d bytes wait", len(d.handshakes), c.kind, c.size)
 		}
-		for len(d.slow) > 0 {
-			<-d.slow
+		for len(d.handshakes) > 0 {
+			<-d.handshakes
 		}
 	}
 }
 
 // All hosts of a large mesh may initiate at the same moment.
 func TestManySimultaneousInitiations(t *testing.T) {
-	d := &Device{slow: make(chan handshakeMessage, maxHandshakeQueue)}
+	d := &Device{handshakes: make(chan handshakeMessage, maxHandshakeQueue)}
 	from := originOf(netip.MustParseAddrPort("192.0.2.1:9"))
 	b := make([]byte, initiationSize)
 	b[0] = typeInitiation
 
 	for range 1000 {
-		d.later(b, &from)
+		d.queueHandshake(b, &from)
 	}
-	if len(d.slow) != 1000 {
-		t.Errorf("%d initiations are queued, want 1000", len(d.slow))
+	if len(d.handshakes) != 1000 {
+		t.Errorf("%d initiations are queued, want 1000", len(d.handshakes))
 	}
 }
 

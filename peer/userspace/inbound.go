@@ -12,7 +12,7 @@ import (
 // inbound decrypts datagrams from the sockets and writes their packets to the TUN interface.
 func (d *Device) inbound(pair [2]*socket, l *link, stop event) {
 	in := newInbox()
-	out := newJoiner(l, d.o.Log)
+	out := newCoalescer(l, d.o.Log)
 	var n nonce
 	var queue backlog
 	var now time.Duration // of the batch
@@ -30,7 +30,7 @@ func (d *Device) inbound(pair [2]*socket, l *link, stop event) {
 			}
 			return
 		}
-		d.later(msg, from)
+		d.queueHandshake(msg, from)
 	}
 
 	var open []*socket
@@ -58,17 +58,17 @@ func (d *Device) inbound(pair [2]*socket, l *link, stop event) {
 				d.o.Log.Debug("receive", "err", err)
 			}
 		}
-		queue.look(d.now(), long)
+		queue.sample(d.now(), long)
 	}
 }
 
-// later queues a handshake message for control. It is unauthenticated, so messages of the wrong size are dropped.
-func (d *Device) later(msg []byte, from *origin) {
-	if size, ok := slowSizes[binary.LittleEndian.Uint32(msg)]; !ok || len(msg) != size {
+// queueHandshake queues a handshake message for control. It is unauthenticated, so one of the wrong size is dropped.
+func (d *Device) queueHandshake(msg []byte, from *origin) {
+	if size, ok := handshakeSizes[binary.LittleEndian.Uint32(msg)]; !ok || len(msg) != size {
 		return
 	}
 	select {
-	case d.slow <- handshakeMessage{bytes.Clone(msg), *from}:
+	case d.handshakes <- handshakeMessage{bytes.Clone(msg), *from}:
 	default:
 	}
 }

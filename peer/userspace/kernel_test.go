@@ -121,7 +121,7 @@ func TestKernelDevice(t *testing.T) {
 			x.begin(end)
 			old := x.session()
 			pause := 5 * time.Second // a longer pause would look like a dead peer
-			for range rekeyAfter / pause {
+			for range rekeyAfterTime / pause {
 				pass(t, pause)
 				x.carry(1, 1)
 			}
@@ -144,7 +144,7 @@ func TestKernelDevice(t *testing.T) {
 		ahead(-time.Hour)
 		x.other.renew()
 		x.carry(1, 1)
-		if !x.session().begun {
+		if !x.session().initiator {
 			t.Error("accepted an initiation with an older timestamp")
 		}
 	})

@@ -94,7 +94,7 @@ func newEndpoint(o origin) *endpoint {
 type socket struct {
 	fd   int
 	ip6  bool
-	cuts atomic.Bool // the kernel supports UDP GSO
+	gso  atomic.Bool // the kernel supports UDP GSO
 	frag atomic.Bool // fragmentation is enabled
 }
 
@@ -132,7 +132,7 @@ func (s *socket) tune(mark int, shared bool) error {
 	}
 
 	_, err := unix.GetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT)
-	s.cuts.Store(err == nil)
+	s.gso.Store(err == nil)
 
 	_ = s.set(unix.IPPROTO_UDP, unix.UDP_GRO, 1)
 	if on, err := unix.GetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_GRO); err != nil || on != 1 {
@@ -281,11 +281,11 @@ func (o *outbox) room(size int) []byte {
 }
 
 // add commits the datagram in that buffer.
-func (o *outbox) add(size int, to *endpoint, cuts bool) {
+func (o *outbox) add(size int, to *endpoint, gso bool) {
 	begin := o.used
 	o.used += size
 
-	if n := len(o.groups); n > 0 && cuts {
+	if n := len(o.groups); n > 0 && gso {
 		g := &o.groups[n-1]
 		// The group is whole if no short datagram has ended it.
 		whole := g.end-g.first == g.count*g.size
@@ -373,7 +373,7 @@ func (o *outbox) send(sock *socket) (failed error) {
 func (o *outbox) sendSingly(sock *socket, g *group, refused error) (failed error) {
 	// EIO means that the NIC lacks checksum offload.
 	if errors.Is(refused, unix.EIO) {
-		sock.cuts.Store(false)
+		sock.gso.Store(false)
 	}
 	for at := g.first; at < g.end; at += g.size {
 		if err := sock.sendOne(o.b[at:min(at+g.size, g.end)], g.to); err != nil {

@@ -3,18 +3,18 @@ package userspace
 // windowWords is the size of the anti-replay window, in units of 64 packets.
 const windowWords = 128
 
-// window is the anti-replay window (RFC 6479).
-type window struct {
-	last uint64 // the highest
-	came [windowWords]uint64
+// replayWindow is the anti-replay window (RFC 6479).
+type replayWindow struct {
+	last   uint64 // the highest
+	bitmap [windowWords]uint64
 }
 
-// take records a packet counter. It returns false for a replay, and for a counter that is older than the window.
-func (w *window) take(counter uint64) bool {
+// accept records a packet counter. It returns false for a replay, and for a counter that is older than the window.
+func (w *replayWindow) accept(counter uint64) bool {
 	word := counter / 64
 	if counter > w.last {
 		for i := range min(word-w.last/64, windowWords) {
-			w.came[(word-i)%windowWords] = 0
+			w.bitmap[(word-i)%windowWords] = 0
 		}
 		w.last = counter
 	}
@@ -25,9 +25,9 @@ func (w *window) take(counter uint64) bool {
 	}
 
 	bit := uint64(1) << (counter % 64)
-	if w.came[word%windowWords]&bit != 0 {
+	if w.bitmap[word%windowWords]&bit != 0 {
 		return false
 	}
-	w.came[word%windowWords] |= bit
+	w.bitmap[word%windowWords] |= bit
 	return true
 }

@@ -27,7 +27,7 @@ func TestJoinerWriteErrors(t *testing.T) {
 			var log strings.Builder
 			var sent, arrived [][]byte
 			writes := 0
-			w := newJoiner(&link{}, slog.New(slog.NewTextHandler(&log, nil)))
+			w := newCoalescer(&link{}, slog.New(slog.NewTextHandler(&log, nil)))
 			w.write = func(vs []unix.Iovec) unix.Errno {
 				writes++
 				if len(vs) > 2 {
