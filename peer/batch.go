@@ -46,7 +46,7 @@ func (s *Socket) Write(batch []byte, size int, to netip.AddrPort) error {
 		_, err := s.s.WriteToUDPAddrPort(batch, to)
 		return err
 	}
-	if !s.s.segment.Load() {
+	if !s.s.gso.Load() {
 		return s.writeEach(batch, size, to)
 	}
 
