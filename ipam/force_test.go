@@ -171,8 +171,8 @@ func TestTwoForcesInOneInstance(t *testing.T) {
 	}
 	l := w.ledger(host(1))
 	env := w.env(host(1))
-	if l.sees(host(5), ts[1]) || !l.idle(env, host(5)) || slices.Contains(l.Unheard(ts[0], env), host(5)) {
-		t.Errorf("confirms its own takeover: %v, idle: %v, unconfirmed hosts: %v", l.sees(host(5), ts[1]), l.idle(env, host(5)), l.Unheard(ts[0], env))
+	if l.hasConfirmed(host(5), ts[1]) || !l.idle(env, host(5)) || slices.Contains(l.Unheard(ts[0], env), host(5)) {
+		t.Errorf("confirms its own takeover: %v, idle: %v, unconfirmed hosts: %v", l.hasConfirmed(host(5), ts[1]), l.idle(env, host(5)), l.Unheard(ts[0], env))
 	}
 
 	w.dead[host(3)] = false

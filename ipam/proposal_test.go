@@ -20,7 +20,7 @@ func withVoters(t *testing.T, voters, n int) *cluster {
 	return w
 }
 
-// The first of three voters has a wish that the others reject. Its other wishes are still decided.
+// The first of three voters has a proposal that the others reject. Its other proposals are still decided.
 func TestRejectedWishStarvesNoOther(t *testing.T) {
 	first, missed, dead, candidate := host(1), host(4), host(5), host(6)
 	rejected := map[string]func(*Env){

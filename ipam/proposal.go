@@ -4,14 +4,14 @@ import "slices"
 
 // Wishes reports whether this host would start a ballot if Env.Start were set.
 func (l *Ledger) Wishes(env Env) bool {
-	v, _ := l.wish(env)
+	v, _ := l.nextProposal(env)
 	return v.Op != 0
 }
 
 // HasNewWish reports whether that ballot would be the first for its subject in the undecided instance. Earlier
 // ballots then say little about its chances.
 func (l *Ledger) HasNewWish(env Env) bool {
-	v, round := l.wish(env)
+	v, round := l.nextProposal(env)
 	return v.Op != 0 && round == 0
 }
 
@@ -28,17 +28,17 @@ func (v Value) subject() subject {
 	return subject{op: v.Op}
 }
 
-// wish returns the value for this host's next ballot, and the round in which it last proposed that subject in the
-// undecided instance, or 0. The wish that has waited longest for a ballot goes first, so that one that the other
-// voters reject starves no other.
-func (l *Ledger) wish(env Env) (next Value, round uint32) {
+// nextProposal returns the value for this host's next ballot, and the round in which it last proposed that subject in
+// the undecided instance, or 0. The proposal that has waited longest for a ballot goes first, so that one that the
+// other voters reject starves no other.
+func (l *Ledger) nextProposal(env Env) (next Value, round uint32) {
 	proposed := map[subject]uint32{}
 	for _, v := range l.open.all[l.self] {
 		s := v.Intent.subject()
 		proposed[s] = max(proposed[s], v.Promised.Round)
 	}
 
-	for _, v := range l.wishes(env) {
+	for _, v := range l.proposals(env) {
 		last := proposed[v.subject()]
 		if (next.Op == 0 || last < round) && l.agree(env, l.self, v) {
 			next, round = v, last
@@ -47,8 +47,8 @@ func (l *Ledger) wish(env Env) (next Value, round uint32) {
 	return next, round
 }
 
-// wishes returns the values that this host wants decided, most urgent first.
-func (l *Ledger) wishes(env Env) (all []Value) {
+// proposals returns the values that this host wants decided, most urgent first.
+func (l *Ledger) proposals(env Env) (all []Value) {
 	if !l.isVoter(l.self) {
 		return nil
 	}
