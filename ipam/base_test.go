@@ -165,13 +165,20 @@ func FuzzBase(f *testing.F) {
 	f.Add(b.encode(4))
 	b.Parts[0].Prefix = pfx("fd00::/64")
 	f.Add(b.encode(6))
+	b.checkpoint = true
+	f.Add(b.encode(6))
 
 	f.Fuzz(func(t *testing.T, in []byte) {
 		b, err := parseBase(in)
 		if err != nil {
 			return
 		}
-		if out := b.encode(in[5+1+10*len(b.Electors)+4+24*len(b.Takeovers)]); !bytes.Equal(out, in) {
+
+		familyAt := 5 + 1 + 10*len(b.Electors) + 4 + 24*len(b.Takeovers)
+		if b.checkpoint {
+			familyAt += 4 // the horizon
+		}
+		if out := b.encode(in[familyAt]); !bytes.Equal(out, in) {
 			t.Errorf("%x came back as %x", in, out)
 		}
 	})

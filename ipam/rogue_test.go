@@ -192,7 +192,7 @@ func TestRogueCannotRollBackBase(t *testing.T) {
 	w.give(host(2), host(3), "10.0.0.192/26")
 	w.converge()
 
-	// C owns .192/26 and grants .192/27 to D, which accepts it and becomes a voter.
+	// C owns .192/26 and grants .192/27 to D, which accepts it.
 	w.give(host(3), host(4), "10.0.0.192/27")
 	w.converge()
 	w.baseAt = 1
