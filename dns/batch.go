@@ -61,6 +61,7 @@ func newBatched(s *Server, conn *net.UDPConn) (*batched, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	b := &batched{packets: newPackets(s, conn), raw: raw, quota: batch}
 	for i := range batch {
 		b.buf[i] = make([]byte, maxUDPQuery)
@@ -71,6 +72,7 @@ func newBatched(s *Server, conn *net.UDPConn) (*batched, error) {
 		b.in[i].hdr.Iov = &b.inVec[i]
 		b.in[i].hdr.SetIovlen(1)
 	}
+
 	b.receive = func(fd uintptr) bool {
 		for i := range batch {
 			b.in[i].hdr.Namelen = unix.SizeofSockaddrInet6
@@ -80,11 +82,13 @@ func newBatched(s *Server, conn *net.UDPConn) (*batched, error) {
 		b.read, b.errno = int(n), errno
 		return errno != unix.EAGAIN
 	}
+
 	b.send = func(fd uintptr) bool {
 		n, _, errno := syscall.Syscall6(unix.SYS_SENDMMSG, fd,
 			uintptr(unsafe.Pointer(&b.sending[0])), uintptr(len(b.sending)), unix.MSG_DONTWAIT, 0, 0)
 		b.wrote, b.errno = int(n), errno
-		return true // never block: replies to a spoofed, unreachable address could stall the socket
+		// Never block: replies to a spoofed, unreachable address could stall the socket.
+		return true
 	}
 	return b, nil
 }
@@ -92,6 +96,7 @@ func newBatched(s *Server, conn *net.UDPConn) (*batched, error) {
 // run answers until the socket is closed.
 func (b *batched) run(ctx context.Context) error {
 	defer b.workers.Wait()
+
 	for failures := 0; ; {
 		if err := b.raw.Read(b.receive); err != nil {
 			return err
@@ -107,6 +112,7 @@ func (b *batched) run(ctx context.Context) error {
 			}
 			continue
 		}
+
 		failures = 0
 		b.fairness()
 		b.flush(b.answer(ctx))
@@ -118,7 +124,8 @@ func (b *batched) answer(ctx context.Context) (n int) {
 	s := b.s
 	refused, asked := 0, 0
 	for i := range b.read {
-		packet, q := b.packet(i), &b.q[asked]
+		packet := b.packet(i)
+		q := &b.q[asked]
 		switch {
 		case b.quota < batch && b.over(i):
 			s.shed.Add(1)
@@ -133,18 +140,20 @@ func (b *batched) answer(ctx context.Context) (n int) {
 			asked++
 		}
 	}
+
 	table := s.table.Load()
 	table.names.getAll(b.searches[:asked])
 	for j := range asked {
 		i := b.from[j]
 		b.q[j].subnets = nil
 		b.q[j].confined = s.confined(b.source(i).Addr())
-		// Otherwise the client's subnets make no difference.
+		// Look up the client's subnets only if they can affect the answer.
 		mayNeedIPv6 := table.ipv6 != nil && b.q[j].qtype != miekg.TypeA
 		if table.subnetted > 0 || table.virtual.of != nil || oneLabel(b.q[j].lower) ||
 			mayNeedIPv6 || b.q[j].confined {
 			b.q[j].subnets = s.subnets(b.source(i).Addr())
 		}
+
 		reply, _, ok := table.answerAt(b.reply[n][:0], &b.q[j], b.searches[j].node, s.ttl)
 		if !ok {
 			b.dispatch(ctx, b.packet(i), b.source(i))
@@ -154,6 +163,7 @@ func (b *batched) answer(ctx context.Context) (n int) {
 		b.put(n, i, reply)
 		n++
 	}
+
 	if n > 0 {
 		s.queries.Add(uint64(n))
 	}
@@ -171,6 +181,7 @@ func (b *batched) put(n, i int, reply []byte) {
 	b.reply[n] = reply
 	b.outVec[n].Base = &reply[0]
 	b.outVec[n].SetLen(len(reply))
+
 	h := &b.out[n].hdr
 	h.Name, h.Namelen = b.in[i].hdr.Name, b.in[i].hdr.Namelen
 	h.Iov = &b.outVec[n]
@@ -184,10 +195,12 @@ func (b *batched) flush(n int) {
 		if b.raw.Write(b.send) != nil {
 			return
 		}
+
 		if b.errno == unix.EAGAIN {
 			b.s.shed.Add(uint64(n - from))
 			return
 		}
+		// The first reply could not be sent. Skip it, unless the call was only interrupted.
 		if b.errno != 0 {
 			b.wrote = 1
 			if b.errno == unix.EINTR {
@@ -203,13 +216,14 @@ func (b *batched) source(i int) netip.AddrPort {
 	if n.Family == unix.AF_INET {
 		return netip.AddrPortFrom(netip.AddrFrom4((*unix.RawSockaddrInet4)(unsafe.Pointer(n)).Addr), ntohs(n.Port))
 	}
-	a := netip.AddrFrom16(n.Addr)
-	if a.IsLinkLocalUnicast() {
+
+	addr := netip.AddrFrom16(n.Addr)
+	if addr.IsLinkLocalUnicast() {
 		if ifi, err := net.InterfaceByIndex(int(n.Scope_id)); err == nil {
-			a = a.WithZone(ifi.Name)
+			addr = addr.WithZone(ifi.Name)
 		}
 	}
-	return netip.AddrPortFrom(a, ntohs(n.Port))
+	return netip.AddrPortFrom(addr, ntohs(n.Port))
 }
 
 // ntohs converts a port between network and host byte order.
@@ -226,6 +240,7 @@ func (b *batched) fairness() {
 	if b.read < batch && b.quota == batch {
 		return
 	}
+
 	var info [unix.SK_MEMINFO_VARS]uint32
 	full := false
 	_ = b.raw.Control(func(fd uintptr) {
@@ -234,6 +249,7 @@ func (b *batched) fairness() {
 			uintptr(unsafe.Pointer(&info)), uintptr(unsafe.Pointer(&size)), 0)
 		full = errno == 0 && info[unix.SK_MEMINFO_RMEM_ALLOC] > info[unix.SK_MEMINFO_RCVBUF]/2
 	})
+
 	if full {
 		b.quota /= 2
 	} else {
@@ -301,11 +317,13 @@ func steer(c syscall.RawConn, ipv6 bool) {
 	if ipv6 {
 		source = networkHeader + 8 + 12
 	}
+
 	program := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: source},
 		{Code: unix.BPF_ALU | unix.BPF_MOD | unix.BPF_K, K: perAddress},
 		{Code: unix.BPF_RET | unix.BPF_A},
 	}
+
 	_ = c.Control(func(fd uintptr) {
 		prog := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
 		_ = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_REUSEPORT_CBPF, &prog)

@@ -66,22 +66,25 @@ func newCache() *cache {
 
 // get returns a copy of a cached reply with its remaining TTLs. fresh reports that it has not expired, and
 // again that it is popular and about to expire, so it should be prefetched.
-func (c *cache) get(k cacheKey, now time.Time) (reply *miekg.Msg, fresh, again bool) {
+func (c *cache) get(key cacheKey, now time.Time) (reply *miekg.Msg, fresh, again bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e, has := c.entries.Get(k)
+
+	entry, has := c.entries.Get(key)
 	if !has {
 		return nil, false, false
 	}
-	age := now.Sub(e.since)
-	if age < 0 || age >= e.fresh+stale {
-		c.entries.Remove(k)
+	age := now.Sub(entry.since)
+	if age < 0 || age >= entry.fresh+stale {
+		c.entries.Remove(key)
 		return nil, false, false
 	}
-	e.asked++
-	fresh = age < e.fresh
-	again = fresh && e.asked >= hot && e.fresh-age <= e.fresh/10
-	m := e.reply.Copy()
+
+	entry.asked++
+	fresh = age < entry.fresh
+	again = fresh && entry.asked >= hot && entry.fresh-age <= entry.fresh/10
+
+	m := entry.reply.Copy()
 	for _, rrs := range [][]miekg.RR{m.Answer, m.Ns, m.Extra} {
 		for _, rr := range rrs {
 			if h := rr.Header(); h.Rrtype != miekg.TypeOPT {
@@ -96,22 +99,23 @@ func (c *cache) get(k cacheKey, now time.Time) (reply *miekg.Msg, fresh, again b
 }
 
 // newCached returns the cache entry for a reply, or nil if the reply is not cacheable.
-func newCached(k cacheKey, m *miekg.Msg, now time.Time) *cached {
-	ttl, ok := lifetime(m)
-	size := weight(m)
+func newCached(key cacheKey, reply *miekg.Msg, now time.Time) *cached {
+	ttl, ok := lifetime(reply)
+	size := weight(reply)
 	if !ok || size > maxCachedBytes/8 {
 		return nil
 	}
-	e := &cached{key: k, reply: m.Copy(), since: now, fresh: time.Duration(ttl) * time.Second, size: size}
-	if isNegative(m) {
+
+	entry := &cached{key: key, reply: reply.Copy(), since: now, fresh: time.Duration(ttl) * time.Second, size: size}
+	if isNegative(reply) {
 		// Downstream caches use the SOA's TTL, so count down from the negative TTL (RFC 2308, 5).
-		for _, rr := range e.reply.Ns {
+		for _, rr := range entry.reply.Ns {
 			if s, is := rr.(*miekg.SOA); is {
 				s.Hdr.Ttl = negativeTTL(s)
 			}
 		}
 	}
-	return e
+	return entry
 }
 
 // put stores a reply, replacing any previous one.
@@ -152,22 +156,25 @@ func (c *cache) clear() {
 
 // lifetime returns how many seconds a reply may be cached: its lowest TTL or, if it is negative, that of its
 // SOA (RFC 2308, 5). ok is false if it is not cacheable.
-func lifetime(m *miekg.Msg) (seconds uint32, ok bool) {
-	failed := m.Rcode != miekg.RcodeSuccess && m.Rcode != miekg.RcodeNameError
-	if m.Truncated || failed {
+func lifetime(reply *miekg.Msg) (seconds uint32, ok bool) {
+	failed := reply.Rcode != miekg.RcodeSuccess && reply.Rcode != miekg.RcodeNameError
+	if reply.Truncated || failed {
 		return 0, false
 	}
+
 	seconds = maxFresh
-	negative := isNegative(m)
+	negative := isNegative(reply)
 	soa := false
-	for _, rrs := range [][]miekg.RR{m.Answer, m.Ns, m.Extra} {
+	for _, rrs := range [][]miekg.RR{reply.Answer, reply.Ns, reply.Extra} {
 		for _, rr := range rrs {
 			h := rr.Header()
 			if h.Rrtype == miekg.TypeOPT {
 				continue
 			}
+
 			ttl := h.Ttl
-			if ttl > 1<<31-1 { // RFC 2181, 8: then it is zero
+			// A TTL with the highest bit set counts as zero (RFC 2181, 8).
+			if ttl > 1<<31-1 {
 				ttl = 0
 			}
 			if s, is := rr.(*miekg.SOA); is && negative {
@@ -177,6 +184,7 @@ func lifetime(m *miekg.Msg) (seconds uint32, ok bool) {
 			seconds = min(seconds, ttl)
 		}
 	}
+
 	return seconds, seconds > 0 && (!negative || soa)
 }
 

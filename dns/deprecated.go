@@ -37,6 +37,7 @@ func (t *Table) Services(name string, most int) (out []Service) {
 	if n == nil {
 		return nil
 	}
+
 	type container struct {
 		host  uint16
 		owner string
@@ -47,7 +48,9 @@ func (t *Table) Services(name string, most int) (out []Service) {
 			marked[container{e.host, e.owner}] = true
 		}
 	}
-	replicas, balanced := map[netip.Prefix][]entry{}, map[netip.Prefix]bool{}
+
+	replicas := map[netip.Prefix][]entry{}
+	balanced := map[netip.Prefix]bool{}
 	for _, e := range n.of(miekg.TypeA) {
 		if subnet, ok := t.subnetOf(&e); ok {
 			replicas[subnet] = append(replicas[subnet], e)
@@ -56,6 +59,7 @@ func (t *Table) Services(name string, most int) (out []Service) {
 			}
 		}
 	}
+
 	for _, subnet := range slices.SortedFunc(maps.Keys(balanced), netip.Prefix.Compare) {
 		s := Service{Name: name, Subnet: subnet}
 		s.Backends, s.Others = t.backends(replicas[subnet], most)
@@ -69,24 +73,27 @@ func (t *Table) Services(name string, most int) (out []Service) {
 var backendSeed = maphash.MakeSeed()
 
 // backends divides the A records of one subnet.
-func (t *Table) backends(es []entry, most int) (backends, others []netip.Addr) {
-	ps := t.pick(nil, es, nil, len(es))
-	if len(ps) > most {
-		slices.SortFunc(ps, func(a, b picked) int {
-			x, y := &es[a.at], &es[b.at]
+func (t *Table) backends(entries []entry, most int) (backends, others []netip.Addr) {
+	picks := t.pick(nil, entries, nil, len(entries))
+	if len(picks) > most {
+		slices.SortFunc(picks, func(a, b picked) int {
+			x, y := &entries[a.at], &entries[b.at]
 			return cmp.Or(
 				cmp.Compare(t.hosts.list[x.host].Rank, t.hosts.list[y.host].Rank),
 				cmp.Compare(maphash.String(backendSeed, x.data), maphash.String(backendSeed, y.data)),
 			)
 		})
-		ps = ps[:most]
+		picks = picks[:most]
 	}
-	for _, p := range ps {
-		backends = append(backends, es[p.at].addr())
+
+	for _, p := range picks {
+		backends = append(backends, entries[p.at].addr())
 	}
 	slices.SortFunc(backends, netip.Addr.Compare)
-	for i := range es { // sorted by address
-		if a := es[i].addr(); !slices.Contains(backends, a) {
+
+	// The entries are sorted by address, so duplicates are adjacent.
+	for i := range entries {
+		if a := entries[i].addr(); !slices.Contains(backends, a) {
 			others = append(others, a)
 		}
 	}

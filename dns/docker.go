@@ -28,6 +28,7 @@ type dockerResolver struct {
 func (e *dockerResolver) ask(ctx context.Context, packet []byte, udp bool) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, dockerTimeout)
 	defer cancel()
+
 	if !udp {
 		conn, err := e.dial(ctx, "tcp")
 		if err != nil {
@@ -37,6 +38,7 @@ func (e *dockerResolver) ask(ctx context.Context, packet []byte, udp bool) ([]by
 		defer endWith(ctx, conn)()
 		return exchangeStream(conn, packet)
 	}
+
 	if conn := e.take(); conn != nil {
 		reply, err := e.askDatagram(ctx, conn, packet)
 		// After Docker restarts, conntrack still directs an old socket to the resolver's previous port.
@@ -44,6 +46,7 @@ func (e *dockerResolver) ask(ctx context.Context, packet []byte, udp bool) ([]by
 			return reply, err
 		}
 	}
+
 	conn, err := e.dial(ctx, "udp")
 	if err != nil {
 		return nil, err
@@ -68,6 +71,7 @@ func (e *dockerResolver) askDatagram(ctx context.Context, conn net.Conn, packet 
 			return reply[:n], nil
 		}
 	}
+
 	stop()
 	conn.Close()
 	return nil, err

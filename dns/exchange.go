@@ -33,20 +33,23 @@ var fromHost dialer = func(ctx context.Context, network string, server netip.Add
 
 // exchange queries one server over UDP from a fresh port, and retries over TCP if the reply is truncated or
 // spoofing is suspected. It gives up when ctx is cancelled.
-func (d dialer) exchange(ctx context.Context, server netip.AddrPort, q *miekg.Msg) (*miekg.Msg, error) {
-	packed, err := q.Pack()
+func (d dialer) exchange(ctx context.Context, server netip.AddrPort, req *miekg.Msg) (*miekg.Msg, error) {
+	packed, err := req.Pack()
 	if err != nil {
 		return nil, fmt.Errorf("pack query: %w", err)
 	}
-	m, err := d.exchangeUDP(ctx, server, q, packed)
-	complete := err == nil && !m.Truncated
+
+	reply, err := d.exchangeUDP(ctx, server, req, packed)
+	complete := err == nil && !reply.Truncated
 	failed := err != nil && err != errForged
 	if complete || failed {
-		return m, err
+		return reply, err
 	}
-	whole, tcpErr := d.exchangeTCP(ctx, server, q, packed)
+
+	whole, tcpErr := d.exchangeTCP(ctx, server, req, packed)
+	// If only TCP has failed, return the truncated reply.
 	if tcpErr != nil && err == nil && ctx.Err() == nil {
-		return m, nil // TCP failed: return the truncated reply
+		return reply, nil
 	}
 	return whole, tcpErr
 }
@@ -62,7 +65,7 @@ func (d dialer) dial(ctx context.Context, network string, server netip.AddrPort)
 }
 
 func (d dialer) exchangeUDP(
-	ctx context.Context, server netip.AddrPort, q *miekg.Msg, packed []byte,
+	ctx context.Context, server netip.AddrPort, req *miekg.Msg, packed []byte,
 ) (*miekg.Msg, error) {
 	// A connected socket receives only this server's packets, and reports ICMP port unreachable.
 	conn, done, err := d.dial(ctx, "udp", server)
@@ -70,40 +73,45 @@ func (d dialer) exchangeUDP(
 		return nil, err
 	}
 	defer done()
+
 	if _, err := conn.Write(packed); err != nil {
 		return nil, err
 	}
+
 	buf := make([]byte, udpBuffer)
 	for range maxForged {
 		n, err := conn.Read(buf)
 		if err != nil {
 			return nil, err
 		}
-		m, err := match(q, buf[:n])
+		reply, err := match(req, buf[:n])
+		// The genuine reply may still arrive.
 		if err != nil {
-			continue // the right one may still come
+			continue
 		}
+		// A reply that fills the buffer may have been cut short.
 		if n == len(buf) {
-			m.Truncated = true // by the size of the buffer
+			reply.Truncated = true
 		}
-		return m, nil
+		return reply, nil
 	}
 	return nil, errForged
 }
 
 func (d dialer) exchangeTCP(
-	ctx context.Context, server netip.AddrPort, q *miekg.Msg, packed []byte,
+	ctx context.Context, server netip.AddrPort, req *miekg.Msg, packed []byte,
 ) (*miekg.Msg, error) {
 	conn, done, err := d.dial(ctx, "tcp", server)
 	if err != nil {
 		return nil, err
 	}
 	defer done()
+
 	reply, err := exchangeStream(conn, packed)
 	if err != nil {
 		return nil, err
 	}
-	return match(q, reply)
+	return match(req, reply)
 }
 
 // exchangeStream sends one message over TCP and reads the next.
@@ -121,36 +129,38 @@ func endWith(ctx context.Context, conn net.Conn) (stop func() bool) {
 	return context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 }
 
-// match parses a packet and checks that it is the reply to q (RFC 5452, 9): the same ID and, ignoring case,
+// match parses a packet and checks that it is the reply to req (RFC 5452, 9): the same ID and, ignoring case,
 // the same question. A truncated reply need not parse completely, and an error reply may omit the question.
-func match(q *miekg.Msg, packet []byte) (*miekg.Msg, error) {
-	m := new(miekg.Msg)
-	err := m.Unpack(packet)
-	if err != nil && !m.Truncated {
+func match(req *miekg.Msg, packet []byte) (*miekg.Msg, error) {
+	reply := new(miekg.Msg)
+	err := reply.Unpack(packet)
+	if err != nil && !reply.Truncated {
 		return nil, fmt.Errorf("parse reply: %w", err)
 	}
-	if !m.Response || m.Id != q.Id || m.Opcode != miekg.OpcodeQuery {
+	if !reply.Response || reply.Id != req.Id || reply.Opcode != miekg.OpcodeQuery {
 		return nil, errors.New("not a reply to this query")
 	}
+
 	switch {
-	case len(m.Question) == 1:
-		got, want := m.Question[0], q.Question[0]
+	case len(reply.Question) == 1:
+		got, want := reply.Question[0], req.Question[0]
 		if got.Qtype != want.Qtype || got.Qclass != want.Qclass || !strings.EqualFold(got.Name, want.Name) {
 			return nil, errors.New("reply to another question")
 		}
-	case len(m.Question) == 0 && m.Rcode != miekg.RcodeSuccess && m.Rcode != miekg.RcodeNameError:
+	case len(reply.Question) == 0 && reply.Rcode != miekg.RcodeSuccess && reply.Rcode != miekg.RcodeNameError:
 	default:
 		return nil, errors.New("reply without the question")
 	}
+
 	// miekg/dns accepts the empty records of dynamic updates but packs them incorrectly. Reject replies that
 	// do not survive a round trip.
-	m.Compress = true
-	again, err := m.Pack()
+	reply.Compress = true
+	again, err := reply.Pack()
 	if err == nil {
 		err = new(miekg.Msg).Unpack(again)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("repack reply: %w", err)
 	}
-	return m, nil
+	return reply, nil
 }

@@ -49,6 +49,7 @@ func (e *Edit) host(name string) (i uint16, ok bool) {
 	if len(e.t.hosts.list) == maxHosts {
 		return 0, false
 	}
+
 	h := e.ownHosts()
 	i = uint16(len(h.list))
 	h.list, h.index[name] = append(h.list, hostState{name: name}), i

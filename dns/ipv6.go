@@ -42,6 +42,7 @@ func (w *writer) derived(t *Table, q *query, n *node, owner uint16) (some bool) 
 	if t.ipv6 == nil {
 		return false
 	}
+
 	var buf [4]netip.Prefix
 	usable := buf[:0]
 	for _, s := range q.subnets {
@@ -52,14 +53,17 @@ func (w *writer) derived(t *Table, q *query, n *node, owner uint16) (some bool) 
 	if len(usable) == 0 {
 		return false
 	}
+
 	// Select as for an A query first, so that an unhealthy dual-stack replica does not replace a healthy one.
-	es, data := n.of(miekg.TypeA), t.ipv6.prefix
-	for _, p := range t.pick(q.pickBuf[:0], es, q.subnets, len(es)) {
-		e := &es[p.at]
+	entries := n.of(miekg.TypeA)
+	data := t.ipv6.prefix
+	for _, p := range t.pick(q.pickBuf[:0], entries, q.subnets, len(entries)) {
+		e := &entries[p.at]
 		if subnet, _ := t.subnetOf(e); !slices.Contains(usable, subnet) || !t.isDualStack(e) ||
 			!t.ipv6.Reaches(t.hosts.list[e.host].name) {
 			continue
 		}
+
 		some = true
 		copy(data[12:], e.data)
 		if !w.aaaa(owner, &data) {
@@ -112,10 +116,13 @@ func (t *Table) findDerived(q *query, labels []byte) *node {
 		}
 		addr[3-i/4] |= byte(digit) << (i % 4 * 2)
 	}
+
 	q.view.name, q.view.entries = "", q.view.entries[:0]
-	if len(labels) < 2*nibbles { // there may be names below it (RFC 8020)
+	// An incomplete address is not NXDOMAIN, because there may be names below it (RFC 8020).
+	if len(labels) < 2*nibbles {
 		return &q.view
 	}
+
 	n := t.names.get([]byte(toWire(reverseOf(netip.AddrFrom4(addr)))))
 	if n == nil {
 		return nil
@@ -128,6 +135,7 @@ func (t *Table) findDerived(q *query, labels []byte) *node {
 			q.view.entries = append(q.view.entries, ptr)
 		}
 	}
+
 	if !t.anyShown(q.view.entries) {
 		return nil
 	}

@@ -66,28 +66,29 @@ func (l *loops) without(domain string, servers []netip.AddrPort) (good []netip.A
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
 	for _, s := range servers {
-		a := probeTarget{domain, s}
-		p := l.ofLocked(a)
-		if !p.inFlight && !now.Before(p.due) {
-			p.inFlight = true
-			probe = append(probe, a)
+		target := probeTarget{domain, s}
+		state := l.ofLocked(target)
+		if !state.inFlight && !now.Before(state.due) {
+			state.inFlight = true
+			probe = append(probe, target)
 		}
-		if !p.isLoop {
+		if !state.isLoop {
 			good = append(good, s)
 		}
 	}
 	return good, probe
 }
 
-func (l *loops) ofLocked(a probeTarget) *probed {
-	p := l.known[a]
+func (l *loops) ofLocked(target probeTarget) *probed {
+	p := l.known[target]
 	if p == nil {
 		if len(l.known) > 1000 {
 			clear(l.known)
 		}
 		p = new(probed)
-		l.known[a] = p
+		l.known[target] = p
 	}
 	return p
 }
@@ -103,39 +104,43 @@ func (l *loops) suspect() {
 
 // probe queries a server for a unique name and records whether it loops. dial must be the one that
 // forwarded queries use.
-func (l *loops) probe(ctx context.Context, dial dialer, a probeTarget) {
+func (l *loops) probe(ctx context.Context, dial dialer, target probeTarget) {
 	var nonce [16]byte
 	rand.Read(nonce[:])
-	name := fmt.Sprintf("%x.%x.%s", nonce[:8], nonce[8:], strings.TrimPrefix(a.domain, "."))
-	p := &probe{probeTarget: a}
+	name := fmt.Sprintf("%x.%x.%s", nonce[:8], nonce[8:], strings.TrimPrefix(target.domain, "."))
+	pending := &probe{probeTarget: target}
+
 	l.mu.Lock()
-	l.probes[name] = p
+	l.probes[name] = pending
 	l.mu.Unlock()
+
 	answered, resolved := true, true
-	if nearby(a.server.Addr()) {
+	if nearby(target.server.Addr()) {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 		defer cancel()
 		q := new(miekg.Msg).SetQuestion(name, miekg.TypeHINFO)
 		packed, err := q.Pack()
 		var reply *miekg.Msg
 		if err == nil {
-			reply, err = dial.exchangeUDP(ctx, a.server, q, packed)
+			reply, err = dial.exchangeUDP(ctx, target.server, q, packed)
 		}
 		answered = err == nil
 		// SERVFAIL does not prove that a loop has ended: the other server may have detected it too. If both
 		// took that for recovery, they would restore the loop.
 		resolved = answered && reply.Rcode != miekg.RcodeServerFailure
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.probes, name)
-	is := l.ofLocked(a)
-	stillLoops := is.isLoop && !resolved
-	is.isLoop = p.looped || stillLoops
-	is.inFlight = false
-	is.due = time.Time{}
-	if answered || p.looped {
-		is.due = time.Now().Add(probeInterval)
+
+	state := l.ofLocked(target)
+	stillLoops := state.isLoop && !resolved
+	state.isLoop = pending.looped || stillLoops
+	state.inFlight = false
+	state.due = time.Time{}
+	if answered || pending.looped {
+		state.due = time.Now().Add(probeInterval)
 	}
 }
 
@@ -164,12 +169,14 @@ func (l *loops) is(q miekg.Question) bool {
 	if q.Qtype != miekg.TypeHINFO {
 		return false
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.probes[strings.ToLower(q.Name)]
 	if p == nil {
 		return false
 	}
+
 	p.looped = true
 	if s := l.ofLocked(p.probeTarget); !s.isLoop {
 		s.isLoop = true

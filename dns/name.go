@@ -38,6 +38,7 @@ func ValidName(name, domain string) (fqdn string, err error) {
 	if host == "" {
 		return "", fmt.Errorf("name %q: empty", name)
 	}
+
 	full := host + "."
 	switch {
 	case full == domain:
@@ -49,6 +50,7 @@ func ValidName(name, domain string) (fqdn string, err error) {
 	default:
 		full += domain
 	}
+
 	if err := checkLabels(full); err != nil {
 		return "", fmt.Errorf("name %q: %w", name, err)
 	}
@@ -64,6 +66,7 @@ func ValidPattern(name, domain string) (fqdn string, err error) {
 	case miekg.CanonicalName(rest) == miekg.CanonicalName(domain):
 		return "*." + miekg.CanonicalName(domain), nil
 	}
+
 	if fqdn, err = ValidName(rest, domain); err != nil {
 		return "", err
 	}
@@ -98,6 +101,7 @@ func checkLabels(full string) error {
 	if len(host) > maxName {
 		return fmt.Errorf("longer than %d characters", maxName)
 	}
+
 	for label := range strings.SplitSeq(host, ".") {
 		switch {
 		case label == "":
@@ -107,6 +111,7 @@ func checkLabels(full string) error {
 		case label[0] == '-' || label[len(label)-1] == '-':
 			return fmt.Errorf("label %q begins or ends with a hyphen", label)
 		}
+
 		for _, c := range label {
 			isLetter := 'a' <= c && c <= 'z'
 			isDigit := '0' <= c && c <= '9'

@@ -15,6 +15,7 @@ func (t *Table) oneAddressEach(q *query, view *node) *node {
 	if view == nil || len(q.order) < 2 || len(view.of(miekg.TypeA)) < 2 {
 		return view
 	}
+
 	first := map[container]netip.Prefix{}
 	for _, client := range q.order {
 		// AAAA records are derived from A records, and an earlier network may have only IPv4.
@@ -22,6 +23,7 @@ func (t *Table) oneAddressEach(q *query, view *node) *node {
 		if wantsIPv6 && !t.derivesFor(q, view, client) {
 			continue
 		}
+
 		view.entries = slices.DeleteFunc(view.entries, func(e entry) bool {
 			if e.rtype != miekg.TypeA || !t.isIn(&e, client) || (wantsIPv6 && !t.isDualStack(&e)) {
 				return false

@@ -38,6 +38,7 @@ func (p *packets) dispatch(ctx context.Context, packet []byte, src netip.AddrPor
 		p.s.shed.Add(1)
 		return
 	}
+
 	later, reply := p.by.handle(packet, from, true)
 	p.workers.Go(func() {
 		defer p.pending.Release(from)
@@ -45,7 +46,8 @@ func (p *packets) dispatch(ctx context.Context, packet []byte, src netip.AddrPor
 			reply = later(ctx)
 		}
 		if reply != nil {
-			_, _ = p.conn.WriteToUDPAddrPort(reply, src) // the client retries if this is lost
+			// The client retries if the reply is lost.
+			_, _ = p.conn.WriteToUDPAddrPort(reply, src)
 		}
 	})
 }

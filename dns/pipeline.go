@@ -30,24 +30,28 @@ func (s *tcpServer) streams(ctx context.Context, l net.Listener, by answerer) er
 	defer conns.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // runs before the wait
+
 	for {
-		c, err := accept(l)
+		conn, err := accept(l)
 		if err != nil {
 			return err
 		}
-		src := source(c.RemoteAddr())
-		if !by.admits(src) { // refused clients must not use up connection slots
-			c.Close()
+
+		src := source(conn.RemoteAddr())
+		// Refused clients must not use up connection slots.
+		if !by.admits(src) {
+			conn.Close()
 			continue
 		}
 		client := s.clients.join(src, s.tcp)
 		if client == nil {
-			c.Close()
+			conn.Close()
 			continue
 		}
+
 		conns.Go(func() {
 			defer s.clients.leave(src)
-			s.serveConn(ctx, by, c, src, client)
+			s.serveConn(ctx, by, conn, src, client)
 		})
 	}
 }
@@ -75,29 +79,34 @@ func (s *tcpServer) serveConn(ctx context.Context, by answerer, conn net.Conn, s
 	past := time.Unix(1, 0)
 	defer context.AfterFunc(ctx, func() { conn.SetReadDeadline(past) })()
 
-	r, w := bufio.NewReader(conn), &stream{conn: conn, limit: s.tcp.write, client: client, end: cancel}
+	r := bufio.NewReader(conn)
+	w := &stream{conn: conn, limit: s.tcp.write, client: client, end: cancel}
 	var q query
 	var packet, reply []byte
 	for wait := s.tcp.first; ; wait = s.tcp.idle {
 		conn.SetReadDeadline(time.Now().Add(wait))
+		// The new deadline may have overwritten the one that was set on cancellation.
 		if ctx.Err() != nil {
-			return // the new deadline may have overwritten the one set on cancellation
+			return
 		}
 		var err error
 		if packet, err = readMessage(r, packet); err != nil {
 			return
 		}
+
 		w.begin()
 		var ok bool
 		if reply, ok = by.answerInline(reply, &q, packet, src); ok {
 			w.write(reply)
 			continue
 		}
+
 		later, reply := by.handle(packet, src, false)
 		w.write(reply)
 		if later == nil {
 			continue
 		}
+
 		select {
 		case client.pending <- struct{}{}:
 		case <-ctx.Done():
@@ -121,6 +130,7 @@ func (s *Server) answerInline(b []byte, q *query, packet []byte, src netip.Addr)
 	if s.allow != nil && !s.allow(src) {
 		return b, false
 	}
+
 	q.size, q.subnets = miekg.MaxMsgSize, s.subnets(src)
 	q.confined = s.confined(src)
 	return s.known(b, q)
@@ -144,6 +154,7 @@ func readMessage(r io.Reader, b []byte) ([]byte, error) {
 	if _, err := io.ReadFull(r, b[:2]); err != nil {
 		return b, err
 	}
+
 	n := int(binary.BigEndian.Uint16(b[:2]))
 	if cap(b) < n {
 		b = make([]byte, n)
@@ -166,11 +177,14 @@ func (w *stream) write(reply []byte) {
 		w.client.turn.Unlock()
 		return
 	}
+
 	w.out = append(binary.BigEndian.AppendUint16(w.out[:0], uint16(len(reply))), reply...)
 	now := time.Now()
 	w.conn.SetWriteDeadline(now.Add(min(writeInTurn, w.limit)))
 	n, err := w.conn.Write(w.out)
 	w.client.turn.Unlock()
+
+	// A slow write continues without the turn: see writeInTurn.
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		w.conn.SetWriteDeadline(now.Add(w.limit))
 		_, err = w.conn.Write(w.out[n:])

@@ -54,6 +54,7 @@ func PerAddressHolders(port uint16) []string {
 		return nil
 	}
 	defer f.Close()
+
 	loopback, others := perAddressSockets(f, port)
 	if len(loopback) == 0 || len(others) == 0 {
 		return nil
@@ -92,6 +93,7 @@ func findSockets(table io.Reader, a netip.AddrPort, anyAddr bool) (inodes []stri
 	for _, addr := range []netip.Addr{a.Addr(), netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
 		taken = append(taken, procAddr(addr, a.Port()))
 	}
+
 	for local, inode := range unconnectedSockets(table, a.Port()) {
 		if anyAddr || slices.Contains(taken, local) {
 			inodes = append(inodes, inode)
@@ -106,9 +108,9 @@ func unconnectedSockets(table io.Reader, port uint16) iter.Seq2[string, string] 
 	return func(yield func(local, inode string) bool) {
 		for sc := bufio.NewScanner(table); sc.Scan(); {
 			// sl local_address rem_address st tx:rx tr:when retrnsmt uid timeout inode
-			f := strings.Fields(sc.Text())
-			matches := len(f) > 9 && strings.HasSuffix(f[1], suffix) && strings.HasSuffix(f[2], ":0000")
-			if matches && !yield(f[1], f[9]) {
+			fields := strings.Fields(sc.Text())
+			matches := len(fields) > 9 && strings.HasSuffix(fields[1], suffix) && strings.HasSuffix(fields[2], ":0000")
+			if matches && !yield(fields[1], fields[9]) {
 				return
 			}
 		}
@@ -129,7 +131,8 @@ func procAddr(a netip.Addr, port uint16) string {
 func processesOf(inodes ...string) (who []string) {
 	fds, _ := filepath.Glob("/proc/[0-9]*/fd/*")
 	for _, fd := range fds {
-		to, _ := os.Readlink(fd) // it may have been closed
+		// The descriptor may have been closed by now.
+		to, _ := os.Readlink(fd)
 		inode, isSocket := strings.CutPrefix(to, "socket:[")
 		if isSocket && slices.Contains(inodes, strings.TrimSuffix(inode, "]")) {
 			who = append(who, processName(strings.Split(fd, "/")[2]))

@@ -51,13 +51,14 @@ func unwrapIPv4(a netip.Addr) netip.Addr {
 
 // hasAddress reports whether is holds for an address in a reply, hints of HTTPS and SVCB records
 // included.
-func hasAddress(m *miekg.Msg, is func(netip.Addr) bool) bool {
+func hasAddress(reply *miekg.Msg, is func(netip.Addr) bool) bool {
 	anyOf := func(ips ...net.IP) bool {
 		return slices.ContainsFunc(ips, func(ip net.IP) bool {
 			a, ok := netip.AddrFromSlice(ip)
 			return ok && is(unwrapIPv4(a))
 		})
 	}
+
 	service := func(s *miekg.SVCB) bool {
 		return slices.ContainsFunc(s.Value, func(v miekg.SVCBKeyValue) bool {
 			switch v := v.(type) {
@@ -69,7 +70,8 @@ func hasAddress(m *miekg.Msg, is func(netip.Addr) bool) bool {
 			return false
 		})
 	}
-	return slices.ContainsFunc(slices.Concat(m.Answer, m.Extra), func(rr miekg.RR) bool {
+
+	return slices.ContainsFunc(slices.Concat(reply.Answer, reply.Extra), func(rr miekg.RR) bool {
 		switch rr := rr.(type) {
 		case *miekg.A:
 			return anyOf(rr.A)

@@ -53,6 +53,7 @@ func (r Record) checked(domain string) (Record, error) {
 		return r, err
 	}
 	r.Name, r.Addr = name, r.Addr.Unmap().WithZone("")
+
 	set := 0
 	for _, is := range []bool{r.Addr.IsValid(), r.Text != "", r.Target != "" || r.Port != 0} {
 		if is {
@@ -65,6 +66,7 @@ func (r Record) checked(domain string) (Record, error) {
 	if len(r.Text) > 255 {
 		return r, fmt.Errorf("record %q: text is longer than 255 bytes", r.Name)
 	}
+
 	if r.Target != "" || r.Port != 0 {
 		if r.Target, err = ValidTarget(r.Target); err != nil {
 			return r, err
@@ -110,18 +112,18 @@ func (r Record) rdata() string {
 
 // record is the inverse of rdata. It returns false for the derived PTR entries.
 func (e entry) record(name string, host string) (Record, bool) {
-	r := Record{Name: fromWire(name), Owner: e.owner, Host: host, Down: e.down, Subnet: e.bits}
+	rec := Record{Name: fromWire(name), Owner: e.owner, Host: host, Down: e.down, Subnet: e.bits}
 	switch e.rtype {
 	case miekg.TypeA, miekg.TypeAAAA:
-		r.Addr, _ = netip.AddrFromSlice([]byte(e.data))
+		rec.Addr, _ = netip.AddrFromSlice([]byte(e.data))
 	case miekg.TypeSRV:
-		r.Port, r.Target = binary.BigEndian.Uint16([]byte(e.data[4:6])), fromWire(e.data[6:])
+		rec.Port, rec.Target = binary.BigEndian.Uint16([]byte(e.data[4:6])), fromWire(e.data[6:])
 	case miekg.TypeTXT:
-		r.Text = e.data[1:]
+		rec.Text = e.data[1:]
 	case miekg.TypeCNAME:
-		r.Target = fromWire(e.data)
+		rec.Target = fromWire(e.data)
 	default:
-		return r, false
+		return rec, false
 	}
-	return r, true
+	return rec, true
 }

@@ -14,6 +14,7 @@ func (t *Table) Registered(name string) (rs []Record) {
 	if n == nil {
 		return nil
 	}
+
 	for _, x := range n.entries {
 		if r, ok := x.record(wire, t.hosts.list[x.host].name); ok {
 			rs = append(rs, r)

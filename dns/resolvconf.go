@@ -51,6 +51,7 @@ func (u *upstream) servers() []netip.AddrPort {
 		return u.withoutSelf(u.fixed)
 	}
 	u.refresh()
+
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.withoutSelf(u.usable)
@@ -61,6 +62,7 @@ func (u *upstream) refresh() {
 	if u.fixed != nil {
 		return
 	}
+
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if now := time.Now(); u.read.IsZero() || now.Sub(u.read) >= u.recheck {
@@ -79,6 +81,7 @@ func (u *upstream) loadLocked() {
 		}
 		return
 	}
+
 	servers := parseResolvConf(raw)
 	if slices.ContainsFunc(servers, isSystemdStub) {
 		// Query the servers behind the systemd-resolved stub directly, since the stub could forward back
@@ -91,16 +94,19 @@ func (u *upstream) loadLocked() {
 	if u.raw != nil && bytes.Equal(raw, u.raw) {
 		return
 	}
+
 	usable := make([]netip.AddrPort, 0, len(servers))
 	for _, a := range servers {
 		if ap := netip.AddrPortFrom(a, 53); !slices.Contains(usable, ap) && len(usable) < maxServers {
 			usable = append(usable, ap)
 		}
 	}
+
 	if u.raw == nil || !slices.Equal(usable, u.usable) {
 		u.log.Info("using upstream DNS servers", "path", u.conf, "servers", usable)
+		// The servers of another network may have other answers.
 		if u.raw != nil && u.changed != nil {
-			u.changed() // another network may have other answers
+			u.changed()
 		}
 	}
 	u.raw, u.usable = raw, usable
@@ -142,21 +148,23 @@ func isSystemdStub(a netip.Addr) bool {
 func parseResolvConf(raw []byte) []netip.Addr {
 	var servers []netip.Addr
 	for line := range strings.Lines(string(raw)) {
-		f := strings.Fields(line)
-		if len(f) < 2 || f[0] != "nameserver" {
+		fields := strings.Fields(line)
+		if len(fields) < 2 || fields[0] != "nameserver" {
 			continue
 		}
-		a, err := netip.ParseAddr(f[1])
-		if err != nil || a.IsMulticast() {
+		addr, err := netip.ParseAddr(fields[1])
+		if err != nil || addr.IsMulticast() {
 			continue
 		}
-		if a.IsUnspecified() { // means this host
-			a = netip.IPv6Loopback()
-			if !strings.Contains(f[1], ":") {
-				a = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+
+		// The unspecified address means this host.
+		if addr.IsUnspecified() {
+			addr = netip.IPv6Loopback()
+			if !strings.Contains(fields[1], ":") {
+				addr = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 			}
 		}
-		servers = append(servers, a.Unmap())
+		servers = append(servers, addr.Unmap())
 	}
 	return servers
 }

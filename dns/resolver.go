@@ -86,6 +86,7 @@ func newResolver(forwarders []*zoneForwarder, refused func(netip.Addr) bool, log
 	slices.SortStableFunc(forwarders, func(a, b *zoneForwarder) int {
 		return miekg.CountLabel(b.domain) - miekg.CountLabel(a.domain)
 	})
+
 	r := &resolver{
 		forwarders: forwarders,
 		refused:    refused,
@@ -95,6 +96,7 @@ func newResolver(forwarders []*zoneForwarder, refused func(netip.Addr) bool, log
 		sources:    map[client]int{},
 		failed:     map[cacheKey]failure{},
 	}
+
 	for _, z := range forwarders {
 		servers := z.servers
 		z.servers = func() []netip.AddrPort {
@@ -105,6 +107,7 @@ func newResolver(forwarders []*zoneForwarder, refused func(netip.Addr) bool, log
 			return good
 		}
 	}
+
 	r.running, r.stop = context.WithCancel(context.Background())
 	return r
 }
@@ -114,6 +117,7 @@ func (r *resolver) close() {
 	r.mu.Lock()
 	r.closed = true
 	r.mu.Unlock()
+
 	r.stop()
 	r.wg.Wait()
 }
@@ -140,28 +144,33 @@ func (r *resolver) forget() {
 }
 
 // ask resolves a query. The caller owns the reply.
-func (r *resolver) ask(ctx context.Context, q *miekg.Msg, src client) (*miekg.Msg, error) {
+func (r *resolver) ask(ctx context.Context, req *miekg.Msg, src client) (*miekg.Msg, error) {
+	// Check the servers first, because cached answers may be from another network.
 	if r.refresh != nil {
-		r.refresh() // first, because cached answers may be from another network
+		r.refresh()
 	}
-	k := keyOf(q)
-	kept, fresh, again := r.cache.get(k, time.Now())
+
+	key := keyOf(req)
+	kept, fresh, prefetch := r.cache.get(key, time.Now())
 	if fresh {
-		if again {
-			_, _ = r.startFlight(k, q, client{}) // prefetch; the next hit retries on failure
+		if prefetch {
+			// If the prefetch fails, the next hit retries it.
+			_, _ = r.startFlight(key, req, client{})
 		}
 		return kept, nil
 	}
-	f, err := r.startFlight(k, q, src)
+
+	f, err := r.startFlight(key, req, src)
 	if err != nil {
 		if kept != nil {
 			return kept, nil
 		}
 		return nil, err
 	}
+
 	var late <-chan time.Time
 	if kept != nil && !f.finished() {
-		t := time.NewTimer(r.waitLimit(k, f))
+		t := time.NewTimer(r.waitLimit(key, f))
 		defer t.Stop()
 		late = t.C
 	}
@@ -169,10 +178,12 @@ func (r *resolver) ask(ctx context.Context, q *miekg.Msg, src client) (*miekg.Ms
 	case <-f.done:
 	case <-late:
 		r.noteLate(f)
-		return kept, nil // the flight continues and updates the cache
+		// The flight continues, and updates the cache.
+		return kept, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+
 	if kept != nil && f.failed() && !errors.Is(f.err, errRebind) {
 		return kept, nil
 	}
@@ -183,12 +194,13 @@ func (r *resolver) ask(ctx context.Context, q *miekg.Msg, src client) (*miekg.Ms
 }
 
 // waitLimit returns how much longer a client waits for a flight before it gets a stale reply.
-func (r *resolver) waitLimit(k cacheKey, f *flight) time.Duration {
+func (r *resolver) waitLimit(key cacheKey, f *flight) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if last, is := r.failed[k]; is && time.Since(last.at) < staleFor && !errors.Is(last.err, errRebind) {
+	if last, is := r.failed[key]; is && time.Since(last.at) < staleFor && !errors.Is(last.err, errRebind) {
 		return 0
 	}
+
 	wait := staleDelay
 	if f.zone.silent {
 		wait = staleDelaySilent
@@ -230,14 +242,15 @@ func (f *flight) unasked() bool { return errors.Is(f.err, errBusy) || errors.Is(
 
 // startFlight returns the flight for a query: one in progress, one that has just failed, or a new one charged
 // to src.
-func (r *resolver) startFlight(k cacheKey, q *miekg.Msg, src client) (*flight, error) {
+func (r *resolver) startFlight(key cacheKey, req *miekg.Msg, src client) (*flight, error) {
 	now := time.Now()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if f := r.flights[k]; f != nil {
+
+	if f := r.flights[key]; f != nil {
 		return f, nil
 	}
-	switch f := r.failed[k]; {
+	switch f := r.failed[key]; {
 	case r.closed:
 		return nil, context.Canceled
 	case f.flight != nil && now.Before(f.at.Add(failedFor)):
@@ -245,71 +258,82 @@ func (r *resolver) startFlight(k cacheKey, q *miekg.Msg, src client) (*flight, e
 	case r.sources[src] >= maxPerSource:
 		return nil, errBusy
 	}
+
 	zone := r.forwarders[slices.IndexFunc(r.forwarders, func(z *zoneForwarder) bool {
-		return miekg.IsSubDomain(z.domain, k.name)
+		return miekg.IsSubDomain(z.domain, key.name)
 	})]
 	f := &flight{zone: zone, since: now, done: make(chan struct{})}
-	r.flights[k] = f
+	r.flights[key] = f
 	r.sources[src]++
-	q = q.Copy()
+
+	req = req.Copy()
 	r.wg.Go(func() {
 		var keep *cached
-		f.reply, f.err = r.fetch(zone, q)
+		f.reply, f.err = r.fetch(zone, req)
 		if f.err == nil {
-			keep = newCached(k, f.reply, time.Now())
+			keep = newCached(key, f.reply, time.Now())
 		}
+
 		r.mu.Lock()
 		r.sources[src]--
 		if r.sources[src] == 0 {
 			delete(r.sources, src)
 		}
-		if r.flights[k] == f { // else it was forgotten
-			delete(r.flights, k)
-			r.noteLocked(k, f)
+		// A flight that forget has discarded leaves no result.
+		if r.flights[key] == f {
+			delete(r.flights, key)
+			r.noteLocked(key, f)
 			switch {
 			case keep != nil:
 				r.cache.put(keep)
 			case f.answered() && (f.reply == nil || !f.reply.Truncated):
-				r.cache.drop(k) // superseded by an uncacheable answer
+				// An uncacheable answer supersedes the cached one.
+				r.cache.drop(key)
 			}
 		}
 		r.mu.Unlock()
+
 		close(f.done)
 	})
 	return f, nil
 }
 
-func (r *resolver) fetch(z *zoneForwarder, q *miekg.Msg) (*miekg.Msg, error) {
-	m, err := z.ask(r.running, q)
-	if err == nil && r.refused != nil && z.domain == "." && hasAddress(m, r.refused) {
+func (r *resolver) fetch(zone *zoneForwarder, req *miekg.Msg) (*miekg.Msg, error) {
+	reply, err := zone.ask(r.running, req)
+	if err == nil && r.refused != nil && zone.domain == "." && hasAddress(reply, r.refused) {
 		return nil, errRebind
 	}
+
+	// The failure may be due to a forwarding loop. Listing the servers starts the probes that are due.
 	if err != nil && r.running.Err() == nil && !errors.Is(err, errBusy) && !errors.Is(err, errNoUpstream) {
 		r.loops.suspect()
-		z.servers() // probes them
+		zone.servers()
 	}
-	return m, err
+	return reply, err
 }
 
 // noteLocked records the outcome of a flight.
-func (r *resolver) noteLocked(k cacheKey, f *flight) {
-	z := f.zone
+func (r *resolver) noteLocked(key cacheKey, f *flight) {
+	zone := f.zone
 	switch {
 	case f.answered():
-		z.heard, z.silent = time.Now(), false
-	case f.err != nil && !f.unasked() && z.heard.Before(f.since):
-		z.silent = true
+		zone.heard, zone.silent = time.Now(), false
+	case f.err != nil && !f.unasked() && zone.heard.Before(f.since):
+		zone.silent = true
 	}
+
 	if !f.failed() || r.closed || f.unasked() {
-		delete(r.failed, k)
+		delete(r.failed, key)
 		return
 	}
+
 	if len(r.failed) >= maxFailed {
 		clear(r.failed)
 	}
-	short := &flight{zone: z, done: f.done, err: f.err}
-	if f.reply != nil { // drop the records, which may be large
+	short := &flight{zone: zone, done: f.done, err: f.err}
+	// Drop the records, which may be large.
+	if f.reply != nil {
 		short.reply = &miekg.Msg{MsgHdr: f.reply.MsgHdr, Question: f.reply.Question}
 	}
-	r.failed[k] = failure{short, time.Now()}
+	r.failed[key] = failure{short, time.Now()}
 }

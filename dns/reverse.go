@@ -22,14 +22,17 @@ func reverseZones(p netip.Prefix) []string {
 	}
 	labels := max(1, (p.Bits()+width-1)/width)
 	zones := make([]string, 1<<(labels*width-p.Bits()))
+
 	octets := p.Masked().Addr().AsSlice()
-	last, shift := (labels*width-1)/8, labels*width%8 // a nibble may be the upper half of an octet
+	// A nibble may be the upper half of an octet.
+	last, shift := (labels*width-1)/8, labels*width%8
 	first := octets[last]
 	for i := range zones {
 		octets[last] = first | byte(i<<shift)
 		a, _ := netip.AddrFromSlice(octets)
 		name := reverseOf(a)
-		at, _ := miekg.PrevLabel(name, labels+2) // and two for in-addr.arpa or ip6.arpa
+		// The suffix, in-addr.arpa or ip6.arpa, has two more labels.
+		at, _ := miekg.PrevLabel(name, labels+2)
 		zones[i] = name[at:]
 	}
 	return zones
@@ -47,16 +50,17 @@ func Reverses(domain string, p netip.Prefix) bool {
 // first: a name that only its container has, the container's canonical name, its other names, and then names
 // without a container.
 func (w *writer) pointers(t *Table, n *node, owner uint16) {
-	es := n.of(miekg.TypePTR)
+	entries := n.of(miekg.TypePTR)
 	var ordered [8]*entry
 	shown := ordered[:0]
 	for rank := range 3 {
-		for i := range es {
-			if e := &es[i]; !t.hosts.list[e.host].Hidden && t.pointerRank(e) == rank {
+		for i := range entries {
+			if e := &entries[i]; !t.hosts.list[e.host].Hidden && t.pointerRank(e) == rank {
 				shown = append(shown, e)
 			}
 		}
 	}
+
 	var buf [8]string
 	names := buf[:0]
 	if own := t.ownName(shown); own != "" {
@@ -67,6 +71,7 @@ func (w *writer) pointers(t *Table, n *node, owner uint16) {
 			names = append(names, e.data)
 		}
 	}
+
 	for _, name := range names {
 		if w.record(owner, miekg.TypePTR, name) == 0 {
 			return
@@ -82,6 +87,7 @@ func (t *Table) ownName(pointers []*entry) string {
 			return e.data
 		}
 	}
+
 	if len(pointers) == 0 || !isShortID(pointers[0].owner) || 1+shortIDLen+len(pointers[0].data) > maxName+2 {
 		return ""
 	}
@@ -94,23 +100,26 @@ func (t *Table) findReplica(q *query) (found, bool) {
 	if len(q.lower) <= 1+shortIDLen+1 || q.lower[0] != shortIDLen {
 		return found{}, false
 	}
-	f := t.find(q.lower[1+shortIDLen:])
-	if f.node == nil || f.short {
+	result := t.find(q.lower[1+shortIDLen:])
+	if result.node == nil || result.short {
 		return found{}, false
 	}
-	es := q.view.entries[:0]
-	for _, e := range f.node.entries {
+
+	entries := q.view.entries[:0]
+	for _, e := range result.node.entries {
 		if (e.rtype == miekg.TypeA || e.rtype == miekg.TypeAAAA) && e.owner == string(q.lower[1:1+shortIDLen]) &&
 			!t.hosts.list[e.host].Hidden {
-			es = append(es, e)
+			entries = append(entries, e)
 		}
 	}
-	q.view.name, q.view.entries = "", es // without a name, it has no virtual IP
-	f.node = &q.view
-	if f.zone != unknownZone {
-		f.zone += 1 + shortIDLen
+
+	// Without a name, the node has no virtual IP.
+	q.view.name, q.view.entries = "", entries
+	result.node = &q.view
+	if result.zone != unknownZone {
+		result.zone += 1 + shortIDLen
 	}
-	return f, len(es) > 0
+	return result, len(entries) > 0
 }
 
 // pointerRank orders PTR records. A container's canonical name is the NAME of its ID.NAME record.

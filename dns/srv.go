@@ -43,6 +43,7 @@ func (t *Table) onlyOf(name, owner string) (found bool) {
 	if n == nil {
 		return false
 	}
+
 	for _, rtype := range [...]uint16{miekg.TypeA, miekg.TypeAAAA} {
 		for _, a := range n.of(rtype) {
 			if t.hosts.list[a.host].Hidden {

@@ -54,17 +54,19 @@ type tcpClient struct {
 func (c *tcpClients) join(src netip.Addr, limits tcpLimits) *tcpClient {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	at := c.of[src]
-	if at == nil {
-		at = &tcpClient{pending: make(chan struct{}, maxPipelined)}
+
+	client := c.of[src]
+	if client == nil {
+		client = &tcpClient{pending: make(chan struct{}, maxPipelined)}
 	}
-	if c.total >= limits.total || at.conns >= limits.perSource {
+	if c.total >= limits.total || client.conns >= limits.perSource {
 		return nil
 	}
+
 	c.total++
-	at.conns++
-	c.of[src] = at
-	return at
+	client.conns++
+	c.of[src] = client
+	return client
 }
 
 func (c *tcpClients) leave(src netip.Addr) {

@@ -34,6 +34,7 @@ func QueryAddrs(ctx context.Context, conn net.Conn, fqdn string) ([]netip.Addr, 
 	if reply.Rcode != miekg.RcodeSuccess && reply.Rcode != miekg.RcodeNameError {
 		return nil, fmt.Errorf("response code %s", miekg.RcodeToString[reply.Rcode])
 	}
+
 	var addrs []netip.Addr
 	for _, rr := range reply.Answer {
 		if a, ok := rr.(*miekg.A); ok {

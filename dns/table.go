@@ -58,7 +58,7 @@ type belowHost struct {
 
 // NewTable returns a table for a domain. It answers PTR queries for addresses in ranges; others are
 // forwarded. Invalid records are skipped; see [Edit.Add]. The arguments are not retained.
-func NewTable(domain string, ranges []netip.Prefix, rs []Record) *Table {
+func NewTable(domain string, ranges []netip.Prefix, records []Record) *Table {
 	t := &Table{
 		domain: miekg.CanonicalName(domain),
 		zones:  make(map[string]struct{}),
@@ -68,6 +68,7 @@ func NewTable(domain string, ranges []netip.Prefix, rs []Record) *Table {
 	t.apex = toWire(t.domain)
 	t.ns = toWire("ns.dns." + t.domain)
 	t.soa = string(soaData(t.ns, t.apex))
+
 	t.zones[t.apex] = struct{}{}
 	if d := SecondDomain(domain); d != "" {
 		t.second = toWire(d)
@@ -81,19 +82,23 @@ func NewTable(domain string, ranges []netip.Prefix, rs []Record) *Table {
 			}
 		}
 	}
+
 	e := t.Edit()
 	for z := range t.zones {
 		e.change(z, func(n *node) { n.apex = true })
-		for up := z; ; { // a zone within a zone
+		// If the zone lies within another zone, the names between their apexes must exist.
+		for up := z; ; {
 			up = up[1+up[0]:]
 			if len(up) < 2 || t.zoneOf([]byte(up)) < 0 {
 				break
 			}
-			always, _ := e.host("") // the empty host is never hidden
+			// The empty host is never hidden.
+			always, _ := e.host("")
 			e.change(up, func(n *node) { n.below = n.below.add(always, 1, e.by) })
 		}
 	}
-	for _, r := range rs {
+
+	for _, r := range records {
 		_ = e.Add(r)
 	}
 	return e.Done()
@@ -131,47 +136,57 @@ func (e *Edit) Done() *Table {
 
 // Add adds a record, or updates Down and Subnet of an existing one. It changes nothing and returns an error
 // if the record is invalid or the table already has 65,536 other hosts.
-func (e *Edit) Add(r Record) error {
-	r, err := r.checked(e.t.domain)
+func (e *Edit) Add(rec Record) error {
+	rec, err := rec.checked(e.t.domain)
 	if err != nil {
 		return err
 	}
+
 	// Name and data share one allocation, because they are read together.
-	both := string(append(appendWire(nil, r.Name), r.rdata()...))
-	name := both[:len(r.Name)+1]
-	host, ok := e.host(r.Host)
+	both := string(append(appendWire(nil, rec.Name), rec.rdata()...))
+	name := both[:len(rec.Name)+1]
+	host, ok := e.host(rec.Host)
 	if !ok {
-		return fmt.Errorf("record %q: more than %d hosts", r.Name, maxHosts)
+		return fmt.Errorf("record %q: more than %d hosts", rec.Name, maxHosts)
 	}
-	x := entry{data: both[len(name):], owner: r.Owner, rtype: r.rrtype(), host: host, down: r.Down, bits: r.Subnet}
-	e.put(name, x)
-	if key, x, ok := idEntry(r, name, x); ok {
-		e.put(key, x)
+
+	stored := entry{
+		data:  both[len(name):],
+		owner: rec.Owner,
+		rtype: rec.rrtype(),
+		host:  host,
+		down:  rec.Down,
+		bits:  rec.Subnet,
 	}
-	if rev, ok := e.reverse(r); ok {
-		e.put(rev, entry{data: name, owner: r.Owner, rtype: miekg.TypePTR, host: x.host, down: r.Down})
+	e.put(name, stored)
+	if key, byID, ok := idEntry(rec, name, stored); ok {
+		e.put(key, byID)
+	}
+	if rev, ok := e.reverse(rec); ok {
+		e.put(rev, entry{data: name, owner: rec.Owner, rtype: miekg.TypePTR, host: stored.host, down: rec.Down})
 	}
 	return nil
 }
 
 // Remove removes a record if it exists, ignoring Down and Subnet.
-func (e *Edit) Remove(r Record) {
-	r, err := r.checked(e.t.domain)
+func (e *Edit) Remove(rec Record) {
+	rec, err := rec.checked(e.t.domain)
 	if err != nil {
 		return
 	}
-	host, ok := e.t.hosts.index[r.Host]
+	host, ok := e.t.hosts.index[rec.Host]
 	if !ok {
 		return
 	}
-	name := toWire(r.Name)
-	x := entry{data: r.rdata(), owner: r.Owner, rtype: r.rrtype(), host: host}
-	e.take(name, x)
-	if key, x, ok := idEntry(r, name, x); ok {
-		e.take(key, x)
+
+	name := toWire(rec.Name)
+	stored := entry{data: rec.rdata(), owner: rec.Owner, rtype: rec.rrtype(), host: host}
+	e.take(name, stored)
+	if key, byID, ok := idEntry(rec, name, stored); ok {
+		e.take(key, byID)
 	}
-	if rev, ok := e.reverse(r); ok {
-		e.take(rev, entry{data: name, owner: r.Owner, rtype: miekg.TypePTR, host: host})
+	if rev, ok := e.reverse(rec); ok {
+		e.take(rev, entry{data: name, owner: rec.Owner, rtype: miekg.TypePTR, host: host})
 	}
 }
 
@@ -192,8 +207,8 @@ func (t *Table) byID(r Record) bool {
 	return ok && r.Owner != "" && name != t.domain
 }
 
-// change applies f to a name's node. It creates the node if necessary and removes it if it ends up empty.
-func (e *Edit) change(name string, f func(*node)) {
+// change applies update to a name's node. It creates the node if necessary and removes it if it ends up empty.
+func (e *Edit) change(name string, update func(*node)) {
 	n := e.t.names.get([]byte(name))
 	switch {
 	case n == nil:
@@ -208,46 +223,50 @@ func (e *Edit) change(name string, f func(*node)) {
 		}
 		n.entries = append(n.entries, old.entries...)
 	}
-	f(n)
+
+	update(n)
 	if len(n.entries) == 0 && n.below == nil && !n.apex {
 		n = nil
 	}
 	e.t.names = e.t.names.set(name, n, e.by)
 }
 
-func (e *Edit) put(name string, x entry) {
+func (e *Edit) put(name string, added entry) {
 	first := false
 	e.change(name, func(n *node) {
-		first = !ofHost(n.entries, x.host)
-		i, has := slices.BinarySearchFunc(n.entries, x, entry.compare)
+		first = !ofHost(n.entries, added.host)
+		i, has := slices.BinarySearchFunc(n.entries, added, entry.compare)
 		if has {
 			e.t.countSubnetted(n.entries[i], -1)
-			n.entries[i] = x
+			n.entries[i] = added
 		} else {
-			n.entries = slices.Insert(n.entries, i, x)
+			n.entries = slices.Insert(n.entries, i, added)
 		}
-		e.t.countSubnetted(x, 1)
+		e.t.countSubnetted(added, 1)
 	})
+
 	if first {
-		e.count(name, x.host, 1)
+		e.count(name, added.host, 1)
 	}
 }
 
-func (e *Edit) take(name string, x entry) {
+func (e *Edit) take(name string, removed entry) {
 	if e.t.names.get([]byte(name)) == nil {
 		return
 	}
+
 	last := false
 	e.change(name, func(n *node) {
-		i, has := slices.BinarySearchFunc(n.entries, x, entry.compare)
+		i, has := slices.BinarySearchFunc(n.entries, removed, entry.compare)
 		if has {
 			e.t.countSubnetted(n.entries[i], -1)
 			n.entries = slices.Delete(n.entries, i, i+1)
-			last = !ofHost(n.entries, x.host)
+			last = !ofHost(n.entries, removed.host)
 		}
 	})
+
 	if last {
-		e.count(name, x.host, -1)
+		e.count(name, removed.host, -1)
 	}
 }
 
@@ -265,6 +284,7 @@ func (e *Edit) count(name string, host uint16, by int) {
 	if strings.HasPrefix(name, "\x01*") {
 		e.t.wildcards += by
 	}
+
 	for {
 		if _, apex := e.t.zones[name]; apex {
 			return
@@ -282,11 +302,13 @@ func (b *below) add(host uint16, names int, by *edit) *below {
 	case b.by != by:
 		b = &below{hosts: append(make([]belowHost, 0, len(b.hosts)+1), b.hosts...), by: by}
 	}
+
 	i := slices.IndexFunc(b.hosts, func(h belowHost) bool { return h.host == host })
 	if i < 0 {
 		i = len(b.hosts)
 		b.hosts = append(b.hosts, belowHost{host: host})
 	}
+
 	b.hosts[i].names += names
 	if b.hosts[i].names == 0 {
 		b.hosts = slices.Delete(b.hosts, i, i+1)
@@ -340,19 +362,22 @@ func (t *Table) anyShown(es []entry) bool {
 
 // of returns the entries of one type.
 func (n *node) of(rtype uint16) []entry {
-	es := n.entries
+	entries := n.entries
 	from := 0
-	if len(es) > 16 {
-		from, _ = slices.BinarySearchFunc(es, rtype, func(e entry, t uint16) int { return cmp.Compare(e.rtype, t) })
+	if len(entries) > 16 {
+		from, _ = slices.BinarySearchFunc(entries, rtype, func(e entry, t uint16) int {
+			return cmp.Compare(e.rtype, t)
+		})
 	}
-	for from < len(es) && es[from].rtype < rtype {
+	for from < len(entries) && entries[from].rtype < rtype {
 		from++
 	}
+
 	to := from
-	for to < len(es) && es[to].rtype == rtype {
+	for to < len(entries) && entries[to].rtype == rtype {
 		to++
 	}
-	return es[from:to]
+	return entries[from:to]
 }
 
 // Lookup returns the addresses of a name in answer order, or nil if it is unknown. The name is a single label
@@ -372,21 +397,23 @@ func (t *Table) LookupFrom(subnets []netip.Prefix, name string) []netip.Prefix {
 	if name == "" || err != nil {
 		return nil
 	}
+
 	at := wire[:n]
 	for range maxAliases {
-		found, _ := t.findOrTasks(at)
-		if found.node == nil {
+		result, _ := t.findOrTasks(at)
+		if result.node == nil {
 			return nil
 		}
-		if cname, ok := t.alias(found.node, miekg.TypeA); ok {
+		if cname, ok := t.alias(result.node, miekg.TypeA); ok {
 			at = []byte(cname)
 			continue
 		}
+
 		var addrs []netip.Prefix
 		for _, rtype := range []uint16{miekg.TypeA, miekg.TypeAAAA} {
-			es := found.node.of(rtype)
-			for _, p := range t.pick(nil, es, subnets, len(es)) {
-				e := &es[p.at]
+			entries := result.node.of(rtype)
+			for _, p := range t.pick(nil, entries, subnets, len(entries)) {
+				e := &entries[p.at]
 				a, _ := netip.AddrFromSlice([]byte(e.data))
 				bits := a.BitLen()
 				if e.owner != "" && a.Is4() {
@@ -414,18 +441,19 @@ func (t *Table) At(name string) []Record {
 	return t.appendShown(nil, wire, t.names.get([]byte(wire)))
 }
 
-func (t *Table) appendShown(rs []Record, name string, n *node) []Record {
+func (t *Table) appendShown(records []Record, name string, n *node) []Record {
 	if n == nil || name[0] == idMark {
-		return rs
+		return records
 	}
+
 	for _, x := range n.entries {
 		if h := t.hosts.list[x.host]; !h.Hidden {
 			if r, ok := x.record(name, h.name); ok {
-				rs = append(rs, r)
+				records = append(records, r)
 			}
 		}
 	}
-	return rs
+	return records
 }
 
 func (r Record) compare(o Record) int {
@@ -449,6 +477,7 @@ func (t *Table) Since(old *Table) (came, went []Record) {
 		before, now := old.appendShown(nil, name, was), t.appendShown(nil, name, is)
 		came, went = appendOthers(came, now, before), appendOthers(went, before, now)
 	}
+
 	if old.sameHidden(t) {
 		old.names.differ(t.names, visit)
 	} else {
@@ -459,21 +488,22 @@ func (t *Table) Since(old *Table) (came, went []Record) {
 			}
 		})
 	}
+
 	slices.SortFunc(came, Record.compare)
 	slices.SortFunc(went, Record.compare)
 	return came, went
 }
 
 // appendOthers appends the records of some that are not in others. Both may hold thousands.
-func appendOthers(rs, some, others []Record) []Record {
+func appendOthers(records, some, others []Record) []Record {
 	set := make(map[Record]struct{}, len(others))
 	for _, r := range others {
 		set[r] = struct{}{}
 	}
 	for _, r := range some {
 		if _, ok := set[r]; !ok {
-			rs = append(rs, r)
+			records = append(records, r)
 		}
 	}
-	return rs
+	return records
 }

@@ -54,18 +54,20 @@ func (t *trie) set(name string, n *node, by *edit) *trie {
 	if t.owner != by {
 		t = &trie{branches: t.branches, owner: by}
 	}
-	h := maphash.String(hashSeed, name)
-	b := t.branches[h%rootSize]
+
+	hash := maphash.String(hashSeed, name)
+	b := t.branches[hash%rootSize]
 	if b.owner != by {
 		b = &branch{chains: b.chains, owner: by}
-		t.branches[h%rootSize] = b
+		t.branches[hash%rootSize] = b
 	}
-	rest := b.chain(h).without(name)
+
+	rest := b.chain(hash).without(name)
 	if n != nil {
-		n.hash, n.name, n.next = h, name, rest
+		n.hash, n.name, n.next = hash, name, rest
 		rest = n
 	}
-	b.chains[h/rootSize%branchSize] = rest
+	b.chains[hash/rootSize%branchSize] = rest
 	return t
 }
 
@@ -77,6 +79,7 @@ func (n *node) without(name string) *node {
 	case n.name == name:
 		return n.next
 	}
+
 	rest := n.next.without(name)
 	if rest == n.next {
 		return n
@@ -86,26 +89,28 @@ func (n *node) without(name string) *node {
 	return &to
 }
 
-// differ calls f for every name whose node differs between the tries, passing nil for a missing node. Shared
+// differ calls visit for every name whose node differs between the tries, passing nil for a missing node. Shared
 // branches are skipped.
-func (t *trie) differ(o *trie, f func(name string, was, is *node)) {
+func (t *trie) differ(other *trie, visit func(name string, was, is *node)) {
 	for i, old := range t.branches {
-		if old == o.branches[i] {
+		if old == other.branches[i] {
 			continue
 		}
+
 		for k, was := range old.chains {
-			is := o.branches[i].chains[k]
+			is := other.branches[i].chains[k]
 			if was == is {
 				continue
 			}
+
 			for n := is; n != nil; n = n.next {
 				if before := was.named(n.hash, []byte(n.name)); before != n {
-					f(n.name, before, n)
+					visit(n.name, before, n)
 				}
 			}
 			for n := was; n != nil; n = n.next {
 				if is.named(n.hash, []byte(n.name)) == nil {
-					f(n.name, n, nil)
+					visit(n.name, n, nil)
 				}
 			}
 		}

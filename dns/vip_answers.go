@@ -91,28 +91,29 @@ func (t *Table) virtualFor(q *query, n *node) []virtualIP {
 	if t.virtual.of == nil || q.qtype != miekg.TypeA || q.tasks || len(q.subnets) == 0 {
 		return nil
 	}
-	vs := t.virtual.of[n.name]
-	if vs != nil && t.virtual.Remote != nil && t.virtual.Remote(q.subnets[0].Addr()) {
+	vips := t.virtual.of[n.name]
+	if vips != nil && t.virtual.Remote != nil && t.virtual.Remote(q.subnets[0].Addr()) {
 		return nil
 	}
-	return vs
+	return vips
 }
 
 // balanced appends the picked A records, replacing those of each service in one of the client's subnets by its
 // virtual IP.
-func (w *writer) balanced(t *Table, q *query, owner uint16, es []entry, ps []picked, vs []virtualIP) {
+func (w *writer) balanced(t *Table, q *query, owner uint16, entries []entry, picks []picked, vips []virtualIP) {
 	written := make([]string, 0, 4)
-	for _, p := range ps {
-		data := es[p.at].data
-		subnet, _ := t.subnetOf(&es[p.at])
-		i := slices.IndexFunc(vs, func(v virtualIP) bool { return v.subnet == subnet })
+	for _, p := range picks {
+		data := entries[p.at].data
+		subnet, _ := t.subnetOf(&entries[p.at])
+		i := slices.IndexFunc(vips, func(v virtualIP) bool { return v.subnet == subnet })
 		if i >= 0 && slices.ContainsFunc(q.subnets, func(s netip.Prefix) bool { return s.Masked() == subnet }) {
-			data = vs[i].data
+			data = vips[i].data
 			if slices.Contains(written, data) {
 				continue
 			}
 			written = append(written, data)
 		}
+
 		if w.record(owner, miekg.TypeA, data) == 0 {
 			return
 		}
@@ -131,25 +132,28 @@ func cutTasks(name []byte) (rest []byte, ok bool) {
 // the reverse names of IPv6 addresses are derived.
 func (t *Table) findFirst(q *query, n *node) found {
 	q.tasks = false
-	f := t.findFor(q, n)
-	if f.node != nil {
-		return f
+	result := t.findFor(q, n)
+	if result.node != nil {
+		return result
 	}
-	if t.ipv6 != nil && f.zone > 0 && string(q.lower[f.zone:]) == t.ipv6.zone {
-		f.node = t.findDerived(q, q.lower[:f.zone])
-		return f
+
+	if t.ipv6 != nil && result.zone > 0 && string(q.lower[result.zone:]) == t.ipv6.zone {
+		result.node = t.findDerived(q, q.lower[:result.zone])
+		return result
 	}
+
 	rest, ok := cutTasks(q.lower)
 	if !ok {
-		return f
+		return result
 	}
 	whole := q.lower
 	q.lower, q.tasks = rest, true
 	service := t.findFor(q, t.names.get(rest))
 	q.lower = whole
+
 	q.tasks = service.node.balanced()
 	if !q.tasks {
-		return f
+		return result
 	}
 	return service.asTasks()
 }
