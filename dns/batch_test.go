@@ -24,6 +24,7 @@ func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	packet, _ := question("db.weft.local.", miekg.TypeA).Pack()
 	from := func(i int, last byte) {
 		*(*unix.RawSockaddrInet4)(unsafe.Pointer(&b.names[i])) = unix.RawSockaddrInet4{Family: unix.AF_INET, Port: uint16(i), Addr: [4]byte{10, 32, 0, last}}
@@ -35,6 +36,7 @@ func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 	from(5, 2)
 	from(batch-1, 3)
 	b.read = batch
+
 	for _, c := range []struct{ quota, answered int }{{batch, batch}, {8, 10}, {1, 3}, {0, 2}} {
 		b.quota = c.quota
 		before := s.shed.Load()
@@ -45,6 +47,7 @@ func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 			t.Errorf("quota %d: counted %d queries as shed, want %d", c.quota, shed, batch-c.answered)
 		}
 	}
+
 	// If many sources fill the queue together, each is answered once per batch.
 	for i := range batch {
 		from(i, byte(i%3))
@@ -53,11 +56,13 @@ func TestFullQueueIsSharedBetweenSources(t *testing.T) {
 	if n := b.answer(t.Context()); n != 3 {
 		t.Errorf("answered %d queries of three sources that each sent a third of a batch, want 3", n)
 	}
+
 	// Once the queue has drained, a quota of zero is raised immediately, and an idle socket restores the full quota.
 	b.fairness()
 	if b.quota != 1 {
 		t.Errorf("quota = %d after the queue drained, want 1", b.quota)
 	}
+
 	for range batch {
 		b.fairness()
 	}
@@ -78,6 +83,7 @@ func TestMixedBatch(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	want := map[uint16]string{}
 	for i := range batch {
@@ -95,6 +101,7 @@ func TestMixedBatch(t *testing.T) {
 		case 5:
 			name, says = "2.0.32.10.in-addr.arpa.", "NOERROR aa 2.0.32.10.in-addr.arpa. PTR db.weft.local."
 		}
+
 		q := question(name, miekg.TypeA)
 		if i%6 == 5 {
 			q.Question[0].Qtype = miekg.TypePTR
@@ -110,6 +117,7 @@ func TestMixedBatch(t *testing.T) {
 			want[q.Id] = says
 		}
 	}
+
 	b.read = batch
 	n := b.answer(ctx)
 	cancel()
@@ -118,6 +126,7 @@ func TestMixedBatch(t *testing.T) {
 	if n != len(want) {
 		t.Errorf("%d replies, want %d", n, len(want))
 	}
+
 	for i := range n {
 		packet := unsafe.Slice(b.outVec[i].Base, b.outVec[i].Len)
 		m := new(miekg.Msg)
@@ -131,6 +140,7 @@ func TestMixedBatch(t *testing.T) {
 			t.Errorf("the reply to query %d was sent to the wrong client", m.Id)
 		}
 	}
+
 	if c := s.Counters(); c.Refused != 5 || c.Malformed != 6 || c.Forwarded != 5 || c.Queries != uint64(len(want))+c.Forwarded {
 		t.Errorf("counters = %+v, want 5 refused, 6 malformed, 5 forwarded, and %d other queries", c, len(want))
 	}
@@ -149,6 +159,7 @@ func TestQuotaShrinksWhenQueueFills(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c, err := net.Dial("udp4", conn.LocalAddr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -157,6 +168,7 @@ func TestQuotaShrinksWhenQueueFills(t *testing.T) {
 	for range 100 { // more than fit
 		c.Write(make([]byte, 100))
 	}
+
 	b.read = batch
 	for quota := batch / 2; quota > 0; quota /= 2 {
 		b.fairness()
@@ -164,6 +176,7 @@ func TestQuotaShrinksWhenQueueFills(t *testing.T) {
 			t.Errorf("quota %d with a full queue, want %d", b.quota, quota)
 		}
 	}
+
 	b.fairness()
 	b.fairness()
 	if b.quota != 0 {
@@ -182,6 +195,7 @@ func TestSingleFastClientIsNotThrottled(t *testing.T) {
 	if err := c.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
 		t.Fatal(err)
 	}
+
 	packet, _ := question("db.weft.local.", miekg.TypeA).Pack()
 	buf := make([]byte, 512)
 	for round := range 50 {
@@ -196,6 +210,7 @@ func TestSingleFastClientIsNotThrottled(t *testing.T) {
 			}
 		}
 	}
+
 	if n := s.Counters().Shed; n > 0 {
 		t.Errorf("counted %d queries as shed, want 0", n)
 	}
@@ -238,10 +253,12 @@ func TestConcurrentPacketsOfAllKinds(t *testing.T) {
 		defer c.Close()
 		conns = append(conns, c)
 	}
+
 	packet, _ := question("db.weft.local.", miekg.TypeA).Pack()
 	odd := append([]byte(nil), packet...)
 	odd[2] = 0x28 // an update
 	buf := make([]byte, 512)
+
 	for range 20 {
 		for _, c := range conns {
 			c.Write(packet)
@@ -287,6 +304,7 @@ func BenchmarkChange(b *testing.B) {
 			}
 			table := e.Done()
 			r := Record{Name: "web.weft.local", Addr: netip.MustParseAddr("10.47.0.1"), Host: "h"}
+
 			for b.Loop() {
 				e := table.Edit()
 				e.Add(r)
@@ -307,6 +325,7 @@ func TestPacketsAreSteeredBySourceAddress(t *testing.T) {
 	}
 	defer closeAll(conns)
 	at := conns[0].LocalAddr().(*net.UDPAddr)
+
 	const times = 20
 	for last := byte(1); last <= 2*perAddress; last++ {
 		for range times {
@@ -319,6 +338,7 @@ func TestPacketsAreSteeredBySourceAddress(t *testing.T) {
 			}
 			c.Close()
 		}
+
 		conn := conns[(127<<24+int(last))%perAddress]
 		if err := conn.SetReadDeadline(time.Now().Add(30 * time.Second)); err != nil {
 			t.Fatal(err)
@@ -330,6 +350,7 @@ func TestPacketsAreSteeredBySourceAddress(t *testing.T) {
 			}
 		}
 	}
+
 	six, err := listenUDP("udp6", netip.MustParseAddrPort("[::1]:0"))
 	if err != nil {
 		t.Fatal(err)
@@ -345,6 +366,7 @@ func TestPacketsAreSteeredBySourceAddress(t *testing.T) {
 		}
 		c.Close()
 	}
+
 	if err := six[1].SetReadDeadline(time.Now().Add(30 * time.Second)); err != nil { // ::1
 		t.Fatal(err)
 	}

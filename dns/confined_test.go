@@ -15,6 +15,7 @@ func TestConfinedClientGetsOnlyReachableAddresses(t *testing.T) {
 			Confined: func(netip.Addr) bool { return confined },
 		})
 		s.SetTable(projects())
+
 		for _, c := range []struct {
 			name, addr string
 			reachable  bool

@@ -13,17 +13,19 @@ import (
 // An observer of some upstream queries cannot predict the ID or port of the next one: neither is a fixed offset from
 // the previous value, or from the one that the client used.
 func TestUpstreamIDsAndPortsAreUnpredictable(t *testing.T) {
-	c, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(loopback))
+	conn, err := net.ListenUDP("udp4", net.UDPAddrFromAddrPort(loopback))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
+	defer conn.Close()
+
 	type asked struct{ id, port uint16 }
 	got := make(chan asked, 1000)
-	go func() { // a server that has no names
+	// This upstream server has no names.
+	go func() {
 		b := make([]byte, 1500)
 		for {
-			n, from, err := c.ReadFromUDPAddrPort(b)
+			n, from, err := conn.ReadFromUDPAddrPort(b)
 			if err != nil {
 				return
 			}
@@ -33,10 +35,11 @@ func TestUpstreamIDsAndPortsAreUnpredictable(t *testing.T) {
 			got <- asked{binary.BigEndian.Uint16(b), from.Port()}
 			b[2] |= 0x80
 			b[3] = miekg.RcodeNameError
-			c.WriteToUDPAddrPort(b[:n], from)
+			conn.WriteToUDPAddrPort(b[:n], from)
 		}
 	}()
-	_, addr := start(t, Options{Upstream: []netip.AddrPort{c.LocalAddr().(*net.UDPAddr).AddrPort()}})
+	_, addr := start(t, Options{Upstream: []netip.AddrPort{conn.LocalAddr().(*net.UDPAddr).AddrPort()}})
+
 	const n = 40
 	different := map[string]map[uint16]bool{}
 	seen := func(what string, x uint16) {
@@ -45,6 +48,7 @@ func TestUpstreamIDsAndPortsAreUnpredictable(t *testing.T) {
 		}
 		different[what][x] = true
 	}
+
 	var last asked
 	for i := range n {
 		q := question("n"+strconv.Itoa(i)+".example.com.", miekg.TypeA)
@@ -58,6 +62,7 @@ func TestUpstreamIDsAndPortsAreUnpredictable(t *testing.T) {
 		seen("steps from port to port", a.port-last.port)
 		last = a
 	}
+
 	for what, xs := range different {
 		if len(xs) < n*3/4 {
 			t.Errorf("only %d distinct %s in %d queries", len(xs), what, n)

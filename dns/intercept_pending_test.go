@@ -20,6 +20,7 @@ func TestContainerGetsAllPendingQueries(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	const batch = 50 // fits into a socket's buffer
 	for sent := batch; sent < maxPending+batch; sent += batch {
 		for range batch {

@@ -49,13 +49,15 @@ func interceptClient(t *testing.T, s *Server, engine netip.AddrPort, source Clie
 	t.Helper()
 	c = new(inside)
 	for _, n := range mustPrefixes(networks...) {
-		if source == nil && netip.MustParsePrefix("10.32.0.0/12").Contains(n.Addr()) { // otherwise the source must describe it
+		// If there is a source, it must describe the mesh subnets.
+		if source == nil && netip.MustParsePrefix("10.32.0.0/12").Contains(n.Addr()) {
 			c.mesh = append(c.mesh, n)
 		} else {
 			c.neighbours = append(c.neighbours, n)
 		}
 	}
 	c.engine.Store(&engine)
+
 	var err error
 	if c.udp, err = net.ListenUDP("udp4", net.UDPAddrFromAddrPort(loopback)); err != nil {
 		t.Fatal(err)
@@ -63,6 +65,7 @@ func interceptClient(t *testing.T, s *Server, engine netip.AddrPort, source Clie
 	if c.tcp, err = net.ListenTCP("tcp4", net.TCPAddrFromAddrPort(loopback)); err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.InterceptClient(ctx, c, source) }()
@@ -110,15 +113,21 @@ func engine(t *testing.T) netip.AddrPort {
 
 // servingBoth is serving over UDP and TCP.
 func servingBoth(t *testing.T, f func(q *miekg.Msg) *miekg.Msg) netip.AddrPort {
-	for range 20 { // retry until a free UDP port is also free for TCP
+	// Retry until a free UDP port is also free for TCP.
+	for range 20 {
 		addr := serving(t, f)
 		l, err := net.ListenTCP("tcp4", net.TCPAddrFromAddrPort(addr))
 		if err != nil {
 			continue
 		}
+
 		started := make(chan struct{})
-		srv := &miekg.Server{Listener: l, MsgAcceptFunc: func(miekg.Header) miekg.MsgAcceptAction { return miekg.MsgAccept },
-			NotifyStartedFunc: func() { close(started) }, Handler: miekg.HandlerFunc(func(w miekg.ResponseWriter, q *miekg.Msg) { w.WriteMsg(f(q)) })}
+		srv := &miekg.Server{
+			Listener:          l,
+			MsgAcceptFunc:     func(miekg.Header) miekg.MsgAcceptAction { return miekg.MsgAccept },
+			NotifyStartedFunc: func() { close(started) },
+			Handler:           miekg.HandlerFunc(func(w miekg.ResponseWriter, q *miekg.Msg) { w.WriteMsg(f(q)) }),
+		}
 		done := make(chan struct{})
 		go func() { srv.ActivateAndServe(); close(done) }()
 		<-started
@@ -130,10 +139,12 @@ func servingBoth(t *testing.T, f func(q *miekg.Msg) *miekg.Msg) netip.AddrPort {
 }
 
 func TestIntercept(t *testing.T) {
-	s := newServer(t, Options{TTL: 1, Allow: func(netip.Addr) bool { return false }}) // the ACL applies only to other clients
+	// The ACL applies only to other clients.
+	s := newServer(t, Options{TTL: 1, Allow: func(netip.Addr) bool { return false }})
 	at := engine(t)
 	alone, _ := intercept(t, s, at)
 	both, _ := intercept(t, s, at, "172.20.0.0/16", "fd00:20::/64")
+
 	for _, c := range []struct {
 		in                *inside
 		name, qtype, want string
@@ -170,6 +181,7 @@ func TestIntercept(t *testing.T) {
 func TestAnswersPreferReachableSubnets(t *testing.T) {
 	var subnets atomic.Pointer[[]netip.Prefix] // of the client that queries the server directly
 	s, server := start(t, Options{TTL: 1, Subnets: func(netip.Addr) []netip.Prefix { return *subnets.Load() }})
+
 	var rs []Record
 	for _, r := range []struct {
 		name, addr  string
@@ -199,6 +211,7 @@ func TestAnswersPreferReachableSubnets(t *testing.T) {
 	table.SetSubnet(netip.MustParsePrefix("10.32.0.0/12"))
 	s.SetTable(table.Done())
 	at := engine(t)
+
 	for _, c := range []struct {
 		networks   []string
 		name, want string
@@ -226,6 +239,7 @@ func TestAnswersPreferReachableSubnets(t *testing.T) {
 			own[i] = netip.PrefixFrom(p.Addr().Next(), p.Bits()) // the client's address, too
 		}
 		subnets.Store(&own)
+
 		expect := func(how, network, addr string, q *miekg.Msg) {
 			t.Helper()
 			m := ask(t, network, addr, q)
@@ -240,14 +254,17 @@ func TestAnswersPreferReachableSubnets(t *testing.T) {
 				t.Errorf("%s %s over %s, for a client in %v: %s, want %s", q.Question[0].Name, how, network, c.networks, got, c.want)
 			}
 		}
+
 		for _, network := range []string{"udp", "tcp"} {
 			for _, name := range []string{c.name + ".weft.local.", c.name + "."} {
-				if name == "far." || name == "gone." { // unreachable, so not a short name: see TestShortNames
+				// These containers are unreachable, so they have no short name: see TestShortNames.
+				if name == "far." || name == "gone." {
 					continue
 				}
 				expect("inside", network, in.addr(network), question(name, miekg.TypeA))
 				expect("directly", network, server, question(name, miekg.TypeA))
-				odd := question(name, miekg.TypeA) // only the library can parse it
+				// Only miekg/dns can parse this query.
+				odd := question(name, miekg.TypeA)
 				odd.Zero = true
 				expect("oddly", network, server, odd)
 			}
@@ -284,6 +301,7 @@ func TestInterceptForwardsOtherQueriesUnchanged(t *testing.T) {
 		}
 	}()
 	defer func() { up.Close(); <-done }()
+
 	c, _ := intercept(t, newServer(t, Options{}), up.LocalAddr().(*net.UDPAddr).AddrPort())
 	conn, err := net.Dial("udp4", c.addr("udp"))
 	if err != nil {
@@ -291,6 +309,7 @@ func TestInterceptForwardsOtherQueriesUnchanged(t *testing.T) {
 	}
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(30 * time.Second))
+
 	query, _ := question("example.com.", miekg.TypeA).Pack()
 	update, _ := new(miekg.Msg).SetUpdate("weft.local.").Pack()
 	buf := make([]byte, 4096)
@@ -319,13 +338,15 @@ func TestInterceptWhileDockerIsDown(t *testing.T) {
 	}
 	at := gone.LocalAddr().(*net.UDPAddr).AddrPort()
 	c, _ := intercept(t, s, at, "172.20.0.0/16")
-	go func() { // answer once, then stop
+	// Docker's resolver answers once, and then stops.
+	go func() {
 		buf := make([]byte, 4096)
 		n, from, _ := gone.ReadFromUDPAddrPort(buf)
 		buf[2] |= 0x80
 		gone.WriteToUDPAddrPort(buf[:n], from)
 		gone.Close()
 	}()
+
 	ask(t, "udp", c.addr("udp"), question("example.com.", miekg.TypeA))
 	for _, network := range []string{"udp", "tcp"} {
 		if got := tell(ask(t, network, c.addr(network), question("example.com.", miekg.TypeA))); got != "SERVFAIL" {
@@ -335,6 +356,7 @@ func TestInterceptWhileDockerIsDown(t *testing.T) {
 			t.Errorf("mesh name over %s: got %s, want db. A 10.32.0.2", network, got)
 		}
 	}
+
 	back := engine(t)
 	c.engine.Store(&back)
 	if got := tell(ask(t, "udp", c.addr("udp"), question("example.com.", miekg.TypeA))); got != "NOERROR example.com. A 203.0.113.9" {
@@ -345,10 +367,12 @@ func TestInterceptWhileDockerIsDown(t *testing.T) {
 // Interception stops immediately, even with pending queries. TestMain detects leaked goroutines.
 func TestInterceptStopsWithPendingQueries(t *testing.T) {
 	was := dockerTimeout
-	dockerTimeout = 24 * time.Hour // so that waiting for a reply makes stop fail
+	// With this timeout, stop fails if it waits for a reply.
+	dockerTimeout = 24 * time.Hour
 	t.Cleanup(func() { dockerTimeout = was })
 	up := newModel(t)
 	c, stop := intercept(t, newServer(t, Options{}), up.addr, "172.20.0.0/16")
+
 	for _, network := range []string{"udp", "tcp"} {
 		for i := range 20 {
 			conn, err := miekg.Dial(network, c.addr(network))
@@ -361,6 +385,7 @@ func TestInterceptStopsWithPendingQueries(t *testing.T) {
 			}
 		}
 	}
+
 	await(t, "all are asked", func() bool { return up.udp.Load() == 20 && up.tcp.Load() == 20 })
 	stop()
 }
@@ -375,14 +400,18 @@ func TestDockerTimeoutsAreNotAwaitedRepeatedly(t *testing.T) {
 				t.Errorf("%s: %v, want %v", name, got, want)
 			}
 		}
+
 		i.remember([]byte("web"), true)
 		expect("web", neighbourTimeoutSilent)
 		expect("db", neighbourTimeout)
+
 		time.Sleep(silentFor)
 		expect("web", neighbourTimeout)
+
 		i.remember([]byte("web"), true)
 		i.remember([]byte("web"), false)
 		expect("web", neighbourTimeout)
+
 		for n := range 3 * maxSilent {
 			i.remember(fmt.Appendf(nil, "name%d", n), true)
 		}

@@ -39,13 +39,15 @@ func dualStackTable() *Table {
 		Record{Name: "nas.weft.local.", Addr: netip.MustParseAddr("2001:db8::1"), Host: "h1"},
 	)).Edit()
 	e.SetSubnet(netip.MustParsePrefix("10.32.0.0/16"))
+
 	var vs VirtualIPs
 	vs.Add("web.weft.local.", front.Addr.Masked(), netip.MustParseAddr("250.40.1.9"))
 	return e.Done().WithVirtualIPs(vs).WithIPv6(prefix, dualStackHosts{})
 }
 
 func queryFrom(name string, qtype uint16, on ...Network) *query {
-	q, c := new(query), clientOn(on...)
+	q := new(query)
+	c := clientOn(on...)
 	q.of(new(miekg.Msg).SetQuestion(miekg.Fqdn(name), qtype), true)
 	q.subnets, q.project, q.order = c.Addrs, c.Project, c.meshOrder()
 	q.networks, q.links = c.compile()
@@ -97,12 +99,15 @@ func TestDerivedAAAA(t *testing.T) {
 			t.Errorf("%s from %v: got %s with %v, want %s", test.name, test.on, got, m.Ns, test.want)
 		}
 	}
+
 	m := replyFrom(t, table, queryFrom("api.weft.local", miekg.TypeSRV, back))
 	m.Answer = slices.DeleteFunc(m.Extra, func(rr miekg.RR) bool { return rr.Header().Rrtype != miekg.TypeAAAA })
 	if got := answerOf(m); got != "fd00:1::a28:215" {
 		t.Errorf("the SRV target has the IPv6 addresses %s, want fd00:1::a28:215", got)
 	}
-	q, b := queryFrom("api", miekg.TypeAAAA, back), make([]byte, 0, maxUDP)
+
+	q := queryFrom("api", miekg.TypeAAAA, back)
+	b := make([]byte, 0, maxUDP)
 	if n := testing.AllocsPerRun(10, func() { table.answer(b, q, 1) }); n > 0 {
 		t.Errorf("an AAAA answer takes %v allocations, want 0", n)
 	}

@@ -19,6 +19,7 @@ import (
 func TestSetListenReplacesListeners(t *testing.T) {
 	s := newServer(t, Options{})
 	run(t, s)
+
 	one, two := netip.MustParseAddrPort("127.0.53.1:0"), netip.MustParseAddrPort("127.0.53.2:0")
 	if err := s.SetListen([]netip.AddrPort{one, two, one}); err != nil {
 		t.Fatal(err)
@@ -27,29 +28,32 @@ func TestSetListenReplacesListeners(t *testing.T) {
 	if len(both) != 2 || both[0].Addr() != one.Addr() || both[1].Addr() != two.Addr() {
 		t.Fatalf("listening on %v, want %v and %v", both, one.Addr(), two.Addr())
 	}
+
 	// An open connection stays open, because listeners that are already bound are left alone.
-	c, err := miekg.DialTimeout("tcp", both[0].String(), time.Second)
+	conn, err := miekg.DialTimeout("tcp", both[0].String(), time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
+	defer conn.Close()
 	if err := s.SetListen([]netip.AddrPort{two, one}); err != nil || !slices.Equal(s.Listening(), both) {
 		t.Fatalf("repeated SetListen = %v, listening on %v; want %v", err, s.Listening(), both)
 	}
 	if err := s.SetListen([]netip.AddrPort{one}); err != nil || !slices.Equal(s.Listening(), both[:1]) {
 		t.Fatalf("SetListen without the second address = %v, listening on %v; want %v", err, s.Listening(), both[:1])
 	}
-	c.SetDeadline(time.Now().Add(30 * time.Second))
-	if err := c.WriteMsg(question("db.weft.local.", miekg.TypeA)); err != nil {
+	conn.SetDeadline(time.Now().Add(30 * time.Second))
+	if err := conn.WriteMsg(question("db.weft.local.", miekg.TypeA)); err != nil {
 		t.Fatal(err)
 	}
-	if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
+	if m, err := conn.ReadMsg(); err != nil || len(m.Answer) != 1 {
 		t.Errorf("a query on the existing connection got %v, %v; want one answer", m, err)
 	}
+
 	// The second listener's port is free again, for both UDP and TCP.
 	if err := s.SetListen([]netip.AddrPort{one, both[1]}); err != nil || !slices.Equal(s.Listening(), both) {
 		t.Errorf("SetListen after removing the address = %v, listening on %v; want it bound again", err, s.Listening())
 	}
+
 	if err := s.SetListen(nil); err != nil || len(s.Listening()) != 0 {
 		t.Errorf("SetListen(nil) = %v, listening on %v; want no listener", err, s.Listening())
 	}
@@ -63,6 +67,7 @@ func TestSetListenFromEphemeralToFixedPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	one := s.Listening()[0]
+
 	if err := s.SetListen([]netip.AddrPort{one}); err != nil || !slices.Equal(s.Listening(), []netip.AddrPort{one}) {
 		t.Fatalf("SetListen = %v, listening on %v; want %v", err, s.Listening(), one)
 	}
@@ -102,6 +107,7 @@ func TestPortInUseIsReported(t *testing.T) {
 			}
 			s := newServer(t, Options{})
 			run(t, s)
+
 			other := netip.MustParseAddrPort("127.0.53.2:0")
 			absent := netip.MustParseAddrPort("198.51.100.77:10053")
 			err := s.SetListen([]netip.AddrPort{taken, absent, {}, other})
@@ -144,10 +150,12 @@ func TestListenBeforeRunAndAfter(t *testing.T) {
 	if err := c.WriteMsg(question("db.weft.local.", miekg.TypeA)); err != nil {
 		t.Fatal(err)
 	}
+
 	stop := run(t, s)
 	if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
 		t.Errorf("a query sent before Run got %v, %v; want an answer", m, err)
 	}
+
 	stop()
 	if len(s.Listening()) != 0 {
 		t.Errorf("still listening on %v after Run returned", s.Listening())
@@ -165,12 +173,14 @@ func TestFailedSocketIsRebound(t *testing.T) {
 	s := newServer(t, Options{})
 	run(t, s)
 	first := netip.MustParseAddrPort(listen(t, s))
+
 	for _, lose := range []func(*socket){func(b *socket) { closeAll(b.udp) }, func(b *socket) { b.tcp.Close() }} {
 		if err := s.SetListen([]netip.AddrPort{first}); err != nil {
 			t.Fatal(err)
 		}
 		ask(t, "udp", first.String(), question("db.weft.local.", miekg.TypeA))
 		ask(t, "tcp", first.String(), question("db.weft.local.", miekg.TypeA))
+
 		s.mu.Lock()
 		b := s.sockets[first]
 		s.mu.Unlock()

@@ -21,12 +21,14 @@ func TestForwardingLoopIsDetected(t *testing.T) {
 	one.upstream.fixed = []netip.AddrPort{netip.MustParseAddrPort(listen(t, two))}
 	run(t, one)
 	run(t, two)
+
 	if m := ask(t, "udp", oneAddr.String(), question("www.example.com.", miekg.TypeA)); m.Rcode == miekg.RcodeSuccess {
 		t.Errorf("reply with a forwarding loop = %v, want a failure", m)
 	}
 	if one.Counters().Forwarded > 30 || two.Counters().Forwarded > 30 {
 		t.Errorf("the query looped between the servers: %+v %+v", one.Counters(), two.Counters())
 	}
+
 	// One server's probe comes back to it and reveals the loop. From then on, that server has no upstream.
 	found := func() (n int) {
 		for _, s := range []*Server{one, two} {
@@ -75,10 +77,12 @@ func TestTransientForwardingLoop(t *testing.T) {
 		return m
 	})
 	s, addr = start(t, Options{Upstream: []netip.AddrPort{up}, FallbackTimeout: 300 * time.Millisecond})
+
 	if m := ask(t, "udp", addr, question("www.example.com.", miekg.TypeA)); len(m.Answer) != 1 {
 		t.Fatalf("reply despite a transient loop = %v, want one answer", m)
 	}
 	await(t, "it was probed", func() bool { p := knownLoops(s)[probeTarget{".", up}]; return !p.inFlight && time.Now().Before(p.due) })
+
 	asksUs.Store(true)
 	if m := ask(t, "udp", addr, question("other.example.com.", miekg.TypeA)); m.Rcode != miekg.RcodeServerFailure {
 		t.Errorf("reply with a forwarding loop = %v, want SERVFAIL", m)
@@ -87,6 +91,7 @@ func TestTransientForwardingLoop(t *testing.T) {
 	if m := ask(t, "udp", addr, question("other.", miekg.TypeA)); m.Rcode != miekg.RcodeNameError {
 		t.Errorf("reply without a usable upstream server = %v, want NXDOMAIN", m)
 	}
+
 	asksUs.Store(false)
 	await(t, "the probe ends", func() bool { return !knownLoops(s)[probeTarget{".", up}].inFlight })
 	s.resolver.loops.mu.Lock()
@@ -101,7 +106,8 @@ func TestTransientForwardingLoop(t *testing.T) {
 
 // A server that forwards only a split domain back to us is detected, and is still used for other names.
 func TestForwardingLoopInSplitDomain(t *testing.T) {
-	var to atomic.Pointer[string] // it probes while it starts
+	// The server already probes while it starts.
+	var to atomic.Pointer[string]
 	live := answering("203.0.113.1", 60)
 	up := serving(t, func(q *miekg.Msg) *miekg.Msg {
 		if !miekg.IsSubDomain("corp.example.", q.Question[0].Name) {
@@ -120,10 +126,12 @@ func TestForwardingLoopInSplitDomain(t *testing.T) {
 	})
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}, Forward: map[string][]netip.AddrPort{"Corp.example": {up}}, FallbackTimeout: 300 * time.Millisecond})
 	to.Store(&addr)
+
 	if m := ask(t, "udp", addr, question("a.corp.example.", miekg.TypeA)); m.Rcode != miekg.RcodeServerFailure {
 		t.Errorf("reply with a forwarding loop = %v, want SERVFAIL", m)
 	}
 	await(t, "the loop is found", func() bool { return knownLoops(s)[probeTarget{"corp.example.", up}].isLoop })
+
 	if m := ask(t, "udp", addr, question("www.example.", miekg.TypeA)); len(m.Answer) != 1 {
 		t.Errorf("reply for a name outside the looping domain = %v, want one answer", m)
 	}
@@ -140,6 +148,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 		}
 		return len(probe) == 1
 	}
+
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, step := range []struct {
@@ -153,10 +162,12 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 			t.Errorf("step %+v: probe due = %v, want %v", step, got, step.want)
 		}
 	}
+
 	l.suspect()
 	if !due() {
 		t.Error("no probe is due although no server answers")
 	}
+
 	// A lost probe does not prove that a loop is gone, but an answer does.
 	isLoop := func() bool { return l.known[probeTarget{".", answers}].isLoop }
 	l.known[probeTarget{".", answers}].isLoop = true
@@ -164,6 +175,7 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	if !isLoop() {
 		t.Error("a lost probe cleared the loop verdict")
 	}
+
 	fails := probeTarget{".", serving(t, func(q *miekg.Msg) *miekg.Msg {
 		return new(miekg.Msg).SetRcode(q, miekg.RcodeServerFailure)
 	})}
@@ -172,12 +184,21 @@ func TestLostLoopProbesAreRetried(t *testing.T) {
 	if !l.known[fails].isLoop {
 		t.Error("SERVFAIL from a server that skips this one cleared the loop verdict")
 	}
+
 	l.probe(t.Context(), fromHost, probeTarget{".", answers})
 	if isLoop() {
 		t.Error("a server that answers is still marked as a loop")
 	}
-	for a, want := range map[string]bool{"127.0.0.53": true, "10.0.0.1": true, "100.100.100.100": true, "fe80::1%lo": true,
-		"fd00::1": true, "198.51.100.1": false, "2001:db8::1": false} {
+
+	for a, want := range map[string]bool{
+		"127.0.0.53":      true,
+		"10.0.0.1":        true,
+		"100.100.100.100": true,
+		"fe80::1%lo":      true,
+		"fd00::1":         true,
+		"198.51.100.1":    false,
+		"2001:db8::1":     false,
+	} {
 		if got := nearby(netip.MustParseAddr(a)); got != want {
 			t.Errorf("nearby(%s) = %v, want %v", a, got, want)
 		}
@@ -203,6 +224,7 @@ func TestLoopProbeUsesForwardDialer(t *testing.T) {
 			return fromHost(ctx, network, byRoute)
 		},
 	})
+
 	ask(t, "udp", addr, question("a.corp.example.", miekg.TypeA))
 	await(t, "the server is probed", func() bool { return direct.Load() || routed.Load() })
 	if direct.Load() {

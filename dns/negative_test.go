@@ -32,6 +32,7 @@ func TestNegativeAnswersFromUpstream(t *testing.T) {
 		return m
 	})
 	_, addr := start(t, Options{Upstream: []netip.AddrPort{up}, TTL: 5})
+
 	for _, c := range []struct {
 		name        string
 		least, most uint32

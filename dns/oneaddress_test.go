@@ -26,6 +26,7 @@ func TestOneAddressEach(t *testing.T) {
 		vs.Add("lb.weft.local.", n.Addr.Masked(), netip.AddrFrom4([4]byte{250, 40, byte(i + 1), 9}))
 	}
 	table := NewTable("weft.local", nil, records).WithVirtualIPs(vs).WithIPv6(netip.MustParsePrefix("fd00:1::/96"), dualStackHosts{})
+
 	for _, c := range []struct {
 		name  string
 		qtype uint16
@@ -77,6 +78,7 @@ func BenchmarkShortName(b *testing.B) {
 			table := NewTable("weft.local", nil, records)
 			q := queryFrom("web", miekg.TypeA, inProject(front), back)
 			q.project = "shop"
+
 			var reply []byte
 			b.ReportAllocs()
 			for b.Loop() {

@@ -36,6 +36,7 @@ func facts(t *testing.T, packet []byte) string {
 	if err := m.Unpack(packet); err != nil {
 		t.Fatalf("the packet %x does not parse: %v", packet, err)
 	}
+
 	var lines []string
 	for _, rrs := range [][]miekg.RR{m.Answer, m.Ns, m.Extra} {
 		n := len(lines)
@@ -45,7 +46,8 @@ func facts(t *testing.T, packet []byte) string {
 		slices.Sort(lines[n:])
 		lines = append(lines, "--")
 	}
-	if m.Truncated { // which records fit is random
+	// Which records fit into a truncated reply is random.
+	if m.Truncated {
 		lines = nil
 	}
 	return fmt.Sprint(m.MsgHdr, m.Question, "\n", strings.Join(lines, "\n"))
@@ -62,6 +64,7 @@ func FuzzPacket(f *testing.F) {
 		f.Add(p)
 		return p
 	}
+
 	for _, name := range []string{"web.weft.local.", "many.weft.local.", "WEB.", "nosuch.weft.local.", "weft.local.", ".",
 		"2.0.32.10.in-addr.arpa.", "32.10.in-addr.arpa.", "www.example.com."} {
 		for _, qtype := range []uint16{miekg.TypeA, miekg.TypePTR, miekg.TypeSOA, miekg.TypeANY, miekg.TypeAXFR, miekg.TypeOPT} {
@@ -72,6 +75,7 @@ func FuzzPacket(f *testing.F) {
 			f.Add(p[:14])
 		}
 	}
+
 	odd := question("web.weft.local.", miekg.TypeA).SetEdns0(4096, false)
 	odd.IsEdns0().SetVersion(1)
 	add(odd)
@@ -87,6 +91,7 @@ func FuzzPacket(f *testing.F) {
 		if len(packet) > 65535 {
 			return
 		}
+
 		sentinel.Id = 1
 		if len(packet) > 1 {
 			sentinel.Id = binary.BigEndian.Uint16(packet) + 1
@@ -98,6 +103,7 @@ func FuzzPacket(f *testing.F) {
 			sent = append(binary.BigEndian.AppendUint16(sent, uint16(len(p))), p...)
 		}
 		client.in.Reset(sent)
+
 		s.serveConn(t.Context(), s, client, netip.Addr{}, &tcpClient{pending: make(chan struct{}, 1)})
 		var replies [][]byte
 		next := false
@@ -128,11 +134,13 @@ func FuzzPacket(f *testing.F) {
 			replies = append(replies, reply)
 		}
 		checkPacket(t, packet, replies, true)
+
 		var q query
 		if !q.parse(packet) {
 			return
 		}
-		table, searches := s.table.Load(), []search{{name: q.lower}}
+		table := s.table.Load()
+		searches := []search{{name: q.lower}}
 		table.names.getAll(searches)
 		reply, _, ok := table.answerAt(nil, &q, searches[0].node, s.ttl)
 		if !ok {
@@ -156,11 +164,13 @@ func checkPacket(t *testing.T, packet []byte, replies [][]byte, udp bool) {
 	if len(replies) != 1 {
 		t.Fatalf("packet %x got %d replies, want 1: %x", packet, len(replies), replies)
 	}
+
 	q, m := new(miekg.Msg), new(miekg.Msg)
 	if err := m.Unpack(replies[0]); err != nil || !m.Response || m.Id != binary.BigEndian.Uint16(packet) {
 		t.Fatalf("packet %x: unpack error %v for the reply %x; want a response with the query's ID",
 			packet, err, replies[0])
 	}
+
 	// A query that cannot be parsed, or does not have exactly one question, cannot be echoed in the reply.
 	if q.Unpack(packet) != nil || len(q.Question) != 1 {
 		if m.Rcode != miekg.RcodeFormatError && m.Rcode != miekg.RcodeNotImplemented {
@@ -186,6 +196,7 @@ func TestTruncatedQueries(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	for n := range whole {
 		if _, err := c.Write(whole[:n]); err != nil {
 			t.Fatal(err)

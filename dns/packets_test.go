@@ -30,6 +30,7 @@ func TestPendingUDPQueriesAreLimited(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	p := newPackets(s, conn)
+
 	sent := 0
 	for i, want := range []int{256, 512, 768, 1024, 1024} {
 		from := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 1, byte(i)}), 9)
@@ -42,6 +43,7 @@ func TestPendingUDPQueriesAreLimited(t *testing.T) {
 				sent, i+1, got, s.Counters().Shed, want)
 		}
 	}
+
 	cancel()
 	p.workers.Wait()
 	if n := p.pending.Open(); n != 0 {

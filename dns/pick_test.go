@@ -19,12 +19,20 @@ func TestPick(t *testing.T) {
 		table := &Table{hosts: &hosts{}, subnetted: 1, subnet: netip.PrefixFrom(netip.MustParseAddr("10.32.0.0"), 8)}
 		for range rapid.IntRange(1, 4).Draw(t, "hosts") {
 			table.hosts.list = append(table.hosts.list, hostState{HostState: HostState{
-				Rank: rapid.Uint16Range(0, 2).Draw(t, "rank"), Hidden: rapid.IntRange(0, 3).Draw(t, "hidden") == 0}})
+				Rank:   rapid.Uint16Range(0, 2).Draw(t, "rank"),
+				Hidden: rapid.IntRange(0, 3).Draw(t, "hidden") == 0,
+			}})
 		}
 		var es []entry
 		for range rapid.IntRange(2, 60).Draw(t, "entries") {
-			es = append(es, entry{data: rapid.StringMatching("[a-b]{3}[a-z]").Draw(t, "data"), rtype: miekg.TypeA, owner: "c", bits: rapid.SampledFrom([]uint8{0, 16, 24}).Draw(t, "subnet"),
-				host: uint16(rapid.IntRange(0, len(table.hosts.list)-1).Draw(t, "host")), down: rapid.IntRange(0, 3).Draw(t, "down") == 0})
+			es = append(es, entry{
+				data:  rapid.StringMatching("[a-b]{3}[a-z]").Draw(t, "data"),
+				rtype: miekg.TypeA,
+				owner: "c",
+				bits:  rapid.SampledFrom([]uint8{0, 16, 24}).Draw(t, "subnet"),
+				host:  uint16(rapid.IntRange(0, len(table.hosts.list)-1).Draw(t, "host")),
+				down:  rapid.IntRange(0, 3).Draw(t, "down") == 0,
+			})
 		}
 		var client []netip.Prefix
 		for range rapid.IntRange(0, 2).Draw(t, "subnets") {
@@ -34,7 +42,8 @@ func TestPick(t *testing.T) {
 		most := rapid.IntRange(1, 20).Draw(t, "most")
 
 		shown := slices.DeleteFunc(slices.Clone(es), func(e entry) bool { return table.hosts.list[e.host].Hidden })
-		unless := func(all func(entry) bool) { // removes the matching entries, unless all of them match
+		// unless removes the matching entries, unless all of them match.
+		unless := func(all func(entry) bool) {
 			if rest := slices.DeleteFunc(slices.Clone(shown), all); len(rest) > 0 {
 				shown = rest
 			}
@@ -50,6 +59,7 @@ func TestPick(t *testing.T) {
 			return !reached(e, func(bits int, p netip.Prefix) bool { return bits == p.Bits() })
 		})
 		unless(func(e entry) bool { return e.down })
+
 		rank := map[string]int{} // of all eligible entries
 		for _, e := range shown {
 			h := table.hosts.list[e.host]
@@ -59,6 +69,7 @@ func TestPick(t *testing.T) {
 		}
 		want := slices.Sorted(maps.Values(rank))
 		want = want[:min(most, len(want))]
+
 		for range 200 {
 			var got []int
 			left := maps.Clone(rank)
@@ -85,6 +96,7 @@ func TestPickIsFair(t *testing.T) {
 	for i := range n {
 		es = append(es, entry{data: string(rune('A' + i)), host: uint16(i % 2)})
 	}
+
 	for _, most := range []int{n, n/2 + 5, n/2 - 5} {
 		var at [n][n]int // how often each entry was at each position
 		for range rounds {
@@ -92,12 +104,15 @@ func TestPickIsFair(t *testing.T) {
 				at[p.at][place]++
 			}
 		}
+
 		const share = rounds / (n / 2)
 		for i := range n {
 			for place := range most {
 				want, far := 0.0, 0.0
-				if i%2 == place/(n/2) { // the near entries take the first half of the positions
-					want, far = share, 7*math.Sqrt(share) // exceeded by chance once in 10^11 runs
+				// The near entries take the first half of the positions.
+				if i%2 == place/(n/2) {
+					// This tolerance is exceeded by chance once in 10^11 runs.
+					want, far = share, 7*math.Sqrt(share)
 				}
 				if got := float64(at[i][place]); math.Abs(got-want) > far {
 					t.Errorf("picking %d of %d: entry %d was at position %d %v times in %d rounds, want about %v",
@@ -134,6 +149,7 @@ func TestManyShortRecordsSetTruncationFlag(t *testing.T) {
 		if err != nil || !q.parse(packet) {
 			t.Fatal(err)
 		}
+
 		reply, _, _ := e.Done().answer(make([]byte, 0, maxUDP), q, 1)
 		m := new(miekg.Msg)
 		if err := m.Unpack(reply); err != nil || m.Truncated != (len(m.Answer) < n) || len(m.Answer) < min(n, 80) {
@@ -159,6 +175,7 @@ func tableOfService(t testing.TB, n int) *Table {
 			}
 		}
 	}
+
 	for host := range 25 {
 		e.SetHost(strconv.Itoa(host), HostState{Rank: uint16(host)})
 	}

@@ -36,6 +36,7 @@ func dialFrom(t *testing.T, from netip.Addr, network, addr string) *miekg.Conn {
 func TestConnectionsOfOneClientAreSerialized(t *testing.T) {
 	s, addr := start(t, Options{})
 	one, other := netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("127.0.0.2")
+
 	client := s.clients.join(one, s.tcp)
 	client.turn.Lock()
 	var waiting []*miekg.Conn
@@ -46,6 +47,7 @@ func TestConnectionsOfOneClientAreSerialized(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for _, c := range []*miekg.Conn{dialFrom(t, other, "tcp", addr), dialFrom(t, other, "udp", addr), dialFrom(t, one, "udp", addr)} {
 		if err := c.WriteMsg(question("db.weft.local.", miekg.TypeA)); err != nil {
 			t.Fatal(err)
@@ -61,6 +63,7 @@ func TestConnectionsOfOneClientAreSerialized(t *testing.T) {
 		}
 		c.SetReadDeadline(time.Now().Add(20 * time.Second))
 	}
+
 	client.turn.Unlock()
 	s.clients.leave(one)
 	for i, c := range waiting {
@@ -85,18 +88,22 @@ func TestUnreadConnectionDoesNotBlockOthers(t *testing.T) {
 	run(t, s)
 	one := netip.MustParseAddr("127.0.0.1")
 	unread := dialFrom(t, one, "tcp", addr)
+
 	asked := framed(t, "many.weft.local.")
-	sent, out := 0, bytes.Repeat(asked, 100)
+	sent := 0
+	out := bytes.Repeat(asked, 100)
 	for {
 		unread.SetWriteDeadline(time.Now().Add(200 * time.Millisecond))
 		n, err := unread.Conn.Write(out)
 		sent += n
 		if errors.Is(err, os.ErrDeadlineExceeded) {
-			break // the server has stopped reading, because it cannot write
+			// The server has stopped reading, because it cannot write.
+			break
 		} else if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	c := dialFrom(t, one, "tcp", addr)
 	if err := c.WriteMsg(question("db.weft.local.", miekg.TypeA)); err != nil {
 		t.Fatal(err)
@@ -104,10 +111,12 @@ func TestUnreadConnectionDoesNotBlockOthers(t *testing.T) {
 	if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
 		t.Errorf("another connection of the client got %v, %v; want one answer", m, err)
 	}
+
 	// Read up to and beyond the reply that did not fit. All replies have the same length, and
 	// start with the query's ID.
 	unread.SetReadDeadline(time.Now().Add(time.Minute))
-	r, length := bufio.NewReader(unread.Conn), 0
+	r := bufio.NewReader(unread.Conn)
+	length := 0
 	var packet []byte
 	for i := range min(sent/len(asked), 10000) {
 		var err error
@@ -151,6 +160,7 @@ func BenchmarkStream(b *testing.B) {
 					io.ReadFull(conn, buf[:size-2])
 				}
 			}
+
 			done := make(chan error)
 			left := (b.N + each*c.conns - 1) / (each * c.conns)
 			b.ResetTimer()

@@ -42,6 +42,7 @@ func TestCacheLifetime(t *testing.T) {
 	cut.Truncated = true
 	fails := reply("x.", "x. 60 IN A 192.0.2.1")
 	fails.Rcode = miekg.RcodeServerFailure
+
 	for i, c := range []struct {
 		m    *miekg.Msg
 		want uint32
@@ -70,8 +71,10 @@ func TestCache(t *testing.T) {
 			ttl uint32
 			ip  string
 		}
-		c, model := newCache(), map[string]put{}
+		c := newCache()
+		model := map[string]put{}
 		now := time.Unix(1e9, 0)
+
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			now = now.Add(time.Duration(rapid.IntRange(0, 50).Draw(t, "seconds")) * time.Second)
 			name := rapid.SampledFrom([]string{"a.", "b.", "c."}).Draw(t, "name")
@@ -82,6 +85,7 @@ func TestCache(t *testing.T) {
 				model[name] = p
 				continue
 			}
+
 			m, fresh, _ := c.get(k, now)
 			p, has := model[name]
 			if (m != nil) != has {
@@ -100,6 +104,7 @@ func TestCache(t *testing.T) {
 			}
 		}
 	})
+
 	// The TTL of a negative answer is the lower of the SOA's TTL and minimum, less the answer's age.
 	c := newCache()
 	now := time.Unix(1e9, 0)
@@ -114,11 +119,13 @@ func TestCache(t *testing.T) {
 				fresh, still, m)
 		}
 	}
+
 	c = newCache()
 	for i := range maxCached + 100 {
 		name := fmt.Sprintf("n%d.", i)
 		c.put(newCached(keyOf(question(name, miekg.TypeA)), reply(name, name+" 60 IN A 192.0.2.1"), time.Now()))
-		c.get(keyOf(question("n0.", miekg.TypeA)), time.Now()) // frequently used, so it is not evicted
+		// This name is used frequently, so it is not evicted.
+		c.get(keyOf(question("n0.", miekg.TypeA)), time.Now())
 	}
 	if c.entries.Len() > maxCached || c.bytes > maxCachedBytes {
 		t.Errorf("the cache has %d entries and %d bytes, want at most %d and %d",
@@ -130,6 +137,7 @@ func TestCache(t *testing.T) {
 	if m, _, _ := c.get(keyOf(question("n0.", miekg.TypeA)), time.Now().Add(stale+2*time.Minute)); m != nil {
 		t.Error("the cache entry never expired")
 	}
+
 	c.clear()
 	if m, _, _ := c.get(keyOf(question("n0.", miekg.TypeA)), time.Now()); m != nil || c.bytes != 0 {
 		t.Error("the entry is still cached after the cache was cleared")
@@ -163,12 +171,17 @@ func serving(t *testing.T, f func(q *miekg.Msg) *miekg.Msg) netip.AddrPort {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	started := make(chan struct{})
-	srv := &miekg.Server{PacketConn: pc, NotifyStartedFunc: func() { close(started) }, Handler: miekg.HandlerFunc(func(w miekg.ResponseWriter, q *miekg.Msg) {
-		if m := f(q); m != nil {
-			w.WriteMsg(m)
-		}
-	})}
+	srv := &miekg.Server{
+		PacketConn:        pc,
+		NotifyStartedFunc: func() { close(started) },
+		Handler: miekg.HandlerFunc(func(w miekg.ResponseWriter, q *miekg.Msg) {
+			if m := f(q); m != nil {
+				w.WriteMsg(m)
+			}
+		}),
+	}
 	done := make(chan struct{})
 	go func() { srv.ActivateAndServe(); close(done) }()
 	<-started
@@ -195,6 +208,7 @@ func TestCachedAnswers(t *testing.T) {
 		return live(q)
 	})
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}, FallbackTimeout: 300 * time.Millisecond})
+
 	for _, name := range []string{"www.example.com.", "WWW.example.com.", "www.EXAMPLE.com."} {
 		if got := tell(ask(t, "udp", addr, question(name, miekg.TypeA))); got != "NOERROR "+name+" A 203.0.113.1" {
 			t.Errorf("got %s, want NOERROR %s A 203.0.113.1", got, name)
@@ -203,6 +217,7 @@ func TestCachedAnswers(t *testing.T) {
 	if n := asked.Load(); n != 1 {
 		t.Errorf("sent %d upstream queries for one name, want 1", n)
 	}
+
 	// The entry has expired and upstream is silent, so the stale answer is served. Once upstream is
 	// back, its answer is served.
 	dead.Store(true)
@@ -218,11 +233,13 @@ func TestCachedAnswers(t *testing.T) {
 	if m := ask(t, "udp", addr, question("other.example.com.", miekg.TypeA)); m.Rcode != miekg.RcodeServerFailure {
 		t.Errorf("reply for an uncached name = %v, want SERVFAIL", m)
 	}
+
 	dead.Store(false)
 	s.resolver.mu.Lock()
 	clear(s.resolver.failed)
 	s.resolver.mu.Unlock()
-	await(t, "they are heard again", func() bool { // a slow machine gets a stale answer at first
+	// A slow machine gets a stale answer at first.
+	await(t, "they are heard again", func() bool {
 		m := ask(t, "udp", addr, question("www.example.com.", miekg.TypeA))
 		return len(m.Answer) == 1 && m.Answer[0].Header().Ttl > staleTTL
 	})
@@ -242,7 +259,9 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 		return m
 	})
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}})
-	since := func(d time.Duration) { // expires the cached failures, and gives all cached answers this age
+
+	// since expires the cached failures, and gives all cached answers this age.
+	since := func(d time.Duration) {
 		s.resolver.mu.Lock()
 		clear(s.resolver.failed)
 		s.resolver.mu.Unlock()
@@ -252,17 +271,20 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 		}
 		s.resolver.cache.mu.Unlock()
 	}
+
 	for _, code := range []int{miekg.RcodeServerFailure, miekg.RcodeRefused, miekg.RcodeNotImplemented} {
 		rcode.Store(0)
 		kept := question(fmt.Sprintf("kept%d.example.com.", code), miekg.TypeA)
 		ask(t, "udp", addr, kept)
 		since(time.Hour)
+
 		rcode.Store(int32(code))
 		broken := question(fmt.Sprintf("broken%d.example.com.", code), miekg.TypeA)
 		ask(t, "udp", addr, broken)
 		n := asked.Load()
 		s.resolver.mu.Lock()
-		for k, f := range s.resolver.failed { // however slow this machine is
+		// Keep the failures cached, however slow this machine is.
+		for k, f := range s.resolver.failed {
 			f.at = time.Now().Add(time.Hour)
 			s.resolver.failed[k] = f
 		}
@@ -278,12 +300,14 @@ func TestUpstreamErrorsAreCachedBriefly(t *testing.T) {
 		if m := ask(t, "udp", addr, kept); len(m.Answer) != 1 || m.Answer[0].Header().Ttl != staleTTL {
 			t.Errorf("upstream returns %s: reply = %v, want the stale answer", miekg.RcodeToString[code], m)
 		}
+
 		since(0)
 		n = asked.Load()
 		ask(t, "udp", addr, broken)
 		if asked.Load() == n {
 			t.Errorf("%s: the cached failure never expired", miekg.RcodeToString[code])
 		}
+
 		// The entry is about to expire and its prefetch fails. It is prefetched again anyway.
 		for range 2 {
 			since(95 * time.Second)
@@ -304,6 +328,7 @@ func TestHotNamesArePrefetched(t *testing.T) {
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}})
 	q := question("www.example.com.", miekg.TypeA)
 	ask(t, "udp", addr, q)
+
 	s.resolver.cache.mu.Lock()
 	kept(s.resolver.cache)[0].since = time.Now().Add(-95 * time.Second)
 	s.resolver.cache.mu.Unlock()
@@ -320,6 +345,7 @@ func TestSplitDomainsAndRebinding(t *testing.T) {
 	corp, _ := scripted(t, answering("10.1.1.7", 60))
 	eu, _ := scripted(t, answering("10.1.2.7", 60))
 	o := Options{Upstream: []netip.AddrPort{public}, Forward: map[string][]netip.AddrPort{"corp.example": {corp}, "EU.corp.example.": {eu}}}
+
 	for refuse, want := range map[bool]string{false: "NOERROR www.example.com. A 10.0.0.1", true: "REFUSED"} {
 		o.RefusePrivate = refuse
 		_, addr := start(t, o)
@@ -335,6 +361,7 @@ func TestSplitDomainsAndRebinding(t *testing.T) {
 			}
 		}
 	}
+
 	if _, err := New(Options{Forward: map[string][]netip.AddrPort{"a..b": {corp}}}); err == nil {
 		t.Error("accepted an invalid domain")
 	}
@@ -360,17 +387,45 @@ func TestRebindProtection(t *testing.T) {
 	})
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}, RefusePrivate: true})
 	s.SetTable(NewTable("weft.local", []netip.Prefix{netip.MustParsePrefix("8.8.0.0/16"), netip.MustParsePrefix("2600:1::/32")}, nil))
+
 	n := 0
 	for text, refused := range map[string]bool{
-		"A 10.0.0.1": true, "A 100.64.0.1": true, "A 0.1.2.3": true, "A 127.0.0.1": true, "A 169.254.53.1": true, "A 172.31.0.1": true,
-		"A 192.168.0.1": true, "A 198.18.0.1": true, "A 255.255.255.255": true, "A 8.8.0.1": true,
-		"A 9.9.9.9": false, "A 100.128.0.1": false, "A 172.32.0.1": false, "A 8.9.0.1": false, "A 192.0.0.170": false,
-		"AAAA ::": true, "AAAA ::1": true, "AAAA ::ffff:10.0.0.1": true, "AAAA ::10.0.0.1": true, "AAAA 64:ff9b::a00:1": true, "AAAA 64:ff9b::808:1": true,
-		"AAAA 64:ff9b:1::a00:1": true, "AAAA 2002:a00:1::1": true, "AAAA fec0::1": true, "AAAA fe80::1": true, "AAAA fd00::1": true, "AAAA 2600:1::1": true,
-		"AAAA 2600:2::1": false, "AAAA 64:ff9b::909:909": false, "AAAA 2002:909:909::1": false,
-		"HTTPS 1 . ipv4hint=10.0.0.1": true, "HTTPS 1 . ipv6hint=fd00::1": true, "SVCB 1 . alpn=h2 ipv4hint=9.9.9.9,10.0.0.1": true,
-		"HTTPS 1 . ipv4hint=9.9.9.9": false,
-		"SRV 0 0 1 target.example.":  true, "TXT 10.0.0.1": false,
+		"A 10.0.0.1":                  true,
+		"A 100.64.0.1":                true,
+		"A 0.1.2.3":                   true,
+		"A 127.0.0.1":                 true,
+		"A 169.254.53.1":              true,
+		"A 172.31.0.1":                true,
+		"A 192.168.0.1":               true,
+		"A 198.18.0.1":                true,
+		"A 255.255.255.255":           true,
+		"A 8.8.0.1":                   true,
+		"A 9.9.9.9":                   false,
+		"A 100.128.0.1":               false,
+		"A 172.32.0.1":                false,
+		"A 8.9.0.1":                   false,
+		"A 192.0.0.170":               false,
+		"AAAA ::":                     true,
+		"AAAA ::1":                    true,
+		"AAAA ::ffff:10.0.0.1":        true,
+		"AAAA ::10.0.0.1":             true,
+		"AAAA 64:ff9b::a00:1":         true,
+		"AAAA 64:ff9b::808:1":         true,
+		"AAAA 64:ff9b:1::a00:1":       true,
+		"AAAA 2002:a00:1::1":          true,
+		"AAAA fec0::1":                true,
+		"AAAA fe80::1":                true,
+		"AAAA fd00::1":                true,
+		"AAAA 2600:1::1":              true,
+		"AAAA 2600:2::1":              false,
+		"AAAA 64:ff9b::909:909":       false,
+		"AAAA 2002:909:909::1":        false,
+		"HTTPS 1 . ipv4hint=10.0.0.1": true,
+		"HTTPS 1 . ipv6hint=fd00::1":  true,
+		"SVCB 1 . alpn=h2 ipv4hint=9.9.9.9,10.0.0.1": true,
+		"HTTPS 1 . ipv4hint=9.9.9.9":                 false,
+		"SRV 0 0 1 target.example.":                  true,
+		"TXT 10.0.0.1":                               false,
 	} {
 		data.Store(&text)
 		qtype, _, _ := strings.Cut(text, " ")
@@ -388,6 +443,7 @@ func TestQueriesAreCoalescedAndLimitedPerClient(t *testing.T) {
 	live := answering("203.0.113.1", 60)
 	up, asked := scripted(t, func(q *miekg.Msg) *miekg.Msg { <-release; return live(q) })
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}})
+
 	var clients sync.WaitGroup
 	for range 20 {
 		clients.Go(func() {
@@ -397,6 +453,7 @@ func TestQueriesAreCoalescedAndLimitedPerClient(t *testing.T) {
 		})
 	}
 	await(t, "all have asked", func() bool { return s.Counters().Forwarded >= 20 })
+
 	src := client{addr: netip.MustParseAddr("10.32.0.1")}
 	s.resolver.mu.Lock()
 	s.resolver.sources[src] = maxPerSource
@@ -404,6 +461,7 @@ func TestQueriesAreCoalescedAndLimitedPerClient(t *testing.T) {
 	if _, err := s.resolver.ask(context.Background(), question("greedy.example.com.", miekg.TypeA), src); err != errBusy {
 		t.Errorf("a query of a client at its limit returned %v, want errBusy", err)
 	}
+
 	close(release)
 	clients.Wait()
 	if n := asked.Load(); n != 1 {
@@ -418,6 +476,7 @@ func FuzzCache(f *testing.F) {
 		f.Add(p, uint32(30))
 		f.Add(p[:len(p)-4], uint32(90))
 	}
+
 	f.Fuzz(func(t *testing.T, packet []byte, age uint32) {
 		q := question("www.example.com.", miekg.TypeA)
 		if len(packet) > 1 {
@@ -427,7 +486,10 @@ func FuzzCache(f *testing.F) {
 		if err != nil || len(m.Question) != 1 {
 			return
 		}
-		c, now, k := newCache(), time.Now(), keyOf(q)
+
+		c := newCache()
+		now := time.Now()
+		k := keyOf(q)
 		e := newCached(k, m, now)
 		if e == nil {
 			return
@@ -441,6 +503,7 @@ func FuzzCache(f *testing.F) {
 		if fresh != (age%(2*86400) < ttl) {
 			t.Errorf("at the age %d s with the TTL %d s: fresh = %v, want %v", age, ttl, fresh, !fresh)
 		}
+
 		p, err := finish(relay(q, got), q, true)
 		if err != nil {
 			t.Fatal(err)
@@ -452,7 +515,7 @@ func FuzzCache(f *testing.F) {
 // An upstream server that sends its reply byte by byte, and never finishes, delays the client only until the timeout.
 func TestTricklingUpstreamTimesOut(t *testing.T) {
 	var up netip.AddrPort
-	var l net.Listener
+	var listener net.Listener
 	await(t, "a port is free for UDP and TCP", func() (ok bool) {
 		up, _ = scripted(t, func(q *miekg.Msg) *miekg.Msg {
 			m := new(miekg.Msg).SetReply(q)
@@ -460,13 +523,14 @@ func TestTricklingUpstreamTimesOut(t *testing.T) {
 			return m
 		})
 		var err error
-		l, err = net.Listen("tcp4", up.String())
+		listener, err = net.Listen("tcp4", up.String())
 		return err == nil
 	})
+
 	var conns sync.WaitGroup
 	conns.Go(func() {
 		for {
-			c, err := l.Accept()
+			c, err := listener.Accept()
 			if err != nil {
 				return
 			}
@@ -480,6 +544,7 @@ func TestTricklingUpstreamTimesOut(t *testing.T) {
 			})
 		}
 	})
+
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}, FallbackTimeout: 400 * time.Millisecond})
 	for range 2 {
 		m := ask(t, "tcp", addr, question("www.example.com.", miekg.TypeA))
@@ -490,7 +555,8 @@ func TestTricklingUpstreamTimesOut(t *testing.T) {
 	if n := s.Counters().Forwarded; n != 2 {
 		t.Errorf("counted %d forwarded queries, want 2", n)
 	}
-	l.Close()
+
+	listener.Close()
 	conns.Wait()
 }
 
@@ -518,8 +584,10 @@ func TestCacheIsBoundedInMemory(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return m.HeapAlloc
 	}
+
 	before := heap()
-	c, now := newCache(), time.Unix(1e9, 0)
+	c := newCache()
+	now := time.Unix(1e9, 0)
 	for i := range 500 {
 		m := new(miekg.Msg).SetQuestion(long, miekg.TypeA)
 		for j := range 100 {
@@ -530,6 +598,7 @@ func TestCacheIsBoundedInMemory(t *testing.T) {
 		}
 		c.put(newCached(cacheKey{name: fmt.Sprint(i), qtype: miekg.TypeA}, m, now))
 	}
+
 	if c.entries.Len() < 10 {
 		t.Errorf("only %d replies are cached, want at least 10", c.entries.Len())
 	}

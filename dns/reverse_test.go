@@ -19,6 +19,7 @@ func TestFirstReverseNameIsUnique(t *testing.T) {
 		return rs
 	}
 	s, server := start(t, Options{})
+
 	for _, c := range []struct {
 		own, other []string
 		want       string
@@ -32,6 +33,7 @@ func TestFirstReverseNameIsUnique(t *testing.T) {
 	} {
 		ranges := []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12")}
 		s.SetTable(NewTable(DefaultDomain, ranges, append(container(first, c.own...), container(second, c.other...)...)))
+
 		var names []string
 		for _, rr := range ask(t, "udp", server, question(reverseOf(addrs[first]), miekg.TypePTR)).Answer {
 			names = append(names, rr.(*miekg.PTR).Ptr)
@@ -39,11 +41,13 @@ func TestFirstReverseNameIsUnique(t *testing.T) {
 		if got := strings.ReplaceAll(strings.Join(names, " "), ".weft.local.", ""); got != c.want {
 			t.Fatalf("%v beside %v: reverse names %q, want %q", c.own, c.other, got, c.want)
 		}
+
 		forward := ask(t, "udp", server, question(names[0], miekg.TypeA)).Answer
 		if len(forward) != 1 || forward[0].(*miekg.A).A.String() != "10.32.0.1" {
 			t.Errorf("%s resolves to %v, want only 10.32.0.1", names[0], forward)
 		}
 	}
+
 	if m := ask(t, "udp", server, question("cccccccccccc.db.weft.local.", miekg.TypeA)); m.Rcode != miekg.RcodeNameError {
 		t.Errorf("reply for an unknown ID = %v, want NXDOMAIN", m)
 	}

@@ -15,6 +15,7 @@ func TestPickAvoidsHostsWithoutRouter(t *testing.T) {
 		}
 		return es
 	}
+
 	if ps := table.pick(nil, on(1, 0, 1), nil, 10); len(ps) != 1 || ps[0].at != 1 {
 		t.Errorf("with a replica on another host, picked %v, want only that replica", ps)
 	}

@@ -124,26 +124,49 @@ func TestShortNames(t *testing.T) {
 	s := newServer(t, Options{TTL: 1})
 	s.SetTable(projects())
 	at := engine(t)
+
 	for _, c := range []struct {
 		client  *Client
 		answers map[string]string // by name and type
 	}{
 		{clientOn(front), map[string]string{
-			"web A": "10.40.1.1", "Auth.API A": "10.40.1.1", "auth.api AAAA": "NOERROR",
-			webID + " A": "10.40.1.1", shopDBID + " A": fromUpstream, webID + ".weft.local A": "NXDOMAIN",
-			"web.shop_front A": "10.40.1.1", "auth.api.shop_front A": "10.40.1.1", webID + ".shop_front A": "10.40.1.1",
-			"web.back.net A": fromUpstream, "shop_front A": fromUpstream, "api A": fromUpstream,
-			"shop-db A": fromUpstream, "shop-db.weft.local A": "10.40.2.2", "shop-db.weft.internal A": "10.40.2.2",
-			"plain A": fromUpstream, "old A": fromUpstream, "vault A": fromUpstream,
-			"printer A": "192.0.2.7", "nat A": "192.0.2.8", "out A": fromUpstream + " example.com.",
-			"example.com A": fromUpstream, "x.apps A": fromUpstream, "printer.shop_front A": fromUpstream,
+			"web A":                   "10.40.1.1",
+			"Auth.API A":              "10.40.1.1",
+			"auth.api AAAA":           "NOERROR",
+			webID + " A":              "10.40.1.1",
+			shopDBID + " A":           fromUpstream,
+			webID + ".weft.local A":   "NXDOMAIN",
+			"web.shop_front A":        "10.40.1.1",
+			"auth.api.shop_front A":   "10.40.1.1",
+			webID + ".shop_front A":   "10.40.1.1",
+			"web.back.net A":          fromUpstream,
+			"shop_front A":            fromUpstream,
+			"api A":                   fromUpstream,
+			"shop-db A":               fromUpstream,
+			"shop-db.weft.local A":    "10.40.2.2",
+			"shop-db.weft.internal A": "10.40.2.2",
+			"plain A":                 fromUpstream,
+			"old A":                   fromUpstream,
+			"vault A":                 fromUpstream,
+			"printer A":               "192.0.2.7",
+			"nat A":                   "192.0.2.8",
+			"out A":                   fromUpstream + " example.com.",
+			"example.com A":           fromUpstream,
+			"x.apps A":                fromUpstream,
+			"printer.shop_front A":    fromUpstream,
 		}},
 		{clientOn(back), map[string]string{
-			"db A": "10.40.2.2", "db SRV": "shop-db.weft.local.", "db.back.net A": "10.40.2.2", "old A": "10.40.2.9",
-			"auth.api A": fromUpstream, "web.net A": fromUpstream,
+			"db A":          "10.40.2.2",
+			"db SRV":        "shop-db.weft.local.",
+			"db.back.net A": "10.40.2.2",
+			"old A":         "10.40.2.9",
+			"auth.api A":    fromUpstream,
+			"web.net A":     fromUpstream,
 		}},
 		{clientOn(front, back), map[string]string{
-			"web A": "10.40.1.1", "web.back.net A": "10.40.2.1", "auth.api.back.net A": fromUpstream,
+			"web A":               "10.40.1.1",
+			"web.back.net A":      "10.40.2.1",
+			"auth.api.back.net A": fromUpstream,
 		}},
 		{clientOn(other), map[string]string{"vault A": "10.40.3.2 secret.weft.local."}},
 		{clientOn(plain), map[string]string{"plain.weft A": "10.32.0.1", "web A": fromUpstream, "web.weft A": fromUpstream}},
@@ -159,8 +182,10 @@ func TestShortNames(t *testing.T) {
 		for asked, want := range c.answers {
 			name, qtype, _ := strings.Cut(asked, " ")
 			for _, how := range []string{"udp", "tcp", "odd"} {
-				q, network := question(name+".", miekg.StringToType[qtype]), how
-				if how == "odd" { // only the library can parse it
+				q := question(name+".", miekg.StringToType[qtype])
+				network := how
+				// Only miekg/dns can parse this query.
+				if how == "odd" {
 					q.Zero, network = true, "udp"
 				}
 				if got := answerOf(ask(t, network, in.addr(network), q)); got != want {
@@ -179,6 +204,7 @@ func TestShortNamesAtServer(t *testing.T) {
 	s, server := start(t, Options{Subnets: func(netip.Addr) []netip.Prefix { return *subnets.Load() }})
 	onlyDefault := NewTable("weft.local", mustPrefixes("10.32.0.0/12"), []Record{addressRecord("secret", "10.32.0.1/16", webID)}).Edit()
 	onlyDefault.SetSubnet(netip.MustParsePrefix("10.32.0.0/16"))
+
 	for want, table := range map[string]*Table{"10.40.3.2": projects(), "10.32.0.1": onlyDefault.Done()} {
 		s.SetTable(table)
 		for _, network := range []string{"udp", "tcp"} {
@@ -192,6 +218,7 @@ func TestShortNamesAtServer(t *testing.T) {
 				t.Errorf("without a subnet over %s: %s, want %s", network, got, want)
 			}
 		}
+
 		in, stop := serveClient(t, s, netip.MustParseAddrPort(server), clientOn(front))
 		if got := answerOf(ask(t, "udp", in.addr("udp"), question("secret.", miekg.TypeA))); got != "NXDOMAIN" {
 			t.Errorf("via Docker's resolver: got %s, want NXDOMAIN", got)
@@ -204,6 +231,7 @@ func TestShortNamesAtServer(t *testing.T) {
 func TestShortIDFollowsNames(t *testing.T) {
 	names := []Record{addressRecord("a", "10.40.1.1/24", webID), addressRecord("b", "10.40.1.1/24", webID)}
 	table := NewTable("weft.local", nil, names)
+
 	for _, r := range names {
 		if table.withID([]byte(labelsOf(webID))) == nil {
 			t.Errorf("the ID was removed before its name %s", r.Name)
@@ -216,6 +244,7 @@ func TestShortIDFollowsNames(t *testing.T) {
 		}
 		table = next
 	}
+
 	if table.withID([]byte(labelsOf(webID))) != nil || table.subnetted != 0 {
 		t.Error("the ID remains after all its names were removed")
 	}
@@ -230,6 +259,7 @@ func TestCanonicalNameFirst(t *testing.T) {
 		addressRecord("zzzz", "10.32.0.1/16", webID),
 		addressRecord(webID+".web", "10.32.0.1/16", webID),
 	}))
+
 	for range 20 {
 		var got []string
 		for _, rr := range ask(t, "udp", server, question("1.0.32.10.in-addr.arpa.", miekg.TypePTR)).Answer {
@@ -262,11 +292,15 @@ func TestInternalClients(t *testing.T) {
 	c := clientOn(back)
 	c.Internal = true
 	in, _ := serveClient(t, s, up, c)
+
 	for _, network := range []string{"udp", "tcp"} {
 		for addr, refusal := range map[string]string{server: "REFUSED", in.addr(network): "SERVFAIL"} {
 			for name, want := range map[string]string{
-				"example.org.": refusal, "x.corp.example.": refusal, "nosuch.": refusal,
-				"out.weft.local.": "example.com.", "shop-db.": "10.40.2.2",
+				"example.org.":    refusal,
+				"x.corp.example.": refusal,
+				"nosuch.":         refusal,
+				"out.weft.local.": "example.com.",
+				"shop-db.":        "10.40.2.2",
 			} {
 				if got := answerOf(ask(t, network, addr, question(name, miekg.TypeA))); got != want {
 					t.Errorf("%s over %s: %s, want %s", name, network, got, want)
@@ -286,6 +320,7 @@ func TestInternalClients(t *testing.T) {
 			t.Errorf("for %+v: %s, want %s", c, got, want)
 		}
 	}
+
 	expect(&Client{Addrs: c.Addrs, OwnServers: true}, fromUpstream)
 	expect(clientOn(back, bridge), "SERVFAIL")
 	to.Store("172.20.0.3")
@@ -298,6 +333,7 @@ func TestNeighboursAreCached(t *testing.T) {
 	s := newServer(t, Options{TTL: 1})
 	s.SetTable(projects())
 	in, _ := serveClient(t, s, at, clientOn(back, bridge))
+
 	for _, c := range []struct{ docker, name, want string }{
 		{fromUpstream, "db.", "10.40.2.2"},
 		{"172.20.0.3", "db.", "172.20.0.3"},
@@ -332,6 +368,7 @@ func TestVerdictsExpire(t *testing.T) {
 			t.Errorf("verdict cached after %v = %v, want %v", c.age, ok, c.want)
 		}
 	}
+
 	for n := range 2 * maxVerdicts {
 		vs.put(fmt.Append(nil, n), miekg.TypeA, verdict{})
 	}
@@ -358,6 +395,7 @@ func TestFirstLookupWaits(t *testing.T) {
 		synctest.Wait()
 		return got
 	}
+
 	synctest.Test(t, func(t *testing.T) {
 		s.SetTable(NewTable("weft.local", nil, nil))
 		stuck := &interceptor{s: s, c: new(inside), source: describedAs(&Client{Starting: true})}

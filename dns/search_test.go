@@ -25,8 +25,10 @@ func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 		}
 		return found
 	}
+
 	const size = 20000
-	names, by := newTrie(), new(edit)
+	names := newTrie()
+	by := new(edit)
 	ss := make([]search, 32)
 	for i := range ss {
 		ss[i].name = []byte(toWire(strconv.Itoa(i) + ".weft.local."))
@@ -34,6 +36,7 @@ func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 	if n := check(names, ss); n != 0 {
 		t.Errorf("found %d names in an empty trie, want 0", n)
 	}
+
 	for i := range size {
 		if i == 10 {
 			if n := check(names, ss); n != 10 {
@@ -42,10 +45,12 @@ func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 		}
 		names = names.set(toWire(strconv.Itoa(i)+".weft.local."), &node{entries: []entry{{data: "\x0a\x00\x00\x01"}}}, by)
 	}
+
 	for from := 0; from < 2*size; from += len(ss) {
 		want := 0
 		for i := range ss {
-			n := (from + i) * 7919 % (2 * size) // in scattered order; half of them do not exist
+			// The names are in scattered order, and half of them do not exist.
+			n := (from + i) * 7919 % (2 * size)
 			if n < size {
 				want++
 			}
@@ -55,6 +60,7 @@ func TestBatchedLookupsMatchSingleLookups(t *testing.T) {
 			t.Errorf("the batch found %d names, want %d", n, want)
 		}
 	}
+
 	check(names, nil)
 	empty := slices.Clone(ss)
 	if n := check(newTrie(), empty); n != 0 {
@@ -70,11 +76,13 @@ func TestLookupsWithHashCollisions(t *testing.T) {
 	first := names.get([]byte(name))
 	chain := &names.branches[first.hash%rootSize].chains[first.hash/rootSize%branchSize]
 	*chain = &node{hash: first.hash, name: toWire("b.weft.local."), next: first}
+
 	ss := []search{{name: []byte(name)}}
 	names.getAll(ss)
 	if ss[0].node != first {
 		t.Errorf("lookup behind a colliding node found %+v, want %+v", ss[0].node, first)
 	}
+
 	*chain = (*chain).without(name)
 	names.getAll(ss)
 	if ss[0].node != nil {

@@ -48,6 +48,7 @@ func testTable() *Table {
 	for i := range 200 {
 		rs = append(rs, records("h3", "many.weft.local.", fmt.Sprintf("10.33.0.%d", i+1))...)
 	}
+
 	rs = append(rs,
 		Record{Name: "_http._tcp.web.weft.local.", Port: 8080, Target: "web.weft.local.", Host: "h1"},
 		Record{Name: "web.weft.local.", Text: "version=1", Host: "h1"},
@@ -63,6 +64,7 @@ func testTable() *Table {
 		Record{Name: "to-ring.weft.local.", Target: "ring1.weft.local.", Host: "h2"},
 		Record{Name: "*.apps.weft.local.", Addr: netip.MustParseAddr("10.32.0.77"), Host: "h1"},
 		Record{Name: "own.apps.weft.local.", Addr: netip.MustParseAddr("10.32.0.78"), Host: "h1"})
+
 	e := NewTable("weft.local", []netip.Prefix{netip.MustParsePrefix("10.32.0.0/12"), netip.MustParsePrefix("fd00::/62")}, rs).Edit()
 	e.SetHost("h2", HostState{Rank: 1})
 	e.SetHost("h3", HostState{Rank: 2})
@@ -90,6 +92,7 @@ func run(t testing.TB, s *Server) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- s.Run(ctx) }()
+
 	ended := false
 	stop = func() {
 		if ended {
@@ -160,6 +163,7 @@ func tell(m *miekg.Msg) string {
 
 func TestAnswers(t *testing.T) {
 	s, addr := start(t, Options{TTL: 1})
+
 	var failed uint64
 	for _, c := range []struct{ name, qtype, want string }{
 		{"db.weft.local.", "A", "NOERROR aa db.weft.local. A 10.32.0.2"},
@@ -247,6 +251,7 @@ func TestAnswers(t *testing.T) {
 			}
 		}
 	}
+
 	if got := s.Counters().Failed; got != failed {
 		t.Errorf("counted %d failed queries, want %d", got, failed)
 	}
@@ -268,6 +273,7 @@ func TestSecondDomain(t *testing.T) {
 		slices.Sort(lines)
 		return strings.Join(lines, "\n")
 	}
+
 	for name := range names {
 		second := strings.Replace(name, ".local.", ".internal.", 1)
 		for _, qtype := range []uint16{miekg.TypeA, miekg.TypeAAAA, miekg.TypeCNAME, miekg.TypeSRV, miekg.TypeTXT, miekg.TypeSOA, miekg.TypeANY} {
@@ -279,6 +285,7 @@ func TestSecondDomain(t *testing.T) {
 			}
 		}
 	}
+
 	for domain, want := range map[string]string{"weft.local": "NXDOMAIN", "my.local": "NXDOMAIN", "weft.example": "SERVFAIL", "notlocal": "SERVFAIL"} {
 		s.SetTable(NewTable(domain, nil, nil))
 		if m := ask(t, "udp", addr, question("web.weft.internal.", miekg.TypeA)); miekg.RcodeToString[m.Rcode] != want {
@@ -289,21 +296,25 @@ func TestSecondDomain(t *testing.T) {
 
 func TestUnsupportedMessages(t *testing.T) {
 	s, addr := start(t, Options{})
+
 	q := question("web.weft.local.", miekg.TypeA)
 	q.Question[0].Qclass = miekg.ClassCHAOS
 	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeRefused {
 		t.Errorf("reply for class CH = %v, want REFUSED", m)
 	}
+
 	q = question("web.weft.local.", miekg.TypeA)
 	q.Opcode = miekg.OpcodeUpdate
 	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeNotImplemented || m.Opcode != miekg.OpcodeUpdate {
 		t.Errorf("reply to an UPDATE = %v, want NOTIMP with the same opcode", m)
 	}
+
 	q = question("web.weft.local.", miekg.TypeA)
 	q.Question = append(q.Question, q.Question[0])
 	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeFormatError {
 		t.Errorf("reply to a query with two questions = %v, want FORMERR", m)
 	}
+
 	if c := s.Counters(); c.Malformed != 3 || c.Queries != 1 {
 		t.Errorf("counters = %+v, want 3 malformed and 1 query", c)
 	}
@@ -314,6 +325,7 @@ func TestEDNS(t *testing.T) {
 	if m := ask(t, "udp", addr, question("db.weft.local.", miekg.TypeA)); m.IsEdns0() != nil {
 		t.Errorf("the reply to a query without EDNS has EDNS: %v", m)
 	}
+
 	q := question("db.weft.local.", miekg.TypeA).SetEdns0(4096, true)
 	q.IsEdns0().Option = []miekg.EDNS0{
 		&miekg.EDNS0_COOKIE{Code: miekg.EDNS0COOKIE, Cookie: "0123456789abcdef"},
@@ -324,11 +336,13 @@ func TestEDNS(t *testing.T) {
 	if opt == nil || opt.UDPSize() != maxUDP || !opt.Do() || opt.Version() != 0 || len(opt.Option) != 0 || len(m.Answer) != 1 {
 		t.Errorf("reply = %v, want one answer, and EDNS version 0 with DO, the size %d and no options", m, maxUDP)
 	}
+
 	q = question("db.weft.local.", miekg.TypeA).SetEdns0(4096, false)
 	q.IsEdns0().SetVersion(3)
 	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeBadVers || m.IsEdns0() == nil || m.IsEdns0().Version() != 0 || len(m.Answer) != 0 {
 		t.Errorf("reply for EDNS version 3 = %v, want BADVERS with version 0 and no answer", m)
 	}
+
 	q = question("db.weft.local.", miekg.TypeA).SetEdns0(4096, false)
 	q.SetEdns0(512, false)
 	if m := ask(t, "udp", addr, q); m.Rcode != miekg.RcodeFormatError {
@@ -356,10 +370,12 @@ func TestTruncation(t *testing.T) {
 			t.Errorf("size %d: truncated %v, %d bytes, want up to %d (%d uncompressed)", c.size, m.Truncated, n, c.max, len(packed))
 		}
 	}
+
 	srv := ask(t, "udp", addr, question("_http._tcp.web.weft.local.", miekg.TypeSRV))
 	if len(srv.Answer) != 1 || srv.Answer[0].(*miekg.SRV).Port != 8080 || len(srv.Extra) != 2 || srv.Extra[0].Header().Name != "web.weft.local." {
 		t.Errorf("SRV reply = %v, want port 8080 and both addresses of the target", srv)
 	}
+
 	m := ask(t, "tcp", addr, question("many.weft.local.", miekg.TypeA))
 	if m.Truncated || len(m.Answer) != 200 {
 		t.Errorf("over TCP: truncated %v, %d answers; want all 200", m.Truncated, len(m.Answer))
@@ -400,6 +416,7 @@ func TestAnswersDoNotMixTables(t *testing.T) {
 		NewTable("weft.local", nil, records("h", "web.weft.local", "10.2.0.1", "web.weft.local", "10.2.0.2")),
 	}
 	s.SetTable(tables[0])
+
 	var readers sync.WaitGroup
 	for range 4 {
 		readers.Go(func() {
@@ -414,6 +431,7 @@ func TestAnswersDoNotMixTables(t *testing.T) {
 			}
 		})
 	}
+
 	for i := range 500 {
 		s.SetTable(tables[i%2])
 	}
@@ -428,17 +446,20 @@ func TestUnauthorizedClientsAreRefused(t *testing.T) {
 	s.tcp.total = 1
 	addr := listen(t, s)
 	run(t, s)
+
 	m := ask(t, "udp", addr, question("db.weft.local.", miekg.TypeA))
 	if m.Rcode != miekg.RcodeRefused || len(m.Answer) != 0 || s.Counters().Refused != 1 {
 		t.Errorf("reply = %v, counters %+v; want REFUSED, counted once", m, s.Counters())
 	}
+
 	for i := range uint64(5) {
 		c, err := net.Dial("tcp", addr)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		c.SetDeadline(time.Now().Add(time.Second)) // shorter than the timeout for the first query
+		// This deadline is shorter than the timeout for the first query.
+		c.SetDeadline(time.Now().Add(time.Second))
 		if n, err := c.Read(make([]byte, 1)); n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatalf("the connection of an unauthorized client was not closed: %v", err)
 		}
@@ -446,6 +467,7 @@ func TestUnauthorizedClientsAreRefused(t *testing.T) {
 			t.Errorf("counted %d refusals, want %d", got, 2+i)
 		}
 	}
+
 	d := miekg.Client{Net: "tcp", Timeout: 30 * time.Second, Dialer: &net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(friend, 0))}}
 	if m, _, err := d.Exchange(question("db.weft.local.", miekg.TypeA), addr); err != nil || m.Rcode != miekg.RcodeSuccess {
 		t.Errorf("an authorized client got %v, %v; want an answer despite unauthorized ones", m, err)
@@ -454,12 +476,13 @@ func TestUnauthorizedClientsAreRefused(t *testing.T) {
 
 func TestLargeAndShortPackets(t *testing.T) {
 	_, addr := start(t, Options{})
-	c, err := net.Dial("udp", addr)
+	conn, err := net.Dial("udp", addr)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
-	c.SetDeadline(time.Now().Add(30 * time.Second))
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(30 * time.Second))
+
 	for size, rcode := range map[int]int{maxUDPQuery: miekg.RcodeSuccess, 60000: miekg.RcodeFormatError} {
 		// A valid query of that size, padded with an EDNS option.
 		q := question("db.weft.local.", miekg.TypeA).SetEdns0(1232, false)
@@ -468,12 +491,14 @@ func TestLargeAndShortPackets(t *testing.T) {
 		if err != nil || len(large) != size {
 			t.Fatalf("packed %d bytes, want %d: %v", len(large), size, err)
 		}
-		for _, p := range [][]byte{nil, {1}, large[:11], large} { // the first three get no reply
-			if _, err := c.Write(p); err != nil {
+
+		// The first three packets get no reply.
+		for _, p := range [][]byte{nil, {1}, large[:11], large} {
+			if _, err := conn.Write(p); err != nil {
 				t.Fatal(err)
 			}
 		}
-		m, err := (&miekg.Conn{Conn: c, UDPSize: 65535}).ReadMsg()
+		m, err := (&miekg.Conn{Conn: conn, UDPSize: 65535}).ReadMsg()
 		if err != nil || m.Id != q.Id || m.Rcode != rcode || (len(m.Answer) == 1) != (rcode == miekg.RcodeSuccess) {
 			t.Errorf("a query of %d bytes got %v, %v; want %s", size, m, err, miekg.RcodeToString[rcode])
 		}
@@ -487,6 +512,7 @@ func TestDig(t *testing.T) {
 	}
 	_, addr := start(t, Options{TTL: 1})
 	ap := netip.MustParseAddrPort(addr)
+
 	for _, c := range []struct {
 		args, want string
 	}{
@@ -512,6 +538,7 @@ func TestOptions(t *testing.T) {
 			t.Errorf("error %v does not mention the %s", err, want)
 		}
 	}
+
 	s, err := New(Options{Domain: "Mesh.Example"})
 	if err != nil || s.Table().domain != "mesh.example." {
 		t.Errorf("New: domain %v, error %v; want mesh.example.", s.Table().domain, err)

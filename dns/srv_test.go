@@ -24,6 +24,7 @@ func TestSRVTargets(t *testing.T) {
 		return rs
 	}
 	s, addr := start(t, Options{})
+
 	for _, c := range []struct {
 		other []Record
 		want  string
@@ -38,6 +39,7 @@ func TestSRVTargets(t *testing.T) {
 		e := NewTable(DefaultDomain, nil, append(container("a", "1", "web", true), c.other...)).Edit()
 		e.SetHost("failed", HostState{Hidden: true})
 		s.SetTable(e.Done())
+
 		m := ask(t, "udp", addr, question(service, miekg.TypeSRV))
 		var targets, glued []string
 		for _, rr := range m.Answer {

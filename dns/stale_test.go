@@ -37,6 +37,7 @@ func TestStaleAnswersAreImmediateDuringOutage(t *testing.T) {
 			return live(q), nil
 		})
 		defer r.close()
+
 		ask := func(n int) (ttl uint32, took time.Duration) {
 			at := time.Now()
 			m, err := r.ask(t.Context(), question(fmt.Sprintf("n%d.example.com.", n), miekg.TypeA), client{})
@@ -45,9 +46,11 @@ func TestStaleAnswersAreImmediateDuringOutage(t *testing.T) {
 			}
 			return m.Answer[0].Header().Ttl, time.Since(at)
 		}
+
 		for n := range 10 {
 			ask(n)
 		}
+
 		time.Sleep(time.Hour)
 		dead.Store(true)
 		for n := range 10 {
@@ -59,23 +62,28 @@ func TestStaleAnswersAreImmediateDuringOutage(t *testing.T) {
 				t.Errorf("name %d, first: TTL %d after %v, want %v", n, ttl, took, want)
 			}
 		}
+
 		for range 600 {
 			time.Sleep(200 * time.Millisecond)
 			if ttl, took := ask(0); took != 0 || ttl != staleTTL {
 				t.Fatalf("repeated query: TTL %d after %v, want the stale TTL immediately", ttl, took)
 			}
 		}
+
 		// A name that is queried after more than staleFor waits briefly for upstream again.
 		if _, took := ask(1); took != staleDelaySilent {
 			t.Errorf("after two minutes, a query took %v, want %v", took, staleDelaySilent)
 		}
+
 		dead.Store(false)
 		time.Sleep(6 * time.Second)
-		ask(0) // this query refreshes the entry for the next one
+		// This query refreshes the entry for the next one.
+		ask(0)
 		synctest.Wait()
 		if ttl, took := ask(0); ttl != 60 || took != 0 {
 			t.Errorf("after the upstream servers recovered: TTL %d after %v, want 60 immediately", ttl, took)
 		}
+
 		// Upstream works again, so a slow answer is now waited for.
 		time.Sleep(time.Hour)
 		dead.Store(true)
@@ -104,6 +112,7 @@ func TestOneSlowNameDoesNotMakeOthersStale(t *testing.T) {
 			}
 		})
 		defer r.close()
+
 		ask := func(name string) uint32 {
 			m, err := r.ask(t.Context(), question(name, miekg.TypeA), client{})
 			if err != nil || len(m.Answer) != 1 {
@@ -111,9 +120,11 @@ func TestOneSlowNameDoesNotMakeOthersStale(t *testing.T) {
 			}
 			return m.Answer[0].Header().Ttl
 		}
+
 		ask("slow.example.com.")
 		ask("a.example.com.")
 		ask("b.example.com.")
+
 		time.Sleep(time.Hour)
 		slow = time.Hour
 		done := make(chan uint32)
@@ -138,10 +149,12 @@ func TestRejectedAnswerIsNotReplacedByStaleOne(t *testing.T) {
 			return answering(ip, 60)(q), nil
 		})
 		defer r.close()
+
 		q := question("www.example.com.", miekg.TypeA)
 		if m, err := r.ask(t.Context(), q, client{}); err != nil || len(m.Answer) != 1 {
 			t.Fatalf("query for a public address = %v, %v; want one answer", m, err)
 		}
+
 		time.Sleep(time.Hour)
 		ip = "10.0.0.1"
 		for range 5 {
@@ -187,14 +200,17 @@ func TestNewerReplyInvalidatesCachedAnswer(t *testing.T) {
 					return says(q), nil
 				})
 				defer r.close()
+
 				q := question("www.example.com.", miekg.TypeA)
 				for range hot {
 					if m, err := r.ask(t.Context(), q, client{}); err != nil || len(m.Answer) != 1 {
 						t.Fatalf("query = %v, %v; want one answer", m, err)
 					}
 				}
+
 				says = c.says
-				if fresh { // it is prefetched before it expires
+				// A fresh entry is prefetched before it expires.
+				if fresh {
 					time.Sleep(95 * time.Second)
 				} else {
 					time.Sleep(time.Hour)
@@ -202,6 +218,7 @@ func TestNewerReplyInvalidatesCachedAnswer(t *testing.T) {
 				_, _ = r.ask(t.Context(), q, client{})
 				time.Sleep(time.Minute)
 				synctest.Wait() // the upstream query has finished
+
 				says = nil
 				m, err := r.ask(t.Context(), q, client{})
 				if ends := err != nil; ends != c.ends {

@@ -50,7 +50,8 @@ func TestTCPConnections(t *testing.T) {
 
 func TestOneClientCannotUseAllTCPConnections(t *testing.T) {
 	s := newServer(t, Options{})
-	s.tcp.first, s.tcp.idle = time.Hour, time.Hour // only the limit closes a connection
+	// Only the limit closes a connection.
+	s.tcp.first, s.tcp.idle = time.Hour, time.Hour
 	s.tcp.perSource = 2
 	addr := listen(t, s)
 	run(t, s)
@@ -98,35 +99,38 @@ func TestPipeliningIsConcurrent(t *testing.T) {
 	t.Cleanup(answerMany)
 	t.Cleanup(answerSlow)
 	_, addr := start(t, Options{Upstream: []netip.AddrPort{up}, FallbackTimeout: time.Minute})
-	c, err := miekg.DialTimeout("tcp", addr, 30*time.Second)
+	conn, err := miekg.DialTimeout("tcp", addr, 30*time.Second)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
-	c.SetDeadline(time.Now().Add(20 * time.Second))
-	if _, err := c.Conn.Write(framed(t, "slow.example.com.", "db.weft.local.", "quick.example.com.")); err != nil {
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(20 * time.Second))
+
+	if _, err := conn.Conn.Write(framed(t, "slow.example.com.", "db.weft.local.", "quick.example.com.")); err != nil {
 		t.Fatal(err)
 	}
 	for i, want := range []string{"db.weft.local.", "quick.example.com.", "slow.example.com."} {
 		if i == 2 {
 			answerSlow()
 		}
-		if m, err := c.ReadMsg(); err != nil || m.Question[0].Name != want || len(m.Answer) != 1 {
+		if m, err := conn.ReadMsg(); err != nil || m.Question[0].Name != want || len(m.Answer) != 1 {
 			t.Fatalf("%v %v, want the answer for %s", m, err, want)
 		}
 	}
+
 	var names []string
 	for i := range maxPerSource + 20 {
 		names = append(names, fmt.Sprintf("m%d.example.com.", i))
 	}
-	if _, err := c.Conn.Write(framed(t, names...)); err != nil {
+	if _, err := conn.Conn.Write(framed(t, names...)); err != nil {
 		t.Fatal(err)
 	}
-	c.Conn.(*net.TCPConn).CloseWrite() // pending queries are still answered
+	// Pending queries are still answered after a half-close.
+	conn.Conn.(*net.TCPConn).CloseWrite()
 	await(t, "they are at the upstream server", func() bool { return asked.Load() >= maxPipelined })
 	answerMany()
 	for range names {
-		if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
+		if m, err := conn.ReadMsg(); err != nil || len(m.Answer) != 1 {
 			t.Fatalf("a pipelined query got %v, %v; want one answer", m, err)
 		}
 	}
@@ -142,8 +146,10 @@ func TestManyConnectionsOfOneClient(t *testing.T) {
 	t.Cleanup(answer)
 	s, addr := start(t, Options{Upstream: []netip.AddrPort{up}, FallbackTimeout: time.Minute})
 	s.resolver.mu.Lock()
-	s.resolver.sources[client{addr: loopback.Addr()}] = maxPerSource // it has used up its share over UDP
+	// The client has used up its share over UDP.
+	s.resolver.sources[client{addr: loopback.Addr()}] = maxPerSource
 	s.resolver.mu.Unlock()
+
 	large := func(i int) []byte {
 		q := question(fmt.Sprintf("n%d.example.com.", i), miekg.TypeA)
 		q.SetEdns0(1232, false)
@@ -160,33 +166,36 @@ func TestManyConnectionsOfOneClient(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return int(m.HeapAlloc)
 	}
-	ask(t, "udp", addr, question("db.weft.local.", miekg.TypeA)) // makes the server allocate its own buffers
+
+	// A first query makes the server allocate its own buffers.
+	ask(t, "udp", addr, question("db.weft.local.", miekg.TypeA))
 	before := heap()
 	const conns, each = 10, 30
 	var clients sync.WaitGroup
 	for i := range conns {
-		c, err := miekg.DialTimeout("tcp", addr, 30*time.Second)
+		conn, err := miekg.DialTimeout("tcp", addr, 30*time.Second)
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer c.Close()
-		c.SetDeadline(time.Now().Add(30 * time.Second))
+		defer conn.Close()
+		conn.SetDeadline(time.Now().Add(30 * time.Second))
 		clients.Go(func() {
 			for j := range each {
-				if _, err := c.Conn.Write(large(each*i + j)); err != nil {
+				if _, err := conn.Conn.Write(large(each*i + j)); err != nil {
 					t.Errorf("write on connection %d failed: %v", i, err)
 				}
 			}
 		})
 		clients.Go(func() {
 			for range each {
-				if m, err := c.ReadMsg(); err != nil || len(m.Answer) != 1 {
+				if m, err := conn.ReadMsg(); err != nil || len(m.Answer) != 1 {
 					t.Errorf("connection %d got %v, %v; want one answer", i, m, err)
 					return
 				}
 			}
 		})
 	}
+
 	await(t, "all that may be is in hand", func() bool {
 		s.resolver.mu.Lock()
 		defer s.resolver.mu.Unlock()
@@ -198,6 +207,7 @@ func TestManyConnectionsOfOneClient(t *testing.T) {
 	}
 	s.resolver.mu.Unlock()
 	await(t, "what is in hand takes little, when all have come to rest", func() bool { return heap()-before < maxPipelined*65000/2 })
+
 	answer()
 	clients.Wait()
 	s.clients.mu.Lock()
@@ -217,6 +227,7 @@ func TestACLAppliesToOpenConnections(t *testing.T) {
 	}
 	defer c.Close()
 	c.SetDeadline(time.Now().Add(20 * time.Second))
+
 	for _, want := range []int{miekg.RcodeSuccess, miekg.RcodeRefused} {
 		if err := c.WriteMsg(question("db.weft.local.", miekg.TypeA)); err != nil {
 			t.Fatal(err)
@@ -280,6 +291,7 @@ func TestStalledClientDoesNotBlockShutdown(t *testing.T) {
 	}
 	defer c.Close()
 	c.SetDeadline(time.Now().Add(30 * time.Second))
+
 	out := framed(t, "many.weft.local.")
 	for {
 		if _, err := c.Write(out); err != nil {

@@ -26,21 +26,23 @@ func newModel(t testing.TB) *model {
 	t.Helper()
 	u := &model{asked: make(chan struct{}, 100)}
 	var pc net.PacketConn
-	var l net.Listener
-	for try := 0; l == nil; try++ { // retry until a free UDP port is also free for TCP
+	var listener net.Listener
+	// Retry until a free UDP port is also free for TCP.
+	for try := 0; listener == nil; try++ {
 		var err error
 		if pc, err = net.ListenPacket("udp4", "127.0.53.1:0"); err != nil {
 			t.Fatal(err)
 		}
 		u.addr = pc.LocalAddr().(*net.UDPAddr).AddrPort()
-		if l, err = net.Listen("tcp4", u.addr.String()); err != nil {
+		if listener, err = net.Listen("tcp4", u.addr.String()); err != nil {
 			pc.Close()
-			l = nil
+			listener = nil
 			if try == 20 {
 				t.Fatal(err)
 			}
 		}
 	}
+
 	u.wg.Go(func() {
 		buf := make([]byte, 65535)
 		for {
@@ -48,7 +50,8 @@ func newModel(t testing.TB) *model {
 			if err != nil {
 				return
 			}
-			if isProbe(buf[:n]) { // ignoring a probe has the same effect as answering it
+			// Ignoring a probe has the same effect as answering it.
+			if isProbe(buf[:n]) {
 				continue
 			}
 			u.udp.Add(1)
@@ -57,18 +60,20 @@ func newModel(t testing.TB) *model {
 			}
 		}
 	})
+
 	u.wg.Go(func() {
 		for {
-			c, err := l.Accept()
+			c, err := listener.Accept()
 			if err != nil {
 				return
 			}
 			u.wg.Go(func() { u.stream(c) })
 		}
 	})
+
 	t.Cleanup(func() {
 		pc.Close()
-		l.Close()
+		listener.Close()
 		u.wg.Wait()
 	})
 	return u
@@ -100,6 +105,7 @@ func (u *model) respond(packet []byte, udp bool) (out [][]byte) {
 	case u.asked <- struct{}{}:
 	default:
 	}
+
 	pack := func(m *miekg.Msg) []byte {
 		m.Compress = true
 		p, err := m.Pack()
@@ -122,6 +128,7 @@ func (u *model) respond(packet []byte, udp bool) (out [][]byte) {
 		out = append(out, pack(m))
 	}
 	wrongID := func(m *miekg.Msg) { m.Id++; m.Answer[0].(*miekg.A).A = net.IP{6, 6, 6, 6} }
+
 	switch miekg.SplitDomainName(q.Question[0].Name)[0] {
 	case "silent":
 	case "wrong-id": // and then the right one

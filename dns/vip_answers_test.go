@@ -32,7 +32,8 @@ func TestVirtualIPAnswers(t *testing.T) {
 	table := e.Done().WithVirtualIPs(vs)
 
 	const virtual, replicas = "[250.40.2.9]", "[10.40.2.2 10.40.2.3]"
-	var q query // reused, as by the server
+	// The query is reused, as the server does.
+	var q query
 	for _, test := range []struct {
 		name string
 		on   []Network
@@ -63,6 +64,7 @@ func TestVirtualIPAnswers(t *testing.T) {
 		q.of(new(miekg.Msg).SetQuestion(test.name+".", miekg.TypeA), true)
 		q.subnets = c.Addrs
 		q.networks, q.links = c.compile()
+
 		var got []string
 		if reply, _, ok := table.answer(nil, &q, 1); ok {
 			m := new(miekg.Msg)
@@ -90,6 +92,7 @@ func TestVirtualIPAnswers(t *testing.T) {
 			t.Errorf("AAAA of %s = %v, %v; want NOERROR with the SOA of %s", name, m, err, zone)
 		}
 	}
+
 	if got := table.Lookup("tasks.db.weft.local"); len(got) != 3 {
 		t.Errorf("Lookup(tasks.db) = %v, want the 3 replicas", got)
 	}
@@ -102,7 +105,8 @@ func TestBackendsAgreeWithAnswers(t *testing.T) {
 	for range 500 {
 		e := NewTable("weft.local", nil, nil).Edit()
 		e.SetSubnet(subnets[0])
-		ranks, all := map[netip.Addr]uint16{}, map[netip.Prefix]int{}
+		ranks := map[netip.Addr]uint16{}
+		all := map[netip.Prefix]int{}
 		for h := range 3 {
 			host := fmt.Sprint("h", h)
 			e.SetHost(host, HostState{Rank: uint16(h), Hidden: random.IntN(4) == 0, RouterDown: random.IntN(4) == 0})
@@ -117,6 +121,7 @@ func TestBackendsAgreeWithAnswers(t *testing.T) {
 			}
 		}
 		table := e.Done()
+
 		services, few := table.Services("api.weft.local.", 32), table.Services("api.weft.local.", 2)
 		if len(services) != len(all) {
 			t.Fatalf("got the services %v, want one for each subnet with replicas: %v", services, all)
@@ -132,6 +137,7 @@ func TestBackendsAgreeWithAnswers(t *testing.T) {
 			if !slices.Equal(s.Backends, sorted) || len(s.Backends)+len(s.Others) != all[s.Subnet] {
 				t.Fatalf("service %v differs from the DNS answer %v; records: %v", s, want, table.Records())
 			}
+
 			near := few[i].Backends
 			tooFar := func(a netip.Addr) bool { return ranks[a] > ranks[want[len(near)-1]] }
 			if len(near) != min(2, len(want)) || slices.ContainsFunc(near, tooFar) ||
