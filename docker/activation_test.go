@@ -58,16 +58,19 @@ func TestClientDoesNotConnectToAStoppedDocker(t *testing.T) {
 	units.Store(shownUnits("active", "inactive", 5))
 	c.activation.pidFile = filepath.Join(t.TempDir(), "docker.pid")
 	c.activation.units = func() string { return units.Load().(string) }
+
 	if _, err := c.List(t.Context()); !errors.Is(err, ErrUnavailable) || !errors.Is(err, errStopped) {
 		t.Errorf("List = %v, want ErrUnavailable and errStopped", err)
 	}
 	w := watch(t, c)
 	w.next(Event{Kind: Lost})
+
 	conn, err := c.Dial(t.Context())
 	if err != nil {
 		t.Fatalf("a user's request must start Docker: %v", err)
 	}
 	conn.Close()
+
 	units.Store(shownUnits("active", "activating", 5))
 	writePID(t, c.activation.pidFile, os.Getpid())
 	w.next(Event{Kind: Connected})

@@ -19,18 +19,20 @@ import (
 func (c *Client) BridgeAddr(ctx context.Context) (netip.Addr, error) {
 	var got netip.Addr
 	err := c.do(ctx, func(api *engine) error {
-		r, err := api.NetworkInspect(ctx, "bridge", client.NetworkInspectOptions{})
-		if err != nil || r.Network.Driver != "bridge" {
+		resp, err := api.NetworkInspect(ctx, "bridge", client.NetworkInspectOptions{})
+		if err != nil || resp.Network.Driver != "bridge" {
 			return err
 		}
-		link := r.Network.Options["com.docker.network.bridge.name"]
-		for _, conf := range r.Network.IPAM.Config {
+
+		link := resp.Network.Options["com.docker.network.bridge.name"]
+		for _, conf := range resp.Network.IPAM.Config {
 			got = linkAddr(link, conf.Subnet)
 			if got.IsValid() {
 				return nil
 			}
 		}
-		for _, conf := range r.Network.IPAM.Config {
+
+		for _, conf := range resp.Network.IPAM.Config {
 			if conf.Gateway.Is4() {
 				got = conf.Gateway
 				return nil
@@ -38,7 +40,8 @@ func (c *Client) BridgeAddr(ctx context.Context) (netip.Addr, error) {
 		}
 		return nil
 	})
-	if errors.Is(err, ErrNotFound) { // dockerd --bridge=none
+	// The network does not exist with dockerd --bridge=none.
+	if errors.Is(err, ErrNotFound) {
 		return netip.Addr{}, nil
 	}
 	if err != nil {
@@ -53,6 +56,7 @@ func linkAddr(name string, subnet netip.Prefix) netip.Addr {
 	if err != nil {
 		return netip.Addr{}
 	}
+
 	addrs, _ := link.Addrs()
 	for _, a := range addrs {
 		if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().Is4() && subnet.Contains(p.Addr()) {

@@ -54,11 +54,19 @@ type fakeEvent struct {
 
 func newFakeEngine(t *testing.T) *fakeEngine {
 	e := &fakeEngine{
-		socket: filepath.Join(t.TempDir(), "docker.sock"), min: "1.12", max: "1.41",
-		subscribers: map[chan fakeEvent]bool{}, asked: map[string]int{},
-		bridge: map[string]any{"Name": "bridge", "Driver": "bridge", "Options": map[string]string{"com.docker.network.bridge.name": "nosuchlink"}, "IPAM": map[string]any{"Config": []any{
-			map[string]any{"Subnet": "fd00:9::/64", "Gateway": "fd00:9::1"}, map[string]any{"Subnet": "172.17.0.0/16", "Gateway": "172.17.0.1"},
-		}}},
+		socket:      filepath.Join(t.TempDir(), "docker.sock"),
+		min:         "1.12",
+		max:         "1.41",
+		subscribers: map[chan fakeEvent]bool{},
+		asked:       map[string]int{},
+		bridge: map[string]any{
+			"Name":    "bridge",
+			"Driver":  "bridge",
+			"Options": map[string]string{"com.docker.network.bridge.name": "nosuchlink"},
+			"IPAM": map[string]any{"Config": []any{
+				map[string]any{"Subnet": "fd00:9::/64", "Gateway": "fd00:9::1"}, map[string]any{"Subnet": "172.17.0.0/16", "Gateway": "172.17.0.1"},
+			}},
+		},
 	}
 	t.Cleanup(e.stop)
 	e.start(t)
@@ -74,6 +82,7 @@ func (e *fakeEngine) start(t *testing.T) {
 	srv.Listener.Close()
 	srv.Listener = l
 	srv.Start()
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.srv = srv
@@ -90,6 +99,7 @@ func (e *fakeEngine) stop() {
 		delete(e.subscribers, ch)
 	}
 	e.mu.Unlock()
+
 	if srv != nil {
 		srv.CloseClientConnections()
 		srv.Close()
@@ -124,6 +134,7 @@ func (e *fakeEngine) run(c fakeContainer) *fakeContainer {
 		i = len(e.containers)
 		e.containers = append(e.containers, &c)
 	}
+
 	e.containers[i].Running, e.containers[i].PID = true, 1000+i
 	e.logLocked("container", "start", e.containers[i].ID)
 	return e.containers[i]
@@ -168,10 +179,14 @@ func (e *fakeEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if v, rest, ok := strings.Cut(strings.TrimPrefix(path, "/v"), "/"); ok && strings.HasPrefix(path, "/v") {
 		version, path = v, "/"+rest
 	}
+
 	e.mu.Lock()
 	e.asked[path]++
-	intercept, low, high := e.intercept, e.min, e.max
+	intercept := e.intercept
+	low := e.min
+	high := e.max
 	e.mu.Unlock()
+
 	w.Header().Set("Api-Version", high)
 	switch {
 	case intercept != nil:
@@ -219,6 +234,7 @@ func answer(w io.Writer, v any) {
 func (e *fakeEngine) serveList(w http.ResponseWriter, r *http.Request) {
 	var filters map[string]map[string]bool
 	_ = json.Unmarshal([]byte(r.URL.Query().Get("filters")), &filters)
+
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	list := []any{}
@@ -243,6 +259,7 @@ func (e *fakeEngine) serveInspect(w http.ResponseWriter, name string) {
 			found = append(found, c)
 		}
 	}
+
 	switch len(found) {
 	case 0:
 		fail(w, 404, "No such container: "+name)
@@ -257,7 +274,9 @@ func (e *fakeEngine) serveInspect(w http.ResponseWriter, name string) {
 			exposed[p] = map[string]any{}
 		}
 		answer(w, map[string]any{
-			"Id": c.ID, "Name": "/" + c.Name, "HostsPath": "/var/lib/docker/containers/" + c.ID + "/hosts",
+			"Id":              c.ID,
+			"Name":            "/" + c.Name,
+			"HostsPath":       "/var/lib/docker/containers/" + c.ID + "/hosts",
 			"State":           state,
 			"HostConfig":      map[string]any{"NetworkMode": c.NetworkMode, "Dns": []string{"169.254.53.1"}},
 			"Config":          map[string]any{"Hostname": c.Hostname, "Domainname": c.Domainname, "Labels": map[string]string{"role": "test"}, "ExposedPorts": exposed},
@@ -295,6 +314,7 @@ func (e *fakeEngine) serveEvents(w http.ResponseWriter, r *http.Request) {
 	if gap != nil {
 		gap()
 	}
+
 	ch := make(chan fakeEvent, 1024)
 	e.mu.Lock()
 	for _, ev := range e.memory {
@@ -309,6 +329,7 @@ func (e *fakeEngine) serveEvents(w http.ResponseWriter, r *http.Request) {
 		defer e.mu.Unlock()
 		delete(e.subscribers, ch)
 	}()
+
 	for {
 		select {
 		case ev, ok := <-ch:

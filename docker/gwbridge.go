@@ -29,25 +29,31 @@ const (
 func (c *Client) BridgeDefaults(ctx context.Context) (options map[string]string, err error) {
 	err = c.do(ctx, func(api *engine) error {
 		ping, err := api.Ping(ctx, client.PingOptions{})
-		if err != nil || versions.LessThan(ping.APIVersion, "1.43") { // Docker 24 added the setting
+		// Docker 24 added the setting.
+		if err != nil || versions.LessThan(ping.APIVersion, "1.43") {
 			return err
 		}
+
 		remove := func(id string) error {
 			_, err := api.NetworkRemove(ctx, id, client.NetworkRemoveOptions{})
 			return err
 		}
+
+		// An interrupted call may have left its network behind.
 		left, err := api.NetworkInspect(ctx, defaultsProbe, client.NetworkInspectOptions{})
-		if err == nil && left.Network.ConfigOnly { // of an interrupted call
+		if err == nil && left.Network.ConfigOnly {
 			err = remove(left.Network.ID)
 		}
 		if err != nil && !errdefs.IsNotFound(err) {
 			return err
 		}
+
 		configOnly := client.NetworkCreateOptions{Driver: "bridge", ConfigOnly: true}
 		probe, err := api.NetworkCreate(ctx, defaultsProbe, configOnly)
 		if err != nil {
 			return err
 		}
+
 		r, err := api.NetworkInspect(ctx, probe.ID, client.NetworkInspectOptions{})
 		options = r.Network.Options
 		return errors.Join(err, remove(probe.ID))
@@ -87,23 +93,28 @@ func (c *Client) GatewayBridge(ctx context.Context) (b GatewayBridge, err error)
 // creates that network itself. If old exists, it must have no members: it is replaced, and the new one keeps its
 // subnets, labels and old.Options. Errors: ErrUnavailable.
 func (c *Client) CreateGatewayBridge(ctx context.Context, old GatewayBridge) error {
-	o := client.NetworkCreateOptions{Driver: "bridge", Options: map[string]string{
-		"com.docker.network.bridge.name":       gatewayBridge,
-		"com.docker.network.bridge.enable_icc": "false", // it separates the containers of different networks
-	}}
-	maps.Copy(o.Options, old.Options)
+	opts := client.NetworkCreateOptions{
+		Driver: "bridge",
+		Options: map[string]string{
+			"com.docker.network.bridge.name":       gatewayBridge,
+			"com.docker.network.bridge.enable_icc": "false", // it separates the containers of different networks
+		},
+	}
+	maps.Copy(opts.Options, old.Options)
+
 	err := c.do(ctx, func(api *engine) error {
 		if old.ID != "" {
 			n := old.network
-			o.IPAM, o.Labels = &n.IPAM, n.Labels
+			opts.IPAM, opts.Labels = &n.IPAM, n.Labels
 			if n.EnableIPv6 {
-				o.EnableIPv6 = &n.EnableIPv6
+				opts.EnableIPv6 = &n.EnableIPv6
 			}
 			if _, err := api.NetworkRemove(ctx, old.ID, client.NetworkRemoveOptions{}); err != nil {
 				return err
 			}
 		}
-		_, err := api.NetworkCreate(ctx, gatewayBridge, o)
+
+		_, err := api.NetworkCreate(ctx, gatewayBridge, opts)
 		return err
 	})
 	if err != nil {
@@ -122,39 +133,49 @@ type GatewayUser struct {
 	Defaulted []string
 }
 
-// GatewayUsers returns the members of b that are on a network of the given driver, sorted by name. Errors:
+// GatewayUsers returns the members of bridge that are on a network of the given driver, sorted by name. Errors:
 // ErrUnavailable.
-func (c *Client) GatewayUsers(ctx context.Context, b GatewayBridge, driver string) (users []GatewayUser, err error) {
+func (c *Client) GatewayUsers(
+	ctx context.Context, bridge GatewayBridge, driver string,
+) (users []GatewayUser, err error) {
 	networks, err := c.Networks(ctx, driver)
 	if err != nil {
 		return nil, err
 	}
+
 	usesDriver := func(e Endpoint) bool {
 		return slices.ContainsFunc(networks, func(n DriverNetwork) bool { return n.ID == e.NetworkID })
 	}
+
 	err = c.do(ctx, func(api *engine) error {
 		users = nil
 		running, err := api.ContainerList(ctx, client.ContainerListOptions{})
 		for _, s := range running.Items {
-			l := listedContainer(s)
-			if !slices.Contains(b.Members, s.ID) || !slices.ContainsFunc(l.Endpoints, usesDriver) {
+			listed := listedContainer(s)
+			if !slices.Contains(bridge.Members, s.ID) || !slices.ContainsFunc(listed.Endpoints, usesDriver) {
 				continue
 			}
-			u := GatewayUser{Name: l.Name, Addr: b.endpoints[s.ID].IPv4Address.Addr(), Published: publishedPorts(s)}
-			if len(u.Published) > 0 {
+
+			user := GatewayUser{
+				Name:      listed.Name,
+				Addr:      bridge.endpoints[s.ID].IPv4Address.Addr(),
+				Published: publishedPorts(s),
+			}
+			if len(user.Published) > 0 {
 				r, err := api.ContainerInspect(ctx, s.ID, client.ContainerInspectOptions{})
 				if err != nil && !errdefs.IsNotFound(err) {
 					return err
 				}
-				u.Defaulted = defaultedPorts(r.Container)
+				user.Defaulted = defaultedPorts(r.Container)
 			}
-			users = append(users, u)
+			users = append(users, user)
 		}
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("list the containers on %s: %w", gatewayBridge, err)
 	}
+
 	slices.SortFunc(users, func(a, b GatewayUser) int { return strings.Compare(a.Name, b.Name) })
 	return users, nil
 }
@@ -173,6 +194,7 @@ func defaultedPorts(in container.InspectResponse) (out []string) {
 	if in.NetworkSettings == nil || in.HostConfig == nil {
 		return nil
 	}
+
 	for port, bindings := range in.NetworkSettings.Ports {
 		for _, b := range bindings {
 			chosen := slices.ContainsFunc(in.HostConfig.PortBindings[port], func(asked network.PortBinding) bool {
@@ -184,6 +206,7 @@ func defaultedPorts(in container.InspectResponse) (out []string) {
 			}
 		}
 	}
+
 	slices.Sort(out)
 	return out
 }

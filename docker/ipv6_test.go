@@ -16,6 +16,7 @@ func TestIPv6Settings(t *testing.T) {
 		}
 		return fromInspect(r)
 	}
+
 	for sysctl, want := range map[string]bool{
 		`"net.ipv6.conf.all.disable_ipv6":"1"`:     true,
 		`"net.ipv6.conf.default.disable_ipv6":"1"`: true,
@@ -26,6 +27,7 @@ func TestIPv6Settings(t *testing.T) {
 			t.Errorf("with %s, NoIPv6 is %v", sysctl, got)
 		}
 	}
+
 	got := inspect(`{"NetworkSettings":{"Ports":{
 		"25/tcp":[{"HostIp":"0.0.0.0","HostPort":"2525"},{"HostIp":"::","HostPort":"2525"}],
 		"53/udp":[{"HostIp":"2001:db8::1","HostPort":"53"}],

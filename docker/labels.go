@@ -25,6 +25,7 @@ func (c *Client) NameAndLabels(ctx context.Context, id string) (name string, lab
 	if err != nil {
 		return "", nil, fmt.Errorf("list containers: %w", err)
 	}
+
 	for _, s := range listed.Items {
 		if s.ID == id {
 			return listedContainer(s).Name, s.Labels, nil

@@ -31,6 +31,7 @@ func (c *Client) LiveEndpoints(ctx context.Context) (all []LiveEndpoint, err err
 	if err != nil {
 		return nil, fmt.Errorf("list containers: %w", err)
 	}
+
 	for _, s := range list.Items {
 		listed := listedContainer(s)
 		for _, e := range listed.Endpoints {

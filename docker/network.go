@@ -28,6 +28,7 @@ func (c *Client) MakeNetwork(ctx context.Context, name, driver string, subnet ne
 	if err == nil {
 		return false, nil
 	}
+
 	if errors.Is(err, ErrNotFound) {
 		err = c.do(ctx, func(api *engine) error {
 			_, err := api.NetworkCreate(ctx, name, client.NetworkCreateOptions{
@@ -37,7 +38,8 @@ func (c *Client) MakeNetwork(ctx context.Context, name, driver string, subnet ne
 			return err
 		})
 	}
-	if errdefs.IsConflict(err) { // created concurrently
+	// A conflict means that the network was created concurrently.
+	if errdefs.IsConflict(err) {
 		return false, nil
 	}
 	if err != nil {
@@ -54,11 +56,13 @@ func (c *Client) RemoveNetwork(ctx context.Context, name, driver string) (remove
 		if err != nil || n.Network.Driver != driver {
 			return err
 		}
+
 		all, err := api.ContainerList(ctx, client.ContainerListOptions{All: true})
 		isUser := func(s container.Summary) bool { return uses(s, n.Network.ID) }
 		if err != nil || slices.ContainsFunc(all.Items, isUser) {
 			return err
 		}
+
 		_, err = api.NetworkRemove(ctx, n.Network.ID, client.NetworkRemoveOptions{})
 		removed = err == nil
 		return err
@@ -115,8 +119,9 @@ func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []Net
 			filters.Add("driver", driver)
 		}
 		all, err := api.NetworkList(ctx, client.NetworkListOptions{Filters: filters})
+
 		for _, n := range all.Items {
-			is := NetworkConfig{
+			config := NetworkConfig{
 				DriverNetwork: DriverNetwork{ID: n.ID, Name: n.Name, Internal: n.Internal},
 				Driver:        n.Driver,
 				Options:       n.Options,
@@ -126,11 +131,11 @@ func (c *Client) NetworkConfigs(ctx context.Context, driver string) (found []Net
 			}
 			for _, conf := range n.IPAM.Config {
 				if conf.Subnet.Addr().Is4() {
-					is.Subnet, is.Gateway, is.Range = conf.Subnet, conf.Gateway, conf.IPRange.Masked()
-					is.Reserved = slices.SortedFunc(maps.Values(conf.AuxAddress), netip.Addr.Compare)
+					config.Subnet, config.Gateway, config.Range = conf.Subnet, conf.Gateway, conf.IPRange.Masked()
+					config.Reserved = slices.SortedFunc(maps.Values(conf.AuxAddress), netip.Addr.Compare)
 				}
 			}
-			found = append(found, is)
+			found = append(found, config)
 		}
 		return err
 	})

@@ -22,6 +22,7 @@ func TestNetworks(t *testing.T) {
 			answer(w, []any{map[string]any{"Id": "n1", "Name": "shop", "Internal": true, "IPAM": subnets}, map[string]any{"Id": "n2", "Name": "none"}})
 		}
 	})
+
 	got, err := c.Networks(t.Context(), "weft")
 	want := []DriverNetwork{{"n1", "shop", netip.MustParsePrefix("10.32.8.0/24"), true}, {ID: "n2", Name: "none"}}
 	if diff := cmp.Diff(want, got, cmpopts.EquateComparable(netip.Prefix{})); err != nil || diff != "" {
@@ -48,6 +49,7 @@ func TestCreateNetworkConcurrently(t *testing.T) {
 				}
 			}
 		})
+
 		if made, err := c.MakeNetwork(t.Context(), "weft", "weft", netip.MustParsePrefix("10.32.0.0/12")); err != nil || made != (code == http.StatusCreated) {
 			t.Errorf("Docker returns %d: MakeNetwork = %v, %v; want no error, and true only for 201", code, made, err)
 		}

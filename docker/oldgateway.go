@@ -38,6 +38,7 @@ func tolerateAddresses[T any](e *engine, call func(*client.Client) (T, error)) (
 	if err == nil || !regexp.MustCompile(`Parse(Addr|Prefix)\(`).MatchString(err.Error()) {
 		return result, err
 	}
+
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) { return e.Dialer()(ctx) }
 	transport := addressCorrector{&http.Transport{DialContext: dial, DisableKeepAlives: true}}
 	c, err := client.New(client.WithHTTPClient(&http.Client{Transport: transport}),
@@ -60,6 +61,7 @@ func (c addressCorrector) RoundTrip(r *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	body = regexp.MustCompile(`("Gateway":"[0-9a-f:.]+)/\d+"`).ReplaceAll(body, []byte(`$1"`))
 	body = regexp.MustCompile(`"IPRange":"[0-9a-fA-F:.]+"`).ReplaceAll(body, []byte(`"IPRange":""`))
 	resp.Body, resp.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))

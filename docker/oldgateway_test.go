@@ -28,6 +28,7 @@ func TestIPv6GatewayWithPrefixLength(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	all, err := c.NetworkConfigs(t.Context(), "weft")
 	if err != nil || len(all) != 1 || !all[0].IPv6 || all[0].Subnet.String() != "10.32.1.0/24" {
 		t.Errorf("the networks are %+v, %v", all, err)

@@ -31,6 +31,7 @@ func (e *realEngine) docker(args ...string) string {
 func TestRealDocker(t *testing.T) {
 	testenv.Slow(t)
 	netlab.Require(t, "root", "docker")
+
 	lab, err := netlab.New(netlab.Options{Name: t.Name()})
 	if err != nil {
 		t.Fatal(err)
@@ -43,16 +44,19 @@ func TestRealDocker(t *testing.T) {
 			t.Error(err)
 		}
 	})
+
 	h, err := lab.Host("host", netlab.HostOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	e := &realEngine{t, h}
-	inside, err := h.Start("inside", "sleep", "infinity") // gives this process access to the host's files
+	// A process inside gives this one access to the host's files.
+	inside, err := h.Start("inside", "sleep", "infinity")
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := newClient(t, fmt.Sprintf("/proc/%d/root/run/docker.sock", inside.Pid()))
+
 	w := watch(t, c)
 	w.next(Event{Kind: Lost})
 	if err := h.StartDocker(); err != nil {
@@ -70,6 +74,7 @@ func TestRealDocker(t *testing.T) {
 	web := run("--name", "web", "-h", "a.weft.local", "--label", "role=web")
 	w.next(Event{Started, web})
 	t.Run("inspect", func(t *testing.T) { realInspect(t, c, web) })
+
 	for _, args := range [][]string{{"shared", "--net", "container:web"}, {"chain", "--net", "container:shared"}, {"none", "--net", "none"}, {"onhost", "--net", "host"}} {
 		id := run(append([]string{"--name"}, args...)...)
 		w.next(Event{Started, id})
@@ -91,14 +96,17 @@ func TestRealDocker(t *testing.T) {
 	for range 2 {
 		<-w.events
 	}
+
 	if err := h.StopDocker(); err != nil {
 		t.Fatal(err)
 	}
-	for ev := range w.events { // the other containers exit with the daemon
+	// The other containers exit with the daemon.
+	for ev := range w.events {
 		if ev.Kind == Lost {
 			break
 		}
 	}
+
 	if err := h.StartDocker(); err != nil {
 		t.Fatal(err)
 	}
@@ -123,6 +131,7 @@ func realInspect(t *testing.T, c *Client, id string) {
 	if hosts, err := os.ReadFile(got.HostsPath); err != nil || !bytes.Contains(hosts, []byte("a.weft.local")) {
 		t.Errorf("%s = %s, %v; want it to contain a.weft.local", got.HostsPath, hosts, err)
 	}
+
 	if again, err := c.Inspect(t.Context(), id[:12]); err != nil || again.ID != id {
 		t.Errorf("Inspect by short ID = %+v, %v; want %s", again, err, id)
 	}

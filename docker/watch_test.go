@@ -48,6 +48,7 @@ func TestWatch(t *testing.T) {
 	e := newFakeEngine(t)
 	w := watch(t, newClient(t, e.socket))
 	w.next(Event{Kind: Connected})
+
 	web := e.run(fakeContainer{Name: "web"})
 	e.log("container", "exec_die", web.ID)
 	e.log("network", "destroy", web.ID)
@@ -78,7 +79,8 @@ func TestWatchReconnects(t *testing.T) {
 
 	web := e.run(fakeContainer{Name: "web"})
 	w.next(Event{Started, web.ID})
-	e.set(func() { e.memory = nil }) // otherwise a quick reconnection may replay the start event
+	// Without this, a quick reconnection may replay the start event.
+	e.set(func() { e.memory = nil })
 	e.cut()
 	w.next(Event{Kind: Lost}, Event{Kind: Connected})
 
@@ -102,6 +104,7 @@ func TestWatchMissesNothing(t *testing.T) {
 	c := newClient(t, e.socket)
 	inGap, goOn := make(chan struct{}), make(chan struct{})
 	e.gap = func() { close(inGap); <-goOn }
+
 	w := watch(t, c)
 	<-inGap
 	w.next(Event{Kind: Connected})
@@ -109,7 +112,9 @@ func TestWatchMissesNothing(t *testing.T) {
 	if err != nil || len(listed) != 0 {
 		t.Errorf("List = %v, %v; want no containers", listed, err)
 	}
-	web := e.run(fakeContainer{Name: "web"}) // after the listing, before the subscription
+
+	// The container starts after the listing, and before the subscription takes effect.
+	web := e.run(fakeContainer{Name: "web"})
 	close(goOn)
 	w.next(Event{Started, web.ID})
 }
@@ -122,6 +127,7 @@ func TestWatchBacksOffWhenRejected(t *testing.T) {
 		w.Header().Set("Api-Version", "1.24")
 		asked <- time.Now()
 	}
+
 	w := watch(t, newClient(t, e.socket))
 	w.next(Event{Kind: Lost})
 	first := <-asked
@@ -131,6 +137,7 @@ func TestWatchBacksOffWhenRejected(t *testing.T) {
 	if d := (<-asked).Sub(first); d < 7*minRetry {
 		t.Errorf("four attempts within %v", d)
 	}
+
 	e.set(func() { e.intercept = nil })
 	w.next(Event{Kind: Connected})
 }
