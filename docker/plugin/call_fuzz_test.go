@@ -17,6 +17,7 @@ func FuzzCall(f *testing.F) {
 	f.Add("NetworkDriver.CreateNetwork", `{"NetworkID":"n","IPv4Data":[{"AddressSpace":"weft"}],"Options":{"com.docker.network.internal":true}}`)
 	f.Add("NetworkDriver.CreateEndpoint", `{"NetworkID":"n","EndpointID":"e","Interface":{"Address":"10.32.0.1/12"}}`)
 	f.Add("NetworkDriver.Join", `{"NetworkID":"n","EndpointID":"e","SandboxKey":"/run/x"}`)
+
 	f.Fuzz(func(t *testing.T, path, body string) {
 		s := &Server{Backend: &fakeBackend{t: t}, Log: slog.New(slog.DiscardHandler)}
 		if _, ok := s.calls()[path]; !ok {

@@ -55,7 +55,7 @@ func dualStackServer(t *testing.T) (*dualStackBackend, func(call, body string) s
 }
 
 func TestDualStackCalls(t *testing.T) {
-	b, call := dualStackServer(t)
+	backend, call := dualStackServer(t)
 	const (
 		pool, address = "IpamDriver.RequestPool", "IpamDriver.RequestAddress"
 		network       = "NetworkDriver.CreateNetwork"
@@ -63,6 +63,7 @@ func TestDualStackCalls(t *testing.T) {
 		ipv4Data      = `"IPv4Data":[{"AddressSpace":"weft","Pool":"10.32.1.0/24"}]`
 		ipv6Data      = `"NetworkID":"n","IPv6Data":[{"AddressSpace":"weft","Pool":"fd00::/96"}]`
 	)
+
 	for _, c := range []struct{ call, body, want string }{
 		{pool, `{"V6":true}`, `"fd00::a9fe:3501/128"},"Pool":"fd00::/96","PoolID":"ipv6"}`},
 		{pool, `{"V6":true,"Pool":"fd00::/96"}`, `"PoolID":"ipv6"`},
@@ -90,10 +91,11 @@ func TestDualStackCalls(t *testing.T) {
 			t.Errorf("%s %s:\n got %s\nwant %s", c.call, c.body, got, c.want)
 		}
 	}
-	if got := fmt.Sprint(b.released); got != "[10.32.2.1]" {
+	if got := fmt.Sprint(backend.released); got != "[10.32.2.1]" {
 		t.Errorf("released %s, want only the address of the refused endpoint", got)
 	}
-	b.unable = errors.New("no forwarding")
+
+	backend.unable = errors.New("no forwarding")
 	if got := call(pool, `{"V6":true}`); got != `{"Error":"no forwarding"}` {
 		t.Errorf("a host that cannot forward answers %s", got)
 	}
@@ -102,14 +104,17 @@ func TestDualStackCalls(t *testing.T) {
 func TestConcurrentEndpointsGetTheirOwnIPv6Address(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, call := dualStackServer(t)
-		call("IpamDriver.RequestAddress", `{"PoolID":"10.32.99.0/24"}`) // then Docker crashes
+		// Docker crashes after this request.
+		call("IpamDriver.RequestAddress", `{"PoolID":"10.32.99.0/24"}`)
+
 		began := time.Now()
 		var endpoints sync.WaitGroup
 		for i := 1; i <= 9; i++ {
 			endpoints.Go(func() {
 				call("IpamDriver.RequestAddress", fmt.Sprintf(`{"PoolID":"10.32.%d.0/24"}`, i))
 				time.Sleep(time.Millisecond)
-				if i == 5 { // IPv6 is disabled in this container
+				// IPv6 is disabled in this container.
+				if i == 5 {
 					call("NetworkDriver.CreateEndpoint",
 						`{"NetworkID":"n","EndpointID":"e","Interface":{"Address":"10.32.5.1/24"}}`)
 					return

@@ -25,6 +25,7 @@ func TestConnectionLimitPreservesCaller(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	c, err := limit.Listener(l, limit.NewConns(1, 1), slog.New(slog.DiscardHandler)).Accept()
 	if err != nil {
 		t.Fatal(err)

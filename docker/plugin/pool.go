@@ -31,26 +31,28 @@ func parsePool(id string) (Pool, error) {
 }
 
 // newPool parses the --subnet and --ip-range of `docker network create`. Both may be empty.
-func newPool(subnet, part string) (p Pool, err error) {
+func newPool(subnet, part string) (pool Pool, err error) {
 	if subnet == "" {
 		if part != "" {
-			return p, errors.New("--ip-range requires --subnet")
+			return pool, errors.New("--ip-range requires --subnet")
 		}
-		return p, nil
+		return pool, nil
 	}
-	if p.Subnet, err = parseSubnet(subnet); err != nil {
+
+	if pool.Subnet, err = parseSubnet(subnet); err != nil {
 		return Pool{}, fmt.Errorf("--subnet: %w", err)
 	}
 	if part == "" {
-		return p, nil
+		return pool, nil
 	}
-	if p.Range, err = parseSubnet(part); err != nil {
+
+	if pool.Range, err = parseSubnet(part); err != nil {
 		return Pool{}, fmt.Errorf("--ip-range: %w", err)
 	}
-	if p.Range.Bits() < p.Subnet.Bits() || !p.Subnet.Contains(p.Range.Addr()) {
-		return Pool{}, fmt.Errorf("--ip-range %v is not in --subnet %v", p.Range, p.Subnet)
+	if pool.Range.Bits() < pool.Subnet.Bits() || !pool.Subnet.Contains(pool.Range.Addr()) {
+		return Pool{}, fmt.Errorf("--ip-range %v is not in --subnet %v", pool.Range, pool.Subnet)
 	}
-	return p, nil
+	return pool, nil
 }
 
 func parseSubnet(s string) (netip.Prefix, error) {
