@@ -44,30 +44,35 @@ type changed struct {
 // change rewrites a create request so that the container, whose name may be empty, is on the mesh.
 // networks maps the value of its WEFT_CIDR to endpoints; the first one goes into the request. A
 // request for another network than Docker's default one is returned unchanged.
-func change(body []byte, name string, o Options, networks func(cidrs string) ([]Endpoint, error)) (changed, error) {
-	var q request
-	unread := json.Unmarshal(body, &q) // on an error, q has the fields that could be decoded
-	cidrs, set := q.cidrs()
-	optedOut := cidrs == cidrNone || (o.NoDefaultIPAlloc && !set)
+func change(
+	body []byte, name string, opts Options, networks func(cidrs string) ([]Endpoint, error),
+) (changed, error) {
+	var req request
+	// After an error, req has the fields that could be decoded.
+	unread := json.Unmarshal(body, &req)
+	cidrs, set := req.cidrs()
+	optedOut := cidrs == cidrNone || (opts.NoDefaultIPAlloc && !set)
 	switch {
-	case q.HostConfig.NetworkMode == "none" && cidrs != "" && cidrs != cidrNone:
+	case req.HostConfig.NetworkMode == "none" && cidrs != "" && cidrs != cidrNone:
 		return changed{}, errors.New("WEFT_CIDR requests a mesh address, which conflicts with --network none: " +
 			"omit one of them")
-	case !q.wantsDefault(), unread == nil && optedOut:
+	case !req.wantsDefault(), unread == nil && optedOut:
 		return changed{body: body}, nil
 	case unread != nil:
 		return changed{}, unclear(unread)
 	}
-	in, err := networks(cidrs)
+
+	endpoints, err := networks(cidrs)
 	if err != nil {
 		return changed{}, err
 	}
-	all, err := q.join(body, in[0])
+	all, err := req.join(body, endpoints[0])
 	if err != nil {
 		return changed{}, unclear(err)
 	}
-	warning := q.setNames(&all, name, o)
-	return changed{encode(all), in[1:], warning}, nil
+
+	warning := req.setNames(&all, name, opts)
+	return changed{encode(all), endpoints[1:], warning}, nil
 }
 
 func unclear(err error) error {
@@ -103,8 +108,8 @@ func (q *request) wantsDefault() bool {
 	return isDefault(q.HostConfig.NetworkMode)
 }
 
-// join rewrites the request to use the endpoint e, keeping its settings for the default network.
-func (q *request) join(body []byte, e Endpoint) (object, error) {
+// join rewrites the request to use an endpoint, keeping its settings for the default network.
+func (q *request) join(body []byte, endpoint Endpoint) (object, error) {
 	all, err := parseObject(body)
 	host, hostErr := parseObject(all.get("HostConfig"))
 	networking, networkingErr := parseObject(all.get("NetworkingConfig"))
@@ -112,6 +117,7 @@ func (q *request) join(body []byte, e Endpoint) (object, error) {
 	if len(endpoints) > 1 {
 		endpointsErr = errors.New("it has settings for several default networks")
 	}
+
 	var settings object
 	var settingsErr error
 	if len(endpoints) == 1 {
@@ -120,14 +126,17 @@ func (q *request) join(body []byte, e Endpoint) (object, error) {
 	if err := errors.Join(err, hostErr, networkingErr, endpointsErr, settingsErr); err != nil {
 		return nil, err
 	}
-	if len(q.HostConfig.Links) > 0 { // Docker reads HostConfig.Links only for the default network
+
+	// Docker reads HostConfig.Links only for the default network.
+	if len(q.HostConfig.Links) > 0 {
 		settings.set("Links", q.HostConfig.Links)
 	}
-	if e.Addr.IsValid() {
-		settings.set("IPAMConfig", map[string]string{"IPv4Address": e.Addr.String()})
+	if endpoint.Addr.IsValid() {
+		settings.set("IPAMConfig", map[string]string{"IPv4Address": endpoint.Addr.String()})
 	}
-	host.set("NetworkMode", e.Network)
-	networking.set("EndpointsConfig", map[string]object{e.Network: settings})
+
+	host.set("NetworkMode", endpoint.Network)
+	networking.set("EndpointsConfig", map[string]object{endpoint.Network: settings})
 	all.set("HostConfig", host)
 	all.set("NetworkingConfig", networking)
 	return all, nil

@@ -127,17 +127,20 @@ func FuzzChange(f *testing.F) {
 	f.Add([]byte(`{"Image":"x","Env":["WEFT_CIDR=10.32.3.7 b"],"HostConfig":{"NetworkMode":"default","Memory":5,"Links":["a:b"]},"NetworkingConfig":{"EndpointsConfig":{"default":{"Aliases":["q"]}}}}`))
 	f.Add([]byte(`{"hoſtconfig":{"Memory":7},"HostConfig":null,"Labels":{"a":"<","A":"\ud800"}}`))
 	f.Add([]byte(`{"HostConfig":{"UTSMode":"host","PortBindings":{"80/tcp":[{"HostPort":"8080"}]}},"Cmd":["a"]}`))
+
 	f.Fuzz(func(t *testing.T, body []byte) {
 		read := func(b []byte) (q container.CreateRequest, err error) {
 			q.Config, err = &container.Config{}, json.Unmarshal(b, &q)
 			return q, err
 		}
+
 		before, err := read(body)
 		out, refused := change(body, "web", named, networks)
 		got := out.body
 		if err != nil || refused != nil || bytes.Equal(got, body) {
 			return
 		}
+
 		after, err := read(got)
 		if err != nil {
 			t.Fatalf("change(%s) = %s, which does not parse: %v", body, got, err)
@@ -146,6 +149,7 @@ func FuzzChange(f *testing.F) {
 		if isDefault(mode) || len(after.NetworkingConfig.EndpointsConfig) != 1 || after.NetworkingConfig.EndpointsConfig[mode] == nil {
 			t.Errorf("change(%s) = %s, want exactly one endpoint, on the network of NetworkMode", body, got)
 		}
+
 		if before.HostConfig == nil {
 			before.HostConfig = &container.HostConfig{}
 		}

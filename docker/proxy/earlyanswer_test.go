@@ -58,6 +58,7 @@ func TestEarlyAnswer(t *testing.T) {
 				c.Close()
 			}
 		}()
+
 		s := serve(t, http.NotFound, func(p *Proxy) {
 			p.o.Dial = func(ctx context.Context) (net.Conn, error) {
 				c, err := dialer(path)(ctx)
@@ -65,6 +66,7 @@ func TestEarlyAnswer(t *testing.T) {
 				return lateReader{c, ready, sync.OnceFunc(func() { close(ready) })}, err
 			}
 		})
+
 		for range 5 {
 			if got := s.text(t, "POST", "/containers/create", body); !strings.HasPrefix(got, want) {
 				t.Fatalf("response = %s, want %s", got, want)

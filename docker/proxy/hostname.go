@@ -30,6 +30,7 @@ func (o Options) hostname(name string, labels map[string]json.RawMessage) (strin
 		derived = o.HostnameMatch.ReplaceAllString(derived, o.HostnameReplacement)
 	}
 	derived = strings.TrimSuffix(derived, "."+o.Domain)
+
 	fits := len(derived)+1+len(o.Domain) <= maxHostname
 	switch {
 	case derived == name && fits && hostLabel.MatchString(name):
@@ -46,7 +47,7 @@ func (o Options) hostname(name string, labels map[string]json.RawMessage) (strin
 }
 
 // setNames gives the container its hostname and weft's labels. The warning is for the client.
-func (q *request) setNames(all *object, name string, o Options) (warning error) {
+func (q *request) setNames(all *object, name string, opts Options) (warning error) {
 	label := func(key, value string) {
 		if q.Labels == nil {
 			q.Labels = map[string]json.RawMessage{}
@@ -54,21 +55,25 @@ func (q *request) setNames(all *object, name string, o Options) (warning error) 
 		q.Labels[key] = encode(value)
 		all.set("Labels", q.Labels)
 	}
-	if o.WithoutDNSLabel != "" {
-		label(o.WithoutDNSLabel, "true")
+
+	if opts.WithoutDNSLabel != "" {
+		label(opts.WithoutDNSLabel, "true")
 		return nil
 	}
-	if o.Domain == "" || q.Hostname != "" || q.Domainname != "" || q.HostConfig.UTSMode == "host" {
+	if opts.Domain == "" || q.Hostname != "" || q.Domainname != "" || q.HostConfig.UTSMode == "host" {
 		return nil
 	}
-	hostname, warning := o.hostname(name, q.Labels)
+
+	hostname, warning := opts.hostname(name, q.Labels)
 	if hostname == "" {
 		return warning
 	}
+
 	all.set("Hostname", hostname)
-	all.set("Domainname", o.Domain)
-	if hostname == name { // a derived hostname does not follow `docker rename`
-		label(o.HostnameLabel, hostname+"."+o.Domain)
+	all.set("Domainname", opts.Domain)
+	// A derived hostname does not follow `docker rename`.
+	if hostname == name {
+		label(opts.HostnameLabel, hostname+"."+opts.Domain)
 	}
 	return nil
 }

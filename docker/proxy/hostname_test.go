@@ -13,6 +13,7 @@ func TestHostname(t *testing.T) {
 	withoutDNS := derived
 	withoutDNS.WithoutDNSLabel = "quiet"
 	longest := strings.Repeat("a", 53)
+
 	for _, c := range []struct {
 		o                  Options
 		name, body         string

@@ -60,43 +60,44 @@ func newConnections(l limits, on net.Addr, log *slog.Logger) *connections {
 }
 
 // track is the server's ConnState hook.
-func (cs *connections) track(c net.Conn, state http.ConnState) {
+func (cs *connections) track(conn net.Conn, state http.ConnState) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	switch a, ok := cs.open[c]; {
+
+	switch a, ok := cs.open[conn]; {
 	case state == http.StateNew:
-		if release, err := cs.counts.Admit(c.RemoteAddr()); err != nil {
-			cs.refuse(c, err)
+		if release, err := cs.counts.Admit(conn.RemoteAddr()); err != nil {
+			cs.refuse(conn, err)
 		} else {
-			cs.open[c] = admitted{release: release}
+			cs.open[conn] = admitted{release: release}
 		}
 	case ok && state == http.StateHijacked:
-		cs.open[c] = admitted{release: a.release, hijacked: true}
+		cs.open[conn] = admitted{release: a.release, hijacked: true}
 	case ok && state == http.StateClosed:
 		a.release()
-		delete(cs.open, c)
+		delete(cs.open, conn)
 	}
 }
 
 // handled is called after each request. The server does not report the end of a hijacked connection,
 // which lasts as long as its handler.
-func (cs *connections) handled(c net.Conn) {
+func (cs *connections) handled(conn net.Conn) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
-	if a := cs.open[c]; a.hijacked {
+	if a := cs.open[conn]; a.hijacked {
 		a.release()
-		delete(cs.open, c)
+		delete(cs.open, conn)
 	}
 }
 
 // refuse closes a new connection without blocking. A TLS client gets no explanation, which would
 // cost a handshake.
-func (cs *connections) refuse(c net.Conn, why error) {
+func (cs *connections) refuse(conn net.Conn, why error) {
 	cs.logged.Do(func() { cs.log.Warn("the Docker API proxy is refusing connections", "err", why) })
-	if _, encrypted := c.(*tls.Conn); !encrypted {
+	if _, encrypted := conn.(*tls.Conn); !encrypted {
 		body := encode(map[string]string{"message": "weft's Docker API proxy is busy: " + why.Error()})
-		fmt.Fprintf(c, "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\n"+
+		fmt.Fprintf(conn, "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\n"+
 			"Content-Length: %d\r\nConnection: close\r\n\r\n%s", len(body), body)
 	}
-	c.Close()
+	conn.Close()
 }

@@ -39,12 +39,15 @@ func TestConnectionAccounting(t *testing.T) {
 		}
 		return c
 	}
+
 	plain, stream := open("192.0.2.1", true), open("192.0.2.1", true)
 	open("192.0.2.1", false)
 	open("192.0.2.2", true)
+
 	cs.handled(plain)
 	cs.track(stream, http.StateHijacked)
 	open("192.0.2.3", false)
+
 	cs.track(plain, http.StateClosed)
 	cs.handled(stream)
 	open("192.0.2.1", true)
@@ -93,6 +96,7 @@ func TestSilentClientsAreClosed(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		fmt.Fprint(c, request)
 		watchdog := time.AfterFunc(time.Minute, func() { c.Close() })
 		_, err = io.ReadAll(c)

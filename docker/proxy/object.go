@@ -20,33 +20,39 @@ type field struct {
 
 // parseObject parses a JSON object. Empty input and null yield an empty object. Duplicate fields are an error,
 // because Docker matches names case-insensitively and merges the values.
-func parseObject(text json.RawMessage) (o object, err error) {
+func parseObject(text json.RawMessage) (obj object, err error) {
 	if len(text) == 0 || string(text) == "null" {
 		return nil, nil
 	}
-	d := json.NewDecoder(bytes.NewReader(text))
-	if begin, err := d.Token(); err != nil || begin != json.Delim('{') {
+
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	if begin, err := decoder.Token(); err != nil || begin != json.Delim('{') {
 		return nil, errors.Join(err, errors.New("expected a JSON object"))
 	}
+
 	seen := map[string]bool{}
-	for d.More() {
-		name, err := d.Token()
+	for decoder.More() {
+		name, err := decoder.Token()
 		if err != nil {
 			return nil, err
 		}
-		f := field{name: name.(string)} // the decoder accepts only strings as names
-		if err := d.Decode(&f.value); err != nil {
+		// The decoder accepts only strings as names.
+		f := field{name: name.(string)}
+		if err := decoder.Decode(&f.value); err != nil {
 			return nil, err
 		}
-		folded := strings.ToLower(strings.ToUpper(f.name)) // also folds ſ and the Kelvin sign
+
+		// Going through upper case also folds ſ and the Kelvin sign.
+		folded := strings.ToLower(strings.ToUpper(f.name))
 		if seen[folded] {
 			return nil, fmt.Errorf("field %s appears twice", f.name)
 		}
 		seen[folded] = true
-		o = append(o, f)
+		obj = append(obj, f)
 	}
-	_, err = d.Token()
-	return o, err
+
+	_, err = decoder.Token()
+	return obj, err
 }
 
 func (o object) find(name string) int {
@@ -87,6 +93,7 @@ func encode(value any) json.RawMessage {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false)
-	_ = e.Encode(value) // cannot fail for the types used here
+	// Encoding cannot fail for the types used here.
+	_ = e.Encode(value)
 	return bytes.TrimSpace(b.Bytes())
 }

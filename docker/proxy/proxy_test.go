@@ -74,11 +74,13 @@ func serve(t *testing.T, engine http.HandlerFunc, configure ...func(*Proxy)) *se
 	srv.Config.Protocols.SetUnencryptedHTTP2(true)
 	srv.Start()
 	t.Cleanup(srv.Close)
+
 	s := &served{backend: &record{}}
 	p := New(Options{Dial: dialer(path), Backend: s.backend, Domain: "weft.local", Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	for _, f := range configure {
 		f(p)
 	}
+
 	l, s.socket = listen(t, "proxy.sock")
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
@@ -93,6 +95,7 @@ func serve(t *testing.T, engine http.HandlerFunc, configure ...func(*Proxy)) *se
 		}
 	}
 	t.Cleanup(s.stop)
+
 	s.client = &http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return dialer(s.socket)(ctx) }}}
 	t.Cleanup(s.client.CloseIdleConnections)
 	return s
@@ -123,6 +126,7 @@ func TestFullDuplexRequest(t *testing.T) {
 			_ = c.Flush()
 		}
 	})
+
 	out, in := io.Pipe()
 	go fmt.Fprintln(in, "first")
 	a := s.do(t, "POST", "/v1.41/images/load?quiet=0;x=%zz", out)
@@ -136,6 +140,7 @@ func TestFullDuplexRequest(t *testing.T) {
 			t.Fatalf("response line = %q, %v; want the query and %q echoed", line, err, word)
 		}
 	}
+
 	in.Close()
 	if rest, err := io.ReadAll(answer); err != nil || len(rest) > 0 {
 		t.Errorf("after the request ended, read %q, %v; want EOF", rest, err)
@@ -164,6 +169,7 @@ func TestHugeBodies(t *testing.T) {
 		runtime.ReadMemStats(&m)
 		return m.Sys
 	}
+
 	before := memory()
 	a := s.do(t, "POST", "/build", io.LimitReader(zeros{}, size))
 	defer a.Body.Close()
@@ -191,13 +197,14 @@ func TestHijack(t *testing.T) {
 		said, err := io.ReadAll(rw)
 		fmt.Fprintf(c, "%s %v", bytes.ToUpper(said), err)
 	})
-	c, err := net.Dial("unix", s.socket)
+
+	conn, err := net.Dial("unix", s.socket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
-	fmt.Fprint(c, "POST /v1.41/containers/x/attach?stream=1&stdin=1 HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 0\r\n\r\n")
-	r := bufio.NewReader(c)
+	defer conn.Close()
+	fmt.Fprint(conn, "POST /v1.41/containers/x/attach?stream=1&stdin=1 HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\nContent-Length: 0\r\n\r\n")
+	r := bufio.NewReader(conn)
 	a, err := http.ReadResponse(r, nil)
 	if err != nil || a.StatusCode != http.StatusSwitchingProtocols || a.Header.Get("Content-Type") != "application/vnd.docker.raw-stream" {
 		t.Fatalf("attach response = %v, %v; want 101 with a raw stream", a, err)
@@ -206,8 +213,9 @@ func TestHijack(t *testing.T) {
 	if word, err := r.ReadString(' '); err != nil || word != "ready " {
 		t.Errorf("start of the stream = %q, %v; want \"ready \"", word, err)
 	}
-	fmt.Fprint(c, "hi")
-	if err := c.(*net.UnixConn).CloseWrite(); err != nil {
+
+	fmt.Fprint(conn, "hi")
+	if err := conn.(*net.UnixConn).CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
 	if rest, err := io.ReadAll(r); err != nil || string(rest) != "HI <nil>" {
@@ -224,6 +232,7 @@ func TestHTTP2(t *testing.T) {
 	only := new(http.Protocols)
 	only.SetUnencryptedHTTP2(true)
 	s.client.Transport.(*http.Transport).Protocols = only
+
 	for range 2 {
 		a := s.do(t, "POST", "/grpc.health.v1.Health/Check", strings.NewReader("hi"))
 		defer a.Body.Close()
@@ -250,8 +259,11 @@ func TestEndlessStream(t *testing.T) {
 		}
 		return a
 	}
-	begin().Body.Close() // the client disconnects
+
+	// The client disconnects.
+	begin().Body.Close()
 	<-gone
+
 	a := begin()
 	defer a.Body.Close()
 	s.stop()
@@ -286,6 +298,7 @@ func TestCreate(t *testing.T) {
 		w.WriteHeader(http.StatusCreated)
 		fmt.Fprint(w, `{"Id":"c1","Warnings":[]}`)
 	})
+
 	for _, c := range []struct {
 		path, body, sent string
 		code             int

@@ -17,11 +17,12 @@ import (
 func (p *Proxy) editResponse(
 	w http.ResponseWriter, r *http.Request, status int, edit func(id string, body *object) error,
 ) {
-	pass := p.pass
-	pass.ModifyResponse = func(res *http.Response) error {
+	proxy := p.pass
+	proxy.ModifyResponse = func(res *http.Response) error {
 		if res.StatusCode != status {
 			return nil
 		}
+
 		text, err := io.ReadAll(res.Body)
 		res.Body.Close()
 		body, parseErr := parseObject(text)
@@ -29,15 +30,18 @@ func (p *Proxy) editResponse(
 		if err := errors.Join(err, parseErr, json.Unmarshal(body.get("Id"), &id)); err != nil {
 			return fmt.Errorf("read Docker's response: %w", err)
 		}
+
 		if err := edit(id, &body); err != nil {
 			return err
 		}
+
 		text = append(encode(body), '\n')
 		res.Body, res.ContentLength, res.TransferEncoding = io.NopCloser(bytes.NewReader(text)), int64(len(text)), nil
 		res.Header.Set("Content-Length", strconv.Itoa(len(text)))
 		return nil
 	}
-	pass.ServeHTTP(w, r)
+
+	proxy.ServeHTTP(w, r)
 }
 
 // finishCreate connects a new container to its further networks, since Docker before 25 accepts only
@@ -48,9 +52,11 @@ func (p *Proxy) finishCreate(ctx context.Context, c changed, id string, body *ob
 			return errors.Join(err, p.o.Backend.Remove(context.WithoutCancel(ctx), id))
 		}
 	}
+
 	if c.warning != nil {
 		var warnings []string
-		_ = json.Unmarshal(body.get("Warnings"), &warnings) // the field may be missing
+		// The field may be missing.
+		_ = json.Unmarshal(body.get("Warnings"), &warnings)
 		body.set("Warnings", append(warnings, c.warning.Error()))
 	}
 	return nil
@@ -65,10 +71,12 @@ func (p *Proxy) rewriteInspect(id string, body *object) error {
 	if !addr.IsValid() {
 		return nil
 	}
+
 	settings, err := parseObject(body.get("NetworkSettings"))
 	if err != nil {
 		return fmt.Errorf("read the container's network settings: %w", err)
 	}
+
 	settings.set("IPAddress", addr.Addr())
 	settings.set("IPPrefixLen", addr.Bits())
 	settings.set("MacAddress", mac)

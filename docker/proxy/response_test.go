@@ -38,6 +38,7 @@ func TestRewriteInspect(t *testing.T) {
 			return netip.MustParsePrefix("10.32.0.1/12"), "0a:00:00:00:00:01"
 		}
 	})
+
 	for path, want := range map[string]string{
 		"/v1.41/containers/web/json": `"IPAddress":"10.32.0.1","Ports":{},"IPPrefixLen":12,"MacAddress":"0a:00:00:00:00:01"}}`,
 		"/containers/other/json":     `"IPAddress":"172.17.0.2","Ports":{}}}`,
@@ -48,6 +49,7 @@ func TestRewriteInspect(t *testing.T) {
 			t.Errorf("GET %s = %s, want the suffix %s", path, got, want)
 		}
 	}
+
 	if got := serve(t, engine).text(t, "GET", "/containers/web/json", ""); !strings.Contains(got, "172.17.0.2") {
 		t.Errorf("rewritten by default: %s", got)
 	}
@@ -55,7 +57,8 @@ func TestRewriteInspect(t *testing.T) {
 
 func TestCreateWarns(t *testing.T) {
 	s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body) // as Docker does before it creates a container
+		// Docker reads the whole request before it creates a container.
+		_, _ = io.Copy(io.Discard, r.Body)
 		w.WriteHeader(http.StatusCreated)
 		fmt.Fprint(w, `{"Id":"c1","Warnings":["no swap"]}`)
 	}, func(p *Proxy) { p.o.HostnameFromLabel = "role" })

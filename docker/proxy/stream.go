@@ -20,7 +20,8 @@ func (p *Proxy) attach(ctx context.Context, w http.ResponseWriter, r *http.Reque
 	// otherwise bypass the proxy.
 	out.Close = true
 	out.Header.Del("Connection")
-	out.Header.Del("Expect") // answered by the server when the body is read
+	// This server answers Expect when the body is read.
+	out.Header.Del("Expect")
 	p.tunnel(ctx, w, out.Write)
 }
 
@@ -48,6 +49,7 @@ func (p *Proxy) tunnel(ctx context.Context, w http.ResponseWriter, begin func(en
 		p.refuse(w, http.StatusBadGateway, err)
 		return
 	}
+
 	client, buffered, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		p.refuse(w, http.StatusBadGateway, err)
@@ -58,13 +60,17 @@ func (p *Proxy) tunnel(ctx context.Context, w http.ResponseWriter, begin func(en
 		engine.Close()
 	}
 	defer context.AfterFunc(ctx, closeBoth)()
+
 	sent := make(chan struct{})
 	go func() {
 		defer close(sent)
-		_, _ = io.Copy(engine, buffered.Reader) // an error ends the input, as EOF does
+		// An error ends the input, as EOF does.
+		_, _ = io.Copy(engine, buffered.Reader)
 		closeWrite(engine)
 	}()
-	_, _ = io.Copy(client, engine) // there is no way to report an error in a raw stream
+
+	// A raw stream has no means to report an error.
+	_, _ = io.Copy(client, engine)
 	closeBoth()
 	<-sent
 }

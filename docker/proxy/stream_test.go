@@ -17,6 +17,7 @@ func echoUppercase(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "no such container", http.StatusNotFound)
 		return
 	}
+
 	body, _ := io.ReadAll(r.Body)
 	c, rw, err := http.NewResponseController(w).Hijack()
 	if err != nil {
@@ -36,6 +37,7 @@ func (s *served) post(t *testing.T, path, body string) (*net.UnixConn, *http.Res
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
+
 	fmt.Fprintf(c, "POST %s HTTP/1.1\r\nHost: docker\r\nConnection: keep-alive\r\nContent-Length: %d\r\n\r\n%s", path, len(body), body)
 	res, err := http.ReadResponse(bufio.NewReader(c), nil)
 	if err != nil {

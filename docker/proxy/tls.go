@@ -19,6 +19,7 @@ func TLSConfig(f TLSFiles) (*tls.Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the certificate %s with its key %s: %w", f.Cert, f.Key, err)
 	}
+
 	text, err := os.ReadFile(f.CA)
 	if err != nil {
 		return nil, fmt.Errorf("read the CA certificates for verifying clients: %w", err)
@@ -27,6 +28,7 @@ func TLSConfig(f TLSFiles) (*tls.Config, error) {
 	if !clients.AppendCertsFromPEM(text) {
 		return nil, fmt.Errorf("%s contains no PEM certificate", f.CA)
 	}
+
 	return &tls.Config{
 		Certificates: []tls.Certificate{cert},
 		ClientCAs:    clients,

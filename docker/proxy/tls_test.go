@@ -33,11 +33,18 @@ func (a *authority) sign(name string) (cert, key string) {
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	c := &x509.Certificate{SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().Add(time.Hour),
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, IsCA: a.cert == nil, BasicConstraintsValid: true}
+	c := &x509.Certificate{
+		SerialNumber:          big.NewInt(time.Now().UnixNano()),
+		Subject:               pkix.Name{CommonName: name},
+		NotAfter:              time.Now().Add(time.Hour),
+		IPAddresses:           []net.IP{net.IPv4(127, 0, 0, 1)},
+		IsCA:                  a.cert == nil,
+		BasicConstraintsValid: true,
+	}
 	if a.cert == nil {
 		a.cert, a.key = c, own
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, c, a.cert, own.Public(), a.key)
 	if err != nil {
 		a.t.Fatal(err)
@@ -46,6 +53,7 @@ func (a *authority) sign(name string) (cert, key string) {
 	if err != nil {
 		a.t.Fatal(err)
 	}
+
 	write := func(path, kind string, der []byte) string {
 		path = filepath.Join(a.dir, path)
 		if err := os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600); err != nil {
@@ -65,6 +73,7 @@ func TestClientsNeedACertificate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l, err := tls.Listen("tcp", "127.0.0.1:0", conf)
 	if err != nil {
 		t.Fatal(err)
@@ -76,7 +85,8 @@ func TestClientsNeedACertificate(t *testing.T) {
 			if err != nil {
 				return
 			}
-			_, _ = io.WriteString(c, "welcome") // performs the TLS handshake first
+			// The write performs the TLS handshake first.
+			_, _ = io.WriteString(c, "welcome")
 			c.Close()
 		}
 	}()
@@ -85,6 +95,7 @@ func TestClientsNeedACertificate(t *testing.T) {
 	if text, err := os.ReadFile(ca); err != nil || !pool.AppendCertsFromPEM(text) {
 		t.Fatal(err)
 	}
+
 	for who, a := range map[string]*authority{"one of ours": ours, "a stranger": theirs, "nobody": nil} {
 		client := &tls.Config{RootCAs: pool}
 		if a != nil {
@@ -104,6 +115,7 @@ func TestClientsNeedACertificate(t *testing.T) {
 			t.Errorf("%s: read %q, %v; want admitted = %v", who, got, err, a == ours)
 		}
 	}
+
 	for want, f := range map[string]TLSFiles{
 		"read the certificate":                {CA: ca, Cert: cert, Key: caKey},
 		"CA certificates":                     {CA: "/nonexistent", Cert: cert, Key: key},
