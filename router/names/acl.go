@@ -79,6 +79,7 @@ func (g *acl) follow(ctx context.Context) error {
 		case <-g.again:
 		case <-retry:
 		}
+
 		retry = nil
 		if err := g.refresh(); err != nil {
 			g.log.Warn("cannot list this host's networks; retrying", "err", err)

@@ -40,22 +40,27 @@ func TestACLFollowsLocalNetworks(t *testing.T) {
 				t.Errorf("%s: questions made it look", when)
 			}
 		}
+
 		if err := g.refresh(); err != nil {
 			t.Fatal(err)
 		}
 		allowed("before it follows", map[string]bool{"10.33.1.1": true, "172.17.0.2": true, "192.0.2.1": false, "10.48.0.1": false, "172.18.0.2": false})
+
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() { ended <- g.follow(ctx) }()
 		has(pfx("172.18.0.0/16"))
 		g.poke()
 		allowed("one network made, one removed", map[string]bool{"10.33.1.1": true, "172.17.0.2": false, "172.18.0.2": true})
+
 		net.Store(nil)
 		g.poke()
 		allowed("nobody can tell", map[string]bool{"172.17.0.2": false, "172.18.0.2": true})
+
 		has()
 		time.Sleep(time.Second) // in virtual time
 		allowed("and without another event", map[string]bool{"172.18.0.2": false})
+
 		cancel()
 		if err := <-ended; err != nil {
 			t.Error(err)

@@ -17,6 +17,7 @@ func TestAliasWarnings(t *testing.T) {
 		{Name: "web.weft.local.", Addr: netip.MustParseAddr("10.32.0.1")}, alias("a", "b"), alias("b", "c"), alias("x", "y"), alias("y", "x"),
 	})
 	n.zone.table.Store(table)
+
 	for _, c := range []struct{ from, to, want string }{
 		{"www", "web", ""}, {"www", "nobody", ""}, {"www", "a", ""},
 		{"web", "a", "has addresses"},

@@ -17,8 +17,9 @@ func TestClientAtFallsBackToMeshAddresses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
+
 	var inspected *dns.Client
-	o := &dns.Options{
+	dnsOpts := &dns.Options{
 		Upstream: []netip.AddrPort{},
 		ClientAt: func(netip.Addr) *dns.Client { return inspected },
 	}
@@ -31,15 +32,16 @@ func TestClientAtFallsBackToMeshAddresses(t *testing.T) {
 		File:    db,
 		Domain:  "weft.local",
 		Gateway: gateway,
-		DNS:     o,
+		DNS:     dnsOpts,
 		Clients: list,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	finds := func(at netip.Prefix, want *dns.Client) {
 		t.Helper()
-		if got := o.ClientAt(at.Addr()); got != want {
+		if got := dnsOpts.ClientAt(at.Addr()); got != want {
 			t.Errorf("at %v: got %+v, want %+v", at, got, want)
 		}
 	}
@@ -48,7 +50,8 @@ func TestClientAtFallsBackToMeshAddresses(t *testing.T) {
 	stored := &dns.Client{Addrs: []netip.Prefix{onMesh}, Networks: []dns.Network{{Addr: onBridge}}}
 	nk.clients.publish(map[string]*dns.Client{"db": stored})
 	finds(onMesh, stored)
-	finds(onBridge, nil) // Docker may have given it to another container since
+	// Docker may have given the bridge address to another container since.
+	finds(onBridge, nil)
 
 	inspected = &dns.Client{Project: "shop"}
 	finds(onMesh, inspected)

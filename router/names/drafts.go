@@ -20,7 +20,7 @@ import (
 //
 // A record that cannot be encoded is skipped and reported.
 func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
-	var ds []mesh.Draft
+	var drafts []mesh.Draft
 	var errs []error
 	add := func(o payload.Op, ks []payload.NameKey) {
 		slices.SortFunc(ks, payload.NameKey.Compare)
@@ -30,20 +30,24 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 				errs = append(errs, err)
 				continue
 			}
-			ds = append(ds, mesh.Draft{Kind: mesh.KindName, Payload: b})
+			drafts = append(drafts, mesh.Draft{Kind: mesh.KindName, Payload: b})
 		}
 	}
+
 	type place struct {
 		name string
 		kind payload.NameType
 	}
 	at := func(k payload.NameKey) place {
+		// A CNAME can replace an address.
 		if k.Type == payload.TypeCNAME {
-			k.Type = payload.TypeAddr // a CNAME can replace an address
+			k.Type = payload.TypeAddr
 		}
 		return place{k.Name, k.Type}
 	}
-	replaced, tenant := map[place]bool{}, map[netip.Addr]string{}
+
+	replaced := map[place]bool{}
+	tenant := map[netip.Addr]string{}
 	// A static record that gains or loses a health check is one entry of the DNS table under two keys, so
 	// withdrawing the old key last would remove it.
 	static := map[payload.NameKey]bool{}
@@ -56,6 +60,7 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 			tenant[k.Addr] = k.Container
 		}
 	}
+
 	stopped, announced := partition(announced, payload.NameKey.IsStopped)
 	started, withdrawn := partition(withdrawn, payload.NameKey.IsStopped)
 	marks, names := partition(announced, isMetadata)
@@ -69,6 +74,7 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 			first = append(first, k)
 		}
 	}
+
 	add(payload.Set, marks)
 	add(payload.Delete, first)
 	add(payload.Set, names)
@@ -76,7 +82,7 @@ func nameDrafts(withdrawn, announced []payload.NameKey) ([]mesh.Draft, error) {
 	add(payload.Delete, gone)
 	add(payload.Set, stopped)
 	add(payload.Delete, started)
-	return ds, errors.Join(errs...)
+	return drafts, errors.Join(errs...)
 }
 
 func isMetadata(k payload.NameKey) bool { return k.IsMark() || isProjectRecord(k) }
@@ -101,6 +107,7 @@ var claimKind = replicated.Kind[netip.Prefix]{
 }
 
 func claimDrafts(announced, wanted map[netip.Prefix]bool) []mesh.Draft {
-	ds, _ := claimKind.Drafts(announced, wanted) // encoding a claim cannot fail
+	// Encoding a claim cannot fail.
+	ds, _ := claimKind.Drafts(announced, wanted)
 	return ds
 }

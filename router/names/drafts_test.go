@@ -17,6 +17,7 @@ func TestDraftsContainOnlyTheDifference(t *testing.T) {
 		return payload.NameKey{Name: name, Type: payload.TypeSRV, Port: 80, Data: target, Container: container}
 	}
 	sick := payload.NameKey{Container: "one", Type: payload.TypeUnhealthy}
+
 	for _, c := range []struct {
 		what                 string
 		withdrawn, announced []payload.NameKey

@@ -19,6 +19,7 @@ func (nk *Names) Listening() []netip.AddrPort {
 	if len(nk.o.Listen) > 0 {
 		return slices.Clone(nk.o.Listen)
 	}
+
 	out := []netip.AddrPort{netip.AddrPortFrom(nk.o.Gateway, 53)}
 	if bridge := nk.o.Bridge(); bridge.IsValid() {
 		out = append(out, netip.AddrPortFrom(bridge, 53))
@@ -44,12 +45,14 @@ func (nk *Names) LookupFrom(subnets []netip.Prefix, name string) ([]netip.Prefix
 			Tip:  "run `weft status dns` on another host, or `weft set --no-dns=false` here",
 		}
 	}
+
 	fqdn := strings.ToLower(strings.TrimSuffix(name, ".")) + "."
 	table := nk.dns.Table()
 	addrs := table.LookupFrom(subnets, fqdn)
 	if len(addrs) == 0 && !strings.HasSuffix(fqdn, "."+nk.o.Domain+".") {
 		addrs = table.LookupFrom(subnets, fqdn+nk.o.Domain+".")
 	}
+
 	if len(addrs) == 0 {
 		for _, e := range nk.Report().Entries {
 			if e.Hidden && (e.Name == strings.TrimSuffix(fqdn, "."+nk.o.Domain+".") || e.Name+"." == fqdn) {
@@ -96,20 +99,22 @@ func (nk *Names) Watch(ctx context.Context, write func(any) error) error {
 	var synced *dns.Table
 	for {
 		changed := nk.zone.changed.Next()
-		now := nk.zone.table.Load()
-		e := nameEvent{Type: "snapshot"}
+		table := nk.zone.table.Load()
+
+		event := nameEvent{Type: "snapshot"}
 		if synced == nil {
-			e.Added = nameRecords(now.Records())
+			event.Added = nameRecords(table.Records())
 		} else {
-			came, went := now.Since(synced)
-			e = nameEvent{Type: "change", Added: nameRecords(came), Removed: nameRecords(went)}
+			came, went := table.Since(synced)
+			event = nameEvent{Type: "change", Added: nameRecords(came), Removed: nameRecords(went)}
 		}
-		if synced == nil || len(e.Added)+len(e.Removed) > 0 {
-			if err := write(e); err != nil {
+		if synced == nil || len(event.Added)+len(event.Removed) > 0 {
+			if err := write(event); err != nil {
 				return err
 			}
 		}
-		synced = now
+		synced = table
+
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -118,21 +123,22 @@ func (nk *Names) Watch(ctx context.Context, write func(any) error) error {
 	}
 }
 
-func nameRecords(rs []dns.Record) (out []nameRecord) {
-	for _, r := range rs {
-		if r.Host == "" { // belongs to the zone itself
+func nameRecords(records []dns.Record) (out []nameRecord) {
+	for _, rec := range records {
+		// A record without a host belongs to the zone itself.
+		if rec.Host == "" {
 			continue
 		}
 		out = append(out, nameRecord{
-			Name:      r.Name,
-			Type:      r.Type(),
-			Address:   r.Addr,
-			Port:      r.Port,
-			Target:    r.Target,
-			Text:      r.Text,
-			Container: r.Owner,
-			Peer:      r.Host,
-			Unhealthy: r.Down,
+			Name:      rec.Name,
+			Type:      rec.Type(),
+			Address:   rec.Addr,
+			Port:      rec.Port,
+			Target:    rec.Target,
+			Text:      rec.Text,
+			Container: rec.Owner,
+			Peer:      rec.Host,
+			Unhealthy: rec.Down,
 		})
 	}
 	return out

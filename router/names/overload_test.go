@@ -16,6 +16,7 @@ func TestOverloadDelaysNamesUnlessUrgent(t *testing.T) {
 			t.Errorf("%s: the backoff is %v, want %v", when, got, want)
 		}
 	}
+
 	check("healthy", 50, 0)
 	overloadtest.Saturate(t)
 	check("overloaded", 50, 7500*time.Millisecond)

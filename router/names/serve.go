@@ -32,12 +32,14 @@ func (nk *Names) Serve(netns, container string) (stop func(), err error) {
 	if nk.dns == nil {
 		return func() {}, nil
 	}
+
 	id, err := nk.o.NetNSID(netns)
 	if err != nil {
 		return nil, err
 	}
 	unlock, _ := nk.interceptions.changing.Lock(context.Background(), id)
 	defer unlock()
+
 	in := nk.interceptions.get(id)
 	if in == nil {
 		if in, err = nk.enter(id, netns, container); err != nil {
@@ -45,7 +47,9 @@ func (nk *Names) Serve(netns, container string) (stop func(), err error) {
 		}
 	}
 	in.users++
-	nk.Wake() // its queries wait until it is described
+	// The container's queries wait until its description is published.
+	nk.Wake()
+
 	return sync.OnceFunc(func() {
 		unlock, _ := nk.interceptions.changing.Lock(context.Background(), id)
 		defer unlock()
@@ -59,20 +63,22 @@ func (nk *Names) Serve(netns, container string) (stop func(), err error) {
 
 // enter starts serving in a namespace.
 func (nk *Names) enter(id, netns, container string) (*interception, error) {
-	c, err := nk.o.Intercept(netns)
+	sockets, err := nk.o.Intercept(netns)
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	in := &interception{stop: cancel, done: make(chan struct{})}
 	if !nk.interceptions.add(id, in) {
 		cancel()
-		return nil, errors.Join(errors.New("intercept DNS queries: the router is shutting down"), c.Close())
+		return nil, errors.Join(errors.New("intercept DNS queries: the router is shutting down"), sockets.Close())
 	}
+
 	go func() {
 		defer close(in.done)
 		defer nk.interceptions.remove(id)
-		if err := nk.dns.InterceptClient(ctx, c, nk.clients.source(container)); err != nil {
+		if err := nk.dns.InterceptClient(ctx, sockets, nk.clients.source(container)); err != nil {
 			nk.o.Log.Warn("DNS interception stopped; the container cannot resolve mesh names",
 				"container", report.ShortContainer(container), "err", err)
 		}
@@ -115,6 +121,7 @@ func (i *interceptions) end() {
 		left = append(left, in)
 	}
 	i.mu.Unlock()
+
 	for _, in := range left {
 		<-in.done
 	}

@@ -45,8 +45,13 @@ func TestServe(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
-	nk, err := New(Options{Log: slog.New(slog.NewTextHandler(t.Output(), nil)), File: db, Domain: "weft.local", Gateway: gateway, DNS: &dns.Options{Upstream: []netip.AddrPort{}},
-		Guests: func() ([]netip.Prefix, error) { return nil, nil },
+	nk, err := New(Options{
+		Log:     slog.New(slog.NewTextHandler(t.Output(), nil)),
+		File:    db,
+		Domain:  "weft.local",
+		Gateway: gateway,
+		DNS:     &dns.Options{Upstream: []netip.AddrPort{}},
+		Guests:  func() ([]netip.Prefix, error) { return nil, nil },
 		NetNSID: func(path string) (string, error) {
 			if path == "gone" {
 				return "", errors.New("no such namespace")
@@ -64,13 +69,16 @@ func TestServe(t *testing.T) {
 			s.tcp, errs[1] = net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 			last <- s
 			return s, errors.Join(errs[:]...)
-		}})
+		},
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if _, err := nk.Serve("gone", "web"); err == nil {
 		t.Error("a namespace that is gone was entered")
 	}
+
 	first, err := nk.Serve("/run/docker/netns/1", "web")
 	if err != nil {
 		t.Fatal(err)
@@ -79,6 +87,7 @@ func TestServe(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	first()
 	first()
 	if !held.Load() {
@@ -124,6 +133,7 @@ func TestServe(t *testing.T) {
 	if !held.Load() {
 		t.Error("who had the lost one has ended the new one")
 	}
+
 	nk.interceptions.end()
 	if held.Load() {
 		t.Error("still held after the end")

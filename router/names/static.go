@@ -21,20 +21,21 @@ var ErrNoSuchName = &api.Error{
 
 // AliasWarnings returns the reasons why a CNAME record would not be served.
 func (nk *Names) AliasWarnings(fqdn, target string) (out []string) {
-	t := nk.zone.table.Load()
-	if slices.ContainsFunc(t.At(fqdn), func(o dns.Record) bool { return o.Addr.IsValid() }) {
+	table := nk.zone.table.Load()
+	if slices.ContainsFunc(table.At(fqdn), func(o dns.Record) bool { return o.Addr.IsValid() }) {
 		out = append(out, fmt.Sprintf("%s has addresses, which take precedence over the alias", fqdn))
 	}
+
 	for at, steps := target, 0; steps < 8; steps++ {
 		if at == fqdn {
 			return append(out, fmt.Sprintf("%s forms a CNAME loop via %s, so queries for it fail", fqdn, target))
 		}
-		rs := t.At(at)
-		i := slices.IndexFunc(rs, func(o dns.Record) bool { return o.Type() == "CNAME" })
+		records := table.At(at)
+		i := slices.IndexFunc(records, func(o dns.Record) bool { return o.Type() == "CNAME" })
 		if i < 0 {
 			break
 		}
-		at = rs[i].Target
+		at = records[i].Target
 	}
 	return out
 }
@@ -72,6 +73,7 @@ func (nk *Names) changeLocked(
 		}
 		put[staticKey(k)] = b
 	}
+
 	for k := range nk.static {
 		if remove != nil && remove(k) {
 			del = append(del, staticKey(k))
@@ -80,9 +82,11 @@ func (nk *Names) changeLocked(
 	if remove != nil && len(del) == 0 {
 		return ErrNoSuchName
 	}
+
 	if err := nk.o.File.Apply(bucketStatic, put, del); err != nil {
 		return err
 	}
+
 	nk.staticChanges++
 	for _, k := range add {
 		k.Container = ""
@@ -128,6 +132,7 @@ func loadStatic(
 	if err != nil {
 		return nil, err
 	}
+
 	all := map[payload.NameKey]bool{}
 	for k, b := range stored {
 		var n storedName
