@@ -27,6 +27,7 @@ func LinksOf(r report.Report) []Link {
 	for _, p := range r.Router.Peers {
 		peers[p.ID] = p
 	}
+
 	links := []Link{}
 	for _, c := range r.Router.Connections {
 		if c.Peer == "" {
@@ -60,6 +61,7 @@ func watchLinks(ask func(context.Context, string) ([]Link, error), ids []string)
 	if len(ids) > maxQueried {
 		return nil, api.BadRequest("", "cannot query %d hosts: the limit is %d", len(ids), maxQueried)
 	}
+
 	return func(ctx context.Context, write func(any) error) error {
 		for {
 			answers := make([]linksReply, len(ids))
@@ -74,6 +76,7 @@ func watchLinks(ask func(context.Context, string) ([]Link, error), ids []string)
 				})
 			}
 			asking.Wait()
+
 			event := map[string]linksReply{}
 			for i, id := range ids {
 				event[id] = answers[i]
@@ -81,6 +84,7 @@ func watchLinks(ask func(context.Context, string) ([]Link, error), ids []string)
 			if err := write(event); err != nil {
 				return err
 			}
+
 			if wait.Sleep(ctx, linksEvery) != nil {
 				return nil
 			}

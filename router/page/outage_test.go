@@ -56,6 +56,7 @@ func TestOutageLeadsTheBanner(t *testing.T) {
 	r := newRouter(t, down)
 	r.run(t)
 	defer func() { r.stop() }()
+
 	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr))
 	const leads = `document.querySelector("#notices li")?.innerText === "waw-03 is unreachable; ledger has no replica"`
 	browser.Await(t, ctx, leads+` && !document.querySelector("#notices.calm")`)
@@ -95,6 +96,7 @@ func TestStoppedServiceLeadsTheBanner(t *testing.T) {
 	r := newRouter(t, off)
 	r.run(t)
 	defer func() { r.stop() }()
+
 	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr))
 	const leads = `document.querySelector("#notices li")?.innerText === "db is stopped on host1"`
 	browser.Await(t, ctx, leads+` && document.querySelector("#notices").innerText.includes("voters")`)

@@ -35,7 +35,9 @@ func Routes(now func() report.Report, links func(ctx context.Context, id string)
 	read := func(path string, h api.Handler) api.Route {
 		return api.Route{Method: "GET", Path: path, Read: true, Handle: h}
 	}
-	asking := make(chan struct{}, maxQueried) // shared by all clients: any local user can open the UI
+
+	// All clients share this limit, because any local user can open the UI.
+	asking := make(chan struct{}, maxQueried)
 	ask := func(ctx context.Context, id string) ([]Link, error) {
 		select {
 		case asking <- struct{}{}:
@@ -45,6 +47,7 @@ func Routes(now func() report.Report, links func(ctx context.Context, id string)
 			return nil, ctx.Err()
 		}
 	}
+
 	watchers, linkWatchers := make(streams, maxStreams), make(streams, maxStreams)
 	return []api.Route{
 		read("/{$}", func(context.Context, *api.Request) (any, error) { return file("index.html") }),
@@ -80,13 +83,16 @@ func watch(now func() report.Report) api.Stream {
 		began := time.Now()
 		shown := pictureOf(now())
 		for event := any(shown); ; {
-			took := time.Since(began) // excludes the time spent on a slow client
+			// This excludes the time spent on a slow client.
+			took := time.Since(began)
 			if err := write(event); err != nil {
 				return err
 			}
+
 			if wait.Sleep(ctx, min(max(every, rest*took), slowest)) != nil {
 				return nil
 			}
+
 			began = time.Now()
 			next := pictureOf(now())
 			event = mergePatch(reflect.ValueOf(shown), reflect.ValueOf(next))

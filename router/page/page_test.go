@@ -22,6 +22,7 @@ func TestMergePatch(t *testing.T) {
 	}
 	shown := pictureOf(generated(5, 10, 0))
 	page := merged(nil, asJSON(t, shown))
+
 	for _, r := range []report.Report{
 		generated(5, 10, 0),
 		generated(5, 10, 7),
@@ -43,6 +44,7 @@ func TestMergePatch(t *testing.T) {
 		}
 		shown = next
 	}
+
 	if patch := mergePatch(reflect.ValueOf(shown), reflect.ValueOf(shown)); patch != nil {
 		t.Errorf("no change makes the patch %v", patch)
 	}
@@ -66,6 +68,7 @@ func merged(target, patch any) any {
 	if !ok {
 		return patch
 	}
+
 	t, _ := target.(map[string]any)
 	out := map[string]any{}
 	for k, v := range t {
@@ -114,6 +117,7 @@ func TestWatchSendsChanges(t *testing.T) {
 			r.Router.Connections = []report.Connection{{Peer: "b", State: "established", Path: "direct", RxBytes: int64(min(asked, 3))}}
 			return r
 		}
+
 		var got []string
 		ctx, cancel := context.WithCancel(t.Context())
 		began := time.Now()
@@ -136,6 +140,7 @@ func TestWatchSendsChanges(t *testing.T) {
 		if took := time.Since(began); took != 43*time.Second {
 			t.Errorf("4 events took %v, of which the reader took 40 s", took)
 		}
+
 		time.Sleep(time.Minute)
 		if asked != 4 {
 			t.Errorf("the router was asked %d times for 4 events", asked)

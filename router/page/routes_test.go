@@ -23,10 +23,12 @@ func TestRoutesTab(t *testing.T) {
 	r := newRouter(t, with)
 	r.run(t)
 	defer func() { r.stop() }()
+
 	browser.Do(t, ctx, chromedp.Navigate("http://"+r.addr), chromedp.Click("#tabs .routes"))
 	for _, text := range []string{"down", "<b>office</b>", "weft, shop", "no gateway is up"} {
 		browser.Await(t, ctx, row("routes", "192.168.1.0/24")+`?.includes("`+text+`")`)
 	}
+
 	r.report.Store(&without)
 	browser.Await(t, ctx, `!document.querySelector("#tabs .routes") && !document.querySelector("#hosts").hidden`)
 }

@@ -16,10 +16,11 @@ type streams chan struct{}
 
 // admit takes a handler's result, and refuses the stream if too many are open. The stream that it returns
 // must be run: it holds its place until it ends.
-func (open streams) admit(s api.Stream, err error) (any, error) {
+func (open streams) admit(stream api.Stream, err error) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	select {
 	case open <- struct{}{}:
 	default:
@@ -29,8 +30,9 @@ func (open streams) admit(s api.Stream, err error) (any, error) {
 			Tip:  "close some browser tabs",
 		}
 	}
+
 	return api.Stream(func(ctx context.Context, write func(any) error) error {
 		defer func() { <-open }()
-		return s(ctx, write)
+		return stream(ctx, write)
 	}), nil
 }

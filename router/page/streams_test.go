@@ -20,10 +20,12 @@ func TestWatchersAreLimited(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	_, err := watch(t.Context(), nil)
 	if e, ok := errors.AsType[*api.Error](err); !ok || e.Code != 503 {
 		t.Fatalf("beyond the limit: %v", err)
 	}
+
 	_ = last.(api.Stream)(t.Context(), func(any) error { return io.ErrClosedPipe })
 	if _, err := watch(t.Context(), nil); err != nil {
 		t.Errorf("after a client has left: %v", err)
