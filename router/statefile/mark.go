@@ -81,6 +81,7 @@ func Open(stateDir, runDir string) (*File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	f := &File{
 		DB:      db,
 		Damaged: damaged,
@@ -103,15 +104,18 @@ func (f *File) compare() error {
 		return err
 	}
 	f.name = string(kept[keyName])
+
 	waited, err := f.takeWait()
 	if err != nil {
 		return err
 	}
+
 	f.doubt = Doubt(kept[keyDoubt])
 	if f.doubt != "" {
 		f.stored = true
 		return nil
 	}
+
 	if f.name == "" {
 		f.doubt, f.name = New, rand.Text()[:16]
 		if err := f.DB.Apply(bucket, map[string][]byte{keyName: []byte(f.name)}, nil); err != nil {
@@ -123,14 +127,17 @@ func (f *File) compare() error {
 			f.doubt = MayLack
 		}
 	}
+
 	if f.doubt.contradicts() {
 		f.stored = true
 		return Unwritten(f.DB.Apply(bucket, map[string][]byte{keyDoubt: []byte(f.doubt)}, nil))
 	}
+
 	f.adopted = f.doubt == "" || f.doubt == Away
 	if waited && f.doubt == Rebooted {
 		f.since = time.Time{}
 	}
+
 	// The state may change before a new mark is written: the old one must not count then.
 	if err := os.Remove(f.mark); err != nil && !os.IsNotExist(err) {
 		return fmt.Errorf("remove mark: %w", err)
@@ -147,13 +154,16 @@ func (f *File) readMark(path string) Doubt {
 	case err != nil:
 		return Doubt(err.Error())
 	}
+
 	fields := strings.Fields(string(b))
 	switch {
 	case len(fields) != 4 || fields[3] != f.boot:
-		return Rebooted // the router was killed before it wrote the mark, or the directory outlives reboots
+		// The router was killed before it wrote the mark, or the directory outlives reboots.
+		return Rebooted
 	case fields[0] != f.name:
 		return "the mark in the run directory belongs to another state file"
 	}
+
 	seq, err1 := strconv.ParseUint(fields[1], 10, 64)
 	at, err2 := strconv.ParseInt(fields[2], 10, 64)
 	now, err3 := f.Sequence()
@@ -171,8 +181,9 @@ func (f *File) readMark(path string) Doubt {
 // sinceBoot returns the time since the boot, time in suspend included.
 func sinceBoot() time.Duration {
 	var t unix.Timespec
+	// This never fails with this clock. If it did, no mark would count.
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &t); err != nil {
-		return 0 // never fails with this clock; if it did, no mark would count
+		return 0
 	}
 	return time.Duration(t.Nano())
 }
@@ -223,12 +234,14 @@ func (f *File) settle(change func()) {
 	change()
 	if f.stored && f.doubt == "" && f.adopted {
 		if err := f.DB.Apply(bucket, nil, []string{keyDoubt}); err != nil {
-			f.err = fmt.Errorf("clear the stale-state flag: %w", err) // it persists until the next start
+			// The flag persists until the next start.
+			f.err = fmt.Errorf("clear the stale-state flag: %w", err)
 		} else {
 			f.stored = false
 		}
 	}
 	f.mu.Unlock()
+
 	f.Touch()
 }
 
@@ -237,6 +250,7 @@ func (f *File) settle(change func()) {
 func (f *File) Touch() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if f.sleptLocked() {
 		return
 	}
@@ -245,6 +259,7 @@ func (f *File) Touch() {
 	if f.doubt != "" || !f.adopted {
 		return
 	}
+
 	seq, err := f.Sequence()
 	if err == nil && f.f == nil {
 		f.f, err = os.OpenFile(f.mark, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
@@ -268,18 +283,22 @@ func (f *File) markLocked(seq uint64) []byte {
 func (f *File) Slept() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	if !f.sleptLocked() {
 		return false
 	}
+
 	f.awake, f.since = f.Clock(), time.Now()
 	f.dropWaitLocked()
 	proven := f.doubt == "" && f.adopted
 	if f.doubt == "" {
 		f.doubt = Asleep
 	}
-	if !proven { // the mark, if there is one, contradicts an old copy, and stays
+	// Any mark contradicts an old copy of the state file, so it stays.
+	if !proven {
 		return true
 	}
+
 	if f.f != nil {
 		_ = f.f.Close()
 		f.f = nil
@@ -301,6 +320,7 @@ func (f *File) Close() error {
 		f.f = nil
 	}
 	err := f.err
-	f.adopted, f.waited, f.err = false, false, nil // no mark is written any more
+	// No mark is written from now on.
+	f.adopted, f.waited, f.err = false, false, nil
 	return errors.Join(err, f.DB.Close())
 }

@@ -68,10 +68,12 @@ func TestMark(t *testing.T) {
 	wantDoubt(t, "a new state", f, "new")
 	change(t, f, "1")
 	f.Close()
+
 	f = d.open()
 	wantDoubt(t, "nobody has confirmed it", f, "rebooted")
 	f.Confirm()
 	f.Close()
+
 	f = d.open()
 	wantDoubt(t, "it may not say what containers have", f, "rebooted")
 	f.Confirm()
@@ -79,6 +81,7 @@ func TestMark(t *testing.T) {
 	change(t, f, "2")
 	old := d.read(path)
 	f.Close()
+
 	f = d.open()
 	wantDoubt(t, "the state of a moment ago", f, "")
 	if _, err := os.Stat(d.mark()); err == nil {
@@ -86,6 +89,7 @@ func TestMark(t *testing.T) {
 	}
 	change(t, f, "3")
 	f.Close()
+
 	d.write(path, old)
 	f = d.open()
 	wantDoubt(t, "an older copy", f, "older copy")
@@ -121,6 +125,7 @@ func TestCorruptFirstPage(t *testing.T) {
 	b := d.read(path)
 	b[os.Getpagesize()+20] ^= 1
 	d.write(path, b)
+
 	for range 2 {
 		f = d.open()
 		wantDoubt(t, "a damaged first page", f, string(MayLack))
@@ -137,6 +142,7 @@ func TestCorruptFileIsSetAside(t *testing.T) {
 	f.Close()
 	b := d.read(path)
 	d.write(path, b[:len(b)/3])
+
 	f = d.open()
 	if !strings.Contains(f.Damaged, "was damaged") {
 		t.Errorf("it is said that %q", f.Damaged)
@@ -153,6 +159,7 @@ func TestSleepIsNoticedOnce(t *testing.T) {
 	f := newDirs(t).open()
 	clock := f.Clock()
 	f.Clock = func() time.Duration { return clock }
+
 	for range 3 {
 		clock += MaxPause - time.Second
 		f.Touch()
@@ -161,12 +168,15 @@ func TestSleepIsNoticedOnce(t *testing.T) {
 		t.Error("awake and in doubt, it has slept")
 	}
 	wantDoubt(t, "awake", f, string(New))
+
 	clock += 2 * MaxPause
-	f.Confirm() // confirms what was received before the sleep
+	// This confirms only what was received before the sleep.
+	f.Confirm()
 	if !f.Slept() || f.Slept() {
 		t.Error("the sleep is not noticed, or twice")
 	}
 	wantDoubt(t, "after the sleep", f, string(Asleep))
+
 	f.Confirm()
 	wantDoubt(t, "confirmed after the sleep", f, "")
 	if f.Slept() {
@@ -185,9 +195,11 @@ func TestContradictionOutlastsASleep(t *testing.T) {
 	old := d.read(path)
 	change(t, f, "1")
 	f.Close()
+
 	d.write(path, old)
 	f = d.open()
 	wantDoubt(t, "an older copy", f, "older copy")
+
 	f.Confirm()
 	clock := f.Clock
 	f.Clock = func() time.Duration { return clock() + 2*MaxPause }
@@ -195,6 +207,7 @@ func TestContradictionOutlastsASleep(t *testing.T) {
 		t.Error("the sleep is not noticed")
 	}
 	f.Close()
+
 	d.write(path, old)
 	wantDoubt(t, "the same copy", d.open(), "older copy")
 }

@@ -40,6 +40,7 @@ func TestRestore(t *testing.T) {
 			if err := db.Close(); err != nil {
 				t.Fatal(err)
 			}
+
 			b, err := os.ReadFile(path)
 			if err != nil {
 				t.Fatal(err)
@@ -48,6 +49,7 @@ func TestRestore(t *testing.T) {
 			if err := os.WriteFile(path, b, 0o600); err != nil {
 				t.Fatal(err)
 			}
+
 			db, said, err := openDB(path)
 			if err != nil || (said == "") != c.whole {
 				t.Fatalf("%q, %v", said, err)
@@ -85,6 +87,7 @@ func TestRestore(t *testing.T) {
 			if err := db.Close(); err != nil {
 				t.Error(err)
 			}
+
 			f, err := Open(dir, run)
 			if err != nil {
 				t.Fatal(err)
@@ -95,6 +98,7 @@ func TestRestore(t *testing.T) {
 			if err := f.Close(); err != nil {
 				t.Error(err)
 			}
+
 			if had, _ := filepath.Glob(path + ".replaced-*"); len(had) != 1 {
 				t.Errorf("what was there before is lost: %q", had)
 			}

@@ -47,6 +47,7 @@ func (f *File) touchWaitLocked() {
 		f.dropWaitLocked()
 		return
 	}
+
 	seq, err := f.Sequence()
 	if err == nil {
 		err = os.WriteFile(f.mark+waitedSuffix, f.markLocked(seq), 0o600)

@@ -17,6 +17,7 @@ func TestRecordedWait(t *testing.T) {
 			d.write(d.mark()+waitedSuffix, []byte(strings.Join(fields, " ")))
 		}
 	}
+
 	for name, c := range map[string]struct {
 		meanwhile func(d *testDirs, f *File, backup []byte)
 		counts    bool
@@ -53,6 +54,7 @@ func TestRecordedWait(t *testing.T) {
 		f := d.open()
 		backup := d.read(filepath.Join(d.state, Name))
 		f.RecordWait()
+
 		c.meanwhile(d, f, backup)
 		f.Close()
 		doubt, since := d.open().Doubt()
@@ -73,6 +75,7 @@ func TestWaitCountsOnlyAfterAnAbsence(t *testing.T) {
 			t.Errorf("%s: the next router does not wait", what)
 		}
 	}
+
 	waits("a new state file", d.open())
 	d.write(d.mark(), []byte("other 0 0 "+bootID()))
 	waits("a contradiction", d.open())
