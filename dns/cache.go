@@ -15,12 +15,12 @@ const (
 	maxCachedBytes = 8 << 20 // approximate memory use
 	// Upper bounds on the TTLs of positive (RFC 8767, 4) and negative (RFC 2308, 5) replies, in seconds.
 	maxFresh, maxNegative = 86400, 3600
-	// stale is how long an expired reply is kept in case no upstream server answers (RFC 8767, 5). It is then
+	// maxStale is how long an expired reply is kept in case no upstream server answers (RFC 8767, 5). It is then
 	// served with staleTTL.
-	stale    = 24 * time.Hour
+	maxStale = 24 * time.Hour
 	staleTTL = 30
-	// hot is the number of hits after which a reply is prefetched before it expires.
-	hot = 3
+	// prefetchHits is the number of hits after which a reply is prefetched before it expires.
+	prefetchHits = 3
 )
 
 // cacheKey holds everything that an upstream reply depends on.
@@ -54,7 +54,7 @@ type cached struct {
 	since time.Time
 	fresh time.Duration
 	size  int
-	asked int
+	hits  int
 }
 
 func newCache() *cache {
@@ -75,14 +75,14 @@ func (c *cache) get(key cacheKey, now time.Time) (reply *miekg.Msg, fresh, again
 		return nil, false, false
 	}
 	age := now.Sub(entry.since)
-	if age < 0 || age >= entry.fresh+stale {
+	if age < 0 || age >= entry.fresh+maxStale {
 		c.entries.Remove(key)
 		return nil, false, false
 	}
 
-	entry.asked++
+	entry.hits++
 	fresh = age < entry.fresh
-	again = fresh && entry.asked >= hot && entry.fresh-age <= entry.fresh/10
+	again = fresh && entry.hits >= prefetchHits && entry.fresh-age <= entry.fresh/10
 
 	m := entry.reply.Copy()
 	for _, rrs := range [][]miekg.RR{m.Answer, m.Ns, m.Extra} {

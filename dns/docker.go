@@ -35,7 +35,7 @@ func (e *dockerResolver) ask(ctx context.Context, packet []byte, udp bool) ([]by
 			return nil, err
 		}
 		defer conn.Close()
-		defer endWith(ctx, conn)()
+		defer interruptOnCancel(ctx, conn)()
 		return exchangeStream(conn, packet)
 	}
 
@@ -57,7 +57,7 @@ func (e *dockerResolver) ask(ctx context.Context, packet []byte, udp bool) ([]by
 // askDatagram sends a query on an unshared socket. It keeps the socket for reuse only after receiving the
 // reply, so that no late reply can arrive on it.
 func (e *dockerResolver) askDatagram(ctx context.Context, conn net.Conn, packet []byte) ([]byte, error) {
-	stop := endWith(ctx, conn)
+	stop := interruptOnCancel(ctx, conn)
 	reply := make([]byte, udpBuffer)
 	_, err := conn.Write(packet)
 	for err == nil {

@@ -60,7 +60,7 @@ func (d dialer) dial(ctx context.Context, network string, server netip.AddrPort)
 	if err != nil {
 		return nil, nil, err
 	}
-	stop := endWith(ctx, conn)
+	stop := interruptOnCancel(ctx, conn)
 	return conn, func() { stop(); conn.Close() }, nil
 }
 
@@ -123,9 +123,9 @@ func exchangeStream(conn net.Conn, packed []byte) ([]byte, error) {
 	return readMessage(conn, nil)
 }
 
-// endWith interrupts I/O on conn when ctx is cancelled, until stop is called. stop reports whether conn is
+// interruptOnCancel interrupts I/O on conn when ctx is cancelled, until stop is called. stop reports whether conn is
 // still usable.
-func endWith(ctx context.Context, conn net.Conn) (stop func() bool) {
+func interruptOnCancel(ctx context.Context, conn net.Conn) (stop func() bool) {
 	return context.AfterFunc(ctx, func() { conn.SetDeadline(time.Unix(1, 0)) })
 }
 

@@ -134,7 +134,7 @@ func TestCache(t *testing.T) {
 	if !c.entries.Contains(keyOf(question("n0.", miekg.TypeA))) || c.entries.Contains(keyOf(question("n1.", miekg.TypeA))) {
 		t.Error("the cache did not evict the least recently used entry")
 	}
-	if m, _, _ := c.get(keyOf(question("n0.", miekg.TypeA)), time.Now().Add(stale+2*time.Minute)); m != nil {
+	if m, _, _ := c.get(keyOf(question("n0.", miekg.TypeA)), time.Now().Add(maxStale+2*time.Minute)); m != nil {
 		t.Error("the cache entry never expired")
 	}
 
@@ -332,7 +332,7 @@ func TestHotNamesArePrefetched(t *testing.T) {
 	s.resolver.cache.mu.Lock()
 	kept(s.resolver.cache)[0].since = time.Now().Add(-95 * time.Second)
 	s.resolver.cache.mu.Unlock()
-	for range hot {
+	for range prefetchHits {
 		if m := ask(t, "udp", addr, q); len(m.Answer) != 1 || (m.Answer[0].Header().Ttl > 5 && asked.Load() < 2) {
 			t.Errorf("reply = %v, want one answer, with a TTL of at most 5 until it is prefetched", m)
 		}

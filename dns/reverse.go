@@ -96,13 +96,13 @@ func (t *Table) ownName(pointers []*entry) string {
 
 // findReplica resolves a query for ID.NAME to the addresses of that container at NAME. Hosts announce such a name only
 // for containers that have SRV records or several names.
-func (t *Table) findReplica(q *query) (found, bool) {
+func (t *Table) findReplica(q *query) (lookupResult, bool) {
 	if len(q.lower) <= 1+shortIDLen+1 || q.lower[0] != shortIDLen {
-		return found{}, false
+		return lookupResult{}, false
 	}
 	result := t.find(q.lower[1+shortIDLen:])
 	if result.node == nil || result.short {
-		return found{}, false
+		return lookupResult{}, false
 	}
 
 	entries := q.view.entries[:0]

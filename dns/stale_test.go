@@ -202,7 +202,7 @@ func TestNewerReplyInvalidatesCachedAnswer(t *testing.T) {
 				defer r.close()
 
 				q := question("www.example.com.", miekg.TypeA)
-				for range hot {
+				for range prefetchHits {
 					if m, err := r.ask(t.Context(), q, client{}); err != nil || len(m.Answer) != 1 {
 						t.Fatalf("query = %v, %v; want one answer", m, err)
 					}

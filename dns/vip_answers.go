@@ -130,7 +130,7 @@ func cutTasks(name []byte) (rest []byte, ok bool) {
 
 // findFirst is findFor with fallbacks: unless tasks.NAME has records of its own, it stands for a balanced NAME, and
 // the reverse names of IPv6 addresses are derived.
-func (t *Table) findFirst(q *query, n *node) found {
+func (t *Table) findFirst(q *query, n *node) lookupResult {
 	q.tasks = false
 	result := t.findFor(q, n)
 	if result.node != nil {
@@ -159,7 +159,7 @@ func (t *Table) findFirst(q *query, n *node) found {
 }
 
 // findOrTasks is find with the fallback of findFirst. It reports whether that was used.
-func (t *Table) findOrTasks(name []byte) (f found, tasks bool) {
+func (t *Table) findOrTasks(name []byte) (f lookupResult, tasks bool) {
 	f = t.find(name)
 	if rest, ok := cutTasks(name); ok && f.node == nil {
 		if service := t.find(rest); service.node.balanced() {
@@ -170,7 +170,7 @@ func (t *Table) findOrTasks(name []byte) (f found, tasks bool) {
 }
 
 // asTasks converts the result for NAME to one for tasks.NAME.
-func (f found) asTasks() found {
+func (f lookupResult) asTasks() lookupResult {
 	if f.zone != unknownZone && !f.short {
 		f.zone += len(tasksLabel)
 	}
