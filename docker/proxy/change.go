@@ -59,7 +59,7 @@ func change(
 	case !req.wantsDefault(), unread == nil && optedOut:
 		return changed{body: body}, nil
 	case unread != nil:
-		return changed{}, unclear(unread)
+		return changed{}, invalidRequest(unread)
 	}
 
 	endpoints, err := networks(cidrs)
@@ -68,14 +68,14 @@ func change(
 	}
 	all, err := req.join(body, endpoints[0])
 	if err != nil {
-		return changed{}, unclear(err)
+		return changed{}, invalidRequest(err)
 	}
 
 	warning := req.setNames(&all, name, opts)
 	return changed{encode(all), endpoints[1:], warning}, nil
 }
 
-func unclear(err error) error {
+func invalidRequest(err error) error {
 	return fmt.Errorf("cannot connect the container to the mesh, because the request is invalid or ambiguous: %w", err)
 }
 

@@ -17,7 +17,7 @@ import (
 func (p *Proxy) editResponse(
 	w http.ResponseWriter, r *http.Request, status int, edit func(id string, body *object) error,
 ) {
-	proxy := p.pass
+	proxy := p.passthrough
 	proxy.ModifyResponse = func(res *http.Response) error {
 		if res.StatusCode != status {
 			return nil
