@@ -21,12 +21,12 @@ import (
 //go:embed files
 var files embed.FS
 
-// Updates are sent once a second. If building one is slow, as in a large mesh, the router pauses rest times as long
-// as it took, up to slowest.
+// Updates are sent once a second. If building one is slow, as in a large mesh, the router pauses pauseFactor times
+// as long as it took, up to maxInterval.
 const (
-	every   = time.Second
-	rest    = 20
-	slowest = 10 * time.Second
+	minInterval = time.Second
+	pauseFactor = 20
+	maxInterval = 10 * time.Second
 )
 
 // Routes serves the web UI at / and its resources under /page/. now returns the router's report, and links fetches
@@ -81,7 +81,7 @@ func file(name string) (any, error) {
 func watch(now func() report.Report) api.Stream {
 	return func(ctx context.Context, write func(any) error) error {
 		began := time.Now()
-		shown := pictureOf(now())
+		shown := viewModelOf(now())
 		for event := any(shown); ; {
 			// This excludes the time spent on a slow client.
 			took := time.Since(began)
@@ -89,12 +89,12 @@ func watch(now func() report.Report) api.Stream {
 				return err
 			}
 
-			if wait.Sleep(ctx, min(max(every, rest*took), slowest)) != nil {
+			if wait.Sleep(ctx, min(max(minInterval, pauseFactor*took), maxInterval)) != nil {
 				return nil
 			}
 
 			began = time.Now()
-			next := pictureOf(now())
+			next := viewModelOf(now())
 			event = mergePatch(reflect.ValueOf(shown), reflect.ValueOf(next))
 			if event == nil {
 				event = struct{}{}

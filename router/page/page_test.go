@@ -20,7 +20,7 @@ func TestMergePatch(t *testing.T) {
 		change(&r)
 		return r
 	}
-	shown := pictureOf(generated(5, 10, 0))
+	shown := viewModelOf(generated(5, 10, 0))
 	page := merged(nil, asJSON(t, shown))
 
 	for _, r := range []report.Report{
@@ -35,7 +35,7 @@ func TestMergePatch(t *testing.T) {
 		{},
 		generated(5, 10, 0),
 	} {
-		next := pictureOf(r)
+		next := viewModelOf(r)
 		if patch := mergePatch(reflect.ValueOf(shown), reflect.ValueOf(next)); patch != nil {
 			page = merged(page, asJSON(t, patch))
 		}
